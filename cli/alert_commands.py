@@ -9,7 +9,7 @@ import typer
 
 from tallystick.cli.alerts.alert_rule import MANUAL
 from tallystick.cli.options import Json
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.network.wire.errors import OperationalError
 
 
@@ -67,10 +67,10 @@ def write_alarms(
     books services. An existing alertmanager.yml is kept.
     """
     from tallystick.cli.alerts.config_folder import MonitoringOptions, find_metrics_token
-    from tallystick.cli.alerts.config_folder import write_alarms as write
+    from tallystick.cli.alerts.config_folder import write_monitoring_config as write
 
     folder = network if network.is_dir() else network.parent
-    wishes = MonitoringOptions(
+    options = MonitoringOptions(
         token=token or find_metrics_token(folder),
         webhook=webhook,
         alertmanager=alertmanager,
@@ -81,19 +81,19 @@ def write_alarms(
         only=tuple(only or ()),
         manual=manual,
     )
-    target = out or folder / "alarms"
+    output_dir = out or folder / "alarms"
     try:
-        found = write(network, target, wishes)
+        targets = write(network, output_dir, options)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    names = [each.name for each in found]
-    document = {"folder": str(target), "watched": names}
+        fail(as_json, format_error(error))
+    names = [scrape_target.name for scrape_target in targets]
+    document = {"folder": str(output_dir), "watched": names}
     print_result(
         as_json,
         document,
-        f"Wrote {target} to monitor {', '.join(names)}. Next steps:",
-        f"  configure the alert receivers in {target}/alertmanager.yml",
-        f"  prometheus --config.file={target}/prometheus.yml --web.listen-address=127.0.0.1:9090",
-        f"  prometheus-alertmanager --config.file={target}/alertmanager.yml --web.listen-address={alertmanager} --cluster.listen-address=",
+        f"Wrote {output_dir} to monitor {', '.join(names)}. Next steps:",
+        f"  configure the alert receivers in {output_dir}/alertmanager.yml",
+        f"  prometheus --config.file={output_dir}/prometheus.yml --web.listen-address=127.0.0.1:9090",
+        f"  prometheus-alertmanager --config.file={output_dir}/alertmanager.yml --web.listen-address={alertmanager} --cluster.listen-address=",
         f"See {manual} for how to run them as services and what each alert means",
     )

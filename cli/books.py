@@ -8,11 +8,11 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.books_session import CommandError, erased_ids, reporting_errors
-from tallystick.cli.output import error_text, fail, print_result
-from tallystick.common.install_hint import pip_install
+from tallystick.cli.books_session import CommandError, read_erased_key_ids, reporting_errors
+from tallystick.cli.output import fail, format_error, print_result
+from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.node.storage.folder_contents import is_unused
+from tallystick.node.storage.folder_contents import is_folder_unused
 
 _ERASURE_LOGS_LOST = (
     "Warning: the erasure logs were lost. Repeat each erasure made after the key backup"
@@ -35,7 +35,7 @@ def books_install_hint() -> str:
     """Return installation instructions for the books service's optional dependencies."""
     return f"""\
 This command requires the books service's database library. Install it with:
-    {pip_install("books")}\
+    {pip_install_command("books")}\
 """
 
 
@@ -72,15 +72,15 @@ def run(
     from tallystick.services.books.processes import run_books
     from tallystick.services.iso.message_source import GatewayMessages
 
-    def ready(address: str) -> None:
+    def on_ready(address: str) -> None:
         document: dict[str, object] = {"name": settings.name, "address": address}
         print_result(as_json, document, f"{settings.name} runs; open {address}")
 
     try:
         settings = load_config(config)
-        code = run_books(settings, config, follow, ready, GatewayMessages())
+        code = run_books(settings, config, follow, on_ready, GatewayMessages())
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     raise typer.Exit(code)
 
 
@@ -105,7 +105,7 @@ def follow(
     try:
         code = run_follower(load_config(config), config, with_input)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     raise typer.Exit(code)
 
 
@@ -123,15 +123,15 @@ def rebuild(config: Config, as_json: Json = False) -> None:
 
     heights = [0]
 
-    def progress(height: int, last: int) -> None:
+    def show_progress(height: int, last: int) -> None:
         heights.append(height)
         if sys.stderr.isatty():
             typer.echo(f"\rblock {height:,} of {last:,}", nl=False, err=True)
 
     try:
-        seconds = run_rebuild(load_config(config), config, progress)
+        seconds = run_rebuild(load_config(config), config, show_progress)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     document: dict[str, object] = {"height": heights[-1], "seconds": round(seconds, 1)}
     print_result(
         as_json, document, f"rebuilt the tables up to block {heights[-1]:,} in {seconds:.1f} s"
@@ -153,26 +153,26 @@ def backup(
     """Back up the books database and the database of its encryption keys. The services may keep
     running."""
     from tallystick.services.books.backup.creation import create_backup
-    from tallystick.services.books.backup.stores import store_at
+    from tallystick.services.books.backup.stores import open_backup_store
     from tallystick.services.books.config import database_url, load_config
     from tallystick.services.personal_data.vault import open_vault
 
     with reporting_errors(as_json):
         settings = load_config(config)
-        store = store_at(database_url(settings, config.parent.resolve()))
+        store = open_backup_store(database_url(settings, config.parent.resolve()))
         with closing(open_vault(settings, config)) as vault:
-            made = create_backup(store, vault.keys, to, keys_to)
-    lines = [f"Backup: {made.folder}"]
-    if made.keys_file is not None:
+            result = create_backup(store, vault.keys, to, keys_to)
+    lines = [f"Backup: {result.folder}"]
+    if result.keys_file is not None:
         lines += [
-            f"Keys: {made.keys_file}",
+            f"Keys: {result.keys_file}",
             (
                 "Delete the key file within 30 days: it can decrypt the data of people who are "
                 "erased after today."
             ),
         ]
-    keys = None if made.keys_file is None else str(made.keys_file)
-    print_result(as_json, {"backup": str(made.folder), "keys": keys}, *lines)
+    keys = None if result.keys_file is None else str(result.keys_file)
+    print_result(as_json, {"backup": str(result.folder), "keys": keys}, *lines)
 
 
 @books_app.command("restore")
@@ -215,49 +215,51 @@ def restore(
 
     with reporting_errors(as_json):
         settings, created_at = load_config(config), read_manifest(folder).created_at
-        source = restoration.Source(folder, keys, erased_ids(certificates or ()), keys_only)
+        source = restoration.RestoreSource(
+            folder, keys, read_erased_key_ids(certificates or ()), keys_only
+        )
         if not yes and not keys_only:
             question = f"Discard everything that was added to the store after {created_at}?"
             typer.confirm(question, abort=True, err=True)
         url = database_url(settings, config.parent.resolve())
         genesis = NetworkFile.load(settings.network).genesis
         with closing(open_vault(settings, config)) as vault:
-            done = asyncio.run(restoration.restore(url, vault, genesis, KINDS, source))
-        warnings = [] if done.knew_erasures else [_ERASURE_LOGS_LOST]
-        if done.screening.is_screening:
+            result = asyncio.run(restoration.restore(url, vault, genesis, KINDS, source))
+        warnings = [] if result.had_erasure_log else [_ERASURE_LOGS_LOST]
+        if result.screening.is_screening:
             warnings.append(_SCREENING_RESTORED)
-        if done.repaired.remaining:
+        if result.repaired.remaining:
             raise CommandError(
                 "REPAIR_INCOMPLETE",
                 "the backup was restored, but some problems in the restored data could not be "
                 "repaired",
-                *done.repaired.remaining,
+                *result.repaired.remaining,
                 *warnings,
             )
     lines = [
         f"Restored the backup of {created_at}.",
-        f"Records deleted again because of later erasures: {done.repaired.records:,}.",
+        f"Records deleted again because of later erasures: {result.repaired.records:,}.",
     ]
-    if done.screening.lists or done.screening.hits or done.screening.reopened:
+    if result.screening.lists or result.screening.hits or result.screening.reopened:
         lines.append(
-            f"Kept from the replaced store: newer sanctions lists ({done.screening.lists:,}), "
-            f"later hits, which are open again ({done.screening.reopened:,}), and "
-            f"later confirmations of cleared hits ({done.screening.hits:,})."
+            f"Kept from the replaced store: newer sanctions lists ({result.screening.lists:,}), "
+            f"later hits, which are open again ({result.screening.reopened:,}), and "
+            f"later confirmations of cleared hits ({result.screening.hits:,})."
         )
-    if done.previous_store is not None:
+    if result.previous_store is not None:
         lines.append(
-            f"The previous store was moved to {done.previous_store}. Delete it after checking the "
+            f"The previous store was moved to {result.previous_store}. Delete it after checking the "
             "restore."
         )
     lines += warnings
     document: dict[str, object] = {
         "created_at": created_at,
-        "records_erased": done.repaired.records,
-        "previous_store": None if done.previous_store is None else str(done.previous_store),
-        "erasure_log_found": done.knew_erasures,
-        "sanctions_lists_kept": done.screening.lists,
-        "confirmed_hits_kept": done.screening.hits,
-        "hits_reopened": done.screening.reopened,
+        "records_erased": result.repaired.records,
+        "previous_store": None if result.previous_store is None else str(result.previous_store),
+        "erasure_log_found": result.had_erasure_log,
+        "sanctions_lists_kept": result.screening.lists,
+        "confirmed_hits_kept": result.screening.hits,
+        "hits_reopened": result.screening.reopened,
         "warnings": warnings,
     }
     print_result(as_json, document, *lines)
@@ -285,23 +287,25 @@ def prove(
     """
     from tallystick.network.proofs.payment_details import parse_account
     from tallystick.services.books.config import load_config
-    from tallystick.services.books.processes import run_proving
+    from tallystick.services.books.processes import run_proof_generation
 
-    def progress(height: int, last: int) -> None:
+    def show_progress(height: int, last: int) -> None:
         if sys.stderr.isatty():
             typer.echo(f"\rblock {height:,} of {last:,}", nl=False, err=True)
 
     if bool(account) != bool(period):
         raise typer.BadParameter("specify both an account and --period, or neither")
     try:
-        named = parse_account(account) if account else b""
-        made = run_proving(load_config(config), config, named, period, progress)
+        account_id = parse_account(account) if account else b""
+        proof_count = run_proof_generation(
+            load_config(config), config, account_id, period, show_progress
+        )
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    except Refused as refused:
-        fail(as_json, refused.detail)
-    sentence = f"generated {made:,} proofs"
-    print_result(as_json, {"proofs": made}, sentence)
+        fail(as_json, format_error(error))
+    except Refused as refusal:
+        fail(as_json, refusal.detail)
+    message = f"generated {proof_count:,} proofs"
+    print_result(as_json, {"proofs": proof_count}, message)
 
 
 @books_app.command("init")
@@ -338,42 +342,44 @@ def init(
     the entry to add to network.json.
     """
     from tallystick.services.books.bootstrap import NAME, BooksPlan, create_books_folder
-    from tallystick.services.books.shard import configured_shard
+    from tallystick.services.books.shard import resolve_configured_shard
     from tallystick.wallet.transport.network_file import NetworkFile
 
     if network.is_dir():
         network = network / "network.json"
-    if absent := [str(path) for path in (network, token, jwks) if not path.is_file()]:
-        fail(as_json, f"{absent[0]}: no such file")
-    if not is_unused(folder):
+    if missing := [str(path) for path in (network, token, jwks) if not path.is_file()]:
+        fail(as_json, f"{missing[0]}: no such file")
+    if not is_folder_unused(folder):
         fail(as_json, f"{folder} is not empty")
-    _check_files(network, token, jwks, as_json)
+    _check_input_files(network, token, jwks, as_json)
     try:
-        shard = sorted(configured_shard(banks or (), NetworkFile.load(network).genesis) or ())
+        shard = sorted(
+            resolve_configured_shard(banks or (), NetworkFile.load(network).genesis) or ()
+        )
         name = "-".join([NAME, *map(str, shard[:4])])
         plan = BooksPlan(folder, network, token, jwks, port, host, name, tuple(shard))
         entry = create_books_folder(plan)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    listed = {"book_shards" if shard else "books": [entry]}
-    shown = json.dumps(listed, indent=2)
+        fail(as_json, format_error(error))
+    network_entry = {"book_shards" if shard else "books": [entry]}
+    entry_json = json.dumps(network_entry, indent=2)
     print_result(
         as_json,
-        {"folder": str(folder), **listed},
+        {"folder": str(folder), **network_entry},
         f"{folder} is ready: tallystick books run --config {folder}/books.toml",
         f"Add this to {network} so that wallets can find the books service:",
-        shown,
+        entry_json,
     )
 
 
-def _check_files(network: Path, token: Path, jwks: Path, as_json: bool) -> None:
+def _check_input_files(network: Path, token: Path, jwks: Path, as_json: bool) -> None:
     """Exit with an error if an input file is invalid. The books service would otherwise report it
     only at startup.
     """
     from joserfc.errors import JoseError
 
     from tallystick.server.auth.jwks import load_jwks
-    from tallystick.server.auth.tokens import verified_payload
+    from tallystick.server.auth.tokens import verify_jws
     from tallystick.wallet.errors import BadFile
     from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -386,7 +392,7 @@ def _check_files(network: Path, token: Path, jwks: Path, as_json: bool) -> None:
     except (ValueError, JoseError) as error:
         fail(as_json, f"{jwks} is not a valid set of identity provider public keys: {error}")
     try:
-        verified_payload(token.read_text("utf-8").strip(), keys)
+        verify_jws(token.read_text("utf-8").strip(), keys)
     except (Refused, UnicodeDecodeError) as error:
-        why = error.detail if isinstance(error, Refused) else "not a text file"
-        fail(as_json, f"the token in {token} cannot be verified with the keys in {jwks}: {why}")
+        reason = error.detail if isinstance(error, Refused) else "not a text file"
+        fail(as_json, f"the token in {token} cannot be verified with the keys in {jwks}: {reason}")

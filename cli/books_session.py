@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn, TypeVar
 
-from tallystick.cli.output import error_text, fail, show
+from tallystick.cli.output import fail, format_error, print_text
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
@@ -35,11 +35,11 @@ def reporting_errors(as_json: bool) -> Iterator[None]:
     except CommandError as error:
         _fail(as_json, error.code, error.messages, error.hint)
     except (OSError, BadFile) as error:
-        _fail(as_json, BadFile.code, [error_text(error)])
+        _fail(as_json, BadFile.code, [format_error(error)])
     except OperationalError as error:
         _fail(as_json, "FAILED", [str(error)])
-    except Refused as refused:
-        _fail(as_json, refused.reason.code, [refused.detail])
+    except Refused as refusal:
+        _fail(as_json, refusal.reason.code, [refusal.detail])
 
 
 def _fail(as_json: bool, code: str, messages: Sequence[str], hint: str = "") -> NoReturn:
@@ -48,7 +48,7 @@ def _fail(as_json: bool, code: str, messages: Sequence[str], hint: str = "") -> 
     """
     if as_json:
         error = {"code": code, "sentence": "; ".join(messages), "hint": hint}
-        show(json.dumps({"error": error}, indent=2))
+        print_text(json.dumps({"error": error}, indent=2))
     fail(as_json, *messages)
 
 
@@ -64,7 +64,7 @@ def run_with_books(
 
     from tallystick.services.books.config import database_url, load_config
     from tallystick.services.books.database import NOT_INITIALIZED, open_database
-    from tallystick.services.books.key_reconciliation import prepare
+    from tallystick.services.books.key_reconciliation import prepare_databases
     from tallystick.services.books.read_snapshot import Books
     from tallystick.services.books.tables import GENERATIONS
     from tallystick.services.personal_data.vault import open_vault
@@ -80,7 +80,7 @@ def run_with_books(
             if not await database.read(lambda store: inspect(store).has_table(GENERATIONS.name)):
                 raise OperationalError(NOT_INITIALIZED)
             books = Books(database, genesis, vault=vault)
-            await prepare(books)
+            await prepare_databases(books)
             return await work(books, settings)
         finally:
             await database.close()
@@ -90,7 +90,7 @@ def run_with_books(
         return asyncio.run(run())
 
 
-def erased_ids(certificates: Sequence[Path]) -> list["PersonId"]:
+def read_erased_key_ids(certificates: Sequence[Path]) -> list["PersonId"]:
     """Return the ids of the keys that these erasure certificates report as destroyed."""
     from tallystick.services.personal_data.erasure_certificate import read
     from tallystick.services.personal_data.vault import PersonId
@@ -98,14 +98,14 @@ def erased_ids(certificates: Sequence[Path]) -> list["PersonId"]:
     ids = []
     for path in certificates:
         try:
-            erased = read(path.read_bytes())
+            certificate = read(path.read_bytes())
         except OperationalError as error:
             raise OperationalError(f"{path}: {error}") from None
-        if not erased.key_ids:
+        if not certificate.key_ids:
             raise OperationalError(
                 f"erasure certificate {path} was written by an earlier release and does not "
                 "say which encryption keys were destroyed; repeat that erasure with "
                 "`tallystick people erase`"
             )
-        ids += [PersonId(bytes.fromhex(each)) for each in erased.key_ids]
+        ids += [PersonId(bytes.fromhex(key_id)) for key_id in certificate.key_ids]
     return ids

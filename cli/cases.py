@@ -64,8 +64,8 @@ def verify(
             f"compare this digest with the bank's access log:\n{result.digest}"
         )
     lines = (
-        _printable(f"{'ok  ' if each.ok else 'FAIL'} {each.name:<9} {each.sentence}")
-        for each in result.checks
+        _escape_control_chars(f"{'ok  ' if check.ok else 'FAIL'} {check.name:<9} {check.sentence}")
+        for check in result.checks
     )
     print_result(as_json, {"verified": result.ok, **asdict(result)}, *lines, verdict)
     raise typer.Exit(0 if result.ok else 1)
@@ -85,28 +85,28 @@ def access_log(
     """Show the newest entries of an access log. Requires access to the books database."""
     require_books()
     from tallystick.common.clock import unix_ms
-    from tallystick.services.books.queries.access_log import AccessQuery, access_entries
+    from tallystick.services.books.queries.access_log import AccessQuery, list_access_entries
     from tallystick.services.books.store.access_log import OPERATOR_AUTHOR, Access, append_access
 
-    async def work(books: "Books", _: "BooksConfig") -> None:
-        whose, wanted = (
-            _institution(books, institution),
+    async def show_entries(books: "Books", _: "BooksConfig") -> None:
+        institution_id, query = (
+            _resolve_institution(books, institution),
             AccessQuery(user, before=before, limit=limit),
         )
-        page = await books.database.read(access_entries, books.keys, whose, wanted)
-        viewed = Access(whose, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
-        await books.database.keep(append_access, viewed)
+        page = await books.database.read(list_access_entries, books.keys, institution_id, query)
+        view_record = Access(institution_id, unix_ms(), OPERATOR_AUTHOR, "view", "access log")
+        await books.database.write_durably(append_access, view_record)
         lines = [
-            _printable(
-                f"{each.number:>6}  {_moment(each.time_ms)}  {each.user}  {each.action}  "
-                f"{each.subject}  {each.digest if each.action == 'export' else ''}".rstrip()
+            _escape_control_chars(
+                f"{entry.number:>6}  {_format_timestamp(entry.time_ms)}  {entry.user}  {entry.action}  "
+                f"{entry.subject}  {entry.digest if entry.action == 'export' else ''}".rstrip()
             )
-            for each in page.entries
+            for entry in page.entries
         ]
-        older = [] if page.next is None else [f"older entries: --before {page.next}"]
-        print_result(as_json, asdict(page), *lines, *older, f"head: {page.head}")
+        paging_hint = [] if page.next is None else [f"older entries: --before {page.next}"]
+        print_result(as_json, asdict(page), *lines, *paging_hint, f"head: {page.head}")
 
-    run_with_books(config, as_json, work)
+    run_with_books(config, as_json, show_entries)
 
 
 @cases_app.command("verify-log")
@@ -125,35 +125,37 @@ def verify_access_log(
     require_books()
     from tallystick.services.books.queries.access_log import verify_log
 
-    async def work(books: "Books", _: "BooksConfig") -> None:
-        whose = _institution(books, institution)
-        result = await books.database.read(verify_log, books.keys, whose, head)
+    async def check_log(books: "Books", _: "BooksConfig") -> None:
+        institution_id = _resolve_institution(books, institution)
+        result = await books.database.read(verify_log, books.keys, institution_id, head)
         if result.error is not None:
             raise CommandError("NOT_VERIFIED", f"the access log is not intact: {result.error}")
         lines = f"{result.entries:,} entries verified", f"head: {result.head}"
         print_result(as_json, asdict(result), *lines)
 
-    run_with_books(config, as_json, work)
+    run_with_books(config, as_json, check_log)
 
 
-def _institution(books: "Books", text: str) -> int:
+def _resolve_institution(books: "Books", text: str) -> int:
     from tallystick.services.books.store.case_tables import OPERATOR
     from tallystick.services.books.store.fraud_tables import SUPERVISOR
 
     banks = books.genesis.participants
-    known: dict[str, int] = {bank.name.casefold(): bank.id for bank in banks}
-    known |= {str(bank.id): bank.id for bank in banks}
-    known |= {"supervisor": SUPERVISOR, "operator": OPERATOR}
-    if (found := known.get(text.strip().casefold())) is None:
-        listed = ", ".join(f"{bank.id} ({bank.name})" for bank in banks)
-        raise CommandError("BAD_FIELD", f"unknown log {text!r}; use supervisor, operator, {listed}")
-    return found
+    ids_by_name: dict[str, int] = {bank.name.casefold(): bank.id for bank in banks}
+    ids_by_name |= {str(bank.id): bank.id for bank in banks}
+    ids_by_name |= {"supervisor": SUPERVISOR, "operator": OPERATOR}
+    if (institution_id := ids_by_name.get(text.strip().casefold())) is None:
+        choices = ", ".join(f"{bank.id} ({bank.name})" for bank in banks)
+        raise CommandError(
+            "BAD_FIELD", f"unknown log {text!r}; use supervisor, operator, {choices}"
+        )
+    return institution_id
 
 
-def _printable(line: str) -> str:
+def _escape_control_chars(line: str) -> str:
     """Escape control characters, which a file name or user name could use to forge output."""
-    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in line)
+    return "".join(char if char.isprintable() else repr(char)[1:-1] for char in line)
 
 
-def _moment(ms: int) -> str:
-    return datetime.fromtimestamp(ms // 1000, UTC).isoformat()
+def _format_timestamp(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms // 1000, UTC).isoformat()

@@ -7,8 +7,8 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.options import Config, Json, settings_of
-from tallystick.cli.output import error_text, fail, print_result, show
+from tallystick.cli.options import Config, Json, load_node_settings
+from tallystick.cli.output import fail, format_error, print_result, print_text
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.errors import OperationalError
 
@@ -31,7 +31,7 @@ def show_checkpoint(
     verify`."""
     from tallystick.cli.node_client import NodeClient
 
-    settings = settings_of(config, as_json)
+    settings = load_node_settings(config, as_json)
     path = "/v1/checkpoints/" + ("latest" if height is None else str(height))
     try:
         if out is not None:
@@ -42,12 +42,12 @@ def show_checkpoint(
             settings.tls_certificate,
             token.read_text().strip(),
         )
-        found = client.read(path + ("?form=note" if note else ""))
+        checkpoint = client.read(path + ("?form=note" if note else ""))
         if out is not None:
-            write_output(out, found)
+            write_output(out, checkpoint)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     if out is None:
-        show(found.decode().removesuffix("\n"))
+        print_text(checkpoint.decode().removesuffix("\n"))
     else:
         print_result(as_json, {"file": str(out)}, f"saved to {out}")

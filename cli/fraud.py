@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import typer
 
 from tallystick.cli import fraud_history as files
-from tallystick.cli.output import error_text, fail, print_result, show
-from tallystick.common.install_hint import pip_install
+from tallystick.cli.output import fail, format_error, print_result, print_text
+from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ def fraud_install_hint() -> str:
     """Return installation instructions for the fraud service's optional dependencies."""
     return f"""\
 This command requires the fraud model libraries. Install them with:
-    {pip_install("books", "fraud")}\
+    {pip_install_command("books", "fraud")}\
 """
 
 
@@ -78,7 +78,9 @@ DEFAULT_CONFIG = Path("fraud.toml")
 
 @fraud_app.callback()
 def _installed(context: typer.Context) -> None:
-    if any(find_spec(each) is None for each in ("sqlalchemy", "lightgbm", "river", "rapidfuzz")):
+    if any(
+        find_spec(module) is None for module in ("sqlalchemy", "lightgbm", "river", "rapidfuzz")
+    ):
         typer.echo(fraud_install_hint(), err=True)
         raise typer.Exit(1)
     if context.invoked_subcommand not in ("install", "models", "rules", "screening", "status"):
@@ -107,7 +109,7 @@ def run(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """
     from tallystick.services.fraud.service import run_fraud
 
-    def ready(address: str) -> None:
+    def on_ready(address: str) -> None:
         print_result(
             as_json,
             {"name": "fraud", "address": address},
@@ -115,13 +117,13 @@ def run(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
         )
 
     try:
-        settings = _settings(config)
+        settings = _load_settings(config)
         signer = None
         if settings.keystore is not None:
-            signer = _signer(settings.keystore, settings.password_file)
-        code = run_fraud(settings, signer, ready)
+            signer = _load_signer(settings.keystore, settings.password_file)
+        code = run_fraud(settings, signer, on_ready)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     raise typer.Exit(code)
 
 
@@ -153,32 +155,42 @@ def train(
     """Train and evaluate a model, and sign it as its author. The same data always produces the same
     model.
     """
-    from tallystick.services.fraud.model_approval import check_signer, decide, read_approval_state
-    from tallystick.services.fraud.model_builder import DatasetSize, make_model, training_data
+    from tallystick.services.fraud.model_approval import (
+        check_signer,
+        read_approval_state,
+        record_decision,
+    )
+    from tallystick.services.fraud.model_builder import (
+        DatasetSize,
+        build_model,
+        combine_training_data,
+    )
 
     try:
         files.require_history(history, before=before, no_synthetic=no_synthetic)
-        options = files.history_options(
+        options = files.build_history_options(
             columns, asset, time_zone, date_order, encoding, skip_bad_rows
         )
-        settings, signer = _settings(config), _signer(keystore, password_file)
+        settings, signer = _load_settings(config), _load_signer(keystore, password_file)
         # Training is slow, so check first that its result can be signed and recorded.
         check_signer(settings.keys, name, signer)
         read_approval_state(settings.models, settings.keys, settings.trusted_until)
         size = DatasetSize(days, people, towns)
         # An earlier release had only version 1, and its commands must give the same scores.
         version = features or (2 if history or settings.thresholds or settings.customers else 1)
-        real = _real_examples(settings, ledger, history, options, before)
-        examples, source = training_data(None if no_synthetic else size, seed, version, *real)
-        model = make_model(settings.models, examples, source, size, version)
-        now = decide(
+        real_examples = _load_real_examples(settings, ledger, history, options, before)
+        examples, source = combine_training_data(
+            None if no_synthetic else size, seed, version, *real_examples
+        )
+        model = build_model(settings.models, examples, source, size, version)
+        state = record_decision(
             settings.models, settings.keys, "made", model, name, signer, settings.trusted_until
         )
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     print_result(
         as_json,
-        _document(now) | {"model": model, "features": version},
+        _approval_state_to_json(state) | {"model": model, "features": version},
         f"{model}: trained by {name}",
         f"Training data: {source}.",
         f"Model card: {settings.models / model / 'card.md'}",
@@ -189,7 +201,7 @@ def train(
         typer.echo("note: this is a version 1 model; --features 2 detects more fraud", err=True)
 
 
-def _real_examples(
+def _load_real_examples(
     settings: "FraudConfig",
     ledger: bool,
     history: Path | None,
@@ -197,20 +209,23 @@ def _real_examples(
     before: str,
 ) -> "tuple[list[Example] | None, list[Example] | None]":
     """Return the examples from the ledger and from the history file, or None if not requested."""
-    from tallystick.services.fraud.config import feature_settings
-    from tallystick.services.fraud.history.examples import history_examples
-    from tallystick.services.fraud.history.reader import read_history, start_of
-    from tallystick.services.fraud.ledger_examples import examples_in
+    from tallystick.services.fraud.config import load_feature_settings
+    from tallystick.services.fraud.history.examples import build_history_examples
+    from tallystick.services.fraud.history.reader import parse_start_time, read_history
+    from tallystick.services.fraud.ledger_examples import load_ledger_examples
 
-    of_ledger = of_file = None
+    ledger_examples = file_examples = None
     if history is not None:
-        payments = read_history(history, options, feature_settings(settings))
-        of_file = history_examples(payments, start_of(before, options) if before else None)
-    if ledger:
-        of_ledger = _query_books(
-            settings, lambda books: examples_in(books, feature_settings(settings, books))
+        payments = read_history(history, options, load_feature_settings(settings))
+        file_examples = build_history_examples(
+            payments, parse_start_time(before, options) if before else None
         )
-    return of_ledger, of_file
+    if ledger:
+        ledger_examples = _query_books(
+            settings,
+            lambda books: load_ledger_examples(books, load_feature_settings(settings, books)),
+        )
+    return ledger_examples, file_examples
 
 
 @fraud_app.command("judge", hidden=True)
@@ -236,8 +251,8 @@ def evaluate(
     neither for training nor for the model card."""
     import msgspec
 
-    from tallystick.services.fraud.config import feature_settings
-    from tallystick.services.fraud.history.reader import read_history, start_of
+    from tallystick.services.fraud.config import load_feature_settings
+    from tallystick.services.fraud.history.reader import parse_start_time, read_history
     from tallystick.services.fraud.history_evaluation import (
         evaluate_history,
         format_history_evaluation,
@@ -252,22 +267,24 @@ def evaluate(
 
     try:
         files.require_history(history, since=since, alerts=alerts != 0.5)
-        options = files.history_options(
+        options = files.build_history_options(
             columns, asset, time_zone, date_order, encoding, skip_bad_rows
         )
-        settings = _settings(config)
-        found = load_model(settings.models, _resolve_model_name(settings, model))
+        settings = _load_settings(config)
+        loaded_model = load_model(settings.models, _resolve_model_name(settings, model))
         if history is not None:
-            payments = read_history(history, options, feature_settings(settings))
-            since_ms = start_of(since, options) if since else 0
-            result = evaluate_history(found, payments, since_ms, alerts / 100)
+            payments = read_history(history, options, load_feature_settings(settings))
+            since_ms = parse_start_time(since, options) if since else 0
+            result = evaluate_history(loaded_model, payments, since_ms, alerts / 100)
             text = format_history_evaluation(result)
-            show(json.dumps(msgspec.to_builtins(result), indent=2) if as_json else text)
+            print_text(json.dumps(msgspec.to_builtins(result), indent=2) if as_json else text)
             return
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    lines = evaluate_model(found, DatasetSize(days, people), EVALUATION_SEED + seed)
-    show(json.dumps(msgspec.to_builtins(lines), indent=2) if as_json else format_results(lines))
+        fail(as_json, format_error(error))
+    results = evaluate_model(loaded_model, DatasetSize(days, people), EVALUATION_SEED + seed)
+    print_text(
+        json.dumps(msgspec.to_builtins(results), indent=2) if as_json else format_results(results)
+    )
 
 
 @fraud_app.command("approve")
@@ -280,7 +297,7 @@ def approve(
     as_json: Json = False,
 ) -> None:
     """Approve and activate a model that another person trained."""
-    _decide("approved", model, name, keystore, config, password_file, as_json)
+    _record_decision("approved", model, name, keystore, config, password_file, as_json)
 
 
 @fraud_app.command("back", hidden=True)
@@ -293,7 +310,7 @@ def rollback(
     as_json: Json = False,
 ) -> None:
     """Roll back to the previously active model."""
-    _decide("back", "", name, keystore, config, password_file, as_json)
+    _record_decision("back", "", name, keystore, config, password_file, as_json)
 
 
 @fraud_app.command("models")
@@ -302,12 +319,18 @@ def models(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     from tallystick.services.fraud.model_approval import read_approval_state
 
     try:
-        settings = _settings(config)
-        now = read_approval_state(settings.models, settings.keys, settings.trusted_until)
+        settings = _load_settings(config)
+        state = read_approval_state(settings.models, settings.keys, settings.trusted_until)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    last = f"last decision: {now.last}" if now.last else f"{settings.models} contains no decisions."
-    print_result(as_json, _document(now), *_lines(now), last)
+        fail(as_json, format_error(error))
+    last_decision = (
+        f"last decision: {state.last}"
+        if state.last
+        else f"{settings.models} contains no decisions."
+    )
+    print_result(
+        as_json, _approval_state_to_json(state), *_format_approval_state(state), last_decision
+    )
 
 
 @fraud_app.command("status")
@@ -317,28 +340,36 @@ def status(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """
     import msgspec
 
-    from tallystick.services.books.queries.fraud_alerts import SILENT_MS, last_health_report
+    from tallystick.services.books.queries.fraud_alerts import (
+        UNRESPONSIVE_AFTER_MS,
+        read_last_health_report,
+    )
 
     try:
-        found = _query_books(
-            _settings(config), lambda books: books.database.read(last_health_report)
+        report = _query_books(
+            _load_settings(config), lambda books: books.database.read(read_last_health_report)
         )
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    if found is None:
+        fail(as_json, format_error(error))
+    if report is None:
         fail(
             as_json,
             "no fraud service has run on this books database; start one with `tallystick fraud "
             "run`",
         )
-    now, told_ms = found
-    silent_s = time.time_ns() // 1_000_000_000 - told_ms // 1_000
-    is_silent = silent_s * 1_000 > SILENT_MS
-    silence = [f"The service has not reported for {silent_s} s. Last known status:"] * is_silent
+    health, reported_ms = report
+    silent_s = time.time_ns() // 1_000_000_000 - reported_ms // 1_000
+    is_silent = silent_s * 1_000 > UNRESPONSIVE_AFTER_MS
+    silence_warning = [
+        f"The service has not reported for {silent_s} s. Last known status:"
+    ] * is_silent
     print_result(
-        as_json, msgspec.to_builtins(now) | {"silent": is_silent}, *silence, *_status_lines(now)
+        as_json,
+        msgspec.to_builtins(health) | {"silent": is_silent},
+        *silence_warning,
+        *_format_health(health),
     )
-    raise typer.Exit(int(is_silent or now.is_score_drift or bool(now.drifted)))
+    raise typer.Exit(int(is_silent or health.is_score_drift or bool(health.drifted)))
 
 
 @fraud_app.command("replay")
@@ -346,66 +377,79 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Rescore the whole ledger, using the model that was active for each payment. Exits with 1 if
     any feature or score differs.
     """
-    from tallystick.services.books.cursor import place_at
+    from tallystick.services.books.cursor import decode_position
     from tallystick.services.fraud import replay as replaying
     from tallystick.services.fraud.settings_log import SettingsLog
 
     try:
-        settings = _settings(config)
-        loads, log = replaying.models_in(settings.models), SettingsLog(settings.settings_log)
-        found = _query_books(settings, lambda books: replaying.replay(books, loads, log))
+        settings = _load_settings(config)
+        model_loader, log = (
+            replaying.make_model_loader(settings.models),
+            SettingsLog(settings.settings_log),
+        )
+        result = _query_books(
+            settings, lambda books: replaying.replay_scores(books, model_loader, log)
+        )
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    if not found.payments and not found.differ:
+        fail(as_json, format_error(error))
+    if not result.payments and not result.differ:
         fail(as_json, "the service has not scored any payments yet, so there is nothing to compare")
-    differ = [(str(place_at(each.after + 1)), str(place_at(each.until))) for each in found.differ]
-    lines = [f"The features or scores of payments {first} to {last} differ from the recorded ones." for first, last in differ]  # fmt: skip
-    same = (
-        f"{found.payments:,} payments have the same features and scores as recorded, bit for bit."
+    mismatches = [
+        (str(decode_position(mismatch.after + 1)), str(decode_position(mismatch.until)))
+        for mismatch in result.differ
+    ]
+    lines = [f"The features or scores of payments {first} to {last} differ from the recorded ones." for first, last in mismatches]  # fmt: skip
+    success_message = (
+        f"{result.payments:,} payments have the same features and scores as recorded, bit for bit."
     )
-    document = {"payments": found.payments, "models": found.models, "differ": differ}
-    print_result(as_json, document, *(lines or [same]))
-    raise typer.Exit(int(bool(differ)))
+    document = {"payments": result.payments, "models": result.models, "differ": mismatches}
+    print_result(as_json, document, *(lines or [success_message]))
+    raise typer.Exit(int(bool(mismatches)))
 
 
-def _query_books(settings: "FraudConfig", ask: "Callable[[Books], Awaitable[T]]") -> T:
-    """Run `ask` on the books database and return its result. Raise `OperationalError` if the
+def _query_books(settings: "FraudConfig", query: "Callable[[Books], Awaitable[T]]") -> T:
+    """Run `query` on the books database and return its result. Raise `OperationalError` if the
     database is unavailable.
     """
     import asyncio
 
-    from tallystick.services.fraud.config import open_ledger
+    from tallystick.services.fraud.config import open_books_database
 
-    async def asked() -> T:
-        books = open_ledger(settings)
+    async def run_query() -> T:
+        books = open_books_database(settings)
         try:
-            return await ask(books)
-        except Refused as refused:
-            raise OperationalError(refused.detail) from None
+            return await query(books)
+        except Refused as error:
+            raise OperationalError(error.detail) from None
         finally:
             await books.database.close()
 
-    return asyncio.run(asked())
+    return asyncio.run(run_query())
 
 
-def _status_lines(now: "Health") -> list[str]:
-    counts = (
-        f"Model {now.model[:12]} is active" if now.is_approved else "The online model is active"
+def _format_health(health: "Health") -> list[str]:
+    active_model = (
+        f"Model {health.model[:12]} is active"
+        if health.is_approved
+        else "The online model is active"
     )
-    lines = [f"{counts}; payments are scored up to block {now.height:,}."]
-    if not now.judged:
+    lines = [f"{active_model}; payments are scored up to block {health.height:,}."]
+    if not health.judged:
         return [*lines, "Too few payments have been scored to measure drift."]
     lines.append(
-        f"Of the last {now.judged:,} payments, {now.odd_per_mille / 10} % are anomalous; 1 % "
+        f"Of the last {health.judged:,} payments, {health.odd_per_mille / 10} % are anomalous; 1 % "
         "is normal."
     )
-    if now.shadow:
+    if health.shadow:
         lines.append(
-            f"Shadow model {now.shadow[:12]} rates {now.shadow_odd_per_mille / 10} % as anomalous."
+            f"Shadow model {health.shadow[:12]} rates {health.shadow_odd_per_mille / 10} % as anomalous."
         )
-    lines += ["Drift: far more payments are anomalous than expected."] * now.is_score_drift
-    lines += [f"Drift: {each.words} (stability index {each.index / 100})." for each in now.drifted]
-    if now.is_score_drift or now.drifted:
+    lines += ["Drift: far more payments are anomalous than expected."] * health.is_score_drift
+    lines += [
+        f"Drift: {feature.words} (stability index {feature.index / 100})."
+        for feature in health.drifted
+    ]
+    if health.is_score_drift or health.drifted:
         lines.append(
             "Retrain on recent payments (fraud train --ledger), or roll back this model "
             "(fraud rollback)."
@@ -413,59 +457,59 @@ def _status_lines(now: "Health") -> list[str]:
     return lines
 
 
-def _decide(
-    what: "DecisionKind", model: str, name: str, keystore: Path, config: Path, password_file: Path | None, as_json: bool
+def _record_decision(
+    kind: "DecisionKind", model: str, name: str, keystore: Path, config: Path, password_file: Path | None, as_json: bool
 ) -> None:  # fmt: skip
-    from tallystick.services.fraud.model_approval import decide
+    from tallystick.services.fraud.model_approval import record_decision
     from tallystick.services.fraud.models.model_store import load_model
 
     try:
-        settings = _settings(config)
-        if what == "approved":
+        settings = _load_settings(config)
+        if kind == "approved":
             model = _resolve_model_name(settings, model)
             load_model(settings.models, model)  # never approve a model that cannot be loaded
-        signer = _signer(keystore, password_file)
-        now = decide(
-            settings.models, settings.keys, what, model, name, signer, settings.trusted_until
+        signer = _load_signer(keystore, password_file)
+        state = record_decision(
+            settings.models, settings.keys, kind, model, name, signer, settings.trusted_until
         )
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    if what == "back" and now.running is not None:
+        fail(as_json, format_error(error))
+    if kind == "back" and state.active is not None:
         try:
-            load_model(settings.models, now.running)
+            load_model(settings.models, state.active)
         except OperationalError as error:
             fail(as_json, f"the model was rolled back, but the previous one cannot be loaded: {error}. " "Restore its directory, or roll back again")  # fmt: skip
-    print_result(as_json, _document(now), *_lines(now))
+    print_result(as_json, _approval_state_to_json(state), *_format_approval_state(state))
 
 
-def _document(now: "ApprovalState") -> dict[str, object]:
+def _approval_state_to_json(state: "ApprovalState") -> dict[str, object]:
     return {
-        "counts": now.running,
-        "shadow": now.shadow,
-        "authors": dict(now.authors),
-        "last": now.last,
+        "counts": state.active,
+        "shadow": state.shadow,
+        "authors": dict(state.authors),
+        "last": state.last,
     }
 
 
-def _lines(now: "ApprovalState") -> list[str]:
-    if now.running is None:
+def _format_approval_state(state: "ApprovalState") -> list[str]:
+    if state.active is None:
         lines = [
             "No model is approved: the online model, which learns from live payments, is active."
         ]
     else:
-        lines = [f"{now.running}: active; trained by {now.authors[now.running]}"]
-    if now.shadow is not None:
-        lines.append(f"{now.shadow}: awaiting approval; trained by {now.authors[now.shadow]}")
+        lines = [f"{state.active}: active; trained by {state.authors[state.active]}"]
+    if state.shadow is not None:
+        lines.append(f"{state.shadow}: awaiting approval; trained by {state.authors[state.shadow]}")
     return lines
 
 
-def _settings(path: Path) -> "FraudConfig":
+def _load_settings(path: Path) -> "FraudConfig":
     from tallystick.services.fraud.config import load_config
 
     return load_config(path)
 
 
-def _signer(keystore: Path, password_file: Path | None) -> "LocalSigner":
+def _load_signer(keystore: Path, password_file: Path | None) -> "LocalSigner":
     from tallystick.wallet.errors import BadFile, BadKeystore
     from tallystick.wallet.keys.signers import LocalSigner
     from tallystick.wallet.transport.secret_file import read_secret_text
@@ -480,16 +524,16 @@ def _signer(keystore: Path, password_file: Path | None) -> "LocalSigner":
         raise OperationalError(str(error)) from None
 
 
-def _resolve_model_name(settings: "FraudConfig", begin: str) -> str:
-    """Return the full name of the only model that starts with `begin`. Otherwise raise
+def _resolve_model_name(settings: "FraudConfig", prefix: str) -> str:
+    """Return the full name of the only model that starts with `prefix`. Otherwise raise
     `OperationalError`, listing the available models.
     """
     folders = settings.models.iterdir() if settings.models.is_dir() else ()
-    names = sorted(each.name for each in folders if each.is_dir())
-    found = [each for each in names if begin and each.startswith(begin)]
-    if len(found) == 1:
-        return found[0]
-    known = ", ".join(each[:12] for each in names) or "none"
+    names = sorted(folder.name for folder in folders if folder.is_dir())
+    matches = [name for name in names if prefix and name.startswith(prefix)]
+    if len(matches) == 1:
+        return matches[0]
+    available = ", ".join(name[:12] for name in names) or "none"
     raise OperationalError(
-        f"{begin!r} matches {len(found)} models in {settings.models}; available models: {known}"
+        f"{prefix!r} matches {len(matches)} models in {settings.models}; available models: {available}"
     )

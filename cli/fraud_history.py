@@ -107,9 +107,9 @@ Alerts = Annotated[
 ]
 
 
-def require_history(history: Path | None, **given: object) -> None:
-    """Raise `OperationalError` if one of the options in `given` is set without `--history`."""
-    for name, value in given.items():
+def require_history(history: Path | None, **options: object) -> None:
+    """Raise `OperationalError` if one of the options in `options` is set without `--history`."""
+    for name, value in options.items():
         if value and history is None:
             raise OperationalError(f"--{name.replace('_', '-')} requires --history FILE")
 
@@ -125,7 +125,7 @@ def parse_column_options(options: list[str] | None) -> dict[str, str]:
     return headers
 
 
-def history_options(
+def build_history_options(
     columns: list[str] | None,
     asset: str,
     time_zone: str,
@@ -136,7 +136,7 @@ def history_options(
     """Convert the command-line options. Raise `OperationalError` if `--column` is malformed."""
     from tallystick.services.fraud.history.reader import HistoryOptions
 
-    def report(message: str) -> None:
+    def report_skipped_row(message: str) -> None:
         typer.echo(f"skipped {message}", err=True)
 
     return HistoryOptions(
@@ -145,6 +145,6 @@ def history_options(
         time_zone,
         "" if date_order is None else "dmy" if date_order is DayOrder.DMY else "mdy",
         encoding,
-        report if skip_bad_rows else None,
+        report_skipped_row if skip_bad_rows else None,
         lambda message: typer.echo(f"warning: {message}", err=True),
     )

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli import fraud_history
-from tallystick.cli.fraud import DEFAULT_CONFIG, Config, Json, Keystore, PasswordFile, _signer
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.fraud import DEFAULT_CONFIG, Config, Json, Keystore, PasswordFile, _load_signer
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.errors import OperationalError
 
@@ -43,8 +43,8 @@ def init(
     as_json: Json = False,
 ) -> None:
     """Write a commented file with five starter rules. An existing file is never replaced."""
-    with _errors_reported(as_json):
-        content = _workspace(config).starter_file(bank, asset, legal_threshold)
+    with _report_errors(as_json):
+        content = _load_workspace(config).build_starter_file(bank, asset, legal_threshold)
         write_output(file, content, private=True, replace=False)
     print_result(
         as_json,
@@ -61,15 +61,15 @@ def variables(as_json: Json = False) -> None:
 
     document = {
         name: {
-            "meaning": each.label,
-            "unit": each.unit.name.lower(),
-            "outgoing_only": each.is_outgoing_only,
+            "meaning": variable.label,
+            "unit": variable.unit.name.lower(),
+            "outgoing_only": variable.is_outgoing_only,
         }
-        for name, each in VARIABLES.items()
+        for name, variable in VARIABLES.items()
     }
     lines = (
-        f"{name:<21}{each.unit.name.lower():<10}{each.label}{' (outgoing only)' * each.is_outgoing_only}"
-        for name, each in sorted(VARIABLES.items())
+        f"{name:<21}{variable.unit.name.lower():<10}{variable.label}{' (outgoing only)' * variable.is_outgoing_only}"
+        for name, variable in sorted(VARIABLES.items())
     )
     print_result(as_json, document, *lines)
 
@@ -77,9 +77,9 @@ def variables(as_json: Json = False) -> None:
 @monitoring_app.command("check")
 def check(file: RuleFile, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Validate a rule file. Exits with 1 and lists every error if it is invalid."""
-    with _errors_reported(as_json):
-        _, draft = _workspace(config).read_draft(file)
-    names = [each.name for each in draft.rules]
+    with _report_errors(as_json):
+        _, draft = _load_workspace(config).read_draft(file)
+    names = [rule.name for rule in draft.rules]
     print_result(
         as_json,
         {"bank": draft.bank, "rules": names},
@@ -121,29 +121,36 @@ def backtest(
     from tallystick.services.fraud.monitoring import backtest_report as report
     from tallystick.services.fraud.monitoring.backtest import Backtest
 
-    with _errors_reported(as_json):
-        workspace = _workspace(config)
+    with _report_errors(as_json):
+        workspace = _load_workspace(config)
         rules = workspace.find_draft(draft, bank)
-        rows = report.FindingsCsv(workspace.settings, workspace.account_names)
+        findings_csv = report.FindingsCsv(workspace.settings, workspace.account_names)
         if output is not None:
             check_writable(output, private=True)
         since_ms = int(since.replace(tzinfo=UTC).timestamp()) * 1_000 if since else 0
-        test = Backtest(rules, workspace.active(rules.bank), since_ms, rows.add if output else None)
+        rule_backtest = Backtest(
+            rules,
+            workspace.load_active_rules(rules.bank),
+            since_ms,
+            findings_csv.add if output else None,
+        )
         if history is None:
-            workspace.replay_ledger(test)
+            workspace.replay_ledger(rule_backtest)
         else:
-            options = fraud_history.history_options(
+            options = fraud_history.build_history_options(
                 column, asset, time_zone, date_order, encoding, skip_bad_rows
             )
-            workspace.replay_file(test, history, options, own_bank)
-        if not test.total.payments:
+            workspace.replay_file(rule_backtest, history, options, own_bank)
+        if not rule_backtest.total.payments:
             period = f" since {since:%Y-%m-%d}" if since else ""
             raise OperationalError(
                 f"bank {rules.bank} has no payments{period} to test the rules on"
             )
         if output is not None:
-            write_output(output, rows.content(), private=True)
-    print_result(as_json, report.report_document(test), *report.report_lines(test))
+            write_output(output, findings_csv.to_bytes(), private=True)
+    print_result(
+        as_json, report.build_json_report(rule_backtest), *report.format_text_report(rule_backtest)
+    )
 
 
 @monitoring_app.command("propose")
@@ -156,11 +163,11 @@ def propose(
     as_json: Json = False,
 ) -> None:
     """Sign a rule file as its author. It has no effect until a second officer activates it."""
-    with _errors_reported(as_json):
-        workspace = _workspace(config)
+    with _report_errors(as_json):
+        workspace = _load_workspace(config)
         content, draft = workspace.read_draft(file)
-        store = workspace.store(draft.bank)
-        version = store.propose(content, str(file), name, _signer(keystore, password_file))
+        store = workspace.open_store(draft.bank)
+        version = store.propose(content, str(file), name, _load_signer(keystore, password_file))
         _print_status(
             as_json,
             store,
@@ -181,9 +188,9 @@ def activate(
     as_json: Json = False,
 ) -> None:
     """Activate rules that another officer proposed."""
-    with _errors_reported(as_json):
-        store = _workspace(config).store(bank, name)
-        store.activate(store.resolve(version), name, _signer(keystore, password_file))
+    with _report_errors(as_json):
+        store = _load_workspace(config).open_store(bank, name)
+        store.activate(store.resolve_version(version), name, _load_signer(keystore, password_file))
         _print_status(as_json, store)
 
 
@@ -197,36 +204,36 @@ def rollback(
     as_json: Json = False,
 ) -> None:
     """Reactivate the previously active rules."""
-    with _errors_reported(as_json):
-        store = _workspace(config).store(bank, name)
-        store.roll_back(name, _signer(keystore, password_file))
+    with _report_errors(as_json):
+        store = _load_workspace(config).open_store(bank, name)
+        store.roll_back(name, _load_signer(keystore, password_file))
         _print_status(as_json, store)
 
 
 @monitoring_app.command("status")
 def status(config: Config = DEFAULT_CONFIG, bank: Bank = None, as_json: Json = False) -> None:
     """Verify and show one bank's active and proposed rules."""
-    with _errors_reported(as_json):
-        _print_status(as_json, _workspace(config).store(bank))
+    with _report_errors(as_json):
+        _print_status(as_json, _load_workspace(config).open_store(bank))
 
 
 def _print_status(as_json: bool, store: "RuleStore", *advice: str) -> None:
-    now = store.state()
-    document: dict[str, object] = {"bank": store.bank, "last": now.last}
-    lines = [] if now.running else [f"Bank {store.bank} has no active monitoring rules."]
-    for state, version in (("active", now.running), ("proposed", now.shadow)):
+    approval = store.state()
+    document: dict[str, object] = {"bank": store.bank, "last": approval.last}
+    lines = [] if approval.active else [f"Bank {store.bank} has no active monitoring rules."]
+    for state, version in (("active", approval.active), ("proposed", approval.shadow)):
         document[state] = None
         if version is not None:
-            actions = {each.name: each.action for each in store.load(version).rules}
-            author, path = now.authors[version], str(store.path(version))
+            actions = {entry.name: entry.action for entry in store.load(version).rules}
+            author, path = approval.authors[version], str(store.path(version))
             document[state] = {"version": version, "author": author, "file": path, "rules": actions}
             lines += [f"{version[:12]}: {state}; written by {author}", f"  file: {path}"]
             lines += [f"  {rule}: {action}" for rule, action in actions.items()]
-    lines += [f"last decision: {now.last}"] if now.last else []
+    lines += [f"last decision: {approval.last}"] if approval.last else []
     print_result(as_json, document, *lines, *advice)
 
 
-def _workspace(config: Path) -> "Workspace":
+def _load_workspace(config: Path) -> "Workspace":
     """Load fraud.toml. Without one, drafts can still be checked and tested on a history file."""
     from tallystick.services.fraud.config import FraudConfig, load_config
     from tallystick.services.fraud.monitoring.workspace import Workspace
@@ -236,7 +243,7 @@ def _workspace(config: Path) -> "Workspace":
 
 
 @contextmanager
-def _errors_reported(as_json: bool) -> Iterator[None]:
+def _report_errors(as_json: bool) -> Iterator[None]:
     from tallystick.services.fraud.monitoring.rule_file import RuleFileError
 
     try:
@@ -244,4 +251,4 @@ def _errors_reported(as_json: bool) -> Iterator[None]:
     except RuleFileError as error:
         fail(as_json, *error.errors)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))

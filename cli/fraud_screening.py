@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from tallystick.cli.fraud import DEFAULT_CONFIG, Config, Json, _query_books, _settings
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.fraud import DEFAULT_CONFIG, Config, Json, _load_settings, _query_books
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 
@@ -69,19 +69,26 @@ def import_(
     if list_format is ListFormat.OPENSANCTIONS and not name:
         fail(as_json, "OpenSanctions publishes many lists; name this one, for example --name eu")
 
-    async def store(
+    async def store_list(
         books: "Books", number: int, _: "FraudConfig"
     ) -> "tuple[ListVersion, bool, tuple[str, ...]]":
-        read, named = READERS[list_format](path), name.strip().lower() or list_format.value
-        stored = await books.database.keep(import_list, number, named, read, unix_ms(), force=force)
-        return *stored, read.warnings
+        parsed_list, list_name = (
+            READERS[list_format](path),
+            name.strip().lower() or list_format.value,
+        )
+        stored = await books.database.write_durably(
+            import_list, number, list_name, parsed_list, unix_ms(), force=force
+        )
+        return *stored, parsed_list.warnings
 
-    version, is_new, warnings = _run(config, bank, as_json, store, "Nothing was imported.")
+    version, is_new, warnings = _run_for_bank(
+        config, bank, as_json, store_list, "Nothing was imported."
+    )
     print_result(
         as_json,
-        _document(version) | {"changed": is_new, "warnings": warnings},
-        *(f"warning: {each}" for each in warnings),
-        _line(version),
+        _list_version_to_json(version) | {"changed": is_new, "warnings": warnings},
+        *(f"warning: {warning}" for warning in warnings),
+        _format_list_version(version),
         "The list is now in force." if is_new else "The list has not changed.",
     )
 
@@ -96,10 +103,10 @@ def remove(
     """Take a list out of force. Its hits and their alerts are kept."""
     from tallystick.services.fraud.screening.list_import import remove_list
 
-    async def end(books: "Books", number: int, _: "FraudConfig") -> None:
-        await books.database.keep(remove_list, number, name.strip().lower(), unix_ms())
+    async def deactivate_list(books: "Books", number: int, _: "FraudConfig") -> None:
+        await books.database.write_durably(remove_list, number, name.strip().lower(), unix_ms())
 
-    _run(config, bank, as_json, end)
+    _run_for_bank(config, bank, as_json, deactivate_list)
     print_result(as_json, {"removed": name}, f"{name} is no longer in force.")
 
 
@@ -114,32 +121,35 @@ def status(
     screened against these lists.
     """
     from tallystick.services.books.store.screening_lists import list_versions
-    from tallystick.services.fraud.screening.administration import BankStatus, bank_status
+    from tallystick.services.fraud.screening.administration import BankStatus, read_bank_status
     from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
     from tallystick.services.fraud.screening.composition import open_screener
 
-    async def read(
-        books: "Books", number: int, settings: "FraudConfig"
+    async def read_status(
+        books: "Books", bank_id: int, settings: "FraudConfig"
     ) -> "tuple[BankStatus, list[ListVersion], int]":
         async with open_screener(settings, books) as screener:
-            unnamed = await books.ask(count_unnamed_accounts, screener.vault, number)
-        versions = await books.database.read(list_versions, number, ended=history)
-        return await books.database.read(bank_status, number), versions, unnamed
+            unnamed_count = await books.ask(count_unnamed_accounts, screener.vault, bank_id)
+        versions = await books.database.read(list_versions, bank_id, ended=history)
+        return await books.database.read(read_bank_status, bank_id), versions, unnamed_count
 
-    found, versions, unnamed = _run(config, bank, as_json, read)
-    problem, lists = found.problem(unix_ms()), list(map(_document, versions))
+    screening_status, versions, unnamed_count = _run_for_bank(config, bank, as_json, read_status)
+    problem, lists = (
+        screening_status.describe_problem(unix_ms()),
+        list(map(_list_version_to_json, versions)),
+    )
     print_result(
         as_json,
         {
             "lists": lists,
-            "hits": found.hits,
-            "unnamed_accounts": unnamed,
+            "hits": screening_status.hits,
+            "unnamed_accounts": unnamed_count,
             "problem": problem or None,
         },
-        *map(_line, versions),
+        *map(_format_list_version, versions),
         problem or "The whole directory has been screened against the lists in force.",
-        f"Hits: {', '.join(f'{count:,} {state}' for state, count in found.hits.items())}.",
-        f"Accounts that cannot be screened because the directory has no name: {unnamed:,}.",
+        f"Hits: {', '.join(f'{count:,} {state}' for state, count in screening_status.hits.items())}.",
+        f"Accounts that cannot be screened because the directory has no name: {unnamed_count:,}.",
     )
     raise typer.Exit(int(bool(problem)))
 
@@ -155,30 +165,32 @@ def check(
     """Show the list entries that match a name, and why. Stores nothing. Exits with 3 on a hit."""
     import msgspec
 
-    from tallystick.services.fraud.screening.administration import search
+    from tallystick.services.fraud.screening.administration import search_lists
 
-    matches = _run(
+    matches = _run_for_bank(
         config,
         bank,
         as_json,
-        lambda books, number, settings: search(
-            books, number, " ".join(name), threshold or settings.screening_threshold
+        lambda books, bank_id, settings: search_lists(
+            books, bank_id, " ".join(name), threshold or settings.screening_threshold
         ),
     )
     lines = []
-    for each in matches:
+    for match in matches:
         lines.append(
-            f"{each.score:3}  {each.listed_name} ({each.list_name}, entry {each.entry_id})"
+            f"{match.score:3}  {match.listed_name} ({match.list_name}, entry {match.entry_id})"
         )
-        lines += [f"     {reason}" for reason in each.reasons]
-        lines += [f"     {label}: {text}" for label, text in each.details]
+        lines += [f"     {reason}" for reason in match.reasons]
+        lines += [f"     {label}: {text}" for label, text in match.details]
     documents = [
-        msgspec.structs.asdict(each)
-        | {"fingerprint": each.fingerprint.hex(), "details": dict(each.details)}
-        for each in matches
+        msgspec.structs.asdict(match)
+        | {"fingerprint": match.fingerprint.hex(), "details": dict(match.details)}
+        for match in matches
     ]
     print_result(
-        as_json, {"matches": documents}, *(map(_printable, lines) if lines else ["No match."])
+        as_json,
+        {"matches": documents},
+        *(map(_strip_control_chars, lines) if lines else ["No match."]),
     )
     raise typer.Exit(EXIT_HIT if matches else 0)
 
@@ -186,22 +198,24 @@ def check(
 @screening_app.command("payments")
 def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """List the amounts that hits have blocked, with the command that releases or seizes each."""
-    from tallystick.services.books.queries.blocked_amounts import blocked_amounts
+    from tallystick.services.books.queries.blocked_amounts import list_blocked_amounts
     from tallystick.services.books.visibility import Viewer
 
-    async def read(books: "Books", number: int, _: "FraudConfig") -> "list[BlockedAmount]":
-        return await books.ask(blocked_amounts, Viewer("screening", participant=number))
+    async def read_blocked_amounts(
+        books: "Books", bank_id: int, _: "FraudConfig"
+    ) -> "list[BlockedAmount]":
+        return await books.ask(list_blocked_amounts, Viewer("screening", participant=bank_id))
 
-    amounts = _run(config, bank, as_json, read)
-    found, lines = list(map(_blocked_document, amounts)), []
-    for blocked, each in zip(amounts, found, strict=True):
-        lines.append("{step:8}{amount} {asset} on account {account}".format_map(each))
-        lines += [f"        {line}" for line in _next_step_lines(blocked)]
-    print_result(as_json, {"payments": found}, *(lines or ["No amount is blocked by a hit."]))
+    amounts = _run_for_bank(config, bank, as_json, read_blocked_amounts)
+    documents, lines = list(map(_blocked_amount_to_json, amounts)), []
+    for blocked, document in zip(amounts, documents, strict=True):
+        lines.append("{step:8}{amount} {asset} on account {account}".format_map(document))
+        lines += [f"        {line}" for line in _format_next_steps(blocked)]
+    print_result(as_json, {"payments": documents}, *(lines or ["No amount is blocked by a hit."]))
 
 
-def _next_step_lines(blocked: "BlockedAmount") -> list[str]:
-    commands = _commands(blocked)
+def _format_next_steps(blocked: "BlockedAmount") -> list[str]:
+    commands = _build_next_step_commands(blocked)
     if blocked.hits:
         return [
             commands.get(
@@ -214,21 +228,21 @@ def _next_step_lines(blocked: "BlockedAmount") -> list[str]:
     ]
 
 
-def _commands(blocked: "BlockedAmount") -> dict[str, str]:
+def _build_next_step_commands(blocked: "BlockedAmount") -> dict[str, str]:
     """Return the commands that release and seize a blocked amount."""
     from tallystick.network.wire.money import format_amount
 
     restriction, account, asset = blocked.restriction, blocked.account.hex(), blocked.asset
     amount = format_amount(restriction.amount_minor, asset.exponent)
-    grounds = f"--reference {restriction.reference.hex()}"
+    reference_option = f"--reference {restriction.reference.hex()}"
     return {
-        "release": f"tallystick controls lift {account} --only block {grounds}",
-        "seize": f"tallystick controls seize {account} {amount} {asset.code} {grounds} "
+        "release": f"tallystick controls lift {account} --only block {reference_option}",
+        "seize": f"tallystick controls seize {account} {amount} {asset.code} {reference_option} "
         "--to BLOCKED_ACCOUNT --cosigner REVIEWER --approvals seizure.json",
     }
 
 
-def _blocked_document(blocked: "BlockedAmount") -> dict[str, str]:
+def _blocked_amount_to_json(blocked: "BlockedAmount") -> dict[str, str]:
     from tallystick.network.wire.money import format_amount
 
     restriction, asset = blocked.restriction, blocked.asset
@@ -238,7 +252,7 @@ def _blocked_document(blocked: "BlockedAmount") -> dict[str, str]:
         "asset": asset.code,
         "account": blocked.account.hex(),
         "reference": restriction.reference.hex(),
-        "command": _commands(blocked).get(blocked.step, ""),
+        "command": _build_next_step_commands(blocked).get(blocked.step, ""),
     }
 
 
@@ -254,31 +268,34 @@ def evaluate(
     from tallystick.services.fraud.screening import evaluation
 
     try:
-        found = evaluation.evaluate(evaluation.read_pairs(pairs), threshold)
+        report = evaluation.evaluate_matcher(evaluation.read_pairs(pairs), threshold)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     results = (
-        ("at_threshold", f"At threshold {threshold}", found.at_threshold),
-        ("cross_validated", "Cross-validated, tuned for F1", found.cross_validated),
-        ("high_recall", "Cross-validated, tuned for recall 0.95", found.high_recall),
+        ("at_threshold", f"At threshold {threshold}", report.at_threshold),
+        ("cross_validated", "Cross-validated, tuned for F1", report.cross_validated),
+        ("high_recall", "Cross-validated, tuned for recall 0.95", report.high_recall),
     )
-    missed = [pair._asdict() | {"score": score} for pair, score in found.missed]
+    missed = [pair._asdict() | {"score": score} for pair, score in report.missed]
     print_result(
         as_json,
-        {key: it._asdict() | {"f1": it.f1} for key, _, it in results} | {"missed": missed},
+        {key: metrics._asdict() | {"f1": metrics.f1} for key, _, metrics in results}
+        | {"missed": missed},
         *(
-            f"{label}: precision {it.precision:.3f}, recall {it.recall:.3f}, F1 {it.f1:.3f}"
-            for _, label, it in results
+            f"{label}: precision {metrics.precision:.3f}, recall {metrics.recall:.3f}, F1 {metrics.f1:.3f}"
+            for _, label, metrics in results
         ),
         f"Missed at threshold {threshold}: {len(missed)}",
         *(
-            _printable(f"  line {it.line}, score {score}: {it.screened} / {it.listed}")
-            for it, score in found.missed
+            _strip_control_chars(
+                f"  line {missed_pair.line}, score {score}: {missed_pair.screened} / {missed_pair.listed}"
+            )
+            for missed_pair, score in report.missed
         ),
     )
 
 
-def _run(
+def _run_for_bank(
     config: Path,
     bank: str,
     as_json: bool,
@@ -288,23 +305,23 @@ def _run(
     """Run `work` with the books database and the bank's number, or exit with its error."""
     from tallystick.services.fraud.screening.administration import check_tables, resolve_bank
 
-    async def checked(books: "Books") -> T:
-        number = resolve_bank(books.genesis, bank)
+    async def run_checked(books: "Books") -> T:
+        bank_id = resolve_bank(books.genesis, bank)
         await books.database.read(check_tables)
-        return await work(books, number, settings)
+        return await work(books, bank_id, settings)
 
     try:
-        settings = _settings(config)
-        return _query_books(settings, checked)
+        settings = _load_settings(config)
+        return _query_books(settings, run_checked)
     except (OSError, OperationalError) as error:
-        fail(as_json, ". ".join(filter(None, (error_text(error), consequence))))
+        fail(as_json, ". ".join(filter(None, (format_error(error), consequence))))
 
 
-def _document(version: "ListVersion") -> dict[str, object]:
+def _list_version_to_json(version: "ListVersion") -> dict[str, object]:
     return version._asdict() | {"digest": version.digest.hex()}
 
 
-def _line(version: "ListVersion") -> str:
+def _format_list_version(version: "ListVersion") -> str:
     dates = [f"published {version.published}"] if version.published else []
     dates += ["restored from a backup"] * (version.checked_ms == 0)
     for label, time_ms in (("last imported", version.checked_ms), ("ended", version.ended_ms)):
@@ -318,6 +335,6 @@ def _line(version: "ListVersion") -> str:
     )
 
 
-def _printable(text: str) -> str:
+def _strip_control_chars(text: str) -> str:
     """Remove control characters, which a terminal would interpret, from the text of a list."""
-    return "".join(each if each.isprintable() else " " for each in text)
+    return "".join(char if char.isprintable() else " " for char in text)

@@ -9,11 +9,11 @@ from typing import Annotated, Final
 import typer
 
 from tallystick.cli.books import books_install_hint
-from tallystick.cli.output import error_text, fail, print_result, show
+from tallystick.cli.output import fail, format_error, print_result, print_text
 from tallystick.network.wire.errors import OperationalError
 
-REJECTED: Final = 1
-OPEN: Final = 3
+EXIT_REJECTED: Final = 1
+EXIT_PENDING: Final = 3
 """Exit codes of `send`, matching those of `tallystick pay`."""
 
 Config = Annotated[Path, typer.Option("--config", help="Path to the gateway's iso.toml.")]
@@ -24,22 +24,24 @@ def run_iso(config: Config, as_json: Json = False) -> None:
     """Run the ISO 20022 gateway until SIGTERM: accept messages, make the payments and send
     responses. Logs JSON lines to standard error.
     """
-    _need_books()
+    _require_books_extra()
     from tallystick.services.iso.config import load_config
     from tallystick.services.iso.service import run_gateway
 
-    def ready(address: str) -> None:
-        said = {"name": "iso", "folder": str(settings.folder), "address": address}
-        seen = f", and at https://{address}/v1/iso20022" if address else ""
+    def on_ready(address: str) -> None:
+        document = {"name": "iso", "folder": str(settings.folder), "address": address}
+        http_suffix = f", and at https://{address}/v1/iso20022" if address else ""
         print_result(
-            as_json, said, f"iso runs: accepting messages in {settings.folder / 'in'}{seen}"
+            as_json,
+            document,
+            f"iso runs: accepting messages in {settings.folder / 'in'}{http_suffix}",
         )
 
     try:
         settings = load_config(config)
-        code = run_gateway(settings, config, ready)
+        code = run_gateway(settings, config, on_ready)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     raise typer.Exit(code)
 
 
@@ -53,22 +55,22 @@ def send_messages(
     Exit codes: 0 if the payment settled or the query was answered, 1 if the message was rejected or
     not accepted, 3 if it is still pending. To check a pending message, submit the file again.
     """
-    _need_books()
+    _require_books_extra()
     from tallystick.services.iso.config import load_config
-    from tallystick.services.iso.http_client import send
+    from tallystick.services.iso.http_client import submit_file
 
     try:
-        answer = send(load_config(config), file)
+        response = submit_file(load_config(config), file)
     except (OSError, OperationalError) as error:
-        fail(False, error_text(error))
-    show(answer.text)
-    if not answer.taken or "RJCT" in answer.statuses:
-        raise typer.Exit(REJECTED)
-    if "PDNG" in answer.statuses:
-        raise typer.Exit(OPEN)
+        fail(False, format_error(error))
+    print_text(response.text)
+    if not response.taken or "RJCT" in response.statuses:
+        raise typer.Exit(EXIT_REJECTED)
+    if "PDNG" in response.statuses:
+        raise typer.Exit(EXIT_PENDING)
 
 
-def _need_books() -> None:
+def _require_books_extra() -> None:
     if find_spec("sqlalchemy") is None:
         typer.echo(books_install_hint(), err=True)
         raise typer.Exit(1)

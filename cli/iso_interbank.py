@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.network.wire.errors import OperationalError, Refused
 
 if TYPE_CHECKING:
     from tallystick.services.iso.interbank.commands import GatewayAdmin
-    from tallystick.services.iso.interbank.gateway_descriptor import Card
+    from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 
 T = TypeVar("T")
 
@@ -53,20 +53,24 @@ def make_card(
     the bank's root key. The gateway descriptor contains no secrets. Send it to the other banks.
     """
 
-    async def work(desk: "GatewayAdmin") -> "tuple[Card, Path, int]":
-        return await desk.make_card(address, new_keys=new_keys, add_to=add_to)
+    async def create_descriptor(admin: "GatewayAdmin") -> "tuple[GatewayDescriptor, Path, int]":
+        return await admin.create_descriptor(address, new_keys=new_keys, add_to=add_to)
 
-    card, file, missing = _with_gateway(config, work, as_json)
+    card, file, missing_signatures = _run_with_gateway(config, create_descriptor, as_json)
     lines = [
         f"{file} is the descriptor of bank {card.bank}'s gateway at {card.url}.",
         "Send it to the other banks. Each of them runs: tallystick iso trust FILE",
     ]
-    if missing:
+    if missing_signatures:
         lines = [
-            f"{file} needs {missing} more signatures from the bank's root account.",
+            f"{file} needs {missing_signatures} more signatures from the bank's root account.",
             f"Ask another key holder to run: tallystick iso card --add-to {file}",
         ]
-    print_result(as_json, _document(card) | {"file": str(file), "missing": missing}, *lines)
+    print_result(
+        as_json,
+        _descriptor_to_json(card) | {"file": str(file), "missing": missing_signatures},
+        *lines,
+    )
 
 
 def trust_card(
@@ -84,17 +88,17 @@ def trust_card(
     must be signed by that bank's root account.
     """
 
-    async def work(desk: "GatewayAdmin") -> "list[tuple[Card, str]]":
-        return await desk.known() if file is None else [await desk.know(file)]
+    async def trust_or_list(admin: "GatewayAdmin") -> "list[tuple[GatewayDescriptor, str]]":
+        return await admin.known() if file is None else [await admin.trust_descriptor(file)]
 
-    found = _with_gateway(config, work, as_json)
+    trusted = _run_with_gateway(config, trust_or_list, as_json)
     lines = [
-        f"bank {card.bank}, {name}: {card.url}, descriptor dated {_day(card)}"
-        for card, name in found
+        f"bank {card.bank}, {name}: {card.url}, descriptor dated {_format_descriptor_date(card)}"
+        for card, name in trusted
     ]
     if file is not None:
         lines = [f"Now trusting {lines[0]}."]
-    documents = [_document(card) | {"name": name} for card, name in found]
+    documents = [_descriptor_to_json(card) | {"name": name} for card, name in trusted]
     print_result(
         as_json, {"cards": documents}, *(lines or ["No other bank's gateway is trusted yet."])
     )
@@ -113,10 +117,10 @@ def prove_message(
     The file contains the whole message, including names and accounts.
     """
 
-    async def work(desk: "GatewayAdmin") -> None:
-        await desk.prove(payment, out)
+    async def write_proof(admin: "GatewayAdmin") -> None:
+        await admin.write_message_proof(payment, out)
 
-    _with_gateway(config, work, as_json)
+    _run_with_gateway(config, write_proof, as_json)
     print_result(
         as_json,
         {"file": str(out)},
@@ -125,7 +129,9 @@ def prove_message(
     )
 
 
-def _with_gateway(config: Path, work: "Callable[[GatewayAdmin], Awaitable[T]]", as_json: bool) -> T:
+def _run_with_gateway(
+    config: Path, work: "Callable[[GatewayAdmin], Awaitable[T]]", as_json: bool
+) -> T:
     """Open the gateway's files and database and run `work` on them, exiting with a message on
     error.
     """
@@ -135,20 +141,20 @@ def _with_gateway(config: Path, work: "Callable[[GatewayAdmin], Awaitable[T]]", 
     from tallystick.services.iso.interbank.commands import open_gateway_admin
 
     async def run() -> T:
-        async with open_gateway_admin(load_config(config)) as desk:
-            return await work(desk)
+        async with open_gateway_admin(load_config(config)) as admin:
+            return await work(admin)
 
     try:
         return asyncio.run(run())
-    except Refused as refused:
-        fail(as_json, refused.detail)
+    except Refused as refusal:
+        fail(as_json, refusal.detail)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
 
 
-def _document(card: "Card") -> dict[str, object]:
+def _descriptor_to_json(card: "GatewayDescriptor") -> dict[str, object]:
     return {"bank": card.bank, "address": card.url, "made_ms": card.made_ms}
 
 
-def _day(card: "Card") -> str:
+def _format_descriptor_date(card: "GatewayDescriptor") -> str:
     return datetime.fromtimestamp(card.made_ms / 1000, UTC).strftime("%Y-%m-%d %H:%MZ")

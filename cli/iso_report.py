@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.books import books_install_hint
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.network.wire.errors import OperationalError, Refused
 
 KINDS = ("camt.052", "camt.053", "camt.054")
@@ -55,32 +55,32 @@ def report(
     except ModuleNotFoundError:
         fail(as_json, books_install_hint())
     from tallystick.network.iso20022.field_formats import FORMATS
-    from tallystick.network.iso20022.identifier_codes import bic_fault, parse_typed_bic
+    from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_typed_bic
     from tallystick.services.iso.report_files import write_reports
 
     if kind[:8] not in KINDS:
         raise typer.BadParameter(f"{kind} is not one of {', '.join(KINDS)}", param_hint="--kind")
     try:
-        wanted = date.fromisoformat(day)
+        report_date = date.fromisoformat(day)
     except ValueError:
         raise typer.BadParameter(
             f"{day} is not a date such as 2026-12-23", param_hint="--day"
         ) from None
     bic = parse_typed_bic(bic) or bic
-    fault = (FORMATS["bic"].misfit(bic) or bic_fault(bic)) if bic else None
-    if fault is not None:
-        raise typer.BadParameter(f"{bic} {fault}", param_hint="--bic")
+    bic_error = (FORMATS["bic"].misfit(bic) or find_bic_error(bic)) if bic else None
+    if bic_error is not None:
+        raise typer.BadParameter(f"{bic} {bic_error}", param_hint="--bic")
     try:
         files = asyncio.run(
-            write_reports(config, account, wanted, kind[:8], folder, bic, datetime.now(UTC))
+            write_reports(config, account, report_date, kind[:8], folder, bic, datetime.now(UTC))
         )
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    except Refused as refused:
-        fail(as_json, refused.detail)
+        fail(as_json, format_error(error))
+    except Refused as refusal:
+        fail(as_json, refusal.detail)
     names = [str(file) for file in files]
-    nothing = (
+    empty_message = (
         "no file written: the account has never held a currency that ISO 20022 messages can "
         "represent"
     )
-    print_result(as_json, {"files": names}, *(names or [nothing]))
+    print_result(as_json, {"files": names}, *(names or [empty_message]))

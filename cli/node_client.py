@@ -16,10 +16,10 @@ from tallystick.network.transport.https_client import HttpsClient, pinned_tls_co
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.backup_segments import BackupStreamDecoder, Row
 
-SECONDS_MAX = 30.0
+TIMEOUT_S = 30.0
 """Timeout for a response, and between the chunks of a streamed response."""
-ANSWER_BYTES_MAX = 64 * 1024 * 1024
-PIECE_BYTES = 256 * 1024
+RESPONSE_BYTES_MAX = 64 * 1024 * 1024
+CHUNK_BYTES = 256 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class NodeClient:
     token: str
 
     @classmethod
-    def at(cls, url: str, certificate: Path, token: str) -> "NodeClient":
+    def from_url(cls, url: str, certificate: Path, token: str) -> "NodeClient":
         parts = urlsplit(url)
         if parts.scheme != "https" or parts.hostname is None or parts.path not in ("", "/"):
             raise OperationalError(f"{url} is not a valid node URL; expected https://HOST:PORT")
@@ -43,17 +43,17 @@ class NodeClient:
         reason if it refuses.
         """
         with self._get(path) as response:
-            return response.read(ANSWER_BYTES_MAX)
+            return response.read(RESPONSE_BYTES_MAX)
 
-    def rows(self) -> Iterator[list[Row]]:
+    def stream_backup_rows(self) -> Iterator[list[Row]]:
         """Stream the rows of the node's current certified ledger, in the chunks in which they
         arrive.
         """
         decoder = BackupStreamDecoder()
         with self._get("/v1/operations/backup") as response:
             try:
-                while piece := response.read(PIECE_BYTES):
-                    yield list(decoder.feed(piece))
+                while chunk := response.read(CHUNK_BYTES):
+                    yield list(decoder.feed(chunk))
             except (OSError, http.client.HTTPException) as error:
                 raise OperationalError(f"the node's response was interrupted: {error}") from None
         decoder.finish()
@@ -65,18 +65,18 @@ class NodeClient:
             context = pinned_tls_context(self.certificate, check_dates=False)
         except OSError as error:
             raise OperationalError(f"{self.certificate}: {error}") from None
-        client = HttpsClient(self.host, self.port, context, SECONDS_MAX, self.token or None)
+        client = HttpsClient(self.host, self.port, context, TIMEOUT_S, self.token or None)
         try:
             with client.stream("GET", path) as response:
                 if response.status != 200:
-                    problem = _problem(response.read(65_536))
+                    problem = _parse_error_response(response.read(65_536))
                     raise OperationalError(f"the node refused {path}: {problem}")
                 yield response
         except OSError as error:
             raise OperationalError(f"no response from {self.host}:{self.port}: {error}") from None
 
 
-def _problem(body: bytes) -> str:
+def _parse_error_response(body: bytes) -> str:
     try:
         document = json.loads(body)
         return f"{document['code']}: {document['detail']}"

@@ -17,15 +17,15 @@ def read_bearer_token(path: Path, as_json: bool) -> str:
     from the identity provider. Exit with an error on failure.
     """
     if path.suffix == ".toml":
-        return _token_of_app(path, as_json)
+        return _fetch_app_token(path, as_json)
     try:
         return path.read_text("utf-8").strip()
     except (OSError, UnicodeDecodeError) as error:
-        why = getattr(error, "strerror", None) or "not a text file"
-        fail(as_json, f"cannot read token file {path}: {why}")
+        reason = getattr(error, "strerror", None) or "not a text file"
+        fail(as_json, f"cannot read token file {path}: {reason}")
 
 
-def _token_of_app(path: Path, as_json: bool) -> str:
+def _fetch_app_token(path: Path, as_json: bool) -> str:
     import asyncio
 
     from tallystick.wallet.errors import BadFile
@@ -38,20 +38,20 @@ def _token_of_app(path: Path, as_json: bool) -> str:
 
 
 def exit_with_node_error(
-    settings: NodeConfig, found: Mapping[str, object], as_json: bool
+    settings: NodeConfig, response: Mapping[str, object], as_json: bool
 ) -> NoReturn:
     """Exit with the node's error, adding a hint on how to get a token if authorization failed."""
-    sentences = [f"{settings.name} refused: {found.get('code')}: {found.get('detail')}"]
-    if found.get("code") in ("FORBIDDEN", "UNAUTHENTICATED"):
-        sentences.append(
+    messages = [f"{settings.name} refused: {response.get('code')}: {response.get('detail')}"]
+    if response.get("code") in ("FORBIDDEN", "UNAUTHENTICATED"):
+        messages.append(
             "pass a token with the required scope to --token. Your bank's identity provider "
             "issues tokens; in a network created by `tallystick network init`, see tokens/ or "
             "run `tallystick network token`"
         )
-    fail(as_json, *sentences)
+    fail(as_json, *messages)
 
 
-def ask_node(
+def query_node(
     settings: NodeConfig, path: str, token: str | None, method: str = "GET"
 ) -> dict[str, object]:
     """Send a request to the configured node, trusting only its own certificate, and return the JSON

@@ -14,21 +14,24 @@ EXIT_FAILED = 1
 
 def print_result(as_json: bool, document: Mapping[str, object], *lines: str) -> None:
     """Print `document` as JSON if `as_json` is set, otherwise print `lines`."""
-    show(json.dumps(document, indent=2) if as_json else "\n".join(lines))
+    print_text(json.dumps(document, indent=2) if as_json else "\n".join(lines))
 
 
-def show(text: str) -> None:
+def print_text(text: str) -> None:
     """Print `text`, and exit with 1 if that fails. A pipe closed early, for example by `head`, is
     not a failure.
     """
-    with safe_output() as printed:
+    with safe_output() as output:
         typer.echo(text)
-        printed.flush()
-        if printed.lost is not None and not printed.reader_left:
-            fail(False, f"standard output: {getattr(printed.lost, 'strerror', printed.lost)}")
+        output.flush()
+        if output.write_error is not None and not output.is_broken_pipe:
+            fail(
+                False,
+                f"standard output: {getattr(output.write_error, 'strerror', output.write_error)}",
+            )
 
 
-def error_text(error: Exception, folder: object = None) -> str:
+def format_error(error: Exception, folder: object = None) -> str:
     """Format an exception for the user. An `OSError` is shown as "file: reason", without its error
     number. A failed write names no file, so for a full disk `folder` is shown instead.
     """
@@ -39,11 +42,11 @@ def error_text(error: Exception, folder: object = None) -> str:
     return str(error)
 
 
-def fail(as_json: bool, *sentences: str) -> NoReturn:
+def fail(as_json: bool, *messages: str) -> NoReturn:
     """Print error messages to standard error and exit with 1."""
     if as_json:
-        typer.echo(json.dumps({"errors": list(sentences)}), err=True)
+        typer.echo(json.dumps({"errors": list(messages)}), err=True)
     else:
-        for sentence in sentences:
-            typer.echo(f"error: {sentence}", err=True)
+        for message in messages:
+            typer.echo(f"error: {message}", err=True)
     raise typer.Exit(EXIT_FAILED)

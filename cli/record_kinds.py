@@ -11,9 +11,9 @@ from tallystick.services.books.store.screening_records import SCREENING_RECORDS
 from tallystick.services.iso.interbank.personal_records import PASSED_RECORDS
 from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
-from tallystick.services.personal_data.record_kinds import Kind
+from tallystick.services.personal_data.record_kinds import RecordKind
 
-KINDS: Final[tuple[Kind, ...]] = (
+KINDS: Final[tuple[RecordKind, ...]] = (
     *OF_THE_BOOKS,
     PAYEE_RECORDS,
     AUTHORSHIP,

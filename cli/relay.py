@@ -10,8 +10,8 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.books import books_install_hint
-from tallystick.cli.output import error_text, fail, print_result, show
-from tallystick.common.install_hint import pip_install
+from tallystick.cli.output import fail, format_error, print_result, print_text
+from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.errors import OperationalError
 
 relay_app = typer.Typer(
@@ -23,7 +23,7 @@ def relay_install_hint() -> str:
     """Return installation instructions for the Kafka client library."""
     return f"""\
 This command requires the Kafka client library. Install it with:
-    {pip_install("books", "events")}\
+    {pip_install_command("books", "events")}\
 """
 
 
@@ -33,9 +33,12 @@ Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 
 @relay_app.callback()
 def _installed() -> None:
-    for package, needs in (("sqlalchemy", books_install_hint), ("aiokafka", relay_install_hint)):
+    for package, install_hint in (
+        ("sqlalchemy", books_install_hint),
+        ("aiokafka", relay_install_hint),
+    ):
         if find_spec(package) is None:
-            typer.echo(needs(), err=True)
+            typer.echo(install_hint(), err=True)
             raise typer.Exit(1)
 
 
@@ -67,19 +70,19 @@ def run(
     from tallystick.services.relay.config import load_config
     from tallystick.services.relay.service import run_relay
 
-    def ready(address: str) -> None:
-        seen = f"; status at {address}/readyz" if address else ""
+    def on_ready(address: str) -> None:
+        status_suffix = f"; status at {address}/readyz" if address else ""
         print_result(
             as_json,
             {"name": "relay", "topic": settings.topic, "address": address},
-            f"relay runs: {settings.topic} at {', '.join(settings.brokers)}{seen}",
+            f"relay runs: {settings.topic} at {', '.join(settings.brokers)}{status_suffix}",
         )
 
     try:
         settings = load_config(config)
-        code = run_relay(settings, begin, once, ready)
+        code = run_relay(settings, begin, once, on_ready)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     raise typer.Exit(code)
 
 
@@ -89,17 +92,19 @@ def topics(config: Config) -> None:
     create them.
     """
     from tallystick.services.relay.config import load_config
-    from tallystick.services.relay.topics import commands
+    from tallystick.services.relay.topics import format_create_commands
 
     try:
-        show("\n".join(each.strip() for each in commands(load_config(config))))
+        print_text(
+            "\n".join(command.strip() for command in format_create_commands(load_config(config)))
+        )
     except (OSError, OperationalError) as error:
-        fail(False, error_text(error))
+        fail(False, format_error(error))
 
 
 @relay_app.command("schema")
 def schema() -> None:
     """Print the JSON Schema of the event payload."""
-    from tallystick.services.relay.cloud_events import schema
+    from tallystick.services.relay.cloud_events import build_json_schema
 
-    show(json.dumps(schema(), indent=2))
+    print_text(json.dumps(build_json_schema(), indent=2))

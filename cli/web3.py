@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.books import require_books
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.network.wire.errors import OperationalError
 
 web3_app = typer.Typer(
@@ -29,7 +29,7 @@ def run(
     from tallystick.services.books.config import load_config
     from tallystick.services.books.web3_process import run_web3_server
 
-    def ready(address: str) -> None:
+    def on_ready(address: str) -> None:
         print_result(
             as_json,
             {"name": "web3", "address": address},
@@ -37,7 +37,7 @@ def run(
         )
 
     try:
-        code = run_web3_server(load_config(config), config, host, port, ready)
+        code = run_web3_server(load_config(config), config, host, port, on_ready)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     raise typer.Exit(code)

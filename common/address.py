@@ -25,15 +25,15 @@ class HostPort:
         return cls(match[1].strip("[]"), int(match[2]))
 
     def __str__(self) -> str:
-        return f"{url_host(self.host)}:{self.port}"
+        return f"{format_url_host(self.host)}:{self.port}"
 
 
-def url_host(host: str) -> str:
+def format_url_host(host: str) -> str:
     """Format a host for use in a URL, with brackets around an IPv6 address."""
     return f"[{host}]" if ":" in host else host
 
 
-def address_errors(setting: str, text: str) -> list[str]:
+def find_address_errors(setting: str, text: str) -> list[str]:
     """Return the validation errors of a `HOST:PORT` setting, or an empty list if it is valid."""
     try:
         HostPort.parse(text)

@@ -21,16 +21,16 @@ from typing import Final
 LINKS_MAX: Final = 40
 """The maximum number of symbolic links to follow, the same as the kernel's limit."""
 
-_KEPT_FROM_REPLACING: Final = {errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.EXDEV}
+_CANNOT_REPLACE_ERRNOS: Final = {errno.EACCES, errno.EPERM, errno.EROFS, errno.EBUSY, errno.EXDEV}
 """Errors that prevent replacing a file, such as a read-only directory or a bind-mounted file.
 
 The file may still be writable in place.
 """
 
-_UNSYNCED: Final = {errno.EACCES, errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP}
+_CANNOT_SYNC_ERRNOS: Final = {errno.EACCES, errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP}
 """Errors from a directory that is not readable or does not support fsync. The file still exists."""
 
-_NO_HARD_LINKS: Final = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK}
+_NO_HARD_LINK_ERRNOS: Final = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK}
 """Errors from file systems without hard links, such as those on USB drives."""
 
 
@@ -39,11 +39,11 @@ def sync_folder(folder: Path) -> None:
 
     If this raises `OSError`, assume that no new entry is durable.
     """
-    handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(handle)
+        os.fsync(fd)
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
 def sync_file(path: Path) -> None:
@@ -78,9 +78,9 @@ def replace_file(
     The file must have a single writer. With `sync_parent=False`, a power failure may restore the
     old file, but never a partial one.
     """
-    draft = path.with_name(path.name + ".new")
-    write_synced(draft, content, mode=mode)
-    draft.rename(path)
+    temp_path = path.with_name(path.name + ".new")
+    write_synced(temp_path, content, mode=mode)
+    temp_path.rename(path)
     if sync_parent:
         sync_folder(path.parent)
 
@@ -99,18 +99,18 @@ def write_output(
     `replace=False`, an existing file raises `FileExistsError`. Any `OSError` names `path` and
     leaves the old file unchanged.
     """
-    with _named(path):
-        if (handle := _open_stream(path)) is not None:
+    with _attribute_errors_to_path(path):
+        if (fd := _open_stream(path)) is not None:
             try:
-                _write_all(handle, content)
+                _write_all(fd, content)
             finally:
-                os.close(handle)
+                os.close(fd)
             return
-        target, found = _target(path, private, replace)
+        target, existing_stat = _resolve_target(path, private, replace)
         try:
-            _write_atomically(target, content, found, private, replace)
+            _write_atomically(target, content, existing_stat, private, replace)
         except OSError as error:
-            if found is None or error.errno not in _KEPT_FROM_REPLACING:
+            if existing_stat is None or error.errno not in _CANNOT_REPLACE_ERRNOS:
                 raise
             _write_in_place(target, content, private)
 
@@ -121,24 +121,24 @@ def check_writable(path: Path, *, private: bool = False, replace: bool = True) -
     Use this before an irreversible action, such as sending a payment. It cannot predict a full
     disk.
     """
-    with _named(path):
-        if _descriptor(path) is not None or _is_special(path):
-            _check_stream(path)
+    with _attribute_errors_to_path(path):
+        if _resolve_file_descriptor(path) is not None or _is_special_file(path):
+            _check_stream_writable(path)
             return
-        target, found = _target(path, private, replace)
+        target, existing_stat = _resolve_target(path, private, replace)
         try:
-            handle, draft = _draft(target.parent, 0o600)
+            fd, temp_path = _create_temp_file(target.parent, 0o600)
         except OSError as error:
-            if found is None or error.errno not in _KEPT_FROM_REPLACING:
+            if existing_stat is None or error.errno not in _CANNOT_REPLACE_ERRNOS:
                 raise
             os.close(os.open(target, os.O_WRONLY | os.O_CLOEXEC))
         else:
-            os.close(handle)
-            draft.unlink()
+            os.close(fd)
+            temp_path.unlink()
 
 
 @contextmanager
-def _named(path: Path) -> Iterator[None]:
+def _attribute_errors_to_path(path: Path) -> Iterator[None]:
     """Re-raise any `OSError` with the path that the user gave, not a temporary file or link
     target.
     """
@@ -151,11 +151,11 @@ def _named(path: Path) -> Iterator[None]:
 # Pipes, devices and sockets
 
 
-def _descriptor(path: Path) -> int | None:
+def _resolve_file_descriptor(path: Path) -> int | None:
     """Return the file descriptor that `path` refers to, such as 1 for /dev/stdout, or None."""
-    own = (f"/proc/{os.getpid()}/fd", "/dev/fd")
+    fd_dirs = (f"/proc/{os.getpid()}/fd", "/dev/fd")
     for _ in range(LINKS_MAX):
-        if path.name.isdecimal() and os.path.realpath(path.parent) in own:
+        if path.name.isdecimal() and os.path.realpath(path.parent) in fd_dirs:
             return int(path.name)
         if not path.is_symlink():
             return None
@@ -163,7 +163,7 @@ def _descriptor(path: Path) -> int | None:
     return None
 
 
-def _is_special(path: Path) -> bool:
+def _is_special_file(path: Path) -> bool:
     """Return whether `path` exists and is neither a regular file nor a directory."""
     try:
         mode = path.stat().st_mode
@@ -174,13 +174,13 @@ def _is_special(path: Path) -> bool:
 
 def _open_stream(path: Path) -> int | None:
     """Open the pipe, device, socket or descriptor at `path`. Return None for any other path."""
-    number = _descriptor(path)
-    if number is not None:
+    fd = _resolve_file_descriptor(path)
+    if fd is not None:
         for stream in (sys.stdout, sys.stderr):
             with suppress(AttributeError, ValueError, OSError):  # closed, or not a real file
                 stream.flush()  # keep earlier output in order
-        return os.dup(number)  # reopening a file would write from its start
-    if not _is_special(path):
+        return os.dup(fd)  # reopening a file would write from its start
+    if not _is_special_file(path):
         return None
     if not stat.S_ISSOCK(path.stat().st_mode):
         return os.open(path, os.O_WRONLY | os.O_CLOEXEC)
@@ -193,55 +193,55 @@ def _open_stream(path: Path) -> int | None:
     return connection.detach()
 
 
-def _check_stream(path: Path) -> None:
+def _check_stream_writable(path: Path) -> None:
     """Raise `OSError` if the stream at `path` is not writable.
 
     A pipe is not opened, because its reader would see end-of-file when it is closed again.
     """
-    number = _descriptor(path)
-    if number is not None:
-        os.fstat(number)
+    fd = _resolve_file_descriptor(path)
+    if fd is not None:
+        os.fstat(fd)
         with suppress(FileNotFoundError):  # /proc is not available
-            flags = Path(f"/proc/self/fdinfo/{number}").read_text().split("flags:")[1].split()[0]
+            flags = Path(f"/proc/self/fdinfo/{fd}").read_text().split("flags:")[1].split()[0]
             if int(flags, 8) & os.O_ACCMODE == os.O_RDONLY:
                 raise OSError(errno.EBADF, os.strerror(errno.EBADF))
     elif not os.access(path, os.W_OK, effective_ids=os.access in os.supports_effective_ids):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
 
-def _write_all(handle: int, content: bytes) -> None:
-    left = memoryview(content)
-    while left:
+def _write_all(fd: int, content: bytes) -> None:
+    remaining = memoryview(content)
+    while remaining:
         try:
-            left = left[os.write(handle, left) :]
+            remaining = remaining[os.write(fd, remaining) :]
         except BlockingIOError:  # another process made the pipe non-blocking
-            ready = select.poll()
-            ready.register(handle, select.POLLOUT)
-            ready.poll()
+            poller = select.poll()
+            poller.register(fd, select.POLLOUT)
+            poller.poll()
 
 
 # Regular files
 
 
-def _target(path: Path, private: bool, replace: bool) -> tuple[Path, os.stat_result | None]:
+def _resolve_target(path: Path, private: bool, replace: bool) -> tuple[Path, os.stat_result | None]:
     """Return the resolved path and the existing file's status, if any.
 
     Raises `OSError` if the file must not be overwritten.
     """
     try:
-        found = path.stat()
+        existing_stat = path.stat()
     except FileNotFoundError:
         return Path(os.path.realpath(path)), None
-    if stat.S_ISDIR(found.st_mode):
+    if stat.S_ISDIR(existing_stat.st_mode):
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
     if not replace:
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
     if not private:  # respect read-only files; a private file gets a new mode anyway
         os.close(os.open(path, os.O_WRONLY | os.O_CLOEXEC))
-    return Path(os.path.realpath(path)), found
+    return Path(os.path.realpath(path)), existing_stat
 
 
-def _draft(folder: Path, mode: int) -> tuple[int, Path]:
+def _create_temp_file(folder: Path, mode: int) -> tuple[int, Path]:
     """Create a temporary file in `folder`, and return its descriptor and path.
 
     Its name does not include the final name, which may already have the maximum length.
@@ -251,79 +251,79 @@ def _draft(folder: Path, mode: int) -> tuple[int, Path]:
 
 
 def _write_atomically(
-    target: Path, content: bytes, found: os.stat_result | None, private: bool, replace: bool
+    target: Path, content: bytes, existing_stat: os.stat_result | None, private: bool, replace: bool
 ) -> None:
     """Write a file atomically, by writing a temporary file in the same directory and renaming it.
 
-    `found` is the `stat` result of the file being replaced, if there is one.
+    `existing_stat` is the `stat` result of the file being replaced, if there is one.
     """
-    handle, draft = _draft(target.parent, 0o600 if private or found else 0o666)
+    fd, temp_path = _create_temp_file(target.parent, 0o600 if private or existing_stat else 0o666)
     try:
-        with os.fdopen(handle, "wb") as file:
-            if found is not None:
-                _keep_owner(handle, found)
+        with os.fdopen(fd, "wb") as file:
+            if existing_stat is not None:
+                _copy_ownership(fd, existing_stat)
                 if not private:
-                    shutil.copystat(target, draft)  # includes access control lists
+                    shutil.copystat(target, temp_path)  # includes access control lists
             file.write(content)
             file.flush()
-            os.fsync(handle)
+            os.fsync(fd)
         if replace:
-            draft.replace(target)
+            temp_path.replace(target)
         else:
-            _name_once(draft, target)
+            _publish_without_overwrite(temp_path, target)
     finally:
-        draft.unlink(missing_ok=True)
+        temp_path.unlink(missing_ok=True)
     try:
         sync_folder(target.parent)
     except OSError as error:
-        if error.errno not in _UNSYNCED:
+        if error.errno not in _CANNOT_SYNC_ERRNOS:
             raise
 
 
-def _keep_owner(handle: int, found: os.stat_result) -> None:
+def _copy_ownership(fd: int, existing_stat: os.stat_result) -> None:
     """Give a replacement file the owner and group of the old file, as far as permissions allow."""
     try:
-        os.fchown(handle, found.st_uid, found.st_gid)
+        os.fchown(fd, existing_stat.st_uid, existing_stat.st_gid)
     except OSError:
         with suppress(OSError):
-            os.fchown(handle, -1, found.st_gid)
+            os.fchown(fd, -1, existing_stat.st_gid)
 
 
-def _name_once(draft: Path, target: Path) -> None:
+def _publish_without_overwrite(temp_path: Path, target: Path) -> None:
     """Atomically publish a temporary file under its final name, without overwriting an existing
     file.
 
     Raises `FileExistsError` if the name exists.
     """
     try:
-        os.link(draft, target)
+        os.link(temp_path, target)
     except OSError as error:
-        if error.errno not in _NO_HARD_LINKS:
+        if error.errno not in _NO_HARD_LINK_ERRNOS:
             raise
         if target.exists():
             raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST)) from None
-        draft.replace(target)
+        temp_path.replace(target)
 
 
 def _write_in_place(target: Path, content: bytes, private: bool) -> None:
     """Overwrite a file in place. Space is allocated first, so a full disk leaves the old
     contents.
     """
-    handle = os.open(target, os.O_WRONLY | os.O_CLOEXEC)
+    fd = os.open(target, os.O_WRONLY | os.O_CLOEXEC)
     try:
-        before = os.fstat(handle).st_size
+        original_size = os.fstat(fd).st_size
         if private:
-            os.fchmod(handle, 0o600)
+            os.fchmod(fd, 0o600)
         try:
             if content and hasattr(os, "posix_fallocate"):  # not available on macOS
-                os.posix_fallocate(handle, 0, len(content))
+                os.posix_fallocate(fd, 0, len(content))
         except OSError as error:
-            os.ftruncate(handle, before)
+            os.ftruncate(fd, original_size)
             # not supported by this file system
             if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                 raise
-        _write_all(handle, content)
-        os.ftruncate(handle, len(content))
-        os.fsync(handle)
+        _write_all(fd, content)
+        os.ftruncate(fd, len(content))
+        os.fsync(fd)
     finally:
-        os.close(handle)
+        os.close(fd)

@@ -10,16 +10,18 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Final
 
-DIED: Final = "background_task"
+FAILED_TASK_KEY: Final = "background_task"
 """The key of the failed task's name in the context passed to the loop's exception handler."""
 
 
-def in_background(work: Coroutine[object, object, None], name: str) -> asyncio.Task[None]:
+def start_background_task(
+    coroutine: Coroutine[object, object, None], name: str
+) -> asyncio.Task[None]:
     """Start a background task whose exceptions are passed to the event loop's exception handler.
 
     Returning normally or being cancelled is not an error.
     """
-    task = asyncio.create_task(work, name=name)
+    task = asyncio.create_task(coroutine, name=name)
     task.add_done_callback(_report_failure)
     return task
 
@@ -31,5 +33,5 @@ def _report_failure(task: asyncio.Task[None]) -> None:
     if error is not None:
         name = task.get_name()
         task.get_loop().call_exception_handler(
-            {"message": f"background task {name} failed", "exception": error, DIED: name}
+            {"message": f"background task {name} failed", "exception": error, FAILED_TASK_KEY: name}
         )

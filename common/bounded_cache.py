@@ -28,6 +28,6 @@ class BoundedCache(OrderedDict[K, V]):
             self.popitem(last=False)
         return value
 
-    def use(self, key: K, default: V) -> V:
+    def get_or_put(self, key: K, default: V) -> V:
         """Return the value for `key`, storing `default` if it has none, and make it the newest."""
         return self.put(key, self.get(key, default), refresh=True)

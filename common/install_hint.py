@@ -6,32 +6,32 @@ that the package was installed from (PEP 610), or a placeholder.
 
 from typing import Any, Final
 
-UNKNOWN: Final = "git+https://HOST/PATH/tallystick.git"
+PLACEHOLDER_URL: Final = "git+https://HOST/PATH/tallystick.git"
 """The placeholder repository URL, as shown in README.md."""
 
 
-def pip_install(*extras: str) -> str:
+def pip_install_command(*extras: str) -> str:
     """Return the pip command that installs the given extras of this package."""
-    wanted = f"tallystick[{','.join(extras)}]"
-    return f'pip install "{wanted} @ {_source()}"'
+    requirement = f"tallystick[{','.join(extras)}]"
+    return f'pip install "{requirement} @ {_find_install_source()}"'
 
 
-def _source() -> str:
+def _find_install_source() -> str:
     import json  # imported lazily to keep startup fast
     from importlib import metadata
 
     try:
-        found: dict[str, Any] = json.loads(
+        direct_url: dict[str, Any] = json.loads(
             metadata.distribution("tallystick").read_text("direct_url.json") or "{}"
         )
     except (metadata.PackageNotFoundError, OSError, ValueError):
-        return UNKNOWN
-    address, repository = found.get("url"), found.get("vcs_info")
-    if not isinstance(address, str) or not address.isprintable() or '"' in address:
-        return UNKNOWN
-    if not isinstance(repository, dict):
-        return address
+        return PLACEHOLDER_URL
+    url, vcs_info = direct_url.get("url"), direct_url.get("vcs_info")
+    if not isinstance(url, str) or not url.isprintable() or '"' in url:
+        return PLACEHOLDER_URL
+    if not isinstance(vcs_info, dict):
+        return url
     # pip 23.2 refuses `NAME @ git+file:///PATH`, which has no host.
-    address = address.replace("file:///", "file://localhost/", 1)
-    revision = repository.get("requested_revision")
-    return f"{repository.get('vcs', 'git')}+{address}{f'@{revision}' if revision else ''}"
+    url = url.replace("file:///", "file://localhost/", 1)
+    revision = vcs_info.get("requested_revision")
+    return f"{vcs_info.get('vcs', 'git')}+{url}{f'@{revision}' if revision else ''}"

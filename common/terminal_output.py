@@ -25,7 +25,7 @@ class SafeStream:
     def __init__(self, stream: TextIO | None) -> None:
         """Wrap `stream`, which is None if it was already closed when Python started."""
         self._stream = stream
-        self.lost: Exception | None = None
+        self.write_error: Exception | None = None
 
     @property
     def encoding(self) -> str:
@@ -36,44 +36,44 @@ class SafeStream:
         """Write `text` and return its length, even if the write failed."""
         if not isinstance(text, str):
             raise TypeError(f"write() argument must be str, not {type(text).__name__}")
-        if self._stream is not None and self.lost is None:
+        if self._stream is not None and self.write_error is None:
             try:
-                self._stream.write(self._readable(text))
+                self._stream.write(self._escape_unencodable(text))
             except (OSError, ValueError) as error:  # ValueError means that the stream was closed
-                self.lost = error
+                self.write_error = error
         return len(text)
 
     def flush(self) -> None:
         """Flush the underlying stream, recording any error instead of raising it."""
-        if self._stream is not None and self.lost is None:
+        if self._stream is not None and self.write_error is None:
             try:
                 self._stream.flush()
             except (OSError, ValueError) as error:
-                self.lost = error
+                self.write_error = error
 
     def isatty(self) -> bool:
-        return self._stream is not None and self.lost is None and self._stream.isatty()
+        return self._stream is not None and self.write_error is None and self._stream.isatty()
 
     @property
-    def reader_left(self) -> bool:
+    def is_broken_pipe(self) -> bool:
         """Whether the reader closed the pipe, which is not treated as an error."""
-        return isinstance(self.lost, OSError) and self.lost.errno == errno.EPIPE
+        return isinstance(self.write_error, OSError) and self.write_error.errno == errno.EPIPE
 
-    def _readable(self, text: str) -> str:
+    def _escape_unencodable(self, text: str) -> str:
         """Replace characters that the stream cannot encode with backslash escapes."""
         return text.encode(self.encoding, "backslashreplace").decode(self.encoding)
 
-    def settle(self) -> None:
+    def redirect_to_null_if_failed(self) -> None:
         """Redirect the stream to the null device if a write to it has failed.
 
         Otherwise Python's flush at exit would fail too, and change the exit code to 120.
         """
-        if self._stream is None or self.lost is None:
+        if self._stream is None or self.write_error is None:
             return
         with suppress(OSError, ValueError):
-            nowhere = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
-            os.dup2(nowhere, self._stream.fileno())
-            os.close(nowhere)
+            null_fd = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
+            os.dup2(null_fd, self._stream.fileno())
+            os.close(null_fd)
             self._stream.flush()
 
     def __getattr__(self, name: str) -> Any:
@@ -83,26 +83,26 @@ class SafeStream:
 @contextmanager
 def safe_output() -> Iterator[SafeStream]:
     """Temporarily wrap stdout and stderr in `SafeStream` streams, and yield the stdout wrapper."""
-    _occupy_standard_files()
-    before = sys.stdout, sys.stderr
-    output, errors = SafeStream(before[0]), SafeStream(before[1])
+    _reserve_standard_fds()
+    original_streams = sys.stdout, sys.stderr
+    output, errors = SafeStream(original_streams[0]), SafeStream(original_streams[1])
     sys.stdout, sys.stderr = cast("tuple[TextIO, TextIO]", (output, errors))
     try:
         yield output
     finally:
-        sys.stdout, sys.stderr = before
+        sys.stdout, sys.stderr = original_streams
         for stream in (output, errors):
             stream.flush()
-            stream.settle()
+            stream.redirect_to_null_if_failed()
 
 
-def _occupy_standard_files() -> None:
+def _reserve_standard_fds() -> None:
     """Open the null device on any closed standard descriptor.
 
     Otherwise a socket could get that descriptor number and receive printed output.
     """
-    for number in range(3):
+    for fd in range(3):
         try:
-            os.fstat(number)
+            os.fstat(fd)
         except OSError:
             os.open(os.devnull, os.O_RDWR)  # gets the lowest free descriptor, which is this one

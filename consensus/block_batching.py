@@ -31,7 +31,7 @@ RATE_SPAN_MS = 250
 
 
 @dataclass(slots=True)
-class Batching:
+class BlockBatcher:
     """Tracks pending transactions and their arrival rate to decide when the next block is due."""
 
     block_transactions_max: int
@@ -41,28 +41,28 @@ class Batching:
     arrived: int = 0
     last_proposal_ms: int = 0
     _rate_per_s: int = 0
-    _span_from_ms: int = 0
+    _span_start_ms: int = 0
     _span_arrived: int = 0
 
-    def heard(self, waiting: int, arrived: int, now_ms: int) -> None:
+    def record_load(self, pending_count: int, arrived_total: int, now_ms: int) -> None:
         """Record the number of pending transactions and the total received so far, and update the
         arrival rate.
         """
-        self.waiting, self.arrived = waiting, arrived
-        span_ms = now_ms - self._span_from_ms
+        self.waiting, self.arrived = pending_count, arrived_total
+        span_ms = now_ms - self._span_start_ms
         if span_ms >= RATE_SPAN_MS:
-            self._rate_per_s = (arrived - self._span_arrived) * 1000 // span_ms
-            self._span_from_ms, self._span_arrived = now_ms, arrived
+            self._rate_per_s = (arrived_total - self._span_arrived) * 1000 // span_ms
+            self._span_start_ms, self._span_arrived = now_ms, arrived_total
 
     @property
     def gap_ms(self) -> int:
         """How long the leader must wait after its last proposal before it proposes a partially
         filled block. The wait grows with load.
         """
-        over = self._rate_per_s - LIGHT_PER_S
-        return max(0, min(GAP_MS_MAX, over * GAP_MS_MAX // (HEAVY_PER_S - LIGHT_PER_S)))
+        excess_rate = self._rate_per_s - LIGHT_PER_S
+        return max(0, min(GAP_MS_MAX, excess_rate * GAP_MS_MAX // (HEAVY_PER_S - LIGHT_PER_S)))
 
-    def due_ms(self, in_flight: int, idle_since_ms: int) -> int | None:
+    def next_proposal_ms(self, in_flight: int, idle_since_ms: int) -> int | None:
         """Return the earliest time at which a block may be proposed, or None if an in-flight block
         must become final first.
 

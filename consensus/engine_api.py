@@ -18,7 +18,7 @@ from typing import Protocol, TypeAlias
 import msgspec
 from msgspec import Struct
 
-from tallystick.consensus.stall_status import Waiting
+from tallystick.consensus.stall_status import WaitStatus
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 
@@ -394,7 +394,7 @@ class EngineStatus:
     leader: NodeId
     final_height: Height
     in_flight: int
-    waiting: Waiting
+    waiting: WaitStatus
     alarm: str | None
 
     @property

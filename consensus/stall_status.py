@@ -50,7 +50,7 @@ class Phase(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class WaitStatus:
     """What an engine or a node is waiting for, and since when."""
 
     phase: Phase
@@ -68,27 +68,45 @@ class Waiting:
     """A phrase that describes what is needed to make progress."""
 
 
-def missing(everybody: Iterable[NodeId], here: Collection[NodeId]) -> tuple[NodeId, ...]:
-    """Return the ids in `everybody` that are not in `here`, ascending."""
-    return tuple(sorted(node for node in everybody if node not in here))
+def find_missing_nodes(
+    members: Iterable[NodeId], present: Collection[NodeId]
+) -> tuple[NodeId, ...]:
+    """Return the ids in `members` that are not in `present`, ascending."""
+    return tuple(sorted(node for node in members if node not in present))
 
 
-def names(nodes: Iterable[NodeId]) -> str:
+def format_members(nodes: Iterable[NodeId]) -> str:
     """Format node ids as "member 2" or "members 1, 2"."""
-    listed = [str(node) for node in nodes]
-    return f"{'member' if len(listed) == 1 else 'members'} {', '.join(listed)}"
+    ids = [str(node) for node in nodes]
+    return f"{'member' if len(ids) == 1 else 'members'} {', '.join(ids)}"
 
 
-def some_of(needed: int, awaited: Collection[NodeId]) -> str:
+def format_required_members(needed: int, awaited: Collection[NodeId]) -> str:
     """Format a required subset as "one of members 2, 3", or as "members 2, 3" if all of them are
     required.
     """
-    return names(awaited) if needed >= len(awaited) else f"{how_many(needed)} of {names(awaited)}"
+    return (
+        format_members(awaited)
+        if needed >= len(awaited)
+        else f"{format_count(needed)} of {format_members(awaited)}"
+    )
 
 
-def how_many(count: int) -> str:
+def format_count(count: int) -> str:
     """Format a count as a word up to ten, and as digits above that."""
-    return _NUMBERS[count] if count < len(_NUMBERS) else str(count)
+    return _NUMBER_WORDS[count] if count < len(_NUMBER_WORDS) else str(count)
 
 
-_NUMBERS = ("none", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine", "ten")
+_NUMBER_WORDS = (
+    "none",
+    "one",
+    "two",
+    "three",
+    "four",
+    "five",
+    "six",
+    "seven",
+    "eight",
+    "nine",
+    "ten",
+)

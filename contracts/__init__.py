@@ -4,14 +4,14 @@ Start reading at `tallystick.contracts.state_machine`. `DESIGN.md` gives an over
 """
 
 from tallystick.contracts.deadlines import (
-    deadline_error,
-    id_reserved_ms,
-    orderable_until,
-    reserved_since_ms,
-    settle_by_passed,
+    find_deadline_error,
+    get_valid_deadline_range,
+    id_reservation_ms,
+    id_reuse_cutoff_ms,
+    is_past_settle_by,
 )
 from tallystick.contracts.execution_cost import work_of
-from tallystick.contracts.genesis_state import first_state
+from tallystick.contracts.genesis_state import build_genesis_state
 from tallystick.contracts.state import (
     Account,
     BlockInput,
@@ -32,14 +32,14 @@ __all__ = [
     "StateReader",
     "account_key",
     "asset_key",
+    "build_genesis_state",
     "check_block",
-    "deadline_error",
     "execute_block",
-    "first_state",
-    "id_reserved_ms",
-    "orderable_until",
+    "find_deadline_error",
+    "get_valid_deadline_range",
+    "id_reservation_ms",
+    "id_reuse_cutoff_ms",
+    "is_past_settle_by",
     "participant_key",
-    "reserved_since_ms",
-    "settle_by_passed",
     "work_of",
 ]

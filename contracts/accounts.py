@@ -16,7 +16,7 @@ from tallystick.contracts.authorization import may_open_accounts, may_replace_ke
 from tallystick.contracts.key_history import record_key_replacement
 from tallystick.contracts.limit_author import after_key_replacement
 from tallystick.contracts.outcomes import Decision, settled
-from tallystick.contracts.roles import holder_of, is_governor
+from tallystick.contracts.roles import get_role_holder, is_governor
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY, SUCCESSOR
 from tallystick.network.wire.genesis import account_id
@@ -31,9 +31,9 @@ def open_account(working: WorkingSet, transaction: OpenAccount, opener: Account)
     """
     if not may_open_accounts(opener):
         return outcomes.NOT_PERMITTED
-    participant = working.participant(opener.participant)
+    participant = working.get_participant(opener.participant)
     serial = participant.next_serial
-    opened = account_id(working.chain, ParticipantId(opener.participant), serial)
+    new_account_id = account_id(working.chain, ParticipantId(opener.participant), serial)
     account = Account(
         participant=opener.participant,
         serial=serial,
@@ -42,9 +42,9 @@ def open_account(working: WorkingSet, transaction: OpenAccount, opener: Account)
         keys=transaction.keys,
         seed=transaction.seed,
     )
-    working.open(opened, account)
+    working.add_account(new_account_id, account)
     working.participants[opener.participant] = replace(participant, next_serial=serial + 1)
-    return settled(opened=opened)
+    return settled(opened=new_account_id)
 
 
 def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account) -> Decision:
@@ -62,7 +62,7 @@ def replace_keys(working: WorkingSet, transaction: ReplaceKeys, account: Account
     if working.level.independent_approvals:
         record_key_replacement(working, transaction, holder)
     holder.keys, holder.threshold = transaction.keys, transaction.threshold
-    working.changed[transaction.holder] = holder
+    working.changed_accounts[transaction.holder] = holder
     working.rekeyed.append(transaction.holder)
     if working.level.controls:
         after_key_replacement(working, transaction, holder.participant)
@@ -76,10 +76,10 @@ def _takes_over_role(working: WorkingSet, replacement: ReplaceKeys) -> bool:
     without a successor has no such remedy, so its bank can still replace its keys.
     """
     level, holder = working.level, replacement.holder
-    if level.controls and holder == holder_of(working, FREEZE_AUTHORITY):
+    if level.controls and holder == get_role_holder(working, FREEZE_AUTHORITY):
         return True
     if not level.independent_approvals or is_governor(working, replacement.account):
         return False
     if is_governor(working, holder):
-        return holder_of(working, SUCCESSOR) is not None
-    return any(holder == holder_of(working, role) for role in level.roles)
+        return get_role_holder(working, SUCCESSOR) is not None
+    return any(holder == get_role_holder(working, role) for role in level.roles)

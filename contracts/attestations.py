@@ -13,45 +13,60 @@ from collections.abc import Callable
 from tallystick.contracts import outcomes
 from tallystick.contracts.key_history import has_replaced_keys, keys_digest
 from tallystick.contracts.outcomes import Decision
-from tallystick.contracts.reviewers import Signer, is_same_person, may_decide, signer_of
-from tallystick.contracts.roles import bank_holder_of, holder_of, is_governor, limit_author_of
+from tallystick.contracts.reviewers import Signer, get_signer, is_same_person, may_decide
+from tallystick.contracts.roles import (
+    get_bank_role_holder,
+    get_limit_author,
+    get_role_holder,
+    is_governor,
+)
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import ATTESTER, SERVICES
 from tallystick.network.proofs.hold_records import ATTESTED_RECORD, AttestedRecord, attested_key
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import Attest, ExtendDay, Seize, Subject, Transaction
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
 
 
-def attest(working: WorkingSet, wish: Attest, sender: Account) -> Decision:
+def attest(working: WorkingSet, transaction: Attest, sender: Account) -> Decision:
     """Store a service's attestation about a payment, or reject it with NOT_APPROVED."""
-    if not _is_approved(working, wish, sender):
+    if not _is_approved(working, transaction, sender):
         return outcomes.NOT_APPROVED
-    basis = wish.basis
-    if wish.subject == Subject.ENDORSEMENT and working.level.independent_approvals:
+    basis = transaction.basis
+    if transaction.subject == Subject.ENDORSEMENT and working.level.independent_approvals:
         basis = keys_digest(sender)  # so that the endorsement does not outlive these keys
-    record = AttestedRecord(1, wish.subject, wish.value, basis, wish.valid_until_ms)
-    working.written[attested_key(wish.account, wish.id)] = ATTESTED_RECORD.encode(record)
+    record = AttestedRecord(
+        1, transaction.subject, transaction.value, basis, transaction.valid_until_ms
+    )
+    working.written_records[attested_key(transaction.account, transaction.id)] = (
+        ATTESTED_RECORD.encode(record)
+    )
     return outcomes.ATTESTED
 
 
-def _is_approved(working: WorkingSet, wish: Attest, sender: Account) -> bool:
+def _is_approved(working: WorkingSet, transaction: Attest, sender: Account) -> bool:
     bank = sender.participant
-    if working.level.controls and wish.subject == Subject.ASSESSMENT:
-        network = (
-            holder_of(working, SERVICES[each]) for each in (Subject.SCORE, Subject.SCREENING)
+    if working.level.controls and transaction.subject == Subject.ASSESSMENT:
+        network_services = (
+            get_role_holder(working, SERVICES[subject])
+            for subject in (Subject.SCORE, Subject.SCREENING)
         )
-        return wish.account in (bank_holder_of(working, bank, ATTESTER), *network)
-    if working.level.controls and wish.subject == Subject.ENDORSEMENT:
-        if working.level.independent_approvals and is_governor(working, wish.account):
+        return transaction.account in (
+            get_bank_role_holder(working, bank, ATTESTER),
+            *network_services,
+        )
+    if working.level.controls and transaction.subject == Subject.ENDORSEMENT:
+        if working.level.independent_approvals and is_governor(working, transaction.account):
             return True
-        authors = limit_author_of(working, None), limit_author_of(working, bank)
-        return wish.account in authors or may_decide(working, wish.account, sender)
-    role = SERVICES.get(wish.subject)  # type: ignore[call-overload]  # any number may be asked for
-    return role is not None and holder_of(working, role) == wish.account
+        authors = get_limit_author(working, None), get_limit_author(working, bank)
+        return transaction.account in authors or may_decide(working, transaction.account, sender)
+    role = SERVICES.get(transaction.subject)  # type: ignore[call-overload]  # any number may be asked for
+    return role is not None and get_role_holder(working, role) == transaction.account
 
 
-def _current(working: WorkingSet, service: bytes | None, digest: bytes) -> AttestedRecord | None:
+def _find_valid_attestation(
+    working: WorkingSet, service: bytes | None, digest: bytes
+) -> AttestedRecord | None:
     """Return what `service` has attested about a digest, or None if it is missing or expired."""
     if service is None:
         return None
@@ -59,12 +74,14 @@ def _current(working: WorkingSet, service: bytes | None, digest: bytes) -> Attes
     return record if record is not None and record.until_ms >= working.time_ms else None
 
 
-def _assessed_by(working: WorkingSet, service: bytes | None, digest: bytes) -> Assessment:
-    record = _current(working, service, digest)
-    return NOT_ASSESSED if record is None else assessment_in(record.subject, record.value)
+def _get_service_assessment(
+    working: WorkingSet, service: bytes | None, digest: bytes
+) -> Assessment:
+    record = _find_valid_attestation(working, service, digest)
+    return NOT_ASSESSED if record is None else decode_assessment(record.subject, record.value)
 
 
-def assessment_in(subject: int, value: int) -> Assessment:
+def decode_assessment(subject: int, value: int) -> Assessment:
     """Return the results that an attestation with this subject and value contains."""
     if subject == Subject.SCORE:
         return Assessment(score=value)
@@ -75,24 +92,26 @@ def assessment_in(subject: int, value: int) -> Assessment:
 
 def network_score(working: WorkingSet, digest: bytes) -> int | None:
     """Return a payment's fraud score from the holder of the network's `score` role, if any."""
-    return _assessed_by(working, holder_of(working, SERVICES[Subject.SCORE]), digest).score
+    return _get_service_assessment(
+        working, get_role_holder(working, SERVICES[Subject.SCORE]), digest
+    ).score
 
 
-def assessment_of(working: WorkingSet, bank: int, digest: bytes, for_network: bool) -> Assessment:
+def get_assessment(working: WorkingSet, bank: int, digest: bytes, for_network: bool) -> Assessment:
     """Return what the network's services and the attester of `bank` say about a payment."""
-    return combined_assessment(
-        _assessed_by(working, bank_holder_of(working, bank, ATTESTER), digest),
-        lambda role: holder_of(working, role),
-        lambda service: _assessed_by(working, service, digest),
+    return combine_assessments(
+        _get_service_assessment(working, get_bank_role_holder(working, bank, ATTESTER), digest),
+        lambda role: get_role_holder(working, role),
+        lambda service: _get_service_assessment(working, service, digest),
         for_network,
         working.level.binding_orders,
     )
 
 
-def combined_assessment(
-    own: Assessment,
-    holder: Callable[[str], bytes | None],
-    said_by: Callable[[bytes | None], Assessment],
+def combine_assessments(
+    bank_assessment: Assessment,
+    get_role_holder: Callable[[str], bytes | None],
+    get_service_assessment: Callable[[bytes | None], Assessment],
     for_network: bool,
     binding_orders: bool = False,
 ) -> Assessment:
@@ -102,14 +121,16 @@ def combined_assessment(
     cannot replace it with a lower one. A screening hit from either service counts. With
     `binding_orders`, a bank's "no hit" does not replace the result of the network's service.
     """
-    score = own.score
-    if score is None or (for_network and holder(SERVICES[Subject.SCORE])):
-        score = said_by(holder(SERVICES[Subject.SCORE])).score
-    screener = holder(SERVICES[Subject.SCREENING])
-    hit = said_by(screener).screening_hit
-    if own.screening_hit or (hit is None and not (binding_orders and for_network and screener)):
-        hit = own.screening_hit
-    return Assessment(score, hit, own.monitoring_hold)
+    score = bank_assessment.score
+    if score is None or (for_network and get_role_holder(SERVICES[Subject.SCORE])):
+        score = get_service_assessment(get_role_holder(SERVICES[Subject.SCORE])).score
+    screener = get_role_holder(SERVICES[Subject.SCREENING])
+    hit = get_service_assessment(screener).screening_hit
+    if bank_assessment.screening_hit or (
+        hit is None and not (binding_orders and for_network and screener)
+    ):
+        hit = bank_assessment.screening_hit
+    return Assessment(score, hit, bank_assessment.monitoring_hold)
 
 
 def is_endorsed(working: WorkingSet, wish: Transaction, endorser: bytes) -> bool:
@@ -117,13 +138,15 @@ def is_endorsed(working: WorkingSet, wish: Transaction, endorser: bytes) -> bool
 
     From level 7, replacing the endorser's keys voids its endorsements.
     """
-    record = _current(working, endorser, working.taken[wish.account + wish.id])
+    record = _find_valid_attestation(working, endorser, working.used_ids[wish.account + wish.id])
     if record is None or record.subject != Subject.ENDORSEMENT:
         return False
-    account = present(working.accounts[endorser], "the sender of an attestation does not exist")
+    account = require_present(
+        working.accounts[endorser], "the sender of an attestation does not exist"
+    )
     if has_replaced_keys(working, endorser) and record.basis != keys_digest(account):
         return False
-    return not is_same_person(working, Signer(endorser, account.keys), signer_of(wish))
+    return not is_same_person(working, Signer(endorser, account.keys), get_signer(wish))
 
 
 def has_two_approvals(

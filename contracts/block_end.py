@@ -10,7 +10,7 @@ from typing import Final
 
 from tallystick.contracts import deals, holds, pending
 from tallystick.contracts.execution_cost import charge_endings
-from tallystick.contracts.expiry_index import sweep, unschedule
+from tallystick.contracts.expiry_index import sweep_overdue, unschedule_expiry
 from tallystick.contracts.replay_protection import TRANSACTIONS_PER_EXPIRY
 from tallystick.contracts.state import (
     EndingInstruction,
@@ -19,8 +19,8 @@ from tallystick.contracts.state import (
     decode_record,
 )
 from tallystick.network.proofs.hold_records import WAITING
-from tallystick.network.proofs.pending_records import DEAL, PENDING_RECORD, bank_in_key
-from tallystick.network.wire.errors import present
+from tallystick.network.proofs.pending_records import DEAL, PENDING_RECORD, parse_bank_from_key
+from tallystick.network.wire.errors import require_present
 
 EXPIRY_WORK_MIN: Final = 8_000
 """The least metered work for expiry. It exceeds the cost of a sweep's probes, so that every block
@@ -36,42 +36,46 @@ def expire_overdue(working: WorkingSet, outcomes_max: int, budget: int) -> None:
     """
     is_metered = working.level.cost > 1
     work_max = max(budget, working.meter.work + max(EXPIRY_WORK_MIN, budget // 4))
-    ended = len(working.ending)
-    ended_max = ended - (-max(0, outcomes_max - ended) // TRANSACTIONS_PER_EXPIRY)
+    ended_count = len(working.ended_payments)
+    ended_max = ended_count - (-max(0, outcomes_max - ended_count) // TRANSACTIONS_PER_EXPIRY)
 
-    def expire(key: bytes) -> bool:
-        if len(working.ending) >= ended_max or (is_metered and working.meter.work >= work_max):
+    def expire_record(key: bytes) -> bool:
+        if len(working.ended_payments) >= ended_max or (
+            is_metered and working.meter.work >= work_max
+        ):
             return False
         if key.startswith(WAITING):
             holds.expire_held(working, key)
         elif key.startswith(DEAL):
-            deals.forget_deal(working, key)
+            deals.delete_deal(working, key)
         else:
             _expire_instruction(working, key)
         if is_metered:
             charge_endings(working)
         return True
 
-    sweep(working, expire)
+    sweep_overdue(working, expire_record)
 
 
 def _expire_instruction(working: WorkingSet, key: bytes) -> None:
-    record = present(decode_record(PENDING_RECORD, working.record(key)), "a due record is missing")
+    record = require_present(
+        decode_record(PENDING_RECORD, working.record(key)), "a due record is missing"
+    )
     if record.state:
-        pending.expire(working, pending.opened(key, record))
+        pending.expire(working, pending.decode_pending(key, record))
     else:
-        unschedule(working, record.due, bank_in_key(key))
+        unschedule_expiry(working, record.due, parse_bank_from_key(key))
         working.delete(key)
 
 
-def settle_resolved(working: WorkingSet, first: int = 0) -> list[ResolvedPayment]:
+def settle_resolved(working: WorkingSet, start: int = 0) -> list[ResolvedPayment]:
     """Move the funds of the payments that the block ended, in order, and return their outcomes.
 
-    The funds of the `first` payments have already moved.
+    The funds of the `start` payments have already moved.
     """
     return [
-        pending.move_funds(working, each)
-        if isinstance(each, EndingInstruction)
-        else holds.move_funds(working, each)
-        for each in working.ending[first:]
+        pending.move_funds(working, ending)
+        if isinstance(ending, EndingInstruction)
+        else holds.move_funds(working, ending)
+        for ending in working.ended_payments[start:]
     ]

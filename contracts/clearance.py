@@ -9,8 +9,8 @@ that applies:
 4. DECLINED, for everything confidential: a hidden row, a restriction, a screening hit, or a review
    that the payment cannot wait for.
 
-The payee's rows come last and also give DECLINED (`Controls.admit`). The funds check precedes all
-of these, so a payer cannot tell the two sides apart by sending more than the balance.
+The payee's rows come last and also give DECLINED (`Controls.admit_credits`). The funds check
+precedes all of these, so a payer cannot tell the two sides apart by sending more than the balance.
 """
 
 from collections.abc import Sequence
@@ -46,7 +46,7 @@ class Clearance(Struct, gc=False):
     action: int = ALLOW
     """HOLD if the payment needs manual review, and REJECT if a confidential control stops it."""
 
-    def reason(self, may_hold: bool) -> RejectReason | None:
+    def get_reject_reason(self, may_hold: bool) -> RejectReason | None:
         """Return the reason to reject the payment, or None if it can proceed or be held."""
         if self.refusal is not None:
             return self.refusal
@@ -55,7 +55,7 @@ class Clearance(Struct, gc=False):
         return RejectReason.DECLINED if self.action >= (REJECT if may_hold else HOLD) else None
 
 
-def clear_debit(
+def check_debit(
     working: WorkingSet,
     payment: Transfer | Payment | Instruction,
     debtor: Account,
@@ -72,70 +72,70 @@ def clear_debit(
     sent_minor = 0 if window is None else window.sent_minor(working.hour)
     sent_minor += 0 if profile is None else profile.deferred_minor()
     limits = working.rules.get((asset, debtor.tier), NO_LIMITS)
-    findings, reason = working.judge(limits, amount_minor, sent_minor)
+    findings, reason = working.evaluate_aml(limits, amount_minor, sent_minor)
     if limits.score is not None and type(payment) is Payment:
         findings, reason = apply_fraud_score(
             working, payment, limits.score, limits.people, findings, reason
         )
-    reviewed = False
+    needs_review = False
     if reason is not None and may_hold:
-        findings, reviewed = apply_review_rule(limits, findings, amount_minor)
+        findings, needs_review = apply_review_rule(limits, findings, amount_minor)
     spare_minor = debtor.balance(asset) - amount_minor
-    action = HOLD if reviewed else ALLOW
-    cleared = Clearance(findings, (), None if reviewed else reason, spare_minor >= 0, action)
+    action = HOLD if needs_review else ALLOW
+    clearance = Clearance(findings, (), None if needs_review else reason, spare_minor >= 0, action)
     if profile is not None:
-        _apply_profile(working, cleared, profile, attempt, spare_minor)
-    return cleared
+        _apply_profile(working, clearance, profile, attempt, spare_minor)
+    return clearance
 
 
 def _apply_profile(
-    working: WorkingSet, cleared: Clearance, profile: Profile, attempt: Attempt, spare_minor: int
+    working: WorkingSet, clearance: Clearance, profile: Profile, attempt: Attempt, spare_minor: int
 ) -> None:
-    verdict = profile.judge(profile.rules.outgoing, attempt)
+    verdict = profile.evaluate_rules(profile.rules.outgoing, attempt)
     if profile.flags:
         action = HOLD if profile.flags & RestrictionFlag.REVIEW else ALLOW
         if profile.flags & STOPS_DEBITS or 0 <= spare_minor < profile.blocked_minor:
             action = REJECT
         verdict.findings.append((RESTRICTION_RULE, 1, action, Unit.COUNT, 0, profile.flags, 0, 0))
         verdict.action = max(verdict.action, action)
-    cleared.row_findings = verdict.findings
+    clearance.row_findings = verdict.findings
     if not verdict.action:
         return
-    cleared.action = max(cleared.action, verdict.action)
-    if verdict.visible and cleared.refusal is None:
-        cleared.refusal = RejectReason.LIMIT_EXCEEDED
+    clearance.action = max(clearance.action, verdict.action)
+    if verdict.visible and clearance.refusal is None:
+        clearance.refusal = RejectReason.LIMIT_EXCEEDED
     if verdict.blocks_amount:
         free_minor = spare_minor + attempt.amount_minor - profile.blocked_minor
         block_screening_hit(working, profile, attempt, free_minor)
 
 
-def debit_now(
-    working: WorkingSet, name: bytes, debtor: Account, asset: str, attempt: Attempt
+def debit_immediately(
+    working: WorkingSet, account_id: bytes, debtor: Account, asset: str, attempt: Attempt
 ) -> None:
     """Debit and count a cleared payment that settles immediately."""
     window = debtor.window(asset) or Window(working.hour, 0, 0)
-    working.add_balance(name, asset, -attempt.amount_minor)
+    working.add_balance(account_id, asset, -attempt.amount_minor)
     debtor.set_window(asset, window.with_payment(working.hour, attempt.amount_minor))
-    profile = working.controls.profiles[name, asset]
+    profile = working.controls.profiles[account_id, asset]
     if profile is not None:
         profile.count_sent(attempt)
 
 
-def deliver(working: WorkingSet, credit: Credit) -> None:
-    """Add a credit that `Controls.admit` has accepted to its account's balance."""
+def deliver_credit(working: WorkingSet, credit: Credit) -> None:
+    """Add a credit that `Controls.admit_credits` has accepted to its account's balance."""
     working.add_balance(credit.creditor, credit.asset, credit.amount_minor)
-    working.controls.delivered(credit)
+    working.controls.mark_delivered(credit)
 
 
 def is_debit_stopped(
-    working: WorkingSet, name: bytes, asset: str, spare_minor: int, reviewed: bool = True
+    working: WorkingSet, account_id: bytes, asset: str, spare_minor: int, reviewed: bool = True
 ) -> bool:
     """Return whether a restriction stops a debit that leaves `spare_minor` in the account.
 
     This applies restrictions to a payment that was already pending when they were added. Unless
     it has been `reviewed`, a restriction that requires manual review stops it too.
     """
-    profile = working.controls.profiles[name, asset]
+    profile = working.controls.profiles[account_id, asset]
     if profile is None:
         return False
     if profile.flags & RestrictionFlag.REVIEW and not reviewed:

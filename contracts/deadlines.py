@@ -2,8 +2,8 @@
 
 No other module computes deadlines. A transaction can be ordered only in a block with
 `time <= valid_until <= time + max_validity`. A payment with `settle_by_ms` can settle only in a
-block with `time <= settle_by`. An (account, id) stays reserved for `id_reserved_ms`. The block time
-itself is validated in `tallystick.node.core`.
+block with `time <= settle_by`. An (account, id) stays reserved for `id_reservation_ms`. The block
+time itself is validated in `tallystick.node.core`.
 """
 
 from tallystick.network.wire.genesis import Parameters
@@ -19,24 +19,26 @@ It is limited because the validator might later be downgraded to an older releas
 """
 
 
-def orderable_until(time_ms: int, max_validity_ms: int) -> tuple[int, int]:
+def get_valid_deadline_range(time_ms: int, max_validity_ms: int) -> tuple[int, int]:
     """Return the earliest and latest expiry time that a transaction may have to be included in a
     block with the given timestamp.
     """
     return time_ms, time_ms + max_validity_ms
 
 
-def orderable_from(valid_until_ms: int, max_validity_ms: int) -> int:
+def earliest_order_time_ms(valid_until_ms: int, max_validity_ms: int) -> int:
     """Return the earliest block time at which a transaction with this deadline can be ordered."""
     return valid_until_ms - max_validity_ms
 
 
-def deadline_error(valid_until_ms: int, time_ms: int, max_validity_ms: int) -> RejectReason | None:
+def find_deadline_error(
+    valid_until_ms: int, time_ms: int, max_validity_ms: int
+) -> RejectReason | None:
     """Check a transaction's deadline against block time `time_ms`.
 
     Returns PAST_DEADLINE, TOO_FAR_DEADLINE, or None if the transaction can be ordered.
     """
-    earliest_ms, latest_ms = orderable_until(time_ms, max_validity_ms)
+    earliest_ms, latest_ms = get_valid_deadline_range(time_ms, max_validity_ms)
     if valid_until_ms < earliest_ms:
         return RejectReason.PAST_DEADLINE
     if valid_until_ms > latest_ms:
@@ -44,7 +46,7 @@ def deadline_error(valid_until_ms: int, time_ms: int, max_validity_ms: int) -> R
     return None
 
 
-def settle_by_passed(settle_by_ms: int, time_ms: int) -> bool:
+def is_past_settle_by(settle_by_ms: int, time_ms: int) -> bool:
     """Return whether block time `time_ms` is past the payment's settlement deadline, if it has
     one.
     """
@@ -58,7 +60,7 @@ def is_readiness_valid(until_ms: int, time_ms: int) -> bool:
     return time_ms <= until_ms <= time_ms + READY_MS_MAX
 
 
-def id_reserved_ms(parameters: Parameters) -> int:
+def id_reservation_ms(parameters: Parameters) -> int:
     """Return how many milliseconds must pass before an account can reuse a transaction id
     (idempotency key).
 
@@ -69,8 +71,8 @@ def id_reserved_ms(parameters: Parameters) -> int:
     return 2 * parameters.max_validity_ms + parameters.window_ms
 
 
-def reserved_since_ms(time_ms: int, parameters: Parameters) -> int:
+def id_reuse_cutoff_ms(time_ms: int, parameters: Parameters) -> int:
     """Return the cutoff time for duplicate detection at block time `time_ms`. Transaction ids
     (idempotency keys) that were used before the cutoff can be reused.
     """
-    return time_ms - id_reserved_ms(parameters)
+    return time_ms - id_reservation_ms(parameters)

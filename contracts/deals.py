@@ -8,7 +8,7 @@ commit again under a new id.
 
 from tallystick.contracts import pending
 from tallystick.contracts.authorization import meets_threshold
-from tallystick.contracts.expiry_index import schedule, unschedule
+from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.pending_records import (
@@ -19,72 +19,82 @@ from tallystick.network.proofs.pending_records import (
     terms_digest,
 )
 from tallystick.network.proofs.receipts import Cause
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction
 
 
-def commit_fault(working: WorkingSet, wish: Instruction) -> RejectReason | None:
+def check_commit_and_end_stale_side(
+    working: WorkingSet, instruction: Instruction
+) -> RejectReason | None:
     """Return DEAL_SETTLED, ALREADY_COMMITTED or TERMS_DIFFER if this side cannot commit, else None.
 
     A first side that is overdue, or whose keys were replaced, is ended first.
     """
-    key = deal_key(wish)
+    key = deal_key(instruction)
     deal = decode_record(DEAL_RECORD, working.record(key))
     if deal is None:
         return None
     if deal.settled_until_ms >= working.time_ms:
         return RejectReason.DEAL_SETTLED
     if deal.settled_until_ms:
-        forget_deal(working, key)
+        delete_deal(working, key)
         return None
-    first = _side(working, deal)
-    payer = _first_payer(working, deal.account)
-    if first.record.until_ms < working.time_ms:
-        pending.expire(working, first)
+    first_pending = _load_first_side(working, deal)
+    payer = _get_first_payer(working, deal.account)
+    if first_pending.record.until_ms < working.time_ms:
+        pending.expire(working, first_pending)
         return None
-    if not meets_threshold(payer, first.instruction.witnesses):
-        pending.reject(working, first, Cause.CANCELLED, RejectReason.KEYS_REPLACED)
+    if not meets_threshold(payer, first_pending.instruction.witnesses):
+        pending.reject(working, first_pending, Cause.CANCELLED, RejectReason.KEYS_REPLACED)
         return None
-    if deal.account == wish.account:
+    if deal.account == instruction.account:
         return RejectReason.ALREADY_COMMITTED
-    return None if deal.terms == terms_digest(wish) else RejectReason.TERMS_DIFFER
+    return None if deal.terms == terms_digest(instruction) else RejectReason.TERMS_DIFFER
 
 
-def first_side(working: WorkingSet, wish: Instruction) -> Pending | None:
-    """Return the counterparty's pending side, if any. `commit_fault` must have returned None."""
-    deal = decode_record(DEAL_RECORD, working.record(deal_key(wish)))
-    return None if deal is None else _side(working, deal)
+def find_first_side(working: WorkingSet, instruction: Instruction) -> Pending | None:
+    """Return the counterparty's pending side, if any. `check_commit_and_end_stale_side` must have
+    returned None.
+    """
+    deal = decode_record(DEAL_RECORD, working.record(deal_key(instruction)))
+    return None if deal is None else _load_first_side(working, deal)
 
 
-def open_deal(working: WorkingSet, wish: Instruction) -> None:
-    """Record that `wish` is the first side of its deal."""
-    deal = DealRecord(1, terms_digest(wish), wish.account, wish.id)
-    working.written[deal_key(wish)] = DEAL_RECORD.encode(deal)
+def open_deal(working: WorkingSet, instruction: Instruction) -> None:
+    """Record that `instruction` is the first side of its deal."""
+    deal = DealRecord(1, terms_digest(instruction), instruction.account, instruction.id)
+    working.written_records[deal_key(instruction)] = DEAL_RECORD.encode(deal)
 
 
-def settle_first_side(working: WorkingSet, first: Pending) -> None:
+def settle_first_side(working: WorkingSet, first_pending: Pending) -> None:
     """Settle the side that was waiting, and keep the deal's name in use."""
-    side = first.instruction
-    pending.settle(working, first, Cause.FUNDED, side.own_amounts)
+    side = first_pending.instruction
+    pending.settle(working, first_pending, Cause.FUNDED, side.own_amounts)
     key = deal_key(side)
     until_ms = max(side.settle_by_ms, working.time_ms + working.id_reserved_ms)
-    due = schedule(working, until_ms, key, _first_payer(working, side.account).participant)
+    due = schedule_expiry(
+        working, until_ms, key, _get_first_payer(working, side.account).participant
+    )
     deal = DealRecord(1, terms_digest(side), side.account, side.id, until_ms, due)
-    working.written[key] = DEAL_RECORD.encode(deal)
+    working.written_records[key] = DEAL_RECORD.encode(deal)
 
 
-def forget_deal(working: WorkingSet, key: bytes) -> None:
+def delete_deal(working: WorkingSet, key: bytes) -> None:
     """Delete the record of a settled deal whose name is no longer in use."""
-    deal = present(decode_record(DEAL_RECORD, working.record(key)), "a due deal has no record")
-    unschedule(working, deal.due, _first_payer(working, deal.account).participant)
+    deal = require_present(
+        decode_record(DEAL_RECORD, working.record(key)), "a due deal has no record"
+    )
+    unschedule_expiry(working, deal.due, _get_first_payer(working, deal.account).participant)
     working.delete(key)
 
 
-def _first_payer(working: WorkingSet, account_id: bytes) -> Account:
-    return present(working.accounts[account_id], "the first side of a deal has no account")
+def _get_first_payer(working: WorkingSet, account_id: bytes) -> Account:
+    return require_present(working.accounts[account_id], "the first side of a deal has no account")
 
 
-def _side(working: WorkingSet, deal: DealRecord) -> Pending:
-    key = pending_key(_first_payer(working, deal.account).participant, deal.account, deal.id)
-    return pending.opened(key, present(pending.record_at(working, key), "a deal has no first side"))
+def _load_first_side(working: WorkingSet, deal: DealRecord) -> Pending:
+    key = pending_key(_get_first_payer(working, deal.account).participant, deal.account, deal.id)
+    return pending.decode_pending(
+        key, require_present(pending.read_pending_record(working, key), "a deal has no first side")
+    )

@@ -89,21 +89,21 @@ PLAIN_PAYMENTS: Final = frozenset((Transfer, Payment))
 
 def work_of(transaction: Transaction) -> int:
     """Return the execution cost of a transaction, which depends only on its bytes."""
-    keys = 0 if type(transaction) in PLAIN_PAYMENTS else _extra_cost_for_type(transaction)
-    return _execution_cost(1, len(transaction.witnesses), keys)
+    extra_cost = 0 if type(transaction) in PLAIN_PAYMENTS else _extra_cost_for_type(transaction)
+    return _execution_cost(1, len(transaction.witnesses), extra_cost)
 
 
-def work_of_all(transactions: Sequence[Transaction]) -> int:
+def total_transaction_cost(transactions: Sequence[Transaction]) -> int:
     """Return the total execution cost of `transactions`.
 
     This is faster than summing `work_of`, because most transactions are payments and add no keys.
     """
     signatures = sum([len(transaction.witnesses) for transaction in transactions])
-    others = [
+    non_payments = [
         transaction for transaction in transactions if type(transaction) not in PLAIN_PAYMENTS
     ]
-    keys = sum(map(_extra_cost_for_type, others))
-    return _execution_cost(len(transactions), signatures, keys)
+    extra_cost = sum(map(_extra_cost_for_type, non_payments))
+    return _execution_cost(len(transactions), signatures, extra_cost)
 
 
 def _execution_cost(transactions: int, signatures: int, keys: int) -> int:
@@ -120,14 +120,20 @@ def _extra_cost_for_type(transaction: Transaction) -> int:
     if isinstance(transaction, OpenAccount | ReplaceKeys):
         return len(transaction.keys)
     if isinstance(transaction, ChangeMembers | ActivateSpare):
-        joining = len(transaction.joining) if isinstance(transaction, ChangeMembers) else 1
-        return WORK_VOTE_KEYS * joining + WORK_CHECKPOINT_KEY * bool(transaction.checkpoint_keys)
+        joining_count = len(transaction.joining) if isinstance(transaction, ChangeMembers) else 1
+        return WORK_VOTE_KEYS * joining_count + WORK_CHECKPOINT_KEY * bool(
+            transaction.checkpoint_keys
+        )
     if isinstance(transaction, RaiseLevel):
         return WORK_VOTE_KEYS * len(transaction.ready)
     if isinstance(transaction, Change | ChangePolicy):
-        single = len(transaction.tiers) + len(transaction.assets) + len(transaction.roles)
-        sets = len(transaction.limit_sets) if isinstance(transaction, ChangePolicy) else 0
-        return WORK_RECORD * single + WORK_LIMITS * bool(transaction.limits) + WORK_LEG * sets
+        record_count = len(transaction.tiers) + len(transaction.assets) + len(transaction.roles)
+        set_count = len(transaction.limit_sets) if isinstance(transaction, ChangePolicy) else 0
+        return (
+            WORK_RECORD * record_count
+            + WORK_LIMITS * bool(transaction.limits)
+            + WORK_LEG * set_count
+        )
     if isinstance(transaction, Decide | Restrict | Seize):
         return WORK_PAYMENT_ENDS
     if isinstance(transaction, LinkCustomer):
@@ -170,18 +176,20 @@ def charge_endings(working: WorkingSet) -> None:
     records that this needs are therefore loaded, and so charged, now.
     """
     meter = working.meter
-    for ending in working.ending[meter.endings :]:
-        raw, legs = _effects_of(ending)
+    for ending in working.ended_payments[meter.endings_charged :]:
+        raw, legs = _get_payment_and_legs(ending)
         meter.work += WORK_PAYMENT_ENDS + len(raw) // BYTES_PER_UNIT_MAX + WORK_LEG * len(legs)
         if isinstance(ending, PendingResolution) and ending.cause == Cause.RELEASED:
             meter.work += WORK_HELD_CREDIT
         for leg in legs:
             working.controls.preload(leg.debtor)
             working.controls.preload(leg.creditor)
-    meter.endings = len(working.ending)
+    meter.endings_charged = len(working.ended_payments)
 
 
-def _effects_of(ending: PendingResolution | EndingInstruction) -> tuple[bytes, list[Credit]]:
+def _get_payment_and_legs(
+    ending: PendingResolution | EndingInstruction,
+) -> tuple[bytes, list[Credit]]:
     """Return an ended payment's bytes, and the legs that it may move or return."""
     if isinstance(ending, EndingInstruction):
         raw, payment = ending.outcome.raw, ending.outcome.transaction

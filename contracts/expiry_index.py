@@ -34,12 +34,12 @@ from tallystick.network.proofs.pending_records import (
     DueSlot,
     LimitUsage,
     bank_entry_key,
-    bank_in_key,
     bank_slot_key,
     due_entry_key,
     due_slot_key,
+    parse_bank_from_key,
 )
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 
 PROBES_MAX: Final = 1_024
 """The maximum slots and positions that one sweep reads, at about 4 µs each. From level 7, it reads
@@ -55,12 +55,13 @@ budget left.
 """
 
 
-def schedule(
+def schedule_expiry(
     working: WorkingSet, deadline_ms: int, key: bytes, bank: int, usage: LimitUsage | None = None
 ) -> DuePosition:
     """List a bank's record under a deadline that has not passed, and return its position.
 
-    `unschedule` returns `usage`. It is kept here because released clients read the record itself.
+    `unschedule_expiry` returns `usage`. It is kept here because released clients read the record
+    itself.
     """
     slot_ms = window_start(deadline_ms, working.window_ms)
     if not working.level.expiry_by_bank:
@@ -70,23 +71,31 @@ def schedule(
     if slot is None:
         slot = BankSlot(2, FIRST_BANK_NUMBER, 0, _add_shared_entry(working, slot_ms, slot_key)[1])
     position = slot_ms, slot.next_number
-    working.written[bank_entry_key(bank, position)] = DUE_ENTRY.encode(DueEntry(2, key, usage))
-    grown = BankSlot(2, slot.next_number + 1, slot.entries + 1, slot.shared_number)
-    working.written[slot_key] = BANK_SLOT.encode(grown)
+    working.written_records[bank_entry_key(bank, position)] = DUE_ENTRY.encode(
+        DueEntry(2, key, usage)
+    )
+    updated_slot = BankSlot(2, slot.next_number + 1, slot.entries + 1, slot.shared_number)
+    working.written_records[slot_key] = BANK_SLOT.encode(updated_slot)
     return position
 
 
-def unschedule(working: WorkingSet, position: DuePosition, bank: int) -> LimitUsage | None:
+def unschedule_expiry(working: WorkingSet, position: DuePosition, bank: int) -> LimitUsage | None:
     """Remove an entry from the index, and return the limit usage that was stored with it."""
     if position[1] < FIRST_BANK_NUMBER:
         _remove_shared_entry(working, position)
         return None
     slot_key, entry_key = bank_slot_key(bank, position[0]), bank_entry_key(bank, position)
-    slot = present(_read_bank_slot(working, slot_key), "an entry of the expiry index has no slot")
-    entry = present(decode_record(DUE_ENTRY, working.record(entry_key)), "a due entry is missing")
+    slot = require_present(
+        _read_bank_slot(working, slot_key), "an entry of the expiry index has no slot"
+    )
+    entry = require_present(
+        decode_record(DUE_ENTRY, working.record(entry_key)), "a due entry is missing"
+    )
     working.delete(entry_key)
     if slot.entries > 1:
-        working.written[slot_key] = BANK_SLOT.encode(replace(slot, entries=slot.entries - 1))
+        working.written_records[slot_key] = BANK_SLOT.encode(
+            replace(slot, entries=slot.entries - 1)
+        )
         return entry.usage
     working.delete(slot_key)
     if slot.shared_number is not None:
@@ -94,7 +103,7 @@ def unschedule(working: WorkingSet, position: DuePosition, bank: int) -> LimitUs
     return entry.usage
 
 
-def sweep(working: WorkingSet, expire: Expire) -> None:
+def sweep_overdue(working: WorkingSet, expire: Expire) -> None:
     """Pass the keys of overdue records to `expire`, each bank's oldest slot first."""
     mark = _read_mark(working)
     if mark is None:
@@ -116,18 +125,22 @@ def sweep(working: WorkingSet, expire: Expire) -> None:
             break
         number += 1
     overdue_banks = _sweep_banks(working, deque(cursors.values()), current_ms, expire)
-    after = _read_mark(working)
-    swept = DueMark(1, slot_ms, number, 0 if after is None else after.entries, overdue_banks)
-    if swept != after:
-        _write_mark(working, swept)
+    current_mark = _read_mark(working)
+    new_mark = DueMark(
+        1, slot_ms, number, 0 if current_mark is None else current_mark.entries, overdue_banks
+    )
+    if new_mark != current_mark:
+        _write_mark(working, new_mark)
 
 
 def _open_bank_slot(working: WorkingSet, slot_key: bytes, position: DuePosition) -> BankCursor:
     """Take a bank's overdue slot out of the shared index, and return a cursor at its start."""
-    slot = present(_read_bank_slot(working, slot_key), "the expiry index lists a missing slot")
-    working.written[slot_key] = BANK_SLOT.encode(replace(slot, shared_number=None))
+    slot = require_present(
+        _read_bank_slot(working, slot_key), "the expiry index lists a missing slot"
+    )
+    working.written_records[slot_key] = BANK_SLOT.encode(replace(slot, shared_number=None))
     _remove_shared_entry(working, position)
-    return BankCursor(bank_in_key(slot_key), position[0], FIRST_BANK_NUMBER)
+    return BankCursor(parse_bank_from_key(slot_key), position[0], FIRST_BANK_NUMBER)
 
 
 def _sweep_banks(
@@ -155,9 +168,9 @@ def _sweep_banks(
 def _add_shared_entry(working: WorkingSet, slot_ms: int, key: bytes) -> DuePosition:
     slot = _read_shared_slot(working, slot_ms) or DueSlot(1, 0, 0)
     position = slot_ms, slot.next_number
-    working.written[due_entry_key(position)] = key
-    grown = DueSlot(1, slot.next_number + 1, slot.entries + 1)
-    working.written[due_slot_key(slot_ms)] = DUE_SLOT.encode(grown)
+    working.written_records[due_entry_key(position)] = key
+    updated_slot = DueSlot(1, slot.next_number + 1, slot.entries + 1)
+    working.written_records[due_slot_key(slot_ms)] = DUE_SLOT.encode(updated_slot)
     mark = _read_mark(working) or DueMark(1, window_start(working.time_ms, working.window_ms), 0, 0)
     _write_mark(working, replace(mark, entries=mark.entries + 1))
     return position
@@ -165,14 +178,14 @@ def _add_shared_entry(working: WorkingSet, slot_ms: int, key: bytes) -> DuePosit
 
 def _remove_shared_entry(working: WorkingSet, position: DuePosition) -> None:
     slot = _read_shared_slot(working, position[0])
-    slot = present(slot, "an entry of the expiry index has no slot")
+    slot = require_present(slot, "an entry of the expiry index has no slot")
     working.delete(due_entry_key(position))
     if slot.entries == 1:
         working.delete(due_slot_key(position[0]))
     else:
-        shrunk = DueSlot(1, slot.next_number, slot.entries - 1)
-        working.written[due_slot_key(position[0])] = DUE_SLOT.encode(shrunk)
-    mark = present(_read_mark(working), "the expiry index has an entry but no cursor")
+        updated_slot = DueSlot(1, slot.next_number, slot.entries - 1)
+        working.written_records[due_slot_key(position[0])] = DUE_SLOT.encode(updated_slot)
+    mark = require_present(_read_mark(working), "the expiry index has an entry but no cursor")
     _write_mark(working, replace(mark, entries=mark.entries - 1))
 
 
@@ -186,11 +199,11 @@ def _read_bank_slot(working: WorkingSet, slot_key: bytes) -> BankSlot | None:
 
 def _read_mark(working: WorkingSet) -> DueMark | None:
     stored = working.record(DUE_MARK_KEY)
-    return None if stored is None else DUE_MARK.decode_own(stored)
+    return None if stored is None else DUE_MARK.decode_trusted(stored)
 
 
 def _write_mark(working: WorkingSet, mark: DueMark) -> None:
     if mark.entries or mark.overdue_banks:
-        working.written[DUE_MARK_KEY] = mark.encode()
+        working.written_records[DUE_MARK_KEY] = mark.encode()
     else:
         working.delete(DUE_MARK_KEY)

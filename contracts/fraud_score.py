@@ -7,7 +7,7 @@ Only a `Payment` is scored, never a `Transfer`. The rule is in
 """
 
 from tallystick.contracts.aml.rule_outcome import HOLD
-from tallystick.contracts.aml.rules.fraud_score import ScoreLimit, fraud_score
+from tallystick.contracts.aml.rules.fraud_score import ScoreLimit, check_fraud_score
 from tallystick.contracts.aml.rules.per_payment import ReviewLimit
 from tallystick.contracts.attestations import network_score
 from tallystick.contracts.state import WorkingSet
@@ -20,19 +20,19 @@ def apply_fraud_score(
     working: WorkingSet,
     payment: Payment,
     limit: ScoreLimit,
-    people: ReviewLimit | None,
+    review_limit: ReviewLimit | None,
     findings: tuple[Finding, ...],
     reason: RejectReason | None,
 ) -> tuple[tuple[Finding, ...], RejectReason | None]:
     """Evaluate a payment's fraud score, and add the result to the results of its other AML checks.
 
     Returns the findings and the reason to stop the payment, or None as the reason if it may
-    proceed. A score stops a payment only if the review limit `people` covers its amount, so a score
-    never causes a rejection.
+    proceed. A score stops a payment only if the review limit `review_limit` covers its amount, so a
+    score never causes a rejection.
     """
-    score = network_score(working, working.taken[payment.account + payment.id])
-    people_decide = people is not None and payment.amount_minor <= people.limit_minor
-    found = fraud_score(limit, score, people_decide)
-    if reason is None and found.outcome == HOLD:
+    score = network_score(working, working.used_ids[payment.account + payment.id])
+    can_review = review_limit is not None and payment.amount_minor <= review_limit.limit_minor
+    finding = check_fraud_score(limit, score, can_review)
+    if reason is None and finding.outcome == HOLD:
         reason = RejectReason.A_PERSON_DECIDES
-    return (*findings, found), reason
+    return (*findings, finding), reason

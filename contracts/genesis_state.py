@@ -7,9 +7,9 @@ consistency between fields before it builds anything.
 
 from collections.abc import Hashable, Iterable, Iterator
 
-from tallystick.contracts.aml.active_limits import record_of
+from tallystick.contracts.aml.active_limits import encode_genesis_rules
 from tallystick.contracts.authorization import ROOT_SERIAL, ROOT_TIER
-from tallystick.contracts.membership import first_membership
+from tallystick.contracts.membership import build_genesis_membership
 from tallystick.contracts.state import (
     ASSET,
     PARTICIPANT,
@@ -28,19 +28,25 @@ from tallystick.network.proofs.expiry_windows import (
     window_start,
 )
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.genesis import RULES_KNOWN, Genesis, account_id, chain_of, genesis_hash
+from tallystick.network.wire.genesis import (
+    SUPPORTED_RULES,
+    Genesis,
+    account_id,
+    chain_of,
+    genesis_hash,
+)
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.text_checks import is_code
-from tallystick.network.wire.transactions.field_checks import keys_fault
+from tallystick.network.wire.text_checks import is_valid_code
+from tallystick.network.wire.transactions.field_checks import find_keys_error
 
 
-def first_state(genesis: Genesis) -> BlockResult:
+def build_genesis_state(genesis: Genesis) -> BlockResult:
     """Return the complete ledger state at height 0.
 
     Raises `Refused(BAD_FIELD)` with the first error found in the genesis document.
     """
-    for fault in _faults(genesis):
-        raise Refused(RejectReason.BAD_FIELD, fault)
+    for error in _find_genesis_errors(genesis):
+        raise Refused(RejectReason.BAD_FIELD, error)
     chain = chain_of(genesis_hash(genesis))
     accounts: dict[bytes, Account] = {}
     records: dict[bytes, bytes | None] = {}
@@ -61,33 +67,33 @@ def first_state(genesis: Genesis) -> BlockResult:
         records[asset_key(asset.code)] = ASSET.encode(
             Asset(1, asset.exponent, asset.issuer, asset.supply_cap_minor, 0)
         )
-    records[RULES_KEY] = record_of(genesis.rules)
-    records.update(first_membership(genesis))
+    records[RULES_KEY] = encode_genesis_rules(genesis.rules)
+    records.update(build_genesis_membership(genesis))
     now_ms = window_start(genesis.created_ms, genesis.parameters.window_ms)
     records[WINDOWS_KEY] = WINDOWS_MARK.encode(WindowsMark(1, now_ms, now_ms, 0, 0, b""))
     return BlockResult(accounts, records, [], [], {}, [], {})
 
 
-def _faults(genesis: Genesis) -> Iterator[str]:
+def _find_genesis_errors(genesis: Genesis) -> Iterator[str]:
     """Yield an error message for each inconsistency in the genesis document."""
     participants = {entry.id for entry in genesis.participants}
     codes = {asset.code for asset in genesis.assets}
-    yield from _repeats("participant", (entry.id for entry in genesis.participants))
-    yield from _repeats("asset", (asset.code for asset in genesis.assets))
-    yield from _repeats(
+    yield from _find_duplicates("participant", (entry.id for entry in genesis.participants))
+    yield from _find_duplicates("asset", (asset.code for asset in genesis.assets))
+    yield from _find_duplicates(
         "rule", ((rule.rule, rule.asset, rule.tier, rule.version) for rule in genesis.rules)
     )
     for entry in genesis.participants:
-        fault = keys_fault(entry.keys, entry.threshold)
-        if fault is not None:
-            yield f"participant {entry.id}: {fault}"
+        error = find_keys_error(entry.keys, entry.threshold)
+        if error is not None:
+            yield f"participant {entry.id}: {error}"
     for asset in genesis.assets:
-        if not is_code(asset.code):
+        if not is_valid_code(asset.code):
             yield f"asset {asset.code!r}: the code must contain only capital letters and digits"
         if asset.issuer not in participants:
             yield f"asset {asset.code}: issuer {asset.issuer} is not a participant"
     for rule in genesis.rules:
-        if rule.rule not in RULES_KNOWN:
+        if rule.rule not in SUPPORTED_RULES:
             yield f"rule R{rule.rule:02d} is not supported by this release"
         if rule.asset not in codes:
             yield f"rule R{rule.rule:02d}: asset {rule.asset!r} does not exist"
@@ -95,9 +101,9 @@ def _faults(genesis: Genesis) -> Iterator[str]:
             yield f"rule R{rule.rule:02d} for {rule.asset}: the version must be at least 1"
 
 
-def _repeats(what: str, names: Iterable[Hashable]) -> Iterator[str]:
+def _find_duplicates(kind: str, names: Iterable[Hashable]) -> Iterator[str]:
     seen = set()
     for name in names:
         if name in seen:
-            yield f"{what} {name} appears twice in the genesis document"
+            yield f"{kind} {name} appears twice in the genesis document"
         seen.add(name)

@@ -22,9 +22,9 @@ from tallystick.contracts.key_history import confirm_authority_keys
 from tallystick.contracts.limit_author import before_role_changes, controls_both_approvals
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.roles import (
-    holder_of,
+    get_limit_author,
+    get_role_holder,
     is_governor,
-    limit_author_of,
     record_governor_activity,
 )
 from tallystick.contracts.state import Account, Asset, WorkingSet, decode_record, participant_key
@@ -34,8 +34,8 @@ from tallystick.network.proofs.governance_records import (
     COMPLIANCE,
     FREEZE_AUTHORITY,
     GOVERNOR,
-    LIFE,
-    LIFE_KEY,
+    GOVERNOR_ACTIVITY,
+    GOVERNOR_ACTIVITY_KEY,
     LIMITS,
     LIMITS_MAX,
     ROLE,
@@ -49,27 +49,27 @@ from tallystick.network.proofs.governance_records import (
     RoleRecord,
     ScoreRule,
     TierRecord,
-    latest,
-    limits_after,
-    limits_in,
-    replaced,
+    apply_limit_changes,
+    decode_limits,
+    latest_limits,
     role_key,
+    setting_digest,
     tier_key,
 )
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import present
-from tallystick.network.wire.money import decimals_of
+from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
 
-RULES: Final = (R01, R04)
+REQUIRED_RULES: Final = (R01, R04)
 """The rules that must have a limit. Without one, every payment is rejected."""
 
-_FILLED: Final = (COMPLIANCE, GOVERNOR, SUCCESSOR)
+_MANDATORY_ROLES: Final = (COMPLIANCE, GOVERNOR, SUCCESSOR)
 """The roles that cannot be vacated. From level 4, assigning `NO_ACCOUNT` vacates any other."""
 
 
-def change(working: WorkingSet, wish: Change | ChangePolicy, _: Account) -> Decision:
+def apply_change(working: WorkingSet, wish: Change | ChangePolicy, _: Account) -> Decision:
     """Apply a governance change atomically, or reject it.
 
     The rejection reason is the first that applies, in this order:
@@ -80,126 +80,153 @@ def change(working: WorkingSet, wish: Change | ChangePolicy, _: Account) -> Deci
     - roles: UNKNOWN_ROLE, UNKNOWN_HOLDER, STALE
     - limits: UNKNOWN_RULE, UNKNOWN_ASSET, STALE, TOO_MANY_LIMITS
     """
-    fault = (
-        authority_fault(working, wish)
-        or _asset_fault(working, wish)
-        or _tier_fault(working, wish)
-        or _role_fault(working, wish)
+    error = (
+        find_authority_error(working, wish)
+        or _find_asset_error(working, wish)
+        or _find_tier_error(working, wish)
+        or _find_role_error(working, wish)
     )
-    if fault is not None:
-        return rejected(fault)
-    limits = _limits_after(working, wish) if wish.limits else ()
+    if error is not None:
+        return rejected(error)
+    limits = _compute_new_limits(working, wish) if wish.limits else ()
     if isinstance(limits, RejectReason):
         return rejected(limits)
-    governed = is_governor(working, wish.account)
+    was_governor = is_governor(working, wish.account)
     before_role_changes(working, wish, None)
-    _write(working, wish)
+    _write_change(working, wish)
     working.controls.invalidate()
     if limits:
-        working.written[RULES_KEY] = LIMITS.encode(LimitsRecord(2, limits))
-    if governed or is_governor(working, wish.account):
+        working.written_records[RULES_KEY] = LIMITS.encode(LimitsRecord(2, limits))
+    if was_governor or is_governor(working, wish.account):
         record_governor_activity(working)
     return outcomes.SETTLED
 
 
-def authority_fault(working: WorkingSet, wish: Change | ChangePolicy) -> RejectReason | None:
+def find_authority_error(
+    working: WorkingSet, transaction: Change | ChangePolicy
+) -> RejectReason | None:
     """Return the rejection reason if the sender is not authorized for the whole change, else None.
 
     Role assignments, new assets with their limits, and heartbeats (empty changes) require the
     governor role. Other limits and tiers require the compliance role. While the network has a limit
     author, that account must endorse every change to limits or tiers.
     """
-    added = {asset.code for asset in wish.assets}
-    needed = set()
-    sets = wish.limit_sets if isinstance(wish, ChangePolicy) else ()
-    limits = {each.asset for each in wish.limits} | {each.asset for each in sets}
-    if wish.tiers or limits - added:
-        needed.add(holder_of(working, COMPLIANCE))
-    if wish.roles or wish.assets or not needed:
-        needed.add(holder_of(working, GOVERNOR))
-    if needed == {wish.account}:
-        author = limit_author_of(working, None) if limits or wish.tiers else None
-        endorsed = author is None or (
-            is_endorsed(working, wish, author)
-            and not controls_both_approvals(working, wish.account)
+    added_assets = {asset.code for asset in transaction.assets}
+    required_senders = set()
+    limit_sets = transaction.limit_sets if isinstance(transaction, ChangePolicy) else ()
+    limited_assets = {limit.asset for limit in transaction.limits} | {
+        limit_set.asset for limit_set in limit_sets
+    }
+    if transaction.tiers or limited_assets - added_assets:
+        required_senders.add(get_role_holder(working, COMPLIANCE))
+    if transaction.roles or transaction.assets or not required_senders:
+        required_senders.add(get_role_holder(working, GOVERNOR))
+    if required_senders == {transaction.account}:
+        author = get_limit_author(working, None) if limited_assets or transaction.tiers else None
+        is_approved = author is None or (
+            is_endorsed(working, transaction, author)
+            and not controls_both_approvals(working, transaction.account)
         )
-        return None if endorsed else RejectReason.ENDORSEMENT_MISSING
-    takes_over = (
-        [(role.role, role.holder) for role in wish.roles] == [(GOVERNOR, wish.account)]
-        and not (limits or wish.tiers or wish.assets)
-        and wish.account == holder_of(working, SUCCESSOR)
+        return None if is_approved else RejectReason.ENDORSEMENT_MISSING
+    is_takeover = (
+        [(role.role, role.holder) for role in transaction.roles]
+        == [(GOVERNOR, transaction.account)]
+        and not (limited_assets or transaction.tiers or transaction.assets)
+        and transaction.account == get_role_holder(working, SUCCESSOR)
     )
-    if not takes_over:
+    if not is_takeover:
         return RejectReason.NOT_PERMITTED
-    named = present(
+    successor_role = require_present(
         decode_record(ROLE, working.record(role_key(SUCCESSOR))),
         "the successor's role record is missing",
     )
-    alive = present(
-        decode_record(LIFE, working.record(LIFE_KEY)),
+    governor_activity = require_present(
+        decode_record(GOVERNOR_ACTIVITY, working.record(GOVERNOR_ACTIVITY_KEY)),
         "a successor is assigned, but the governor's activity record is missing",
     )
-    silent_ms = working.time_ms - alive.time_ms
-    return RejectReason.GOVERNOR_ACTIVE if silent_ms < named.after_ms else None
+    silent_ms = working.time_ms - governor_activity.time_ms
+    return RejectReason.GOVERNOR_ACTIVE if silent_ms < successor_role.after_ms else None
 
 
-def _asset_fault(working: WorkingSet, wish: Change | ChangePolicy) -> RejectReason | None:
-    for asset in wish.assets:
+def _find_asset_error(
+    working: WorkingSet, transaction: Change | ChangePolicy
+) -> RejectReason | None:
+    for asset in transaction.assets:
         if working.assets[asset.code] is not None:
             return RejectReason.ASSET_EXISTS
         if working.state.record(participant_key(asset.issuer)) is None:
             return RejectReason.UNKNOWN_PARTICIPANT
-        ruled = {(limit.tier, limit.rule) for limit in wish.limits if limit.asset == asset.code}
-        if not any(all((tier, rule) in ruled for rule in RULES) for tier in range(4)):
+        configured_rules = {
+            (limit.tier, limit.rule) for limit in transaction.limits if limit.asset == asset.code
+        }
+        if not any(
+            all((tier, rule) in configured_rules for rule in REQUIRED_RULES) for tier in range(4)
+        ):
             return RejectReason.MISSING_LIMITS
-    if wish.assets:
-        there = working.founding_assets + len(_added(working)) + len(wish.assets)
-        if there > bounds.ASSETS_MAX:
+    if transaction.assets:
+        asset_count = (
+            working.founding_assets + len(_read_added_assets(working)) + len(transaction.assets)
+        )
+        if asset_count > bounds.ASSETS_MAX:
             return RejectReason.TOO_MANY_ASSETS
     return None
 
 
-def _tier_fault(working: WorkingSet, wish: Change | ChangePolicy) -> RejectReason | None:
-    for tier in wish.tiers:
+def _find_tier_error(
+    working: WorkingSet, transaction: Change | ChangePolicy
+) -> RejectReason | None:
+    for tier in transaction.tiers:
         if working.accounts[tier.holder] is None:
             return RejectReason.UNKNOWN_HOLDER
-        if tier.replaces != replaced(decode_record(TIER, working.record(tier_key(tier.holder)))):
+        if tier.replaces != setting_digest(
+            decode_record(TIER, working.record(tier_key(tier.holder)))
+        ):
             return RejectReason.STALE
     return None
 
 
-def _role_fault(working: WorkingSet, wish: Change | ChangePolicy) -> RejectReason | None:
-    for role in wish.roles:
+def _find_role_error(
+    working: WorkingSet, transaction: Change | ChangePolicy
+) -> RejectReason | None:
+    for role in transaction.roles:
         if role.role not in working.level.roles:
             return RejectReason.UNKNOWN_ROLE
-        vacates = working.level.controls and role.holder == NO_ACCOUNT and role.role not in _FILLED
+        vacates = (
+            working.level.controls
+            and role.holder == NO_ACCOUNT
+            and role.role not in _MANDATORY_ROLES
+        )
         if working.accounts[role.holder] is None and not vacates:
             return RejectReason.UNKNOWN_HOLDER
-        if role.replaces != replaced(decode_record(ROLE, working.record(role_key(role.role)))):
+        if role.replaces != setting_digest(
+            decode_record(ROLE, working.record(role_key(role.role)))
+        ):
             return RejectReason.STALE
     return None
 
 
-def _limits_after(
-    working: WorkingSet, wish: Change | ChangePolicy
+def _compute_new_limits(
+    working: WorkingSet, transaction: Change | ChangePolicy
 ) -> tuple[Limit, ...] | RejectReason:
     """Return the AML limits that result from a governance change, or the reason to reject the
     change.
     """
-    added = {asset.code for asset in wish.assets}
-    limits = limits_in(working.record(RULES_KEY))
-    now = latest(limits)
-    for each in wish.limits:
-        if each.rule not in working.level.limits:
+    added_assets = {asset.code for asset in transaction.assets}
+    limits = decode_limits(working.record(RULES_KEY))
+    current = latest_limits(limits)
+    for new_limit in transaction.limits:
+        if new_limit.rule not in working.level.limits:
             return RejectReason.UNKNOWN_RULE
-        if each.rule == R28 and not _is_score_rule(each.limit_minor):
+        if new_limit.rule == R28 and not _is_score_rule(new_limit.limit_minor):
             return RejectReason.UNKNOWN_RULE
-        if each.asset not in added and working.assets[each.asset] is None:
+        if new_limit.asset not in added_assets and working.assets[new_limit.asset] is None:
             return RejectReason.UNKNOWN_ASSET
-        if each.replaces != replaced(now.get((each.rule, each.asset, each.tier))):
+        if new_limit.replaces != setting_digest(
+            current.get((new_limit.rule, new_limit.asset, new_limit.tier))
+        ):
             return RejectReason.STALE
-    after = limits_after(limits, wish, working.height)
-    return RejectReason.TOO_MANY_LIMITS if len(after) > LIMITS_MAX else after
+    new_limits = apply_limit_changes(limits, transaction, working.height)
+    return RejectReason.TOO_MANY_LIMITS if len(new_limits) > LIMITS_MAX else new_limits
 
 
 def _is_score_rule(limit: int) -> bool:
@@ -210,34 +237,38 @@ def _is_score_rule(limit: int) -> bool:
     return limit == SCORES_OFF or ScoreRule.of(limit) is not None
 
 
-def _added(working: WorkingSet) -> tuple[str, ...]:
+def _read_added_assets(working: WorkingSet) -> tuple[str, ...]:
     """Return the codes of the assets added since genesis."""
     record = decode_record(ASSETS, working.record(ASSETS_KEY))
     return () if record is None else record.codes
 
 
-def _write(working: WorkingSet, wish: Change | ChangePolicy) -> None:
+def _write_change(working: WorkingSet, transaction: Change | ChangePolicy) -> None:
     """Apply a validated governance change to the block's pending state: account tiers, role
     assignments and new assets.
     """
-    signed = working.height, wish.account, wish.id
-    for tier in wish.tiers:
-        holder = present(
+    provenance = working.height, transaction.account, transaction.id
+    for tier in transaction.tiers:
+        holder = require_present(
             working.accounts[tier.holder],
             "the account in a tier change disappeared after validation",
         )
         holder.tier = tier.tier
-        working.changed[tier.holder] = holder
-        working.written[tier_key(tier.holder)] = TIER.encode(TierRecord(1, tier.tier, *signed))
-    for role in wish.roles:
-        given = RoleRecord(1, role.holder, role.after_ms, *signed)
-        working.written[role_key(role.role)] = ROLE.encode(given)
+        working.changed_accounts[tier.holder] = holder
+        working.written_records[tier_key(tier.holder)] = TIER.encode(
+            TierRecord(1, tier.tier, *provenance)
+        )
+    for role in transaction.roles:
+        role_record = RoleRecord(1, role.holder, role.after_ms, *provenance)
+        working.written_records[role_key(role.role)] = ROLE.encode(role_record)
         if role.role == FREEZE_AUTHORITY and working.level.independent_approvals:
             confirm_authority_keys(working, role.holder)
-    for each in wish.assets:
-        decimals = decimals_of(each.code)
-        working.assets[each.code] = Asset(1, decimals, each.issuer, each.supply_cap_minor, 0)
-        working.issued.setdefault(each.code, 0)
-    if wish.assets:
-        codes = sorted((*_added(working), *(each.code for each in wish.assets)))
-        working.written[ASSETS_KEY] = ASSETS.encode(AssetsRecord(1, tuple(codes)))
+    for asset in transaction.assets:
+        decimals = asset_decimals(asset.code)
+        working.assets[asset.code] = Asset(1, decimals, asset.issuer, asset.supply_cap_minor, 0)
+        working.issued.setdefault(asset.code, 0)
+    if transaction.assets:
+        codes = sorted(
+            (*_read_added_assets(working), *(asset.code for asset in transaction.assets))
+        )
+        working.written_records[ASSETS_KEY] = ASSETS.encode(AssetsRecord(1, tuple(codes)))

@@ -20,8 +20,8 @@ from tallystick.contracts.aml.active_limits import Limits
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.evaluation import apply_review_rule
 from tallystick.contracts.authorization import meets_threshold
-from tallystick.contracts.clearance import deliver, is_debit_stopped
-from tallystick.contracts.expiry_index import schedule, unschedule
+from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
+from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
 from tallystick.contracts.limit_release import describe_usage, release_usage
 from tallystick.contracts.outcomes import Decision, held, interim, rejected
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
@@ -42,19 +42,19 @@ from tallystick.network.proofs.hold_records import (
     WaitingRecord,
     WaitingRecord2,
     attested_key,
-    waiting_codec,
+    select_waiting_codec,
     waiting_key,
 )
-from tallystick.network.proofs.pending_records import bank_in_key
+from tallystick.network.proofs.pending_records import parse_bank_from_key
 from tallystick.network.proofs.receipts import Cause, Finding, Status
-from tallystick.network.wire.errors import broken, present
+from tallystick.network.wire.errors import fail_invariant, require_present
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Decide, Payment, Resolve, Ruling
 from tallystick.network.wire.transactions.codec import decode_canonical, encode
 
 _HELD: Final = int(Status.HELD)
-_ASKED: Final = RejectReason.A_PERSON_DECIDES
+_REVIEW_REASON: Final = RejectReason.A_PERSON_DECIDES
 
 
 def hold_for_review(
@@ -70,41 +70,41 @@ def hold_for_review(
     Rejects with `reason` if the payment is not eligible for review. Can also reject with
     INSUFFICIENT_FUNDS or TOO_MANY_WAITING.
     """
-    findings, people_decide = apply_review_rule(limits, findings, payment.amount_minor)
-    if not people_decide:
+    findings, needs_review = apply_review_rule(limits, findings, payment.amount_minor)
+    if not needs_review:
         return rejected(reason, findings)
     if debtor.balance(payment.asset) < payment.amount_minor:
         return rejected(RejectReason.INSUFFICIENT_FUNDS, findings)
-    return replace(hold(working, payment, debtor), findings=findings)
+    return replace(hold_payment(working, payment, debtor), findings=findings)
 
 
-def hold(working: WorkingSet, payment: Payment, debtor: Account) -> Decision:
+def hold_payment(working: WorkingSet, payment: Payment, debtor: Account) -> Decision:
     """Hold a funded payment and reserve its funds, or reject it with TOO_MANY_WAITING."""
-    name, code, amount_minor = payment.account, payment.asset, payment.amount_minor
-    if not working.may_reserve(name, debtor):
+    payer_id, code, amount_minor = payment.account, payment.asset, payment.amount_minor
+    if not working.may_reserve(payer_id, debtor):
         return rejected(RejectReason.TOO_MANY_WAITING)
-    working.add_balance(name, code, -amount_minor)
+    working.add_balance(payer_id, code, -amount_minor)
     debtor.began += 1
-    key = waiting_key(debtor.participant, working.taken[name + payment.id])
+    key = waiting_key(debtor.participant, working.used_ids[payer_id + payment.id])
     # Both payer and payee can read this reason, so it is generic. The rule that fired appears only
     # in the blinded findings, to avoid tipping off the customer.
-    fields = _HELD, _ASKED.number, amount_minor, encode(payment)
+    fields = _HELD, _REVIEW_REASON.number, amount_minor, encode(payment)
     if not working.level.controls:
-        working.written[key] = WAITING_RECORD.encode(WaitingRecord(1, *fields))
-        return held(_ASKED, ())
-    working.controls.reserve(name, code, amount_minor)
-    usage = describe_usage(working, name, [code])
-    due = schedule(working, payment.valid_until_ms, key, debtor.participant, usage)
-    working.written[key] = WAITING_RECORD.encode(WaitingRecord2(2, *fields, (), due))
-    return interim(Status.HELD, _ASKED)
+        working.written_records[key] = WAITING_RECORD.encode(WaitingRecord(1, *fields))
+        return held(_REVIEW_REASON, ())
+    working.controls.reserve(payer_id, code, amount_minor)
+    usage = describe_usage(working, payer_id, [code])
+    due = schedule_expiry(working, payment.valid_until_ms, key, debtor.participant, usage)
+    working.written_records[key] = WAITING_RECORD.encode(WaitingRecord2(2, *fields, (), due))
+    return interim(Status.HELD, _REVIEW_REASON)
 
 
-def _record_at(working: WorkingSet, key: bytes) -> WaitingRecord | None:
+def _read_held_record(working: WorkingSet, key: bytes) -> WaitingRecord | None:
     value = working.record(key)
-    return None if value is None else decode_record(waiting_codec(value), value)
+    return None if value is None else decode_record(select_waiting_codec(value), value)
 
 
-def decide(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
+def decide_held_payment(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
     """Release, deny or cancel a payment that was held in an earlier block.
 
     From level 4, the payer can also cancel an overdue payment, which expires it immediately.
@@ -114,35 +114,40 @@ def decide(working: WorkingSet, wish: Decide, sender: Account) -> Decision:
     who can neither review nor cancel the payment gets the same result whether or not it is held,
     because the sender could be the payee.
     """
-    cancels, decides = wish.verdict == Ruling.CANCEL, may_decide(working, wish.account, sender)
-    if not (cancels or decides):
+    is_cancellation, is_reviewer = (
+        wish.verdict == Ruling.CANCEL,
+        may_decide(working, wish.account, sender),
+    )
+    if not (is_cancellation or is_reviewer):
         return outcomes.NOT_PERMITTED
     key = waiting_key(sender.participant, wish.payment)
-    record = _record_at(working, key)
+    record = _read_held_record(working, key)
     if record is None or working.state.record(key) is None:
         return outcomes.NOT_WAITING
-    payment = _payment_of(record)
-    overdue = payment.valid_until_ms < working.time_ms
-    if overdue and not (working.level.controls and cancels and wish.account == payment.account):
+    payment = _decode_held_payment(record)
+    is_overdue = payment.valid_until_ms < working.time_ms
+    if is_overdue and not (
+        working.level.controls and is_cancellation and wish.account == payment.account
+    ):
         return outcomes.NOT_WAITING
-    if cancels and wish.account != payment.account:
-        return outcomes.NOT_PERMITTED if decides else outcomes.NOT_WAITING
-    if _money_of(wish) != _money_of(payment):
+    if is_cancellation and wish.account != payment.account:
+        return outcomes.NOT_PERMITTED if is_reviewer else outcomes.NOT_WAITING
+    if _get_payment_terms(wish) != _get_payment_terms(payment):
         return outcomes.PAYMENT_DIFFERS
-    if cancels:
-        _end(working, key, record, Cause.LAPSED if overdue else Cause.CANCELLED)
+    if is_cancellation:
+        _resolve_held_payment(working, key, record, Cause.LAPSED if is_overdue else Cause.CANCELLED)
         return outcomes.SETTLED
     if wish.verdict == Ruling.DENY:
-        _end(working, key, record, Cause.DENIED)
+        _resolve_held_payment(working, key, record, Cause.DENIED)
         return outcomes.SETTLED
     amounts = [(payment.asset, payment.amount_minor)]
     result = approve_release(working, wish, sender, payment, amounts, record.let_go)
     if isinstance(result, FirstApproval):
-        working.written[key] = WAITING_RECORD.encode(replace(record, let_go=(result,)))
+        working.written_records[key] = WAITING_RECORD.encode(replace(record, let_go=(result,)))
     elif result is None:
         if stop_reason := find_pending_stop_reason(working, payment):
             return rejected(stop_reason)
-        _end(working, key, record, Cause.RELEASED)
+        _resolve_held_payment(working, key, record, Cause.RELEASED)
     return result if isinstance(result, Decision) else outcomes.SETTLED
 
 
@@ -153,50 +158,57 @@ def recall_held(working: WorkingSet, denial: Resolve, payer: Account) -> Decisio
     Rejects with NOT_PENDING, also if the sender may not do this, or PAYMENT_DIFFERS.
     """
     key = waiting_key(payer.participant, denial.payment)
-    record = _record_at(working, key) if working.level.binding_orders else None
+    record = _read_held_record(working, key) if working.level.binding_orders else None
     if record is None or working.state.record(key) is None:
         return rejected(RejectReason.NOT_PENDING)
-    payment = _payment_of(record)
-    is_named = (payment.account, payment.id) == (denial.payer, denial.payment_id)
-    if not (is_named and may_recall(working, denial.account, denial.payer, (payment.asset,))):
+    payment = _decode_held_payment(record)
+    matches_denial = (payment.account, payment.id) == (denial.payer, denial.payment_id)
+    if not (matches_denial and may_recall(working, denial.account, denial.payer, (payment.asset,))):
         return rejected(RejectReason.NOT_PENDING)
     if (denial.asset, denial.amount_minor) != (payment.asset, payment.amount_minor):
         return outcomes.PAYMENT_DIFFERS
     is_overdue = payment.valid_until_ms < working.time_ms
-    _end(working, key, record, Cause.LAPSED if is_overdue else Cause.DENIED)
+    _resolve_held_payment(working, key, record, Cause.LAPSED if is_overdue else Cause.DENIED)
     return outcomes.SETTLED
 
 
-def _money_of(said: Decide | Payment) -> tuple[bytes, str, int]:
-    return said.creditor, said.asset, said.amount_minor
+def _get_payment_terms(transaction: Decide | Payment) -> tuple[bytes, str, int]:
+    return transaction.creditor, transaction.asset, transaction.amount_minor
 
 
-def _end(working: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause) -> None:
+def _resolve_held_payment(
+    working: WorkingSet, key: bytes, record: WaitingRecord, cause: Cause
+) -> None:
     """Mark a held payment as resolved. `move_funds` moves its funds later."""
-    working.written[key] = None
+    working.written_records[key] = None
     if isinstance(record, WaitingRecord2):
-        usage = unschedule(working, record.due, bank_in_key(key))
+        usage = unschedule_expiry(working, record.due, parse_bank_from_key(key))
         if usage is not None and cause != Cause.RELEASED:
-            payment = _payment_of(record)
+            payment = _decode_held_payment(record)
             unpaid = [(payment.asset, record.held_minor)]
             release_usage(working, payment.account, usage, unpaid, was_held=True)
-    working.ending.append(PendingResolution(TxDigest(key[-32:]), record, int(cause)))
+    working.ended_payments.append(PendingResolution(TxDigest(key[-32:]), record, int(cause)))
 
 
 def expire_held(working: WorkingSet, key: bytes) -> None:
     """Expire the held payment that the expiry index lists under `key`."""
-    _end(working, key, present(_record_at(working, key), "a due record is missing"), Cause.LAPSED)
+    _resolve_held_payment(
+        working,
+        key,
+        require_present(_read_held_record(working, key), "a due record is missing"),
+        Cause.LAPSED,
+    )
 
 
 def is_still_held(working: WorkingSet, entry: bytes) -> bool:
     """Return whether a payment is still held for manual review, given its replay protection
     entry.
     """
-    return working.record(_key_of(working, entry)) is not None
+    return working.record(_held_key_for_entry(working, entry)) is not None
 
 
-def _key_of(working: WorkingSet, entry: bytes) -> bytes:
-    payer = present(
+def _held_key_for_entry(working: WorkingSet, entry: bytes) -> bytes:
+    payer = require_present(
         working.accounts[entry[:20]], "the payer's account of a held payment does not exist"
     )
     return waiting_key(payer.participant, entry[52:84])
@@ -211,45 +223,47 @@ def expire_entries(working: WorkingSet, entries: Iterable[bytes]) -> None:
     for entry in entries:
         flag = entry[84:85]
         if flag == WAITS:
-            key = _key_of(working, entry)
-            record = _record_at(working, key)
+            key = _held_key_for_entry(working, entry)
+            record = _read_held_record(working, key)
             if record is not None:
-                _end(working, key, record, Cause.LAPSED)
+                _resolve_held_payment(working, key, record, Cause.LAPSED)
         elif flag == ATTESTS:
             key = attested_key(entry[:20], entry[20:52])
-            said = decode_record(ATTESTED_RECORD, working.record(key))
+            attestation = decode_record(ATTESTED_RECORD, working.record(key))
             # After a long outage, the id can be reused before this window closes, so the record may
             # belong to a newer attestation.
-            if said is not None and said.until_ms < working.time_ms:
-                working.written[key] = None
+            if attestation is not None and attestation.until_ms < working.time_ms:
+                working.written_records[key] = None
 
 
 def move_funds(working: WorkingSet, ending: PendingResolution) -> ResolvedPayment:
     """Pay a released payment or return its funds, and return its outcome."""
-    payment = _payment_of(ending.record)
+    payment = _decode_held_payment(ending.record)
     code, held_minor = payment.asset, ending.record.held_minor
-    payer = present(
+    payer = require_present(
         working.accounts[payment.account], "the payer's account of a held payment does not exist"
     )
-    status, reason = _ENDS[ending.cause]
+    status, reason = _OUTCOME_BY_CAUSE[ending.cause]
     if status == Status.SETTLED:
-        reason = _release_fault(working, payment, payer, ending.digest)
+        reason = _find_release_error(working, payment, payer, ending.digest)
         status = status if reason is None else Status.REJECTED
     payer.ended += 1
-    working.changed[payment.account] = payer
+    working.changed_accounts[payment.account] = payer
     if isinstance(ending.record, WaitingRecord2):
         working.controls.reserve(payment.account, code, -held_minor)
-    name = payment.creditor if reason is None else payment.account
+    recipient_id = payment.creditor if reason is None else payment.account
     if reason is None and working.level.controls:
-        deliver(working, Credit(payment.account, name, code, held_minor))
+        deliver_credit(working, Credit(payment.account, recipient_id, code, held_minor))
     else:
-        working.add_balance(name, code, held_minor)
-    number, moved = (0, (held_minor,)) if reason is None else (reason.number, ())
+        working.add_balance(recipient_id, code, held_minor)
+    reason_number, moved = (0, (held_minor,)) if reason is None else (reason.number, ())
     raw = ending.record.payment
-    return ResolvedPayment(ending.digest, raw, payment, int(status), number, ending.cause, moved)
+    return ResolvedPayment(
+        ending.digest, raw, payment, int(status), reason_number, ending.cause, moved
+    )
 
 
-def _release_fault(
+def _find_release_error(
     working: WorkingSet, payment: Payment, payer: Account, digest: bytes
 ) -> RejectReason | None:
     """Return why a released payment cannot settle after all, or None if it can."""
@@ -257,15 +271,17 @@ def _release_fault(
         return RejectReason.KEYS_REPLACED
     if not working.level.controls:
         return None
-    name, code = payment.account, payment.asset
-    credit = Credit(name, payment.creditor, code, payment.amount_minor)
-    stopped = is_debit_stopped(working, name, code, payer.balance(code))
+    payer_id, code = payment.account, payment.asset
+    credit = Credit(payer_id, payment.creditor, code, payment.amount_minor)
+    is_stopped = is_debit_stopped(working, payer_id, code, payer.balance(code))
     return (
-        RejectReason.DECLINED if stopped or not working.controls.admit([credit], digest) else None
+        RejectReason.DECLINED
+        if is_stopped or not working.controls.admit_credits([credit], digest)
+        else None
     )
 
 
-_ENDS: Final[dict[int, tuple[Status, RejectReason | None]]] = {
+_OUTCOME_BY_CAUSE: Final[dict[int, tuple[Status, RejectReason | None]]] = {
     Cause.RELEASED: (Status.SETTLED, None),
     Cause.DENIED: (Status.REJECTED, RejectReason.DENIED),
     Cause.CANCELLED: (Status.REJECTED, RejectReason.CANCELLED),
@@ -273,10 +289,10 @@ _ENDS: Final[dict[int, tuple[Status, RejectReason | None]]] = {
 }
 
 
-def _payment_of(record: WaitingRecord) -> Payment:
+def _decode_held_payment(record: WaitingRecord) -> Payment:
     payment = decode_canonical(record.payment)
     return (
         payment
         if isinstance(payment, Payment)
-        else broken("a held payment record contains another transaction type")
+        else fail_invariant("a held payment record contains another transaction type")
     )

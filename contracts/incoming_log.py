@@ -19,7 +19,7 @@ from tallystick.network.proofs.incoming_findings import (
     batch_hash,
 )
 from tallystick.network.wire.digest import ZERO, Tag
-from tallystick.network.wire.errors import invariant, present
+from tallystick.network.wire.errors import invariant, require_present
 
 _BLIND: Final = Tag(b"tallystick/incoming-blind")
 
@@ -27,7 +27,9 @@ _BLIND: Final = Tag(b"tallystick/incoming-blind")
 def start_log(working: WorkingSet) -> None:
     """Create the log unless it exists. Call this when a limit row on receiving is set."""
     if working.record(INCOMING_HEAD_KEY) is None:
-        working.written[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(IncomingHead(1, 0, ZERO, ZERO))
+        working.written_records[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(
+            IncomingHead(1, 0, ZERO, ZERO)
+        )
 
 
 def extend_log(working: WorkingSet) -> bytes:
@@ -36,34 +38,46 @@ def extend_log(working: WorkingSet) -> bytes:
     Returns the block's encoded `IncomingBatch`, or empty bytes if it has no findings.
     """
     head = decode_record(INCOMING_HEAD, working.record(INCOMING_HEAD_KEY))
-    found = _credits(working)
+    credit_findings = _group_credit_findings(working)
     if head is None:
-        invariant(not found, "a payee's rule produced a finding, but the log does not exist")
+        invariant(
+            not credit_findings, "a payee's rule produced a finding, but the log does not exist"
+        )
         return b""
     batch, latest = b"", (head.height, head.batch_hash)
-    if found:
-        batch = INCOMING_BATCH.encode(IncomingBatch(1, working.height, *latest, found))
+    if credit_findings:
+        batch = INCOMING_BATCH.encode(IncomingBatch(1, working.height, *latest, credit_findings))
         latest = working.height, batch_hash(batch)
     # The blind accumulates the secret seeds of all banks' accounts, so no single bank knows it.
-    changed = working.changed
+    changed = working.changed_accounts
     seeds = changed[min(changed)].seed + changed[max(changed)].seed if changed else b""
     blind = _BLIND.hash(head.blind + seeds)
-    working.written[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(IncomingHead(1, *latest, blind))
+    working.written_records[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(
+        IncomingHead(1, *latest, blind)
+    )
     return batch
 
 
-def _credits(working: WorkingSet) -> tuple[CreditFindings, ...]:
-    grouped = groupby(working.controls.incoming, key=lambda each: (each[0], each[1].payment))
+def _group_credit_findings(working: WorkingSet) -> tuple[CreditFindings, ...]:
+    grouped = groupby(working.controls.incoming, key=lambda entry: (entry[0], entry[1].payment))
     return tuple(
         CreditFindings(
-            present(working.accounts[credit.creditor], "a payee does not exist").participant,
+            require_present(
+                working.accounts[credit.creditor], "a payee does not exist"
+            ).participant,
             credit.creditor,
             digest,
             credit.asset,
             credit.amount_minor,
             tuple(
-                RuleResult(each.rule, each.outcome, each.window_s, each.observed, each.threshold)
-                for _, each in findings
+                RuleResult(
+                    finding.rule,
+                    finding.outcome,
+                    finding.window_s,
+                    finding.observed,
+                    finding.threshold,
+                )
+                for _, finding in findings
             ),
         )
         for (credit, digest), findings in grouped

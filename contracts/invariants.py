@@ -18,9 +18,9 @@ import msgspec
 from tallystick.contracts.protocol_levels import Level
 from tallystick.contracts.state import Account, BlockInput, BlockResult, StateReader
 from tallystick.network.proofs.expiry_windows import ENTRY_BYTES
-from tallystick.network.proofs.postings import postings_of
+from tallystick.network.proofs.postings import derive_postings
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Status
-from tallystick.network.wire.errors import broken, invariant
+from tallystick.network.wire.errors import fail_invariant, invariant
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import Attest, Instruction, Payment, Transaction, Transfer
 
@@ -31,31 +31,38 @@ _decode = msgspec.msgpack.Decoder().decode
 def check_supply(
     versions: Iterable[tuple[Account | None, Account]],
     issued: Mapping[str, int],
-    set_aside: Mapping[str, int] = MappingProxyType({}),
+    reserved: Mapping[str, int] = MappingProxyType({}),
 ) -> None:
     """Check that a block conserves money and leaves no balance negative or missing.
 
     For each asset, balances plus reserved funds must grow by exactly the amount issued. `versions`
-    holds each changed account before the block (None if new) and after it. `issued` and `set_aside`
+    holds each changed account before the block (None if new) and after it. `issued` and `reserved`
     map asset codes to the minor units issued and to the net increase in reserved funds.
     """
     drift = {code: -amount for code, amount in issued.items()}
-    for code, amount in set_aside.items():
+    for code, amount in reserved.items():
         drift[code] = drift.get(code, 0) + amount
     for before, after in versions:
-        held = {} if before is None else dict(before.balances)
+        previous_balances = {} if before is None else dict(before.balances)
         for code, amount in after.balances:
             if amount < 0:
-                broken("an account balance is negative", **_name(after), asset=code, amount=amount)
-            drift[code] = drift.get(code, 0) + amount - held.pop(code, 0)
-        if held:
-            broken("a balance entry disappeared from an account", **_name(after))
+                fail_invariant(
+                    "an account balance is negative",
+                    **_describe_account(after),
+                    asset=code,
+                    amount=amount,
+                )
+            drift[code] = drift.get(code, 0) + amount - previous_balances.pop(code, 0)
+        if previous_balances:
+            fail_invariant(
+                "a balance entry disappeared from an account", **_describe_account(after)
+            )
     for code, amount in drift.items():
         if amount:
-            broken("supply is not conserved", asset=code, drift=amount)
+            fail_invariant("supply is not conserved", asset=code, drift=amount)
 
 
-def check_waiting(
+def check_pending_outcomes(
     state: StateReader, result: BlockResult, interim: Sequence[bytes]
 ) -> dict[str, int]:
     """Check that each pending payment gets one interim outcome and exactly one final outcome.
@@ -64,27 +71,27 @@ def check_waiting(
     block. Returns the net increase in reserved funds per asset code, in minor units, which is read
     from the state records only.
     """
-    opened, closed = list(interim), [bytes(each.digest) for each in result.ended]
-    moved = dict[str, int]()
+    opened, closed = list(interim), [bytes(resolved.digest) for resolved in result.ended]
+    reserved_changes = dict[str, int]()
     for key, value in result.records.items():
         if not key.startswith((b"waiting/", b"pending/")):
             continue
         for record, sign, digests in ((state.record(key), -1, opened), (value, 1, closed)):
-            found = None if record is None else _pending(key, record)
-            if found is not None:
-                digests.append(found[0])
-                for code, amount in found[1]:
-                    moved[code] = moved.get(code, 0) + sign * amount
+            pending_payment = None if record is None else _parse_pending_record(key, record)
+            if pending_payment is not None:
+                digests.append(pending_payment[0])
+                for code, amount in pending_payment[1]:
+                    reserved_changes[code] = reserved_changes.get(code, 0) + sign * amount
     invariant(
         sorted(opened) == sorted(closed) and len(set(closed)) == len(closed),
         "a pending payment has no record, or was resolved twice or without an outcome",
         pending_or_begun=len(opened),
         pending_or_ended=len(closed),
     )
-    return moved
+    return reserved_changes
 
 
-def _pending(key: bytes, record: bytes) -> tuple[bytes, list[tuple[str, int]]] | None:
+def _parse_pending_record(key: bytes, record: bytes) -> tuple[bytes, list[tuple[str, int]]] | None:
     """Return a pending payment's digest and reserved funds, or None if the payment has ended."""
     fields = _decode(record)
     if key.startswith(b"waiting/"):
@@ -92,7 +99,7 @@ def _pending(key: bytes, record: bytes) -> tuple[bytes, list[tuple[str, int]]] |
     return (fields[2], fields[3]) if fields[1] else None
 
 
-def check_reserved(state: StateReader, result: BlockResult) -> None:
+def check_reserved_totals(state: StateReader, result: BlockResult) -> None:
     """Check that the reserved totals in the payers' controls records follow their pending payments.
 
     Payments that were held before level 4 are not part of these totals.
@@ -102,7 +109,7 @@ def check_reserved(state: StateReader, result: BlockResult) -> None:
         if key.startswith((b"waiting/", b"pending/")):
             for record, sign in ((state.record(key), -1), (value, 1)):
                 if record is not None:
-                    payer, amounts = _reserved_by(key, record)
+                    payer, amounts = _parse_reserved_funds(key, record)
                     totals = drift.setdefault(payer, Counter())
                     for code, amount in amounts:
                         totals[code] += sign * amount
@@ -124,7 +131,7 @@ def check_reserved(state: StateReader, result: BlockResult) -> None:
         )
 
 
-def _reserved_by(key: bytes, record: bytes) -> tuple[bytes, list[tuple[str, int]]]:
+def _parse_reserved_funds(key: bytes, record: bytes) -> tuple[bytes, list[tuple[str, int]]]:
     """Return a pending record's payer, and the funds that count towards its reserved totals."""
     fields = _decode(record)
     if key.startswith(b"pending/"):
@@ -140,44 +147,54 @@ def check_legs(state: StateReader, block: BlockInput, result: BlockResult) -> No
     outcomes say, and must not be negative after any of them. Payments that are offset against each
     other (cause FUNDED) count as one step.
     """
-    sent = [each.transaction for each in block.transactions]
-    everything = [*sent, *(each.transaction for each in result.ended)]
-    legs = [leg for each in everything if type(each) is Instruction for leg in each.legs]
-    parties = {name for leg in legs for name in (leg.debtor, leg.creditor)}
+    submitted = [checked.transaction for checked in block.transactions]
+    transactions = [*submitted, *(resolved.transaction for resolved in result.ended)]
+    legs = [
+        leg
+        for candidate in transactions
+        if type(candidate) is Instruction
+        for leg in candidate.legs
+    ]
+    parties = {account_id for leg in legs for account_id in (leg.debtor, leg.creditor)}
     if not parties:
         return
-    before = {name: state.account(name) for name in parties}
-    balances = {name: Counter(dict(each.balances if each else ())) for name, each in before.items()}
+    before = {account_id: state.account(account_id) for account_id in parties}
+    balances = {
+        account_id: Counter(dict(account.balances if account else ()))
+        for account_id, account in before.items()
+    }
     sides: Counter[object] = Counter()
-    for transaction, outcome in _outcomes_of(parties, everything, result.outcomes):
-        for posting in postings_of(transaction, outcome):
+    for transaction, outcome in _iter_party_outcomes(parties, transactions, result.outcomes):
+        for posting in derive_postings(transaction, outcome):
             if posting.account in parties:
-                held = balances[AccountId(posting.account)]
-                held[posting.asset] += posting.in_minor - posting.out_minor
-                if held[posting.asset] < 0 and outcome.cause != Cause.FUNDED:
-                    broken("an outcome overdraws an account", index=outcome.index)
-        settled = outcome.status == Status.SETTLED
-        if settled and isinstance(transaction, Instruction) and transaction.counterparty:
+                party_balances = balances[AccountId(posting.account)]
+                party_balances[posting.asset] += posting.in_minor - posting.out_minor
+                if party_balances[posting.asset] < 0 and outcome.cause != Cause.FUNDED:
+                    fail_invariant("an outcome overdraws an account", index=outcome.index)
+        is_settled = outcome.status == Status.SETTLED
+        if is_settled and isinstance(transaction, Instruction) and transaction.counterparty:
             terms = transaction.request, transaction.legs
             sides[terms] += 1 if outcome.cause == Cause.TRANSACTION else -1
     invariant(not any(sides.values()), "one side of a deal settled without the other")
-    for name, held in balances.items():
-        after = result.accounts.get(name) or before[name]
-        if after is not None and Counter(dict(after.balances)) != held:
-            broken("a balance does not follow from the legs that settled", **_name(after))
+    for account_id, party_balances in balances.items():
+        after = result.accounts.get(account_id) or before[account_id]
+        if after is not None and Counter(dict(after.balances)) != party_balances:
+            fail_invariant(
+                "a balance does not follow from the legs that settled", **_describe_account(after)
+            )
 
 
-def _outcomes_of(
+def _iter_party_outcomes(
     parties: AbstractSet[AccountId], transactions: Sequence[Transaction], leaves: Sequence[bytes]
 ) -> Iterator[tuple[Transaction, Outcome]]:
     """Yield each outcome that may involve one of `parties`, with its transaction."""
-    for each, leaf in zip(transactions, leaves, strict=True):
-        if type(each) is Transfer or type(each) is Payment:
-            if each.account not in parties and each.creditor not in parties:
+    for transaction, leaf in zip(transactions, leaves, strict=True):
+        if type(transaction) is Transfer or type(transaction) is Payment:
+            if transaction.account not in parties and transaction.creditor not in parties:
                 continue
-        elif type(each) is Attest:
+        elif type(transaction) is Attest:
             continue
-        yield each, OUTCOME.decode_own(leaf)
+        yield transaction, OUTCOME.decode_trusted(leaf)
 
 
 def check_records(records: Iterable[bytes], level: Level) -> None:
@@ -185,10 +202,10 @@ def check_records(records: Iterable[bytes], level: Level) -> None:
 
     Older releases refuse a ledger that contains other records.
     """
-    known = _record_types(level.records)
+    record_types = _record_types(level.records)
     for key in records:
-        if key.partition(b"/")[0] not in known:
-            broken(
+        if key.partition(b"/")[0] not in record_types:
+            fail_invariant(
                 "the block wrote a record type that its protocol level does not define",
                 key=key,
                 level=level.number,
@@ -200,7 +217,7 @@ def _record_types(records: tuple[tuple[str, int], ...]) -> frozenset[bytes]:
     return frozenset(name.encode() for name, _ in records)
 
 
-def _name(account: Account) -> dict[str, object]:
+def _describe_account(account: Account) -> dict[str, object]:
     """Return the fields that identify an account in an error.
 
     The seed is omitted because it blinds the account's leaf in the state tree.

@@ -43,15 +43,15 @@ def issue(working: WorkingSet, transaction: Issue, issuer: Account) -> Decision:
         return outcomes.SUPPLY_CAP
     if working.level.controls:
         # A root account has no customer, so these are all of its restrictions.
-        restrictions = working.controls.of_account(transaction.account).restrictions
-        if any(each.flags & _STOPS_ISSUANCE for each in restrictions):
+        restrictions = working.controls.get_account_state(transaction.account).restrictions
+        if any(restriction.flags & _STOPS_ISSUANCE for restriction in restrictions):
             return outcomes.DECLINED
         credit = Credit(b"", transaction.creditor, code, amount_minor)
-        if not working.controls.admit(
-            [credit], working.taken[transaction.account + transaction.id]
+        if not working.controls.admit_credits(
+            [credit], working.used_ids[transaction.account + transaction.id]
         ):
             return outcomes.DECLINED
-        working.controls.delivered(credit)
+        working.controls.mark_delivered(credit)
 
     working.add_balance(transaction.creditor, code, amount_minor)
     working.assets[code] = replace(asset, supply_minor=supply_minor)

@@ -32,10 +32,14 @@ def record_key_replacement(working: WorkingSet, replacement: ReplaceKeys, holder
     former_keys: tuple[bytes, ...] = ()
     if replacement.account == replacement.holder:
         former_keys = _read_keys(working, former_keys_key(replacement.holder)) or holder.keys
-    working.written[former_keys_key(replacement.holder)] = KEYS.encode(KeysRecord(1, former_keys))
+    working.written_records[former_keys_key(replacement.holder)] = KEYS.encode(
+        KeysRecord(1, former_keys)
+    )
 
 
-def with_former_keys(working: WorkingSet, account_id: bytes, keys: Iterable[bytes]) -> set[bytes]:
+def include_former_keys(
+    working: WorkingSet, account_id: bytes, keys: Iterable[bytes]
+) -> set[bytes]:
     """Return `keys` together with those that the account had before it replaced them itself."""
     if not working.level.independent_approvals:
         return set(keys)
@@ -57,10 +61,10 @@ def confirm_authority_keys(working: WorkingSet, authority_id: bytes) -> None:
     """Store the keys of the account that the governor is making the freeze authority, if any."""
     authority = working.accounts[authority_id]
     keys = () if authority is None else authority.keys
-    working.written[AUTHORITY_KEYS_KEY] = KEYS.encode(KeysRecord(1, keys))
+    working.written_records[AUTHORITY_KEYS_KEY] = KEYS.encode(KeysRecord(1, keys))
 
 
-def confirmed_authority_keys(working: WorkingSet) -> tuple[bytes, ...]:
+def get_confirmed_authority_keys(working: WorkingSet) -> tuple[bytes, ...]:
     """Return the freeze authority's keys at its assignment, or none if that preceded level 7."""
     return _read_keys(working, AUTHORITY_KEYS_KEY)
 

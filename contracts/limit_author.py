@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.roles import (
-    bank_holder_of,
-    holder_of,
+    get_bank_role_holder,
+    get_limit_author,
+    get_role_holder,
     is_governor,
-    key_of_role,
-    limit_author_of,
+    scoped_role_key,
 )
 from tallystick.contracts.state import WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import (
@@ -30,41 +30,52 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy, ReplaceKeys
 
 
-def before_role_changes(working: WorkingSet, wish: Change | ChangePolicy, bank: int | None) -> None:
+def before_role_changes(
+    working: WorkingSet, transaction: Change | ChangePolicy, bank: int | None
+) -> None:
     """Start or end the notice period if a validated change assigns or vacates `limit-author`.
 
     With the author's endorsement, the change applies immediately. Otherwise the author must still
     endorse changes of limits for a full notice period.
     """
-    if all(each.role != LIMIT_AUTHOR for each in wish.roles):
+    if all(role.role != LIMIT_AUTHOR for role in transaction.roles):
         return
-    author = limit_author_of(working, bank)
-    if author is None or is_endorsed(working, wish, author):
-        working.delete(key_of_role(bank, OUTGOING_AUTHOR))
+    author = get_limit_author(working, bank)
+    if author is None or is_endorsed(working, transaction, author):
+        working.delete(scoped_role_key(bank, OUTGOING_AUTHOR))
     else:
-        _give_notice(working, wish, bank, author)
+        _start_notice_period(working, transaction, bank, author)
 
 
-def after_key_replacement(working: WorkingSet, wish: ReplaceKeys, bank: int) -> None:
+def after_key_replacement(working: WorkingSet, transaction: ReplaceKeys, bank: int) -> None:
     """Start a notice period if the root account of `bank` has replaced a limit author's keys.
 
     The root account may know the new keys, so the author's endorsements do not count meanwhile. A
     new author whose predecessor is still required has to wait a full period again. From level 7,
     replacing the predecessor's keys does not extend the period.
     """
-    if wish.account == wish.holder:
+    if transaction.account == transaction.holder:
         return
-    holders = holder_of(working, LIMIT_AUTHOR), bank_holder_of(working, bank, LIMIT_AUTHOR)
+    holders = (
+        get_role_holder(working, LIMIT_AUTHOR),
+        get_bank_role_holder(working, bank, LIMIT_AUTHOR),
+    )
     for owner, holder in zip((None, bank), holders, strict=True):
-        author = limit_author_of(working, owner)
-        if author is None or wish.holder not in (author, holder):
+        author = get_limit_author(working, owner)
+        if author is None or transaction.holder not in (author, holder):
             continue
-        notice = decode_record(ROLE, working.record(key_of_role(owner, OUTGOING_AUTHOR)))
-        if notice is not None and wish.holder != holder and working.level.independent_approvals:
+        notice = decode_record(ROLE, working.record(scoped_role_key(owner, OUTGOING_AUTHOR)))
+        if (
+            notice is not None
+            and transaction.holder != holder
+            and working.level.independent_approvals
+        ):
             locked = replace(notice, holder=NO_ACCOUNT)
-            working.written[key_of_role(owner, OUTGOING_AUTHOR)] = ROLE.encode(locked)
+            working.written_records[scoped_role_key(owner, OUTGOING_AUTHOR)] = ROLE.encode(locked)
         else:
-            _give_notice(working, wish, owner, NO_ACCOUNT if wish.holder == author else author)
+            _start_notice_period(
+                working, transaction, owner, NO_ACCOUNT if transaction.holder == author else author
+            )
 
 
 def controls_both_approvals(working: WorkingSet, sender_id: bytes) -> bool:
@@ -77,20 +88,27 @@ def controls_both_approvals(working: WorkingSet, sender_id: bytes) -> bool:
     if not working.level.independent_approvals:
         return False
     role, notice = (
-        decode_record(ROLE, working.record(key_of_role(None, name)))
-        for name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
+        decode_record(ROLE, working.record(scoped_role_key(None, role_name)))
+        for role_name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
     )
     if role is None or notice is None or working.time_ms < notice.after_ms:
         return False
     if notice.account == role.account or is_governor(working, notice.account):
         return False
-    accounts = (working.accounts[name] for name in (notice.account, role.holder, sender_id))
+    accounts = (
+        working.accounts[account_id] for account_id in (notice.account, role.holder, sender_id)
+    )
     return len({None if account is None else account.participant for account in accounts}) == 1
 
 
-def _give_notice(
-    working: WorkingSet, wish: Change | ChangePolicy | ReplaceKeys, bank: int | None, author: bytes
+def _start_notice_period(
+    working: WorkingSet,
+    transaction: Change | ChangePolicy | ReplaceKeys,
+    bank: int | None,
+    author: bytes,
 ) -> None:
     until_ms = working.time_ms + AUTHOR_NOTICE_MS
-    record = RoleRecord(1, AccountId(author), until_ms, working.height, wish.account, wish.id)
-    working.written[key_of_role(bank, OUTGOING_AUTHOR)] = ROLE.encode(record)
+    record = RoleRecord(
+        1, AccountId(author), until_ms, working.height, transaction.account, transaction.id
+    )
+    working.written_records[scoped_role_key(bank, OUTGOING_AUTHOR)] = ROLE.encode(record)

@@ -12,7 +12,7 @@ from tallystick.contracts.aml.control_state import DEFERRED, HELD, SENT, Control
 from tallystick.contracts.state import WorkingSet
 from tallystick.contracts.work_meter import WORK_COUNTER
 from tallystick.network.proofs.pending_records import CountedRings, LimitUsage
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 
 _ALL_RINGS: Final = -1
 
@@ -60,11 +60,11 @@ def release_usage(
 
 
 def _controls_of(working: WorkingSet, payer: bytes) -> tuple[ControlState, ControlState | None]:
-    account = working.controls.of_account(payer)
+    account = working.controls.get_account_state(payer)
     if not account.customer:
         return account, None
-    bank = present(working.accounts[payer], "a pending payment has no payer").participant
-    return account, working.controls.of_customer(bank, account.customer)
+    bank = require_present(working.accounts[payer], "a pending payment has no payer").participant
+    return account, working.controls.get_customer_state(bank, account.customer)
 
 
 def _sent_rings(state: ControlState, asset: str) -> int:

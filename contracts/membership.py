@@ -25,27 +25,27 @@ from tallystick.contracts.state import (
     participant_key,
 )
 from tallystick.network.wire import bls, bounds
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
-from tallystick.network.wire.keys import check_vote_key
+from tallystick.network.wire.keys import is_valid_vote_key
 from tallystick.network.wire.membership import (
     CheckpointKey,
     MemberEntry,
     SpareEntry,
-    count_fault,
+    find_member_count_error,
 )
 from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers
 
 
-def first_membership(genesis: Genesis) -> dict[bytes, bytes]:
+def build_genesis_membership(genesis: Genesis) -> dict[bytes, bytes]:
     """Return the state record for the validator set of epoch 0, as a key-value mapping."""
     members = tuple(sorted(genesis.members, key=lambda entry: entry.id))
-    spares = tuple(sorted(genesis.spares, key=lambda each: each.id))
-    named = {each.member: each.key for each in genesis.checkpoint_keys}
-    keys = tuple(named[entry.id] for entry in members if named)
-    first = Membership(1, 0, genesis.governor, members, spares, (), keys)
-    return {MEMBERS_KEY: MEMBERSHIP.encode(first)}
+    spares = tuple(sorted(genesis.spares, key=lambda spare: spare.id))
+    keys_by_member = {checkpoint.member: checkpoint.key for checkpoint in genesis.checkpoint_keys}
+    keys = tuple(keys_by_member[entry.id] for entry in members if keys_by_member)
+    membership = Membership(1, 0, genesis.governor, members, spares, (), keys)
+    return {MEMBERS_KEY: MEMBERSHIP.encode(membership)}
 
 
 def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> Decision:
@@ -56,94 +56,107 @@ def change_members(working: WorkingSet, change: ChangeMembers, _: Account) -> De
     UNKNOWN_MEMBER, MEMBER_ID_USED, UNKNOWN_PARTICIPANT, MEMBER_KEY_USED, BAD_VOTE_KEY,
     MEMBER_COUNT, TOO_MANY_SPARES and BAD_CHECKPOINT_KEY.
     """
-    now = _membership(working)
+    current = _read_membership(working)
     if not is_governor(working, change.account):
         return outcomes.NOT_PERMITTED
     if working.membership is not None:
         return outcomes.EPOCH_CLOSING
-    if now.epoch >= bounds.EPOCHS_PROVEN_MAX:
+    if current.epoch >= bounds.EPOCHS_PROVEN_MAX:
         return outcomes.TOO_MANY_EPOCHS
-    members = {entry.id: entry for entry in now.members}
+    members = {entry.id: entry for entry in current.members}
     if not members.keys() >= set(change.leaving):
         return outcomes.UNKNOWN_MEMBER
-    used = _used_ids(now)
-    fresh = [entry.id for entry in change.joining] + [each.id for each in change.spares]
-    if not used.isdisjoint(fresh):
+    used_ids = _collect_used_ids(current)
+    new_ids = [entry.id for entry in change.joining] + [entry.id for entry in change.spares]
+    if not used_ids.isdisjoint(new_ids):
         return outcomes.MEMBER_ID_USED
-    banks = [each.participant for each in change.joining]
-    for participant in banks + [each.participant for each in change.spares]:
+    banks = [entry.participant for entry in change.joining]
+    for participant in banks + [entry.participant for entry in change.spares]:
         if working.state.record(participant_key(participant)) is None:
             return outcomes.UNKNOWN_PARTICIPANT
-    if not _keys_are_fresh(now, change.joining):
+    if not _are_keys_unused(current, change.joining):
         return outcomes.MEMBER_KEY_USED
-    if not all(check_vote_key(entry.vote_key) for entry in change.joining):
+    if not all(is_valid_vote_key(entry.vote_key) for entry in change.joining):
         return outcomes.BAD_VOTE_KEY
-    left = [members.pop(id_) for id_ in change.leaving]
-    voting = (*members.values(), *change.joining)
-    if count_fault(working.engine, len(voting)) is not None:
+    departed = [members.pop(member_id) for member_id in change.leaving]
+    next_members = (*members.values(), *change.joining)
+    if find_member_count_error(working.engine, len(next_members)) is not None:
         return outcomes.MEMBER_COUNT
-    if len(now.spares) + len(change.spares) > bounds.SPARES_MAX:
+    if len(current.spares) + len(change.spares) > bounds.SPARES_MAX:
         return outcomes.TOO_MANY_SPARES
     working.meter.work += WORK_CHECKPOINT_KEY * len(change.checkpoint_keys[1:])
-    if not _may_sign_checkpoints(now, change.checkpoint_keys, len(change.joining)):
+    if not _are_checkpoint_keys_valid(current, change.checkpoint_keys, len(change.joining)):
         return outcomes.BAD_CHECKPOINT_KEY
     record_governor_activity(working)
-    spares = (*now.spares, *change.spares)
-    return _close_epoch(working, now, left, voting, spares, change.checkpoint_keys)
+    spares = (*current.spares, *change.spares)
+    return _close_epoch(working, current, departed, next_members, spares, change.checkpoint_keys)
 
 
-def activate_spare(working: WorkingSet, wish: ActivateSpare, account: Account) -> Decision:
+def activate_spare(working: WorkingSet, transaction: ActivateSpare, account: Account) -> Decision:
     """Replace a bank's validator with a new one that has new keys and a pre-approved replacement
     id. The request must come from the bank's root account.
 
     Rejects with the first that applies of UNKNOWN_MEMBER, NOT_PERMITTED, EPOCH_CLOSING,
     TOO_MANY_EPOCHS, UNKNOWN_SPARE, MEMBER_KEY_USED, BAD_VOTE_KEY and BAD_CHECKPOINT_KEY.
     """
-    now = _membership(working)
-    old = next((entry for entry in now.members if entry.id == wish.member), None)
-    if old is None:
+    current = _read_membership(working)
+    old_member = next((entry for entry in current.members if entry.id == transaction.member), None)
+    if old_member is None:
         return outcomes.UNKNOWN_MEMBER
-    if account.serial != ROOT_SERIAL or account.participant != old.participant:
+    if account.serial != ROOT_SERIAL or account.participant != old_member.participant:
         return outcomes.NOT_PERMITTED
     if working.membership is not None:
         return outcomes.EPOCH_CLOSING
-    if now.epoch >= bounds.EPOCHS_PROVEN_MAX:
+    if current.epoch >= bounds.EPOCHS_PROVEN_MAX:
         return outcomes.TOO_MANY_EPOCHS
-    if SpareEntry(wish.spare, old.participant) not in now.spares:
+    if SpareEntry(transaction.spare, old_member.participant) not in current.spares:
         return outcomes.UNKNOWN_SPARE
-    new = MemberEntry(wish.spare, old.name, old.participant, wish.vote_key, wish.tls_key_hash)
-    if not _keys_are_fresh(now, (new,)):
+    new_member = MemberEntry(
+        transaction.spare,
+        old_member.name,
+        old_member.participant,
+        transaction.vote_key,
+        transaction.tls_key_hash,
+    )
+    if not _are_keys_unused(current, (new_member,)):
         return outcomes.MEMBER_KEY_USED
-    if not check_vote_key(wish.vote_key):
+    if not is_valid_vote_key(transaction.vote_key):
         return outcomes.BAD_VOTE_KEY
-    if not _may_sign_checkpoints(now, wish.checkpoint_keys, 1):
+    if not _are_checkpoint_keys_valid(current, transaction.checkpoint_keys, 1):
         return outcomes.BAD_CHECKPOINT_KEY
-    voting = (*(entry for entry in now.members if entry.id != old.id), new)
-    spares = tuple(each for each in now.spares if each.id != wish.spare)
-    return _close_epoch(working, now, [old], voting, spares, wish.checkpoint_keys)
+    next_members = (*(entry for entry in current.members if entry.id != old_member.id), new_member)
+    spares = tuple(spare for spare in current.spares if spare.id != transaction.spare)
+    return _close_epoch(
+        working, current, [old_member], next_members, spares, transaction.checkpoint_keys
+    )
 
 
-def _membership(working: WorkingSet) -> Membership:
+def _read_membership(working: WorkingSet) -> Membership:
     """Return the validator set record as it was before this block. The record exists from
     genesis.
     """
-    now = decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY))
-    return present(now, "the ledger has no validator set record")
+    current = decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY))
+    return require_present(current, "the ledger has no validator set record")
 
 
-def _used_ids(now: Membership) -> set[NodeId]:
+def _collect_used_ids(current: Membership) -> set[NodeId]:
     """Return all validator ids that are taken: those of current and former validators, and those
     reserved for replacements.
     """
-    members, spares = {each.id for each in now.members}, {each.id for each in now.spares}
-    return members | spares | {each.id for each in now.retired}
+    members, spares = (
+        {entry.id for entry in current.members},
+        {entry.id for entry in current.spares},
+    )
+    return members | spares | {entry.id for entry in current.retired}
 
 
-def _keys_are_fresh(now: Membership, joining: tuple[MemberEntry, ...]) -> bool:
+def _are_keys_unused(current: Membership, joining: tuple[MemberEntry, ...]) -> bool:
     """Return whether the joining validators' keys are distinct and have never been used before."""
-    vote_keys = {each.vote_key for each in now.members} | {each.vote_key for each in now.retired}
-    tls_keys = {each.tls_key_hash for each in now.members}
-    tls_keys |= {each.tls_key_hash for each in now.retired}
+    vote_keys = {member.vote_key for member in current.members} | {
+        member.vote_key for member in current.retired
+    }
+    tls_keys = {member.tls_key_hash for member in current.members}
+    tls_keys |= {member.tls_key_hash for member in current.retired}
     for entry in joining:
         if entry.vote_key in vote_keys or entry.tls_key_hash in tls_keys:
             return False
@@ -152,40 +165,40 @@ def _keys_are_fresh(now: Membership, joining: tuple[MemberEntry, ...]) -> bool:
     return True
 
 
-def _may_sign_checkpoints(now: Membership, brought: tuple[CheckpointKey, ...], joining: int) -> bool:  # fmt: skip
+def _are_checkpoint_keys_valid(current: Membership, new_checkpoint_keys: tuple[CheckpointKey, ...], joining_count: int) -> bool:  # fmt: skip
     """Return whether each joining validator has a new checkpoint key with a proof of possession.
 
     Always True in a network without checkpoint keys. Call this last, because verifying a proof
     takes 3 ms.
     """
-    if not now.checkpoint_keys:
+    if not current.checkpoint_keys:
         return True
-    keys = {each.key for each in brought}
-    if len(keys) != joining or not keys.isdisjoint(now.checkpoint_keys):
+    keys = {entry.key for entry in new_checkpoint_keys}
+    if len(keys) != joining_count or not keys.isdisjoint(current.checkpoint_keys):
         return False
-    return all(bls.verify_possession(each.key, each.possession) for each in brought)
+    return all(bls.verify_possession(entry.key, entry.possession) for entry in new_checkpoint_keys)
 
 
 def _close_epoch(
     working: WorkingSet,
-    now: Membership,
-    left: list[MemberEntry],
-    voting: tuple[MemberEntry, ...],
+    current: Membership,
+    departed: list[MemberEntry],
+    next_members: tuple[MemberEntry, ...],
     spares: tuple[SpareEntry, ...],
-    brought: tuple[CheckpointKey, ...],
+    new_checkpoint_keys: tuple[CheckpointKey, ...],
 ) -> Decision:
     """Store the next epoch's validator set, which ends the current epoch, and return SETTLED."""
-    retired = [RetiredValidator(entry.id, entry.vote_key, entry.tls_key_hash) for entry in left]
-    members = tuple(sorted(voting, key=lambda entry: entry.id))
-    keys = dict(zip([entry.id for entry in now.members], now.checkpoint_keys, strict=False))
-    keys |= {each.member: each.key for each in brought}
+    retired = [RetiredValidator(entry.id, entry.vote_key, entry.tls_key_hash) for entry in departed]
+    members = tuple(sorted(next_members, key=lambda entry: entry.id))
+    keys = dict(zip([entry.id for entry in current.members], current.checkpoint_keys, strict=False))
+    keys |= {item.member: item.key for item in new_checkpoint_keys}
     working.membership = Membership(
-        now.format,
-        now.epoch + 1,
-        now.governor,
+        current.format,
+        current.epoch + 1,
+        current.governor,
         members,
-        tuple(sorted(spares, key=lambda each: each.id)),
-        tuple(sorted((*now.retired, *retired), key=lambda each: each.id)),
-        tuple(keys[entry.id] for entry in members if now.checkpoint_keys),
+        tuple(sorted(spares, key=lambda item: item.id)),
+        tuple(sorted((*current.retired, *retired), key=lambda item: item.id)),
+        tuple(keys[entry.id] for entry in members if current.checkpoint_keys),
     )
     return outcomes.SETTLED

@@ -62,16 +62,16 @@ def interim(status: Status, reason: RejectReason) -> Decision:
     return Decision(int(status), reason.number)
 
 
-def _without_id(reason: RejectReason, flag: bytes) -> Decision:
+def _rejected_without_id(reason: RejectReason, flag: bytes) -> Decision:
     return Decision(_REJECTED, reason.number, (), b"", flag)
 
 
 SETTLED: Final = settled()
 EXPIRED: Final = Decision(int(Status.EXPIRED), RejectReason.SETTLE_BY_PASSED.number)
 ATTESTED: Final = settled(flag=ATTESTS)
-UNKNOWN_ACCOUNT: Final = _without_id(RejectReason.UNKNOWN_ACCOUNT, BYTES_ONLY)
-WRONG_KEYS: Final = _without_id(RejectReason.WRONG_KEYS, BYTES_ONLY)
-ID_TAKEN: Final = _without_id(RejectReason.ID_TAKEN, FLAG_ID_TAKEN)
+UNKNOWN_ACCOUNT: Final = _rejected_without_id(RejectReason.UNKNOWN_ACCOUNT, BYTES_ONLY)
+WRONG_KEYS: Final = _rejected_without_id(RejectReason.WRONG_KEYS, BYTES_ONLY)
+ID_TAKEN: Final = _rejected_without_id(RejectReason.ID_TAKEN, FLAG_ID_TAKEN)
 UNKNOWN_CREDITOR: Final = rejected(RejectReason.UNKNOWN_CREDITOR)
 UNKNOWN_ASSET: Final = rejected(RejectReason.UNKNOWN_ASSET)
 NOT_ISSUER: Final = rejected(RejectReason.NOT_ISSUER)

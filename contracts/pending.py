@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from tallystick.contracts.aml.controls import Credit
-from tallystick.contracts.clearance import deliver, is_debit_stopped
-from tallystick.contracts.expiry_index import schedule, unschedule
+from tallystick.contracts.clearance import deliver_credit, is_debit_stopped
+from tallystick.contracts.expiry_index import schedule_expiry, unschedule_expiry
 from tallystick.contracts.limit_release import describe_usage, release_usage
 from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.state import (
@@ -30,7 +30,7 @@ from tallystick.network.proofs.pending_records import (
     pending_key,
 )
 from tallystick.network.proofs.receipts import Cause, Status
-from tallystick.network.wire.errors import broken, present
+from tallystick.network.wire.errors import fail_invariant, require_present
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg
@@ -53,22 +53,22 @@ class Pending(NamedTuple):
     instruction: Instruction
 
 
-def record_at(working: WorkingSet, key: bytes) -> PendingRecord | None:
+def read_pending_record(working: WorkingSet, key: bytes) -> PendingRecord | None:
     """Return the record of an instruction that is pending or whose id is still in use."""
     record = decode_record(PENDING_RECORD, working.record(key))
-    is_over = record is not None and not record.state and record.until_ms < working.time_ms
-    return None if is_over else record
+    is_expired = record is not None and not record.state and record.until_ms < working.time_ms
+    return None if is_expired else record
 
 
-def opened(key: bytes, record: PendingRecord) -> Pending:
+def decode_pending(key: bytes, record: PendingRecord) -> Pending:
     """Decode the instruction of a record that has not ended."""
     instruction = decode_canonical(record.instruction)
     if not isinstance(instruction, Instruction):
-        broken("a pending record contains another transaction type", key=key)
+        fail_invariant("a pending record contains another transaction type", key=key)
     return Pending(key, record, instruction)
 
 
-def begin(
+def store_pending(
     working: WorkingSet,
     instruction: Instruction,
     debtor: Account,
@@ -76,67 +76,73 @@ def begin(
     reason: RejectReason,
 ) -> None:
     """Store an instruction as pending, and reserve the sender's legs unless it is queued."""
-    name = instruction.account
-    reserved = () if state is PendingState.QUEUED else tuple(instruction.totals().items())
+    payer_id = instruction.account
+    reserved = () if state is PendingState.QUEUED else tuple(instruction.totals_by_asset().items())
     for asset, amount_minor in reserved:
-        working.add_balance(name, asset, -amount_minor)
-        working.controls.reserve(name, asset, amount_minor)
+        working.add_balance(payer_id, asset, -amount_minor)
+        working.controls.reserve(payer_id, asset, amount_minor)
     debtor.began += 1
-    working.changed[name] = debtor
-    key = pending_key(debtor.participant, name, instruction.id)
+    working.changed_accounts[payer_id] = debtor
+    key = pending_key(debtor.participant, payer_id, instruction.id)
     unswept = decode_record(PENDING_RECORD, working.record(key))
     if unswept is not None:
-        unschedule(working, unswept.due, debtor.participant)
-    usage = describe_usage(working, name, instruction.totals())
+        unschedule_expiry(working, unswept.due, debtor.participant)
+    usage = describe_usage(working, payer_id, instruction.totals_by_asset())
     record = PendingRecord(
         format=1,
         state=int(state),
-        digest=working.taken[name + instruction.id],
+        digest=working.used_ids[payer_id + instruction.id],
         reserved=reserved,
         instruction=encode(instruction),
         until_ms=instruction.settle_by_ms,
-        due=schedule(working, instruction.settle_by_ms, key, debtor.participant, usage),
+        due=schedule_expiry(working, instruction.settle_by_ms, key, debtor.participant, usage),
         height=working.height,
         capturer=instruction.capturer,
         reason=reason.number,
     )
-    working.written[key] = PENDING_RECORD.encode(record)
+    working.written_records[key] = PENDING_RECORD.encode(record)
 
 
-def credits_of(legs: Sequence[Leg]) -> list[Credit]:
+def legs_to_credits(legs: Sequence[Leg]) -> list[Credit]:
     return [Credit(leg.debtor, leg.creditor, leg.asset, leg.amount_minor) for leg in legs]
 
 
 def is_stopped(working: WorkingSet, pending: Pending, moved: Sequence[int]) -> bool:
     """Return whether a restriction on the payer stops the reserved legs from moving `moved`."""
-    name, legs = pending.instruction.account, pending.instruction.legs
-    payer = present(working.accounts[name], "the payer of a pending instruction does not exist")
-    reviewed = pending.record.state == PendingState.REVIEW
+    payer_id, legs = pending.instruction.account, pending.instruction.legs
+    payer = require_present(
+        working.accounts[payer_id], "the payer of a pending instruction does not exist"
+    )
+    was_reviewed = pending.record.state == PendingState.REVIEW
     for asset, reserved_minor in pending.record.reserved:
-        paid_minor = sum(each for leg, each in zip(legs, moved, strict=True) if leg.asset == asset)
+        paid_minor = sum(
+            moved_minor for leg, moved_minor in zip(legs, moved, strict=True) if leg.asset == asset
+        )
         spare_minor = payer.balance(asset) + reserved_minor - paid_minor
-        if is_debit_stopped(working, name, asset, spare_minor, reviewed):
+        if is_debit_stopped(working, payer_id, asset, spare_minor, was_reviewed):
             return True
     return False
 
 
 def settle(working: WorkingSet, pending: Pending, cause: Cause, moved: Sequence[int]) -> None:
-    """End an instruction as settled. `Controls.admit` must have accepted the `moved` amounts."""
-    _end(working, pending, Status.SETTLED, 0, cause, tuple(moved))
+    """End an instruction as settled. `Controls.admit_credits` must have accepted the `moved`
+    amounts.
+    """
+    _end_instruction(working, pending, Status.SETTLED, 0, cause, tuple(moved))
 
 
 def reject(working: WorkingSet, pending: Pending, cause: Cause, reason: RejectReason) -> None:
     """End an instruction as rejected, and return its reserved funds."""
-    _end(working, pending, Status.REJECTED, reason.number, cause, ())
+    _end_instruction(working, pending, Status.REJECTED, reason.number, cause, ())
 
 
 def expire(working: WorkingSet, pending: Pending) -> None:
     """End an instruction that is past its deadline, and return its reserved funds."""
     reason = EXPIRY_REASONS[pending.record.state]
-    _end(working, pending, Status.EXPIRED, reason.number, Cause.LAPSED, ())
+    _end_instruction(working, pending, Status.EXPIRED, reason.number, Cause.LAPSED, ())
 
 
-def _end(
+def _end_instruction(
     working: WorkingSet,
     pending: Pending,
     status: Status,
@@ -146,29 +152,31 @@ def _end(
 ) -> None:
     key, record, instruction = pending
     until_ms = working.time_ms + working.id_reserved_ms
-    payer = present(working.accounts[instruction.account], "a pending instruction has no payer")
-    due = schedule(working, until_ms, key, payer.participant)
-    if (usage := unschedule(working, record.due, payer.participant)) is not None:
+    payer = require_present(
+        working.accounts[instruction.account], "a pending instruction has no payer"
+    )
+    due = schedule_expiry(working, until_ms, key, payer.participant)
+    if (usage := unschedule_expiry(working, record.due, payer.participant)) is not None:
         unpaid, was_held = _unpaid_amounts(instruction, moved), record.state == PendingState.REVIEW
         release_usage(working, instruction.account, usage, unpaid.items(), was_held)
     marker = replace(record, state=0, reserved=(), instruction=b"", reason=reason)
     marker = replace(marker, until_ms=until_ms, due=due, height=working.height)
-    working.written[key] = PENDING_RECORD.encode(marker)
+    working.written_records[key] = PENDING_RECORD.encode(marker)
     if record.state == PendingState.REVIEW:
         working.delete(find_approval_key(working, instruction.account, payer, record.digest))
     elif record.state == PendingState.COUNTERPARTY:
         working.delete(deal_key(instruction))
     elif record.state == PendingState.QUEUED:
-        queue = working.queues.edit(payer.participant, instruction.legs[0].asset)
+        queue = working.queues.get_queue_for_update(payer.participant, instruction.legs[0].asset)
         queue.remove(instruction.account, instruction.id)
     digest, raw = TxDigest(record.digest), record.instruction
     ended = ResolvedPayment(digest, raw, instruction, int(status), reason, int(cause), moved)
-    working.ending.append(EndingInstruction(ended, record.reserved))
+    working.ended_payments.append(EndingInstruction(ended, record.reserved))
 
 
 def _unpaid_amounts(instruction: Instruction, moved: Sequence[int]) -> dict[str, int]:
     """Return what the sender's legs did not move, by asset. `moved` is empty if nothing did."""
-    unpaid = dict(instruction.totals())
+    unpaid = dict(instruction.totals_by_asset())
     for leg, moved_minor in zip(instruction.legs, moved, strict=False):
         if moved_minor:
             unpaid[leg.asset] -= moved_minor
@@ -180,17 +188,19 @@ def move_funds(working: WorkingSet, ending: EndingInstruction) -> ResolvedPaymen
 
     The returned funds are never refused, whatever the payer's limits and restrictions are.
     """
-    ended, instruction = ending.outcome, ending.outcome.transaction
-    name = instruction.account
-    payer = present(working.accounts[name], "the payer of a pending instruction does not exist")
+    resolved, instruction = ending.outcome, ending.outcome.transaction
+    payer_id = instruction.account
+    payer = require_present(
+        working.accounts[payer_id], "the payer of a pending instruction does not exist"
+    )
     payer.ended += 1
-    working.changed[name] = payer
+    working.changed_accounts[payer_id] = payer
     for asset, amount_minor in ending.reserved:
-        working.add_balance(name, asset, amount_minor)
-        working.controls.reserve(name, asset, -amount_minor)
-    legs = instruction.legs if isinstance(instruction, Instruction) and ended.moved else ()
-    for leg, moved_minor in zip(legs, ended.moved, strict=True):
+        working.add_balance(payer_id, asset, amount_minor)
+        working.controls.reserve(payer_id, asset, -amount_minor)
+    legs = instruction.legs if isinstance(instruction, Instruction) and resolved.moved else ()
+    for leg, moved_minor in zip(legs, resolved.moved, strict=True):
         if moved_minor:
-            working.add_balance(name, leg.asset, -moved_minor)
-            deliver(working, Credit(name, leg.creditor, leg.asset, moved_minor))
-    return ended
+            working.add_balance(payer_id, leg.asset, -moved_minor)
+            deliver_credit(working, Credit(payer_id, leg.creditor, leg.asset, moved_minor))
+    return resolved

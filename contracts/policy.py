@@ -6,15 +6,15 @@ A bank's rows only add to the network's, so a bank can tighten a limit but never
 from msgspec.structs import replace
 
 from tallystick.contracts import outcomes
-from tallystick.contracts.aml.measures import MEASURES, row_fault
+from tallystick.contracts.aml.measures import MEASURES, find_row_error
 from tallystick.contracts.attestations import is_endorsed
 from tallystick.contracts.authorization import ROOT_SERIAL
-from tallystick.contracts.governance import authority_fault, change
+from tallystick.contracts.governance import apply_change, find_authority_error
 from tallystick.contracts.incoming_log import start_log
 from tallystick.contracts.limit_author import before_role_changes
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.reviewers import may_decide, may_manage
-from tallystick.contracts.roles import limit_author_of
+from tallystick.contracts.roles import get_limit_author
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.control_records import (
     NO_POLICY,
@@ -22,110 +22,134 @@ from tallystick.network.proofs.control_records import (
     PolicyRecord,
     StoredLimitSet,
     bank_role_key,
+    limit_set_digest,
     policy_key,
-    set_digest,
 )
-from tallystick.network.proofs.governance_records import ROLE, RoleRecord, replaced
+from tallystick.network.proofs.governance_records import ROLE, RoleRecord, setting_digest
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy, LinkCustomer
 from tallystick.network.wire.transactions.controls import LimitSet
 
 
-def change_policy(working: WorkingSet, wish: ChangePolicy, sender: Account) -> Decision:
+def change_policy(working: WorkingSet, transaction: ChangePolicy, sender: Account) -> Decision:
     """Apply a change of the network's or a bank's policy atomically, or reject it.
 
     Authorization is checked first, including ENDORSEMENT_MISSING. Limit sets can then be rejected
-    with UNKNOWN_ASSET, UNKNOWN_RULE and STALE. The rest is as in `governance.change`.
+    with UNKNOWN_ASSET, UNKNOWN_RULE and STALE. The rest is as in `governance.apply_change`.
     """
-    bank = sender.participant if wish.for_bank else None
-    fault = _bank_fault(working, wish, sender) if wish.for_bank else authority_fault(working, wish)
-    for each in wish.limit_sets:
-        fault = fault or _set_fault(working, wish, bank, each)
-    if fault is not None:
-        return rejected(fault)
-    signed = working.height, wish.account, wish.id
+    bank = sender.participant if transaction.for_bank else None
+    error = (
+        _find_bank_change_error(working, transaction, sender)
+        if transaction.for_bank
+        else find_authority_error(working, transaction)
+    )
+    for limit_set in transaction.limit_sets:
+        error = error or _find_limit_set_error(working, transaction, bank, limit_set)
+    if error is not None:
+        return rejected(error)
+    provenance = working.height, transaction.account, transaction.id
     if bank is None:
-        made = change(working, wish, sender)
-        if made.reason:
-            return made
+        decision = apply_change(working, transaction, sender)
+        if decision.reason:
+            return decision
     else:
-        before_role_changes(working, wish, bank)
-        for role in wish.roles:
-            given = RoleRecord(1, role.holder, 0, *signed)
-            working.written[bank_role_key(bank, role.role)] = ROLE.encode(given)
-        working.queues.stopped.clear()
-    for each in wish.limit_sets:
-        stored = StoredLimitSet(each.rows, working.height, working.time_ms, wish.account, wish.id)
-        _write_set(working, bank, each, stored)
-    if any(MEASURES[row.measure].incoming for each in wish.limit_sets for row in each.rows):
+        before_role_changes(working, transaction, bank)
+        for role in transaction.roles:
+            role_record = RoleRecord(1, role.holder, 0, *provenance)
+            working.written_records[bank_role_key(bank, role.role)] = ROLE.encode(role_record)
+        working.queues.stopped_accounts_cache.clear()
+    for limit_set in transaction.limit_sets:
+        stored = StoredLimitSet(
+            limit_set.rows, working.height, working.time_ms, transaction.account, transaction.id
+        )
+        _write_limit_set(working, bank, limit_set, stored)
+    if any(
+        MEASURES[row.measure].incoming
+        for limit_set in transaction.limit_sets
+        for row in limit_set.rows
+    ):
         start_log(working)
     working.controls.invalidate()
-    for each in wish.limit_sets:
-        if each.holder != NO_ACCOUNT:
+    for limit_set in transaction.limit_sets:
+        if limit_set.holder != NO_ACCOUNT:
             # This starts the customer's counters now, so that its other accounts feed them.
-            working.controls.full_profile(each.holder, each.asset)
+            working.controls.get_or_create_profile(limit_set.holder, limit_set.asset)
     return outcomes.SETTLED
 
 
-def _bank_fault(working: WorkingSet, wish: ChangePolicy, sender: Account) -> RejectReason | None:
+def _find_bank_change_error(
+    working: WorkingSet, transaction: ChangePolicy, sender: Account
+) -> RejectReason | None:
     """Check a bank's change. Its root account assigns its roles, and its reviewers set its rows."""
     bank = sender.participant
-    if not may_decide(working, wish.account, sender) or (
-        wish.roles and sender.serial != ROOT_SERIAL
+    if not may_decide(working, transaction.account, sender) or (
+        transaction.roles and sender.serial != ROOT_SERIAL
     ):
         return RejectReason.NOT_PERMITTED
-    holders = [each.holder for each in wish.limit_sets if each.holder != NO_ACCOUNT]
-    if not all(may_manage(working, wish.account, sender, each) for each in holders):
+    holders = [
+        limit_set.holder for limit_set in transaction.limit_sets if limit_set.holder != NO_ACCOUNT
+    ]
+    if not all(
+        may_manage(working, transaction.account, sender, holder_id) for holder_id in holders
+    ):
         return RejectReason.NOT_PERMITTED
-    author = limit_author_of(working, bank)
-    if wish.limit_sets and author is not None and not is_endorsed(working, wish, author):
+    author = get_limit_author(working, bank)
+    if (
+        transaction.limit_sets
+        and author is not None
+        and not is_endorsed(working, transaction, author)
+    ):
         return RejectReason.ENDORSEMENT_MISSING
-    for role in wish.roles:
+    for role in transaction.roles:
         if role.role not in working.level.bank_roles:
             return RejectReason.UNKNOWN_ROLE
         holder = working.accounts[role.holder]
         if role.holder != NO_ACCOUNT and (holder is None or holder.participant != bank):
             return RejectReason.UNKNOWN_HOLDER
         current = decode_record(ROLE, working.record(bank_role_key(bank, role.role)))
-        if role.replaces != replaced(current):
+        if role.replaces != setting_digest(current):
             return RejectReason.STALE
     return None
 
 
-def _set_fault(
-    working: WorkingSet, wish: ChangePolicy, bank: int | None, new: LimitSet
+def _find_limit_set_error(
+    working: WorkingSet, transaction: ChangePolicy, bank: int | None, limit_set: LimitSet
 ) -> RejectReason | None:
-    if working.assets[new.asset] is None and all(each.code != new.asset for each in wish.assets):
+    if working.assets[limit_set.asset] is None and all(
+        asset.code != limit_set.asset for asset in transaction.assets
+    ):
         return RejectReason.UNKNOWN_ASSET
-    if any(row_fault(row, working.level.measures) for row in new.rows):
+    if any(find_row_error(row, working.level.measures) for row in limit_set.rows):
         return RejectReason.UNKNOWN_RULE
-    if new.holder == NO_ACCOUNT:
-        current = _policy(working, bank, new.asset).tiers[new.tier]
+    if limit_set.holder == NO_ACCOUNT:
+        current = _read_policy(working, bank, limit_set.asset).tiers[limit_set.tier]
     else:
-        current = working.controls.of_account(new.holder).limit_set(new.asset)
-    return None if new.replaces == set_digest(current) else RejectReason.STALE
+        current = working.controls.get_account_state(limit_set.holder).get_limit_set(
+            limit_set.asset
+        )
+    return None if limit_set.replaces == limit_set_digest(current) else RejectReason.STALE
 
 
-def _policy(working: WorkingSet, bank: int | None, asset: str) -> PolicyRecord:
+def _read_policy(working: WorkingSet, bank: int | None, asset: str) -> PolicyRecord:
     return decode_record(POLICY_RECORD, working.record(policy_key(bank, asset))) or NO_POLICY
 
 
-def _write_set(
-    working: WorkingSet, bank: int | None, new: LimitSet, stored: StoredLimitSet
+def _write_limit_set(
+    working: WorkingSet, bank: int | None, limit_set: LimitSet, stored: StoredLimitSet
 ) -> None:
-    if new.holder != NO_ACCOUNT:
-        working.controls.of_account(new.holder).set_limits(new.asset, stored)
+    if limit_set.holder != NO_ACCOUNT:
+        working.controls.get_account_state(limit_set.holder).set_limits(limit_set.asset, stored)
         return
-    policy = _policy(working, bank, new.asset)
-    tiers = (*policy.tiers[: new.tier], stored, *policy.tiers[new.tier + 1 :])
-    working.written[policy_key(bank, new.asset)] = POLICY_RECORD.encode(
+    policy = _read_policy(working, bank, limit_set.asset)
+    tiers = (*policy.tiers[: limit_set.tier], stored, *policy.tiers[limit_set.tier + 1 :])
+    working.written_records[policy_key(bank, limit_set.asset)] = POLICY_RECORD.encode(
         replace(policy, tiers=tiers)
     )
 
 
-def link_customer(working: WorkingSet, wish: LinkCustomer, sender: Account) -> Decision:
+def link_customer(working: WorkingSet, transaction: LinkCustomer, sender: Account) -> Decision:
     """Assign accounts of the sender's bank to a customer, and add their totals to the customer's.
 
     An account never leaves its customer, or regrouping would reset a total or escape a restriction.
@@ -133,22 +157,22 @@ def link_customer(working: WorkingSet, wish: LinkCustomer, sender: Account) -> D
     NOT_PERMITTED, ALREADY_LINKED, TOO_MANY_ACCOUNTS and TOO_MANY_COUNTERS.
     """
     controls = working.controls
-    for name in wish.holders:
-        holder = working.accounts[name]
+    for holder_id in transaction.holders:
+        holder = working.accounts[holder_id]
         is_customer = holder is not None and holder.serial != ROOT_SERIAL
-        if not (is_customer and may_manage(working, wish.account, sender, name)):
+        if not (is_customer and may_manage(working, transaction.account, sender, holder_id)):
             return outcomes.NOT_PERMITTED
-    states = {name: controls.of_account(name) for name in wish.holders}
-    if any(state.customer not in (b"", wish.customer) for state in states.values()):
+    states = {holder_id: controls.get_account_state(holder_id) for holder_id in transaction.holders}
+    if any(state.customer not in (b"", transaction.customer) for state in states.values()):
         return rejected(RejectReason.ALREADY_LINKED)
-    customer = controls.of_customer(sender.participant, wish.customer)
-    joining = [name for name in wish.holders if not states[name].customer]
-    if len(customer.members) + len(joining) > bounds.CUSTOMER_ACCOUNTS_MAX:
+    customer = controls.get_customer_state(sender.participant, transaction.customer)
+    unlinked = [holder_id for holder_id in transaction.holders if not states[holder_id].customer]
+    if len(customer.members) + len(unlinked) > bounds.CUSTOMER_ACCOUNTS_MAX:
         return rejected(RejectReason.TOO_MANY_ACCOUNTS)
-    counters = sum(states[name].count_counters() for name in joining)
+    counters = sum(states[holder_id].count_counters() for holder_id in unlinked)
     if working.level.cost > 1 and counters > bounds.LINKED_COUNTERS_MAX:
         return rejected(RejectReason.TOO_MANY_COUNTERS)
-    for name in joining:
-        holder = present(working.accounts[name], "an account to link does not exist")
-        controls.link(name, wish.customer, dict(holder.balances))
+    for holder_id in unlinked:
+        holder = require_present(working.accounts[holder_id], "an account to link does not exist")
+        controls.link(holder_id, transaction.customer, dict(holder.balances))
     return outcomes.SETTLED

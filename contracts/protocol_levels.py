@@ -19,7 +19,7 @@ from msgspec.structs import astuple, replace
 
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import Refused, broken
+from tallystick.network.wire.errors import Refused, fail_invariant
 
 LEVEL_KEY: Final = b"level"
 """The key of the state record that holds the ledger's protocol level."""
@@ -266,8 +266,8 @@ LEVELS: Final = {
 
 NEWEST: Final = max(LEVELS)
 
-_MEANING: Final = Tag(b"tallystick/level")
-_LINE: Final = Codec(Level, bytes_max=65_536)
+_LEVEL_DIGEST_TAG: Final = Tag(b"tallystick/level")
+_LEVEL_CODEC: Final = Codec(Level, bytes_max=65_536)
 
 
 def level_digest(level: Level) -> bytes:
@@ -275,17 +275,17 @@ def level_digest(level: Level) -> bytes:
 
     The upgrade transaction and each validator's readiness statement include this digest.
     """
-    line = astuple(level)
+    fields = astuple(level)
     # Omit trailing fields that have their default value. Otherwise adding a field would change the
     # digest of every level.
     for default in reversed(level.__struct_defaults__):
-        if line[-1] != default:
+        if fields[-1] != default:
             break
-        line = line[:-1]
-    return _MEANING.hash(_LINE.encode(line))
+        fields = fields[:-1]
+    return _LEVEL_DIGEST_TAG.hash(_LEVEL_CODEC.encode(fields))
 
 
-def level_in(record: bytes | None) -> Level:
+def decode_level(record: bytes | None) -> Level:
     """Return the protocol level stored in a `level` record, or level 1 if `record` is None.
 
     Raises `InvariantError` if this release does not support the level, because it must not execute
@@ -295,12 +295,12 @@ def level_in(record: bytes | None) -> Level:
         return LEVELS[1]
     try:
         number = LEVEL.decode(record).level
-    except Refused as refused:
-        broken("cannot decode the protocol level record", detail=refused.detail)
-    return LEVELS.get(number) or broken(too_new(number))
+    except Refused as error:
+        fail_invariant("cannot decode the protocol level record", detail=error.detail)
+    return LEVELS.get(number) or fail_invariant(unsupported_level_message(number))
 
 
-def too_new(number: int) -> str:
+def unsupported_level_message(number: int) -> str:
     """Return the error message for a release that is too old for the network's protocol level."""
     return (
         f"this network is at protocol level {number}, but this release supports levels up to "
@@ -308,6 +308,6 @@ def too_new(number: int) -> str:
     )
 
 
-def format_of(level: Level, record: str) -> int:
+def get_record_format(level: Level, record_type: str) -> int:
     """Return the format version in which `level` writes the given record type."""
-    return dict(level.records)[record]
+    return dict(level.records)[record_type]

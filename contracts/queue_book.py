@@ -32,7 +32,7 @@ from tallystick.network.proofs.queue_records import (
     queue_key,
 )
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import Priority
 
 _FRONT_FIRST: Final = (Priority.URGENT, Priority.HIGH, Priority.NORMAL)
@@ -46,12 +46,12 @@ class BankQueue:
         self.growth = 0
         """The payments that this block has added, less those that it has removed."""
         self._lanes: list[OrderedDict[bytes, QueueEntry]] = [OrderedDict() for _ in Priority]
-        self._payments: Counter[bytes] = Counter([entry.debtor for entry in entries])
-        self._due: Counter[tuple[bytes, int]] = Counter(
+        self._counts_by_debtor: Counter[bytes] = Counter([entry.debtor for entry in entries])
+        self._due_counts: Counter[tuple[bytes, int]] = Counter(
             [
-                (each.debtor, each.priority)
-                for each in entries
-                if each.priority and self._is_due(each)
+                (queued.debtor, queued.priority)
+                for queued in entries
+                if queued.priority and self._is_due(queued)
             ]
         )
         """The number of urgent and of high payments that can settle now, by debtor."""
@@ -60,18 +60,20 @@ class BankQueue:
 
     def entries(self) -> tuple[QueueEntry, ...]:
         """Return the payments, front first."""
-        return tuple(chain.from_iterable(self._lanes[each].values() for each in _FRONT_FIRST))
+        return tuple(
+            chain.from_iterable(self._lanes[priority].values() for priority in _FRONT_FIRST)
+        )
 
-    def has_room(self, debtor: bytes) -> bool:
+    def has_capacity(self, debtor: bytes) -> bool:
         """Return whether the account can queue one more payment."""
-        accounts = {debtor, *(+self._payments)}
-        is_full = self._payments.total() >= bounds.QUEUE_PAYMENTS_MAX
+        accounts = {debtor, *(+self._counts_by_debtor)}
+        is_full = self._counts_by_debtor.total() >= bounds.QUEUE_PAYMENTS_MAX
         return not is_full and len(accounts) <= bounds.QUEUE_ACCOUNTS_MAX
 
     def blocks(self, debtor: bytes, priority: int) -> bool:
         """Return whether a new payment must wait behind an urgent or high one of its debtor."""
         ahead = range(max(priority, Priority.HIGH), len(Priority))
-        return any(self._due[debtor, each] for each in ahead)
+        return any(self._due_counts[debtor, level] for level in ahead)
 
     def add(self, entry: QueueEntry, at_front: bool = False) -> None:
         """Put a payment behind, or ahead of, the others of its priority."""
@@ -79,29 +81,29 @@ class BankQueue:
         lane[key] = entry
         if at_front:
             lane.move_to_end(key, last=False)
-        self._count(entry, 1)
+        self._update_counts(entry, 1)
 
-    def get(self, debtor: bytes, id_: bytes) -> QueueEntry:
+    def get(self, debtor: bytes, payment_id: bytes) -> QueueEntry:
         """Return a payment that is known to be queued."""
-        key = debtor + id_
-        found = next((lane[key] for lane in self._lanes if key in lane), None)
-        return present(found, "a queued payment is missing from its bank's queue")
+        key = debtor + payment_id
+        entry = next((lane[key] for lane in self._lanes if key in lane), None)
+        return require_present(entry, "a queued payment is missing from its bank's queue")
 
     def update(self, entry: QueueEntry) -> None:
         """Replace a payment's entry in place. Its priority and due status must be the same."""
         self._lanes[entry.priority][entry.debtor + entry.id] = entry
 
-    def remove(self, debtor: bytes, id_: bytes) -> None:
+    def remove(self, debtor: bytes, payment_id: bytes) -> None:
         """Take out a payment that is known to be queued."""
-        entry = self.get(debtor, id_)
-        del self._lanes[entry.priority][debtor + id_]
-        self._count(entry, -1)
+        entry = self.get(debtor, payment_id)
+        del self._lanes[entry.priority][debtor + payment_id]
+        self._update_counts(entry, -1)
 
-    def _count(self, entry: QueueEntry, change: int) -> None:
-        self._payments[entry.debtor] += change
+    def _update_counts(self, entry: QueueEntry, change: int) -> None:
+        self._counts_by_debtor[entry.debtor] += change
         self.growth += change
         if entry.priority and self._is_due(entry):
-            self._due[entry.debtor, entry.priority] += change
+            self._due_counts[entry.debtor, entry.priority] += change
 
     def _is_due(self, entry: QueueEntry) -> bool:
         return entry.from_ms <= self._time_ms <= entry.settle_by_ms
@@ -114,136 +116,142 @@ class QueueBook:
         self._read = parent_record
         self._time_ms = time_ms
         self._stored: dict[tuple[int, str], tuple[QueueEntry, ...]] = {}
-        self._opened: dict[tuple[int, str], BankQueue] = {}
+        self._open_queues: dict[tuple[int, str], BankQueue] = {}
         self.changed: dict[str, set[int]] = {}
         """The banks whose queue has changed, by asset code."""
         self._schedules: dict[str, bytes | None] = {}
-        self._added: Counter[bytes] = Counter()
+        self._added_counts: Counter[bytes] = Counter()
         self.calendars: dict[str, CalendarRecord] = {}
         """The calendars that this block has changed, by asset code."""
-        self.stopped: dict[tuple[int, str], frozenset[bytes]] = {}
+        self.stopped_accounts_cache: dict[tuple[int, str], frozenset[bytes]] = {}
         """By bank and asset, the accounts that `queues.interbank` may stop. This is a cache: clear
         it when a calendar or a bank's role changes.
         """
 
-    def entries(self, bank: int, asset: str) -> tuple[QueueEntry, ...]:
+    def get_entries(self, bank: int, asset: str) -> tuple[QueueEntry, ...]:
         """Return a queue's payments, front first."""
-        place = bank, asset
-        if place in self._opened:
-            return self._opened[place].entries()
-        if place not in self._stored:
+        key = bank, asset
+        if key in self._open_queues:
+            return self._open_queues[key].entries()
+        if key not in self._stored:
             value = self._read(queue_key(bank, asset))
-            self._stored[place] = () if value is None else QUEUE_RECORD.decode_own(value).entries
-        return self._stored[place]
+            self._stored[key] = () if value is None else QUEUE_RECORD.decode_trusted(value).entries
+        return self._stored[key]
 
-    def view(self, bank: int, asset: str) -> BankQueue:
+    def get_queue(self, bank: int, asset: str) -> BankQueue:
         """Return a queue that the caller does not change."""
-        if (bank, asset) not in self._opened:
-            self._opened[bank, asset] = BankQueue(self.entries(bank, asset), self._time_ms)
-        return self._opened[bank, asset]
+        if (bank, asset) not in self._open_queues:
+            self._open_queues[bank, asset] = BankQueue(self.get_entries(bank, asset), self._time_ms)
+        return self._open_queues[bank, asset]
 
-    def edit(self, bank: int, asset: str) -> BankQueue:
+    def get_queue_for_update(self, bank: int, asset: str) -> BankQueue:
         """Return a queue that the caller changes."""
         self.changed.setdefault(asset, set()).add(bank)
-        self.stopped.pop((bank, asset), None)
-        return self.view(bank, asset)
+        self.stopped_accounts_cache.pop((bank, asset), None)
+        return self.get_queue(bank, asset)
 
-    def blocks(self, bank: int, asset: str, debtor: bytes, priority: int) -> bool:
+    def must_wait(self, bank: int, asset: str, debtor: bytes, priority: int) -> bool:
         """Return `BankQueue.blocks`, without opening a queue that has only normal payments."""
         may_block = self.may_block(bank, asset, debtor)
-        return may_block and self.view(bank, asset).blocks(debtor, priority)
+        return may_block and self.get_queue(bank, asset).blocks(debtor, priority)
 
     def may_block(self, bank: int, asset: str, debtor: bytes) -> bool:
         """Return False if the account has no urgent or high payment, without reading its queue."""
-        if (bank, asset) in self._opened:
-            return self._opened[bank, asset].blocks(debtor, Priority.NORMAL)
-        value = self._schedule(asset)
+        if (bank, asset) in self._open_queues:
+            return self._open_queues[bank, asset].blocks(debtor, Priority.NORMAL)
+        value = self._read_schedule(asset)
         return value is not None and debtor in _decode_ordered_debtors(value)
 
-    def has_room(self, bank: int, asset: str, debtor: bytes) -> bool:
+    def has_capacity(self, bank: int, asset: str, debtor: bytes) -> bool:
         """Return whether an account of the bank can queue one more payment."""
-        edited = [code for code, banks in self.changed.items() if bank in banks]
-        total = self._in_parent[bank] + sum([self._opened[bank, code].growth for code in edited])
-        return total < bounds.BANK_QUEUED_MAX and self.view(bank, asset).has_room(debtor)
+        edited_assets = [code for code, banks in self.changed.items() if bank in banks]
+        total = self._parent_counts[bank] + sum(
+            [self._open_queues[bank, code].growth for code in edited_assets]
+        )
+        return total < bounds.BANK_QUEUED_MAX and self.get_queue(bank, asset).has_capacity(debtor)
 
     def enqueue(self, bank: int, asset: str, entry: QueueEntry) -> None:
         """Add a new payment to a queue that has room for it."""
-        self.edit(bank, asset).add(entry)
-        self._added[entry.debtor] += 1
+        self.get_queue_for_update(bank, asset).add(entry)
+        self._added_counts[entry.debtor] += 1
 
-    def queued_by(self, debtor: bytes) -> int:
+    def count_queued(self, debtor: bytes) -> int:
         """Return the number of an account's queued payments, including those that this block has
         ended, which `Account.ended` does not count yet either.
         """
-        return self._in_parent[debtor] + self._added[debtor]
+        return self._parent_counts[debtor] + self._added_counts[debtor]
 
     @cached_property
-    def _in_parent(self) -> Counter[int | bytes]:
+    def _parent_counts(self) -> Counter[int | bytes]:
         """The number of queued payments in all assets before the block, by bank and by account."""
-        listed, counts = self._read(QUEUED_ASSETS_KEY), Counter[int | bytes]()
-        for asset in () if listed is None else QUEUED_ASSETS.decode_own(listed).assets:
-            value = present(self._read(netting_key(asset)), "a queued asset has no schedule")
-            for row in netting_record_in(value).debtors:
+        assets_record, counts = self._read(QUEUED_ASSETS_KEY), Counter[int | bytes]()
+        for asset in (
+            () if assets_record is None else QUEUED_ASSETS.decode_trusted(assets_record).assets
+        ):
+            value = require_present(
+                self._read(netting_key(asset)), "a queued asset has no schedule"
+            )
+            for row in decode_netting_record(value).debtors:
                 counts[row.bank] += row.payments
                 counts[row.account] += row.payments
         return counts
 
     def calendar(self, asset: str) -> CalendarRecord:
         """Return an asset's calendar, or `NO_CALENDAR`."""
-        return self.calendars.get(asset) or self.parent_calendar(asset)
+        return self.calendars.get(asset) or self.get_parent_calendar(asset)
 
-    def parent_calendar(self, asset: str) -> CalendarRecord:
+    def get_parent_calendar(self, asset: str) -> CalendarRecord:
         """Return an asset's calendar as it was before the block."""
-        return _calendar_in(self._read(calendar_key(asset)))
+        return _decode_calendar(self._read(calendar_key(asset)))
 
     def is_closing(self, asset: str) -> bool:
         """Return whether payments that were due before the latest close are still queued."""
         close_ms = self.calendar(asset).last_close_ms(self._time_ms)
-        value = self._schedule(asset) if close_ms else None
+        value = self._read_schedule(asset) if close_ms else None
         return value is not None and _decode_oldest_ms(value) < close_ms
 
-    def phase(self, asset: str) -> Phase:
+    def get_phase(self, asset: str) -> Phase:
         """Return the phase of the business day. No day opens until the previous one has ended."""
         if self.is_closing(asset):
             return Phase.CLOSED
         return self.calendar(asset).phase_at(self._time_ms)
 
-    def _schedule(self, asset: str) -> bytes | None:
+    def _read_schedule(self, asset: str) -> bytes | None:
         if asset not in self._schedules:
             self._schedules[asset] = self._read(netting_key(asset))
         return self._schedules[asset]
 
-    def debtors(self, bank: int, asset: str) -> list[QueuedDebtor]:
+    def summarize_debtors(self, bank: int, asset: str) -> list[QueuedDebtor]:
         """Summarize a queue by account."""
-        entries, now_ms, rows = self.entries(bank, asset), self._time_ms, []
-        for name in sorted({entry.debtor for entry in entries}):
-            own = [entry for entry in entries if entry.debtor == name]
-            starts = [entry.from_ms for entry in own]
-            overdue_ms = min(NEVER_MS, min([entry.settle_by_ms for entry in own]) + 1)
-            wake_ms = min([overdue_ms, *(each for each in starts if each > now_ms)])
-            rows.append(QueuedDebtor(bank, name, len(own), min(starts), wake_ms))
+        entries, now_ms, rows = self.get_entries(bank, asset), self._time_ms, []
+        for debtor in sorted({entry.debtor for entry in entries}):
+            debtor_entries = [entry for entry in entries if entry.debtor == debtor]
+            starts = [entry.from_ms for entry in debtor_entries]
+            overdue_ms = min(NEVER_MS, min([entry.settle_by_ms for entry in debtor_entries]) + 1)
+            wake_ms = min([overdue_ms, *(start_ms for start_ms in starts if start_ms > now_ms)])
+            rows.append(QueuedDebtor(bank, debtor, len(debtor_entries), min(starts), wake_ms))
         return rows
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)
-def netting_record_in(value: bytes) -> NettingRecord | NettingRecord2:
+def decode_netting_record(value: bytes) -> NettingRecord | NettingRecord2:
     """Decode an asset's netting schedule, which most blocks leave unchanged."""
-    return netting_codec(value).decode_own(value)
+    return netting_codec(value).decode_trusted(value)
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)
 def _decode_oldest_ms(schedule: bytes) -> int:
-    return min([row.oldest_ms for row in netting_record_in(schedule).debtors])
+    return min([row.oldest_ms for row in decode_netting_record(schedule).debtors])
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)
 def _decode_ordered_debtors(schedule: bytes) -> frozenset[bytes]:
-    rows = netting_record_in(schedule).debtors
+    rows = decode_netting_record(schedule).debtors
     return frozenset(
         row.account for row in rows if not isinstance(row, QueuedDebtor2) or row.has_ordered
     )
 
 
 @lru_cache(maxsize=2 * bounds.ASSETS_MAX)
-def _calendar_in(value: bytes | None) -> CalendarRecord:
-    return NO_CALENDAR if value is None else CALENDAR_RECORD.decode_own(value)
+def _decode_calendar(value: bytes | None) -> CalendarRecord:
+    return NO_CALENDAR if value is None else CALENDAR_RECORD.decode_trusted(value)

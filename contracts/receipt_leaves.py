@@ -20,8 +20,8 @@ from tallystick.network.proofs.aml_findings import (
     blinds_for,
     commitments_to,
 )
-from tallystick.network.proofs.receipts import INTERIM, OUTCOME, Cause, Outcome2, Status
-from tallystick.network.wire.errors import present
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Cause, Outcome2, Status
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import (
     Instruction,
     Issue,
@@ -30,7 +30,7 @@ from tallystick.network.wire.transactions import (
     Seize,
     Transfer,
 )
-from tallystick.network.wire.transactions.codec import NUMBER_OF, body_id
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, body_id
 
 _CAUSE: Final = int(Cause.TRANSACTION)
 _SETTLED: Final = int(Status.SETTLED)
@@ -55,11 +55,13 @@ class Leaves(NamedTuple):
 Accounts: TypeAlias = Mapping[bytes, Account | None]
 
 
-def _encode_leaves_v1(block: BlockInput, made: Sequence[Decision], _accounts: Accounts) -> Leaves:
+def _encode_leaves_v1(
+    block: BlockInput, decisions: Sequence[Decision], _accounts: Accounts
+) -> Leaves:
     """Encode a block's transaction outcomes as Merkle leaves in format version 1, in which every
     outcome is final.
     """
-    lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_OF
+    lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_BY_KIND
     # A tuple in `Outcome` field order encodes to the same bytes and is twice as fast to build.
     outcomes = [
         encode(
@@ -81,23 +83,25 @@ def _encode_leaves_v1(block: BlockInput, made: Sequence[Decision], _accounts: Ac
                 decision.opened,
             )
         )
-        for index, (checked, decision) in enumerate(zip(block.transactions, made, strict=True))
+        for index, (checked, decision) in enumerate(zip(block.transactions, decisions, strict=True))
     ]
     return Leaves(outcomes, ())
 
 
-def _encode_leaves_v2(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -> Leaves:
+def _encode_leaves_v2(
+    block: BlockInput, decisions: Sequence[Decision], accounts: Accounts
+) -> Leaves:
     """Encode a block's transaction outcomes as Merkle leaves in format version 2, which marks the
     outcome of a payment held for review as provisional.
     """
-    lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_OF
-    findings = _findings(block, made, accounts)
+    lane, height, encode, kinds = block.lane, block.height, OUTCOME.encode, NUMBER_BY_KIND
+    findings = _encode_findings(block, decisions, accounts)
     hashes = commitments_to(findings)
     outcomes = []
-    for index, (checked, decision) in enumerate(zip(block.transactions, made, strict=True)):
+    for index, (checked, decision) in enumerate(zip(block.transactions, decisions, strict=True)):
         transaction = checked.transaction
         moved: tuple[int, ...] = ()
-        if decision.status == _SETTLED and isinstance(transaction, _MOVES):
+        if decision.status == _SETTLED and isinstance(transaction, _MONEY_MOVING_TYPES):
             moved = (transaction.amount_minor,)
         elif decision.status == _SETTLED and isinstance(transaction, Instruction):
             moved = transaction.own_amounts
@@ -115,7 +119,7 @@ def _encode_leaves_v2(block: BlockInput, made: Sequence[Decision], accounts: Acc
                     transaction.account,
                     transaction.id,
                     decision.status,
-                    decision.status < _WAITS,
+                    decision.status < _FIRST_INTERIM_STATUS,
                     decision.reason,
                     (),
                     decision.opened,
@@ -127,16 +131,16 @@ def _encode_leaves_v2(block: BlockInput, made: Sequence[Decision], accounts: Acc
     return Leaves(outcomes, findings)
 
 
-_MOVES: Final = (Transfer, Issue, Payment, Seize, Redeem)
-_WAITS: Final = min(INTERIM)
+_MONEY_MOVING_TYPES: Final = (Transfer, Issue, Payment, Seize, Redeem)
+_FIRST_INTERIM_STATUS: Final = min(INTERIM_STATUSES)
 
 
-def leaves_of_ended(block: BlockInput, ended: Sequence[ResolvedPayment]) -> list[bytes]:
+def encode_resolved_leaves(block: BlockInput, resolved: Sequence[ResolvedPayment]) -> list[bytes]:
     """Encode the outcomes of the held payments that this block resolved.
 
     These leaves follow the leaves of the block's own transactions.
     """
-    begin = len(block.transactions)
+    first_index = len(block.transactions)
     return [
         OUTCOME.encode(
             Outcome2(
@@ -144,35 +148,37 @@ def leaves_of_ended(block: BlockInput, ended: Sequence[ResolvedPayment]) -> list
                 lane=block.lane,
                 height=block.height,
                 index=index,
-                cause=each.cause,
-                body_id=body_id(each.raw),
-                digest=each.digest,
-                kind=NUMBER_OF[type(each.transaction)],
-                account=each.transaction.account,
-                id=each.transaction.id,
-                status=each.status,
+                cause=payment.cause,
+                body_id=body_id(payment.raw),
+                digest=payment.digest,
+                kind=NUMBER_BY_KIND[type(payment.transaction)],
+                account=payment.transaction.account,
+                id=payment.transaction.id,
+                status=payment.status,
                 final=True,
-                reason=each.reason,
-                moved_minor=each.moved,
+                reason=payment.reason,
+                moved_minor=payment.moved,
             )
         )
-        for index, each in enumerate(ended, start=begin)
+        for index, payment in enumerate(resolved, start=first_index)
     ]
 
 
-def _findings(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -> list[bytes]:
+def _encode_findings(
+    block: BlockInput, decisions: Sequence[Decision], accounts: Accounts
+) -> list[bytes]:
     """Encode each transaction's AML check results with a secret salt, so that they cannot be
     guessed from their hash. The result is empty for a transaction that no AML rule checked.
     """
     seeds = [
-        present(
+        require_present(
             accounts[checked.transaction.account],
             "a transaction has AML findings, but its account does not exist",
         ).seed
         + checked.digest
         if decision.findings
         else b""
-        for checked, decision in zip(block.transactions, made, strict=True)
+        for checked, decision in zip(block.transactions, decisions, strict=True)
     ]
     measures, one_payment, encode = _MEASURES, _ONE_PAYMENT, SHOWN_FINDINGS.encode
     return [
@@ -182,26 +188,26 @@ def _findings(block: BlockInput, made: Sequence[Decision], accounts: Accounts) -
                 blind,
                 [
                     (
-                        each.rule,
-                        each.version,
-                        each.outcome,
-                        *measures.get(each.rule, one_payment),
-                        each.observed_minor,
-                        each.threshold_minor,
-                        each.headroom_minor,
+                        finding.rule,
+                        finding.version,
+                        finding.outcome,
+                        *measures.get(finding.rule, one_payment),
+                        finding.observed_minor,
+                        finding.threshold_minor,
+                        finding.headroom_minor,
                     )
-                    for each in decision.findings
+                    for finding in decision.findings
                 ]
                 + [*decision.row_findings],
             ),
         )
         if decision.findings
         else b""
-        for blind, decision in zip(blinds_for(seeds), made, strict=True)
+        for blind, decision in zip(blinds_for(seeds), decisions, strict=True)
     ]
 
 
-LEAVES: Final[dict[int, Callable[[BlockInput, Sequence[Decision], Accounts], Leaves]]] = {
+LEAF_ENCODERS: Final[dict[int, Callable[[BlockInput, Sequence[Decision], Accounts], Leaves]]] = {
     1: _encode_leaves_v1,
     2: _encode_leaves_v2,
 }

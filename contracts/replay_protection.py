@@ -13,7 +13,7 @@ Non-inclusion proofs are verified against that root.
 
 Id retention is defined in `tallystick.contracts.deadlines` and the entry format in
 `tallystick.network.proofs.expiry_windows`. Nodes provide stored entries through
-`StateReader.consumed`.
+`StateReader.read_window_entries`.
 """
 
 from collections import defaultdict
@@ -29,8 +29,8 @@ from tallystick.network.proofs.expiry_windows import (
     BYTES_ONLY,
     CLOSED_WINDOW,
     ENTRY_BYTES,
+    ENTRY_PREFIX_BYTES,
     ID_TAKEN,
-    NAME_BYTES,
     OPEN_WINDOW,
     TOOK_ID,
     WAITS,
@@ -39,17 +39,17 @@ from tallystick.network.proofs.expiry_windows import (
     ClosedWindow,
     OpenWindow,
     WindowsMark,
-    next_running,
+    extend_running_hash,
     window_key,
     window_start,
 )
 from tallystick.network.proofs.merkle import Peaks
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import broken, invariant, present
+from tallystick.network.wire.errors import fail_invariant, invariant, require_present
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.transactions import Attest
-from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 
 WINDOWS_PER_BLOCK_MAX: Final = 64
 """The maximum number of expiry windows that one block examines. Each costs one record read.
@@ -82,7 +82,7 @@ class HeldPaymentExpiry(NamedTuple):
     """Returns whether the payment of a window entry flagged `WAITS` is still held."""
 
 
-def flag_of(outcome: Outcome, controls_from: int | None = None) -> bytes:
+def get_entry_flag(outcome: Outcome, controls_from: int | None = None) -> bytes:
     """Return the status byte of a transaction's replay protection entry. It records, for example,
     whether the transaction used up its id or was held for review.
 
@@ -96,7 +96,9 @@ def flag_of(outcome: Outcome, controls_from: int | None = None) -> bytes:
     return _FLAGS.get(outcome.reason, TOOK_ID)
 
 
-def consume(block: BlockInput, made: Sequence[Decision]) -> tuple[dict[int, bytes], list[bytes]]:
+def build_replay_entries(
+    block: BlockInput, decisions: Sequence[Decision]
+) -> tuple[dict[int, bytes], list[bytes]]:
     """Build the replay protection entries for a block's transactions. Also return the hashes of the
     transactions that were rejected without using up their idempotency key.
 
@@ -106,7 +108,7 @@ def consume(block: BlockInput, made: Sequence[Decision]) -> tuple[dict[int, byte
     window_ms = block.parameters.window_ms
     consumed: defaultdict[int, list[bytes]] = defaultdict(list)
     rejected: list[bytes] = []
-    for checked, decision in zip(block.transactions, made, strict=True):
+    for checked, decision in zip(block.transactions, decisions, strict=True):
         flag = decision.flag
         if flag in _WITHOUT_ID:
             rejected.append(checked.body_id)
@@ -116,7 +118,7 @@ def consume(block: BlockInput, made: Sequence[Decision]) -> tuple[dict[int, byte
     return entries, rejected
 
 
-def window_records(
+def update_window_records(
     state: StateReader,
     block: BlockInput,
     consumed: Mapping[int, bytes],
@@ -128,10 +130,11 @@ def window_records(
 
     The records cover expiry windows with new entries, windows that the block closes, and the
     `WindowsMark` that tracks closing progress. The processed entries are those hashed to close a
-    window, in window order. `consumed` holds the block's entries as returned by `consume`.
-    `entries_max` limits how many entries the block hashes; 0 closes no window.
+    window, in window order. `consumed` holds the block's entries as returned by
+    `build_replay_entries`. `entries_max` limits how many entries the block hashes; 0 closes no
+    window.
     """
-    mark = present(
+    mark = require_present(
         decode_record(WINDOWS_MARK, state.record(WINDOWS_KEY)),
         "the expiry window progress record is missing",
     )
@@ -139,27 +142,29 @@ def window_records(
     records = {}
     for start_ms, entries in consumed.items():
         if start_ms < current_ms:
-            broken("a transaction was ordered into a closed expiry window", start_ms=start_ms)
+            fail_invariant(
+                "a transaction was ordered into a closed expiry window", start_ms=start_ms
+            )
         key = window_key(start_ms)
-        before = decode_record(OPEN_WINDOW, state.record(key)) or OpenWindow(0, 0, ZERO)
+        window = decode_record(OPEN_WINDOW, state.record(key)) or OpenWindow(0, 0, ZERO)
         records[key] = OPEN_WINDOW.encode(
             OpenWindow(
-                before.count + len(entries) // ENTRY_BYTES,
-                before.blocks + 1,
-                next_running(before.running, entries),
+                window.count + len(entries) // ENTRY_BYTES,
+                window.blocks + 1,
+                extend_running_hash(window.running, entries),
             )
         )
-    closing = _WindowCloser(state, block, mark, entries_max, held_expiry)
+    closer = _WindowCloser(state, block, mark, entries_max, held_expiry)
     if entries_max:
-        closing.work()
-    records.update(closing.records)
+        closer.close_windows()
+    records.update(closer.records)
     newest_ms = max(mark.newest_ms, *consumed) if consumed else mark.newest_ms
-    moved = WindowsMark(
-        1, closing.oldest_ms, current_ms, newest_ms, closing.peaks.size, closing.peaks.joined()
+    new_mark = WindowsMark(
+        1, closer.oldest_ms, current_ms, newest_ms, closer.peaks.size, closer.peaks.to_bytes()
     )
-    if moved != mark:
-        records[WINDOWS_KEY] = WINDOWS_MARK.encode(moved)
-    return records, closing.hashed
+    if new_mark != mark:
+        records[WINDOWS_KEY] = WINDOWS_MARK.encode(new_mark)
+    return records, closer.hashed_entries
 
 
 class _WindowCloser:
@@ -184,19 +189,19 @@ class _WindowCloser:
         self.oldest_ms = mark.oldest_ms
         self.peaks = Peaks(mark.hashed, mark.peaks)
         self.records: dict[bytes, bytes] = {}
-        self.hashed: list[bytes] = []
+        self.hashed_entries: list[bytes] = []
         self._state = state
         self._mark = mark
         self._window_ms = block.parameters.window_ms
-        self._left = entries_max
-        self._waits = held_expiry.waits
+        self._entries_left = entries_max
+        self._is_held = held_expiry.waits
         # Resolved payments reduce the budget, so a block has at most twice as many outcomes as its
         # transaction limit.
         self._expiries_left = -(
             -max(0, entries_max - held_expiry.decided) // TRANSACTIONS_PER_EXPIRY
         )
 
-    def work(self) -> None:
+    def close_windows(self) -> None:
         """Compute the final Merkle roots of past expiry windows (groups of transactions with
         deadlines in the same time interval), until all are done or the block's work limit is
         reached.
@@ -207,61 +212,63 @@ class _WindowCloser:
             if self.oldest_ms > self._mark.newest_ms:
                 self.oldest_ms = self._mark.current_ms  # all remaining windows are empty
                 return
-            opened = decode_record(OPEN_WINDOW, self._state.record(window_key(self.oldest_ms)))
-            if opened is not None and not self._closed(opened):
+            window = decode_record(OPEN_WINDOW, self._state.record(window_key(self.oldest_ms)))
+            if window is not None and not self._try_close_window(window):
                 return
             self.oldest_ms += self._window_ms
 
-    def _closed(self, opened: OpenWindow) -> bool:
+    def _try_close_window(self, window: OpenWindow) -> bool:
         """Add expired transactions to the Merkle tree of the oldest unfinished time window, up to
         the block's work limit. Return whether the tree is now complete.
         """
-        if not self._left:
+        if not self._entries_left:
             return False
-        begin = self.peaks.size
-        end = min(opened.count, begin + self._left)
+        start = self.peaks.size
+        end = min(window.count, start + self._entries_left)
         # Re-read the last entry already hashed, to check the order across blocks as well.
-        again = min(begin, 1)
-        leaves = self._state.consumed(self.oldest_ms, begin - again, end)
+        overlap = min(start, 1)
+        leaves = self._state.read_window_entries(self.oldest_ms, start - overlap, end)
         invariant(
-            len(leaves) == end - begin + again and all(map(_is_entry, map(len, leaves))),
+            len(leaves) == end - start + overlap and all(map(_is_entry, map(len, leaves))),
             "the stored entries of an expiry window do not match its entry count",
             start_ms=self.oldest_ms,
         )
-        ascend = all(map(lt, leaves, leaves[1:]))
+        is_ascending = all(map(lt, leaves, leaves[1:]))
         invariant(
-            ascend,
+            is_ascending,
             "the entries of an expiry window are not in ascending order",
             start_ms=self.oldest_ms,
         )
-        fresh = self._affordable(leaves[again:])
-        self.peaks.extend(leaf_hashes(fresh))
-        self.hashed += fresh
-        self._left -= len(fresh)
-        if begin + len(fresh) < opened.count:
+        new_entries = self._limit_to_expiry_budget(leaves[overlap:])
+        self.peaks.extend(leaf_hashes(new_entries))
+        self.hashed_entries += new_entries
+        self._entries_left -= len(new_entries)
+        if start + len(new_entries) < window.count:
             return False
-        closed = ClosedWindow(opened.count, self.peaks.root())
-        self.records[window_key(self.oldest_ms)] = CLOSED_WINDOW.encode(closed)
+        closed_window = ClosedWindow(window.count, self.peaks.root())
+        self.records[window_key(self.oldest_ms)] = CLOSED_WINDOW.encode(closed_window)
         self.peaks = Peaks()
         return True
 
-    def _affordable(self, entries: Sequence[bytes]) -> Sequence[bytes]:
+    def _limit_to_expiry_budget(self, entries: Sequence[bytes]) -> Sequence[bytes]:
         """Truncate a list of replay protection entries, so that processing them expires no more
         held payments than one block allows.
 
         Payments that are already resolved do not count. Otherwise closing would fall behind when
         many payments go through manual review.
         """
-        for at in [at for at, entry in enumerate(entries) if entry[NAME_BYTES] == _WAITS]:
-            if self._waits(entries[at]):
+        for index in [
+            index for index, entry in enumerate(entries) if entry[ENTRY_PREFIX_BYTES] == _WAITS
+        ]:
+            if self._is_held(entries[index]):
                 if not self._expiries_left:
-                    return entries[:at]
+                    return entries[:index]
                 self._expiries_left -= 1
         return entries
 
 
 _WITHOUT_ID: Final = (BYTES_ONLY, ID_TAKEN)
 _WAITS: Final = WAITS[0]
-_ATTEST: Final = NUMBER_OF[Attest]
+_ATTEST: Final = NUMBER_BY_KIND[Attest]
 
 _is_entry = ENTRY_BYTES.__eq__

@@ -11,56 +11,60 @@ from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_CREDITS, STOPS_DEBITS, Profile
 from tallystick.contracts.aml.restriction_changes import (
-    after_restrict,
-    after_screening_hit,
-    after_seizure,
     covers_seizure,
+    plan_restriction_changes,
+    plan_screening_block,
+    plan_seizure_deduction,
 )
 from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import ROOT_SERIAL
-from tallystick.contracts.key_history import confirmed_authority_keys
+from tallystick.contracts.key_history import get_confirmed_authority_keys
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.reviewers import (
     Signer,
+    get_signer,
     is_same_person,
     may_decide,
     may_manage,
-    signer_of,
 )
-from tallystick.contracts.roles import holder_of, is_banks_own, is_governor
+from tallystick.contracts.roles import get_role_holder, is_bank_own_account, is_governor
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.governance_records import FREEZE_AUTHORITY
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Restrict, Seize
 
 
-def restrict(working: WorkingSet, wish: Restrict, sender: Account) -> Decision:
+def apply_restriction(working: WorkingSet, transaction: Restrict, sender: Account) -> Decision:
     """Add flags to a restriction or lift them.
 
     Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_HOLDER, NO_CUSTOMER,
     UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS.
     """
-    holder = _target(working, wish, sender)
+    holder = _authorize_target(working, transaction, sender)
     if isinstance(holder, Decision):
         return holder
-    state = working.controls.of_account(wish.holder)
-    if wish.whole_customer:
+    state = working.controls.get_account_state(transaction.holder)
+    if transaction.whole_customer:
         if not state.customer:
             return rejected(RejectReason.NO_CUSTOMER)
-        state = working.controls.of_customer(holder.participant, state.customer)
-    if wish.asset and working.assets[wish.asset] is None:
+        state = working.controls.get_customer_state(holder.participant, state.customer)
+    if transaction.asset and working.assets[transaction.asset] is None:
         return outcomes.UNKNOWN_ASSET
-    changes = after_restrict(state, wish, working.height, per_asset=working.level.binding_orders)
+    changes = plan_restriction_changes(
+        state, transaction, working.height, per_asset=working.level.binding_orders
+    )
     if not changes:
         return rejected(RejectReason.NO_RESTRICTION)
     # A bank's plain restriction always fits, so screening hits cannot prevent a freeze.
-    always_fits = wish.reference == ZERO and not state.restrictions_under(False, ZERO)
-    if changes[-1].before is None and not (always_fits or state.has_room(wish.by_authority)):
+    always_fits = transaction.reference == ZERO and not state.find_restrictions(False, ZERO)
+    if changes[-1].before is None and not (
+        always_fits or state.can_add_restriction(transaction.by_authority)
+    ):
         return rejected(RejectReason.TOO_MANY_RESTRICTIONS)
     for change in changes:
         state.replace_restriction(*change)
@@ -68,33 +72,35 @@ def restrict(working: WorkingSet, wish: Restrict, sender: Account) -> Decision:
     return outcomes.SETTLED
 
 
-def _target(working: WorkingSet, wish: Restrict | Seize, sender: Account) -> Account | Decision:
+def _authorize_target(
+    working: WorkingSet, transaction: Restrict | Seize, sender: Account
+) -> Account | Decision:
     """Return the account to restrict or debit, or the rejection if the sender may not do so."""
-    holder = working.accounts[wish.holder]
-    if wish.by_authority:
-        if wish.account != holder_of(working, FREEZE_AUTHORITY):
+    holder = working.accounts[transaction.holder]
+    if transaction.by_authority:
+        if transaction.account != get_role_holder(working, FREEZE_AUTHORITY):
             return outcomes.NOT_PERMITTED
         return holder or rejected(RejectReason.UNKNOWN_HOLDER)
     # A root account is never restricted by its own bank, but it must be able to resolve the
     # screening hits on its payments, such as those of the ISO 20022 gateway.
-    adds = isinstance(wish, Restrict) and wish.add
-    if holder is None or (holder.serial == ROOT_SERIAL and adds):
+    adds_flags = isinstance(transaction, Restrict) and transaction.add
+    if holder is None or (holder.serial == ROOT_SERIAL and adds_flags):
         return outcomes.NOT_PERMITTED
-    permitted = may_manage(working, wish.account, sender, wish.holder)
+    permitted = may_manage(working, transaction.account, sender, transaction.holder)
     return holder if permitted else outcomes.NOT_PERMITTED
 
 
 def block_screening_hit(
     working: WorkingSet, profile: Profile, attempt: Attempt, free_minor: int
 ) -> None:
-    """Block the amount of a payment with a screening hit; see `after_screening_hit`."""
-    change = after_screening_hit(
+    """Block the amount of a payment with a screening hit; see `plan_screening_block`."""
+    change = plan_screening_block(
         profile.own,
         profile.asset,
         attempt,
         free_minor,
         working.height,
-        is_pooled=is_banks_own(working, profile.name),
+        is_pooled=is_bank_own_account(working, profile.name),
         per_asset=working.level.binding_orders,
     )
     if change is not None:
@@ -111,18 +117,22 @@ def may_recall(
     asset than the payer has available. It cannot take back a payment of its own account. Links
     to customers are ignored, because the bank that hosts the authority could add one.
     """
-    if not working.level.binding_orders or sender_id != holder_of(working, FREEZE_AUTHORITY):
+    if not working.level.binding_orders or sender_id != get_role_holder(working, FREEZE_AUTHORITY):
         return False
     if sender_id == payer_id:
         return False
-    payer = present(working.accounts[payer_id], "the payer of a pending payment does not exist")
+    payer = require_present(
+        working.accounts[payer_id], "the payer of a pending payment does not exist"
+    )
     return any(
-        _is_under_order(working.controls.full_profile(payer_id, asset), payer.balance(asset))
+        _is_under_order(
+            working.controls.get_or_create_profile(payer_id, asset), payer.balance(asset)
+        )
         for asset in assets
     )
 
 
-def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
+def seize_funds(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
     """Move restricted money to another account, whatever the holder's limits are.
 
     From level 7, a bank's seizure is subject to the network's rows for the creditor.
@@ -131,11 +141,11 @@ def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
     UNKNOWN_ASSET, UNKNOWN_CREDITOR, SAME_ACCOUNT, NO_RESTRICTION, INSUFFICIENT_FUNDS,
     NOT_A_BLOCKED_ACCOUNT, UNDER_ORDER and SEIZURE_OVER_LIMIT.
     """
-    holder = _target(working, wish, sender)
+    holder = _authorize_target(working, wish, sender)
     if isinstance(holder, Decision):
         return holder
     trusts_keys, may_cosign = (
-        _trusts_keys(working, wish, sender),
+        _has_trusted_keys(working, wish, sender),
         _may_cosign(working, wish, sender),
     )
     if not has_two_approvals(working, wish, trusts_keys=trusts_keys, may_cosign=may_cosign):
@@ -145,23 +155,25 @@ def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
         return outcomes.UNKNOWN_ASSET
     if creditor is None or creditor is holder:
         return outcomes.UNKNOWN_CREDITOR if creditor is None else outcomes.SAME_ACCOUNT
-    profile = working.controls.full_profile(wish.holder, asset)
+    profile = working.controls.get_or_create_profile(wish.holder, asset)
     states = filter(None, (profile.own, profile.customer))
-    grounds = next((state for state in states if covers_seizure(state, wish)), None)
-    if grounds is None:
+    restricted_state = next((state for state in states if covers_seizure(state, wish)), None)
+    if restricted_state is None:
         return rejected(RejectReason.NO_RESTRICTION)
     spare_minor = holder.balance(asset) - wish.amount_minor
     if spare_minor < 0:
         return rejected(RejectReason.INSUFFICIENT_FUNDS)
-    fault = None if wish.by_authority else _bank_fault(working, wish, profile, spare_minor)
-    if fault is not None:
-        return rejected(fault)
+    error = (
+        None if wish.by_authority else _find_bank_seizure_error(working, wish, profile, spare_minor)
+    )
+    if error is not None:
+        return rejected(error)
     if working.level.binding_orders and not wish.by_authority:
         credit = Credit(wish.holder, wish.creditor, asset, wish.amount_minor)
-        if not working.controls.admit_seized(credit, working.taken[wish.account + wish.id]):
+        if not working.controls.admit_seized(credit, working.used_ids[wish.account + wish.id]):
             return rejected(RejectReason.SEIZURE_OVER_LIMIT)
-    if (change := after_seizure(grounds, wish)) is not None:
-        grounds.replace_restriction(*change)
+    if (change := plan_seizure_deduction(restricted_state, wish)) is not None:
+        restricted_state.replace_restriction(*change)
         working.controls.invalidate()
     working.add_balance(wish.holder, asset, -wish.amount_minor)
     # The hourly totals leave this debit out, so statements prove it with these counters.
@@ -171,11 +183,11 @@ def seize(working: WorkingSet, wish: Seize, sender: Account) -> Decision:
     return outcomes.SETTLED
 
 
-def _trusts_keys(working: WorkingSet, seizure: Seize, sender: Account) -> bool:
+def _has_trusted_keys(working: WorkingSet, seizure: Seize, sender: Account) -> bool:
     """Return whether the sender is the appointing account, or signed with two confirmed keys."""
     if not seizure.by_authority:
         return sender.serial == ROOT_SERIAL
-    confirmed = set(confirmed_authority_keys(working)).intersection(signer_of(seizure).keys)
+    confirmed = set(get_confirmed_authority_keys(working)).intersection(get_signer(seizure).keys)
     return len(confirmed) >= 2 or is_governor(working, seizure.account)
 
 
@@ -192,36 +204,45 @@ def _may_cosign(working: WorkingSet, seizure: Seize, sender: Account) -> bool:
         if is_governor(working, seizure.cosigner):
             return True
         root_id = account_id(working.chain, ParticipantId(sender.participant), ROOT_SERIAL)
-        root = Signer(root_id, present(working.accounts[root_id], "a bank has no root").keys)
-        governs = is_governor(working, root_id) or is_governor(working, seizure.account)
-        if not governs and is_same_person(working, root, signer_of(seizure)):
+        root = Signer(
+            root_id, require_present(working.accounts[root_id], "a bank has no root").keys
+        )
+        is_governor_involved = is_governor(working, root_id) or is_governor(
+            working, seizure.account
+        )
+        if not is_governor_involved and is_same_person(working, root, get_signer(seizure)):
             return False
     is_colleague = cosigner.participant == sender.participant
     return is_colleague and may_decide(working, seizure.cosigner, cosigner)
 
 
-def _bank_fault(
-    working: WorkingSet, wish: Seize, profile: Profile, spare_minor: int
+def _find_bank_seizure_error(
+    working: WorkingSet, transaction: Seize, profile: Profile, spare_minor: int
 ) -> RejectReason | None:
-    target = working.controls.profiles[wish.creditor, wish.asset]
+    target = working.controls.profiles[transaction.creditor, transaction.asset]
     if target is None or target.bank != profile.bank or not target.flags & STOPS_DEBITS:
         return RejectReason.NOT_A_BLOCKED_ACCOUNT
     if working.level.binding_orders and target.customer is not None:
         return RejectReason.NOT_A_BLOCKED_ACCOUNT
     if _is_under_order(profile, spare_minor):
         return RejectReason.UNDER_ORDER
-    refuses = any(each.flags & STOPS_CREDITS for each in _orders(target))
-    return RejectReason.UNDER_ORDER if refuses else None
+    refuses_credits = any(order.flags & STOPS_CREDITS for order in _list_authority_orders(target))
+    return RejectReason.UNDER_ORDER if refuses_credits else None
 
 
 def _is_under_order(profile: Profile, available_minor: int) -> bool:
     """Return whether orders stop an account's debits, or block more than `available_minor`."""
-    orders = _orders(profile)
+    orders = _list_authority_orders(profile)
     ordered_minor = sum(order.amount_minor for order in orders if order.asset == profile.asset)
     return available_minor < ordered_minor or any(order.flags & STOPS_DEBITS for order in orders)
 
 
-def _orders(profile: Profile) -> list[Restriction]:
+def _list_authority_orders(profile: Profile) -> list[Restriction]:
     """Return the freeze authority's restrictions on an account and its customer."""
     states = filter(None, (profile.own, profile.customer))
-    return [each for state in states for each in state.restrictions if each.by_authority]
+    return [
+        restriction
+        for state in states
+        for restriction in state.restrictions
+        if restriction.by_authority
+    ]

@@ -8,17 +8,17 @@ from typing import NamedTuple
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import ROOT_SERIAL
-from tallystick.contracts.key_history import with_former_keys
+from tallystick.contracts.key_history import include_former_keys
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import (
     APPOINTMENT,
     AppointmentRecord,
     appointment_key,
-    replaced,
+    setting_digest,
 )
 from tallystick.network.proofs.hold_records import FirstApproval
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import (
     Appoint,
     Decide,
@@ -36,26 +36,27 @@ class Signer(NamedTuple):
     keys: Iterable[bytes]
 
 
-def signer_of(transaction: Transaction) -> Signer:
+def get_signer(transaction: Transaction) -> Signer:
     """Return a transaction's sender with the keys that signed it."""
     return Signer(transaction.account, tuple(witness.key for witness in transaction.witnesses))
 
 
-def appointment_of(working: WorkingSet, participant: int) -> AppointmentRecord | None:
+def get_appointment(working: WorkingSet, participant: int) -> AppointmentRecord | None:
     """Return the bank's current reviewer appointment, or None if it has made none."""
     return decode_record(APPOINTMENT, working.record(appointment_key(participant)))
 
 
-def may_decide(working: WorkingSet, name: bytes, account: Account) -> bool:
-    """Return whether the account with id `name` may review its own bank's held payments."""
+def may_decide(working: WorkingSet, account_id: bytes, account: Account) -> bool:
+    """Return whether the account with id `account_id` may review its own bank's held payments."""
     if account.serial == ROOT_SERIAL:
         return True
-    appointment = appointment_of(working, account.participant)
-    return appointment is not None and name in appointment.deciders
+    appointment = get_appointment(working, account.participant)
+    return appointment is not None and account_id in appointment.deciders
 
 
-def may_manage(working: WorkingSet, name: bytes, account: Account, holder: bytes) -> bool:
-    """Return whether the account `name` may set the limits, restrictions and customer of `holder`.
+def may_manage(working: WorkingSet, account_id: bytes, account: Account, holder: bytes) -> bool:
+    """Return whether the account `account_id` may set the limits, restrictions and customer of
+    `holder`.
 
     A reviewer may do so for the bank's accounts, except its root account and those of the
     reviewer's own customer.
@@ -65,20 +66,22 @@ def may_manage(working: WorkingSet, name: bytes, account: Account, holder: bytes
         return False
     if account.serial == ROOT_SERIAL:
         return True
-    if target.serial == ROOT_SERIAL or not may_decide(working, name, account):
+    if target.serial == ROOT_SERIAL or not may_decide(working, account_id, account):
         return False
-    return not is_same_customer(working, name, holder)
+    return not is_same_customer(working, account_id, holder)
 
 
 def is_same_customer(working: WorkingSet, first: bytes, second: bytes) -> bool:
     """Return whether two accounts are the same, or are linked to one customer of one bank."""
     if first == second or not working.level.controls:
         return first == second
-    customer = working.controls.of_account(first).customer
+    customer = working.controls.get_account_state(first).customer
     if not customer:
         return False
-    bank = present(working.accounts[first], "a customer's account does not exist").participant
-    return second in working.controls.of_customer(bank, customer).members
+    bank = require_present(
+        working.accounts[first], "a customer's account does not exist"
+    ).participant
+    return second in working.controls.get_customer_state(bank, customer).members
 
 
 def is_same_person(working: WorkingSet, first: Signer, second: Signer) -> bool:
@@ -88,16 +91,18 @@ def is_same_person(working: WorkingSet, first: Signer, second: Signer) -> bool:
     """
     if is_same_customer(working, first.account, second.account):
         return True
-    return not with_former_keys(working, *first).isdisjoint(with_former_keys(working, *second))
+    return not include_former_keys(working, *first).isdisjoint(
+        include_former_keys(working, *second)
+    )
 
 
 def approve_release(
     working: WorkingSet,
-    wish: Decide | Resolve,
+    transaction: Decide | Resolve,
     sender: Account,
     payment: Payment | Instruction,
     amounts: Sequence[tuple[str, int]],
-    earlier: Sequence[FirstApproval],
+    earlier_approvals: Sequence[FirstApproval],
 ) -> Decision | FirstApproval | None:
     """Check a reviewer's release of a held payment that reserves `amounts`, by asset code.
 
@@ -105,52 +110,65 @@ def approve_release(
     rejection. A reviewer cannot approve twice, or approve a payment that they signed or that comes
     from an account of their own customer.
     """
-    reviewer, payer = signer_of(wish), signer_of(payment)
+    reviewer, payer = get_signer(transaction), get_signer(payment)
     if is_same_person(working, reviewer, payer):
         return outcomes.OWN_PAYMENT
-    appointment = appointment_of(working, sender.participant)
-    if appointment is None or not any(appointment.needs_two(*each) for each in amounts):
+    appointment = get_appointment(working, sender.participant)
+    if appointment is None or not any(
+        appointment.requires_dual_approval(*amount) for amount in amounts
+    ):
         return None
-    first = next((each for each in earlier if _is_approval_valid(working, each, payer)), None)
-    if first is None:
-        return FirstApproval(wish.account, tuple(reviewer.keys))
-    if is_same_person(working, Signer(first.account, first.keys), reviewer):
+    first_approval = next(
+        (
+            approval
+            for approval in earlier_approvals
+            if _is_approval_valid(working, approval, payer)
+        ),
+        None,
+    )
+    if first_approval is None:
+        return FirstApproval(transaction.account, tuple(reviewer.keys))
+    if is_same_person(working, Signer(first_approval.account, first_approval.keys), reviewer):
         return outcomes.SECOND_PERSON
     return None
 
 
-def _is_approval_valid(working: WorkingSet, first: FirstApproval, payer: Signer) -> bool:
+def _is_approval_valid(working: WorkingSet, approval: FirstApproval, payer: Signer) -> bool:
     """Return whether the first approver is still a reviewer and its keys are still valid.
 
     From level 7, an approver who has since been linked to the payer no longer counts either.
     """
-    approver = Signer(first.account, first.keys)
+    approver = Signer(approval.account, approval.keys)
     if working.level.independent_approvals and is_same_person(working, approver, payer):
         return False
-    account = present(
-        working.accounts[first.account], "the account that gave the first approval no longer exists"
+    account = require_present(
+        working.accounts[approval.account],
+        "the account that gave the first approval no longer exists",
     )
-    signs = len(first.keys) == account.threshold and set(first.keys) <= set(account.keys)
-    return signs and may_decide(working, first.account, account)
+    has_valid_keys = len(approval.keys) == account.threshold and set(approval.keys) <= set(
+        account.keys
+    )
+    return has_valid_keys and may_decide(working, approval.account, account)
 
 
-def appoint(working: WorkingSet, wish: Appoint, sender: Account) -> Decision:
+def appoint_reviewers(working: WorkingSet, transaction: Appoint, sender: Account) -> Decision:
     """Replace the reviewers of the sender's bank, effective from the next transaction.
 
     Rejects with the first that applies of NOT_PERMITTED (also if a reviewer belongs to another bank
     or does not exist), UNKNOWN_ASSET and STALE.
     """
-    deciders = [working.accounts[name] for name in wish.deciders]
-    own_accounts = all(
-        each is not None and each.participant == sender.participant for each in deciders
+    reviewers = [working.accounts[account_id] for account_id in transaction.deciders]
+    are_own_accounts = all(
+        reviewer is not None and reviewer.participant == sender.participant
+        for reviewer in reviewers
     )
-    if sender.serial != ROOT_SERIAL or not own_accounts:
+    if sender.serial != ROOT_SERIAL or not are_own_accounts:
         return outcomes.NOT_PERMITTED
-    if any(working.assets[each.asset] is None for each in wish.two_above):
+    if any(working.assets[threshold.asset] is None for threshold in transaction.two_above):
         return outcomes.UNKNOWN_ASSET
-    if wish.replaces != replaced(appointment_of(working, sender.participant)):
+    if transaction.replaces != setting_digest(get_appointment(working, sender.participant)):
         return outcomes.STALE
-    signed = working.height, wish.account, wish.id
-    record = AppointmentRecord(1, wish.deciders, wish.two_above, *signed)
-    working.written[appointment_key(sender.participant)] = APPOINTMENT.encode(record)
+    provenance = working.height, transaction.account, transaction.id
+    record = AppointmentRecord(1, transaction.deciders, transaction.two_above, *provenance)
+    working.written_records[appointment_key(sender.participant)] = APPOINTMENT.encode(record)
     return outcomes.SETTLED

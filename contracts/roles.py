@@ -15,8 +15,8 @@ from tallystick.network.proofs.control_records import bank_role_key
 from tallystick.network.proofs.governance_records import (
     COMPLIANCE,
     GOVERNOR,
-    LIFE,
-    LIFE_KEY,
+    GOVERNOR_ACTIVITY,
+    GOVERNOR_ACTIVITY_KEY,
     LIMIT_AUTHOR,
     OUTGOING_AUTHOR,
     ROLE,
@@ -25,57 +25,57 @@ from tallystick.network.proofs.governance_records import (
     required_author,
     role_key,
 )
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import NO_ACCOUNT
 
 
-def holder_of(working: WorkingSet, role: str) -> bytes | None:
+def get_role_holder(working: WorkingSet, role: str) -> bytes | None:
     """Return the id of the account that currently holds `role`, or None if it is unassigned."""
     record = decode_record(ROLE, working.record(role_key(role)))
     if record is not None:
         return None if record.holder == NO_ACCOUNT else record.holder
     if role == GOVERNOR:
-        founded = decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY))
-        bank = present(founded, "the ledger has no validator set record").governor
+        membership = decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY))
+        bank = require_present(membership, "the ledger has no validator set record").governor
         return account_id(working.chain, ParticipantId(bank), 0)
-    return holder_of(working, GOVERNOR) if role == COMPLIANCE else None
+    return get_role_holder(working, GOVERNOR) if role == COMPLIANCE else None
 
 
-def bank_holder_of(working: WorkingSet, bank: int, role: str) -> bytes | None:
+def get_bank_role_holder(working: WorkingSet, bank: int, role: str) -> bytes | None:
     """Return the id of the account that holds one of a bank's roles, or None if there is none."""
     record = decode_record(ROLE, working.record(bank_role_key(bank, role)))
     return None if record is None or record.holder == NO_ACCOUNT else record.holder
 
 
-def key_of_role(bank: int | None, role: str) -> bytes:
+def scoped_role_key(bank: int | None, role: str) -> bytes:
     """Return the state key of a bank's role, or of the network's for None."""
     return role_key(role) if bank is None else bank_role_key(bank, role)
 
 
-def limit_author_of(working: WorkingSet, bank: int | None) -> bytes | None:
+def get_limit_author(working: WorkingSet, bank: int | None) -> bytes | None:
     """Return the account that must endorse changes of a bank's limits, or of the network's for
     None. See `required_author`.
     """
     role, outgoing = (
-        decode_record(ROLE, working.record(key_of_role(bank, name)))
-        for name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
+        decode_record(ROLE, working.record(scoped_role_key(bank, role_name)))
+        for role_name in (LIMIT_AUTHOR, OUTGOING_AUTHOR)
     )
     return required_author(role, outgoing, working.time_ms)
 
 
-def is_banks_own(working: WorkingSet, name: bytes) -> bool:
+def is_bank_own_account(working: WorkingSet, name: bytes) -> bool:
     """Return whether an existing account is its bank's root account or settlement account."""
-    account = present(working.accounts[name], "the role of a missing account was looked up")
+    account = require_present(working.accounts[name], "the role of a missing account was looked up")
     if account.serial == ROOT_SERIAL:
         return True
-    return name == bank_holder_of(working, account.participant, SETTLEMENT_ACCOUNT)
+    return name == get_bank_role_holder(working, account.participant, SETTLEMENT_ACCOUNT)
 
 
 def is_governor(working: WorkingSet, account: bytes) -> bool:
     """Return whether `account` holds the governor role."""
-    return account == holder_of(working, GOVERNOR)
+    return account == get_role_holder(working, GOVERNOR)
 
 
 def record_governor_activity(working: WorkingSet) -> None:
@@ -85,4 +85,6 @@ def record_governor_activity(working: WorkingSet) -> None:
     Does nothing at protocol levels that do not support a successor.
     """
     if "life" in dict(working.level.records):
-        working.written[LIFE_KEY] = LIFE.encode(GovernorActivityRecord(1, working.time_ms))
+        working.written_records[GOVERNOR_ACTIVITY_KEY] = GOVERNOR_ACTIVITY.encode(
+            GovernorActivityRecord(1, working.time_ms)
+        )

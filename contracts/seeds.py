@@ -43,7 +43,7 @@ def replace_seed(working: WorkingSet, transaction: ReplaceSeed, sender: Account)
     working.controls.move_account(account_id, new_seed)
     _move_approval_seeds(working, account_id, holder, new_seed)
     holder.seed = new_seed
-    working.changed[account_id] = holder
+    working.changed_accounts[account_id] = holder
     return outcomes.SETTLED
 
 
@@ -71,4 +71,4 @@ def _move_approval_seeds(
         # If the list is full, new approvals keep using its last seed.
         record = ApprovalSeeds(1, (*seeds, new_seed)[: bounds.APPROVAL_SEEDS_MAX])
         key = approval_seeds_key(account_id, new_seed)
-        working.written[key] = APPROVAL_SEEDS_RECORD.encode(record)
+        working.written_records[key] = APPROVAL_SEEDS_RECORD.encode(record)

@@ -23,8 +23,8 @@ from tallystick.contracts.aml.active_limits import active_rules
 from tallystick.contracts.aml.controls import Controls
 from tallystick.contracts.aml.evaluation import AML_EVALUATORS
 from tallystick.contracts.aml.rolling_window import Window, hour_of
-from tallystick.contracts.deadlines import id_reserved_ms, reserved_since_ms
-from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, level_in
+from tallystick.contracts.deadlines import id_reservation_ms, id_reuse_cutoff_ms
+from tallystick.contracts.protocol_levels import LEVEL_KEY, Level, decode_level
 from tallystick.contracts.queue_book import QueueBook
 from tallystick.contracts.work_meter import QUEUE_BYTES_PER_UNIT, WorkMeter
 from tallystick.network.proofs.hold_records import WaitingRecord
@@ -32,7 +32,7 @@ from tallystick.network.proofs.queue_records import QUEUE
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.codec import Codec
-from tallystick.network.wire.errors import Refused, broken, present
+from tallystick.network.wire.errors import Refused, fail_invariant, require_present
 from tallystick.network.wire.genesis import EngineName, Parameters
 from tallystick.network.wire.ids import AccountId, BodyId, TxDigest
 from tallystick.network.wire.membership import (
@@ -126,26 +126,26 @@ class Account(Struct, array_like=True, tag=1, gc=False):
 
     def balance(self, code: str) -> int:
         """Return the account's balance of an asset in minor units, or 0 if it never held any."""
-        for held, amount_minor in self.balances:
-            if held == code:
+        for asset_code, amount_minor in self.balances:
+            if asset_code == code:
                 return amount_minor
         return 0
 
     def set_balance(self, code: str, amount_minor: int) -> None:
         """Set a balance. Contracts use `WorkingSet.add_balance` instead."""
-        self.balances = _with(self.balances, code, amount_minor)
+        self.balances = _set_entry(self.balances, code, amount_minor)
 
     def window(self, code: str) -> Window | None:
         """Return the account's hourly outgoing totals for an asset, or None if it never sent
         any.
         """
-        for sent, window in self.sent:
-            if sent == code:
+        for asset_code, window in self.sent:
+            if asset_code == code:
                 return window
         return None
 
     def set_window(self, code: str, window: Window) -> None:
-        self.sent = _with(self.sent, code, window)
+        self.sent = _set_entry(self.sent, code, window)
 
     def encode(self) -> bytes:
         """Return the canonical encoding of the account record.
@@ -175,9 +175,11 @@ class Account(Struct, array_like=True, tag=1, gc=False):
         """
         if len(value) > ACCOUNT.bytes_max:
             raise Refused(RejectReason.OVERSIZED, bytes=len(value), bytes_max=ACCOUNT.bytes_max)
-        record = ACCOUNT.decode_own(value)
+        record = ACCOUNT.decode_trusted(value)
         for entries in (record.balances, record.sent):
-            if len(entries) > 1 and any(a[0] >= b[0] for a, b in pairwise(entries)):
+            if len(entries) > 1 and any(
+                previous[0] >= current[0] for previous, current in pairwise(entries)
+            ):
                 raise Refused(
                     RejectReason.NON_CANONICAL, "asset codes must be unique and in ascending order"
                 )
@@ -203,10 +205,12 @@ class Account(Struct, array_like=True, tag=1, gc=False):
 
 
 _encode = ACCOUNT.encode
-_decode_own = Codec(Account, ACCOUNT.bytes_max).decode_own
+_decode_own = Codec(Account, ACCOUNT.bytes_max).decode_trusted
 
 
-def _with(entries: tuple[tuple[str, T], ...], code: str, value: T) -> tuple[tuple[str, T], ...]:
+def _set_entry(
+    entries: tuple[tuple[str, T], ...], code: str, value: T
+) -> tuple[tuple[str, T], ...]:
     """Return a copy of a list of (asset code, value) pairs with one asset's value added or
     replaced, sorted by asset code.
     """
@@ -263,7 +267,7 @@ class Membership(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     checkpoint_keys: Annotated[tuple[BlsKey, ...], Meta(max_length=bounds.MEMBERS_MAX)]
     """One key per validator, in the order of `members`. Empty if the network has no checkpoints."""
 
-    def voting(self) -> EpochMembers:
+    def to_epoch_members(self) -> EpochMembers:
         """Return the validator set of this epoch.
 
         The last block of the previous epoch commits to its digest in `Result.next_epoch`.
@@ -287,7 +291,7 @@ class StateReader(Protocol):
         """Return the value of a non-account record, or None if it does not exist."""
         ...
 
-    def taken(self, keys: AbstractSet[bytes], since_ms: int, /) -> dict[bytes, bytes]:
+    def find_used_ids(self, keys: AbstractSet[bytes], since_ms: int, /) -> dict[bytes, bytes]:
         """Check which of the given idempotency keys have been used since `since_ms`. Return each
         used key with the digest of the transaction that used it.
 
@@ -295,13 +299,13 @@ class StateReader(Protocol):
         """
         ...
 
-    def rejected_without_id(self, body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
+    def find_rejected_without_id(self, body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
         """Return those of the given transaction hashes that are already on the ledger as rejections
         that did not use up an idempotency key, such as for wrong signing keys.
         """
         ...
 
-    def consumed(self, start_ms: int, begin: int, end: int, /) -> Sequence[bytes]:
+    def read_window_entries(self, start_ms: int, begin: int, end: int, /) -> Sequence[bytes]:
         """Return a slice of the sorted replay protection entries for the transactions whose
         deadlines fall in one time window.
 
@@ -311,12 +315,12 @@ class StateReader(Protocol):
         ...
 
 
-def level_of(state: StateReader) -> Level:
+def read_level(state: StateReader) -> Level:
     """Return the protocol level of `state`, under which the next block is validated and executed.
 
     Raises `InvariantError` if this release does not support the level.
     """
-    return level_in(state.record(LEVEL_KEY))
+    return decode_level(state.record(LEVEL_KEY))
 
 
 class CheckedTransaction(Protocol):
@@ -453,14 +457,14 @@ class WorkingAccounts(dict[bytes, Account | None]):
         """The unmodified accounts from the parent state."""
         self._read = state.account
 
-    def __missing__(self, name: bytes) -> Account | None:
-        before = self.before[name] = self._read(name)
+    def __missing__(self, account_id: bytes) -> Account | None:
+        before = self.before[account_id] = self._read(account_id)
         if before is None:
-            self[name] = None
+            self[account_id] = None
             return None
         if len(before.balances) > 2:  # a transaction's own cost covers accounts with two assets
             self._meter.work += len(before.balances) + len(before.sent)
-        account = self[name] = before.copy()
+        account = self[account_id] = before.copy()
         return account
 
 
@@ -475,22 +479,25 @@ class WorkingAssets(dict[str, Asset | None]):
         self._read = state.record
 
     def __missing__(self, code: str) -> Asset | None:
-        found = self[code] = decode_record(ASSET, self._read(asset_key(code)))
-        return found
+        asset = self[code] = decode_record(ASSET, self._read(asset_key(code)))
+        return asset
 
 
 class MeteredState:
     """A `StateReader` that charges a block for each record that it reads."""
 
     def __init__(self, state: StateReader, meter: WorkMeter) -> None:
-        self.account, self.taken = state.account, state.taken
-        self.rejected_without_id, self.consumed = state.rejected_without_id, state.consumed
+        self.account, self.find_used_ids = state.account, state.find_used_ids
+        self.find_rejected_without_id, self.read_window_entries = (
+            state.find_rejected_without_id,
+            state.read_window_entries,
+        )
         self._read, self._meter = state.record, meter
 
     def record(self, key: bytes, /) -> bytes | None:
         return self._meter.charge_record(self._read(key))
 
-    def queue_record(self, key: bytes, /) -> bytes | None:
+    def read_queue_record(self, key: bytes, /) -> bytes | None:
         """Read a record for `QueueBook`, which decodes each queue once and caches the rest."""
         value = self._read(key)
         if value is not None and key.startswith(QUEUE):
@@ -499,7 +506,7 @@ class MeteredState:
 
 
 Assess: TypeAlias = Callable[["WorkingSet", int, bytes, bool], Assessment]
-"""Looks up the attestations about a payment; see `attestations.assessment_of`."""
+"""Looks up the attestations about a payment; see `attestations.get_assessment`."""
 
 
 class WorkingSet:
@@ -510,9 +517,9 @@ class WorkingSet:
     ) -> None:
         self.meter = WorkMeter()
         self.state = MeteredState(state, self.meter)
-        self.level = level_of(state)
+        self.level = read_level(state)
         """The protocol level under which the block executes."""
-        self.judge = AML_EVALUATORS[self.level.aml]
+        self.evaluate_aml = AML_EVALUATORS[self.level.aml]
         """This level's AML evaluation function; see `tallystick.contracts.aml.evaluation`."""
         self.chain = block.chain
         self.height = block.height
@@ -520,20 +527,22 @@ class WorkingSet:
         self.engine = block.engine
         self.founding_assets = block.founding_assets
         self.window_ms = block.parameters.window_ms
-        self.id_reserved_ms = id_reserved_ms(block.parameters)
+        self.id_reserved_ms = id_reservation_ms(block.parameters)
         self.hour = hour_of(block.time_ms)
         self.rules = active_rules(state.record(RULES_KEY), block.height)
         self.accounts = WorkingAccounts(state, self.meter)
-        self.changed: dict[bytes, Account] = {}
+        self.changed_accounts: dict[bytes, Account] = {}
         """The accounts that the block has changed. Contracts must add every account that they
         modify.
         """
         self.rekeyed: list[bytes] = []
         """The ids of accounts that were opened or had their keys replaced."""
-        self.taken: dict[bytes, bytes] = {}
+        self.used_ids: dict[bytes, bytes] = {}
         """The digest of the transaction in this block that used each (account ‖ id) key."""
-        since_ms = reserved_since_ms(block.time_ms, block.parameters)
-        self.taken_before = state.taken({checked.key for checked in block.transactions}, since_ms)
+        since_ms = id_reuse_cutoff_ms(block.time_ms, block.parameters)
+        self.previously_used_ids = state.find_used_ids(
+            {checked.key for checked in block.transactions}, since_ms
+        )
         """Like `taken`, for keys that earlier blocks used and that are still reserved. Read once
         per block.
         """
@@ -543,82 +552,87 @@ class WorkingSet:
         """The minor units issued in this block, by asset code."""
         self.membership: Membership | None = None
         """The next epoch's validator set, once a change to it has settled in this block."""
-        self.written: dict[bytes, bytes | None] = {}
+        self.written_records: dict[bytes, bytes | None] = {}
         """All other records written so far in this block, by key. None means deleted."""
-        self.ending: list[PendingResolution | EndingInstruction] = []
+        self.ended_payments: list[PendingResolution | EndingInstruction] = []
         """The pending payments that this block has ended so far."""
         self.controls = Controls(self, partial(assess, self), state.record, self.meter)
         """The limit rows, customers and restrictions. Use only if `level.controls` is set."""
-        self.queues = QueueBook(self.state.queue_record, block.time_ms)
+        self.queues = QueueBook(self.state.read_queue_record, block.time_ms)
         """The banks' queues and the calendars. Use only if `level.queues` is set."""
 
-    def versions(self) -> list[tuple[Account | None, Account]]:
+    def account_changes(self) -> list[tuple[Account | None, Account]]:
         """Return (before, after) for each changed account. `before` is None for a new account."""
         before = self.accounts.before
-        return [(before[name], account) for name, account in self.changed.items()]
+        return [
+            (before[account_id], account) for account_id, account in self.changed_accounts.items()
+        ]
 
-    def open(self, name: AccountId, account: Account) -> None:
+    def add_account(self, name: AccountId, account: Account) -> None:
         """Add a new account with the id `name`."""
         if self.accounts[name] is not None:
-            broken("the ledger assigned the same account id twice", account=name)
-        self.accounts[name] = self.changed[name] = account
+            fail_invariant("the ledger assigned the same account id twice", account=name)
+        self.accounts[name] = self.changed_accounts[name] = account
         self.rekeyed.append(name)
 
-    def add_balance(self, name: bytes, asset: str, change_minor: int) -> None:
+    def add_balance(self, account_id: bytes, asset: str, change_minor: int) -> None:
         """Increase or decrease an existing account's balance, and its customer's total with it."""
-        account = present(self.accounts[name], "funds moved to or from a missing account")
+        account = require_present(
+            self.accounts[account_id], "funds moved to or from a missing account"
+        )
         account.set_balance(asset, account.balance(asset) + change_minor)
-        self.changed[name] = account
+        self.changed_accounts[account_id] = account
         if self.level.controls:
-            self.controls.add_holdings(name, asset, change_minor)
+            self.controls.add_holdings(account_id, asset, change_minor)
 
-    def may_reserve(self, name: bytes, account: Account) -> bool:
+    def may_reserve(self, account_id: bytes, account: Account) -> bool:
         """Return whether one more of the account's payments can be held or reserve funds.
 
         Queued payments do not count, or a full queue would prevent the deal that funds it.
         """
         excess = account.began - account.ended - bounds.WAITING_MAX
-        return excess < 0 or (self.level.queues and excess < self.queues.queued_by(name))
+        return excess < 0 or (self.level.queues and excess < self.queues.count_queued(account_id))
 
-    def participant(self, number: int) -> Participant:
+    def get_participant(self, number: int) -> Participant:
         """Return the record of a participant that is known to exist."""
-        found = self.participants.get(number)
-        if found is None:
+        participant = self.participants.get(number)
+        if participant is None:
             stored = decode_record(PARTICIPANT, self.state.record(participant_key(number)))
-            found = present(
+            participant = require_present(
                 stored, "the record of an account's participant is missing", participant=number
             )
-        return found
+        return participant
 
     def record(self, key: bytes) -> bytes | None:
         """Return a record's current value in this block.
 
         Do not use this for records that have a dedicated attribute, such as accounts and assets.
         """
-        if key in self.written:
-            return self.meter.charge_record(self.written[key])
+        if key in self.written_records:
+            return self.meter.charge_record(self.written_records[key])
         return self.state.record(key)
 
     def delete(self, key: bytes) -> None:
         """Delete a record. One that this block created leaves no trace."""
         if self.state.record(key) is None:
-            self.written.pop(key, None)
+            self.written_records.pop(key, None)
         else:
-            self.written[key] = None
+            self.written_records[key] = None
 
-    def records(self) -> dict[bytes, bytes | None]:
+    def changed_records(self) -> dict[bytes, bytes | None]:
         """Return the encoded state records that the block changed, except for accounts and replay
         protection records.
         """
         changed: dict[bytes, bytes | None] = {
-            asset_key(code): ASSET.encode(present(self.assets[code], code)) for code in self.issued
+            asset_key(code): ASSET.encode(require_present(self.assets[code], code))
+            for code in self.issued
         }
-        for number, participant in self.participants.items():
-            changed[participant_key(number)] = PARTICIPANT.encode(participant)
+        for participant_id, participant in self.participants.items():
+            changed[participant_key(participant_id)] = PARTICIPANT.encode(participant)
         if self.membership is not None:
             changed[MEMBERS_KEY] = MEMBERSHIP.encode(self.membership)
-        changed.update(self.written)
-        changed.update(self.controls.records())
+        changed.update(self.written_records)
+        changed.update(self.controls.changed_records())
         return changed
 
 
@@ -631,5 +645,5 @@ def decode_record(codec: Codec[T], value: bytes | None) -> T | None:
         return None
     try:
         return codec.decode(value)
-    except Refused as refused:
-        broken("cannot decode a ledger state record", detail=refused.detail)
+    except Refused as error:
+        fail_invariant("cannot decode a ledger state record", detail=error.detail)

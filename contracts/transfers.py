@@ -17,10 +17,10 @@ from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import RowFinding
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import HOLD
-from tallystick.contracts.clearance import clear_debit, debit_now, deliver
-from tallystick.contracts.deadlines import settle_by_passed
+from tallystick.contracts.clearance import check_debit, debit_immediately, deliver_credit
+from tallystick.contracts.deadlines import is_past_settle_by
 from tallystick.contracts.fraud_score import apply_fraud_score
-from tallystick.contracts.holds import hold, hold_for_review
+from tallystick.contracts.holds import hold_for_review, hold_payment
 from tallystick.contracts.outcomes import Decision, rejected
 from tallystick.contracts.queues.interbank import find_plain_stop_reason
 from tallystick.contracts.state import Account, WorkingSet
@@ -38,7 +38,7 @@ def transfer(working: WorkingSet, transaction: Transfer, debtor: Account) -> Dec
     A `Transfer` is never held, so its outcome is always final.
     """
     # Most payments have no settlement deadline (0).
-    if transaction.settle_by_ms and settle_by_passed(transaction.settle_by_ms, working.time_ms):
+    if transaction.settle_by_ms and is_past_settle_by(transaction.settle_by_ms, working.time_ms):
         return outcomes.EXPIRED
     return pay(working, transaction, debtor)
 
@@ -50,17 +50,17 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     findings whenever the AML rules ran. From level 4 on, this function is a shortcut for payments
     that nothing stops, and passes the others to `_pay_under_controls`.
     """
-    name, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
+    payer_id, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
     if working.assets[code] is None:
         return outcomes.UNKNOWN_ASSET
-    if transaction.creditor == name:
+    if transaction.creditor == payer_id:
         return outcomes.SAME_ACCOUNT
     creditor = working.accounts[transaction.creditor]
     if creditor is None:
         return outcomes.UNKNOWN_CREDITOR
     if working.level.binding_business_day and debtor.participant != creditor.participant:
-        stopped = working.queues.stopped.get((debtor.participant, code))
-        may_be_stopped = stopped is None or name in stopped
+        stopped_accounts = working.queues.stopped_accounts_cache.get((debtor.participant, code))
+        may_be_stopped = stopped_accounts is None or payer_id in stopped_accounts
         if may_be_stopped and (stop_reason := find_plain_stop_reason(working, transaction)):
             return rejected(stop_reason)
 
@@ -69,13 +69,13 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     sent_minor = window.sent_minor(hour)
     if working.level.controls:
         unchecked = working.controls.unchecked[code]
-        if (deferred_minor := unchecked[name]) is None:
-            deferred_minor, is_checked = working.controls.deferred_minor(name, code), True
+        if (deferred_minor := unchecked[payer_id]) is None:
+            deferred_minor, is_checked = working.controls.deferred_minor(payer_id, code), True
         else:
             is_checked = unchecked[transaction.creditor] is None
         sent_minor += deferred_minor
     limits = working.rules.get((code, debtor.tier), NO_LIMITS)
-    findings, reason = working.judge(limits, amount_minor, sent_minor)
+    findings, reason = working.evaluate_aml(limits, amount_minor, sent_minor)
     if limits.score is not None and type(transaction) is Payment:
         findings, reason = apply_fraud_score(
             working, transaction, limits.score, limits.people, findings, reason
@@ -89,9 +89,9 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
         return rejected(RejectReason.INSUFFICIENT_FUNDS if reason is None else reason, findings)
     row_findings: Sequence[RowFinding] = ()
     if is_checked:
-        digest = working.taken[name + transaction.id]
+        digest = working.used_ids[payer_id + transaction.id]
         rows = working.controls.count_if_clear(
-            name, transaction.creditor, code, amount_minor, digest
+            payer_id, transaction.creditor, code, amount_minor, digest
         )
         if rows is None:
             return _pay_under_controls(working, transaction, debtor)
@@ -100,8 +100,8 @@ def pay(working: WorkingSet, transaction: Transfer | Payment, debtor: Account) -
     debtor.set_balance(code, balance_minor - amount_minor)
     debtor.set_window(code, window.with_payment(hour, amount_minor))
     creditor.set_balance(code, creditor.balance(code) + amount_minor)
-    working.changed[name] = debtor
-    working.changed[transaction.creditor] = creditor
+    working.changed_accounts[payer_id] = debtor
+    working.changed_accounts[transaction.creditor] = creditor
     return Decision(_SETTLED, 0, findings, b"", TOOK_ID, row_findings)
 
 
@@ -109,24 +109,29 @@ def _pay_under_controls(
     working: WorkingSet, transaction: Transfer | Payment, debtor: Account
 ) -> Decision:
     """Execute a payment with the general checks of level 4 and later."""
-    name, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
-    digest, may_hold = working.taken[name + transaction.id], type(transaction) is Payment
+    payer_id, code, amount_minor = transaction.account, transaction.asset, transaction.amount_minor
+    digest, may_hold = working.used_ids[payer_id + transaction.id], type(transaction) is Payment
     attempt = Attempt(amount_minor, 1, transaction.creditor, digest)
-    cleared = clear_debit(working, transaction, debtor, code, attempt, may_hold)
-    credit = Credit(name, transaction.creditor, code, amount_minor)
-    reason = cleared.reason(may_hold)
+    clearance = check_debit(working, transaction, debtor, code, attempt, may_hold)
+    credit = Credit(payer_id, transaction.creditor, code, amount_minor)
+    reason = clearance.get_reject_reason(may_hold)
     if reason is not None:
-        made = rejected(reason)
-    elif cleared.action == HOLD and isinstance(transaction, Payment):
-        made = hold(working, transaction, debtor)
-        if made.status == Status.HELD:
-            working.controls.full_profile(name, code).count_held(attempt)
-    elif working.controls.admit((credit,), digest):
-        debit_now(working, name, debtor, code, attempt)
-        deliver(working, credit)
-        made = outcomes.SETTLED
+        decision = rejected(reason)
+    elif clearance.action == HOLD and isinstance(transaction, Payment):
+        decision = hold_payment(working, transaction, debtor)
+        if decision.status == Status.HELD:
+            working.controls.get_or_create_profile(payer_id, code).count_held(attempt)
+    elif working.controls.admit_credits((credit,), digest):
+        debit_immediately(working, payer_id, debtor, code, attempt)
+        deliver_credit(working, credit)
+        decision = outcomes.SETTLED
     else:
-        made = outcomes.DECLINED
+        decision = outcomes.DECLINED
     return Decision(
-        made.status, made.reason, cleared.findings, b"", made.flag, cleared.row_findings
+        decision.status,
+        decision.reason,
+        clearance.findings,
+        b"",
+        decision.flag,
+        clearance.row_findings,
     )

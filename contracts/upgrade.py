@@ -25,7 +25,7 @@ from tallystick.contracts.protocol_levels import (
     LEVELS,
     Level,
     LevelRecord,
-    format_of,
+    get_record_format,
     level_digest,
 )
 from tallystick.contracts.roles import is_governor
@@ -39,51 +39,51 @@ from tallystick.contracts.state import (
 )
 from tallystick.network.proofs.control_records import CONTROLS_FROM, CONTROLS_FROM_KEY, ControlsFrom
 from tallystick.network.proofs.validator_set import MemberSet
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.network.wire.vote_signing import ready_message
 
-MORE_THAN_A_QUORUM: Final = 1
+READY_BEYOND_QUORUM: Final = 1
 """How many validators beyond a quorum must be ready for an upgrade, if the set is large enough.
 
 The margin lets the network survive one failure after the upgrade.
 """
 
 
-def raise_level(working: WorkingSet, wish: RaiseLevel, _: Account) -> Decision:
+def raise_level(working: WorkingSet, upgrade: RaiseLevel, _: Account) -> Decision:
     """Apply the governor's request to upgrade to the next protocol level.
 
     Rejects with the first that applies of NOT_PERMITTED, WRONG_LEVEL, OTHER_MEANING and
     TOO_FEW_READY.
     """
-    now = present(
+    membership = require_present(
         decode_record(MEMBERSHIP, working.state.record(MEMBERS_KEY)),
         "the ledger has no validator set record",
     )
-    if not is_governor(working, wish.account):
+    if not is_governor(working, upgrade.account):
         return outcomes.NOT_PERMITTED
-    level = LEVELS.get(wish.level)
-    if level is None or wish.level != working.level.number + 1:
+    level = LEVELS.get(upgrade.level)
+    if level is None or upgrade.level != working.level.number + 1:
         return outcomes.WRONG_LEVEL
-    if wish.meaning != level_digest(level):
+    if upgrade.meaning != level_digest(level):
         return outcomes.OTHER_MEANING
-    if not _enough_ready(working, wish, now):
+    if not _has_enough_ready(working, upgrade, membership):
         return outcomes.TOO_FEW_READY
-    working.written.update(records_of(level, now))
+    working.written_records.update(build_upgrade_records(level, membership))
     if level.controls and not working.level.controls:
-        first = ControlsFrom(1, working.height + 1)
-        working.written[CONTROLS_FROM_KEY] = CONTROLS_FROM.encode(first)
+        controls_from = ControlsFrom(1, working.height + 1)
+        working.written_records[CONTROLS_FROM_KEY] = CONTROLS_FROM.encode(controls_from)
     return outcomes.SETTLED
 
 
-def records_of(level: Level, now: Membership) -> dict[bytes, bytes]:
+def build_upgrade_records(level: Level, membership: Membership) -> dict[bytes, bytes]:
     """Return the state records that an upgrade to `level` writes.
 
     The validator set is rewritten unchanged in the new level's format. Releases that predate level
     2 refuse format 2 when they start, join or restore, instead of continuing under the old rules.
     """
-    members = replace(now, format=format_of(level, "members"))
+    members = replace(membership, format=get_record_format(level, "members"))
     return {
         LEVEL_KEY: LEVEL.encode(LevelRecord(1, level.number)),
         MEMBERS_KEY: MEMBERSHIP.encode(members),
@@ -94,21 +94,23 @@ def ready_count_required(members: MemberSet) -> int:
     """Return how many validators must be ready for a protocol upgrade: one more than a quorum, but
     no more than the number of validators.
     """
-    return min(len(members), members.quorum + MORE_THAN_A_QUORUM)
+    return min(len(members), members.quorum + READY_BEYOND_QUORUM)
 
 
-def _enough_ready(working: WorkingSet, wish: RaiseLevel, now: Membership) -> bool:
+def _has_enough_ready(working: WorkingSet, upgrade: RaiseLevel, membership: Membership) -> bool:
     """Return whether enough validators have signed that they are ready for the protocol upgrade.
     Every signed statement must be authentic and unexpired.
     """
-    members = MemberSet.of(now.voting(), working.engine)
-    if len(wish.ready) < ready_count_required(members):
+    members = MemberSet.of(membership.to_epoch_members(), working.engine)
+    if len(upgrade.ready) < ready_count_required(members):
         return False
-    for ready in wish.ready:
+    for ready in upgrade.ready:
         key = members.vote_keys.get(ready.member)
         if key is None or not is_readiness_valid(ready.until_ms, working.time_ms):
             return False
-        said = ready_message(wish.chain, wish.lane, wish.level, wish.meaning, ready.until_ms)
-        if not verify_vote(key, said, ready.signature):
+        message = ready_message(
+            upgrade.chain, upgrade.lane, upgrade.level, upgrade.meaning, ready.until_ms
+        )
+        if not verify_vote(key, message, ready.signature):
             return False
     return True

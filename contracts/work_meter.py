@@ -35,8 +35,8 @@ class WorkMeter:
     """The work that a block has done so far."""
 
     work: int = 0
-    endings: int = 0
-    """The number of entries of `WorkingSet.ending` that have been charged."""
+    endings_charged: int = 0
+    """The number of entries of `WorkingSet.ended_payments` that have been charged."""
 
     def charge_record(self, value: bytes | None) -> bytes | None:
         """Charge for reading a state record, and return it."""

@@ -12,7 +12,7 @@ from typing import Final
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
-_SO_MANY: Final = re.compile(r"(?:\d\D{0,3}){14}")
+_DIGIT_RUN: Final = re.compile(r"(?:\d\D{0,3}){14}")
 """A fast pre-check for 14 digits in close succession, which most texts do not have."""
 
 _CARD: Final = re.compile(
@@ -37,7 +37,7 @@ _ISSUERS: Final = re.compile(
 )
 """The prefixes and lengths of each card scheme."""
 
-_OTHERS: Final = re.compile(
+_OTHER_IDENTIFIERS: Final = re.compile(
     r"(?P<uuid>H{8}-H{4}-H{4}-H{4}-H{12})|(?<![0-9A-Za-z])[A-Z]{2}\d\d(?: ?[0-9A-Z]{4}){2,7}(?: ?[0-9A-Z]{1,3})?".replace(
         "H", "[0-9a-fA-F]"
     )
@@ -49,116 +49,121 @@ def holds_card_number(text: str) -> bool:
     """Return whether `text` contains a payment card number, even if grouped or in non-ASCII
     digits.
     """
-    return _SO_MANY.search(text) is not None and any(_cards(text))
+    return _DIGIT_RUN.search(text) is not None and any(_find_card_spans(text))
 
 
-def without_card_numbers(text: str) -> str:
+def mask_card_numbers(text: str) -> str:
     """Mask all but the last four digits of each card number in `text`, for messages and logs."""
-    if _SO_MANY.search(text) is None:
+    if _DIGIT_RUN.search(text) is None:
         return text
     parts: list[str] = []
     end = 0
-    for begin, behind in _cards(text):
-        parts += text[end:begin], "…", _digits(text[begin:behind])[-4:]
-        end = behind
+    for start, card_end in _find_card_spans(text):
+        parts += text[end:start], "…", _extract_digits(text[start:card_end])[-4:]
+        end = card_end
     return "".join((*parts, text[end:]))
 
 
-def card_numbers_among(texts: Sequence[str]) -> list[int]:
+def find_texts_with_card_numbers(texts: Sequence[str]) -> list[int]:
     """Return the indexes of the texts that contain a card number.
 
     If most card-like numbers fail the Luhn check, they are treated as a series of invoice numbers
     and the result is empty.
     """
-    found = [number for number, text in enumerate(texts) if holds_card_number(text)]
-    others = sum(map(_looks_like_one, texts)) - len(found) if found else 0
-    return found if len(found) >= others else []
+    indexes = [index for index, text in enumerate(texts) if holds_card_number(text)]
+    lookalikes = sum(map(_looks_like_card_number, texts)) - len(indexes) if indexes else 0
+    return indexes if len(indexes) >= lookalikes else []
 
 
-def refuse_card_numbers(texts: Sequence[str], what: str) -> None:
+def refuse_card_numbers(texts: Sequence[str], field_name: str) -> None:
     """Raise `Refused(BAD_FIELD)` if any of the texts to be stored contains a card number.
 
-    `what` describes the text in the error message, for example "a note".
+    `field_name` describes the text in the error message, for example "a note".
     """
-    for number in card_numbers_among(texts):
-        raise Refused(RejectReason.BAD_FIELD, fault_of(texts[number], what))
+    for index in find_texts_with_card_numbers(texts):
+        raise Refused(RejectReason.BAD_FIELD, card_number_error_message(texts[index], field_name))
 
 
-def fault_of(text: str, what: str) -> str:
+def card_number_error_message(text: str, field_name: str) -> str:
     """Return the error message for a text that contains a card number, with a workaround."""
-    begin, end = next(_cards(text))
+    start, end = next(_find_card_spans(text))
     return (
-        f"{what} must not contain a payment card number (…{_digits(text[begin:end])[-4:]}). If "
+        f"{field_name} must not contain a payment card number (…{_extract_digits(text[start:end])[-4:]}). If "
         "it is not a card number, put letters directly before the digits, as in INV4000"
     )
 
 
-def _cards(text: str) -> Iterator[tuple[int, int]]:
+def _find_card_spans(text: str) -> Iterator[tuple[int, int]]:
     """Yield the start and end offsets of each card number in `text`."""
-    behind = 0
-    for found in _CARD.finditer(text):
-        if found.start() < behind:
+    previous_end = 0
+    for match in _CARD.finditer(text):
+        if match.start() < previous_end:
             continue
-        for last in (2, 1):
-            end = found.end(last)
-            if end > 0 and _is_card(_digits(text[found.start() : end])):
-                if not _is_within_other(text, found.start()) and not _is_siret(text, found):
-                    behind = end
-                    yield found.start(), end
+        for group in (2, 1):
+            end = match.end(group)
+            if end > 0 and _is_card_number(_extract_digits(text[match.start() : end])):
+                if not _is_inside_other_identifier(text, match.start()) and not _is_siret(
+                    text, match
+                ):
+                    previous_end = end
+                    yield match.start(), end
                 break
 
 
-def _is_within_other(text: str, begin: int) -> bool:
-    """Return whether offset `begin` is inside a UETR, an IBAN or a creditor reference."""
+def _is_inside_other_identifier(text: str, start: int) -> bool:
+    """Return whether offset `start` is inside a UETR, an IBAN or a creditor reference."""
     return any(
-        found.start() <= begin < (found.end() if found["uuid"] else _end_of_97(found))
-        for found in _OTHERS.finditer(text)
+        match.start() <= start < (match.end() if match["uuid"] else _find_mod97_end(match))
+        for match in _OTHER_IDENTIFIERS.finditer(text)
     )
 
 
-def _is_siret(text: str, found: re.Match[str]) -> bool:
+def _is_siret(text: str, match: re.Match[str]) -> bool:
     """Return whether 14 digits with a valid Luhn digit are a French establishment number (SIRET).
 
     Its first nine digits (the SIREN) have a valid Luhn digit too. So do those of one card number in
     ten, so in the range 36, where Diners Club still issues 14 digits, it also needs its label.
     """
-    digits = _digits(found[1])
-    if len(found[1]) != 14 or not _luhn(digits[:9]):
+    digits = _extract_digits(match[1])
+    if len(match[1]) != 14 or not _passes_luhn_check(digits[:9]):
         return False
-    return not digits.startswith("36") or "siret" in text[: found.start()][-16:].casefold()
+    return not digits.startswith("36") or "siret" in text[: match.start()][-16:].casefold()
 
 
-def _digits(text: str) -> str:
+def _extract_digits(text: str) -> str:
     digits = "".join(filter(str.isdecimal, text))
-    return digits if digits.isascii() else "".join(str(int(each)) for each in digits)
+    return digits if digits.isascii() else "".join(str(int(digit)) for digit in digits)
 
 
-def _looks_like_one(text: str) -> bool:
+def _looks_like_card_number(text: str) -> bool:
     """Return whether `text` has a number with a card prefix and length, ignoring the Luhn check."""
-    return any(_ISSUERS.fullmatch(_digits(found[1])) for found in _CARD.finditer(text))
+    return any(_ISSUERS.fullmatch(_extract_digits(match[1])) for match in _CARD.finditer(text))
 
 
-def _is_card(digits: str) -> bool:
-    return _ISSUERS.fullmatch(digits) is not None and _luhn(digits)
+def _is_card_number(digits: str) -> bool:
+    return _ISSUERS.fullmatch(digits) is not None and _passes_luhn_check(digits)
 
 
-def _luhn(digits: str) -> bool:
+def _passes_luhn_check(digits: str) -> bool:
     total = 0
-    for place, digit in enumerate(reversed(digits)):
-        doubled = int(digit) * (1 + place % 2)
+    for position, digit in enumerate(reversed(digits)):
+        doubled = int(digit) * (1 + position % 2)
         total += doubled - 9 if doubled > 9 else doubled
     return total % 10 == 0
 
 
-def _end_of_97(found: re.Match[str]) -> int:
+def _find_mod97_end(match: re.Match[str]) -> int:
     """Return the offset at which a matched IBAN or creditor reference ends, or 0 if it is invalid.
 
     The match can extend beyond the number into following words, so the end is found by testing the
     ISO 7064 MOD 97-10 check digits.
     """
-    for end in range(found.end(), found.start() + 14, -1):
-        text = found.string[found.start() : end].replace(" ", "")
-        whole = not found.string[end : end + 1].isalnum()
-        if whole and int("".join(str(int(each, 36)) for each in text[4:] + text[:4])) % 97 == 1:
+    for end in range(match.end(), match.start() + 14, -1):
+        text = match.string[match.start() : end].replace(" ", "")
+        is_at_boundary = not match.string[end : end + 1].isalnum()
+        if (
+            is_at_boundary
+            and int("".join(str(int(char, 36)) for char in text[4:] + text[:4])) % 97 == 1
+        ):
             return end
     return 0

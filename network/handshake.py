@@ -44,7 +44,7 @@ class Role(IntEnum):
     OBSERVER = 1
 
 
-def role_of(node: NodeId) -> Role:
+def get_role(node: NodeId) -> Role:
     """Return whether a node is a validator or an observer, based on its id."""
     return Role.OBSERVER if node >= OBSERVER_ID_MIN else Role.MEMBER
 
@@ -68,15 +68,15 @@ class Refusal(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
 SESSION: Codec[Hello | Refusal] = Codec(Hello | Refusal, bytes_max=bounds.SESSION_MESSAGE_BYTES_MAX)
 
 
-def hello_frame(hello: Hello) -> bytes:
+def encode_hello_frame(hello: Hello) -> bytes:
     return pack(Channel.SESSION, SESSION.encode(hello))
 
 
-def refusal_frame(sentence: str) -> bytes:
-    return pack(Channel.SESSION, SESSION.encode(Refusal(sentence[:REFUSAL_CHARACTERS_MAX])))
+def encode_refusal_frame(message: str) -> bytes:
+    return pack(Channel.SESSION, SESSION.encode(Refusal(message[:REFUSAL_CHARACTERS_MAX])))
 
 
-def session_message(frame: bytes) -> Hello | Refusal | None:
+def decode_session_frame(frame: bytes) -> Hello | Refusal | None:
     """Decode a peer's hello or refusal frame, or return None if the frame is for another channel.
 
     Raises `Refused` if the frame is malformed.
@@ -85,55 +85,55 @@ def session_message(frame: bytes) -> Hello | Refusal | None:
     return SESSION.decode(payload) if channel is Channel.SESSION else None
 
 
-def dials(me: NodeId, peer: NodeId) -> bool:
+def should_dial(local_id: NodeId, peer_id: NodeId) -> bool:
     """Return whether this node, rather than the peer, opens the connection between the two.
 
     Between validators, the lower id dials. Observers dial validators and are never dialled.
     """
-    if role_of(peer) is Role.OBSERVER:
+    if get_role(peer_id) is Role.OBSERVER:
         return False
-    return role_of(me) is Role.OBSERVER or me < peer
+    return get_role(local_id) is Role.OBSERVER or local_id < peer_id
 
 
-def hello_error(mine: Hello, theirs: Hello, authenticated: NodeId) -> str | None:
+def find_hello_error(local: Hello, remote: Hello, authenticated_id: NodeId) -> str | None:
     """Validate a peer's hello, and return the refusal message for its operator or None if it is
     valid.
 
-    `authenticated` is the id of the node whose pinned key the peer presented over TLS.
+    `authenticated_id` is the id of the node whose pinned key the peer presented over TLS.
     """
-    if theirs.version != mine.version:
+    if remote.version != local.version:
         return (
-            f"protocol version mismatch: this node uses version {mine.version}, your node uses "
-            f"{theirs.version}"
+            f"protocol version mismatch: this node uses version {local.version}, your node uses "
+            f"{remote.version}"
         )
-    if theirs.genesis_hash != mine.genesis_hash or theirs.chain != mine.chain:
+    if remote.genesis_hash != local.genesis_hash or remote.chain != local.chain:
         return (
-            f"network mismatch: this node is on chain {mine.chain} (genesis "
-            f"{mine.genesis_hash.hex()[:16]}), your node is on chain {theirs.chain} (genesis "
-            f"{theirs.genesis_hash.hex()[:16]})"
+            f"network mismatch: this node is on chain {local.chain} (genesis "
+            f"{local.genesis_hash.hex()[:16]}), your node is on chain {remote.chain} (genesis "
+            f"{remote.genesis_hash.hex()[:16]})"
         )
-    if theirs.node != authenticated:
+    if remote.node != authenticated_id:
         return (
-            f"your TLS key is pinned for node {authenticated}, but your hello claims to be "
-            f"node {theirs.node}"
+            f"your TLS key is pinned for node {authenticated_id}, but your hello claims to be "
+            f"node {remote.node}"
         )
-    if theirs.role != role_of(theirs.node):
+    if remote.role != get_role(remote.node):
         return (
-            f"role mismatch: the id of node {theirs.node} requires the role "
-            f"{role_of(theirs.node).name.lower()}"
+            f"role mismatch: the id of node {remote.node} requires the role "
+            f"{get_role(remote.node).name.lower()}"
         )
-    if theirs.node == mine.node:
-        return f"both ends of the connection claim to be node {mine.node}"
+    if remote.node == local.node:
+        return f"both ends of the connection claim to be node {local.node}"
     return None
 
 
-def back_off_ms(attempt: int, draw: float) -> int:
+def compute_backoff_ms(attempt: int, jitter: float) -> int:
     """Return the exponential backoff before reconnect `attempt` (from 0), in milliseconds.
 
-    `draw` is a random number in [0, 1) that adds jitter.
+    `jitter` is a random number in [0, 1) that adds jitter.
     """
     ceiling = min(BACK_OFF_MS_MAX, BACK_OFF_MS_MIN << min(attempt, 10))
-    return ceiling // 2 + int((ceiling - ceiling // 2) * draw)
+    return ceiling // 2 + int((ceiling - ceiling // 2) * jitter)
 
 
 CHANNELS: dict[Role, frozenset[Channel]] = {

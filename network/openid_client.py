@@ -1,6 +1,6 @@
 """An OpenID Connect client for discovery (Discovery 1.0), keys (RFC 7517) and tokens (RFC 6749).
 
-Every request verifies TLS, refuses redirects and times out after `CALL_S`, including DNS
+Every request verifies TLS, refuses redirects and times out after `REQUEST_TIMEOUT_S`, including DNS
 resolution. Nodes, the books service and wallets use this module. Tokens are validated in
 `tallystick.server.auth.tokens`.
 """
@@ -27,11 +27,11 @@ from aiohttp.abc import AbstractResolver, ResolveResult
 
 from tallystick.network.wire.errors import OperationalError
 
-ANSWER_BYTES_MAX: Final = 256 * 1024
+RESPONSE_BYTES_MAX: Final = 256 * 1024
 """The maximum response size. 64 large RSA keys with certificates need half of it."""
-CALL_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 5.0
 """The timeout for one request, from DNS lookup to the last byte."""
-WORDS_MAX: Final = 300
+ERROR_CHARS_MAX: Final = 300
 """The maximum number of characters quoted from an identity provider's error response."""
 
 
@@ -92,31 +92,31 @@ class Issuer:
         """
         self.url = url
         self._authority, self._certificate = authority, certificate
-        self.known: ProviderEndpoints | None = None
+        self.endpoints: ProviderEndpoints | None = None
         """The most recently discovered endpoints, or None before the first discovery."""
         self.clock_ahead_s = 0.0
         """How many seconds the provider's clock was ahead of the local clock at its last
         response.
         """
-        _check_address(url, "the issuer")
+        _check_https_url(url, "the issuer")
 
-    async def offer(self) -> ProviderEndpoints:
+    async def discover_endpoints(self) -> ProviderEndpoints:
         """Fetch the provider's discovery document and return its endpoints.
 
         Like all methods of this class, raises `OperationalError` on failure.
         """
-        address = f"{self.url.rstrip('/')}/.well-known/openid-configuration"
-        found = _object(await self._call(address), address)
-        if found.get("issuer") != self.url:
+        url = f"{self.url.rstrip('/')}/.well-known/openid-configuration"
+        document = _parse_json_object(await self._send_request(url), url)
+        if document.get("issuer") != self.url:
             raise OperationalError(
-                f"{address} reports the issuer {_short(found.get('issuer'))}, but {self.url} "
+                f"{url} reports the issuer {_sanitize_text(document.get('issuer'))}, but {self.url} "
                 "is configured; the two must match exactly"
             )
-        aliases = found.get("mtls_endpoint_aliases")
+        aliases = document.get("mtls_endpoint_aliases")
         if self._certificate is not None and isinstance(aliases, dict):
-            found |= aliases
-        named = {
-            name: _address_in(found, field, address)
+            document |= aliases
+        urls = {
+            name: _read_endpoint_url(document, field, url)
             for name, field in (
                 ("keys", "jwks_uri"),
                 ("token", "token_endpoint"),
@@ -124,16 +124,18 @@ class Issuer:
                 ("sign_out", "end_session_endpoint"),
             )
         }
-        if not named["keys"]:
-            raise OperationalError(f"the discovery document at {address} has no jwks_uri")
-        self.known = ProviderEndpoints(**named, secret_in_form=_wants_form(found))
-        return self.known
+        if not urls["keys"]:
+            raise OperationalError(f"the discovery document at {url} has no jwks_uri")
+        self.endpoints = ProviderEndpoints(
+            **urls, secret_in_form=_requires_secret_in_form(document)
+        )
+        return self.endpoints
 
     async def keys(self) -> bytes:
         """Fetch the provider's JSON Web Key Set, without validating it."""
-        return await self._call((await self.offer()).keys)
+        return await self._send_request((await self.discover_endpoints()).keys)
 
-    async def grant(self, client: Client, form: Mapping[str, str]) -> TokenResponse:
+    async def request_token(self, client: Client, form: Mapping[str, str]) -> TokenResponse:
         """Request tokens from the identity provider's token endpoint.
 
         `form` holds the request parameters, such as `{"grant_type": "client_credentials"}`.
@@ -142,46 +144,50 @@ class Issuer:
         unless the provider accepts it only in the body. Without a secret, the client id goes in the
         body.
         """
-        offer = self.known or await self.offer()
-        if not offer.token:
+        endpoints = self.endpoints or await self.discover_endpoints()
+        if not endpoints.token:
             raise OperationalError(
                 f"cannot request a token from {self.url}: its discovery document has no "
                 "token_endpoint"
             )
-        headers, named = {}, {}
-        if client.secret and not offer.secret_in_form:
-            pair = f"{quote_plus(client.id)}:{quote_plus(client.secret)}".encode()
-            headers["Authorization"] = f"Basic {b64encode(pair).decode()}"
+        headers, client_fields = {}, {}
+        if client.secret and not endpoints.secret_in_form:
+            credentials = f"{quote_plus(client.id)}:{quote_plus(client.secret)}".encode()
+            headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
         else:
-            named = {"client_id": client.id}
+            client_fields = {"client_id": client.id}
             if client.secret:
-                named["client_secret"] = client.secret
-        body = urlencode({**form, **named}).encode()
-        found = _object(await self._call(offer.token, body, headers), offer.token)
-        token, lasts_s, id_token = (
-            found.get("access_token"),
-            found.get("expires_in", 0),
-            found.get("id_token", ""),
+                client_fields["client_secret"] = client.secret
+        body = urlencode({**form, **client_fields}).encode()
+        response = _parse_json_object(
+            await self._send_request(endpoints.token, body, headers), endpoints.token
+        )
+        token, lifetime_s, id_token = (
+            response.get("access_token"),
+            response.get("expires_in", 0),
+            response.get("id_token", ""),
         )
         if not isinstance(token, str) or not isinstance(id_token, str):
             raise OperationalError(
                 f"the response from identity provider {self.url} contains no token"
             )
-        return TokenResponse(token, float(lasts_s) if isinstance(lasts_s, int) else 0.0, id_token)
+        return TokenResponse(
+            token, float(lifetime_s) if isinstance(lifetime_s, int) else 0.0, id_token
+        )
 
-    async def _call(
-        self, address: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
+    async def _send_request(
+        self, url: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
     ) -> bytes:
         """Send a GET, or a form POST if `body` is given, and return the body of a 200 response."""
-        sent = {"Accept": "application/json", **(headers or {})}
+        request_headers = {"Accept": "application/json", **(headers or {})}
         if body is not None:
-            sent["Content-Type"] = "application/x-www-form-urlencoded"
+            request_headers["Content-Type"] = "application/x-www-form-urlencoded"
         try:
             async with (
-                asyncio.timeout(CALL_S),
+                asyncio.timeout(REQUEST_TIMEOUT_S),
                 aiohttp.ClientSession(
                     connector=aiohttp.TCPConnector(
-                        ssl=await asyncio.to_thread(self._context),
+                        ssl=await asyncio.to_thread(self._build_tls_context),
                         resolver=_ThreadResolver(),
                         force_close=True,
                     ),
@@ -190,25 +196,27 @@ class Issuer:
                 ) as session,
                 session.request(
                     "GET" if body is None else "POST",
-                    address,
+                    url,
                     data=body,
-                    headers=sent,
+                    headers=request_headers,
                     allow_redirects=False,
-                ) as answer,
+                ) as response,
             ):
-                found = await _whole(answer.content, address)
+                response_body = await _read_body(response.content, url)
         except TimeoutError:
             raise OperationalError(
-                f"{address} did not respond within {CALL_S:.0f} seconds"
+                f"{url} did not respond within {REQUEST_TIMEOUT_S:.0f} seconds"
             ) from None
         except (aiohttp.ClientError, OSError, ValueError) as error:
-            raise OperationalError(f"{address}: {_why(error)}") from None
-        self.clock_ahead_s = _ahead_s(answer.headers.get("Date"))
-        if answer.status != 200:
-            raise OperationalError(f"{address} returned HTTP {answer.status}{_oauth_error(found)}")
-        return found
+            raise OperationalError(f"{url}: {_describe_error(error)}") from None
+        self.clock_ahead_s = _clock_skew_s(response.headers.get("Date"))
+        if response.status != 200:
+            raise OperationalError(
+                f"{url} returned HTTP {response.status}{_format_oauth_error(response_body)}"
+            )
+        return response_body
 
-    def _context(self) -> ssl.SSLContext:
+    def _build_tls_context(self) -> ssl.SSLContext:
         """Build a new TLS context for each request, so that renewed certificates apply
         immediately.
         """
@@ -218,8 +226,8 @@ class Issuer:
                 context.load_cert_chain(*self._certificate)
         except (OSError, ssl.SSLError) as error:
             files = [self._authority, *(self._certificate or ())]
-            named = " or ".join(str(each) for each in files if each is not None)
-            raise OperationalError(f"{named}: {_why(error)}") from None
+            file_names = " or ".join(str(file) for file in files if file is not None)
+            raise OperationalError(f"{file_names}: {_describe_error(error)}") from None
         return context
 
 
@@ -233,17 +241,17 @@ class _ThreadResolver(AbstractResolver):
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
     ) -> list[ResolveResult]:
         loop = asyncio.get_running_loop()
-        found: asyncio.Future[list[ResolveResult]] = loop.create_future()
+        future: asyncio.Future[list[ResolveResult]] = loop.create_future()
 
-        def tell(result: list[ResolveResult] | OSError) -> None:
-            if found.done():
+        def complete_future(result: list[ResolveResult] | OSError) -> None:
+            if future.done():
                 return
             if isinstance(result, OSError):
-                found.set_exception(result)
+                future.set_exception(result)
             else:
-                found.set_result(result)
+                future.set_result(result)
 
-        def look() -> None:
+        def run_lookup() -> None:
             result: list[ResolveResult] | OSError
             try:
                 entries = socket.getaddrinfo(host, port, family, socket.SOCK_STREAM)
@@ -252,33 +260,33 @@ class _ThreadResolver(AbstractResolver):
                         hostname=host,
                         host=str(address[0]),
                         port=port,
-                        family=kind,
+                        family=address_family,
                         proto=proto,
                         flags=socket.AI_NUMERICHOST,
                     )
-                    for kind, _, proto, _, address in entries
+                    for address_family, _, proto, _, address in entries
                 ]
             except OSError as error:
                 result = error
             with suppress(RuntimeError):  # the event loop has been closed
-                loop.call_soon_threadsafe(tell, result)
+                loop.call_soon_threadsafe(complete_future, result)
 
-        threading.Thread(target=look, name="issuer's name", daemon=True).start()
-        return await found
+        threading.Thread(target=run_lookup, name="issuer's name", daemon=True).start()
+        return await future
 
     async def close(self) -> None: ...
 
 
-async def _whole(content: aiohttp.StreamReader, address: str) -> bytes:
-    found = bytearray()
-    async for piece in content.iter_any():
-        found += piece
-        if len(found) > ANSWER_BYTES_MAX:
-            raise OperationalError(f"the response from {address} exceeds {ANSWER_BYTES_MAX} bytes")
-    return bytes(found)
+async def _read_body(content: aiohttp.StreamReader, url: str) -> bytes:
+    body = bytearray()
+    async for chunk in content.iter_any():
+        body += chunk
+        if len(body) > RESPONSE_BYTES_MAX:
+            raise OperationalError(f"the response from {url} exceeds {RESPONSE_BYTES_MAX} bytes")
+    return bytes(body)
 
 
-def _ahead_s(date: str | None) -> float:
+def _clock_skew_s(date: str | None) -> float:
     """Return how many seconds an HTTP `Date` header is ahead of the local clock, or 0 if
     invalid.
     """
@@ -287,69 +295,69 @@ def _ahead_s(date: str | None) -> float:
     return 0.0
 
 
-def _object(data: bytes, address: str) -> dict[str, object]:
+def _parse_json_object(data: bytes, url: str) -> dict[str, object]:
     try:
-        found = json.loads(data)
+        document = json.loads(data)
     except (ValueError, RecursionError):
-        found = None
-    if not isinstance(found, dict):
-        raise OperationalError(f"the response from {address} is not a JSON object")
-    return found
+        document = None
+    if not isinstance(document, dict):
+        raise OperationalError(f"the response from {url} is not a JSON object")
+    return document
 
 
-def _wants_form(offered: Mapping[str, object]) -> bool:
+def _requires_secret_in_form(document: Mapping[str, object]) -> bool:
     """Return whether the provider accepts client secrets only in the request body.
 
     If it lists no methods, the default is the header (Discovery 1.0, section 3).
     """
-    ways = offered.get("token_endpoint_auth_methods_supported")
+    auth_methods = document.get("token_endpoint_auth_methods_supported")
     return (
-        isinstance(ways, list)
-        and "client_secret_post" in ways
-        and "client_secret_basic" not in ways
+        isinstance(auth_methods, list)
+        and "client_secret_post" in auth_methods
+        and "client_secret_basic" not in auth_methods
     )
 
 
-def _address_in(document: Mapping[str, object], field: str, source: str) -> str:
-    address = document.get(field, "")
-    if not isinstance(address, str):
+def _read_endpoint_url(document: Mapping[str, object], field: str, source: str) -> str:
+    url = document.get(field, "")
+    if not isinstance(url, str):
         raise OperationalError(f"{source}: {field} is not a URL")
-    if address:
-        _check_address(address, f"{source}: {field}")
-    return address
+    if url:
+        _check_https_url(url, f"{source}: {field}")
+    return url
 
 
-def _check_address(address: str, what: str) -> None:
+def _check_https_url(url: str, label: str) -> None:
     try:
-        parts = urlsplit(address)
-        good = parts.scheme == "https" and bool(parts.hostname) and (parts.port or 443) > 0
+        parts = urlsplit(url)
+        is_valid = parts.scheme == "https" and bool(parts.hostname) and (parts.port or 443) > 0
     except ValueError:
-        good = False
-    if not good or not address.isprintable() or "@" in address or "#" in address:
-        raise OperationalError(f"{what} must be an https:// URL, but is {_short(address)}")
+        is_valid = False
+    if not is_valid or not url.isprintable() or "@" in url or "#" in url:
+        raise OperationalError(f"{label} must be an https:// URL, but is {_sanitize_text(url)}")
 
 
-def _oauth_error(data: bytes) -> str:
+def _format_oauth_error(data: bytes) -> str:
     """Format the OAuth error in a response (RFC 6749, 5.2) as a message suffix, or return ""."""
     with suppress(ValueError, RecursionError):
-        found = json.loads(data)
-        if isinstance(found, dict) and "error" in found:
-            words = (found["error"], found.get("error_description", ""))
-            return ": " + _short(": ".join(str(each) for each in words if each))
+        document = json.loads(data)
+        if isinstance(document, dict) and "error" in document:
+            parts = (document["error"], document.get("error_description", ""))
+            return ": " + _sanitize_text(": ".join(str(part) for part in parts if part))
     return ""
 
 
-def _short(value: object) -> str:
+def _sanitize_text(value: object) -> str:
     """Sanitize and truncate untrusted text for a single log line."""
-    text = "".join(each if each.isprintable() else "?" for each in str(value))
-    return text if len(text) <= WORDS_MAX else f"{text[:WORDS_MAX]}…"
+    text = "".join(char if char.isprintable() else "?" for char in str(value))
+    return text if len(text) <= ERROR_CHARS_MAX else f"{text[:ERROR_CHARS_MAX]}…"
 
 
-def _why(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         return f"the server's certificate is not trusted: {error.certificate_error}"
     cause = getattr(error, "os_error", None) or error
     if isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError) and cause.errno:
-        known = cause.errno in errno.errorcode  # DNS errors use their own error numbers
-        return os.strerror(cause.errno).lower() if known else str(cause.strerror).lower()
-    return _short(cause) or type(cause).__name__
+        is_os_errno = cause.errno in errno.errorcode  # DNS errors use their own error numbers
+        return os.strerror(cause.errno).lower() if is_os_errno else str(cause.strerror).lower()
+    return _sanitize_text(cause) or type(cause).__name__

@@ -40,35 +40,39 @@ BUDGETS: Mapping[Channel, ChannelBudget] = {
     Channel.CHECKPOINTS: ChannelBudget(Rate(16 * 1_024, 64 * 1_024), Rate(50, 200)),
 }
 
-GARBAGE_MAX = 8
-"""The number of invalid messages tolerated. The count drops by one every `GARBAGE_FORGOTTEN_MS`."""
+INVALID_MESSAGES_MAX = 8
+"""The number of invalid messages tolerated. The count drops by one every
+`INVALID_MESSAGE_DECAY_MS`.
+"""
 
-GARBAGE_FORGOTTEN_MS = 10_000
+INVALID_MESSAGE_DECAY_MS = 10_000
 
 PEER_BAN_MS = 30_000
 """How long a peer is banned after it sends too many invalid messages."""
 
 
-class Bucket:
+class TokenBucket:
     """A token bucket that can go into debt, so a large frame is accepted and paid for
     afterwards.
     """
 
-    __slots__ = ("_at_ms", "_rate", "_tokens")
+    __slots__ = ("_rate", "_refilled_at_ms", "_tokens")
 
     def __init__(self, rate: Rate, now_ms: int) -> None:
         self._rate = rate
         self._tokens = float(rate.burst)
-        self._at_ms = now_ms
+        self._refilled_at_ms = now_ms
 
     def spend(self, amount: int, now_ms: int) -> int:
         """Consume `amount` tokens, and return the milliseconds to wait (0 unless the bucket is in
         debt).
         """
         tokens, rate = self._tokens, self._rate
-        if now_ms > self._at_ms:
-            tokens = min(rate.burst, tokens + (now_ms - self._at_ms) * rate.per_second / 1_000)
-            self._at_ms = now_ms
+        if now_ms > self._refilled_at_ms:
+            tokens = min(
+                rate.burst, tokens + (now_ms - self._refilled_at_ms) * rate.per_second / 1_000
+            )
+            self._refilled_at_ms = now_ms
         self._tokens = tokens = tokens - amount
         return 0 if tokens >= 0 else int(-tokens * 1_000 / rate.per_second) + 1
 
@@ -76,40 +80,46 @@ class Bucket:
 class PeerBudget:
     """One peer's rate limits and invalid message count. They persist across reconnections."""
 
-    __slots__ = ("_banished_until_ms", "_buckets", "_forgotten_at_ms", "_garbage", "garbage_total")
+    __slots__ = (
+        "_banned_until_ms",
+        "_buckets",
+        "_decayed_at_ms",
+        "_invalid_count",
+        "invalid_total",
+    )
 
     def __init__(self, now_ms: int, budgets: Mapping[Channel, ChannelBudget] = BUDGETS) -> None:
         self._buckets = {
-            channel: (Bucket(budget.bytes, now_ms), Bucket(budget.frames, now_ms))
+            channel: (TokenBucket(budget.bytes, now_ms), TokenBucket(budget.frames, now_ms))
             for channel, budget in budgets.items()
         }
-        self._garbage = 0
-        self._forgotten_at_ms = now_ms
-        self._banished_until_ms = 0
-        self.garbage_total = 0
+        self._invalid_count = 0
+        self._decayed_at_ms = now_ms
+        self._banned_until_ms = 0
+        self.invalid_total = 0
 
     def spend(self, channel: Channel, frames: int, size: int, now_ms: int) -> int:
         """Charge `frames` frames totalling `size` bytes, and return the milliseconds to pause
         reading.
         """
-        bytes_, counted = self._buckets[channel]
-        return max(bytes_.spend(size, now_ms), counted.spend(frames, now_ms))
+        byte_bucket, frame_bucket = self._buckets[channel]
+        return max(byte_bucket.spend(size, now_ms), frame_bucket.spend(frames, now_ms))
 
-    def garbage(self, now_ms: int) -> bool:
+    def record_invalid_message(self, now_ms: int) -> bool:
         """Count an invalid message, and return True if the peer is now banned."""
-        self.garbage_total += 1
-        forgiven = (now_ms - self._forgotten_at_ms) // GARBAGE_FORGOTTEN_MS
-        if forgiven > 0:
-            self._garbage = max(0, self._garbage - forgiven)
-            self._forgotten_at_ms += forgiven * GARBAGE_FORGOTTEN_MS
-        self._garbage += 1
-        if self._garbage <= GARBAGE_MAX:
+        self.invalid_total += 1
+        decay_steps = (now_ms - self._decayed_at_ms) // INVALID_MESSAGE_DECAY_MS
+        if decay_steps > 0:
+            self._invalid_count = max(0, self._invalid_count - decay_steps)
+            self._decayed_at_ms += decay_steps * INVALID_MESSAGE_DECAY_MS
+        self._invalid_count += 1
+        if self._invalid_count <= INVALID_MESSAGES_MAX:
             return False
-        self._banished_until_ms = now_ms + PEER_BAN_MS
-        self._garbage = 0
-        self._forgotten_at_ms = now_ms
+        self._banned_until_ms = now_ms + PEER_BAN_MS
+        self._invalid_count = 0
+        self._decayed_at_ms = now_ms
         return True
 
     def is_banned(self, now_ms: int) -> bool:
         """Return whether the peer is currently banned."""
-        return now_ms < self._banished_until_ms
+        return now_ms < self._banned_until_ms

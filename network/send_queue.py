@@ -13,7 +13,7 @@ first. This module performs no I/O.
 
 from collections import deque
 
-from tallystick.network.wire.frames import Channel, fits
+from tallystick.network.wire.frames import Channel, fits_in_message
 
 OUTBOX_BYTES_MAX = 64 * 1024 * 1024
 """The maximum bytes queued per peer: about a minute of transactions, or four catch-up responses."""
@@ -31,11 +31,11 @@ class Outbox:
     """The outgoing frame queue of one connection. Each new connection starts with an empty one."""
 
     __slots__ = (
+        "_best_effort",
         "_bytes_max",
         "_frames_max",
-        "_hearsay",
-        "_kept",
-        "_number",
+        "_reliable",
+        "_sequence",
         "_size",
         "dropped",
         "overrun",
@@ -46,9 +46,9 @@ class Outbox:
     ) -> None:
         self._bytes_max = bytes_max
         self._frames_max = frames_max
-        self._kept: deque[tuple[int, bytes]] = deque()
-        self._hearsay: deque[tuple[int, bytes]] = deque()
-        self._number = 0
+        self._reliable: deque[tuple[int, bytes]] = deque()
+        self._best_effort: deque[tuple[int, bytes]] = deque()
+        self._sequence = 0
         self._size = 0
         self.dropped = 0
         """The number of best-effort frames that were dropped."""
@@ -56,41 +56,43 @@ class Outbox:
         """True if a reliable frame did not fit. The connection must then be closed."""
 
     def __len__(self) -> int:
-        return len(self._kept) + len(self._hearsay)
+        return len(self._reliable) + len(self._best_effort)
 
     @property
     def size(self) -> int:
         """The number of bytes queued."""
         return self._size
 
-    def put(self, frame: bytes, promise: bool) -> None:
+    def put(self, frame: bytes, reliable: bool) -> None:
         """Queue a frame, dropping the oldest best-effort frames if the queue is full."""
-        keep = promise or frame[0] in _RELIABLE
-        if not self._has_room(len(frame)):
-            self._make_room(len(frame))
-            if not self._has_room(len(frame)):
-                if keep:
+        is_reliable = reliable or frame[0] in _RELIABLE
+        if not self._has_capacity(len(frame)):
+            self._evict_best_effort(len(frame))
+            if not self._has_capacity(len(frame)):
+                if is_reliable:
                     self.overrun = True
                 else:
                     self.dropped += 1
                 return
-        self._number += 1
+        self._sequence += 1
         self._size += len(frame)
-        (self._kept if keep else self._hearsay).append((self._number, frame))
+        (self._reliable if is_reliable else self._best_effort).append((self._sequence, frame))
 
-    def take(self) -> list[bytes]:
+    def take_batch(self) -> list[bytes]:
         """Remove and return the frames for the next message. The list is empty if nothing is
         queued.
         """
-        if len(self._kept) + len(self._hearsay) == 1:  # the usual case: a single vote
+        if len(self._reliable) + len(self._best_effort) == 1:  # the usual case: a single vote
             self._size = 0
-            return [(self._kept or self._hearsay).pop()[1]]
+            return [(self._reliable or self._best_effort).pop()[1]]
         frames: list[bytes] = []
         size = 0
-        backlog = self._size > MESSAGE_BYTES
-        while queue := self._next(backlog):
+        has_backlog = self._size > MESSAGE_BYTES
+        while queue := self._select_queue(has_backlog):
             frame = queue[0][1]
-            if frames and (size + len(frame) > MESSAGE_BYTES or not fits(len(frames), size, frame)):
+            if frames and (
+                size + len(frame) > MESSAGE_BYTES or not fits_in_message(len(frames), size, frame)
+            ):
                 break
             queue.popleft()
             frames.append(frame)
@@ -98,20 +100,22 @@ class Outbox:
             self._size -= len(frame)
         return frames
 
-    def _next(self, backlog: bool) -> deque[tuple[int, bytes]]:
+    def _select_queue(self, has_backlog: bool) -> deque[tuple[int, bytes]]:
         """Return the queue from which the next frame is sent."""
-        if not self._kept:
-            return self._hearsay
-        if backlog or not self._hearsay:
-            return self._kept
-        return self._kept if self._kept[0][0] < self._hearsay[0][0] else self._hearsay
+        if not self._reliable:
+            return self._best_effort
+        if has_backlog or not self._best_effort:
+            return self._reliable
+        return (
+            self._reliable if self._reliable[0][0] < self._best_effort[0][0] else self._best_effort
+        )
 
-    def _has_room(self, size: int) -> bool:
-        frames = len(self._kept) + len(self._hearsay)
+    def _has_capacity(self, size: int) -> bool:
+        frames = len(self._reliable) + len(self._best_effort)
         return frames < self._frames_max and self._size + size <= self._bytes_max
 
-    def _make_room(self, size: int) -> None:
-        while self._hearsay and not self._has_room(size):
-            _, frame = self._hearsay.popleft()
+    def _evict_best_effort(self, size: int) -> None:
+        while self._best_effort and not self._has_capacity(size):
+            _, frame = self._best_effort.popleft()
             self._size -= len(frame)
             self.dropped += 1

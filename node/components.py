@@ -8,21 +8,25 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from tallystick.common.background_tasks import in_background
-from tallystick.network.transport.peer_connections import Links
+from tallystick.common.background_tasks import start_background_task
+from tallystick.network.transport.peer_connections import PeerConnections
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.maintenance.atomic_swap import unfinished
+from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.online_pruner import IDLE_PAUSE_DIVISOR, Pruner, archiving
+from tallystick.node.maintenance.prune.online_pruner import (
+    IDLE_PAUSE_DIVISOR,
+    Pruner,
+    make_archiver,
+)
 from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotKeeper, SnapshotPolicy
 from tallystick.node.preflight import (
     removal_message,
 )
 from tallystick.node.runtime.event_loop import Driver
-from tallystick.node.storage.encrypted_store import SealedStore
-from tallystick.node.storage.key_encryption_key import KeyEncryption
+from tallystick.node.storage.encrypted_store import EncryptedStore
+from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 from tallystick.node.storage.key_rotation import KeyRotationService, ignore_rekey_signal
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.store_factory import NodeStore, open_store
@@ -34,8 +38,8 @@ REMOVAL_CHECK_SECONDS = 1.0
 
 def _prepare_data_folder(folder: Path) -> Path:
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if (sentence := unfinished(folder)) is not None:
-        raise OperationalError(sentence)
+    if (message := find_unfinished_operation(folder)) is not None:
+        raise OperationalError(message)
     return folder
 
 
@@ -48,22 +52,24 @@ def open_node_store(config: NodeConfig) -> NodeStore:
     )
 
 
-def rekeying_components(config: NodeConfig, store: NodeStore) -> tuple[Component, ...]:
+def build_rekeying_components(config: NodeConfig, store: NodeStore) -> tuple[Component, ...]:
     """Return the key rotation component if the store is encrypted. It reloads the configuration to
     find the new key.
     """
-    if not isinstance(store, SealedStore):
+    if not isinstance(store, EncryptedStore):
         return ()
 
-    def keys() -> Sequence[KeyEncryption]:
-        now = load_config(config.source)
-        return open_keys(now.storage.sources, now.source.parent)
+    def load_keys() -> Sequence[KeyEncryptionKey]:
+        current_config = load_config(config.source)
+        return open_keys(current_config.storage.sources, current_config.source.parent)
 
-    rekeying = KeyRotationService(store, keys)
+    rekeying = KeyRotationService(store, load_keys)
     return (Component("rekeying", rekeying.start, rekeying.stop),)
 
 
-def removal_watcher(config: NodeConfig, ledger: Ledger, links: Links) -> Component:
+def build_removal_watcher(
+    config: NodeConfig, ledger: Ledger, connections: PeerConnections
+) -> Component:
     """Return a background component that stops the node once enough peers report that it was
     removed from the validator set.
 
@@ -71,27 +77,29 @@ def removal_watcher(config: NodeConfig, ledger: Ledger, links: Links) -> Compone
     removed while offline cannot learn this from its own ledger.
     """
 
-    async def look() -> None:
+    async def watch_for_removal() -> None:
         while True:
             await asyncio.sleep(REMOVAL_CHECK_SECONDS)
             members = ledger.members
-            say_so = sum(1 for peer in links.put_out_by if peer in members)
-            if config.id in members and say_so > len(members) - members.quorum:
-                raise OperationalError(f"{say_so} validators report that {removal_message(config)}")
+            report_count = sum(1 for peer in connections.removal_reported_by if peer in members)
+            if config.id in members and report_count > len(members) - members.quorum:
+                raise OperationalError(
+                    f"{report_count} validators report that {removal_message(config)}"
+                )
 
-    looking: list[asyncio.Task[None]] = []
+    tasks: list[asyncio.Task[None]] = []
 
     async def start() -> None:
-        looking.append(in_background(look(), "standing"))
+        tasks.append(start_background_task(watch_for_removal(), "standing"))
 
     async def stop() -> None:
-        looking[0].cancel()
-        await asyncio.wait(looking)
+        tasks[0].cancel()
+        await asyncio.wait(tasks)
 
     return Component("standing", start, stop)
 
 
-def pruning_components(
+def build_pruning_components(
     config: NodeConfig, ledger: Ledger, store: NodeStore, driver: Driver[Any, Any]
 ) -> tuple[Component, ...]:
     """Return the pruning component if an archive is configured. Archive files are encrypted with
@@ -101,17 +109,19 @@ def pruning_components(
     if folder is None:
         return ()
 
-    def archive() -> Archive:
+    def open_archive() -> Archive:
         return Archive(folder, _current_key(store))
 
     keep_ms = config.storage.keep_days * 86_400_000
     gather_s = ledger.genesis.parameters.max_validity_ms / 1_000 / IDLE_PAUSE_DIVISOR
-    next_gone = archiving(store, ledger.genesis, archive, keep_ms, ledger.state.ids.may_be_retaken)
-    pruner = Pruner(next_gone, driver.forget, gather_s)
+    next_pruning_batch = make_archiver(
+        store, ledger.genesis, open_archive, keep_ms, ledger.state.ids.may_be_reused
+    )
+    pruner = Pruner(next_pruning_batch, driver.prune_rows, gather_s)
     return (Component("pruning", pruner.start, pruner.stop),)
 
 
-def snapshot_components(
+def build_snapshot_components(
     config: NodeConfig, ledger: Ledger, store: NodeStore
 ) -> tuple[Component, ...]:
     """Return the component that writes state snapshots, if their folder is configured."""
@@ -124,5 +134,5 @@ def snapshot_components(
     return (Component("snapshots", keeper.start, keeper.stop),)
 
 
-def _current_key(store: NodeStore) -> tuple[KeyEncryption, ...]:
-    return (store.ring.key_encryption,) if isinstance(store, SealedStore) else ()
+def _current_key(store: NodeStore) -> tuple[KeyEncryptionKey, ...]:
+    return (store.keyring.key_encryption,) if isinstance(store, EncryptedStore) else ()

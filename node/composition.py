@@ -14,18 +14,18 @@ from typing import Any, TypeVar
 import structlog
 from aiohttp import web
 
-from tallystick.network.handshake import PROTOCOL_VERSION, Hello, role_of
-from tallystick.network.transport.peer_connections import Links, ListenAddress
+from tallystick.network.handshake import PROTOCOL_VERSION, Hello, get_role
+from tallystick.network.transport.peer_connections import ListenAddress, PeerConnections
 from tallystick.network.transport.tls import Identity
-from tallystick.network.wire.errors import OperationalError, Refused, present
+from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.api.app import make_app
-from tallystick.node.api.assessment_rules import ScoredPayments
-from tallystick.node.api.credential_expiry import expiring_of_node
-from tallystick.node.api.dependencies import ApiParts, Network
-from tallystick.node.api.fraud_client import scored_submitter
-from tallystick.node.api.metrics import Meters
+from tallystick.node.api.assessment_rules import LedgerAssessmentRules
+from tallystick.node.api.credential_expiry import iter_node_expiries
+from tallystick.node.api.dependencies import ApiDependencies, Network
+from tallystick.node.api.fraud_client import create_scored_submitter
+from tallystick.node.api.metrics import NodeRequestMetrics
 from tallystick.node.api.routes import ROUTES
 from tallystick.node.api.state_metrics import (
     register_disk_metrics,
@@ -33,29 +33,29 @@ from tallystick.node.api.state_metrics import (
     register_state_metrics,
 )
 from tallystick.node.components import (
+    build_pruning_components,
+    build_rekeying_components,
+    build_removal_watcher,
+    build_snapshot_components,
     open_node_store,
-    pruning_components,
-    rekeying_components,
-    removal_watcher,
-    snapshot_components,
 )
-from tallystick.node.config import NodeConfig, changes, load_config
+from tallystick.node.config import NodeConfig, diff_configs, load_config
 from tallystick.node.core.allowed_peers import may_connect
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
-from tallystick.node.core.observer_replica import Follower
+from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.replica import Replica
 from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
 from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
 from tallystick.node.preflight import (
-    certified_key,
-    check_id,
     check_members,
+    check_node_id,
     check_not_removed,
-    checkpoint_signer,
-    genesis_of,
-    peers_of,
+    load_checkpoint_signer,
+    load_genesis,
+    load_peers,
+    read_certificate_key_hash,
 )
 from tallystick.node.runtime.checkpoint_key import NodeSigners
 from tallystick.node.runtime.clock import Clock, WallClock
@@ -68,22 +68,22 @@ from tallystick.node.runtime.signature_workers import (
     InlineVerifiers,
     OffloadingVerifiers,
     Verifiers,
+    create_thread_verifiers,
     process_verifiers,
     report_no_workers,
-    thread_verifiers,
 )
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
 from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.server.http.credential_store import CredentialStore
-from tallystick.server.http.expiry_monitor import watch_expiring
+from tallystick.server.http.expiry_monitor import install_expiry_monitor
 from tallystick.server.http.https_server import ApiServer
-from tallystick.server.http.version import release
+from tallystick.server.http.version import installed_version
 from tallystick.server.process.log_setup import configure_logging
 from tallystick.server.process.supervisor import EXIT_HALTED, Component, Supervisor
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.server.ratelimit.settings import limits_of
+from tallystick.server.ratelimit.settings import build_limits
 
 CoreT = TypeVar("CoreT")
 
@@ -91,25 +91,25 @@ _log = structlog.get_logger("node")
 
 
 @dataclass(frozen=True, slots=True)
-class Composed:
+class ComposedNode:
     """An assembled node that has not been started. Start `parts` in order and stop them in
     reverse.
     """
 
     config: NodeConfig
     driver: Driver[Any, Any]
-    links: Links
+    links: PeerConnections
     api: "_Listener"
     parts: tuple[Component, ...]
     wait_halted: Callable[[], Awaitable[str]]
     """Waits for a halt that must end the process, and returns the reason."""
-    reread: Callable[[], None] = lambda: None
+    request_reload: Callable[[], None] = lambda: None
     """Requests a configuration reload, which applies the settings that can change at runtime."""
 
     async def run(self, ready: Callable[[], None] = lambda: None) -> int:
         """Run the node until a signal or a halt, and return the exit code (70 after a halt)."""
-        code = await Supervisor(self.parts, self.wait_halted, self.reread).run(ready)
-        return EXIT_HALTED if self.driver.halted is not None else code
+        exit_code = await Supervisor(self.parts, self.wait_halted, self.request_reload).run(ready)
+        return EXIT_HALTED if self.driver.halted is not None else exit_code
 
 
 @dataclass(slots=True)
@@ -118,14 +118,14 @@ class _Listener:
 
     server: ApiServer
     host: str
-    wanted_port: int
+    configured_port: int
     port: int = 0
 
     async def start(self) -> None:
-        self.port = await self.server.start(self.host, self.wanted_port)
+        self.port = await self.server.start(self.host, self.configured_port)
 
 
-def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
+def compose_node(config: NodeConfig, clock: Clock | None = None) -> ComposedNode:
     """Assemble a validator node. Call this on the event loop thread. Raises `OperationalError` if
     the configuration, keys or data are unusable.
     """
@@ -134,92 +134,98 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             f"{config.source} configures an observer: use `tallystick observer run`"
         )
     clock = clock or WallClock()
-    genesis = genesis_of(config)
-    check_id(config, genesis)
-    me = NodeId(config.id)
-    signer = FileVoteSigner(me, present(config.vote_key, "validator has no vote key"))
-    checkpoints = checkpoint_signer(config, genesis)
-    world = _SharedComponents(config, genesis, clock)
-    with ExitStack() as opened:
-        guard = GuardFile(present(config.guard, "validator has no double-sign guard"))
-        opened.callback(guard.close)
+    genesis = load_genesis(config)
+    check_node_id(config, genesis)
+    node_id = NodeId(config.id)
+    signer = FileVoteSigner(node_id, require_present(config.vote_key, "validator has no vote key"))
+    checkpoint_key_signer = load_checkpoint_signer(config, genesis)
+    shared = _SharedComponents(config, genesis, clock)
+    with ExitStack() as cleanup:
+        guard = GuardFile(require_present(config.guard, "validator has no double-sign guard"))
+        cleanup.callback(guard.close)
         store = open_node_store(config)
-        opened.callback(store.close)
+        cleanup.callback(store.close)
         replica = _construct_core(lambda: Replica(genesis, store, signer, guard, clock.steady_ms()))
-        checkpoint_key = None if checkpoints is None else checkpoints.public_key
+        checkpoint_key = None if checkpoint_key_signer is None else checkpoint_key_signer.public_key
         check_not_removed(config, replica.ledger)
         check_members(config, replica.ledger, signer.public_key, checkpoint_key)
-        world.follow(replica.ledger)
-        replica.checkpoints.signer = checkpoints
-        driver = world.driver(
-            replica, DiskWriter(store, guard, health=world.health), NodeSigners(signer, checkpoints)
+        shared.attach_ledger(replica.ledger)
+        replica.checkpoints.signer = checkpoint_key_signer
+        driver = shared.build_driver(
+            replica,
+            DiskWriter(store, guard, health=shared.health),
+            NodeSigners(signer, checkpoint_key_signer),
         )
         driver.leadership.readiness = ReadinessSigner(signer, replica.ledger, config.data)
-        rules = ScoredPayments(lambda: driver.reader, world.network.digest)
-        scored = scored_submitter(
+        rules = LedgerAssessmentRules(lambda: driver.reader, shared.network.digest)
+        scoring_submitter = create_scored_submitter(
             config.score_service,
             driver,
             rules,
             clock,
-            world.telemetry.registry,
+            shared.telemetry.registry,
             config.screening_service,
         )
-        parts = ApiParts(
-            network=world.network,
+        parts = ApiDependencies(
+            network=shared.network,
             node=driver,
-            submitter=scored or driver,
+            submitter=scoring_submitter or driver,
             leading=driver.leadership,
-            arrivals=driver.arrivals,
+            arrivals=driver.final_blocks,
             ledger_rows=partial(store.export, BACKED_UP, WIRE_CHUNK_BYTES),
             waits=lambda account, payment_id: replica.pool.waits(account + payment_id),
-            **world.access,
+            **shared.access,
         )
-        listener = world.listener(parts, make_app(parts, ROUTES))
-        more = (
-            *rekeying_components(config, store),
-            *pruning_components(config, replica.ledger, store, driver),
-            removal_watcher(config, replica.ledger, world.links),
-            *((Component("scores", _nothing, scored.close),) if scored else ()),
+        listener = shared.build_listener(parts, make_app(parts, ROUTES))
+        extra_components = (
+            *build_rekeying_components(config, store),
+            *build_pruning_components(config, replica.ledger, store, driver),
+            build_removal_watcher(config, replica.ledger, shared.links),
+            *((Component("scores", _noop, scoring_submitter.close),) if scoring_submitter else ()),
         )
-        return world.composed(driver, listener, opened.pop_all(), more, driver.wait_halted)
+        return shared.assemble_node(
+            driver, listener, cleanup.pop_all(), extra_components, driver.wait_halted
+        )
 
 
-def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed:
+def compose_observer(config: NodeConfig, clock: Clock | None = None) -> ComposedNode:
     """Assemble an observer node, which connects to peers, re-executes blocks and serves reads. It
     has no vote key.
     """
     if config.role != "observer":
         raise OperationalError(f"{config.source} configures a validator: use `tallystick node run`")
     clock = clock or WallClock()
-    genesis = genesis_of(config)
-    world = _SharedComponents(config, genesis, clock)
-    with ExitStack() as opened:
+    genesis = load_genesis(config)
+    shared = _SharedComponents(config, genesis, clock)
+    with ExitStack() as cleanup:
         store = open_node_store(config)
-        opened.callback(store.close)
+        cleanup.callback(store.close)
         follower = _construct_core(
-            lambda: Follower(NodeId(config.id), genesis, store, clock.steady_ms())
+            lambda: ObserverReplica(NodeId(config.id), genesis, store, clock.steady_ms())
         )
-        world.follow(follower.ledger)
-        driver = world.driver(follower, DiskWriter(store, None, health=world.health), None)
+        shared.attach_ledger(follower.ledger)
+        driver = shared.build_driver(follower, DiskWriter(store, None, health=shared.health), None)
         observer = Observer(follower.status, clock, config.observer_lag_alarm_ms)
-        parts = ApiParts(
-            network=world.network,
+        parts = ApiDependencies(
+            network=shared.network,
             node=driver,
             submitter=None,
-            arrivals=driver.arrivals,
+            arrivals=driver.final_blocks,
             audit=observer.findings,
-            **world.access,
+            **shared.access,
         )
-        listener = world.listener(parts, make_observer_app(parts))
-        looking = Component("observer", observer.start, observer.stop)
-        more = (
-            *rekeying_components(config, store),
-            *pruning_components(config, follower.ledger, store, driver),
-            *snapshot_components(config, follower.ledger, store),
-            looking,
+        listener = shared.build_listener(parts, make_observer_app(parts))
+        observer_component = Component("observer", observer.start, observer.stop)
+        extra_components = (
+            *build_rekeying_components(config, store),
+            *build_pruning_components(config, follower.ledger, store, driver),
+            *build_snapshot_components(config, follower.ledger, store),
+            observer_component,
         )
         wait_halted = partial(observer.wait_for_fatal_halt, driver.wait_halted)
-        return world.composed(driver, listener, opened.pop_all(), more, wait_halted)
+        return shared.assemble_node(
+            driver, listener, cleanup.pop_all(), extra_components, wait_halted
+        )
 
 
 class _SharedComponents:
@@ -232,10 +238,10 @@ class _SharedComponents:
         self.network = Network(genesis)
         self.clock = clock
         self.telemetry = Telemetry()
-        self.verifiers = _verifiers(config, genesis)
-        self.telemetry.watch_checks(self.verifiers.counters)
-        self.links = _links(config, self.network, clock)
-        self._tls_key_hash = certified_key(config.tls_certificate)
+        self.verifiers = _build_verifiers(config, genesis)
+        self.telemetry.register_check_metrics(self.verifiers.counters)
+        self.links = _build_peer_connections(config, self.network, clock)
+        self._tls_key_hash = read_certificate_key_hash(config.tls_certificate)
         register_peer_metrics(self.telemetry.watch, self.links)
         self.health = DiskHealth(config.data)
         register_disk_metrics(self.telemetry.watch, self.health)
@@ -249,18 +255,20 @@ class _SharedComponents:
             config.issuers,
             config.data,
         )
-        self.access = self._access()
-        self._context = self.credentials.context(config.tls_certificate, config.tls_key)
-        self._rereading = ConfigReloader(self._reread)
-        self._log_anew: Callable[[], None] = lambda: None
-        self._watch_configuration()
+        self.access = self._build_access_parts()
+        self._tls_context = self.credentials.create_tls_context(
+            config.tls_certificate, config.tls_key
+        )
+        self._reloader = ConfigReloader(self._prepare_reload)
+        self._rebind_logger: Callable[[], None] = lambda: None
+        self._register_reload_metric()
 
-    def follow(self, ledger: Ledger) -> None:
+    def attach_ledger(self, ledger: Ledger) -> None:
         """Make peer admission and API responses use the ledger's current validator set."""
-        self.links.admit_by(partial(may_connect, ledger))
-        self.network.follow(lambda: (ledger.members, ledger.voters))
+        self.links.set_admission_rule(partial(may_connect, ledger))
+        self.network.set_validator_provider(lambda: (ledger.members, ledger.voters))
 
-    def driver(
+    def build_driver(
         self, replica: Any, writer: DiskWriter, signer: NodeSigners | None
     ) -> Driver[Any, Any]:
         """Create the driver for `replica`. `signer` is None for a node that does not sign."""
@@ -275,10 +283,10 @@ class _SharedComponents:
             signer=signer,
         )
 
-    def _access(self) -> dict[str, Any]:
+    def _build_access_parts(self) -> dict[str, Any]:
         """Build the API components that depend only on the configuration."""
         config, registry = self.config, self.telemetry.registry
-        limits = limits_of(
+        limits = build_limits(
             config,
             config.source.parent,
             self.network.chain,
@@ -294,136 +302,141 @@ class _SharedComponents:
             leases=limits.leases,
         )
         return {
-            "gate": self.credentials.gate(config.metrics_open_on_loopback),
+            "gate": self.credentials.create_access_control(config.metrics_open_on_loopback),
             "credentials": self.credentials,
-            "machine": self.health.troubles,
+            "machine": self.health.list_problems,
             "quotas": quotas,
             "now_ms": self.clock,
             "registry": registry,
-            "meters": Meters(registry),
+            "meters": NodeRequestMetrics(registry),
             "ready_lag_ms": config.ready_lag_ms,
-            "version": release(),
+            "version": installed_version(),
         }
 
-    def _watch_configuration(self) -> None:
-        usable = "0 if the last configuration reload failed, otherwise 1."
-        self.telemetry.watch("configuration_usable", usable, lambda: self._rereading.is_usable)
+    def _register_reload_metric(self) -> None:
+        description = "0 if the last configuration reload failed, otherwise 1."
+        self.telemetry.watch("configuration_usable", description, lambda: self._reloader.is_usable)
 
-    def _reread(self) -> Callable[[], dict[str, object]]:
+    def _prepare_reload(self) -> Callable[[], dict[str, object]]:
         """Read and validate the configuration on a worker thread, and return a function that
         applies it on the event loop.
         """
-        now = load_config(self.config.source)
-        identity, peers = Identity(now.tls_key, now.tls_certificate), peers_of(now)
-        if certified_key(now.tls_certificate) != self._tls_key_hash:
+        new_config = load_config(self.config.source)
+        identity, peers = (
+            Identity(new_config.tls_key, new_config.tls_certificate),
+            load_peers(new_config),
+        )
+        if read_certificate_key_hash(new_config.tls_certificate) != self._tls_key_hash:
             raise OperationalError(
-                f"{now.tls_certificate} is for a different key than this node is running with, "
+                f"{new_config.tls_certificate} is for a different key than this node is running with, "
                 "so other nodes would reject it"
             )
 
-        def take_over() -> dict[str, object]:
-            taken, later = changes(self.config, now)
+        def apply_reload() -> dict[str, object]:
+            applied, needs_restart = diff_configs(self.config, new_config)
             self.links.reconfigure(peers, identity)
-            self._context.load_cert_chain(now.tls_certificate, now.tls_key)
-            if now.log_level != self.config.log_level:
-                configure_logging(now.name, now.log_level)
-                self._log_anew()
+            self._tls_context.load_cert_chain(new_config.tls_certificate, new_config.tls_key)
+            if new_config.log_level != self.config.log_level:
+                configure_logging(new_config.name, new_config.log_level)
+                self._rebind_logger()
             # Settings that need a restart keep their old values, so every reload reports them
             # again.
             self.config = replace(
                 self.config,
-                peers=now.peers,
-                tls_key=now.tls_key,
-                tls_certificate=now.tls_certificate,
-                log_level=now.log_level,
+                peers=new_config.peers,
+                tls_key=new_config.tls_key,
+                tls_certificate=new_config.tls_certificate,
+                log_level=new_config.log_level,
             )
             return {
-                "taken_over": taken,
-                "needs_a_restart": later,
-                "misconfigured": list(self.links.faults.values()),
+                "taken_over": applied,
+                "needs_a_restart": needs_restart,
+                "misconfigured": list(self.links.peer_errors.values()),
             }
 
-        return take_over
+        return apply_reload
 
-    def listener(self, parts: ApiParts, app: web.Application) -> _Listener:
+    def build_listener(self, parts: ApiDependencies, app: web.Application) -> _Listener:
         """Create the HTTPS server for `app` and register the node's gauges."""
         config = self.config
         register_state_metrics(parts, app)
-        watch_expiring(app, parts.registry, lambda: expiring_of_node(self.config))
-        return _Listener(ApiServer(app, self._context), config.api_host, config.api_port)
+        install_expiry_monitor(app, parts.registry, lambda: iter_node_expiries(self.config))
+        return _Listener(ApiServer(app, self._tls_context), config.api_host, config.api_port)
 
-    def composed(
+    def assemble_node(
         self,
         driver: Driver[Any, Any],
         listener: _Listener,
-        opened: ExitStack,
-        more: tuple[Component, ...],
+        cleanup: ExitStack,
+        extra_components: tuple[Component, ...],
         wait_halted: Callable[[], Awaitable[str]],
-    ) -> Composed:
+    ) -> ComposedNode:
         """Return the assembled node, with its components in startup order: storage, the main loop,
         peer connections and the API.
 
-        `opened` closes the files. On shutdown, a leader transfers leadership after the API stops
+        `cleanup` closes the files. On shutdown, a leader transfers leadership after the API stops
         and while its peers are still connected.
         """
 
         async def close() -> None:
-            with opened:
+            with cleanup:
                 await self.verifiers.close()
 
         self.links.attach(driver)
-        self._log_anew = driver.rebind_logger
+        self._rebind_logger = driver.rebind_logger
         parts = (
-            Component("storage", self._reserve, close),
+            Component("storage", self._reserve_diagnosis_space, close),
             Component("disk health", self.health.start, self.health.stop),
             Component("driver", driver.start, driver.stop),
             Component("peers", self.links.start, self.links.stop),
-            *more,
-            Component("configuration", self._rereading.start, self._rereading.stop),
-            Component("leadership", _nothing, driver.leadership.resign),
+            *extra_components,
+            Component("configuration", self._reloader.start, self._reloader.stop),
+            Component("leadership", _noop, driver.leadership.resign),
             Component("api", listener.start, listener.server.stop),
         )
-        reread = self._rereading.ask
-        return Composed(self.config, driver, self.links, listener, parts, wait_halted, reread)
+        request_reload = self._reloader.ask
+        return ComposedNode(
+            self.config, driver, self.links, listener, parts, wait_halted, request_reload
+        )
 
-    async def _reserve(self) -> None:
+    async def _reserve_diagnosis_space(self) -> None:
         try:
             await asyncio.to_thread(reserve_space, self.config.data / "diagnosis")
         except OSError as error:
             _log.warning("no room for a diagnosis", why=str(error))
 
 
-async def _nothing() -> None:
+async def _noop() -> None:
     """Do nothing. Used as the start function of components that need no startup."""
 
 
-def links_of(config: NodeConfig, clock: Clock) -> Links:
+def create_peer_connections(config: NodeConfig, clock: Clock) -> PeerConnections:
     """Create the node's peer connections, for maintenance commands that fetch blocks while the node
     is stopped.
     """
-    return _links(config, Network(genesis_of(config)), clock)
+    return _build_peer_connections(config, Network(load_genesis(config)), clock)
 
 
-def _links(config: NodeConfig, network: Network, clock: Clock) -> Links:
-    me = NodeId(config.id)
-    hello = Hello(PROTOCOL_VERSION, network.chain, network.hash, me, role_of(me).value)
+def _build_peer_connections(config: NodeConfig, network: Network, clock: Clock) -> PeerConnections:
+    node_id = NodeId(config.id)
+    hello = Hello(PROTOCOL_VERSION, network.chain, network.hash, node_id, get_role(node_id).value)
     listen = ListenAddress(config.peer_host, config.peer_port) if config.role == "member" else None
-    return Links(
+    return PeerConnections(
         hello,
         Identity(config.tls_key, config.tls_certificate),
-        peers_of(config),
+        load_peers(config),
         listen,
         clock=clock.steady_ms,
         jitter=Random(),
     )
 
 
-def _verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
+def _build_verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
     match config.verifiers:
         case "inline":
             return InlineVerifiers(BodyChecker(genesis))
         case "threads":
-            return thread_verifiers(BodyChecker(genesis), config.verifier_count)
+            return create_thread_verifiers(BodyChecker(genesis), config.verifier_count)
         case "processes":
             try:
                 workers = process_verifiers(partial(BodyChecker, genesis), config.verifier_count)
@@ -433,14 +446,13 @@ def _verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
             return OffloadingVerifiers(BodyChecker(genesis), workers)
 
 
-def _construct_core(make: Callable[[], CoreT]) -> CoreT:
+def _construct_core(factory: Callable[[], CoreT]) -> CoreT:
     """Load the node's consensus and ledger state from the database. Raises `OperationalError` if a
     stored record cannot be decoded.
     """
     try:
-        return make()
-    except Refused as refused:
+        return factory()
+    except Refused as error:
         raise OperationalError(
-            f"a stored record cannot be read ({refused}): run `tallystick ledger verify` to "
-            "locate it"
+            f"a stored record cannot be read ({error}): run `tallystick ledger verify` to locate it"
         ) from None

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from tallystick.network.handshake import OBSERVER_ID_MIN
-from tallystick.node.verifier_defaults import with_verifiers
+from tallystick.node.verifier_defaults import apply_verifier_defaults
 from tallystick.server.config import load_settings
 
 Role = Literal["member", "observer"]
@@ -22,7 +22,7 @@ LogLevel = Literal["debug", "info", "warning", "error"]
 PEERS_MAX: Final = 256
 """Maximum number of peers, with ample headroom for 64 validators and as many observers."""
 
-_SERVICE: Final = re.compile(r"http://(\[[0-9a-fA-F:.]+\]|[a-zA-Z0-9._-]+):[0-9]{1,5}/?")
+_SERVICE_URL: Final = re.compile(r"http://(\[[0-9a-fA-F:.]+\]|[a-zA-Z0-9._-]+):[0-9]{1,5}/?")
 _KEY_SOURCES: Final = ("file:", "env:", "pkcs11:")
 
 
@@ -88,7 +88,7 @@ class StorageConfig:
         """The configured key sources. Empty if the data is not encrypted."""
         return tuple(source for source in (self.key, self.new_key) if source)
 
-    def wrong(self) -> Iterator[str]:
+    def find_errors(self) -> Iterator[str]:
         """Yield a message for each invalid storage setting."""
         for name, source in (("key", self.key), ("new_key", self.new_key)):
             if source and not source.startswith(_KEY_SOURCES):
@@ -222,14 +222,14 @@ class NodeConfig:
         checked, because a missing one only prevents connecting to that peer.
         """
         return [
-            *self._wrong_numbers(),
-            *self._wrong_role(),
-            *self.storage.wrong(),
-            *self._wrong_peers(),
-            *(self._missing_files() if files else ()),
+            *self._find_value_errors(),
+            *self._find_role_errors(),
+            *self.storage.find_errors(),
+            *self._find_peer_errors(),
+            *(self._find_missing_files() if files else ()),
         ]
 
-    def _wrong_numbers(self) -> Iterator[str]:
+    def _find_value_errors(self) -> Iterator[str]:
         if not self.name:
             yield "name is empty"
         for name, low, high in (
@@ -248,17 +248,17 @@ class NodeConfig:
             if not low <= value <= high:
                 yield f"{name} is {value}; it must be between {low} and {high}"
         for name in ("peer_host", "api_host"):
-            if not _is_address(getattr(self, name)):
+            if not _is_listen_address(getattr(self, name)):
                 yield (
                     f"{name} is {getattr(self, name)!r}; expected an IP address to listen on, or "
                     "localhost"
                 )
 
         for name, url in (("score", self.score_service), ("screening", self.screening_service)):
-            if url and not _SERVICE.fullmatch(url):
+            if url and not _SERVICE_URL.fullmatch(url):
                 yield f"{name}_service is {url!r}; expected http://HOST:PORT"
 
-    def _wrong_role(self) -> Iterator[str]:
+    def _find_role_errors(self) -> Iterator[str]:
         if (self.role == "observer") != (self.id >= OBSERVER_ID_MIN):
             yield (
                 f"id {self.id} is not valid for role {self.role}: observer ids start at "
@@ -284,25 +284,25 @@ class NodeConfig:
         if self.peer_port and self.peer_port == self.api_port:
             yield f"peer_port and api_port are both {self.peer_port}"
 
-    def _wrong_peers(self) -> Iterator[str]:
+    def _find_peer_errors(self) -> Iterator[str]:
         if len(self.peers) > PEERS_MAX:
             yield f"peers: {len(self.peers)} are listed, but the limit is {PEERS_MAX}"
         ids = [peer.id for peer in self.peers]
         if len(set(ids)) != len(ids):
             yield "peers: an id is listed more than once"
         for peer in self.peers:
-            where = f"peer {peer.id} ({peer.name})"
+            label = f"peer {peer.id} ({peer.name})"
             if peer.id == self.id:
-                yield f"{where}: has this node's own id"
+                yield f"{label}: has this node's own id"
             if not 0 <= peer.id <= 2**16 - 1:
-                yield f"{where}: id must be between 0 and 65535"
-            if not _is_hash(peer.tls_key_hash):
-                yield f"{where}: tls_key_hash must be 64 hex digits"
+                yield f"{label}: id must be between 0 and 65535"
+            if not _is_hex_hash(peer.tls_key_hash):
+                yield f"{label}: tls_key_hash must be 64 hex digits"
             if bool(peer.host) != bool(peer.port) or not 0 <= peer.port <= 65_535:
-                yield f"{where}: set both host and a valid port, or neither"
+                yield f"{label}: set both host and a valid port, or neither"
 
-    def _missing_files(self) -> Iterator[str]:
-        wanted: list[tuple[str, Path | None]] = [
+    def _find_missing_files(self) -> Iterator[str]:
+        required_files: list[tuple[str, Path | None]] = [
             ("genesis", self.genesis),
             ("tls_key", self.tls_key),
             ("tls_certificate", self.tls_certificate),
@@ -312,7 +312,7 @@ class NodeConfig:
             ("issuers", self.issuers),
             ("principals", self.principals),
         ]
-        for name, path in wanted:
+        for name, path in required_files:
             try:
                 if path is not None and not path.is_file():
                     yield f"{name}: file not found: {path}"
@@ -328,49 +328,56 @@ def load_config(path: Path, *, files: bool = True) -> NodeConfig:
         path,
         NodeConfig,
         lambda config: config.validate(files),
-        normalize=with_verifiers,
+        normalize=apply_verifier_defaults,
         fixed={"source": path},
         empty_paths=False,  # `data = ""` would put the database among the keys
     )
 
 
-def changes(before: NodeConfig, now: NodeConfig) -> tuple[list[str], list[str]]:
+def diff_configs(before: NodeConfig, now: NodeConfig) -> tuple[list[str], list[str]]:
     """Compare two configurations and return (changes applied at runtime, changes that need a
     restart).
     """
-    old, new = ({peer.id: peer for peer in each.peers} for each in (before, now))
-    taken = [f"peer {id_} ({new[id_].name}) was added" for id_ in sorted(new.keys() - old.keys())]
-    taken += [
-        f"peer {id_} ({old[id_].name}) was removed" for id_ in sorted(old.keys() - new.keys())
+    old_peers, new_peers = ({peer.id: peer for peer in config.peers} for config in (before, now))
+    applied = [
+        f"peer {peer_id} ({new_peers[peer_id].name}) was added"
+        for peer_id in sorted(new_peers.keys() - old_peers.keys())
     ]
-    for id_ in sorted(new.keys() & old.keys()):
-        taken += [
-            f"peer {id_} ({new[id_].name}): {entry.name}"
-            for entry in fields(PeerConfig)
-            if getattr(old[id_], entry.name) != getattr(new[id_], entry.name)
+    applied += [
+        f"peer {peer_id} ({old_peers[peer_id].name}) was removed"
+        for peer_id in sorted(old_peers.keys() - new_peers.keys())
+    ]
+    for peer_id in sorted(new_peers.keys() & old_peers.keys()):
+        applied += [
+            f"peer {peer_id} ({new_peers[peer_id].name}): {setting.name}"
+            for setting in fields(PeerConfig)
+            if getattr(old_peers[peer_id], setting.name)
+            != getattr(new_peers[peer_id], setting.name)
         ]
     differing = [
-        entry.name
-        for entry in fields(NodeConfig)
-        if entry.compare and getattr(before, entry.name) != getattr(now, entry.name)
+        setting.name
+        for setting in fields(NodeConfig)
+        if setting.compare and getattr(before, setting.name) != getattr(now, setting.name)
     ]
-    taken += [name for name in differing if name in _RELOADABLE_SETTINGS]
-    later = [name for name in differing if name not in (*_RELOADABLE_SETTINGS, "peers", "storage")]
-    later += [
-        f"storage.{entry.name}"
-        for entry in fields(StorageConfig)
-        if entry.name not in _KEYS_OF_DATA
-        and getattr(before.storage, entry.name) != getattr(now.storage, entry.name)
+    applied += [name for name in differing if name in _RELOADABLE_SETTINGS]
+    needs_restart = [
+        name for name in differing if name not in (*_RELOADABLE_SETTINGS, "peers", "storage")
     ]
-    return taken, later
+    needs_restart += [
+        f"storage.{setting.name}"
+        for setting in fields(StorageConfig)
+        if setting.name not in _REKEY_SETTINGS
+        and getattr(before.storage, setting.name) != getattr(now.storage, setting.name)
+    ]
+    return applied, needs_restart
 
 
 _RELOADABLE_SETTINGS: Final = ("tls_key", "tls_certificate", "log_level")
-_KEYS_OF_DATA: Final = ("key", "new_key")
+_REKEY_SETTINGS: Final = ("key", "new_key")
 """Storage settings that `tallystick node rekey` applies."""
 
 
-def _is_address(text: str) -> bool:
+def _is_listen_address(text: str) -> bool:
     if text == "localhost":
         return True
     try:
@@ -380,6 +387,6 @@ def _is_address(text: str) -> bool:
     return True
 
 
-def _is_hash(text: str) -> bool:
+def _is_hex_hash(text: str) -> bool:
     digits = text.removeprefix("0x").lower()
     return len(digits) == 64 and all(digit in "0123456789abcdef" for digit in digits)

@@ -20,7 +20,7 @@ from tallystick.node.config import NodeConfig, PeerConfig
 from tallystick.node.core.allowed_peers import was_removed
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
-from tallystick.server.config import text_of
+from tallystick.server.config import decode_text
 
 START_BYTES_MIN: Final = 8 * 1024 * 1024
 """Free disk space required at startup. LevelDB writes a new 4 MiB log and its tables before the
@@ -28,22 +28,22 @@ first block.
 """
 
 
-def genesis_of(config: NodeConfig) -> Genesis:
+def load_genesis(config: NodeConfig) -> Genesis:
     """Load and validate the genesis document. Raises `OperationalError` if it is unreadable or
     invalid.
     """
     try:
-        genesis = genesis_from_json(text_of(config.genesis.read_bytes()).encode())
+        genesis = genesis_from_json(decode_text(config.genesis.read_bytes()).encode())
     except (OSError, ValueError, Refused) as error:
         raise OperationalError(f"{config.genesis} cannot be used: {error}") from None
-    if faults := validate_genesis(genesis):
+    if errors := validate_genesis(genesis):
         raise OperationalError(
-            f"{config.genesis} is not a valid genesis document: {'; '.join(faults)}"
+            f"{config.genesis} is not a valid genesis document: {'; '.join(errors)}"
         )
     return genesis
 
 
-def checkpoint_signer(config: NodeConfig, genesis: Genesis) -> FileCheckpointSigner | None:
+def load_checkpoint_signer(config: NodeConfig, genesis: Genesis) -> FileCheckpointSigner | None:
     """Load this node's checkpoint signer, or return None if the network does not use
     checkpoints.
     """
@@ -57,15 +57,15 @@ def checkpoint_signer(config: NodeConfig, genesis: Genesis) -> FileCheckpointSig
     return FileCheckpointSigner(config.checkpoint_key)
 
 
-def check_id(config: NodeConfig, genesis: Genesis) -> None:
+def check_node_id(config: NodeConfig, genesis: Genesis) -> None:
     """Check that the genesis document lists this node's id as a validator or as a pre-approved
     replacement for one.
 
     The check is skipped if the configuration sets `joining`, for a validator that will be added
     later.
     """
-    known = [each.id for each in genesis.members] + [each.id for each in genesis.spares]
-    if config.id not in known and not config.joining:
+    known_ids = [member.id for member in genesis.members] + [spare.id for spare in genesis.spares]
+    if config.id not in known_ids and not config.joining:
         raise OperationalError(
             f"genesis lists no validator {config.id}; run this node as an observer, or set "
             "joining = true if it will be added later"
@@ -88,7 +88,7 @@ def removal_message(config: NodeConfig) -> str:
     )
 
 
-def certified_key(certificate: Path) -> bytes:
+def read_certificate_key_hash(certificate: Path) -> bytes:
     """Return the hash of the public key in a TLS certificate file."""
     try:
         return spki_hash(certificate.read_bytes())
@@ -109,45 +109,45 @@ def check_address(host: str, port: int) -> None:
         raise OperationalError(f"cannot listen on {host}:{port}: {error.strerror}") from None
 
 
-def check_writable(path: Path, what: str) -> None:
+def check_writable(path: Path, description: str) -> None:
     """Check that the current user can write to `path`, or create it if it does not exist."""
-    there = path
-    while not there.exists():
-        if there == there.parent:
+    existing_path = path
+    while not existing_path.exists():
+        if existing_path == existing_path.parent:
             break
-        there = there.parent
-    if not os.access(there, os.W_OK | (os.X_OK if there.is_dir() else 0)):
-        raise OperationalError(f"{what} {path} is not writable by this user")
+        existing_path = existing_path.parent
+    if not os.access(existing_path, os.W_OK | (os.X_OK if existing_path.is_dir() else 0)):
+        raise OperationalError(f"{description} {path} is not writable by this user")
 
 
 def check_free_space(folder: Path) -> None:
     """Check that the disk for `folder` has enough free space to start a node. The folder need not
     exist yet.
     """
-    there = next(each for each in (folder, *folder.parents) if each.exists())
-    found = os.statvfs(there)
-    free_bytes = found.f_bavail * found.f_frsize
+    existing_path = next(path for path in (folder, *folder.parents) if path.exists())
+    stats = os.statvfs(existing_path)
+    free_bytes = stats.f_bavail * stats.f_frsize
     if free_bytes < START_BYTES_MIN:
         raise OperationalError(f"the disk of {folder} is full: {free_bytes // 1024} kB free")
 
 
-def peers_of(config: NodeConfig) -> list[Peer]:
+def load_peers(config: NodeConfig) -> list[Peer]:
     """Return the configured peers with their certificates. A peer whose certificate is unreadable
     carries the error and is not connected.
     """
-    return [_peer(peer) for peer in config.peers]
+    return [_load_peer(peer) for peer in config.peers]
 
 
-def _peer(peer: PeerConfig) -> Peer:
-    certificate, fault = "", ""
+def _load_peer(peer: PeerConfig) -> Peer:
+    certificate, load_error = "", ""
     try:
-        certificate = text_of(peer.certificate.read_bytes())
+        certificate = decode_text(peer.certificate.read_bytes())
         spki_hash(certificate.encode())
     except (OSError, ValueError) as error:
-        why = getattr(error, "strerror", None) or "the file contains no valid certificate"
-        fault = f"the certificate of peer {peer.id} ({peer.name}), {peer.certificate}, cannot be read: {why}"
+        reason = getattr(error, "strerror", None) or "the file contains no valid certificate"
+        load_error = f"the certificate of peer {peer.id} ({peer.name}), {peer.certificate}, cannot be read: {reason}"
     key_hash = bytes.fromhex(peer.tls_key_hash.removeprefix("0x"))
-    return Peer(NodeId(peer.id), peer.name, key_hash, certificate, peer.host, peer.port, fault)
+    return Peer(NodeId(peer.id), peer.name, key_hash, certificate, peer.host, peer.port, load_error)
 
 
 def check_members(
@@ -159,9 +159,9 @@ def check_members(
     A node that is waiting to be added may list only some validators, of this or a later epoch,
     because it can follow blocks from any of them.
     """
-    epoch, votes = ledger.members.epoch, config.id in ledger.members
+    epoch, is_validator = ledger.members.epoch, config.id in ledger.members
     source = f"epoch {epoch}" if epoch else "genesis"
-    known = {peer.id for peer in config.peers}
+    peer_ids = {peer.id for peer in config.peers}
     for member in ledger.voters:
         if member.id == config.id:
             if member.vote_key != vote_key:
@@ -172,13 +172,13 @@ def check_members(
                 raise OperationalError(
                     f"{config.checkpoint_key} is not the key that {source} lists for node {member.id}"
                 )
-            if certified_key(config.tls_certificate) != member.tls_key_hash:
+            if read_certificate_key_hash(config.tls_certificate) != member.tls_key_hash:
                 raise OperationalError(
                     f"{config.tls_certificate} does not match the TLS key that {source} lists "
                     f"for {member.name}"
                 )
-        elif member.id not in known:
-            if not votes:
+        elif member.id not in peer_ids:
+            if not is_validator:
                 continue
             raise OperationalError(
                 f"{config.source} has no [[peers]] entry for validator {member.name} ({member.id})"

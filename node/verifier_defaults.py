@@ -16,43 +16,47 @@ three the event loop is the limit.
 """
 
 
-def with_verifiers(document: dict[str, Any]) -> dict[str, Any]:
+def apply_verifier_defaults(document: dict[str, Any]) -> dict[str, Any]:
     """Return the parsed `node.toml` with worker processes set, if it has no `verifiers` and the
     machine has enough cores. A `verifier_count` in the file is kept.
     """
-    if "verifiers" in document or (cores := usable_cores()) < CORES_MIN:
+    if "verifiers" in document or (cores := count_usable_cores()) < CORES_MIN:
         return document
     count = min(cores - RESERVED_CORES, WORKERS_MAX)
     return {"verifiers": "processes", "verifier_count": count} | document
 
 
-def usable_cores(root: Path = Path("/")) -> int:
+def count_usable_cores(root: Path = Path("/")) -> int:
     """Return the cores that this process may use, given its CPU affinity and its control group's
     CPU quota. A container sees all of its host's cores, whatever its quota.
     """
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count()
-    return min([cores or 1, *_quotas(root)])
+    return min([cores or 1, *_read_cpu_quotas(root)])
 
 
-def _quotas(root: Path) -> list[int]:
+def _read_cpu_quotas(root: Path) -> list[int]:
     """Return the CPU quotas of this process's control group and its ancestors, in whole cores."""
     mount = root / "sys/fs/cgroup"
-    groups = [Path(each[3:]) for each in _words(root / "proc/self/cgroup") if each[:4] == "0::/"]
+    groups = [
+        Path(line[3:]) for line in _read_fields(root / "proc/self/cgroup") if line[:4] == "0::/"
+    ]
     limits = [
-        _words(mount / group.relative_to("/") / "cpu.max")
-        for own in groups
-        for group in (own, *own.parents)
+        _read_fields(mount / group.relative_to("/") / "cpu.max")
+        for own_group in groups
+        for group in (own_group, *own_group.parents)
     ]
     # Version 1 of control groups, as a container sees it.
-    limits.append(_words(mount / "cpu/cpu.cfs_quota_us") + _words(mount / "cpu/cpu.cfs_period_us"))
+    limits.append(
+        _read_fields(mount / "cpu/cpu.cfs_quota_us") + _read_fields(mount / "cpu/cpu.cfs_period_us")
+    )
     return [
         max(1, int(limit[0]) // int(limit[1]))
         for limit in limits
-        if len(limit) == 2 and all(word.isdecimal() for word in limit)  # not "max" or -1
+        if len(limit) == 2 and all(value.isdecimal() for value in limit)  # not "max" or -1
     ]
 
 
-def _words(path: Path) -> list[str]:
+def _read_fields(path: Path) -> list[str]:
     try:
         return path.read_text().split()
     except (OSError, ValueError):

@@ -22,8 +22,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from localnet.network import ChildProcess, LocalNetwork, ScriptError, tail
-from localnet.payers import Town
+from localnet.network import ChildProcess, LocalNetwork, ScriptError, tail_log
+from localnet.payers import PaymentClients
 
 PAUSE_S = 0.25
 """The pause between one bank's batches of ten payments. At this rate, each node writes about half a
@@ -50,22 +50,22 @@ class SmallDisk:
     def fill(self) -> None:
         """Shrink the file system until it has no free space."""
         for _ in range(100):
-            found = os.statvfs(self.mount)
-            used_kb = (found.f_blocks - found.f_bfree) * found.f_frsize // 1024
+            stats = os.statvfs(self.mount)
+            used_kb = (stats.f_blocks - stats.f_bfree) * stats.f_frsize // 1024
             if self.resize(used_kb):
                 return
         raise ScriptError(f"could not fill {self.mount}: its contents grow too quickly")
 
 
 @contextmanager
-def small_disks(network: LocalNetwork) -> Iterator[dict[str, SmallDisk]]:
+def mount_small_disks(network: LocalNetwork) -> Iterator[dict[str, SmallDisk]]:
     """Mount a small disk for each validator of a network that has not been started. Yield no disks
     if mounting is not permitted.
     """
     disks: dict[str, SmallDisk] = {}
     try:
         for name in network.members if os.geteuid() == 0 else ():
-            folder = network.folder_of(name)
+            folder = network.node_folder(name)
             mount = folder / "disk"
             mount.mkdir()
             size = f"size={DISK_MB}m"
@@ -91,9 +91,9 @@ class Campaign:
 
     network: LocalNetwork
     disks: dict[str, SmallDisk]
-    dice: random.Random
-    played: Counter[str] = field(default_factory=Counter)
-    looked_after: int = 0
+    rng: random.Random
+    failure_counts: Counter[str] = field(default_factory=Counter)
+    confirmed_payments: int = 0
     """The number of accepted payments that were confirmed as settled."""
 
     async def run(self, minutes: float) -> None:
@@ -101,30 +101,35 @@ class Campaign:
         if the network does not recover correctly.
         """
         kinds = ["kill -9", "stop", *(["full disk"] if self.disks else [])]
-        town = Town(self.network, pause_s=PAUSE_S)
-        await town.open()
-        ending = asyncio.Event()
-        payers = [asyncio.create_task(town.pay_on(bank, ending)) for bank in town.banks]
-        until = time.monotonic() + 60 * minutes
+        workload = PaymentClients(self.network, pause_s=PAUSE_S)
+        await workload.open()
+        stop_event = asyncio.Event()
+        payers = [
+            asyncio.create_task(workload.submit_batches_until_stopped(bank, stop_event))
+            for bank in workload.banks
+        ]
+        deadline = time.monotonic() + 60 * minutes
         try:
-            while time.monotonic() < until or len(self.played) < len(kinds):
-                missing = [kind for kind in kinds if kind not in self.played]
-                await self._accident(self.dice.choice(missing or kinds))
-                self.looked_after += await town.settle_up()
+            while time.monotonic() < deadline or len(self.failure_counts) < len(kinds):
+                missing = [kind for kind in kinds if kind not in self.failure_counts]
+                await self._inject_failure(self.rng.choice(missing or kinds))
+                self.confirmed_payments += await workload.confirm_accepted_settled()
         finally:
-            ending.set()
+            stop_event.set()
             await asyncio.gather(*payers)
-        self.looked_after += await town.settle_up()
-        roots = await asyncio.to_thread(self.network.wait_same_state, self.network.members, 120.0)
+        self.confirmed_payments += await workload.confirm_accepted_settled()
+        roots = await asyncio.to_thread(
+            self.network.wait_for_same_state, self.network.members, 120.0
+        )
         if len(set(roots.values())) != 1:
             raise ScriptError(f"the validators have different state roots: {roots}")
 
-    async def _accident(self, kind: str) -> None:
+    async def _inject_failure(self, kind: str) -> None:
         """Take one node down and restart it."""
-        await asyncio.sleep(self.dice.uniform(0.5, 3.0))
-        leader = await asyncio.to_thread(self.network.leader)
-        victim = self.dice.choice([leader, self.dice.choice(self.network.members)])
-        began = time.monotonic()
+        await asyncio.sleep(self.rng.uniform(0.5, 3.0))
+        leader = await asyncio.to_thread(self.network.find_leader)
+        victim = self.rng.choice([leader, self.rng.choice(self.network.members)])
+        started_at = time.monotonic()
         match kind:
             case "kill -9":
                 await asyncio.to_thread(self.network.kill, victim)
@@ -135,55 +140,55 @@ class Campaign:
                 if status != 0:
                     raise ScriptError(f"{victim} exited with status {status} after SIGTERM")
             case _:
-                await asyncio.to_thread(self._run_full, victim)
-        await asyncio.sleep(self.dice.uniform(0.0, 3.0))
+                await asyncio.to_thread(self._inject_full_disk, victim)
+        await asyncio.sleep(self.rng.uniform(0.0, 3.0))
         await asyncio.to_thread(self.network.start, victim)
         await asyncio.to_thread(self.network.wait_ready, victim, READY_SECONDS_MAX)
-        self.played[kind] += 1
+        self.failure_counts[kind] += 1
         print(
-            f"{sum(self.played.values()):4} {kind:9} "
+            f"{sum(self.failure_counts.values()):4} {kind:9} "
             f"{victim}{' (leader)' if victim == leader else ''}: recovered in "
-            f"{time.monotonic() - began:.1f} s; {self.looked_after} payments confirmed",
+            f"{time.monotonic() - started_at:.1f} s; {self.confirmed_payments} payments confirmed",
             flush=True,
         )
 
-    def _run_full(self, victim: str) -> None:
+    def _inject_full_disk(self, victim: str) -> None:
         """Fill a node's disk, check that it halts and writes a diagnosis, and then free the space
         again.
         """
-        disk, running = self.disks[victim], self.network.running.pop(victim)
+        disk, child = self.disks[victim], self.network.running.pop(victim)
         disk.fill()
         try:
-            status = running.process.wait(HALT_SECONDS_MAX)
+            status = child.process.wait(HALT_SECONDS_MAX)
             if status != 70:
                 raise ScriptError(
                     f"{victim} exited with unexpected status {status} when its disk was full:\n"
-                    f"{log_tail(running)}"
+                    f"{read_log_tail(child)}"
                 )
             newest = max((disk.mount / "data" / "diagnosis").glob("halt-*.json"), default=None)
             if newest is None or not json.loads(newest.read_bytes())["sentence"]:
                 raise ScriptError(f"{victim} halted without a diagnosis")
         except subprocess.TimeoutExpired:
-            running.process.kill()
+            child.process.kill()
             raise ScriptError(
-                f"{victim} kept running with a full disk:\n{log_tail(running)}"
+                f"{victim} kept running with a full disk:\n{read_log_tail(child)}"
             ) from None
         finally:
             disk.resize(DISK_MB * 1024)
 
 
-def log_tail(running: ChildProcess) -> str:
+def read_log_tail(child: ChildProcess) -> str:
     with suppress(OSError):
-        return tail(running.log)
+        return tail_log(child.log)
     return "(its log cannot be read)"
 
 
-def play(folder: Path, minutes: float, seed: int, engine: str = "pbft", base_port: int = 0) -> Campaign:  # fmt: skip
+def run_campaign(folder: Path, minutes: float, seed: int, engine: str = "pbft", base_port: int = 0) -> Campaign:  # fmt: skip
     """Create a network in `folder`, inject failures for `minutes`, and return the campaign with its
     counters.
     """
     network = LocalNetwork.init(folder / "network", engine=engine, base_port=base_port)
-    with small_disks(network) as disks:
+    with mount_small_disks(network) as disks:
         campaign = Campaign(network, disks, random.Random(seed))
         try:
             network.start_all(observer=False, timeout_s=READY_SECONDS_MAX)
@@ -206,16 +211,18 @@ def main(arguments: list[str]) -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # clean up nodes and mounts
     with tempfile.TemporaryDirectory(prefix="tallystick-accidents-") as folder:
         try:
-            done = play(
+            campaign = run_campaign(
                 Path(folder), options.minutes, options.seed, options.engine, options.base_port
             )
-        except ScriptError as trouble:
-            print(f"error: {trouble}", file=sys.stderr)
+        except ScriptError as error:
+            print(f"error: {error}", file=sys.stderr)
             return 1
-    if "full disk" not in done.played:
+    if "full disk" not in campaign.failure_counts:
         print("skipped full disks: mounting them requires root")
-    counted = ", ".join(f"{count} x {kind}" for kind, count in sorted(done.played.items()))
-    print(f"{counted}: all {done.looked_after} accepted payments settled")
+    summary = ", ".join(
+        f"{count} x {kind}" for kind, count in sorted(campaign.failure_counts.items())
+    )
+    print(f"{summary}: all {campaign.confirmed_payments} accepted payments settled")
     return 0
 
 

@@ -130,12 +130,12 @@ DEFAULT_BENCH = "settling"
 
 def main(words: list[str]) -> int:
     if words[:1] == ["--list"]:
-        for name, (what, _) in BENCHES.items():
-            print(f"{name:12} {what}")
+        for name, (description, _) in BENCHES.items():
+            print(f"{name:12} {description}")
         return 0
-    named = bool(words) and words[0] in BENCHES
-    _, run = BENCHES[words[0] if named else DEFAULT_BENCH]
-    return run(words[named:])
+    has_name = bool(words) and words[0] in BENCHES
+    _, run = BENCHES[words[0] if has_name else DEFAULT_BENCH]
+    return run(words[has_name:])
 
 
 if __name__ == "__main__":

@@ -16,35 +16,37 @@ import components
 import tallystick
 
 ROOT: Final = Path(__file__).resolve().parent.parent
-NAME: Final = "tallystick.cdx.json"
+SBOM_FILE: Final = "tallystick.cdx.json"
 
 
 def build(target: Path) -> tuple[Path, Path]:
     """Build the wheel and its SBOM in `target`, and return both paths."""
-    listed = components.of_wheel()
+    sbom = components.build_wheel_sbom()
     target.mkdir(parents=True, exist_ok=True)
     with TemporaryDirectory() as folder:
-        plain, open_ = Path(folder, "plain"), Path(folder, "open")
-        run("pip", "wheel", "--no-deps", "--no-build-isolation", "-w", str(plain), str(ROOT))
-        [wheel] = plain.iterdir()
-        run("wheel", "unpack", "-d", str(open_), str(wheel))
-        [content] = open_.iterdir()
-        [info] = content.glob("*.dist-info")
-        (info / "sboms").mkdir()
-        (info / "sboms" / NAME).write_text(listed, "utf-8")
-        run("wheel", "pack", "-d", str(target), str(content))
-    beside = target / f"tallystick-{tallystick.__version__}.cdx.json"
-    beside.write_text(listed, "utf-8")
-    return target / wheel.name, beside
+        built_folder, unpacked_folder = Path(folder, "plain"), Path(folder, "open")
+        run_module(
+            "pip", "wheel", "--no-deps", "--no-build-isolation", "-w", str(built_folder), str(ROOT)
+        )
+        [wheel] = built_folder.iterdir()
+        run_module("wheel", "unpack", "-d", str(unpacked_folder), str(wheel))
+        [content] = unpacked_folder.iterdir()
+        [dist_info] = content.glob("*.dist-info")
+        (dist_info / "sboms").mkdir()
+        (dist_info / "sboms" / SBOM_FILE).write_text(sbom, "utf-8")
+        run_module("wheel", "pack", "-d", str(target), str(content))
+    sbom_path = target / f"tallystick-{tallystick.__version__}.cdx.json"
+    sbom_path.write_text(sbom, "utf-8")
+    return target / wheel.name, sbom_path
 
 
-def run(*command: str) -> None:
-    done = subprocess.run(
+def run_module(*command: str) -> None:
+    result = subprocess.run(
         [sys.executable, "-m", *command], capture_output=True, text=True, check=False
     )
-    if done.returncode != 0:
+    if result.returncode != 0:
         raise SystemExit(
-            f"build: {' '.join(command[:2])} failed: {(done.stdout + done.stderr)[-2000:]}"
+            f"build: {' '.join(command[:2])} failed: {(result.stdout + result.stderr)[-2000:]}"
         )
 
 

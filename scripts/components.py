@@ -3,7 +3,7 @@ against the CycloneDX schema.
 
 The CycloneDX tool reads the Python packages, versions and licences from `.venv`, which
 `requirements-dev.lock` pins. This module adds Ray (`requirements-ray.lock`), the vendored
-third-party files (`vendored.toml`) and the npm packages bundled in the verifier
+third-party files (`iter_vendored_components.toml`) and the npm packages bundled in the verifier
 (`js/package-lock.json`).
 """
 
@@ -50,71 +50,80 @@ same whether or not they are installed.
 VERSION: Final = SchemaVersion.V1_6
 
 
-def of_wheel() -> str:
+def build_wheel_sbom() -> str:
     """Return the SBOM of the Python package: its dependencies, those of its extras (scope
     `optional`), and its vendored files.
     """
     command = (Path(sys.executable).with_name("cyclonedx-py"), "environment", sys.executable)
-    found = subprocess.run(
+    result = subprocess.run(
         [*command, "--output-reproducible", "--no-validate"],
         capture_output=True,
         text=True,
         check=True,
     )
-    installed = Bom.from_json(json.loads(found.stdout))  # type: ignore[attr-defined]  # comes from a decorator
-    parts: dict[str, Component] = {
-        canonicalize_name(part.name): part for part in installed.components
+    installed = Bom.from_json(json.loads(result.stdout))  # type: ignore[attr-defined]  # comes from a decorator
+    components: dict[str, Component] = {
+        canonicalize_name(component.name): component for component in installed.components
     }
-    parts |= {part.name: part for part in _ray_packages()}
-    always = _needs({"tallystick": {""}})
-    needs = _needs({"tallystick": {"", *(metadata("tallystick").get_all("Provides-Extra") or ())}})
-    direct = needs.pop("tallystick")
-    for name in needs:
-        is_always = name in always
-        parts[name].scope = ComponentScope.REQUIRED if is_always else ComponentScope.OPTIONAL
-        parts[name].external_references.clear()  # the package URL is sufficient
-    others = list(vendored())
-    bom = _bom([parts[name] for name in needs] + others, [parts[name] for name in direct] + others)
-    for name, wanted in needs.items():
-        bom.register_dependency(parts[name], [parts[each] for each in wanted])
-    return _written(bom)
+    components |= {component.name: component for component in _iter_ray_components()}
+    required = _resolve_dependencies({"tallystick": {""}})
+    dependencies = _resolve_dependencies(
+        {"tallystick": {"", *(metadata("tallystick").get_all("Provides-Extra") or ())}}
+    )
+    direct = dependencies.pop("tallystick")
+    for name in dependencies:
+        is_required = name in required
+        components[name].scope = ComponentScope.REQUIRED if is_required else ComponentScope.OPTIONAL
+        components[name].external_references.clear()  # the package URL is sufficient
+    vendored_components = list(iter_vendored_components())
+    bom = _build_bom(
+        [components[name] for name in dependencies] + vendored_components,
+        [components[name] for name in direct] + vendored_components,
+    )
+    for name, dependency_names in dependencies.items():
+        bom.register_dependency(
+            components[name], [components[dependency] for dependency in dependency_names]
+        )
+    return _serialize_bom(bom)
 
 
-def of_javascript() -> str:
+def build_javascript_sbom() -> str:
     """Return the SBOM of the verifier page and the npm package, which bundle the same libraries."""
-    packages = list(npm_packages())
-    return _written(_bom(packages, packages))
+    packages = list(iter_npm_components())
+    return _serialize_bom(_build_bom(packages, packages))
 
 
-def vendored() -> Iterator[Component]:
+def iter_vendored_components() -> Iterator[Component]:
     """Yield one component for each vendored third-party package, with its files."""
     for package in tomllib.loads(VENDORED.read_text("utf-8"))["package"]:
-        part = _npm(package["name"], package["version"], package["licence"])
+        component = _build_npm_component(package["name"], package["version"], package["licence"])
         for name in package["files"]:
             digest = HashType(
                 alg=HashAlgorithm.SHA_256, content=sha256((STATIC / name).read_bytes()).hexdigest()
             )
             path = str((STATIC / name).relative_to(ROOT))
-            part.components.add(
+            component.components.add(
                 Component(name=path, type=ComponentType.FILE, hashes=[digest], bom_ref=path)
             )
-        yield part
+        yield component
 
 
-def npm_packages() -> Iterator[Component]:
+def iter_npm_components() -> Iterator[Component]:
     """Yield the npm packages that `js` bundles into its page, with npm's integrity
     hashes.
     """
-    for place, package in json.loads(NPM_LOCK.read_text("utf-8"))["packages"].items():
-        if place and not package.get("dev"):
+    for path, package in json.loads(NPM_LOCK.read_text("utf-8"))["packages"].items():
+        if path and not package.get("dev"):
             kind, _, digest = package["integrity"].partition("-")
-            part = _npm(place.removeprefix("node_modules/"), package["version"], package["license"])
-            hashed = {"sha512": HashAlgorithm.SHA_512}[kind]
-            part.hashes.add(HashType(alg=hashed, content=base64.b64decode(digest).hex()))
-            yield part
+            component = _build_npm_component(
+                path.removeprefix("node_modules/"), package["version"], package["license"]
+            )
+            algorithm = {"sha512": HashAlgorithm.SHA_512}[kind]
+            component.hashes.add(HashType(alg=algorithm, content=base64.b64decode(digest).hex()))
+            yield component
 
 
-def _ray_lock() -> dict[str, tuple[str, list[str]]]:
+def _read_ray_lock() -> dict[str, tuple[str, list[str]]]:
     """Return the version of each package in `RAY_LOCK`, and the packages that require it."""
     entries = re.findall(
         r"^([\w.-]+)==(\S+).*\n((?: .*\n)*)", RAY_LOCK.read_text("utf-8"), re.MULTILINE
@@ -125,8 +134,8 @@ def _ray_lock() -> dict[str, tuple[str, list[str]]]:
     }
 
 
-def _ray_packages() -> Iterator[Component]:
-    locked = _ray_lock()
+def _iter_ray_components() -> Iterator[Component]:
+    locked = _read_ray_lock()
     for name, licence in RAY_LICENCES.items():
         version, _ = locked[name]
         yield Component(
@@ -138,18 +147,22 @@ def _ray_packages() -> Iterator[Component]:
         )
 
 
-def _requirements(name: str) -> list[str]:
+def _list_requirements(name: str) -> list[str]:
     """Return the requirements of a package that is installed or is in `RAY_LICENCES`."""
     if name in RAY_LICENCES:
-        return [other for other, (_, users) in _ray_lock().items() if name in users]
+        return [
+            dependency
+            for dependency, (_, dependents) in _read_ray_lock().items()
+            if name in dependents
+        ]
     return requires(name) or []
 
 
-def _npm(name: str, version: str, licence: str) -> Component:
-    group, _, short = name.rpartition("/")
-    purl = PackageURL("npm", group or None, short, version)
+def _build_npm_component(name: str, version: str, licence: str) -> Component:
+    group, _, short_name = name.rpartition("/")
+    purl = PackageURL("npm", group or None, short_name, version)
     return Component(
-        name=short,
+        name=short_name,
         group=group or None,
         version=version,
         purl=purl,
@@ -159,47 +172,47 @@ def _npm(name: str, version: str, licence: str) -> Component:
     )
 
 
-def _needs(left: dict[str, set[str]]) -> dict[str, set[str]]:
+def _resolve_dependencies(pending: dict[str, set[str]]) -> dict[str, set[str]]:
     """Return the dependencies of each package on this Python version, starting from
-    `left`, which maps package names to their extras.
+    `pending`, which maps package names to their extras.
     """
-    needs: dict[str, set[str]] = {}
+    dependencies: dict[str, set[str]] = {}
     seen: dict[str, set[str]] = {}
-    while left:
-        name, extras = left.popitem()
+    while pending:
+        name, extras = pending.popitem()
         seen.setdefault(name, set()).update(extras)
-        for requirement in map(Requirement, _requirements(name)):
-            marker, other = requirement.marker, canonicalize_name(requirement.name)
+        for requirement in map(Requirement, _list_requirements(name)):
+            marker, dependency = requirement.marker, canonicalize_name(requirement.name)
             if marker is None or any(marker.evaluate({"extra": extra}) for extra in extras):
-                needs.setdefault(name, set()).add(other)
-                if new := {"", *requirement.extras} - seen.get(other, set()):
-                    left[other] = left.get(other, set()) | new
-        needs.setdefault(name, set())
-    return needs
+                dependencies.setdefault(name, set()).add(dependency)
+                if new_extras := {"", *requirement.extras} - seen.get(dependency, set()):
+                    pending[dependency] = pending.get(dependency, set()) | new_extras
+        dependencies.setdefault(name, set())
+    return dependencies
 
 
-def _bom(parts: list[Component], direct: list[Component]) -> Bom:
-    """Build an SBOM from `parts`. `direct` lists Tallystick's direct dependencies."""
-    ours = Component(
+def _build_bom(components: list[Component], direct: list[Component]) -> Bom:
+    """Build an SBOM from `components`. `direct` lists Tallystick's direct dependencies."""
+    root = Component(
         name="tallystick",
         version=tallystick.__version__,
         type=ComponentType.APPLICATION,
         bom_ref="tallystick",
         licenses=[DisjunctiveLicense(id="Apache-2.0")],
     )
-    bom = Bom(components=parts)
-    bom.metadata.component = ours
-    bom.register_dependency(ours, direct)
+    bom = Bom(components=components)
+    bom.metadata.component = root
+    bom.register_dependency(root, direct)
     return bom
 
 
-def _written(bom: Bom) -> str:
+def _serialize_bom(bom: Bom) -> str:
     """Serialize an SBOM without its serial number and timestamp, so that builds are reproducible.
     Raise `ValueError` if it violates the schema.
     """
     document = json.loads(make_outputter(bom, OutputFormat.JSON, VERSION).output_as_string())
     del document["serialNumber"], document["metadata"]["timestamp"]
     text = json.dumps(document, indent=2, sort_keys=True) + "\n"
-    if (fault := JsonStrictValidator(VERSION).validate_str(text)) is not None:
-        raise ValueError(f"the SBOM does not conform to the CycloneDX schema: {fault}")
+    if (error := JsonStrictValidator(VERSION).validate_str(text)) is not None:
+        raise ValueError(f"the SBOM does not conform to the CycloneDX schema: {error}")
     return text

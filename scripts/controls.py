@@ -23,7 +23,7 @@ ROOT: Final = Path(__file__).resolve().parent.parent
 PAGE: Final = ROOT / "docs/security/compliance-controls.md"
 CATALOGUE: Final = ROOT / "scripts" / "controls.toml"
 
-HEAD: Final = """\
+PAGE_HEADER: Final = """\
 # Compliance controls
 
 This page maps each control to the tests that demonstrate it and, where there is one, to a command
@@ -43,7 +43,7 @@ and `scripts/controls.toml`.
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class ControlMarker:
     """A `control` marker that links a test to a compliance control."""
 
     control: str
@@ -52,7 +52,7 @@ class Mark:
     function: str
 
 
-def marks() -> Iterator[Mark]:
+def iter_control_markers() -> Iterator[ControlMarker]:
     """Yield all `control` markers in the tests, in file order. The files are parsed, not
     imported.
     """
@@ -64,29 +64,31 @@ def marks() -> Iterator[Mark]:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 for call in node.decorator_list:
                     if ast.unparse(call).startswith("pytest.mark.control("):
-                        control, shows = map(ast.literal_eval, getattr(call, "args", ()))
-                        yield Mark(control, shows, str(path.relative_to(ROOT)), node.name)
+                        control, description = map(ast.literal_eval, getattr(call, "args", ()))
+                        yield ControlMarker(
+                            control, description, str(path.relative_to(ROOT)), node.name
+                        )
 
 
-def page() -> str:
+def render_page() -> str:
     """Return the text of compliance-controls.md. Raise `ValueError` if a marker names an unknown
     control, or if a control has no evidence.
     """
-    shown = defaultdict(list)
-    for mark in marks():
-        shown[mark.control].append(f"[{mark.shows}](../../{mark.path})")
-    parts = [HEAD]
+    links_by_control = defaultdict(list)
+    for marker in iter_control_markers():
+        links_by_control[marker.control].append(f"[{marker.shows}](../../{marker.path})")
+    parts = [PAGE_HEADER]
     for name, chapter in tomllib.loads(CATALOGUE.read_text("utf-8")).items():
-        rows, people = [], []
+        rows, responsibility_rows = [], []
         for number, control in chapter["controls"].items():
-            tests = shown.pop(f"{name} {number}", [])
+            tests = links_by_control.pop(f"{name} {number}", [])
             command = control.get("command")
             if tests or command:
-                answers = "; ".join([*([f"`{command}`"] if command else []), *tests])
-                rows.append(f"| {number} | {control['asks']} | {answers} |")
-            if who := control.get("people"):
-                people.append(f"| {number} | {control['asks']} | {who} |")
-            if not (tests or command or who):
+                evidence = "; ".join([*([f"`{command}`"] if command else []), *tests])
+                rows.append(f"| {number} | {control['asks']} | {evidence} |")
+            if responsible := control.get("people"):
+                responsibility_rows.append(f"| {number} | {control['asks']} | {responsible} |")
+            if not (tests or command or responsible):
                 raise ValueError(
                     f"control {name} {number} has no test, command or responsible party"
                 )
@@ -94,24 +96,29 @@ def page() -> str:
             f"## {chapter['title']}\n\n{chapter['about']}\n\n| Control | Requirement | Evidence |\n|---|---|---|\n"
             + "\n".join(rows)
             + "\n\n**Your responsibilities:**\n\n| Control | Requirement | Responsible |\n|---|---|---|\n"
-            + "\n".join(people)
+            + "\n".join(responsibility_rows)
             + "\n"
         )
-    if shown:
-        raise ValueError(f"controls missing from controls.toml: {', '.join(sorted(shown))}")
+    if links_by_control:
+        raise ValueError(
+            f"controls missing from controls.toml: {', '.join(sorted(links_by_control))}"
+        )
     return "\n".join(parts)
 
 
-def chosen(wanted: Sequence[str]) -> list[str]:
+def select_tests(wanted: Sequence[str]) -> list[str]:
     """Return the pytest ids of the tests for these controls and their subcontrols. "PCI 8.2" does
     not match PCI 8.20.
     """
-    below = re.compile(
-        "|".join(f"{re.escape(each.strip())}(?![0-9A-Za-z])" for each in wanted), re.IGNORECASE
+    pattern = re.compile(
+        "|".join(f"{re.escape(control.strip())}(?![0-9A-Za-z])" for control in wanted),
+        re.IGNORECASE,
     )
     return list(
         dict.fromkeys(
-            f"{mark.path}::{mark.function}" for mark in marks() if below.match(mark.control)
+            f"{marker.path}::{marker.function}"
+            for marker in iter_control_markers()
+            if pattern.match(marker.control)
         )
     )
 
@@ -129,10 +136,10 @@ def main() -> int:
     )
     options = parser.parse_args()
     if not options.control:
-        PAGE.write_text(page(), "utf-8")
+        PAGE.write_text(render_page(), "utf-8")
         print(f"wrote {PAGE.relative_to(ROOT)}")
         return 0
-    if not (tests := chosen(options.control)):
+    if not (tests := select_tests(options.control)):
         print(
             f"no test is marked with {' or '.join(options.control)}; see {PAGE.relative_to(ROOT)}",
             file=sys.stderr,

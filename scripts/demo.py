@@ -31,51 +31,51 @@ from localnet.network import ScriptError
 DEMOS: dict[str, tuple[str, Callable[[DemoConsole, argparse.Namespace], int]]] = {
     "settlement": (
         "four banks settle a day of payments while the leader crashes",
-        settlement.play,
+        settlement.run,
     ),
     "ledger": (
         "recover from a lost payment, a stolen disk and data corruption",
-        ledger.play,
+        ledger.run,
     ),
     "upgrade": (
         "upgrade from the previous release while payments continue",
-        upgrade.play,
+        upgrade.run,
     ),
     "waiting": (
         "hold payments for manual review; release, deny or let them expire",
-        holds.play,
+        holds.run,
     ),
     "controls": (
         "limit a customer across accounts, freeze them, enforce a court order",
-        controls.play,
+        controls.run,
     ),
     "compliance": (
         "monitor a month of payments, screen names, and work on the cases",
-        compliance.play,
+        compliance.run,
     ),
     "dvp": (
         "settle a bond against cash while the leader crashes; run an intraday repo",
-        dvp.play,
+        dvp.run,
     ),
     "settlement-day": (
         "queue and net payments through a gridlock, a cut-off and the close",
-        settlement_day.play,
+        settlement_day.run,
     ),
     "iso": (
         "exchange ISO 20022 messages, crash a gateway, erase a customer",
-        iso.play,
+        iso.run,
     ),
     "fraud": (
         "train a fraud model, detect money mules, roll back after drift",
-        fraud.play,
+        fraud.run,
     ),
     "services": (
         "crash each of a bank's back-end services while payments continue",
-        services.play,
+        services.run,
     ),
     "audit": (
         "export a month to Parquet, query and verify it, and replay it on Ray",
-        audit.play,
+        audit.run,
     ),
 }
 DEFAULT_DEMO = "settlement"
@@ -84,7 +84,7 @@ DEFAULT_DEMO = "settlement"
 def main() -> int:
     parser = argparse.ArgumentParser(
         description="Run a Tallystick demo on this machine.",
-        epilog="\n".join(f"  {name:15} {what}" for name, (what, _) in DEMOS.items()),
+        epilog="\n".join(f"  {name:15} {description}" for name, (description, _) in DEMOS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
@@ -114,21 +114,21 @@ def main() -> int:
         help="directory for the network's files; recreated on each run (default: ./tallystick-demo)",
     )
     options = parser.parse_args()
-    stage = DemoConsole()
+    console = DemoConsole()
     if options.list:
-        for name, (what, _) in DEMOS.items():
-            stage.console.print(f"{name:15} {what}")
+        for name, (description, _) in DEMOS.items():
+            console.console.print(f"{name:15} {description}")
         return 0
     try:
         create_parent_directory(options.folder)
         if options.json is not None:
             create_parent_directory(options.json)
-        return DEMOS[options.name][1](stage, options)
-    except ScriptError as trouble:
-        stage.bad(str(trouble))
+        return DEMOS[options.name][1](console, options)
+    except ScriptError as error:
+        console.print_failure(str(error))
         return 1
     except KeyboardInterrupt:
-        stage.bad("interrupted")
+        console.print_failure("interrupted")
         return 130
 
 

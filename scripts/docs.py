@@ -23,7 +23,7 @@ MERMAID_SHA256: Final = "581ed7d74bd9048d0e3a91363927d72ef22942d7722546b27f7cc29
 DOWNLOAD_S_MAX: Final = 120
 
 
-def generated_pages() -> dict[str, str]:
+def render_pages() -> dict[str, str]:
     """Return the text of each generated page by file name."""
     # These modules import every server, which building the site does not need.
     from reference import cli_page, metrics_page, reason_page, route_pages, sdk_page, settings_page
@@ -31,20 +31,20 @@ def generated_pages() -> dict[str, str]:
     return {
         "python-sdk.md": sdk_page.generate(),
         "cli.md": cli_page.generate(),
-        "node-routes.md": route_pages.node(),
-        "books-routes.md": route_pages.books(),
-        "gateway-routes.md": route_pages.gateway(),
+        "node-routes.md": route_pages.generate_node_page(),
+        "books-routes.md": route_pages.generate_books_page(),
+        "gateway-routes.md": route_pages.generate_gateway_page(),
         "settings.md": settings_page.generate(),
         "reason-codes.md": reason_page.generate(),
         "metrics.md": metrics_page.generate(),
     }
 
 
-def generate(folder: Path, check: bool) -> int:
+def update_pages(folder: Path, check: bool) -> int:
     """Rewrite the stale pages in `folder`, or with `check` only list them. Return the exit code."""
     stale = {
         folder / name: text
-        for name, text in generated_pages().items()
+        for name, text in render_pages().items()
         if not (folder / name).exists() or (folder / name).read_text("utf-8") != text
     }
     if check and stale:
@@ -85,11 +85,11 @@ def build(site: Path) -> int:
     if not fetch_mermaid():
         print(f"docs: npm could not download {MERMAID_PACKAGE}, so diagrams are shown as text")
     command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(site)]
-    code = subprocess.run(command, cwd=ROOT, check=False).returncode
-    if code == 0:
+    exit_code = subprocess.run(command, cwd=ROOT, check=False).returncode
+    if exit_code == 0:
         print("To read and search the site, run this command and open http://127.0.0.1:8000:")
         print(f"    python3 -m http.server --bind 127.0.0.1 --directory {site}")
-    return code
+    return exit_code
 
 
 def main() -> int:
@@ -111,7 +111,7 @@ def main() -> int:
     options = parser.parse_args()
     if options.action == "build":
         return build((options.out or ROOT / "build/site").resolve())
-    return generate(options.out or REFERENCE, check=options.action == "check")
+    return update_pages(options.out or REFERENCE, check=options.action == "check")
 
 
 if __name__ == "__main__":

@@ -13,7 +13,15 @@ from typing import Final
 
 import tallystick
 import verifier
-from verifier import BUILT, ROOT, SOURCE, CannotBuild, bundle, install, list_components
+from verifier import (
+    BUILD_FOLDER,
+    ROOT,
+    SOURCE,
+    BuildError,
+    bundle_module,
+    install_packages,
+    write_component_list,
+)
 
 PACKAGE: Final = ROOT / "build" / "javascript"
 BUNDLES: Final = {
@@ -22,45 +30,47 @@ BUNDLES: Final = {
 }
 
 
-def build() -> Path:
-    """Build the package if its sources have changed, and return its directory. Raise `CannotBuild`
+def build_package() -> Path:
+    """Build the package if its sources have changed, and return its directory. Raise `BuildError`
     on failure.
     """
-    if (why := verifier.missing()) is not None:
-        raise verifier.NotInstalled(why)
+    if (reason := verifier.find_missing_requirement()) is not None:
+        raise verifier.NotInstalled(reason)
     with verifier.build_lock():
-        want, stamp = _digest(), BUILT / "javascript.stamp"
-        if not (PACKAGE.is_dir() and stamp.is_file() and stamp.read_text() == want):
-            _make()
-            stamp.write_text(want)
+        digest, stamp = _compute_source_digest(), BUILD_FOLDER / "javascript.stamp"
+        if not (PACKAGE.is_dir() and stamp.is_file() and stamp.read_text() == digest):
+            _assemble_package()
+            stamp.write_text(digest)
     return PACKAGE
 
 
-def _make() -> None:
-    install()
+def _assemble_package() -> None:
+    install_packages()
     shutil.rmtree(PACKAGE, ignore_errors=True)
     PACKAGE.mkdir(parents=True)
     for name, (source, platform) in BUNDLES.items():
-        bundle(source, PACKAGE / name, platform, "--format=esm")
-    for each in ("README.md", "index.d.ts"):
-        shutil.copy(SOURCE / "package" / each, PACKAGE)
+        bundle_module(source, PACKAGE / name, platform, "--format=esm")
+    for file_name in ("README.md", "index.d.ts"):
+        shutil.copy(SOURCE / "package" / file_name, PACKAGE)
     shutil.copy(ROOT / "LICENSE", PACKAGE)
-    list_components(PACKAGE)
+    write_component_list(PACKAGE)
     verifier.write_licences(PACKAGE)
-    described = (SOURCE / "package" / "package.json").read_text("utf-8")
-    (PACKAGE / "package.json").write_text(described.replace("0.0.0", tallystick.__version__))
+    manifest = (SOURCE / "package" / "package.json").read_text("utf-8")
+    (PACKAGE / "package.json").write_text(manifest.replace("0.0.0", tallystick.__version__))
 
 
-def _digest() -> str:
-    parts = sorted((SOURCE / "package").iterdir())
-    said = b"".join(path.read_bytes() for path in (Path(__file__), *parts))
-    return f"{verifier.digest_of_sources()} {hashlib.sha256(said).hexdigest()} {tallystick.__version__}"
+def _compute_source_digest() -> str:
+    paths = sorted((SOURCE / "package").iterdir())
+    content = b"".join(path.read_bytes() for path in (Path(__file__), *paths))
+    return (
+        f"{verifier.hash_sources()} {hashlib.sha256(content).hexdigest()} {tallystick.__version__}"
+    )
 
 
 def main() -> int:
     try:
-        folder = build()
-    except CannotBuild as error:
+        folder = build_package()
+    except BuildError as error:
         print(f"javascript: {error}", file=sys.stderr)
         return 1
     print(f"built {folder.relative_to(ROOT)}: npm install ./{folder.relative_to(ROOT)}")

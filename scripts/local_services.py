@@ -29,12 +29,12 @@ from servers import (
 )
 from servers.server_folder import ServerDirectory, servers_root
 
-Start: TypeAlias = Callable[[ServerDirectory, int, Path | None], list[str]]
+StartFunction: TypeAlias = Callable[[ServerDirectory, int, Path | None], list[str]]
 """A function `start(kept, port, network)` that starts a server and returns usage instructions. Port
 0 selects the previous or default port, and `network` is the network's directory, if one was given.
 """
 
-SERVERS: dict[str, tuple[str, Start]] = {
+SERVERS: dict[str, tuple[str, StartFunction]] = {
     "haproxy": ("HAProxy, one address for all nodes of a network", haproxy.start),
     "kafka": ("Kafka, a single broker for the events of `tallystick relay`", kafka.start),
     "keycloak": (
@@ -58,11 +58,13 @@ SERVERS: dict[str, tuple[str, Start]] = {
 """The description and start function of each server, by name."""
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="./scripts/services",
         description="Install and start third-party servers on loopback, for evaluation and tests.",
-        epilog="\n".join(f"  {name:10} {what}" for name, (what, _) in SERVERS.items()),
+        epilog="\n".join(
+            f"  {name:10} {description}" for name, (description, _) in SERVERS.items()
+        ),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument(
@@ -95,52 +97,52 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _start_of(name: str, options: argparse.Namespace) -> Start:
+def _select_start_function(name: str, options: argparse.Namespace) -> StartFunction:
     """Return the function that carries out the options for this server."""
     if options.crash:
-        return partial(patroni.crash, options.crash)
+        return partial(patroni.crash_machine, options.crash)
     return patroni.start if options.ha else SERVERS[name][1]
 
 
-def network_in(named: Path | None) -> Path | None:
+def resolve_network_folder(path: Path | None) -> Path | None:
     """Resolve `--network`, which names a directory or its network.json, to the directory. Raise
     `ScriptError` if it contains no network.
     """
-    if named is None:
+    if path is None:
         return None
-    folder = named.parent if named.name == "network.json" else named
+    folder = path.parent if path.name == "network.json" else path
     if not (folder / "network.json").is_file():
         raise ScriptError(
-            f"--network {named}: network.json not found; create a network with `tallystick "
+            f"--network {path}: network.json not found; create a network with `tallystick "
             "network init`"
         )
     return folder
 
 
-def make_open(folder: Path) -> None:
+def create_traversable_folder(folder: Path) -> None:
     """Create `folder` and its parents so that other users can enter them, regardless of root's
     umask.
     """
-    before = os.umask(0o022)
+    previous_umask = os.umask(0o022)
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise ScriptError(f"--folder {folder}: {error.strerror}") from None
     finally:
-        os.umask(before)
+        os.umask(previous_umask)
 
 
-def closed_above(folder: Path) -> Path | None:
+def find_untraversable_parent(folder: Path) -> Path | None:
     """Return the nearest directory on the path to `folder` that other users cannot enter, or None.
     A server that runs as its own user could not reach its files through it.
     """
-    for each in (folder, *folder.parents):
-        if each.is_dir() and not each.stat().st_mode & stat.S_IXOTH:
-            return each
+    for directory in (folder, *folder.parents):
+        if directory.is_dir() and not directory.stat().st_mode & stat.S_IXOTH:
+            return directory
     return None
 
 
-def kept_of(folder: Path) -> ServerDirectory:
+def get_server_directory(folder: Path) -> ServerDirectory:
     """Return the server directory for `folder`. Raise `ScriptError` if it belongs to another user,
     whose processes could not be listed or stopped.
     """
@@ -155,48 +157,50 @@ def kept_of(folder: Path) -> ServerDirectory:
     return ServerDirectory(folder)
 
 
-def _list(folder: Path) -> None:
+def _print_servers(folder: Path) -> None:
     """Print each server and whether it is running."""
-    for name, (what, _) in SERVERS.items():
+    for name, (description, _) in SERVERS.items():
         try:
-            state = "running" if kept_of(folder / name).running() else "stopped"
+            state = "running" if get_server_directory(folder / name).is_running() else "stopped"
         except ScriptError:
             state = "another user's"
-        print(f"{name:10} {state:14} {what}")
+        print(f"{name:10} {state:14} {description}")
 
 
 def main() -> int:
-    parser = _parser()
+    parser = _build_parser()
     options = parser.parse_args()
     folder = servers_root(options.folder)
-    stop = options.words[:1] == ["stop"]
-    names = options.words[1:] if stop else options.words
-    if unknown := [name for name in names if name not in SERVERS]:
-        parser.error(f"unknown server {unknown[0]}; choose from {', '.join(SERVERS)}")
-    if (options.ha or options.crash) and (stop or names != ["postgres"]):
+    is_stop = options.words[:1] == ["stop"]
+    names = options.words[1:] if is_stop else options.words
+    if unknown_names := [name for name in names if name not in SERVERS]:
+        parser.error(f"unknown server {unknown_names[0]}; choose from {', '.join(SERVERS)}")
+    if (options.ha or options.crash) and (is_stop or names != ["postgres"]):
         parser.error("--ha and --crash apply only to postgres")
     try:
         if not options.words:
-            _list(folder)
-        network = None if stop else network_in(options.network)
-        if names and not stop:
-            make_open(folder)
-            if os.getuid() == 0 and (closed := closed_above(folder)):
+            _print_servers(folder)
+        network = None if is_stop else resolve_network_folder(options.network)
+        if names and not is_stop:
+            create_traversable_folder(folder)
+            if os.getuid() == 0 and (blocked_folder := find_untraversable_parent(folder)):
                 raise ScriptError(
-                    f"the servers run as separate users that cannot enter {closed}; choose "
-                    f"another --folder, or run chmod o+x {closed}"
+                    f"the servers run as separate users that cannot enter {blocked_folder}; choose "
+                    f"another --folder, or run chmod o+x {blocked_folder}"
                 )
-        for name in names or (SERVERS if stop else ()):
-            kept = kept_of(folder / name)
-            if stop:
-                print(f"{name}: {'stopped' if patroni.stop(kept) else 'was not running'}")
+        for name in names or (SERVERS if is_stop else ()):
+            directory = get_server_directory(folder / name)
+            if is_stop:
+                print(f"{name}: {'stopped' if patroni.stop(directory) else 'was not running'}")
                 continue
             if options.anew:
-                patroni.stop(kept)
-                kept.remove()
-            print("\n".join(_start_of(name, options)(kept, options.port, network)))
-    except ScriptError as trouble:
-        print(f"services: {trouble}", file=sys.stderr)
+                patroni.stop(directory)
+                directory.remove()
+            print(
+                "\n".join(_select_start_function(name, options)(directory, options.port, network))
+            )
+    except ScriptError as error:
+        print(f"services: {error}", file=sys.stderr)
         return 1
     return 0
 

@@ -20,11 +20,11 @@ from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Ver
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json, genesis_to_json
-from vectors.examples import Network
-from vectors.forgeries import forgeries
-from vectors.instructions import instruction_examples
-from vectors.receipts import Example, ReceiptBuilder, geneses, genuine
-from vectors.receipts_v2 import forgeries2, genuine2
+from vectors.examples import ExampleNetwork
+from vectors.forgeries import iter_forgeries
+from vectors.instructions import iter_instruction_examples
+from vectors.receipts import ReceiptBuilder, ReceiptExample, genesis_variants, iter_valid_examples
+from vectors.receipts_v2 import iter_v2_forgeries, iter_valid_v2_examples
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 VECTORS: Final = ROOT / "tests" / "vectors" / "receipts.json"
@@ -37,23 +37,23 @@ FLIPPED: Final = (
 FLIP: Final = 0x01
 
 
-def verdict_on(file: bytes, verifier: Verifier) -> Verdict | Refused:
+def verify_file(file: bytes, verifier: Verifier) -> Verdict | Refused:
     """Return the Python verifier's result for a file."""
     try:
         receipt = receipt_from_bytes(file)
-    except Refused as refusal:
-        return refusal
+    except Refused as error:
+        return error
     return verifier.receipt(receipt)
 
 
-def expected(verdict: Verdict | Refused) -> dict[str, Any]:
+def to_expectation(verdict: Verdict | Refused) -> dict[str, Any]:
     """Convert a verification result to its published form."""
     if isinstance(verdict, Refused):
         return {"verified": False, "exit_code": EXIT_NOT_VERIFIED, "refused": verdict.reason.code}
-    said: dict[str, Any] = {"verified": verdict.ok, "exit_code": verdict.exit_code}
+    expectation: dict[str, Any] = {"verified": verdict.ok, "exit_code": verdict.exit_code}
     if verdict.failed is not None:
-        return said | {"step": verdict.failed.name, "sentence": verdict.failed.sentence}
-    return said | {
+        return expectation | {"step": verdict.failed.name, "sentence": verdict.failed.sentence}
+    return expectation | {
         "assurance": verdict.assurance,
         "height": verdict.height,
         "time_ms": verdict.time_ms,
@@ -64,7 +64,7 @@ def expected(verdict: Verdict | Refused) -> dict[str, Any]:
     }
 
 
-def short(verdict: Verdict | Refused) -> str:
+def summarize_verdict(verdict: Verdict | Refused) -> str:
     """Summarize a result as the parse error's code, the name of the failed step, or VERIFIED."""
     if isinstance(verdict, Refused):
         return verdict.reason.code
@@ -114,132 +114,147 @@ SPELLINGS: Final[dict[str, tuple[str, str, str]]] = {
 }  # fmt: skip
 
 
-def spellings(good: bytes) -> Iterator[tuple[str, bytes, str]]:
+def generate_malformed_variants(valid_file: bytes) -> Iterator[tuple[str, bytes, str]]:
     """Yield (name, file, expected code) for each malformed or non-canonical variant of the receipt
-    `good`.
+    `valid_file`.
     """
-    text = good.decode()
-    for name, (found, put, code) in SPELLINGS.items():
-        if found not in text:
-            raise ValueError(f"{name}: {found!r} does not occur in the receipt")
-        yield name, text.replace(found, put, 1).encode(), code
-    yield "upper-case hex digits", upper_hex(text).encode(), "NON_CANONICAL"
-    yield "no final line feed", good[:-1], "NON_CANONICAL"
-    yield "two final line feeds", good + b"\n", "NON_CANONICAL"
-    yield "all on one line", msgspec.json.format(good, indent=-1), "NON_CANONICAL"
-    yield "line ends of another system", good.replace(b"\n", b"\r\n"), "NON_CANONICAL"
-    yield "a byte order mark", b"\xef\xbb\xbf" + good, "MALFORMED"
-    yield "a text that is not UTF-8", good.replace(b"USD", b"US\xff"), "MALFORMED"
-    yield "something after the end", good + b"{}", "MALFORMED"
+    text = valid_file.decode()
+    for name, (original, replacement, code) in SPELLINGS.items():
+        if original not in text:
+            raise ValueError(f"{name}: {original!r} does not occur in the receipt")
+        yield name, text.replace(original, replacement, 1).encode(), code
+    yield "upper-case hex digits", uppercase_first_key(text).encode(), "NON_CANONICAL"
+    yield "no final line feed", valid_file[:-1], "NON_CANONICAL"
+    yield "two final line feeds", valid_file + b"\n", "NON_CANONICAL"
+    yield "all on one line", msgspec.json.format(valid_file, indent=-1), "NON_CANONICAL"
+    yield "line ends of another system", valid_file.replace(b"\n", b"\r\n"), "NON_CANONICAL"
+    yield "a byte order mark", b"\xef\xbb\xbf" + valid_file, "MALFORMED"
+    yield "a text that is not UTF-8", valid_file.replace(b"USD", b"US\xff"), "MALFORMED"
+    yield "something after the end", valid_file + b"{}", "MALFORMED"
     yield "nothing", b"", "MALFORMED"
     yield "a list", b"[]\n", "MALFORMED"
     for part in (1, 2, 3):
-        yield f"the first {part} of 4 parts", good[: part * len(good) // 4], "MALFORMED"
+        yield f"the first {part} of 4 parts", valid_file[: part * len(valid_file) // 4], "MALFORMED"
 
 
-def edit_of(good: bytes, file: bytes) -> dict[str, Any]:
-    """Describe `file` as an edit of `good`: at offset `at`, replace `remove` bytes with
+def describe_edit(valid_file: bytes, file: bytes) -> dict[str, Any]:
+    """Describe `file` as an edit of `valid_file`: at offset `at`, replace `remove` bytes with
     `insert`.
     """
-    at = shared(good, file)
-    tail = shared(good[at:][::-1], file[at:][::-1])
-    return {"at": at, "remove": len(good) - tail - at, "insert": file[at : len(file) - tail].hex()}
+    offset = common_prefix_length(valid_file, file)
+    suffix_length = common_prefix_length(valid_file[offset:][::-1], file[offset:][::-1])
+    return {
+        "at": offset,
+        "remove": len(valid_file) - suffix_length - offset,
+        "insert": file[offset : len(file) - suffix_length].hex(),
+    }
 
 
-def shared(left: bytes, right: bytes) -> int:
+def common_prefix_length(left: bytes, right: bytes) -> int:
     """Return the length of the common prefix of two byte strings."""
-    differ = (at for at, (one, two) in enumerate(zip(left, right, strict=False)) if one != two)
-    return next(differ, min(len(left), len(right)))
+    mismatches = (
+        offset
+        for offset, (left_byte, right_byte) in enumerate(zip(left, right, strict=False))
+        if left_byte != right_byte
+    )
+    return next(mismatches, min(len(left), len(right)))
 
 
-def upper_hex(text: str) -> str:
+def uppercase_first_key(text: str) -> str:
     start = text.index('"key": "') + 8
     return text[:start] + text[start : start + 66].upper() + text[start + 66 :]
 
 
-def flips(good: bytes, verifier: Verifier) -> list[list[Any]]:
+def run_bit_flips(valid_file: bytes, verifier: Verifier) -> list[list[Any]]:
     """Flip the lowest bit of each byte of the file in turn, and return the verification results,
     run-length encoded.
     """
-    answers = []
-    for at in range(len(good)):
-        changed = good[:at] + bytes([good[at] ^ FLIP]) + good[at + 1 :]
-        answers.append(short(verdict_on(changed, verifier)))
-    return [[len(list(run)), answer] for answer, run in groupby(answers)]
+    results = []
+    for offset in range(len(valid_file)):
+        flipped_file = (
+            valid_file[:offset] + bytes([valid_file[offset] ^ FLIP]) + valid_file[offset + 1 :]
+        )
+        results.append(summarize_verdict(verify_file(flipped_file, verifier)))
+    return [[len(list(run)), result] for result, run in groupby(results)]
 
 
-def examples() -> list[Example]:
-    make = ReceiptBuilder(Network())
+def build_examples() -> list[ReceiptExample]:
+    builder = ReceiptBuilder(ExampleNetwork())
     return [
-        *genuine(make),
-        *forgeries(make),
-        *genuine2(make),
-        *forgeries2(make),
-        *instruction_examples(make),
+        *iter_valid_examples(builder),
+        *iter_forgeries(builder),
+        *iter_valid_v2_examples(builder),
+        *iter_v2_forgeries(builder),
+        *iter_instruction_examples(builder),
     ]
 
 
-def cases() -> Iterator[dict[str, Any]]:
+def generate_cases() -> Iterator[dict[str, Any]]:
     """Yield every test case with its expected result. Raise `ValueError` if the Python verifier
     disagrees with a case.
     """
-    verifiers = {name: Verifier(genesis) for name, genesis in geneses().items()}
-    made = examples()
-    for example in made:
+    verifiers = {name: Verifier(genesis) for name, genesis in genesis_variants().items()}
+    all_examples = build_examples()
+    for example in all_examples:
         file = receipt_to_bytes(example.receipt)
-        verdict = verdict_on(file, verifiers[example.genesis])
-        if short(verdict) != (example.fails or "VERIFIED"):
-            raise ValueError(f"{example.name}: {short(verdict)} instead of {example.fails}")
+        verdict = verify_file(file, verifiers[example.genesis])
+        if summarize_verdict(verdict) != (example.fails or "VERIFIED"):
+            raise ValueError(
+                f"{example.name}: {summarize_verdict(verdict)} instead of {example.fails}"
+            )
         yield {
             "name": example.name,
             "genesis": example.genesis,
             "file": file.decode(),
-            "expect": expected(verdict),
+            "expect": to_expectation(verdict),
         }
-    good = receipt_to_bytes(made[0].receipt)
-    for name, file, code in spellings(good):
-        verdict = verdict_on(file, verifiers["pbft"])
-        if short(verdict) != code:
-            raise ValueError(f"{name}: {short(verdict)} instead of {code}")
+    valid_file = receipt_to_bytes(all_examples[0].receipt)
+    for name, file, code in generate_malformed_variants(valid_file):
+        verdict = verify_file(file, verifiers["pbft"])
+        if summarize_verdict(verdict) != code:
+            raise ValueError(f"{name}: {summarize_verdict(verdict)} instead of {code}")
         yield {
             "name": name,
             "genesis": "pbft",
-            "edit": edit_of(good, file),
-            "expect": expected(verdict),
+            "edit": describe_edit(valid_file, file),
+            "expect": to_expectation(verdict),
         }
 
 
-def vectors() -> dict[str, Any]:
+def build_vectors() -> dict[str, Any]:
     """Return all vectors except the bit flips, which take a minute to compute."""
-    files = {name: genesis_to_json(genesis).decode() for name, genesis in geneses().items()}
+    files = {
+        name: genesis_to_json(genesis).decode() for name, genesis in genesis_variants().items()
+    }
     for file in files.values():
         genesis_from_json(file.encode())
-    return {"genesis": files, "receipts": list(cases())}
+    return {"genesis": files, "receipts": list(generate_cases())}
 
 
-def flipped() -> dict[str, Any]:
+def build_flip_vectors() -> dict[str, Any]:
     """Return the run-length encoded bit flip results for each receipt in `FLIPPED`."""
-    named = {example.name: example for example in examples()}
-    all_geneses = geneses()
+    examples_by_name = {example.name: example for example in build_examples()}
+    all_geneses = genesis_variants()
     return {
         "xor": FLIP,
         "runs": {
-            name: flips(
-                receipt_to_bytes(named[name].receipt), Verifier(all_geneses[named[name].genesis])
+            name: run_bit_flips(
+                receipt_to_bytes(examples_by_name[name].receipt),
+                Verifier(all_geneses[examples_by_name[name].genesis]),
             )
             for name in FLIPPED
         },
     }
 
 
-def as_file(published: dict[str, Any]) -> bytes:
-    return msgspec.json.format(msgspec.json.encode(published), indent=1) + b"\n"
+def encode_vectors(document: dict[str, Any]) -> bytes:
+    return msgspec.json.format(msgspec.json.encode(document), indent=1) + b"\n"
 
 
 def main() -> int:
-    published = vectors()
-    VECTORS.write_bytes(as_file(published | {"flips": flipped()}))
-    print(f"wrote {len(published['receipts'])} cases to {VECTORS.relative_to(ROOT)}")
+    document = build_vectors()
+    VECTORS.write_bytes(encode_vectors(document | {"flips": build_flip_vectors()}))
+    print(f"wrote {len(document['receipts'])} cases to {VECTORS.relative_to(ROOT)}")
     return 0
 
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from tests.sim.plan import plan_of
+from tests.sim.plan import build_plan
 from tests.sim.run import run_seed
-from tests.sim.shrink import changed
+from tests.sim.shrink import apply_changes
 
 
 def main() -> int:
@@ -28,14 +28,16 @@ def main() -> int:
     options = parser.parse_args()
 
     try:
-        plan = changed(plan_of(options.seed, options.engine), tuple(options.changes))
+        plan = apply_changes(build_plan(options.seed, options.engine), tuple(options.changes))
     except ValueError as error:
         parser.error(str(error))
     for field in fields(plan):
         print(f"{field.name:22} {getattr(plan, field.name)}")
-    result = run_seed(options.seed, told=True, plan=plan)
-    story = [line for line in result.story if options.node is None or f" {options.node} " in line]
-    print(*(story[-options.last :] if options.last else story), sep="\n")
+    result = run_seed(options.seed, record_trace=True, plan=plan)
+    log_lines = [
+        line for line in result.trace_lines if options.node is None or f" {options.node} " in line
+    ]
+    print(*(log_lines[-options.last :] if options.last else log_lines), sep="\n")
     print(f"answers: {dict(sorted(result.answers.items()))}")
     print(f"{result.events} events, height {result.height}, trace {result.digest}")
     if result.violation is None:

@@ -18,8 +18,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from tests.sim.campaign import Campaign, play, smallest
-from tests.sim.plan import STRICT_FROM, plan_of
+from tests.sim.campaign import Campaign, run_seeds, shrink_failing_seed
+from tests.sim.plan import STRICT_FROM, build_plan
 from tests.sim.shrink import replay_command
 
 CAMPAIGN_FROM = STRICT_FROM + 1_000
@@ -43,48 +43,52 @@ def main() -> int:
         "--no-shrink", action="store_true", help="list failing seeds without minimizing them"
     )
     options = parser.parse_args()
-    seeds, until = _range(parser, options)
+    seeds, deadline = _parse_seed_range(parser, options)
 
-    campaign, started = Campaign(options.engine), time.monotonic()
-    for told in play(options.engine, seeds, until, options.jobs):
-        campaign.add(told)
-        if told.invariant is not None:
-            command = replay_command(plan_of(told.seed, options.engine))
-            print(f"seed {told.seed}: {told.invariant}: {told.sentence}\n  {command}", flush=True)
-        elif campaign.seeds % 50 == 0:
-            failed = len(campaign.failures)
+    campaign, start_s = Campaign(options.engine), time.monotonic()
+    for result in run_seeds(options.engine, seeds, deadline, options.jobs):
+        campaign.add(result)
+        if result.invariant is not None:
+            command = replay_command(build_plan(result.seed, options.engine))
             print(
-                f"{campaign.seeds} seeds, {campaign.events} events, {failed} failures", flush=True
+                f"seed {result.seed}: {result.invariant}: {result.sentence}\n  {command}",
+                flush=True,
             )
-    campaign.took_s = time.monotonic() - started
+        elif campaign.seeds % 50 == 0:
+            failure_count = len(campaign.failures)
+            print(
+                f"{campaign.seeds} seeds, {campaign.events} events, {failure_count} failures",
+                flush=True,
+            )
+    campaign.elapsed_s = time.monotonic() - start_s
     print(
-        f"{campaign.seeds} seeds, {campaign.events} events in {campaign.took_s:.0f} s"
-        f" ({campaign.events / max(campaign.took_s, 0.001):,.0f} events/s):"
+        f"{campaign.seeds} seeds, {campaign.events} events in {campaign.elapsed_s:.0f} s"
+        f" ({campaign.events / max(campaign.elapsed_s, 0.001):,.0f} events/s):"
         f" {len(campaign.failures)} failures",
         flush=True,
     )
     if options.json is not None:
-        options.json.write_text(campaign.report())
+        options.json.write_text(campaign.format_json())
     if options.summary is not None:
-        options.summary.write_text(campaign.summary())
+        options.summary.write_text(campaign.format_markdown())
     if not options.no_shrink:
         for seed, invariant in campaign.failures[:3]:
             print(
                 f"smallest plan that violates {invariant}: "
-                f"{smallest(options.engine, seed, invariant)}"
+                f"{shrink_failing_seed(options.engine, seed, invariant)}"
             )
     return 1 if campaign.failures else 0
 
 
-def _range(
+def _parse_seed_range(
     parser: argparse.ArgumentParser, options: argparse.Namespace
 ) -> tuple[Iterable[int], float | None]:
     """Return the seeds to run, and the monotonic time after which no new seed is started."""
-    until = time.monotonic() + 60 * options.minutes if options.minutes is not None else None
+    deadline = time.monotonic() + 60 * options.minutes if options.minutes is not None else None
     if options.seeds is None:
-        if until is None:
+        if deadline is None:
             parser.error("specify --seeds A-B or --minutes N")
-        return count(options.first), until
+        return count(options.first), deadline
     first, dash, last = options.seeds.partition("-")
     try:
         seeds = range(int(first), int(last if dash else first) + 1)
@@ -92,7 +96,7 @@ def _range(
         seeds = range(0)
     if not seeds:  # an empty run must not count as a success
         parser.error("--seeds must be a range with the smaller number first, such as 1-200")
-    return seeds, until
+    return seeds, deadline
 
 
 if __name__ == "__main__":

@@ -37,7 +37,7 @@ CHECKS: tuple[tuple[str, tuple[str, ...]], ...] = (
     ("types", ("mypy",)),
 )
 
-COMPUTING = (
+CPU_BOUND_TESTS = (
     "tests/spec",
     "tests/sim",
     "tests/explorer",
@@ -49,12 +49,12 @@ COMPUTING = (
 """CPU-bound tests that use no clocks or waits, so their results do not depend on how slowly they
 run.
 """
-COMPUTING_SECONDS_MAX = 1_800
+CPU_BOUND_TIMEOUT_S = 1_800
 """The timeout for one CPU-bound test, which may get only a tenth of a core."""
-PROCESSES = "tests/e2e"
+E2E_TESTS = "tests/e2e"
 """Tests with networks of real nodes. They mostly wait, so two modules run in parallel."""
-LOADED = tuple(
-    f"{PROCESSES}/test_{name}.py"
+HEAVY_E2E_TESTS = tuple(
+    f"{E2E_TESTS}/test_{name}.py"
     for name in ("amlsim", "kill", "faults", "members", "accidents", "demos", "leader_kills")
 )
 """End-to-end tests that saturate the machine, and therefore run one at a time."""
@@ -75,7 +75,7 @@ class Stage:
     name: str
     arguments: tuple[str, ...]
 
-    def command(self, more: list[str]) -> list[str]:
+    def build_command(self, more: list[str]) -> list[str]:
         """Return the pytest command line. The output ends with the slowest tests, so that new slow
         tests are noticed.
         """
@@ -83,18 +83,18 @@ class Stage:
         return [sys.executable, "-m", "pytest", *options, *self.arguments, *more]
 
 
-def _without(*paths: str) -> list[str]:
+def _ignore_args(*paths: str) -> list[str]:
     return [f"--ignore={path}" for path in paths]
 
 
 _IN_ORDER = ("-n", WORKERS, "--dist", "load", "--maxschedchunk", "1")
 _BY_MODULE = ("-n", WORKERS, "--dist", "loadfile", "--no-loadscope-reorder")
-BACKGROUND = Stage("computing", (*COMPUTING, *_IN_ORDER, f"--timeout={COMPUTING_SECONDS_MAX}"))
+BACKGROUND = Stage("computing", (*CPU_BOUND_TESTS, *_IN_ORDER, f"--timeout={CPU_BOUND_TIMEOUT_S}"))
 PARALLEL = Stage(
     "parallel",
     (
         "tests",
-        *_without(*COMPUTING, PROCESSES, LIFECYCLE, SERVICES),
+        *_ignore_args(*CPU_BOUND_TESTS, E2E_TESTS, LIFECYCLE, SERVICES),
         "-n",
         WORKERS,
         "--dist",
@@ -102,14 +102,14 @@ PARALLEL = Stage(
     ),
 )
 SIDE_BY_SIDE = Stage(
-    "end to end, side by side", (LIFECYCLE, PROCESSES, *_without(*LOADED), *_BY_MODULE)
+    "end to end, side by side", (LIFECYCLE, E2E_TESTS, *_ignore_args(*HEAVY_E2E_TESTS), *_BY_MODULE)
 )
 WITH_SERVICES = Stage("services", (SERVICES,))
-UNDER_LOAD = Stage("end to end, under load", LOADED)
-LONG = Stage("end to end, long campaigns", (PROCESSES, "-m", "campaign(long=True)"))
+UNDER_LOAD = Stage("end to end, under load", HEAVY_E2E_TESTS)
+LONG = Stage("end to end, long campaigns", (E2E_TESTS, "-m", "campaign(long=True)"))
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="./scripts/test",
         description=__doc__,
@@ -118,14 +118,14 @@ def _parser() -> argparse.ArgumentParser:
         allow_abbrev=False,
     )
     parser.add_argument("--fast", action="store_true", help="skip the end-to-end tests")
-    which = parser.add_mutually_exclusive_group()
-    which.add_argument(
+    scope_group = parser.add_mutually_exclusive_group()
+    scope_group.add_argument(
         "--all", action="store_true", help="also run the slow tests, real servers and the campaigns"
     )
-    which.add_argument(
+    scope_group.add_argument(
         "--services", action="store_true", help="run only the tests with real servers"
     )
-    which.add_argument(
+    scope_group.add_argument(
         "--long", action="store_true", help="like --all, and also run the long campaigns"
     )
     parser.add_argument(
@@ -137,7 +137,7 @@ def _parser() -> argparse.ArgumentParser:
     return parser
 
 
-def stages(options: argparse.Namespace) -> list[Stage]:
+def select_stages(options: argparse.Namespace) -> list[Stage]:
     """Return the foreground stages in the order in which they run.
 
     The server tests come first, because later tests use the programs that they install. The stages
@@ -145,11 +145,14 @@ def stages(options: argparse.Namespace) -> list[Stage]:
     """
     if options.fast:
         return [PARALLEL]
-    services, long = [WITH_SERVICES] * (options.all or options.long), [LONG] * options.long
-    return [*services, PARALLEL, SIDE_BY_SIDE, UNDER_LOAD, *long]
+    service_stages, long_stages = (
+        [WITH_SERVICES] * (options.all or options.long),
+        [LONG] * options.long,
+    )
+    return [*service_stages, PARALLEL, SIDE_BY_SIDE, UNDER_LOAD, *long_stages]
 
 
-def chosen(stage: Stage, options: argparse.Namespace) -> list[str]:
+def build_marker_args(stage: Stage, options: argparse.Namespace) -> list[str]:
     """Return the pytest options that select the slow tests and the campaigns for a stage."""
     if not (options.all or options.long):
         return ["-m", "not campaign and not slow"]
@@ -159,7 +162,7 @@ def chosen(stage: Stage, options: argparse.Namespace) -> list[str]:
 
 
 def main() -> int:
-    options, rest = _parser().parse_known_args()
+    options, extra_args = _build_parser().parse_known_args()
     os.chdir(ROOT)
     # The tests start hundreds of processes. Without cached bytecode, each would recompile every
     # module.
@@ -168,55 +171,66 @@ def main() -> int:
     if options.services or options.all or options.long:
         os.environ["TALLYSTICK_SERVICES"] = "yes"
     if options.services:
-        return 0 if run_in_foreground(WITH_SERVICES, [LIFECYCLE, *rest]) else 1
-    started = time.monotonic()
-    failed = [name for name, passed in everything(options, rest).items() if not passed]
-    took = f"{(time.monotonic() - started) / 60:.1f} minutes"
-    print(f"FAILED: {'; '.join(failed)} ({took})" if failed else f"everything passed ({took})")
+        return 0 if run_in_foreground(WITH_SERVICES, [LIFECYCLE, *extra_args]) else 1
+    start_s = time.monotonic()
+    failed = [name for name, passed in run_all_checks(options, extra_args).items() if not passed]
+    duration = f"{(time.monotonic() - start_s) / 60:.1f} minutes"
+    print(
+        f"FAILED: {'; '.join(failed)} ({duration})" if failed else f"everything passed ({duration})"
+    )
     return 1 if failed else 0
 
 
-def everything(options: argparse.Namespace, rest: list[str]) -> dict[str, bool]:
+def run_all_checks(options: argparse.Namespace, rest: list[str]) -> dict[str, bool]:
     """Run the static checks and both groups of tests. Return whether each check and stage
     passed.
     """
     passed: dict[str, bool] = {}
-    command = ["nice", "-n", "10", *BACKGROUND.command([*chosen(BACKGROUND, options), *rest])]
+    command = [
+        "nice",
+        "-n",
+        "10",
+        *BACKGROUND.build_command([*build_marker_args(BACKGROUND, options), *rest]),
+    ]
     with (
-        ThreadPoolExecutor(len(CHECKS)) as together,
+        ThreadPoolExecutor(len(CHECKS)) as executor,
         tempfile.TemporaryFile("w+", errors="replace") as output,
-        subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output) as behind,
+        subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output
+        ) as background,
     ):
         try:
-            checks = {name: together.submit(check, name, words) for name, words in CHECKS}
-            for stage in stages(options):
-                passed[stage.name] = run_in_foreground(stage, [*chosen(stage, options), *rest])
+            checks = {name: executor.submit(run_static_check, name, args) for name, args in CHECKS}
+            for stage in select_stages(options):
+                passed[stage.name] = run_in_foreground(
+                    stage, [*build_marker_args(stage, options), *rest]
+                )
             print(f"pytest, {BACKGROUND.name}", flush=True)
-            passed[BACKGROUND.name] = behind.wait() == 0
+            passed[BACKGROUND.name] = background.wait() == 0
         finally:
-            behind.send_signal(signal.SIGINT)
+            background.send_signal(signal.SIGINT)
         output.seek(0)
         print(output.read(), end="")
-    return {name: done.result() for name, done in checks.items()} | passed
+    return {name: future.result() for name, future in checks.items()} | passed
 
 
-def check(name: str, command: tuple[str, ...]) -> bool:
+def run_static_check(name: str, command: tuple[str, ...]) -> bool:
     """Run one static check and return whether it passed. Its output is printed only on failure."""
-    started = time.monotonic()
-    run = subprocess.run(
+    start_s = time.monotonic()
+    result = subprocess.run(
         [str(BIN / command[0]), *command[1:]], capture_output=True, text=True, check=False
     )
-    said = "ok" if run.returncode == 0 else "FAILED"
-    print(f"\n{name:8} {said} ({time.monotonic() - started:.1f} s)", flush=True)
-    if run.returncode != 0:
-        print(run.stdout + run.stderr, flush=True)
-    return run.returncode == 0
+    status = "ok" if result.returncode == 0 else "FAILED"
+    print(f"\n{name:8} {status} ({time.monotonic() - start_s:.1f} s)", flush=True)
+    if result.returncode != 0:
+        print(result.stdout + result.stderr, flush=True)
+    return result.returncode == 0
 
 
-def run_in_foreground(stage: Stage, more: list[str]) -> bool:
+def run_in_foreground(stage: Stage, extra_args: list[str]) -> bool:
     """Run a stage in the foreground with live output, and return whether it passed."""
     print(f"pytest, {stage.name}", flush=True)
-    return subprocess.run(stage.command(more), check=False).returncode == 0
+    return subprocess.run(stage.build_command(extra_args), check=False).returncode == 0
 
 
 if __name__ == "__main__":

@@ -44,7 +44,7 @@ class ConfigError(OperationalError):
 
 def load_settings(
     path: Path,
-    kind: type[T],
+    settings_type: type[T],
     validate: Callable[[T], Iterable[str]],
     *,
     normalize: Callable[[dict[str, Any]], dict[str, Any]] = dict,
@@ -56,7 +56,7 @@ def load_settings(
 
     Args:
         path: The TOML file.
-        kind: The dataclass whose fields are the settings.
+        settings_type: The dataclass whose fields are the settings.
         validate: Returns the errors that type checking cannot detect. It also runs if some settings
             could not be read. Those then have default or empty values, and its messages that name
             them are dropped.
@@ -68,17 +68,19 @@ def load_settings(
     Raises:
         ConfigError: The file is unreadable or invalid. The error lists every problem.
     """
-    reader = _Reader(kind, path.parent, expected or {}, empty_paths)
-    settings: T = reader.table(kind, normalize(_read_document(path)), "", fixed or {})
+    reader = _SettingsReader(settings_type, path.parent, expected or {}, empty_paths)
+    settings: T = reader.read_table(settings_type, normalize(_read_document(path)), "", fixed or {})
     errors = reader.errors + [
-        error for error in validate(settings) if reader.unread.isdisjoint(re.findall(r"\w+", error))
+        error
+        for error in validate(settings)
+        if reader.invalid_names.isdisjoint(re.findall(r"\w+", error))
     ]
     if errors:
         raise ConfigError(path, errors)
     return settings
 
 
-def text_of(data: bytes) -> str:
+def decode_text(data: bytes) -> str:
     """Decode a text file as UTF-8, with or without a byte order mark, or as UTF-16 with one. Raises
     `ValueError` for other encodings.
     """
@@ -96,14 +98,14 @@ def _read_document(path: Path) -> dict[str, Any]:
     if len(data) > CONFIG_BYTES_MAX:
         raise ConfigError(path, [f"is larger than {CONFIG_BYTES_MAX} bytes"])
     try:
-        return tomllib.loads(text_of(data))
+        return tomllib.loads(decode_text(data))
     except ValueError as error:
-        why = str(error).replace("Cannot overwrite a value", "a setting is defined twice", 1)
-        raise ConfigError(path, [f"is not valid TOML: {why}"]) from None
+        reason = str(error).replace("Cannot overwrite a value", "a setting is defined twice", 1)
+        raise ConfigError(path, [f"is not valid TOML: {reason}"]) from None
 
 
 @dataclass(slots=True)
-class _Reader:
+class _SettingsReader:
     """Converts a TOML document to the field types of a dataclass and collects the errors."""
 
     root: Any
@@ -111,56 +113,69 @@ class _Reader:
     expected: Mapping[str, str]
     empty_paths: bool
     errors: list[str] = field(default_factory=list)
-    unread: set[str] = field(default_factory=set)
+    invalid_names: set[str] = field(default_factory=set)
     """Names of the settings that are missing or have the wrong type."""
 
-    def table(
-        self, kind: Any, document: Mapping[str, object], header: str, fixed: Mapping[str, object]
+    def read_table(
+        self,
+        settings_type: Any,
+        document: Mapping[str, object],
+        header: str,
+        fixed: Mapping[str, object],
     ) -> Any:
         """Build a settings dataclass from a TOML table, recording any errors.
 
-        `kind` is the dataclass. `header` is the table's name, or empty at the top level.
+        `settings_type` is the dataclass. `header` is the table's name, or empty at the top level.
         """
-        hints, prefix = get_type_hints(kind), f"{header}." if header else ""
-        known = {entry.name: entry for entry in fields(kind) if entry.name not in fixed}
+        hints, prefix = get_type_hints(settings_type), f"{header}." if header else ""
+        fields_by_name = {
+            setting.name: setting for setting in fields(settings_type) if setting.name not in fixed
+        }
         for name in document:
-            if name not in known:
-                self.errors.append(f"{prefix}{name}: {self._unknown(name, header, list(known))}")
+            if name not in fields_by_name:
+                self.errors.append(
+                    f"{prefix}{name}: {self._explain_unknown_setting(name, header, list(fields_by_name))}"
+                )
         values = dict(fixed)
-        for name, entry in known.items():
-            required = entry.default is MISSING and entry.default_factory is MISSING
+        for name, setting in fields_by_name.items():
+            required = setting.default is MISSING and setting.default_factory is MISSING
             value = None
             if name in document:
-                value = self._value(_without_none(hints[name]), document[name], prefix + name)
+                value = self._read_value(
+                    _strip_optional(hints[name]), document[name], prefix + name
+                )
             elif required:
                 self.errors.append(f"{prefix}{name}: is missing")
             if value is not None:
                 values[name] = value
                 continue
             if required or name in document:
-                self.unread.add(name)
+                self.invalid_names.add(name)
             if required:
                 values[name] = (get_origin(hints[name]) or hints[name])()
-            elif isinstance(entry.default, Path):
-                values[name] = self.folder / entry.default
-        return kind(**values)
+            elif isinstance(setting.default, Path):
+                values[name] = self.folder / setting.default
+        return settings_type(**values)
 
-    def _value(self, hint: Any, value: object, name: str) -> object:
+    def _read_value(self, hint: Any, value: object, name: str) -> object:
         """Convert one setting, or record an error and return None."""
         if is_dataclass(hint):
             if isinstance(value, dict):
-                return self.table(hint, value, name, {})
+                return self.read_table(hint, value, name, {})
             error = f"expected a [{name}] table"
-        elif get_origin(hint) is tuple and is_dataclass(kind := get_args(hint)[0]):
-            if isinstance(value, list) and all(isinstance(each, dict) for each in value):
-                before = len(self.errors)
-                rows = [self.table(kind, row, f"{name}[{n}]", {}) for n, row in enumerate(value)]
-                return tuple(rows) if len(self.errors) == before else None
+        elif get_origin(hint) is tuple and is_dataclass(row_type := get_args(hint)[0]):
+            if isinstance(value, list) and all(isinstance(item, dict) for item in value):
+                error_count = len(self.errors)
+                rows = [
+                    self.read_table(row_type, row, f"{name}[{index}]", {})
+                    for index, row in enumerate(value)
+                ]
+                return tuple(rows) if len(self.errors) == error_count else None
             error = f"expected [[{name}]] tables"
         elif get_origin(hint) is Literal:
             if value in get_args(hint):
                 return value
-            choices = ", ".join(each or '""' for each in get_args(hint))
+            choices = ", ".join(choice or '""' for choice in get_args(hint))
             error = f"is {value!r}, expected one of {choices}"
         elif hint is Path:
             if isinstance(value, str) and (value or self.empty_paths):
@@ -168,39 +183,46 @@ class _Reader:
             error = f"expected {_EXPECTED[Path]}"
         else:
             if get_origin(hint) is dict and isinstance(value, dict):
-                value = self._without_misplaced(value, name)
+                value = self._remove_misplaced_settings(value, name)
             if (converted := _convert(hint, value)) is not None:
                 return converted
             error = f"is {value!r}, expected {self.expected.get(name, _EXPECTED[hint])}"
         self.errors.append(f"{name}: {error}")
         return None
 
-    def _without_misplaced(self, table: dict[str, object], header: str) -> dict[str, object]:
+    def _remove_misplaced_settings(
+        self, table: dict[str, object], header: str
+    ) -> dict[str, object]:
         """Report and remove top-level settings that were mistakenly placed inside a TOML table.
 
         This is for tables with free-form keys, which would otherwise accept them.
         """
-        misplaced = [name for name in table if name in _names(self.root)]
-        self.errors += [f"{header}.{name}: {self._unknown(name, header, [])}" for name in misplaced]
+        misplaced = [name for name in table if name in _field_names(self.root)]
+        self.errors += [
+            f"{header}.{name}: {self._explain_unknown_setting(name, header, [])}"
+            for name in misplaced
+        ]
         return {name: value for name, value in table.items() if name not in misplaced}
 
-    def _unknown(self, name: str, header: str, known: list[str]) -> str:
+    def _explain_unknown_setting(self, name: str, header: str, known_names: list[str]) -> str:
         """Explain an unknown setting. A common cause is a line appended to the file, which TOML
         assigns to the last [table] above it.
         """
-        if header and name in _names(self.root):
-            self.unread.add(name)
+        if header and name in _field_names(self.root):
+            self.invalid_names.add(name)
             table, is_array, _ = header.partition("[")
-            shown = f"[[{table}]]" if is_array else f"[{table}]"
+            table_header = f"[[{table}]]" if is_array else f"[{table}]"
             return (
-                f"is a top-level setting, but it appears inside {shown}: move it above the first "
+                f"is a top-level setting, but it appears inside {table_header}: move it above the first "
                 "table header"
             )
         for table, hint in get_type_hints(self.root).items():
-            if is_dataclass(hint) and name in _names(hint):
+            if is_dataclass(hint) and name in _field_names(hint):
                 return f"belongs in the [{table}] table"
-        similar = get_close_matches(name.lower(), known, 1)
-        return "unknown setting" + "".join(f" (did you mean {each!r}?)" for each in similar)
+        suggestions = get_close_matches(name.lower(), known_names, 1)
+        return "unknown setting" + "".join(
+            f" (did you mean {suggestion!r}?)" for suggestion in suggestions
+        )
 
 
 def _convert(hint: Any, value: object) -> object:
@@ -220,12 +242,12 @@ def _convert(hint: Any, value: object) -> object:
         return None
 
 
-def _without_none(hint: Any) -> Any:
+def _strip_optional(hint: Any) -> Any:
     """Return `X` for `X | None`. TOML has no null, so None can only be a default."""
     if get_origin(hint) is UnionType:
-        return next(each for each in get_args(hint) if each is not NoneType)
+        return next(member for member in get_args(hint) if member is not NoneType)
     return hint
 
 
-def _names(kind: Any) -> list[str]:
-    return [entry.name for entry in fields(kind)]
+def _field_names(settings_type: Any) -> list[str]:
+    return [setting.name for setting in fields(settings_type)]

@@ -192,13 +192,13 @@ if not TYPE_CHECKING:  # Hidden from type checkers, which would otherwise accept
         from importlib import import_module
 
         if name in _MODULES:
-            found = import_module(_MODULES[name])
+            value = import_module(_MODULES[name])
         elif name in _HOME_OF:
-            found = getattr(import_module(_HOME_OF[name]), name)
+            value = getattr(import_module(_HOME_OF[name]), name)
         else:
             raise AttributeError(f"module 'tallystick' has no attribute {name!r}")
-        globals()[name] = found
-        return found
+        globals()[name] = value
+        return value
 
 
 def __dir__() -> list[str]:

@@ -5,11 +5,11 @@ package is installed.
 import signal
 import threading
 
-_LISTENS = (
+_HAS_DEFAULT_SIGINT = (
     signal.getsignal(signal.SIGINT) is signal.default_int_handler
     and threading.current_thread() is threading.main_thread()
 )
-if _LISTENS:
+if _HAS_DEFAULT_SIGINT:
     # during the imports, Ctrl-C exits without a traceback
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
@@ -25,13 +25,13 @@ from tallystick.wallet.cli import (
     erasure_certificates,
     evidence,
     iso,
-    mount,
     protocol_upgrade,
+    register_commands,
 )
 from tallystick.wallet.cli.help_sections import SectionedHelp
-from tallystick.wallet.cli.interrupts import one_command
+from tallystick.wallet.cli.interrupts import mark_single_command_process
 
-if _LISTENS:
+if _HAS_DEFAULT_SIGINT:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 app = typer.Typer(
@@ -45,15 +45,15 @@ app = typer.Typer(
 )
 
 
-NODE_NEEDS = """\
+PLYVEL_MISSING_MESSAGE = """\
 This needs a node's database, plyvel, which is not installed. Where Python has no wheel of it (3.13), it is compiled:
     sudo apt-get install g++ libleveldb-dev python3-dev        # on Debian
     pip install "plyvel<2"\
 """
 
 
-def _version(asked: bool) -> None:
-    if asked:
+def _show_version(requested: bool) -> None:
+    if requested:
         typer.echo(f"tallystick {__version__}")
         raise typer.Exit
 
@@ -61,13 +61,14 @@ def _version(asked: bool) -> None:
 @app.callback()
 def _root(
     version: Annotated[
-        bool, typer.Option("--version", callback=_version, is_eager=True, help="Show the version.")
+        bool,
+        typer.Option("--version", callback=_show_version, is_eager=True, help="Show the version."),
     ] = False,
 ) -> None:
     pass
 
 
-def _mount_node() -> None:
+def _register_node_commands() -> None:
     """Register the node commands. Skip them in a wallet-only installation, but raise if any other
     module is missing.
     """
@@ -113,32 +114,32 @@ def _mount_node() -> None:
     checkpoints.app.command("show")(operator_cli.show_checkpoint)
 
 
-def _app_for(words: list[str]) -> typer.Typer:
+def _select_app(args: list[str]) -> typer.Typer:
     """Return `app` with only the group that a command line names, if it names one. Typer would
     otherwise build every command's parser, which takes a quarter of the startup time.
     """
-    named = [each for each in app.registered_groups if [each.name] == words[:1]]
-    if not named:
+    groups = [group for group in app.registered_groups if [group.name] == args[:1]]
+    if not groups:
         return app
     reduced = copy(app)
-    reduced.registered_groups, reduced.registered_commands = named, []
+    reduced.registered_groups, reduced.registered_commands = groups, []
     return reduced
 
 
 def main() -> None:
     """Run the `tallystick` console script."""
-    one_command()
+    mark_single_command_process()
     try:
-        mount(app)
-        _mount_node()
+        register_commands(app)
+        _register_node_commands()
     except KeyboardInterrupt:
         sys.exit(130)
     try:
-        _app_for(sys.argv[1:])()
+        _select_app(sys.argv[1:])()
     except ModuleNotFoundError as error:
         if error.name != "plyvel":
             raise
-        typer.echo(NODE_NEEDS, err=True)
+        typer.echo(PLYVEL_MISSING_MESSAGE, err=True)
         sys.exit(1)
 
 

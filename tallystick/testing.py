@@ -26,7 +26,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from tallystick.cli.bootstrap.network_init import USUAL_PARAMETERS, NetworkPlan, found
+from tallystick.cli.bootstrap.network_init import DEFAULT_PARAMETERS, NetworkPlan, create_network
 from tallystick.cli.bootstrap.network_runner import NetworkRunner, limit_logging_to_errors
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.genesis import EngineName, Parameters
@@ -34,7 +34,7 @@ from tallystick.network.wire.genesis import EngineName, Parameters
 MEMBERS = 4
 PORTS = range(20_000, 32_000)
 """The ports to use. They are below the operating system's ephemeral port range."""
-_LOOKED_AT = itertools.count(time.time_ns() // 1_000)
+_PORT_COUNTER = itertools.count(time.time_ns() // 1_000)
 """Counts the ports that were allocated or found in use. It starts at an arbitrary value, so that
 concurrent sessions rarely collide.
 """
@@ -48,7 +48,7 @@ class RunningNetwork(NetworkRunner):
         folder: Path,
         members: int = MEMBERS,
         engine: EngineName = "pbft",
-        parameters: Parameters = USUAL_PARAMETERS,
+        parameters: Parameters = DEFAULT_PARAMETERS,
     ) -> None:
         """Create the network's files without starting any node.
 
@@ -63,7 +63,7 @@ class RunningNetwork(NetworkRunner):
         self.plan = NetworkPlan(
             folder, members=members, base_port=base_port, engine=engine, parameters=parameters
         )
-        found(self.plan, unix_ms())
+        create_network(self.plan, unix_ms())
         super().__init__(folder)
 
 
@@ -72,7 +72,7 @@ def running_network(
     folder: Path,
     members: int = MEMBERS,
     engine: EngineName = "pbft",
-    parameters: Parameters = USUAL_PARAMETERS,
+    parameters: Parameters = DEFAULT_PARAMETERS,
     latest_level: bool = False,
 ) -> Iterator[RunningNetwork]:
     """Run a separate test network for the duration of a `with` block.
@@ -140,17 +140,17 @@ def free_base_port(count: int) -> int:
     Raises:
         OSError: No such range is free.
     """
-    ports = _own_ports()
+    ports = _worker_ports()
     for _ in range(len(ports)):
-        row = [ports[next(_LOOKED_AT) % len(ports)] for _ in range(count)]
-        if row[-1] - row[0] == count - 1 and all(map(_is_free, row)):
-            return row[0]
+        candidates = [ports[next(_PORT_COUNTER) % len(ports)] for _ in range(count)]
+        if candidates[-1] - candidates[0] == count - 1 and all(map(_is_port_free, candidates)):
+            return candidates[0]
     raise OSError(
         f"could not find {count} consecutive free ports between {ports.start} and {ports.stop}"
     )
 
 
-def _own_ports() -> range:
+def _worker_ports() -> range:
     """Return this pytest-xdist worker's part of `PORTS`, or all of it without pytest-xdist."""
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     name = os.environ.get("PYTEST_XDIST_WORKER", "")
@@ -159,7 +159,7 @@ def _own_ports() -> range:
     return PORTS[worker * size : (worker + 1) * size]
 
 
-def _is_free(port: int) -> bool:
+def _is_port_free(port: int) -> bool:
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

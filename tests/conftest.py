@@ -32,10 +32,10 @@ BARE_NAMES = (
     "cli",
     "common",
 )
-SLOW = frozenset(
+SLOW_TESTS = frozenset(
     line for line in (ROOT / "tests/slow.txt").read_text().splitlines() if line.startswith("tests/")
 )
-USUAL_PROCESSORS = tuple(structlog.get_config()["processors"])
+DEFAULT_PROCESSORS = tuple(structlog.get_config()["processors"])
 
 settings.register_profile(
     "ours", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
@@ -44,7 +44,7 @@ settings.load_profile("ours")  # use the same examples in every run, regardless 
 imported_constants = providers._get_local_constants
 
 
-def constants_to_draw() -> Constants:
+def get_hypothesis_constants() -> Constants:
     """Return no constants unless the run asks for new examples.
 
     Hypothesis draws constants from the project modules that have been imported so far, which would
@@ -53,7 +53,7 @@ def constants_to_draw() -> Constants:
     return Constants() if settings().derandomize else imported_constants()
 
 
-providers._get_local_constants = constants_to_draw
+providers._get_local_constants = get_hypothesis_constants
 
 
 @pytest.hookimpl(wrapper=True)
@@ -69,7 +69,7 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-def rank(item: pytest.Item) -> int:
+def campaign_rank(item: pytest.Item) -> int:
     """Return 0 for an ordinary test, 1 for a campaign, and 2 for a test marked
     `campaign(long=True)`.
     """
@@ -81,33 +81,35 @@ def rank(item: pytest.Item) -> int:
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark the tests that `tests/slow.txt` lists, by file or by function."""
     function = item.nodeid.partition("[")[0]
-    if function in SLOW or function.partition("::")[0] in SLOW:
+    if function in SLOW_TESTS or function.partition("::")[0] in SLOW_TESTS:
         item.add_marker("slow")
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run campaigns after all other tests, with the long campaigns last."""
-    items.sort(key=rank)
+    items.sort(key=campaign_rank)
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Silence the logs, and skip a campaign if the time budget set by `./scripts/test` is used up.
     Running pytest directly runs all campaigns.
     """
-    quiet_logs()
-    if rank(item) and time.time() > float(os.environ.get("TALLYSTICK_CAMPAIGNS_UNTIL", "inf")):
+    silence_logs()
+    if campaign_rank(item) and time.time() > float(
+        os.environ.get("TALLYSTICK_CAMPAIGNS_UNTIL", "inf")
+    ):
         pytest.skip(f"{item.path.name}: the time for campaigns is over, --minutes gives more")
 
 
-def quiet_logs() -> None:
+def silence_logs() -> None:
     """Silence the logs of in-process nodes, regardless of what an earlier test configured.
 
     Logging tests capture or configure logs themselves. This is not a fixture, because module-scoped
     fixtures would start their nodes before it ran.
     """
     structlog.configure(
-        processors=[*USUAL_PROCESSORS],
+        processors=[*DEFAULT_PROCESSORS],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
         logger_factory=structlog.ReturnLoggerFactory(),
     )
@@ -119,42 +121,44 @@ def log_output() -> Iterator[io.StringIO]:
     from tallystick.server.process.log_setup import configure_logging
 
     root = logging.getLogger()
-    kept = root.handlers[:], root.level
+    saved_state = root.handlers[:], root.level
     stream = io.StringIO()
     configure_logging("bank-a", "info", stream)
     yield stream
-    root.handlers[:], root.level = kept
+    root.handlers[:], root.level = saved_state
     logging.captureWarnings(False)
     structlog.reset_defaults()
     structlog.contextvars.clear_contextvars()
 
 
-def _shape(app: typer.Typer) -> tuple[Any, ...]:
+def _command_tree_key(app: typer.Typer) -> tuple[Any, ...]:
     """Return a cache key for a command tree: its names, its callbacks, and which groups show
     help.
     """
     return (
         app.registered_callback and app.registered_callback.callback,
-        frozenset((each.name, each.callback) for each in app.registered_commands),
-        frozenset((each.name, _shape(each.typer_instance)) for each in app.registered_groups),
+        frozenset((command.name, command.callback) for command in app.registered_commands),
+        frozenset(
+            (group.name, _command_tree_key(group.typer_instance)) for group in app.registered_groups
+        ),
         app.info.no_args_is_help is True,
     )
 
 
 @pytest.fixture(scope="session", autouse=True)
-def commands_built_once() -> Iterator[None]:
+def cached_typer_commands() -> Iterator[None]:
     """Cache Typer's command tree. Its test runner rebuilds the tree on every call, which takes ten
     times as long as most commands.
     """
-    built: dict[tuple[Any, ...], Any] = {}
+    cache: dict[tuple[Any, ...], Any] = {}
 
-    def command_of(app: typer.Typer) -> Any:
-        if (shape := _shape(app)) not in built:
-            built[shape] = typer.main.get_command(app)
-        return built[shape]
+    def get_cached_command(app: typer.Typer) -> Any:
+        if (key := _command_tree_key(app)) not in cache:
+            cache[key] = typer.main.get_command(app)
+        return cache[key]
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(typer.testing, "_get_command", command_of)
+        patch.setattr(typer.testing, "_get_command", get_cached_command)
         yield
 
 
@@ -169,7 +173,7 @@ def shared_vectors() -> Path:
     return folder
 
 
-def bare_imports() -> list[str]:
+def find_bare_imports() -> list[str]:
     """Return the project modules that were imported without the `tallystick.` prefix, which
     duplicates their classes.
     """
@@ -178,7 +182,7 @@ def bare_imports() -> list[str]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_sessionfinish(session: pytest.Session) -> None:
-    found = bare_imports()
-    if found:
+    bare_modules = find_bare_imports()
+    if bare_modules:
         session.exitstatus = pytest.ExitCode.TESTS_FAILED
-        raise pytest.UsageError(f"imported without 'tallystick.': {', '.join(found)}")
+        raise pytest.UsageError(f"imported without 'tallystick.': {', '.join(bare_modules)}")

@@ -17,7 +17,7 @@ from joserfc import jwt
 from joserfc.jwk import RSAKey
 
 
-def rsa(kid: str) -> RSAKey:
+def generate_rsa_key(kid: str) -> RSAKey:
     return RSAKey.generate_key(2048, parameters={"kid": kid})
 
 
@@ -29,14 +29,14 @@ class FakeIssuer:
 
     authority: Path
     url: str = ""
-    keys: list[RSAKey] = field(default_factory=lambda: [rsa("first")])
+    keys: list[RSAKey] = field(default_factory=lambda: [generate_rsa_key("first")])
     """The published keys. The last one signs tokens."""
     asked: list[str] = field(default_factory=list)
     """The requested paths, in order."""
     forms: list[dict[str, str]] = field(default_factory=list)
     authorizations: list[str] = field(default_factory=list)
     """The Authorization header of each submitted form, or an empty string if it had none."""
-    offers: dict[str, object] = field(default_factory=dict)
+    discovery_fields: dict[str, object] = field(default_factory=dict)
     """Fields of the discovery document other than the endpoint URLs."""
     answer: dict[str, Callable[[], web.Response | Awaitable[web.Response]]] = field(
         default_factory=dict
@@ -46,17 +46,17 @@ class FakeIssuer:
         """Return a valid token in Keycloak's format. `claims` override the defaults, and None
         removes a claim.
         """
-        full = {
+        defaults = {
             "iss": self.url,
             "sub": "974c1935",
             "typ": "Bearer",
             "azp": "payments",
             "exp": 2**32,
         }
-        said = {name: value for name, value in (full | claims).items() if value is not None}
+        payload = {name: value for name, value in (defaults | claims).items() if value is not None}
         key = self.keys[-1]
         return jwt.encode(
-            {"alg": "RS256", "kid": key.kid, "typ": "JWT"}, said, key, algorithms=["RS256"]
+            {"alg": "RS256", "kid": key.kid, "typ": "JWT"}, payload, key, algorithms=["RS256"]
         )
 
     def entry(self, *lines: str, name: str = "bank-b", participant: object = 2) -> str:
@@ -74,15 +74,15 @@ class FakeIssuer:
             )
         )
 
-    async def _say(self, request: web.Request) -> web.Response:
+    async def _handle_request(self, request: web.Request) -> web.Response:
         self.asked.append(request.path)
         if request.method == "POST":
             form = await request.post()
             self.forms.append({name: str(value) for name, value in form.items()})
             self.authorizations.append(request.headers.get("Authorization", ""))
         if request.path in self.answer:
-            said = self.answer[request.path]()
-            return await said if isinstance(said, Awaitable) else said
+            response = self.answer[request.path]()
+            return await response if isinstance(response, Awaitable) else response
         match request.path:
             case "/.well-known/openid-configuration":
                 return web.json_response(
@@ -93,7 +93,7 @@ class FakeIssuer:
                         "authorization_endpoint": f"{self.url}/sign-in",
                         "end_session_endpoint": f"{self.url}/sign-out",
                     }
-                    | self.offers
+                    | self.discovery_fields
                 )
             case "/keys":
                 return web.json_response(
@@ -103,7 +103,7 @@ class FakeIssuer:
 
 
 @asynccontextmanager
-async def issuing(folder: Path, port: int = 0) -> AsyncIterator[FakeIssuer]:
+async def run_fake_issuer(folder: Path, port: int = 0) -> AsyncIterator[FakeIssuer]:
     """Run a fake identity provider for the duration of the context."""
     authority = trustme.CA()
     authority.cert_pem.write_to_path(folder / "issuer-authority.crt")
@@ -111,7 +111,7 @@ async def issuing(folder: Path, port: int = 0) -> AsyncIterator[FakeIssuer]:
     authority.issue_cert("127.0.0.1").configure_cert(context)
     issuer = FakeIssuer(folder / "issuer-authority.crt")
     app = web.Application()
-    app.router.add_route("*", "/{path:.*}", issuer._say)
+    app.router.add_route("*", "/{path:.*}", issuer._handle_request)
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", port, ssl_context=context)
@@ -124,16 +124,16 @@ async def issuing(folder: Path, port: int = 0) -> AsyncIterator[FakeIssuer]:
 
 
 @contextmanager
-def issuing_beside(folder: Path) -> Iterator[FakeIssuer]:
+def run_fake_issuer_in_thread(folder: Path) -> Iterator[FakeIssuer]:
     """Run a fake identity provider in a separate thread, for tests without an event loop."""
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
-    running = issuing(folder)
+    context = run_fake_issuer(folder)
     try:
-        yield asyncio.run_coroutine_threadsafe(running.__aenter__(), loop).result()
+        yield asyncio.run_coroutine_threadsafe(context.__aenter__(), loop).result()
     finally:
-        asyncio.run_coroutine_threadsafe(running.__aexit__(None, None, None), loop).result()
+        asyncio.run_coroutine_threadsafe(context.__aexit__(None, None, None), loop).result()
         loop.call_soon_threadsafe(loop.stop)
         thread.join()
         loop.close()

@@ -13,10 +13,10 @@ from tallystick.network.proofs.control_records import (
     ControlsRecord,
     bank_role_key,
     controls_key,
+    limit_set_digest,
     policy_key,
-    set_digest,
 )
-from tallystick.network.proofs.governance_records import ROLE, replaced, role_key
+from tallystick.network.proofs.governance_records import ROLE, role_key, setting_digest
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import (
@@ -46,7 +46,7 @@ from tallystick.network.wire.transactions.controls import (
     RestrictionFlag,
 )
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tests.deciding import money_of
+from tests.deciding import payment_fields
 
 T = TypeVar("T", bound=Transaction)
 R = TypeVar("R")
@@ -55,15 +55,15 @@ NO_CHANGE: dict[str, Any] = {"limits": (), "tiers": (), "assets": (), "roles": (
 _NUMBERS = {each.name: number for number, each in MEASURES.items()}
 
 
-def row(
-    measure: str, threshold: int, period: int = Period.PAYMENT, action: int = REJECT, **more: Any
+def limit_row(
+    measure: str, threshold: int, period: int = Period.PAYMENT, action: int = REJECT, **fields: Any
 ) -> LimitRow:
     """Return a limit row for the measure with this name."""
-    per_customer = more.pop("per_customer", False)
-    return LimitRow(_NUMBERS[measure], int(period), per_customer, threshold, action, **more)
+    per_customer = fields.pop("per_customer", False)
+    return LimitRow(_NUMBERS[measure], int(period), per_customer, threshold, action, **fields)
 
 
-class Actions(ABC):
+class TransactionBuilders(ABC):
     """Transaction builders. Keyword arguments override the fields of the transaction."""
 
     asset: str
@@ -88,53 +88,53 @@ class Actions(ABC):
     @abstractmethod
     def now_ms(self) -> int: ...
 
-    def read(self, codec: Codec[R], key: bytes) -> R | None:
+    def read_record(self, codec: Codec[R], key: bytes) -> R | None:
         value = self.record(key)
         return None if value is None else codec.decode(value)
 
-    def controls(self, name: bytes) -> ControlsRecord:
+    def read_controls(self, name: bytes) -> ControlsRecord:
         account = self.account(name)
         key = controls_key(name, b"" if account is None else account.seed)
-        return self.read(CONTROLS_RECORD, key) or ControlsRecord()
+        return self.read_record(CONTROLS_RECORD, key) or ControlsRecord()
 
-    def _bank_of(self, name: bytes) -> int:
-        account = self.account(name)
+    def _get_bank(self, account_id: bytes) -> int:
+        account = self.account(account_id)
         return 0 if account is None else account.participant
 
     # -- payments --
 
-    def transfer(self, payer: bytes, payee: bytes, amount: int, **own: Any) -> Transfer:
+    def transfer(self, payer: bytes, payee: bytes, amount: int, **overrides: Any) -> Transfer:
         fields = {"creditor": payee, "asset": self.asset, "amount_minor": amount}
-        return self.sign(Transfer, payer, **(fields | own))
+        return self.sign(Transfer, payer, **(fields | overrides))
 
-    def payment(self, payer: bytes, payee: bytes, amount: int, **own: Any) -> Payment:
+    def payment(self, payer: bytes, payee: bytes, amount: int, **overrides: Any) -> Payment:
         fields = {"creditor": payee, "asset": self.asset, "amount_minor": amount}
-        return self.sign(Payment, payer, **(fields | {"priority": 0, "request": ZERO} | own))
+        return self.sign(Payment, payer, **(fields | {"priority": 0, "request": ZERO} | overrides))
 
     def decide(self, sender: bytes, payment: Payment, verdict: int) -> Decide:
         digest = self.digest(payment)
-        return self.sign(Decide, sender, payment=digest, verdict=verdict, **money_of(payment))
+        return self.sign(Decide, sender, payment=digest, verdict=verdict, **payment_fields(payment))
 
     def leg(self, payer: Any, payee: Any, amount: int, asset: str = "") -> Leg:
         return Leg(payer, payee, asset or self.asset, amount)
 
-    def split(self, payer: bytes, *shares: tuple[Any, ...], **own: Any) -> Instruction:
+    def split(self, payer: bytes, *shares: tuple[Any, ...], **overrides: Any) -> Instruction:
         """Return a split. Each share is (payee, amount) or (payee, amount, asset)."""
-        if own.get("options"):
-            own.setdefault("settle_by_ms", self.now_ms + self.pending_ms)
-        legs = tuple(self.leg(payer, *each) for each in shares)
-        return self.sign(Instruction, payer, legs=legs, **own)
+        if overrides.get("options"):
+            overrides.setdefault("settle_by_ms", self.now_ms + self.pending_ms)
+        legs = tuple(self.leg(payer, *share) for share in shares)
+        return self.sign(Instruction, payer, legs=legs, **overrides)
 
-    def authorize(self, payer: bytes, payee: bytes, amount: int, **own: Any) -> Instruction:
+    def authorize(self, payer: bytes, payee: bytes, amount: int, **overrides: Any) -> Instruction:
         fields = {"capturer": payee, "settle_by_ms": self.now_ms + self.pending_ms}
-        return self.split(payer, (payee, amount), **(fields | own))
+        return self.split(payer, (payee, amount), **(fields | overrides))
 
     def commit(
-        self, sender: bytes, name: int, legs: Sequence[Leg], settle_by_ms: int, **own: Any
+        self, sender: bytes, name: int, legs: Sequence[Leg], settle_by_ms: int, **overrides: Any
     ) -> Instruction:
         """Return the sender's side of the deal with the positive number `name`."""
         terms = {"legs": tuple(legs), "request": name.to_bytes(32, "big")}
-        return self.sign(Instruction, sender, settle_by_ms=settle_by_ms, **terms, **own)
+        return self.sign(Instruction, sender, settle_by_ms=settle_by_ms, **terms, **overrides)
 
     def resolve(
         self,
@@ -142,7 +142,7 @@ class Actions(ABC):
         pending: Instruction,
         action: ResolveAction,
         amount: int = 0,
-        **own: Any,
+        **overrides: Any,
     ) -> Resolve:
         asset = pending.own_legs[0].asset
         fields = {
@@ -151,45 +151,49 @@ class Actions(ABC):
             "payment": self.digest(pending),
             "action": int(action),
             "asset": asset,
-            "amount_minor": amount or pending.totals()[asset],
+            "amount_minor": amount or pending.totals_by_asset()[asset],
         }
-        return self.sign(Resolve, sender, **(fields | own))
+        return self.sign(Resolve, sender, **(fields | overrides))
 
     # -- controls --
 
-    def replace_seed(self, holder: bytes, by: bytes = b"", **own: Any) -> ReplaceSeed:
+    def replace_seed(self, holder: bytes, by: bytes = b"", **overrides: Any) -> ReplaceSeed:
         """Return a replacement of an account's seed, sent by that account unless `by` is given."""
-        return self.sign(ReplaceSeed, by or holder, holder=holder, **({"seed": b"\x5e" * 16} | own))
+        return self.sign(
+            ReplaceSeed, by or holder, holder=holder, **({"seed": b"\x5e" * 16} | overrides)
+        )
 
-    def limits(
+    def set_limits(
         self,
         sender: bytes,
         *rows: LimitRow,
         tier: int = 2,
         holder: Any = NO_ACCOUNT,
         for_bank: bool = False,
-        **own: Any,
+        **overrides: Any,
     ) -> ChangePolicy:
         """Return a change that replaces the network's, a bank's or an account's rows."""
-        asset, for_bank = own.pop("asset", self.asset), for_bank or holder != NO_ACCOUNT
+        asset, for_bank = overrides.pop("asset", self.asset), for_bank or holder != NO_ACCOUNT
         if holder == NO_ACCOUNT:
-            key = policy_key(self._bank_of(sender) if for_bank else None, asset)
-            policy = self.read(POLICY_RECORD, key)
+            key = policy_key(self._get_bank(sender) if for_bank else None, asset)
+            policy = self.read_record(POLICY_RECORD, key)
             current = None if policy is None else policy.tiers[tier]
         else:
-            tier, current = 0, dict(self.controls(holder).limits).get(asset)
-        new = LimitSet(asset, tier, holder, rows, set_digest(current))
-        fields = NO_CHANGE | {"for_bank": for_bank, "limit_sets": (new,)}
-        return self.sign(ChangePolicy, sender, **(fields | own))
+            tier, current = 0, dict(self.read_controls(holder).limits).get(asset)
+        limit_set = LimitSet(asset, tier, holder, rows, limit_set_digest(current))
+        fields = NO_CHANGE | {"for_bank": for_bank, "limit_sets": (limit_set,)}
+        return self.sign(ChangePolicy, sender, **(fields | overrides))
 
-    def assign(self, governor: bytes, role: str, holder: Any) -> Change:
+    def assign_role(self, governor: bytes, role: str, holder: Any) -> Change:
         after_ms = 86_400_000 if role == "successor" else 0
-        new = NewRole(role, holder, after_ms, replaced(self.read(ROLE, role_key(role))))
-        return self.sign(Change, governor, **(NO_CHANGE | {"roles": (new,)}))
+        new_role = NewRole(
+            role, holder, after_ms, setting_digest(self.read_record(ROLE, role_key(role)))
+        )
+        return self.sign(Change, governor, **(NO_CHANGE | {"roles": (new_role,)}))
 
-    def assign_in_bank(self, root: bytes, role: str, holder: Any) -> ChangePolicy:
-        current = self.read(ROLE, bank_role_key(self._bank_of(root), role))
-        fields = NO_CHANGE | {"roles": (NewRole(role, holder, 0, replaced(current)),)}
+    def assign_bank_role(self, root: bytes, role: str, holder: Any) -> ChangePolicy:
+        current = self.read_record(ROLE, bank_role_key(self._get_bank(root), role))
+        fields = NO_CHANGE | {"roles": (NewRole(role, holder, 0, setting_digest(current)),)}
         return self.sign(ChangePolicy, root, for_bank=True, limit_sets=(), **fields)
 
     def link(self, sender: bytes, customer: int, *holders: bytes) -> LinkCustomer:
@@ -197,7 +201,7 @@ class Actions(ABC):
         return self.sign(LinkCustomer, sender, customer=pseudonym, holders=tuple(sorted(holders)))
 
     def restrict(
-        self, sender: bytes, holder: bytes, add: int = 0, *, order: int = 0, **own: Any
+        self, sender: bytes, holder: bytes, add: int = 0, *, order: int = 0, **overrides: Any
     ) -> Restrict:
         """Return a bank's restriction, or the freeze authority's if `order` is not 0."""
         blocks = add & RestrictionFlag.BLOCK_AMOUNT
@@ -207,23 +211,40 @@ class Actions(ABC):
             "by_authority": bool(order),
             "reference": bytes([order]) * 32,
             "add": int(add),
-            "lift": int(own.pop("lift", 0)),
+            "lift": int(overrides.pop("lift", 0)),
             "asset": self.asset if blocks else "",
         }
-        return self.sign(Restrict, sender, **(fields | own))
+        return self.sign(Restrict, sender, **(fields | overrides))
 
     def seize(
-        self, sender: bytes, holder: bytes, into: bytes, amount: int, *, order: int = 0, **own: Any
+        self,
+        sender: bytes,
+        holder: bytes,
+        into: bytes,
+        amount: int,
+        *,
+        order: int = 0,
+        **overrides: Any,
     ) -> Seize:
         fields = {"holder": holder, "creditor": into, "asset": self.asset, "amount_minor": amount}
         grounds = {"by_authority": bool(order), "reference": bytes([order]) * 32}
-        return self.sign(Seize, sender, **(fields | grounds | own))
+        return self.sign(Seize, sender, **(fields | grounds | overrides))
 
     def attest(
-        self, service: bytes, about: Transaction, subject: int, value: int = 0, **own: Any
+        self,
+        service: bytes,
+        transaction: Transaction,
+        subject: int,
+        value: int = 0,
+        **overrides: Any,
     ) -> Attest:
-        said = {"id": self.digest(about), "subject": int(subject), "value": value, "basis": ZERO}
-        return self.sign(Attest, service, **said, **own)
+        fields = {
+            "id": self.digest(transaction),
+            "subject": int(subject),
+            "value": value,
+            "basis": ZERO,
+        }
+        return self.sign(Attest, service, **fields, **overrides)
 
     def assess(self, service: bytes, payment: Transaction, **results: Any) -> Attest:
         return self.attest(service, payment, Subject.ASSESSMENT, Assessment(**results).value)

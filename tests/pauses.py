@@ -11,7 +11,7 @@ from typing import Final
 
 import pytest
 
-BEAT_S: Final = 0.01
+HEARTBEAT_S: Final = 0.01
 GAP_S_MAX: Final = 0.03
 """The maximum time counted between two heartbeats. Anything longer is a pause, during which no
 server in this process could have responded.
@@ -28,33 +28,33 @@ class PauselessClock:
         """The monotonic time and this clock's time at the last heartbeat."""
 
     def __call__(self) -> float:
-        return self._read()[1]
+        return self._read_times()[1]
 
     def beat(self) -> None:
-        self._last = self._read()
+        self._last = self._read_times()
 
-    def _read(self) -> tuple[float, float]:
-        (real_s, own_s), now_s = self._last, monotonic()
-        return now_s, own_s + min(now_s - real_s, GAP_S_MAX)
+    def _read_times(self) -> tuple[float, float]:
+        (real_s, clock_s), now_s = self._last, monotonic()
+        return now_s, clock_s + min(now_s - real_s, GAP_S_MAX)
 
 
 @contextmanager
-def without_pauses() -> Iterator[None]:
+def ignore_process_pauses() -> Iterator[None]:
     """Patch `time.monotonic`, and therefore asyncio's timeouts, to exclude time during which this
     process was paused.
     """
-    clock, ended = PauselessClock(), threading.Event()
+    clock, stop_event = PauselessClock(), threading.Event()
 
-    def beat() -> None:
-        while not ended.wait(BEAT_S):
+    def run_heartbeat() -> None:
+        while not stop_event.wait(HEARTBEAT_S):
             clock.beat()
 
-    beating = threading.Thread(target=beat, name="beats", daemon=True)
-    beating.start()
+    heartbeat_thread = threading.Thread(target=run_heartbeat, name="beats", daemon=True)
+    heartbeat_thread.start()
     try:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(time, "monotonic", clock)
             yield
     finally:
-        ended.set()
-        beating.join()
+        stop_event.set()
+        heartbeat_thread.join()

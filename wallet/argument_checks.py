@@ -9,7 +9,11 @@ import secrets
 from pathlib import Path
 from typing import Final
 
-from tallystick.network.proofs.payment_details import account_of, id_of, kind_of
+from tallystick.network.proofs.payment_details import (
+    describe_value_type,
+    to_account_id,
+    to_payment_id,
+)
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -20,36 +24,36 @@ from tallystick.wallet.transport.app_token import AppToken
 PATH_LENGTH_MAX: Final = 4_096
 """Maximum length of a string that is tested for being a file path."""
 
-_NEW: Final[set[bytes]] = set()
+_UNUSED_IDS: Final[set[bytes]] = set()
 
 
-class refusing:  # noqa: N801  # reads as a statement: with refusing(): ...
+class convert_refusals:  # noqa: N801  # reads as a statement: with refusing(): ...
     """Context manager that converts `Refused` from local validation to `NotSent`."""
 
     def __enter__(self) -> None:
         return None
 
     def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: object
+        self, exc_type: type[BaseException] | None, error: BaseException | None, traceback: object
     ) -> None:
         if isinstance(error, Refused):
             raise from_refused(error) from None
 
 
-def milliseconds(seconds: int | None) -> int | None:
+def seconds_to_ms(seconds: int | None) -> int | None:
     return None if seconds is None else seconds * 1_000
 
 
-def account_from(account: AccountId | bytes | str) -> AccountId:
-    with refusing():
-        return account_of(account)
+def parse_account_id(account: AccountId | bytes | str) -> AccountId:
+    with convert_refusals():
+        return to_account_id(account)
 
 
-def id_from(id_: PaymentId | bytes | str | None) -> PaymentId:
+def parse_or_generate_id(id_: PaymentId | bytes | str | None) -> PaymentId:
     if id_ is None:
         return PaymentId(secrets.token_bytes(32))
-    with refusing():
-        return id_of(id_)
+    with convert_refusals():
+        return to_payment_id(id_)
 
 
 def new_id() -> str:
@@ -57,21 +61,21 @@ def new_id() -> str:
 
     The first payment with this id skips the lookup for earlier use.
     """
-    made = secrets.token_bytes(32)
-    _NEW.add(made)
-    return made.hex()
+    payment_id = secrets.token_bytes(32)
+    _UNUSED_IDS.add(payment_id)
+    return payment_id.hex()
 
 
-def is_new(id_: bytes) -> bool:
+def consume_new_id(id_: bytes) -> bool:
     """Return whether this process has just generated the payment id with `new_id`, so that no
     earlier payment can have used it. Only the first call for an id returns True.
     """
-    known = id_ in _NEW
-    _NEW.discard(id_)
-    return known
+    was_unused = id_ in _UNUSED_IDS
+    _UNUSED_IDS.discard(id_)
+    return was_unused
 
 
-def names_from(
+def parse_payment_reference(
     account: AccountId | str | Reference | WalletError,
     id_: PaymentId | str | None,
     digest: bytes | None,
@@ -86,10 +90,10 @@ def names_from(
             "or error"
         )
         raise NotSent(RejectReason.BAD_FIELD, detail)
-    return account_from(reference), id_from(id_), digest
+    return parse_account_id(reference), parse_or_generate_id(id_), digest
 
 
-def token_from(token: str | AppToken | None) -> str | AppToken | None:
+def validate_token(token: str | AppToken | None) -> str | AppToken | None:
     """Validate and return a token argument. Raise `BadFile` if it has the wrong type or is the path
     of a token file.
     """
@@ -97,8 +101,12 @@ def token_from(token: str | AppToken | None) -> str | AppToken | None:
         return token
     hint = "Pass the token itself, for example Path(…).read_text()."
     if not isinstance(token, str):
-        raise BadFile(f"the token must be a string, not {kind_of(token)}", hint=hint)
-    bare = token.strip()
-    if os.sep in bare and len(bare) < PATH_LENGTH_MAX and Path(bare).is_file():
-        raise BadFile(f"{bare} is the path of a token file, not a token", hint=hint)
-    return bare
+        raise BadFile(f"the token must be a string, not {describe_value_type(token)}", hint=hint)
+    stripped_token = token.strip()
+    if (
+        os.sep in stripped_token
+        and len(stripped_token) < PATH_LENGTH_MAX
+        and Path(stripped_token).is_file()
+    ):
+        raise BadFile(f"{stripped_token} is the path of a token file, not a token", hint=hint)
+    return stripped_token

@@ -26,7 +26,7 @@ from tallystick.wallet.core.payee_credential import Badge
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Closed, WalletError
-from tallystick.wallet.event_loop_thread import LoopThread, queued_on_caller
+from tallystick.wallet.event_loop_thread import LoopThread, wrap_for_caller_thread
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.history.incoming import Incoming
 from tallystick.wallet.history.pending_events import PendingEvent
@@ -39,36 +39,36 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-def _blocking(
+def _wrap_async_method(
     method: Callable[Concatenate[Wallet, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate["BlockingWallet", P], T]:
     """Wrap an async `Wallet` method as a blocking one with the same signature and docstring."""
 
     @wraps(method)
-    def call(self: "BlockingWallet", /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def wrapper(self: "BlockingWallet", /, *args: P.args, **kwargs: P.kwargs) -> T:
         # Look the method up by name, so that a subclass of `Wallet` can override it.
         result: T = self._run(getattr(self.wallet, method.__name__)(*args, **kwargs))
         return result
 
-    call.__qualname__ = f"BlockingWallet.{method.__name__}"
-    return call
+    wrapper.__qualname__ = f"BlockingWallet.{method.__name__}"
+    return wrapper
 
 
-def _delegated(
+def _wrap_sync_method(
     method: Callable[Concatenate[Wallet, P], T],
 ) -> Callable[Concatenate["BlockingWallet", P], T]:
     """Expose a synchronous `Wallet` method, which needs no event loop, on `BlockingWallet`."""
 
     @wraps(method)
-    def call(self: "BlockingWallet", /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def wrapper(self: "BlockingWallet", /, *args: P.args, **kwargs: P.kwargs) -> T:
         result: T = getattr(self.wallet, method.__name__)(*args, **kwargs)
         return result
 
-    call.__qualname__ = f"BlockingWallet.{method.__name__}"
-    return call
+    wrapper.__qualname__ = f"BlockingWallet.{method.__name__}"
+    return wrapper
 
 
-def _documented_as(method: object) -> Callable[[Callable[P, T]], Callable[P, T]]:
+def _copy_docstring(method: object) -> Callable[[Callable[P, T]], Callable[P, T]]:
     """Return a decorator that copies the docstring of a `Wallet` method."""
 
     def decorate(function: Callable[P, T]) -> Callable[P, T]:
@@ -96,7 +96,7 @@ class BlockingWallet:
         """
         self.wallet = wallet
         self._loop = LoopThread(wallet.forget_connections, runner)
-        self._finalizer = weakref.finalize(self, _close, self._loop, wallet)
+        self._finalizer = weakref.finalize(self, _finalize_wallet, self._loop, wallet)
 
     @classmethod
     def connect(
@@ -139,106 +139,106 @@ class BlockingWallet:
         return blocking
 
     @property
-    @_documented_as(Wallet.account)
+    @_copy_docstring(Wallet.account)
     def account(self) -> AccountId:
         return self.wallet.account
 
     # Transactions
-    pay = _blocking(Wallet.pay)
-    issue = _blocking(Wallet.issue)
-    redeem = _blocking(Wallet.redeem)
-    open_account = _blocking(Wallet.open_account)
-    replace_keys = _blocking(Wallet.replace_keys)
-    sign = _delegated(Wallet.sign)
-    send = _blocking(Wallet.send)
-    resolve = _blocking(Wallet.resolve)
+    pay = _wrap_async_method(Wallet.pay)
+    issue = _wrap_async_method(Wallet.issue)
+    redeem = _wrap_async_method(Wallet.redeem)
+    open_account = _wrap_async_method(Wallet.open_account)
+    replace_keys = _wrap_async_method(Wallet.replace_keys)
+    sign = _wrap_sync_method(Wallet.sign)
+    send = _wrap_async_method(Wallet.send)
+    resolve = _wrap_async_method(Wallet.resolve)
 
     # Queries
-    balance = _blocking(Wallet.balance)
-    record = _blocking(Wallet.record)
-    history = _blocking(Wallet.history)
-    statement = _blocking(Wallet.statement)
-    save_statement = _blocking(Wallet.save_statement)
-    proven_statement = _blocking(Wallet.proven_statement)
-    keep_proofs = _blocking(Wallet.keep_proofs)
-    status = _blocking(Wallet.status)
+    balance = _wrap_async_method(Wallet.balance)
+    record = _wrap_async_method(Wallet.record)
+    history = _wrap_async_method(Wallet.history)
+    statement = _wrap_async_method(Wallet.statement)
+    save_statement = _wrap_async_method(Wallet.save_statement)
+    proven_statement = _wrap_async_method(Wallet.proven_statement)
+    keep_proofs = _wrap_async_method(Wallet.keep_proofs)
+    status = _wrap_async_method(Wallet.status)
 
     # Payment requests
-    expect = _delegated(Wallet.expect)
-    read_request = _delegated(Wallet.read_request)
-    verify_request = _blocking(Wallet.verify_request)
-    pay_request = _blocking(Wallet.pay_request)
-    refund = _blocking(Wallet.refund)
-    request_status = _blocking(Wallet.request_status)
-    cancel_request = _blocking(Wallet.cancel_request)
-    sign_badge = _delegated(Wallet.sign_badge)
+    expect = _wrap_sync_method(Wallet.expect)
+    read_request = _wrap_sync_method(Wallet.read_request)
+    verify_request = _wrap_async_method(Wallet.verify_request)
+    pay_request = _wrap_async_method(Wallet.pay_request)
+    refund = _wrap_async_method(Wallet.refund)
+    request_status = _wrap_async_method(Wallet.request_status)
+    cancel_request = _wrap_async_method(Wallet.cancel_request)
+    sign_badge = _wrap_sync_method(Wallet.sign_badge)
 
     # Splits, authorizations and deals
-    pay_split = _blocking(Wallet.pay_split)
-    authorize = _blocking(Wallet.authorize)
-    capture = _blocking(Wallet.capture)
-    void = _blocking(Wallet.void)
-    authorizations = _blocking(Wallet.authorizations)
-    commit = _blocking(Wallet.commit)
-    cancel_deal = _blocking(Wallet.cancel_deal)
-    deal_status = _blocking(Wallet.deal_status)
-    pending_deals = _blocking(Wallet.pending_deals)
+    pay_split = _wrap_async_method(Wallet.pay_split)
+    authorize = _wrap_async_method(Wallet.authorize)
+    capture = _wrap_async_method(Wallet.capture)
+    void = _wrap_async_method(Wallet.void)
+    authorizations = _wrap_async_method(Wallet.authorizations)
+    commit = _wrap_async_method(Wallet.commit)
+    cancel_deal = _wrap_async_method(Wallet.cancel_deal)
+    deal_status = _wrap_async_method(Wallet.deal_status)
+    pending_deals = _wrap_async_method(Wallet.pending_deals)
 
     # Queues and the business day
-    queue_payment = _blocking(Wallet.queue_payment)
-    queue = _blocking(Wallet.queue)
-    cancel_queued = _blocking(Wallet.cancel_queued)
-    set_priority = _blocking(Wallet.set_priority)
-    move_to_front = _blocking(Wallet.move_to_front)
-    move_to_end = _blocking(Wallet.move_to_end)
-    calendar = _blocking(Wallet.calendar)
-    plan_calendar = _blocking(Wallet.plan_calendar)
-    set_calendar = _blocking(Wallet.set_calendar)
-    plan_extension = _blocking(Wallet.plan_extension)
-    extend_day = _blocking(Wallet.extend_day)
+    queue_payment = _wrap_async_method(Wallet.queue_payment)
+    queue = _wrap_async_method(Wallet.queue)
+    cancel_queued = _wrap_async_method(Wallet.cancel_queued)
+    set_priority = _wrap_async_method(Wallet.set_priority)
+    move_to_front = _wrap_async_method(Wallet.move_to_front)
+    move_to_end = _wrap_async_method(Wallet.move_to_end)
+    calendar = _wrap_async_method(Wallet.calendar)
+    plan_calendar = _wrap_async_method(Wallet.plan_calendar)
+    set_calendar = _wrap_async_method(Wallet.set_calendar)
+    plan_extension = _wrap_async_method(Wallet.plan_extension)
+    extend_day = _wrap_async_method(Wallet.extend_day)
 
     # Held payments
-    wait_for_outcome = _blocking(Wallet.wait_for_outcome)
-    waiting = _blocking(Wallet.waiting)
-    release = _blocking(Wallet.release)
-    deny = _blocking(Wallet.deny)
-    cancel = _blocking(Wallet.cancel)
-    appoint = _blocking(Wallet.appoint)
-    attest = _blocking(Wallet.attest)
-    limits = _blocking(Wallet.limits)
+    wait_for_outcome = _wrap_async_method(Wallet.wait_for_outcome)
+    waiting = _wrap_async_method(Wallet.waiting)
+    release = _wrap_async_method(Wallet.release)
+    deny = _wrap_async_method(Wallet.deny)
+    cancel = _wrap_async_method(Wallet.cancel)
+    appoint = _wrap_async_method(Wallet.appoint)
+    attest = _wrap_async_method(Wallet.attest)
+    limits = _wrap_async_method(Wallet.limits)
 
     # Restrictions and customers
-    controls = _blocking(Wallet.controls)
-    review_change = _blocking(Wallet.review_change)
-    replay_change = _blocking(Wallet.replay_change)
-    check_endorsement = _blocking(Wallet.check_endorsement)
-    restrict = _blocking(Wallet.restrict)
-    lift = _blocking(Wallet.lift)
-    link_customer = _blocking(Wallet.link_customer)
-    replace_seed = _blocking(Wallet.replace_seed)
-    has_public_seed = _blocking(Wallet.has_public_seed)
-    plan_seizure = _blocking(Wallet.plan_seizure)
-    seize = _blocking(Wallet.seize)
-    needs_cosigner = _blocking(Wallet.needs_cosigner)
-    reserved_payments = _blocking(Wallet.reserved_payments)
-    recall = _blocking(Wallet.recall)
-    endorse = _blocking(Wallet.endorse)
-    assign_bank_role = _blocking(Wallet.assign_bank_role)
+    controls = _wrap_async_method(Wallet.controls)
+    review_change = _wrap_async_method(Wallet.review_change)
+    replay_change = _wrap_async_method(Wallet.replay_change)
+    check_endorsement = _wrap_async_method(Wallet.check_endorsement)
+    restrict = _wrap_async_method(Wallet.restrict)
+    lift = _wrap_async_method(Wallet.lift)
+    link_customer = _wrap_async_method(Wallet.link_customer)
+    replace_seed = _wrap_async_method(Wallet.replace_seed)
+    has_public_seed = _wrap_async_method(Wallet.has_public_seed)
+    plan_seizure = _wrap_async_method(Wallet.plan_seizure)
+    seize = _wrap_async_method(Wallet.seize)
+    needs_cosigner = _wrap_async_method(Wallet.needs_cosigner)
+    reserved_payments = _wrap_async_method(Wallet.reserved_payments)
+    recall = _wrap_async_method(Wallet.recall)
+    endorse = _wrap_async_method(Wallet.endorse)
+    assign_bank_role = _wrap_async_method(Wallet.assign_bank_role)
 
     # Governance
-    plan_change = _blocking(Wallet.plan_change)
-    change = _blocking(Wallet.change)
-    level = _blocking(Wallet.level)
-    list_outdated_clients = _blocking(Wallet.list_outdated_clients)
-    ready = _blocking(Wallet.ready)
-    raise_level = _blocking(Wallet.raise_level)
+    plan_change = _wrap_async_method(Wallet.plan_change)
+    change = _wrap_async_method(Wallet.change)
+    level = _wrap_async_method(Wallet.level)
+    list_outdated_clients = _wrap_async_method(Wallet.list_outdated_clients)
+    ready = _wrap_async_method(Wallet.ready)
+    raise_level = _wrap_async_method(Wallet.raise_level)
 
     # Earlier names, kept for compatibility
     confirm_request = verify_request
     end_of = wait_for_outcome
     let_go = release
 
-    @_documented_as(Wallet.submit_many)
+    @_copy_docstring(Wallet.submit_many)
     def submit_many(
         self,
         transactions: Sequence[Signed | Transaction],
@@ -254,8 +254,8 @@ class BlockingWallet:
                 transactions,
                 sent_before=sent_before,
                 timeout_s=timeout_s,
-                progress=queued_on_caller(progress),
-                ended=queued_on_caller(ended),
+                progress=wrap_for_caller_thread(progress),
+                ended=wrap_for_caller_thread(ended),
                 wait=wait,
             )
         )
@@ -304,7 +304,7 @@ class BlockingWallet:
         )
         yield from self._iterate(payments)
 
-    @_documented_as(Wallet.pending_events)
+    @_copy_docstring(Wallet.pending_events)
     def pending_events(
         self, account: AccountId | str | None = None, *, after: str | None = None
     ) -> Iterator[PendingEvent]:
@@ -313,13 +313,13 @@ class BlockingWallet:
     def _iterate(self, stream: "Incoming | AsyncGenerator[Any]") -> Iterator[Any]:
         """Yield the items of an asynchronous stream, and close it afterwards."""
         try:
-            while (item := self._run(_next(stream), lasts=True)) is not None:
+            while (item := self._run(_next_or_none(stream), lasts=True)) is not None:
                 yield item
         finally:
             with suppress(Closed):
                 self._run(_close_stream(stream))
 
-    @_documented_as(Wallet.request)
+    @_copy_docstring(Wallet.request)
     def request(
         self,
         amount: str | Decimal | None,
@@ -334,7 +334,7 @@ class BlockingWallet:
         split: Split | None = None,
     ) -> PaymentRequest:
         if asset not in self.wallet.terms.exponents:
-            self._run(self.wallet._know(asset))
+            self._run(self.wallet._ensure_asset_known(asset))
         if capture == "manual" or split is not None:
             self._run(self.wallet._check_payable(capture, split))
         return self.wallet.request(
@@ -358,7 +358,7 @@ class BlockingWallet:
         Raises:
             WalletError: The method was called inside a running event loop.
         """
-        self._check_thread()
+        self._check_no_running_loop()
         self._loop.close(self.wallet.close)
         self._finalizer.detach()
 
@@ -367,22 +367,22 @@ class BlockingWallet:
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         self.close()
 
     def _run(self, call: Coroutine[Any, Any, T], *, lasts: bool = False) -> T:
         try:
-            self._check_thread()
+            self._check_no_running_loop()
         except WalletError:
             call.close()
             raise
         return self._loop.run(call, lasts=lasts)
 
     @staticmethod
-    def _check_thread() -> None:
+    def _check_no_running_loop() -> None:
         """Raise `WalletError` if this thread runs an event loop, which the call would block."""
         with suppress(RuntimeError):
             asyncio.get_running_loop()
@@ -392,13 +392,13 @@ class BlockingWallet:
             )
 
 
-def _close(loop: LoopThread, wallet: Wallet) -> None:
+def _finalize_wallet(loop: LoopThread, wallet: Wallet) -> None:
     """Close a wallet that is still open when it is garbage collected or the program exits."""
     with suppress(RuntimeError):  # Threads cannot be started during interpreter shutdown.
         loop.close(wallet.close)
 
 
-async def _next(stream: AsyncIterator[T]) -> T | None:
+async def _next_or_none(stream: AsyncIterator[T]) -> T | None:
     return await anext(stream, None)
 
 

@@ -33,12 +33,12 @@ from tallystick.wallet._api.payment_requests import PaymentRequestsMixin
 from tallystick.wallet._api.queues import QueuesMixin
 from tallystick.wallet._api.reserved_funds import ReservedFundsMixin
 from tallystick.wallet.argument_checks import (
-    account_from,
-    id_from,
-    milliseconds,
-    names_from,
-    refusing,
-    token_from,
+    convert_refusals,
+    parse_account_id,
+    parse_or_generate_id,
+    parse_payment_reference,
+    seconds_to_ms,
+    validate_token,
 )
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.approvals import Signer
@@ -49,7 +49,7 @@ from tallystick.wallet.core.outcomes import (
     Reference,
     before,
 )
-from tallystick.wallet.core.signed_transaction import Signed, names_of, seal
+from tallystick.wallet.core.signed_transaction import Signed, build_reference, encode_signed
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import (
     WalletError,
@@ -122,19 +122,19 @@ class Wallet(
         chain, key = certificate or (None, None)
         self.endpoints = Endpoints(
             self.network.balancers or self.network.endpoints,
-            Credentials(token_from(token), chain, key),
+            Credentials(validate_token(token), chain, key),
             patience,
             watched=self.network.observers,
             behind=self.network.endpoints if self.network.balancers else (),
         )
-        books = self.network.books_instances
-        self.books = BooksClient(books, self.endpoints, self.checker, self.terms)
+        books_instances = self.network.books_instances
+        self.books = BooksClient(books_instances, self.endpoints, self.checker, self.terms)
         """The client for the books service."""
-        archive = self.books.outcome if books else None
+        archive = self.books.outcome if books_instances else None
         self.reader = Reader(self.endpoints, self.checker, self.terms, now_ms, archive)
         self.used_ids = UsedIds(self.endpoints, self.reader, self.checker, self.books)
         self.badges = Badges(self.endpoints, self.checker, self.digester, now_ms)
-        self._earlier = IdempotencyCheck(self.reader, self.checker, self.used_ids)
+        self._idempotency_check = IdempotencyCheck(self.reader, self.checker, self.used_ids)
         self._merger = SubmissionMerger(self.endpoints, self.checker)
 
     @classmethod
@@ -250,11 +250,11 @@ class Wallet(
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._know(asset)
+        await self._ensure_asset_known(asset)
         if review_until is not None:
             await self._require_instructions("A hold with `review_until`")
             return await self._pay_shares(
-                {account_from(creditor): amount},
+                {parse_account_id(creditor): amount},
                 asset,
                 id,
                 review_until,
@@ -265,26 +265,30 @@ class Wallet(
                 keep=keep,
             )
         if may_wait:
-            named = creditor, amount, asset, id, valid_for_s, payload_root
-            return await self._pay_or_wait(*named, wait=wait, timeout_s=timeout_s, keep=keep)
-        now_ms = self._time_ms()
-        with refusing():
+            payment_args = creditor, amount, asset, id, valid_for_s, payload_root
+            return await self._pay_with_review(
+                *payment_args, wait=wait, timeout_s=timeout_s, keep=keep
+            )
+        now_ms = self._reference_time_ms()
+        with convert_refusals():
             is_late = id is not None and 0 < settle_by_ms < now_ms
             transaction = tx_builder.transfer(
                 self.terms,
                 account=self.account,
-                creditor=account_from(creditor),
+                creditor=parse_account_id(creditor),
                 amount=amount,
                 asset=asset,
-                id=id_from(id),
+                id=parse_or_generate_id(id),
                 now_ms=now_ms,
-                valid_for_ms=milliseconds(valid_for_s),
+                valid_for_ms=seconds_to_ms(valid_for_s),
                 settle_by_ms=0 if is_late else settle_by_ms,
                 payload_root=payload_root,
             )
         if is_late:
             original = structs.replace(transaction, settle_by_ms=settle_by_ms)
-            return await self._retry_after_deadline(original, "settle_by is in the past", timeout_s)
+            return await self._earlier_outcome_after_deadline(
+                original, "settle_by is in the past", timeout_s
+            )
         return await self._sign_and_send(transaction, id is not None, wait, timeout_s, keep)
 
     async def issue(
@@ -323,17 +327,17 @@ class Wallet(
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        await self._know(asset)
-        with refusing():
-            transaction = tx_builder.issue(
+        await self._ensure_asset_known(asset)
+        with convert_refusals():
+            transaction = tx_builder.build_issue(
                 self.terms,
                 account=self.account,
-                creditor=account_from(creditor),
+                creditor=parse_account_id(creditor),
                 amount=amount,
                 asset=asset,
-                id=id_from(id),
-                now_ms=self._time_ms(),
-                valid_for_ms=milliseconds(valid_for_s),
+                id=parse_or_generate_id(id),
+                now_ms=self._reference_time_ms(),
+                valid_for_ms=seconds_to_ms(valid_for_s),
             )
         return await self._sign_and_send(transaction, id is not None, wait, timeout_s)
 
@@ -372,17 +376,17 @@ class Wallet(
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        with refusing():
-            transaction = tx_builder.open_account(
+        with convert_refusals():
+            transaction = tx_builder.build_open_account(
                 self.terms,
                 account=self.account,
                 keys=keys,
                 threshold=threshold,
                 tier=tier,
                 seed=secrets.token_bytes(16),
-                id=id_from(id),
-                now_ms=self._time_ms(),
-                valid_for_ms=milliseconds(valid_for_s),
+                id=parse_or_generate_id(id),
+                now_ms=self._reference_time_ms(),
+                valid_for_ms=seconds_to_ms(valid_for_s),
             )
         return await self._sign_and_send(transaction, id is not None, wait, timeout_s)
 
@@ -425,16 +429,16 @@ class Wallet(
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        with refusing():
-            transaction = tx_builder.replace_keys(
+        with convert_refusals():
+            transaction = tx_builder.build_replace_keys(
                 self.terms,
                 account=self.account,
-                holder=self.account if holder is None else account_from(holder),
+                holder=self.account if holder is None else parse_account_id(holder),
                 keys=keys,
                 threshold=threshold,
-                id=id_from(id),
-                now_ms=self._time_ms(),
-                valid_for_ms=milliseconds(valid_for_s),
+                id=parse_or_generate_id(id),
+                now_ms=self._reference_time_ms(),
+                valid_for_ms=seconds_to_ms(valid_for_s),
                 payload_root=payload_root,
             )
         return await self._sign_and_send(transaction, id is not None, wait, timeout_s)
@@ -472,16 +476,18 @@ class Wallet(
             NotSent: A transaction is malformed. Nothing was sent.
         """
         self._check_open()
-        with refusing():
-            sealed = [
-                each if isinstance(each, Signed) else seal(each, self.digester)
-                for each in transactions
+        with convert_refusals():
+            signed_transactions = [
+                transaction
+                if isinstance(transaction, Signed)
+                else encode_signed(transaction, self.digester)
+                for transaction in transactions
             ]
-        height = await self._earlier.height() if sent_before else 0
+        height = await self._idempotency_check.height() if sent_before else 0
         bulk = BulkSubmission(
             self.endpoints,
             self.checker,
-            sealed,
+            signed_transactions,
             sent_before,
             timeout_s,
             progress,
@@ -534,27 +540,32 @@ class Wallet(
             Unreachable: No node responded.
         """
         self._check_open()
-        payer, named, digest = names_from(account, id, digest)
+        payer, payment_id, digest = parse_payment_reference(account, id, digest)
         if transaction is None:
-            found = await self.reader.resolve(payer, named, digest)
-            ours = account.reference if isinstance(account, WalletError) else account
+            outcome = await self.reader.resolve(payer, payment_id, digest)
+            reference = account.reference if isinstance(account, WalletError) else account
             if (
-                isinstance(found, Pending)
-                and found.state == "final"
-                and isinstance(ours, Reference)
+                isinstance(outcome, Pending)
+                and outcome.state == "final"
+                and isinstance(reference, Reference)
             ):
-                found = await self.outcome_beside(ours)
-            return before(found)
-        with refusing():
-            plain = decode(transaction.raw) if isinstance(transaction, Signed) else transaction
-            ours = names_of(plain, self.digester)
-            if (ours.account, ours.id) != (payer, named) or digest not in (None, ours.digest):
+                outcome = await self.outcome_beside(reference)
+            return before(outcome)
+        with convert_refusals():
+            decoded = decode(transaction.raw) if isinstance(transaction, Signed) else transaction
+            reference = build_reference(decoded, self.digester)
+            if (reference.account, reference.id) != (payer, payment_id) or digest not in (
+                None,
+                reference.digest,
+            ):
                 raise Refused(
                     RejectReason.BAD_FIELD,
                     "the transaction does not match the given account, id or digest",
                 )
-        resolving = OutcomePoller(self.endpoints, self.checker, self.reader, plain, ours, timeout_s)
-        return before(await self.first_outcome(plain, await resolving.run()))
+        poller = OutcomePoller(
+            self.endpoints, self.checker, self.reader, decoded, reference, timeout_s
+        )
+        return before(await self.first_outcome(decoded, await poller.run()))
 
     async def close(self) -> None:
         """Close all connections. Later calls raise `Closed`."""
@@ -567,8 +578,8 @@ class Wallet(
         """
         self.endpoints.forget_connections()
         self.books.forget_connections()
-        self._merger.forget()
-        self.used_ids.forget()
+        self._merger.reset_after_fork()
+        self.used_ids.reset_after_fork()
 
     async def __aenter__(self) -> Self:
         self.endpoints.closed = False
@@ -576,8 +587,8 @@ class Wallet(
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         await self.close()

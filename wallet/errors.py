@@ -62,9 +62,9 @@ class WalletError(Exception):
         Returns:
             An error of the same type with `reference` set.
         """
-        twin = type(self).__new__(type(self), *self.args)
-        twin.__dict__.update(self.__dict__, reference=reference)
-        return twin
+        clone = type(self).__new__(type(self), *self.args)
+        clone.__dict__.update(self.__dict__, reference=reference)
+        return clone
 
 
 class BadFile(WalletError):
@@ -204,9 +204,9 @@ class NotAccepted(WalletError):
             An error with the same reason, hint and reference.
         """
         detail = self.detail.replace("Nothing was accepted.", "This request was not accepted.")
-        twin = NotAccepted(self.reason, detail, hint=self.hint)
-        twin.reference, twin.transactions_max = self.reference, self.transactions_max
-        return twin
+        clone = NotAccepted(self.reason, detail, hint=self.hint)
+        clone.reference, clone.transactions_max = self.reference, self.transactions_max
+        return clone
 
 
 NotTaken = NotAccepted
@@ -273,7 +273,7 @@ class OutcomeUnknown(WalletError):
         self.reference = reference
 
 
-_AN_ACCOUNT = (
+_ACCOUNT_ID_HINT = (
     "Use the account id that `tallystick account open` prints. A key's address is not an account "
     "id."
 )
@@ -295,8 +295,8 @@ HINTS = {
     RejectReason.BAD_KEY: "A public key must be 66 hex digits, as printed by `tallystick keys new`.",
     RejectReason.WRONG_KEYS: "`tallystick account show ACCOUNT` lists the account's current keys. Sign with one of "
     "them, using --keystore and --account, and keep the same id so that nothing is paid twice.",
-    RejectReason.UNKNOWN_ACCOUNT: _AN_ACCOUNT,
-    RejectReason.UNKNOWN_CREDITOR: _AN_ACCOUNT,
+    RejectReason.UNKNOWN_ACCOUNT: _ACCOUNT_ID_HINT,
+    RejectReason.UNKNOWN_CREDITOR: _ACCOUNT_ID_HINT,
     RejectReason.ID_TAKEN: "`tallystick receipt show ACCOUNT ID` shows the payment that used this id. A different "
     "payment needs a new id.",
     RejectReason.DECLINED: "The id is used up. A payment that needs manual review can be sent "
@@ -366,10 +366,10 @@ def own_errors(function: Callable[P, T]) -> Callable[P, T]:
     """Decorate a function so that it raises `NotSent` instead of `Refused`."""
 
     @wraps(function)
-    def speaking(*args: P.args, **named: P.kwargs) -> T:
+    def wrapper(*args: P.args, **kwargs: P.kwargs) -> T:
         try:
-            return function(*args, **named)
-        except Refused as refused:
-            raise from_refused(refused) from None
+            return function(*args, **kwargs)
+        except Refused as error:
+            raise from_refused(error) from None
 
-    return speaking
+    return wrapper

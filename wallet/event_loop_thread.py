@@ -2,7 +2,7 @@
 
 Any number of threads may call `run` concurrently. Callbacks, such as signing and storing the signed
 transaction, run on the calling thread, because databases, key stores and web frameworks keep
-thread-local state. See `on_callers_thread`.
+thread-local state. See `run_on_caller_thread`.
 
 A forked child has no loop thread but inherits the parent's connections. The loop is therefore
 paused during a fork, and the child discards the inherited connections and starts its own loop.
@@ -24,65 +24,65 @@ from typing import Any, Final, TypeAlias, TypeVar
 from tallystick.wallet.errors import Closed
 
 T = TypeVar("T")
-Work: TypeAlias = SimpleQueue[Callable[[], None] | None]
+CallbackQueue: TypeAlias = SimpleQueue[Callable[[], None] | None]
 
-END_S_MAX: Final = 10.0
+CLOSE_WAIT_S_MAX: Final = 10.0
 """Seconds that `close` waits for calls in progress. They finish on their own once the connections
 are closed.
 """
 
-REST_S_MAX: Final = 1.0
+PAUSE_WAIT_S_MAX: Final = 1.0
 """Seconds that a fork waits for the loop to pause."""
 
-CLOSED_MEANWHILE: Final = (
+CLOSED_DURING_CALL: Final = (
     "the wallet was closed during the call; a transaction that it was sending may still settle"
 )
 CLOSED_HINT: Final = "Connect a new wallet and repeat the call with the same id."
 
-_CALLER: Final[ContextVar[Work | None]] = ContextVar("wallet_caller", default=None)
+_CALLER_QUEUE: Final[ContextVar[CallbackQueue | None]] = ContextVar("wallet_caller", default=None)
 """The queue of callbacks for the thread that is waiting for the current call."""
 
 
-async def on_callers_thread(function: Callable[..., T], *args: object) -> T:
+async def run_on_caller_thread(function: Callable[..., T], *args: object) -> T:
     """Run `function(*args)` on the thread that called `LoopThread.run`, without blocking the loop.
     If there is no such thread, call it directly.
     """
-    work = _CALLER.get()
-    if work is None:
+    callbacks = _CALLER_QUEUE.get()
+    if callbacks is None:
         return function(*args)
     loop = asyncio.get_running_loop()
-    done: asyncio.Future[T] = loop.create_future()
+    future: asyncio.Future[T] = loop.create_future()
 
-    def tell(set_: Callable[[Any], None], what: object) -> None:
-        if not done.done():
-            set_(what)
+    def resolve_future(setter: Callable[[Any], None], value: object) -> None:
+        if not future.done():
+            setter(value)
 
-    def do() -> None:
+    def run_function() -> None:
         try:
             result = function(*args)
         except Exception as error:  # noqa: BLE001  # the call raises it, or deals with it
-            loop.call_soon_threadsafe(tell, done.set_exception, error)
+            loop.call_soon_threadsafe(resolve_future, future.set_exception, error)
         else:
-            loop.call_soon_threadsafe(tell, done.set_result, result)
+            loop.call_soon_threadsafe(resolve_future, future.set_result, result)
 
-    work.put(do)
-    return await done
+    callbacks.put(run_function)
+    return await future
 
 
-def queued_on_caller(function: Callable[..., None] | None) -> Callable[..., None] | None:
+def wrap_for_caller_thread(function: Callable[..., None] | None) -> Callable[..., None] | None:
     """Wrap a callback so that its invocations are queued, in order, on the calling thread."""
     if function is None:
         return None
-    heard = function
+    callback = function
 
-    def tell(*args: object) -> None:
-        work = _CALLER.get()
-        if work is None:
-            heard(*args)
+    def enqueue_call(*args: object) -> None:
+        callbacks = _CALLER_QUEUE.get()
+        if callbacks is None:
+            callback(*args)
         else:
-            work.put(partial(heard, *args))
+            callbacks.put(partial(callback, *args))
 
-    return tell
+    return enqueue_call
 
 
 class LoopThread:
@@ -90,20 +90,20 @@ class LoopThread:
     call creates a new loop.
     """
 
-    def __init__(self, forked: Callable[[], None], runner: asyncio.Runner | None = None) -> None:
+    def __init__(self, on_fork: Callable[[], None], runner: asyncio.Runner | None = None) -> None:
         """Start the loop thread.
 
         Args:
-            forked: Called in a child process before its first call, to discard state that belongs
+            on_fork: Called in a child process before its first call, to discard state that belongs
                 to the parent's loop.
             runner: The runner whose loop to use; `close` closes it. By default a new one is
                 created.
         """
-        self._forked = forked
-        self._gate = threading.Lock()
+        self._on_fork = on_fork
+        self._lock = threading.Lock()
         """Held while starting a call, closing, or forking."""
         self._closed = False
-        self._begin(runner)
+        self._start_loop(runner)
         _THREADS.add(self)
 
     def run(self, call: Coroutine[Any, Any, T], *, lasts: bool = False) -> T:
@@ -112,27 +112,27 @@ class LoopThread:
         Set `lasts` if the coroutine may wait indefinitely, so that `close` cancels it. An exception
         in the waiting thread, such as KeyboardInterrupt, also cancels it.
         """
-        work: Work = SimpleQueue()
-        with self._gate:
+        callbacks: CallbackQueue = SimpleQueue()
+        with self._lock:
             if self._closed:
                 call.close()
                 raise Closed("the wallet is closed; nothing was sent")
-            if self._process != os.getpid():
-                self._forked()
-                self._begin()
-            before = _CALLER.set(work)
+            if self._pid != os.getpid():
+                self._on_fork()
+                self._start_loop()
+            token = _CALLER_QUEUE.set(callbacks)
             try:  # The coroutine copies this thread's context, and with it the callback queue.
                 future = asyncio.run_coroutine_threadsafe(call, self._loop)
             finally:
-                _CALLER.reset(before)
+                _CALLER_QUEUE.reset(token)
             self._calls[future] = lasts
-        future.add_done_callback(lambda _: work.put(None))
+        future.add_done_callback(lambda _: callbacks.put(None))
         try:
-            while (todo := work.get()) is not None:
-                todo()
+            while (callback := callbacks.get()) is not None:
+                callback()
             return future.result()
         except CancelledError:
-            raise Closed(CLOSED_MEANWHILE, hint=CLOSED_HINT) from None
+            raise Closed(CLOSED_DURING_CALL, hint=CLOSED_HINT) from None
         finally:
             future.cancel()
             self._calls.pop(future, None)
@@ -141,23 +141,23 @@ class LoopThread:
         """Run a final cleanup coroutine that ends the calls in progress, then stop the event loop.
         Waiting threads still get their results. This method is idempotent.
         """
-        with self._gate:
+        with self._lock:
             if self._closed:
                 return
             self._closed = True
-            if self._process != os.getpid():
+            if self._pid != os.getpid():
                 return  # This process never made a call, so it has no loop.
         asyncio.run_coroutine_threadsafe(last(), self._loop).result()
         calls = dict(self._calls)
-        wait([future for future, lasts in calls.items() if not lasts], END_S_MAX)
+        wait([future for future, unbounded in calls.items() if not unbounded], CLOSE_WAIT_S_MAX)
         for future in calls:
             future.cancel()
-        self._rest()
+        self._pause_loop()
         self._runner.close()
 
-    def _begin(self, runner: asyncio.Runner | None = None) -> None:
+    def _start_loop(self, runner: asyncio.Runner | None = None) -> None:
         """Create and start an event loop for the current process."""
-        self._process = os.getpid()
+        self._pid = os.getpid()
         self._calls: dict[Future[Any], bool] = {}
         """The calls in progress, and whether each may wait indefinitely."""
         self._selector: selectors.BaseSelector | None = None
@@ -166,16 +166,16 @@ class LoopThread:
             runner = asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector))
         self._runner = runner or asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._loop = self._runner.get_loop()
-        self._go_on()
+        self._resume_loop()
 
-    def _go_on(self) -> None:
+    def _resume_loop(self) -> None:
         self._thread = threading.Thread(
             target=self._loop.run_forever, name="tallystick-wallet", daemon=True
         )
         self._thread.start()
 
-    def _rest(self, timeout_s: float | None = None) -> None:
-        """Pause the event loop and wait for its thread to exit. `_go_on` resumes the loop.
+    def _pause_loop(self, timeout_s: float | None = None) -> None:
+        """Pause the event loop and wait for its thread to exit. `_resume_loop` resumes the loop.
 
         If the loop has not paused within the timeout, the caller can withdraw the request by
         cancelling `_stopping`.
@@ -191,65 +191,65 @@ class LoopThread:
 
     def before_fork(self) -> None:
         """Pause the loop before a fork, so that the child inherits no half-finished operation."""
-        self._gate.acquire()
-        if not self._closed and self._process == os.getpid():
-            self._rest(REST_S_MAX)
+        self._lock.acquire()
+        if not self._closed and self._pid == os.getpid():
+            self._pause_loop(PAUSE_WAIT_S_MAX)
 
-    def after_fork(self, child: bool) -> None:
+    def after_fork(self, in_child: bool) -> None:
         """Resume the loop in the parent, or discard the inherited connections in the child."""
-        if not self._closed and child:
-            self._let_go()
-        elif not self._closed and self._process == os.getpid() and not self._stopping.cancel():
+        if not self._closed and in_child:
+            self._detach_inherited_sockets()
+        elif not self._closed and self._pid == os.getpid() and not self._stopping.cancel():
             self._thread.join()
-            self._go_on()
-        self._gate.release()
+            self._resume_loop()
+        self._lock.release()
 
-    def _let_go(self) -> None:
+    def _detach_inherited_sockets(self) -> None:
         """Redirect the sockets inherited from the parent to /dev/null.
 
         Closing them later then neither notifies the peer nor unregisters them from the selector
         that both processes share.
         """
-        _LEFT.append((self._loop, self._runner))
+        _INHERITED_LOOPS.append((self._loop, self._runner))
         if self._selector is None:
             return
-        shared = [key.fd for key in self._selector.get_map().values()]
+        inherited_fds = [key.fd for key in self._selector.get_map().values()]
         if isinstance(self._selector, selectors.EpollSelector):
-            shared.append(self._selector.fileno())
-        nothing = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
-        for each in shared:
-            os.dup2(nothing, each, inheritable=False)
-        os.close(nothing)
+            inherited_fds.append(self._selector.fileno())
+        null_fd = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
+        for fd in inherited_fds:
+            os.dup2(null_fd, fd, inheritable=False)
+        os.close(null_fd)
 
 
 _THREADS: Final[weakref.WeakSet[LoopThread]] = weakref.WeakSet()
-_LEFT: Final[list[object]] = []
+_INHERITED_LOOPS: Final[list[object]] = []
 """Event loops inherited from a parent process. They never run here, and are kept referenced to
 prevent their cleanup.
 """
 
 
-class _Fork:
+class _ForkHooks:
     """Fork hooks that pause and resume all loop threads."""
 
     def __init__(self) -> None:
-        self._resting: list[LoopThread] = []
+        self._paused: list[LoopThread] = []
 
-    def before(self) -> None:
-        self._resting = list(_THREADS)
-        for each in self._resting:
-            each.before_fork()
+    def before_fork(self) -> None:
+        self._paused = list(_THREADS)
+        for thread in self._paused:
+            thread.before_fork()
 
-    def after(self, child: bool) -> None:
-        resting, self._resting = self._resting, []
-        for each in resting:
-            each.after_fork(child)
+    def after_fork(self, in_child: bool) -> None:
+        paused, self._paused = self._paused, []
+        for thread in paused:
+            thread.after_fork(in_child)
 
 
 if hasattr(os, "register_at_fork"):
-    _FORK: Final = _Fork()
+    _FORK_HOOKS: Final = _ForkHooks()
     os.register_at_fork(
-        before=_FORK.before,
-        after_in_parent=partial(_FORK.after, False),
-        after_in_child=partial(_FORK.after, True),
+        before=_FORK_HOOKS.before_fork,
+        after_in_parent=partial(_FORK_HOOKS.after_fork, False),
+        after_in_child=partial(_FORK_HOOKS.after_fork, True),
     )

@@ -4,7 +4,7 @@ each other.
 
 from dataclasses import dataclass
 
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 
 
@@ -24,4 +24,4 @@ class Reference:
     digest: TxDigest
     body_id: BodyId
 
-    __repr__ = readable
+    __repr__ = format_repr

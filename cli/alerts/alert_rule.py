@@ -23,7 +23,7 @@ class Severity(StrEnum):
     """Respond on the next working day."""
 
 
-_YOUNG: Final = "on (network, node) time() - process_start_time_seconds < 600"
+_RECENTLY_STARTED: Final = "on (network, node) time() - process_start_time_seconds < 600"
 
 
 def counter_increase(counter: str, by: str = "") -> str:
@@ -33,12 +33,12 @@ def counter_increase(counter: str, by: str = "") -> str:
     `increase` misses anything counted between a server's start and its first scrape. For a server
     that started within the last ten minutes, the whole counter value is therefore used.
     """
-    added = f"sum by ({by}) " if by else ""
-    return f"({added}({counter}) > 0 and {_YOUNG}) or {added}(increase({counter}[10m])) > 0"
+    aggregation = f"sum by ({by}) " if by else ""
+    return f"({aggregation}({counter}) > 0 and {_RECENTLY_STARTED}) or {aggregation}(increase({counter}[10m])) > 0"
 
 
 @dataclass(frozen=True, slots=True)
-class Alarm:
+class AlertRule:
     """A Prometheus alerting rule. Its texts may contain templates such as `{{ $labels.node }}`."""
 
     name: str
@@ -46,7 +46,7 @@ class Alarm:
     severity: Severity
     expression: str
     """A PromQL expression that returns one sample per problem."""
-    lasts_s: int
+    duration_s: int
     """How long the condition must hold before the alert fires, in seconds."""
     summary: str
     """One sentence that says what is wrong and where."""

@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from tallystick.cli.alerts.alert_rule import Alarm, Severity, counter_increase
+from tallystick.cli.alerts.alert_rule import AlertRule, Severity, counter_increase
 
 BOOKS_ALARMS: Final = (
-    Alarm(
+    AlertRule(
         "BooksDown",
         Severity.TICKET,
         'up{tallystick="books"} == 0',
@@ -14,7 +14,7 @@ BOOKS_ALARMS: Final = (
         "No response from {{ $labels.instance }}. Payments still settle, but history, "
         "statements, streams and webhooks are unavailable.",
     ),
-    Alarm(
+    AlertRule(
         "Web3DoorDown",
         Severity.TICKET,
         'up{tallystick="web3"} == 0',
@@ -23,7 +23,7 @@ BOOKS_ALARMS: Final = (
         "No response from {{ $labels.instance }}. Ethereum clients cannot pay or read through "
         "it. Other services are unaffected.",
     ),
-    Alarm(
+    AlertRule(
         "BooksDatabaseDown",
         Severity.TICKET,
         "tallystick_books_up == 0",
@@ -32,7 +32,7 @@ BOOKS_ALARMS: Final = (
         "Requests fail with status 503. No data is lost, and the books service will resume "
         "automatically.",
     ),
-    Alarm(
+    AlertRule(
         "BooksBehind",
         Severity.TICKET,
         "tallystick_books_block_age_seconds > 60",
@@ -40,7 +40,7 @@ BOOKS_ALARMS: Final = (
         "{{ $labels.node }} is lagging behind the ledger",
         "Its latest block is {{ $value | humanizeDuration }} old.",
     ),
-    Alarm(
+    AlertRule(
         "PaymentsLapse",
         Severity.TICKET,
         "tallystick_books_waiting_lapsing > 0",
@@ -49,7 +49,7 @@ BOOKS_ALARMS: Final = (
         "{{ $value }} payments are awaiting manual review. `tallystick waiting list` shows a "
         "bank's held payments and their deadlines.",
     ),
-    Alarm(
+    AlertRule(
         "WebhooksGivenUp",
         Severity.TICKET,
         "tallystick_books_webhook_events_given_up > 0",
@@ -57,7 +57,7 @@ BOOKS_ALARMS: Final = (
         "{{ $labels.node }} has stopped retrying webhook events",
         "{{ $value }} events could not be delivered within three days and will not be retried.",
     ),
-    Alarm(
+    AlertRule(
         "CacheSilent",
         Severity.TICKET,
         counter_increase("tallystick_books_cache_errors_total"),
@@ -66,7 +66,7 @@ BOOKS_ALARMS: Final = (
         "{{ $value | humanize }} Redis requests failed in the last ten minutes. The books "
         "service is reading from its database instead.",
     ),
-    Alarm(
+    AlertRule(
         "CacheForged",
         Severity.PAGE,
         counter_increase("tallystick_books_cache_refused_total"),
@@ -75,7 +75,7 @@ BOOKS_ALARMS: Final = (
         "{{ $value | humanize }} entries read in the last ten minutes were not written by "
         "this books service. None was served to a client.",
     ),
-    Alarm(
+    AlertRule(
         "BooksDiffer",
         Severity.PAGE,
         'tallystick_books_open_alarms{kind="balance"} > 0',
@@ -83,7 +83,7 @@ BOOKS_ALARMS: Final = (
         "Balances in {{ $labels.node }} do not match the ledger",
         "{{ $value }} accounts differ from the certified state.",
     ),
-    Alarm(
+    AlertRule(
         "TwoBlocks",
         Severity.PAGE,
         'tallystick_books_open_alarms{kind="two-blocks"} > 0',
@@ -92,7 +92,7 @@ BOOKS_ALARMS: Final = (
         "{{ $labels.node }} has both blocks. More validators are faulty than the network "
         "tolerates. Stop sending payments.",
     ),
-    Alarm(
+    AlertRule(
         "HistoryGone",
         Severity.TICKET,
         'tallystick_books_open_alarms{kind="history-gone"} > 0',
@@ -101,7 +101,7 @@ BOOKS_ALARMS: Final = (
         "The books service cannot continue, or lacks findings on incoming payments, until an "
         "operator makes these blocks available.",
     ),
-    Alarm(
+    AlertRule(
         "PeopleKeysMismatch",
         Severity.TICKET,
         'tallystick_books_open_alarms{kind="people-keys"} > 0',

@@ -18,12 +18,12 @@ from cryptography import x509
 
 from tallystick.cli.alerts.alert_rule import MANUAL
 from tallystick.cli.alerts.prometheus_config import (
-    ALARMS,
+    ALERTS,
     MonitoredNetwork,
     Target,
-    alertmanager_file,
-    prometheus_file,
-    rules_file,
+    render_alertmanager_config,
+    render_prometheus_config,
+    render_rules_file,
 )
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
@@ -78,31 +78,36 @@ def find_metrics_token(network: Path) -> Path | None:
     return next((path for path in tokens if path.is_file()), None)
 
 
-def write_alarms(
-    network: Path, folder: Path, wishes: MonitoringOptions = MonitoringOptions()
+def write_monitoring_config(
+    network: Path, folder: Path, options: MonitoringOptions = MonitoringOptions()
 ) -> tuple[Target, ...]:
     """Write the monitoring configuration folder and return the scrape targets. An existing
     alertmanager.yml is not overwritten. Raises `OperationalError` or `OSError` on failure.
     """
     try:
-        described = NetworkFile.load(network)
+        network_file = NetworkFile.load(network)
     except BadFile as error:
         raise OperationalError(str(error)) from None
-    beside = network if network.is_dir() else network.parent
-    _check_addresses(wishes)
-    found = list(_chosen(described, wishes.only))
-    certificates = {each.name: _certificate(beside, each) for _, each in found}
-    token = None if wishes.token is None else wishes.token.read_bytes()
-    targets = tuple(_target(kind, each, certificates[each.name]) for kind, each in found)
-    plain = (*_plain("relay", wishes.relays), *_plain("fraud", wishes.frauds))
-    web3_servers = _targets_with_books_certificate("web3", wishes.web3_servers, targets)
-    hubs = _targets_with_books_certificate("hub", wishes.hubs, targets)
-    watched = MonitoredNetwork(
-        described.name,
-        (*targets, *plain, *web3_servers, *hubs),
+    network_dir = network if network.is_dir() else network.parent
+    _check_addresses(options)
+    servers = list(_select_servers(network_file, options.only))
+    certificates = {entry.name: _load_certificate(network_dir, entry) for _, entry in servers}
+    token = None if options.token is None else options.token.read_bytes()
+    targets = tuple(
+        _build_tls_target(kind, entry, certificates[entry.name]) for kind, entry in servers
+    )
+    http_targets = (
+        *_build_http_targets("relay", options.relays),
+        *_build_http_targets("fraud", options.frauds),
+    )
+    web3_servers = _targets_with_books_certificate("web3", options.web3_servers, targets)
+    hubs = _targets_with_books_certificate("hub", options.hubs, targets)
+    monitored = MonitoredNetwork(
+        network_file.name,
+        (*targets, *http_targets, *web3_servers, *hubs),
         "" if token is None else TOKEN,
-        wishes.alertmanager,
-        _token_end(wishes.token, token),
+        options.alertmanager,
+        _read_token_expiry(options.token, token),
     )
     (folder / CERTIFICATES).mkdir(parents=True, exist_ok=True)
     for target in targets:
@@ -110,17 +115,20 @@ def write_alarms(
     if token is not None:
         write_output(folder / TOKEN, token.strip(), private=True)
     write_output(
-        folder / "rules.yml", rules_file(watched, ALARMS, wishes.manual, wishes.haste).encode()
+        folder / "rules.yml",
+        render_rules_file(monitored, ALERTS, options.manual, options.haste).encode(),
     )
-    write_output(folder / "prometheus.yml", prometheus_file(watched, wishes.haste).encode())
+    write_output(
+        folder / "prometheus.yml", render_prometheus_config(monitored, options.haste).encode()
+    )
     receivers = folder / "alertmanager.yml"
     if not receivers.exists():
-        text = alertmanager_file(wishes.webhook, wishes.haste)
+        text = render_alertmanager_config(options.webhook, options.haste)
         write_output(receivers, text.encode(), private=True)  # operators add passwords to it
-    return watched.targets
+    return monitored.targets
 
 
-def _plain(kind: str, addresses: Iterable[str]) -> Iterator[Target]:
+def _build_http_targets(kind: str, addresses: Iterable[str]) -> Iterator[Target]:
     """Yield a plain HTTP scrape target for each address."""
     for number, address in enumerate(addresses, start=1):
         yield Target(kind, f"{kind}-{number}" if number > 1 else kind, address)
@@ -130,7 +138,7 @@ def _targets_with_books_certificate(
     kind: str, addresses: Iterable[str], targets: Iterable[Target]
 ) -> Iterator[Target]:
     """Yield a scrape target for each server that presents the books service's certificate."""
-    books = next((each for each in targets if each.kind == "books"), None)
+    books = next((target for target in targets if target.kind == "books"), None)
     for number, address in enumerate(addresses, start=1):
         if books is None:
             raise OperationalError(
@@ -141,16 +149,16 @@ def _targets_with_books_certificate(
         yield Target(kind, name, address, books.certificate, books.server_name)
 
 
-def _check_addresses(wishes: MonitoringOptions) -> None:
-    others = (*wishes.relays, *wishes.frauds, *wishes.web3_servers, *wishes.hubs)
-    for address in (wishes.alertmanager, *others):
+def _check_addresses(options: MonitoringOptions) -> None:
+    others = (*options.relays, *options.frauds, *options.web3_servers, *options.hubs)
+    for address in (options.alertmanager, *others):
         if not _ADDRESS.fullmatch(address):
             raise OperationalError(f"{address!r} is not HOST:PORT")
-    if wishes.webhook and not _URL.fullmatch(wishes.webhook):
-        raise OperationalError(f"{wishes.webhook!r} is not a URL that starts with http(s)://")
+    if options.webhook and not _URL.fullmatch(options.webhook):
+        raise OperationalError(f"{options.webhook!r} is not a URL that starts with http(s)://")
 
 
-def _token_end(path: Path | None, token: bytes | None) -> int:
+def _read_token_expiry(path: Path | None, token: bytes | None) -> int:
     """Return the expiry time of Prometheus's token, or 0 if there is no token."""
     if token is None:
         return 0
@@ -162,25 +170,29 @@ def _token_end(path: Path | None, token: bytes | None) -> int:
         ) from None
 
 
-def _chosen(network: NetworkFile, only: Iterable[str]) -> Iterator[tuple[str, EndpointEntry]]:
+def _select_servers(
+    network: NetworkFile, only: Iterable[str]
+) -> Iterator[tuple[str, EndpointEntry]]:
     """Yield (kind, entry) for each server to monitor."""
     kinds = {
         "member": network.endpoints,
         "observer": network.observers,
         "books": (*network.books, *network.book_shards),
     }
-    wanted = set(only)
+    selected_names = set(only)
     names = {entry.name for entries in kinds.values() for entry in entries}
-    if unknown := sorted(wanted - names):
+    if unknown := sorted(selected_names - names):
         raise OperationalError(
             f"the network file has no server named {unknown[0]}; it lists "
             f"{', '.join(sorted(names))}"
         )
     for kind, entries in kinds.items():
-        yield from ((kind, entry) for entry in entries if not wanted or entry.name in wanted)
+        yield from (
+            (kind, entry) for entry in entries if not selected_names or entry.name in selected_names
+        )
 
 
-def _certificate(folder: Path, entry: EndpointEntry) -> bytes:
+def _load_certificate(folder: Path, entry: EndpointEntry) -> bytes:
     """Return a server's PEM certificate, after verifying it against the key pinned in the network
     file.
     """
@@ -190,38 +202,42 @@ def _certificate(folder: Path, entry: EndpointEntry) -> bytes:
         )
     path = folder / entry.certificate
     with path.open("rb") as file:
-        found = file.read(CERTIFICATE_BYTES_MAX)
+        pem = file.read(CERTIFICATE_BYTES_MAX)
     try:
-        pin = spki_hash(found)
+        pin = spki_hash(pem)
     except ValueError as error:
         raise OperationalError(f"{path} is not a certificate: {error}") from None
     if pin != entry.pin:
         raise OperationalError(
             f"the key in {path} does not match the key pinned for {entry.name} in the network file"
         )
-    return found
+    return pem
 
 
-def _target(kind: str, entry: EndpointEntry, certificate: bytes) -> Target:
+def _build_tls_target(kind: str, entry: EndpointEntry, certificate: bytes) -> Target:
     parts = urlsplit(entry.url)
     host = parts.hostname or ""
     port = parts.port or 443
     address = str(HostPort(host, port))
     file = f"{CERTIFICATES}/{quote(entry.name, safe='')}.crt"
-    return Target(kind, entry.name, address, file, _server_name(entry.name, host, certificate))
+    return Target(
+        kind, entry.name, address, file, _choose_server_name(entry.name, host, certificate)
+    )
 
 
-def _server_name(name: str, host: str, certificate: bytes) -> str:
+def _choose_server_name(name: str, host: str, certificate: bytes) -> str:
     """Choose the TLS server name: the URL's host if the certificate lists it, and otherwise the
     certificate's first name. Any name is safe, because only this certificate is trusted.
     """
-    found = x509.load_pem_x509_certificate(certificate)
+    parsed_certificate = x509.load_pem_x509_certificate(certificate)
     try:
-        listed = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        alt_names = parsed_certificate.extensions.get_extension_for_class(
+            x509.SubjectAlternativeName
+        ).value
     except x509.ExtensionNotFound:
-        listed = x509.SubjectAlternativeName([])
-    addresses = [str(each) for each in listed.get_values_for_type(x509.IPAddress)]
-    names = [*listed.get_values_for_type(x509.DNSName), *addresses]
+        alt_names = x509.SubjectAlternativeName([])
+    addresses = [str(address) for address in alt_names.get_values_for_type(x509.IPAddress)]
+    names = [*alt_names.get_values_for_type(x509.DNSName), *addresses]
     if not names:
         raise OperationalError(
             f"the certificate of {name} has no subjectAltName, which Prometheus requires: "

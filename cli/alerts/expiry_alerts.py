@@ -7,22 +7,22 @@ expires first.
 from itertools import pairwise
 from typing import Final
 
-from tallystick.cli.alerts.alert_rule import Alarm, Severity
+from tallystick.cli.alerts.alert_rule import AlertRule, Severity
 from tallystick.server.process.credential_expiry import DAY_S, WARNING_DAYS
 
-_ENDS: Final = "min by (network, kind, name) (tallystick_expires_seconds)"
+_EXPIRY_TIME: Final = "min by (network, kind, name) (tallystick_expires_seconds)"
 _SUMMARY: Final = "The {{ $labels.kind }} of {{ $labels.name }} expires within %d days"
 
 
-def _expires(days: int, next_days: int) -> Alarm:
+def _build_expiry_alert(days: int, next_days: int) -> AlertRule:
     """Return the alert for certificates and tokens that expire within a given number of days.
 
     It fires from `days` before expiry until `next_days` before, when the next alert takes over.
     """
-    return Alarm(
+    return AlertRule(
         f"ExpiresIn{days}Days",
         Severity.TICKET,
-        f"{next_days} * {DAY_S} < ({_ENDS} - time()) <= {days} * {DAY_S}",
+        f"{next_days} * {DAY_S} < ({_EXPIRY_TIME} - time()) <= {days} * {DAY_S}",
         0,
         _SUMMARY % days,
         "It expires in {{ $value | humanizeDuration }}.",
@@ -30,12 +30,12 @@ def _expires(days: int, next_days: int) -> Alarm:
     )
 
 
-EXPIRY_ALARMS: Final = (
-    *(_expires(*days) for days in pairwise(WARNING_DAYS)),
-    Alarm(
+EXPIRY_ALERTS: Final = (
+    *(_build_expiry_alert(*days) for days in pairwise(WARNING_DAYS)),
+    AlertRule(
         "Expired",
         Severity.PAGE,
-        f"time() - {_ENDS} >= 0",
+        f"time() - {_EXPIRY_TIME} >= 0",
         0,
         "The {{ $labels.kind }} of {{ $labels.name }} has expired",
         "It expired {{ $value | humanizeDuration }} ago.",

@@ -4,7 +4,7 @@ missing scores.
 
 from typing import Final
 
-from tallystick.cli.alerts.alert_rule import Alarm, Severity
+from tallystick.cli.alerts.alert_rule import AlertRule, Severity
 
 _MISSING: Final = (
     'sum by (network, node) (increase(tallystick_scores_total{result="missing"}[10m]))'
@@ -12,7 +12,7 @@ _MISSING: Final = (
 _ASKED: Final = "sum by (network, node) (increase(tallystick_scores_total[10m]))"
 
 FRAUD_ALARMS: Final = (
-    Alarm(
+    AlertRule(
         "FraudDown",
         Severity.TICKET,
         'up{tallystick="fraud"} == 0',
@@ -20,7 +20,7 @@ FRAUD_ALARMS: Final = (
         "{{ $labels.node }} is not responding",
         "No response from {{ $labels.instance }}. Payments are not being scored.",
     ),
-    Alarm(
+    AlertRule(
         "FraudNotReady",
         Severity.TICKET,
         "tallystick_fraud_ready == 0",
@@ -28,7 +28,7 @@ FRAUD_ALARMS: Final = (
         "{{ $labels.node }} is not ready to score payments",
         "See its /readyz for the reason. It will resume automatically.",
     ),
-    Alarm(
+    AlertRule(
         "FraudBehind",
         Severity.TICKET,
         "tallystick_fraud_lag_seconds > 60",
@@ -36,7 +36,7 @@ FRAUD_ALARMS: Final = (
         "{{ $labels.node }} is lagging behind the books service",
         "It has not seen the payments of the last {{ $value | humanizeDuration }}.",
     ),
-    Alarm(
+    AlertRule(
         "FraudScoresDrift",
         Severity.TICKET,
         "tallystick_fraud_score_drift == 1",
@@ -45,7 +45,7 @@ FRAUD_ALARMS: Final = (
         "For 30 minutes, far more payments than expected have scored as anomalous, so the "
         "score threshold is no longer calibrated.",
     ),
-    Alarm(
+    AlertRule(
         "FraudFeaturesDrift",
         Severity.TICKET,
         "tallystick_fraud_feature_drift > 0",
@@ -54,7 +54,7 @@ FRAUD_ALARMS: Final = (
         "For 30 minutes, payments have differed from the model's training data. Drifted "
         "features: {{ $value }}.",
     ),
-    Alarm(
+    AlertRule(
         "FraudModelsFault",
         Severity.TICKET,
         "tallystick_fraud_models_fault == 1",
@@ -63,7 +63,7 @@ FRAUD_ALARMS: Final = (
         "A model or the decisions file is unreadable or has been tampered with. The last "
         "valid model remains in use. See the log for the file name.",
     ),
-    Alarm(
+    AlertRule(
         "MonitoringRulesInvalid",
         Severity.TICKET,
         "tallystick_fraud_rule_errors > 0",
@@ -72,7 +72,7 @@ FRAUD_ALARMS: Final = (
         "A rule file or its approval log is unreadable or has been modified. That bank's "
         "previous rules remain in use. See the log for the file name.",
     ),
-    Alarm(
+    AlertRule(
         "SanctionsListStale",
         Severity.TICKET,
         "tallystick_fraud_sanctions_list_age_seconds > 259200",
@@ -80,7 +80,7 @@ FRAUD_ALARMS: Final = (
         "A sanctions list of {{ $labels.node }} is out of date",
         "It was last imported {{ $value | humanizeDuration }} ago. Newer listings are not screened.",
     ),
-    Alarm(
+    AlertRule(
         "ScreeningFailing",
         Severity.PAGE,
         "tallystick_fraud_screening_error == 1",
@@ -88,7 +88,7 @@ FRAUD_ALARMS: Final = (
         "Sanctions screening fails at {{ $labels.node }}",
         "A list cannot be loaded, or a database is unavailable. See the log for the cause.",
     ),
-    Alarm(
+    AlertRule(
         "ScoresMissing",
         Severity.PAGE,
         f"({_MISSING} >= 10) / {_ASKED} > 0.1",

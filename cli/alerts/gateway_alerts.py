@@ -4,10 +4,10 @@ payments and other gateways cannot pay its customers.
 
 from typing import Final
 
-from tallystick.cli.alerts.alert_rule import Alarm, Severity
+from tallystick.cli.alerts.alert_rule import AlertRule, Severity
 
 HUB_ALARMS: Final = (
-    Alarm(
+    AlertRule(
         "HubDown",
         Severity.PAGE,
         'up{tallystick="hub"} == 0',
@@ -16,7 +16,7 @@ HUB_ALARMS: Final = (
         "No response from {{ $labels.instance }}. This bank's ISO 20022 payments are not "
         "being processed, and payments from other gateways are delayed.",
     ),
-    Alarm(
+    AlertRule(
         "MessagesWait",
         Severity.TICKET,
         "tallystick_iso_oldest_seconds > 3600",

@@ -6,10 +6,10 @@ separate alerts, which Alertmanager inhibits (`prometheus_config`).
 
 from typing import Final
 
-from tallystick.cli.alerts.alert_rule import Alarm, Severity, counter_increase
+from tallystick.cli.alerts.alert_rule import AlertRule, Severity, counter_increase
 
 NODE_ALARMS: Final = (
-    Alarm(
+    AlertRule(
         "NodeDown",
         Severity.PAGE,
         'up{tallystick="member"} == 0',
@@ -18,7 +18,7 @@ NODE_ALARMS: Final = (
         "No response from {{ $labels.instance }}. Payments continue to settle as long as a "
         "quorum of validators is running.",
     ),
-    Alarm(
+    AlertRule(
         "ObserverDown",
         Severity.TICKET,
         'up{tallystick="observer"} == 0',
@@ -27,7 +27,7 @@ NODE_ALARMS: Final = (
         "No response from {{ $labels.instance }}. Payments still settle, but this observer is "
         "not verifying them.",
     ),
-    Alarm(
+    AlertRule(
         "NothingSettles",
         Severity.PAGE,
         'min by (network) (tallystick_block_age_seconds{tallystick="member"}) > 10',
@@ -36,7 +36,7 @@ NODE_ALARMS: Final = (
         "The latest block on any validator is {{ $value | humanizeDuration }} old. Even an "
         "idle network produces one block per second.",
     ),
-    Alarm(
+    AlertRule(
         "NodeHalted",
         Severity.PAGE,
         "tallystick_halted == 1",
@@ -45,7 +45,7 @@ NODE_ALARMS: Final = (
         "It detected a fatal error and has stopped signing. Review its diagnostic bundle "
         "before restarting it.",
     ),
-    Alarm(
+    AlertRule(
         "CutOff",
         Severity.PAGE,
         "tallystick_quorum_missing > 0",
@@ -53,7 +53,7 @@ NODE_ALARMS: Final = (
         "{{ $labels.node }} cannot reach a quorum",
         "It needs connections to {{ $value }} more validators and is not accepting payments.",
     ),
-    Alarm(
+    AlertRule(
         "MemberUnreachable",
         Severity.TICKET,
         "tallystick_members_down > 0",
@@ -61,7 +61,7 @@ NODE_ALARMS: Final = (
         "{{ $labels.node }} cannot reach all validators",
         "{{ $value }} validators are not connected to it.",
     ),
-    Alarm(
+    AlertRule(
         "NodeNotReady",
         Severity.TICKET,
         "tallystick_ready == 0",
@@ -69,7 +69,7 @@ NODE_ALARMS: Final = (
         "{{ $labels.node }} is running but not ready",
         "See its /readyz for the reason. Clients fail over to other nodes.",
     ),
-    Alarm(
+    AlertRule(
         "NodeRestarts",
         Severity.TICKET,
         'changes(process_start_time_seconds{tallystick!=""}[1h]) > 2',
@@ -77,7 +77,7 @@ NODE_ALARMS: Final = (
         "{{ $labels.node }} is restarting repeatedly",
         "It has restarted {{ $value }} times in the last hour.",
     ),
-    Alarm(
+    AlertRule(
         "LeadersFail",
         Severity.TICKET,
         'max by (network) (delta(tallystick_view{tallystick="member"}[10m])) > 5',
@@ -86,7 +86,7 @@ NODE_ALARMS: Final = (
         "The view number has increased by {{ $value | humanize }} in the last ten minutes. "
         "Each change pauses finality for about a second.",
     ),
-    Alarm(
+    AlertRule(
         "MemberAccused",
         Severity.PAGE,
         "tallystick_members_accused > 0",
@@ -94,7 +94,7 @@ NODE_ALARMS: Final = (
         "{{ $labels.node }} has evidence of equivocation by a validator",
         "{{ $value }} active validators have signed conflicting statements.",
     ),
-    Alarm(
+    AlertRule(
         "ClockWrong",
         Severity.PAGE,
         "tallystick_clock_trouble == 1",
@@ -103,7 +103,7 @@ NODE_ALARMS: Final = (
         "The node may be unable to vote for new blocks, or new payments may not settle. Run "
         "`tallystick why-stalled` for details.",
     ),
-    Alarm(
+    AlertRule(
         "DiskInTrouble",
         Severity.PAGE,
         "tallystick_disk_trouble == 1",
@@ -112,7 +112,7 @@ NODE_ALARMS: Final = (
         "A node with a full disk halts at its next write. Run `tallystick why-stalled` for "
         "details.",
     ),
-    Alarm(
+    AlertRule(
         "DiskFillsUp",
         Severity.TICKET,
         "tallystick_disk_free_bytes < 5e9",
@@ -120,7 +120,7 @@ NODE_ALARMS: Final = (
         "The disk of {{ $labels.node }} is filling up",
         "Only {{ $value | humanize1024 }}B are free.",
     ),
-    Alarm(
+    AlertRule(
         "ConfigurationUnusable",
         Severity.TICKET,
         "tallystick_configuration_usable == 0",
@@ -129,7 +129,7 @@ NODE_ALARMS: Final = (
         "It is still running with its previous settings, and would fail to restart with the "
         "current file.",
     ),
-    Alarm(
+    AlertRule(
         "CredentialsUnusable",
         Severity.TICKET,
         "tallystick_credentials_usable == 0",
@@ -138,7 +138,7 @@ NODE_ALARMS: Final = (
         "An earlier version of the file still controls access. Clients removed since then are "
         "still accepted.",
     ),
-    Alarm(
+    AlertRule(
         "IssuerSilent",
         Severity.TICKET,
         "tallystick_issuer_silent_seconds > 900",
@@ -147,7 +147,7 @@ NODE_ALARMS: Final = (
         "The provider has not responded for {{ $value | humanizeDuration }}. Its cached keys "
         "remain in use, and tokens work until they expire.",
     ),
-    Alarm(
+    AlertRule(
         "IssuerWithoutKeys",
         Severity.PAGE,
         "tallystick_issuer_keys == 0",
@@ -155,7 +155,7 @@ NODE_ALARMS: Final = (
         "{{ $labels.node }} has no keys for the identity provider {{ $labels.issuer }}",
         "All tokens from this provider are rejected, so its applications and users have no access.",
     ),
-    Alarm(
+    AlertRule(
         "PeerMisconfigured",
         Severity.TICKET,
         "tallystick_peers_misconfigured > 0",
@@ -163,7 +163,7 @@ NODE_ALARMS: Final = (
         "{{ $labels.node }} has a misconfigured peer",
         "{{ $value }} peers have an invalid certificate or pinned key.",
     ),
-    Alarm(
+    AlertRule(
         "PeerTalksGarbage",
         Severity.TICKET,
         counter_increase("tallystick_peer_garbage_total"),
@@ -171,7 +171,7 @@ NODE_ALARMS: Final = (
         "{{ $labels.node }} is receiving malformed messages from validator {{ $labels.peer }}",
         "{{ $value | humanize }} frames could not be parsed in the last ten minutes.",
     ),
-    Alarm(
+    AlertRule(
         "ClientsTurnedAway",
         Severity.TICKET,
         'rate(tallystick_submitted_transactions_total{reason="OVERLOADED"}[5m]) > 0',
@@ -179,7 +179,7 @@ NODE_ALARMS: Final = (
         "{{ $labels.node }} is overloaded and is refusing payments",
         "{{ $value | humanize }} payments per second are being refused. Clients retry them.",
     ),
-    Alarm(
+    AlertRule(
         "LimitsAlone",
         Severity.TICKET,
         "tallystick_limits_shared == 0",
@@ -188,7 +188,7 @@ NODE_ALARMS: Final = (
         "The Redis server in limits_store is unreachable, full or read-only, or rejects the "
         "login. See the log for the cause.",
     ),
-    Alarm(
+    AlertRule(
         "AnswersFail",
         Severity.TICKET,
         counter_increase('tallystick_http_requests_total{status="500"}', by="network, node, route"),
@@ -197,7 +197,7 @@ NODE_ALARMS: Final = (
         "{{ $value | humanize }} responses in the last ten minutes had status 500, which "
         "indicates a bug in Tallystick.",
     ),
-    Alarm(
+    AlertRule(
         "CalendarRunsOut",
         Severity.TICKET,
         "max by (network, asset) (tallystick_calendar_remaining_seconds) < 14 * 86400",
@@ -206,7 +206,7 @@ NODE_ALARMS: Final = (
         "It ends in {{ $value | humanizeDuration }}. After that, the asset has no cut-offs and no "
         "close.",
     ),
-    Alarm(
+    AlertRule(
         "LogLinesLost",
         Severity.TICKET,
         counter_increase("tallystick_log_lines_dropped_total"),

@@ -4,10 +4,10 @@ and no events are lost.
 
 from typing import Final
 
-from tallystick.cli.alerts.alert_rule import Alarm, Severity
+from tallystick.cli.alerts.alert_rule import AlertRule, Severity
 
 RELAY_ALARMS: Final = (
-    Alarm(
+    AlertRule(
         "RelayDown",
         Severity.TICKET,
         'up{tallystick="relay"} == 0',
@@ -16,7 +16,7 @@ RELAY_ALARMS: Final = (
         "No response from {{ $labels.instance }}. Consumers of the topic are not receiving "
         "payment events.",
     ),
-    Alarm(
+    AlertRule(
         "RelayWaits",
         Severity.TICKET,
         "tallystick_relay_publishes == 0",
@@ -24,7 +24,7 @@ RELAY_ALARMS: Final = (
         "{{ $labels.node }} is not publishing",
         "See its /readyz for the reason. It will resume automatically.",
     ),
-    Alarm(
+    AlertRule(
         "RelayBehind",
         Severity.TICKET,
         "tallystick_relay_lag_seconds > 60",

@@ -11,33 +11,33 @@ Value: TypeAlias = "Mapping[str, Value] | Sequence[Value] | str | int | float | 
 
 def to_yaml(value: Value) -> str:
     """Serialize `value` as a YAML document with a trailing newline. Keys must be plain words."""
-    return "\n".join(_lines(value)) + "\n"
+    return "\n".join(_render_lines(value)) + "\n"
 
 
-def _lines(value: Value) -> Iterator[str]:
+def _render_lines(value: Value) -> Iterator[str]:
     if isinstance(value, Mapping) and value:
-        for key, each in value.items():
-            if _is_short(each):
-                yield f"{key}: {_short(each)}"
+        for key, item in value.items():
+            if _is_inline(item):
+                yield f"{key}: {_format_inline(item)}"
             else:
                 yield f"{key}:"
-                yield from (f"  {line}" for line in _lines(each))
+                yield from (f"  {line}" for line in _render_lines(item))
     elif isinstance(value, Sequence) and not isinstance(value, str) and value:
-        for each in value:
-            for number, line in enumerate(_lines(each)):
+        for item in value:
+            for number, line in enumerate(_render_lines(item)):
                 yield f"{'  ' if number else '- '}{line}"
     else:
-        yield _short(value)
+        yield _format_inline(value)
 
 
-def _is_short(value: Value) -> bool:
+def _is_inline(value: Value) -> bool:
     """Return whether a value is written on the same line as its YAML key. That is the case for
     scalars and empty collections.
     """
     return not isinstance(value, Mapping | Sequence) or isinstance(value, str) or not value
 
 
-def _short(value: Value) -> str:
+def _format_inline(value: Value) -> str:
     """Format a scalar or empty collection as YAML.
 
     Strings that contain double quotes, such as PromQL, get single quotes where possible; others use
@@ -50,6 +50,6 @@ def _short(value: Value) -> str:
         return f"'{value}'"
     quoted = json.dumps(value, ensure_ascii=False)
     return "".join(
-        each if each.isprintable() or ord(each) > 0xFFFF else f"\\u{ord(each):04x}"
-        for each in quoted
+        char if char.isprintable() or ord(char) > 0xFFFF else f"\\u{ord(char):04x}"
+        for char in quoted
     )

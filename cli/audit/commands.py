@@ -13,10 +13,10 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.audit.extra import require
+from tallystick.cli.audit.extra import require_module
 from tallystick.cli.ledger.commands import KeyOption
 from tallystick.cli.options import Json
-from tallystick.cli.output import error_text, fail
+from tallystick.cli.output import fail, format_error
 
 audit_app = typer.Typer(no_args_is_help=True, help="Re-execute, export and verify the history.")
 
@@ -121,11 +121,11 @@ def export(
     as_json: Json = False,
 ) -> None:
     """Write each closed day as Parquet files. Days that are already exported are kept."""
-    require("pyarrow", "export", as_json)
+    require_module("pyarrow", "export", as_json)
     from tallystick.cli.audit.export import Sources, export_days
 
-    given = Sources(sources or (), config, genesis, key or (), token, node, certificate)
-    export_days(given, to, None if through is None else through.date(), as_json)
+    block_sources = Sources(sources or (), config, genesis, key or (), token, node, certificate)
+    export_days(block_sources, to, None if through is None else through.date(), as_json)
 
 
 @audit_app.command("verify")
@@ -143,8 +143,8 @@ def verify(
     as_json: Json = False,
 ) -> None:
     """Check every row of an export against the certified history, without a node."""
-    require("pyarrow", "verify", as_json)
-    require("duckdb", "verify", as_json)
+    require_module("pyarrow", "verify", as_json)
+    require_module("duckdb", "verify", as_json)
     from tallystick.cli.audit.export import verify_export
 
     verify_export(folder, genesis, None if through is None else through.date(), as_json)
@@ -158,7 +158,7 @@ def query(
     as_json: Json = False,
 ) -> None:
     """Run SQL on an export, in which each table is a view over all days."""
-    require("duckdb", "query", as_json)
+    require_module("duckdb", "query", as_json)
     from tallystick.cli.audit.query import run_query
 
     if (sql is None) == (file is None):
@@ -168,7 +168,7 @@ def query(
             data = file.read_bytes()
             sql = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
         except OSError as error:
-            fail(as_json, error_text(error))
+            fail(as_json, format_error(error))
         except UnicodeDecodeError:
             fail(as_json, f"{file} is not Unicode text; save it as UTF-8")
     run_query(folder, sql or "", as_json)

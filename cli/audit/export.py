@@ -10,19 +10,19 @@ from tempfile import gettempdir
 
 import typer
 
-from tallystick.cli.audit.history_sources import opened_history
+from tallystick.cli.audit.history_sources import open_history
 from tallystick.cli.audit.node_blocks import HistoryThenNode
-from tallystick.cli.ledger.ledger_source import keys_named, keys_of, read_genesis
+from tallystick.cli.ledger.ledger_source import load_keys, load_node_keys, read_genesis
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.node_client import NodeClient
-from tallystick.cli.options import settings_of
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.options import load_node_settings
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.maintenance.export.manifest import Manifest
 from tallystick.node.maintenance.export.mismatch import Mismatch
-from tallystick.node.maintenance.export.tables import day_of
+from tallystick.node.maintenance.export.tables import utc_date
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.replay.history import History
 from tallystick.node.maintenance.replay.problems import ProblemFound
@@ -44,23 +44,23 @@ class Sources:
 
 def export_days(sources: Sources, folder: Path, through: date | None, as_json: bool) -> None:
     """Export the closed days, print the result, and exit with the corresponding code."""
-    today, display = day_of(unix_ms()), ProgressDisplay(as_json)
+    today, display = utc_date(unix_ms()), ProgressDisplay(as_json)
     through = through or today - timedelta(days=1)
     if through >= today:
         fail(as_json, f"{through} has not ended in UTC; set --through to an earlier day")
     problem: dict[str, object] | None = None
     try:
-        with _opened(sources, as_json) as source:
+        with _open_block_source(sources, as_json) as source:
             exporter = Exporter(folder, source.history.genesis, source, through, display)
             if not as_json:
                 exporter.on_day = _print_day
             try:
                 exporter.run()
             except (ProblemFound, Mismatch) as error:
-                problem = _problem(error)
+                problem = _describe_problem(error)
     except (OperationalError, OSError) as error:
         display.finish()
-        message = error_text(error, folder)
+        message = format_error(error, folder)
         if isinstance(error.__context__, FolderInUse):
             message = "the node is running: pass --token to read its blocks through its API"
         fail(as_json, message)
@@ -68,38 +68,38 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
     document = {
         "complete": problem is None,
         "through": str(through),
-        "written": [str(each.day) for each in written],
-        "already_exported": len(exporter.existing),
-        "transactions": sum(each.tables["transactions"].rows for each in written),
+        "written": [str(manifest.day) for manifest in written],
+        "already_exported": len(exporter.existing_manifests),
+        "transactions": sum(manifest.tables["transactions"].rows for manifest in written),
         "problem": problem,
         "seconds": round(seconds, 3),
     }
     summary = (
         f"days written: {len(written):,}, with {document['transactions']:,} transactions, in "
-        f"{seconds:.1f} s; already exported: {len(exporter.existing):,}"
+        f"{seconds:.1f} s; already exported: {len(exporter.existing_manifests):,}"
     )
-    _finish(as_json, document, problem, [summary], f"{folder} is complete through {through}")
+    _report_result(as_json, document, problem, [summary], f"{folder} is complete through {through}")
 
 
 def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bool) -> None:
     """Verify an export, print the result, and exit with the corresponding code."""
-    from tallystick.node.maintenance.export.verifier import Verifier  # only this needs DuckDB
+    from tallystick.node.maintenance.export.verifier import ExportVerifier  # only this needs DuckDB
 
     display, problem = ProgressDisplay(as_json), None
     if not folder.is_dir():
         fail(as_json, f"{folder} is not a directory")
     try:
-        verifier = Verifier(folder, read_genesis(genesis), through, display)
+        verifier = ExportVerifier(folder, read_genesis(genesis), through, display)
         if not as_json:
             verifier.on_day = _print_day
         verifier.run()
     except Mismatch as error:
-        problem = _problem(error)
+        problem = _describe_problem(error)
     except (OperationalError, OSError) as error:
         display.finish()
-        fail(as_json, error_text(error, gettempdir()))
+        fail(as_json, format_error(error, gettempdir()))
     seconds, days = display.finish(), verifier.verified
-    rows = sum(table.rows for each in days for table in each.tables.values())
+    rows = sum(table.rows for manifest in days for table in manifest.tables.values())
     document: dict[str, object] = {
         "sound": problem is None,
         "days": len(days),
@@ -117,10 +117,10 @@ def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bo
         lines.append(f"block hash {last.block_hash}")
         if problem is None and through is None:
             lines.append("later days may have been removed: pass --through DATE to require them")
-    _finish(as_json, document, problem, lines, "sound")
+    _report_result(as_json, document, problem, lines, "sound")
 
 
-def _finish(
+def _report_result(
     as_json: bool,
     document: dict[str, object],
     problem: dict[str, object] | None,
@@ -132,10 +132,10 @@ def _finish(
         raise typer.Exit(4 if problem["kind"] == "diverged" else 3)
 
 
-def _problem(error: ProblemFound | Mismatch) -> dict[str, object]:
+def _describe_problem(error: ProblemFound | Mismatch) -> dict[str, object]:
     if isinstance(error, ProblemFound):
-        found = error.problem
-        return {"kind": found.kind, "what": str(found), "height": found.height}
+        problem = error.problem
+        return {"kind": problem.kind, "what": str(problem), "height": problem.height}
     day = None if error.day is None else str(error.day)
     return {
         "kind": error.kind,
@@ -155,20 +155,22 @@ def _print_day(manifest: Manifest) -> None:
 
 
 @contextmanager
-def _opened(sources: Sources, as_json: bool) -> Iterator[HistoryThenNode]:
+def _open_block_source(sources: Sources, as_json: bool) -> Iterator[HistoryThenNode]:
     """Open the folders and, if there is a token, the running node."""
-    settings = None if sources.config is None else settings_of(sources.config, as_json)
+    settings = None if sources.config is None else load_node_settings(sources.config, as_json)
     if sources.token is None:
         if sources.node is not None or sources.certificate is not None:
             raise OperationalError("reading from a running node requires --token")
-        with opened_history(sources.folders, sources.config, sources.genesis, sources.keys) as both:
-            yield HistoryThenNode(both[0])
+        with open_history(
+            sources.folders, sources.config, sources.genesis, sources.keys
+        ) as history_and_keys:
+            yield HistoryThenNode(history_and_keys[0])
         return
     token = sources.token.read_bytes().decode("ascii", "ignore").strip()
     if not token or not token.isprintable():
         raise OperationalError(f"{sources.token} must contain one access token and nothing else")
     if sources.node is not None and sources.certificate is not None:
-        node = NodeClient.at(sources.node, sources.certificate, token)
+        node = NodeClient.from_url(sources.node, sources.certificate, token)
     elif settings is not None and sources.node is None:
         certificate = sources.certificate or settings.tls_certificate
         node = NodeClient(settings.api_host, settings.api_port, certificate, token)
@@ -179,12 +181,12 @@ def _opened(sources: Sources, as_json: bool) -> Iterator[HistoryThenNode]:
         raise OperationalError("--genesis is required: give your own copy of the genesis file")
     with ExitStack() as stack:
         if sources.folders:
-            opened = opened_history(sources.folders, None, genesis, sources.keys)
-            history = stack.enter_context(opened)[0]
+            history_context = open_history(sources.folders, None, genesis, sources.keys)
+            history = stack.enter_context(history_context)[0]
         else:
             history = History(read_genesis(genesis))
         if settings is not None and settings.storage.archive is not None:
-            keys = (*keys_named(sources.keys), *keys_of(settings))
+            keys = (*load_keys(sources.keys), *load_node_keys(settings))
             if (archive := Archive(settings.storage.archive, keys)).has_files:
                 history.add_archive(archive)
         yield HistoryThenNode(history, node)

@@ -3,11 +3,11 @@
 from importlib.util import find_spec
 
 from tallystick.cli.output import fail
-from tallystick.common.install_hint import pip_install
+from tallystick.common.install_hint import pip_install_command
 
 
-def require(module: str, command: str, as_json: bool) -> None:
+def require_module(module: str, command: str, as_json: bool) -> None:
     """Exit with installation instructions if `module` is not installed."""
     if find_spec(module) is None:
-        install = pip_install("audit")
+        install = pip_install_command("audit")
         fail(as_json, f"`tallystick audit {command}` needs {module}. Install it with: {install}")

@@ -6,9 +6,9 @@ from pathlib import Path
 
 from tallystick.cli.ledger.ledger_source import (
     LedgerLocation,
-    keys_named,
-    keys_of,
-    opened,
+    load_keys,
+    load_node_keys,
+    open_ledger_location,
     read_genesis,
 )
 from tallystick.network.wire.errors import OperationalError
@@ -16,13 +16,13 @@ from tallystick.node.config import load_config
 from tallystick.node.maintenance.backup.manifest import MANIFEST
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.replay.history import History
-from tallystick.node.maintenance.replay.state_snapshots import snapshots_in
+from tallystick.node.maintenance.replay.state_snapshots import list_snapshots
 from tallystick.node.maintenance.store_factory import Keys
-from tallystick.node.storage.keyring import is_sealed
+from tallystick.node.storage.keyring import has_keyring
 
 
 @contextmanager
-def opened_history(
+def open_history(
     folders: Sequence[Path], config: Path | None, genesis: Path | None, key_sources: Sequence[str]
 ) -> Iterator[tuple[History, Keys]]:
     """Open all sources, and yield their combined history and all keys, with the node's key last.
@@ -31,12 +31,12 @@ def opened_history(
     source is never used, because the source is what is being audited. Raises `OperationalError` if
     a source cannot be opened or belongs to another network.
     """
-    keys, optional = keys_named(key_sources), []
+    keys, optional = load_keys(key_sources), []
     if config is not None:
         settings = load_config(config)
-        keys, genesis = (*keys, *keys_of(settings)), genesis or settings.genesis
+        keys, genesis = (*keys, *load_node_keys(settings)), genesis or settings.genesis
         folders = [settings.data, *folders]
-        optional = [each for each in (settings.storage.archive, settings.storage.snapshots) if each]
+        optional = [path for path in (settings.storage.archive, settings.storage.snapshots) if path]
     if not folders:
         raise OperationalError("name the folders to read, or a stopped node with --config")
     for folder in folders:
@@ -45,25 +45,25 @@ def opened_history(
             raise OperationalError(f"{folder} is not a directory{hint}")
     if genesis is None:
         raise OperationalError("--genesis is required: give your own copy of the genesis file")
-    history, required = History(read_genesis(genesis)), {each.resolve() for each in folders}
+    history, required = History(read_genesis(genesis)), {path.resolve() for path in folders}
     with ExitStack() as stack:
-        for resolved, folder in {each.resolve(): each for each in (*folders, *optional)}.items():
-            if not _add(history, folder, keys, stack) and resolved in required:
+        for resolved, folder in {path.resolve(): path for path in (*folders, *optional)}.items():
+            if not _add_folder(history, folder, keys, stack) and resolved in required:
                 raise OperationalError(
                     f"{folder} does not contain a ledger, a backup, an archive or snapshots"
                 )
         yield history, keys
 
 
-def _add(history: History, folder: Path, keys: Keys, stack: ExitStack) -> bool:
+def _add_folder(history: History, folder: Path, keys: Keys, stack: ExitStack) -> bool:
     """Add everything that a folder contains, and return whether there was anything."""
     is_backup = (folder / MANIFEST).is_file()
     has_ledger = is_backup or (folder / "ledger").is_dir()
     if has_ledger:
-        needed = keys if is_backup or is_sealed(folder) else ()
-        place = LedgerLocation(folder, history.genesis, is_backup, needed)
-        history.add_ledger(str(folder), stack.enter_context(opened(place))[0])
-    archive, snapshots = Archive(folder, keys), snapshots_in(folder, keys)
+        ledger_keys = keys if is_backup or has_keyring(folder) else ()
+        location = LedgerLocation(folder, history.genesis, is_backup, ledger_keys)
+        history.add_ledger(str(folder), stack.enter_context(open_ledger_location(location))[0])
+    archive, snapshots = Archive(folder, keys), list_snapshots(folder, keys)
     if has_archive := archive.has_files:
         history.add_archive(archive)
     history.add_snapshots(snapshots)

@@ -9,18 +9,18 @@ from typing import Final
 import msgspec
 
 from tallystick.cli.node_client import NodeClient
-from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, GivenRun
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse, BlockRun
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.replay.history import History
-from tallystick.node.maintenance.replay.problems import Kind, Problem, ProblemFound
+from tallystick.node.maintenance.replay.problems import Problem, ProblemFound, ProblemKind
 
 RETRY_DELAYS_S: Final = (0.5, 1.0, 2.0, 4.0, 8.0)
 """The pauses before repeating a request that a busy node refused."""
-_BUSY: Final = (RejectReason.QUOTA_SPENT, RejectReason.OVERLOADED)
-_NIL: Final = b"\xc0"
+_BUSY_REASONS: Final = (RejectReason.QUOTA_SPENT, RejectReason.OVERLOADED)
+_MSGPACK_NIL: Final = b"\xc0"
 
 
 @dataclass(slots=True)
@@ -36,48 +36,66 @@ class HistoryThenNode:
         return max(self.history.height, self._node_height)
 
     def blocks(self, first: int) -> Iterator[tuple[str, BlockRecord]]:
-        stored = max(0, self.history.height + 1 - first)
-        for block in islice(self.history.blocks(first), stored):
+        stored_count = max(0, self.history.height + 1 - first)
+        for block in islice(self.history.blocks(first), stored_count):
             yield block.source, block.record
-        height = first + stored
-        while self.node is not None and (run := self._fetch(self.node, height)) is not None:
-            for each in run.blocks:
-                parts = each.header, each.result, run.certificate, each.bodies, each.outcomes
-                yield _name(self.node), BlockRecord(*parts)
+        height = first + stored_count
+        while self.node is not None and (run := self._fetch_blocks(self.node, height)) is not None:
+            for fetched in run.blocks:
+                parts = (
+                    fetched.header,
+                    fetched.result,
+                    run.certificate,
+                    fetched.bodies,
+                    fetched.outcomes,
+                )
+                yield _describe_node(self.node), BlockRecord(*parts)
             height += len(run.blocks)
 
-    def _fetch(self, node: NodeClient, first: int) -> BlockRun | None:
+    def _fetch_blocks(self, node: NodeClient, first: int) -> BlockRun | None:
         """Return the node's next range of blocks, or None after its last block."""
         try:
-            given = msgspec.msgpack.decode(_read(node, first), type=GivenRun)
-            run = None if bytes(given.run) == _NIL else BLOCK_RUN.decode(bytes(given.run))
+            response = msgspec.msgpack.decode(
+                _read_blocks_with_retry(node, first), type=BlockRangeResponse
+            )
+            run = (
+                None
+                if bytes(response.run) == _MSGPACK_NIL
+                else BLOCK_RUN.decode(bytes(response.run))
+            )
         except (msgspec.DecodeError, Refused):
-            what = f"the response for block {first} is malformed"
-            raise ProblemFound(Problem(Kind.BAD_BLOCK, first, what, _name(node))) from None
-        self._node_height = given.height
+            message = f"the response for block {first} is malformed"
+            raise ProblemFound(
+                Problem(ProblemKind.BAD_BLOCK, first, message, _describe_node(node))
+            ) from None
+        self._node_height = response.height
         chain = chain_of(genesis_hash(self.history.genesis))
         if run is not None and run.blocks[0].header.chain != chain:
             raise OperationalError(
-                f"{_name(node)} belongs to a different network than the genesis file. Use the "
+                f"{_describe_node(node)} belongs to a different network than the genesis file. Use the "
                 "genesis file of its network"
             )
         return run
 
 
-def _name(node: NodeClient) -> str:
+def _describe_node(node: NodeClient) -> str:
     return f"the node at {node.host}:{node.port}"
 
 
-def _read(node: NodeClient, first: int) -> bytes:
+def _read_blocks_with_retry(node: NodeClient, first: int) -> bytes:
     delays = iter(RETRY_DELAYS_S)
     while True:
         try:
             return node.read(f"/v1/blocks?from={first}")
         except OperationalError as error:
             if f": {RejectReason.BELOW_SNAPSHOT.code}: " in str(error):
-                what = f"block {first} is no longer stored: add the archive or a backup that has it"
-                raise ProblemFound(Problem(Kind.MISSING_BLOCKS, first, what, _name(node))) from None
-            is_busy = any(f": {each.code}: " in str(error) for each in _BUSY)
+                message = (
+                    f"block {first} is no longer stored: add the archive or a backup that has it"
+                )
+                raise ProblemFound(
+                    Problem(ProblemKind.MISSING_BLOCKS, first, message, _describe_node(node))
+                ) from None
+            is_busy = any(f": {reason.code}: " in str(error) for reason in _BUSY_REASONS)
             if not is_busy or (delay_s := next(delays, None)) is None:
                 raise
             time.sleep(delay_s)

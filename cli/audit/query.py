@@ -41,7 +41,7 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
             if not connection.extract_statements(sql):
                 fail(as_json, "the query is empty")
             result = connection.execute(sql)
-            names = [each[0] for each in result.description or ()]
+            names = [column[0] for column in result.description or ()]
             rows = [
                 [_to_json_value(value, as_json) for value in row]
                 for row in result.fetchmany(ROWS_MAX + 1)
@@ -55,7 +55,7 @@ def run_query(folder: Path, sql: str, as_json: bool) -> None:
             "COPY (SELECT …) TO 'result.csv'",
         )
     print_result(
-        as_json, {"columns": names, "rows": rows}, *(() if as_json else _lines(names, rows))
+        as_json, {"columns": names, "rows": rows}, *(() if as_json else _format_table(names, rows))
     )
 
 
@@ -72,14 +72,15 @@ def _to_json_value(value: object, is_strict: bool) -> object:
     return f"{value:f}" if isinstance(value, Decimal) else str(value)
 
 
-def _lines(names: Sequence[str], rows: Sequence[Sequence[object]]) -> Iterator[str]:
+def _format_table(names: Sequence[str], rows: Sequence[Sequence[object]]) -> Iterator[str]:
     """Yield an aligned table. Control characters are escaped, because the files may be forged."""
-    texts = [["NULL" if each is None else str(each) for each in row] for row in (names, *rows)]
-    cells = [[each if each.isprintable() else repr(each) for each in row] for row in texts]
+    texts = [["NULL" if value is None else str(value) for value in row] for row in (names, *rows)]
+    cells = [[text if text.isprintable() else repr(text) for text in row] for row in texts]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
-    numeric = [any(type(row[at]) in (int, float) for row in rows) for at in range(len(names))]
+    numeric = [any(type(row[index]) in (int, float) for row in rows) for index in range(len(names))]
     for row in cells:
         aligned = zip(row, widths, numeric, strict=True)
         yield "  ".join(
-            text.rjust(width) if right else text.ljust(width) for text, width, right in aligned
+            text.rjust(width) if is_numeric else text.ljust(width)
+            for text, width, is_numeric in aligned
         ).rstrip()

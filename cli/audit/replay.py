@@ -13,10 +13,10 @@ from tempfile import TemporaryDirectory, gettempdir
 
 import typer
 
-from tallystick.cli.audit.history_sources import opened_history
-from tallystick.cli.ledger.progress_output import SHOWN_MAX, ProgressDisplay
-from tallystick.cli.output import error_text, fail, print_result
-from tallystick.common.install_hint import pip_install
+from tallystick.cli.audit.history_sources import open_history
+from tallystick.cli.ledger.progress_output import FINDINGS_SHOWN_MAX, ProgressDisplay
+from tallystick.cli.output import fail, format_error, print_result
+from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import GENESIS, Genesis
 from tallystick.network.wire.keys import verify_vote
@@ -49,8 +49,8 @@ def replay_history(
     display = ProgressDisplay(options.as_json)
     try:
         with (
-            opened_history(folders, config, genesis, key_sources) as (history, keys),
-            _workers(history.genesis, options.ray) as (connect, cores),
+            open_history(folders, config, genesis, key_sources) as (history, keys),
+            _open_worker_pool(history.genesis, options.ray) as (connect, cores),
         ):
             replay = ParallelReplay(history, connect, options.workers or cores, options.first)
             replay.last, replay.progress = options.last, display
@@ -62,14 +62,18 @@ def replay_history(
             report = asyncio.run(replay.run())
     except (OperationalError, OSError) as error:
         display.finish()
-        fail(options.as_json, error_text(error, options.write_snapshots or gettempdir()))
+        fail(options.as_json, format_error(error, options.write_snapshots or gettempdir()))
     seconds = display.finish()
-    print_result(options.as_json, _document(report, seconds), *_lines(report, seconds))
+    print_result(
+        options.as_json, _report_to_json(report, seconds), *_format_report(report, seconds)
+    )
     raise typer.Exit(report.exit_code)
 
 
 @contextmanager
-def _workers(genesis: Genesis, ray: str | None) -> Iterator[tuple[Callable[[], Transport], int]]:
+def _open_worker_pool(
+    genesis: Genesis, ray: str | None
+) -> Iterator[tuple[Callable[[], Transport], int]]:
     """Yield a function that starts a worker, and the number of available cores."""
     encoded = GENESIS.encode(genesis)
     if ray is None:
@@ -83,8 +87,8 @@ def _workers(genesis: Genesis, ray: str | None) -> Iterator[tuple[Callable[[], T
     except ModuleNotFoundError as error:
         if error.name != "ray":
             raise
-        raise OperationalError(f"--ray needs Ray: {pip_install('ray')}") from None
-    with ray_workers.connected(ray) as cores:
+        raise OperationalError(f"--ray needs Ray: {pip_install_command('ray')}") from None
+    with ray_workers.connect_to_cluster(ray) as cores:
         yield partial(ray_workers.RayActor, encoded), max(1, cores)
 
 
@@ -92,7 +96,7 @@ def _print_event(message: str) -> None:
     typer.echo(("\r\x1b[K" if sys.stderr.isatty() else "") + message, err=True)
 
 
-def _document(report: ReplayReport, seconds: float) -> dict[str, object]:
+def _report_to_json(report: ReplayReport, seconds: float) -> dict[str, object]:
     verified = report.verified
     return {
         "sound": not report.problems,
@@ -125,9 +129,12 @@ def _document(report: ReplayReport, seconds: float) -> dict[str, object]:
     }
 
 
-def _lines(report: ReplayReport, seconds: float) -> Iterator[str]:
+def _format_report(report: ReplayReport, seconds: float) -> Iterator[str]:
     verified, segments, problems = report.verified, report.segments, report.problems
-    first, transactions = segments[0][0].first, sum(each.transactions for _, _, each in segments)
+    first, transactions = (
+        segments[0][0].first,
+        sum(position.transactions for _, _, position in segments),
+    )
     yield (
         f"{transactions:,} transactions in {seconds:.1f} s; segments: {len(segments):,}, workers: "
         f"{report.workers:,}, workers lost: {report.workers_lost:,}"
@@ -146,6 +153,6 @@ def _lines(report: ReplayReport, seconds: float) -> Iterator[str]:
     elif len(segments) == 1 and not problems:
         yield "no snapshot splits these blocks: add --write-snapshots DIR to parallelize later runs"
     yield f"problems: {len(problems):,}" if problems else "sound"
-    yield from (f"  {problem}" for problem in problems[:SHOWN_MAX])
-    if len(problems) > SHOWN_MAX:
-        yield f"  … and {len(problems) - SHOWN_MAX:,} more; --json lists all"
+    yield from (f"  {problem}" for problem in problems[:FINDINGS_SHOWN_MAX])
+    if len(problems) > FINDINGS_SHOWN_MAX:
+        yield f"  … and {len(problems) - FINDINGS_SHOWN_MAX:,} more; --json lists all"

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bounds
@@ -23,8 +23,8 @@ from tallystick.network.wire.genesis import (
     genesis_hash,
 )
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.network.wire.text_checks import is_name
-from tallystick.node.storage.folder_contents import user_entries
+from tallystick.network.wire.text_checks import is_valid_name
+from tallystick.node.storage.folder_contents import list_user_entries
 from tallystick.wallet.errors import WalletError
 
 if TYPE_CHECKING:
@@ -43,9 +43,9 @@ Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
 Folder = Annotated[Path, typer.Argument(metavar="DIR", help="The network's directory.")]
 
 
-def _valid_name(name: str) -> str:
+def _validate_network_name(name: str) -> str:
     """Return `name` if it is a valid network name, otherwise raise `typer.BadParameter`."""
-    if not (1 <= len(name) <= NAME_LENGTH_MAX and is_name(name)):
+    if not (1 <= len(name) <= NAME_LENGTH_MAX and is_valid_name(name)):
         raise typer.BadParameter(
             f"{name!r} must be 1 to {NAME_LENGTH_MAX} printable characters, with no leading or "
             "trailing space"
@@ -96,7 +96,7 @@ def init(
         ),
     ] = 86_400,
     name: Annotated[
-        str, typer.Option(help="Display name of the network.", callback=_valid_name)
+        str, typer.Option(help="Display name of the network.", callback=_validate_network_name)
     ] = "tallystick",
     force: Annotated[
         bool,
@@ -132,33 +132,36 @@ def init(
         parameters=Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000),
         engine=engine,
     )
-    founded = _create_network(plan, force, latest_level, as_json)
-    names = [member.name for member in founded.members]
-    failing, lying = _tolerated(founded.genesis)
+    network = _create_network(plan, force, latest_level, as_json)
+    names = [member.name for member in network.members]
+    failures_max, byzantine_max = _compute_fault_tolerance(network.genesis)
     document: dict[str, object] = {
         "folder": str(folder),
-        "genesis_hash": genesis_hash(founded.genesis).hex(),
-        "chain": founded.chain,
+        "genesis_hash": genesis_hash(network.genesis).hex(),
+        "chain": network.chain,
         "engine": engine,
-        "tolerates": {"failing": failing, "lying": lying},
+        "tolerates": {"failing": failures_max, "lying": byzantine_max},
         "members": names,
         "observers": ["regulator"],
-        "participants": [entry.name for entry in founded.genesis.participants],
+        "participants": [entry.name for entry in network.genesis.participants],
         "books": f"https://{plan.host}:{plan.books_port}",
         "api": [f"https://{plan.host}:{plan.api_port(index)}" for index in range(members)],
     }
     print_result(
         as_json,
         document,
-        f"Created network {name!r} (chain {founded.chain}) in {folder}:",
+        f"Created network {name!r} (chain {network.chain}) in {folder}:",
         f"  {members} validators   {', '.join(names)}",
-        f"  tolerates      {failing or 'none'} of {members} validators failing, {lying or 'none'} of them malicious",
+        f"  tolerates      {failures_max or 'none'} of {members} validators failing, {byzantine_max or 'none'} of them malicious",
         "  1 observer     regulator",
-        f"  participants   {', '.join(entry.name for entry in founded.genesis.participants)}",
+        f"  participants   {', '.join(entry.name for entry in network.genesis.participants)}",
         f"  ports          {base_port} to {plan.api_port(members)} on {plan.host}, and {plan.books_port} for the books service",
         "",
         "Next, run each of these in a separate terminal:",
-        *(f"  tallystick node run --config {folder}/nodes/{each}/node.toml" for each in names),
+        *(
+            f"  tallystick node run --config {folder}/nodes/{node_name}/node.toml"
+            for node_name in names
+        ),
         f"  tallystick observer run --config {folder}/observers/regulator/node.toml",
         f"  tallystick books run --config {folder}/books/books.toml",
     )
@@ -168,7 +171,7 @@ def _create_network(
     plan: "NetworkPlan", force: bool, latest_level: bool, as_json: bool
 ) -> "CreatedNetwork":
     """Create a network's files, or exit with an error and leave none of them."""
-    from tallystick.cli.bootstrap.network_init import found
+    from tallystick.cli.bootstrap.network_init import create_network
 
     if plan.api_port(plan.members) > 65_535:
         fail(
@@ -179,19 +182,19 @@ def _create_network(
     try:
         _prepare_folder(plan.folder, force, as_json)
     except OSError as error:
-        fail(as_json, f"cannot create the network: {error_text(error)}")
+        fail(as_json, f"cannot create the network: {format_error(error)}")
     try:
-        created = found(plan, unix_ms())
+        created = create_network(plan, unix_ms())
         if latest_level:
             from tallystick.cli.bootstrap.local_network import run_validators
 
             with run_validators(plan.folder) as runner:
                 runner.raise_to_latest_level()
     except (OSError, OperationalError, WalletError, KeyboardInterrupt) as error:
-        _remove_made(plan.folder)  # so that a retry finds the directory empty
+        _remove_created_files(plan.folder)  # so that a retry finds the directory empty
         if isinstance(error, KeyboardInterrupt):
             raise
-        fail(as_json, f"cannot create the network: {error_text(error)}")
+        fail(as_json, f"cannot create the network: {format_error(error)}")
     return created
 
 
@@ -226,7 +229,7 @@ def run_local_network(
             _print_running_network(runner, books_url, as_json)
             stop_requested.wait()
     except (OSError, OperationalError, WalletError) as error:
-        fail(as_json, f"cannot run the network in {folder}: {error_text(error)}")
+        fail(as_json, f"cannot run the network in {folder}: {format_error(error)}")
 
 
 def _print_running_network(runner: "NetworkRunner", books_url: str | None, as_json: bool) -> None:
@@ -253,7 +256,7 @@ def _print_running_network(runner: "NetworkRunner", books_url: str | None, as_js
     sys.stdout.flush()
 
 
-def _tolerated(genesis: Genesis) -> tuple[int, int]:
+def _compute_fault_tolerance(genesis: Genesis) -> tuple[int, int]:
     """Return how many validator failures the network tolerates, and how many of them may be
     Byzantine.
     """
@@ -271,13 +274,13 @@ def _prepare_folder(folder: Path, force: bool, as_json: bool) -> None:
         return
     if not folder.is_dir():
         fail(as_json, f"{folder} is a file; specify an empty or nonexistent directory")
-    there = {path.name for path in user_entries(folder)}
-    if not there:
+    entry_names = {path.name for path in list_user_entries(folder)}
+    if not entry_names:
         return
-    if not force or "genesis.json" not in there:
+    if not force or "genesis.json" not in entry_names:
         hint = (
             "add --force to delete it, including its keys and ledgers"
-            if "genesis.json" in there
+            if "genesis.json" in entry_names
             else "specify another directory"
         )
         fail(as_json, f"{folder} is not empty: {hint}")
@@ -286,15 +289,15 @@ def _prepare_folder(folder: Path, force: bool, as_json: bool) -> None:
             FolderLock(data).release()
         except OperationalError as error:
             fail(as_json, str(error))
-    _remove_made(folder)
+    _remove_created_files(folder)
 
 
-def _remove_made(folder: Path) -> None:
+def _remove_created_files(folder: Path) -> None:
     """Delete the files that `init` created in `folder`, ignoring errors."""
     from tallystick.cli.bootstrap.network_init import CREATED_PATHS
 
-    for each in CREATED_PATHS:
-        path = folder / each
+    for name in CREATED_PATHS:
+        path = folder / name
         if path.is_dir() and not path.is_symlink():
             shutil.rmtree(path, ignore_errors=True)
         else:
@@ -333,56 +336,63 @@ def token(
     as_json: Json = False,
 ) -> None:
     """Issue an access token signed with the test network's issuer key, and print it."""
-    from tallystick.cli.bootstrap.tokens import bound_to, issue, load_issuer
-    from tallystick.server.auth.tokens import Scope, known_scopes
+    from tallystick.cli.bootstrap.tokens import issue_token, load_issuer, validate_token_accounts
+    from tallystick.server.auth.tokens import Scope, parse_known_scopes
 
-    scopes = known_scopes(scope)
+    scopes = parse_known_scopes(scope)
     if len(scopes) != len(set(scope)):
         fail(
             as_json,
-            f"--scope must be one of {', '.join(each.value for each in Scope)}; got "
+            f"--scope must be one of {', '.join(valid_scope.value for valid_scope in Scope)}; got "
             f"{', '.join(scope)}",
         )
     try:
-        accounts = bound_to(account or [], scopes)
+        accounts = validate_token_accounts(account or [], scopes)
     except ValueError as error:
         fail(as_json, str(error))
     if not 1 <= len(subject) <= 128:
         fail(as_json, "--subject must be 1 to 128 characters long")
-    genesis = _genesis_in(folder, as_json)
-    bank = _participant(genesis, participant, as_json) if participant else None
+    genesis = _load_genesis(folder, as_json)
+    bank = _resolve_participant(genesis, participant, as_json) if participant else None
     chain = chain_of(genesis_hash(genesis))
     try:
         key = load_issuer(folder / "tokens")
     except OperationalError as error:
         fail(as_json, str(error))
     expires_s = time.time_ns() // 1_000_000_000 + days * 86_400
-    made = issue(key, chain, subject, scopes, bank, expires_s, accounts)
-    document = {"token": made, "subject": subject, "expires_s": expires_s, "participant": bank}
+    access_token = issue_token(key, chain, subject, scopes, bank, expires_s, accounts)
+    document = {
+        "token": access_token,
+        "subject": subject,
+        "expires_s": expires_s,
+        "participant": bank,
+    }
     if accounts:
         document["accounts"] = accounts
-    print_result(as_json, document, made)
+    print_result(as_json, document, access_token)
 
 
-def _genesis_in(folder: Path, as_json: bool) -> Genesis:
+def _load_genesis(folder: Path, as_json: bool) -> Genesis:
     path = folder / "genesis.json"
     try:
         with path.open("rb") as file:
             return genesis_from_json(file.read(bounds.GENESIS_FILE_BYTES_MAX + 1))
     except OSError as error:
-        made = (
+        hint = (
             ". Was this directory created by `tallystick network init`?"
             if isinstance(error, FileNotFoundError)
             else ""
         )
-        fail(as_json, f"{path}: {error.strerror}{made}")
-    except Refused as refused:
-        fail(as_json, f"{path} is not a genesis file: {refused.detail}")
+        fail(as_json, f"{path}: {error.strerror}{hint}")
+    except Refused as refusal:
+        fail(as_json, f"{path} is not a genesis file: {refusal.detail}")
 
 
-def _participant(genesis: Genesis, wanted: str, as_json: bool) -> ParticipantId:
-    found = [each.id for each in genesis.participants if wanted in (each.name, str(each.id))]
-    if not found:
+def _resolve_participant(genesis: Genesis, name_or_id: str, as_json: bool) -> ParticipantId:
+    matches = [
+        entry.id for entry in genesis.participants if name_or_id in (entry.name, str(entry.id))
+    ]
+    if not matches:
         names = ", ".join(entry.name for entry in genesis.participants[:20])
-        fail(as_json, f"there is no participant {wanted!r}; genesis lists {names}")
-    return found[0]
+        fail(as_json, f"there is no participant {name_or_id!r}; genesis lists {names}")
+    return matches[0]

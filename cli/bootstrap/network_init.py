@@ -16,10 +16,10 @@ from typing import Final
 
 from coincurve import PrivateKey
 
-from tallystick.cli.bootstrap.tokens import issue, make_issuer, write_private
-from tallystick.cli.bootstrap.validator_keys import MemberKeys, make_member_keys
+from tallystick.cli.bootstrap.tokens import create_issuer, issue_token, write_private
+from tallystick.cli.bootstrap.validator_keys import MemberKeys, create_member_keys
 from tallystick.network.handshake import OBSERVER_ID_MIN
-from tallystick.network.transport.tls import make_identity
+from tallystick.network.transport.tls import create_identity
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.genesis import (
     AssetEntry,
@@ -36,7 +36,7 @@ from tallystick.network.wire.genesis import (
 )
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
-from tallystick.node.storage.key_sources import make_key_file
+from tallystick.node.storage.key_sources import create_key_file
 from tallystick.server.auth.tokens import BANK_SCOPES, Scope
 from tallystick.services.books.bootstrap import NAME as BOOKS
 from tallystick.services.books.bootstrap import BooksPlan, create_books_folder
@@ -68,7 +68,7 @@ LIMITS_MINOR: Final = (
 accounts have tier 3.
 """
 
-USUAL_PARAMETERS: Final = Parameters()
+DEFAULT_PARAMETERS: Final = Parameters()
 TOKEN_DAYS: Final = 365
 SETUP_MARKER: Final = "setup-unfinished"
 """The file that exists until `network up` has upgraded and funded the network that it created."""
@@ -99,7 +99,7 @@ class NetworkPlan:
     base_port: int = 7600
     name: str = "tallystick"
     host: str = "127.0.0.1"
-    parameters: Parameters = USUAL_PARAMETERS
+    parameters: Parameters = DEFAULT_PARAMETERS
     rules: tuple[RuleEntry, ...] | None = None
     """None means `LIMITS_MINOR` for every asset."""
     engine: EngineName = "pbft"
@@ -118,8 +118,8 @@ class NetworkPlan:
         """The books service's port. It follows the nodes' port range, or precedes the range if it
         would otherwise exceed 65535.
         """
-        behind = self.base_port + 2 * self.members + 2
-        return behind if behind < 2**16 else self.base_port - 1
+        next_port = self.base_port + 2 * self.members + 2
+        return next_port if next_port < 2**16 else self.base_port - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +148,7 @@ def bank_name(index: int) -> str:
     return "bank-" + (ascii_lowercase[high - 1] if high else "") + ascii_lowercase[low]
 
 
-def found(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
+def create_network(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
     """Create all files of a new test network in the planned directory, which must be empty or
     absent.
 
@@ -156,20 +156,20 @@ def found(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
     """
     invariant(1 <= plan.banks <= BANKS_MAX, "number of banks is out of range", banks=plan.banks)
     plan.folder.mkdir(parents=True, exist_ok=True)
-    members = tuple(_make_member(plan, index) for index in range(plan.members))
-    observer = plan.folder / "observers" / REGULATOR
-    (observer / "keys").mkdir(parents=True, mode=0o700)
-    (observer / "data").mkdir(mode=0o700)
-    make_key_file(observer / "keys" / "storage.key")
-    observer_key_hash = make_identity(
-        REGULATOR, observer / "keys" / "tls.key", observer / "keys" / "tls.crt"
+    members = tuple(_create_member(plan, index) for index in range(plan.members))
+    observer_dir = plan.folder / "observers" / REGULATOR
+    (observer_dir / "keys").mkdir(parents=True, mode=0o700)
+    (observer_dir / "data").mkdir(mode=0o700)
+    create_key_file(observer_dir / "keys" / "storage.key")
+    observer_key_hash = create_identity(
+        REGULATOR, observer_dir / "keys" / "tls.key", observer_dir / "keys" / "tls.crt"
     )
-    genesis = _genesis(plan, members, tuple(_make_wallets(plan)), now_ms)
-    faults = validate_genesis(genesis)
-    invariant(not faults, "the generated genesis document is invalid", faults=faults)
-    founded = CreatedNetwork(genesis, chain_of(genesis_hash(genesis)), members, observer_key_hash)
+    genesis = _build_genesis(plan, members, tuple(_create_wallets(plan)), now_ms)
+    errors = validate_genesis(genesis)
+    invariant(not errors, "the generated genesis document is invalid", faults=errors)
+    network = CreatedNetwork(genesis, chain_of(genesis_hash(genesis)), members, observer_key_hash)
     (plan.folder / "genesis.json").write_bytes(genesis_to_json(genesis))
-    books = create_books_folder(
+    books_entry = create_books_folder(
         BooksPlan(
             plan.folder / "books",
             plan.folder / "network.json",
@@ -179,24 +179,24 @@ def found(plan: NetworkPlan, now_ms: int) -> CreatedNetwork:
             plan.host,
         )
     )
-    (plan.folder / "network.json").write_text(_network_file(plan, founded, books))
+    (plan.folder / "network.json").write_text(_render_network_file(plan, network, books_entry))
     for index, member in enumerate(members):
         path = plan.folder / "nodes" / member.name / "node.toml"
-        path.write_text(_member_toml(plan, founded, index))
-    (observer / "node.toml").write_text(_observer_toml(plan, founded))
-    _make_tokens(plan, founded, now_ms)
-    return founded
+        path.write_text(_render_member_toml(plan, network, index))
+    (observer_dir / "node.toml").write_text(_render_observer_toml(plan, network))
+    _create_tokens(plan, network, now_ms)
+    return network
 
 
-def _make_member(plan: NetworkPlan, index: int) -> Member:
+def _create_member(plan: NetworkPlan, index: int) -> Member:
     name = bank_name(index)
-    node = plan.folder / "nodes" / name
-    keys = make_member_keys(node, name)
-    make_key_file(node / "keys" / "storage.key")
+    node_dir = plan.folder / "nodes" / name
+    keys = create_member_keys(node_dir, name)
+    create_key_file(node_dir / "keys" / "storage.key")
     return Member(NodeId(index), name, ParticipantId(2 + index % plan.banks), keys)
 
 
-def _make_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
+def _create_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
     """Create a root key for each participant and yield its genesis entry. Each keystore's random
     password is stored in a file next to it.
     """
@@ -212,17 +212,17 @@ def _make_wallets(plan: NetworkPlan) -> Iterator[ParticipantEntry]:
         write_private(folder / f"{name}.keystore.json", json.dumps(document).encode())
         write_private(folder / f"{name}.password", password.encode())
         seed = secrets.token_bytes(16)
-        public = key.public_key.format(compressed=True)
-        yield ParticipantEntry(ParticipantId(number), name, (public,), 1, seed)
+        public_key = key.public_key.format(compressed=True)
+        yield ParticipantEntry(ParticipantId(number), name, (public_key,), 1, seed)
 
 
-def _genesis(
+def _build_genesis(
     plan: NetworkPlan,
     members: tuple[Member, ...],
     participants: tuple[ParticipantEntry, ...],
     now_ms: int,
 ) -> Genesis:
-    usual = tuple(
+    default_rules = tuple(
         RuleEntry(rule, 1, asset, tier, limit)
         for asset in ASSETS
         for tier, limits in enumerate(LIMITS_MINOR)
@@ -236,21 +236,32 @@ def _genesis(
         created_ms=now_ms,
         parameters=plan.parameters,
         members=tuple(
-            MemberEntry(m.id, m.name, m.participant, m.keys.vote_key, m.keys.tls_key_hash)
-            for m in members
+            MemberEntry(
+                member.id,
+                member.name,
+                member.participant,
+                member.keys.vote_key,
+                member.keys.tls_key_hash,
+            )
+            for member in members
         ),
         participants=participants,
         assets=tuple(AssetEntry(code, 2, CENTRAL_BANK, SUPPLY_CAP_MINOR) for code in ASSETS),
-        rules=usual if plan.rules is None else plan.rules,
+        rules=default_rules if plan.rules is None else plan.rules,
         governor=CENTRAL_BANK,
-        spares=tuple(SpareEntry(NodeId(SPARE_ID_MIN + m.id), m.participant) for m in members),
+        spares=tuple(
+            SpareEntry(NodeId(SPARE_ID_MIN + member.id), member.participant) for member in members
+        ),
         checkpoint_keys=tuple(
-            CheckpointKey(m.id, m.keys.checkpoint_key, m.keys.possession) for m in members
+            CheckpointKey(member.id, member.keys.checkpoint_key, member.keys.possession)
+            for member in members
         ),
     )
 
 
-def _network_file(plan: NetworkPlan, founded: CreatedNetwork, books: Mapping[str, object]) -> str:
+def _render_network_file(
+    plan: NetworkPlan, network: CreatedNetwork, books: Mapping[str, object]
+) -> str:
     """Return the network.json that wallets read, with the nodes' addresses and keys and the
     participants' root accounts.
     """
@@ -262,27 +273,27 @@ def _network_file(plan: NetworkPlan, founded: CreatedNetwork, books: Mapping[str
             "tls_key_hash": member.keys.tls_key_hash.hex(),
             "certificate": f"nodes/{member.name}/keys/tls.crt",
         }
-        for index, member in enumerate(founded.members)
+        for index, member in enumerate(network.members)
     ]
     observer = {
         "node": OBSERVER,
         "name": REGULATOR,
         "url": f"https://{plan.host}:{plan.api_port(plan.members)}",
-        "tls_key_hash": founded.observer_key_hash.hex(),
+        "tls_key_hash": network.observer_key_hash.hex(),
         "certificate": f"observers/{REGULATOR}/keys/tls.crt",
     }
     participants = [
         {
             "id": entry.id,
             "name": entry.name,
-            "root_account": account_id(founded.chain, entry.id, 0).hex(),
+            "root_account": account_id(network.chain, entry.id, 0).hex(),
         }
-        for entry in founded.genesis.participants
+        for entry in network.genesis.participants
     ]
     document = {
         "name": plan.name,
         "genesis": "genesis.json",
-        "chain": founded.chain,
+        "chain": network.chain,
         "endpoints": endpoints,
         "observers": [observer],
         "books": [books],
@@ -291,7 +302,7 @@ def _network_file(plan: NetworkPlan, founded: CreatedNetwork, books: Mapping[str
     return json.dumps(document, indent=2) + "\n"
 
 
-_COMMON = """\
+_COMMON_TOML = """\
 # Node configuration. Paths are relative to this file. See docs/reference/settings.md for all settings.
 role = "{role}"
 id = {id}
@@ -304,19 +315,19 @@ api_host = "{host}"
 api_port = {api_port}
 jwks = "../../tokens/jwks.json"
 """
-_VOTING = """\
+_VALIDATOR_TOML = """\
 vote_key = "keys/vote.key"
 checkpoint_key = "keys/checkpoint.key"
 guard = "keys/guard"            # double-sign guard: never restore an old copy or share it
 peer_host = "{host}"
 peer_port = {peer_port}
 """
-_STORAGE = """
+_STORAGE_TOML = """
 [storage]
 key = "file:keys/storage.key"   # encrypts the data; back it up separately from the data
 # archive = "archive"           # move old blocks here while the node runs (default: keep them)
 """
-_PEER = """
+_PEER_TOML = """
 [[peers]]
 id = {id}
 name = "{name}"
@@ -325,44 +336,44 @@ certificate = "{certificate}"
 """
 
 
-def _member_toml(plan: NetworkPlan, founded: CreatedNetwork, index: int) -> str:
-    mine = founded.members[index]
-    text = _COMMON.format(
-        role="member", id=mine.id, name=mine.name, host=plan.host, api_port=plan.api_port(index)
+def _render_member_toml(plan: NetworkPlan, network: CreatedNetwork, index: int) -> str:
+    member = network.members[index]
+    text = _COMMON_TOML.format(
+        role="member", id=member.id, name=member.name, host=plan.host, api_port=plan.api_port(index)
     )
-    text += _VOTING.format(host=plan.host, peer_port=plan.peer_port(index))
-    text += _STORAGE + "".join(_peer_tomls(plan, founded, without=mine.id))
+    text += _VALIDATOR_TOML.format(host=plan.host, peer_port=plan.peer_port(index))
+    text += _STORAGE_TOML + "".join(_render_peer_tables(plan, network, excluded_id=member.id))
     return (
         text
-        + _PEER.format(
+        + _PEER_TOML.format(
             id=OBSERVER,
             name=REGULATOR,
-            tls_key_hash=founded.observer_key_hash.hex(),
+            tls_key_hash=network.observer_key_hash.hex(),
             certificate=f"../../observers/{REGULATOR}/keys/tls.crt",
         )
         + 'role = "observer"           # connects to this node\n'
     )
 
 
-def _observer_toml(plan: NetworkPlan, founded: CreatedNetwork) -> str:
-    text = _COMMON.format(
+def _render_observer_toml(plan: NetworkPlan, network: CreatedNetwork) -> str:
+    text = _COMMON_TOML.format(
         role="observer",
         id=OBSERVER,
         name=REGULATOR,
         host=plan.host,
         api_port=plan.api_port(plan.members),
     )
-    return text + _STORAGE + "".join(_peer_tomls(plan, founded, without=None))
+    return text + _STORAGE_TOML + "".join(_render_peer_tables(plan, network, excluded_id=None))
 
 
-def _peer_tomls(
-    plan: NetworkPlan, founded: CreatedNetwork, without: NodeId | None
+def _render_peer_tables(
+    plan: NetworkPlan, network: CreatedNetwork, excluded_id: NodeId | None
 ) -> Iterator[str]:
-    for index, member in enumerate(founded.members):
-        if member.id == without:
+    for index, member in enumerate(network.members):
+        if member.id == excluded_id:
             continue
         yield (
-            _PEER.format(
+            _PEER_TOML.format(
                 id=member.id,
                 name=member.name,
                 tls_key_hash=member.keys.tls_key_hash.hex(),
@@ -372,22 +383,22 @@ def _peer_tomls(
         )
 
 
-def _make_tokens(plan: NetworkPlan, founded: CreatedNetwork, now_ms: int) -> None:
+def _create_tokens(plan: NetworkPlan, network: CreatedNetwork, now_ms: int) -> None:
     """Write one token for each participant (`BANK_SCOPES`), and one each for the regulator, the
     books service, Prometheus and the operator."""
     folder = plan.folder / "tokens"
     folder.mkdir(mode=0o700)
-    key = make_issuer(folder)
+    key = create_issuer(folder)
     expires_s = now_ms // 1000 + TOKEN_DAYS * 86_400
-    for entry in founded.genesis.participants:
-        token = issue(key, founded.chain, entry.name, BANK_SCOPES, entry.id, expires_s)
+    for entry in network.genesis.participants:
+        token = issue_token(key, network.chain, entry.name, BANK_SCOPES, entry.id, expires_s)
         write_private(folder / f"{entry.name}.jwt", token.encode())
-    token = issue(key, founded.chain, OPERATOR, (Scope.OPERATE,), None, expires_s)
+    token = issue_token(key, network.chain, OPERATOR, (Scope.OPERATE,), None, expires_s)
     write_private(folder / f"{OPERATOR}.jwt", token.encode())
     for name, scopes in (
         (REGULATOR, (Scope.READ_ALL, Scope.COMPLIANCE)),
         (BOOKS, (Scope.READ_ALL,)),
         (PROMETHEUS, (Scope.READ_METRICS,)),
     ):
-        token = issue(key, founded.chain, name, scopes, None, expires_s)
+        token = issue_token(key, network.chain, name, scopes, None, expires_s)
         write_private(folder / f"{name}.jwt", token.encode())

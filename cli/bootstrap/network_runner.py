@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from tallystick.cli.bootstrap import tokens
 from tallystick.contracts.protocol_levels import LEVELS
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import AccountId
-from tallystick.node.composition import Composed, compose_node, compose_observer
+from tallystick.node.composition import ComposedNode, compose_node, compose_observer
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.server.auth.tokens import Scope
-from tallystick.wallet.argument_checks import account_from
+from tallystick.wallet.argument_checks import parse_account_id
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.keys.signers import LocalSigner, Signer
-from tallystick.wallet.reads.protocol_level import CATCH_UP_S
+from tallystick.wallet.reads.protocol_level import CATCH_UP_TIMEOUT_S
 from tallystick.wallet.transport.network_file import NetworkFile
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ class NetworkRunner:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.file = NetworkFile.load(folder)
-        self._nodes: dict[str, Composed] = {}
+        self._nodes: dict[str, ComposedNode] = {}
         self._books: RunningBooks | None = None
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="nodes", daemon=True)
@@ -144,7 +144,7 @@ class NetworkRunner:
                 return await bank.open_account([signer.key], tier=tier)
 
         outcome = self._known(self._expect(self._wait(opened())))
-        return present(outcome.opened, "an opened account has no id")
+        return require_present(outcome.opened, "an opened account has no id")
 
     def _known(self, outcome: Settled) -> Settled:
         """Wait until all running nodes and the books service have processed the block in which a
@@ -225,11 +225,13 @@ class NetworkRunner:
         Returns:
             A bearer token that is valid for one day.
         """
-        genesis, bound = self.file.genesis, account_from(account).hex()
+        genesis, bound = self.file.genesis, parse_account_id(account).hex()
         bank = next(each.id for each in genesis.participants if each.name == participant)
         scopes = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
         key, expires_s = tokens.load_issuer(self.folder / "tokens"), int(time.time()) + 86_400
-        return tokens.issue(key, Terms.of(genesis).chain, bound, scopes, bank, expires_s, [bound])
+        return tokens.issue_token(
+            key, Terms.of(genesis).chain, bound, scopes, bank, expires_s, [bound]
+        )
 
     def account(self, participant: str) -> AccountId:
         """Return a participant's root account.
@@ -243,7 +245,7 @@ class NetworkRunner:
         entry = next(each for each in self.file.genesis.participants if each.name == participant)
         return Terms.of(self.file.genesis).root_account(entry.id)
 
-    def node(self, name: str) -> Composed:
+    def node(self, name: str) -> ComposedNode:
         """Return a running node, for inspection.
 
         Args:
@@ -315,11 +317,11 @@ class NetworkRunner:
                 await asyncio.sleep(0.01)
 
     async def _come_to(self, height: int) -> None:
-        """Wait until the running nodes reach `height`. Give up after `CATCH_UP_S`, because a test
-        may have isolated or halted a node.
+        """Wait until the running nodes reach `height`. Give up after `CATCH_UP_TIMEOUT_S`, because
+        a test may have isolated or halted a node.
         """
         with suppress(TimeoutError):
-            async with asyncio.timeout(CATCH_UP_S):
+            async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
                 while any(node.driver.status().height < height for node in self._nodes.values()):  # noqa: ASYNC110  # nodes raise no event
                     await asyncio.sleep(0.005)
 
@@ -333,8 +335,10 @@ class NetworkRunner:
         self._thread.join(START_S_MAX)
         self._loop.close()
 
-    def _start(self, name: str, compose: Callable[[NodeConfig], Composed], config: Path) -> None:
-        async def begin() -> Composed:
+    def _start(
+        self, name: str, compose: Callable[[NodeConfig], ComposedNode], config: Path
+    ) -> None:
+        async def begin() -> ComposedNode:
             # Worker processes would import the caller's main module again.
             composed = compose(replace(load_config(config), verifiers="inline"))
             for part in composed.parts:

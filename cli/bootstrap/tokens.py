@@ -15,20 +15,20 @@ from joserfc.jwk import ECKey
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.server import bounds
-from tallystick.server.auth.tokens import Scope, accounts_of
+from tallystick.server.auth.tokens import Scope, parse_readable_accounts
 
 DAYS_MAX = 3_650
 """Maximum validity of a test network token: ten years."""
 
 
-def make_issuer(folder: Path) -> ECKey:
+def create_issuer(folder: Path) -> ECKey:
     """Generate and return an issuer key. Write it to `issuer.key` (mode 0600) and its public key to
     `jwks.json`.
     """
     key = ECKey.generate_key("P-256", auto_kid=True)
     write_private(folder / "issuer.key", key.as_pem(private=True))
-    public = {**key.as_dict(private=False), "alg": "ES256", "use": "sig"}
-    (folder / "jwks.json").write_text(json.dumps({"keys": [public]}, indent=2) + "\n")
+    public_jwk = {**key.as_dict(private=False), "alg": "ES256", "use": "sig"}
+    (folder / "jwks.json").write_text(json.dumps({"keys": [public_jwk]}, indent=2) + "\n")
     return key
 
 
@@ -49,12 +49,12 @@ def load_issuer(folder: Path) -> ECKey:
     return key
 
 
-def bound_to(named: list[str], scopes: frozenset[Scope]) -> list[str]:
+def validate_token_accounts(accounts: list[str], scopes: frozenset[Scope]) -> list[str]:
     """Validate and return the accounts, in hex, to which a token is restricted. Raise `ValueError`
     if the accounts and scopes conflict.
     """
     if Scope.READ_ACCOUNTS not in scopes:
-        if named:
+        if accounts:
             raise ValueError("--account requires --scope read:accounts")
         return []
     if scopes & {Scope.READ_OWN, Scope.READ_ALL}:
@@ -68,15 +68,15 @@ def bound_to(named: list[str], scopes: frozenset[Scope]) -> list[str]:
             "accounts: issue a separate token for these scopes"
         )
     try:
-        return sorted(each.hex() for each in accounts_of(named, scopes))
+        return sorted(account_id.hex() for account_id in parse_readable_accounts(accounts, scopes))
     except ValueError:
-        most = bounds.ACCOUNTS_PER_PRINCIPAL_MAX
+        accounts_max = bounds.ACCOUNTS_PER_PRINCIPAL_MAX
         raise ValueError(
-            f"--scope read:accounts requires 1 to {most} --account options of 40 hex digits each"
+            f"--scope read:accounts requires 1 to {accounts_max} --account options of 40 hex digits each"
         ) from None
 
 
-def issue(
+def issue_token(
     key: ECKey,
     chain: int,
     subject: str,
@@ -103,6 +103,6 @@ def issue(
 
 def write_private(path: Path, content: bytes) -> None:
     """Create a file with mode 0600, failing if it already exists."""
-    handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-    with os.fdopen(handle, "wb") as file:
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    with os.fdopen(fd, "wb") as file:
         file.write(content)

@@ -4,14 +4,14 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.doctor.findings import Finding, ok, unchecked_finding, warning_finding
+from tallystick.cli.doctor.findings import Finding, ok_finding, unchecked_finding, warning_finding
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
 from tallystick.wallet.errors import Denied, WalletError
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.secret_file import read_secret_text
 
-_ABOUT: Final = "root account seed"
+_SUBJECT: Final = "root account seed"
 
 
 def diagnose_seeds(network: Path, token_file: Path) -> list[Finding]:
@@ -26,7 +26,7 @@ def diagnose_seeds(network: Path, token_file: Path) -> list[Finding]:
     try:
         return asyncio.run(connect_and_check())
     except WalletError as error:
-        return [unchecked_finding(_ABOUT, error.message, error.hint)]
+        return [unchecked_finding(_SUBJECT, error.message, error.hint)]
 
 
 async def _check_readable_banks(wallet: Wallet) -> list[Finding]:
@@ -39,15 +39,15 @@ async def _check_readable_banks(wallet: Wallet) -> list[Finding]:
             refusal = error.message
         else:
             findings.append(_describe_seed(bank.name, is_public, level))
-    return findings or [unchecked_finding(_ABOUT, refusal, "use a bank's token with read:own")]
+    return findings or [unchecked_finding(_SUBJECT, refusal, "use a bank's token with read:own")]
 
 
 def _describe_seed(bank: str, is_public: bool, level: int) -> Finding:
-    about = f"{_ABOUT} of {bank}"
+    subject = f"{_SUBJECT} of {bank}"
     if not is_public:
-        return ok(about, "replaced")
+        return ok_finding(subject, "replaced")
     remedy = REPLACE_SEED_COMMAND.format(bank=bank)
     if level < SEEDS_LEVEL:
         remedy = f"after the network's upgrade to protocol level {SEEDS_LEVEL}: {remedy}"
     problem = "is in the genesis file, so other banks can work out its balances and daily totals"
-    return warning_finding(about, problem, remedy)
+    return warning_finding(subject, problem, remedy)

@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
-from tallystick.cli.doctor.findings import Finding, error_finding, ok, warning_finding
+from tallystick.cli.doctor.findings import Finding, error_finding, ok_finding, warning_finding
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 
-_ABOUT = "books shards"
+_SUBJECT = "books shards"
 
 
 def diagnose_shards(path: Path) -> Finding:
@@ -16,17 +16,19 @@ def diagnose_shards(path: Path) -> Finding:
     except BadFile as error:
         return error_finding("network file", error.message)
     if not network.book_shards:
-        return ok(
-            _ABOUT,
+        return ok_finding(
+            _SUBJECT,
             "none are listed" + (", and full books serve every bank" if network.books else ""),
         )
     covered = {bank for shard in network.book_shards for bank in shard.banks}
     missing = ", ".join(
-        each.name for each in network.genesis.participants if each.id not in covered
+        participant.name
+        for participant in network.genesis.participants
+        if participant.id not in covered
     )
     if not missing:
-        return ok(_ABOUT, f"all {len(covered)} banks have a shard")
+        return ok_finding(_SUBJECT, f"all {len(covered)} banks have a shard")
     fix = "add each to a shard's `banks`, in books.toml and under `book_shards`, and rebuild it"
     if network.books:
-        return warning_finding(_ABOUT, f"no shard covers {missing}; full books serve them", fix)
-    return error_finding(_ABOUT, f"no shard covers {missing}, and no full books are listed", fix)
+        return warning_finding(_SUBJECT, f"no shard covers {missing}; full books serve them", fix)
+    return error_finding(_SUBJECT, f"no shard covers {missing}, and no full books are listed", fix)

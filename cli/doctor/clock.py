@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable
 from typing import Final
 
-from tallystick.cli.doctor.findings import Finding, error_finding, ok, unchecked_finding
+from tallystick.cli.doctor.findings import Finding, error_finding, ok_finding, unchecked_finding
 
 PRECISION_MS: Final = 500
 """Default limit on the clock skew between two validators."""
@@ -31,32 +31,34 @@ class _Timex(ctypes.Structure):
     )
 
 
-def kernel_clock() -> tuple[bool, int]:
+def read_kernel_clock() -> tuple[bool, int]:
     """Return whether the clock is synchronized, and the kernel's maximum error estimate in
     microseconds. This call is read-only.
     """
-    said = _Timex()
-    if ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.byref(said)) < 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
-    return not said.status & _UNSYNCHRONISED, said.maxerror
+    timex = _Timex()
+    if ctypes.CDLL(None, use_errno=True).adjtimex(ctypes.byref(timex)) < 0:
+        error_code = ctypes.get_errno()
+        raise OSError(error_code, os.strerror(error_code))
+    return not timex.status & _UNSYNCHRONISED, timex.maxerror
 
 
 def diagnose_clock(
-    read: Callable[[], tuple[bool, int]] = kernel_clock, precision_ms: int = PRECISION_MS
+    read_clock: Callable[[], tuple[bool, int]] = read_kernel_clock, precision_ms: int = PRECISION_MS
 ) -> Finding:
     """Check this machine's clock against `precision_ms`, the maximum clock skew allowed between
     validators.
     """
-    install = "apt-get install chrony"
+    install_command = "apt-get install chrony"
     try:
-        in_step, error_us = read()
+        is_synchronized, error_us = read_clock()
     except (OSError, AttributeError) as error:
         return unchecked_finding("clock", str(error), "timedatectl")
-    if not in_step:
-        return error_finding("clock", "not synchronized with a time server", install)
+    if not is_synchronized:
+        return error_finding("clock", "not synchronized with a time server", install_command)
     if error_us > precision_ms * 1_000:
         return error_finding(
-            "clock", f"may be off by {error_us / 1e6:.1f} s; validators allow {precision_ms} ms", install
+            "clock", f"may be off by {error_us / 1e6:.1f} s; validators allow {precision_ms} ms", install_command
         )  # fmt: skip
-    return ok("clock", f"synchronized with a time server to within {max(1, error_us // 1_000)} ms")
+    return ok_finding(
+        "clock", f"synchronized with a time server to within {max(1, error_us // 1_000)} ms"
+    )

@@ -7,10 +7,10 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.doctor.findings import Finding, Verdict
-from tallystick.cli.options import Json, settings_of
+from tallystick.cli.options import Json, load_node_settings
 from tallystick.cli.output import print_result
 
-DATA = Path("/var/lib/tallystick")
+DEFAULT_DATA_DIR = Path("/var/lib/tallystick")
 """The data directory that is checked when no configuration is given."""
 EXIT_CODES = {Verdict.OK: 0, Verdict.MEND: 1, Verdict.LOOK: 3}
 
@@ -47,7 +47,7 @@ def doctor(
     Changes nothing. Exit codes: 0 if all checks passed, 3 if there are warnings (marked `look`), 1
     if there are problems to fix (marked `mend`).
     """
-    findings = list(_findings(config, as_json))
+    findings = list(_collect_findings(config, as_json))
     if network is not None:
         from tallystick.cli.doctor.books_shards import diagnose_shards
 
@@ -64,33 +64,33 @@ def doctor(
     document = {
         "verdict": worst.name.lower(),
         "findings": [
-            {"about": each.about, "verdict": each.verdict.name.lower(), "says": each.says, "do": each.do}
-            for each in findings
+            {"about": finding.about, "verdict": finding.verdict.name.lower(), "says": finding.says, "do": finding.do}
+            for finding in findings
         ],
     }  # fmt: skip
-    print_result(as_json, document, *map(_line, findings))
+    print_result(as_json, document, *map(_format_finding, findings))
     raise typer.Exit(EXIT_CODES[worst])
 
 
-def _findings(config: Path | None, as_json: bool) -> Iterator[Finding]:
+def _collect_findings(config: Path | None, as_json: bool) -> Iterator[Finding]:
     from tallystick.cli.doctor.clock import diagnose_clock
     from tallystick.cli.doctor.disk import diagnose_disk
-    from tallystick.cli.doctor.node_files import diagnose_node, precision_ms_of
+    from tallystick.cli.doctor.node_files import diagnose_node, read_max_clock_skew_ms
     from tallystick.cli.doctor.system_resources import diagnose_machine
     from tallystick.cli.doctor.versions import diagnose_software
 
-    settings = None if config is None else settings_of(config, as_json, files=False)
+    settings = None if config is None else load_node_settings(config, as_json, files=False)
     yield from diagnose_software()
     yield from diagnose_machine()
     if settings is None:
         yield diagnose_clock()
-        yield from diagnose_disk(DATA)
+        yield from diagnose_disk(DEFAULT_DATA_DIR)
         return
-    yield diagnose_clock(precision_ms=precision_ms_of(settings))
+    yield diagnose_clock(precision_ms=read_max_clock_skew_ms(settings))
     yield from diagnose_disk(settings.data.resolve())
     yield from diagnose_node(settings)
 
 
-def _line(finding: Finding) -> str:
+def _format_finding(finding: Finding) -> str:
     advice = f"  →  {finding.do}" if finding.do else ""
     return f"{finding.verdict.name.lower():<5} {finding.about}: {finding.says}{advice}"

@@ -25,21 +25,21 @@ class Finding:
     """A command or setting that fixes the problem, or empty if there is no suggestion."""
 
 
-def ok(about: str, says: str) -> Finding:
+def ok_finding(subject: str, message: str) -> Finding:
     """Return a finding for a check that passed."""
-    return Finding(about, Verdict.OK, says)
+    return Finding(subject, Verdict.OK, message)
 
 
-def warning_finding(about: str, says: str, do: str = "") -> Finding:
+def warning_finding(subject: str, message: str, remedy: str = "") -> Finding:
     """Return a warning for the operator to review."""
-    return Finding(about, Verdict.LOOK, says, do)
+    return Finding(subject, Verdict.LOOK, message, remedy)
 
 
-def error_finding(about: str, says: str, do: str = "") -> Finding:
+def error_finding(subject: str, message: str, remedy: str = "") -> Finding:
     """Return an error that the operator must fix."""
-    return Finding(about, Verdict.MEND, says, do)
+    return Finding(subject, Verdict.MEND, message, remedy)
 
 
-def unchecked_finding(about: str, why: str, do: str = "") -> Finding:
+def unchecked_finding(subject: str, reason: str, remedy: str = "") -> Finding:
     """Return a warning for a check that could not be run, which must not count as a pass."""
-    return Finding(about, Verdict.LOOK, f"could not be checked: {why}", do)
+    return Finding(subject, Verdict.LOOK, f"could not be checked: {reason}", remedy)

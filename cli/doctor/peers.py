@@ -17,15 +17,15 @@ from http import HTTPStatus
 from tallystick.cli.doctor.findings import (
     Finding,
     error_finding,
-    ok,
+    ok_finding,
     unchecked_finding,
     warning_finding,
 )
-from tallystick.network.handshake import dials
+from tallystick.network.handshake import should_dial
 from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH
 from tallystick.network.transport.https_client import BadHttpResponse, HttpsClient
-from tallystick.network.transport.peer_connections import Peer, pin_fault
-from tallystick.network.transport.tls import Identity, dialing_context
+from tallystick.network.transport.peer_connections import Peer, find_pin_error
+from tallystick.network.transport.tls import Identity, create_client_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
 
@@ -33,18 +33,18 @@ CONCURRENT_CHECKS = 16
 
 
 def diagnose_peers(
-    me: NodeId, identity: Identity, peers: Sequence[Peer], precision_ms: int
+    node_id: NodeId, identity: Identity, peers: Sequence[Peer], precision_ms: int
 ) -> Iterator[Finding]:
     """Yield a finding for each peer that has an address. `precision_ms` is the maximum allowed
     clock skew.
     """
-    asked = [peer for peer in peers if peer.host and pin_fault(peer) is None]
+    dialable_peers = [peer for peer in peers if peer.host and find_pin_error(peer) is None]
     with ThreadPoolExecutor(CONCURRENT_CHECKS) as pool:
-        yield from pool.map(partial(_ask, me, identity, precision_ms), asked)
+        yield from pool.map(partial(_check_peer, node_id, identity, precision_ms), dialable_peers)
 
 
 @dataclass(frozen=True, slots=True)
-class _Answer:
+class _PeerResponse:
     """A peer's HTTP response, with the local times at which the request started and ended."""
 
     status: int
@@ -53,59 +53,68 @@ class _Answer:
     ended: float
 
 
-def _ask(me: NodeId, identity: Identity, precision_ms: int, peer: Peer) -> Finding:
+def _check_peer(node_id: NodeId, identity: Identity, precision_ms: int, peer: Peer) -> Finding:
     """Connect to one peer and return the finding."""
-    about, place = f"peer {peer.name}", f"{peer.host}:{peer.port}"
+    subject, address = f"peer {peer.name}", f"{peer.host}:{peer.port}"
     try:
-        answer = _request(identity, peer)
+        response = _probe_peer(identity, peer)
     except (OSError, OperationalError) as error:
-        return _connection_failure(about, place, error)
-    if answer.status == HTTPStatus.GONE:
-        return error_finding(about, f"{place} reports that this node is no longer a validator")
-    if answer.status == HTTPStatus.FORBIDDEN and dials(me, peer.node):
+        return _explain_connection_failure(subject, address, error)
+    if response.status == HTTPStatus.GONE:
+        return error_finding(subject, f"{address} reports that this node is no longer a validator")
+    if response.status == HTTPStatus.FORBIDDEN and should_dial(node_id, peer.node):
         return error_finding(
-            about,
-            f"{place} has a different key pinned for this node: send that bank this node's tls.crt",
+            subject,
+            f"{address} has a different key pinned for this node: send that bank this node's tls.crt",
         )
-    return _clock(about, place, answer, precision_ms)
+    return _check_peer_clock(subject, address, response, precision_ms)
 
 
-def _request(identity: Identity, peer: Peer) -> _Answer:
-    context = dialing_context(identity, (peer.certificate_pem,))
-    began = time.time()
-    with HttpsClient(peer.host, peer.port, context, DIAL_SECONDS_MAX).stream("GET", PATH) as answer:
-        return _Answer(answer.status, answer.getheader("Date", ""), began, time.time())
+def _probe_peer(identity: Identity, peer: Peer) -> _PeerResponse:
+    context = create_client_context(identity, (peer.certificate_pem,))
+    started_at = time.time()
+    with HttpsClient(peer.host, peer.port, context, DIAL_SECONDS_MAX).stream(
+        "GET", PATH
+    ) as response:
+        return _PeerResponse(
+            response.status, response.getheader("Date", ""), started_at, time.time()
+        )
 
 
-def _connection_failure(about: str, place: str, error: Exception) -> Finding:
+def _explain_connection_failure(subject: str, address: str, error: Exception) -> Finding:
     """Return a finding that explains a failed connection to a peer."""
     match error:
         case OperationalError():
-            return unchecked_finding(about, str(error))
+            return unchecked_finding(subject, str(error))
         case ssl.SSLCertVerificationError():
             return error_finding(
-                about, f"{place} presented a different certificate than the one configured for it"
+                subject,
+                f"{address} presented a different certificate than the one configured for it",
             )
         case ssl.SSLError(reason="WRONG_VERSION_NUMBER" | "RECORD_LAYER_FAILURE"):
-            return error_finding(about, f"the server at {place} is not a Tallystick node")
+            return error_finding(subject, f"the server at {address} is not a Tallystick node")
         case ssl.SSLError() | ConnectionResetError() | BadHttpResponse():
-            why = (
+            reason = (
                 "that bank has not added this node as a peer, or has not reloaded its configuration"
             )
-            return error_finding(about, f"{place} does not accept this node's certificate: {why}")
-        case OSError(strerror=why):
-            return warning_finding(about, f"{place} does not respond: {why or error}. Check that it is running and not " "blocked by a firewall")  # fmt: skip
-    return warning_finding(about, f"{place}: {error}")
+            return error_finding(
+                subject, f"{address} does not accept this node's certificate: {reason}"
+            )
+        case OSError(strerror=reason):
+            return warning_finding(subject, f"{address} does not respond: {reason or error}. Check that it is running and not " "blocked by a firewall")  # fmt: skip
+    return warning_finding(subject, f"{address}: {error}")
 
 
-def _clock(about: str, place: str, answer: _Answer, precision_ms: int) -> Finding:
+def _check_peer_clock(
+    subject: str, address: str, response: _PeerResponse, precision_ms: int
+) -> Finding:
     """Check the peer's clock using its `Date` header, which is truncated to whole seconds."""
     try:
-        said = parsedate_to_datetime(answer.date).timestamp()
+        peer_time = parsedate_to_datetime(response.date).timestamp()
     except ValueError:
-        return ok(about, f"{place} answers")
-    apart = max(said - answer.ended, answer.began - (said + 1), 0.0)
-    if apart * 1_000 > precision_ms:
-        word = "ahead of" if said > answer.ended else "behind"
-        return error_finding(about, f"{place} answers, but its clock is at least {apart:.1f} s {word} ours", "timedatectl")  # fmt: skip
-    return ok(about, f"{place} answers, and its clock is within a second of ours")
+        return ok_finding(subject, f"{address} answers")
+    skew_s = max(peer_time - response.ended, response.began - (peer_time + 1), 0.0)
+    if skew_s * 1_000 > precision_ms:
+        direction = "ahead of" if peer_time > response.ended else "behind"
+        return error_finding(subject, f"{address} answers, but its clock is at least {skew_s:.1f} s {direction} ours", "timedatectl")  # fmt: skip
+    return ok_finding(subject, f"{address} answers, and its clock is within a second of ours")

@@ -27,13 +27,15 @@ class NodeCheckResult:
     is_running: bool = False
 
 
-def check_as(uid: int, gid: int, config: Path, program: str = sys.executable) -> NodeCheckResult:
+def run_check_as_user(
+    uid: int, gid: int, config: Path, program: str = sys.executable
+) -> NodeCheckResult:
     """Run `tallystick node check` on `config` as the given user and group. Only root can specify
     another user.
     """
     command = tallystick_command("node", "check", "--json", "--config", str(config), python=program)
     try:
-        done = subprocess.run(  # noqa: S603  # our own program
+        process = subprocess.run(  # noqa: S603  # our own program
             command, user=uid, group=gid, extra_groups=(), cwd="/", capture_output=True, text=True, check=False, timeout=CHECK_SECONDS_MAX
         )  # fmt: skip
     except OSError as error:
@@ -41,11 +43,11 @@ def check_as(uid: int, gid: int, config: Path, program: str = sys.executable) ->
     except subprocess.TimeoutExpired:
         return NodeCheckResult((f"the check timed out after {CHECK_SECONDS_MAX:.0f} s",))
     try:
-        document = json.loads(done.stdout or done.stderr)
+        document = json.loads(process.stdout or process.stderr)
         if "errors" in document:
             return NodeCheckResult(tuple(document["errors"]))
-        stops, links = document["stops_the_start"], document["costs_a_link"]
-        return NodeCheckResult(tuple(stops), tuple(links), bool(document["running"]))
+        startup_errors, peer_errors = document["stops_the_start"], document["costs_a_link"]
+        return NodeCheckResult(tuple(startup_errors), tuple(peer_errors), bool(document["running"]))
     except (ValueError, KeyError, TypeError):
-        last = (done.stderr or done.stdout).strip().splitlines()[-1:] or [f"exit code {done.returncode}"]  # fmt: skip
-        return NodeCheckResult((f"the check could not be run: {last[0]}",))
+        last_lines = (process.stderr or process.stdout).strip().splitlines()[-1:] or [f"exit code {process.returncode}"]  # fmt: skip
+        return NodeCheckResult((f"the check could not be run: {last_lines[0]}",))

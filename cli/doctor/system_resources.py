@@ -15,7 +15,7 @@ from typing import Final
 from tallystick.cli.doctor.findings import (
     Finding,
     error_finding,
-    ok,
+    ok_finding,
     unchecked_finding,
     warning_finding,
 )
@@ -25,72 +25,74 @@ MEMORY_MB_MIN: Final = 1_024
 """Minimum memory. A node needs 150 to 250 MB for its first few million payments, 500 MB with a
 million accounts, and as much again for the page cache.
 """
-MEMORY_MB_WANTED: Final = 2_048
+MEMORY_MB_RECOMMENDED: Final = 2_048
 KERNEL_MIN: Final = (5, 10)
 """The oldest supported kernel, that of Debian 11. Older kernels no longer receive fixes."""
-CORES_WANTED: Final = 2.0
+CORES_RECOMMENDED: Final = 2.0
 
 
 def diagnose_machine(root: Path = Path("/")) -> Iterator[Finding]:
     """Yield the findings for this machine's kernel and resources."""
-    yield _kernel()
-    yield _processors(root)
-    yield _memory(root)
-    yield _swap(root)
-    yield _overcommit(root)
-    yield _open_files(root)
+    yield _check_kernel()
+    yield _check_processors(root)
+    yield _check_memory(root)
+    yield _check_swap(root)
+    yield _check_overcommit(root)
+    yield _check_open_file_limits(root)
 
 
-def _kernel() -> Finding:
+def _check_kernel() -> Finding:
     release = platform.release()
-    numbers = tuple(int(part) for part in release.split("-")[0].split(".")[:2] if part.isdigit())
-    said = f"{platform.system()} {release}, {platform.machine()}"
+    version = tuple(int(part) for part in release.split("-")[0].split(".")[:2] if part.isdigit())
+    summary = f"{platform.system()} {release}, {platform.machine()}"
     if platform.system() != "Linux":
-        return error_finding("system", f"{said}: nodes require Linux")
-    if numbers < KERNEL_MIN:
+        return error_finding("system", f"{summary}: nodes require Linux")
+    if version < KERNEL_MIN:
         return warning_finding(
-            "system", f"{said}: this kernel no longer receives fixes", "apt-get full-upgrade"
+            "system", f"{summary}: this kernel no longer receives fixes", "apt-get full-upgrade"
         )
-    return ok("system", said)
+    return ok_finding("system", summary)
 
 
-def _processors(root: Path) -> Finding:
+def _check_processors(root: Path) -> Finding:
     cores = float(len(os.sched_getaffinity(0)))
-    for limit in _limits(root, "cpu.max"):
+    for limit in _read_cgroup_limits(root, "cpu.max"):
         quota, _, period = limit.partition(" ")
         if quota.isdigit() and period.isdigit():
             cores = min(cores, int(quota) / int(period))
-    said = f"{cores:g} available"
-    if cores < CORES_WANTED:
+    summary = f"{cores:g} available"
+    if cores < CORES_RECOMMENDED:
         return warning_finding(
-            "processors", f"{said}: enough to follow the network, but not for high throughput"
+            "processors", f"{summary}: enough to follow the network, but not for high throughput"
         )
-    return ok("processors", said)
+    return ok_finding("processors", summary)
 
 
-def _memory(root: Path) -> Finding:
+def _check_memory(root: Path) -> Finding:
     try:
-        known = _meminfo(root)
-        there_mb = known["MemTotal"] // 1_024
-        free_mb = known["MemAvailable"] // 1_024
+        meminfo = _read_meminfo(root)
+        total_mb = meminfo["MemTotal"] // 1_024
+        free_mb = meminfo["MemAvailable"] // 1_024
     except (OSError, KeyError, ValueError) as error:
         return unchecked_finding("memory", f"{root / 'proc/meminfo'}: {error}")
-    limits = [int(limit) >> 20 for limit in _limits(root, "memory.max") if limit.isdigit()]
-    usable_mb = min([there_mb, *limits])
-    said = f"{usable_mb:,} MB, of which {min(free_mb, usable_mb):,} MB are free"
-    if limits and min(limits) < there_mb:
-        said = f"limited by a cgroup to {usable_mb:,} MB of {there_mb:,}"
+    limits = [
+        int(limit) >> 20 for limit in _read_cgroup_limits(root, "memory.max") if limit.isdigit()
+    ]
+    usable_mb = min([total_mb, *limits])
+    summary = f"{usable_mb:,} MB, of which {min(free_mb, usable_mb):,} MB are free"
+    if limits and min(limits) < total_mb:
+        summary = f"limited by a cgroup to {usable_mb:,} MB of {total_mb:,}"
     if usable_mb < MEMORY_MB_MIN:
-        return error_finding("memory", f"{said}; {MEMORY_MB_WANTED:,} MB are recommended")
-    if usable_mb < MEMORY_MB_WANTED or free_mb < MEMORY_MB_MIN // 2:
+        return error_finding("memory", f"{summary}; {MEMORY_MB_RECOMMENDED:,} MB are recommended")
+    if usable_mb < MEMORY_MB_RECOMMENDED or free_mb < MEMORY_MB_MIN // 2:
         return warning_finding(
             "memory",
-            f"{said}; {MEMORY_MB_WANTED:,} MB are recommended for a node with many accounts",
+            f"{summary}; {MEMORY_MB_RECOMMENDED:,} MB are recommended for a node with many accounts",
         )
-    return ok("memory", said)
+    return ok_finding("memory", summary)
 
 
-def _swap(root: Path) -> Finding:
+def _check_swap(root: Path) -> Finding:
     try:
         lines = (root / "proc/swaps").read_text("utf-8", "replace").splitlines()[1:]
     except OSError as error:
@@ -106,10 +108,10 @@ def _swap(root: Path) -> Finding:
             f"{', '.join(disks)}: keys in memory could be swapped to disk unencrypted",
             "swapoff -a",
         )
-    return ok("swap", "no unencrypted swap on disk")
+    return ok_finding("swap", "no unencrypted swap on disk")
 
 
-def _overcommit(root: Path) -> Finding:
+def _check_overcommit(root: Path) -> Finding:
     try:
         mode = (root / "proc/sys/vm/overcommit_memory").read_text().strip()
     except OSError as error:
@@ -117,34 +119,34 @@ def _overcommit(root: Path) -> Finding:
     if mode == "2":
         return warning_finding("overcommit", "overcommit is disabled: a database may fail to reserve memory that it would never use",
                     "sysctl vm.overcommit_memory=0")  # fmt: skip
-    return ok("overcommit", "enabled")
+    return ok_finding("overcommit", "enabled")
 
 
-def _open_files(root: Path) -> Finding:
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if hard != resource.RLIM_INFINITY and hard < OPEN_FILES_TARGET:
+def _check_open_file_limits(root: Path) -> Finding:
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if hard_limit != resource.RLIM_INFINITY and hard_limit < OPEN_FILES_TARGET:
         return warning_finding(
             "open files",
-            f"the limit is {hard:,}, but a node needs {OPEN_FILES_TARGET:,}; `tallystick node "
+            f"the limit is {hard_limit:,}, but a node needs {OPEN_FILES_TARGET:,}; `tallystick node "
             "install` sets this for the service",
             f"ulimit -Hn {OPEN_FILES_TARGET}",
         )
     try:
-        used, _, most = map(int, (root / "proc/sys/fs/file-nr").read_text().split())
+        used, _, system_max = map(int, (root / "proc/sys/fs/file-nr").read_text().split())
     except (OSError, ValueError) as error:
         return unchecked_finding("open files", str(error))
-    if most - used < OPEN_FILES_TARGET:
-        return error_finding("open files", f"{used:,} of the system-wide limit of {most:,} are in use", f"sysctl fs.file-max={most * 4}")  # fmt: skip
-    return ok("open files", f"a process can open {OPEN_FILES_TARGET:,} files")
+    if system_max - used < OPEN_FILES_TARGET:
+        return error_finding("open files", f"{used:,} of the system-wide limit of {system_max:,} are in use", f"sysctl fs.file-max={system_max * 4}")  # fmt: skip
+    return ok_finding("open files", f"a process can open {OPEN_FILES_TARGET:,} files")
 
 
-def _meminfo(root: Path) -> dict[str, int]:
+def _read_meminfo(root: Path) -> dict[str, int]:
     """Parse /proc/meminfo. Most values are in kB."""
     lines = (root / "proc/meminfo").read_text().splitlines()
     return {name: int(rest.split()[0]) for name, _, rest in (line.partition(":") for line in lines)}
 
 
-def _limits(root: Path, name: str) -> Iterator[str]:
+def _read_cgroup_limits(root: Path, name: str) -> Iterator[str]:
     """Yield the contents of a cgroup file for this process's cgroup and its ancestors (cgroups(7),
     version 2).
     """
@@ -152,12 +154,12 @@ def _limits(root: Path, name: str) -> Iterator[str]:
         groups = (root / "proc/self/cgroup").read_text().splitlines()
     except OSError:
         return
-    own = next((line[3:] for line in groups if line.startswith("0::")), None)
-    if own is None:
+    cgroup_path = next((line[3:] for line in groups if line.startswith("0::")), None)
+    if cgroup_path is None:
         return
-    top = root / "sys/fs/cgroup"
-    folder = top / own.strip("/")
-    while folder != top and folder.is_relative_to(top):
+    cgroup_root = root / "sys/fs/cgroup"
+    folder = cgroup_root / cgroup_path.strip("/")
+    while folder != cgroup_root and folder.is_relative_to(cgroup_root):
         with suppress(OSError):  # the group has no such limit
             yield (folder / name).read_text().strip()
         folder = folder.parent

@@ -11,9 +11,9 @@ from importlib.util import find_spec
 from typing import Final
 
 import tallystick
-from tallystick.cli.doctor.findings import Finding, error_finding, ok, warning_finding
+from tallystick.cli.doctor.findings import Finding, error_finding, ok_finding, warning_finding
 
-COMPILED: Final = (
+C_EXTENSIONS: Final = (
     "tallystick.network.wire._hashing",
     "tallystick.network.proofs._state_map",
     "tallystick.node.storage._entries",
@@ -25,40 +25,46 @@ LIBRARIES: Final = ("aiohttp", "cryptography", "coincurve", "plyvel")
 
 def diagnose_software() -> Iterator[Finding]:
     """Yield the findings for the installed software."""
-    yield ok("tallystick", f"{tallystick.__version__}, on Python {platform.python_version()}")
+    yield ok_finding(
+        "tallystick", f"{tallystick.__version__}, on Python {platform.python_version()}"
+    )
     if ssl.OPENSSL_VERSION_INFO < (3,):
         yield warning_finding(
             "OpenSSL", f"{ssl.OPENSSL_VERSION} no longer receives fixes", "apt-get full-upgrade"
         )
     else:
-        yield ok("OpenSSL", ssl.OPENSSL_VERSION)
-    yield _libraries()
-    yield _compiled()
+        yield ok_finding("OpenSSL", ssl.OPENSSL_VERSION)
+    yield _check_libraries()
+    yield _check_c_extensions()
 
 
-def _libraries() -> Finding:
-    found, wrong = [], {}
+def _check_libraries() -> Finding:
+    installed, errors = [], {}
     for name in LIBRARIES:
         try:
             import_module(name)
-            found.append(f"{name} {version(name)}")
+            installed.append(f"{name} {version(name)}")
         except (ImportError, PackageNotFoundError) as error:
-            wrong[name] = str(error)
-    if not wrong:
-        return ok("libraries", ", ".join(found))
-    compiled = "apt-get install g++ libleveldb-dev python3-dev && " if "plyvel" in wrong else ""
+            errors[name] = str(error)
+    if not errors:
+        return ok_finding("libraries", ", ".join(installed))
+    build_deps_command = (
+        "apt-get install g++ libleveldb-dev python3-dev && " if "plyvel" in errors else ""
+    )
     return error_finding(
-        "libraries", "; ".join(wrong.values()), f"{compiled}pip install {' '.join(wrong)}"
+        "libraries",
+        "; ".join(errors.values()),
+        f"{build_deps_command}pip install {' '.join(errors)}",
     )
 
 
-def _compiled() -> Finding:
-    missing = [name for name in COMPILED if find_spec(name) is None]
+def _check_c_extensions() -> Finding:
+    missing = [name for name in C_EXTENSIONS if find_spec(name) is None]
     if missing:
         return warning_finding(
             "compiled functions",
-            f"{len(missing)} of {len(COMPILED)} C extensions are missing: the node works, but "
+            f"{len(missing)} of {len(C_EXTENSIONS)} C extensions are missing: the node works, but "
             "uses more CPU",
             "apt-get install gcc python3-dev, then reinstall tallystick",
         )
-    return ok("compiled functions", "all installed")
+    return ok_finding("compiled functions", "all installed")

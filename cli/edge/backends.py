@@ -31,23 +31,23 @@ class Address(HostPort):
     """A TCP port and a validated IP address or DNS name."""
 
     @property
-    def is_name(self) -> bool:
+    def is_dns_name(self) -> bool:
         """Whether the host requires a DNS lookup."""
         return not _is_ip(self.host) and self.host.lower() != "localhost"
 
-    def after(self, ports: int) -> "Address":
+    def with_port_offset(self, offset: int) -> "Address":
         """Return the same host with its port increased by the given offset. Raise
         `OperationalError` if the port would exceed 65535.
         """
-        if self.port + ports > 65_535:
+        if self.port + offset > 65_535:
             raise OperationalError(
-                f"{self}: the port is too high; the next {ports} ports must also be below 65536"
+                f"{self}: the port is too high; the next {offset} ports must also be below 65536"
             )
-        return Address(self.host, self.port + ports)
+        return Address(self.host, self.port + offset)
 
 
 @dataclass(frozen=True, slots=True)
-class BackEnd:
+class Backend:
     """One server behind a load balancer."""
 
     label: str
@@ -57,25 +57,25 @@ class BackEnd:
     """The certificate to verify the server against: its own self-signed one, or its CA's."""
 
 
-def address_of(text: str) -> Address:
+def parse_address(text: str) -> Address:
     """Parse `HOST:PORT`, with IPv6 addresses in brackets. Raise `OperationalError` if it is
     invalid.
     """
-    return _address(f"//{text}", text, None)
+    return _parse_url_address(f"//{text}", text, None)
 
 
-def back_ends_of(entries: Sequence[EndpointEntry], folder: Path) -> tuple[BackEnd, ...]:
+def build_backends(entries: Sequence[EndpointEntry], folder: Path) -> tuple[Backend, ...]:
     """Convert entries of the network.json in `folder` into backends. Raise `OperationalError` for
     an unusable entry.
     """
-    labels = _labels([entry.name for entry in entries])
+    labels = _make_unique_labels([entry.name for entry in entries])
     return tuple(
-        BackEnd(label, _url_address(entry), certificate_of(entry, folder))
+        Backend(label, _parse_endpoint_address(entry), resolve_certificate_path(entry, folder))
         for label, entry in zip(labels, entries, strict=True)
     )
 
 
-def certificate_of(entry: EndpointEntry, folder: Path) -> Path:
+def resolve_certificate_path(entry: EndpointEntry, folder: Path) -> Path:
     """Return the absolute path of an entry's certificate. Raise `OperationalError` if it is missing
     or the path cannot be used in a configuration file.
     """
@@ -95,15 +95,17 @@ def certificate_of(entry: EndpointEntry, folder: Path) -> Path:
     return path
 
 
-def common_name(certificates: Sequence[bytes]) -> str:
+def find_shared_host_name(certificates: Sequence[bytes]) -> str:
     """Return a host name that all of these PEM certificates cover. Raise `OperationalError` if
     there is none.
     """
     shared: set[str] | None = None
     for pem in certificates:
         try:
-            found = x509.load_pem_x509_certificate(pem)
-            names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+            certificate = x509.load_pem_x509_certificate(pem)
+            names = certificate.extensions.get_extension_for_class(
+                x509.SubjectAlternativeName
+            ).value
         except (ValueError, x509.ExtensionNotFound):
             raise OperationalError(
                 "a books service certificate is invalid or has no host name"
@@ -116,7 +118,7 @@ def common_name(certificates: Sequence[bytes]) -> str:
     return "localhost" if "localhost" in usable else usable[0]
 
 
-def host_of(text: str) -> str:
+def validate_host(text: str) -> str:
     """Return `text` if it is a valid host name or IP address, otherwise raise
     `OperationalError`.
     """
@@ -125,24 +127,26 @@ def host_of(text: str) -> str:
     return text
 
 
-def _url_address(entry: EndpointEntry) -> Address:
+def _parse_endpoint_address(entry: EndpointEntry) -> Address:
     parts = urlsplit(entry.url)
     if parts.path.strip("/") or parts.query or parts.fragment or "@" in parts.netloc:
         raise OperationalError(
             f"{entry.name!r}: {entry.url!r} must contain only a host and a port to be used "
             "behind a load balancer"
         )
-    return _address(entry.url, entry.url, 443)
+    return _parse_url_address(entry.url, entry.url, 443)
 
 
-def _address(url: str, shown: str, usual_port: int | None) -> Address:
+def _parse_url_address(url: str, display_text: str, default_port: int | None) -> Address:
     try:
         parts = urlsplit(url)
-        host, port = parts.hostname or "", parts.port or usual_port
+        host, port = parts.hostname or "", parts.port or default_port
     except ValueError:
         host, port = "", None
     if port is None or not (_is_ip(host) or _HOST.fullmatch(host)):
-        raise OperationalError(f"{shown!r} is not HOST:PORT, such as 127.0.0.1:7443 or [::1]:7443")
+        raise OperationalError(
+            f"{display_text!r} is not HOST:PORT, such as 127.0.0.1:7443 or [::1]:7443"
+        )
     return Address(host, port)
 
 
@@ -154,20 +158,20 @@ def _is_ip(host: str) -> bool:
     return not (isinstance(address, IPv6Address) and address.scope_id)
 
 
-def _labels(names: Sequence[str]) -> list[str]:
+def _make_unique_labels(names: Sequence[str]) -> list[str]:
     """Return a unique label for each name, made of its ASCII letters and digits. Empty or duplicate
     labels get a number.
     """
-    made: list[str] = []
-    taken = {"server"}
+    labels: list[str] = []
+    used = {"server"}
     for name in names:
-        plain = re.sub(r"[^A-Za-z0-9]+", "-", name).strip("-")[:LABEL_LENGTH_MAX] or "server"
-        numbered = (f"{plain}-{number}" for number in count(1))
+        base = re.sub(r"[^A-Za-z0-9]+", "-", name).strip("-")[:LABEL_LENGTH_MAX] or "server"
+        numbered = (f"{base}-{number}" for number in count(1))
         label = (
-            plain
-            if plain.lower() not in taken
-            else next(each for each in numbered if each.lower() not in taken)
+            base
+            if base.lower() not in used
+            else next(candidate for candidate in numbered if candidate.lower() not in used)
         )
-        taken.add(label.lower())
-        made.append(label)
-    return made
+        used.add(label.lower())
+        labels.append(label)
+    return labels

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.options import Json
-from tallystick.cli.output import error_text, fail, print_result, show
+from tallystick.cli.output import fail, format_error, print_result, print_text
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 
@@ -66,26 +66,26 @@ def haproxy(
     as_json: Json = False,
 ) -> None:
     """Generate an HAProxy configuration that passes TLS through to backends that are ready."""
-    from tallystick.cli.edge.proxy_plan import haproxy_plan
+    from tallystick.cli.edge.proxy_plan import build_haproxy_plan
     from tallystick.wallet.errors import BadFile
 
     try:
-        plan = haproxy_plan(network, listen, web3 or [], user, socket)
+        plan = build_haproxy_plan(network, listen, web3 or [], user, socket)
         if wallets is not None:
-            write_output(wallets, plan.wallets_file(wallets.parent).encode())
+            write_output(wallets, plan.render_wallet_network_file(wallets.parent).encode())
         if out is None:
-            show(plan.text.rstrip("\n"))
+            print_text(plan.text.rstrip("\n"))
             return
         write_output(out, plan.text.encode())
     except (OSError, OperationalError, BadFile) as error:
-        fail(as_json, error_text(error))
-    shown = json.dumps({"balancers": plan.balancers}, indent=2)
+        fail(as_json, format_error(error))
+    balancers_json = json.dumps({"balancers": plan.balancers}, indent=2)
     print_result(
         as_json,
         {"file": str(out), "balancers": plan.balancers},
         f"Wrote {out}. Check it with: haproxy -c -f {out}",
         "Add this to the wallets' network.json so that they use the load balancer:",
-        shown,
+        balancers_json,
     )
 
 
@@ -119,24 +119,26 @@ def nginx(
     """Generate an nginx configuration for the web pages of the books service, with TLS termination
     and static file caching.
     """
-    from tallystick.cli.edge.backends import address_of, host_of
+    from tallystick.cli.edge.backends import parse_address, validate_host
     from tallystick.cli.edge.nginx import Site
-    from tallystick.cli.edge.proxy_plan import nginx_plan
+    from tallystick.cli.edge.proxy_plan import build_nginx_plan
     from tallystick.wallet.errors import BadFile
 
-    trusted = out.absolute().with_name(f"{out.name}.books.pem")
+    ca_bundle = out.absolute().with_name(f"{out.name}.books.pem")
     try:
-        files = (each.absolute() for each in (certificate, key, cache, log))
-        plan = nginx_plan(network, Site(address_of(listen), host_of(name), *files), trusted)
-        write_output(trusted, plan.certificates)
+        files = (path.absolute() for path in (certificate, key, cache, log))
+        plan = build_nginx_plan(
+            network, Site(parse_address(listen), validate_host(name), *files), ca_bundle
+        )
+        write_output(ca_bundle, plan.certificates)
         write_output(out, plan.text.encode())
     except (OSError, OperationalError, BadFile) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     print_result(
         as_json,
-        {"file": str(out), "address": f"https://{name}:{address_of(listen).port}/"},
-        f"Wrote {out} and {trusted}. Include the first file in nginx's http {{ … }} block.",
-        f"The pages will be served at https://{name}:{address_of(listen).port}/",
+        {"file": str(out), "address": f"https://{name}:{parse_address(listen).port}/"},
+        f"Wrote {out} and {ca_bundle}. Include the first file in nginx's http {{ … }} block.",
+        f"The pages will be served at https://{name}:{parse_address(listen).port}/",
     )
 
 
@@ -157,18 +159,22 @@ def drain(
     """
     from tallystick.cli.edge.haproxy_socket import HaproxyAdmin
 
-    cut = 0
+    terminated_count = 0
     try:
         if back:
-            HaproxyAdmin(socket).take_back(name)
+            HaproxyAdmin(socket).return_to_service(name)
         else:
-            cut = HaproxyAdmin(socket).drain(name, wait)
+            terminated_count = HaproxyAdmin(socket).drain(name, wait)
     except (OSError, OperationalError) as error:
         fail(as_json, f"{socket}: {error.strerror}" if isinstance(error, OSError) else str(error))
-    left = f"{cut} connections were terminated" if cut else "no connections were terminated"
-    done = (
+    detail = (
+        f"{terminated_count} connections were terminated"
+        if terminated_count
+        else "no connections were terminated"
+    )
+    message = (
         f"{name} will receive connections once it is ready"
         if back
-        else f"{name} can be stopped: {left}"
+        else f"{name} can be stopped: {detail}"
     )
-    print_result(as_json, {"name": name, "drained": not back, "cut": cut}, done)
+    print_result(as_json, {"name": name, "drained": not back, "cut": terminated_count}, message)

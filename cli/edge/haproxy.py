@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.edge.backends import Address, BackEnd
+from tallystick.cli.edge.backends import Address, Backend
 from tallystick.server.bounds import CONNECTIONS_MAX
 from tallystick.services.books.api.bounds import CONNECTIONS_MAX as BOOKS_CONNECTIONS_MAX
 
@@ -20,17 +20,17 @@ SPARE_CONNECTIONS: Final = 64
 to admit a new one, which it could not do for connections queued in HAProxy.
 """
 
-ALL_CONNECTIONS_MAX: Final = 8_192
+TOTAL_CONNECTIONS_MAX: Final = 8_192
 """Maximum number of client connections. Each uses two file descriptors, and 33 kB while
 transferring data.
 """
 
-SILENT_S: Final = 90
+IDLE_TIMEOUT_S: Final = 90
 """Idle timeout in seconds. Nodes respond within 60 s and close idle connections after 75 s; streams
 send a heartbeat every 15 s.
 """
 
-DRAIN_S: Final = 3_600
+DRAIN_TIMEOUT_S: Final = 3_600
 """Seconds for which existing connections may stay open after a configuration reload."""
 
 _GLOBAL: Final = """\
@@ -70,7 +70,7 @@ frontend {name}
     bind {listen}
     maxconn {connections}
 """
-_OTHERWISE: Final = """\
+_FALLBACK_RULE: Final = """\
     # If no server is ready, for example without a quorum, live servers still answer queries.
     use_backend {name}-alive if {{ nbsrv({name}-ready) eq 0 }}
 """
@@ -87,83 +87,93 @@ class Service:
 
     name: str
     listen: Address
-    back_ends: Sequence[BackEnd]
+    backends: Sequence[Backend]
     connections_max: int
     """The connection limit of each backend."""
-    tells_readiness: bool = True
+    has_health_endpoints: bool = True
     """Whether the backends serve `/readyz` and `/healthz`. If not, a successful TLS handshake
     counts as healthy.
     """
-    sends_away: bool = False
+    disconnects_unready: bool = False
     """Whether to disconnect the clients of a server that is no longer ready, so that they reconnect
     to another.
     """
 
 
-def nodes(listen: Address, back_ends: Sequence[BackEnd]) -> Service:
+def build_nodes_service(listen: Address, backends: Sequence[Backend]) -> Service:
     """Return the load-balanced service for the nodes."""
-    return Service("nodes", listen, back_ends, CONNECTIONS_MAX, sends_away=True)
+    return Service("nodes", listen, backends, CONNECTIONS_MAX, disconnects_unready=True)
 
 
-def books(listen: Address, back_ends: Sequence[BackEnd]) -> Service:
+def build_books_service(listen: Address, backends: Sequence[Backend]) -> Service:
     """Return the load-balanced service for the books servers."""
-    return Service("books", listen, back_ends, BOOKS_CONNECTIONS_MAX)
+    return Service("books", listen, backends, BOOKS_CONNECTIONS_MAX)
 
 
-def web3(listen: Address, back_ends: Sequence[BackEnd]) -> Service:
+def build_web3_service(listen: Address, backends: Sequence[Backend]) -> Service:
     """Return the load-balanced service for the web3 servers."""
-    return Service("web3", listen, back_ends, BOOKS_CONNECTIONS_MAX, tells_readiness=False)
+    return Service("web3", listen, backends, BOOKS_CONNECTIONS_MAX, has_health_endpoints=False)
 
 
-def configuration(services: Sequence[Service], user: str = "", socket: Path | None = None) -> str:
+def render_haproxy_config(
+    services: Sequence[Service], user: str = "", socket: Path | None = None
+) -> str:
     """Return the complete HAProxy configuration.
 
     `user` is the user to switch to after starting as root; if it is empty, HAProxy does not switch.
     `socket` is the path of the admin socket.
     """
-    connections = min(ALL_CONNECTIONS_MAX, sum(_connections(each) for each in services))
-    text = _GLOBAL.format(connections=connections, drain=DRAIN_S)
+    connections = min(
+        TOTAL_CONNECTIONS_MAX, sum(_compute_connection_limit(service) for service in services)
+    )
+    text = _GLOBAL.format(connections=connections, drain=DRAIN_TIMEOUT_S)
     if user:
-        text += f"    user {quoted(user)}\n    group {quoted(user)}\n"
+        text += f"    user {quote_argument(user)}\n    group {quote_argument(user)}\n"
     if socket is not None:
-        owner = f" user {quoted(user)}" if user else ""
-        text += f"    stats socket {quoted(str(socket))} mode 600 level admin{owner}\n"
-    text += _DEFAULTS.format(silent=SILENT_S)
-    if any(each.address.is_name for service in services for each in service.back_ends):
+        owner = f" user {quote_argument(user)}" if user else ""
+        text += f"    stats socket {quote_argument(str(socket))} mode 600 level admin{owner}\n"
+    text += _DEFAULTS.format(silent=IDLE_TIMEOUT_S)
+    if any(backend.address.is_dns_name for service in services for backend in service.backends):
         text += _RESOLVERS
-    return text + "".join(_service(each) for each in services)
+    return text + "".join(_render_service(service) for service in services)
 
 
-def quoted(text: str) -> str:
+def quote_argument(text: str) -> str:
     """Quote `text` as a single HAProxy argument. It must not contain line breaks."""
     return "'" + text.replace("'", "'\\''") + "'"
 
 
-def _connections(service: Service) -> int:
-    each = service.connections_max + SPARE_CONNECTIONS
-    return min(ALL_CONNECTIONS_MAX, each * len(service.back_ends))
+def _compute_connection_limit(service: Service) -> int:
+    per_backend = service.connections_max + SPARE_CONNECTIONS
+    return min(TOTAL_CONNECTIONS_MAX, per_backend * len(service.backends))
 
 
-def _service(service: Service) -> str:
+def _render_service(service: Service) -> str:
     name = service.name
-    text = _FRONTEND.format(name=name, listen=service.listen, connections=_connections(service))
-    if not service.tells_readiness:
-        return text + f"    default_backend {name}\n" + _backend(service, name, "")
-    text += _OTHERWISE.format(name=name) + f"    default_backend {name}-ready\n"
-    text += _backend(service, f"{name}-ready", _CHECK.format(path="/readyz"), service.sends_away)
-    return text + _backend(service, f"{name}-alive", _CHECK.format(path="/healthz"))
+    text = _FRONTEND.format(
+        name=name, listen=service.listen, connections=_compute_connection_limit(service)
+    )
+    if not service.has_health_endpoints:
+        return text + f"    default_backend {name}\n" + _render_backend(service, name, "")
+    text += _FALLBACK_RULE.format(name=name) + f"    default_backend {name}-ready\n"
+    text += _render_backend(
+        service, f"{name}-ready", _CHECK.format(path="/readyz"), service.disconnects_unready
+    )
+    return text + _render_backend(service, f"{name}-alive", _CHECK.format(path="/healthz"))
 
 
-def _backend(service: Service, name: str, check: str, sends_away: bool = False) -> str:
+def _render_backend(
+    service: Service, name: str, check: str, disconnects_unready: bool = False
+) -> str:
     lines = [f"\nbackend {name}\n{check}"]
-    for each in service.back_ends:
-        words = [
-            f"server {each.label} {each.address} check",
-            f"ca-file {quoted(str(each.certificate))}",
+    for backend in service.backends:
+        options = [
+            f"server {backend.label} {backend.address} check",
+            f"ca-file {quote_argument(str(backend.certificate))}",
             f"maxconn {service.connections_max + SPARE_CONNECTIONS}",
         ]
-        words += ["on-marked-down shutdown-sessions"] if sends_away else []
-        words += ["inter 10s"] if name.endswith("-alive") else []
-        words += ["resolvers system"] if each.address.is_name else []
-        lines.append(f"    {' '.join(words)}\n")
+        options += ["on-marked-down shutdown-sessions"] if disconnects_unready else []
+        options += ["inter 10s"] if name.endswith("-alive") else []
+        options += ["resolvers system"] if backend.address.is_dns_name else []
+        lines.append(f"    {' '.join(options)}\n")
     return "".join(lines)

@@ -13,9 +13,9 @@ from typing import Final
 
 from tallystick.network.wire.errors import OperationalError
 
-ANSWER_S: Final = 5.0
-POLL_S: Final = 0.1
-READY: Final = "-ready"
+RESPONSE_TIMEOUT_S: Final = 5.0
+POLL_INTERVAL_S: Final = 0.1
+READY_SUFFIX: Final = "-ready"
 """Name suffix of the backends that route only to ready servers."""
 
 
@@ -30,29 +30,29 @@ class HaproxyAdmin:
         respond.
         """
         with socket.socket(socket.AF_UNIX) as connection:
-            connection.settimeout(ANSWER_S)
+            connection.settimeout(RESPONSE_TIMEOUT_S)
             connection.connect(str(self.path))
             connection.sendall(command.encode() + b"\n")
-            with connection.makefile(encoding="utf-8", errors="replace") as answer:
-                return answer.read().strip()
+            with connection.makefile(encoding="utf-8", errors="replace") as response:
+                return response.read().strip()
 
-    def servers(self) -> list[Mapping[str, str]]:
+    def fetch_server_stats(self) -> list[Mapping[str, str]]:
         """Return the statistics of each backend server, keyed by the column names of `show
         stat`.
         """
-        title, *lines = self.ask("show stat").splitlines()
-        names = title.removeprefix("# ").split(",")
-        rows = [dict(zip(names, line.split(","), strict=False)) for line in lines]
+        header, *lines = self.ask("show stat").splitlines()
+        columns = header.removeprefix("# ").split(",")
+        rows = [dict(zip(columns, line.split(","), strict=False)) for line in lines]
         return [row for row in rows if row["svname"] not in {"FRONTEND", "BACKEND"}]
 
-    def ready(self, service: str) -> list[str]:
+    def list_ready_servers(self, service: str) -> list[str]:
         """Return the servers of `service` (`nodes` or `books`) that passed their last readiness
         check.
         """
         return [
             row["svname"]
-            for row in self.servers()
-            if row["pxname"] == service + READY
+            for row in self.fetch_server_stats()
+            if row["pxname"] == service + READY_SUFFIX
             and (row["status"], row["check_status"]) == ("UP", "L7OK")
         ]
 
@@ -60,52 +60,58 @@ class HaproxyAdmin:
         """Stop sending new connections to a server and wait for the open ones to close. Terminate
         those that remain after `wait_s`, and return their number.
         """
-        places = self._places_of(name)
-        self._tell(places, "set server {} state drain")
-        until_s = time.monotonic() + wait_s
-        while (left := self._connections(places)) and time.monotonic() < until_s:
-            time.sleep(POLL_S)
-        if left:
-            self._tell(places, "shutdown sessions server {}")
-        return left
+        server_paths = self._resolve_server_paths(name)
+        self._send_server_command(server_paths, "set server {} state drain")
+        deadline_s = time.monotonic() + wait_s
+        while (
+            open_connections := self._count_connections(server_paths)
+        ) and time.monotonic() < deadline_s:
+            time.sleep(POLL_INTERVAL_S)
+        if open_connections:
+            self._send_server_command(server_paths, "shutdown sessions server {}")
+        return open_connections
 
-    def take_back(self, name: str) -> None:
+    def return_to_service(self, name: str) -> None:
         """Return a drained server to service. It receives connections once it is ready."""
-        self._tell(self._places_of(name), "set server {} state ready")
+        self._send_server_command(self._resolve_server_paths(name), "set server {} state ready")
 
-    def _places_of(self, name: str) -> list[str]:
+    def _resolve_server_paths(self, name: str) -> list[str]:
         """Return a server's `BACKEND/NAME` path in each HAProxy backend that contains it.
 
         `name` may include the service, as in `books/NAME`.
         """
-        servers = [(row["pxname"], row["svname"]) for row in self.servers()]
-        service, _, wanted = name.rpartition("/")
-        found = [
+        servers = [(row["pxname"], row["svname"]) for row in self.fetch_server_stats()]
+        service, _, server_name = name.rpartition("/")
+        matches = [
             (proxy, server)
             for proxy, server in servers
-            if server == wanted and service in {"", _service_of(proxy)}
+            if server == server_name and service in {"", _extract_service_name(proxy)}
         ]
-        services = {_service_of(proxy) for proxy, _ in found}
-        if not found:
-            known = ", ".join(dict.fromkeys(server for _, server in servers))
+        services = {_extract_service_name(proxy) for proxy, _ in matches}
+        if not matches:
+            server_names = ", ".join(dict.fromkeys(server for _, server in servers))
             raise OperationalError(
-                f"the load balancer has no server {name!r}; its servers are {known}"
+                f"the load balancer has no server {name!r}; its servers are {server_names}"
             )
         if len(services) > 1:
-            several = " or ".join(f"{each}/{wanted}" for each in sorted(services))
-            raise OperationalError(f"{name!r} is ambiguous: use {several}")
-        return [f"{proxy}/{server}" for proxy, server in found]
+            choices = " or ".join(f"{candidate}/{server_name}" for candidate in sorted(services))
+            raise OperationalError(f"{name!r} is ambiguous: use {choices}")
+        return [f"{proxy}/{server}" for proxy, server in matches]
 
-    def _connections(self, places: Sequence[str]) -> int:
-        rows = self.servers()
-        return sum(int(row["scur"]) for row in rows if f"{row['pxname']}/{row['svname']}" in places)
+    def _count_connections(self, server_paths: Sequence[str]) -> int:
+        rows = self.fetch_server_stats()
+        return sum(
+            int(row["scur"]) for row in rows if f"{row['pxname']}/{row['svname']}" in server_paths
+        )
 
-    def _tell(self, places: Sequence[str], command: str) -> None:
-        for place in places:
-            if answer := self.ask(command.format(place)):
-                raise OperationalError(f"HAProxy rejected {command.format(place)!r}: {answer}")
+    def _send_server_command(self, server_paths: Sequence[str], command: str) -> None:
+        for server_path in server_paths:
+            if response := self.ask(command.format(server_path)):
+                raise OperationalError(
+                    f"HAProxy rejected {command.format(server_path)!r}: {response}"
+                )
 
 
-def _service_of(proxy: str) -> str:
+def _extract_service_name(proxy: str) -> str:
     """Extract the service name from an HAProxy backend name, such as `nodes` from `nodes-ready`."""
     return proxy.partition("-")[0]

@@ -10,7 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from tallystick.cli.edge import haproxy, nginx
-from tallystick.cli.edge.backends import BackEnd, address_of, back_ends_of, common_name
+from tallystick.cli.edge.backends import (
+    Backend,
+    build_backends,
+    find_shared_host_name,
+    parse_address,
+)
 from tallystick.cli.edge.nginx import Site
 from tallystick.network.transport.tls import extract_certificates
 from tallystick.network.wire.errors import OperationalError
@@ -27,35 +32,45 @@ class HaproxyPlan:
     """The `balancers` entry for network.json that directs wallets to the load balancer."""
     network: Path
 
-    def wallets_file(self, folder: Path) -> str:
+    def render_wallet_network_file(self, folder: Path) -> str:
         """Return a copy of network.json that lists the load balancer, with paths relative to
         `folder`.
         """
         document: dict[str, Any] = json.loads(self.network.read_text("utf-8-sig"))
-        document["genesis"] = _seen_from(folder, self.network, document["genesis"])
+        document["genesis"] = _rebase_path(folder, self.network, document["genesis"])
         for name in ("endpoints", "observers", "books", "book_shards"):
             for entry in document.get(name, ()):
                 if isinstance(entry, dict) and entry.get("certificate"):
-                    entry["certificate"] = _seen_from(folder, self.network, entry["certificate"])
+                    entry["certificate"] = _rebase_path(folder, self.network, entry["certificate"])
         return json.dumps(document | {"balancers": self.balancers}, indent=2) + "\n"
 
 
-def haproxy_plan(
+def build_haproxy_plan(
     network: Path, listen: str, web3: Sequence[str], user: str, socket: Path | None
 ) -> HaproxyPlan:
     """Build the output of `tallystick network edge haproxy`. Raise `OperationalError` or `BadFile`
     for unusable input.
     """
-    file = _file(network)
-    known, first = NetworkFile.load(file), address_of(listen)
-    services = [haproxy.nodes(first, back_ends_of(known.endpoints, file.parent))]
-    balancers = {"endpoints": [f"https://{first}"]}
-    if known.books:
-        behind = back_ends_of(known.books, file.parent)
-        services.append(haproxy.books(first.after(1), behind))
-        balancers["books"] = [f"https://{first.after(1)}"]
+    file = _resolve_network_path(network)
+    network_file, base_address = NetworkFile.load(file), parse_address(listen)
+    services = [
+        haproxy.build_nodes_service(
+            base_address, build_backends(network_file.endpoints, file.parent)
+        )
+    ]
+    balancers = {"endpoints": [f"https://{base_address}"]}
+    if network_file.books:
+        books_backends = build_backends(network_file.books, file.parent)
+        services.append(
+            haproxy.build_books_service(base_address.with_port_offset(1), books_backends)
+        )
+        balancers["books"] = [f"https://{base_address.with_port_offset(1)}"]
         if web3:
-            services.append(haproxy.web3(first.after(2), _web3_backends(web3, behind)))
+            services.append(
+                haproxy.build_web3_service(
+                    base_address.with_port_offset(2), _build_web3_backends(web3, books_backends)
+                )
+            )
     elif web3:
         raise OperationalError(
             f"--web3 requires a books service in {file}, because a web3 server uses the books "
@@ -67,7 +82,7 @@ def haproxy_plan(
                 f"{str(path)!r}: the path contains characters that are not allowed in a "
                 "configuration file"
             )
-    return HaproxyPlan(haproxy.configuration(services, user, socket), balancers, file)
+    return HaproxyPlan(haproxy.render_haproxy_config(services, user, socket), balancers, file)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,13 +96,13 @@ class SitePlan:
     """The books service certificates, to be written to `trusted`."""
 
 
-def nginx_plan(network: Path, site: Site, trusted: Path) -> SitePlan:
+def build_nginx_plan(network: Path, site: Site, ca_bundle: Path) -> SitePlan:
     """Build the nginx configuration and the bundle of upstream certificates for
     `tallystick network edge nginx`.
 
-    `trusted` is the path where the books service certificates will be stored.
+    `ca_bundle` is the path where the books service certificates will be stored.
     """
-    file = _file(network)
+    file = _resolve_network_path(network)
     books = NetworkFile.load(file).books
     if not books:
         raise OperationalError(
@@ -96,38 +111,42 @@ def nginx_plan(network: Path, site: Site, trusted: Path) -> SitePlan:
     for path in (site.certificate, site.key):
         if not path.is_file():
             raise OperationalError(f"{path}: no such file")
-    behind = back_ends_of(books, file.parent)
-    certificates = [_certificates_in(each.certificate) for each in behind]
-    shown = common_name(certificates)
-    text = nginx.configuration(site, [each.address for each in behind], trusted, shown)
-    return SitePlan(text, trusted, b"".join(certificates))
+    backends = build_backends(books, file.parent)
+    certificates = [_read_certificates(backend.certificate) for backend in backends]
+    upstream_name = find_shared_host_name(certificates)
+    text = nginx.render_nginx_config(
+        site, [backend.address for backend in backends], ca_bundle, upstream_name
+    )
+    return SitePlan(text, ca_bundle, b"".join(certificates))
 
 
-def _certificates_in(path: Path) -> bytes:
+def _read_certificates(path: Path) -> bytes:
     try:
         return extract_certificates(path.read_bytes())
     except ValueError:
         raise OperationalError(f"{path} does not contain a PEM certificate") from None
 
 
-def _file(network: Path) -> Path:
+def _resolve_network_path(network: Path) -> Path:
     return network / "network.json" if network.is_dir() else network
 
 
-def _web3_backends(addresses: Sequence[str], books: Sequence[BackEnd]) -> tuple[BackEnd, ...]:
+def _build_web3_backends(addresses: Sequence[str], books: Sequence[Backend]) -> tuple[Backend, ...]:
     """Return the load balancer backends for the web3 (Ethereum JSON-RPC) servers.
 
     Each uses the certificate of the books service on the same host, or else of the one at the same
     list index.
     """
-    found = []
+    backends = []
     for number, text in enumerate(addresses):
-        address = address_of(text)
-        beside = next((each for each in books if each.address.host == address.host), None)
-        shown = beside or books[number % len(books)]
-        found.append(BackEnd(f"door-{number + 1}", address, shown.certificate))
-    return tuple(found)
+        address = parse_address(text)
+        same_host = next(
+            (backend for backend in books if backend.address.host == address.host), None
+        )
+        books_backend = same_host or books[number % len(books)]
+        backends.append(Backend(f"door-{number + 1}", address, books_backend.certificate))
+    return tuple(backends)
 
 
-def _seen_from(folder: Path, network: Path, path: str) -> str:
+def _rebase_path(folder: Path, network: Path, path: str) -> str:
     return os.path.relpath((network.parent / path).resolve(), folder.resolve())

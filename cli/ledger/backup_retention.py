@@ -10,23 +10,23 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
-_FORM: Final = "%Y-%m-%dT%H%M%SZ"
-_NAMED: Final = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z")
+_NAME_FORMAT: Final = "%Y-%m-%dT%H%M%SZ"
+_NAME_PATTERN: Final = re.compile(r"\d{4}-\d\d-\d\dT\d{6}Z")
 
 
-def next_folder(series: Path, now: datetime | None = None) -> Path:
+def next_backup_folder(series: Path, now: datetime | None = None) -> Path:
     """Return the path for a new backup in `series`, without creating it."""
-    return series / (now or datetime.now(UTC)).strftime(_FORM)
+    return series / (now or datetime.now(UTC)).strftime(_NAME_FORMAT)
 
 
-def drop_old(series: Path, keep: int) -> list[Path]:
+def delete_old_backups(series: Path, keep: int) -> list[Path]:
     """Delete all but the newest `keep` backups and return the deleted paths. Incomplete backups,
     which have no manifest, are also deleted.
     """
-    named = sorted(each for each in series.iterdir() if _NAMED.fullmatch(each.name))
-    whole = [each for each in named if (each / "manifest.json").is_file()]
-    kept = set(whole[-keep:])
-    dropped = [each for each in named if each not in kept and not each.is_symlink()]
-    for folder in dropped:
+    backups = sorted(path for path in series.iterdir() if _NAME_PATTERN.fullmatch(path.name))
+    complete = [path for path in backups if (path / "manifest.json").is_file()]
+    retained = set(complete[-keep:])
+    expired = [path for path in backups if path not in retained and not path.is_symlink()]
+    for folder in expired:
         shutil.rmtree(folder)
-    return dropped
+    return expired

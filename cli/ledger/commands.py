@@ -12,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.output import error_text, fail
+from tallystick.cli.output import fail, format_error
 
 ledger_app = typer.Typer(
     no_args_is_help=True, help="Verify, repair, back up, restore and compare a node's ledger."
@@ -130,17 +130,17 @@ def backup(
     """Back up the certified ledger of a stopped or running node. The backup is encrypted if the
     node's data is.
     """
-    from tallystick.cli.ledger.backup import back_up
-    from tallystick.cli.ledger.backup_retention import drop_old, next_folder
+    from tallystick.cli.ledger.backup import back_up_ledger
+    from tallystick.cli.ledger.backup_retention import delete_old_backups, next_backup_folder
 
-    back_up(config, to if keep is None else next_folder(to), token, key, as_json)
+    back_up_ledger(config, to if keep is None else next_backup_folder(to), token, key, as_json)
     if keep is not None:
         try:
-            drop_old(to, keep)
+            delete_old_backups(to, keep)
         except OSError as error:
             fail(
                 as_json,
-                f"the backup was created, but an old one could not be deleted: {error_text(error)}",
+                f"the backup was created, but an old one could not be deleted: {format_error(error)}",
             )
 
 
@@ -239,17 +239,19 @@ def export(
     """
     from tallystick.cli.ledger.export import add_cosignatures, export_tiles
     from tallystick.cli.node_client import NodeClient
-    from tallystick.cli.options import settings_of
+    from tallystick.cli.options import load_node_settings
     from tallystick.cli.output import fail, print_result
     from tallystick.network.wire.errors import OperationalError
     from tallystick.network.wire.genesis import genesis_from_json
 
-    settings = settings_of(config, as_json)
+    settings = load_node_settings(config, as_json)
     try:
         if cosigned is not None:
-            added = add_cosignatures(tiles, cosigned.read_bytes())
+            added_count = add_cosignatures(tiles, cosigned.read_bytes())
             print_result(
-                as_json, {"lines": added}, f"{added} lines added to {tiles / 'checkpoint'}"
+                as_json,
+                {"lines": added_count},
+                f"{added_count} lines added to {tiles / 'checkpoint'}",
             )
             return
         client = NodeClient(
@@ -258,10 +260,12 @@ def export(
             settings.tls_certificate,
             token.read_text().strip(),
         )
-        done = export_tiles(tiles, client, genesis_from_json(settings.genesis.read_bytes()))
+        result = export_tiles(tiles, client, genesis_from_json(settings.genesis.read_bytes()))
     except (OSError, OperationalError) as error:
         fail(as_json, str(error))
-    said = {"size": done.size, "files": done.written}
+    document = {"size": result.size, "files": result.written}
     print_result(
-        as_json, said, f"{tiles} contains {done.size} block hashes; {done.written} files are new"
+        as_json,
+        document,
+        f"{tiles} contains {result.size} block hashes; {result.written} files are new",
     )

@@ -10,10 +10,10 @@ from typing import Any
 
 import typer
 
-from tallystick.cli.ledger.ledger_source import locate_ledger, opened, read_genesis
+from tallystick.cli.ledger.ledger_source import locate_ledger, open_ledger_location, read_genesis
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.node_client import NodeClient
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.proofs.json_format import from_document, receipt_from_bytes
 from tallystick.network.proofs.quorum_certificates import Certificate
@@ -23,7 +23,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.backup.manifest import CERTIFICATE
-from tallystick.node.maintenance.store_factory import scratch_in
+from tallystick.node.maintenance.store_factory import create_scratch_store
 from tallystick.node.maintenance.verify.findings import EXIT_DAMAGED
 from tallystick.node.maintenance.verify.ledger_diff import (
     ComparedBlock,
@@ -39,7 +39,7 @@ def compare_ledgers(
     genesis: Path,
     credentials: tuple[Path | None, Path | None],
     evidence: Path | None,
-    opens: Sequence[str],
+    key_sources: Sequence[str],
     as_json: bool,
 ) -> None:
     """Print where two ledgers diverge, and exit with 3 if they do. `credentials` are the
@@ -49,60 +49,64 @@ def compare_ledgers(
     try:
         if evidence is not None:
             check_writable(evidence)
-        found = _compared(names, genesis, credentials, opens, display)
-        if evidence is not None and found.differs:
-            write_output(evidence, (json.dumps(found.document(), indent=2) + "\n").encode())
+        difference = _find_difference(names, genesis, credentials, key_sources, display)
+        if evidence is not None and difference.differs:
+            write_output(evidence, (json.dumps(difference.to_document(), indent=2) + "\n").encode())
     except (OperationalError, OSError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     display.finish()
-    lines = [found.sentence]
-    if evidence is not None and found.differs:
+    lines = [difference.sentence]
+    if evidence is not None and difference.differs:
         lines.append(f"evidence written to {evidence}")
-    print_result(as_json, found.document(), *lines)
-    raise typer.Exit(EXIT_DAMAGED if found.differs else 0)
+    print_result(as_json, difference.to_document(), *lines)
+    raise typer.Exit(EXIT_DAMAGED if difference.differs else 0)
 
 
-def _compared(
+def _find_difference(
     names: tuple[str, str],
     genesis: Path,
     credentials: tuple[Path | None, Path | None],
-    opens: Sequence[str],
+    key_sources: Sequence[str],
     display: ProgressDisplay,
 ) -> Difference:
     with ExitStack() as stack:
         sides: list[ComparedLedger] = []
-        places = {
-            name: locate_ledger(Path(name), None, genesis, opens)
+        locations = {
+            name: locate_ledger(Path(name), None, genesis, key_sources)
             for name in names
             if not name.startswith("https://")
         }
-        keys = [key for place in places.values() for key in place.keys]
+        keys = [key for location in locations.values() for key in location.keys]
         for name in names:
-            if name not in places:
-                sides.append(HttpSide(name, _client(name, *credentials)))
+            if name not in locations:
+                sides.append(RemoteLedger(name, _connect_to_node(name, *credentials)))
                 continue
-            place = places[name]
-            if place.backup:  # the other side is often its node, which has the keys
-                place = replace(place, keys=keys)
-            store, _ = stack.enter_context(opened(place))
+            location = locations[name]
+            if location.backup:  # the other side is often its node, which has the keys
+                location = replace(location, keys=keys)
+            store, _ = stack.enter_context(open_ledger_location(location))
             sides.append(StoredLedger(name, store))
         folder = Path(stack.enter_context(TemporaryDirectory(prefix="tallystick-")))
-        one, other = sides
+        left, right = sides
         return compare(
-            one, other, read_genesis(genesis), display, lambda: scratch_in(folder / "scratch")
+            left,
+            right,
+            read_genesis(genesis),
+            display,
+            lambda: create_scratch_store(folder / "scratch"),
         )
 
 
-def _client(url: str, certificate: Path | None, token: Path | None) -> NodeClient:
+def _connect_to_node(url: str, certificate: Path | None, token: Path | None) -> NodeClient:
     if certificate is None or token is None:
         raise OperationalError(f"--certificate and --token are required to query the node at {url}")
     try:
-        return NodeClient.at(url, certificate, token.read_text().strip())
+        return NodeClient.from_url(url, certificate, token.read_text().strip())
     except OSError as error:
         raise OperationalError(f"{token}: {error.strerror}") from None
 
 
-class HttpSide:
+class RemoteLedger:
     """Reads blocks and receipts from a running node for a ledger comparison. Implements
     `ledger_diff.ComparedLedger`.
     """
@@ -112,31 +116,35 @@ class HttpSide:
         self.store: Store | None = None
         self._client = client
         self._blocks: dict[int, dict[str, Any]] = {}
-        status = self._json("/v1/status")
+        status = self._fetch_json("/v1/status")
         self.height, self.first = int(status["height"]), int(status["first"])
 
     def link(self, height: int) -> bytes:
         if height == self.first - 1:  # use the first block's parent hash
-            return bytes.fromhex(self._document(self.first)["header"]["parent_link"])
-        return bytes.fromhex(self._document(height)["link"])
+            return bytes.fromhex(self._fetch_block_document(self.first)["header"]["parent_link"])
+        return bytes.fromhex(self._fetch_block_document(height)["link"])
 
     def block(self, height: int) -> ComparedBlock:
-        document = self._document(height)
-        shown = document["certificate"]
+        document = self._fetch_block_document(height)
+        certificate_json = document["certificate"]
         try:
             header = from_document(Header, HEADER, document["header"])
             result = from_document(Result, RESULT, document["result"])
-            certificate = None if shown is None else from_document(Certificate, CERTIFICATE, shown)
-            ids = tuple([bytes.fromhex(each) for each in document["body_ids"]])
+            certificate = (
+                None
+                if certificate_json is None
+                else from_document(Certificate, CERTIFICATE, certificate_json)
+            )
+            body_ids = tuple([bytes.fromhex(hex_id) for hex_id in document["body_ids"]])
         except (Refused, ValueError, KeyError, TypeError) as error:
             raise OperationalError(f"{self.name}: block {height} cannot be read: {error}") from None
-        return ComparedBlock(header, result, certificate, ids, None, None)
+        return ComparedBlock(header, result, certificate, body_ids, None, None)
 
     def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
         """Return the outcomes of these transactions from the node's receipts, or None if any
         receipt is unavailable.
         """
-        found: list[bytes] = []
+        outcomes: list[bytes] = []
         for raw in bodies:
             transaction = decode(raw)
             path = f"/v1/receipts/{transaction.account.hex()}/{transaction.id.hex()}"
@@ -146,15 +154,15 @@ class HttpSide:
                 )
             except (OperationalError, Refused):
                 return None
-            found.append(OUTCOME.encode(receipt.outcome))
-        return tuple(found)
+            outcomes.append(OUTCOME.encode(receipt.outcome))
+        return tuple(outcomes)
 
-    def _document(self, height: int) -> dict[str, Any]:
+    def _fetch_block_document(self, height: int) -> dict[str, Any]:
         if height not in self._blocks:
-            self._blocks[height] = self._json(f"/v1/blocks/{height}")
+            self._blocks[height] = self._fetch_json(f"/v1/blocks/{height}")
         return self._blocks[height]
 
-    def _json(self, path: str) -> dict[str, Any]:
+    def _fetch_json(self, path: str) -> dict[str, Any]:
         try:
             document = json.loads(self._client.read(path))
         except ValueError as error:

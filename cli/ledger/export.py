@@ -17,19 +17,19 @@ from tallystick.network.proofs.checkpoints import (
     document_from_bytes,
     verify_checkpoint,
 )
-from tallystick.network.proofs.log_tiles import ENTRY_BYTES, LINK_BYTES, WIDTH, Tile, tiles_of
+from tallystick.network.proofs.log_tiles import ENTRY_BYTES, LINK_BYTES, WIDTH, Tile, iter_tiles
 from tallystick.network.proofs.merkle import Log, leaf_hash
-from tallystick.network.proofs.signed_notes import Note, parse_note
+from tallystick.network.proofs.signed_notes import SignedNote, parse_note
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 
-CHECKPOINT = "checkpoint"
-DOCUMENT = "checkpoint.json"
+CHECKPOINT_FILE = "checkpoint"
+CHECKPOINT_JSON_FILE = "checkpoint.json"
 
 
 @dataclass(frozen=True, slots=True)
-class Exported:
+class ExportResult:
     """The result of an export: the number of block hashes in the directory, and the number of files
     written.
     """
@@ -39,13 +39,13 @@ class Exported:
     """Number of files written, excluding the two checkpoint files."""
 
 
-def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> Exported:
+def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> ExportResult:
     """Update `folder` to the node's latest checkpoint. If `OperationalError` is raised, no file has
     been replaced.
     """
     path = "/v1/checkpoints/latest"
     encoded = client.read(path)
-    document = _document(encoded, genesis)
+    document = _verify_checkpoint_document(encoded, genesis)
     height = document.checkpoint.statement.height
     note = parse_note(client.read(f"/v1/checkpoints/{height}?form=note"))
     head = document.checkpoint.statement.head(genesis)
@@ -54,23 +54,25 @@ def export_tiles(folder: Path, client: NodeClient, genesis: Genesis) -> Exported
             "the node returned inconsistent copies of one checkpoint: the signed text form "
             "does not match the JSON form; try another node"
         )
-    links, before = _links_in(folder, genesis)
-    if before > head.size:
+    block_hashes, previous_size = _read_exported_hashes(folder, genesis)
+    if previous_size > head.size:
         raise OperationalError(
-            f"the export directory already has {before} block hashes, but the node's latest "
+            f"the export directory already has {previous_size} block hashes, but the node's latest "
             f"checkpoint covers only {head.size}; try another node that is up to date"
         )
-    while len(links) < head.size:
-        links += _links_from(client, len(links), head.size)
-    log = Log(map(leaf_hash, links))
+    while len(block_hashes) < head.size:
+        block_hashes += _fetch_block_hashes(client, len(block_hashes), head.size)
+    log = Log(map(leaf_hash, block_hashes))
     if log.root() != head.root:
         raise OperationalError("the block hashes do not match the checkpoint's root")
     folder.mkdir(parents=True, exist_ok=True)
-    written = sum(_write_tile(folder, tile, tile.content(log, links)) for tile in tiles_of(head.size, before))  # fmt: skip
-    _replace(folder / DOCUMENT, encoded)
-    _replace(folder / CHECKPOINT, _with_lines_of(folder, note).text().encode())
-    _sweep(folder, head.size)
-    return Exported(head.size, written)
+    files_written = sum(_write_tile(folder, tile, tile.build_content(log, block_hashes)) for tile in iter_tiles(head.size, previous_size))  # fmt: skip
+    _write_atomically(folder / CHECKPOINT_JSON_FILE, encoded)
+    _write_atomically(
+        folder / CHECKPOINT_FILE, _merge_existing_signatures(folder, note).text().encode()
+    )
+    _delete_superseded_tiles(folder, head.size)
+    return ExportResult(head.size, files_written)
 
 
 def add_cosignatures(folder: Path, cosigned: bytes) -> int:
@@ -80,42 +82,46 @@ def add_cosignatures(folder: Path, cosigned: bytes) -> int:
     The signatures are not verified here; readers verify them with the keys that they trust. Raise
     `OperationalError` if they are for a different checkpoint.
     """
-    file = folder / CHECKPOINT
+    file = folder / CHECKPOINT_FILE
     try:
-        own, theirs = parse_note(file.read_bytes()), parse_note(cosigned)
+        exported_note, cosigned_note = parse_note(file.read_bytes()), parse_note(cosigned)
     except (OSError, Refused) as error:
         raise OperationalError(f"{file} or the cosigned note cannot be read: {error}") from None
-    if own.head != theirs.head:
+    if exported_note.head != cosigned_note.head:
         raise OperationalError(
             "the cosigned note is for a different checkpoint than the exported one; have the "
             "exported checkpoint cosigned instead"
         )
-    new = tuple(dict.fromkeys(line for line in theirs.lines if line not in own.lines))
-    if len(own.lines) + len(new) > bounds.NOTE_LINES_MAX:
+    new_lines = tuple(
+        dict.fromkeys(line for line in cosigned_note.lines if line not in exported_note.lines)
+    )
+    if len(exported_note.lines) + len(new_lines) > bounds.NOTE_LINES_MAX:
         raise OperationalError(
             f"the note would exceed the limit of {bounds.NOTE_LINES_MAX} signature lines"
         )
-    _replace(file, Note(own.head, own.lines + new).text().encode())
-    return len(new)
+    _write_atomically(
+        file, SignedNote(exported_note.head, exported_note.lines + new_lines).text().encode()
+    )
+    return len(new_lines)
 
 
-def _with_lines_of(folder: Path, note: Note) -> Note:
+def _merge_existing_signatures(folder: Path, note: SignedNote) -> SignedNote:
     """Return a signed checkpoint with any further signatures that the export directory already has
     for it. These are mainly cosignatures from external witnesses.
     """
-    file = folder / CHECKPOINT
-    known = parse_note(file.read_bytes()) if file.exists() else note
-    if known.head != note.head:
+    file = folder / CHECKPOINT_FILE
+    existing_note = parse_note(file.read_bytes()) if file.exists() else note
+    if existing_note.head != note.head:
         return note
-    more = tuple(line for line in known.lines if line not in note.lines)
-    return Note(note.head, note.lines + more)
+    extra_lines = tuple(line for line in existing_note.lines if line not in note.lines)
+    return SignedNote(note.head, note.lines + extra_lines)
 
 
-def _document(encoded: bytes, genesis: Genesis) -> CheckpointDocument:
+def _verify_checkpoint_document(encoded: bytes, genesis: Genesis) -> CheckpointDocument:
     try:
         document = document_from_bytes(encoded)
-    except Refused as refused:
-        raise OperationalError(f"the node's checkpoint cannot be read: {refused.detail}") from None
+    except Refused as error:
+        raise OperationalError(f"the node's checkpoint cannot be read: {error.detail}") from None
     verdict = verify_checkpoint(document, genesis)
     if verdict.failed is not None:
         raise OperationalError(
@@ -124,41 +130,45 @@ def _document(encoded: bytes, genesis: Genesis) -> CheckpointDocument:
     return document
 
 
-def _links_from(client: NodeClient, first: int, size: int) -> list[bytes]:
+def _fetch_block_hashes(client: NodeClient, first: int, size: int) -> list[bytes]:
     """Fetch at least one block hash, starting at height `first`."""
     data = client.read(f"/v1/history/links?from={first}")
-    links = [data[at : at + LINK_BYTES] for at in range(0, len(data), LINK_BYTES)]
-    if not links or len(links[-1]) != LINK_BYTES:
+    block_hashes = [
+        data[offset : offset + LINK_BYTES] for offset in range(0, len(data), LINK_BYTES)
+    ]
+    if not block_hashes or len(block_hashes[-1]) != LINK_BYTES:
         raise OperationalError(f"the node returned no block hashes starting at height {first}")
-    return links[: size - first]
+    return block_hashes[: size - first]
 
 
-def _links_in(folder: Path, genesis: Genesis) -> tuple[list[bytes], int]:
+def _read_exported_hashes(folder: Path, genesis: Genesis) -> tuple[list[bytes], int]:
     """Return the previously exported block hashes and their count. Raise `OperationalError` if they
     are damaged or incomplete.
     """
-    file = folder / CHECKPOINT
+    file = folder / CHECKPOINT_FILE
     if not file.exists():
         return [], 0
     try:
         head = parse_note(file.read_bytes()).head
-        known = _document((folder / DOCUMENT).read_bytes(), genesis).checkpoint.statement
-        size = min(head.size, known.height + 1)
-        links = [
-            bundle[at + 2 : at + ENTRY_BYTES]
-            for tile in tiles_of(size)
+        statement = _verify_checkpoint_document(
+            (folder / CHECKPOINT_JSON_FILE).read_bytes(), genesis
+        ).checkpoint.statement
+        size = min(head.size, statement.height + 1)
+        block_hashes = [
+            bundle[offset + 2 : offset + ENTRY_BYTES]
+            for tile in iter_tiles(size)
             if tile.level is None
             for bundle in [(folder / tile.path).read_bytes()]
-            for at in range(0, len(bundle), ENTRY_BYTES)
+            for offset in range(0, len(bundle), ENTRY_BYTES)
         ]
     except (OSError, Refused) as error:
         raise OperationalError(
             f"{folder} is damaged ({error}); export to a new directory"
         ) from None
-    root = Log(map(leaf_hash, links)).root()
-    if len(links) != size or (size == head.size and root != head.root):
+    root = Log(map(leaf_hash, block_hashes)).root()
+    if len(block_hashes) != size or (size == head.size and root != head.root):
         raise OperationalError(f"the export in {folder} is damaged: its block hashes do not match its signed " "checkpoint; export to a new directory")  # fmt: skip
-    return links, size
+    return block_hashes, size
 
 
 def _write_tile(folder: Path, tile: Tile, content: bytes) -> bool:
@@ -167,12 +177,12 @@ def _write_tile(folder: Path, tile: Tile, content: bytes) -> bool:
     """
     path = folder / tile.path
     try:
-        known = path.read_bytes()
+        existing = path.read_bytes()
     except FileNotFoundError:
         path.parent.mkdir(parents=True, exist_ok=True)
-        _replace(path, content)
+        _write_atomically(path, content)
         return True
-    if known != content:
+    if existing != content:
         raise OperationalError(
             f"{path} differs from the certified history, and exported files are never "
             "overwritten; export to a new directory"
@@ -180,18 +190,18 @@ def _write_tile(folder: Path, tile: Tile, content: bytes) -> bool:
     return False
 
 
-def _replace(path: Path, content: bytes) -> None:
+def _write_atomically(path: Path, content: bytes) -> None:
     replace_file(path, content, mode=0o666, sync_parent=False)
 
 
-def _sweep(folder: Path, size: int) -> None:
+def _delete_superseded_tiles(folder: Path, size: int) -> None:
     """Delete partial transparency log tiles that full tiles have superseded.
 
     The format allows this. The newest partial tiles are kept for readers with an older checkpoint.
     """
-    for tile in tiles_of(size):
-        partial = folder / f"{tile.path}.p"
-        if tile.full and tile.index >= size // WIDTH - 2 and partial.is_dir():
-            for each in sorted(partial.iterdir()):
-                each.unlink()
-            partial.rmdir()
+    for tile in iter_tiles(size):
+        partial_dir = folder / f"{tile.path}.p"
+        if tile.full and tile.index >= size // WIDTH - 2 and partial_dir.is_dir():
+            for path in sorted(partial_dir.iterdir()):
+                path.unlink()
+            partial_dir.rmdir()

@@ -7,9 +7,9 @@ import typer
 
 from tallystick.node.maintenance.verify.findings import Finding
 
-SHOWN_MAX = 20
+FINDINGS_SHOWN_MAX = 20
 """Maximum number of findings in text output. JSON output includes all that were recorded."""
-SECONDS_PER_LINE = 0.5
+REFRESH_INTERVAL_S = 0.5
 
 
 class ProgressDisplay:
@@ -20,32 +20,32 @@ class ProgressDisplay:
     def __init__(self, quiet: bool) -> None:
         self._quiet = quiet or not sys.stderr.isatty()
         self._stage = ""
-        self._began = self._said = time.monotonic()
-        self.began = self._began
+        self._stage_started_at = self._last_printed_at = time.monotonic()
+        self.started_at = self._stage_started_at
 
     def __call__(self, stage: str, done: int, total: int) -> None:
         """Update the progress line. Implements `findings.Progress`."""
         now = time.monotonic()
         if stage != self._stage:
-            self._stage, self._began, self._said = stage, now, 0.0
-        if self._quiet or (now - self._said < SECONDS_PER_LINE and done != total):
+            self._stage, self._stage_started_at, self._last_printed_at = stage, now, 0.0
+        if self._quiet or (now - self._last_printed_at < REFRESH_INTERVAL_S and done != total):
             return
-        self._said = now
-        speed = done / (now - self._began) if now > self._began else 0.0
-        of = f" of {total:,}" if total else ""
-        typer.echo(f"\r\x1b[K  {stage}: {done:,}{of}, {speed:,.0f}/s", nl=False, err=True)
+        self._last_printed_at = now
+        speed = done / (now - self._stage_started_at) if now > self._stage_started_at else 0.0
+        total_suffix = f" of {total:,}" if total else ""
+        typer.echo(f"\r\x1b[K  {stage}: {done:,}{total_suffix}, {speed:,.0f}/s", nl=False, err=True)
 
     def finish(self) -> float:
         """Clear the progress line and return the elapsed time in seconds."""
         if not self._quiet:
             typer.echo("\r\x1b[K", nl=False, err=True)
-        return time.monotonic() - self.began
+        return time.monotonic() - self.started_at
 
 
-def finding_lines(findings: tuple[Finding, ...], left_out: int = 0) -> list[str]:
-    """Format findings as lines of text, showing at most `SHOWN_MAX`."""
-    lines = [f"  {finding.sentence()}" for finding in findings[:SHOWN_MAX]]
-    more = len(findings) - SHOWN_MAX + left_out
-    if more > 0:
-        lines.append(f"  … and {more:,} more")
+def format_findings(findings: tuple[Finding, ...], omitted_count: int = 0) -> list[str]:
+    """Format findings as lines of text, showing at most `FINDINGS_SHOWN_MAX`."""
+    lines = [f"  {finding.sentence()}" for finding in findings[:FINDINGS_SHOWN_MAX]]
+    hidden_count = len(findings) - FINDINGS_SHOWN_MAX + omitted_count
+    if hidden_count > 0:
+        lines.append(f"  … and {hidden_count:,} more")
     return lines

@@ -7,52 +7,52 @@ from pathlib import Path
 
 import typer
 
-from tallystick.cli.ledger.ledger_source import keys_named, keys_of, ledger_of
+from tallystick.cli.ledger.ledger_source import load_keys, load_node_keys, open_node_ledger
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.options import settings_of
+from tallystick.cli.options import load_node_settings
 from tallystick.cli.output import EXIT_FAILED, fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
-from tallystick.node.preflight import genesis_of
+from tallystick.node.preflight import load_genesis
 
 
 def prune_ledger(
-    config: Path, archive: Path, back: bool, opens: Sequence[str], as_json: bool
+    config: Path, archive: Path, restore: bool, key_sources: Sequence[str], as_json: bool
 ) -> None:
     """Archive or restore blocks and print how many were moved. Exit with 1, listing each gap and
     damaged file, if some blocks could not be restored.
     """
-    settings, display = settings_of(config, as_json), ProgressDisplay(as_json)
+    settings, display = load_node_settings(config, as_json), ProgressDisplay(as_json)
     try:
-        kept = Archive(archive, (*keys_named(opens), *keys_of(settings)))
-        with ledger_of(settings) as store:
-            if back:
-                done = restore_blocks(store, genesis_of(settings), kept, display)
+        block_archive = Archive(archive, (*load_keys(key_sources), *load_node_keys(settings)))
+        with open_node_ledger(settings) as store:
+            if restore:
+                result = restore_blocks(store, load_genesis(settings), block_archive, display)
             else:
                 keep_ms = settings.storage.keep_days * 86_400_000
-                done = prune(store, genesis_of(settings), kept, display, keep_ms)
+                result = prune(store, load_genesis(settings), block_archive, display, keep_ms)
     except OperationalError as error:
         display.finish()
         fail(as_json, str(error))
     display.finish()
     document: dict[str, object] = {
-        "blocks": done.blocks,
-        "files": done.files,
-        "first": done.first,
+        "blocks": result.blocks,
+        "files": result.files,
+        "first": result.first,
     }
-    if back:
-        document["lacking"] = list(done.lacking)
-    moved = f"restored from {archive}" if back else f"archived in {archive}"
-    why = "their idempotency keys are still reserved, or they are within `keep_days`"
-    stays = "" if done.blocks or back else f"; no blocks are old enough to archive: {why}"
+    if restore:
+        document["lacking"] = list(result.lacking)
+    action = f"restored from {archive}" if restore else f"archived in {archive}"
+    reason = "their idempotency keys are still reserved, or they are within `keep_days`"
+    note = "" if result.blocks or restore else f"; no blocks are old enough to archive: {reason}"
     print_result(
         as_json,
         document,
-        f"{settings.data}: {done.blocks:,} blocks {moved} ({done.files:,} files)",
-        f"  the first local block is {done.first:,}{stays}",
-        *(f"  not restored: {sentence}" for sentence in done.lacking),
+        f"{settings.data}: {result.blocks:,} blocks {action} ({result.files:,} files)",
+        f"  the first local block is {result.first:,}{note}",
+        *(f"  not restored: {problem}" for problem in result.lacking),
     )
-    if done.lacking:
+    if result.lacking:
         raise typer.Exit(EXIT_FAILED)

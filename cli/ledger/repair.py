@@ -6,18 +6,23 @@ from pathlib import Path
 
 import typer
 
-from tallystick.cli.ledger.ledger_source import guard_record, keys_named, keys_of, lock_data_folder
-from tallystick.cli.ledger.progress_output import ProgressDisplay, finding_lines
-from tallystick.cli.options import settings_of
+from tallystick.cli.ledger.ledger_source import (
+    load_keys,
+    load_node_keys,
+    lock_data_folder,
+    read_guard_record,
+)
+from tallystick.cli.ledger.progress_output import ProgressDisplay, format_findings
+from tallystick.cli.options import load_node_settings
 from tallystick.cli.output import fail, print_result
 from tallystick.network.wire.errors import InvariantError, OperationalError
-from tallystick.node.composition import links_of
+from tallystick.node.composition import create_peer_connections
 from tallystick.node.config import NodeConfig
-from tallystick.node.maintenance.peer_client import PeerBlocks
+from tallystick.node.maintenance.peer_client import PeerBlockFetcher
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.repair.procedure import Repaired, RepairTarget, repair
+from tallystick.node.maintenance.repair.procedure import RepairResult, RepairTarget, repair
 from tallystick.node.maintenance.verify.findings import EXIT_DIVERGED, Progress
-from tallystick.node.preflight import genesis_of
+from tallystick.node.preflight import load_genesis
 from tallystick.node.runtime.clock import WallClock
 from tallystick.server.process.log_setup import configure_logging
 
@@ -29,27 +34,27 @@ def repair_ledger(
     give_up_held: bool,
     as_json: bool,
     archive: Path | None = None,
-    opens: Sequence[str] = (),
+    key_sources: Sequence[str] = (),
 ) -> None:
     """Repair a node's ledger and print the result. Exit with 4 if re-executing certified blocks
     gives a different result.
     """
-    settings, display = settings_of(config, as_json), ProgressDisplay(as_json)
+    settings, display = load_node_settings(config, as_json), ProgressDisplay(as_json)
     configure_logging(settings.name, "error")  # keep logs out of the command's output
     try:
         lock_data_folder(settings.data).release()
-        node = RepairTarget(
+        target = RepairTarget(
             settings.data,
-            genesis_of(settings),
+            load_genesis(settings),
             settings.role == "member",
-            guard_record(settings),
-            keys_of(settings),
-            _archive_of(settings, archive, opens),
+            read_guard_record(settings),
+            load_node_keys(settings),
+            _open_archive(settings, archive, key_sources),
         )
-        done = asyncio.run(
-            _repaired(
+        result = asyncio.run(
+            _run_repair(
                 settings,
-                node,
+                target,
                 display,
                 rebuild=rebuild,
                 snapshot=snapshot,
@@ -66,95 +71,103 @@ def repair_ledger(
         )
         raise typer.Exit(EXIT_DIVERGED) from None
     display.finish()
-    print_result(as_json, _repaired_document(done), *_repaired_lines(done, settings))
+    print_result(as_json, _repair_result_to_json(result), *_format_repair_result(result, settings))
 
 
-def _archive_of(settings: NodeConfig, folder: Path | None, opens: Sequence[str]) -> Archive | None:
+def _open_archive(
+    settings: NodeConfig, folder: Path | None, key_sources: Sequence[str]
+) -> Archive | None:
     """Return the archive given on the command line, which must exist, or else the configured
     one.
     """
     if folder is not None and not folder.is_dir():
         raise OperationalError(f"no such directory: {folder}")
     folder = folder or settings.storage.archive
-    return None if folder is None else Archive(folder, (*keys_named(opens), *keys_of(settings)))
+    return (
+        None
+        if folder is None
+        else Archive(folder, (*load_keys(key_sources), *load_node_keys(settings)))
+    )
 
 
-async def _repaired(
+async def _run_repair(
     settings: NodeConfig,
-    node: RepairTarget,
+    target: RepairTarget,
     progress: Progress,
     *,
     rebuild: bool,
     snapshot: bool,
     give_up_held: bool,
-) -> Repaired:
-    peers = PeerBlocks(lambda: links_of(settings, WallClock()))
+) -> RepairResult:
+    peers = PeerBlockFetcher(lambda: create_peer_connections(settings, WallClock()))
     try:
         return await repair(
-            node,
+            target,
             peers.ask,
             progress,
             rebuild=rebuild,
             give_up_held=give_up_held,
-            sources=peers.answers,
+            sources=peers.client,
             snapshot=snapshot,
         )
     finally:
         await peers.close()
 
 
-def _repaired_document(done: Repaired) -> dict[str, object]:
+def _repair_result_to_json(result: RepairResult) -> dict[str, object]:
     return {
-        "repaired": done.rebuilt,
-        "height": done.height,
-        "link": done.link.hex(),
-        "state_root": done.state_root.hex(),
-        "findings": [finding.document() for finding in done.findings],
-        "fetched": list(done.fetched),
-        "kept": None if done.kept is None else str(done.kept),
-        "lost_batches": list(done.lost_batches),
-        "without_transactions": list(done.without),
-        "only_in_kept": list(done.only_kept),
+        "repaired": result.rebuilt,
+        "height": result.height,
+        "link": result.link.hex(),
+        "state_root": result.state_root.hex(),
+        "findings": [finding.to_document() for finding in result.findings],
+        "fetched": list(result.fetched),
+        "kept": None if result.kept is None else str(result.kept),
+        "lost_batches": list(result.lost_batches),
+        "without_transactions": list(result.without),
+        "only_in_kept": list(result.unarchived_heights),
     }
 
 
-def _repaired_lines(done: Repaired, settings: NodeConfig) -> list[str]:
-    without = (
+def _format_repair_result(result: RepairResult, settings: NodeConfig) -> list[str]:
+    incomplete_lines = (
         [
-            f"  {len(done.without):,} blocks starting at {done.without[0]:,} are stored without their transactions"
+            f"  {len(result.without):,} blocks starting at {result.without[0]:,} are stored without their transactions"
         ]
-        if done.without
+        if result.without
         else []
     )
-    if not done.rebuilt:
-        more = (
-            "; use --rebuild to fetch them from the archive and from validators" if without else ""
+    if not result.rebuilt:
+        hint = (
+            "; use --rebuild to fetch them from the archive and from validators"
+            if incomplete_lines
+            else ""
         )
         return [
-            f"{settings.data}: intact up to height {done.height:,}, nothing to repair",
-            *(line + more for line in without),
+            f"{settings.data}: intact up to height {result.height:,}, nothing to repair",
+            *(line + hint for line in incomplete_lines),
         ]
     lines = (
-        [f"{len(done.findings):,} findings:", *finding_lines(done.findings)]
-        if done.findings
+        [f"{len(result.findings):,} findings:", *format_findings(result.findings)]
+        if result.findings
         else []
     )
     lines.append(
-        f"{settings.data}: rebuilt up to height {done.height:,}, state root {done.state_root.hex()}"
+        f"{settings.data}: rebuilt up to height {result.height:,}, state root {result.state_root.hex()}"
     )
-    if done.fetched:
+    if result.fetched:
         lines.append(
-            f"  {len(done.fetched):,} blocks were fetched from peers, with their certificates"
+            f"  {len(result.fetched):,} blocks were fetched from peers, with their certificates"
         )
-    lines += [f"  {sentence}" for sentence in done.lost_batches]
-    lines += [f"{line}: neither this node nor any validator has them" for line in without]
-    if done.only_kept:
+    lines += [f"  {message}" for message in result.lost_batches]
+    lines += [f"{line}: neither this node nor any validator has them" for line in incomplete_lines]
+    if result.unarchived_heights:
         lines.append(
-            f"  {len(done.only_kept):,} complete blocks starting at {done.only_kept[0]:,} exist only in {done.kept}, below a block that no node has:"
+            f"  {len(result.unarchived_heights):,} complete blocks starting at {result.unarchived_heights[0]:,} exist only in {result.kept}, below a block that no node has:"
             " do not delete it"
         )
-    elif done.kept is not None:
+    elif result.kept is not None:
         lines.append(
-            f"  the previous ledger is in {done.kept}; delete it when you no longer need it"
+            f"  the previous ledger is in {result.kept}; delete it when you no longer need it"
         )
     return lines

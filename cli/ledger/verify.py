@@ -9,12 +9,12 @@ import typer
 
 from tallystick.cli.ledger.ledger_source import (
     LedgerLocation,
-    keys_named,
+    load_keys,
     locate_ledger,
-    opened,
+    open_ledger_location,
     read_genesis,
 )
-from tallystick.cli.ledger.progress_output import ProgressDisplay, finding_lines
+from tallystick.cli.ledger.progress_output import ProgressDisplay, format_findings
 from tallystick.cli.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger.state_loader import check_network
@@ -27,7 +27,7 @@ from tallystick.node.maintenance.verify.procedure import verify
 DEPTHS = tuple(depth.name.lower() for depth in Depth)
 
 
-def depth_of(text: str, as_json: bool) -> Depth:
+def parse_depth(text: str, as_json: bool) -> Depth:
     """Parse the `--depth` option, which sets how thoroughly the ledger is verified. Exit with 1 if
     the value is unknown.
     """
@@ -41,45 +41,49 @@ def verify_ledger(
     config: Path | None,
     genesis: Path | None,
     depth: str,
-    opens: Sequence[str],
+    key_sources: Sequence[str],
     as_json: bool,
 ) -> None:
     """Verify a ledger, print the findings, and exit with the corresponding code."""
-    wanted, display = depth_of(depth, as_json), ProgressDisplay(as_json)
-    archived: ArchiveReport | None = None
+    parsed_depth, display = parse_depth(depth, as_json), ProgressDisplay(as_json)
+    archive_report: ArchiveReport | None = None
     try:
         if target is not None and target.is_dir() and Archive(target).has_files:
-            verify_archive(target, config, genesis, opens, display, as_json)
-        place = locate_ledger(target, config, genesis, opens)
-        archive = None if place.archive is None else Archive(place.archive, _keys(place, opens))
-        with opened(place) as (store, scratch):
-            check_network(store, place.genesis)
-            report = verify(store, place.genesis, wanted, display, scratch=scratch)
-            if archive is not None and archive.has_files and wanted >= Depth.MERKLE:
-                archived = check_archive(archive, place.genesis, store, display)
+            verify_archive(target, config, genesis, key_sources, display, as_json)
+        location = locate_ledger(target, config, genesis, key_sources)
+        archive = (
+            None
+            if location.archive is None
+            else Archive(location.archive, _collect_keys(location, key_sources))
+        )
+        with open_ledger_location(location) as (store, scratch):
+            check_network(store, location.genesis)
+            report = verify(store, location.genesis, parsed_depth, display, scratch=scratch)
+            if archive is not None and archive.has_files and parsed_depth >= Depth.MERKLE:
+                archive_report = check_archive(archive, location.genesis, store, display)
     except OperationalError as error:
         fail(as_json, str(error))
     seconds = display.finish()
     document, lines = (
-        _report_document(report, seconds),
-        _report_lines(report, place.folder, seconds),
+        _report_to_json(report, seconds),
+        _format_report(report, location.folder, seconds),
     )
-    if archive is not None and archived is not None:
-        document["archive"] = _archive_document(archive.folder, archived)
-        lines += _archive_lines(archive.folder, archived)
+    if archive is not None and archive_report is not None:
+        document["archive"] = _archive_report_to_json(archive.folder, archive_report)
+        lines += _format_archive_report(archive.folder, archive_report)
     print_result(as_json, document, *lines)
-    raise typer.Exit(report.exit_code or _exit_code(archived))
+    raise typer.Exit(report.exit_code or _archive_exit_code(archive_report))
 
 
-def _keys(place: LedgerLocation, opens: Sequence[str]) -> Keys:
-    return (*keys_named(opens), *place.keys)
+def _collect_keys(location: LedgerLocation, key_sources: Sequence[str]) -> Keys:
+    return (*load_keys(key_sources), *location.keys)
 
 
 def verify_archive(
     folder: Path,
     config: Path | None,
     genesis: Path | None,
-    opens: Sequence[str],
+    key_sources: Sequence[str],
     display: ProgressDisplay,
     as_json: bool,
 ) -> NoReturn:
@@ -89,14 +93,14 @@ def verify_archive(
     """
     with ExitStack() as stack:
         if config is not None:
-            place = locate_ledger(None, config, None)
+            location = locate_ledger(None, config, None)
             archive, store = (
-                Archive(folder, _keys(place, opens)),
-                stack.enter_context(opened(place))[0],
+                Archive(folder, _collect_keys(location, key_sources)),
+                stack.enter_context(open_ledger_location(location))[0],
             )
-            report = check_archive(archive, place.genesis, store, display)
+            report = check_archive(archive, location.genesis, store, display)
         elif genesis is not None:
-            archive = Archive(folder, keys_named(opens))
+            archive = Archive(folder, load_keys(key_sources))
             report = check_archive(archive, read_genesis(genesis), None, display)
         else:
             raise OperationalError(
@@ -104,15 +108,17 @@ def verify_archive(
                 "genesis file with --genesis"
             )
     display.finish()
-    print_result(as_json, _archive_document(folder, report), *_archive_lines(folder, report))
-    raise typer.Exit(_exit_code(report))
+    print_result(
+        as_json, _archive_report_to_json(folder, report), *_format_archive_report(folder, report)
+    )
+    raise typer.Exit(_archive_exit_code(report))
 
 
-def _exit_code(archived: ArchiveReport | None) -> int:
-    return EXIT_DAMAGED if archived is not None and archived.faults else 0
+def _archive_exit_code(archive_report: ArchiveReport | None) -> int:
+    return EXIT_DAMAGED if archive_report is not None and archive_report.faults else 0
 
 
-def _archive_document(folder: Path, report: ArchiveReport) -> dict[str, object]:
+def _archive_report_to_json(folder: Path, report: ArchiveReport) -> dict[str, object]:
     return {
         "folder": str(folder),
         "sound": not report.faults,
@@ -123,7 +129,7 @@ def _archive_document(folder: Path, report: ArchiveReport) -> dict[str, object]:
     }
 
 
-def _archive_lines(folder: Path, report: ArchiveReport) -> list[str]:
+def _format_archive_report(folder: Path, report: ArchiveReport) -> list[str]:
     if report.first:
         blocks = f"blocks {report.first:,} to {report.last:,} can be restored"
     else:
@@ -131,10 +137,14 @@ def _archive_lines(folder: Path, report: ArchiveReport) -> list[str]:
     lines = [f"{folder}: {report.files:,} archive files, {blocks}"]
     if not report.faults:
         return [*lines, "the archive is sound"]
-    return [*lines, f"{len(report.faults):,} faults:", *(f"  {fault}" for fault in report.faults)]
+    return [
+        *lines,
+        f"{len(report.faults):,} faults:",
+        *(f"  {problem}" for problem in report.faults),
+    ]
 
 
-def _report_document(report: Report, seconds: float) -> dict[str, object]:
+def _report_to_json(report: Report, seconds: float) -> dict[str, object]:
     return {
         "level": report.depth.name.lower(),
         "depth": report.depth.name.lower(),
@@ -146,18 +156,18 @@ def _report_document(report: Report, seconds: float) -> dict[str, object]:
         "blocks": report.blocks,
         "transactions": report.transactions,
         "whole_from": report.whole_from,
-        "findings": [finding.document() for finding in report.findings],
+        "findings": [finding.to_document() for finding in report.findings],
         "findings_left_out": report.left_out,
         "seconds": round(seconds, 3),
         "blocks_per_second": round(report.blocks / seconds) if seconds else None,
     }
 
 
-def _report_lines(report: Report, folder: Path, seconds: float) -> list[str]:
+def _format_report(report: Report, folder: Path, seconds: float) -> list[str]:
     count = len(report.findings) + report.left_out
-    head = f"{folder}: height {report.height:,}, {report.rows:,} rows, depth {report.depth.name.lower()}"
-    pace = f"{report.blocks / seconds:,.0f} blocks/s" if report.blocks and seconds else ""
-    lines = [f"{head}, {seconds:.1f} s" + (f" ({pace})" if pace else "")]
+    heading = f"{folder}: height {report.height:,}, {report.rows:,} rows, depth {report.depth.name.lower()}"
+    rate = f"{report.blocks / seconds:,.0f} blocks/s" if report.blocks and seconds else ""
+    lines = [f"{heading}, {seconds:.1f} s" + (f" ({rate})" if rate else "")]
     if report.whole_from > 1:
         lines.append(
             f"transactions are available from height {report.whole_from:,}: the node was "
@@ -165,7 +175,7 @@ def _report_lines(report: Report, folder: Path, seconds: float) -> list[str]:
         )
     if not count:
         return [*lines, "sound"]
-    lines += [f"{count:,} findings:", *finding_lines(report.findings, report.left_out)]
+    lines += [f"{count:,} findings:", *format_findings(report.findings, report.left_out)]
     if report.exit_code == EXIT_DAMAGED:
         return [
             *lines,

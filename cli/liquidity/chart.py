@@ -6,14 +6,14 @@ from html import escape
 from typing import Final, NamedTuple
 
 from tallystick.cli.liquidity.payment_day import PaymentDay
-from tallystick.cli.liquidity.report import settled_share
-from tallystick.cli.liquidity.simulation import LevelResult, Measures
+from tallystick.cli.liquidity.report import format_settled_share
+from tallystick.cli.liquidity.simulation import LevelResult, RunMetrics
 
 WIDTH, HEIGHT = 900, 540
 LEFT, RIGHT, TOP, BOTTOM = 80, 860, 120, 470
 
-INK, SOFT, LINE = "#1d2733", "#5b6673", "#d8dde3"
-GROSS, NETTING = "#b45309", "#1d5fa8"
+TEXT_COLOUR, MUTED_COLOUR, GRID_COLOUR = "#1d2733", "#5b6673", "#d8dde3"
+GROSS_COLOUR, NETTING_COLOUR = "#b45309", "#1d5fa8"
 _SUFFIXES: Final = ((10**12, " tn"), (10**9, " bn"), (10**6, " m"), (10**3, " k"))
 
 
@@ -25,28 +25,28 @@ class _Axis(NamedTuple):
     end: int
 
     @classmethod
-    def covering(cls, least: float, most: float, begin: int, end: int) -> "_Axis":
+    def from_range(cls, low: float, high: float, begin: int, end: int) -> "_Axis":
         """Return an axis with round ticks. It starts at zero only if the data does not vary."""
-        least, most = (least, most) if least < most else (0, most or 1.0)
-        unit = 10.0 ** math.floor(math.log10((most - least) / 8))
+        low, high = (low, high) if low < high else (0, high or 1.0)
+        unit = 10.0 ** math.floor(math.log10((high - low) / 8))
         step = next(
-            unit * size for size in (1, 2, 5, 10) if unit * size * 8 >= (most - least) * 0.999
+            unit * size for size in (1, 2, 5, 10) if unit * size * 8 >= (high - low) * 0.999
         )
-        numbers = range(math.floor(least / step), math.ceil(most / step) + 1)
-        return cls([step * number for number in numbers], begin, end)
+        multiples = range(math.floor(low / step), math.ceil(high / step) + 1)
+        return cls([step * multiple for multiple in multiples], begin, end)
 
-    def at(self, value: float) -> float:
-        share = (value - self.ticks[0]) / (self.ticks[-1] - self.ticks[0])
-        return round(self.begin + (self.end - self.begin) * share, 1)
+    def to_pixel(self, value: float) -> float:
+        fraction = (value - self.ticks[0]) / (self.ticks[-1] - self.ticks[0])
+        return round(self.begin + (self.end - self.begin) * fraction, 1)
 
 
-def chart_of(day: PaymentDay, results: Sequence[LevelResult], summary: str) -> str:
+def render_chart(day: PaymentDay, results: Sequence[LevelResult], summary: str) -> str:
     """Return the chart. A hollow point is a run that left payments unsettled."""
-    gross, netting = [each.gross for each in results], [each.netting for each in results]
+    gross, netting = [result.gross for result in results], [result.netting for result in results]
     unit = 10**day.decimals
     liquidity = [run.provided_minor / unit for run in gross]
-    x = _Axis.covering(min(liquidity), max(liquidity), LEFT, RIGHT)
-    y = _Axis.covering(0, max(run.delay_s for run in gross + netting) / 60, BOTTOM, TOP)
+    x_axis = _Axis.from_range(min(liquidity), max(liquidity), LEFT, RIGHT)
+    y_axis = _Axis.from_range(0, max(run.delay_s for run in gross + netting) / 60, BOTTOM, TOP)
     parts = [
         (
             f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" role="img" '
@@ -54,49 +54,76 @@ def chart_of(day: PaymentDay, results: Sequence[LevelResult], summary: str) -> s
         ),
         "<title>Liquidity against delay</title>",
         f'<rect width="{WIDTH}" height="{HEIGHT}" fill="white"/>',
-        _text(LEFT, 36, "Liquidity against delay", INK, 'font-size="20" font-weight="600"'),
-        _text(LEFT, 58, summary, SOFT),
-        _text(LEFT, TOP - 14, "Mean delay in minutes, weighted by value", SOFT),
-        _text(RIGHT, HEIGHT - 22, f"Opening liquidity {day.asset}", SOFT, 'text-anchor="end"'),
-        _text(LEFT, HEIGHT - 22, "Hollow points leave payments unsettled at the close.", SOFT),
+        _render_text(
+            LEFT, 36, "Liquidity against delay", TEXT_COLOUR, 'font-size="20" font-weight="600"'
+        ),
+        _render_text(LEFT, 58, summary, MUTED_COLOUR),
+        _render_text(LEFT, TOP - 14, "Mean delay in minutes, weighted by value", MUTED_COLOUR),
+        _render_text(
+            RIGHT, HEIGHT - 22, f"Opening liquidity {day.asset}", MUTED_COLOUR, 'text-anchor="end"'
+        ),
+        _render_text(
+            LEFT, HEIGHT - 22, "Hollow points leave payments unsettled at the close.", MUTED_COLOUR
+        ),
     ]
-    for tick in y.ticks:
-        parts.append(f'<path d="M{LEFT} {y.at(tick)}H{RIGHT}" stroke="{LINE}"/>')
-        parts.append(_text(LEFT - 10, y.at(tick) + 4, _short(tick), SOFT, 'text-anchor="end"'))
+    for tick in y_axis.ticks:
+        parts.append(f'<path d="M{LEFT} {y_axis.to_pixel(tick)}H{RIGHT}" stroke="{GRID_COLOUR}"/>')
+        parts.append(
+            _render_text(
+                LEFT - 10,
+                y_axis.to_pixel(tick) + 4,
+                _abbreviate_number(tick),
+                MUTED_COLOUR,
+                'text-anchor="end"',
+            )
+        )
     parts += [
-        _text(x.at(it), BOTTOM + 22, _short(it), SOFT, 'text-anchor="middle"') for it in x.ticks
+        _render_text(
+            x_axis.to_pixel(tick),
+            BOTTOM + 22,
+            _abbreviate_number(tick),
+            MUTED_COLOUR,
+            'text-anchor="middle"',
+        )
+        for tick in x_axis.ticks
     ]
-    for name, colour, runs, left, dash in (
-        ("Gross settlement", GROSS, gross, RIGHT - 310, "7 4"),
-        ("Queue and netting", NETTING, netting, RIGHT - 150, "none"),
+    for name, colour, runs, legend_x, dash in (
+        ("Gross settlement", GROSS_COLOUR, gross, RIGHT - 310, "7 4"),
+        ("Queue and netting", NETTING_COLOUR, netting, RIGHT - 150, "none"),
     ):
-        pen = f'stroke="{colour}" stroke-width="2.5" stroke-dasharray="{dash}" fill="none"'
-        points = [(x.at(run.provided_minor / unit), y.at(run.delay_s / 60)) for run in runs]
-        parts.append(f'<path d="M{left} {TOP - 18}h26" {pen}/>')
-        parts.append(_text(left + 32, TOP - 14, name, INK))
-        parts.append(f'<polyline points="{" ".join(f"{a},{b}" for a, b in points)}" {pen}/>')
-        parts += _markers(points, runs, colour)
+        stroke = f'stroke="{colour}" stroke-width="2.5" stroke-dasharray="{dash}" fill="none"'
+        points = [
+            (x_axis.to_pixel(run.provided_minor / unit), y_axis.to_pixel(run.delay_s / 60))
+            for run in runs
+        ]
+        parts.append(f'<path d="M{legend_x} {TOP - 18}h26" {stroke}/>')
+        parts.append(_render_text(legend_x + 32, TOP - 14, name, TEXT_COLOUR))
+        parts.append(f'<polyline points="{" ".join(f"{a},{b}" for a, b in points)}" {stroke}/>')
+        parts += _render_markers(points, runs, colour)
     return "\n".join((*parts, "</svg>\n"))
 
 
-def _markers(
-    points: Sequence[tuple[float, float]], runs: Sequence[Measures], colour: str
+def _render_markers(
+    points: Sequence[tuple[float, float]], runs: Sequence[RunMetrics], colour: str
 ) -> Iterator[str]:
-    for (left, top), run in zip(points, runs, strict=True):
-        fill, share = "white" if run.unsettled_payments else colour, f"{settled_share(run)} settled"
+    for (x, y), run in zip(points, runs, strict=True):
+        fill, share = (
+            "white" if run.unsettled_payments else colour,
+            f"{format_settled_share(run)} settled",
+        )
         yield (
-            f'<circle cx="{left}" cy="{top}" r="5" fill="{fill}" stroke="{colour}" stroke-width="2">'
+            f'<circle cx="{x}" cy="{y}" r="5" fill="{fill}" stroke="{colour}" stroke-width="2">'
             f"<title>{run.delay_s / 60:.1f} min, {share}</title></circle>"
         )
         if run.unsettled_payments:
-            yield _text(left + 10, top - 7, share, colour)
+            yield _render_text(x + 10, y - 7, share, colour)
 
 
-def _text(left: float, top: float, text: str, colour: str, style: str = "") -> str:
-    printable = "".join(each if each.isprintable() else " " for each in text)
-    return f'<text x="{left}" y="{top}" fill="{colour}" {style}>{escape(printable)}</text>'
+def _render_text(x: float, y: float, text: str, colour: str, style: str = "") -> str:
+    printable = "".join(char if char.isprintable() else " " for char in text)
+    return f'<text x="{x}" y="{y}" fill="{colour}" {style}>{escape(printable)}</text>'
 
 
-def _short(value: float) -> str:
-    scale, suffix = next((each for each in _SUFFIXES if value >= each[0]), (1, ""))
+def _abbreviate_number(value: float) -> str:
+    scale, suffix = next((entry for entry in _SUFFIXES if value >= entry[0]), (1, ""))
     return f"{value / scale:.10g}{suffix}"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from tallystick.cli.fraud_history import parse_column_options
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -75,73 +75,75 @@ def simulate_file(
     direction or signed amounts. The columns date, currency, priority and status are optional.
     """
     from tallystick.cli.liquidity import report
-    from tallystick.cli.liquidity.chart import chart_of
+    from tallystick.cli.liquidity.chart import render_chart
     from tallystick.cli.liquidity.simulation import simulate
 
-    percents = _levels(levels)
+    percents = _parse_levels(levels)
     if chart is not None and chart.suffix.lower() != ".svg":
         raise typer.BadParameter("--chart writes SVG; give a file name that ends in .svg")
     try:
         if chart is not None:
             check_writable(chart)
-        found = _read_file(file, asset, day, sheet, columns, date_order, opens)
-        focus = _focus(found, bank)
+        payment_day = _read_payment_file(file, asset, day, sheet, columns, date_order, opens)
+        focus_bank = _resolve_focus_bank(payment_day, bank)
         with typer.progressbar(
-            simulate(found, percents, step, focus, os.cpu_count() or 1),
+            simulate(payment_day, percents, step, focus_bank, os.cpu_count() or 1),
             length=len(percents),
             file=sys.stderr,
             hidden=not sys.stderr.isatty(),
-        ) as running:
-            results = list(running)
-        summary = report.summary_of(found, focus)
+        ) as progress:
+            results = list(progress)
+        summary = report.format_summary(payment_day, focus_bank)
         if chart is not None:
-            write_output(chart, chart_of(found, results, summary).encode())
-    except Refused as refused:
-        fail(as_json, f"{file}: {refused.detail}")
+            write_output(chart, render_chart(payment_day, results, summary).encode())
+    except Refused as refusal:
+        fail(as_json, f"{file}: {refusal.detail}")
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    printable = "".join(each if each.isprintable() else " " for each in summary)
-    document = report.document_of(found, results, focus)
-    print_result(as_json, document, printable, "", *report.table_lines(found, results))
+        fail(as_json, format_error(error))
+    printable = "".join(char if char.isprintable() else " " for char in summary)
+    document = report.results_to_json(payment_day, results, focus_bank)
+    print_result(as_json, document, printable, "", *report.format_table(payment_day, results))
 
 
-def _read_file(
+def _read_payment_file(
     file: Path, asset: str, day: str, sheet: str, columns: Columns, order: DateOrder, opens: str
 ) -> "PaymentDay":
     """Read the day that the options select, and print the reader's warnings."""
-    from tallystick.cli.liquidity.payment_day import DayOptions, read_day
+    from tallystick.cli.liquidity.payment_day import DayOptions, read_payment_day
     from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
-    from tallystick.wallet.tabular.clock_times import time_of_day
-    from tallystick.wallet.tabular.typed_times import date_in
+    from tallystick.wallet.tabular.clock_times import parse_time_of_day
+    from tallystick.wallet.tabular.typed_times import parse_date
 
-    opening = time_of_day(opens) if opens else None
+    opening = parse_time_of_day(opens) if opens else None
     options = DayOptions(parse_column_options(columns), order or "", opening)
-    value_date = date_in(day, options.date_order) if day else None
+    value_date = parse_date(day, options.date_order) if day else None
     with file.open("rb") as source:
-        payment_day = read_day(source.read(FILE_BYTES_MAX + 1), asset, value_date, sheet, options)
+        payment_day = read_payment_day(
+            source.read(FILE_BYTES_MAX + 1), asset, value_date, sheet, options
+        )
     for warning in payment_day.warnings:
         typer.echo(f"warning: {warning}", err=True)
     return payment_day
 
 
-def _levels(text: str) -> list[int]:
-    words = text.replace("%", " ").replace(",", " ").split()
-    valid = {str(each) for each in range(101)}
-    if not 1 <= len(words) <= LEVELS_MAX or not valid.issuperset(words):
+def _parse_levels(text: str) -> list[int]:
+    parts = text.replace("%", " ").replace(",", " ").split()
+    valid = {str(percent) for percent in range(101)}
+    if not 1 <= len(parts) <= LEVELS_MAX or not valid.issuperset(parts):
         raise typer.BadParameter(f"--levels must be 1 to {LEVELS_MAX} whole numbers from 0 to 100")
-    return sorted(set(map(int, words)))
+    return sorted(set(map(int, parts)))
 
 
-def _focus(day: "PaymentDay", name: str) -> int | None:
+def _resolve_focus_bank(day: "PaymentDay", name: str) -> int | None:
     """Return the bank to report on. For one bank's own file, that bank is the default."""
-    from tallystick.cli.liquidity.payment_day import OWN_BANK, bank_key
+    from tallystick.cli.liquidity.payment_day import OWN_BANK, normalize_bank_name
 
-    numbers = {bank_key(each): at for at, each in enumerate(day.banks)}
-    focus = numbers.get(bank_key(name) or OWN_BANK)
+    indexes = {normalize_bank_name(bank): index for index, bank in enumerate(day.banks)}
+    focus = indexes.get(normalize_bank_name(name) or OWN_BANK)
     if name and focus is None:
         detail = f"there is no bank {name!r}; the file has {', '.join(map(repr, day.banks[:10]))}"
         raise Refused(RejectReason.BAD_FIELD, detail)
-    if focus is not None and all(each.payer != focus for each in day.payments):
+    if focus is not None and all(payment.payer != focus for payment in day.payments):
         detail = (
             f"{day.banks[focus]!r} has no outgoing payments; name it as a payer, or mark them with "
             "a direction column or negative amounts"

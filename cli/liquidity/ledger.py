@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 
 from tallystick.cli.liquidity.payment_day import DAY_MS, DayPayment
 from tallystick.contracts import Account, BlockInput, BlockResult, execute_block
-from tallystick.contracts.genesis_state import first_state
+from tallystick.contracts.genesis_state import build_genesis_state
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.contracts.upgrade import records_of
+from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.wire import bounds
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import invariant
@@ -54,12 +54,12 @@ _ASSET: Final = "USD"
 _DEADLINE_MS: Final = START_MS + 3 * DAY_MS
 """The deadline of every transaction. It is after the simulated day, so nothing expires."""
 _ISSUER: Final = ParticipantId(1)
-_KEY: Final = b"\x02" + bytes(32)
-_WITNESSES: Final = (Witness(0, _KEY, bytes(64)),)
+_DUMMY_KEY: Final = b"\x02" + bytes(32)
+_DUMMY_WITNESSES: Final = (Witness(0, _DUMMY_KEY, bytes(64)),)
 _ROOT_TIER: Final = 3
 
 
-class _Checked(NamedTuple):
+class _CheckedTransaction(NamedTuple):
     transaction: Transaction
     body_id: BodyId
     digest: TxDigest
@@ -70,43 +70,47 @@ class SimulatedLedger:
     """A `StateReader` for banks that have no AML limits. Each pays from its root account."""
 
     def __init__(self, opening_minor: Sequence[int]) -> None:
-        self._genesis = genesis = _genesis(len(opening_minor))
+        self._genesis = genesis = _build_genesis(len(opening_minor))
         self._chain = chain_of(genesis_hash(genesis))
         issuer, *self._roots = (
-            account_id(self._chain, each.id, 0) for each in genesis.participants
+            account_id(self._chain, participant.id, 0) for participant in genesis.participants
         )
         self._accounts: dict[bytes, Account] = {}
         self._records: dict[bytes, bytes] = {}
         self._height = 0
-        self._apply(first_state(genesis))
+        self._apply(build_genesis_state(genesis))
         members = MEMBERSHIP.decode(self._records[MEMBERS_KEY])
-        self._records.update(records_of(LEVELS[NEWEST], members))
+        self._records.update(build_upgrade_records(LEVELS[NEWEST], members))
         issues = [
             Issue(
-                *self._envelope(issuer, bank), self._roots[bank], _ASSET, each, witnesses=_WITNESSES
+                *self._build_envelope(issuer, bank),
+                self._roots[bank],
+                _ASSET,
+                amount_minor,
+                witnesses=_DUMMY_WITNESSES,
             )
-            for bank, each in enumerate(opening_minor)
-            if each
+            for bank, amount_minor in enumerate(opening_minor)
+            if amount_minor
         ]
-        reasons = reasons_in(self.execute(issues, 0))
+        reasons = collect_reasons(self.execute(issues, 0))
         invariant(not any(reasons), "an opening balance was not issued")
 
     def transfer(self, number: int, payment: DayPayment) -> Transfer:
         """Build a payment that the ledger rejects unless it is funded."""
-        envelope = self._envelope(self._roots[payment.payer], number)
-        money = self._roots[payment.payee], _ASSET, payment.amount_minor
-        return Transfer(*envelope, *money, settle_by_ms=0, witnesses=_WITNESSES)
+        envelope = self._build_envelope(self._roots[payment.payer], number)
+        transfer_fields = self._roots[payment.payee], _ASSET, payment.amount_minor
+        return Transfer(*envelope, *transfer_fields, settle_by_ms=0, witnesses=_DUMMY_WITNESSES)
 
-    def instruction(self, number: int, payment: DayPayment) -> Instruction:
+    def build_instruction(self, number: int, payment: DayPayment) -> Instruction:
         """Build a payment that may be queued."""
         payer, payee = self._roots[payment.payer], self._roots[payment.payee]
         return Instruction(
-            *self._envelope(payer, number),
+            *self._build_envelope(payer, number),
             legs=(Leg(payer, payee, _ASSET, payment.amount_minor),),
             settle_by_ms=_DEADLINE_MS,
             options=InstructionOption.MAY_QUEUE.value,
             priority=payment.priority,
-            witnesses=_WITNESSES,
+            witnesses=_DUMMY_WITNESSES,
         )
 
     def execute(self, transactions: Sequence[Transaction], elapsed_ms: int) -> list[BlockResult]:
@@ -121,10 +125,10 @@ class SimulatedLedger:
 
     def _execute_block(self, transactions: Sequence[Transaction], elapsed_ms: int) -> BlockResult:
         checked = []
-        for each in transactions:
-            key = each.account + each.id
+        for transaction in transactions:
+            key = transaction.account + transaction.id
             digest = sha256(key).digest()
-            checked.append(_Checked(each, BodyId(digest), TxDigest(digest), key))
+            checked.append(_CheckedTransaction(transaction, BodyId(digest), TxDigest(digest), key))
         self._height += 1
         rules = self._genesis.engine, self._genesis.parameters
         block = BlockInput(self._chain, 0, self._height, START_MS + elapsed_ms, *rules, checked, 1)
@@ -143,13 +147,13 @@ class SimulatedLedger:
     def record(self, key: bytes, /) -> bytes | None:
         return self._records.get(key)
 
-    def taken(self, _keys: AbstractSet[bytes], _since_ms: int, /) -> dict[bytes, bytes]:
+    def find_used_ids(self, _keys: AbstractSet[bytes], _since_ms: int, /) -> dict[bytes, bytes]:
         return {}
 
-    def rejected_without_id(self, _body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
+    def find_rejected_without_id(self, _body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
         return frozenset()
 
-    def consumed(self, _start_ms: int, _begin: int, _end: int, /) -> Sequence[bytes]:
+    def read_window_entries(self, _start_ms: int, _begin: int, _end: int, /) -> Sequence[bytes]:
         return ()
 
     def _apply(self, result: BlockResult) -> None:
@@ -160,23 +164,23 @@ class SimulatedLedger:
             else:
                 self._records[key] = value
 
-    def _envelope(
+    def _build_envelope(
         self, account: AccountId, number: int
     ) -> tuple[int, int, AccountId, PaymentId, int, bytes]:
         return self._chain, 0, account, PaymentId(number.to_bytes(32, "big")), _DEADLINE_MS, ZERO
 
 
-def reasons_in(results: Sequence[BlockResult]) -> list[int]:
+def collect_reasons(results: Sequence[BlockResult]) -> list[int]:
     """Return the reason number of each transaction in the blocks, or 0 if it settled."""
     return [reason for result in results for reason in result.reasons]
 
 
-def number_of(transaction: Transaction) -> int:
+def payment_number(transaction: Transaction) -> int:
     """Return the number with which a payment was built."""
     return int.from_bytes(transaction.id, "big")
 
 
-def _genesis(banks: int) -> Genesis:
+def _build_genesis(bank_count: int) -> Genesis:
     return Genesis(
         version=1,
         name="liquidity simulation",
@@ -186,8 +190,14 @@ def _genesis(banks: int) -> Genesis:
         parameters=Parameters(max_validity_ms=7 * DAY_MS, window_ms=3_600_000),
         members=(MemberEntry(NodeId(0), "node", _ISSUER, ZERO, ZERO),),
         participants=tuple(
-            ParticipantEntry(ParticipantId(at), f"bank-{at}", (_KEY,), 1, at.to_bytes(16, "big"))
-            for at in range(_ISSUER, _ISSUER + banks + 1)
+            ParticipantEntry(
+                ParticipantId(participant_id),
+                f"bank-{participant_id}",
+                (_DUMMY_KEY,),
+                1,
+                participant_id.to_bytes(16, "big"),
+            )
+            for participant_id in range(_ISSUER, _ISSUER + bank_count + 1)
         ),
         assets=(AssetEntry(_ASSET, 2, _ISSUER, bounds.AMOUNT_MINOR_MAX),),
         rules=tuple(

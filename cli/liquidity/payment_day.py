@@ -13,19 +13,27 @@ from functools import lru_cache
 from itertools import islice
 from typing import Final, NamedTuple
 
-from tallystick.cli.liquidity.payment_times import parse_row_time, place_in_time
+from tallystick.cli.liquidity.payment_times import build_timeline, parse_row_time
 from tallystick.network.iso20022.identifier_codes import normalize_bic
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.money import decimals_of, parse_amount
+from tallystick.network.wire.money import asset_decimals, parse_amount
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
-from tallystick.services.fraud.history.cells import result_of
-from tallystick.services.fraud.history.columns import find_columns, unused_headers, word_of
+from tallystick.services.fraud.history.cells import parse_result
+from tallystick.services.fraud.history.columns import (
+    find_columns,
+    format_unused_headers,
+    normalize_word,
+)
 from tallystick.services.fraud.payment_record import PaymentResult
-from tallystick.wallet.core.payment_table import tables_in
-from tallystick.wallet.tabular.amount_parser import DecimalSign, decimal_sign, plain_amount
-from tallystick.wallet.tabular.cell_amounts import amount_in_cell
-from tallystick.wallet.tabular.rows import Row, Table, bare
+from tallystick.wallet.core.payment_table import read_tables
+from tallystick.wallet.tabular.amount_parser import (
+    DecimalSeparator,
+    infer_decimal_separator,
+    normalize_amount,
+)
+from tallystick.wallet.tabular.cell_amounts import read_cell_amount
+from tallystick.wallet.tabular.rows import Row, Table, strip_cell
 from tallystick.wallet.tabular.typed_times import DATE, DateOrder, infer_date_order
 
 PAYMENTS_MAX: Final = 100_000
@@ -110,7 +118,7 @@ class DayOptions:
     """The time of day at which the business day opens, possibly on the evening before."""
 
 
-def read_day(
+def read_payment_day(
     content: bytes,
     asset: str = "",
     day: date | None = None,
@@ -121,32 +129,42 @@ def read_day(
     invalid, and if the file mixes assets or days that the arguments do not choose between.
     """
     options = options or DayOptions()
-    table, header, places = _find_header(content, sheet, options.columns)
+    table, header, column_indexes = _find_header(content, sheet, options.columns)
     rows = list(
         islice((row for row in table.rows() if row.number > header.number), PAYMENTS_MAX + 1)
     )
     if len(rows) > PAYMENTS_MAX:
-        raise _refused(f"the file has more than {PAYMENTS_MAX:,} rows; export one day at a time")
-    reader = _RowReader(table, header, places, options)
+        raise _bad_field_error(
+            f"the file has more than {PAYMENTS_MAX:,} rows; export one day at a time"
+        )
+    reader = _RowReader(table, header, column_indexes, options)
     rows = [row for row in rows if reader.is_payment(row)]
-    assets = sorted({bank_key(reader.cell(row, "asset")).upper() for row in rows} - {""})
+    assets = sorted(
+        {normalize_bank_name(reader.get_cell(row, "asset")).upper() for row in rows} - {""}
+    )
     if not asset and len(assets) > 1:
-        raise _refused(f"the file has several assets ({', '.join(assets[:10])}); pass --asset")
+        raise _bad_field_error(
+            f"the file has several assets ({', '.join(assets[:10])}); pass --asset"
+        )
     asset = asset.strip().upper() or "".join(assets)
-    rows = [row for row in rows if bank_key(reader.cell(row, "asset")).upper() in ("", asset)]
-    payments = sorted(reader.payments(rows, asset, day), key=lambda each: each.time_ms)
+    rows = [
+        row
+        for row in rows
+        if normalize_bank_name(reader.get_cell(row, "asset")).upper() in ("", asset)
+    ]
+    payments = sorted(reader.payments(rows, asset, day), key=lambda payment: payment.time_ms)
     if not payments:
-        which = f"{asset} payments".strip() + (f" on {day}" if day else "")
-        raise _refused("; ".join((f"the file has no {which}", *reader.warnings)))
+        description = f"{asset} payments".strip() + (f" on {day}" if day else "")
+        raise _bad_field_error("; ".join((f"the file has no {description}", *reader.warnings)))
     if payments[-1].time_ms - payments[0].time_ms > DAY_MS:
-        raise _refused("the payments span more than 24 hours; choose one day with --date")
-    if sum(each.amount_minor for each in payments) > TOTAL_MINOR_MAX:
-        raise _refused("the amounts add up to more than the ledger can hold")
-    return PaymentDay(reader.banks, payments, asset, decimals_of(asset), reader.warnings)
+        raise _bad_field_error("the payments span more than 24 hours; choose one day with --date")
+    if sum(payment.amount_minor for payment in payments) > TOTAL_MINOR_MAX:
+        raise _bad_field_error("the amounts add up to more than the ledger can hold")
+    return PaymentDay(reader.banks, payments, asset, asset_decimals(asset), reader.warnings)
 
 
 @lru_cache(maxsize=4 * BANKS_MAX)
-def bank_key(name: str) -> str:
+def normalize_bank_name(name: str) -> str:
     """Return the form in which bank names are compared, without case or differences in spacing.
     All spellings of one BIC have the same form.
     """
@@ -154,179 +172,210 @@ def bank_key(name: str) -> str:
 
 
 def _find_header(
-    content: bytes, sheet: str, chosen: Mapping[str, str]
+    content: bytes, sheet: str, header_overrides: Mapping[str, str]
 ) -> tuple[Table, Row, dict[str, int]]:
-    if unknown := sorted(chosen.keys() - _COLUMNS.keys()):
-        raise _refused(f"unknown field {unknown[0]!r} in --column; use {', '.join(_COLUMNS)}")
-    found, named = [], {column for column, name in chosen.items() if name}
-    for table in tables_in(content):
-        if sheet and bank_key(table.name) != bank_key(sheet):
+    if unknown := sorted(header_overrides.keys() - _COLUMNS.keys()):
+        raise _bad_field_error(
+            f"unknown field {unknown[0]!r} in --column; use {', '.join(_COLUMNS)}"
+        )
+    candidates, required_columns = [], {column for column, name in header_overrides.items() if name}
+    for table in read_tables(content):
+        if sheet and normalize_bank_name(table.name) != normalize_bank_name(sheet):
             continue
         for row in islice(table.rows(), _HEADER_ROWS_MAX):
             try:
-                places = find_columns(row.cells, _COLUMNS, chosen)
+                column_indexes = find_columns(row.cells, _COLUMNS, header_overrides)
             except OperationalError as error:
-                raise _refused(f"row {row.number}: {error}") from None
-            has_banks = {"payer", "payee"} <= places.keys() or "counterparty" in places
+                raise _bad_field_error(f"row {row.number}: {error}") from None
+            has_banks = {
+                "payer",
+                "payee",
+            } <= column_indexes.keys() or "counterparty" in column_indexes
             if (
                 has_banks
-                and {"amount", *named} <= places.keys()
-                and places.keys() & {"time", "date"}
+                and {"amount", *required_columns} <= column_indexes.keys()
+                and column_indexes.keys() & {"time", "date"}
             ):
-                found.append((table, row, places))
+                candidates.append((table, row, column_indexes))
                 break
-    if not found:
-        headers = "".join(f", with {chosen[column]!r}" for column in sorted(named))
-        raise _refused(
+    if not candidates:
+        headers = "".join(
+            f", with {header_overrides[column]!r}" for column in sorted(required_columns)
+        )
+        raise _bad_field_error(
             f"no {f'sheet {sheet!r} with a ' if sheet else ''}header row was found{headers}; the "
             "columns must be time, amount, and either payer and payee or counterparty. Name other "
             "headers with --column FIELD=HEADER"
         )
-    if len(found) > 1 and found[0][0].is_grid:
-        raise _refused(
-            f"several sheets have payments; pass one, such as --sheet {found[0][0].name!r}"
+    if len(candidates) > 1 and candidates[0][0].is_grid:
+        raise _bad_field_error(
+            f"several sheets have payments; pass one, such as --sheet {candidates[0][0].name!r}"
         )
-    return found[0]
+    return candidates[0]
 
 
 class _RowReader:
     """Converts the rows below a header to payments, and numbers the banks that they name."""
 
     def __init__(
-        self, table: Table, header: Row, places: Mapping[str, int], options: DayOptions
+        self, table: Table, header: Row, column_indexes: Mapping[str, int], options: DayOptions
     ) -> None:
-        self._table, self._header, self._places = table, header, dict(places)
-        self._options, self._is_own = options, not {"payer", "payee"} <= places.keys()
-        self._numbers: dict[str, int] = {}
+        self._table, self._header, self._column_indexes = table, header, dict(column_indexes)
+        self._options, self._is_single_bank = (
+            options,
+            not {"payer", "payee"} <= column_indexes.keys(),
+        )
+        self._bank_indexes: dict[str, int] = {}
         self.banks: list[str] = []
-        unused = unused_headers(header.cells, places)
+        unused = format_unused_headers(header.cells, column_indexes)
         self.warnings = [f"these columns are ignored: {unused}"] if unused else []
 
-    def cell(self, row: Row, column: str) -> str:
-        at = self._places.get(column, len(row.cells))
-        return bare(row.cells[at]) if at < len(row.cells) else ""
+    def get_cell(self, row: Row, column: str) -> str:
+        index = self._column_indexes.get(column, len(row.cells))
+        return strip_cell(row.cells[index]) if index < len(row.cells) else ""
 
     def is_payment(self, row: Row) -> bool:
         """Return False for a repeated header, and for a total or a note, which names no bank."""
         if row.fault:
-            raise _refused(f"row {row.number}: {row.fault}")
+            raise _bad_field_error(f"row {row.number}: {row.fault}")
         if list(row.cells) == list(self._header.cells):
             return False
-        names_bank = any(self.cell(row, each) for each in ("payee", "counterparty"))
-        return names_bank or any(map(str.isdigit, self.cell(row, "time")[:2]))
+        names_bank = any(self.get_cell(row, column) for column in ("payee", "counterparty"))
+        return names_bank or any(map(str.isdigit, self.get_cell(row, "time")[:2]))
 
     def payments(self, rows: Sequence[Row], asset: str, day: date | None) -> list[DayPayment]:
         """Return the payments of `day`, or of all days, in the order of the file."""
-        sign = decimal_sign((row.number, _unsigned(self.cell(row, "amount"))[0]) for row in rows)
+        sign = infer_decimal_separator(
+            (row.number, _split_sign(self.get_cell(row, "amount"))[0]) for row in rows
+        )
         self._ignore_day_label(rows)
-        texts = (self.cell(row, column) for row in rows for column in ("date", "time"))
+        texts = (self.get_cell(row, column) for row in rows for column in ("date", "time"))
         order = self._options.date_order or infer_date_order(texts)
         # A workbook's timestamp at midnight reads like a date.
-        has_clocks = self._table.is_grid and any("T" in self._time_cells(row)[0] for row in rows)
-        payments, times, has_dates, rejected = [], [], set(), 0
+        has_clocks = self._table.is_grid and any(
+            "T" in self._get_time_cells(row)[0] for row in rows
+        )
+        payments, times, has_dates, rejected_count = [], [], set(), 0
         for row in rows:
             try:
                 if any(row.cells[len(self._header.cells) :]) and not self._table.is_grid:
-                    raise _refused("it has more cells than the header; quote amounts with commas")
+                    raise _bad_field_error(
+                        "it has more cells than the header; quote amounts with commas"
+                    )
                 if self._is_rejected(row):
-                    rejected += 1
+                    rejected_count += 1
                     continue
-                time = parse_row_time(*self._time_cells(row), order)
-                if time.clock is None and not (has_clocks and self._time_cells(row)[0]):
-                    raise _refused("it has no time of day, such as 09:30:00")
+                time = parse_row_time(*self._get_time_cells(row), order)
+                if time.clock is None and not (has_clocks and self._get_time_cells(row)[0]):
+                    raise _bad_field_error("it has no time of day, such as 09:30:00")
                 has_dates.add(time.value_date is not None)
                 if len(has_dates) > 1:
-                    raise _refused("either all rows or none must have a date")
+                    raise _bad_field_error("either all rows or none must have a date")
                 if day is None or time.value_date in (None, day):
-                    payments.append(self._payment(row, asset, sign))
+                    payments.append(self._parse_payment(row, asset, sign))
                     times.append(time)
-            except Refused as refused:
-                raise _refused(f"row {row.number}: {refused.detail}") from None
-        instants, warning = place_in_time(times, self._options.opens)
-        if rejected:
-            self.warnings.append(f"rejected or cancelled payments that are left out: {rejected:,}")
+            except Refused as error:
+                raise _bad_field_error(f"row {row.number}: {error.detail}") from None
+        instants, warning = build_timeline(times, self._options.opens)
+        if rejected_count:
+            self.warnings.append(
+                f"rejected or cancelled payments that are left out: {rejected_count:,}"
+            )
         if warning:
             self.warnings.append(warning)
         return [
-            payment._replace(time_ms=ms) for payment, ms in zip(payments, instants, strict=True)
+            payment._replace(time_ms=time_ms)
+            for payment, time_ms in zip(payments, instants, strict=True)
         ]
 
     def _ignore_day_label(self, rows: Sequence[Row]) -> None:
         """Ignore a column `day` that numbers or names one day. Refuse one that has several."""
-        is_day = "date" in self._places and word_of(self.cell(self._header, "date")).endswith("day")
-        labels = sorted({self.cell(row, "date") for row in rows}) if is_day else []
+        is_day = "date" in self._column_indexes and normalize_word(
+            self.get_cell(self._header, "date")
+        ).endswith("day")
+        labels = sorted({self.get_cell(row, "date") for row in rows}) if is_day else []
         if labels and not any(map(DATE.search, labels)):
             if len(labels) > 1:
-                raise _refused(
+                raise _bad_field_error(
                     f"the file has several days ({', '.join(map(repr, labels[:10]))}); export one, "
                     "or write them as dates and pass --date"
                 )
-            del self._places["date"]
+            del self._column_indexes["date"]
 
-    def _time_cells(self, row: Row) -> tuple[str, str]:
-        if "time" not in self._places:
-            return self.cell(row, "date"), ""
-        return self.cell(row, "time"), self.cell(row, "date")
+    def _get_time_cells(self, row: Row) -> tuple[str, str]:
+        if "time" not in self._column_indexes:
+            return self.get_cell(row, "date"), ""
+        return self.get_cell(row, "time"), self.get_cell(row, "date")
 
     def _is_rejected(self, row: Row) -> bool:
         try:
-            return result_of(self.cell(row, "status")) is PaymentResult.REFUSED
+            return parse_result(self.get_cell(row, "status")) is PaymentResult.REFUSED
         except ValueError as error:
-            raise _refused(f"{error}, or ignore the column with --column status=") from None
+            raise _bad_field_error(f"{error}, or ignore the column with --column status=") from None
 
-    def _payment(self, row: Row, asset: str, sign: DecimalSign) -> DayPayment:
-        text, is_negative = _unsigned(self.cell(row, "amount"))
-        decimals, number = decimals_of(asset), row.numbers.get(self._places["amount"])
+    def _parse_payment(self, row: Row, asset: str, sign: DecimalSeparator) -> DayPayment:
+        text, is_negative = _split_sign(self.get_cell(row, "amount"))
+        decimals, number = asset_decimals(asset), row.numbers.get(self._column_indexes["amount"])
         if number is None:
-            text = plain_amount(text, asset, decimals, sign, shows_points=self._table.shows_points)
+            text = normalize_amount(
+                text, asset, decimals, sign, prefers_point=self._table.prefers_point
+            )
         else:
             text, is_negative = f"{abs(number.held):.{decimals}f}", number.held < 0
             if not is_negative:
-                text = amount_in_cell(number, asset, decimals)
-        if self._is_own:
-            banks = self._bank(OWN_BANK), self._bank(self.cell(row, "counterparty"))
+                text = read_cell_amount(number, asset, decimals)
+        if self._is_single_bank:
+            banks = (
+                self._register_bank(OWN_BANK),
+                self._register_bank(self.get_cell(row, "counterparty")),
+            )
             payer, payee = banks if self._is_outgoing(row, is_negative) else banks[::-1]
         elif is_negative:
-            raise _refused("the amount is negative; swap the payer and the payee instead")
+            raise _bad_field_error("the amount is negative; swap the payer and the payee instead")
         else:
-            payer, payee = self._bank(self.cell(row, "payer")), self._bank(self.cell(row, "payee"))
+            payer, payee = (
+                self._register_bank(self.get_cell(row, "payer")),
+                self._register_bank(self.get_cell(row, "payee")),
+            )
         if payer == payee:
-            raise _refused("the payer and the payee are the same bank; remove internal transfers")
-        priority = _PRIORITIES.get(self.cell(row, "priority").casefold())
+            raise _bad_field_error(
+                "the payer and the payee are the same bank; remove internal transfers"
+            )
+        priority = _PRIORITIES.get(self.get_cell(row, "priority").casefold())
         if priority is None:
-            raise _refused(
-                f"the priority {self.cell(row, 'priority')!r} is not normal, high or urgent"
+            raise _bad_field_error(
+                f"the priority {self.get_cell(row, 'priority')!r} is not normal, high or urgent"
             )
         return DayPayment(0, payer, payee, parse_amount(text, decimals), int(priority))
 
     def _is_outgoing(self, row: Row, is_negative: bool) -> bool:
-        if "direction" not in self._places:
+        if "direction" not in self._column_indexes:
             return is_negative
-        found = _IS_OUTGOING.get(self.cell(row, "direction").casefold())
-        if found is None or (is_negative and not found):
-            raise _refused(
+        is_outgoing = _IS_OUTGOING.get(self.get_cell(row, "direction").casefold())
+        if is_outgoing is None or (is_negative and not is_outgoing):
+            raise _bad_field_error(
                 "the direction must be in or out, and only out can have a negative amount"
             )
-        return found
+        return is_outgoing
 
-    def _bank(self, name: str) -> int:
+    def _register_bank(self, name: str) -> int:
         if not name:
-            raise _refused("a bank's name is missing")
-        number = self._numbers.setdefault(bank_key(name), len(self.banks))
-        if number == len(self.banks):
-            if number == BANKS_MAX:
-                raise _refused(
+            raise _bad_field_error("a bank's name is missing")
+        index = self._bank_indexes.setdefault(normalize_bank_name(name), len(self.banks))
+        if index == len(self.banks):
+            if index == BANKS_MAX:
+                raise _bad_field_error(
                     f"the file names more than {BANKS_MAX} banks; group the smallest ones"
                 )
             self.banks.append(name)
-        return number
+        return index
 
 
-def _unsigned(text: str) -> tuple[str, bool]:
+def _split_sign(text: str) -> tuple[str, bool]:
     """Return an amount without its sign, and whether it is negative."""
-    found = _NEGATIVE.fullmatch(text)
-    return (text.removeprefix("+"), False) if found is None else ("".join(found.groups("")), True)
+    match = _NEGATIVE.fullmatch(text)
+    return (text.removeprefix("+"), False) if match is None else ("".join(match.groups("")), True)
 
 
-def _refused(detail: str) -> Refused:
+def _bad_field_error(detail: str) -> Refused:
     return Refused(RejectReason.BAD_FIELD, detail)

@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.clock_times import parse_zoned_time
-from tallystick.wallet.tabular.typed_times import DATE, DateOrder, date_in
+from tallystick.wallet.tabular.typed_times import DATE, DateOrder, parse_date
 
-EVENING: Final = timedelta(hours=17)
+EVENING_START: Final = timedelta(hours=17)
 """The earliest time of day that is taken for the opening of the next business day."""
 _DAY: Final = timedelta(days=1)
 _DAY_ZERO: Final = re.compile(r"^(?:1899-12-30|1904-01-01)(?:T|$)")
@@ -51,17 +51,17 @@ def parse_row_time(time_text: str, date_text: str, order: DateOrder) -> RowTime:
 def _parse_date(text: str, order: DateOrder) -> date:
     try:
         return _cached_date(text, order)
-    except Refused as refused:
-        if refused.facts.get("ambiguous"):
+    except Refused as error:
+        if error.facts.get("ambiguous"):
             detail = f"{text!r} may have the day or the month first; pass --date-order dmy or mdy"
             raise Refused(RejectReason.BAD_FIELD, detail) from None
         raise
 
 
-_cached_date: Final = lru_cache(maxsize=64)(date_in)
+_cached_date: Final = lru_cache(maxsize=64)(parse_date)
 
 
-def place_in_time(times: Sequence[RowTime], opens: timedelta | None) -> tuple[list[int], str]:
+def build_timeline(times: Sequence[RowTime], opens: timedelta | None) -> tuple[list[int], str]:
     """Return each time in milliseconds from an arbitrary origin, and a warning or "".
 
     A time of day without its own date belongs to the evening before if it is `opens` or later.
@@ -74,21 +74,23 @@ def place_in_time(times: Sequence[RowTime], opens: timedelta | None) -> tuple[li
     instants = []
     for time in times:
         day, clock = time.calendar_date or time.value_date, time.clock or timedelta()
-        is_eve = opens is not None and time.calendar_date is None and clock >= opens
-        elapsed = _DAY * ((day.toordinal() if day else 0) - is_eve) + clock - time.utc_offset
+        is_previous_evening = opens is not None and time.calendar_date is None and clock >= opens
+        elapsed = (
+            _DAY * ((day.toordinal() if day else 0) - is_previous_evening) + clock - time.utc_offset
+        )
         instants.append(elapsed // timedelta(milliseconds=1))
     return instants, warning
 
 
 def _infer_opening(clocks: Sequence[timedelta]) -> tuple[timedelta | None, str]:
     """Return the opening on the evening before that the order of the rows shows, and a warning."""
-    if not clocks or not min(clocks) < EVENING <= max(clocks):
+    if not clocks or not min(clocks) < EVENING_START <= max(clocks):
         return None, ""
     if list(clocks) == sorted(clocks):
         return None, ""
     for rows in (clocks, clocks[::-1]):
         midnights = sum(later < earlier for earlier, later in pairwise(rows))
-        if midnights == 1 and rows[0] > rows[-1] and rows[0] >= EVENING:
+        if midnights == 1 and rows[0] > rows[-1] and rows[0] >= EVENING_START:
             return rows[0], (
                 f"the rows pass midnight, so the payments from {rows[0]} on count as the evening "
                 "before. Pass --opens TIME to confirm that, or --opens 00:00 if they end the day"

@@ -18,8 +18,8 @@ from typing import Final
 from tallystick.cli.liquidity.ledger import (
     BLOCK_PAYMENTS_MAX,
     SimulatedLedger,
-    number_of,
-    reasons_in,
+    collect_reasons,
+    payment_number,
 )
 from tallystick.cli.liquidity.payment_day import PaymentDay
 from tallystick.network.proofs.receipts import Status
@@ -32,7 +32,10 @@ LEVELS_PERCENT: Final = (0, 10, 25, 50, 100)
 STEP_S: Final = 60
 
 _PARALLEL_PAYMENTS_MIN: Final = 1_000
-_WAITING: Final = (RejectReason.INSUFFICIENT_FUNDS.number, RejectReason.BEHIND_IN_QUEUE.number)
+_QUEUED_REASONS: Final = (
+    RejectReason.INSUFFICIENT_FUNDS.number,
+    RejectReason.BEHIND_IN_QUEUE.number,
+)
 _QUIET_STEPS_MAX: Final = 20
 """The passes without progress after which the simulation skips to the next payment. A pass over a
 long queue considers only a part of it, so one is not enough.
@@ -40,7 +43,7 @@ long queue considers only a part of it, so one is not enough.
 
 
 @dataclass(frozen=True, slots=True)
-class Measures:
+class RunMetrics:
     """The result of one run, for one bank's outgoing payments or for all payments."""
 
     provided_minor: int
@@ -59,18 +62,18 @@ class LevelResult:
     """Both runs at one liquidity level."""
 
     percent: int
-    gross: Measures
-    netting: Measures
+    gross: RunMetrics
+    netting: RunMetrics
 
 
-def liquidity_bounds(day: PaymentDay) -> tuple[list[int], list[int]]:
+def compute_liquidity_bounds(day: PaymentDay) -> tuple[list[int], list[int]]:
     """Return each bank's lower and upper bound, in minor units."""
     debit, upper = [0] * len(day.banks), [0] * len(day.banks)
-    for each in day.payments:
-        debit[each.payer] += each.amount_minor
-        debit[each.payee] -= each.amount_minor
-        upper[each.payer] = max(upper[each.payer], debit[each.payer])
-    return [max(0, each) for each in debit], upper
+    for payment in day.payments:
+        debit[payment.payer] += payment.amount_minor
+        debit[payment.payee] -= payment.amount_minor
+        upper[payment.payer] = max(upper[payment.payer], debit[payment.payer])
+    return [max(0, net_debit) for net_debit in debit], upper
 
 
 def simulate(
@@ -84,75 +87,86 @@ def simulate(
 
     The levels are independent, so up to `workers` processes play them at the same time.
     """
-    play = partial(_play_level, day, step_s, bank)
+    run_level = partial(_simulate_level, day, step_s, bank)
     if min(workers, len(levels)) == 1 or len(day.payments) < _PARALLEL_PAYMENTS_MIN:
-        yield from map(play, levels)
+        yield from map(run_level, levels)
         return
     # Only the parent handles Ctrl-C. Leaving the block terminates the workers.
     with Pool(min(workers, len(levels)), signal.signal, (signal.SIGINT, signal.SIG_IGN)) as pool:
-        yield from pool.imap(play, levels)
+        yield from pool.imap(run_level, levels)
 
 
-def _play_level(day: PaymentDay, step_s: int, bank: int | None, percent: int) -> LevelResult:
-    ranges = zip(*liquidity_bounds(day), strict=True)
+def _simulate_level(day: PaymentDay, step_s: int, bank: int | None, percent: int) -> LevelResult:
+    ranges = zip(*compute_liquidity_bounds(day), strict=True)
     opening = [lower + (upper - lower) * percent // 100 for lower, upper in ranges]
     gross, netting = _GrossRun(day, opening, step_s), _NettingRun(day, opening, step_s)
-    return LevelResult(percent, gross.play(bank), netting.play(bank))
+    return LevelResult(percent, gross.run(bank), netting.run(bank))
 
 
-class _Run(ABC):
+class _SimulationRun(ABC):
     """One day on a new ledger. Payments are named by their position in the day."""
 
     def __init__(self, day: PaymentDay, opening_minor: Sequence[int], step_s: int) -> None:
         self.payments, self.ledger = day.payments, SimulatedLedger(opening_minor)
         self.step_ms = step_s * 1_000
-        self._opening, self._lowest = opening_minor, list(opening_minor)
+        self._opening_balances, self._lowest_balances = opening_minor, list(opening_minor)
         self.banks = range(len(opening_minor))
-        self.settled_in: dict[int, int] = {}
+        self.settlement_steps: dict[int, int] = {}
         """The step in which each payment settled."""
 
     @abstractmethod
     def advance(self, step: int, arrivals: Sequence[int]) -> bool:
         """Play one step, and return whether another could settle more without new payments."""
 
-    def play(self, bank: int | None) -> Measures:
+    def run(self, bank: int | None) -> RunMetrics:
         begin_ms = self.payments[0].time_ms
-        due = [(each.time_ms - begin_ms) // self.step_ms + 1 for each in self.payments]
+        arrival_steps = [
+            (payment.time_ms - begin_ms) // self.step_ms + 1 for payment in self.payments
+        ]
         step, is_busy = 0, False
-        for next_step, arrivals in groupby(range(len(due)), due.__getitem__):
+        for next_step, arrivals in groupby(range(len(arrival_steps)), arrival_steps.__getitem__):
             while is_busy and (step := step + 1) < next_step:
-                is_busy = self._step(step, ())
-            step, is_busy = next_step, self._step(next_step, list(arrivals))
-        for _ in range(_QUIET_STEPS_MAX + len(due) // BLOCK_PAYMENTS_MAX):  # the close
+                is_busy = self._run_step(step, ())
+            step, is_busy = next_step, self._run_step(next_step, list(arrivals))
+        for _ in range(_QUIET_STEPS_MAX + len(arrival_steps) // BLOCK_PAYMENTS_MAX):  # the close
             if is_busy:
-                is_busy = self._step(step := step + 1, ())
-        return self._measures(due, bank)
+                is_busy = self._run_step(step := step + 1, ())
+        return self._compute_metrics(arrival_steps, bank)
 
-    def _step(self, step: int, arrivals: Sequence[int]) -> bool:
+    def _run_step(self, step: int, arrivals: Sequence[int]) -> bool:
         is_busy = self.advance(step, arrivals)
-        self._lowest = list(map(min, self._lowest, map(self.ledger.balance_minor, self.banks)))
+        self._lowest_balances = list(
+            map(min, self._lowest_balances, map(self.ledger.balance_minor, self.banks))
+        )
         return is_busy
 
-    def _measures(self, due: Sequence[int], bank: int | None) -> Measures:
+    def _compute_metrics(self, arrival_steps: Sequence[int], bank: int | None) -> RunMetrics:
         banks = self.banks if bank is None else [bank]
-        own = {
-            at: it.amount_minor for at, it in enumerate(self.payments) if bank in (None, it.payer)
+        amounts = {
+            index: payment.amount_minor
+            for index, payment in enumerate(self.payments)
+            if bank in (None, payment.payer)
         }
-        value_minor, settled = sum(own.values()), own.keys() & self.settled_in.keys()
-        waited = sum(
-            each * (self.settled_in.get(at, due[-1]) - due[at]) for at, each in own.items()
+        value_minor, settled = sum(amounts.values()), amounts.keys() & self.settlement_steps.keys()
+        weighted_steps = sum(
+            amount_minor
+            * (self.settlement_steps.get(index, arrival_steps[-1]) - arrival_steps[index])
+            for index, amount_minor in amounts.items()
         )
-        return Measures(
-            provided_minor=sum(self._opening[each] for each in banks),
-            used_minor=sum(self._opening[each] - self._lowest[each] for each in banks),
+        return RunMetrics(
+            provided_minor=sum(self._opening_balances[bank_index] for bank_index in banks),
+            used_minor=sum(
+                self._opening_balances[bank_index] - self._lowest_balances[bank_index]
+                for bank_index in banks
+            ),
             value_minor=value_minor,
-            settled_minor=sum(own[at] for at in settled),
-            unsettled_payments=len(own) - len(settled),
-            delay_s=waited * self.step_ms / 1_000 / max(1, value_minor),
+            settled_minor=sum(amounts[index] for index in settled),
+            unsettled_payments=len(amounts) - len(settled),
+            delay_s=weighted_steps * self.step_ms / 1_000 / max(1, value_minor),
         )
 
 
-class _GrossRun(_Run):
+class _GrossRun(_SimulationRun):
     """Plain gross settlement: each bank holds its payments back, and sends each once it is funded.
 
     The banks follow the order rules of the ledger's queue, so the runs differ only in netting.
@@ -162,57 +176,57 @@ class _GrossRun(_Run):
         super().__init__(day, opening_minor, step_s)
         self._funds = list(opening_minor)
         self._lanes: list[list[list[int]]] = [[[] for _ in Priority] for _ in self.banks]
-        self._amounts = [each.amount_minor for each in day.payments]
+        self._amounts = [payment.amount_minor for payment in day.payments]
 
     def advance(self, step: int, arrivals: Sequence[int]) -> bool:
         sent: list[int] = []
         credited: dict[int, None] = {}
-        for at in arrivals:
-            _, payer, payee, amount_minor, priority = self.payments[at]
+        for index in arrivals:
+            _, payer, payee, amount_minor, priority = self.payments[index]
             lanes = self._lanes[payer]
             if amount_minor <= self._funds[payer] and not any(
                 lanes[max(priority, Priority.HIGH) :]
             ):
-                self._send(at, sent)
+                self._send_payment(index, sent)
                 credited[payee] = None
             else:
-                lanes[priority].append(at)
+                lanes[priority].append(index)
         while credited:
             del credited[bank := next(iter(credited))]
-            before = len(sent)
-            self._release(bank, sent)
-            credited |= dict.fromkeys(self.payments[at].payee for at in sent[before:])
-        for begin in range(0, len(sent), BLOCK_PAYMENTS_MAX):
-            part = sent[begin : begin + BLOCK_PAYMENTS_MAX]
-            transfers = [self.ledger.transfer(at, self.payments[at]) for at in part]
-            reasons = reasons_in(self.ledger.execute(transfers, step * self.step_ms))
+            sent_before = len(sent)
+            self._release_funded_payments(bank, sent)
+            credited |= dict.fromkeys(self.payments[index].payee for index in sent[sent_before:])
+        for start in range(0, len(sent), BLOCK_PAYMENTS_MAX):
+            batch = sent[start : start + BLOCK_PAYMENTS_MAX]
+            transfers = [self.ledger.transfer(index, self.payments[index]) for index in batch]
+            reasons = collect_reasons(self.ledger.execute(transfers, step * self.step_ms))
             invariant(not any(reasons), "the ledger rejected a funded payment")
-        self.settled_in |= dict.fromkeys(sent, step)
+        self.settlement_steps |= dict.fromkeys(sent, step)
         return False
 
-    def _release(self, bank: int, sent: list[int]) -> None:
+    def _release_funded_payments(self, bank: int, sent: list[int]) -> None:
         normal, high, urgent = self._lanes[bank]
         for lane in (urgent, high):
             while lane:
                 if self._amounts[lane[0]] > self._funds[bank]:
                     return
-                self._send(lane.pop(0), sent)
-        kept = []
-        for at in normal:
-            if self._amounts[at] <= self._funds[bank]:
-                self._send(at, sent)
+                self._send_payment(lane.pop(0), sent)
+        unfunded = []
+        for index in normal:
+            if self._amounts[index] <= self._funds[bank]:
+                self._send_payment(index, sent)
             else:
-                kept.append(at)
-        normal[:] = kept
+                unfunded.append(index)
+        normal[:] = unfunded
 
-    def _send(self, at: int, sent: list[int]) -> None:
-        payment = self.payments[at]
+    def _send_payment(self, index: int, sent: list[int]) -> None:
+        payment = self.payments[index]
         self._funds[payment.payer] -= payment.amount_minor
         self._funds[payment.payee] += payment.amount_minor
-        sent.append(at)
+        sent.append(index)
 
 
-class _NettingRun(_Run):
+class _NettingRun(_SimulationRun):
     """Banks send every payment immediately, and the ledger queues and nets them.
 
     A bank whose queue is full holds further payments back until there is room.
@@ -225,39 +239,43 @@ class _NettingRun(_Run):
         self._quiet_steps = 0
 
     def advance(self, step: int, arrivals: Sequence[int]) -> bool:
-        settled_before, has_passed = len(self.settled_in), False
+        settled_before, has_netted = len(self.settlement_steps), False
         self._unsent.extend(arrivals)
-        part = self._next_block()
+        batch = self._take_next_batch()
         while True:
-            instructions = [self.ledger.instruction(at, self.payments[at]) for at in part]
+            instructions = [
+                self.ledger.build_instruction(index, self.payments[index]) for index in batch
+            ]
             results = self.ledger.execute(instructions, step * self.step_ms)
-            has_passed |= any(result.passes for result in results)
-            for at, reason in zip(part, reasons_in(results), strict=True):
-                invariant(not reason or reason in _WAITING, "a payment was rejected", reason=reason)
+            has_netted |= any(result.passes for result in results)
+            for index, reason in zip(batch, collect_reasons(results), strict=True):
+                invariant(
+                    not reason or reason in _QUEUED_REASONS, "a payment was rejected", reason=reason
+                )
                 if not reason:
-                    self._settle(at, step)
+                    self._mark_settled(index, step)
             for ended in (ended for result in results for ended in result.ended):
                 invariant(ended.status == Status.SETTLED, "a queued payment ended without settling")
-                self._settle(number_of(ended.transaction), step)
-            if not (part := self._next_block()):
+                self._mark_settled(payment_number(ended.transaction), step)
+            if not (batch := self._take_next_batch()):
                 break
-        has_progressed = bool(arrivals) or len(self.settled_in) > settled_before
+        has_progressed = bool(arrivals) or len(self.settlement_steps) > settled_before
         self._quiet_steps = 0 if has_progressed else self._quiet_steps + 1
-        may_settle = has_progressed or (has_passed and self._quiet_steps < _QUIET_STEPS_MAX)
+        may_settle = has_progressed or (has_netted and self._quiet_steps < _QUIET_STEPS_MAX)
         return may_settle and any(self._queued)
 
-    def _next_block(self) -> list[int]:
+    def _take_next_batch(self) -> list[int]:
         """Take the next payments for which the payer's queue has room."""
-        part: list[int] = []
-        held: list[int] = []
-        while self._unsent and len(part) < BLOCK_PAYMENTS_MAX:
-            payer = self.payments[at := self._unsent.popleft()].payer
-            has_room = self._queued[payer] < bounds.QUEUE_PAYMENTS_MAX
-            self._queued[payer] += has_room
-            (part if has_room else held).append(at)
-        self._unsent.extendleft(reversed(held))
-        return part
+        batch: list[int] = []
+        deferred: list[int] = []
+        while self._unsent and len(batch) < BLOCK_PAYMENTS_MAX:
+            payer = self.payments[index := self._unsent.popleft()].payer
+            has_capacity = self._queued[payer] < bounds.QUEUE_PAYMENTS_MAX
+            self._queued[payer] += has_capacity
+            (batch if has_capacity else deferred).append(index)
+        self._unsent.extendleft(reversed(deferred))
+        return batch
 
-    def _settle(self, at: int, step: int) -> None:
-        self.settled_in[at] = step
-        self._queued[self.payments[at].payer] -= 1
+    def _mark_settled(self, index: int, step: int) -> None:
+        self.settlement_steps[index] = step
+        self._queued[self.payments[index].payer] -= 1

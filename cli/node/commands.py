@@ -11,15 +11,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.node_request import ask_node, exit_with_node_error, read_bearer_token
-from tallystick.cli.options import Config, Json, settings_of
+from tallystick.cli.node_request import exit_with_node_error, query_node, read_bearer_token
+from tallystick.cli.options import Config, Json, load_node_settings
 from tallystick.cli.output import fail, print_result
 from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 
 if TYPE_CHECKING:
-    from tallystick.node.composition import Composed
+    from tallystick.node.composition import ComposedNode
 
 node_app = typer.Typer(no_args_is_help=True, help="Run and manage a validator node.")
 observer_app = typer.Typer(no_args_is_help=True)
@@ -41,7 +41,7 @@ def run(config: Config, join: Join = False, as_json: Json = False) -> None:
     """
     from tallystick.node.composition import compose_node
 
-    _run(compose_node, config, join, as_json)
+    _run_node(compose_node, config, join, as_json)
 
 
 @node_app.command("check")
@@ -55,25 +55,25 @@ def check(config: Config, as_json: Json = False) -> None:
     from tallystick.cli.node.config_check import check_startup
     from tallystick.server.process.log_setup import configure_logging
 
-    settings = settings_of(config, as_json)
+    settings = load_node_settings(config, as_json)
     configure_logging(settings.name, "error")
-    found = check_startup(settings)
+    problems = check_startup(settings)
     document = {
-        "stops_the_start": found.stops,
-        "costs_a_link": found.links,
-        "expires": found.expires,
-        "silent_issuers": found.issuers,
-        "running": found.is_running,
+        "stops_the_start": problems.stops,
+        "costs_a_link": problems.links,
+        "expires": problems.expires,
+        "silent_issuers": problems.issuers,
+        "running": problems.is_running,
     }
-    lines = [f"error: {sentence}" for sentence in found.stops]
-    lines += [f"cannot connect to this peer: {sentence}" for sentence in found.links]
+    lines = [f"error: {message}" for message in problems.stops]
+    lines += [f"cannot connect to this peer: {message}" for message in problems.links]
     if not lines:
-        rest = "; the node is running, so its ledger and addresses were not checked"
-        lines = [f"{settings.name}: no problems found{rest if found.is_running else ''}"]
-    lines += [f"warning: {sentence}" for sentence in found.expires]
-    lines += [f"identity provider unavailable: {sentence}" for sentence in found.issuers]
+        running_note = "; the node is running, so its ledger and addresses were not checked"
+        lines = [f"{settings.name}: no problems found{running_note if problems.is_running else ''}"]
+    lines += [f"warning: {message}" for message in problems.expires]
+    lines += [f"identity provider unavailable: {message}" for message in problems.issuers]
     print_result(as_json, document, *lines)
-    raise typer.Exit(1 if found.stops or found.links else 0)
+    raise typer.Exit(1 if problems.stops or problems.links else 0)
 
 
 @node_app.command("prepare-spare")
@@ -95,32 +95,32 @@ def prepare_spare(
     """
     from tallystick.cli.bootstrap.spare_node import prepare_spare as prepare
 
-    settings = settings_of(config, as_json, files=False)  # its disk and keys may be lost
+    settings = load_node_settings(config, as_json, files=False)  # its disk and keys may be lost
     try:
-        made = prepare(settings, spare, folder, peer_port, api_port)
+        prepared = prepare(settings, spare, folder, peer_port, api_port)
     except (OSError, OperationalError) as error:
         fail(as_json, str(error))
     document = {
-        "folder": str(made.folder),
-        "vote_key": made.keys.vote_key.hex(),
-        "tls_key_hash": made.keys.tls_key_hash.hex(),
-        "checkpoint_key": made.keys.checkpoint_text,
-        "peer": made.peer,
-        "missing": list(made.missing),
+        "folder": str(prepared.folder),
+        "vote_key": prepared.keys.vote_key.hex(),
+        "tls_key_hash": prepared.keys.tls_key_hash.hex(),
+        "checkpoint_key": prepared.keys.checkpoint_argument,
+        "peer": prepared.peer,
+        "missing": list(prepared.missing),
     }
-    sentences = (
-        f"{made.folder} is ready. Once every other node has added the table below and the new node has caught up, run:\n"
+    instructions = (
+        f"{prepared.folder} is ready. Once every other node has added the table below and the new node has caught up, run:\n"
         f"  tallystick members activate-spare --as {settings.name} --member {settings.id} --spare {spare} "
-        f"--vote-key {made.keys.vote_key.hex()} --tls-key-hash {made.keys.tls_key_hash.hex()} "
-        f"--checkpoint-key {made.keys.checkpoint_text}\n"
+        f"--vote-key {prepared.keys.vote_key.hex()} --tls-key-hash {prepared.keys.tls_key_hash.hex()} "
+        f"--checkpoint-key {prepared.keys.checkpoint_argument}\n"
         "After activation, update tls_key_hash in the clients' network.json.\n"
-        f"Every other node must add this table, adjusting the certificate path:\n{made.peer}"
+        f"Every other node must add this table, adjusting the certificate path:\n{prepared.peer}"
     )
-    lacks = [
-        f"Before starting it, restore this from another node or a backup: {each}"
-        for each in made.missing
+    missing_lines = [
+        f"Before starting it, restore this from another node or a backup: {error_message}"
+        for error_message in prepared.missing
     ]
-    print_result(as_json, document, sentences, *lacks)
+    print_result(as_json, document, instructions, *missing_lines)
 
 
 @node_app.command("make-keys")
@@ -135,25 +135,25 @@ def make_keys(
     """Generate the keys for a bank's first validator. Prints the details that the network's
     governor and the other banks need to admit the validator.
     """
-    from tallystick.cli.bootstrap.validator_keys import make_member_keys
-    from tallystick.node.storage.key_sources import make_key_file
+    from tallystick.cli.bootstrap.validator_keys import create_member_keys
+    from tallystick.node.storage.key_sources import create_key_file
 
     try:
-        made = make_member_keys(folder, name)
-        make_key_file(folder / "keys" / "storage.key")
+        member_keys = create_member_keys(folder, name)
+        create_key_file(folder / "keys" / "storage.key")
     except (OperationalError, OSError) as error:
         fail(as_json, f"{folder}: {error}")
     document = {
         "folder": str(folder),
-        "tls_key_hash": made.tls_key_hash.hex(),
-        "joining": made.text,
+        "tls_key_hash": member_keys.tls_key_hash.hex(),
+        "joining": member_keys.joining_argument,
     }
-    sentences = (
+    instructions = (
         f"{folder / 'keys'} is ready. To admit the validator, the governor fills in its id and participant number and runs:\n"
-        f"  tallystick members change --joining ID:{name}:PARTICIPANT:{made.text}\n"
-        f"Before that, every other node must add it as a peer with tls_key_hash {made.tls_key_hash.hex()}"
+        f"  tallystick members change --joining ID:{name}:PARTICIPANT:{member_keys.joining_argument}\n"
+        f"Before that, every other node must add it as a peer with tls_key_hash {member_keys.tls_key_hash.hex()}"
     )
-    print_result(as_json, document, sentences)
+    print_result(as_json, document, instructions)
 
 
 @observer_app.callback()
@@ -167,46 +167,46 @@ def run_observer(config: Config, join: Join = False, as_json: Json = False) -> N
     result for a block than the validators did."""
     from tallystick.node.composition import compose_observer
 
-    _run(compose_observer, config, join, as_json)
+    _run_node(compose_observer, config, join, as_json)
 
 
-def _run(
-    compose: Callable[[NodeConfig], "Composed"], path: Path, join: bool, as_json: bool
+def _run_node(
+    compose: Callable[[NodeConfig], "ComposedNode"], path: Path, join: bool, as_json: bool
 ) -> None:
     from tallystick.server.process.log_setup import LOG, configure_logging
     from tallystick.server.process.log_writer import LogOutput, detach_output
     from tallystick.server.process.supervisor import run_process
 
-    settings = settings_of(path, as_json)
+    settings = load_node_settings(path, as_json)
     configure_logging(settings.name, settings.log_level)
     if join:
-        from tallystick.cli.node.join import join_first
+        from tallystick.cli.node.join import join_from_snapshot
 
-        join_first(settings, as_json)
+        join_from_snapshot(settings, as_json)
 
-    async def build() -> "Composed":
+    async def build_node() -> "ComposedNode":
         return compose(settings)
 
     address = f"https://{HostPort(settings.api_host, settings.api_port)}"
     output = LogOutput(partial(os.write, 1))  # an unread stdout must not block the node
 
-    def ready() -> None:
+    def on_ready() -> None:
         document = {"node": settings.name, "api": address}
-        sentence = f"{settings.name} runs; clients at {address}"
-        output.write((json.dumps(document) if as_json else sentence) + "\n")
+        message = f"{settings.name} runs; clients at {address}"
+        output.write((json.dumps(document) if as_json else message) + "\n")
 
     try:
-        code = run_process(build, ready)
+        exit_code = run_process(build_node, on_ready)
     except OperationalError as error:
-        LOG.finish()
+        LOG.drain()
         fail(as_json, str(error))
     except PermissionError as error:
-        LOG.finish()
+        LOG.drain()
         fail(as_json, f"{error.filename}: {error.strerror}")
-    output.finish()
-    LOG.finish()
+    output.drain()
+    LOG.drain()
     detach_output()
-    raise typer.Exit(code)
+    raise typer.Exit(exit_code)
 
 
 @node_app.command("status")
@@ -221,11 +221,11 @@ def status(
     """Show whether the running node is ready and, if not, why. Exits with 1 if the node is not
     ready."""
     # the caller may not be able to read the keys
-    settings = settings_of(config, as_json, files=False)
+    settings = load_node_settings(config, as_json, files=False)
     bearer = None if token is None else read_bearer_token(token, as_json)
     try:
-        readiness = ask_node(settings, "/readyz", None)
-        full = None if bearer is None else ask_node(settings, "/v1/status", bearer)
+        readiness = query_node(settings, "/readyz", None)
+        node_status = None if bearer is None else query_node(settings, "/v1/status", bearer)
     except (OSError, ValueError) as error:
         address = f"{settings.api_host}:{settings.api_port}"
         fail(
@@ -233,15 +233,16 @@ def status(
             f"no response from {settings.name} at {address}: {error}. Is it running? If it "
             "halted, `tallystick why-stalled` shows why",
         )
-    if full is not None and "height" not in full:
-        exit_with_node_error(settings, full, as_json)
-    document = {"node": settings.name, **readiness, "status": full}
+    if node_status is not None and "height" not in node_status:
+        exit_with_node_error(settings, node_status, as_json)
+    document = {"node": settings.name, **readiness, "status": node_status}
     missing = readiness.get("missing")
     lines = [f"{settings.name}: {'ready' if readiness.get('ready') else 'not ready'}"]
-    lines += [f"  {sentence}" for sentence in (missing if isinstance(missing, list) else ())]
-    if full is not None:
+    lines += [f"  {reason}" for reason in (missing if isinstance(missing, list) else ())]
+    if node_status is not None:
         lines += [
-            f"  {name:14} {full.get(name)}" for name in ("height", "view", "leader", "state_root")
+            f"  {name:14} {node_status.get(name)}"
+            for name in ("height", "view", "leader", "state_root")
         ]
     print_result(as_json, document, *lines)
     raise typer.Exit(0 if readiness.get("ready") else 1)
@@ -260,14 +261,14 @@ def hand_over(
     the leader afterwards, or 1 if it still is or does not respond.
     """
     # the caller may not be able to read the keys
-    settings = settings_of(config, as_json, files=False)
+    settings = load_node_settings(config, as_json, files=False)
     path = "/v1/operations/hand-over" + ("" if to is None else f"?to={to}")
     bearer = read_bearer_token(token, as_json)
     try:
-        found = ask_node(settings, path, bearer, "POST")
+        response = query_node(settings, path, bearer, "POST")
         leader = None
-        if found.get("code") == "NOT_LEADER":
-            leader = ask_node(settings, "/v1/status", bearer).get("leader")
+        if response.get("code") == "NOT_LEADER":
+            leader = query_node(settings, "/v1/status", bearer).get("leader")
     except (OSError, ValueError) as error:
         address = f"{settings.api_host}:{settings.api_port}"
         fail(
@@ -275,23 +276,25 @@ def hand_over(
             f"no response from {settings.name} at {address}: {error}. Is it running? If it "
             "halted, `tallystick why-stalled` shows why",
         )
-    if found.get("code") == "NOT_LEADER":
+    if response.get("code") == "NOT_LEADER":
         document = {"handed_over": False, "leader": leader}
-        who = "another validator" if leader is None else f"validator {leader}"
+        leader_label = "another validator" if leader is None else f"validator {leader}"
         print_result(
-            as_json, document, f"{settings.name} is not the leader ({who} is); nothing to do"
+            as_json,
+            document,
+            f"{settings.name} is not the leader ({leader_label} is); nothing to do",
         )
         return
-    if "handed_over" not in found:
-        exit_with_node_error(settings, found, as_json)
-    if not found["handed_over"]:
+    if "handed_over" not in response:
+        exit_with_node_error(settings, response, as_json)
+    if not response["handed_over"]:
         fail(
             as_json,
-            f"no other validator took over in time; validator {found['leader']} is the leader",
+            f"no other validator took over in time; validator {response['leader']} is the leader",
         )
-    leader, view = found["leader"], found["view"]
+    leader, view = response["leader"], response["view"]
     print_result(
         as_json,
-        found,
+        response,
         f"{settings.name} handed over: validator {leader} is the leader in view {view}",
     )

@@ -14,30 +14,30 @@ from functools import partial
 
 from prometheus_client import CollectorRegistry
 
-from tallystick.network.transport.peer_connections import pin_fault
-from tallystick.network.transport.tls import Identity, dialing_context
+from tallystick.network.transport.peer_connections import find_pin_error
+from tallystick.network.transport.tls import Identity, create_client_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.api.credential_expiry import expiring_of_node
+from tallystick.node.api.credential_expiry import iter_node_expiries
 from tallystick.node.composition import compose_node, compose_observer
 from tallystick.node.config import NodeConfig
-from tallystick.node.maintenance.atomic_swap import unfinished
+from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.preflight import (
-    certified_key,
     check_address,
     check_free_space,
-    check_id,
+    check_node_id,
     check_writable,
-    checkpoint_signer,
-    genesis_of,
-    peers_of,
+    load_checkpoint_signer,
+    load_genesis,
+    load_peers,
+    read_certificate_key_hash,
 )
 from tallystick.node.runtime.clock import WallClock
 from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.folder_lock import FolderInUse
 from tallystick.node.storage.key_sources import open_keys
-from tallystick.node.storage.keyring import head_of, is_sealed
+from tallystick.node.storage.keyring import has_keyring, read_keyring_header
 from tallystick.node.storage.temporary_copy import readable_copy
 from tallystick.server.auth.identity_providers import IdentityProviderConfig, load_issuers
 from tallystick.server.auth.jwks import load_jwks
@@ -66,19 +66,25 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
     """Run all applicable checks on a node and return the problems found. The checks are
     independent, so that one failure does not hide another.
     """
-    found = StartupProblems()
-    found.links = [why for peer in peers_of(settings) if (why := pin_fault(peer)) is not None]
-    found.links += _key_mismatches(settings)
+    problems = StartupProblems()
+    problems.links = [
+        reason for peer in load_peers(settings) if (reason := find_pin_error(peer)) is not None
+    ]
+    problems.links += _find_key_mismatches(settings)
     now_s = time.time()
-    found.expires = [each.words(now_s) for each in expiring_of_node(settings) if each.told(now_s)]
-    for each in _files(settings):
+    problems.expires = [
+        expiring.describe(now_s)
+        for expiring in iter_node_expiries(settings)
+        if expiring.count_due_warnings(now_s)
+    ]
+    for check in _iter_file_checks(settings):
         try:
-            each()
+            check()
         except (OperationalError, OSError) as error:
-            found.stops.append(str(error))
-    found.issuers = asyncio.run(_unreachable_issuers(settings))
+            problems.stops.append(str(error))
+    problems.issuers = asyncio.run(_find_issuer_errors(settings))
     try:
-        with readable_copy(settings.data) as copy:
+        with readable_copy(settings.data) as data_copy:
             for host, port in (
                 (settings.peer_host, settings.peer_port),
                 (settings.api_host, settings.api_port),
@@ -86,43 +92,45 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
                 try:
                     check_address(host, port)
                 except OperationalError as error:
-                    found.stops.append(str(error))
-            if not found.stops:
-                _compose(replace(settings, data=copy))
+                    problems.stops.append(str(error))
+            if not problems.stops:
+                _check_composition(replace(settings, data=data_copy))
     except FolderInUse:
-        found.is_running = True
+        problems.is_running = True
     except OperationalError as error:
-        found.stops.append(str(error))
-    return found
+        problems.stops.append(str(error))
+    return problems
 
 
-def _key_mismatches(settings: NodeConfig) -> Iterator[str]:
+def _find_key_mismatches(settings: NodeConfig) -> Iterator[str]:
     """Yield an error message for each peer whose pinned TLS key differs from the one in the genesis
     document.
 
     A validator's key never changes for a given id, so this check is valid in every epoch.
     """
     try:
-        listed = {int(member.id): member.tls_key_hash for member in genesis_of(settings).members}
+        genesis_key_hashes = {
+            int(member.id): member.tls_key_hash for member in load_genesis(settings).members
+        }
     except OperationalError:
         return  # reported by the file checks
     for peer in settings.peers:
-        pinned = bytes.fromhex(peer.tls_key_hash.removeprefix("0x"))
-        if listed.get(peer.id, pinned) != pinned:
+        pinned_hash = bytes.fromhex(peer.tls_key_hash.removeprefix("0x"))
+        if genesis_key_hashes.get(peer.id, pinned_hash) != pinned_hash:
             yield f"the pinned key of peer {peer.id} ({peer.name}) differs from the genesis document"
 
 
-def _files(settings: NodeConfig) -> Iterator[Callable[[], object]]:
+def _iter_file_checks(settings: NodeConfig) -> Iterator[Callable[[], object]]:
     """Yield a check function for each file that the node needs at startup. Each raises an exception
     on failure.
     """
-    yield lambda: _id(settings)
-    yield lambda: certified_key(settings.tls_certificate)
-    yield lambda: dialing_context(Identity(settings.tls_key, settings.tls_certificate), ())
+    yield lambda: _check_node_id(settings)
+    yield lambda: read_certificate_key_hash(settings.tls_certificate)
+    yield lambda: create_client_context(Identity(settings.tls_key, settings.tls_certificate), ())
     vote_key = settings.vote_key
     if vote_key is not None:
         yield lambda: FileVoteSigner(NodeId(settings.id), vote_key)
-        yield lambda: checkpoint_signer(settings, genesis_of(settings))
+        yield lambda: load_checkpoint_signer(settings, load_genesis(settings))
     if settings.guard is not None:
         yield partial(check_writable, settings.guard, "the guard")
     yield partial(check_writable, settings.data, "the data folder")
@@ -131,38 +139,38 @@ def _files(settings: NodeConfig) -> Iterator[Callable[[], object]]:
         yield partial(check_writable, settings.storage.archive, "the archive")
     if settings.storage.snapshots is not None:
         yield partial(check_writable, settings.storage.snapshots, "the snapshots")
-    yield lambda: _credentials(settings)
-    yield lambda: _keyring(settings)
+    yield lambda: _check_credentials(settings)
+    yield lambda: _check_keyring(settings)
 
 
-def _id(settings: NodeConfig) -> None:
+def _check_node_id(settings: NodeConfig) -> None:
     """Check that the genesis document loads and, for a validator, that the configured node id is
     consistent with it.
     """
-    genesis = genesis_of(settings)
+    genesis = load_genesis(settings)
     if settings.role == "member":
-        check_id(settings, genesis)
+        check_node_id(settings, genesis)
 
 
-async def _unreachable_issuers(settings: NodeConfig) -> list[str]:
+async def _find_issuer_errors(settings: NodeConfig) -> list[str]:
     """Fetch each configured identity provider's keys, and return the errors."""
     try:
         entries = () if settings.issuers is None else load_issuers(settings.issuers)
     except (OSError, ValueError):
         return []  # reported by the file checks
 
-    async def ask(entry: IdentityProviderConfig) -> str:
+    async def probe_issuer(entry: IdentityProviderConfig) -> str:
         try:
             load_jwks(await entry.client().keys())
         except (OperationalError, ValueError) as error:
             return f"{entry.name}: {error}"
         return ""
 
-    return [why for why in await asyncio.gather(*map(ask, entries)) if why]
+    return [message for message in await asyncio.gather(*map(probe_issuer, entries)) if message]
 
 
-def _credentials(settings: NodeConfig) -> None:
-    audience = str(chain_of(genesis_hash(genesis_of(settings))))
+def _check_credentials(settings: NodeConfig) -> None:
+    audience = str(chain_of(genesis_hash(load_genesis(settings))))
     registry = CollectorRegistry()
     CredentialStore(
         settings.jwks,
@@ -175,12 +183,12 @@ def _credentials(settings: NodeConfig) -> None:
     )
 
 
-def _keyring(settings: NodeConfig) -> None:
+def _check_keyring(settings: NodeConfig) -> None:
     keys = open_keys(settings.storage.sources, settings.source.parent)
-    if (sentence := unfinished(settings.data)) is not None:
-        raise OperationalError(sentence)
-    if is_sealed(settings.data) and keys:
-        head = head_of(settings.data)
+    if (message := find_unfinished_operation(settings.data)) is not None:
+        raise OperationalError(message)
+    if has_keyring(settings.data) and keys:
+        head = read_keyring_header(settings.data)
         if all(key.id != head.key for key in keys):
             raise OperationalError(
                 f"the data in {settings.data} is encrypted with key id {head.key}, but "
@@ -188,11 +196,11 @@ def _keyring(settings: NodeConfig) -> None:
             )
 
 
-def _compose(settings: NodeConfig) -> None:
+def _check_composition(settings: NodeConfig) -> None:
     """Assemble the node as at startup, then shut it down."""
-    made = compose_node(settings) if settings.role == "member" else compose_observer(settings)
+    node = compose_node(settings) if settings.role == "member" else compose_observer(settings)
 
-    async def take_apart() -> None:
-        await made.parts[0].stop()
+    async def shut_down() -> None:
+        await node.parts[0].stop()
 
-    asyncio.run(take_apart())
+    asyncio.run(shut_down())

@@ -9,9 +9,9 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from tallystick.cli.node_request import ask_node, exit_with_node_error, read_bearer_token
-from tallystick.cli.options import Config, Json, settings_of
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.node_request import exit_with_node_error, query_node, read_bearer_token
+from tallystick.cli.options import Config, Json, load_node_settings
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import NodeConfig
@@ -28,16 +28,16 @@ def why_stalled(
     """Show which validators the node is waiting for, since when, and what would unblock it. Exits
     with 1 if the node is stalled, halted or not responding.
     """
-    settings = settings_of(config, as_json)
+    settings = load_node_settings(config, as_json)
     bearer = read_bearer_token(token, as_json)
     try:
-        found = ask_node(settings, "/v1/why-stalled", bearer)
+        response = query_node(settings, "/v1/why-stalled", bearer)
     except (OSError, ValueError) as error:
-        _fail_without_answer(settings, as_json, error)
-    if "stalled" not in found:
-        exit_with_node_error(settings, found, as_json)
-    print_result(as_json, found, *_lines(settings.name, found))
-    raise typer.Exit(1 if found["stalled"] else 0)
+        _fail_no_response(settings, as_json, error)
+    if "stalled" not in response:
+        exit_with_node_error(settings, response, as_json)
+    print_result(as_json, response, *_format_stall_report(settings.name, response))
+    raise typer.Exit(1 if response["stalled"] else 0)
 
 
 def list_evidence(
@@ -59,9 +59,9 @@ def list_evidence(
         evidence_to_bytes,
     )
 
-    settings = settings_of(config, as_json)
+    settings = load_node_settings(config, as_json)
     bearer = read_bearer_token(token, as_json)
-    documents = _all_evidence(settings, bearer, as_json)
+    documents = _fetch_all_evidence(settings, bearer, as_json)
     try:
         files = [evidence_from_document(document) for document in documents]
     except Refused as refusal:
@@ -72,66 +72,66 @@ def list_evidence(
             for number, file in enumerate(files):
                 write_output(out / f"evidence-{number}.json", evidence_to_bytes(file))
         except OSError as error:
-            fail(as_json, error_text(error))
+            fail(as_json, format_error(error))
     lines = [file.evidence.sentence for file in files] or [f"{settings.name} holds no evidence"]
     print_result(as_json, {"evidence": documents, "total": len(documents)}, *lines)
 
 
-def _all_evidence(settings: NodeConfig, bearer: str, as_json: bool) -> list[object]:
+def _fetch_all_evidence(settings: NodeConfig, bearer: str, as_json: bool) -> list[object]:
     """Fetch all pages of evidence from the node."""
     documents: list[object] = []
     while True:
         try:
-            found = ask_node(settings, f"/v1/evidence?from={len(documents)}", bearer)
+            response = query_node(settings, f"/v1/evidence?from={len(documents)}", bearer)
         except (OSError, ValueError) as error:
-            _fail_without_answer(settings, as_json, error)
-        more, total = found.get("evidence"), found.get("total")
-        if not isinstance(more, list) or not isinstance(total, int):
-            exit_with_node_error(settings, found, as_json)
-        documents += more
-        if not more or len(documents) >= total:
+            _fail_no_response(settings, as_json, error)
+        page, total = response.get("evidence"), response.get("total")
+        if not isinstance(page, list) or not isinstance(total, int):
+            exit_with_node_error(settings, response, as_json)
+        documents += page
+        if not page or len(documents) >= total:
             return documents
 
 
-def _lines(name: str, found: dict[str, Any]) -> list[str]:
-    lines = [f"{name}: {found['sentence']}"]
-    if found["stalled"]:
-        lines += [f"  waiting for: {_named(member)}" for member in found["awaited"]]
-        lines.append(f"  unblocked by {found['unblocks']}")
-    lines += [f"  not connected: {_named(member)}" for member in found["peers_down"]]
-    if found["alarm"]:
-        lines.append(f"  alarm: {found['alarm']}")
+def _format_stall_report(name: str, report: dict[str, Any]) -> list[str]:
+    lines = [f"{name}: {report['sentence']}"]
+    if report["stalled"]:
+        lines += [f"  waiting for: {_format_member(member)}" for member in report["awaited"]]
+        lines.append(f"  unblocked by {report['unblocks']}")
+    lines += [f"  not connected: {_format_member(member)}" for member in report["peers_down"]]
+    if report["alarm"]:
+        lines.append(f"  alarm: {report['alarm']}")
     return lines
 
 
-def _named(member: dict[str, Any]) -> str:
+def _format_member(member: dict[str, Any]) -> str:
     """Format a validator's name, id and connection state."""
-    who = f"{member['name']} ({member['id']})"
+    label = f"{member['name']} ({member['id']})"
     if member["up"] is None:
-        return f"{who}, which is this node"
+        return f"{label}, which is this node"
     if member["down_since_ms"] is not None:
         since = datetime.fromtimestamp(member["down_since_ms"] / 1_000, UTC)
-        return f"{who}, down since {since:%Y-%m-%d %H:%M:%S}Z"
-    return f"{who}, connected"
+        return f"{label}, down since {since:%Y-%m-%d %H:%M:%S}Z"
+    return f"{label}, connected"
 
 
-def _fail_without_answer(settings: NodeConfig, as_json: bool, error: Exception) -> NoReturn:
+def _fail_no_response(settings: NodeConfig, as_json: bool, error: Exception) -> NoReturn:
     """Exit with an error because the node does not respond, including its last halt diagnosis if
     there is one.
     """
     address = f"{settings.api_host}:{settings.api_port}"
-    sentences = [f"no response from {settings.name} at {address}: {error}"]
-    last = _last_diagnosis(settings.data / "diagnosis")
-    if last is None:
-        sentences.append("there is no halt diagnosis: start the node, or check its last log output")
+    messages = [f"no response from {settings.name} at {address}: {error}"]
+    diagnosis = _read_last_diagnosis(settings.data / "diagnosis")
+    if diagnosis is None:
+        messages.append("there is no halt diagnosis: start the node, or check its last log output")
     else:
-        path, sentence = last
-        sentences.append(f"it last halted with: {sentence}")
-        sentences.append(f"read {path} before restarting the node")
-    fail(as_json, *sentences)
+        path, halt_reason = diagnosis
+        messages.append(f"it last halted with: {halt_reason}")
+        messages.append(f"read {path} before restarting the node")
+    fail(as_json, *messages)
 
 
-def _last_diagnosis(folder: Path) -> tuple[Path, str] | None:
+def _read_last_diagnosis(folder: Path) -> tuple[Path, str] | None:
     """Return the newest diagnosis file and its message, or None if there is none."""
     try:
         newest = max(folder.glob("halt-*.json"), key=lambda path: path.stat().st_mtime_ns)

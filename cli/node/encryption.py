@@ -10,14 +10,14 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.node.commands import node_app
-from tallystick.cli.options import Config, Json, settings_of
+from tallystick.cli.options import Config, Json, load_node_settings
 from tallystick.cli.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 
-ANSWER_SECONDS_MAX = 30.0
+KEY_SWITCH_TIMEOUT_S = 30.0
 """Timeout for a running node to switch to the new key, which takes two small synced writes."""
-ASK_AGAIN_SECONDS = 3.0
+RESIGNAL_INTERVAL_S = 3.0
 REWRITING_SECONDS_MAX = 7 * 86_400.0
 """Maximum time that `--wait` waits for a running node."""
 _POLL_SECONDS = 0.1
@@ -41,26 +41,26 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
     """
     from tallystick.node.storage.folder_lock import FolderInUse
     from tallystick.node.storage.key_sources import open_keys
-    from tallystick.node.storage.keyring import head_of, is_sealed
+    from tallystick.node.storage.keyring import has_keyring, read_keyring_header
 
-    settings = settings_of(config, as_json)
+    settings = load_node_settings(config, as_json)
     try:
         keys = open_keys(settings.storage.sources, settings.source.parent)
-        if not keys or not is_sealed(settings.data):
+        if not keys or not has_keyring(settings.data):
             fail(
                 as_json, f"the data in {settings.data} is not encrypted; see `tallystick node seal`"
             )
         try:
             _rekey_stopped_node(settings, wait, as_json)
-            running = False
-        except FolderInUse as taken:
-            _ask_running_node(settings.data, taken.holder, keys[-1].id, wait, as_json)
-            running = True
-        head = head_of(settings.data)
+            is_running = False
+        except FolderInUse as in_use_error:
+            _rekey_running_node(settings.data, in_use_error.holder, keys[-1].id, wait, as_json)
+            is_running = True
+        head = read_keyring_header(settings.data)
     except OperationalError as error:
         fail(as_json, str(error))
-    document = {"key": head.key, "rewriting": head.rewriting, "running": running}
-    rest = (
+    document = {"key": head.key, "rewriting": head.rewriting, "running": is_running}
+    row_state = (
         "are being re-encrypted, a few per block"
         if head.rewriting
         else "are encrypted with new data keys"
@@ -70,50 +70,50 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
         document,
         f"{settings.name}: the data can now be decrypted only with {keys[-1].source} (id "
         f"{head.key}).",
-        f"  rows {rest}",
+        f"  rows {row_state}",
     )
 
 
 def _rekey_stopped_node(settings: NodeConfig, wait: bool, as_json: bool) -> None:
-    from tallystick.node.storage.encrypted_store import SealedStore
+    from tallystick.node.storage.encrypted_store import EncryptedStore
     from tallystick.node.storage.key_sources import open_keys
     from tallystick.node.storage.store_factory import open_store
 
     keys = open_keys(settings.storage.sources, settings.source.parent)
     store = open_store(settings.data, keys)
     try:
-        if isinstance(store, SealedStore):
+        if isinstance(store, EncryptedStore):
             store.rekey(keys[-1])
-            for rows in store.rewrite_all() if wait else ():
-                _progress(as_json, rows)
+            for rows in store.reencrypt_all() if wait else ():
+                _print_progress(as_json, rows)
     finally:
         store.close()
 
 
-def _ask_running_node(folder: Path, holder: int, wanted: str, wait: bool, as_json: bool) -> None:
+def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool, as_json: bool) -> None:
     """Signal the node that is using `folder` to rotate its key, and wait until its keyring shows
     the change.
     """
-    from tallystick.node.storage.key_rotation import SIGNAL
-    from tallystick.node.storage.keyring import head_of
+    from tallystick.node.storage.key_rotation import REKEY_SIGNAL
+    from tallystick.node.storage.keyring import read_keyring_header
 
-    before = head_of(folder).sequence
-    ends, ask_again = time.monotonic() + ANSWER_SECONDS_MAX, 0.0
-    while (head := head_of(folder)).sequence == before or head.key != wanted:
-        if time.monotonic() > ends:
-            fail(as_json, f"process {holder} did not switch to key {wanted}; check its log")
-        if time.monotonic() > ask_again:  # a node that is just starting ignores the signal
+    initial_sequence = read_keyring_header(folder).sequence
+    deadline, next_signal_at = time.monotonic() + KEY_SWITCH_TIMEOUT_S, 0.0
+    while (head := read_keyring_header(folder)).sequence == initial_sequence or head.key != key_id:
+        if time.monotonic() > deadline:
+            fail(as_json, f"process {pid} did not switch to key {key_id}; check its log")
+        if time.monotonic() > next_signal_at:  # a node that is just starting ignores the signal
             try:
-                os.kill(holder, SIGNAL)
+                os.kill(pid, REKEY_SIGNAL)
             except (ProcessLookupError, PermissionError) as error:
                 fail(
                     as_json,
-                    f"process {holder} is using {folder} and cannot be signalled: {error.strerror}",
+                    f"process {pid} is using {folder} and cannot be signalled: {error.strerror}",
                 )
-            ask_again = time.monotonic() + ASK_AGAIN_SECONDS
+            next_signal_at = time.monotonic() + RESIGNAL_INTERVAL_S
         time.sleep(_POLL_SECONDS)
-    ends = time.monotonic() + REWRITING_SECONDS_MAX
-    while wait and head_of(folder).rewriting and time.monotonic() < ends:
+    deadline = time.monotonic() + REWRITING_SECONDS_MAX
+    while wait and read_keyring_header(folder).rewriting and time.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)
 
 
@@ -125,14 +125,14 @@ def seal(config: Config, as_json: Json = False) -> None:
     them.
     """
     from tallystick.node.storage.key_sources import open_keys
-    from tallystick.node.storage.store_factory import seal_plain
+    from tallystick.node.storage.store_factory import encrypt_database
 
-    settings = settings_of(config, as_json)
+    settings = load_node_settings(config, as_json)
     try:
         keys = open_keys(settings.storage.sources, settings.source.parent)
         if not keys:
             fail(as_json, f"{config} has no storage key; set `key` in [storage]")
-        rows = seal_plain(settings.data, keys[0], lambda rows: _progress(as_json, rows))
+        rows = encrypt_database(settings.data, keys[0], lambda rows: _print_progress(as_json, rows))
     except (OperationalError, OSError) as error:
         fail(as_json, str(error))
     print_result(
@@ -142,6 +142,6 @@ def seal(config: Config, as_json: Json = False) -> None:
     )
 
 
-def _progress(as_json: bool, rows: int) -> None:
+def _print_progress(as_json: bool, rows: int) -> None:
     if not as_json:
         typer.echo(f"  {rows} rows", err=True)

@@ -4,11 +4,11 @@ import tomllib
 from pathlib import Path
 
 from tallystick.cli.onboarding.node_descriptors import Card
-from tallystick.cli.onboarding.node_setup import peer_table, write_certificate
+from tallystick.cli.onboarding.node_setup import render_peer_table, write_certificate
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
-from tallystick.server.config import text_of
+from tallystick.server.config import decode_text
 
 
 def add_peer(settings: NodeConfig, card: Card) -> bool:
@@ -23,27 +23,27 @@ def add_peer(settings: NodeConfig, card: Card) -> bool:
     for peer in settings.peers:
         if peer.id != card.id:
             continue
-        same = peer.tls_key_hash.removeprefix("0x").lower() == card.key_hash
-        if same and (peer.host, peer.port) == (card.host, card.port):
+        has_same_key = peer.tls_key_hash.removeprefix("0x").lower() == card.key_hash
+        if has_same_key and (peer.host, peer.port) == (card.host, card.port):
             return False
         raise OperationalError(
             f"{settings.source} already has peer {card.id} ({peer.name}) with a different "
-            f"{'address' if same else 'key'}; if the new one is correct, edit the peer's "
+            f"{'address' if has_same_key else 'key'}; if the new one is correct, edit the peer's "
             "[[peers]] entry manually"
         )
     path = Path(settings.source)
-    before = text_of(path.read_bytes())
+    old_text = decode_text(path.read_bytes())
     certificate = write_certificate(card, path.parent)
-    after = before.rstrip("\n") + "\n" + peer_table(card, certificate)
-    _check_added(before, after, path)
-    write_output(path, after.encode())
+    new_text = old_text.rstrip("\n") + "\n" + render_peer_table(card, certificate)
+    _check_only_peer_added(old_text, new_text, path)
+    write_output(path, new_text.encode())
     return True
 
 
-def _check_added(before: str, after: str, path: Path) -> None:
+def _check_only_peer_added(old_text: str, new_text: str, path: Path) -> None:
     """Raise `OperationalError` unless the new TOML equals the old one plus one peer."""
     try:
-        old, new = tomllib.loads(before), tomllib.loads(after)
+        old, new = tomllib.loads(old_text), tomllib.loads(new_text)
     except tomllib.TOMLDecodeError:
         old, new = {}, {"peers": []}
     peers = old.pop("peers", [])

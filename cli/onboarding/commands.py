@@ -7,14 +7,14 @@ from typing import Annotated
 import msgspec
 import typer
 
-from tallystick.cli.options import Config, Json, settings_of
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.options import Config, Json, load_node_settings
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 
-NOWHERE = ("0.0.0.0", "::", "localhost")  # noqa: S104  # refused, not listened on
+UNREACHABLE_HOSTS = ("0.0.0.0", "::", "localhost")  # noqa: S104  # refused, not listened on
 
 
 def invite(
@@ -29,47 +29,47 @@ def invite(
     """Write an invitation for a new node, with the genesis document, the identity provider's public
     keys and all peers. It contains no secrets.
     """
-    from tallystick.cli.onboarding.node_descriptors import NO_KEYS, Card, Invitation, check_card
+    from tallystick.cli.onboarding.node_descriptors import NO_JWKS, Card, Invitation, check_card
     from tallystick.server.auth.jwks import load_jwks
 
-    settings = settings_of(config, as_json)
+    settings = load_node_settings(config, as_json)
     host = host or settings.peer_host
-    if settings.role == "member" and host in NOWHERE:
+    if settings.role == "member" and host in UNREACHABLE_HOSTS:
         fail(as_json, f"{settings.name} listens on {host}; use --host to give the address at which other " "nodes can reach it")  # fmt: skip
-    places = [
+    nodes = [
         (settings.id, settings.name, settings.tls_certificate, host, settings.peer_port),
         *((peer.id, peer.name, peer.certificate, peer.host, peer.port) for peer in settings.peers),
     ]
     try:
         cards = []
-        for id_, name, certificate, place, port in places:
-            is_member = id_ < OBSERVER_ID_MIN
+        for node_id, name, certificate, node_host, port in nodes:
+            is_member = node_id < OBSERVER_ID_MIN
             card = Card(
-                id=id_,
+                id=node_id,
                 name=name,
-                certificate=_certificate_in(certificate),
-                host=place if is_member else "",
+                certificate=_read_certificates(certificate),
+                host=node_host if is_member else "",
                 port=port if is_member else 0,
             )
             check_card(card, f"{settings.source}: {name}")
             cards.append(card)
-        keys = NO_KEYS if settings.jwks is None else msgspec.Raw(settings.jwks.read_bytes())
+        jwks = NO_JWKS if settings.jwks is None else msgspec.Raw(settings.jwks.read_bytes())
         if settings.jwks is not None:
-            load_jwks(bytes(keys))  # rejects private keys
+            load_jwks(bytes(jwks))  # rejects private keys
         genesis = msgspec.Raw(settings.genesis.read_bytes())
-        made = Invitation(genesis=genesis, peers=tuple(cards), jwks=keys)
-        made.founded()
-        write_output(out, msgspec.json.format(msgspec.json.encode(made)) + b"\n")
+        invitation = Invitation(genesis=genesis, peers=tuple(cards), jwks=jwks)
+        invitation.parse_genesis()
+        write_output(out, msgspec.json.format(msgspec.json.encode(invitation)) + b"\n")
     except (OSError, ValueError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    words = made.fingerprint
-    document = {"file": str(out), "peers": len(cards), "fingerprint": words}
-    said = f"Send {out} to the new bank. It lists {len(cards)} nodes"
+        fail(as_json, format_error(error))
+    invitation_fingerprint = invitation.fingerprint
+    document = {"file": str(out), "peers": len(cards), "fingerprint": invitation_fingerprint}
+    message = f"Send {out} to the new bank. It lists {len(cards)} nodes"
     print_result(
         as_json,
         document,
-        said,
-        f"Read this fingerprint to them by phone; their `prepare` must print the same: {words}",
+        message,
+        f"Read this fingerprint to them by phone; their `prepare` must print the same: {invitation_fingerprint}",
     )
 
 
@@ -88,12 +88,12 @@ def prepare(
     the other banks and the governor.
     """
     from tallystick.cli.onboarding.node_descriptors import (
+        card_fingerprint,
         check_node_address,
-        fingerprint,
         read_invitation,
     )
-    from tallystick.cli.onboarding.node_setup import CONFIGURATION, DATA, NewNodeSettings
-    from tallystick.cli.onboarding.node_setup import prepare as make
+    from tallystick.cli.onboarding.node_setup import CONFIG_ROOT, DATA_ROOT, NewNodeSettings
+    from tallystick.cli.onboarding.node_setup import prepare_node as make
 
     is_member = id_ < OBSERVER_ID_MIN
     if is_member and not host:
@@ -105,41 +105,43 @@ def prepare(
         fail(as_json, f"{name!r} cannot be used as a directory name; specify --folder")
     try:
         check_node_address(host, peer_port if host else 0, "--host")
-        read = read_invitation(invitation)
-        wanted = NewNodeSettings(
+        parsed_invitation = read_invitation(invitation)
+        node_settings = NewNodeSettings(
             id=id_,
             name=name,
-            participant=_participant(read.founded(), participant or name) if is_member else 0,
+            participant=_resolve_participant(parsed_invitation.parse_genesis(), participant or name)
+            if is_member
+            else 0,
             host=host if is_member else "",
             peer_port=peer_port,
             api_port=api_port,
-            configuration=folder.resolve() if folder else CONFIGURATION / name,
-            data=folder.resolve() / "node" if folder else DATA / name,
+            configuration=folder.resolve() if folder else CONFIG_ROOT / name,
+            data=folder.resolve() / "node" if folder else DATA_ROOT / name,
         )
-        made = make(read, wanted)
+        prepared = make(parsed_invitation, node_settings)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    hash_, words = genesis_hash(made.genesis).hex(), fingerprint(made.card)
+        fail(as_json, format_error(error))
+    genesis_hash_hex, words = genesis_hash(prepared.genesis).hex(), card_fingerprint(prepared.card)
     document = {
-        "config": str(made.config),
-        "card": str(made.card_file),
+        "config": str(prepared.config),
+        "card": str(prepared.card_file),
         "fingerprint": words,
-        "genesis_hash": hash_,
-        "invitation": read.fingerprint,
-        "joining": made.card.joining,
+        "genesis_hash": genesis_hash_hex,
+        "invitation": parsed_invitation.fingerprint,
+        "joining": prepared.card.joining,
     }
     group = "node" if is_member else "observer"
     lines = [
-        f"{made.config} is ready.",
+        f"{prepared.config} is ready.",
         (
-            f"Send {made.card_file} to every other bank, and read this fingerprint to them by "
+            f"Send {prepared.card_file} to every other bank, and read this fingerprint to them by "
             f"phone: {words}"
         ),
         (
             "Ask the inviting bank to read out the invitation's fingerprint. It must be: "
-            f"{read.fingerprint}"
+            f"{parsed_invitation.fingerprint}"
         ),
-        f"Then: tallystick {group} install --config {quote(str(made.config))}",
+        f"Then: tallystick {group} install --config {quote(str(prepared.config))}",
     ]
     print_result(as_json, document, *lines)
 
@@ -153,45 +155,47 @@ def add_peer(
 ) -> None:
     """Add another bank's node as a peer. A running node applies the change on SIGHUP."""
     from tallystick.cli.onboarding.add_peer import add_peer as add
-    from tallystick.cli.onboarding.node_descriptors import fingerprint, read_card
+    from tallystick.cli.onboarding.node_descriptors import card_fingerprint, read_card
 
-    settings = settings_of(config, as_json)
+    settings = load_node_settings(config, as_json)
     try:
-        read = read_card(card)
-        is_new = add(settings, read)
+        peer_card = read_card(card)
+        is_new = add(settings, peer_card)
     except (OSError, ValueError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    words = fingerprint(read)
-    said = (
-        f"Added {read.name} ({read.id}) as a peer of {settings.name}. Ask that bank to read "
+        fail(as_json, format_error(error))
+    words = card_fingerprint(peer_card)
+    message = (
+        f"Added {peer_card.name} ({peer_card.id}) as a peer of {settings.name}. Ask that bank to read "
         f"out its fingerprint. It must be: {words}"
         if is_new
-        else f"{read.name} ({read.id}) is already a peer of {settings.name}"
+        else f"{peer_card.name} ({peer_card.id}) is already a peer of {settings.name}"
     )
-    document = {"peer": read.id, "added": is_new, "fingerprint": words}
+    document = {"peer": peer_card.id, "added": is_new, "fingerprint": words}
     print_result(
         as_json,
         document,
-        said,
+        message,
         "To apply the change: systemctl reload, or kill -HUP with the node's PID",
     )
 
 
-def _certificate_in(path: Path) -> str:
+def _read_certificates(path: Path) -> str:
     """Return only the certificates in a PEM file, which may also contain the private key."""
     from tallystick.network.transport.tls import extract_certificates
-    from tallystick.server.config import text_of
+    from tallystick.server.config import decode_text
 
     try:
-        return extract_certificates(text_of(path.read_bytes()).encode()).decode()
+        return extract_certificates(decode_text(path.read_bytes()).encode()).decode()
     except ValueError:
         raise OperationalError(f"{path} does not contain a PEM certificate") from None
 
 
-def _participant(genesis: Genesis, wanted: str) -> int:
+def _resolve_participant(genesis: Genesis, name_or_id: str) -> int:
     """Return the id of the participant with this name or number in the genesis document."""
-    found = [int(each.id) for each in genesis.participants if wanted in (each.name, str(each.id))]
-    if not found:
-        names = ", ".join(each.name for each in genesis.participants[:20])
-        raise OperationalError(f"genesis lists no participant {wanted!r}; use --participant with one of: {names}")  # fmt: skip
-    return found[0]
+    matches = [
+        int(entry.id) for entry in genesis.participants if name_or_id in (entry.name, str(entry.id))
+    ]
+    if not matches:
+        names = ", ".join(entry.name for entry in genesis.participants[:20])
+        raise OperationalError(f"genesis lists no participant {name_or_id!r}; use --participant with one of: {names}")  # fmt: skip
+    return matches[0]

@@ -20,18 +20,18 @@ from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
-from tallystick.network.wire.text_checks import is_name
+from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.node.config import PEERS_MAX
-from tallystick.server.config import text_of
+from tallystick.server.config import decode_text
 
 CARD_BYTES_MAX: Final = 64 * 1024
 """Maximum size of a node descriptor. A generated certificate takes about 600 bytes."""
 INVITATION_BYTES_MAX: Final = bounds.GENESIS_FILE_BYTES_MAX + PEERS_MAX * CARD_BYTES_MAX // 16
 
-NO_KEYS: Final = msgspec.Raw(b"null")
+NO_JWKS: Final = msgspec.Raw(b"null")
 """The `jwks` value of a node that accepts no tokens."""
 
-_Kind = TypeVar("_Kind")
+_T = TypeVar("_T")
 _HOST: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,252}[A-Za-z0-9])?")
 
 
@@ -63,7 +63,7 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     genesis: msgspec.Raw
     peers: Annotated[tuple[Card, ...], msgspec.Meta(max_length=PEERS_MAX)]
-    jwks: msgspec.Raw = NO_KEYS
+    jwks: msgspec.Raw = NO_JWKS
     """The identity provider's public keys."""
 
     @property
@@ -73,67 +73,67 @@ class Invitation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
         It covers every field, because substituted token keys would also give an attacker access.
         """
-        said = json.loads(msgspec.json.encode(self))
-        text = json.dumps(said, sort_keys=True, separators=(",", ":"))
+        document = json.loads(msgspec.json.encode(self))
+        text = json.dumps(document, sort_keys=True, separators=(",", ":"))
         return _format_fingerprint(sha256(text.encode()).hexdigest())
 
-    def founded(self) -> Genesis:
+    def parse_genesis(self) -> Genesis:
         """Parse, validate and return the invitation's genesis document."""
         try:
             genesis = genesis_from_json(bytes(self.genesis))
-        except Refused as refused:
+        except Refused as error:
             raise OperationalError(
-                f"the invitation's genesis document cannot be read: {refused}"
+                f"the invitation's genesis document cannot be read: {error}"
             ) from None
-        if faults := validate_genesis(genesis):
+        if errors := validate_genesis(genesis):
             raise OperationalError(
-                f"the invitation's genesis document is invalid: {'; '.join(faults)}"
+                f"the invitation's genesis document is invalid: {'; '.join(errors)}"
             )
         return genesis
 
 
 def read_card(path: Path) -> Card:
     """Read a node descriptor from a file. Raise `OperationalError` if it is invalid."""
-    card = _read(path, Card, CARD_BYTES_MAX, "a node descriptor from `tallystick node prepare`")  # fmt: skip
+    card = _read_json_file(path, Card, CARD_BYTES_MAX, "a node descriptor from `tallystick node prepare`")  # fmt: skip
     check_card(card, str(path))
     return card
 
 
 def read_invitation(path: Path) -> Invitation:
     """Read an invitation from a file. Raise `OperationalError` if it is invalid."""
-    found = _read(path, Invitation, INVITATION_BYTES_MAX, "an invitation from `tallystick node invite`")  # fmt: skip
-    for card in found.peers:
+    invitation = _read_json_file(path, Invitation, INVITATION_BYTES_MAX, "an invitation from `tallystick node invite`")  # fmt: skip
+    for card in invitation.peers:
         check_card(card, f"{path}: peer {card.id}")
-    return found
+    return invitation
 
 
-def check_card(card: Card, where: str) -> None:
+def check_card(card: Card, context: str) -> None:
     """Raise `OperationalError` if a node descriptor has a value that is not valid in a
     configuration.
     """
-    if not is_name(card.name):
-        raise OperationalError(f"{where}: the name contains non-printable characters, or a leading or trailing space")  # fmt: skip
-    check_node_address(card.host, card.port, where)
+    if not is_valid_name(card.name):
+        raise OperationalError(f"{context}: the name contains non-printable characters, or a leading or trailing space")  # fmt: skip
+    check_node_address(card.host, card.port, context)
     if (card.role == "member") != bool(card.host):
         raise OperationalError(
-            f"{where}: the address does not fit the node's role: a validator must have an "
+            f"{context}: the address does not fit the node's role: a validator must have an "
             "address, and an observer must not"
         )
     try:
         _ = card.key_hash
     except ValueError:
-        raise OperationalError(f"{where}: the certificate cannot be read") from None
+        raise OperationalError(f"{context}: the certificate cannot be read") from None
 
 
-def check_node_address(host: str, port: int, where: str) -> None:
+def check_node_address(host: str, port: int, context: str) -> None:
     """Raise `OperationalError` unless host and port are both valid or both empty."""
-    if bool(host) != bool(port) or (host and not (is_address(host) or _HOST.fullmatch(host))):
+    if bool(host) != bool(port) or (host and not (is_ip_address(host) or _HOST.fullmatch(host))):
         raise OperationalError(
-            f"{where}: host {host!r} and port {port} are not a valid node address"
+            f"{context}: host {host!r} and port {port} are not a valid node address"
         )
 
 
-def is_address(host: str) -> bool:
+def is_ip_address(host: str) -> bool:
     """Return whether `host` is an IP address."""
     try:
         ipaddress.ip_address(host)
@@ -142,27 +142,27 @@ def is_address(host: str) -> bool:
     return True
 
 
-def fingerprint(card: Card) -> str:
+def card_fingerprint(card: Card) -> str:
     """Return the fingerprint that operators compare by phone: the first half of the TLS key hash,
     in groups of four digits.
     """
     return _format_fingerprint(card.key_hash)
 
 
-def _format_fingerprint(hash_: str) -> str:
-    half = hash_[:32]
-    return " ".join(half[at : at + 4] for at in range(0, len(half), 4))
+def _format_fingerprint(hex_hash: str) -> str:
+    prefix = hex_hash[:32]
+    return " ".join(prefix[offset : offset + 4] for offset in range(0, len(prefix), 4))
 
 
-def _read(path: Path, kind: type[_Kind], bytes_max: int, what: str) -> _Kind:
+def _read_json_file(path: Path, struct_type: type[_T], bytes_max: int, description: str) -> _T:
     try:
         with path.open("rb") as file:
             data = file.read(bytes_max + 1)
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     if len(data) > bytes_max:
-        raise OperationalError(f"{path} exceeds {bytes_max} bytes, so it is not {what}")
+        raise OperationalError(f"{path} exceeds {bytes_max} bytes, so it is not {description}")
     try:
-        return msgspec.json.decode(text_of(data).encode(), type=kind)
+        return msgspec.json.decode(decode_text(data).encode(), type=struct_type)
     except (msgspec.DecodeError, ValueError) as error:
-        raise OperationalError(f"{path} is not {what}: {error}") from None
+        raise OperationalError(f"{path} is not {description}: {error}") from None

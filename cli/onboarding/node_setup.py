@@ -13,21 +13,21 @@ from typing import Final
 
 import msgspec
 
-from tallystick.cli.bootstrap.validator_keys import make_member_keys
-from tallystick.cli.onboarding.node_descriptors import NO_KEYS, Card, Invitation, is_address
+from tallystick.cli.bootstrap.validator_keys import create_member_keys
+from tallystick.cli.onboarding.node_descriptors import NO_JWKS, Card, Invitation, is_ip_address
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
-from tallystick.network.transport.tls import make_identity
+from tallystick.network.transport.tls import create_identity
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
-from tallystick.network.wire.text_checks import is_name
-from tallystick.node.storage.folder_contents import is_unused, user_entries
-from tallystick.node.storage.key_sources import make_key_file
+from tallystick.network.wire.text_checks import is_valid_name
+from tallystick.node.storage.folder_contents import is_folder_unused, list_user_entries
+from tallystick.node.storage.key_sources import create_key_file
 
-CONFIGURATION: Final = Path("/etc/tallystick")
-DATA: Final = Path("/var/lib/tallystick")
+CONFIG_ROOT: Final = Path("/etc/tallystick")
+DATA_ROOT: Final = Path("/var/lib/tallystick")
 
-_NODE: Final = """\
+_NODE_TOML: Final = """\
 # Node configuration. See docs/reference/settings.md for all settings and their defaults.
 role = {role}
 id = {id}
@@ -40,11 +40,11 @@ tls_certificate = "tls.crt"
 api_host = "127.0.0.1"
 api_port = {api_port}
 """
-_JWKS: Final = """\
+_JWKS_TOML: Final = """\
 # Public keys of the identity provider that issues this node's access tokens.
 jwks = "jwks.json"
 """
-_VOTING: Final = """\
+_VALIDATOR_TOML: Final = """\
 # This id is not in the genesis document.
 joining = true
 vote_key = {vote_key}
@@ -54,7 +54,7 @@ guard = {guard}
 peer_host = {peer_host}
 peer_port = {peer_port}
 """
-_STORAGE: Final = """
+_STORAGE_TOML: Final = """
 [storage]
 # Encrypts the data directory. Back it up separately from the data.
 key = {key}
@@ -93,30 +93,30 @@ class PreparedNode:
         return chain_of(genesis_hash(self.genesis))
 
 
-def prepare(invitation: Invitation, wanted: NewNodeSettings) -> PreparedNode:
+def prepare_node(invitation: Invitation, settings: NewNodeSettings) -> PreparedNode:
     """Create the new node's files in directories that must be empty or absent. May raise
     `OperationalError` or `OSError`.
     """
-    genesis = invitation.founded()
-    _check_free(genesis, invitation, wanted)
-    for folder in (wanted.configuration, wanted.data):
-        if not is_unused(folder):
+    genesis = invitation.parse_genesis()
+    _validate_new_node(genesis, invitation, settings)
+    for folder in (settings.configuration, settings.data):
+        if not is_folder_unused(folder):
             raise OperationalError(f"{folder} already exists; specify a new or empty directory")
-    with ExitStack() as half_made:
-        for folder in (wanted.configuration, wanted.data):
+    with ExitStack() as cleanup:
+        for folder in (settings.configuration, settings.data):
             if folder.exists():  # it may be a mount point
-                half_made.callback(_empty, folder)
+                cleanup.callback(_clear_directory, folder)
             else:
-                half_made.callback(shutil.rmtree, folder, ignore_errors=True)
-        made = _write_node_files(invitation, wanted, genesis)
-        half_made.pop_all()
-    return made
+                cleanup.callback(shutil.rmtree, folder, ignore_errors=True)
+        prepared = _write_node_files(invitation, settings, genesis)
+        cleanup.pop_all()
+    return prepared
 
 
-def _empty(folder: Path) -> None:
+def _clear_directory(folder: Path) -> None:
     """Delete the files that a failed `prepare` wrote to a previously empty directory."""
     with suppress(OSError):
-        for path in user_entries(folder):
+        for path in list_user_entries(folder):
             if path.is_dir():
                 shutil.rmtree(path, ignore_errors=True)
             else:
@@ -124,45 +124,45 @@ def _empty(folder: Path) -> None:
 
 
 def _write_node_files(
-    invitation: Invitation, wanted: NewNodeSettings, genesis: Genesis
+    invitation: Invitation, settings: NewNodeSettings, genesis: Genesis
 ) -> PreparedNode:
-    wanted.configuration.mkdir(parents=True, exist_ok=True, mode=0o755)
-    wanted.data.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
-    joining = _make_keys(wanted)
-    keys = wanted.data / "keys"
-    certificate = (keys / "tls.crt").read_text()
-    write_output(wanted.configuration / "tls.crt", certificate.encode())
-    write_output(wanted.configuration / "genesis.json", bytes(invitation.genesis))
-    if invitation.jwks != NO_KEYS:
-        write_output(wanted.configuration / "jwks.json", bytes(invitation.jwks))
+    settings.configuration.mkdir(parents=True, exist_ok=True, mode=0o755)
+    settings.data.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
+    joining = _create_keys(settings)
+    keys_dir = settings.data / "keys"
+    certificate = (keys_dir / "tls.crt").read_text()
+    write_output(settings.configuration / "tls.crt", certificate.encode())
+    write_output(settings.configuration / "genesis.json", bytes(invitation.genesis))
+    if invitation.jwks != NO_JWKS:
+        write_output(settings.configuration / "jwks.json", bytes(invitation.jwks))
     card = Card(
-        id=wanted.id,
-        name=wanted.name,
+        id=settings.id,
+        name=settings.name,
         certificate=certificate,
-        host=wanted.host,
-        port=wanted.peer_port if wanted.host else 0,
+        host=settings.host,
+        port=settings.peer_port if settings.host else 0,
         joining=joining,
     )
-    card_file = wanted.configuration / "card.json"
+    card_file = settings.configuration / "card.json"
     write_output(card_file, msgspec.json.format(msgspec.json.encode(card)) + b"\n")
-    text = _configuration(wanted, invitation.jwks != NO_KEYS)
+    text = _render_node_toml(settings, invitation.jwks != NO_JWKS)
     for peer in invitation.peers:
-        text += peer_table(peer, write_certificate(peer, wanted.configuration))
-    config = wanted.configuration / "node.toml"
+        text += render_peer_table(peer, write_certificate(peer, settings.configuration))
+    config = settings.configuration / "node.toml"
     write_output(config, text.encode())
     return PreparedNode(config, card, card_file, genesis)
 
 
-def write_certificate(peer: Card, configuration: Path) -> str:
+def write_certificate(peer: Card, config_dir: Path) -> str:
     """Save a peer's certificate under the configuration directory, and return its relative path."""
-    name = f"peers/{peer.id}.crt"
-    (configuration / "peers").mkdir(exist_ok=True, mode=0o755)
-    write_output(configuration / name, peer.certificate.encode())
-    (configuration / name).chmod(0o644)
-    return name
+    relative_path = f"peers/{peer.id}.crt"
+    (config_dir / "peers").mkdir(exist_ok=True, mode=0o755)
+    write_output(config_dir / relative_path, peer.certificate.encode())
+    (config_dir / relative_path).chmod(0o644)
+    return relative_path
 
 
-def peer_table(peer: Card, certificate: str) -> str:
+def render_peer_table(peer: Card, certificate: str) -> str:
     """Return the peer's `[[peers]]` table for node.toml."""
     text = (
         f"\n[[peers]]\nid = {peer.id}\nname = {toml(peer.name)}\n"
@@ -178,71 +178,75 @@ def toml(text: str) -> str:
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 
-def _check_free(genesis: Genesis, invitation: Invitation, wanted: NewNodeSettings) -> None:
+def _validate_new_node(genesis: Genesis, invitation: Invitation, settings: NewNodeSettings) -> None:
     """Raise `OperationalError` if the id is in use, the name or bank is invalid, or a peer's key
     contradicts the genesis document.
     """
-    taken = {card.id for card in invitation.peers}
-    taken |= {int(each.id) for each in genesis.members} | {int(each.id) for each in genesis.spares}
-    if wanted.id in taken:
-        raise OperationalError(f"id {wanted.id} is already in use; {_free(taken, wanted.id)} is available")  # fmt: skip
-    if ":" in wanted.name or not is_name(wanted.name):
+    used_ids = {card.id for card in invitation.peers}
+    used_ids |= {int(member.id) for member in genesis.members} | {
+        int(spare.id) for spare in genesis.spares
+    }
+    if settings.id in used_ids:
+        raise OperationalError(f"id {settings.id} is already in use; {_find_unused_id(used_ids, settings.id)} is available")  # fmt: skip
+    if ":" in settings.name or not is_valid_name(settings.name):
         raise OperationalError(
-            f"{wanted.name!r} is not a valid node name; use printable characters and no colon"
+            f"{settings.name!r} is not a valid node name; use printable characters and no colon"
         )
-    if wanted.id < OBSERVER_ID_MIN and wanted.participant not in {
-        each.id for each in genesis.participants
+    if settings.id < OBSERVER_ID_MIN and settings.participant not in {
+        participant.id for participant in genesis.participants
     }:
-        raise OperationalError(f"the genesis document lists no participant {wanted.participant}")
+        raise OperationalError(f"the genesis document lists no participant {settings.participant}")
     for card in invitation.peers:
-        listed = next((each for each in genesis.members if each.id == card.id), None)
-        if listed is not None and listed.tls_key_hash.hex() != card.key_hash:
+        genesis_member = next((member for member in genesis.members if member.id == card.id), None)
+        if genesis_member is not None and genesis_member.tls_key_hash.hex() != card.key_hash:
             raise OperationalError(
                 f"the invitation's key for {card.name} differs from its genesis document: the "
                 "invitation has been modified"
             )
 
 
-def _free(taken: set[int], like: int) -> int:
+def _find_unused_id(used_ids: set[int], requested_id: int) -> int:
     """Return the lowest unused node id in the same range (validator or observer) as the given
     id.
     """
-    return next(each for each in range(OBSERVER_ID_MIN if like >= OBSERVER_ID_MIN else 0, 2**16) if each not in taken)  # fmt: skip
+    return next(node_id for node_id in range(OBSERVER_ID_MIN if requested_id >= OBSERVER_ID_MIN else 0, 2**16) if node_id not in used_ids)  # fmt: skip
 
 
-def _make_keys(wanted: NewNodeSettings) -> str:
+def _create_keys(settings: NewNodeSettings) -> str:
     """Generate a new node's keys. For a validator, return the `--joining` argument with which the
     network's governor admits it; for an observer, return "".
     """
-    keys, joining = wanted.data / "keys", ""
-    if wanted.id < OBSERVER_ID_MIN:
-        made = make_member_keys(wanted.data, wanted.name)
-        joining = f"{wanted.id}:{wanted.name}:{wanted.participant}:{made.text}"
+    keys_dir, joining = settings.data / "keys", ""
+    if settings.id < OBSERVER_ID_MIN:
+        member_keys = create_member_keys(settings.data, settings.name)
+        joining = (
+            f"{settings.id}:{settings.name}:{settings.participant}:{member_keys.joining_argument}"
+        )
     else:
-        keys.mkdir(parents=True, mode=0o700)
-        (wanted.data / "data").mkdir(mode=0o700)
-        make_identity(wanted.name, keys / "tls.key", keys / "tls.crt")
-    make_key_file(keys / "storage.key")
+        keys_dir.mkdir(parents=True, mode=0o700)
+        (settings.data / "data").mkdir(mode=0o700)
+        create_identity(settings.name, keys_dir / "tls.key", keys_dir / "tls.crt")
+    create_key_file(keys_dir / "storage.key")
     return joining
 
 
-def _configuration(wanted: NewNodeSettings, has_jwks: bool) -> str:
-    keys, is_member = wanted.data / "keys", wanted.id < OBSERVER_ID_MIN
-    text = _NODE.format(
+def _render_node_toml(settings: NewNodeSettings, has_jwks: bool) -> str:
+    keys_dir, is_member = settings.data / "keys", settings.id < OBSERVER_ID_MIN
+    text = _NODE_TOML.format(
         role=toml("member" if is_member else "observer"),
-        id=wanted.id,
-        name=toml(wanted.name),
-        data=toml(str(wanted.data / "data")),
-        tls_key=toml(str(keys / "tls.key")),
-        api_port=wanted.api_port,
+        id=settings.id,
+        name=toml(settings.name),
+        data=toml(str(settings.data / "data")),
+        tls_key=toml(str(keys_dir / "tls.key")),
+        api_port=settings.api_port,
     )
-    text += _JWKS if has_jwks else ""
+    text += _JWKS_TOML if has_jwks else ""
     if is_member:
-        text += _VOTING.format(
-            vote_key=toml(str(keys / "vote.key")),
-            checkpoint_key=toml(str(keys / "checkpoint.key")),
-            guard=toml(str(keys / "guard")),
-            peer_host=toml(wanted.host if is_address(wanted.host) else "::"),
-            peer_port=wanted.peer_port,
+        text += _VALIDATOR_TOML.format(
+            vote_key=toml(str(keys_dir / "vote.key")),
+            checkpoint_key=toml(str(keys_dir / "checkpoint.key")),
+            guard=toml(str(keys_dir / "guard")),
+            peer_host=toml(settings.host if is_ip_address(settings.host) else "::"),
+            peer_port=settings.peer_port,
         )
-    return text + _STORAGE.format(key=toml(f"file:{keys / 'storage.key'}"))
+    return text + _STORAGE_TOML.format(key=toml(f"file:{keys_dir / 'storage.key'}"))

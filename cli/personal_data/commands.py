@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.books import Config, Json, require_books
-from tallystick.cli.books_session import CommandError, erased_ids, run_with_books
+from tallystick.cli.books_session import CommandError, read_erased_key_ids, run_with_books
 from tallystick.cli.output import print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.clock import unix_ms
@@ -44,18 +44,18 @@ people_app.callback()(require_books)
 @people_app.command("show")
 def show(person: Person, config: Config, as_json: Json = False) -> None:
     """Show all data stored about a person, and when it may be erased."""
-    from tallystick.cli.personal_data.report import document_of, lines_of
+    from tallystick.cli.personal_data.report import format_subject_data, subject_data_to_json
     from tallystick.cli.record_kinds import KINDS
-    from tallystick.services.books.erasure import subject_data
+    from tallystick.services.books.erasure import load_subject_data
 
-    async def work(books: "Books", settings: "BooksConfig") -> None:
-        known = await subject_data(books, KINDS, await _find_person(books, person))
-        await _log_access(books, "view", known.subject.ids[0])
+    async def show_person(books: "Books", settings: "BooksConfig") -> None:
+        data = await load_subject_data(books, KINDS, await _find_person(books, person))
+        await _log_access(books, "view", data.subject.ids[0])
         today = datetime.now(UTC).date()
-        document = document_of(known, settings.keep_years, today)
-        print_result(as_json, document, *lines_of(known, settings.keep_years, today))
+        document = subject_data_to_json(data, settings.keep_years, today)
+        print_result(as_json, document, *format_subject_data(data, settings.keep_years, today))
 
-    run_with_books(config, as_json, work)
+    run_with_books(config, as_json, show_person)
 
 
 @people_app.command("export")
@@ -68,33 +68,41 @@ def export(
     """Export all data stored about a person, including their payments, to a file that you can give
     them (GDPR articles 15 and 20).
     """
-    from tallystick.cli.personal_data.report import document_of, payment_document
+    from tallystick.cli.personal_data.report import payment_to_json, subject_data_to_json
     from tallystick.cli.record_kinds import KINDS
-    from tallystick.services.books.erasure import payments_of, subject_data
+    from tallystick.services.books.erasure import fetch_all_payments, load_subject_data
 
-    async def work(books: "Books", settings: "BooksConfig") -> None:
+    async def export_person(books: "Books", settings: "BooksConfig") -> None:
         check_writable(output, private=True)
-        known = await subject_data(books, KINDS, await _find_person(books, person))
-        await _log_access(books, "export", known.subject.ids[0])
+        data = await load_subject_data(books, KINDS, await _find_person(books, person))
+        await _log_access(books, "export", data.subject.ids[0])
         # A legal hold would tell the person that they, or a counterparty, are under investigation.
-        disclosed = replace(known, hold=None, protected=0)
-        document = document_of(disclosed, settings.keep_years, datetime.now(UTC).date())
+        disclosed = replace(data, hold=None, protected=0)
+        document = subject_data_to_json(disclosed, settings.keep_years, datetime.now(UTC).date())
         for account in document["accounts"]:
-            lines = await payments_of(books, bytes.fromhex(account["account"]))
-            account["payments"] = [payment_document(line) for line in lines]
+            lines = await fetch_all_payments(books, bytes.fromhex(account["account"]))
+            account["payments"] = [payment_to_json(line) for line in lines]
         content = json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"
         write_output(output, content, private=True)
-        hold = None if known.hold is None else known.hold[0]
-        done: dict[str, object] = {"file": str(output), "bytes": len(content), "legal_hold": hold}
+        hold_reason = None if data.hold is None else data.hold[0]
+        result: dict[str, object] = {
+            "file": str(output),
+            "bytes": len(content),
+            "legal_hold": hold_reason,
+        }
         print_result(
             as_json,
-            done,
+            result,
             f"{output}: {len(content):,} bytes, readable only by you. Delete it once the "
             "person has received it",
-            *([] if hold is None else [f"The file does not mention the legal hold: {hold}"]),
+            *(
+                []
+                if hold_reason is None
+                else [f"The file does not mention the legal hold: {hold_reason}"]
+            ),
         )
 
-    run_with_books(config, as_json, work)
+    run_with_books(config, as_json, export_person)
 
 
 @people_app.command("erase")
@@ -140,20 +148,20 @@ def erase(
             "specify exactly one of --certificate FILE, --hold REASON and --free-hold"
         )
 
-    async def work(books: "Books", settings: "BooksConfig") -> None:
-        found = await _find_person(books, person)
+    async def erase_or_hold(books: "Books", settings: "BooksConfig") -> None:
+        person_id = await _find_person(books, person)
         if certificate is None:
-            books.keys.hold(found, hold, unix_ms())
-            said = (
+            books.keys.hold(person_id, hold, unix_ms())
+            message = (
                 f"this person may not be erased: {hold}"
                 if hold
                 else "the legal hold has been lifted"
             )
-            print_result(as_json, {"legal_hold": hold or None}, said)
+            print_result(as_json, {"legal_hold": hold or None}, message)
             return
-        await _erase(books, settings, found, certificate, request, yes, as_json)
+        await _erase_person(books, settings, person_id, certificate, request, yes, as_json)
 
-    run_with_books(config, as_json, work)
+    run_with_books(config, as_json, erase_or_hold)
 
 
 @people_app.command("separate")
@@ -176,23 +184,30 @@ def separate(
     from tallystick.services.books import person_separation
     from tallystick.services.personal_data.identifiers import NAME, marks_for_query
 
-    async def work(books: "Books", _: "BooksConfig") -> None:
-        people = {await _find_person(books, each) for each in identifiers}
-        ids, marks = books.keys.same(min(people))
-        unique = {mark for mark in marks if not mark.startswith(NAME)}
-        leaving = [unique.intersection(marks_for_query(each)) for each in identifiers]
-        if not all(leaving):
+    async def separate_person(books: "Books", _: "BooksConfig") -> None:
+        person_ids = {await _find_person(books, identifier) for identifier in identifiers}
+        ids, marks = books.keys.same(min(person_ids))
+        unique_marks = {mark for mark in marks if not mark.startswith(NAME)}
+        detached_marks = [
+            unique_marks.intersection(marks_for_query(identifier)) for identifier in identifiers
+        ]
+        if not all(detached_marks):
             raise CommandError(
                 "BAD_FIELD",
                 "specify IBANs, ledger accounts or BIC/numbers of one person; names cannot be used",
             )
-        await person_separation.separate(books, KINDS, ids[0], set().union(*leaving))
-        sides = min(unique.difference(*leaving)), min(leaving[0])
-        kept, split = (list(books.keys.same(books.keys.person(each))[1]) for each in sides)
-        lines = f"one person: {', '.join(kept)}", f"the other: {', '.join(split)}"
-        print_result(as_json, {"remaining": kept, "separated": split}, *lines)
+        await person_separation.separate_person(books, KINDS, ids[0], set().union(*detached_marks))
+        sides = min(unique_marks.difference(*detached_marks)), min(detached_marks[0])
+        remaining_marks, separated_marks = (
+            list(books.keys.same(books.keys.person(side_mark))[1]) for side_mark in sides
+        )
+        lines = (
+            f"one person: {', '.join(remaining_marks)}",
+            f"the other: {', '.join(separated_marks)}",
+        )
+        print_result(as_json, {"remaining": remaining_marks, "separated": separated_marks}, *lines)
 
-    run_with_books(config, as_json, work)
+    run_with_books(config, as_json, separate_person)
 
 
 @people_app.command("repair")
@@ -216,88 +231,98 @@ def repair(
     from tallystick.cli.record_kinds import KINDS
     from tallystick.services.books import key_reconciliation
 
-    async def work(books: "Books", settings: "BooksConfig") -> None:
-        key_reconciliation.log_erasures(books.keys, erased_ids(certificates or ()))
-        done = await key_reconciliation.repair(books, KINDS, discard_unreadable=discard_unreadable)
-        if done.remaining:
-            raise CommandError("REPAIR_INCOMPLETE", *done.remaining)
+    async def reconcile_keys(books: "Books", settings: "BooksConfig") -> None:
+        key_reconciliation.log_erasures(books.keys, read_erased_key_ids(certificates or ()))
+        result = await key_reconciliation.repair(
+            books, KINDS, discard_unreadable=discard_unreadable
+        )
+        if result.remaining:
+            raise CommandError("REPAIR_INCOMPLETE", *result.remaining)
         print_result(
             as_json,
-            {"records": done.records, "keys": done.keys},
-            f"The store and the key database match. Records deleted: {done.records:,}."
-            f" Keys destroyed: {done.keys:,}.",
+            {"records": result.records, "keys": result.keys},
+            f"The store and the key database match. Records deleted: {result.records:,}."
+            f" Keys destroyed: {result.keys:,}.",
         )
 
-    run_with_books(config, as_json, work)
+    run_with_books(config, as_json, reconcile_keys)
 
 
-async def _erase(
+async def _erase_person(
     books: "Books",
     settings: "BooksConfig",
     person: "PersonId",
     file: Path,
     request: str,
-    yes: bool,
+    skip_confirmation: bool,
     as_json: bool,
 ) -> None:
-    from tallystick.cli.personal_data.report import NOT_ERASABLE, lines_of
+    from tallystick.cli.personal_data.report import NOT_ERASABLE, format_subject_data
     from tallystick.cli.record_kinds import KINDS
     from tallystick.network.wire.genesis import genesis_hash
     from tallystick.services.books import erasure
-    from tallystick.services.personal_data.erasure_certificate import Erased, signed
+    from tallystick.services.personal_data.erasure_certificate import (
+        ErasureStatement,
+        sign_erasure_certificate,
+    )
 
     check_writable(file, replace=False)
-    known = await erasure.subject_data(books, KINDS, person)
+    data = await erasure.load_subject_data(books, KINDS, person)
     now = datetime.now(UTC)
     retention = settings.keep_years, now.date()
-    if why_not := known.obstacles(*retention) or await books.database.read(
-        erasure.confidential_obstacles, books.keys, KINDS, known.subject, *retention
+    if obstacles := data.find_erasure_obstacles(*retention) or await books.database.read(
+        erasure.find_confidential_obstacles, books.keys, KINDS, data.subject, *retention
     ):
         raise CommandError(
-            "MAY_NOT_ERASE", *(f"this person may not be erased: {each}" for each in why_not)
+            "MAY_NOT_ERASE",
+            *(f"this person may not be erased: {obstacle}" for obstacle in obstacles),
         )
-    _check_request(request, known.subject.marks)
-    signing = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
+    _check_request_reference(request, data.subject.marks)
+    signing_credentials = settings.tls_key.read_bytes(), settings.tls_certificate.read_bytes()
     network = genesis_hash(books.genesis).hex()
-    erased = Erased(settings.name, network, request, "", settings.keep_years, 0, {})
-    signed(erased, *signing)  # check the signing key before erasing anything
-    if not yes:
-        typer.echo("\n".join(lines_of(known, settings.keep_years, now.date())), err=True)
+    certificate = ErasureStatement(settings.name, network, request, "", settings.keep_years, 0, {})
+    sign_erasure_certificate(
+        certificate, *signing_credentials
+    )  # check the signing key before erasing anything
+    if not skip_confirmation:
+        typer.echo("\n".join(format_subject_data(data, settings.keep_years, now.date())), err=True)
         typer.confirm("Permanently erase this person?", abort=True, err=True)
     await _log_access(books, "erasure", person)
-    incomplete = None
+    scrub_error = None
     try:
-        keys, gone = await erasure.erase(books, KINDS, known.subject)
+        keys, deleted_records = await erasure.erase_subject(books, KINDS, data.subject)
     except erasure.ScrubFailed as error:  # the person is gone, so only this run can certify it
-        keys, gone, incomplete = error.keys, error.records, error
+        keys, deleted_records, scrub_error = error.keys, error.records, error
     erased_at = datetime.now(UTC).isoformat(timespec="seconds")
-    ids = [each.hex() for each in known.subject.ids]
-    erased = replace(erased, erased_at=erased_at, keys=keys, records=gone, key_ids=ids)
-    content = signed(erased, *signing)
-    namesakes = _namesakes(books, known.subject.marks)
+    key_ids = [key_id.hex() for key_id in data.subject.ids]
+    certificate = replace(
+        certificate, erased_at=erased_at, keys=keys, records=deleted_records, key_ids=key_ids
+    )
+    content = sign_erasure_certificate(certificate, *signing_credentials)
+    namesakes = _find_namesakes(books, data.subject.marks)
     write_output(file, content, replace=False)
-    if incomplete is not None:
+    if scrub_error is not None:
         raise CommandError(
-            "ERASURE_INCOMPLETE", str(incomplete), f"the erasure certificate was written to {file}"
+            "ERASURE_INCOMPLETE", str(scrub_error), f"the erasure certificate was written to {file}"
         )
     document: dict[str, object] = {
         "certificate": str(file),
-        "records": gone,
+        "records": deleted_records,
         "namesakes": namesakes,
         "not_reached": list(NOT_ERASABLE),
     }
     print_result(
         as_json,
         document,
-        f"erased: {sum(gone.values()):,} records, {keys} {'key' if keys == 1 else 'keys'}",
+        f"erased: {sum(deleted_records.values()):,} records, {keys} {'key' if keys == 1 else 'keys'}",
         f"the certificate is {file}; put its hash on the ledger: tallystick people certify {file}",
         *(
             "some records have this name but no account, and may belong to this person: "
-            f"tallystick people show {shlex.quote(each)}"
-            for each in namesakes
+            f"tallystick people show {shlex.quote(name)}"
+            for name in namesakes
         ),
         "not covered by this erasure:",
-        *(f"  {each}" for each in NOT_ERASABLE),
+        *(f"  {item}" for item in NOT_ERASABLE),
     )
 
 
@@ -307,21 +332,21 @@ async def _log_access(books: "Books", action: str, person: "PersonId") -> None:
     from tallystick.services.books.store.case_tables import OPERATOR
 
     access = Access(OPERATOR, unix_ms(), OPERATOR_AUTHOR, action, f"person {person.hex()}")
-    await books.database.keep(append_access, access)
+    await books.database.write_durably(append_access, access)
 
 
-def _check_request(request: str, marks: Sequence[str]) -> None:
+def _check_request_reference(request: str, marks: Sequence[str]) -> None:
     """Raise `OperationalError` if the reference of an erasure request contains the person's name or
     IBAN. The reference goes into the erasure certificate, which is kept permanently.
     """
-    from tallystick.services.personal_data.identifiers import NAME, folded
+    from tallystick.services.personal_data.identifiers import NAME, fold_text
 
-    said = folded(request)
-    names = [each.removeprefix(NAME).split() for each in marks if each.startswith(NAME)]
-    ibans = [each.removeprefix("iban:").lower() for each in marks if each.startswith("iban:")]
-    named = {word for name in names for word in name if len(word) > 2 and word.isalpha()}
-    if named & set(re.findall(r"[^\W\d_]+", said)) or any(
-        each in said.replace(" ", "") for each in ibans
+    normalized = fold_text(request)
+    names = [mark.removeprefix(NAME).split() for mark in marks if mark.startswith(NAME)]
+    ibans = [mark.removeprefix("iban:").lower() for mark in marks if mark.startswith("iban:")]
+    name_words = {word for name in names for word in name if len(word) > 2 and word.isalpha()}
+    if name_words & set(re.findall(r"[^\W\d_]+", normalized)) or any(
+        iban in normalized.replace(" ", "") for iban in ibans
     ):
         raise OperationalError(
             "--request contains the person's name or IBAN, and the certificate is kept "
@@ -329,13 +354,13 @@ def _check_request(request: str, marks: Sequence[str]) -> None:
         )
 
 
-def _namesakes(books: "Books", marks: Sequence[str]) -> list[str]:
+def _find_namesakes(books: "Books", marks: Sequence[str]) -> list[str]:
     """Return each of a person's names that also belongs to a namesake who is recorded by name only,
     without an account.
     """
     from tallystick.services.personal_data.identifiers import NAME
 
-    return [each for each in marks if each.startswith(NAME) and books.keys.meant(each)]
+    return [mark for mark in marks if mark.startswith(NAME) and books.keys.search_persons(mark)]
 
 
 async def _find_person(books: "Books", text: str) -> "PersonId":
@@ -348,16 +373,16 @@ async def _find_person(books: "Books", text: str) -> "PersonId":
     from tallystick.cli.record_kinds import KINDS
     from tallystick.services.books.person_separation import apply_corrections
 
-    for each in books.keys.meant(text):
-        await apply_corrections(books, KINDS, each)
-    found = books.keys.meant(text)
-    if not found:
+    for person_id in books.keys.search_persons(text):
+        await apply_corrections(books, KINDS, person_id)
+    matches = books.keys.search_persons(text)
+    if not matches:
         raise CommandError(
             "NOT_FOUND",
             f"no person matches {text!r}; enter a full name, an IBAN, a ledger account or "
             "BIC/number",
         )
-    if len(found) > 1:
-        marks = [books.keys.same(each)[1] for each in found]
+    if len(matches) > 1:
+        marks = [books.keys.same(person_id)[1] for person_id in matches]
         raise CommandError("AMBIGUOUS", ambiguous_person_message(marks, text))
-    return found[0]
+    return matches[0]

@@ -4,11 +4,11 @@ from collections.abc import Sequence
 from datetime import UTC, date, datetime
 from typing import Any, Final
 
-from tallystick.network.proofs.payment_details import uetr_of
+from tallystick.network.proofs.payment_details import uetr_from_id
 from tallystick.services.books.erasure import SubjectData
-from tallystick.services.books.queries.rejection_advice import money
+from tallystick.services.books.queries.rejection_advice import format_money
 from tallystick.services.books.view_models import Line
-from tallystick.services.personal_data.retention import kept_until
+from tallystick.services.personal_data.retention import retention_end_date
 
 NOT_ERASABLE: Final = (
     "payments on the ledger: amounts between account numbers, without names",
@@ -21,81 +21,87 @@ NOT_ERASABLE: Final = (
     "copies of the key database made before the erasure: delete them (docs/guides/data-subject-requests.md says when)",
 )
 """The data that an erasure cannot reach."""
-SHOWN_MAX: Final = 20
+RECORDS_SHOWN_MAX: Final = 20
 
 
-def document_of(known: SubjectData, keep_years: int, today: date) -> dict[str, Any]:
+def subject_data_to_json(data: SubjectData, keep_years: int, today: date) -> dict[str, Any]:
     """Return all data about a person as a JSON document, for programs and for export to the
     person.
     """
-    last_ms = known.last_ms()
+    last_ms = data.last_activity_ms()
     return {
-        "marks": list(known.subject.marks),
+        "marks": list(data.subject.marks),
         "accounts": [
             {
-                "account": each.account.hex(),
+                "account": account.account.hex(),
                 "balances": {
-                    held.asset.code: money(held.balance_minor, held.asset.exponent)
-                    for held in each.balances
+                    balance.asset.code: format_money(balance.balance_minor, balance.asset.exponent)
+                    for balance in account.balances
                 },
-                "last_payment": None if each.last is None else moment(each.last.time_ms),
+                "last_payment": None
+                if account.last is None
+                else format_timestamp(account.last.time_ms),
             }
-            for each in known.accounts
+            for account in data.accounts
         ],
         "records": {
-            kind: [{"when": moment(record.when_ms), **record.says} for record in records]
-            for kind, records in known.records.items()
+            kind: [{"when": format_timestamp(record.when_ms), **record.says} for record in records]
+            for kind, records in data.records.items()
         },
-        "legal_hold": None if known.hold is None else known.hold[0],
-        "kept_until": None if last_ms is None else str(kept_until(last_ms, keep_years)),
-        "may_be_erased": not known.obstacles(keep_years, today),
-        "why_not": known.obstacles(keep_years, today),
+        "legal_hold": None if data.hold is None else data.hold[0],
+        "kept_until": None if last_ms is None else str(retention_end_date(last_ms, keep_years)),
+        "may_be_erased": not data.find_erasure_obstacles(keep_years, today),
+        "why_not": data.find_erasure_obstacles(keep_years, today),
         "not_reached": list(NOT_ERASABLE),
     }
 
 
-def lines_of(known: SubjectData, keep_years: int, today: date) -> list[str]:
+def format_subject_data(data: SubjectData, keep_years: int, today: date) -> list[str]:
     """Return the data about a person as lines of text, showing the newest records of each kind."""
-    lines = ["found by:", *(f"  {mark.replace(':', ' ', 1)}" for mark in known.subject.marks)]
-    for each in known.accounts:
-        held = ", ".join(
-            f"{money(balance.balance_minor, balance.asset.exponent)} {balance.asset.code}"
-            for balance in each.balances
+    lines = ["found by:", *(f"  {mark.replace(':', ' ', 1)}" for mark in data.subject.marks)]
+    for account in data.accounts:
+        balances = ", ".join(
+            f"{format_money(balance.balance_minor, balance.asset.exponent)} {balance.asset.code}"
+            for balance in account.balances
         )
-        last = "no payments" if each.last is None else f"last payment {moment(each.last.time_ms)}"
-        lines.append(f"account {each.account.hex()}: {held or 'nothing'}, {last}")
-    for kind, records in known.records.items():
+        last_payment = (
+            "no payments"
+            if account.last is None
+            else f"last payment {format_timestamp(account.last.time_ms)}"
+        )
+        lines.append(f"account {account.account.hex()}: {balances or 'nothing'}, {last_payment}")
+    for kind, records in data.records.items():
         if records:
             lines.append(f"{kind}: {len(records):,}")
-        for record in records[-SHOWN_MAX:]:
-            said = ", ".join(f"{name} {text}" for name, text in record.says.items())
-            lines.append(f"  {moment(record.when_ms)[:10]}  {said}")
-    why_not = known.obstacles(keep_years, today)
-    lines += [f"may not be erased: {each}" for each in why_not] or ["may be erased"]
+        for record in records[-RECORDS_SHOWN_MAX:]:
+            fields = ", ".join(f"{name} {text}" for name, text in record.says.items())
+            lines.append(f"  {format_timestamp(record.when_ms)[:10]}  {fields}")
+    obstacles = data.find_erasure_obstacles(keep_years, today)
+    lines += [f"may not be erased: {obstacle}" for obstacle in obstacles] or ["may be erased"]
     return lines
 
 
-def payment_document(line: Line) -> dict[str, Any]:
+def payment_to_json(line: Line) -> dict[str, Any]:
     """Return one payment as a JSON document for a personal data export."""
     return {
-        "when": moment(line.time_ms),
+        "when": format_timestamp(line.time_ms),
         "other": None if line.other is None else line.other.account.hex(),
-        "moved": money(line.moved_minor, line.asset.exponent),
+        "moved": format_money(line.moved_minor, line.asset.exponent),
         "asset": line.asset.code,
         "status": line.status.name.lower(),
-        "id": uetr_of(line.id) or line.id.hex(),
+        "id": uetr_from_id(line.id) or line.id.hex(),
         "place": str(line.place),
     }
 
 
-def ambiguous_person_message(found: Sequence[Sequence[str]], text: str) -> str:
+def ambiguous_person_message(matches: Sequence[Sequence[str]], text: str) -> str:
     """Return the error message for a search that matches several people."""
-    each = "\n".join(f"  {', '.join(marks)}" for marks in found[:SHOWN_MAX])
+    listing = "\n".join(f"  {', '.join(marks)}" for marks in matches[:RECORDS_SHOWN_MAX])
     return (
-        f"{len(found)} people match {text!r}. Specify one by IBAN or account, or exactly as listed "
-        f"here if they have only a name:\n{each}"
+        f"{len(matches)} people match {text!r}. Specify one by IBAN or account, or exactly as listed "
+        f"here if they have only a name:\n{listing}"
     )
 
 
-def moment(ms: int) -> str:
-    return datetime.fromtimestamp(ms / 1000, UTC).isoformat(timespec="seconds")
+def format_timestamp(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="seconds")

@@ -10,9 +10,12 @@ from sqlalchemy import select
 from tallystick.cli.rules.history_sources import PaymentKey, ReplayHistory
 from tallystick.network.proofs.governance_records import Limit
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.block_store.block_ranges import NOT_WHOLE, blocks_from
+from tallystick.services.books.block_store.block_ranges import (
+    NO_FULL_BLOCKS_MESSAGE,
+    load_blocks_from,
+)
 from tallystick.services.books.certified_block import Block
-from tallystick.services.books.queries.active_limits import limits_of_any_format
+from tallystick.services.books.queries.active_limits import get_limits_any_format
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import payment_references as references
 
@@ -24,32 +27,38 @@ class BooksHistory(ReplayHistory):
 
     first = 1
 
-    def __init__(self, look: ReadSnapshot) -> None:
-        if look.shard is not None:
-            raise OperationalError(NOT_WHOLE)
-        self._look, self.genesis, self.height = look, look.genesis, look.as_of.height
+    def __init__(self, snapshot: ReadSnapshot) -> None:
+        if snapshot.shard is not None:
+            raise OperationalError(NO_FULL_BLOCKS_MESSAGE)
+        self._snapshot, self.genesis, self.height = (
+            snapshot,
+            snapshot.genesis,
+            snapshot.as_of.height,
+        )
 
     def limits(self) -> tuple[Limit, ...]:
-        return limits_of_any_format(self._look)
+        return get_limits_any_format(self._snapshot)
 
     def blocks(self, height: int) -> Iterator[Block]:
-        while height <= self.height and (some := blocks_from(self._look.connection, height)):
-            yield from some
-            height = some[-1].header.height + 1
+        while height <= self.height and (
+            batch := load_blocks_from(self._snapshot.connection, height)
+        ):
+            yield from batch
+            height = batch[-1].header.height + 1
 
     def tier(self, account: bytes) -> int:
         return self._tiers.get(account, 0)
 
     @cached_property
     def _tiers(self) -> dict[bytes, int]:
-        accounts = self._look.tables.accounts.c
-        rows = self._look.connection.execute(
+        accounts = self._snapshot.tables.accounts.c
+        rows = self._snapshot.connection.execute(
             select(accounts.account, accounts.tier).where(accounts.tier.is_not(None))
         )
         return {row.account: row.tier for row in rows}
 
     def references(self, payments: Iterable[PaymentKey]) -> Mapping[PaymentKey, str]:
-        connection, vault = self._look.connection, self._look.vault
-        if references.are_plain(connection):
-            return references.plain_of(connection, payments)
-        return {} if vault is None else references.of(connection, vault, payments)
+        connection, vault = self._snapshot.connection, self._snapshot.vault
+        if references.has_plaintext_references(connection):
+            return references.load_plaintext_references(connection, payments)
+        return {} if vault is None else references.load_references(connection, vault, payments)

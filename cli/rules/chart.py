@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from tallystick.cli.rules.limit_simulation import LimitsReplayResult
-from tallystick.common.install_hint import pip_install
+from tallystick.common.install_hint import pip_install_command
 from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.wire.errors import OperationalError
 
@@ -17,70 +17,91 @@ if TYPE_CHECKING:
 
 WIDTH, HEIGHT = 1_200, 520
 LEFT, RIGHT, TOP, BOTTOM = 90, 30, 90, 60
-BARS: Final = 60
+BAR_COUNT: Final = 60
 """Maximum number of bars. Each covers the same length of time."""
 
-INK, SOFT, LINE = "#1d2733", "#5b6673", "#d8dde3"
+TEXT_COLOUR, MUTED_COLOUR, GRID_COLOUR = "#1d2733", "#5b6673", "#d8dde3"
 COLOURS: Final = {Verdict.REFUSED: "#b3261e", Verdict.PASSES: "#1b7f4b"}
 
-NEEDS: Final = f"--chart requires Pillow, which is not installed: {pip_install('charts')}"
+PILLOW_REQUIRED_MESSAGE: Final = (
+    f"--chart requires Pillow, which is not installed: {pip_install_command('charts')}"
+)
 
 
-def draw(trial: LimitsReplayResult, file: Path, refused: str = "refused") -> None:
-    """Write the chart as a PNG file. `refused` is the legend's word for the stopped payments.
+def draw_chart(
+    replay_result: LimitsReplayResult, file: Path, refused_label: str = "refused"
+) -> None:
+    """Write the chart as a PNG file. `refused_label` is the legend's word for the stopped payments.
 
     Raise `OperationalError` if Pillow is not installed.
     """
     try:
         from PIL import Image, ImageDraw, ImageFont
     except ModuleNotFoundError:
-        raise OperationalError(NEEDS) from None
+        raise OperationalError(PILLOW_REQUIRED_MESSAGE) from None
 
     image = Image.new("RGB", (WIDTH, HEIGHT), "white")
-    pen = ImageDraw.Draw(image)
-    title, small = ImageFont.load_default(24), ImageFont.load_default(16)
-    changed = sum(trial.number(verdict) for verdict in COLOURS)
-    pen.text((LEFT, 18), f"{changed:,} payments would have had a different outcome", INK, title)
-    at = LEFT
+    canvas = ImageDraw.Draw(image)
+    title_font, small_font = ImageFont.load_default(24), ImageFont.load_default(16)
+    changed_count = sum(replay_result.count_payments(verdict) for verdict in COLOURS)
+    canvas.text(
+        (LEFT, 18),
+        f"{changed_count:,} payments would have had a different outcome",
+        TEXT_COLOUR,
+        title_font,
+    )
+    legend_x = LEFT
     for verdict, colour in COLOURS.items():
-        pen.rectangle((at, 58, at + 14, 72), colour)
-        result = refused if verdict is Verdict.REFUSED else "allowed"
-        said = f"{trial.number(verdict):,} would have been {result}"
-        pen.text((at + 22, 55), said, INK, small)
-        at += 22 + int(pen.textlength(said, small)) + 30
-    _bars(pen, trial)
-    for end_ms, anchor, x in ((trial.began_ms, "la", LEFT), (trial.ended_ms, "ra", WIDTH - RIGHT)):
-        said = datetime.fromtimestamp(end_ms // 1_000, UTC).strftime("%Y-%m-%d %H:%M UTC")
-        pen.text((x, HEIGHT - BOTTOM + 14), said, SOFT, small, anchor=anchor)
-    most = max(_heights(trial).values(), default=0)
-    pen.text((LEFT - 10, TOP), f"{most:,}", SOFT, small, anchor="rm")
-    pen.text((LEFT - 10, HEIGHT - BOTTOM), "0", SOFT, small, anchor="rm")
+        canvas.rectangle((legend_x, 58, legend_x + 14, 72), colour)
+        outcome = refused_label if verdict is Verdict.REFUSED else "allowed"
+        label = f"{replay_result.count_payments(verdict):,} would have been {outcome}"
+        canvas.text((legend_x + 22, 55), label, TEXT_COLOUR, small_font)
+        legend_x += 22 + int(canvas.textlength(label, small_font)) + 30
+    _draw_bars(canvas, replay_result)
+    for time_ms, anchor, x in (
+        (replay_result.began_ms, "la", LEFT),
+        (replay_result.ended_ms, "ra", WIDTH - RIGHT),
+    ):
+        label = datetime.fromtimestamp(time_ms // 1_000, UTC).strftime("%Y-%m-%d %H:%M UTC")
+        canvas.text((x, HEIGHT - BOTTOM + 14), label, MUTED_COLOUR, small_font, anchor=anchor)
+    max_height = max(_compute_bar_heights(replay_result).values(), default=0)
+    canvas.text((LEFT - 10, TOP), f"{max_height:,}", MUTED_COLOUR, small_font, anchor="rm")
+    canvas.text((LEFT - 10, HEIGHT - BOTTOM), "0", MUTED_COLOUR, small_font, anchor="rm")
     image.save(file, "PNG")
 
 
-def _bars(pen: "ImageDraw", trial: LimitsReplayResult) -> None:
+def _draw_bars(canvas: "ImageDraw", replay_result: LimitsReplayResult) -> None:
     """Draw one stacked bar per time interval, with refused payments below allowed ones."""
-    floor, most = HEIGHT - BOTTOM, max(_heights(trial).values(), default=1)
-    pen.line((LEFT, floor, WIDTH - RIGHT, floor), LINE, 2)
-    pen.line((LEFT, TOP, WIDTH - RIGHT, TOP), LINE, 1)
-    wide = (WIDTH - LEFT - RIGHT) / BARS
+    baseline, max_height = (
+        HEIGHT - BOTTOM,
+        max(_compute_bar_heights(replay_result).values(), default=1),
+    )
+    canvas.line((LEFT, baseline, WIDTH - RIGHT, baseline), GRID_COLOUR, 2)
+    canvas.line((LEFT, TOP, WIDTH - RIGHT, TOP), GRID_COLOUR, 1)
+    bar_width = (WIDTH - LEFT - RIGHT) / BAR_COUNT
     tops: Counter[int] = Counter()
     for verdict, colour in COLOURS.items():
-        for bar, count in _by_bar(trial, verdict).items():
+        for bar, count in _count_by_bar(replay_result, verdict).items():
             below, tops[bar] = tops[bar], tops[bar] + count
-            ends = [floor - (floor - TOP) * each / most for each in (tops[bar], below)]
-            left = LEFT + bar * wide
-            pen.rectangle((left + 2, min(ends[0], ends[1] - 1), left + wide - 2, ends[1]), colour)
+            edges = [
+                baseline - (baseline - TOP) * height / max_height for height in (tops[bar], below)
+            ]
+            left = LEFT + bar * bar_width
+            canvas.rectangle(
+                (left + 2, min(edges[0], edges[1] - 1), left + bar_width - 2, edges[1]), colour
+            )
 
 
-def _heights(trial: LimitsReplayResult) -> Counter[int]:
-    return _by_bar(trial, Verdict.REFUSED) + _by_bar(trial, Verdict.PASSES)
+def _compute_bar_heights(replay_result: LimitsReplayResult) -> Counter[int]:
+    return _count_by_bar(replay_result, Verdict.REFUSED) + _count_by_bar(
+        replay_result, Verdict.PASSES
+    )
 
 
-def _by_bar(trial: LimitsReplayResult, verdict: Verdict) -> Counter[int]:
-    first = trial.began_ms // 60_000
-    minutes = trial.ended_ms // 60_000 - first + 1
+def _count_by_bar(replay_result: LimitsReplayResult, verdict: Verdict) -> Counter[int]:
+    first_minute = replay_result.began_ms // 60_000
+    minutes = replay_result.ended_ms // 60_000 - first_minute + 1
     bars: Counter[int] = Counter()
-    for minute, count in trial.minutes[verdict].items():
-        bars[(minute - first) * BARS // max(minutes, BARS)] += count
+    for minute, count in replay_result.minutes[verdict].items():
+        bars[(minute - first_minute) * BAR_COUNT // max(minutes, BAR_COUNT)] += count
     return bars

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 import typer
 
 from tallystick.cli.books import books_install_hint
-from tallystick.cli.output import error_text, fail, print_result
+from tallystick.cli.output import fail, format_error, print_result
 from tallystick.common.atomic_files import check_writable
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.wallet.errors import NotSent
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-SHOWN_MAX = 20
+PAYMENTS_SHOWN_MAX = 20
 """Maximum number of payments listed in text output. `--json` lists up to 1,000."""
 
-BOOKS = "Path to books.toml, to replay all blocks since genesis with payment references."
-NODE = "Path to the node.toml of a stopped node."
-BANK = "Name or number of the bank whose own rules the file contains."
+BOOKS_HELP = "Path to books.toml, to replay all blocks since genesis with payment references."
+NODE_HELP = "Path to the node.toml of a stopped node."
+BANK_HELP = "Name or number of the bank whose own rules the file contains."
 
 rules_app = typer.Typer(
     no_args_is_help=True, help="Test proposed AML limits against past payments."
@@ -49,14 +49,14 @@ def replay(
     from_height: Annotated[
         int, typer.Option("--from", min=1, help="First block to report on.")
     ] = 1,
-    books: Annotated[Path | None, typer.Option("--books", help=BOOKS)] = None,
-    config: Annotated[Path | None, typer.Option("--config", help=NODE)] = None,
+    books: Annotated[Path | None, typer.Option("--books", help=BOOKS_HELP)] = None,
+    config: Annotated[Path | None, typer.Option("--config", help=NODE_HELP)] = None,
     chart: Annotated[
         Path | None,
         typer.Option("--chart", help="Write a chart of the results over time to this PNG file."),
     ] = None,
     as_json: Annotated[bool, typer.Option("--json", help="Print the result as JSON.")] = False,
-    bank: Annotated[str | None, typer.Option("--bank", help=BANK)] = None,
+    bank: Annotated[str | None, typer.Option("--bank", help=BANK_HELP)] = None,
 ) -> None:
     """Replay past payments against different limits, and show which would have been refused or
     allowed.
@@ -66,35 +66,35 @@ def replay(
             raise OperationalError("specify either --books books.toml, or --config with the node.toml of a stopped " "node")  # fmt: skip
         if chart is not None:
             check_writable(chart)
-        limits, rules = _tables(file)
-        work = partial(_replay, limits, rules, bank, from_height, chart)
+        limits, rules = _read_limits_and_rules(file)
+        run_replay = partial(_replay_changes, limits, rules, bank, from_height, chart)
         if books is not None:
-            document, lines = _in_books(books, work, any_format=not rules)
+            document, lines = _run_on_books(books, run_replay, any_format=not rules)
         elif rules:
             raise OperationalError(
                 f"{file} contains rules, which need past balances and customers: pass --books "
                 "books.toml instead of --config"
             )
         else:
-            document, lines = _in_ledger(config, work)
+            document, lines = _run_on_ledger(config, run_replay)
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
-    except (Refused, NotSent) as refused:
-        fail(as_json, f"{file}: {refused.detail}")
+        fail(as_json, format_error(error))
+    except (Refused, NotSent) as refusal:
+        fail(as_json, f"{file}: {refusal.detail}")
     if chart is not None:
         lines.append(f"chart written to {chart}")
     print_result(as_json, document, *lines)
 
 
-def _tables(file: Path) -> "tuple[list[Entry], list[Entry]]":
+def _read_limits_and_rules(file: Path) -> "tuple[list[Entry], list[Entry]]":
     """Return the `[[limit]]` tables and the rules of a governance change file.
 
     Other entries are ignored, because they do not refuse payments by themselves.
     """
     from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_entries
 
-    with file.open("rb") as opened:
-        entries = read_entries(opened.read(FILE_BYTES_MAX + 1))
+    with file.open("rb") as stream:
+        entries = read_entries(stream.read(FILE_BYTES_MAX + 1))
     limits = [entry for entry in entries if entry.table == "limit"]
     rules = [entry for entry in entries if "measure" in entry.values]
     if not limits and not rules:
@@ -102,58 +102,62 @@ def _tables(file: Path) -> "tuple[list[Entry], list[Entry]]":
     return limits, rules
 
 
-def _replay(
+def _replay_changes(
     limits: "list[Entry]",
     rules: "list[Entry]",
     bank: str | None,
-    first: int,
+    first_height: int,
     chart: Path | None,
     history: "ReplayHistory",
-    look: "ReadSnapshot | None" = None,
+    snapshot: "ReadSnapshot | None" = None,
 ) -> tuple[dict[str, Any], list[str]]:
     """Replay the limits and the rules separately, and return the results as JSON and as text."""
-    from tallystick.cli.rules.chart import draw
+    from tallystick.cli.rules.chart import draw_chart
 
-    if first > history.height:
+    if first_height > history.height:
         raise OperationalError(
-            f"block {first} does not exist; the latest block is {history.height}"
+            f"block {first_height} does not exist; the latest block is {history.height}"
         )
-    first = max(first, history.first)
+    first_height = max(first_height, history.first)
     document: dict[str, Any] = {}
     lines: list[str] = []
     if limits:
-        document, lines, trial = _replay_limits(limits, history, first)
-    if rules and look is not None:
+        document, lines, replay_result = _replay_limits(limits, history, first_height)
+    if rules and snapshot is not None:
         from tallystick.cli.rules.row_replay import replay_rows
 
-        document["rules"], more, over_time = replay_rows(look, history, rules, bank, first)
-        lines += ["", *more] if lines else more
-        trial = trial if limits else over_time
+        document["rules"], rule_lines, timeline = replay_rows(
+            snapshot, history, rules, bank, first_height
+        )
+        lines += ["", *rule_lines] if lines else rule_lines
+        replay_result = replay_result if limits else timeline
     if chart is not None:
-        draw(trial, chart, "refused" if limits else "held or rejected")
+        draw_chart(replay_result, chart, "refused" if limits else "held or rejected")
     return document, lines
 
 
 def _replay_limits(
-    entries: "list[Entry]", history: "ReplayHistory", first: int
+    entries: "list[Entry]", history: "ReplayHistory", first_height: int
 ) -> "tuple[dict[str, Any], list[str], LimitsReplayResult]":
-    from tallystick.cli.rules.limit_simulation import replay as play
-    from tallystick.cli.rules.report import document_of, lines_of
+    from tallystick.cli.rules.limit_simulation import replay_limits as play
+    from tallystick.cli.rules.report import format_replay_result, replay_result_to_json
     from tallystick.wallet.core.change_description import GovernanceState
     from tallystick.wallet.core.change_plan import ChangePlanner
     from tallystick.wallet.core.tx_builder import Terms
 
-    now = history.limits()
-    terms = Terms.of(history.genesis).with_assets([limit.asset for limit in now])
+    current_limits = history.limits()
+    terms = Terms.of(history.genesis).with_assets([limit.asset for limit in current_limits])
     planner = ChangePlanner(history.genesis, terms, entries)
-    limits = planner.parts(GovernanceState(history.height, now)).limits
-    trial = play(history, limits, first)
-    names = history.references([(each.account, each.id) for each in trial.differences])
-    document = document_of(trial, limits, history.genesis, names)
-    return document, lines_of(document, SHOWN_MAX), trial
+    limits = planner.parts(GovernanceState(history.height, current_limits)).limits
+    replay_result = play(history, limits, first_height)
+    references = history.references(
+        [(difference.account, difference.id) for difference in replay_result.differences]
+    )
+    document = replay_result_to_json(replay_result, limits, history.genesis, references)
+    return document, format_replay_result(document, PAYMENTS_SHOWN_MAX), replay_result
 
 
-def _in_books(config: Path, work: Callable[[Any, Any], T], *, any_format: bool) -> T:
+def _run_on_books(config: Path, work: Callable[[Any, Any], T], *, any_format: bool) -> T:
     import asyncio
 
     try:
@@ -167,25 +171,25 @@ def _in_books(config: Path, work: Callable[[Any, Any], T], *, any_format: bool) 
     from tallystick.services.personal_data.vault import open_vault
     from tallystick.wallet.transport.network_file import NetworkFile
 
-    async def ask() -> T:
+    async def run_query() -> T:
         settings = load_config(config)
         database = open_books(settings, config)
         try:
             genesis = NetworkFile.load(settings.network).genesis
             books = Books(database, genesis, vault=open_vault(settings, config))
-            read = books.ask_any_format if any_format else books.ask
-            return await read(lambda look: work(BooksHistory(look), look))
+            read = books.run_query_any_format if any_format else books.ask
+            return await read(lambda snapshot: work(BooksHistory(snapshot), snapshot))
         finally:
             await database.close()
 
-    return asyncio.run(ask())
+    return asyncio.run(run_query())
 
 
-def _in_ledger(config: Path | None, work: Callable[[Any], T]) -> T:
-    from tallystick.cli.ledger.ledger_source import locate_ledger, opened
+def _run_on_ledger(config: Path | None, work: Callable[[Any], T]) -> T:
+    from tallystick.cli.ledger.ledger_source import locate_ledger, open_ledger_location
     from tallystick.cli.rules.history_sources import LedgerHistory
     from tallystick.node.core.ledger.ledger import Ledger
 
-    place = locate_ledger(None, config, None)
-    with opened(place) as (store, _):
-        return work(LedgerHistory(Ledger(place.genesis, store)))
+    location = locate_ledger(None, config, None)
+    with open_ledger_location(location) as (store, _):
+        return work(LedgerHistory(Ledger(location.genesis, store)))

@@ -5,7 +5,12 @@ ledger.
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Mapping
 
-from tallystick.network.proofs.governance_records import RULES_KEY, Limit, in_force, limits_in
+from tallystick.network.proofs.governance_records import (
+    RULES_KEY,
+    Limit,
+    decode_limits,
+    limits_in_force,
+)
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import Link
@@ -48,7 +53,7 @@ class ReplayHistory(ABC):
         """Return the time of a block."""
         return next(self.blocks(height)).header.time_ms
 
-    def height_at(self, time_ms: int) -> int:
+    def find_height_at(self, time_ms: int) -> int:
         """Return the height of the first block with a time at or after `time_ms`."""
         low, high = self.first, self.height
         while low < high:
@@ -67,15 +72,15 @@ class LedgerHistory(ReplayHistory):
         self.first = max(1, ledger.first)
 
     def limits(self) -> tuple[Limit, ...]:
-        return in_force(limits_in(self._ledger.state.record(RULES_KEY)), self.height + 1)
+        return limits_in_force(decode_limits(self._ledger.state.record(RULES_KEY)), self.height + 1)
 
     def blocks(self, height: int) -> Iterator[Block]:
-        for at in range(height, self.height + 1):
-            record = self._ledger.block(at)
+        for block_height in range(height, self.height + 1):
+            record = self._ledger.block(block_height)
             if record is None:
-                raise OperationalError(f"this ledger has no block {at}")
+                raise OperationalError(f"this ledger has no block {block_height}")
             yield Block(record.header, record.result, Link(b""), record.bodies, record.outcomes)
 
     def tier(self, account: bytes) -> int:
-        found = self._ledger.account(account)
-        return 0 if found is None else found.tier
+        record = self._ledger.account(account)
+        return 0 if record is None else record.tier

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from tallystick.cli.rules.history_sources import ReplayHistory
-from tallystick.contracts.aml.active_limits import rules_of
+from tallystick.contracts.aml.active_limits import group_limits
 from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.what_if import LimitSimulation, Verdict
-from tallystick.network.proofs.governance_records import Limit, latest
-from tallystick.network.proofs.receipts import INTERIM
+from tallystick.network.proofs.governance_records import Limit, latest_limits
+from tallystick.network.proofs.receipts import INTERIM_STATUSES
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
@@ -22,11 +22,11 @@ from tallystick.services.books.projection.decoded_transactions import (
     INSTRUCTION,
     PAYMENT,
     TRANSFER,
-    pairs_of,
+    decode_with_outcomes,
 )
-from tallystick.services.books.projection.leg_rows import legs_of
+from tallystick.services.books.projection.leg_rows import build_leg_rows
 
-NAMED_MAX: Final = 1_000
+DIFFERENCES_LISTED_MAX: Final = 1_000
 """Maximum number of changed payments that are listed individually. All are counted."""
 
 
@@ -68,20 +68,22 @@ class LimitsReplayResult:
     totals: dict[tuple[str, int], Totals] = field(default_factory=dict)
     """Totals for each asset and tier whose limits were tested."""
     differences: list[Difference] = field(default_factory=list)
-    """The first `NAMED_MAX` payments with a different outcome."""
+    """The first `DIFFERENCES_LISTED_MAX` payments with a different outcome."""
     minutes: dict[Verdict, Counter[int]] = field(
         default_factory=lambda: {each: Counter() for each in Verdict}
     )
     """Number of payments for each verdict, by minute of block time."""
 
-    def number(self, verdict: Verdict) -> int:
+    def count_payments(self, verdict: Verdict) -> int:
         """Return how many replayed payments would have had this result under the proposed
         limits.
         """
         return sum(self.minutes[verdict].values())
 
 
-def replay(history: ReplayHistory, limits: Sequence[NewLimit], first: int) -> LimitsReplayResult:
+def replay_limits(
+    history: ReplayHistory, limits: Sequence[NewLimit], first: int
+) -> LimitsReplayResult:
     """Replay the payments from block `first` onwards, with `limits` replacing the current ones.
 
     Payments from the preceding 25 hours count towards the rolling totals, so they are replayed too
@@ -92,71 +94,75 @@ def replay(history: ReplayHistory, limits: Sequence[NewLimit], first: int) -> Li
             RejectReason.BAD_FIELD,
             "a replay cannot evaluate fraud scores; remove fraud_score from the file",
         )
-    rules = rules_of(_with(latest(history.limits()), limits).values())
-    tried = {(limit.asset, limit.tier) for limit in limits}
-    what_if = LimitSimulation(rules, tried, history.tier)
-    trial = LimitsReplayResult(
-        first, history.height, totals={key: Totals() for key in sorted(tried)}
+    rules = group_limits(_merge_limits(latest_limits(history.limits()), limits).values())
+    tested_tiers = {(limit.asset, limit.tier) for limit in limits}
+    simulation = LimitSimulation(rules, tested_tiers, history.tier)
+    result = LimitsReplayResult(
+        first, history.height, totals={key: Totals() for key in sorted(tested_tiers)}
     )
-    trial.began_ms = trial.ended_ms = history.time_ms(first)
-    begin = history.height_at(trial.began_ms - BUCKETS * BUCKET_MS)
-    for block in history.blocks(begin):
+    result.began_ms = result.ended_ms = history.time_ms(first)
+    warmup_height = history.find_height_at(result.began_ms - BUCKETS * BUCKET_MS)
+    for block in history.blocks(warmup_height):
         height, time_ms = block.header.height, block.header.time_ms
-        hour, shown = time_ms // BUCKET_MS, height >= first
-        for payer, id_, creditor, asset, amount_minor, before in _debits(block):
-            tier = what_if.concerns(payer, asset)
+        hour, is_reported = time_ms // BUCKET_MS, height >= first
+        for payer, payment_id, creditor, asset, amount_minor, original_reason in _iter_debits(
+            block
+        ):
+            tier = simulation.find_affected_tier(payer, asset)
             if tier is None:
                 continue
-            verdict, reason = what_if.judge(payer, asset, tier, amount_minor, hour, before)
-            if shown:
-                place = height, time_ms, payer, id_, creditor, asset, amount_minor
-                _count(trial, tier, verdict, reason, place)
-        trial.ended_ms = time_ms
-    return trial
+            verdict, reason = simulation.replay_payment(
+                payer, asset, tier, amount_minor, hour, original_reason
+            )
+            if is_reported:
+                payment = height, time_ms, payer, payment_id, creditor, asset, amount_minor
+                _record_verdict(result, tier, verdict, reason, payment)
+        result.ended_ms = time_ms
+    return result
 
 
-def _debits(block: Block) -> Iterator[tuple[bytes, bytes, bytes, str, int, int]]:
+def _iter_debits(block: Block) -> Iterator[tuple[bytes, bytes, bytes, str, int, int]]:
     """Yield what the limits evaluated in a block: payer, id, first payee, asset, amount and reason.
 
     The legs that the sender pays in one asset count as one payment. The reason is 0 if the payment
     passed the limits, which includes one that was reserved or queued.
     """
-    for signed, ended in pairs_of(block):
-        if ended.kind not in (TRANSFER, PAYMENT, INSTRUCTION):
+    for transaction, outcome in decode_with_outcomes(block):
+        if outcome.kind not in (TRANSFER, PAYMENT, INSTRUCTION):
             continue
-        is_reviewed = ended.reason == RejectReason.A_PERSON_DECIDES.number
-        reason = 0 if ended.status in INTERIM and not is_reviewed else ended.reason
+        is_reviewed = outcome.reason == RejectReason.A_PERSON_DECIDES.number
+        reason = 0 if outcome.status in INTERIM_STATUSES and not is_reviewed else outcome.reason
         totals: dict[str, tuple[bytes, int]] = {}
-        for leg in legs_of(signed, ended.status):
-            first, total_minor = totals.get(leg.asset, (leg.payee or b"", 0))
-            totals[leg.asset] = first, total_minor + leg.signed_minor
-        for asset, (first, total_minor) in totals.items():
-            yield ended.account, ended.id, first, asset, total_minor, reason
+        for leg in build_leg_rows(transaction, outcome.status):
+            first_creditor, total_minor = totals.get(leg.asset, (leg.payee or b"", 0))
+            totals[leg.asset] = first_creditor, total_minor + leg.signed_minor
+        for asset, (first_creditor, total_minor) in totals.items():
+            yield outcome.account, outcome.id, first_creditor, asset, total_minor, reason
 
 
-def _with(
-    now: Mapping[tuple[int, str, int], Limit], limits: Sequence[NewLimit]
+def _merge_limits(
+    current: Mapping[tuple[int, str, int], Limit], limits: Sequence[NewLimit]
 ) -> dict[tuple[int, str, int], Limit]:
-    other = {
-        (each.rule, each.asset, each.tier): Limit(
-            each.rule, 1, 0, each.asset, each.tier, each.limit_minor
+    overrides = {
+        (limit.rule, limit.asset, limit.tier): Limit(
+            limit.rule, 1, 0, limit.asset, limit.tier, limit.limit_minor
         )
-        for each in limits
+        for limit in limits
     }
-    return {**now, **other}
+    return {**current, **overrides}
 
 
-def _count(
-    trial: LimitsReplayResult,
+def _record_verdict(
+    result: LimitsReplayResult,
     tier: int,
     verdict: Verdict,
     reason: RejectReason | None,
-    place: tuple[int, int, bytes, bytes, bytes, str, int],
+    payment: tuple[int, int, bytes, bytes, bytes, str, int],
 ) -> None:
-    _, time_ms, _, _, _, asset, amount_minor = place
-    totals = trial.totals[asset, tier]
+    _, time_ms, _, _, _, asset, amount_minor = payment
+    totals = result.totals[asset, tier]
     totals.payments += 1
-    trial.minutes[verdict][time_ms // 60_000] += 1
+    result.minutes[verdict][time_ms // 60_000] += 1
     if verdict is Verdict.SAME:
         return
     if verdict is Verdict.REFUSED:
@@ -165,5 +171,5 @@ def _count(
     else:
         totals.passes += 1
         totals.passes_minor += amount_minor
-    if len(trial.differences) < NAMED_MAX:
-        trial.differences.append(Difference(*place, verdict, reason))
+    if len(result.differences) < DIFFERENCES_LISTED_MAX:
+        result.differences.append(Difference(*payment, verdict, reason))

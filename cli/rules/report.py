@@ -9,69 +9,73 @@ from typing import Any, Final
 from tallystick.cli.rules.history_sources import PaymentKey
 from tallystick.cli.rules.limit_simulation import Difference, LimitsReplayResult
 from tallystick.contracts.aml.what_if import Verdict
-from tallystick.network.proofs.payment_details import uetr_of
+from tallystick.network.proofs.payment_details import uetr_from_id
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import NewLimit
-from tallystick.wallet.core.change_description import SPAN, Names, grouped_amount
+from tallystick.wallet.core.change_description import (
+    RULE_SCOPES,
+    NameFormatter,
+    format_grouped_amount,
+)
 from tallystick.wallet.core.tx_builder import Terms
 
-SAID: Final = {Verdict.REFUSED: "refused", Verdict.PASSES: "let through"}
+VERDICT_LABELS: Final = {Verdict.REFUSED: "refused", Verdict.PASSES: "let through"}
 
 
-def document_of(
-    trial: LimitsReplayResult,
+def replay_result_to_json(
+    result: LimitsReplayResult,
     limits: Sequence[NewLimit],
     genesis: Genesis,
     references: Mapping[PaymentKey, str],
 ) -> dict[str, Any]:
     """Return the result of a replay as a JSON document, with amounts as strings."""
-    terms, names = Terms.of(genesis), Names(genesis)
+    terms, names = Terms.of(genesis), NameFormatter(genesis)
 
-    def named(each: Difference) -> dict[str, Any]:
+    def difference_to_json(difference: Difference) -> dict[str, Any]:
         return {
-            "height": each.height,
-            "time": _moment(each.time_ms),
-            "would_be": SAID[each.verdict],
-            "reason": None if each.reason is None else each.reason.code,
-            "amount": grouped_amount(each.amount_minor, each.asset, terms),
-            "payer": names.short(each.account),
-            "payee": names.short(each.creditor),
-            "account": each.account.hex(),
-            "id": uetr_of(each.id) or each.id.hex(),
-            "reference": references.get((each.account, each.id)),
+            "height": difference.height,
+            "time": _format_timestamp(difference.time_ms),
+            "would_be": VERDICT_LABELS[difference.verdict],
+            "reason": None if difference.reason is None else difference.reason.code,
+            "amount": format_grouped_amount(difference.amount_minor, difference.asset, terms),
+            "payer": names.short(difference.account),
+            "payee": names.short(difference.creditor),
+            "account": difference.account.hex(),
+            "id": uetr_from_id(difference.id) or difference.id.hex(),
+            "reference": references.get((difference.account, difference.id)),
         }
 
     return {
-        "from": trial.first,
-        "to": trial.last,
-        "began": _moment(trial.began_ms),
-        "ended": _moment(trial.ended_ms),
+        "from": result.first,
+        "to": result.last,
+        "began": _format_timestamp(result.began_ms),
+        "ended": _format_timestamp(result.ended_ms),
         "limits": [
-            f"tier {each.tier}: at most {grouped_amount(each.limit_minor, each.asset, terms)} {SPAN[each.rule]}"
-            for each in limits
+            f"tier {limit.tier}: at most {format_grouped_amount(limit.limit_minor, limit.asset, terms)} {RULE_SCOPES[limit.rule]}"
+            for limit in limits
         ],
-        "refused": trial.number(Verdict.REFUSED),
-        "let_through": trial.number(Verdict.PASSES),
+        "refused": result.count_payments(Verdict.REFUSED),
+        "let_through": result.count_payments(Verdict.PASSES),
         "totals": [
             {
                 "asset": asset,
                 "tier": tier,
-                "payments": found.payments,
-                "refused": found.refused,
-                "refused_amount": grouped_amount(found.refused_minor, asset, terms),
-                "let_through": found.passes,
-                "let_through_amount": grouped_amount(found.passes_minor, asset, terms),
+                "payments": totals.payments,
+                "refused": totals.refused,
+                "refused_amount": format_grouped_amount(totals.refused_minor, asset, terms),
+                "let_through": totals.passes,
+                "let_through_amount": format_grouped_amount(totals.passes_minor, asset, terms),
             }
-            for (asset, tier), found in trial.totals.items()
+            for (asset, tier), totals in result.totals.items()
         ],
-        "payments": [named(each) for each in trial.differences],
+        "payments": [difference_to_json(difference) for difference in result.differences],
     }
 
 
-def lines_of(document: Mapping[str, Any], shown_max: int) -> list[str]:
+def format_replay_result(document: Mapping[str, Any], payments_max: int) -> list[str]:
     """Format the JSON result of a limits replay as lines of text.
 
-    At most `shown_max` payments are listed.
+    At most `payments_max` payments are listed.
     """
     lines = [
         (
@@ -83,23 +87,23 @@ def lines_of(document: Mapping[str, Any], shown_max: int) -> list[str]:
     rows = [("asset", "tier", "payments", "would be refused", "", "would be let through", "")]
     rows += [
         (
-            each["asset"],
-            str(each["tier"]),
-            f"{each['payments']:,}",
-            f"{each['refused']:,}",
-            each["refused_amount"],
-            f"{each['let_through']:,}",
-            each["let_through_amount"],
+            totals["asset"],
+            str(totals["tier"]),
+            f"{totals['payments']:,}",
+            f"{totals['refused']:,}",
+            totals["refused_amount"],
+            f"{totals['let_through']:,}",
+            totals["let_through_amount"],
         )
-        for each in document["totals"]
+        for totals in document["totals"]
     ]
-    lines += ["", *_aligned(rows)]
-    payments = document["payments"][:shown_max]
+    lines += ["", *_align_columns(rows)]
+    payments = document["payments"][:payments_max]
     if payments:
-        lines += ["", *_aligned([_named_row(each) for each in payments])]
-    left_out = document["refused"] + document["let_through"] - len(payments)
-    if left_out > 0:
-        lines.append(f"… and {left_out:,} more; --json lists up to 1,000")
+        lines += ["", *_align_columns([_build_payment_row(payment) for payment in payments])]
+    omitted_count = document["refused"] + document["let_through"] - len(payments)
+    if omitted_count > 0:
+        lines.append(f"… and {omitted_count:,} more; --json lists up to 1,000")
     if document["let_through"]:
         lines.append(
             "Payments that these limits let through might still have failed for insufficient funds."
@@ -107,14 +111,20 @@ def lines_of(document: Mapping[str, Any], shown_max: int) -> list[str]:
     return lines
 
 
-def _named_row(each: Mapping[str, Any]) -> tuple[str, ...]:
+def _build_payment_row(payment: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the table row for one payment, identified by its reference if one is known."""
-    why = f"{each['would_be']}{': ' + each['reason'] if each['reason'] else ''}"
-    called = each["reference"] or each["id"]
-    return each["time"], each["amount"], f"{each['payer']} to {each['payee']}", called, why
+    outcome = f"{payment['would_be']}{': ' + payment['reason'] if payment['reason'] else ''}"
+    label = payment["reference"] or payment["id"]
+    return (
+        payment["time"],
+        payment["amount"],
+        f"{payment['payer']} to {payment['payee']}",
+        label,
+        outcome,
+    )
 
 
-def _aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+def _align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [
         "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
@@ -122,5 +132,5 @@ def _aligned(rows: Sequence[Sequence[str]]) -> list[str]:
     ]
 
 
-def _moment(time_ms: int) -> str:
+def _format_timestamp(time_ms: int) -> str:
     return datetime.fromtimestamp(time_ms // 1_000, UTC).strftime("%Y-%m-%d %H:%M:%SZ")

@@ -17,21 +17,25 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import ParticipantId, PaymentId
 from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy
-from tallystick.services.books.queries.limit_replay import Replay, current_sets, replay_change
-from tallystick.services.books.queries.name_lookup import participant_of
+from tallystick.services.books.queries.limit_replay import (
+    Replay,
+    iter_current_limit_sets,
+    replay_change,
+)
+from tallystick.services.books.queries.name_lookup import lookup_participant
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 from tallystick.wallet.core.change_description import (
     GovernanceState,
-    Names,
+    NameFormatter,
     SetKey,
     describe_change,
 )
 from tallystick.wallet.core.change_file import Entry
-from tallystick.wallet.core.control_builder import change_policy
-from tallystick.wallet.core.replay_report import replay_fields, result_lines
+from tallystick.wallet.core.control_builder import build_change_policy
+from tallystick.wallet.core.replay_report import build_replay_fields, result_lines
 from tallystick.wallet.core.rule_plan import RulePlanner
-from tallystick.wallet.core.tx_builder import Parts, Terms
+from tallystick.wallet.core.tx_builder import ChangeParts, Terms
 from tallystick.wallet.history import limit_replay as reported
 from tallystick.wallet.history.entries import PartyAnswer
 
@@ -44,17 +48,17 @@ class RowReplay(NamedTuple):
 
     document: dict[str, Any]
     lines: list[str]
-    over_time: LimitsReplayResult
+    timeline: LimitsReplayResult
 
 
 def replay_rows(
-    look: ReadSnapshot,
+    snapshot: ReadSnapshot,
     history: ReplayHistory,
     entries: Sequence[Entry],
     bank_name: str | None,
-    first: int,
+    first_height: int,
 ) -> RowReplay:
-    """Replay the payments from block `first` under the rules in `entries`.
+    """Replay the payments from block `first_height` under the rules in `entries`.
 
     Raises:
         Refused: A rule is invalid. The detail gives its line.
@@ -63,50 +67,58 @@ def replay_rows(
     genesis = history.genesis
     terms = Terms.of(genesis).with_assets([limit.asset for limit in history.limits()])
     planner = RulePlanner(genesis, terms, entries)
-    bank, keys = _bank(genesis, bank_name, planner.for_bank), planner.set_keys()
+    bank, keys = _resolve_bank(genesis, bank_name, planner.for_bank), planner.changed_set_keys()
     for _, _, holder in keys:
-        if holder != NO_ACCOUNT and participant_of(look, holder) != bank:
+        if holder != NO_ACCOUNT and lookup_participant(snapshot, holder) != bank:
             raise OperationalError(f"account {holder.hex()} is not an account of {bank_name}")
-    stored: dict[SetKey, StoredLimitSet] = {
-        (each.asset, each.tier, each.holder): StoredLimitSet(each.rows, 0, 0, NO_ACCOUNT, ZERO)
-        for owner, each in current_sets(look, OPERATOR, sorted({key[0] for key in keys}))
+    stored_sets: dict[SetKey, StoredLimitSet] = {
+        (limit_set.asset, limit_set.tier, limit_set.holder): StoredLimitSet(
+            limit_set.rows, 0, 0, NO_ACCOUNT, ZERO
+        )
+        for owner, limit_set in iter_current_limit_sets(
+            snapshot, OPERATOR, sorted({key[0] for key in keys})
+        )
         if owner == bank
     }
-    now = GovernanceState(history.height, limit_sets={key: stored.get(key) for key in keys})
-    change = _unsigned(terms, planner, now, genesis.participants[0].id if bank is None else bank)
-    found = replay_change(look, OPERATOR, change, first=first)
-    sentences = [*describe_change(change, terms, Names(genesis), now)]
-    fields = replay_fields(_reported(found), terms)
-    begin, end = min(found.first_height, found.last_height), found.last_height
-    heading = f"Payments replayed from blocks {begin:,} to {end:,}: {found.payments:,}"
-    if found.is_partial:
+    state = GovernanceState(history.height, limit_sets={key: stored_sets.get(key) for key in keys})
+    change = _build_unsigned_change(
+        terms, planner, state, genesis.participants[0].id if bank is None else bank
+    )
+    replay = replay_change(snapshot, OPERATOR, change, first_height=first_height)
+    descriptions = [*describe_change(change, terms, NameFormatter(genesis), state)]
+    fields = build_replay_fields(_to_api_replay(replay), terms)
+    start, end = min(replay.first_height, replay.last_height), replay.last_height
+    heading = f"Payments replayed from blocks {start:,} to {end:,}: {replay.payments:,}"
+    if replay.is_partial:
         heading += " (the earlier blocks exceed the size of one replay)"
-    over_time = LimitsReplayResult(begin, end, history.time_ms(begin), history.time_ms(end))
-    over_time.minutes |= {Verdict.REFUSED: found.stopped, Verdict.PASSES: found.passed}
-    document = {"from": begin, "to": end, "sentences": sentences} | fields
-    return RowReplay(document, [*sentences, heading, *result_lines(fields)], over_time)
+    timeline = LimitsReplayResult(start, end, history.time_ms(start), history.time_ms(end))
+    timeline.minutes |= {Verdict.REFUSED: replay.stopped, Verdict.PASSES: replay.passed}
+    document = {"from": start, "to": end, "sentences": descriptions} | fields
+    return RowReplay(document, [*descriptions, heading, *result_lines(fields)], timeline)
 
 
-def _bank(genesis: Genesis, name: str | None, for_bank: bool) -> int | None:
+def _resolve_bank(genesis: Genesis, name: str | None, for_bank: bool) -> int | None:
     """Return the number of the bank whose rules are replayed, or None for the network's."""
     if not for_bank:
         if name is not None:
             raise OperationalError("--bank applies only to a file with [[bank_rule]] tables")
         return None
-    for each in genesis.participants:
-        if (name or "").strip().lower() in (each.name.lower(), str(each.id)):
-            return each.id
-    known = ", ".join(each.name for each in genesis.participants)
-    raise OperationalError(f"a file with [[bank_rule]] tables needs --bank with one of: {known}")
+    for participant in genesis.participants:
+        if (name or "").strip().lower() in (participant.name.lower(), str(participant.id)):
+            return participant.id
+    bank_names = ", ".join(participant.name for participant in genesis.participants)
+    raise OperationalError(
+        f"a file with [[bank_rule]] tables needs --bank with one of: {bank_names}"
+    )
 
 
-def _unsigned(
-    terms: Terms, planner: RulePlanner, now: GovernanceState, sender: int
+def _build_unsigned_change(
+    terms: Terms, planner: RulePlanner, state: GovernanceState, sender: int
 ) -> ChangePolicy:
-    return change_policy(
+    return build_change_policy(
         terms,
-        Parts(),
-        planner.limit_sets(now),
+        ChangeParts(),
+        planner.limit_sets(state),
         for_bank=planner.for_bank,
         account=terms.root_account(ParticipantId(sender)),
         id=PaymentId(ZERO),
@@ -114,17 +126,17 @@ def _unsigned(
     )
 
 
-def _reported(found: Replay) -> reported.LimitReplay:
+def _to_api_replay(replay: Replay) -> reported.LimitReplay:
     """Convert a replay to the form in which the books API reports it."""
     totals = tuple(
         reported.ReplayTotal(
-            each.asset.code,
-            DECISIONS[each.before],
-            DECISIONS[each.after],
-            each.payments,
-            str(each.amount_minor),
+            total.asset.code,
+            DECISIONS[total.before],
+            DECISIONS[total.after],
+            total.payments,
+            str(total.amount_minor),
         )
-        for each in found.totals
+        for total in replay.totals
     )
     differences = tuple(
         reported.ReplayDifference(
@@ -138,8 +150,8 @@ def _reported(found: Replay) -> reported.LimitReplay:
             DECISIONS[after.action],
             may_wait,
         )
-        for payment, amount_minor, before, after, may_wait in found.differences
+        for payment, amount_minor, before, after, may_wait in replay.differences
         if payment.asset is not None
     )
-    omissions = tuple(reported.ReplayOmission(*each) for each in found.not_replayed)
-    return reported.LimitReplay(found.payments, found.is_partial, omissions, totals, differences)
+    omissions = tuple(reported.ReplayOmission(*omission) for omission in replay.not_replayed)
+    return reported.LimitReplay(replay.payments, replay.is_partial, omissions, totals, differences)

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.options import Config, Json, settings_of
-from tallystick.cli.output import error_text, fail, print_result, show
+from tallystick.cli.options import Config, Json, load_node_settings
+from tallystick.cli.output import fail, format_error, print_result, print_text
 from tallystick.network.wire.errors import OperationalError
 
 if TYPE_CHECKING:
@@ -73,19 +73,27 @@ def install_node(
     Makes the service's user the owner of the node's keys and data, and writes the systemd unit
     file. Run this command again after changing paths or ports, and after an upgrade.
     """
-    from tallystick.cli.systemd.service_requirements import backup_task, node_service, tiles_task
+    from tallystick.cli.systemd.service_requirements import (
+        build_backup_task,
+        build_node_service,
+        build_tiles_task,
+    )
 
-    _need_root(only_print, as_json)
-    settings = settings_of(config, as_json, files=not only_print)
-    wanted = [(backup_task, backups), (tiles_task, tiles)]
+    _require_root(only_print, as_json)
+    settings = load_node_settings(config, as_json, files=not only_print)
+    task_folders = [(build_backup_task, backups), (build_tiles_task, tiles)]
     if (backups or tiles) and (token is None or not token.is_file()):
         fail(as_json, "--backups and --tiles require --token FILE to query the running node")
     try:
-        service = node_service(settings, name, join)
-        tasks = [make(settings, service, token, each) for make, each in wanted if each and token]
+        service = build_node_service(settings, name, join)
+        tasks = [
+            build_task(settings, service, token, folder)
+            for build_task, folder in task_folders
+            if folder and token
+        ]
     except OperationalError as error:
         fail(as_json, str(error))
-    _install(service, only_print, as_json, tasks)
+    _install_units(service, only_print, as_json, tasks)
 
 
 def install_books(
@@ -94,10 +102,12 @@ def install_books(
     """Install the books service under systemd, as a user that cannot read a node's keys. Requires
     root.
     """
-    from tallystick.cli.systemd.service_requirements import books_service
+    from tallystick.cli.systemd.service_requirements import build_books_service
     from tallystick.services.books.config import load_config
 
-    _install_one(lambda: books_service(load_config(config), config, name), only_print, as_json)
+    _build_and_install(
+        lambda: build_books_service(load_config(config), config, name), only_print, as_json
+    )
 
 
 def install_web3(
@@ -110,11 +120,13 @@ def install_web3(
 ) -> None:
     """Install the web3 server as a systemd service that runs as the books service's system user.
     Requires root."""
-    from tallystick.cli.systemd.service_requirements import web3_service
+    from tallystick.cli.systemd.service_requirements import build_web3_service
     from tallystick.services.books.config import load_config
 
-    _install_one(
-        lambda: web3_service(load_config(config), config, name, host, port), only_print, as_json
+    _build_and_install(
+        lambda: build_web3_service(load_config(config), config, name, host, port),
+        only_print,
+        as_json,
     )
 
 
@@ -126,10 +138,12 @@ def install_relay(
 ) -> None:
     """Install the relay as a systemd service that runs as the books service's system user. Requires
     root."""
-    from tallystick.cli.systemd.service_requirements import relay_service
+    from tallystick.cli.systemd.service_requirements import build_relay_service
     from tallystick.services.relay.config import load_config
 
-    _install_one(lambda: relay_service(load_config(config), config, name), only_print, as_json)
+    _build_and_install(
+        lambda: build_relay_service(load_config(config), config, name), only_print, as_json
+    )
 
 
 def install_hub(
@@ -141,10 +155,12 @@ def install_hub(
     """Install the ISO 20022 gateway as a systemd service that runs as the books service's system
     user. Requires root.
     """
-    from tallystick.cli.systemd.service_requirements import hub_service
+    from tallystick.cli.systemd.service_requirements import build_gateway_service
     from tallystick.services.iso.config import load_config
 
-    _install_one(lambda: hub_service(load_config(config), config, name), only_print, as_json)
+    _build_and_install(
+        lambda: build_gateway_service(load_config(config), config, name), only_print, as_json
+    )
 
 
 def install_fraud(
@@ -156,25 +172,29 @@ def install_fraud(
     """Install the fraud service under systemd, as the books service's system user, with read-only
     access to the models. Requires root.
     """
-    from tallystick.cli.systemd.service_requirements import fraud_service
+    from tallystick.cli.systemd.service_requirements import build_fraud_service
     from tallystick.services.fraud.config import load_config
 
-    _install_one(lambda: fraud_service(load_config(config), config, name), only_print, as_json)
+    _build_and_install(
+        lambda: build_fraud_service(load_config(config), config, name), only_print, as_json
+    )
 
 
-def _install_one(make: Callable[[], "Service"], only_print: bool, as_json: bool) -> None:
-    """Install the service that `make` returns, or exit with the message of its
+def _build_and_install(
+    build_service: Callable[[], "Service"], only_print: bool, as_json: bool
+) -> None:
+    """Install the service that `build_service` returns, or exit with the message of its
     `OperationalError`.
     """
-    _need_root(only_print, as_json)
+    _require_root(only_print, as_json)
     try:
-        service = make()
+        service = build_service()
     except OperationalError as error:
         fail(as_json, str(error))
-    _install(service, only_print, as_json)
+    _install_units(service, only_print, as_json)
 
 
-def _need_root(only_print: bool, as_json: bool) -> None:
+def _require_root(only_print: bool, as_json: bool) -> None:
     """Exit with an error unless the user is root or only wants to print the unit."""
     if not only_print and os.geteuid() != 0:
         fail(
@@ -183,30 +203,35 @@ def _need_root(only_print: bool, as_json: bool) -> None:
         )
 
 
-def _install(
+def _install_units(
     service: "Service", only_print: bool, as_json: bool, tasks: Sequence["Service"] = ()
 ) -> None:
     """Print the units, or install them and print the command that starts them."""
-    from tallystick.cli.doctor.service_user import check_as
-    from tallystick.cli.systemd.installer import check_paths_visible, place
+    from tallystick.cli.doctor.service_user import run_check_as_user
+    from tallystick.cli.systemd.installer import check_paths_visible, install_service
 
     try:
         if only_print:
-            texts = [service.text, *(part for task in tasks for part in (task.text, task.timer))]
-            show("\n\n".join(text.rstrip() for text in texts))
+            texts = [
+                service.text,
+                *(part for task in tasks for part in (task.text, task.timer_text)),
+            ]
+            print_text("\n\n".join(text.rstrip() for text in texts))
             return
-        for each in (service, *tasks):
-            check_paths_visible(each)
-        account, done = place(service, Path("/"))
+        for unit in (service, *tasks):
+            check_paths_visible(unit)
+        account, changes = install_service(service, Path("/"))
         for task in tasks:
-            done += place(task, Path("/"))[1]
+            changes += install_service(task, Path("/"))[1]
         is_node = service.kind in ("node", "observer")
-        faults = check_as(account.uid, account.gid, service.config).stops if is_node else ()
+        errors = (
+            run_check_as_user(account.uid, account.gid, service.config).stops if is_node else ()
+        )
     except (OSError, OperationalError) as error:
-        fail(as_json, error_text(error))
+        fail(as_json, format_error(error))
     units = [service.unit, *(f"{task.unit}.timer" for task in tasks)]
-    document = {"units": units, "done": list(done), "faults": list(faults)}
-    lines = [*done, *(f"fix before starting: {each}" for each in faults)]
-    start = f"systemctl enable --now {' '.join(units)}"
-    print_result(as_json, document, *lines, f"To start it now and at every boot: {start}")
-    raise typer.Exit(1 if faults else 0)
+    document = {"units": units, "done": list(changes), "faults": list(errors)}
+    lines = [*changes, *(f"fix before starting: {unit}" for unit in errors)]
+    start_command = f"systemctl enable --now {' '.join(units)}"
+    print_result(as_json, document, *lines, f"To start it now and at every boot: {start_command}")
+    raise typer.Exit(1 if errors else 0)

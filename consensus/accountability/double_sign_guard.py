@@ -61,7 +61,7 @@ class GuardRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
 GUARD_RECORD = Codec(GuardRecord, bytes_max=64 * 1024)
 
 
-class Guard:
+class DoubleSignGuard:
     """The double-sign guard, consulted before every signature. Each `may_…` method returns True if
     the key may sign, and records the statement.
     """
@@ -75,24 +75,24 @@ class Guard:
         self._prepared: Slot | None = None
         if record is None:
             return
-        kept = GUARD_RECORD.decode(record)
+        stored = GUARD_RECORD.decode(record)
         invariant(
-            kept.epoch <= epoch,
+            stored.epoch <= epoch,
             "the double-sign guard's record is from a later epoch than the current one",
-            kept=kept.epoch,
+            kept=stored.epoch,
             now=epoch,
         )
-        self._sequence = kept.sequence
-        if kept.epoch == epoch:
-            self._floor, self._low, self._prepared = kept.floor, kept.low, kept.prepared
-            self._slots = {(slot.kind, slot.height): slot for slot in kept.slots}
+        self._sequence = stored.sequence
+        if stored.epoch == epoch:
+            self._floor, self._low, self._prepared = stored.floor, stored.low, stored.prepared
+            self._slots = {(slot.kind, slot.height): slot for slot in stored.slots}
 
     @property
     def floor(self) -> View:
         return View(self._floor)
 
     @property
-    def unused(self) -> bool:
+    def is_unused(self) -> bool:
         """True if nothing has been signed in this epoch yet."""
         return not (self._slots or self._floor or self._low or self._prepared)
 
@@ -100,7 +100,7 @@ class Guard:
     def sequence(self) -> int:
         return self._sequence
 
-    def last_prepared(self, view: View) -> tuple[Height, Link] | None:
+    def get_last_prepared(self, view: View) -> tuple[Height, Link] | None:
         """Return the height and hash of the last block that we voted PREPARE for in `view`, or
         None.
         """
@@ -111,11 +111,11 @@ class Guard:
             else None
         )
 
-    def prepared_since(self, view: View) -> bool:
+    def has_prepared_since(self, view: View) -> bool:
         """Return True if a PREPARE was signed in this view or a later one."""
         return self._prepared is not None and self._prepared.view >= view
 
-    def remembers(self, kind: int, view: View, height: Height, link: bytes) -> bool:
+    def may_have_signed(self, kind: int, view: View, height: Height, link: bytes) -> bool:
         """Return True if the signing history shows that this validator may have signed the given
         consensus message.
 
@@ -124,31 +124,33 @@ class Guard:
         """
         if 0 < height < self._low:
             return True
-        held = self._slots.get((kind, height))
-        return held is not None and (view < held.view or (view == held.view and link == held.link))
+        existing = self._slots.get((kind, height))
+        return existing is not None and (
+            view < existing.view or (view == existing.view and link == existing.link)
+        )
 
     @property
-    def committed(self) -> bool:
+    def has_committed(self) -> bool:
         """True if a COMMIT was signed in this epoch."""
         return any(kind == COMMIT for kind, _ in self._slots)
 
-    def follows(self, earlier: bytes) -> bool:
+    def includes_history(self, earlier_record: bytes) -> bool:
         """Return True if the current signing history includes everything in an earlier saved copy.
 
         False means that the two histories belong to different keys, or that the current one is the
         older.
         """
-        kept = GUARD_RECORD.decode(earlier)
-        if kept.epoch != self._epoch:
-            return kept.epoch < self._epoch
+        stored = GUARD_RECORD.decode(earlier_record)
+        if stored.epoch != self._epoch:
+            return stored.epoch < self._epoch
         return (
-            kept.floor <= self._floor
-            and kept.low <= self._low
-            and all(self.remembers(*_said(slot)) for slot in kept.slots)
+            stored.floor <= self._floor
+            and stored.low <= self._low
+            and all(self.may_have_signed(*_unpack_slot(slot)) for slot in stored.slots)
         )
 
     def may_propose(self, view: View, height: Height, link: Link) -> bool:
-        return self._vacant(PROPOSE, view, height, link)
+        return self._try_record_slot(PROPOSE, view, height, link)
 
     def may_prepare(
         self, view: View, height: Height, link: Link, parent_link: Link, committed_link: Link
@@ -158,18 +160,22 @@ class Guard:
         `committed_link` is the hash of the last block for which we have a commit certificate.
         """
         last = self._prepared
-        goes_on = (
+        is_next_in_view = (
             last is not None and last.view == view and (last.height, last.link) != (height, link)
         )
-        if goes_on and last is not None and not _child(last, height, parent_link, committed_link):
+        if (
+            is_next_in_view
+            and last is not None
+            and not _is_valid_successor(last, height, parent_link, committed_link)
+        ):
             return False
-        if not self._vacant(PREPARE, view, height, link):
+        if not self._try_record_slot(PREPARE, view, height, link):
             return False
         self._prepared = Slot(PREPARE, height, view, link)
         return True
 
     def may_commit(self, view: View, height: Height, link: Link) -> bool:
-        return self._vacant(COMMIT, view, height, link)
+        return self._try_record_slot(COMMIT, view, height, link)
 
     def may_change_view(self, view: View, statement: bytes) -> bool:
         """Record a view change and return True, or return False if it is unsafe to sign.
@@ -177,21 +183,21 @@ class Guard:
         `statement` is the digest of the certificate in the view change. All view changes for one
         view must carry the same certificate.
         """
-        if not self._vacant(VIEW_CHANGE, view, Height(0), statement):
+        if not self._try_record_slot(VIEW_CHANGE, view, Height(0), statement):
             return False
         self._floor = max(self._floor, view)
         return True
 
     def may_open_view(self, view: View, statement: bytes) -> bool:
-        return self._vacant(NEW_VIEW, view, Height(0), statement)
+        return self._try_record_slot(NEW_VIEW, view, Height(0), statement)
 
-    def join(self, view: View) -> None:
+    def join_view(self, view: View) -> None:
         """Record that this validator has joined `view`, which forbids signing in any earlier
         view.
         """
         self._floor = max(self._floor, view)
 
-    def forget_below(self, height: Height) -> None:
+    def prune_below(self, height: Height) -> None:
         """Forbid signing below the given block height, and delete the signing history below it.
 
         The last final block, at `height` itself, can still be voted for again.
@@ -205,29 +211,33 @@ class Guard:
     def record(self) -> bytes:
         """Increment the sequence number and return the encoded record to persist."""
         self._sequence += 1
-        slots = tuple([self._slots[place] for place in sorted(self._slots)])
+        slots = tuple([self._slots[key] for key in sorted(self._slots)])
         return GUARD_RECORD.encode(
             GuardRecord(self._sequence, self._epoch, self._floor, self._low, slots, self._prepared)
         )
 
-    def _vacant(self, kind: int, view: View, height: Height, link: bytes) -> bool:
+    def _try_record_slot(self, kind: int, view: View, height: Height, link: bytes) -> bool:
         """Add a consensus message to the signing history. Return False, and add nothing, if it
         conflicts with what this validator signed earlier.
         """
         if view < self._floor or (height and height < self._low):
             return False
-        held = self._slots.get((kind, height))
-        if held is not None and (view < held.view or (view == held.view and link != held.link)):
+        existing = self._slots.get((kind, height))
+        if existing is not None and (
+            view < existing.view or (view == existing.view and link != existing.link)
+        ):
             return False
         self._slots[kind, height] = Slot(kind, height, view, link)
         return True
 
 
-def _said(slot: Slot) -> tuple[int, View, Height, bytes]:
+def _unpack_slot(slot: Slot) -> tuple[int, View, Height, bytes]:
     return slot.kind, View(slot.view), Height(slot.height), slot.link
 
 
-def _child(last: Slot, height: Height, parent_link: Link, committed_link: Link) -> bool:
+def _is_valid_successor(
+    last: Slot, height: Height, parent_link: Link, committed_link: Link
+) -> bool:
     """Return True if the block may follow the last block that we voted PREPARE for. It must be
     higher, and its parent must be either that block or a committed block.
     """

@@ -15,7 +15,7 @@ from tallystick.network.proofs.equivocation import (
     Kind,
     SignedMessage,
     check_evidence,
-    sorted_pair,
+    sort_statements,
 )
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import Epoch, Height, NodeId, View
@@ -36,7 +36,7 @@ class EquivocationDetector:
     lane: int
     epoch: Epoch
     verify: Verify
-    _looked_at: dict[tuple[NodeId, Kind, View, Height], bool] = field(default_factory=dict)
+    _checked_positions: dict[tuple[NodeId, Kind, View, Height], bool] = field(default_factory=dict)
     """Maps each checked position to True if equivocation was proven there."""
 
     def check_pair(
@@ -54,26 +54,26 @@ class EquivocationDetector:
         Return None if the messages agree, a signature is invalid, or evidence for this signer,
         message kind, view and height was already produced.
         """
-        first, second = sorted_pair(*pair)
+        first, second = sort_statements(*pair)
         position = signer, kind, view, height
-        if first.statement == second.statement or self._looked_at.get(position):
+        if first.statement == second.statement or self._checked_positions.get(position):
             return None
-        full = len(self._looked_at) >= POSITIONS_MAX
-        if full and position not in self._looked_at:
-            del self._looked_at[next(iter(self._looked_at))]
+        is_full = len(self._checked_positions) >= POSITIONS_MAX
+        if is_full and position not in self._checked_positions:
+            del self._checked_positions[next(iter(self._checked_positions))]
         evidence = Evidence(
             VERSION, self.chain, self.lane, self.epoch, signer, kind, view, height, first, second
         )
         try:
             check_evidence(evidence, self.chain, self.lane, key, self.verify)
         except Refused:
-            self._looked_at[position] = False
+            self._checked_positions[position] = False
             return None
-        self._looked_at[position] = True
+        self._checked_positions[position] = True
         return EVIDENCE.encode(evidence)
 
-    def convicted(self, signer: NodeId, kind: Kind, view: View, height: Height) -> bool:
+    def has_evidence(self, signer: NodeId, kind: Kind, view: View, height: Height) -> bool:
         """Return True if there is evidence that the validator equivocated for this message kind,
         view and height.
         """
-        return self._looked_at.get((signer, kind, view, height), False)
+        return self._checked_positions.get((signer, kind, view, height), False)

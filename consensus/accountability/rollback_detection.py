@@ -19,15 +19,15 @@ from typing import Annotated, Protocol
 
 from msgspec import Meta, Struct
 
-from tallystick.consensus.accountability.double_sign_guard import Guard
+from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
 from tallystick.consensus.engine_api import Anomaly, Crypto, Effect, Setup
 from tallystick.consensus.message_fields import EpochField, HeightField, RoundField, ViewField
-from tallystick.consensus.stall_status import Phase, missing, some_of
+from tallystick.consensus.stall_status import Phase, find_missing_nodes, format_required_members
 from tallystick.network.proofs.equivocation import (
     Kind,
     SignedMessage,
-    block_statement,
-    statement_bytes,
+    build_block_statement,
+    encode_statement,
 )
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.digest import Tag
@@ -89,23 +89,23 @@ class RollbackCheck:
 
     needed: int
     """Number of replies required."""
-    guard: Guard
+    guard: DoubleSignGuard
     """The guard that replies are compared with: its state at startup until enough peers have
     replied, and the live guard afterwards.
     """
     round: int
     answered: set[NodeId] = field(default_factory=set)
 
-    def waiting(self, setup: Setup) -> tuple[Phase, tuple[NodeId, ...], int, str]:
+    def describe_wait(self, setup: Setup) -> tuple[Phase, tuple[NodeId, ...], int, str]:
         """Describe what the rollback check is waiting for: which peers have not replied, and how
         many more replies are required.
 
         The result supplies the leading fields of a `Waiting` status.
         """
-        awaited = missing(setup.vote_keys, {setup.me, *self.answered})
+        awaited = find_missing_nodes(setup.vote_keys, {setup.me, *self.answered})
         needed = self.needed - len(self.answered)
-        what = f"rollback check replies (what this key has signed) from {some_of(needed, awaited)}"
-        return Phase.ROLLBACK_CHECK, awaited, needed, what
+        description = f"rollback check replies (what this key has signed) from {format_required_members(needed, awaited)}"
+        return Phase.ROLLBACK_CHECK, awaited, needed, description
 
 
 class RollbackCheckHost(Protocol):
@@ -115,7 +115,7 @@ class RollbackCheckHost(Protocol):
 
     setup: Setup
     crypto: Crypto
-    guard: Guard
+    guard: DoubleSignGuard
     asking: RollbackCheck | None
     """The check in progress, or None. The engine must not sign anything while this is set."""
     asked: RollbackCheck | None
@@ -132,68 +132,70 @@ class RollbackCheckHost(Protocol):
     def trace(self, name: str, **facts: object) -> None: ...
 
 
-def begin(state: RollbackCheckHost, quorum: int, record: bytes | None, now_ms: int) -> None:
+def start_check(state: RollbackCheckHost, quorum: int, record: bytes | None, now_ms: int) -> None:
     """Start checking with peers whether this validator was restored from an old backup. The check
     is skipped if this validator alone forms a quorum.
 
     `record` is the double-sign guard's signing history as read at startup.
     """
     if quorum > 1:
-        state.asking = RollbackCheck(quorum - 1, Guard(state.setup.epoch, record), now_ms)
+        state.asking = RollbackCheck(quorum - 1, DoubleSignGuard(state.setup.epoch, record), now_ms)
 
 
-def ask(state: RollbackCheckHost, peer: NodeId) -> None:
+def send_request(state: RollbackCheckHost, peer: NodeId) -> None:
     """Send the rollback check request to `peer`, unless it has already replied. Called as soon as
     the peer connects.
     """
-    asking = state.asking
-    if asking is not None and peer not in asking.answered:
-        state.send(SignedStatementsRequest(state.setup.epoch, asking.round), peer)
+    check = state.asking
+    if check is not None and peer not in check.answered:
+        state.send(SignedStatementsRequest(state.setup.epoch, check.round), peer)
 
 
-def ask_again(state: RollbackCheckHost) -> None:
+def resend_requests(state: RollbackCheckHost) -> None:
     """Resend the rollback check request to every connected peer that has not replied, in case it
     was lost.
     """
     for peer in sorted(state.connected):
-        ask(state, peer)
+        send_request(state, peer)
 
 
 def on_statements_reply(
-    state: RollbackCheckHost, sender: NodeId, shown: SignedStatementsReply
+    state: RollbackCheckHost, sender: NodeId, reply: SignedStatementsReply
 ) -> bool:
     """Verify a peer's reply to the rollback check. Return True if it completes the check, so that
     the engine may now sign.
     """
-    asking = state.asking or state.asked
-    if asking is None or state.halted or shown.round != asking.round:
+    check = state.asking or state.asked
+    if check is None or state.halted or reply.round != check.round:
         return False
-    if sender in asking.answered or sender == state.setup.me:
+    if sender in check.answered or sender == state.setup.me:
         return False
-    if asking is state.asked:
-        asking.answered.add(sender)  # verify only one late reply per peer
-    if not all(has_valid_signature(state, state.setup.me, each) for each in shown.statements):
+    if check is state.asked:
+        check.answered.add(sender)  # verify only one late reply per peer
+    if not all(
+        has_valid_signature(state, state.setup.me, statement) for statement in reply.statements
+    ):
         state.trace("forged-statement", sender=sender)
         return False
-    for each in shown.statements:
-        if not knows(asking.guard, state.setup.epoch, each):
-            _halt(state, sender, each)
+    for statement in reply.statements:
+        if not is_statement_known(check.guard, state.setup.epoch, statement):
+            _halt_on_rollback(state, sender, statement)
             return False
-    asking.answered.add(sender)
-    if asking is state.asked or len(asking.answered) < asking.needed:
+    check.answered.add(sender)
+    if check is state.asked or len(check.answered) < check.needed:
         return False
-    asking.guard = state.guard
-    state.asking, state.asked = None, asking
-    state.trace("peers-asked", answers=len(asking.answered))
+    check.guard = state.guard
+    state.asking, state.asked = None, check
+    state.trace("peers-asked", answers=len(check.answered))
     return True
 
 
-def _halt(state: RollbackCheckHost, sender: NodeId, above: Statement) -> None:
+def _halt_on_rollback(state: RollbackCheckHost, sender: NodeId, statement: Statement) -> None:
     """Halt the engine and raise an alert that tells the operator how to recover."""
-    kind = Kind(above.kind).name.replace("_", "-")
-    at = f" at height {above.height}" if above.height else ""
+    kind = Kind(statement.kind).name.replace("_", "-")
+    height_suffix = f" at height {statement.height}" if statement.height else ""
     state.alarm = (
-        f"member {sender} holds a genuine {kind} of this node's key in view {above.view}{at} that its double-sign guard"
+        f"member {sender} holds a genuine {kind} of this node's key in view {statement.view}{height_suffix} that its double-sign guard"
         " does not know: this machine was set back to an older copy; it must not vote under this id again,"
         " its bank comes back under its spare id (an ActivateSpare transaction)"
     )
@@ -201,7 +203,7 @@ def _halt(state: RollbackCheckHost, sender: NodeId, above: Statement) -> None:
     state.out.append(Anomaly(state.alarm, halt=True))
 
 
-def knows(guard: Guard, epoch: int, each: Statement) -> bool:
+def is_statement_known(guard: DoubleSignGuard, epoch: int, statement: Statement) -> bool:
     """Return True if our local signing history accounts for a message that a peer reports as signed
     by our key.
 
@@ -209,14 +211,14 @@ def knows(guard: Guard, epoch: int, each: Statement) -> bool:
     a sync (`consensus.pbft.normal_case`). The double-sign guard may therefore lack such a proposal
     even though it was not rolled back.
     """
-    if each.kind == Kind.PROPOSAL and guard.prepared_since(each.view):
+    if statement.kind == Kind.PROPOSAL and guard.has_prepared_since(statement.view):
         return True
-    said, link = each.said, each.said.link
-    if each.kind == Kind.VIEW_CHANGE:
-        shown = said.certificate_view, said.certificate_height, said.link
-        phase = said.certificate_phase
-        link = certificate_content_digest(phase, epoch, *shown) if phase else bytes(32)
-    return guard.remembers(each.kind, each.view, each.height, link)
+    signed, link = statement.said, statement.said.link
+    if statement.kind == Kind.VIEW_CHANGE:
+        certificate_fields = signed.certificate_view, signed.certificate_height, signed.link
+        phase = signed.certificate_phase
+        link = certificate_content_digest(phase, epoch, *certificate_fields) if phase else bytes(32)
+    return guard.may_have_signed(statement.kind, statement.view, statement.height, link)
 
 
 def certificate_content_digest(
@@ -226,19 +228,19 @@ def certificate_content_digest(
 
     The double-sign guard identifies a view change by the digest of the certificate that it carries.
     """
-    bare = (phase, epoch, view, height, link)
+    fields = (phase, epoch, view, height, link)
     return _CERTIFICATE.hash(
-        b"".join(part if isinstance(part, bytes) else part.to_bytes(8, "big") for part in bare)
+        b"".join(part if isinstance(part, bytes) else part.to_bytes(8, "big") for part in fields)
     )
 
 
 # -- Replying side ---------------------------------------------------------------------------------
 
 
-def answer(
+def send_reply(
     state: RollbackCheckHost,
     sender: NodeId,
-    asked: SignedStatementsRequest,
+    request: SignedStatementsRequest,
     statements: tuple[Statement, ...],
 ) -> None:
     """Reply to a peer's rollback check with the statements that we have seen from its key.
@@ -246,37 +248,37 @@ def answer(
     We reply even while our own check is in progress. In that case we also send our request, because
     the peer is evidently up.
     """
-    state.send(SignedStatementsReply(state.setup.epoch, asked.round, statements), sender)
-    ask(state, sender)
+    state.send(SignedStatementsReply(state.setup.epoch, request.round, statements), sender)
+    send_request(state, sender)
 
 
-def has_valid_signature(state: RollbackCheckHost, signer: NodeId, each: Statement) -> bool:
+def has_valid_signature(state: RollbackCheckHost, signer: NodeId, statement: Statement) -> bool:
     """Return True if the statement has a valid signature by `signer`."""
     setup = state.setup
-    place = setup.chain, setup.lane, setup.epoch, each.view
-    message = statement_bytes(Kind(each.kind), place, each.height, each.said)
-    return state.crypto.verify(setup.vote_keys[signer], message, each.said.signature)
+    context = setup.chain, setup.lane, setup.epoch, statement.view
+    message = encode_statement(Kind(statement.kind), context, statement.height, statement.said)
+    return state.crypto.verify(setup.vote_keys[signer], message, statement.said.signature)
 
 
-def voted_in(certificates: Iterable[Certificate | None], signer: NodeId) -> list[Statement]:
+def extract_votes(certificates: Iterable[Certificate | None], signer: NodeId) -> list[Statement]:
     """Extract one validator's votes from the given quorum certificates.
 
     After a restart, certificates are the only record of another validator's votes.
     """
     return [
         Statement(
-            kind_of(shown.phase),
-            shown.view,
-            shown.height,
-            block_statement(shown.link, shown.parent_link, vote.signature),
+            phase_to_kind(certificate.phase),
+            certificate.view,
+            certificate.height,
+            build_block_statement(certificate.link, certificate.parent_link, vote.signature),
         )
-        for shown in certificates
-        if shown is not None
-        for vote in shown.votes
+        for certificate in certificates
+        if certificate is not None
+        for vote in certificate.votes
         if vote.signer == signer
     ]
 
 
-def kind_of(phase: int) -> Kind:
+def phase_to_kind(phase: int) -> Kind:
     """Return the statement kind that corresponds to a vote phase."""
     return Kind.PREPARE if phase == VotePhase.PREPARE else Kind.COMMIT

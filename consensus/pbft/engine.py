@@ -10,12 +10,12 @@ proposes.
 from typing import assert_never
 
 from tallystick.consensus.accountability import rollback_detection
-from tallystick.consensus.accountability.double_sign_guard import Guard
+from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
 from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
 )
-from tallystick.consensus.block_batching import Batching
+from tallystick.consensus.block_batching import BlockBatcher
 from tallystick.consensus.engine_api import (
     BlockMade,
     BlockValidated,
@@ -50,11 +50,11 @@ from tallystick.consensus.pbft.messages import (
     StatusReport,
     ViewChange,
     Vote,
-    epoch_of,
+    get_message_epoch,
 )
-from tallystick.consensus.pbft.stall_status import waiting_of
+from tallystick.consensus.pbft.stall_status import describe_wait
 from tallystick.consensus.pbft.state import RECORD, PbftState
-from tallystick.consensus.pbft.view_timer import Synchronizer
+from tallystick.consensus.pbft.view_timer import ViewTimer
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import NodeId, View
 
@@ -67,43 +67,43 @@ class Pbft:
     """
 
     def __init__(self, setup: Setup, crypto: Crypto, restored: Restored, now_ms: int) -> None:
-        timing, final = setup.timing, restored.final
-        if final is not None and final.epoch != setup.epoch:
-            final = None  # from the previous epoch: nothing is final in this one yet
+        timing, final_certificate = setup.timing, restored.final
+        if final_certificate is not None and final_certificate.epoch != setup.epoch:
+            final_certificate = None  # from the previous epoch: nothing is final in this one yet
         record = None if restored.record is None else RECORD.decode(restored.record)
         state = PbftState(
             setup,
             crypto,
-            Guard(setup.epoch, restored.guard),
-            Synchronizer(timing),
-            Batching(setup.block_transactions_max, setup.pipeline, timing),
+            DoubleSignGuard(setup.epoch, restored.guard),
+            ViewTimer(timing),
+            BlockBatcher(setup.block_transactions_max, setup.pipeline, timing),
             restored.final_height,
             restored.final_link,
-            final,
+            final_certificate,
             View(0) if record is None else record.view,
         )
         state.blocks = {block.link: block for block in restored.blocks}
-        state.high = final
+        state.high = final_certificate
         if record is not None:
             state.change = record.change
             if record.high is not None:
-                state.raise_high(record.high)
-        fresh = record is None and state.guard.unused
+                state.update_high_certificate(record.high)
+        is_first_start = record is None and state.guard.is_unused
         # View 0 is active from the start. Any other view is re-entered when a peer sends its
         # NEW-VIEW message.
         state.active = state.view == 0 and state.guard.floor == 0
-        state.last = state.guard.last_prepared(state.view)
-        state.may_lead = fresh
-        rollback_detection.begin(state, state.quorum, restored.guard, now_ms)
-        state.synchronizer.entered(now_ms)
+        state.last = state.guard.get_last_prepared(state.view)
+        state.may_lead = is_first_start
+        rollback_detection.start_check(state, state.quorum, restored.guard, now_ms)
+        state.view_timer.on_view_entered(now_ms)
         change = state.change
         if not state.active and change is not None and change.view == state.view:
             # We were in the middle of a view change. Our own VIEW-CHANGE message still counts.
             state.changes[setup.me] = change
-            state.synchronizer.left(now_ms)
+            state.view_timer.on_view_left(now_ms)
         self._state = state
-        self._began_in = state.view
-        self._leave_first = not fresh and state.leader == setup.me
+        self._initial_view = state.view
+        self._must_leave_initial_view = not is_first_start and state.leader == setup.me
         self.deadline_ms = self._next_tick_ms()
         """The time at which the next `Tick` is due."""
 
@@ -117,12 +117,12 @@ class Pbft:
             return state.out
         if not state.halted:
             if not isinstance(event, WorkWaiting):  # carries no vote or proposal
-                normal_case.count(state, now_ms)
-                normal_case.advance(state)
-            if normal_case.propose(state, now_ms):
-                normal_case.advance(state)
+                normal_case.tally_votes(state, now_ms)
+                normal_case.validate_next_block(state)
+            if normal_case.maybe_propose(state, now_ms):
+                normal_case.validate_next_block(state)
             if isinstance(event, Tick):
-                self._time(now_ms)
+                self._on_tick(now_ms)
         self.deadline_ms = self._next_tick_ms()
         return state.out
 
@@ -135,34 +135,34 @@ class Pbft:
             case MessageReceived(sender, message):
                 return self._dispatch_message(sender, message, now_ms)
             case WorkWaiting(ready, outstanding, arrived):
-                state.batching.heard(ready, arrived, now_ms)
+                state.batching.record_load(ready, arrived, now_ms)
                 state.outstanding = outstanding
-                state.synchronizer.owes(outstanding > 0, now_ms)
+                state.view_timer.on_work_changed(outstanding > 0, now_ms)
             case BlockValidated():
                 normal_case.on_validated(state, event)
             case BlockMade():
                 normal_case.on_block_made(state, event, now_ms)
             case CaughtUp(certificate):
                 if certificate.height > state.final_height:
-                    normal_case.became_final(state, certificate, now_ms)
+                    normal_case.on_finalized(state, certificate, now_ms)
             case PeerUp(peer):
                 state.connected.add(peer)
                 if peer == state.leader:
-                    state.synchronizer.leader_back()
+                    state.view_timer.on_leader_reconnected()
                 if len(state.connected) + 1 == state.quorum:
-                    state.synchronizer.reconnected(now_ms)
-                rollback_detection.ask(state, peer)
+                    state.view_timer.on_quorum_connected(now_ms)
+                rollback_detection.send_request(state, peer)
                 view_change.send_status(state, peer)
             case PeerDown(peer):
                 state.connected.discard(peer)
                 if state.active and peer == state.leader:
-                    state.synchronizer.suspect(now_ms)
+                    state.view_timer.on_leader_disconnected(now_ms)
             case ReadIndex(round_):
-                read_index.read(state, round_)
+                read_index.start_read(state, round_)
             case HandOver(to):
-                view_change.hand_over(state, to, now_ms)
+                view_change.transfer_leadership(state, to, now_ms)
             case CensorshipDetected(view, bank):
-                if state.active and view == state.view and state.reaches_quorum:
+                if state.active and view == state.view and state.has_quorum_connected:
                     state.trace("unfair", view=view, bank=bank)
                     view_change.start_view_change(state, View(view + 1), now_ms)
             case Tick():
@@ -180,55 +180,55 @@ class Pbft:
             state.trace("stranger", sender=sender)
             return False
         try:
-            said = MESSAGE.decode(message)
-        except Refused as refused:
-            state.trace("garbage", sender=sender, reason=refused.reason.code)
+            decoded = MESSAGE.decode(message)
+        except Refused as error:
+            state.trace("garbage", sender=sender, reason=error.reason.code)
             return False
-        epoch = epoch_of(said)
+        epoch = get_message_epoch(decoded)
         if epoch is not None and epoch != state.setup.epoch:
             if epoch > state.setup.epoch:
                 state.out.append(EpochAhead(sender))
             return False
-        match said:
+        match decoded:
             case Vote():
-                return normal_case.on_vote(state, sender, said)
+                return normal_case.on_vote(state, sender, decoded)
             case Proposal():
-                normal_case.on_proposal(state, sender, said)
+                normal_case.on_proposal(state, sender, decoded)
             case ViewChange():
-                view_change.on_view_change(state, sender, said, now_ms)
+                view_change.on_view_change(state, sender, decoded, now_ms)
             case NewView():
-                view_change.on_new_view(state, sender, said, now_ms)
+                view_change.on_new_view(state, sender, decoded, now_ms)
             case Decided(certificate):
-                news = certificate.commits and certificate.height > state.final_height
-                if news:
-                    if not view_change.genuine_certificate(state, certificate):
+                is_newer = certificate.commits and certificate.height > state.final_height
+                if is_newer:
+                    if not view_change.is_valid_certificate(state, certificate):
                         state.trace("forged-certificate", sender=sender)
                         return False
                     normal_case.on_commit_certificate(state, certificate, now_ms)
             case StatusReport():
-                view_change.on_status(state, sender, said, now_ms)
+                view_change.on_status(state, sender, decoded, now_ms)
             case BlockRequest(link):
                 block = state.blocks.get(link)
                 if block is not None:
                     state.send(BlockResponse(block.data), sender)
             case BlockResponse(data):
-                self._take_block(data)
+                self._on_block_response(data)
             case Disagree():
-                normal_case.on_disagree(state, sender, said)
+                normal_case.on_disagree(state, sender, decoded)
             case ReadIndexRequest():
-                read_index.on_read_index_request(state, sender, said)
+                read_index.on_read_index_request(state, sender, decoded)
             case ReadIndexReply():
-                read_index.on_read_index_reply(state, sender, said, now_ms)
+                read_index.on_read_index_reply(state, sender, decoded, now_ms)
             case SignedStatementsRequest():
-                signed_votes.on_ask(state, sender, said, now_ms)
+                signed_votes.on_statements_request(state, sender, decoded, now_ms)
             case SignedStatementsReply():
-                if rollback_detection.on_statements_reply(state, sender, said):
+                if rollback_detection.on_statements_reply(state, sender, decoded):
                     view_change.on_rollback_check_done(state, now_ms)
             case _:
-                assert_never(said)
+                assert_never(decoded)
         return True
 
-    def _take_block(self, data: bytes) -> None:
+    def _on_block_response(self, data: bytes) -> None:
         """Store a block received from a peer if it is the one carried over into this view by the
         view change. The engine never requests any other block.
         """
@@ -238,51 +238,53 @@ class Pbft:
 
     # -- Timers ------------------------------------------------------------------------------------
 
-    def _time(self, now_ms: int) -> None:
+    def _on_tick(self, now_ms: int) -> None:
         """Start a view change if the view has timed out, and retransmit messages that may have been
         lost.
         """
         state = self._state
         if state.asking is not None:
             pass  # a view change needs a signature, and we may not sign yet
-        elif self._leave_first:
+        elif self._must_leave_initial_view:
             # A restarted leader may not remember what it proposed in this view, so it leaves the
             # view unless the others already have.
-            self._leave_first = False
-            gone_on = state.high is not None and state.high.view > state.view
-            if state.view == self._began_in and not gone_on:
+            self._must_leave_initial_view = False
+            has_moved_on = state.high is not None and state.high.view > state.view
+            if state.view == self._initial_view and not has_moved_on:
                 view_change.start_view_change(state, View(state.view + 1), now_ms)
-        elif state.reaches_quorum and state.synchronizer.expired(now_ms):
-            state.synchronizer.failed += 1
+        elif state.has_quorum_connected and state.view_timer.check_timeout(now_ms):
+            state.view_timer.failed += 1
             view_change.start_view_change(state, View(state.view + 1), now_ms)
         if now_ms >= state.resend_at_ms:
             if state.resend_at_ms:
-                rollback_detection.ask_again(state)
-            if state.resend_at_ms and self._stuck(now_ms):
+                rollback_detection.resend_requests(state)
+            if state.resend_at_ms and self._is_stuck(now_ms):
                 view_change.send_status(state)
-            state.resend_at_ms = now_ms + state.synchronizer.resend_ms
+            state.resend_at_ms = now_ms + state.view_timer.resend_interval_ms
 
-    def _stuck(self, now_ms: int) -> bool:
+    def _is_stuck(self, now_ms: int) -> bool:
         """Return True during a view change, or if half the view timeout has passed without a final
         block.
         """
-        deadline_ms = self._state.synchronizer.deadline_ms
-        return (
-            deadline_ms is None or deadline_ms - now_ms < self._state.synchronizer.timeout_ms // 2
-        )
+        deadline_ms = self._state.view_timer.deadline_ms
+        return deadline_ms is None or deadline_ms - now_ms < self._state.view_timer.timeout_ms // 2
 
     def _next_tick_ms(self) -> int:
         state = self._state
-        at_ms = state.resend_at_ms
+        tick_ms = state.resend_at_ms
         if state.asking is not None:
-            return at_ms
-        if self._leave_first:
+            return tick_ms
+        if self._must_leave_initial_view:
             return 0
-        view_ends_ms = state.synchronizer.deadline_ms
-        if view_ends_ms is not None and view_ends_ms < at_ms and state.reaches_quorum:
-            at_ms = view_ends_ms
-        due_ms = normal_case.due_ms(state)
-        return due_ms if due_ms is not None and due_ms < at_ms else at_ms
+        view_deadline_ms = state.view_timer.deadline_ms
+        if (
+            view_deadline_ms is not None
+            and view_deadline_ms < tick_ms
+            and state.has_quorum_connected
+        ):
+            tick_ms = view_deadline_ms
+        due_ms = normal_case.next_proposal_ms(state)
+        return due_ms if due_ms is not None and due_ms < tick_ms else tick_ms
 
     def status(self) -> EngineStatus:
         state = self._state
@@ -292,6 +294,6 @@ class Pbft:
             state.leader,
             state.final_height,
             state.in_flight,
-            waiting_of(state),
+            describe_wait(state),
             state.alarm,
         )

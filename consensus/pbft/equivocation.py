@@ -26,9 +26,9 @@ from tallystick.consensus.pbft.state import PbftState
 from tallystick.network.proofs.equivocation import (
     Kind,
     SignedMessage,
-    block_statement,
-    new_view_statement,
-    view_change_statement,
+    build_block_statement,
+    build_new_view_statement,
+    build_view_change_statement,
 )
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Height, Link, NodeId, View
@@ -37,7 +37,7 @@ from tallystick.network.wire.vote_signing import Phase
 _NO_BLOCK = bytes(32)
 
 
-def _accuse(
+def _report_equivocation(
     state: PbftState,
     signer: NodeId,
     kind: Kind,
@@ -54,11 +54,11 @@ def _accuse(
     key = state.setup.vote_keys.get(signer)
     if key is None or signer == state.setup.me:
         return False
-    found = state.convictions.check_pair(signer, key, kind, view, height, pair)
-    if found is not None:
-        state.out.append(ReportEvidence(found))
+    evidence = state.equivocation_detector.check_pair(signer, key, kind, view, height, pair)
+    if evidence is not None:
+        state.out.append(ReportEvidence(evidence))
         state.trace("convicted", sender=signer, kind=kind.name, view=view, height=height)
-    return state.convictions.convicted(signer, kind, view, height)
+    return state.equivocation_detector.has_evidence(signer, kind, view, height)
 
 
 def report_double_vote(state: PbftState, sender: NodeId, earlier: Vote, later: Vote) -> None:
@@ -68,57 +68,59 @@ def report_double_vote(state: PbftState, sender: NodeId, earlier: Vote, later: V
     """
     kind = Kind.PREPARE if later.phase == Phase.PREPARE else Kind.COMMIT
     pair = (
-        block_statement(earlier.link, earlier.parent_link, earlier.signature),
-        block_statement(later.link, later.parent_link, later.signature),
+        build_block_statement(earlier.link, earlier.parent_link, earlier.signature),
+        build_block_statement(later.link, later.parent_link, later.signature),
     )
-    if not _accuse(state, sender, kind, later.view, later.height, pair) and sender != state.setup.me:  # fmt: skip
+    if not _report_equivocation(state, sender, kind, later.view, later.height, pair) and sender != state.setup.me:  # fmt: skip
         state.trace("forged-vote", sender=sender)
 
 
 def report_double_proposal(state: PbftState, sender: NodeId, later: Proposal, height: Height, link: Link, parent_link: Link) -> None:  # fmt: skip
     """Report a leader that proposed two different blocks at the same height."""
-    known = state.blocks.get(state.proposals[height])
+    earlier_block = state.blocks.get(state.proposals[height])
     signature = state.proposal_signatures.get(height)
-    if known is None or signature is None:
+    if earlier_block is None or signature is None:
         return
     pair = (
-        block_statement(known.link, known.parent_link, signature),
-        block_statement(link, parent_link, later.signature),
+        build_block_statement(earlier_block.link, earlier_block.parent_link, signature),
+        build_block_statement(link, parent_link, later.signature),
     )
-    if not _accuse(state, sender, Kind.PROPOSAL, later.view, height, pair):
+    if not _report_equivocation(state, sender, Kind.PROPOSAL, later.view, height, pair):
         state.trace("forged-proposal", sender=sender)
 
 
 def report_double_view_change(state: PbftState, change: ViewChange) -> None:
     """Report the signer of a view change if it sent us a different one for the same view."""
-    known = state.changes.get(change.signer)
-    if known is None or known.view != change.view:
+    earlier = state.changes.get(change.signer)
+    if earlier is None or earlier.view != change.view:
         return
-    if certificate_digest(known.certificate) == certificate_digest(change.certificate):
+    if certificate_digest(earlier.certificate) == certificate_digest(change.certificate):
         return
-    _accuse(state, change.signer, Kind.VIEW_CHANGE, change.view, Height(0), (_shown(known), _shown(change)))  # fmt: skip
+    _report_equivocation(state, change.signer, Kind.VIEW_CHANGE, change.view, Height(0), (_to_signed_message(earlier), _to_signed_message(change)))  # fmt: skip
 
 
-def _shown(change: ViewChange) -> SignedMessage:
+def _to_signed_message(change: ViewChange) -> SignedMessage:
     """Convert a view change to the statement format used in evidence."""
-    held = change.certificate
-    if held is None:
-        return view_change_statement(0, 0, 0, _NO_BLOCK, change.signature)
-    return view_change_statement(held.phase, held.view, held.height, held.link, change.signature)
+    certificate = change.certificate
+    if certificate is None:
+        return build_view_change_statement(0, 0, 0, _NO_BLOCK, change.signature)
+    return build_view_change_statement(
+        certificate.phase, certificate.view, certificate.height, certificate.link, change.signature
+    )
 
 
 def report_double_new_view(state: PbftState, sender: NodeId, later: NewView) -> None:
     """Report the current leader if it sent a second NEW-VIEW message for this view with different
     view changes.
     """
-    known = state.new_view
-    leader = state.leader_of(later.view)
-    if known is None or known.view != later.view or sender != leader:
+    earlier = state.new_view
+    leader = state.get_leader(later.view)
+    if earlier is None or earlier.view != later.view or sender != leader:
         return
-    digests = changes_digest(known.changes), changes_digest(later.changes)
+    digests = changes_digest(earlier.changes), changes_digest(later.changes)
     if digests[0] != digests[1]:
-        pair = new_view_statement(digests[0], known.signature), new_view_statement(digests[1], later.signature)  # fmt: skip
-        if not _accuse(state, leader, Kind.NEW_VIEW, later.view, Height(0), pair):
+        pair = build_new_view_statement(digests[0], earlier.signature), build_new_view_statement(digests[1], later.signature)  # fmt: skip
+        if not _report_equivocation(state, leader, Kind.NEW_VIEW, later.view, Height(0), pair):
             state.trace("forged-new-view", sender=sender, view=later.view)
 
 
@@ -130,10 +132,14 @@ def report_conflicting_signers(state: PbftState, certificate: Certificate) -> No
         return
     kind = Kind.PREPARE if phase is Phase.PREPARE else Kind.COMMIT
     for vote in certificate.votes:
-        known = ballots.get(vote.signer)
-        if known is not None and known.link != certificate.link:
+        earlier_vote = ballots.get(vote.signer)
+        if earlier_vote is not None and earlier_vote.link != certificate.link:
             pair = (
-                block_statement(known.link, known.parent_link, known.signature),
-                block_statement(certificate.link, certificate.parent_link, vote.signature),
+                build_block_statement(
+                    earlier_vote.link, earlier_vote.parent_link, earlier_vote.signature
+                ),
+                build_block_statement(certificate.link, certificate.parent_link, vote.signature),
             )
-            _accuse(state, vote.signer, kind, certificate.view, certificate.height, pair)
+            _report_equivocation(
+                state, vote.signer, kind, certificate.view, certificate.height, pair
+            )

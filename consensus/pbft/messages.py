@@ -161,7 +161,7 @@ Message: TypeAlias = (
 MESSAGE: Codec[Message] = Codec(Message, bytes_max=bounds.CONSENSUS_MESSAGE_BYTES_MAX)
 
 
-def epoch_of(message: Message) -> Epoch | None:
+def get_message_epoch(message: Message) -> Epoch | None:
     """Return the epoch of a message, or None for `BlockRequest` and `BlockResponse`, which do not
     have one.
     """

@@ -30,9 +30,13 @@ from tallystick.consensus.pbft import equivocation, signed_votes
 from tallystick.consensus.pbft.messages import BlockRequest, Decided, Disagree, Proposal, Vote
 from tallystick.consensus.pbft.state import HEIGHTS_AHEAD_MAX, VIEWS_AHEAD_MAX, PbftState
 from tallystick.network.proofs.quorum_certificates import Certificate
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import Height, Link, NodeId
-from tallystick.network.wire.vote_signing import Phase, disagree_message, proposal_message
+from tallystick.network.wire.vote_signing import (
+    Phase,
+    build_disagree_message,
+    build_proposal_message,
+)
 
 EMPTY_AFTER_FAILED_VIEWS = 3
 """Number of views without a final block after which leaders propose empty blocks. This keeps
@@ -43,45 +47,47 @@ transactions that make every proposal fail from stopping the network.
 # -- Leader ----------------------------------------------------------------------------------------
 
 
-def propose(state: PbftState, now_ms: int) -> bool:
+def maybe_propose(state: PbftState, now_ms: int) -> bool:
     """As the leader, propose the next block. A view starts by re-proposing the block carried over
     from the view change; after that, the node is asked to build a new block whenever one is due.
 
     Return True on the view's first step. There may then be a block to validate, so the caller must
-    call `advance` again.
+    call `validate_next_block` again.
     """
-    if not state.leads or state.making is not None or state.halted:
+    if not state.leads or state.building_on is not None or state.halted:
         return False
-    opens = state.head is None
-    if opens and not _take_tip(state, now_ms):
+    starts_view = state.head is None
+    if starts_view and not _repropose_tip(state, now_ms):
         return False
-    height, link = present(state.head, "the leader has no head block to build on", view=state.view)
+    height, link = require_present(
+        state.head, "the leader has no head block to build on", view=state.view
+    )
     if height < state.final_height:
         height, link = state.head = (state.final_height, state.final_link)
-    at_ms = due_ms(state)
-    if at_ms is not None and now_ms >= at_ms:
-        state.making = link
-        empty = state.synchronizer.failed >= EMPTY_AFTER_FAILED_VIEWS
-        state.out.append(MakeBlock(Height(height + 1), link, empty))
-    return opens
+    proposal_ms = next_proposal_ms(state)
+    if proposal_ms is not None and now_ms >= proposal_ms:
+        state.building_on = link
+        is_empty = state.view_timer.failed >= EMPTY_AFTER_FAILED_VIEWS
+        state.out.append(MakeBlock(Height(height + 1), link, is_empty))
+    return starts_view
 
 
-def due_ms(state: PbftState) -> int | None:
+def next_proposal_ms(state: PbftState) -> int | None:
     """Return the earliest time at which we may propose another block, or None if another event must
     happen first.
     """
-    if state.head is None or state.making is not None or not state.leads:
+    if state.head is None or state.building_on is not None or not state.leads:
         return None
-    if state.closes(state.head[1]):
+    if state.is_last_in_epoch(state.head[1]):
         return None  # the epoch's last block: the next engine builds on it
     tip, (height, link) = state.tip, state.head
-    carried = tip is not None and tip.link == link and height > state.final_height
-    if carried and state.own_prepares.get(height) != link:
+    is_carried_over = tip is not None and tip.link == link and height > state.final_height
+    if is_carried_over and state.own_prepares.get(height) != link:
         return None  # the replica must execute the tip before it can build on it
-    return state.batching.due_ms(state.in_flight, state.batching.last_proposal_ms)
+    return state.batching.next_proposal_ms(state.in_flight, state.batching.last_proposal_ms)
 
 
-def _take_tip(state: PbftState, now_ms: int) -> bool:
+def _repropose_tip(state: PbftState, now_ms: int) -> bool:
     """Re-propose the block carried over from the view change, unless it is already final. Return
     False if we have not received that block yet.
     """
@@ -93,22 +99,22 @@ def _take_tip(state: PbftState, now_ms: int) -> bool:
         return True
     block = state.blocks.get(tip.link)
     if block is None:
-        return False  # `ask_for_tip` has requested it, and retries on every retransmission
+        return False  # `request_tip` has requested it, and retries on every retransmission
     state.head = (block.height, block.link)
     _send_proposal(state, block, now_ms)
     return True
 
 
-def on_block_made(state: PbftState, made: BlockMade, now_ms: int) -> None:
+def on_block_made(state: PbftState, event: BlockMade, now_ms: int) -> None:
     """Propose the block that the replica has just built."""
-    if state.making != made.parent_link:
+    if state.building_on != event.parent_link:
         return  # the view changed in the meantime
-    state.making = None
-    if not state.leads or state.head is None or state.head[1] != made.parent_link:
+    state.building_on = None
+    if not state.leads or state.head is None or state.head[1] != event.parent_link:
         return
-    block = made.block
+    block = event.block
     state.head = (block.height, block.link)
-    state.batching.waiting = max(0, state.batching.waiting - made.transactions)
+    state.batching.waiting = max(0, state.batching.waiting - event.transactions)
     _send_proposal(state, block, now_ms)
 
 
@@ -123,17 +129,17 @@ def _send_proposal(state: PbftState, block: Block, now_ms: int) -> None:
     state.proposals[block.height] = block.link
     state.out.append(PersistBlock(block))
     state.persist_guard()
-    proposal = signed_proposal(state, block)
-    if state.prepared_in == state.view:
+    proposal = sign_proposal(state, block)
+    if state.prepared_view == state.view:
         state.send(proposal)  # no sync needed: after a restart we would not lead this view again
     else:
         state.send_after_sync(proposal)
     state.trace("propose", view=state.view, height=block.height, link=block.link)
 
 
-def signed_proposal(state: PbftState, block: Block) -> Proposal:
+def sign_proposal(state: PbftState, block: Block) -> Proposal:
     setup = state.setup
-    message = proposal_message(
+    message = build_proposal_message(
         setup.chain,
         setup.lane,
         setup.epoch,
@@ -153,10 +159,10 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
     second proposal is reported as equivocation.
     """
     view, setup = proposal.view, state.setup
-    if proposal.epoch != setup.epoch or sender != state.leader_of(view):
+    if proposal.epoch != setup.epoch or sender != state.get_leader(view):
         return None
     if view > state.view or (view == state.view and not state.active):
-        return _stash(state, proposal)
+        return _buffer_proposal(state, proposal)
     block = setup.describe(proposal.block)
     if block is None:
         return state.trace("bad-proposal", sender=sender)
@@ -166,15 +172,17 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
         # We have left that view, but the others may still finalize this block, so cache it.
         state.out.append(CacheBlock(block))
         return None
-    known = state.proposals.get(block.height)
-    if known is not None:  # section 4.2: accept only one PRE-PREPARE per view and sequence number
-        if known != block.link:
+    known_link = state.proposals.get(block.height)
+    if (
+        known_link is not None
+    ):  # section 4.2: accept only one PRE-PREPARE per view and sequence number
+        if known_link != block.link:
             state.trace("equivocation", sender=sender, height=block.height)
             equivocation.report_double_proposal(
                 state, sender, proposal, block.height, block.link, block.parent_link
             )
         return None
-    message = proposal_message(
+    message = build_proposal_message(
         setup.chain, setup.lane, setup.epoch, view, block.height, block.link, block.parent_link
     )
     if sender != setup.me and not state.crypto.verify(
@@ -188,33 +196,37 @@ def on_proposal(state: PbftState, sender: NodeId, proposal: Proposal) -> None:
     return None
 
 
-def _stash(state: PbftState, proposal: Proposal) -> None:
+def _buffer_proposal(state: PbftState, proposal: Proposal) -> None:
     """Buffer a proposal for a view that we have not entered yet."""
     if proposal.view <= state.view + VIEWS_AHEAD_MAX:
-        kept = state.stash.setdefault(proposal.view, [])
-        if len(kept) < 2 * state.setup.pipeline:
-            kept.append(proposal)
+        buffered = state.buffered_proposals.setdefault(proposal.view, [])
+        if len(buffered) < 2 * state.setup.pipeline:
+            buffered.append(proposal)
 
 
-def advance(state: PbftState) -> None:
+def validate_next_block(state: PbftState) -> None:
     """Request validation of the next block that we may vote for, if the leader has proposed it."""
     if not state.active or state.validating is not None or not state.may_sign:
         return None
-    block = _next_block(state)
+    block = _find_next_block(state)
     if block is None or block.link in state.refused:
         return None
     if block.link == state.final_link:
-        _prepare(state, block)  # already final here: vote again so that the others can finalize it
+        _vote_prepare(
+            state, block
+        )  # already final here: vote again so that the others can finalize it
         if state.final_certificate is not None:
             state.send(Decided(state.final_certificate))
-        return advance(state)  # the leader may already have proposed its child
+        return validate_next_block(state)  # the leader may already have proposed its child
     state.validating = block.link
-    carried = state.tip is not None and state.tip.link == block.link
-    state.out.append(ValidateBlock(state.view, block, not carried, state.view - state.final_view))
+    is_carried_over = state.tip is not None and state.tip.link == block.link
+    state.out.append(
+        ValidateBlock(state.view, block, not is_carried_over, state.view - state.final_view)
+    )
     return None
 
 
-def _next_block(state: PbftState) -> Block | None:
+def _find_next_block(state: PbftState) -> Block | None:
     """Return the next proposed block that we may vote for, or None if it has not arrived.
 
     This is a child of the last block we voted for in this view. If we have not voted yet, it is the
@@ -222,26 +234,26 @@ def _next_block(state: PbftState) -> Block | None:
     """
     last, tip = state.last, state.tip
     if last is not None and last[0] >= state.final_height:
-        return _child_of(state, *last)
+        return _get_proposed_child(state, *last)
     if last is None and tip is not None and tip.height >= state.final_height:
-        block = _proposed(state, tip.height)
+        block = _get_proposed_block(state, tip.height)
         if block is not None and block.link == tip.link:
             return block
         if tip.height > state.final_height:
             return None
-    return _child_of(state, state.final_height, state.final_link)
+    return _get_proposed_child(state, state.final_height, state.final_link)
 
 
-def _proposed(state: PbftState, height: Height) -> Block | None:
+def _get_proposed_block(state: PbftState, height: Height) -> Block | None:
     """Return the block that the leader proposed at `height`, or None."""
     link = state.proposals.get(height)
     return None if link is None else state.blocks.get(link)
 
 
-def _child_of(state: PbftState, height: Height, link: Link) -> Block | None:
+def _get_proposed_child(state: PbftState, height: Height, link: Link) -> Block | None:
     """Return the proposed child of the given block, or None."""
-    child = _proposed(state, Height(height + 1))
-    if child is None or child.parent_link != link or state.closes(link):
+    child = _get_proposed_block(state, Height(height + 1))
+    if child is None or child.parent_link != link or state.is_last_in_epoch(link):
         return None  # children of the epoch's last block belong to the next engine
     return child
 
@@ -259,15 +271,15 @@ def on_validated(state: PbftState, validated: BlockValidated) -> None:
     if block is None:
         return
     if validated.verdict is ValidationResult.AGREE:
-        _prepare(state, block)
+        _vote_prepare(state, block)
         return
     state.refused.add(block.link)
     state.trace("refused", height=block.height, link=block.link, verdict=validated.verdict.value)
     if validated.verdict is ValidationResult.DISAGREE:
-        _disagree(state, block, validated.own_link or Link(bytes(32)))
+        _send_disagreement(state, block, validated.own_link or Link(bytes(32)))
 
 
-def _prepare(state: PbftState, block: Block) -> None:
+def _vote_prepare(state: PbftState, block: Block) -> None:
     """Vote PREPARE for `block`, if the double-sign guard allows it."""
     if not state.guard.may_prepare(
         state.view, block.height, block.link, block.parent_link, state.final_link
@@ -277,14 +289,16 @@ def _prepare(state: PbftState, block: Block) -> None:
     state.last = (block.height, block.link)
     state.own_prepares[block.height] = block.link
     state.out.append(PersistBlock(block))
-    _vote(state, Phase.PREPARE, block.height, block.link, block.parent_link)
+    _send_vote(state, Phase.PREPARE, block.height, block.link, block.parent_link)
     return None
 
 
-def _vote(state: PbftState, phase: Phase, height: Height, link: Link, parent_link: Link) -> None:
+def _send_vote(
+    state: PbftState, phase: Phase, height: Height, link: Link, parent_link: Link
+) -> None:
     """Sign a vote and send it once the double-sign guard's record is durable."""
     state.persist_guard()
-    signature = state.sign(state.vote_bytes(phase, state.view, height, link, parent_link))
+    signature = state.sign(state.build_vote_message(phase, state.view, height, link, parent_link))
     epoch = state.setup.epoch
     state.send_after_sync(Vote(phase, epoch, state.view, height, link, parent_link, signature))
     state.trace(phase.name.lower(), view=state.view, height=height, link=link)
@@ -301,7 +315,7 @@ def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
     if sender != state.setup.me:
         signed_votes.record_vote(state, sender, vote)
     elif phase is Phase.PREPARE:
-        state.prepared_in = view
+        state.prepared_view = view
     if vote.epoch != state.setup.epoch or view > state.view + VIEWS_AHEAD_MAX:
         return False
     if view < state.view and (phase is Phase.PREPARE or view < state.final_view):
@@ -318,7 +332,7 @@ def on_vote(state: PbftState, sender: NodeId, vote: Vote) -> bool:
     return height > state.final_height if phase is Phase.COMMIT else height not in state.prepared
 
 
-def count(state: PbftState, now_ms: int) -> None:
+def tally_votes(state: PbftState, now_ms: int) -> None:
     """Form certificates from the recorded votes, vote COMMIT for newly prepared blocks, and report
     newly final blocks.
     """
@@ -326,26 +340,26 @@ def count(state: PbftState, now_ms: int) -> None:
         for height, link in tuple(state.own_prepares.items()):
             if height in state.prepared:
                 continue
-            certificate = state.quorum_certificate(Phase.PREPARE, state.view, height, link)
+            certificate = state.build_quorum_certificate(Phase.PREPARE, state.view, height, link)
             if certificate is not None:
                 _on_prepared(state, certificate)
-    quorum, final_height, decided = state.quorum, state.final_height, None
+    quorum, final_height, commit_certificate = state.quorum, state.final_height, None
     # Consider only positions with a quorum of votes, because a malicious validator can vote at
     # every height and view.
-    full = [
-        (place, ballots)
-        for place, ballots in state.ballots.items()
-        if len(ballots) >= quorum and place[1] > final_height and place[2] is Phase.COMMIT
+    quorum_ballots = [
+        (position, ballots)
+        for position, ballots in state.ballots.items()
+        if len(ballots) >= quorum and position[1] > final_height and position[2] is Phase.COMMIT
     ]
-    for (view, height, phase), ballots in full:
-        if decided is not None and height <= decided.height:
+    for (view, height, phase), ballots in quorum_ballots:
+        if commit_certificate is not None and height <= commit_certificate.height:
             continue
         for link in {vote.link: None for vote in ballots.values()}:
-            certificate = state.quorum_certificate(phase, view, height, link)
+            certificate = state.build_quorum_certificate(phase, view, height, link)
             if certificate is not None:
-                decided = certificate
-    if decided is not None:
-        on_commit_certificate(state, decided, now_ms)
+                commit_certificate = certificate
+    if commit_certificate is not None:
+        on_commit_certificate(state, commit_certificate, now_ms)
 
 
 def _on_prepared(state: PbftState, certificate: Certificate) -> None:
@@ -353,11 +367,11 @@ def _on_prepared(state: PbftState, certificate: Certificate) -> None:
     sent.
     """
     state.prepared.add(certificate.height)
-    state.raise_high(certificate)
+    state.update_high_certificate(certificate)
     if not state.guard.may_commit(state.view, certificate.height, certificate.link):
         return state.trace("guard-refused", kind="commit", height=certificate.height)
     state.persist()
-    _vote(state, Phase.COMMIT, certificate.height, certificate.link, certificate.parent_link)
+    _send_vote(state, Phase.COMMIT, certificate.height, certificate.link, certificate.parent_link)
     return None
 
 
@@ -365,7 +379,7 @@ def on_commit_certificate(state: PbftState, certificate: Certificate, now_ms: in
     """Finalize the certified block and its ancestors. If we did not vote for all of them, ask the
     replica to fetch them instead.
     """
-    state.raise_high(certificate)
+    state.update_high_certificate(certificate)
     if certificate.height <= state.final_height:
         return
     path: list[Block] = []
@@ -379,71 +393,78 @@ def on_commit_certificate(state: PbftState, certificate: Certificate, now_ms: in
         link = block.parent_link
     for block in reversed(path):
         state.out.append(Final(block, certificate))
-    became_final(state, certificate, now_ms)
+    on_finalized(state, certificate, now_ms)
 
 
-def became_final(state: PbftState, certificate: Certificate, now_ms: int) -> None:
+def on_finalized(state: PbftState, certificate: Certificate, now_ms: int) -> None:
     """Record a new last final block and discard older state. Called after a commit quorum and after
     catching up.
     """
     state.final_height, state.final_link = certificate.height, certificate.link
     state.final_certificate = certificate
-    state.raise_high(certificate)
+    state.update_high_certificate(certificate)
     state.persist()
-    state.forget_below(certificate.height)
-    validated = state.blocks.get(state.validating) if state.validating is not None else None
-    if validated is None or validated.height <= certificate.height:
+    state.prune_below(certificate.height)
+    validating_block = state.blocks.get(state.validating) if state.validating is not None else None
+    if validating_block is None or validating_block.height <= certificate.height:
         state.validating = None  # finalized without our vote, so no validation result will arrive
-    state.synchronizer.progress(now_ms, state.outstanding > 0)
+    state.view_timer.on_block_final(now_ms, state.outstanding > 0)
     state.trace("final", view=certificate.view, height=certificate.height, link=certificate.link)
 
 
 # -- Execution mismatches --------------------------------------------------------------------------
 
 
-def _disagree(state: PbftState, block: Block, own: Link) -> None:
+def _send_disagreement(state: PbftState, block: Block, own_link: Link) -> None:
     """Tell the other validators that executing `block` gave us a different block hash."""
     setup = state.setup
-    message = disagree_message(
-        setup.chain, setup.lane, setup.epoch, state.view, block.height, block.link, own
+    message = build_disagree_message(
+        setup.chain, setup.lane, setup.epoch, state.view, block.height, block.link, own_link
     )
     signature = state.sign(message)
     state.send_after_sync(
-        Disagree(setup.epoch, state.view, block.height, block.link, own, signature)
+        Disagree(setup.epoch, state.view, block.height, block.link, own_link, signature)
     )
 
 
-def on_disagree(state: PbftState, sender: NodeId, said: Disagree) -> None:
+def on_disagree(state: PbftState, sender: NodeId, disagreement: Disagree) -> None:
     """Count validators whose execution of a proposal differs from the leader's, and raise an alert
     at f+1, since at least one is then honest.
 
     If the proposal is the view's tip and is not final, also halt, because the view can only
     continue from that block.
     """
-    if said.epoch != state.setup.epoch or said.view != state.view:
+    if disagreement.epoch != state.setup.epoch or disagreement.view != state.view:
         return None
     setup = state.setup
-    message = disagree_message(
-        setup.chain, setup.lane, setup.epoch, said.view, said.height, said.proposed, said.own
+    message = build_disagree_message(
+        setup.chain,
+        setup.lane,
+        setup.epoch,
+        disagreement.view,
+        disagreement.height,
+        disagreement.proposed,
+        disagreement.own,
     )
-    if not state.crypto.verify(setup.vote_keys[sender], message, said.signature):
+    if not state.crypto.verify(setup.vote_keys[sender], message, disagreement.signature):
         return state.trace("forged-disagreement", sender=sender)
-    if said.proposed not in state.disagreements and len(state.disagreements) >= HEIGHTS_AHEAD_MAX:
+    if (
+        disagreement.proposed not in state.disagreements
+        and len(state.disagreements) >= HEIGHTS_AHEAD_MAX
+    ):
         return None
-    voices = state.disagreements.setdefault(said.proposed, set())
-    voices.add(sender)
-    if len(voices) == state.faults + 1:
+    dissenters = state.disagreements.setdefault(disagreement.proposed, set())
+    dissenters.add(sender)
+    if len(dissenters) == state.faults + 1:
         tip = state.tip
-        halt = tip is not None and tip.link == said.proposed and not tip.commits
-        state.alarm = (
-            f"{len(voices)} members executed the block proposed at height {said.height} differently"
-        )
-        state.halted = state.halted or halt
-        state.out.append(Anomaly(state.alarm, halt))
+        should_halt = tip is not None and tip.link == disagreement.proposed and not tip.commits
+        state.alarm = f"{len(dissenters)} members executed the block proposed at height {disagreement.height} differently"
+        state.halted = state.halted or should_halt
+        state.out.append(Anomaly(state.alarm, should_halt))
     return None
 
 
-def ask_for_tip(state: PbftState) -> None:
+def request_tip(state: PbftState) -> None:
     """As the new leader, request the block carried over from the view change if we do not have it.
 
     That block has a quorum certificate, so f+1 honest validators have it.

@@ -14,7 +14,7 @@ from tallystick.consensus.engine_api import IndexKnown
 from tallystick.consensus.pbft.messages import ReadIndexReply, ReadIndexRequest
 from tallystick.consensus.pbft.normal_case import on_commit_certificate
 from tallystick.consensus.pbft.state import PbftState
-from tallystick.consensus.pbft.view_change import genuine_certificate
+from tallystick.consensus.pbft.view_change import is_valid_certificate
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Height, NodeId
 
@@ -22,7 +22,7 @@ ROUNDS_MAX = 8
 """Maximum number of rounds awaiting replies. Starting another one drops the oldest."""
 
 
-def read(state: PbftState, round_: int) -> None:
+def start_read(state: PbftState, round_: int) -> None:
     """Start a linearizable read by asking the other validators for their highest quorum
     certificate.
 
@@ -31,38 +31,44 @@ def read(state: PbftState, round_: int) -> None:
     """
     if not state.may_sign:
         return
-    shown = highest(state)
-    own = shown.height if shown is not None else state.final_height
-    state.reads[round_] = {state.setup.me: max(own, state.final_height)}
+    certificate = highest_certificate(state)
+    own_height = certificate.height if certificate is not None else state.final_height
+    state.reads[round_] = {state.setup.me: max(own_height, state.final_height)}
     while len(state.reads) > ROUNDS_MAX:
         del state.reads[min(state.reads)]
     state.send(ReadIndexRequest(state.setup.epoch, round_))
-    _confirm(state, round_)
+    _complete_if_quorum(state, round_)
 
 
-def on_read_index_request(state: PbftState, sender: NodeId, ask: ReadIndexRequest) -> None:
+def on_read_index_request(state: PbftState, sender: NodeId, request: ReadIndexRequest) -> None:
     """Reply to a peer's read index request with our highest quorum certificate.
 
     The reply need not wait for a disk sync, because the certificate's signers have already
     persisted their votes.
     """
-    if ask.epoch == state.setup.epoch and sender != state.setup.me and state.may_sign:
-        state.send(ReadIndexReply(state.setup.epoch, ask.round, highest(state)), sender)
+    if request.epoch == state.setup.epoch and sender != state.setup.me and state.may_sign:
+        state.send(
+            ReadIndexReply(state.setup.epoch, request.round, highest_certificate(state)), sender
+        )
 
 
-def highest(state: PbftState) -> Certificate | None:
+def highest_certificate(state: PbftState) -> Certificate | None:
     """Return our prepared or commit certificate with the greatest height.
 
     This can differ from `state.high`, which is ranked by view first.
     """
-    known = [each for each in (state.high, state.final_certificate) if each is not None]
+    certificates = [
+        candidate for candidate in (state.high, state.final_certificate) if candidate is not None
+    ]
     return max(
-        known, key=lambda certificate: (certificate.height, certificate.commits), default=None
+        certificates,
+        key=lambda certificate: (certificate.height, certificate.commits),
+        default=None,
     )
 
 
 def on_read_index_reply(
-    state: PbftState, sender: NodeId, shown: ReadIndexReply, now_ms: int
+    state: PbftState, sender: NodeId, reply: ReadIndexReply, now_ms: int
 ) -> None:
     """Count a reply to a read index request.
 
@@ -70,25 +76,29 @@ def on_read_index_reply(
     and round. If it proves a final block that we are missing, it is applied, because on an idle
     network we might not learn of that block otherwise.
     """
-    answers = state.reads.get(shown.round)
-    if answers is None or shown.epoch != state.setup.epoch or sender in answers:
+    heights = state.reads.get(reply.round)
+    if heights is None or reply.epoch != state.setup.epoch or sender in heights:
         return None
-    certificate = shown.certificate
+    certificate = reply.certificate
     height = certificate.height if certificate is not None else Height(0)
     if certificate is not None:
-        decides = certificate.commits and height > state.final_height
-        tells_us = decides or height > answers[state.setup.me]
-        if tells_us and not genuine_certificate(state, certificate):
+        finalizes = certificate.commits and height > state.final_height
+        needs_verification = finalizes or height > heights[state.setup.me]
+        if needs_verification and not is_valid_certificate(state, certificate):
             return state.trace("forged-certificate", sender=sender)
-        if decides:
+        if finalizes:
             on_commit_certificate(state, certificate, now_ms)
-    answers[sender] = height
-    return _confirm(state, shown.round)
+    heights[sender] = height
+    return _complete_if_quorum(state, reply.round)
 
 
-def _confirm(state: PbftState, round_: int) -> None:
+def _complete_if_quorum(state: PbftState, round_: int) -> None:
     """Complete a read index round, and all earlier rounds, once a quorum has replied."""
-    answers = state.reads[round_]
-    if len(answers) >= state.quorum:
-        state.out.append(IndexKnown(round_, max(answers.values())))
-        state.reads = {at: known for at, known in state.reads.items() if at > round_}
+    heights = state.reads[round_]
+    if len(heights) >= state.quorum:
+        state.out.append(IndexKnown(round_, max(heights.values())))
+        state.reads = {
+            pending_round: replies
+            for pending_round, replies in state.reads.items()
+            if pending_round > round_
+        }

@@ -10,9 +10,9 @@ from tallystick.consensus.accountability import rollback_detection
 from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsRequest,
     Statement,
+    extract_votes,
     has_valid_signature,
-    kind_of,
-    voted_in,
+    phase_to_kind,
 )
 from tallystick.consensus.engine_api import Block
 from tallystick.consensus.pbft.messages import NewView, Proposal, ViewChange, Vote, changes_digest
@@ -20,9 +20,9 @@ from tallystick.consensus.pbft.state import PbftState
 from tallystick.network.proofs.equivocation import (
     Kind,
     SignedMessage,
-    block_statement,
-    new_view_statement,
-    view_change_statement,
+    build_block_statement,
+    build_new_view_statement,
+    build_view_change_statement,
 )
 from tallystick.network.wire.ids import Height, Link, NodeId, View
 
@@ -32,27 +32,39 @@ NO_HEIGHT = Height(0)
 # -- Replying --------------------------------------------------------------------------------------
 
 
-def on_ask(state: PbftState, sender: NodeId, asked: SignedStatementsRequest, now_ms: int) -> None:
+def on_statements_request(
+    state: PbftState, sender: NodeId, request: SignedStatementsRequest, now_ms: int
+) -> None:
     """Reply to a validator's rollback check with the statements that we have seen from its key."""
-    if sender != state.setup.me and state.may_check(sender, now_ms):
-        rollback_detection.answer(state, sender, asked, held(state, sender))
+    if sender != state.setup.me and state.allow_signature_check(sender, now_ms):
+        rollback_detection.send_reply(state, sender, request, get_latest_statements(state, sender))
 
 
-def held(state: PbftState, signer: NodeId) -> tuple[Statement, ...]:
+def get_latest_statements(state: PbftState, signer: NodeId) -> tuple[Statement, ...]:
     """Return the latest validly signed consensus message of each kind that we have from the given
     validator.
 
     Messages are ranked by view and height. They may have been received directly, or found in our
     certificates or NEW-VIEW message.
     """
-    known = [_statement(each) for each in state.heard_of.get(signer, {}).values()]
-    known += voted_in((state.high, state.final_certificate), signer)
+    candidates = [
+        _to_statement(message) for message in state.latest_statements.get(signer, {}).values()
+    ]
+    candidates += extract_votes((state.high, state.final_certificate), signer)
     if state.new_view is not None:
-        known += [_change(each) for each in state.new_view.changes if each.signer == signer]
+        candidates += [
+            _view_change_to_statement(change)
+            for change in state.new_view.changes
+            if change.signer == signer
+        ]
     highest: dict[int, Statement] = {}
-    for each in sorted(known, key=lambda each: (each.kind, each.view, each.height), reverse=True):
-        if each.kind not in highest and has_valid_signature(state, signer, each):
-            highest[each.kind] = each
+    for statement in sorted(
+        candidates,
+        key=lambda statement: (statement.kind, statement.view, statement.height),
+        reverse=True,
+    ):
+        if statement.kind not in highest and has_valid_signature(state, signer, statement):
+            highest[statement.kind] = statement
     return tuple(highest.values())
 
 
@@ -67,62 +79,66 @@ def record_vote(state: PbftState, sender: NodeId, vote: Vote) -> None:
     it. A validator that sends invalid votes only hides its own valid ones, and `held` filters the
     invalid ones out.
     """
-    kind, heard = kind_of(vote.phase), state.heard_of[sender]
-    known = heard.get(kind)
-    if known is None or (vote.view, vote.height) > (known.view, known.height):
-        heard[kind] = vote
+    kind, latest_by_kind = phase_to_kind(vote.phase), state.latest_statements[sender]
+    latest = latest_by_kind.get(kind)
+    if latest is None or (vote.view, vote.height) > (latest.view, latest.height):
+        latest_by_kind[kind] = vote
 
 
 def record_proposal(state: PbftState, sender: NodeId, proposal: Proposal, block: Block) -> None:
     """Record a proposal if it is the highest that we have seen from this leader."""
-    if _news(state, sender, Kind.PROPOSAL, proposal.view, block.height):
-        said = block_statement(block.link, block.parent_link, proposal.signature)
-        _keep(state, sender, Kind.PROPOSAL, proposal.view, block.height, said)
+    if _is_newer(state, sender, Kind.PROPOSAL, proposal.view, block.height):
+        signed = build_block_statement(block.link, block.parent_link, proposal.signature)
+        _store_statement(state, sender, Kind.PROPOSAL, proposal.view, block.height, signed)
 
 
 def record_view_change(state: PbftState, change: ViewChange) -> None:
     """Record a view change if it is the highest that we have seen from its signer."""
-    if _news(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT):
-        said = _change(change).said
-        _keep(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT, said)
+    if _is_newer(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT):
+        signed = _view_change_to_statement(change).said
+        _store_statement(state, change.signer, Kind.VIEW_CHANGE, change.view, NO_HEIGHT, signed)
 
 
 def record_new_view(state: PbftState, new_view: NewView) -> None:
     """Record a NEW-VIEW message if it is the highest that we have seen from its leader."""
-    leader = state.leader_of(new_view.view)
-    if _news(state, leader, Kind.NEW_VIEW, new_view.view, NO_HEIGHT):
-        said = new_view_statement(changes_digest(new_view.changes), new_view.signature)
-        _keep(state, leader, Kind.NEW_VIEW, new_view.view, NO_HEIGHT, said)
+    leader = state.get_leader(new_view.view)
+    if _is_newer(state, leader, Kind.NEW_VIEW, new_view.view, NO_HEIGHT):
+        signed = build_new_view_statement(changes_digest(new_view.changes), new_view.signature)
+        _store_statement(state, leader, Kind.NEW_VIEW, new_view.view, NO_HEIGHT, signed)
 
 
-def _news(state: PbftState, signer: NodeId, kind: Kind, view: View, height: Height) -> bool:
+def _is_newer(state: PbftState, signer: NodeId, kind: Kind, view: View, height: Height) -> bool:
     """Return True if a signed message is from another validator and has a later view or height than
     the last one of its kind that we recorded from that validator.
     """
-    known = state.heard_of[signer].get(kind)
-    above = known is None or (view, height) > (known.view, known.height)
-    return above and signer != state.setup.me
+    latest = state.latest_statements[signer].get(kind)
+    is_later = latest is None or (view, height) > (latest.view, latest.height)
+    return is_later and signer != state.setup.me
 
 
-def _keep(
-    state: PbftState, signer: NodeId, kind: Kind, view: View, height: Height, said: SignedMessage
+def _store_statement(
+    state: PbftState, signer: NodeId, kind: Kind, view: View, height: Height, signed: SignedMessage
 ) -> None:
-    state.heard_of[signer][kind] = Statement(kind, view, height, said)
+    state.latest_statements[signer][kind] = Statement(kind, view, height, signed)
 
 
-def _statement(heard: Vote | Statement) -> Statement:
-    if isinstance(heard, Statement):
-        return heard
-    said = block_statement(heard.link, heard.parent_link, heard.signature)
-    return Statement(kind_of(heard.phase), heard.view, heard.height, said)
+def _to_statement(message: Vote | Statement) -> Statement:
+    if isinstance(message, Statement):
+        return message
+    signed = build_block_statement(message.link, message.parent_link, message.signature)
+    return Statement(phase_to_kind(message.phase), message.view, message.height, signed)
 
 
-def _change(change: ViewChange) -> Statement:
-    shown = change.certificate
-    if shown is None:
-        said = view_change_statement(0, 0, 0, Link(bytes(32)), change.signature)
+def _view_change_to_statement(change: ViewChange) -> Statement:
+    certificate = change.certificate
+    if certificate is None:
+        signed = build_view_change_statement(0, 0, 0, Link(bytes(32)), change.signature)
     else:
-        said = view_change_statement(
-            shown.phase, shown.view, shown.height, shown.link, change.signature
+        signed = build_view_change_statement(
+            certificate.phase,
+            certificate.view,
+            certificate.height,
+            certificate.link,
+            change.signature,
         )
-    return Statement(Kind.VIEW_CHANGE, change.view, NO_HEIGHT, said)
+    return Statement(Kind.VIEW_CHANGE, change.view, NO_HEIGHT, signed)

@@ -9,10 +9,10 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 
-from tallystick.consensus.accountability.double_sign_guard import Guard
+from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
 from tallystick.consensus.accountability.equivocation_evidence import EquivocationDetector
 from tallystick.consensus.accountability.rollback_detection import RollbackCheck, Statement
-from tallystick.consensus.block_batching import Batching
+from tallystick.consensus.block_batching import BlockBatcher
 from tallystick.consensus.engine_api import (
     Block,
     Crypto,
@@ -31,13 +31,13 @@ from tallystick.consensus.pbft.messages import (
     ViewChange,
     Vote,
 )
-from tallystick.consensus.pbft.view_timer import Synchronizer
+from tallystick.consensus.pbft.view_timer import ViewTimer
 from tallystick.network.proofs.equivocation import Kind
 from tallystick.network.proofs.quorum_certificates import (
     Certificate,
     CertVote,
-    faults_of,
-    quorum_of,
+    max_byzantine_faults,
+    pbft_quorum_size,
 )
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import invariant
@@ -49,7 +49,7 @@ HEIGHTS_AHEAD_MAX = 64
 behind fetches final blocks instead.
 """
 
-HELP_MS_MIN = 50
+RETRANSMIT_INTERVAL_MS_MIN = 50
 """Minimum interval between retransmissions to one validator, which are costly because they are
 signed and synced. Honest validators wait three times as long between requests.
 """
@@ -59,7 +59,7 @@ CHECK_COST_MS = 20
 or answering a `SignedStatementsRequest` takes a quorum of signature checks.
 """
 
-CHECKS_AHEAD_MS = 400
+CHECK_BURST_MS = 400
 """Burst allowance for that rate limit, about twenty messages. Honest validators may pass through
 several views in a second, and they resend each view change.
 """
@@ -94,9 +94,9 @@ class PbftState:
 
     setup: Setup
     crypto: Crypto
-    guard: Guard
-    synchronizer: Synchronizer
-    batching: Batching
+    guard: DoubleSignGuard
+    view_timer: ViewTimer
+    batching: BlockBatcher
     final_height: Height
     final_link: Link
     final_certificate: Certificate | None
@@ -112,7 +112,7 @@ class PbftState:
     """False for a leader that restarted in this view, because it may not remember what it
     proposed.
     """
-    prepared_in: View | None = None
+    prepared_view: View | None = None
     """The latest view in which we have a durable PREPARE, at most `view`. After a restart we will
     not lead that view again.
     """
@@ -142,7 +142,7 @@ class PbftState:
     """
     head: tuple[Height, Link] | None = None
     """Leader only: our latest proposal in this view, at or above `last`."""
-    making: Link | None = None
+    building_on: Link | None = None
     """Leader only: the parent of the block that the replica is building."""
     validating: Link | None = None
     """The block that the replica is validating, one of `proposals`."""
@@ -160,17 +160,17 @@ class PbftState:
     """
     disagreements: dict[Link, set[NodeId]] = field(default_factory=dict)
     """For each proposed block, the validators whose execution produced a different block hash."""
-    stash: dict[View, list[Proposal]] = field(default_factory=dict)
+    buffered_proposals: dict[View, list[Proposal]] = field(default_factory=dict)
     """Buffered proposals for views that we have not entered yet."""
-    helped_ms: dict[NodeId, int] = field(default_factory=dict)
+    last_retransmit_ms: dict[NodeId, int] = field(default_factory=dict)
     """When we last retransmitted messages to each validator."""
     checked_until_ms: dict[NodeId, int] = field(default_factory=dict)
-    """Rate limiter state for `may_check`: the time until which each validator has used its
-    budget.
+    """Rate limiter state for `allow_signature_check`: the time until which each validator has used
+    its budget.
     """
     reads: dict[int, dict[NodeId, Height]] = field(default_factory=dict)
     """For each of our read index rounds, the height that each validator reported."""
-    heard_of: dict[NodeId, dict[Kind, Vote | Statement]] = field(init=False)
+    latest_statements: dict[NodeId, dict[Kind, Vote | Statement]] = field(init=False)
     """The highest statement of each kind received from each other validator in this epoch."""
     asking: RollbackCheck | None = None
     """The rollback check in progress, or None. Nothing is signed while this is set."""
@@ -185,7 +185,7 @@ class PbftState:
     resend_at_ms: int = 0
     out: list[Effect] = field(default_factory=list)
     """The effects produced so far for the current event."""
-    convictions: EquivocationDetector = field(init=False)
+    equivocation_detector: EquivocationDetector = field(init=False)
     members: tuple[NodeId, ...] = field(init=False)
     """The ids of this epoch's validators, ascending. Cached, like `quorum` and `faults`, because
     every event needs them.
@@ -199,23 +199,25 @@ class PbftState:
 
     def __post_init__(self) -> None:
         setup, verify = self.setup, self.crypto.verify
-        self.convictions = EquivocationDetector(setup.chain, setup.lane, setup.epoch, verify)
+        self.equivocation_detector = EquivocationDetector(
+            setup.chain, setup.lane, setup.epoch, verify
+        )
         self.members = tuple(sorted(setup.vote_keys))
-        self.quorum = quorum_of(len(self.members))
-        self.faults = faults_of(len(self.members))
-        self.leader = self.leader_of(self.view)
-        self.heard_of = {member: {} for member in self.members}
+        self.quorum = pbft_quorum_size(len(self.members))
+        self.faults = max_byzantine_faults(len(self.members))
+        self.leader = self.get_leader(self.view)
+        self.latest_statements = {member: {} for member in self.members}
 
     # -- Queries -----------------------------------------------------------------------------------
 
-    def closes(self, link: Link) -> bool:
+    def is_last_in_epoch(self, link: Link) -> bool:
         """Return True if this is the last block of the epoch. Its children belong to the next
         epoch's engine.
         """
         block = self.blocks.get(link)
         return block is not None and block.closes
 
-    def leader_of(self, view: View) -> NodeId:
+    def get_leader(self, view: View) -> NodeId:
         """Return the leader of `view`. Leadership rotates through the validators in order of id."""
         members = self.members
         return members[view % len(members)]
@@ -226,7 +228,7 @@ class PbftState:
         return self.final_certificate.view if self.final_certificate is not None else View(0)
 
     @property
-    def reaches_quorum(self) -> bool:
+    def has_quorum_connected(self) -> bool:
         """True while we are connected to a quorum. Without one, a view change cannot succeed."""
         return len(self.connected) + 1 >= self.quorum
 
@@ -247,28 +249,28 @@ class PbftState:
         """Number of blocks that we have proposed and that are not final yet."""
         return max(0, self.head[0] - self.final_height) if self.head is not None else 0
 
-    def vote_bytes(
+    def build_vote_message(
         self, phase: Phase, view: View, height: Height, link: Link, parent: Link
     ) -> bytes:
         setup = self.setup
         return vote_message(setup.chain, setup.lane, setup.epoch, view, height, phase, link, parent)
 
-    def may_help(self, member: NodeId, now_ms: int) -> bool:
+    def allow_retransmission(self, member: NodeId, now_ms: int) -> bool:
         """Return True if the rate limit allows another retransmission to `member`. Requests are
         cheap to send but expensive to answer.
         """
-        last_ms = self.helped_ms.get(member)
-        if last_ms is not None and now_ms < last_ms + HELP_MS_MIN:
+        last_ms = self.last_retransmit_ms.get(member)
+        if last_ms is not None and now_ms < last_ms + RETRANSMIT_INTERVAL_MS_MIN:
             return False
-        self.helped_ms[member] = now_ms
+        self.last_retransmit_ms[member] = now_ms
         return True
 
-    def may_check(self, member: NodeId, now_ms: int) -> bool:
+    def allow_signature_check(self, member: NodeId, now_ms: int) -> bool:
         """Return True if the rate limit allows verifying another signature-heavy message from
         `member`.
         """
         until_ms = max(now_ms, self.checked_until_ms.get(member, 0))
-        if until_ms > now_ms + CHECKS_AHEAD_MS:
+        if until_ms > now_ms + CHECK_BURST_MS:
             return False
         self.checked_until_ms[member] = until_ms + CHECK_COST_MS
         return True
@@ -313,7 +315,7 @@ class PbftState:
 
     # -- Votes -------------------------------------------------------------------------------------
 
-    def raise_high(self, certificate: Certificate) -> bool:
+    def update_high_certificate(self, certificate: Certificate) -> bool:
         """Keep the given quorum certificate if it is the highest that we have seen, and return
         whether it was kept.
 
@@ -329,7 +331,7 @@ class PbftState:
         self.high = certificate
         return True
 
-    def quorum_certificate(
+    def build_quorum_certificate(
         self, phase: Phase, view: View, height: Height, link: Link
     ) -> Certificate | None:
         """Return a certificate for the block if a quorum voted for it in `view`, or None. Only as
@@ -341,23 +343,23 @@ class PbftState:
         votes = [vote for vote in ballots.values() if vote.link == link]
         if len(votes) < quorum:
             return None
-        parent_link = self._parent_of(votes, link)
-        message = self.vote_bytes(phase, view, height, link, parent_link)
-        chosen: list[CertVote] = []
+        parent_link = self._find_parent_link(votes, link)
+        message = self.build_vote_message(phase, view, height, link, parent_link)
+        verified: list[CertVote] = []
         for sender in sorted(ballots):
             vote = ballots[sender]
             if vote.link != link or vote.parent_link != parent_link:
                 continue
-            if not self._genuine(sender, message, vote.signature):
+            if not self._verify_vote(sender, message, vote.signature):
                 del ballots[sender]
                 continue
-            chosen.append(CertVote(sender, vote.signature))
-            if len(chosen) == quorum:
+            verified.append(CertVote(sender, vote.signature))
+            if len(verified) == quorum:
                 epoch = self.setup.epoch
-                return Certificate(phase, epoch, view, height, link, parent_link, tuple(chosen))
+                return Certificate(phase, epoch, view, height, link, parent_link, tuple(verified))
         return None
 
-    def _parent_of(self, votes: list[Vote], link: Link) -> Link:
+    def _find_parent_link(self, votes: list[Vote], link: Link) -> Link:
         """Return the hash of a block's parent. If we do not have the block, use the parent hash
         that appears most often in the votes for it.
         """
@@ -367,17 +369,17 @@ class PbftState:
         parents = [vote.parent_link for vote in votes]
         return max(sorted(set(parents)), key=parents.count)
 
-    def _genuine(self, sender: NodeId, message: bytes, signature: bytes) -> bool:
+    def _verify_vote(self, sender: NodeId, message: bytes, signature: bytes) -> bool:
         """Return True if the vote has a valid signature by `sender`. Successful checks are
         cached.
         """
-        said = sender, message, signature
-        if sender == self.setup.me or said in self.genuine:
+        cache_key = sender, message, signature
+        if sender == self.setup.me or cache_key in self.genuine:
             return True
         if not self.crypto.verify(self.setup.vote_keys[sender], message, signature):
             self.trace("forged-vote", sender=sender)
             return False
-        self.genuine.add(said)
+        self.genuine.add(cache_key)
         return True
 
     # -- Cleanup -----------------------------------------------------------------------------------
@@ -386,16 +388,16 @@ class PbftState:
         """Switch to `view` and discard the previous view's state. Blocks are kept, because the new
         view may build on one of them.
         """
-        self.view, self.leader, self.active = view, self.leader_of(view), active
+        self.view, self.leader, self.active = view, self.get_leader(view), active
         self.tip = self.head = None
-        self.making = self.validating = None
+        self.building_on = self.validating = None
         self.proposals.clear()
         self.proposal_signatures.clear()
         self.own_prepares.clear()
         self.prepared.clear()
         self.refused.clear()
         self.disagreements.clear()
-        self.last = self.guard.last_prepared(view)
+        self.last = self.guard.get_last_prepared(view)
         self.may_lead = self.last is None  # otherwise we were in this view before a restart
         # COMMIT votes from earlier views can still complete a valid certificate.
         self.ballots = {
@@ -404,18 +406,22 @@ class PbftState:
             if key[0] >= view or key[2] is Phase.COMMIT
         }
         self.genuine.clear()
-        self.stash = {ahead: kept for ahead, kept in self.stash.items() if ahead >= view}
+        self.buffered_proposals = {
+            buffered_view: proposals
+            for buffered_view, proposals in self.buffered_proposals.items()
+            if buffered_view >= view
+        }
 
-    def forget_below(self, height: Height) -> None:
+    def prune_below(self, height: Height) -> None:
         """Discard state below `height`, the last final height. The block at `height` is kept,
         because it may be voted on again in a later view.
         """
         self.blocks = {link: block for link, block in self.blocks.items() if block.height >= height}
         self.ballots = {key: votes for key, votes in self.ballots.items() if key[1] >= height}
         for table in (self.proposals, self.own_prepares, self.proposal_signatures):
-            for old in [known for known in table if known < height]:
-                del table[old]
-        self.prepared = {known for known in self.prepared if known >= height}
+            for stale_height in [entry_height for entry_height in table if entry_height < height]:
+                del table[stale_height]
+        self.prepared = {entry_height for entry_height in self.prepared if entry_height >= height}
         if len(self.genuine) > 4096:
             self.genuine.clear()
-        self.guard.forget_below(height)
+        self.guard.prune_below(height)

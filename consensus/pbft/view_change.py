@@ -24,24 +24,26 @@ from tallystick.consensus.pbft.messages import (
     changes_digest,
 )
 from tallystick.consensus.pbft.normal_case import (
-    ask_for_tip,
     on_commit_certificate,
     on_proposal,
-    signed_proposal,
+    request_tip,
+    sign_proposal,
 )
 from tallystick.consensus.pbft.state import PbftState
 from tallystick.network.proofs.quorum_certificates import Certificate, check_certificate
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import Height, Link, NodeId, View
-from tallystick.network.wire.vote_signing import new_view_message, view_change_message
+from tallystick.network.wire.vote_signing import build_new_view_message, build_view_change_message
 
 
-def tip_of(changes: Iterable[ViewChange]) -> Certificate | None:
+def select_tip(changes: Iterable[ViewChange]) -> Certificate | None:
     """Return the highest certificate in `changes` by (view, height), preferring a commit
     certificate on a tie. Return None if there is none.
     """
-    shown = [change.certificate for change in changes if change.certificate is not None]
-    return max(shown, key=lambda certificate: (certificate.rank, certificate.commits), default=None)
+    certificates = [change.certificate for change in changes if change.certificate is not None]
+    return max(
+        certificates, key=lambda certificate: (certificate.rank, certificate.commits), default=None
+    )
 
 
 # -- Leaving a view --------------------------------------------------------------------------------
@@ -61,44 +63,48 @@ def start_view_change(state: PbftState, view: View, now_ms: int) -> None:
         return state.trace("guard-refused", kind="view-change", view=view)
     state.begin_view(view, active=False)
     state.new_view = None
-    state.change = signed_change(state, view, state.high)
+    state.change = sign_view_change(state, view, state.high)
     state.persist()
     state.persist_guard()
     state.send_after_sync(state.change)
     state.out.append(ViewEntered(view))
-    state.synchronizer.left(now_ms)
+    state.view_timer.on_view_left(now_ms)
     state.trace("view-change", view=view, tip=state.high.rank if state.high is not None else None)
     return None
 
 
-def hand_over(state: PbftState, to: NodeId | None, now_ms: int) -> None:
+def transfer_leadership(state: PbftState, to: NodeId | None, now_ms: int) -> None:
     """Transfer leadership voluntarily by starting a view change. The other validators join
     immediately when the current leader starts one.
 
     Leadership rotates in a fixed order, so `to` must be the next leader or None.
     """
-    following = View(state.view + 1)
+    next_view = View(state.view + 1)
     if not state.may_sign or not state.active or state.leader != state.setup.me:
         return state.trace("transfer-refused", why="we do not lead", to=to)
-    if to not in (None, state.leader_of(following)):
+    if to not in (None, state.get_leader(next_view)):
         return state.trace("transfer-refused", why="another member's turn", to=to)
-    state.trace("transfer", view=state.view, to=state.leader_of(following))
-    return start_view_change(state, following, now_ms)
+    state.trace("transfer", view=state.view, to=state.get_leader(next_view))
+    return start_view_change(state, next_view, now_ms)
 
 
-def signed_change(state: PbftState, view: View, certificate: Certificate | None) -> ViewChange:
+def sign_view_change(state: PbftState, view: View, certificate: Certificate | None) -> ViewChange:
     """Return our signed VIEW-CHANGE message for `view`."""
-    message = _change_bytes(state, view, certificate)
+    message = _build_view_change_message(state, view, certificate)
     return ViewChange(state.setup.epoch, view, state.setup.me, certificate, state.sign(message))
 
 
-def _change_bytes(state: PbftState, view: View, certificate: Certificate | None) -> bytes:
+def _build_view_change_message(
+    state: PbftState, view: View, certificate: Certificate | None
+) -> bytes:
     setup = state.setup
     if certificate is None:
-        none = (0, View(0), Height(0), Link(bytes(32)))
-        return view_change_message(setup.chain, setup.lane, setup.epoch, view, *none)
-    shown = (certificate.phase, certificate.view, certificate.height, certificate.link)
-    return view_change_message(setup.chain, setup.lane, setup.epoch, view, *shown)
+        empty_fields = (0, View(0), Height(0), Link(bytes(32)))
+        return build_view_change_message(setup.chain, setup.lane, setup.epoch, view, *empty_fields)
+    certificate_fields = (certificate.phase, certificate.view, certificate.height, certificate.link)
+    return build_view_change_message(
+        setup.chain, setup.lane, setup.epoch, view, *certificate_fields
+    )
 
 
 # -- Receiving view changes ------------------------------------------------------------------------
@@ -115,43 +121,43 @@ def on_view_change(state: PbftState, sender: NodeId, change: ViewChange, now_ms:
     if change.view < state.view:
         return None
     if change.view == state.view and state.active:
-        if state.new_view is not None and state.may_help(sender, now_ms):
+        if state.new_view is not None and state.allow_retransmission(sender, now_ms):
             state.send_after_sync(state.new_view, to=sender)
         return None
-    known = state.changes.get(sender)
-    if known is not None and known.view >= change.view:
-        if known.view == change.view and known.signature != change.signature and state.may_check(sender, now_ms):  # fmt: skip
+    previous = state.changes.get(sender)
+    if previous is not None and previous.view >= change.view:
+        if previous.view == change.view and previous.signature != change.signature and state.allow_signature_check(sender, now_ms):  # fmt: skip
             equivocation.report_double_view_change(state, change)
         return None
     if sender != state.setup.me:
-        if not state.may_check(sender, now_ms):
+        if not state.allow_signature_check(sender, now_ms):
             return None
-        if not _genuine(state, change):
+        if not _is_valid_view_change(state, change):
             return state.trace("forged-view-change", sender=sender)
     state.changes[sender] = change
-    _follow_its_leader(state, change, now_ms)
-    _follow(state, now_ms)
-    _open(state, now_ms)
+    _maybe_join_leader_handover(state, change, now_ms)
+    _maybe_join_view_change(state, now_ms)
+    _maybe_start_new_view(state, now_ms)
     return None
 
 
-def _genuine(state: PbftState, change: ViewChange) -> bool:
+def _is_valid_view_change(state: PbftState, change: ViewChange) -> bool:
     """Return True if both the signature and the certificate of a view change are valid."""
     setup = state.setup
     key = setup.vote_keys.get(change.signer)
     if key is None:
         return False
     if not state.crypto.verify(
-        key, _change_bytes(state, change.view, change.certificate), change.signature
+        key, _build_view_change_message(state, change.view, change.certificate), change.signature
     ):
         return False
     certificate = change.certificate
     if certificate is None:
         return True
-    return certificate.view < change.view and genuine_certificate(state, certificate)
+    return certificate.view < change.view and is_valid_certificate(state, certificate)
 
 
-def genuine_certificate(state: PbftState, certificate: Certificate) -> bool:
+def is_valid_certificate(state: PbftState, certificate: Certificate) -> bool:
     """Return True if a quorum of this epoch's validators signed the certificate."""
     if certificate == state.high or certificate == state.final_certificate:
         return True
@@ -173,29 +179,29 @@ def genuine_certificate(state: PbftState, certificate: Certificate) -> bool:
     return True
 
 
-def _follow(state: PbftState, now_ms: int) -> None:
+def _maybe_join_view_change(state: PbftState, now_ms: int) -> None:
     """If f+1 validators are in later views, move to the latest view that f+1 have reached, since at
     least one of them is honest (section 4.5.2).
     """
-    ahead = sorted(
+    later_views = sorted(
         (change.view for change in state.changes.values() if change.view > state.view), reverse=True
     )
-    if len(ahead) > state.faults:
-        start_view_change(state, ahead[state.faults], now_ms)
+    if len(later_views) > state.faults:
+        start_view_change(state, later_views[state.faults], now_ms)
 
 
-def _follow_its_leader(state: PbftState, change: ViewChange, now_ms: int) -> None:
+def _maybe_join_leader_handover(state: PbftState, change: ViewChange, now_ms: int) -> None:
     """Join the view change if the current leader has left its own view for the next one, because it
     will propose no more blocks.
 
     A leader can end only its own view in this way.
     """
-    gave_up = change.signer == state.leader and change.view == state.view + 1
-    if gave_up and state.active and state.reaches_quorum:
+    leader_left = change.signer == state.leader and change.view == state.view + 1
+    if leader_left and state.active and state.has_quorum_connected:
         start_view_change(state, change.view, now_ms)
 
 
-def _open(state: PbftState, now_ms: int) -> None:
+def _maybe_start_new_view(state: PbftState, now_ms: int) -> None:
     """Act once a quorum has requested the new view. If we are its leader, broadcast NEW-VIEW;
     otherwise, start the timeout within which its leader must do so.
 
@@ -204,22 +210,22 @@ def _open(state: PbftState, now_ms: int) -> None:
     """
     if state.active or not state.may_sign:
         return None
-    left = [change for change in state.changes.values() if change.view >= state.view]
-    if len(left) < state.quorum:
+    current_or_later = [change for change in state.changes.values() if change.view >= state.view]
+    if len(current_or_later) < state.quorum:
         return None
-    state.synchronizer.quorum_left(now_ms)
-    changes = [change for change in left if change.view == state.view]
+    state.view_timer.on_quorum_left(now_ms)
+    changes = [change for change in current_or_later if change.view == state.view]
     if len(changes) < state.quorum or state.leader != state.setup.me:
         return None
     if not any(change.signer == state.setup.me for change in changes):
         return None
-    chosen = tuple(sorted(changes, key=lambda change: change.signer))
-    digest = changes_digest(chosen)
+    sorted_changes = tuple(sorted(changes, key=lambda change: change.signer))
+    digest = changes_digest(sorted_changes)
     if not state.guard.may_open_view(state.view, digest):
         return state.trace("guard-refused", kind="new-view", view=state.view)
     setup = state.setup
-    message = new_view_message(setup.chain, setup.lane, setup.epoch, state.view, digest)
-    new_view = NewView(setup.epoch, state.view, chosen, state.sign(message))
+    message = build_new_view_message(setup.chain, setup.lane, setup.epoch, state.view, digest)
+    new_view = NewView(setup.epoch, state.view, sorted_changes, state.sign(message))
     state.send_after_sync(new_view)
     enter_view(state, new_view, now_ms)
     return None
@@ -236,16 +242,16 @@ def on_new_view(state: PbftState, sender: NodeId, new_view: NewView, now_ms: int
     if new_view.epoch != state.setup.epoch or view < state.view or state.halted:
         return None
     if view == 0 or (view == state.view and state.active):
-        if view and sender != state.setup.me and state.may_check(sender, now_ms):
+        if view and sender != state.setup.me and state.allow_signature_check(sender, now_ms):
             equivocation.report_double_new_view(state, sender, new_view)
         return None
-    if sender != state.setup.me and not _justified(state, new_view):
+    if sender != state.setup.me and not _is_valid_new_view(state, new_view):
         return state.trace("forged-new-view", sender=sender, view=view)
     enter_view(state, new_view, now_ms)
     return None
 
 
-def _justified(state: PbftState, new_view: NewView) -> bool:
+def _is_valid_new_view(state: PbftState, new_view: NewView) -> bool:
     """Return True if the view's leader signed the NEW-VIEW message and it contains a quorum of
     valid view changes (section 4.4).
     """
@@ -258,11 +264,11 @@ def _justified(state: PbftState, new_view: NewView) -> bool:
     ):
         return False
     digest = changes_digest(new_view.changes)
-    message = new_view_message(setup.chain, setup.lane, setup.epoch, new_view.view, digest)
-    key = setup.vote_keys[state.leader_of(new_view.view)]
+    message = build_new_view_message(setup.chain, setup.lane, setup.epoch, new_view.view, digest)
+    key = setup.vote_keys[state.get_leader(new_view.view)]
     if not state.crypto.verify(key, message, new_view.signature):
         return False
-    if not all(_genuine(state, change) for change in new_view.changes):
+    if not all(_is_valid_view_change(state, change) for change in new_view.changes):
         return False
     for change in new_view.changes:
         equivocation.report_double_view_change(state, change)
@@ -273,39 +279,39 @@ def enter_view(state: PbftState, new_view: NewView, now_ms: int) -> None:
     """Enter a new view, continuing from the highest certified block in the NEW-VIEW message, and
     process any proposals that arrived early.
     """
-    view, tip = new_view.view, tip_of(new_view.changes)
+    view, tip = new_view.view, select_tip(new_view.changes)
     state.begin_view(view, active=True)
     state.new_view = new_view
     signed_votes.record_new_view(state, new_view)
-    state.guard.join(view)
+    state.guard.join_view(view)
     state.tip = tip
     if tip is not None:
-        state.raise_high(tip)
+        state.update_high_certificate(tip)
     state.changes = {
         sender: change for sender, change in state.changes.items() if change.view > view
     }
     state.persist()
     state.persist_guard()
     state.out.append(ViewEntered(view))
-    state.synchronizer.entered(now_ms)
+    state.view_timer.on_view_entered(now_ms)
     state.trace("new-view", view=view, tip=tip.rank if tip is not None else None)
     if tip is not None and tip.commits and tip.height > state.final_height:
         on_commit_certificate(state, tip, now_ms)
         if tip.height > state.final_height:
             state.out.append(Behind(tip))
-    ask_for_tip(state)
-    for proposal in state.stash.pop(view, []):
-        on_proposal(state, state.leader_of(view), proposal)
+    request_tip(state)
+    for proposal in state.buffered_proposals.pop(view, []):
+        on_proposal(state, state.get_leader(view), proposal)
 
 
 def on_rollback_check_done(state: PbftState, now_ms: int) -> None:
     """Resume once peers have confirmed that this node was not restored from an old backup: restart
     the view timer and act on any view changes received in the meantime.
     """
-    state.synchronizer.reconnected(now_ms)
-    _follow(state, now_ms)
-    _open(state, now_ms)
-    ask_for_tip(state)
+    state.view_timer.on_quorum_connected(now_ms)
+    _maybe_join_view_change(state, now_ms)
+    _maybe_start_new_view(state, now_ms)
+    request_tip(state)
 
 
 # -- Status exchange and retransmission ------------------------------------------------------------
@@ -321,35 +327,35 @@ def send_status(state: PbftState, to: NodeId | None = None) -> None:
     state.send(StatusReport(setup.epoch, state.view, state.active, state.final_height), to)
     if not state.active and state.change is not None:
         state.send_after_sync(state.change, to)
-    ask_for_tip(state)
+    request_tip(state)
 
 
-def on_status(state: PbftState, sender: NodeId, standing: StatusReport, now_ms: int) -> None:
+def on_status(state: PbftState, sender: NodeId, report: StatusReport, now_ms: int) -> None:
     """If the sender of a status report is behind us, send what it is missing: a certificate, the
     NEW-VIEW message or our votes.
     """
-    if standing.epoch != state.setup.epoch or not state.may_help(sender, now_ms):
+    if report.epoch != state.setup.epoch or not state.allow_retransmission(sender, now_ms):
         return
-    if standing.height < state.final_height and state.final_certificate is not None:
+    if report.height < state.final_height and state.final_certificate is not None:
         state.send(Decided(state.final_certificate), to=sender)
-    if (standing.view, standing.active) < (state.view, state.active):
+    if (report.view, report.active) < (state.view, state.active):
         if state.active and state.new_view is not None:
             state.send_after_sync(state.new_view, to=sender)
         elif not state.active and state.change is not None:
             state.send_after_sync(state.change, to=sender)
-    if state.active and (standing.view, standing.active) <= (state.view, state.active):
-        _repeat(state, sender)
+    if state.active and (report.view, report.active) <= (state.view, state.active):
+        _retransmit(state, sender)
 
 
-def _repeat(state: PbftState, to: NodeId) -> None:
+def _retransmit(state: PbftState, to: NodeId) -> None:
     """Retransmit our proposals and votes for non-final blocks, unchanged, to one validator."""
     me = state.setup.me
     if state.leads:
         for height in sorted(state.proposals):
             block = state.blocks.get(state.proposals[height])
             if block is not None:
-                state.send_after_sync(signed_proposal(state, block), to)
+                state.send_after_sync(sign_proposal(state, block), to)
     for (view, height, _), ballots in sorted(state.ballots.items()):
-        own: Vote | None = ballots.get(me)
-        if own is not None and view == state.view and height >= state.final_height:
-            state.send_after_sync(own, to)
+        own_vote: Vote | None = ballots.get(me)
+        if own_vote is not None and view == state.view and height >= state.final_height:
+            state.send_after_sync(own_vote, to)

@@ -24,7 +24,7 @@ INTERVAL_MS_MAX = 2_000
 
 
 @dataclass(slots=True)
-class Synchronizer:
+class ViewTimer:
     """The timer of the current view."""
 
     timing: Timing
@@ -32,13 +32,13 @@ class Synchronizer:
     """Number of consecutive views that produced no final block."""
     _interval_ms: int = 0
     """Moving average of the interval between final blocks while transactions are pending."""
-    _since_ms: int = 0
+    _started_ms: int = 0
     _due_from_ms: int | None = None
-    _owed_ms: int = 0
-    _opened: bool = True
-    _forgiven: bool = False
+    _idle_allowance_ms: int = 0
+    _is_running: bool = True
+    _was_extended: bool = False
     _suspect_until_ms: int | None = None
-    _leader_gone: bool = False
+    _is_leader_disconnected: bool = False
     """True if the connection to the leader was lost. Its last blocks may still become final, but no
     new ones will arrive.
     """
@@ -46,8 +46,8 @@ class Synchronizer:
     @property
     def timeout_ms(self) -> int:
         """How long to wait for a final block in this view."""
-        usual_ms = INTERVALS_PER_TIMEOUT * self._interval_ms
-        wait_ms = max(self.timing.view_timeout_ms, usual_ms)
+        adaptive_ms = INTERVALS_PER_TIMEOUT * self._interval_ms
+        wait_ms = max(self.timing.view_timeout_ms, adaptive_ms)
         if self.failed:
             wait_ms <<= min(self.failed, 10)
         return min(wait_ms, self.timing.view_timeout_ms_max)
@@ -57,106 +57,110 @@ class Synchronizer:
         """The time at which the next final block is due. It is unaffected by view changes and may
         be in the future.
         """
-        return self._due_from_ms if self._due_from_ms is not None else self._since_ms
+        return self._due_from_ms if self._due_from_ms is not None else self._started_ms
 
     @property
-    def resend_ms(self) -> int:
+    def resend_interval_ms(self) -> int:
         """The retransmission interval."""
         return max(RESEND_MS_MIN, self.timing.view_timeout_ms // 2)
 
-    def progress(self, now_ms: int, work: bool) -> None:
+    def on_block_final(self, now_ms: int, has_work: bool) -> None:
         """Restart the view timer after a block becomes final.
 
-        `work` is True if transactions are pending.
+        `has_work` is True if transactions are pending.
         """
         self.failed = 0
-        if not self._owed_ms:
+        if not self._idle_allowance_ms:
             # Average over about eight blocks. Idle intervals are skipped, because they say nothing
             # about load.
             self._interval_ms += (
-                min(now_ms - self._since_ms, INTERVAL_MS_MAX) - self._interval_ms
+                min(now_ms - self._started_ms, INTERVAL_MS_MAX) - self._interval_ms
             ) // 8
-        owed_ms = 0 if work else self.timing.idle_block_ms
-        self._due_from_ms = now_ms + owed_ms
-        self._wait(now_ms, owed_ms)
+        idle_allowance_ms = 0 if has_work else self.timing.idle_block_ms
+        self._due_from_ms = now_ms + idle_allowance_ms
+        self._restart(now_ms, idle_allowance_ms)
 
-    def owes(self, work: bool, now_ms: int) -> None:
+    def on_work_changed(self, has_work: bool, now_ms: int) -> None:
         """Adjust the view timer to whether transactions are pending. If they are, the leader must
         produce a block now; otherwise it may wait for the idle block interval.
         """
-        if work and self._owed_ms and now_ms < self._since_ms + self._owed_ms:
+        if (
+            has_work
+            and self._idle_allowance_ms
+            and now_ms < self._started_ms + self._idle_allowance_ms
+        ):
             self._due_from_ms = now_ms
-            self._wait(now_ms, 0)
-        elif not work and self._opened and not self._owed_ms:
-            self._owed_ms = self.timing.idle_block_ms
+            self._restart(now_ms, 0)
+        elif not has_work and self._is_running and not self._idle_allowance_ms:
+            self._idle_allowance_ms = self.timing.idle_block_ms
 
-    def entered(self, now_ms: int) -> None:
+    def on_view_entered(self, now_ms: int) -> None:
         """Restart the timer on entering a new view, whose first block is due immediately."""
-        self._opened, self._leader_gone = True, False
-        self._wait(now_ms, 0)
+        self._is_running, self._is_leader_disconnected = True, False
+        self._restart(now_ms, 0)
 
-    def reconnected(self, now_ms: int) -> None:
+    def on_quorum_connected(self, now_ms: int) -> None:
         """Restart the timer when a quorum is connected again."""
-        if self._opened:
-            self._wait(now_ms, 0)
+        if self._is_running:
+            self._restart(now_ms, 0)
 
-    def left(self, now_ms: int) -> None:
+    def on_view_left(self, now_ms: int) -> None:
         """Stop the timer when this validator leaves a view. It stays stopped until a quorum has
         also left, so that this validator does not run ahead through views on its own.
         """
-        self._opened = False
-        self._wait(now_ms, 0)
+        self._is_running = False
+        self._restart(now_ms, 0)
 
-    def quorum_left(self, now_ms: int) -> None:
+    def on_quorum_left(self, now_ms: int) -> None:
         """Restart the timer once a quorum has left the view, because the next leader must now start
         the new one.
         """
-        if not self._opened:
-            self._opened = True
-            self._wait(now_ms, 0)
+        if not self._is_running:
+            self._is_running = True
+            self._restart(now_ms, 0)
 
-    def suspect(self, now_ms: int) -> None:
+    def on_leader_disconnected(self, now_ms: int) -> None:
         """Shorten the timeout because the connection to the leader was lost."""
-        self._leader_gone = True
+        self._is_leader_disconnected = True
         if not self.failed:
             self._suspect_until_ms = now_ms + self.timing.view_timeout_ms // 3
 
-    def leader_back(self) -> None:
+    def on_leader_reconnected(self) -> None:
         """Restore the normal timeout, starting with the next block, because the leader has
         reconnected.
         """
-        self._leader_gone = False
+        self._is_leader_disconnected = False
 
     @property
     def deadline_ms(self) -> int | None:
         """The time at which the view times out, or None while the timer is stopped."""
-        if not self._opened:
+        if not self._is_running:
             return None
-        wait_until_ms = self._since_ms + self._owed_ms + self.timeout_ms
+        wait_until_ms = self._started_ms + self._idle_allowance_ms + self.timeout_ms
         if self._suspect_until_ms is not None:
             return min(wait_until_ms, self._suspect_until_ms)
         return wait_until_ms
 
-    def expired(self, now_ms: int) -> bool:
+    def check_timeout(self, now_ms: int) -> bool:
         """Return True if the view has timed out. If the tick is so late that this process must have
         been paused, extend the timer once instead.
         """
         deadline_ms = self.deadline_ms
         if deadline_ms is None or now_ms < deadline_ms:
             return False
-        if now_ms > deadline_ms + LATE_TICK_MS and not self._forgiven:
-            self._since_ms, self._owed_ms = now_ms - self.timeout_ms // 2, 0
-            self._suspect_until_ms, self._forgiven = None, True
+        if now_ms > deadline_ms + LATE_TICK_MS and not self._was_extended:
+            self._started_ms, self._idle_allowance_ms = now_ms - self.timeout_ms // 2, 0
+            self._suspect_until_ms, self._was_extended = None, True
             return False
         return True
 
-    def _wait(self, now_ms: int, owed_ms: int) -> None:
+    def _restart(self, now_ms: int, idle_allowance_ms: int) -> None:
         """Restart the view timer, allowing the leader the given extra delay before its next block
         is due.
         """
         if self._due_from_ms is None:
             self._due_from_ms = now_ms
-        self._since_ms, self._owed_ms = now_ms, owed_ms
-        self._forgiven, self._suspect_until_ms = False, None
-        if self._leader_gone:
-            self.suspect(now_ms + owed_ms)
+        self._started_ms, self._idle_allowance_ms = now_ms, idle_allowance_ms
+        self._was_extended, self._suspect_until_ms = False, None
+        if self._is_leader_disconnected:
+            self.on_leader_disconnected(now_ms + idle_allowance_ms)

@@ -9,7 +9,7 @@ but no malicious behavior.
 and `DIVERGENCE.md` lists every difference from it.
 """
 
-from tallystick.consensus.raft.election_timer import jitter_of
+from tallystick.consensus.raft.election_timer import generate_jitter
 from tallystick.consensus.raft.engine import Raft
 
-__all__ = ["Raft", "jitter_of"]
+__all__ = ["Raft", "generate_jitter"]

@@ -14,18 +14,18 @@ from tallystick.consensus.accountability import rollback_detection
 from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsRequest,
     Statement,
-    voted_in,
+    extract_votes,
 )
 from tallystick.consensus.engine_api import Behind, Final
 from tallystick.consensus.raft.log import Entry
 from tallystick.consensus.raft.messages import Countersignature
 from tallystick.consensus.raft.state import (
-    BALLOT_BOXES_MAX,
+    BALLOT_POSITIONS_MAX,
+    FINAL_BLOCKS_RETAINED,
     HEIGHTS_AHEAD_MAX,
-    KEPT_BELOW_FINAL,
     RaftState,
 )
-from tallystick.network.proofs.equivocation import Kind, block_statement
+from tallystick.network.proofs.equivocation import Kind, build_block_statement
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote, check_certificate
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import Height, Link, NodeId, View
@@ -34,20 +34,20 @@ from tallystick.network.wire.vote_signing import Phase, vote_message
 # -- Signing ---------------------------------------------------------------------------------------
 
 
-def sign(state: RaftState, now_ms: int) -> None:
+def sign_committed_entries(state: RaftState, now_ms: int) -> None:
     """Countersign every committed entry of the current term that we have not signed yet."""
     for height in range(state.final_height + 1, state.commit + 1):
         entry = state.log.entry(height)
         if entry is None or entry.block.link not in state.executed:
             return  # it must be executed here before any later entry is signed
-        if entry.term == state.term and _unsigned(state, entry):
+        if entry.term == state.term and _needs_countersignature(state, entry):
             _countersign(state, entry)
             if not state.leads:
                 # `repeat` resends it at that time
-                state.beat_at_ms = now_ms + state.clock.heartbeat_ms
+                state.next_heartbeat_ms = now_ms + state.clock.heartbeat_ms
 
 
-def _unsigned(state: RaftState, entry: Entry) -> bool:
+def _needs_countersignature(state: RaftState, entry: Entry) -> bool:
     earlier = state.signed.get(entry.block.height)
     return earlier is None or (earlier.term, earlier.link) != (entry.term, entry.block.link)
 
@@ -59,7 +59,7 @@ def _countersign(state: RaftState, entry: Entry) -> None:
     block = entry.block
     if not state.guard.may_commit(entry.term, block.height, block.link):
         return state.trace("guard-refused", kind="countersign", height=block.height)
-    message = _signed_bytes(state, entry.term, block.height, block.link, block.parent_link)
+    message = _build_vote_message(state, entry.term, block.height, block.link, block.parent_link)
     signature = state.crypto.sign(message)
     vote = Countersignature(
         state.setup.epoch, entry.term, block.height, block.link, block.parent_link, signature
@@ -71,13 +71,13 @@ def _countersign(state: RaftState, entry: Entry) -> None:
     return None
 
 
-def repeat(state: RaftState) -> None:
+def retransmit_signatures(state: RaftState) -> None:
     """Retransmit our countersignatures for non-final blocks, in case they were lost."""
     for height in sorted(state.signed):
         state.send_after_sync(state.signed[height])
 
 
-def _signed_bytes(
+def _build_vote_message(
     state: RaftState, term: View, height: Height, link: Link, parent_link: Link
 ) -> bytes:
     setup = state.setup
@@ -93,31 +93,31 @@ def on_countersignature(state: RaftState, sender: NodeId, vote: Countersignature
     """Record a validator's countersignature. It is verified only when it is used in a
     certificate.
     """
-    known = state.heard_of.get(sender)
-    if known is None or (vote.term, vote.height) > (known.term, known.height):
-        state.heard_of[sender] = vote
+    latest = state.latest_signatures.get(sender)
+    if latest is None or (vote.term, vote.height) > (latest.term, latest.height):
+        state.latest_signatures[sender] = vote
     if not state.final_height < vote.height <= state.log.last_height + HEIGHTS_AHEAD_MAX:
         return
-    box = (vote.term, vote.height)
-    if box not in state.ballots and len(state.ballots) >= BALLOT_BOXES_MAX:
+    position = (vote.term, vote.height)
+    if position not in state.ballots and len(state.ballots) >= BALLOT_POSITIONS_MAX:
         return
-    earlier = state.ballots.setdefault(box, {}).setdefault(sender, vote)
+    earlier = state.ballots.setdefault(position, {}).setdefault(sender, vote)
     if earlier.link != vote.link:
         state.trace("double-vote", sender=sender, height=vote.height)
 
 
-def count(state: RaftState, now_ms: int) -> None:
+def tally_signatures(state: RaftState, now_ms: int) -> None:
     """Finalize the highest block that a majority has countersigned, if it is not final yet."""
-    for box in sorted(state.ballots, key=lambda box: box[1], reverse=True):
-        if box[1] <= max(state.final_height, state.behind):
+    for position in sorted(state.ballots, key=lambda position: position[1], reverse=True):
+        if position[1] <= max(state.final_height, state.behind):
             return None
-        certificate = _certificate(state, *box)
+        certificate = _build_certificate(state, *position)
         if certificate is not None:
             return on_certificate(state, certificate, now_ms)
     return None
 
 
-def _certificate(state: RaftState, term: View, height: Height) -> Certificate | None:
+def _build_certificate(state: RaftState, term: View, height: Height) -> Certificate | None:
     """Return a certificate for this term and height, or None if no majority has signed the same
     block yet.
     """
@@ -130,35 +130,35 @@ def _certificate(state: RaftState, term: View, height: Height) -> Certificate | 
             for sender, vote in sorted(ballots.items())
             if (vote.link, vote.parent_link) == (link, parent_link)
         }
-        if not _enough(state, agreeing):
+        if not _has_majority(state, agreeing):
             continue
-        message = _signed_bytes(state, term, height, link, parent_link)
-        chosen: dict[NodeId, CertVote] = {}
+        message = _build_vote_message(state, term, height, link, parent_link)
+        verified: dict[NodeId, CertVote] = {}
         for sender, vote in agreeing.items():
-            if not _genuine(state, sender, message, vote.signature):
+            if not _is_valid_signature(state, sender, message, vote.signature):
                 state.trace("forged-vote", sender=sender)
                 del ballots[sender]
                 continue
-            chosen[sender] = CertVote(sender, vote.signature)
-            if _enough(state, chosen):
-                epoch, votes = state.setup.epoch, tuple(chosen.values())
+            verified[sender] = CertVote(sender, vote.signature)
+            if _has_majority(state, verified):
+                epoch, votes = state.setup.epoch, tuple(verified.values())
                 return Certificate(Phase.COMMIT, epoch, term, height, link, parent_link, votes)
     return None
 
 
-def _enough(
+def _has_majority(
     state: RaftState, signers: dict[NodeId, CertVote] | dict[NodeId, Countersignature]
 ) -> bool:
-    return len(signers) >= state.majority and state.configuration.won(signers)
+    return len(signers) >= state.majority and state.configuration.has_majority(signers)
 
 
-def _genuine(state: RaftState, sender: NodeId, message: bytes, signature: bytes) -> bool:
+def _is_valid_signature(state: RaftState, sender: NodeId, message: bytes, signature: bytes) -> bool:
     return sender == state.me or state.crypto.verify(
         state.setup.vote_keys[sender], message, signature
     )
 
 
-def genuine_certificate(state: RaftState, certificate: Certificate) -> bool:
+def is_valid_certificate(state: RaftState, certificate: Certificate) -> bool:
     """Return True if this is a commit certificate signed by a majority of this epoch's
     validators.
     """
@@ -176,24 +176,26 @@ def genuine_certificate(state: RaftState, certificate: Certificate) -> bool:
 # -- Rollback check --------------------------------------------------------------------------------
 
 
-def on_statements_request(state: RaftState, sender: NodeId, asked: SignedStatementsRequest) -> None:
+def on_statements_request(
+    state: RaftState, sender: NodeId, request: SignedStatementsRequest
+) -> None:
     """Reply to a validator's rollback check with the highest countersignature that we have seen
     from its key.
     """
     if sender != state.me:
-        rollback_detection.answer(state, sender, asked, held(state, sender))
+        rollback_detection.send_reply(state, sender, request, get_latest_statements(state, sender))
 
 
-def held(state: RaftState, signer: NodeId) -> tuple[Statement, ...]:
+def get_latest_statements(state: RaftState, signer: NodeId) -> tuple[Statement, ...]:
     """Return the highest countersignature from `signer`, whether received directly or found in our
     last certificate. Raft validators sign no other statements.
     """
-    known = voted_in((state.final_certificate,), signer)
-    heard = state.heard_of.get(signer)
-    if heard is not None:
-        said = block_statement(heard.link, heard.parent_link, heard.signature)
-        known.append(Statement(Kind.COMMIT, heard.term, heard.height, said))
-    return tuple(sorted(known, key=lambda each: (each.view, each.height))[-1:])
+    statements = extract_votes((state.final_certificate,), signer)
+    latest = state.latest_signatures.get(signer)
+    if latest is not None:
+        signed = build_block_statement(latest.link, latest.parent_link, latest.signature)
+        statements.append(Statement(Kind.COMMIT, latest.term, latest.height, signed))
+    return tuple(sorted(statements, key=lambda statement: (statement.view, statement.height))[-1:])
 
 
 # -- Finalization ----------------------------------------------------------------------------------
@@ -210,49 +212,55 @@ def on_certificate(state: RaftState, certificate: Certificate, now_ms: int) -> N
         entry = state.log.entry(height)
         if entry is not None and entry.block.link in state.executed:
             path.append(entry)
-    complete = len(path) == certificate.height - state.final_height
-    if not complete or path[-1].block.link != certificate.link:
+    is_complete = len(path) == certificate.height - state.final_height
+    if not is_complete or path[-1].block.link != certificate.link:
         if certificate.height > state.behind:
             state.behind = certificate.height
             state.out.append(Behind(certificate))
         return
     for entry in path:
         state.out.append(Final(entry.block, certificate))
-    became_final(state, certificate, now_ms)
+    on_finalized(state, certificate, now_ms)
 
 
-def became_final(state: RaftState, certificate: Certificate, now_ms: int) -> None:
+def on_finalized(state: RaftState, certificate: Certificate, now_ms: int) -> None:
     """Record a new last final block and compact the log. Called after a majority countersigns and
     after catching up.
     """
     height = certificate.height
-    state.log.begin_at(height, certificate.view, certificate.link)
+    state.log.reset_to(height, certificate.view, certificate.link)
     state.final_height, state.final_link = height, certificate.link
     state.final_certificate = certificate
     state.commit = max(state.commit, height)
     state.verified = max(state.verified, state.commit)
-    state.log.compact_to(height - KEPT_BELOW_FINAL)
+    state.log.compact_to(height - FINAL_BLOCKS_RETAINED)
     state.must_persist = True
-    _forget(state, height)
-    state.guard.forget_below(height)
-    state.clock.progress()
-    state.owed_since_ms = state.last_final_ms = now_ms
+    _prune_finalized(state, height)
+    state.guard.prune_below(height)
+    state.clock.reset_backoff()
+    state.block_due_since_ms = state.last_final_ms = now_ms
     state.trace("final", term=certificate.view, height=height, link=certificate.link)
 
 
-def _forget(state: RaftState, height: Height) -> None:
+def _prune_finalized(state: RaftState, height: Height) -> None:
     """Discard the signatures and other tracking data for blocks that are now final.
 
     Entries awaiting validation are kept if they extend the new last final block.
     """
-    state.signed = {at: vote for at, vote in state.signed.items() if at > height}
-    state.ballots = {box: votes for box, votes in state.ballots.items() if box[1] > height}
-    ahead = [entry for entry in state.incoming if entry.block.height > height]
-    if ahead and ahead[0].block.parent_link != state.log.link_at(ahead[0].block.height - 1):
-        ahead = []
-    state.incoming = ahead
-    in_log = {entry.block.link for entry in state.log.entries if entry.block.height > height}
-    state.executed &= in_log
-    wanted = in_log | {entry.block.link for entry in ahead}
-    if state.validating is not None and state.validating[0] not in wanted:
+    state.signed = {
+        signed_height: vote
+        for signed_height, vote in state.signed.items()
+        if signed_height > height
+    }
+    state.ballots = {
+        position: votes for position, votes in state.ballots.items() if position[1] > height
+    }
+    pending = [entry for entry in state.incoming if entry.block.height > height]
+    if pending and pending[0].block.parent_link != state.log.link_at(pending[0].block.height - 1):
+        pending = []
+    state.incoming = pending
+    logged_links = {entry.block.link for entry in state.log.entries if entry.block.height > height}
+    state.executed &= logged_links
+    live_links = logged_links | {entry.block.link for entry in pending}
+    if state.validating is not None and state.validating[0] not in live_links:
         state.validating = None  # finalized without us, so no validation result will arrive

@@ -20,7 +20,7 @@ LATE_TICK_MS = 150
 _JITTER = Tag(b"tallystick/raft-jitter")
 
 
-def jitter_of(seed: bytes) -> Iterator[int]:
+def generate_jitter(seed: bytes) -> Iterator[int]:
     """Yield an endless, deterministic stream of pseudo-random integers derived from `seed`."""
     count = 0
     while True:
@@ -29,7 +29,7 @@ def jitter_of(seed: bytes) -> Iterator[int]:
 
 
 @dataclass(slots=True)
-class ElectionClock:
+class ElectionTimer:
     """The election timer of a follower or candidate."""
 
     timing: Timing
@@ -37,14 +37,14 @@ class ElectionClock:
     failed: int = 0
     """Number of consecutive elections and terms that produced no final block."""
     deadline_ms: int = 0
-    barred_until_ms: int = 0
+    no_campaign_until_ms: int = 0
     """After stepping down as leader, we do not campaign until this time."""
     _wait_ms: int = 0
-    _heard_ms: int | None = None
-    _forgiven: bool = False
+    _last_leader_contact_ms: int | None = None
+    _was_extended: bool = False
 
     @property
-    def span_ms(self) -> int:
+    def timeout_max_ms(self) -> int:
         """The maximum election timeout. The minimum is half of this value."""
         wait_ms = self.timing.view_timeout_ms << max(0, min(self.failed, 11) - 1)
         return max(2, min(wait_ms, self.timing.view_timeout_ms_max))
@@ -55,58 +55,61 @@ class ElectionClock:
         return max(1, self.timing.view_timeout_ms // 8)
 
     @property
-    def stall_ms(self) -> int:
+    def stall_timeout_ms(self) -> int:
         """How long a final block may be overdue before the leader steps down."""
-        return min(4 * self.span_ms, 2 * self.timing.view_timeout_ms_max)
+        return min(4 * self.timeout_max_ms, 2 * self.timing.view_timeout_ms_max)
 
     def restart(self, now_ms: int) -> None:
         """Restart the timer with a new random timeout."""
-        half_ms = self.span_ms // 2
+        half_ms = self.timeout_max_ms // 2
         self._wait_ms = half_ms + next(self.jitter) % (half_ms + 1)
-        self.deadline_ms, self._forgiven = now_ms + self._wait_ms, False
+        self.deadline_ms, self._was_extended = now_ms + self._wait_ms, False
 
     def retry(self, now_ms: int) -> None:
         """Restart the timer with the shorter timeout used to retry a pre-vote."""
         self.restart(now_ms)
         self.deadline_ms = now_ms + max(1, self._wait_ms // 3)
 
-    def give_way(self, now_ms: int) -> None:
+    def defer_election(self, now_ms: int) -> None:
         """Delay our own election briefly, because we granted another validator's pre-vote."""
         self.deadline_ms = max(self.deadline_ms, now_ms + self._wait_ms // 3)
 
-    def heard_leader(self, now_ms: int) -> None:
+    def on_leader_contact(self, now_ms: int) -> None:
         """Reset the timer after receiving a message from the leader."""
-        self._heard_ms = now_ms
-        self.deadline_ms, self._forgiven = now_ms + self._wait_ms, False
+        self._last_leader_contact_ms = now_ms
+        self.deadline_ms, self._was_extended = now_ms + self._wait_ms, False
 
-    def forget_leader(self) -> None:
+    def clear_leader_contact(self) -> None:
         """End leader stickiness, because the leader's term is over."""
-        self._heard_ms = None
+        self._last_leader_contact_ms = None
 
-    def lost_leader(self, now_ms: int) -> None:
+    def on_leader_disconnected(self, now_ms: int) -> None:
         """End leader stickiness and shorten the timeout, because the connection to the leader was
         lost.
         """
-        self._heard_ms = None
+        self._last_leader_contact_ms = None
         self.deadline_ms = min(self.deadline_ms, now_ms + self._wait_ms // 3)
 
-    def sticks_to_leader(self, now_ms: int) -> bool:
+    def has_recent_leader_contact(self, now_ms: int) -> bool:
         """Return True if we heard from a leader recently and must therefore ignore vote requests
         (leader stickiness).
         """
-        return self._heard_ms is not None and now_ms < self._heard_ms + self.span_ms // 2
+        return (
+            self._last_leader_contact_ms is not None
+            and now_ms < self._last_leader_contact_ms + self.timeout_max_ms // 2
+        )
 
-    def expired(self, now_ms: int) -> bool:
+    def check_timeout(self, now_ms: int) -> bool:
         """Return True if the election timeout has elapsed. If the tick is so late that this process
         must have been paused, extend the timer once instead.
         """
         if now_ms < self.deadline_ms:
             return False
-        if now_ms > self.deadline_ms + LATE_TICK_MS and not self._forgiven:
-            self.deadline_ms, self._forgiven = now_ms + self._wait_ms // 4, True
+        if now_ms > self.deadline_ms + LATE_TICK_MS and not self._was_extended:
+            self.deadline_ms, self._was_extended = now_ms + self._wait_ms // 4, True
             return False
         return True
 
-    def progress(self) -> None:
+    def reset_backoff(self) -> None:
         """Reset the timeout backoff after a block becomes final."""
         self.failed = 0

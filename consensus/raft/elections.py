@@ -21,7 +21,7 @@ from tallystick.network.wire.ids import Height, NodeId, View
 _VOTE = Tag(b"tallystick/raft-vote")
 
 
-def vote_statement(candidate: NodeId) -> bytes:
+def vote_digest(candidate: NodeId) -> bytes:
     """Return the 32-byte digest under which the double-sign guard records a vote for
     `candidate`.
     """
@@ -34,7 +34,7 @@ def vote_statement(candidate: NodeId) -> bytes:
 def advance_term(state: RaftState, term: View, now_ms: int) -> None:
     """Advance to a later term and become a follower."""
     state.term, state.voted_for = term, None
-    state.guard.join(term)
+    state.guard.join_view(term)
     state.must_persist = state.must_persist_guard = True
     become_follower(state, now_ms)
 
@@ -51,20 +51,20 @@ def become_follower(state: RaftState, now_ms: int) -> None:
     state.decliners.clear()
     state.progress.clear()
     state.reads.clear()
-    state.validating = state.making = state.transfer_to = None
+    state.validating = state.building_on = state.transfer_to = None
     state.opened = False
     state.verified, state.leader_commit = state.commit, 0
-    state.clock.forget_leader()
+    state.clock.clear_leader_contact()
     state.clock.restart(now_ms)
     if was_leader:
         state.trace("stepped-down", term=state.term)
 
 
-def step_down(state: RaftState, why: str, now_ms: int) -> None:
+def step_down(state: RaftState, reason: str, now_ms: int) -> None:
     """Step down as leader without changing term, and let other validators campaign first."""
-    state.trace("gives-up", term=state.term, why=why)
+    state.trace("gives-up", term=state.term, why=reason)
     state.clock.failed += 1
-    state.clock.barred_until_ms = now_ms + 2 * state.clock.span_ms
+    state.clock.no_campaign_until_ms = now_ms + 2 * state.clock.timeout_max_ms
     become_follower(state, now_ms)
 
 
@@ -76,19 +76,19 @@ def campaign(state: RaftState, now_ms: int) -> None:
     changes, so a healthy leader is not disrupted.
     """
     state.clock.restart(now_ms)
-    _ask_around(state)
-    if state.barred(now_ms) or not state.may_campaign:
+    _maybe_request_catch_up(state)
+    if state.is_campaign_blocked(now_ms) or not state.may_campaign:
         return
     state.clock.failed += 1
     state.clock.retry(now_ms)
     state.role = Role.PRE_CANDIDATE
     state.votes = {state.me: True}
-    state.send(_ask(state, View(state.term + 1), pre_vote=True))
+    state.send(_build_vote_request(state, View(state.term + 1), pre_vote=True))
     state.trace("pre-vote", term=state.term + 1)
-    _count(state, now_ms)
+    _tally_votes(state, now_ms)
 
 
-def _ask_around(state: RaftState) -> None:
+def _maybe_request_catch_up(state: RaftState) -> None:
     """Ask a peer for final blocks in case we have fallen behind. This happens when our pre-vote
     requests go unanswered or we cannot start an election.
 
@@ -96,10 +96,10 @@ def _ask_around(state: RaftState) -> None:
     with the next epoch's validators.
     """
     peers = sorted(state.connected & set(state.setup.vote_keys))
-    unheard = set(state.votes) <= {state.me}
-    if peers and unheard and (state.clock.failed or not state.may_campaign):
-        state.asked_around += 1
-        state.out.append(EpochAhead(peers[state.asked_around % len(peers)]))
+    has_no_replies = set(state.votes) <= {state.me}
+    if peers and has_no_replies and (state.clock.failed or not state.may_campaign):
+        state.catch_up_requests += 1
+        state.out.append(EpochAhead(peers[state.catch_up_requests % len(peers)]))
 
 
 def become_candidate(state: RaftState, now_ms: int, transfer: bool = False) -> None:
@@ -107,16 +107,18 @@ def become_candidate(state: RaftState, now_ms: int, transfer: bool = False) -> N
     durable.
     """
     term = View(state.term + 1)
-    if not state.guard.may_change_view(term, vote_statement(state.me)):
+    if not state.guard.may_change_view(term, vote_digest(state.me)):
         state.trace("guard-refused", kind="vote", term=term)
         return
     advance_term(state, term, now_ms)
     state.role, state.voted_for = Role.CANDIDATE, state.me
-    state.send_after_sync(_ask(state, term, pre_vote=False, transfer=transfer))
+    state.send_after_sync(_build_vote_request(state, term, pre_vote=False, transfer=transfer))
     state.trace("candidate", term=term)
 
 
-def _ask(state: RaftState, term: View, pre_vote: bool, transfer: bool = False) -> RequestVote:
+def _build_vote_request(
+    state: RaftState, term: View, pre_vote: bool, transfer: bool = False
+) -> RequestVote:
     log = state.log
     return RequestVote(
         state.setup.epoch,
@@ -132,34 +134,34 @@ def _ask(state: RaftState, term: View, pre_vote: bool, transfer: bool = False) -
 # -- Voting ----------------------------------------------------------------------------------------
 
 
-def on_request_vote(state: RaftState, sender: NodeId, ask: RequestVote, now_ms: int) -> None:
+def on_request_vote(state: RaftState, sender: NodeId, request: RequestVote, now_ms: int) -> None:
     """Handle a `RequestVote` message. The request is ignored while we hear from a leader, unless it
     is part of a leadership transfer.
     """
-    if ask.epoch != state.setup.epoch:
+    if request.epoch != state.setup.epoch:
         return
     if sender == state.me:
-        if not ask.pre_vote and ask.term == state.term and state.role is Role.CANDIDATE:
+        if not request.pre_vote and request.term == state.term and state.role is Role.CANDIDATE:
             state.votes[state.me] = True
-            _count(state, now_ms)
+            _tally_votes(state, now_ms)
         return
-    if ask.final_height < state.final_height and state.final_certificate is not None:
+    if request.final_height < state.final_height and state.final_certificate is not None:
         state.send(Decided(state.final_certificate), sender)
-    if not ask.transfer and (state.leads or state.clock.sticks_to_leader(now_ms)):
+    if not request.transfer and (state.leads or state.clock.has_recent_leader_contact(now_ms)):
         # Leader stickiness (section 4.2.3): do not reply. A candidate that has merely lost contact
         # with the leader must not end the leader's term.
-        state.trace("loyal", sender=sender, term=ask.term)
+        state.trace("loyal", sender=sender, term=request.term)
         return
-    if ask.pre_vote:
-        granted = ask.term > state.term and _may_lead(state, ask)
-        term = ask.term if granted else state.term
+    if request.pre_vote:
+        granted = request.term > state.term and _is_log_up_to_date(state, request)
+        term = request.term if granted else state.term
         if granted:
-            _give_way(state, sender, ask, now_ms)
+            _defer_to_candidate(state, sender, request, now_ms)
         state.send(RequestVoteReply(state.setup.epoch, term, True, granted), sender)
         return
-    if ask.term > state.term:
-        advance_term(state, ask.term, now_ms)
-    granted = ask.term == state.term and _give(state, sender, ask, now_ms)
+    if request.term > state.term:
+        advance_term(state, request.term, now_ms)
+    granted = request.term == state.term and _try_grant_vote(state, sender, request, now_ms)
     reply = RequestVoteReply(state.setup.epoch, state.term, False, granted)
     if granted:
         state.send_after_sync(reply, sender)
@@ -167,39 +169,45 @@ def on_request_vote(state: RaftState, sender: NodeId, ask: RequestVote, now_ms: 
         state.send(reply, sender)
 
 
-def _may_lead(state: RaftState, ask: RequestVote) -> bool:
+def _is_log_up_to_date(state: RaftState, request: RequestVote) -> bool:
     """Return True if the candidate's log is at least as up to date as ours.
 
     Its last term must be later, or equal with a log that is at least as long. This election
     restriction ensures that a leader has every committed entry (section 3.6.1).
     """
-    return (ask.last_term, ask.last_height) >= (state.log.last_term, state.log.last_height)
+    return (request.last_term, request.last_height) >= (state.log.last_term, state.log.last_height)
 
 
-def _give_way(state: RaftState, candidate: NodeId, ask: RequestVote, now_ms: int) -> None:
+def _defer_to_candidate(
+    state: RaftState, candidate: NodeId, request: RequestVote, now_ms: int
+) -> None:
     """Let another validator campaign first, to avoid a split vote.
 
     If we are also running a pre-vote, the validator with the more up-to-date log proceeds, and the
     lower id breaks a tie.
     """
     log = state.log
-    theirs = (ask.last_term, ask.last_height, -candidate)
-    if state.role is Role.PRE_CANDIDATE and theirs > (log.last_term, log.last_height, -state.me):
+    candidate_rank = (request.last_term, request.last_height, -candidate)
+    if state.role is Role.PRE_CANDIDATE and candidate_rank > (
+        log.last_term,
+        log.last_height,
+        -state.me,
+    ):
         state.role = Role.FOLLOWER
         state.votes.clear()
     if state.role is Role.FOLLOWER:
-        state.clock.give_way(now_ms)
+        state.clock.defer_election(now_ms)
 
 
-def _give(state: RaftState, candidate: NodeId, ask: RequestVote, now_ms: int) -> bool:
+def _try_grant_vote(state: RaftState, candidate: NodeId, request: RequestVote, now_ms: int) -> bool:
     """Vote for the candidate if we have not yet voted in this term, its log is up to date, and the
     double-sign guard allows it. Return True if the candidate has our vote.
     """
     if state.voted_for == candidate:
         return True
-    if state.voted_for is not None or not _may_lead(state, ask):
+    if state.voted_for is not None or not _is_log_up_to_date(state, request):
         return False
-    if not state.guard.may_change_view(state.term, vote_statement(candidate)):
+    if not state.guard.may_change_view(state.term, vote_digest(candidate)):
         state.trace("guard-refused", kind="vote", term=state.term)
         return False
     state.role, state.voted_for = Role.FOLLOWER, candidate
@@ -222,16 +230,16 @@ def on_request_vote_reply(
             expected = state.term + 1 if reply.granted else state.term
             if reply.term == expected or not reply.granted:
                 state.votes[sender] = reply.granted
-                _count(state, now_ms)
+                _tally_votes(state, now_ms)
         return
     if reply.term > state.term:
         advance_term(state, reply.term, now_ms)
     elif reply.term == state.term and state.role is Role.CANDIDATE:
         state.votes[sender] = reply.granted
-        _count(state, now_ms)
+        _tally_votes(state, now_ms)
 
 
-def _count(state: RaftState, now_ms: int) -> None:
+def _tally_votes(state: RaftState, now_ms: int) -> None:
     """Tally the votes. On a win, a pre-candidate becomes a candidate and a candidate becomes the
     leader.
     """
@@ -250,26 +258,28 @@ def _become_leader(state: RaftState, now_ms: int) -> None:
     sync.
     """
     log = state.log
-    first, durable = Height(log.last_height + 1), log.last_height
-    if log.closed:
-        if not _close_again(state):
+    next_height, durable_height = Height(log.last_height + 1), log.last_height
+    if log.is_closed:
+        if not _reappend_closing_entry(state):
             return become_follower(state, now_ms)
-        first, durable = log.last_height, Height(log.last_height - 1)
+        next_height, durable_height = log.last_height, Height(log.last_height - 1)
     state.role, state.leader = Role.LEADER, state.me
     state.votes.clear()
-    state.opened, state.own_match, state.validating = log.closed, durable, None
-    state.owed_since_ms = now_ms
-    state.progress = {peer: Progress(next=first, heard_ms=now_ms) for peer in state.others}
+    state.opened, state.own_match, state.validating = log.is_closed, durable_height, None
+    state.block_due_since_ms = now_ms
+    state.progress = {
+        peer: Progress(next=next_height, last_reply_ms=now_ms) for peer in state.peers
+    }
     # The first `AppendEntries` carries the term's opening block. If we are still executing our own
     # log, send a heartbeat now instead.
-    state.beat_at_ms = now_ms + (state.clock.heartbeat_ms if state.tail_executed else 0)
+    state.next_heartbeat_ms = now_ms + (state.clock.heartbeat_ms if state.is_tail_executed else 0)
     state.out.append(ViewEntered(state.term))
     return state.trace(
         "leader", term=state.term, last_height=log.last_height, last_term=log.last_term
     )
 
 
-def _close_again(state: RaftState) -> bool:
+def _reappend_closing_entry(state: RaftState) -> bool:
     """As a new leader whose log ends with the epoch's last block, move that uncommitted entry into
     our own term so that it can be committed. Return False if the double-sign guard forbids it.
 
@@ -284,7 +294,7 @@ def _close_again(state: RaftState) -> bool:
     if not permitted:
         state.trace("guard-refused", kind="append", height=block.height)
         return False
-    state.log.take_again(state.term)
+    state.log.carry_over_last_entry(state.term)
     state.must_persist = state.must_persist_guard = True
     state.send_after_sync(
         AppendAck(state.setup.epoch, state.term, block.height, 0, state.final_height), state.me

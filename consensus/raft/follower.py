@@ -23,7 +23,7 @@ from tallystick.consensus.raft.messages import AppendAck, AppendEntries, AppendR
 from tallystick.consensus.raft.state import HEIGHTS_AHEAD_MAX, RaftState, Role
 from tallystick.network.wire.ids import Height, Link, NodeId, View
 
-_NONE = Link(bytes(32))
+_ZERO_LINK = Link(bytes(32))
 
 
 # -- AppendEntries ---------------------------------------------------------------------------------
@@ -37,44 +37,46 @@ def on_append_entries(state: RaftState, sender: NodeId, append: AppendEntries, n
         return None
     if append.term < state.term:
         # The sender must learn our later term, or it could never lead us again (etcd issue 8243).
-        return _nack(state, sender, append)
+        return _send_append_reject(state, sender, append)
     if append.term > state.term:
         advance_term(state, append.term, now_ms)
-    if not _follow(state, sender, now_ms):
+    if not _accept_leader(state, sender, now_ms):
         return None
-    entries = _entries(state, append)
+    entries = _decode_entries(state, append)
     if entries is None:
         return state.trace("garbage", sender=sender, reason="entries that do not chain")
-    last = append.prev_height + len(entries)
+    last_height = append.prev_height + len(entries)
     if append.prev_height < state.final_height:
         # Our final blocks are committed, so the leader's log contains them too.
         entries = [entry for entry in entries if entry.block.height > state.final_height]
     elif (
-        _term_at(state, append.prev_height) != append.prev_term
+        _get_term_at(state, append.prev_height) != append.prev_term
     ):  # section 3.5: the consistency check
-        return _nack(state, sender, append)
+        return _send_append_reject(state, sender, append)
     state.leader_commit = max(state.leader_commit, append.commit)
-    equal = _take(state, min(last, max(append.prev_height, state.final_height)), entries)
-    if equal is None:
+    match_height = _queue_entries(
+        state, min(last_height, max(append.prev_height, state.final_height)), entries
+    )
+    if match_height is None:
         return None
-    state.verified = max(state.verified, equal)
+    state.verified = max(state.verified, match_height)
     advance_commit(state)
-    if append.round or (append.entries and equal == last):
-        _acknowledge(state, min(Height(last), state.verified), append.round)
+    if append.round or (append.entries and match_height == last_height):
+        _send_append_ack(state, min(Height(last_height), state.verified), append.round)
     return None
 
 
-def _follow(state: RaftState, sender: NodeId, now_ms: int) -> bool:
+def _accept_leader(state: RaftState, sender: NodeId, now_ms: int) -> bool:
     """Accept the sender as the leader of this term. If the term already has another leader, which
     no crash can explain, raise an alert and return False.
     """
     if state.leads or (state.leader is not None and state.leader != sender):
-        state.alarm_once(
+        state.raise_alert_once(
             f"members {state.leader} and {sender} both claim to be the leader of term {state.term}",
             True,
         )
         return False
-    state.clock.heard_leader(now_ms)
+    state.clock.on_leader_contact(now_ms)
     if state.role is not Role.FOLLOWER:
         state.role = Role.FOLLOWER
         state.votes.clear()
@@ -85,26 +87,30 @@ def _follow(state: RaftState, sender: NodeId, now_ms: int) -> bool:
     return True
 
 
-def _entries(state: RaftState, append: AppendEntries) -> list[Entry] | None:
+def _decode_entries(state: RaftState, append: AppendEntries) -> list[Entry] | None:
     """Decode the entries of an `AppendEntries` message. Return None if the blocks do not form a
     chain, or if the terms decrease or exceed the leader's.
     """
     entries: list[Entry] = []
     height, term, link = append.prev_height, append.prev_term, None
-    for row in append.entries:
-        block = state.setup.describe(row.block)
-        if block is None or block.height != height + 1 or not term <= row.term <= append.term:
+    for wire_entry in append.entries:
+        block = state.setup.describe(wire_entry.block)
+        if (
+            block is None
+            or block.height != height + 1
+            or not term <= wire_entry.term <= append.term
+        ):
             return None
         if link is not None and block.parent_link != link:
             return None
-        if row.carried and not (block.closes and row.term == append.term):
+        if wire_entry.carried and not (block.closes and wire_entry.term == append.term):
             return None
-        entries.append(Entry(row.term, block, row.carried))
-        height, term, link = block.height, row.term, block.link
+        entries.append(Entry(wire_entry.term, block, wire_entry.carried))
+        height, term, link = block.height, wire_entry.term, block.link
     return entries
 
 
-def _term_at(state: RaftState, height: int) -> View | None:
+def _get_term_at(state: RaftState, height: int) -> View | None:
     """Return the term of the queued or logged entry at `height`, or None if there is no such
     entry.
     """
@@ -117,38 +123,42 @@ def _term_at(state: RaftState, height: int) -> View | None:
     return state.log.term_at(height)
 
 
-def _take(state: RaftState, met: int, entries: list[Entry]) -> Height | None:
+def _queue_entries(state: RaftState, prev_match_height: int, entries: list[Entry]) -> Height | None:
     """Queue the leader's new entries for validation, and return the height up to which our log
     matches the leader's. Queued entries do not count toward that height.
 
-    `met` is a height at which both logs are known to match. If the entries contradict settled
-    state, raise an alert and return None.
+    `prev_match_height` is a height at which both logs are known to match. If the entries contradict
+    settled state, raise an alert and return None.
     """
-    equal = min(met, state.incoming[0].block.height - 1) if state.incoming else met
+    match_height = (
+        min(prev_match_height, state.incoming[0].block.height - 1)
+        if state.incoming
+        else prev_match_height
+    )
     for entry in entries:
         block = entry.block
         if block.height > state.log.last_height + HEIGHTS_AHEAD_MAX:
             break
-        known = _held(state, block.height)
-        fault = _contradiction(state, entry, known)
-        if fault is not None:
-            state.alarm_once(fault, halt=True)
+        existing = _get_entry(state, block.height)
+        violation = _find_protocol_violation(state, entry, existing)
+        if violation is not None:
+            state.raise_alert_once(violation, halt=True)
             return None
-        if known is not None and known.term == entry.term:
+        if existing is not None and existing.term == entry.term:
             if not state.incoming or block.height < state.incoming[0].block.height:
-                equal = block.height
+                match_height = block.height
             continue
-        if known is not None and block.closes:
+        if existing is not None and block.closes:
             # until it is in our log too
             state.verified = min(state.verified, Height(block.height - 1))
-        if block.link in state.declined and not _decline_again(state, entry):
+        if block.link in state.declined and not _handle_resent_declined_entry(state, entry):
             break
         state.incoming.append(entry)
         state.out.append(CacheBlock(block))
-    return Height(equal)
+    return Height(match_height)
 
 
-def _contradiction(state: RaftState, entry: Entry, known: Entry | None) -> str | None:
+def _find_protocol_violation(state: RaftState, entry: Entry, existing: Entry | None) -> str | None:
     """Return an alert message if the leader's entry violates Raft's guarantees in a way that no
     crash could cause. Otherwise return None.
 
@@ -157,31 +167,31 @@ def _contradiction(state: RaftState, entry: Entry, known: Entry | None) -> str |
     under its own term; it is the same block and remains settled.
     """
     block, height = entry.block, entry.block.height
-    below = _held(state, height - 1)
-    if below is not None and below.block.closes:
+    previous = _get_entry(state, height - 1)
+    if previous is not None and previous.block.closes:
         return (
             f"the leader of term {state.term} sent a block above height {height - 1}, which is the "
             "last block of the epoch"
         )
-    if known is None or known.term != entry.term:
-        same = entry.carried and known is not None and known.block.link == block.link
-        settled = height <= max(state.commit, state.verified) or bool(state.incoming)
-        if known is not None and settled and not same:
+    if existing is None or existing.term != entry.term:
+        is_same_block = entry.carried and existing is not None and existing.block.link == block.link
+        is_settled = height <= max(state.commit, state.verified) or bool(state.incoming)
+        if existing is not None and is_settled and not is_same_block:
             return (
                 f"the leader of term {state.term} sent a block that contradicts the settled block "
                 f"at height {height}"
             )
-        if not _follows(state, block.parent_link, height):
+        if not _has_parent_link(state, block.parent_link, height):
             return (
                 f"the parent of the leader's block at height {height} does not match this node's "
                 "log"
             )
-    elif known.block.link != block.link:
+    elif existing.block.link != block.link:
         return f"received two different blocks for term {entry.term} at height {height}"
     return None
 
 
-def _held(state: RaftState, height: int) -> Entry | None:
+def _get_entry(state: RaftState, height: int) -> Entry | None:
     """Return the queued or logged entry at `height`, or None."""
     incoming = state.incoming
     if incoming and height >= incoming[0].block.height:
@@ -190,11 +200,11 @@ def _held(state: RaftState, height: int) -> Entry | None:
     return state.log.entry(height)
 
 
-def _follows(state: RaftState, parent_link: Link, height: int) -> bool:
+def _has_parent_link(state: RaftState, parent_link: Link, height: int) -> bool:
     """Return True if the block just below `height` has the hash `parent_link`."""
-    below = _held(state, height - 1)
-    if below is not None:
-        return below.block.link == parent_link
+    previous = _get_entry(state, height - 1)
+    if previous is not None:
+        return previous.block.link == parent_link
     if height - 1 == state.final_height:
         return state.final_link == parent_link
     return state.log.link_at(height - 1) == parent_link
@@ -203,7 +213,7 @@ def _follows(state: RaftState, parent_link: Link, height: int) -> bool:
 # -- Replies ---------------------------------------------------------------------------------------
 
 
-def _nack(state: RaftState, sender: NodeId, append: AppendEntries) -> None:
+def _send_append_reject(state: RaftState, sender: NodeId, append: AppendEntries) -> None:
     """Reject an `AppendEntries` message, with a hint that tells the leader where our logs may still
     match.
 
@@ -211,19 +221,21 @@ def _nack(state: RaftState, sender: NodeId, append: AppendEntries) -> None:
     entry's.
     """
     log = state.log
-    hint = max(log.last_at_most(append.prev_term, append.prev_height - 1), state.final_height)
+    hint = max(
+        log.find_last_height_by_term(append.prev_term, append.prev_height - 1), state.final_height
+    )
     hint_term = state.final_term if hint == state.final_height else log.term_at(hint)
     round_ = append.round if append.term == state.term else 0
-    epoch, rejected = state.setup.epoch, append.prev_height
-    nack = AppendReject(epoch, state.term, rejected, hint, hint_term or View(0), round_)
-    state.send_after_sync(nack, sender)
+    epoch, rejected_height = state.setup.epoch, append.prev_height
+    rejection = AppendReject(epoch, state.term, rejected_height, hint, hint_term or View(0), round_)
+    state.send_after_sync(rejection, sender)
 
 
-def _acknowledge(state: RaftState, match: Height, round_: int) -> None:
+def _send_append_ack(state: RaftState, match: Height, round_: int) -> None:
     """Tell the leader, after the next sync, that our log matches its log up to `match`."""
     if state.leader is not None:
-        acked = AppendAck(state.setup.epoch, state.term, match, round_, state.final_height)
-        state.send_after_sync(acked, state.leader)
+        ack = AppendAck(state.setup.epoch, state.term, match, round_, state.final_height)
+        state.send_after_sync(ack, state.leader)
 
 
 def advance_commit(state: RaftState) -> None:
@@ -236,30 +248,30 @@ def advance_commit(state: RaftState) -> None:
 # -- Validation ------------------------------------------------------------------------------------
 
 
-def advance(state: RaftState) -> None:
+def validate_next_entry(state: RaftState) -> None:
     """Request validation of the next block. Blocks restored from the persisted log come before
     those that the leader sent.
     """
-    entry = _next(state)
+    entry = _find_next_unexecuted(state)
     if entry is None:
         return
     block = entry.block
-    fresh = (
+    is_fresh = (
         entry.term == state.term
         and not entry.carried
         and block.height > max(state.leader_commit, state.commit)
     )
-    restored = state.log.link_at(block.height) == block.link
-    wish = (block.link, fresh and not restored)
-    if wish == state.validating:
+    is_restored = state.log.link_at(block.height) == block.link
+    validation = (block.link, is_fresh and not is_restored)
+    if validation == state.validating:
         return
     if state.validating is not None and state.validating[0] != block.link:
         return
-    state.validating = wish
-    state.out.append(ValidateBlock(state.term, block, wish[1], state.term - state.final_term))
+    state.validating = validation
+    state.out.append(ValidateBlock(state.term, block, validation[1], state.term - state.final_term))
 
 
-def _next(state: RaftState) -> Entry | None:
+def _find_next_unexecuted(state: RaftState) -> Entry | None:
     """Return the next entry to execute, or None."""
     for height in range(state.final_height + 1, state.log.last_height + 1):
         entry = state.log.entry(height)
@@ -280,20 +292,20 @@ def on_validated(state: RaftState, validated: BlockValidated) -> None:
     ):
         return
     state.validating = None
-    entry = _next(state)
+    entry = _find_next_unexecuted(state)
     if entry is None or entry.block.link != validated.link:
         return
-    queued = bool(state.incoming) and entry is state.incoming[0]
+    is_queued = bool(state.incoming) and entry is state.incoming[0]
     if validated.verdict is not ValidationResult.AGREE:
         in_log = state.log.link_at(entry.block.height) == validated.link
-        _decline(state, entry, validated, in_log)
-    elif queued:
-        _append(state, entry)
+        _decline_entry(state, entry, validated, in_log)
+    elif is_queued:
+        _append_entry(state, entry)
     else:
         state.executed.add(validated.link)
 
 
-def _append(state: RaftState, entry: Entry) -> None:
+def _append_entry(state: RaftState, entry: Entry) -> None:
     """Append the leader's next validated entry to our log, replacing any conflicting entries from
     older terms. Acknowledge it once it is durable.
     """
@@ -308,10 +320,10 @@ def _append(state: RaftState, entry: Entry) -> None:
     del state.incoming[0]
     if block.height <= state.log.last_height:
         dropped = state.log.truncate_from(block.height)
-        state.executed.difference_update(old.block.link for old in dropped)
-        again = [old.block.link for old in dropped] == [block.link]
+        state.executed.difference_update(dropped_entry.block.link for dropped_entry in dropped)
+        is_reappend = [dropped_entry.block.link for dropped_entry in dropped] == [block.link]
         state.trace(
-            "take-again" if again else "truncate",
+            "take-again" if is_reappend else "truncate",
             term=state.term,
             height=block.height,
             entries=len(dropped),
@@ -321,44 +333,48 @@ def _append(state: RaftState, entry: Entry) -> None:
     state.verified = block.height
     state.must_persist = state.must_persist_guard = True
     state.out.append(PersistBlock(block))
-    _acknowledge(state, block.height, 0)
+    _send_append_ack(state, block.height, 0)
     advance_commit(state)
     state.trace("append", term=state.term, height=block.height, link=block.link)
 
 
-def _decline(state: RaftState, entry: Entry, validated: BlockValidated, in_log: bool) -> None:
+def _decline_entry(state: RaftState, entry: Entry, validated: BlockValidated, in_log: bool) -> None:
     """Decline a block that failed validation and notify the leader.
 
     `in_log` is True if the block was already in our log at startup. In that case, raise an alert
     instead of notifying the leader.
     """
     block = entry.block
-    own = (validated.own_link or _NONE) if validated.verdict is ValidationResult.DISAGREE else None
-    state.declined[block.link] = (validated.verdict, own)
+    own_link = (
+        (validated.own_link or _ZERO_LINK)
+        if validated.verdict is ValidationResult.DISAGREE
+        else None
+    )
+    state.declined[block.link] = (validated.verdict, own_link)
     state.trace("declined", height=block.height, link=block.link, verdict=validated.verdict.value)
     if in_log:
         # We acknowledged this block before the restart and now get a different result, so this
         # release must not become leader.
         state.lost.add(block.link)
-        state.alarm_once(
+        state.raise_alert_once(
             f"the block at height {block.height} in this node's log gives a different "
             "execution result than before the restart"
         )
         return
     state.incoming.clear()
-    _send_declined(state, entry, own)
+    _send_declined(state, entry, own_link)
 
 
-def _decline_again(state: RaftState, entry: Entry) -> bool:
+def _handle_resent_declined_entry(state: RaftState, entry: Entry) -> bool:
     """Handle a block that we declined earlier and that the leader has resent. Return True if it
     should be validated again.
 
     It is validated again once it is committed, because its timestamp is then no longer checked.
     """
-    verdict, own = state.declined[entry.block.link]
+    verdict, own_link = state.declined[entry.block.link]
     if entry.block.height <= state.leader_commit:
         if verdict is ValidationResult.DISAGREE:
-            state.alarm_once(
+            state.raise_alert_once(
                 f"a majority committed the block at height {entry.block.height}, but this "
                 "node's execution result differs",
                 True,
@@ -366,11 +382,11 @@ def _decline_again(state: RaftState, entry: Entry) -> bool:
             return False
         del state.declined[entry.block.link]
         return True
-    _send_declined(state, entry, own)
+    _send_declined(state, entry, own_link)
     return False
 
 
-def _send_declined(state: RaftState, entry: Entry, own: Link | None) -> None:
+def _send_declined(state: RaftState, entry: Entry, own_link: Link | None) -> None:
     if state.leader is not None:
         epoch, block = state.setup.epoch, entry.block
-        state.send(Declined(epoch, state.term, block.height, block.link, own), state.leader)
+        state.send(Declined(epoch, state.term, block.height, block.link, own_link), state.leader)

@@ -29,7 +29,7 @@ class Entry:
 
 
 @dataclass(slots=True)
-class Log:
+class RaftLog:
     """The log entries above `base_height`, plus the term and hash of the entry at that height."""
 
     base_height: Height
@@ -51,7 +51,7 @@ class Log:
         return self.entries[-1].block.link if self.entries else self.base_link
 
     @property
-    def closed(self) -> bool:
+    def is_closed(self) -> bool:
         """True if the log ends with the last block of the epoch, after which nothing may be
         appended.
         """
@@ -80,20 +80,20 @@ class Log:
         entry = self.entry(height)
         return entry.block.link if entry is not None else None
 
-    def run(self, first: int, count: int, bytes_max: int) -> list[Entry]:
+    def get_entries(self, first: int, count: int, bytes_max: int) -> list[Entry]:
         """Return up to `count` entries starting at height `first`, totaling at most `bytes_max`.
         The first entry is returned even if it is larger.
         """
         index = first - self.base_height - 1
         invariant(index >= 0, "the requested log entries have been compacted", first=first)
-        chosen: list[Entry] = []
+        selected: list[Entry] = []
         size = 0
         for entry in self.entries[index : index + count]:
             size += len(entry.block.data)
-            if chosen and size > bytes_max:
+            if selected and size > bytes_max:
                 break
-            chosen.append(entry)
-        return chosen
+            selected.append(entry)
+        return selected
 
     def append(self, entry: Entry) -> None:
         """Append an entry, which must extend the last one."""
@@ -109,15 +109,15 @@ class Log:
             "the appended entry's term is lower than the last entry's",
             term=entry.term,
         )
-        invariant(not self.closed, "cannot append after the block that closes the epoch")
+        invariant(not self.is_closed, "cannot append after the block that closes the epoch")
         self.entries.append(entry)
 
-    def take_again(self, term: View) -> Entry:
+    def carry_over_last_entry(self, term: View) -> Entry:
         """Move the last log entry into a new leader's term, and return the updated entry. This is
         allowed only for an epoch's last block, and the block itself is unchanged.
         """
         invariant(
-            self.closed and term > self.last_term,
+            self.is_closed and term > self.last_term,
             "only an epoch's last block can be carried over, and only into a later term",
             term=term,
         )
@@ -145,7 +145,7 @@ class Log:
         )
         del self.entries[:count]
 
-    def begin_at(self, height: Height, term: View, link: Link) -> None:
+    def reset_to(self, height: Height, term: View, link: Link) -> None:
         """Reset the log to start after the given final block, unless the log already contains that
         block.
         """
@@ -154,11 +154,14 @@ class Log:
         self.entries.clear()
         self.base_height, self.base_term, self.base_link = height, term, link
 
-    def last_at_most(self, term: View, height: int) -> Height:
+    def find_last_height_by_term(self, term: View, height: int) -> Height:
         """Search backward from the given height for an entry from the given term or an earlier one,
         and return its height. If there is none, return the height up to which the log is compacted.
         """
-        at = min(height, self.last_height)
-        while at > self.base_height and self.entries[at - self.base_height - 1].term > term:
-            at -= 1
-        return Height(max(at, self.base_height))
+        candidate = min(height, self.last_height)
+        while (
+            candidate > self.base_height
+            and self.entries[candidate - self.base_height - 1].term > term
+        ):
+            candidate -= 1
+        return Height(max(candidate, self.base_height))

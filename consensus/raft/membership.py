@@ -15,11 +15,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum
 
-from tallystick.consensus.raft.quorums import Tally, joint_committed_index, joint_tally
+from tallystick.consensus.raft.quorums import Tally, joint_committed_index, tally_joint_votes
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.ids import NodeId
 
-_NOBODY: frozenset[NodeId] = frozenset()
+_NO_NODES: frozenset[NodeId] = frozenset()
 
 
 class ChangeRefused(Exception):
@@ -53,9 +53,9 @@ class Configuration:
     """The voters before the change. While the configuration is joint, a majority of them must also
     agree.
     """
-    learners: frozenset[NodeId] = _NOBODY
+    learners: frozenset[NodeId] = _NO_NODES
     """Nodes that receive the log but do not vote."""
-    learners_next: frozenset[NodeId] = _NOBODY
+    learners_next: frozenset[NodeId] = _NO_NODES
     """Nodes that still vote in `outgoing` and become learners when the joint configuration ends."""
     auto_leave: bool = False
 
@@ -67,44 +67,44 @@ class Configuration:
         return cls(members)
 
     @property
-    def joint(self) -> bool:
+    def is_joint(self) -> bool:
         return self.outgoing is not None
 
     @property
-    def everybody(self) -> tuple[NodeId, ...]:
+    def all_members(self) -> tuple[NodeId, ...]:
         """The ids of all voters and learners, ascending."""
         return tuple(
-            sorted(self.voters | (self.outgoing or _NOBODY) | self.learners | self.learners_next)
+            sorted(self.voters | (self.outgoing or _NO_NODES) | self.learners | self.learners_next)
         )
 
     def tally(self, votes: Mapping[NodeId, bool]) -> Tally:
-        return joint_tally(self.voters, self.outgoing or _NOBODY, votes)
+        return tally_joint_votes(self.voters, self.outgoing or _NO_NODES, votes)
 
-    def won(self, yes: Iterable[NodeId]) -> bool:
-        """Return True if the validators in `yes` form a majority."""
-        return self.tally(dict.fromkeys(yes, True)) is Tally.WON
+    def has_majority(self, supporters: Iterable[NodeId]) -> bool:
+        """Return True if the validators in `supporters` form a majority."""
+        return self.tally(dict.fromkeys(supporters, True)) is Tally.WON
 
     def committed_index(self, acknowledged: Mapping[NodeId, int]) -> int:
         """Return the highest index that a majority has acknowledged."""
-        index = joint_committed_index(self.voters, self.outgoing or _NOBODY, acknowledged)
+        index = joint_committed_index(self.voters, self.outgoing or _NO_NODES, acknowledged)
         invariant(
             index is not None, "cannot compute a commit index for a configuration without voters"
         )
         return index or 0
 
 
-def simple(configuration: Configuration, changes: Iterable[Change]) -> Configuration:
+def apply_simple_change(configuration: Configuration, changes: Iterable[Change]) -> Configuration:
     """Return the configuration after a change that affects at most one voter. Raises
     `ChangeRefused` if the change is not allowed.
     """
-    if configuration.joint:
+    if configuration.is_joint:
         raise ChangeRefused("cannot apply a simple change in a joint configuration")
-    changed = _apply(configuration, changes)
-    if len(configuration.voters ^ changed.voters) > 1:
+    updated = _apply_changes(configuration, changes)
+    if len(configuration.voters ^ updated.voters) > 1:
         raise ChangeRefused(
             "cannot change more than one voter at a time; enter a joint configuration first"
         )
-    return changed
+    return updated
 
 
 def enter_joint(
@@ -113,39 +113,41 @@ def enter_joint(
     """Return the joint configuration that starts a multi-voter change. Raises `ChangeRefused` if
     the change is not allowed.
     """
-    if configuration.joint:
+    if configuration.is_joint:
         raise ChangeRefused("the configuration is already joint")
     if not configuration.voters:
         raise ChangeRefused("cannot enter a joint configuration with no voters")
-    begun = replace(configuration, outgoing=configuration.voters, auto_leave=auto_leave)
-    return _apply(begun, changes)
+    joint_configuration = replace(
+        configuration, outgoing=configuration.voters, auto_leave=auto_leave
+    )
+    return _apply_changes(joint_configuration, changes)
 
 
 def leave_joint(configuration: Configuration) -> Configuration:
     """Return the configuration that ends a joint change, without the outgoing voters. Raises
     `ChangeRefused` if the configuration is not joint.
     """
-    if not configuration.joint:
+    if not configuration.is_joint:
         raise ChangeRefused("cannot leave a joint configuration: the configuration is not joint")
     return Configuration(
         configuration.voters, None, configuration.learners | configuration.learners_next
     )
 
 
-def _apply(configuration: Configuration, changes: Iterable[Change]) -> Configuration:
+def _apply_changes(configuration: Configuration, changes: Iterable[Change]) -> Configuration:
     voters, learners = set(configuration.voters), set(configuration.learners)
-    later, outgoing = set(configuration.learners_next), configuration.outgoing or _NOBODY
+    learners_next, outgoing = set(configuration.learners_next), configuration.outgoing or _NO_NODES
     for change in changes:
         node = change.node
         voters.discard(node)
         learners.discard(node)
-        later.discard(node)
+        learners_next.discard(node)
         match change.step:
             case Step.VOTER:
                 voters.add(node)
             case Step.LEARNER:
                 # A node that still votes in the outgoing configuration cannot become a learner yet.
-                (later if node in outgoing else learners).add(node)
+                (learners_next if node in outgoing else learners).add(node)
             case Step.REMOVE:
                 pass
     if not voters:
@@ -154,6 +156,6 @@ def _apply(configuration: Configuration, changes: Iterable[Change]) -> Configura
         frozenset(voters),
         configuration.outgoing,
         frozenset(learners),
-        frozenset(later),
+        frozenset(learners_next),
         configuration.auto_leave,
     )

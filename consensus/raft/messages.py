@@ -203,7 +203,7 @@ Message: TypeAlias = (
 )
 
 
-def epoch_of(message: Message) -> Epoch:
+def get_message_epoch(message: Message) -> Epoch:
     """Return the epoch of a message."""
     return message.certificate.epoch if isinstance(message, Decided) else message.epoch
 

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from enum import Enum
 from typing import TypeVar
 
-from tallystick.network.proofs.quorum_certificates import majority_of
+from tallystick.network.proofs.quorum_certificates import raft_quorum_size
 
 Member = TypeVar("Member", bound=int)
 
@@ -24,25 +24,25 @@ class Tally(Enum):
     """The election cannot be won, regardless of the outstanding votes."""
 
 
-def tally(voters: Collection[Member], votes: Mapping[Member, bool]) -> Tally:
+def tally_votes(voters: Collection[Member], votes: Mapping[Member, bool]) -> Tally:
     """Return the state of an election among `voters`, ignoring votes from other nodes.
 
     An election without voters is won, so that an empty half has no effect in a joint configuration.
     """
-    yes = sum(votes.get(voter) is True for voter in voters)
-    missing = sum(voter not in votes for voter in voters)
-    if not voters or yes >= majority_of(len(voters)):
+    granted = sum(votes.get(voter) is True for voter in voters)
+    outstanding = sum(voter not in votes for voter in voters)
+    if not voters or granted >= raft_quorum_size(len(voters)):
         return Tally.WON
-    return Tally.PENDING if yes + missing >= majority_of(len(voters)) else Tally.LOST
+    return Tally.PENDING if granted + outstanding >= raft_quorum_size(len(voters)) else Tally.LOST
 
 
-def joint_tally(
+def tally_joint_votes(
     voters: Collection[Member], outgoing: Collection[Member], votes: Mapping[Member, bool]
 ) -> Tally:
     """Return the state of an election in a joint configuration: won if both halves are won, and
     lost if either is lost.
     """
-    halves = {tally(voters, votes), tally(outgoing, votes)}
+    halves = {tally_votes(voters, votes), tally_votes(outgoing, votes)}
     if Tally.LOST in halves:
         return Tally.LOST
     return Tally.WON if halves == {Tally.WON} else Tally.PENDING
@@ -55,7 +55,7 @@ def committed_index(voters: Collection[Member], acknowledged: Mapping[Member, in
     if not voters:
         return None
     indexes = sorted((acknowledged.get(voter, 0) for voter in voters), reverse=True)
-    return indexes[majority_of(len(voters)) - 1]
+    return indexes[raft_quorum_size(len(voters)) - 1]
 
 
 def joint_committed_index(

@@ -10,19 +10,19 @@ read times out.
 from tallystick.consensus.engine_api import IndexKnown
 from tallystick.consensus.raft.elections import become_candidate
 from tallystick.consensus.raft.messages import ReadIndexReply, ReadIndexRequest, TimeoutNow
-from tallystick.consensus.raft.replication import ask_round
-from tallystick.consensus.raft.state import READS_MAX, RaftState, Read
+from tallystick.consensus.raft.replication import broadcast_read_heartbeat
+from tallystick.consensus.raft.state import READS_MAX, PendingRead, RaftState
 from tallystick.network.wire.ids import NodeId, View
 
 # -- Reads -----------------------------------------------------------------------------------------
 
 
-def read(state: RaftState, token: int, now_ms: int) -> None:
+def start_read(state: RaftState, token: int, now_ms: int) -> None:
     """Start a read index request. A leader confirms its leadership with a majority, and a follower
     asks its leader.
     """
     if state.leads:
-        _begin(state, state.me, token, now_ms)
+        _start_leader_read(state, state.me, token, now_ms)
     elif state.leader is not None:
         state.send(ReadIndexRequest(state.setup.epoch, state.term, token), state.leader)
     else:
@@ -30,36 +30,36 @@ def read(state: RaftState, token: int, now_ms: int) -> None:
 
 
 def on_read_index_request(
-    state: RaftState, sender: NodeId, ask: ReadIndexRequest, now_ms: int
+    state: RaftState, sender: NodeId, request: ReadIndexRequest, now_ms: int
 ) -> None:
     """Handle a follower's read index request. The follower's term is irrelevant, because leadership
     is confirmed after the request arrives.
     """
-    if ask.epoch == state.setup.epoch and state.leads and sender != state.me:
-        _begin(state, sender, ask.token, now_ms)
+    if request.epoch == state.setup.epoch and state.leads and sender != state.me:
+        _start_leader_read(state, sender, request.token, now_ms)
 
 
-def on_read_index_reply(state: RaftState, given: ReadIndexReply) -> None:
+def on_read_index_reply(state: RaftState, reply: ReadIndexReply) -> None:
     """Pass the leader's read index to the replica.
 
     The index is valid even if the leader has since been replaced, because a majority confirmed that
     leader after our request.
     """
-    if given.epoch == state.setup.epoch:
-        state.out.append(IndexKnown(given.token, given.index))
+    if reply.epoch == state.setup.epoch:
+        state.out.append(IndexKnown(reply.token, reply.index))
 
 
-def _begin(state: RaftState, asker: NodeId, token: int, now_ms: int) -> None:
+def _start_leader_read(state: RaftState, requester: NodeId, token: int, now_ms: int) -> None:
     """As the leader, start confirming a read. The read is refused until an entry of our term is
     committed, because our commit index may be stale until then.
     """
-    current = state.log.term_at(state.commit) == state.term
-    if not current or len(state.reads) >= READS_MAX:
-        why = "too many wait" if current else "nothing of our term is committed yet"
-        return state.trace("read-refused", token=token, why=why)
+    has_current_commit = state.log.term_at(state.commit) == state.term
+    if not has_current_commit or len(state.reads) >= READS_MAX:
+        reason = "too many wait" if has_current_commit else "nothing of our term is committed yet"
+        return state.trace("read-refused", token=token, why=reason)
     state.round += 1
-    state.reads.append(Read(asker, token, state.commit, state.round))
-    return ask_round(state, now_ms)
+    state.reads.append(PendingRead(requester, token, state.commit, state.round))
+    return broadcast_read_heartbeat(state, now_ms)
 
 
 def confirm_reads(state: RaftState) -> None:
@@ -68,59 +68,67 @@ def confirm_reads(state: RaftState) -> None:
         return
     rounds = {peer: progress.round for peer, progress in state.progress.items()}
     rounds[state.me] = state.round
-    reached = state.configuration.committed_index(rounds)
-    done = [read for read in state.reads if read.round <= reached]
-    state.reads = state.reads[len(done) :]
-    for each in done:
-        if each.asker == state.me:
-            state.out.append(IndexKnown(each.token, each.index))
+    confirmed_round = state.configuration.committed_index(rounds)
+    confirmed = [read for read in state.reads if read.round <= confirmed_round]
+    state.reads = state.reads[len(confirmed) :]
+    for confirmed_read in confirmed:
+        if confirmed_read.requester == state.me:
+            state.out.append(IndexKnown(confirmed_read.token, confirmed_read.index))
         else:
-            state.send(ReadIndexReply(state.setup.epoch, each.token, each.index), each.asker)
+            state.send(
+                ReadIndexReply(state.setup.epoch, confirmed_read.token, confirmed_read.index),
+                confirmed_read.requester,
+            )
 
 
 # -- Leadership transfer ---------------------------------------------------------------------------
 
 
-def transfer(state: RaftState, to: NodeId | None, now_ms: int) -> None:
+def start_transfer(state: RaftState, to: NodeId | None, now_ms: int) -> None:
     """Start a leadership transfer to a connected validator, or to the one with the longest log if
     `to` is None.
 
     No blocks are proposed until the target starts its election or the transfer times out.
     """
-    heirs = [peer for peer in state.progress if peer in state.connected]
-    if to is None and heirs:
-        to = max(heirs, key=lambda peer: (state.progress[peer].match, -peer))
-    if not state.leads or to not in heirs:
+    candidates = [peer for peer in state.progress if peer in state.connected]
+    if to is None and candidates:
+        to = max(candidates, key=lambda peer: (state.progress[peer].match, -peer))
+    if not state.leads or to not in candidates:
         return state.trace("transfer-refused", to=to)
-    state.transfer_to, state.transfer_until_ms = to, now_ms + state.clock.span_ms
-    state.transfer_told = False
+    state.transfer_to, state.transfer_until_ms = to, now_ms + state.clock.timeout_max_ms
+    state.timeout_now_sent = False
     return state.trace("transfer", term=state.term, to=to)
 
 
-def hand_over(state: RaftState) -> None:
+def maybe_send_timeout_now(state: RaftState) -> None:
     """Send `TimeoutNow` to the transfer target once it has our entire log."""
-    to = state.transfer_to
-    if not state.leads or to is None or state.transfer_told:
+    target = state.transfer_to
+    if not state.leads or target is None or state.timeout_now_sent:
         return
-    progress = state.progress.get(to)
+    progress = state.progress.get(target)
     if progress is not None and progress.match == state.log.last_height:
-        state.transfer_told = True
-        state.send(TimeoutNow(state.setup.epoch, state.term), to)
+        state.timeout_now_sent = True
+        state.send(TimeoutNow(state.setup.epoch, state.term), target)
 
 
-def take_over(state: RaftState, term: View, now_ms: int) -> None:
+def force_election(state: RaftState, term: View, now_ms: int) -> None:
     """Start an election immediately to replace a leader that is unable to include a pending
     transaction in a block.
 
     The election runs as if that leader had transferred leadership to us.
     """
-    if term == state.term and not state.leads and state.may_campaign and not state.barred(now_ms):
+    if (
+        term == state.term
+        and not state.leads
+        and state.may_campaign
+        and not state.is_campaign_blocked(now_ms)
+    ):
         become_candidate(state, now_ms, transfer=True)
 
 
-def on_timeout_now(state: RaftState, sender: NodeId, said: TimeoutNow, now_ms: int) -> None:
+def on_timeout_now(state: RaftState, sender: NodeId, message: TimeoutNow, now_ms: int) -> None:
     """Start an election immediately in response to the leader's `TimeoutNow` message."""
-    if said.epoch != state.setup.epoch or said.term != state.term or sender != state.leader:
+    if message.epoch != state.setup.epoch or message.term != state.term or sender != state.leader:
         return
-    if not state.barred(now_ms):
+    if not state.is_campaign_blocked(now_ms):
         become_candidate(state, now_ms, transfer=True)

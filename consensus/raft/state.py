@@ -13,9 +13,9 @@ from typing import Annotated
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from tallystick.consensus.accountability.double_sign_guard import Guard
+from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
 from tallystick.consensus.accountability.rollback_detection import RollbackCheck
-from tallystick.consensus.block_batching import Batching
+from tallystick.consensus.block_batching import BlockBatcher
 from tallystick.consensus.engine_api import (
     Anomaly,
     Block,
@@ -31,8 +31,8 @@ from tallystick.consensus.engine_api import (
     ValidationResult,
 )
 from tallystick.consensus.message_fields import HeightField, LinkField
-from tallystick.consensus.raft.election_timer import ElectionClock
-from tallystick.consensus.raft.log import Entry, Log
+from tallystick.consensus.raft.election_timer import ElectionTimer
+from tallystick.consensus.raft.log import Entry, RaftLog
 from tallystick.consensus.raft.membership import Configuration
 from tallystick.consensus.raft.messages import (
     MESSAGE,
@@ -40,7 +40,7 @@ from tallystick.consensus.raft.messages import (
     Message,
     TermField,
 )
-from tallystick.network.proofs.quorum_certificates import Certificate, majority_of
+from tallystick.network.proofs.quorum_certificates import Certificate, raft_quorum_size
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import OperationalError, invariant
 from tallystick.network.wire.ids import Height, Link, NodeId, View
@@ -53,10 +53,10 @@ The limit is not relative to the last final block. Each of a series of failing l
 empty block in the log, and the last of these must still be accepted.
 """
 
-KEPT_BELOW_FINAL = 32
+FINAL_BLOCKS_RETAINED = 32
 """Number of final blocks retained in the in-memory log for followers that are slightly behind."""
 
-BALLOT_BOXES_MAX = 4 * HEIGHTS_AHEAD_MAX
+BALLOT_POSITIONS_MAX = 4 * HEIGHTS_AHEAD_MAX
 """Maximum number of (term, height) pairs for which countersignatures are kept."""
 
 READS_MAX = 1_024
@@ -75,7 +75,7 @@ class Tuning:
     """
 
 
-PRODUCTION = Tuning()
+DEFAULT_TUNING = Tuning()
 
 
 class LogRow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -129,22 +129,22 @@ class Progress:
     """
     paused: bool = False
     """If True, send no entries until the next reply or heartbeat."""
-    heard_ms: int = 0
+    last_reply_ms: int = 0
     """When the follower last replied."""
     round: int = 0
     """The last round (`AppendEntries.round`) that the follower acknowledged."""
-    commit_told: int = 0
+    commit_sent: int = 0
     """The last commit index sent to the follower, at most `commit`."""
     final_height: int = 0
     """The height of the follower's last final block."""
-    match_before: int = 0
+    match_at_last_heartbeat: int = 0
     """The value of `match` at the last heartbeat. If `match` has not increased since, messages may
     have been lost.
     """
-    offered_ms: int = -(10**9)
+    certificate_sent_ms: int = -(10**9)
     """When we last sent the follower our certificate to make it fetch final blocks."""
 
-    def cut_off(self) -> None:
+    def become_probing(self) -> None:
         """Go back to probing from the last acknowledged entry, because later messages may have been
         lost.
         """
@@ -154,10 +154,10 @@ class Progress:
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
+class PendingRead:
     """A linearizable read that is waiting for a majority to acknowledge a heartbeat round."""
 
-    asker: NodeId
+    requester: NodeId
     token: int
     index: Height
     round: int
@@ -175,12 +175,12 @@ class RaftState:
 
     setup: Setup
     crypto: Crypto
-    guard: Guard
-    clock: ElectionClock
-    batching: Batching
+    guard: DoubleSignGuard
+    clock: ElectionTimer
+    batching: BlockBatcher
     configuration: Configuration
     tuning: Tuning
-    log: Log
+    log: RaftLog
     final_height: Height
     final_link: Link
     final_certificate: Certificate | None
@@ -213,19 +213,19 @@ class RaftState:
     """True once the term's opening empty block is in the log. Entries from earlier terms are
     committed only through it (section 3.6.2).
     """
-    making: Link | None = None
+    building_on: Link | None = None
     """The parent of the block that the replica is building."""
-    owed_since_ms: int = 0
+    block_due_since_ms: int = 0
     """The time since which a final block has been due."""
     last_final_ms: int = 0
     """When the last block became final on this node, or when this process started."""
     work_since_ms: int = 0
     """The time since which a transaction has been pending without being proposed."""
     round: int = 1
-    reads: list[Read] = field(default_factory=list)
+    reads: list[PendingRead] = field(default_factory=list)
     transfer_to: NodeId | None = None
     transfer_until_ms: int = 0
-    transfer_told: bool = False
+    timeout_now_sent: bool = False
     decliners: dict[Link, set[NodeId]] = field(default_factory=dict)
     """For each of our blocks, the validators that declined it."""
     lost: set[Link] = field(default_factory=set)
@@ -235,7 +235,7 @@ class RaftState:
     # Countersigning state:
     signed: dict[Height, Countersignature] = field(default_factory=dict)
     ballots: dict[tuple[View, Height], dict[NodeId, Countersignature]] = field(default_factory=dict)
-    heard_of: dict[NodeId, Countersignature] = field(default_factory=dict)
+    latest_signatures: dict[NodeId, Countersignature] = field(default_factory=dict)
     """The highest countersignature received from each other validator."""
     asking: RollbackCheck | None = None
     """The rollback check in progress, or None. We do not vote, acknowledge or sign while this is
@@ -243,21 +243,21 @@ class RaftState:
     """
     asked: RollbackCheck | None = None
     """The completed rollback check, kept so that late replies are still verified."""
-    lacks: Restored | None = None
+    pending_restore: Restored | None = None
     """The state read at startup, set only if the ledger is missing blocks that the engine's record
     marks as final, as after a repair. Our earlier votes and acknowledgements relied on those
     blocks, so we send no new ones until the blocks are restored.
     """
-    put_off: MessageReceived | None = None
+    deferred_message: MessageReceived | None = None
     """The latest message that was deferred until we may vote and acknowledge again."""
     behind: int = 0
     """Height of the last certificate for which we asked the replica to fetch blocks."""
     connected: set[NodeId] = field(default_factory=set)
-    asked_around: int = 0
+    catch_up_requests: int = 0
     """Number of times that we requested final blocks from a peer because our elections got no
     reply.
     """
-    beat_at_ms: int = 0
+    next_heartbeat_ms: int = 0
     alarm: str | None = None
     halted: bool = False
     must_persist: bool = False
@@ -275,12 +275,12 @@ class RaftState:
         return self.role is Role.LEADER
 
     @property
-    def others(self) -> tuple[NodeId, ...]:
-        return tuple([node for node in self.configuration.everybody if node != self.me])
+    def peers(self) -> tuple[NodeId, ...]:
+        return tuple([node for node in self.configuration.all_members if node != self.me])
 
     @property
     def majority(self) -> int:
-        return majority_of(len(self.setup.vote_keys))
+        return raft_quorum_size(len(self.setup.vote_keys))
 
     @property
     def in_flight(self) -> int:
@@ -297,9 +297,9 @@ class RaftState:
         return self.final_certificate.view if self.final_certificate is not None else View(0)
 
     @property
-    def reaches_quorum(self) -> bool:
+    def has_quorum_connected(self) -> bool:
         """True while we are connected to a majority. Without one, an election cannot succeed."""
-        return self.configuration.won({self.me, *self.connected})
+        return self.configuration.has_majority({self.me, *self.connected})
 
     @property
     def may_vote(self) -> bool:
@@ -307,17 +307,17 @@ class RaftState:
         confirmed that it was not restored from an old backup, and it must have every block that it
         acknowledged earlier.
         """
-        return self.asking is None and self.lacks is None
+        return self.asking is None and self.pending_restore is None
 
     @property
     def may_campaign(self) -> bool:
         """True if we may start an election, which requires being able to vote for ourselves and to
         reach a majority.
         """
-        return self.may_vote and self.reaches_quorum
+        return self.may_vote and self.has_quorum_connected
 
     @property
-    def tail_executed(self) -> bool:
+    def is_tail_executed(self) -> bool:
         """True if this process has executed every non-final block in the log."""
         return all(
             entry.block.link in self.executed
@@ -325,11 +325,11 @@ class RaftState:
             if entry.block.height > self.final_height
         )
 
-    def barred(self, now_ms: int) -> bool:
+    def is_campaign_blocked(self, now_ms: int) -> bool:
         """Return True if we must not campaign, because we just stepped down or our log contains a
         block that cannot reach a majority.
         """
-        if now_ms < self.clock.barred_until_ms:
+        if now_ms < self.clock.no_campaign_until_ms:
             return True
         return any(entry.block.link in self.lost for entry in self.log.entries)
 
@@ -356,11 +356,11 @@ class RaftState:
     def trace(self, name: str, **facts: object) -> None:
         self.out.append(Trace(name, facts))
 
-    def alarm_once(self, sentence: str, halt: bool = False) -> None:
+    def raise_alert_once(self, message: str, halt: bool = False) -> None:
         """Raise an alert, unless it repeats the previous one."""
-        if self.alarm != sentence:
-            self.alarm = sentence
-            self.out.append(Anomaly(sentence, halt))
+        if self.alarm != message:
+            self.alarm = message
+            self.out.append(Anomaly(message, halt))
         self.halted = self.halted or halt
 
     def flush(self) -> None:
@@ -371,16 +371,16 @@ class RaftState:
         guard.
         """
         if self.must_persist:
-            self.out.append(PersistRecord(self._record()))
+            self.out.append(PersistRecord(self._encode_record()))
         if self.must_persist_guard and self.asking is None:
             self.out.append(PersistGuard(self.guard.record()))
             self.must_persist_guard = False
         self.must_persist = False
 
-    def _record(self) -> bytes:
-        if self.lacks is not None and self.lacks.record is not None:
-            kept = RECORD.decode(self.lacks.record)
-            return RECORD.encode(replace(kept, term=self.term, voted_for=self.voted_for))
+    def _encode_record(self) -> bytes:
+        if self.pending_restore is not None and self.pending_restore.record is not None:
+            stored = RECORD.decode(self.pending_restore.record)
+            return RECORD.encode(replace(stored, term=self.term, voted_for=self.voted_for))
         rows = tuple(
             [
                 LogRow(entry.term, entry.block.link)
@@ -400,23 +400,23 @@ class RaftState:
         )
 
 
-def log_of(restored: Restored, record: EngineRecord | None) -> Log:
+def restore_log(restored: Restored, record: EngineRecord | None) -> RaftLog:
     """Rebuild the log from persisted state. Raises `OperationalError` if a block that we have
     acknowledged is missing.
     """
     height, link = restored.final_height, restored.final_link
     term = restored.final.view if restored.final is not None else View(0)
-    log = Log(height, term, link)
+    log = RaftLog(height, term, link)
     if record is None:
         return log
     blocks: dict[Link, Block] = {block.link: block for block in restored.blocks}
-    for at, row in enumerate(record.rows, record.final_height + 1):
-        if at <= height:
+    for row_height, row in enumerate(record.rows, record.final_height + 1):
+        if row_height <= height:
             continue
         block = blocks.get(Link(row.link))
         if block is None:
             raise OperationalError(
-                f"the Raft log refers to a block at height {at} that is missing from disk"
+                f"the Raft log refers to a block at height {row_height} that is missing from disk"
             )
         if block.parent_link != log.last_link:
             return log  # the ledger has since finalized other blocks, which replace these entries

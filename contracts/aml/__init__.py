@@ -6,8 +6,8 @@ payment.
 
 from tallystick.contracts.aml.active_limits import ActiveRules, Limits, active_rules
 from tallystick.contracts.aml.evaluation import evaluate
-from tallystick.contracts.aml.explanations import explain
-from tallystick.contracts.aml.headroom import Headroom, headroom
+from tallystick.contracts.aml.explanations import explain_finding
+from tallystick.contracts.aml.headroom import Headroom, compute_headroom
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.contracts.aml.rule_outcome import RuleOutcome
 
@@ -18,7 +18,7 @@ __all__ = [
     "RuleOutcome",
     "Window",
     "active_rules",
+    "compute_headroom",
     "evaluate",
-    "explain",
-    "headroom",
+    "explain_finding",
 ]

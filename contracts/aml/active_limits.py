@@ -17,15 +17,15 @@ from tallystick.contracts.aml.rules.fraud_score import R28, ScoreLimit
 from tallystick.contracts.aml.rules.per_payment import R01, R02, PaymentCap, ReviewLimit
 from tallystick.contracts.aml.rules.rolling_total import R04, RollingTotal
 from tallystick.network.proofs.governance_records import (
-    FIRST_LIMITS,
+    GENESIS_LIMITS,
     GenesisLimit,
     GenesisLimits,
     Limit,
     ScoreRule,
-    in_force,
-    limits_in,
+    decode_limits,
+    limits_in_force,
 )
-from tallystick.network.wire.errors import Refused, broken
+from tallystick.network.wire.errors import Refused, fail_invariant
 from tallystick.network.wire.genesis import RuleEntry
 
 
@@ -48,7 +48,7 @@ ActiveRules = Mapping[tuple[str, int], Limits]
 """The rules in force, keyed by (asset code, tier). A missing key means `NO_LIMITS`."""
 
 
-def record_of(rules: Iterable[RuleEntry]) -> bytes:
+def encode_genesis_rules(rules: Iterable[RuleEntry]) -> bytes:
     """Encode the AML rules of a genesis document as a `rules` record that applies from height 0."""
     entries = sorted(
         (
@@ -57,7 +57,7 @@ def record_of(rules: Iterable[RuleEntry]) -> bytes:
         ),
         key=lambda entry: (entry.rule, entry.asset, entry.tier, entry.version),
     )
-    return FIRST_LIMITS.encode(GenesisLimits(1, tuple(entries)))
+    return GENESIS_LIMITS.encode(GenesisLimits(1, tuple(entries)))
 
 
 def active_rules(record: bytes | None, height: int) -> ActiveRules:
@@ -65,47 +65,47 @@ def active_rules(record: bytes | None, height: int) -> ActiveRules:
 
     If `record` is None, no rule is configured and every payment is rejected.
     """
-    heights, _ = _decoded(record)
-    return _since(record, heights[bisect_right(heights, height) - 1])
+    heights, _ = _decode_rules_record(record)
+    return _load_rules_from_height(record, heights[bisect_right(heights, height) - 1])
 
 
 @lru_cache(maxsize=8)
-def _decoded(record: bytes | None) -> tuple[list[int], tuple[Limit, ...]]:
+def _decode_rules_record(record: bytes | None) -> tuple[list[int], tuple[Limit, ...]]:
     """Decode the ledger's record of AML rules. Return the block heights at which the rules change,
     ascending from 0, and all limits.
     """
     try:
-        limits = limits_in(record)
-    except Refused as refused:
-        broken("cannot decode the AML rules record", detail=refused.detail)
+        limits = decode_limits(record)
+    except Refused as error:
+        fail_invariant("cannot decode the AML rules record", detail=error.detail)
     return sorted({0, *(limit.from_height for limit in limits)}), limits
 
 
 @lru_cache(maxsize=8)
-def _since(record: bytes | None, height: int) -> ActiveRules:
+def _load_rules_from_height(record: bytes | None, height: int) -> ActiveRules:
     """Return the AML rules that are in force from a block height at which the rules change."""
-    return rules_of(in_force(_decoded(record)[1], height))
+    return group_limits(limits_in_force(_decode_rules_record(record)[1], height))
 
 
-def rules_of(limits: Iterable[Limit]) -> ActiveRules:
+def group_limits(limits: Iterable[Limit]) -> ActiveRules:
     """Group AML limits by asset and account tier.
 
     The input must have at most one limit for each combination of rule, asset and tier.
     """
     caps: dict[tuple[str, int], PaymentCap] = {}
     totals: dict[tuple[str, int], RollingTotal] = {}
-    people: dict[tuple[str, int], ReviewLimit] = {}
+    reviews: dict[tuple[str, int], ReviewLimit] = {}
     scores: dict[tuple[str, int], ScoreLimit] = {}
     for limit in limits:
         if limit.rule == R01:
             caps[limit.asset, limit.tier] = PaymentCap(limit.version, limit.limit_minor)
         elif limit.rule == R02:
-            people[limit.asset, limit.tier] = ReviewLimit(limit.version, limit.limit_minor)
+            reviews[limit.asset, limit.tier] = ReviewLimit(limit.version, limit.limit_minor)
         elif limit.rule == R04:
             totals[limit.asset, limit.tier] = RollingTotal(limit.version, limit.limit_minor)
-        elif limit.rule == R28 and (said := ScoreRule.of(limit.limit_minor)) is not None:
-            scores[limit.asset, limit.tier] = ScoreLimit(limit.version, said)
+        elif limit.rule == R28 and (score_rule := ScoreRule.of(limit.limit_minor)) is not None:
+            scores[limit.asset, limit.tier] = ScoreLimit(limit.version, score_rule)
     return {
-        key: Limits(caps.get(key), totals.get(key), people.get(key), scores.get(key))
-        for key in sorted(caps.keys() | totals.keys() | people.keys() | scores.keys())
+        key: Limits(caps.get(key), totals.get(key), reviews.get(key), scores.get(key))
+        for key in sorted(caps.keys() | totals.keys() | reviews.keys() | scores.keys())
     }

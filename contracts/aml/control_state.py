@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 
 from msgspec import Struct, msgpack
 
-from tallystick.contracts.aml.counters import SLOT_MS, Tally
+from tallystick.contracts.aml.counters import SLOT_MS, RollingCounter
 from tallystick.network.proofs.control_records import (
     CONTROLS_RECORD,
     Flow,
@@ -18,7 +18,7 @@ from tallystick.network.proofs.control_records import (
 from tallystick.network.wire import bounds
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 
-Flows: TypeAlias = list[Tally | None]
+Flows: TypeAlias = list[RollingCounter | None]
 """One asset's counters, indexed by `Flow`. None if the flow is not counted."""
 
 _Amounts: TypeAlias = tuple[tuple[str, int], ...]
@@ -42,7 +42,7 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
     incoming_total: int = 0
     holdings: _Amounts = ()
 
-    def limit_set(self, asset: str) -> StoredLimitSet | None:
+    def get_limit_set(self, asset: str) -> StoredLimitSet | None:
         """Return the account's own limit rows for an asset, if it has any."""
         return dict(self.limits).get(asset)
 
@@ -70,49 +70,53 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
                 return 0 if deferred is None else deferred.day_minor(time_ms) or None
         return 0
 
-    def adopt(self, name: bytes, account: "ControlState", time_ms: int) -> None:
-        """Add the account `name`, with its counters, to this customer."""
-        self.members += (name,)
+    def add_member(self, account_id: bytes, account: "ControlState", time_ms: int) -> None:
+        """Add the account `account_id`, with its counters, to this customer."""
+        self.members += (account_id,)
         for asset, flows in account.counters:
             for flow in SENT, RECEIVED, HELD:
-                if (theirs := flows[flow]) is not None:
-                    start_rings(self.flows(asset), flow, 0, time_ms).absorb(theirs, time_ms)
+                if (account_tally := flows[flow]) is not None:
+                    start_rings(self.flows(asset), flow, 0, time_ms).merge(account_tally, time_ms)
 
     def count_counters(self) -> int:
         """Return the number of counters that `adopt` adds to a customer for this account."""
         return sum(tally is not None for _, flows in self.counters for tally in flows[:DEFERRED])
 
-    def restrictions_under(self, by_authority: bool, reference: bytes) -> list[Restriction]:
+    def find_restrictions(self, by_authority: bool, reference: bytes) -> list[Restriction]:
         """Return the bank's or the authority's restrictions with this reference.
 
         From level 7, each blocked asset has one, and at most one of them has further flags.
         """
-        wanted = by_authority, reference
-        return [r for r in self.restrictions if (r.by_authority, r.reference) == wanted]
+        key = by_authority, reference
+        return [
+            restriction
+            for restriction in self.restrictions
+            if (restriction.by_authority, restriction.reference) == key
+        ]
 
     def replace_restriction(self, before: Restriction | None, after: Restriction) -> None:
         """Add a restriction in place of `before`, or only remove that if `after` has no flags."""
-        kept = tuple(entry for entry in self.restrictions if entry is not before)
-        self.restrictions = (*kept, after) if after.flags else kept
+        remaining = tuple(entry for entry in self.restrictions if entry is not before)
+        self.restrictions = (*remaining, after) if after.flags else remaining
 
-    def has_room(self, by_authority: bool) -> bool:
+    def can_add_restriction(self, by_authority: bool) -> bool:
         """Return whether one more restriction fits. A bank cannot use up the authority's share."""
-        used = sum(each.by_authority == by_authority for each in self.restrictions)
+        used = sum(restriction.by_authority == by_authority for restriction in self.restrictions)
         return used < bounds.RESTRICTIONS_MAX
 
     def reserve(self, asset: str, change_minor: int) -> None:
         """Increase or decrease the funds that the account's pending payments have reserved."""
-        self.reserved = _added(self.reserved, asset, change_minor)
+        self.reserved = _adjust_amount(self.reserved, asset, change_minor)
 
     def add_holdings(self, asset: str, change_minor: int) -> None:
         """Increase or decrease the total funds of the customer's accounts."""
-        self.holdings = _added(self.holdings, asset, change_minor)
+        self.holdings = _adjust_amount(self.holdings, asset, change_minor)
 
     def record_incoming(self, finding: IncomingFinding) -> None:
         self.incoming = (*self.incoming, finding)[-bounds.INCOMING_FINDINGS_MAX :]
         self.incoming_total += 1
 
-    def encoded(self) -> bytes | None:
+    def encode_or_none(self) -> bytes | None:
         """Return the record at the end of the block, or None if it is empty."""
         for _, flows in self.counters:
             is_unused = True
@@ -122,7 +126,9 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
                     if tally.amount_minor > AMOUNT_MINOR_MAX:
                         tally.amount_minor = AMOUNT_MINOR_MAX
             if is_unused:
-                self.counters = tuple([each for each in self.counters if each[1] is not flows])
+                self.counters = tuple(
+                    [counter for counter in self.counters if counter[1] is not flows]
+                )
         value: bytes = _encode(self)
         return None if value == _EMPTY else value
 
@@ -133,7 +139,7 @@ _encode: Final = CONTROLS_RECORD.encode
 _EMPTY: Final = _encode(ControlState())
 
 
-def start_rings(flows: Flows, flow: int, ring_bits: int, time_ms: int) -> Tally:
+def start_rings(flows: Flows, flow: int, ring_bits: int, time_ms: int) -> RollingCounter:
     """Start the rings in `ring_bits` unless they exist, and return the flow's counter.
 
     A ring keeps counting after its limit row is removed. Otherwise a short change of tier would
@@ -141,7 +147,7 @@ def start_rings(flows: Flows, flow: int, ring_bits: int, time_ms: int) -> Tally:
     """
     tally = flows[flow]
     if tally is None:
-        tally = flows[flow] = Tally(time_ms // SLOT_MS)
+        tally = flows[flow] = RollingCounter(time_ms // SLOT_MS)
     elif tally.slot < time_ms // SLOT_MS:
         tally.advance(time_ms)
     tally.start(ring_bits, time_ms)
@@ -150,7 +156,7 @@ def start_rings(flows: Flows, flow: int, ring_bits: int, time_ms: int) -> Tally:
     return tally
 
 
-def _added(amounts: _Amounts, asset: str, change_minor: int) -> _Amounts:
+def _adjust_amount(amounts: _Amounts, asset: str, change_minor: int) -> _Amounts:
     """Return `amounts` with one asset's amount changed, sorted by asset and without zeros."""
     if len(amounts) == 1 and amounts[0][0] == asset:  # the common case
         total_minor = amounts[0][1] + change_minor

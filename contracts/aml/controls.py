@@ -1,7 +1,7 @@
 """One block's view of all limit rows, customers, restrictions and counters.
 
-Records are loaded on first use and written back by `Controls.records`. The view reads the ledger
-through `LedgerView`, so reports and replays evaluate rows with the same code as the ledger.
+Records are loaded on first use and written back by `Controls.changed_records`. The view reads the
+ledger through `LedgerView`, so reports and replays evaluate rows with the same code as the ledger.
 `tallystick.contracts.clearance` turns the results into a payment's outcome.
 """
 
@@ -17,7 +17,7 @@ from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_CREDITS, Profile, RowFinding
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
-from tallystick.contracts.aml.rule_sets import NO_RULES, Policy, Rule, policy_of
+from tallystick.contracts.aml.rule_sets import NO_RULES, Policy, Rule, build_policy
 from tallystick.contracts.work_meter import (
     CONTROLS_BYTES_PER_UNIT,
     WORK_COUNTER,
@@ -32,7 +32,7 @@ from tallystick.network.proofs.control_records import (
     policy_key,
 )
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions.controls import Assessment
 
 K = TypeVar("K")
@@ -73,7 +73,7 @@ class Credit(Struct, frozen=True, gc=False):
     amount_minor: int
 
 
-class _Lazy(dict[K, T]):
+class _LazyDict(dict[K, T]):
     """Values that are built on first use."""
 
     __slots__ = ("_build",)
@@ -82,12 +82,12 @@ class _Lazy(dict[K, T]):
         self._build = build
 
     def __missing__(self, key: K) -> T:
-        found = self[key] = self._build(key)
-        return found
+        value = self[key] = self._build(key)
+        return value
 
 
 class Controls:
-    """The controls of all accounts during one block. Implements `profile.Surroundings`."""
+    """The controls of all accounts during one block. Implements `profile.ProfileContext`."""
 
     def __init__(
         self,
@@ -96,16 +96,16 @@ class Controls:
         parent_record: Callable[[bytes], bytes | None] | None = None,
         meter: WorkMeter | None = None,
     ) -> None:
-        """Create the view. `assess` implements `Surroundings.assessment`.
+        """Create the view. `assess` implements `ProfileContext.assessment`.
 
         Only this view writes controls records, so it can read them from the state before the block
         with `parent_record`, if that is faster than `ledger.record`.
         """
         self.time_ms = ledger.time_ms
         self.meter = meter or WorkMeter()
-        self.profiles: dict[tuple[bytes, str], Profile | None] = _Lazy(self._profile)
+        self.profiles: dict[tuple[bytes, str], Profile | None] = _LazyDict(self._build_profile)
         """By account id and asset code. None for an account that has no controls in the asset."""
-        self.unchecked: dict[str, dict[bytes, int | None]] = _Lazy(self._unchecked_in)
+        self.unchecked: dict[str, dict[bytes, int | None]] = _LazyDict(self._build_unchecked_cache)
         """By asset code, then account id. For an account whose payments nothing checks or counts,
         the reserved and queued minor units that count towards rule R04. None for any other account.
 
@@ -119,7 +119,7 @@ class Controls:
         self._states: dict[bytes, ControlState] = {}
         self._stored: dict[bytes, bytes | None] = {}
         """The records in `_states` as they were before the block."""
-        self._policies: dict[str, dict[int, Policy]] = _Lazy(self._policies_in)
+        self._policies: dict[str, dict[int, Policy]] = _LazyDict(self._build_policy_cache)
         self._promised: defaultdict[bytes, dict[str, int]] = defaultdict(dict)
         """The credits that were admitted but are not in a balance yet, by account and asset."""
         self._internal: defaultdict[tuple[bytes, str], int] = defaultdict(int)
@@ -133,37 +133,45 @@ class Controls:
         self.unchecked.clear()
         self._policies.clear()
 
-    def of_account(self, name: bytes) -> ControlState:
+    def get_account_state(self, account_id: bytes) -> ControlState:
         """Return the modifiable controls of an existing account."""
-        return self._state(CONTROLS + name + self._account(name).seed)
+        return self._load_state(CONTROLS + account_id + self._get_account(account_id).seed)
 
-    def move_account(self, name: bytes, new_seed: bytes) -> None:
+    def move_account(self, account_id: bytes, new_seed: bytes) -> None:
         """Move an account's controls to the key of its next seed, which the caller then sets."""
-        old_key, new_key = CONTROLS + name + self._account(name).seed, CONTROLS + name + new_seed
+        old_key, new_key = (
+            CONTROLS + account_id + self._get_account(account_id).seed,
+            CONTROLS + account_id + new_seed,
+        )
         # Profiles refer to the moved object, so they stay valid.
-        self._states[new_key], self._states[old_key] = self._state(old_key), self._state(new_key)
+        self._states[new_key], self._states[old_key] = (
+            self._load_state(old_key),
+            self._load_state(new_key),
+        )
 
-    def of_customer(self, bank: int, customer: bytes) -> ControlState:
+    def get_customer_state(self, bank: int, customer: bytes) -> ControlState:
         """Return the modifiable controls of a bank's customer."""
-        return self._state(customer_key(bank, customer))
+        return self._load_state(customer_key(bank, customer))
 
     def preload(self, account_id: bytes) -> None:
         """Load an existing account's controls and its customer's, which charges for them."""
-        self._customer_of(account_id)
+        self._find_customer_state(account_id)
 
-    def full_profile(self, name: bytes, asset: str) -> Profile:
+    def get_or_create_profile(self, account_id: bytes, asset: str) -> Profile:
         """Return an account's profile even if it has no controls yet, so as to add some."""
-        self.unchecked[asset].pop(name, None)
-        found = self.profiles[name, asset]
-        if found is None:
-            place = self._account(name).participant, name, asset
-            found = Profile(self, place, self.of_account(name), None, NO_RULES, ())
-            self.profiles[name, asset] = found
-        return found
+        self.unchecked[asset].pop(account_id, None)
+        profile = self.profiles[account_id, asset]
+        if profile is None:
+            location = self._get_account(account_id).participant, account_id, asset
+            profile = Profile(
+                self, location, self.get_account_state(account_id), None, NO_RULES, ()
+            )
+            self.profiles[account_id, asset] = profile
+        return profile
 
-    def deferred_minor(self, name: bytes, asset: str) -> int:
+    def deferred_minor(self, account_id: bytes, asset: str) -> int:
         """Return an account's reserved and queued payments that count towards rule R04."""
-        profile = self.profiles[name, asset]
+        profile = self.profiles[account_id, asset]
         return 0 if profile is None else profile.deferred_minor()
 
     def link(self, name: bytes, pseudonym: bytes, assets: Iterable[str]) -> None:
@@ -171,55 +179,57 @@ class Controls:
 
         Credits that the account has been promised are included in any asset.
         """
-        own = self.of_account(name)
-        customer = self.of_customer(self._account(name).participant, pseudonym)
-        own.customer = pseudonym
-        customer.adopt(name, own, self.time_ms)
-        self.meter.work += WORK_COUNTER * own.count_counters()
+        account_state = self.get_account_state(name)
+        customer = self.get_customer_state(self._get_account(name).participant, pseudonym)
+        account_state.customer = pseudonym
+        customer.add_member(name, account_state, self.time_ms)
+        self.meter.work += WORK_COUNTER * account_state.count_counters()
         for asset in {*assets, *self._promised[name]}:
-            customer.add_holdings(asset, self.holdings_of(name, asset))
+            customer.add_holdings(asset, self.account_holdings(name, asset))
         self.invalidate()
 
-    def holdings_of(self, name: bytes, asset: str) -> int:
+    def account_holdings(self, account_id: bytes, asset: str) -> int:
         """Return an account's available, reserved and promised funds in minor units."""
-        reserved_minor = dict(self.of_account(name).reserved).get(asset, 0)
-        promised_minor = self._promised[name].get(asset, 0)
-        return self._account(name).balance(asset) + reserved_minor + promised_minor
+        reserved_minor = dict(self.get_account_state(account_id).reserved).get(asset, 0)
+        promised_minor = self._promised[account_id].get(asset, 0)
+        return self._get_account(account_id).balance(asset) + reserved_minor + promised_minor
 
     def customer_holdings(self, customer: ControlState, asset: str) -> int:
         """Return the funds of all of a customer's accounts, without reading the accounts."""
         return dict(customer.holdings).get(asset, 0)
 
-    def add_holdings(self, name: bytes, asset: str, change_minor: int) -> None:
+    def add_holdings(self, account_id: bytes, asset: str, change_minor: int) -> None:
         """Apply a change of an account's funds to its customer's total, if it has a customer."""
-        if (customer := self._customer_of(name)) is not None:
+        if (customer := self._find_customer_state(account_id)) is not None:
             customer.add_holdings(asset, change_minor)
 
-    def reserve(self, name: bytes, asset: str, change_minor: int) -> None:
+    def reserve(self, account_id: bytes, asset: str, change_minor: int) -> None:
         """Increase or decrease the funds that an account's pending payments have reserved."""
-        self.of_account(name).reserve(asset, change_minor)
-        self.add_holdings(name, asset, change_minor)
+        self.get_account_state(account_id).reserve(asset, change_minor)
+        self.add_holdings(account_id, asset, change_minor)
 
     def assessment(self, bank: int, digest: bytes, for_network: bool) -> Assessment:
         return self._assess(bank, digest, for_network)
 
-    def admit(self, due: Sequence[Credit], digest: bytes) -> bool:
+    def admit_credits(self, incoming_credits: Sequence[Credit], digest: bytes) -> bool:
         """Apply the payees' restrictions and rows to the credits of one payment, all or nothing.
 
         Call this only once the payment is known to be funded. Otherwise a stranger could use up a
         payee's limits for free. If it returns True, the credits are counted, and the caller must
-        call `delivered` for each of them when it changes the balance.
+        call `mark_delivered` for each of them when it changes the balance.
         """
         reports: list[tuple[Profile, Credit, IncomingFinding]] = []
-        for at, (credit, profile) in enumerate(self._with_profiles(due)):
+        for index, (credit, profile) in enumerate(self._load_payee_profiles(incoming_credits)):
             if profile is not None and (
                 profile.flags & STOPS_CREDITS
-                or not self._accepts(profile, profile.rules.incoming, credit, digest, reports)
+                or not self._check_incoming_rules(
+                    profile, profile.rules.incoming, credit, digest, reports
+                )
             ):
-                for earlier in due[:at]:
-                    self._count(earlier, -1)
+                for earlier in incoming_credits[:index]:
+                    self._count_credit(earlier, -1)
                 return False
-            self._count(credit, 1)
+            self._count_credit(credit, 1)
         for report in reports:
             self._record_incoming(*report)
         return True
@@ -229,10 +239,10 @@ class Controls:
 
         The bank's own rows and restrictions do not apply. The caller must then move the funds.
         """
-        profile = self.full_profile(credit.creditor, credit.asset)
+        profile = self.get_or_create_profile(credit.creditor, credit.asset)
         rules = tuple(rule for rule in profile.rules.incoming if rule.source is Source.NETWORK)
         reports: list[tuple[Profile, Credit, IncomingFinding]] = []
-        if not self._accepts(profile, rules, credit, digest, reports):
+        if not self._check_incoming_rules(profile, rules, credit, digest, reports):
             return False
         profile.count(RECEIVED, credit.amount_minor, 1)
         for report in reports:
@@ -250,13 +260,15 @@ class Controls:
         payer = self.profiles[debtor, asset]
         findings: Sequence[RowFinding] = ()
         if payer is not None:
-            verdict = payer.judge(payer.rules.outgoing, Attempt(amount_minor, 1, creditor, digest))
-            if payer.flags or verdict.action >= HOLD:
+            result = payer.evaluate_rules(
+                payer.rules.outgoing, Attempt(amount_minor, 1, creditor, digest)
+            )
+            if payer.flags or result.action >= HOLD:
                 return None
-            findings = verdict.findings
+            findings = result.findings
         payee = self.profiles[creditor, asset]
         if payee is not None:
-            if not payee.receives_freely(Attempt(amount_minor, 1, debtor, digest)):
+            if not payee.can_receive_freely(Attempt(amount_minor, 1, debtor, digest)):
                 return None
             payee.count(RECEIVED, amount_minor, 1)
             if payee.customer is not None:
@@ -267,55 +279,59 @@ class Controls:
                 payer.customer.add_holdings(asset, -amount_minor)
         return findings
 
-    def can_refuse(self, name: bytes, asset: str) -> bool:
+    def can_refuse(self, account_id: bytes, asset: str) -> bool:
         """Return whether a restriction or a row applies to an account's incoming payments."""
-        profile = self.profiles[name, asset]
+        profile = self.profiles[account_id, asset]
         return profile is not None and bool(profile.flags & STOPS_CREDITS or profile.rules.incoming)
 
-    def refused_among(self, due: Sequence[Credit]) -> list[int]:
+    def find_refused_credits(self, incoming_credits: Sequence[Credit]) -> list[int]:
         """Return the positions of the credits that their payees would refuse, and record nothing.
 
-        `admit` then accepts any of the others, in the same order.
+        `admit_credits` then accepts any of the others, in the same order.
         """
-        refused, accepted = [], []
-        for at, (credit, profile) in enumerate(self._with_profiles(due)):
+        refused_indexes, accepted = [], []
+        for index, (credit, profile) in enumerate(self._load_payee_profiles(incoming_credits)):
             attempt = Attempt(credit.amount_minor, 1, credit.debtor, ZERO)
             if profile is not None and (
                 profile.flags & STOPS_CREDITS
-                or profile.judge(profile.rules.incoming, attempt).action == REJECT
+                or profile.evaluate_rules(profile.rules.incoming, attempt).action == REJECT
             ):
-                refused.append(at)
+                refused_indexes.append(index)
             else:
-                self._count(credit, 1)
+                self._count_credit(credit, 1)
                 accepted.append(credit)
         for credit in accepted:
-            self._count(credit, -1)
-        return refused
+            self._count_credit(credit, -1)
+        return refused_indexes
 
-    def delivered(self, credit: Credit) -> None:
+    def mark_delivered(self, credit: Credit) -> None:
         """Record that an admitted credit is now part of its account's balance."""
-        self._promise(credit, -credit.amount_minor)
+        self._adjust_promised(credit, -credit.amount_minor)
 
-    def records(self) -> dict[bytes, bytes | None]:
+    def changed_records(self) -> dict[bytes, bytes | None]:
         """Return the controls records that the block changed. None means deleted."""
         stored = self._stored
         return {
             key: value
             for key, state in self._states.items()
-            if (value := state.encoded()) != stored[key]
+            if (value := state.encode_or_none()) != stored[key]
         }
 
     def close(self) -> None:
         """End the view's use, so that the block's state is freed without a garbage collection."""
         vars(self).clear()
 
-    def _with_profiles(self, due: Sequence[Credit]) -> list[tuple[Credit, Profile | None]]:
+    def _load_payee_profiles(
+        self, incoming_credits: Sequence[Credit]
+    ) -> list[tuple[Credit, Profile | None]]:
         """Load all payees' profiles before anything is counted. Loading one can start a ring of a
         shared customer, after which an earlier credit could not be taken back.
         """
-        return [(credit, self.profiles[credit.creditor, credit.asset]) for credit in due]
+        return [
+            (credit, self.profiles[credit.creditor, credit.asset]) for credit in incoming_credits
+        ]
 
-    def _accepts(
+    def _check_incoming_rules(
         self,
         profile: Profile,
         rules: tuple[Rule, ...],
@@ -324,13 +340,15 @@ class Controls:
         reports: list[tuple[Profile, Credit, IncomingFinding]],
     ) -> bool:
         attempt = Attempt(credit.amount_minor, 1, credit.debtor, digest)
-        verdict = profile.judge(rules, attempt)
+        verdict = profile.evaluate_rules(rules, attempt)
         if not verdict.action:
             return True
-        about = self._ledger.height, digest, credit.asset
+        payment_fields = self._ledger.height, digest, credit.asset
         for rule, _, outcome, _, window_s, observed, threshold, _ in verdict.findings:
             if outcome == verdict.action:
-                finding = IncomingFinding(*about, rule, outcome, window_s, observed, threshold)
+                finding = IncomingFinding(
+                    *payment_fields, rule, outcome, window_s, observed, threshold
+                )
                 if outcome == REJECT:
                     self._record_incoming(profile, credit, finding)
                     return False
@@ -342,75 +360,86 @@ class Controls:
         profile.own.record_incoming(finding)
         self.incoming.append((credit, finding))
 
-    def _count(self, credit: Credit, sign: int) -> None:
-        self._promise(credit, sign * credit.amount_minor)
+    def _count_credit(self, credit: Credit, sign: int) -> None:
+        self._adjust_promised(credit, sign * credit.amount_minor)
         profile = self.profiles[credit.creditor, credit.asset]
         if profile is not None:
             profile.count(RECEIVED, sign * credit.amount_minor, sign)
 
-    def _promise(self, credit: Credit, change_minor: int) -> None:
-        name, asset = credit.creditor, credit.asset
-        promised = self._promised[name]
+    def _adjust_promised(self, credit: Credit, change_minor: int) -> None:
+        account_id, asset = credit.creditor, credit.asset
+        promised = self._promised[account_id]
         promised[asset] = promised.get(asset, 0) + change_minor
-        customer = self._customer_of(name)
+        customer = self._find_customer_state(account_id)
         if customer is None:
             return
         if credit.debtor in customer.members:
             # The lower bound applies if the accounts were linked after the credit was admitted.
-            internal_minor = max(change_minor, -self._internal[name, asset])
-            self._internal[name, asset] += internal_minor
+            internal_minor = max(change_minor, -self._internal[account_id, asset])
+            self._internal[account_id, asset] += internal_minor
             change_minor -= internal_minor
         customer.add_holdings(asset, change_minor)
 
-    def _customer_of(self, name: bytes) -> ControlState | None:
-        pseudonym = self.of_account(name).customer
-        return self.of_customer(self._account(name).participant, pseudonym) if pseudonym else None
+    def _find_customer_state(self, account_id: bytes) -> ControlState | None:
+        pseudonym = self.get_account_state(account_id).customer
+        return (
+            self.get_customer_state(self._get_account(account_id).participant, pseudonym)
+            if pseudonym
+            else None
+        )
 
-    def _account(self, name: bytes) -> AccountFacts:
-        return present(self._ledger.accounts[name], "controls were applied to a missing account")
+    def _get_account(self, account_id: bytes) -> AccountFacts:
+        return require_present(
+            self._ledger.accounts[account_id], "controls were applied to a missing account"
+        )
 
-    def _state(self, key: bytes) -> ControlState:
-        found = self._states.get(key)
-        if found is None:
+    def _load_state(self, key: bytes) -> ControlState:
+        state = self._states.get(key)
+        if state is None:
             stored = self._stored[key] = self._read(key)
-            found = self._states[key] = ControlState() if stored is None else self._decode(stored)
-        return found
+            state = self._states[key] = ControlState() if stored is None else self._decode(stored)
+        return state
 
     def _decode(self, stored: bytes) -> ControlState:
         self.meter.work += 1 + len(stored) // CONTROLS_BYTES_PER_UNIT
         return decode_state(stored)
 
-    def _policies_in(self, asset: str) -> dict[int, Policy]:
+    def _build_policy_cache(self, asset: str) -> dict[int, Policy]:
         record = self._ledger.record
         network = record(policy_key(None, asset))
-        return _Lazy(lambda bank: policy_of(network, record(policy_key(bank, asset))))
+        return _LazyDict(lambda bank: build_policy(network, record(policy_key(bank, asset))))
 
-    def _unchecked_in(self, asset: str) -> dict[bytes, int | None]:
-        return _Lazy(partial(self._unchecked, asset, self._policies[asset]))
+    def _build_unchecked_cache(self, asset: str) -> dict[bytes, int | None]:
+        return _LazyDict(partial(self._compute_unchecked_minor, asset, self._policies[asset]))
 
-    def _unchecked(self, asset: str, policies: dict[int, Policy], name: bytes) -> int | None:
-        account = self._ledger.accounts[name] or self._account(name)
+    def _compute_unchecked_minor(
+        self, asset: str, policies: dict[int, Policy], account_id: bytes
+    ) -> int | None:
+        account = self._ledger.accounts[account_id] or self._get_account(account_id)
         if policies[account.participant].tiers[account.tier].rules:
             return None
-        key = CONTROLS + name + account.seed
+        key = CONTROLS + account_id + account.seed
         if key in self._states:
             return self._states[key].unchecked_minor(asset, self.time_ms)
         stored = self._read(key)
         return 0 if stored is None else self._decode(stored).unchecked_minor(asset, self.time_ms)
 
-    def _profile(self, place: tuple[bytes, str]) -> Profile | None:
-        name, asset = place
-        account = self._ledger.accounts[name] or self._account(name)
-        bank, key = account.participant, CONTROLS + name + account.seed
+    def _build_profile(self, cache_key: tuple[bytes, str]) -> Profile | None:
+        account_id, asset = cache_key
+        account = self._ledger.accounts[account_id] or self._get_account(account_id)
+        bank, key = account.participant, CONTROLS + account_id + account.seed
         policy = self._policies[asset][bank]
         rules = policy.tiers[account.tier]
         if not rules.rules and key not in self._states and self._read(key) is None:
             return None
-        own = self._state(key)
-        if own.limits:
-            rules = rules.extended(Source.ACCOUNT, own.limit_set(asset))
+        account_state = self._load_state(key)
+        if account_state.limits:
+            rules = rules.with_rows(Source.ACCOUNT, account_state.get_limit_set(asset))
         customer, rings = None, rules.rings
-        if own.customer:
-            customer, rings = self.of_customer(bank, own.customer), rings + policy.customer_rings
-        self.meter.work += WORK_PROFILE + len(rules.rules) * bool(own.limits)
-        return Profile(self, (bank, name, asset), own, customer, rules, rings)
+        if account_state.customer:
+            customer, rings = (
+                self.get_customer_state(bank, account_state.customer),
+                rings + policy.customer_rings,
+            )
+        self.meter.work += WORK_PROFILE + len(rules.rules) * bool(account_state.limits)
+        return Profile(self, (bank, account_id, asset), account_state, customer, rules, rings)

@@ -41,17 +41,17 @@ SPANS: Final[dict[int, Span]] = {
     Period.MONTH: Span(2, 86_400_000, 32),
 }
 
-_KEPT: Final = tuple({span.ring: span for span in sorted(SPANS.values())}.values())
+_RING_SPANS: Final = tuple({span.ring: span for span in sorted(SPANS.values())}.values())
 """The longest period of each ring, which determines how many buckets the ring keeps."""
 _DAY: Final = SPANS[Period.DAY]
 
 
-def column_of(period: int, of_payments: bool) -> int:
-    """Return the position in `Tally.earlier` of a period's amount or number of payments."""
-    return 2 * (period - Period.HOUR) + of_payments
+def get_column_index(period: int, counts_payments: bool) -> int:
+    """Return the index in `RollingCounter.earlier` of a period's amount or number of payments."""
+    return 2 * (period - Period.HOUR) + counts_payments
 
 
-_DAY_MINOR: Final = column_of(Period.DAY, False)
+_DAY_MINOR: Final = get_column_index(Period.DAY, False)
 
 
 class _Ring(Struct, array_like=True, gc=False):
@@ -63,15 +63,15 @@ class _Ring(Struct, array_like=True, gc=False):
     payments: list[int]
 
     def add(self, index: int, amount_minor: int, payments: int) -> None:
-        at = bisect_right(self.indexes, index)
-        if not at or self.indexes[at - 1] != index:
-            self.indexes.insert(at, index)
-            self.amounts_minor.insert(at, 0)
-            self.payments.insert(at, 0)
-            at += 1
-        total_minor = self.amounts_minor[at - 1] + amount_minor
-        self.amounts_minor[at - 1] = min(total_minor, AMOUNT_MINOR_MAX)
-        self.payments[at - 1] += payments
+        position = bisect_right(self.indexes, index)
+        if not position or self.indexes[position - 1] != index:
+            self.indexes.insert(position, index)
+            self.amounts_minor.insert(position, 0)
+            self.payments.insert(position, 0)
+            position += 1
+        total_minor = self.amounts_minor[position - 1] + amount_minor
+        self.amounts_minor[position - 1] = min(total_minor, AMOUNT_MINOR_MAX)
+        self.payments[position - 1] += payments
 
 
 _Rings: TypeAlias = list[_Ring | None]
@@ -79,7 +79,7 @@ _decode: Final = msgpack.Decoder(_Rings).decode
 _encode: Final = msgpack.Encoder().encode
 
 
-class Tally(Struct, array_like=True, gc=False):
+class RollingCounter(Struct, array_like=True, gc=False):
     """The modifiable form of a `Counter`, with the same fields and encoding.
 
     Call `advance` before reading `earlier` or adding to `amount_minor` and `payments`.
@@ -90,49 +90,51 @@ class Tally(Struct, array_like=True, gc=False):
     payments: int = 0
     earlier: tuple[int, ...] = (0, 0) * len(SPANS)
     ring_bits: int = 0
-    rings: Raw = Raw(_encode([None] * len(_KEPT)))
+    rings: Raw = Raw(_encode([None] * len(_RING_SPANS)))
 
     def advance(self, time_ms: int) -> None:
         """Move to the slot of `time_ms`, and drop the buckets that have expired by then."""
-        self._store(self._filled_rings(), time_ms)
+        self._store_rings(self._decode_current_rings(), time_ms)
 
     def start(self, ring_bits: int, time_ms: int) -> None:
         """Start the rings in `ring_bits` that do not exist yet. They exclude earlier payments."""
         if ring_bits & ~self.ring_bits:
-            rings = self._filled_rings()
-            for at, ring in enumerate(rings):
-                if ring is None and ring_bits >> at & 1:
-                    rings[at] = _Ring(time_ms, [], [], [])
+            rings = self._decode_current_rings()
+            for position, ring in enumerate(rings):
+                if ring is None and ring_bits >> position & 1:
+                    rings[position] = _Ring(time_ms, [], [], [])
             self.ring_bits |= ring_bits
-            self._store(rings, time_ms)
+            self._store_rings(rings, time_ms)
 
-    def absorb(self, other: "Tally", time_ms: int) -> None:
+    def merge(self, other: "RollingCounter", time_ms: int) -> None:
         """Add everything that `other` has counted, when its account joins a customer."""
-        rings = self._filled_rings()
-        for at, theirs in enumerate(other._filled_rings()):
-            ours = rings[at]
-            if ours is None:
-                rings[at] = theirs
-            elif theirs is not None:
-                ours.since_ms = max(ours.since_ms, theirs.since_ms)
-                for each in zip(theirs.indexes, theirs.amounts_minor, theirs.payments, strict=True):
-                    ours.add(*each)
+        rings = self._decode_current_rings()
+        for position, other_ring in enumerate(other._decode_current_rings()):
+            ring = rings[position]
+            if ring is None:
+                rings[position] = other_ring
+            elif other_ring is not None:
+                ring.since_ms = max(ring.since_ms, other_ring.since_ms)
+                for bucket in zip(
+                    other_ring.indexes, other_ring.amounts_minor, other_ring.payments, strict=True
+                ):
+                    ring.add(*bucket)
         self.ring_bits |= other.ring_bits
-        self._store(rings, time_ms)
+        self._store_rings(rings, time_ms)
 
     def subtract(self, amount_minor: int, counted_ms: int, ring_bits: int, time_ms: int) -> None:
         """Take back an amount that the rings in `ring_bits` counted at `counted_ms`.
 
         A bucket that has expired is gone, and a saturated one no longer knows its true total.
         """
-        rings = self._filled_rings()
+        rings = self._decode_current_rings()
         for position, ring in enumerate(rings):
-            bucket = counted_ms // _KEPT[position].bucket_ms
+            bucket = counted_ms // _RING_SPANS[position].bucket_ms
             if ring is not None and ring_bits >> position & 1 and bucket in ring.indexes:
                 index = ring.indexes.index(bucket)
                 if ring.amounts_minor[index] < AMOUNT_MINOR_MAX:
                     ring.amounts_minor[index] = max(0, ring.amounts_minor[index] - amount_minor)
-        self._store(rings, time_ms)
+        self._store_rings(rings, time_ms)
 
     def since_ms(self, span: Span) -> int | None:
         """Return when the ring of a period started, or None if it has not."""
@@ -141,9 +143,12 @@ class Tally(Struct, array_like=True, gc=False):
 
     def hours(self, time_ms: int) -> list[tuple[int, int]]:
         """Return (hours since the Unix epoch, minor units) for the day up to `time_ms`."""
-        ring, oldest = self._filled_rings()[_DAY.ring], time_ms // _DAY.bucket_ms - _DAY.buckets
+        ring, oldest = (
+            self._decode_current_rings()[_DAY.ring],
+            time_ms // _DAY.bucket_ms - _DAY.buckets,
+        )
         buckets = () if ring is None else zip(ring.indexes, ring.amounts_minor, strict=True)
-        return [each for each in buckets if each[0] > oldest]
+        return [bucket for bucket in buckets if bucket[0] > oldest]
 
     def day_minor(self, time_ms: int) -> int:
         """Return the amount of the day up to `time_ms`. This needs no call of `advance`."""
@@ -151,17 +156,19 @@ class Tally(Struct, array_like=True, gc=False):
             return self.earlier[_DAY_MINOR] + self.amount_minor
         return sum([amount_minor for _, amount_minor in self.hours(time_ms)])
 
-    def _filled_rings(self) -> _Rings:
+    def _decode_current_rings(self) -> _Rings:
         """Return a copy of the rings that includes the current slot's payments."""
         rings = _decode(self.rings)
         if self.payments:
             time_ms = self.slot * SLOT_MS
-            for at, ring in enumerate(rings):
+            for position, ring in enumerate(rings):
                 if ring is not None:
-                    ring.add(time_ms // _KEPT[at].bucket_ms, self.amount_minor, self.payments)
+                    ring.add(
+                        time_ms // _RING_SPANS[position].bucket_ms, self.amount_minor, self.payments
+                    )
         return rings
 
-    def _store(self, rings: _Rings, time_ms: int) -> None:
+    def _store_rings(self, rings: _Rings, time_ms: int) -> None:
         """Replace the counter's contents with `rings`, as of `time_ms`."""
         earlier: list[int] = []
         for span in SPANS.values():
@@ -172,7 +179,7 @@ class Tally(Struct, array_like=True, gc=False):
             first = bisect_right(ring.indexes, time_ms // span.bucket_ms - span.buckets)
             total_minor = min(sum(ring.amounts_minor[first:]), AMOUNT_MINOR_MAX)
             earlier += total_minor, sum(ring.payments[first:])
-            if first and span is _KEPT[span.ring]:
+            if first and span is _RING_SPANS[span.ring]:
                 del ring.indexes[:first], ring.amounts_minor[:first], ring.payments[:first]
         self.slot, self.amount_minor, self.payments = time_ms // SLOT_MS, 0, 0
         self.earlier, self.rings = tuple(earlier), Raw(_encode(rings))

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from tallystick.contracts.aml.active_limits import Limits
 from tallystick.contracts.aml.rule_outcome import HOLD, MISSING_VERSION
-from tallystick.contracts.aml.rules.per_payment import R01, check_review_limit, payment_cap
-from tallystick.contracts.aml.rules.rolling_total import R04, rolling_total
+from tallystick.contracts.aml.rules.per_payment import R01, check_payment_cap, check_review_limit
+from tallystick.contracts.aml.rules.rolling_total import R04, check_rolling_total
 from tallystick.network.proofs.receipts import Finding
 from tallystick.network.wire.reason_codes import RejectReason
 
@@ -30,10 +30,10 @@ def evaluate(
     allowed. The reason comes from the most severe finding. `sent_minor` is the amount of this asset
     that the payer sent in the previous 24 hours.
     """
-    cap = payment_cap(limits.cap, amount_minor)
-    total = rolling_total(limits.rolling, amount_minor, sent_minor)
+    cap = check_payment_cap(limits.cap, amount_minor)
+    total = check_rolling_total(limits.rolling, amount_minor, sent_minor)
     strongest = total if total.outcome > cap.outcome else cap
-    return (cap, total), None if strongest.outcome < HOLD else _reason(strongest)
+    return (cap, total), None if strongest.outcome < HOLD else _get_reject_reason(strongest)
 
 
 def apply_review_rule(
@@ -47,11 +47,13 @@ def apply_review_rule(
     """
     if limits.people is None:
         return findings, False
-    rule = check_review_limit(limits.people, amount_minor)
-    decides = rule.outcome == HOLD
-    if decides:
-        findings = tuple(replace(each, outcome=min(each.outcome, HOLD)) for each in findings)
-    return (findings[0], rule, *findings[1:]), decides
+    review_finding = check_review_limit(limits.people, amount_minor)
+    needs_review = review_finding.outcome == HOLD
+    if needs_review:
+        findings = tuple(
+            replace(finding, outcome=min(finding.outcome, HOLD)) for finding in findings
+        )
+    return (findings[0], review_finding, *findings[1:]), needs_review
 
 
 AmlEvaluator: TypeAlias = Callable[
@@ -62,7 +64,7 @@ AML_EVALUATORS: Final[Mapping[int, AmlEvaluator]] = {1: evaluate}
 """The AML evaluation function for each version (`Level.aml`)."""
 
 
-def _reason(finding: Finding) -> RejectReason:
+def _get_reject_reason(finding: Finding) -> RejectReason:
     if finding.version == MISSING_VERSION:
         return RejectReason.MISSING_RULE
     return _REASONS[finding.rule]

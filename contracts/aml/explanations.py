@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from tallystick.contracts.aml.counters import SPANS
-from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, Source, row_rule
+from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, Source, decode_rule_number
 from tallystick.contracts.aml.measures.definition import Measure
 from tallystick.contracts.aml.profile import MISSING
 from tallystick.contracts.aml.rule_outcome import MISSING_VERSION, RuleOutcome
@@ -47,14 +47,14 @@ _SOURCES: Final = {
 }
 _PERIOD_OF_WINDOW: Final = {span.seconds: period for period, span in SPANS.items()}
 
-_OBSERVES = {
+_RULE_SUBJECTS = {
     R01: "amount of a single payment",
     R02: "amount eligible for manual review",
     R04: "24-hour total, counted in whole hours and so covering up to 25 hours",
 }
 
 
-def explain(finding: Finding) -> str:
+def explain_finding(finding: Finding) -> str:
     """Describe an AML finding in one sentence: rule, version, observed value, limit and
     headroom.
     """
@@ -62,33 +62,33 @@ def explain(finding: Finding) -> str:
     if finding.version == MISSING_VERSION:
         return f"{name}: no limit is set for this asset and tier, so payments are not allowed."
     if finding.rule == R28:
-        seen = (
+        observation = (
             "no fraud score"
             if finding.observed_minor == NO_SCORE
             else f"a fraud score of {finding.observed_minor}"
         )
         return (
-            f"{name} version {finding.version} observed {seen} against a threshold of "
+            f"{name} version {finding.version} observed {observation} against a threshold of "
             f"{finding.threshold_minor} basis points: {RuleOutcome(finding.outcome).name}."
         )
     return (
         f"{name} version {finding.version} observed {finding.observed_minor} against a limit "
         f"of {finding.threshold_minor} minor units "
-        f"({_OBSERVES.get(finding.rule, 'see the catalogue')}): "
+        f"({_RULE_SUBJECTS.get(finding.rule, 'see the catalogue')}): "
         f"{RuleOutcome(finding.outcome).name}, headroom {finding.headroom_minor}."
     )
 
 
-def quantity_text(measure: Measure, value: int, amount: AmountText) -> str:
+def format_quantity(measure: Measure, value: int, format_minor: AmountText) -> str:
     """Format a threshold or an observed value in the measure's unit."""
     if measure.unit is Unit.MINOR:
-        return amount(value)
+        return format_minor(value)
     if measure.unit is Unit.BASIS_POINTS:
         return f"{format_amount(value, 2).rstrip('0').rstrip('.')} %"
     return f"{value:,}"
 
 
-def subject_text(measure: Measure, period: int, per_customer: bool) -> str:
+def format_subject(measure: Measure, period: int, per_customer: bool) -> str:
     """Name what a row measures, such as "amount sent per customer in 31 days"."""
     scope = " per customer" if per_customer else ""
     if period:
@@ -96,13 +96,13 @@ def subject_text(measure: Measure, period: int, per_customer: bool) -> str:
     return f"{measure.noun}{' in one payment' if len(measure.periods) > 1 else scope}"
 
 
-def describe_row(row: LimitRow, amount: AmountText) -> str:
+def describe_row(row: LimitRow, format_minor: AmountText) -> str:
     """Describe a limit row, such as "reject if the balance exceeds 500.00 USD"."""
     measure = MEASURES.get(row.measure)
     if measure is None:
         return f"measure {row.measure}, which this release cannot read"
-    subject = subject_text(measure, row.period, row.per_customer)
-    threshold = quantity_text(measure, row.threshold, amount)
+    subject = format_subject(measure, row.period, row.per_customer)
+    threshold = format_quantity(measure, row.threshold, format_minor)
     if not measure.threshold_max:
         condition = f"on a {subject}"
     elif measure.trips_at_threshold:
@@ -115,30 +115,30 @@ def describe_row(row: LimitRow, amount: AmountText) -> str:
     return f"{text} (visible to the customer)" if row.visible else text
 
 
-def restrictions_text(flags: int) -> str:
+def format_restrictions(flags: int) -> str:
     """Name the `RestrictionFlag` values in `flags`."""
     return ", ".join(text for flag, text in RESTRICTIONS.items() if flags & flag)
 
 
-def explain_control(finding: Finding2 | IncomingFinding, amount: AmountText) -> str | None:
+def explain_control(finding: Finding2 | IncomingFinding, format_minor: AmountText) -> str | None:
     """Describe the finding of a limit row or restriction in one sentence.
 
     Return None for any other finding.
     """
     result = _RESULTS[finding.outcome]
     if finding.rule == RESTRICTION_RULE:
-        return f"Restriction ({restrictions_text(finding.observed)}): {result}."
-    rule = row_rule(finding.rule)
+        return f"Restriction ({format_restrictions(finding.observed)}): {result}."
+    rule = decode_rule_number(finding.rule)
     if rule is None:
         return None
     measure, period = rule.measure, _PERIOD_OF_WINDOW.get(finding.window_s, Period.PAYMENT)
-    subject = subject_text(measure, period, rule.per_customer)
+    subject = format_subject(measure, period, rule.per_customer)
     if measure.attested and finding.observed == MISSING:
-        seen = f"the check for a {subject} gave no result"
+        observation = f"the check for a {subject} gave no result"
     elif not measure.threshold_max:
-        seen = f"{'a' if finding.observed else 'no'} {subject}"
+        observation = f"{'a' if finding.observed else 'no'} {subject}"
     else:
-        observed = quantity_text(measure, finding.observed, amount)
-        threshold = quantity_text(measure, finding.threshold, amount)
-        seen = f"the {subject} is {observed}, against a threshold of {threshold}"
-    return f"{_SOURCES[rule.source]}: {seen}: {result}."
+        observed = format_quantity(measure, finding.observed, format_minor)
+        threshold = format_quantity(measure, finding.threshold, format_minor)
+        observation = f"the {subject} is {observed}, against a threshold of {threshold}"
+    return f"{_SOURCES[rule.source]}: {observation}: {result}."

@@ -24,7 +24,7 @@ class Headroom:
     """The largest payment that both limits currently allow."""
 
 
-def headroom(
+def compute_headroom(
     rules: ActiveRules,
     tier: int,
     window: Window | None,
@@ -42,5 +42,5 @@ def headroom(
     sent_minor += deferred_minor
     cap = None if limits.cap is None else limits.cap.limit_minor
     limit = None if limits.rolling is None else limits.rolling.limit_minor
-    free = 0 if cap is None or limit is None else max(0, min(cap, limit - sent_minor))
-    return Headroom(asset, cap, limit, sent_minor, free)
+    headroom_minor = 0 if cap is None or limit is None else max(0, min(cap, limit - sent_minor))
+    return Headroom(asset, cap, limit, sent_minor, headroom_minor)

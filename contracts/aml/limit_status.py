@@ -63,18 +63,20 @@ class LimitStatus:
 
         A counter's start is omitted, because a hidden row may have started it.
         """
-        rows = (replace(each, counted_since_ms=None) for each in self.rows if each.row.visible)
+        rows = (
+            replace(status, counted_since_ms=None) for status in self.rows if status.row.visible
+        )
         return LimitStatus(tuple(rows), self.reserved, None)
 
 
-class _Accounts(dict[bytes, AccountFacts | None]):
+class _AccountCache(dict[bytes, AccountFacts | None]):
     def __init__(self, read: Callable[[bytes], AccountFacts | None]) -> None:
         super().__init__()
         self._read = read
 
-    def __missing__(self, name: bytes) -> AccountFacts | None:
-        found = self[name] = self._read(name)
-        return found
+    def __missing__(self, account_id: bytes) -> AccountFacts | None:
+        account = self[account_id] = self._read(account_id)
+        return account
 
 
 class StateView:
@@ -88,7 +90,7 @@ class StateView:
         record: Callable[[bytes], bytes | None],
     ) -> None:
         self.height, self.time_ms = height, time_ms
-        self.accounts: Mapping[bytes, AccountFacts | None] = _Accounts(account)
+        self.accounts: Mapping[bytes, AccountFacts | None] = _AccountCache(account)
         self._record = record
 
     def record(self, key: bytes) -> bytes | None:
@@ -99,31 +101,38 @@ class StateView:
         return Controls(self, lambda *_: NOT_ASSESSED)
 
 
-def limit_status(controls: Controls, name: bytes, assets: Iterable[str]) -> LimitStatus:
-    """Return the status of the existing account `name` in `assets`.
+def get_limit_status(controls: Controls, account_id: bytes, assets: Iterable[str]) -> LimitStatus:
+    """Return the status of the existing account `account_id` in `assets`.
 
     Rows are ordered by asset. Within an asset, those on sending come before those on receiving.
     """
     rows: list[RowStatus] = []
     bank = None
     for asset in sorted(assets):
-        profile = controls.full_profile(name, asset)
+        profile = controls.get_or_create_profile(account_id, asset)
         bank = profile.bank
-        rows += (_row_status(profile, r) for r in profile.rules.outgoing + profile.rules.incoming)
-    own = controls.of_account(name)
-    linked = controls.of_customer(bank, own.customer) if own.customer and bank is not None else None
-    confidential = ConfidentialStatus(
-        own.customer,
-        () if linked is None else linked.members,
-        own.restrictions,
-        () if linked is None else linked.restrictions,
-        own.incoming,
-        own.incoming_total,
+        rows += (
+            _build_row_status(profile, rule)
+            for rule in profile.rules.outgoing + profile.rules.incoming
+        )
+    account_state = controls.get_account_state(account_id)
+    customer_state = (
+        controls.get_customer_state(bank, account_state.customer)
+        if account_state.customer and bank is not None
+        else None
     )
-    return LimitStatus(tuple(rows), own.reserved, confidential)
+    confidential = ConfidentialStatus(
+        account_state.customer,
+        () if customer_state is None else customer_state.members,
+        account_state.restrictions,
+        () if customer_state is None else customer_state.restrictions,
+        account_state.incoming,
+        account_state.incoming_total,
+    )
+    return LimitStatus(tuple(rows), account_state.reserved, confidential)
 
 
-def _row_status(profile: Profile, rule: Rule) -> RowStatus:
+def _build_row_status(profile: Profile, rule: Rule) -> RowStatus:
     row, measure = rule.row, rule.measure
     used = None if measure.attested else profile.observe(rule, _NO_PAYMENT)
     headroom = None if used is None else max(0, rule.allowed_max - used)
@@ -132,9 +141,9 @@ def _row_status(profile: Profile, rule: Rule) -> RowStatus:
     return RowStatus(profile.asset, rule.source, row, measure, used, headroom, since_ms)
 
 
-def deferred_hours(
-    controls: Controls, name: bytes, asset: str, time_ms: int
+def get_deferred_by_hour(
+    controls: Controls, account_id: bytes, asset: str, time_ms: int
 ) -> tuple[tuple[int, int], ...]:
     """Return `Controls.deferred_minor` by hour, as (hours since the Unix epoch, minor units)."""
-    tally = controls.of_account(name).flows(asset)[DEFERRED]
+    tally = controls.get_account_state(account_id).flows(asset)[DEFERRED]
     return () if tally is None else tuple(tally.hours(time_ms))

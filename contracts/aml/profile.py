@@ -16,7 +16,7 @@ from tallystick.contracts.aml.control_state import (
     Flows,
     start_rings,
 )
-from tallystick.contracts.aml.counters import SLOT_MS, SPANS, Tally
+from tallystick.contracts.aml.counters import SLOT_MS, SPANS, RollingCounter
 from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.rule_outcome import ALLOW, REJECT
@@ -44,13 +44,13 @@ _NETWORK: Final = Source.NETWORK
 _DAY_RING: Final = 1 << SPANS[Period.DAY].ring
 
 
-class Surroundings(Protocol):
+class ProfileContext(Protocol):
     """What a profile reads beyond its own account's and customer's controls."""
 
     time_ms: int
     meter: WorkMeter
 
-    def holdings_of(self, name: bytes, asset: str) -> int: ...
+    def account_holdings(self, account_id: bytes, asset: str) -> int: ...
 
     def customer_holdings(self, customer: ControlState, asset: str) -> int: ...
 
@@ -75,32 +75,32 @@ class Profile:
 
     def __init__(
         self,
-        around: Surroundings,
-        place: tuple[int, bytes, str],
-        own: ControlState,
+        context: ProfileContext,
+        location: tuple[int, bytes, str],
+        account_state: ControlState,
         customer: ControlState | None,
         rules: RuleSet,
         rings: Rings,
     ) -> None:
-        """Bind `rules` to the account and asset in `place`: (bank, account id, asset code).
+        """Bind `rules` to the account and asset in `location`: (bank, account id, asset code).
 
         This starts those of `rings` that are new. The counters of sent and received payments
         advance on first use, because most accounts use one side in a block.
         """
-        self._around = around
-        self.bank, self.name, self.asset = place
-        self.own, self.customer, self.rules = own, customer, rules
+        self._around = context
+        self.bank, self.name, self.asset = location
+        self.own, self.customer, self.rules = account_state, customer, rules
         self.flags = self.blocked_minor = 0
-        asset, restrictions, time_ms = self.asset, own.restrictions, around.time_ms
+        asset, restrictions, time_ms = self.asset, account_state.restrictions, context.time_ms
         self._slot = time_ms // SLOT_MS
-        self.scopes: tuple[Flows, ...] = (own.flows(asset),)
+        self.scopes: tuple[Flows, ...] = (account_state.flows(asset),)
         """The account's counters, and then its customer's if it has one."""
         if customer is not None:
             self.scopes += (customer.flows(asset),)
             restrictions += customer.restrictions
-        for each in restrictions:
-            self.flags |= each.flags
-            self.blocked_minor += each.amount_minor if each.asset == asset else 0
+        for restriction in restrictions:
+            self.flags |= restriction.flags
+            self.blocked_minor += restriction.amount_minor if restriction.asset == asset else 0
         for flows in self.scopes:
             if flows[HELD] or flows[DEFERRED]:
                 _expire_pending(flows, time_ms)
@@ -108,7 +108,7 @@ class Profile:
             tally = self.scopes[scope][flow]
             if tally is None or ring_bits & ~tally.ring_bits:
                 start_rings(self.scopes[scope], flow, ring_bits, time_ms)
-                around.meter.work += WORK_COUNTER
+                context.meter.work += WORK_COUNTER
 
     # -- Evaluation --------------------------------------------------------------------------------
 
@@ -130,7 +130,7 @@ class Profile:
             total += held.payments if rule.counts_payments else held.amount_minor
         return total
 
-    def judge(self, rules: tuple[Rule, ...], attempt: Attempt) -> RowVerdict:
+    def evaluate_rules(self, rules: tuple[Rule, ...], attempt: Attempt) -> RowVerdict:
         """Evaluate one side's rules. A finding's headroom assumes that the payment settles."""
         findings: list[RowFinding] = []
         verdict = RowVerdict(findings)
@@ -161,7 +161,7 @@ class Profile:
             )
         return verdict
 
-    def receives_freely(self, attempt: Attempt) -> bool:
+    def can_receive_freely(self, attempt: Attempt) -> bool:
         """Return whether an incoming payment meets no restriction and triggers no row."""
         if self.flags:
             return False
@@ -174,10 +174,10 @@ class Profile:
 
     def holdings(self, row: LimitRow, attempt: Attempt) -> tuple[int, bool]:
         """See `Inputs.holdings`."""
-        around, customer, payer = self._around, self.customer, attempt.counterparty
+        context, customer, payer = self._around, self.customer, attempt.counterparty
         if customer is None or not row.per_customer:
-            return around.holdings_of(self.name, self.asset), payer == self.name
-        return around.customer_holdings(customer, self.asset), payer in customer.members
+            return context.account_holdings(self.name, self.asset), payer == self.name
+        return context.customer_holdings(customer, self.asset), payer in customer.members
 
     def assessment(self, digest: bytes, for_network: bool) -> Assessment:
         """See `Inputs.assessment`."""
@@ -206,16 +206,20 @@ class Profile:
     def count_deferred(self, attempt: Attempt) -> None:
         """Count an outgoing payment that has passed its limits, and is reserved or queued."""
         self.count_sent(attempt)
-        _add(start_rings(self.scopes[ACCOUNT], DEFERRED, _DAY_RING, self._around.time_ms), attempt)
+        _add_attempt(
+            start_rings(self.scopes[ACCOUNT], DEFERRED, _DAY_RING, self._around.time_ms), attempt
+        )
 
     def count_held(self, attempt: Attempt) -> None:
         """Count an outgoing payment that is held for review, in every period that is counted."""
         for flows in self.scopes:
             if (sent := flows[SENT]) is not None:
-                _add(start_rings(flows, HELD, sent.ring_bits, self._around.time_ms), attempt)
+                _add_attempt(
+                    start_rings(flows, HELD, sent.ring_bits, self._around.time_ms), attempt
+                )
 
 
-def _add(tally: Tally, attempt: Attempt) -> None:
+def _add_attempt(tally: RollingCounter, attempt: Attempt) -> None:
     tally.amount_minor += attempt.amount_minor
     tally.payments += attempt.legs
 

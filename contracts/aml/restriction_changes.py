@@ -31,41 +31,41 @@ class RestrictionChange(NamedTuple):
     after: Restriction
 
 
-def after_restrict(
+def plan_restriction_changes(
     state: ControlState, restrict: Restrict, height: int, *, per_asset: bool
 ) -> list[RestrictionChange]:
     """Return the changes that add and lift flags under the transaction's reference.
 
     A blocked amount replaces the one in the same asset. Lifting the flag frees every asset.
     """
-    entries = state.restrictions_under(restrict.by_authority, restrict.reference)
-    main = _main_entry(entries)
+    entries = state.find_restrictions(restrict.by_authority, restrict.reference)
+    main = _find_main_entry(entries)
     blocking = main
     if per_asset and restrict.asset:
         by_asset = {entry.asset: entry for entry in entries}
         blocking = by_asset.get(restrict.asset) or by_asset.get("")
     empty = replace(_UNRESTRICTED, by_authority=restrict.by_authority, reference=restrict.reference)
     changes = []
-    for before in (*entries, None):
-        after = before or empty
-        added = restrict.add & ~_BLOCK if before is main else 0
-        added |= restrict.add & _BLOCK if before is blocking else 0
-        if not (added or after.flags & restrict.lift):
+    for previous in (*entries, None):
+        updated = previous or empty
+        added = restrict.add & ~_BLOCK if previous is main else 0
+        added |= restrict.add & _BLOCK if previous is blocking else 0
+        if not (added or updated.flags & restrict.lift):
             continue
         if (added | restrict.lift) & _BLOCK:
-            after = replace(after, asset=restrict.asset, amount_minor=restrict.amount_minor)
-        flags = (after.flags | added) & ~restrict.lift
-        after = replace(after, flags=flags, height=height, account=restrict.account)
-        changes.append(RestrictionChange(before, after))
+            updated = replace(updated, asset=restrict.asset, amount_minor=restrict.amount_minor)
+        flags = (updated.flags | added) & ~restrict.lift
+        updated = replace(updated, flags=flags, height=height, account=restrict.account)
+        changes.append(RestrictionChange(previous, updated))
     return changes
 
 
-def _main_entry(entries: Sequence[Restriction]) -> Restriction | None:
+def _find_main_entry(entries: Sequence[Restriction]) -> Restriction | None:
     """Return the restriction that has or receives a reference's flags other than BLOCK_AMOUNT."""
     return max(entries, key=lambda entry: entry.flags & ~_BLOCK, default=None)
 
 
-def after_screening_hit(
+def plan_screening_block(
     state: ControlState,
     asset: str,
     attempt: Attempt,
@@ -84,28 +84,35 @@ def after_screening_hit(
     A bank's own account (`is_pooled`) pays for many customers. Each hit on it gets a restriction of
     its own, and a hit for which there is no room blocks nothing.
     """
-    place = attempt.counterparty, asset
-    shared = () if is_pooled else state.restrictions
-    before = next((r for r in shared if (r.creditor, r.asset) == place), None)
-    blocked_minor = 0 if before is None else before.amount_minor
+    block_key = attempt.counterparty, asset
+    candidates = () if is_pooled else state.restrictions
+    previous = next(
+        (
+            restriction
+            for restriction in candidates
+            if (restriction.creditor, restriction.asset) == block_key
+        ),
+        None,
+    )
+    blocked_minor = 0 if previous is None else previous.amount_minor
     amount_minor = min(attempt.amount_minor, blocked_minor + free_minor)
     if amount_minor <= blocked_minor:
         return None
-    entries = state.restrictions_under(False, attempt.digest)
-    is_taken = any(entry.asset == asset or not per_asset for entry in entries)
-    if before is not None:
-        after = replace(before, amount_minor=amount_minor)
-    elif state.has_room(False) and not is_taken:
-        after = Restriction(
+    entries = state.find_restrictions(False, attempt.digest)
+    is_reference_used = any(entry.asset == asset or not per_asset for entry in entries)
+    if previous is not None:
+        updated = replace(previous, amount_minor=amount_minor)
+    elif state.can_add_restriction(False) and not is_reference_used:
+        updated = Restriction(
             False, attempt.digest, _BLOCK, asset, amount_minor, 0, b"", attempt.counterparty
         )
     elif is_pooled:
         return None
     else:
-        before = _main_entry(state.restrictions_under(False, ZERO))
-        plain = before or _UNRESTRICTED
-        after = replace(plain, flags=plain.flags | int(RestrictionFlag.NO_DEBITS))
-    return RestrictionChange(before, replace(after, height=height))
+        previous = _find_main_entry(state.find_restrictions(False, ZERO))
+        base = previous or _UNRESTRICTED
+        updated = replace(base, flags=base.flags | int(RestrictionFlag.NO_DEBITS))
+    return RestrictionChange(previous, replace(updated, height=height))
 
 
 def covers_seizure(state: ControlState, seizure: Seize) -> bool:
@@ -113,18 +120,18 @@ def covers_seizure(state: ControlState, seizure: Seize) -> bool:
     return any(
         entry.flags & STOPS_DEBITS
         or (entry.asset == seizure.asset and entry.amount_minor >= seizure.amount_minor)
-        for entry in state.restrictions_under(seizure.by_authority, seizure.reference)
+        for entry in state.find_restrictions(seizure.by_authority, seizure.reference)
     )
 
 
-def after_seizure(state: ControlState, seizure: Seize) -> RestrictionChange | None:
+def plan_seizure_deduction(state: ControlState, seizure: Seize) -> RestrictionChange | None:
     """Return the change that deducts a covered seizure from its asset's block, if there is one."""
-    entries = state.restrictions_under(seizure.by_authority, seizure.reference)
-    before = next((entry for entry in entries if entry.asset == seizure.asset), None)
-    if before is None:
+    entries = state.find_restrictions(seizure.by_authority, seizure.reference)
+    previous = next((entry for entry in entries if entry.asset == seizure.asset), None)
+    if previous is None:
         return None
-    if before.amount_minor > seizure.amount_minor:
-        after = replace(before, amount_minor=before.amount_minor - seizure.amount_minor)
+    if previous.amount_minor > seizure.amount_minor:
+        updated = replace(previous, amount_minor=previous.amount_minor - seizure.amount_minor)
     else:
-        after = replace(before, flags=before.flags & ~_BLOCK, asset="", amount_minor=0)
-    return RestrictionChange(before, after)
+        updated = replace(previous, flags=previous.flags & ~_BLOCK, asset="", amount_minor=0)
+    return RestrictionChange(previous, updated)

@@ -48,7 +48,9 @@ class Window(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, g
         total = self.current_minor + self.earlier_minor
         if hour > self.hour:
             oldest = hour - BUCKETS + 1
-            total = sum(sent for at, sent in self.earlier if at >= oldest)
+            total = sum(
+                amount_minor for bucket_hour, amount_minor in self.earlier if bucket_hour >= oldest
+            )
             if self.hour >= oldest:
                 total += self.current_minor
         if total > AMOUNT_MINOR_MAX:
@@ -66,15 +68,15 @@ class Window(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, g
                 current = AMOUNT_MINOR_MAX
             return Window(self.hour, current, self.earlier_minor, self.earlier)
         oldest = hour - BUCKETS + 1
-        remembered = (*self.earlier, (self.hour, self.current_minor))
-        earlier = tuple(bucket for bucket in remembered if bucket[0] >= oldest)
+        buckets = (*self.earlier, (self.hour, self.current_minor))
+        earlier = tuple(bucket for bucket in buckets if bucket[0] >= oldest)
         return Window(hour, amount_minor, _saturated_sum(earlier), earlier)
 
     def check(self) -> None:
         """Raise `Refused(NON_CANONICAL)` if the window's buckets or cached total are
         inconsistent.
         """
-        hours = [at for at, _ in self.earlier]
+        hours = [hour for hour, _ in self.earlier]
         oldest = self.hour - BUCKETS + 1
         if hours != sorted(set(hours)) or (
             hours and not oldest <= hours[0] <= hours[-1] < self.hour
@@ -93,4 +95,4 @@ class Window(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, g
 
 
 def _saturated_sum(buckets: tuple[tuple[int, int], ...]) -> int:
-    return min(AMOUNT_MINOR_MAX, sum(sent for _, sent in buckets))
+    return min(AMOUNT_MINOR_MAX, sum(amount_minor for _, amount_minor in buckets))

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
-from tallystick.contracts.aml.counters import SPANS, column_of
-from tallystick.contracts.aml.measures import MEASURES, Source, rule_number
+from tallystick.contracts.aml.counters import SPANS, get_column_index
+from tallystick.contracts.aml.measures import MEASURES, Source, encode_rule_number
 from tallystick.contracts.aml.measures.definition import Measure
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.network.proofs.aml_findings import Unit
@@ -65,14 +65,14 @@ class RuleSet(Struct, frozen=True):
     incoming: tuple[Rule, ...] = ()
     rings: Rings = ()
 
-    def extended(self, source: Source, stored: StoredLimitSet | None) -> "RuleSet":
+    def with_rows(self, source: Source, stored: StoredLimitSet | None) -> "RuleSet":
         """Return this set followed by the rows of `stored`."""
         if stored is None:
             return self
-        rules = (*self.rules, *[_rule(source, row, stored.height) for row in stored.rows])
+        rules = (*self.rules, *[_build_rule(source, row, stored.height) for row in stored.rows])
         outgoing = tuple([rule for rule in rules if not rule.measure.incoming])
         incoming = tuple([rule for rule in rules if rule.measure.incoming])
-        return RuleSet(rules, outgoing, incoming, _rings_of(rules))
+        return RuleSet(rules, outgoing, incoming, _collect_rings(rules))
 
 
 NO_RULES: Final = RuleSet()
@@ -89,22 +89,26 @@ class Policy(NamedTuple):
 
 
 @lru_cache(maxsize=POLICIES_CACHED)
-def policy_of(network: bytes | None, bank: bytes | None) -> Policy:
+def build_policy(network: bytes | None, bank: bytes | None) -> Policy:
     """Combine the network's and a bank's policy records for an asset. None is a missing record."""
-    ours, theirs = (
-        NO_POLICY if each is None else POLICY_RECORD.decode_own(each) for each in (network, bank)
+    network_policy, bank_policy = (
+        NO_POLICY if record is None else POLICY_RECORD.decode_trusted(record)
+        for record in (network, bank)
     )
     tiers = tuple(
-        NO_RULES.extended(Source.NETWORK, first).extended(Source.BANK, second)
-        for first, second in zip(ours.tiers, theirs.tiers, strict=True)
+        NO_RULES.with_rows(Source.NETWORK, network_rows).with_rows(Source.BANK, bank_rows)
+        for network_rows, bank_rows in zip(network_policy.tiers, bank_policy.tiers, strict=True)
     )
-    shared = tuple(rule for tier in tiers for rule in tier.rules if rule.scope == CUSTOMER)
-    return Policy(tiers, _rings_of(shared))
+    customer_rules = tuple(rule for tier in tiers for rule in tier.rules if rule.scope == CUSTOMER)
+    return Policy(tiers, _collect_rings(customer_rules))
 
 
-def _rule(source: Source, row: LimitRow, height: int) -> Rule:
+def _build_rule(source: Source, row: LimitRow, height: int) -> Rule:
     measure, scope = MEASURES[row.measure], CUSTOMER if row.per_customer else ACCOUNT
-    number, allowed_max = rule_number(source, row), row.threshold - measure.trips_at_threshold
+    number, allowed_max = (
+        encode_rule_number(source, row),
+        row.threshold - measure.trips_at_threshold,
+    )
     fields = row, measure, source, number, height, int(measure.unit), allowed_max, scope
     if not row.period or measure.flow is None:
         return Rule(*fields)
@@ -113,16 +117,16 @@ def _rule(source: Source, row: LimitRow, height: int) -> Rule:
         *fields,
         window_s=SPANS[row.period].seconds,
         flow=int(measure.flow),
-        column=column_of(row.period, counts_payments),
+        column=get_column_index(row.period, counts_payments),
         counts_payments=counts_payments,
         counts_held=measure.flow is Flow.SENT and row.action != HOLD,
     )
 
 
-def _rings_of(rules: tuple[Rule, ...]) -> Rings:
+def _collect_rings(rules: tuple[Rule, ...]) -> Rings:
     bits: dict[tuple[int, int], int] = {}
     for rule in rules:
         if rule.window_s:
             key = rule.scope, rule.flow
             bits[key] = bits.get(key, 0) | 1 << SPANS[rule.row.period].ring
-    return tuple([(scope, flow, each) for (scope, flow), each in bits.items()])
+    return tuple([(scope, flow, ring_bits) for (scope, flow), ring_bits in bits.items()])

@@ -18,7 +18,7 @@ from tallystick.contracts.aml.control_state import ControlState
 from tallystick.contracts.aml.controls import AccountFacts, Controls, Credit
 from tallystick.contracts.aml.counters import SLOT_MS
 from tallystick.contracts.aml.evaluation import evaluate
-from tallystick.contracts.aml.measures import row_rule
+from tallystick.contracts.aml.measures import decode_rule_number
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import MISSING, RowFinding
 from tallystick.contracts.aml.rolling_window import Window
@@ -35,7 +35,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment, LimitSet
 
-BY_RULE: Final = frozenset(
+AML_REJECT_REASONS: Final = frozenset(
     reason.number
     for reason in (
         RejectReason.CAP_PER_PAYMENT,
@@ -62,22 +62,22 @@ class LimitSimulation:
     def __init__(
         self,
         rules: ActiveRules,
-        tried: Collection[tuple[str, int]],
-        tier_of: Callable[[bytes], int],
+        tested_tiers: Collection[tuple[str, int]],
+        get_tier: Callable[[bytes], int],
     ) -> None:
         """Set up a simulation of `rules`.
 
-        `tried` lists the (asset, tier) pairs whose limits differ; other payments are unaffected.
-        `tier_of` returns an account's tier.
+        `tested_tiers` lists the (asset, tier) pairs whose limits differ; other payments are
+        unaffected. `get_tier` returns an account's tier.
         """
         self._rules = rules
-        self._tried = frozenset(tried)
-        self._assets = frozenset(asset for asset, _ in tried)
-        self._tier_of = tier_of
+        self._tested_tiers = frozenset(tested_tiers)
+        self._assets = frozenset(asset for asset, _ in tested_tiers)
+        self._get_tier = get_tier
         self._tiers: dict[bytes, int] = {}
-        self._sent: dict[tuple[bytes, str], Window] = {}
+        self._windows: dict[tuple[bytes, str], Window] = {}
 
-    def concerns(self, payer: bytes, asset: str) -> int | None:
+    def find_affected_tier(self, payer: bytes, asset: str) -> int | None:
         """Return the payer's tier if the proposed limits apply to its payments in `asset`, else
         None.
         """
@@ -85,10 +85,10 @@ class LimitSimulation:
             return None
         tier = self._tiers.get(payer)
         if tier is None:
-            tier = self._tiers[payer] = self._tier_of(payer)
-        return tier if (asset, tier) in self._tried else None
+            tier = self._tiers[payer] = self._get_tier(payer)
+        return tier if (asset, tier) in self._tested_tiers else None
 
-    def judge(
+    def replay_payment(
         self, payer: bytes, asset: str, tier: int, amount_minor: int, hour: int, reason: int
     ) -> tuple[Verdict, RejectReason | None]:
         """Replay one payment and return how its outcome changes and the new rejection reason, if
@@ -96,16 +96,16 @@ class LimitSimulation:
 
         `reason` is the number of the original rejection reason, or 0 if the payment settled.
         """
-        if reason and reason not in BY_RULE:
+        if reason and reason not in AML_REJECT_REASONS:
             return Verdict.SAME, None
         key = payer, asset
-        window = self._sent.get(key) or Window(hour, 0, 0)
+        window = self._windows.get(key) or Window(hour, 0, 0)
         limits = self._rules.get((asset, tier), NO_LIMITS)
-        _, refused = evaluate(limits, amount_minor, window.sent_minor(hour))
-        if refused is None:
-            self._sent[key] = window.with_payment(hour, amount_minor)
+        _, new_reason = evaluate(limits, amount_minor, window.sent_minor(hour))
+        if new_reason is None:
+            self._windows[key] = window.with_payment(hour, amount_minor)
             return (Verdict.PASSES if reason else Verdict.SAME), None
-        return (Verdict.SAME if reason else Verdict.REFUSED), refused
+        return (Verdict.SAME if reason else Verdict.REFUSED), new_reason
 
 
 class PastPayment(NamedTuple):
@@ -138,7 +138,7 @@ class _ReplayedControls(Controls):
     """Controls over past balances, which also changed through payments that are not replayed."""
 
     def customer_holdings(self, customer: ControlState, asset: str) -> int:
-        return sum(self.holdings_of(name, asset) for name in customer.members)
+        return sum(self.account_holdings(account_id, asset) for account_id in customer.members)
 
 
 class RowSimulation:
@@ -166,85 +166,91 @@ class RowSimulation:
         self._records: dict[bytes, bytes | None] = {}
         self._assessments = NOT_ASSESSED, NOT_ASSESSED
         self._controls = _ReplayedControls(self, self._assess)
-        for bank, each in sets:
-            self._set(bank, each)
-        for name, pseudonym in customers.items():
-            self._controls.link(name, pseudonym, ())
+        for bank, limit_set in sets:
+            self._store_limit_set(bank, limit_set)
+        for account_id, pseudonym in customers.items():
+            self._controls.link(account_id, pseudonym, ())
 
     def record(self, key: bytes) -> bytes | None:
         return self._records.get(key)
 
     def apply(self, payment: PastPayment) -> RowResult:
         """Judge a payment, and count it unless the rows reject it."""
-        self._advance(payment.time_ms)
+        self._advance_time(payment.time_ms)
         controls, sent = self._controls, payment.sent
-        is_judged = sent and sent[0].debtor in self.accounts
-        profile = controls.profiles[sent[0].debtor, sent[0].asset] if is_judged else None
+        is_simulated = sent and sent[0].debtor in self.accounts
+        profile = controls.profiles[sent[0].debtor, sent[0].asset] if is_simulated else None
         if profile is None:
-            return self._receive(payment.received)
+            return self._apply_incoming(payment.received)
         attempt = Attempt(sum(leg.amount_minor for leg in sent), len(sent), sent[0].creditor, b"")
         self._assessments = payment.assessments
-        verdict = profile.judge(profile.rules.outgoing, attempt)
-        result = _result_of(verdict.findings, profile.name, payment.unanswered)
+        verdict = profile.evaluate_rules(profile.rules.outgoing, attempt)
+        result = _select_most_severe(verdict.findings, profile.name, payment.unanswered)
         if result.action == HOLD and payment.may_wait:
             profile.count_held(attempt)
         if result.action >= HOLD:
             return result
-        received = self._receive(payment.received)
+        received = self._apply_incoming(payment.received)
         if received.action != REJECT:
             profile.count_sent(attempt)
-        return max(result, received, key=lambda each: each.action)._replace(skipped=result.skipped)
+        return max(result, received, key=lambda candidate: candidate.action)._replace(
+            skipped=result.skipped
+        )
 
     def _assess(self, _bank: int, _digest: bytes, for_network: bool) -> Assessment:
         return self._assessments[for_network]
 
-    def _receive(self, legs: Sequence[Credit]) -> RowResult:
+    def _apply_incoming(self, legs: Sequence[Credit]) -> RowResult:
         controls = self._controls
-        due = [each for each in legs if each.creditor in self.accounts]
-        profiles = filter(None, (controls.profiles[each.creditor, each.asset] for each in due))
-        before = [(profile, profile.own.incoming_total) for profile in profiles]
-        if controls.admit(due, bytes(32)):
-            for each in due:
-                controls.delivered(each)
-        for profile, total in before:
+        known_credits = [leg for leg in legs if leg.creditor in self.accounts]
+        profiles = filter(
+            None, (controls.profiles[leg.creditor, leg.asset] for leg in known_credits)
+        )
+        finding_counts = [(profile, profile.own.incoming_total) for profile in profiles]
+        if controls.admit_credits(known_credits, bytes(32)):
+            for leg in known_credits:
+                controls.mark_delivered(leg)
+        for profile, total in finding_counts:
             if profile.own.incoming_total > total:
                 last = profile.own.incoming[-1]
                 unit = next(
                     rule.unit for rule in profile.rules.incoming if rule.number == last.rule
                 )
-                seen = unit, last.window_s, last.observed, last.threshold, 0
+                measurement = unit, last.window_s, last.observed, last.threshold, 0
                 return RowResult(
-                    last.outcome, profile.name, Finding2(last.rule, 0, last.outcome, *seen)
+                    last.outcome, profile.name, Finding2(last.rule, 0, last.outcome, *measurement)
                 )
         return RowResult()
 
-    def _advance(self, time_ms: int) -> None:
+    def _advance_time(self, time_ms: int) -> None:
         """Start a new simulated block whenever the shortest counter bucket ends."""
         if time_ms // SLOT_MS != self.time_ms // SLOT_MS:
-            self._records |= self._controls.records()
+            self._records |= self._controls.changed_records()
             self.time_ms = time_ms
             self._controls = _ReplayedControls(self, self._assess)
 
-    def _set(self, bank: int | None, new: LimitSet) -> None:
-        stored = StoredLimitSet(new.rows, 0, 0, b"", b"")
-        if new.holder == NO_ACCOUNT:
-            key = policy_key(bank, new.asset)
-            known = self._records.get(key)
-            policy: PolicyRecord = NO_POLICY if known is None else POLICY_RECORD.decode_own(known)
-            tiers = (*policy.tiers[: new.tier], stored, *policy.tiers[new.tier + 1 :])
+    def _store_limit_set(self, bank: int | None, limit_set: LimitSet) -> None:
+        stored = StoredLimitSet(limit_set.rows, 0, 0, b"", b"")
+        if limit_set.holder == NO_ACCOUNT:
+            key = policy_key(bank, limit_set.asset)
+            record = self._records.get(key)
+            policy: PolicyRecord = (
+                NO_POLICY if record is None else POLICY_RECORD.decode_trusted(record)
+            )
+            tiers = (*policy.tiers[: limit_set.tier], stored, *policy.tiers[limit_set.tier + 1 :])
             self._records[key] = POLICY_RECORD.encode(replace(policy, tiers=tiers))
-        elif new.holder in self.accounts:
-            self._controls.of_account(new.holder).set_limits(new.asset, stored)
+        elif limit_set.holder in self.accounts:
+            self._controls.get_account_state(limit_set.holder).set_limits(limit_set.asset, stored)
 
 
-def _result_of(
+def _select_most_severe(
     findings: Iterable[RowFinding], account: bytes, unanswered: Collection[int]
 ) -> RowResult:
     """Return the most severe of a payer's findings, leaving out those with an unknown input."""
     result, skipped = RowResult(), set[str]()
     for fields in findings:
         finding = Finding2(*fields)
-        rule = row_rule(finding.rule) if finding.observed == MISSING else None
+        rule = decode_rule_number(finding.rule) if finding.observed == MISSING else None
         if rule is not None and rule.measure.attested and rule.measure.number not in unanswered:
             skipped.add(rule.measure.name)
         elif finding.outcome > result.action:

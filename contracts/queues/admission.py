@@ -10,7 +10,7 @@ from typing import Final
 from tallystick.contracts import pending
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.outcomes import Decision, interim, rejected
-from tallystick.contracts.roles import is_banks_own
+from tallystick.contracts.roles import is_bank_own_account
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
 from tallystick.network.proofs.pending_records import PendingState
@@ -20,63 +20,71 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.instructions import InstructionOption
 
-_TOO_LATE: Final = {
+_CUTOFF_REASONS: Final = {
     Phase.AFTER_CUSTOMER_CUTOFF: RejectReason.AFTER_CUSTOMER_CUTOFF,
     Phase.AFTER_INTERBANK_CUTOFF: RejectReason.AFTER_INTERBANK_CUTOFF,
     Phase.CLOSED: RejectReason.BUSINESS_DAY_CLOSED,
 }
 
 
-def timing_fault(working: WorkingSet, wish: Instruction) -> RejectReason | None:
+def timing_fault(working: WorkingSet, instruction: Instruction) -> RejectReason | None:
     """Return why an instruction with MAY_QUEUE or FOR_CUSTOMER is not in time, or None.
 
     A timed payment is checked against the calendar at its earliest time.
     """
-    if not is_banks_own(working, wish.account):
-        is_timed = wish.earliest_ms > working.time_ms
+    if not is_bank_own_account(working, instruction.account):
+        is_timed = instruction.earliest_ms > working.time_ms
         return RejectReason.NOT_A_SETTLEMENT_ACCOUNT if is_timed else None
-    for asset in wish.totals():
-        phase = working.queues.calendar(asset).phase_at(max(working.time_ms, wish.earliest_ms))
-        is_interbank = not wish.options & InstructionOption.FOR_CUSTOMER
-        if phase in _TOO_LATE and not (is_interbank and phase is Phase.AFTER_CUSTOMER_CUTOFF):
-            return _TOO_LATE[phase]
+    for asset in instruction.totals_by_asset():
+        phase = working.queues.calendar(asset).phase_at(
+            max(working.time_ms, instruction.earliest_ms)
+        )
+        is_interbank = not instruction.options & InstructionOption.FOR_CUSTOMER
+        if phase in _CUTOFF_REASONS and not (is_interbank and phase is Phase.AFTER_CUSTOMER_CUTOFF):
+            return _CUTOFF_REASONS[phase]
     return None
 
 
-def reason_to_queue(
-    working: WorkingSet, wish: Instruction, debtor: Account, funded: bool
+def find_queue_reason(
+    working: WorkingSet, instruction: Instruction, debtor: Account, is_funded: bool
 ) -> RejectReason | None:
     """Return what an instruction with MAY_QUEUE must wait for, or None if it does not queue."""
-    if not is_banks_own(working, wish.account):
+    if not is_bank_own_account(working, instruction.account):
         return None
-    if wish.earliest_ms > working.time_ms:
+    if instruction.earliest_ms > working.time_ms:
         return RejectReason.AWAITING_EARLIEST_TIME
-    asset = wish.legs[0].asset
+    asset = instruction.legs[0].asset
     if working.level.binding_business_day and working.queues.is_closing(asset):
         return RejectReason.AWAITING_EARLIEST_TIME
-    if not funded:
+    if not is_funded:
         return RejectReason.INSUFFICIENT_FUNDS
-    is_behind = working.queues.blocks(debtor.participant, asset, wish.account, wish.priority)
+    is_behind = working.queues.must_wait(
+        debtor.participant, asset, instruction.account, instruction.priority
+    )
     return RejectReason.BEHIND_IN_QUEUE if is_behind else None
 
 
 def enqueue(
-    working: WorkingSet, wish: Instruction, debtor: Account, attempt: Attempt, reason: RejectReason
+    working: WorkingSet,
+    instruction: Instruction,
+    debtor: Account,
+    attempt: Attempt,
+    reason: RejectReason,
 ) -> Decision:
     """Queue a payment that has passed the payer's limits, or reject it with QUEUE_FULL."""
-    (leg,) = wish.legs
-    if not working.queues.has_room(debtor.participant, leg.asset, wish.account):
+    (leg,) = instruction.legs
+    if not working.queues.has_capacity(debtor.participant, leg.asset, instruction.account):
         return rejected(RejectReason.QUEUE_FULL)
-    working.controls.full_profile(wish.account, leg.asset).count_deferred(attempt)
-    pending.begin(working, wish, debtor, PendingState.QUEUED, reason)
+    working.controls.get_or_create_profile(instruction.account, leg.asset).count_deferred(attempt)
+    pending.store_pending(working, instruction, debtor, PendingState.QUEUED, reason)
     entry = QueueEntry(
-        debtor=wish.account,
-        id=wish.id,
+        debtor=instruction.account,
+        id=instruction.id,
         creditor=leg.creditor,
         amount_minor=leg.amount_minor,
-        priority=wish.priority,
-        from_ms=max(working.time_ms, wish.earliest_ms),
-        settle_by_ms=wish.settle_by_ms,
+        priority=instruction.priority,
+        from_ms=max(working.time_ms, instruction.earliest_ms),
+        settle_by_ms=instruction.settle_by_ms,
         keys=key_fingerprint(debtor),
     )
     working.queues.enqueue(debtor.participant, leg.asset, entry)

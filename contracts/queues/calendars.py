@@ -16,67 +16,73 @@ from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.business_calendar import (
     CALENDAR_RECORD,
     CalendarRecord,
+    apply_calendar_days,
+    apply_day_extension,
     calendar_digest,
     calendar_key,
-    with_days,
-    with_extension,
 )
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import ExtendDay, SetCalendar
 
 
-def set_calendar(working: WorkingSet, wish: SetCalendar, sender: Account) -> Decision:
+def set_calendar(working: WorkingSet, transaction: SetCalendar, sender: Account) -> Decision:
     """Replace the days that have not opened yet.
 
     Rejects with the first that applies of UNKNOWN_ASSET, NOT_PERMITTED, STALE and
     CALENDAR_CONFLICT.
     """
-    asset = working.assets[wish.asset]
+    asset = working.assets[transaction.asset]
     if asset is None:
         return outcomes.UNKNOWN_ASSET
-    if not (may_issue(sender, asset) or is_governor(working, wish.account)):
+    if not (may_issue(sender, asset) or is_governor(working, transaction.account)):
         return outcomes.NOT_PERMITTED
-    current = working.queues.calendar(wish.asset)
-    if wish.replaces != calendar_digest(current):
+    current = working.queues.calendar(transaction.asset)
+    if transaction.replaces != calendar_digest(current):
         return outcomes.STALE
-    return _store(working, wish, with_days(current, wish.days, working.time_ms))
+    return _store_calendar(
+        working, transaction, apply_calendar_days(current, transaction.days, working.time_ms)
+    )
 
 
-def extend_day(working: WorkingSet, wish: ExtendDay, sender: Account) -> Decision:
+def extend_day(working: WorkingSet, transaction: ExtendDay, sender: Account) -> Decision:
     """Postpone the cut-offs and the close of a day that has not closed.
 
     An operator is the governor, or the root account or a reviewer of the asset's issuer. Rejects
     with the first that applies of UNKNOWN_ASSET, NOT_PERMITTED, ENDORSEMENT_MISSING and
     CALENDAR_CONFLICT.
     """
-    asset = working.assets[wish.asset]
+    asset = working.assets[transaction.asset]
     if asset is None:
         return outcomes.UNKNOWN_ASSET
-    if not _is_operator(working, wish.account, asset.issuer):
+    if not _is_operator(working, transaction.account, asset.issuer):
         return outcomes.NOT_PERMITTED
-    appoints = may_issue(sender, asset) or is_governor(working, wish.account)
-    may_cosign = _is_operator(working, wish.cosigner, asset.issuer)
-    if not has_two_approvals(working, wish, trusts_keys=appoints, may_cosign=may_cosign):
+    can_appoint = may_issue(sender, asset) or is_governor(working, transaction.account)
+    may_cosign = _is_operator(working, transaction.cosigner, asset.issuer)
+    if not has_two_approvals(working, transaction, trusts_keys=can_appoint, may_cosign=may_cosign):
         return rejected(RejectReason.ENDORSEMENT_MISSING)
-    current = working.queues.calendar(wish.asset)
-    return _store(working, wish, with_extension(current, wish, working.time_ms))
+    current = working.queues.calendar(transaction.asset)
+    return _store_calendar(
+        working, transaction, apply_day_extension(current, transaction, working.time_ms)
+    )
 
 
-def _is_operator(working: WorkingSet, name: bytes, issuer: int) -> bool:
-    account = working.accounts[name]
+def _is_operator(working: WorkingSet, account_id: bytes, issuer: int) -> bool:
+    account = working.accounts[account_id]
     if account is None:
         return False
-    is_reviewer = account.participant == issuer and may_decide(working, name, account)
-    return is_reviewer or is_governor(working, name)
+    is_reviewer = account.participant == issuer and may_decide(working, account_id, account)
+    return is_reviewer or is_governor(working, account_id)
 
 
-def _store(
-    working: WorkingSet, wish: SetCalendar | ExtendDay, calendar: CalendarRecord | None
+def _store_calendar(
+    working: WorkingSet, transaction: SetCalendar | ExtendDay, calendar: CalendarRecord | None
 ) -> Decision:
     if calendar is None:
         return rejected(RejectReason.CALENDAR_CONFLICT)
-    signed = replace(calendar, height=working.height, account=wish.account, id=wish.id)
-    working.queues.calendars[wish.asset] = signed
-    working.queues.stopped.clear()
-    working.written[calendar_key(wish.asset)] = CALENDAR_RECORD.encode(signed)
+    record = replace(
+        calendar, height=working.height, account=transaction.account, id=transaction.id
+    )
+    working.queues.calendars[transaction.asset] = record
+    working.queues.stopped_accounts_cache.clear()
+    working.written_records[calendar_key(transaction.asset)] = CALENDAR_RECORD.encode(record)
     return outcomes.SETTLED

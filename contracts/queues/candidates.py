@@ -14,7 +14,7 @@ _BANK_STEPS: Final = 16
 _ENTRIES_PER_STEP: Final = 2
 
 
-class Reading(NamedTuple):
+class BankSelection(NamedTuple):
     """The banks whose queues one pass reads."""
 
     banks: list[int]
@@ -24,7 +24,9 @@ class Reading(NamedTuple):
     """Whether the bank with the highest number is among them."""
 
 
-def banks_to_read(depths: Mapping[int, int], next_bank: int, steps_max: int) -> Reading:
+def select_banks_to_read(
+    depths: Mapping[int, int], next_bank: int, steps_max: int
+) -> BankSelection:
     """Return as many banks as `steps_max` allows, but at least one, starting at `next_bank`.
 
     `depths` has the number of queued payments of each bank.
@@ -36,13 +38,13 @@ def banks_to_read(depths: Mapping[int, int], next_bank: int, steps_max: int) -> 
     for bank in ordered[start:] + ordered[:start]:
         cost = _BANK_STEPS + depths[bank] // _ENTRIES_PER_STEP
         if banks and steps + cost > steps_max:
-            return Reading(banks, steps, bank, ordered[-1] in banks)
+            return BankSelection(banks, steps, bank, ordered[-1] in banks)
         banks.append(bank)
         steps += cost
-    return Reading(ordered, steps, 0, True)
+    return BankSelection(ordered, steps, 0, True)
 
 
-def share_out(
+def allocate_candidates(
     queues: Sequence[Sequence[T]], candidates_max: int, round_: int, is_ordered: Callable[[T], bool]
 ) -> tuple[list[T], int]:
     """Return an equal share of each debtor's due payments. What a short queue leaves is shared too.
@@ -52,19 +54,23 @@ def share_out(
     count = len(queues)
     if 0 < candidates_max < count:
         # Not every debtor can have a candidate, so they take turns.
-        turn = sorted((round_ * candidates_max + at) % count for at in range(candidates_max))
-        return [queues[at][0] for at in turn], -(-count // candidates_max)
-    parts: list[Sequence[T]] = [()] * count
-    rounds, left = 1, candidates_max
-    by_length = sorted(range(count), key=lambda at: (len(queues[at]), (at - round_) % count))
-    for served, at in enumerate(by_length):
-        parts[at], needed = _part(queues[at], left // (count - served), round_, is_ordered)
-        left -= len(parts[at])
-        rounds = max(rounds, needed)
-    return [entry for part in parts for entry in part], rounds
+        turn = sorted((round_ * candidates_max + index) % count for index in range(candidates_max))
+        return [queues[index][0] for index in turn], -(-count // candidates_max)
+    shares: list[Sequence[T]] = [()] * count
+    rounds, remaining = 1, candidates_max
+    by_length = sorted(
+        range(count), key=lambda index: (len(queues[index]), (index - round_) % count)
+    )
+    for served, index in enumerate(by_length):
+        shares[index], rounds_needed = _take_share(
+            queues[index], remaining // (count - served), round_, is_ordered
+        )
+        remaining -= len(shares[index])
+        rounds = max(rounds, rounds_needed)
+    return [entry for share in shares for entry in share], rounds
 
 
-def _part(
+def _take_share(
     queue: Sequence[T], share: int, round_: int, is_ordered: Callable[[T], bool]
 ) -> tuple[Sequence[T], int]:
     """Return `share` payments: the front, and up to half from a window that moves each round.

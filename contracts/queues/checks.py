@@ -21,7 +21,7 @@ def check_queues(state: StateReader, result: BlockResult) -> None:
                     drift[key[12:]] += sign
         elif key.startswith(b"queue/"):
             before, after = (
-                set() if record is None else {each[0] + each[1] for each in _decode(record)[1]}
+                set() if record is None else {entry[0] + entry[1] for entry in _decode(record)[1]}
                 for record in (state.record(key), value)
             )
             drift.update(before - after)

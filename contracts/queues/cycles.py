@@ -28,7 +28,7 @@ class _Edge(NamedTuple):
     positions: list[int]
 
 
-def debtor_steps_max(payments: Sequence[Obligation], queues: Queues) -> int:
+def estimate_debtor_steps(payments: Sequence[Obligation], queues: Queues) -> int:
     """Return the most steps that `CycleSearch.find_cycles` takes for any one debtor."""
     steps = max(map(len, queues.values())) // 4
     for queue in queues.values():
@@ -47,7 +47,7 @@ class CycleSearch:
             debtor: queue[:1] if queue and payments[queue[0]].is_ordered else queue
             for debtor, queue in queues.items()
         }
-        self._taken: set[int] = set()
+        self._used_positions: set[int] = set()
         self._edges: dict[int, dict[int, _Edge]] = {debtor: {} for debtor in queues}
         self.steps = INDEX_STEPS * sum(map(len, self._queues.values()))
         for debtor, queue in self._queues.items():
@@ -65,17 +65,17 @@ class CycleSearch:
 
         Call this at most once per debtor. No payment is yielded twice, settled or not.
         """
-        for route in self._routes(debtor):
+        for route in self._iter_routes(debtor):
             yield from self._close_cycles(route)
         self.steps += len(self._queues[debtor]) // 4
         for position in self._queues[debtor]:
             _, creditor, amount_minor, _ = self._payments[position]
-            if amount_minor <= self._funds[debtor] and position not in self._taken:
+            if amount_minor <= self._funds[debtor] and position not in self._used_positions:
                 if edge := self._edges[debtor].get(creditor):
-                    self._take(edge, edge.positions.index(position))
+                    self._take_payment(edge, edge.positions.index(position))
                 yield [position]
 
-    def _routes(self, first: int) -> Iterator[list[_Edge]]:
+    def _iter_routes(self, first: int) -> Iterator[list[_Edge]]:
         edges = self._edges
         onward = [(second, edge) for second, edge in edges[first].items() if second > first]
         for second, outgoing in onward:
@@ -105,9 +105,12 @@ class CycleSearch:
                 indexes.append(affordable - 1)
                 received_minor = amounts[affordable - 1]
             if first.amounts[index] <= funds[first.debtor] + received_minor:
-                yield [self._take(*place) for place in zip(route, indexes, strict=True)]
+                yield [
+                    self._take_payment(*edge_and_index)
+                    for edge_and_index in zip(route, indexes, strict=True)
+                ]
 
-    def _take(self, edge: _Edge, index: int) -> int:
+    def _take_payment(self, edge: _Edge, index: int) -> int:
         del edge.amounts[index]
-        self._taken.add(position := edge.positions.pop(index))
+        self._used_positions.add(position := edge.positions.pop(index))
         return position

@@ -1,9 +1,9 @@
 """The netting pass of protocol level 7, which gives groups of debtors their turns.
 
-A turn has two parts. `netting.choose` looks for the most valuable set among the group's candidates.
-`cycles` then searches all of its payments, for the debtors that have waited longest. The payments
-that a pass settles are adjacent in the block's outcomes and move their funds as one step.
-`tallystick.contracts.queues.rotation` decides when a pass runs.
+A turn has two parts. `netting.choose_payments` looks for the most valuable set among the group's
+candidates. `cycles` then searches all of its payments, for the debtors that have waited longest.
+The payments that a pass settles are adjacent in the block's outcomes and move their funds as one
+step. `tallystick.contracts.queues.rotation` decides when a pass runs.
 """
 
 from bisect import bisect_left
@@ -20,12 +20,12 @@ from tallystick.contracts.clearance import is_debit_stopped
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues import netting
 from tallystick.contracts.queues.admission import key_fingerprint
-from tallystick.contracts.queues.candidates import share_out
+from tallystick.contracts.queues.candidates import allocate_candidates
 from tallystick.contracts.queues.cycles import (
     CYCLE_PAYMENTS_MAX,
     INDEX_STEPS,
     CycleSearch,
-    debtor_steps_max,
+    estimate_debtor_steps,
 )
 from tallystick.contracts.queues.groups import (
     Queues,
@@ -86,7 +86,7 @@ class GroupPass(QueuePass):
         self._funds = [0] * (len(debtors) + 1)
         self._payee_rules: dict[int, int] = {}
         """The debtors that can refuse a credit, each with its number of rules."""
-        self._payee_work_left = 0
+        self._payee_work_remaining = 0
         """What the current turn can still spend on payees outside its group."""
         self._ending_work = 0
         self._waiting_for_funds: set[bytes] = set()
@@ -104,26 +104,28 @@ class GroupPass(QueuePass):
         self.has_rechecked = False
 
     @property
-    def settled(self) -> int:
+    def settled_count(self) -> int:
         return len(self._settling)
 
-    def net(self, budget: PassBudget, due_ms: int, waiting: Sequence[int], number: int) -> None:
+    def run_netting(
+        self, budget: PassBudget, due_ms: int, waiting: Sequence[int], number: int
+    ) -> None:
         """Settle payments that were due at `due_ms`, in pass `number` of the asset.
 
         `waiting` has the debtors that need a turn. The first one gets it if the pass has its whole
         budget.
         """
-        read_queue = partial(self._working.queues.entries, asset=self._asset)
+        read_queue = partial(self._working.queues.get_entries, asset=self._asset)
         view = QueueView(self._debtors, read_queue, budget.reading_steps)
         view.select([self._debtors[debtor] for debtor in waiting])
         self.steps += view.steps
         self.banks_read, self.is_final = view.banks, view.is_complete
         self._load_payments(due_ms)
-        first = waiting[0]
+        first_debtor = waiting[0]
         eligible = [
             debtor
             for debtor in waiting
-            if debtor == first or view.has_cycles_of(self._debtors[debtor].bank)
+            if debtor == first_debtor or view.covers_cycles(self._debtors[debtor].bank)
         ]
         rounds = self._serve_groups(budget, eligible)
         for position, payment in sorted(self._settling.items()):
@@ -131,7 +133,7 @@ class GroupPass(QueuePass):
             pending.settle(self._working, payment, Cause.FUNDED, moved)
         unchecked = {entry.debtor for entry in self._unchecked}
         for debtor, turns in rounds.items():
-            row, windows = self._debtors[debtor], view.windows if debtor == first else 0
+            row, windows = self._debtors[debtor], view.windows if debtor == first_debtor else 0
             turns = max(turns, windows + 1, _RECHECK_TURNS * (row.account in unchecked))
             self.served[row.account] = replace(
                 row,
@@ -151,17 +153,21 @@ class GroupPass(QueuePass):
             if row.bank in self.banks_read
         }
         self._entries = [entry for queue in queues.values() for entry in queue]
-        numbers = {queue[0].debtor: debtor for debtor, queue in queues.items() if queue}
+        debtor_indexes = {queue[0].debtor: debtor for debtor, queue in queues.items() if queue}
         controls, outside = self._working.controls, len(self._debtors)
-        ruled = [account for account in numbers if controls.can_refuse(account, self._asset)]
-        self._payee_rules = {numbers[account]: self._count_rules(account) for account in ruled}
-        refused_from = self._find_refused_amounts(ruled)
+        restricted_payees = [
+            account for account in debtor_indexes if controls.can_refuse(account, self._asset)
+        ]
+        self._payee_rules = {
+            debtor_indexes[account]: self._count_rules(account) for account in restricted_payees
+        }
+        refused_from = self._find_refused_amounts(restricted_payees)
         self._payments = [
             Obligation(
-                numbers[entry.debtor],
+                debtor_indexes[entry.debtor],
                 outside
                 if refused_from and 0 < refused_from.get(entry.creditor, 0) <= entry.amount_minor
-                else numbers.get(entry.creditor, outside),
+                else debtor_indexes.get(entry.creditor, outside),
                 entry.amount_minor,
                 entry.priority > 0,
             )
@@ -171,9 +177,9 @@ class GroupPass(QueuePass):
     def _load_queue(self, debtor: int, due_ms: int) -> list[QueueEntry]:
         """Note a debtor's funds, and return its payments that can settle."""
         working, row = self._working, self._debtors[debtor]
-        account, now_ms = self._account(row.account), working.time_ms
+        account, now_ms = self._get_account(row.account), working.time_ms
         keys, due, is_interrupted = key_fingerprint(account), [], False
-        for entry in working.queues.entries(row.bank, self._asset):
+        for entry in working.queues.get_entries(row.bank, self._asset):
             if entry.debtor != row.account:
                 continue
             if entry.settle_by_ms < now_ms:
@@ -210,7 +216,7 @@ class GroupPass(QueuePass):
 
     def _is_refused(self, payee: bytes, amount_minor: int) -> bool:
         credit = Credit(b"", payee, self._asset, amount_minor)
-        return bool(self._working.controls.refused_among([credit]))
+        return bool(self._working.controls.find_refused_credits([credit]))
 
     # -- Turns -------------------------------------------------------------------------------------
 
@@ -225,7 +231,7 @@ class GroupPass(QueuePass):
         ranks = {debtor: rank for rank, debtor in enumerate(eligible)}
         groups = split_into_groups(self._payments, queues)
         groups.sort(key=lambda group: (eligible[0] not in group, sum(map(len, group.values()))))
-        outcomes_max, payee_work = self._room, 0
+        outcomes_max, payee_work = self._outcomes_left, 0
         for group in groups:
             order = sorted(group.keys() & ranks.keys(), key=ranks.__getitem__)
             if not order:
@@ -233,12 +239,12 @@ class GroupPass(QueuePass):
                 continue
             allowance = self._compute_allowance(budget, group)
             allowance = allowance._replace(outcomes=min(allowance.outcomes, outcomes_max))
-            steps_left = self._steps_max - self.steps - budget.upkeep_steps
-            fits = allowance.steps <= steps_left and allowance.outcomes <= self._room
+            steps_remaining = self._steps_max - self.steps - budget.upkeep_steps
+            fits = allowance.steps <= steps_remaining and allowance.outcomes <= self._outcomes_left
             if fits and payee_work < budget.payee_work:
-                self._payee_work_left = budget.payee_work
+                self._payee_work_remaining = budget.payee_work
                 rounds |= self._serve_group(group, order, allowance)
-                payee_work += budget.payee_work - self._payee_work_left
+                payee_work += budget.payee_work - self._payee_work_remaining
             else:
                 self.is_final = False
         return rounds
@@ -246,34 +252,37 @@ class GroupPass(QueuePass):
     def _compute_allowance(self, budget: PassBudget, group: Queues) -> Allowance:
         payments = sum(map(len, group.values()))
         banks = {self._debtors[debtor].bank for debtor in group}
-        return budget.allowance(
+        return budget.compute_allowance(
             payments,
             sum([self._depths[bank] for bank in banks]),
-            INDEX_STEPS * payments + debtor_steps_max(self._payments, group),
+            INDEX_STEPS * payments + estimate_debtor_steps(self._payments, group),
             max([self._payee_rules.get(debtor, 0) for debtor in group]),
         )
 
     def _serve_group(
         self, group: Queues, order: Sequence[int], allowance: Allowance
     ) -> Mapping[int, int]:
-        steps_before, room_before = self.steps, self._room
+        steps_before, outcomes_before = self.steps, self._outcomes_left
         candidates_max = allowance.outcomes
         if candidates_max < sum(map(len, group.values())):
             candidates_max -= min(_CYCLE_OUTCOMES, candidates_max // 8)
         turn = max([self._debtors[debtor].turns for debtor in group])
-        candidates, rounds = share_out(
-            list(group.values()), candidates_max, turn, lambda at: self._payments[at].is_ordered
+        candidates, rounds = allocate_candidates(
+            list(group.values()),
+            candidates_max,
+            turn,
+            lambda position: self._payments[position].is_ordered,
         )
         loaded = self._load_outside_payees(group, candidates)
-        chosen, certain, is_exact = self._choose(group, loaded, allowance.choosing_steps)
-        self._commit(chosen, certain, group)
+        chosen, certain, is_exact = self._choose_payments(group, loaded, allowance.choosing_steps)
+        self._commit_payments(chosen, certain, group)
         if is_exact and rounds == 1 and len(loaded) == len(candidates):
             searched = list(order)
         else:
             self.is_final = False
             steps_end = steps_before + allowance.steps
-            room_end = room_before - allowance.outcomes
-            searched = self._settle_cycles(group, set(chosen), order, steps_end, room_end)
+            outcomes_end = outcomes_before - allowance.outcomes
+            searched = self._settle_cycles(group, set(chosen), order, steps_end, outcomes_end)
         return dict.fromkeys(searched, min(rounds, _ROUNDS_MAX))
 
     def _load_outside_payees(self, group: Queues, candidates: Sequence[int]) -> list[int]:
@@ -283,7 +292,7 @@ class GroupPass(QueuePass):
             debtor, creditor, _, is_ordered = self._payments[position]
             if debtor in interrupted:
                 continue
-            if creditor in group or self._payee_work_left > 0:
+            if creditor in group or self._payee_work_remaining > 0:
                 loaded.append(position)
                 self._load_payee(group, position)
             elif is_ordered:
@@ -293,7 +302,9 @@ class GroupPass(QueuePass):
     def _load_payee(self, group: Queues, position: int) -> None:
         if self._payments[position].creditor not in group:
             payee = self._entries[position].creditor
-            self._payee_work_left -= self._preload(payee) + RULE_WORK * self._count_rules(payee)
+            self._payee_work_remaining -= self._preload(payee) + RULE_WORK * self._count_rules(
+                payee
+            )
 
     def _preload(self, payee: bytes) -> int:
         """Load a payee's controls, and return the metered work."""
@@ -301,7 +312,7 @@ class GroupPass(QueuePass):
         self._working.controls.preload(payee)
         return self._working.meter.work - work_before
 
-    def _choose(
+    def _choose_payments(
         self, group: Queues, candidates: Sequence[int], steps_max: int
     ) -> tuple[list[int], set[int], bool]:
         """Return the chosen payments, those of them that fund others, and whether none is better.
@@ -309,36 +320,43 @@ class GroupPass(QueuePass):
         Only a credit that its payee is certain to accept can fund a payment. The payees' limits
         are tested against the chosen set, so a payment that cannot settle never uses them up.
         """
-        certain = {at for at in candidates if self._payments[at].creditor in group}
+        certain = {
+            candidate for candidate in candidates if self._payments[candidate].creditor in group
+        }
         if self._payee_rules.keys().isdisjoint(group):
-            chosen, is_exact = self._solve(group, candidates, certain, steps_max)
+            chosen, is_exact = self._solve_group(group, candidates, certain, steps_max)
             return chosen, certain, is_exact
         steps_max = (steps_max - PAYEE_STEPS * len(candidates)) // 2
-        chosen, is_exact = self._solve(group, candidates, certain, steps_max)
+        chosen, is_exact = self._solve_group(group, candidates, certain, steps_max)
         funding = [position for position in chosen if position in certain]
         self.steps += PAYEE_STEPS * len(funding)
         if refused := self._find_refused(funding):
             certain, is_exact = set(funding) - refused, False
-            chosen, _ = self._solve(group, candidates, certain, steps_max)
+            chosen, _ = self._solve_group(group, candidates, certain, steps_max)
         return chosen, certain, is_exact
 
-    def _solve(
+    def _solve_group(
         self, group: Queues, candidates: Sequence[int], certain: set[int], steps_max: int
     ) -> tuple[list[int], bool]:
-        numbers = {debtor: number for number, debtor in enumerate(group)}
+        local_indexes = {debtor: number for number, debtor in enumerate(group)}
         payments = []
         for position in candidates:
             debtor, creditor, amount_minor, is_ordered = self._payments[position]
-            payee = numbers[creditor] if position in certain else len(numbers)
-            payments.append(Obligation(numbers[debtor], payee, amount_minor, is_ordered))
+            payee = local_indexes[creditor] if position in certain else len(local_indexes)
+            payments.append(Obligation(local_indexes[debtor], payee, amount_minor, is_ordered))
         funds = [*(self._funds[debtor] for debtor in group), 0]
         overtaking = find_overtaking(self._payments, candidates)
-        choice = netting.choose(funds, payments, steps_max, overtaking)
+        choice = netting.choose_payments(funds, payments, steps_max, overtaking)
         self.steps += choice.steps
         return [candidates[index] for index in choice.payments], choice.is_final
 
     def _settle_cycles(
-        self, group: Queues, ended: set[int], order: Sequence[int], steps_end: int, room_end: int
+        self,
+        group: Queues,
+        ended: set[int],
+        order: Sequence[int],
+        steps_end: int,
+        outcomes_end: int,
     ) -> list[int]:
         """Settle the cycles of as many debtors as the allowance covers, and return the debtors."""
         remaining = {
@@ -347,13 +365,13 @@ class GroupPass(QueuePass):
         }
         search = CycleSearch(self._funds, self._payments, remaining)
         banks = {self._debtors[debtor].bank for debtor in group} - self.banks_rewritten
-        steps_end -= debtor_steps_max(self._payments, group)
+        steps_end -= estimate_debtor_steps(self._payments, group)
         steps_end -= REWRITE_STEPS * sum([self._depths[bank] for bank in banks])
-        self._payee_work_left = max(self._payee_work_left, 1)
+        self._payee_work_remaining = max(self._payee_work_remaining, 1)
         searched: list[int] = []
         outcomes = 0
         steps_left = steps_end - self.steps
-        outcomes_max = self._room - room_end
+        outcomes_max = self._outcomes_left - outcomes_end
         for debtor in order:
             affordable = (steps_left - search.steps) // OUTCOME_STEPS
             outcomes_left = min(outcomes_max, affordable) - outcomes
@@ -361,35 +379,41 @@ class GroupPass(QueuePass):
                 break
             searched.append(debtor)
             for cycle in search.find_cycles(debtor):
-                if len(cycle) > outcomes_left or (len(cycle) == 1 and self._payee_work_left <= 0):
+                if len(cycle) > outcomes_left or (
+                    len(cycle) == 1 and self._payee_work_remaining <= 0
+                ):
                     break
                 outcomes_left, outcomes = outcomes_left - len(cycle), outcomes + len(cycle)
                 if len(cycle) == 1:
                     self._load_payee(group, cycle[0])
-                    self._commit(cycle, (), group)
+                    self._commit_payments(cycle, (), group)
                 elif not self._find_refused(cycle):
-                    self._commit(cycle, cycle, group)
+                    self._commit_payments(cycle, cycle, group)
         self.steps += search.steps
         return searched
 
     def _find_refused(self, positions: Sequence[int]) -> set[int]:
-        due = [self._credit(self._entries[position]) for position in positions]
-        return {positions[index] for index in self._working.controls.refused_among(due)}
+        due = [self._build_credit(self._entries[position]) for position in positions]
+        return {positions[index] for index in self._working.controls.find_refused_credits(due)}
 
-    def _commit(self, positions: Sequence[int], certain: Collection[int], group: Queues) -> None:
+    def _commit_payments(
+        self, positions: Sequence[int], certain: Collection[int], group: Queues
+    ) -> None:
         """Mark a valid set for settlement. Reject those of it that their payee refuses."""
         # The certain credits come first, so that no other payment uses up their payees' limits.
         for position in sorted(positions, key=lambda position: position not in certain):
             entry, payment = self._entries[position], self._payments[position]
-            stored = self._pending(entry)
-            self.steps += self._ending_steps(self._debtors[payment.debtor].bank)
+            stored = self._load_pending(entry)
+            self.steps += self._count_ending_steps(self._debtors[payment.debtor].bank)
             self.banks_rewritten.add(self._debtors[payment.debtor].bank)
-            if not self._working.controls.admit([self._credit(entry)], stored.record.digest):
+            if not self._working.controls.admit_credits(
+                [self._build_credit(entry)], stored.record.digest
+            ):
                 invariant(position not in certain, "a payee refused a credit that funds a payment")
                 self._reject(stored, Cause.FUNDED, RejectReason.DECLINED)
                 self.is_final = False
                 continue
-            self._room -= 1
+            self._outcomes_left -= 1
             self._settling[position] = stored
             self._funds[payment.debtor] -= payment.amount_minor
             if payment.creditor in group:
@@ -403,7 +427,7 @@ class GroupPass(QueuePass):
         """Check overdue and re-keyed payments with the steps that are left, the banks in turn."""
         by_bank: dict[int, list[QueueEntry]] = {}
         for entry in self._unchecked:
-            by_bank.setdefault(self._account(entry.debtor).participant, []).append(entry)
+            by_bank.setdefault(self._get_account(entry.debtor).participant, []).append(entry)
         self.is_final &= not by_bank
         banks = sorted(by_bank)
         start = self._working.height % (len(banks) or 1)
@@ -411,7 +435,7 @@ class GroupPass(QueuePass):
             for entry in by_bank[bank]:
                 if not self._try_charge_ending(bank, entry):
                     return
-                self._recheck(entry)
+                self._recheck_payment(entry)
                 self.has_rechecked = True
 
     def end_day(self, close_ms: int, spared_height: int) -> None:
@@ -423,29 +447,34 @@ class GroupPass(QueuePass):
         for bank in sorted({row.bank for row in self._debtors if row.oldest_ms < close_ms}):
             if not self._can_end_payment(bank):
                 return
-            for entry in queues.entries(bank, self._asset):
+            for entry in queues.get_entries(bank, self._asset):
                 if entry.from_ms >= close_ms:
                     continue
                 if not self._try_charge_ending(bank, entry):
                     return
-                payment = self._pending(entry)
+                payment = self._load_pending(entry)
                 if payment.record.height <= spared_height:
-                    self._room -= 1
-                    queues.edit(bank, self._asset).update(replace(entry, from_ms=close_ms))
+                    self._outcomes_left -= 1
+                    queues.get_queue_for_update(bank, self._asset).update(
+                        replace(entry, from_ms=close_ms)
+                    )
                 else:
                     self._reject(payment, Cause.DAY_CLOSED, RejectReason.UNSETTLED_AT_CLOSE)
 
-    def _ending_steps(self, bank: int) -> int:
+    def _count_ending_steps(self, bank: int) -> int:
         rewriting_steps = 0 if bank in self.banks_rewritten else REWRITE_STEPS * self._depths[bank]
         return OUTCOME_STEPS + rewriting_steps
 
     def _can_end_payment(self, bank: int) -> bool:
-        return self._room > 0 and self.steps + self._ending_steps(bank) <= self._steps_max
+        return (
+            self._outcomes_left > 0
+            and self.steps + self._count_ending_steps(bank) <= self._steps_max
+        )
 
     def _try_charge_ending(self, bank: int, entry: QueueEntry) -> bool:
         if not self._can_end_payment(bank) or self._ending_work >= _ENDING_WORK_MAX:
             return False
         self._ending_work += self._preload(entry.creditor)
-        self.steps += self._ending_steps(bank)
+        self.steps += self._count_ending_steps(bank)
         self.banks_rewritten.add(bank)
         return True

@@ -9,23 +9,23 @@ from collections.abc import Mapping
 from typing import Final
 
 from tallystick.contracts.authorization import ROOT_SERIAL
-from tallystick.contracts.roles import bank_holder_of
+from tallystick.contracts.roles import get_bank_role_holder
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.business_calendar import Phase
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.proofs.payment_events import own_legs
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Payment, Priority, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
 
-_AT_ENTRY: Final = {
+_ENTRY_STOP_REASONS: Final = {
     Phase.AFTER_INTERBANK_CUTOFF: RejectReason.AFTER_INTERBANK_CUTOFF,
     Phase.CLOSED: RejectReason.BUSINESS_DAY_CLOSED,
 }
-_WHEN_PENDING: Final = {Phase.CLOSED: RejectReason.BUSINESS_DAY_CLOSED}
+_PENDING_STOP_REASONS: Final = {Phase.CLOSED: RejectReason.BUSINESS_DAY_CLOSED}
 """A pending payment has met its cut-off. Like a queued one, it can settle until the close."""
 
 
@@ -33,14 +33,14 @@ def find_entry_stop_reason(working: WorkingSet, instruction: Instruction) -> Rej
     """Return why a new instruction cannot enter now, or None if it can or may be queued."""
     if instruction.options & InstructionOption.MAY_QUEUE.value:
         return None
-    return _find_stop_reason(working, instruction, _AT_ENTRY)
+    return _find_stop_reason(working, instruction, _ENTRY_STOP_REASONS)
 
 
 def find_pending_stop_reason(
     working: WorkingSet, payment: Payment | Instruction
 ) -> RejectReason | None:
     """Return why a held payment, authorization or deal side cannot settle now, or None."""
-    return _find_stop_reason(working, payment, _WHEN_PENDING)
+    return _find_stop_reason(working, payment, _PENDING_STOP_REASONS)
 
 
 def find_plain_stop_reason(working: WorkingSet, payment: Transfer | Payment) -> RejectReason | None:
@@ -48,7 +48,7 @@ def find_plain_stop_reason(working: WorkingSet, payment: Transfer | Payment) -> 
 
     The reason is one that every released verifier accepts in a plain payment's receipt.
     """
-    reason = _find_stop_reason(working, payment, _AT_ENTRY)
+    reason = _find_stop_reason(working, payment, _ENTRY_STOP_REASONS)
     if reason is RejectReason.BLOCKED_BY_QUEUE:
         return RejectReason.INSUFFICIENT_FUNDS
     return None if reason is None else RejectReason.NOT_PERMITTED
@@ -66,27 +66,27 @@ def _find_stop_reason(
         bank = _find_bank(working, leg.debtor)
         if bank == _find_bank(working, leg.creditor):
             continue
-        if leg.debtor not in _stopped_accounts(working, bank, leg.asset):
+        if leg.debtor not in _find_stopped_accounts(working, bank, leg.asset):
             continue
-        if reason := late_reasons.get(working.queues.phase(leg.asset)):
+        if reason := late_reasons.get(working.queues.get_phase(leg.asset)):
             return reason
-        if working.queues.blocks(bank, leg.asset, leg.debtor, priority):
+        if working.queues.must_wait(bank, leg.asset, leg.debtor, priority):
             return RejectReason.BLOCKED_BY_QUEUE
     return None
 
 
-def _stopped_accounts(working: WorkingSet, bank: int, asset: str) -> frozenset[bytes]:
+def _find_stopped_accounts(working: WorkingSet, bank: int, asset: str) -> frozenset[bytes]:
     """Return the accounts of a bank whose interbank payments may be stopped now.
 
-    The result is cached in `QueueBook.stopped`, which plain payments read directly.
+    The result is cached in `QueueBook.stopped_accounts_cache`, which plain payments read directly.
     """
     queues = working.queues
-    accounts = queues.stopped.get((bank, asset))
+    accounts = queues.stopped_accounts_cache.get((bank, asset))
     if accounts is None:
-        is_late = queues.phase(asset) in _AT_ENTRY
+        is_late = queues.get_phase(asset) in _ENTRY_STOP_REASONS
         root = account_id(working.chain, ParticipantId(bank), ROOT_SERIAL)
-        holder = bank_holder_of(working, bank, SETTLEMENT_ACCOUNT) or root
-        accounts = queues.stopped[bank, asset] = frozenset(
+        holder = get_bank_role_holder(working, bank, SETTLEMENT_ACCOUNT) or root
+        accounts = queues.stopped_accounts_cache[bank, asset] = frozenset(
             account
             for account in (root, holder)
             if is_late or queues.may_block(bank, asset, account)
@@ -95,4 +95,4 @@ def _stopped_accounts(working: WorkingSet, bank: int, asset: str) -> frozenset[b
 
 
 def _find_bank(working: WorkingSet, account: bytes) -> int:
-    return present(working.accounts[account], "a party to a payment is missing").participant
+    return require_present(working.accounts[account], "a party to a payment is missing").participant

@@ -11,27 +11,32 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import ManageQueue, QueueAction
 
 
-def manage_queue(working: WorkingSet, wish: ManageQueue, sender: Account) -> Decision:
+def manage_queue(working: WorkingSet, transaction: ManageQueue, sender: Account) -> Decision:
     """Reorder a queued payment.
 
     Rejects with NOT_PENDING both if there is no such payment and if the sender may not manage it.
     """
     bank = sender.participant
-    key = pending_key(bank, wish.payer, wish.payment_id)
-    record = pending.record_at(working, key)
+    key = pending_key(bank, transaction.payer, transaction.payment_id)
+    record = pending.read_pending_record(working, key)
     if (
         record is None
-        or (record.state, record.digest) != (PendingState.QUEUED, wish.payment)
+        or (record.state, record.digest) != (PendingState.QUEUED, transaction.payment)
         or record.until_ms < working.time_ms
-        or not (wish.account == wish.payer or may_decide(working, wish.account, sender))
+        or not (
+            transaction.account == transaction.payer
+            or may_decide(working, transaction.account, sender)
+        )
     ):
         return rejected(RejectReason.NOT_PENDING)
-    queue = working.queues.edit(bank, pending.opened(key, record).instruction.legs[0].asset)
-    entry = queue.get(wish.payer, wish.payment_id)
-    if wish.action == QueueAction.SET_PRIORITY:
-        if wish.priority == entry.priority:
+    queue = working.queues.get_queue_for_update(
+        bank, pending.decode_pending(key, record).instruction.legs[0].asset
+    )
+    entry = queue.get(transaction.payer, transaction.payment_id)
+    if transaction.action == QueueAction.SET_PRIORITY:
+        if transaction.priority == entry.priority:
             return outcomes.SETTLED
-        entry = replace(entry, priority=wish.priority)
-    queue.remove(wish.payer, wish.payment_id)
-    queue.add(entry, at_front=wish.action == QueueAction.MOVE_TO_FRONT)
+        entry = replace(entry, priority=transaction.priority)
+    queue.remove(transaction.payer, transaction.payment_id)
+    queue.add(entry, at_front=transaction.action == QueueAction.MOVE_TO_FRONT)
     return outcomes.SETTLED

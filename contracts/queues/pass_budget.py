@@ -32,7 +32,7 @@ FULL_QUEUE_STEPS: Final = (
 """The most that reading one bank's queue takes."""
 
 _CANDIDATE_STEPS: Final = 25
-"""The least that `netting.choose` gets for each candidate."""
+"""The least that `netting.choose_payments` gets for each candidate."""
 _SCAN_STEPS: Final = 6_000
 """What a small group gets for searching the cycles of several debtors in one turn."""
 
@@ -75,7 +75,7 @@ class PassBudget(NamedTuple):
         """The metered work that a turn can spend on the controls of payees outside its group."""
         return self.steps // 40
 
-    def allowance(
+    def compute_allowance(
         self, payments: int, queued: int, searching_steps: int, payee_rules: int
     ) -> Allowance:
         """Return the allowance of a group with `payments`, whose banks have `queued` in all.

@@ -11,7 +11,7 @@ from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.pending_records import pending_key
 from tallystick.network.proofs.queue_records import QueueEntry
 from tallystick.network.proofs.receipts import Cause
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import RejectReason
 
 
@@ -20,42 +20,46 @@ class QueuePass:
 
     def __init__(self, working: WorkingSet, asset: str, outcomes_max: int) -> None:
         self._working, self._asset = working, asset
-        self._room = outcomes_max
+        self._outcomes_left = outcomes_max
 
-    def _recheck(self, entry: QueueEntry) -> bool:
+    def _recheck_payment(self, entry: QueueEntry) -> bool:
         """Check a payment that is overdue or whose debtor has new keys. Return whether it stays."""
-        payment, debtor = self._pending(entry), self._account(entry.debtor)
+        payment, debtor = self._load_pending(entry), self._get_account(entry.debtor)
         if entry.settle_by_ms < self._working.time_ms:
-            self._room -= 1
+            self._outcomes_left -= 1
             pending.expire(self._working, payment)
             return False
         if not meets_threshold(debtor, payment.instruction.witnesses):
             self._reject(payment, Cause.CANCELLED, RejectReason.REVOKED)
             return False
         # This takes as long as an outcome, so it uses the same budget.
-        self._room -= 1
-        checked = replace(entry, keys=key_fingerprint(debtor))
-        self._working.queues.edit(debtor.participant, self._asset).update(checked)
+        self._outcomes_left -= 1
+        updated_entry = replace(entry, keys=key_fingerprint(debtor))
+        self._working.queues.get_queue_for_update(debtor.participant, self._asset).update(
+            updated_entry
+        )
         return True
 
     def _reject(self, payment: Pending, cause: Cause, reason: RejectReason) -> None:
-        self._room -= 1
+        self._outcomes_left -= 1
         pending.reject(self._working, payment, cause, reason)
 
     def _spendable_minor(self, account_id: bytes) -> int:
         profile = self._working.controls.profiles[account_id, self._asset]
         blocked_minor = 0 if profile is None else profile.blocked_minor
-        return self._account(account_id).balance(self._asset) - blocked_minor
+        return self._get_account(account_id).balance(self._asset) - blocked_minor
 
-    def _account(self, account_id: bytes) -> Account:
-        return present(
+    def _get_account(self, account_id: bytes) -> Account:
+        return require_present(
             self._working.accounts[account_id], "the payer of a queued payment is missing"
         )
 
-    def _pending(self, entry: QueueEntry) -> Pending:
-        key = pending_key(self._account(entry.debtor).participant, entry.debtor, entry.id)
-        record = pending.record_at(self._working, key)
-        return pending.opened(key, present(record, "a queued payment has no pending record"))
+    def _load_pending(self, entry: QueueEntry) -> Pending:
+        key = pending_key(self._get_account(entry.debtor).participant, entry.debtor, entry.id)
+        record = pending.read_pending_record(self._working, key)
+        return pending.decode_pending(
+            key, require_present(record, "a queued payment has no pending record")
+        )
 
-    def _credit(self, entry: QueueEntry) -> Credit:
+    def _build_credit(self, entry: QueueEntry) -> Credit:
         return Credit(entry.debtor, entry.creditor, self._asset, entry.amount_minor)

@@ -25,7 +25,7 @@ class QueueView:
         steps_max: int,
     ) -> None:
         self._read_queue, self._steps_max = read_queue, steps_max
-        self._bank_of = {row.account: row.bank for row in debtors}
+        self._banks_by_account = {row.account: row.bank for row in debtors}
         self._costs: Counter[int] = Counter()
         for row in debtors:
             self._costs[row.bank] += ACCOUNT_STEPS + READ_STEPS * row.payments
@@ -48,42 +48,46 @@ class QueueView:
         if first.window:
             pairs = islice(combinations(sections, 2), (first.window - 1) % windows, None)
             banks = [first.bank, *(bank for section in next(pairs, sections) for bank in section)]
-            self.banks = {bank for bank in banks if self._read(bank)}
+            self.banks = {bank for bank in banks if self._try_read_queue(bank)}
         else:
             self._follow_payments(waiting)
-        self.windows = 0 if self.has_cycles_of(first.bank) else windows
+        self.windows = 0 if self.covers_cycles(first.bank) else windows
 
-    def has_cycles_of(self, bank: int) -> bool:
+    def covers_cycles(self, bank: int) -> bool:
         """Return whether the view has every queue of the bank's pairs and cycles of three."""
         if self.is_complete:
             return True
-        return self._has_payees_of(bank) and all(map(self._has_payees_of, self._payee_banks[bank]))
+        return self._covers_payees(bank) and all(map(self._covers_payees, self._payee_banks[bank]))
 
-    def _has_payees_of(self, bank: int) -> bool:
+    def _covers_payees(self, bank: int) -> bool:
         return bank in self.banks and self.banks.issuperset(self._payee_banks[bank])
 
     def _follow_payments(self, waiting: Iterable[QueuedDebtor2]) -> None:
         for row in waiting:
             reached, unread = {row.bank}, deque([row.bank])
-            while unread and self._read(unread[0]):
+            while unread and self._try_read_queue(unread[0]):
                 payee_banks = self._payee_banks[unread.popleft()]
-                new = [bank for bank in payee_banks if not (bank in reached or bank in self.banks)]
-                reached.update(new)
-                unread += new
+                new_banks = [
+                    bank for bank in payee_banks if not (bank in reached or bank in self.banks)
+                ]
+                reached.update(new_banks)
+                unread += new_banks
             # Only the first debtor gets a turn with a part of what it reaches.
             if not (unread and self.banks):
                 self.banks |= reached.difference(unread)
             if unread:
                 return
 
-    def _read(self, bank: int) -> bool:
+    def _try_read_queue(self, bank: int) -> bool:
         """Read a bank's queue if the steps allow it, and return whether it has been read."""
         if bank not in self._payee_banks:
             if self.steps + self._costs[bank] > self._steps_max:
                 return False
             self.steps += self._costs[bank]
-            payees = {entry.creditor for entry in self._read_queue(bank)} & self._bank_of.keys()
-            self._payee_banks[bank] = sorted({self._bank_of[payee] for payee in payees})
+            payees = {
+                entry.creditor for entry in self._read_queue(bank)
+            } & self._banks_by_account.keys()
+            self._payee_banks[bank] = sorted({self._banks_by_account[payee] for payee in payees})
         return True
 
     def _split_into_sections(self, first_bank: int) -> list[list[int]]:

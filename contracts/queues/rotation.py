@@ -11,12 +11,12 @@ from typing import Final
 
 from msgspec.structs import astuple, replace
 
-from tallystick.contracts.queue_book import netting_record_in
+from tallystick.contracts.queue_book import decode_netting_record
 from tallystick.contracts.queues.group_pass import GroupPass
 from tallystick.contracts.queues.pass_budget import PassBudget
 from tallystick.contracts.queues.triggers import has_debtor_changed
 from tallystick.contracts.state import BlockInput, PassReport, WorkingSet
-from tallystick.network.proofs.business_calendar import Phase, shortened_dates
+from tallystick.network.proofs.business_calendar import Phase, find_shortened_dates
 from tallystick.network.proofs.queue_records import (
     NettingRecord,
     NettingRecord2,
@@ -35,24 +35,24 @@ def run_rotation(
     working: WorkingSet, block: BlockInput, assets: Collection[str], changes_controls: bool
 ) -> tuple[dict[str, NettingRecord2], list[PassReport]]:
     """Run the passes that are due. Return each asset's new schedule, and a report of each pass."""
-    records = {asset: _observe(working, asset, changes_controls) for asset in assets}
+    records = {asset: _refresh_schedule(working, asset, changes_controls) for asset in assets}
     budget = PassBudget.from_parameters(block.parameters)
     steps_left = budget.steps
     reports = []
-    for asset in _assets_to_pass(working, records):
-        outcomes_max = block.parameters.block_transactions_max - len(working.ending)
+    for asset in _select_assets_for_pass(working, records):
+        outcomes_max = block.parameters.block_transactions_max - len(working.ended_payments)
         if outcomes_max <= 0 or steps_left < budget.steps // 2:
             break
-        run = GroupPass(working, asset, records[asset].debtors, steps_left, outcomes_max)
-        ended_before = len(working.ending)
-        records[asset] = _run_pass(working, asset, records[asset], run, budget)
-        unsettled = len(working.ending) - ended_before - run.settled
-        reports.append(PassReport(asset, run.steps, run.settled, unsettled))
-        steps_left -= run.steps
+        netting_pass = GroupPass(working, asset, records[asset].debtors, steps_left, outcomes_max)
+        ended_before = len(working.ended_payments)
+        records[asset] = _run_pass(working, asset, records[asset], netting_pass, budget)
+        unsettled = len(working.ended_payments) - ended_before - netting_pass.settled_count
+        reports.append(PassReport(asset, netting_pass.steps, netting_pass.settled_count, unsettled))
+        steps_left -= netting_pass.steps
     return records, reports
 
 
-def _observe(working: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord2:
+def _refresh_schedule(working: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord2:
     """Return an asset's schedule, updated with what has happened in this block."""
     queues, value = working.queues, working.record(netting_key(asset))
     calendar = queues.calendar(asset)
@@ -61,38 +61,40 @@ def _observe(working: WorkingSet, asset: str, changes_controls: bool) -> Netting
         # An asset whose queues were empty waits behind those that are already due.
         record = NettingRecord2(2, (), close_ms, not_before_ms=working.time_ms)
     else:
-        record = _in_current_format(netting_record_in(value))
+        record = _upgrade_record_format(decode_netting_record(value))
     if asset in queues.calendars:
-        dates = shortened_dates(queues.parent_calendar(asset), calendar)
+        dates = find_shortened_dates(queues.get_parent_calendar(asset), calendar)
         heights = dict(record.shortened_days) | dict.fromkeys(dates, working.height)
         days = tuple((day.date, heights[day.date]) for day in calendar.days if day.date in heights)
         record = replace(record, shortened_days=days)
     if asset in queues.changed:
-        record = _summarize(working, asset, record, queues.changed[asset])
+        record = _summarize_queues(working, asset, record, queues.changed[asset])
     if _is_closing(record, close_ms):
         if record.closing_ms == close_ms:
             return record
-        return _restart(replace(record, closing_ms=close_ms))
+        return _reset_turns(replace(record, closing_ms=close_ms))
     has_changed = asset in queues.changed or has_debtor_changed(working, asset, record.debtors)
-    return _restart(record) if has_changed or changes_controls else record
+    return _reset_turns(record) if has_changed or changes_controls else record
 
 
-def _in_current_format(record: NettingRecord | NettingRecord2) -> NettingRecord2:
+def _upgrade_record_format(record: NettingRecord | NettingRecord2) -> NettingRecord2:
     if isinstance(record, NettingRecord2):
         return record
     debtors = tuple(QueuedDebtor2(*astuple(row)) for row in record.debtors)
     return NettingRecord2(2, debtors, record.closed_ms, record.not_before_ms)
 
 
-def _summarize(
+def _summarize_queues(
     working: WorkingSet, asset: str, record: NettingRecord2, banks: Collection[int]
 ) -> NettingRecord2:
     """Summarize the queues of `banks` again. A new debtor's turn comes after all the others."""
     rows = [row for row in record.debtors if row.bank not in banks]
     previous = {row.account: row for row in record.debtors}
     for bank in banks:
-        ordered = {entry.debtor for entry in working.queues.entries(bank, asset) if entry.priority}
-        for summary in working.queues.debtors(bank, asset):
+        ordered_debtors = {
+            entry.debtor for entry in working.queues.get_entries(bank, asset) if entry.priority
+        }
+        for summary in working.queues.summarize_debtors(bank, asset):
             row = previous.get(summary.account) or replace(
                 QueuedDebtor2(*astuple(summary)), last_pass=record.passes
             )
@@ -102,13 +104,13 @@ def _summarize(
                     payments=summary.payments,
                     oldest_ms=summary.oldest_ms,
                     wake_ms=summary.wake_ms,
-                    has_ordered=summary.account in ordered,
+                    has_ordered=summary.account in ordered_debtors,
                 )
             )
     return replace(record, debtors=tuple(sorted(rows, key=lambda row: (row.bank, row.account))))
 
 
-def _restart(record: NettingRecord2) -> NettingRecord2:
+def _reset_turns(record: NettingRecord2) -> NettingRecord2:
     return _with_turns_left(record, None)
 
 
@@ -124,7 +126,7 @@ def _is_closing(record: NettingRecord2, close_ms: int) -> bool:
     return any(row.oldest_ms < close_ms for row in record.debtors)
 
 
-def _assets_to_pass(working: WorkingSet, records: dict[str, NettingRecord2]) -> list[str]:
+def _select_assets_for_pass(working: WorkingSet, records: dict[str, NettingRecord2]) -> list[str]:
     """Return the assets that are closing, and one that is due, in the order of their pauses."""
     now_ms, closing, due = working.time_ms, [], []
     for asset, record in records.items():
@@ -141,39 +143,52 @@ def _assets_to_pass(working: WorkingSet, records: dict[str, NettingRecord2]) -> 
 
 
 def _run_pass(
-    working: WorkingSet, asset: str, record: NettingRecord2, run: GroupPass, budget: PassBudget
+    working: WorkingSet,
+    asset: str,
+    record: NettingRecord2,
+    netting_pass: GroupPass,
+    budget: PassBudget,
 ) -> NettingRecord2:
     """Run one pass, and return the asset's new schedule."""
     now_ms, calendar = working.time_ms, working.queues.calendar(asset)
     close_ms = calendar.last_close_ms(now_ms)
     is_closing = _is_closing(record, close_ms)
     due_ms = close_ms - 1 if is_closing else now_ms
-    waiting = _waiting_debtors(record, close_ms if is_closing else None)
+    waiting = _list_waiting_debtors(record, close_ms if is_closing else None)
     is_served = True
     if waiting and not (is_closing and record.closed_ms == close_ms):
-        first, ended_before = record.debtors[waiting[0]].account, len(working.ending)
-        run.net(budget, due_ms, waiting, record.passes + 1)
-        is_served = first in run.served
-        debtors = tuple(run.served.get(row.account, row) for row in record.debtors)
+        first_account, ended_before = (
+            record.debtors[waiting[0]].account,
+            len(working.ended_payments),
+        )
+        netting_pass.run_netting(budget, due_ms, waiting, record.passes + 1)
+        is_served = first_account in netting_pass.served
+        debtors = tuple(netting_pass.served.get(row.account, row) for row in record.debtors)
         record = replace(record, debtors=debtors, passes=record.passes + 1)
-        if run.is_final:
+        if netting_pass.is_final:
             record = _with_turns_left(record, 0)
-        elif len(working.ending) > ended_before or (run.has_rechecked and not is_closing):
-            record = _restart(record)
-    if is_closing and (record.closed_ms == close_ms or not _waiting_debtors(record, close_ms)):
+        elif len(working.ended_payments) > ended_before or (
+            netting_pass.has_rechecked and not is_closing
+        ):
+            record = _reset_turns(record)
+    if is_closing and (record.closed_ms == close_ms or not _list_waiting_debtors(record, close_ms)):
         date = calendar.last_closed_day(now_ms).date
-        run.end_day(close_ms, dict(record.shortened_days).get(date, 0))
-        record = _restart(replace(record, closed_ms=close_ms))
-    woken = {row.bank for row in record.debtors if row.wake_ms <= now_ms} & run.banks_read
-    record = _summarize(working, asset, record, woken | run.banks_rewritten)
+        netting_pass.end_day(close_ms, dict(record.shortened_days).get(date, 0))
+        record = _reset_turns(replace(record, closed_ms=close_ms))
+    woken_banks = {
+        row.bank for row in record.debtors if row.wake_ms <= now_ms
+    } & netting_pass.banks_read
+    record = _summarize_queues(working, asset, record, woken_banks | netting_pass.banks_rewritten)
     if is_closing and not _is_closing(record, close_ms):
-        record = _restart(record)
+        record = _reset_turns(record)
     if not is_served:
         return record  # another asset used the budget, so this one keeps its place
-    return replace(record, not_before_ms=now_ms + _pause_ms(record, run, is_closing))
+    return replace(
+        record, not_before_ms=now_ms + _compute_pause_ms(record, netting_pass, is_closing)
+    )
 
 
-def _waiting_debtors(record: NettingRecord2, close_ms: int | None) -> list[int]:
+def _list_waiting_debtors(record: NettingRecord2, close_ms: int | None) -> list[int]:
     """Return the positions of the debtors that need a turn, the longest waiting first."""
     waiting = [
         (row.last_pass, position)
@@ -183,9 +198,9 @@ def _waiting_debtors(record: NettingRecord2, close_ms: int | None) -> list[int]:
     return [position for _, position in sorted(waiting)]
 
 
-def _pause_ms(record: NettingRecord2, run: GroupPass, is_closing: bool) -> int:
+def _compute_pause_ms(record: NettingRecord2, netting_pass: GroupPass, is_closing: bool) -> int:
     if is_closing:
         return 0
-    if not run.settled and all(row.turns_left == 0 for row in record.debtors):
+    if not netting_pass.settled_count and all(row.turns_left == 0 for row in record.debtors):
         return PAUSE_MS_MAX
-    return min(1 + run.steps // STEPS_PER_PAUSE_MS, PAUSE_MS_MAX)
+    return min(1 + netting_pass.steps // STEPS_PER_PAUSE_MS, PAUSE_MS_MAX)

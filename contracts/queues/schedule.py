@@ -11,7 +11,7 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from tallystick.contracts.queue_book import netting_record_in
+from tallystick.contracts.queue_book import decode_netting_record
 from tallystick.contracts.queues.netting_pass import NettingPass
 from tallystick.contracts.queues.rotation import run_rotation
 from tallystick.contracts.queues.triggers import has_debtor_changed, may_change_controls
@@ -48,42 +48,47 @@ REWRITE_STEPS: Final = 6
 """What each payment in a queue that is written back adds to a pass's duration."""
 
 
-def steps_max_of(block: BlockInput) -> int:
+def compute_step_budget(block: BlockInput) -> int:
     """Return a block's budget for netting: a quarter of its work limit, at four steps per unit."""
     return max(STEPS_MIN, block.parameters.block_work_max)
 
 
 def run_passes(working: WorkingSet, block: BlockInput) -> list[PassReport]:
     """Run the passes that are due, and add the payments that they end to `working.ending`."""
-    listed = working.record(QUEUED_ASSETS_KEY)
-    if listed is None and not working.queues.changed:
+    assets_record = working.record(QUEUED_ASSETS_KEY)
+    if assets_record is None and not working.queues.changed:
         return []
-    stored = () if listed is None else QUEUED_ASSETS.decode_own(listed).assets
+    stored = () if assets_record is None else QUEUED_ASSETS.decode_trusted(assets_record).assets
     assets, changes_controls = (
         sorted({*stored, *working.queues.changed}),
         may_change_controls(block),
     )
-    run = _run_first_version if working.level.netting == 1 else run_rotation
-    records, reports = run(working, block, assets, changes_controls)
-    _write(working, records, stored)
+    run_version = _run_v1_passes if working.level.netting == 1 else run_rotation
+    records, reports = run_version(working, block, assets, changes_controls)
+    _write_queue_state(working, records, stored)
     return reports
 
 
-def _run_first_version(
+def _run_v1_passes(
     working: WorkingSet, block: BlockInput, queued_assets: Collection[str], changes_controls: bool
 ) -> tuple[dict[str, NettingRecord], list[PassReport]]:
-    records = {asset: _observe(working, asset, changes_controls) for asset in queued_assets}
-    reports, assets = [], _assets_to_pass(working, records)
-    for served, asset in enumerate(assets):
-        room = block.parameters.block_transactions_max - len(working.ending)
-        if room > 0:
-            budget = steps_max_of(block) // len(assets), -(-room // (len(assets) - served))
-            records[asset], report = _run(working, asset, records[asset], *budget)
+    records = {
+        asset: _refresh_schedule(working, asset, changes_controls) for asset in queued_assets
+    }
+    reports, assets = [], _select_assets_for_pass(working, records)
+    for index, asset in enumerate(assets):
+        outcomes_left = block.parameters.block_transactions_max - len(working.ended_payments)
+        if outcomes_left > 0:
+            budget = (
+                compute_step_budget(block) // len(assets),
+                -(-outcomes_left // (len(assets) - index)),
+            )
+            records[asset], report = _run_pass(working, asset, records[asset], *budget)
             reports.append(report)
     return records, reports
 
 
-def _observe(working: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord:
+def _refresh_schedule(working: WorkingSet, asset: str, changes_controls: bool) -> NettingRecord:
     """Return an asset's schedule, updated with what has happened in this block."""
     value, now_ms = working.record(netting_key(asset)), working.time_ms
     if value is None:
@@ -91,23 +96,23 @@ def _observe(working: WorkingSet, asset: str, changes_controls: bool) -> Netting
         closed_ms = working.queues.calendar(asset).last_close_ms(now_ms)
         record = NettingRecord(1, (), closed_ms, not_before_ms=now_ms)
     else:
-        record = cast("NettingRecord", netting_record_in(value))
+        record = cast("NettingRecord", decode_netting_record(value))
     if asset in working.queues.changed:
-        record = _summarized(working, asset, record, working.queues.changed[asset])
+        record = _summarize_queues(working, asset, record, working.queues.changed[asset])
     elif not changes_controls and not has_debtor_changed(working, asset, record.debtors):
         return record
     return replace(record, is_due=True, quiet_rounds=0)
 
 
-def _summarized(
+def _summarize_queues(
     working: WorkingSet, asset: str, record: NettingRecord, banks: set[int]
 ) -> NettingRecord:
     rows = [row for row in record.debtors if row.bank not in banks]
-    rows += [row for bank in banks for row in working.queues.debtors(bank, asset)]
+    rows += [row for bank in banks for row in working.queues.summarize_debtors(bank, asset)]
     return replace(record, debtors=tuple(sorted(rows, key=lambda row: (row.bank, row.account))))
 
 
-def _assets_to_pass(working: WorkingSet, records: dict[str, NettingRecord]) -> list[str]:
+def _select_assets_for_pass(working: WorkingSet, records: dict[str, NettingRecord]) -> list[str]:
     """Return the assets that are closing, or else the due one whose pause ended first."""
     now_ms, closing, due = working.time_ms, [], []
     for asset, record in records.items():
@@ -121,56 +126,70 @@ def _assets_to_pass(working: WorkingSet, records: dict[str, NettingRecord]) -> l
     return closing or [asset for _, asset in sorted(due)[:1]]
 
 
-def _run(
+def _run_pass(
     working: WorkingSet, asset: str, record: NettingRecord, steps_max: int, outcomes_max: int
 ) -> tuple[NettingRecord, PassReport]:
     """Run one pass, and return the asset's new schedule."""
-    now_ms, ended_before = working.time_ms, len(working.ending)
+    now_ms, ended_before = working.time_ms, len(working.ended_payments)
     close_ms = working.queues.calendar(asset).last_close_ms(now_ms)
     is_closing = any(row.oldest_ms < close_ms for row in record.debtors)
-    run = NettingPass(working, asset, record, steps_max, outcomes_max)
+    netting_pass = NettingPass(working, asset, record, steps_max, outcomes_max)
     if not is_closing:
-        run.net(now_ms)
+        netting_pass.net(now_ms)
     else:
         if record.closed_ms < close_ms:
-            run.net(close_ms - 1)
-        run.reject_leftovers(close_ms)
-    ended = len(working.ending) - ended_before
-    woken = {row.bank for row in record.debtors if row.wake_ms <= now_ms}
-    stale = (woken | working.queues.changed.get(asset, set())).intersection(run.reading.banks)
-    quiet_rounds = 0 if ended else record.quiet_rounds + run.reading.ends_round
-    rewritten = sum(row.payments for row in record.debtors if row.bank in stale)
-    pause_ms = (run.steps + REWRITE_STEPS * rewritten) // STEPS_PER_PAUSE_MS
-    after = replace(
-        _summarized(working, asset, record, stale),
+            netting_pass.net(close_ms - 1)
+        netting_pass.reject_leftovers(close_ms)
+    ended_count = len(working.ended_payments) - ended_before
+    woken_banks = {row.bank for row in record.debtors if row.wake_ms <= now_ms}
+    stale_banks = (woken_banks | working.queues.changed.get(asset, set())).intersection(
+        netting_pass.bank_selection.banks
+    )
+    quiet_rounds = (
+        0 if ended_count else record.quiet_rounds + netting_pass.bank_selection.ends_round
+    )
+    rewritten_count = sum(row.payments for row in record.debtors if row.bank in stale_banks)
+    pause_ms = (netting_pass.steps + REWRITE_STEPS * rewritten_count) // STEPS_PER_PAUSE_MS
+    updated = replace(
+        _summarize_queues(working, asset, record, stale_banks),
         closed_ms=close_ms,
-        is_due=is_closing or run.has_backlog or (not run.is_final and quiet_rounds < run.rounds),
-        not_before_ms=now_ms + (min(pause_ms, PAUSE_MS_MAX) if run.settled else IDLE_PAUSE_MS),
-        next_bank=run.reading.next_bank,
-        round=record.round + run.reading.ends_round,
+        is_due=is_closing
+        or netting_pass.has_backlog
+        or (not netting_pass.is_final and quiet_rounds < netting_pass.rounds),
+        not_before_ms=now_ms
+        + (min(pause_ms, PAUSE_MS_MAX) if netting_pass.settled_count else IDLE_PAUSE_MS),
+        next_bank=netting_pass.bank_selection.next_bank,
+        round=record.round + netting_pass.bank_selection.ends_round,
         quiet_rounds=quiet_rounds,
     )
-    return after, PassReport(asset, run.steps, run.settled, ended - run.settled)
+    return updated, PassReport(
+        asset,
+        netting_pass.steps,
+        netting_pass.settled_count,
+        ended_count - netting_pass.settled_count,
+    )
 
 
-def _write(
+def _write_queue_state(
     working: WorkingSet,
     records: Mapping[str, NettingRecord | NettingRecord2],
-    stored: tuple[str, ...],
+    stored_assets: tuple[str, ...],
 ) -> None:
     for asset, banks in working.queues.changed.items():
         for bank in sorted(banks):
-            entries = working.queues.entries(bank, asset)
+            entries = working.queues.get_entries(bank, asset)
             value = QUEUE_RECORD.encode(QueueRecord(1, entries)) if entries else None
-            _put(working, queue_key(bank, asset), value)
+            _write_if_changed(working, queue_key(bank, asset), value)
     for asset, record in records.items():
-        _put(working, netting_key(asset), NETTING_RECORD.encode(record) if record.debtors else None)
+        _write_if_changed(
+            working, netting_key(asset), NETTING_RECORD.encode(record) if record.debtors else None
+        )
     assets = tuple(asset for asset, record in records.items() if record.debtors)
-    if assets != stored:
+    if assets != stored_assets:
         value = QUEUED_ASSETS.encode(QueuedAssets(1, assets)) if assets else None
-        _put(working, QUEUED_ASSETS_KEY, value)
+        _write_if_changed(working, QUEUED_ASSETS_KEY, value)
 
 
-def _put(working: WorkingSet, key: bytes, value: bytes | None) -> None:
+def _write_if_changed(working: WorkingSet, key: bytes, value: bytes | None) -> None:
     if value != working.state.record(key):
-        working.written[key] = value
+        working.written_records[key] = value

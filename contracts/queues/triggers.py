@@ -7,14 +7,14 @@ from tallystick.contracts.state import BlockInput, WorkingSet
 from tallystick.network.proofs.queue_records import QueuedDebtor
 from tallystick.network.wire.transactions import Change, ChangePolicy, Restrict, Seize
 
-_CONTROLLING: Final = frozenset((Change, ChangePolicy, Restrict, Seize))
+_CONTROL_CHANGE_TYPES: Final = frozenset((Change, ChangePolicy, Restrict, Seize))
 """The transaction types that can lift a restriction, or change the rows that apply to a payee."""
 
 
 def may_change_controls(block: BlockInput) -> bool:
     """Return whether the block can have changed any restriction or limit."""
     types = [type(checked.transaction) for checked in block.transactions]
-    return not _CONTROLLING.isdisjoint(types)
+    return not _CONTROL_CHANGE_TYPES.isdisjoint(types)
 
 
 def has_debtor_changed(working: WorkingSet, asset: str, debtors: Iterable[QueuedDebtor]) -> bool:
@@ -26,7 +26,7 @@ def has_debtor_changed(working: WorkingSet, asset: str, debtors: Iterable[Queued
 
 
 def _has_account_changed(working: WorkingSet, account_id: bytes, asset: str) -> bool:
-    after = working.changed.get(account_id)
+    after = working.changed_accounts.get(account_id)
     before = None if after is None else working.accounts.before[account_id]
     if after is None or before is None:
         return False

@@ -12,12 +12,12 @@ from typing import Protocol
 from coincurve import PublicKey
 
 from tallystick.network.ethereum import hex_encoding
-from tallystick.network.ethereum.erc20 import reverted
+from tallystick.network.ethereum.erc20 import revert_error
 from tallystick.network.ethereum.errors import REFUSED, RpcError
 from tallystick.network.wire.eip712 import keccak
 
 
-def address_of(key: bytes) -> bytes:
+def derive_address(key: bytes) -> bytes:
     """Return the 20-byte Ethereum address of a compressed public key."""
     return keccak(PublicKey(key).format(compressed=False)[1:])[-20:]
 
@@ -49,63 +49,63 @@ class Directory(Protocol):
 
 def resolve_address(directory: Directory, address: bytes) -> Holder | None:
     """Return the account for an Ethereum address, or None. Raises `RpcError` if it is ambiguous."""
-    known = directory.holder_at(address)
-    if known is not None:
-        return known
-    spent = directory.spent_by(address)
-    if len(spent) > 1:
-        raise ambiguous_address_error(address, spent)
-    return spent[0] if spent else None
+    holder = directory.holder_at(address)
+    if holder is not None:
+        return holder
+    spendable = directory.spent_by(address)
+    if len(spendable) > 1:
+        raise ambiguous_address_error(address, spendable)
+    return spendable[0] if spendable else None
 
 
-def payee_at(directory: Directory, address: bytes) -> Holder:
+def resolve_payee(directory: Directory, address: bytes) -> Holder:
     """Return the account that receives payments sent to an Ethereum address.
 
     Raises `RpcError` if there is none or the address is ambiguous. It is also ambiguous if the key
     behind an account's permanent address now controls only other accounts, because the payer might
     mean one of those.
     """
-    found = resolve_address(directory, address)
-    if found is None:
-        sentence = (
-            f"No account has the address {hex_encoding.address(address)}. The payee must ask their bank "
+    payee = resolve_address(directory, address)
+    if payee is None:
+        message = (
+            f"No account has the address {hex_encoding.format_address(address)}. The payee must ask their bank "
             "to open an account for this key."
         )
-        raise reverted(sentence)
-    if address == found.address != found.account:
-        spent = directory.spent_by(address)
+        raise revert_error(message)
+    if address == payee.address != payee.account:
+        spendable = directory.spent_by(address)
         # the key was replaced on this account and now controls others
-        if spent and found not in spent:
-            raise ambiguous_address_error(address, [found, *spent])
-    return found
+        if spendable and payee not in spendable:
+            raise ambiguous_address_error(address, [payee, *spendable])
+    return payee
 
 
-def payer_of(directory: Directory, address: bytes) -> Holder:
+def resolve_payer(directory: Directory, address: bytes) -> Holder:
     """Return the account that the key with this Ethereum address pays from.
 
     If the key controls several accounts, the one whose permanent address matches is used. Raises
     `RpcError` if the key controls no account or the choice is ambiguous.
     """
-    spent = directory.spent_by(address)
-    if len(spent) == 1:
-        return spent[0]
-    own = [each for each in spent if each.address == address]
-    if own:
-        return own[0]
-    if spent:
-        raise ambiguous_address_error(address, spent)
+    spendable = directory.spent_by(address)
+    if len(spendable) == 1:
+        return spendable[0]
+    own_accounts = [holder for holder in spendable if holder.address == address]
+    if own_accounts:
+        return own_accounts[0]
+    if spendable:
+        raise ambiguous_address_error(address, spendable)
     raise RpcError(
         REFUSED,
-        f"The key of {hex_encoding.address(address)} is not the sole signer of any account. Ask your "
+        f"The key of {hex_encoding.format_address(address)} is not the sole signer of any account. Ask your "
         "bank to open an account for it.",
     )
 
 
 def ambiguous_address_error(address: bytes, holders: Sequence[Holder]) -> RpcError:
     """Return the error for an address that matches more than one account."""
-    named = ", ".join(hex_encoding.address(each.address) for each in holders[:5])
+    examples = ", ".join(hex_encoding.format_address(holder.address) for holder in holders[:5])
     return RpcError(
         REFUSED,
-        f"{hex_encoding.address(address)} matches {len(holders)} accounts. Use the address of one of "
-        f"them, such as {named}.",
+        f"{hex_encoding.format_address(address)} matches {len(holders)} accounts. Use the address of one of "
+        f"them, such as {examples}.",
     )

@@ -3,103 +3,114 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from tallystick.network.ethereum.erc20 import TRANSFER, Assets
-from tallystick.network.ethereum.errors import REFUSED, TOO_MUCH, RpcError, bad_params
-from tallystick.network.ethereum.hex_encoding import data_from, quantity_from
-from tallystick.network.ethereum.ledger_port import LogQuery, Reads
+from tallystick.network.ethereum.erc20 import TRANSFER_TOPIC, AssetRegistry
+from tallystick.network.ethereum.errors import (
+    LIMIT_EXCEEDED,
+    REFUSED,
+    RpcError,
+    invalid_params_error,
+)
+from tallystick.network.ethereum.hex_encoding import parse_data, parse_quantity
+from tallystick.network.ethereum.ledger_port import LedgerReader, LogQuery
 
-NEWEST: Final = ("latest", "pending", "safe", "finalized")
+LATEST_TAGS: Final = ("latest", "pending", "safe", "finalized")
 """The block tags that mean the latest block. Every block is final, and none is pending."""
 ALTERNATIVES_MAX: Final = 1_000
 """The maximum number of addresses or topics in one position of a filter."""
-_FILTER: Final = frozenset({"fromBlock", "toBlock", "address", "topics", "blockHash"})
+_FILTER_FIELDS: Final = frozenset({"fromBlock", "toBlock", "address", "topics", "blockHash"})
 
 
-def height_from(reads: Reads, written: object) -> int:
+def resolve_height(reader: LedgerReader, param: object) -> int:
     """Resolve a block number, tag or hash to a height. Raises `RpcError` if there is no such
     block.
     """
-    if written is None or written in NEWEST:
-        return reads.height
-    if written == "earliest":
+    if param is None or param in LATEST_TAGS:
+        return reader.height
+    if param == "earliest":
         return 0
-    if isinstance(written, Mapping):  # EIP-1898
-        if "blockHash" in written:
-            return _height_of(reads, data_from(written["blockHash"], "blockHash", 32))
-        return height_from(reads, written.get("blockNumber"))
-    if isinstance(written, str) and len(written) == 66:
-        return _height_of(reads, data_from(written, "the block", 32))
-    height = quantity_from(written, "The block")
-    if height > reads.height:
+    if isinstance(param, Mapping):  # EIP-1898
+        if "blockHash" in param:
+            return _resolve_block_hash(reader, parse_data(param["blockHash"], "blockHash", 32))
+        return resolve_height(reader, param.get("blockNumber"))
+    if isinstance(param, str) and len(param) == 66:
+        return _resolve_block_hash(reader, parse_data(param, "the block", 32))
+    height = parse_quantity(param, "The block")
+    if height > reader.height:
         raise RpcError(
-            REFUSED, f"Block {height} does not exist yet. The latest block is {reads.height}."
+            REFUSED, f"Block {height} does not exist yet. The latest block is {reader.height}."
         )
     return height
 
 
-def _height_of(reads: Reads, link: bytes) -> int:
-    block = reads.block(link)
+def _resolve_block_hash(reader: LedgerReader, block_hash: bytes) -> int:
+    block = reader.block(block_hash)
     if block is None:
         raise RpcError(REFUSED, "There is no block with this hash.")
     return block.height
 
 
-def logs_from(reads: Reads, assets: Assets, written: object) -> LogQuery:
+def parse_log_filter(reader: LedgerReader, assets: AssetRegistry, param: object) -> LogQuery:
     """Parse an `eth_getLogs` filter, or raise `RpcError` if it is invalid."""
-    if not isinstance(written, Mapping):
-        raise bad_params(
+    if not isinstance(param, Mapping):
+        raise invalid_params_error(
             "The filter must be an object with fromBlock, toBlock, address and topics."
         )
-    if unknown := sorted(set(map(str, written)) - _FILTER):
-        raise bad_params(f"Unknown filter field {unknown[0]!r}.")
-    if written.get("blockHash") is not None:
-        first = last = height_from(reads, {"blockHash": written["blockHash"]})
+    if unknown := sorted(set(map(str, param)) - _FILTER_FIELDS):
+        raise invalid_params_error(f"Unknown filter field {unknown[0]!r}.")
+    if param.get("blockHash") is not None:
+        first = last = resolve_height(reader, {"blockHash": param["blockHash"]})
     else:
-        first = _bound(reads, written.get("fromBlock"))
-        last = min(_bound(reads, written.get("toBlock")), reads.height)
-    return LogQuery(first, last, *_matching(assets.codes, written))
+        first = _resolve_range_bound(reader, param.get("fromBlock"))
+        last = min(_resolve_range_bound(reader, param.get("toBlock")), reader.height)
+    return LogQuery(first, last, *_parse_filter_selectors(assets.codes, param))
 
 
-def _bound(reads: Reads, written: object) -> int:
-    """Resolve one end of a block range. Unlike `height_from`, this allows future heights."""
-    number = isinstance(written, int) or (
-        isinstance(written, str) and written[:2] == "0x" and len(written) < 66
+def _resolve_range_bound(reader: LedgerReader, param: object) -> int:
+    """Resolve one end of a block range. Unlike `resolve_height`, this allows future heights."""
+    is_number = isinstance(param, int) or (
+        isinstance(param, str) and param[:2] == "0x" and len(param) < 66
     )
-    return quantity_from(written, "A block") if number else height_from(reads, written)
+    return parse_quantity(param, "A block") if is_number else resolve_height(reader, param)
 
 
-def _matching(
-    codes: Mapping[bytes, str], written: Mapping[Any, Any]
+def _parse_filter_selectors(
+    codes: Mapping[bytes, str], param: Mapping[Any, Any]
 ) -> tuple[frozenset[str] | None, frozenset[bytes] | None, frozenset[bytes] | None]:
     """Return the sets of assets, payers and payees that an Ethereum log filter selects.
 
     None in place of a set matches any value.
     """
-    addresses = _any_of(written.get("address"), "address", 20)
-    topics = written.get("topics") or []
+    addresses = _parse_alternatives(param.get("address"), "address", 20)
+    topics = param.get("topics") or []
     if not isinstance(topics, list | tuple) or len(topics) > 4:
-        raise bad_params("topics must be a list of at most four entries.")
-    kind, payers, payees, more = (
-        _any_of(topic, "topic", 32) for topic in (*topics, None, None, None, None)[:4]
+        raise invalid_params_error("topics must be a list of at most four entries.")
+    event_topics, payers, payees, extra_topics = (
+        _parse_alternatives(topic, "topic", 32) for topic in (*topics, None, None, None, None)[:4]
     )
-    chosen = None
+    asset_codes = None
     if addresses is not None:
-        chosen = frozenset(codes[each] for each in addresses if each in codes)
-    if (kind is not None and TRANSFER not in kind) or more is not None:
-        chosen = frozenset()  # Transfer is the only event, and it has two indexed arguments
-    return chosen, _accounts(payers), _accounts(payees)
+        asset_codes = frozenset(codes[address] for address in addresses if address in codes)
+    if (
+        event_topics is not None and TRANSFER_TOPIC not in event_topics
+    ) or extra_topics is not None:
+        asset_codes = frozenset()  # Transfer is the only event, and it has two indexed arguments
+    return asset_codes, _topics_to_addresses(payers), _topics_to_addresses(payees)
 
 
-def _any_of(written: object, name: str, size: int) -> frozenset[bytes] | None:
-    if written is None or written == []:
+def _parse_alternatives(param: object, name: str, size: int) -> frozenset[bytes] | None:
+    if param is None or param == []:
         return None
-    several = written if isinstance(written, list | tuple) else [written]
-    if len(several) > ALTERNATIVES_MAX:
-        raise RpcError(TOO_MUCH, f"A filter accepts at most {ALTERNATIVES_MAX} values per {name}.")
-    if None in several:
+    values = param if isinstance(param, list | tuple) else [param]
+    if len(values) > ALTERNATIVES_MAX:
+        raise RpcError(
+            LIMIT_EXCEEDED, f"A filter accepts at most {ALTERNATIVES_MAX} values per {name}."
+        )
+    if None in values:
         return None
-    return frozenset(data_from(each, f"A filter's {name}", size) for each in several)
+    return frozenset(parse_data(value, f"A filter's {name}", size) for value in values)
 
 
-def _accounts(topics: frozenset[bytes] | None) -> frozenset[bytes] | None:
-    return None if topics is None else frozenset(each[12:] for each in topics if not any(each[:12]))
+def _topics_to_addresses(topics: frozenset[bytes] | None) -> frozenset[bytes] | None:
+    return (
+        None if topics is None else frozenset(topic[12:] for topic in topics if not any(topic[:12]))
+    )

@@ -10,7 +10,7 @@ INTERNAL: Final = -32603
 REFUSED: Final = -32000
 UNAVAILABLE: Final = -32002
 """A temporary failure. The client should retry shortly."""
-TOO_MUCH: Final = -32005
+LIMIT_EXCEEDED: Final = -32005
 REVERTED: Final = 3
 """A reverted call. Libraries decode the reason from the error's `data`."""
 
@@ -18,18 +18,18 @@ REVERTED: Final = 3
 class RpcError(Exception):
     """A JSON-RPC error that is returned to the client instead of a result."""
 
-    def __init__(self, code: int, sentence: str, data: str | None = None) -> None:
-        super().__init__(sentence)
+    def __init__(self, code: int, message: str, data: str | None = None) -> None:
+        super().__init__(message)
         self.code = code
-        self.sentence = sentence
+        self.sentence = message
         self.data = data
 
-    def document(self) -> dict[str, object]:
+    def to_json(self) -> dict[str, object]:
         """Return the `error` object of the JSON-RPC response."""
-        found: dict[str, object] = {"code": self.code, "message": self.sentence}
-        return found if self.data is None else found | {"data": self.data}
+        error: dict[str, object] = {"code": self.code, "message": self.sentence}
+        return error if self.data is None else error | {"data": self.data}
 
 
-def bad_params(sentence: str) -> RpcError:
+def invalid_params_error(message: str) -> RpcError:
     """Return an "invalid params" error with the given message."""
-    return RpcError(BAD_PARAMS, sentence)
+    return RpcError(BAD_PARAMS, message)

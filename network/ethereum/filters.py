@@ -12,12 +12,17 @@ from typing import Any, Final, Literal, cast
 import msgspec
 
 from tallystick.common.bounded_cache import BoundedCache
-from tallystick.network.ethereum.block_parameters import logs_from
-from tallystick.network.ethereum.erc20 import Assets
-from tallystick.network.ethereum.errors import REFUSED, TOO_MUCH, RpcError, bad_params
-from tallystick.network.ethereum.hex_encoding import data
-from tallystick.network.ethereum.json_objects import header_document, log_document
-from tallystick.network.ethereum.ledger_port import Reads
+from tallystick.network.ethereum.block_parameters import parse_log_filter
+from tallystick.network.ethereum.erc20 import AssetRegistry
+from tallystick.network.ethereum.errors import (
+    LIMIT_EXCEEDED,
+    REFUSED,
+    RpcError,
+    invalid_params_error,
+)
+from tallystick.network.ethereum.hex_encoding import encode_data
+from tallystick.network.ethereum.json_objects import header_to_json, log_to_json
+from tallystick.network.ethereum.ledger_port import LedgerReader
 
 Kind = Literal["logs", "blocks", "newHeads"]
 """What a filter reports: logs, block hashes or block headers."""
@@ -29,7 +34,7 @@ BLOCKS_MAX: Final = 1_000
 ID_BYTES_MAX: Final = 4_096
 
 
-class Question(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class FilterQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The query of a filter or subscription."""
 
     kind: Kind
@@ -47,178 +52,188 @@ class FilterChanges:
     found: list[Any]
 
 
-def parse_filter_query(written: object) -> Question:
+def parse_filter_query(param: object) -> FilterQuery:
     """Parse a client's filter query, or raise `RpcError` if it is invalid."""
     try:
-        return msgspec.convert(written, Question)
+        return msgspec.convert(param, FilterQuery)
     except msgspec.ValidationError:
-        raise bad_params(
+        raise invalid_params_error(
             "Invalid filter query. The query must consist of a kind (logs or blocks) and a filter."
         ) from None
 
 
-def news(reads: Reads, assets: Assets, question: Question, after: int) -> FilterChanges:
+def fetch_filter_changes(
+    reader: LedgerReader, assets: AssetRegistry, query: FilterQuery, after: int
+) -> FilterChanges:
     """Return a filter's new logs or blocks since a given block height, as many as fit in one
     response.
     """
-    if after >= reads.height:
+    if after >= reader.height:
         return FilterChanges(after, [])
-    if question.kind != "logs":
-        last = min(reads.height, after + BLOCKS_MAX)
-        found = [reads.block(height) for height in range(after + 1, last + 1)]
-        blocks = [block for block in found if block is not None]
-        if question.kind == "newHeads":
-            return FilterChanges(last, [header_document(block) for block in blocks])
-        return FilterChanges(last, [data(block.link) for block in blocks])
-    wanted = logs_from(reads, assets, question.filter)
-    last = reads.reach(after + 1, reads.height)
+    if query.kind != "logs":
+        last = min(reader.height, after + BLOCKS_MAX)
+        fetched = [reader.block(height) for height in range(after + 1, last + 1)]
+        blocks = [block for block in fetched if block is not None]
+        if query.kind == "newHeads":
+            return FilterChanges(last, [header_to_json(block) for block in blocks])
+        return FilterChanges(last, [encode_data(block.link) for block in blocks])
+    log_query = parse_log_filter(reader, assets, query.filter)
+    last = reader.reach(after + 1, reader.height)
     while True:
         try:
-            payments = reads.transfers(replace(wanted, first=after + 1, last=last))
+            payments = reader.transfers(replace(log_query, first=after + 1, last=last))
         except RpcError as error:
-            if error.code != TOO_MUCH or last == after + 1:
+            if error.code != LIMIT_EXCEEDED or last == after + 1:
                 raise
             last = (after + 1 + last) // 2
         else:
-            return FilterChanges(last, [log_document(each, assets) for each in payments])
+            return FilterChanges(last, [log_to_json(payment, assets) for payment in payments])
 
 
-def filter_start_height(reads: Reads, assets: Assets, question: Question) -> int:
+def filter_start_height(reader: LedgerReader, assets: AssetRegistry, query: FilterQuery) -> int:
     """Return the block height after which a new filter reports results.
 
     This is the latest height, unless the filter's `fromBlock` asks for earlier blocks.
     """
-    if question.kind != "logs":
-        return reads.height
-    if question.filter.get("blockHash") is not None:
-        raise bad_params(
+    if query.kind != "logs":
+        return reader.height
+    if query.filter.get("blockHash") is not None:
+        raise invalid_params_error(
             "A filter for new logs does not accept blockHash. Use eth_getLogs instead."
         )
-    wanted = logs_from(reads, assets, question.filter)
-    named = question.filter.get("fromBlock")
-    return reads.height if named in _NOW else min(wanted.first - 1, reads.height)
+    log_query = parse_log_filter(reader, assets, query.filter)
+    from_block = query.filter.get("fromBlock")
+    return reader.height if from_block in _LATEST_TAGS else min(log_query.first - 1, reader.height)
 
 
-_NOW: Final = (None, "latest", "pending", "safe", "finalized")
+_LATEST_TAGS: Final = (None, "latest", "pending", "safe", "finalized")
 
 
-class _Id(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class _FilterId(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     mark: bytes
     after: int
-    question: Question
+    question: FilterQuery
 
 
-class Filters:
+class FilterRegistry:
     """The installed filters and their cursors, by filter id."""
 
     def __init__(self) -> None:
-        self._told: BoundedCache[str, int | None] = BoundedCache(limit=FILTERS_MAX)
+        self._cursors: BoundedCache[str, int | None] = BoundedCache(limit=FILTERS_MAX)
 
-    def add(self, question: Question, after: int, mark: bytes) -> str:
+    def add(self, query: FilterQuery, after: int, nonce: bytes) -> str:
         """Return the id for a new filter. The id encodes the filter's query and starting height.
 
-        `mark` is random, so identical queries get distinct ids.
+        `nonce` is random, so identical queries get distinct ids.
         """
-        content = msgspec.msgpack.encode(_Id(mark, after, question))
+        content = msgspec.msgpack.encode(_FilterId(nonce, after, query))
         if len(content) > ID_BYTES_MAX:
-            raise RpcError(TOO_MUCH, "The filter has too many addresses. Use eth_getLogs instead.")
+            raise RpcError(
+                LIMIT_EXCEEDED, "The filter has too many addresses. Use eth_getLogs instead."
+            )
         return "0x" + content.hex()
 
-    def find(self, id_: object) -> tuple[Question, int]:
+    def find(self, filter_id: object) -> tuple[FilterQuery, int]:
         """Return a filter's query and cursor height, or raise `RpcError` if the filter is
         unknown.
         """
-        known = _read(id_)
-        told = self._told.get(cast("str", id_), known.after)
-        if told is None:
-            raise _unknown()
-        return known.question, told
+        decoded = _decode_filter_id(filter_id)
+        cursor = self._cursors.get(cast("str", filter_id), decoded.after)
+        if cursor is None:
+            raise _filter_not_found_error()
+        return decoded.question, cursor
 
     def tell(self, id_: str, height: int) -> None:
         """Record that a filter's results were delivered up to `height`."""
-        self._keep(id_, height)
+        self._store_cursor(id_, height)
 
-    def end(self, id_: object) -> bool:
+    def uninstall(self, filter_id: object) -> bool:
         """Uninstall a filter, and return whether it existed."""
         try:
-            self.find(id_)
+            self.find(filter_id)
         except RpcError:
             return False
-        self._keep(cast("str", id_), None)
+        self._store_cursor(cast("str", filter_id), None)
         return True
 
-    def _keep(self, id_: str, told: int | None) -> None:
-        self._told.put(id_, told, refresh=True)
+    def _store_cursor(self, filter_id: str, cursor: int | None) -> None:
+        self._cursors.put(filter_id, cursor, refresh=True)
 
 
-def _read(id_: object) -> _Id:
-    if not isinstance(id_, str) or len(id_) > 2 * ID_BYTES_MAX + 2:
-        raise _unknown()
+def _decode_filter_id(filter_id: object) -> _FilterId:
+    if not isinstance(filter_id, str) or len(filter_id) > 2 * ID_BYTES_MAX + 2:
+        raise _filter_not_found_error()
     try:
-        return msgspec.msgpack.decode(bytes.fromhex(id_.removeprefix("0x")), type=_Id)
+        return msgspec.msgpack.decode(bytes.fromhex(filter_id.removeprefix("0x")), type=_FilterId)
     except (ValueError, msgspec.DecodeError):
-        raise _unknown() from None
+        raise _filter_not_found_error() from None
 
 
-def _unknown() -> RpcError:
+def _filter_not_found_error() -> RpcError:
     return RpcError(REFUSED, "filter not found")
 
 
 class FilterMethods:
     """The JSON-RPC methods that create, poll and uninstall filters."""
 
-    def __init__(self, assets: Assets, mark: Callable[[], bytes]) -> None:
+    def __init__(self, assets: AssetRegistry, new_nonce: Callable[[], bytes]) -> None:
         """Map the JSON-RPC filter method names to their handlers.
 
-        `mark` must return new random bytes on each call. They make filter ids unique.
+        `new_nonce` must return new random bytes on each call. They make filter ids unique.
         """
         self._assets = assets
-        self._mark = mark
-        self._filters = Filters()
-        self.table: Mapping[str, Callable[[Reads, Sequence[Any]], object]] = {
-            "eth_newFilter": self._new,
-            "eth_newBlockFilter": self._new_blocks,
-            "eth_getFilterChanges": self._changes,
-            "eth_getFilterLogs": self._logs,
-            "eth_uninstallFilter": lambda _, params: self._filters.end(_first(params)),
+        self._new_nonce = new_nonce
+        self._filters = FilterRegistry()
+        self.handlers: Mapping[str, Callable[[LedgerReader, Sequence[Any]], object]] = {
+            "eth_newFilter": self._new_filter,
+            "eth_newBlockFilter": self._new_block_filter,
+            "eth_getFilterChanges": self._get_filter_changes,
+            "eth_getFilterLogs": self._get_filter_logs,
+            "eth_uninstallFilter": lambda _, params: self._filters.uninstall(_first_param(params)),
         }
 
-    def _new(self, reads: Reads, params: Sequence[Any]) -> str:
-        return self._add(reads, Question("logs", filter_from(_first(params))))
-
-    def _new_blocks(self, reads: Reads, _: Sequence[Any]) -> str:
-        return self._add(reads, Question("blocks"))
-
-    def _add(self, reads: Reads, question: Question) -> str:
-        return self._filters.add(
-            question, filter_start_height(reads, self._assets, question), self._mark()
+    def _new_filter(self, reader: LedgerReader, params: Sequence[Any]) -> str:
+        return self._install_filter(
+            reader, FilterQuery("logs", parse_filter_param(_first_param(params)))
         )
 
-    def _changes(self, reads: Reads, params: Sequence[Any]) -> list[Any]:
-        question, after = self._filters.find(_first(params))
-        found = news(reads, self._assets, question, after)
-        self._filters.tell(_first(params), found.height)
-        return found.found
+    def _new_block_filter(self, reader: LedgerReader, _: Sequence[Any]) -> str:
+        return self._install_filter(reader, FilterQuery("blocks"))
 
-    def _logs(self, reads: Reads, params: Sequence[Any]) -> list[Any]:
+    def _install_filter(self, reader: LedgerReader, query: FilterQuery) -> str:
+        return self._filters.add(
+            query, filter_start_height(reader, self._assets, query), self._new_nonce()
+        )
+
+    def _get_filter_changes(self, reader: LedgerReader, params: Sequence[Any]) -> list[Any]:
+        query, after = self._filters.find(_first_param(params))
+        changes = fetch_filter_changes(reader, self._assets, query, after)
+        self._filters.tell(_first_param(params), changes.height)
+        return changes.found
+
+    def _get_filter_logs(self, reader: LedgerReader, params: Sequence[Any]) -> list[Any]:
         """Return all of a filter's logs since its first block, including those already
         delivered.
         """
-        id_ = _first(params)
-        question, _ = self._filters.find(id_)
-        wanted = logs_from(reads, self._assets, question.filter)
-        wanted = replace(wanted, first=_read(id_).after + 1, last=reads.height)
-        return [log_document(each, self._assets) for each in reads.transfers(wanted)]
+        filter_id = _first_param(params)
+        query, _ = self._filters.find(filter_id)
+        log_query = parse_log_filter(reader, self._assets, query.filter)
+        log_query = replace(
+            log_query, first=_decode_filter_id(filter_id).after + 1, last=reader.height
+        )
+        return [log_to_json(payment, self._assets) for payment in reader.transfers(log_query)]
 
 
-def filter_from(written: object) -> dict[str, Any]:
+def parse_filter_param(param: object) -> dict[str, Any]:
     """Parse the filter of `eth_newFilter` or `eth_subscribe`. A missing filter matches all logs."""
-    if written is None:
+    if param is None:
         return {}
-    if not isinstance(written, Mapping):
-        raise bad_params("The filter must be an object with fromBlock, address and topics.")
-    return dict(written)
+    if not isinstance(param, Mapping):
+        raise invalid_params_error(
+            "The filter must be an object with fromBlock, address and topics."
+        )
+    return dict(param)
 
 
-def _first(params: Sequence[Any]) -> Any:
+def _first_param(params: Sequence[Any]) -> Any:
     return params[0] if params else None

@@ -8,14 +8,14 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from tallystick.network.ethereum.erc20 import (
-    TRANSFER,
-    Assets,
+    TRANSFER_TOPIC,
+    AssetRegistry,
+    encode_revert_data,
+    encode_transfer_call,
     number,
-    padded,
-    revert_data,
-    transfer_call,
+    pad_address,
 )
-from tallystick.network.ethereum.hex_encoding import address, data, quantity
+from tallystick.network.ethereum.hex_encoding import encode_data, encode_quantity, format_address
 from tallystick.network.ethereum.ledger_port import Block, EthereumPayment
 from tallystick.network.wire.reason_codes import RejectReason
 
@@ -25,19 +25,19 @@ GAS: Final = 21_000
 """The gas estimate for every transaction: the minimum that Ethereum libraries accept."""
 GAS_LIMIT: Final = 30_000_000
 ZERO_ADDRESS: Final = bytes(20)
-_BLOOM: Final = data(b"\xff" * 256)
-_ZERO: Final = quantity(0)
-_ZERO_HASH: Final = data(bytes(32))
+_BLOOM: Final = encode_data(b"\xff" * 256)
+_ZERO: Final = encode_quantity(0)
+_ZERO_HASH: Final = encode_data(bytes(32))
 _NO_UNCLES: Final = "0x1dcc4de8dec75d7aab85b567b6ccd41ad312451b948a7413f0a142fd40d49347"
 """The Keccak-256 of an empty list, as in every Ethereum block without uncles."""
-_NOTHING: Final = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"
+_EMPTY_TRIE_ROOT: Final = "0x56e81f171bcc55a6ff8345e692c0f86e5b48e01b996cadc001622fb5e363b421"
 """The root of an empty Ethereum trie.
 
 Clients use it to detect empty blocks, and go-ethereum requires it exactly when a block has no
 transactions.
 """
 _REVERT_REASONS: Final = {
-    reason.number: {"revertReason": revert_data(f"{reason.sentence} ({reason.code})")}
+    reason.number: {"revertReason": encode_revert_data(f"{reason.sentence} ({reason.code})")}
     for reason in (RejectReason.DECLINED, RejectReason.LIMIT_EXCEEDED)
 }
 """The reasons that gas estimation never predicts, so that callers cannot probe hidden limits and
@@ -45,25 +45,25 @@ restrictions. A payer may know them afterwards.
 """
 
 
-def block_document(block: Block, transactions: Sequence[object]) -> Document:
+def block_to_json(block: Block, transactions: Sequence[object]) -> Document:
     """Return a block as Ethereum JSON. `transactions` holds hashes or full transaction objects."""
-    root = _ZERO_HASH if transactions else _NOTHING
+    root = _ZERO_HASH if transactions else _EMPTY_TRIE_ROOT
     return {
-        "number": quantity(block.height),
-        "hash": data(block.link),
-        "parentHash": data(block.parent_link),
-        "timestamp": quantity(block.time_ms // 1000),
+        "number": encode_quantity(block.height),
+        "hash": encode_data(block.link),
+        "parentHash": encode_data(block.parent_link),
+        "timestamp": encode_quantity(block.time_ms // 1000),
         "transactions": list(transactions),
         "baseFeePerGas": _ZERO,
-        "gasLimit": quantity(GAS_LIMIT),
+        "gasLimit": encode_quantity(GAS_LIMIT),
         "gasUsed": _ZERO,
         "difficulty": _ZERO,
         "totalDifficulty": _ZERO,
         "extraData": "0x",
         "logsBloom": _BLOOM,
-        "miner": data(ZERO_ADDRESS),
+        "miner": encode_data(ZERO_ADDRESS),
         "mixHash": _ZERO_HASH,
-        "nonce": data(bytes(8)),
+        "nonce": encode_data(bytes(8)),
         "receiptsRoot": root,
         "stateRoot": _ZERO_HASH,
         "transactionsRoot": root,
@@ -73,13 +73,13 @@ def block_document(block: Block, transactions: Sequence[object]) -> Document:
     }
 
 
-def header_document(block: Block) -> Document:
+def header_to_json(block: Block) -> Document:
     """Return a block header as Ethereum JSON, for subscriptions.
 
     The block's payments are not looked up, so the roots never indicate an empty block. Otherwise
     clients that skip empty blocks would miss payments.
     """
-    document = block_document(block, ())
+    document = block_to_json(block, ())
     return {
         name: value
         for name, value in document.items()
@@ -87,8 +87,8 @@ def header_document(block: Block) -> Document:
     } | {"receiptsRoot": _ZERO_HASH, "transactionsRoot": _ZERO_HASH}
 
 
-def transaction_document(
-    payment: EthereumPayment, assets: Assets, *, pending: bool = False
+def transaction_to_json(
+    payment: EthereumPayment, assets: AssetRegistry, *, pending: bool = False
 ) -> Document:
     """Return a payment as an Ethereum transaction that calls its asset's contract.
 
@@ -96,38 +96,38 @@ def transaction_document(
     additional field `leg` unless it is 0.
     """
     return {
-        "hash": data(payment.digest),
-        "blockHash": None if pending else data(payment.link),
-        "blockNumber": None if pending else quantity(payment.height),
-        "transactionIndex": None if pending else quantity(payment.index),
-        "from": address(payment.payer),
-        "to": address(assets.contract(payment.asset)),
-        "input": data(transfer_call(payment.payee, payment.amount_minor)),
+        "hash": encode_data(payment.digest),
+        "blockHash": None if pending else encode_data(payment.link),
+        "blockNumber": None if pending else encode_quantity(payment.height),
+        "transactionIndex": None if pending else encode_quantity(payment.index),
+        "from": format_address(payment.payer),
+        "to": format_address(assets.contract_address(payment.asset)),
+        "input": encode_data(encode_transfer_call(payment.payee, payment.amount_minor)),
         "value": _ZERO,
         "nonce": _ZERO,
-        "gas": quantity(GAS),
+        "gas": encode_quantity(GAS),
         "gasPrice": _ZERO,
-        "chainId": quantity(assets.chain),
+        "chainId": encode_quantity(assets.chain),
         "type": _ZERO,
         "v": _ZERO,
         "r": _ZERO,
         "s": _ZERO,
-        **({"leg": quantity(payment.leg)} if payment.leg else {}),
+        **({"leg": encode_quantity(payment.leg)} if payment.leg else {}),
     }
 
 
-def receipt_document(payment: EthereumPayment, assets: Assets) -> Document:
+def receipt_to_json(payment: EthereumPayment, assets: AssetRegistry) -> Document:
     """Return a payment's Ethereum receipt: status 1 with one log per leg, or else status 0."""
     legs = (payment, *payment.further_legs) if payment.settled else ()
     return {
-        "transactionHash": data(payment.digest),
-        "transactionIndex": quantity(payment.index),
-        "blockHash": data(payment.link),
-        "blockNumber": quantity(payment.height),
-        "from": address(payment.payer),
-        "to": address(assets.contract(payment.asset)),
-        "status": quantity(payment.settled),
-        "logs": [log_document(leg, assets) for leg in legs],
+        "transactionHash": encode_data(payment.digest),
+        "transactionIndex": encode_quantity(payment.index),
+        "blockHash": encode_data(payment.link),
+        "blockNumber": encode_quantity(payment.height),
+        "from": format_address(payment.payer),
+        "to": format_address(assets.contract_address(payment.asset)),
+        "status": encode_quantity(payment.settled),
+        "logs": [log_to_json(leg, assets) for leg in legs],
         "logsBloom": _BLOOM,
         "contractAddress": None,
         "cumulativeGasUsed": _ZERO,
@@ -138,18 +138,22 @@ def receipt_document(payment: EthereumPayment, assets: Assets) -> Document:
     }
 
 
-def log_document(payment: EthereumPayment, assets: Assets) -> Document:
+def log_to_json(payment: EthereumPayment, assets: AssetRegistry) -> Document:
     """Return the ERC-20 `Transfer` log of one leg."""
     payer = ZERO_ADDRESS if payment.issued else payment.payer
     return {
-        "address": address(assets.contract(payment.asset)),
-        "topics": [data(TRANSFER), data(padded(payer)), data(padded(payment.payee))],
-        "data": data(number(payment.amount_minor)),
-        "blockNumber": quantity(payment.height),
-        "blockHash": data(payment.link),
-        "blockTimestamp": quantity(payment.time_ms // 1000),
-        "transactionHash": data(payment.digest),
-        "transactionIndex": quantity(payment.index),
-        "logIndex": quantity(payment.log_index),
+        "address": format_address(assets.contract_address(payment.asset)),
+        "topics": [
+            encode_data(TRANSFER_TOPIC),
+            encode_data(pad_address(payer)),
+            encode_data(pad_address(payment.payee)),
+        ],
+        "data": encode_data(number(payment.amount_minor)),
+        "blockNumber": encode_quantity(payment.height),
+        "blockHash": encode_data(payment.link),
+        "blockTimestamp": encode_quantity(payment.time_ms // 1000),
+        "transactionHash": encode_data(payment.digest),
+        "transactionIndex": encode_quantity(payment.index),
+        "logIndex": encode_quantity(payment.log_index),
         "removed": False,
     }

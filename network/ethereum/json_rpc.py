@@ -5,7 +5,7 @@ from typing import Any, Final
 
 import msgspec
 
-from tallystick.network.ethereum.errors import BAD_JSON, BAD_REQUEST, TOO_MUCH, RpcError
+from tallystick.network.ethereum.errors import BAD_JSON, BAD_REQUEST, LIMIT_EXCEEDED, RpcError
 
 BATCH_MAX: Final = 100
 """The maximum number of requests in one batch."""
@@ -20,54 +20,54 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     jsonrpc: str = "2.0"
 
 
-_ONE: Final = msgspec.json.Decoder(Request)
-_MANY: Final = msgspec.json.Decoder(list[msgspec.Raw])
+_REQUEST_DECODER: Final = msgspec.json.Decoder(Request)
+_BATCH_DECODER: Final = msgspec.json.Decoder(list[msgspec.Raw])
 
 
-def requests_from(body: bytes) -> list[Request | RpcError]:
+def parse_batch(body: bytes) -> list[Request | RpcError]:
     """Parse a JSON-RPC batch into a request or an error per element.
 
     Raises `RpcError` if the batch as a whole is invalid.
     """
-    raws = _decoded(_MANY, body)
-    if not raws:
+    elements = _decode_json(_BATCH_DECODER, body)
+    if not elements:
         raise RpcError(BAD_REQUEST, "A batch must contain at least one request.")
-    if len(raws) > BATCH_MAX:
-        raise RpcError(TOO_MUCH, f"A batch must contain at most {BATCH_MAX} requests.")
-    found: list[Request | RpcError] = []
-    for raw in raws:
+    if len(elements) > BATCH_MAX:
+        raise RpcError(LIMIT_EXCEEDED, f"A batch must contain at most {BATCH_MAX} requests.")
+    requests: list[Request | RpcError] = []
+    for raw in elements:
         try:
-            found.append(request_from(bytes(raw)))
+            requests.append(parse_request(bytes(raw)))
         except RpcError as error:
-            found.append(error)
-    return found
+            requests.append(error)
+    return requests
 
 
-def request_from(body: bytes) -> Request:
+def parse_request(body: bytes) -> Request:
     """Parse a single JSON-RPC request, or raise `RpcError` if it is invalid."""
-    found: Request = _decoded(_ONE, body)
-    return found
+    request: Request = _decode_json(_REQUEST_DECODER, body)
+    return request
 
 
 def is_batch(body: bytes) -> bool:
     return body.lstrip()[:1] == b"["
 
 
-def params_of(request: Request) -> Sequence[Any]:
+def get_positional_params(request: Request) -> Sequence[Any]:
     """Return a request's positional parameters. Ethereum methods do not accept named parameters."""
     if isinstance(request.params, dict):
         raise RpcError(BAD_REQUEST, "params must be a list.")
     return request.params or ()
 
 
-def answer_to(id_: object, result: object) -> dict[str, Any]:
+def build_response(request_id: object, result: object) -> dict[str, Any]:
     """Build the JSON-RPC response for a result or an `RpcError`."""
     if isinstance(result, RpcError):
-        return {"jsonrpc": "2.0", "id": id_, "error": result.document()}
-    return {"jsonrpc": "2.0", "id": id_, "result": result}
+        return {"jsonrpc": "2.0", "id": request_id, "error": result.to_json()}
+    return {"jsonrpc": "2.0", "id": request_id, "result": result}
 
 
-def _decoded(decoder: "msgspec.json.Decoder[Any]", body: bytes) -> Any:
+def _decode_json(decoder: "msgspec.json.Decoder[Any]", body: bytes) -> Any:
     try:
         return decoder.decode(body)
     except msgspec.ValidationError as error:

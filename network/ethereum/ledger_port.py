@@ -77,7 +77,7 @@ class LogQuery:
     """The payees' addresses. The zero address matches redemptions."""
 
 
-class Reads(Directory, Protocol):
+class LedgerReader(Directory, Protocol):
     """A consistent, read-only snapshot of the ledger."""
 
     @property
@@ -112,7 +112,7 @@ class Reads(Directory, Protocol):
         """
         ...
 
-    def transfers(self, wanted: LogQuery) -> Sequence[EthereumPayment]:
+    def transfers(self, query: LogQuery) -> Sequence[EthereumPayment]:
         """Return the settled legs that match a query, ordered by block and log index.
 
         Raises `RpcError(TOO_MUCH)` if more than `LOGS_MAX` match or too many must be scanned.

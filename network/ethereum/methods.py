@@ -1,8 +1,8 @@
 """The supported Ethereum JSON-RPC methods and their dispatch.
 
-`Methods.at_once` handles requests that depend only on the genesis document, which covers two of the
-three requests that web3.py makes per read. `Methods.answer` handles the rest from one consistent
-ledger snapshot.
+`MethodDispatcher.dispatch_without_ledger` handles requests that depend only on the genesis
+document, which covers two of the three requests that web3.py makes per read.
+`MethodDispatcher.dispatch` handles the rest from one consistent ledger snapshot.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -11,53 +11,55 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from tallystick.network.ethereum import contract_calls, filters
-from tallystick.network.ethereum.addresses import payee_at, payer_of
-from tallystick.network.ethereum.block_parameters import height_from, logs_from
-from tallystick.network.ethereum.erc20 import Assets, Function
+from tallystick.network.ethereum.addresses import resolve_payee, resolve_payer
+from tallystick.network.ethereum.block_parameters import parse_log_filter, resolve_height
+from tallystick.network.ethereum.erc20 import AssetRegistry, Function
 from tallystick.network.ethereum.errors import (
+    LIMIT_EXCEEDED,
     NO_METHOD,
     REFUSED,
-    TOO_MUCH,
     RpcError,
-    bad_params,
+    invalid_params_error,
 )
 from tallystick.network.ethereum.hex_encoding import (
-    address,
-    data,
-    data_from,
-    quantity,
-    quantity_from,
+    encode_data,
+    encode_quantity,
+    format_address,
+    parse_data,
+    parse_quantity,
 )
 from tallystick.network.ethereum.json_objects import (
     GAS,
-    block_document,
-    log_document,
-    receipt_document,
-    transaction_document,
+    block_to_json,
+    log_to_json,
+    receipt_to_json,
+    transaction_to_json,
 )
-from tallystick.network.ethereum.ledger_port import Reads
-from tallystick.network.proofs.receipt_batches import AT_ONCE_MAX
+from tallystick.network.ethereum.ledger_port import LedgerReader
+from tallystick.network.proofs.receipt_batches import BATCH_SIZE_MAX
 
 Params: TypeAlias = Sequence[Any]
 
 NEEDS_LEDGER: Final = object()
-"""The sentinel that `Methods.at_once` returns when a request needs the ledger."""
-FEES_MAX: Final = 1_024
+"""The sentinel that `MethodDispatcher.dispatch_without_ledger` returns when a request needs the
+ledger.
+"""
+FEE_HISTORY_BLOCKS_MAX: Final = 1_024
 """The maximum number of blocks in one `eth_feeHistory` response, as on other Ethereum nodes."""
 
-COUNT_BITS: Final = 11
+COUNT_RANDOM_BITS: Final = 11
 """The number of random low bits in a transaction count.
 
 Combined with the time in milliseconds, the count stays below 2**53, and so exact in JavaScript,
 until 2109.
 """
 
-NO_SENDING: Final = (
+NO_SENDING_MESSAGE: Final = (
     "Raw Ethereum transactions are not accepted, because payments are signed as EIP-712 typed "
     "data. Use web3.py with tallystick.web3.Provider, or sign on the `pay` page of the books "
     "service."
 )
-_SENDING: Final = frozenset(
+_SENDING_METHODS: Final = frozenset(
     {
         "eth_sendRawTransaction",
         "eth_sendTransaction",
@@ -66,247 +68,262 @@ _SENDING: Final = frozenset(
         "personal_sign",
     }
 )
-_FIXED_FUNCTIONS: Final = (Function.NAME, Function.SYMBOL, Function.DECIMALS)
+_METADATA_FUNCTIONS: Final = (Function.NAME, Function.SYMBOL, Function.DECIMALS)
 
 
-class Methods:
+class MethodDispatcher:
     """The JSON-RPC method dispatcher for one network. New assets can be registered while it
     runs.
     """
 
-    def __init__(self, assets: Assets, version: str, mark: Callable[[], bytes]) -> None:
+    def __init__(self, assets: AssetRegistry, version: str, new_nonce: Callable[[], bytes]) -> None:
         """Map the supported JSON-RPC method names to their handlers or constant results.
 
-        `mark` must return new random bytes on each call, for filter ids and nonces.
+        `new_nonce` must return new random bytes on each call, for filter ids and nonces.
         """
         self._assets = assets
-        self._mark = mark
-        self._fixed: Mapping[str, object] = {
+        self._new_nonce = new_nonce
+        self._constant_results: Mapping[str, object] = {
             "web3_clientVersion": f"tallystick/{version}",
-            "eth_chainId": quantity(assets.chain),
+            "eth_chainId": encode_quantity(assets.chain),
             "net_version": str(assets.chain),
             "net_listening": True,
             "eth_syncing": False,
             "eth_accounts": [],
-            "eth_gasPrice": quantity(0),
-            "eth_maxPriorityFeePerGas": quantity(0),
-            "eth_blobBaseFee": quantity(0),
+            "eth_gasPrice": encode_quantity(0),
+            "eth_maxPriorityFeePerGas": encode_quantity(0),
+            "eth_blobBaseFee": encode_quantity(0),
         }
-        self.reading: Mapping[str, Callable[[Reads, Params], object]] = {
-            "eth_blockNumber": lambda reads, _: quantity(reads.height),
-            "eth_call": self._call,
-            "eth_estimateGas": self._estimate,
-            "eth_feeHistory": _fees,
-            "eth_getBalance": self._coins,
-            "eth_getBlockByHash": self._block,
-            "eth_getBlockByNumber": self._block,
-            "eth_getBlockReceipts": self._block_receipts,
-            "eth_getCode": self._code,
-            "eth_getLogs": self._logs,
-            "eth_getTransactionByHash": self._transaction,
-            "eth_getTransactionCount": self._count,
-            "eth_getTransactionReceipt": self._receipt,
+        self.ledger_handlers: Mapping[str, Callable[[LedgerReader, Params], object]] = {
+            "eth_blockNumber": lambda reader, _: encode_quantity(reader.height),
+            "eth_call": self._eth_call,
+            "eth_estimateGas": self._estimate_gas,
+            "eth_feeHistory": _get_fee_history,
+            "eth_getBalance": self._get_balance,
+            "eth_getBlockByHash": self._get_block,
+            "eth_getBlockByNumber": self._get_block,
+            "eth_getBlockReceipts": self._get_block_receipts,
+            "eth_getCode": self._get_code,
+            "eth_getLogs": self._get_logs,
+            "eth_getTransactionByHash": self._get_transaction,
+            "eth_getTransactionCount": self._get_transaction_count,
+            "eth_getTransactionReceipt": self._get_receipt,
             "tallystick_assets": lambda *_: list(self._assets.exponents),
-            "tallystick_changes": self._changes,
-            "tallystick_opened": _opened,
-            "tallystick_payee": _payee,
-            "tallystick_payer": _payer,
-            "tallystick_proofs": _proofs,
-            **filters.FilterMethods(assets, mark).table,
+            "tallystick_changes": self._get_changes,
+            "tallystick_opened": _get_account_opening,
+            "tallystick_payee": _get_payee,
+            "tallystick_payer": _get_payer,
+            "tallystick_proofs": _get_proofs,
+            **filters.FilterMethods(assets, new_nonce).handlers,
         }
         """The handlers that read the ledger, by method name."""
 
-    def at_once(self, method: str, params: Params) -> object:
+    def dispatch_without_ledger(self, method: str, params: Params) -> object:
         """Answer a request that needs no ledger data, such as `eth_chainId`.
 
         Returns `NEEDS_LEDGER` for any other request.
         """
-        found = self._fixed.get(method, NEEDS_LEDGER)
-        if found is NEEDS_LEDGER and method == "eth_call" and params:
-            return self._fixed_call(params[0])
-        return found
+        result = self._constant_results.get(method, NEEDS_LEDGER)
+        if result is NEEDS_LEDGER and method == "eth_call" and params:
+            return self._call_metadata(params[0])
+        return result
 
-    def answer(self, reads: Reads, method: str, params: Params) -> object:
+    def dispatch(self, reader: LedgerReader, method: str, params: Params) -> object:
         """Execute a JSON-RPC method and return its result, or raise `RpcError`."""
-        found = self.at_once(method, params)
-        if found is not NEEDS_LEDGER:
-            return found
-        work = self.reading.get(method)
-        if work is not None:
-            return work(reads, params)
-        raise not_offered(method)
+        result = self.dispatch_without_ledger(method, params)
+        if result is not NEEDS_LEDGER:
+            return result
+        handler = self.ledger_handlers.get(method)
+        if handler is not None:
+            return handler(reader, params)
+        raise unsupported_method_error(method)
 
-    def _fixed_call(self, written: object) -> object:
+    def _call_metadata(self, param: object) -> object:
         """Answer an `eth_call` for an asset's name, symbol or decimals without reading the ledger.
 
         Returns `NEEDS_LEDGER` for any other call.
         """
-        called = contract_calls.call_of(self._assets, written)
-        if called is None:  # the asset may have been added recently
+        decoded = contract_calls.decode_contract_call(self._assets, param)
+        if decoded is None:  # the asset may have been added recently
             return NEEDS_LEDGER
-        if called[1].function not in _FIXED_FUNCTIONS:
+        if decoded[1].function not in _METADATA_FUNCTIONS:
             return NEEDS_LEDGER
-        return data(contract_calls.fixed_answer(self._assets, *called))
+        return encode_data(contract_calls.encode_metadata_result(self._assets, *decoded))
 
-    def _call(self, reads: Reads, params: Params) -> str:
-        height = height_from(reads, _at(params, 1))
-        return data(contract_calls.answer_call(reads, self._assets, _at(params, 0), height))
+    def _eth_call(self, reader: LedgerReader, params: Params) -> str:
+        height = resolve_height(reader, _get_param(params, 1))
+        return encode_data(
+            contract_calls.execute_call(reader, self._assets, _get_param(params, 0), height)
+        )
 
-    def _estimate(self, reads: Reads, params: Params) -> str:
-        written = _at(params, 0)
-        if not isinstance(written, Mapping):
-            raise bad_params("The transaction must be an object with `to` and `data`.")
-        contract_calls.check_order(reads, contract_calls.order_of(self._assets, written))
-        return quantity(GAS)
+    def _estimate_gas(self, reader: LedgerReader, params: Params) -> str:
+        transaction = _get_param(params, 0)
+        if not isinstance(transaction, Mapping):
+            raise invalid_params_error("The transaction must be an object with `to` and `data`.")
+        contract_calls.check_order(
+            reader, contract_calls.decode_transfer_order(self._assets, transaction)
+        )
+        return encode_quantity(GAS)
 
-    def _coins(self, reads: Reads, params: Params) -> str:
+    def _get_balance(self, reader: LedgerReader, params: Params) -> str:
         """Handle `eth_getBalance`. The result is always 0, because there is no native currency."""
-        data_from(_at(params, 0), "The address", 20)
-        height_from(reads, _at(params, 1))
-        return quantity(0)
+        parse_data(_get_param(params, 0), "The address", 20)
+        resolve_height(reader, _get_param(params, 1))
+        return encode_quantity(0)
 
-    def _count(self, reads: Reads, params: Params) -> str:
+    def _get_transaction_count(self, reader: LedgerReader, params: Params) -> str:
         """Handle `eth_getTransactionCount`. The ledger has no nonces, so return a time-based
         substitute.
 
         The block time increases like a nonce, and the random low bits distinguish callers within
         the same block.
         """
-        data_from(_at(params, 0), "The address", 20)
-        block = reads.block(height_from(reads, _at(params, 1)))
-        drawn = int.from_bytes(self._mark()) % (1 << COUNT_BITS)
-        return quantity(0 if block is None else (block.time_ms << COUNT_BITS) + drawn)
+        parse_data(_get_param(params, 0), "The address", 20)
+        block = reader.block(resolve_height(reader, _get_param(params, 1)))
+        random_bits = int.from_bytes(self._new_nonce()) % (1 << COUNT_RANDOM_BITS)
+        return encode_quantity(
+            0 if block is None else (block.time_ms << COUNT_RANDOM_BITS) + random_bits
+        )
 
-    def _code(self, reads: Reads, params: Params) -> str:
+    def _get_code(self, reader: LedgerReader, params: Params) -> str:
         """Handle `eth_getCode`. Assets return the INVALID opcode, so libraries see a deployed
         contract.
         """
-        height_from(reads, _at(params, 1))
+        resolve_height(reader, _get_param(params, 1))
         return (
-            "0xfe" if data_from(_at(params, 0), "The address", 20) in self._assets.codes else "0x"
+            "0xfe"
+            if parse_data(_get_param(params, 0), "The address", 20) in self._assets.codes
+            else "0x"
         )
 
-    def _block(self, reads: Reads, params: Params) -> object:
-        written = _at(params, 0)
+    def _get_block(self, reader: LedgerReader, params: Params) -> object:
+        param = _get_param(params, 0)
         try:
-            height = height_from(reads, written)
+            height = resolve_height(reader, param)
         except RpcError as error:
             if error.code == REFUSED:
                 return None
             raise
-        block = reads.block(height)
+        block = reader.block(height)
         if block is None:
             return None
-        payments = reads.payments_in(height)
-        if _at(params, 1) is True:
-            return block_document(
-                block, [transaction_document(each, self._assets) for each in payments]
+        payments = reader.payments_in(height)
+        if _get_param(params, 1) is True:
+            return block_to_json(
+                block, [transaction_to_json(payment, self._assets) for payment in payments]
             )
-        return block_document(block, [data(each.digest) for each in payments])
+        return block_to_json(block, [encode_data(payment.digest) for payment in payments])
 
-    def _block_receipts(self, reads: Reads, params: Params) -> object:
-        height = height_from(reads, _at(params, 0))
-        return [receipt_document(each, self._assets) for each in reads.payments_in(height)]
+    def _get_block_receipts(self, reader: LedgerReader, params: Params) -> object:
+        height = resolve_height(reader, _get_param(params, 0))
+        return [receipt_to_json(payment, self._assets) for payment in reader.payments_in(height)]
 
-    def _transaction(self, reads: Reads, params: Params) -> object:
-        payment = reads.payment(data_from(_at(params, 0), "The hash", 32))
-        return None if payment is None else transaction_document(payment, self._assets)
+    def _get_transaction(self, reader: LedgerReader, params: Params) -> object:
+        payment = reader.payment(parse_data(_get_param(params, 0), "The hash", 32))
+        return None if payment is None else transaction_to_json(payment, self._assets)
 
-    def _receipt(self, reads: Reads, params: Params) -> object:
-        payment = reads.payment(data_from(_at(params, 0), "The hash", 32))
-        return None if payment is None else receipt_document(payment, self._assets)
+    def _get_receipt(self, reader: LedgerReader, params: Params) -> object:
+        payment = reader.payment(parse_data(_get_param(params, 0), "The hash", 32))
+        return None if payment is None else receipt_to_json(payment, self._assets)
 
-    def _logs(self, reads: Reads, params: Params) -> object:
-        wanted = logs_from(reads, self._assets, _at(params, 0))
-        return [log_document(each, self._assets) for each in reads.transfers(wanted)]
+    def _get_logs(self, reader: LedgerReader, params: Params) -> object:
+        query = parse_log_filter(reader, self._assets, _get_param(params, 0))
+        return [log_to_json(payment, self._assets) for payment in reader.transfers(query)]
 
-    def _changes(self, reads: Reads, params: Params) -> object:
+    def _get_changes(self, reader: LedgerReader, params: Params) -> object:
         """Handle `tallystick_changes`: return the new logs or blocks since a height that the client
         gives.
 
         This is for clients that keep their own cursor. Takes [query, height] and returns the
         results after that height, with the new cursor.
         """
-        question = filters.parse_filter_query(_at(params, 0))
-        news = filters.news(reads, self._assets, question, quantity_from(_at(params, 1), "after"))
-        return {"height": quantity(news.height), "found": news.found}
+        query = filters.parse_filter_query(_get_param(params, 0))
+        changes = filters.fetch_filter_changes(
+            reader, self._assets, query, parse_quantity(_get_param(params, 1), "after")
+        )
+        return {"height": encode_quantity(changes.height), "found": changes.found}
 
 
-def not_offered(method: str) -> RpcError:
+def unsupported_method_error(method: str) -> RpcError:
     """Return the error for an unsupported JSON-RPC method."""
-    if method in _SENDING:
-        return RpcError(REFUSED, NO_SENDING)
+    if method in _SENDING_METHODS:
+        return RpcError(REFUSED, NO_SENDING_MESSAGE)
     return RpcError(NO_METHOD, f"The method {method[:64]} is not supported.")
 
 
-def _opened(reads: Reads, params: Params) -> object:
+def _get_account_opening(reader: LedgerReader, params: Params) -> object:
     """Handle `tallystick_opened`: return the position at which an account was opened, or null.
 
     Takes [account]. A position has the form 48210-17.
     """
-    place = reads.opened(data_from(_at(params, 0), "The account", 20))
-    return None if place is None else f"{place[0]}-{place[1]}"
+    position = reader.opened(parse_data(_get_param(params, 0), "The account", 20))
+    return None if position is None else f"{position[0]}-{position[1]}"
 
 
-def _proofs(reads: Reads, params: Params) -> str:
+def _get_proofs(reader: LedgerReader, params: Params) -> str:
     """Handle `tallystick_proofs`: return encoded `PaymentProofs` for payments and blocks.
 
     Takes [[[height, index], …], [height, …]].
     """
     try:
-        places = msgspec.convert(_at(params, 0), list[tuple[int, int]])
-        heights = msgspec.convert(_at(params, 1) or [], list[int])
+        positions = msgspec.convert(_get_param(params, 0), list[tuple[int, int]])
+        heights = msgspec.convert(_get_param(params, 1) or [], list[int])
     except msgspec.ValidationError:
-        raise bad_params(
+        raise invalid_params_error(
             "The parameters must be a list of [height, index] payment positions and a list of "
             "block heights."
         ) from None
-    if max(len(places), len(heights)) > AT_ONCE_MAX:
-        raise RpcError(TOO_MUCH, f"A request can ask for proofs of at most {AT_ONCE_MAX} payments.")
-    return data(reads.proofs(places, heights))
+    if max(len(positions), len(heights)) > BATCH_SIZE_MAX:
+        raise RpcError(
+            LIMIT_EXCEEDED, f"A request can ask for proofs of at most {BATCH_SIZE_MAX} payments."
+        )
+    return encode_data(reader.proofs(positions, heights))
 
 
-def _payee(reads: Reads, params: Params) -> object:
+def _get_payee(reader: LedgerReader, params: Params) -> object:
     """Handle `tallystick_payee`: look up the account that receives payments to an Ethereum address.
 
     Takes [address] and returns the account id and the account's permanent address.
     """
-    holder = payee_at(reads, data_from(_at(params, 0), "The address", 20))
-    return {"account": data(holder.account), "address": address(holder.address)}
+    holder = resolve_payee(reader, parse_data(_get_param(params, 0), "The address", 20))
+    return {"account": encode_data(holder.account), "address": format_address(holder.address)}
 
 
-def _payer(reads: Reads, params: Params) -> object:
+def _get_payer(reader: LedgerReader, params: Params) -> object:
     """Handle `tallystick_payer`: return the account that a key pays from, and its permanent
     address.
 
     Takes [address of the key, account or null].
     """
-    wanted = _at(params, 1)
-    if wanted is None:
-        holder = payer_of(reads, data_from(_at(params, 0), "The address", 20))
+    account_param = _get_param(params, 1)
+    if account_param is None:
+        holder = resolve_payer(reader, parse_data(_get_param(params, 0), "The address", 20))
     else:
-        account = data_from(wanted, "The account", 20)
-        found = reads.holder_at(account)
-        if found is None:
+        account = parse_data(account_param, "The account", 20)
+        match = reader.holder_at(account)
+        if match is None:
             raise RpcError(REFUSED, f"Account {account.hex()} does not exist.")
-        holder = found
-    return {"account": data(holder.account), "address": address(holder.address)}
+        holder = match
+    return {"account": encode_data(holder.account), "address": format_address(holder.address)}
 
 
-def _fees(reads: Reads, params: Params) -> object:
+def _get_fee_history(reader: LedgerReader, params: Params) -> object:
     """Handle `eth_feeHistory`. All fees are zero."""
-    blocks, newest = quantity_from(_at(params, 0), "blockCount"), height_from(reads, _at(params, 1))
-    blocks = min(blocks, newest + 1, FEES_MAX)
-    shares = _at(params, 2) or []
-    found: dict[str, object] = {
-        "oldestBlock": quantity(newest + 1 - blocks),
-        "baseFeePerGas": [quantity(0)] * (blocks + 1),
-        "gasUsedRatio": [0.0] * blocks,
+    block_count, newest = (
+        parse_quantity(_get_param(params, 0), "blockCount"),
+        resolve_height(reader, _get_param(params, 1)),
+    )
+    block_count = min(block_count, newest + 1, FEE_HISTORY_BLOCKS_MAX)
+    percentiles = _get_param(params, 2) or []
+    history: dict[str, object] = {
+        "oldestBlock": encode_quantity(newest + 1 - block_count),
+        "baseFeePerGas": [encode_quantity(0)] * (block_count + 1),
+        "gasUsedRatio": [0.0] * block_count,
     }
-    if isinstance(shares, list | tuple) and shares:
-        found["reward"] = [[quantity(0)] * min(len(shares), 100)] * blocks
-    return found
+    if isinstance(percentiles, list | tuple) and percentiles:
+        history["reward"] = [[encode_quantity(0)] * min(len(percentiles), 100)] * block_count
+    return history
 
 
-def _at(params: Params, position: int) -> Any:
+def _get_param(params: Params, position: int) -> Any:
     return params[position] if position < len(params) else None

@@ -3,51 +3,51 @@
 from typing import Final
 
 from tallystick.network.iso20022 import identifier_codes
-from tallystick.network.iso20022.field_formats import Format, plain_number
+from tallystick.network.iso20022.field_formats import FieldFormat, normalize_number
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire import bounds
-from tallystick.network.wire.money import decimals_of
+from tallystick.network.wire.money import asset_decimals
 
-DECIMALS_MOST: Final = 5
+DECIMALS_MAX: Final = 5
 """Maximum decimal places of any amount. Control sums add different currencies at this scale."""
 
 _SCALES: Final = [100_000, 10_000, 1_000, 100, 10, 1]
 """The factor from minor units to the control sum scale, indexed by a currency's decimal places."""
 
 
-def amount_of(text: str, currency: str, kind: Format) -> Amount | str:
+def parse_amount(text: str, currency: str, field_format: FieldFormat) -> Amount | str:
     """Parse a decimal amount into minor units, or return an error message if it is invalid.
 
     `text` and `currency` must already be syntactically valid.
     """
-    fault = identifier_codes.currency_fault(currency, kind.past_currencies)
-    if fault is not None:
-        return f"is in {currency}, which {fault}"
-    decimals = decimals_of(currency)
-    whole, _, fraction = plain_number(text).partition(".")
+    error = identifier_codes.find_currency_error(currency, field_format.past_currencies)
+    if error is not None:
+        return f"is in {currency}, which {error}"
+    decimals = asset_decimals(currency)
+    integer_part, _, fraction = normalize_number(text).partition(".")
     if len(fraction) > decimals:
         return f"has too many decimal places: {currency} allows {decimals}"
-    minor = int(whole + fraction.ljust(decimals, "0"))
+    minor = int(integer_part + fraction.ljust(decimals, "0"))
     if minor > bounds.AMOUNT_MINOR_MAX:
         return "exceeds the maximum amount that the ledger supports"
     return Amount(currency, minor)
 
 
-def canonical_amount(amount: Amount) -> str:
+def format_canonical_amount(amount: Amount) -> str:
     """Format an amount canonically, with all of its currency's decimal places."""
-    decimals = decimals_of(amount.currency)
+    decimals = asset_decimals(amount.currency)
     digits = str(amount.minor).rjust(decimals + 1, "0")
     return f"{digits[:-decimals]}.{digits[-decimals:]}" if decimals else digits
 
 
-def control_sum_units(amount: Amount) -> int:
+def to_control_sum_units(amount: Amount) -> int:
     """Scale an amount to five decimal places, so that control sums can add different currencies."""
-    return amount.minor * _SCALES[decimals_of(amount.currency)]
+    return amount.minor * _SCALES[asset_decimals(amount.currency)]
 
 
 def parse_control_sum(text: str) -> int | None:
     """Parse a control sum, scaled to five decimal places, or return None if it has more."""
-    whole, _, fraction = plain_number(text).partition(".")
-    if len(fraction) > DECIMALS_MOST:
+    integer_part, _, fraction = normalize_number(text).partition(".")
+    if len(fraction) > DECIMALS_MAX:
         return None
-    return int(whole + fraction.ljust(DECIMALS_MOST, "0"))
+    return int(integer_part + fraction.ljust(DECIMALS_MAX, "0"))

@@ -9,9 +9,16 @@ from datetime import date, datetime
 from typing import Final
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import Writer, answer_header
+from tallystick.network.iso20022.status_writer import RespondingBank, build_response_header
 from tallystick.network.iso20022.values import BusinessDayRequest
-from tallystick.network.iso20022.xml_writer import branch, day, document, file, leaf, moment
+from tallystick.network.iso20022.xml_writer import (
+    build_file,
+    datetime_element,
+    day,
+    document_element,
+    parent_element,
+    text_element,
+)
 
 NAME: Final = "camt.019.001.07"
 
@@ -38,48 +45,63 @@ class DayError:
     text: str
 
 
-def business_day_file(
-    by: Writer, about: Message, reports: Sequence[DayReport | DayError], now: datetime, number: str
+def build_business_day_file(
+    writer: RespondingBank,
+    request_message: Message,
+    reports: Sequence[DayReport | DayError],
+    now: datetime,
+    message_id: str,
 ) -> bytes:
     """Return the camt.019 that answers a camt.018.
 
     Args:
         reports: At least one report or error.
-        number: The response's own message id.
+        message_id: The response's own message id.
     """
-    request = about.content
+    request = request_message.content
     if not isinstance(request, BusinessDayRequest):
-        raise TypeError(f"{about.name} is not a request for business day information")
-    query = leaf("MsgId", request.message_id), leaf("MsgNmId", about.name)
-    content = branch(
+        raise TypeError(f"{request_message.name} is not a request for business day information")
+    query = text_element("MsgId", request.message_id), text_element("MsgNmId", request_message.name)
+    content = parent_element(
         "RtrBizDayInf",
-        branch(
-            "MsgHdr", leaf("MsgId", number), moment("CreDtTm", now), branch("OrgnlBizQry", *query)
+        parent_element(
+            "MsgHdr",
+            text_element("MsgId", message_id),
+            datetime_element("CreDtTm", now),
+            parent_element("OrgnlBizQry", *query),
         ),
-        branch(
+        parent_element(
             "RptOrErr",
-            *(branch("BizRpt", _SYSTEM, branch("BizDayOrErr", _report(it, now))) for it in reports),
+            *(
+                parent_element(
+                    "BizRpt", _SYSTEM, parent_element("BizDayOrErr", _build_day_report(report, now))
+                )
+                for report in reports
+            ),
         ),
     )
-    return file(answer_header(by, about.header, NAME, now, number), document(NAME, content))
-
-
-def _report(report: DayReport | DayError, now: datetime) -> str:
-    if isinstance(report, DayError):
-        error = branch("Err", leaf("Prtry", report.code))
-        return branch("BizErr", error, leaf("Desc", report.text, 140))
-    events = (
-        branch(
-            "Evt",
-            branch("Tp", branch("Prtry", leaf("Id", name))),
-            moment("SchdldTm", at),
-            moment("FctvTm", at if at <= now else None),
-        )
-        for name, at in report.events
+    return build_file(
+        build_response_header(writer, request_message.header, NAME, now, message_id),
+        document_element(NAME, content),
     )
-    return branch(
+
+
+def _build_day_report(report: DayReport | DayError, now: datetime) -> str:
+    if isinstance(report, DayError):
+        error = parent_element("Err", text_element("Prtry", report.code))
+        return parent_element("BizErr", error, text_element("Desc", report.text, 140))
+    events = (
+        parent_element(
+            "Evt",
+            parent_element("Tp", parent_element("Prtry", text_element("Id", name))),
+            datetime_element("SchdldTm", scheduled_at),
+            datetime_element("FctvTm", scheduled_at if scheduled_at <= now else None),
+        )
+        for name, scheduled_at in report.events
+    )
+    return parent_element(
         "BizDayInf",
-        branch("SysDt", day("Dt", report.day)),
-        branch("SysSts", branch("Sts", leaf("Cd", report.status))),
-        branch("SysInfPerCcy", leaf("SysCcy", report.currency), *events),
+        parent_element("SysDt", day("Dt", report.day)),
+        parent_element("SysSts", parent_element("Sts", text_element("Cd", report.status))),
+        parent_element("SysInfPerCcy", text_element("SysCcy", report.currency), *events),
     )

@@ -32,16 +32,16 @@ Rule = Callable[[Element, Element], Iterator[RuleViolation]]
 """A function that checks an element, given the message that contains it."""
 
 
-def _address(address: Element, _: Element) -> Iterator[RuleViolation]:
+def _check_address(address: Element, _: Element) -> Iterator[RuleViolation]:
     """Check a postal address, except in pain.001.001.03, whose software predates the address
     rules.
     """
     if not address.namespace.endswith(PAIN_001_2009):
-        lines = [line.text for line in address.all("AdrLine")]
-        yield from address_faults(address.words("TwnNm"), address.words("Ctry"), lines)
+        lines = [line.text for line in address.find_all("AdrLine")]
+        yield from find_address_errors(address.find_text("TwnNm"), address.find_text("Ctry"), lines)
 
 
-def address_faults(
+def find_address_errors(
     town: str | None, country: str | None, lines: Sequence[str]
 ) -> Iterator[RuleViolation]:
     """Check that a postal address has its town and country in dedicated fields.
@@ -64,11 +64,11 @@ def address_faults(
         )
     if town is None or country is None:
         return
-    again = re.compile(
+    repetition = re.compile(
         rf"[\d\W]*{re.escape(town)}[\d\W]*(?:\b{country}\W*)?|\W*{country}\W*", re.IGNORECASE
     )
     for line in lines:
-        if any(part.strip() and again.fullmatch(part) for part in re.split("[,;]", line)):
+        if any(part.strip() and repetition.fullmatch(part) for part in re.split("[,;]", line)):
             yield (
                 "AdrLine",
                 line,
@@ -76,39 +76,43 @@ def address_faults(
             )
 
 
-def _missing(element: Element, message: Element, *tags: str) -> Iterator[RuleViolation]:
+def _check_required(element: Element, message: Element, *tags: str) -> Iterator[RuleViolation]:
     """Yield an error for each required element that both the payment and the group header lack."""
     for tag in tags:
-        if element.find(tag) is None and message.below_header(tag) is None:
+        if element.find(tag) is None and message.find_in_group_header(tag) is None:
             yield tag, None, "is missing: it is required for settlement"
 
 
-def _payment(amount: str, uetr: str) -> Rule:
+def _make_payment_rule(amount_path: str, uetr_path: str) -> Rule:
     """Return the rule that checks an interbank payment's UETR, date, agents and amount."""
 
-    def rule(payment: Element, message: Element) -> Iterator[RuleViolation]:
-        if payment.find(uetr) is None:
-            yield uetr, None, "is missing: it is required to identify the payment between banks"
-        yield from _missing(payment, message, "IntrBkSttlmDt", "InstgAgt", "InstdAgt")
-        yield from _positive(payment, amount)
+    def check_payment(payment: Element, message: Element) -> Iterator[RuleViolation]:
+        if payment.find(uetr_path) is None:
+            yield (
+                uetr_path,
+                None,
+                "is missing: it is required to identify the payment between banks",
+            )
+        yield from _check_required(payment, message, "IntrBkSttlmDt", "InstgAgt", "InstdAgt")
+        yield from _check_positive_amount(payment, amount_path)
 
-    return rule
-
-
-def _positive(payment: Element, path: str) -> Iterator[RuleViolation]:
-    found = payment.find(path)
-    if found is not None and found.amount is not None and not found.amount.minor:
-        yield path, found.text, "must be greater than zero"
+    return check_payment
 
 
-def _order(order: Element, _: Element) -> Iterator[RuleViolation]:
-    yield from _positive(order, "Amt/InstdAmt")
-    yield from _positive(order, "Amt/EqvtAmt/Amt")
+def _check_positive_amount(payment: Element, path: str) -> Iterator[RuleViolation]:
+    element = payment.find(path)
+    if element is not None and element.amount is not None and not element.amount.minor:
+        yield path, element.text, "must be greater than zero"
+
+
+def _check_order(order: Element, _: Element) -> Iterator[RuleViolation]:
+    yield from _check_positive_amount(order, "Amt/InstdAmt")
+    yield from _check_positive_amount(order, "Amt/EqvtAmt/Amt")
     if order.find("ChqInstr") is not None:
         yield "ChqInstr", None, "requests a cheque, but only credit transfers are supported"
 
 
-def _totals(element: Element, prefix: str) -> Iterator[RuleViolation]:
+def _check_totals(element: Element, prefix: str) -> Iterator[RuleViolation]:
     """Check the stated `NbOfTxs` and `CtrlSum` against the actual payments."""
     count, total = element.find(f"{prefix}NbOfTxs"), element.find(f"{prefix}CtrlSum")
     if count is not None and count.text != str(element.payments):
@@ -125,43 +129,47 @@ def _totals(element: Element, prefix: str) -> Iterator[RuleViolation]:
         yield f"{prefix}CtrlSum", total.text, "does not match the sum of the payment amounts"
 
 
-def _batch(batch: Element, _: Element) -> Iterator[RuleViolation]:
-    yield from _totals(batch, "")
-    if batch.words("PmtMtd") == "CHK":
+def _check_batch(batch: Element, _: Element) -> Iterator[RuleViolation]:
+    yield from _check_totals(batch, "")
+    if batch.find_text("PmtMtd") == "CHK":
         yield "PmtMtd", "CHK", "requests cheques, but only credit transfers are supported"
 
 
-def _initiation(message: Element, _: Element) -> Iterator[RuleViolation]:
-    yield from _totals(message, "GrpHdr/")
+def _check_initiation(message: Element, _: Element) -> Iterator[RuleViolation]:
+    yield from _check_totals(message, "GrpHdr/")
 
 
-def _one_payment(total: str) -> Rule:
+def _make_single_payment_rule(total_tag: str) -> Rule:
     """Return the rule that an interbank message has exactly one payment and matching totals."""
 
-    def rule(message: Element, _: Element) -> Iterator[RuleViolation]:
-        yield from _totals(message, "GrpHdr/")
+    def check_single_payment(message: Element, _: Element) -> Iterator[RuleViolation]:
+        yield from _check_totals(message, "GrpHdr/")
         if message.payments != 1:
             yield (
                 "GrpHdr/NbOfTxs",
                 None,
                 f"must be 1: only one payment per message is supported, not {message.payments}",
             )
-        stated = message.find(f"GrpHdr/{total}")
-        if stated is None or stated.amount is None or message.total is None:
+        stated_total = message.find(f"GrpHdr/{total_tag}")
+        if stated_total is None or stated_total.amount is None or message.total is None:
             return
-        if amounts.control_sum_units(stated.amount) != message.total:
-            yield f"GrpHdr/{total}", stated.text, "does not match the sum of the payment amounts"
+        if amounts.to_control_sum_units(stated_total.amount) != message.total:
+            yield (
+                f"GrpHdr/{total_tag}",
+                stated_total.text,
+                "does not match the sum of the payment amounts",
+            )
 
-    return rule
+    return check_single_payment
 
 
-def _about_payments(tag: str) -> Rule:
+def _make_payment_list_rule(tag: str) -> Rule:
     """Return a validation rule that requires a message to list the earlier payments it refers to.
 
     The message must have at least one element at the path `tag`.
     """
 
-    def rule(message: Element, _: Element) -> Iterator[RuleViolation]:
+    def check_payment_list(message: Element, _: Element) -> Iterator[RuleViolation]:
         if message.find(tag) is None:
             yield (
                 tag,
@@ -169,24 +177,24 @@ def _about_payments(tag: str) -> Rule:
                 "is missing: list each payment, even when referring to a whole message",
             )
 
-    return rule
+    return check_payment_list
 
 
-def _named(payment: Element, _: Element) -> Iterator[RuleViolation]:
+def _check_original_uetr(payment: Element, _: Element) -> Iterator[RuleViolation]:
     if payment.find("OrgnlUETR") is None:
         yield "OrgnlUETR", None, "is missing: it is required to identify the payment between banks"
 
 
-def _named_status(payment: Element, message: Element) -> Iterator[RuleViolation]:
+def _check_status_uetr(payment: Element, message: Element) -> Iterator[RuleViolation]:
     """Require a status report entry to identify its payment by UETR.
 
     The status of a payment from a customer's message (pain.001) is exempt.
     """
-    if not (payment.words("OrgnlGrpInf/OrgnlMsgNmId") or "").startswith("pain."):
-        yield from _named(payment, message)
+    if not (payment.find_text("OrgnlGrpInf/OrgnlMsgNmId") or "").startswith("pain."):
+        yield from _check_original_uetr(payment, message)
 
 
-def _status_report(message: Element, _: Element) -> Iterator[RuleViolation]:
+def _check_status_report(message: Element, _: Element) -> Iterator[RuleViolation]:
     if message.find("TxInfAndSts") is None and message.find("OrgnlGrpInfAndSts/GrpSts") is None:
         yield (
             "TxInfAndSts",
@@ -195,37 +203,39 @@ def _status_report(message: Element, _: Element) -> Iterator[RuleViolation]:
         )
 
 
-def _recall(message: Element, _: Element) -> Iterator[RuleViolation]:
-    message.payments = sum(1 for each in message.all("Undrlyg") for _ in each.all("TxInf"))
+def _check_recall(message: Element, _: Element) -> Iterator[RuleViolation]:
+    message.payments = sum(
+        1 for underlying in message.find_all("Undrlyg") for _ in underlying.find_all("TxInf")
+    )
     message.total = None
-    yield from _totals(message, "CtrlData/")
+    yield from _check_totals(message, "CtrlData/")
 
 
 RULES: Final[dict[str, Rule]] = {
-    "Address": _address,
-    "CustomerPayment": _payment("IntrBkSttlmAmt", "PmtId/UETR"),
-    "BankPayment": _payment("IntrBkSttlmAmt", "PmtId/UETR"),
-    "ReturnedPayment": _payment("RtrdIntrBkSttlmAmt", "OrgnlUETR"),
-    "CustomerTransfer": _one_payment("TtlIntrBkSttlmAmt"),
-    "BankTransfer": _one_payment("TtlIntrBkSttlmAmt"),
-    "Return": _one_payment("TtlRtrdIntrBkSttlmAmt"),
-    "Order": _order,
-    "Batch": _batch,
-    "Initiation": _initiation,
-    "PaymentStatus": _named_status,
-    "StatusReport": _status_report,
-    "AskedPayment": _named,
-    "StatusRequest": _about_payments("TxInf"),
-    "RecalledPayment": _named,
-    "Recalled": _about_payments("TxInf"),
-    "Recall": _recall,
-    "ResolvedPayment": _named,
-    "Cancellation": _about_payments("TxInfAndSts"),
-    "Resolution": _about_payments("CxlDtls"),
+    "Address": _check_address,
+    "CustomerPayment": _make_payment_rule("IntrBkSttlmAmt", "PmtId/UETR"),
+    "BankPayment": _make_payment_rule("IntrBkSttlmAmt", "PmtId/UETR"),
+    "ReturnedPayment": _make_payment_rule("RtrdIntrBkSttlmAmt", "OrgnlUETR"),
+    "CustomerTransfer": _make_single_payment_rule("TtlIntrBkSttlmAmt"),
+    "BankTransfer": _make_single_payment_rule("TtlIntrBkSttlmAmt"),
+    "Return": _make_single_payment_rule("TtlRtrdIntrBkSttlmAmt"),
+    "Order": _check_order,
+    "Batch": _check_batch,
+    "Initiation": _check_initiation,
+    "PaymentStatus": _check_status_uetr,
+    "StatusReport": _check_status_report,
+    "AskedPayment": _check_original_uetr,
+    "StatusRequest": _make_payment_list_rule("TxInf"),
+    "RecalledPayment": _check_original_uetr,
+    "Recalled": _make_payment_list_rule("TxInf"),
+    "Recall": _check_recall,
+    "ResolvedPayment": _check_original_uetr,
+    "Cancellation": _make_payment_list_rule("TxInfAndSts"),
+    "Resolution": _make_payment_list_rule("CxlDtls"),
 }
 """The rules, by group name in `message_definitions`."""
 
-PAYMENTS: Final[dict[str, tuple[str, ...]]] = {
+PAYMENT_AMOUNT_PATHS: Final[dict[str, tuple[str, ...]]] = {
     "CustomerPayment": ("IntrBkSttlmAmt",),
     "BankPayment": ("IntrBkSttlmAmt",),
     "ReturnedPayment": ("RtrdIntrBkSttlmAmt",),
@@ -233,7 +243,7 @@ PAYMENTS: Final[dict[str, tuple[str, ...]]] = {
 }
 """The groups that are payments, and the paths at which their amount may be."""
 
-SUMS: Final = {
+SUMMED_GROUPS: Final = {
     "CustomerTransfer": "CdtTrfTxInf",
     "BankTransfer": "CdtTrfTxInf",
     "Return": "TxInf",
@@ -243,7 +253,7 @@ SUMS: Final = {
 """The groups whose payments are counted and summed, and the child tag that contains them."""
 
 
-def header_mismatches(
+def find_header_mismatches(
     header: Header, definition: str, content: Content | None
 ) -> Iterator[RuleViolation]:
     """Yield the contradictions between a header and its document, with paths relative to the
@@ -260,11 +270,11 @@ def header_mismatches(
     elif (
         variant and isinstance(content, BankTransfer) and (variant == "COV") != bool(content.covers)
     ):
-        has = "has" if content.covers else "has no"
+        verb = "has" if content.covers else "has no"
         yield (
             "MsgDefIdr",
             header.definition,
-            f"does not match the document, which {has} UndrlygCstmrCdtTrf",
+            f"does not match the document, which {verb} UndrlygCstmrCdtTrf",
         )
     if definition == "pacs.009.001.08" and ".adv" in (header.service or ""):
         yield (
@@ -287,16 +297,21 @@ def header_mismatches(
     sides = [("Fr", header.sender, content.instructing, "InstgAgt")]
     if content.settlement_method != "CLRG":  # with CLRG, it may be the clearing system
         sides.append(("To", header.receiver, content.instructed, "InstdAgt"))
-    for tag, outside, inside, name in sides:
+    for tag, header_agent, document_agent, name in sides:
         if (
-            outside
-            and outside.bic
-            and inside.bic
-            and _head_office(outside.bic) != _head_office(inside.bic)
+            header_agent
+            and header_agent.bic
+            and document_agent.bic
+            and _strip_head_office_branch(header_agent.bic)
+            != _strip_head_office_branch(document_agent.bic)
         ):
-            yield tag, outside.bic, f"does not match the document, whose {name} is {inside.bic}"
+            yield (
+                tag,
+                header_agent.bic,
+                f"does not match the document, whose {name} is {document_agent.bic}",
+            )
 
 
-def _head_office(bic: str) -> str:
+def _strip_head_office_branch(bic: str) -> str:
     """Strip the branch code from a BIC if it denotes the head office."""
     return bic[:8] if bic[8:] == 3 * "X" else bic

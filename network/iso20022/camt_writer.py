@@ -14,26 +14,26 @@ from tallystick.network.iso20022.entry_details import Details
 from tallystick.network.iso20022.values import Account, Agent, Remittance
 from tallystick.network.iso20022.xml_writer import (
     account,
-    agent,
-    branch,
+    agent_element,
+    build_file,
     code,
+    datetime_element,
     day,
-    document,
-    either,
-    file,
-    leaf,
-    moment,
+    document_element,
+    parent_element,
+    party_or_agent_element,
+    text_element,
 )
 from tallystick.network.wire.money import format_amount
 
-WITHIN_DAY: Final = "camt.052.001.08"
-CLOSED_DAY: Final = "camt.053.001.08"
-SINGLE: Final = "camt.054.001.08"
+INTRADAY_REPORT: Final = "camt.052.001.08"
+STATEMENT: Final = "camt.053.001.08"
+NOTIFICATION: Final = "camt.054.001.08"
 
 _TAGS: Final = {
-    WITHIN_DAY: ("BkToCstmrAcctRpt", "Rpt", "RptPgntn"),
-    CLOSED_DAY: ("BkToCstmrStmt", "Stmt", "StmtPgntn"),
-    SINGLE: ("BkToCstmrDbtCdtNtfctn", "Ntfctn", "NtfctnPgntn"),
+    INTRADAY_REPORT: ("BkToCstmrAcctRpt", "Rpt", "RptPgntn"),
+    STATEMENT: ("BkToCstmrStmt", "Stmt", "StmtPgntn"),
+    NOTIFICATION: ("BkToCstmrDbtCdtNtfctn", "Ntfctn", "NtfctnPgntn"),
 }
 """The tags of the message, the report and the pagination element, by message name."""
 
@@ -93,7 +93,7 @@ class Report:
     """One page of a report, which is one message."""
 
     name: str
-    """`WITHIN_DAY`, `CLOSED_DAY` or `SINGLE`."""
+    """`INTRADAY_REPORT`, `STATEMENT` or `NOTIFICATION`."""
     message_id: str
     report_id: str
     """The report's id, which is the same on all of its pages."""
@@ -111,182 +111,208 @@ class Report:
     asked: OriginalQuery | None = None
 
 
-def report_file(servicer: Agent, report: Report, header: str = "") -> bytes:
+def build_report_file(servicer: Agent, report: Report, header: str = "") -> bytes:
     """Return the XML file for one page of a report.
 
     `servicer` is the reporting bank, and `header` is an optional business application header.
     """
-    message, part, pages = _TAGS[report.name]
+    message_tag, report_tag, pagination_tag = _TAGS[report.name]
     pagination = (
-        leaf("PgNb", str(report.page)) + f"<LastPgInd>{_yes(report.is_last)}</LastPgInd>"
-        if report.name != SINGLE or report.page > 1 or not report.is_last
+        text_element("PgNb", str(report.page))
+        + f"<LastPgInd>{_format_bool(report.is_last)}</LastPgInd>"
+        if report.name != NOTIFICATION or report.page > 1 or not report.is_last
         else ""
     )
-    asked = report.asked
-    query = "" if asked is None else leaf("MsgId", asked.message_id) + leaf("MsgNmId", asked.name) + leaf("CreDtTm", asked.created)  # fmt: skip
-    content = branch(
-        message,
-        branch(
+    original_query = report.asked
+    query = "" if original_query is None else text_element("MsgId", original_query.message_id) + text_element("MsgNmId", original_query.name) + text_element("CreDtTm", original_query.created)  # fmt: skip
+    content = parent_element(
+        message_tag,
+        parent_element(
             "GrpHdr",
-            leaf("MsgId", report.message_id),
-            moment("CreDtTm", report.created),
-            branch("OrgnlBizQry", query),
+            text_element("MsgId", report.message_id),
+            datetime_element("CreDtTm", report.created),
+            parent_element("OrgnlBizQry", query),
         ),
-        branch(
-            part,
-            leaf("Id", report.report_id),
-            branch(pages, pagination),
-            leaf("ElctrncSeqNb", None if report.sequence is None else str(report.sequence)),
-            moment("CreDtTm", report.created),
-            branch("FrToDt", moment("FrDtTm", report.begin), moment("ToDtTm", report.end)),
-            _own_account(servicer, report),
-            *(_balance(report.money, each) for each in report.balances),
-            _summary(report) if report.page == 1 and report.is_last else "",
-            *(_entry(report.money, each) for each in report.entries),
+        parent_element(
+            report_tag,
+            text_element("Id", report.report_id),
+            parent_element(pagination_tag, pagination),
+            text_element("ElctrncSeqNb", None if report.sequence is None else str(report.sequence)),
+            datetime_element("CreDtTm", report.created),
+            parent_element(
+                "FrToDt",
+                datetime_element("FrDtTm", report.begin),
+                datetime_element("ToDtTm", report.end),
+            ),
+            _build_report_account(servicer, report),
+            *(_build_balance(report.money, balance) for balance in report.balances),
+            _build_summary(report) if report.page == 1 and report.is_last else "",
+            *(_build_entry(report.money, entry) for entry in report.entries),
         ),
     )
-    return file(header, document(report.name, content))
+    return build_file(header, document_element(report.name, content))
 
 
-def _yes(value: bool) -> str:
+def _format_bool(value: bool) -> str:
     return "true" if value else "false"
 
 
-def _own_account(servicer: Agent, report: Report) -> str:
+def _build_report_account(servicer: Agent, report: Report) -> str:
     """Return the `Acct` element for the account being reported, including the bank that services
     it.
 
     The other account elements of a report omit the servicer.
     """
-    plain = account("Acct", report.account).removesuffix("</Acct>")
-    return f"{plain}{agent('Svcr', servicer)}</Acct>"
+    account_xml = account("Acct", report.account).removesuffix("</Acct>")
+    return f"{account_xml}{agent_element('Svcr', servicer)}</Acct>"
 
 
-def _amount(money: Money, minor: int, tag: str = "Amt") -> str:
+def _build_amount(money: Money, minor: int, tag: str = "Amt") -> str:
     """Return an amount element followed by its credit/debit indicator."""
     text = format_amount(abs(minor), money.decimals)
-    way = "DBIT" if minor < 0 else "CRDT"
-    return f'<{tag} Ccy="{money.currency}">{text}</{tag}><CdtDbtInd>{way}</CdtDbtInd>'
+    direction = "DBIT" if minor < 0 else "CRDT"
+    return f'<{tag} Ccy="{money.currency}">{text}</{tag}><CdtDbtInd>{direction}</CdtDbtInd>'
 
 
-def _balance(money: Money, balance: Balance) -> str:
-    at = balance.at
-    return branch(
+def _build_balance(money: Money, balance: Balance) -> str:
+    as_of = balance.at
+    return parent_element(
         "Bal",
-        branch(
+        parent_element(
             "Tp",
-            branch("CdOrPrtry", leaf("Cd", balance.kind)),
-            branch("SubTp", leaf("Cd", "INTM" if balance.is_intermediate else None)),
+            parent_element("CdOrPrtry", text_element("Cd", balance.kind)),
+            parent_element(
+                "SubTp", text_element("Cd", "INTM" if balance.is_intermediate else None)
+            ),
         ),
-        _amount(money, balance.minor),
-        branch("Dt", moment("DtTm", at) if isinstance(at, datetime) else day("Dt", at)),
+        _build_amount(money, balance.minor),
+        parent_element(
+            "Dt",
+            datetime_element("DtTm", as_of) if isinstance(as_of, datetime) else day("Dt", as_of),
+        ),
     )
 
 
-def _summary(report: Report) -> str:
+def _build_summary(report: Report) -> str:
     """Return the counts and sums of booked entries. A sum with more than 18 digits is omitted."""
 
-    def total(tag: str, amounts: Sequence[int]) -> str:
+    def build_total(tag: str, amounts: Sequence[int]) -> str:
         text = format_amount(sum(map(abs, amounts)), report.money.decimals)
         sum_fits = len(text.replace(".", "")) <= 18
-        return branch(
-            tag, leaf("NbOfNtries", str(len(amounts))), leaf("Sum", text if sum_fits else None)
+        return parent_element(
+            tag,
+            text_element("NbOfNtries", str(len(amounts))),
+            text_element("Sum", text if sum_fits else None),
         )
 
-    moved = [each.moved_minor for each in report.entries if not each.is_pending]
-    return branch(
+    amounts_minor = [entry.moved_minor for entry in report.entries if not entry.is_pending]
+    return parent_element(
         "TxsSummry",
-        total("TtlNtries", moved),
-        total("TtlCdtNtries", [each for each in moved if each > 0]),
-        total("TtlDbtNtries", [each for each in moved if each < 0]),
+        build_total("TtlNtries", amounts_minor),
+        build_total(
+            "TtlCdtNtries", [amount_minor for amount_minor in amounts_minor if amount_minor > 0]
+        ),
+        build_total(
+            "TtlDbtNtries", [amount_minor for amount_minor in amounts_minor if amount_minor < 0]
+        ),
     )
 
 
-def _entry(money: Money, entry: Entry) -> str:
-    details, amount = entry.details, _amount(money, entry.moved_minor)
+def _build_entry(money: Money, entry: Entry) -> str:
+    details, amount = entry.details, _build_amount(money, entry.moved_minor)
     family = "ICDT" if entry.moved_minor < 0 else "RCDT"
-    reference = leaf("AcctSvcrRef", entry.reference)
+    reference = text_element("AcctSvcrRef", entry.reference)
     booked_on = None if entry.is_pending else entry.business_date or entry.booked.date()
-    return branch(
+    return parent_element(
         "Ntry",
-        leaf("NtryRef", entry.reference),
+        text_element("NtryRef", entry.reference),
         amount,
-        branch("Sts", leaf("Cd", "PDNG" if entry.is_pending else "BOOK")),
-        branch("BookgDt", day("Dt", booked_on)),
-        branch("ValDt", day("Dt", booked_on)),
+        parent_element("Sts", text_element("Cd", "PDNG" if entry.is_pending else "BOOK")),
+        parent_element("BookgDt", day("Dt", booked_on)),
+        parent_element("ValDt", day("Dt", booked_on)),
         reference,
-        branch(
+        parent_element(
             "BkTxCd",
-            branch(
+            parent_element(
                 "Domn",
                 "<Cd>PMNT</Cd>",
-                branch("Fmly", leaf("Cd", family), leaf("SubFmlyCd", details.family)),
+                parent_element(
+                    "Fmly", text_element("Cd", family), text_element("SubFmlyCd", details.family)
+                ),
             ),
         ),
-        branch(
+        parent_element(
             "NtryDtls",
-            branch(
+            parent_element(
                 "TxDtls",
-                _references(details, reference),
+                _build_references(details, reference),
                 amount,
-                _transaction_details(details, entry.booked),
+                _build_transaction_details(details, entry.booked),
             ),
         ),
-        leaf("AddtlNtryInf", entry.note, 500),
+        text_element("AddtlNtryInf", entry.note, 500),
     )
 
 
-def _references(details: Details, own: str) -> str:
+def _build_references(details: Details, servicer_reference: str) -> str:
     ids = details.ids
-    return branch(
+    return parent_element(
         "Refs",
-        leaf("MsgId", details.message_id),
-        own,
-        leaf("PmtInfId", details.batch_id),
-        leaf("InstrId", ids.instruction),
-        leaf("EndToEndId", ids.end_to_end),
-        leaf("UETR", ids.uetr, 36),
-        leaf("TxId", ids.transaction),
+        text_element("MsgId", details.message_id),
+        servicer_reference,
+        text_element("PmtInfId", details.batch_id),
+        text_element("InstrId", ids.instruction),
+        text_element("EndToEndId", ids.end_to_end),
+        text_element("UETR", ids.uetr, 36),
+        text_element("TxId", ids.transaction),
     )
 
 
-def _transaction_details(details: Details, booked: datetime) -> str:
+def _build_transaction_details(details: Details, booked: datetime) -> str:
     """Return an entry's parties, agents, purpose, remittance information and return reason."""
-    returned = details.returned
+    return_reason = details.returned
     return "".join(
         (
-            branch(
+            parent_element(
                 "RltdPties",
-                either("Dbtr", details.debtor),
+                party_or_agent_element("Dbtr", details.debtor),
                 account("DbtrAcct", details.debtor_account),
-                either("Cdtr", details.creditor),
+                party_or_agent_element("Cdtr", details.creditor),
                 account("CdtrAcct", details.creditor_account),
             ),
-            branch(
+            parent_element(
                 "RltdAgts",
-                agent("DbtrAgt", details.debtor_agent),
-                agent("CdtrAgt", details.creditor_agent),
+                agent_element("DbtrAgt", details.debtor_agent),
+                agent_element("CdtrAgt", details.creditor_agent),
             ),
             code("Purp", details.purpose),
-            _remittance(details.remittance),
-            branch("RltdDts", moment("TxDtTm", booked)),
+            _build_remittance(details.remittance),
+            parent_element("RltdDts", datetime_element("TxDtTm", booked)),
             ""
-            if returned is None
-            else branch(
+            if return_reason is None
+            else parent_element(
                 "RtrInf",
-                code("Rsn", returned.code),
-                *(leaf("AddtlInf", text, 105) for text in returned.texts),
+                code("Rsn", return_reason.code),
+                *(text_element("AddtlInf", text, 105) for text in return_reason.texts),
             ),
         )
     )
 
 
-def _remittance(found: Remittance | None) -> str:
-    if found is None:
+def _build_remittance(remittance: Remittance | None) -> str:
+    if remittance is None:
         return ""
     # Messages that an earlier release stored have only document numbers and references.
-    structured = found.structured or (
-        *(branch("Strd", branch("RfrdDocInf", leaf("Nb", each))) for each in found.documents),
-        *(branch("Strd", branch("CdtrRefInf", leaf("Ref", each))) for each in found.references),
+    structured = remittance.structured or (
+        *(
+            parent_element("Strd", parent_element("RfrdDocInf", text_element("Nb", number)))
+            for number in remittance.documents
+        ),
+        *(
+            parent_element("Strd", parent_element("CdtrRefInf", text_element("Ref", reference)))
+            for reference in remittance.references
+        ),
     )
-    return branch("RmtInf", *(leaf("Ustrd", text, 140) for text in found.texts), *structured)
+    return parent_element(
+        "RmtInf", *(text_element("Ustrd", text, 140) for text in remittance.texts), *structured
+    )

@@ -10,19 +10,19 @@ a different one.
 from collections.abc import Collection
 from hashlib import sha256
 
-_TEXT = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", "\r": "&#xD;"})
-_ATTRIBUTE = str.maketrans(
+_TEXT_ESCAPES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", "\r": "&#xD;"})
+_ATTRIBUTE_ESCAPES = str.maketrans(
     {"&": "&amp;", "<": "&lt;", '"': "&quot;", "\t": "&#x9;", "\n": "&#xA;", "\r": "&#xD;"}
 )
 
 
-class Writer:
+class CanonicalWriter:
     """Builds the canonical form of a message incrementally, one element at a time."""
 
     def __init__(self) -> None:
         self._pieces: list[str] = []
-        self._written = bytearray()
-        self._hashed = sha256()
+        self._buffer = bytearray()
+        self._hasher = sha256()
 
     def start(
         self, tag: str, namespace: str | None = None, attributes: Collection[tuple[str, str]] = ()
@@ -35,59 +35,60 @@ class Writer:
         if namespace is None and not attributes:
             self._pieces.append(f"<{tag}>")
             return
-        declared, rest = [] if namespace is None else [("xmlns", namespace)], []
-        for number, (name, value) in enumerate(sorted(attributes, key=_order), 1):
-            space, _, local = name.rpartition(" ")
-            if space == "http://www.w3.org/XML/1998/namespace":
+        declarations, plain_attributes = [] if namespace is None else [("xmlns", namespace)], []
+        for number, (name, value) in enumerate(sorted(attributes, key=_attribute_sort_key), 1):
+            uri, _, local = name.rpartition(" ")
+            if uri == "http://www.w3.org/XML/1998/namespace":
                 local = f"xml:{local}"
-            elif space:
-                declared.append((f"xmlns:n{number}", space))
+            elif uri:
+                declarations.append((f"xmlns:n{number}", uri))
                 local = f"n{number}:{local}"
-            rest.append((local, value))
-        told = "".join(
-            f' {name}="{value.translate(_ATTRIBUTE)}"' for name, value in declared + rest
+            plain_attributes.append((local, value))
+        attribute_text = "".join(
+            f' {name}="{value.translate(_ATTRIBUTE_ESCAPES)}"'
+            for name, value in declarations + plain_attributes
         )
-        self._pieces.append(f"<{tag}{told}>")
+        self._pieces.append(f"<{tag}{attribute_text}>")
 
     def text(self, text: str) -> None:
-        self._pieces.append(text.translate(_TEXT))
+        self._pieces.append(text.translate(_TEXT_ESCAPES))
 
     def end(self, tag: str) -> None:
         self._pieces.append(f"</{tag}>")
 
-    def settle(self) -> None:
+    def compact(self) -> None:
         """Compact the buffered XML strings into bytes, which use a tenth of the memory.
 
         Call this periodically while writing a large message.
         """
-        self._written += "".join(self._pieces).encode()
+        self._buffer += "".join(self._pieces).encode()
         self._pieces.clear()
 
-    def content(self) -> bytes:
-        self.settle()
-        return bytes(self._written)
+    def to_bytes(self) -> bytes:
+        self.compact()
+        return bytes(self._buffer)
 
-    def take(self) -> bytes:
+    def drain(self) -> bytes:
         """Return the canonical XML written since the last call, and clear the buffer.
 
         The returned bytes are added to the message's running hash.
         """
-        taken = self.content()
-        self._written.clear()
-        self._hashed.update(taken)
-        return taken
+        drained = self.to_bytes()
+        self._buffer.clear()
+        self._hasher.update(drained)
+        return drained
 
-    def hash_of_taken(self) -> bytes:
+    def drained_hash(self) -> bytes:
         """Return the SHA-256 of all canonical XML that has been drained from the buffer with
         `take()`.
         """
-        return self._hashed.digest()
+        return self._hasher.digest()
 
 
-def _order(attribute: tuple[str, str]) -> tuple[str, str]:
+def _attribute_sort_key(attribute: tuple[str, str]) -> tuple[str, str]:
     """Return the sort key of an attribute: its namespace, then its name."""
-    space, _, local = attribute[0].rpartition(" ")
-    return space, local
+    uri, _, local = attribute[0].rpartition(" ")
+    return uri, local
 
 
 def content_hash(canonical: bytes) -> bytes:

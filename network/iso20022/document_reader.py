@@ -7,16 +7,16 @@ memory.
 from typing import Final
 
 from tallystick.network.iso20022 import amounts, bounds, identifier_codes, value_builder
-from tallystick.network.iso20022.business_rules import PAYMENTS, RULES, SUMS
-from tallystick.network.iso20022.canonical_form import Writer
-from tallystick.network.iso20022.errors import Fault, shortened
-from tallystick.network.iso20022.field_formats import CARD_RULE, Format
-from tallystick.network.iso20022.pain001_splitter import CUT, OrderSplitter
+from tallystick.network.iso20022.business_rules import PAYMENT_AMOUNT_PATHS, RULES, SUMMED_GROUPS
+from tallystick.network.iso20022.canonical_form import CanonicalWriter
+from tallystick.network.iso20022.errors import Fault, truncate_value
+from tallystick.network.iso20022.field_formats import CARD_RULE, FieldFormat
+from tallystick.network.iso20022.pain001_splitter import SPLIT_GROUPS, OrderSplitter
 from tallystick.network.iso20022.structure_notation import FREE, Group, Part
 from tallystick.network.iso20022.xml_element import Element
 
-_INSTANCE: Final = "http://www.w3.org/2001/XMLSchema-instance "
-_HINTS: Final = {f"{_INSTANCE}schemaLocation", f"{_INSTANCE}noNamespaceSchemaLocation"}
+_XSI_PREFIX: Final = "http://www.w3.org/2001/XMLSchema-instance "
+_SCHEMA_HINTS: Final = {f"{_XSI_PREFIX}schemaLocation", f"{_XSI_PREFIX}noNamespaceSchemaLocation"}
 """Attributes that give a schema's location. They are not part of the message's content."""
 
 _ORIGINAL_PAYMENT: Final = "OriginalPayment"
@@ -27,179 +27,197 @@ class DocumentReader:
     """The streaming validator for one AppHdr or Document, with the errors found so far."""
 
     def __init__(
-        self, root: str, namespace: str, content: Group, line: int, in_orders: bool = False
+        self, root: str, namespace: str, content: Group, line: int, split_orders: bool = False
     ) -> None:
         """Start validating an AppHdr or Document element.
 
-        With `in_orders`, each credit transfer of a pain.001 is passed on as soon as it has been
+        With `split_orders`, each credit transfer of a pain.001 is passed on as soon as it has been
         read, and is not kept in memory.
         """
         self.line = line
-        self.faults: list[Fault] = []
-        self.faults_more = 0
+        self.errors: list[Fault] = []
+        self.omitted_errors = 0
         self.root = Element(root, content, line, namespace=namespace)
-        self.writer = Writer()
+        self.writer = CanonicalWriter()
         self.writer.start(root, namespace)
-        self.orders = OrderSplitter(self.writer) if in_orders else None
+        self.orders = OrderSplitter(self.writer) if split_orders else None
         self._namespace = namespace
         self._prefix = f"{namespace} "
         self._stack = [self.root]
         self._texts: list[str] = []
-        self._misfits = 0
+        self._schema_errors = 0
 
     def start(self, name: str, attributes: dict[str, str], line: int) -> None:
         """Handle a start tag."""
-        above = self._stack[-1]
-        self._no_text(above)
+        parent = self._stack[-1]
+        self._check_no_text(parent)
         if name.startswith(self._prefix):
             namespace, tag = self._namespace, name[len(self._prefix) :]
         else:
             namespace, _, tag = name.rpartition(" ")
-        element = Element(tag, FREE, line, namespace=namespace, misfits_before=self._misfits)
+        element = Element(tag, FREE, line, namespace=namespace, misfits_before=self._schema_errors)
         self._stack.append(element)
-        if isinstance(above.content, Format):
-            self._misfit("is not allowed inside a text element")
-        elif not above.content.free:
-            part = above.content.parts.get(tag) if namespace == self._namespace else None
+        if isinstance(parent.content, FieldFormat):
+            self._record_schema_error("is not allowed inside a text element")
+        elif not parent.content.free:
+            part = parent.content.parts.get(tag) if namespace == self._namespace else None
             if part is None:
-                self._misfit(f"is not allowed here: {_expected(above)}")
+                self._record_schema_error(
+                    f"is not allowed here: {_describe_allowed_children(parent)}"
+                )
             else:
                 element.content = part.content
-                self._place(above, part)
-                element.number = above.times if part.most > 1 else 0
-        if self.orders is not None and (group := _cut_group(element)):
-            self.orders.begins(group)
+                self._check_position(parent, part)
+                element.number = parent.times if part.most > 1 else 0
+        if self.orders is not None and (group := _get_split_group(element)):
+            self.orders.start_group(group)
         if element.content is FREE:
-            around = None if namespace == above.namespace else namespace
-            self.writer.start(tag, around, attributes.items())
-        elif attributes or (isinstance(element.content, Format) and element.content.is_amount):
+            changed_namespace = None if namespace == parent.namespace else namespace
+            self.writer.start(tag, changed_namespace, attributes.items())
+        elif attributes or (isinstance(element.content, FieldFormat) and element.content.is_amount):
             currency = attributes.pop("Ccy", None)
-            self._attributes(element, currency, attributes)
+            self._check_attributes(element, currency, attributes)
             self.writer.start(tag, None, () if currency is None else (("Ccy", currency),))
         else:
             self.writer.start(tag)
 
-    def text(self, piece: str) -> None:
-        self._texts.append(piece)
+    def on_text(self, chunk: str) -> None:
+        self._texts.append(chunk)
 
     def end(self) -> bool:
         """Handle an end tag, and return whether it closed the root element."""
         element = self._stack[-1]
         content = element.content
-        if isinstance(content, Format):
+        if isinstance(content, FieldFormat):
             element.text = "".join(self._texts)
             self._texts.clear()
-            self._judge(element, content)
+            self._validate_text(element, content)
             self.writer.text(element.text)
         elif content.free:
             if not element.children:
                 text = "".join(self._texts)
                 self._texts.clear()
                 if self.root.tag == "Document" and identifier_codes.holds_card_number(text):
-                    self.tell(self._path(), text, CARD_RULE, element.line)
+                    self.record_error(self._current_path(), text, CARD_RULE, element.line)
                 self.writer.text(text)
-            self._no_text(element)
+            self._check_no_text(element)
         else:
-            self._no_text(element)
-            self._complete(element, content)
-            self._finish(element, content)
+            self._check_no_text(element)
+            self._check_required_children(element, content)
+            self._finish_group(element, content)
         self.writer.end(element.tag)
         self._stack.pop()
         if not self._stack:
             return True
-        above = self._stack[-1]
-        if self.orders is not None and (group := _cut_group(element)):
+        parent = self._stack[-1]
+        if self.orders is not None and (group := _get_split_group(element)):
             if group == "Order":
-                self.orders.ends(element, above, self._stack[1], not self.faults)
-            above.sum_up([element])
-        elif isinstance(above.content, Group) and above.content.free:
-            above.children = [element]  # only the existence of a child matters
+                self.orders.finish_order(element, parent, self._stack[1], not self.errors)
+            parent.add_child_totals([element])
+        elif isinstance(parent.content, Group) and parent.content.free:
+            parent.children = [element]  # only the existence of a child matters
         else:
-            above.children.append(element)
+            parent.children.append(element)
         return False
 
-    def tell(
+    def record_error(
         self, element: str, value: str | None, rule: str, line: int, structural: bool = False
     ) -> None:
         """Record a validation error, or only count it once the limit of listed errors is
         reached.
         """
-        if len(self.faults) == bounds.FAULTS_MAX:
-            self.faults_more += 1
+        if len(self.errors) == bounds.FAULTS_MAX:
+            self.omitted_errors += 1
             return
-        shown = None if value is None else shortened(identifier_codes.without_card_numbers(value))
-        self.faults.append(Fault(element, shown, rule, line, structural))
+        display_value = (
+            None if value is None else truncate_value(identifier_codes.mask_card_numbers(value))
+        )
+        self.errors.append(Fault(element, display_value, rule, line, structural))
 
-    def _path(self) -> str:
-        named = (
+    def _current_path(self) -> str:
+        elements = (
             self._stack if len(self._stack) == 1 or self.root.tag == "AppHdr" else self._stack[1:]
         )
-        return "/".join(each.tag + (f"[{each.number}]" if each.number else "") for each in named)
+        return "/".join(
+            element.tag + (f"[{element.number}]" if element.number else "") for element in elements
+        )
 
-    def _misfit(self, rule: str, value: str | None = None, below: str = "") -> None:
-        self._misfits += 1
-        self.tell(self._path() + below, value, rule, self._stack[-1].line, structural=True)
+    def _record_schema_error(
+        self, rule: str, value: str | None = None, path_suffix: str = ""
+    ) -> None:
+        self._schema_errors += 1
+        self.record_error(
+            self._current_path() + path_suffix, value, rule, self._stack[-1].line, structural=True
+        )
 
-    def _no_text(self, element: Element) -> None:
+    def _check_no_text(self, element: Element) -> None:
         """Report any text between child elements, ignoring whitespace."""
         if self._texts:
             text = "".join(self._texts)
             self._texts.clear()
             if text.strip(" \t\r\n"):
-                self._misfit(
+                self._record_schema_error(
                     "is not allowed here: this element may contain only other elements",
                     text.strip(),
                 )
 
-    def _place(self, above: Element, part: Part) -> None:
+    def _check_position(self, parent: Element, part: Part) -> None:
         """Check that a child element is in the right position and does not occur too often."""
-        group = above.content
+        group = parent.content
         if not isinstance(group, Group):
             return
-        if part.place == above.place:
-            above.times += 1
-            if above.times > part.most:
-                self._misfit(f"occurs more than {_times(part.most)}")
+        if part.place == parent.place:
+            parent.times += 1
+            if parent.times > part.most:
+                self._record_schema_error(f"occurs more than {_format_times(part.most)}")
             return
-        before, above.times = above.place, 1
+        previous_position, parent.times = parent.place, 1
         if group.choice:
-            above.place = part.place
-            if before >= 0:
-                self._misfit(
+            parent.place = part.place
+            if previous_position >= 0:
+                self._record_schema_error(
                     "conflicts with an earlier element: only one of the alternatives is allowed"
                 )
             return
-        if part.place < before:
-            self._misfit(f"is out of order: it must come before {self._later(above, part)}")
+        if part.place < previous_position:
+            self._record_schema_error(
+                f"is out of order: it must come before {self._find_successor_tag(parent, part)}"
+            )
             return
-        above.place = part.place
+        parent.place = part.place
         for missing in group.required:
-            if before < missing.place < part.place:
-                self._misfit(f"must be preceded by {missing.tag}, which is missing")
+            if previous_position < missing.place < part.place:
+                self._record_schema_error(f"must be preceded by {missing.tag}, which is missing")
 
-    def _later(self, above: Element, part: Part) -> str:
+    def _find_successor_tag(self, parent: Element, part: Part) -> str:
         """Return the tag that an out-of-order element should have preceded, for the error message.
 
         Returns "" once the maximum number of listed errors is reached.
         """
-        group = above.content
-        if len(self.faults) == bounds.FAULTS_MAX or not isinstance(group, Group):
+        group = parent.content
+        if len(self.errors) == bounds.FAULTS_MAX or not isinstance(group, Group):
             return ""
-        later = (each.tag for each in above.children if _place_of(each, group) > part.place)
-        return next(later, next(reversed(group.parts)))
+        later_tags = (
+            child.tag
+            for child in parent.children
+            if _get_schema_position(child, group) > part.place
+        )
+        return next(later_tags, next(reversed(group.parts)))
 
-    def _complete(self, element: Element, group: Group) -> None:
+    def _check_required_children(self, element: Element, group: Group) -> None:
         """Report the required children that are missing at the end of an element."""
         if group.choice:
             if element.place < 0:
-                self._misfit(f"is empty: {_expected(element)}")
+                self._record_schema_error(f"is empty: {_describe_allowed_children(element)}")
             return
         for missing in group.required:
             if missing.place > element.place:
-                self._misfit("is missing", below=f"/{missing.tag}")
+                self._record_schema_error("is missing", path_suffix=f"/{missing.tag}")
 
-    def _attributes(self, element: Element, currency: str | None, others: dict[str, str]) -> None:
-        is_amount = isinstance(element.content, Format) and element.content.is_amount
+    def _check_attributes(
+        self, element: Element, currency: str | None, other_attributes: dict[str, str]
+    ) -> None:
+        is_amount = isinstance(element.content, FieldFormat) and element.content.is_amount
         if is_amount:
             element.currency = currency or ""
             if not (
@@ -207,85 +225,99 @@ class DocumentReader:
                 and element.currency.isascii()
                 and element.currency.isupper()
             ):
-                self._misfit("requires a Ccy attribute with a currency code such as EUR", currency)
+                self._record_schema_error(
+                    "requires a Ccy attribute with a currency code such as EUR", currency
+                )
                 element.currency = ""
         elif currency is not None:
-            self._misfit("is in a Ccy attribute, which is allowed only on amounts", currency)
-        for name in others.keys() - _HINTS:
-            self._misfit(f"has the attribute {name.rpartition(' ')[2]}, which is not allowed")
+            self._record_schema_error(
+                "is in a Ccy attribute, which is allowed only on amounts", currency
+            )
+        for name in other_attributes.keys() - _SCHEMA_HINTS:
+            self._record_schema_error(
+                f"has the attribute {name.rpartition(' ')[2]}, which is not allowed"
+            )
 
-    def _judge(self, element: Element, kind: Format) -> None:
+    def _validate_text(self, element: Element, field_format: FieldFormat) -> None:
         """Validate an element's text and convert it to its canonical form."""
         text = element.text
-        misfit = kind.misfit(text)
-        if misfit is not None:
-            self._misfit(misfit, text)
+        schema_error = field_format.misfit(text)
+        if schema_error is not None:
+            self._record_schema_error(schema_error, text)
             return
-        fault = None if kind.fault is None else kind.fault(text)
-        if kind.is_amount and element.currency:
-            found = amounts.amount_of(text, element.currency, kind)
-            if isinstance(found, str):
-                fault = found
+        error = None if field_format.fault is None else field_format.fault(text)
+        if field_format.is_amount and element.currency:
+            amount = amounts.parse_amount(text, element.currency, field_format)
+            if isinstance(amount, str):
+                error = amount
             else:
-                element.amount = found
-                element.text = amounts.canonical_amount(found)
-        if fault is not None:
-            self.tell(self._path(), text, fault, element.line)
-        elif kind.plain is not None:
-            element.text = kind.plain(text)
+                element.amount = amount
+                element.text = amounts.format_canonical_amount(amount)
+        if error is not None:
+            self.record_error(self._current_path(), text, error, element.line)
+        elif field_format.plain is not None:
+            element.text = field_format.plain(text)
 
-    def _finish(self, element: Element, group: Group) -> None:
+    def _finish_group(self, element: Element, group: Group) -> None:
         """Finish an element that has children: total its payments, apply business rules and parse
         it.
         """
         name = group.name
-        if name in PAYMENTS:
+        if name in PAYMENT_AMOUNT_PATHS:
             amount = next(
-                (found.amount for path in PAYMENTS[name] if (found := element.find(path))), None
+                (
+                    child.amount
+                    for path in PAYMENT_AMOUNT_PATHS[name]
+                    if (child := element.find(path))
+                ),
+                None,
             )
             element.payments, element.total = (
                 1,
-                None if amount is None else amounts.control_sum_units(amount),
+                None if amount is None else amounts.to_control_sum_units(amount),
             )
-        elif name in SUMS:
-            element.sum_up(list(element.all(SUMS[name])))
+        elif name in SUMMED_GROUPS:
+            element.add_child_totals(list(element.find_all(SUMMED_GROUPS[name])))
         message = self._stack[1] if len(self._stack) > 1 else element
         if (
             name in RULES
-            and self._misfits == element.misfits_before
+            and self._schema_errors == element.misfits_before
             and not self._is_original_address(name)
         ):
             for path, value, rule in RULES[name](element, message):
-                found = element.find(path)
-                self.tell(
-                    f"{self._path()}/{path}", value, rule, found.line if found else element.line
+                child = element.find(path)
+                self.record_error(
+                    f"{self._current_path()}/{path}",
+                    value,
+                    rule,
+                    child.line if child else element.line,
                 )
-        if name in value_builder.PARTS:
-            if not self.faults:
-                element.value = value_builder.PARTS[name](element, message)
+        if name in value_builder.PART_BUILDERS:
+            if not self.errors:
+                element.value = value_builder.PART_BUILDERS[name](element, message)
             element.children = []
-            self.writer.settle()
+            self.writer.compact()
 
     def _is_original_address(self, name: str) -> bool:
         """Return whether the element is a postal address within the copied details of an earlier
         payment.
         """
         return name == "Address" and any(
-            isinstance(each.content, Group) and each.content.name == _ORIGINAL_PAYMENT
-            for each in self._stack
+            isinstance(ancestor.content, Group) and ancestor.content.name == _ORIGINAL_PAYMENT
+            for ancestor in self._stack
         )
 
 
-def _cut_group(element: Element) -> str:
+def _get_split_group(element: Element) -> str:
     """Return the element's type name if a pain.001 is split at this element, otherwise "".
 
     A pain.001 is split at its batches and at their individual credit transfers.
     """
     content = element.content
-    return content.name if isinstance(content, Group) and content.name in CUT else ""
+    return content.name if isinstance(content, Group) and content.name in SPLIT_GROUPS else ""
 
 
-def _place_of(element: Element, group: Group) -> int:
+def _get_schema_position(element: Element, group: Group) -> int:
     """Return the position that the schema gives an element within its parent, or -1 if not
     allowed.
     """
@@ -293,7 +325,7 @@ def _place_of(element: Element, group: Group) -> int:
     return -1 if part is None else part.place
 
 
-def _expected(element: Element) -> str:
+def _describe_allowed_children(element: Element) -> str:
     """Describe the children that an element allows, for an error message."""
     tags = list(element.content.parts) if isinstance(element.content, Group) else []
     if len(tags) > 8:
@@ -301,5 +333,5 @@ def _expected(element: Element) -> str:
     return f"{element.tag} allows {', '.join(tags)}"
 
 
-def _times(most: int) -> str:
-    return "once" if most == 1 else f"{most} times"
+def _format_times(count: int) -> str:
+    return "once" if count == 1 else f"{count} times"

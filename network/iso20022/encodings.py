@@ -13,7 +13,7 @@ from tallystick.network.iso20022.errors import Unreadable
 HEAD_BYTES: Final = 1_024
 """The XML declaration must end within this many bytes."""
 
-_MARKS: Final = (
+_BYTE_ORDER_MARKS: Final = (
     (codecs.BOM_UTF8, "utf-8"),
     (codecs.BOM_UTF32_LE, ""),
     (codecs.BOM_UTF32_BE, ""),
@@ -23,7 +23,7 @@ _MARKS: Final = (
     (b"\x00<\x00", "utf-16-be"),
 )
 
-_FOREIGN: Final = (
+_NON_XML_SIGNATURES: Final = (
     (b"PK\x03\x04", "a ZIP archive: extract it first"),
     (b"\x1f\x8b", "compressed with gzip: decompress it first"),
     (b"%PDF", "a PDF"),
@@ -32,10 +32,12 @@ _FOREIGN: Final = (
     (b"{", "JSON, not XML"),
 )
 
-_DECLARED: Final = re.compile(rb"""^\s*<\?xml[^>]*?\sencoding\s*=\s*["']([A-Za-z0-9._-]+)["']""")
+_ENCODING_DECLARATION: Final = re.compile(
+    rb"""^\s*<\?xml[^>]*?\sencoding\s*=\s*["']([A-Za-z0-9._-]+)["']"""
+)
 
 _SINGLE_BYTE: Final = re.compile(r"iso8859-\d+|cp125\d")
-_WINDOWS: Final = {
+_WINDOWS_CODE_PAGES: Final = {
     "iso8859-2": "windows-1250",
     "iso8859-5": "windows-1251",
     "iso8859-7": "windows-1253",
@@ -43,7 +45,7 @@ _WINDOWS: Final = {
     "iso8859-13": "windows-1257",
 }
 """The Windows code page that is commonly mislabelled as each ISO 8859 part, if not 1252."""
-_KNOWN: Final = re.compile(r"utf-8|ascii|iso8859-\d+|cp125\d")
+_SUPPORTED_ENCODINGS: Final = re.compile(r"utf-8|ascii|iso8859-\d+|cp125\d")
 
 
 class Decoder:
@@ -52,22 +54,24 @@ class Decoder:
     """
 
     def __init__(self, head: bytes) -> None:
-        """Detect the encoding from `head`: the file's first `HEAD_BYTES`, or all of a shorter
+        """Detect the encoding from `head`: the file's first `HEADER_BYTES`, or all of a shorter
         file.
         """
-        self.name, self._declared = _encoding_of(head)
+        self.name, self._declared = _detect_encoding(head)
         self._decoder = codecs.getincrementaldecoder(self.name)("strict")
-        single = _SINGLE_BYTE.fullmatch(self.name)
-        self._as_utf8 = codecs.getincrementaldecoder("utf-8")("strict") if single else None
-        self._beyond_ascii = False
+        is_single_byte = _SINGLE_BYTE.fullmatch(self.name)
+        self._utf8_decoder = (
+            codecs.getincrementaldecoder("utf-8")("strict") if is_single_byte else None
+        )
+        self._has_non_ascii = False
         self._line = 1
 
-    def decode(self, piece: bytes, last: bool = False) -> str:
+    def decode(self, chunk: bytes, last: bool = False) -> str:
         """Decode the next chunk of the file. Set `last` for the final one."""
-        if self._as_utf8 is not None:
-            self._check_not_utf8(piece, last)
+        if self._utf8_decoder is not None:
+            self._check_not_utf8(chunk, last)
         try:
-            text = self._decoder.decode(piece, last)
+            text = self._decoder.decode(chunk, last)
         except UnicodeDecodeError as error:
             line = self._line + error.object[: error.start].count(b"\n")
             if "end of data" in error.reason or "truncated" in error.reason:
@@ -79,28 +83,28 @@ class Decoder:
                 f"invalid in {self._declared}: the file was saved in a different encoding than "
                 "it declares. Save it as UTF-8."
             ) from None
-        if self.name.startswith("iso8859-") and (found := re.search("[\x80-\x9f]", text)):
-            line = self._line + text.count("\n", 0, found.start())
+        if self.name.startswith("iso8859-") and (match := re.search("[\x80-\x9f]", text)):
+            line = self._line + text.count("\n", 0, match.start())
             raise Unreadable(
-                f"Line {line} contains the byte 0x{ord(found[0]):02X}, which is not a "
+                f"Line {line} contains the byte 0x{ord(match[0]):02X}, which is not a "
                 f"printable character in {self._declared}: the file was probably saved as "
-                f"{_WINDOWS.get(self.name, 'windows-1252')}. Save it as UTF-8."
+                f"{_WINDOWS_CODE_PAGES.get(self.name, 'windows-1252')}. Save it as UTF-8."
             )
         self._line += text.count("\n")
         return text
 
-    def _check_not_utf8(self, piece: bytes, last: bool) -> None:
+    def _check_not_utf8(self, chunk: bytes, is_final: bool) -> None:
         """Reject a file that declares a single-byte encoding but is entirely valid, non-ASCII
         UTF-8.
         """
-        self._beyond_ascii = self._beyond_ascii or not piece.isascii()
+        self._has_non_ascii = self._has_non_ascii or not chunk.isascii()
         try:
-            if self._as_utf8 is not None:
-                self._as_utf8.decode(piece, last)
+            if self._utf8_decoder is not None:
+                self._utf8_decoder.decode(chunk, is_final)
         except UnicodeDecodeError:
-            self._as_utf8 = None
+            self._utf8_decoder = None
             return
-        if last and self._beyond_ascii:
+        if is_final and self._has_non_ascii:
             raise Unreadable(
                 f"The file declares {self._declared} but is encoded in UTF-8, which would "
                 "corrupt names. Change the declaration to UTF-8."
@@ -119,20 +123,20 @@ def is_compatible_encoding(name: str, declared: str | None) -> bool:
         return False
 
 
-def _encoding_of(head: bytes) -> tuple[str, str]:
+def _detect_encoding(head: bytes) -> tuple[str, str]:
     """Detect a file's encoding, and return its Python codec name and its display name."""
-    for mark, name in _MARKS:
-        if head.startswith(mark):
+    for prefix, name in _BYTE_ORDER_MARKS:
+        if head.startswith(prefix):
             if not name:
                 raise Unreadable("The file is encoded in UTF-32: save it as UTF-8.")
             return name, "UTF-8" if name == "utf-8" else "UTF-16"
-    for mark, what in _FOREIGN:
-        if head.lstrip().startswith(mark):
-            raise Unreadable(f"The file is {what}.")
-    found = _DECLARED.match(head)
-    if found is None:
+    for prefix, description in _NON_XML_SIGNATURES:
+        if head.lstrip().startswith(prefix):
+            raise Unreadable(f"The file is {description}.")
+    match = _ENCODING_DECLARATION.match(head)
+    if match is None:
         return "utf-8", "UTF-8"
-    declared = found[1].decode("ascii")
+    declared = match[1].decode("ascii")
     if declared.lower().startswith("utf-16"):
         # The declaration was readable as ASCII, so this is not UTF-16. A program has converted the
         # file without updating it.
@@ -141,7 +145,7 @@ def _encoding_of(head: bytes) -> tuple[str, str]:
         name = codecs.lookup(declared).name
     except LookupError:
         name = ""
-    if not _KNOWN.fullmatch(name):
+    if not _SUPPORTED_ENCODINGS.fullmatch(name):
         raise Unreadable(
             f"The file declares the unsupported encoding {declared}: save it as UTF-8."
         )

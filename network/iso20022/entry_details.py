@@ -33,10 +33,11 @@ class Details:
     """
 
 
-def details_of(message: Message, order: int = 1) -> Details:
+def extract_details(message: Message, order_number: int = 1) -> Details:
     """Return the details of a message's payment.
 
-    `order` is the 1-based index of an order in a pain.001, and is ignored if there is only one.
+    `order_number` is the 1-based index of an order in a pain.001, and is ignored if there is only
+    one.
     """
     content = message.content
     match content:
@@ -65,20 +66,22 @@ def details_of(message: Message, order: int = 1) -> Details:
                 family="RRTN",
             )
         case values.Initiation():
-            orders = [(batch, each) for batch in content.batches for each in batch.orders]
-            batch, ordered = orders[order - 1 if len(orders) > 1 else 0]
+            orders = [
+                (batch, batch_order) for batch in content.batches for batch_order in batch.orders
+            ]
+            batch, selected_order = orders[order_number - 1 if len(orders) > 1 else 0]
             return Details(
-                ordered.ids,
+                selected_order.ids,
                 content.message_id,
                 batch.batch_id,
                 batch.debtor,
                 batch.debtor_account,
                 batch.debtor_agent,
-                ordered.creditor,
-                ordered.creditor_account,
-                ordered.creditor_agent,
-                ordered.purpose,
-                ordered.remittance,
+                selected_order.creditor,
+                selected_order.creditor_account,
+                selected_order.creditor_agent,
+                selected_order.purpose,
+                selected_order.remittance,
             )
         case _:
             raise TypeError(f"{message.name} is not a payment message")

@@ -23,8 +23,8 @@ class Fault:
     """Whether XML schema validation would also find this error."""
 
     def __str__(self) -> str:
-        shown = "" if self.value is None else f" {self.value!r}"
-        return f"{self.element} (line {self.line}):{shown} {self.rule}."
+        value_text = "" if self.value is None else f" {self.value!r}"
+        return f"{self.element} (line {self.line}):{value_text} {self.rule}."
 
 
 class Unreadable(Exception):
@@ -37,7 +37,7 @@ class Unreadable(Exception):
         self.sentence = sentence
 
 
-def shortened(value: str) -> str:
+def truncate_value(value: str) -> str:
     """Truncate a long value for display in an error message."""
     if len(value) <= VALUE_LENGTH_SHOWN_MAX:
         return value

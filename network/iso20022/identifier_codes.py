@@ -9,11 +9,22 @@ import re
 import unicodedata
 from typing import Final
 
-from tallystick.network.card_numbers import holds_card_number, without_card_numbers
+from tallystick.network.card_numbers import holds_card_number, mask_card_numbers
 
 __all__ = [
-    "COUNTRIES", "CURRENCIES", "CURRENCIES_PAST", "bic_fault", "country_fault", "currency_fault", "holds_card_number", "iban_fault", "lei_fault",
-    "mod_97", "normalize_bic", "parse_typed_bic", "without_card_numbers",
+    "COUNTRIES",
+    "CURRENCIES",
+    "CURRENCIES_PAST",
+    "find_bic_error",
+    "find_country_error",
+    "find_currency_error",
+    "find_iban_error",
+    "find_lei_error",
+    "holds_card_number",
+    "mask_card_numbers",
+    "mod_97",
+    "normalize_bic",
+    "parse_typed_bic",
 ]  # fmt: skip
 
 
@@ -23,11 +34,11 @@ _TYPED_BIC: Final = re.compile(
 )
 
 
-def _listed(words: str) -> frozenset[str]:
-    return frozenset(words.split())
+def _parse_code_list(text: str) -> frozenset[str]:
+    return frozenset(text.split())
 
 
-COUNTRIES: Final = _listed(
+COUNTRIES: Final = _parse_code_list(
     """
     AD AE AF AG AI AL AM AO AQ AR AS AT AU AW AX AZ BA BB BD BE BF BG BH BI BJ BL BM BN BO BQ BR BS BT BV BW BY BZ CA CC CD CF CG CH CI CK CL
     CM CN CO CR CU CV CW CX CY CZ DE DJ DK DM DO DZ EC EE EG EH ER ES ET FI FJ FK FM FO FR GA GB GD GE GF GG GH GI GL GM GN GP GQ GR GS GT GU
@@ -38,7 +49,7 @@ COUNTRIES: Final = _listed(
     """
 )
 
-CURRENCIES: Final = _listed(
+CURRENCIES: Final = _parse_code_list(
     """
     AED AFN ALL AMD AOA ARS AUD AWG AZN BAM BBD BDT BHD BIF BMD BND BOB BRL BSD BTN BWP BYN BZD CAD CDF CHF CLF CLP CNY COP CRC CUP CVE CZK
     DJF DKK DOP DZD EGP ERN ETB EUR FJD FKP GBP GEL GHS GIP GMD GNF GTQ GYD HKD HNL HTG HUF IDR ILS INR IQD IRR ISK JMD JOD JPY KES KGS KHR
@@ -49,7 +60,7 @@ CURRENCIES: Final = _listed(
 )
 """Currencies that can be paid. Metals, funds and test codes (XAU, CHE, XTS) are excluded."""
 
-CURRENCIES_PAST: Final = _listed(
+CURRENCIES_PAST: Final = _parse_code_list(
     """
     ANG ATS BEF BGN BYR CSD CUC CYP DEM EEK ESP FIM FRF GHC GRD HRK IEP ITL LTL LUF LVL MRO MTL MZM NLG PTE ROL SDD SIT SKK SLL SRG STD TMM
     TRL VEB VEF ZMK ZWL
@@ -57,7 +68,7 @@ CURRENCIES_PAST: Final = _listed(
 )
 """Currencies withdrawn since 1999, which may still appear in original payments and invoices."""
 
-_IBANS: Final = {
+_IBAN_STRUCTURES: Final = {
     country: structure
     for structure, countries in {
         "11n": "NO", "12n": "BE", "14n": "AX DK FI FO GL SD", "16n": "AT BA EE LT MN XK", "17n": "HR",
@@ -80,11 +91,11 @@ _IBAN_PATTERNS: Final = {
     country: re.compile(
         "".join(f"{_CLASSES[kind]}{{{n}}}" for n, kind in re.findall(r"(\d+)([nac])", structure))
     )
-    for country, structure in _IBANS.items()
+    for country, structure in _IBAN_STRUCTURES.items()
 }
 _IBAN_LENGTHS: Final = {
     country: 4 + sum(map(int, re.findall(r"\d+", structure)))
-    for country, structure in _IBANS.items()
+    for country, structure in _IBAN_STRUCTURES.items()
 }
 
 
@@ -95,7 +106,7 @@ def mod_97(text: str) -> int:
     return int("".join(str(int(letter, 36)) for letter in text)) % 97
 
 
-def bic_fault(text: str) -> str | None:
+def find_bic_error(text: str) -> str | None:
     """Check the country code of a syntactically valid BIC, and return an error text or None."""
     if text[4:6] not in COUNTRIES:
         return f"is not a BIC: {text[4:6]} is not a country code"
@@ -108,7 +119,7 @@ def parse_typed_bic(text: str) -> str | None:
     """
     match = _TYPED_BIC.fullmatch(unicodedata.normalize("NFKC", text).strip().upper())
     bic = "".join(match.groups("")) if match else ""
-    return bic if bic and not bic_fault(bic) else None
+    return bic if bic and not find_bic_error(bic) else None
 
 
 def normalize_bic(text: str) -> str | None:
@@ -117,12 +128,12 @@ def normalize_bic(text: str) -> str | None:
     return bic[:8] if bic and bic[8:] == 3 * "X" else bic
 
 
-def lei_fault(text: str) -> str | None:
+def find_lei_error(text: str) -> str | None:
     """Check the check digits of a syntactically valid LEI, and return an error text or None."""
     return None if mod_97(text) == 1 else "is not an LEI: its check digits are wrong (MOD 97)"
 
 
-def iban_fault(text: str) -> str | None:
+def find_iban_error(text: str) -> str | None:
     """Check an IBAN's country, length, format and check digits, and return an error text or
     None.
     """
@@ -142,15 +153,15 @@ def iban_fault(text: str) -> str | None:
     return None
 
 
-def country_fault(text: str) -> str | None:
+def find_country_error(text: str) -> str | None:
     return None if text in COUNTRIES else "is not an ISO 3166 country code"
 
 
-def currency_fault(code: str, past: bool = False) -> str | None:
-    """Check a currency code, and return an error text or None. `past` allows withdrawn
+def find_currency_error(code: str, allow_withdrawn: bool = False) -> str | None:
+    """Check a currency code, and return an error text or None. `allow_withdrawn` allows withdrawn
     currencies.
     """
-    if code in CURRENCIES or (past and code in CURRENCIES_PAST):
+    if code in CURRENCIES or (allow_withdrawn and code in CURRENCIES_PAST):
         return None
     if code in CURRENCIES_PAST:
         return "is a withdrawn currency"

@@ -15,13 +15,18 @@ from msgspec import structs
 from tallystick.network.iso20022.canonical_form import content_hash
 from tallystick.network.iso20022.message_commitment import SALT_BYTES, message_root
 from tallystick.network.proofs.json_format import (
-    document_of,
+    parse_proof_json,
     receipt_from_document,
     receipt_to_document,
 )
-from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.receipts import Receipt, Receipt2, Status
-from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Verdict, expect, run
+from tallystick.network.proofs.verification_result import (
+    EXIT_NOT_VERIFIED,
+    Verdict,
+    require_proof,
+    run_checks,
+)
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -41,7 +46,7 @@ class MessageProof:
     receipt: Receipt
 
 
-def proof_of(document: bytes, salt: bytes, receipt: Receipt) -> MessageProof:
+def build_message_proof(document: bytes, salt: bytes, receipt: Receipt) -> MessageProof:
     """Build a proof that a settled payment belongs to an ISO 20022 message.
 
     The receipt's AML findings are omitted, because they are meant for the payer's bank.
@@ -60,8 +65,8 @@ def proof_to_bytes(proof: MessageProof) -> bytes:
         proof.salt.hex(),
         receipt_to_document(proof.receipt),
     )
-    written = msgspec.json.encode(dict(zip(_FIELDS, values, strict=True)))
-    return msgspec.json.format(written, indent=2) + b"\n"
+    encoded = msgspec.json.encode(dict(zip(_FIELDS, values, strict=True)))
+    return msgspec.json.format(encoded, indent=2) + b"\n"
 
 
 def is_message_proof(data: bytes) -> bool:
@@ -73,7 +78,7 @@ def is_message_proof(data: bytes) -> bool:
 
 def proof_from_bytes(data: bytes) -> MessageProof:
     """Decode a message proof, raising `Refused` if it is malformed or not canonically encoded."""
-    fields: Any = document_of(data)
+    fields: Any = parse_proof_json(data)
     if not isinstance(fields, dict) or tuple(fields) != _FIELDS or fields["version"] != 1:
         raise Refused(
             RejectReason.MALFORMED,
@@ -103,17 +108,19 @@ def verify_message(verifier: Verifier, proof: MessageProof) -> Verdict:
     if not verdict.ok:
         return verdict
 
-    def settled() -> str:
-        expect(verdict.status is Status.SETTLED, "the payment did not settle")
+    def check_settled() -> str:
+        require_proof(verdict.status is Status.SETTLED, "the payment did not settle")
         return "the payment has settled"
 
-    def named() -> str:
+    def check_commitment() -> str:
         root = message_root(proof.salt, content_hash(proof.document))
-        same = named_by(decode(proof.receipt.transaction)) == root
-        expect(same, "the payment does not commit to this message")
+        matches = get_payment_reference(decode(proof.receipt.transaction)) == root
+        require_proof(matches, "the payment does not commit to this message")
         return "the payment commits to exactly this message"
 
-    checks = verdict.checks + run([("settled", settled), ("message", named)])
+    checks = verdict.checks + run_checks(
+        [("settled", check_settled), ("message", check_commitment)]
+    )
     if not checks[-1].ok:
         return Verdict(False, EXIT_NOT_VERIFIED, checks)
     return replace(verdict, checks=checks)

@@ -41,9 +41,9 @@ class Message:
     reference: str | None = None
     """The sender's id for the message, even if it is invalid. None if the id cannot be read."""
     order: int = 0
-    """The 1-based position of this order in its pain.001. Set only by `read_in_parts`."""
+    """The 1-based position of this order in its pain.001. Set only by `iter_messages`."""
     hash_of_parts: bytes = b""
-    """The content hash of a pain.001 that was split into orders. Set only by `read_in_parts`."""
+    """The content hash of a pain.001 that was split into orders. Set only by `iter_messages`."""
 
     @property
     def content_hash(self) -> bytes:
@@ -64,12 +64,12 @@ def read(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> tuple[Mes
     Raises:
         Unreadable: The file is malformed, unsafe or truncated XML, or contains no message.
     """
-    found = _Finder(schemas)
-    parse(pieces, found)
-    return found.all()
+    finder = _MessageFinder(schemas)
+    parse(pieces, finder)
+    return finder.all()
 
 
-def read_in_parts(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> Iterator[Message]:
+def iter_messages(chunks: Iterable[bytes], schemas: "Schemas | None" = None) -> Iterator[Message]:
     """Yield a file's messages as they are parsed, using memory that does not grow with their
     number.
 
@@ -78,64 +78,73 @@ def read_in_parts(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> 
     iterator is exhausted, because any message may be invalid and `Unreadable` may be raised at the
     last byte.
     """
-    found = _Finder(schemas, in_orders=True)
-    for _ in parse_incrementally(pieces, found):
-        yield from found.take()
-    yield from found.all()
+    finder = _MessageFinder(schemas, split_orders=True)
+    for _ in parse_incrementally(chunks, finder):
+        yield from finder.take_messages()
+    yield from finder.all()
 
 
-class _Finder:
+class _MessageFinder:
     """XML listener that finds headers and documents, and passes their content to a
     `DocumentReader`.
     """
 
-    def __init__(self, schemas: "Schemas | None", in_orders: bool = False) -> None:
+    def __init__(self, schemas: "Schemas | None", split_orders: bool = False) -> None:
         self._schemas = schemas
-        self._in_orders = in_orders
-        self._count = 0
-        self._judge: SchemaValidator | None = None
+        self._split_orders = split_orders
+        self._message_count = 0
+        self._validator: SchemaValidator | None = None
         self._messages: list[Message] = []
-        self._around: list[tuple[str, int, int]] = []
+        self._open_wrappers: list[tuple[str, int, int]] = []
         """The open wrapper elements: name, line, and the number of messages and headers before
         each.
         """
-        self._seen = 0
-        self._reading: DocumentReader | None = None
-        self._name = ""
-        self._header: DocumentReader | None = None
+        self._seen_count = 0
+        self._reader: DocumentReader | None = None
+        self._message_name = ""
+        self._header_reader: DocumentReader | None = None
         self._header_name = ""
-        self._texts: list[str] = []
+        self._wrapper_texts: list[str] = []
 
     def start(self, name: str, attributes: dict[str, str], line: int) -> None:
-        if self._reading is not None:
-            if self._judge is not None:
-                self._judge.start(name, dict(attributes), line)
-            self._reading.start(name, attributes, line)
+        if self._reader is not None:
+            if self._validator is not None:
+                self._validator.start(name, dict(attributes), line)
+            self._reader.start(name, attributes, line)
             return
-        self._texts.clear()
+        self._wrapper_texts.clear()
         namespace, _, tag = name.rpartition(" ")
         if tag not in ("AppHdr", "Document") or not namespace.startswith(NAMESPACE):
-            self._around.append((name, line, self._seen))
+            self._open_wrappers.append((name, line, self._seen_count))
             return
-        if self._count == bounds.MESSAGES_MAX:
+        if self._message_count == bounds.MESSAGES_MAX:
             raise Unreadable(
                 f"The file contains more than {bounds.MESSAGES_MAX} messages: split it."
             )
-        self._seen += 1
-        self._name = namespace.removeprefix(NAMESPACE)
-        known = message_definitions.HEADERS if tag == "AppHdr" else message_definitions.DOCUMENTS
+        self._seen_count += 1
+        self._message_name = namespace.removeprefix(NAMESPACE)
+        definitions = (
+            message_definitions.HEADERS if tag == "AppHdr" else message_definitions.DOCUMENTS
+        )
         if tag == "AppHdr":
             self._report_orphan_header()
-        in_orders = self._in_orders and self._name.startswith("pain.001.")
-        self._reading = DocumentReader(tag, namespace, known.get(self._name, FREE), line, in_orders)
-        if self._name not in known:
-            self._reading.tell(tag, self._name, _unsupported_text(self._name, known), line)
-        elif self._schemas is not None and (judge := self._schemas.judge(namespace)):
-            judge.start(name, attributes, line)
-            self._judge = judge
+        split_orders = self._split_orders and self._message_name.startswith("pain.001.")
+        self._reader = DocumentReader(
+            tag, namespace, definitions.get(self._message_name, FREE), line, split_orders
+        )
+        if self._message_name not in definitions:
+            self._reader.record_error(
+                tag,
+                self._message_name,
+                _format_unsupported_error(self._message_name, definitions),
+                line,
+            )
+        elif self._schemas is not None and (validator := self._schemas.create_validator(namespace)):
+            validator.start(name, attributes, line)
+            self._validator = validator
         for attribute in attributes:
             if not attribute.startswith("http://www.w3.org/2001/XMLSchema-instance "):
-                self._reading.tell(
+                self._reader.record_error(
                     tag,
                     None,
                     f"has the attribute {attribute}, which is not allowed",
@@ -143,58 +152,71 @@ class _Finder:
                     structural=True,
                 )
 
-    def text(self, piece: str) -> None:
-        if self._reading is not None:
-            if self._judge is not None:
-                self._judge.text(piece)
-            self._reading.text(piece)
-        elif len(self._texts) < 100:
-            self._texts.append(piece)
+    def on_text(self, chunk: str) -> None:
+        if self._reader is not None:
+            if self._validator is not None:
+                self._validator.on_text(chunk)
+            self._reader.on_text(chunk)
+        elif len(self._wrapper_texts) < 100:
+            self._wrapper_texts.append(chunk)
 
     def end(self) -> None:
-        if self._reading is None:
-            self._leave()
+        if self._reader is None:
+            self._end_wrapper()
             return
-        if self._judge is not None:
-            self._judge.end()
-        if self._reading.end():
-            reading, self._reading = self._reading, None
-            if self._judge is not None and not reading.faults:  # avoid duplicate errors
-                for fault in self._judge.faults():
-                    reading.tell(fault.element, None, fault.rule, fault.line, structural=True)
-            self._judge = None
-            if reading.root.tag == "AppHdr":
-                self._header, self._header_name = reading, self._name
+        if self._validator is not None:
+            self._validator.end()
+        if self._reader.end():
+            reader, self._reader = self._reader, None
+            if self._validator is not None and not reader.errors:  # avoid duplicate errors
+                for error in self._validator.collect_errors():
+                    reader.record_error(
+                        error.element, None, error.rule, error.line, structural=True
+                    )
+            self._validator = None
+            if reader.root.tag == "AppHdr":
+                self._header_reader, self._header_name = reader, self._message_name
             else:
-                self._take_orders(reading)
-                self._add(_message(self._name, reading, self._header))
-                self._header = None
+                self._collect_orders(reader)
+                self._add_message(_build_message(self._message_name, reader, self._header_reader))
+                self._header_reader = None
 
-    def take(self) -> list[Message]:
+    def take_messages(self) -> list[Message]:
         """Return the messages parsed since the last call, including those split from a pain.001."""
-        if self._reading is not None:
-            self._take_orders(self._reading)
-        found, self._messages = self._messages, []
-        return found
+        if self._reader is not None:
+            self._collect_orders(self._reader)
+        messages, self._messages = self._messages, []
+        return messages
 
-    def _take_orders(self, reading: DocumentReader) -> None:
+    def _collect_orders(self, reader: DocumentReader) -> None:
         """Add each completed pain.001 order as a separate message."""
-        cut = reading.orders.take() if reading.orders is not None else []
-        head = self._header
-        header = value_builder.header(head.root) if cut and head and not head.faults else None
+        orders = reader.orders.take_orders() if reader.orders is not None else []
+        header_reader = self._header_reader
+        header = (
+            value_builder.header(header_reader.root)
+            if orders and header_reader and not header_reader.errors
+            else None
+        )
         self._messages += [
-            Message(self._name, each.line, header, each.content, each.canonical, order=each.number)
-            for each in cut
+            Message(
+                self._message_name,
+                order.line,
+                header,
+                order.content,
+                order.canonical,
+                order=order.number,
+            )
+            for order in orders
         ]
 
-    def _add(self, message: Message) -> None:
+    def _add_message(self, message: Message) -> None:
         self._messages.append(message)
-        self._count += 1
+        self._message_count += 1
 
     def all(self) -> tuple[Message, ...]:
         """Return the remaining parsed messages. Call this at the end of the file."""
         self._report_orphan_header()
-        if not self._count:
+        if not self._message_count:
             raise Unreadable(
                 "The file contains no ISO 20022 message: expected a Document element in a "
                 f"namespace that starts with {NAMESPACE}"
@@ -203,80 +225,88 @@ class _Finder:
 
     def _report_orphan_header(self) -> None:
         """Report a pending header that was not followed by a document."""
-        if self._header is not None:
-            header, self._header = self._header, None
-            header.tell("AppHdr", None, "is not followed by a Document", header.line)
-            self._add(_refused(self._header_name, header.line, header))
+        if self._header_reader is not None:
+            header, self._header_reader = self._header_reader, None
+            header.record_error("AppHdr", None, "is not followed by a Document", header.line)
+            self._add_message(_build_invalid_message(self._header_name, header.line, header))
 
-    def _leave(self) -> None:
+    def _end_wrapper(self) -> None:
         """Handle the end tag of an element that is outside any recognized message.
 
         Reports an error if the element holds a message as escaped text, or is an AppHdr or Document
         without an ISO 20022 namespace.
         """
-        name, line, seen = self._around.pop()
+        name, line, seen_before = self._open_wrappers.pop()
         namespace, _, tag = name.rpartition(" ")
-        text = "".join(self._texts)
-        self._texts.clear()
+        text = "".join(self._wrapper_texts)
+        self._wrapper_texts.clear()
         if NAMESPACE in text:
             raise Unreadable(
                 f"Line {line}: {tag} contains a message as escaped text or in a CDATA section. "
                 "Send the message as XML elements."
             )
-        if tag in ("AppHdr", "Document") and seen == self._seen:
-            self._seen += 1
-            said = f"is in the namespace {namespace}" if namespace else "has no namespace"
+        if tag in ("AppHdr", "Document") and seen_before == self._seen_count:
+            self._seen_count += 1
+            problem = f"is in the namespace {namespace}" if namespace else "has no namespace"
             rule = (
-                f"{said}, so the message type is unknown: use a namespace such as "
+                f"{problem}, so the message type is unknown: use a namespace such as "
                 f"{NAMESPACE}pacs.008.001.08"
             )
-            self._add(Message(tag, line, None, None, b"", (Fault(tag, None, rule, line),)))
+            self._add_message(Message(tag, line, None, None, b"", (Fault(tag, None, rule, line),)))
 
 
-def _message(name: str, reading: DocumentReader, head: DocumentReader | None) -> Message:
+def _build_message(
+    name: str, reader: DocumentReader, header_reader: DocumentReader | None
+) -> Message:
     """Build a `Message` from a document and its header, checking that the two are consistent."""
     header = None
     content: Content | None = None
-    if not reading.faults and isinstance(reading.root.content, Group) and reading.root.children:
-        body = reading.root.children[0]
+    if not reader.errors and isinstance(reader.root.content, Group) and reader.root.children:
+        body = reader.root.children[0]
         if isinstance(body.content, Group):
-            content = value_builder.MESSAGES[body.content.name](body, body)
-    if head is not None and not head.faults:
-        header = value_builder.header(head.root)
-        for path, value, rule in business_rules.header_mismatches(header, name, content):
-            at = head.root.find(path)
-            head.tell(f"AppHdr/{path}", value, rule, at.line if at else head.line)
-    parts = [each for each in (head, reading) if each is not None]
-    reference = _reference(reading, head)
-    if any(each.faults for each in parts):
-        return replace(_refused(name, reading.line, *parts), header=header, reference=reference)
-    found = Message(name, reading.line, header, content, b"", reference=reference)
-    if reading.orders is None:
-        return replace(found, canonical=reading.writer.content())
-    reading.writer.take()
-    return replace(found, hash_of_parts=reading.writer.hash_of_taken())
+            content = value_builder.MESSAGE_BUILDERS[body.content.name](body, body)
+    if header_reader is not None and not header_reader.errors:
+        header = value_builder.header(header_reader.root)
+        for path, value, rule in business_rules.find_header_mismatches(header, name, content):
+            element = header_reader.root.find(path)
+            header_reader.record_error(
+                f"AppHdr/{path}", value, rule, element.line if element else header_reader.line
+            )
+    readers = [part for part in (header_reader, reader) if part is not None]
+    reference = _find_message_id(reader, header_reader)
+    if any(part.errors for part in readers):
+        return replace(
+            _build_invalid_message(name, reader.line, *readers), header=header, reference=reference
+        )
+    message = Message(name, reader.line, header, content, b"", reference=reference)
+    if reader.orders is None:
+        return replace(message, canonical=reader.writer.to_bytes())
+    reader.writer.drain()
+    return replace(message, hash_of_parts=reader.writer.drained_hash())
 
 
-def _reference(reading: DocumentReader, head: DocumentReader | None) -> str | None:
+def _find_message_id(reader: DocumentReader, header_reader: DocumentReader | None) -> str | None:
     """Return a message's id from its header, or else from the document."""
-    told = None if head is None else head.root.words("BizMsgIdr")
-    body = reading.root.children[:1]
+    header_id = None if header_reader is None else header_reader.root.find_text("BizMsgIdr")
+    body = reader.root.children[:1]
     paths = "GrpHdr/MsgId", "Assgnmt/Id", "MsgHdr/MsgId"
-    return told or (body[0].words(*paths) if body else None) or None
+    return header_id or (body[0].find_text(*paths) if body else None) or None
 
 
-def _refused(name: str, line: int, *parts: DocumentReader) -> Message:
-    faults = sorted(
-        (fault for each in parts for fault in each.faults), key=lambda fault: fault.line
+def _build_invalid_message(name: str, line: int, *readers: DocumentReader) -> Message:
+    errors = sorted(
+        (fault for reader in readers for fault in reader.errors), key=lambda fault: fault.line
     )
-    more = sum(each.faults_more for each in parts) + max(0, len(faults) - bounds.FAULTS_MAX)
-    return Message(name, line, None, None, b"", tuple(faults[: bounds.FAULTS_MAX]), more)
+    omitted_count = sum(reader.omitted_errors for reader in readers) + max(
+        0, len(errors) - bounds.FAULTS_MAX
+    )
+    return Message(name, line, None, None, b"", tuple(errors[: bounds.FAULTS_MAX]), omitted_count)
 
 
-def _unsupported_text(name: str, known: dict[str, Group]) -> str:
+def _format_unsupported_error(name: str, definitions: dict[str, Group]) -> str:
     """Return the error text for an unsupported message, listing the supported alternatives."""
     family = name[:8]
-    same = [each for each in known if each.startswith(family)]
-    if same:
-        return f"is not a supported version: use {' or '.join(same)}"
-    return f"is not a supported message: use one of {', '.join(known)}"
+    versions = [version for version in definitions if version.startswith(family)]
+    if versions:
+        return f"is not a supported version: use {' or '.join(versions)}"
+    return f"is not a supported message: use one of {', '.join(definitions)}"

@@ -9,14 +9,14 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from tallystick.network.iso20022 import value_builder, values
-from tallystick.network.iso20022.canonical_form import Writer
+from tallystick.network.iso20022.canonical_form import CanonicalWriter
 from tallystick.network.iso20022.xml_element import Element
 
-_COUNT: Final = re.compile(rb"<NbOfTxs>\d+</NbOfTxs>")
-_SUM: Final = re.compile(rb"<CtrlSum>[\d.]+</CtrlSum>")
-_END: Final = b"</PmtInf></CstmrCdtTrfInitn></Document>"
+_COUNT_PATTERN: Final = re.compile(rb"<NbOfTxs>\d+</NbOfTxs>")
+_CONTROL_SUM_PATTERN: Final = re.compile(rb"<CtrlSum>[\d.]+</CtrlSum>")
+_CLOSING_TAGS: Final = b"</PmtInf></CstmrCdtTrfInitn></Document>"
 
-CUT: Final = ("Batch", "Order")
+SPLIT_GROUPS: Final = ("Batch", "Order")
 """The groups in `message_definitions` that are discarded from memory once they end."""
 
 
@@ -34,49 +34,53 @@ class SplitOrder:
 class OrderSplitter:
     """Collects the orders of a pain.001 as it is read. `take` returns those completed so far."""
 
-    def __init__(self, writer: Writer) -> None:
+    def __init__(self, writer: CanonicalWriter) -> None:
         self._writer = writer
         self._message_head = self._batch_head = b""
         self._initiation: values.Initiation | None = None
         self._batch: values.Batch | None = None
-        self._found: list[SplitOrder] = []
-        self._count = 0
+        self._completed_orders: list[SplitOrder] = []
+        self._order_count = 0
 
-    def begins(self, group: str) -> None:
+    def start_group(self, group: str) -> None:
         """Handle the start of a batch or order, before its start tag is written."""
-        before = self._writer.take()
+        preceding_xml = self._writer.drain()
         if group == "Batch":
-            self._message_head = self._message_head or _of_one(before)
+            self._message_head = self._message_head or _rewrite_for_single_order(preceding_xml)
             self._batch = None
             self._batch_head = b""
         elif not self._batch_head:
-            self._batch_head = _of_one(before)
+            self._batch_head = _rewrite_for_single_order(preceding_xml)
 
-    def ends(self, order: Element, batch: Element, message: Element, sound: bool) -> None:
+    def finish_order(
+        self, order: Element, batch: Element, message: Element, is_valid: bool
+    ) -> None:
         """Turn a credit transfer that has just been read into its own pain.001.
 
-        The transfer is dropped if `sound` is false, which means that validation errors have been
-        found.
+        The transfer is dropped if `is_valid_selection` is false, which means that validation errors
+        have been found.
         """
-        written = self._writer.take()
-        self._count += 1
-        if not sound or not isinstance(order.value, values.Order):
+        order_xml = self._writer.drain()
+        self._order_count += 1
+        if not is_valid or not isinstance(order.value, values.Order):
             return
         if self._initiation is None:
-            self._initiation = value_builder.initiation(message)
+            self._initiation = value_builder.build_initiation(message)
         if self._batch is None:
-            self._batch = value_builder.batch(batch)
+            self._batch = value_builder.build_batch(batch)
         content = replace(self._initiation, batches=(replace(self._batch, orders=(order.value,)),))
-        canonical = self._message_head + self._batch_head + written + _END
-        self._found.append(SplitOrder(self._count, order.line, content, canonical))
+        canonical = self._message_head + self._batch_head + order_xml + _CLOSING_TAGS
+        self._completed_orders.append(SplitOrder(self._order_count, order.line, content, canonical))
 
-    def take(self) -> list[SplitOrder]:
-        found, self._found = self._found, []
-        return found
+    def take_orders(self) -> list[SplitOrder]:
+        orders, self._completed_orders = self._completed_orders, []
+        return orders
 
 
-def _of_one(head: bytes) -> bytes:
+def _rewrite_for_single_order(head: bytes) -> bytes:
     """Rewrite a pain.001's header XML for a single payment: set the count to 1, drop the control
     sum.
     """
-    return _SUM.sub(b"", _COUNT.sub(b"<NbOfTxs>1</NbOfTxs>", head, count=1), count=1)
+    return _CONTROL_SUM_PATTERN.sub(
+        b"", _COUNT_PATTERN.sub(b"<NbOfTxs>1</NbOfTxs>", head, count=1), count=1
+    )

@@ -18,16 +18,16 @@ from tallystick.network.iso20022.messages import NAMESPACE, Message
 from tallystick.network.iso20022.values import Agent, Header, PaymentIds
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.xml_writer import (
-    agent,
-    branch,
+    agent_element,
+    build_file,
     code,
-    document,
-    either,
-    file,
-    leaf,
-    moment,
+    datetime_element,
+    document_element,
+    parent_element,
+    party_or_agent_element,
+    text_element,
 )
-from tallystick.network.wire.errors import invariant, present
+from tallystick.network.wire.errors import invariant, require_present
 
 _T = TypeVar("_T")
 
@@ -40,9 +40,9 @@ _CUSTOMER_LINES_MAX: Final = 5
 """The number of `AddtlInf` lines in a pain.002, which must fit a whole validation error."""
 _LINE_LENGTH_MAX: Final = 105
 
-_STATUS: Final = re.compile(r"<TxSts>([^<]*)<")
-_REASON: Final = re.compile(r"<Rsn><(?:Cd|Prtry)>([^<]*)<")
-_TEXT: Final = re.compile(r"<AddtlInf>([^<]*)<")
+_STATUS_PATTERN: Final = re.compile(r"<TxSts>([^<]*)<")
+_REASON_PATTERN: Final = re.compile(r"<Rsn><(?:Cd|Prtry)>([^<]*)<")
+_TEXT_PATTERN: Final = re.compile(r"<AddtlInf>([^<]*)<")
 
 
 class Status(NamedTuple):
@@ -54,7 +54,7 @@ class Status(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Writer:
+class RespondingBank:
     """The bank that writes a response. At least one of BIC, member id and name must be set."""
 
     bic: str | None
@@ -70,7 +70,7 @@ class Writer:
 
 
 @dataclass(frozen=True, slots=True)
-class _About:
+class _OriginalPayment:
     """The original payment that a status report refers to."""
 
     message_id: str | None
@@ -83,15 +83,15 @@ class _About:
     """Text that locates the order in a customer's file."""
 
 
-def payment_status(
-    by: Writer,
-    about: Message,
-    order: int | None,
+def build_payment_status_report(
+    responder: RespondingBank,
+    message: Message,
+    order_number: int | None,
     status: str,
     reason: str | None,
     text: str | None,
     now: datetime,
-    number: str,
+    response_id: str,
     *,
     settled: datetime | None = None,
     entry: str | None = None,
@@ -99,279 +99,345 @@ def payment_status(
     """Return a pacs.002.001.10 with the status of one payment.
 
     Args:
-        about: The pacs.008, pacs.009, pacs.004 or pain.001 that instructed the payment, or the
+        message: The pacs.008, pacs.009, pacs.004 or pain.001 that instructed the payment, or the
             pacs.028 that asks about it.
-        order: The payment's 1-based position in a pain.001 or pacs.028, counted across batches. For
-            a split pain.001, this is its position in the original message.
-        number: The report's own message id.
+        order_number: The payment's 1-based position in a pain.001 or pacs.028, counted across
+            batches. For a split pain.001, this is its position in the original message.
+        response_id: The report's own message id.
         settled: When the payment settled.
         entry: The reference of the booked entry in statements.
     """
-    payment = _payment(by, about, order)
+    payment = _extract_original_payment(responder, message, order_number)
     ids = payment.ids
-    original = branch(
+    original_group = parent_element(
         "OrgnlGrpInf",
-        leaf("OrgnlMsgId", payment.message_id),
-        leaf("OrgnlMsgNmId", payment.message_name),
-        leaf("OrgnlCreDtTm", payment.created),
+        text_element("OrgnlMsgId", payment.message_id),
+        text_element("OrgnlMsgNmId", payment.message_name),
+        text_element("OrgnlCreDtTm", payment.created),
     )
-    content = branch(
+    content = parent_element(
         "FIToFIPmtStsRpt",
-        branch("GrpHdr", _number("MsgId", number), moment("CreDtTm", now)),
-        branch(
+        parent_element(
+            "GrpHdr", _build_id_element("MsgId", response_id), datetime_element("CreDtTm", now)
+        ),
+        parent_element(
             "TxInfAndSts",
-            original if payment.message_id and payment.message_name else "",
-            leaf("OrgnlInstrId", ids.instruction),
-            leaf("OrgnlEndToEndId", ids.end_to_end),
-            leaf("OrgnlTxId", ids.transaction),
-            leaf("OrgnlUETR", ids.uetr, 36),
-            leaf("TxSts", status, 4),
-            _reason("StsRsnInf", by, reason, ": ".join(filter(None, (payment.place, text)))),
-            branch("FctvIntrBkSttlmDt", moment("DtTm", settled)),
-            leaf("ClrSysRef", entry),
-            agent("InstgAgt", payment.instructed or by.agent),
-            agent("InstdAgt", payment.instructing),
+            original_group if payment.message_id and payment.message_name else "",
+            text_element("OrgnlInstrId", ids.instruction),
+            text_element("OrgnlEndToEndId", ids.end_to_end),
+            text_element("OrgnlTxId", ids.transaction),
+            text_element("OrgnlUETR", ids.uetr, 36),
+            text_element("TxSts", status, 4),
+            _build_reason(
+                "StsRsnInf", responder, reason, ": ".join(filter(None, (payment.place, text)))
+            ),
+            parent_element("FctvIntrBkSttlmDt", datetime_element("DtTm", settled)),
+            text_element("ClrSysRef", entry),
+            agent_element("InstgAgt", payment.instructed or responder.agent),
+            agent_element("InstdAgt", payment.instructing),
         ),
     )
     name = "pacs.002.001.10"
-    return file(answer_header(by, about.header, name, now, number), document(name, content))
+    return build_file(
+        build_response_header(responder, message.header, name, now, response_id),
+        document_element(name, content),
+    )
 
 
-def order_status(
-    by: Writer,
-    about: Message,
-    order: int,
+def build_order_status_report(
+    responder: RespondingBank,
+    message: Message,
+    order_number: int,
     status: Status,
     now: datetime,
-    number: str,
-    entry: str | None = None,
+    response_id: str,
+    entry_reference: str | None = None,
 ) -> bytes:
     """Return a pain.002 with the status of one order of a pain.001.
 
     Args:
-        about: The pain.001. Version 03 gets pain.002.001.03, version 09 gets pain.002.001.10.
-        order: The order's position in the customer's message, from 1.
-        number: The report's own message id.
-        entry: The reference of the booked entry in statements.
+        message: The pain.001. Version 03 gets pain.002.001.03, version 09 gets pain.002.001.10.
+        order_number: The order's position in the customer's message, from 1.
+        response_id: The report's own message id.
+        entry_reference: The reference of the booked entry in statements.
     """
-    content = about.content
+    content = message.content
     if not isinstance(content, values.Initiation):
         raise TypeError(
-            f"cannot write a pain.002 status report: {about.name} contains no customer orders"
+            f"cannot write a pain.002 status report: {message.name} contains no customer orders"
         )
-    orders = [(batch.batch_id, each) for batch in content.batches for each in batch.orders]
-    batch_id, ordered = _nth(orders, order if len(orders) > 1 else 1)
-    transaction = branch(
+    orders = [(batch.batch_id, order) for batch in content.batches for order in batch.orders]
+    batch_id, selected_order = _get_nth_payment(orders, order_number if len(orders) > 1 else 1)
+    transaction = parent_element(
         "TxInfAndSts",
-        leaf("StsId", str(order)),
-        leaf("OrgnlInstrId", ordered.ids.instruction),
-        leaf("OrgnlEndToEndId", ordered.ids.end_to_end),
-        leaf("OrgnlUETR", ordered.ids.uetr, 36),
-        leaf("TxSts", status.status, 4),
-        _customer_reason(by, about, status.reason, status.text),
-        leaf("AcctSvcrRef", entry),
+        text_element("StsId", str(order_number)),
+        text_element("OrgnlInstrId", selected_order.ids.instruction),
+        text_element("OrgnlEndToEndId", selected_order.ids.end_to_end),
+        text_element("OrgnlUETR", selected_order.ids.uetr, 36),
+        text_element("TxSts", status.status, 4),
+        _build_customer_reason(responder, message, status.reason, status.text),
+        text_element("AcctSvcrRef", entry_reference),
     )
-    batch = branch("OrgnlPmtInfAndSts", leaf("OrgnlPmtInfId", batch_id), transaction)
-    group = leaf("OrgnlCreDtTm", content.created)
-    return _customer_report(by, about, content.message_id, group, batch, now, number)
+    batch = parent_element(
+        "OrgnlPmtInfAndSts", text_element("OrgnlPmtInfId", batch_id), transaction
+    )
+    group = text_element("OrgnlCreDtTm", content.created)
+    return _build_customer_report(
+        responder, message, content.message_id, group, batch, now, response_id
+    )
 
 
-def orders_rejected(
-    by: Writer, about: Message, reason: str, text: str, now: datetime, number: str
+def build_initiation_rejection(
+    responder: RespondingBank,
+    message: Message,
+    reason: str,
+    text: str,
+    now: datetime,
+    response_id: str,
 ) -> bytes:
     """Return a pain.002 that rejects a whole pain.001. This also works if the pain.001 is
     invalid.
     """
-    message_id = about.reference if about.content is None else about.content.message_id
-    group = leaf("GrpSts", "RJCT") + _customer_reason(by, about, reason, text)
-    return _customer_report(by, about, message_id or "NOTPROVIDED", group, "", now, number)
+    message_id = message.reference if message.content is None else message.content.message_id
+    group = text_element("GrpSts", "RJCT") + _build_customer_reason(
+        responder, message, reason, text
+    )
+    return _build_customer_report(
+        responder, message, message_id or "NOTPROVIDED", group, "", now, response_id
+    )
 
 
-def status_in(answer: bytes) -> Status | None:
+def parse_status(response: bytes) -> Status | None:
     """Return the payment status in a pacs.002 or pain.002 that this module wrote, else None."""
-    text = answer.decode()
-    status, reason = _STATUS.search(text), _REASON.search(text)
+    text = response.decode()
+    status, reason = _STATUS_PATTERN.search(text), _REASON_PATTERN.search(text)
     if status is None:
         return None
-    explanation = unescape("".join(_TEXT.findall(text))) or None
+    explanation = unescape("".join(_TEXT_PATTERN.findall(text))) or None
     return Status(status[1], unescape(reason[1]) if reason else None, explanation)
 
 
-def _customer_report(
-    by: Writer, about: Message, message_id: str, group: str, batch: str, now: datetime, number: str
+def _build_customer_report(
+    responder: RespondingBank,
+    message: Message,
+    message_id: str,
+    group: str,
+    batch: str,
+    now: datetime,
+    response_id: str,
 ) -> bytes:
     """Return a pain.002 file in the version that corresponds to the pain.001."""
-    name, bank = "pain.002.001.10", agent("DbtrAgt", by.agent)
-    if about.name == PAIN_001_2009:
+    name, bank = "pain.002.001.10", agent_element("DbtrAgt", responder.agent)
+    if message.name == PAIN_001_2009:
         name, bank = (
             "pain.002.001.03",
-            agent("DbtrAgt", _in_2009(by).agent).replace("BICFI>", "BIC>"),
+            agent_element("DbtrAgt", _adapt_to_2009_schema(responder).agent).replace(
+                "BICFI>", "BIC>"
+            ),
         )
-    original = leaf("OrgnlMsgId", message_id) + leaf("OrgnlMsgNmId", about.name)
-    content = branch(
+    original = text_element("OrgnlMsgId", message_id) + text_element("OrgnlMsgNmId", message.name)
+    content = parent_element(
         "CstmrPmtStsRpt",
-        branch("GrpHdr", _number("MsgId", number), moment("CreDtTm", now), bank),
-        branch("OrgnlGrpInfAndSts", original, group),
+        parent_element(
+            "GrpHdr",
+            _build_id_element("MsgId", response_id),
+            datetime_element("CreDtTm", now),
+            bank,
+        ),
+        parent_element("OrgnlGrpInfAndSts", original, group),
         batch,
     )
-    return file(answer_header(by, about.header, name, now, number), document(name, content))
+    return build_file(
+        build_response_header(responder, message.header, name, now, response_id),
+        document_element(name, content),
+    )
 
 
-def _customer_reason(by: Writer, about: Message, reason: str | None, text: str | None) -> str:
-    if about.name == PAIN_001_2009:
-        return _reason("StsRsnInf", _in_2009(by), reason, text, "BICOrBEI", _CUSTOMER_LINES_MAX)
-    return _reason("StsRsnInf", by, reason, text, lines_max=_CUSTOMER_LINES_MAX)
+def _build_customer_reason(
+    responder: RespondingBank, message: Message, reason: str | None, text: str | None
+) -> str:
+    if message.name == PAIN_001_2009:
+        return _build_reason(
+            "StsRsnInf",
+            _adapt_to_2009_schema(responder),
+            reason,
+            text,
+            "BICOrBEI",
+            _CUSTOMER_LINES_MAX,
+        )
+    return _build_reason("StsRsnInf", responder, reason, text, lines_max=_CUSTOMER_LINES_MAX)
 
 
-def _in_2009(by: Writer) -> Writer:
+def _adapt_to_2009_schema(responder: RespondingBank) -> RespondingBank:
     """Adapt the responding bank's identity to the 2009 ISO 20022 schemas.
 
     If those schemas do not allow the bank's BIC, the bank is identified by name instead.
     """
-    if by.bic is None or re.fullmatch(BIC_2009, by.bic):
-        return by
-    return replace(by, bic=None, name=by.name or by.bic)
+    if responder.bic is None or re.fullmatch(BIC_2009, responder.bic):
+        return responder
+    return replace(responder, bic=None, name=responder.name or responder.bic)
 
 
-def recall_resolution(
-    by: Writer,
-    about: Message,
-    payment: int,
+def build_recall_resolution(
+    responder: RespondingBank,
+    message: Message,
+    payment_number: int,
     status: str,
     reason: str | None,
     text: str | None,
     now: datetime,
-    number: str,
+    response_id: str,
 ) -> bytes:
     """Return a camt.029.001.09 with the result of one payment's recall.
 
     Args:
-        payment: The payment's 1-based position in the camt.056.
+        payment_number: The payment's 1-based position in the camt.056.
         status: CNCL (cancelled or returned), PDCR (pending) or RJCR (rejected, with a reason).
     """
-    recall = about.content
+    recall = message.content
     if not isinstance(recall, values.Recall):
         raise TypeError(
-            f"cannot write a camt.029 response: {about.name} is not a recall (camt.056)"
+            f"cannot write a camt.029 response: {message.name} is not a recall (camt.056)"
         )
-    recalled = _nth(recall.payments, payment)
-    original = recalled.original
-    group = branch(
+    recalled_payment = _get_nth_payment(recall.payments, payment_number)
+    original = recalled_payment.original
+    group = parent_element(
         "OrgnlGrpInf",
-        leaf("OrgnlMsgId", original.message_id),
-        leaf("OrgnlMsgNmId", original.message_name),
+        text_element("OrgnlMsgId", original.message_id),
+        text_element("OrgnlMsgNmId", original.message_name),
     )
-    content = branch(
+    content = parent_element(
         "RsltnOfInvstgtn",
-        branch(
+        parent_element(
             "Assgnmt",
-            _number("Id", number),
-            either("Assgnr", recall.assignee) or either("Assgnr", by.agent),
-            either("Assgne", recall.assigner) or either("Assgne", by.agent),
-            moment("CreDtTm", now),
+            _build_id_element("Id", response_id),
+            party_or_agent_element("Assgnr", recall.assignee)
+            or party_or_agent_element("Assgnr", responder.agent),
+            party_or_agent_element("Assgne", recall.assigner)
+            or party_or_agent_element("Assgne", responder.agent),
+            datetime_element("CreDtTm", now),
         ),
-        branch("Sts", leaf("Conf", status, 4)),
-        branch(
+        parent_element("Sts", text_element("Conf", status, 4)),
+        parent_element(
             "CxlDtls",
-            branch(
+            parent_element(
                 "TxInfAndSts",
-                leaf("CxlStsId", recalled.recall_id),
-                _resolved(recalled.case),
+                text_element("CxlStsId", recalled_payment.recall_id),
+                _build_resolved_case(recalled_payment.case),
                 group if original.message_id and original.message_name else "",
-                leaf("OrgnlInstrId", original.ids.instruction),
-                leaf("OrgnlEndToEndId", original.ids.end_to_end),
-                leaf("OrgnlTxId", original.ids.transaction),
-                leaf("OrgnlUETR", original.ids.uetr, 36),
-                leaf("TxCxlSts", RECALL_STATUS[status]),
-                _reason("CxlStsRsnInf", by, reason, text),
+                text_element("OrgnlInstrId", original.ids.instruction),
+                text_element("OrgnlEndToEndId", original.ids.end_to_end),
+                text_element("OrgnlTxId", original.ids.transaction),
+                text_element("OrgnlUETR", original.ids.uetr, 36),
+                text_element("TxCxlSts", RECALL_STATUS[status]),
+                _build_reason("CxlStsRsnInf", responder, reason, text),
             ),
         ),
     )
     name = "camt.029.001.09"
-    return file(answer_header(by, about.header, name, now, number), document(name, content))
+    return build_file(
+        build_response_header(responder, message.header, name, now, response_id),
+        document_element(name, content),
+    )
 
 
-def rejection_file(
-    by: Writer,
+def build_rejection_file(
+    responder: RespondingBank,
     reference: str,
     reason: str,
-    sentence: str,
-    place: str | None,
+    description: str,
+    location: str | None,
     now: datetime,
-    number: str,
+    response_id: str,
     header: Header | None = None,
 ) -> bytes:
     """Return an admi.002.001.01 that rejects a message or file for which no status report applies.
 
     Args:
         reference: The sender's id for the message (`Message.reference`), or else the file name.
-        place: The path of the invalid element.
+        location: The path of the invalid element.
         header: The rejected message's header. If it had one, the response gets one too.
     """
-    content = branch(
+    content = parent_element(
         "admi.002.001.01",
-        branch("RltdRef", leaf("Ref", reference or "NOTPROVIDED")),
-        branch(
+        parent_element("RltdRef", text_element("Ref", reference or "NOTPROVIDED")),
+        parent_element(
             "Rsn",
-            leaf("RjctgPtyRsn", reason),
-            moment("RjctnDtTm", now),
-            leaf("ErrLctn", place, 350),
-            leaf("RsnDesc", sentence, 350),
-            leaf("AddtlData", sentence if len(sentence) > 350 else None, 20_000),
+            text_element("RjctgPtyRsn", reason),
+            datetime_element("RjctnDtTm", now),
+            text_element("ErrLctn", location, 350),
+            text_element("RsnDesc", description, 350),
+            text_element("AddtlData", description if len(description) > 350 else None, 20_000),
         ),
     )
     name = "admi.002.001.01"
-    return file(answer_header(by, header, name, now, number), document(name, content))
+    return build_file(
+        build_response_header(responder, header, name, now, response_id),
+        document_element(name, content),
+    )
 
 
-def forwarded_file(
-    by: Writer, canonical: bytes, header: Header | None, now: datetime, number: str
+def build_forwarded_file(
+    responder: RespondingBank,
+    canonical: bytes,
+    header: Header | None,
+    now: datetime,
+    message_id: str,
 ) -> bytes:
     """Return the file that forwards a payer's message, unchanged, to the receiving bank's own
     system.
 
-    `by` is the payee's bank, whose payment hub receives the file. If the message had a header, it
-    gets a new one with the same sender and the id `number`.
+    `responder` is the payee's bank, whose payment hub receives the file. If the message had a
+    header, it gets a new one with the same sender and the id `message_id`.
     """
     text = canonical.decode()
     if header is None:
-        return file("", text)
-    new = _header(by, header, header.sender, None, header.definition, header.service, now, number)
-    return file(new, text)
+        return build_file("", text)
+    new_header = _build_header(
+        responder, header, header.sender, None, header.definition, header.service, now, message_id
+    )
+    return build_file(new_header, text)
 
 
-def _payment(by: Writer, about: Message, order: int | None) -> _About:
+def _extract_original_payment(
+    responder: RespondingBank, message: Message, order_number: int | None
+) -> _OriginalPayment:
     """Extract the original payment's ids and agents for a status report."""
-    content = about.content
+    content = message.content
     match content:
         case values.CustomerTransfer() | values.BankTransfer():
             ids = content.ids
         case values.Return():
-            first = content.original.ids  # the return id replaces the instruction id
-            ids = PaymentIds(content.return_id, first.end_to_end, first.transaction, first.uetr)
+            original_ids = content.original.ids  # the return id replaces the instruction id
+            ids = PaymentIds(
+                content.return_id,
+                original_ids.end_to_end,
+                original_ids.transaction,
+                original_ids.uetr,
+            )
         case values.StatusRequest():
-            asked = _nth(content.payments, order or 1)
-            original = asked.original
-            return _About(
+            requested_payment = _get_nth_payment(content.payments, order_number or 1)
+            original = requested_payment.original
+            return _OriginalPayment(
                 original.message_id,
                 original.message_name,
                 None,
                 original.ids,
-                asked.instructing,
-                asked.instructed,
+                requested_payment.instructing,
+                requested_payment.instructed,
             )
         case values.Initiation():
-            return _ordered(
-                by,
-                about,
+            return _extract_original_order(
+                responder,
+                message,
                 content,
-                present(order, "the status of a pain.001 requires an order number"),
+                require_present(order_number, "the status of a pain.001 requires an order number"),
             )
         case _:
-            raise TypeError(f"cannot report a payment status for {about.name}")
-    return _About(
+            raise TypeError(f"cannot report a payment status for {message.name}")
+    return _OriginalPayment(
         content.message_id,
-        about.name,
+        message.name,
         content.created,
         ids,
         content.instructing,
@@ -379,48 +445,64 @@ def _payment(by: Writer, about: Message, order: int | None) -> _About:
     )
 
 
-def _ordered(by: Writer, about: Message, content: values.Initiation, order: int) -> _About:
+def _extract_original_order(
+    responder: RespondingBank, message: Message, content: values.Initiation, order_number: int
+) -> _OriginalPayment:
     """Collect the details that identify one payment of a pain.001 in a status report.
 
     They include the payment's position in the message, because its ids may not be unique.
     """
-    customer = None if about.header is None else about.header.sender
-    orders = [(batch.batch_id, each) for batch in content.batches for each in batch.orders]
-    batch, ordered = _nth(orders, order if len(orders) > 1 else 1)
-    told = f"Payment {order} of the message, in batch {batch}"
-    return _About(
-        content.message_id, about.name, content.created, ordered.ids, customer, by.agent, told
+    customer = None if message.header is None else message.header.sender
+    orders = [
+        (batch_id.batch_id, order) for batch_id in content.batches for order in batch_id.orders
+    ]
+    batch_id, selected_order = _get_nth_payment(orders, order_number if len(orders) > 1 else 1)
+    location = f"Payment {order_number} of the message, in batch {batch_id}"
+    return _OriginalPayment(
+        content.message_id,
+        message.name,
+        content.created,
+        selected_order.ids,
+        customer,
+        responder.agent,
+        location,
     )
 
 
-def _nth(payments: Sequence[_T], number: int) -> _T:
-    if not 1 <= number <= len(payments):
+def _get_nth_payment(payments: Sequence[_T], payment_number: int) -> _T:
+    if not 1 <= payment_number <= len(payments):
         raise IndexError(
-            f"payment {number} does not exist: the message has {len(payments)} payments"
+            f"payment {payment_number} does not exist: the message has {len(payments)} payments"
         )
-    return payments[number - 1]
+    return payments[payment_number - 1]
 
 
-def _resolved(case: values.Case | None) -> str:
+def _build_resolved_case(case: values.Case | None) -> str:
     """Return the `RslvdCase` element, which names the investigation that a recall response
     resolves.
 
     Returns "" if there is no investigation case or its creator has no public identifier.
     """
-    creator = "" if case is None else either("Cretr", case.creator)
-    return branch("RslvdCase", leaf("Id", case.case_id), creator) if case and creator else ""
-
-
-def _number(tag: str, number: str) -> str:
-    invariant(
-        0 < len(number) <= 35, "a response's message id must be 1 to 35 characters", number=number
+    creator = "" if case is None else party_or_agent_element("Cretr", case.creator)
+    return (
+        parent_element("RslvdCase", text_element("Id", case.case_id), creator)
+        if case and creator
+        else ""
     )
-    return leaf(tag, number)
 
 
-def _reason(
+def _build_id_element(tag: str, message_id: str) -> str:
+    invariant(
+        0 < len(message_id) <= 35,
+        "a response's message id must be 1 to 35 characters",
+        number=message_id,
+    )
+    return text_element(tag, message_id)
+
+
+def _build_reason(
     tag: str,
-    by: Writer,
+    responder: RespondingBank,
     reason: str | None,
     text: str | None,
     bic_tag: str = "AnyBIC",
@@ -429,13 +511,20 @@ def _reason(
     """Return a reason element with its originator, code and text, or "" if there is no reason."""
     if not reason and not text:
         return ""
-    company = branch("Id", branch("OrgId", leaf(bic_tag, by.bic)))
-    origin = branch("Orgtr", "" if company else leaf("Nm", by.name, 140), company)
-    lines = (leaf("AddtlInf", line, _LINE_LENGTH_MAX) for line in _wrapped(text or "", lines_max))
-    return branch(tag, origin, code("Rsn", reason), *lines)
+    organization_id = parent_element(
+        "Id", parent_element("OrgId", text_element(bic_tag, responder.bic))
+    )
+    originator = parent_element(
+        "Orgtr", "" if organization_id else text_element("Nm", responder.name, 140), organization_id
+    )
+    lines = (
+        text_element("AddtlInf", line, _LINE_LENGTH_MAX)
+        for line in _wrap_text(text or "", lines_max)
+    )
+    return parent_element(tag, originator, code("Rsn", reason), *lines)
 
 
-def _wrapped(text: str, lines_max: int) -> list[str]:
+def _wrap_text(text: str, lines_max: int) -> list[str]:
     """Wrap text into lines at word boundaries, keeping the spaces so that the lines can be
     rejoined.
     """
@@ -449,42 +538,55 @@ def _wrapped(text: str, lines_max: int) -> list[str]:
     )
 
 
-def answer_header(
-    by: Writer, about: Header | None, definition: str, now: datetime, number: str
+def build_response_header(
+    responder: RespondingBank,
+    original_header: Header | None,
+    definition: str,
+    now: datetime,
+    response_id: str,
 ) -> str:
     """Return a response header with sender and receiver swapped, or "" if the original had none.
 
     CBPR+ has a business service for each kind of payment, and a common one for responses.
     """
-    if about is None:
+    if original_header is None:
         return ""
-    service = re.sub(r"^(swift\.cbprplus)\.[a-z]+\.", r"\1.", about.service or "")
-    return _header(by, about, about.receiver, about.sender, definition, service, now, number)
+    service = re.sub(r"^(swift\.cbprplus)\.[a-z]+\.", r"\1.", original_header.service or "")
+    return _build_header(
+        responder,
+        original_header,
+        original_header.receiver,
+        original_header.sender,
+        definition,
+        service,
+        now,
+        response_id,
+    )
 
 
-def _header(
-    by: Writer,
-    about: Header,
+def _build_header(
+    responder: RespondingBank,
+    original_header: Header,
     sender: Agent | None,
     receiver: Agent | None,
     definition: str,
     service: str | None,
     now: datetime,
-    number: str,
+    message_id: str,
 ) -> str:
     """Return the business application header (AppHdr) for an outgoing message.
 
-    It has the same version as the original header `about`. A sender or receiver without an
-    identifier defaults to this bank.
+    It has the same version as the original header `original_header`. A sender or receiver without
+    an identifier defaults to this bank.
     """
-    us = agent("FIId", by.agent)
-    content = branch(
+    own_agent = agent_element("FIId", responder.agent)
+    content = parent_element(
         "AppHdr",
-        branch("Fr", agent("FIId", sender) or us),
-        branch("To", agent("FIId", receiver) or us),
-        _number("BizMsgIdr", number),
-        leaf("MsgDefIdr", definition),
-        leaf("BizSvc", service),
-        moment("CreDt", now),
+        parent_element("Fr", agent_element("FIId", sender) or own_agent),
+        parent_element("To", agent_element("FIId", receiver) or own_agent),
+        _build_id_element("BizMsgIdr", message_id),
+        text_element("MsgDefIdr", definition),
+        text_element("BizSvc", service),
+        datetime_element("CreDt", now),
     )
-    return content.replace("<AppHdr>", f'<AppHdr xmlns="{NAMESPACE}{about.version}">', 1)
+    return content.replace("<AppHdr>", f'<AppHdr xmlns="{NAMESPACE}{original_header.version}">', 1)

@@ -17,7 +17,12 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Final
 
-from tallystick.network.iso20022.field_formats import FORMATS, Format, one_of, text_of
+from tallystick.network.iso20022.field_formats import (
+    FORMATS,
+    FieldFormat,
+    make_enum_format,
+    make_text_format,
+)
 
 UNBOUNDED: Final = 10**9
 
@@ -42,13 +47,13 @@ class Part:
     place: int
     least: int
     most: int
-    content: Group | Format
+    content: Group | FieldFormat
 
 
 FREE: Final = Group("anything", free=True)
 
-_PART: Final = re.compile(r"(\w+)(\?|\*\d*|\+)?:(\S+)")
-_TIMES: Final = {"": (1, 1), "?": (0, 1), "*": (0, UNBOUNDED), "+": (1, UNBOUNDED)}
+_PART_PATTERN: Final = re.compile(r"(\w+)(\?|\*\d*|\+)?:(\S+)")
+_CARDINALITIES: Final = {"": (1, 1), "?": (0, 1), "*": (0, UNBOUNDED), "+": (1, UNBOUNDED)}
 
 
 def compile_groups(*texts: str) -> dict[str, Group]:
@@ -56,13 +61,13 @@ def compile_groups(*texts: str) -> dict[str, Group]:
     ones.
     """
     lines = [line.split(None, 2) for text in texts for line in text.strip().splitlines() if line]
-    groups = {name: Group(name, sign == "|") for name, sign, _ in lines}
+    groups = {name: Group(name, operator == "|") for name, operator, _ in lines}
     for name, parts in {name: parts for name, _, parts in lines}.items():
-        _fill(groups[name], _spelled_out(parts), groups)
+        _populate_group(groups[name], _expand_shorthand(parts), groups)
     return groups
 
 
-def _spelled_out(parts: str) -> str:
+def _expand_shorthand(parts: str) -> str:
     """Expand the `&Tag` shorthand in a message definition.
 
     It stands for three optional agent elements, Tag1 to Tag3, each with an optional account
@@ -70,38 +75,40 @@ def _spelled_out(parts: str) -> str:
     """
     return re.sub(
         r"&(\w+)",
-        lambda found: " ".join(
-            f"{found[1]}{n}?:Agent {found[1]}{n}Acct?:Account" for n in (1, 2, 3)
+        lambda match: " ".join(
+            f"{match[1]}{n}?:Agent {match[1]}{n}Acct?:Account" for n in (1, 2, 3)
         ),
         parts,
     )
 
 
-def _fill(group: Group, parts: str, groups: dict[str, Group]) -> None:
-    for place, found in enumerate(_PART.finditer(parts)):
-        tag, times, what = found[1], found[2] or "", found[3]
-        least, most = _TIMES.get(times) or (0, int(times[1:]))
-        group.parts[tag] = Part(tag, place, least, most, _content(what, groups))
+def _populate_group(group: Group, parts: str, groups: dict[str, Group]) -> None:
+    for position, match in enumerate(_PART_PATTERN.finditer(parts)):
+        tag, cardinality, type_spec = match[1], match[2] or "", match[3]
+        min_occurs, max_occurs = _CARDINALITIES.get(cardinality) or (0, int(cardinality[1:]))
+        group.parts[tag] = Part(
+            tag, position, min_occurs, max_occurs, _resolve_content_type(type_spec, groups)
+        )
     group.required = tuple(part for part in group.parts.values() if part.least)
 
 
-def _content(what: str, groups: dict[str, Group]) -> Group | Format:
-    if what.isdigit():
-        return text_of(int(what))
-    if what.startswith("/"):
-        return one_of(what[1:])
-    if what.startswith("code"):
-        return _coded(int(what[4:]))
-    if what == "free":
+def _resolve_content_type(type_spec: str, groups: dict[str, Group]) -> Group | FieldFormat:
+    if type_spec.isdigit():
+        return make_text_format(int(type_spec))
+    if type_spec.startswith("/"):
+        return make_enum_format(type_spec[1:])
+    if type_spec.startswith("code"):
+        return _build_code_group(int(type_spec[4:]))
+    if type_spec == "free":
         return FREE
-    return groups.get(what) or FORMATS[what]
+    return groups.get(type_spec) or FORMATS[type_spec]
 
 
 @cache
-def _coded(length_max: int) -> Group:
+def _build_code_group(length_max: int) -> Group:
     """Return the definition of an element that holds an ISO code (`Cd`) or proprietary text
     (`Prtry`).
     """
     group = Group("code", choice=True)
-    _fill(group, f"Cd:{length_max} Prtry:35", {})
+    _populate_group(group, f"Cd:{length_max} Prtry:35", {})
     return group

@@ -38,8 +38,8 @@ _RESTRUCTURED: Final = tuple(
 )
 
 
-def converted_from_2009(elements: str) -> str:
+def convert_from_2009(elements: str) -> str:
     """Return parties, agents, tax and remittance information in their 2019 form."""
     for pattern, replacement in _RESTRUCTURED:
         elements = pattern.sub(replacement, elements)
-    return _OLD_TAG.sub(lambda tag: f"<{tag[1]}{_RENAMED[tag[2]]}>", elements)
+    return _OLD_TAG.sub(lambda match: f"<{match[1]}{_RENAMED[match[2]]}>", elements)

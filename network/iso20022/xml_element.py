@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from tallystick.network.iso20022.field_formats import Format
+from tallystick.network.iso20022.field_formats import FieldFormat
 from tallystick.network.iso20022.structure_notation import Group
 
 
@@ -20,7 +20,7 @@ class Element:
     """An XML element, with the children and validation state collected so far."""
 
     tag: str
-    content: Group | Format
+    content: Group | FieldFormat
     line: int
     number: int = 0
     """The 1-based index among siblings with the same tag, or 0 if the element cannot repeat."""
@@ -33,7 +33,7 @@ class Element:
     payments: int = 0
     """The number of payments that the element contains."""
     total: int | None = 0
-    """The sum of their amounts, scaled by `amounts.control_sum_units`, or None if one is
+    """The sum of their amounts, scaled by `amounts.to_control_sum_units`, or None if one is
     unknown.
     """
     value: object = None
@@ -46,41 +46,45 @@ class Element:
 
     def find(self, path: str) -> "Element | None":
         """Return the first element at a path such as `PmtId/UETR`, or None."""
-        found = self
+        element = self
         for tag in path.split("/"):
-            for child in found.children:
+            for child in element.children:
                 if child.tag == tag:
-                    found = child
+                    element = child
                     break
             else:
                 return None
-        return found
+        return element
 
-    def below_header(self, path: str) -> "Element | None":
+    def find_in_group_header(self, path: str) -> "Element | None":
         """Return the element at a path in the group header (`GrpHdr`), or None.
 
         Only the first child is examined, because this is called for each of possibly many payments.
         """
-        first = self.children[0] if self.children else None
-        return first.find(path) if first is not None and first.tag == "GrpHdr" else None
+        first_child = self.children[0] if self.children else None
+        return (
+            first_child.find(path)
+            if first_child is not None and first_child.tag == "GrpHdr"
+            else None
+        )
 
-    def sum_up(self, parts: "Iterable[Element]") -> None:
+    def add_child_totals(self, children: "Iterable[Element]") -> None:
         """Add the payment counts and amount totals of the given child elements to this element's
         totals.
         """
-        for part in parts:
-            self.payments += part.payments
-            known = self.total is not None and part.total is not None
-            self.total = (self.total or 0) + (part.total or 0) if known else None
+        for child in children:
+            self.payments += child.payments
+            totals_known = self.total is not None and child.total is not None
+            self.total = (self.total or 0) + (child.total or 0) if totals_known else None
 
-    def all(self, tag: str) -> Iterator["Element"]:
+    def find_all(self, tag: str) -> Iterator["Element"]:
         """Iterate over the children with this tag."""
         return (child for child in self.children if child.tag == tag)
 
-    def words(self, *paths: str) -> str | None:
+    def find_text(self, *paths: str) -> str | None:
         """Return the text at the first of these paths that exists, or None."""
         for path in paths:
-            found = self.find(path)
-            if found is not None:
-                return found.text
+            element = self.find(path)
+            if element is not None:
+                return element.text
         return None

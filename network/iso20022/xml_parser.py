@@ -13,41 +13,41 @@ from xml.parsers import expat
 from tallystick.network.iso20022 import bounds
 from tallystick.network.iso20022.encodings import HEAD_BYTES, Decoder, is_compatible_encoding
 from tallystick.network.iso20022.errors import Unreadable
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 
-PIECE_BYTES: Final = 1024 * 1024
+CHUNK_BYTES: Final = 1024 * 1024
 """The chunk size. It is large because Expat rescans an incomplete token with each new chunk."""
 
 SEPARATOR: Final = " "
 """Separates an element's namespace from its local name."""
 
 _XINCLUDE: Final = "http://www.w3.org/2001/XInclude"
-_GAP: Final = re.compile(rb"(?:[ \t\r\n]|\xef\xbb\xbf)*")
+_LEADING_WHITESPACE: Final = re.compile(rb"(?:[ \t\r\n]|\xef\xbb\xbf)*")
 """Matches what may precede a document: whitespace and byte order marks."""
-_FILLING: Final = re.compile(rb"[ \t\r\n\x00\x1a]*\Z")
+_TRAILING_PADDING: Final = re.compile(rb"[ \t\r\n\x00\x1a]*\Z")
 """Matches trailing padding from mainframes and DOS: zero bytes and Ctrl-Z."""
 
-_CODES: Final = expat.errors.codes
-_NEXT_ONE: Final = {
-    _CODES[expat.errors.XML_ERROR_JUNK_AFTER_DOC_ELEMENT],
-    _CODES[expat.errors.XML_ERROR_MISPLACED_XML_PI],
-    _CODES[expat.errors.XML_ERROR_INVALID_TOKEN],
+_ERROR_CODES: Final = expat.errors.codes
+_MORE_CONTENT_ERRORS: Final = {
+    _ERROR_CODES[expat.errors.XML_ERROR_JUNK_AFTER_DOC_ELEMENT],
+    _ERROR_CODES[expat.errors.XML_ERROR_MISPLACED_XML_PI],
+    _ERROR_CODES[expat.errors.XML_ERROR_INVALID_TOKEN],
 }
 """Expat errors that, after the end of a document, mean that more content follows."""
-_CUT: Final = {
-    _CODES[expat.errors.XML_ERROR_NO_ELEMENTS],
-    _CODES[expat.errors.XML_ERROR_UNCLOSED_TOKEN],
-    _CODES[expat.errors.XML_ERROR_UNCLOSED_CDATA_SECTION],
-    _CODES[expat.errors.XML_ERROR_PARTIAL_CHAR],
+_TRUNCATION_ERRORS: Final = {
+    _ERROR_CODES[expat.errors.XML_ERROR_NO_ELEMENTS],
+    _ERROR_CODES[expat.errors.XML_ERROR_UNCLOSED_TOKEN],
+    _ERROR_CODES[expat.errors.XML_ERROR_UNCLOSED_CDATA_SECTION],
+    _ERROR_CODES[expat.errors.XML_ERROR_PARTIAL_CHAR],
 }
-_HINTS: Final = {
-    _CODES[
+_ERROR_HINTS: Final = {
+    _ERROR_CODES[
         expat.errors.XML_ERROR_INVALID_TOKEN
     ]: " In text, write & as &amp; and < as &lt;. Control characters are not allowed.",
-    _CODES[
+    _ERROR_CODES[
         expat.errors.XML_ERROR_UNDEFINED_ENTITY
     ]: " Only &amp; &lt; &gt; &quot; and &apos; are defined: use the character itself.",
-    _CODES[
+    _ERROR_CODES[
         expat.errors.XML_ERROR_UNBOUND_PREFIX
     ]: " The file may be part of a larger document that was saved without its xmlns declarations.",
 }
@@ -58,76 +58,79 @@ class Listener(Protocol):
 
     def start(self, name: str, attributes: dict[str, str], line: int) -> None: ...
 
-    def text(self, piece: str) -> None: ...
+    def on_text(self, chunk: str) -> None: ...
 
     def end(self) -> None: ...
 
 
-def parse(pieces: Iterable[bytes], listener: Listener) -> None:
+def parse(chunks: Iterable[bytes], listener: Listener) -> None:
     """Parse a whole file and pass its events to `listener`.
 
     Raises:
         Unreadable: The file is malformed, unsafe, truncated or over a limit. All events received so
             far must then be discarded.
     """
-    for _ in parse_incrementally(pieces, listener):
+    for _ in parse_incrementally(chunks, listener):
         pass
 
 
-def parse_incrementally(pieces: Iterable[bytes], listener: Listener) -> Iterator[None]:
+def parse_incrementally(chunks: Iterable[bytes], listener: Listener) -> Iterator[None]:
     """Parse like `parse`, but yield after each chunk so that the caller can collect results."""
-    document: _Document | None = None
-    line, documents = 1, 0
-    for text, encoding, last in _texts(pieces):
-        piece, place = text.encode(), 0
+    document: _DocumentParser | None = None
+    line, document_count = 1, 0
+    for text, encoding, is_last in _decode_chunks(chunks):
+        chunk, offset = text.encode(), 0
         while True:
             if document is None:
-                begin = present(
-                    _GAP.match(piece, place), "the gap pattern failed to match an empty string"
+                start = require_present(
+                    _LEADING_WHITESPACE.match(chunk, offset),
+                    "the gap pattern failed to match an empty string",
                 ).end()
-                line += piece.count(b"\n", place, begin)
-                if begin == len(piece) or (documents and _FILLING.match(piece, begin)):
+                line += chunk.count(b"\n", offset, start)
+                if start == len(chunk) or (
+                    document_count and _TRAILING_PADDING.match(chunk, start)
+                ):
                     break
-                documents += 1
-                if documents > bounds.MESSAGES_MAX:
+                document_count += 1
+                if document_count > bounds.MESSAGES_MAX:
                     raise Unreadable(
                         f"The file contains more than {bounds.MESSAGES_MAX} documents: split it."
                     )
-                document, place = (
-                    _Document(listener, line, None if documents == 1 else encoding),
-                    begin,
+                document, offset = (
+                    _DocumentParser(listener, line, None if document_count == 1 else encoding),
+                    start,
                 )
-            following = document.feed(piece, place, last)
-            if following is None:
+            remainder = document.feed(chunk, offset, is_last)
+            if remainder is None:
                 break
-            piece, place = following
+            chunk, offset = remainder
             line, document = document.close(), None
         yield
     if document is not None:
         document.close()
 
 
-def _texts(pieces: Iterable[bytes]) -> Iterator[tuple[str, str, bool]]:
+def _decode_chunks(chunks: Iterable[bytes]) -> Iterator[tuple[str, str, bool]]:
     """Decode a file in large chunks, yielding (text, encoding, whether it is the last chunk)."""
     size = 0
-    held = bytearray()
+    buffer = bytearray()
     decoder: Decoder | None = None
-    for piece in pieces:
-        size += len(piece)
+    for chunk in chunks:
+        size += len(chunk)
         if size > bounds.FILE_BYTES_MAX:
             raise Unreadable(f"The file is larger than {bounds.FILE_BYTES_MAX >> 20} MB: split it.")
-        held += piece
-        if len(held) >= PIECE_BYTES:
-            decoder = decoder or Decoder(bytes(held[:HEAD_BYTES]))
-            yield decoder.decode(bytes(held)), decoder.name, False
-            held.clear()
-    if not size or not (decoder or held.strip()):
+        buffer += chunk
+        if len(buffer) >= CHUNK_BYTES:
+            decoder = decoder or Decoder(bytes(buffer[:HEAD_BYTES]))
+            yield decoder.decode(bytes(buffer)), decoder.name, False
+            buffer.clear()
+    if not size or not (decoder or buffer.strip()):
         raise Unreadable("The file is empty.")
-    decoder = decoder or Decoder(bytes(held[:HEAD_BYTES]))
-    yield decoder.decode(bytes(held), True), decoder.name, True
+    decoder = decoder or Decoder(bytes(buffer[:HEAD_BYTES]))
+    yield decoder.decode(bytes(buffer), True), decoder.name, True
 
 
-class _Document:
+class _DocumentParser:
     """The parser for one XML document within a file."""
 
     def __init__(self, listener: Listener, line: int, encoding: str | None) -> None:
@@ -138,26 +141,26 @@ class _Document:
         """
         self._listener = listener
         self._encoding = encoding
-        self._declared: str | None = None
-        self._begins = False
-        self._line_before = line - 1
+        self._declared_encoding: str | None = None
+        self._starts_with_tag = False
+        self._line_offset = line - 1
         self._depth = 0
-        self._closed = False
-        self._fed = 0
-        self._earlier = b""
+        self._root_closed = False
+        self._bytes_fed = 0
+        self._previous_chunk = b""
         parser = expat.ParserCreate("UTF-8", SEPARATOR)
         parser.buffer_text = True
-        parser.XmlDeclHandler = self._declaration
-        parser.StartDoctypeDeclHandler = self._doctype
-        parser.StartElementHandler = self._start
-        parser.EndElementHandler = self._end
-        parser.CharacterDataHandler = listener.text
+        parser.XmlDeclHandler = self._on_declaration
+        parser.StartDoctypeDeclHandler = self._on_doctype
+        parser.StartElementHandler = self._on_start_element
+        parser.EndElementHandler = self._on_end_element
+        parser.CharacterDataHandler = listener.on_text
         self._parser = parser
 
     @property
     def line(self) -> int:
         """The parser's current line in the file."""
-        return self._line_before + self._parser.CurrentLineNumber
+        return self._line_offset + self._parser.CurrentLineNumber
 
     def close(self) -> int:
         """Free the parser and return its last line.
@@ -168,66 +171,66 @@ class _Document:
         del self._parser
         return line
 
-    def feed(self, piece: bytes, place: int, last: bool) -> tuple[bytes, int] | None:
-        """Parse the next chunk of the file, starting at offset `place`.
+    def feed(self, chunk: bytes, offset: int, is_last: bool) -> tuple[bytes, int] | None:
+        """Parse the next chunk of the file, starting at offset `offset`.
 
         If another XML document begins in the chunk, return (chunk, offset of that document).
         Otherwise return None.
         """
-        self._begins = self._begins or piece[place : place + 1] == b"<"
+        self._starts_with_tag = self._starts_with_tag or chunk[offset : offset + 1] == b"<"
         try:
-            self._parser.Parse(memoryview(piece)[place:], last)
+            self._parser.Parse(memoryview(chunk)[offset:], is_last)
         except expat.ExpatError as error:
-            if not self._closed or error.code not in _NEXT_ONE:
-                raise self._fault(error) from None
-            begin = place + self._parser.ErrorByteIndex - self._fed
-            return (piece, begin) if begin >= 0 else (self._earlier[begin:] + piece, 0)
-        self._fed += len(piece) - place
-        self._earlier = piece
+            if not self._root_closed or error.code not in _MORE_CONTENT_ERRORS:
+                raise self._convert_expat_error(error) from None
+            start = offset + self._parser.ErrorByteIndex - self._bytes_fed
+            return (chunk, start) if start >= 0 else (self._previous_chunk[start:] + chunk, 0)
+        self._bytes_fed += len(chunk) - offset
+        self._previous_chunk = chunk
         return None
 
-    def _fault(self, error: expat.ExpatError) -> Unreadable:
-        line = self._line_before + error.lineno
-        if not self._begins:
+    def _convert_expat_error(self, error: expat.ExpatError) -> Unreadable:
+        line = self._line_offset + error.lineno
+        if not self._starts_with_tag:
             if self._encoding is None:
                 return Unreadable(
                     f"The file is not XML: line {line} does not start with an element."
                 )
             return Unreadable(f"Line {line} contains non-XML content after the end of a document.")
-        if error.code in _CUT:
+        if error.code in _TRUNCATION_ERRORS:
             return Unreadable(f"The file is truncated: it ends on line {line}, inside an element.")
-        said = expat.ErrorString(error.code)
+        description = expat.ErrorString(error.code)
         return Unreadable(
             f"The XML is not well-formed at line {line}, column {error.offset + 1}: "
-            f"{said}.{_HINTS.get(error.code, '')}"
+            f"{description}.{_ERROR_HINTS.get(error.code, '')}"
         )
 
-    def _declaration(self, _: str, encoding: str | None, __: int) -> None:
-        self._declared = encoding
+    def _on_declaration(self, _: str, encoding: str | None, __: int) -> None:
+        self._declared_encoding = encoding
 
-    def _agree(self) -> None:
+    def _check_encoding(self) -> None:
         """Reject an XML document whose encoding differs from that of the first document in the same
         file.
 
         The whole file is decoded with one encoding, so the document would be misread.
         """
         if self._encoding is not None and not is_compatible_encoding(
-            self._encoding, self._declared
+            self._encoding, self._declared_encoding
         ):
             raise Unreadable(
-                f"Line {self.line} starts a document in {self._declared or 'UTF-8'}, but the "
+                f"Line {self.line} starts a document in {self._declared_encoding or 'UTF-8'}, but the "
                 "file started in a different encoding: save each document in a separate file."
             )
 
-    def _doctype(self, *_: object) -> None:
+    def _on_doctype(self, *_: object) -> None:
         raise Unreadable(
             f"Line {self.line} contains a DOCTYPE, which is not allowed because it could "
             "define entities."
         )
 
-    def _start(self, name: str, attributes: dict[str, str]) -> None:
+    def _on_start_element(self, name: str, attributes: dict[str, str]) -> None:
         if not self._depth:
-            self._agree()
+            self._check_encoding()
         self._depth += 1
         if self._depth > bounds.DEPTH_MAX:
             raise Unreadable(
@@ -240,7 +243,7 @@ class _Document:
             )
         self._listener.start(name, attributes, self.line)
 
-    def _end(self, _: str) -> None:
+    def _on_end_element(self, _: str) -> None:
         self._depth -= 1
-        self._closed = self._depth == 0
+        self._root_closed = self._depth == 0
         self._listener.end()

@@ -14,11 +14,11 @@ from lxml import etree
 from tallystick.network.iso20022.bounds import FAULTS_MAX
 from tallystick.network.iso20022.errors import Fault, Unreadable
 
-_SAID: Final = re.compile(
+_ERROR_PATTERN: Final = re.compile(
     r"Element '(?:\{[^}]*\})?([^']+)'(?:, attribute '([^']+)')?: (.*)", re.DOTALL
 )
 _XSI_TYPE: Final = "http://www.w3.org/2001/XMLSchema-instance type"
-_NAMESPACE: Final = re.compile(r"\{[^}]*\}")
+_NAMESPACE_PATTERN: Final = re.compile(r"\{[^}]*\}")
 
 
 class Schemas:
@@ -48,7 +48,7 @@ class Schemas:
     def knows(self, namespace: str) -> bool:
         return namespace in self._schemas
 
-    def judge(self, namespace: str) -> "SchemaValidator | None":
+    def create_validator(self, namespace: str) -> "SchemaValidator | None":
         """Return a validator for one message in this namespace, or None if it has no schema."""
         schema = self._schemas.get(namespace)
         return None if schema is None else SchemaValidator(schema)
@@ -65,36 +65,41 @@ class SchemaValidator:
         """The line of each element, in document order. libxml2 stores only 16 bits of a line."""
 
     def start(self, name: str, attributes: dict[str, str], line: int) -> None:
-        tag = _braced(name)
+        tag = _to_lxml_name(name)
         # xsi:type names a type by a namespace prefix, and the parser does not pass prefixes on.
-        kept = {_braced(key): value for key, value in attributes.items() if key != _XSI_TYPE}
-        self._builder.start(tag, kept)
+        lxml_attributes = {
+            _to_lxml_name(key): value for key, value in attributes.items() if key != _XSI_TYPE
+        }
+        self._builder.start(tag, lxml_attributes)
         self._lines.append(line)
         self._tags.append(tag)
 
-    def text(self, piece: str) -> None:
-        self._builder.data(piece)
+    def on_text(self, chunk: str) -> None:
+        self._builder.data(chunk)
 
     def end(self) -> None:
         self._builder.end(self._tags.pop())
 
-    def faults(self) -> list[Fault]:
+    def collect_errors(self) -> list[Fault]:
         """Return the schema validation errors. Call this after the root element has ended."""
         root = self._builder.close()
         if self._schema.validate(root):
             return []
         errors = [(entry.message, entry.path) for entry in self._schema.error_log]
         paths = {path for _, path in errors[:FAULTS_MAX] if path}
-        elements = {found[0]: path for path in paths if (found := _elements_at(root, path))}
+        elements = {matches[0]: path for path in paths if (matches := _find_elements(root, path))}
         lines = {
             elements[element]: line
             for element, line in zip(root.iter(), self._lines, strict=True)
             if element in elements
         }
-        return [_fault(message, lines.get(path, self._lines[0])) for message, path in errors]
+        return [
+            _parse_schema_error(message, lines.get(path, self._lines[0]))
+            for message, path in errors
+        ]
 
 
-def _elements_at(root: Any, path: str) -> list[Any]:
+def _find_elements(root: Any, path: str) -> list[Any]:
     """Return the elements at the XPath of a validation error; none if it cannot be resolved."""
     try:
         return list(root.xpath(path, namespaces=root.nsmap))
@@ -102,16 +107,16 @@ def _elements_at(root: Any, path: str) -> list[Any]:
         return []
 
 
-def _braced(name: str) -> str:
+def _to_lxml_name(name: str) -> str:
     """Convert an Expat name to lxml's format, {namespace}name."""
     namespace, _, tag = name.rpartition(" ")
     return f"{{{namespace}}}{tag}" if namespace else tag
 
 
-def _fault(message: str, line: int) -> Fault:
-    found = _SAID.fullmatch(message)
-    element, said = (found[1], found[3]) if found else ("Document", message)
-    if found and found[2]:
-        element = f"{element}/@{found[2]}"
-    rule = _NAMESPACE.sub("", said).rstrip(". ")
+def _parse_schema_error(message: str, line: int) -> Fault:
+    match = _ERROR_PATTERN.fullmatch(message)
+    element, description = (match[1], match[3]) if match else ("Document", message)
+    if match and match[2]:
+        element = f"{element}/@{match[2]}"
+    rule = _NAMESPACE_PATTERN.sub("", description).rstrip(". ")
     return Fault(element, None, f"violates the schema: {rule}", line, structural=True)

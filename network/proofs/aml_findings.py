@@ -93,22 +93,22 @@ def blinds_for(seeds_and_digests: Sequence[bytes]) -> list[bytes]:
 
     Each input is the sender's account seed followed by the transaction digest.
     """
-    return [hashed[:BLIND_BYTES] for hashed in leaf_hashes(seeds_and_digests)]
+    return [digest[:BLIND_BYTES] for digest in leaf_hashes(seeds_and_digests)]
 
 
-def fits(shown: ShownFindings, findings_hash: bytes) -> bool:
+def matches_commitment(disclosed: ShownFindings, findings_hash: bytes) -> bool:
     """Return whether disclosed AML findings match the hash that the payment's outcome stores for
     them.
     """
-    return commitments_to([SHOWN_FINDINGS.encode(shown)]) == [findings_hash]
+    return commitments_to([SHOWN_FINDINGS.encode(disclosed)]) == [findings_hash]
 
 
-def commitments_to(shown: Sequence[bytes]) -> list[bytes]:
+def commitments_to(encoded_findings: Sequence[bytes]) -> list[bytes]:
     """Return the 32-byte hash commitment to each payment's AML findings.
 
     Each input is an encoded `ShownFindings`, which includes the salt.
     """
-    return leaf_hashes(shown)
+    return leaf_hashes(encoded_findings)
 
 
 def label_findings(findings: Sequence[Finding2]) -> list[str]:

@@ -13,7 +13,7 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import Height
 from tallystick.network.wire.membership import EpochMembers
 
-RUN_BYTES_MAX: Final = 64 * 1024 * 1024
+RANGE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum accepted size of a range. Blocks that a node fetched during catch-up share one
 certificate and must be served together: up to 64 blocks or 4 MB of transactions.
 """
@@ -49,10 +49,10 @@ class BlockRun(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     """The next validator set, if the last block closes its epoch."""
 
 
-BLOCK_RUN: Final = Codec(BlockRun, bytes_max=RUN_BYTES_MAX)
+BLOCK_RUN: Final = Codec(BlockRun, bytes_max=RANGE_BYTES_MAX)
 
 
-class GivenRun(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class BlockRangeResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A node's response to a request for a block range."""
 
     height: Annotated[Height, Meta(ge=0, le=2**63 - 1)]

@@ -17,7 +17,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import ZERO, Tag
 from tallystick.network.wire.transactions import NO_ACCOUNT, Bytes20, Bytes32, Height, TimeMs
-from tallystick.network.wire.transactions.queues import BusinessDay, ExtendDay, calendar_fault
+from tallystick.network.wire.transactions.queues import BusinessDay, ExtendDay, find_calendar_error
 
 CALENDAR: Final = b"calendar/"
 
@@ -60,8 +60,8 @@ class CalendarRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
     def last_close_ms(self, time_ms: int) -> int:
         """Return the latest close at or before `time_ms`, or 0 if there is none."""
-        closed = self.closed_by(time_ms)
-        return self.days[closed - 1].close_ms if closed else 0
+        closed_count = self.closed_by(time_ms)
+        return self.days[closed_count - 1].close_ms if closed_count else 0
 
     def last_closed_day(self, time_ms: int) -> BusinessDay:
         """Return the latest day that has closed at `time_ms`. There must be one."""
@@ -106,7 +106,7 @@ def calendar_digest(calendar: CalendarRecord) -> bytes:
     return ZERO if calendar == NO_CALENDAR else _DIGEST.hash(CALENDAR_RECORD.encode(calendar))
 
 
-def with_days(
+def apply_calendar_days(
     calendar: CalendarRecord, days: tuple[BusinessDay, ...], time_ms: int
 ) -> CalendarRecord | None:
     """Return the calendar after a `SetCalendar` at `time_ms`, or None if the days conflict with it.
@@ -114,23 +114,32 @@ def with_days(
     Days that have already closed are ignored, unless there are no others. A day that is in progress
     stays as it is, and may be repeated unchanged.
     """
-    closed = calendar.closed_by(time_ms)
-    current = tuple(day for day in calendar.days[closed : closed + 1] if day.open_ms <= time_ms)
-    kept = calendar.days[max(0, closed - 1) : closed] + current
-    coming = tuple(day for day in days if day.close_ms > time_ms)
-    if days and not coming:
+    closed_count = calendar.closed_by(time_ms)
+    open_days = tuple(
+        day for day in calendar.days[closed_count : closed_count + 1] if day.open_ms <= time_ms
+    )
+    retained_days = calendar.days[max(0, closed_count - 1) : closed_count] + open_days
+    upcoming_days = tuple(day for day in days if day.close_ms > time_ms)
+    if days and not upcoming_days:
         return None
-    new = tuple(day for day in coming if day not in current)
-    if any(is_too_long(day, time_ms) for day in new):
+    new_days = tuple(day for day in upcoming_days if day not in open_days)
+    if any(is_day_too_long(day, time_ms) for day in new_days):
         return None
-    if kept and new and (new[0].date <= kept[-1].date or new[0].open_ms < kept[-1].close_ms):
+    if (
+        retained_days
+        and new_days
+        and (
+            new_days[0].date <= retained_days[-1].date
+            or new_days[0].open_ms < retained_days[-1].close_ms
+        )
+    ):
         return None
-    continues = calendar.day_at(time_ms) is not None or not new
-    from_ms = calendar.from_ms if continues else new[0].open_ms
-    return replace(calendar, from_ms=from_ms, days=kept + new)
+    continues = calendar.day_at(time_ms) is not None or not new_days
+    from_ms = calendar.from_ms if continues else new_days[0].open_ms
+    return replace(calendar, from_ms=from_ms, days=retained_days + new_days)
 
 
-def shortened_dates(before: CalendarRecord, after: CalendarRecord) -> list[int]:
+def find_shortened_dates(before: CalendarRecord, after: CalendarRecord) -> list[int]:
     """Return the dates that a change has added, opens later or closes earlier.
 
     From level 7, the close of such a day leaves the payments that were queued before the change.
@@ -145,12 +154,12 @@ def shortened_dates(before: CalendarRecord, after: CalendarRecord) -> list[int]:
     ]
 
 
-def is_too_long(day: BusinessDay, time_ms: int) -> bool:
+def is_day_too_long(day: BusinessDay, time_ms: int) -> bool:
     """Return whether a day that is set at `time_ms` would stay open for longer than allowed."""
     return day.close_ms - max(day.open_ms, time_ms) > _OPEN_MS_MAX
 
 
-def with_extension(
+def apply_day_extension(
     calendar: CalendarRecord, extension: ExtendDay, time_ms: int
 ) -> CalendarRecord | None:
     """Return the calendar after an `ExtendDay` at `time_ms`, or None if it conflicts with it.
@@ -159,14 +168,20 @@ def with_extension(
     later if necessary, but still before its customer cut-off.
     """
     days = list(calendar.days)
-    at = next((at for at, day in enumerate(days) if day.date == extension.date), None)
-    if at is None or days[at].close_ms <= time_ms:
+    index = next((index for index, day in enumerate(days) if day.date == extension.date), None)
+    if index is None or days[index].close_ms <= time_ms:
         return None
     instants = extension.customer_cutoff_ms, extension.interbank_cutoff_ms, extension.close_ms
-    extended = BusinessDay(extension.date, days[at].open_ms, *instants)
-    if any(new < old for new, old in zip(astuple(extended), astuple(days[at]), strict=True)):
+    extended = BusinessDay(extension.date, days[index].open_ms, *instants)
+    if any(new < old for new, old in zip(astuple(extended), astuple(days[index]), strict=True)):
         return None
-    days[at] = extended
-    if at + 1 < len(days):
-        days[at + 1] = replace(days[at + 1], open_ms=max(days[at + 1].open_ms, extended.close_ms))
-    return None if calendar_fault(days[at : at + 2]) else replace(calendar, days=tuple(days))
+    days[index] = extended
+    if index + 1 < len(days):
+        days[index + 1] = replace(
+            days[index + 1], open_ms=max(days[index + 1].open_ms, extended.close_ms)
+        )
+    return (
+        None
+        if find_calendar_error(days[index : index + 2])
+        else replace(calendar, days=tuple(days))
+    )

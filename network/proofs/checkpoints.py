@@ -17,10 +17,10 @@ from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.proofs.signed_notes import (
     LogHead,
-    Note,
     NoteKey,
-    ed25519_line,
-    verify_lines,
+    SignedNote,
+    build_ed25519_line,
+    verify_note_signatures,
 )
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.proofs.verification_result import Verdict
@@ -33,7 +33,7 @@ from tallystick.network.wire.genesis import Genesis, Parameters, genesis_hash
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId
 from tallystick.network.wire.membership import BlsSignature
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.vote_signing import checkpoint_message
+from tallystick.network.wire.vote_signing import build_checkpoint_message
 
 Bitmap = Annotated[bytes, Meta(min_length=8, max_length=8)]
 FORMAT: Final = "tallystick/checkpoint"
@@ -50,13 +50,13 @@ class Statement(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 
     def message(self, chain: int, lane: int) -> bytes:
         """Return the exact bytes that validators sign."""
-        return checkpoint_message(
+        return build_checkpoint_message(
             chain, lane, Epoch(self.epoch), Height(self.height), Link(self.link), self.history_root
         )
 
     def head(self, genesis: Genesis) -> LogHead:
         """Return this statement as a transparency log checkpoint (origin, size, root)."""
-        return LogHead(origin_of(genesis), self.height + 1, self.history_root)
+        return LogHead(log_origin(genesis), self.height + 1, self.history_root)
 
 
 class Checkpoint(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -84,7 +84,7 @@ class StoredCheckpoint(Struct, array_like=True, frozen=True, forbid_unknown_fiel
     """The signatures over the note, sorted by signer."""
 
 
-KEPT: Final = Codec(StoredCheckpoint, bytes_max=16 * 1024)
+STORED_CHECKPOINT: Final = Codec(StoredCheckpoint, bytes_max=16 * 1024)
 
 
 class CheckpointDocument(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -97,15 +97,17 @@ class CheckpointDocument(Struct, array_like=True, frozen=True, forbid_unknown_fi
     """The validator set changes from genesis to the checkpoint's epoch."""
 
 
-def is_due(parameters: Parameters, height: int, time_ms: int, parent_time_ms: int) -> bool:
+def is_checkpoint_due(
+    parameters: Parameters, height: int, time_ms: int, parent_time_ms: int
+) -> bool:
     """Return whether a checkpoint is due at this height. All validators get the same answer."""
     if height % parameters.checkpoint_blocks == 0:
         return True
-    stretch = parameters.checkpoint_ms
-    return time_ms // stretch != parent_time_ms // stretch
+    interval_ms = parameters.checkpoint_ms
+    return time_ms // interval_ms != parent_time_ms // interval_ms
 
 
-def origin_of(genesis: Genesis) -> str:
+def log_origin(genesis: Genesis) -> str:
     """Return the globally unique name (origin) of this ledger's transparency log.
 
     It identifies the network and lane in signed notes.
@@ -113,20 +115,20 @@ def origin_of(genesis: Genesis) -> str:
     return f"tallystick/{genesis_hash(genesis).hex()}/{genesis.lane}"
 
 
-def bitmap_of(members: MemberSet, signers: set[NodeId]) -> bytes:
+def encode_signer_bitmap(members: MemberSet, signers: set[NodeId]) -> bytes:
     """Encode a set of signers, which must all be validators, as a bitmap."""
-    bits = sum(1 << place for place, member in enumerate(members.ids) if member in signers)
+    bits = sum(1 << index for index, member in enumerate(members.ids) if member in signers)
     return bits.to_bytes(8, "big")
 
 
-def signers_of(members: MemberSet, bitmap: bytes) -> list[NodeId]:
+def decode_signer_bitmap(members: MemberSet, bitmap: bytes) -> list[NodeId]:
     """Decode a signer bitmap into sorted ids. Raises `Refused(BAD_CERTIFICATE)` for an unknown
     bit.
     """
     bits = int.from_bytes(bitmap, "big")
     if bits >> len(members.ids):
         raise Refused(RejectReason.BAD_CERTIFICATE, "a signer's bit is no member's")
-    return [member for place, member in enumerate(members.ids) if bits >> place & 1]
+    return [member for index, member in enumerate(members.ids) if bits >> index & 1]
 
 
 def check_checkpoint(
@@ -139,53 +141,53 @@ def check_checkpoint(
     statement = checkpoint.statement
     if statement.epoch != members.epoch:
         raise Refused(RejectReason.BAD_CERTIFICATE, "the checkpoint is of another epoch")
-    signers = signers_of(members, checkpoint.signers)
+    signers = decode_signer_bitmap(members, checkpoint.signers)
     if len(signers) < members.quorum:
         raise Refused(RejectReason.BAD_CERTIFICATE, "fewer signers than a quorum")
     keys = members.checkpoint_keys
     missing = [member for member in signers if member not in keys]
     if missing:
         raise Refused(RejectReason.BAD_CERTIFICATE, f"validator {missing[0]} has no checkpoint key")
-    signed = [keys[member] for member in signers]
-    if not bls.verify_aggregate(signed, statement.message(chain, lane), checkpoint.signature):
+    signer_keys = [keys[member] for member in signers]
+    if not bls.verify_aggregate(signer_keys, statement.message(chain, lane), checkpoint.signature):
         raise Refused(RejectReason.BAD_CERTIFICATE, "the aggregated signature is not genuine")
     return signers
 
 
-def note_of(kept: StoredCheckpoint, genesis: Genesis, members: MemberSet) -> Note:
+def to_signed_note(stored: StoredCheckpoint, genesis: Genesis, members: MemberSet) -> SignedNote:
     """Convert a checkpoint to the text format of transparency logs (a signed note).
 
     The note has one signature line for each validator that signed.
     """
-    origin = origin_of(genesis)
+    origin = log_origin(genesis)
     lines = [
-        ed25519_line(NoteKey(origin, members.vote_keys[line.signer]), line.signature)
-        for line in kept.lines
+        build_ed25519_line(NoteKey(origin, members.vote_keys[line.signer]), line.signature)
+        for line in stored.lines
         if line.signer in members
     ]
-    return Note(kept.checkpoint.statement.head(genesis), tuple(lines))
+    return SignedNote(stored.checkpoint.statement.head(genesis), tuple(lines))
 
 
-def check_note(note: Note, genesis: Genesis, members: MemberSet) -> list[NodeId]:
+def verify_signed_note(note: SignedNote, genesis: Genesis, members: MemberSet) -> list[NodeId]:
     """Verify a signed note and return the validators that signed it.
 
     Raises `Refused(BAD_CERTIFICATE)` unless they form a quorum. A note has no epoch, so the caller
     chooses the validator set.
     """
-    origin = origin_of(genesis)
+    origin = log_origin(genesis)
     if note.head.origin != origin:
         raise Refused(
             RejectReason.BAD_CERTIFICATE,
             "the signed checkpoint note belongs to a different log than this network's",
         )
-    named = {NoteKey(origin, key): member for member, key in members.vote_keys.items()}
-    signed = sorted(named[key] for key in verify_lines(note, named))
-    if len(signed) < members.quorum:
+    members_by_key = {NoteKey(origin, key): member for member, key in members.vote_keys.items()}
+    signers = sorted(members_by_key[key] for key in verify_note_signatures(note, members_by_key))
+    if len(signers) < members.quorum:
         raise Refused(
             RejectReason.BAD_CERTIFICATE,
-            f"only {len(signed)} validators signed the note, which is not a quorum",
+            f"only {len(signers)} validators signed the note, which is not a quorum",
         )
-    return signed
+    return signers
 
 
 def document_to_bytes(document: CheckpointDocument) -> bytes:
@@ -202,8 +204,8 @@ def verify_checkpoint(document: CheckpointDocument, genesis: Genesis) -> Verdict
     """Verify a checkpoint offline, trusting only the genesis document."""
     verifier = Verifier(genesis)
 
-    def signed(members: MemberSet) -> str:
-        _check_possession(genesis, members)
+    def check_signatures(members: MemberSet) -> str:
+        _check_key_possession(genesis, members)
         signers = check_checkpoint(document.checkpoint, verifier.chain, genesis.lane, members)
         names = ", ".join(map(str, signers))
         return (
@@ -212,10 +214,10 @@ def verify_checkpoint(document: CheckpointDocument, genesis: Genesis) -> Verdict
         )
 
     statement = document.checkpoint.statement
-    return verifier.signed_by_members(document.epochs, statement.height, signed)
+    return verifier.verify_signed_statement(document.epochs, statement.height, check_signatures)
 
 
-def _check_possession(genesis: Genesis, members: MemberSet) -> None:
+def _check_key_possession(genesis: Genesis, members: MemberSet) -> None:
     """Check that each genesis validator proved possession of its BLS key, and that no key is
     shared.
 
@@ -223,11 +225,11 @@ def _check_possession(genesis: Genesis, members: MemberSet) -> None:
     when they joined.
     """
     keys = members.checkpoint_keys
-    for each in genesis.checkpoint_keys:
-        if each.member in keys and not bls.verify_possession(each.key, each.possession):
+    for entry in genesis.checkpoint_keys:
+        if entry.member in keys and not bls.verify_possession(entry.key, entry.possession):
             raise Refused(
                 RejectReason.BAD_CERTIFICATE,
-                f"the checkpoint key of validator {each.member} has an invalid proof of possession",
+                f"the checkpoint key of validator {entry.member} has an invalid proof of possession",
             )
     if len(set(keys.values())) < len(keys):
         raise Refused(RejectReason.BAD_CERTIFICATE, "two validators have the same checkpoint key")

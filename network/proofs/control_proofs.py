@@ -17,7 +17,7 @@ from tallystick.network.proofs.control_records import (
 )
 from tallystick.network.proofs.state_proof import blind_of
 from tallystick.network.proofs.state_records import ProvenRecord, check_record
-from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier
+from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier
 from tallystick.network.wire import bounds, json_codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -49,7 +49,7 @@ def controls_from_bytes(data: bytes) -> ProvenControls:
     return json_codec.from_json(data, ProvenControls, 3 * bounds.RECEIPT_BYTES_MAX)
 
 
-def check_controls(
+def verify_controls_proof(
     verifier: Verifier, proof: ProvenControls, account: bytes, bank: int
 ) -> tuple[ControlsRecord, ControlsRecord | None]:
     """Verify a proof, and return the controls of `account` and of its customer, if it has one.
@@ -57,29 +57,35 @@ def check_controls(
     `bank` is the participant in the account's record. Raises `Refused(BAD_PROOF)` if a record is
     not certified, or is not the one that belongs to the account.
     """
-    records = [each for each in (proof.account, proof.controls, proof.customer) if each is not None]
-    _require(all(check_record(verifier, each).ok for each in records), "a record is not certified")
-    _require(len({each.block.header for each in records}) == 1, "the records' blocks differ")
+    records = [
+        record for record in (proof.account, proof.controls, proof.customer) if record is not None
+    ]
+    _require(
+        all(check_record(verifier, record).ok for record in records), "a record is not certified"
+    )
+    _require(len({record.block.header for record in records}) == 1, "the records' blocks differ")
     prefix, seed = proof.controls.key[:-16], proof.controls.key[-16:]
     _require(
-        (proof.account.key, prefix) == (ACCOUNT_KEY + account, CONTROLS + account)
+        (proof.account.key, prefix) == (ACCOUNT_KEY_PREFIX + account, CONTROLS + account)
         and proof.account.blind == blind_of(seed, proof.written_height),
         "the controls record does not belong to the account",
     )
-    own, linked = _decoded(proof.controls), proof.customer
-    expected = customer_key(bank, own.customer) if own.customer else None
+    account_controls, customer_record = _decode_controls(proof.controls), proof.customer
+    expected_key = (
+        customer_key(bank, account_controls.customer) if account_controls.customer else None
+    )
     _require(
-        (None if linked is None else linked.key) == expected
-        and (linked is None or linked.value is not None),
+        (None if customer_record is None else customer_record.key) == expected_key
+        and (customer_record is None or customer_record.value is not None),
         "the customer record does not belong to the account",
     )
-    return own, None if linked is None else _decoded(linked)
+    return account_controls, None if customer_record is None else _decode_controls(customer_record)
 
 
-def _decoded(record: ProvenRecord) -> ControlsRecord:
+def _decode_controls(record: ProvenRecord) -> ControlsRecord:
     return ControlsRecord() if record.value is None else CONTROLS_RECORD.decode(record.value)
 
 
-def _require(holds: bool, fault: str) -> None:
-    if not holds:
-        raise Refused(RejectReason.BAD_PROOF, f"the proof of controls is invalid: {fault}")
+def _require(condition: bool, message: str) -> None:
+    if not condition:
+        raise Refused(RejectReason.BAD_PROOF, f"the proof of controls is invalid: {message}")

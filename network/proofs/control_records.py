@@ -201,13 +201,17 @@ def bank_role_key(bank: int, role: str) -> bytes:
     return BANK_ROLE + bank.to_bytes(4, "big") + role.encode("ascii")
 
 
-def limit_sets_in(key: bytes, value: bytes) -> tuple[StoredLimitSet, ...]:
+def decode_limit_sets(key: bytes, value: bytes) -> tuple[StoredLimitSet, ...]:
     """Return the limit sets in a policy record or in an account's controls record."""
     if key.startswith(CONTROLS):
-        return tuple(stored for _, stored in CONTROLS_RECORD.decode_own(value).limits)
-    return tuple(each for each in POLICY_RECORD.decode_own(value).tiers if each is not None)
+        return tuple(stored for _, stored in CONTROLS_RECORD.decode_trusted(value).limits)
+    return tuple(
+        limit_set
+        for limit_set in POLICY_RECORD.decode_trusted(value).tiers
+        if limit_set is not None
+    )
 
 
-def set_digest(stored: StoredLimitSet | None) -> bytes:
+def limit_set_digest(stored: StoredLimitSet | None) -> bytes:
     """Return the value that `LimitSet.replaces` must have to replace `stored`."""
     return ZERO if stored is None else _SET.hash(POLICY_RECORD.encode(stored))

@@ -82,42 +82,44 @@ class Evidence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     @property
     def sentence(self) -> str:
         """A human-readable description of the equivocation."""
-        at = f" at height {self.height}" if self.kind in _OF_A_BLOCK else ""
-        what = Kind(self.kind).name.replace("_", "-")
+        height_text = f" at height {self.height}" if self.kind in _BLOCK_KINDS else ""
+        kind_name = Kind(self.kind).name.replace("_", "-")
         return (
-            f"validator {self.signer} signed two different {what} statements in view "
-            f"{self.view}{at} of epoch {self.epoch}"
+            f"validator {self.signer} signed two different {kind_name} statements in view "
+            f"{self.view}{height_text} of epoch {self.epoch}"
         )
 
 
 EVIDENCE: Final = Codec(Evidence, bytes_max=1024)
-_OF_A_BLOCK: Final = (Kind.PROPOSAL, Kind.PREPARE, Kind.COMMIT)
-_NOTHING: Final = bytes(32)
+_BLOCK_KINDS: Final = (Kind.PROPOSAL, Kind.PREPARE, Kind.COMMIT)
+_ZERO_HASH: Final = bytes(32)
 
 
-def block_statement(link: Link, parent_link: Link, signature: bytes) -> SignedMessage:
+def build_block_statement(link: Link, parent_link: Link, signature: bytes) -> SignedMessage:
     """Build the evidence statement for a proposal or a vote."""
     return SignedMessage(link, parent_link, 0, 0, 0, signature)
 
 
-def view_change_statement(
+def build_view_change_statement(
     phase: int, view: int, height: int, link: bytes, signature: bytes
 ) -> SignedMessage:
     """Convert a signed view-change message to the form used in equivocation evidence.
 
     If the message carries no quorum certificate, pass zeros for the certificate's fields.
     """
-    return SignedMessage(link, _NOTHING, phase, view, height, signature)
+    return SignedMessage(link, _ZERO_HASH, phase, view, height, signature)
 
 
-def new_view_statement(digest: bytes, signature: bytes) -> SignedMessage:
+def build_new_view_statement(digest: bytes, signature: bytes) -> SignedMessage:
     """Build the evidence statement for a new-view message."""
-    return SignedMessage(digest, _NOTHING, 0, 0, 0, signature)
+    return SignedMessage(digest, _ZERO_HASH, 0, 0, 0, signature)
 
 
-def sorted_pair(one: SignedMessage, other: SignedMessage) -> tuple[SignedMessage, SignedMessage]:
+def sort_statements(
+    first: SignedMessage, second: SignedMessage
+) -> tuple[SignedMessage, SignedMessage]:
     """Return two statements in the canonical order that `Evidence` requires."""
-    return (one, other) if one.statement <= other.statement else (other, one)
+    return (first, second) if first.statement <= second.statement else (second, first)
 
 
 def check_evidence(evidence: Evidence, chain: int, lane: int, key: bytes, verify: Verify) -> None:
@@ -130,26 +132,34 @@ def check_evidence(evidence: Evidence, chain: int, lane: int, key: bytes, verify
     first, second = evidence.first, evidence.second
     if not first.statement < second.statement:
         raise Refused(RejectReason.BAD_PROOF, "invalid equivocation evidence: the two signed statements are identical or in the " "wrong order")  # fmt: skip
-    for said in (first, second):
-        _check_form(evidence, said)
-        if not verify(key, signed_bytes(evidence, said), said.signature):
+    for message in (first, second):
+        _check_unused_fields(evidence, message)
+        if not verify(key, signed_bytes(evidence, message), message.signature):
             raise Refused(
                 RejectReason.BAD_PROOF, f"a signature was not made by validator {evidence.signer}"
             )
 
 
-def _check_form(evidence: Evidence, said: SignedMessage) -> None:
+def _check_unused_fields(evidence: Evidence, message: SignedMessage) -> None:
     """Check that the fields unused by this message type are zero, so that the encoding is
     unique.
     """
-    of_block = evidence.kind in _OF_A_BLOCK
-    spare = (said.certificate_phase, said.certificate_view, said.certificate_height)
-    faulty = (
-        (not of_block and (evidence.height != 0 or said.parent_link != _NOTHING))
-        or (evidence.kind != Kind.VIEW_CHANGE and any(spare))
-        or (said.certificate_phase == 0 and evidence.kind == Kind.VIEW_CHANGE and _shows(said))
+    is_block_kind = evidence.kind in _BLOCK_KINDS
+    certificate_fields = (
+        message.certificate_phase,
+        message.certificate_view,
+        message.certificate_height,
     )
-    if faulty:
+    is_malformed = (
+        (not is_block_kind and (evidence.height != 0 or message.parent_link != _ZERO_HASH))
+        or (evidence.kind != Kind.VIEW_CHANGE and any(certificate_fields))
+        or (
+            message.certificate_phase == 0
+            and evidence.kind == Kind.VIEW_CHANGE
+            and _has_certificate(message)
+        )
+    )
+    if is_malformed:
         raise Refused(
             RejectReason.BAD_PROOF,
             "invalid equivocation evidence: a signed statement sets a field that does not "
@@ -157,40 +167,45 @@ def _check_form(evidence: Evidence, said: SignedMessage) -> None:
         )
 
 
-def _shows(said: SignedMessage) -> bool:
-    return any((said.certificate_view, said.certificate_height)) or said.link != _NOTHING
+def _has_certificate(message: SignedMessage) -> bool:
+    return any((message.certificate_view, message.certificate_height)) or message.link != _ZERO_HASH
 
 
-def signed_bytes(evidence: Evidence, said: SignedMessage) -> bytes:
+def signed_bytes(evidence: Evidence, message: SignedMessage) -> bytes:
     """Return the bytes that were signed for one of the evidence's two statements."""
-    place = evidence.chain, evidence.lane, evidence.epoch, evidence.view
-    return statement_bytes(Kind(evidence.kind), place, evidence.height, said)
+    context = evidence.chain, evidence.lane, evidence.epoch, evidence.view
+    return encode_statement(Kind(evidence.kind), context, evidence.height, message)
 
 
-def statement_bytes(
-    kind: Kind, place: tuple[int, int, Epoch, View], height: Height, said: SignedMessage
+def encode_statement(
+    kind: Kind, context: tuple[int, int, Epoch, View], height: Height, message: SignedMessage
 ) -> bytes:
     """Return a statement's signed bytes (docs/reference/wire-formats.md, section 7).
 
-    `place` is (chain, lane, epoch, view).
+    `context` is (chain, lane, epoch, view).
     """
-    link, parent = Link(said.link), Link(said.parent_link)
+    link, parent = Link(message.link), Link(message.parent_link)
     match kind:
         case Kind.PROPOSAL:
-            return vote_signing.proposal_message(*place, height, link, parent)
+            return vote_signing.build_proposal_message(*context, height, link, parent)
         case Kind.PREPARE:
             return vote_signing.vote_message(
-                *place, height, vote_signing.Phase.PREPARE, link, parent
+                *context, height, vote_signing.Phase.PREPARE, link, parent
             )
         case Kind.COMMIT:
             return vote_signing.vote_message(
-                *place, height, vote_signing.Phase.COMMIT, link, parent
+                *context, height, vote_signing.Phase.COMMIT, link, parent
             )
         case Kind.VIEW_CHANGE:
-            shown = View(said.certificate_view), Height(said.certificate_height)
-            return vote_signing.view_change_message(*place, said.certificate_phase, *shown, link)
+            certificate_position = (
+                View(message.certificate_view),
+                Height(message.certificate_height),
+            )
+            return vote_signing.build_view_change_message(
+                *context, message.certificate_phase, *certificate_position, link
+            )
         case Kind.NEW_VIEW:
-            return vote_signing.new_view_message(*place, link)
+            return vote_signing.build_new_view_message(*context, link)
 
 
 def verify_evidence(

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from tallystick.network.proofs.equivocation import Evidence, Kind, verify_evidence
-from tallystick.network.proofs.json_format import document_of, from_document, to_document
+from tallystick.network.proofs.json_format import from_document, parse_proof_json, to_document
 from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.proofs.verification_result import Verdict
@@ -46,19 +46,21 @@ def verify_evidence_file(file: EvidenceFile, genesis: Genesis) -> Verdict:
     """
     verifier, evidence = Verifier(genesis), file.evidence
 
-    def signed(members: MemberSet) -> str:
+    def check_signatures(members: MemberSet) -> str:
         verify_evidence(evidence, members, verifier.chain, genesis.lane, verify_vote)
         return evidence.sentence
 
-    return verifier.signed_by_members(file.epochs, evidence.height, signed, "statements")
+    return verifier.verify_signed_statement(
+        file.epochs, evidence.height, check_signatures, "statements"
+    )
 
 
-def name_of(file: EvidenceFile, genesis: Genesis) -> str:
+def get_signer_name(file: EvidenceFile, genesis: Genesis) -> str:
     """Return the signer's name in the evidence's epoch. Call this only after `verify_evidence_file`
     has succeeded.
     """
-    listed = file.epochs[-1].members.members if file.epochs else genesis.members
-    return next(member.name for member in listed if member.id == file.evidence.signer)
+    members = file.epochs[-1].members.members if file.epochs else genesis.members
+    return next(member.name for member in members if member.id == file.evidence.signer)
 
 
 def evidence_to_document(file: EvidenceFile) -> dict[str, Any]:
@@ -68,8 +70,8 @@ def evidence_to_document(file: EvidenceFile) -> dict[str, Any]:
     last.
     """
     evidence = file.evidence
-    written = {"format": FORMAT} | to_document(evidence) | {"kind": Kind(evidence.kind).name}
-    return written | ({"epochs": to_document(file)["epochs"]} if file.epochs else {})
+    document = {"format": FORMAT} | to_document(evidence) | {"kind": Kind(evidence.kind).name}
+    return document | ({"epochs": to_document(file)["epochs"]} if file.epochs else {})
 
 
 def evidence_from_document(document: object) -> EvidenceFile:
@@ -77,11 +79,11 @@ def evidence_from_document(document: object) -> EvidenceFile:
     if not isinstance(document, dict) or document.get("format") != FORMAT:
         raise Refused(RejectReason.MALFORMED, f"the document's format is not {FORMAT}")
     fields = {name: value for name, value in document.items() if name != "format"}
-    numbers = {kind.name: kind.value for kind in Kind}
+    kind_numbers = {kind.name: kind.value for kind in Kind}
     name = fields.get("kind")
-    if not isinstance(name, str) or name not in numbers:
+    if not isinstance(name, str) or name not in kind_numbers:
         raise Refused(RejectReason.MALFORMED, "kind: unknown name")
-    fields["kind"] = numbers[name]
+    fields["kind"] = kind_numbers[name]
     epochs = fields.pop("epochs", [])
     if "epochs" in document and epochs == []:
         raise Refused(RejectReason.NON_CANONICAL, "the field `epochs` must be omitted when empty")
@@ -93,7 +95,7 @@ def evidence_from_bytes(data: bytes) -> EvidenceFile:
 
     Raises `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL.
     """
-    file = evidence_from_document(document_of(data))
+    file = evidence_from_document(parse_proof_json(data))
     if msgspec.json.format(data, indent=-1) != msgspec.json.encode(evidence_to_document(file)):
         raise Refused(
             RejectReason.NON_CANONICAL,

@@ -23,7 +23,7 @@ WINDOWS_KEY: Final = b"windows"
 """The state key of the single `WindowsMark` record."""
 
 ENTRY_BYTES: Final = 117
-NAME_BYTES: Final = 84
+ENTRY_PREFIX_BYTES: Final = 84
 """The length of an entry's prefix, account ‖ id ‖ digest, which a non-inclusion proof refers to."""
 
 BYTES_ONLY: Final = b"\x00"
@@ -43,7 +43,7 @@ ATTESTS: Final = b"\x04"
 AUTHORISED: Final = TOOK_ID
 """The lowest flag value of an authorized transaction."""
 
-_RUNNING = Tag(b"tallystick/window")
+_RUNNING_HASH_TAG = Tag(b"tallystick/window")
 
 
 def window_key(start_ms: int) -> bytes:
@@ -62,13 +62,13 @@ def window_start(time_ms: int, window_ms: int) -> int:
     return time_ms - time_ms % window_ms
 
 
-def next_running(running: bytes, entries: bytes) -> bytes:
+def extend_running_hash(running_hash: bytes, entries: bytes) -> bytes:
     """Add one block's transactions to the running hash of those with deadlines in the same period.
 
     `entries` holds the block's concatenated entries for that period's expiry window, which must be
     open.
     """
-    return _RUNNING.hash(running + entries)
+    return _RUNNING_HASH_TAG.hash(running_hash + entries)
 
 
 class OpenWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -129,7 +129,7 @@ WINDOWS_MARK = Codec(WindowsMark, bytes_max=4_096)
 _TWO_FIELDS: Final = b"\x92"
 
 
-def window_record(value: bytes) -> OpenWindow | ClosedWindow:
+def decode_window_record(value: bytes) -> OpenWindow | ClosedWindow:
     """Decode the state record that summarizes the transactions with deadlines in one period.
 
     The period's expiry window may be open or closed. Raises `Refused` if the record is invalid.

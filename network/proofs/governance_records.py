@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final, Literal
 
 from msgspec import Meta, Struct
 
-from tallystick.network.proofs.state_records import APPOINTED, TIER_KEY
+from tallystick.network.proofs.state_records import APPOINTED_KEY, TIER_KEY
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import ZERO, Tag
@@ -33,7 +33,7 @@ from tallystick.network.wire.transactions import (
 
 RULES_KEY: Final = b"rules"
 ASSETS_KEY: Final = b"assets"
-LIFE_KEY: Final = b"life"
+GOVERNOR_ACTIVITY_KEY: Final = b"life"
 AUTHORITY_KEYS_KEY: Final = b"authority-keys"
 FORMER_KEYS: Final = b"former-keys/"
 
@@ -155,8 +155,8 @@ class ScoreRule(Struct, frozen=True, gc=False):
         """The fraud score settings packed into one integer, which is signed and stored like an AML
         limit.
         """
-        choices = self.within_ms * 100 + self.none_waits * 10 + self.high_waits
-        return choices * 100_000 + self.high_points
+        flags = self.within_ms * 100 + self.none_waits * 10 + self.high_waits
+        return flags * 100_000 + self.high_points
 
     @classmethod
     def of(cls, limit: int) -> "ScoreRule | None":
@@ -164,11 +164,15 @@ class ScoreRule(Struct, frozen=True, gc=False):
 
         Returns None if scoring is turned off (`SCORES_OFF`) or the value is invalid.
         """
-        choices, points = divmod(limit, 100_000)
-        within_ms, none, high = choices // 100, choices // 10 % 10, choices % 10
-        if points > SCORE_MAX or max(none, high) > 1 or within_ms > SCORE_WITHIN_MS_MAX:
+        flags, points = divmod(limit, 100_000)
+        within_ms, hold_unscored, hold_high = flags // 100, flags // 10 % 10, flags % 10
+        if (
+            points > SCORE_MAX
+            or max(hold_unscored, hold_high) > 1
+            or within_ms > SCORE_WITHIN_MS_MAX
+        ):
             return None
-        return cls(points, bool(high), bool(none), within_ms)
+        return cls(points, bool(hold_high), bool(hold_unscored), within_ms)
 
 
 class TierRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -228,10 +232,10 @@ class AppointmentRecord(Struct, array_like=True, frozen=True, forbid_unknown_fie
     account: Account
     id: Id
 
-    def needs_two(self, asset: str, amount_minor: int) -> bool:
+    def requires_dual_approval(self, asset: str, amount_minor: int) -> bool:
         """Return whether releasing a payment of this asset and amount requires dual approval."""
-        above = {each.asset: each.amount_minor for each in self.two_above}
-        return bool(above) and amount_minor > above.get(asset, 0)
+        thresholds = {threshold.asset: threshold.amount_minor for threshold in self.two_above}
+        return bool(thresholds) and amount_minor > thresholds.get(asset, 0)
 
 
 class KeysRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -262,7 +266,7 @@ class GovernorActivityRecord(Struct, array_like=True, frozen=True, forbid_unknow
     time_ms: TimeMs
 
 
-FIRST_LIMITS: Final = Codec(GenesisLimits, bytes_max=65_536)
+GENESIS_LIMITS: Final = Codec(GenesisLimits, bytes_max=65_536)
 LIMITS: Final = Codec(LimitsRecord, bytes_max=131_072)
 """The codec for the `rules` record. An entry has at most 110 bytes."""
 TIER: Final = Codec(TierRecord, bytes_max=128)
@@ -270,7 +274,7 @@ ROLE: Final = Codec(RoleRecord, bytes_max=128)
 APPOINTMENT: Final = Codec(AppointmentRecord, bytes_max=4_096)
 KEYS: Final = Codec(KeysRecord, bytes_max=1_024)
 ASSETS: Final = Codec(AssetsRecord, bytes_max=1_024)
-LIFE: Final = Codec(GovernorActivityRecord, bytes_max=16)
+GOVERNOR_ACTIVITY: Final = Codec(GovernorActivityRecord, bytes_max=16)
 
 
 def tier_key(account: bytes) -> bytes:
@@ -287,10 +291,10 @@ def role_key(role: str) -> bytes:
 
 def appointment_key(participant: int) -> bytes:
     """Return the state key of a bank's reviewer appointment."""
-    return APPOINTED + participant.to_bytes(4, "big")
+    return APPOINTED_KEY + participant.to_bytes(4, "big")
 
 
-def limits_in(record: bytes | None) -> tuple[Limit, ...]:
+def decode_limits(record: bytes | None) -> tuple[Limit, ...]:
     """Decode the state record that lists all AML limits, in either of its two formats.
 
     A missing record (None) gives no limits. Invalid bytes raise `Refused`.
@@ -299,30 +303,30 @@ def limits_in(record: bytes | None) -> tuple[Limit, ...]:
         return ()
     if record[1:2] == b"\x02":
         return LIMITS.decode(record).entries
-    return tuple(Limit(*_fields(each)) for each in FIRST_LIMITS.decode(record).entries)
+    return tuple(Limit(*_limit_fields(entry)) for entry in GENESIS_LIMITS.decode(record).entries)
 
 
-def _fields(entry: GenesisLimit) -> tuple[int, int, int, str, int, int]:
+def _limit_fields(entry: GenesisLimit) -> tuple[int, int, int, str, int, int]:
     return entry.rule, entry.version, entry.from_height, entry.asset, entry.tier, entry.limit_minor
 
 
-def latest(limits: Iterable[Limit]) -> dict[tuple[int, str, int], Limit]:
+def latest_limits(limits: Iterable[Limit]) -> dict[tuple[int, str, int], Limit]:
     """Return the newest version of each AML limit, even if it is not yet in force.
 
     The result is keyed by (rule, asset, tier).
     """
     return {
-        (each.rule, each.asset, each.tier): each
-        for each in sorted(limits, key=lambda each: each.version)
+        (limit.rule, limit.asset, limit.tier): limit
+        for limit in sorted(limits, key=lambda limit: limit.version)
     }
 
 
-def in_force(limits: Iterable[Limit], height: int) -> tuple[Limit, ...]:
+def limits_in_force(limits: Iterable[Limit], height: int) -> tuple[Limit, ...]:
     """Return the limits in force at `height`: the newest activated version of each."""
-    return tuple(latest(each for each in limits if each.from_height <= height).values())
+    return tuple(latest_limits(limit for limit in limits if limit.from_height <= height).values())
 
 
-def limits_after(
+def apply_limit_changes(
     limits: Iterable[Limit], change: Change | ChangePolicy, height: int
 ) -> tuple[Limit, ...]:
     """Return the AML limits that result from applying a governance transaction at block `height`.
@@ -330,35 +334,35 @@ def limits_after(
     They are sorted as in the state record. Versions that can never be in force again are dropped.
     """
     limits = tuple(limits)
-    now, fresh = latest(limits), []
-    for each in change.limits:
-        before = now.get((each.rule, each.asset, each.tier))
-        version = 1 if before is None else before.version + 1
-        from_height = max(each.from_height, height + 1)
-        place = each.rule, version, from_height, each.asset, each.tier, each.limit_minor
-        fresh.append(Limit(*place, change.account, change.id))
-    newest_first = sorted((*limits, *fresh), key=_place, reverse=True)
-    return tuple(_without_past(newest_first, height + 1))[::-1]
+    current, new_limits = latest_limits(limits), []
+    for update in change.limits:
+        previous = current.get((update.rule, update.asset, update.tier))
+        version = 1 if previous is None else previous.version + 1
+        from_height = max(update.from_height, height + 1)
+        fields = update.rule, version, from_height, update.asset, update.tier, update.limit_minor
+        new_limits.append(Limit(*fields, change.account, change.id))
+    newest_first = sorted((*limits, *new_limits), key=_limit_sort_key, reverse=True)
+    return tuple(_drop_superseded_limits(newest_first, height + 1))[::-1]
 
 
-def _place(limit: Limit) -> tuple[int, str, int, int]:
+def _limit_sort_key(limit: Limit) -> tuple[int, str, int, int]:
     return limit.rule, limit.asset, limit.tier, limit.version
 
 
-def _without_past(limits: Iterable[Limit], next_height: int) -> Iterator[Limit]:
+def _drop_superseded_limits(limits: Iterable[Limit], next_height: int) -> Iterator[Limit]:
     """Yield the AML limit versions that apply to the next block or a later one, dropping the rest.
 
     The input must list the newest version of each limit first.
     """
-    of, earliest = None, 0
-    for each in limits:
-        begins = max(each.from_height, next_height)
-        if (each.rule, each.asset, each.tier) != of or begins < earliest:
-            yield each
-            of, earliest = (each.rule, each.asset, each.tier), begins
+    current_key, earliest_height = None, 0
+    for limit in limits:
+        start_height = max(limit.from_height, next_height)
+        if (limit.rule, limit.asset, limit.tier) != current_key or start_height < earliest_height:
+            yield limit
+            current_key, earliest_height = (limit.rule, limit.asset, limit.tier), start_height
 
 
-def replaced(value: Limit | TierRecord | RoleRecord | AppointmentRecord | None) -> bytes:
+def setting_digest(value: Limit | TierRecord | RoleRecord | AppointmentRecord | None) -> bytes:
     """Return the 32-byte digest of a setting's current value, or zeros if the setting has none.
 
     A transaction must include this digest to replace the value, as in a compare-and-swap.

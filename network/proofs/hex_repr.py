@@ -15,27 +15,29 @@ ITEMS_SHOWN: Final = 8
 """The maximum number of tuple items shown."""
 
 
-def readable(value: object) -> str:
+def format_repr(value: object) -> str:
     """Return the `repr` of a dataclass or struct, with bytes shown as hex."""
-    said = ", ".join(f"{name}={shown(getattr(value, name))}" for name in _fields(value))
-    return f"{type(value).__name__}({said})"
+    fields_text = ", ".join(
+        f"{name}={format_value(getattr(value, name))}" for name in _repr_field_names(value)
+    )
+    return f"{type(value).__name__}({fields_text})"
 
 
-def shown(value: object) -> str:
+def format_value(value: object) -> str:
     """Format one field value for a `repr`, with bytes as hex and long values truncated."""
     if isinstance(value, bytes):
-        whole = len(value) <= BYTES_SHOWN
-        return value.hex() if whole else f"{value[:8].hex()}… ({len(value)} bytes)"
+        is_short = len(value) <= BYTES_SHOWN
+        return value.hex() if is_short else f"{value[:8].hex()}… ({len(value)} bytes)"
     if isinstance(value, tuple):
-        items = [shown(each) for each in value[:ITEMS_SHOWN]]
-        more = [f"… ({len(value)} in all)"] if len(value) > ITEMS_SHOWN else []
-        return f"({', '.join(items + more)})"
+        items = [format_value(item) for item in value[:ITEMS_SHOWN]]
+        ellipsis = [f"… ({len(value)} in all)"] if len(value) > ITEMS_SHOWN else []
+        return f"({', '.join(items + ellipsis)})"
     if isinstance(value, Struct) and type(value).__repr__ is Struct.__repr__:
-        return readable(value)
+        return format_repr(value)
     return repr(value)
 
 
-def _fields(value: object) -> tuple[str, ...]:
+def _repr_field_names(value: object) -> tuple[str, ...]:
     """Return the names of the struct or dataclass fields that belong in its `repr`."""
     names: tuple[str, ...] = getattr(value, "__struct_fields__", ())
     if names:

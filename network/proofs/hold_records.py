@@ -76,7 +76,7 @@ _WAITING_RECORD_2: Final = Codec(WaitingRecord2, WAITING_RECORD.bytes_max)
 ATTESTED_RECORD: Final = Codec(AttestedRecord, bytes_max=128)
 
 
-def waiting_codec(value: bytes) -> Codec[Any]:
+def select_waiting_codec(value: bytes) -> Codec[Any]:
     """Return the codec for an encoded record of a held payment, in either format."""
     return _WAITING_RECORD_2 if value[1:2] == b"\x02" else WAITING_RECORD
 

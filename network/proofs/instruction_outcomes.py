@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Final, TypeAlias
 
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
-from tallystick.network.proofs.verification_result import expect
+from tallystick.network.proofs.verification_result import require_proof
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.instructions import InstructionOption
@@ -70,28 +70,32 @@ _ONLY_IF_PENDING: Final = (
 )
 
 
-def check_instruction(instruction: Instruction, outcome: Outcome, time_ms: int) -> None:
+def check_instruction_outcome(instruction: Instruction, outcome: Outcome, time_ms: int) -> None:
     """Raise `Refused(BAD_PROOF)` unless this form of instruction can have the outcome.
 
     `time_ms` is the time of the outcome's block.
     """
     if outcome.cause not in tuple(Cause):
         return
-    name, tables = _form_of(instruction)
+    name, tables = _classify_instruction(instruction)
     event, reason = (outcome.status, outcome.cause), BY_NUMBER.get(outcome.reason)
     if event in ((Status.REJECTED, Cause.TRANSACTION), (Status.EXPIRED, Cause.TRANSACTION)):
         is_possible = reason is None or reason.code not in _ONLY_IF_PENDING
     else:
-        listed = [table[event] for table in tables if event in table]
-        is_possible = any(reason is None or reason.code in codes for codes in listed)
-    expect(is_possible, f"{name} cannot have this status, cause and reason")
+        allowed_codes = [table[event] for table in tables if event in table]
+        is_possible = any(reason is None or reason.code in codes for codes in allowed_codes)
+    require_proof(is_possible, f"{name} cannot have this status, cause and reason")
     if outcome.cause == Cause.LAPSED:
-        expect(instruction.settle_by_ms < time_ms, "the instruction expired before its deadline")
+        require_proof(
+            instruction.settle_by_ms < time_ms, "the instruction expired before its deadline"
+        )
     if outcome.status == Status.SETTLED:
-        expect(instruction.earliest_ms <= time_ms, "the payment was settled before earliest_ms")
+        require_proof(
+            instruction.earliest_ms <= time_ms, "the payment was settled before earliest_ms"
+        )
 
 
-def _form_of(instruction: Instruction) -> tuple[str, list[Outcomes]]:
+def _classify_instruction(instruction: Instruction) -> tuple[str, list[Outcomes]]:
     """Return the form's name for messages, and the tables of its outcomes."""
     if instruction.is_authorization:
         return "an authorization", [_AUTHORIZATION]

@@ -40,16 +40,16 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, FIRST_BY_NUMBER, Rej
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import (
     ALL_KIND_NAMES,
+    KIND_BY_NUMBER,
     KIND_NAMES,
-    KIND_OF,
     TRANSACTION,
-    kind_of,
-    unnamed_kind,
+    kind_number,
+    unnamed_kind_number,
 )
 from tallystick.network.wire.vote_signing import Phase
 
 T = TypeVar("T")
-Names: TypeAlias = dict[int, str | None]
+NameTable: TypeAlias = dict[int, str | None]
 Document: TypeAlias = dict[str, Any]
 
 FORMAT: Final = "tallystick/receipt"
@@ -57,25 +57,27 @@ FORMAT: Final = "tallystick/receipt"
 ABSENCE_FORMAT: Final = "tallystick/absence"
 """The value of `format` in a non-inclusion proof file."""
 
-OPENINGS_MAX: Final = 8_192
+OPENING_BRACKETS_MAX: Final = 8_192
 """The maximum number of opening brackets and braces in a receipt file, above any valid receipt.
 
 This limits nesting. msgspec follows nesting up to Python's recursion limit, which some libraries
 raise far enough to overflow the C stack.
 """
 
-_KINDS: Final = {name: KIND_OF[number] for number, name in ALL_KIND_NAMES.items()}
+_TYPES_BY_KIND_NAME: Final = {
+    name: KIND_BY_NUMBER[number] for number, name in ALL_KIND_NAMES.items()
+}
 
 
-def _names(enum: type[IntEnum]) -> Names:
+def _enum_names(enum: type[IntEnum]) -> NameTable:
     return {member.value: member.name for member in enum}
 
 
-def _rules(last: int) -> Names:
+def _rule_names(last: int) -> NameTable:
     return {number: f"R{number:02}" for number in range(1, last + 1)}
 
 
-_LATER: Final = {
+_FIRST_NUMERIC_VALUE: Final = {
     "cause": len(Cause),
     "kind": len(KIND_NAMES) + 1,
     "reason": FIRST_BY_NUMBER,
@@ -86,26 +88,30 @@ _LATER: Final = {
 This lets the current release read values that later releases add.
 """
 
-_OUTCOME: Final[dict[str, Names]] = {
-    "status": _names(Status),
+_OUTCOME_NAME_TABLES: Final[dict[str, NameTable]] = {
+    "status": _enum_names(Status),
     "kind": dict(KIND_NAMES),
     "reason": {0: None}
     | {number: why.code for number, why in BY_NUMBER.items() if number < FIRST_BY_NUMBER},
 }
-_NAMED: Final[dict[tuple[type, str], Names]] = {
-    (Certificate, "phase"): _names(Phase),
-    **{(type_, name): names for type_ in (Outcome, Outcome2) for name, names in _OUTCOME.items()},
+_NAME_TABLES: Final[dict[tuple[type, str], NameTable]] = {
+    (Certificate, "phase"): _enum_names(Phase),
+    **{
+        (type_, name): names
+        for type_ in (Outcome, Outcome2)
+        for name, names in _OUTCOME_NAME_TABLES.items()
+    },
     (Outcome, "cause"): {Cause.TRANSACTION.value: Cause.TRANSACTION.name},
-    (Outcome2, "cause"): _names(Cause),
-    (Finding, "rule"): _rules(30),
-    (Finding2, "rule"): _rules(RULE_MAX),
+    (Outcome2, "cause"): _enum_names(Cause),
+    (Finding, "rule"): _rule_names(30),
+    (Finding2, "rule"): _rule_names(RULE_MAX),
     (Finding, "outcome"): dict(enumerate(DECISIONS)),
     (Finding2, "outcome"): dict(enumerate(DECISIONS)),
-    (Finding2, "unit"): _names(Unit),
+    (Finding2, "unit"): _enum_names(Unit),
 }
 """The numeric fields that are written as names, with their name tables."""
 
-_DECIMALS: Final = {(Finding2, name) for name in ("observed", "threshold", "headroom")}
+_DECIMAL_FIELDS: Final = {(Finding2, name) for name in ("observed", "threshold", "headroom")}
 """The fields written as decimal strings, in addition to those that end in `_minor`."""
 
 
@@ -138,7 +144,7 @@ def receipt_from_bytes(data: bytes) -> Receipt:
     Raises:
         Refused: The file is invalid. The reason is OVERSIZED, MALFORMED or NON_CANONICAL.
     """
-    receipt = receipt_from_document(document_of(data))
+    receipt = receipt_from_document(parse_proof_json(data))
     if receipt_to_bytes(receipt) != data:
         raise Refused(
             RejectReason.NON_CANONICAL,
@@ -176,7 +182,7 @@ def absence_from_bytes(data: bytes) -> Absence:
     Raises:
         Refused: The file is invalid. The reason is OVERSIZED, MALFORMED or NON_CANONICAL.
     """
-    absence = absence_from_document(document_of(data))
+    absence = absence_from_document(parse_proof_json(data))
     if absence_to_bytes(absence) != data:
         raise Refused(
             RejectReason.NON_CANONICAL,
@@ -194,42 +200,44 @@ def absence_to_document(absence: Absence) -> Document:
     """Convert a non-inclusion proof to a JSON object. Raises `Refused` for unrepresentable
     values.
     """
-    written = to_document(absence)
-    written["transaction"] = _raw_to_document(absence.transaction)
-    return {"format": ABSENCE_FORMAT} | written
+    document = to_document(absence)
+    document["transaction"] = _raw_transaction_to_document(absence.transaction)
+    return {"format": ABSENCE_FORMAT} | document
 
 
 def absence_from_document(document: object) -> Absence:
     """Parse a non-inclusion proof from a JSON object, which must be complete and canonical."""
-    fields = _with_transaction(document, ABSENCE_FORMAT)
-    absence = ABSENCE.decode(_packed(Absence, fields))
-    _same(absence_to_document(absence), document)
+    fields = _extract_proof_fields(document, ABSENCE_FORMAT)
+    absence = ABSENCE.decode(_document_to_msgpack(Absence, fields))
+    _require_canonical(absence_to_document(absence), document)
     return absence
 
 
 def receipt_to_document(receipt: Receipt) -> Document:
     """Convert a receipt to a JSON object. Raises `Refused` for unrepresentable values."""
-    written = to_document(receipt)
-    written["transaction"] = _raw_to_document(receipt.transaction)
-    return {"format": FORMAT} | written
+    document = to_document(receipt)
+    document["transaction"] = _raw_transaction_to_document(receipt.transaction)
+    return {"format": FORMAT} | document
 
 
 def receipt_from_document(document: object) -> Receipt:
     """Parse a receipt from a JSON object, which must be complete and canonical."""
-    fields = _with_transaction(document, FORMAT)
-    receipt = RECEIPT.decode(_packed(Receipt2 if "findings" in fields else Receipt, fields))
-    _same(receipt_to_document(receipt), document)
+    fields = _extract_proof_fields(document, FORMAT)
+    receipt = RECEIPT.decode(
+        _document_to_msgpack(Receipt2 if "findings" in fields else Receipt, fields)
+    )
+    _require_canonical(receipt_to_document(receipt), document)
     return receipt
 
 
-def document_of(data: bytes) -> object:
+def parse_proof_json(data: bytes) -> object:
     """Parse a proof file as JSON within the size and nesting limits.
 
     Raises `Refused` with OVERSIZED or MALFORMED.
     """
     if len(data) > bounds.RECEIPT_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=bounds.RECEIPT_BYTES_MAX)
-    if data.count(b"[") + data.count(b"{") > OPENINGS_MAX:
+    if data.count(b"[") + data.count(b"{") > OPENING_BRACKETS_MAX:
         raise Refused(
             RejectReason.MALFORMED,
             "the file contains too many JSON objects and arrays for a receipt",
@@ -240,217 +248,226 @@ def document_of(data: bytes) -> object:
         raise Refused(RejectReason.MALFORMED, f"the file is not JSON: {error}") from None
 
 
-def _with_transaction(document: object, format_: str) -> dict[str, object]:
+def _extract_proof_fields(document: object, format_: str) -> dict[str, object]:
     """Check a JSON proof's format tag and return its fields, with the transaction as hex-encoded
     bytes.
     """
-    fields = dict(_object(document, "the document"))
+    fields = dict(_require_object(document, "the document"))
     if fields.pop("format", None) != format_:
         raise Refused(RejectReason.MALFORMED, f"the document's format is not {format_}")
-    fields["transaction"] = _raw_from_document(fields.get("transaction")).hex()
+    fields["transaction"] = _raw_transaction_from_document(fields.get("transaction")).hex()
     return fields
 
 
-def _raw_to_document(raw: bytes) -> Document:
+def _raw_transaction_to_document(raw: bytes) -> Document:
     """Convert an encoded transaction to a JSON object with named fields.
 
     A type outside `KIND_NAMES` is written as its number and raw bytes, which every release reads.
     """
-    later = unnamed_kind(raw)
-    if later is not None:
-        return {"kind": later, "bytes": raw.hex()}
+    unknown_kind = unnamed_kind_number(raw)
+    if unknown_kind is not None:
+        return {"kind": unknown_kind, "bytes": raw.hex()}
     return transaction_to_document(TRANSACTION.decode(raw))
 
 
-def _raw_from_document(document: object) -> bytes:
+def _raw_transaction_from_document(document: object) -> bytes:
     if not (isinstance(document, dict) and "bytes" in document):
         transaction = transaction_from_document(document)
-        if kind_of(transaction) not in KIND_NAMES:
+        if kind_number(transaction) not in KIND_NAMES:
             raise Refused(RejectReason.MALFORMED, "transaction: unknown kind")
         return TRANSACTION.encode(transaction)
-    raw = _bytes(document["bytes"], "transaction")
-    if unnamed_kind(raw) is None:
+    raw = _parse_hex(document["bytes"], "transaction")
+    if unnamed_kind_number(raw) is None:
         raise Refused(RejectReason.MALFORMED, "transaction: unknown kind")
-    _same(_raw_to_document(raw), document)
+    _require_canonical(_raw_transaction_to_document(raw), document)
     return raw
 
 
-def block_from_document(document: object) -> BlockProof:
+def block_proof_from_document(document: object) -> BlockProof:
     """Parse a `BlockProof` from its canonical JSON object, or raise `Refused`."""
     return from_document(BlockProof, BLOCK_PROOF, document)
 
 
-def state_from_document(document: object) -> StateProof:
+def state_proof_from_document(document: object) -> StateProof:
     """Parse a `StateProof` from its canonical JSON object, or raise `Refused`."""
     return from_document(StateProof, STATE_PROOF, document)
 
 
 def to_document(value: Struct) -> Document:
     """Convert any proof struct to a JSON object, keeping the field order."""
-    written: Document = _forms(type(value))[0](value)
-    return written
+    document: Document = _build_struct_converters(type(value))[0](value)
+    return document
 
 
 def transaction_to_document(transaction: Transaction) -> Document:
     """Convert a transaction to a JSON object with its type name and fields."""
-    kind = ALL_KIND_NAMES[kind_of(transaction)]
+    kind = ALL_KIND_NAMES[kind_number(transaction)]
     return {"kind": kind} | to_document(transaction)
 
 
 def transaction_from_document(document: object) -> Transaction:
     """Parse a transaction from its canonical JSON object, or raise `Refused`."""
-    fields = dict(_object(document, "transaction"))
+    fields = dict(_require_object(document, "transaction"))
     name = fields.pop("kind", None)
-    kind = _KINDS.get(name) if isinstance(name, str) else None
+    kind = _TYPES_BY_KIND_NAME.get(name) if isinstance(name, str) else None
     if kind is None:
         raise Refused(RejectReason.MALFORMED, "transaction: unknown kind")
-    transaction = TRANSACTION.decode(_packed(kind, fields))
-    _same(transaction_to_document(transaction), document)
+    transaction = TRANSACTION.decode(_document_to_msgpack(kind, fields))
+    _require_canonical(transaction_to_document(transaction), document)
     return transaction
 
 
 def from_document(type_: type[T], codec: Codec[T], document: object) -> T:
     """Parse any proof struct from its canonical JSON object, or raise `Refused`."""
-    value = codec.decode(_packed(type_, document))
+    value = codec.decode(_document_to_msgpack(type_, document))
     if isinstance(value, Struct):
-        _same(to_document(value), document)
+        _require_canonical(to_document(value), document)
     return value
 
 
-def _packed(type_: type, document: object) -> bytes:
+def _document_to_msgpack(type_: type, document: object) -> bytes:
     """Convert a JSON object to the binary encoding, so that the codec can validate every field."""
     try:
-        return msgspec.msgpack.encode(_forms(type_)[1](document))
+        return msgspec.msgpack.encode(_build_struct_converters(type_)[1](document))
     except (OverflowError, UnicodeEncodeError) as error:
         raise Refused(RejectReason.MALFORMED, str(error)) from None
 
 
-def _same(written: Document, document: object) -> None:
+def _require_canonical(reserialized: Document, document: object) -> None:
     """Raise `Refused(NON_CANONICAL)` unless the re-serialized value equals the input document."""
-    ours = msgspec.json.encode(written, order="sorted")
-    if ours != msgspec.json.encode(document, order="sorted"):
+    canonical_json = msgspec.json.encode(reserialized, order="sorted")
+    if canonical_json != msgspec.json.encode(document, order="sorted"):
         raise Refused(RejectReason.NON_CANONICAL, "the document is not in canonical form")
 
 
 # Converters generated from a struct's fields: (value → JSON, JSON → MessagePack value).
 
-Forms: TypeAlias = tuple[Callable[[Any], Any], Callable[[Any], Any]]
+Converters: TypeAlias = tuple[Callable[[Any], Any], Callable[[Any], Any]]
 
 
 @cache
-def _forms(type_: type) -> Forms:
+def _build_struct_converters(type_: type) -> Converters:
     info = inspect.type_info(type_)
     if not isinstance(info, inspect.StructType):
         raise TypeError(f"{type_} is not a struct")
-    fields = {field.name: _field(type_, field) for field in info.fields}
+    fields = {field.name: _build_field_converters(type_, field) for field in info.fields}
     tag = [] if info.tag is None else [info.tag]
 
-    def write(value: Any) -> Document:
-        return {name: form[0](getattr(value, name)) for name, form in fields.items()}
+    def to_json(value: Any) -> Document:
+        return {name: converters[0](getattr(value, name)) for name, converters in fields.items()}
 
-    def read(document: Any) -> list[Any]:
-        given = _object(document, type_.__name__)
-        if given.keys() != fields.keys():
-            odd = ", ".join(sorted(map(str, given.keys() ^ fields.keys())))
+    def from_json(document: Any) -> list[Any]:
+        json_fields = _require_object(document, type_.__name__)
+        if json_fields.keys() != fields.keys():
+            mismatched_fields = ", ".join(sorted(map(str, json_fields.keys() ^ fields.keys())))
             raise Refused(
-                RejectReason.MALFORMED, f"{type_.__name__}: missing or unknown fields: {odd}"
+                RejectReason.MALFORMED,
+                f"{type_.__name__}: missing or unknown fields: {mismatched_fields}",
             )
-        return tag + [form[1](given[name]) for name, form in fields.items()]
+        return tag + [converters[1](json_fields[name]) for name, converters in fields.items()]
 
-    return write, read
+    return to_json, from_json
 
 
-def _field(type_: type, field: inspect.Field) -> Forms:
-    where = f"{type_.__name__}.{field.name}"
-    names = _NAMED.get((type_, field.name))
+def _build_field_converters(type_: type, field: inspect.Field) -> Converters:
+    field_path = f"{type_.__name__}.{field.name}"
+    names = _NAME_TABLES.get((type_, field.name))
     if names is not None:
-        later = _LATER.get(field.name) if type_ in (Outcome2, Finding2) else None
-        return _named(names, where, later)
-    if field.name.endswith("_minor") or (type_, field.name) in _DECIMALS:
-        return _decimals(field.type, where)
-    return _plain(field.type, where)
+        first_numeric = (
+            _FIRST_NUMERIC_VALUE.get(field.name) if type_ in (Outcome2, Finding2) else None
+        )
+        return _build_enum_converters(names, field_path, first_numeric)
+    if field.name.endswith("_minor") or (type_, field.name) in _DECIMAL_FIELDS:
+        return _build_decimal_converters(field.type, field_path)
+    return _build_type_converters(field.type, field_path)
 
 
-def _decimals(info: inspect.Type, where: str) -> Forms:
+def _build_decimal_converters(info: inspect.Type, field_path: str) -> Converters:
     if isinstance(info, inspect.VarTupleType):
         return (
             lambda values: [str(value) for value in values],
-            lambda texts: [_decimal(text, where) for text in _typed(list, texts, where)],
+            lambda texts: [
+                _parse_decimal(text, field_path) for text in _require_type(list, texts, field_path)
+            ],
         )
-    return str, lambda text: _decimal(text, where)
+    return str, lambda text: _parse_decimal(text, field_path)
 
 
-def _plain(info: inspect.Type, where: str) -> Forms:
+def _build_type_converters(info: inspect.Type, field_path: str) -> Converters:
     match info:
         case inspect.BytesType():
-            return bytes.hex, lambda text: _bytes(text, where)
+            return bytes.hex, lambda text: _parse_hex(text, field_path)
         case inspect.StructType(cls=cls):
-            return _forms(cls)
-        case inspect.VarTupleType(item_type=item):
-            write, read = _plain(item, where)
+            return _build_struct_converters(cls)
+        case inspect.VarTupleType(item_type=item_type):
+            to_json, from_json = _build_type_converters(item_type, field_path)
             return (
-                lambda values: [write(value) for value in values],
-                lambda values: [read(value) for value in _typed(list, values, where)],
+                lambda values: [to_json(value) for value in values],
+                lambda values: [
+                    from_json(value) for value in _require_type(list, values, field_path)
+                ],
             )
-        case inspect.UnionType(types=(some, inspect.NoneType())):
-            write, read = _plain(some, where)
+        case inspect.UnionType(types=(inner_type, inspect.NoneType())):
+            to_json, from_json = _build_type_converters(inner_type, field_path)
             return (
-                lambda value: None if value is None else write(value),
-                lambda value: None if value is None else read(value),
+                lambda value: None if value is None else to_json(value),
+                lambda value: None if value is None else from_json(value),
             )
         case inspect.BoolType():
-            return bool, lambda value: _typed(bool, value, where)
+            return bool, lambda value: _require_type(bool, value, field_path)
         case inspect.IntType():
-            return int, lambda value: _typed(int, value, where)
+            return int, lambda value: _require_type(int, value, field_path)
         case inspect.StrType():
-            return str, lambda value: _typed(str, value, where)
+            return str, lambda value: _require_type(str, value, field_path)
         case _:
-            raise TypeError(f"{where} has a type that cannot be written as JSON")
+            raise TypeError(f"{field_path} has a type that cannot be written as JSON")
 
 
-def _named(names: Names, where: str, later: int | None) -> Forms:
+def _build_enum_converters(
+    names: NameTable, field_path: str, first_numeric: int | None
+) -> Converters:
     """Return a pair of functions that convert an enumerated value to its JSON name and back.
 
-    Values from `later` upwards belong to newer releases and stay numbers.
+    Values from `first_numeric` upwards belong to newer releases and stay numbers.
     """
     numbers = {name: number for number, name in names.items()}
 
-    def write(number: int) -> str | int | None:
-        if later is not None and number >= later:
+    def to_json(number: int) -> str | int | None:
+        if first_numeric is not None and number >= first_numeric:
             return number
         if number not in names:
-            raise Refused(RejectReason.MALFORMED, f"{where}: unknown value {number}")
+            raise Refused(RejectReason.MALFORMED, f"{field_path}: unknown value {number}")
         return names[number]
 
-    def read(name: object) -> int:
-        if later is not None and type(name) is int and name >= later:
+    def from_json(name: object) -> int:
+        if first_numeric is not None and type(name) is int and name >= first_numeric:
             return name
         if not (name is None or isinstance(name, str)) or name not in numbers:
-            raise Refused(RejectReason.MALFORMED, f"{where}: unknown name")
+            raise Refused(RejectReason.MALFORMED, f"{field_path}: unknown name")
         return numbers[name]
 
-    return write, read
+    return to_json, from_json
 
 
-def _object(value: object, where: str) -> Mapping[str, object]:
-    return _typed(dict, value, where)
+def _require_object(value: object, field_path: str) -> Mapping[str, object]:
+    return _require_type(dict, value, field_path)
 
 
-def _typed(type_: type[T], value: object, where: str) -> T:
+def _require_type(type_: type[T], value: object, field_path: str) -> T:
     if type(value) is not type_:  # exact type check, because bool is a subclass of int
-        raise Refused(RejectReason.MALFORMED, f"{where}: expected {type_.__name__}")
+        raise Refused(RejectReason.MALFORMED, f"{field_path}: expected {type_.__name__}")
     return value
 
 
-def _bytes(value: object, where: str) -> bytes:
+def _parse_hex(value: object, field_path: str) -> bytes:
     try:
-        return bytes.fromhex(_typed(str, value, where))
+        return bytes.fromhex(_require_type(str, value, field_path))
     except ValueError:
-        raise Refused(RejectReason.MALFORMED, f"{where}: expected a hex string") from None
+        raise Refused(RejectReason.MALFORMED, f"{field_path}: expected a hex string") from None
 
 
-def _decimal(value: object, where: str) -> int:
-    text = _typed(str, value, where)
+def _parse_decimal(value: object, field_path: str) -> int:
+    text = _require_type(str, value, field_path)
     if not (text.isascii() and text.isdecimal() and len(text) <= 19):
-        raise Refused(RejectReason.MALFORMED, f"{where}: expected a decimal string")
+        raise Refused(RejectReason.MALFORMED, f"{field_path}: expected a decimal string")
     return int(text)

@@ -16,7 +16,7 @@ from tallystick.network.proofs.merkle import (
     Log,
     MerkleProver,
     leaf_hash,
-    root_of,
+    merkle_root,
     verify_consistency,
     verify_inclusion,
 )
@@ -64,9 +64,9 @@ class Tile:
         """The tile's path relative to the log's prefix."""
         level = "entries" if self.level is None else str(self.level)
         partial = "" if self.full else f".p/{self.width}"
-        return f"tile/{level}/{index_path(self.index)}{partial}"
+        return f"tile/{level}/{format_index_path(self.index)}{partial}"
 
-    def content(self, log: Log, links: Sequence[bytes]) -> bytes:
+    def build_content(self, log: Log, links: Sequence[bytes]) -> bytes:
         """Return the content of this tile's file, taken from the Merkle log of block hashes.
 
         The log must cover the tile. `links` holds all of the log's block hashes.
@@ -83,7 +83,7 @@ class Tile:
         return b"".join(len(link).to_bytes(2, "big") + link for link in bundle)
 
 
-def index_path(index: int) -> str:
+def format_index_path(index: int) -> str:
     """Format a tile index as a path, for example 1234067 as x001/x234/067."""
     parts = [f"{index % 1000:03}"]
     while index := index // 1000:
@@ -91,21 +91,21 @@ def index_path(index: int) -> str:
     return "/".join(reversed(parts))
 
 
-def tiles_of(size: int, since: int = 0) -> Iterator[Tile]:
+def iter_tiles(size: int, since: int = 0) -> Iterator[Tile]:
     """Yield the static files (tiles) needed to publish a Merkle log with `size` leaves.
 
     Tiles that were already complete when the log had `since` leaves are skipped.
     """
-    level, count, had = 0, size, since
+    level, count, published_count = 0, size, since
     while count:
-        full, rest = divmod(count, WIDTH)
+        full_tiles, partial_width = divmod(count, WIDTH)
         levels: tuple[int | None, ...] = (0, None) if level == 0 else (level,)
-        for each in levels:
-            for index in range(had // WIDTH, full):
-                yield Tile(each, index, WIDTH)
-            if rest:
-                yield Tile(each, full, rest)
-        level, count, had = level + 1, full, had // WIDTH
+        for tile_level in levels:
+            for index in range(published_count // WIDTH, full_tiles):
+                yield Tile(tile_level, index, WIDTH)
+            if partial_width:
+                yield Tile(tile_level, full_tiles, partial_width)
+        level, count, published_count = level + 1, full_tiles, published_count // WIDTH
 
 
 class TileLog(MerkleProver):
@@ -118,40 +118,42 @@ class TileLog(MerkleProver):
         self._fetch = fetch
         self._tiles: dict[Tile, bytes] = {}
 
-    def _node(self, depth: int, position: int) -> bytes:
-        level, inside = divmod(depth, 8)
-        first = position << inside
-        tile = self._tile_at(level, first // WIDTH)
-        at, count = first % WIDTH, 1 << inside
-        hashes = self._content(tile)
-        return root_of([hashes[32 * each : 32 * each + 32] for each in range(at, at + count)])
+    def _subtree_root(self, depth: int, position: int) -> bytes:
+        level, depth_in_tile = divmod(depth, 8)
+        first_position = position << depth_in_tile
+        tile = self._locate_tile(level, first_position // WIDTH)
+        offset, count = first_position % WIDTH, 1 << depth_in_tile
+        hashes = self._get_tile_content(tile)
+        return merkle_root(
+            [hashes[32 * index : 32 * index + 32] for index in range(offset, offset + count)]
+        )
 
     def link(self, height: int) -> bytes:
         """Read the hash of the block at `height` from the log's static files, without verifying
         it.
         """
         invariant(0 <= height < self.size, "the height is beyond the end of the log", height=height)
-        index, at = divmod(height, WIDTH)
+        index, offset = divmod(height, WIDTH)
         tile = Tile(None, index, min(WIDTH, self.size - index * WIDTH))
-        bundle = self._content(tile)
-        entry = bundle[at * ENTRY_BYTES : (at + 1) * ENTRY_BYTES]
+        bundle = self._get_tile_content(tile)
+        entry = bundle[offset * ENTRY_BYTES : (offset + 1) * ENTRY_BYTES]
         if entry[:2] != LINK_BYTES.to_bytes(2, "big"):
             raise Refused(
                 RejectReason.BAD_PROOF, f"{tile.path} contains an entry that is not a block hash"
             )
         return entry[2:]
 
-    def _tile_at(self, level: int, index: int) -> Tile:
+    def _locate_tile(self, level: int, index: int) -> Tile:
         count = self.size >> 8 * level
         return Tile(level, index, min(WIDTH, count - index * WIDTH))
 
-    def _content(self, tile: Tile) -> bytes:
-        known = self._tiles.get(tile)
-        if known is None:
-            known = self._tiles[tile] = self._fetched(tile)
-        return known
+    def _get_tile_content(self, tile: Tile) -> bytes:
+        content = self._tiles.get(tile)
+        if content is None:
+            content = self._tiles[tile] = self._fetch_tile(tile)
+        return content
 
-    def _fetched(self, tile: Tile) -> bytes:
+    def _fetch_tile(self, tile: Tile) -> bytes:
         """Fetch a tile, falling back to the full tile that may have replaced a partial one.
 
         See "Partial Tiles" in the tlog-tiles specification.
@@ -161,27 +163,27 @@ class TileLog(MerkleProver):
         except Refused:
             if tile.full:
                 raise
-            content = self._of_full(tile)
+            content = self._fetch_from_full_tile(tile)
             if not content:
                 raise
         if len(content) != tile.length_bytes:
             raise Refused(RejectReason.BAD_PROOF, f"{tile.path} has the wrong length for this tile")
         return content
 
-    def _of_full(self, tile: Tile) -> bytes:
+    def _fetch_from_full_tile(self, tile: Tile) -> bytes:
         """Fetch the completed version of a partly filled tile, and cut it to the requested length.
 
         Returns empty bytes if the completed tile is unavailable.
         """
-        full = replace(tile, width=WIDTH)
+        full_tile = replace(tile, width=WIDTH)
         try:
-            content = self._fetch(full.path)
+            content = self._fetch(full_tile.path)
         except Refused:
             return b""
-        return content[: tile.length_bytes] if len(content) == full.length_bytes else b""
+        return content[: tile.length_bytes] if len(content) == full_tile.length_bytes else b""
 
 
-def prove_link(fetch: Fetch, head: LogHead, height: int) -> bytes:
+def fetch_verified_block_hash(fetch: Fetch, head: LogHead, height: int) -> bytes:
     """Fetch the hash of the block at `height` and verify it against a checkpoint's Merkle root.
 
     Returns the block hash, or raises `Refused(BAD_PROOF)`.
@@ -193,16 +195,16 @@ def prove_link(fetch: Fetch, head: LogHead, height: int) -> bytes:
             f"{head.size - 1}",
         )
     log = TileLog(fetch, head.size)
-    link, path = log.link(height), log.path(height, head.size)
-    if not verify_inclusion(leaf_hash(link), height, head.size, path, head.root):
+    block_hash, path = log.link(height), log.path(height, head.size)
+    if not verify_inclusion(leaf_hash(block_hash), height, head.size, path, head.root):
         raise Refused(
             RejectReason.BAD_PROOF,
             f"the Merkle tree files (tiles) for height {height} do not match the checkpoint's root",
         )
-    return link
+    return block_hash
 
 
-def prove_growth(fetch: Fetch, older: LogHead, newer: LogHead) -> None:
+def verify_log_growth(fetch: Fetch, older: LogHead, newer: LogHead) -> None:
     """Verify that the block history of a newer checkpoint extends that of an older one.
 
     The consistency proof is built from the log's tiles. Raises `Refused(BAD_PROOF)` if it fails.
@@ -213,7 +215,7 @@ def prove_growth(fetch: Fetch, older: LogHead, newer: LogHead) -> None:
         raise Refused(
             RejectReason.BAD_PROOF, "the older checkpoint is empty or larger than the newer one"
         )
-    proof = TileLog(fetch, newer.size).consistency(older.size, newer.size)
+    proof = TileLog(fetch, newer.size).consistency_proof(older.size, newer.size)
     if not verify_consistency(older.size, newer.size, older.root, newer.root, proof):
         raise Refused(
             RejectReason.BAD_PROOF,

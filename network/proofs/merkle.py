@@ -32,7 +32,7 @@ def node_hash(left: bytes, right: bytes) -> bytes:
 class Tree:
     """An immutable Merkle tree that stores every level. It costs 64 bytes and one hash per leaf."""
 
-    __slots__ = ("_last", "_lower", "_upper", "root", "size")
+    __slots__ = ("_cached_upper_path", "_lower_levels", "_upper_levels", "root", "size")
 
     def __init__(self, leaf_hashes: Sequence[bytes]) -> None:
         """Build the tree from 32-byte leaf hashes, in order."""
@@ -43,8 +43,8 @@ class Tree:
         while len(level) > 32:
             levels.append(level)
             level = level_above(level)
-        self._lower, self._upper = levels[:3], levels[3:]
-        self._last: tuple[int, tuple[bytes, ...]] = (-1, ())
+        self._lower_levels, self._upper_levels = levels[:3], levels[3:]
+        self._cached_upper_path: tuple[int, tuple[bytes, ...]] = (-1, ())
         self.root = level or EMPTY_ROOT
 
     def path(self, index: int) -> tuple[bytes, ...]:
@@ -55,29 +55,29 @@ class Tree:
         """
         if not 0 <= index < self.size:
             raise InvariantError("leaf index out of range", index=index, size=self.size)
-        group, upper = self._last
+        group, upper_path = self._cached_upper_path
         if group != index >> 3:
-            upper = _siblings(self._upper, index >> 3)
-            self._last = index >> 3, upper
-        return _siblings(self._lower, index) + upper
+            upper_path = _collect_siblings(self._upper_levels, index >> 3)
+            self._cached_upper_path = index >> 3, upper_path
+        return _collect_siblings(self._lower_levels, index) + upper_path
 
     def paths(self, indexes: Sequence[int]) -> list[tuple[bytes, ...]]:
         """Return the inclusion paths of many leaves. This is fastest in ascending order."""
         return list(map(self.path, indexes))
 
 
-def _siblings(levels: Sequence[bytes], index: int) -> tuple[bytes, ...]:
+def _collect_siblings(levels: Sequence[bytes], index: int) -> tuple[bytes, ...]:
     """Return the sibling hashes on the path upwards from node `index` of the lowest level."""
     siblings = []
     for level in levels:
-        at = 32 * (index ^ 1)
-        if at < len(level):  # the last node of an odd-sized level has no sibling
-            siblings.append(level[at : at + 32])
+        offset = 32 * (index ^ 1)
+        if offset < len(level):  # the last node of an odd-sized level has no sibling
+            siblings.append(level[offset : offset + 32])
         index >>= 1
     return tuple(siblings)
 
 
-def root_of(leaf_hashes: Sequence[bytes]) -> bytes:
+def merkle_root(leaf_hashes: Sequence[bytes]) -> bytes:
     """Return the 32-byte Merkle root of `leaf_hashes` without storing the tree."""
     level = b"".join(leaf_hashes)
     invariant(len(level) == 32 * len(leaf_hashes), "a leaf hash is not 32 bytes")
@@ -95,7 +95,7 @@ class MerkleProver:
     __slots__ = ("size",)
     size: int
 
-    def _node(self, depth: int, position: int) -> bytes:
+    def _subtree_root(self, depth: int, position: int) -> bytes:
         """Return the root of the complete subtree of 2^depth leaves that starts at
         position·2^depth.
         """
@@ -110,7 +110,7 @@ class MerkleProver:
             size=size,
             have=self.size,
         )
-        return self._range(0, size)
+        return self._range_root(0, size)
 
     def path(self, index: int, size: int) -> tuple[bytes, ...]:
         """Return the inclusion path of leaf `index` in the tree of the first `size` leaves, leaf
@@ -120,16 +120,16 @@ class MerkleProver:
         path = []
         start, end = 0, size
         while end - start > 1:
-            middle = start + _split(end - start)
+            middle = start + _split_point(end - start)
             if index < middle:
-                path.append(self._range(middle, end))
+                path.append(self._range_root(middle, end))
                 end = middle
             else:
-                path.append(self._range(start, middle))
+                path.append(self._range_root(start, middle))
                 start = middle
         return tuple(reversed(path))
 
-    def consistency(self, size1: int, size2: int) -> tuple[bytes, ...]:
+    def consistency_proof(self, size1: int, size2: int) -> tuple[bytes, ...]:
         """Return the consistency proof between two tree sizes (RFC 6962, section 2.1.2).
 
         Requires 1 ≤ size1 ≤ size2 ≤ `size`.
@@ -141,27 +141,27 @@ class MerkleProver:
             size2=size2,
         )
         proof = []
-        start, end, whole = 0, size2, True
+        start, end, is_old_root = 0, size2, True
         while size1 != end:
-            middle = start + _split(end - start)
+            middle = start + _split_point(end - start)
             if size1 <= middle:
-                proof.append(self._range(middle, end))
+                proof.append(self._range_root(middle, end))
                 end = middle
             else:
-                proof.append(self._range(start, middle))
-                start, whole = middle, False
-        if not whole:
-            proof.append(self._range(start, end))
+                proof.append(self._range_root(start, middle))
+                start, is_old_root = middle, False
+        if not is_old_root:
+            proof.append(self._range_root(start, end))
         return tuple(reversed(proof))
 
-    def _range(self, start: int, end: int) -> bytes:
+    def _range_root(self, start: int, end: int) -> bytes:
         """Return the root over leaves `start` to `end - 1`.
 
         `start` must be a multiple of a power of two that is at least the range's width.
         """
         root = b""
-        for at, depth in reversed(_spans(start, end)):
-            peak = self._node(depth, at >> depth)
+        for first_leaf, depth in reversed(_split_into_subtrees(start, end)):
+            peak = self._subtree_root(depth, first_leaf >> depth)
             root = node_hash(peak, root) if root else peak
         return root or EMPTY_ROOT
 
@@ -184,8 +184,10 @@ class Log(MerkleProver):
         `begin` is the number of pruned leaves, and `peaks` holds the roots of their complete
         subtrees, as returned by `Log.peaks`.
         """
-        first = Peaks(begin, peaks)
-        self._levels = [bytearray(first.at(depth)) for depth in range(max(1, begin.bit_length()))]
+        initial_peaks = Peaks(begin, peaks)
+        self._levels = [
+            bytearray(initial_peaks.at(depth)) for depth in range(max(1, begin.bit_length()))
+        ]
         self._root: bytes | None = None
         self.begin = self.size = begin
         for leaf in leaf_hashes:
@@ -209,13 +211,21 @@ class Log(MerkleProver):
         largest first.
         """
         invariant(self.begin <= size <= self.size, "tree size out of range", size=size)
-        return b"".join([self._node(depth, at >> depth) for at, depth in _spans(0, size)])
+        return b"".join(
+            [
+                self._subtree_root(depth, first_leaf >> depth)
+                for first_leaf, depth in _split_into_subtrees(0, size)
+            ]
+        )
 
-    def forget(self, begin: int) -> None:
+    def prune(self, begin: int) -> None:
         """Prune the first `begin` leaves, keeping only the roots of their complete subtrees."""
         invariant(self.begin <= begin <= self.size, "pruning position out of range", begin=begin)
         for depth, level in enumerate(self._levels):
-            del level[: 32 * (_kept_from(begin, depth) - _kept_from(self.begin, depth))]
+            del level[
+                : 32
+                * (_first_retained_index(begin, depth) - _first_retained_index(self.begin, depth))
+            ]
         self.begin = begin
 
     def leaf(self, index: int) -> bytes:
@@ -223,7 +233,7 @@ class Log(MerkleProver):
         invariant(
             self.begin <= index < self.size, "leaf index out of range", index=index, size=self.size
         )
-        return self._node(0, index)
+        return self._subtree_root(0, index)
 
     def nodes(self, depth: int, start: int, count: int) -> bytes:
         """Return the concatenated roots of `count` subtrees of 2^depth leaves, from subtree
@@ -237,7 +247,7 @@ class Log(MerkleProver):
             depth=depth,
             end=start + count,
         )
-        first = start - _kept_from(self.begin, depth)
+        first = start - _first_retained_index(self.begin, depth)
         invariant(first >= 0, "the requested subtrees have been pruned", depth=depth, start=start)
         return bytes(self._levels[depth][32 * first : 32 * (first + count)])
 
@@ -245,11 +255,11 @@ class Log(MerkleProver):
         """Return the root over the first `size` leaves, or over all leaves by default."""
         if size is None or size == self.size:
             if self._root is None:
-                self._root = self._range(0, self.size)
+                self._root = self._range_root(0, self.size)
             return self._root
         return super().root(size)
 
-    def root_with(self, pending: Sequence[bytes]) -> bytes:
+    def root_after_append(self, pending: Sequence[bytes]) -> bytes:
         """Return the root that the log would have after appending `pending`, without modifying it.
 
         This is used for pipelined blocks that are not final yet.
@@ -257,17 +267,17 @@ class Log(MerkleProver):
         # A maximal complete subtree is the last node of its level.
         size, levels = self.size, self._levels
         depths = reversed(range(size.bit_length()))
-        longer = _Peaks([bytes(levels[depth][-32:]) for depth in depths if size >> depth & 1])
-        longer.size = size
+        extended = _PeakStack([bytes(levels[depth][-32:]) for depth in depths if size >> depth & 1])
+        extended.size = size
         for leaf in pending:
-            longer.append(leaf)
-        return longer.root()
+            extended.append(leaf)
+        return extended.root()
 
-    def _node(self, depth: int, position: int) -> bytes:
+    def _subtree_root(self, depth: int, position: int) -> bytes:
         return self.nodes(depth, position, 1)
 
 
-def _kept_from(begin: int, depth: int) -> int:
+def _first_retained_index(begin: int, depth: int) -> int:
     """Return the index of the first node at one tree level that is kept when old leaves are pruned.
 
     `begin` is the number of pruned leaves. A node at level `depth` covers 2^depth leaves.
@@ -281,22 +291,23 @@ class Peaks:
     It needs 32 bytes for each set bit of its size.
     """
 
-    __slots__ = ("_at", "size")
+    __slots__ = ("_roots_by_depth", "size")
 
-    def __init__(self, size: int = 0, joined: bytes = b"") -> None:
+    def __init__(self, size: int = 0, peak_hashes: bytes = b"") -> None:
         """Restore a Merkle tree of `size` leaves from the concatenated roots of its complete
         subtrees.
 
         `joined()` returns the roots in this form.
         """
         invariant(
-            len(joined) == 32 * size.bit_count(),
+            len(peak_hashes) == 32 * size.bit_count(),
             "the number of subtree roots does not match the tree size",
             size=size,
         )
         depths = [depth for depth in range(size.bit_length()) if size >> depth & 1]
-        self._at = {
-            depth: joined[32 * at : 32 * at + 32] for at, depth in enumerate(reversed(depths))
+        self._roots_by_depth = {
+            depth: peak_hashes[32 * index : 32 * index + 32]
+            for index, depth in enumerate(reversed(depths))
         }
         """The root of the maximal complete subtree of 2^depth leaves, by depth."""
         self.size = size
@@ -305,31 +316,37 @@ class Peaks:
         """Return the stored root of the complete subtree with 2^depth leaves, or empty bytes if
         none.
         """
-        return self._at.get(depth, b"")
+        return self._roots_by_depth.get(depth, b"")
 
-    def joined(self) -> bytes:
+    def to_bytes(self) -> bytes:
         """Return the concatenated subtree roots, largest subtree first."""
-        return b"".join([self._at[depth] for depth in sorted(self._at, reverse=True)])
+        return b"".join(
+            [self._roots_by_depth[depth] for depth in sorted(self._roots_by_depth, reverse=True)]
+        )
 
     def extend(self, leaf_hashes: Sequence[bytes]) -> None:
         """Append 32-byte leaf hashes, at a cost of one hash per leaf."""
         level, depth = b"".join(leaf_hashes), 0
         invariant(len(level) == 32 * len(leaf_hashes), "a leaf hash is not 32 bytes")
         while level:
-            level = self._at.pop(depth, b"") + level
+            level = self._roots_by_depth.pop(depth, b"") + level
             if len(level) & 32:
-                self._at[depth], level = level[-32:], level[:-32]
+                self._roots_by_depth[depth], level = level[-32:], level[:-32]
             level, depth = level_above(level), depth + 1
         self.size += len(leaf_hashes)
 
     def root(self) -> bytes:
         root = b""
-        for depth in sorted(self._at):
-            root = node_hash(self._at[depth], root) if root else self._at[depth]
+        for depth in sorted(self._roots_by_depth):
+            root = (
+                node_hash(self._roots_by_depth[depth], root)
+                if root
+                else self._roots_by_depth[depth]
+            )
         return root or EMPTY_ROOT
 
 
-class _Peaks:
+class _PeakStack:
     """The roots of a log's maximal complete subtrees, largest first."""
 
     __slots__ = ("_peaks", "size")
@@ -351,12 +368,12 @@ class _Peaks:
         return root or EMPTY_ROOT
 
 
-def _split(width: int) -> int:
+def _split_point(width: int) -> int:
     """Return the largest power of two that is less than `width`, which must be at least 2."""
     return 1 << ((width - 1).bit_length() - 1)
 
 
-def _spans(start: int, end: int) -> list[tuple[int, int]]:
+def _split_into_subtrees(start: int, end: int) -> list[tuple[int, int]]:
     """Split leaves `start` to `end - 1` into complete subtrees as (first leaf, depth), largest
     first.
     """
@@ -388,7 +405,7 @@ def verify_inclusion(
     return last == 0 and hash_ == root
 
 
-def root_of_path(leaf: bytes, index: int, path: Sequence[bytes]) -> bytes | None:
+def compute_root_from_path(leaf: bytes, index: int, path: Sequence[bytes]) -> bytes | None:
     """Compute the root from a leaf hash, its index and its path, or return None if the path is
     invalid.
 
@@ -399,9 +416,9 @@ def root_of_path(leaf: bytes, index: int, path: Sequence[bytes]) -> bytes | None
     if not (0 <= index <= SIZE_MAX and _are_hashes(leaf, *path)):
         return None
     node, hash_ = index, leaf
-    for left in range(len(path), 0, -1):
-        sibling = path[-left]
-        if not node & 1 and node.bit_count() < left:
+    for remaining in range(len(path), 0, -1):
+        sibling = path[-remaining]
+        if not node & 1 and node.bit_count() < remaining:
             hash_ = node_hash(hash_, sibling)
         elif node:
             # On the right edge, only left siblings remain, and an even node moves up without one.
@@ -432,18 +449,21 @@ def verify_consistency(
     node, last = size1 - 1, size2 - 1
     while node & 1:
         node, last = node >> 1, last >> 1
-    first = second = hashes[0]
+    computed_root1 = computed_root2 = hashes[0]
     for sibling in hashes[1:]:
         if last == 0:
             return False
         if node & 1 or node == last:
-            first, second = node_hash(sibling, first), node_hash(sibling, second)
+            computed_root1, computed_root2 = (
+                node_hash(sibling, computed_root1),
+                node_hash(sibling, computed_root2),
+            )
             while not node & 1 and node:
                 node, last = node >> 1, last >> 1
         else:
-            second = node_hash(second, sibling)
+            computed_root2 = node_hash(computed_root2, sibling)
         node, last = node >> 1, last >> 1
-    return last == 0 and first == root1 and second == root2
+    return last == 0 and computed_root1 == root1 and computed_root2 == root2
 
 
 def _are_hashes(*values: bytes) -> bool:

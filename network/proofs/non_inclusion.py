@@ -19,7 +19,7 @@ from tallystick.network.proofs.expiry_windows import (
     AUTHORISED,
     CLOSED_WINDOW,
     ENTRY_BYTES,
-    NAME_BYTES,
+    ENTRY_PREFIX_BYTES,
     WINDOWS_KEY,
     WINDOWS_MARK,
     ClosedWindow,
@@ -27,19 +27,19 @@ from tallystick.network.proofs.expiry_windows import (
     window_key,
     window_start,
 )
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.proofs.merkle import leaf_hash, verify_inclusion
-from tallystick.network.proofs.outcome_checks import proven_transaction
+from tallystick.network.proofs.outcome_checks import decode_proof_transaction
 from tallystick.network.proofs.receipts import BlockProof, Path
-from tallystick.network.proofs.state_proof import StateProof, verify_state
+from tallystick.network.proofs.state_proof import StateProof, verify_state_proof
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
 from tallystick.network.proofs.verification_result import (
     EXIT_NOT_VERIFIED,
     Check,
     Verdict,
-    expect,
-    run,
-    well_formed,
+    check_well_formed,
+    require_proof,
+    run_checks,
 )
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire import bounds
@@ -48,7 +48,7 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import Transaction
-from tallystick.network.wire.transactions.field_checks import field_fault
+from tallystick.network.wire.transactions.field_checks import find_field_error
 
 _VERSION: Final = 1
 
@@ -86,7 +86,7 @@ class AbsenceProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
     """The entry just after the digest's position, or None if there is none."""
     block: BlockProof
 
-    __repr__ = readable
+    __repr__ = format_repr
 
 
 class Absence(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -148,7 +148,7 @@ def check_absence(verifier: Verifier, absence: Absence) -> Verdict:
 
     Otherwise the same as `verify_absence`.
     """
-    checks = run([("form", lambda: well_formed(ABSENCE, absence))])
+    checks = run_checks([("form", lambda: check_well_formed(ABSENCE, absence))])
     if not checks[-1].ok:
         return Verdict(False, EXIT_NOT_VERIFIED, checks)
     verdict = verifier.block(absence.proof.block)
@@ -163,43 +163,43 @@ def check_absence(verifier: Verifier, absence: Absence) -> Verdict:
 
 def _check_non_inclusion(verifier: Verifier, absence: Absence) -> tuple[Check, ...]:
     try:
-        transaction = proven_transaction(absence.transaction)
+        transaction = decode_proof_transaction(absence.transaction)
     except Refused as refusal:
         return (Check("transaction", False, refusal.detail),)
     proof = absence.proof
     root, window_ms = proof.block.result.state_root, verifier.genesis.parameters.window_ms
     start_ms = window_start(transaction.valid_until_ms, window_ms)
-    place = lowest_authorized_entry(transaction.account, transaction.id, absence.digest)
-    return run(
+    sort_key = lowest_authorized_entry(transaction.account, transaction.id, absence.digest)
+    return run_checks(
         [
-            ("transaction", lambda: _this_network(verifier, absence, transaction)),
-            ("identity", lambda: _identity(verifier, absence, transaction)),
-            ("closed", lambda: _closed(proof, root, start_ms)),
-            ("window", lambda: _window(proof, root, start_ms)),
-            ("absent", lambda: _absent(proof, place)),
+            ("transaction", lambda: _check_transaction(verifier, absence, transaction)),
+            ("identity", lambda: _check_digest(verifier, absence, transaction)),
+            ("closed", lambda: _check_window_closed(proof, root, start_ms)),
+            ("window", lambda: _check_window_record(proof, root, start_ms)),
+            ("absent", lambda: _check_digest_absent(proof, sort_key)),
         ]
     )
 
 
-def _this_network(verifier: Verifier, absence: Absence, transaction: Transaction) -> str:
-    expect(
+def _check_transaction(verifier: Verifier, absence: Absence, transaction: Transaction) -> str:
+    require_proof(
         absence.version == _VERSION,
         f"non-inclusion proof version {absence.version} is not supported",
     )
-    expect(transaction.chain == verifier.chain, "the transaction is for another network")
-    expect(transaction.lane == verifier.genesis.lane, "the transaction is for another lane")
-    expect(
+    require_proof(transaction.chain == verifier.chain, "the transaction is for another network")
+    require_proof(transaction.lane == verifier.genesis.lane, "the transaction is for another lane")
+    require_proof(
         not transaction.witnesses,
         "the transaction in a non-inclusion proof must not contain signatures",
     )
-    fault = field_fault(transaction)
-    expect(fault is None, fault or "")
+    field_error = find_field_error(transaction)
+    require_proof(field_error is None, field_error or "")
     return "the transaction's bytes are canonical and for this network"
 
 
-def _identity(verifier: Verifier, absence: Absence, transaction: Transaction) -> str:
+def _check_digest(verifier: Verifier, absence: Absence, transaction: Transaction) -> str:
     digest = verifier.digest(transaction)
-    expect(digest == absence.digest, "the proof's digest does not match its transaction")
+    require_proof(digest == absence.digest, "the proof's digest does not match its transaction")
     until_ms = transaction.valid_until_ms
     return (
         f"digest {digest.hex()} covers the deadline, so the transaction could be ordered only "
@@ -207,22 +207,24 @@ def _identity(verifier: Verifier, absence: Absence, transaction: Transaction) ->
     )
 
 
-def _closed(proof: AbsenceProof, root: bytes, start_ms: int) -> str:
+def _check_window_closed(proof: AbsenceProof, root: bytes, start_ms: int) -> str:
     value = WINDOWS_MARK.encode(proof.mark)
-    held = _holds(root, WINDOWS_KEY, value, proof.mark_proof)
-    expect(held, "the proof of the closed expiry windows does not match the state root")
+    is_proven = _is_state_value_proven(root, WINDOWS_KEY, value, proof.mark_proof)
+    require_proof(is_proven, "the proof of the closed expiry windows does not match the state root")
     oldest_ms = proof.mark.oldest_ms
-    expect(start_ms < oldest_ms, "the deadline's expiry window was not closed yet")
+    require_proof(start_ms < oldest_ms, "the deadline's expiry window was not closed yet")
     return (
         f"all expiry windows before {oldest_ms} are closed, including the deadline's, which starts "
         f"at {start_ms}"
     )
 
 
-def _window(proof: AbsenceProof, root: bytes, start_ms: int) -> str:
+def _check_window_record(proof: AbsenceProof, root: bytes, start_ms: int) -> str:
     value = None if proof.window is None else CLOSED_WINDOW.encode(proof.window)
-    held = _holds(root, window_key(start_ms), value, proof.window_proof)
-    expect(held, "the proof of the expiry window's record does not match the state root")
+    is_proven = _is_state_value_proven(root, window_key(start_ms), value, proof.window_proof)
+    require_proof(
+        is_proven, "the proof of the expiry window's record does not match the state root"
+    )
     if proof.window is None:
         return "the expiry window has no record, so no transaction was ordered in it"
     return (
@@ -230,32 +232,37 @@ def _window(proof: AbsenceProof, root: bytes, start_ms: int) -> str:
     )
 
 
-def _absent(proof: AbsenceProof, place: bytes) -> str:
+def _check_digest_absent(proof: AbsenceProof, sort_key: bytes) -> str:
     window, before, after = proof.window, proof.before, proof.after
     if window is None:
-        expect(
+        require_proof(
             before is None and after is None, "the proof lists entries for an empty expiry window"
         )
         return "the expiry window is empty and closed"
     first = 0 if before is None else before.index + 1
     last = window.count if after is None else after.index
-    expect(first == last, "the two neighbouring entries are not adjacent")
+    require_proof(first == last, "the two neighbouring entries are not adjacent")
     for neighbour in (before, after):
         if neighbour is not None:
             leaf = leaf_hash(neighbour.entry)
-            stands = verify_inclusion(
+            is_included = verify_inclusion(
                 leaf, neighbour.index, window.count, neighbour.path, window.root
             )
-            expect(stands, "the Merkle path of a neighbouring entry is invalid")
-    below = before is None or before.entry < place
-    above = after is None or after.entry[:NAME_BYTES] > place[:NAME_BYTES]
-    expect(below and above, "the digest does not sort between the two neighbouring entries")
+            require_proof(is_included, "the Merkle path of a neighbouring entry is invalid")
+    is_after_lower = before is None or before.entry < sort_key
+    is_before_upper = (
+        after is None or after.entry[:ENTRY_PREFIX_BYTES] > sort_key[:ENTRY_PREFIX_BYTES]
+    )
+    require_proof(
+        is_after_lower and is_before_upper,
+        "the digest does not sort between the two neighbouring entries",
+    )
     return (
         f"the digest is absent: it would sort between entries {first - 1} and {last} of "
         f"{window.count}"
     )
 
 
-def _holds(root: bytes, key: bytes, value: bytes | None, proof: StateProof) -> bool:
+def _is_state_value_proven(root: bytes, key: bytes, value: bytes | None, proof: StateProof) -> bool:
     leaf = None if value is None else state_leaf(key, value)
-    return verify_state(root, sha256(key).digest(), leaf, proof)
+    return verify_state_proof(root, sha256(key).digest(), leaf, proof)

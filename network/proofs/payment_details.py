@@ -13,14 +13,19 @@ from decimal import Decimal
 from numbers import Number
 from typing import Final, Literal, TypeAlias
 
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.proofs.payment_events import signed_legs
 from tallystick.network.wire import money
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.text_checks import has_recent_unicode, is_printable, plain, trimmed
+from tallystick.network.wire.text_checks import (
+    has_recent_unicode,
+    is_printable,
+    plain,
+    strip_whitespace,
+)
 from tallystick.network.wire.transactions import (
     Decide,
     Instruction,
@@ -28,7 +33,7 @@ from tallystick.network.wire.transactions import (
     Ruling,
     Transaction,
 )
-from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
 from tallystick.network.wire.transactions.instructions import ResolveAction
 
 _UETR = re.compile("H{8}-H{4}-4H{3}-[89abAB]H{3}-H{12}".replace("H", "[0-9a-fA-F]"))
@@ -81,7 +86,7 @@ class Payment:
     asset: str
     id: PaymentId
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     def __str__(self) -> str:
         return f"{self.amount} {self.asset} from {self.payer.hex()} to {self.payee.hex()}"
@@ -125,7 +130,7 @@ class PaymentFields:
         return None if self.payment is None else self.payment.asset
 
 
-def payment_in(
+def extract_payment(
     transaction: Transaction, exponents: Mapping[str, int], moved_minor: int | None = None
 ) -> Payment | None:
     """Return a transaction's payment details, or None unless it is a payment with one leg.
@@ -133,29 +138,31 @@ def payment_in(
     `exponents` maps the genesis assets to their decimal places. `moved_minor` is the amount
     actually moved, if known; it can be less than the signed amount when a hold is partly paid.
     """
-    legs = legs_in(transaction, exponents, moved_minor)
+    legs = extract_legs(transaction, exponents, moved_minor)
     return legs[0] if len(legs) == 1 else None
 
 
-def legs_in(
+def extract_legs(
     transaction: Transaction, exponents: Mapping[str, int], moved_minor: int | None = None
 ) -> tuple[Payment, ...]:
     """Return the details of each leg of a payment, including a deal's legs in both directions.
 
-    The arguments are those of `payment_in`. `moved_minor` applies only to a payment with one leg,
-    because several legs always settle in full. The payer of a seizure is the debited account.
+    The arguments are those of `extract_payment`. `moved_minor` applies only to a payment with one
+    leg, because several legs always settle in full. The payer of a seizure is the debited account.
     """
     legs = signed_legs(transaction)
-    details = []
+    payments = []
     for leg in legs:
-        minor = leg.amount_minor if moved_minor is None or len(legs) > 1 else moved_minor
-        exponent = exponents.get(leg.asset, money.decimals_of(leg.asset))
-        amount = Decimal(money.format_amount(minor, exponent))
-        details.append(Payment(leg.debtor, leg.creditor, amount, minor, leg.asset, transaction.id))
-    return tuple(details)
+        amount_minor = leg.amount_minor if moved_minor is None or len(legs) > 1 else moved_minor
+        exponent = exponents.get(leg.asset, money.asset_decimals(leg.asset))
+        amount = Decimal(money.format_amount(amount_minor, exponent))
+        payments.append(
+            Payment(leg.debtor, leg.creditor, amount, amount_minor, leg.asset, transaction.id)
+        )
+    return tuple(payments)
 
 
-def sides_of(
+def decode_legs_by_side(
     raw: bytes, exponents: Mapping[str, int], moved_minor: int | None = None
 ) -> tuple[tuple[Payment, ...], tuple[Payment, ...]]:
     """Decode a verified transaction. Return the legs that it pays, and those that the counterparty
@@ -163,31 +170,31 @@ def sides_of(
 
     Both are empty if it pays no account or if this release does not know its type.
     """
-    if later_kind(raw) is not None:
+    if unknown_kind_number(raw) is not None:
         return (), ()
     transaction = decode(raw)
-    legs = legs_in(transaction, exponents, moved_minor)
-    other = transaction.counterparty if isinstance(transaction, Instruction) else None
-    if other is None:
+    legs = extract_legs(transaction, exponents, moved_minor)
+    counterparty = transaction.counterparty if isinstance(transaction, Instruction) else None
+    if counterparty is None:
         return legs, ()
-    own = tuple(leg for leg in legs if leg.payer != other)
-    return own, tuple(leg for leg in legs if leg.payer == other)
+    own_legs = tuple(leg for leg in legs if leg.payer != counterparty)
+    return own_legs, tuple(leg for leg in legs if leg.payer == counterparty)
 
 
-def payment_of(
+def decode_payment(
     raw: bytes, exponents: Mapping[str, int], moved_minor: int | None = None
 ) -> Payment | None:
     """Decode a verified transaction and return its payment details.
 
     Returns None if it moves no money or if this release does not know its type.
     """
-    known = later_kind(raw) is None
-    return payment_in(decode(raw), exponents, moved_minor) if known else None
+    is_known_kind = unknown_kind_number(raw) is None
+    return extract_payment(decode(raw), exponents, moved_minor) if is_known_kind else None
 
 
 def decode_action(raw: bytes) -> Action | None:
     """Return what a verified transaction does to a pending payment, or None for any other type."""
-    transaction = decode(raw) if raw and later_kind(raw) is None else None
+    transaction = decode(raw) if raw and unknown_kind_number(raw) is None else None
     if isinstance(transaction, Resolve):
         return _RESOLVE_ACTIONS.get(transaction.action)
     return _RULINGS.get(transaction.verdict) if isinstance(transaction, Decide) else None
@@ -206,12 +213,12 @@ class ExpectedPayment:
     """The payment id, as 32 bytes or as text that `parse_id` accepts."""
 
     @property
-    def names(self) -> tuple[str, ...]:
+    def field_names(self) -> tuple[str, ...]:
         """The names of the fields that are set."""
         return tuple(name for name in self.__slots__ if getattr(self, name) is not None)
 
 
-def closest_leg(
+def find_closest_leg(
     legs: Sequence[Payment], expected: ExpectedPayment, exponents: Mapping[str, int]
 ) -> Payment | None:
     """Return the leg that matches `expected`, or else the one that best explains the mismatch.
@@ -219,14 +226,16 @@ def closest_leg(
     The payee counts most, then the asset. Returns None if there are no legs.
     """
 
-    def distance(leg: Payment) -> tuple[bool, bool, int]:
-        wrong = {name for name, message, _ in differences(leg, expected, exponents) if message}
-        return "payee" in wrong, "asset" in wrong, len(wrong)
+    def mismatch_score(leg: Payment) -> tuple[bool, bool, int]:
+        mismatched_fields = {
+            name for name, message, _ in compare_payment_fields(leg, expected, exponents) if message
+        }
+        return "payee" in mismatched_fields, "asset" in mismatched_fields, len(mismatched_fields)
 
-    return min(legs, key=distance, default=None)
+    return min(legs, key=mismatch_score, default=None)
 
 
-def differences(
+def compare_payment_fields(
     payment: Payment | None, expected: ExpectedPayment, exponents: Mapping[str, int]
 ) -> Iterator[tuple[str, str, str]]:
     """Compare a payment with each expected field, yielding (name, mismatch message, actual value).
@@ -234,20 +243,26 @@ def differences(
     The message is empty if the field matches. An invalid expected value counts as a mismatch, and
     the message explains the error.
     """
-    for name in expected.names:
+    for name in expected.field_names:
         if payment is None:
             yield name, "the transaction is not a payment", ""
             continue
-        is_ = _is(payment, name)
+        actual = _format_actual_field(payment, name)
         try:
-            wanted = _wanted(name, getattr(expected, name), payment.asset, exponents)
-        except Refused as refused:
-            yield name, f"the expected value is invalid: {refused.detail}", is_
+            expected_text = _format_expected_field(
+                name, getattr(expected, name), payment.asset, exponents
+            )
+        except Refused as error:
+            yield name, f"the expected value is invalid: {error.detail}", actual
             continue
-        yield name, "" if is_ == wanted else f"expected {wanted}, but found {is_}", is_
+        yield (
+            name,
+            "" if actual == expected_text else f"expected {expected_text}, but found {actual}",
+            actual,
+        )
 
 
-def _is(payment: Payment, name: str) -> str:
+def _format_actual_field(payment: Payment, name: str) -> str:
     """Return one field of a payment as text."""
     if name == "reference":
         return payment.id.hex()
@@ -255,26 +270,29 @@ def _is(payment: Payment, name: str) -> str:
     return value.hex() if isinstance(value, bytes) else str(value)
 
 
-def _wanted(name: str, value: object, asset: str, exponents: Mapping[str, int]) -> str:
+def _format_expected_field(
+    name: str, value: object, asset: str, exponents: Mapping[str, int]
+) -> str:
     """Format the expected value of a payment field as text, for comparison with the actual value.
 
-    The format matches that of `_is`. Raises `Refused` if the value is invalid.
+    The format matches that of `_format_actual_field`. Raises `Refused` if the value is invalid.
     """
     if name in ("payee", "payer"):
-        return account_of(value).hex()
+        return to_account_id(value).hex()
     if name == "reference":
-        return id_of(value).hex()
+        return to_payment_id(value).hex()
     if name == "amount":
-        exponent = exponents.get(asset, money.decimals_of(asset))
-        return money.format_amount(minor_of(value, exponent), exponent)
+        exponent = exponents.get(asset, money.asset_decimals(asset))
+        return money.format_amount(to_minor_units(value, exponent), exponent)
     if not isinstance(value, str):
         raise Refused(
-            RejectReason.BAD_FIELD, f"an asset must be a code such as USD, not {kind_of(value)}"
+            RejectReason.BAD_FIELD,
+            f"an asset must be a code such as USD, not {describe_value_type(value)}",
         )
     return value
 
 
-def minor_of(amount: object, exponent: int) -> int:
+def to_minor_units(amount: object, exponent: int) -> int:
     """Convert an amount given as a string or `Decimal` to minor units.
 
     Raises `Refused` for an integer, and for a float, which cannot represent most amounts exactly.
@@ -282,13 +300,13 @@ def minor_of(amount: object, exponent: int) -> int:
     if not isinstance(amount, Decimal | str):
         raise Refused(
             RejectReason.BAD_FIELD,
-            f'an amount must be a string such as "12.50" or a Decimal, not {kind_of(amount)}',
+            f'an amount must be a string such as "12.50" or a Decimal, not {describe_value_type(amount)}',
         )
     text = amount if isinstance(amount, str) else f"{amount:f}"
     return money.parse_amount(text, exponent)
 
 
-def account_of(account: object) -> AccountId:
+def to_account_id(account: object) -> AccountId:
     """Convert 20 bytes or 40 hex digits to an account id. Raises `Refused` for anything else."""
     if isinstance(account, str):
         return parse_account(account)
@@ -296,7 +314,7 @@ def account_of(account: object) -> AccountId:
         raise Refused(
             RejectReason.BAD_FIELD,
             "an account id must be given as 20 bytes or as a string of 40 hex digits, not "
-            f"{kind_of(account)}",
+            f"{describe_value_type(account)}",
         )
     if len(account) == 33:
         raise Refused(
@@ -309,7 +327,7 @@ def account_of(account: object) -> AccountId:
     return AccountId(account)
 
 
-def id_of(id_: object) -> PaymentId:
+def to_payment_id(id_: object) -> PaymentId:
     """Convert a reference, a UETR, 64 hex digits or 32 bytes to a payment id.
 
     Args:
@@ -325,7 +343,8 @@ def id_of(id_: object) -> PaymentId:
         return parse_id(id_)
     if not isinstance(id_, bytes):
         raise Refused(
-            RejectReason.BAD_FIELD, f"an id must be a string or 32 bytes, not {kind_of(id_)}"
+            RejectReason.BAD_FIELD,
+            f"an id must be a string or 32 bytes, not {describe_value_type(id_)}",
         )
     if len(id_) != 32:
         raise Refused(
@@ -336,33 +355,36 @@ def id_of(id_: object) -> PaymentId:
     return PaymentId(id_)
 
 
-def kind_of(value: object) -> str:
+def describe_value_type(value: object) -> str:
     """Describe a wrongly typed value for an error message, such as "the float 12.5" or "a
     PosixPath".
     """
-    name = type(value).__name__
+    type_name = type(value).__name__
     if isinstance(value, Number):
-        return f"the {name} {value!r}"
-    plain = {"NoneType": "None", "bytes": "bytes", "str": "text"}
-    return plain.get(name) or f"{'an' if name[0] in 'AEIOUaeiou' else 'a'} {name}"
+        return f"the {type_name} {value!r}"
+    descriptions = {"NoneType": "None", "bytes": "bytes", "str": "text"}
+    return (
+        descriptions.get(type_name)
+        or f"{'an' if type_name[0] in 'AEIOUaeiou' else 'a'} {type_name}"
+    )
 
 
 def id_from_uetr(uetr: str) -> PaymentId:
     """Convert a UETR (an ISO 20022 version 4 UUID) to a payment id: 16 zero bytes, then the
     UUID.
     """
-    text = trimmed(uetr)
+    text = strip_whitespace(uetr)
     if not _UETR.fullmatch(text):
         raise Refused(RejectReason.BAD_FIELD, f"{uetr!r} is not a UETR (a version 4 UUID)")
     return PaymentId(_UETR_PAD + bytes.fromhex(text.replace("-", "")))
 
 
-def uetr_of(id_: bytes) -> str | None:
+def uetr_from_id(id_: bytes) -> str | None:
     """Return the UETR that a payment id encodes, or None if it encodes none."""
     if len(id_) != 32 or id_[:16] != _UETR_PAD:
         return None
-    raw = id_[16:].hex()
-    text = "-".join((raw[:8], raw[8:12], raw[12:16], raw[16:20], raw[20:]))
+    digits = id_[16:].hex()
+    text = "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]))
     return text if _UETR.fullmatch(text) else None
 
 
@@ -394,8 +416,8 @@ def parse_id(text: str) -> PaymentId:
 
     Text that resembles a hex id or a UETR must be a valid one, or `Refused` is raised.
     """
-    bare = trimmed(text)
-    digits = _without_0x(bare)
+    stripped = strip_whitespace(text)
+    digits = _strip_hex_prefix(stripped)
     if re.fullmatch(r"[0-9a-fA-F]{40,}", digits):
         if len(digits) != 64:
             raise Refused(
@@ -405,24 +427,24 @@ def parse_id(text: str) -> PaymentId:
         return PaymentId(bytes.fromhex(digits))
     if re.fullmatch(r"[0-9a-fA-F]+(-[0-9a-fA-F]+){4}", digits):
         return id_from_uetr(digits)
-    return id_from_reference(bare)
+    return id_from_reference(stripped)
 
 
 def is_reference(text: str) -> bool:
     """Return whether `parse_id` treats `text` as a free-text reference, not as hex or a UETR."""
     try:
-        return parse_id(text) == id_from_reference(trimmed(text))
+        return parse_id(text) == id_from_reference(strip_whitespace(text))
     except Refused:
         return False
 
 
 def parse_account(text: str) -> AccountId:
     """Parse an account id from 40 hex digits (optional 0x), or raise `Refused`."""
-    digits = _without_0x(trimmed(text))
+    digits = _strip_hex_prefix(strip_whitespace(text))
     if not re.fullmatch(r"[0-9a-fA-F]{40}", digits):
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} is not an account (40 hex digits)")
     return AccountId(bytes.fromhex(digits))
 
 
-def _without_0x(text: str) -> str:
+def _strip_hex_prefix(text: str) -> str:
     return text[2:] if text[:2] in ("0x", "0X") else text

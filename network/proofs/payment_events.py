@@ -18,7 +18,7 @@ from typing import Final
 from msgspec import Struct
 
 from tallystick.network.proofs.pending_records import PendingState
-from tallystick.network.proofs.receipts import INTERIM, Cause, Outcome, Outcome2, Status
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Outcome, Outcome2, Status
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
@@ -160,7 +160,7 @@ def own_legs(transaction: Transaction) -> tuple[Leg, ...]:
 
 
 def _pending_state(outcome: Outcome) -> PendingState | None:
-    if outcome.status not in INTERIM:
+    if outcome.status not in INTERIM_STATUSES:
         return None
     if outcome.status == Status.QUEUED:
         return PendingState.QUEUED

@@ -18,13 +18,13 @@ _HEIGHT_MAX: Final = 10**13 - 1
 """The largest height that the books service can represent in a position."""
 
 
-def named_by(transaction: Transaction) -> bytes:
+def get_payment_reference(transaction: Transaction) -> bytes:
     """Return the transaction's reference to the payment request it pays or the payment it refunds.
 
     Returns empty bytes if it has none.
     """
-    root: bytes = getattr(transaction, "request", transaction.payload_root)
-    return b"" if root == ZERO else root
+    reference: bytes = getattr(transaction, "request", transaction.payload_root)
+    return b"" if reference == ZERO else reference
 
 
 def is_marker(transaction: Transaction) -> bool:
@@ -37,19 +37,19 @@ def is_marker(transaction: Transaction) -> bool:
     return is_to_self and transaction.payload_root != ZERO
 
 
-def refund_name(height: int, index: int, name12: bytes) -> bytes:
+def encode_refund_reference(height: int, index: int, suffix: bytes) -> bytes:
     """Return the 32-byte reference for a refund of the payment at `height` and `index`."""
-    return REFUND + height.to_bytes(8, "big") + index.to_bytes(4, "big") + name12
+    return REFUND + height.to_bytes(8, "big") + index.to_bytes(4, "big") + suffix
 
 
-def refunded(named: bytes) -> tuple[int, int] | None:
+def decode_refund_reference(reference: bytes) -> tuple[int, int] | None:
     """Decode a refund reference into the block height and index of the original payment.
 
     Returns None if the bytes are not a refund reference.
     """
-    if len(named) != 32 or not named.startswith(REFUND):
+    if len(reference) != 32 or not reference.startswith(REFUND):
         return None
-    height, index = int.from_bytes(named[8:16], "big"), int.from_bytes(named[16:20], "big")
+    height, index = int.from_bytes(reference[8:16], "big"), int.from_bytes(reference[16:20], "big")
     if not 0 < height <= _HEIGHT_MAX or index >= bounds.BLOCK_OUTCOMES_MAX:
         return None
     return height, index

@@ -189,7 +189,7 @@ def pending_key(bank: int, account: bytes, id_: bytes) -> bytes:
     return PENDING + bank.to_bytes(4, "big") + account + id_
 
 
-def bank_in_key(key: bytes) -> int:
+def parse_bank_from_key(key: bytes) -> int:
     """Return the bank of a held payment, a pending instruction or a bank's slot, given its key."""
     return int.from_bytes(key.removeprefix(DUE).partition(b"/")[2][:4], "big")
 

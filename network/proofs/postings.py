@@ -28,11 +28,11 @@ class Posting(NamedTuple):
     """The same for its `ended` counter."""
 
 
-def postings_of(transaction: Transaction, outcome: Outcome) -> list[Posting]:
+def derive_postings(transaction: Transaction, outcome: Outcome) -> list[Posting]:
     """Return what `outcome` did to each account: the payer's postings first, then the payees'."""
     event = decode_payment_event(transaction, outcome)
-    interim, later = event.waiting_for is not None, outcome.cause != Cause.TRANSACTION
-    if not event.legs or not (outcome.status == Status.SETTLED or interim or later):
+    is_interim, resolves_pending = event.waiting_for is not None, outcome.cause != Cause.TRANSACTION
+    if not event.legs or not (outcome.status == Status.SETTLED or is_interim or resolves_pending):
         return []
     payee_postings = [
         Posting(leg.payee, leg.asset, leg.moved_minor)
@@ -41,9 +41,9 @@ def postings_of(transaction: Transaction, outcome: Outcome) -> list[Posting]:
     ]
     if event.kind is PaymentKind.ISSUANCE:
         return payee_postings
-    moved, reserved = Counter[str](), Counter[str]()
+    moved_amounts, reserved = Counter[str](), Counter[str]()
     for leg in event.legs:
-        moved[leg.asset] += leg.moved_minor
+        moved_amounts[leg.asset] += leg.moved_minor
         reserved[leg.asset] += leg.reserved_change_minor
     # A seizure or a redemption is outside the hourly totals, so it begins and ends at once.
     is_payment = event.kind is PaymentKind.PAYMENT
@@ -53,11 +53,11 @@ def postings_of(transaction: Transaction, outcome: Outcome) -> list[Posting]:
             asset,
             in_minor=max(0, -moved_minor - reserved[asset]),
             out_minor=max(0, moved_minor + reserved[asset]),
-            sent_minor=moved_minor if is_payment and not later else 0,
+            sent_minor=moved_minor if is_payment and not resolves_pending else 0,
             reserved_minor=reserved[asset],
         )
-        for asset, moved_minor in moved.items()
+        for asset, moved_minor in moved_amounts.items()
     ]
-    began, ended = int(interim or not is_payment), int(later or not is_payment)
+    began, ended = int(is_interim or not is_payment), int(resolves_pending or not is_payment)
     payer_postings[0] = payer_postings[0]._replace(began=began, ended=ended)
     return payer_postings + payee_postings

@@ -20,30 +20,30 @@ Verify = Callable[[bytes, bytes, bytes], bool]
 """A signature check: (public key, message, signature) → valid. Production uses `verify_vote`."""
 
 
-def quorum_of(members: int) -> int:
+def pbft_quorum_size(validator_count: int) -> int:
     """Return the PBFT quorum size, ⌈2n/3⌉.
 
     Any two quorums share an honest validator if at most f = ⌊(n-1)/3⌋ are faulty. The usual 2f+1 is
     too small for n = 5.
     """
-    return -(-2 * members // 3)
+    return -(-2 * validator_count // 3)
 
 
-def faults_of(members: int) -> int:
+def max_byzantine_faults(validator_count: int) -> int:
     """Return the number of Byzantine validators that PBFT tolerates, ⌊(n-1)/3⌋."""
-    return (members - 1) // 3
+    return (validator_count - 1) // 3
 
 
-def majority_of(members: int) -> int:
+def raft_quorum_size(validator_count: int) -> int:
     """Return the Raft quorum size, ⌊n/2⌋ + 1. Any two majorities overlap, which suffices for
     crashes.
     """
-    return members // 2 + 1
+    return validator_count // 2 + 1
 
 
-def crashes_of(members: int) -> int:
+def max_crash_faults(validator_count: int) -> int:
     """Return the number of crashed validators that Raft tolerates, ⌊(n-1)/2⌋."""
-    return (members - 1) // 2
+    return (validator_count - 1) // 2
 
 
 class CertVote(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

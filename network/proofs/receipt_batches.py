@@ -14,14 +14,14 @@ from tallystick.network.proofs.receipts import (
     BlockProof,
     EpochStep,
     Receipt,
-    item_of,
-    receipt_of,
+    build_bundle_item,
+    build_receipt,
 )
-from tallystick.network.proofs.statement_file import StatementBlock, statement_of
+from tallystick.network.proofs.statement_file import StatementBlock, build_statement
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 
-AT_ONCE_MAX: Final = 250
+BATCH_SIZE_MAX: Final = 250
 """The maximum payments, and the maximum blocks, in one response: about a megabyte."""
 
 
@@ -30,36 +30,40 @@ class PaymentProofs(Struct, array_like=True, frozen=True, forbid_unknown_fields=
 
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)]
     """The validator set changes up to the newest certificate. Epoch e needs the first e of them."""
-    payments: Annotated[tuple[StatementBlock, ...], Meta(max_length=AT_ONCE_MAX)]
-    blocks: Annotated[tuple[BlockProof, ...], Meta(max_length=AT_ONCE_MAX)]
+    payments: Annotated[tuple[StatementBlock, ...], Meta(max_length=BATCH_SIZE_MAX)]
+    blocks: Annotated[tuple[BlockProof, ...], Meta(max_length=BATCH_SIZE_MAX)]
     """The block proofs, with their `epochs` removed."""
 
 
 PAYMENT_PROOFS: Final = Codec(PaymentProofs, bytes_max=8 * 1024 * 1024)
 
 
-def proofs_of(receipts: Iterable[Receipt], blocks: Sequence[BlockProof] = ()) -> PaymentProofs:
+def pack_proofs(receipts: Iterable[Receipt], blocks: Sequence[BlockProof] = ()) -> PaymentProofs:
     """Pack receipts and block proofs into a compact batch, without verifying them.
 
     The receipts must be in ledger order. Their AML findings are omitted.
     """
-    made = statement_of(bytes(20), (), receipts)
-    epochs = max((made.epochs, *(each.epochs for each in blocks)), key=len)
-    return PaymentProofs(epochs, made.blocks, tuple(replace(each, epochs=()) for each in blocks))
+    statement = build_statement(bytes(20), (), receipts)
+    epochs = max((statement.epochs, *(block.epochs for block in blocks)), key=len)
+    return PaymentProofs(
+        epochs, statement.blocks, tuple(replace(block, epochs=()) for block in blocks)
+    )
 
 
-def receipts_in(proofs: PaymentProofs) -> Iterator[Receipt]:
+def unpack_receipts(proofs: PaymentProofs) -> Iterator[Receipt]:
     """Yield each payment's receipt. Receipts of one block share a proof, which is verified only
     once.
     """
-    for each in proofs.payments:
-        block = whole(proofs, each.block)
-        for entry in each.entries:
+    for statement_block in proofs.payments:
+        block = build_standalone_block_proof(proofs, statement_block.block)
+        for entry in statement_block.entries:
             paths = entry.transaction_path, entry.outcome_path
-            yield receipt_of(entry.transaction, block, item_of(entry.outcome, *paths, findings=b""))
+            yield build_receipt(
+                entry.transaction, block, build_bundle_item(entry.outcome, *paths, findings=b"")
+            )
 
 
-def whole(proofs: PaymentProofs, block: BlockProof) -> BlockProof:
+def build_standalone_block_proof(proofs: PaymentProofs, block: BlockProof) -> BlockProof:
     """Return a self-contained block proof by adding the validator set changes that it depends on.
 
     A batch stores those changes only once for all of its blocks.

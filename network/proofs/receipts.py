@@ -15,7 +15,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, ShownFindings
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import U64, Hash, Header, Result
@@ -41,7 +41,7 @@ class Status(IntEnum):
 
 _STATUSES: Final = frozenset(Status)
 
-WAITS_FOR: Final = {
+INTERIM_REASONS: Final = {
     Status.QUEUED: (RejectReason.INSUFFICIENT_FUNDS,),
     Status.HELD: (
         RejectReason.CAP_PER_PAYMENT,
@@ -52,7 +52,7 @@ WAITS_FOR: Final = {
 }
 """The valid reasons for each interim status, apart from those that later releases add."""
 
-INTERIM: Final = tuple(WAITS_FOR)
+INTERIM_STATUSES: Final = tuple(INTERIM_REASONS)
 """The statuses that are valid only as of the receipt's height. A final outcome follows later."""
 
 
@@ -122,7 +122,7 @@ class Outcome(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
     opened: Annotated[bytes, Meta(max_length=20)] = b""
     """The account id that an `OpenAccount` created. Empty otherwise."""
 
-    __repr__ = readable
+    __repr__ = format_repr
 
 
 class Outcome2(Outcome, frozen=True):
@@ -141,33 +141,35 @@ class Outcome2(Outcome, frozen=True):
     """The commitment to the AML findings (see `commitments_to`). Empty if no rule ran."""
 
 
-class _BothVersions(Codec[T]):
+class _VersionedCodec(Codec[T]):
     """A codec for a struct with two versions, told apart by the field count in the first byte."""
 
-    __slots__ = ("_begins", "_second")
+    __slots__ = ("_v2_codec", "_v2_prefix")
 
-    def __init__(self, first: type[T], second: type[T], begins: bytes, bytes_max: int) -> None:
-        super().__init__(first, bytes_max)
-        self._second = Codec(second, bytes_max)
-        self._begins = begins
+    def __init__(
+        self, v1_type: type[T], v2_type: type[T], v2_prefix: bytes, bytes_max: int
+    ) -> None:
+        super().__init__(v1_type, bytes_max)
+        self._v2_codec = Codec(v2_type, bytes_max)
+        self._v2_prefix = v2_prefix
 
     def decode(self, data: bytes) -> T:
-        newer = data[:1] == self._begins
-        return self._second.decode(data) if newer else super().decode(data)
+        is_v2 = data[:1] == self._v2_prefix
+        return self._v2_codec.decode(data) if is_v2 else super().decode(data)
 
-    def decode_own(self, data: bytes) -> T:
-        newer = data[:1] == self._begins
-        return self._second.decode_own(data) if newer else super().decode_own(data)
+    def decode_trusted(self, data: bytes) -> T:
+        is_v2 = data[:1] == self._v2_prefix
+        return self._v2_codec.decode_trusted(data) if is_v2 else super().decode_trusted(data)
 
 
-_MANY_FIELDS: Final = b"\xdc"
-OUTCOME = _BothVersions(Outcome, Outcome2, _MANY_FIELDS, bytes_max=8_192)
+_OUTCOME_V2_PREFIX: Final = b"\xdc"
+OUTCOME = _VersionedCodec(Outcome, Outcome2, _OUTCOME_V2_PREFIX, bytes_max=8_192)
 """The codec for outcomes. Version 1 has 15 fields and version 2 has 17."""
 
 
 def is_outcome_v2(leaf: bytes) -> bool:
     """Return whether an encoded outcome has version 2."""
-    return leaf[:1] == _MANY_FIELDS
+    return leaf[:1] == _OUTCOME_V2_PREFIX
 
 
 class Anchor(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -218,7 +220,7 @@ class BlockProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)] = ()
     """The validator set changes from genesis to the certificate's epoch. Empty in epoch 0."""
 
-    __repr__ = readable
+    __repr__ = format_repr
 
 
 class Receipt(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -245,10 +247,12 @@ class Receipt(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
     def __repr__(self) -> str:
         """Return a short summary. Use `receipt_to_bytes` for the full receipt."""
-        said = self.outcome
-        status = Status(said.status).name if said.status in _STATUSES else str(said.status)
-        names = f"account={said.account.hex()}, id={said.id.hex()}, digest={said.digest.hex()}"
-        return f"Receipt({status}, height={said.height}, index={said.index}, {names})"
+        outcome = self.outcome
+        status = Status(outcome.status).name if outcome.status in _STATUSES else str(outcome.status)
+        ids = (
+            f"account={outcome.account.hex()}, id={outcome.id.hex()}, digest={outcome.digest.hex()}"
+        )
+        return f"Receipt({status}, height={outcome.height}, index={outcome.index}, {ids})"
 
 
 class Receipt2(Receipt, frozen=True):
@@ -275,13 +279,14 @@ class BundleItem(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 class Bundle(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A client's receipts from one block, with the block proof included only once.
 
-    The transactions are omitted, because the client has them. `receipt_of` builds a full receipt.
+    The transactions are omitted, because the client has them. `build_receipt` builds a full
+    receipt.
     """
 
     block: BlockProof
     items: Annotated[tuple[BundleItem, ...], Meta(max_length=bounds.BLOCK_TRANSACTIONS_MAX)]
 
-    __repr__ = readable
+    __repr__ = format_repr
 
 
 class BundleItem2(BundleItem, frozen=True):
@@ -302,26 +307,28 @@ class Bundle2(Bundle, frozen=True):
 
 
 BLOCK_PROOF = Codec(BlockProof, bytes_max=bounds.RECEIPT_BYTES_MAX)
-RECEIPT = _BothVersions(Receipt, Receipt2, b"\x97", bytes_max=bounds.RECEIPT_BYTES_MAX)
+RECEIPT = _VersionedCodec(Receipt, Receipt2, b"\x97", bytes_max=bounds.RECEIPT_BYTES_MAX)
 """The codec for receipts. Version 1 has six fields and version 2 has seven."""
-BUNDLE = _BothVersions(Bundle, Bundle2, b"\x93", bytes_max=bounds.FRAME_BYTES_MAX)
+BUNDLE = _VersionedCodec(Bundle, Bundle2, b"\x93", bytes_max=bounds.FRAME_BYTES_MAX)
 """The codec for bundles. Version 1 has two fields and version 2 has three."""
 
 
-def item_of(leaf: bytes, transaction_path: Path, outcome_path: Path, findings: bytes) -> BundleItem:
+def build_bundle_item(
+    leaf: bytes, transaction_path: Path, outcome_path: Path, findings: bytes
+) -> BundleItem:
     """Build the transaction-specific part of a receipt from its stored outcome and Merkle paths.
 
     `leaf` is the encoded outcome. `findings` holds the encoded AML findings, or is empty if there
     are none.
     """
-    outcome = OUTCOME.decode_own(leaf)
+    outcome = OUTCOME.decode_trusted(leaf)
     if isinstance(outcome, Outcome2):
-        shown = SHOWN_FINDINGS.decode_own(findings) if findings else None
-        return BundleItem2(outcome, transaction_path, outcome_path, shown)
+        disclosed_findings = SHOWN_FINDINGS.decode_trusted(findings) if findings else None
+        return BundleItem2(outcome, transaction_path, outcome_path, disclosed_findings)
     return BundleItem(outcome, transaction_path, outcome_path)
 
 
-def receipt_of(transaction: bytes, block: BlockProof, item: BundleItem) -> Receipt:
+def build_receipt(transaction: bytes, block: BlockProof, item: BundleItem) -> Receipt:
     """Assemble an unverified receipt from a transaction, its outcome and paths, and its block's
     proof.
     """
@@ -331,15 +338,15 @@ def receipt_of(transaction: bytes, block: BlockProof, item: BundleItem) -> Recei
     return Receipt(1, transaction, item.outcome, *paths, block)
 
 
-def for_customer(receipt: Receipt) -> Receipt | None:
+def redact_for_customer(receipt: Receipt) -> Receipt | None:
     """Return the receipt without AML findings, or None if they cannot be removed.
 
     A version 1 outcome contains its findings, which include the payer's rolling total.
     """
-    return None if receipt.outcome.findings else without_findings(receipt)
+    return None if receipt.outcome.findings else strip_findings(receipt)
 
 
-def without_findings(receipt: Receipt) -> Receipt:
+def strip_findings(receipt: Receipt) -> Receipt:
     """Return a receipt without its AML findings, suitable for any party to the payment.
 
     A version 1 receipt is returned unchanged, because its findings are part of the outcome.

@@ -26,12 +26,12 @@ from tallystick.network.wire.text_checks import WHITE_SPACE
 ED25519: Final = 0x01
 COSIGNATURE_V1: Final = 0x04
 
-_DASH: Final = "\u2014 "
-_SIZE: Final = re.compile(r"0|[1-9][0-9]{0,18}")
+_SIGNATURE_PREFIX: Final = "\u2014 "
+_SIZE_PATTERN: Final = re.compile(r"0|[1-9][0-9]{0,18}")
 
 
 @dataclass(frozen=True, slots=True)
-class NoteLine:
+class SignatureLine:
     """One signature line of a signed note."""
 
     name: str
@@ -55,15 +55,15 @@ class LogHead:
 
 
 @dataclass(frozen=True, slots=True)
-class Note:
+class SignedNote:
     """A log checkpoint with its signature lines, not yet verified."""
 
     head: LogHead
-    lines: tuple[NoteLine, ...]
+    lines: tuple[SignatureLine, ...]
 
     def text(self) -> str:
         """Return the complete text of the note, including signatures."""
-        return self.head.text() + "\n" + "".join(map(_line_text, self.lines))
+        return self.head.text() + "\n" + "".join(map(_format_signature_line, self.lines))
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,24 +77,24 @@ class NoteKey:
 
     @property
     def id(self) -> bytes:
-        return key_id(self.name, self.type, self.key)
+        return compute_key_id(self.name, self.type, self.key)
 
-    def vkey(self) -> str:
+    def to_vkey(self) -> str:
         """Return the verifier key string for witnesses and monitors: name+id+base64(type ‖ key)."""
         return f"{self.name}+{self.id.hex()}+{b64encode(bytes([self.type]) + self.key).decode()}"
 
 
-def key_id(name: str, type_: int, key: bytes) -> bytes:
+def compute_key_id(name: str, type_: int, key: bytes) -> bytes:
     """Return a note key's id: the first 4 bytes of SHA-256(name ‖ 0x0A ‖ type ‖ key)."""
     return sha256(name.encode() + b"\n" + bytes([type_]) + key).digest()[:4]
 
 
 def parse_vkey(text: str) -> NoteKey:
-    """Parse a verifier key string (see `NoteKey.vkey`), or raise `Refused(MALFORMED)`."""
+    """Parse a verifier key string (see `NoteKey.to_vkey`), or raise `Refused(MALFORMED)`."""
     parts = text.split("+", 2)
-    if len(parts) != 3 or not is_name(parts[0]):
+    if len(parts) != 3 or not is_valid_key_name(parts[0]):
         raise Refused(RejectReason.MALFORMED, "a verifier key must have the form name+id+base64")
-    raw = _base64(parts[2])
+    raw = _decode_base64(parts[2])
     if len(raw) != 33 or raw[0] not in (ED25519, COSIGNATURE_V1):
         raise Refused(RejectReason.MALFORMED, "the verifier key is not an Ed25519 key")
     key = NoteKey(parts[0], raw[1:], raw[0])
@@ -105,20 +105,20 @@ def parse_vkey(text: str) -> NoteKey:
     return key
 
 
-def is_name(name: str) -> bool:
+def is_valid_key_name(name: str) -> bool:
     """Return whether a key name is non-empty and has no spaces, plus signs or control
     characters.
     """
     return (
         name != ""
         and "+" not in name
-        and not any(each in WHITE_SPACE or each < " " for each in name)
+        and not any(char in WHITE_SPACE or char < " " for char in name)
     )
 
 
-def ed25519_line(key: NoteKey, signature: bytes) -> NoteLine:
+def build_ed25519_line(key: NoteKey, signature: bytes) -> SignatureLine:
     """Build the signature line for a 64-byte Ed25519 signature of the note's text."""
-    return NoteLine(key.name, key.id, signature)
+    return SignatureLine(key.name, key.id, signature)
 
 
 def cosignature_message(head: LogHead, time_s: int) -> bytes:
@@ -129,33 +129,33 @@ def cosignature_message(head: LogHead, time_s: int) -> bytes:
     return f"cosignature/v1\ntime {time_s}\n{head.text()}".encode()
 
 
-def cosignature_line(key: NoteKey, time_s: int, signature: bytes) -> NoteLine:
+def build_cosignature_line(key: NoteKey, time_s: int, signature: bytes) -> SignatureLine:
     """Build a witness's signature line from a 64-byte signature of `cosignature_message`."""
-    return NoteLine(key.name, key.id, time_s.to_bytes(8, "big") + signature)
+    return SignatureLine(key.name, key.id, time_s.to_bytes(8, "big") + signature)
 
 
-def verify_lines(note: Note, keys: Iterable[NoteKey]) -> list[NoteKey]:
+def verify_note_signatures(note: SignedNote, keys: Iterable[NoteKey]) -> list[NoteKey]:
     """Return the keys that signed a note, in the order of `keys`.
 
     Lines from unknown keys are ignored, as the format requires. An invalid signature for a known
     key raises `Refused(BAD_CERTIFICATE)`, because the whole note is then untrustworthy.
     """
     text = note.head.text().encode()
-    signed: list[NoteKey] = []
+    signers: list[NoteKey] = []
     for key in keys:
         lines = [line for line in note.lines if (line.name, line.key_id) == (key.name, key.id)]
         for line in lines:
-            if not _genuine(key, note.head, text, line.signature):
+            if not _is_valid_signature(key, note.head, text, line.signature):
                 raise Refused(
                     RejectReason.BAD_CERTIFICATE,
                     f"the signature of {key.name} ({key.id.hex()}) is invalid",
                 )
         if lines:
-            signed.append(key)
-    return signed
+            signers.append(key)
+    return signers
 
 
-def cosigned_at_s(note: Note, witness: NoteKey) -> int | None:
+def find_cosignature_time_s(note: SignedNote, witness: NoteKey) -> int | None:
     """Return the Unix time of a witness's cosignature without verifying it, or None if there is
     none.
     """
@@ -165,7 +165,7 @@ def cosigned_at_s(note: Note, witness: NoteKey) -> int | None:
     return None
 
 
-def _genuine(key: NoteKey, head: LogHead, text: bytes, signature: bytes) -> bool:
+def _is_valid_signature(key: NoteKey, head: LogHead, text: bytes, signature: bytes) -> bool:
     if key.type == ED25519:
         return verify_vote(key.key, text, signature)
     if len(signature) != 72:
@@ -175,7 +175,7 @@ def _genuine(key: NoteKey, head: LogHead, text: bytes, signature: bytes) -> bool
     return time_s <= SIZE_MAX and verify_vote(key.key, message, signature[8:])
 
 
-def parse_note(data: bytes) -> Note:
+def parse_note(data: bytes) -> SignedNote:
     """Parse a signed note without verifying it. Raises `Refused` with OVERSIZED or MALFORMED."""
     if len(data) > bounds.NOTE_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=bounds.NOTE_BYTES_MAX)
@@ -183,21 +183,21 @@ def parse_note(data: bytes) -> Note:
         text = data.decode()
     except UnicodeDecodeError:
         raise Refused(RejectReason.MALFORMED, "the note is not valid UTF-8") from None
-    if any(each < " " and each != "\n" for each in text):
+    if any(char < " " and char != "\n" for char in text):
         raise Refused(RejectReason.MALFORMED, "the note contains control characters")
-    body, blank, rest = text.rpartition("\n\n")
-    if not blank or not rest.endswith("\n"):
+    body, separator, signature_text = text.rpartition("\n\n")
+    if not separator or not signature_text.endswith("\n"):
         raise Refused(
             RejectReason.MALFORMED,
             "the note must end with a blank line followed by signature lines",
         )
-    lines = rest[:-1].split("\n")
+    lines = signature_text[:-1].split("\n")
     if len(lines) > bounds.NOTE_LINES_MAX:
         raise Refused(RejectReason.OVERSIZED, "the note has too many signatures")
-    return Note(parse_head(body + "\n"), tuple(map(_parse_line, lines)))
+    return SignedNote(parse_log_head(body + "\n"), tuple(map(_parse_signature_line, lines)))
 
 
-def parse_head(text: str) -> LogHead:
+def parse_log_head(text: str) -> LogHead:
     """Parse the three lines of a checkpoint.
 
     Extension lines are rejected, because Tallystick writes none and monitors could not audit them.
@@ -209,32 +209,32 @@ def parse_head(text: str) -> LogHead:
             "a checkpoint must have exactly three lines: origin, size and root",
         )
     origin, size, root = parts[:3]
-    if not origin or _SIZE.fullmatch(size) is None or int(size) > SIZE_MAX:
+    if not origin or _SIZE_PATTERN.fullmatch(size) is None or int(size) > SIZE_MAX:
         raise Refused(RejectReason.MALFORMED, "the checkpoint's origin or size is invalid")
-    hash_ = _base64(root)
-    if len(hash_) != 32:
+    root_hash = _decode_base64(root)
+    if len(root_hash) != 32:
         raise Refused(RejectReason.MALFORMED, "the checkpoint's root must be 32 bytes")
-    return LogHead(origin, int(size), hash_)
+    return LogHead(origin, int(size), root_hash)
 
 
-def _line_text(line: NoteLine) -> str:
-    return f"{_DASH}{line.name} {b64encode(line.key_id + line.signature).decode()}\n"
+def _format_signature_line(line: SignatureLine) -> str:
+    return f"{_SIGNATURE_PREFIX}{line.name} {b64encode(line.key_id + line.signature).decode()}\n"
 
 
-def _parse_line(text: str) -> NoteLine:
-    name, space, encoded = text.removeprefix(_DASH).partition(" ")
-    if not text.startswith(_DASH) or not space or not is_name(name):
+def _parse_signature_line(text: str) -> SignatureLine:
+    name, separator, encoded = text.removeprefix(_SIGNATURE_PREFIX).partition(" ")
+    if not text.startswith(_SIGNATURE_PREFIX) or not separator or not is_valid_key_name(name):
         raise Refused(
             RejectReason.MALFORMED,
             "a signature line must consist of an em dash, a name and a signature",
         )
-    raw = _base64(encoded)
+    raw = _decode_base64(encoded)
     if len(raw) < 5:
         raise Refused(RejectReason.MALFORMED, "a signature line is too short")
-    return NoteLine(name, raw[:4], raw[4:])
+    return SignatureLine(name, raw[:4], raw[4:])
 
 
-def _base64(text: str) -> bytes:
+def _decode_base64(text: str) -> bytes:
     """Decode standard base64, rejecting non-canonical encodings."""
     try:
         raw = b64decode(text, validate=True)

@@ -24,14 +24,14 @@ from tallystick.network.proofs.state_proof import (
     StateProof,
     Step,
     blind_of,
+    get_nibble,
     leaf_hash,
-    nibble_of,
-    verify_state,
+    verify_state_proof,
 )
-from tallystick.network.wire.errors import broken, invariant
+from tallystick.network.wire.errors import fail_invariant, invariant
 
 __all__ = [
-    "EMPTY_ROOT", "Layer", "StateMap", "StateProof", "blind_of", "blinded_leaves", "leaf_hash", "verify_state",
+    "EMPTY_ROOT", "Layer", "StateMap", "StateProof", "blind_of", "blinded_leaves", "leaf_hash", "verify_state_proof",
 ]  # fmt: skip
 
 # A node id is an integer: a marker bit followed by the nibbles of the node's prefix. The root is 1,
@@ -40,14 +40,14 @@ __all__ = [
 # hashes, so their lengths distinguish them. A missing node (or b"" in a layer) is an empty bucket
 # or is below another bucket.
 _ROOT: Final = 1
-_MARK: Final = 1 << 256
-_ENTRY: Final = 64
-_PAIR: Final = "32s32s"
-_ENTRIES: Final = len(BUCKET_PREFIX)
+_MARKER_BIT: Final = 1 << 256
+_ENTRY_BYTES: Final = 64
+_ENTRY_FORMAT: Final = "32s32s"
+_ENTRIES_OFFSET: Final = len(BUCKET_PREFIX)
 """The offset of the first entry in a bucket."""
-_BUCKET_BYTES_MAX: Final = _ENTRIES + BUCKET_KEYS_MAX * _ENTRY
-_COUNT: Final = slice(len(INNER_PREFIX), len(INNER_PREFIX) + 8)
-_CHILDREN: Final = _COUNT.stop
+_BUCKET_BYTES_MAX: Final = _ENTRIES_OFFSET + BUCKET_KEYS_MAX * _ENTRY_BYTES
+_COUNT_SLICE: Final = slice(len(INNER_PREFIX), len(INNER_PREFIX) + 8)
+_CHILDREN_OFFSET: Final = _COUNT_SLICE.stop
 """The offset of the first child hash in an inner node."""
 _EMPTY_INNER: Final = INNER_PREFIX + bytes(8) + EMPTY_ROOT * 16
 _INNER_BYTES: Final = len(_EMPTY_INNER)
@@ -58,7 +58,7 @@ Nodes: TypeAlias = dict[int, bytes]
 Changed inner nodes stay bytearrays and must not be modified, because copying costs as much as
 hashing.
 """
-_Get: TypeAlias = Callable[[int], bytes | None]
+_NodeLookup: TypeAlias = Callable[[int], bytes | None]
 
 
 class Layer:
@@ -88,18 +88,20 @@ class Layer:
     def written(self, writes: Mapping[bytes, bytes | None]) -> "Layer":
         """Return a new layer with `writes` applied: key hash → leaf hash, or None to delete."""
         _check_lengths(writes)
-        get = self._reader()
-        nodes, grown = _buckets(writes, self.size, get)
-        size = self.size + sum(grown.values())
-        deepest = max(nodes, default=_ROOT).bit_length() >> 2
-        hashes: list[dict[int, bytes]] = [{} for _ in range(deepest + 1)]
+        get_node = self._make_node_lookup()
+        nodes, count_deltas = _apply_bucket_writes(writes, self.size, get_node)
+        size = self.size + sum(count_deltas.values())
+        max_depth = max(nodes, default=_ROOT).bit_length() >> 2
+        hashes: list[dict[int, bytes]] = [{} for _ in range(max_depth + 1)]
         for node, bucket in list(nodes.items()):
             depth = node.bit_length() >> 2
-            if _ENTRIES < len(bucket) <= _BUCKET_BYTES_MAX:
+            if _ENTRIES_OFFSET < len(bucket) <= _BUCKET_BYTES_MAX:
                 hashes[depth][node] = sha256(bucket).digest()
             else:  # the bucket is empty or must be split
-                hashes[depth][node] = _build(bucket[_ENTRIES:], node, nodes)
-        return Layer(self, _fold(hashes, grown, nodes, get) or self.root, size, nodes)
+                hashes[depth][node] = _build_subtree(bucket[_ENTRIES_OFFSET:], node, nodes)
+        return Layer(
+            self, _propagate_hashes(hashes, count_deltas, nodes, get_node) or self.root, size, nodes
+        )
 
     def commit(self) -> None:
         """Make this version of the Merkle tree the committed one, by merging it with its committed
@@ -108,19 +110,24 @@ class Layer:
         The parent's nodes and this layer's parent link are cleared, so that old layers can be
         freed.
         """
-        below = self.parent
-        if below is None or below.parent is not None or below.nodes is None or self.nodes is None:
+        parent = self.parent
+        if (
+            parent is None
+            or parent.parent is not None
+            or parent.nodes is None
+            or self.nodes is None
+        ):
             raise ValueError(
                 "cannot commit these state changes: their layer does not sit directly on top "
                 "of the committed state; layers must be committed in order, once each"
             )
-        committed, changed = below.nodes, self.nodes
+        committed, changed = parent.nodes, self.nodes
         committed.update(changed)
         if not all(changed.values()):
             for node, value in changed.items():
                 if not value:
                     del committed[node]
-        self.nodes, below.nodes, self.parent = committed, None, None
+        self.nodes, parent.nodes, self.parent = committed, None, None
 
     def path(self, key_hash: bytes) -> tuple[bytes, list[tuple[int, bytes]]]:
         """Return the data for a key's Merkle proof: its leaf bucket and the inner nodes above that
@@ -128,35 +135,35 @@ class Layer:
 
         The inner nodes are listed from the root down, each as its key count and 15 sibling hashes.
         """
-        get = self._reader()
+        get_node = self._make_node_lookup()
         steps: list[tuple[int, bytes]] = []
         node = _ROOT
-        value = get(node) or b""
+        value = get_node(node) or b""
         while len(value) == _INNER_BYTES:
-            nibble = nibble_of(key_hash, len(steps))
-            at = _CHILDREN + 32 * nibble
-            siblings = bytes(value[_CHILDREN:at] + value[at + 32 :])
-            steps.append((int.from_bytes(value[_COUNT], "big"), siblings))
+            nibble = get_nibble(key_hash, len(steps))
+            offset = _CHILDREN_OFFSET + 32 * nibble
+            siblings = bytes(value[_CHILDREN_OFFSET:offset] + value[offset + 32 :])
+            steps.append((int.from_bytes(value[_COUNT_SLICE], "big"), siblings))
             node = 16 * node + nibble
-            value = get(node) or b""
-        return value[_ENTRIES:], steps
+            value = get_node(node) or b""
+        return value[_ENTRIES_OFFSET:], steps
 
-    def _reader(self) -> _Get:
+    def _make_node_lookup(self) -> _NodeLookup:
         """Return a function that looks up a Merkle tree node in this version, then in its
         ancestors.
 
         The function returns None or b"" for a missing node.
         """
         chain: list[Nodes] = []
-        at: Layer | None = self
-        while at is not None:
-            if at.nodes is None:
+        layer: Layer | None = self
+        while layer is not None:
+            if layer.nodes is None:
                 raise ValueError(
                     "cannot read these state changes: they are based on an earlier version of "
                     "the state that was never committed"
                 )
-            chain.append(at.nodes)
-            at = at.parent
+            chain.append(layer.nodes)
+            layer = layer.parent
         if len(chain) == 1:
             return chain[0].get
 
@@ -213,20 +220,20 @@ class StateMap:
         """Replace the map's contents with (key hash, leaf hash) pairs, with unique keys in any
         order.
         """
-        parts = _by_first_byte(pairs)
+        parts = _group_by_first_byte(pairs)
         self._tip = _load_incrementally(parts) if COMPILED else _load_bottom_up(parts)
 
-    def layer(self, parent: Layer | None, writes: Mapping[bytes, bytes | None]) -> Layer:
+    def create_layer(self, parent: Layer | None, writes: Mapping[bytes, bytes | None]) -> Layer:
         """Return a new uncommitted version of the Merkle tree, with the given writes applied.
 
         It builds on `parent`, or on the committed map if `parent` is None. `writes` maps key hashes
         to leaf hashes, where None deletes the key. Existing layers are unchanged.
         """
-        below = self._tip if parent is None else parent
+        base = self._tip if parent is None else parent
         try:
-            return below.written(writes)
+            return base.written(writes)
         except ValueError as error:
-            broken(str(error))
+            fail_invariant(str(error))
 
     def commit(self, layer: Layer) -> None:
         """Commit a pending version of the Merkle tree. It must build directly on the committed
@@ -239,21 +246,21 @@ class StateMap:
     def get(self, key_hash: bytes) -> bytes | None:
         """Return the committed leaf hash for a key hash, or None."""
         bucket, _ = self._tip.path(key_hash)
-        return dict(iter_unpack(_PAIR, bucket)).get(key_hash)
+        return dict(iter_unpack(_ENTRY_FORMAT, bucket)).get(key_hash)
 
     def contains(self, key_hash: bytes) -> bool:
         """Return whether the committed map has a key. This is faster than `get`."""
-        return _position(BUCKET_PREFIX + self._tip.path(key_hash)[0], key_hash) >= 0
+        return _find_entry_offset(BUCKET_PREFIX + self._tip.path(key_hash)[0], key_hash) >= 0
 
-    def pairs(self) -> Iterator[tuple[bytes, bytes]]:
+    def iter_pairs(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield all committed (key hash, leaf hash) pairs in ascending order, as accepted by
         `load`.
         """
-        first = 0
-        while first < _MARK:
-            bucket, steps = self._tip.path(first.to_bytes(32, "big"))
-            yield from iter_unpack(_PAIR, bucket)
-            first += _MARK >> (4 * len(steps))
+        next_key = 0
+        while next_key < _MARKER_BIT:
+            bucket, steps = self._tip.path(next_key.to_bytes(32, "big"))
+            yield from iter_unpack(_ENTRY_FORMAT, bucket)
+            next_key += _MARKER_BIT >> (4 * len(steps))
 
     def prove(self, key_hash: bytes) -> StateProof:
         """Return an inclusion or non-inclusion proof for a key in the committed map."""
@@ -269,9 +276,9 @@ def _load_incrementally(parts: list[bytearray]) -> Layer:
     tip = Layer()
     while parts:
         part = parts.pop()
-        writes = dict(iter_unpack(_PAIR, part))
-        if len(writes) * _ENTRY != len(part):
-            broken("duplicate key in the state map")
+        writes = dict(iter_unpack(_ENTRY_FORMAT, part))
+        if len(writes) * _ENTRY_BYTES != len(part):
+            fail_invariant("duplicate key in the state map")
         layer = tip.written(writes)
         layer.commit()
         tip = layer
@@ -285,39 +292,39 @@ def _load_bottom_up(parts: list[bytearray]) -> Layer:
     """
     nodes: Nodes = {}
     hashes: dict[int, bytes] = {}
-    grown: dict[int, int] = {}
+    count_deltas: dict[int, int] = {}
     while parts:
-        entries = _sorted(parts.pop())
+        entries = _sort_entries(parts.pop())
         if entries:
             node = 0x100 | len(parts)
-            hashes[node] = _build(entries, node, nodes)
-            grown[node] = len(entries) // _ENTRY
-    size = sum(grown.values())
-    root = _fold([{}, {}, hashes], grown, nodes, nodes.get)
-    held = {node: value for node, value in nodes.items() if value}
-    return Layer(None, root or EMPTY_ROOT, size, held)
+            hashes[node] = _build_subtree(entries, node, nodes)
+            count_deltas[node] = len(entries) // _ENTRY_BYTES
+    size = sum(count_deltas.values())
+    root = _propagate_hashes([{}, {}, hashes], count_deltas, nodes, nodes.get)
+    nonempty_nodes = {node: value for node, value in nodes.items() if value}
+    return Layer(None, root or EMPTY_ROOT, size, nonempty_nodes)
 
 
-def _find(path: int, depth: int, get: _Get) -> tuple[int, bytes]:
+def _find_bucket(path: int, depth: int, get_node: _NodeLookup) -> tuple[int, bytes]:
     """Find the leaf bucket of the Merkle tree in which a key belongs, and return its depth and
     content.
 
     `path` is the key hash as a tree path. The search starts at the estimated `depth`.
     """
-    value = get(path >> (256 - 4 * depth))
+    value = get_node(path >> (256 - 4 * depth))
     while value and len(value) == _INNER_BYTES:
         depth += 1
-        value = get(path >> (256 - 4 * depth))
+        value = get_node(path >> (256 - 4 * depth))
     while not value and depth:
-        above = get(path >> (260 - 4 * depth))
-        if above and len(above) == _INNER_BYTES:
+        parent_value = get_node(path >> (260 - 4 * depth))
+        if parent_value and len(parent_value) == _INNER_BYTES:
             break  # the key belongs in an empty bucket here
-        depth, value = depth - 1, above
+        depth, value = depth - 1, parent_value
     return depth, value or b""
 
 
-def _buckets(
-    writes: Mapping[bytes, bytes | None], size: int, get: _Get
+def _apply_bucket_writes(
+    writes: Mapping[bytes, bytes | None], size: int, get_node: _NodeLookup
 ) -> tuple[Nodes, dict[int, int]]:
     """Apply writes to the Merkle tree's leaf buckets, without modifying the existing tree.
 
@@ -325,30 +332,34 @@ def _buckets(
     may be oversized.
     """
     buckets: Nodes = {}
-    grown: dict[int, int] = {}
-    usual = _usual_depth(size)
-    mark, shift, number = 1 << (4 * usual), 64 - 4 * usual, int.from_bytes
+    count_deltas: dict[int, int] = {}
+    typical_depth = _estimate_bucket_depth(size)
+    marker_bit, shift, from_bytes = 1 << (4 * typical_depth), 64 - 4 * typical_depth, int.from_bytes
     for key_hash, leaf in writes.items():
-        node = mark | number(key_hash[:8], "big") >> shift
-        bucket = buckets.get(node) or get(node) or b""
-        at = bucket.find(key_hash)
-        if at % _ENTRY != _ENTRIES:  # the key is new, or its bucket is not at the usual depth
-            path = _MARK | number(key_hash, "big")
-            depth, bucket = _find(path, usual, get)
+        node = marker_bit | from_bytes(key_hash[:8], "big") >> shift
+        bucket = buckets.get(node) or get_node(node) or b""
+        offset = bucket.find(key_hash)
+        if (
+            offset % _ENTRY_BYTES != _ENTRIES_OFFSET
+        ):  # the key is new, or its bucket is not at the usual depth
+            path = _MARKER_BIT | from_bytes(key_hash, "big")
+            depth, bucket = _find_bucket(path, typical_depth, get_node)
             node = path >> (256 - 4 * depth)
             bucket = buckets.get(node) or bucket or BUCKET_PREFIX
-            at = _position(bucket, key_hash)
+            offset = _find_entry_offset(bucket, key_hash)
         if leaf is None:
-            if at >= 0:
-                buckets[node] = bucket[:at] + bucket[at + _ENTRY :]
-                grown[node] = grown.get(node, 0) - 1
-        elif at < 0:
-            at = _ENTRIES + _ENTRY * _first_at_least(bucket[_ENTRIES:], key_hash)
-            buckets[node] = bucket[:at] + key_hash + leaf + bucket[at:]
-            grown[node] = grown.get(node, 0) + 1
-        elif not bucket.startswith(leaf, at + 32):
-            buckets[node] = bucket[: at + 32] + leaf + bucket[at + _ENTRY :]
-    return buckets, grown
+            if offset >= 0:
+                buckets[node] = bucket[:offset] + bucket[offset + _ENTRY_BYTES :]
+                count_deltas[node] = count_deltas.get(node, 0) - 1
+        elif offset < 0:
+            offset = _ENTRIES_OFFSET + _ENTRY_BYTES * _bisect_entries(
+                bucket[_ENTRIES_OFFSET:], key_hash
+            )
+            buckets[node] = bucket[:offset] + key_hash + leaf + bucket[offset:]
+            count_deltas[node] = count_deltas.get(node, 0) + 1
+        elif not bucket.startswith(leaf, offset + 32):
+            buckets[node] = bucket[: offset + 32] + leaf + bucket[offset + _ENTRY_BYTES :]
+    return buckets, count_deltas
 
 
 def _check_lengths(writes: Mapping[bytes, bytes | None]) -> None:
@@ -358,7 +369,7 @@ def _check_lengths(writes: Mapping[bytes, bytes | None]) -> None:
         raise ValueError("every key hash and value hash written to the state map must be 32 bytes")
 
 
-def _usual_depth(size: int) -> int:
+def _estimate_bucket_depth(size: int) -> int:
     """Estimate the depth of most leaf buckets in a Merkle tree with `size` keys.
 
     A wrong estimate costs only an extra lookup.
@@ -369,39 +380,41 @@ def _usual_depth(size: int) -> int:
     return depth
 
 
-def _position(bucket: bytes, key_hash: bytes) -> int:
+def _find_entry_offset(bucket: bytes, key_hash: bytes) -> int:
     """Return the offset of a key's entry in a bucket, or -1 if it is absent."""
-    at = bucket.find(key_hash)
-    while at >= 0 and at % _ENTRY != _ENTRIES:  # the match is not aligned with a key
-        at = bucket.find(key_hash, at + 1)
-    return at
+    offset = bucket.find(key_hash)
+    while (
+        offset >= 0 and offset % _ENTRY_BYTES != _ENTRIES_OFFSET
+    ):  # the match is not aligned with a key
+        offset = bucket.find(key_hash, offset + 1)
+    return offset
 
 
-def _first_at_least(entries: bytes, bound: bytes) -> int:
+def _bisect_entries(entries: bytes, bound: bytes) -> int:
     """Return the index of the first entry whose key is at least `bound`, which may be a prefix."""
     return bisect_left(
-        range(len(entries) // _ENTRY),
+        range(len(entries) // _ENTRY_BYTES),
         bound,
-        key=lambda index: entries[_ENTRY * index : _ENTRY * index + 32],
+        key=lambda index: entries[_ENTRY_BYTES * index : _ENTRY_BYTES * index + 32],
     )
 
 
-def _build(entries: bytes, node: int, nodes: Nodes) -> bytes:
+def _build_subtree(entries: bytes, node: int, nodes: Nodes) -> bytes:
     """Store the subtree for the sorted `entries` at `node`, and return its hash."""
-    if len(entries) <= BUCKET_KEYS_MAX * _ENTRY:
+    if len(entries) <= BUCKET_KEYS_MAX * _ENTRY_BYTES:
         bucket = BUCKET_PREFIX + entries
         nodes[node] = bucket if entries else b""
         return sha256(bucket).digest()
     ends = [
-        _ENTRY * _first_at_least(entries, _prefix_bytes(16 * node + nibble))
+        _ENTRY_BYTES * _bisect_entries(entries, _prefix_bytes(16 * node + nibble))
         for nibble in range(1, 16)
     ]
     starts = [0, *ends]
     children = [
-        _build(entries[start:end], 16 * node + nibble, nodes)
+        _build_subtree(entries[start:end], 16 * node + nibble, nodes)
         for nibble, (start, end) in enumerate(zip(starts, [*ends, len(entries)], strict=True))
     ]
-    count = len(entries) // _ENTRY
+    count = len(entries) // _ENTRY_BYTES
     value = nodes[node] = INNER_PREFIX + count.to_bytes(8, "big") + b"".join(children)
     return sha256(value).digest()
 
@@ -413,64 +426,72 @@ def _prefix_bytes(node: int) -> bytes:
     return (nibbles << (4 * (depth % 2))).to_bytes((depth + 1) // 2, "big")
 
 
-def _fold(
-    hashes: list[dict[int, bytes]], grown: dict[int, int], nodes: Nodes, get: _Get
+def _propagate_hashes(
+    hashes: list[dict[int, bytes]],
+    count_deltas: dict[int, int],
+    nodes: Nodes,
+    get_node: _NodeLookup,
 ) -> bytes | None:
     """Propagate changed hashes to the root, and return the new root or None if nothing changed.
 
     Each affected inner node is hashed once. `hashes` holds the new node hashes by depth, and
-    `grown` the change in each node's key count.
+    `count_deltas` the change in each node's key count.
     """
     for depth in range(len(hashes) - 1, 0, -1):
         parents: dict[int, bytearray] = {}
         for node, hash_ in hashes[depth].items():
-            above = node >> 4
-            value = parents.get(above)
+            parent = node >> 4
+            value = parents.get(parent)
             if value is None:
-                value = parents[above] = bytearray(get(above) or _EMPTY_INNER)
-            at = _CHILDREN + 32 * (node & 15)
-            value[at : at + 32] = hash_
-            if node in grown:
-                grown[above] = grown.get(above, 0) + grown[node]
-        level = hashes[depth - 1]
-        for above, value in parents.items():
-            if above in grown:
-                count = int.from_bytes(value[_COUNT], "big") + grown[above]
+                value = parents[parent] = bytearray(get_node(parent) or _EMPTY_INNER)
+            offset = _CHILDREN_OFFSET + 32 * (node & 15)
+            value[offset : offset + 32] = hash_
+            if node in count_deltas:
+                count_deltas[parent] = count_deltas.get(parent, 0) + count_deltas[node]
+        parent_hashes = hashes[depth - 1]
+        for parent, value in parents.items():
+            if parent in count_deltas:
+                count = int.from_bytes(value[_COUNT_SLICE], "big") + count_deltas[parent]
                 if count <= BUCKET_KEYS_MAX:
-                    level[above] = _merged(above, nodes, get)
+                    parent_hashes[parent] = _merge_child_buckets(parent, nodes, get_node)
                     continue
-                value[_COUNT] = count.to_bytes(8, "big")
-            nodes[above] = value  # type: ignore[assignment]  # only read from now on
-            level[above] = sha256(value).digest()
+                value[_COUNT_SLICE] = count.to_bytes(8, "big")
+            nodes[parent] = value  # type: ignore[assignment]  # only read from now on
+            parent_hashes[parent] = sha256(value).digest()
     return hashes[0].get(_ROOT)
 
 
-def _merged(node: int, nodes: Nodes, get: _Get) -> bytes:
+def _merge_child_buckets(node: int, nodes: Nodes, get_node: _NodeLookup) -> bytes:
     """Merge a node's 16 child buckets into one bucket at `node`, and return its hash."""
     entries = []
     for child in range(16 * node, 16 * node + 16):
         value = nodes.get(child)
         if value is None:
-            value = get(child)
+            value = get_node(child)
         if value:
-            entries.append(value[_ENTRIES:])
+            entries.append(value[_ENTRIES_OFFSET:])
             nodes[child] = b""
-    return _build(b"".join(entries), node, nodes)
+    return _build_subtree(b"".join(entries), node, nodes)
 
 
-def _by_first_byte(pairs: Iterable[tuple[bytes, bytes]]) -> list[bytearray]:
+def _group_by_first_byte(pairs: Iterable[tuple[bytes, bytes]]) -> list[bytearray]:
     """Pack the entries into 256 groups by the first byte of their key, preserving input order."""
     parts = [bytearray() for _ in range(256)]
     for key_hash, leaf in pairs:
         if not len(key_hash) == len(leaf) == 32:
-            broken("a hash is not 32 bytes", key_hash=key_hash, leaf=leaf)
+            fail_invariant("a hash is not 32 bytes", key_hash=key_hash, leaf=leaf)
         parts[key_hash[0]] += key_hash + leaf
     return parts
 
 
-def _sorted(part: bytearray) -> bytes:
-    entries = sorted([bytes(part[at : at + _ENTRY]) for at in range(0, len(part), _ENTRY)])
-    for one, next_one in pairwise(entries):
-        if one[:32] == next_one[:32]:
-            broken("duplicate key in the state map", key_hash=one[:32])
+def _sort_entries(part: bytearray) -> bytes:
+    entries = sorted(
+        [
+            bytes(part[offset : offset + _ENTRY_BYTES])
+            for offset in range(0, len(part), _ENTRY_BYTES)
+        ]
+    )
+    for entry, next_entry in pairwise(entries):
+        if entry[:32] == next_entry[:32]:
+            fail_invariant("duplicate key in the state map", key_hash=entry[:32])
     return b"".join(entries)

@@ -61,7 +61,7 @@ EMPTY_ROOT: Final = bucket_hash(b"")
 """The root of an empty map, which is also the hash of an empty child."""
 
 
-def nibble_of(key_hash: bytes, depth: int) -> int:
+def get_nibble(key_hash: bytes, depth: int) -> int:
     """Return the 4 bits of a key hash that select the child at `depth`."""
     byte = key_hash[depth >> 1]
     return byte & 15 if depth & 1 else byte >> 4
@@ -92,7 +92,7 @@ class StateProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 STATE_PROOF = Codec(StateProof, bytes_max=64 * 1024)
 
 
-def verify_state(root: bytes, key_hash: bytes, leaf: bytes | None, proof: StateProof) -> bool:
+def verify_state_proof(root: bytes, key_hash: bytes, leaf: bytes | None, proof: StateProof) -> bool:
     """Return whether `proof` shows that `key_hash` maps to `leaf` under `root` (None means absent).
 
     Rejects a bucket that is oversized, unsorted, has duplicates or is off the key's path. Also
@@ -101,27 +101,27 @@ def verify_state(root: bytes, key_hash: bytes, leaf: bytes | None, proof: StateP
     depth, size = len(proof.steps), len(proof.bucket)
     if len(key_hash) != 32 or depth > 64 or size % 64 or size > 64 * BUCKET_KEYS_MAX:
         return False
-    keys = [proof.bucket[at : at + 32] for at in range(0, size, 64)]
+    keys = [proof.bucket[offset : offset + 32] for offset in range(0, size, 64)]
     if any(left >= right for left, right in pairwise(keys)):
         return False
     prefix = key_hash.hex()[:depth]
     if any(key.hex()[:depth] != prefix for key in keys):
         return False
-    held = None
+    proven_leaf = None
     if key_hash in keys:
-        at = 64 * keys.index(key_hash)
-        held = proof.bucket[at + 32 : at + 64]
-    return held == leaf and _folded(key_hash, proof) == root
+        offset = 64 * keys.index(key_hash)
+        proven_leaf = proof.bucket[offset + 32 : offset + 64]
+    return proven_leaf == leaf and _compute_root(key_hash, proof) == root
 
 
-def _folded(key_hash: bytes, proof: StateProof) -> bytes | None:
+def _compute_root(key_hash: bytes, proof: StateProof) -> bytes | None:
     """Compute the root from a proof, or return None if a node on the path is not canonical."""
     hash_, count = bucket_hash(proof.bucket), len(proof.bucket) // 64
     for depth in range(len(proof.steps) - 1, -1, -1):
         step = proof.steps[depth]
         if not max(count, BUCKET_KEYS_MAX + 1) <= step.count < 2**63 or len(step.siblings) != 480:
             return None
-        at = 32 * nibble_of(key_hash, depth)
-        children = step.siblings[:at] + hash_ + step.siblings[at:]
+        offset = 32 * get_nibble(key_hash, depth)
+        children = step.siblings[:offset] + hash_ + step.siblings[offset:]
         hash_, count = inner_hash(step.count.to_bytes(8, "big") + children), step.count
     return hash_

@@ -11,11 +11,11 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from tallystick.network.proofs.hex_repr import shown
+from tallystick.network.proofs.hex_repr import format_value
 from tallystick.network.proofs.receipts import BlockProof
 from tallystick.network.proofs.state_proof import StateProof
 from tallystick.network.proofs.verification_result import Verdict
-from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier
+from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier
 from tallystick.network.wire import bounds, json_codec
 from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.errors import Refused
@@ -24,12 +24,12 @@ from tallystick.network.wire.reason_codes import RejectReason
 
 FORMAT: Final = "tallystick/record"
 
-_NAME: Final = re.compile(
+_NAME_PATTERN: Final = re.compile(
     r"(?P<of>account/|tier/)(?P<account>[0-9a-f]{40})|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
     r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from|incoming-findings|calendar/[A-Z][A-Z0-9]{2,11}"
     r"|authority-keys"
 )
-_BANK_NAME: Final = re.compile(
+_BANK_NAME_PATTERN: Final = re.compile(
     r"(?P<of>[a-z-]+/)(?P<bank>[0-9]{1,9})(/(?P<rest>[A-Za-z0-9-]{1,64}))?"
 )
 
@@ -37,16 +37,16 @@ _BANK_NAME: Final = re.compile(
 TIER_KEY: Final = b"tier/"
 """The key prefix of account tier records."""
 
-APPOINTED: Final = b"appointed/"
+APPOINTED_KEY: Final = b"appointed/"
 """The key prefix of reviewer appointment records."""
 
-_HEX_NAMED: Final = (b"customer/", b"waiting/")
-_OF_A_BANK: Final = {
-    APPOINTED: re.compile(""),
+_HEX_SUFFIX_PREFIXES: Final = (b"customer/", b"waiting/")
+_BANK_KEY_PATTERNS: Final = {
+    APPOINTED_KEY: re.compile(""),
     b"bank-limits/": re.compile("[A-Z][A-Z0-9]{2,11}"),
     b"queue/": re.compile("[A-Z][A-Z0-9]{2,11}"),
     b"bank-role/": re.compile("[a-z-]{1,24}"),
-    **dict.fromkeys(_HEX_NAMED, re.compile("[0-9a-f]{64}")),
+    **dict.fromkeys(_HEX_SUFFIX_PREFIXES, re.compile("[0-9a-f]{64}")),
 }
 """The key prefixes of named records that belong to one bank, with the form of the name's last part.
 The bank's number follows the prefix.
@@ -68,11 +68,11 @@ class ProvenRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
     def __repr__(self) -> str:
         """Return a short summary. Use `record_to_bytes` for the full proof."""
-        name, height = shown_key(self.key), self.block.header.height
-        return f"ProvenRecord({name}, value={shown(self.value)}, height={height})"
+        name, height = format_record_key(self.key), self.block.header.height
+        return f"ProvenRecord({name}, value={format_value(self.value)}, height={height})"
 
 
-def key_of(name: str) -> bytes:
+def parse_record_name(name: str) -> bytes:
     """Convert a record name to its state key, or raise `Refused(BAD_REQUEST)`.
 
     Valid names are `account/ID`, `tier/ID`, `asset/CODE`, `role/NAME`, `appointed/BANK`, `assets`,
@@ -81,48 +81,52 @@ def key_of(name: str) -> bytes:
     `customer/BANK/PSEUDONYM` (64 hex digits), `controls-from` and `incoming-findings`. Level 6
     adds `queue/BANK/CODE` and `calendar/CODE`, and level 7 `authority-keys`.
     """
-    if (key := _bank_key_of(name)) is not None:
+    if (key := _parse_bank_record_name(name)) is not None:
         return key
-    found = _NAME.fullmatch(name)
-    if found is None:
+    match = _NAME_PATTERN.fullmatch(name)
+    if match is None:
         raise Refused(
             RejectReason.BAD_REQUEST,
             f"{name!r} is not a record name; use account/ID (40 hex digits), asset/CODE, "
             "role/NAME, rules or members",
         )
-    account = found["account"]
-    return name.encode() if account is None else found["of"].encode() + bytes.fromhex(account)
+    account = match["account"]
+    return name.encode() if account is None else match["of"].encode() + bytes.fromhex(account)
 
 
-def _bank_key_of(name: str) -> bytes | None:
-    found = _BANK_NAME.fullmatch(name)
-    if found is None:
+def _parse_bank_record_name(name: str) -> bytes | None:
+    match = _BANK_NAME_PATTERN.fullmatch(name)
+    if match is None:
         return None
-    prefix, rest = found["of"].encode(), found["rest"] or ""
-    if prefix not in _OF_A_BANK or not _OF_A_BANK[prefix].fullmatch(rest):
+    prefix, suffix_text = match["of"].encode(), match["rest"] or ""
+    if prefix not in _BANK_KEY_PATTERNS or not _BANK_KEY_PATTERNS[prefix].fullmatch(suffix_text):
         return None
-    last = bytes.fromhex(rest) if prefix in _HEX_NAMED else rest.encode()
-    return prefix + int(found["bank"]).to_bytes(4, "big") + last
+    suffix = bytes.fromhex(suffix_text) if prefix in _HEX_SUFFIX_PREFIXES else suffix_text.encode()
+    return prefix + int(match["bank"]).to_bytes(4, "big") + suffix
 
 
-def bank_of_key(key: bytes) -> int | None:
+def find_key_bank(key: bytes) -> int | None:
     """Return the bank that a named record is confidential to, or None if it is not a bank's."""
     prefix, slash, rest = key.partition(b"/")
-    return int.from_bytes(rest[:4], "big") if prefix + slash in _OF_A_BANK else None
+    return int.from_bytes(rest[:4], "big") if prefix + slash in _BANK_KEY_PATTERNS else None
 
 
-def shown_key(key: bytes) -> str:
+def format_record_key(key: bytes) -> str:
     """Convert a state key to its record name, or to hex if it has no name."""
-    for of in (ACCOUNT_KEY, TIER_KEY):
-        if key.startswith(of):
-            return f"{of.decode()}{key.removeprefix(of).hex()}"
-    if (bank := bank_of_key(key)) is not None:
+    for account_prefix in (ACCOUNT_KEY_PREFIX, TIER_KEY):
+        if key.startswith(account_prefix):
+            return f"{account_prefix.decode()}{key.removeprefix(account_prefix).hex()}"
+    if (bank := find_key_bank(key)) is not None:
         prefix, _, rest = key.partition(b"/")
-        last = rest[4:].hex() if key.startswith(_HEX_NAMED) else rest[4:].decode("ascii", "replace")
-        name = f"{prefix.decode()}/{bank}/{last}".removesuffix("/")
-        return name if _bank_key_of(name) == key else key.hex()
+        suffix = (
+            rest[4:].hex()
+            if key.startswith(_HEX_SUFFIX_PREFIXES)
+            else rest[4:].decode("ascii", "replace")
+        )
+        name = f"{prefix.decode()}/{bank}/{suffix}".removesuffix("/")
+        return name if _parse_bank_record_name(name) == key else key.hex()
     name = key.decode("ascii", "replace")
-    return name if _NAME.fullmatch(name) else key.hex()
+    return name if _NAME_PATTERN.fullmatch(name) else key.hex()
 
 
 def record_to_bytes(record: ProvenRecord) -> bytes:

@@ -13,7 +13,7 @@ from typing import Annotated, Final, Literal, TypeVar
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from tallystick.network.proofs.postings import Posting, postings_of
+from tallystick.network.proofs.postings import Posting, derive_postings
 from tallystick.network.proofs.receipts import (
     OUTCOME,
     BlockProof,
@@ -99,7 +99,7 @@ class ProvenStatement(Struct, array_like=True, frozen=True, forbid_unknown_field
 
     def __repr__(self) -> str:
         """Return a short summary. Use `statement_to_bytes` for the full statement."""
-        first, last = (self.records[at].block.header.height for at in (0, -1))
+        first, last = (self.records[index].block.header.height for index in (0, -1))
         count = sum(len(block.entries) for block in self.blocks)
         return f"ProvenStatement(account={self.account.hex()}, heights={first}-{last}, payments={count})"
 
@@ -135,7 +135,7 @@ class AccountContents(Struct, array_like=True, frozen=True, forbid_unknown_field
 
 
 STATEMENT: Final = Codec(ProvenStatement, bytes_max=STATEMENT_BYTES_MAX)
-CONTENTS: Final = Codec(AccountContents, bytes_max=65_536)
+ACCOUNT_CONTENTS: Final = Codec(AccountContents, bytes_max=65_536)
 
 
 class AssetTotals(Struct, frozen=True):
@@ -153,35 +153,41 @@ class AssetTotals(Struct, frozen=True):
     reserved_change_minor: int = 0
 
 
-def statement_of(
+def build_statement(
     account: bytes, records: Sequence[ProvenRecord], receipts: Iterable[Receipt]
 ) -> ProvenStatement:
     """Assemble an unverified statement from account proofs and receipts, both in ledger order.
 
-    The receipts must be those that affected the account between the records (see `postings_to`).
+    The receipts must be those that affected the account between the records (see
+    `compute_account_postings`).
     """
     receipts = list(receipts)
-    proofs = [each.block for each in records] + [each.block for each in receipts]
+    proofs = [record.block for record in records] + [receipt.block for receipt in receipts]
     epochs = max((proof.epochs for proof in proofs), key=len, default=())
     blocks = []
     for _, group in groupby(receipts, key=lambda receipt: receipt.outcome.height):
-        its = list(group)
+        block_receipts = list(group)
         entries = [
             StatementEntry(
-                each.transaction,
-                OUTCOME.encode(each.outcome),
-                each.transaction_path,
-                each.outcome_path,
+                receipt.transaction,
+                OUTCOME.encode(receipt.outcome),
+                receipt.transaction_path,
+                receipt.outcome_path,
             )
-            for each in its
+            for receipt in block_receipts
         ]
-        blocks.append(StatementBlock(replace(its[0].block, epochs=()), tuple(entries)))
-    states = [
-        StatementRecord(each.value, each.blind, each.state, replace(each.block, epochs=()))
-        for each in records
+        blocks.append(StatementBlock(replace(block_receipts[0].block, epochs=()), tuple(entries)))
+    statement_records = [
+        StatementRecord(record.value, record.blind, record.state, replace(record.block, epochs=()))
+        for record in records
     ]
     return ProvenStatement(
-        "tallystick/statement", 1, AccountId(account), epochs, tuple(states), tuple(blocks)
+        "tallystick/statement",
+        1,
+        AccountId(account),
+        epochs,
+        tuple(statement_records),
+        tuple(blocks),
     )
 
 
@@ -212,7 +218,7 @@ def statement_from_bytes(data: bytes) -> ProvenStatement:
     return json_codec.from_json(data, ProvenStatement, STATEMENT_BYTES_MAX)
 
 
-def totals_of(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
+def compute_asset_totals(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
     """Compute a statement's balances and settled payments for each asset.
 
     Args:
@@ -221,42 +227,55 @@ def totals_of(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
     Returns:
         The totals in minor units, sorted by asset code.
     """
-    first, last = (contents_of(statement.records[at].value) for at in (0, -1))
+    first, last = (decode_account_contents(statement.records[index].value) for index in (0, -1))
     opening, closing = dict(first.balances), dict(last.balances)
-    came: Counter[str] = Counter()
-    went: Counter[str] = Counter()
+    incoming: Counter[str] = Counter()
+    outgoing: Counter[str] = Counter()
     reserved: Counter[str] = Counter()
     for block in statement.blocks:
         for entry in block.entries:
-            outcome = OUTCOME.decode_own(entry.outcome)
-            for posting in postings_to(statement.account, entry.transaction, outcome):
+            outcome = OUTCOME.decode_trusted(entry.outcome)
+            for posting in compute_account_postings(statement.account, entry.transaction, outcome):
                 # What returns from a reservation is not income, and the rest of it was paid.
                 returned_minor = posting.in_minor if posting.reserved_minor else 0
-                came[posting.asset] += posting.in_minor - returned_minor
-                went[posting.asset] += posting.out_minor - returned_minor - posting.reserved_minor
+                incoming[posting.asset] += posting.in_minor - returned_minor
+                outgoing[posting.asset] += (
+                    posting.out_minor - returned_minor - posting.reserved_minor
+                )
                 reserved[posting.asset] += posting.reserved_minor
     return tuple(
         AssetTotals(
-            code, opening.get(code, 0), came[code], went[code], closing.get(code, 0), reserved[code]
+            code,
+            opening.get(code, 0),
+            incoming[code],
+            outgoing[code],
+            closing.get(code, 0),
+            reserved[code],
         )
         for code in sorted(
-            opening.keys() | closing.keys() | set(+came) | set(+went) | set(-reserved)
+            opening.keys() | closing.keys() | set(+incoming) | set(+outgoing) | set(-reserved)
         )
     )
 
 
-def contents_of(value: bytes | None) -> AccountContents:
+def decode_account_contents(value: bytes | None) -> AccountContents:
     """Decode an account record. None, for an account that did not exist yet, gives an empty
     account.
     """
     if value is None:
         return AccountContents(1, 0, 0, 0, 0, (), (), ())
-    return CONTENTS.decode_own(value)  # the bytes come from a certified state
+    return ACCOUNT_CONTENTS.decode_trusted(value)  # the bytes come from a certified state
 
 
-def postings_to(account: bytes, raw: bytes, outcome: Outcome) -> list[Posting]:
+def compute_account_postings(
+    account: bytes, raw_transaction: bytes, outcome: Outcome
+) -> list[Posting]:
     """Return the effects of an encoded transaction's outcome on `account`, at most one per asset.
 
     A statement lists exactly the outcomes that have any.
     """
-    return [each for each in postings_of(decode(raw), outcome) if each.account == account]
+    return [
+        posting
+        for posting in derive_postings(decode(raw_transaction), outcome)
+        if posting.account == account
+    ]

@@ -20,51 +20,51 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from msgspec.structs import replace
 
-from tallystick.network.proofs.outcome_checks import ended_later
+from tallystick.network.proofs.outcome_checks import resolves_pending_payment
 from tallystick.network.proofs.postings import Posting
 from tallystick.network.proofs.receipts import (
-    INTERIM,
+    INTERIM_STATUSES,
     OUTCOME,
     BlockProof,
     Cause,
     Status,
-    item_of,
-    receipt_of,
+    build_bundle_item,
+    build_receipt,
 )
 from tallystick.network.proofs.statement_file import (
     STATEMENT,
     AccountContents,
     ProvenStatement,
-    contents_of,
-    postings_to,
+    compute_account_postings,
+    decode_account_contents,
 )
 from tallystick.network.proofs.verification_result import (
     EXIT_NOT_VERIFIED,
     EXIT_VERIFIED,
     Verdict,
-    expect,
-    run,
-    well_formed,
+    check_well_formed,
+    require_proof,
+    run_checks,
 )
-from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier
+from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import Instruction
-from tallystick.network.wire.transactions.codec import NUMBER_OF, later_kind
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, unknown_kind_number
 
-PART_MS_MAX: Final = 86_400_000
+RECORD_INTERVAL_MS_MAX: Final = 86_400_000
 """The maximum time between two consecutive records, because a record keeps only recent totals."""
 HOUR_MS: Final = 3_600_000
 
-_CAUSES: Final = frozenset(
+_KNOWN_CAUSES: Final = frozenset(
     {Cause.TRANSACTION, Cause.RELEASED, Cause.DENIED, Cause.LAPSED, Cause.CANCELLED}
 )
 """The outcome causes whose effect on balances this release understands."""
-_INSTRUCTION_CAUSES: Final = _CAUSES | {Cause.FUNDED, Cause.POSTED, Cause.DAY_CLOSED}
+_INSTRUCTION_CAUSES: Final = _KNOWN_CAUSES | {Cause.FUNDED, Cause.POSTED, Cause.DAY_CLOSED}
 
 T = TypeVar("T")
-Sums: TypeAlias = dict[tuple[str, int], int]
+HourlyTotals: TypeAlias = dict[tuple[str, int], int]
 """Outgoing totals in minor units, keyed by (asset, hour)."""
 
 
@@ -87,24 +87,24 @@ def verify_statement(statement: ProvenStatement, genesis: Genesis) -> Verdict:
 
 def check_statement(verifier: Verifier, statement: ProvenStatement) -> Verdict:
     """Like `verify_statement`, but with an existing `Verifier` that caches validator sets."""
-    reading = _StatementChecks(verifier, statement)
-    checks = run(
+    checker = _StatementChecker(verifier, statement)
+    checks = run_checks(
         [
-            ("form", lambda: well_formed(STATEMENT, statement)),
-            ("records", reading.check_records),
-            ("period", reading.check_period),
-            ("payments", reading.check_payments),
-            ("balances", reading.check_balances),
-            ("hours", reading.check_hours),
-            ("waits", reading.check_waits),
-            ("complete", reading.conclusion),
+            ("form", lambda: check_well_formed(STATEMENT, statement)),
+            ("records", checker.check_records),
+            ("period", checker.check_period),
+            ("payments", checker.check_payments),
+            ("balances", checker.check_balances),
+            ("hours", checker.check_hourly_totals),
+            ("waits", checker.check_pending_counts),
+            ("complete", checker.describe_conclusion),
         ]
     )
     if not checks[-1].ok:
         return Verdict(False, EXIT_NOT_VERIFIED, checks)
-    last = reading.headers[-1]
+    last = checker.headers[-1]
     return Verdict(
-        True, EXIT_VERIFIED, checks, reading.assurance, height=last.height, time_ms=last.time_ms
+        True, EXIT_VERIFIED, checks, checker.assurance, height=last.height, time_ms=last.time_ms
     )
 
 
@@ -116,7 +116,7 @@ class TimedMovement(NamedTuple):
     moved: Posting
 
 
-class _StatementChecks:
+class _StatementChecker:
     """The checks of one statement. They must run in order, because each relies on the earlier
     ones.
     """
@@ -124,32 +124,35 @@ class _StatementChecks:
     def __init__(self, verifier: Verifier, statement: ProvenStatement) -> None:
         self._verifier, self._statement = verifier, statement
         self._contents: list[AccountContents] = []
-        self._moved: list[TimedMovement] = []
+        self._movements: list[TimedMovement] = []
         self.headers: list[Header] = []
         self.assurance: str | None = None
 
     def check_records(self) -> str:
         """Check that each account record is part of a certified state."""
         statement = self._statement
-        proofs = [each.block for each in statement.records]
-        proofs += [each.block for each in statement.blocks]
-        expect(
+        proofs = [record.block for record in statement.records]
+        proofs += [statement_block.block for statement_block in statement.blocks]
+        require_proof(
             not any(proof.epochs for proof in proofs),
             "a block proof in a statement must not contain its own validator set changes",
         )
-        newest = max(proof.certificate.epoch for proof in proofs)
-        expect(
-            len(statement.epochs) == newest,
+        newest_epoch = max(proof.certificate.epoch for proof in proofs)
+        require_proof(
+            len(statement.epochs) == newest_epoch,
             "the number of validator set changes does not match the blocks' epochs",
         )
-        for each in statement.records:
-            key, block = ACCOUNT_KEY + statement.account, self._whole(each.block)
-            verdict = self._verifier.record(key, each.value, each.blind, each.state, block)
-            _held(verdict, f"the record at height {each.block.header.height}")
-            self.headers.append(each.block.header)
-            self._contents.append(contents_of(each.value))
+        for record in statement.records:
+            key, block = (
+                ACCOUNT_KEY_PREFIX + statement.account,
+                self._build_standalone_proof(record.block),
+            )
+            verdict = self._verifier.record(key, record.value, record.blind, record.state, block)
+            _require_verified(verdict, f"the record at height {record.block.header.height}")
+            self.headers.append(record.block.header)
+            self._contents.append(decode_account_contents(record.value))
             self.assurance = verdict.assurance
-        expect(statement.records[-1].value is not None, "the account does not exist")
+        require_proof(statement.records[-1].value is not None, "the account does not exist")
         return f"{len(self.headers)} account records are included in certified states"
 
     def check_period(self) -> str:
@@ -157,10 +160,10 @@ class _StatementChecks:
         apart.
         """
         for earlier, later in pairwise(self.headers):
-            expect(earlier.height < later.height, "the records are not in block order")
-            apart_ms = later.time_ms - earlier.time_ms
-            expect(
-                0 <= apart_ms <= PART_MS_MAX,
+            require_proof(earlier.height < later.height, "the records are not in block order")
+            interval_ms = later.time_ms - earlier.time_ms
+            require_proof(
+                0 <= interval_ms <= RECORD_INTERVAL_MS_MAX,
                 f"the records at heights {earlier.height} and {later.height} are more than 24 hours apart",
             )
         first, last = self.headers[0], self.headers[-1]
@@ -173,42 +176,52 @@ class _StatementChecks:
         """Check that each payment is authentic, settled or held, in order, and involves the
         account.
         """
-        statement, before = self._statement, (self.headers[0].height + 1, -1)
-        for each in statement.blocks:
-            block, header = self._whole(each.block), each.block.header
-            for entry in each.entries:
+        statement, previous_position = self._statement, (self.headers[0].height + 1, -1)
+        for statement_block in statement.blocks:
+            block, header = (
+                self._build_standalone_proof(statement_block.block),
+                statement_block.block.header,
+            )
+            for entry in statement_block.entries:
                 outcome = OUTCOME.decode(entry.outcome)
-                place = header.height, outcome.index
-                where = f"the payment at {header.height}-{outcome.index}"
-                expect(before < place, f"{where} is out of order or appears twice")
+                position = header.height, outcome.index
+                label = f"the payment at {header.height}-{outcome.index}"
+                require_proof(
+                    previous_position < position, f"{label} is out of order or appears twice"
+                )
                 paths = entry.transaction_path, entry.outcome_path
-                receipt = receipt_of(
-                    entry.transaction, block, item_of(entry.outcome, *paths, findings=b"")
+                receipt = build_receipt(
+                    entry.transaction, block, build_bundle_item(entry.outcome, *paths, findings=b"")
                 )
                 verdict = self._verifier.receipt(receipt)
-                _held(verdict, where)
-                expect(
+                _require_verified(verdict, label)
+                require_proof(
                     verdict.status is Status.SETTLED
-                    or outcome.status in INTERIM
-                    or ended_later(outcome),
-                    f"{where} did not settle and was never held",
+                    or outcome.status in INTERIM_STATUSES
+                    or resolves_pending_payment(outcome),
+                    f"{label} did not settle and was never held",
                 )
-                is_instruction = outcome.kind == NUMBER_OF[Instruction]
-                expect(
-                    outcome.cause in (_INSTRUCTION_CAUSES if is_instruction else _CAUSES),
-                    f"{where} has an outcome that requires a newer release to verify",
+                is_instruction = outcome.kind == NUMBER_BY_KIND[Instruction]
+                require_proof(
+                    outcome.cause in (_INSTRUCTION_CAUSES if is_instruction else _KNOWN_CAUSES),
+                    f"{label} has an outcome that requires a newer release to verify",
                 )
-                expect(
-                    later_kind(entry.transaction) is None,
-                    f"{where} is of a kind that requires a newer release to verify",
+                require_proof(
+                    unknown_kind_number(entry.transaction) is None,
+                    f"{label} is of a kind that requires a newer release to verify",
                 )
-                postings = postings_to(statement.account, entry.transaction, outcome)
-                expect(bool(postings), f"{where} does not affect this account")
+                postings = compute_account_postings(statement.account, entry.transaction, outcome)
+                require_proof(bool(postings), f"{label} does not affect this account")
                 hour = header.time_ms // HOUR_MS
-                self._moved += [TimedMovement(header.height, hour, each) for each in postings]
-                before = place
-        expect(before[0] <= self.headers[-1].height, "a payment is later than the last record")
-        count = sum(len(each.entries) for each in statement.blocks)
+                self._movements += [
+                    TimedMovement(header.height, hour, posting) for posting in postings
+                ]
+                previous_position = position
+        require_proof(
+            previous_position[0] <= self.headers[-1].height,
+            "a payment is later than the last record",
+        )
+        count = sum(len(statement_block.entries) for statement_block in statement.blocks)
         return f"{count} payments are authentic, and settled or were held"
 
     def check_balances(self) -> str:
@@ -216,72 +229,72 @@ class _StatementChecks:
 
         In each interval, opening balance + credits - debits must equal the closing balance.
         """
-        for earlier, later, moved in self._parts():
-            held, height = (
+        for earlier, later, movements in self._iter_intervals():
+            balances, height = (
                 Counter(dict(self._contents[earlier].balances)),
                 self.headers[later].height,
             )
-            for each in moved:
-                held[each.moved.asset] += each.moved.in_minor - each.moved.out_minor
-            expect(
-                _without_zeros(held) == _without_zeros(dict(self._contents[later].balances)),
+            for movement in movements:
+                balances[movement.moved.asset] += movement.moved.in_minor - movement.moved.out_minor
+            require_proof(
+                _drop_zeros(balances) == _drop_zeros(dict(self._contents[later].balances)),
                 f"the payments do not add up to the balances at height {height}: some are missing",
             )
         return "the payments account for every change in balance between the records"
 
-    def check_hours(self) -> str:
+    def check_hourly_totals(self) -> str:
         """Check that the listed payments add up to the account's hourly outgoing totals on the
         ledger.
 
         Each interval between two account snapshots is checked separately.
         """
-        for earlier, later, moved in self._parts():
-            begin = self.headers[earlier].time_ms // HOUR_MS
-            sent = Counter(_sent(self._contents[earlier], begin))
-            for each in moved:
-                sent[each.moved.asset, each.hour] += each.moved.sent_minor
-            said = _sent(self._contents[later], begin)
-            expect(
-                max(said.values(), default=0) < bounds.AMOUNT_MINOR_MAX,
+        for earlier, later, movements in self._iter_intervals():
+            start_hour = self.headers[earlier].time_ms // HOUR_MS
+            computed_totals = Counter(_get_hourly_totals(self._contents[earlier], start_hour))
+            for movement in movements:
+                computed_totals[movement.moved.asset, movement.hour] += movement.moved.sent_minor
+            recorded_totals = _get_hourly_totals(self._contents[later], start_hour)
+            require_proof(
+                max(recorded_totals.values(), default=0) < bounds.AMOUNT_MINOR_MAX,
                 "an hourly total has reached the largest amount, so completeness cannot be proven",
             )
-            expect(
-                _without_zeros(sent) == _without_zeros(said),
+            require_proof(
+                _drop_zeros(computed_totals) == _drop_zeros(recorded_totals),
                 f"the hourly totals before height {self.headers[later].height} do not match: "
                 "payments are missing whose amounts cancel each other",
             )
         return "the hourly outgoing totals match the records"
 
-    def check_waits(self) -> str:
+    def check_pending_counts(self) -> str:
         """Check that the statement omits no pending payment, seizure or redemption.
 
         In each interval between two account snapshots, the listed payments must match the account's
         counters of held and resolved payments.
         """
-        for earlier, later, moved in self._parts():
+        for earlier, later, movements in self._iter_intervals():
             first, last = self._contents[earlier], self._contents[later]
-            shown = [
-                sum(each.moved.began for each in moved),
-                sum(each.moved.ended for each in moved),
+            listed_counts = [
+                sum(movement.moved.began for movement in movements),
+                sum(movement.moved.ended for movement in movements),
             ]
-            expect(
-                shown == [last.began - first.began, last.ended - first.ended],
+            require_proof(
+                listed_counts == [last.began - first.began, last.ended - first.ended],
                 f"held payments are missing before height {self.headers[later].height}; they "
                 "include reserved and queued payments, seizures and redemptions",
             )
         last = self._contents[-1]
         return f"no held payment is missing; {last.began - last.ended} are still held at the end"
 
-    def conclusion(self) -> str:
+    def describe_conclusion(self) -> str:
         """Return a summary of what the statement does and does not prove."""
-        first, last = self.headers[0].height, self.headers[-1].height
+        first_height, last_height = self.headers[0].height, self.headers[-1].height
         return (
-            f"no payment that settled or was held after height {first} and up to height {last} "
+            f"no payment that settled or was held after height {first_height} and up to height {last_height} "
             "is missing. Other payments that did not settle are not listed, and the statement "
             "does not prove that there were none"
         )
 
-    def _whole(self, block: BlockProof) -> BlockProof:
+    def _build_standalone_proof(self, block: BlockProof) -> BlockProof:
         """Return a self-contained block proof by adding the validator set changes that it depends
         on.
 
@@ -289,32 +302,38 @@ class _StatementChecks:
         """
         return replace(block, epochs=self._statement.epochs[: block.certificate.epoch])
 
-    def _parts(self) -> Iterator[tuple[int, int, list[TimedMovement]]]:
+    def _iter_intervals(self) -> Iterator[tuple[int, int, list[TimedMovement]]]:
         """Yield each interval of the statement: the indexes of two account snapshots and the
         payments between them.
         """
         for later in range(1, len(self.headers)):
-            begin, end = (
-                bisect_right(self._moved, self.headers[at].height, key=lambda each: each.height)
-                for at in (later - 1, later)
+            start, end = (
+                bisect_right(
+                    self._movements,
+                    self.headers[index].height,
+                    key=lambda movement: movement.height,
+                )
+                for index in (later - 1, later)
             )
-            yield later - 1, later, self._moved[begin:end]
+            yield later - 1, later, self._movements[start:end]
 
 
-def _held(verdict: Verdict, where: str) -> None:
-    failed = verdict.failed
-    expect(failed is None, "" if failed is None else f"{where}: {failed.sentence}")
+def _require_verified(verdict: Verdict, label: str) -> None:
+    failed_check = verdict.failed
+    require_proof(
+        failed_check is None, "" if failed_check is None else f"{label}: {failed_check.sentence}"
+    )
 
 
-def _sent(contents: AccountContents, begin: int) -> Sums:
+def _get_hourly_totals(contents: AccountContents, start_hour: int) -> HourlyTotals:
     """Return the totals that an account sent, by asset and hour, from a given hour onwards."""
     return {
-        (asset, hour): minor
+        (asset, hour): amount_minor
         for asset, sent in contents.sent
-        for hour, minor in (*sent.earlier, (sent.hour, sent.current_minor))
-        if hour >= begin
+        for hour, amount_minor in (*sent.earlier, (sent.hour, sent.current_minor))
+        if hour >= start_hour
     }
 
 
-def _without_zeros(sums: Mapping[T, int]) -> dict[T, int]:
-    return {key: minor for key, minor in sums.items() if minor}
+def _drop_zeros(sums: Mapping[T, int]) -> dict[T, int]:
+    return {key: amount_minor for key, amount_minor in sums.items() if amount_minor}

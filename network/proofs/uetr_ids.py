@@ -13,7 +13,7 @@ attempt of a customer payment has the id that `payment_details.id_from_uetr` ret
 
 from typing import Final, NamedTuple
 
-from tallystick.network.proofs.payment_details import id_from_uetr, uetr_of
+from tallystick.network.proofs.payment_details import id_from_uetr, uetr_from_id
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.ids import PaymentId
 
@@ -37,7 +37,7 @@ class UetrId(NamedTuple):
     """The attempt's number, starting at 1."""
 
 
-def payment_id(message_name: str, uetr: str, attempt: int = 1) -> PaymentId:
+def derive_payment_id(message_name: str, uetr: str, attempt: int = 1) -> PaymentId:
     """Return the ledger id of an attempt to pay the message with this name and UETR.
 
     Raises:
@@ -45,10 +45,10 @@ def payment_id(message_name: str, uetr: str, attempt: int = 1) -> PaymentId:
     """
     message_type = "pacs.008" if message_name.startswith("pain.001") else message_name[:8]
     prefix = _PREFIXES.get(message_type, message_type.encode()[:8].ljust(8, b"\0"))
-    return attempt_id(prefix + id_from_uetr(uetr)[8:], attempt)
+    return derive_attempt_id(prefix + id_from_uetr(uetr)[8:], attempt)
 
 
-def attempt_id(id_: bytes, attempt: int) -> PaymentId:
+def derive_attempt_id(id_: bytes, attempt: int) -> PaymentId:
     """Return the id of the given attempt of a payment. `id_` is the id of any of its attempts."""
     invariant(1 <= attempt <= ATTEMPTS_MAX, "the attempt number is out of range", attempt=attempt)
     return PaymentId(id_[:8] + (attempt - 1).to_bytes(8, "big") + id_[16:])
@@ -59,17 +59,17 @@ def next_attempt_id(id_: bytes) -> PaymentId | None:
     parsed = parse_uetr_id(id_)
     if parsed is None or parsed.attempt == ATTEMPTS_MAX:
         return None
-    return attempt_id(id_, parsed.attempt + 1)
+    return derive_attempt_id(id_, parsed.attempt + 1)
 
 
-def attempt_ids(id_: bytes) -> list[PaymentId]:
+def list_attempt_ids(id_: bytes) -> list[PaymentId]:
     """Return the ids of all possible attempts of a payment, in order.
 
     An id that was not derived from a UETR has only one attempt.
     """
     if parse_uetr_id(id_) is None:
         return [PaymentId(id_)]
-    return [attempt_id(id_, attempt) for attempt in range(1, ATTEMPTS_MAX + 1)]
+    return [derive_attempt_id(id_, attempt) for attempt in range(1, ATTEMPTS_MAX + 1)]
 
 
 def ids_for_uetr(uetr: str) -> list[PaymentId]:
@@ -78,7 +78,11 @@ def ids_for_uetr(uetr: str) -> list[PaymentId]:
     Raises:
         Refused: `uetr` is not a version 4 UUID.
     """
-    return [id_ for name in _PREFIXES for id_ in attempt_ids(payment_id(name, uetr))]
+    return [
+        id_
+        for message_type in _PREFIXES
+        for id_ in list_attempt_ids(derive_payment_id(message_type, uetr))
+    ]
 
 
 def return_ids_of(id_: bytes) -> list[PaymentId]:
@@ -89,7 +93,7 @@ def return_ids_of(id_: bytes) -> list[PaymentId]:
     parsed = parse_uetr_id(id_)
     if parsed is None or parsed.message_type == "pacs.004":
         return []
-    return attempt_ids(payment_id("pacs.004", parsed.uetr))
+    return list_attempt_ids(derive_payment_id("pacs.004", parsed.uetr))
 
 
 def parse_uetr_id(id_: bytes) -> UetrId | None:
@@ -98,5 +102,5 @@ def parse_uetr_id(id_: bytes) -> UetrId | None:
     attempt = int.from_bytes(id_[8:16], "big") + 1
     if message_type is None or attempt > ATTEMPTS_MAX:
         return None
-    uetr = uetr_of(bytes(16) + id_[16:])
+    uetr = uetr_from_id(bytes(16) + id_[16:])
     return None if uetr is None else UetrId(message_type, uetr, attempt)

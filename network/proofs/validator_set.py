@@ -8,10 +8,10 @@ Certificates are verified in `tallystick.network.proofs.quorum_certificates`.
 from dataclasses import dataclass, field
 
 from tallystick.network.proofs.quorum_certificates import (
-    crashes_of,
-    faults_of,
-    majority_of,
-    quorum_of,
+    max_byzantine_faults,
+    max_crash_faults,
+    pbft_quorum_size,
+    raft_quorum_size,
 )
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import EngineName, Genesis
@@ -43,9 +43,13 @@ class MemberSet:
         if len(set(self.vote_keys.values())) != len(self.vote_keys):
             raise Refused(RejectReason.BAD_FIELD, "two members share a vote key")
         object.__setattr__(self, "ids", tuple(sorted(self.vote_keys)))
-        count, byzantine = len(self.vote_keys), self.engine == "pbft"
-        object.__setattr__(self, "quorum", quorum_of(count) if byzantine else majority_of(count))
-        object.__setattr__(self, "faults", faults_of(count) if byzantine else crashes_of(count))
+        count, is_byzantine = len(self.vote_keys), self.engine == "pbft"
+        object.__setattr__(
+            self, "quorum", pbft_quorum_size(count) if is_byzantine else raft_quorum_size(count)
+        )
+        object.__setattr__(
+            self, "faults", max_byzantine_faults(count) if is_byzantine else max_crash_faults(count)
+        )
 
     @classmethod
     def from_genesis(cls, genesis: Genesis) -> "MemberSet":
@@ -53,7 +57,7 @@ class MemberSet:
         vote_keys = {member.id: member.vote_key for member in genesis.members}
         if len(vote_keys) != len(genesis.members):
             raise Refused(RejectReason.BAD_FIELD, "two members share an id")
-        checkpoint_keys = {each.member: each.key for each in genesis.checkpoint_keys}
+        checkpoint_keys = {entry.member: entry.key for entry in genesis.checkpoint_keys}
         return cls(Epoch(0), vote_keys, genesis.engine, checkpoint_keys)
 
     @classmethod

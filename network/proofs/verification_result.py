@@ -128,30 +128,30 @@ class Verdict(PaymentFields):
 
     @property
     def id(self) -> PaymentId | None:
-        """The 32-byte payment id, or None for a non-payment. `id_of` converts a reference to this
-        form.
+        """The 32-byte payment id, or None for a non-payment. `to_payment_id` converts a reference
+        to this form.
         """
         return None if self.payment is None else self.payment.id
 
     def __str__(self) -> str:
         if self.failed is not None:
             return f"not verified ({self.failed.name}): {self.failed.sentence}"
-        what = self.status.name.lower() if self.status else "genuine"
+        status_text = self.status.name.lower() if self.status else "genuine"
         if self and self.action:
-            what = ACTION_RESULTS[self.action]
-        why = f" ({self.reason.code})" if self.reason else ""
+            status_text = ACTION_RESULTS[self.action]
+        reason_text = f" ({self.reason.code})" if self.reason else ""
         legs = (self.payment,) if self.payment else self.legs
-        paid = f": {'; '.join(map(str, legs))}" if legs else ""
-        return f"verified, {what}{why}{paid}, height {self.height}"
+        legs_text = f": {'; '.join(map(str, legs))}" if legs else ""
+        return f"verified, {status_text}{reason_text}{legs_text}, height {self.height}"
 
 
-def expect(condition: bool, sentence: str) -> None:
-    """Raise `Refused(BAD_PROOF)` with the message `sentence` if `condition` is false."""
+def require_proof(condition: bool, message: str) -> None:
+    """Raise `Refused(BAD_PROOF)` with the message `message` if `condition` is false."""
     if not condition:
-        raise Refused(RejectReason.BAD_PROOF, sentence)
+        raise Refused(RejectReason.BAD_PROOF, message)
 
 
-def run(steps: Iterable[Step]) -> tuple[Check, ...]:
+def run_checks(steps: Iterable[Step]) -> tuple[Check, ...]:
     """Run verification steps in order until one fails, and return their results."""
     checks = []
     for name, step in steps:
@@ -163,9 +163,9 @@ def run(steps: Iterable[Step]) -> tuple[Check, ...]:
     return tuple(checks)
 
 
-def well_formed(codec: Codec[T], value: T) -> str:
+def check_well_formed(codec: Codec[T], value: T) -> str:
     """Validate an in-memory struct's types and limits by encoding and decoding it."""
-    expect(
+    require_proof(
         codec.decode(codec.encode(value)) == value,
         "the proof has a field with an invalid type or value",
     )

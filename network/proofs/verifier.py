@@ -18,26 +18,26 @@ from hashlib import sha256
 from itertools import pairwise
 from typing import Final, TypeVar
 
-from tallystick.network.proofs.merkle import leaf_hash, root_of_path, verify_inclusion
+from tallystick.network.proofs.merkle import compute_root_from_path, leaf_hash, verify_inclusion
 from tallystick.network.proofs.outcome_checks import (
     UNAUTHORISED,
     check_outcome,
-    ended_later,
-    moved_in,
-    proven_transaction,
+    decode_proof_transaction,
+    moved_amount,
+    resolves_pending_payment,
 )
 from tallystick.network.proofs.payment_details import (
     Account,
     ExpectedPayment,
-    closest_leg,
+    compare_payment_fields,
     decode_action,
-    differences,
-    sides_of,
+    decode_legs_by_side,
+    find_closest_leg,
 )
 from tallystick.network.proofs.quorum_certificates import Certificate, check_certificate
 from tallystick.network.proofs.receipts import (
     BLOCK_PROOF,
-    INTERIM,
+    INTERIM_STATUSES,
     OUTCOME,
     RECEIPT,
     BlockProof,
@@ -46,7 +46,7 @@ from tallystick.network.proofs.receipts import (
     Receipt,
     Status,
 )
-from tallystick.network.proofs.state_proof import NO_BLIND, StateProof, verify_state
+from tallystick.network.proofs.state_proof import NO_BLIND, StateProof, verify_state_proof
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.proofs.verification_result import (
@@ -56,27 +56,31 @@ from tallystick.network.proofs.verification_result import (
     Check,
     Step,
     Verdict,
-    expect,
-    run,
-    well_formed,
+    check_well_formed,
+    require_proof,
+    run_checks,
 )
 from tallystick.network.wire import bounds
-from tallystick.network.wire.blocks import VERSION, Header, link_of
+from tallystick.network.wire.blocks import VERSION, Header, compute_link
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.keys import is_low_s, verify_spend, verify_vote
 from tallystick.network.wire.membership import EpochMembers, members_digest
-from tallystick.network.wire.reason_codes import reason_of
+from tallystick.network.wire.reason_codes import reason_from_number
 from tallystick.network.wire.transactions import (
     SUITE_SECP256K1_EIP712,
     Transaction,
 )
-from tallystick.network.wire.transactions.codec import begins_with, body_id, later_kind
-from tallystick.network.wire.transactions.field_checks import field_fault
+from tallystick.network.wire.transactions.codec import (
+    body_id,
+    starts_with_fields,
+    unknown_kind_number,
+)
+from tallystick.network.wire.transactions.field_checks import find_field_error
 
-ACCOUNT_KEY: Final = b"account/"
+ACCOUNT_KEY_PREFIX: Final = b"account/"
 """The prefix of an account's state key, which is followed by the 20-byte account id."""
 
 T = TypeVar("T")
@@ -120,7 +124,7 @@ def verify_receipt(
         Refused: The genesis document has no valid validator set.
     """
     verifier = Verifier(genesis)
-    return verifier.expected(
+    return verifier.verify_expected(
         verifier.receipt(receipt), ExpectedPayment(payee, payer, amount, asset, reference)
     )
 
@@ -149,7 +153,7 @@ def verify_account(
     Raises:
         Refused: The genesis document has no valid validator set.
     """
-    return Verifier(genesis).record(ACCOUNT_KEY + account, value, blind, proof, block)
+    return Verifier(genesis).record(ACCOUNT_KEY_PREFIX + account, value, blind, proof, block)
 
 
 class Verifier:
@@ -165,9 +169,9 @@ class Verifier:
         "_digester",
         "_epochs",
         "_exponents",
-        "_first",
+        "_genesis_members",
         "_members",
-        "_newest",
+        "_newest_members",
         "chain",
         "genesis",
     )
@@ -176,14 +180,14 @@ class Verifier:
         """Create a verifier. Raises `Refused(BAD_FIELD)` if `genesis` has no valid validator
         set.
         """
-        hash_ = genesis_hash(genesis)
+        genesis_digest = genesis_hash(genesis)
         self.genesis = genesis
-        self.chain = chain_of(hash_)
-        self._digester = Digester(Domain(self.chain, hash_))
+        self.chain = chain_of(genesis_digest)
+        self._digester = Digester(Domain(self.chain, genesis_digest))
         self._exponents = {asset.code: asset.exponent for asset in genesis.assets}
-        self._first = self._members = MemberSet.from_genesis(genesis)
-        keys = tuple(each.key for each in genesis.checkpoint_keys)
-        self._newest = EpochMembers(0, genesis.members, keys)
+        self._genesis_members = self._members = MemberSet.from_genesis(genesis)
+        keys = tuple(checkpoint_key.key for checkpoint_key in genesis.checkpoint_keys)
+        self._newest_members = EpochMembers(0, genesis.members, keys)
         self._epochs: tuple[EpochStep, ...] | None = ()
         """The validator set changes that lead to `_members`, or None if the last ones failed to
         verify.
@@ -194,7 +198,7 @@ class Verifier:
     @property
     def newest(self) -> EpochMembers:
         """The validator set of the latest epoch seen in any verified proof."""
-        return self._newest
+        return self._newest_members
 
     def digest(self, transaction: Transaction) -> bytes:
         """Return the 32-byte EIP-712 digest of a transaction on this network."""
@@ -202,73 +206,80 @@ class Verifier:
 
     def receipt(self, receipt: Receipt) -> Verdict:
         """Verify a receipt and return the result."""
-        checks = run([("form", lambda: well_formed(RECEIPT, receipt))])
+        checks = run_checks([("form", lambda: check_well_formed(RECEIPT, receipt))])
         if checks[-1].ok:
-            checks += self._block_proof(receipt.block)
+            checks += self._check_block_proof(receipt.block)
         if checks[-1].ok:
-            checks += self._transaction(receipt)
+            checks += self._check_transaction(receipt)
         outcome = receipt.outcome
-        verdict = self._verdict(checks, receipt.block, outcome.status, outcome.reason)
+        verdict = self._build_verdict(checks, receipt.block, outcome.status, outcome.reason)
         if not verdict.ok:
             return verdict
-        legs, others = sides_of(receipt.transaction, self._exponents, moved_in(outcome))
+        legs, counterparty_legs = decode_legs_by_side(
+            receipt.transaction, self._exponents, moved_amount(outcome)
+        )
         if not legs:
             return replace(verdict, action=decode_action(receipt.transaction))
         payment = legs[0] if len(legs) == 1 else None
-        return replace(verdict, payment=payment, legs=legs, counterparty_legs=others)
+        return replace(verdict, payment=payment, legs=legs, counterparty_legs=counterparty_legs)
 
-    def expected(self, verdict: Verdict, expected: ExpectedPayment) -> Verdict:
+    def verify_expected(self, verdict: Verdict, expected: ExpectedPayment) -> Verdict:
         """Extend a receipt's verification result with checks that the payment settled and is the
         expected one.
         """
-        if not verdict.ok or not expected.names:
+        if not verdict.ok or not expected.field_names:
             return verdict
 
-        def settled() -> str:
-            said = verdict.status.name.lower() if verdict.status else "not a payment"
-            expect(verdict.status is Status.SETTLED, f"the payment did not settle: it is {said}")
+        def check_settled() -> str:
+            status_name = verdict.status.name.lower() if verdict.status else "not a payment"
+            require_proof(
+                verdict.status is Status.SETTLED, f"the payment did not settle: it is {status_name}"
+            )
             return "the payment has settled"
 
-        def same(name: str, other: str, found: str) -> Step:
-            def step() -> str:
-                expect(not other, other)
+        def make_match_step(name: str, other: str, found: str) -> Step:
+            def check_match() -> str:
+                require_proof(not other, other)
                 return f"as expected, {found}"
 
-            return name, step
+            return name, check_match
 
-        steps: list[Step] = [("settled", settled)]
-        leg = verdict.payment or closest_leg(verdict.legs, expected, self._exponents)
-        steps += [same(*each) for each in differences(leg, expected, self._exponents)]
-        checks = verdict.checks + run(steps)
+        steps: list[Step] = [("settled", check_settled)]
+        leg = verdict.payment or find_closest_leg(verdict.legs, expected, self._exponents)
+        steps += [
+            make_match_step(*difference)
+            for difference in compare_payment_fields(leg, expected, self._exponents)
+        ]
+        checks = verdict.checks + run_checks(steps)
         if not checks[-1].ok:
             return Verdict(False, EXIT_NOT_VERIFIED, checks)
         return replace(verdict, checks=checks, payment=leg)
 
     def block(self, block: BlockProof) -> Verdict:
         """Verify a block's header, result and quorum certificate."""
-        checks = run([("form", lambda: well_formed(BLOCK_PROOF, block))])
+        checks = run_checks([("form", lambda: check_well_formed(BLOCK_PROOF, block))])
         if checks[-1].ok:
-            checks += self._block_proof(block)
-        return self._verdict(checks, block)
+            checks += self._check_block_proof(block)
+        return self._build_verdict(checks, block)
 
-    def signed_by_members(
+    def verify_signed_statement(
         self,
         epochs: tuple[EpochStep, ...],
         height: int,
-        signed: Callable[[MemberSet], str],
+        check_signatures: Callable[[MemberSet], str],
         name: str = "certificate",
     ) -> Verdict:
         """Verify that the validators of a given epoch signed a statement, such as a checkpoint.
 
         `epochs` lists the validator set changes from genesis to that epoch, and `height` is the
-        block that the statement is about. `signed` checks the signatures, and returns a message or
-        raises `Refused`. Its result is reported as the check `name`.
+        block that the statement is about. `check_signatures` checks the signatures, and returns a
+        message or raises `Refused`. Its result is reported as the check `name`.
         """
         steps: list[Step] = [
-            ("members", lambda: self._walk(epochs)),
-            (name, lambda: signed(self._members)),
+            ("members", lambda: self._check_epoch_chain(epochs)),
+            (name, lambda: check_signatures(self._members)),
         ]
-        checks = run(steps)
+        checks = run_checks(steps)
         if not checks[-1].ok:
             return Verdict(False, EXIT_NOT_VERIFIED, checks)
         assurance = _ASSURANCE[self.genesis.engine]
@@ -279,158 +290,169 @@ class Verifier:
     ) -> Verdict:
         """Verify that the state record at `key` was `value` after `block` (None means absent)."""
 
-        def state() -> str:
-            expect(
+        def check_state() -> str:
+            require_proof(
                 value is not None or blind == NO_BLIND,
                 "the blinding value must be zero for a record that does not exist",
             )
             leaf = None if value is None else state_leaf(key, value, blind)
-            held = verify_state(block.result.state_root, sha256(key).digest(), leaf, proof)
-            expect(held, "the proof of this record does not match the state root")
-            what = "contains no such record" if value is None else "contains exactly this record"
-            return f"the state after height {block.header.height} {what}"
+            is_valid = verify_state_proof(
+                block.result.state_root, sha256(key).digest(), leaf, proof
+            )
+            require_proof(is_valid, "the proof of this record does not match the state root")
+            description = (
+                "contains no such record" if value is None else "contains exactly this record"
+            )
+            return f"the state after height {block.header.height} {description}"
 
         checks = self.block(block).checks
         if checks[-1].ok:
-            checks += run([("state", state)])
-        return self._verdict(checks, block)
+            checks += run_checks([("state", check_state)])
+        return self._build_verdict(checks, block)
 
-    def _verdict(
+    def _build_verdict(
         self, checks: tuple[Check, ...], block: BlockProof, status: int = 0, reason: int = 0
     ) -> Verdict:
         if not checks[-1].ok:
             return Verdict(False, EXIT_NOT_VERIFIED, checks)
-        why = reason_of(reason)
+        reject_reason = reason_from_number(reason)
         return Verdict(
             True,
-            EXIT_INTERIM if status in INTERIM else EXIT_VERIFIED,
+            EXIT_INTERIM if status in INTERIM_STATUSES else EXIT_VERIFIED,
             checks,
             assurance=_ASSURANCE[self.genesis.engine],
             height=block.header.height,
             time_ms=block.header.time_ms,
             status=Status(status) if status else None,
-            reason=why,
-            consumed=why not in UNAUTHORISED if status else None,
+            reason=reject_reason,
+            consumed=reject_reason not in UNAUTHORISED if status else None,
         )
 
     # Block checks: the header belongs to this network, and a quorum signed this block or a later
     # one.
 
-    def _block_proof(self, block: BlockProof) -> tuple[Check, ...]:
+    def _check_block_proof(self, block: BlockProof) -> tuple[Check, ...]:
         # the proof is immutable and referenced here, so identity implies equality
         if block is not self._block:
-            self._block_checks = run(
+            self._block_checks = run_checks(
                 [
-                    ("members", lambda: self._walk(block.epochs)),
-                    ("header", lambda: self._header(block.header)),
-                    ("link", lambda: self._link(block)),
-                    ("certificate", lambda: self._certificate(block)),
+                    ("members", lambda: self._check_epoch_chain(block.epochs)),
+                    ("header", lambda: self._check_header(block.header)),
+                    ("link", lambda: self._check_block_hash(block)),
+                    ("certificate", lambda: self._check_certificate(block)),
                 ]
             )
             self._block = block
         return self._block_checks
 
-    def _header(self, header: Header) -> str:
-        expect(header.version == VERSION, f"header version {header.version} is not known")
-        expect(header.chain == self.chain, "the block belongs to another network")
-        expect(header.lane == self.genesis.lane, "the block belongs to another lane")
-        expect(header.height >= 1, "height 0 is the genesis document and has no header")
-        expect(
+    def _check_header(self, header: Header) -> str:
+        require_proof(header.version == VERSION, f"header version {header.version} is not known")
+        require_proof(header.chain == self.chain, "the block belongs to another network")
+        require_proof(header.lane == self.genesis.lane, "the block belongs to another lane")
+        require_proof(header.height >= 1, "height 0 is the genesis document and has no header")
+        require_proof(
             header.epoch == self._members.epoch, f"the members of epoch {header.epoch} are unknown"
         )
         return f"the block is height {header.height} of network {self.chain}, lane {header.lane}"
 
-    def _walk(self, epochs: tuple[EpochStep, ...]) -> str:
+    def _check_epoch_chain(self, epochs: tuple[EpochStep, ...]) -> str:
         """Verify the chain of validator set changes from genesis. Each epoch's quorum certifies the
         next.
         """
         if epochs == self._epochs:
             return f"the members of epoch {self._members.epoch} follow from genesis"
-        self._epochs, self._members, closed = None, self._first, 0
+        self._epochs, self._members, closing_height = None, self._genesis_members, 0
         for step in epochs:
             header, epoch = step.header, self._members.epoch
-            self._header(header)
-            expect(
-                header.height > closed,
+            self._check_header(header)
+            require_proof(
+                header.height > closing_height,
                 f"the last block of epoch {epoch} is not after the end of the previous epoch",
             )
-            closed = header.height
-            expect(
+            closing_height = header.height
+            require_proof(
                 step.result.next_epoch == members_digest(step.members)
                 and step.members.epoch == epoch + 1,
                 f"the block that closes epoch {epoch} names other members",
             )
-            link = link_of(header, step.result)
-            expect(link == step.certificate.link, "the certificate is about another link")
-            self._signed(step.certificate, header)
+            link = compute_link(header, step.result)
+            require_proof(link == step.certificate.link, "the certificate is about another link")
+            self._check_quorum_signatures(step.certificate, header)
             self._members = MemberSet.of(step.members, self.genesis.engine)
-            if step.members.epoch > self._newest.epoch:
-                self._newest = step.members
+            if step.members.epoch > self._newest_members.epoch:
+                self._newest_members = step.members
         self._epochs = epochs
         return f"{len(epochs)} changes lead from genesis to the members of epoch {len(epochs)}"
 
-    def _link(self, block: BlockProof) -> str:
-        link, height = link_of(block.header, block.result), block.header.height
+    def _check_block_hash(self, block: BlockProof) -> str:
+        link, height = compute_link(block.header, block.result), block.header.height
         if block.anchor is None:
-            expect(link == block.certificate.link, "the certificate is about another link")
+            require_proof(link == block.certificate.link, "the certificate is about another link")
             return f"header and result give link {link.hex()}, which the certificate names"
         anchor = block.anchor
-        self._header(anchor.header)
-        signed = link_of(anchor.header, anchor.result)
-        expect(signed == block.certificate.link, "the certificate is about another link")
+        self._check_header(anchor.header)
+        anchor_link = compute_link(anchor.header, anchor.result)
+        require_proof(
+            anchor_link == block.certificate.link, "the certificate is about another link"
+        )
         size, root = anchor.header.height, anchor.header.history_root
-        expect(
+        require_proof(
             verify_inclusion(leaf_hash(link), height, size, anchor.path, root),
             "the later block's history does not lead to this block's link",
         )
         return f"link {link.hex()} stands in the history that height {size} signs"
 
-    def _certificate(self, block: BlockProof) -> str:
+    def _check_certificate(self, block: BlockProof) -> str:
         header = block.header if block.anchor is None else block.anchor.header
-        after = self._epochs[-1].header.height if self._epochs else 0
-        expect(block.header.height > after, "the block is older than its epoch")
-        return self._signed(block.certificate, header)
+        epoch_boundary = self._epochs[-1].header.height if self._epochs else 0
+        require_proof(block.header.height > epoch_boundary, "the block is older than its epoch")
+        return self._check_quorum_signatures(block.certificate, header)
 
-    def _signed(self, certificate: Certificate, header: Header) -> str:
+    def _check_quorum_signatures(self, certificate: Certificate, header: Header) -> str:
         """Check that a quorum of validators signed COMMIT votes for this header's epoch, height and
         parent.
         """
-        expect(certificate.commits, "the certificate does not commit, it only prepares")
-        expect(certificate.epoch == header.epoch, "the certificate is of another epoch")
-        expect(certificate.height == header.height, "the certificate is of another height")
-        expect(
+        require_proof(certificate.commits, "the certificate does not commit, it only prepares")
+        require_proof(certificate.epoch == header.epoch, "the certificate is of another epoch")
+        require_proof(certificate.height == header.height, "the certificate is of another height")
+        require_proof(
             certificate.parent_link == header.parent_link, "the certificate names another parent"
         )
         keys = self._members.vote_keys
         quorum = self._members.quorum
         check_certificate(certificate, self.chain, self.genesis.lane, keys, verify_vote, quorum)
         signers = ", ".join(str(vote.signer) for vote in certificate.votes)
-        need = f"{self._members.quorum} of {len(self._members)}"
-        return f"members {signers} signed to commit height {header.height}; {need} are needed"
+        requirement = f"{self._members.quorum} of {len(self._members)}"
+        return (
+            f"members {signers} signed to commit height {header.height}; {requirement} are needed"
+        )
 
     # Receipt checks: the sender signed the transaction, the block includes it, and the quorum
     # certified its outcome.
 
-    def _transaction(self, receipt: Receipt) -> tuple[Check, ...]:
+    def _check_transaction(self, receipt: Receipt) -> tuple[Check, ...]:
         raw, outcome, header = receipt.transaction, receipt.outcome, receipt.block.header
-        if later_kind(raw) is not None:
-            return self._later(receipt)
+        if unknown_kind_number(raw) is not None:
+            return self._check_unknown_transaction(receipt)
         try:
-            transaction = proven_transaction(raw)
+            transaction = decode_proof_transaction(raw)
         except Refused as refusal:
             return (Check("transaction", False, refusal.detail),)
-        waited = ended_later(outcome)
-        return run(
+        was_pending = resolves_pending_payment(outcome)
+        return run_checks(
             [
-                ("transaction", lambda: self._this_network(transaction, header, waited)),
-                ("identity", lambda: self._identity(transaction, raw, outcome)),
-                ("signatures", lambda: _signatures(transaction, outcome.digest)),
-                *_places(receipt),
+                (
+                    "transaction",
+                    lambda: self._check_network_and_deadline(transaction, header, was_pending),
+                ),
+                ("identity", lambda: self._check_identity(transaction, raw, outcome)),
+                ("signatures", lambda: _check_signatures(transaction, outcome.digest)),
+                *_build_inclusion_steps(receipt),
                 ("outcome", lambda: check_outcome(transaction, receipt)),
             ]
         )
 
-    def _later(self, receipt: Receipt) -> tuple[Check, ...]:
+    def _check_unknown_transaction(self, receipt: Receipt) -> tuple[Check, ...]:
         """Check a receipt whose transaction type is unknown to this software release.
 
         The transaction's fields and signatures cannot be checked here, and are left to the
@@ -438,91 +460,108 @@ class Verifier:
         """
         raw, outcome = receipt.transaction, receipt.outcome
 
-        def envelope() -> str:
+        def check_envelope() -> str:
             lane = self.genesis.lane
-            same = begins_with(raw, outcome.kind, self.chain, lane, outcome.account, outcome.id)
-            expect(same, "the transaction is for another network, or not the outcome's")
+            matches = starts_with_fields(
+                raw, outcome.kind, self.chain, lane, outcome.account, outcome.id
+            )
+            require_proof(matches, "the transaction is for another network, or not the outcome's")
             return (
                 f"the transaction is for this network, and of kind {outcome.kind}, which this release does not know:"
                 " its fields and signatures are not judged here, only by the members who signed the block"
             )
 
-        def identity() -> str:
-            expect(body_id(raw) == outcome.body_id, "the outcome is about other bytes")
+        def check_body_id() -> str:
+            require_proof(body_id(raw) == outcome.body_id, "the outcome is about other bytes")
             return "the bytes give the outcome's body id"
 
-        return run(
+        return run_checks(
             [
-                ("transaction", envelope),
-                ("identity", identity),
-                *_places(receipt),
+                ("transaction", check_envelope),
+                ("identity", check_body_id),
+                *_build_inclusion_steps(receipt),
                 ("outcome", lambda: check_outcome(None, receipt)),
             ]
         )
 
-    def _this_network(self, transaction: Transaction, header: Header, waited: bool) -> str:
-        expect(transaction.chain == self.chain, "the transaction is for another network")
-        expect(transaction.lane == self.genesis.lane, "the transaction is for another lane")
-        fault = field_fault(transaction)
-        expect(fault is None, fault or "")
-        if waited:  # an earlier block ordered it before its deadline
+    def _check_network_and_deadline(
+        self, transaction: Transaction, header: Header, was_pending: bool
+    ) -> str:
+        require_proof(transaction.chain == self.chain, "the transaction is for another network")
+        require_proof(transaction.lane == self.genesis.lane, "the transaction is for another lane")
+        error = find_field_error(transaction)
+        require_proof(error is None, error or "")
+        if was_pending:  # an earlier block ordered it before its deadline
             return "the transaction's bytes are canonical and for this network"
-        ahead = transaction.valid_until_ms - header.time_ms
-        expect(ahead >= 0, "the transaction was ordered after its deadline")
-        longest = self.genesis.parameters.max_validity_ms
-        expect(ahead <= longest, "the transaction's deadline lay too far ahead when it was ordered")
+        validity_ms = transaction.valid_until_ms - header.time_ms
+        require_proof(validity_ms >= 0, "the transaction was ordered after its deadline")
+        validity_ms_max = self.genesis.parameters.max_validity_ms
+        require_proof(
+            validity_ms <= validity_ms_max,
+            "the transaction's deadline lay too far ahead when it was ordered",
+        )
         return "the transaction's bytes are canonical, for this network, and within its deadline"
 
-    def _identity(self, transaction: Transaction, raw: bytes, outcome: Outcome) -> str:
-        expect(body_id(raw) == outcome.body_id, "the outcome is about other bytes")
+    def _check_identity(self, transaction: Transaction, raw: bytes, outcome: Outcome) -> str:
+        require_proof(body_id(raw) == outcome.body_id, "the outcome is about other bytes")
         digest = self.digest(transaction)
-        expect(digest == outcome.digest, "the outcome is about another digest")
+        require_proof(digest == outcome.digest, "the outcome is about another digest")
         return f"the bytes give the outcome's body id and digest {digest.hex()}"
 
 
-def _places(receipt: Receipt) -> tuple[Step, Step]:
+def _build_inclusion_steps(receipt: Receipt) -> tuple[Step, Step]:
     """Return the steps that check the inclusion of the transaction and of its outcome in the
     block.
     """
     outcome, root = receipt.outcome, receipt.block.result.receipts_root
 
-    def executed() -> str:
+    def check_executed() -> str:
         leaf = leaf_hash(OUTCOME.encode(outcome))
-        return _included("outcome", leaf, outcome.index, receipt.outcome_path, root)
+        return _check_inclusion("outcome", leaf, outcome.index, receipt.outcome_path, root)
 
-    ordered = partial(_ordered, body_id(receipt.transaction), receipt, ended_later(outcome))
-    return ("ordered", ordered), ("executed", executed)
+    check_ordered = partial(
+        _check_ordered, body_id(receipt.transaction), receipt, resolves_pending_payment(outcome)
+    )
+    return ("ordered", check_ordered), ("executed", check_executed)
 
 
-def _signatures(transaction: Transaction, digest: bytes) -> str:
+def _check_signatures(transaction: Transaction, digest: bytes) -> str:
     witnesses = transaction.witnesses
-    expect(bool(witnesses), "the transaction carries no signature")
-    expect(len(witnesses) <= bounds.SIGNATURES_MAX, "the transaction carries too many signatures")
-    ascending = all(left.key < right.key for left, right in pairwise(witnesses))
-    expect(ascending, "the signatures are not sorted by key, each key once")
+    require_proof(bool(witnesses), "the transaction carries no signature")
+    require_proof(
+        len(witnesses) <= bounds.SIGNATURES_MAX, "the transaction carries too many signatures"
+    )
+    is_sorted = all(left.key < right.key for left, right in pairwise(witnesses))
+    require_proof(is_sorted, "the signatures are not sorted by key, each key once")
     for witness in witnesses:
-        expect(witness.suite == SUITE_SECP256K1_EIP712, "the signature suite is not known")
-        expect(is_low_s(witness.signature), "a signature is in high-s form")
-        genuine = verify_spend(witness.key, digest, witness.signature)
-        expect(genuine, f"the signature of key {witness.key.hex()} is not genuine")
+        require_proof(witness.suite == SUITE_SECP256K1_EIP712, "the signature suite is not known")
+        require_proof(is_low_s(witness.signature), "a signature is in high-s form")
+        is_valid = verify_spend(witness.key, digest, witness.signature)
+        require_proof(is_valid, f"the signature of key {witness.key.hex()} is not genuine")
     keys = ", ".join(witness.key.hex() for witness in witnesses)
     return f"signed by {keys}"
 
 
-def _ordered(leaf: bytes, receipt: Receipt, waited: bool) -> str:
+def _check_ordered(leaf: bytes, receipt: Receipt, was_pending: bool) -> str:
     """Check the Merkle proof that the receipt's block includes the transaction.
 
     A payment that was held for review was included in an earlier block, so its receipt must have no
     such proof.
     """
-    if waited:
-        expect(not receipt.transaction_path, "the payment waited, so this block did not order it")
+    if was_pending:
+        require_proof(
+            not receipt.transaction_path, "the payment waited, so this block did not order it"
+        )
         return "an earlier block ordered these bytes, which the outcome names"
     root, path = receipt.block.header.tx_root, receipt.transaction_path
-    return _included("transaction", leaf, receipt.outcome.index, path, root)
+    return _check_inclusion("transaction", leaf, receipt.outcome.index, path, root)
 
 
-def _included(what: str, leaf: bytes, index: int, path: tuple[bytes, ...], root: bytes) -> str:
-    led_to = root_of_path(leaf, index, path)
-    expect(led_to == root, f"the path does not lead from the {what} to the block's root")
-    return f"the {what} stands at index {index} under root {root.hex()}"
+def _check_inclusion(
+    subject: str, leaf: bytes, index: int, path: tuple[bytes, ...], root: bytes
+) -> str:
+    computed_root = compute_root_from_path(leaf, index, path)
+    require_proof(
+        computed_root == root, f"the path does not lead from the {subject} to the block's root"
+    )
+    return f"the {subject} stands at index {index} under root {root.hex()}"

@@ -42,7 +42,7 @@ async def connect(session: ClientSession, host: str, port: int) -> ClientWebSock
 
 def explain_dial_error(error: Exception) -> str:
     """Return an explanation for the operator of why `connect` failed."""
-    why = f"{type(error).__name__}: {error}"
+    detail = f"{type(error).__name__}: {error}"
     if isinstance(error, WSServerHandshakeError):
         if error.status == web.HTTPForbidden.status_code:
             return (
@@ -52,12 +52,12 @@ def explain_dial_error(error: Exception) -> str:
         if error.status == web.HTTPGone.status_code:
             return "the peer rejected this node's key because it is no longer in the validator set"
     if isinstance(error, ClientSSLError):
-        return f"the peer's certificate does not match the configured one ({why})"
+        return f"the peer's certificate does not match the configured one ({detail})"
     if isinstance(error, ServerDisconnectedError | ClientOSError) and not isinstance(
         error, ClientConnectorError
     ):
         return (
             "the peer closed the connection; check that it has this node's current certificate "
-            f"({why})"
+            f"({detail})"
         )
-    return why
+    return detail

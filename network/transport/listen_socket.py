@@ -23,7 +23,9 @@ async def listen(
         return await loop.create_server(
             protocol, host, port, ssl=context, ssl_handshake_timeout=handshake_seconds_max
         )
-    both = socket.create_server((host, port), family=socket.AF_INET6, dualstack_ipv6=True)
+    dual_stack_socket = socket.create_server(
+        (host, port), family=socket.AF_INET6, dualstack_ipv6=True
+    )
     return await loop.create_server(
-        protocol, sock=both, ssl=context, ssl_handshake_timeout=handshake_seconds_max
+        protocol, sock=dual_stack_socket, ssl=context, ssl_handshake_timeout=handshake_seconds_max
     )

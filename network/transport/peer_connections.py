@@ -27,30 +27,37 @@ from aiohttp import (
     web,
 )
 
-from tallystick.common.background_tasks import in_background
-from tallystick.network.handshake import HEARTBEAT_SECONDS, Hello, Role, back_off_ms, dials, role_of
+from tallystick.common.background_tasks import start_background_task
+from tallystick.network.handshake import (
+    HEARTBEAT_SECONDS,
+    Hello,
+    Role,
+    compute_backoff_ms,
+    get_role,
+    should_dial,
+)
 from tallystick.network.peer_rate_limits import PeerBudget
 from tallystick.network.transport.connection import (
     CLOSE_SECONDS_MAX,
     HelloRefused,
-    Link,
+    PeerConnection,
     PeerSink,
     Socket,
+    close_socket,
     exchange_hellos,
-    shut,
 )
 from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH, connect, explain_dial_error
 from tallystick.network.transport.listen_socket import listen as begin_to_listen
 from tallystick.network.transport.tls import (
     Identity,
-    dialing_context,
-    listening_context,
-    presented_key,
+    create_client_context,
+    create_server_context,
+    get_peer_key_hash,
     spki_hash,
-    trust,
+    trust_certificates,
 )
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import OperationalError, present
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.ids import NodeId
 
 ADMISSION_SECONDS = 1.0
@@ -91,11 +98,13 @@ class ListenAddress:
 
     host: str
     port: int
-    """The TCP port. If 0, the operating system chooses one, which is available as `Links.port`."""
+    """The TCP port. If 0, the operating system chooses one, which is available as
+    `PeerConnections.port`.
+    """
 
 
 @dataclass(slots=True)
-class LinkCounters:
+class ConnectionCounters:
     """Counts of dials, refused connections and dropped frames since startup."""
 
     dials: int = 0
@@ -104,7 +113,7 @@ class LinkCounters:
     dropped_for_room: int = 0
 
 
-class Links:
+class PeerConnections:
     """Manages a node's connections to its peers, over aiohttp WebSockets and mutual TLS 1.3.
 
     Implements `tallystick.node.runtime.event_loop.Network`.
@@ -131,31 +140,31 @@ class Links:
         self._jitter = jitter
         self._peers: dict[NodeId, Peer] = {}
         self._by_key: dict[bytes, NodeId] = {}
-        self._others: tuple[NodeId, ...] = ()
-        self.faults: dict[NodeId, str] = {}
+        self._validator_peers: tuple[NodeId, ...] = ()
+        self.peer_errors: dict[NodeId, str] = {}
         """The configuration error of each peer that cannot be connected."""
-        self._dialing = dialing_context(identity, ())
-        self._listening = listening_context(identity, ()) if listen is not None else None
-        self._told: dict[NodeId, str] = {}
+        self._dial_context = create_client_context(identity, ())
+        self._listen_context = create_server_context(identity, ()) if listen is not None else None
+        self._last_logged_errors: dict[NodeId, str] = {}
         """The last logged connection error of each peer, so that retries do not repeat it."""
-        self.put_out_by: set[NodeId] = set()
+        self.removal_reported_by: set[NodeId] = set()
         """The peers that reported that this node was removed from the validator set.
 
         The set is cleared as soon as any peer accepts a connection.
         """
-        self._was_up = False
+        self._has_ever_connected = False
         self._budgets: dict[NodeId, PeerBudget] = {}
-        self._links: dict[NodeId, Link] = {}
+        self._connections: dict[NodeId, PeerConnection] = {}
         self._dialers: dict[NodeId, asyncio.Task[None]] = {}
-        self._looking: asyncio.Task[None] | None = None
-        self._know(peers)
+        self._admission_task: asyncio.Task[None] | None = None
+        self._set_peers(peers)
         self._sink: PeerSink | None = None
         self._session: ClientSession | None = None
         self._runner: web.AppRunner | None = None
         self._server: asyncio.Server | None = None
         self.port = 0
-        self.counters = LinkCounters()
-        self._admits: Callable[[NodeId, bytes], bool] = lambda node, tls_key_hash: True
+        self.counters = ConnectionCounters()
+        self._is_admitted: Callable[[NodeId, bytes], bool] = lambda node, tls_key_hash: True
 
     # Lifecycle
 
@@ -163,48 +172,56 @@ class Links:
         """Set the receiver of frames and peer events. Call this once, before `start`."""
         self._sink = sink
 
-    def admit_by(self, rule: Callable[[NodeId, bytes], bool]) -> None:
+    def set_admission_rule(self, rule: Callable[[NodeId, bytes], bool]) -> None:
         """Set the predicate that decides whether a (node id, TLS key hash) pair may be connected.
 
         It is evaluated for each new connection and then every second. By default, every configured
         peer is allowed.
         """
-        self._admits = rule
+        self._is_admitted = rule
 
     async def start(self) -> None:
         """Start accepting and opening peer connections, without waiting for any to be established.
 
         Each new connection is reported with a `PeerUp` event.
         """
-        if self._listen is not None and self._listening is not None:
-            self.port = await self._begin_to_listen(self._listen, self._listening)
+        if self._listen is not None and self._listen_context is not None:
+            self.port = await self._start_listening(self._listen, self._listen_context)
         self._session = ClientSession(
-            connector=TCPConnector(ssl=self._dialing, limit=0, enable_cleanup_closed=False),
+            connector=TCPConnector(ssl=self._dial_context, limit=0, enable_cleanup_closed=False),
             timeout=ClientTimeout(total=None, sock_connect=DIAL_SECONDS_MAX),
             auto_decompress=False,
         )
-        self._dial_all()
-        self._looking = in_background(self._enforce_admission(), "put-out")
+        self._update_dialers()
+        self._admission_task = start_background_task(self._enforce_admission(), "put-out")
 
-    def _know(self, peers: Sequence[Peer]) -> None:
+    def _set_peers(self, peers: Sequence[Peer]) -> None:
         """Replace the set of known peers.
 
         TLS still trusts the old certificates, but only the current peers' pinned keys are accepted.
         """
-        self.faults = {peer.node: why for peer in peers if (why := pin_fault(peer)) is not None}
-        sound = [peer for peer in peers if peer.node not in self.faults]
-        known = {peer.certificate_pem for peer in self._peers.values()}
-        fresh = [each.certificate_pem for each in sound if each.certificate_pem not in known]
-        for context in (self._dialing, self._listening):
+        self.peer_errors = {
+            peer.node: reason for peer in peers if (reason := find_pin_error(peer)) is not None
+        }
+        usable = [peer for peer in peers if peer.node not in self.peer_errors]
+        known_certificates = {peer.certificate_pem for peer in self._peers.values()}
+        new_certificates = [
+            usable_peer.certificate_pem
+            for usable_peer in usable
+            if usable_peer.certificate_pem not in known_certificates
+        ]
+        for context in (self._dial_context, self._listen_context):
             if context is not None:
-                trust(context, fresh)
-        self._peers = {peer.node: peer for peer in sound}
-        self._by_key = {peer.tls_key_hash: peer.node for peer in sound}
-        self._others = tuple(each.node for each in sound if role_of(each.node) is Role.MEMBER)
+                trust_certificates(context, new_certificates)
+        self._peers = {peer.node: peer for peer in usable}
+        self._by_key = {peer.tls_key_hash: peer.node for peer in usable}
+        self._validator_peers = tuple(
+            usable_peer.node for usable_peer in usable if get_role(usable_peer.node) is Role.MEMBER
+        )
         for node in self._peers:
             self._budgets.setdefault(node, PeerBudget(self._clock()))
-        for node, why in self.faults.items():
-            self._tell(node, "not connected", why)
+        for node, reason in self.peer_errors.items():
+            self._log_once(node, "not connected", reason)
 
     def reconfigure(self, peers: Sequence[Peer], identity: Identity) -> None:
         """Reload the peer list and this node's certificate while running.
@@ -213,30 +230,32 @@ class Links:
         raises `OperationalError` and changes nothing.
         """
         # test first: a failed load also discards the context's previous key
-        dialing_context(identity, ())
-        for context in (self._dialing, self._listening):
+        create_client_context(identity, ())
+        for context in (self._dial_context, self._listen_context):
             if context is not None:
                 context.load_cert_chain(identity.certificate, identity.key)
-        before = self._peers
-        self._know(peers)
-        for node, link in list(self._links.items()):
-            now = self._peers.get(node)
-            if now is None or now.tls_key_hash != getattr(before.get(node), "tls_key_hash", None):
-                link.end("the configuration has changed")
+        previous_peers = self._peers
+        self._set_peers(peers)
+        for node, connection in list(self._connections.items()):
+            peer = self._peers.get(node)
+            if peer is None or peer.tls_key_hash != getattr(
+                previous_peers.get(node), "tls_key_hash", None
+            ):
+                connection.close("the configuration has changed")
         if self._session is not None:
-            self._dial_all()
+            self._update_dialers()
 
-    def _dial_all(self) -> None:
+    def _update_dialers(self) -> None:
         """Start dial tasks for new peers and cancel those of removed peers."""
-        wanted = {
+        dial_targets = {
             peer.node
             for peer in self._peers.values()
-            if dials(self._hello.node, peer.node) and peer.host
+            if should_dial(self._hello.node, peer.node) and peer.host
         }
-        for node in self._dialers.keys() - wanted:
+        for node in self._dialers.keys() - dial_targets:
             self._dialers.pop(node).cancel()
-        for node in sorted(wanted - self._dialers.keys()):
-            self._dialers[node] = in_background(self._dial_for_ever(node), f"dial-{node}")
+        for node in sorted(dial_targets - self._dialers.keys()):
+            self._dialers[node] = start_background_task(self._dial_forever(node), f"dial-{node}")
 
     async def _enforce_admission(self) -> None:
         """Periodically disconnect peers that are no longer allowed to connect.
@@ -246,24 +265,29 @@ class Links:
         """
         for second in count(1):
             await asyncio.sleep(ADMISSION_SECONDS)
-            if not self._was_up and second % PROBE_SECONDS == 0:
-                for silent in [each for each in self._peers.values() if each.host]:
-                    if silent.node not in self._dialers:
-                        await self._probe(silent)
-            for node, link in list(self._links.items()):
+            if not self._has_ever_connected and second % PROBE_SECONDS == 0:
+                for unconnected in [
+                    candidate for candidate in self._peers.values() if candidate.host
+                ]:
+                    if unconnected.node not in self._dialers:
+                        await self._probe(unconnected)
+            for node, connection in list(self._connections.items()):
                 peer = self._peers.get(node)
-                if peer is None or not self._admits(node, peer.tls_key_hash):
-                    link.end("no longer in the validator set")
+                if peer is None or not self._is_admitted(node, peer.tls_key_hash):
+                    connection.close("no longer in the validator set")
 
     async def stop(self) -> None:
         """Close all connections and the listener. The sink receives no further events."""
         self._sink = None
-        for link in self._links.values():
-            link.end("the node is stopping")
-        lives = [*self._dialers.values(), *([] if self._looking is None else [self._looking])]
-        for life in lives:
-            life.cancel()
-        await asyncio.gather(*lives, return_exceptions=True)
+        for connection in self._connections.values():
+            connection.close("the node is stopping")
+        tasks = [
+            *self._dialers.values(),
+            *([] if self._admission_task is None else [self._admission_task]),
+        ]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
         if self._server is not None:
             self._server.close()
         if self._runner is not None:
@@ -275,35 +299,35 @@ class Links:
 
     def send(self, to: NodeId | None, frame: bytes, *, promise: bool) -> None:
         """Queue a frame for one peer, or for all other validators if `to` is None."""
-        for peer in (to,) if to is not None else self._others:
-            link = self._links.get(peer)
-            if link is None:
+        for peer in (to,) if to is not None else self._validator_peers:
+            connection = self._connections.get(peer)
+            if connection is None:
                 self.counters.dropped_while_down += 1
             else:
-                link.send(frame, promise)
+                connection.send(frame, promise)
 
     def blame(self, peer: NodeId) -> None:
         """Count a protocol violation against a peer that sent an invalid frame."""
-        link = self._links.get(peer)
-        if link is not None:
-            link.blame("the replica rejected the frame as invalid")
+        connection = self._connections.get(peer)
+        if connection is not None:
+            connection.blame("the replica rejected the frame as invalid")
 
     @property
-    def peers_up(self) -> tuple[NodeId, ...]:
+    def connected_peers(self) -> tuple[NodeId, ...]:
         """The ids of the connected peers, including observers."""
-        return tuple(sorted(self._links))
+        return tuple(sorted(self._connections))
 
-    def garbage_by_peer(self) -> dict[str, float]:
+    def invalid_messages_by_peer(self) -> dict[str, float]:
         """Return the number of invalid messages received from each peer since startup."""
-        return {str(node): budget.garbage_total for node, budget in self._budgets.items()}
+        return {str(node): budget.invalid_total for node, budget in self._budgets.items()}
 
     def outbox_bytes_by_peer(self) -> dict[str, float]:
         """Return the number of bytes queued for each connected peer."""
-        return {str(node): link.outbox.size for node, link in self._links.items()}
+        return {str(node): connection.outbox.size for node, connection in self._connections.items()}
 
     # Dialling
 
-    async def _dial_for_ever(self, node: NodeId) -> None:
+    async def _dial_forever(self, node: NodeId) -> None:
         """Keep a peer connected, redialling its currently configured address with backoff."""
         attempt = 0
         while True:
@@ -314,7 +338,7 @@ class Links:
                     attempt = 0
             except Exception as error:  # noqa: BLE001  # one broken dial must not be the last
                 _log.error("unexpected error while dialling a peer", peer=node, exc_info=error)
-            await asyncio.sleep(back_off_ms(attempt, self._jitter.random()) / 1_000)
+            await asyncio.sleep(compute_backoff_ms(attempt, self._jitter.random()) / 1_000)
             attempt += 1
 
     async def _dial(self, peer: Peer) -> bool:
@@ -322,8 +346,8 @@ class Links:
         session = self._session
         if session is None:
             return False
-        if not self._admits(peer.node, peer.tls_key_hash):
-            self._tell(
+        if not self._is_admitted(peer.node, peer.tls_key_hash):
+            self._log_once(
                 peer.node, "not connected", "the pinned key does not belong to a current validator"
             )
             return False
@@ -331,17 +355,17 @@ class Links:
         try:
             socket = await self._connect(session, peer)
         except (ClientError, OSError, TimeoutError) as error:
-            self._tell(peer.node, "not connected", explain_dial_error(error))
+            self._log_once(peer.node, "not connected", explain_dial_error(error))
             return False
-        shown = presented_key(socket.get_extra_info("ssl_object"))
-        if shown != peer.tls_key_hash:
+        key_hash = get_peer_key_hash(socket.get_extra_info("ssl_object"))
+        if key_hash != peer.tls_key_hash:
             self.counters.refused += 1
-            self._tell(
+            self._log_once(
                 peer.node,
                 "not connected",
                 f"a different node is listening at {peer.host}:{peer.port}",
             )
-            await shut(socket, "your key does not match the node that was dialled")
+            await close_socket(socket, "your key does not match the node that was dialled")
             return False
         return await self._run(socket, peer.node)
 
@@ -353,8 +377,8 @@ class Links:
         try:
             return await connect(session, peer.host, peer.port)
         except WSServerHandshakeError as error:
-            if error.status == web.HTTPGone.status_code and not self._was_up:
-                self.put_out_by.add(peer.node)
+            if error.status == web.HTTPGone.status_code and not self._has_ever_connected:
+                self.removal_reported_by.add(peer.node)
             raise
 
     async def _probe(self, peer: Peer) -> None:
@@ -369,19 +393,21 @@ class Links:
             socket = await self._connect(self._session, peer)
         except (ClientError, OSError, TimeoutError):
             return
-        await shut(socket, "this was only a probe; your node must dial this one")
+        await close_socket(socket, "this was only a probe; your node must dial this one")
 
     # Listening
 
-    async def _begin_to_listen(self, listen: ListenAddress, context: ssl.SSLContext) -> int:
+    async def _start_listening(self, listen: ListenAddress, context: ssl.SSLContext) -> int:
         app = web.Application()
         app.router.add_get(PATH, self._accept)
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=CLOSE_SECONDS_MAX)
         await self._runner.setup()
-        requests = present(self._runner.server, "the aiohttp runner has no server after setup")
+        protocol_factory = require_present(
+            self._runner.server, "the aiohttp runner has no server after setup"
+        )
         try:
             self._server = await begin_to_listen(
-                requests, listen.host, listen.port, context, HANDSHAKE_SECONDS_MAX
+                protocol_factory, listen.host, listen.port, context, HANDSHAKE_SECONDS_MAX
             )
         except OSError as error:
             raise OperationalError(
@@ -392,13 +418,13 @@ class Links:
 
     async def _accept(self, request: web.Request) -> web.StreamResponse:
         transport = request.transport
-        shown = presented_key(transport.get_extra_info("ssl_object")) if transport else None
-        node = self._by_key.get(shown) if shown is not None else None
-        if node is not None and not self._admits(node, self._peers[node].tls_key_hash):
+        key_hash = get_peer_key_hash(transport.get_extra_info("ssl_object")) if transport else None
+        node = self._by_key.get(key_hash) if key_hash is not None else None
+        if node is not None and not self._is_admitted(node, self._peers[node].tls_key_hash):
             self.counters.refused += 1
-            self._tell(node, "peer refused", "its key is no longer in the validator set")
+            self._log_once(node, "peer refused", "its key is no longer in the validator set")
             raise web.HTTPGone(text="this key is no longer in the validator set")
-        if node is None or dials(self._hello.node, node):
+        if node is None or should_dial(self._hello.node, node):
             self.counters.refused += 1
             raise web.HTTPForbidden(text="this key is not allowed to connect to this node")
         if self._budgets[node].is_banned(self._clock()):
@@ -423,74 +449,74 @@ class Links:
             await exchange_hellos(socket, self._hello, node)
         except (HelloRefused, ConnectionError, RuntimeError) as error:
             self.counters.refused += 1
-            self._tell(node, "no agreement", str(error))
-            await shut(socket, str(error))
+            self._log_once(node, "no agreement", str(error))
+            await close_socket(socket, str(error))
             return False
         if self._sink is None:
-            await shut(socket, "the node is stopping")
+            await close_socket(socket, "the node is stopping")
             return False
-        link = Link(socket, node, self._sink, self._budgets[node], self._clock)
-        self._replace(node, link)
-        self._told.pop(node, None)
-        self._was_up = True
-        self.put_out_by.clear()
+        connection = PeerConnection(socket, node, self._sink, self._budgets[node], self._clock)
+        self._replace(node, connection)
+        self._last_logged_errors.pop(node, None)
+        self._has_ever_connected = True
+        self.removal_reported_by.clear()
         _log.info("link up", peer=node)
-        why = "cancelled"
+        reason = "cancelled"
         try:
-            why = await link.live()
+            reason = await connection.run()
         finally:
-            self.counters.dropped_for_room += link.outbox.dropped
-            _log.info("link down", peer=node, why=why)
-            if self._links.get(node) is link:
-                del self._links[node]
+            self.counters.dropped_for_room += connection.outbox.dropped
+            _log.info("link down", peer=node, why=reason)
+            if self._connections.get(node) is connection:
+                del self._connections[node]
                 self._notify_peer_down(node)
         return True
 
-    def _tell(self, node: NodeId, event: str, why: str) -> None:
-        if self._told.get(node) != why:
-            self._told[node] = why
-            _log.warning(event, peer=node, why=why)
+    def _log_once(self, node: NodeId, event: str, reason: str) -> None:
+        if self._last_logged_errors.get(node) != reason:
+            self._last_logged_errors[node] = reason
+            _log.warning(event, peer=node, why=reason)
 
-    def _replace(self, node: NodeId, link: Link) -> None:
+    def _replace(self, node: NodeId, link: PeerConnection) -> None:
         """Register a peer's new connection, and close any older connection to that peer as
         stale.
         """
-        older = self._links.pop(node, None)
-        if older is not None:
-            older.end("replaced by a newer connection from the peer")
+        previous = self._connections.pop(node, None)
+        if previous is not None:
+            previous.close("replaced by a newer connection from the peer")
             self._notify_peer_down(node)
-        self._links[node] = link
-        if self._sink is not None and self._is_awaited(node):
+        self._connections[node] = link
+        if self._sink is not None and self._is_validator(node):
             self._sink.on_peer_up(node)
 
     def _notify_peer_down(self, node: NodeId) -> None:
-        if self._sink is not None and self._is_awaited(node):
+        if self._sink is not None and self._is_validator(node):
             self._sink.on_peer_down(node)
 
     @staticmethod
-    def _is_awaited(node: NodeId) -> bool:
+    def _is_validator(node: NodeId) -> bool:
         """Return whether a peer is a validator, whose connects and disconnects are reported to the
         node.
 
         The node's core receives no such events for observers.
         """
-        return role_of(node) is Role.MEMBER
+        return get_role(node) is Role.MEMBER
 
 
-def pin_fault(peer: Peer) -> str | None:
+def find_pin_error(peer: Peer) -> str | None:
     """Return an error message if a peer's certificate is unusable or has the wrong key, else
     None.
     """
     if peer.fault:
         return peer.fault
     try:
-        shown = spki_hash(peer.certificate_pem.encode())
-        trust(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), (peer.certificate_pem,))
+        key_hash = spki_hash(peer.certificate_pem.encode())
+        trust_certificates(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), (peer.certificate_pem,))
     except (ValueError, OperationalError) as error:
         return f"the certificate of peer {peer.node} ({peer.name}) cannot be read: {error}"
-    if shown != peer.tls_key_hash:
+    if key_hash != peer.tls_key_hash:
         return (
-            f"the certificate of peer {peer.node} ({peer.name}) has key {shown.hex()[:16]}, "
+            f"the certificate of peer {peer.node} ({peer.name}) has key {key_hash.hex()[:16]}, "
             f"but the pinned key is {peer.tls_key_hash.hex()[:16]}"
         )
     return None

@@ -46,7 +46,7 @@ class Identity:
     certificate: Path
 
 
-def make_identity(
+def create_identity(
     name: str,
     key: Path,
     certificate: Path,
@@ -57,21 +57,23 @@ def make_identity(
     An existing key file is never overwritten. `hosts` are for clients that verify host names, such
     as curl with --cacert; nodes do not verify them.
     """
-    private = ec.generate_private_key(ec.SECP256R1())
+    private_key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    begins = datetime.now(UTC).replace(microsecond=0) - timedelta(days=1)
-    made = (
+    valid_from = datetime.now(UTC).replace(microsecond=0) - timedelta(days=1)
+    signed_certificate = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
-        .public_key(private.public_key())
+        .public_key(private_key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begins)
-        .not_valid_after(begins + timedelta(days=VALID_DAYS))
-        .add_extension(x509.SubjectAlternativeName([_host(host) for host in hosts]), critical=False)
+        .not_valid_before(valid_from)
+        .not_valid_after(valid_from + timedelta(days=VALID_DAYS))
+        .add_extension(
+            x509.SubjectAlternativeName([_to_general_name(host) for host in hosts]), critical=False
+        )
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(
-            x509.SubjectKeyIdentifier.from_public_key(private.public_key()), critical=False
+            x509.SubjectKeyIdentifier.from_public_key(private_key.public_key()), critical=False
         )
         .add_extension(
             x509.ExtendedKeyUsage(
@@ -79,17 +81,17 @@ def make_identity(
             ),
             critical=False,
         )
-        .sign(private, SHA256())
+        .sign(private_key, SHA256())
     )
-    pem = private.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    pem = private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     try:
         create_private_file(key, pem)
     except FileExistsError:
         raise OperationalError(
             f"{key} already exists; refusing to overwrite a private key."
         ) from None
-    certificate.write_bytes(made.public_bytes(Encoding.PEM))
-    return _spki_hash(made)
+    certificate.write_bytes(signed_certificate.public_bytes(Encoding.PEM))
+    return _spki_hash(signed_certificate)
 
 
 def extract_certificates(pem: bytes) -> bytes:
@@ -97,8 +99,8 @@ def extract_certificates(pem: bytes) -> bytes:
 
     Raises `ValueError` if the file contains no certificate.
     """
-    found = x509.load_pem_x509_certificates(pem)
-    return b"".join(each.public_bytes(Encoding.PEM) for each in found)
+    certificates = x509.load_pem_x509_certificates(pem)
+    return b"".join(certificate.public_bytes(Encoding.PEM) for certificate in certificates)
 
 
 def spki_hash(certificate: bytes) -> bytes:
@@ -112,33 +114,33 @@ def spki_hash(certificate: bytes) -> bytes:
     return _spki_hash(x509.load_der_x509_certificate(certificate))
 
 
-def listening_context(identity: Identity, trusted_pem: Iterable[str]) -> ssl.SSLContext:
+def create_server_context(identity: Identity, trusted_pem: Iterable[str]) -> ssl.SSLContext:
     """Return a TLS 1.3 server context that requires one of the trusted client certificates."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0
-    return _between_pinned_peers(context, identity, trusted_pem)
+    return _configure_pinned_tls(context, identity, trusted_pem)
 
 
-def dialing_context(identity: Identity, trusted_pem: Iterable[str]) -> ssl.SSLContext:
+def create_client_context(identity: Identity, trusted_pem: Iterable[str]) -> ssl.SSLContext:
     """Return a TLS 1.3 client context that presents this node's certificate and trusts only
     peers.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
-    return _between_pinned_peers(context, identity, trusted_pem)
+    return _configure_pinned_tls(context, identity, trusted_pem)
 
 
-def presented_key(connection: object) -> bytes | None:
+def get_peer_key_hash(connection: object) -> bytes | None:
     """Return the `spki_hash` of the peer's certificate after a handshake, or None if there is none.
 
     `connection` is the transport's "ssl_object".
     """
-    shown = getattr(connection, "getpeercert", None)
-    certificate = shown(binary_form=True) if shown is not None else None
+    get_certificate = getattr(connection, "getpeercert", None)
+    certificate = get_certificate(binary_form=True) if get_certificate is not None else None
     return spki_hash(certificate) if certificate else None
 
 
-def _between_pinned_peers(
+def _configure_pinned_tls(
     context: ssl.SSLContext, identity: Identity, trusted_pem: Iterable[str]
 ) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -150,19 +152,19 @@ def _between_pinned_peers(
         raise OperationalError(
             f"cannot use {identity.certificate} with {identity.key}: {error}"
         ) from error
-    trust(context, trusted_pem)
+    trust_certificates(context, trusted_pem)
     return context
 
 
-def trust(context: ssl.SSLContext, certificates_pem: Iterable[str]) -> None:
+def trust_certificates(context: ssl.SSLContext, certificates_pem: Iterable[str]) -> None:
     """Add certificates to a context's trust store for future handshakes.
 
     Raises `OperationalError` if a certificate cannot be parsed.
     """
-    listed = "\n".join(certificates_pem)
-    if listed:
+    bundle = "\n".join(certificates_pem)
+    if bundle:
         try:
-            context.load_verify_locations(cadata=listed)
+            context.load_verify_locations(cadata=bundle)
         except ssl.SSLError as error:
             raise OperationalError(f"a peer's certificate cannot be read: {error}") from error
 
@@ -172,7 +174,7 @@ def _spki_hash(certificate: x509.Certificate) -> bytes:
     return sha256(info).digest()
 
 
-def _host(host: str) -> x509.GeneralName:
+def _to_general_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:

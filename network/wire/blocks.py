@@ -66,7 +66,7 @@ def block_hash(header: Header) -> bytes:
     return _BLOCK.hash(HEADER.encode(header))
 
 
-def link_of(header: Header, result: Result) -> Link:
+def compute_link(header: Header, result: Result) -> Link:
     """Return the block hash that validators vote on, which covers the header and the result."""
     return Link(_LINK.hash(block_hash(header) + _RESULT.hash(RESULT.encode(result))))
 

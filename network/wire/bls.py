@@ -31,7 +31,7 @@ _G2_IDENTITY: Final = G2Point.identity()
 
 
 @lru_cache(maxsize=bounds.PARSED_KEYS_MAX)
-def _key(key48: bytes) -> G1Point | None:
+def _parse_public_key(key48: bytes) -> G1Point | None:
     """Parse a public key, or return None if it is invalid. Cached to avoid repeating the subgroup
     check.
     """
@@ -48,7 +48,7 @@ def _key(key48: bytes) -> G1Point | None:
     return point
 
 
-def _signature(signature96: bytes) -> G2Point | None:
+def _parse_signature(signature96: bytes) -> G2Point | None:
     if len(signature96) != SIGNATURE_BYTES:
         return None
     try:
@@ -60,14 +60,14 @@ def _signature(signature96: bytes) -> G2Point | None:
     return point
 
 
-def check_key(key48: bytes) -> bool:
+def is_valid_key(key48: bytes) -> bool:
     """Return whether the bytes canonically encode a non-identity point in the G1 subgroup."""
-    return _key(key48) is not None
+    return _parse_public_key(key48) is not None
 
 
-def check_signature(signature96: bytes) -> bool:
+def is_valid_signature(signature96: bytes) -> bool:
     """Return whether the bytes canonically encode a non-identity point in the G2 subgroup."""
-    return _signature(signature96) is not None
+    return _parse_signature(signature96) is not None
 
 
 def core_aggregate_verify(
@@ -79,17 +79,17 @@ def core_aggregate_verify(
     As in the draft, the caller must ensure that the messages are distinct or that every key has a
     proof of possession.
     """
-    point = _signature(signature96)
+    point = _parse_signature(signature96)
     if point is None or not keys or len(keys) != len(messages):
         return False
-    lefts, rights = [_MINUS_G1], [point]
+    g1_points, g2_points = [_MINUS_G1], [point]
     for key48, message in zip(keys, messages, strict=True):
-        key = _key(key48)
+        key = _parse_public_key(key48)
         if key is None:
             return False
-        lefts.append(key)
-        rights.append(G2Point.hash_to_curve(message, dst))
-    return GT.pairing_check(lefts, rights)
+        g1_points.append(key)
+        g2_points.append(G2Point.hash_to_curve(message, dst))
+    return GT.pairing_check(g1_points, g2_points)
 
 
 def verify(key48: bytes, message: bytes, signature96: bytes) -> bool:
@@ -109,7 +109,7 @@ def aggregate(signatures: Sequence[bytes]) -> bytes | None:
 
     Returns None if the list is empty, a signature is malformed, or the signatures cancel out.
     """
-    points = [_signature(each) for each in signatures]
+    points = [_parse_signature(signature) for signature in signatures]
     total = _G2_IDENTITY
     for point in points:
         if point is None:
@@ -124,10 +124,10 @@ def verify_aggregate(keys: Sequence[bytes], message: bytes, signature96: bytes) 
     Takes two pairings regardless of the number of keys, and returns False for malformed input. The
     keys must be distinct and have proofs of possession, which a `MemberSet` guarantees.
     """
-    point = _signature(signature96)
+    point = _parse_signature(signature96)
     total = _G1_IDENTITY
     for key48 in keys:
-        key = _key(key48)
+        key = _parse_public_key(key48)
         if key is None:
             return False
         total = total + key

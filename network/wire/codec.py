@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 _encoder = msgspec.msgpack.Encoder()
 
-_NOT_ONE = (msgspec.DecodeError, RecursionError, UnicodeDecodeError)
+_DECODE_ERRORS = (msgspec.DecodeError, RecursionError, UnicodeDecodeError)
 """The exceptions that msgspec raises for input that does not decode to the type."""
 
 
@@ -32,7 +32,7 @@ class Codec(Generic[T]):
     __slots__ = ("_decode", "bytes_max", "encode")
 
     def __init__(self, type_: type[T] | UnionType, bytes_max: int) -> None:
-        if not _is_closed(inspect.type_info(type_), ()):
+        if not _has_finite_depth(inspect.type_info(type_), ()):
             raise TypeError(f"type {type_} allows unlimited nesting")
         self.bytes_max = bytes_max
         self._decode: Callable[[bytes], T] = msgspec.msgpack.Decoder(type_).decode
@@ -44,33 +44,33 @@ class Codec(Generic[T]):
             raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=self.bytes_max)
         try:
             value = self._decode(data)
-        except _NOT_ONE as error:
+        except _DECODE_ERRORS as error:
             raise Refused(RejectReason.MALFORMED, str(error)) from None
         if self.encode(value) != data:
             raise Refused(RejectReason.NON_CANONICAL)
         return value
 
-    def decode_own(self, data: bytes) -> T:
+    def decode_trusted(self, data: bytes) -> T:
         """Decode trusted bytes without checking that they are canonical.
 
         Use this only for bytes that were encoded locally or are covered by a verified Merkle root.
         """
         try:
             return self._decode(data)
-        except _NOT_ONE as error:
+        except _DECODE_ERRORS as error:
             raise Refused(RejectReason.MALFORMED, str(error)) from None
 
 
-def _is_closed(info: Any, above: tuple[Any, ...]) -> bool:
+def _has_finite_depth(info: Any, ancestors: tuple[Any, ...]) -> bool:
     """Return whether the type has a finite depth, that is, contains neither `Any` nor itself."""
     if isinstance(info, inspect.AnyType | inspect.RawType | inspect.CustomType):
         return False
-    if any(info is each for each in above):
+    if any(info is ancestor for ancestor in ancestors):
         return False
-    return all(_is_closed(part, (*above, info)) for part in _parts(info))
+    return all(_has_finite_depth(part, (*ancestors, info)) for part in _iter_child_types(info))
 
 
-def _parts(info: Any) -> Iterator[Any]:
+def _iter_child_types(info: Any) -> Iterator[Any]:
     if isinstance(info, inspect.StructType):
         yield from (field.type for field in info.fields)
     elif isinstance(info, inspect.UnionType):

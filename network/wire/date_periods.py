@@ -10,19 +10,19 @@ from tallystick.network.wire.reason_codes import RejectReason
 _PERIOD: Final = re.compile(r"(\d{4})(?:-(\d{2})(?:-(\d{2}))?)?", re.ASCII)
 
 
-def days_of(text: str) -> tuple[date, date]:
+def parse_period(text: str) -> tuple[date, date]:
     """Parse a year, month or day, and return its first day and the first day after it."""
-    found = _PERIOD.fullmatch(text)
+    match = _PERIOD.fullmatch(text)
     try:
-        if found is None:
+        if match is None:
             raise ValueError
-        year, month, day = (None if part is None else int(part) for part in found.groups())
-        begin = date(year or 0, month or 1, day or 1)
+        year, month, day = (None if part is None else int(part) for part in match.groups())
+        start = date(year or 0, month or 1, day or 1)
         if day is not None:
-            return begin, begin + timedelta(days=1)
+            return start, start + timedelta(days=1)
         if month is not None and month < 12:
-            return begin, date(begin.year, month + 1, 1)
-        return begin, date(begin.year + 1, 1, 1)
+            return start, date(start.year, month + 1, 1)
+        return start, date(start.year + 1, 1, 1)
     except (ValueError, OverflowError):
         raise Refused(
             RejectReason.BAD_REQUEST,

@@ -13,7 +13,7 @@ ZERO: Final = bytes(32)
 class Tag:
     """A domain separation tag for SHA-256, with its prefix hashed in advance."""
 
-    __slots__ = ("_begun", "name")
+    __slots__ = ("_prefix_hasher", "name")
 
     def __init__(self, name: bytes) -> None:
         if not (11 <= len(name) <= 60 and name.startswith(b"tallystick/")):
@@ -22,12 +22,12 @@ class Tag:
                 "bytes"
             )
         self.name = name
-        self._begun = sha256(bytes([len(name)]) + name)
+        self._prefix_hasher = sha256(bytes([len(name)]) + name)
 
     def hash(self, data: bytes) -> bytes:
         """Return the 32-byte tagged hash of `data`, which must be fixed-length or
         self-delimiting.
         """
-        begun = self._begun.copy()
-        begun.update(data)
-        return begun.digest()
+        hasher = self._prefix_hasher.copy()
+        hasher.update(data)
+        return hasher.digest()

@@ -20,7 +20,7 @@ from sha3 import keccak_256
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.eip712_types import PARTS, TYPES, Field
-from tallystick.network.wire.errors import broken
+from tallystick.network.wire.errors import fail_invariant
 from tallystick.network.wire.hashing import payment_digests, transfer_digests
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.text_checks import ascii_lower
@@ -64,16 +64,18 @@ DOMAIN_TYPE: Final[tuple[Field, ...]] = (
 )
 
 
-def types_of(kind: type[Transaction]) -> dict[str, tuple[Field, ...]]:
+def get_eip712_types(kind: type[Transaction]) -> dict[str, tuple[Field, ...]]:
     """Return the EIP-712 types of a transaction class and its nested structs, by name."""
     fields = TYPES[kind]
-    return {kind.__name__: fields} | {name: PARTS[name] for name in sorted(_nested(fields))}
+    return {kind.__name__: fields} | {
+        name: PARTS[name] for name in sorted(_find_nested_structs(fields))
+    }
 
 
-def _nested(fields: Sequence[Field]) -> set[str]:
+def _find_nested_structs(fields: Sequence[Field]) -> set[str]:
     """Return the names of the structs that `fields` contain, at any depth."""
-    used = {base for each, _ in fields if (base := each.partition("[")[0]) in PARTS}
-    return used.union(*(_nested(PARTS[name]) for name in used))
+    used = {base for field_type, _ in fields if (base := field_type.partition("[")[0]) in PARTS}
+    return used.union(*(_find_nested_structs(PARTS[name]) for name in used))
 
 
 def keccak(data: bytes) -> bytes:
@@ -83,23 +85,23 @@ def keccak(data: bytes) -> bytes:
 
 def encode_type(primary: str, types: Types) -> str:
     """Return the EIP-712 `encodeType` string: the primary type, then referenced structs by name."""
-    found: set[str] = set()
-    waiting = [primary]
-    while waiting:
-        name = waiting.pop()
-        if name not in found:
-            found.add(name)
-            waiting.extend(
+    visited: set[str] = set()
+    unvisited = [primary]
+    while unvisited:
+        name = unvisited.pop()
+        if name not in visited:
+            visited.add(name)
+            unvisited.extend(
                 base for kind, _ in types[name] if (base := kind.partition("[")[0]) in types
             )
-    others = sorted(found - {primary})
+    others = sorted(visited - {primary})
     return "".join(
         f"{name}({','.join(f'{kind} {field}' for kind, field in types[name])})"
         for name in (primary, *others)
     )
 
 
-_STATIC: Final[dict[str, str]] = {
+_STATIC_FORMATS: Final[dict[str, str]] = {
     "bool": "31x?",
     "address": "12x20s",
     "uint8": "31xB",
@@ -119,51 +121,51 @@ _WIDTHS: Final = frozenset(str(bits) for bits in range(8, 257, 8))
 """The valid integer widths in bits, as they appear in type names."""
 
 
-def _encoder_of(kind: str, types: Types, read: Reader) -> Encoder:
+def _build_encoder(kind: str, types: Types, read: Reader) -> Encoder:
     """Return the function that encodes a value of EIP-712 type `kind` as 32 bytes."""
     if kind.endswith("]"):
-        element = _encoder_of(kind[: kind.rindex("[")], types, read)
-        return lambda values: keccak(b"".join(map(element, values)))
+        encode_element = _build_encoder(kind[: kind.rindex("[")], types, read)
+        return lambda values: keccak(b"".join(map(encode_element, values)))
     if kind == "string":
         return _hash_string
     if kind == "bytes":
         return keccak
     if kind in types:
         return compile_struct(kind, types, read)
-    if kind in _STATIC:
-        return Struct(">" + _STATIC[kind]).pack
+    if kind in _STATIC_FORMATS:
+        return Struct(">" + _STATIC_FORMATS[kind]).pack
     if not (kind.startswith(("uint", "int")) and kind.removeprefix("u")[3:] in _WIDTHS):
-        broken("unknown EIP-712 type", type=kind)
+        fail_invariant("unknown EIP-712 type", type=kind)
     signed = kind.startswith("int")
     return lambda value: int(value).to_bytes(32, "big", signed=signed)
 
 
 def compile_struct(
-    primary: str, types: Types, read: Reader, string: Encoder = _hash_string
+    primary: str, types: Types, read: Reader, encode_string: Encoder = _hash_string
 ) -> Encoder:
     """Build the EIP-712 `hashStruct` function for the type `primary`.
 
-    `string` hashes a string and may cache its results. Recursive types and absent structs are not
-    supported; no transaction type uses them.
+    `encode_string` hashes a string and may cache its results. Recursive types and absent structs
+    are not supported; no transaction type uses them.
     """
     fields = types[primary]
     formats = ["32s"]
     dynamic: list[tuple[int, Encoder]] = []
     for position, (kind, _) in enumerate(fields):
-        if kind in _STATIC:
-            formats.append(_STATIC[kind])
+        if kind in _STATIC_FORMATS:
+            formats.append(_STATIC_FORMATS[kind])
         else:
             formats.append("32s")
             dynamic.append(
-                (position, string if kind == "string" else _encoder_of(kind, types, read))
+                (position, encode_string if kind == "string" else _build_encoder(kind, types, read))
             )
     pack = Struct(">" + "".join(formats)).pack
     type_hash = keccak(encode_type(primary, types).encode())
-    values_of = read(*(name for _, name in fields))
-    alone = len(fields) == 1  # a getter for one field returns the value, not a tuple
+    get_values = read(*(name for _, name in fields))
+    has_single_field = len(fields) == 1  # a getter for one field returns the value, not a tuple
 
     def hash_struct(value: Any) -> bytes:
-        values = [values_of(value)] if alone else list(values_of(value))
+        values = [get_values(value)] if has_single_field else list(get_values(value))
         for position, encode in dynamic:
             values[position] = encode(values[position])
         return keccak_256(pack(type_hash, *values)).digest()
@@ -189,45 +191,47 @@ class Domain:
 
     def separator(self) -> bytes:
         """Return the 32-byte EIP-712 domain separator."""
-        encode = [_encoder_of(kind, {}, attrgetter) for kind, _ in DOMAIN_TYPE]
+        encoders = [_build_encoder(kind, {}, attrgetter) for kind, _ in DOMAIN_TYPE]
         packed = [
-            encoder(value) for encoder, value in zip(encode, self.values().values(), strict=True)
+            encoder(value) for encoder, value in zip(encoders, self.values().values(), strict=True)
         ]
         return keccak(keccak(encode_type("EIP712Domain", _DOMAIN).encode()) + b"".join(packed))
 
 
 _DOMAIN: Final[Types] = {"EIP712Domain": DOMAIN_TYPE}
 
-_TRANSFER: Final = keccak(encode_type("Transfer", types_of(Transfer)).encode())
-_PAYMENT: Final = keccak(encode_type("Payment", types_of(Payment)).encode())
+_TRANSFER_TYPE_HASH: Final = keccak(encode_type("Transfer", get_eip712_types(Transfer)).encode())
+_PAYMENT_TYPE_HASH: Final = keccak(encode_type("Payment", get_eip712_types(Payment)).encode())
 """The EIP-712 type hashes of `Transfer` and `Payment`."""
 
 
-def _snake(name: str) -> str:
+def _to_snake_case(name: str) -> str:
     """Convert an EIP-712 camelCase field name to snake_case."""
-    return "".join(f"_{ascii_lower(each)}" if ascii_lower(each) != each else each for each in name)
+    return "".join(f"_{ascii_lower(char)}" if ascii_lower(char) != char else char for char in name)
 
 
-def read_struct(*names: str) -> Callable[[Any], Any]:
+def make_field_getter(*names: str) -> Callable[[Any], Any]:
     """Return a getter that reads the given camelCase fields from a struct with snake_case
     fields.
     """
-    return attrgetter(*map(_snake, names))
+    return attrgetter(*map(_to_snake_case, names))
 
 
 _hash_badge: Final = compile_struct("Badge", {"Badge": BADGE}, lambda *_: tuple)
 _hash_hub_card: Final = compile_struct("HubCard", {"HubCard": HUB_CARD}, lambda *_: tuple)
 
 
-_remembered: Final = lru_cache(maxsize=bounds.ASSET_HASHES_MAX)(_hash_string)
+_hash_string_cached: Final = lru_cache(maxsize=bounds.ASSET_HASHES_MAX)(_hash_string)
 
 
 @cache
-def _hash_of(kind: type[Transaction]) -> Encoder:
+def _get_struct_hasher(kind: type[Transaction]) -> Encoder:
     """Return the cached `hashStruct` function of a transaction type. It is the same for all
     domains.
     """
-    return compile_struct(kind.__name__, types_of(kind), read_struct, _remembered)
+    return compile_struct(
+        kind.__name__, get_eip712_types(kind), make_field_getter, _hash_string_cached
+    )
 
 
 class Digester:
@@ -243,7 +247,7 @@ class Digester:
         """Return the digest that the sender signs: keccak256(0x1901 ‖ domain separator ‖
         hashStruct).
         """
-        hashed = _hash_of(type(transaction))(transaction)
+        hashed = _get_struct_hasher(type(transaction))(transaction)
         return TxDigest(keccak_256(self._prefix + hashed).digest())
 
     def badge(self, account: bytes, bank: int, name: str, until_ms: int) -> TxDigest:
@@ -274,42 +278,46 @@ class Digester:
 
         The result is None for each input that is not a canonical `Transfer` or `Payment`.
         """
-        digests = transfer_digests(raws, _TRANSFER, self._prefix, _remembered)
+        digests = transfer_digests(raws, _TRANSFER_TYPE_HASH, self._prefix, _hash_string_cached)
         if None in digests:
-            paid = payment_digests(raws, _PAYMENT, self._prefix, _remembered)
-            digests = [first or second for first, second in zip(digests, paid, strict=True)]
+            fallback_digests = payment_digests(
+                raws, _PAYMENT_TYPE_HASH, self._prefix, _hash_string_cached
+            )
+            digests = [
+                first or second for first, second in zip(digests, fallback_digests, strict=True)
+            ]
         return cast("list[TxDigest | None]", digests)
 
 
-def typed_data(domain: Domain, transaction: Transaction) -> dict[str, Any]:
+def build_typed_data(domain: Domain, transaction: Transaction) -> dict[str, Any]:
     """Return a transaction as the `eth_signTypedData_v4` document that wallets and signers display.
 
     Byte strings remain `bytes`. To produce JSON, encode them as 0x-prefixed hex.
     """
-    types = types_of(type(transaction))
+    types = get_eip712_types(type(transaction))
     primary = type(transaction).__name__
-    as_documents = {
+    type_definitions = {
         name: [{"name": field, "type": kind} for kind, field in fields]
         for name, fields in types.items()
     }
     domain_type = [{"name": name, "type": kind} for kind, name in DOMAIN_TYPE]
     return {
-        "types": {"EIP712Domain": domain_type, **as_documents},
+        "types": {"EIP712Domain": domain_type, **type_definitions},
         "primaryType": primary,
         "domain": domain.values(),
-        "message": _message(transaction, types[primary], types),
+        "message": _struct_to_message(transaction, types[primary], types),
     }
 
 
-def _message(value: Any, fields: Sequence[Field], types: Types) -> dict[str, Any]:
+def _struct_to_message(value: Any, fields: Sequence[Field], types: Types) -> dict[str, Any]:
     """Convert a struct, including nested structs and lists, to a dict keyed by EIP-712 field
     names.
     """
     message: dict[str, Any] = {}
     for kind, name in fields:
-        found, base = getattr(value, _snake(name)), kind.partition("[")[0]
+        field_value, base = getattr(value, _to_snake_case(name)), kind.partition("[")[0]
         if base in types:
-            message[name] = [_message(each, types[base], types) for each in found]
+            message[name] = [_struct_to_message(item, types[base], types) for item in field_value]
         else:
-            message[name] = list(found) if isinstance(found, tuple) else found
+            message[name] = list(field_value) if isinstance(field_value, tuple) else field_value
     return message

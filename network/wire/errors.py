@@ -43,19 +43,19 @@ class InvariantError(Exception):
         )
 
 
-def invariant(condition: bool, sentence: str, **facts: object) -> None:
+def invariant(condition: bool, message: str, **facts: object) -> None:
     """Raise `InvariantError` if `condition` is false."""
     if not condition:
-        raise InvariantError(sentence, **facts)
+        raise InvariantError(message, **facts)
 
 
-def broken(sentence: str, **facts: object) -> NoReturn:
+def fail_invariant(sentence: str, **facts: object) -> NoReturn:
     """Raise `InvariantError` unconditionally."""
     raise InvariantError(sentence, **facts)
 
 
-def present(value: T | None, sentence: str, **facts: object) -> T:
+def require_present(value: T | None, message: str, **facts: object) -> T:
     """Return `value`, or raise `InvariantError` if it is None."""
     if value is None:
-        raise InvariantError(sentence, **facts)
+        raise InvariantError(message, **facts)
     return value

@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import Final
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import Refused, broken
+from tallystick.network.wire.errors import Refused, fail_invariant
 from tallystick.network.wire.reason_codes import RejectReason
 
 
@@ -44,7 +44,9 @@ def payload_bytes_max(channel: Channel) -> int:
 def pack(channel: Channel, payload: bytes) -> bytes:
     """Build a frame. Raises `InvariantError` if the payload exceeds the channel's size limit."""
     if len(payload) > _PAYLOAD_BYTES_MAX[channel]:
-        broken("payload exceeds the channel's size limit", channel=channel.name, bytes=len(payload))
+        fail_invariant(
+            "payload exceeds the channel's size limit", channel=channel.name, bytes=len(payload)
+        )
     return _PREFIXES[channel] + payload
 
 
@@ -64,24 +66,26 @@ def unpack(frame: bytes) -> tuple[Channel, bytes]:
 
 
 def pack_many(frames: Iterable[bytes]) -> bytes:
-    """Join one or more frames into a WebSocket message. Use `fits` to stay within the limits."""
+    """Join one or more frames into a WebSocket message. Use `fits_in_message` to stay within the
+    limits.
+    """
     parts: list[bytes] = []
     for frame in frames:
         parts += len(frame).to_bytes(4, "big"), frame
     if not 1 <= (count := len(parts) // 2) <= bounds.FRAMES_PER_MESSAGE_MAX:
-        broken("a message has no frames or too many frames", frames=count)
+        fail_invariant("a message has no frames or too many frames", frames=count)
     if len(message := b"".join(parts)) > bounds.FRAME_BYTES_MAX:
-        broken("message exceeds the size limit", bytes=len(message))
+        fail_invariant("message exceeds the size limit", bytes=len(message))
     return message
 
 
-def fits(frames: int, bytes_so_far: int, frame: bytes) -> bool:
+def fits_in_message(frame_count: int, bytes_so_far: int, frame: bytes) -> bool:
     """Return whether `frame` can be added to a message without exceeding its limits.
 
-    `frames` and `bytes_so_far` describe the message so far, including length prefixes.
+    `frame_count` and `bytes_so_far` describe the message so far, including length prefixes.
     """
     return (
-        frames < bounds.FRAMES_PER_MESSAGE_MAX
+        frame_count < bounds.FRAMES_PER_MESSAGE_MAX
         and bytes_so_far + 4 + len(frame) <= bounds.FRAME_BYTES_MAX
     )
 

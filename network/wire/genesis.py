@@ -16,9 +16,9 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId
-from tallystick.network.wire.keys import check_spend_key, check_vote_key
+from tallystick.network.wire.keys import is_valid_spend_key, is_valid_vote_key
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, Name, SpareEntry
-from tallystick.network.wire.text_checks import is_name
+from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.network.wire.transactions import AssetCode, Bytes16, KeyBytes, TimeMs
 
 _GENESIS = Tag(b"tallystick/genesis")
@@ -133,9 +133,9 @@ def genesis_hash(genesis: Genesis) -> bytes:
     return _GENESIS.hash(GENESIS.encode(genesis))
 
 
-def chain_of(hash_: bytes) -> int:
+def chain_of(digest: bytes) -> int:
     """Derive the EIP-712 `chainId` from a genesis hash. The result is in 1 ≤ chain < 2**52."""
-    return (int.from_bytes(_CHAIN.hash(hash_)[:8], "big") % (2**52 - 1)) + 1
+    return (int.from_bytes(_CHAIN.hash(digest)[:8], "big") % (2**52 - 1)) + 1
 
 
 def account_id(chain: int, participant: ParticipantId, serial: int) -> AccountId:
@@ -175,7 +175,7 @@ def genesis_from_json(data: bytes) -> Genesis:
     return json_codec.from_json(data, Genesis, bounds.GENESIS_FILE_BYTES_MAX)
 
 
-RULES_KNOWN: Final = (1, 4)
+SUPPORTED_RULES: Final = (1, 4)
 """The AML rules that this release accepts in a genesis document: R01 and R04.
 
 `tests/unit/contracts/test_rule_places.py` lists everything to update when adding a rule.
@@ -198,61 +198,61 @@ def validate_genesis(genesis: Genesis) -> list[str]:
     except (Refused, TypeError, ValueError, OverflowError) as error:
         return [f"a field of the genesis document has an invalid type or value: {error}"]
     return [
-        *_wrong_names(genesis),
-        *_wrong_members(genesis),
-        *_wrong_spares(genesis),
-        *_wrong_checkpoint_keys(genesis),
-        *_wrong_participants(genesis),
-        *_wrong_assets_and_rules(genesis),
-        *_wrong_parameters(genesis.parameters),
+        *_find_name_errors(genesis),
+        *_find_member_errors(genesis),
+        *_find_spare_errors(genesis),
+        *_find_checkpoint_key_errors(genesis),
+        *_find_participant_errors(genesis),
+        *_find_asset_and_rule_errors(genesis),
+        *_find_parameter_errors(genesis.parameters),
     ]
 
 
-def _repeated(what: str, values: Iterable[Hashable]) -> Iterator[str]:
-    for value, times in Counter(values).items():
-        if times > 1:
-            shown = value.hex() if isinstance(value, bytes) else value
-            yield f"{what} {shown} appears {times} times"
+def _find_duplicates(label: str, values: Iterable[Hashable]) -> Iterator[str]:
+    for value, count in Counter(values).items():
+        if count > 1:
+            display_value = value.hex() if isinstance(value, bytes) else value
+            yield f"{label} {display_value} appears {count} times"
 
 
-def _wrong_names(genesis: Genesis) -> Iterator[str]:
-    members = [member.name for member in genesis.members]
-    participants = [entry.name for entry in genesis.participants]
-    for name in (genesis.name, *members, *participants):
-        if not is_name(name):
+def _find_name_errors(genesis: Genesis) -> Iterator[str]:
+    member_names = [member.name for member in genesis.members]
+    participant_names = [entry.name for entry in genesis.participants]
+    for name in (genesis.name, *member_names, *participant_names):
+        if not is_valid_name(name):
             yield f"name {name!r} contains non-printable characters or leading or trailing spaces"
-    yield from _repeated("validator name", members)
-    yield from _repeated("participant name", participants)
+    yield from _find_duplicates("validator name", member_names)
+    yield from _find_duplicates("participant name", participant_names)
 
 
-def _wrong_members(genesis: Genesis) -> Iterator[str]:
-    yield from _repeated("validator id", (member.id for member in genesis.members))
-    yield from _repeated("vote key", (member.vote_key for member in genesis.members))
-    yield from _repeated("TLS key hash", (member.tls_key_hash for member in genesis.members))
-    participants = {entry.id for entry in genesis.participants}
+def _find_member_errors(genesis: Genesis) -> Iterator[str]:
+    yield from _find_duplicates("validator id", (member.id for member in genesis.members))
+    yield from _find_duplicates("vote key", (member.vote_key for member in genesis.members))
+    yield from _find_duplicates("TLS key hash", (member.tls_key_hash for member in genesis.members))
+    participant_ids = {entry.id for entry in genesis.participants}
     for member in genesis.members:
-        if member.participant not in participants:
+        if member.participant not in participant_ids:
             yield (
                 f"validator {member.id} belongs to participant {member.participant}, which is not "
                 "listed"
             )
-        if not check_vote_key(member.vote_key):
+        if not is_valid_vote_key(member.vote_key):
             yield (
                 f"the vote key of validator {member.id} is not a canonical Ed25519 key or has "
                 "small order"
             )
 
 
-def _wrong_spares(genesis: Genesis) -> Iterator[str]:
-    participants = {entry.id for entry in genesis.participants}
-    if genesis.governor not in participants:
+def _find_spare_errors(genesis: Genesis) -> Iterator[str]:
+    participant_ids = {entry.id for entry in genesis.participants}
+    if genesis.governor not in participant_ids:
         yield f"the governor is participant {genesis.governor}, which is not listed"
-    taken = {member.id for member in genesis.members}
-    yield from _repeated("spare id", (spare.id for spare in genesis.spares))
+    member_ids = {member.id for member in genesis.members}
+    yield from _find_duplicates("spare id", (spare.id for spare in genesis.spares))
     for spare in genesis.spares:
-        if spare.id in taken:
+        if spare.id in member_ids:
             yield f"spare id {spare.id} is already used by a validator"
-        if spare.participant not in participants:
+        if spare.participant not in participant_ids:
             yield f"spare {spare.id} belongs to participant {spare.participant}, which is not listed"
         if spare.id > bounds.MEMBER_ID_MAX:
             yield (
@@ -261,55 +261,55 @@ def _wrong_spares(genesis: Genesis) -> Iterator[str]:
             )
 
 
-def _wrong_checkpoint_keys(genesis: Genesis) -> Iterator[str]:
+def _find_checkpoint_key_errors(genesis: Genesis) -> Iterator[str]:
     entries = genesis.checkpoint_keys
     if not entries:
         return
-    if [each.member for each in entries] != [member.id for member in genesis.members]:
+    if [entry.member for entry in entries] != [member.id for member in genesis.members]:
         yield (
             "there must be exactly one checkpoint key per validator, in the same order as the "
             "validators"
         )
-    yield from _repeated("checkpoint key", (each.key for each in entries))
-    for each in entries:
-        if not bls.check_key(each.key):
-            yield f"the checkpoint key of validator {each.member} is not a valid BLS12-381 key"
-        elif not bls.verify_possession(each.key, each.possession):
-            yield f"the checkpoint key of validator {each.member} has an invalid proof of possession"
+    yield from _find_duplicates("checkpoint key", (entry.key for entry in entries))
+    for entry in entries:
+        if not bls.is_valid_key(entry.key):
+            yield f"the checkpoint key of validator {entry.member} is not a valid BLS12-381 key"
+        elif not bls.verify_possession(entry.key, entry.possession):
+            yield f"the checkpoint key of validator {entry.member} has an invalid proof of possession"
 
 
-def _wrong_participants(genesis: Genesis) -> Iterator[str]:
-    yield from _repeated("participant id", (entry.id for entry in genesis.participants))
+def _find_participant_errors(genesis: Genesis) -> Iterator[str]:
+    yield from _find_duplicates("participant id", (entry.id for entry in genesis.participants))
     for entry in genesis.participants:
         if entry.threshold > len(entry.keys):
             yield f"participant {entry.id} needs {entry.threshold} signatures but has {len(entry.keys)} keys"
         if list(entry.keys) != sorted(set(entry.keys)):
             yield f"the keys of participant {entry.id} must be unique and sorted in ascending order"
         for key in entry.keys:
-            if not check_spend_key(key):
+            if not is_valid_spend_key(key):
                 yield f"key {key.hex()} of participant {entry.id} is not a compressed secp256k1 point"
 
 
-def _wrong_assets_and_rules(genesis: Genesis) -> Iterator[str]:
-    yield from _repeated("asset", (asset.code for asset in genesis.assets))
-    participants = {entry.id for entry in genesis.participants}
+def _find_asset_and_rule_errors(genesis: Genesis) -> Iterator[str]:
+    yield from _find_duplicates("asset", (asset.code for asset in genesis.assets))
+    participant_ids = {entry.id for entry in genesis.participants}
     for asset in genesis.assets:
-        if asset.issuer not in participants:
+        if asset.issuer not in participant_ids:
             yield f"the issuer of {asset.code} is participant {asset.issuer}, which is not listed"
-    yield from _repeated("rule", map(_rule_name, genesis.rules))
-    assets = {asset.code for asset in genesis.assets}
+    yield from _find_duplicates("rule", map(_describe_rule, genesis.rules))
+    asset_codes = {asset.code for asset in genesis.assets}
     for rule in genesis.rules:
-        if rule.asset not in assets:
+        if rule.asset not in asset_codes:
             yield f"rule R{rule.rule:02} refers to asset {rule.asset}, which is not listed"
-        if rule.rule not in RULES_KNOWN:
+        if rule.rule not in SUPPORTED_RULES:
             yield f"rule R{rule.rule:02} is not supported by this release"
 
 
-def _rule_name(rule: RuleEntry) -> str:
+def _describe_rule(rule: RuleEntry) -> str:
     return f"R{rule.rule:02} version {rule.version} for {rule.asset}, tier {rule.tier},"
 
 
-def _wrong_parameters(parameters: Parameters) -> Iterator[str]:
+def _find_parameter_errors(parameters: Parameters) -> Iterator[str]:
     if parameters.view_timeout_ms > parameters.view_timeout_ms_max:
         yield "view_timeout_ms must not exceed view_timeout_ms_max"
     if parameters.window_ms > parameters.max_validity_ms:

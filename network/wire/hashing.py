@@ -20,9 +20,11 @@ def level_above(level: bytes) -> bytes:
 
     Each pair becomes SHA-256(0x01 ‖ left ‖ right). An unpaired last hash is carried up unchanged.
     """
-    even = len(level) & ~63
-    above = [sha256(b"\x01" + pair).digest() for (pair,) in iter_unpack("64s", level[:even])]
-    return b"".join(above) + level[even:]
+    paired_length = len(level) & ~63
+    parents = [
+        sha256(b"\x01" + pair).digest() for (pair,) in iter_unpack("64s", level[:paired_length])
+    ]
+    return b"".join(parents) + level[paired_length:]
 
 
 def transfer_digests(
@@ -30,10 +32,10 @@ def transfer_digests(
 ) -> list[bytes | None]:
     """Return the EIP-712 digest of each encoded `Transfer`, or None for any other input.
 
-    `type_hash` is the type hash of `Transfer`, `prefix` is 0x1901 ‖ domain separator, and `hash_of`
-    returns the Keccak-256 of an asset code. The encoding must be canonical, but field ranges are
-    not checked. This Python fallback always returns None, because it would be no faster than
-    `Digester.digest`.
+    `type_hash` is the type hash of `Transfer`, `prefix` is 0x1901 ‖ domain separator, and
+    `transaction_hash` returns the Keccak-256 of an asset code. The encoding must be canonical, but
+    field ranges are not checked. This Python fallback always returns None, because it would be no
+    faster than `Digester.digest`.
     """
     return [None] * len(raws)
 

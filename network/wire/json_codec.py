@@ -43,10 +43,10 @@ def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
     if len(data) > bytes_max:
         raise Refused(RejectReason.OVERSIZED, bytes=len(data), bytes_max=bytes_max)
     try:
-        twin = msgspec.json.decode(data, type=_twin_of(type_))
+        decoded = msgspec.json.decode(data, type=_json_struct_type(type_))
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
         raise Refused(RejectReason.MALFORMED, str(error)) from None
-    value: T = _from_twin(twin, type_)
+    value: T = _from_json_value(decoded, type_)
     if msgspec.json.format(data, indent=-1) != msgspec.json.encode(to_readable(value)):
         raise Refused(
             RejectReason.NON_CANONICAL,
@@ -56,40 +56,45 @@ def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
 
 
 @cache
-def _twin_of(type_: type[Struct]) -> type[Struct]:
+def _json_struct_type(type_: type[Struct]) -> type[Struct]:
     """Return a struct type with the same fields that decodes from JSON objects instead of
     arrays.
     """
-    fields = [(each.name, _readable(each.type, ())) for each in msgspec.structs.fields(type_)]
+    fields = [
+        (field.name, _json_field_type(field.type, ())) for field in msgspec.structs.fields(type_)
+    ]
     return msgspec.defstruct(type_.__name__, fields, frozen=True, forbid_unknown_fields=True)
 
 
-def _readable(type_: Any, meta: tuple[Meta, ...]) -> Any:
+def _json_field_type(type_: Any, meta: tuple[Meta, ...]) -> Any:
     """Return the JSON counterpart of a field type. `meta` holds the constraints collected so
     far.
     """
     if get_origin(type_) is Annotated:
-        inner, *added = get_args(type_)
-        return _readable(inner, (*meta, *added))
+        inner, *annotations = get_args(type_)
+        return _json_field_type(inner, (*meta, *annotations))
     if hasattr(type_, "__supertype__"):  # a NewType
-        return _readable(type_.__supertype__, meta)
+        return _json_field_type(type_.__supertype__, meta)
     if type_ is bytes:
-        low = max((each.min_length or 0 for each in meta), default=0)
-        high = min((each.max_length for each in meta if each.max_length is not None), default="")
-        return Annotated[str, Meta(pattern=rf"\A([0-9a-f]{{2}}){{{low},{high}}}\Z")]
+        min_length = max((constraint.min_length or 0 for constraint in meta), default=0)
+        max_length = min(
+            (constraint.max_length for constraint in meta if constraint.max_length is not None),
+            default="",
+        )
+        return Annotated[str, Meta(pattern=rf"\A([0-9a-f]{{2}}){{{min_length},{max_length}}}\Z")]
     if isinstance(type_, type) and issubclass(type_, Struct):
-        return _twin_of(type_)
+        return _json_struct_type(type_)
     if get_origin(type_) is tuple:
-        type_ = GenericAlias(tuple, (_readable(get_args(type_)[0], ()), ...))
+        type_ = GenericAlias(tuple, (_json_field_type(get_args(type_)[0], ()), ...))
     elif get_origin(type_) is UnionType:
         (inner,) = set(get_args(type_)) - {NoneType}
-        type_ = _readable(inner, ()) | None
-    for each in meta:
-        type_ = Annotated[type_, each]
+        type_ = _json_field_type(inner, ()) | None
+    for constraint in meta:
+        type_ = Annotated[type_, constraint]
     return type_
 
 
-def _from_twin(value: Any, type_: Any) -> Any:
+def _from_json_value(value: Any, type_: Any) -> Any:
     """Convert decoded JSON values back to the struct's own types, reversing `to_readable`."""
     while get_origin(type_) is Annotated or hasattr(type_, "__supertype__"):
         type_ = type_.__supertype__ if hasattr(type_, "__supertype__") else get_args(type_)[0]
@@ -99,7 +104,9 @@ def _from_twin(value: Any, type_: Any) -> Any:
         (type_,) = set(get_args(type_)) - {NoneType}
     if isinstance(type_, type) and issubclass(type_, Struct):
         fields = msgspec.structs.fields(type_)
-        return type_(*(_from_twin(getattr(value, each.name), each.type) for each in fields))
+        return type_(
+            *(_from_json_value(getattr(value, field.name), field.type) for field in fields)
+        )
     if isinstance(value, tuple):
-        return tuple(_from_twin(item, get_args(type_)[0]) for item in value)
+        return tuple(_from_json_value(item, get_args(type_)[0]) for item in value)
     return bytes.fromhex(value) if type_ is bytes else value

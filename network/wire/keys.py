@@ -29,21 +29,21 @@ _SIGNATURE = ffi.typeof("secp256k1_ecdsa_signature *")
 _POINT = ffi.typeof("secp256k1_pubkey *")
 
 
-_points: Final[dict[bytes, object]] = {}
+_parsed_keys: Final[dict[bytes, object]] = {}
 """A FIFO cache of parsed keys. With thousands of keys, LRU bookkeeping costs more than it saves."""
 
 
-def _parse(key33: bytes) -> object | None:
+def _parse_spend_key(key33: bytes) -> object | None:
     """Parse and cache a compressed key, or return None if it is invalid. This takes about 5 µs."""
     if len(key33) != 33:
         return None
     point: object = _new(_POINT)
     if lib.secp256k1_ec_pubkey_parse(_context, point, key33, 33) != 1:
         return None
-    if len(_points) >= bounds.PARSED_KEYS_MAX:
-        for oldest in list(_points)[: 1 + bounds.PARSED_KEYS_MAX // 16]:
-            _points.pop(oldest, None)  # another thread may be evicting the same keys
-    _points[key33] = point
+    if len(_parsed_keys) >= bounds.PARSED_KEYS_MAX:
+        for oldest in list(_parsed_keys)[: 1 + bounds.PARSED_KEYS_MAX // 16]:
+            _parsed_keys.pop(oldest, None)  # another thread may be evicting the same keys
+    _parsed_keys[key33] = point
     return point
 
 
@@ -53,15 +53,15 @@ def verify_spend(key33: bytes, digest32: bytes, signature64: bytes) -> bool:
     Returns False for malformed input. libsecp256k1 rejects high s and any r or s that is zero or
     out of range. Lengths are checked here, because the C code would read past a short buffer.
     """
-    point = _points.get(key33) or _parse(key33)
+    point = _parsed_keys.get(key33) or _parse_spend_key(key33)
     if point is None or len(signature64) != 64 or len(digest32) != 32:
         return False
     signature = _new(_SIGNATURE)
-    genuine: bool = (
+    is_valid: bool = (
         _parse_compact(_context, signature, signature64) == 1
         and _verify(_context, signature, digest32, point) == 1
     )
-    return genuine
+    return is_valid
 
 
 def is_low_s(signature64: bytes) -> bool:
@@ -69,7 +69,7 @@ def is_low_s(signature64: bytes) -> bool:
     return len(signature64) == 64 and signature64[32:] <= _HALF_ORDER
 
 
-def low_s(signature64: bytes) -> bytes:
+def normalize_low_s(signature64: bytes) -> bytes:
     """Normalize an ECDSA signature to the low-s form that the ledger requires.
 
     Cloud key services and many HSMs return either form, and each can be computed from the other.
@@ -81,9 +81,9 @@ def low_s(signature64: bytes) -> bytes:
     return signature64[:32] + (SECP256K1_ORDER - s).to_bytes(32, "big")
 
 
-def check_spend_key(key33: bytes) -> bool:
+def is_valid_spend_key(key33: bytes) -> bool:
     """Return whether `key33` is a valid compressed secp256k1 public key."""
-    return key33 in _points or _parse(key33) is not None
+    return key33 in _parsed_keys or _parse_spend_key(key33) is not None
 
 
 _P: Final = 2**255 - 19
@@ -100,7 +100,7 @@ def _is_small_order(y: int) -> bool:
 
 
 @lru_cache(maxsize=bounds.PARSED_KEYS_MAX)
-def _vote_key(key32: bytes) -> Ed25519PublicKey | None:
+def _parse_vote_key(key32: bytes) -> Ed25519PublicKey | None:
     if len(key32) != 32:
         return None
     y = int.from_bytes(key32, "little") & (2**255 - 1)
@@ -112,9 +112,9 @@ def _vote_key(key32: bytes) -> Ed25519PublicKey | None:
     return Ed25519PublicKey.from_public_bytes(key32)
 
 
-def check_vote_key(key32: bytes) -> bool:
+def is_valid_vote_key(key32: bytes) -> bool:
     """Return whether `key32` is a canonical Ed25519 public key that is not of small order."""
-    return _vote_key(key32) is not None
+    return _parse_vote_key(key32) is not None
 
 
 def verify_vote(key32: bytes, message: bytes, signature64: bytes) -> bool:
@@ -125,7 +125,7 @@ def verify_vote(key32: bytes, message: bytes, signature64: bytes) -> bool:
     only the key holder can produce; without the fallback, validators with different libraries would
     disagree.
     """
-    key = _vote_key(key32)
+    key = _parse_vote_key(key32)
     if key is None or len(signature64) != 64:
         return False
     # Imported here because PyNaCl adds about 20 modules to the start of every command.
@@ -135,11 +135,11 @@ def verify_vote(key32: bytes, message: bytes, signature64: bytes) -> bool:
     try:
         crypto_sign_open(signature64 + message, key32)
     except BadSignatureError:
-        return _openssl_accepts(key, message, signature64)
+        return _verify_with_openssl(key, message, signature64)
     return True
 
 
-def _openssl_accepts(key: Ed25519PublicKey, message: bytes, signature64: bytes) -> bool:
+def _verify_with_openssl(key: Ed25519PublicKey, message: bytes, signature64: bytes) -> bool:
     try:
         key.verify(signature64, message)
     except InvalidSignature:

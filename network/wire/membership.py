@@ -86,7 +86,7 @@ def members_digest(members: EpochMembers) -> bytes:
     return _MEMBERS.hash(EPOCH_MEMBERS.encode(members))
 
 
-def count_fault(engine: str, count: int) -> str | None:
+def find_member_count_error(engine: str, count: int) -> str | None:
     """Return an error message if `count` is not a valid number of validators, else None.
 
     PBFT requires one validator or at least four. Two or three tolerate no Byzantine fault, and two

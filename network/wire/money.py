@@ -23,7 +23,7 @@ _DECIMALS: Final = {
 """The ISO 4217 currencies that do not have two decimal places."""
 
 
-def decimals_of(code: str) -> int:
+def asset_decimals(code: str) -> int:
     """Return the number of decimal places of an asset that was added after genesis.
 
     The value comes from ISO 4217 and defaults to two, so a receipt's amount can be formatted

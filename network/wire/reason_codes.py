@@ -366,16 +366,18 @@ class RejectReason(ReasonFields):
 
 BY_NUMBER = {reason.number: reason for reason in RejectReason}
 BY_CODE = {reason.code: reason for reason in RejectReason}
-_later = cache(RejectReason.placeholder)
+_placeholder_reason = cache(RejectReason.placeholder)
 """Returns the one placeholder for a reason number that this release does not know. The cache holds
 at most 65,336 entries.
 """
 
 
-def reason_of(number: int) -> RejectReason | None:
+def reason_from_number(number: int) -> RejectReason | None:
     """Return the `RejectReason` with this number, or None for 0 and for numbers that are never
     used.
 
     A number reserved for later releases gives a placeholder whose code contains the number.
     """
-    return BY_NUMBER.get(number) or (_later(number) if number >= FIRST_BY_NUMBER else None)
+    return BY_NUMBER.get(number) or (
+        _placeholder_reason(number) if number >= FIRST_BY_NUMBER else None
+    )

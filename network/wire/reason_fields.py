@@ -13,8 +13,8 @@ class _Reason:
     sentence: str
 
 
-def refusal(number: int, sentence: str, retryable: bool = False) -> _Reason:
-    return _Reason(number, False, retryable, sentence)
+def refusal(number: int, message: str, retryable: bool = False) -> _Reason:
+    return _Reason(number, False, retryable, message)
 
 
 def outcome(number: int, sentence: str) -> _Reason:
@@ -54,9 +54,9 @@ class ReasonFields(Enum):
     @classmethod
     def placeholder(cls, number: int) -> Self:
         """Return a new unlisted member for a reason number that a later release defines."""
-        later = object.__new__(cls)
-        later._name_ = f"REASON_{number}"
-        later._value_ = outcome(
+        member = object.__new__(cls)
+        member._name_ = f"REASON_{number}"
+        member._value_ = outcome(
             number, "This release does not know the reason; a newer one says it in words."
         )
-        return later
+        return member

@@ -28,22 +28,22 @@ BIDI_CONTROLS: Final = frozenset("\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u20
 
 
 @cache
-def _edges(stretches: str) -> tuple[int, ...]:
+def _parse_range_boundaries(ranges: str) -> tuple[int, ...]:
     """Parse code point ranges into a sorted tuple of boundaries.
 
     A code point is in a range if an odd number of boundaries are less than or equal to it.
     """
-    edges: list[int] = []
-    for stretch in stretches.split():
-        first, _, last = stretch.partition("-")
-        edges += (int(first, 16), int(last or first, 16) + 1)
-    return tuple(edges)
+    boundaries: list[int] = []
+    for code_range in ranges.split():
+        first, _, last = code_range.partition("-")
+        boundaries += (int(first, 16), int(last or first, 16) + 1)
+    return tuple(boundaries)
 
 
 def is_printable(text: str) -> bool:
     """Return whether every character of `text` is printable or a space."""
-    edges = _edges(PRINTABLE)
-    return all(bisect_right(edges, ord(letter)) % 2 for letter in text)
+    boundaries = _parse_range_boundaries(PRINTABLE)
+    return all(bisect_right(boundaries, ord(char)) % 2 for char in text)
 
 
 def has_recent_unicode(text: str) -> bool:
@@ -51,18 +51,18 @@ def has_recent_unicode(text: str) -> bool:
 
     Release 0.1.0 on Python 3.11 treats such characters as non-printable.
     """
-    edges = _edges(AFTER_UNICODE_14)
-    return any(bisect_right(edges, ord(letter)) % 2 for letter in text)
+    boundaries = _parse_range_boundaries(AFTER_UNICODE_14)
+    return any(bisect_right(boundaries, ord(char)) % 2 for char in text)
 
 
-def is_name(text: str) -> bool:
+def is_valid_name(text: str) -> bool:
     """Return whether `text` is a valid name: printable, with no leading or trailing space."""
     return is_printable(text) and not text.startswith(" ") and not text.endswith(" ")
 
 
-def is_code(text: str) -> bool:
+def is_valid_code(text: str) -> bool:
     """Return whether `text` is non-empty and contains only A to Z and 0 to 9."""
-    return text != "" and _CODE.issuperset(text)
+    return text != "" and _CODE_CHARS.issuperset(text)
 
 
 def plain(text: str) -> str:
@@ -77,25 +77,27 @@ def plain(text: str) -> str:
     """
     if text.isascii() and WHITE_SPACE.isdisjoint(text):
         return text
-    seen = "".join(
-        each for each in text if each not in INVISIBLE_CHARACTERS and each not in BIDI_CONTROLS
+    visible_text = "".join(
+        char for char in text if char not in INVISIBLE_CHARACTERS and char not in BIDI_CONTROLS
     )
-    spaced = "".join(" " if each in WHITE_SPACE else each for each in normalize("NFKC", seen))
-    return " ".join(filter(None, spaced.split(" ")))
+    normalized = "".join(
+        " " if char in WHITE_SPACE else char for char in normalize("NFKC", visible_text)
+    )
+    return " ".join(filter(None, normalized.split(" ")))
 
 
-def trimmed(text: str) -> str:
+def strip_whitespace(text: str) -> str:
     """Return `text` without leading and trailing whitespace."""
-    return text.strip(_BLANKS)
+    return text.strip(_WHITE_SPACE_CHARS)
 
 
 def ascii_lower(text: str) -> str:
     """Return `text` with ASCII letters converted to lowercase and all other characters
     unchanged.
     """
-    return text.translate(_SMALL)
+    return text.translate(_LOWERCASE_TABLE)
 
 
-_BLANKS: Final = "".join(sorted(WHITE_SPACE))
-_CODE: Final = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789")
-_SMALL: Final = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
+_WHITE_SPACE_CHARS: Final = "".join(sorted(WHITE_SPACE))
+_CODE_CHARS: Final = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789")
+_LOWERCASE_TABLE: Final = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}

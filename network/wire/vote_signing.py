@@ -4,8 +4,8 @@ Each message contains a tag, the chain, the lane and the epoch, followed by a po
 content. A raw hash is never signed, so a signature is valid for only one purpose, chain, lane,
 epoch, view, height and phase. Integers are big-endian and every message has a fixed length.
 
-`held_message` and `ready_message` omit the epoch, because a node's stored data and software release
-do not depend on the validator set.
+`build_batch_ack_message` and `ready_message` omit the epoch, because a node's stored data and
+software release do not depend on the validator set.
 """
 
 from collections.abc import Iterable
@@ -13,7 +13,7 @@ from enum import IntEnum
 from struct import Struct
 
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import broken
+from tallystick.network.wire.errors import fail_invariant
 from tallystick.network.wire.ids import BodyId, Epoch, Height, Link, View
 
 
@@ -39,7 +39,7 @@ def _check_hash_lengths(*hashes: bytes) -> None:
     """Check that each hash has 32 bytes, because `struct` silently pads or truncates."""
     for hash_ in hashes:
         if len(hash_) != 32:
-            broken("a hash in a signed message is not 32 bytes", bytes=len(hash_))
+            fail_invariant("a hash in a signed message is not 32 bytes", bytes=len(hash_))
 
 
 def vote_message(
@@ -59,7 +59,7 @@ def vote_message(
     )
 
 
-def proposal_message(
+def build_proposal_message(
     chain: int, lane: int, epoch: Epoch, view: View, height: Height, link: Link, parent_link: Link
 ) -> bytes:
     """Return the bytes that the leader of `view` signs to propose block hash `link`."""
@@ -69,7 +69,7 @@ def proposal_message(
     )
 
 
-def view_change_message(
+def build_view_change_message(
     chain: int,
     lane: int,
     epoch: Epoch,
@@ -90,7 +90,7 @@ def view_change_message(
     )
 
 
-def new_view_message(
+def build_new_view_message(
     chain: int, lane: int, epoch: Epoch, view: View, changes_digest: bytes
 ) -> bytes:
     """Return the bytes that a new leader signs in its PBFT NEW-VIEW message.
@@ -104,12 +104,12 @@ def new_view_message(
 def batch_digest(body_ids: Iterable[BodyId]) -> bytes:
     """Return the 32-byte digest of a batch of transactions that one node forwards to another.
 
-    The receiver signs it to confirm that it stored the batch (`held_message`).
+    The receiver signs it to confirm that it stored the batch (`build_batch_ack_message`).
     """
     return _BATCH.hash(b"".join(body_ids))
 
 
-def held_message(chain: int, lane: int, batch_digest: bytes) -> bytes:
+def build_batch_ack_message(chain: int, lane: int, batch_digest: bytes) -> bytes:
     """Return the bytes that a node signs to confirm that it durably stored forwarded
     transactions.
     """
@@ -117,16 +117,24 @@ def held_message(chain: int, lane: int, batch_digest: bytes) -> bytes:
     return _HELD.pack(b"tallystick/held\0", chain, lane, batch_digest)
 
 
-def disagree_message(
-    chain: int, lane: int, epoch: Epoch, view: View, height: Height, proposed: Link, own: Link
+def build_disagree_message(
+    chain: int,
+    lane: int,
+    epoch: Epoch,
+    view: View,
+    height: Height,
+    proposed_link: Link,
+    computed_link: Link,
 ) -> bytes:
     """Return the bytes that a validator signs when executing a proposal gives a different block
     hash.
 
-    `own` is all zeros if the block could not be executed.
+    `computed_link` is all zeros if the block could not be executed.
     """
-    _check_hash_lengths(proposed, own)
-    return _DISAGREE.pack(b"tallystick/disagree\0", chain, lane, epoch, view, height, proposed, own)
+    _check_hash_lengths(proposed_link, computed_link)
+    return _DISAGREE.pack(
+        b"tallystick/disagree\0", chain, lane, epoch, view, height, proposed_link, computed_link
+    )
 
 
 def ready_message(chain: int, lane: int, level: int, meaning: bytes, until_ms: int) -> bytes:
@@ -139,7 +147,7 @@ def ready_message(chain: int, lane: int, level: int, meaning: bytes, until_ms: i
     return _READY.pack(b"tallystick/ready\0", chain, lane, level, meaning, until_ms)
 
 
-def checkpoint_message(
+def build_checkpoint_message(
     chain: int, lane: int, epoch: Epoch, height: Height, link: Link, history_root: bytes
 ) -> bytes:
     """Return the bytes that a validator signs with its BLS key for a checkpoint at `height`.

@@ -11,7 +11,7 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.ethereum.addresses import address_of
+from tallystick.network.ethereum.addresses import derive_address
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
@@ -19,27 +19,29 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import OpenAccount
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import PARTS, TURNS
-from tallystick.server.http.parameters import path_bytes
+from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS
+from tallystick.server.http.parameters import parse_path_bytes
 
-_PLACE: Final = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
+_POSITION_PATTERN: Final = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
 
 
-async def address(request: web.Request) -> web.Response:
+async def check_account_address(request: web.Request) -> web.Response:
     """Respond with whether the Ethereum address in the path belongs to the account."""
-    account = AccountId(path_bytes(request, "account", 20))
-    wanted = path_bytes(request, "address", 20)
+    account = AccountId(parse_path_bytes(request, "account", 20))
+    eth_address = parse_path_bytes(request, "address", 20)
     record = request.app[PARTS].node.reader.account(account)
-    fits = record is not None and (
-        wanted == account
-        or (record.threshold == 1 and wanted in map(address_of, record.keys))
-        or await _opened_with(request, account, wanted)
+    belongs = record is not None and (
+        eth_address == account
+        or (record.threshold == 1 and eth_address in map(derive_address, record.keys))
+        or await _was_opened_with_address(request, account, eth_address)
     )
-    model = schemas.AddressResponse(account=account.hex(), address=wanted.hex(), fits=fits)
+    model = schemas.AddressResponse(account=account.hex(), address=eth_address.hex(), fits=belongs)
     return web.Response(text=model.model_dump_json(), content_type="application/json")
 
 
-async def _opened_with(request: web.Request, account: AccountId, wanted: bytes) -> bool:
+async def _was_opened_with_address(
+    request: web.Request, account: AccountId, eth_address: bytes
+) -> bool:
     """Return whether the account was opened with the Ethereum address's key as its only key.
 
     The query parameter `opened` gives the ledger position of the opening transaction. Returns False
@@ -48,18 +50,18 @@ async def _opened_with(request: web.Request, account: AccountId, wanted: bytes) 
     text = request.query.get("opened")
     if text is None:
         return False
-    place = _PLACE.fullmatch(text)
-    if place is None:
+    position = _POSITION_PATTERN.fullmatch(text)
+    if position is None:
         raise Refused(
             RejectReason.BAD_REQUEST,
             "The parameter `opened` must be a ledger position (block height and index), such "
             "as 48210-17.",
         )
     reader = request.app[PARTS].node.reader
-    found = await request.app[TURNS].receipt(reader, int(place[1]), int(place[2]))
-    opening = TRANSACTION.decode(found.transaction)
+    receipt = await request.app[CPU_THROTTLE].receipt(reader, int(position[1]), int(position[2]))
+    transaction = TRANSACTION.decode(receipt.transaction)
     return (
-        isinstance(opening, OpenAccount)
-        and (found.outcome.status, found.outcome.opened) == (Status.SETTLED, account)
-        and [address_of(key) for key in opening.keys] == [wanted]
+        isinstance(transaction, OpenAccount)
+        and (receipt.outcome.status, receipt.outcome.opened) == (Status.SETTLED, account)
+        and [derive_address(key) for key in transaction.keys] == [eth_address]
     )

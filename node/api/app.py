@@ -20,63 +20,63 @@ from tallystick.node.api import (
     submission,
 )
 from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts
+from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS, ApiDependencies
 from tallystick.node.api.description import ABOUT
 from tallystick.server.http.middleware import Handler, MiddlewareParts, make_application
-from tallystick.server.http.openapi import OPENAPI, encode_document, openapi_document
+from tallystick.server.http.openapi import OPENAPI, build_openapi_document, encode_document
 from tallystick.server.http.route import Route
 
 HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
     {
-        "submit": submission.submit,
-        "receipt": ledger_reads.receipt,
-        "used_ids": ledger_reads.used_ids,
-        "absence": ledger_reads.absence,
+        "submit": submission.submit_transactions,
+        "receipt": ledger_reads.get_receipt,
+        "used_ids": ledger_reads.find_used_ids,
+        "absence": ledger_reads.get_absence_proof,
         "transaction": ledger_reads.transaction,
         "account": ledger_reads.account,
-        "limits": control_reads.limits,
-        "controls": control_reads.controls,
-        "pending": control_reads.pending,
-        "deal": control_reads.deal,
-        "address": address_lookup.address,
-        "root_keys": root_keys.root_keys,
-        "account_key": root_keys.account_key,
-        "record": ledger_reads.record,
-        "block": ledger_reads.block,
-        "blocks": block_feed.blocks,
-        "incoming_findings": block_feed.incoming_findings,
-        "checkpoint_latest": checkpoints.newest,
-        "checkpoint": checkpoints.at_height,
-        "consistency": checkpoints.consistency,
-        "links": checkpoints.links,
+        "limits": control_reads.get_limits,
+        "controls": control_reads.get_controls,
+        "pending": control_reads.get_pending_instruction,
+        "deal": control_reads.get_deal,
+        "address": address_lookup.check_account_address,
+        "root_keys": root_keys.get_root_keys,
+        "account_key": root_keys.check_account_key,
+        "record": ledger_reads.get_record,
+        "block": ledger_reads.get_block,
+        "blocks": block_feed.get_blocks,
+        "incoming_findings": block_feed.get_incoming_findings,
+        "checkpoint_latest": checkpoints.get_latest_checkpoint,
+        "checkpoint": checkpoints.get_checkpoint,
+        "consistency": checkpoints.get_consistency_proof,
+        "links": checkpoints.get_block_hashes,
         "status": status_handlers.status,
         "clients": status_handlers.list_clients,
-        "why_stalled": diagnostics.why_stalled,
-        "hand_over": status_handlers.hand_over,
-        "ready": status_handlers.ready,
-        "backup": backup.backup,
-        "evidence": diagnostics.evidence,
-        "genesis": status_handlers.genesis,
-        "healthz": status_handlers.healthz,
-        "readyz": status_handlers.readyz,
-        "metrics": status_handlers.metrics,
-        "openapi": status_handlers.openapi,
+        "why_stalled": diagnostics.get_stall_report,
+        "hand_over": status_handlers.transfer_leadership,
+        "ready": status_handlers.sign_level_readiness,
+        "backup": backup.download_backup,
+        "evidence": diagnostics.list_evidence,
+        "genesis": status_handlers.get_genesis,
+        "healthz": status_handlers.get_liveness,
+        "readyz": status_handlers.get_readiness,
+        "metrics": status_handlers.get_metrics,
+        "openapi": status_handlers.get_openapi,
     }
 )
 
 
 def make_app(
-    parts: ApiParts, routes: Sequence[Route], handlers: Mapping[str, Handler] = HANDLERS
+    parts: ApiDependencies, routes: Sequence[Route], handlers: Mapping[str, Handler] = HANDLERS
 ) -> web.Application:
     """Create an application that serves exactly `routes`. Raises `InvariantError` if a route has no
     handler.
     """
-    front = MiddlewareParts(parts.gate, parts.quotas, parts.meters, parts.credentials)
-    app = make_application(front, routes, handlers)
+    middleware_parts = MiddlewareParts(parts.gate, parts.quotas, parts.meters, parts.credentials)
+    app = make_application(middleware_parts, routes, handlers)
     app[PARTS] = parts
-    app[backup.BACKING_UP] = asyncio.Lock()
-    app[TURNS] = CpuThrottle()
-    app[block_feed.WAITING] = set()
-    app.on_shutdown.append(block_feed.end_waits)
-    app[OPENAPI] = encode_document(openapi_document(routes, parts.version, ABOUT))
+    app[backup.BACKUP_LOCK] = asyncio.Lock()
+    app[CPU_THROTTLE] = CpuThrottle()
+    app[block_feed.LONG_POLLS] = set()
+    app.on_shutdown.append(block_feed.end_long_polls)
+    app[OPENAPI] = encode_document(build_openapi_document(routes, parts.version, ABOUT))
     return app

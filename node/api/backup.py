@@ -12,72 +12,74 @@ from contextlib import suppress
 import structlog
 from aiohttp import hdrs, web
 
-from tallystick.network.wire.errors import OperationalError, Refused, present
+from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS
-from tallystick.node.maintenance.backup_segments import framed
+from tallystick.node.maintenance.backup_segments import encode_backup_stream
 from tallystick.server import bounds
 from tallystick.server.http.content_negotiation import accepts_only_json
 from tallystick.server.http.middleware import PRINCIPAL
 
-BACKING_UP: web.AppKey[asyncio.Lock] = web.AppKey("backing_up", asyncio.Lock)
+BACKUP_LOCK: web.AppKey[asyncio.Lock] = web.AppKey("backing_up", asyncio.Lock)
 
 log = structlog.get_logger("tallystick.operations")
 
 
-async def backup(request: web.Request) -> web.StreamResponse:
+async def download_backup(request: web.Request) -> web.StreamResponse:
     """Stream a ledger backup, and log the requester and the outcome.
 
     A client that accepts only JSON gets a summary of the current ledger state instead. HEAD does
     not start a backup.
     """
     if accepts_only_json(request.headers):
-        now = request.app[PARTS].node.reader
+        reader = request.app[PARTS].node.reader
         model = schemas.BackupResponse(
-            height=now.height, link=now.link.hex(), state_root=now.state_root.hex()
+            height=reader.height, link=reader.link.hex(), state_root=reader.state_root.hex()
         )
         return web.Response(text=model.model_dump_json(), content_type="application/json")
     if request.method == hdrs.METH_HEAD:
         return web.Response(content_type="application/octet-stream")
-    told = log.bind(operation="backup", principal=request[PRINCIPAL].name)
-    lock = request.app[BACKING_UP]
+    operation_log = log.bind(operation="backup", principal=request[PRINCIPAL].name)
+    lock = request.app[BACKUP_LOCK]
     if lock.locked():
-        told.warning("operation", outcome=RejectReason.OVERLOADED.code)
+        operation_log.warning("operation", outcome=RejectReason.OVERLOADED.code)
         raise Refused(
             RejectReason.OVERLOADED,
             "Another backup is in progress. Try again when it has finished.",
         )
     async with lock:
-        rows = present(
+        rows = require_present(
             request.app[PARTS].ledger_rows, "the validator has no source of ledger rows for backups"
         )
-        pieces = framed(rows())
+        chunks = encode_backup_stream(rows())
         try:
-            response = await _send(request, pieces)
+            response = await _stream_chunks(request, chunks)
         except OperationalError as error:
-            told.warning("operation", outcome="failed", error=str(error))
+            operation_log.warning("operation", outcome="failed", error=str(error))
             raise
         except (ConnectionError, asyncio.CancelledError):
-            told.warning("operation", outcome="the client went away")
+            operation_log.warning("operation", outcome="the client went away")
             raise
         finally:
             with suppress(ValueError):  # still running in a thread, and ends with it
-                pieces.close()
-    told.warning("operation", outcome="done")
+                chunks.close()
+    operation_log.warning("operation", outcome="done")
     return response
 
 
-async def _send(request: web.Request, pieces: Generator[bytes, None, None]) -> web.StreamResponse:
+async def _stream_chunks(
+    request: web.Request, chunks: Generator[bytes, None, None]
+) -> web.StreamResponse:
     # an error here can still be sent as problem+json
-    first = await asyncio.to_thread(next, pieces, None)
+    first_chunk = await asyncio.to_thread(next, chunks, None)
     response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
     await response.prepare(request)
-    piece = first
-    while piece is not None:
+    chunk = first_chunk
+    while chunk is not None:
         try:
             async with asyncio.timeout(bounds.ANSWER_READ_S):
-                await response.write(piece)
+                await response.write(chunk)
         except TimeoutError:
             # A stalled client blocks other backups and forces the database to retain overwritten
             # rows.
@@ -85,7 +87,7 @@ async def _send(request: web.Request, pieces: Generator[bytes, None, None]) -> w
                 request.transport.abort()
             raise ConnectionResetError("the client stopped reading the backup") from None
         try:
-            piece = await asyncio.to_thread(next, pieces, None)
+            chunk = await asyncio.to_thread(next, chunks, None)
         except OperationalError:
             if request.transport is not None:
                 request.transport.abort()  # the response must not look complete

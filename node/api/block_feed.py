@@ -12,61 +12,61 @@ from aiohttp import web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.node.api.checkpoints import height_of
-from tallystick.node.api.dependencies import PARTS, TURNS
+from tallystick.node.api.checkpoints import parse_height
+from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS
 from tallystick.server import bounds
 
-WAITING: web.AppKey[set[asyncio.Timeout]] = web.AppKey("waiting", set)
+LONG_POLLS: web.AppKey[set[asyncio.Timeout]] = web.AppKey("waiting", set)
 """Timeouts of the current long polls, so that shutdown can end them."""
 
 _CONTENT_TYPE: Final = "application/octet-stream"
 
 
-async def blocks(request: web.Request) -> web.Response:
+async def get_blocks(request: web.Request) -> web.Response:
     """Respond with a range of blocks starting at `from`, waiting up to `wait_ms` for the first
     one.
     """
-    first = height_of("from", request.query.get("from", ""))
-    wait_ms = height_of("wait_ms", request.query.get("wait_ms", "0"))
-    if first == 0:
+    first_height = parse_height("from", request.query.get("from", ""))
+    wait_ms = parse_height("wait_ms", request.query.get("wait_ms", "0"))
+    if first_height == 0:
         raise Refused(
             RejectReason.BAD_REQUEST,
             "The parameter `from` must be at least 1, the height of the first block.",
         )
-    await _wait_for(request.app, first, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
-    async with request.app[TURNS].turn():
-        body = request.app[PARTS].node.reader.run(first)
+    await _wait_for_height(request.app, first_height, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
+    async with request.app[CPU_THROTTLE].acquire():
+        body = request.app[PARTS].node.reader.run(first_height)
     return web.Response(body=body, content_type=_CONTENT_TYPE)
 
 
-async def incoming_findings(request: web.Request) -> web.Response:
+async def get_incoming_findings(request: web.Request) -> web.Response:
     """Respond with the findings on incoming payments of block `height` and of earlier blocks."""
-    height = height_of("height", request.query.get("height", ""))
-    after = height_of("after", request.query.get("after", "0"))
-    async with request.app[TURNS].turn():
+    height = parse_height("height", request.query.get("height", ""))
+    after = parse_height("after", request.query.get("after", "0"))
+    async with request.app[CPU_THROTTLE].acquire():
         body = request.app[PARTS].node.reader.incoming_batches(height, after)
     return web.Response(body=body, content_type=_CONTENT_TYPE)
 
 
-async def _wait_for(app: web.Application, height: int, wait_ms: int) -> None:
+async def _wait_for_height(app: web.Application, height: int, wait_ms: int) -> None:
     """Wait until the block at `height` exists, `wait_ms` has passed, or the server stops."""
-    parts, waiting = app[PARTS], app[WAITING]
+    parts, long_polls = app[PARTS], app[LONG_POLLS]
     if parts.arrivals is None or wait_ms == 0 or parts.node.reader.height >= height:
         return
-    end = asyncio.timeout(wait_ms / 1_000)
-    waiting.add(end)
+    timeout = asyncio.timeout(wait_ms / 1_000)
+    long_polls.add(timeout)
     try:
-        async with end:
+        async with timeout:
             while parts.node.reader.height < height:
                 await parts.arrivals.next()
     except TimeoutError:
         pass
     finally:
-        waiting.discard(end)
+        long_polls.discard(timeout)
 
 
-async def end_waits(app: web.Application) -> None:
+async def end_long_polls(app: web.Application) -> None:
     """End all long polls at shutdown, so that their clients get a response immediately."""
-    for end in app[WAITING]:
-        if not end.expired():
-            end.reschedule(0)
+    for timeout in app[LONG_POLLS]:
+        if not timeout.expired():
+            timeout.reschedule(0)

@@ -12,7 +12,7 @@ from tallystick.network.proofs.checkpoints import document_to_bytes
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import PARTS, TURNS
+from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS
 from tallystick.server import bounds
 from tallystick.server.http.content_negotiation import accepts_only_json
 
@@ -21,7 +21,7 @@ LINK_BYTES: Final = 32
 _HEIGHT_MAX: Final = 2**63 - 1
 
 
-def height_of(name: str, text: str) -> int:
+def parse_height(name: str, text: str) -> int:
     """Parse a height or similar non-negative integer parameter. Raises `Refused(BAD_REQUEST)` if it
     is invalid.
     """
@@ -30,17 +30,17 @@ def height_of(name: str, text: str) -> int:
     return int(text)
 
 
-async def newest(request: web.Request) -> web.Response:
+async def get_latest_checkpoint(request: web.Request) -> web.Response:
     """Respond with the latest checkpoint."""
-    return _answer(request, None)
+    return _build_checkpoint_response(request, None)
 
 
-async def at_height(request: web.Request) -> web.Response:
+async def get_checkpoint(request: web.Request) -> web.Response:
     """Respond with the checkpoint at the requested height."""
-    return _answer(request, height_of("height", request.match_info["height"]))
+    return _build_checkpoint_response(request, parse_height("height", request.match_info["height"]))
 
 
-def _answer(request: web.Request, height: int | None) -> web.Response:
+def _build_checkpoint_response(request: web.Request, height: int | None) -> web.Response:
     document, note = request.app[PARTS].node.reader.checkpoint(height)
     match request.query.get("form", "document"):
         case "document":
@@ -55,37 +55,44 @@ def _answer(request: web.Request, height: int | None) -> web.Response:
             )
 
 
-async def consistency(request: web.Request) -> web.Response:
+async def get_consistency_proof(request: web.Request) -> web.Response:
     """Respond with the RFC 6962 consistency proof between two certified heights."""
-    wanted = [request.query.get(name) for name in ("from", "to")]
-    if wanted[0] is None or wanted[1] is None:
+    params = [request.query.get(name) for name in ("from", "to")]
+    if params[0] is None or params[1] is None:
         raise Refused(RejectReason.BAD_REQUEST, "The parameters `from` and `to` are both required.")
-    first, second = height_of("from", wanted[0]), height_of("to", wanted[1])
-    if first > second:
+    from_height, to_height = parse_height("from", params[0]), parse_height("to", params[1])
+    if from_height > to_height:
         raise Refused(
             RejectReason.BAD_REQUEST, "The parameter `from` must not be greater than `to`."
         )
-    root1, root2, proof = request.app[PARTS].node.reader.consistency(first, second)
+    from_root, to_root, proof = request.app[PARTS].node.reader.prove_consistency(
+        from_height, to_height
+    )
     model = schemas.ConsistencyResponse(
-        sizes=[first + 1, second + 1],
-        roots=[root1.hex(), root2.hex()],
-        proof=[each.hex() for each in proof],
+        sizes=[from_height + 1, to_height + 1],
+        roots=[from_root.hex(), to_root.hex()],
+        proof=[node_hash.hex() for node_hash in proof],
     )
     return web.Response(text=model.model_dump_json(), content_type="application/json")
 
 
-async def links(request: web.Request) -> web.Response:
+async def get_block_hashes(request: web.Request) -> web.Response:
     """Respond with consecutive block hashes, from which a client can rebuild the Merkle log. The
     response is binary unless the client accepts only JSON.
     """
-    wanted = request.query.get("from")
-    if wanted is None:
+    from_param = request.query.get("from")
+    if from_param is None:
         raise Refused(RejectReason.BAD_REQUEST, "The parameter `from` is required.")
-    first = height_of("from", wanted)
-    async with request.app[TURNS].turn():
-        found = request.app[PARTS].node.reader.links(first, bounds.LINKS_PER_ANSWER_MAX)
+    first_height = parse_height("from", from_param)
+    async with request.app[CPU_THROTTLE].acquire():
+        packed_hashes = request.app[PARTS].node.reader.read_block_hashes(
+            first_height, bounds.LINKS_PER_ANSWER_MAX
+        )
     if accepts_only_json(request.headers):
-        each = [found[at : at + LINK_BYTES].hex() for at in range(0, len(found), LINK_BYTES)]
-        text = schemas.LinksResponse(first=first, links=each).model_dump_json()
+        hex_hashes = [
+            packed_hashes[offset : offset + LINK_BYTES].hex()
+            for offset in range(0, len(packed_hashes), LINK_BYTES)
+        ]
+        text = schemas.LinksResponse(first=first_height, links=hex_hashes).model_dump_json()
         return web.Response(text=text, content_type="application/json")
-    return web.Response(body=found, content_type="application/octet-stream")
+    return web.Response(body=packed_hashes, content_type="application/octet-stream")

@@ -10,8 +10,8 @@ from tallystick.contracts.aml.limit_status import (
     ConfidentialStatus,
     RowStatus,
     StateView,
-    deferred_hours,
-    limit_status,
+    get_deferred_by_hour,
+    get_limit_status,
 )
 from tallystick.contracts.aml.rule_outcome import RuleOutcome
 from tallystick.network.proofs.control_proofs import (
@@ -28,43 +28,46 @@ from tallystick.network.proofs.control_records import (
 from tallystick.network.proofs.governance_records import ASSETS, ASSETS_KEY
 from tallystick.network.proofs.pending_records import named_deal_key, pending_key
 from tallystick.network.proofs.state_records import record_to_bytes
-from tallystick.network.proofs.verifier import ACCOUNT_KEY
+from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
 from tallystick.node.api import control_schemas as schemas
 from tallystick.node.api.dependencies import PARTS
-from tallystick.node.api.ledger_reads import certified, confirmable
+from tallystick.node.api.ledger_reads import require_certified_ledger, with_quorum_read
 from tallystick.node.api.ports import AccountView, Ledger
 from tallystick.node.api.visibility import (
-    check_account,
-    check_bank,
-    check_pending,
+    check_account_access,
+    check_bank_access,
+    check_pending_access,
     is_bank_or_supervisor,
 )
 from tallystick.server.http.middleware import PRINCIPAL
-from tallystick.server.http.parameters import path_bytes, query_bytes
+from tallystick.server.http.parameters import parse_path_bytes, parse_query_bytes
 
 
-@confirmable
-async def limits(request: web.Request) -> web.Response:
+@with_quorum_read
+async def get_limits(request: web.Request) -> web.Response:
     """Respond with the limit rows that apply to an account, their usage and its reserved funds."""
-    reader, name, account = _named_account(request)
+    reader, account_id, account = _load_requested_account(request)
     principal = request[PRINCIPAL]
-    check_account(principal, name, account)
-    added = reader.record(ASSETS_KEY)
-    assets = {*request.app[PARTS].network.exponents, *(ASSETS.decode(added).codes if added else ())}
+    check_account_access(principal, account_id, account)
+    assets_record = reader.record(ASSETS_KEY)
+    assets = {
+        *request.app[PARTS].network.exponents,
+        *(ASSETS.decode(assets_record).codes if assets_record else ()),
+    }
     view = StateView(reader.height, reader.time_ms, reader.account, reader.record)
-    current = view.controls()
-    status = limit_status(current, name, assets)
+    current_controls = view.controls()
+    status = get_limit_status(current_controls, account_id, assets)
     if not is_bank_or_supervisor(principal, account.participant):
         status = status.for_customer()
     response = schemas.LimitsResponse(
-        account=name.hex(),
+        account=account_id.hex(),
         height=reader.height,
         time_ms=reader.time_ms,
-        limits=[_usage(each) for each in status.rows],
+        limits=[_build_limit_usage(row) for row in status.rows],
         reserved=[
             schemas.ReservedFunds(asset=asset, amount_minor=amount_minor)
             for asset, amount_minor in status.reserved
@@ -72,54 +75,79 @@ async def limits(request: web.Request) -> web.Response:
         deferred=[
             schemas.DeferredAmount(asset=asset, hour=hour, amount_minor=amount_minor)
             for asset in sorted(assets)
-            for hour, amount_minor in deferred_hours(current, name, asset, reader.time_ms)
+            for hour, amount_minor in get_deferred_by_hour(
+                current_controls, account_id, asset, reader.time_ms
+            )
         ],
-        confidential=None if status.confidential is None else _confidential(status.confidential),
+        confidential=None
+        if status.confidential is None
+        else _build_confidential_controls(status.confidential),
     )
-    return _json(response.model_dump_json().encode())
+    return _json_response(response.model_dump_json().encode())
 
 
-@confirmable
-async def controls(request: web.Request) -> web.Response:
+@with_quorum_read
+async def get_controls(request: web.Request) -> web.Response:
     """Respond with the controls records of an account and of its customer, with their proofs."""
-    reader, name, account = _named_account(request)
-    check_bank(request[PRINCIPAL], account.participant)
-    own = reader.proven(controls_key(name, account.seed))
-    customer = b"" if own.value is None else CONTROLS_RECORD.decode_own(own.value).customer
-    linked = reader.proven(customer_key(account.participant, customer)) if customer else None
-    record, height = reader.proven(ACCOUNT_KEY + name), reader.written_height(name)
-    return _json(controls_to_bytes(ProvenControls(CONTROLS_FORMAT, 1, record, height, own, linked)))
+    reader, account_id, account = _load_requested_account(request)
+    check_bank_access(request[PRINCIPAL], account.participant)
+    account_controls = reader.prove_record(controls_key(account_id, account.seed))
+    customer = (
+        b""
+        if account_controls.value is None
+        else CONTROLS_RECORD.decode_trusted(account_controls.value).customer
+    )
+    customer_controls = (
+        reader.prove_record(customer_key(account.participant, customer)) if customer else None
+    )
+    record, height = (
+        reader.prove_record(ACCOUNT_KEY_PREFIX + account_id),
+        reader.last_modified_height(account_id),
+    )
+    return _json_response(
+        controls_to_bytes(
+            ProvenControls(CONTROLS_FORMAT, 1, record, height, account_controls, customer_controls)
+        )
+    )
 
 
-@confirmable
-async def pending(request: web.Request) -> web.Response:
+@with_quorum_read
+async def get_pending_instruction(request: web.Request) -> web.Response:
     """Respond with the record of a pending instruction, or with proof that there is none."""
-    reader, name, account = _named_account(request)
-    key = pending_key(account.participant, name, path_bytes(request, "id", 32))
-    check_pending(reader, request[PRINCIPAL], name, reader.record(key))
-    return _json(record_to_bytes(reader.proven(key)))
+    reader, account_id, account = _load_requested_account(request)
+    key = pending_key(account.participant, account_id, parse_path_bytes(request, "id", 32))
+    check_pending_access(reader, request[PRINCIPAL], account_id, reader.record(key))
+    return _json_response(record_to_bytes(reader.prove_record(key)))
 
 
-@confirmable
-async def deal(request: web.Request) -> web.Response:
+@with_quorum_read
+async def get_deal(request: web.Request) -> web.Response:
     """Respond with the record of one of an account's deals, or with proof that there is none."""
-    reader, name, account = _named_account(request)
-    check_account(request[PRINCIPAL], name, account)
-    hashed, other = query_bytes(request, "request", 32), query_bytes(request, "counterparty", 20)
-    if hashed is None or other is None:
+    reader, account_id, account = _load_requested_account(request)
+    check_account_access(request[PRINCIPAL], account_id, account)
+    deal_hash, counterparty = (
+        parse_query_bytes(request, "request", 32),
+        parse_query_bytes(request, "counterparty", 20),
+    )
+    if deal_hash is None or counterparty is None:
         raise Refused(RejectReason.BAD_REQUEST, "Both request and counterparty are required.")
-    return _json(record_to_bytes(reader.proven(named_deal_key(hashed, (name, other)))))
+    return _json_response(
+        record_to_bytes(reader.prove_record(named_deal_key(deal_hash, (account_id, counterparty))))
+    )
 
 
-def _named_account(request: web.Request) -> tuple[Ledger, AccountId, AccountView]:
-    name, reader = AccountId(path_bytes(request, "account", 20)), certified(request.app[PARTS])
-    account = reader.account(name)
+def _load_requested_account(request: web.Request) -> tuple[Ledger, AccountId, AccountView]:
+    account_id, reader = (
+        AccountId(parse_path_bytes(request, "account", 20)),
+        require_certified_ledger(request.app[PARTS]),
+    )
+    account = reader.account(account_id)
     if account is None:
         raise Refused(RejectReason.NOT_FOUND, "There is no such account on the certified ledger.")
-    return reader, name, account
+    return reader, account_id, account
 
 
-def _usage(status: RowStatus) -> schemas.LimitUsage:
+def _build_limit_usage(status: RowStatus) -> schemas.LimitUsage:
     row = status.row
     return schemas.LimitUsage.model_validate(
         {
@@ -141,37 +169,39 @@ def _usage(status: RowStatus) -> schemas.LimitUsage:
     )
 
 
-def _confidential(status: ConfidentialStatus) -> schemas.ConfidentialControls:
+def _build_confidential_controls(status: ConfidentialStatus) -> schemas.ConfidentialControls:
     incoming = [
         {
-            "height": each.height,
-            "payment": each.payment.hex(),
-            "asset": each.asset,
-            "rule": each.rule,
-            "action": RuleOutcome(each.outcome).name.lower(),
-            "window_s": each.window_s,
-            "observed": each.observed,
-            "threshold": each.threshold,
+            "height": finding.height,
+            "payment": finding.payment.hex(),
+            "asset": finding.asset,
+            "rule": finding.rule,
+            "action": RuleOutcome(finding.outcome).name.lower(),
+            "window_s": finding.window_s,
+            "observed": finding.observed,
+            "threshold": finding.threshold,
         }
-        for each in status.incoming
+        for finding in status.incoming
     ]
     return schemas.ConfidentialControls(
         customer=status.customer.hex() or None,
-        customer_accounts=[each.hex() for each in status.customer_accounts],
-        restrictions=[_restriction(each, False) for each in status.restrictions]
-        + [_restriction(each, True) for each in status.customer_restrictions],
-        incoming=[schemas.IncomingPaymentFinding.model_validate(each) for each in incoming],
+        customer_accounts=[account_id.hex() for account_id in status.customer_accounts],
+        restrictions=[_build_restriction(restriction, False) for restriction in status.restrictions]
+        + [_build_restriction(restriction, True) for restriction in status.customer_restrictions],
+        incoming=[schemas.IncomingPaymentFinding.model_validate(finding) for finding in incoming],
         incoming_total=status.incoming_total,
     )
 
 
-def _restriction(restriction: Restriction, whole_customer: bool) -> schemas.RestrictionInForce:
+def _build_restriction(
+    restriction: Restriction, whole_customer: bool
+) -> schemas.RestrictionInForce:
     flags = RestrictionFlag.__members__.items()
     return schemas.RestrictionInForce(
         whole_customer=whole_customer,
         by_authority=restriction.by_authority,
         reference=restriction.reference.hex(),
-        flags=[name.lower() for name, flag in flags if restriction.flags & flag],
+        flags=[flag_name.lower() for flag_name, flag in flags if restriction.flags & flag],
         asset=restriction.asset or None,
         amount_minor=restriction.amount_minor,
         height=restriction.height,
@@ -180,5 +210,5 @@ def _restriction(restriction: Restriction, whole_customer: bool) -> schemas.Rest
     )
 
 
-def _json(body: bytes) -> web.Response:
+def _json_response(body: bytes) -> web.Response:
     return web.Response(body=body, content_type="application/json")

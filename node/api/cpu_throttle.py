@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from tallystick.network.proofs.receipts import BUNDLE, Bundle2, Receipt
 from tallystick.node.api.ports import Ledger
 
-REST: Final = 2
+PAUSE_FACTOR: Final = 2
 """Pause after each task, as a multiple of its duration. This limits such work to a third of the
 event loop's time.
 """
@@ -29,32 +29,32 @@ class CpuThrottle:
     """
 
     def __init__(self) -> None:
-        self._taken = asyncio.Lock()
-        self._free_s = 0.0
+        self._lock = asyncio.Lock()
+        self._available_at_s = 0.0
 
     @asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
+    async def acquire(self) -> AsyncIterator[None]:
         """Wait for the right to run one CPU-heavy task and hold it for the duration of the context.
         The queue is FIFO, so a request with many tasks does not starve others.
         """
-        async with self._taken:
+        async with self._lock:
             # Always yield, so that the event loop can do the node's work between tasks.
-            await asyncio.sleep(max(0.0, self._free_s - time.monotonic()))
-            began_s = time.monotonic()
+            await asyncio.sleep(max(0.0, self._available_at_s - time.monotonic()))
+            started_s = time.monotonic()
             try:
                 yield
             finally:
                 ended_s = time.monotonic()
-                self._free_s = ended_s + REST * (ended_s - began_s)
+                self._available_at_s = ended_s + PAUSE_FACTOR * (ended_s - started_s)
 
     async def receipt(self, reader: Ledger, height: int, index: int) -> Receipt:
         """Return the receipt at `height` and `index`, throttled unless the block is cached."""
-        if reader.at_hand(height):
+        if reader.is_block_cached(height):
             return reader.receipt(height, index)
-        async with self.turn():
+        async with self.acquire():
             return reader.receipt(height, index)
 
-    async def bundle(
+    async def read_bundle(
         self, reader: Ledger, height: int, indexes: Sequence[int], for_customer: bool = False
     ) -> bytes:
         """Return the encoded receipts of several transactions in one block. The work is throttled
@@ -62,12 +62,12 @@ class CpuThrottle:
 
         If `for_customer` is True, the AML findings are removed.
         """
-        if reader.at_hand(height):
-            found = reader.bundle(height, indexes)
+        if reader.is_block_cached(height):
+            encoded = reader.build_bundle(height, indexes)
         else:
-            async with self.turn():
-                found = reader.bundle(height, indexes)
-        if for_customer and isinstance(bundle := BUNDLE.decode_own(found), Bundle2):
-            items = tuple(replace(each, findings=None) for each in bundle.items)
+            async with self.acquire():
+                encoded = reader.build_bundle(height, indexes)
+        if for_customer and isinstance(bundle := BUNDLE.decode_trusted(encoded), Bundle2):
+            items = tuple(replace(item, findings=None) for item in bundle.items)
             return BUNDLE.encode(replace(bundle, items=items))
-        return found
+        return encoded

@@ -8,30 +8,33 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from tallystick.network.transport.tls import spki_hash
 from tallystick.node.config import NodeConfig
-from tallystick.server.http.expiry_monitor import expiring_clients
+from tallystick.server.http.expiry_monitor import iter_client_certificate_expiries
 from tallystick.server.process.credential_expiry import (
     CredentialKind,
     Expiry,
-    expiry_of,
+    read_expiry,
 )
 
 
-def expiring_of_node(config: NodeConfig) -> Iterator[Expiry]:
+def iter_node_expiries(config: NodeConfig) -> Iterator[Expiry]:
     """Yield the expiry times of the node's own certificate and those of its peers and clients."""
-    yield from expiry_of(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
+    yield from read_expiry(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
     for peer in config.peers:
-        read = partial(peer_certificate_end, tls_key_hash=peer.tls_key_hash)
-        yield from expiry_of(CredentialKind.CERTIFICATE, peer.name, peer.certificate, read)
-    yield from expiring_clients(config.principals)
+        read = partial(parse_peer_certificate_expiry, tls_key_hash=peer.tls_key_hash)
+        yield from read_expiry(CredentialKind.CERTIFICATE, peer.name, peer.certificate, read)
+    yield from iter_client_certificate_expiries(config.principals)
 
 
-def peer_certificate_end(pem: bytes, tls_key_hash: str) -> int:
+def parse_peer_certificate_expiry(pem: bytes, tls_key_hash: str) -> int:
     """Return the latest expiry time among the certificates for a peer's key in `pem`. The file may
     contain both an old and a renewed certificate.
     """
-    ends = [
-        (spki_hash(each.public_bytes(Encoding.DER)).hex(), each.not_valid_after_utc.timestamp())
-        for each in x509.load_pem_x509_certificates(pem)
+    expiries = [
+        (
+            spki_hash(certificate.public_bytes(Encoding.DER)).hex(),
+            certificate.not_valid_after_utc.timestamp(),
+        )
+        for certificate in x509.load_pem_x509_certificates(pem)
     ]
-    fitting = [end_s for key, end_s in ends if key == tls_key_hash.lower()]
-    return int(max(fitting, default=ends[0][1]))
+    matching = [expires_s for key_hash, expires_s in expiries if key_hash == tls_key_hash.lower()]
+    return int(max(matching, default=expiries[0][1]))

@@ -8,7 +8,7 @@ from aiohttp import web
 from prometheus_client import CollectorRegistry
 
 from tallystick.contracts.aml.active_limits import active_rules
-from tallystick.contracts.aml.headroom import Headroom, headroom
+from tallystick.contracts.aml.headroom import Headroom, compute_headroom
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
@@ -16,11 +16,11 @@ from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.network.wire.transactions import Transaction
 from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.metrics import Meters
+from tallystick.node.api.metrics import NodeRequestMetrics
 from tallystick.node.api.ports import (
     AccountView,
-    Arrivals,
     AuditView,
+    BlockWaiter,
     Node,
     Submitter,
     ValidatorOperations,
@@ -29,36 +29,36 @@ from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.ratelimit.quotas import Quotas
 
-Present: TypeAlias = Callable[[], tuple[MemberSet, tuple[MemberEntry, ...]]]
+ValidatorSetProvider: TypeAlias = Callable[[], tuple[MemberSet, tuple[MemberEntry, ...]]]
 
 
 class Network:
     """The genesis document, the values derived from it, and the current validator set."""
 
     def __init__(self, genesis: Genesis) -> None:
-        first = MemberSet.from_genesis(genesis)
+        genesis_validators = MemberSet.from_genesis(genesis)
         self.genesis = genesis
         self.hash = genesis_hash(genesis)
         self.chain = chain_of(self.hash)
-        self._present: Present = lambda: (first, genesis.members)
+        self._get_validators: ValidatorSetProvider = lambda: (genesis_validators, genesis.members)
         self.exponents = {asset.code: asset.exponent for asset in genesis.assets}
         self._digester = Digester(Domain(self.chain, self.hash))
 
-    def follow(self, present: Present) -> None:
+    def set_validator_provider(self, provider: ValidatorSetProvider) -> None:
         """Set the function that returns the current validator set. Until it is set, the genesis
         validators are used.
         """
-        self._present = present
+        self._get_validators = provider
 
     @property
     def members(self) -> MemberSet:
         """The validator set of the current epoch."""
-        return self._present()[0]
+        return self._get_validators()[0]
 
     @property
     def voters(self) -> tuple[MemberEntry, ...]:
         """The current validators with their names, banks and TLS keys."""
-        return self._present()[1]
+        return self._get_validators()[1]
 
     def digest(self, transaction: Transaction) -> TxDigest:
         """Return the 32-byte transaction digest that the payer signs."""
@@ -78,17 +78,17 @@ class Network:
         `rules` record. `deferred_minor` returns the account's reserved payments in an asset.
         """
         active = active_rules(rules, height + 1)
-        added = sorted({asset for asset, _ in active} - self.exponents.keys())
+        added_assets = sorted({asset for asset, _ in active} - self.exponents.keys())
         return tuple(
-            headroom(
+            compute_headroom(
                 active, account.tier, account.window(asset), asset, time_ms, deferred_minor(asset)
             )
-            for asset in (*self.exponents, *added)
+            for asset in (*self.exponents, *added_assets)
         )
 
 
 @dataclass(frozen=True, slots=True)
-class ApiParts:
+class ApiDependencies:
     """The objects and settings that the API handlers depend on.
 
     An observer (a non-voting node) has `audit` but no `submitter`.
@@ -101,7 +101,7 @@ class ApiParts:
     quotas: Quotas
     now_ms: Callable[[], int]
     registry: CollectorRegistry
-    meters: Meters
+    meters: NodeRequestMetrics
     waits: Callable[[bytes, bytes], bool] = lambda account, payment_id: False
     """Returns whether a transaction with this account and id is pending at this node."""
     machine: Callable[[], Sequence[str]] = tuple
@@ -114,7 +114,7 @@ class ApiParts:
     """Returns a snapshot of the certified ledger's durable rows for a backup. May be called from
     another thread.
     """
-    arrivals: Arrivals | None = None
+    arrivals: BlockWaiter | None = None
     """None if this node does not support long polling for blocks."""
     audit: Callable[[], AuditView] | None = None
     credentials: CredentialStore | None = None
@@ -124,5 +124,5 @@ class ApiParts:
     version: str = "0"
 
 
-PARTS = web.AppKey("parts", ApiParts)
-TURNS = web.AppKey("turns", CpuThrottle)
+PARTS = web.AppKey("parts", ApiDependencies)
+CPU_THROTTLE = web.AppKey("turns", CpuThrottle)

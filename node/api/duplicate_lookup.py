@@ -13,7 +13,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import ApiParts
+from tallystick.node.api.dependencies import ApiDependencies
 from tallystick.node.core.effects import Answer
 from tallystick.server.auth.tokens import Principal
 
@@ -27,10 +27,10 @@ LOOKUP_BATCH: Final = 64
 
 
 async def resolve_duplicates(
-    parts: ApiParts,
-    turns: CpuThrottle,
+    parts: ApiDependencies,
+    throttle: CpuThrottle,
     principal: Principal,
-    raws: Sequence[bytes],
+    bodies: Sequence[bytes],
     answers: Sequence[Answer],
 ) -> tuple[Answer, ...]:
     """Correct the results of transactions that were refused for lack of capacity but had already
@@ -39,39 +39,49 @@ async def resolve_duplicates(
     Returns all results, in order. Lookups are rate limited per principal. Beyond that limit the
     refusal is kept, and it applies only to this request.
     """
-    told = list(answers)
-    open_ = [index for index, answer in enumerate(answers) if answer.reason in TEMPORARY_REASONS]
-    looks = parts.quotas.take_lookups(principal.name, len(open_))
-    for first in range(0, looks, LOOKUP_BATCH):
-        async with turns.turn():
-            for index in open_[first : min(first + LOOKUP_BATCH, looks)]:
-                told[index] = _known_state(parts, principal, raws[index], answers[index])
-    return tuple(told)
+    resolved = list(answers)
+    refused_indexes = [
+        index for index, answer in enumerate(answers) if answer.reason in TEMPORARY_REASONS
+    ]
+    lookup_count = parts.quotas.consume_lookups(principal.name, len(refused_indexes))
+    for start in range(0, lookup_count, LOOKUP_BATCH):
+        async with throttle.acquire():
+            for index in refused_indexes[start : min(start + LOOKUP_BATCH, lookup_count)]:
+                resolved[index] = _look_up_submission(
+                    parts, principal, bodies[index], answers[index]
+                )
+    return tuple(resolved)
 
 
-def _known_state(parts: ApiParts, principal: Principal, raw: bytes, refused: Answer) -> Answer:
+def _look_up_submission(
+    parts: ApiDependencies, principal: Principal, raw: bytes, refusal: Answer
+) -> Answer:
     if len(raw) > wire_bounds.TRANSACTION_BYTES_MAX:
-        return refused
+        return refusal
     try:
         transaction = TRANSACTION.decode(raw)
     except Refused:
-        return refused
-    reader, body_id = parts.node.reader, refused.body_id
+        return refusal
+    reader, body_id = parts.node.reader, refusal.body_id
     record = reader.account(transaction.account)
     if record is None:
-        return refused  # an unknown account has no earlier payments
+        return refusal  # an unknown account has no earlier payments
     if principal.participant not in (None, record.participant):
         # Do not reveal whether the id has been used.
         return Answer("refused", body_id, RejectReason.FOREIGN_ACCOUNT)
-    place = reader.locate(transaction.account, transaction.id)
-    if place is not None:
-        ours = (
+    location = reader.locate(transaction.account, transaction.id)
+    if location is not None:
+        is_same_transaction = (
             transaction.chain == parts.network.chain
-            and parts.network.digest(transaction) == place.digest
+            and parts.network.digest(transaction) == location.digest
         )
-        return Answer("final", body_id, height=place.height, index=place.index) if ours else refused
+        return (
+            Answer("final", body_id, height=location.height, index=location.index)
+            if is_same_transaction
+            else refusal
+        )
     # A transaction with this id is pending. It may or may not be this one, and "pending" covers
     # both.
     return (
-        Answer("pending", body_id) if parts.waits(transaction.account, transaction.id) else refused
+        Answer("pending", body_id) if parts.waits(transaction.account, transaction.id) else refusal
     )

@@ -11,10 +11,10 @@ from prometheus_client.registry import Collector
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.ports import StatusView
-from tallystick.server.http.metrics import RequestMeters
+from tallystick.server.http.metrics import RequestMetrics
 
 
-class Meters(RequestMeters):
+class NodeRequestMetrics(RequestMetrics):
     """HTTP request metrics, plus a counter of submitted transactions."""
 
     def __init__(self, registry: CollectorRegistry) -> None:
@@ -25,7 +25,7 @@ class Meters(RequestMeters):
             ("state", "reason"),
             registry=registry,
         )
-        self.transactions_with = cache(self.transactions.labels)
+        self.transaction_series = cache(self.transactions.labels)
         """Returns the series of `transactions` for a state and a reason code."""
         # Start at 0: Prometheus cannot see an increase in a series that appears with the first
         # refusal.
@@ -49,7 +49,7 @@ class NodeGauges(Collector):
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         status = self._status()
-        for name, meaning, value in (
+        for name, help_text, value in (
             ("height", "Height of the latest certified block.", status.height),
             ("first_height", "Height of the oldest block stored on this node.", status.first),
             ("view", "Current PBFT view or Raft term.", status.view),
@@ -63,7 +63,7 @@ class NodeGauges(Collector):
                 int(status.halted is not None),
             ),
         ):
-            yield GaugeMetricFamily(f"tallystick_{name}", meaning, value=value)
+            yield GaugeMetricFamily(f"tallystick_{name}", help_text, value=value)
 
     def _block_age_s(self, status: StatusView) -> float:
         return max(0, self._now_ms() - status.block_time_ms) / 1000

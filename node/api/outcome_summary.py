@@ -27,10 +27,10 @@ class OutcomeSummary:
 
 def summarize_outcome(outcome: Outcome) -> OutcomeSummary:
     """Convert a ledger outcome to its API summary."""
-    known: RejectReason | None = BY_NUMBER.get(outcome.reason)
+    reason: RejectReason | None = BY_NUMBER.get(outcome.reason)
     return OutcomeSummary(
         "final" if outcome.final else "waiting",
         Status(outcome.status).name.lower(),
-        known.code if known else str(outcome.reason) if outcome.reason else None,
-        known.sentence if known else "",
+        reason.code if reason else str(outcome.reason) if outcome.reason else None,
+        reason.sentence if reason else "",
     )

@@ -8,7 +8,7 @@ them to fakes. All attributes are read-only, even if the underlying object is mu
 from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
-from tallystick.consensus.stall_status import Waiting
+from tallystick.consensus.stall_status import WaitStatus
 from tallystick.contracts.aml.rolling_window import Window
 from tallystick.network.proofs.checkpoints import CheckpointDocument
 from tallystick.network.proofs.equivocation_file import EvidenceFile
@@ -16,7 +16,7 @@ from tallystick.network.proofs.non_inclusion import AbsenceProof
 from tallystick.network.proofs.pending_records import PendingRecord
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import Receipt
-from tallystick.network.proofs.signed_notes import Note
+from tallystick.network.proofs.signed_notes import SignedNote
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.blocks import Header, Result
 from tallystick.network.wire.ids import NodeId, ParticipantId
@@ -115,7 +115,7 @@ class Ledger(Protocol):
         ...
 
     def account(self, account: bytes, /) -> AccountView | None: ...
-    def written_height(self, account: bytes, /) -> int:
+    def last_modified_height(self, account: bytes, /) -> int:
         """Return the height of the block that last changed an existing account."""
         ...
 
@@ -131,13 +131,13 @@ class Ledger(Protocol):
         """
         ...
 
-    def proven(self, key: bytes, /) -> ProvenRecord:
+    def prove_record(self, key: bytes, /) -> ProvenRecord:
         """Return a record of the ledger state, with a Merkle proof against a certified block's
         state root.
         """
         ...
 
-    def absence(
+    def prepare_absence_proof(
         self, account: bytes, payment_id: bytes, digest: bytes, valid_until_ms: int, /
     ) -> Callable[[], AbsenceProof]:
         """Return a function that builds a proof that a transaction was never included in the
@@ -157,7 +157,7 @@ class Ledger(Protocol):
         """
         ...
 
-    def check_known(self, valid_until_ms: int | None, /) -> None:
+    def require_history(self, valid_until_ms: int | None, /) -> None:
         """Check that this node stores enough history to report a transaction as not found.
 
         Raises `Refused(BELOW_SNAPSHOT)` if a transaction with this deadline could be in a block
@@ -166,14 +166,14 @@ class Ledger(Protocol):
         ...
 
     def locate_body(self, body_id: bytes, /) -> LocationView | None: ...
-    def at_hand(self, height: int, /) -> bool:
+    def is_block_cached(self, height: int, /) -> bool:
         """Return whether the block's Merkle trees are cached, so that building a receipt takes only
         microseconds.
         """
         ...
 
     def receipt(self, height: int, index: int, /) -> Receipt: ...
-    def bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
+    def build_bundle(self, height: int, indexes: Sequence[int], /) -> bytes:
         """Return the receipts of several transactions in one block, encoded together as a
         `Bundle`.
         """
@@ -192,25 +192,25 @@ class Ledger(Protocol):
         """
         ...
 
-    def checkpoint(self, height: int | None, /) -> tuple[CheckpointDocument, Note]:
+    def checkpoint(self, height: int | None, /) -> tuple[CheckpointDocument, SignedNote]:
         """Return the checkpoint at `height`, or the latest if it is None. May raise
         `Refused(NOT_FOUND)`.
         """
         ...
 
-    def consistency(self, first: int, second: int, /) -> tuple[bytes, bytes, Sequence[bytes]]:
+    def prove_consistency(self, first: int, second: int, /) -> tuple[bytes, bytes, Sequence[bytes]]:
         """Return (first root, second root, consistency proof) for two heights. May raise
         `Refused(NOT_FOUND)`.
         """
         ...
 
-    def links(self, first: int, count: int, /) -> bytes:
+    def read_block_hashes(self, first: int, count: int, /) -> bytes:
         """Return up to `count` concatenated block hashes, starting at height `first`. May raise
         `Refused(NOT_FOUND)`.
         """
         ...
 
-    def evidence(self) -> Sequence[EvidenceFile]:
+    def list_evidence(self) -> Sequence[EvidenceFile]:
         """Return the evidence against validators that signed conflicting statements, in a stable
         order.
         """
@@ -252,7 +252,7 @@ class StatusView(Protocol):
     @property
     def waiting_for(self) -> str: ...
     @property
-    def waiting(self) -> Waiting: ...
+    def waiting(self) -> WaitStatus: ...
     @property
     def peers_down(self) -> Sequence[tuple[NodeId, int]]:
         """The disconnected validators, each with the time in milliseconds at which it
@@ -285,7 +285,7 @@ class Submitter(Protocol):
     """Accepts transactions for ordering. Implemented by a validator's driver."""
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the node has capacity for new transactions. While it has none, bulk submissions
         are refused without being read.
         """
@@ -309,7 +309,7 @@ class ValidatorOperations(Protocol):
     readiness for a protocol upgrade.
     """
 
-    async def read_at_quorum(self) -> None:
+    async def confirm_quorum_read(self) -> None:
         """Wait until this node has every block that was final anywhere at the time of the call.
         Raises `Refused(NOT_CONFIRMED)` if no quorum confirms that in time.
         """
@@ -321,14 +321,14 @@ class ValidatorOperations(Protocol):
         """
         ...
 
-    async def ready_for(self, level: int) -> Ready:
+    async def sign_level_readiness(self, level: int) -> Ready:
         """Sign a statement, valid for one hour, that this validator is ready for a protocol level.
         Raises `Refused` with WRONG_LEVEL or NOT_READY.
         """
         ...
 
 
-class Arrivals(Protocol):
+class BlockWaiter(Protocol):
     """Lets callers wait for the next final block."""
 
     async def next(self) -> None:

@@ -18,9 +18,9 @@ from tallystick.node.api.ports import Ledger
 class QueueMetrics(Collector):
     """Prometheus collector that reads the certified state at scrape time."""
 
-    def __init__(self, reader: Callable[[], Ledger], founding_assets: tuple[str, ...]) -> None:
+    def __init__(self, reader: Callable[[], Ledger], genesis_assets: tuple[str, ...]) -> None:
         self._reader = reader
-        self._founding_assets = founding_assets
+        self._genesis_assets = genesis_assets
 
     def describe(self) -> Iterator[Metric]:
         """Return nothing, because the collector may be registered before the node starts."""
@@ -28,42 +28,44 @@ class QueueMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         reader = self._reader()
-        added = reader.record(ASSETS_KEY)
-        assets = sorted({*self._founding_assets, *(ASSETS.decode(added).codes if added else ())})
-        yield from _gauges(reader, assets)
-        for name, meaning, field in (
+        assets_record = reader.record(ASSETS_KEY)
+        assets = sorted(
+            {*self._genesis_assets, *(ASSETS.decode(assets_record).codes if assets_record else ())}
+        )
+        yield from _build_queue_gauges(reader, assets)
+        for name, help_text, field in (
             ("passes", "Netting passes in the blocks executed since startup.", "passes"),
             ("steps", "Steps that netting passes took, of about a microsecond each.", "steps"),
             ("settled_payments", "Queued payments that netting passes settled.", "settled"),
             ("unsettled_payments", "Queued payments that passes rejected or expired.", "unsettled"),
         ):
-            counter = CounterMetricFamily(f"tallystick_netting_{name}", meaning, labels=["asset"])
+            counter = CounterMetricFamily(f"tallystick_netting_{name}", help_text, labels=["asset"])
             for asset in assets:
                 counter.add_metric([asset], reader.netting_totals.get((asset, field), 0))
             yield counter
 
 
-def _gauges(reader: Ledger, assets: list[str]) -> Iterator[Metric]:
-    queued = GaugeMetricFamily(
+def _build_queue_gauges(reader: Ledger, assets: list[str]) -> Iterator[Metric]:
+    queued_gauge = GaugeMetricFamily(
         "tallystick_queued_payments", "Payments in all banks' queues.", labels=["asset"]
     )
-    oldest = GaugeMetricFamily(
+    oldest_gauge = GaugeMetricFamily(
         "tallystick_queue_oldest_seconds",
         "How long the oldest queued payment has been due.",
         labels=["asset"],
     )
-    remaining = GaugeMetricFamily(
+    calendar_gauge = GaugeMetricFamily(
         "tallystick_calendar_remaining_seconds",
         "Block time until the asset's calendar runs out. +Inf if it has no further business day.",
         labels=["asset"],
     )
     for asset in assets:
         schedule, calendar = reader.record(netting_key(asset)), reader.record(calendar_key(asset))
-        debtors = netting_codec(schedule).decode_own(schedule).debtors if schedule else ()
-        queued.add_metric([asset], sum(row.payments for row in debtors))
-        oldest_ms = min([reader.time_ms, *(row.oldest_ms for row in debtors)])
-        oldest.add_metric([asset], (reader.time_ms - oldest_ms) / 1_000)
-        until_ms = CALENDAR_RECORD.decode_own(calendar).until_ms if calendar else 0
-        left_ms = until_ms - reader.time_ms
-        remaining.add_metric([asset], left_ms / 1_000 if left_ms > 0 else math.inf)
-    yield from (queued, oldest, remaining)
+        debtors = netting_codec(schedule).decode_trusted(schedule).debtors if schedule else ()
+        queued_gauge.add_metric([asset], sum(debtor.payments for debtor in debtors))
+        oldest_ms = min([reader.time_ms, *(debtor.oldest_ms for debtor in debtors)])
+        oldest_gauge.add_metric([asset], (reader.time_ms - oldest_ms) / 1_000)
+        until_ms = CALENDAR_RECORD.decode_trusted(calendar).until_ms if calendar else 0
+        remaining_ms = until_ms - reader.time_ms
+        calendar_gauge.add_metric([asset], remaining_ms / 1_000 if remaining_ms > 0 else math.inf)
+    yield from (queued_gauge, oldest_gauge, calendar_gauge)

@@ -11,16 +11,18 @@ from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import PARTS
-from tallystick.node.api.diagnostics import lag
-from tallystick.server.http.parameters import path_bytes
+from tallystick.node.api.diagnostics import find_lag_reasons
+from tallystick.server.http.parameters import parse_path_bytes
 
 
-async def root_keys(request: web.Request) -> web.Response:
+async def get_root_keys(request: web.Request) -> web.Response:
     """Respond with the keys of a bank's root account. Never responds with 404, because wallets take
     that to mean an older node without this route.
     """
     parts = request.app[PARTS]
-    banks = {str(each.id): each.id for each in parts.network.genesis.participants}
+    banks = {
+        str(participant.id): participant.id for participant in parts.network.genesis.participants
+    }
     bank = banks.get(request.match_info["bank"])
     if bank is None:
         raise Refused(
@@ -28,30 +30,30 @@ async def root_keys(request: web.Request) -> web.Response:
             "The parameter `bank` must be the number of a participant in the genesis document.",
         )
     record = parts.node.reader.account(account_id(parts.network.chain, bank, 0))
-    if record is None or lag(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):
+    if record is None or find_lag_reasons(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):
         raise Refused(
             RejectReason.NOT_READY,
             "This node is not caught up with the network, so its copy of the bank's keys may "
             "be out of date. Try another node.",
         )
-    model = schemas.RootKeysResponse(
+    response = schemas.RootKeysResponse(
         bank=bank, keys=[key.hex() for key in record.keys], threshold=record.threshold
     )
-    return web.Response(text=model.model_dump_json(), content_type="application/json")
+    return web.Response(text=response.model_dump_json(), content_type="application/json")
 
 
-async def account_key(request: web.Request) -> web.Response:
+async def check_account_key(request: web.Request) -> web.Response:
     """Respond with whether a key is one of an account's current keys. An account that does not
     exist has none.
     """
     parts = request.app[PARTS]
-    account, key = path_bytes(request, "account", 20), path_bytes(request, "key", 33)
-    if lag(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):
+    account, key = parse_path_bytes(request, "account", 20), parse_path_bytes(request, "key", 33)
+    if find_lag_reasons(parts.node.status(), parts.now_ms(), parts.ready_lag_ms):
         raise Refused(
             RejectReason.NOT_READY,
             "This node is not caught up with the network, so its copy of the account's keys may "
             "be out of date. Try another node.",
         )
     record = parts.node.reader.account(account)
-    model = schemas.AccountKeyResponse(is_current=record is not None and key in record.keys)
-    return web.Response(text=model.model_dump_json(), content_type="application/json")
+    response = schemas.AccountKeyResponse(is_current=record is not None and key in record.keys)
+    return web.Response(text=response.model_dump_json(), content_type="application/json")

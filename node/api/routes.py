@@ -27,21 +27,21 @@ from tallystick.server.http.metrics import METRICS_READERS
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import HealthResponse
 
-_DEADLINE = (
+_DEADLINE_PARAM = (
     "valid_until_ms",
     (
         "The transaction's deadline, if known. A node that has pruned old blocks needs it to rule "
         "out that the transaction was in one of them."
     ),
 )
-_BATCHES = (
+_BATCHES_PARAM = (
     "batches",
     (
         '"each" (default): include `holders` and `siblings` in every accepted result. "once": '
         "list each batch once, under `batches`."
     ),
 )
-_FORM = (
+_FORM_PARAM = (
     "form",
     (
         '"document" (default): JSON for `tallystick checkpoint verify`. "note": the text that '
@@ -54,7 +54,7 @@ _BYTES_OR_JSON = ("application/octet-stream", "application/json")
 """Binary by default, and JSON for clients that accept nothing else."""
 _FILE_OR_NOTE = ("application/json", "text/plain")
 
-_OF_A_TRANSACTION = tuple(
+_TRANSACTION_REFUSALS = tuple(
     reason
     for reason in RejectReason
     if reason.number <= RejectReason.BAD_FIELD.number
@@ -72,10 +72,10 @@ ROUTES: tuple[Route, ...] = (
         "Submit one or more signed transactions and wait until they reach the requested state.",
         schemas.TransactionsResponse,
         request=schemas.TransactionsRequest,
-        query=(_BATCHES,),
+        query=(_BATCHES_PARAM,),
         kinds=("application/json", "application/msgpack"),
         refusals=(
-            *_OF_A_TRANSACTION,
+            *_TRANSACTION_REFUSALS,
             RejectReason.BAD_REQUEST,
             RejectReason.FOREIGN_ACCOUNT,
             RejectReason.BELOW_SNAPSHOT,
@@ -106,7 +106,7 @@ ROUTES: tuple[Route, ...] = (
                     "duplicates also have receipts."
                 ),
             ),
-            _DEADLINE,
+            _DEADLINE_PARAM,
             READ,
         ),
         for_payer=True,
@@ -157,7 +157,7 @@ ROUTES: tuple[Route, ...] = (
         READERS,
         "Get the state of a transaction.",
         schemas.TransactionResponse,
-        query=(_DEADLINE, READ),
+        query=(_DEADLINE_PARAM, READ),
         for_payer=True,
         refusals=(*LOOKUP, RejectReason.FOREIGN_ACCOUNT, RejectReason.BELOW_SNAPSHOT),
     ),
@@ -217,7 +217,7 @@ ROUTES: tuple[Route, ...] = (
         "Get the latest checkpoint, which has a quorum's aggregate BLS signature and can be "
         "verified offline.",
         None,
-        query=(_FORM,),
+        query=(_FORM_PARAM,),
         kinds=_FILE_OR_NOTE,
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND),
         served_by_observer=False,
@@ -229,7 +229,7 @@ ROUTES: tuple[Route, ...] = (
         ANYBODY_KNOWN,
         "Get the checkpoint at a given height, if one exists.",
         None,
-        query=(_FORM,),
+        query=(_FORM_PARAM,),
         kinds=_FILE_OR_NOTE,
         refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND),
         served_by_observer=False,

@@ -404,22 +404,22 @@ class ReadyResponse(_Model):
     missing: list[str]
 
 
-def plain(value: object) -> Any:
+def to_json_value(value: object) -> Any:
     """Convert a value, such as a proof, to JSON types. Structs and dataclasses become objects, and
     bytes become hex.
     """
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, Enum):
-        return plain(value.value)
+        return to_json_value(value.value)
     if value is None or isinstance(value, str | int | float | bool):
         return value
     if isinstance(value, Struct):
-        return {name: plain(getattr(value, name)) for name in value.__struct_fields__}
+        return {name: to_json_value(getattr(value, name)) for name in value.__struct_fields__}
     if is_dataclass(value):
-        return {field.name: plain(getattr(value, field.name)) for field in fields(value)}
+        return {field.name: to_json_value(getattr(value, field.name)) for field in fields(value)}
     if isinstance(value, Mapping):
-        return {str(plain(key)): plain(item) for key, item in value.items()}
+        return {str(to_json_value(key)): to_json_value(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [plain(item) for item in value]
+        return [to_json_value(item) for item in value]
     raise TypeError(f"cannot convert {type(value).__name__} to JSON")

@@ -6,7 +6,7 @@ This module only formats text. The diagnosis comes from `consensus.stall_status`
 from collections.abc import Mapping
 from typing import Final
 
-from tallystick.consensus.stall_status import Phase, Waiting, how_many
+from tallystick.consensus.stall_status import Phase, WaitStatus, format_count
 
 _TEMPLATES: Final[dict[Phase, tuple[str, str]]] = {
     Phase.PROPOSAL: ("a proposal from {whom}", "a proposal from {whom}"),
@@ -35,28 +35,28 @@ _TEMPLATES: Final[dict[Phase, tuple[str, str]]] = {
     ),
     Phase.DISK: ("the disk of {whom}", "the disk of {whom}"),
 }  # fmt: skip
-"""Singular and plural message templates for each phase. Other phases use `Waiting.unblocks`."""
+"""Singular and plural message templates for each phase. Other phases use `WaitStatus.unblocks`."""
 
 
-def describe_wait(waiting: Waiting, names: Mapping[int, str]) -> str:
+def describe_wait(waiting: WaitStatus, names: Mapping[int, str]) -> str:
     """Describe what the node is waiting for. `names` maps validator ids to names; a validator
     without a name is shown by id.
     """
-    said = _TEMPLATES.get(waiting.phase)
-    if said is None:
+    templates = _TEMPLATES.get(waiting.phase)
+    if templates is None:
         return waiting.unblocks
-    one = min(waiting.needed, len(waiting.awaited)) <= 1
-    return said[0 if one else 1].format(whom=_format_validators(waiting, names))
+    is_singular = min(waiting.needed, len(waiting.awaited)) <= 1
+    return templates[0 if is_singular else 1].format(whom=_format_validators(waiting, names))
 
 
-def _format_validators(waiting: Waiting, names: Mapping[int, str]) -> str:
+def _format_validators(waiting: WaitStatus, names: Mapping[int, str]) -> str:
     """Format the awaited validators, such as "bank-c and bank-d" or "two of bank-b, bank-c,
     bank-d".
     """
-    listed = [names.get(node, f"validator {node}") for node in waiting.awaited]
-    if not listed:
+    labels = [names.get(node, f"validator {node}") for node in waiting.awaited]
+    if not labels:
         return "any validator"
-    if 0 < waiting.needed < len(listed):
-        return f"{how_many(waiting.needed)} of {', '.join(listed)}"
-    *others, last = listed
+    if 0 < waiting.needed < len(labels):
+        return f"{format_count(waiting.needed)} of {', '.join(labels)}"
+    *others, last = labels
     return f"{', '.join(others)} and {last}" if others else last

@@ -10,13 +10,13 @@ from aiohttp import web
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from tallystick.network.transport.peer_connections import Links
-from tallystick.node.api.dependencies import ApiParts
-from tallystick.node.api.diagnostics import stall_report
+from tallystick.network.transport.peer_connections import PeerConnections
+from tallystick.node.api.dependencies import ApiDependencies
+from tallystick.node.api.diagnostics import build_stall_report
 from tallystick.node.api.metrics import NodeGauges
 from tallystick.node.api.queue_metrics import QueueMetrics
-from tallystick.node.api.stall_log import log_stalls
-from tallystick.node.api.status_handlers import members_missing, missing_for_ready
+from tallystick.node.api.stall_log import install_stall_logger
+from tallystick.node.api.status_handlers import count_missing_validators, list_not_ready_reasons
 from tallystick.node.runtime.disk_health import DiskHealth
 from tallystick.node.runtime.telemetry import Reading
 
@@ -34,17 +34,17 @@ class MetricRegistrar(Protocol):
     ) -> None: ...
 
 
-def register_state_metrics(parts: ApiParts, app: web.Application) -> None:
+def register_state_metrics(parts: ApiDependencies, app: web.Application) -> None:
     """Register the node's status metrics and start logging consensus stalls."""
-    log_stalls(app, partial(stall_report, parts))
+    install_stall_logger(app, partial(build_stall_report, parts))
     parts.registry.register(NodeGauges(parts.node.status, parts.now_ms))
     parts.registry.register(StateGauges(parts))
     parts.registry.register(QueueMetrics(lambda: parts.node.reader, tuple(parts.network.exponents)))
 
 
-def register_peer_metrics(watch: MetricRegistrar, links: Links) -> None:
+def register_peer_metrics(watch: MetricRegistrar, links: PeerConnections) -> None:
     """Register the metrics for the node's peer connections."""
-    garbage, outbox = links.garbage_by_peer, links.outbox_bytes_by_peer
+    garbage, outbox = links.invalid_messages_by_peer, links.outbox_bytes_by_peer
     watch("peer_garbage", "Invalid messages received from a peer.", garbage, "peer", "counter")
     watch("peer_outbox_bytes", "Bytes queued for a peer.", outbox, "peer")
     watch(
@@ -56,22 +56,22 @@ def register_peer_metrics(watch: MetricRegistrar, links: Links) -> None:
     watch(
         "peer_refused", "Peer connections refused.", lambda: links.counters.refused, kind="counter"
     )
-    misconfigured = "Peers that cannot be connected because of a configuration error."
-    watch("peers_misconfigured", misconfigured, lambda: len(links.faults))
+    misconfigured_help = "Peers that cannot be connected because of a configuration error."
+    watch("peers_misconfigured", misconfigured_help, lambda: len(links.peer_errors))
 
 
 def register_disk_metrics(watch: MetricRegistrar, health: DiskHealth) -> None:
     """Register the health metrics for the data disk."""
-    watch("disk_write_seconds", "Current duration of a synced disk write.", health.write_seconds)
+    watch("disk_write_seconds", "Current duration of a synced disk write.", health.write_latency_s)
     watch("disk_free_bytes", "Free space on the data disk.", lambda: health.free_bytes)
-    trouble = "1 while the data disk is slow, full or not writable."
-    watch("disk_trouble", trouble, lambda: bool(health.troubles()))
+    trouble_help = "1 while the data disk is slow, full or not writable."
+    watch("disk_trouble", trouble_help, lambda: bool(health.list_problems()))
 
 
 class StateGauges(Collector):
     """Prometheus collector for the node's readiness, validator connectivity and clock."""
 
-    def __init__(self, parts: ApiParts) -> None:
+    def __init__(self, parts: ApiDependencies) -> None:
         self._parts = parts
 
     def describe(self) -> Iterator[GaugeMetricFamily]:
@@ -83,18 +83,20 @@ class StateGauges(Collector):
     def collect(self) -> Iterator[GaugeMetricFamily]:
         parts, status = self._parts, self._parts.node.status()
         members = parts.network.members
-        accused = {each.evidence.signer for each in parts.node.reader.evidence()}
+        accused = {
+            evidence_file.evidence.signer for evidence_file in parts.node.reader.list_evidence()
+        }
         clock_alarm = getattr(status, "clock_alarm", None)
-        for name, meaning, value in (
+        for name, help_text, value in (
             (
                 "ready",
                 "1 while the node is ready for client requests.",
-                not missing_for_ready(parts),
+                not list_not_ready_reasons(parts),
             ),
             (
                 "quorum_missing",
                 "Additional validators that must connect to reach a quorum.",
-                members_missing(parts, status),
+                count_missing_validators(parts, status),
             ),
             (
                 "members_down",
@@ -112,4 +114,4 @@ class StateGauges(Collector):
                 clock_alarm is not None,
             ),
         ):
-            yield GaugeMetricFamily(f"tallystick_{name}", meaning, value=int(value))
+            yield GaugeMetricFamily(f"tallystick_{name}", help_text, value=int(value))

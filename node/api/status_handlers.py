@@ -12,13 +12,13 @@ from aiohttp import web
 
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST, level_digest
 from tallystick.network.proofs.governance_records import GOVERNOR, ROLE, role_key
-from tallystick.network.wire.errors import Refused, present
+from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
-from tallystick.node.api.dependencies import PARTS, ApiParts
-from tallystick.node.api.diagnostics import lag
+from tallystick.node.api.dependencies import PARTS, ApiDependencies
+from tallystick.node.api.diagnostics import find_lag_reasons
 from tallystick.node.api.ports import StatusView
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.client_levels import CLIENT_LEVELS
@@ -29,70 +29,76 @@ from tallystick.server.http.openapi import OPENAPI
 log = structlog.get_logger("tallystick.operations")
 
 
-def missing_for_ready(parts: ApiParts) -> tuple[str, ...]:
+def list_not_ready_reasons(parts: ApiDependencies) -> tuple[str, ...]:
     """Return the reasons why the node is not ready, or an empty tuple if it is."""
     status = parts.node.status()
-    missing: list[str] = []
+    reasons: list[str] = []
     if status.halted is not None:
-        missing.append(f"halted: {status.halted}")
-    missing += lag(status, parts.now_ms(), parts.ready_lag_ms)
-    missing += parts.machine()
+        reasons.append(f"halted: {status.halted}")
+    reasons += find_lag_reasons(status, parts.now_ms(), parts.ready_lag_ms)
+    reasons += parts.machine()
     members = parts.network.members
     if parts.audit is None and status.node not in members:
-        missing.append(
+        reasons.append(
             f"node {status.node} is not a validator in epoch {status.epoch} and accepts no "
             "transactions"
         )
-    if lacking := members_missing(parts, status):
-        wanted = members.quorum if parts.audit is None else 1
-        missing.append(f"{wanted - lacking} of {len(members)} members are up, {wanted} are needed")
+    if missing_count := count_missing_validators(parts, status):
+        required_count = members.quorum if parts.audit is None else 1
+        reasons.append(
+            f"{required_count - missing_count} of {len(members)} members are up, {required_count} are needed"
+        )
     if parts.audit is not None and (divergence := parts.audit().divergence) is not None:
-        missing.append(f"divergence: {divergence}")
-    return tuple(missing)
+        reasons.append(f"divergence: {divergence}")
+    return tuple(reasons)
 
 
-def members_missing(parts: ApiParts, status: StatusView) -> int:
+def count_missing_validators(parts: ApiDependencies, status: StatusView) -> int:
     """Return how many more validators must connect for this node to operate. A validator needs a
     quorum, including itself, and an observer needs one validator.
     """
     members = parts.network.members
-    up = {*status.peers_up, status.node}
-    wanted = members.quorum if parts.audit is None else 1
-    return max(0, wanted - sum(1 for member in members.ids if member in up))
+    connected = {*status.peers_up, status.node}
+    required_count = members.quorum if parts.audit is None else 1
+    return max(0, required_count - sum(1 for member in members.ids if member in connected))
 
 
 async def status(request: web.Request) -> web.Response:
     """Respond with the node's height, view, peers and readiness."""
     parts = request.app[PARTS]
-    now, network = parts.node.status(), parts.network
+    node_status, network = parts.node.status(), parts.network
     audit = None if parts.audit is None else parts.audit()
-    up: Sequence[int] = now.peers_up
-    answer = schemas.StatusResponse(
+    connected_peers: Sequence[int] = node_status.peers_up
+    response = schemas.StatusResponse(
         network=network.genesis.name,
         chain=network.chain,
         genesis_hash=network.hash.hex(),
-        node=now.node,
+        node=node_status.node,
         role="member" if audit is None else "observer",
-        engine=now.engine,
-        epoch=now.epoch,
-        view=now.view,
-        leader=now.leader,
-        height=now.height,
-        first=now.first,
-        link=now.link.hex(),
-        state_root=now.state_root.hex(),
-        block_time_ms=now.block_time_ms,
-        pool_size=now.pool_size,
-        in_flight=now.in_flight,
-        peers_up=sorted(up),
+        engine=node_status.engine,
+        epoch=node_status.epoch,
+        view=node_status.view,
+        leader=node_status.leader,
+        height=node_status.height,
+        first=node_status.first,
+        link=node_status.link.hex(),
+        state_root=node_status.state_root.hex(),
+        block_time_ms=node_status.block_time_ms,
+        pool_size=node_status.pool_size,
+        in_flight=node_status.in_flight,
+        peers_up=sorted(connected_peers),
         members=[
-            schemas.Member(id=m.id, name=m.name, up=None if m.id == now.node else m.id in up)
-            for m in network.voters
+            schemas.Member(
+                id=validator.id,
+                name=validator.name,
+                up=None if validator.id == node_status.node else validator.id in connected_peers,
+            )
+            for validator in network.voters
         ],
-        waiting_for=now.waiting_for,
-        alarm=now.alarm,
-        halted=now.halted,
-        ready=not missing_for_ready(parts),
+        waiting_for=node_status.waiting_for,
+        alarm=node_status.alarm,
+        halted=node_status.halted,
+        ready=not list_not_ready_reasons(parts),
         release=parts.version,
         level=parts.node.reader.level,
         level_newest=NEWEST,
@@ -104,7 +110,7 @@ async def status(request: web.Request) -> web.Response:
             divergence=audit.divergence,
         ),
     )
-    return web.Response(text=answer.model_dump_json(), content_type="application/json")
+    return web.Response(text=response.model_dump_json(), content_type="application/json")
 
 
 async def list_clients(request: web.Request) -> web.Response:
@@ -112,42 +118,52 @@ async def list_clients(request: web.Request) -> web.Response:
     parts = request.app[PARTS]
     reader, governor_bank = parts.node.reader, parts.network.genesis.governor
     if (role := reader.record(role_key(GOVERNOR))) is not None:
-        holder = reader.account(ROLE.decode_own(role).holder)
-        governor_bank = ParticipantId(present(holder, "the governor has no account").participant)
+        holder = reader.account(ROLE.decode_trusted(role).holder)
+        governor_bank = ParticipantId(
+            require_present(holder, "the governor has no account").participant
+        )
     clients = request.app[CLIENT_LEVELS].list_visible_clients(request[PRINCIPAL], governor_bank)
     return web.Response(text=clients.model_dump_json(), content_type="application/json")
 
 
-async def hand_over(request: web.Request) -> web.Response:
+async def transfer_leadership(request: web.Request) -> web.Response:
     """Transfer leadership to another validator, and log the requester and the result."""
     parts, principal = request.app[PARTS], request[PRINCIPAL]
     text = request.query.get("to")
     if text is not None and not (text.isascii() and text.isdecimal() and len(text) <= 5):
         raise Refused(RejectReason.BAD_REQUEST, "The parameter `to` must be a validator id.")
-    to = None if text is None else NodeId(int(text))
-    if to is not None and (to not in parts.network.members or to == parts.node.status().node):
-        raise Refused(RejectReason.BAD_REQUEST, f"{to} is not the id of another validator.")
-    told = log.bind(operation="hand-over", principal=principal.name, to=to)
+    target_id = None if text is None else NodeId(int(text))
+    if target_id is not None and (
+        target_id not in parts.network.members or target_id == parts.node.status().node
+    ):
+        raise Refused(RejectReason.BAD_REQUEST, f"{target_id} is not the id of another validator.")
+    operation_log = log.bind(operation="hand-over", principal=principal.name, to=target_id)
     try:
-        leading = present(parts.leading, "the validator has no driver")
-        done = await leading.hand_over(to)
-    except Refused as refused:
-        told.warning("operation", outcome=refused.reason.code)
+        validator_operations = require_present(parts.leading, "the validator has no driver")
+        transferred = await validator_operations.hand_over(target_id)
+    except Refused as error:
+        operation_log.warning("operation", outcome=error.reason.code)
         raise
-    now = parts.node.status()
-    told.warning("operation", outcome="done" if done else "nobody took over", leader=now.leader)
-    answer = schemas.HandOverResponse(handed_over=done, leader=now.leader, view=now.view)
-    return web.Response(text=answer.model_dump_json(), content_type="application/json")
+    node_status = parts.node.status()
+    operation_log.warning(
+        "operation",
+        outcome="done" if transferred else "nobody took over",
+        leader=node_status.leader,
+    )
+    response = schemas.HandOverResponse(
+        handed_over=transferred, leader=node_status.leader, view=node_status.view
+    )
+    return web.Response(text=response.model_dump_json(), content_type="application/json")
 
 
-async def ready(request: web.Request) -> web.Response:
+async def sign_level_readiness(request: web.Request) -> web.Response:
     """Respond with this validator's signed statement that it is ready for a protocol level.
 
     Without the `operate` scope, only the governor may request it, because nobody else can use it.
     """
     parts, principal = request.app[PARTS], request[PRINCIPAL]
-    banks = (None, parts.network.genesis.governor)  # None: the token is valid for any bank
-    is_governor = principal.participant in banks and not principal.accounts
+    governor_banks = (None, parts.network.genesis.governor)  # None: the token is valid for any bank
+    is_governor = principal.participant in governor_banks and not principal.accounts
     if Scope.OPERATE not in principal.scopes and not is_governor:
         raise Refused(
             RejectReason.FORBIDDEN,
@@ -159,34 +175,36 @@ async def ready(request: web.Request) -> web.Response:
             RejectReason.BAD_REQUEST,
             "The parameter `level` must be the number of the network's next protocol level.",
         )
-    number = int(text)
-    if number not in LEVELS:
-        sentence = (
+    level = int(text)
+    if level not in LEVELS:
+        message = (
             f"This node's version, {parts.version}, supports protocol levels up to {NEWEST}. "
             "Install a newer version."
         )
-        raise Refused(RejectReason.WRONG_LEVEL, sentence)
-    said = await present(parts.leading, "the validator has no driver").ready_for(number)
+        raise Refused(RejectReason.WRONG_LEVEL, message)
+    statement = await require_present(
+        parts.leading, "the validator has no driver"
+    ).sign_level_readiness(level)
     log.warning(
-        "operation", operation="ready", principal=principal.name, to=number, outcome="signed"
+        "operation", operation="ready", principal=principal.name, to=level, outcome="signed"
     )
-    answer = schemas.ReadyForLevelResponse(
-        member=said.member,
-        level=number,
-        meaning=level_digest(LEVELS[number]).hex(),
-        until_ms=said.until_ms,
-        signature=said.signature.hex(),
+    response = schemas.ReadyForLevelResponse(
+        member=statement.member,
+        level=level,
+        meaning=level_digest(LEVELS[level]).hex(),
+        until_ms=statement.until_ms,
+        signature=statement.signature.hex(),
     )
-    return web.Response(text=answer.model_dump_json(), content_type="application/json")
+    return web.Response(text=response.model_dump_json(), content_type="application/json")
 
 
-async def genesis(request: web.Request) -> web.Response:
+async def get_genesis(request: web.Request) -> web.Response:
     """Respond with the genesis file as `tallystick network init` wrote it."""
     body = genesis_to_json(request.app[PARTS].network.genesis)
     return web.Response(body=body, content_type="application/json")
 
 
-async def healthz(request: web.Request) -> web.Response:
+async def get_liveness(request: web.Request) -> web.Response:
     """Respond with 200 unless the node has halted."""
     halted = request.app[PARTS].node.status().halted
     if halted is not None:
@@ -194,18 +212,18 @@ async def healthz(request: web.Request) -> web.Response:
     return web.json_response({"status": "ok"})
 
 
-async def readyz(request: web.Request) -> web.Response:
+async def get_readiness(request: web.Request) -> web.Response:
     """Respond with 200 if the node is ready, or 503 with the reasons if it is not."""
-    missing = missing_for_ready(request.app[PARTS])
-    answer = {"ready": not missing, "missing": list(missing)}
-    return web.json_response(answer, status=503 if missing else 200)
+    missing = list_not_ready_reasons(request.app[PARTS])
+    body = {"ready": not missing, "missing": list(missing)}
+    return web.json_response(body, status=503 if missing else 200)
 
 
-async def metrics(request: web.Request) -> web.Response:
+async def get_metrics(request: web.Request) -> web.Response:
     """Respond with the node's Prometheus metrics."""
     return metrics_response(request, request.app[PARTS].registry)
 
 
-async def openapi(request: web.Request) -> web.Response:
+async def get_openapi(request: web.Request) -> web.Response:
     """Respond with the API's OpenAPI document."""
     return web.Response(body=request.app[OPENAPI], content_type="application/json")

@@ -15,24 +15,30 @@ from msgspec import Meta, Struct
 from pydantic import BaseModel, ValidationError
 
 from tallystick.network.proofs.json_format import receipt_to_document
-from tallystick.network.proofs.receipts import without_findings
+from tallystick.network.proofs.receipts import strip_findings
 from tallystick.network.wire import bounds as wire_bounds
-from tallystick.network.wire.errors import Refused, invariant, present
+from tallystick.network.wire.errors import Refused, invariant, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
 from tallystick.node.api import schemas
 from tallystick.node.api.cpu_throttle import CpuThrottle
-from tallystick.node.api.dependencies import PARTS, TURNS, ApiParts, Network
+from tallystick.node.api.dependencies import CPU_THROTTLE, PARTS, ApiDependencies, Network
 from tallystick.node.api.duplicate_lookup import TEMPORARY_REASONS, resolve_duplicates
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.schemas import TransactionsRequest
-from tallystick.node.api.submission_log import Tally, count_results, log_many, log_one, log_refused
+from tallystick.node.api.submission_log import (
+    Tally,
+    count_results,
+    log_bulk_submission,
+    log_refused_submission,
+    log_single_submission,
+)
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.server import bounds
 from tallystick.server.auth.tokens import Principal
 from tallystick.server.http.error_responses import (
-    OVERLOAD,
+    OVERLOAD_REASONS,
     TooManyTransactions,
     problem,
     retry_later_message,
@@ -45,15 +51,15 @@ M = TypeVar("M", bound=BaseModel)
 JSON: Final = "application/json"
 _JSON_TEXT: Final = f"{JSON}; charset=utf-8"
 MSGPACK: Final = "application/msgpack"
-STATES: Final = {"refused": 0, "received": 1, "accepted": 2, "final": 3, "pending": 4}
-REQUEST_MAX: Final = "Tallystick-Transactions-Max"
+STATE_NUMBERS: Final = {"refused": 0, "received": 1, "accepted": 2, "final": 3, "pending": 4}
+TRANSACTIONS_MAX_HEADER: Final = "Tallystick-Transactions-Max"
 """Response header with the client's maximum transactions per request. Sent when a request exceeds
 it.
 """
-RESULTS_AT_ONCE: Final = 64
+RESULTS_PER_ITERATION: Final = 64
 """Number of JSON results built per event loop iteration, about 3 ms of work."""
-_WAITS: Final = {"received": Wait.RECEIVED, "accepted": Wait.ACCEPTED, "final": Wait.FINAL}
-_WAIT_NUMBERS: Final = {wait.value: wait for wait in Wait}
+_WAIT_BY_NAME: Final = {"received": Wait.RECEIVED, "accepted": Wait.ACCEPTED, "final": Wait.FINAL}
+_WAIT_BY_NUMBER: Final = {wait.value: wait for wait in Wait}
 
 
 class BulkRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -70,91 +76,102 @@ _decode_bulk = msgspec.msgpack.Decoder(BulkRequest).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
-async def submit(request: web.Request) -> web.Response:
+async def submit_transactions(request: web.Request) -> web.Response:
     """Submit transactions, wait for the requested state, and respond with one result for each."""
     parts, principal = request.app[PARTS], request[PRINCIPAL]
-    kind = request.content_type
-    if kind not in (JSON, MSGPACK) or "Content-Encoding" in request.headers:
+    content_type = request.content_type
+    if content_type not in (JSON, MSGPACK) or "Content-Encoding" in request.headers:
         return problem(
             RejectReason.BAD_REQUEST,
             f"Send {JSON} or {MSGPACK}, without Content-Encoding.",
             status=415,
         )
-    bulky = kind == MSGPACK
-    if bulky:
+    is_bulk = content_type == MSGPACK
+    if is_bulk:
         # Refuse before reading the body, so that refusals stay cheap under overload.
-        _refuse_when_full(parts)
-    body = _arrived_body(request)
+        _refuse_if_overloaded(parts)
+    body = _read_buffered_body(request)
     if body is None:
         length = request.content_length
         # Assume the maximum size without a Content-Length. aiohttp stops reading at that limit.
         size = bounds.BODY_BYTES_MAX if length is None else min(length, bounds.BODY_BYTES_MAX)
-        with parts.quotas.reading.of(principal.name, max(1, size)):
+        with parts.quotas.request_bytes.reserve(principal.name, max(1, size)):
             body = await read_body(request)
     # The body stays in memory until the response is ready, which may take a minute.
-    with parts.quotas.reading.of(principal.name, len(body)):
+    with parts.quotas.request_bytes.reserve(principal.name, len(body)):
         try:
-            return await (_bulk_answer if bulky else _json_answer)(request, parts, principal, body)
-        except Refused as refused:
-            log_refused(principal.name, refused)
+            return await (_handle_bulk_submission if is_bulk else _handle_json_submission)(
+                request, parts, principal, body
+            )
+        except Refused as error:
+            log_refused_submission(principal.name, error)
             raise
 
 
-async def _bulk_answer(
-    request: web.Request, parts: ApiParts, principal: Principal, body: bytes
+async def _handle_bulk_submission(
+    request: web.Request, parts: ApiDependencies, principal: Principal, body: bytes
 ) -> web.Response:
     """Handle a msgpack submission.
 
     If the request exceeds the per-request limit, accept as many transactions as the rate limit
     allows. Older wallets send 500 at a time and resubmit the rest.
     """
-    _refuse_when_full(parts)  # the node may have filled up while the body arrived
-    bulk = _bulk(body)
-    count, most = len(bulk.transactions), parts.quotas.request_max(principal.participant)
-    turns, raws, wait = request.app[TURNS], bulk.transactions, _WAIT_NUMBERS[bulk.wait]
-    answers, tally = await _answers(
-        parts, turns, principal, raws, wait, bulk.timeout_ms, in_part=count > most
+    _refuse_if_overloaded(parts)  # the node may have filled up while the body arrived
+    bulk = _parse_bulk_request(body)
+    count, request_max = (
+        len(bulk.transactions),
+        parts.quotas.transactions_per_request_max(principal.participant),
     )
-    response = overload_problem(answers) or await _binary(parts, turns, principal, answers)
-    log_many(principal.name, answers, tally)
-    if count > most:
-        response.headers[REQUEST_MAX] = str(most)
+    throttle, raws, wait = request.app[CPU_THROTTLE], bulk.transactions, _WAIT_BY_NUMBER[bulk.wait]
+    answers, counts = await _submit_and_count(
+        parts, throttle, principal, raws, wait, bulk.timeout_ms, allow_partial=count > request_max
+    )
+    response = build_overload_response(answers) or await _build_bulk_response(
+        parts, throttle, principal, answers
+    )
+    log_bulk_submission(principal.name, answers, counts)
+    if count > request_max:
+        response.headers[TRANSACTIONS_MAX_HEADER] = str(request_max)
     return response
 
 
-async def _json_answer(
-    request: web.Request, parts: ApiParts, principal: Principal, body: bytes
+async def _handle_json_submission(
+    request: web.Request, parts: ApiDependencies, principal: Principal, body: bytes
 ) -> web.Response:
-    once = _wants_batches_once(request)
-    asked = body_of(body, TransactionsRequest)
-    raws = [bytes.fromhex(text.removeprefix("0x")) for text in asked.transactions]
-    turns, wait = request.app[TURNS], _WAITS[asked.wait]
-    answers, tally = await _answers(parts, turns, principal, raws, wait, asked.timeout_ms)
-    if refusal := overload_problem(answers):
+    batches_once = _wants_batches_once(request)
+    submission = parse_json_body(body, TransactionsRequest)
+    raws = [bytes.fromhex(text.removeprefix("0x")) for text in submission.transactions]
+    throttle, wait = request.app[CPU_THROTTLE], _WAIT_BY_NAME[submission.wait]
+    answers, counts = await _submit_and_count(
+        parts, throttle, principal, raws, wait, submission.timeout_ms
+    )
+    if refusal := build_overload_response(answers):
         return refusal
     results: list[schemas.TransactionResult] = []
     batches: dict[bytes, schemas.Batch] = {}
     bytes_left = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
     for number, (raw, answer) in enumerate(zip(raws, answers, strict=True), start=1):
         if answer.batch and answer.batch not in batches:
-            batches[answer.batch] = _batch(answer)
-        told = answer if bytes_left > 0 else _without_receipt(answer)
-        batch = None if once else batches.get(answer.batch)
-        result = await result_of(request, raw, told, batch)
+            batches[answer.batch] = _build_batch(answer)
+        reported = answer if bytes_left > 0 else _downgrade_to_received(answer)
+        batch = None if batches_once else batches.get(answer.batch)
+        result = await build_transaction_result(request, raw, reported, batch)
         if result.receipt is not None:
             bytes_left -= len(msgspec.json.encode(result.receipt))
         results.append(result)
-        if not number % RESULTS_AT_ONCE:
+        if not number % RESULTS_PER_ITERATION:
             await asyncio.sleep(0)
     if len(answers) == 1:
-        log_one(principal.name, results[0])
+        log_single_submission(principal.name, results[0])
     else:
-        log_many(principal.name, answers, tally)
+        log_bulk_submission(principal.name, answers, counts)
     if len(answers) == 1 and answers[0].state == "refused":
-        return _single_refusal(answers[0], results[0])
-    if once:
-        short = schemas.ShortTransactionsResponse(results=results, batches=list(batches.values()))
-        return PlainResponse(short.model_dump_json().encode(), _JSON_TEXT)
+        return _build_refusal_response(answers[0], results[0])
+    if batches_once:
+        short_response = schemas.ShortTransactionsResponse(
+            results=results, batches=list(batches.values())
+        )
+        return PlainResponse(short_response.model_dump_json().encode(), _JSON_TEXT)
     text = schemas.TransactionsResponse(results=results).model_dump_json()
     return PlainResponse(text.encode(), _JSON_TEXT)
 
@@ -168,31 +185,32 @@ def _wants_batches_once(request: web.Request) -> bool:
     raise Refused(RejectReason.BAD_REQUEST, "The parameter `batches` must be `each` or `once`.")
 
 
-def _batch(answer: Answer) -> schemas.Batch:
+def _build_batch(answer: Answer) -> schemas.Batch:
     return schemas.Batch.model_construct(
         batch=answer.batch.hex(),
         holders=[
-            schemas.Holder(node=node, signature=signed.hex()) for node, signed in answer.holders
+            schemas.Holder(node=node, signature=signature.hex())
+            for node, signature in answer.holders
         ],
         siblings=[body_id.hex() for body_id in answer.siblings],
     )
 
 
-def _refuse_when_full(parts: ApiParts) -> None:
+def _refuse_if_overloaded(parts: ApiDependencies) -> None:
     """Raise `Refused(OVERLOADED)` if the node is not accepting transactions. aiohttp then discards
     the rest of the body.
     """
-    if not present(parts.submitter, "the submit route has no submitter").has_room:
+    if not require_present(parts.submitter, "the submit route has no submitter").has_capacity:
         raise Refused(RejectReason.OVERLOADED)
 
 
-def _arrived_body(request: web.Request) -> bytes | None:
+def _read_buffered_body(request: web.Request) -> bytes | None:
     """Return the body if all of it has arrived and it is within the size limit, or None. A small
     body arrives with the headers, and then needs no timer.
     """
     content = request.content
-    is_whole = content.is_eof() and content.total_bytes <= bounds.BODY_BYTES_MAX
-    return content.read_nowait() if is_whole else None
+    is_complete = content.is_eof() and content.total_bytes <= bounds.BODY_BYTES_MAX
+    return content.read_nowait() if is_complete else None
 
 
 async def read_body(request: web.Request) -> bytes:
@@ -206,85 +224,92 @@ async def read_body(request: web.Request) -> bytes:
         raise web.HTTPRequestTimeout from None
 
 
-def body_of(body: bytes, shape: type[M]) -> M:
-    """Parse a JSON request body as `shape`. Raises `Refused(BAD_REQUEST)` with the first validation
+def parse_json_body(body: bytes, model: type[M]) -> M:
+    """Parse a JSON request body as `model`. Raises `Refused(BAD_REQUEST)` with the first validation
     error.
     """
     try:
-        return shape.model_validate_json(body)
+        return model.model_validate_json(body)
     except ValidationError as error:
-        first = error.errors(include_url=False, include_input=False)[0]
-        where = ".".join(str(step) for step in first["loc"]) or "body"
-        raise Refused(RejectReason.BAD_REQUEST, f"{where}: {first['msg']}") from None
+        first_error = error.errors(include_url=False, include_input=False)[0]
+        location = ".".join(str(part) for part in first_error["loc"]) or "body"
+        raise Refused(RejectReason.BAD_REQUEST, f"{location}: {first_error['msg']}") from None
 
 
-def _bulk(body: bytes) -> BulkRequest:
+def _parse_bulk_request(body: bytes) -> BulkRequest:
     try:
         return _decode_bulk(body)
     except (msgspec.DecodeError, RecursionError) as error:
         raise Refused(RejectReason.BAD_REQUEST, str(error)) from None
 
 
-async def _answers(
-    parts: ApiParts,
-    turns: CpuThrottle,
+async def _submit_and_count(
+    parts: ApiDependencies,
+    throttle: CpuThrottle,
     principal: Principal,
     raws: Sequence[bytes],
     wait: Wait,
     timeout_ms: int,
-    in_part: bool = False,
+    allow_partial: bool = False,
 ) -> tuple[tuple[Answer, ...], Tally]:
     """Submit transactions, update the metrics, and return one result per transaction and their
     counts.
 
-    With `in_part`, submit only as many as the rate limit allows. Raises `Refused` if the request
-    exceeds the per-request limit, or if there was no capacity and none of the transactions is
-    already known.
+    With `allow_partial`, submit only as many as the rate limit allows. Raises `Refused` if the
+    request exceeds the per-request limit, or if there was no capacity and none of the transactions
+    is already known.
     """
     refusal: Refused | None = None
     try:
-        answers = await _submitted(parts, principal, raws, wait, timeout_ms, in_part)
-    except Refused as refused:
-        if refused.reason not in TEMPORARY_REASONS:
+        answers = await _submit_within_quota(
+            parts, principal, raws, wait, timeout_ms, allow_partial
+        )
+    except Refused as error:
+        if error.reason not in TEMPORARY_REASONS:
             raise
-        refusal, answers = refused, ()
+        refusal, answers = error, ()
     if len(answers) < len(raws):
         reason = RejectReason.QUOTA_SPENT if refusal is None else refusal.reason
-        left = [Answer("refused", each, reason) for each in body_ids(raws[len(answers) :])]
-        answers = (*answers, *left)
-    counted = count_results(answers)
-    if not TEMPORARY_REASONS.isdisjoint([reason for _, reason in counted]):
-        told = await resolve_duplicates(parts, turns, principal, raws, answers)
-        if refusal is not None and told == answers:
+        unsubmitted = [
+            Answer("refused", body_id, reason) for body_id in body_ids(raws[len(answers) :])
+        ]
+        answers = (*answers, *unsubmitted)
+    counts = count_results(answers)
+    if not TEMPORARY_REASONS.isdisjoint([reason for _, reason in counts]):
+        resolved = await resolve_duplicates(parts, throttle, principal, raws, answers)
+        if refusal is not None and resolved == answers:
             raise refusal
-        answers, counted = told, count_results(told)
-    for (state, why), count in counted.items():
-        parts.meters.transactions_with(state, why.code if why else "").inc(count)
-    return answers, counted
+        answers, counts = resolved, count_results(resolved)
+    for (state, reject_reason), count in counts.items():
+        parts.meters.transaction_series(state, reject_reason.code if reject_reason else "").inc(
+            count
+        )
+    return answers, counts
 
 
-async def _submitted(
-    parts: ApiParts,
+async def _submit_within_quota(
+    parts: ApiDependencies,
     principal: Principal,
     raws: Sequence[bytes],
     wait: Wait,
     timeout_ms: int,
-    in_part: bool,
+    allow_partial: bool,
 ) -> tuple[Answer, ...]:
     """Apply the caller's rate limits, submit the transactions to the node and return their results.
 
-    If `in_part` is True, only as many transactions as the limits allow are submitted, from the
-    start of the list. Raises `Refused` if a limit is exceeded or too many submissions are waiting.
+    If `allow_partial` is True, only as many transactions as the limits allow are submitted, from
+    the start of the list. Raises `Refused` if a limit is exceeded or too many submissions are
+    waiting.
     """
-    submitter = present(parts.submitter, "the submit route has no submitter")
-    quotas, who, bank = parts.quotas, principal.name, principal.participant
-    if in_part:
-        raws = raws[: quotas.take_some(who, bank, len(raws))]
-    elif len(raws) > quotas.request_max(bank):
-        raise TooManyTransactions(len(raws), quotas.request_max(bank))
+    submitter = require_present(parts.submitter, "the submit route has no submitter")
+    quotas, principal_name, bank = parts.quotas, principal.name, principal.participant
+    if allow_partial:
+        raws = raws[: quotas.consume_up_to(principal_name, bank, len(raws))]
+    elif len(raws) > quotas.transactions_per_request_max(bank):
+        raise TooManyTransactions(len(raws), quotas.transactions_per_request_max(bank))
     else:
-        quotas.take_transactions(who, bank, len(raws))
-    with quotas.waiting.of(who, 1):
+        quotas.consume_transactions(principal_name, bank, len(raws))
+    with quotas.waiting.reserve(principal_name, 1):
         answers = await submitter.submit(raws, wait, bank, timeout_ms / 1000)
     invariant(
         len(answers) == len(raws),
@@ -295,25 +320,25 @@ async def _submitted(
     return answers
 
 
-def _without_receipt(answer: Answer) -> Answer:
+def _downgrade_to_received(answer: Answer) -> Answer:
     """Downgrade a result from "final" to "received", for use when its receipt does not fit in the
     response. The client can fetch the receipt with another request.
     """
     return Answer("received", answer.body_id) if answer.state == "final" else answer
 
 
-def overload_problem(answers: Sequence[Answer]) -> web.Response | None:
+def build_overload_response(answers: Sequence[Answer]) -> web.Response | None:
     """Return a 429 response if every transaction was refused for lack of capacity, or None
     otherwise.
     """
     for answer in answers:
-        if answer.state != "refused" or answer.reason not in OVERLOAD:
+        if answer.state != "refused" or answer.reason not in OVERLOAD_REASONS:
             return None
-    return problem(present(answers[0].reason, "a refused transaction has no reason code"))
+    return problem(require_present(answers[0].reason, "a refused transaction has no reason code"))
 
 
-def _single_refusal(answer: Answer, result: schemas.TransactionResult) -> web.Response:
-    reason = present(answer.reason, "a refused transaction has no reason code")
+def _build_refusal_response(answer: Answer, result: schemas.TransactionResult) -> web.Response:
+    reason = require_present(answer.reason, "a refused transaction has no reason code")
     facts = {
         "body_id": result.body_id,
         "account": result.account,
@@ -321,11 +346,13 @@ def _single_refusal(answer: Answer, result: schemas.TransactionResult) -> web.Re
         "digest": result.digest,
     }
     return problem(
-        reason, answer.detail, facts={name: v for name, v in facts.items() if v is not None}
+        reason,
+        answer.detail,
+        facts={name: value for name, value in facts.items() if value is not None},
     )
 
 
-async def result_of(
+async def build_transaction_result(
     request: web.Request, raw: bytes, answer: Answer, batch: schemas.Batch | None
 ) -> schemas.TransactionResult:
     """Build the JSON result for one transaction, including its receipt if it is final.
@@ -333,23 +360,31 @@ async def result_of(
     If `batch` is given, the result lists the validators that store the transaction. AML findings,
     such as the fraud score, are removed for customers.
     """
-    parts, turns = request.app[PARTS], request.app[TURNS]
-    account, id_, digest = identify(parts.network, raw)
+    parts, throttle = request.app[PARTS], request.app[CPU_THROTTLE]
+    account, payment_id, digest = identify_transaction(parts.network, raw)
     receipt, state, status = None, answer.state, None
     reason = answer.reason.code if answer.reason else None
     detail = (
         retry_later_message(answer.reason) if answer.reason in TEMPORARY_REASONS else answer.detail
     )
     if answer.state == "final":
-        found = await turns.receipt(parts.node.reader, answer.height, answer.index)
+        full_receipt = await throttle.receipt(parts.node.reader, answer.height, answer.index)
         if request[PRINCIPAL].is_customer:
-            found = without_findings(found)
-        receipt, said = receipt_to_document(found), summarize_outcome(found.outcome)
-        state, status, reason, detail = said.state, said.status, said.reason, said.detail
+            full_receipt = strip_findings(full_receipt)
+        receipt, summary = (
+            receipt_to_document(full_receipt),
+            summarize_outcome(full_receipt.outcome),
+        )
+        state, status, reason, detail = (
+            summary.state,
+            summary.status,
+            summary.reason,
+            summary.detail,
+        )
     return schemas.TransactionResult.model_construct(
         body_id=answer.body_id.hex(),
         account=account,
-        id=id_,
+        id=payment_id,
         digest=digest,
         state=state,
         status=status,
@@ -363,7 +398,7 @@ async def result_of(
     )
 
 
-def identify(network: Network, raw: bytes) -> tuple[str | None, str | None, str | None]:
+def identify_transaction(network: Network, raw: bytes) -> tuple[str | None, str | None, str | None]:
     """Return a transaction's (account, id, digest) in hex. All three are None if `raw` cannot be
     decoded, and the digest is None if it is for another chain.
     """
@@ -373,13 +408,13 @@ def identify(network: Network, raw: bytes) -> tuple[str | None, str | None, str 
         transaction = TRANSACTION.decode(raw)
     except Refused:
         return None, None, None
-    ours = transaction.chain == network.chain
-    digest = network.digest(transaction).hex() if ours else None
+    is_own_chain = transaction.chain == network.chain
+    digest = network.digest(transaction).hex() if is_own_chain else None
     return transaction.account.hex(), transaction.id.hex(), digest
 
 
-async def _binary(
-    parts: ApiParts, turns: CpuThrottle, principal: Principal, answers: Sequence[Answer]
+async def _build_bulk_response(
+    parts: ApiDependencies, throttle: CpuThrottle, principal: Principal, answers: Sequence[Answer]
 ) -> web.Response:
     """Build the msgpack response to a bulk submission: one result per transaction, followed by the
     receipts grouped by block.
@@ -387,20 +422,30 @@ async def _binary(
     Each result is [state, body id, reason number, height, index].
     """
     reader, is_customer = parts.node.reader, principal.is_customer
-    places: dict[int, set[int]] = {}
+    indexes_by_height: dict[int, set[int]] = {}
     for answer in answers:
         if answer.state == "final":
-            places.setdefault(answer.height, set()).add(answer.index)
+            indexes_by_height.setdefault(answer.height, set()).add(answer.index)
     bundles: dict[int, bytes] = {}
     bytes_left = bounds.RECEIPTS_BYTES_PER_ANSWER_MAX
-    for height, indexes in sorted(places.items()):
+    for height, indexes in sorted(indexes_by_height.items()):
         if bytes_left <= 0:
             break
-        bundles[height] = await turns.bundle(reader, height, tuple(sorted(indexes)), is_customer)
+        bundles[height] = await throttle.read_bundle(
+            reader, height, tuple(sorted(indexes)), is_customer
+        )
         bytes_left -= len(bundles[height])
     rows = []
     for answer in answers:
-        told = answer if answer.height in bundles else _without_receipt(answer)
-        reason = told.reason.number if told.reason else 0
-        rows.append((STATES[told.state], told.body_id, reason, told.height, told.index))
+        reported = answer if answer.height in bundles else _downgrade_to_received(answer)
+        reason = reported.reason.number if reported.reason else 0
+        rows.append(
+            (
+                STATE_NUMBERS[reported.state],
+                reported.body_id,
+                reason,
+                reported.height,
+                reported.index,
+            )
+        )
     return PlainResponse(_encode((rows, list(bundles.values()))), MSGPACK)

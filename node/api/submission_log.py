@@ -12,7 +12,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.schemas import TransactionResult
 from tallystick.node.core.effects import Answer
-from tallystick.server.http.error_responses import OVERLOAD
+from tallystick.server.http.error_responses import OVERLOAD_REASONS
 from tallystick.server.process.log_setup import CachedLogger
 
 HEIGHTS_MAX: Final = 16
@@ -26,38 +26,38 @@ Tally: TypeAlias = dict[tuple[str, RejectReason | None], int]
 _log = CachedLogger("tallystick.api")
 
 
-def log_one(principal: str, result: TransactionResult) -> None:
+def log_single_submission(principal: str, result: TransactionResult) -> None:
     """Log the result of a request with a single transaction."""
-    _log.current().info(
+    _log.get().info(
         "submitted",
         principal=principal,
         account=result.account,
         id=result.id,
         state=result.state,
         reason=result.reason,
-        **_outcome(result.receipt),
+        **_outcome_log_fields(result.receipt),
     )
 
 
 def count_results(answers: Sequence[Answer]) -> Tally:
     """Count results by state and reason, for the metrics and the log."""
-    tally: Tally = {}
+    counts: Tally = {}
     for answer in answers:
-        kind = answer.state, answer.reason
-        tally[kind] = tally.get(kind, 0) + 1
-    return tally
+        key = answer.state, answer.reason
+        counts[key] = counts.get(key, 0) + 1
+    return counts
 
 
-def log_many(principal: str, answers: Sequence[Answer], tally: Tally) -> None:
+def log_bulk_submission(principal: str, answers: Sequence[Answer], counts: Tally) -> None:
     """Log the counts per state and reason code for a request with several transactions."""
     states: dict[str, int] = {}
     reasons: dict[str, int] = {}
-    for (state, reason), count in tally.items():
+    for (state, reason), count in counts.items():
         states[state] = states.get(state, 0) + count
         if reason is not None:
             reasons[reason.code] = reasons.get(reason.code, 0) + count
-    heights = sorted({each.height for each in answers if each.state == "final"})
-    _log.current().info(
+    heights = sorted({answer.height for answer in answers if answer.state == "final"})
+    _log.get().info(
         "submitted",
         principal=principal,
         transactions=len(answers),
@@ -67,21 +67,21 @@ def log_many(principal: str, answers: Sequence[Answer], tally: Tally) -> None:
     )
 
 
-def log_refused(principal: str, refused: Refused) -> None:
+def log_refused_submission(principal: str, error: Refused) -> None:
     """Log that a whole request was refused. Overload refusals are skipped, because they come in
     floods and clients retry them.
     """
-    if refused.reason not in OVERLOAD:
-        _log.current().info("submission refused", principal=principal, reason=refused.reason.code)
+    if error.reason not in OVERLOAD_REASONS:
+        _log.get().info("submission refused", principal=principal, reason=error.reason.code)
 
 
-def _outcome(receipt: Any) -> dict[str, object]:
+def _outcome_log_fields(receipt: Any) -> dict[str, object]:
     """Return the log fields for a receipt's outcome, or no fields if there is no receipt."""
     if receipt is None:
         return {}
-    said = receipt["outcome"]
+    outcome = receipt["outcome"]
     return {
-        "outcome": str(said["status"]).lower(),
-        "why": said["reason"],
-        "height": said["height"],
+        "outcome": str(outcome["status"]).lower(),
+        "why": outcome["reason"],
+        "height": outcome["height"],
     }

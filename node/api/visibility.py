@@ -15,9 +15,9 @@ from tallystick.network.proofs.business_calendar import CALENDAR
 from tallystick.network.proofs.governance_records import ASSETS_KEY, RULES_KEY
 from tallystick.network.proofs.incoming_findings import INCOMING_HEAD_KEY
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, PendingState
-from tallystick.network.proofs.receipts import Cause, Receipt, Status, for_customer
-from tallystick.network.proofs.state_records import TIER_KEY, bank_of_key
-from tallystick.network.proofs.verifier import ACCOUNT_KEY
+from tallystick.network.proofs.receipts import Cause, Receipt, Status, redact_for_customer
+from tallystick.network.proofs.state_records import TIER_KEY, find_key_bank
+from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -32,13 +32,20 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.node.api.ports import AccountView, Ledger
 from tallystick.server.auth.tokens import Principal, Scope
 
-_CUSTOMER_RECORDS: Final = (ACCOUNT_KEY, TIER_KEY, RULES_KEY, ASSETS_KEY, b"asset/", CALENDAR)
+_CUSTOMER_RECORDS: Final = (
+    ACCOUNT_KEY_PREFIX,
+    TIER_KEY,
+    RULES_KEY,
+    ASSETS_KEY,
+    b"asset/",
+    CALENDAR,
+)
 """State key prefixes that a token bound to accounts may read. These records determine its balances,
 limits and statement dates. The records of limit rows are excluded, because they also contain the
 hidden rows.
 """
 
-_AWAITS_PARTY: Final = (PendingState.CAPTURE, PendingState.COUNTERPARTY)
+_STATES_AWAITING_PARTY: Final = (PendingState.CAPTURE, PendingState.COUNTERPARTY)
 
 
 def is_bank_or_supervisor(principal: Principal, bank: int) -> bool:
@@ -47,19 +54,23 @@ def is_bank_or_supervisor(principal: Principal, bank: int) -> bool:
     return Scope.READ_ALL in scopes or (Scope.READ_OWN in scopes and principal.participant == bank)
 
 
-def check_bank(principal: Principal, bank: int) -> None:
+def check_bank_access(principal: Principal, bank: int) -> None:
     """Raise `Refused(FOREIGN_ACCOUNT)` unless the principal is that bank or a supervisor."""
     if not is_bank_or_supervisor(principal, bank):
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
 
 
-def check_account(principal: Principal, account: AccountId, record: AccountView | None) -> None:
+def check_account_access(
+    principal: Principal, account: AccountId, record: AccountView | None
+) -> None:
     """Raise `Refused(FOREIGN_ACCOUNT)` unless the principal has `read:all` or owns the account."""
-    if Scope.READ_ALL not in principal.scopes and not _is_own(principal, account, record):
+    if Scope.READ_ALL not in principal.scopes and not _owns_account(principal, account, record):
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
 
 
-def check_ids(principal: Principal, account: AccountId, record: AccountView | None) -> None:
+def check_existing_account_access(
+    principal: Principal, account: AccountId, record: AccountView | None
+) -> None:
     """Refuse a caller who may not read the account. Call this before reporting that one of its
     payments was not found.
 
@@ -67,10 +78,10 @@ def check_ids(principal: Principal, account: AccountId, record: AccountView | No
     account has no used ids to hide.
     """
     if record is not None:
-        check_account(principal, account, record)
+        check_account_access(principal, account, record)
 
 
-def check_record(reader: Ledger, principal: Principal, key: bytes) -> None:
+def check_record_access(reader: Ledger, principal: Principal, key: bytes) -> None:
     """Raise `Refused` unless the principal may read the named state record at `key`."""
     if Scope.READ_ALL in principal.scopes:
         return
@@ -80,16 +91,16 @@ def check_record(reader: Ledger, principal: Principal, key: bytes) -> None:
         )
     if key == INCOMING_HEAD_KEY:  # it would show a payer's bank which blocks have findings
         raise Refused(RejectReason.FORBIDDEN, "This record requires the scope read:all.")
-    for prefix in (ACCOUNT_KEY, TIER_KEY):
+    for prefix in (ACCOUNT_KEY_PREFIX, TIER_KEY):
         if key.startswith(prefix):
-            named = AccountId(key.removeprefix(prefix))
-            check_account(principal, named, reader.account(named))
+            account_id = AccountId(key.removeprefix(prefix))
+            check_account_access(principal, account_id, reader.account(account_id))
     # A payer who knew a bank's thresholds, such as that for dual approval, could stay below them.
-    if (bank := bank_of_key(key)) is not None:
-        check_bank(principal, bank)
+    if (bank := find_key_bank(key)) is not None:
+        check_bank_access(principal, bank)
 
 
-def check_pending(
+def check_pending_access(
     reader: Ledger, principal: Principal, payer: AccountId, value: bytes | None
 ) -> None:
     """Raise `Refused(FOREIGN_ACCOUNT)` unless the principal may read a pending record's `value`.
@@ -97,37 +108,41 @@ def check_pending(
     The payer's side may always read it. Another party may read only an authorization or a deal
     that is still open, and cannot tell a hold for review from an unused id.
     """
-    if Scope.READ_ALL in principal.scopes or _owns_any(reader, principal, (payer,)):
+    if Scope.READ_ALL in principal.scopes or _owns_any_account(reader, principal, (payer,)):
         return
-    record = None if value is None else PENDING_RECORD.decode_own(value)
-    if not awaits_principal(reader, principal, record):
+    record = None if value is None else PENDING_RECORD.decode_trusted(value)
+    if not is_awaiting_principal(reader, principal, record):
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
 
 
-def awaits_principal(reader: Ledger, principal: Principal, record: PendingRecord | None) -> bool:
+def is_awaiting_principal(
+    reader: Ledger, principal: Principal, record: PendingRecord | None
+) -> bool:
     """Return whether `record` is an open authorization or deal that involves the principal."""
-    if record is None or record.state not in _AWAITS_PARTY:
+    if record is None or record.state not in _STATES_AWAITING_PARTY:
         return False
-    return _owns_any(reader, principal, all_parties(TRANSACTION.decode(record.instruction)))
+    return _owns_any_account(reader, principal, all_parties(TRANSACTION.decode(record.instruction)))
 
 
-def check_receipt(
-    reader: Ledger, principal: Principal, found: Receipt, is_sender: bool = False
+def check_receipt_access(
+    reader: Ledger, principal: Principal, receipt: Receipt, is_sender: bool = False
 ) -> None:
     """Raise `Refused` unless the principal may read everything, or owns the account of a party
     that may see this outcome.
     """
     if Scope.READ_ALL in principal.scopes:
         return
-    transaction = TRANSACTION.decode(found.transaction)
+    transaction = TRANSACTION.decode(receipt.transaction)
     parties = all_parties(transaction)
-    if not _is_for_all_parties(principal, transaction, found):
+    if not _is_visible_to_all_parties(principal, transaction, receipt):
         parties = parties[:1]
-    if not _owns_any(reader, principal, parties):
+    if not _owns_any_account(reader, principal, parties):
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
     # An endorsement concerns the bank's own transaction, and its approver needs to see it.
-    is_result = isinstance(transaction, Attest) and transaction.subject != Subject.ENDORSEMENT
-    if is_result and not (is_sender or may_see_attestations(principal)):
+    is_service_attestation = (
+        isinstance(transaction, Attest) and transaction.subject != Subject.ENDORSEMENT
+    )
+    if is_service_attestation and not (is_sender or may_see_attestations(principal)):
         raise Refused(
             RejectReason.FORBIDDEN,
             "This token may not read this transaction, because it is a service's attestation "
@@ -136,15 +151,17 @@ def check_receipt(
         )
 
 
-def _is_for_all_parties(principal: Principal, transaction: Transaction, found: Receipt) -> bool:
+def _is_visible_to_all_parties(
+    principal: Principal, transaction: Transaction, receipt: Receipt
+) -> bool:
     """Return whether parties other than the sender may see an outcome.
 
     A hold for review or a rejection would tip off the payee. An authorization or a deal that has
     reserved funds awaits the other parties, so they see it and how it ends.
     """
-    outcome = found.outcome
+    outcome = receipt.outcome
     if outcome.status == Status.SETTLED:
-        return not principal.is_customer or for_customer(found) is not None
+        return not principal.is_customer or redact_for_customer(receipt) is not None
     if isinstance(transaction, Instruction):
         was_reserved = outcome.status == Status.HELD or outcome.cause != Cause.TRANSACTION
         awaits_party = transaction.is_authorization or transaction.counterparty is not None
@@ -162,20 +179,24 @@ def may_see_attestations(principal: Principal) -> bool:
     return Scope.READ_ALL in principal.scopes or principal.is_customer
 
 
-def may_see_findings(reader: Ledger, principal: Principal, found: Receipt) -> bool:
+def may_see_findings(reader: Ledger, principal: Principal, receipt: Receipt) -> bool:
     """Return whether the principal may see a receipt's AML findings. Only the payer's bank and the
     supervisor may, to avoid tipping off the payee.
     """
     return Scope.READ_ALL in principal.scopes or (
-        not principal.is_customer and _owns_any(reader, principal, (found.outcome.account,))
+        not principal.is_customer
+        and _owns_any_account(reader, principal, (receipt.outcome.account,))
     )
 
 
-def _owns_any(reader: Ledger, principal: Principal, accounts: tuple[bytes, ...]) -> bool:
-    return any(_is_own(principal, each, reader.account(each)) for each in map(AccountId, accounts))
+def _owns_any_account(reader: Ledger, principal: Principal, accounts: tuple[bytes, ...]) -> bool:
+    return any(
+        _owns_account(principal, account_id, reader.account(account_id))
+        for account_id in map(AccountId, accounts)
+    )
 
 
-def _is_own(principal: Principal, account: AccountId, record: AccountView | None) -> bool:
+def _owns_account(principal: Principal, account: AccountId, record: AccountView | None) -> bool:
     """Return whether the account belongs to the caller. A customer owns the accounts listed in
     their access token, and a bank owns all accounts that it hosts.
     """

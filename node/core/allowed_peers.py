@@ -20,14 +20,17 @@ def may_connect(ledger: Ledger, node: NodeId, tls_key_hash: bytes) -> bool:
     for entry in ledger.voters:
         if entry.id == node or entry.tls_key_hash == tls_key_hash:
             return (entry.id, entry.tls_key_hash) == (node, tls_key_hash)
-    return all(each.id != node and each.tls_key_hash != tls_key_hash for each in _retired(ledger))
+    return all(
+        retired.id != node and retired.tls_key_hash != tls_key_hash
+        for retired in _list_retired_validators(ledger)
+    )
 
 
 def was_removed(ledger: Ledger, node: NodeId) -> bool:
     """Return whether this node id was removed from the validator set. Removal is permanent."""
-    return any(each.id == node for each in _retired(ledger))
+    return any(retired.id == node for retired in _list_retired_validators(ledger))
 
 
-def _retired(ledger: Ledger) -> Sequence[RetiredValidator]:
-    now = decode_record(MEMBERSHIP, ledger.state.record(MEMBERS_KEY))
-    return () if now is None else now.retired
+def _list_retired_validators(ledger: Ledger) -> Sequence[RetiredValidator]:
+    membership = decode_record(MEMBERSHIP, ledger.state.record(MEMBERS_KEY))
+    return () if membership is None else membership.retired

@@ -23,21 +23,23 @@ from datetime import UTC, datetime
 from tallystick.network.wire.genesis import Parameters
 
 
-def stamp(now_ms: int, parent_time_ms: int) -> int:
+def choose_block_timestamp(now_ms: int, parent_time_ms: int) -> int:
     """Return the timestamp for a new block: the leader's clock, but never earlier than the parent's
     timestamp.
     """
     return max(now_ms, parent_time_ms)
 
 
-def acceptable_at(time_ms: int, parameters: Parameters) -> int:
+def earliest_acceptance_ms(time_ms: int, parameters: Parameters) -> int:
     """Return the earliest local time at which a block with the given timestamp may be accepted,
     allowing for clock differences between validators.
     """
     return time_ms - parameters.precision_ms
 
 
-def too_late(time_ms: int, first_seen_ms: int, view_age: int, parameters: Parameters) -> bool:
+def is_timestamp_too_old(
+    time_ms: int, first_seen_ms: int, view_age: int, parameters: Parameters
+) -> bool:
     """Return whether the block's timestamp was too old when the proposal was first seen. A delay of
     exactly `late_ms` is accepted.
     """
@@ -45,7 +47,7 @@ def too_late(time_ms: int, first_seen_ms: int, view_age: int, parameters: Parame
 
 
 @dataclass(slots=True)
-class TimeOfDay:
+class WallClockTracker:
     """A node's wall clock. It converts monotonic time to wall-clock time, and tracks how far the
     wall clock is from the timestamps of recent blocks.
     """
@@ -60,34 +62,34 @@ class TimeOfDay:
     """How far the wall clock was ahead of block time at the last check. Negative if it was
     behind.
     """
-    _left_behind: tuple[int, int] | None = None
+    _fell_behind_at: tuple[int, int] | None = None
     """(block time, `now_ms`) at the point when final blocks got ahead of the wall clock."""
-    _measured: tuple[int, int] = (0, 0)
+    _recent_skews_ms: tuple[int, int] = (0, 0)
     """Wall clock minus block timestamp for the last two blocks, measured when votes finalized
     them.
     """
-    _told: bool = False
+    _has_alerted: bool = False
     """True if the operator has been alerted that the wall clock and block time differ."""
 
-    def at(self, now_ms: int) -> int:
+    def to_wall_ms(self, now_ms: int) -> int:
         """Return the wall-clock time that corresponds to `now_ms`."""
         return now_ms + self.ahead_ms
 
-    def became_final(self, time_ms: int, now_ms: int, *, voted: bool) -> None:
+    def on_block_final(self, time_ms: int, now_ms: int, *, voted: bool) -> None:
         """Record that a block with timestamp `time_ms` became final.
 
         `voted` is True if it was finalized just now, and False if it may have been fetched long
         afterwards.
         """
         self.final_ms = now_ms
-        if time_ms <= self.at(now_ms):
-            self._left_behind = None
-        elif self._left_behind is None:
-            self._left_behind = time_ms, now_ms
+        if time_ms <= self.to_wall_ms(now_ms):
+            self._fell_behind_at = None
+        elif self._fell_behind_at is None:
+            self._fell_behind_at = time_ms, now_ms
         if voted:
-            self._measured = self._measured[1], self.at(now_ms) - time_ms
+            self._recent_skews_ms = self._recent_skews_ms[1], self.to_wall_ms(now_ms) - time_ms
 
-    def believable_from(
+    def earliest_vote_ms(
         self, time_ms: int, parent_ms: int, final_time_ms: int, parameters: Parameters
     ) -> int:
         """Return the earliest `now_ms` at which a block with timestamp `time_ms` is acceptable.
@@ -97,72 +99,80 @@ class TimeOfDay:
         """
         if time_ms <= parent_ms:
             return 0
-        by_clock = acceptable_at(time_ms, parameters) - self.ahead_ms
-        at_half_speed = self.final_ms + 2 * (time_ms - final_time_ms)
-        if self._left_behind is not None:
+        clock_bound_ms = earliest_acceptance_ms(time_ms, parameters) - self.ahead_ms
+        half_speed_bound_ms = self.final_ms + 2 * (time_ms - final_time_ms)
+        if self._fell_behind_at is not None:
             # Other leaders hold block time still, but a leader of an earlier release has kept
             # advancing it at half speed in the meantime.
-            left_ms, since_ms = self._left_behind
-            at_half_speed = min(at_half_speed, since_ms + 2 * (time_ms - left_ms))
-        return min(by_clock, at_half_speed)
+            block_time_ms, since_ms = self._fell_behind_at
+            half_speed_bound_ms = min(half_speed_bound_ms, since_ms + 2 * (time_ms - block_time_ms))
+        return min(clock_bound_ms, half_speed_bound_ms)
 
-    def block_time_at(self, now_ms: int, final_time_ms: int) -> int:
+    def estimate_block_time(self, now_ms: int, final_time_ms: int) -> int:
         """Estimate the timestamp of a block that is built now.
 
         This is our wall clock, capped at the latest final block's timestamp plus the time elapsed
         since. A clock that is ahead of all others therefore does not make payments expire early.
         """
-        return max(final_time_ms, min(self.at(now_ms), final_time_ms + now_ms - self.final_ms))
+        return max(
+            final_time_ms, min(self.to_wall_ms(now_ms), final_time_ms + now_ms - self.final_ms)
+        )
 
-    def look(self, now_ms: int, final_time_ms: int) -> None:
+    def update_skew(self, now_ms: int, final_time_ms: int) -> None:
         """Update the measured offset between the wall clock and block time.
 
         The smaller offset of the last two blocks is used, because a block that waited for votes
         looks old.
         """
-        behind_ms = final_time_ms - self.at(now_ms)
-        self.off_ms = -behind_ms if behind_ms > 0 else max(0, min(self._measured))
+        behind_ms = final_time_ms - self.to_wall_ms(now_ms)
+        self.off_ms = -behind_ms if behind_ms > 0 else max(0, min(self._recent_skews_ms))
 
-    def news(self, now_ms: int, final_time_ms: int, parameters: Parameters) -> str | None:
+    def check_skew_alert(
+        self, now_ms: int, final_time_ms: int, parameters: Parameters
+    ) -> str | None:
         """Return a message for the operator if the wall clock has just diverged from block time or
         returned to it, and None otherwise.
         """
-        self.look(now_ms, final_time_ms)
-        alarm = clock_alarm(self.off_ms, final_time_ms, parameters)
-        if self._told == (alarm is not None):
+        self.update_skew(now_ms, final_time_ms)
+        alert = describe_clock_skew(self.off_ms, final_time_ms, parameters)
+        if self._has_alerted == (alert is not None):
             return None
-        self._told = alarm is not None
-        return alarm or "this node's clock agrees with the ledger's time again"
+        self._has_alerted = alert is not None
+        return alert or "this node's clock agrees with the ledger's time again"
 
 
-def clock_alarm(off_ms: int, final_time_ms: int, parameters: Parameters) -> str | None:
+def describe_clock_skew(skew_ms: int, final_time_ms: int, parameters: Parameters) -> str | None:
     """Return an operator message that explains the effect of a clock offset, or None if the offset
     does not delay voting.
 
-    `off_ms` is how far the wall clock is ahead of block time, and is negative if it is behind.
+    `skew_ms` is how far the wall clock is ahead of block time, and is negative if it is behind.
     `final_time_ms` is the timestamp of the latest final block.
     """
-    if -parameters.precision_ms <= off_ms <= parameters.late_ms:
+    if -parameters.precision_ms <= skew_ms <= parameters.late_ms:
         return None
-    if off_ms > 0:
+    if skew_ms > 0:
         return (
-            f"this node's clock is {seconds(off_ms)} ahead of the ledger's time; the node will "
+            f"this node's clock is {format_seconds(skew_ms)} ahead of the ledger's time; the node will "
             "not vote for new blocks until its clock is corrected"
         )
     return (
-        f"this node's clock is {seconds(-off_ms)} behind the ledger's time. If the clock is "
+        f"this node's clock is {format_seconds(-skew_ms)} behind the ledger's time. If the clock is "
         "wrong, correct it. If it is right, other nodes' clocks were ahead: the ledger's time "
-        f"will not advance until clocks reach {shown(final_time_ms)}, and until then only "
+        f"will not advance until clocks reach {format_timestamp(final_time_ms)}, and until then only "
         "payments with a later deadline can settle"
     )
 
 
-def seconds(ms: int) -> str:
+def format_seconds(duration_ms: int) -> str:
     """Format a duration in seconds, such as "600 s" or "0.8 s"."""
-    return f"{ms // 1000} s" if ms >= 10_000 else f"{ms // 1000}.{ms % 1000 // 100} s"
+    return (
+        f"{duration_ms // 1000} s"
+        if duration_ms >= 10_000
+        else f"{duration_ms // 1000}.{duration_ms % 1000 // 100} s"
+    )
 
 
-def shown(time_ms: int) -> str:
+def format_timestamp(time_ms: int) -> str:
     """Format a timestamp as a UTC date and time, to the second."""
     try:
         return datetime.fromtimestamp(time_ms // 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")

@@ -22,7 +22,7 @@ from tallystick.node.core.effects import (
 )
 
 
-class Durable(Struct):
+class AfterSyncWork(Struct):
     """The work to do once a step's writes are durable."""
 
     own: list[bytes] = []
@@ -47,7 +47,7 @@ class Step(Struct):
     after: list[Outgoing] = []
     now: list[Immediate] = []
     trace_events: list[TraceEvent] = []
-    durable: Durable = field(default_factory=Durable)
+    durable: AfterSyncWork = field(default_factory=AfterSyncWork)
 
     def send_after_sync(self, channel: Channel, payload: bytes, to: NodeId | None = None) -> None:
         """Queue a frame to be sent once this step's writes are durable."""
@@ -60,16 +60,16 @@ class Step(Struct):
     def check(self, token: int, bodies: tuple[bytes, ...], ids: tuple[BodyId, ...]) -> None:
         self.now.append(CheckBodies(token, bodies, ids))
 
-    def readable(self, token: int) -> None:
+    def signal_readable(self, token: int) -> None:
         self.now.append(Readable(token))
 
-    def halt(self, sentence: str) -> None:
-        self.now.append(Halt(sentence))
+    def halt(self, message: str) -> None:
+        self.now.append(Halt(message))
 
     def trace(self, name: str, **facts: object) -> None:
         self.trace_events.append(TraceEvent(name, facts))
 
-    def take_along(self) -> None:
+    def merge_postponed_writes(self) -> None:
         """Add the postponed database writes to the current write batch. If both change the same
         row, the current batch's write or deletion wins.
         """
@@ -82,7 +82,7 @@ class Step(Struct):
         durable = self.durable
         return bool(self.pairs or self.guard or self.after or durable.own or durable.received)
 
-    def effects(self, token: int | None, deadline_ms: int, clients_wait: bool = True) -> Effects:
+    def to_effects(self, token: int | None, deadline_ms: int, clients_wait: bool = True) -> Effects:
         """Return the step's immutable effects. `token` identifies the write batch, and is None if
         there is nothing to write.
 
@@ -91,8 +91,8 @@ class Step(Struct):
         """
         persist = None
         if token is not None:
-            stores = clients_wait and self.durable.received
-            awaited = bool(self.after or self.guard or self.durable.own or stores)
+            client_awaits_write = clients_wait and self.durable.received
+            awaited = bool(self.after or self.guard or self.durable.own or client_awaits_write)
             persist = DiskBatch(token, self.pairs, self.guard, awaited)
         return Effects(
             persist, tuple(self.after), tuple(self.now), deadline_ms, tuple(self.trace_events)

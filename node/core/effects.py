@@ -81,7 +81,8 @@ class Answer(Struct, frozen=True, gc=False):
     height: int = 0
     index: int = 0
     holders: tuple[tuple[NodeId, bytes], ...] = ()
-    """(validator, signature of `held_message`) pairs, once the transaction is accepted."""
+    """(validator, signature of `build_batch_ack_message`) pairs, once the transaction is accepted.
+    """
     batch: bytes = b""
     """Digest of the forwarded batch that the holders signed."""
     siblings: tuple[BodyId, ...] = ()

@@ -9,11 +9,11 @@ from typing import assert_never
 
 from tallystick.consensus import engine_api
 from tallystick.consensus.pbft import Pbft
-from tallystick.consensus.raft import Raft, jitter_of
+from tallystick.consensus.raft import Raft, generate_jitter
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import EngineName
 from tallystick.node.core.non_voter import NonVoterEngine
-from tallystick.node.core.recovery import damaged_voting_record
+from tallystick.node.core.recovery import damaged_voting_record_error
 
 MISBEHAVIOR_EVENTS = frozenset(
     {
@@ -31,7 +31,7 @@ MISBEHAVIOR_EVENTS = frozenset(
 """Names of engine trace events that report a message which no honest validator would send."""
 
 
-def engine_of(
+def create_engine(
     name: EngineName,
     setup: engine_api.Setup,
     crypto: engine_api.Crypto,
@@ -46,14 +46,14 @@ def engine_of(
     if setup.me not in setup.vote_keys:
         return NonVoterEngine(setup, restored, now_ms)
     try:
-        return _engine_of(name, setup, crypto, restored, now_ms)
-    except Refused as refused:
-        raise damaged_voting_record(
-            f"cannot decode the stored consensus record: {refused}"
+        return _create_voting_engine(name, setup, crypto, restored, now_ms)
+    except Refused as error:
+        raise damaged_voting_record_error(
+            f"cannot decode the stored consensus record: {error}"
         ) from None
 
 
-def _engine_of(
+def _create_voting_engine(
     name: EngineName,
     setup: engine_api.Setup,
     crypto: engine_api.Crypto,
@@ -66,6 +66,6 @@ def _engine_of(
         case "raft":
             # Validators need different election timeouts. The seed does not have to be secret.
             seed = setup.genesis_link + setup.me.to_bytes(2, "big") + now_ms.to_bytes(8, "big")
-            return Raft(setup, crypto, restored, jitter_of(seed), now_ms)
+            return Raft(setup, crypto, restored, generate_jitter(seed), now_ms)
         case _:
             assert_never(name)

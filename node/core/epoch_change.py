@@ -20,30 +20,30 @@ NON_VOTER_POLL_MS = 200
 """How often a non-voter polls for final blocks."""
 
 
-def forget_epoch(
-    ledger: Ledger, judging: ProposalValidator, pool: Mempool, forwarding: Forwarding
+def discard_epoch_state(
+    ledger: Ledger, validator: ProposalValidator, pool: Mempool, forwarding: Forwarding
 ) -> None:
     """Discard the previous epoch's proposals so that their transactions can be proposed again, and
     drop the signatures of validators that left.
     """
-    judging.view_entered()
-    pool.put_back()
+    validator.on_view_entered()
+    pool.requeue_proposed()
     for batch in forwarding.out.values():
         for signatures in (batch.claims, batch.holders):
-            for member in [each for each in signatures if each not in ledger.members]:
+            for member in [signer for signer in signatures if signer not in ledger.members]:
                 del signatures[member]
 
 
-def refuse_all(submit: Submit, submissions: Submissions) -> None:
+def refuse_submission(submit: Submit, submissions: Submissions) -> None:
     """Refuse an entire submission, because validators do not accept transactions from a
     non-voter.
     """
     ids = body_ids(submit.bodies)
-    submissions.begin(submit.token, submit.wait, ids)
-    for index, each in enumerate(ids):
-        sentence = (
+    submissions.open_submission(submit.token, submit.wait, ids)
+    for index, body_id in enumerate(ids):
+        message = (
             "This node is not a validator in the current epoch. Submit the transaction to another "
             "node."
         )
-        answer = Answer("refused", each, RejectReason.NOT_READY, sentence)
-        submissions.answer(submit.token, index, answer)
+        answer = Answer("refused", body_id, RejectReason.NOT_READY, message)
+        submissions.update_status(submit.token, index, answer)

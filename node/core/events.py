@@ -122,14 +122,14 @@ class Persisted(Struct, frozen=True):
     token: int
 
 
-class Forget(Struct, frozen=True):
+class PruneRows(Struct, frozen=True):
     """A request to prune old database rows that are archived or no longer needed.
 
     `pairs` is applied with this step's writes, and None deletes a row.
     """
 
     pairs: dict[bytes, bytes | None]
-    read_at: int
+    read_height: int
     """Height of the last final block when the rows were read."""
 
 
@@ -159,7 +159,7 @@ Event: TypeAlias = (
     | ReadAtQuorum
     | HandOver
     | BodiesChecked
-    | Forget
+    | PruneRows
     | Persisted
     | Tick
 )

@@ -12,7 +12,7 @@ from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.membership import EpochMembers
 from tallystick.network.wire.transactions import SignatureBytes
-from tallystick.node.core.ledger.pruning_boundary import Horizon
+from tallystick.node.core.ledger.pruning_boundary import PruningBoundary
 
 Raw = Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
 Id = Annotated[BodyId, Meta(min_length=32, max_length=32)]
@@ -104,7 +104,7 @@ class HorizonResponse(Struct, array_like=True, frozen=True, forbid_unknown_field
     Includes the validator set changes needed to verify the blocks after it.
     """
 
-    horizon: Horizon | None
+    horizon: PruningBoundary | None
     epochs: Annotated[tuple[EpochStep, ...], Meta(max_length=bounds.EPOCHS_PROVEN_MAX)]
 
 

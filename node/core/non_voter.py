@@ -6,7 +6,7 @@ a real engine as soon as a block opens an epoch that includes this node.
 """
 
 from tallystick.consensus import engine_api
-from tallystick.consensus.stall_status import Phase, Waiting
+from tallystick.consensus.stall_status import Phase, WaitStatus
 from tallystick.network.wire.ids import Height, View
 
 NEVER_MS = 2**62
@@ -41,7 +41,7 @@ class NonVoterEngine:
 
     def status(self) -> engine_api.EngineStatus:
         leader = self._members[self._view % len(self._members)]
-        what = f"an epoch whose validator set includes member {self._setup.me}"
+        description = f"an epoch whose validator set includes member {self._setup.me}"
         height = Height(self._height + 1)
-        waiting = Waiting(Phase.PEOPLE, (), 0, self._since_ms, height, what)
+        waiting = WaitStatus(Phase.PEOPLE, (), 0, self._since_ms, height, description)
         return engine_api.EngineStatus(self._view, False, leader, self._height, 0, waiting, None)

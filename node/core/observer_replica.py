@@ -7,25 +7,25 @@ differs from its own, it halts and reports the difference. It never serves unver
 
 from dataclasses import replace
 
-from tallystick.consensus.stall_status import Phase, Waiting, names
+from tallystick.consensus.stall_status import Phase, WaitStatus, format_members
 from tallystick.network.wire.errors import InvariantError, Refused
 from tallystick.network.wire.frames import Channel, unpack
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.transactions.codec import body_ids
-from tallystick.node.core.block_time import TimeOfDay, clock_alarm
+from tallystick.node.core.block_time import WallClockTracker, describe_clock_skew
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.effects import Effects
 from tallystick.node.core.events import (
     BodiesChecked,
     ClockSet,
     Event,
-    Forget,
     PeerDown,
     PeerFrame,
     PeerUp,
     Persisted,
+    PruneRows,
     Tick,
 )
 from tallystick.node.core.ledger.ledger import Ledger
@@ -46,7 +46,7 @@ being verified.
 """
 
 
-class Follower:
+class ObserverReplica:
     """The state machine of an observer, with the same interface as `Replica`."""
 
     def __init__(
@@ -66,11 +66,13 @@ class Follower:
         self.blocks_executed = 0
         self._store = store
         self._token = 0
-        self._checks = 0
-        self._clock = TimeOfDay(final_ms=now_ms)
-        self._poll_ms = now_ms
-        self._moved_ms = now_ms
-        self._moments = StallTimes.of(me, self.ledger.members.ids, self.ledger.height, now_ms)
+        self._check_token = 0
+        self._clock = WallClockTracker(final_ms=now_ms)
+        self._next_poll_ms = now_ms
+        self._last_progress_ms = now_ms
+        self._stall_times = StallTimes.from_members(
+            me, self.ledger.members.ids, self.ledger.height, now_ms
+        )
 
     def handle(self, event: Event, now_ms: int) -> Effects:
         """Process one event and return its effects. A mismatch with a certified result is reported
@@ -81,19 +83,19 @@ class Follower:
             return Effects()
         try:
             self._dispatch(event, now_ms, step)
-            self._ask(now_ms, step)
+            self._request_blocks(now_ms, step)
         except InvariantError as error:
             self.halted = str(error)
-            halt = Step()
-            halt.halt(self.halted)
-            return halt.effects(None, now_ms)
+            halt_step = Step()
+            halt_step.halt(self.halted)
+            return halt_step.to_effects(None, now_ms)
         step.pairs.update(self.ledger.rows.drain())
         token = None
         if step.must_persist:
             token = self._token = self._token + 1
             self._store.stage(step.pairs)
-        deadline_ms = max(self.catch_up.deadline_ms or self._poll_ms, now_ms + TICK_MS_MIN)
-        return step.effects(token, deadline_ms)
+        deadline_ms = max(self.catch_up.deadline_ms or self._next_poll_ms, now_ms + TICK_MS_MIN)
+        return step.to_effects(token, deadline_ms)
 
     def _dispatch(self, event: Event, now_ms: int, step: Step) -> None:
         match event:
@@ -101,23 +103,23 @@ class Follower:
                 self._on_frame(peer, frame, now_ms, step)
             case BodiesChecked(_, verdicts):
                 for layer in self.catch_up.on_checked(verdicts):
-                    self._moved_ms = now_ms
+                    self._last_progress_ms = now_ms
                     self.blocks_executed += 1
-                    self.reader.remember(layer)
-                    step.trace("block-final", height=layer.header.height, **layer.tally())
-                self._poll_ms = now_ms
+                    self.reader.cache_block(layer)
+                    step.trace("block-final", height=layer.header.height, **layer.count_outcomes())
+                self._next_poll_ms = now_ms
             case PeerUp(peer):
                 self.peers_up.add(peer)
-                self._moments.up(peer)
+                self._stall_times.on_peer_up(peer)
             case PeerDown(peer):
                 self.peers_up.discard(peer)
-                self._moments.down(peer, now_ms)
-            case Forget(pairs, read_at):
-                self.ledger.forget(pairs, read_at)
+                self._stall_times.on_peer_down(peer, now_ms)
+            case PruneRows(pairs, read_at):
+                self.ledger.prune_rows(pairs, read_at)
             case ClockSet(ahead_ms):
                 self._clock.ahead_ms = ahead_ms
             case Tick():
-                self._clock.look(now_ms, self.ledger.time_ms)
+                self._clock.update_skew(now_ms, self.ledger.time_ms)
             case Persisted():
                 pass
             case _:
@@ -127,23 +129,23 @@ class Follower:
         try:
             channel, payload = unpack(frame)
             message = CATCH_UP_MESSAGE.decode(payload) if channel is Channel.CATCH_UP else None
-        except Refused as refused:
-            return step.trace("peer-garbage", peer=peer, reason=refused.reason.code)
-        if isinstance(message, Blocks | BelowSnapshot) and self.catch_up.owes(peer):
+        except Refused as error:
+            return step.trace("peer-garbage", peer=peer, reason=error.reason.code)
+        if isinstance(message, Blocks | BelowSnapshot) and self.catch_up.take_pending_request(peer):
             bodies = self.catch_up.on_blocks(message)
             if bodies is None:
-                self._poll_ms = now_ms + POLL_MS
+                self._next_poll_ms = now_ms + POLL_MS
             else:
-                self._checks += 1
-                step.check(self._checks, bodies, body_ids(bodies))
+                self._check_token += 1
+                step.check(self._check_token, bodies, body_ids(bodies))
         return None
 
-    def _ask(self, now_ms: int, step: Step) -> None:
-        if now_ms < self._poll_ms:
+    def _request_blocks(self, now_ms: int, step: Step) -> None:
+        if now_ms < self._next_poll_ms:
             return
-        asked = self.catch_up.ask(now_ms, sorted(self.peers_up & set(self.ledger.members.ids)))
-        if asked is not None:
-            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(asked[1]), asked[0])
+        request = self.catch_up.ask(now_ms, sorted(self.peers_up & set(self.ledger.members.ids)))
+        if request is not None:
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(request[1]), request[0])
 
     @property
     def leads(self) -> bool:
@@ -151,14 +153,14 @@ class Follower:
         return False
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Always False, because an observer does not accept transactions."""
         return False
 
     def status(self) -> NodeStatus:
         ledger, clock = self.ledger, self._clock
         header, certificate = ledger.blocks.header, ledger.blocks.certificate
-        waiting, down = self._waiting(), self._moments.down_since_ms.items()
+        waiting, down = self._describe_wait(), self._stall_times.down_since_ms.items()
         return NodeStatus(
             self.me,
             ledger.genesis.engine,
@@ -172,22 +174,32 @@ class Follower:
             0,
             tuple(sorted(self.peers_up)),
             0,
-            replace(waiting, since_ms=clock.at(waiting.since_ms)),
+            replace(waiting, since_ms=clock.to_wall_ms(waiting.since_ms)),
             None,
             self.halted,
             self.blocks_executed,
-            tuple(sorted((peer, clock.at(since_ms)) for peer, since_ms in down)),
+            tuple(sorted((peer, clock.to_wall_ms(since_ms)) for peer, since_ms in down)),
             final_since_start=self.blocks_executed > 0,
             first=ledger.first,
             clock_ahead_ms=clock.off_ms,
-            clock_alarm=clock_alarm(clock.off_ms, ledger.time_ms, ledger.genesis.parameters),
+            clock_alarm=describe_clock_skew(
+                clock.off_ms, ledger.time_ms, ledger.genesis.parameters
+            ),
         )
 
-    def _waiting(self) -> Waiting:
-        up = tuple(sorted(self.peers_up & set(self.ledger.members.ids)))
-        down = tuple(sorted(self._moments.down_since_ms))
-        phase = Phase.CATCH_UP if up else Phase.CONNECTIONS
-        what = "the next certified block" if up else f"a connection to one of {names(down)}"
-        since_ms = self._moved_ms + self.ledger.genesis.parameters.idle_block_ms
-        waiting = Waiting(phase, up or down, 1, since_ms, self.ledger.height + 1, what)
-        return refine_stall(waiting, self._moments, None, self.catch_up, list(up), self.halted)
+    def _describe_wait(self) -> WaitStatus:
+        connected = tuple(sorted(self.peers_up & set(self.ledger.members.ids)))
+        disconnected = tuple(sorted(self._stall_times.down_since_ms))
+        phase = Phase.CATCH_UP if connected else Phase.CONNECTIONS
+        description = (
+            "the next certified block"
+            if connected
+            else f"a connection to one of {format_members(disconnected)}"
+        )
+        since_ms = self._last_progress_ms + self.ledger.genesis.parameters.idle_block_ms
+        waiting = WaitStatus(
+            phase, connected or disconnected, 1, since_ms, self.ledger.height + 1, description
+        )
+        return refine_stall(
+            waiting, self._stall_times, None, self.catch_up, list(connected), self.halted
+        )

@@ -26,23 +26,25 @@ class StallTimes:
     behind_since_ms: int = 0
 
     @classmethod
-    def of(cls, me: NodeId, members: Iterable[NodeId], height: int, now_ms: int) -> "StallTimes":
+    def from_members(
+        cls, me: NodeId, members: Iterable[NodeId], height: int, now_ms: int
+    ) -> "StallTimes":
         return cls(me, height, {member: now_ms for member in members if member != me})
 
-    def up(self, peer: NodeId) -> None:
+    def on_peer_up(self, peer: NodeId) -> None:
         self.down_since_ms.pop(peer, None)
 
-    def down(self, peer: NodeId, now_ms: int) -> None:
+    def on_peer_down(self, peer: NodeId, now_ms: int) -> None:
         """Record that the validator `peer` has disconnected."""
         self.down_since_ms[peer] = now_ms
 
-    def handed_over(self, now_ms: int) -> None:
+    def on_write_started(self, now_ms: int) -> None:
         """Record that a write batch was passed to the disk writer."""
         if self.disk_since_ms is None:
             self.disk_since_ms = now_ms
 
-    def durable(self, now_ms: int, more: bool) -> None:
-        """Record that a write batch became durable. `more` is True if other batches are still
-        pending.
+    def on_write_durable(self, now_ms: int, has_pending_writes: bool) -> None:
+        """Record that a write batch became durable. `has_pending_writes` is True if other batches
+        are still pending.
         """
-        self.disk_since_ms = now_ms if more else None
+        self.disk_since_ms = now_ms if has_pending_writes else None

@@ -21,21 +21,21 @@ class Peers:
         """Ids of the connected validators of any epoch, ascending. These peers may have final
         blocks.
         """
-        self._ids: frozenset[NodeId] = frozenset()
+        self._member_ids: frozenset[NodeId] = frozenset()
 
-    def came(self, peer: NodeId) -> None:
+    def on_connected(self, peer: NodeId) -> None:
         self.up.add(peer)
-        self._sort()
+        self._rebuild_lists()
 
-    def left(self, peer: NodeId) -> None:
+    def on_disconnected(self, peer: NodeId) -> None:
         self.up.discard(peer)
-        self._sort()
+        self._rebuild_lists()
 
-    def epoch_of(self, members: Iterable[NodeId]) -> None:
+    def set_members(self, members: Iterable[NodeId]) -> None:
         """Switch to the validator set of a new epoch."""
-        self._ids = frozenset(members)
-        self._sort()
+        self._member_ids = frozenset(members)
+        self._rebuild_lists()
 
-    def _sort(self) -> None:
-        self.members = sorted(self.up & self._ids)
+    def _rebuild_lists(self) -> None:
+        self.members = sorted(self.up & self._member_ids)
         self.sources = sorted(peer for peer in self.up if peer <= bounds.MEMBER_ID_MAX)

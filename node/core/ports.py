@@ -19,7 +19,7 @@ class Store(Protocol):
 
     def get(self, key: bytes) -> bytes | None: ...
 
-    def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
+    def find_missing_keys(self, keys: AbstractSet[bytes]) -> set[bytes]:
         """Return the given keys that definitely do not exist in the database, using a fast bulk
         check.
 

@@ -13,11 +13,11 @@ updated before any message is sent.
 """
 
 from tallystick.consensus import engine_api
-from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD, Guard
+from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD, DoubleSignGuard
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import Link, NodeId
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_data import BLOCK_DATA, block_of, describe
+from tallystick.node.core.ledger.block_data import BLOCK_DATA, decode_block, encode_block
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ports import GuardRecord, Pairs, VerifyVote, VoteSigner
 from tallystick.node.core.proposals.validation import ProposalValidator
@@ -35,38 +35,40 @@ class Crypto:
         self.verify = verify
 
 
-def setup_of(ledger: Ledger, me: NodeId) -> engine_api.Setup:
+def build_engine_setup(ledger: Ledger, node_id: NodeId) -> engine_api.Setup:
     """Build the engine's configuration from the genesis document and the current validator set."""
     parameters = ledger.genesis.parameters
     timing = engine_api.Timing(
         parameters.view_timeout_ms, parameters.view_timeout_ms_max, parameters.idle_block_ms
     )
-    first = ledger.store.get(schema.at_height(schema.LINK, 0))
+    genesis_link = ledger.store.get(schema.height_key(schema.LINK, 0))
     return engine_api.Setup(
-        me,
+        node_id,
         ledger.members.vote_keys,
         ledger.chain,
         ledger.genesis.lane,
         ledger.members.epoch,
-        Link(first) if first is not None else ledger.link,
+        Link(genesis_link) if genesis_link is not None else ledger.link,
         parameters.pipeline,
         parameters.block_transactions_max,
         timing,
-        describe,
+        decode_block,
     )
 
 
-def restored(ledger: Ledger, judging: ProposalValidator, guard: GuardRecord) -> engine_api.Restored:
+def load_engine_state(
+    ledger: Ledger, validator: ProposalValidator, guard: GuardRecord
+) -> engine_api.Restored:
     """Load the consensus engine's saved state from the database, and give its non-final blocks to
     the proposal validator.
 
     Raises `OperationalError` if the database is inconsistent with what this key has signed.
     """
     store = ledger.store
-    record, in_database = store.get(schema.ENGINE), store.get(schema.GUARD)
-    if fault := guard_fault(ledger.members.epoch, guard.read(), in_database, record):
+    record, stored_guard = store.get(schema.ENGINE), store.get(schema.GUARD)
+    if guard_error := find_guard_error(ledger.members.epoch, guard.read(), stored_guard, record):
         raise OperationalError(
-            f"{fault}. The node must not vote under this id with this database, because it "
+            f"{guard_error}. The node must not vote under this id with this database, because it "
             "could contradict its earlier votes. Restore the node's own latest database, or "
             "rejoin under the bank's spare id (`tallystick node prepare-spare`)"
         )
@@ -74,17 +76,17 @@ def restored(ledger: Ledger, judging: ProposalValidator, guard: GuardRecord) -> 
     for key, value in store.scan(schema.PENDING):
         try:
             data = BLOCK_DATA.decode(value)
-        except Refused as refused:
-            raise damaged_voting_record(
+        except Refused as error:
+            raise damaged_voting_record_error(
                 f"cannot decode pending block {key[1:].hex()}, which this node saved in order "
-                f"to vote on it: {refused}"
+                f"to vote on it: {error}"
             ) from None
         if data.header.height > ledger.height and data.header.epoch == ledger.members.epoch:
-            judging.hold(Link(key[1:]), data, needed=True)
-            blocks.append(block_of(data))
+            validator.hold(Link(key[1:]), data, needed=True)
+            blocks.append(encode_block(data))
     return engine_api.Restored(
         record,
-        in_database,
+        stored_guard,
         ledger.blocks.certificate,
         ledger.height,
         ledger.link,
@@ -92,8 +94,8 @@ def restored(ledger: Ledger, judging: ProposalValidator, guard: GuardRecord) -> 
     )
 
 
-def guard_fault(
-    epoch: int, beside_key: bytes | None, in_database: bytes | None, engine: bytes | None
+def find_guard_error(
+    epoch: int, file_guard: bytes | None, stored_guard: bytes | None, engine_record: bytes | None
 ) -> str | None:
     """Return the reason why the database is inconsistent with what the vote key has signed in this
     epoch, or None if it is consistent.
@@ -101,26 +103,26 @@ def guard_fault(
     The arguments are the guard's record from the file next to the key, its copy in the database,
     and the engine's record. Raises `OperationalError` if a guard record cannot be decoded.
     """
-    if _sequence(beside_key) > 0 and in_database is None:
+    if _read_guard_sequence(file_guard) > 0 and stored_guard is None:
         return (
             "this key has signed before, but the database has no record of it. First check "
             "that `data` points to this node's own directory and that its disk is mounted. If "
             "so, the double-sign guard is ahead of the database, which was replaced or lost"
         )
-    if _sequence(beside_key) > _sequence(in_database):
+    if _read_guard_sequence(file_guard) > _read_guard_sequence(stored_guard):
         return (
             "the double-sign guard is ahead of the database, which was rolled back, replaced or "
             "lost"
         )
-    if in_database is None:
+    if stored_guard is None:
         return None
-    known = Guard(epoch, in_database)
-    if beside_key is not None and not known.follows(beside_key):
+    guard = DoubleSignGuard(epoch, stored_guard)
+    if file_guard is not None and not guard.includes_history(file_guard):
         return (
             "the database lacks statements that the double-sign guard has recorded, so it belongs "
             "to another node"
         )
-    if engine is None and known.committed:
+    if engine_record is None and guard.has_committed:
         return "the database has lost the consensus record on which this node's COMMIT votes depend"
     return None
 
@@ -151,7 +153,7 @@ class SavedProposals:
             del self._heights[key]
 
 
-def next_epoch(ledger: Ledger, guard: bytes | None) -> engine_api.Restored:
+def build_next_epoch_state(ledger: Ledger, guard: bytes | None) -> engine_api.Restored:
     """Return the initial engine state for a new epoch, in which nothing has been signed yet.
     `guard` is the guard's latest record.
     """
@@ -160,29 +162,29 @@ def next_epoch(ledger: Ledger, guard: bytes | None) -> engine_api.Restored:
     )
 
 
-def guard_to_repeat(ledger: Ledger, guard: GuardRecord) -> bytes | None:
+def find_guard_to_rewrite(ledger: Ledger, guard: GuardRecord) -> bytes | None:
     """Return the database's copy of the signing history if a crash left the double-sign guard's
     file out of date. Otherwise return None.
 
     The caller must write it to that file before sending any message.
     """
-    in_database = ledger.store.get(schema.GUARD)
-    return in_database if guard.read() != in_database else None
+    stored_guard = ledger.store.get(schema.GUARD)
+    return stored_guard if guard.read() != stored_guard else None
 
 
-def damaged_voting_record(what: str) -> OperationalError:
+def damaged_voting_record_error(detail: str) -> OperationalError:
     """Return the error for a damaged voting record, which cannot be recovered from other nodes."""
     return OperationalError(
-        f"this node's voting record is damaged ({what}). A validator that may have forgotten a "
+        f"this node's voting record is damaged ({detail}). A validator that may have forgotten a "
         "vote must not vote again. Rejoin under the bank's spare id, and keep this data "
         "directory"
     )
 
 
-def _sequence(record: bytes | None) -> int:
+def _read_guard_sequence(record: bytes | None) -> int:
     try:
         return GUARD_RECORD.decode(record).sequence if record is not None else 0
-    except Refused as refused:
-        raise damaged_voting_record(
-            f"cannot decode the double-sign guard record: {refused}"
+    except Refused as error:
+        raise damaged_voting_record_error(
+            f"cannot decode the double-sign guard record: {error}"
         ) from None

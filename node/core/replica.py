@@ -15,11 +15,15 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import Link, NodeId
 from tallystick.network.wire.keys import verify_vote
 from tallystick.node.core import recovery
-from tallystick.node.core.block_time import TimeOfDay
-from tallystick.node.core.effect_collector import Durable, Step
+from tallystick.node.core.block_time import WallClockTracker
+from tallystick.node.core.effect_collector import AfterSyncWork, Step
 from tallystick.node.core.effects import Effects, Halt, TraceEvent
-from tallystick.node.core.engine_factory import MISBEHAVIOR_EVENTS, engine_of
-from tallystick.node.core.epoch_change import NON_VOTER_POLL_MS, forget_epoch, refuse_all
+from tallystick.node.core.engine_factory import MISBEHAVIOR_EVENTS, create_engine
+from tallystick.node.core.epoch_change import (
+    NON_VOTER_POLL_MS,
+    discard_epoch_state,
+    refuse_submission,
+)
 from tallystick.node.core.events import (
     BodiesChecked,
     BodyVerdict,
@@ -27,24 +31,24 @@ from tallystick.node.core.events import (
     ClientGone,
     ClockSet,
     Event,
-    Forget,
     HandOver,
     PeerDown,
     PeerFrame,
     PeerUp,
     Persisted,
+    PruneRows,
     ReadAtQuorum,
     Submit,
     SubmitMany,
     Tick,
 )
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_data import content_of
+from tallystick.node.core.ledger.block_data import get_block_content
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import Layer
-from tallystick.node.core.mempool.batch_forwarder import SEND_ON_COUNT, SEND_ON_MS
+from tallystick.node.core.mempool.batch_forwarder import RESEND_COUNT, RESEND_MS
 from tallystick.node.core.mempool.intake import Intake
-from tallystick.node.core.mempool.prechecks import pool_of
+from tallystick.node.core.mempool.prechecks import create_mempool
 from tallystick.node.core.messages import (
     CATCH_UP_MESSAGE,
     BelowSnapshot,
@@ -56,15 +60,15 @@ from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.peers import Peers
 from tallystick.node.core.ports import GuardRecord, Store, VerifyVote, VoteSigner
 from tallystick.node.core.proposals.block_builder import BlockBuilder
-from tallystick.node.core.proposals.censorship_detection import Fairness
+from tallystick.node.core.proposals.censorship_detection import CensorshipDetector
 from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.status import NodeStatus
-from tallystick.node.core.status_report import report_clock_skew, status_of
+from tallystick.node.core.status_report import build_node_status, report_clock_skew
 from tallystick.node.core.sync.block_server import CatchUpServer
-from tallystick.node.core.sync.catch_up import CatchUp, looked_up
-from tallystick.node.core.sync.checkpoints import Checkpoints
+from tallystick.node.core.sync.catch_up import CatchUp, look_up_in_mempool
+from tallystick.node.core.sync.checkpoints import CheckpointCollector
 from tallystick.node.core.sync.evidence_store import EvidenceStore
-from tallystick.node.core.sync.fetcher import ask_for_missing
+from tallystick.node.core.sync.fetcher import request_missing_data
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.core.sync.quorum_reads import QuorumReads
 
@@ -86,32 +90,34 @@ class Replica:
         self.me = signer.node
         self.ledger = Ledger(genesis, store)
         self.reader = LedgerReader(self.ledger)
-        self.pool = pool = pool_of(self.ledger, self.me)
-        self.clock = clock = TimeOfDay(final_ms=now_ms)
-        self.judging = judging = ProposalValidator(self.ledger, pool, clock)
-        self.intake = Intake(self.ledger, pool, signer, verify, clock, judging.rests_on)
+        self.pool = pool = create_mempool(self.ledger, self.me)
+        self.clock = clock = WallClockTracker(final_ms=now_ms)
+        self.proposal_validator = validator = ProposalValidator(self.ledger, pool, clock)
+        self.intake = Intake(self.ledger, pool, signer, verify, clock, validator.is_proposed_alone)
         self._batches = self.intake.batches
-        self.proposing = BlockBuilder(self.me, self.ledger, pool, clock, self.intake.raises)
+        self.block_builder = BlockBuilder(self.me, self.ledger, pool, clock, self.intake.upgrades)
         self.catch_up = CatchUp(self.ledger, verify)
-        self.checkpoints = Checkpoints(self.ledger, signer, verify)
-        self._served = CatchUpServer()
+        self.checkpoints = CheckpointCollector(self.ledger, signer, verify)
+        self._catch_up_server = CatchUpServer()
         self._evidence = EvidenceStore(store)
         self.reads = QuorumReads(now_ms)
         self.peers = Peers()
         self.halted: str | None = None
-        self._durable: dict[int, Durable] = {}
-        self._later: dict[bytes, bytes | None] = {}
+        self._after_sync_work: dict[int, AfterSyncWork] = {}
+        self._postponed_writes: dict[bytes, bytes | None] = {}
         self._catch_up_checks: dict[int, list[CheckedBody | None]] = {}
-        self._send_on_ms = now_ms + SEND_ON_MS
+        self._next_resend_ms = now_ms + RESEND_MS
         self._quiet_until_ms = 0  # no timer other than the engine's fires before this
         self._token = self._arrived = 0
         self._started = False
         self._store = store
         self._step = Step()
-        self._guard_to_repeat = recovery.guard_to_repeat(self.ledger, guard)
+        self._guard_to_rewrite = recovery.find_guard_to_rewrite(self.ledger, guard)
         self._crypto = recovery.Crypto(signer, verify)
-        self._begin(recovery.restored(self.ledger, self.judging, guard), now_ms)
-        self._saved = recovery.SavedProposals(self.ledger)
+        self._start_engine(
+            recovery.load_engine_state(self.ledger, self.proposal_validator, guard), now_ms
+        )
+        self._saved_proposals = recovery.SavedProposals(self.ledger)
 
     # -- Entry point -------------------------------------------------------------------------------
 
@@ -119,15 +125,15 @@ class Replica:
         """Process one event and return its effects. A violated invariant is reported as `Halt`,
         after which nothing is signed.
         """
-        step = self._step = Step(later=self._later)
+        step = self._step = Step(later=self._postponed_writes)
         if self.halted is not None:
             return Effects()
         try:
             if not self._started:
                 self._start(now_ms)
             if not self._dispatch(event, now_ms) and now_ms < self._quiet_until_ms:
-                return step.effects(None, min(self._engine.deadline_ms, self._quiet_until_ms))
-            self._after(now_ms)
+                return step.to_effects(None, min(self._engine.deadline_ms, self._quiet_until_ms))
+            self._run_follow_up(now_ms)
         except InvariantError as error:
             self.halted = str(error)
             return Effects(immediate=(Halt(self.halted),), deadline_ms=now_ms)
@@ -137,50 +143,56 @@ class Replica:
             step.after.extend(submissions.drain())
         token = None
         if step.must_persist:
-            step.take_along()
+            step.merge_postponed_writes()
             token = self._token = self._token + 1
             self._store.stage(step.pairs)
-            self._durable[token] = step.durable
-            self.moments.handed_over(now_ms)
-        self._quiet_until_ms = self._wakes_ms()
+            self._after_sync_work[token] = step.durable
+            self.stall_times.on_write_started(now_ms)
+        self._quiet_until_ms = self._next_wake_ms()
         deadline_ms = min(self._engine.deadline_ms, self._quiet_until_ms)
-        return step.effects(token, deadline_ms, submissions.wait_for_storage)
+        return step.to_effects(token, deadline_ms, submissions.has_storage_waiters)
 
-    def _begin(self, restored: engine_api.Restored, now_ms: int) -> None:
+    def _start_engine(self, restored: engine_api.Restored, now_ms: int) -> None:
         """Start the consensus engine for the ledger's current epoch."""
         ledger = self.ledger
         self._epoch, self._work = ledger.members.epoch, (0, 0, 0)
-        self.moments = StallTimes.of(self.me, ledger.members.ids, ledger.height, now_ms)
-        self.peers.epoch_of(ledger.members.ids)
-        self.fairness = Fairness.of(self.pool, ledger.genesis.parameters)
-        engine, setup = ledger.genesis.engine, recovery.setup_of(ledger, self.me)
-        self._engine = engine_of(engine, setup, self._crypto, restored, now_ms)
+        self.stall_times = StallTimes.from_members(
+            self.me, ledger.members.ids, ledger.height, now_ms
+        )
+        self.peers.set_members(ledger.members.ids)
+        self.censorship_detector = CensorshipDetector.from_parameters(
+            self.pool, ledger.genesis.parameters
+        )
+        engine_name, setup = ledger.genesis.engine, recovery.build_engine_setup(ledger, self.me)
+        self._engine = create_engine(engine_name, setup, self._crypto, restored, now_ms)
 
-    def _turn_epoch(self, now_ms: int) -> None:
+    def _switch_epoch(self, now_ms: int) -> None:
         """Replace the consensus engine once an epoch's last block is final. The new engine starts
         with no signed statements.
         """
         step = self._step
         guard = step.pairs.get(schema.GUARD) or self._store.get(schema.GUARD)
         step.pairs[schema.ENGINE] = None
-        self._begin(recovery.next_epoch(self.ledger, guard), now_ms)
-        forget_epoch(self.ledger, self.judging, self.pool, self._batches.forwarding)
-        step.trace("epoch", epoch=self._epoch, votes=self.votes)
+        self._start_engine(recovery.build_next_epoch_state(self.ledger, guard), now_ms)
+        discard_epoch_state(
+            self.ledger, self.proposal_validator, self.pool, self._batches.forwarding
+        )
+        step.trace("epoch", epoch=self._epoch, votes=self.is_voter)
         for peer in self.peers.members:
-            self.moments.up(peer)
-            self._drive(engine_api.PeerUp(peer), now_ms)
-        self._drive(engine_api.Tick(), now_ms)
+            self.stall_times.on_peer_up(peer)
+            self._drive_engine(engine_api.PeerUp(peer), now_ms)
+        self._drive_engine(engine_api.Tick(), now_ms)
 
     @property
-    def votes(self) -> bool:
+    def is_voter(self) -> bool:
         """True if this node is a validator in the current epoch."""
         return self.me in self.ledger.members.vote_keys
 
     def _start(self, now_ms: int) -> None:
         self._started = True
-        self._step.guard = self._guard_to_repeat
-        self.intake.disk.restart(self._step)
-        self._drive(engine_api.Tick(), now_ms)
+        self._step.guard = self._guard_to_rewrite
+        self.intake.disk.restore_batches(self._step)
+        self._drive_engine(engine_api.Tick(), now_ms)
 
     def _dispatch(self, event: Event, now_ms: int) -> bool:
         """Dispatch an event to its handler. Return whether any state outside the engine may have
@@ -192,9 +204,9 @@ class Replica:
             case Persisted(token):
                 return self._on_persisted(token, now_ms)
             case BodiesChecked(token, verdicts):
-                known = self._catch_up_checks.pop(token, None)
-                if known is not None:
-                    self._caught_up(known, verdicts, now_ms)
+                known_bodies = self._catch_up_checks.pop(token, None)
+                if known_bodies is not None:
+                    self._apply_fetched_blocks(known_bodies, verdicts, now_ms)
                 else:
                     self.intake.on_checked(token, verdicts, now_ms, self._step)
             case Submit():
@@ -202,111 +214,117 @@ class Replica:
             case SubmitMany(submits):
                 self._on_submit(submits, now_ms)
             case ClientGone(token):
-                self.intake.clients.on_gone(token)
-                self.reads.forget(token)
+                self.intake.clients.on_client_gone(token)
+                self.reads.remove_reader(token)
             case ReadAtQuorum(token):
                 self.reads.ask(token)
-            case Forget(pairs, read_at):
-                self.ledger.forget(pairs, read_at)
+            case PruneRows(pairs, read_at):
+                self.ledger.prune_rows(pairs, read_at)
             case HandOver(to):
-                self._drive(engine_api.HandOver(to), now_ms)
+                self._drive_engine(engine_api.HandOver(to), now_ms)
             case ClockSet(ahead_ms):
                 self.clock.ahead_ms = ahead_ms
                 self._retry_validation(now_ms)
             case PeerUp(peer):
                 self._on_peer_up(peer, now_ms)
             case PeerDown(peer):
-                self.peers.left(peer)
+                self.peers.on_disconnected(peer)
                 if peer in self.ledger.members:
-                    self.moments.down(peer, now_ms)
-                    self._drive(engine_api.PeerDown(peer), now_ms)
+                    self.stall_times.on_peer_down(peer, now_ms)
+                    self._drive_engine(engine_api.PeerDown(peer), now_ms)
             case Tick():
                 self._on_tick(now_ms)
             case _:
                 assert_never(event)
         return True
 
-    def _after(self, now_ms: int) -> None:
+    def _run_follow_up(self, now_ms: int) -> None:
         """Run the follow-up work for an event: retry validations, forward transactions, serve
         readers and request missing data.
         """
-        batches, judging = self._batches, self.judging
+        batches, validator = self._batches, self.proposal_validator
         if batches.arrived:
-            judging.came(batches.arrived)
+            validator.on_bodies_arrived(batches.arrived)
             batches.arrived.clear()
-            if judging.waits or self.catch_up.behind:
+            if validator.waits or self.catch_up.is_behind:
                 self._retry_validation(now_ms)
         target = self.catch_up.target
-        if target is not None and self.catch_up.behind and target.link in self.ledger.layers:
+        if target is not None and self.catch_up.is_behind and target.link in self.ledger.layers:
             self._retry_validation(now_ms)  # the leader has sent the block we were about to fetch
-        while (work := self.intake.raises.work(self._engine)) != self._work:
+        while (work := self.intake.upgrades.get_pending_counts(self._engine)) != self._work:
             self._work = work
-            self._drive(engine_api.WorkWaiting(*work), now_ms)
+            self._drive_engine(engine_api.WorkWaiting(*work), now_ms)
         if batches.forwarding.outgoing:
             batches.flush(now_ms, self._step)
         if self.reads.waits:
             self._serve_readers(now_ms)
-        if not self.votes and not self.catch_up.wants:
-            self.catch_up.poll(now_ms + NON_VOTER_POLL_MS)
-        if judging.lacks or self.catch_up.wants:
-            on_its_way, step = self.intake.members.is_being_checked, self._step
-            ask_for_missing(judging, self.catch_up, on_its_way, now_ms, self.peers, step)
+        if not self.is_voter and not self.catch_up.needs_request:
+            self.catch_up.schedule_poll(now_ms + NON_VOTER_POLL_MS)
+        if validator.has_missing_data or self.catch_up.needs_request:
+            is_in_transit, step = self.intake.members.is_being_checked, self._step
+            request_missing_data(validator, self.catch_up, is_in_transit, now_ms, self.peers, step)
 
     def _on_submit(self, submits: tuple[Submit, ...], now_ms: int) -> None:
-        if self.votes:
+        if self.is_voter:
             self.intake.clients.on_submit(submits, now_ms, self._step)
         else:
             for submit in submits:
-                refuse_all(submit, self._batches.submissions)
+                refuse_submission(submit, self._batches.submissions)
 
     def _serve_readers(self, now_ms: int) -> None:
-        if (round_ := self.reads.round_due(now_ms, self.ledger.members.epoch)) is not None:
-            self._drive(engine_api.ReadIndex(round_), now_ms)
-        for token in self.reads.readable(self.ledger.height):
-            self._step.readable(token)
+        if (round_ := self.reads.start_round_if_due(now_ms, self.ledger.members.epoch)) is not None:
+            self._drive_engine(engine_api.ReadIndex(round_), now_ms)
+        for token in self.reads.pop_ready_readers(self.ledger.height):
+            self._step.signal_readable(token)
 
     def _on_tick(self, now_ms: int) -> None:
-        if self.judging.waits or self.catch_up.behind:
+        if self.proposal_validator.waits or self.catch_up.is_behind:
             self._retry_validation(now_ms)
-        self._drive(engine_api.Tick(), now_ms)
-        if now_ms >= self._send_on_ms:
-            self._send_on_ms = now_ms + SEND_ON_MS
+        self._drive_engine(engine_api.Tick(), now_ms)
+        if now_ms >= self._next_resend_ms:
+            self._next_resend_ms = now_ms + RESEND_MS
             leader = self._engine.status().leader
             if leader in self.peers.up:
-                members, before = self.intake.members, self._arrived
-                up_to = members.send_oldest(leader, before, SEND_ON_COUNT, self._step)
-                self.fairness.sent_on(up_to)
-            if (unfair := self.intake.raises.overdue(self._engine, self.peers.up)) is not None:
-                self._drive(unfair, now_ms)
+                members, arrived_before = self.intake.members, self._arrived
+                up_to = members.resend_oldest(leader, arrived_before, RESEND_COUNT, self._step)
+                self.censorship_detector.record_resend(up_to)
+            if (
+                censorship_event := self.intake.upgrades.detect_censorship(
+                    self._engine, self.peers.up
+                )
+            ) is not None:
+                self._drive_engine(censorship_event, now_ms)
             self._arrived = self.pool.arrived
             self._batches.submissions.sweep()
-            self._served.snapshots.sweep(now_ms)
+            self._catch_up_server.snapshots.close_idle_snapshots(now_ms)
             report_clock_skew(self.clock, self.ledger, now_ms, self._step)
 
     def _retry_validation(self, now_ms: int) -> None:
-        for judged in self.judging.retry(now_ms, self._step):
-            self._drive(judged, now_ms)
-        if (event := self._try_locally(now_ms)) is not None:
-            self._drive(event, now_ms)
+        for result in self.proposal_validator.retry_deferred(now_ms, self._step):
+            self._drive_engine(result, now_ms)
+        if (event := self._try_finalize_locally(now_ms)) is not None:
+            self._drive_engine(event, now_ms)
 
     def _on_peer_up(self, peer: NodeId, now_ms: int) -> None:
-        self.peers.came(peer)
-        self.moments.up(peer)
+        self.peers.on_connected(peer)
+        self.stall_times.on_peer_up(peer)
         if peer in self.ledger.members:
-            self._drive(engine_api.PeerUp(peer), now_ms)
-            self.intake.members.send_oldest(peer, self.pool.arrived, len(self.pool), self._step)
-        self.checkpoints.peer_up(peer, self._step)
+            self._drive_engine(engine_api.PeerUp(peer), now_ms)
+            self.intake.members.resend_oldest(peer, self.pool.arrived, len(self.pool), self._step)
+        self.checkpoints.on_peer_up(peer, self._step)
 
     def _on_persisted(self, token: int, now_ms: int) -> bool:
-        durable = self._durable.pop(token)
-        self.moments.durable(now_ms, bool(self._durable))
+        durable = self._after_sync_work.pop(token)
+        self.stall_times.on_write_durable(now_ms, bool(self._after_sync_work))
         for ids in durable.received:
             self._batches.on_received(ids, self._step)
-        asked = [
-            self._drive(engine_api.MessageReceived(self.me, message), now_ms)
+        had_effects = [
+            self._drive_engine(engine_api.MessageReceived(self.me, message), now_ms)
             for message in durable.own
         ]
-        return any(asked) or bool(durable.received) or not self.votes  # a non-voter keeps polling
+        return (
+            any(had_effects) or bool(durable.received) or not self.is_voter
+        )  # a non-voter keeps polling
 
     # -- Peers -------------------------------------------------------------------------------------
 
@@ -317,76 +335,87 @@ class Replica:
                 self._on_catch_up(peer, payload, now_ms)
             elif peer not in self.ledger.members.vote_keys:
                 self._step.trace("observer-off-its-channel", peer=peer)
-            elif not self.votes:
+            elif not self.is_voter:
                 pass  # a non-voter processes only final blocks
             elif channel is Channel.CONSENSUS:
-                return self._drive(engine_api.MessageReceived(peer, payload), now_ms)
+                return self._drive_engine(engine_api.MessageReceived(peer, payload), now_ms)
             elif channel is Channel.BODIES:
-                wanted = self.judging.wanted_bodies
-                self.intake.members.on_frame(peer, payload, wanted, now_ms, self._step)
+                missing_bodies = self.proposal_validator.missing_bodies
+                self.intake.members.on_frame(peer, payload, missing_bodies, now_ms, self._step)
             elif channel is Channel.CHECKPOINTS:
-                self.checkpoints.heard(peer, payload, self._step)
-        except Refused as refused:
-            self._step.trace("peer-garbage", peer=peer, reason=refused.reason.code)
+                self.checkpoints.on_share(peer, payload, self._step)
+        except Refused as error:
+            self._step.trace("peer-garbage", peer=peer, reason=error.reason.code)
         return True
 
     def _on_catch_up(self, peer: NodeId, payload: bytes, now_ms: int) -> None:
         match CATCH_UP_MESSAGE.decode(payload):
             case Blocks() | BelowSnapshot() as blocks:
-                bodies = self.catch_up.on_blocks(blocks) if self.catch_up.owes(peer) else None
+                bodies = (
+                    self.catch_up.on_blocks(blocks)
+                    if self.catch_up.take_pending_request(peer)
+                    else None
+                )
                 if bodies is not None:
-                    self._check_for_catch_up(bodies, now_ms)
+                    self._verify_fetched_bodies(bodies, now_ms)
             case BlockDataResponse(encoded):
-                if self.judging.given(encoded):
+                if self.proposal_validator.on_block_response(encoded):
                     self._retry_validation(now_ms)
-            case asked:
-                ahead = isinstance(asked, BlocksRequest) and asked.height > self.ledger.height + 1
-                if ahead and peer in self.ledger.members:
-                    self.catch_up.hint(peer, now_ms)  # it has blocks that we are missing
-                self._served.answer(asked, peer, self.ledger, self.judging, now_ms, self._step)
+            case request:
+                is_ahead = (
+                    isinstance(request, BlocksRequest) and request.height > self.ledger.height + 1
+                )
+                if is_ahead and peer in self.ledger.members:
+                    self.catch_up.on_peer_ahead(peer, now_ms)  # it has blocks that we are missing
+                self._catch_up_server.handle_request(
+                    request, peer, self.ledger, self.proposal_validator, now_ms, self._step
+                )
 
-    def _check_for_catch_up(self, bodies: tuple[bytes, ...], now_ms: int) -> None:
+    def _verify_fetched_bodies(self, bodies: tuple[bytes, ...], now_ms: int) -> None:
         """Request signature verification for the transactions of fetched blocks, skipping those
         that are in the mempool and thus already verified.
         """
-        known, raws, ids = looked_up(bodies, self.pool)
+        known_bodies, raws, ids = look_up_in_mempool(bodies, self.pool)
         if not raws:
-            return self._caught_up(known, (), now_ms)
-        token = self.intake.checks.begin_elsewhere()
-        self._catch_up_checks[token] = known
+            return self._apply_fetched_blocks(known_bodies, (), now_ms)
+        token = self.intake.checks.allocate_token()
+        self._catch_up_checks[token] = known_bodies
         return self._step.check(token, raws, ids)
 
-    def _caught_up(
-        self, known: list[CheckedBody | None], fresh: tuple[BodyVerdict, ...], now_ms: int
+    def _apply_fetched_blocks(
+        self,
+        known_bodies: list[CheckedBody | None],
+        new_verdicts: tuple[BodyVerdict, ...],
+        now_ms: int,
     ) -> None:
-        rest = iter(fresh)
-        verdicts = [body if body is not None else next(rest) for body in known]
+        remaining = iter(new_verdicts)
+        verdicts = [body if body is not None else next(remaining) for body in known_bodies]
         applied = self.catch_up.on_checked(tuple(verdicts))
-        self._became_final(applied, now_ms, voted=False)
+        self._on_blocks_final(applied, now_ms, voted=False)
         certificate = self.ledger.blocks.certificate
         if applied and certificate is not None:
-            if not self.votes:
-                self.catch_up.poll(now_ms)  # there may be more blocks
-            self._drive(engine_api.CaughtUp(certificate), now_ms)
+            if not self.is_voter:
+                self.catch_up.schedule_poll(now_ms)  # there may be more blocks
+            self._drive_engine(engine_api.CaughtUp(certificate), now_ms)
 
     # -- Consensus engine --------------------------------------------------------------------------
 
-    def _drive(self, event: engine_api.Event, now_ms: int) -> bool:
+    def _drive_engine(self, event: engine_api.Event, now_ms: int) -> bool:
         """Deliver an event to the consensus engine and perform the resulting effects. Return False
         if there were none.
         """
-        events, asked = [event], False
-        for each in events:  # responses are appended during iteration
-            for effect in self._engine.handle(each, now_ms):
-                asked = True
-                if (answer := self._carry_out(effect, now_ms)) is not None:
-                    events.append(answer)
+        events, had_effects = [event], False
+        for queued_event in events:  # responses are appended during iteration
+            for effect in self._engine.handle(queued_event, now_ms):
+                had_effects = True
+                if (response := self._perform_effect(effect, now_ms)) is not None:
+                    events.append(response)
             if self._epoch != self.ledger.members.epoch:
-                self._turn_epoch(now_ms)
+                self._switch_epoch(now_ms)
                 return True
-        return asked
+        return had_effects
 
-    def _carry_out(self, effect: engine_api.Effect, now_ms: int) -> engine_api.Event | None:
+    def _perform_effect(self, effect: engine_api.Effect, now_ms: int) -> engine_api.Event | None:
         step = self._step
         match effect:
             case engine_api.Trace(name, facts):
@@ -408,101 +437,107 @@ class Replica:
                 # A vote implies that we store the block's transactions too, and a client may have
                 # only just submitted one of them.
                 self._batches.flush(now_ms, step, force=True)
-                self.judging.hold(block.link, content_of(block), needed=True)
+                self.proposal_validator.hold(block.link, get_block_content(block), needed=True)
                 if block.height > self.ledger.height:
-                    self._saved.save(block, step.pairs)
+                    self._saved_proposals.save(block, step.pairs)
             case engine_api.ValidateBlock():
-                return self.judging.validate(effect, now_ms, step)
+                return self.proposal_validator.validate(effect, now_ms, step)
             case engine_api.Final(block, certificate):
-                return self._served_fairly(block.link, certificate, now_ms)
+                return self._apply_final_block(block.link, certificate, now_ms)
             case engine_api.CacheBlock(block):
-                self.judging.hold(block.link, content_of(block), needed=False)
+                self.proposal_validator.hold(block.link, get_block_content(block), needed=False)
             case engine_api.MakeBlock():
                 self._batches.flush(now_ms, step, force=True)
-                return self.proposing.make(effect, now_ms, step)
+                return self.block_builder.build_block(effect, now_ms, step)
             case engine_api.Behind(certificate):
-                return self._behind(certificate, now_ms)
+                return self._on_behind(certificate, now_ms)
             case engine_api.IndexKnown(round_, index):
-                self.reads.known(round_, index)
+                self.reads.on_read_index(round_, index)
             case engine_api.EpochAhead(sender):
-                self.catch_up.hint(sender, now_ms)
+                self.catch_up.on_peer_ahead(sender, now_ms)
             case engine_api.ViewEntered():
-                self.judging.view_entered()
-                self.fairness.view_entered()
-                self.intake.raises.put_back()
+                self.proposal_validator.on_view_entered()
+                self.censorship_detector.on_view_entered()
+                self.intake.upgrades.requeue_proposed()
                 self._step.trace("pool-put-back", waiting=len(self.pool))
             case engine_api.ReportEvidence(evidence):
-                self._evidence.keep(evidence, step)
-            case engine_api.Anomaly(sentence, halt):
-                step.trace("alarm", sentence=sentence)
+                self._evidence.add(evidence, step)
+            case engine_api.Anomaly(alert, halt):
+                step.trace("alarm", sentence=alert)
                 if halt:
                     # the engine has stopped signing, so the replica must too
-                    self.halted = sentence
-                    step.halt(sentence)
+                    self.halted = alert
+                    step.halt(alert)
             case _:
                 assert_never(effect)
         return None
 
-    def _behind(self, certificate: Certificate, now_ms: int) -> engine_api.Event | None:
-        if not self.catch_up.behind:
-            self.moments.behind_since_ms = now_ms
-        self.catch_up.toward(certificate, now_ms)
-        return self._try_locally(now_ms)
+    def _on_behind(self, certificate: Certificate, now_ms: int) -> engine_api.Event | None:
+        if not self.catch_up.is_behind:
+            self.stall_times.behind_since_ms = now_ms
+        self.catch_up.set_target(certificate, now_ms)
+        return self._try_finalize_locally(now_ms)
 
-    def _try_locally(self, now_ms: int) -> engine_api.Event | None:
+    def _try_finalize_locally(self, now_ms: int) -> engine_api.Event | None:
         """Finalize a certified block that we did not vote for, if we have it and all its ancestors.
         Return None if anything is missing.
         """
         target = self.catch_up.target
         if target is None or target.height <= self.ledger.height:
             return None
-        if not self.judging.execute_with_ancestors(target.link, now_ms, self._step):
+        if not self.proposal_validator.execute_with_ancestors(target.link, now_ms, self._step):
             return None
-        self._became_final(self.ledger.apply_up_to(target), now_ms, voted=True)
+        self._on_blocks_final(self.ledger.apply_up_to(target), now_ms, voted=True)
         return engine_api.CaughtUp(target)
 
-    def _served_fairly(
+    def _apply_final_block(
         self, link: Link, certificate: Certificate, now_ms: int
     ) -> engine_api.Event | None:
         """Apply a block that votes have finalized. Return a censorship event for the engine if the
         leader has skipped pending payments too often.
         """
-        served = self.fairness.served_by(self.ledger.layers[link].bodies)
-        self._became_final([self.ledger.apply(link, certificate)], now_ms, voted=True)
-        return None if served is None else self.fairness.passed_over(served, self._engine)
+        served = self.censorship_detector.latest_arrivals_by_bank(self.ledger.layers[link].bodies)
+        self._on_blocks_final([self.ledger.apply(link, certificate)], now_ms, voted=True)
+        return (
+            None
+            if served is None
+            else self.censorship_detector.detect_censorship(served, self._engine)
+        )
 
-    def _became_final(self, layers: list[Layer], now_ms: int, *, voted: bool) -> None:
+    def _on_blocks_final(self, layers: list[Layer], now_ms: int, *, voted: bool) -> None:
         for layer in layers:
-            self.clock.became_final(layer.header.time_ms, now_ms, voted=voted)
+            self.clock.on_block_final(layer.header.time_ms, now_ms, voted=voted)
             self.intake.on_final(layer, self._step)
-            self.reader.remember(layer)
-            self._step.trace("block-final", height=layer.header.height, **layer.tally())
-        self.checkpoints.became_final(layers, self._step)
-        self.judging.forget_below(keep_wants=self.catch_up.behind)
-        self._saved.delete_up_to(self.ledger.height, self._step.pairs)
+            self.reader.cache_block(layer)
+            self._step.trace("block-final", height=layer.header.height, **layer.count_outcomes())
+        self.checkpoints.on_blocks_final(layers, self._step)
+        self.proposal_validator.discard_finalized(keep_requests=self.catch_up.is_behind)
+        self._saved_proposals.delete_up_to(self.ledger.height, self._step.pairs)
 
     # -- Queries -----------------------------------------------------------------------------------
 
-    def _wakes_ms(self) -> int:
+    def _next_wake_ms(self) -> int:
         """Return the next time at which a timer other than the engine's is due.
 
         A timer that is omitted here fires late without any error.
         `tests/unit/node/core/test_waking.py` checks for that.
         """
-        waits = (
-            self._send_on_ms,
+        deadlines = (
+            self._next_resend_ms,
             self._batches.forwarding.deadline_ms,
             self.reads.deadline_ms if self.reads.waits else None,
             # only if there is a peer to ask
-            self.judging.deadline_ms if self.peers.members else None,
-            self.catch_up.deadline_ms if self.peers.sources and self.catch_up.wants else None,
+            self.proposal_validator.deadline_ms if self.peers.members else None,
+            self.catch_up.deadline_ms
+            if self.peers.sources and self.catch_up.needs_request
+            else None,
         )
-        return min([each for each in waits if each is not None])
+        return min([deadline_ms for deadline_ms in deadlines if deadline_ms is not None])
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if the node currently has capacity for large client submissions."""
-        return self.votes and self.intake.clients.has_room
+        return self.is_voter and self.intake.clients.has_capacity
 
     @property
     def leads(self) -> bool:
@@ -511,10 +546,17 @@ class Replica:
         False while it follows another leader, and False without a quorum, because no other
         validator could take over then.
         """
-        engine = self._engine.status()
-        connected = len(self.peers.members) + 1 >= self.ledger.members.quorum
-        return connected and (engine.leader == self.me or not engine.active)
+        engine_status = self._engine.status()
+        has_quorum = len(self.peers.members) + 1 >= self.ledger.members.quorum
+        return has_quorum and (engine_status.leader == self.me or not engine_status.active)
 
     def status(self) -> NodeStatus:
-        around_it = (self.ledger, self.judging, self.catch_up, self.peers, self.moments, self.clock)
-        return status_of(self._engine.status(), *around_it, len(self.pool), self.halted)
+        components = (
+            self.ledger,
+            self.proposal_validator,
+            self.catch_up,
+            self.peers,
+            self.stall_times,
+            self.clock,
+        )
+        return build_node_status(self._engine.status(), *components, len(self.pool), self.halted)

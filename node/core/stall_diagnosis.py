@@ -7,61 +7,61 @@ durations, and `node.core.status_report` builds the rest of the node's status.
 
 from dataclasses import replace
 
-from tallystick.consensus.stall_status import Phase, Waiting, names
+from tallystick.consensus.stall_status import Phase, WaitStatus, format_members
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.core.block_time import shown
+from tallystick.node.core.block_time import format_timestamp
 from tallystick.node.core.outage_timers import StallTimes
 from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync.catch_up import CatchUp
 
 
 def refine_stall(
-    waiting: Waiting,
-    moments: StallTimes,
-    judging: ProposalValidator | None,
+    waiting: WaitStatus,
+    stall_times: StallTimes,
+    validator: ProposalValidator | None,
     catch_up: CatchUp,
     peers: list[NodeId],
     halted: str | None,
-) -> Waiting:
+) -> WaitStatus:
     """Return the engine's stall report, or a more specific one if the cause is on this node.
 
-    `peers` contains the connected validators. `judging` is None for an observer.
+    `peers` contains the connected validators. `validator` is None for an observer.
     """
     if halted is not None:
         return replace(waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=_READ_DIAGNOSIS)
     target = catch_up.target
-    if peers and catch_up.too_late >= len(peers):  # every peer has been asked
-        return replace(waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=_TOO_LATE)
-    if target is not None and catch_up.behind:
-        owing = tuple(sorted(catch_up.owing & set(peers))) or tuple(peers)
-        what = (
+    if peers and catch_up.pruned_responses >= len(peers):  # every peer has been asked
+        return replace(waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=_BLOCKS_PRUNED)
+    if target is not None and catch_up.is_behind:
+        awaited_peers = tuple(sorted(catch_up.awaited_peers & set(peers))) or tuple(peers)
+        description = (
             f"final blocks up to height {target.height} from "
-            f"{names(owing) if owing else 'any member'}"
+            f"{format_members(awaited_peers) if awaited_peers else 'any member'}"
         )
         return replace(
             waiting,
             phase=Phase.CATCH_UP,
-            awaited=owing,
-            needed=min(1, len(owing)),
-            since_ms=moments.behind_since_ms,
-            unblocks=what,
+            awaited=awaited_peers,
+            needed=min(1, len(awaited_peers)),
+            since_ms=stall_times.behind_since_ms,
+            unblocks=description,
         )
-    if waiting.phase is Phase.JUDGEMENT and judging is not None:
-        return _judgement(waiting, judging, peers)
-    if moments.disk_since_ms is not None and moments.me in waiting.awaited:
+    if waiting.phase is Phase.JUDGEMENT and validator is not None:
+        return _describe_validation_stall(waiting, validator, peers)
+    if stall_times.disk_since_ms is not None and stall_times.me in waiting.awaited:
         return replace(
             waiting,
             phase=Phase.DISK,
-            awaited=(moments.me,),
+            awaited=(stall_times.me,),
             needed=1,
-            since_ms=max(waiting.since_ms, moments.disk_since_ms),
+            since_ms=max(waiting.since_ms, stall_times.disk_since_ms),
             unblocks="this node's disk: pending writes must be synced before the node can send its "
             "messages",
         )
     return waiting
 
 
-_TOO_LATE = (
+_BLOCKS_PRUNED = (
     "operator action: every connected member has pruned the next block; stop the node and run "
     "`tallystick ledger repair --from-snapshot`"
 )
@@ -72,27 +72,35 @@ REMOVED_FROM_VALIDATORS = (
 _READ_DIAGNOSIS = "operator action: the node has halted; read its diagnosis before restarting it"
 
 
-def _judgement(waiting: Waiting, judging: ProposalValidator, peers: list[NodeId]) -> Waiting:
+def _describe_validation_stall(
+    waiting: WaitStatus, validator: ProposalValidator, peers: list[NodeId]
+) -> WaitStatus:
     """Return the reason why the leader's block has not been validated yet."""
-    asked = judging.last_asked(peers)
-    whom = () if asked is None else (asked,)
-    of = (
+    last_peer = validator.last_requested_peer(peers)
+    awaited = () if last_peer is None else (last_peer,)
+    request_note = (
         ""
-        if asked is None
-        else f"; last requested from member {asked}, and the next member will be tried"
+        if last_peer is None
+        else f"; last requested from member {last_peer}, and the next member will be tried"
     )
-    if judging.wanted_blocks:
-        what = f"the contents of {len(judging.wanted_blocks)} blocks{of}"
-        return replace(waiting, phase=Phase.BLOCKS, awaited=whom, needed=len(whom), unblocks=what)
-    if judging.wanted_bodies:
-        what = f"{len(judging.wanted_bodies)} transactions of the proposed block{of}"
-        return replace(waiting, phase=Phase.BODIES, awaited=whom, needed=len(whom), unblocks=what)
-    wake_ms = judging.wake_ms
+    if validator.missing_blocks:
+        description = f"the contents of {len(validator.missing_blocks)} blocks{request_note}"
+        return replace(
+            waiting, phase=Phase.BLOCKS, awaited=awaited, needed=len(awaited), unblocks=description
+        )
+    if validator.missing_bodies:
+        description = (
+            f"{len(validator.missing_bodies)} transactions of the proposed block{request_note}"
+        )
+        return replace(
+            waiting, phase=Phase.BODIES, awaited=awaited, needed=len(awaited), unblocks=description
+        )
+    wake_ms = validator.wake_ms
     if wake_ms is not None:
-        until = shown(judging.clock.at(wake_ms))
-        what = (
+        until = format_timestamp(validator.clock.to_wall_ms(wake_ms))
+        description = (
             f"this node's clock to reach {until}, when the proposed block's timestamp becomes "
             "acceptable"
         )
-        return replace(waiting, phase=Phase.CLOCK, unblocks=what)
+        return replace(waiting, phase=Phase.CLOCK, unblocks=description)
     return waiting

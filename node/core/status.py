@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from tallystick.consensus.stall_status import Waiting
+from tallystick.consensus.stall_status import WaitStatus
 from tallystick.network.wire.ids import NodeId
 
 
@@ -22,7 +22,7 @@ class NodeStatus:
     pool_size: int
     peers_up: tuple[NodeId, ...]
     in_flight: int
-    waiting: Waiting
+    waiting: WaitStatus
     alarm: str | None
     halted: str | None
     blocks_executed: int = 0

@@ -8,7 +8,7 @@ from dataclasses import replace
 from tallystick.consensus.engine_api import EngineStatus
 from tallystick.consensus.stall_status import Phase
 from tallystick.node.core.allowed_peers import was_removed
-from tallystick.node.core.block_time import TimeOfDay, clock_alarm
+from tallystick.node.core.block_time import WallClockTracker, describe_clock_skew
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.outage_timers import StallTimes
@@ -19,36 +19,36 @@ from tallystick.node.core.status import NodeStatus
 from tallystick.node.core.sync.catch_up import CatchUp
 
 
-def report_clock_skew(clock: TimeOfDay, ledger: Ledger, now_ms: int, step: Step) -> None:
+def report_clock_skew(clock: WallClockTracker, ledger: Ledger, now_ms: int, step: Step) -> None:
     """Alert the operator when this machine's clock diverges from block time, and again when it
     recovers.
     """
-    if sentence := clock.news(now_ms, ledger.time_ms, ledger.genesis.parameters):
-        step.trace("alarm", sentence=sentence)
+    if message := clock.check_skew_alert(now_ms, ledger.time_ms, ledger.genesis.parameters):
+        step.trace("alarm", sentence=message)
 
 
-def status_of(
+def build_node_status(
     engine: EngineStatus,
     ledger: Ledger,
-    judging: ProposalValidator,
+    validator: ProposalValidator,
     catch_up: CatchUp,
     peers: Peers,
-    moments: StallTimes,
-    clock: TimeOfDay,
+    stall_times: StallTimes,
+    clock: WallClockTracker,
     pool_size: int,
     halted: str | None,
 ) -> NodeStatus:
     """Return a validator's status. Times are converted from the monotonic clock to wall-clock
     time.
     """
-    waiting = refine_stall(engine.waiting, moments, judging, catch_up, peers.members, halted)
-    if moments.me not in ledger.members and was_removed(ledger, moments.me):
+    waiting = refine_stall(engine.waiting, stall_times, validator, catch_up, peers.members, halted)
+    if stall_times.me not in ledger.members and was_removed(ledger, stall_times.me):
         waiting = replace(
             waiting, phase=Phase.PEOPLE, awaited=(), needed=0, unblocks=REMOVED_FROM_VALIDATORS
         )
-    down = moments.down_since_ms.items()
+    disconnected = stall_times.down_since_ms.items()
     return NodeStatus(
-        node=moments.me,
+        node=stall_times.me,
         engine=ledger.genesis.engine,
         epoch=ledger.members.epoch,
         view=engine.view,
@@ -60,13 +60,15 @@ def status_of(
         pool_size=pool_size,
         peers_up=tuple(sorted(peers.up)),
         in_flight=engine.in_flight,
-        waiting=replace(waiting, since_ms=clock.at(waiting.since_ms)),
+        waiting=replace(waiting, since_ms=clock.to_wall_ms(waiting.since_ms)),
         alarm=engine.alarm,
         halted=halted,
-        peers_down=tuple(sorted((peer, clock.at(since_ms)) for peer, since_ms in down)),
-        catch_up_to=catch_up.target.height if catch_up.target and catch_up.behind else None,
-        final_since_start=ledger.height > moments.began_at_height,
+        peers_down=tuple(
+            sorted((peer, clock.to_wall_ms(since_ms)) for peer, since_ms in disconnected)
+        ),
+        catch_up_to=catch_up.target.height if catch_up.target and catch_up.is_behind else None,
+        final_since_start=ledger.height > stall_times.began_at_height,
         first=ledger.first,
         clock_ahead_ms=clock.off_ms,
-        clock_alarm=clock_alarm(clock.off_ms, ledger.time_ms, ledger.genesis.parameters),
+        clock_alarm=describe_clock_skew(clock.off_ms, ledger.time_ms, ledger.genesis.parameters),
     )

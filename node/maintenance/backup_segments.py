@@ -34,7 +34,7 @@ BACKED_UP: Final = (
     schema.FINAL,
     schema.HORIZON,
     schema.WINDOWS_FROM,
-    schema.WHOLE_FROM,
+    schema.COMPLETE_FROM,
     schema.RECORD,
     schema.TAKEN,
     schema.REJECTED,
@@ -55,7 +55,7 @@ SEGMENT: Codec[list[tuple[bytes, bytes]]] = Codec(
 )
 
 
-def rows_of_segment(segment: bytes) -> list[Row]:
+def decode_segment(segment: bytes) -> list[Row]:
     """Decode a segment into rows. Raises `Refused` if it is malformed, and `OperationalError` if a
     row's table is not allowed in a backup.
     """
@@ -68,16 +68,16 @@ def rows_of_segment(segment: bytes) -> list[Row]:
     return rows
 
 
-def framed(chunks: Iterable[list[Row]]) -> Generator[bytes, None, None]:
+def encode_backup_stream(chunks: Iterable[list[Row]]) -> Generator[bytes, None, None]:
     """Encode chunks of rows as a backup response: length-prefixed segments followed by the end
     marker.
     """
-    whole = sha256()
+    checksum = sha256()
     for rows in chunks:
         segment = SEGMENT.encode(rows)
-        whole.update(segment)
+        checksum.update(segment)
         yield len(segment).to_bytes(4, "big") + segment
-    yield bytes(4) + whole.digest()
+    yield bytes(4) + checksum.digest()
 
 
 class BackupStreamDecoder:
@@ -87,7 +87,7 @@ class BackupStreamDecoder:
 
     def __init__(self) -> None:
         self._buffer = bytearray()
-        self._whole = sha256()
+        self._checksum = sha256()
         self._ended = False
 
     def feed(self, data: bytes) -> Iterator[Row]:
@@ -103,7 +103,7 @@ class BackupStreamDecoder:
             if length == 0:
                 if len(self._buffer) < 36:
                     return
-                if bytes(self._buffer[4:36]) != self._whole.digest():
+                if bytes(self._buffer[4:36]) != self._checksum.digest():
                     raise OperationalError(
                         "the node's response was corrupted in transit (checksum mismatch)"
                     )
@@ -114,17 +114,17 @@ class BackupStreamDecoder:
                 return
             segment = bytes(self._buffer[4 : 4 + length])
             del self._buffer[: 4 + length]
-            self._whole.update(segment)
-            yield from self._rows(segment)
+            self._checksum.update(segment)
+            yield from self._decode_rows(segment)
         if self._ended and self._buffer:
             raise OperationalError("the node's response has extra data after the end marker")
 
     @staticmethod
-    def _rows(segment: bytes) -> list[Row]:
+    def _decode_rows(segment: bytes) -> list[Row]:
         try:
-            return rows_of_segment(segment)
-        except Refused as refused:
-            raise OperationalError(f"cannot decode the node's response: {refused}") from None
+            return decode_segment(segment)
+        except Refused as error:
+            raise OperationalError(f"cannot decode the node's response: {error}") from None
 
     def finish(self) -> None:
         if not self._ended:

@@ -11,7 +11,7 @@ from typing import Self
 
 from tallystick.common.atomic_files import sync_folder, write_synced
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.maintenance.store_factory import Keys, open_ledger, open_new
+from tallystick.node.maintenance.store_factory import Keys, open_ledger, open_or_create_store
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.node.storage.store_factory import NodeStore
 
@@ -27,11 +27,11 @@ class DataFolder:
         """
         self.path = path
         self._keys = keys
-        self._held = FolderLock(path)
+        self._lock = FolderLock(path)
 
     def release(self) -> None:
         """Unlock the folder, so that another process can use it."""
-        self._held.release()
+        self._lock.release()
 
     def __enter__(self) -> Self:
         return self
@@ -45,20 +45,20 @@ class DataFolder:
         """Open the current ledger database. Raises `OperationalError` if it is missing or cannot be
         opened.
         """
-        return open_ledger(self.path, self._keys, self._held)
+        return open_ledger(self.path, self._keys, self._lock)
 
-    def make(self, name: str) -> NodeStore:
+    def open_database(self, name: str) -> NodeStore:
         """Open the database in the subfolder `name`, creating it if necessary."""
-        return open_new(self.path / name, self._keys)
+        return open_or_create_store(self.path / name, self._keys)
 
     # Files
 
-    def has(self, name: str) -> bool:
+    def exists(self, name: str) -> bool:
         return (self.path / name).exists()
 
-    def names(self, name: str) -> list[str]:
+    def list_entries(self, name: str) -> list[str]:
         """Return the sorted entry names of a subfolder."""
-        return sorted(each.name for each in (self.path / name).iterdir())
+        return sorted(entry.name for entry in (self.path / name).iterdir())
 
     def read(self, name: str) -> str:
         return (self.path / name).read_text()
@@ -68,9 +68,9 @@ class DataFolder:
         write_file(self.path / name, text.encode())
         sync_folder(self.path)
 
-    def move(self, name: str, to: str) -> None:
+    def move(self, name: str, destination: str) -> None:
         """Move a file or folder, creating the destination's parent folder if necessary."""
-        path = self.path / to
+        path = self.path / destination
         if not path.parent.exists():
             path.parent.mkdir(mode=0o700)
         (self.path / name).rename(path)
@@ -91,16 +91,16 @@ def write_file(path: Path, data: bytes) -> None:
     """Write a file atomically and durably, reading it back before renaming it into place. Raises
     `OperationalError` on failure.
     """
-    draft = path.with_name(f"{path.name}.new")
+    temp_path = path.with_name(f"{path.name}.new")
     try:
-        write_synced(draft, data)
-        if draft.read_bytes() != data:
+        write_synced(temp_path, data)
+        if temp_path.read_bytes() != data:
             raise OperationalError(
-                f"write verification failed: {draft} does not read back as it was written"
+                f"write verification failed: {temp_path} does not read back as it was written"
             )
-        draft.rename(path)
+        temp_path.rename(path)
         sync_folder(path.parent)
     except OSError as error:
         with suppress(OSError):
-            draft.unlink()  # a retry may use another name, so this would waste space
+            temp_path.unlink()  # a retry may use another name, so this would waste space
         raise OperationalError(f"cannot write {path}: {error.strerror}") from None

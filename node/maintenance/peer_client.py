@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
-from tallystick.network.handshake import Role, role_of
+from tallystick.network.handshake import Role, get_role
 from tallystick.network.transport.connection import PeerSink
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.frames import Channel, pack, unpack
@@ -35,14 +35,14 @@ PEER_TIMEOUT_SECONDS = 5.0
 few seconds.
 """
 
-GATHER_SECONDS = 1.0
+CONNECT_GRACE_SECONDS = 1.0
 """How long to wait for more validators after the first connects, because some callers compare
 several responses.
 """
 
 
 class PeerLinks(Protocol):
-    """The subset of `network.transport.peer_connections.Links` that this module uses."""
+    """The subset of `network.transport.peer_connections.PeerConnections` that this module uses."""
 
     def attach(self, sink: PeerSink) -> None: ...
     async def start(self) -> None: ...
@@ -50,18 +50,20 @@ class PeerLinks(Protocol):
     def send(self, to: NodeId | None, frame: bytes, *, promise: bool) -> None: ...
 
 
-def answers(question: CatchUpMessage, message: CatchUpMessage) -> bool:
-    """Return whether `message` is the response to `question` and not a late response to an earlier
+def is_response_to(request: CatchUpMessage, message: CatchUpMessage) -> bool:
+    """Return whether `message` is the response to `request` and not a late response to an earlier
     request.
     """
-    match question:
+    match request:
         case BlocksRequest(height):
             return isinstance(message, Blocks | BelowSnapshot) and message.height == height
         case HorizonRequest():
             return isinstance(message, HorizonResponse | RetryLater)
         case OutlinesRequest(height, _):
-            same = isinstance(message, Outlines | BelowSnapshot) and message.height == height
-            return same or isinstance(message, RetryLater)
+            is_same_height = (
+                isinstance(message, Outlines | BelowSnapshot) and message.height == height
+            )
+            return is_same_height or isinstance(message, RetryLater)
         case StateRequest(0, 0):
             return isinstance(message, RetryLater) or (
                 isinstance(message, StateChunk) and message.number == 0
@@ -79,45 +81,45 @@ class CatchUpClient:
     """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:
-        self._open = open_links
+        self._open_links = open_links
         self._links: PeerLinks | None = None
-        self._up: set[NodeId] = set()
-        self._somebody = asyncio.Event()
-        self._answer: asyncio.Future[CatchUpMessage] | None = None
-        self._asked: tuple[NodeId, CatchUpMessage] | None = None
+        self._connected_peers: set[NodeId] = set()
+        self._any_connected = asyncio.Event()
+        self._response_future: asyncio.Future[CatchUpMessage] | None = None
+        self._pending_request: tuple[NodeId, CatchUpMessage] | None = None
 
-    async def members(self) -> list[NodeId]:
+    async def list_validators(self) -> list[NodeId]:
         """Return the sorted ids of the connected validators, or an empty list if none connects
         within `PEER_TIMEOUT_SECONDS`.
         """
         if self._links is None:
-            self._links = self._open()
+            self._links = self._open_links()
             self._links.attach(self)
             await self._links.start()
-            await self._gather()
+            await self._wait_for_connections()
         try:
-            await asyncio.wait_for(self._somebody.wait(), PEER_TIMEOUT_SECONDS)
+            await asyncio.wait_for(self._any_connected.wait(), PEER_TIMEOUT_SECONDS)
         except TimeoutError:
             return []
-        return sorted(self._up)
+        return sorted(self._connected_peers)
 
-    async def _gather(self) -> None:
+    async def _wait_for_connections(self) -> None:
         try:
-            await asyncio.wait_for(self._somebody.wait(), PEER_TIMEOUT_SECONDS)
+            await asyncio.wait_for(self._any_connected.wait(), PEER_TIMEOUT_SECONDS)
         except TimeoutError:
             return
-        await asyncio.sleep(GATHER_SECONDS)
+        await asyncio.sleep(CONNECT_GRACE_SECONDS)
 
-    async def ask(self, peer: NodeId, question: CatchUpMessage) -> CatchUpMessage | None:
+    async def ask(self, peer: NodeId, request: CatchUpMessage) -> CatchUpMessage | None:
         """Send a request to a validator and return its response, or None on timeout."""
         if self._links is None:
             return None
-        self._asked = peer, question
-        self._answer = asyncio.get_running_loop().create_future()
-        frame = pack(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(question))
+        self._pending_request = peer, request
+        self._response_future = asyncio.get_running_loop().create_future()
+        frame = pack(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(request))
         self._links.send(peer, frame, promise=False)
         try:
-            return await asyncio.wait_for(self._answer, PEER_TIMEOUT_SECONDS)
+            return await asyncio.wait_for(self._response_future, PEER_TIMEOUT_SECONDS)
         except TimeoutError:
             return None
 
@@ -128,48 +130,50 @@ class CatchUpClient:
     # Transport callbacks
 
     def on_peer_up(self, peer: NodeId) -> None:
-        if role_of(peer) is Role.MEMBER:
-            self._up.add(peer)
-            self._somebody.set()
+        if get_role(peer) is Role.MEMBER:
+            self._connected_peers.add(peer)
+            self._any_connected.set()
 
     def on_peer_down(self, peer: NodeId) -> None:
-        self._up.discard(peer)
-        if not self._up:
-            self._somebody.clear()
+        self._connected_peers.discard(peer)
+        if not self._connected_peers:
+            self._any_connected.clear()
 
     def on_frame(self, peer: NodeId, frame: bytes) -> None:
-        answer, asked = self._answer, self._asked
-        if asked is None or peer != asked[0] or answer is None or answer.done():
+        future, pending = self._response_future, self._pending_request
+        if pending is None or peer != pending[0] or future is None or future.done():
             return
         try:
             channel, payload = unpack(frame)
             message = CATCH_UP_MESSAGE.decode(payload) if channel is Channel.CATCH_UP else None
         except Refused:
             return
-        if message is not None and answers(asked[1], message):
-            answer.set_result(message)
+        if message is not None and is_response_to(pending[1], message):
+            future.set_result(message)
 
 
-class PeerBlocks:
+class PeerBlockFetcher:
     """Requests blocks from the validators in rotation, for rebuilding a damaged ledger.
 
     Its `ask` method implements `rebuild.AskPeers`.
     """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:
-        self.answers = CatchUpClient(open_links)
-        self._turn = 0
+        self.client = CatchUpClient(open_links)
+        self._request_count = 0
 
     async def ask(self, height: int) -> Blocks | None:
         """Request blocks from the next validator, starting at `height`. Return None if no validator
         is connected, the request times out, or the validator lacks the full blocks.
         """
-        members = await self.answers.members()
-        if not members:
+        validators = await self.client.list_validators()
+        if not validators:
             return None
-        self._turn += 1
-        answer = await self.answers.ask(members[self._turn % len(members)], BlocksRequest(height))
-        return answer if isinstance(answer, Blocks) else None
+        self._request_count += 1
+        response = await self.client.ask(
+            validators[self._request_count % len(validators)], BlocksRequest(height)
+        )
+        return response if isinstance(response, Blocks) else None
 
     async def close(self) -> None:
-        await self.answers.close()
+        await self.client.close()

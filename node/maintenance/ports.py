@@ -35,13 +35,13 @@ class Folder(Protocol):
         """
         ...
 
-    def make(self, name: str) -> WritableStore:
+    def open_database(self, name: str) -> WritableStore:
         """Open the database in the subfolder `name`, creating it if necessary."""
         ...
 
-    def has(self, name: str) -> bool: ...
+    def exists(self, name: str) -> bool: ...
 
-    def names(self, name: str) -> list[str]:
+    def list_entries(self, name: str) -> list[str]:
         """Return the sorted entry names of a subfolder."""
         ...
 
@@ -51,7 +51,7 @@ class Folder(Protocol):
         """Write a text file atomically."""
         ...
 
-    def move(self, name: str, to: str) -> None:
+    def move(self, name: str, destination: str) -> None:
         """Move a file or folder atomically."""
         ...
 

@@ -21,53 +21,59 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.backup_segments import SEGMENT
 from tallystick.node.maintenance.store_factory import Keys
-from tallystick.node.storage.key_encryption_key import ID_BYTES, KEY_BYTES, KeyEncryption
+from tallystick.node.storage.key_encryption_key import ID_BYTES, KEY_BYTES, KeyEncryptionKey
 
-SEALED: Final = b"tallystick-segment/1\n"
+ENCRYPTED_MAGIC: Final = b"tallystick-segment/1\n"
 """Magic prefix of an encrypted file. A plaintext segment is a msgpack array and never starts with
 it.
 """
-_ID_END: Final = len(SEALED) + ID_BYTES
-_HEAD_END: Final = _ID_END + KEY_BYTES + 8
-FILE_BYTES_MAX: Final = _HEAD_END + SEGMENT.bytes_max + 16
-_ONCE: Final = bytes(12)
+_ID_END: Final = len(ENCRYPTED_MAGIC) + ID_BYTES
+_HEADER_END: Final = _ID_END + KEY_BYTES + 8
+FILE_BYTES_MAX: Final = _HEADER_END + SEGMENT.bytes_max + 16
+_ZERO_NONCE: Final = bytes(12)
 
 
 class KeyMissing(OperationalError):
     """Raised when a file is encrypted with a key that was not given. The file may be intact."""
 
 
-def seal(name: str, segment: bytes, key: KeyEncryption, data_key: bytes | None = None) -> bytes:
+def encrypt_segment(
+    name: str, segment: bytes, key: KeyEncryptionKey, data_key: bytes | None = None
+) -> bytes:
     """Encrypt a segment for the file `name`. `data_key` must be 32 bytes and never used before; by
     default a random key is generated.
     """
     data_key = data_key or os.urandom(KEY_BYTES)
-    head = SEALED + bytes.fromhex(key.id)
-    sealed = AESGCM(data_key).encrypt(_ONCE, segment, head + name.encode())
-    return head + key.wrap(data_key) + sealed
+    header = ENCRYPTED_MAGIC + bytes.fromhex(key.id)
+    ciphertext = AESGCM(data_key).encrypt(_ZERO_NONCE, segment, header + name.encode())
+    return header + key.wrap(data_key) + ciphertext
 
 
-def open_segment(path: Path, data: bytes, keys: Keys) -> bytes:
+def decrypt_segment(path: Path, data: bytes, keys: Keys) -> bytes:
     """Return the segment in `data`, the contents of the file at `path`, decrypting it if necessary.
     Raises `OperationalError` if none of `keys` decrypts it.
     """
-    if not data.startswith(SEALED):
+    if not data.startswith(ENCRYPTED_MAGIC):
         return data
-    changed = OperationalError(f"{path} was changed, truncated or renamed")
-    head, wrapped = data[:_ID_END], data[_ID_END:_HEAD_END]
-    if len(wrapped) < _HEAD_END - _ID_END:
-        raise changed
-    data_key = next((found for key in keys if (found := key.unwrap(wrapped)) is not None), None)
+    tampered_error = OperationalError(f"{path} was changed, truncated or renamed")
+    header, wrapped = data[:_ID_END], data[_ID_END:_HEADER_END]
+    if len(wrapped) < _HEADER_END - _ID_END:
+        raise tampered_error
+    data_key = next(
+        (unwrapped for key in keys if (unwrapped := key.unwrap(wrapped)) is not None), None
+    )
     if data_key is None:
-        wanted = head[len(SEALED) :].hex()
-        if wanted in {key.id for key in keys}:
-            raise changed
-        have = "".join(f"; {key.source} has the id {key.id}" for key in keys)
+        key_id = header[len(ENCRYPTED_MAGIC) :].hex()
+        if key_id in {key.id for key in keys}:
+            raise tampered_error
+        available_keys = "".join(f"; {key.source} has the id {key.id}" for key in keys)
         raise KeyMissing(
-            f"{path} is encrypted with the key with the id {wanted}: specify that key with "
-            f"--key{have}"
+            f"{path} is encrypted with the key with the id {key_id}: specify that key with "
+            f"--key{available_keys}"
         )
     try:
-        return AESGCM(data_key).decrypt(_ONCE, data[_HEAD_END:], head + path.name.encode())
+        return AESGCM(data_key).decrypt(
+            _ZERO_NONCE, data[_HEADER_END:], header + path.name.encode()
+        )
     except InvalidTag:
-        raise changed from None
+        raise tampered_error from None

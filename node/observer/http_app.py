@@ -6,11 +6,11 @@ from aiohttp import web
 
 from tallystick.network.wire.errors import invariant
 from tallystick.node.api.app import make_app
-from tallystick.node.api.dependencies import ApiParts
+from tallystick.node.api.dependencies import ApiDependencies
 from tallystick.node.api.routes import observer_routes
 
 
-def make_observer_app(parts: ApiParts) -> web.Application:
+def make_observer_app(parts: ApiDependencies) -> web.Application:
     """Create the observer's read-only web application.
 
     Raises `InvariantError` if `parts` includes a transaction submitter.

@@ -12,15 +12,15 @@ from typing import Protocol
 
 import structlog
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 
-LOOK_SECONDS = 1.0
+CHECK_INTERVAL_S = 1.0
 """Interval between lag checks. An idle network produces one block per second."""
 
 _log = structlog.get_logger("observer")
 
 
-class FollowingStatus(Protocol):
+class ExecutionStatus(Protocol):
     """The status of an observer's block re-execution, limited to the fields that the monitor
     reads.
     """
@@ -52,7 +52,7 @@ class Observer:
     """
 
     def __init__(
-        self, status: Callable[[], FollowingStatus], clock: Callable[[], int], lag_alarm_ms: int
+        self, status: Callable[[], ExecutionStatus], clock: Callable[[], int], lag_alarm_ms: int
     ) -> None:
         """Create the monitor with a status source, a clock and the lag threshold for alerts.
 
@@ -63,7 +63,7 @@ class Observer:
         self._clock = clock
         self._lag_alarm_ms = lag_alarm_ms
         self._lagging = False
-        self._looking: asyncio.Task[None] | None = None
+        self._monitor_task: asyncio.Task[None] | None = None
 
     def findings(self) -> ObserverStatus:
         """Return the current lag, number of executed blocks and divergence, if any."""
@@ -73,28 +73,28 @@ class Observer:
 
     async def start(self) -> None:
         """Start monitoring the lag."""
-        self._looking = in_background(self._monitor_lag(), "observer-lag")
+        self._monitor_task = start_background_task(self._monitor_lag(), "observer-lag")
 
     async def stop(self) -> None:
-        if self._looking is not None:
-            self._looking.cancel()
-            await asyncio.gather(self._looking, return_exceptions=True)
+        if self._monitor_task is not None:
+            self._monitor_task.cancel()
+            await asyncio.gather(self._monitor_task, return_exceptions=True)
 
     async def _monitor_lag(self) -> None:
         while True:
-            self.look()
-            await asyncio.sleep(LOOK_SECONDS)
+            self.check_lag()
+            await asyncio.sleep(CHECK_INTERVAL_S)
 
-    def look(self) -> None:
+    def check_lag(self) -> None:
         """Check the lag, and log once when it exceeds the threshold and once when it recovers."""
-        found = self.findings()
-        lagging = found.lag_ms > self._lag_alarm_ms
+        status = self.findings()
+        lagging = status.lag_ms > self._lag_alarm_ms
         if lagging != self._lagging:
             self._lagging = lagging
-            say = _log.warning if lagging else _log.info
-            say(
+            log_event = _log.warning if lagging else _log.info
+            log_event(
                 "lagging" if lagging else "level again",
-                lag_ms=found.lag_ms,
+                lag_ms=status.lag_ms,
                 height=self._status().height,
             )
 
@@ -105,10 +105,10 @@ class Observer:
         If it halts because its execution diverged from the certified blocks, the divergence is
         logged and this call never returns, so the process keeps running.
         """
-        sentence = await wait_halted()
+        reason = await wait_halted()
         divergence = self.findings().divergence
         if divergence is None:
-            return sentence
+            return reason
         _log.critical("divergence", sentence=divergence)
         await asyncio.Event().wait()
-        return sentence
+        return reason

@@ -29,7 +29,7 @@ class FileCheckpointSigner:
         """Load the key from `path`. Raises `OperationalError` if the file is missing, invalid or
         not private.
         """
-        self._key: bls.SecretKey | None = _load(path)
+        self._key: bls.SecretKey | None = _load_key(path)
         self.public_key = self._key.public_key
         """The 48-byte public key, as listed in the genesis document or the transaction that added
         the validator.
@@ -78,14 +78,14 @@ def write_checkpoint_key(path: Path) -> tuple[bytes, bytes]:
     return key.public_key, key.prove_possession()
 
 
-def _load(path: Path) -> bls.SecretKey:
-    found = _FILE.fullmatch(read_private_file(path).decode("utf-8-sig", "replace"))
-    if found is None:
+def _load_key(path: Path) -> bls.SecretKey:
+    match = _FILE.fullmatch(read_private_file(path).decode("utf-8-sig", "replace"))
+    if match is None:
         raise OperationalError(
             f"{path} is not a checkpoint key: expected the line {_HEADING!r} followed by 64 hex "
             "digits"
         )
     try:
-        return bls.SecretKey(bytes.fromhex(found[1]))
+        return bls.SecretKey(bytes.fromhex(match[1]))
     except ValueError as error:
         raise OperationalError(f"cannot use the checkpoint key {path}: {error}") from None

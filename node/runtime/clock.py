@@ -17,7 +17,7 @@ HOLD_MS: Final = 1_000
 long, so a network-wide correction reaches them together.
 """
 
-LOOK_EVERY_MS: Final = 10
+CHECK_INTERVAL_MS: Final = 10
 """Minimum interval between comparisons of the system clock with the monotonic clock."""
 
 CLOCK_TOLERANCE_MS: Final = 5
@@ -61,7 +61,7 @@ class WallClock:
         """A clock change that has not taken effect yet: the smallest offset observed so far."""
         self._pending_since_ns = 0
         """Monotonic time, in nanoseconds, at which the pending change was first observed."""
-        self._next_look_ns = 0
+        self._next_check_ns = 0
         """Monotonic time, in nanoseconds, of the next comparison."""
 
     def __call__(self) -> int:
@@ -69,25 +69,25 @@ class WallClock:
 
     def steady_ms(self) -> int:
         steady_ns = self._steady_ns()
-        if steady_ns >= self._next_look_ns:
-            self._next_look_ns = steady_ns + LOOK_EVERY_MS * 1_000_000
-            self._compare(steady_ns)
+        if steady_ns >= self._next_check_ns:
+            self._next_check_ns = steady_ns + CHECK_INTERVAL_MS * 1_000_000
+            self._track_clock_jump(steady_ns)
         return (self._base_ns + steady_ns) // 1_000_000
 
-    def _compare(self, steady_ns: int) -> None:
+    def _track_clock_jump(self, steady_ns: int) -> None:
         """Detect a jump in the system clock, and apply it to the reported time once it has
         persisted for `HOLD_MS`.
 
         The smallest offset seen in that period is used, so one bad reading during a small
         correction is harmless.
         """
-        off_ms = (self._wall_ns() - steady_ns - self._base_ns) // 1_000_000 - self.ahead_ms
-        if abs(off_ms) <= CLOCK_TOLERANCE_MS:
+        offset_ms = (self._wall_ns() - steady_ns - self._base_ns) // 1_000_000 - self.ahead_ms
+        if abs(offset_ms) <= CLOCK_TOLERANCE_MS:
             self._pending_ms = 0
-        elif off_ms * self._pending_ms <= 0:
-            self._pending_ms, self._pending_since_ns = off_ms, steady_ns
-        elif abs(off_ms) < abs(self._pending_ms):
-            self._pending_ms = off_ms
+        elif offset_ms * self._pending_ms <= 0:
+            self._pending_ms, self._pending_since_ns = offset_ms, steady_ns
+        elif abs(offset_ms) < abs(self._pending_ms):
+            self._pending_ms = offset_ms
         if (
             abs(self._pending_ms) > CLOCK_TOLERANCE_MS
             and steady_ns >= self._pending_since_ns + HOLD_MS * 1_000_000

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import structlog
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.errors import OperationalError
 
 _log = structlog.get_logger("configuration")
@@ -27,36 +27,36 @@ class ConfigReloader:
         `OperationalError` on failure.
         """
         self._prepare = prepare
-        self._asked = asyncio.Event()
+        self._reload_requested = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self.is_usable = True
         """False if the last reload failed."""
 
     def ask(self) -> None:
         """Request a configuration reload. This is the SIGHUP handler."""
-        self._asked.set()
+        self._reload_requested.set()
 
     async def start(self) -> None:
-        self._task = in_background(self._serve(), "configuration")
+        self._task = start_background_task(self._serve_reload_requests(), "configuration")
 
     async def stop(self) -> None:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
 
-    async def _serve(self) -> None:
+    async def _serve_reload_requests(self) -> None:
         while True:
-            await self._asked.wait()
-            self._asked.clear()
-            await self.reread()
+            await self._reload_requested.wait()
+            self._reload_requested.clear()
+            await self.reload()
 
-    async def reread(self) -> None:
+    async def reload(self) -> None:
         """Reload and apply the configuration now. Never raises; on error the node keeps its current
         settings.
         """
         try:
-            take_over = await asyncio.to_thread(self._prepare)
-            changed = take_over()
+            apply_config = await asyncio.to_thread(self._prepare)
+            changes = apply_config()
         except OperationalError as error:
             self.is_usable = False
             _log.error("configuration not taken over", why=str(error))
@@ -65,4 +65,4 @@ class ConfigReloader:
             _log.exception("configuration not taken over")
         else:
             self.is_usable = True
-            _log.warning("configuration read again", **changed)
+            _log.warning("configuration read again", **changes)

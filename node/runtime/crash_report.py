@@ -17,13 +17,13 @@ from typing import Final
 from tallystick.common.atomic_files import sync_folder
 from tallystick.network.wire.errors import InvariantError
 from tallystick.node.core.effects import TraceEvent
-from tallystick.server.process.log_redaction import plain
+from tallystick.server.process.log_redaction import sanitize
 
 TRACE_EVENTS_MAX = 512
 """Trace events kept for the bundle: enough for two view changes among four nodes."""
 WRITE_SECONDS_MAX: Final = 5.0
 """Timeout for writing the bundle, which is a few hundred kB."""
-RESERVE: Final = "reserve"
+RESERVE_FILE: Final = "reserve"
 """Name of the file that reserves the space."""
 RESERVE_BYTES: Final = 64 * 1024
 """Reserved space, enough for the error, the status and about 100 trace events."""
@@ -34,45 +34,45 @@ def reserve_space(folder: Path) -> None:
     Raises `OSError` if there is not enough free space.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    path = folder / RESERVE
+    path = folder / RESERVE_FILE
     if path.exists() and path.stat().st_size == RESERVE_BYTES:
         return
-    handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        os.posix_fallocate(handle, 0, RESERVE_BYTES)
+        os.posix_fallocate(fd, 0, RESERVE_BYTES)
     except OSError:
         path.unlink()
         raise
     finally:
-        os.close(handle)
+        os.close(fd)
 
 
-def write_in_time(write: Callable[[], Path], seconds: float = WRITE_SECONDS_MAX) -> Path:
+def write_with_timeout(write: Callable[[], Path], seconds: float = WRITE_SECONDS_MAX) -> Path:
     """Run `write` on a separate thread and return its result or re-raise its exception. Raises
     `OSError` after `seconds`, so that a hung disk cannot keep a halted node from exiting.
     """
-    done: SimpleQueue[Path | Exception] = SimpleQueue()
+    results: SimpleQueue[Path | Exception] = SimpleQueue()
 
     def run() -> None:
         try:
-            done.put(write())
+            results.put(write())
         except Exception as error:  # noqa: BLE001  # re-raised below, in the waiting thread
-            done.put(error)
+            results.put(error)
 
     threading.Thread(target=run, name="diagnosis", daemon=True).start()
     try:
-        found = done.get(timeout=seconds)
+        result = results.get(timeout=seconds)
     except Empty:
         raise OSError("the disk is not responding") from None
-    if isinstance(found, Exception):
-        raise found
-    return found
+    if isinstance(result, Exception):
+        raise result
+    return result
 
 
 def write_diagnosis(
     folder: Path,
     now_ms: int,
-    sentence: str,
+    message: str,
     error: BaseException | None,
     status: object,
     trace: Iterable[tuple[int, TraceEvent]],
@@ -85,11 +85,11 @@ def write_diagnosis(
     bundle: dict[str, object] = {
         "format": "tallystick-diagnosis-1",
         "halted_at_ms": now_ms,
-        "sentence": sentence,
-        "error": None if error is None else _described(error),
-        "status": plain(status),
+        "sentence": message,
+        "error": None if error is None else _describe_error(error),
+        "status": sanitize(status),
         "trace": [
-            {"at_ms": at_ms, "event": event.name, "facts": plain(event.facts)}
+            {"at_ms": at_ms, "event": event.name, "facts": sanitize(event.facts)}
             for at_ms, event in trace
         ],
         "process": {"pid": os.getpid()},
@@ -97,57 +97,57 @@ def write_diagnosis(
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     path = folder / f"halt-{now_ms}.json"
     try:
-        _write(path, _encoded(bundle), os.O_CREAT)
+        _overwrite_and_sync(path, _encode_bundle(bundle), os.O_CREAT)
     except OSError:
         path.unlink(missing_ok=True)
-        reserve = folder / RESERVE
+        reserve = folder / RESERVE_FILE
         if not reserve.exists():
             raise
-        _write(reserve, _shortened(bundle), 0)
+        _overwrite_and_sync(reserve, _encode_truncated_bundle(bundle), 0)
         reserve.rename(path)
     sync_folder(folder)
     return path
 
 
-def _write(path: Path, data: bytes, flags: int) -> None:
+def _overwrite_and_sync(path: Path, data: bytes, flags: int) -> None:
     """Overwrite a file in place and sync it. Reusing its allocated blocks works even on a full
     disk.
     """
-    handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC | flags, 0o600)
-    with os.fdopen(handle, "wb") as file:
+    fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC | flags, 0o600)
+    with os.fdopen(fd, "wb") as file:
         file.write(data)
         file.truncate()
         file.flush()
-        os.fsync(handle)
+        os.fsync(fd)
 
 
-def _encoded(bundle: dict[str, object]) -> bytes:
+def _encode_bundle(bundle: dict[str, object]) -> bytes:
     return json.dumps(bundle, indent=1, ensure_ascii=False).encode("utf-8", "replace")
 
 
-def _shortened(bundle: dict[str, object]) -> bytes:
+def _encode_truncated_bundle(bundle: dict[str, object]) -> bytes:
     """Encode the bundle, dropping the oldest trace events until it fits in `RESERVE_BYTES`."""
     trace = bundle["trace"]
-    steps: list[object] = trace if isinstance(trace, list) else []
-    while len(data := _encoded({**bundle, "trace": steps})) > RESERVE_BYTES and steps:
-        steps = steps[len(steps) // 2 + 1 :]
+    events: list[object] = trace if isinstance(trace, list) else []
+    while len(data := _encode_bundle({**bundle, "trace": events})) > RESERVE_BYTES and events:
+        events = events[len(events) // 2 + 1 :]
     if len(data) > RESERVE_BYTES:
-        data = _encoded({**bundle, "trace": [], "status": None, "error": None})
+        data = _encode_bundle({**bundle, "trace": [], "status": None, "error": None})
     return data
 
 
-def _described(error: BaseException) -> dict[str, object]:
+def _describe_error(error: BaseException) -> dict[str, object]:
     """Return the type, message, details and stack trace of an error and its causes. Local variables
     are never included.
     """
-    own = isinstance(error, InvariantError)
-    described: dict[str, object] = {
+    is_invariant_error = isinstance(error, InvariantError)
+    description: dict[str, object] = {
         "type": type(error).__name__,
-        "sentence": error.sentence if isinstance(error, InvariantError) else plain(str(error)),
-        "facts": plain(error.facts) if isinstance(error, InvariantError) else {},
-        "ours": own,
+        "sentence": error.sentence if isinstance(error, InvariantError) else sanitize(str(error)),
+        "facts": sanitize(error.facts) if isinstance(error, InvariantError) else {},
+        "ours": is_invariant_error,
         "places": [line.rstrip() for line in traceback.format_tb(error.__traceback__)],
     }
     if error.__cause__ is not None:
-        described["cause"] = _described(error.__cause__)
-    return described
+        description["cause"] = _describe_error(error.__cause__)
+    return description

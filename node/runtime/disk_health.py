@@ -25,7 +25,7 @@ STUCK_SECONDS: Final = 3.0
 """Duration at which a single write is reported as stuck. Contention with other workloads does not
 cause delays this long.
 """
-WRITES: Final = 16
+SAMPLED_WRITES: Final = 16
 """Number of recent writes used for the median."""
 RECENT_SECONDS: Final = 60.0
 """Writes older than this are ignored."""
@@ -47,27 +47,27 @@ class DiskHealth:
     def __init__(self, folder: Path, steady_s: Callable[[], float] = time.monotonic) -> None:
         self._folder = folder
         self._steady_s = steady_s
-        self._writes: deque[tuple[float, float]] = deque(maxlen=WRITES)
+        self._writes: deque[tuple[float, float]] = deque(maxlen=SAMPLED_WRITES)
         """Recent writes as (end time, duration), in seconds."""
-        self._began_s: float | None = None
-        self._folder_trouble: str | None = None
+        self._write_started_s: float | None = None
+        self._folder_problem: str | None = None
         self._reported: tuple[str, ...] = ()
-        self._ending = threading.Event()
+        self._stopping = threading.Event()
         self.free_bytes = 0
         """Free disk space available to this process at the last check."""
 
     # Called by the writer -----------------------------------------------------------------------
 
-    def begin(self) -> None:
+    def begin_write(self) -> None:
         """Record the start of a write. Called by the disk writer."""
-        self._began_s = self._steady_s()
+        self._write_started_s = self._steady_s()
 
-    def end(self) -> None:
+    def end_write(self) -> None:
         """Record that the current write is durable. Called by the disk writer."""
-        now_s, began_s = self._steady_s(), self._began_s
-        if began_s is not None:
-            self._writes.append((now_s, now_s - began_s))
-        self._began_s = None
+        now_s, started_s = self._steady_s(), self._write_started_s
+        if started_s is not None:
+            self._writes.append((now_s, now_s - started_s))
+        self._write_started_s = None
 
     # Folder checks
 
@@ -78,30 +78,30 @@ class DiskHealth:
         threading.Thread(target=self._monitor, name="disk-health", daemon=True).start()
 
     async def stop(self) -> None:
-        self._ending.set()
+        self._stopping.set()
 
     def _monitor(self) -> None:
-        while not self._ending.is_set():
-            self.look()
-            self._ending.wait(CHECK_INTERVAL_SECONDS)
+        while not self._stopping.is_set():
+            self.check()
+            self._stopping.wait(CHECK_INTERVAL_SECONDS)
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check the folder once, and log when a disk problem starts or ends."""
-        self._folder_trouble = self._check_folder()
-        now = self.troubles()
-        if bool(now) != bool(self._reported):
-            if now:
-                _log.warning("disk trouble", sentences=now)
+        self._folder_problem = self._find_folder_problem()
+        problems = self.list_problems()
+        if bool(problems) != bool(self._reported):
+            if problems:
+                _log.warning("disk trouble", sentences=problems)
             else:
                 _log.info("the disk is well again")
-        self._reported = now
+        self._reported = problems
 
-    def _check_folder(self) -> str | None:
+    def _find_folder_problem(self) -> str | None:
         try:
-            found = os.statvfs(self._folder)
+            stats = os.statvfs(self._folder)
         except OSError as error:
             return f"the data folder {self._folder} cannot be read: {error.strerror}"
-        self.free_bytes = found.f_bavail * found.f_frsize
+        self.free_bytes = stats.f_bavail * stats.f_frsize
         if not os.access(self._folder, os.W_OK | os.X_OK):
             return f"the data folder {self._folder} is not writable by this node's user"
         if self.free_bytes < FREE_BYTES_MIN:
@@ -110,27 +110,29 @@ class DiskHealth:
 
     # Status
 
-    def write_seconds(self) -> float:
+    def write_latency_s(self) -> float:
         """Return the current synced write latency: the median of recent writes, or the age of the
         write in progress if that is greater.
         """
-        now_s, began_s = self._steady_s(), self._began_s
-        recent = [took_s for ended_s, took_s in tuple(self._writes) if now_s - ended_s < RECENT_SECONDS]  # fmt: skip
-        usual_s = median(recent) if recent else 0.0
-        return max(usual_s, 0.0 if began_s is None else now_s - began_s)
+        now_s, started_s = self._steady_s(), self._write_started_s
+        durations = [duration_s for ended_s, duration_s in tuple(self._writes) if now_s - ended_s < RECENT_SECONDS]  # fmt: skip
+        median_s = median(durations) if durations else 0.0
+        return max(median_s, 0.0 if started_s is None else now_s - started_s)
 
-    def troubles(self) -> tuple[str, ...]:
+    def list_problems(self) -> tuple[str, ...]:
         """Return a message for each current disk problem, or an empty tuple if the disk is healthy.
         Performs no I/O.
         """
-        now_s, began_s = self._steady_s(), self._began_s
-        found: list[str] = []
-        if began_s is not None and now_s - began_s >= STUCK_SECONDS:
-            found.append(
-                f"this node's disk is slow: a write has taken {now_s - began_s:.1f} s so far"
+        now_s, started_s = self._steady_s(), self._write_started_s
+        problems: list[str] = []
+        if started_s is not None and now_s - started_s >= STUCK_SECONDS:
+            problems.append(
+                f"this node's disk is slow: a write has taken {now_s - started_s:.1f} s so far"
             )
-        elif len(self._writes) == WRITES and self.write_seconds() >= SLOW_SECONDS:
-            found.append(f"this node's disk is slow: a write takes {self.write_seconds():.1f} s")
-        if self._folder_trouble is not None:
-            found.append(self._folder_trouble)
-        return tuple(found)
+        elif len(self._writes) == SAMPLED_WRITES and self.write_latency_s() >= SLOW_SECONDS:
+            problems.append(
+                f"this node's disk is slow: a write takes {self.write_latency_s():.1f} s"
+            )
+        if self._folder_problem is not None:
+            problems.append(self._folder_problem)
+        return tuple(problems)

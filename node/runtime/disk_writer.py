@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from queue import Empty, SimpleQueue
 from typing import Protocol
 
-from tallystick.network.wire.errors import OperationalError, present
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.node.core.effects import DiskBatch
 from tallystick.node.runtime.disk_health import DiskHealth
 
@@ -94,7 +94,7 @@ class BatchWriter(Protocol):
         """
         ...
 
-    def hand_over(self, batch: DiskBatch) -> None: ...
+    def enqueue(self, batch: DiskBatch) -> None: ...
 
     def expedite(self) -> None:
         """Start writing the batches that were delayed because nothing waited for them."""
@@ -108,7 +108,7 @@ class BatchWriter(Protocol):
 class DiskWriter:
     """Writes batches to disk on a dedicated thread.
 
-    Implements `BatchWriter`. Call `hand_over` only on the event loop thread.
+    Implements `BatchWriter`. Call `enqueue` only on the event loop thread.
     """
 
     def __init__(
@@ -127,7 +127,7 @@ class DiskWriter:
         self._guard = guard
         self._guard_sync_s = guard_sync_s
         self._health = health
-        self._waiting: SimpleQueue[DiskBatch | None] = SimpleQueue()
+        self._thread_queue: SimpleQueue[DiskBatch | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="disk-writer", daemon=True)
         self._guard_due_s: float | None = None
         """Deadline for syncing the double-sign guard file, or None if it is already synced."""
@@ -136,19 +136,19 @@ class DiskWriter:
         """What the event loop has not passed to the thread yet, in order."""
         self._deferral: asyncio.TimerHandle | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._ended: asyncio.Event | None = None
-        self._on_written: Callable[[GroupCommit], None] = lambda written: None
+        self._stopped: asyncio.Event | None = None
+        self._on_written: Callable[[GroupCommit], None] = lambda commit: None
         self._on_error: Callable[[Exception], None] = lambda error: None
 
     def start(
         self, on_written: Callable[[GroupCommit], None], on_error: Callable[[Exception], None]
     ) -> None:
         self._loop = asyncio.get_running_loop()
-        self._ended = asyncio.Event()
+        self._stopped = asyncio.Event()
         self._on_written, self._on_error = on_written, on_error
         self._thread.start()
 
-    def hand_over(self, batch: DiskBatch) -> None:
+    def enqueue(self, batch: DiskBatch) -> None:
         """Queue a batch of database changes for the writer thread.
 
         The batch must already be staged in the store. It reaches the writer thread only after the
@@ -159,99 +159,101 @@ class DiskWriter:
         self._queued.append(batch)
         loop = asyncio.get_running_loop()
         if batch.awaited or len(batch.pairs) > DEFERRED_ROWS_MAX:
-            loop.call_soon(self._pass_on)
+            loop.call_soon(self._flush_to_thread)
         elif self._deferral is None:
-            self._deferral = loop.call_later(DEFER_SECONDS, self._pass_on)
+            self._deferral = loop.call_later(DEFER_SECONDS, self._flush_to_thread)
 
     def expedite(self) -> None:
         if self._deferral is not None:
-            self._pass_on()
+            self._flush_to_thread()
 
-    def _pass_on(self) -> None:
+    def _flush_to_thread(self) -> None:
         """Pass the queued batches to the writer thread."""
         if self._deferral is not None:
             self._deferral.cancel()
             self._deferral = None
         for batch in self._queued:
-            self._waiting.put(batch)
+            self._thread_queue.put(batch)
         self._queued.clear()
 
     async def stop(self) -> None:
         """Write all queued batches, then stop the thread."""
-        if self._ended is None:
+        if self._stopped is None:
             return
         self._queued.append(None)
-        self._pass_on()
-        await self._ended.wait()
+        self._flush_to_thread()
+        await self._stopped.wait()
         self._thread.join()
 
     def _run(self) -> None:
-        loop = present(self._loop, "the disk writer has no event loop")
+        loop = require_present(self._loop, "the disk writer has no event loop")
         try:
-            while batches := self._next():
-                began = time.perf_counter()
-                self._timed(self._write, batches)
-                written = GroupCommit(
-                    tuple(batch.token for batch in batches), time.perf_counter() - began
+            while batches := self._next_batches():
+                started = time.perf_counter()
+                self._run_timed(self._write_batches, batches)
+                commit = GroupCommit(
+                    tuple(batch.token for batch in batches), time.perf_counter() - started
                 )
-                _call_on_loop(loop, self._durable, written)
+                _call_on_loop(loop, self._on_durable, commit)
             self._sync_guard()
         except Exception as error:  # noqa: BLE001  # whatever it is, nothing after it is durable
             _call_on_loop(loop, self._on_error, error)
         finally:
-            _call_on_loop(loop, present(self._ended, "the disk writer was never started").set)
+            _call_on_loop(
+                loop, require_present(self._stopped, "the disk writer was never started").set
+            )
 
-    def _next(self) -> list[DiskBatch]:
+    def _next_batches(self) -> list[DiskBatch]:
         """Wait for at least one batch and return the queued batches, or an empty list if the thread
         should stop.
         """
-        first = self._wait()
+        batch = self._wait_for_batch()
         batches: list[DiskBatch] = []
-        while first is not None:
-            batches.append(first)
+        while batch is not None:
+            batches.append(batch)
             if len(batches) == BATCHES_PER_WRITE_MAX:
                 break
             try:
-                first = self._waiting.get_nowait()
+                batch = self._thread_queue.get_nowait()
             except Empty:
                 break
         else:
             if batches:
-                self._waiting.put(None)  # write these first, then end
+                self._thread_queue.put(None)  # write these first, then end
         return batches
 
-    def _wait(self) -> DiskBatch | None:
+    def _wait_for_batch(self) -> DiskBatch | None:
         """Wait for the next batch and return it, or None to stop. Syncs the double-sign guard file
         when due, even if no batch arrives.
         """
         if self._guard_due_s is not None:
-            left_s = self._guard_due_s - time.monotonic()
-            if left_s > 0:
+            remaining_s = self._guard_due_s - time.monotonic()
+            if remaining_s > 0:
                 try:
-                    return self._waiting.get(timeout=left_s)
+                    return self._thread_queue.get(timeout=remaining_s)
                 except Empty:
                     pass
             self._sync_guard()
-        return self._waiting.get()
+        return self._thread_queue.get()
 
     def _sync_guard(self) -> None:
         if self._guard is not None and self._guard_due_s is not None:
-            self._timed(self._guard.sync)
+            self._run_timed(self._guard.sync)
             self._guard_due_s = None
 
-    def _timed(self, write: Callable[..., None], *arguments: object) -> None:
+    def _run_timed(self, write: Callable[..., None], *args: object) -> None:
         """Call `write`, and report its start and end to the disk health monitor.
 
         A failed write is never marked as ended, so the halting node's last report points to the
         disk.
         """
         if self._health is not None:
-            self._health.begin()
-        write(*arguments)
+            self._health.begin_write()
+        write(*args)
         if self._health is not None:
-            self._health.end()
+            self._health.end_write()
 
-    def _write(self, batches: Sequence[DiskBatch]) -> None:
+    def _write_batches(self, batches: Sequence[DiskBatch]) -> None:
         pairs = [batch.pairs for batch in batches if batch.pairs]
         if pairs:
             self._store.write(pairs)
@@ -266,20 +268,20 @@ class DiskWriter:
             if self._guard_due_s is None:
                 self._guard_due_s = time.monotonic() + self._guard_sync_s
 
-    def _durable(self, written: GroupCommit) -> None:
+    def _on_durable(self, commit: GroupCommit) -> None:
         """Drop the in-memory copies of batches that are now on disk, then notify the caller that
         they are durable. Runs on the event loop.
         """
-        for token in written.tokens:
+        for token in commit.tokens:
             self._store.release(self._marks.pop(token))
-        self._on_written(written)
+        self._on_written(commit)
 
 
 def _call_on_loop(
-    loop: asyncio.AbstractEventLoop, call: Callable[..., object], *facts: object
+    loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object
 ) -> None:
     try:
-        loop.call_soon_threadsafe(call, *facts)
+        loop.call_soon_threadsafe(callback, *args)
     except RuntimeError:
         # The event loop is closed, so the process is exiting and there is nothing to notify.
         return

@@ -40,20 +40,24 @@ from tallystick.node.core.events import (
     BodiesChecked,
     ClockSet,
     Event,
-    Forget,
     PeerDown,
     PeerFrame,
     PeerUp,
     Persisted,
+    PruneRows,
     Tick,
     Wait,
 )
 from tallystick.node.core.ports import Pairs
 from tallystick.node.runtime.clock import Clock
-from tallystick.node.runtime.crash_report import TRACE_EVENTS_MAX, write_diagnosis, write_in_time
+from tallystick.node.runtime.crash_report import (
+    TRACE_EVENTS_MAX,
+    write_diagnosis,
+    write_with_timeout,
+)
 from tallystick.node.runtime.disk_writer import BatchWriter, GroupCommit
 from tallystick.node.runtime.leadership import Leadership
-from tallystick.node.runtime.signature_workers import SLICE, Verifiers
+from tallystick.node.runtime.signature_workers import SLICE_SIZE, Verifiers
 from tallystick.node.runtime.submissions import Submissions
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.timer import DeadlineTimer
@@ -74,7 +78,7 @@ class FinalBlockNotifier:
             self._next = asyncio.get_running_loop().create_future()
         await asyncio.shield(self._next)
 
-    def wake(self) -> None:
+    def notify(self) -> None:
         """Wake all callers of `next` because a block has become final."""
         if self._next is not None:
             self._next.set_result(None)
@@ -107,7 +111,7 @@ class ReplicaPort(Protocol[ReaderT_co, StatusT_co]):
     def reader(self) -> ReaderT_co: ...
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the core can currently accept new transactions."""
         ...
 
@@ -136,14 +140,14 @@ class Network(Protocol):
         ...
 
 
-class Sealable(Protocol):
+class DisableableSigner(Protocol):
     """A signer that can be permanently disabled by calling `seal`."""
 
     def seal(self) -> None: ...
 
 
 @dataclass(slots=True)
-class _Pending:
+class _PendingBatch:
     """A batch that is being written, and the messages to send once it is durable."""
 
     token: int
@@ -165,7 +169,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         verifiers: Verifiers,
         telemetry: Telemetry,
         diagnosis_folder: Path,
-        signer: Sealable | None = None,
+        signer: DisableableSigner | None = None,
     ) -> None:
         """Create the driver. `signer` is None for a node that does not sign."""
         self._replica = replica
@@ -178,18 +182,18 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         self._telemetry = telemetry
         self._diagnosis_folder = diagnosis_folder
         self._signer = signer
-        self._pending: deque[_Pending] = deque()
+        self._pending: deque[_PendingBatch] = deque()
         self._tokens = count(1)
-        self._submissions = Submissions(self._step, self._tokens)
+        self._submissions = Submissions(self._handle_event, self._tokens)
         self.leadership = Leadership(
-            self._step, lambda: replica.leads, self._tokens, self._why_not_running
+            self._handle_event, lambda: replica.leads, self._tokens, self._not_running_reason
         )
-        self.arrivals = FinalBlockNotifier()
+        self.final_blocks = FinalBlockNotifier()
         self.rebind_logger()
         self._checks: asyncio.Queue[CheckBodies] = asyncio.Queue()
         self._checkers: list[asyncio.Task[None]] = []
         self._trace: deque[tuple[int, TraceEvent]] = deque(maxlen=TRACE_EVENTS_MAX)
-        self._wake_up = DeadlineTimer(clock.steady_ms, lambda: self._step(Tick()))
+        self._tick_timer = DeadlineTimer(clock.steady_ms, lambda: self._handle_event(Tick()))
         telemetry.watch(
             "clock_ahead_seconds",
             "Local clock minus ledger time, in seconds.",
@@ -206,32 +210,34 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         replica. The replica schedules the later ticks itself.
         """
         self._running = True
-        self._writer.start(self._on_written, self._fail)
-        for number in range(self._verifiers.parallel):
-            self._checkers.append(asyncio.create_task(self._check(), name=f"checks-{number}"))
-        self._step(Tick())
+        self._writer.start(self._on_written, self._halt_on_error)
+        for index in range(self._verifiers.parallel):
+            self._checkers.append(
+                asyncio.create_task(self._process_checks(), name=f"checks-{index}")
+            )
+        self._handle_event(Tick())
 
     async def stop(self) -> None:
         """Stop handling events, flush queued batches, and notify waiting clients that their outcome
         is unknown.
         """
         self._running = False
-        self._wake_up.cancel()
+        self._tick_timer.cancel()
         for task in self._checkers:
             task.cancel()
         await asyncio.gather(*self._checkers, return_exceptions=True)
-        self._abandon("the node is stopping")
+        self._fail_waiters("the node is stopping")
         await self._writer.stop()
 
     def on_peer_up(self, peer: NodeId) -> None:
-        self._step(PeerUp(peer))
+        self._handle_event(PeerUp(peer))
 
     def on_peer_down(self, peer: NodeId) -> None:
-        self._step(PeerDown(peer))
+        self._handle_event(PeerDown(peer))
 
     def on_frame(self, peer: NodeId, frame: bytes) -> None:
         """Handle a message from a peer immediately, without creating a task or queueing it."""
-        self._step(PeerFrame(peer, frame))
+        self._handle_event(PeerFrame(peer, frame))
 
     async def submit(
         self,
@@ -252,17 +258,17 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             raise Refused(RejectReason.NOT_READY, self._halted or "")
         return await self._submissions.submit(bodies, wait, participant, timeout_s)
 
-    def forget(self, pairs: Pairs, read_at: int) -> None:
+    def prune_rows(self, deletions: Pairs, read_height: int) -> None:
         """Ask the replica to prune old ledger rows as part of its next database write.
 
-        See `events.Forget` for the arguments.
+        See `events.PruneRows` for the arguments.
         """
-        self._step(Forget(pairs, read_at))
+        self._handle_event(PruneRows(deletions, read_height))
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the core can currently accept new transactions."""
-        return self._replica.has_room
+        return self._replica.has_capacity
 
     @property
     def reader(self) -> ReaderT_co:
@@ -288,9 +294,9 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
 
         The logger is cached because a lazy logger would be rebuilt for every trace event.
         """
-        self._story = _log.bind()
+        self._trace_log = _log.bind()
 
-    def _why_not_running(self) -> str | None:
+    def _not_running_reason(self) -> str | None:
         return None if self._running else self._halted or "the node is not running"
 
     async def wait_halted(self) -> str:
@@ -313,46 +319,46 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
 
     # Event handling
 
-    def _step(self, event: Event) -> None:
+    def _handle_event(self, event: Event) -> None:
         if not self._running:
             return None
         now_ms, ahead_ms = self._clock.steady_ms(), self._clock.ahead_ms
         if ahead_ms != self._ahead_ms:
             self._ahead_ms = ahead_ms
-            self._step(ClockSet(ahead_ms))
-            return self._step(event)
+            self._handle_event(ClockSet(ahead_ms))
+            return self._handle_event(event)
         try:
-            self._apply(self._replica.handle(event, now_ms), now_ms)
+            self._apply_effects(self._replica.handle(event, now_ms), now_ms)
         except Exception as error:  # noqa: BLE001  # a half-done step must not be followed by another
-            self._fail(error)
+            self._halt_on_error(error)
 
-    def _apply(self, effects: Effects, now_ms: int) -> None:
+    def _apply_effects(self, effects: Effects, now_ms: int) -> None:
         for event in effects.trace:
-            self._note(now_ms, event)
-        for urgent in effects.immediate:
-            self._release(urgent)
+            self._record_trace(now_ms, event)
+        for immediate in effects.immediate:
+            self._dispatch(immediate)
         if not self._running:
             return
         if effects.persist is not None:
-            self._hand_over(effects.persist, effects.after_persist)
+            self._enqueue_batch(effects.persist, effects.after_persist)
         elif self._pending:
             self._pending[-1].held.extend(effects.after_persist)
         else:
             for outgoing in effects.after_persist:
-                self._release(outgoing)
+                self._dispatch(outgoing)
         if effects.deadline_ms is not None:
-            self._wake_up.set(effects.deadline_ms, now_ms)
+            self._tick_timer.set(effects.deadline_ms, now_ms)
 
-    def _hand_over(self, batch: DiskBatch, held: Sequence[Outgoing]) -> None:
-        self._pending.append(_Pending(batch.token, list(held)))
-        self._writer.hand_over(batch)
+    def _enqueue_batch(self, batch: DiskBatch, held_messages: Sequence[Outgoing]) -> None:
+        self._pending.append(_PendingBatch(batch.token, list(held_messages)))
+        self._writer.enqueue(batch)
 
-    def _on_written(self, written: GroupCommit) -> None:
+    def _on_written(self, commit: GroupCommit) -> None:
         """Handle a completed disk write: send the messages that were waiting for it, in order, and
         notify the replica.
         """
-        self._telemetry.on_written(written)
-        for token in written.tokens:
+        self._telemetry.on_written(commit)
+        for token in commit.tokens:
             if not self._running:
                 return
             try:
@@ -361,13 +367,13 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
                     pending.token == token, "batches became durable out of order", token=token
                 )
                 for outgoing in pending.held:
-                    self._release(outgoing)
-            except Exception as error:  # noqa: BLE001  # as in `_step`
-                self._fail(error)
+                    self._dispatch(outgoing)
+            except Exception as error:  # noqa: BLE001  # as in `_handle_event`
+                self._halt_on_error(error)
                 return
-            self._step(Persisted(token))
+            self._handle_event(Persisted(token))
 
-    def _release(self, outgoing: Outgoing) -> None:
+    def _dispatch(self, outgoing: Outgoing) -> None:
         if not self._running:
             return  # halted in the middle of this step
         match outgoing:
@@ -380,17 +386,17 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             case Reply(token, answers):
                 self._submissions.reply(token, answers)
             case Readable(token):
-                self.leadership.readable(token)
-            case Halt(sentence):
-                self._halt(sentence, None)
+                self.leadership.on_readable(token)
+            case Halt(reason):
+                self._halt(reason, None)
             case _:
                 assert_never(outgoing)
 
-    def _note(self, now_ms: int, event: TraceEvent) -> None:
+    def _record_trace(self, now_ms: int, event: TraceEvent) -> None:
         self._trace.append((now_ms, event))
         self._telemetry.on_trace(event)
         if event.name == "block-final":
-            self.arrivals.wake()
+            self.final_blocks.notify()
         if event.name == "alarm":
             _log.warning("alarm", **event.facts)
         if event.name == "peer-garbage":
@@ -401,11 +407,11 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
                 facts=dict(event.facts),
             )
             self._network.blame(NodeId(int(str(peer))))
-        self._story.debug("trace", name=event.name, facts=event.facts)
+        self._trace_log.debug("trace", name=event.name, facts=event.facts)
 
     # Signature checks
 
-    async def _check(self) -> None:
+    async def _process_checks(self) -> None:
         """Process queued signature checks and pass the results to the core, until cancelled. Small
         requests are combined, because one larger batch is cheaper to verify.
         """
@@ -413,7 +419,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
             while True:
                 jobs = [await self._checks.get()]
                 bodies, ids = list(jobs[0].bodies), list(jobs[0].ids)
-                while len(bodies) < SLICE and not self._checks.empty():
+                while len(bodies) < SLICE_SIZE and not self._checks.empty():
                     jobs.append(self._checks.get_nowait())
                     bodies += jobs[-1].bodies
                     ids += jobs[-1].ids
@@ -421,49 +427,53 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
                 start = 0
                 for job in jobs:
                     end = start + len(job.bodies)
-                    self._step(BodiesChecked(job.token, verdicts[start:end]))
+                    self._handle_event(BodiesChecked(job.token, verdicts[start:end]))
                     start = end
                 if not self._checks.empty():  # `get` would return without yielding to the loop
                     await asyncio.sleep(0)
                     await asyncio.sleep(0)
         except Exception as error:  # noqa: BLE001  # a lost check is a lost transaction
-            self._fail(error)
+            self._halt_on_error(error)
 
     # Halting ------------------------------------------------------------------------------------
 
-    def _fail(self, error: Exception) -> None:
-        kind = {
+    def _halt_on_error(self, error: Exception) -> None:
+        labels = {
             InvariantError: "internal invariant violated",
             OperationalError: "operational error",
         }
-        self._halt(f"{kind.get(type(error), 'a step failed')}: {error}", error)
+        self._halt(f"{labels.get(type(error), 'a step failed')}: {error}", error)
 
-    def _halt(self, sentence: str, error: Exception | None) -> None:
+    def _halt(self, reason: str, error: Exception | None) -> None:
         """Halt the node permanently. Disable the signer first, then write the diagnostic bundle."""
         if self._halted is not None:
             return
         self._running = False
-        self._halted = sentence
+        self._halted = reason
         if self._signer is not None:
             self._signer.seal()
-        self._wake_up.cancel()
-        self._abandon(sentence)
+        self._tick_timer.cancel()
+        self._fail_waiters(reason)
         try:
-            folder, now_ms, status = self._diagnosis_folder, self._clock(), self._last_status()
-            path = write_in_time(
-                lambda: write_diagnosis(folder, now_ms, sentence, error, status, self._trace)
+            folder, now_ms, status = (
+                self._diagnosis_folder,
+                self._clock(),
+                self._read_status_safely(),
             )
-            _log.critical("halted", sentence=sentence, diagnosis=str(path))
-        except Exception as trouble:  # noqa: BLE001  # the node must end, whatever becomes of its word
-            _log.critical("halted", sentence=sentence, no_diagnosis=str(trouble))
+            path = write_with_timeout(
+                lambda: write_diagnosis(folder, now_ms, reason, error, status, self._trace)
+            )
+            _log.critical("halted", sentence=reason, diagnosis=str(path))
+        except Exception as diagnosis_error:  # noqa: BLE001  # the node must end, whatever becomes of its word
+            _log.critical("halted", sentence=reason, no_diagnosis=str(diagnosis_error))
         self._halt_signal.set()
 
-    def _last_status(self) -> object:
+    def _read_status_safely(self) -> object:
         try:
             return self._replica.status()
         except Exception as error:  # noqa: BLE001  # a broken replica may not even know itself
             return {"unknown": str(error)}
 
-    def _abandon(self, sentence: str) -> None:
-        self._submissions.abandon(sentence)
-        self.leadership.abandon(sentence)
+    def _fail_waiters(self, reason: str) -> None:
+        self._submissions.fail_all(reason)
+        self.leadership.fail_all(reason)

@@ -46,25 +46,25 @@ class Leadership:
     def __init__(
         self,
         step: Callable[[Event], None],
-        leads: Callable[[], bool],
+        is_leader: Callable[[], bool],
         tokens: Iterator[int],
-        why_not: Callable[[], str | None],
+        not_running_reason: Callable[[], str | None],
     ) -> None:
         """Create the handler for quorum reads and leadership transfer from callbacks into the
         node's event loop.
 
-        `step` sends an event to the core, `leads` reports whether this validator is the leader, and
-        `why_not` returns why the node is not running, or None.
+        `step` sends an event to the core, `is_leader` reports whether this validator is the leader,
+        and `not_running_reason` returns why the node is not running, or None.
         """
         self._step = step
-        self._leads = leads
+        self._is_leader = is_leader
         self._tokens = tokens
-        self._why_not = why_not
+        self._not_running_reason = not_running_reason
         self._reads: dict[int, asyncio.Future[None]] = {}
         self.readiness: ReadinessSigner | None = None
         """Signs readiness for a protocol level, or None if this node cannot sign."""
 
-    async def read_at_quorum(self, timeout_s: float = READ_SECONDS) -> None:
+    async def confirm_quorum_read(self, timeout_s: float = READ_SECONDS) -> None:
         """Wait until the local certified ledger includes every block that was final on any node at
         the time of the call.
 
@@ -88,54 +88,54 @@ class Leadership:
             if future.cancelled():
                 self._step(ClientGone(token))
 
-    def readable(self, token: int) -> None:
+    def on_readable(self, token: int) -> None:
         """Resume a waiting read, because a quorum has confirmed that this node is up to date.
 
         `token` identifies the read. Does nothing if the read is no longer waiting.
         """
-        reading = self._reads.get(token)
-        if reading is not None and not reading.done():
-            reading.set_result(None)
+        future = self._reads.get(token)
+        if future is not None and not future.done():
+            future.set_result(None)
 
-    def abandon(self, sentence: str) -> None:
+    def fail_all(self, reason: str) -> None:
         """Refuse all waiting readers with NOT_READY, because the node is stopping."""
-        for reading in self._reads.values():
-            if not reading.done():
-                reading.set_exception(Refused(RejectReason.NOT_READY, sentence))
+        for future in self._reads.values():
+            if not future.done():
+                future.set_exception(Refused(RejectReason.NOT_READY, reason))
 
-    async def hand_over(self, to: NodeId | None, timeout_s: float = HAND_OVER_SECONDS) -> bool:
-        """Transfer leadership to validator `to`, or to any validator if None, and return whether
-        that succeeded in time. Raises `Refused` with NOT_LEADER if this validator is not the
-        leader.
+    async def hand_over(self, target: NodeId | None, timeout_s: float = HAND_OVER_SECONDS) -> bool:
+        """Transfer leadership to validator `target`, or to any validator if None, and return
+        whether that succeeded in time. Raises `Refused` with NOT_LEADER if this validator is not
+        the leader.
         """
         self._check_running()
-        if not self._leads():
+        if not self._is_leader():
             raise Refused(RejectReason.NOT_LEADER)
-        self._step(HandOver(to))
-        looks = int(timeout_s / TRANSFER_POLL_S)
-        while self._leads() and looks:
-            looks -= 1
+        self._step(HandOver(target))
+        polls_left = int(timeout_s / TRANSFER_POLL_S)
+        while self._is_leader() and polls_left:
+            polls_left -= 1
             await asyncio.sleep(TRANSFER_POLL_S)
-        return not self._leads()
+        return not self._is_leader()
 
-    async def ready_for(self, level: int) -> Ready:
+    async def sign_level_readiness(self, level: int) -> Ready:
         """Return this validator's signed statement that it is ready for a protocol level. Raises
         `Refused` with NOT_READY or WRONG_LEVEL.
         """
         self._check_running()
         if self.readiness is None:
             raise Refused(RejectReason.NOT_READY, "this node has no vote key")
-        return self.readiness.ready_for(level)
+        return self.readiness.sign_readiness(level)
 
     async def resign(self) -> None:
         """Transfer leadership before shutdown if this validator is the leader, so that the others
         need not wait for a timeout. Never raises `Refused`.
         """
         with contextlib.suppress(Refused):
-            took_over = await self.hand_over(None)
-            _log.info("handed over before the stop", took_over=took_over)
+            transferred = await self.hand_over(None)
+            _log.info("handed over before the stop", took_over=transferred)
 
     def _check_running(self) -> None:
-        sentence = self._why_not()
-        if sentence is not None:
-            raise Refused(RejectReason.NOT_READY, sentence)
+        reason = self._not_running_reason()
+        if reason is not None:
+            raise Refused(RejectReason.NOT_READY, reason)

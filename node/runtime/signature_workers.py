@@ -1,8 +1,8 @@
 """Runs transaction checks inline, in threads or in processes, behind a single interface.
 
-Transactions are checked in slices of at most `SLICE`, yielding to the event loop in between so that
-votes are not delayed. In measurements on two cores, inline checking is fastest over 60 s, while
-threads help in short runs but add latency. Processes pay off from four cores.
+Transactions are checked in slices of at most `SLICE_SIZE`, yielding to the event loop in between so
+that votes are not delayed. In measurements on two cores, inline checking is fastest over 60 s,
+while threads help in short runs but add latency. Processes pay off from four cores.
 
 This module also measures the CPU time of all checks and of a sample of bare signature
 verifications, which the benchmark uses as its baseline.
@@ -23,20 +23,20 @@ from typing import Protocol
 import structlog
 
 from tallystick.common.child_processes import spawn_context
-from tallystick.network.wire.errors import OperationalError, present
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.keys import verify_spend
 from tallystick.node.core.events import BodyVerdict, CheckedBody
 
-SLICE = 256
+SLICE_SIZE = 256
 """Transactions checked without yielding, about 11 ms on 2026 hardware. Larger slices gain nothing,
 and smaller ones cost event loop iterations.
 """
 
-SAMPLED = 8
+SAMPLE_SIZE = 8
 """Transactions per timing sample."""
 
-SAMPLE_EVERY = 8 * SLICE
+SAMPLE_EVERY = 8 * SLICE_SIZE
 """Transactions between timing samples. Sampling adds 0.4% to the cost of checks."""
 
 HANDOFF_MIN = 8
@@ -105,20 +105,25 @@ class InlineVerifiers:
         self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
     ) -> tuple[BodyVerdict, ...]:
         verdicts: list[BodyVerdict] = []
-        for start in range(0, len(bodies), SLICE):
+        for start in range(0, len(bodies), SLICE_SIZE):
             if start:
                 # Yield twice: the first iteration reads the sockets, and the second delivers their
                 # frames.
                 await asyncio.sleep(0)
                 await asyncio.sleep(0)
-            part, names = bodies[start : start + SLICE], ids[start : start + SLICE]
-            self._until_sample -= len(part)
-            sample = self._until_sample <= 0
-            checked, cost = _check_slice(self._checker, part, names, sample)
-            if sample:
+            slice_bodies, slice_ids = (
+                bodies[start : start + SLICE_SIZE],
+                ids[start : start + SLICE_SIZE],
+            )
+            self._until_sample -= len(slice_bodies)
+            should_sample = self._until_sample <= 0
+            slice_verdicts, cost = _check_slice(
+                self._checker, slice_bodies, slice_ids, should_sample
+            )
+            if should_sample:
                 self._until_sample = SAMPLE_EVERY
-            _add(self.counters, cost)
-            verdicts += checked
+            _add_cost(self.counters, cost)
+            verdicts += slice_verdicts
         return tuple(verdicts)
 
     async def close(self) -> None:
@@ -143,20 +148,27 @@ class PoolVerifiers:
         self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
     ) -> tuple[BodyVerdict, ...]:
         loop = asyncio.get_running_loop()
-        slices = []
-        for start in range(0, len(bodies), SLICE):
-            part, names = list(bodies[start : start + SLICE]), list(ids[start : start + SLICE])
-            self._until_sample -= len(part)
-            sample = self._until_sample <= 0
-            if sample:
+        futures = []
+        for start in range(0, len(bodies), SLICE_SIZE):
+            slice_bodies, slice_ids = (
+                list(bodies[start : start + SLICE_SIZE]),
+                list(ids[start : start + SLICE_SIZE]),
+            )
+            self._until_sample -= len(slice_bodies)
+            should_sample = self._until_sample <= 0
+            if should_sample:
                 self._until_sample = SAMPLE_EVERY
-            slices.append(loop.run_in_executor(self._executor, self._run, part, names, sample))
+            futures.append(
+                loop.run_in_executor(
+                    self._executor, self._run, slice_bodies, slice_ids, should_sample
+                )
+            )
         try:
-            results = await asyncio.gather(*slices)
+            results = await asyncio.gather(*futures)
         except BrokenProcessPool as error:
             raise OperationalError("a signature verifier process died unexpectedly") from error
         for _, cost in results:
-            _add(self.counters, cost)
+            _add_cost(self.counters, cost)
         return tuple(verdict for verdicts, _ in results for verdict in verdicts)
 
     async def start(self) -> None:
@@ -191,7 +203,7 @@ class OffloadingVerifiers:
     async def check(
         self, bodies: Sequence[bytes], ids: Sequence[BodyId], /
     ) -> tuple[BodyVerdict, ...]:
-        self._starting = self._starting or asyncio.create_task(self._start())
+        self._starting = self._starting or asyncio.create_task(self._start_workers())
         if self.has_workers and len(bodies) >= HANDOFF_MIN:
             try:
                 return await self._workers.check(bodies, ids)
@@ -200,7 +212,7 @@ class OffloadingVerifiers:
                 report_no_workers(error)
         return await self._inline.check(bodies, ids)
 
-    async def _start(self) -> None:
+    async def _start_workers(self) -> None:
         try:
             await self._workers.start()
             self.has_workers = True
@@ -219,7 +231,7 @@ def report_no_workers(error: Exception) -> None:
     _log.warning("no signature verifier processes; checking inline", error=str(error))
 
 
-def thread_verifiers(checker: Checker, threads: int) -> PoolVerifiers:
+def create_thread_verifiers(checker: Checker, threads: int) -> PoolVerifiers:
     """Create verifiers backed by a thread pool. The threads run in parallel because libsecp256k1
     releases the GIL. The checker must be thread-safe.
     """
@@ -227,7 +239,7 @@ def thread_verifiers(checker: Checker, threads: int) -> PoolVerifiers:
     def run(bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool) -> _SliceResult:
         return _check_slice(checker, bodies, ids, sample)
 
-    _bounded(threads)
+    _check_worker_count(threads)
     return PoolVerifiers(ThreadPoolExecutor(threads, thread_name_prefix="verifier"), run, threads)
 
 
@@ -235,11 +247,11 @@ def process_verifiers(make_checker: Callable[[], Checker], processes: int) -> Po
     """Create verifiers backed by a process pool. `make_checker` runs once in each process and must
     be a module-level function or a partial of one.
     """
-    _bounded(processes)
+    _check_worker_count(processes)
     executor = ProcessPoolExecutor(
         processes,
         mp_context=spawn_context(),
-        initializer=_begin_process,
+        initializer=_init_worker_process,
         initargs=(make_checker,),
     )
     return PoolVerifiers(executor, _check_in_process, processes)
@@ -252,17 +264,17 @@ _SliceResult = tuple[list[BodyVerdict], _Cost]
 _process_checker: list[Checker] = []
 
 
-def _begin_process(make_checker: Callable[[], Checker]) -> None:
+def _init_worker_process(make_checker: Callable[[], Checker]) -> None:
     # A terminal sends these to the whole process group, and the node decides what they mean.
-    for number in (signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, signal.SIG_IGN)
+    for signum in (signal.SIGINT, signal.SIGHUP):
+        signal.signal(signum, signal.SIG_IGN)
     threading.Thread(target=_exit_with_parent, daemon=True).start()
     _process_checker.append(make_checker())
 
 
 def _exit_with_parent() -> None:
     """End this worker when the node has been killed, because nothing else would."""
-    present(multiprocessing.parent_process(), "a verifier process has no parent").join()
+    require_present(multiprocessing.parent_process(), "a verifier process has no parent").join()
     os._exit(0)
 
 
@@ -273,31 +285,33 @@ def _check_in_process(bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bo
 def _check_slice(
     checker: Checker, bodies: Sequence[bytes], ids: Sequence[BodyId], sample: bool
 ) -> _SliceResult:
-    began = time.thread_time_ns()
+    started_ns = time.thread_time_ns()
     verdicts = checker.check_all(list(bodies), ids)
-    ended = time.thread_time_ns()
-    sampled, sampled_ns = _sample(verdicts) if sample else (0, 0)
-    return verdicts, (len(verdicts), ended - began, sampled, sampled_ns)
+    ended_ns = time.thread_time_ns()
+    sampled, sampled_ns = _sample_signature_cost(verdicts) if sample else (0, 0)
+    return verdicts, (len(verdicts), ended_ns - started_ns, sampled, sampled_ns)
 
 
-def _sample(verdicts: Sequence[BodyVerdict]) -> tuple[int, int]:
+def _sample_signature_cost(verdicts: Sequence[BodyVerdict]) -> tuple[int, int]:
     """Measure the cost of signature verification by re-verifying a few valid transactions. Return
     the number of signatures and the CPU time in nanoseconds.
 
     The whole sample is timed at once, because reading the clock for each signature would distort
     the result.
     """
-    good = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)][:SAMPLED]
-    signed = [(each.digest, each.transaction.witnesses) for each in good]
-    began = time.thread_time_ns()
-    for digest, witnesses in signed:
+    valid_bodies = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)][
+        :SAMPLE_SIZE
+    ]
+    samples = [(body.digest, body.transaction.witnesses) for body in valid_bodies]
+    started_ns = time.thread_time_ns()
+    for digest, witnesses in samples:
         for witness in witnesses:
             verify_spend(witness.key, digest, witness.signature)
-    spent_ns = time.thread_time_ns() - began
-    return sum(len(witnesses) for _, witnesses in signed), spent_ns
+    spent_ns = time.thread_time_ns() - started_ns
+    return sum(len(witnesses) for _, witnesses in samples), spent_ns
 
 
-def _add(counters: CheckCounters, cost: _Cost) -> None:
+def _add_cost(counters: CheckCounters, cost: _Cost) -> None:
     checked, check_ns, sampled, sampled_ns = cost
     counters.checked_total += checked
     counters.check_cpu_seconds += check_ns / 1e9
@@ -305,7 +319,7 @@ def _add(counters: CheckCounters, cost: _Cost) -> None:
     counters.sampled_cpu_seconds += sampled_ns / 1e9
 
 
-def _bounded(workers: int) -> None:
+def _check_worker_count(workers: int) -> None:
     if not 1 <= workers <= WORKERS_MAX:
         raise ValueError(
             f"the number of signature verifier workers must be 1 to {WORKERS_MAX}, not {workers}"

@@ -70,14 +70,14 @@ class Submissions:
         future: asyncio.Future[tuple[Answer, ...]] = loop.create_future()
         self._futures[token] = future
         if not self._arrived:
-            loop.call_soon(self._deliver, context=self._context)
+            loop.call_soon(self._deliver_arrived, context=self._context)
         self._arrived.append(Submit(token, tuple(bodies), wait, participant))
         deadline = self._deadlines[timeout_s]
         deadline.tokens.add(token)
         try:
             return await future
         except asyncio.CancelledError:
-            self._deliver()  # the core must see a submission before its cancellation
+            self._deliver_arrived()  # the core must see a submission before its cancellation
             self._step(ClientGone(token))
             raise
         finally:
@@ -92,37 +92,39 @@ class Submissions:
         if future is not None and not future.done():
             future.set_result(answers)
 
-    def abandon(self, sentence: str) -> None:
+    def fail_all(self, reason: str) -> None:
         """Tell every waiting caller that its outcome is unknown, because the node has stopped."""
         for token in self._futures:
-            self._fail(token, f"{sentence}; the outcome is unknown")
+            self._fail_submission(token, f"{reason}; the outcome is unknown")
 
-    def _deliver(self) -> None:
+    def _deliver_arrived(self) -> None:
         """Pass the arrived submissions to the core and start their timers."""
         arrived, self._arrived = self._arrived, []
         deadlines, self._deadlines = self._deadlines, defaultdict(_Deadline)
         if arrived:
             self._step(arrived[0] if len(arrived) == 1 else SubmitMany(tuple(arrived)))
         for timeout_s, deadline in deadlines.items():
-            self._start(deadline, timeout_s, self._time_out)
+            self._start_timer(deadline, timeout_s, self._on_timeout)
 
-    def _start(
-        self, deadline: _Deadline, delay_s: float, ring: Callable[[_Deadline], None]
+    def _start_timer(
+        self, deadline: _Deadline, delay_s: float, callback: Callable[[_Deadline], None]
     ) -> None:
         if deadline.tokens:
             loop = asyncio.get_running_loop()
-            deadline.timer = loop.call_later(delay_s, ring, deadline, context=self._context)
+            deadline.timer = loop.call_later(delay_s, callback, deadline, context=self._context)
 
-    def _time_out(self, deadline: _Deadline) -> None:
+    def _on_timeout(self, deadline: _Deadline) -> None:
         for token in sorted(deadline.tokens):
             if not self._futures[token].done():
                 self._step(ClientGone(token))  # the core replies with what is durable so far
-        self._start(deadline, STATUS_GRACE_SECONDS, self._give_up)
+        self._start_timer(deadline, STATUS_GRACE_SECONDS, self._on_grace_expired)
 
-    def _give_up(self, deadline: _Deadline) -> None:
+    def _on_grace_expired(self, deadline: _Deadline) -> None:
         for token in deadline.tokens:
-            self._fail(token, "timed out waiting for the node to report the submission's status")
+            self._fail_submission(
+                token, "timed out waiting for the node to report the submission's status"
+            )
 
-    def _fail(self, token: int, message: str) -> None:
+    def _fail_submission(self, token: int, message: str) -> None:
         if not (future := self._futures[token]).done():
             future.set_exception(OperationalError(message))

@@ -35,8 +35,8 @@ class Telemetry:
 
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
-        self._pulled = _ScrapeTimeCollector()
-        self.registry.register(self._pulled)
+        self._scrape_collector = _ScrapeTimeCollector()
+        self.registry.register(self._scrape_collector)
         ProcessMetrics(self.registry)
         self._settled = self._counter("settled", "Transactions settled in certified blocks.")
         self._rejected = Counter(
@@ -51,7 +51,7 @@ class Telemetry:
             lambda: LOG.dropped,
             kind="counter",
         )
-        self._written = self._counter("batches", "Write batches persisted to disk.")
+        self._batches_written = self._counter("batches", "Write batches persisted to disk.")
         self._syncs = Histogram(
             "tallystick_sync_seconds",
             "Duration of one synced group commit (database and double-sign guard).",
@@ -70,9 +70,9 @@ class Telemetry:
         """Register a metric whose value is read at scrape time. `kind` is "gauge" or "counter". If
         `label` is given, `read` returns a number for each label value.
         """
-        self._pulled.add(f"tallystick_{name}", documentation, read, label, kind)
+        self._scrape_collector.add(f"tallystick_{name}", documentation, read, label, kind)
 
-    def watch_checks(self, counters: CheckCounters) -> None:
+    def register_check_metrics(self, counters: CheckCounters) -> None:
         """Register the signature check counters, which the benchmark uses as its baseline."""
         for name, documentation, read in (
             ("checked", "Transactions checked.", lambda: counters.checked_total),
@@ -106,11 +106,11 @@ class Telemetry:
             for code, count in rejected.items():
                 self._rejected.labels(str(code)).inc(count)
 
-    def on_written(self, written: GroupCommit) -> None:
-        self._written.inc(len(written.tokens))
-        self._syncs.observe(written.sync_seconds)
+    def on_written(self, commit: GroupCommit) -> None:
+        self._batches_written.inc(len(commit.tokens))
+        self._syncs.observe(commit.sync_seconds)
 
-    def exposition(self) -> bytes:
+    def render_metrics(self) -> bytes:
         """Return the text of `/metrics`."""
         return generate_latest(self.registry)
 
@@ -137,8 +137,8 @@ class _ScrapeTimeCollector(Collector):
                 family = GaugeMetricFamily(name, documentation, labels=labels)
             reading = read()
             if isinstance(reading, Mapping):
-                for value, number in reading.items():
-                    family.add_metric([value], number)
+                for label_value, number in reading.items():
+                    family.add_metric([label_value], number)
             else:
                 family.add_metric([], reading)
             yield family

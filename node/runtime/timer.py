@@ -9,12 +9,12 @@ from collections.abc import Callable
 class DeadlineTimer:
     """A timer that calls `ring` on the event loop when its deadline is reached."""
 
-    def __init__(self, clock: Callable[[], int], ring: Callable[[], None]) -> None:
-        """Create the timer. `clock` returns monotonic milliseconds, and `ring` is called at the
+    def __init__(self, clock: Callable[[], int], callback: Callable[[], None]) -> None:
+        """Create the timer. `clock` returns monotonic milliseconds, and `callback` is called at the
         deadline.
         """
         self._clock = clock
-        self._call = ring
+        self._callback = callback
         self._deadline_ms: int | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at_ms = 0
@@ -32,14 +32,14 @@ class DeadlineTimer:
             self._timer.cancel()
         self._timer_at_ms = deadline_ms
         delay_s = max(0, deadline_ms - now_ms) / 1_000
-        self._timer = asyncio.get_running_loop().call_later(delay_s, self._ring)
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
 
     def cancel(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._deadline_ms = None
 
-    def _ring(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         deadline_ms = self._deadline_ms
         if deadline_ms is None:
@@ -50,4 +50,4 @@ class DeadlineTimer:
             self.set(deadline_ms, now_ms)
             return
         self._deadline_ms = None
-        self._call()
+        self._callback()

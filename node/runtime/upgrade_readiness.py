@@ -16,7 +16,13 @@ import msgspec
 
 from tallystick.common.atomic_files import write_output
 from tallystick.contracts.deadlines import READY_MS_MAX
-from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, NEWEST, level_digest, level_in
+from tallystick.contracts.protocol_levels import (
+    LEVEL_KEY,
+    LEVELS,
+    NEWEST,
+    decode_level,
+    level_digest,
+)
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Ready
@@ -44,7 +50,7 @@ class ReadinessSigner:
         """Create the signer. The latest statement is stored in `folder`."""
         self._signer, self._ledger, self._path = signer, ledger, folder / FILE
 
-    def ready_for(self, level: int) -> Ready:
+    def sign_readiness(self, level: int) -> Ready:
         """Sign a statement that this validator supports protocol level `level`. It is valid for one
         hour of block time.
 
@@ -53,12 +59,12 @@ class ReadinessSigner:
         an unexpired statement for a different definition of the level.
         """
         ledger = self._ledger
-        present = level_in(ledger.state.record(LEVEL_KEY)).number
-        if level != present + 1:
+        current_level = decode_level(ledger.state.record(LEVEL_KEY)).number
+        if level != current_level + 1:
             raise Refused(
                 RejectReason.WRONG_LEVEL,
-                f"the network is at protocol level {present}, so the next level is "
-                f"{present + 1}; a validator can declare readiness only for that level",
+                f"the network is at protocol level {current_level}, so the next level is "
+                f"{current_level + 1}; a validator can declare readiness only for that level",
             )
         if level not in LEVELS:
             raise Refused(
@@ -68,31 +74,32 @@ class ReadinessSigner:
             )
         if self._signer.node not in ledger.members:
             raise Refused(RejectReason.NOT_READY, "this node is not in the current validator set")
-        meaning, until_ms = level_digest(LEVELS[level]), ledger.time_ms + READY_MS_MAX
-        self._keep(ReadinessStatement(level, meaning.hex(), until_ms))
-        said = ready_message(ledger.chain, ledger.genesis.lane, level, meaning, until_ms)
-        return Ready(self._signer.node, until_ms, self._signer.sign(said))
+        level_hash, until_ms = level_digest(LEVELS[level]), ledger.time_ms + READY_MS_MAX
+        self._save_statement(ReadinessStatement(level, level_hash.hex(), until_ms))
+        message = ready_message(ledger.chain, ledger.genesis.lane, level, level_hash, until_ms)
+        return Ready(self._signer.node, until_ms, self._signer.sign(message))
 
-    def _keep(self, word: ReadinessStatement) -> None:
+    def _save_statement(self, statement: ReadinessStatement) -> None:
         """Persist a readiness statement. Raises `Refused` if it conflicts with an unexpired earlier
         one.
         """
         try:
-            earlier = self._read()
+            previous = self._load_statement()
             if (
-                earlier is not None
-                and (earlier.level, earlier.until_ms >= self._ledger.time_ms) == (word.level, True)
-                and earlier.meaning != word.meaning
+                previous is not None
+                and (previous.level, previous.until_ms >= self._ledger.time_ms)
+                == (statement.level, True)
+                and previous.meaning != statement.meaning
             ):
-                minutes = 1 + (earlier.until_ms - self._ledger.time_ms) // 60_000
+                minutes = 1 + (previous.until_ms - self._ledger.time_ms) // 60_000
                 raise Refused(
                     RejectReason.NOT_READY,
                     "this validator already declared itself ready for protocol level "
-                    f"{word.level} while running another release, which defines that level "
+                    f"{statement.level} while running another release, which defines that level "
                     f"differently. Try again in {minutes} minutes, when that declaration has "
                     "expired",
                 )
-            write_output(self._path, msgspec.json.encode(word))
+            write_output(self._path, msgspec.json.encode(statement))
         except OSError as error:
             raise Refused(
                 RejectReason.NOT_READY,
@@ -100,7 +107,7 @@ class ReadinessSigner:
                 f"upgrade: {error}",
             ) from error
 
-    def _read(self) -> ReadinessStatement | None:
+    def _load_statement(self) -> ReadinessStatement | None:
         try:
             return msgspec.json.decode(self._path.read_bytes(), type=ReadinessStatement)
         except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):

@@ -32,7 +32,9 @@ class FileVoteSigner:
         not private.
         """
         self.node = node
-        public_key, key = crypto_sign_seed_keypair(_load(path, password).private_bytes_raw())
+        public_key, key = crypto_sign_seed_keypair(
+            _load_vote_key(path, password).private_bytes_raw()
+        )
         self._key: bytes | None = key
         """The key in libsodium's form. It produces the same signatures as OpenSSL, but faster."""
         self.public_key = public_key
@@ -67,7 +69,7 @@ def write_vote_key(path: Path, password: bytes | None = None) -> bytes:
     return key.public_key().public_bytes_raw()
 
 
-def _load(path: Path, password: bytes | None) -> Ed25519PrivateKey:
+def _load_vote_key(path: Path, password: bytes | None) -> Ed25519PrivateKey:
     data = read_private_file(path)
     try:
         key = load_pem_private_key(data, password)
@@ -88,23 +90,23 @@ def read_private_file(path: Path) -> bytes:
     accessible only to, the current user.
     """
     try:
-        handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
     except OSError as error:
         raise OperationalError(f"cannot open the key file {path}: {error.strerror}") from None
-    with os.fdopen(handle, "rb") as file:
-        facts = os.fstat(handle)
-        if not stat.S_ISREG(facts.st_mode):
+    with os.fdopen(fd, "rb") as file:
+        file_stat = os.fstat(fd)
+        if not stat.S_ISREG(file_stat.st_mode):
             raise OperationalError(f"the key file {path} is not a regular file.")
-        if facts.st_mode & 0o077:
+        if file_stat.st_mode & 0o077:
             raise OperationalError(
                 f"the key file {path} is accessible to other users (mode "
-                f"{facts.st_mode & 0o777:04o}). Run: chmod 600 {path}. If the file system does "
+                f"{file_stat.st_mode & 0o777:04o}). Run: chmod 600 {path}. If the file system does "
                 "not support permissions (a USB drive, a Windows share), move the file or "
                 "mount it with -o umask=077,uid=USER"
             )
-        if facts.st_uid != os.geteuid():
+        if file_stat.st_uid != os.geteuid():
             raise OperationalError(
-                f"the key file {path} belongs to user {facts.st_uid}, not to the user running this "
+                f"the key file {path} belongs to user {file_stat.st_uid}, not to the user running this "
                 "process."
             )
         return file.read()

@@ -22,9 +22,9 @@ FILTER_BYTES: Final = 16 * 1024 * 1024
 lookup.
 """
 
-NAMES_PER_WRITE_MAX: Final = 4_096
+KEYS_PER_WRITE_MAX: Final = 4_096
 """Existing keys loaded per write while the filter is first built. Takes about 3 ms."""
-RENEWED_PER_WRITE: Final = 512
+REBUILT_PER_WRITE: Final = 512
 """Existing keys loaded per write while the filter is rebuilt."""
 
 DELETED_KEYS_MIN: Final = 1_000_000
@@ -33,60 +33,60 @@ DELETED_KEYS_MIN: Final = 1_000_000
 """
 
 
-class NameFilter:
+class TableKeyFilter:
     """Bloom filter over the keys of one database table.
 
     Call `lacking` on any thread and all other methods on the writer thread.
     """
 
-    __slots__ = ("_added", "_bits", "_coming", "_cursor", "_deleted", "table")
+    __slots__ = ("_added", "_bits", "_cursor", "_deleted", "_next_bits", "table")
 
     def __init__(self, table: bytes) -> None:
         """Create a filter for the table whose one-letter key prefix is `table`."""
         self.table = table
         self._bits: bytearray | None = None
         """The active filter, or None until all existing keys have been loaded."""
-        self._begin()
+        self._start_rebuild()
 
-    def _begin(self) -> None:
+    def _start_rebuild(self) -> None:
         """Start building a new filter from the stored keys. The old filter stays active until it is
         complete.
         """
-        self._coming: bytearray | None = bytearray(FILTER_BYTES)
+        self._next_bits: bytearray | None = bytearray(FILTER_BYTES)
         self._cursor: bytes | None = self.table
         """The last existing key that was loaded, or None when loading is complete."""
         self._added = self._deleted = 0
 
-    def lacking(self, names: Collection[bytes]) -> set[bytes]:
+    def find_missing_keys(self, keys: Collection[bytes]) -> set[bytes]:
         """Return the given keys that are definitely not in the database. The other keys may or may
         not be there.
         """
         bits = self._bits
-        return set() if bits is None else unmarked(names, bits)
+        return set() if bits is None else unmarked(keys, bits)
 
-    def add(self, names: Collection[bytes]) -> None:
+    def add(self, keys: Collection[bytes]) -> None:
         """Add the keys of rows that are about to be written to the filter.
 
         Call this before the rows are dropped from the in-memory write buffer (`write_overlay`).
         """
-        for bits in (self._bits, self._coming):
+        for bits in (self._bits, self._next_bits):
             if bits is not None:
-                mark(names, bits)
-        self._added += len(names)
+                mark(keys, bits)
+        self._added += len(keys)
 
-    def drop(self, rows: int) -> None:
+    def count_deleted(self, row_count: int) -> None:
         """Count deleted rows. Their bits stay set until the next rebuild, because other keys may
         share them.
         """
-        self._deleted += rows
+        self._deleted += row_count
 
-    def renew(self) -> None:
+    def rebuild_if_due(self) -> None:
         """Start rebuilding the filter if half of its keys have been deleted.
 
         Call this only between writes, when every key is either durable or yet to be added.
         """
         if self._cursor is None and self._deleted >= max(DELETED_KEYS_MIN, self._added // 2):
-            self._begin()
+            self._start_rebuild()
 
     @property
     def cursor(self) -> bytes | None:
@@ -95,16 +95,16 @@ class NameFilter:
         """
         return self._cursor
 
-    def read_on(self, names: Iterator[bytes]) -> None:
+    def load_next_keys(self, keys: Iterator[bytes]) -> None:
         """Load the next batch of existing database keys into the filter, and activate the filter
         once no keys remain.
 
-        `names` yields the keys after `cursor`, in ascending order.
+        `keys` yields the keys after `cursor`, in ascending order.
         """
-        most = NAMES_PER_WRITE_MAX if self._bits is None else RENEWED_PER_WRITE
-        found = list(islice(names, most))
-        self.add(found)
-        if len(found) == most:
-            self._cursor = found[-1]
+        batch_size = KEYS_PER_WRITE_MAX if self._bits is None else REBUILT_PER_WRITE
+        batch = list(islice(keys, batch_size))
+        self.add(batch)
+        if len(batch) == batch_size:
+            self._cursor = batch[-1]
         else:
-            self._cursor, self._bits, self._coming = None, self._coming, None
+            self._cursor, self._bits, self._next_bits = None, self._next_bits, None

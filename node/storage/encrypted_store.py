@@ -16,24 +16,24 @@ from collections.abc import Set as AbstractSet
 from itertools import chain
 from typing import Final, Protocol
 
-from tallystick.network.wire.errors import present
-from tallystick.node.storage.key_encryption_key import KeyEncryption
+from tallystick.network.wire.errors import require_present
+from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 from tallystick.node.storage.keyring import Keyring
 from tallystick.node.storage.resident_table import (
     INTERNAL_TABLES,
     JOURNAL,
     ResidentTable,
-    in_chunks,
+    chunk_rows,
 )
 from tallystick.node.storage.row_encryption import (
     ROWS_PER_KEY_MAX,
     RowDecryptor,
     RowEncryptor,
     RowKeyHasher,
-    damaged,
-    key_number,
+    build_decryption_error,
+    parse_data_key_number,
 )
-from tallystick.node.storage.write_overlay import Overlay, Pairs, flattened, merged
+from tallystick.node.storage.write_overlay import Overlay, Pairs, flatten_batches, merge_staged_rows
 
 REWRITTEN_ROWS_MAX: Final = 256
 """Maximum rows re-encrypted per write. Takes about 1 ms, so blocks are barely delayed."""
@@ -49,9 +49,9 @@ class BackingStore(Protocol):
     """Interface of the underlying database that stores the encrypted rows."""
 
     def get(self, key: bytes) -> bytes | None: ...
-    def lacking(self, keys: Collection[bytes]) -> set[bytes]: ...
+    def find_missing_keys(self, keys: Collection[bytes]) -> set[bytes]: ...
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]: ...
-    def after(self, key: bytes) -> Iterator[tuple[bytes, bytes]]: ...
+    def scan_after(self, key: bytes) -> Iterator[tuple[bytes, bytes]]: ...
     def export(
         self, tables: Sequence[bytes], chunk_bytes: int
     ) -> Iterator[list[tuple[bytes, bytes]]]: ...
@@ -59,7 +59,7 @@ class BackingStore(Protocol):
     def close(self) -> None: ...
 
 
-class SealedStore:
+class EncryptedStore:
     """A key-value store that encrypts every row before writing it to the database.
 
     Call `stage`, `release` and all reads on the event loop thread, `write` on the writer thread,
@@ -68,8 +68,8 @@ class SealedStore:
 
     def __init__(
         self,
-        below: BackingStore,
-        ring: Keyring,
+        backing: BackingStore,
+        keyring: Keyring,
         height_tables: frozenset[bytes],
         rows_per_key_max: int = ROWS_PER_KEY_MAX,
         *,
@@ -80,20 +80,20 @@ class SealedStore:
         See `row_encryption.RowKeyHasher` for `height_tables`. `resident` is the prefix of the table
         held in memory.
         """
-        self._below = below
-        self._ring = ring
+        self._backing = backing
+        self._keyring = keyring
         self._overlay = Overlay()
-        self._letter = resident
+        self._resident_prefix = resident
         self._table: ResidentTable | None = None
         """The in-memory table. It is loaded lazily, so that a ledger with damaged accounts can
         still be opened, inspected and repaired.
         """
-        self._changing = threading.Lock()
+        self._table_lock = threading.Lock()
         """Held while the table in memory differs from the disk."""
-        self._names = RowKeyHasher(ring.name_key, height_tables | {JOURNAL})
-        self._opener = RowDecryptor(ring.data_keys)
-        self._sealer = RowEncryptor(self._names, self._new_key, rows_per_key_max)
-        self._walked_for = 0
+        self._key_hasher = RowKeyHasher(keyring.name_key, height_tables | {JOURNAL})
+        self._decryptor = RowDecryptor(keyring.data_keys)
+        self._encryptor = RowEncryptor(self._key_hasher, self._create_data_key, rows_per_key_max)
+        self._scan_retire_below = 0
         """The value of `retire_below` for which the current re-encryption scan started."""
         self._cursor = b""
         """The hashed key of the last row that the re-encryption scan visited."""
@@ -106,34 +106,36 @@ class SealedStore:
         value = self._overlay.find(key, _UNKNOWN)
         if value is not _UNKNOWN:
             return value  # type: ignore[return-value]  # the overlay holds bytes or None
-        if key[:1] == self._letter:
-            table = self._table or self._resident()
-            if table.holds(key):
+        if key[:1] == self._resident_prefix:
+            table = self._table or self._load_resident_table()
+            if table.owns_key(key):
                 return table.get(key)
-        hidden = self._names.opaque(key)
-        row = self._below.get(hidden)
+        hashed_key = self._key_hasher.to_stored_key(key)
+        row = self._backing.get(hashed_key)
         if row is None:
             return None
-        name, opened = self._opener.opened(hidden, row)
-        if name != key:
-            raise damaged(
-                hidden,
+        stored_key, plaintext = self._decryptor.decrypt_row(hashed_key, row)
+        if stored_key != key:
+            raise build_decryption_error(
+                hashed_key,
                 "the decrypted row contains a different row key than the one it is stored under",
             )
-        return opened
+        return plaintext
 
-    def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
+    def find_missing_keys(self, keys: AbstractSet[bytes]) -> set[bytes]:
         """Return the given keys that are definitely not in the store, according to its Bloom
         filter.
 
-        Implements `Store.lacking`. For the in-memory table, use `found` instead.
+        Implements `Store.find_missing_keys`. For the in-memory table, use `found` instead.
         """
-        hidden = self._names.opaque_all(keys)
-        absent = self._below.lacking(hidden)
+        hashed_keys = self._key_hasher.to_stored_keys(keys)
+        absent = self._backing.find_missing_keys(hashed_keys)
         if len(absent) == len(keys):  # the usual case: all payments are new
-            return self._overlay.without(set(keys))
-        pairs = zip(keys, hidden, strict=True)
-        return self._overlay.without({name for name, opaque in pairs if opaque in absent})
+            return self._overlay.filter_unstaged(set(keys))
+        pairs = zip(keys, hashed_keys, strict=True)
+        return self._overlay.filter_unstaged(
+            {key for key, hashed_key in pairs if hashed_key in absent}
+        )
 
     def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
         """Look up several keys at once in the table that is held in memory (the accounts), and
@@ -141,43 +143,53 @@ class SealedStore:
 
         Implements `Store.found`. Keys with a newer value that is not yet on disk are omitted.
         """
-        if not keys or next(iter(keys))[:1] != self._letter:
+        if not keys or next(iter(keys))[:1] != self._resident_prefix:
             return {}
-        return (self._table or self._resident()).found(self._overlay.without(keys))
+        return (self._table or self._load_resident_table()).get_many(
+            self._overlay.filter_unstaged(keys)
+        )
 
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield each key that starts with `prefix` once, with its current value. Only tables keyed
         by block height are returned in ascending order.
         """
-        staged = self._overlay.under(prefix)
-        pairs = self._durable(prefix)
+        staged = self._overlay.get_by_prefix(prefix)
+        pairs = self._scan_durable(prefix)
         if not staged:
             return pairs
-        return merged(pairs, staged) if self._names.ordered(prefix) else _overlaid(pairs, staged)
-
-    def _durable(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        letter = prefix[:1]
-        rows = self._opened(self._below.scan(letter), prefix)
-        if self._letter is None or letter not in (b"", self._letter, *INTERNAL_TABLES):
-            return rows
-        table = self._table or self._resident()
-        others = (
-            row for row in rows if row[0][:1] not in INTERNAL_TABLES and not table.holds(row[0])
+        return (
+            merge_staged_rows(pairs, staged)
+            if self._key_hasher.is_ordered(prefix)
+            else _overlay_changes(pairs, staged)
         )
-        ours = table.frozen()
-        if prefix not in (b"", self._letter):
-            ours = (row for row in ours if row[0].startswith(prefix))
-        return chain(ours, others)
 
-    def _resident(self) -> ResidentTable:
-        with self._changing:
+    def _scan_durable(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        table_prefix = prefix[:1]
+        rows = self._decrypt_rows(self._backing.scan(table_prefix), prefix)
+        if self._resident_prefix is None or table_prefix not in (
+            b"",
+            self._resident_prefix,
+            *INTERNAL_TABLES,
+        ):
+            return rows
+        table = self._table or self._load_resident_table()
+        disk_rows = (
+            row for row in rows if row[0][:1] not in INTERNAL_TABLES and not table.owns_key(row[0])
+        )
+        resident_rows = table.snapshot_rows()
+        if prefix not in (b"", self._resident_prefix):
+            resident_rows = (row for row in resident_rows if row[0].startswith(prefix))
+        return chain(resident_rows, disk_rows)
+
+    def _load_resident_table(self) -> ResidentTable:
+        with self._table_lock:
             if self._table is None:
-                letter = present(self._letter, "no in-memory table is configured")
-                self._table = ResidentTable(letter, self._read)
+                prefix = require_present(self._resident_prefix, "no in-memory table is configured")
+                self._table = ResidentTable(prefix, self._read_table)
             return self._table
 
-    def _read(self, letter: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return self._opened(self._below.scan(letter), letter)
+    def _read_table(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return self._decrypt_rows(self._backing.scan(prefix), prefix)
 
     def stage(self, pairs: Pairs) -> None:
         self._overlay.stage(pairs)
@@ -193,27 +205,31 @@ class SealedStore:
         """Write the batches as one atomic, synced write, and re-encrypt a few rows that still use a
         retired key.
         """
-        self._write(batches, REWRITTEN_ROWS_MAX)
+        self._write_and_reencrypt(batches, REWRITTEN_ROWS_MAX)
 
-    def _write(self, batches: Sequence[Pairs], rows_max: int) -> None:
+    def _write_and_reencrypt(self, batches: Sequence[Pairs], rows_max: int) -> None:
         # Read once: if `rekey` runs concurrently, this scan must not skip rows encrypted with the
         # current key.
-        retire_below, rewriting = self._ring.retire_below, self._ring.rewriting
-        if self._sealer.number < retire_below:
-            self._sealer.retire_key()
-        pairs = flattened(batches)
-        table = None if self._letter is None else self._table or self._resident()
-        with self._changing:
+        retire_below, rewriting = self._keyring.retire_below, self._keyring.is_rewriting
+        if self._encryptor.data_key_number < retire_below:
+            self._encryptor.retire_key()
+        pairs = flatten_batches(batches)
+        table = (
+            None if self._resident_prefix is None else self._table or self._load_resident_table()
+        )
+        with self._table_lock:
             try:
-                batch = self._sealer.sealed(pairs if table is None else table.write(pairs))
-                walked = self._walk(batch, retire_below, rows_max) if rewriting else False
-                self._below.write([batch])
+                batch = self._encryptor.sealed(pairs if table is None else table.write(pairs))
+                scan_complete = (
+                    self._reencrypt_next_rows(batch, retire_below, rows_max) if rewriting else False
+                )
+                self._backing.write([batch])
             except BaseException:
                 # Nothing was written, so reload the table from disk and restart the scan.
-                self._table, self._walked_for = None, 0
+                self._table, self._scan_retire_below = None, 0
                 raise
-        if walked:
-            self._ring.forget_below(retire_below)
+        if scan_complete:
+            self._keyring.delete_keys_below(retire_below)
 
     def release(self, mark: int) -> None:
         """Drop the buffered write batches up to sequence number `mark`, which are now on disk.
@@ -226,7 +242,7 @@ class SealedStore:
         first row that fails.
         """
         self._table = None
-        return sum(1 for _ in self._durable(b""))
+        return sum(1 for _ in self._scan_durable(b""))
 
     def export(
         self, tables: Sequence[bytes], chunk_bytes: int
@@ -234,109 +250,115 @@ class SealedStore:
         """Yield decrypted rows in chunks, like `LevelStore.export`. Rows are unordered unless the
         table is keyed by height.
         """
-        wanted = tuple(tables)
-        letters = {table[:1] for table in wanted}
-        table = self._resident() if self._letter in letters else None
-        with self._changing:  # keeps the two snapshots consistent
-            below = self._below.export(sorted(letters), chunk_bytes)
-            first = next(below, [])
-            resident = iter(()) if table is None else table.frozen()
-        yield from in_chunks(resident, chunk_bytes)
-        for chunk in chain([first], below):
-            opened = [
+        prefixes = tuple(tables)
+        table_prefixes = {table[:1] for table in prefixes}
+        table = self._load_resident_table() if self._resident_prefix in table_prefixes else None
+        with self._table_lock:  # keeps the two snapshots consistent
+            chunks = self._backing.export(sorted(table_prefixes), chunk_bytes)
+            first_chunk = next(chunks, [])
+            resident_rows = iter(()) if table is None else table.snapshot_rows()
+        yield from chunk_rows(resident_rows, chunk_bytes)
+        for chunk in chain([first_chunk], chunks):
+            decrypted = [
                 row
-                for row in self._opened(iter(chunk), b"")
-                if row[0].startswith(wanted) and not (table and table.holds(row[0]))
+                for row in self._decrypt_rows(iter(chunk), b"")
+                if row[0].startswith(prefixes) and not (table and table.owns_key(row[0]))
             ]
-            if opened:
-                yield opened
+            if decrypted:
+                yield decrypted
 
     def close(self) -> None:
         """Close the database and unlock the folder. No further writes are allowed."""
-        self._below.close()
+        self._backing.close()
 
     # Key management
 
     @property
-    def ring(self) -> Keyring:
+    def keyring(self) -> Keyring:
         """The keyring, which reports the current key-encryption key and whether re-encryption is in
         progress.
         """
-        return self._ring
+        return self._keyring
 
-    def rekey(self, key_encryption: KeyEncryption) -> None:
+    def rekey(self, key_encryption: KeyEncryptionKey) -> None:
         """Rotate the key-encryption key. The keyring is rewrapped immediately, and rows are
         re-encrypted gradually with each write.
         """
-        self._ring.rewrap(key_encryption)
+        self._keyring.rewrap(key_encryption)
 
-    def rewrite_all(self, rows_per_write: int = SCANNED_ROWS_MAX) -> Iterator[int]:
+    def reencrypt_all(self, rows_per_write: int = SCANNED_ROWS_MAX) -> Iterator[int]:
         """Re-encrypt all rows that use a retired key, yielding the running count after each step.
         Call this on the writer thread.
         """
-        done = 0
-        while self._ring.rewriting:
-            before = self._rewritten
-            self._write([{}], rows_per_write)
-            done += self._rewritten - before
-            yield done
+        total = 0
+        while self._keyring.is_rewriting:
+            count_before = self._rewritten
+            self._write_and_reencrypt([{}], rows_per_write)
+            total += self._rewritten - count_before
+            yield total
 
-    def _new_key(self) -> tuple[int, bytes]:
-        number, key = self._ring.add_data_key()
-        self._opener.add(number, key)
+    def _create_data_key(self) -> tuple[int, bytes]:
+        number, key = self._keyring.add_data_key()
+        self._decryptor.add(number, key)
         return number, key
 
-    def _walk(self, batch: dict[bytes, bytes | None], retire_below: int, rows_max: int) -> bool:
+    def _reencrypt_next_rows(
+        self, batch: dict[bytes, bytes | None], retire_below: int, rows_max: int
+    ) -> bool:
         """Re-encrypt the next few rows that use a retired key and add them to `batch`. Return True
         when the scan is complete.
 
         Rows that the batch already writes or deletes are skipped. All rows before the cursor use
         new keys, because they were written by this scan or after it started.
         """
-        if self._walked_for != retire_below:
-            self._walked_for, self._cursor = retire_below, b""
-        old: dict[bytes, bytes | None] = {}
-        size, ended = 0, True
-        for passed, (hidden, row) in enumerate(self._below.after(self._cursor)):
-            if len(old) == rows_max or size >= REWRITTEN_BYTES_MAX or passed == SCANNED_ROWS_MAX:
-                ended = False
+        if self._scan_retire_below != retire_below:
+            self._scan_retire_below, self._cursor = retire_below, b""
+        stale_rows: dict[bytes, bytes | None] = {}
+        size, is_complete = 0, True
+        for scanned, (hashed_key, row) in enumerate(self._backing.scan_after(self._cursor)):
+            if (
+                len(stale_rows) == rows_max
+                or size >= REWRITTEN_BYTES_MAX
+                or scanned == SCANNED_ROWS_MAX
+            ):
+                is_complete = False
                 break
-            self._cursor = hidden
-            if key_number(row) < retire_below and hidden not in batch:
-                name, value = self._opener.opened(hidden, row)
-                old[name] = value
+            self._cursor = hashed_key
+            if parse_data_key_number(row) < retire_below and hashed_key not in batch:
+                key, value = self._decryptor.decrypt_row(hashed_key, row)
+                stale_rows[key] = value
                 size += len(row)
-        batch.update(self._sealer.sealed(old))
-        self._rewritten += len(old)
-        return ended
+        batch.update(self._encryptor.sealed(stale_rows))
+        self._rewritten += len(stale_rows)
+        return is_complete
 
-    def _opened(
+    def _decrypt_rows(
         self, rows: Iterator[tuple[bytes, bytes]], prefix: bytes
     ) -> Iterator[tuple[bytes, bytes]]:
-        opened, hashed = self._opener.opened, self._names.hashed
-        for hidden, row in rows:
-            name, value = opened(hidden, row)
-            if name != hidden and hashed(name) != hidden:
-                raise damaged(
-                    hidden,
+        decrypt, hash_key = self._decryptor.decrypt_row, self._key_hasher.hash_key
+        for hashed_key, row in rows:
+            key, value = decrypt(hashed_key, row)
+            if key != hashed_key and hash_key(key) != hashed_key:
+                raise build_decryption_error(
+                    hashed_key,
                     "the decrypted row contains a different row key than the one it is stored "
                     "under",
                 )
-            if name.startswith(prefix):
-                yield name, value
+            if key.startswith(prefix):
+                yield key, value
 
 
-def _overlaid(
-    below: Iterator[tuple[bytes, bytes]], above: Mapping[bytes, bytes | None]
+def _overlay_changes(
+    stored: Iterator[tuple[bytes, bytes]], changes: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield stored key-value pairs with pending changes applied, each key once and in no particular
     order.
 
-    `above` holds the changes to `below`. A value of None deletes the key.
+    `changes` holds the changes to `stored`. A value of None deletes the key.
     """
-    for key, value in below:
-        if key not in above:
+    for key, value in stored:
+        if key not in changes:
             yield key, value
-    for key, staged in sorted(above.items()):
+    for key, staged in sorted(changes.items()):
         if staged is not None:
             yield key, staged

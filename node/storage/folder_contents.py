@@ -16,12 +16,12 @@ _SYSTEM_ENTRY: Final = re.compile(
 )
 
 
-def user_entries(folder: Path) -> list[Path]:
+def list_user_entries(folder: Path) -> list[Path]:
     """Return the folder's entries, sorted, except system entries. Raises `OSError`."""
     return sorted(path for path in folder.iterdir() if not _SYSTEM_ENTRY.fullmatch(path.name))
 
 
-def user_entries_below(folder: Path) -> Iterator[Path]:
+def walk_user_entries(folder: Path) -> Iterator[Path]:
     """Yield all readable entries below `folder`, except its system entries and their contents."""
     for path in folder.glob("*"):
         if not _SYSTEM_ENTRY.fullmatch(path.name):
@@ -30,6 +30,6 @@ def user_entries_below(folder: Path) -> Iterator[Path]:
                 yield from path.rglob("*")
 
 
-def is_unused(folder: Path) -> bool:
+def is_folder_unused(folder: Path) -> bool:
     """Return whether `folder` is absent or holds only system entries. Raises `OSError`."""
-    return not folder.exists() or (folder.is_dir() and not user_entries(folder))
+    return not folder.exists() or (folder.is_dir() and not list_user_entries(folder))

@@ -39,7 +39,7 @@ class FolderNotWritable(OperationalError):
         )
 
 
-def lock(file: int, folder: Path, kind: int) -> None:
+def lock_file(file: int, folder: Path, kind: int) -> None:
     """Lock an open file with `LOCK_EX` or `LOCK_SH`. If another process holds the lock, close the
     file and raise `FolderInUse`.
     """
@@ -62,15 +62,15 @@ class FolderLock:
         """
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._file = os.open(folder / IN_USE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._fd = os.open(folder / IN_USE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
             raise FolderNotWritable(folder, error) from None
-        lock(self._file, folder, fcntl.LOCK_EX)
-        os.ftruncate(self._file, 0)
-        os.pwrite(self._file, f"{os.getpid()}\n".encode(), 0)
+        lock_file(self._fd, folder, fcntl.LOCK_EX)
+        os.ftruncate(self._fd, 0)
+        os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
 
     def release(self) -> None:
         """Unlock the folder, so that another process can use it."""
-        if self._file >= 0:
-            os.close(self._file)
-            self._file = -1
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1

@@ -24,10 +24,10 @@ SLOT_BYTES = 64 * 1024
 height in flight.
 """
 
-_HEAD = Struct(">8sQI32s")
-_NUMBERS = Struct(">QI")
+_SLOT_HEADER = Struct(">8sQI32s")
+_SEQUENCE_AND_LENGTH = Struct(">QI")
 _MAGIC = b"tallygrd"
-RECORD_BYTES_MAX = SLOT_BYTES - _HEAD.size
+RECORD_BYTES_MAX = SLOT_BYTES - _SLOT_HEADER.size
 """Maximum size of a record."""
 
 
@@ -43,7 +43,7 @@ class GuardFile:
         self._path = path
         self._unsynced = False
         try:
-            self._file = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
+            self._fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
         except FileNotFoundError:
             raise OperationalError(
                 f"double-sign guard file {path} is missing. Without it, this validator could "
@@ -55,22 +55,22 @@ class GuardFile:
                 f"cannot open the double-sign guard file {path}: {error}"
             ) from error
         try:
-            fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            os.fdatasync(self._file)  # an earlier process may have been killed before its sync
-            self._sequence, self._record = self._newest()
+            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            os.fdatasync(self._fd)  # an earlier process may have been killed before its sync
+            self._sequence, self._record = self._read_latest_record()
         except BlockingIOError:
-            os.close(self._file)
+            os.close(self._fd)
             raise OperationalError(
                 f"double-sign guard file {path} is locked by another process. Only one process "
                 "may vote with a key; stop the other process first."
             ) from None
         except OSError as error:
-            os.close(self._file)
+            os.close(self._fd)
             raise OperationalError(
                 f"cannot read the double-sign guard file {path}: {error}"
             ) from error
         except OperationalError:
-            os.close(self._file)
+            os.close(self._fd)
             raise
 
     @staticmethod
@@ -83,14 +83,14 @@ class GuardFile:
                 f"{path} already exists. Refusing to reset the double-sign guard, because its key "
                 "could then sign conflicting messages."
             )
-        draft = path.with_name(path.name + ".new")
-        handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        temp_path = path.with_name(path.name + ".new")
+        fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         try:
-            _write_all(handle, bytes(2 * SLOT_BYTES), 0)
-            os.fsync(handle)
+            _write_all(fd, bytes(2 * SLOT_BYTES), 0)
+            os.fsync(fd)
         finally:
-            os.close(handle)
-        draft.rename(path)
+            os.close(fd)
+        temp_path.rename(path)
         sync_folder(path.parent)
 
     def read(self) -> bytes | None:
@@ -112,13 +112,13 @@ class GuardFile:
         )
         sequence = self._sequence + 1
         try:
-            _write_all(self._file, slot_of(sequence, record), (sequence % 2) * SLOT_BYTES)
+            _write_all(self._fd, encode_slot(sequence, record), (sequence % 2) * SLOT_BYTES)
         except OSError as error:
             raise OperationalError(
                 f"cannot write the double-sign guard file {self._path}: {error}"
             ) from error
-        first, self._record, self._unsynced = self._record is None, record, True
-        if first:
+        is_first_record, self._record, self._unsynced = self._record is None, record, True
+        if is_first_record:
             self.sync()
 
     def sync(self) -> None:
@@ -128,7 +128,7 @@ class GuardFile:
         if not self._unsynced:
             return
         try:
-            os.fdatasync(self._file)
+            os.fdatasync(self._fd)
         except OSError as error:
             raise OperationalError(
                 f"cannot sync the double-sign guard file {self._path}: {error}"
@@ -137,80 +137,80 @@ class GuardFile:
 
     def close(self) -> None:
         """Close the file without syncing it. Call `sync` first if the record must be durable."""
-        if self._file >= 0:
-            os.close(self._file)
-            self._file = -1
+        if self._fd >= 0:
+            os.close(self._fd)
+            self._fd = -1
 
-    def _newest(self) -> tuple[int, bytes | None]:
+    def _read_latest_record(self) -> tuple[int, bytes | None]:
         """Read the latest valid record from the double-sign guard file, and return its sequence
         number and contents. Returns (0, None) if no record was ever written.
         """
-        data = _read_all(self._file, 2 * SLOT_BYTES)
+        data = _read_all(self._fd, 2 * SLOT_BYTES)
         if len(data) != 2 * SLOT_BYTES:
             raise OperationalError(
                 f"double-sign guard file {self._path} is truncated: {len(data)} of "
                 f"{2 * SLOT_BYTES} bytes."
             )
-        newest = newest_slot(data)
-        if newest is None:
+        latest = find_latest_record(data)
+        if latest is None:
             raise OperationalError(
                 f"double-sign guard file {self._path} is corrupt (no valid record); refusing "
                 "to sign with this key."
             )
-        return newest
+        return latest
 
 
-def newest_slot(data: bytes) -> tuple[int, bytes | None] | None:
+def find_latest_record(data: bytes) -> tuple[int, bytes | None] | None:
     """Return the sequence number and contents of the latest valid record in a double-sign guard
     file.
 
     Returns (0, None) if no write ever completed, and None if the file is corrupt.
     """
-    slots = [_parse(data[:SLOT_BYTES], 0), _parse(data[SLOT_BYTES:], 1)]
-    whole = [slot for slot in slots if slot is not None]
-    if whole:
-        return max(whole)
+    slots = [_decode_slot(data[:SLOT_BYTES], 0), _decode_slot(data[SLOT_BYTES:], 1)]
+    valid_slots = [slot for slot in slots if slot is not None]
+    if valid_slots:
+        return max(valid_slots)
     # The first write goes to slot 1, so slot 0 is still all zeros if that write was torn.
     return None if any(data[:SLOT_BYTES]) else (0, None)
 
 
-def slot_of(sequence: int, record: bytes) -> bytes:
+def encode_slot(sequence: int, record: bytes) -> bytes:
     """Encode a double-sign guard record with its sequence number and checksum, for one of the
     file's two slots.
 
     The result is not padded, so bytes of an older record may follow it in the file.
     """
-    digest = sha256(_NUMBERS.pack(sequence, len(record)) + record).digest()
-    return _HEAD.pack(_MAGIC, sequence, len(record), digest) + record
+    digest = sha256(_SEQUENCE_AND_LENGTH.pack(sequence, len(record)) + record).digest()
+    return _SLOT_HEADER.pack(_MAGIC, sequence, len(record), digest) + record
 
 
-def _parse(slot: bytes, place: int) -> tuple[int, bytes] | None:
+def _decode_slot(slot: bytes, slot_index: int) -> tuple[int, bytes] | None:
     """Decode one of the file's two record slots into (sequence number, record). Returns None if the
     slot is invalid.
 
     Even sequence numbers are valid only in slot 0, and odd ones only in slot 1.
     """
-    magic, sequence, length, digest = _HEAD.unpack_from(slot)
-    if magic != _MAGIC or length > RECORD_BYTES_MAX or sequence % 2 != place:
+    magic, sequence, length, digest = _SLOT_HEADER.unpack_from(slot)
+    if magic != _MAGIC or length > RECORD_BYTES_MAX or sequence % 2 != slot_index:
         return None
-    record = slot[_HEAD.size : _HEAD.size + length]
-    if sha256(_NUMBERS.pack(sequence, length) + record).digest() != digest:
+    record = slot[_SLOT_HEADER.size : _SLOT_HEADER.size + length]
+    if sha256(_SEQUENCE_AND_LENGTH.pack(sequence, length) + record).digest() != digest:
         return None
     return sequence, record
 
 
-def _write_all(handle: int, data: bytes, offset: int) -> None:
+def _write_all(fd: int, data: bytes, offset: int) -> None:
     view = memoryview(data)
     while view:
-        written = os.pwrite(handle, view, offset)
-        view, offset = view[written:], offset + written
+        bytes_written = os.pwrite(fd, view, offset)
+        view, offset = view[bytes_written:], offset + bytes_written
 
 
-def _read_all(handle: int, size: int) -> bytes:
+def _read_all(fd: int, size: int) -> bytes:
     data = b""
     while len(data) < size:
-        more = os.pread(handle, size - len(data), len(data))
-        if not more:
+        chunk = os.pread(fd, size - len(data), len(data))
+        if not chunk:
             break
-        data += more
+        data += chunk
     return data

@@ -1,4 +1,4 @@
-"""The key-encryption key interface (`KeyEncryption`) and its in-memory implementation.
+"""The key-encryption key interface (`KeyEncryptionKey`) and its in-memory implementation.
 
 Keys are wrapped with AES key wrap (RFC 3394), which detects a wrong key and needs no nonce. See
 `pkcs11` for keys that stay in a PKCS#11 token, `key_sources` for loading keys, and `keyring` for
@@ -22,7 +22,7 @@ ID_BYTES: Final = 8
 _ID_LABEL: Final = b"tallystick key-encryption key"
 
 
-class KeyEncryption(Protocol):
+class KeyEncryptionKey(Protocol):
     """A key that wraps and unwraps other keys. It may be stored outside this process, for example
     in an HSM.
     """
@@ -49,13 +49,13 @@ class KeyEncryption(Protocol):
 
 
 class KeyInMemory:
-    """Implements `KeyEncryption` with a key in this process's memory."""
+    """Implements `KeyEncryptionKey` with a key in this process's memory."""
 
     def __init__(self, key: bytes, source: str) -> None:
         invariant(len(key) == KEY_BYTES, "key-encryption key has the wrong length", bytes=len(key))
         self._key = key
         self.source = source
-        self.id = id_by_wrapping(self.wrap)
+        self.id = derive_key_id(self.wrap)
 
     def wrap(self, key: bytes) -> bytes:
         return aes_key_wrap(self._key, key)
@@ -67,7 +67,7 @@ class KeyInMemory:
             return None
 
 
-def id_by_wrapping(wrap: Callable[[bytes], bytes]) -> str:
+def derive_key_id(wrap: Callable[[bytes], bytes]) -> str:
     """Derive a key's id by wrapping a constant and hashing the result.
 
     A PKCS#11 token does not expose its keys, so the id cannot be computed from the key bytes. The

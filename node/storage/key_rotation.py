@@ -13,12 +13,12 @@ from typing import Final
 
 import structlog
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.storage.encrypted_store import SealedStore
-from tallystick.node.storage.key_encryption_key import KeyEncryption
+from tallystick.node.storage.encrypted_store import EncryptedStore
+from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 
-SIGNAL: Final = signal.SIGUSR1
+REKEY_SIGNAL: Final = signal.SIGUSR1
 
 _log = structlog.get_logger("storage")
 
@@ -26,38 +26,40 @@ _log = structlog.get_logger("storage")
 class KeyRotationService:
     """Background service that handles key rotation requests while the node runs."""
 
-    def __init__(self, store: SealedStore, keys: Callable[[], Sequence[KeyEncryption]]) -> None:
-        """Create the service. `keys` returns the currently configured keys, and the node rotates to
-        the last one.
+    def __init__(
+        self, store: EncryptedStore, load_keys: Callable[[], Sequence[KeyEncryptionKey]]
+    ) -> None:
+        """Create the service. `load_keys` returns the currently configured keys, and the node
+        rotates to the last one.
         """
         self._store = store
-        self._keys = keys
-        self._asked = asyncio.Event()
+        self._load_keys = load_keys
+        self._rotation_requested = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     def ask(self) -> None:
         """Request a key rotation. This is the SIGUSR1 handler."""
-        self._asked.set()
+        self._rotation_requested.set()
 
     async def start(self) -> None:
         if _is_main_thread():
-            asyncio.get_running_loop().add_signal_handler(SIGNAL, self.ask)
-        self._task = in_background(self._serve(), "rekeying")
+            asyncio.get_running_loop().add_signal_handler(REKEY_SIGNAL, self.ask)
+        self._task = start_background_task(self._rotation_loop(), "rekeying")
 
     async def stop(self) -> None:
         if _is_main_thread():
-            asyncio.get_running_loop().remove_signal_handler(SIGNAL)
+            asyncio.get_running_loop().remove_signal_handler(REKEY_SIGNAL)
             ignore_rekey_signal()
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
 
-    async def _serve(self) -> None:
+    async def _rotation_loop(self) -> None:
         while True:
-            await self._asked.wait()
-            self._asked.clear()
+            await self._rotation_requested.wait()
+            self._rotation_requested.clear()
             try:
-                key = await asyncio.to_thread(self._rekey)
+                key = await asyncio.to_thread(self._rotate_key)
             except OperationalError as error:
                 # The keyring is either unchanged or already wrapped with the new key, so the node
                 # can continue.
@@ -65,8 +67,8 @@ class KeyRotationService:
             else:
                 _log.info("rekeyed", key=key.id, source=key.source)
 
-    def _rekey(self) -> KeyEncryption:
-        keys = self._keys()
+    def _rotate_key(self) -> KeyEncryptionKey:
+        keys = self._load_keys()
         if not keys:
             raise OperationalError(
                 "cannot rotate the encryption key: [storage] no longer specifies a key in the "
@@ -84,7 +86,7 @@ def ignore_rekey_signal() -> None:
     kill a node that is starting or stopping.
     """
     if _is_main_thread():
-        signal.signal(SIGNAL, signal.SIG_IGN)
+        signal.signal(REKEY_SIGNAL, signal.SIG_IGN)
 
 
 def _is_main_thread() -> bool:

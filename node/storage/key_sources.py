@@ -12,7 +12,7 @@ from typing import Final
 
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryption, KeyInMemory
+from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryptionKey, KeyInMemory
 
 START_OVER_ADVICE: Final = (
     "give an observer an empty data folder, or replace a validator using its spare id; the "
@@ -22,30 +22,30 @@ START_OVER_ADVICE: Final = (
 folder, because its double-sign guard refuses to start.
 """
 
-_WITHOUT_MODES: Final = frozenset(
+_FILE_SYSTEMS_WITHOUT_MODES: Final = frozenset(
     {"vfat", "msdos", "exfat", "ntfs", "ntfs3", "fuseblk", "cifs", "smb3"}
 )
 """File systems on which chmod has no effect, because permissions are set by mount options."""
 
 
-def open_key(source: str, folder: Path) -> KeyEncryption:
+def open_key(source: str, folder: Path) -> KeyEncryptionKey:
     """Load the key identified by `source`: `file:PATH` (relative to `folder`), `env:NAME` or
     `pkcs11:…`.
 
     Raises `OperationalError` if the source is invalid or the key cannot be loaded.
     """
-    kind, _, rest = source.partition(":")
-    match kind:
-        case "file" if rest:
-            return KeyInMemory(_read(folder / rest), source)
-        case "env" if rest:
-            text = os.environ.get(rest)
+    scheme, _, location = source.partition(":")
+    match scheme:
+        case "file" if location:
+            return KeyInMemory(_read_key_file(folder / location), source)
+        case "env" if location:
+            text = os.environ.get(location)
             if text is None:
                 raise OperationalError(
-                    f"environment variable {rest} is not set; [storage] expects it to contain "
+                    f"environment variable {location} is not set; [storage] expects it to contain "
                     "this node's encryption key"
                 )
-            return KeyInMemory(_parsed(text, f"the environment variable {rest}"), source)
+            return KeyInMemory(_parse_hex_key(text, f"the environment variable {location}"), source)
         case "pkcs11":
             from tallystick.node.storage.pkcs11 import open_token_key
 
@@ -55,12 +55,12 @@ def open_key(source: str, folder: Path) -> KeyEncryption:
     )
 
 
-def open_keys(sources: Sequence[str], folder: Path) -> tuple[KeyEncryption, ...]:
+def open_keys(sources: Sequence[str], folder: Path) -> tuple[KeyEncryptionKey, ...]:
     """Return the key of each source, in order."""
     return tuple(open_key(source, folder) for source in sources)
 
 
-def make_key_file(path: Path) -> None:
+def create_key_file(path: Path) -> None:
     """Generate a random key and write it atomically to `path` (64 hex digits, mode 0600, synced).
     Never overwrites an existing file.
     """
@@ -76,10 +76,10 @@ def make_key_file(path: Path) -> None:
         raise OperationalError(f"cannot create the key file {path}: {error.strerror}") from None
 
 
-def _read(path: Path) -> bytes:
+def _read_key_file(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
-            facts = os.fstat(file.fileno())
+            file_stat = os.fstat(file.fileno())
             text = file.read(1024)
     except FileNotFoundError:
         raise OperationalError(
@@ -88,41 +88,41 @@ def _read(path: Path) -> bytes:
         ) from None
     except OSError as error:
         raise OperationalError(f"cannot read the key file {path}: {error.strerror}") from None
-    if (mode := stat.S_IMODE(facts.st_mode)) & 0o077:
-        kind = file_system_of(facts.st_dev, _mounts())
+    if (mode := stat.S_IMODE(file_stat.st_mode)) & 0o077:
+        file_system = find_file_system_type(file_stat.st_dev, _read_mountinfo())
         advice = f"chmod 600 {path}"
-        if kind in _WITHOUT_MODES:
+        if file_system in _FILE_SYSTEMS_WITHOUT_MODES:
             advice = (
-                f"its file system ({kind}) does not support file permissions, so move the key "
+                f"its file system ({file_system}) does not support file permissions, so move the key "
                 "to another file system, or mount this one for the node's user only (FAT: -o "
                 "umask=077,uid=USER)"
             )
         raise OperationalError(
             f"{path} is accessible to users other than its owner (mode {mode:04o}): {advice}"
         )
-    return _parsed(text.decode("ascii", "replace"), str(path))
+    return _parse_hex_key(text.decode("ascii", "replace"), str(path))
 
 
-def file_system_of(device: int, mounts: str) -> str:
+def find_file_system_type(device: int, mounts: str) -> str:
     """Return the type of the file system on a device, from the text of /proc/self/mountinfo
     (proc(5)); empty if the device is not listed.
     """
-    number = f"{os.major(device)}:{os.minor(device)}"
+    device_id = f"{os.major(device)}:{os.minor(device)}"
     for line in mounts.splitlines():
-        place, _, source = line.partition(" - ")
-        if place.split()[2:3] == [number]:
-            return source.partition(" ")[0]
+        mount_fields, _, source_fields = line.partition(" - ")
+        if mount_fields.split()[2:3] == [device_id]:
+            return source_fields.partition(" ")[0]
     return ""
 
 
-def _mounts() -> str:
+def _read_mountinfo() -> str:
     try:
         return Path("/proc/self/mountinfo").read_text("utf-8", "replace")
     except OSError:
         return ""  # not Linux
 
 
-def _parsed(text: str, where: str) -> bytes:
+def _parse_hex_key(text: str, source: str) -> bytes:
     """Parse a hex-encoded key. The error never quotes `text`, because it may be a real key with a
     typo.
     """
@@ -131,5 +131,5 @@ def _parsed(text: str, where: str) -> bytes:
     except ValueError:
         key = b""
     if len(key) != KEY_BYTES:
-        raise OperationalError(f"{where} does not contain a valid key: expected 64 hex digits")
+        raise OperationalError(f"{source} does not contain a valid key: expected 64 hex digits")
     return key

@@ -23,10 +23,10 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from tallystick.common.atomic_files import replace_file
 from tallystick.network.wire.errors import OperationalError, invariant
-from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryption
+from tallystick.node.storage.key_encryption_key import KEY_BYTES, KeyEncryptionKey
 from tallystick.node.storage.key_sources import START_OVER_ADVICE
 
-FILES: Final = ("keyring", "keyring.copy")
+KEYRING_FILES: Final = ("keyring", "keyring.copy")
 FORMAT: Final = "tallystick-keyring-1"
 DATA_KEYS_MAX: Final = 16_384
 """Maximum number of data keys in a keyring. A store adds one each time it is opened and written to.
@@ -38,7 +38,7 @@ keyring never fills up. This allows eleven restarts a day for a year.
 """
 RING_BYTES_MAX: Final = 2 * 1024 * 1024
 
-_ONCE: Final = bytes(12)
+_ZERO_NONCE: Final = bytes(12)
 
 
 class KeyringDamaged(OperationalError):
@@ -46,9 +46,9 @@ class KeyringDamaged(OperationalError):
     cannot be repaired without the keyring, so the message lists the recovery options.
     """
 
-    def __init__(self, folder: Path, why: str) -> None:
+    def __init__(self, folder: Path, reason: str) -> None:
         super().__init__(
-            f"the keyring in {folder} is damaged: {why}. Restore {' or '.join(FILES)} from a "
+            f"the keyring in {folder} is damaged: {reason}. Restore {' or '.join(KEYRING_FILES)} from a "
             "backup of this folder. Without a backup the data cannot be decrypted, and you "
             f"must start over: {START_OVER_ADVICE}"
         )
@@ -61,12 +61,12 @@ class KeyringHeader(msgspec.Struct, frozen=True):
     sequence: int
     """Incremented each time the file is written."""
     key: str
-    """`KeyEncryption.id` of the key that decrypts the file."""
+    """`KeyEncryptionKey.id` of the key that decrypts the file."""
     rewriting: bool
     """True while some rows may still be encrypted with retired data keys."""
 
 
-class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _KeyringFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     head: KeyringHeader
     wrapped: bytes
     sealed: bytes
@@ -77,7 +77,7 @@ class _DataKey(msgspec.Struct, frozen=True, array_like=True):
     key: bytes
 
 
-class _Ring(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _KeyringContents(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     name_key: bytes
     data_keys: tuple[_DataKey, ...]
     next_number: int
@@ -86,8 +86,8 @@ class _Ring(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 _encode = msgspec.json.Encoder().encode
-_FILE = msgspec.json.Decoder(_File)
-_RING = msgspec.json.Decoder(_Ring)
+_FILE_DECODER = msgspec.json.Decoder(_KeyringFile)
+_RING_DECODER = msgspec.json.Decoder(_KeyringContents)
 
 
 class Keyring:
@@ -96,7 +96,7 @@ class Keyring:
     """
 
     def __init__(
-        self, folder: Path, key_encryption: KeyEncryption, ring: _Ring, sequence: int
+        self, folder: Path, key_encryption: KeyEncryptionKey, ring: _KeyringContents, sequence: int
     ) -> None:
         """Internal constructor. Use `Keyring.create` or `Keyring.open` to get a keyring."""
         self._folder = folder
@@ -106,31 +106,31 @@ class Keyring:
         self._lock = threading.Lock()
 
     @classmethod
-    def create(cls, folder: Path, key_encryption: KeyEncryption) -> "Keyring":
+    def create(cls, folder: Path, key_encryption: KeyEncryptionKey) -> "Keyring":
         """Create a keyring and store it durably. Raises `OperationalError` if the folder already
         has one.
         """
-        if is_sealed(folder):
+        if has_keyring(folder):
             raise OperationalError(
                 f"{folder} already has a keyring. Replacing it would make the existing data "
                 "unreadable."
             )
-        made = cls(folder, key_encryption, _Ring(os.urandom(KEY_BYTES), (), 1, 0), 0)
-        made._write(made._ring, key_encryption)
-        return made
+        keyring = cls(folder, key_encryption, _KeyringContents(os.urandom(KEY_BYTES), (), 1, 0), 0)
+        keyring._write(keyring._ring, key_encryption)
+        return keyring
 
     @classmethod
-    def open(cls, folder: Path, candidates: Sequence[KeyEncryption]) -> "Keyring":
+    def open(cls, folder: Path, candidates: Sequence[KeyEncryptionKey]) -> "Keyring":
         """Decrypt the keyring in `folder` with the first matching key, and rewrite both copies so
         that they are intact.
         """
-        ring, used, sequence = _newest(folder, candidates)
-        opened = cls(folder, used, ring, sequence)
-        opened._write(ring, used)
-        return opened
+        ring, matching_key, sequence = _decrypt_newest_copy(folder, candidates)
+        keyring = cls(folder, matching_key, ring, sequence)
+        keyring._write(ring, matching_key)
+        return keyring
 
     @property
-    def key_encryption(self) -> KeyEncryption:
+    def key_encryption(self) -> KeyEncryptionKey:
         """The key-encryption key that currently protects the keyring."""
         return self._key_encryption
 
@@ -150,9 +150,9 @@ class Keyring:
         return self._ring.retire_below
 
     @property
-    def rewriting(self) -> bool:
+    def is_rewriting(self) -> bool:
         """True while the keyring still contains retired data keys."""
-        return _rewriting(self._ring)
+        return _has_retired_keys(self._ring)
 
     def add_data_key(self) -> tuple[int, bytes]:
         """Generate a data key, store it durably in both keyring copies, and return its number and
@@ -167,21 +167,21 @@ class Keyring:
                     "with a single key"
                 )
             entry = _DataKey(ring.next_number, os.urandom(KEY_BYTES))
-            retire = ring.retire_below
-            if len(ring.data_keys) >= DATA_KEYS_BEFORE_REWRITING and not _rewriting(ring):
-                retire = entry.number
+            retire_below = ring.retire_below
+            if len(ring.data_keys) >= DATA_KEYS_BEFORE_REWRITING and not _has_retired_keys(ring):
+                retire_below = entry.number
             self._write(
                 msgspec.structs.replace(
                     ring,
                     data_keys=(*ring.data_keys, entry),
                     next_number=entry.number + 1,
-                    retire_below=retire,
+                    retire_below=retire_below,
                 ),
                 self._key_encryption,
             )
             return entry.number, entry.key
 
-    def rewrap(self, key_encryption: KeyEncryption) -> None:
+    def rewrap(self, key_encryption: KeyEncryptionKey) -> None:
         """Wrap the keyring with a new key-encryption key and retire all existing data keys. The old
         key no longer decrypts it.
         """
@@ -189,7 +189,7 @@ class Keyring:
             ring = msgspec.structs.replace(self._ring, retire_below=self._ring.next_number)
             self._write(ring, key_encryption)
 
-    def forget_below(self, number: int) -> None:
+    def delete_keys_below(self, number: int) -> None:
         """Delete the data keys numbered below `number`. Call this only after all their rows have
         been re-encrypted.
         """
@@ -198,18 +198,20 @@ class Keyring:
             invariant(
                 number <= ring.retire_below, "attempted to delete a data key that is not retired"
             )
-            kept = tuple(entry for entry in ring.data_keys if entry.number >= number)
-            self._write(msgspec.structs.replace(ring, data_keys=kept), self._key_encryption)
+            remaining_keys = tuple(entry for entry in ring.data_keys if entry.number >= number)
+            self._write(
+                msgspec.structs.replace(ring, data_keys=remaining_keys), self._key_encryption
+            )
 
-    def _write(self, ring: _Ring, key_encryption: KeyEncryption) -> None:
+    def _write(self, ring: _KeyringContents, key_encryption: KeyEncryptionKey) -> None:
         """Write and sync both copies of the keyring in turn, then update the in-memory state."""
         sequence = self._sequence + 1
-        head = KeyringHeader(FORMAT, sequence, key_encryption.id, _rewriting(ring))
+        header = KeyringHeader(FORMAT, sequence, key_encryption.id, _has_retired_keys(ring))
         ring_key = os.urandom(KEY_BYTES)
-        sealed = AESGCM(ring_key).encrypt(_ONCE, _encode(ring), _encode(head))
-        data = _encode(_File(head, key_encryption.wrap(ring_key), sealed))
+        ciphertext = AESGCM(ring_key).encrypt(_ZERO_NONCE, _encode(ring), _encode(header))
+        data = _encode(_KeyringFile(header, key_encryption.wrap(ring_key), ciphertext))
         invariant(len(data) <= RING_BYTES_MAX, "keyring exceeds the size limit", bytes=len(data))
-        for name in FILES:
+        for name in KEYRING_FILES:
             try:
                 replace_file(self._folder / name, data)
             except OSError as error:
@@ -219,40 +221,50 @@ class Keyring:
         self._ring, self._key_encryption, self._sequence = ring, key_encryption, sequence
 
 
-def is_sealed(folder: Path) -> bool:
+def has_keyring(folder: Path) -> bool:
     """Return whether the folder contains a keyring, even a damaged one. Raises `OperationalError`
     if the folder cannot be read.
     """
     try:
-        return any((folder / name).exists() for name in FILES)
+        return any((folder / name).exists() for name in KEYRING_FILES)
     except OSError as error:
         raise OperationalError(f"cannot read {folder}: {error.strerror}") from None
 
 
-def head_of(folder: Path) -> KeyringHeader:
+def read_keyring_header(folder: Path) -> KeyringHeader:
     """Return the header of the newest keyring copy. No key is needed. Raises `OperationalError` if
     neither copy can be read.
     """
-    return max((file.head for file in _files(folder)), key=lambda head: head.sequence)
+    return max(
+        (file.head for file in _read_keyring_files(folder)), key=lambda header: header.sequence
+    )
 
 
-def _newest(folder: Path, candidates: Sequence[KeyEncryption]) -> tuple[_Ring, KeyEncryption, int]:
+def _decrypt_newest_copy(
+    folder: Path, candidates: Sequence[KeyEncryptionKey]
+) -> tuple[_KeyringContents, KeyEncryptionKey, int]:
     """Decrypt the newest copy of the keyring that one of the candidate keys can open.
 
     Returns the keyring, the key that decrypted it, and the highest sequence number of any copy.
     """
-    files = _files(folder)
+    files = _read_keyring_files(folder)
     for file in sorted(files, key=lambda file: file.head.sequence, reverse=True):
         for key_encryption in candidates:
-            if (ring := _opened(file, key_encryption)) is not None:
-                return ring, key_encryption, max(each.head.sequence for each in files)
-    known = {key_encryption.id for key_encryption in candidates}
-    wanted = sorted({file.head.key for file in files})
-    if not known & set(wanted):
-        have = ", ".join(f"{each.source} has the id {each.id}" for each in candidates)
+            if (ring := _decrypt_keyring_file(file, key_encryption)) is not None:
+                return (
+                    ring,
+                    key_encryption,
+                    max(keyring_file.head.sequence for keyring_file in files),
+                )
+    candidate_ids = {key_encryption.id for key_encryption in candidates}
+    required_ids = sorted({file.head.key for file in files})
+    if not candidate_ids & set(required_ids):
+        candidates_text = ", ".join(
+            f"{candidate.source} has the id {candidate.id}" for candidate in candidates
+        )
         raise OperationalError(
             f"wrong key: the data in {folder} is encrypted with the key with the id "
-            f"{' or '.join(wanted)}, but {have}"
+            f"{' or '.join(required_ids)}, but {candidates_text}"
         )
     raise KeyringDamaged(
         folder,
@@ -260,33 +272,37 @@ def _newest(folder: Path, candidates: Sequence[KeyEncryption]) -> tuple[_Ring, K
     )
 
 
-def _files(folder: Path) -> list[_File]:
+def _read_keyring_files(folder: Path) -> list[_KeyringFile]:
     """Return the keyring copies that can be parsed. Raises `KeyringDamaged` if there are none."""
-    found: list[_File] = []
-    for name in FILES:
+    files: list[_KeyringFile] = []
+    for name in KEYRING_FILES:
         try:
             with (folder / name).open("rb") as file:
-                found.append(_FILE.decode(file.read(RING_BYTES_MAX + 1)))
+                files.append(_FILE_DECODER.decode(file.read(RING_BYTES_MAX + 1)))
         except (msgspec.DecodeError, FileNotFoundError):
             continue  # the other copy is enough
         except OSError as error:
             raise OperationalError(f"cannot read the keyring {folder / name}: {error}") from error
-    if not found:
-        raise KeyringDamaged(folder, f"neither {' nor '.join(FILES)} can be read")
-    return found
+    if not files:
+        raise KeyringDamaged(folder, f"neither {' nor '.join(KEYRING_FILES)} can be read")
+    return files
 
 
-def _opened(file: _File, key_encryption: KeyEncryption) -> _Ring | None:
+def _decrypt_keyring_file(
+    file: _KeyringFile, key_encryption: KeyEncryptionKey
+) -> _KeyringContents | None:
     if file.head.format != FORMAT:
         return None
     ring_key = key_encryption.unwrap(file.wrapped)
     if ring_key is None:
         return None
     try:
-        return _RING.decode(AESGCM(ring_key).decrypt(_ONCE, file.sealed, _encode(file.head)))
+        return _RING_DECODER.decode(
+            AESGCM(ring_key).decrypt(_ZERO_NONCE, file.sealed, _encode(file.head))
+        )
     except (InvalidTag, ValueError):
         return None
 
 
-def _rewriting(ring: _Ring) -> bool:
+def _has_retired_keys(ring: _KeyringContents) -> bool:
     return any(entry.number < ring.retire_below for entry in ring.data_keys)

@@ -23,11 +23,11 @@ import plyvel
 
 from tallystick.common.atomic_files import sync_folder
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.storage.bloom_filter import NameFilter
+from tallystick.node.storage.bloom_filter import TableKeyFilter
 from tallystick.node.storage.folder_lock import FolderLock
-from tallystick.node.storage.page_files import RowFiles
+from tallystick.node.storage.page_files import PageFiles
 from tallystick.node.storage.wal_repair import drop_torn_write
-from tallystick.node.storage.write_overlay import Overlay, Pairs, flattened, merged
+from tallystick.node.storage.write_overlay import Overlay, Pairs, flatten_batches, merge_staged_rows
 
 WRITE_BUFFER_BYTES = 48 * 1024 * 1024
 """Size of the memtable, about 50,000 payments. Over two million payments, LevelDB costs 10% less
@@ -67,14 +67,14 @@ class LevelStore:
         *,
         create: bool = True,
         held: FolderLock | None = None,
-        mostly_absent: bytes = b"",
+        filtered_table: bytes = b"",
         durable: bool = True,
     ) -> None:
         """Open or create the database in the `ledger` subfolder of the data folder, and lock the
         data folder.
 
-        A caller that already holds the lock passes it as `held`. `mostly_absent` is the prefix of a
-        table in which most lookups miss; `lacking` answers for that table from an in-memory Bloom
+        A caller that already holds the lock passes it as `held`. `filtered_table` is the prefix of
+        a table in which most lookups miss; `lacking` answers for that table from an in-memory Bloom
         filter. A database that is never opened again may set `durable` to False, which skips
         syncing. Raises `OperationalError` if the folder is in use, the database is damaged, or it
         does not exist and `create` is False.
@@ -83,17 +83,17 @@ class LevelStore:
         if not create and not path.is_dir():
             raise OperationalError(f"there is no ledger in {folder}")
         self._lock = held or FolderLock(folder)
-        self._lock_is_ours = held is None
+        self._owns_lock = held is None
         self._durable = durable
         self._overlay = Overlay()
-        self._filter = NameFilter(mostly_absent) if mostly_absent else None
-        self._exporting = threading.Lock()
+        self._filter = TableKeyFilter(filtered_table) if filtered_table else None
+        self._export_lock = threading.Lock()
         self._closed = False
         try:
             drop_torn_write(path)
             self._db = plyvel.DB(
                 str(path),
-                create_if_missing=create and not has_rows(path),
+                create_if_missing=create and not has_database_files(path),
                 paranoid_checks=True,
                 write_buffer_size=write_buffer_bytes,
                 lru_cache_size=CACHE_BYTES,
@@ -102,12 +102,12 @@ class LevelStore:
                 compression=None,
             )
             self._read = partial(self._db.get, verify_checksums=True)
-            self._files = RowFiles(path, self._read)
+            self._page_files = PageFiles(path, self._read)
             sync_folder(folder)
         except (plyvel.Error, OSError, OperationalError) as error:
-            self._let_go()
+            self._release_lock()
             raise OperationalError(
-                f"cannot open the database in {path}: {_error_text(error)}. Unless the cause is "
+                f"cannot open the database in {path}: {_format_error(error)}. Unless the cause is "
                 f"permissions or disk space, its files are damaged{REPAIR_HINT}"
             ) from error
 
@@ -119,18 +119,22 @@ class LevelStore:
             row = self._read(key)
         except plyvel.Error as error:
             raise OperationalError(
-                f"the database cannot read key {key[:53].hex()}: {_error_text(error)}"
+                f"the database cannot read key {key[:53].hex()}: {_format_error(error)}"
             ) from error
-        return None if row is None else self._files.whole(key, row)
+        return None if row is None else self._page_files.resolve_row(key, row)
 
-    def lacking(self, keys: Collection[bytes]) -> set[bytes]:
+    def find_missing_keys(self, keys: Collection[bytes]) -> set[bytes]:
         """Return the given keys that are definitely not in the database, according to its in-memory
         Bloom filter.
 
-        Implements `Store.lacking`. The keys must belong to the table that was passed to the
-        constructor as `mostly_absent`. Returns an empty set if no such table is configured.
+        Implements `Store.find_missing_keys`. The keys must belong to the table that was passed to
+        the constructor as `mostly_absent`. Returns an empty set if no such table is configured.
         """
-        return set() if self._filter is None else self._overlay.without(self._filter.lacking(keys))
+        return (
+            set()
+            if self._filter is None
+            else self._overlay.filter_unstaged(self._filter.find_missing_keys(keys))
+        )
 
     def found(self, keys: Collection[bytes]) -> dict[bytes, bytes]:
         """Skip the optional bulk lookup and return no rows, so that the caller reads each key
@@ -144,16 +148,16 @@ class LevelStore:
         """Yield the pairs whose keys start with `prefix`, in ascending order. Writes staged after
         this call are not included.
         """
-        staged = self._overlay.under(prefix)
+        staged = self._overlay.get_by_prefix(prefix)
         pairs = self._db.iterator(prefix=prefix, verify_checksums=True, fill_cache=False)
-        return merged(self._checked(pairs, prefix), staged)
+        return merge_staged_rows(self._iter_checked_rows(pairs, prefix), staged)
 
-    def after(self, key: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def scan_after(self, key: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the durable pairs after `key` in ascending order, ignoring staged writes."""
         pairs = self._db.iterator(
             start=key, include_start=False, verify_checksums=True, fill_cache=False
         )
-        return self._checked(pairs, key)
+        return self._iter_checked_rows(pairs, key)
 
     def stage(self, pairs: Pairs) -> None:
         self._overlay.stage(pairs)
@@ -169,11 +173,11 @@ class LevelStore:
         """Write the batches in order as one atomic, synced write. After an `OperationalError` the
         state on disk is unknown and the node must stop.
         """
-        pairs = flattened(batches)
+        pairs = flatten_batches(batches)
         try:
             if self._filter is not None:
-                self._note(self._filter, pairs)
-            rows = self._files.put(pairs)
+                self._update_filter(self._filter, pairs)
+            rows = self._page_files.write_large_pages(pairs)
             # Without `transaction`, plyvel writes a partial batch if this block raises.
             with self._db.write_batch(transaction=True, sync=self._durable) as batch:
                 put, delete = batch.put, batch.delete
@@ -183,24 +187,26 @@ class LevelStore:
                     else:
                         put(key, value)
         except (plyvel.Error, OSError) as error:
-            raise OperationalError(f"the database cannot write: {_error_text(error)}") from error
+            raise OperationalError(f"the database cannot write: {_format_error(error)}") from error
 
-    def _note(self, names: NameFilter, pairs: Pairs) -> None:
+    def _update_filter(self, key_filter: TableKeyFilter, pairs: Pairs) -> None:
         """Update the Bloom filter with the keys that a write adds and deletes. While the filter is
         being built, also load some existing keys into it.
 
         Must run before the rows are dropped from the in-memory write buffer (`write_overlay`).
         """
-        names.renew()
-        table = names.table
-        changed = [key for key in pairs if key[:1] == table]
-        written = [key for key in changed if pairs[key] is not None]
-        names.add(written)
-        names.drop(len(changed) - len(written))
-        if names.cursor is not None:
+        key_filter.rebuild_if_due()
+        table = key_filter.table
+        changed_keys = [key for key in pairs if key[:1] == table]
+        written_keys = [key for key in changed_keys if pairs[key] is not None]
+        key_filter.add(written_keys)
+        key_filter.count_deleted(len(changed_keys) - len(written_keys))
+        if key_filter.cursor is not None:
             # Verify checksums: a corrupt stored key could let its payment be ordered twice.
-            old = (name for name, _ in self.after(names.cursor))
-            names.read_on(takewhile(lambda name: name[:1] == table, old))
+            existing_keys = (stored_key for stored_key, _ in self.scan_after(key_filter.cursor))
+            key_filter.load_next_keys(
+                takewhile(lambda stored_key: stored_key[:1] == table, existing_keys)
+            )
 
     def release(self, mark: int) -> None:
         """Drop the buffered write batches up to sequence number `mark`, which are now on disk.
@@ -214,7 +220,9 @@ class LevelStore:
         """
         return sum(
             1
-            for _ in self._checked(self._db.iterator(verify_checksums=True, fill_cache=False), b"")
+            for _ in self._iter_checked_rows(
+                self._db.iterator(verify_checksums=True, fill_cache=False), b""
+            )
         )
 
     def export(
@@ -226,30 +234,30 @@ class LevelStore:
         Another thread may consume the chunks, one at a time. Raises `OperationalError` if the store
         is closed.
         """
-        with self._exporting:
+        with self._export_lock:
             self._check_open()
             snapshot = self._db.snapshot()
         try:
             for table in sorted(tables):
-                with self._exporting:
+                with self._export_lock:
                     self._check_open()
-                    pairs = self._checked(
+                    pairs = self._iter_checked_rows(
                         snapshot.iterator(prefix=table, verify_checksums=True, fill_cache=False),
                         table,
                     )
-                while chunk := self._chunk(pairs, chunk_bytes):
+                while chunk := self._read_chunk(pairs, chunk_bytes):
                     yield chunk
         finally:
-            with self._exporting:
+            with self._export_lock:
                 if not self._closed:
                     snapshot.close()
 
-    def _chunk(
+    def _read_chunk(
         self, pairs: Iterator[tuple[bytes, bytes]], chunk_bytes: int
     ) -> list[tuple[bytes, bytes]]:
         rows: list[tuple[bytes, bytes]] = []
         size = 0
-        with self._exporting:  # prevents closing the database during iteration
+        with self._export_lock:  # prevents closing the database during iteration
             self._check_open()
             for key, value in pairs:
                 rows.append((key, value))
@@ -258,16 +266,16 @@ class LevelStore:
                     break
         return rows
 
-    def _checked(
+    def _iter_checked_rows(
         self, pairs: Iterator[tuple[bytes, bytes]], prefix: bytes
     ) -> Iterator[tuple[bytes, bytes]]:
-        last, whole = prefix, self._files.whole
+        last_key, resolve = prefix, self._page_files.resolve_row
         try:
-            for last, row in pairs:
-                yield last, whole(last, row)
+            for last_key, row in pairs:
+                yield last_key, resolve(last_key, row)
         except plyvel.Error as error:
             raise OperationalError(
-                f"the database is damaged after key {last[:53].hex()}: {_error_text(error)}"
+                f"the database is damaged after key {last_key[:53].hex()}: {_format_error(error)}"
             ) from error
 
     def _check_open(self) -> None:
@@ -276,26 +284,26 @@ class LevelStore:
 
     def close(self) -> None:
         """Close the database and unlock the folder. No further writes are allowed."""
-        with self._exporting:
+        with self._export_lock:
             self._closed = True
             self._db.close()
-        self._let_go()
+        self._release_lock()
 
-    def _let_go(self) -> None:
-        if self._lock_is_ours:
+    def _release_lock(self) -> None:
+        if self._owns_lock:
             self._lock.release()
 
 
-def has_rows(path: Path) -> bool:
+def has_database_files(path: Path) -> bool:
     """Return whether the folder contains LevelDB table or log files.
 
     A new database must not be created in such a folder. If only the CURRENT file were missing,
     LevelDB would create an empty database and delete the existing tables.
     """
-    return path.is_dir() and any(each.suffix in (".ldb", ".log") for each in path.iterdir())
+    return path.is_dir() and any(entry.suffix in (".ldb", ".log") for entry in path.iterdir())
 
 
-def _error_text(error: Exception) -> str:
+def _format_error(error: Exception) -> str:
     """Return an error's message as text, decoding it if LevelDB reported it as bytes."""
-    first = error.args[0] if error.args else b""
-    return first.decode("utf-8", "replace") if isinstance(first, bytes) else str(error)
+    message = error.args[0] if error.args else b""
+    return message.decode("utf-8", "replace") if isinstance(message, bytes) else str(error)

@@ -1,7 +1,7 @@
 """In-memory store and double-sign guard record for simulators and tests.
 
 The store distinguishes staged from durable data. `write` makes batches durable atomically, and
-`lose_unsynced` simulates a crash.
+`discard_unsynced` simulates a crash.
 """
 
 from bisect import bisect_left
@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import takewhile
 
-from tallystick.node.storage.write_overlay import Overlay, Pairs, flattened, merged
+from tallystick.node.storage.write_overlay import Overlay, Pairs, flatten_batches, merge_staged_rows
 
 _UNKNOWN = object()
 
@@ -30,8 +30,8 @@ class MemoryStore:
             return self._durable.get(key)
         return value  # type: ignore[return-value]  # the overlay holds bytes or None
 
-    def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
-        return self._overlay.without(set(keys).difference(self._durable))
+    def find_missing_keys(self, keys: AbstractSet[bytes]) -> set[bytes]:
+        return self._overlay.filter_unstaged(set(keys).difference(self._durable))
 
     def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
         return {key: row for key in keys if (row := self.get(key)) is not None}
@@ -39,10 +39,10 @@ class MemoryStore:
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         if self._sorted is None:
             self._sorted = sorted(self._durable)
-        above = self._sorted[bisect_left(self._sorted, prefix) :]
-        keys = takewhile(lambda key: key.startswith(prefix), above)
-        below = [(key, self._durable[key]) for key in keys]
-        return merged(below, self._overlay.under(prefix))
+        candidates = self._sorted[bisect_left(self._sorted, prefix) :]
+        keys = takewhile(lambda key: key.startswith(prefix), candidates)
+        durable_rows = [(key, self._durable[key]) for key in keys]
+        return merge_staged_rows(durable_rows, self._overlay.get_by_prefix(prefix))
 
     def stage(self, pairs: Pairs) -> None:
         self._overlay.stage(pairs)
@@ -53,7 +53,7 @@ class MemoryStore:
 
     def write(self, batches: Sequence[Pairs]) -> None:
         """Make these batches durable in one atomic step."""
-        for key, value in flattened(batches).items():
+        for key, value in flatten_batches(batches).items():
             if (value is None) == (key in self._durable):
                 self._sorted = None
             if value is None:
@@ -64,7 +64,7 @@ class MemoryStore:
     def release(self, mark: int) -> None:
         self._overlay.release(mark)
 
-    def lose_unsynced(self) -> None:
+    def discard_unsynced(self) -> None:
         """Simulate a crash by discarding everything that was staged but not written."""
         self._overlay.clear()
 

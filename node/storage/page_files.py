@@ -25,78 +25,80 @@ ROW_BYTES_MIN: Final = 64 * 1024
 would cost more than keeping them in LevelDB.
 """
 
-_PLACE: Final = Struct(">II")
+_PAGE_POINTER: Final = Struct(">II")
 """Pointer stored in the database: the current file (0 or 1) and the page length. Every encrypted
 row is longer than this.
 """
 
 
-class RowFiles:
+class PageFiles:
     """The files that hold large pages of the accounts table outside LevelDB.
 
     Call `put` on the writer thread and `whole` on any thread.
     """
 
-    def __init__(self, folder: Path, row: Callable[[bytes], bytes | None]) -> None:
+    def __init__(self, folder: Path, read_row: Callable[[bytes], bytes | None]) -> None:
         """Keep the page files in the database's own folder, so that they are moved and copied with
         the database.
 
-        `row` is a function that reads a key from the database.
+        `read_row` is a function that reads a key from the database.
         """
         sync_folder(folder)  # an earlier process may have been killed before syncing
         self._folder = folder
-        self._row = row
+        self._read_row = read_row
 
-    def put(self, pairs: Pairs) -> Pairs:
+    def write_large_pages(self, pairs: Pairs) -> Pairs:
         """Write the large account pages of a write batch durably to their own files. Return the
         batch with each such page replaced by a pointer to its file.
 
         Raises `OSError` if the disk is full or fails.
         """
-        large = {
-            key: self._kept(key, row)
+        pointers = {
+            key: self._write_page_file(key, row)
             for key, row in pairs.items()
             if row is not None and len(row) >= ROW_BYTES_MIN and key[:1] == PAGE
         }
-        return {**pairs, **large} if large else pairs
+        return {**pairs, **pointers} if pointers else pairs
 
-    def _kept(self, key: bytes, row: bytes) -> bytes:
-        before = self._row(key) or b""
-        taken = _PLACE.unpack(before)[0] if _is_page_pointer(key, before) else 1
-        path = self._path(key, 1 - taken)
+    def _write_page_file(self, key: bytes, row: bytes) -> bytes:
+        previous_row = self._read_row(key) or b""
+        current_slot = (
+            _PAGE_POINTER.unpack(previous_row)[0] if _is_page_pointer(key, previous_row) else 1
+        )
+        path = self._page_path(key, 1 - current_slot)
         is_new = not path.exists()
         # The file is not truncated, because changing its length costs an extra file system write.
         # Symlinks are not followed, because in a `temporary_copy` they point to another database's
         # pages.
         flags = os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
-        handle = os.open(path, flags, 0o600)
-        with os.fdopen(handle, "wb") as file:
+        fd = os.open(path, flags, 0o600)
+        with os.fdopen(fd, "wb") as file:
             file.write(row)
             file.flush()
-            os.fdatasync(handle)
+            os.fdatasync(fd)
         if is_new:
             sync_folder(self._folder)
-        return _PLACE.pack(1 - taken, len(row))
+        return _PAGE_POINTER.pack(1 - current_slot, len(row))
 
-    def whole(self, key: bytes, row: bytes) -> bytes:
+    def resolve_row(self, key: bytes, row: bytes) -> bytes:
         """Resolve a database value: if it is a pointer to a page file, return the file's contents.
         Otherwise return the value unchanged.
         """
         if not _is_page_pointer(key, row):
             return row
-        which, size = _PLACE.unpack(row)
+        slot, size = _PAGE_POINTER.unpack(row)
         try:
-            with self._path(key, which).open("rb") as file:
+            with self._page_path(key, slot).open("rb") as file:
                 return file.read(size)
         except OSError as error:
             raise OperationalError(f"cannot read a page of the accounts table: {error}") from error
 
-    def _path(self, key: bytes, which: int) -> Path:
+    def _page_path(self, key: bytes, slot: int) -> Path:
         """Return the path of one of the two files that a page is written to alternately. LevelDB
         ignores files with these names.
         """
-        return self._folder / f"page-{key.hex()}-{which}"
+        return self._folder / f"page-{key.hex()}-{slot}"
 
 
 def _is_page_pointer(key: bytes, row: bytes) -> bool:
-    return len(row) == _PLACE.size and key[:1] == PAGE
+    return len(row) == _PAGE_POINTER.size and key[:1] == PAGE

@@ -17,22 +17,22 @@ row.
 
 NAME_BYTES: Final = 20
 """Length of a row key. Keys are hashes, so pages and buckets fill evenly."""
-PARTS: Final = 2_048
+BUCKETS_PER_PAGE: Final = 2_048
 """Buckets per page. A table of one million rows has about two rows per bucket."""
 
-_HEAD: Final = NAME_BYTES + 4
+_ENTRY_HEADER_BYTES: Final = NAME_BYTES + 4
 _DELETED: Final = b"\xff" * 4
 """Tombstone value of the length field for a deleted row."""
-_PART_SHIFT: Final = 16 - (PARTS - 1).bit_length()
+_BUCKET_SHIFT: Final = 16 - (BUCKETS_PER_PAGE - 1).bit_length()
 
 
-def entry_of(name: bytes, row: bytes | None) -> bytes:
+def encode_entry(key: bytes, row: bytes | None) -> bytes:
     """Encode a key and its value as one table entry: key, length, value. A value of None encodes a
     deletion.
 
-    The key must be `NAME_BYTES` bytes long.
+    The key must be `ENTRY_PREFIX_BYTES` bytes long.
     """
-    return name + (_DELETED if row is None else len(row).to_bytes(4, "big") + row)
+    return key + (_DELETED if row is None else len(row).to_bytes(4, "big") + row)
 
 
 def rows_in(entries: bytes) -> list[tuple[bytes, bytes | None]]:
@@ -40,56 +40,59 @@ def rows_in(entries: bytes) -> list[tuple[bytes, bytes | None]]:
     `ValueError` if the last entry is truncated.
     """
     rows: list[tuple[bytes, bytes | None]] = []
-    at, size = 0, len(entries)
-    while at < size:
-        row = at + _HEAD
-        length = entries[at + NAME_BYTES : row]
-        end = row if length == _DELETED else row + int.from_bytes(length, "big")
+    offset, size = 0, len(entries)
+    while offset < size:
+        row_start = offset + _ENTRY_HEADER_BYTES
+        length = entries[offset + NAME_BYTES : row_start]
+        end = row_start if length == _DELETED else row_start + int.from_bytes(length, "big")
         if end > size:
             raise ValueError("an entry is cut")
         rows.append(
-            (entries[at : at + NAME_BYTES], None if length == _DELETED else entries[row:end])
+            (
+                entries[offset : offset + NAME_BYTES],
+                None if length == _DELETED else entries[row_start:end],
+            )
         )
-        at = end
+        offset = end
     return rows
 
 
 def row_of(pages: Pages, name: bytes) -> bytes | None:
-    """Return the row whose key is `name` (`NAME_BYTES` bytes), or None if there is none."""
+    """Return the row whose key is `name` (`ENTRY_PREFIX_BYTES` bytes), or None if there is none."""
     page = pages[name[0]]
     if not page:
         return None
-    part = page[int.from_bytes(name[1:3], "big") >> _PART_SHIFT]
-    at, end = _place(part, name)
-    return part[at + _HEAD : end] if at != end else None
+    bucket = page[int.from_bytes(name[1:3], "big") >> _BUCKET_SHIFT]
+    offset, end = _find_entry_span(bucket, name)
+    return bucket[offset + _ENTRY_HEADER_BYTES : end] if offset != end else None
 
 
 def rows_of(pages: Pages, keys: list[bytes]) -> dict[bytes, bytes]:
     """Look up several keys and return the rows that exist. Each key includes the one-letter table
     prefix.
     """
-    found = {key: row_of(pages, key[1:]) for key in keys}
-    return {key: row for key, row in found.items() if row is not None}
+    rows = {key: row_of(pages, key[1:]) for key in keys}
+    return {key: row for key, row in rows.items() if row is not None}
 
 
-def take_in(pages: Pages, entries: bytes, wanted: bytes) -> None:
+def take_in(pages: Pages, entries: bytes, page_mask: bytes) -> None:
     """Apply encoded entries to the pages, inserting, replacing or deleting rows.
 
-    `wanted` has one byte per page; entries for a page whose byte is 0 are skipped. Raises
+    `page_mask` has one byte per page; entries for a page whose byte is 0 are skipped. Raises
     `ValueError` if the last entry is truncated, in which case earlier entries may already have been
     applied.
     """
     for name, row in rows_in(entries):
-        if not wanted[name[0]]:
+        if not page_mask[name[0]]:
             continue
         page = pages[name[0]]
         if not page:
-            page.extend([b""] * PARTS)
-        number = int.from_bytes(name[1:3], "big") >> _PART_SHIFT
-        part = page[number]
-        at, end = _place(part, name)
-        new = b"" if row is None else entry_of(name, row)
-        page[number] = part[:at] + new + part[end:]
+            page.extend([b""] * BUCKETS_PER_PAGE)
+        bucket_index = int.from_bytes(name[1:3], "big") >> _BUCKET_SHIFT
+        bucket = page[bucket_index]
+        offset, end = _find_entry_span(bucket, name)
+        new_entry = b"" if row is None else encode_entry(name, row)
+        page[bucket_index] = bucket[:offset] + new_entry + bucket[end:]
 
 
 try:
@@ -105,14 +108,18 @@ else:
     COMPILED = True
 
 
-def _place(part: bytes, name: bytes) -> tuple[int, int]:
+def _find_entry_span(bucket: bytes, key: bytes) -> tuple[int, int]:
     """Find a key in a hash bucket and return the start and end offsets of its entry. Both equal the
     bucket's length if the key is absent.
     """
-    at, size = 0, len(part)
-    while at < size:
-        end = at + _HEAD + int.from_bytes(part[at + NAME_BYTES : at + _HEAD], "big")
-        if part.startswith(name, at):
-            return at, end
-        at = end
+    offset, size = 0, len(bucket)
+    while offset < size:
+        end = (
+            offset
+            + _ENTRY_HEADER_BYTES
+            + int.from_bytes(bucket[offset + NAME_BYTES : offset + _ENTRY_HEADER_BYTES], "big")
+        )
+        if bucket.startswith(key, offset):
+            return offset, end
+        offset = end
     return size, size

@@ -17,15 +17,15 @@ from typing import Any, Final
 from urllib.parse import parse_qsl, unquote
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.storage.key_encryption_key import KEY_BYTES, id_by_wrapping
+from tallystick.node.storage.key_encryption_key import KEY_BYTES, derive_key_id
 
 _REQUIRED_ATTRIBUTES: Final = ("token", "object", "module-path", "pin-source")
 
-_ONE_AT_A_TIME: Final = threading.RLock()
+_TOKEN_LOCK: Final = threading.RLock()
 """Held during every token call, because login state is shared by the whole process."""
 
 
-class _Logins:
+class _LoginCounter:
     """Counts this process's token logins, to detect stale sessions.
 
     A new login means that all earlier sessions have ended. Their object handles may be reused, so a
@@ -36,7 +36,7 @@ class _Logins:
 
 
 class TokenKey:
-    """Implementation of `key_encryption_key.KeyEncryption` that uses a PKCS#11 session.
+    """Implementation of `key_encryption_key.KeyEncryptionKey` that uses a PKCS#11 session.
 
     A session ends when the token is removed or a network HSM restarts, and the next call opens a
     new one. Keys pass through the token as readable session objects, so each is destroyed before
@@ -48,26 +48,26 @@ class TokenKey:
         session: Any,
         key: Any,
         source: str,
-        again: Callable[[], tuple[Any, Any]] | None = None,
+        reconnect: Callable[[], tuple[Any, Any]] | None = None,
     ) -> None:
         """Use a key in an open PKCS#11 session.
 
-        `again` is a function that reconnects and returns a new session and key. Without it, calls
-        fail once the session ends.
+        `reconnect` is a function that reconnects and returns a new session and key. Without it,
+        calls fail once the session ends.
         """
         self._session = session
         self._key = key
-        self._again = again
-        self._login = _Logins.number
+        self._reconnect = reconnect
+        self._login_number = _LoginCounter.number
         self.source = source
-        self.id = id_by_wrapping(self.wrap)
+        self.id = derive_key_id(self.wrap)
 
     def wrap(self, key: bytes) -> bytes:
         import pkcs11
 
-        with _ONE_AT_A_TIME:
+        with _TOKEN_LOCK:
             try:
-                wrapped: bytes = self._call_with_reconnect(lambda: self._wrapped(key))
+                wrapped: bytes = self._call_with_reconnect(lambda: self._wrap_in_token(key))
             except pkcs11.PKCS11Error as error:
                 raise OperationalError(
                     f"the PKCS#11 token cannot wrap (encrypt) a key with {self.source}: "
@@ -78,9 +78,9 @@ class TokenKey:
     def unwrap(self, wrapped: bytes) -> bytes | None:
         import pkcs11
 
-        with _ONE_AT_A_TIME:
+        with _TOKEN_LOCK:
             try:
-                value: bytes = self._call_with_reconnect(lambda: self._unwrapped(wrapped))
+                value: bytes = self._call_with_reconnect(lambda: self._unwrap_in_token(wrapped))
             except (
                 pkcs11.exceptions.WrappedKeyInvalid,
                 pkcs11.exceptions.WrappedKeyLenRange,
@@ -100,26 +100,26 @@ class TokenKey:
         """Run `call` and return its result, reconnecting if the token session has ended."""
         import pkcs11
 
-        if self._again is not None and self._login != _Logins.number:
-            self._begin(self._again)
+        if self._reconnect is not None and self._login_number != _LoginCounter.number:
+            self._reopen_session(self._reconnect)
         try:
             return call()
         except pkcs11.PKCS11Error:
-            if self._again is None or self._is_session_alive():
+            if self._reconnect is None or self._is_session_alive():
                 raise
-        self._begin(self._again)
+        self._reopen_session(self._reconnect)
         return call()
 
-    def _begin(self, again: Callable[[], tuple[Any, Any]]) -> None:
+    def _reopen_session(self, reconnect: Callable[[], tuple[Any, Any]]) -> None:
         """Open a new session. Raises `OperationalError` if the label now refers to a different key,
         because anything wrapped with that key could not be recovered.
         """
-        self._session, self._key = again()
-        if id_by_wrapping(self._wrapped) != self.id:
+        self._session, self._key = reconnect()
+        if derive_key_id(self._wrap_in_token) != self.id:
             raise OperationalError(
                 f"{self.source} now refers to a different key in the PKCS#11 token"
             )
-        self._login = _Logins.number
+        self._login_number = _LoginCounter.number
 
     def _is_session_alive(self) -> bool:
         """Return whether the session can still access the key."""
@@ -130,7 +130,7 @@ class TokenKey:
         except pkcs11.PKCS11Error:
             return False
 
-    def _wrapped(self, key: bytes) -> bytes:
+    def _wrap_in_token(self, key: bytes) -> bytes:
         import pkcs11
 
         template = {
@@ -141,11 +141,11 @@ class TokenKey:
             pkcs11.Attribute.SENSITIVE: False,
             pkcs11.Attribute.TOKEN: False,
         }
-        with _destroyed(self._session.create_object(template)) as made:
-            wrapped: bytes = self._key.wrap_key(made, mechanism=pkcs11.Mechanism.AES_KEY_WRAP)
+        with _temporary_object(self._session.create_object(template)) as temp_key:
+            wrapped: bytes = self._key.wrap_key(temp_key, mechanism=pkcs11.Mechanism.AES_KEY_WRAP)
         return wrapped
 
-    def _unwrapped(self, wrapped: bytes) -> bytes:
+    def _unwrap_in_token(self, wrapped: bytes) -> bytes:
         import pkcs11
 
         template = {
@@ -160,30 +160,30 @@ class TokenKey:
             mechanism=pkcs11.Mechanism.AES_KEY_WRAP,
             template=template,
         )
-        with _destroyed(key):
+        with _temporary_object(key):
             value: bytes = key[pkcs11.Attribute.VALUE]
         return value
 
 
 @contextmanager
-def _destroyed(made: Any) -> Iterator[Any]:
+def _temporary_object(token_object: Any) -> Iterator[Any]:
     """Yield a temporary PKCS#11 object and destroy it afterwards. Errors in destroying it are
     ignored, because it disappears when the session ends.
     """
     import pkcs11
 
     try:
-        yield made
+        yield token_object
     finally:
         with suppress(pkcs11.PKCS11Error):
-            made.destroy()
+            token_object.destroy_keys()
 
 
 def open_token_key(source: str, folder: Path) -> TokenKey:
     """Open the key identified by a PKCS#11 URI. Raises `OperationalError` on failure; the message
     never includes the PIN.
     """
-    wanted = _parts(source)
+    attributes = _parse_uri(source)
     try:
         import pkcs11
     except ImportError:
@@ -191,46 +191,48 @@ def open_token_key(source: str, folder: Path) -> TokenKey:
             "a key in a PKCS#11 token needs the package python-pkcs11: pip install python-pkcs11"
         ) from None
 
-    def begun() -> tuple[Any, Any]:
-        pin = _pin(wanted["pin-source"], folder)
+    def open_session() -> tuple[Any, Any]:
+        pin = _read_pin(attributes["pin-source"], folder)
         try:
-            token = pkcs11.lib(wanted["module-path"]).get_token(token_label=wanted["token"])
+            token = pkcs11.lib(attributes["module-path"]).get_token(token_label=attributes["token"])
             try:
                 session = token.open(user_pin=pin)
-                _Logins.number += 1
+                _LoginCounter.number += 1
             except pkcs11.exceptions.UserAlreadyLoggedIn:
                 session = token.open()  # a login belongs to the process, not the session
-            kind = pkcs11.ObjectClass.SECRET_KEY
-            return session, session.get_key(object_class=kind, label=wanted["object"])
+            key_class = pkcs11.ObjectClass.SECRET_KEY
+            return session, session.get_key(object_class=key_class, label=attributes["object"])
         except (pkcs11.PKCS11Error, RuntimeError) as error:
             raise OperationalError(
-                f"cannot use the key {wanted['object']!r} of the token {wanted['token']!r}: {_describe_error(error)}"
+                f"cannot use the key {attributes['object']!r} of the token {attributes['token']!r}: {_describe_error(error)}"
             ) from None
 
-    with _ONE_AT_A_TIME:
-        return TokenKey(*begun(), source, begun)
+    with _TOKEN_LOCK:
+        return TokenKey(*open_session(), source, open_session)
 
 
-def _parts(source: str) -> dict[str, str]:
+def _parse_uri(source: str) -> dict[str, str]:
     path, _, query = source.removeprefix("pkcs11:").partition("?")
-    parts = dict(part.partition("=")[::2] for part in path.split(";") if part)
-    parts = {name: unquote(value) for name, value in parts.items()} | dict(parse_qsl(query))
-    missing = [name for name in _REQUIRED_ATTRIBUTES if not parts.get(name)]
+    attributes = dict(part.partition("=")[::2] for part in path.split(";") if part)
+    attributes = {name: unquote(value) for name, value in attributes.items()} | dict(
+        parse_qsl(query)
+    )
+    missing = [name for name in _REQUIRED_ATTRIBUTES if not attributes.get(name)]
     if missing:
         raise OperationalError(f"PKCS#11 URI {source!r} has no {', no '.join(missing)}")
-    return parts
+    return attributes
 
 
-def _pin(source: str, folder: Path) -> str:
-    kind, _, rest = source.partition(":")
-    if kind == "env":
-        if (pin := os.environ.get(rest)) is None:
+def _read_pin(source: str, folder: Path) -> str:
+    scheme, _, location = source.partition(":")
+    if scheme == "env":
+        if (pin := os.environ.get(location)) is None:
             raise OperationalError(
-                f"environment variable {rest} is not set; it must contain the PKCS#11 token's PIN"
+                f"environment variable {location} is not set; it must contain the PKCS#11 token's PIN"
             )
         return pin
     try:
-        return (folder / (rest if kind == "file" else source)).read_text().strip()
+        return (folder / (location if scheme == "file" else source)).read_text().strip()
     except OSError as error:
         raise OperationalError(f"cannot read the PKCS#11 token's PIN: {error}") from None
 

@@ -23,7 +23,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.paged_table import (
     NAME_BYTES,
     Pages,
-    entry_of,
+    encode_entry,
     row_of,
     rows_in,
     rows_of,
@@ -48,12 +48,12 @@ PAGE_COST_BYTES_MIN: Final = 64 * 1024
 by the page's size; the minimum keeps small tables from writing a page with every block.
 """
 
-Read = Callable[[bytes], Iterable[tuple[bytes, bytes]]]
+TableReader = Callable[[bytes], Iterable[tuple[bytes, bytes]]]
 """Callback that returns the durable rows for a table prefix. Journal rows must be in ascending
 order.
 """
 
-_ALL: Final = b"\x01" * 256
+_ALL_PAGES: Final = b"\x01" * 256
 """Page mask for `take_in` that selects every page."""
 
 
@@ -62,57 +62,61 @@ class ResidentTable:
     methods on the writer thread.
     """
 
-    __slots__ = ("_first", "_included", "_next", "_next_cost_bytes", "_number", "_pages", "_row_by_row", "_unpaged_bytes", "table")  # fmt: skip
+    __slots__ = ("_journal_end", "_journal_start", "_legacy_pages", "_next_cost_bytes", "_next_page", "_page_journal_numbers", "_pages", "_unpaged_bytes", "table")  # fmt: skip
 
-    def __init__(self, table: bytes, read: Read) -> None:
+    def __init__(self, table: bytes, read: TableReader) -> None:
         """Load the table with the prefix `table` from disk. Raises `OperationalError` if a journal
         row is missing or an entry is truncated.
         """
         self.table = table
         self._pages: Pages = [[] for _ in range(256)]
-        self._included = [0] * 256
+        self._page_journal_numbers = [0] * 256
         """For each page, the number of the last journal row that it includes; 0 if the page was
         never written.
         """
-        self._row_by_row: set[int] = set()
+        self._legacy_pages: set[int] = set()
         """Pages whose rows are still stored individually, in the format of earlier releases."""
-        for name, page in read(PAGE):
-            self._included[name[1]] = int.from_bytes(page[:8], "big")
-            self._read(f"page {name[1]} of the accounts", page[8:], _ALL)
-        for name, row in read(table):
-            if self.holds(name):
-                take_in(self._pages, entry_of(name[1:], row), _ALL)
-                self._row_by_row.add(name[1])
-        self._first = self._number = min(self._included)
-        """The journal on disk has the rows after `_first`, up to `_number`."""
-        turns, newest, owed = set(self._included), max(self._included), 0
+        for key, page in read(PAGE):
+            self._page_journal_numbers[key[1]] = int.from_bytes(page[:8], "big")
+            self._apply_entries(f"page {key[1]} of the accounts", page[8:], _ALL_PAGES)
+        for key, row in read(table):
+            if self.owns_key(key):
+                take_in(self._pages, encode_entry(key[1:], row), _ALL_PAGES)
+                self._legacy_pages.add(key[1])
+        self._journal_start = self._journal_end = min(self._page_journal_numbers)
+        """The journal on disk has the rows after `_journal_start`, up to `_journal_end`."""
+        mask_change_points, newest, unpaged_bytes = (
+            set(self._page_journal_numbers),
+            max(self._page_journal_numbers),
+            0,
+        )
         # Mask of the pages that do not yet include the next journal row. It changes only after a
         # row that is some page's last included row.
-        wanted = bytes(256)
-        for name, entries in read(JOURNAL):
-            number = self._number = self._number + 1
-            if int.from_bytes(name[1:], "big") != number:
+        page_mask = bytes(256)
+        for key, entries in read(JOURNAL):
+            number = self._journal_end = self._journal_end + 1
+            if int.from_bytes(key[1:], "big") != number:
                 raise OperationalError(
                     f"the database is damaged: row {number} of the journal of account changes is "
                     "missing"
                 )
-            if number - 1 in turns:
-                wanted = bytes([held < number for held in self._included])
-            self._read(f"row {number} of the accounts' journal", entries, wanted)
-            owed += len(entries) if number > newest else 0
-        self._turn_to(self._included.index(self._first))
-        self._unpaged_bytes = min(owed, self._next_cost_bytes)
+            if number - 1 in mask_change_points:
+                page_mask = bytes([included < number for included in self._page_journal_numbers])
+            self._apply_entries(f"row {number} of the accounts' journal", entries, page_mask)
+            unpaged_bytes += len(entries) if number > newest else 0
+        self._select_next_page(self._page_journal_numbers.index(self._journal_start))
+        self._unpaged_bytes = min(unpaged_bytes, self._next_cost_bytes)
         """Journal growth in bytes that no page write has covered yet. At startup it is capped at
         the cost of one page, to keep the first write short.
         """
 
-    def _read(self, what: str, entries: bytes, wanted: bytes) -> None:
+    def _apply_entries(self, description: str, entries: bytes, page_mask: bytes) -> None:
         try:
-            take_in(self._pages, entries, wanted)
+            take_in(self._pages, entries, page_mask)
         except ValueError as error:
-            raise OperationalError(f"{what} is damaged: {error}") from error
+            raise OperationalError(f"{description} is damaged: {error}") from error
 
-    def holds(self, name: bytes) -> bool:
+    def owns_key(self, name: bytes) -> bool:
         """Return whether the key `name` belongs to this table."""
         return len(name) == NAME_BYTES + 1 and name[:1] == self.table
 
@@ -120,21 +124,21 @@ class ResidentTable:
         """Return the row for `name`, or None. The key must belong to this table."""
         return row_of(self._pages, name[1:])
 
-    def found(self, names: Iterable[bytes]) -> dict[bytes, bytes]:
+    def get_many(self, keys: Iterable[bytes]) -> dict[bytes, bytes]:
         """Look up several keys and return the rows that exist. All keys must belong to this
         table.
         """
-        return rows_of(self._pages, list(names))
+        return rows_of(self._pages, list(keys))
 
-    def frozen(self) -> Iterator[tuple[bytes, bytes]]:
+    def snapshot_rows(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield a snapshot of all rows that is unaffected by later writes."""
         pages = [page.copy() for page in self._pages]
-        return self._rows(chain.from_iterable(pages))
+        return self._iter_rows(chain.from_iterable(pages))
 
-    def _rows(self, parts: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
-        for name, row in chain.from_iterable(map(rows_in, parts)):
+    def _iter_rows(self, buckets: Iterable[bytes]) -> Iterator[tuple[bytes, bytes]]:
+        for key, row in chain.from_iterable(map(rows_in, buckets)):
             if row is not None:
-                yield self.table + name, row
+                yield self.table + key, row
 
     def write(self, pairs: Pairs) -> Pairs:
         """Apply a write batch to the in-memory table, and return the batch that must be written to
@@ -143,57 +147,58 @@ class ResidentTable:
         In the returned batch, this table's rows are replaced by one journal row and any snapshot
         pages that are due to be rewritten.
         """
-        ours = [name for name in pairs if self.holds(name)]
-        if not ours:
+        table_keys = [key for key in pairs if self.owns_key(key)]
+        if not table_keys:
             return pairs
-        below = dict(pairs)
-        journal = b"".join([entry_of(name[1:], below.pop(name)) for name in ours])
-        below.update(
-            (name, None) for name in ours if pairs[name] is None and name[1] in self._row_by_row
+        disk_batch = dict(pairs)
+        journal = b"".join([encode_entry(key[1:], disk_batch.pop(key)) for key in table_keys])
+        disk_batch.update(
+            (key, None) for key in table_keys if pairs[key] is None and key[1] in self._legacy_pages
         )
-        take_in(self._pages, journal, _ALL)
-        self._number += 1
-        below[JOURNAL + self._number.to_bytes(8, "big")] = journal
+        take_in(self._pages, journal, _ALL_PAGES)
+        self._journal_end += 1
+        disk_batch[JOURNAL + self._journal_end.to_bytes(8, "big")] = journal
         self._unpaged_bytes += len(journal)
         while self._unpaged_bytes >= self._next_cost_bytes:
-            self._write_page(below)
-        return below
+            self._write_page(disk_batch)
+        return disk_batch
 
-    def _write_page(self, below: dict[bytes, bytes | None]) -> None:
+    def _write_page(self, disk_batch: dict[bytes, bytes | None]) -> None:
         """Add the next page of the table's on-disk snapshot to a write batch, and delete the
         journal entries that the snapshot now covers.
         """
-        number, page = self._next, b"".join(self._pages[self._next])
-        below[PAGE + bytes([number])] = self._number.to_bytes(8, "big") + page
-        self._included[number] = self._number
+        page_number, page = self._next_page, b"".join(self._pages[self._next_page])
+        disk_batch[PAGE + bytes([page_number])] = self._journal_end.to_bytes(8, "big") + page
+        self._page_journal_numbers[page_number] = self._journal_end
         self._unpaged_bytes -= self._next_cost_bytes
-        if number in self._row_by_row:
-            self._row_by_row.remove(number)
-            below.update((self.table + name, None) for name, _ in rows_in(page))
-        self._turn_to((number + 1) % 256)
-        oldest = min(self._included)
-        below.update(
-            (JOURNAL + gone.to_bytes(8, "big"), None) for gone in range(self._first + 1, oldest + 1)
+        if page_number in self._legacy_pages:
+            self._legacy_pages.remove(page_number)
+            disk_batch.update((self.table + key, None) for key, _ in rows_in(page))
+        self._select_next_page((page_number + 1) % 256)
+        oldest = min(self._page_journal_numbers)
+        disk_batch.update(
+            (JOURNAL + journal_number.to_bytes(8, "big"), None)
+            for journal_number in range(self._journal_start + 1, oldest + 1)
         )
-        self._first = oldest
+        self._journal_start = oldest
 
-    def _turn_to(self, number: int) -> None:
+    def _select_next_page(self, page_number: int) -> None:
         """Select the page of the on-disk snapshot to rewrite next, and compute how many bytes of
         changes must be journaled before that happens.
         """
-        self._next = number
-        self._next_cost_bytes = max(PAGE_COST_BYTES_MIN, sum(map(len, self._pages[number])))
+        self._next_page = page_number
+        self._next_cost_bytes = max(PAGE_COST_BYTES_MIN, sum(map(len, self._pages[page_number])))
 
 
-def in_chunks(
+def chunk_rows(
     rows: Iterable[tuple[bytes, bytes]], chunk_bytes: int
 ) -> Iterator[list[tuple[bytes, bytes]]]:
     """Yield the rows in lists of about `chunk_bytes`."""
     chunk: list[tuple[bytes, bytes]] = []
     size = 0
-    for name, row in rows:
-        chunk.append((name, row))
-        size += len(name) + len(row)
+    for key, row in rows:
+        chunk.append((key, row))
+        size += len(key) + len(row)
         if size >= chunk_bytes:
             yield chunk
             chunk, size = [], 0

@@ -24,21 +24,21 @@ def opaque_names(names: Iterable[bytes], name_key: bytes, height_tables: bytes) 
     """Replace each row key with its table prefix and a keyed hash, so that the database does not
     reveal it. Keys that are block heights stay unchanged.
 
-    This is the bulk form of `row_encryption.RowKeyHasher.opaque`. `height_tables` is the
+    This is the bulk form of `row_encryption.RowKeyHasher.to_stored_key`. `height_tables` is the
     concatenated prefixes of the tables keyed by height.
     """
-    keyed = blake2b(key=name_key, digest_size=NAME_BYTES).copy
-    hidden = []
+    new_hasher = blake2b(key=name_key, digest_size=NAME_BYTES).copy
+    hashed_keys = []
     for name in names:
         if not 0 < len(name) <= NAME_BYTES_MAX:
             raise ValueError(f"a name is 1 to {NAME_BYTES_MAX} bytes")
         if len(name) == HEIGHT_NAME_BYTES and name[0] in height_tables:
-            hidden.append(name)
+            hashed_keys.append(name)
         else:
-            hashed = keyed()
-            hashed.update(name)
-            hidden.append(name[:1] + hashed.digest())
-    return hidden
+            hasher = new_hasher()
+            hasher.update(name)
+            hashed_keys.append(name[:1] + hasher.digest())
+    return hashed_keys
 
 
 def sealed_rows(
@@ -55,12 +55,16 @@ def sealed_rows(
     The format is described in `row_encryption`. The nonce counter starts at `counter` and increases
     by one per row.
     """
-    encrypt, head = AESGCM(data_key).encrypt, number.to_bytes(4, "big")
+    encrypt, header = AESGCM(data_key).encrypt, number.to_bytes(4, "big")
     batch: dict[bytes, bytes | None] = {}
-    for at, (opaque, name, value) in enumerate(zip(hidden, names, values, strict=True), counter):
-        nonce = at.to_bytes(4, "big") + salt
-        plain = None if value is None else bytes([len(name)]) + name + value
-        batch[opaque] = None if plain is None else head + nonce + encrypt(nonce, plain, opaque)
+    for row_counter, (hashed_key, name, value) in enumerate(
+        zip(hidden, names, values, strict=True), counter
+    ):
+        nonce = row_counter.to_bytes(4, "big") + salt
+        plaintext = None if value is None else bytes([len(name)]) + name + value
+        batch[hashed_key] = (
+            None if plaintext is None else header + nonce + encrypt(nonce, plaintext, hashed_key)
+        )
     return batch
 
 
@@ -70,15 +74,15 @@ def unmarked(names: Collection[bytes], bits: bytearray) -> set[bytes]:
     """
     # Python randomizes hashes per process, so an attacker cannot choose keys that share a bit.
     mask = 8 * len(bits) - 1
-    return {name for name in names if not bits[(at := hash(name) & mask) >> 3] & 1 << (at & 7)}
+    return {name for name in names if not bits[(bit := hash(name) & mask) >> 3] & 1 << (bit & 7)}
 
 
 def mark(names: Collection[bytes], bits: bytearray) -> None:
     """Set the Bloom filter bit for each key."""
     mask = 8 * len(bits) - 1
     for name in names:
-        at = hash(name) & mask
-        bits[at >> 3] |= 1 << (at & 7)
+        bit = hash(name) & mask
+        bits[bit >> 3] |= 1 << (bit & 7)
 
 
 try:

@@ -37,10 +37,10 @@ from tallystick.node.storage.row_crypto import (
 ROWS_PER_KEY_MAX: Final = 2**28
 BYTES_PER_KEY_MAX: Final = 2**40
 SALT_BYTES: Final = 8
-HEAD_BYTES: Final = 16
+HEADER_BYTES: Final = 16
 TAG_BYTES: Final = 16
 
-_NUMBER = Struct(">I")
+_KEY_NUMBER = Struct(">I")
 
 
 class RowKeyHasher:
@@ -53,33 +53,33 @@ class RowKeyHasher:
         hashed, so that they stay sorted.
         """
         self._key = name_key
-        self._copy = blake2b(key=name_key, digest_size=NAME_BYTES).copy
+        self._new_hasher = blake2b(key=name_key, digest_size=NAME_BYTES).copy
         self._height_tables = height_tables
-        self._letters = b"".join(sorted(height_tables))
+        self._height_prefixes = b"".join(sorted(height_tables))
 
-    def opaque(self, name: bytes) -> bytes:
+    def to_stored_key(self, key: bytes) -> bytes:
         """Return the 17-byte key under which a row is stored on disk: its table prefix plus a keyed
         hash of its plaintext key. Keys that are block heights are returned unchanged.
         """
-        if len(name) == HEIGHT_NAME_BYTES and name[:1] in self._height_tables:
-            return name
-        return self.hashed(name)
+        if len(key) == HEIGHT_NAME_BYTES and key[:1] in self._height_tables:
+            return key
+        return self.hash_key(key)
 
-    def opaque_all(self, names: Iterable[bytes]) -> list[bytes]:
-        """Apply `opaque` to several keys, which is faster than separate calls."""
-        return opaque_names(names, self._key, self._letters)
+    def to_stored_keys(self, keys: Iterable[bytes]) -> list[bytes]:
+        """Apply `to_stored_key` to several keys, which is faster than separate calls."""
+        return opaque_names(keys, self._key, self._height_prefixes)
 
-    def hashed(self, name: bytes) -> bytes:
+    def hash_key(self, key: bytes) -> bytes:
         """Return the table prefix plus a keyed hash of a row key, even if the key is a block
         height, which is normally left unhashed.
 
         Used by callers that scan all rows.
         """
-        keyed = self._copy()
-        keyed.update(name)
-        return name[:1] + keyed.digest()
+        hasher = self._new_hasher()
+        hasher.update(key)
+        return key[:1] + hasher.digest()
 
-    def ordered(self, prefix: bytes) -> bool:
+    def is_ordered(self, prefix: bytes) -> bool:
         """Return whether keys that start with `prefix` keep their sort order in the database."""
         return prefix[:1] in self._height_tables
 
@@ -91,22 +91,22 @@ class RowEncryptor:
 
     def __init__(
         self,
-        names: RowKeyHasher,
-        new_key: Callable[[], tuple[int, bytes]],
+        key_hasher: RowKeyHasher,
+        create_data_key: Callable[[], tuple[int, bytes]],
         rows_per_key_max: int = ROWS_PER_KEY_MAX,
     ) -> None:
-        """Create the encryptor. `new_key` returns the number and bytes of an unused, durable data
-        key, and is first called for the first row.
+        """Create the encryptor. `create_data_key` returns the number and bytes of an unused,
+        durable data key, and is first called for the first row.
         """
         invariant(
             rows_per_key_max <= ROWS_PER_KEY_MAX,
             "rows_per_key_max exceeds the safe limit for one data key",
         )
-        self._names = names
-        self._new_key = new_key
+        self._key_hasher = key_hasher
+        self._create_data_key = create_data_key
         self._rows_per_key_max = rows_per_key_max
         self._key: bytes | None = None
-        self.number = 0
+        self.data_key_number = 0
         """Number of the data key in use; 0 if there is none yet."""
         self._rows_left = 0
         self._bytes_left = 0
@@ -122,29 +122,31 @@ class RowEncryptor:
         """
         if not pairs:
             return {}
-        rows = len(pairs)
-        if rows > self._rows_left:
-            self._change_key()
+        row_count = len(pairs)
+        if row_count > self._rows_left:
+            self._rotate_data_key()
         invariant(
-            rows <= self._rows_left, "batch has more rows than one data key may encrypt", rows=rows
+            row_count <= self._rows_left,
+            "batch has more rows than one data key may encrypt",
+            rows=row_count,
         )
         if self._key is None:
             raise OperationalError(
                 "cannot encrypt database rows: there is no data key to encrypt them with"
             )
-        hidden, salt = self._names.opaque_all(pairs), os.urandom(SALT_BYTES)
+        hashed_keys, salt = self._key_hasher.to_stored_keys(pairs), os.urandom(SALT_BYTES)
         batch = sealed_rows(
-            hidden, pairs, pairs.values(), self._key, self.number, self._counter, salt
+            hashed_keys, pairs, pairs.values(), self._key, self.data_key_number, self._counter, salt
         )
-        self._rows_left -= rows
-        self._counter += rows
+        self._rows_left -= row_count
+        self._counter += row_count
         self._bytes_left -= sum(map(len, filter(None, batch.values())))
         if self._bytes_left <= 0:
             self._rows_left = 0
         return batch
 
-    def _change_key(self) -> None:
-        self.number, self._key = self._new_key()
+    def _rotate_data_key(self) -> None:
+        self.data_key_number, self._key = self._create_data_key()
         self._counter = 0
         self._rows_left = self._rows_per_key_max
         self._bytes_left = BYTES_PER_KEY_MAX
@@ -156,46 +158,50 @@ class RowDecryptor:
     """
 
     def __init__(self, data_keys: Mapping[int, bytes]) -> None:
-        self._decrypts: dict[bytes, Callable[[bytes, bytes, bytes], bytes]] = {}
+        self._decryptors: dict[bytes, Callable[[bytes, bytes, bytes], bytes]] = {}
         """Decryption functions by data key number, which is the first four bytes of a row."""
         for number, key in data_keys.items():
             self.add(number, key)
 
     def add(self, number: int, key: bytes) -> None:
         """Register a data key. Call this before any row is encrypted with it."""
-        self._decrypts[_NUMBER.pack(number)] = AESGCM(key).decrypt
+        self._decryptors[_KEY_NUMBER.pack(number)] = AESGCM(key).decrypt
 
-    def opened(self, hidden: bytes, row: bytes) -> tuple[bytes, bytes]:
+    def decrypt_row(self, hashed_key: bytes, row: bytes) -> tuple[bytes, bytes]:
         """Decrypt a row and return its key and value. Raises `OperationalError` if the row was
         modified, truncated or moved, or its data key is not in the keyring.
         """
-        if len(row) <= HEAD_BYTES + TAG_BYTES:
-            raise damaged(hidden, f"the encrypted row is truncated to {len(row)} bytes")
-        decrypt = self._decrypts.get(row[:4])
+        if len(row) <= HEADER_BYTES + TAG_BYTES:
+            raise build_decryption_error(
+                hashed_key, f"the encrypted row is truncated to {len(row)} bytes"
+            )
+        decrypt = self._decryptors.get(row[:4])
         if decrypt is None:
-            raise damaged(hidden, f"the row's data key {key_number(row)} is not in the keyring")
+            raise build_decryption_error(
+                hashed_key, f"the row's data key {parse_data_key_number(row)} is not in the keyring"
+            )
         try:
-            plain = decrypt(row[4:HEAD_BYTES], row[HEAD_BYTES:], hidden)
+            plaintext = decrypt(row[4:HEADER_BYTES], row[HEADER_BYTES:], hashed_key)
         except InvalidTag:
-            raise damaged(
-                hidden,
+            raise build_decryption_error(
+                hashed_key,
                 "cannot decrypt a database row: it was modified or belongs to a different row "
                 "key than the one it is stored under",
             ) from None
-        end = 1 + plain[0]
-        return plain[1:end], plain[end:]
+        key_end = 1 + plaintext[0]
+        return plaintext[1:key_end], plaintext[key_end:]
 
 
-def key_number(row: bytes) -> int:
+def parse_data_key_number(row: bytes) -> int:
     """Return the number of the data key that encrypted `row`, or 0 if the row is truncated."""
-    return int.from_bytes(row[:4], "big") if len(row) >= HEAD_BYTES else 0
+    return int.from_bytes(row[:4], "big") if len(row) >= HEADER_BYTES else 0
 
 
-def damaged(hidden: bytes, why: str) -> OperationalError:
+def build_decryption_error(hashed_key: bytes, reason: str) -> OperationalError:
     """Build the error for a row that cannot be decrypted, identified by its table prefix and
     database key.
     """
-    table = hidden[:1].decode("ascii", "replace")
+    table = hashed_key[:1].decode("ascii", "replace")
     return OperationalError(
-        f"the record {hidden[1:].hex()} of table {table!r} cannot be decrypted: {why}"
+        f"the record {hashed_key[1:].hex()} of table {table!r} cannot be decrypted: {reason}"
     )

@@ -13,11 +13,11 @@ from typing import Final
 from tallystick.common.atomic_files import sync_folder
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
-from tallystick.node.storage.encrypted_store import SealedStore
+from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.folder_lock import FolderLock
-from tallystick.node.storage.key_encryption_key import KeyEncryption
-from tallystick.node.storage.keyring import FILES, Keyring, is_sealed
-from tallystick.node.storage.leveldb import LevelStore, has_rows
+from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
+from tallystick.node.storage.keyring import KEYRING_FILES, Keyring, has_keyring
+from tallystick.node.storage.leveldb import LevelStore, has_database_files
 from tallystick.node.storage.write_overlay import Pairs
 
 HEIGHT_TABLES: Final = frozenset((schema.BLOCK, schema.LINK, schema.EPOCH, schema.CHECKPOINT))
@@ -25,154 +25,156 @@ HEIGHT_TABLES: Final = frozenset((schema.BLOCK, schema.LINK, schema.EPOCH, schem
 attacker with the disk learns only the number of blocks, epochs and checkpoints.
 """
 
-DRAFT: Final = "sealing"
+DRAFT_FOLDER: Final = "sealing"
 """Folder for the encrypted copy while it is being written. A retry deletes it."""
-DONE: Final = "sealed"
+DONE_FOLDER: Final = "sealed"
 """Folder for the completed encrypted copy. A retry only moves it into place."""
-COPIED_BYTES_MAX: Final = 4 * 1024 * 1024
+COPY_BATCH_BYTES: Final = 4 * 1024 * 1024
 """Bytes copied per write when encrypting an existing database."""
 
-NodeStore = LevelStore | SealedStore
+NodeStore = LevelStore | EncryptedStore
 
 
-def open_store(folder: Path, keys: Sequence[KeyEncryption], seal_hint: str = "") -> NodeStore:
+def open_store(folder: Path, keys: Sequence[KeyEncryptionKey], seal_hint: str = "") -> NodeStore:
     """Open or create the store in `folder`.
 
     `keys` are the candidate key-encryption keys, and are empty for an unencrypted store. A new
     store is encrypted with the first one. `seal_hint` is the command that error messages suggest
     for encrypting an existing database.
     """
-    sealed = is_sealed(folder)
-    if (folder / DONE).exists():
+    is_encrypted = has_keyring(folder)
+    if (folder / DONE_FOLDER).exists():
         raise OperationalError(
             f"encryption of the data in {folder} has not finished: run {seal_hint} again"
         )
     if not keys:
-        if sealed:
+        if is_encrypted:
             raise OperationalError(
                 f"the data in {folder} is encrypted, but no key is configured: set key in [storage]"
             )
-        return LevelStore(folder, mostly_absent=schema.TAKEN)
-    if not sealed:
-        if _is_plain(folder):
+        return LevelStore(folder, filtered_table=schema.TAKEN)
+    if not is_encrypted:
+        if _has_plain_database(folder):
             raise OperationalError(
                 f"a key is set in [storage], but the data in {folder} is not encrypted or its "
                 f"keyring is missing. To encrypt it, run {seal_hint}. If it was already "
-                f"encrypted, restore {' or '.join(FILES)}."
+                f"encrypted, restore {' or '.join(KEYRING_FILES)}."
             )
         lock = FolderLock(folder)
         try:
             Keyring.create(folder, keys[0])
         finally:
             lock.release()
-    below = LevelStore(folder, mostly_absent=schema.TAKEN)
+    database = LevelStore(folder, filtered_table=schema.TAKEN)
     try:
-        return sealed_store(below, Keyring.open(folder, keys))
+        return create_encrypted_store(database, Keyring.open(folder, keys))
     except BaseException:
-        below.close()
+        database.close()
         raise
 
 
-def sealed_store(below: LevelStore, ring: Keyring) -> SealedStore:
+def create_encrypted_store(database: LevelStore, keyring: Keyring) -> EncryptedStore:
     """Wrap a database in an encrypted store. All encrypted ledgers are opened through this
     function, so that their accounts table is always held in memory.
     """
-    return SealedStore(below, ring, HEIGHT_TABLES, resident=schema.ACCOUNT)
+    return EncryptedStore(database, keyring, HEIGHT_TABLES, resident=schema.ACCOUNT)
 
 
-def seal_plain(
-    folder: Path, key: KeyEncryption, told: Callable[[int], None] = lambda rows: None
+def encrypt_database(
+    folder: Path, key: KeyEncryptionKey, on_progress: Callable[[int], None] = lambda rows: None
 ) -> int:
     """Encrypt the unencrypted database in `folder` and return the number of rows.
 
-    No process may have the database open. `told` is a progress callback that receives the row count
-    so far. A crash leaves either the original database or the complete encrypted one; call this
-    again to finish. The unencrypted files are deleted but not securely erased.
+    No process may have the database open. `on_progress` is a progress callback that receives the
+    row count so far. A crash leaves either the original database or the complete encrypted one;
+    call this again to finish. The unencrypted files are deleted but not securely erased.
     """
     lock = FolderLock(folder)
     try:
-        rows = 0
-        if not (folder / DONE).exists():
-            if is_sealed(folder):
+        row_count = 0
+        if not (folder / DONE_FOLDER).exists():
+            if has_keyring(folder):
                 raise OperationalError(f"the data in {folder} is already encrypted")
-            if not _is_plain(folder):
+            if not _has_plain_database(folder):
                 raise OperationalError(
                     f"there is no database in {folder} to encrypt; a new database is encrypted "
                     "when it is created"
                 )
-            shutil.rmtree(folder / DRAFT, ignore_errors=True)
+            shutil.rmtree(folder / DRAFT_FOLDER, ignore_errors=True)
         else:
-            _put_in_place(folder)
-            return rows
+            _install_encrypted_copy(folder)
+            return row_count
     finally:
         lock.release()
-    rows = _copy(folder, key, told)
+    row_count = _copy_to_encrypted_store(folder, key, on_progress)
     lock = FolderLock(folder)
     try:
-        (folder / DRAFT).rename(folder / DONE)
+        (folder / DRAFT_FOLDER).rename(folder / DONE_FOLDER)
         sync_folder(folder)
-        _put_in_place(folder)
+        _install_encrypted_copy(folder)
     finally:
         lock.release()
-    return rows
+    return row_count
 
 
-def _copy(folder: Path, key: KeyEncryption, told: Callable[[int], None]) -> int:
+def _copy_to_encrypted_store(
+    folder: Path, key: KeyEncryptionKey, on_progress: Callable[[int], None]
+) -> int:
     """Copy all rows of the unencrypted database into a new encrypted one in a temporary subfolder.
     Verify the copy and return the number of rows.
     """
-    plain = LevelStore(folder)
+    plain_store = LevelStore(folder)
     try:
-        draft = folder / DRAFT
-        draft.mkdir(mode=0o700)
-        ring = Keyring.create(draft, key)
-        copy = sealed_store(LevelStore(draft), ring)
+        draft_folder = folder / DRAFT_FOLDER
+        draft_folder.mkdir(mode=0o700)
+        keyring = Keyring.create(draft_folder, key)
+        encrypted_store = create_encrypted_store(LevelStore(draft_folder), keyring)
         try:
-            rows, size = 0, 0
+            row_count, size = 0, 0
             batch: dict[bytes, bytes | None] = {}
-            for name, value in plain.scan(b""):
-                batch[name] = value
-                rows, size = rows + 1, size + len(name) + len(value)
-                if size >= COPIED_BYTES_MAX:
-                    _write(copy, batch)
+            for row_key, value in plain_store.scan(b""):
+                batch[row_key] = value
+                row_count, size = row_count + 1, size + len(row_key) + len(value)
+                if size >= COPY_BATCH_BYTES:
+                    _write_if_not_empty(encrypted_store, batch)
                     batch, size = {}, 0
-                    told(rows)
-            _write(copy, batch)
-            told(rows)
-            if copy.verify() != rows:
+                    on_progress(row_count)
+            _write_if_not_empty(encrypted_store, batch)
+            on_progress(row_count)
+            if encrypted_store.verify() != row_count:
                 raise OperationalError(
-                    f"the encrypted copy in {draft} does not match {folder}; nothing was changed"
+                    f"the encrypted copy in {draft_folder} does not match {folder}; nothing was changed"
                 )
-            return rows
+            return row_count
         finally:
-            copy.close()
+            encrypted_store.close()
     finally:
-        plain.close()
+        plain_store.close()
 
 
-def _write(store: SealedStore, batch: Pairs) -> None:
+def _write_if_not_empty(store: EncryptedStore, batch: Pairs) -> None:
     if batch:
         store.write([batch])
 
 
-def _put_in_place(folder: Path) -> None:
+def _install_encrypted_copy(folder: Path) -> None:
     """Replace the unencrypted database with the encrypted copy. Safe to repeat after a crash at any
     step.
     """
-    done = folder / DONE
-    if (done / "ledger").exists():
+    done_folder = folder / DONE_FOLDER
+    if (done_folder / "ledger").exists():
         shutil.rmtree(folder / "ledger", ignore_errors=True)
-        (done / "ledger").rename(folder / "ledger")
-    for name in FILES:
-        if (done / name).exists():
-            (done / name).replace(folder / name)
+        (done_folder / "ledger").rename(folder / "ledger")
+    for name in KEYRING_FILES:
+        if (done_folder / name).exists():
+            (done_folder / name).replace(folder / name)
     sync_folder(folder)
-    shutil.rmtree(done)
+    shutil.rmtree(done_folder)
     sync_folder(folder)
 
 
-def _is_plain(folder: Path) -> bool:
+def _has_plain_database(folder: Path) -> bool:
     """Return whether the folder contains a LevelDB database. Callers have already checked that
     there is no keyring, so it is unencrypted.
     """
-    return has_rows(folder / "ledger")
+    return has_database_files(folder / "ledger")

@@ -16,8 +16,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.storage.folder_lock import IN_USE, lock
-from tallystick.node.storage.keyring import FILES
+from tallystick.node.storage.folder_lock import IN_USE, lock_file
+from tallystick.node.storage.keyring import KEYRING_FILES
 
 
 @contextmanager
@@ -28,43 +28,43 @@ def readable_copy(folder: Path) -> Iterator[Path]:
     `folder` is not modified and need not be writable. The copy needs as much temporary space as the
     database log, about 50 MB. Raises `OperationalError` if `folder` is in use or unreadable.
     """
-    held = _shared(folder)
+    lock_fd = _acquire_shared_lock(folder)
     try:
-        with tempfile.TemporaryDirectory(prefix="tallystick-") as name:
-            copy = Path(name)
+        with tempfile.TemporaryDirectory(prefix="tallystick-") as temp_dir:
+            copy_folder = Path(temp_dir)
             try:
-                _fill(copy, folder)
+                _populate_copy(copy_folder, folder)
             except OSError as error:
                 raise OperationalError(
                     f"cannot read the ledger in {folder}: {error.strerror}: {error.filename}"
                 ) from None
-            yield copy
+            yield copy_folder
     finally:
-        if held is not None:
-            os.close(held)
+        if lock_fd is not None:
+            os.close(lock_fd)
 
 
-def _shared(folder: Path) -> int | None:
+def _acquire_shared_lock(folder: Path) -> int | None:
     """Take a shared lock on the folder to exclude writers, and return the file descriptor. Returns
     None if the lock file cannot be opened, as in a copy that lacks it.
     """
     try:
-        file = os.open(folder / IN_USE, os.O_RDONLY | os.O_CLOEXEC)
+        fd = os.open(folder / IN_USE, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return None
-    lock(file, folder, fcntl.LOCK_SH)
-    return file
+    lock_file(fd, folder, fcntl.LOCK_SH)
+    return fd
 
 
-def _fill(copy: Path, folder: Path) -> None:
-    for name in FILES:
+def _populate_copy(copy_folder: Path, folder: Path) -> None:
+    for name in KEYRING_FILES:
         if (folder / name).exists():
-            shutil.copyfile(folder / name, copy / name)
+            shutil.copyfile(folder / name, copy_folder / name)
     if not (folder / "ledger").exists():
         return  # reported when the copy is opened
-    (copy / "ledger").mkdir()
+    (copy_folder / "ledger").mkdir()
     for file in (folder / "ledger").iterdir():
-        path = copy / "ledger" / file.name
+        path = copy_folder / "ledger" / file.name
         if file.suffix in (".ldb", ".sst") or file.name.startswith("page-"):
             path.symlink_to(file.resolve())
         elif file.suffix == ".log" or file.name.startswith(("CURRENT", "MANIFEST-")):

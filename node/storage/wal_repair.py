@@ -33,14 +33,14 @@ ROWS_PER_WRITE_MAX: Final = 1_000_000
 consecutive writes.
 """
 
-_HEAD: Final = Struct("<IHB")
+_RECORD_HEADER: Final = Struct("<IHB")
 _FULL, _FIRST, _MIDDLE, _LAST = 1, 2, 3, 4
 
-_ROWS: Final = re.compile(rb"(?=[\x01\x02].{5}\0\0\0)", re.DOTALL)
+_LOG_WRITE_START: Final = re.compile(rb"(?=[\x01\x02].{5}\0\0\0)", re.DOTALL)
 """Matches a possible start of a write in a log: the type of its first record, followed by a u64
 sequence number below 2^40.
 """
-_ANY: Final = re.compile(rb"(?=[\x01\x02])")
+_MANIFEST_WRITE_START: Final = re.compile(rb"(?=[\x01\x02])")
 """Matches a possible start of a write in a manifest, which has no sequence numbers."""
 
 _log = structlog.get_logger("storage")
@@ -57,82 +57,97 @@ def drop_torn_write(folder: Path) -> None:
         edits = manifest.read_bytes()
     except (FileNotFoundError, IsADirectoryError, UnicodeDecodeError):
         return  # LevelDB will create a database or report what is missing
-    ends = {manifest: end_of_writes(edits, _ANY, manifest.name)}
-    oldest = _oldest_log(edits[: ends[manifest]])
-    logs = {int(each.stem): each for each in folder.glob("*.log") if each.stem.isdecimal()}
-    if ends[manifest] < len(edits) and oldest not in logs:
-        raise damaged(manifest.name, ends[manifest])  # old log is gone, so the edit was durable
+    end_offsets = {manifest: find_end_of_writes(edits, _MANIFEST_WRITE_START, manifest.name)}
+    oldest_log = _find_oldest_log_number(edits[: end_offsets[manifest]])
+    logs = {
+        int(log_path.stem): log_path
+        for log_path in folder.glob("*.log")
+        if log_path.stem.isdecimal()
+    }
+    if end_offsets[manifest] < len(edits) and oldest_log not in logs:
+        raise damaged_log_error(
+            manifest.name, end_offsets[manifest]
+        )  # old log is gone, so the edit was durable
     is_last = True
     for number in sorted(logs, reverse=True):
-        if number < oldest:
+        if number < oldest_log:
             break  # its rows are in tables
-        rows = logs[number].read_bytes()
-        end = end_of_writes(rows, _ROWS, logs[number].name)
-        if end < len(rows) and not is_last:
-            raise damaged(logs[number].name, end)
-        ends[logs[number]] = end
-        is_last = is_last and not rows  # a log is used only after the previous one is durable
-    for path, end in ends.items():
-        _cut(path, end)
+        content = logs[number].read_bytes()
+        end = find_end_of_writes(content, _LOG_WRITE_START, logs[number].name)
+        if end < len(content) and not is_last:
+            raise damaged_log_error(logs[number].name, end)
+        end_offsets[logs[number]] = end
+        is_last = is_last and not content  # a log is used only after the previous one is durable
+    for path, end in end_offsets.items():
+        _truncate_file(path, end)
 
 
-def _cut(path: Path, end: int) -> None:
-    lost = path.stat().st_size - end
-    if lost == 0:
+def _truncate_file(path: Path, end: int) -> None:
+    lost_bytes = path.stat().st_size - end
+    if lost_bytes == 0:
         return
-    handle = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
+    fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     try:
-        os.ftruncate(handle, end)
-        os.fsync(handle)
+        os.ftruncate(fd, end)
+        os.fsync(fd)
     finally:
-        os.close(handle)
+        os.close(fd)
     if structlog.is_configured():  # unconfigured in CLI commands, whose output must stay clean
-        _log.warning("left out a write that was cut off", file=path.name, at=end, bytes=lost)
+        _log.warning("left out a write that was cut off", file=path.name, at=end, bytes=lost_bytes)
 
 
-def end_of_writes(log: bytes, beginning: re.Pattern[bytes], name: str) -> int:
+def find_end_of_writes(log: bytes, start_pattern: re.Pattern[bytes], name: str) -> int:
     """Return the offset at which the last complete write in a log ends. Anything after it is a
     single torn write.
 
-    `beginning` matches records that may start a write. Raises `OperationalError` if the corruption
-    extends beyond the last write.
+    `start_pattern` matches records that may start a write. Raises `OperationalError` if the
+    corruption extends beyond the last write.
     """
-    begin, last, is_cut = _scan_headers(log)
-    if begin >= len(log):
-        if not _lost_sector(log, last) or _is_whole_write(log, last):
+    start, last_start, is_truncated = _scan_headers(log)
+    if start >= len(log):
+        if not _has_zeroed_sector(log, last_start) or _is_intact_write(log, last_start):
             return len(log)
-        begin = last
-    elif not is_cut and not _lost_sector(log, begin):
-        raise damaged(name, begin)
-    rows_before = _rows_up_to(log, last) if beginning is _ROWS and last < begin else None
-    for found in beginning.finditer(log, begin + _HEAD.size):
-        at = found.start() - (_HEAD.size - 1)
-        if rows_before is not None:
+        start = last_start
+    elif not is_truncated and not _has_zeroed_sector(log, start):
+        raise damaged_log_error(name, start)
+    next_sequence = (
+        _read_next_sequence(log, last_start)
+        if start_pattern is _LOG_WRITE_START and last_start < start
+        else None
+    )
+    for match in start_pattern.finditer(log, start + _RECORD_HEADER.size):
+        offset = match.start() - (_RECORD_HEADER.size - 1)
+        if next_sequence is not None:
             # LevelDB sequence numbers have no gaps. A payer could embed a fake record in a payment,
             # but does not know the next sequence number.
-            ahead = (
-                int.from_bytes(log[at + _HEAD.size : at + _HEAD.size + 8], "little") - rows_before
+            sequence_gap = (
+                int.from_bytes(
+                    log[offset + _RECORD_HEADER.size : offset + _RECORD_HEADER.size + 8], "little"
+                )
+                - next_sequence
             )
-            if not 0 < ahead <= ROWS_PER_WRITE_MAX:
+            if not 0 < sequence_gap <= ROWS_PER_WRITE_MAX:
                 continue
-        if _is_whole(log, at):
-            raise damaged(name, begin)
-    return begin
+        if _is_intact_record(log, offset):
+            raise damaged_log_error(name, start)
+    return start
 
 
-def _rows_up_to(log: bytes, at: int) -> int:
+def _read_next_sequence(log: bytes, offset: int) -> int:
     """Return the LevelDB sequence number that follows the write batch at the given offset in the
     log.
 
     The batch must be complete.
     """
-    first, count = Struct("<QI").unpack_from(log, at + _HEAD.size)
-    return int(first + count)
+    first_sequence, count = Struct("<QI").unpack_from(log, offset + _RECORD_HEADER.size)
+    return int(first_sequence + count)
 
 
-def damaged(name: str, at: int) -> OperationalError:
+def damaged_log_error(name: str, offset: int) -> OperationalError:
     """Build the error for corruption in a part of the log that was already durable."""
-    return OperationalError(f"{name} is damaged at byte {at}, in data that had already been synced")
+    return OperationalError(
+        f"{name} is damaged at byte {offset}, in data that had already been synced"
+    )
 
 
 def _scan_headers(log: bytes) -> tuple[int, int, bool]:
@@ -141,69 +156,72 @@ def _scan_headers(log: bytes) -> tuple[int, int, bool]:
     Returns its offset (the log's length if there is none), the offset of the previous write, and
     whether the log ends in the middle of a record.
     """
-    unpack, size = _HEAD.unpack_from, len(log)
-    at = begin = last = 0
-    inside = False
+    unpack, size = _RECORD_HEADER.unpack_from, len(log)
+    offset = start = last_start = 0
+    in_write = False
     while True:
-        block_end = at - at % BLOCK_BYTES + BLOCK_BYTES
-        if block_end - at < _HEAD.size:
-            at, block_end = block_end, block_end + BLOCK_BYTES
-        if at + _HEAD.size > size:
-            is_cut = True
+        block_end = offset - offset % BLOCK_BYTES + BLOCK_BYTES
+        if block_end - offset < _RECORD_HEADER.size:
+            offset, block_end = block_end, block_end + BLOCK_BYTES
+        if offset + _RECORD_HEADER.size > size:
+            is_truncated = True
             break
-        _, length, kind = unpack(log, at)
-        end = at + _HEAD.size + length
-        if end > block_end or kind not in ((_MIDDLE, _LAST) if inside else (_FULL, _FIRST)):
-            is_cut = False
+        _, length, kind = unpack(log, offset)
+        end = offset + _RECORD_HEADER.size + length
+        if end > block_end or kind not in ((_MIDDLE, _LAST) if in_write else (_FULL, _FIRST)):
+            is_truncated = False
             break
         if end > size:
-            is_cut = True
+            is_truncated = True
             break
-        if not inside:
-            begin = at
-        inside = kind in (_FIRST, _MIDDLE)
-        if not inside:
-            last = begin
-        at = end
-    return (begin if inside else at), last, is_cut
+        if not in_write:
+            start = offset
+        in_write = kind in (_FIRST, _MIDDLE)
+        if not in_write:
+            last_start = start
+        offset = end
+    return (start if in_write else offset), last_start, is_truncated
 
 
-def _lost_sector(log: bytes, begin: int) -> bool:
-    """Return whether any sector at or after `begin` is all zeros."""
-    at = begin
-    while at < len(log):
-        end = at - at % SECTOR_BYTES + SECTOR_BYTES
-        if not any(log[at:end]):
+def _has_zeroed_sector(log: bytes, start: int) -> bool:
+    """Return whether any sector at or after `start` is all zeros."""
+    offset = start
+    while offset < len(log):
+        end = offset - offset % SECTOR_BYTES + SECTOR_BYTES
+        if not any(log[offset:end]):
             return True
-        at = end
+        offset = end
     return False
 
 
-def _is_whole_write(log: bytes, at: int) -> bool:
-    """Return whether every record of the log's last write, which starts at `at`, has a valid
+def _is_intact_write(log: bytes, offset: int) -> bool:
+    """Return whether every record of the log's last write, which starts at `offset`, has a valid
     checksum.
     """
-    while at + _HEAD.size <= len(log):
-        if not _is_whole(log, at):
+    while offset + _RECORD_HEADER.size <= len(log):
+        if not _is_intact_record(log, offset):
             return False
-        at += _HEAD.size + _HEAD.unpack_from(log, at)[1]
-        if BLOCK_BYTES - at % BLOCK_BYTES < _HEAD.size:
-            at += BLOCK_BYTES - at % BLOCK_BYTES
+        offset += _RECORD_HEADER.size + _RECORD_HEADER.unpack_from(log, offset)[1]
+        if BLOCK_BYTES - offset % BLOCK_BYTES < _RECORD_HEADER.size:
+            offset += BLOCK_BYTES - offset % BLOCK_BYTES
     return True
 
 
-def _is_whole(log: bytes, at: int) -> bool:
-    """Return whether a record with a valid checksum starts at offset `at`."""
-    if at % BLOCK_BYTES > BLOCK_BYTES - _HEAD.size or at + _HEAD.size > len(log):
+def _is_intact_record(log: bytes, offset: int) -> bool:
+    """Return whether a record with a valid checksum starts at offset `offset`."""
+    if (
+        offset % BLOCK_BYTES > BLOCK_BYTES - _RECORD_HEADER.size
+        or offset + _RECORD_HEADER.size > len(log)
+    ):
         return False
-    checksum, length, _ = _HEAD.unpack_from(log, at)
-    end = at + _HEAD.size + length
-    if end > min(len(log), at - at % BLOCK_BYTES + BLOCK_BYTES):
+    checksum, length, _ = _RECORD_HEADER.unpack_from(log, offset)
+    end = offset + _RECORD_HEADER.size + length
+    if end > min(len(log), offset - offset % BLOCK_BYTES + BLOCK_BYTES):
         return False
-    return masked_crc(log[at + _HEAD.size - 1 : end]) == int(checksum)
+    return masked_crc(log[offset + _RECORD_HEADER.size - 1 : end]) == int(checksum)
 
 
-def _crc_table() -> tuple[int, ...]:
+def _build_crc_table() -> tuple[int, ...]:
     table = []
     for value in range(256):
         for _ in range(8):
@@ -212,44 +230,44 @@ def _crc_table() -> tuple[int, ...]:
     return tuple(table)
 
 
-_CRC: Final = _crc_table()
+_CRC_TABLE: Final = _build_crc_table()
 
 
 def masked_crc(data: bytes) -> int:
     """Return the CRC-32C (RFC 3720, B.4) masked as LevelDB stores it. Masking is needed because a
     plain CRC is weak over data that itself contains CRCs.
     """
-    crc, table = 0xFFFFFFFF, _CRC
+    crc, table = 0xFFFFFFFF, _CRC_TABLE
     for byte in data:
         crc = table[(crc ^ byte) & 0xFF] ^ crc >> 8
     crc ^= 0xFFFFFFFF
     return ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF
 
 
-def _oldest_log(edits: bytes) -> int:
+def _find_oldest_log_number(edits: bytes) -> int:
     """Return the number of the oldest write-ahead log that LevelDB has not yet flushed to a table
     file.
 
     This is the last log number recorded in LevelDB's manifest.
     """
     number = 0
-    for edit in _writes(edits):
-        at = 0
-        while at < len(edit):
-            tag, at = _varint(edit, at)
-            if tag not in _FIELDS:
+    for edit in _split_writes(edits):
+        offset = 0
+        while offset < len(edit):
+            tag, offset = _decode_varint(edit, offset)
+            if tag not in _EDIT_FIELDS:
                 raise OperationalError(f"the LevelDB manifest contains an unknown field tag {tag}")
-            for is_text in _FIELDS[tag]:
-                value, at = _varint(edit, at)
+            for is_text in _EDIT_FIELDS[tag]:
+                value, offset = _decode_varint(edit, offset)
                 if is_text:
-                    at += value
+                    offset += value
                 elif tag == _LOG_NUMBER:
                     number = value
     return number
 
 
 _LOG_NUMBER: Final = 2
-_FIELDS: Final = {
+_EDIT_FIELDS: Final = {
     1: (True,),  # comparator name
     _LOG_NUMBER: (False,),
     3: (False,),  # next file number
@@ -262,32 +280,32 @@ _FIELDS: Final = {
 """Field layout for each edit tag: True for a length-prefixed string, False for a varint."""
 
 
-def _writes(log: bytes) -> list[bytes]:
+def _split_writes(log: bytes) -> list[bytes]:
     """Return the payload of each write in an intact log."""
     writes: list[bytes] = []
-    at = 0
+    offset = 0
     while True:
-        if BLOCK_BYTES - at % BLOCK_BYTES < _HEAD.size:
-            at += BLOCK_BYTES - at % BLOCK_BYTES
-        if at + _HEAD.size > len(log):
+        if BLOCK_BYTES - offset % BLOCK_BYTES < _RECORD_HEADER.size:
+            offset += BLOCK_BYTES - offset % BLOCK_BYTES
+        if offset + _RECORD_HEADER.size > len(log):
             return writes
-        _, length, kind = _HEAD.unpack_from(log, at)
-        part = log[at + _HEAD.size : at + _HEAD.size + length]
+        _, length, kind = _RECORD_HEADER.unpack_from(log, offset)
+        payload = log[offset + _RECORD_HEADER.size : offset + _RECORD_HEADER.size + length]
         if kind in (_FULL, _FIRST):
-            writes.append(part)
+            writes.append(payload)
         else:
-            writes[-1] += part
-        at += _HEAD.size + length
+            writes[-1] += payload
+        offset += _RECORD_HEADER.size + length
 
 
-def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """Decode the varint at offset `at` and return its value and the next offset."""
+def _decode_varint(data: bytes, offset: int) -> tuple[int, int]:
+    """Decode the varint at offset `offset` and return its value and the next offset."""
     value = shift = 0
-    while at < len(data):
-        byte = data[at]
-        at += 1
+    while offset < len(data):
+        byte = data[offset]
+        offset += 1
         value |= (byte & 0x7F) << shift
         shift += 7
         if byte < 0x80:
-            return value, at
+            return value, offset
     raise OperationalError("the last field of the LevelDB manifest is truncated")

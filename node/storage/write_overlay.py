@@ -51,10 +51,10 @@ class Overlay:
             mark=mark,
             newest=self._mark,
         )
-        keep = [layer for layer in self._layers if layer[0] > mark]
-        if len(keep) != len(self._layers):
-            self._layers = keep
-            self._newest_first = tuple(pairs for _, pairs in reversed(keep))
+        remaining = [layer for layer in self._layers if layer[0] > mark]
+        if len(remaining) != len(self._layers):
+            self._layers = remaining
+            self._newest_first = tuple(pairs for _, pairs in reversed(remaining))
 
     @property
     def depth(self) -> int:
@@ -76,47 +76,47 @@ class Overlay:
                 return value
         return default
 
-    def without(self, keys: set[bytes]) -> set[bytes]:
+    def filter_unstaged(self, keys: set[bytes]) -> set[bytes]:
         """Return the keys that do not appear in any staged layer."""
         return keys.difference(*self._newest_first)
 
-    def under(self, prefix: bytes) -> dict[bytes, bytes | None]:
+    def get_by_prefix(self, prefix: bytes) -> dict[bytes, bytes | None]:
         """Return a copy of all staged pairs whose keys begin with `prefix`, with their newest
         values.
         """
-        found: dict[bytes, bytes | None] = {}
+        staged: dict[bytes, bytes | None] = {}
         for _, pairs in self._layers:
-            found.update((key, value) for key, value in pairs.items() if key.startswith(prefix))
-        return found
+            staged.update((key, value) for key, value in pairs.items() if key.startswith(prefix))
+        return staged
 
 
-def merged(
-    below: Iterable[tuple[bytes, bytes]], above: Mapping[bytes, bytes | None]
+def merge_staged_rows(
+    stored: Iterable[tuple[bytes, bytes]], changes: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield sorted key-value pairs with pending changes applied, in ascending key order.
 
-    `above` holds the changes to `below`. A value of None deletes the key.
+    `changes` holds the changes to `stored`. A value of None deletes the key.
     """
-    staged = iter(sorted(above.items()))
-    waiting = next(staged, None)
-    for key, value in below:
-        while waiting is not None and waiting[0] < key:
-            if waiting[1] is not None:
-                yield waiting[0], waiting[1]
-            waiting = next(staged, None)
-        if waiting is not None and waiting[0] == key:
-            if waiting[1] is not None:
-                yield key, waiting[1]
-            waiting = next(staged, None)
+    staged = iter(sorted(changes.items()))
+    next_change = next(staged, None)
+    for key, value in stored:
+        while next_change is not None and next_change[0] < key:
+            if next_change[1] is not None:
+                yield next_change[0], next_change[1]
+            next_change = next(staged, None)
+        if next_change is not None and next_change[0] == key:
+            if next_change[1] is not None:
+                yield key, next_change[1]
+            next_change = next(staged, None)
         else:
             yield key, value
-    while waiting is not None:
-        if waiting[1] is not None:
-            yield waiting[0], waiting[1]
-        waiting = next(staged, None)
+    while next_change is not None:
+        if next_change[1] is not None:
+            yield next_change[0], next_change[1]
+        next_change = next(staged, None)
 
 
-def flattened(batches: Sequence[Pairs]) -> Pairs:
+def flatten_batches(batches: Sequence[Pairs]) -> Pairs:
     """Merge several batches into one, keeping the last value of each key so that it is written only
     once.
     """

@@ -12,9 +12,9 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from benches.costly_blocks import BUILDERS, add_backlog, build_transfers
-from benches.crafted_ledger import BlockCost, CraftedBlock, CraftedLedger, Shape
+from benches.crafted_ledger import AccountProfile, BlockCost, CraftedBlock, CraftedLedger
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST
-from tallystick.contracts.state_machine import kinds_of
+from tallystick.contracts.state_machine import allowed_transaction_types
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.controls import LimitRow
 
@@ -26,14 +26,14 @@ _PAYER_ROWS: Final = tuple(LimitRow(1, 1 + n % 4, False, 2**32, _REPORT) for n i
 _ASSESSED_ROWS: Final = (LimitRow(6, 0, False, 1, _REPORT, _REPORT),) * 8
 
 SHAPES: Final = {
-    "plain": Shape(4_000),
-    "24 payee rules": Shape(1_000, rows=_PAYEE_ROWS),
-    "24 payer rules": Shape(1_000, rows=_PAYER_ROWS, counter_days=32),
-    "24 score rules": Shape(1_000, rows=_ASSESSED_ROWS),
-    "64 balances": Shape(1_000, assets=64),
-    "64 busy assets": Shape(500, assets=64, history_hours=24),
-    "192 new counters": Shape(300, assets=64, counter_days=0),
-    "192 full counters": Shape(100, 64, _PAYEE_ROWS, history_hours=24, counter_days=32),
+    "plain": AccountProfile(4_000),
+    "24 payee rules": AccountProfile(1_000, rows=_PAYEE_ROWS),
+    "24 payer rules": AccountProfile(1_000, rows=_PAYER_ROWS, counter_days=32),
+    "24 score rules": AccountProfile(1_000, rows=_ASSESSED_ROWS),
+    "64 balances": AccountProfile(1_000, assets=64),
+    "64 busy assets": AccountProfile(500, assets=64, history_hours=24),
+    "192 new counters": AccountProfile(300, assets=64, counter_days=0),
+    "192 full counters": AccountProfile(100, 64, _PAYEE_ROWS, history_hours=24, counter_days=32),
 }
 
 
@@ -45,7 +45,7 @@ class Candidate(NamedTuple):
     block: CraftedBlock
     cost: BlockCost
 
-    def describe(self, ratio: float) -> str:
+    def format_row(self, ratio: float) -> str:
         """Return the block's row of the table."""
         _, transactions, rejected, work, size_bytes = self.cost
         counts = f"{transactions:7}{rejected:9}{work:9}{size_bytes // 1000:8}"
@@ -60,7 +60,7 @@ def build_candidates(level: int, shape: str, kinds: Sequence[type]) -> Iterator[
     for kind in kinds:
         for build in BUILDERS[kind]:
             crafted.restore(prepared)
-            block = crafted.cut_block(build(crafted))
+            block = crafted.build_longest_block(build(crafted))
             yield Candidate(kind, shape, block, block.measure())
 
 
@@ -78,12 +78,12 @@ def main(words: list[str]) -> int:
     parser.add_argument("--shape", action="append", choices=SHAPES, help="only this shape")
     parser.add_argument("--verbose", action="store_true", help="print every block")
     options = parser.parse_args(words)
-    kinds = [kind for kind in BUILDERS if kind in kinds_of(LEVELS[options.level])]
+    kinds = [kind for kind in BUILDERS if kind in allowed_transaction_types(LEVELS[options.level])]
     kinds = [kind for kind in kinds if kind.__name__ in (options.kind or [kind.__name__])]
     if not kinds or options.rounds < 1:
         parser.error("--kind must name a transaction type, and --rounds must be at least 1")
     plain = CraftedLedger(options.level, SHAPES["plain"], Parameters())
-    baseline = plain.cut_block(build_transfers(plain))
+    baseline = plain.build_longest_block(build_transfers(plain))
     baseline_s = min(baseline.measure().seconds for _ in range(options.rounds))
     print(f"A full block of transfers takes {baseline_s * 1000:.0f} ms.")
     print(f"{'type':16}{'accounts':20}{'count':>7}{'rejected':>9}{'work':>9}{'kB':>8}{'ratio':>8}")
@@ -91,16 +91,18 @@ def main(words: list[str]) -> int:
     largest_bytes = 0
     for shape in options.shape or SHAPES:
         for candidate in build_candidates(options.level, shape, kinds):
-            rivals = candidate, slowest.get(candidate.kind, candidate)
-            slowest[candidate.kind] = max(rivals, key=lambda rival: rival.cost.seconds)
+            contenders = candidate, slowest.get(candidate.kind, candidate)
+            slowest[candidate.kind] = max(contenders, key=lambda contender: contender.cost.seconds)
             largest_bytes = max(largest_bytes, candidate.cost.size_bytes)
             if options.verbose:
                 print(
-                    candidate.describe(candidate.cost.seconds / baseline_s), "(one run)", flush=True
+                    candidate.format_row(candidate.cost.seconds / baseline_s),
+                    "(one run)",
+                    flush=True,
                 )
     ratios = []
     for candidate in slowest.values():
         ratios.append(measure_ratio(candidate.block, baseline, options.rounds))
-        print(candidate.describe(ratios[-1]), flush=True)
+        print(candidate.format_row(ratios[-1]), flush=True)
     print(f"Slowest block: {max(ratios):.2f} times the baseline. Largest: {largest_bytes:,} bytes.")
     return 0 if max(ratios) <= RATIO_MAX else 1

@@ -27,37 +27,42 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.services.books.database import SqliteDatabase
 from tallystick.services.books.projection.table_generations import initialize_books
-from tallystick.services.books.queries import PaymentQuery, history, period_of, statement
+from tallystick.services.books.queries import (
+    PaymentQuery,
+    fetch_statement_totals,
+    history,
+    period_of,
+)
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.tables import CHUNK_ENTRIES
 from tallystick.services.books.visibility import Viewer
 from vectors.examples import example_genesis
 
-PER_BLOCK: Final = 500
+PAYMENTS_PER_BLOCK: Final = 500
 CUSTOMERS: Final = 50_000
 """The number of counterparties, used in rotation. Even-numbered ones pay the busy account, and
 odd-numbered ones are paid by it.
 """
 DAYS: Final = 60
-TIMES: Final = 200
-"""The number of timed runs of each query, after `WARM` warm-up runs."""
-WARM: Final = 5
+TIMED_RUNS: Final = 200
+"""The number of timed runs of each query, after `WARM_UP_RUNS` warm-up runs."""
+WARM_UP_RUNS: Final = 5
 BUSY_NUMBER: Final = 1_000
 """The busy account's number in the tables. Its counterparties have the following numbers."""
 SPARE_MINOR: Final = 10**9
 
 
-def busy(payments: int, folder: Path) -> dict[str, Any]:
+def measure_busy_account(payments: int, folder: Path) -> dict[str, Any]:
     """Fill `folder/busy.sqlite` with `payments` payments and time the queries. Times are 95th
     percentiles in milliseconds.
     """
     path = folder / "busy.sqlite"
     payments = max(CUSTOMERS, payments - payments % CUSTOMERS)
-    asyncio.run(begin(path, example_genesis()))
-    fill(path, payments)
+    asyncio.run(create_empty_database(path, example_genesis()))
+    fill_database(path, payments)
     # -P: do not import from the current directory
-    asked = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-P", "-m", "benches.busy_books", str(path)],
         check=True,
         stdout=subprocess.PIPE,
@@ -66,12 +71,12 @@ def busy(payments: int, folder: Path) -> dict[str, Any]:
     size_mb = path.stat().st_size / 1e6
     return {
         "payments": payments,
-        **json.loads(asked.stdout),
+        **json.loads(process.stdout),
         "disk_mb_per_million": round(size_mb * 1e6 / payments),
     }
 
 
-async def begin(path: Path, genesis: Genesis) -> None:
+async def create_empty_database(path: Path, genesis: Genesis) -> None:
     """Create an empty books database for a network."""
     database = SqliteDatabase(path)
     await database.write(migrate)
@@ -84,12 +89,12 @@ def busy_account() -> bytes:
     return account_id(chain_of(genesis_hash(example_genesis())), ParticipantId(2), 1)
 
 
-def fill(path: Path, payments: int) -> None:
+def fill_database(path: Path, payments: int) -> None:
     """Insert `payments` payments of 1.00. Payment x is between the busy account and customer x mod
     `CUSTOMERS`, so every running total is a function of x.
     """
-    blocks, created_ms = payments // PER_BLOCK, example_genesis().created_ms
-    names = {
+    blocks, created_ms = payments // PAYMENTS_PER_BLOCK, example_genesis().created_ms
+    params = {
         "n": payments,
         "blocks": blocks,
         "apart_ms": DAYS * 86_400_000 // blocks,
@@ -101,24 +106,24 @@ def fill(path: Path, payments: int) -> None:
         "stretch": CHUNK_ENTRIES,
         "account": busy_account(),
     }
-    place = f"(((1 + x / {PER_BLOCK}) << {INDEX_BITS}) + x % {PER_BLOCK})"
-    with closing(sqlite3.connect(path, isolation_level=None)) as file:
-        file.execute("PRAGMA journal_mode=OFF")
-        file.execute("PRAGMA synchronous=OFF")
-        indexes = file.execute(
+    position_sql = f"(((1 + x / {PAYMENTS_PER_BLOCK}) << {INDEX_BITS}) + x % {PAYMENTS_PER_BLOCK})"
+    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        connection.execute("PRAGMA journal_mode=OFF")
+        connection.execute("PRAGMA synchronous=OFF")
+        indexes = connection.execute(
             "SELECT name, sql FROM sqlite_master WHERE tbl_name = 'payments_1' AND sql LIKE 'CREATE INDEX%'"
         ).fetchall()
         for name, _ in indexes:
-            file.execute(f"DROP INDEX {name}")
-        file.execute("BEGIN")
-        for statement_ in _ROWS.replace("PLACE", place).split(";"):
-            file.execute(statement_, names)
-        for _, made in indexes:
-            file.execute(made)
-        file.execute("COMMIT")
+            connection.execute(f"DROP INDEX {name}")
+        connection.execute("BEGIN")
+        for sql in _INSERT_ROWS_SQL.replace("PLACE", position_sql).split(";"):
+            connection.execute(sql, params)
+        for _, create_sql in indexes:
+            connection.execute(create_sql)
+        connection.execute("COMMIT")
 
 
-_ROWS: Final = """
+_INSERT_ROWS_SQL: Final = """
 WITH RECURSIVE h(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM h WHERE x < :blocks)
 INSERT INTO blocks_1 (height, time_ms, link, transactions) SELECT x, :created_ms + x * :apart_ms, zeroblob(32), 500 FROM h;
 
@@ -150,7 +155,7 @@ UPDATE generations SET height = :blocks
 """
 
 
-async def _ask(path: Path) -> dict[str, float]:
+async def _time_queries(path: Path) -> dict[str, float]:
     """Return the 95th percentile latency of each query, and this process's peak memory."""
     database = SqliteDatabase(path)
     books, bank, account = (
@@ -160,43 +165,45 @@ async def _ask(path: Path) -> dict[str, float]:
     )
     month = await books.ask(period_of, "2023-12", ZoneInfo("Europe/Zurich"))
 
-    async def first_page() -> None:
+    async def query_first_page() -> None:
         page = await books.ask(history, bank, account, PaymentQuery())
-        _expect(len(page.lines) == 50)
+        _check_result(len(page.lines) == 50)
 
-    async def months_statement() -> None:
-        (totals,) = await books.ask(statement, bank, account, month.first_height, month.last_height)
-        wanted = PaymentQuery(from_ms=month.begin_ms, to_ms=month.end_ms, newest_first=False)
-        page = await books.ask(history, bank, account, wanted)
-        _expect(len(page.lines) == 50 and totals.payments > 50)
+    async def query_monthly_statement() -> None:
+        (totals,) = await books.ask(
+            fetch_statement_totals, bank, account, month.first_height, month.last_height
+        )
+        query = PaymentQuery(from_ms=month.begin_ms, to_ms=month.end_ms, newest_first=False)
+        page = await books.ask(history, bank, account, query)
+        _check_result(len(page.lines) == 50 and totals.payments > 50)
 
-    async def finds_nothing() -> None:
+    async def query_without_matches() -> None:
         page = await books.ask(history, bank, account, PaymentQuery(amount_min=10**12))
-        _expect(not page.lines and page.searched_to is not None)
+        _check_result(not page.lines and page.searched_to is not None)
 
-    found = {
-        "first_page_ms": await _timed(first_page),
-        "months_statement_ms": await _timed(months_statement),
-        "finds_nothing_ms": await _timed(finds_nothing),
+    results = {
+        "first_page_ms": await _measure_p95_ms(query_first_page),
+        "months_statement_ms": await _measure_p95_ms(query_monthly_statement),
+        "finds_nothing_ms": await _measure_p95_ms(query_without_matches),
         "memory_mb": round(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1_000),
     }
     await database.close()
-    return found
+    return results
 
 
-async def _timed(question: Callable[[], Awaitable[None]]) -> float:
+async def _measure_p95_ms(run_query: Callable[[], Awaitable[None]]) -> float:
     times = []
-    for _ in range(WARM + TIMES):
-        begun = perf_counter()
-        await question()
-        times.append((perf_counter() - begun) * 1_000)
-    return round(percentile(times[WARM:], 95), 1)
+    for _ in range(WARM_UP_RUNS + TIMED_RUNS):
+        started_at = perf_counter()
+        await run_query()
+        times.append((perf_counter() - started_at) * 1_000)
+    return round(percentile(times[WARM_UP_RUNS:], 95), 1)
 
 
-def _expect(holds: bool) -> None:
-    if not holds:
+def _check_result(condition: bool) -> None:
+    if not condition:
         raise SystemExit("the books service returned an unexpected result")
 
 
 if __name__ == "__main__":
-    print(json.dumps(asyncio.run(_ask(Path(sys.argv[1])))))
+    print(json.dumps(asyncio.run(_time_queries(Path(sys.argv[1])))))

@@ -22,17 +22,24 @@ from typing import Any, Final
 
 from rich.table import Table
 
-from benches.busy_books import BUSY_NUMBER, CUSTOMERS, SPARE_MINOR, begin, busy_account, fill
-from benches.measurement import BenchProcess, machine
-from benches.runner import show
+from benches.busy_books import (
+    BUSY_NUMBER,
+    CUSTOMERS,
+    SPARE_MINOR,
+    busy_account,
+    create_empty_database,
+    fill_database,
+)
+from benches.measurement import BenchProcess, describe_machine
+from benches.runner import run_and_report
 from localnet.network import (
     BOOKS,
     LocalNetwork,
     ScriptError,
-    free_ports,
-    tallystick,
+    find_free_ports,
+    tallystick_command,
 )
-from servers.redis_server import server_in
+from servers.redis_server import start_server
 from servers.server_folder import ServerDirectory, servers_root
 from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.wallet.transport.network_file import NetworkFile
@@ -46,15 +53,15 @@ SERVERS: Final = {
 CONNECTIONS: Final = 8
 BLOCKS_PER_S: Final = 4
 PER_BLOCK: Final = 50
-FAVOURITES: Final = 100
+QUERIES_PER_KIND: Final = 100
 """The number of distinct queries of each kind. The n-th is sent 1/n as often as the first."""
 QUOTA: Final = 50
 """The per-bank limit of the rate-limited server, in requests per second."""
 
 
 @dataclass(slots=True)
-class Ledger:
-    """Keeps appending small blocks of payments to databases created by `busy_books.fill`."""
+class GrowingLedger:
+    """Appends small blocks of payments to databases created by `busy_books.fill_database`."""
 
     paths: Sequence[Path]
     payments: int
@@ -63,8 +70,8 @@ class Ledger:
     stopped: Event = field(default_factory=Event)
 
     @contextmanager
-    def growing(self) -> Iterator[None]:
-        writer = Thread(target=self._grow)
+    def keep_growing(self) -> Iterator[None]:
+        writer = Thread(target=self._append_blocks)
         writer.start()
         try:
             yield
@@ -73,159 +80,176 @@ class Ledger:
             writer.join()
             self.stopped.clear()
 
-    def _grow(self) -> None:
-        files = [sqlite3.connect(path, timeout=30) for path in self.paths]
+    def _append_blocks(self) -> None:
+        connections = [sqlite3.connect(path, timeout=30) for path in self.paths]
         while not self.stopped.wait(1 / BLOCKS_PER_S):
             self.height += 1
             self.time_ms += 1000 // BLOCKS_PER_S
-            for file in files:
-                with file:
-                    self._write(file)
+            for connection in connections:
+                with connection:
+                    self._write_block(connection)
             self.payments += PER_BLOCK
-        for file in files:
-            file.close()
+        for connection in connections:
+            connection.close()
 
-    def _write(self, file: sqlite3.Connection) -> None:
-        payments, entries, draw = [], [], Random(self.height)
+    def _write_block(self, connection: sqlite3.Connection) -> None:
+        payments, entries, rng = [], [], Random(self.height)
         for index in range(PER_BLOCK):
-            x, place = self.payments + index, (self.height << INDEX_BITS) + index
-            pays, turn = x % 2, x // CUSTOMERS
-            customer = BUSY_NUMBER + 1 + x % CUSTOMERS
-            parties = (BUSY_NUMBER, customer) if pays else (customer, BUSY_NUMBER)
-            ids = draw.randbytes(32), draw.getrandbits(60), draw.getrandbits(60)
-            payments.append((place, 0, 3, *parties, 1, 100, 1, 0, 0, *ids))
-            moved, balance = (-100, SPARE_MINOR) if pays else (100, SPARE_MINOR + 100)
-            sums = x + 1, 100 * ((x + 1) // 2)
-            entries.append((BUSY_NUMBER, 1, place, 1 - pays, customer, moved, balance, *sums))
+            payment_index, position = self.payments + index, (self.height << INDEX_BITS) + index
+            is_outgoing, turn = payment_index % 2, payment_index // CUSTOMERS
+            customer = BUSY_NUMBER + 1 + payment_index % CUSTOMERS
+            parties = (BUSY_NUMBER, customer) if is_outgoing else (customer, BUSY_NUMBER)
+            ids = rng.randbytes(32), rng.getrandbits(60), rng.getrandbits(60)
+            payments.append((position, 0, 3, *parties, 1, 100, 1, 0, 0, *ids))
+            moved, balance = (-100, SPARE_MINOR) if is_outgoing else (100, SPARE_MINOR + 100)
+            sums = payment_index + 1, 100 * ((payment_index + 1) // 2)
+            entries.append(
+                (BUSY_NUMBER, 1, position, 1 - is_outgoing, customer, moved, balance, *sums)
+            )
             paid = 100 * (turn + 1)
-            balance, out = (paid, 0) if pays else (SPARE_MINOR - paid, paid)
-            entries.append((customer, 1, place, pays, BUSY_NUMBER, -moved, balance, turn + 1, out))
-        block = self.height, self.time_ms, draw.randbytes(32), PER_BLOCK
-        file.execute("INSERT INTO blocks_1 VALUES (?, ?, ?, ?)", block)
-        file.executemany(
+            balance, out = (paid, 0) if is_outgoing else (SPARE_MINOR - paid, paid)
+            entries.append(
+                (customer, 1, position, is_outgoing, BUSY_NUMBER, -moved, balance, turn + 1, out)
+            )
+        block = self.height, self.time_ms, rng.randbytes(32), PER_BLOCK
+        connection.execute("INSERT INTO blocks_1 VALUES (?, ?, ?, ?)", block)
+        connection.executemany(
             "INSERT INTO payments_1 (position, leg, kind, payer, payee, asset, amount_minor, "
             "status, reason, cause, id, id_end, digest_end) "
             "VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
             payments,
         )
-        file.executemany("INSERT INTO entries_1 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 0)", entries)
-        file.execute("UPDATE generations SET height = ?", (self.height,))
+        connection.executemany(
+            "INSERT INTO entries_1 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, 0)", entries
+        )
+        connection.execute("UPDATE generations SET height = ?", (self.height,))
 
 
-def filled(network: LocalNetwork, payments: int) -> Ledger:
+def create_databases(network: LocalNetwork, payments: int) -> GrowingLedger:
     """Create two databases with the same data, one with indexes and one without. Every third
     customer belongs to bank B.
     """
-    folder = network.folder_of(BOOKS)
+    folder = network.node_folder(BOOKS)
     indexed, plain = folder / "indexed.sqlite", folder / "plain.sqlite"
-    asyncio.run(begin(indexed, NetworkFile.load(network.folder).genesis))
+    asyncio.run(create_empty_database(indexed, NetworkFile.load(network.folder).genesis))
     payments -= payments % CUSTOMERS
-    fill(indexed, payments)
-    with closing(sqlite3.connect(indexed)) as file, file:
-        file.execute("UPDATE accounts_1 SET participant = 3 WHERE number > 1000 AND number % 3 = 0")
-        height, time_ms = file.execute("SELECT max(height), max(time_ms) FROM blocks_1").fetchone()
+    fill_database(indexed, payments)
+    with closing(sqlite3.connect(indexed)) as connection, connection:
+        connection.execute(
+            "UPDATE accounts_1 SET participant = 3 WHERE number > 1000 AND number % 3 = 0"
+        )
+        height, time_ms = connection.execute(
+            "SELECT max(height), max(time_ms) FROM blocks_1"
+        ).fetchone()
     shutil.copy(indexed, plain)
-    with closing(sqlite3.connect(plain, isolation_level=None)) as file:
-        names = file.execute(
+    with closing(sqlite3.connect(plain, isolation_level=None)) as connection:
+        names = connection.execute(
             "SELECT name FROM sqlite_master WHERE type = 'index' AND sql IS NOT NULL"
         )
         for (name,) in names.fetchall():
-            file.execute(f"DROP INDEX {name}")
-    return Ledger((indexed, plain), payments, height, time_ms)
+            connection.execute(f"DROP INDEX {name}")
+    return GrowingLedger((indexed, plain), payments, height, time_ms)
 
 
-def accounts(network: LocalNetwork, bank: int) -> list[str]:
+def list_accounts(network: LocalNetwork, bank: int) -> list[str]:
     """Return some of a bank's accounts in arbitrary order. Bank A's list starts with the busy
     account.
     """
-    with closing(sqlite3.connect(network.folder_of(BOOKS) / "indexed.sqlite")) as file:
-        rows = file.execute(
+    with closing(sqlite3.connect(network.node_folder(BOOKS) / "indexed.sqlite")) as connection:
+        rows = connection.execute(
             "SELECT account FROM accounts_1 WHERE participant = ? AND number > 1000 LIMIT ?",
-            (bank, FAVOURITES),
+            (bank, QUERIES_PER_KIND),
         )
-        found = [account.hex() for (account,) in rows]
-    return [busy_account().hex(), *found] if bank == 2 else found
+        account_ids = [account.hex() for (account,) in rows]
+    return [busy_account().hex(), *account_ids] if bank == 2 else account_ids
 
 
-def questions(network: LocalNetwork) -> dict[str, list[str]]:
+def build_query_paths(network: LocalNetwork) -> dict[str, list[str]]:
     """Return the request paths for each kind of query, repeated according to their popularity."""
-    own = accounts(network, 2)
-    busy, hours = own[0], range(48)
+    account_ids = list_accounts(network, 2)
+    busy_id, hours = account_ids[0], range(48)
     kinds = {
-        "page of an account": [f"/v1/accounts/{each}/history" for each in own],
+        "page of an account": [f"/v1/accounts/{account_id}/history" for account_id in account_ids],
         "search": [
             "/v1/payments",
-            *(f"/v1/payments?amount_min={100 + least}" for least in range(1, 20)),
-            *(f"/v1/payments?other={each}" for each in own),
+            *(f"/v1/payments?amount_min={100 + offset}" for offset in range(1, 20)),
+            *(f"/v1/payments?other={account_id}" for account_id in account_ids),
         ],
         "statement": [
             path
-            for hour, each in zip(hours, own[1:], strict=False)
+            for hour, account_id in zip(hours, account_ids[1:], strict=False)
             for path in (
-                f"/v1/accounts/{busy}/statement?first_height={1 + hour}&last_height={1 + hour}",
-                f"/v1/accounts/{each}/statement",
+                f"/v1/accounts/{busy_id}/statement?first_height={1 + hour}&last_height={1 + hour}",
+                f"/v1/accounts/{account_id}/statement",
             )
         ],
     }
-    draw = Random(1)
+    rng = Random(1)
     return {
-        kind: draw.choices(paths, [1 / (place + 1) for place in range(len(paths))], k=2_000)
+        kind: rng.choices(paths, [1 / (rank + 1) for rank in range(len(paths))], k=2_000)
         for kind, paths in kinds.items()
     }
 
 
-def serve(network: LocalNetwork, name: str, port: int, **settings: str | int) -> None:
+def start_books_server(network: LocalNetwork, name: str, port: int, **settings: str | int) -> None:
     """Start a books service with the given settings, and wait until it responds."""
-    config, log = network.folder_of(BOOKS) / f"{name}.toml", network.folder / f"{name}.log"
-    kept = [
+    config, log = network.node_folder(BOOKS) / f"{name}.toml", network.folder / f"{name}.log"
+    base_lines = [
         line
-        for line in (network.folder_of(BOOKS) / "books.toml").read_text().splitlines()
+        for line in (network.node_folder(BOOKS) / "books.toml").read_text().splitlines()
         if not line.startswith(("api_port", "database"))
     ]
     settings = {"api_port": port, "requests_per_s": 1_000_000, **settings}
-    said = (f'{key} = "{value}"' if isinstance(value, str) else f"{key} = {value}" for key, value in settings.items())  # fmt: skip
-    config.write_text("\n".join([*kept, *said]) + "\n")
-    command = tallystick("books", "run", "--no-follow", "--config", str(config))
+    setting_lines = (f'{key} = "{value}"' if isinstance(value, str) else f"{key} = {value}" for key, value in settings.items())  # fmt: skip
+    config.write_text("\n".join([*base_lines, *setting_lines]) + "\n")
+    command = tallystick_command("books", "run", "--no-follow", "--config", str(config))
     network.launch(name, command, log, announces=True).wait_for_announcement()
 
 
-def take_turns(
+def measure_servers(
     network: LocalNetwork, readers: dict[str, BenchProcess], options: argparse.Namespace
 ) -> dict[str, dict[str, dict[str, float]]]:
     """Measure each server in turn, and return the results over all rounds by kind of query and
     server.
     """
-    asked, found = questions(network), defaultdict[tuple[str, str], list[dict[str, Any]]](list)
+    queries, results = (
+        build_query_paths(network),
+        defaultdict[tuple[str, str], list[dict[str, Any]]](list),
+    )
     for reader in readers.values():
-        for paths in asked.values():
+        for paths in queries.values():
             # Warm up with every query, as on a server that has been running for a while.
             common = {"paths": sorted(set(paths)), "principal": "bank-a", "per_s": 0}
             reader.ask("ask", connections=CONNECTIONS, seconds=0, **common)
     for _ in range(options.rounds):
-        for kind, paths in asked.items():
+        for kind, paths in queries.items():
             for name, reader in readers.items():
                 common = {"paths": paths, "principal": "bank-a", "per_s": 0}
                 cpu_s = network.cpu_s(name)
-                many = reader.ask("ask", connections=CONNECTIONS, seconds=options.seconds, **common)
+                concurrent = reader.ask(
+                    "ask", connections=CONNECTIONS, seconds=options.seconds, **common
+                )
                 cpu_s = network.cpu_s(name) - cpu_s
-                one = reader.ask("ask", connections=1, seconds=options.seconds, **common)
-                if name != "plain" and (many["failed"] or one["failed"]):
+                sequential = reader.ask("ask", connections=1, seconds=options.seconds, **common)
+                if name != "plain" and (concurrent["failed"] or sequential["failed"]):
                     raise ScriptError(
-                        f"{name} failed some requests of the kind '{kind}': {many}, {one}"
+                        f"{name} failed some requests of the kind '{kind}': {concurrent}, {sequential}"
                     )
-                cpu_ms = 1_000 * cpu_s / max(1, many["answers"])
-                found[kind, name].append({**one, "per_s": many["per_s"], "cpu_ms": cpu_ms})
+                cpu_ms = 1_000 * cpu_s / max(1, concurrent["answers"])
+                results[kind, name].append(
+                    {**sequential, "per_s": concurrent["per_s"], "cpu_ms": cpu_ms}
+                )
     return {
         kind: {
             name: {
-                "p50_ms": round(median(each["p50_ms"] for each in found[kind, name]), 1),
-                "p95_ms": round(median(each["p95_ms"] for each in found[kind, name]), 1),
-                "per_s": round(fmean(each["per_s"] for each in found[kind, name])),
-                "cpu_ms": round(fmean(each["cpu_ms"] for each in found[kind, name]), 2),
+                "p50_ms": round(median(sample["p50_ms"] for sample in results[kind, name]), 1),
+                "p95_ms": round(median(sample["p95_ms"] for sample in results[kind, name]), 1),
+                "per_s": round(fmean(sample["per_s"] for sample in results[kind, name])),
+                "cpu_ms": round(fmean(sample["cpu_ms"] for sample in results[kind, name]), 2),
             }
             for name in readers
         }
-        for kind in asked
+        for kind in queries
     }
 
 
@@ -233,50 +257,54 @@ def measure_noisy_neighbour(network: LocalNetwork, port: int, seconds: float) ->
     """Measure bank B's throughput just below its quota, first while bank A does the same and then
     while A sends ten times its quota.
     """
-    paths = [f"/v1/accounts/{each}/history" for each in accounts(network, 3)]
-    flood = [f"/v1/accounts/{each}/history" for each in accounts(network, 2)]
+    paths = [f"/v1/accounts/{account_id}/history" for account_id in list_accounts(network, 3)]
+    flood = [f"/v1/accounts/{account_id}/history" for account_id in list_accounts(network, 2)]
     helpers = [BenchProcess("benches.http_load", network.folder, str(port)) for _ in range(2)]
-    usual, greedy = helpers
+    steady_client, greedy_client = helpers
     try:
         common = {"connections": CONNECTIONS, "seconds": seconds}
         steady = {"paths": paths, "principal": "bank-b", "per_s": 0.9 * QUOTA, **common}
-        usual.ask("ask", **steady)
-        found: dict[float, list[dict[str, Any]]] = {0.9: [], 10.0: []}
+        steady_client.ask("ask", **steady)
+        results: dict[float, list[dict[str, Any]]] = {0.9: [], 10.0: []}
         admitted = []
-        for times in (0.9, 10.0, 10.0, 0.9):
-            greedy.send("ask", paths=flood, principal="bank-a", per_s=times * QUOTA, **common)
-            found[times].append(usual.ask("ask", **steady))
-            admitted.append(greedy.answer())
+        for quota_multiple in (0.9, 10.0, 10.0, 0.9):
+            greedy_client.send(
+                "ask", paths=flood, principal="bank-a", per_s=quota_multiple * QUOTA, **common
+            )
+            results[quota_multiple].append(steady_client.ask("ask", **steady))
+            admitted.append(greedy_client.read_reply())
     finally:
         for helper in helpers:
             helper.close()
-    modest, beside = found.values()
-    answers = [sum(each["answers"] for each in some) for some in (modest, beside)]
+    baseline, contended = results.values()
+    response_counts = [
+        sum(sample["answers"] for sample in samples) for samples in (baseline, contended)
+    ]
     return {
-        "modest_per_s": round(fmean(each["per_s"] for each in modest), 1),
-        "beside_per_s": round(fmean(each["per_s"] for each in beside), 1),
-        "kept": round(answers[1] / max(1, answers[0]), 3),
-        "modest_p95_ms": round(median(each["p95_ms"] for each in modest), 1),
-        "beside_p95_ms": round(median(each["p95_ms"] for each in beside), 1),
-        "greedy_per_s": round(max(each["per_s"] for each in admitted), 1),
-        "refused": sum(each["refused"] for each in admitted),
+        "modest_per_s": round(fmean(sample["per_s"] for sample in baseline), 1),
+        "beside_per_s": round(fmean(sample["per_s"] for sample in contended), 1),
+        "kept": round(response_counts[1] / max(1, response_counts[0]), 3),
+        "modest_p95_ms": round(median(sample["p95_ms"] for sample in baseline), 1),
+        "beside_p95_ms": round(median(sample["p95_ms"] for sample in contended), 1),
+        "greedy_per_s": round(max(sample["per_s"] for sample in admitted), 1),
+        "refused": sum(sample["refused"] for sample in admitted),
     }
 
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    before, network = machine(), LocalNetwork.init(folder / "network")
-    kept = ServerDirectory(servers_root(None) / "redis-of-a-bench")
+    machine_info, network = describe_machine(), LocalNetwork.init(folder / "network")
+    redis_dir = ServerDirectory(servers_root(None) / "redis-of-a-bench")
     readers: dict[str, BenchProcess] = {}
     try:
-        redis = server_in(kept, free_ports(2, first=20_000))
-        ledger = filled(network, options.payments)
-        port = free_ports(len(SERVERS) + 1, first=20_100)
+        redis = start_server(redis_dir, find_free_ports(2, first=20_000))
+        ledger = create_databases(network, options.payments)
+        port = find_free_ports(len(SERVERS) + 1, first=20_100)
         indexed = {"database": "sqlite:///indexed.sqlite"}
-        serve(network, "plain", port, database="sqlite:///plain.sqlite", cache_mb=0)
-        serve(network, "indexes", port + 1, cache_mb=0, **indexed)
-        serve(network, "memory", port + 2, **indexed)
-        serve(network, "redis", port + 3, cache_mb=0, cache=redis.url, **indexed)
-        serve(
+        start_books_server(network, "plain", port, database="sqlite:///plain.sqlite", cache_mb=0)
+        start_books_server(network, "indexes", port + 1, cache_mb=0, **indexed)
+        start_books_server(network, "memory", port + 2, **indexed)
+        start_books_server(network, "redis", port + 3, cache_mb=0, cache=redis.url, **indexed)
+        start_books_server(
             network,
             "limited",
             port + 4,
@@ -286,33 +314,38 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         )
         for number, name in enumerate(SERVERS):
             readers[name] = BenchProcess("benches.http_load", network.folder, str(port + number))
-        with ledger.growing():
-            answers = take_turns(network, readers, options)
-            shares = measure_noisy_neighbour(network, port + 4, 2 * options.seconds)
+        with ledger.keep_growing():
+            latencies = measure_servers(network, readers, options)
+            fairness = measure_noisy_neighbour(network, port + 4, 2 * options.seconds)
     finally:
         for helper in readers.values():
             helper.close()
         network.stop()
-        kept.remove()
-    return {"payments": ledger.payments, "answers": answers, "crowded": shares, "machine": before}
+        redis_dir.remove()
+    return {
+        "payments": ledger.payments,
+        "answers": latencies,
+        "crowded": fairness,
+        "machine": machine_info,
+    }
 
 
-def table(result: dict[str, Any]) -> Table:
-    show = Table("query", "server", "p50", "p95", "responses/s", "CPU time", title="books service, repeated queries", title_justify="left")  # fmt: skip
+def build_table(result: dict[str, Any]) -> Table:
+    result_table = Table("query", "server", "p50", "p95", "responses/s", "CPU time", title="books service, repeated queries", title_justify="left")  # fmt: skip
     for kind, servers in result["answers"].items():
-        for name, found in servers.items():
-            show.add_row(
+        for name, stats in servers.items():
+            result_table.add_row(
                 kind,
                 SERVERS[name],
-                f"{found['p50_ms']:.1f} ms",
-                f"{found['p95_ms']:.1f} ms",
-                f"{found['per_s']:,}",
-                f"{found['cpu_ms']:.2f} ms",
+                f"{stats['p50_ms']:.1f} ms",
+                f"{stats['p95_ms']:.1f} ms",
+                f"{stats['per_s']:,}",
+                f"{stats['cpu_ms']:.2f} ms",
             )
             kind = ""
-    shares = result["crowded"]
-    show.add_row("a bank, while another sends 10 times its quota", "keeps", "", f"{shares['beside_p95_ms']:.1f} ms", f"{shares['kept']:.0%}", "")  # fmt: skip
-    return show
+    fairness = result["crowded"]
+    result_table.add_row("a bank, while another sends 10 times its quota", "keeps", "", f"{fairness['beside_p95_ms']:.1f} ms", f"{fairness['kept']:.0%}", "")  # fmt: skip
+    return result_table
 
 
 def main(arguments: list[str]) -> int:
@@ -326,4 +359,4 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--rounds", type=int, default=3, help="number of intervals per server")
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
-    return show(measure, table, options)
+    return run_and_report(measure, build_table, options)

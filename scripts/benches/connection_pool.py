@@ -15,18 +15,18 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from localnet.bulk_client import FINAL, Reply, Row
+from localnet.bulk_client import FINAL, Reply, TransactionStatus
 from localnet.network import LocalNetwork, ScriptError
 from tallystick.wallet.transport.tls import Credentials, pinned_context
 
 CONNECTING_MAX = 16
 """Concurrent TLS handshakes. More would overflow the node's listen backlog."""
-RESPONSE_S = 70.0
+RESPONSE_TIMEOUT_S = 70.0
 """Time limit for a response, which exceeds the longest wait that a submission may request."""
 
-_LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
+_CONTENT_LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(tuple[tuple[Row, ...], tuple[bytes, ...]]).decode
+_decode = msgspec.msgpack.Decoder(tuple[tuple[TransactionStatus, ...], tuple[bytes, ...]]).decode
 
 
 class _Connection(asyncio.Protocol):
@@ -53,7 +53,7 @@ class _Connection(asyncio.Protocol):
         head_end = received.find(b"\r\n\r\n")
         if head_end < 0 or self.response is None:
             return
-        length = _LENGTH.search(received, 0, head_end)
+        length = _CONTENT_LENGTH.search(received, 0, head_end)
         if length is None:
             self.transport.abort()  # a node always sends the length
         elif len(received) >= head_end + 4 + int(length[1]):
@@ -73,18 +73,18 @@ class ConnectionPool:
     def __init__(self, url: str, context: ssl.SSLContext, token: str) -> None:
         self._url = urlsplit(url)
         self._context = context
-        self._head = (
+        self._request_head = (
             f"POST /v1/transactions HTTP/1.1\r\nHost: {self._url.netloc}\r\n"
             f"Authorization: Bearer {token}\r\nContent-Type: application/msgpack\r\n"
             "Content-Length: "
         ).encode()
-        self._all: list[_Connection] = []
+        self._connections: list[_Connection] = []
         self._idle: list[_Connection] = []
         self._connecting = asyncio.Semaphore(CONNECTING_MAX)
         self._watchdog: asyncio.TimerHandle | None = None
 
     @classmethod
-    def to(cls, network: LocalNetwork, name: str, principal: str) -> "ConnectionPool":
+    def for_node(cls, network: LocalNetwork, name: str, principal: str) -> "ConnectionPool":
         entry = network.entry(name)
         pin = bytes.fromhex(str(entry["tls_key_hash"]).removeprefix("0x"))
         return cls(str(entry["url"]), pinned_context(pin, Credentials()), network.token(principal))
@@ -97,24 +97,26 @@ class ConnectionPool:
             self._idle.pop()
         connection = self._idle.pop() if self._idle else await self._connect()
         body = _encode((wait, timeout_ms, raws))
-        status, content = await connection.send(b"%b%d\r\n\r\n%b" % (self._head, len(body), body))
+        status, content = await connection.send(
+            b"%b%d\r\n\r\n%b" % (self._request_head, len(body), body)
+        )
         self._idle.append(connection)
         if status in (429, 503):
             return Reply((), (), status)
         if status != 200:
-            said = content[:300].decode(errors="replace")
-            raise ScriptError(f"{self._url.geturl()} returned HTTP {status}: {said}")
+            detail = content[:300].decode(errors="replace")
+            raise ScriptError(f"{self._url.geturl()} returned HTTP {status}: {detail}")
         return Reply(*_decode(content))
 
     async def open(self, count: int) -> None:
         """Open connections until there are `count`, so that no measurement includes handshakes."""
-        missing = count - sum(each.is_open for each in self._idle)
+        missing = count - sum(candidate.is_open for candidate in self._idle)
         self._idle += await asyncio.gather(*[self._connect() for _ in range(missing)])
 
     def close(self) -> None:
         if self._watchdog is not None:
             self._watchdog.cancel()
-        for connection in self._all:
+        for connection in self._connections:
             connection.transport.abort()
 
     async def _connect(self) -> _Connection:
@@ -122,16 +124,19 @@ class ConnectionPool:
             _, connection = await asyncio.get_running_loop().create_connection(
                 _Connection, self._url.hostname or "", self._url.port or 443, ssl=self._context
             )
-        self._all.append(connection)
+        self._connections.append(connection)
         if self._watchdog is None:
-            self._close_stalled()
+            self._close_stalled_connections()
         return connection
 
-    def _close_stalled(self) -> None:
+    def _close_stalled_connections(self) -> None:
         """Close connections whose response is overdue. One timer serves the whole pool."""
         loop = asyncio.get_running_loop()
-        self._all = [each for each in self._all if each.is_open]
-        for connection in self._all:
-            if connection.response is not None and loop.time() > connection.sent_s + RESPONSE_S:
+        self._connections = [candidate for candidate in self._connections if candidate.is_open]
+        for connection in self._connections:
+            if (
+                connection.response is not None
+                and loop.time() > connection.sent_s + RESPONSE_TIMEOUT_S
+            ):
                 connection.transport.abort()
-        self._watchdog = loop.call_later(RESPONSE_S / 10, self._close_stalled)
+        self._watchdog = loop.call_later(RESPONSE_TIMEOUT_S / 10, self._close_stalled_connections)

@@ -20,7 +20,7 @@ from tallystick.contracts.aml.control_state import RECEIVED, SENT, ControlState,
 from tallystick.contracts.aml.counters import SLOT_MS
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.contracts.upgrade import records_of
+from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.proofs.control_records import (
     POLICY_RECORD,
     PolicyRecord,
@@ -31,7 +31,7 @@ from tallystick.network.proofs.control_records import (
 )
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.bounds import CUSTOMER_ACCOUNTS_MAX, LIMIT_ROWS_MAX
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import AccountId, Epoch, Height, NodeId, View
 from tallystick.network.wire.transactions import Instruction, Leg, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import body_id, body_ids, encode
@@ -40,12 +40,12 @@ from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
-from tallystick.node.maintenance.store_factory import scratch_in
-from vectors.examples import CREATED_MS, Network, witness_of
+from tallystick.node.maintenance.store_factory import create_scratch_store
+from vectors.examples import CREATED_MS, ExampleNetwork, sign_digest
 
 HOUR_MS: Final = 3_600_000
 WARM_UP_ROUNDS: Final = 3
-NETWORK: Final = Network()
+NETWORK: Final = ExampleNetwork()
 SIX_ROWS: Final = tuple(
     LimitRow(measure, int(period), False, 10**12, 3)
     for measure, period in (
@@ -66,44 +66,50 @@ Prefill: TypeAlias = Callable[[Mapping[bytes, Account]], Records]
 """Returns the controls records that a benchmark's accounts start with."""
 
 _BANK: Final = 2
-_WITNESS: Final = witness_of(1, bytes(32))
+_WITNESS: Final = sign_digest(1, bytes(32))
 
 
 @cache
 def account_ids(count: int) -> Sequence[bytes]:
-    return [NETWORK.account(_BANK, 1 + at) for at in range(count)]
+    return [NETWORK.account(_BANK, 1 + index) for index in range(count)]
 
 
-def body_of(
-    kind: type[Transaction], payer: bytes, id_: bytes, now_ms: int, **own: Any
+def build_checked_body(
+    kind: type[Transaction], payer: bytes, id_: bytes, now_ms: int, **fields: Any
 ) -> CheckedBody:
     """Return a transaction as admission would pass it to the ledger."""
-    own |= {"chain": NETWORK.chain, "lane": 0, "account": payer, "id": id_}
-    own |= {"valid_until_ms": now_ms + 30_000, "payload_root": bytes(32), "witnesses": (_WITNESS,)}
-    transaction = kind(**own)
+    fields |= {"chain": NETWORK.chain, "lane": 0, "account": payer, "id": id_}
+    fields |= {
+        "valid_until_ms": now_ms + 30_000,
+        "payload_root": bytes(32),
+        "witnesses": (_WITNESS,),
+    }
+    transaction = kind(**fields)
     raw = encode(transaction)
     return CheckedBody(
         raw, transaction, body_id(raw), NETWORK.digester.digest(transaction), payer + id_
     )
 
 
-def transfers(draw: Random, names: Sequence[bytes], count: int, now_ms: int) -> list[CheckedBody]:
+def build_random_transfers(
+    rng: Random, accounts: Sequence[bytes], count: int, now_ms: int
+) -> list[CheckedBody]:
     """Return transfers between uniformly drawn accounts."""
     return [
-        body_of(
+        build_checked_body(
             Transfer,
             payer,
-            draw.randbytes(32),
+            rng.randbytes(32),
             now_ms,
             creditor=payee,
             asset="USD",
-            amount_minor=draw.randint(1, 500),
+            amount_minor=rng.randint(1, 500),
         )
-        for payer, payee in (draw.sample(names, 2) for _ in range(count))
+        for payer, payee in (rng.sample(accounts, 2) for _ in range(count))
     ]
 
 
-def full_counters(accounts: Mapping[bytes, Account]) -> Records:
+def build_full_counters(accounts: Mapping[bytes, Account]) -> Records:
     """Return the controls of accounts that have used every bucket of `SIX_ROWS`."""
     state = ControlState()
     days = range(CREATED_MS - 32 * 24 * HOUR_MS, CREATED_MS - HOUR_MS, HOUR_MS)
@@ -111,20 +117,25 @@ def full_counters(accounts: Mapping[bytes, Account]) -> Records:
         for flow, ring_bits in (SENT, 0b111), (RECEIVED, 0b110):
             tally = start_rings(state.flows("USD"), flow, ring_bits, time_ms)
             tally.amount_minor, tally.payments = 2_500, 1
-    return {controls_key(name, each.seed): state.encoded() for name, each in accounts.items()}
+    return {
+        controls_key(account_id, account.seed): state.encode_or_none()
+        for account_id, account in accounts.items()
+    }
 
 
-def largest_customers(accounts: Mapping[bytes, Account]) -> Records:
+def build_largest_customers(accounts: Mapping[bytes, Account]) -> Records:
     """Return the controls of accounts that are linked in groups of the maximum size."""
     records: Records = {}
-    names = tuple(accounts)
-    for first in range(0, len(names), CUSTOMER_ACCOUNTS_MAX):
-        pseudonym = sha256(names[first]).digest()
-        customer = ControlState(members=names[first : first + CUSTOMER_ACCOUNTS_MAX])
-        for name in customer.members:
-            customer.add_holdings("USD", accounts[name].balance("USD"))
-            records[controls_key(name, accounts[name].seed)] = ControlState(pseudonym).encoded()
-        records[customer_key(_BANK, pseudonym)] = customer.encoded()
+    ids = tuple(accounts)
+    for start in range(0, len(ids), CUSTOMER_ACCOUNTS_MAX):
+        pseudonym = sha256(ids[start]).digest()
+        customer = ControlState(members=ids[start : start + CUSTOMER_ACCOUNTS_MAX])
+        for account_id in customer.members:
+            customer.add_holdings("USD", accounts[account_id].balance("USD"))
+            records[controls_key(account_id, accounts[account_id].seed)] = ControlState(
+                pseudonym
+            ).encode_or_none()
+        records[customer_key(_BANK, pseudonym)] = customer.encode_or_none()
     return records
 
 
@@ -140,118 +151,131 @@ class BenchLedger:
         prefill: Prefill | None = None,
     ) -> None:
         """Create the ledger. The rows that do not fit into the network's set become the bank's."""
-        self.store = scratch_in(folder)
+        self.store = create_scratch_store(folder)
         self.ledger = Ledger(NETWORK.genesis, self.store)
-        self.names = account_ids(accounts)
-        members = present(self.ledger.state.record(MEMBERS_KEY), "the validator set is missing")
-        records: Records = {**records_of(LEVELS[level], MEMBERSHIP.decode(members))}
-        for bank, own in (None, rows[:LIMIT_ROWS_MAX]), (_BANK, rows[LIMIT_ROWS_MAX:]):
-            if own:
-                policy = PolicyRecord(1, (StoredLimitSet(own, 0, CREATED_MS, b"", b""),) * 4)
+        self.account_ids = account_ids(accounts)
+        members = require_present(
+            self.ledger.state.record(MEMBERS_KEY), "the validator set is missing"
+        )
+        records: Records = {**build_upgrade_records(LEVELS[level], MEMBERSHIP.decode(members))}
+        for bank, policy_rows in (None, rows[:LIMIT_ROWS_MAX]), (_BANK, rows[LIMIT_ROWS_MAX:]):
+            if policy_rows:
+                policy = PolicyRecord(
+                    1, (StoredLimitSet(policy_rows, 0, CREATED_MS, b"", b""),) * 4
+                )
                 records[policy_key(bank, "USD")] = POLICY_RECORD.encode(policy)
         funds, keys = (("USD", 10**9),), (_WITNESS.key,)
-        opened = {
-            name: Account(_BANK, 1 + at, 0, 1, keys, funds, seed=sha256(name).digest()[:16])
-            for at, name in enumerate(self.names)
+        accounts_by_id = {
+            account_id: Account(
+                _BANK, 1 + index, 0, 1, keys, funds, seed=sha256(account_id).digest()[:16]
+            )
+            for index, account_id in enumerate(self.account_ids)
         }
-        records |= prefill(opened) if prefill else {}
-        self.ledger.state.begin(BlockResult(opened, records, [], [], {}, [], {}))
+        records |= prefill(accounts_by_id) if prefill else {}
+        self.ledger.state.initialize(BlockResult(accounts_by_id, records, [], [], {}, [], {}))
         self.store.write([self.ledger.rows.drain()])
 
-    def append(self, bodies: Sequence[CheckedBody], now_ms: int) -> tuple[float, BlockResult]:
+    def append_block(self, bodies: Sequence[CheckedBody], now_ms: int) -> tuple[float, BlockResult]:
         """Validate, execute, finalize and store a block. Return the CPU seconds of this thread,
         and the block's result.
         """
-        ledger, began_s = self.ledger, time.thread_time()
-        if (fault := ledger.block_fault(ledger.link, now_ms, bodies)) is not None:
-            raise SystemExit(f"the benchmark built an invalid block: {fault.code}")
+        ledger, start_s = self.ledger, time.thread_time()
+        if (block_error := ledger.block_fault(ledger.link, now_ms, bodies)) is not None:
+            raise SystemExit(f"the benchmark built an invalid block: {block_error.code}")
         layer = ledger.execute(ledger.link, now_ms, NodeId(0), bodies)
         if len(layer.bodies) < len(bodies):
             raise SystemExit("the benchmark built a block that exceeds its budget")
-        place = Epoch(0), View(0), Height(layer.header.height), layer.link, ledger.link
-        ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *place, ()))
+        position = Epoch(0), View(0), Height(layer.header.height), layer.link, ledger.link
+        ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *position, ()))
         self.store.write([ledger.rows.drain()])
-        return time.thread_time() - began_s, layer.changes
+        return time.thread_time() - start_s, layer.changes
 
     def authorize(self, count: int, now_ms: int, until_ms: int) -> None:
         """Open `count` authorizations, spread evenly over the accounts, until `until_ms`."""
-        draw, names = Random(2), self.names
-        for first in range(0, count, 500):
+        rng, ids = Random(2), self.account_ids
+        for start in range(0, count, 500):
             bodies = []
-            for at in range(first, min(count, first + 500)):
-                payer, payee = names[at % len(names)], names[(at + 1) % len(names)]
-                leg = Leg(AccountId(payer), AccountId(payee), "USD", draw.randint(1, 50_000))
-                own = {"legs": (leg,), "capturer": payee, "settle_by_ms": until_ms}
-                bodies.append(body_of(Instruction, payer, draw.randbytes(32), now_ms, **own))
-            self.append(bodies, now_ms)
+            for index in range(start, min(count, start + 500)):
+                payer, payee = ids[index % len(ids)], ids[(index + 1) % len(ids)]
+                leg = Leg(AccountId(payer), AccountId(payee), "USD", rng.randint(1, 50_000))
+                fields = {"legs": (leg,), "capturer": payee, "settle_by_ms": until_ms}
+                bodies.append(
+                    build_checked_body(Instruction, payer, rng.randbytes(32), now_ms, **fields)
+                )
+            self.append_block(bodies, now_ms)
 
-    def open_count(self) -> int:
+    def count_pending_payments(self) -> int:
         """Return the number of pending payments."""
-        accounts = (present(self.ledger.account(name), "no such account") for name in self.names)
-        return sum(each.began - each.ended for each in accounts)
+        accounts = (
+            require_present(self.ledger.account(account_id), "no such account")
+            for account_id in self.account_ids
+        )
+        return sum(account.began - account.ended for account in accounts)
 
-    def state_bytes(self, name: bytes) -> int:
+    def state_size_bytes(self, account_id: bytes) -> int:
         """Return the size of an account's record and controls record together."""
-        account = present(self.ledger.account(name), "no such account")
-        controls = self.ledger.state.record(controls_key(name, account.seed))
+        account = require_present(self.ledger.account(account_id), "no such account")
+        controls = self.ledger.state.record(controls_key(account_id, account.seed))
         return len(account.encode()) + len(controls or b"")
 
 
 def measure_rounds(
     benches: dict[str, BenchLedger],
     rounds: int,
-    block_of: Callable[[Random, int], tuple[list[CheckedBody], int]],
+    build_block: Callable[[Random, int], tuple[list[CheckedBody], int]],
 ) -> tuple[dict[str, list[float]], float]:
     """Return each case's ledger cost per round, and the cost of admission, in µs per payment.
 
-    `block_of` returns a round's `PAYMENTS` transactions and its block time. Every case gets that
+    `build_block` returns a round's `PAYMENTS` transactions and its block time. Every case gets that
     block, in a random order of cases.
     """
-    draw, checker = Random(1), BodyChecker(NETWORK.genesis)
-    signed = InMemoryState(3).payments(Transfer)[:250]
+    rng, checker = Random(1), BodyChecker(NETWORK.genesis)
+    signed_payments = InMemoryState(3).payments(Transfer)[:250]
     costs: dict[str, list[float]] = {name: [] for name in benches}
-    admitted = []
+    admission_costs = []
     gc.collect()
     gc.freeze()
     gc.disable()
-    for at in range(WARM_UP_ROUNDS + rounds):
-        bodies, now_ms = block_of(draw, at)
-        for name in draw.sample(list(benches), len(benches)):
-            took_s, result = benches[name].append(bodies, now_ms)
+    for round_index in range(WARM_UP_ROUNDS + rounds):
+        bodies, now_ms = build_block(rng, round_index)
+        for name in rng.sample(list(benches), len(benches)):
+            elapsed_s, result = benches[name].append_block(bodies, now_ms)
             if any(result.reasons):
                 raise SystemExit(f"{name}: some payments did not settle")
-            costs[name].append(took_s * 1e6 / PAYMENTS)
-        began_s = time.thread_time()
-        checker.check_all(signed, body_ids(signed))
-        admitted.append((time.thread_time() - began_s) * 1e6 / len(signed))
+            costs[name].append(elapsed_s * 1e6 / PAYMENTS)
+        start_s = time.thread_time()
+        checker.check_all(signed_payments, body_ids(signed_payments))
+        admission_costs.append((time.thread_time() - start_s) * 1e6 / len(signed_payments))
         gc.collect()
     gc.enable()
-    measured = {name: each[WARM_UP_ROUNDS:] for name, each in costs.items()}
-    return measured, statistics.median(admitted)
+    measured = {name: case_costs[WARM_UP_ROUNDS:] for name, case_costs in costs.items()}
+    return measured, statistics.median(admission_costs)
 
 
-def state_growth(folder: Path, days: Sequence[int] = (1, 32, 64)) -> dict[int, int]:
+def measure_state_growth(folder: Path, days: Sequence[int] = (1, 32, 64)) -> dict[int, int]:
     """Return the bytes of state, after each of `days`, of an account that sends and receives a
     payment every hour under `SIX_ROWS`.
     """
     bench, sizes = BenchLedger(folder, max(LEVELS), 2, SIX_ROWS), {}
-    one, other = bench.names
+    account_a, account_b = bench.account_ids
     try:
         for hour in range(1, 24 * max(days) + 1):
             now_ms, id_ = CREATED_MS + hour * HOUR_MS, hour.to_bytes(32, "big")
             bodies = [
-                body_of(Transfer, payer, id_, now_ms, creditor=payee, asset="USD", amount_minor=100)
-                for payer, payee in ((one, other), (other, one))
+                build_checked_body(
+                    Transfer, payer, id_, now_ms, creditor=payee, asset="USD", amount_minor=100
+                )
+                for payer, payee in ((account_a, account_b), (account_b, account_a))
             ]
-            if any(bench.append(bodies, now_ms)[1].reasons):
+            if any(bench.append_block(bodies, now_ms)[1].reasons):
                 raise SystemExit("a payment did not settle")
             if hour / 24 in days:
-                sizes[hour // 24] = bench.state_bytes(one)
+                sizes[hour // 24] = bench.state_size_bytes(account_a)
     finally:
         bench.store.close()
     return sizes
 
 
 def describe_growth(sizes: dict[int, int]) -> str:
-    listed = ", ".join(f"{size} bytes after day {day}" for day, size in sizes.items())
-    return f"State of an account that pays hourly under six windowed rows: {listed}"
+    summary = ", ".join(f"{size} bytes after day {day}" for day, size in sizes.items())
+    return f"State of an account that pays hourly under six windowed rows: {summary}"

@@ -22,12 +22,12 @@ from benches.controlled_ledger import (
     WARM_UP_ROUNDS,
     BenchLedger,
     Prefill,
+    build_full_counters,
+    build_largest_customers,
+    build_random_transfers,
     describe_growth,
-    full_counters,
-    largest_customers,
     measure_rounds,
-    state_growth,
-    transfers,
+    measure_state_growth,
 )
 from benches.payment_kinds import PAYMENTS
 from tallystick.network.proofs.pending_records import DUE_MARK_KEY
@@ -46,16 +46,16 @@ class Case(NamedTuple):
     prefill: Prefill | None = None
 
 
-OPEN = "level 5, open authorizations"
+OPEN_AUTHORIZATIONS_CASE = "level 5, open authorizations"
 CASES = {
     "level 3": Case(3, None),
     "level 3 again": Case(3, "level 3"),
     "level 4, no row": Case(4, "level 3"),
     "level 4, six rows": Case(4, "level 3", SIX_ROWS),
-    "six rows, full counters": Case(4, "level 3", SIX_ROWS, full_counters),
-    "16 balance caps per customer": Case(4, "level 3", BALANCE_CAPS, largest_customers),
+    "six rows, full counters": Case(4, "level 3", SIX_ROWS, build_full_counters),
+    "16 balance caps per customer": Case(4, "level 3", BALANCE_CAPS, build_largest_customers),
     "level 5": Case(5, "level 4, no row"),
-    OPEN: Case(5, "level 5"),
+    OPEN_AUTHORIZATIONS_CASE: Case(5, "level 5"),
     "level 6": Case(6, "level 5"),
     "level 7": Case(7, "level 6"),
 }
@@ -67,41 +67,48 @@ def measure(
 ) -> tuple[dict[str, list[float]], float]:
     """Return each case's ledger cost per round, and the cost of admission, in µs per payment."""
 
-    def block_of(draw: Random, at: int) -> tuple[list[CheckedBody], int]:
-        now_ms = CREATED_MS + 1_000 + block_ms * at
-        return transfers(draw, benches[OPEN].names, PAYMENTS, now_ms), now_ms
+    def build_block(rng: Random, round_index: int) -> tuple[list[CheckedBody], int]:
+        now_ms = CREATED_MS + 1_000 + block_ms * round_index
+        return build_random_transfers(
+            rng, benches[OPEN_AUTHORIZATIONS_CASE].account_ids, PAYMENTS, now_ms
+        ), now_ms
 
-    return measure_rounds(benches, rounds, block_of)
+    return measure_rounds(benches, rounds, build_block)
 
 
-def report(costs: dict[str, list[float]], admission_us: float) -> None:
+def print_report(costs: dict[str, list[float]], admission_us: float) -> None:
     print(f"CPU time per Transfer in µs. Admission costs {admission_us:.1f} in every case.")
     print(f"{'case':30}{'ledger':>8}{'added':>8}{'ratio':>8}{'with admission':>16}  baseline")
     for name, (_, baseline, _, _) in CASES.items():
         pairs = list(zip(costs[name], costs[baseline or name], strict=True))
-        added = statistics.median(mine - base for mine, base in pairs)
-        alone, whole = (
-            statistics.median((mine + fixed) / (base + fixed) for mine, base in pairs)
-            for fixed in (0.0, admission_us)
+        added_us = statistics.median(cost - baseline_cost for cost, baseline_cost in pairs)
+        ledger_ratio, total_ratio = (
+            statistics.median(
+                (cost + overhead_us) / (baseline_cost + overhead_us)
+                for cost, baseline_cost in pairs
+            )
+            for overhead_us in (0.0, admission_us)
         )
         ledger_us = statistics.median(costs[name])
-        print(f"{name:30}{ledger_us:8.1f}{added:8.1f}{alone:8.3f}{whole:16.3f}  {baseline or ''}")
+        print(
+            f"{name:30}{ledger_us:8.1f}{added_us:8.1f}{ledger_ratio:8.3f}{total_ratio:16.3f}  {baseline or ''}"
+        )
 
 
-def expire(bench: BenchLedger, count: int, now_ms: int) -> None:
+def measure_expiry(bench: BenchLedger, count: int, now_ms: int) -> None:
     """Let all open authorizations expire together, and report the largest and slowest block."""
-    outcomes, took_s = [0], [0.0]
-    while sum(outcomes) < count and bench.ledger.state.record(DUE_MARK_KEY) is not None:
-        seconds, result = bench.append((), now_ms)
-        outcomes.append(len(result.outcomes))
-        took_s.append(seconds)
-    bound = NETWORK.genesis.parameters.block_transactions_max
-    if max(outcomes) > bound or bench.open_count():
+    outcome_counts, durations_s = [0], [0.0]
+    while sum(outcome_counts) < count and bench.ledger.state.record(DUE_MARK_KEY) is not None:
+        seconds, result = bench.append_block((), now_ms)
+        outcome_counts.append(len(result.outcomes))
+        durations_s.append(seconds)
+    limit = NETWORK.genesis.parameters.block_transactions_max
+    if max(outcome_counts) > limit or bench.count_pending_payments():
         raise SystemExit("expiry exceeded a block's bound, or left an authorization open")
     print(
-        f"{sum(outcomes):,} authorizations expired in {len(outcomes) - 1} blocks: at most "
-        f"{max(outcomes)} outcomes each (bound: {bound}), with a median of "
-        f"{statistics.median(took_s) * 1e3:.0f} ms and at most {max(took_s) * 1e3:.0f} ms of CPU"
+        f"{sum(outcome_counts):,} authorizations expired in {len(outcome_counts) - 1} blocks: at most "
+        f"{max(outcome_counts)} outcomes each (bound: {limit}), with a median of "
+        f"{statistics.median(durations_s) * 1e3:.0f} ms and at most {max(durations_s) * 1e3:.0f} ms of CPU"
     )
 
 
@@ -129,10 +136,14 @@ def main(words: list[str]) -> int:
         for name, (level, _, rows, prefill) in CASES.items():
             benches[name] = BenchLedger(Path(folder, name), level, options.accounts, rows, prefill)
             stack.enter_context(closing(benches[name].store))
-        benches[OPEN].authorize(options.authorizations, CREATED_MS + 500, until_ms)
-        if benches[OPEN].open_count() != options.authorizations:
+        benches[OPEN_AUTHORIZATIONS_CASE].authorize(
+            options.authorizations, CREATED_MS + 500, until_ms
+        )
+        if benches[OPEN_AUTHORIZATIONS_CASE].count_pending_payments() != options.authorizations:
             parser.error("an account can have at most 1,000 authorizations; add --accounts")
-        report(*measure(benches, options.rounds, options.block_ms))
-        expire(benches[OPEN], options.authorizations, until_ms + HOUR_MS)
-        print(describe_growth(state_growth(Path(folder, "growth"))))
+        print_report(*measure(benches, options.rounds, options.block_ms))
+        measure_expiry(
+            benches[OPEN_AUTHORIZATIONS_CASE], options.authorizations, until_ms + HOUR_MS
+        )
+        print(describe_growth(measure_state_growth(Path(folder, "growth"))))
     return 0

@@ -20,14 +20,14 @@ from tallystick.contracts.aml.counters import SLOT_MS
 from tallystick.contracts.aml.rolling_window import Window, hour_of
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.contracts.upgrade import records_of
+from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.proofs.control_records import (
     POLICY_RECORD,
     PolicyRecord,
     StoredLimitSet,
     controls_key,
+    limit_set_digest,
     policy_key,
-    set_digest,
 )
 from tallystick.network.proofs.incoming_findings import (
     INCOMING_HEAD,
@@ -37,7 +37,7 @@ from tallystick.network.proofs.incoming_findings import (
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import AssetEntry, Genesis, Parameters, RuleEntry
 from tallystick.network.wire.ids import AccountId, Epoch, Height, NodeId, ParticipantId, View
 from tallystick.network.wire.transactions import Transaction
@@ -49,7 +49,7 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.storage.memory_store import MemoryStore
-from vectors.examples import CREATED_MS, Network, example_genesis, spend_key
+from vectors.examples import CREATED_MS, ExampleNetwork, example_genesis, make_spend_key
 
 HOUR_MS: Final = 3_600_000
 MEASURED_MS: Final = CREATED_MS + 2 * HOUR_MS
@@ -65,7 +65,7 @@ _AMOUNT_MINOR: Final = 2**40
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class AccountProfile:
     """What each account holds, and which rules apply to it."""
 
     accounts: int
@@ -91,7 +91,7 @@ class BlockCost(NamedTuple):
 class CraftedLedger:
     """Signs transactions and appends blocks, to prepare a block for measurement."""
 
-    def __init__(self, level: int, shape: Shape, parameters: Parameters) -> None:
+    def __init__(self, level: int, shape: AccountProfile, parameters: Parameters) -> None:
         self.assets = [f"ASSET{number:07d}" for number in range(shape.assets)]
         bank = ParticipantId(BANK)
         genesis = replace(
@@ -106,22 +106,24 @@ class CraftedLedger:
                 for tier in (0, 3)
             ),
         )
-        self.network, self.checker = Network(genesis), BodyChecker(genesis)
+        self.network, self.checker = ExampleNetwork(genesis), BodyChecker(genesis)
         self.root = self.network.account(BANK)
         self.accounts = [self.network.account(BANK, 10**6 + n) for n in range(shape.accounts)]
         self._ids = count()
         self._store = MemoryStore()
         self.ledger = Ledger(genesis, self._store)
         self._prefill(level, shape)
-        self.append([])
+        self.append_blocks([])
 
-    def _prefill(self, level: int, shape: Shape) -> None:
-        members = present(self.ledger.state.record(MEMBERS_KEY), "the validator set is missing")
+    def _prefill(self, level: int, shape: AccountProfile) -> None:
+        members = require_present(
+            self.ledger.state.record(MEMBERS_KEY), "the validator set is missing"
+        )
         records: dict[bytes, bytes | None] = {
-            **records_of(LEVELS[level], MEMBERSHIP.decode(members))
+            **build_upgrade_records(LEVELS[level], MEMBERSHIP.decode(members))
         }
         limit_set = StoredLimitSet(shape.rows, 0, CREATED_MS, b"", b"")
-        self.limit_set_digest = set_digest(limit_set if shape.rows else None)
+        self.limit_set_digest = limit_set_digest(limit_set if shape.rows else None)
         controls = ControlState()
         if shape.rows:
             records[INCOMING_HEAD_KEY] = INCOMING_HEAD.encode(IncomingHead(1, 0, ZERO, ZERO))
@@ -139,8 +141,8 @@ class CraftedLedger:
         balances = tuple((code, _AMOUNT_MINOR) for code in self.assets)
         sent = tuple((code, window) for code in self.assets if shape.history_hours)
         keys, stored_controls = (
-            (spend_key(CUSTOMER_SECRET).public_key.format(),),
-            controls.encoded(),
+            (make_spend_key(CUSTOMER_SECRET).public_key.format(),),
+            controls.encode_or_none(),
         )
         accounts: dict[bytes, Account] = {}
         for serial, account_id in enumerate(self.accounts, start=10**6):
@@ -148,9 +150,11 @@ class CraftedLedger:
             accounts[account_id] = Account(BANK, serial, 0, 1, keys, balances, sent, seed=seed)
             if stored_controls is not None:
                 records[controls_key(account_id, seed)] = stored_controls
-        accounts[self.root] = present(self.ledger.account(self.root), "no root account").copy()
+        accounts[self.root] = require_present(
+            self.ledger.account(self.root), "no root account"
+        ).copy()
         accounts[self.root].balances = balances
-        self.ledger.state.begin(BlockResult(accounts, records, [], [], {}, [], {}))
+        self.ledger.state.initialize(BlockResult(accounts, records, [], [], {}, [], {}))
 
     def next_id(self) -> bytes:
         """Return 32 bytes that differ from all earlier ones."""
@@ -166,12 +170,12 @@ class CraftedLedger:
         }
         envelope |= {"valid_until_ms": MEASURED_MS + HOUR_MS, "payload_root": ZERO}
         secrets = fields.pop("secrets", (ROOT_SECRET if sender == self.root else CUSTOMER_SECRET,))
-        body = self.checker.check(encode(self.network.signed(kind(**envelope | fields), *secrets)))
+        body = self.checker.check(encode(self.network.sign(kind(**envelope | fields), *secrets)))
         if not isinstance(body, CheckedBody):
             raise SystemExit(f"the benchmark built an invalid {kind.__name__}: {body}")
         return body
 
-    def groups(self, size: int) -> Iterable[tuple[AccountId, ...]]:
+    def iter_account_groups(self, size: int) -> Iterable[tuple[AccountId, ...]]:
         """Yield sorted groups of accounts without end, using each account in turn."""
         accounts = cycle(self.accounts)
         while True:
@@ -188,12 +192,12 @@ class CraftedLedger:
             block.append(body)
         return block
 
-    def append(self, bodies: Sequence[CheckedBody]) -> None:
+    def append_blocks(self, bodies: Sequence[CheckedBody]) -> None:
         """Order the transactions in as many blocks as they need."""
         ledger = self.ledger
         while True:
             layer = ledger.execute(ledger.link, CREATED_MS + 1, NodeId(0), self.fill_block(bodies))
-            _finalize(ledger, layer)
+            _finalize_block(ledger, layer)
             self._store.write([ledger.rows.drain()])
             if not (bodies := bodies[len(layer.bodies) :]):
                 return
@@ -206,7 +210,7 @@ class CraftedLedger:
         self._store = MemoryStore(rows)
         self.ledger = Ledger(self.network.genesis, self._store)
 
-    def cut_block(self, bodies: Iterable[CheckedBody]) -> "CraftedBlock":
+    def build_longest_block(self, bodies: Iterable[CheckedBody]) -> "CraftedBlock":
         """Return the longest valid block of the first transactions, at `MEASURED_MS`."""
         block = self.fill_block(bodies)
         layer = self.ledger.execute(self.ledger.link, MEASURED_MS, NodeId(0), block)
@@ -224,27 +228,27 @@ class CraftedBlock:
     def measure(self) -> BlockCost:
         """Admit, validate, execute and finalize the block on a ledger with empty caches."""
         ledger, checker = Ledger(self.genesis, MemoryStore(self.rows)), BodyChecker(self.genesis)
-        bodies, raws = self.bodies, [body.raw for body in self.bodies]
+        bodies, raw_bodies = self.bodies, [body.raw for body in self.bodies]
         gc.collect()
         gc.disable()
-        began_s = time.thread_time()
-        checker.check_all(raws, body_ids(raws))
-        fault = ledger.block_fault(ledger.link, MEASURED_MS, bodies)
+        start_s = time.thread_time()
+        checker.check_all(raw_bodies, body_ids(raw_bodies))
+        block_error = ledger.block_fault(ledger.link, MEASURED_MS, bodies)
         layer = ledger.execute(ledger.link, MEASURED_MS, NodeId(0), bodies)
-        _finalize(ledger, layer)
-        seconds = time.thread_time() - began_s
+        _finalize_block(ledger, layer)
+        seconds = time.thread_time() - start_s
         gc.enable()
-        if fault is not None or len(layer.bodies) < len(bodies):
+        if block_error is not None or len(layer.bodies) < len(bodies):
             raise SystemExit("the benchmark built an invalid block")
         changes = layer.changes
-        parts = (*raws, *changes.outcomes, *changes.findings, changes.incoming)
+        parts = (*raw_bodies, *changes.outcomes, *changes.findings, changes.incoming)
         size_bytes = sum(map(len, parts)) + sum(len(payment.raw) for payment in changes.ended)
-        outcomes = map(OUTCOME.decode_own, changes.outcomes[: len(bodies)])
+        outcomes = map(OUTCOME.decode_trusted, changes.outcomes[: len(bodies)])
         rejected = sum(outcome.status == Status.REJECTED for outcome in outcomes)
         return BlockCost(seconds, len(bodies), rejected, changes.work, size_bytes)
 
 
-def _finalize(ledger: Ledger, layer: Layer) -> None:
+def _finalize_block(ledger: Ledger, layer: Layer) -> None:
     position = Epoch(0), View(0), Height(layer.header.height), layer.link, ledger.link
     ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *position, _UNSIGNED_VOTES))
 

@@ -21,7 +21,7 @@ import plyvel
 from rich.console import Console
 from rich.table import Table
 
-from benches.measurement import Loader, machine
+from benches.measurement import LoadProcess, describe_machine
 from localnet.network import BOOKS, LocalNetwork, ScriptError
 
 DAY_S: Final = 86_400
@@ -38,53 +38,55 @@ class DiskUsage:
     """The size in bytes, like `node`."""
 
 
-def measure_disk_usage(network: LocalNetwork, goes_on: bool = True) -> DiskUsage:
-    """Stop all processes and measure their databases. Restart them if `goes_on` is true."""
+def measure_disk_usage(network: LocalNetwork, restart: bool = True) -> DiskUsage:
+    """Stop all processes and measure their databases. Restart them if `restart` is true."""
     name = network.members[0]
-    height, settled = int(network.status(name)["height"]), _payments(network, name)
-    until = time.monotonic() + 60
+    height, settled = int(network.status(name)["height"]), _count_settled_payments(network, name)
+    deadline = time.monotonic() + 60
     while int(network.status(BOOKS)["height"]) < height:
-        if time.monotonic() > until:
+        if time.monotonic() > deadline:
             raise ScriptError("the books service did not catch up")
         time.sleep(0.05)
     running = list(network.running)
-    for each in running:
-        network.signal(each, signal.SIGTERM)
-    found = DiskUsage(height, settled, *_sizes(network, name))
-    if goes_on:
-        for each in running:
-            network.start(each)
-        for each in running:
-            network.wait_ready(each, 120.0)
-    return found
+    for process_name in running:
+        network.signal(process_name, signal.SIGTERM)
+    usage = DiskUsage(height, settled, *_measure_database_sizes(network, name))
+    if restart:
+        for process_name in running:
+            network.start(process_name)
+        for process_name in running:
+            network.wait_ready(process_name, 120.0)
+    return usage
 
 
-def _payments(network: LocalNetwork, name: str) -> int:
-    return int(network.metrics(name)["tallystick_settled_total"])
+def _count_settled_payments(network: LocalNetwork, name: str) -> int:
+    return int(network.fetch_metrics(name)["tallystick_settled_total"])
 
 
-def _sizes(network: LocalNetwork, name: str) -> tuple[int, int]:
+def _measure_database_sizes(network: LocalNetwork, name: str) -> tuple[int, int]:
     with tempfile.TemporaryDirectory() as folder:
         copy = Path(folder) / "ledger"
-        shutil.copytree(network.folder_of(name) / "data" / "ledger", copy)
+        shutil.copytree(network.node_folder(name) / "data" / "ledger", copy)
         database = plyvel.DB(str(copy))
         database.compact_range()
         database.close()
-        node = sum(path.stat().st_size for path in copy.glob("*.ldb"))  # excludes LevelDB's logs
-        books = Path(folder) / "books.sqlite"
-        with closing(sqlite3.connect(network.folder_of(BOOKS) / "books.sqlite")) as connection:
-            connection.execute("VACUUM INTO ?", (str(books),))
-        return node, books.stat().st_size
+        node_bytes = sum(
+            path.stat().st_size for path in copy.glob("*.ldb")
+        )  # excludes LevelDB's logs
+        books_copy = Path(folder) / "books.sqlite"
+        with closing(sqlite3.connect(network.node_folder(BOOKS) / "books.sqlite")) as connection:
+            connection.execute("VACUUM INTO ?", (str(books_copy),))
+        return node_bytes, books_copy.stat().st_size
 
 
 def measure(folder: Path, idle_s: int, payments: int, rate: int) -> dict[str, Any]:
-    before = machine()
+    machine_info = describe_machine()
     network = LocalNetwork.init(folder / "network")
     try:
         network.start_all(observer=False)
         network.start(BOOKS)
         network.wait_ready(BOOKS, 120.0)
-        load = Loader(network)
+        load = LoadProcess(network)
         try:
             load.ask("open")
             load.ask("sign", count=payments)
@@ -92,37 +94,41 @@ def measure(folder: Path, idle_s: int, payments: int, rate: int) -> dict[str, An
             time.sleep(idle_s)
             idle = measure_disk_usage(network)
             load.send("steady", seconds=payments / rate, rate=rate, batch=1, dead="")
-            load.answer()
-            load.answer()
-            paid = measure_disk_usage(network, goes_on=False)
+            load.read_reply()
+            load.read_reply()
+            loaded = measure_disk_usage(network, restart=False)
         finally:
             load.close()
     finally:
         network.stop()
-    settled, blocks = paid.payments, paid.blocks - idle.blocks
-    found: dict[str, Any] = {
-        "machine": before,
+    settled, blocks = loaded.payments, loaded.blocks - idle.blocks
+    result: dict[str, Any] = {
+        "machine": machine_info,
         "payments": settled,
         "payments_per_block": round(settled / blocks, 1),
     }
-    for who in ("node", "books"):
-        sizes = [getattr(each, who) for each in (empty, idle, paid)]
+    for service in ("node", "books"):
+        sizes = [getattr(usage, service) for usage in (empty, idle, loaded)]
         per_block = (sizes[1] - sizes[0]) / (idle.blocks - empty.blocks)
-        found[f"{who}_bytes_per_block"] = round(per_block)
-        found[f"{who}_bytes_per_payment"] = round(
+        result[f"{service}_bytes_per_block"] = round(per_block)
+        result[f"{service}_bytes_per_payment"] = round(
             (sizes[2] - sizes[1] - blocks * per_block) / settled
         )
-    return found
+    return result
 
 
-def table(result: dict[str, Any]) -> Table:
-    show = Table("", "node", "books service")
-    for what, name in (("block", "per block"), ("payment", "per payment")):
-        sizes = (result[f"{who}_bytes_per_{what}"] for who in ("node", "books"))
-        show.add_row(name, *(f"{size:,} B" for size in sizes))
-    sizes = (result[f"{who}_bytes_per_block"] * 365 * DAY_S / 1e9 for who in ("node", "books"))
-    show.add_row("one year of empty blocks, one per second", *(f"{size:,.0f} GB" for size in sizes))
-    return show
+def build_table(result: dict[str, Any]) -> Table:
+    table = Table("", "node", "books service")
+    for unit, label in (("block", "per block"), ("payment", "per payment")):
+        sizes = (result[f"{service}_bytes_per_{unit}"] for service in ("node", "books"))
+        table.add_row(label, *(f"{size:,} B" for size in sizes))
+    sizes = (
+        result[f"{service}_bytes_per_block"] * 365 * DAY_S / 1e9 for service in ("node", "books")
+    )
+    table.add_row(
+        "one year of empty blocks, one per second", *(f"{size:,.0f} GB" for size in sizes)
+    )
+    return table
 
 
 def main(words: list[str]) -> int:
@@ -134,7 +140,7 @@ def main(words: list[str]) -> int:
     options = parser.parse_args(words)
     with tempfile.TemporaryDirectory() as folder:
         result = measure(Path(folder), options.idle, options.payments, options.rate)
-    Console().print(table(result))
+    Console().print(build_table(result))
     if options.json is not None:
         options.json.write_text(json.dumps(result, indent=1) + "\n")
     return 0

@@ -19,7 +19,7 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benches.measurement import IN_FLIGHT, Loader, machine
+from benches.measurement import IN_FLIGHT, LoadProcess, describe_machine
 from localnet.network import LocalNetwork
 
 VALIDITY_S, WINDOW_S = 20, 5
@@ -49,7 +49,7 @@ class Sample:
     """The total archived by all validators since the start."""
 
 
-def size(folder: Path) -> int:
+def folder_size_bytes(folder: Path) -> int:
     """Return the total size in bytes of the files under `folder`, tolerating files that are deleted
     meanwhile.
     """
@@ -73,82 +73,87 @@ def drain_archive(archive: Path) -> int:
     return total
 
 
-def sample(network: LocalNetwork, minute: float, archived_mb: float) -> Sample:
-    metrics = {name: network.metrics(name) for name in network.running}
-    folders = [network.folder_of(name) for name in metrics]
+def take_sample(network: LocalNetwork, minute: float, archived_mb: float) -> Sample:
+    metrics = {name: network.fetch_metrics(name) for name in network.running}
+    folders = [network.node_folder(name) for name in metrics]
     return Sample(
         round(minute, 2),
-        int(min(each["tallystick_settled_total"] for each in metrics.values())),
+        int(min(node_metrics["tallystick_settled_total"] for node_metrics in metrics.values())),
         int(
             max(
-                each["tallystick_height"] - each["tallystick_first_height"] + 1
-                for each in metrics.values()
+                node_metrics["tallystick_height"] - node_metrics["tallystick_first_height"] + 1
+                for node_metrics in metrics.values()
             )
         ),
-        round(max(size(folder / "data") for folder in folders) / 1e6, 1),
+        round(max(folder_size_bytes(folder / "data") for folder in folders) / 1e6, 1),
         max(network.memory_mb(name) for name in metrics),
         round(archived_mb + sum(drain_archive(folder / "archive") for folder in folders) / 1e6, 1),
     )
 
 
-def watched(network: LocalNetwork, load: Loader, minutes: float, every_s: float) -> list[Sample]:
+def collect_samples(
+    network: LocalNetwork, load: LoadProcess, minutes: float, every_s: float
+) -> list[Sample]:
     """Take a sample every `every_s` seconds, printing each one, and return them all."""
-    began, samples = time.monotonic(), list[Sample]()
-    while (next_s := (len(samples) + 1) * every_s) <= 60 * minutes and load.runs:
-        time.sleep(max(0.0, began + next_s - time.monotonic()))
+    start_s, samples = time.monotonic(), list[Sample]()
+    while (next_s := (len(samples) + 1) * every_s) <= 60 * minutes and load.is_running:
+        time.sleep(max(0.0, start_s + next_s - time.monotonic()))
         archived_mb = samples[-1].archived_mb if samples else 0.0
-        samples.append(sample(network, (time.monotonic() - began) / 60, archived_mb))
+        samples.append(take_sample(network, (time.monotonic() - start_s) / 60, archived_mb))
         Console(stderr=True).print(f"[dim]{samples[-1]}[/]")
     return samples
 
 
-def grown(samples: list[Sample]) -> dict[str, float]:
+def growth_per_payment(samples: list[Sample]) -> dict[str, float]:
     """Return the growth of disk and memory in bytes per settled payment, by linear regression over
     the second half of the samples.
     """
-    half = samples[len(samples) // 2 :]
-    settled = [each.settled for each in half]
-    figures: dict[str, list[float]] = {
-        "disk": [each.disk_mb for each in half],
-        "memory": [each.memory_mb for each in half],
+    second_half = samples[len(samples) // 2 :]
+    settled = [sample.settled for sample in second_half]
+    series: dict[str, list[float]] = {
+        "disk": [sample.disk_mb for sample in second_half],
+        "memory": [sample.memory_mb for sample in second_half],
     }
-    return {what: round(1e6 * linear_regression(settled, mb).slope) for what, mb in figures.items()}
+    return {
+        resource: round(1e6 * linear_regression(settled, mb).slope)
+        for resource, mb in series.items()
+    }
 
 
 def measure(folder: Path, minutes: float, every_s: float) -> dict[str, Any]:
-    before = machine()
+    machine_info = describe_machine()
     network = LocalNetwork.init(folder / "network", window_s=WINDOW_S, validity_s=VALIDITY_S)
-    network.prune()
+    network.enable_pruning()
     try:
         network.start_all(observer=False)
-        load = Loader(network)
+        load = LoadProcess(network)
         try:
             load.ask("open")
             load.send(
                 "saturate", seconds=60 * minutes, in_flight=IN_FLIGHT, batch=BATCH, fresh=True
             )
-            samples = watched(network, load, minutes, every_s)
-            facts = load.answer()
+            samples = collect_samples(network, load, minutes, every_s)
+            load_stats = load.read_reply()
         finally:
             load.close()
     finally:
         network.stop()
     return {
-        "samples": [asdict(each) for each in samples],
-        "grown_bytes_per_payment": grown(samples),
-        "load": facts,
-        "machine": before,
+        "samples": [asdict(sample) for sample in samples],
+        "grown_bytes_per_payment": growth_per_payment(samples),
+        "load": load_stats,
+        "machine": machine_info,
     }
 
 
-def table(result: dict[str, Any]) -> Table:
+def build_table(result: dict[str, Any]) -> Table:
     samples = result["samples"]
-    show = Table(
+    table = Table(
         "minute", "settled", "blocks stored", "disk, MB", "memory, MB", "total archived, MB"
     )
-    for each in samples[:: -(-len(samples) // ROWS_MAX)]:
-        show.add_row(*(f"{value:,}" for value in each.values()))
-    return show
+    for sample in samples[:: -(-len(samples) // ROWS_MAX)]:
+        table.add_row(*(f"{value:,}" for value in sample.values()))
+    return table
 
 
 def main(arguments: list[str]) -> int:
@@ -163,10 +168,10 @@ def main(arguments: list[str]) -> int:
         parser.error("--minutes is too short for four samples; increase it or reduce --every")
     with tempfile.TemporaryDirectory(prefix="tallystick-endurance-") as folder:
         result = measure(Path(folder), options.minutes, options.every)
-    Console().print(table(result))
-    of = result["grown_bytes_per_payment"]
+    Console().print(build_table(result))
+    growth = result["grown_bytes_per_payment"]
     Console().print(
-        f"In the second half, each payment added {of['disk']} bytes on disk and {of['memory']} "
+        f"In the second half, each payment added {growth['disk']} bytes on disk and {growth['memory']} "
         "bytes in memory."
     )
     if options.json:

@@ -21,7 +21,7 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.runner import show
+from benches.runner import run_and_report
 from localnet.backdated_network import (
     ASSET,
     BlockWriter,
@@ -29,43 +29,50 @@ from localnet.backdated_network import (
     create_backdated_network,
     write_history,
 )
-from localnet.bulk_client import keystore_signer
-from localnet.network import LocalNetwork, ScriptError, tallystick
+from localnet.bulk_client import load_root_signer
+from localnet.network import LocalNetwork, ScriptError, tallystick_command
 from tallystick.common.clock import unix_ms
 from tallystick.contracts.protocol_levels import NEWEST
-from tallystick.node.maintenance.export.tables import DAY_MS, day_of
-from tallystick.services.fraud.synthetic.normal_activity import ordinary
-from tallystick.services.fraud.synthetic.population import generate_town
+from tallystick.node.maintenance.export.tables import DAY_MS, utc_date
+from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
+from tallystick.services.fraud.synthetic.population import generate_population
 
 ACCOUNTS, BLOCK_PAYMENTS, SAMPLE_S = 1_000, 100, 0.02
 _DAY_LINE = re.compile(r"^\d{4}-\d\d-\d\d: blocks", re.MULTILINE)
 """What export and verification print when they finish a day."""
 
 
-def _generate(folder: Path, begin_ms: int, sizes: list[int]) -> LocalNetwork:
+def _generate_history(folder: Path, begin_ms: int, sizes: list[int]) -> LocalNetwork:
     """Write a day that opens the accounts, the measured days, and a closing block."""
     create_backdated_network(folder, len(sizes) + 5)
-    network, dice = LocalNetwork(folder), Random(1)
-    town = generate_town(dice, "export", 20, 1)
-    move = next(each for each in ordinary(dice, town, 0, begin_ms - 2 * DAY_MS))
+    network, rng = LocalNetwork(folder), Random(1)
+    population = generate_population(rng, "export", 20, 1)
+    first_payment = next(
+        candidate
+        for candidate in generate_legitimate_day(rng, population, 0, begin_ms - 2 * DAY_MS)
+    )
 
     def write_days(blocks: BlockWriter, customers: dict[bytes, Customer]) -> None:
-        press, people = blocks.press, list(customers.values())
+        press, customer_list = blocks.factory, list(customers.values())
         for level in range(2, NEWEST + 1):
-            blocks.upgrade(level, keystore_signer(network, "central-bank"))
+            blocks.upgrade_protocol(level, load_root_signer(network, "central-bank"))
         for day, count in enumerate(sizes):
-            for done in range(0, count, BLOCK_PAYMENTS):
-                press.now_ms = begin_ms + day * DAY_MS + done * DAY_MS // count
-                pairs = [dice.sample(people, 2) for _ in range(BLOCK_PAYMENTS)]
+            for written_count in range(0, count, BLOCK_PAYMENTS):
+                press.now_ms = begin_ms + day * DAY_MS + written_count * DAY_MS // count
+                pairs = [rng.sample(customer_list, 2) for _ in range(BLOCK_PAYMENTS)]
                 blocks.seal([
-                    press.transfer(a.signer, a.account, b.account, ASSET, dice.randint(1, 500), token_bytes(32))
-                    for a, b in pairs
+                    press.transfer(payer.signer, payer.account, payee.account, ASSET, rng.randint(1, 500), token_bytes(32))
+                    for payer, payee in pairs
                 ])  # fmt: skip
         press.now_ms = begin_ms + len(sizes) * DAY_MS
         blocks.seal([])
 
-    names = {move.payer, move.payee, *(dice.randbytes(20) for _ in range(ACCOUNTS - 2))}
-    write_history(network, town, names, [move], write_days)
+    account_ids = {
+        first_payment.payer,
+        first_payment.payee,
+        *(rng.randbytes(20) for _ in range(ACCOUNTS - 2)),
+    }
+    write_history(network, population, account_ids, [first_payment], write_days)
     return network
 
 
@@ -78,27 +85,29 @@ class _Usage:
     cpu_s: float = 0.0
     peaks_mb: list[tuple[float, float]] = field(default_factory=lambda: [(0.0, 0.0)])
 
-    def sample(self, pid: int, day: int) -> None:
+    def record_peaks(self, pid: int, day: int) -> None:
         self.peaks_mb += [(0.0, 0.0)] * (day + 1 - len(self.peaks_mb))
         with suppress(OSError, KeyError):  # the process has just ended
-            found = dict(re.findall(r"(\w+):\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text()))
-            allocated, resident = (int(found[name]) / 1024 for name in ("RssAnon", "VmRSS"))
-            before = self.peaks_mb[day]
-            self.peaks_mb[day] = max(before[0], allocated), max(before[1], resident)
+            memory_kb = dict(
+                re.findall(r"(\w+):\s+(\d+) kB", Path(f"/proc/{pid}/status").read_text())
+            )
+            allocated, resident = (int(memory_kb[name]) / 1024 for name in ("RssAnon", "VmRSS"))
+            previous_peaks = self.peaks_mb[day]
+            self.peaks_mb[day] = max(previous_peaks[0], allocated), max(previous_peaks[1], resident)
 
 
-def _run(folder: Path, *words: object) -> _Usage:
-    log, usage = folder / "command.log", _Usage()
-    with log.open("w") as output:
-        command = tallystick("audit", *map(str, words))
+def _run_audit_command(folder: Path, *args: object) -> _Usage:
+    log_path, usage = folder / "command.log", _Usage()
+    with log_path.open("w") as output:
+        command = tallystick_command("audit", *map(str, args))
         process = subprocess.Popen(command, stdout=output, stderr=output)
-    while not (ended := os.wait4(process.pid, os.WNOHANG))[0]:
-        usage.sample(process.pid, len(_DAY_LINE.findall(log.read_text())))
+    while not (wait_result := os.wait4(process.pid, os.WNOHANG))[0]:
+        usage.record_peaks(process.pid, len(_DAY_LINE.findall(log_path.read_text())))
         time.sleep(SAMPLE_S)
-    process.returncode = os.waitstatus_to_exitcode(ended[1])
+    process.returncode = os.waitstatus_to_exitcode(wait_result[1])
     if process.returncode:
-        raise ScriptError(f"audit {words[0]} failed:\n{log.read_text()}")
-    usage.cpu_s = ended[2].ru_utime + ended[2].ru_stime
+        raise ScriptError(f"audit {args[0]} failed:\n{log_path.read_text()}")
+    usage.cpu_s = wait_result[2].ru_utime + wait_result[2].ru_stime
     return usage
 
 
@@ -106,36 +115,41 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     """Export each day in its own run, and verify all days in one. CPU times include startup."""
     sizes = [options.payments << day for day in range(options.days)]
     begin_ms = (unix_ms() // DAY_MS - options.days - 2) * DAY_MS
-    network, out = _generate(folder / "network", begin_ms, sizes), folder / "export"
-    config = network.folder_of(network.members[0]) / "node.toml"
-    export = "export", "--config", config, "--to", out, "--through"
-    dates = [day_of(begin_ms + day * DAY_MS) for day in range(options.days)]
-    _run(folder, *export, day_of(begin_ms - DAY_MS))
-    earlier = len(list(out.glob("day=*")))
-    exports = [_run(folder, *export, each) for each in dates]
-    verify = _run(folder, "verify", out, "--genesis", network.folder / "genesis.json")
-    replay = _run(folder, "replay", "--config", config, "--workers", 1)
+    network, export_folder = (
+        _generate_history(folder / "network", begin_ms, sizes),
+        folder / "export",
+    )
+    config = network.node_folder(network.members[0]) / "node.toml"
+    export_args = "export", "--config", config, "--to", export_folder, "--through"
+    dates = [utc_date(begin_ms + day * DAY_MS) for day in range(options.days)]
+    _run_audit_command(folder, *export_args, utc_date(begin_ms - DAY_MS))
+    earlier_days = len(list(export_folder.glob("day=*")))
+    exports = [_run_audit_command(folder, *export_args, export_date) for export_date in dates]
+    verify_usage = _run_audit_command(
+        folder, "verify", export_folder, "--genesis", network.folder / "genesis.json"
+    )
+    replay_usage = _run_audit_command(folder, "replay", "--config", config, "--workers", 1)
     days = [
         {
             "payments": size,
-            "export_cpu_seconds": run.cpu_s,
-            "export_mb": [*map(max, zip(*run.peaks_mb, strict=True))],
-            "verify_mb": verify.peaks_mb[earlier + at],
+            "export_cpu_seconds": usage.cpu_s,
+            "export_mb": [*map(max, zip(*usage.peaks_mb, strict=True))],
+            "verify_mb": verify_usage.peaks_mb[earlier_days + index],
         }
-        for at, (size, run) in enumerate(zip(sizes, exports, strict=True))
+        for index, (size, usage) in enumerate(zip(sizes, exports, strict=True))
     ]
-    size_bytes = sum(each.stat().st_size for each in (out / f"day={dates[-1]}").iterdir())
+    size_bytes = sum(path.stat().st_size for path in (export_folder / f"day={dates[-1]}").iterdir())
     return {
         "days": days,
-        "verify_per_cpu_second": sum(sizes) / verify.cpu_s,
-        "replay_per_cpu_second": sum(sizes) / replay.cpu_s,
+        "verify_per_cpu_second": sum(sizes) / verify_usage.cpu_s,
+        "replay_per_cpu_second": sum(sizes) / replay_usage.cpu_s,
         "bytes_per_payment": size_bytes / sizes[-1],
     }
 
 
-def table(result: dict[str, Any]) -> Table:
+def build_table(result: dict[str, Any]) -> Table:
     """Return the export rate and the peak memory for each size of day."""
-    shown = Table(
+    table = Table(
         "payments that day", "exported per CPU second", "export, MB", "verify, MB",
         caption="Peak allocated memory, with resident memory in brackets. Per CPU second, "
         f"{result['verify_per_cpu_second']:,.0f} payments are verified and "
@@ -145,8 +159,8 @@ def table(result: dict[str, Any]) -> Table:
     for day in result["days"]:
         peaks = ("{:.0f} ({:.0f})".format(*day[name]) for name in ("export_mb", "verify_mb"))
         rate = day["payments"] / day["export_cpu_seconds"]
-        shown.add_row(f"{day['payments']:,}", f"{rate:,.0f}", *peaks)
-    return shown
+        table.add_row(f"{day['payments']:,}", f"{rate:,.0f}", *peaks)
+    return table
 
 
 def main(words: list[str]) -> int:
@@ -159,4 +173,4 @@ def main(words: list[str]) -> int:
         parser.error(f"--payments must be a positive multiple of {BLOCK_PAYMENTS}")
     if not 1 <= options.days <= 12:
         parser.error("--days must be between 1 and 12")
-    return show(measure, table, options)
+    return run_and_report(measure, build_table, options)

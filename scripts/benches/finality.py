@@ -25,7 +25,7 @@ def measure(options: argparse.Namespace) -> list[dict[str, Any]]:
     """Return one result for each number of validators and each round-trip time."""
     if str(ROOT) not in sys.path:
         sys.path.insert(0, str(ROOT))  # The simulator is part of the tests.
-    from tests.sim.finality import latencies_ms
+    from tests.sim.finality import measure_latencies_ms
 
     results = []
     for validators in options.validators:
@@ -33,7 +33,7 @@ def measure(options: argparse.Namespace) -> list[dict[str, Any]]:
             count = options.payments or max(
                 PAYMENTS_MIN, PAYMENTS_PER_ROUND_TRIP_MS * round_trip_ms
             )
-            times = latencies_ms(options.engine, validators, round_trip_ms, count)
+            times = measure_latencies_ms(options.engine, validators, round_trip_ms, count)
             results.append(
                 {
                     "validators": validators,
@@ -46,18 +46,27 @@ def measure(options: argparse.Namespace) -> list[dict[str, Any]]:
     return results
 
 
-def markdown(results: list[dict[str, Any]], options: argparse.Namespace) -> str:
+def format_markdown(results: list[dict[str, Any]], options: argparse.Namespace) -> str:
     cells = {
-        (each["validators"], each["round_trip_ms"]): f"{each['p50_ms']} / {each['p95_ms']} ms"
-        for each in results
+        (
+            result["validators"],
+            result["round_trip_ms"],
+        ): f"{result['p50_ms']} / {result['p95_ms']} ms"
+        for result in results
     }
-    head = ["Validators", *(f"Round trip {each} ms" for each in options.round_trips)]
+    header = [
+        "Validators",
+        *(f"Round trip {round_trip_ms} ms" for round_trip_ms in options.round_trips),
+    ]
     rows = [
-        [str(validators), *(cells[validators, each] for each in options.round_trips)]
+        [
+            str(validators),
+            *(cells[validators, round_trip_ms] for round_trip_ms in options.round_trips),
+        ]
         for validators in options.validators
     ]
-    first, *rest = (f"| {' | '.join(row)} |" for row in (head, *rows))
-    return "\n".join([first, "|---" * len(head) + "|", *rest])
+    first, *rest = (f"| {' | '.join(row)} |" for row in (header, *rows))
+    return "\n".join([first, "|---" * len(header) + "|", *rest])
 
 
 def main(words: list[str]) -> int:
@@ -68,15 +77,15 @@ def main(words: list[str]) -> int:
     parser.add_argument("--payments", type=int, help="payments per cell (default: 60 or more)")
     parser.add_argument("--json", type=Path, help="write the results to this file as JSON")
     options = parser.parse_args(words)
-    if not all(1 <= each <= 32 for each in options.validators):
+    if not all(1 <= count <= 32 for count in options.validators):
         parser.error("--validators must be between 1 and 32")
-    if not all(0 <= each <= 200 for each in options.round_trips):
+    if not all(0 <= round_trip_ms <= 200 for round_trip_ms in options.round_trips):
         parser.error("--round-trips must be between 0 and 200 ms")
     if options.payments is not None and not 2 <= options.payments <= 10_000:
         parser.error("--payments must be between 2 and 10,000")
     results = measure(options)
     print(f"Simulated time to finality ({options.engine}), p50 / p95:\n")
-    print(markdown(results, options))
+    print(format_markdown(results, options))
     if options.json:
         document = {"simulated": True, "engine": options.engine, "results": results}
         options.json.write_text(json.dumps(document, indent=1) + "\n")

@@ -24,10 +24,10 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benches.measurement import IN_FLIGHT, RATE_MAX, BenchProcess, machine
-from benches.runner import show
-from localnet.bulk_client import limits
-from localnet.fraud_network import FRAUD, GOVERNOR, ScoredNetwork, by
+from benches.measurement import IN_FLIGHT, RATE_MAX, BenchProcess, describe_machine
+from benches.runner import run_and_report
+from localnet.bulk_client import find_highest_tier_limits
+from localnet.fraud_network import FRAUD, GOVERNOR, ScoredNetwork, signer_args
 from localnet.network import BOOKS, LocalNetwork
 
 RATE = 500
@@ -35,51 +35,63 @@ RATE = 500
 ORDER = (False, True, True, False)
 """Whether the fraud service runs in each interval."""
 BATCH = 200
-WAITS_S = 0.05
+SCORE_TIMEOUT_S = 0.05
 """How long a node waits for a score."""
-WAITED = "tallystick_score_wait_seconds_bucket"
+SCORE_WAIT_METRIC = "tallystick_score_wait_seconds_bucket"
 RULE = '[[limit]]\nasset = "USD"\ntier = {tier}\nfraud_score = "{score}"\n'
 ROLE = 'high_score = "note"\n\n[[role]]\nrole = "score"\nholder = "{account}"\n'
 
 
-def say(text: str) -> None:
+def log_progress(text: str) -> None:
     Console(stderr=True).print(f"[dim]{text}[/]")
 
 
-def counted(network: LocalNetwork) -> dict[str, float]:
+def sum_scoring_metrics(network: LocalNetwork) -> dict[str, float]:
     """Return the validators' scoring metrics, summed."""
-    all_ = [network.metrics(name) for name in network.members]
-    return {key: sum(each[key] for each in all_) for key in all_[0] if "_score" in key}
+    node_metrics = [network.fetch_metrics(name) for name in network.members]
+    return {
+        key: sum(metrics[key] for metrics in node_metrics)
+        for key in node_metrics[0]
+        if "_score" in key
+    }
 
 
-def timed(network: ScoredNetwork, load: BenchProcess, seconds: int, batch: int) -> dict[str, Any]:
+def measure_scoring_latency(
+    network: ScoredNetwork, load: BenchProcess, seconds: int, batch: int
+) -> dict[str, Any]:
     """Measure how long the nodes wait for scores at `RATE`. The percentiles are upper bounds of
     histogram buckets.
     """
     load.ask("choose", may_wait=True)
     load.ask("sign", count=RATE * (seconds + 1))
-    before, used_s = counted(network), network.cpu_s(FRAUD)
+    before, cpu_before_s = sum_scoring_metrics(network), network.cpu_s(FRAUD)
     load.send("steady", seconds=seconds, rate=RATE, batch=batch, dead="")
-    load.answer()
-    settled = load.answer()["settled"]
-    grown = {key: value - before[key] for key, value in counted(network).items()}
-    buckets = {float(key.split('"')[1]): n for key, n in grown.items() if key.startswith(WAITED)}
+    load.read_reply()
+    settled = load.read_reply()["settled"]
+    deltas = {key: value - before[key] for key, value in sum_scoring_metrics(network).items()}
+    buckets = {
+        float(key.split('"')[1]): count
+        for key, count in deltas.items()
+        if key.startswith(SCORE_WAIT_METRIC)
+    }
 
-    def within_ms(percent: int) -> float:
-        enough = max(buckets.values()) * percent / 100
-        return 1_000 * min(WAITS_S, *(bound for bound, count in buckets.items() if count >= enough))
+    def percentile_bound_ms(percent: int) -> float:
+        target_count = max(buckets.values()) * percent / 100
+        return 1_000 * min(
+            SCORE_TIMEOUT_S, *(bound for bound, count in buckets.items() if count >= target_count)
+        )
 
     return {
-        "p50_ms": within_ms(50),
-        "p99_ms": within_ms(99),
+        "p50_ms": percentile_bound_ms(50),
+        "p99_ms": percentile_bound_ms(99),
         "payments": settled,
-        "without_a_score": int(grown['tallystick_scores_total{result="missing"}']),
-        "service_us_per_payment": round(1e6 * (network.cpu_s(FRAUD) - used_s) / settled),
+        "without_a_score": int(deltas['tallystick_scores_total{result="missing"}']),
+        "service_us_per_payment": round(1e6 * (network.cpu_s(FRAUD) - cpu_before_s) / settled),
     }
 
 
 @contextmanager
-def stopped(network: ScoredNetwork) -> Iterator[None]:
+def suspend_fraud_service(network: ScoredNetwork) -> Iterator[None]:
     """Suspend the fraud service during the `with` block. It has a backlog afterwards, so it is
     never idle while it runs.
     """
@@ -91,99 +103,112 @@ def stopped(network: ScoredNetwork) -> Iterator[None]:
         os.kill(pid, signal.SIGCONT)
 
 
-def settled_per_s(load: BenchProcess, seconds: int) -> float:
+def measure_throughput(load: BenchProcess, seconds: int) -> float:
     """Return the number of payments settled per second under full load."""
-    began_s = time.monotonic()
-    found = load.ask("saturate", seconds=seconds, in_flight=IN_FLIGHT, batch=BATCH)
-    return float(found["settled"]) / (time.monotonic() - began_s)
+    start_s = time.monotonic()
+    response = load.ask("saturate", seconds=seconds, in_flight=IN_FLIGHT, batch=BATCH)
+    return float(response["settled"]) / (time.monotonic() - start_s)
 
 
-def paired(
-    network: ScoredNetwork, load: BenchProcess, options: argparse.Namespace, rule: Callable[[bool], None] | None
+def compare_throughput(
+    network: ScoredNetwork, load: BenchProcess, options: argparse.Namespace, set_rule: Callable[[bool], None] | None
 ) -> dict[str, Any]:  # fmt: skip
     """Measure throughput with and without the fraud service.
 
-    `rule` turns scoring before ordering on or off. If it is None, the load consists of Transfers.
+    `set_rule` turns scoring before ordering on or off. If it is None, the load consists of
+    Transfers.
     """
     rates: dict[bool, list[float]] = {False: [], True: []}
-    before, taken = counted(network), []
-    for runs in ORDER * (options.rounds if rule is None else 1):
-        if rule is not None:
-            rule(runs)
-            network.wait_scored(600)
-        load.ask("choose", may_wait=rule is not None)
-        if runs and rule is not None:
+    before, scored_counts = sum_scoring_metrics(network), []
+    for service_on in ORDER * (options.rounds if set_rule is None else 1):
+        if set_rule is not None:
+            set_rule(service_on)
+            network.wait_until_scored(600)
+        load.ask("choose", may_wait=set_rule is not None)
+        if service_on and set_rule is not None:
             load.ask("sign", count=RATE_MAX * options.seconds)
         else:
-            with stopped(network):
+            with suspend_fraud_service(network):
                 load.ask("sign", count=RATE_MAX * options.seconds)
-        if runs:
-            first = network.metrics(FRAUD)["tallystick_fraud_payments_total"]
-            rates[runs].append(settled_per_s(load, options.seconds))
-            taken.append(network.metrics(FRAUD)["tallystick_fraud_payments_total"] - first)
+        if service_on:
+            count_before = network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"]
+            rates[service_on].append(measure_throughput(load, options.seconds))
+            scored_counts.append(
+                network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"] - count_before
+            )
         else:
-            with stopped(network):
-                rates[runs].append(settled_per_s(load, options.seconds))
-    scored, missing = (counted(network)[key] - before[key] for key in (f'tallystick_scores_total{{result="{each}"}}' for each in ("scored", "missing")))  # fmt: skip
+            with suspend_fraud_service(network):
+                rates[service_on].append(measure_throughput(load, options.seconds))
+    scored, missing = (sum_scoring_metrics(network)[key] - before[key] for key in (f'tallystick_scores_total{{result="{label}"}}' for label in ("scored", "missing")))  # fmt: skip
     return {
-        "with": [round(each) for each in rates[True]],
-        "without": [round(each) for each in rates[False]],
+        "with": [round(rate) for rate in rates[True]],
+        "without": [round(rate) for rate in rates[False]],
         "kept": round(fmean(rates[True]) / fmean(rates[False]), 2),
-        "taken_in_per_s": round(fmean(taken) / options.seconds),
+        "taken_in_per_s": round(fmean(scored_counts) / options.seconds),
         "scored_first": round(scored / max(1, scored + missing), 2),
     }
 
 
-def caught_up_per_s(network: ScoredNetwork) -> int:
+def measure_catch_up_rate(network: ScoredNetwork) -> int:
     """Return the payments per second at which the fraud service clears its backlog after the load
     ends.
     """
-    first, began_s = network.metrics(FRAUD)["tallystick_fraud_payments_total"], time.monotonic()
-    network.wait_scored(600)
-    taken = network.metrics(FRAUD)["tallystick_fraud_payments_total"] - first
-    return round(taken / (time.monotonic() - began_s))
+    count_before, start_s = (
+        network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"],
+        time.monotonic(),
+    )
+    network.wait_until_scored(600)
+    scored_count = network.fetch_metrics(FRAUD)["tallystick_fraud_payments_total"] - count_before
+    return round(scored_count / (time.monotonic() - start_s))
 
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    result: dict[str, Any] = {"machine": machine()}
+    result: dict[str, Any] = {"machine": describe_machine()}
     network, load = ScoredNetwork(LocalNetwork.init(folder / "network").folder), None
     network.ask_for_scores()
 
-    def rule(is_on: bool, more: str = "") -> None:
-        text = RULE.format(tier=limits(network, "USD")[0], score="75 %" if is_on else "off")
+    def set_score_rule(is_on: bool, more: str = "") -> None:
+        text = RULE.format(
+            tier=find_highest_tier_limits(network, "USD")[0], score="75 %" if is_on else "off"
+        )
         (network.folder / "scores.toml").write_text(text + more)
-        network.said("change", "scores.toml", "--yes", *GOVERNOR)
+        network.run_json_command("change", "scores.toml", "--yes", *GOVERNOR)
 
     try:
         network.start_all(observer=False)
         network.start(BOOKS)
         network.raise_level()
-        rule(True, ROLE.format(account=network.set_up_service()))
-        say("training and approving a model")
-        model = network.said("fraud", "train", "--features", "2", *by("anna"))["model"]
-        network.said("fraud", "approve", model, *by("ben"))
+        set_score_rule(True, ROLE.format(account=network.set_up_service()))
+        log_progress("training and approving a model")
+        model = network.run_json_command("fraud", "train", "--features", "2", *signer_args("anna"))[
+            "model"
+        ]
+        network.run_json_command("fraud", "approve", model, *signer_args("ben"))
         network.start(FRAUD)
         network.wait_ready(FRAUD)
         load = BenchProcess("benches.fraud_load", network.folder)
         load.ask("open")
-        network.wait_scored()
-        say(f"{RATE} payments per second, each scored before ordering")
-        timed(network, load, 2, 10)  # warm up connections and payer lookups
-        result["timed"] = {each: timed(network, load, options.seconds, each) for each in (10, 1)}
-        say(f"{RATE} direct scoring requests per second")
-        rule(False)
-        network.wait_scored(600)
-        asking = {"url": network.endpoint(FRAUD)[0], "rate": RATE}
-        load.ask("scores", seconds=1, **asking)
-        result["asked"] = load.ask("scores", seconds=3 * options.seconds, **asking)
+        network.wait_until_scored()
+        log_progress(f"{RATE} payments per second, each scored before ordering")
+        measure_scoring_latency(network, load, 2, 10)  # warm up connections and payer lookups
+        result["timed"] = {
+            batch_size: measure_scoring_latency(network, load, options.seconds, batch_size)
+            for batch_size in (10, 1)
+        }
+        log_progress(f"{RATE} direct scoring requests per second")
+        set_score_rule(False)
+        network.wait_until_scored(600)
+        score_args = {"url": network.get_endpoint(FRAUD)[0], "rate": RATE}
+        load.ask("scores", seconds=1, **score_args)
+        result["asked"] = load.ask("scores", seconds=3 * options.seconds, **score_args)
         # Full load comes last, because scoring is slower for a while afterwards.
-        say("full load of payments scored before ordering, with and without the service")
-        result["scored_first"] = paired(network, load, options, rule)
-        rule(False)
-        network.wait_scored(600)
-        say("full load of Transfers, with and without the service")
-        result["transfers"] = paired(network, load, options, None)
-        result["caught_up_per_s"] = caught_up_per_s(network)
+        log_progress("full load of payments scored before ordering, with and without the service")
+        result["scored_first"] = compare_throughput(network, load, options, set_score_rule)
+        set_score_rule(False)
+        network.wait_until_scored(600)
+        log_progress("full load of Transfers, with and without the service")
+        result["transfers"] = compare_throughput(network, load, options, None)
+        result["caught_up_per_s"] = measure_catch_up_rate(network)
     finally:
         if load is not None:
             load.close()
@@ -191,32 +216,32 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     return result
 
 
-def table(result: dict[str, Any]) -> Table:
-    show = Table("figure", "value", "target", title="fraud service", title_justify="left")
-    times = {"direct scoring request": result["asked"]}
-    times |= {
-        f"node's wait for a score, batches of {batch}": each
-        for batch, each in result["timed"].items()
+def build_table(result: dict[str, Any]) -> Table:
+    table = Table("figure", "value", "target", title="fraud service", title_justify="left")
+    latencies = {"direct scoring request": result["asked"]}
+    latencies |= {
+        f"node's wait for a score, batches of {batch}": stats
+        for batch, stats in result["timed"].items()
     }
-    for name, each in times.items():
-        show.add_row(
+    for name, stats in latencies.items():
+        table.add_row(
             f"{name}, at {RATE}/s: p50 / p99",
-            f"{each['p50_ms']:g} / {each['p99_ms']:g} ms; {each['without_a_score']:,} of "
-            f"{each['payments']:,} not scored",
+            f"{stats['p50_ms']:g} / {stats['p99_ms']:g} ms; {stats['without_a_score']:,} of "
+            f"{stats['payments']:,} not scored",
             "p99 ≤ 20 ms",
         )
-    for name, key, wanted in (("Transfers", "transfers", "≥ 0.9"), ("payments scored before ordering", "scored_first", "")):  # fmt: skip
-        each = result[key]
-        rates = f"{fmean(each['with']):,.0f} / {fmean(each['without']):,.0f}"
-        show.add_row(
+    for name, key, target in (("Transfers", "transfers", "≥ 0.9"), ("payments scored before ordering", "scored_first", "")):  # fmt: skip
+        stats = result[key]
+        rates = f"{fmean(stats['with']):,.0f} / {fmean(stats['without']):,.0f}"
+        table.add_row(
             f"{name}: throughput with the service ÷ without",
-            f"{each['kept']:.2f} ({rates})",
-            wanted,
+            f"{stats['kept']:.2f} ({rates})",
+            target,
         )
-    show.add_row("share of these scored in time", f"{result['scored_first']['scored_first']:.0%}", "")  # fmt: skip
-    taken = f"{result['transfers']['taken_in_per_s']:,} / {result['caught_up_per_s']:,}"
-    show.add_row("Transfers scored per second, during / after full load", taken, "")
-    return show
+    table.add_row("share of these scored in time", f"{result['scored_first']['scored_first']:.0%}", "")  # fmt: skip
+    scoring_rates = f"{result['transfers']['taken_in_per_s']:,} / {result['caught_up_per_s']:,}"
+    table.add_row("Transfers scored per second, during / after full load", scoring_rates, "")
+    return table
 
 
 def main(arguments: list[str]) -> int:
@@ -228,4 +253,4 @@ def main(arguments: list[str]) -> int:
         "--rounds", type=int, default=2, help="rounds of Transfers, each with four intervals"
     )
     parser.add_argument("--json", type=Path, metavar="FILE")
-    return show(measure, table, parser.parse_args(arguments))
+    return run_and_report(measure, build_table, parser.parse_args(arguments))

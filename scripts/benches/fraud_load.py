@@ -10,16 +10,16 @@ import aiohttp
 import msgspec
 import uvloop
 
-from benches.load import Load, percentile, serve, take
+from benches.load import LoadGenerator, percentile, serve_commands, take_presigned
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.score_request import PATH, Question
-from tallystick.server.process.supervisor import tune_collector
+from tallystick.server.process.supervisor import tune_garbage_collector
 
 BATCH = 100
 """Payments per request. Large batches produce few blocks, which leaves CPU time free."""
 
 
-class ScoringLoad(Load):
+class ScoringLoad(LoadGenerator):
     """A load generator that can also request fraud scores directly."""
 
     async def scores(self, url: str, seconds: int, rate: int) -> dict[str, Any]:
@@ -32,33 +32,35 @@ class ScoringLoad(Load):
         await self.choose(may_wait=True)
         self.sign(count)
         batches = [
-            (bank, take(bank, BATCH))
+            (bank, take_presigned(bank, BATCH))
             for _ in range(count // BATCH // len(self.banks))
             for bank in self.banks
         ]
-        tune_collector()  # keep this process's GC pauses out of the timings
-        took: list[float] = []
+        tune_garbage_collector()  # keep this process's GC pauses out of the timings
+        latencies_ms: list[float] = []
         async with aiohttp.ClientSession() as session, asyncio.TaskGroup() as group:
 
-            async def ask(raw: bytes) -> None:
-                began_s, question = time.perf_counter(), Question(unix_ms(), [raw])
+            async def request_score(raw: bytes) -> None:
+                start_s, request = time.perf_counter(), Question(unix_ms(), [raw])
                 async with session.post(
-                    url + PATH, data=msgspec.msgpack.encode(question)
-                ) as answer:
-                    if answer.ok and msgspec.msgpack.decode(await answer.read()):
-                        took.append(1_000 * (time.perf_counter() - began_s))
+                    url + PATH, data=msgspec.msgpack.encode(request)
+                ) as response:
+                    if response.ok and msgspec.msgpack.decode(await response.read()):
+                        latencies_ms.append(1_000 * (time.perf_counter() - start_s))
 
             due_s = time.monotonic()
-            for bank, raws in batches:
-                for raw in raws:
+            for bank, raw_bodies in batches:
+                for raw in raw_bodies:
                     due_s += 1 / rate
                     await asyncio.sleep(max(0.0, due_s - time.monotonic()))
-                    group.create_task(ask(raw))
-                group.create_task(bank.client.submit(raws))
+                    group.create_task(request_score(raw))
+                group.create_task(bank.client.submit(raw_bodies))
         count = len(batches) * BATCH
-        times = {f"p{each}_ms": round(percentile(took, each), 1) for each in (50, 99)}
-        return times | {"payments": count, "without_a_score": count - len(took)}
+        percentiles = {
+            f"p{percent}_ms": round(percentile(latencies_ms, percent), 1) for percent in (50, 99)
+        }
+        return percentiles | {"payments": count, "without_a_score": count - len(latencies_ms)}
 
 
 if __name__ == "__main__":
-    uvloop.run(serve(ScoringLoad))
+    uvloop.run(serve_commands(ScoringLoad))

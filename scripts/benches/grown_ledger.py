@@ -6,8 +6,8 @@ keys, each after its double-sign guard has approved. The four ledgers thus look 
 that joined from a snapshot: they have no transactions below block 2, and every row is verified at
 startup.
 
-The accounts are divided evenly among the banks and have equal funds. They share `KEYS` keys, so
-that key handling costs the same at every ledger size.
+The accounts are divided evenly among the banks and have equal funds. They share `SIGNER_COUNT`
+keys, so that key handling costs the same at every ledger size.
 """
 
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from localnet.backdated_network import copy_ledger, write_guard_file
-from localnet.bulk_client import limits
+from localnet.bulk_client import find_highest_tier_limits
 from localnet.network import LocalNetwork
 from tallystick.consensus.pbft.state import RECORD, EngineRecord
 from tallystick.contracts.state import (
@@ -34,17 +34,17 @@ from tallystick.contracts.state import (
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.state_map import StateMap
-from tallystick.network.wire.blocks import NO_CHANGE, VERSION, Header, Result, link_of
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.blocks import NO_CHANGE, VERSION, Header, Result, compute_link
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import account_id, genesis_from_json
 from tallystick.network.wire.ids import AccountId, Epoch, Height, ParticipantId, View
 from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.accounts import AccountRow, decode_row, leaves_of
+from tallystick.node.core.ledger.accounts import AccountRow, compute_account_leaves, decode_row
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.state_loader import leaves_in
+from tallystick.node.core.ledger.state_loader import iter_state_leaves
 from tallystick.node.core.ports import Pairs
 from tallystick.node.runtime.vote_signer import FileVoteSigner
 from tallystick.node.storage.key_sources import open_keys
@@ -52,134 +52,151 @@ from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.node.storage.store_factory import NodeStore, open_store
 from tallystick.wallet.keys.signers import LocalSigner
 
-KEYS: Final = 50
+SIGNER_COUNT: Final = 50
 ASSET_CODE: Final = "USD"
 FUNDS_MINOR: Final = 1_000_000
 ROWS_PER_WRITE: Final = 20_000
-FIRST: Final = Height(1)
+FIRST_HEIGHT: Final = Height(1)
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
 @cache
-def signers() -> tuple[LocalSigner, ...]:
+def shared_signers() -> tuple[LocalSigner, ...]:
     """Return the shared signers. A bank's account number n uses `signers()[n % KEYS]`."""
     return tuple(
-        LocalSigner(sha256(b"grown ledger %d" % number).digest()) for number in range(KEYS)
+        LocalSigner(sha256(b"grown ledger %d" % number).digest()) for number in range(SIGNER_COUNT)
     )
 
 
-def accounts_of(chain_id: int, bank: ParticipantId, count: int) -> list[AccountId]:
+def list_bank_accounts(chain_id: int, bank: ParticipantId, count: int) -> list[AccountId]:
     """Return the ids of a bank's first `count` accounts after its root account."""
     return [account_id(chain_id, bank, serial) for serial in range(1, count + 1)]
 
 
-def grow(network: LocalNetwork, accounts: int) -> None:
+def prefill_ledgers(network: LocalNetwork, accounts: int) -> None:
     """Give every validator the same ledger with `accounts` accounts, which must be a multiple of
     the number of banks. Call this before any validator first starts.
     """
     genesis = genesis_from_json((network.folder / "genesis.json").read_bytes())
-    before = Ledger(genesis, MemoryStore())
+    genesis_ledger = Ledger(genesis, MemoryStore())
     banks = sorted(member.participant for member in genesis.members)
-    each = accounts // len(banks)
-    first, *others = (network.folder_of(name) for name in network.members)
-    config = load_config(first / "node.toml")
+    accounts_per_bank = accounts // len(banks)
+    first_folder, *other_folders = (network.node_folder(name) for name in network.members)
+    config = load_config(first_folder / "node.toml")
     store = open_store(config.data, open_keys(config.storage.sources, config.source.parent))
     try:
-        changed = MemoryStore()
-        changed.write([before.rows.drain(), _records(before, banks, each)])
+        base_store = MemoryStore()
+        base_store.write(
+            [
+                genesis_ledger.rows.drain(),
+                _build_updated_records(genesis_ledger, banks, accounts_per_bank),
+            ]
+        )
         state = StateMap()
-        tier = limits(network, ASSET_CODE)[0]
+        tier = find_highest_tier_limits(network, ASSET_CODE)[0]
         state.load(
             chain(
-                leaves_in(changed, lambda _, stored: decode_row(stored)),
-                _accounts(before.chain, banks, each, tier, store),
+                iter_state_leaves(base_store, lambda _, stored: decode_row(stored)),
+                _write_accounts(genesis_ledger.chain, banks, accounts_per_bank, tier, store),
             )
         )
-        store.write([changed.snapshot(), _certified(network, before, state.root)])
+        store.write(
+            [
+                base_store.snapshot(),
+                _build_certified_block_rows(network, genesis_ledger, state.root),
+            ]
+        )
     finally:
         store.close()
-    for folder in others:
-        copy_ledger(first, folder)
+    for folder in other_folders:
+        copy_ledger(first_folder, folder)
 
 
-def _records(before: Ledger, banks: list[ParticipantId], each: int) -> Pairs:
+def _build_updated_records(
+    genesis_ledger: Ledger, banks: list[ParticipantId], accounts_per_bank: int
+) -> Pairs:
     """Return the changes to the asset and participant records that opening and funding the accounts
     would cause.
     """
-    asset = present(
-        decode_record(ASSET, before.state.record(asset_key(ASSET_CODE))), "no such asset"
+    asset = require_present(
+        decode_record(ASSET, genesis_ledger.state.record(asset_key(ASSET_CODE))), "no such asset"
     )
-    supply_minor = len(banks) * each * FUNDS_MINOR
+    supply_minor = len(banks) * accounts_per_bank * FUNDS_MINOR
     changed = {asset_key(ASSET_CODE): ASSET.encode(replace(asset, supply_minor=supply_minor))}
     for bank in banks:
-        participant = present(
-            decode_record(PARTICIPANT, before.state.record(participant_key(bank))), "no such bank"
+        participant = require_present(
+            decode_record(PARTICIPANT, genesis_ledger.state.record(participant_key(bank))),
+            "no such bank",
         )
         changed[participant_key(bank)] = PARTICIPANT.encode(
-            replace(participant, next_serial=each + 1)
+            replace(participant, next_serial=accounts_per_bank + 1)
         )
     return {schema.RECORD + key: value for key, value in changed.items()}
 
 
-def _accounts(
-    chain_id: int, banks: list[ParticipantId], each: int, tier: int, store: NodeStore
+def _write_accounts(
+    chain_id: int, banks: list[ParticipantId], accounts_per_bank: int, tier: int, store: NodeStore
 ) -> Iterator[tuple[bytes, bytes]]:
     """Write the account rows to `store`, and yield their leaves for the state map."""
     rows: Pairs = {}
     decoded: list[tuple[bytes, AccountRow]] = []
     for bank in banks:
-        for number, account in enumerate(accounts_of(chain_id, bank, each)):
-            key, seed = signers()[number % KEYS].key, sha256(account).digest()[:16]
+        for number, account in enumerate(list_bank_accounts(chain_id, bank, accounts_per_bank)):
+            key, seed = shared_signers()[number % SIGNER_COUNT].key, sha256(account).digest()[:16]
             funds = ((ASSET_CODE, FUNDS_MINOR),)
             content = Account(bank, number + 1, tier, 1, (key,), funds, seed=seed)
-            row = AccountRow(FIRST, seed, content.encode())
+            row = AccountRow(FIRST_HEIGHT, seed, content.encode())
             rows[schema.ACCOUNT + account] = _encode(row)
             decoded.append((account, row))
             if len(rows) >= ROWS_PER_WRITE:
-                yield from leaves_of(decoded).items()
+                yield from compute_account_leaves(decoded).items()
                 store.write([rows])
                 rows, decoded = {}, []
-    yield from leaves_of(decoded).items()
+    yield from compute_account_leaves(decoded).items()
     store.write([rows])
 
 
-def _certified(network: LocalNetwork, before: Ledger, state_root: bytes) -> Pairs:
+def _build_certified_block_rows(
+    network: LocalNetwork, genesis_ledger: Ledger, state_root: bytes
+) -> Pairs:
     """Return the database rows for block 1, certified by all validators, and for the ledger's
     current position.
     """
-    genesis, parent, empty = before.genesis, before.link, Tree([]).root
+    genesis, parent, empty_root = genesis_ledger.genesis, genesis_ledger.link, Tree([]).root
     header = Header(
         VERSION,
-        before.chain,
+        genesis_ledger.chain,
         genesis.lane,
         Epoch(0),
-        FIRST,
+        FIRST_HEIGHT,
         parent,
-        before.history_root_after(parent),
+        genesis_ledger.history_root_after(parent),
         genesis.created_ms,
         genesis.members[0].id,
-        empty,
+        empty_root,
     )
-    result = Result(state_root, empty, NO_CHANGE)
-    link = link_of(header, result)
-    position = (Epoch(0), View(0), FIRST)
-    message = vote_message(before.chain, genesis.lane, *position, Phase.COMMIT, link, parent)
-    votes, record = [], b""
+    result = Result(state_root, empty_root, NO_CHANGE)
+    link = compute_link(header, result)
+    position = (Epoch(0), View(0), FIRST_HEIGHT)
+    message = vote_message(
+        genesis_ledger.chain, genesis.lane, *position, Phase.COMMIT, link, parent
+    )
+    votes, guard_record = [], b""
     for member in genesis.members:
-        keys = network.folder_of(member.name) / "keys"
-        record = write_guard_file(keys / "guard", FIRST, link)
+        keys_folder = network.node_folder(member.name) / "keys"
+        guard_record = write_guard_file(keys_folder / "guard", FIRST_HEIGHT, link)
         votes.append(
-            CertVote(member.id, FileVoteSigner(member.id, keys / "vote.key").sign(message))
+            CertVote(member.id, FileVoteSigner(member.id, keys_folder / "vote.key").sign(message))
         )
     certificate = Certificate(Phase.COMMIT, *position, link, parent, tuple(votes))
     return {
-        schema.at_height(schema.BLOCK, FIRST): _encode(
+        schema.height_key(schema.BLOCK, FIRST_HEIGHT): _encode(
             BlockRecord(header, result, certificate, (), ())
         ),
-        schema.at_height(schema.LINK, FIRST): link,
-        schema.FINAL: FIRST.to_bytes(8, "big") + link,
-        schema.WHOLE_FROM: (FIRST + 1).to_bytes(8, "big"),
-        schema.GUARD: record,
+        schema.height_key(schema.LINK, FIRST_HEIGHT): link,
+        schema.FINAL: FIRST_HEIGHT.to_bytes(8, "big") + link,
+        schema.COMPLETE_FROM: (FIRST_HEIGHT + 1).to_bytes(8, "big"),
+        schema.GUARD: guard_record,
         schema.ENGINE: RECORD.encode(EngineRecord(View(0), certificate, None)),
     }

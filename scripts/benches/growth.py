@@ -21,9 +21,15 @@ from typing import Any, Final
 from rich.console import Console
 from rich.table import Table
 
-from benches.controlled_ledger import describe_growth, state_growth
-from benches.grown_ledger import grow
-from benches.measurement import RATE_MAX, Loader, Sustained, machine, sustained
+from benches.controlled_ledger import describe_growth, measure_state_growth
+from benches.grown_ledger import prefill_ledgers
+from benches.measurement import (
+    RATE_MAX,
+    LoadProcess,
+    ThroughputResult,
+    describe_machine,
+    measure_throughput,
+)
 from localnet.network import LocalNetwork
 
 ACCOUNTS: Final = (10_000, 100_000, 1_000_000)
@@ -46,50 +52,53 @@ class PrefilledNetwork:
 
     def __init__(self, folder: Path, accounts: int) -> None:
         self.network = LocalNetwork.init(folder / f"accounts-{accounts}")
-        grow(self.network, accounts)
-        self.stretches: list[Sustained] = []
+        prefill_ledgers(self.network, accounts)
+        self.intervals: list[ThroughputResult] = []
         self._memory_mb = 0
         try:
             self.network.start_all(observer=False, timeout_s=START_S_MAX)
             self.network.raise_to_latest_level()
-            self._load = Loader(self.network)
+            self._load = LoadProcess(self.network)
             self._load.ask("adopt", accounts=accounts)
         except BaseException:
             self.network.stop()
             raise
-        self._before = self._disk()
+        self._initial_disk_usage = self._measure_disk_usage()
 
-    def fill(self) -> None:
+    def warm_up(self) -> None:
         """Warm up the network with unmeasured full load."""
-        sustained(self.network, self._load, FILL_S, BATCH, RATE_MAX, WARM_UP_S)
+        measure_throughput(self.network, self._load, FILL_S, BATCH, RATE_MAX, WARM_UP_S)
 
-    def settle(self, seconds: float) -> None:
+    def measure_interval(self, seconds: float) -> None:
         """Measure one more interval of full load."""
-        found = sustained(self.network, self._load, seconds, BATCH, RATE_MAX, WARM_UP_S)
-        self.stretches.append(found[0])
-        self._look_at_memory()
+        result = measure_throughput(self.network, self._load, seconds, BATCH, RATE_MAX, WARM_UP_S)
+        self.intervals.append(result[0])
+        self._update_peak_memory()
 
-    def _look_at_memory(self) -> None:
+    def _update_peak_memory(self) -> None:
         """Update the peak anonymous memory. Linux does not track this peak, so it is sampled after
         each interval and each start.
         """
-        seen = [self.network.memory_mb(name) for name in self.network.running]
-        self._memory_mb = max(self._memory_mb, *seen)
+        samples_mb = [self.network.memory_mb(name) for name in self.network.running]
+        self._memory_mb = max(self._memory_mb, *samples_mb)
 
-    def facts(self) -> dict[str, Any]:
+    def collect_results(self) -> dict[str, Any]:
         """Take the remaining measurements, ending with a crash and restart, and return all
         results.
         """
         receipt = self._load.ask("prove", count=RECEIPTS)
-        (bytes_before, settled_before), (size, settled) = self._before, self._disk()
-        start_s = self._start_after_crash()
-        self._look_at_memory()
+        (bytes_before, settled_before), (size, settled) = (
+            self._initial_disk_usage,
+            self._measure_disk_usage(),
+        )
+        start_s = self._time_restart_after_crash()
+        self._update_peak_memory()
         return {
-            "settled_per_s": round(median(each.settled_per_s for each in self.stretches)),
+            "settled_per_s": round(median(interval.settled_per_s for interval in self.intervals)),
             "cpu_us_per_tx_per_node": round(
-                fmean(each.cpu_us_per_tx_per_node for each in self.stretches), 1
+                fmean(interval.cpu_us_per_tx_per_node for interval in self.intervals), 1
             ),
-            "cpu_ratio": round(fmean(each.cpu_ratio for each in self.stretches), 3),
+            "cpu_ratio": round(fmean(interval.cpu_ratio for interval in self.intervals), 3),
             "memory_mb": self._memory_mb,
             "memory_with_files_mb": max(
                 self.network.memory_mb(name, "VmHWM") for name in self.network.running
@@ -99,30 +108,30 @@ class PrefilledNetwork:
             "start_s": round(start_s, 2),
         }
 
-    def _start_after_crash(self) -> float:
+    def _time_restart_after_crash(self) -> float:
         """Kill a validator under load, restart it, and return the seconds until it has caught up
         and is ready.
         """
-        leader = self.network.leader()
-        name = next(each for each in self.network.members if each != leader)
+        leader = self.network.find_leader()
+        name = next(member for member in self.network.members if member != leader)
         self._load.ask("sign", count=4 * CRASH_RATE)
         self._load.send("steady", seconds=3, rate=CRASH_RATE, batch=10, dead=name)
-        self._load.answer()  # wait for the load to start
+        self._load.read_reply()  # wait for the load to start
         time.sleep(1.0)
         self.network.signal(name, signal.SIGKILL)
-        self._load.answer()
-        began = time.monotonic()
+        self._load.read_reply()
+        start_s = time.monotonic()
         self.network.start(name)
         self.network.wait_ready(name, START_S_MAX)
-        return time.monotonic() - began
+        return time.monotonic() - start_s
 
-    def _disk(self) -> tuple[int, float]:
+    def _measure_disk_usage(self) -> tuple[int, float]:
         """Return the size in bytes of one validator's database, and the number of payments that it
         has settled.
         """
         name = self.network.members[0]
-        files = (self.network.folder_of(name) / "data" / "ledger").iterdir()
-        settled = self.network.metrics(name)["tallystick_settled_total"]
+        files = (self.network.node_folder(name) / "data" / "ledger").iterdir()
+        settled = self.network.fetch_metrics(name)["tallystick_settled_total"]
         return sum(path.stat().st_size for path in files), settled
 
     def stop(self) -> None:
@@ -131,35 +140,39 @@ class PrefilledNetwork:
 
 
 def measure(folder: Path, sizes: tuple[int, ...], seconds: float, rounds: int) -> dict[str, Any]:
-    before = machine()
-    with ExitStack() as running:
-        grown: dict[int, PrefilledNetwork] = {}
+    machine_info = describe_machine()
+    with ExitStack() as stack:
+        networks: dict[int, PrefilledNetwork] = {}
         for accounts in sizes:
-            say(f"starting four nodes with {accounts:,} accounts")
-            grown[accounts] = PrefilledNetwork(folder, accounts)
-            running.callback(grown[accounts].stop)
-        say("warming up each network")
-        for each in grown.values():
-            each.fill()
+            log_progress(f"starting four nodes with {accounts:,} accounts")
+            networks[accounts] = PrefilledNetwork(folder, accounts)
+            stack.callback(networks[accounts].stop)
+        log_progress("warming up each network")
+        for network in networks.values():
+            network.warm_up()
         for number in range(rounds):
-            say(f"full load on each network in turn: round {number + 1} of {rounds}")
-            for each in grown.values():
-                each.settle(seconds)
-        say("verifying receipts and restarting one validator in each network")
-        found = {str(accounts): each.facts() for accounts, each in grown.items()}
-        first, last = grown[sizes[0]].stretches, grown[sizes[-1]].stretches
-    ratios = [b.settled_per_s / a.settled_per_s for a, b in zip(first, last, strict=True)]
+            log_progress(f"full load on each network in turn: round {number + 1} of {rounds}")
+            for network in networks.values():
+                network.measure_interval(seconds)
+        log_progress("verifying receipts and restarting one validator in each network")
+        results = {
+            str(accounts): network.collect_results() for accounts, network in networks.items()
+        }
+        first, last = networks[sizes[0]].intervals, networks[sizes[-1]].intervals
+    ratios = [
+        large.settled_per_s / small.settled_per_s for small, large in zip(first, last, strict=True)
+    ]
     return {
-        "accounts": found,
+        "accounts": results,
         "throughput_ratio": round(median(ratios), 3),
         "throughput_ratios": [round(ratio, 3) for ratio in sorted(ratios)],
-        "machine": before,
+        "machine": machine_info,
     }
 
 
-def table(result: dict[str, Any]) -> Table:
-    found = result["accounts"]
-    show = Table("figure", *(f"{int(size):,} accounts" for size in found), "target")
+def build_table(result: dict[str, Any]) -> Table:
+    results = result["accounts"]
+    table = Table("figure", *(f"{int(size):,} accounts" for size in results), "target")
     rows = (
         ("settled per second", "settled_per_s", ""),
         ("CPU ratio", "cpu_ratio", ""),
@@ -169,14 +182,14 @@ def table(result: dict[str, Any]) -> Table:
         ("restart after a crash, s", "start_s", "≤ 10"),
         ("receipt verification, ms", "receipt_ms", "≤ 3"),
     )
-    for title, name, wanted in rows:
-        show.add_row(title, *(f"{each[name]:,}" for each in found.values()), wanted)
-    blank = [""] * (len(found) - 1)
-    show.add_row("throughput, last ÷ first", *blank, f"{result['throughput_ratio']:.2f}", "≥ 0.9")
-    return show
+    for title, name, target in rows:
+        table.add_row(title, *(f"{figures[name]:,}" for figures in results.values()), target)
+    blank = [""] * (len(results) - 1)
+    table.add_row("throughput, last ÷ first", *blank, f"{result['throughput_ratio']:.2f}", "≥ 0.9")
+    return table
 
 
-def say(text: str) -> None:
+def log_progress(text: str) -> None:
     Console(stderr=True).print(f"[dim]{text}[/]")
 
 
@@ -198,8 +211,8 @@ def main(arguments: list[str]) -> int:
     with tempfile.TemporaryDirectory(prefix="tallystick-growth-") as folder:
         sizes = tuple(options.accounts)
         result = measure(Path(folder), sizes, options.seconds, options.rounds)
-        result["state_bytes_by_day"] = state_growth(Path(folder, "controls"))
-    Console().print(table(result))
+        result["state_bytes_by_day"] = measure_state_growth(Path(folder, "controls"))
+    Console().print(build_table(result))
     Console().print(describe_growth(result["state_bytes_by_day"]))
     if options.json:
         options.json.write_text(json.dumps(result, indent=1) + "\n")

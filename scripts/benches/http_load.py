@@ -21,88 +21,92 @@ from localnet.network import BOOKS, LocalNetwork
 from tallystick.network.transport.https_client import pinned_tls_context
 
 
-class Reader(asyncio.Protocol):
+class HttpConnection(asyncio.Protocol):
     """An HTTP connection with one request in flight at a time."""
 
     def __init__(self) -> None:
         self._buffer = b""
-        self._answered: asyncio.Future[int] | None = None
+        self._response_status: asyncio.Future[int] | None = None
 
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
 
     async def ask(self, request: bytes) -> int:
         """Send a request, wait for the complete response, and return its status code."""
-        self._buffer, self._answered = b"", asyncio.get_running_loop().create_future()
+        self._buffer, self._response_status = b"", asyncio.get_running_loop().create_future()
         self._transport.write(request)
-        return await self._answered
+        return await self._response_status
 
     def close(self) -> None:
         self._transport.close()
 
     def data_received(self, data: bytes) -> None:
         self._buffer += data
-        head, found, body = self._buffer.partition(b"\r\n\r\n")
-        if not found or self._answered is None or self._answered.done():
+        head, separator, body = self._buffer.partition(b"\r\n\r\n")
+        if not separator or self._response_status is None or self._response_status.done():
             return
         length = head.lower().partition(b"content-length: ")[2].partition(b"\r")[0]
         if body.endswith(b"0\r\n\r\n") if not length else len(body) >= int(length):
-            self._answered.set_result(int(head.split(b" ", 2)[1]))
+            self._response_status.set_result(int(head.split(b" ", 2)[1]))
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self._answered is not None and not self._answered.done():
-            self._answered.set_exception(ConnectionError("the books service closed the connection"))
+        if self._response_status is not None and not self._response_status.done():
+            self._response_status.set_exception(
+                ConnectionError("the books service closed the connection")
+            )
 
 
-async def opened(network: LocalNetwork, port: int, connections: int) -> list[Reader]:
-    context = pinned_tls_context(network.folder_of(BOOKS) / "keys" / "tls.crt")
+async def open_connections(network: LocalNetwork, port: int, count: int) -> list[HttpConnection]:
+    context = pinned_tls_context(network.node_folder(BOOKS) / "keys" / "tls.crt")
     loop = asyncio.get_running_loop()
-    made = [
-        await loop.create_connection(Reader, "127.0.0.1", port, ssl=context)
-        for _ in range(connections)
+    pairs = [
+        await loop.create_connection(HttpConnection, "127.0.0.1", port, ssl=context)
+        for _ in range(count)
     ]
-    return [reader for _, reader in made]
+    return [connection for _, connection in pairs]
 
 
-async def ask(
-    readers: Sequence[Reader], requests: Sequence[bytes], seconds: float, per_s: float
+async def run_load(
+    connections: Sequence[HttpConnection], requests: Sequence[bytes], seconds: float, per_s: float
 ) -> dict[str, Any]:
     """Send `requests` in rotation for `seconds`, or once each if `seconds` is 0, and return the
     statistics.
 
     `per_s` is the total rate over all connections; 0 means as fast as possible.
     """
-    questions, times, refused, failed = (
+    request_iter, latencies_ms, refused, failed = (
         cycle(requests) if seconds else iter(requests),
         list[float](),
         0,
         0,
     )
-    began = time.monotonic()
+    start_s = time.monotonic()
 
-    async def one(number: int, reader: Reader) -> None:
+    async def drive_connection(number: int, connection: HttpConnection) -> None:
         nonlocal refused, failed
-        due = began + (number / per_s if per_s else 0)
-        for question in questions:
+        due_s = start_s + (number / per_s if per_s else 0)
+        for request in request_iter:
             now = time.monotonic()
-            if seconds and now >= began + seconds:
+            if seconds and now >= start_s + seconds:
                 return
-            if now < due:
-                await asyncio.sleep(due - now)
-            asked = time.perf_counter()
-            status = await reader.ask(question)
+            if now < due_s:
+                await asyncio.sleep(due_s - now)
+            sent_s = time.perf_counter()
+            status = await connection.ask(request)
             if status == 200:
-                times.append(1_000 * (time.perf_counter() - asked))
+                latencies_ms.append(1_000 * (time.perf_counter() - sent_s))
             refused += status == 429
             failed += status not in (200, 429)
-            due += len(readers) / per_s if per_s else 0
+            due_s += len(connections) / per_s if per_s else 0
 
-    await asyncio.gather(*(one(number, reader) for number, reader in enumerate(readers)))
+    await asyncio.gather(
+        *(drive_connection(number, connection) for number, connection in enumerate(connections))
+    )
     return {
-        "answers": len(times),
-        "per_s": len(times) / (time.monotonic() - began),
-        "p50_ms": percentile(times, 50),
-        "p95_ms": percentile(times, 95),
+        "answers": len(latencies_ms),
+        "per_s": len(latencies_ms) / (time.monotonic() - start_s),
+        "p50_ms": percentile(latencies_ms, 50),
+        "p95_ms": percentile(latencies_ms, 95),
         "refused": refused,
         "failed": failed,
     }
@@ -111,16 +115,16 @@ async def ask(
 def main() -> None:
     network, port = LocalNetwork(Path(sys.argv[1])), int(sys.argv[2])
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        for written in sys.stdin:
-            asked = json.loads(written)
-            token = network.token(asked["principal"])
+        for line in sys.stdin:
+            job = json.loads(line)
+            token = network.token(job["principal"])
             head = f" HTTP/1.1\r\nHost: books\r\nAuthorization: Bearer {token}\r\n\r\n"
-            requests = [f"GET {path}{head}".encode() for path in asked["paths"]]
-            readers = runner.run(opened(network, port, asked["connections"]))
-            answer = runner.run(ask(readers, requests, asked["seconds"], asked["per_s"]))
-            for reader in readers:
-                reader.close()
-            print(json.dumps(answer), flush=True)
+            requests = [f"GET {path}{head}".encode() for path in job["paths"]]
+            connections = runner.run(open_connections(network, port, job["connections"]))
+            stats = runner.run(run_load(connections, requests, job["seconds"], job["per_s"]))
+            for connection in connections:
+                connection.close()
+            print(json.dumps(stats), flush=True)
 
 
 if __name__ == "__main__":

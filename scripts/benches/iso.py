@@ -26,25 +26,25 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benches.iso20022 import orders
-from benches.measurement import machine
-from benches.runner import show
-from localnet.gateway import LocalHub, own_account, wallet_of
+from benches.iso20022 import generate_orders_xml
+from benches.measurement import describe_machine
+from benches.runner import run_and_report
+from localnet.gateway import LocalGateway, get_root_account, open_root_wallet
 from localnet.network import ChildProcess, LocalNetwork, ScriptError
 
 TIMEOUT_S = 900.0
 
-_BETWEEN = "".join(
+_AGENTS_XML = "".join(
     f"<{tag}><FinInstnId><BICFI>{bic}</BICFI></FinInstnId></{tag}>"
     for tag, bic in (("InstgAgt", "BANKDEFF"), ("InstdAgt", "BANKFRPP"))
 )
-_PEOPLE = (
+_PARTIES_XML = (
     "<Dbtr><Nm>Company</Nm><PstlAdr><TwnNm>Bonn</TwnNm><Ctry>DE</Ctry></PstlAdr></Dbtr><DbtrAcct><Id><IBAN>DE89370400440532013000</IBAN></Id></DbtrAcct>"
     "<DbtrAgt><FinInstnId><BICFI>BANKDEFF</BICFI></FinInstnId></DbtrAgt><CdtrAgt><FinInstnId><BICFI>BANKFRPP</BICFI></FinInstnId></CdtrAgt>"
 )
 
 
-def transfers(count: int) -> Iterator[str]:
+def generate_transfers_xml(count: int) -> Iterator[str]:
     """Yield the XML for `count` pacs.008 messages in one envelope."""
     yield "<Envelope>"
     for number in range(count):
@@ -53,140 +53,152 @@ def transfers(count: int) -> Iterator[str]:
             f"<MsgId>M-{number}</MsgId><CreDtTm>2026-12-24T09:00:00Z</CreDtTm><NbOfTxs>1</NbOfTxs><SttlmInf><SttlmMtd>CLRG</SttlmMtd></SttlmInf>"
             f"</GrpHdr><CdtTrfTxInf><PmtId><EndToEndId>E-{number}</EndToEndId><UETR>{uuid.uuid4()}</UETR></PmtId>"
             '<IntrBkSttlmAmt Ccy="EUR">1.25</IntrBkSttlmAmt><IntrBkSttlmDt>2020-12-24</IntrBkSttlmDt><ChrgBr>SHAR</ChrgBr>'
-            f"{_BETWEEN}{_PEOPLE}<Cdtr><Nm>Creditor {number}</Nm><PstlAdr><TwnNm>Paris</TwnNm><Ctry>FR</Ctry></PstlAdr></Cdtr>"
+            f"{_AGENTS_XML}{_PARTIES_XML}<Cdtr><Nm>Creditor {number}</Nm><PstlAdr><TwnNm>Paris</TwnNm><Ctry>FR</Ctry></PstlAdr></Cdtr>"
             f"<CdtrAcct><Id><Othr><Id>{number}</Id></Othr></Id></CdtrAcct></CdtTrfTxInf></FIToFICstmrCdtTrf></Document>\n"
         )
     yield "</Envelope>"
 
 
-def content(kind: str, count: int) -> bytes:
+def build_input_file(kind: str, count: int) -> bytes:
     if kind == "pacs.008":
-        return "".join(transfers(count)).encode()
+        return "".join(generate_transfers_xml(count)).encode()
     text = re.sub(
-        r"[0-9.]+</InstdAmt>", "1.25</InstdAmt>", "".join(orders(count))
+        r"[0-9.]+</InstdAmt>", "1.25</InstdAmt>", "".join(generate_orders_xml(count))
     )  # within AML limits
     address = "<PstlAdr><TwnNm>Bonn</TwnNm><Ctry>DE</Ctry></PstlAdr>"  # required by the travel rule
     text = text.replace("</Nm></Dbtr>", f"</Nm>{address}</Dbtr>")
-    own = "<FinInstnId><BICFI>BANKDEFF</BICFI></FinInstnId></CdtrAgt>"
-    text = text.replace(own, own.replace("BANKDEFF", "BANKFRPP"))
+    creditor_agent_xml = "<FinInstnId><BICFI>BANKDEFF</BICFI></FinInstnId></CdtrAgt>"
+    text = text.replace(creditor_agent_xml, creditor_agent_xml.replace("BANKDEFF", "BANKFRPP"))
     return text.replace("<MsgId>M-1<", f"<MsgId>{uuid.uuid4().hex[:30]}<").encode()
 
 
-def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    found: dict[str, Any] = {"machine": machine(), "files": []}
+def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+    results: dict[str, Any] = {"machine": describe_machine(), "files": []}
     network = LocalNetwork.init(folder / "network")
     banks = ("bank-a", "bank-b") if options.between_banks else ("bank-a",)
-    hubs = [LocalHub(network, bank, passes=options.between_banks) for bank in banks]
+    gateways = [LocalGateway(network, bank, passes=options.between_banks) for bank in banks]
     try:
         network.start_all(observer=False)
-        with wallet_of(network, "central-bank") as mint:
-            mint.issue(own_account(network, "bank-a"), "900000000.00", "EUR")
-        for hub in hubs:
-            hub.make()
-        for hub, other in permutations(hubs, 2):
-            hub.know(other)
-        for hub in hubs:
-            hub.start()
+        with open_root_wallet(network, "central-bank") as mint:
+            mint.issue(get_root_account(network, "bank-a"), "900000000.00", "EUR")
+        for gateway in gateways:
+            gateway.create_config()
+        for gateway, peer in permutations(gateways, 2):
+            gateway.trust_gateway(peer)
+        for gateway in gateways:
+            gateway.start()
         for count in options.payments:
             Console(stderr=True).print(f"[dim]{count:,} payments as {options.kind}[/]")
-            found["files"].append(one_file(hubs, options.kind, count))
+            results["files"].append(measure_file(gateways, options.kind, count))
     finally:
-        for hub in hubs:
-            hub.stop()
+        for gateway in gateways:
+            gateway.stop()
         network.stop()
-    return found
+    return results
 
 
-def one_file(hubs: Sequence[LocalHub], kind: str, count: int) -> dict[str, Any]:
+def measure_file(gateways: Sequence[LocalGateway], kind: str, count: int) -> dict[str, Any]:
     """Submit one file to the first gateway and return the measurements. Raise `ScriptError` unless
     every payment settles.
     """
-    hub, file = hubs[0], content(kind, count)
-    for each in hubs:
-        forget_peak(each)
-    own_s, all_s = cpu_s(hub.process), all_cpu_s(hubs)
-    began = time.monotonic()
-    hub.hand_in(f"{count}.xml", file)
-    collect_responses(hub, count)
-    seconds = time.monotonic() - began
-    if len(hubs) > 1:
-        for folder in (hub.place("booked"), hubs[1].place("booked"), hubs[1].place("received")):
+    gateway, file_content = gateways[0], build_input_file(kind, count)
+    for running_gateway in gateways:
+        reset_peak_memory(running_gateway)
+    gateway_cpu_before_s, total_cpu_before_s = process_cpu_s(gateway.process), total_cpu_s(gateways)
+    started_s = time.monotonic()
+    gateway.hand_in(f"{count}.xml", file_content)
+    collect_responses(gateway, count)
+    seconds = time.monotonic() - started_s
+    if len(gateways) > 1:
+        for folder in (
+            gateway.place("booked"),
+            gateways[1].place("booked"),
+            gateways[1].place("received"),
+        ):
             collect_notifications(folder, count)
     return {
         "payments": count,
-        "size_mb": round(len(file) / 1e6, 1),
+        "size_mb": round(len(file_content) / 1e6, 1),
         "seconds": round(seconds, 1),
-        "seconds_until_told": round(time.monotonic() - began, 1),
+        "seconds_until_told": round(time.monotonic() - started_s, 1),
         "per_s": round(count / seconds),
-        "hub_ms_per_payment": round(1_000 * (cpu_s(hub.process) - own_s) / count, 2),
-        "all_ms_per_payment": round(1_000 * (all_cpu_s(hubs) - all_s) / count, 2),
-        "memory_mb": max(map(memory_mb, hubs)),
+        "hub_ms_per_payment": round(
+            1_000 * (process_cpu_s(gateway.process) - gateway_cpu_before_s) / count, 2
+        ),
+        "all_ms_per_payment": round(
+            1_000 * (total_cpu_s(gateways) - total_cpu_before_s) / count, 2
+        ),
+        "memory_mb": max(map(read_peak_memory_mb, gateways)),
     }
 
 
-def collect_responses(hub: LocalHub, count: int) -> None:
+def collect_responses(gateway: LocalGateway, count: int) -> None:
     """Collect responses as a payment hub would, until `count` payments have settled. Raise
     `ScriptError` on a rejection or after `TIMEOUT_S`.
     """
-    until, settled = time.monotonic() + TIMEOUT_S, 0
-    while settled < count:
-        if time.monotonic() > until:
+    deadline, settled_count = time.monotonic() + TIMEOUT_S, 0
+    while settled_count < count:
+        if time.monotonic() > deadline:
             raise ScriptError(
-                f"only {settled} of {count} payments settled within {TIMEOUT_S:.0f} s"
+                f"only {settled_count} of {count} payments settled within {TIMEOUT_S:.0f} s"
             )
         time.sleep(0.05)
-        for file in hub.answers():
-            answer = file.read_bytes()
+        for file in gateway.answers():
+            response = file.read_bytes()
             file.unlink()
-            if b"<TxSts>ACSC</TxSts>" in answer:
-                settled += 1
-            elif b"<TxSts>PDNG</TxSts>" not in answer:
-                raise ScriptError(f"unexpected response from the gateway: {answer.decode()}")
+            if b"<TxSts>ACSC</TxSts>" in response:
+                settled_count += 1
+            elif b"<TxSts>PDNG</TxSts>" not in response:
+                raise ScriptError(f"unexpected response from the gateway: {response.decode()}")
 
 
 def collect_notifications(folder: Path, count: int) -> None:
     """Collect files from `folder` until `count` payments have been reported. Raise `ScriptError`
     after `TIMEOUT_S`.
     """
-    until, told = time.monotonic() + TIMEOUT_S, 0
-    while told < count:
-        if time.monotonic() > until:
+    deadline, reported_count = time.monotonic() + TIMEOUT_S, 0
+    while reported_count < count:
+        if time.monotonic() > deadline:
             raise ScriptError(
-                f"only {told} of {count} payments were reported in {folder} within "
+                f"only {reported_count} of {count} payments were reported in {folder} within "
                 f"{TIMEOUT_S:.0f} s"
             )
         time.sleep(0.05)
         for file in folder.glob("*.xml"):
-            told += b">1.25<" in file.read_bytes()  # ignore the entry for the bank's funding
+            reported_count += (
+                b">1.25<" in file.read_bytes()
+            )  # ignore the entry for the bank's funding
             file.unlink()
 
 
-def cpu_s(process: ChildProcess | None) -> float:
+def process_cpu_s(process: ChildProcess | None) -> float:
     """Return the CPU seconds that a process has used so far."""
     return 0.0 if process is None else process.cpu_s()
 
 
-def all_cpu_s(hubs: Sequence[LocalHub]) -> float:
+def total_cpu_s(gateways: Sequence[LocalGateway]) -> float:
     """Return the total CPU seconds of all gateways, books services and nodes."""
-    network = hubs[0].network
-    own = sum(cpu_s(each.process) + cpu_s(each.following) for each in hubs)
-    return own + sum(map(network.cpu_s, network.running))
+    network = gateways[0].network
+    gateway_cpu_s = sum(
+        process_cpu_s(gateway.process) + process_cpu_s(gateway.following) for gateway in gateways
+    )
+    return gateway_cpu_s + sum(map(network.cpu_s, network.running))
 
 
-def forget_peak(hub: LocalHub) -> None:
+def reset_peak_memory(gateway: LocalGateway) -> None:
     """Reset the kernel's record of the gateway's peak memory."""
-    Path(f"/proc/{hub.process and hub.process.pid}/clear_refs").write_text("5")
+    Path(f"/proc/{gateway.process and gateway.process.pid}/clear_refs").write_text("5")
 
 
-def memory_mb(hub: LocalHub) -> int:
-    """Return the gateway's peak memory in MB since `forget_peak` was called."""
-    status = Path(f"/proc/{hub.process and hub.process.pid}/status").read_text()
+def read_peak_memory_mb(gateway: LocalGateway) -> int:
+    """Return the gateway's peak memory in MB since `reset_peak_memory` was called."""
+    status = Path(f"/proc/{gateway.process and gateway.process.pid}/status").read_text()
     line = next(line for line in status.splitlines() if line.startswith("VmHWM"))
     return int(line.split()[1]) // 1024
 
 
-def table(result: dict[str, Any]) -> Table:
-    shown = Table(
+def build_table(result: dict[str, Any]) -> Table:
+    table = Table(
         "payments in the file",
         "MB",
         "seconds",
@@ -198,8 +210,8 @@ def table(result: dict[str, Any]) -> Table:
     )
     for file in result["files"]:
         figures = (file[name] for name in ("size_mb", "seconds", "per_s", "seconds_until_told", "hub_ms_per_payment", "all_ms_per_payment", "memory_mb"))  # fmt: skip
-        shown.add_row(f"{file['payments']:,}", *map(str, figures))
-    return shown
+        table.add_row(f"{file['payments']:,}", *map(str, figures))
+    return table
 
 
 def main(arguments: list[str]) -> int:
@@ -210,4 +222,4 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--kind", choices=("pain.001", "pacs.008"), default="pacs.008")
     parser.add_argument("--between-banks", action="store_true")
     parser.add_argument("--json", type=Path, metavar="FILE")
-    return show(measure, table, parser.parse_args(arguments))
+    return run_and_report(run_benchmark, build_table, parser.parse_args(arguments))

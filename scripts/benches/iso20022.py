@@ -15,8 +15,8 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.measurement import machine
-from benches.runner import show
+from benches.measurement import describe_machine
+from benches.runner import run_and_report
 
 READERS = {
     "check": "from tallystick.network.iso20022.messages import read\n"
@@ -26,7 +26,7 @@ READERS = {
     "lxml, parsing alone": "from lxml import etree\nrun = etree.parse\n",
 }
 
-MEASURE = """
+MEASURE_SCRIPT = """
 import json, sys, time
 def memory():  # the most that this process has had
     with open("/proc/self/status") as status:
@@ -38,7 +38,7 @@ print(json.dumps({"cpu_s": time.process_time() - began, "memory_mb": memory() - 
 """
 
 
-def orders(count: int) -> Iterator[str]:
+def generate_orders_xml(count: int) -> Iterator[str]:
     """Yield the XML for a pain.001 message with `count` orders."""
     bank = "<FinInstnId><BICFI>BANKDEFF</BICFI></FinInstnId>"
     account = "<Id><IBAN>DE89370400440532013000</IBAN></Id>"
@@ -58,36 +58,39 @@ def orders(count: int) -> Iterator[str]:
     yield "</PmtInf></CstmrCdtTrfInitn></Document>"
 
 
-def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    found: dict[str, Any] = {"machine": machine(), "files": []}
+def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+    results: dict[str, Any] = {"machine": describe_machine(), "files": []}
     for count in options.orders:
         file = folder / f"{count}.xml"
-        file.write_text("".join(orders(count)), "utf-8")
-        taken: dict[str, list[dict[str, float]]] = {name: [] for name in READERS}
+        file.write_text("".join(generate_orders_xml(count)), "utf-8")
+        samples: dict[str, list[dict[str, float]]] = {name: [] for name in READERS}
         for _ in range(options.rounds):
             for name, program in READERS.items():
-                done = subprocess.run(
-                    [sys.executable, "-c", program + MEASURE, str(file)],
+                completed = subprocess.run(
+                    [sys.executable, "-c", program + MEASURE_SCRIPT, str(file)],
                     check=True,
                     capture_output=True,
                 )
-                taken[name].append(json.loads(done.stdout))
+                samples[name].append(json.loads(completed.stdout))
         readers = {
-            name: {key: round(median(each[key] for each in times), 2) for key in times[0]}
-            for name, times in taken.items()
+            name: {
+                key: round(median(sample[key] for sample in reader_samples), 2)
+                for key in reader_samples[0]
+            }
+            for name, reader_samples in samples.items()
         }
-        size = round(file.stat().st_size / 1e6, 1)
-        found["files"].append({"orders": count, "size_mb": size, "readers": readers})
-    return found
+        size_mb = round(file.stat().st_size / 1e6, 1)
+        results["files"].append({"orders": count, "size_mb": size_mb, "readers": readers})
+    return results
 
 
-def table(result: dict[str, Any]) -> Table:
-    shown = Table("orders", "file, MB", "reader", "CPU, s", "memory, MB")
+def build_table(result: dict[str, Any]) -> Table:
+    table = Table("orders", "file, MB", "reader", "CPU, s", "memory, MB")
     for file in result["files"]:
         for name, cost in file["readers"].items():
             figures = (str(cost["cpu_s"]), str(cost["memory_mb"]))
-            shown.add_row(f"{file['orders']:,}", str(file["size_mb"]), name, *figures)
-    return shown
+            table.add_row(f"{file['orders']:,}", str(file["size_mb"]), name, *figures)
+    return table
 
 
 def main(words: list[str]) -> int:
@@ -97,4 +100,4 @@ def main(words: list[str]) -> int:
         "--rounds", type=int, default=3, help="number of times that each file is read"
     )
     parser.add_argument("--json", type=Path, help="write the results to this file as JSON")
-    return show(measure, table, parser.parse_args(words))
+    return run_and_report(run_benchmark, build_table, parser.parse_args(words))

@@ -19,53 +19,64 @@ from typing import Any
 from rich.console import Console
 from rich.table import Table
 
-from benches.measurement import RATE_MAX, BenchProcess, Loader, Sustained, machine, sustained
+from benches.measurement import (
+    RATE_MAX,
+    BenchProcess,
+    LoadProcess,
+    ThroughputResult,
+    describe_machine,
+    measure_throughput,
+)
 from localnet.network import OBSERVER, LocalNetwork, ScriptError
 
-ORDER = (False, True, True, False) * 2
+JOIN_SCHEDULE = (False, True, True, False) * 2
 """Whether a node is joining in each interval. The order spreads drift, such as ledger growth,
 evenly over both cases.
 """
-BATCH = 100
-START_S = 3.0
+BATCH_SIZE = 100
+STARTUP_S = 3.0
 """The time allowed for the new node to start and find the validators."""
 
 
-def say(text: str) -> None:
+def print_progress(text: str) -> None:
     Console(stderr=True).print(f"[dim]{text}[/]")
 
 
 @contextmanager
-def newcomer(network: LocalNetwork, *wanted: str) -> Iterator[BenchProcess]:
+def run_joining_node(network: LocalNetwork, *downloads: str) -> Iterator[BenchProcess]:
     """Run a process that downloads the snapshot repeatedly during the `with` block."""
-    helper = BenchProcess(
-        "benches.snapshot_client", network.folder_of(OBSERVER) / "node.toml", *wanted
+    client = BenchProcess(
+        "benches.snapshot_client", network.node_folder(OBSERVER) / "node.toml", *downloads
     )
     try:
-        yield helper
+        yield client
     finally:
-        helper.close()
+        client.close()
 
 
-def at_full_load(network: LocalNetwork, seconds: float) -> tuple[list[Sustained], list[Sustained]]:
+def measure_full_load(
+    network: LocalNetwork, seconds: float
+) -> tuple[list[ThroughputResult], list[ThroughputResult]]:
     """Measure full load, and return the intervals without and with a joining node."""
-    alone: list[Sustained] = []
-    joining: list[Sustained] = []
-    load = Loader(network)
+    alone: list[ThroughputResult] = []
+    joining: list[ThroughputResult] = []
+    loader = LoadProcess(network)
     try:
-        load.ask("open")
-        for joins in ORDER:
-            with newcomer(network, "blocks", "state") if joins else nullcontext():
-                found, _ = sustained(network, load, seconds, BATCH, RATE_MAX, warm_up_s=1.0)
-            (joining if joins else alone).append(found)
+        loader.ask("open")
+        for is_joining in JOIN_SCHEDULE:
+            with run_joining_node(network, "blocks", "state") if is_joining else nullcontext():
+                measurement, _ = measure_throughput(
+                    network, loader, seconds, BATCH_SIZE, RATE_MAX, warm_up_s=1.0
+                )
+            (joining if is_joining else alone).append(measurement)
     finally:
-        load.close()
+        loader.close()
     return alone, joining
 
 
-def summary(stretches: list[Sustained]) -> dict[str, Any]:
-    rates = sorted(round(each.settled_per_s) for each in stretches)
-    ratio = fmean(each.cpu_ratio for each in stretches)
+def summarize_intervals(intervals: list[ThroughputResult]) -> dict[str, Any]:
+    rates = sorted(round(interval.settled_per_s) for interval in intervals)
+    ratio = fmean(interval.cpu_ratio for interval in intervals)
     return {
         "settled_per_s": round(fmean(rates)),
         "least_most": [rates[0], rates[-1]],
@@ -73,68 +84,73 @@ def summary(stretches: list[Sustained]) -> dict[str, Any]:
     }
 
 
-def serving(network: LocalNetwork, seconds: float, what: str) -> dict[str, float]:
+def measure_download(network: LocalNetwork, seconds: float, download: str) -> dict[str, float]:
     """Measure a download from an idle network. Return the busiest validator's share of one core and
     the download rate in MB/s.
     """
-    with newcomer(network, what) as helper:
-        time.sleep(START_S)
-        given = helper.ask("tell")["bytes"]
-        core = busiest(network, seconds)
-        given = helper.ask("tell")["bytes"] - given
-    if not given:
-        raise ScriptError(f"the validators did not send any {what}")
-    return {"core": core, "mb_per_s": round(given / seconds / 1e6, 2)}
+    with run_joining_node(network, download) as client:
+        time.sleep(STARTUP_S)
+        bytes_sent = client.ask("tell")["bytes"]
+        core_share = measure_busiest_node(network, seconds)
+        bytes_sent = client.ask("tell")["bytes"] - bytes_sent
+    if not bytes_sent:
+        raise ScriptError(f"the validators did not send any {download}")
+    return {"core": core_share, "mb_per_s": round(bytes_sent / seconds / 1e6, 2)}
 
 
-def busiest(network: LocalNetwork, seconds: float) -> float:
+def measure_busiest_node(network: LocalNetwork, seconds: float) -> float:
     """Return the highest share of one core that any node uses during the next `seconds`."""
-    before = {name: network.cpu_s(name) for name in network.running}
+    cpu_before_s = {name: network.cpu_s(name) for name in network.running}
     time.sleep(seconds)
-    return max(network.cpu_s(name) - before[name] for name in before) / seconds
+    return max(network.cpu_s(name) - cpu_before_s[name] for name in cpu_before_s) / seconds
 
 
-def measure(folder: Path, seconds: float) -> dict[str, Any]:
-    before = machine()
+def run_benchmark(folder: Path, seconds: float) -> dict[str, Any]:
+    machine_info = describe_machine()
     network = LocalNetwork.init(folder / "network")
     try:
         network.start_all(observer=False)
-        say(f"four nodes: full load for {len(ORDER)} intervals of {seconds:.0f} s")
-        alone, joining = map(summary, at_full_load(network, seconds))
-        say("four nodes: no load while a node joins")
+        print_progress(
+            f"four nodes: full load for {len(JOIN_SCHEDULE)} intervals of {seconds:.0f} s"
+        )
+        alone, joining = map(summarize_intervals, measure_full_load(network, seconds))
+        print_progress("four nodes: no load while a node joins")
         time.sleep(seconds)  # let database compactions finish
-        served = {what: serving(network, seconds, what) for what in ("blocks", "state")}
-        idle = busiest(network, seconds)
+        served = {
+            download: measure_download(network, seconds, download)
+            for download in ("blocks", "state")
+        }
+        idle_share = measure_busiest_node(network, seconds)
     finally:
         network.stop()
-    for each in served.values():
-        each["core"] = round(each["core"] - idle, 4)
+    for figures in served.values():
+        figures["core"] = round(figures["core"] - idle_share, 4)
     return {
         "alone": alone,
         "joining": joining,
         "settled_ratio": round(joining["settled_per_s"] / alone["settled_per_s"], 3),
         "serving": served,
-        "machine": before,
+        "machine": machine_info,
     }
 
 
-def table(result: dict[str, Any]) -> Table:
+def build_table(result: dict[str, Any]) -> Table:
     alone, joining = result["alone"], result["joining"]
-    show = Table("figure", "alone", "with a joining node", "target")
-    show.add_row(
+    table = Table("figure", "alone", "with a joining node", "target")
+    table.add_row(
         "settled per second",
         f"{alone['settled_per_s']:,}",
         f"{joining['settled_per_s']:,} ({result['settled_ratio']:.0%})",
         "≥ 90%",
     )
-    show.add_row(
-        "min, max", *("{:,}, {:,}".format(*each["least_most"]) for each in (alone, joining))
+    table.add_row(
+        "min, max", *("{:,}, {:,}".format(*summary["least_most"]) for summary in (alone, joining))
     )
-    show.add_row("CPU ratio", *(f"{each['cpu_ratio']:.2f}" for each in (alone, joining)))
-    for what, served in result["serving"].items():
+    table.add_row("CPU ratio", *(f"{summary['cpu_ratio']:.2f}" for summary in (alone, joining)))
+    for download, served in result["serving"].items():
         text = f"{served['core']:.1%} of a core"
-        show.add_row(f"CPU for {what}, {served['mb_per_s']:.1f} MB/s", "", text, "≤ 10%")
-    return show
+        table.add_row(f"CPU for {download}, {served['mb_per_s']:.1f} MB/s", "", text, "≤ 10%")
+    return table
 
 
 def main(arguments: list[str]) -> int:
@@ -143,8 +159,8 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory(prefix="tallystick-join-") as folder:
-        result = measure(Path(folder), options.seconds)
-    Console().print(table(result))
+        result = run_benchmark(Path(folder), options.seconds)
+    Console().print(build_table(result))
     if options.json:
         options.json.write_text(json.dumps(result, indent=1) + "\n")
     return 0

@@ -25,30 +25,32 @@ MEDIAN_MINOR: Final = 50_000_00
 PRIORITY_WEIGHTS: Final = (95, 4, 1)
 
 
-def generated_day(payments: int, banks: int, seed: int) -> PaymentDay:
-    random, sizes = Random(seed), [1 / rank for rank in range(1, banks + 1)]
-    made: list[DayPayment] = []
-    while len(made) < payments:
-        payer, payee = random.choices(range(banks), sizes, k=2)
-        hour = random.triangular(OPEN_HOUR, CUTOFF_HOUR, random.choice(PEAK_HOURS))
-        amount_minor = 1 + int(MEDIAN_MINOR * random.lognormvariate(0, 2))
-        (priority,) = random.choices(range(len(Priority)), PRIORITY_WEIGHTS)
+def generate_day(payment_count: int, bank_count: int, seed: int) -> PaymentDay:
+    rng, bank_weights = Random(seed), [1 / rank for rank in range(1, bank_count + 1)]
+    day_payments: list[DayPayment] = []
+    while len(day_payments) < payment_count:
+        payer, payee = rng.choices(range(bank_count), bank_weights, k=2)
+        hour = rng.triangular(OPEN_HOUR, CUTOFF_HOUR, rng.choice(PEAK_HOURS))
+        amount_minor = 1 + int(MEDIAN_MINOR * rng.lognormvariate(0, 2))
+        (priority,) = rng.choices(range(len(Priority)), PRIORITY_WEIGHTS)
         if payer != payee:
             time_ms = int(hour * HOUR_MS) // 1_000 * 1_000
-            made.append(DayPayment(time_ms, payer, payee, amount_minor, priority))
-    return PaymentDay([f"bank-{each + 1}" for each in range(banks)], sorted(made), "USD")
+            day_payments.append(DayPayment(time_ms, payer, payee, amount_minor, priority))
+    return PaymentDay(
+        [f"bank-{index + 1}" for index in range(bank_count)], sorted(day_payments), "USD"
+    )
 
 
 def write_day(day: PaymentDay, file: Path) -> None:
     """Write the day in the format that `tallystick liquidity simulate` reads."""
-    with file.open("w", newline="") as out:
-        rows = csv.writer(out)
-        rows.writerow(("time", "payer", "payee", "amount", "currency", "priority"))
+    with file.open("w", newline="") as stream:
+        writer = csv.writer(stream)
+        writer.writerow(("time", "payer", "payee", "amount", "currency", "priority"))
         for time_ms, payer, payee, amount_minor, priority in day.payments:
-            clock = time.strftime("%H:%M:%S", time.gmtime(time_ms // 1_000))
+            time_text = time.strftime("%H:%M:%S", time.gmtime(time_ms // 1_000))
             money = format_amount(amount_minor, day.decimals), day.asset
-            rows.writerow(
-                (clock, day.banks[payer], day.banks[payee], *money, Priority(priority).name)
+            writer.writerow(
+                (time_text, day.banks[payer], day.banks[payee], *money, Priority(priority).name)
             )
 
 
@@ -62,14 +64,16 @@ def main(words: list[str]) -> int:
     options = parser.parse_args(words)
     if not (1 <= options.payments <= PAYMENTS_MAX and 2 <= options.banks <= BANKS_MAX):
         parser.error(f"--payments must be 1 to {PAYMENTS_MAX}, and --banks 2 to {BANKS_MAX}")
-    day = generated_day(options.payments, options.banks, options.seed)
+    day = generate_day(options.payments, options.banks, options.seed)
     if options.csv:
         write_day(day, options.csv)
         return 0
-    began_s = time.process_time()
+    started_s = time.process_time()
     results = list(simulate(day))
-    print(report.summary_of(day, None), *report.table_lines(day, results), sep="\n")
-    print(f"{2 * len(results)} runs took {time.process_time() - began_s:.1f} s of CPU time.")
+    print(report.format_summary(day, None), *report.format_table(day, results), sep="\n")
+    print(f"{2 * len(results)} runs took {time.process_time() - started_s:.1f} s of CPU time.")
     if options.json:
-        options.json.write_text(json.dumps(report.document_of(day, results, None), indent=1) + "\n")
+        options.json.write_text(
+            json.dumps(report.results_to_json(day, results, None), indent=1) + "\n"
+        )
     return 0

@@ -22,22 +22,22 @@ import aiohttp
 import uvloop
 
 from benches.connection_pool import ConnectionPool
-from benches.grown_ledger import accounts_of, signers
+from benches.grown_ledger import list_bank_accounts, shared_signers
 from localnet.bulk_client import (
     FINAL,
     REFUSED,
     NodeClient,
     Reply,
     TransactionFactory,
-    keystore_signer,
-    limits,
-    settle,
+    find_highest_tier_limits,
+    load_root_signer,
+    submit_until_final,
 )
 from localnet.network import LocalNetwork, ScriptError
-from tallystick.network.proofs.receipts import BUNDLE, receipt_of
+from tallystick.network.proofs.receipts import BUNDLE, build_receipt
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.ids import AccountId
-from tallystick.server.process.supervisor import tune_collector
+from tallystick.server.process.supervisor import tune_garbage_collector
 from tallystick.wallet.keys.signers import LocalSigner
 
 SENDERS_PER_BANK = 50
@@ -68,7 +68,7 @@ class Bank:
         self.up = True
 
 
-class Tally:
+class ResponseTally:
     """Counters for the responses received. Times are in seconds on the monotonic clock."""
 
     def __init__(self) -> None:
@@ -80,9 +80,9 @@ class Tally:
         self.calls_429 = 0
         self.heights: list[tuple[float, int]] = []
         """(time, height), recorded whenever a response reports a new highest block."""
-        self.top = 0
+        self.max_height = 0
 
-    def read(self, reply: Reply) -> None:
+    def record_reply(self, reply: Reply) -> None:
         now = time.monotonic()
         if reply.status != 200:
             self.calls_429 += 1
@@ -91,8 +91,8 @@ class Tally:
             if row.state == FINAL:
                 self.settled += row.reason == 0
                 self.rejected += row.reason != 0
-                if row.height > self.top:
-                    self.top = row.height
+                if row.height > self.max_height:
+                    self.max_height = row.height
                     self.heights.append((now, row.height))
             elif row.state == REFUSED:
                 self.refused += 1
@@ -101,11 +101,15 @@ class Tally:
 
     def longest_pauses_ms(self, after_s: float) -> list[float]:
         """Return the five longest intervals without a new block since `after_s`, longest first."""
-        times = [when for when, _ in self.heights]
-        pauses = [1000 * (b - a) for a, b in itertools.pairwise(times) if b >= after_s]
+        block_times = [time_s for time_s, _ in self.heights]
+        pauses = [
+            1000 * (later - earlier)
+            for earlier, later in itertools.pairwise(block_times)
+            if later >= after_s
+        ]
         return sorted(pauses, reverse=True)[:5]
 
-    def facts(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         return {
             "settled": self.settled,
             "rejected": self.rejected,
@@ -116,47 +120,49 @@ class Tally:
         }
 
 
-class Load:
+class LoadGenerator:
     """Generates payments from all banks of one network."""
 
     def __init__(self, network: LocalNetwork) -> None:
-        self.press = TransactionFactory.of(network)
+        self.factory = TransactionFactory.of(network)
         self.network = network
         self.banks = [
             Bank(
                 name,
-                NodeClient.to(network, node, name, CONNECTIONS),
-                ConnectionPool.to(network, node, name),
+                NodeClient.for_node(network, node, name, CONNECTIONS),
+                ConnectionPool.for_node(network, node, name),
             )
-            for name, node in placed(network)
+            for name, node in assign_banks_to_nodes(network)
         ]
-        self._dice = random.Random(7)
+        self._rng = random.Random(7)
         self._may_wait = False
 
     async def open(self) -> dict[str, Any]:
         """Open and fund every sender's account."""
-        tier, _, _ = limits(self.network, ASSET)
-        issuer = keystore_signer(self.network, "central-bank")
-        issuing = NodeClient.to(self.network, self.network.members[0], "central-bank")
+        tier, _, _ = find_highest_tier_limits(self.network, ASSET)
+        issuer = load_root_signer(self.network, "central-bank")
+        issuer_client = NodeClient.for_node(self.network, self.network.members[0], "central-bank")
         issues = []
         for bank in self.banks:
-            root = keystore_signer(self.network, bank.name)
-            opening = [
-                self.press.open_account(bank.name, root, signer.key, tier, self._id())
+            root = load_root_signer(self.network, bank.name)
+            open_transactions = [
+                self.factory.open_account(bank.name, root, signer.key, tier, self._random_id())
                 for signer in bank.signers
             ]
-            outcomes = await settle(bank.client, opening)
+            outcomes = await submit_until_final(bank.client, open_transactions)
             bank.accounts = [AccountId(outcome.opened) for outcome in outcomes]
             if not all(bank.accounts):
                 raise ScriptError(
                     f"could not open the accounts of {bank.name}: reason {outcomes[0].reason}"
                 )
             issues += [
-                self.press.issue("central-bank", issuer, account, ASSET, FUNDS_MINOR, self._id())
+                self.factory.issue(
+                    "central-bank", issuer, account, ASSET, FUNDS_MINOR, self._random_id()
+                )
                 for account in bank.accounts
             ]
-        async with issuing:
-            outcomes = await settle(issuing, issues)
+        async with issuer_client:
+            outcomes = await submit_until_final(issuer_client, issues)
         if any(outcome.reason for outcome in outcomes):
             raise ScriptError(
                 "an issuance was rejected with reason "
@@ -167,9 +173,11 @@ class Load:
     async def adopt(self, accounts: int) -> dict[str, Any]:
         """Use the accounts of a prefilled ledger, choosing among them uniformly."""
         for bank in self.banks:
-            bank.signers = list(signers())
-            bank.accounts = accounts_of(
-                self.press.chain, self.press.participants[bank.name], accounts // len(self.banks)
+            bank.signers = list(shared_signers())
+            bank.accounts = list_bank_accounts(
+                self.factory.chain,
+                self.factory.participants[bank.name],
+                accounts // len(self.banks),
             )
         return {"accounts": accounts}
 
@@ -184,30 +192,35 @@ class Load:
 
     def sign(self, count: int) -> dict[str, Any]:
         """Sign `count` more payments, spread over banks and senders, to accounts of other banks."""
-        began = time.monotonic()
+        started_s = time.monotonic()
         for _ in range(count // len(self.banks)):
             for bank in self.banks:
-                bank.ready.append(self._fresh(bank))
-        return {"signed": count, "seconds": time.monotonic() - began}
+                bank.ready.append(self._sign_payment(bank))
+        return {"signed": count, "seconds": time.monotonic() - started_s}
 
     async def stock(self, count: int) -> dict[str, Any]:
         """Sign as many payments as are needed for every bank to have its share of `count`."""
-        fewest = min(len(bank.ready) for bank in self.banks)
-        return self.sign(max(0, count - fewest * len(self.banks)))
+        smallest_stock = min(len(bank.ready) for bank in self.banks)
+        return self.sign(max(0, count - smallest_stock * len(self.banks)))
 
     async def connect(self, count: int) -> dict[str, Any]:
         """Open `count` connections for each bank."""
         await asyncio.gather(*[bank.pool.open(count) for bank in self.banks])
         return {}
 
-    def _fresh(self, bank: Bank) -> bytes:
+    def _sign_payment(self, bank: Bank) -> bytes:
         """Sign a new payment from a random account of `bank` to any other account."""
-        at = self._dice.randrange(len(bank.accounts))
-        payer = receiver = bank.accounts[at]
-        while receiver == payer:
-            receiver = self._dice.choice(self._dice.choice(self.banks).accounts)
-        return (self.press.payment if self._may_wait else self.press.transfer)(
-            bank.signers[at % len(bank.signers)], payer, receiver, ASSET, AMOUNT_MINOR, self._id()
+        index = self._rng.randrange(len(bank.accounts))
+        payer = payee = bank.accounts[index]
+        while payee == payer:
+            payee = self._rng.choice(self._rng.choice(self.banks).accounts)
+        return (self.factory.payment if self._may_wait else self.factory.transfer)(
+            bank.signers[index % len(bank.signers)],
+            payer,
+            payee,
+            ASSET,
+            AMOUNT_MINOR,
+            self._random_id(),
         )
 
     async def saturate(
@@ -217,32 +230,36 @@ class Load:
         before sending it, so that the load never runs out. Each batch in flight has its own
         connection. The result includes this process's CPU time per settled payment.
         """
-        tally, until = Tally(), time.monotonic() + seconds
+        tally, deadline = ResponseTally(), time.monotonic() + seconds
         workers = [
-            self._keep_busy(bank, batch, until, tally, fresh)
+            self._submit_until(bank, batch, deadline, tally, fresh)
             for bank in self.banks
             for _ in range(in_flight)
         ]
-        began_s = time.process_time()
+        started_cpu_s = time.process_time()
         await asyncio.gather(*workers)
-        cpu_us = 1e6 * (time.process_time() - began_s) / max(1, tally.settled)
-        return tally.facts() | {"cpu_us_per_tx": round(cpu_us, 2)}
+        cpu_us = 1e6 * (time.process_time() - started_cpu_s) / max(1, tally.settled)
+        return tally.to_dict() | {"cpu_us_per_tx": round(cpu_us, 2)}
 
-    async def _keep_busy(
-        self, bank: Bank, batch: int, until: float, tally: Tally, fresh: bool
+    async def _submit_until(
+        self, bank: Bank, batch: int, deadline: float, tally: ResponseTally, fresh: bool
     ) -> None:
-        while time.monotonic() < until:
-            raws = [self._fresh(bank) for _ in range(batch)] if fresh else take(bank, batch)
-            if not raws:
+        while time.monotonic() < deadline:
+            bodies = (
+                [self._sign_payment(bank) for _ in range(batch)]
+                if fresh
+                else take_presigned(bank, batch)
+            )
+            if not bodies:
                 raise ScriptError("ran out of presigned payments; sign more in advance")
             try:
-                reply = await bank.pool.submit(raws, FINAL, 20_000)
+                reply = await bank.pool.submit(bodies, FINAL, 20_000)
             except OSError:
                 tally.lost_calls += 1
                 await asyncio.sleep(RETRY_S)
                 continue
-            tally.read(reply)
-            if refused := refused_of(raws, reply):
+            tally.record_reply(reply)
+            if refused := filter_refused(bodies, reply):
                 bank.ready.extend(refused)
                 await asyncio.sleep(RETRY_S)
 
@@ -251,20 +268,20 @@ class Load:
         verifier. Times are in milliseconds.
         """
         self.sign(count * len(self.banks))
-        bank, times = self.banks[0], list[float]()
+        bank, times_ms = self.banks[0], list[float]()
         for _ in range(count):
-            raws = take(bank, 1)
-            reply = await bank.client.submit(raws, FINAL, 20_000)
+            bodies = take_presigned(bank, 1)
+            reply = await bank.client.submit(bodies, FINAL, 20_000)
             if not reply.bundles:
                 raise ScriptError(f"a payment has no receipt (HTTP {reply.status}): {reply.rows}")
             bundle = BUNDLE.decode(reply.bundles[0])
-            verifier, receipt = Verifier(self.press.genesis), receipt_of(raws[0], bundle.block, bundle.items[0])  # fmt: skip
-            began = time.perf_counter()
+            verifier, receipt = Verifier(self.factory.genesis), build_receipt(bodies[0], bundle.block, bundle.items[0])  # fmt: skip
+            started_s = time.perf_counter()
             verdict = verifier.receipt(receipt)
-            times.append(1000 * (time.perf_counter() - began))
+            times_ms.append(1000 * (time.perf_counter() - started_s))
             if not verdict.ok:
                 raise ScriptError(f"a receipt failed verification: {verdict.checks[-1]}")
-        return {"p50_ms": percentile(times, 50), "max_ms": max(times)}
+        return {"p50_ms": percentile(times_ms, 50), "max_ms": max(times_ms)}
 
     async def paced(self, seconds: float, rate: int) -> dict[str, Any]:
         """Send `rate` single payments per second to the nodes in turn, and return the latency from
@@ -272,23 +289,25 @@ class Load:
         """
         await self.connect(PACED_CONNECTIONS)
         latencies: list[float] = []
-        tally = Tally()
+        tally = ResponseTally()
         async with asyncio.TaskGroup() as group:
-            began = time.monotonic()
+            started_s = time.monotonic()
             for number in range(int(seconds * rate)):
-                await asyncio.sleep(max(0.0, began + number / rate - time.monotonic()))
+                await asyncio.sleep(max(0.0, started_s + number / rate - time.monotonic()))
                 bank = self.banks[number % len(self.banks)]
-                group.create_task(self._one(bank, tally, latencies))
-        return tally.facts() | {
+                group.create_task(self._submit_single(bank, tally, latencies))
+        return tally.to_dict() | {
             "p50_ms": percentile(latencies, 50),
             "p99_ms": percentile(latencies, 99),
         }
 
-    async def _one(self, bank: Bank, tally: Tally, latencies: list[float]) -> None:
-        began = time.monotonic()
-        with counted(tally):
-            tally.read(await bank.pool.submit(take(bank, 1), FINAL, 20_000))
-            latencies.append(1000 * (time.monotonic() - began))
+    async def _submit_single(
+        self, bank: Bank, tally: ResponseTally, latencies: list[float]
+    ) -> None:
+        started_s = time.monotonic()
+        with count_lost_calls(tally):
+            tally.record_reply(await bank.pool.submit(take_presigned(bank, 1), FINAL, 20_000))
+            latencies.append(1000 * (time.monotonic() - started_s))
 
     async def steady(self, seconds: float, rate: int, batch: int, dead: str) -> dict[str, Any]:
         """Send `rate` payments per second in batches, and return the longest pauses between new
@@ -297,86 +316,90 @@ class Load:
         It prints `began` when it starts. The caller kills the node `dead` one second later, and no
         payments are sent to that node from then on.
         """
-        tally = Tally()
+        tally = ResponseTally()
         print(json.dumps({"began": True}), flush=True)
-        began = time.monotonic()
+        started_s = time.monotonic()
         async with asyncio.TaskGroup() as group:
             for number in range(int(seconds * rate / batch)):
-                await asyncio.sleep(max(0.0, began + number * batch / rate - time.monotonic()))
+                await asyncio.sleep(max(0.0, started_s + number * batch / rate - time.monotonic()))
                 bank = self.banks[number % len(self.banks)]
-                if not (bank.name == dead and time.monotonic() > began + 0.9):
-                    group.create_task(self._batch(bank, batch, tally))
-        pauses = tally.longest_pauses_ms(began + 0.9)
-        return tally.facts() | {"pauses_ms": pauses}
+                if not (bank.name == dead and time.monotonic() > started_s + 0.9):
+                    group.create_task(self._submit_batch(bank, batch, tally))
+        pauses = tally.longest_pauses_ms(started_s + 0.9)
+        return tally.to_dict() | {"pauses_ms": pauses}
 
-    async def _batch(self, bank: Bank, batch: int, tally: Tally) -> None:
-        with counted(tally):
-            tally.read(await bank.client.submit(take(bank, batch), FINAL, 15_000))
+    async def _submit_batch(self, bank: Bank, batch_size: int, tally: ResponseTally) -> None:
+        with count_lost_calls(tally):
+            tally.record_reply(
+                await bank.client.submit(take_presigned(bank, batch_size), FINAL, 15_000)
+            )
 
     async def flood(self, seconds: float, rate: int, batch: int) -> dict[str, Any]:
         """Submit `rate` payments per second regardless of the responses, resubmitting those that
         are refused.
         """
-        tally = Tally()
-        began = time.monotonic()
-        waiting: set[asyncio.Task[None]] = set()
+        tally = ResponseTally()
+        started_s = time.monotonic()
+        pending_tasks: set[asyncio.Task[None]] = set()
         number = 0
-        while time.monotonic() < began + seconds:
+        while time.monotonic() < started_s + seconds:
             bank = self.banks[number % len(self.banks)]
-            raws = take(bank, batch)
-            if raws:
-                task = asyncio.create_task(self._offer(bank, raws, tally))
-                waiting.add(task)
-                task.add_done_callback(waiting.discard)
+            bodies = take_presigned(bank, batch)
+            if bodies:
+                task = asyncio.create_task(self._submit_and_requeue(bank, bodies, tally))
+                pending_tasks.add(task)
+                task.add_done_callback(pending_tasks.discard)
             number += 1
-            await asyncio.sleep(max(0.0, began + number * batch / rate - time.monotonic()))
-        ended = time.monotonic()
-        offered_per_s = number * batch / (ended - began)
-        recovery_ms = await self._probe_ms()
-        await asyncio.gather(*waiting)
-        return tally.facts() | {"offered_per_s": offered_per_s, "recovery_ms": recovery_ms}
+            await asyncio.sleep(max(0.0, started_s + number * batch / rate - time.monotonic()))
+        ended_s = time.monotonic()
+        offered_per_s = number * batch / (ended_s - started_s)
+        recovery_ms = await self._measure_recovery_ms()
+        await asyncio.gather(*pending_tasks)
+        return tally.to_dict() | {"offered_per_s": offered_per_s, "recovery_ms": recovery_ms}
 
-    async def _probe_ms(self) -> float:
+    async def _measure_recovery_ms(self) -> float:
         """Return the milliseconds until a new client's payment is final, retrying while it is
         refused.
         """
-        bank, node = placed(self.network)[-1]
-        began = time.monotonic()
-        async with NodeClient.to(self.network, node, bank) as newcomer:
-            raws = [self._fresh(self.banks[-1])]
-            while time.monotonic() < began + 30:
-                reply = await newcomer.submit(raws, FINAL, 20_000)
+        bank, node = assign_banks_to_nodes(self.network)[-1]
+        started_s = time.monotonic()
+        async with NodeClient.for_node(self.network, node, bank) as client:
+            bodies = [self._sign_payment(self.banks[-1])]
+            while time.monotonic() < started_s + 30:
+                reply = await client.submit(bodies, FINAL, 20_000)
                 if reply.rows and reply.rows[0].state == FINAL:
                     break
                 await asyncio.sleep(0.02)
-        return 1000 * (time.monotonic() - began)
+        return 1000 * (time.monotonic() - started_s)
 
-    async def _offer(self, bank: Bank, raws: list[bytes], tally: Tally) -> None:
-        with counted(tally):
-            reply = await bank.client.submit(raws, FINAL, 20_000)
-            tally.read(reply)
+    async def _submit_and_requeue(
+        self, bank: Bank, bodies: list[bytes], tally: ResponseTally
+    ) -> None:
+        with count_lost_calls(tally):
+            reply = await bank.client.submit(bodies, FINAL, 20_000)
+            tally.record_reply(reply)
             if reply.status != 200:
-                tally.refused += len(raws)
-            bank.ready.extend(refused_of(raws, reply))
+                tally.refused += len(bodies)
+            bank.ready.extend(filter_refused(bodies, reply))
 
-    def _id(self) -> bytes:
-        return self._dice.randbytes(32)
-
-
-def take(bank: Bank, count: int) -> list[bytes]:
-    ready = bank.ready
-    return [ready.popleft() for _ in range(min(count, len(ready)))]
+    def _random_id(self) -> bytes:
+        return self._rng.randbytes(32)
 
 
-def refused_of(raws: list[bytes], reply: Reply) -> list[bytes]:
+def take_presigned(bank: Bank, count: int) -> list[bytes]:
+    presigned = bank.ready
+    return [presigned.popleft() for _ in range(min(count, len(presigned)))]
+
+
+def filter_refused(bodies: list[bytes], reply: Reply) -> list[bytes]:
     """Return the transactions that were not accepted and can be resubmitted."""
     if reply.status != 200:
-        return raws
-    return [raw for raw, row in zip(raws, reply.rows, strict=True) if row.state == REFUSED]
+        return bodies
+    return [raw for raw, row in zip(bodies, reply.rows, strict=True) if row.state == REFUSED]
 
 
 @contextlib.contextmanager
-def counted(tally: Tally) -> Iterator[None]:
+def count_lost_calls(tally: ResponseTally) -> Iterator[None]:
     """Count connection errors and timeouts as lost calls instead of raising them."""
     try:
         yield
@@ -391,7 +414,7 @@ def percentile(values: list[float], percent: int) -> float:
     )
 
 
-def placed(network: LocalNetwork) -> list[tuple[str, str]]:
+def assign_banks_to_nodes(network: LocalNetwork) -> list[tuple[str, str]]:
     """Return (bank, node) pairs. Each bank submits to its own node, or all submit to the only node
     of a single-node network.
     """
@@ -401,30 +424,30 @@ def placed(network: LocalNetwork) -> list[tuple[str, str]]:
         for letter in "abcd"
         if (network.folder / "tokens" / f"bank-{letter}.jwt").is_file()
     ]
-    return [(bank, members[at % len(members)]) for at, bank in enumerate(banks)]
+    return [(bank, members[index % len(members)]) for index, bank in enumerate(banks)]
 
 
-async def commands() -> AsyncIterator[dict[str, Any]]:
+async def read_commands() -> AsyncIterator[dict[str, Any]]:
     """Yield the commands from standard input, one JSON object per line."""
     while line := await asyncio.to_thread(sys.stdin.readline):
         yield json.loads(line)
 
 
-async def serve(kind: type[Load]) -> None:
+async def serve_commands(generator_type: type[LoadGenerator]) -> None:
     """Execute commands from standard input until it is closed."""
-    load = kind(LocalNetwork(Path(sys.argv[1])))
-    tune_collector()
-    async for command in commands():
+    generator = generator_type(LocalNetwork(Path(sys.argv[1])))
+    tune_garbage_collector()
+    async for command in read_commands():
         name = command.pop("do")
         if name == "sign":
-            result = load.sign(**command)
+            result = generator.sign(**command)
         else:
-            result = await getattr(load, name)(**command)
+            result = await getattr(generator, name)(**command)
         print(json.dumps(result), flush=True)
-    for bank in load.banks:
+    for bank in generator.banks:
         bank.pool.close()
         await bank.client.close()
 
 
 if __name__ == "__main__":
-    uvloop.run(serve(Load))
+    uvloop.run(serve_commands(LoadGenerator))

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from localnet.network import LocalNetwork, ScriptError
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 
 SCRIPTS = Path(__file__).resolve().parent.parent
 WARM_UP_S = 4
@@ -33,9 +33,9 @@ class BenchProcess:
     line.
     """
 
-    def __init__(self, module: str, *words: Path | str) -> None:
+    def __init__(self, module: str, *args: Path | str) -> None:
         # -P: do not import from the current directory
-        command = [sys.executable, "-P", "-m", module, *map(str, words)]
+        command = [sys.executable, "-P", "-m", module, *map(str, args)]
         self._name = module
         self._process = subprocess.Popen(
             command,
@@ -46,24 +46,24 @@ class BenchProcess:
         )
 
     def send(self, do: str, **options: Any) -> None:
-        pipe = present(self._process.stdin, "started without a pipe")
+        pipe = require_present(self._process.stdin, "started without a pipe")
         pipe.write(json.dumps({"do": do, **options}) + "\n")
         pipe.flush()
 
-    def answer(self) -> dict[str, Any]:
-        line = present(self._process.stdout, "started without a pipe").readline()
+    def read_reply(self) -> dict[str, Any]:
+        line = require_present(self._process.stdout, "started without a pipe").readline()
         if not line:
             status = self._process.wait()
             raise ScriptError(f"{self._name} exited with status {status}; see its output above")
         return dict(json.loads(line))
 
     @property
-    def runs(self) -> bool:
+    def is_running(self) -> bool:
         return self._process.poll() is None
 
     def ask(self, do: str, **options: Any) -> dict[str, Any]:
         self.send(do, **options)
-        return self.answer()
+        return self.read_reply()
 
     def close(self) -> None:
         if self._process.stdin is not None:
@@ -75,7 +75,7 @@ class BenchProcess:
             self._process.wait()
 
 
-class Loader(BenchProcess):
+class LoadProcess(BenchProcess):
     """The load generator subprocess."""
 
     def __init__(self, network: LocalNetwork) -> None:
@@ -83,7 +83,7 @@ class Loader(BenchProcess):
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class MetricsSnapshot:
     """A snapshot of every node's CPU time and metrics."""
 
     at_s: float
@@ -91,14 +91,14 @@ class Reading:
     metrics: dict[str, dict[str, float]]
 
     @classmethod
-    def of(cls, network: LocalNetwork) -> "Reading":
+    def of(cls, network: LocalNetwork) -> "MetricsSnapshot":
         names = list(network.running)
-        metrics = {name: network.metrics(name) for name in names}
+        metrics = {name: network.fetch_metrics(name) for name in names}
         return cls(time.monotonic(), {name: network.cpu_s(name) for name in names}, metrics)
 
 
 @dataclass(frozen=True, slots=True)
-class Sustained:
+class ThroughputResult:
     """Throughput and per-node CPU cost between two readings."""
 
     settled_per_s: float
@@ -113,51 +113,51 @@ class Sustained:
         return self.cpu_us_per_tx_per_node / self.signature_check_us
 
     @classmethod
-    def between(cls, first: Reading, last: Reading) -> "Sustained":
-        def grown(name: str, metric: str) -> float:
+    def from_snapshots(cls, first: MetricsSnapshot, last: MetricsSnapshot) -> "ThroughputResult":
+        def metric_delta(name: str, metric: str) -> float:
             return last.metrics[name][metric] - first.metrics[name][metric]
 
         names = list(first.cpu_s)
-        settled = {name: grown(name, "tallystick_settled_total") for name in names}
+        settled = {name: metric_delta(name, "tallystick_settled_total") for name in names}
         if min(settled.values()) <= 0:
             raise ScriptError(f"nothing was settled during the measurement: {settled}")
-        cpu = sum((last.cpu_s[name] - first.cpu_s[name]) / settled[name] for name in names)
-        samples = sum(grown(name, "tallystick_sampled_signatures_total") for name in names)
+        cpu_per_tx_s = sum((last.cpu_s[name] - first.cpu_s[name]) / settled[name] for name in names)
+        samples = sum(metric_delta(name, "tallystick_sampled_signatures_total") for name in names)
         sampled_s = sum(
-            grown(name, "tallystick_sampled_signature_cpu_seconds_total") for name in names
+            metric_delta(name, "tallystick_sampled_signature_cpu_seconds_total") for name in names
         )
-        checked = sum(grown(name, "tallystick_checked_total") for name in names)
-        checked_s = sum(grown(name, "tallystick_check_cpu_seconds_total") for name in names)
+        checked = sum(metric_delta(name, "tallystick_checked_total") for name in names)
+        checked_s = sum(metric_delta(name, "tallystick_check_cpu_seconds_total") for name in names)
         return cls(
             sorted(settled.values())[len(names) // 3] / (last.at_s - first.at_s),
-            1e6 * cpu / len(names),
+            1e6 * cpu_per_tx_s / len(names),
             1e6 * sampled_s / samples if samples else float("nan"),
             1e6 * checked_s / checked if checked else float("nan"),
         )
 
 
-def sustained(
+def measure_throughput(
     network: LocalNetwork,
-    load: Loader,
+    loader: LoadProcess,
     seconds: float,
-    batch: int,
+    batch_size: int,
     rate_max: int,
     warm_up_s: float = WARM_UP_S,
     in_flight: int = IN_FLIGHT,
-) -> tuple[Sustained, dict[str, Any]]:
+) -> tuple[ThroughputResult, dict[str, Any]]:
     """Warm up, then measure for `seconds` under full load, with `in_flight` requests per bank."""
-    whole_s = warm_up_s + seconds + 1
-    load.ask("stock", count=int(rate_max * whole_s))
-    load.ask("connect", count=in_flight)
-    load.send("saturate", seconds=whole_s, in_flight=in_flight, batch=batch)
+    total_s = warm_up_s + seconds + 1
+    loader.ask("stock", count=int(rate_max * total_s))
+    loader.ask("connect", count=in_flight)
+    loader.send("saturate", seconds=total_s, in_flight=in_flight, batch=batch_size)
     time.sleep(warm_up_s)
-    first = Reading.of(network)
+    first = MetricsSnapshot.of(network)
     time.sleep(seconds)
-    last = Reading.of(network)
-    return Sustained.between(first, last), load.answer()
+    last = MetricsSnapshot.of(network)
+    return ThroughputResult.from_snapshots(first, last), loader.read_reply()
 
 
-def machine() -> dict[str, Any]:
+def describe_machine() -> dict[str, Any]:
     return {
         "cores": len(os.sched_getaffinity(0)),
         "python": platform.python_version(),

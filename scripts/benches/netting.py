@@ -23,29 +23,31 @@ SIZES: Final = ((5, 40), (10, 100), (10, 300), (20, 1_000))
 LIQUIDITY_PERCENTS: Final = (10, 50)
 
 
-class Case(NamedTuple):
+class NettingCase(NamedTuple):
     """Banks' opening balances, and their queued payments as (debtor, creditor, minor units)."""
 
     opening_minor: list[int]
     payments: list[tuple[int, int, int]]
 
 
-def generate_case(seed: int, banks: int, payments: int, liquidity_percent: int) -> Case:
+def generate_case(
+    seed: int, bank_count: int, payment_count: int, liquidity_percent: int
+) -> NettingCase:
     """Return random payments of log-normal amounts.
 
     Each bank has `liquidity_percent` of its net outflow, so at 100 all payments can settle.
     """
-    rng, outflows, queued = Random(seed), [0] * banks, []
-    for _ in range(payments):
-        debtor, creditor = rng.sample(range(banks), 2)
+    rng, outflows, queued = Random(seed), [0] * bank_count, []
+    for _ in range(payment_count):
+        debtor, creditor = rng.sample(range(bank_count), 2)
         amount_minor = int(rng.lognormvariate(8, 1)) + 1
         queued.append((debtor, creditor, amount_minor))
         outflows[debtor] += amount_minor
         outflows[creditor] -= amount_minor
-    return Case([max(0, outflow) * liquidity_percent // 100 for outflow in outflows], queued)
+    return NettingCase([max(0, outflow) * liquidity_percent // 100 for outflow in outflows], queued)
 
 
-def bound_optimum(case: Case, nodes_max: int) -> tuple[int, int]:
+def solve_optimum(case: NettingCase, nodes_max: int) -> tuple[int, int]:
     """Return the value of the solver's best set, and its proven upper bound on any set's value."""
     amounts = np.array([amount_minor for _, _, amount_minor in case.payments])
     outflows = np.zeros((len(case.opening_minor), len(amounts)))
@@ -61,28 +63,29 @@ def bound_optimum(case: Case, nodes_max: int) -> tuple[int, int]:
     return round(-result.fun), round(-result.mip_dual_bound)
 
 
-def settle_case(case: Case) -> tuple[int, int]:
+def settle_case(case: NettingCase) -> tuple[int, int]:
     """Return the value that the ledger settles, and the blocks until its last settlement."""
     ledger = SimulatedLedger(case.opening_minor)
     instructions = [
         replace(
-            ledger.instruction(number, DayPayment(0, *payment)), earliest_ms=START_MS + BLOCK_MS
+            ledger.build_instruction(number, DayPayment(0, *payment)),
+            earliest_ms=START_MS + BLOCK_MS,
         )
         for number, payment in enumerate(case.payments, start=len(case.opening_minor))
     ]
     ledger.execute(instructions, 0)
     value_minor = last_block = block = 0
     while (result := ledger.execute([], (block := block + 1) * BLOCK_MS)[0]).passes:
-        value_minor += sum(sum(ended.moved) for ended in result.ended)
+        value_minor += sum(sum(ended_payment.moved) for ended_payment in result.ended)
         last_block = block if result.ended else last_block
     return value_minor, last_block
 
 
-def describe_cases(cases: Sequence[Case], nodes_max: int) -> str:
+def format_case_results(cases: Sequence[NettingCase], nodes_max: int) -> str:
     """Return the table cells for cases of one size."""
     shares, gaps, blocks = [], [], []
     for case in cases:
-        best_minor, bound_minor = bound_optimum(case, nodes_max)
+        best_minor, bound_minor = solve_optimum(case, nodes_max)
         value_minor, last_block = settle_case(case)
         shares.append(value_minor / bound_minor if bound_minor else 1.0)
         gaps.append(1 - best_minor / bound_minor if bound_minor else 0.0)
@@ -102,6 +105,6 @@ def main(words: list[str]) -> int:
     for banks, payments in SIZES:
         for percent in LIQUIDITY_PERCENTS:
             cases = [generate_case(seed, banks, payments, percent) for seed in range(options.cases)]
-            cells = describe_cases(cases, options.nodes)
+            cells = format_case_results(cases, options.nodes)
             print(f"{banks:5}{payments:10}{percent:10}%{cells}", flush=True)
     return 0

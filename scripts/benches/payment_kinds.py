@@ -16,19 +16,25 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any
 
-from tallystick.contracts import Account, BlockInput, check_block, execute_block, first_state
+from tallystick.contracts import (
+    Account,
+    BlockInput,
+    build_genesis_state,
+    check_block,
+    execute_block,
+)
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.contracts.upgrade import records_of
+from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.wire.eip712 import Digester, Domain
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
 from tallystick.network.wire.transactions import Payment, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import body_ids, encode
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
-from vectors.examples import CREATED_MS, Network, spend_key, witness_of
+from vectors.examples import CREATED_MS, ExampleNetwork, make_spend_key, sign_digest
 
 PAYMENTS = 2_000
 PAYERS = 200
@@ -52,15 +58,25 @@ class InMemoryState:
     records: dict[bytes, bytes | None] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        self.network = Network()
-        first = first_state(self.network.genesis)
-        members = MEMBERSHIP.decode(present(first.records[MEMBERS_KEY], "members"))
-        self.records = {**first.records, **records_of(LEVELS[self.level], members)}
-        banks, money = [ParticipantId(2 + at % 2) for at in range(PAYERS)], (("USD", 10**9),)
-        self.names = [account_id(self.network.chain, banks[at], 1 + at) for at in range(PAYERS)]
-        for at, name in enumerate(self.names):
-            key = spend_key(1 + at).public_key.format()
-            self.accounts[name] = Account(banks[at], 1 + at, 0, 1, (key,), money, seed=bytes(16))
+        self.network = ExampleNetwork()
+        genesis_state = build_genesis_state(self.network.genesis)
+        members = MEMBERSHIP.decode(require_present(genesis_state.records[MEMBERS_KEY], "members"))
+        self.records = {
+            **genesis_state.records,
+            **build_upgrade_records(LEVELS[self.level], members),
+        }
+        banks, balances = (
+            [ParticipantId(2 + index % 2) for index in range(PAYERS)],
+            (("USD", 10**9),),
+        )
+        self.account_ids = [
+            account_id(self.network.chain, banks[index], 1 + index) for index in range(PAYERS)
+        ]
+        for index, account in enumerate(self.account_ids):
+            key = make_spend_key(1 + index).public_key.format()
+            self.accounts[account] = Account(
+                banks[index], 1 + index, 0, 1, (key,), balances, seed=bytes(16)
+            )
 
     def account(self, account: bytes, /) -> Account | None:
         return self.accounts.get(account)
@@ -68,97 +84,104 @@ class InMemoryState:
     def record(self, key: bytes, /) -> bytes | None:
         return self.records.get(key)
 
-    def taken(self, _keys: AbstractSet[bytes], _since_ms: int, /) -> dict[bytes, bytes]:
+    def find_used_ids(self, _keys: AbstractSet[bytes], _since_ms: int, /) -> dict[bytes, bytes]:
         return {}
 
-    def rejected_without_id(self, _body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
+    def find_rejected_without_id(self, _body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
         return frozenset()
 
-    def consumed(self, _start_ms: int, _begin: int, _end: int, /) -> Sequence[bytes]:
+    def read_window_entries(self, _start_ms: int, _begin: int, _end: int, /) -> Sequence[bytes]:
         return ()
 
     def payments(self, kind: type[Transaction]) -> list[bytes]:
         """Return signed payments of the given kind. Payers, payees and amounts are the same for
         every kind.
         """
-        draw, chain = Random(1), self.network.chain
+        rng, chain = Random(1), self.network.chain
         digest = Digester(Domain(chain, self.network.hash)).digest
-        raws = []
+        bodies = []
         for number in range(PAYMENTS):
-            payer, payee = draw.sample(range(PAYERS), 2)
-            own: dict[str, Any] = (
+            payer, payee = rng.sample(range(PAYERS), 2)
+            kind_fields: dict[str, Any] = (
                 {"settle_by_ms": 0} if kind is Transfer else {"priority": 0, "request": bytes(32)}
             )
-            draft: dict[str, Any] = {
+            common_fields: dict[str, Any] = {
                 "chain": chain,
                 "lane": 0,
-                "account": AccountId(self.names[payer]),
+                "account": AccountId(self.account_ids[payer]),
                 "id": PaymentId(number.to_bytes(32, "big")),
                 "valid_until_ms": CREATED_MS + 30_000,
                 "payload_root": bytes(32),
-                "creditor": AccountId(self.names[payee]),
+                "creditor": AccountId(self.account_ids[payee]),
                 "asset": "USD",
-                "amount_minor": draw.randint(1, 500),
+                "amount_minor": rng.randint(1, 500),
             }
-            unsigned = kind(**draft, **own)
-            signed = (witness_of(1 + payer, digest(unsigned)),)
-            raws.append(encode(kind(**draft, **own, witnesses=signed)))
-        return raws
+            unsigned = kind(**common_fields, **kind_fields)
+            witnesses = (sign_digest(1 + payer, digest(unsigned)),)
+            bodies.append(encode(kind(**common_fields, **kind_fields, witnesses=witnesses)))
+        return bodies
 
     def block(self, bodies: Sequence[CheckedBody]) -> BlockInput:
         genesis = self.network.genesis
-        place = self.network.chain, 0, 1, CREATED_MS + 1_000
-        return BlockInput(*place, genesis.engine, genesis.parameters, bodies)
+        block_fields = self.network.chain, 0, 1, CREATED_MS + 1_000
+        return BlockInput(*block_fields, genesis.engine, genesis.parameters, bodies)
 
 
-def measured(case: Callable[[], object]) -> float:
-    """Run `case` and return its CPU time per payment in microseconds."""
-    began = time.process_time()
-    case()
-    return (time.process_time() - began) * 1e6 / PAYMENTS
+def measure_cpu_us(run_case: Callable[[], object]) -> float:
+    """Run `run_case` and return its CPU time per payment in microseconds."""
+    started_s = time.process_time()
+    run_case()
+    return (time.process_time() - started_s) * 1e6 / PAYMENTS
 
 
 def main(words: list[str]) -> int:
     parser = argparse.ArgumentParser(prog="bench kinds", description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=40, help="number of measurements per case")
     rounds = parser.parse_args(words).rounds
-    towns = {name: InMemoryState(level) for name, (level, _) in CASES.items()}
-    raws = {name: towns[name].payments(kind) for name, (_, kind) in CASES.items()}
-    checker = BodyChecker(Network().genesis)
+    states = {name: InMemoryState(level) for name, (level, _) in CASES.items()}
+    payments = {name: states[name].payments(kind) for name, (_, kind) in CASES.items()}
+    checker = BodyChecker(ExampleNetwork().genesis)
     blocks = {}
-    for name, mine in raws.items():
-        bodies = [each for each in checker.check_all(mine, body_ids(mine)) if isinstance(each, CheckedBody)]  # fmt: skip
-        blocks[name] = towns[name].block(bodies)
-    admitted: dict[str, list[float]] = {name: [] for name in CASES}
-    executed: dict[str, list[float]] = {name: [] for name in CASES}
+    for name, case_payments in payments.items():
+        bodies = [body for body in checker.check_all(case_payments, body_ids(case_payments)) if isinstance(body, CheckedBody)]  # fmt: skip
+        blocks[name] = states[name].block(bodies)
+    admission_us: dict[str, list[float]] = {name: [] for name in CASES}
+    execution_us: dict[str, list[float]] = {name: [] for name in CASES}
 
-    def execute(name: str) -> None:
-        fault = check_block(towns[name], blocks[name])
-        result = execute_block(towns[name], blocks[name])
-        if fault is not None or len(result.reasons) != PAYMENTS or any(result.reasons):
+    def execute_case(name: str) -> None:
+        error = check_block(states[name], blocks[name])
+        result = execute_block(states[name], blocks[name])
+        if error is not None or len(result.reasons) != PAYMENTS or any(result.reasons):
             raise SystemExit(f"{name}: some payments did not settle")
 
     gc.disable()
-    for at in range(rounds):
-        for name in list(CASES)[:: 1 if at % 2 else -1]:
-            executed[name].append(measured(lambda name=name: execute(name)))  # type: ignore[misc]
-            if at % 8 == 0:  # dominated by signature checks, which vary little
-                mine = raws[name]
-                ids = body_ids(mine)
-                admitted[name].append(measured(lambda m=mine, i=ids: checker.check_all(m, i)))  # type: ignore[misc]
+    for round_number in range(rounds):
+        for name in list(CASES)[:: 1 if round_number % 2 else -1]:
+            execution_us[name].append(measure_cpu_us(lambda name=name: execute_case(name)))  # type: ignore[misc]
+            if round_number % 8 == 0:  # dominated by signature checks, which vary little
+                case_payments = payments[name]
+                ids = body_ids(case_payments)
+                admission_us[name].append(
+                    measure_cpu_us(
+                        lambda batch=case_payments, batch_ids=ids: checker.check_all(
+                            batch, batch_ids
+                        )
+                    )
+                )  # type: ignore[misc]
         gc.collect()
-    first = next(iter(CASES))
+    first_case = next(iter(CASES))
     print(f"CPU time per payment in µs, over {PAYMENTS} payments (in brackets: paired ratio)")
     for name in CASES:
-        baseline = BASELINES.get(name, first)
-        cells = [_cell(times, name, baseline) for times in (admitted, executed)]
+        baseline = BASELINES.get(name, first_case)
+        cells = [_format_cell(times, name, baseline) for times in (admission_us, execution_us)]
         print(f"{name:18} admitted {cells[0]}   executed {cells[1]}   baseline: {baseline}")
     return 0
 
 
-def _cell(times: dict[str, list[float]], name: str, first: str) -> str:
-    """Format a case's median time, and the median of its paired ratios to the case `first`."""
+def _format_cell(times: dict[str, list[float]], name: str, baseline: str) -> str:
+    """Format a case's median time, and the median of its paired ratios to the case `baseline`."""
     ratio = statistics.median(
-        mine / other for mine, other in zip(times[name], times[first], strict=True)
+        case_us / baseline_us
+        for case_us, baseline_us in zip(times[name], times[baseline], strict=True)
     )
     return f"{statistics.median(times[name]):6.2f} ({ratio:.3f})"

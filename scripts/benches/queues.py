@@ -20,15 +20,15 @@ from benches.controlled_ledger import (
     HOUR_MS,
     NETWORK,
     BenchLedger,
-    body_of,
+    build_checked_body,
+    build_random_transfers,
     measure_rounds,
-    transfers,
 )
 from benches.payment_kinds import PAYMENTS
 from tallystick.contracts import Account, BlockResult
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import Instruction, Leg, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.node.core.events import CheckedBody
@@ -50,58 +50,69 @@ CASES: Final[dict[str, tuple[int, Callable[[Random], int] | None]]] = {
 
 def add_banks(bench: BenchLedger, count: int) -> list[bytes]:
     """Add the root accounts of banks without funds, and return their ids."""
-    model = present(bench.ledger.account(bench.names[0]), "the benchmark has no accounts")
+    template_account = require_present(
+        bench.ledger.account(bench.account_ids[0]), "the benchmark has no accounts"
+    )
     roots: dict[bytes, Account] = {
-        NETWORK.account(bank): replace(model, participant=bank, serial=0, balances=())
+        NETWORK.account(bank): replace(template_account, participant=bank, serial=0, balances=())
         for bank in range(FIRST_BANK, FIRST_BANK + count)
     }
-    bench.ledger.state.begin(BlockResult(roots, {}, [], [], {}, [], {}))
+    bench.ledger.state.initialize(BlockResult(roots, {}, [], [], {}, [], {}))
     bench.store.write([bench.ledger.rows.drain()])
     return list(roots)
 
 
-def fill(bench: BenchLedger, roots: list[bytes], amount: Callable[[Random], int]) -> None:
+def fill_queues(
+    bench: BenchLedger, roots: list[bytes], draw_amount: Callable[[Random], int]
+) -> None:
     """Fill every bank's queue. Each bank pays only later ones, so nothing offsets."""
-    draw, now_ms, half = Random(2), CREATED_MS + 500, bounds.QUEUE_PAYMENTS_MAX // 2
+    rng, now_ms, batch_size = Random(2), CREATED_MS + 500, bounds.QUEUE_PAYMENTS_MAX // 2
     terms = {"options": InstructionOption.MAY_QUEUE.value, "settle_by_ms": now_ms + HOUR_MS}
-    for at, root in [*enumerate(roots)] * 2:
-        payees = [*roots[at + 1 :], bench.names[0]]
-        legs = [Leg(root, draw.choice(payees), "USD", amount(draw)) for _ in range(half)]  # type: ignore[arg-type]  # the ids are plain bytes
-        bodies = [body_of(Instruction, root, draw.randbytes(32), now_ms, legs=(leg,), **terms) for leg in legs]  # fmt: skip
-        outcomes = bench.append(bodies, now_ms)[1].outcomes
-        if any(OUTCOME.decode_own(each).status != Status.QUEUED for each in outcomes):
+    for index, root in [*enumerate(roots)] * 2:
+        payees = [*roots[index + 1 :], bench.account_ids[0]]
+        legs = [Leg(root, rng.choice(payees), "USD", draw_amount(rng)) for _ in range(batch_size)]  # type: ignore[arg-type]  # the ids are plain bytes
+        bodies = [build_checked_body(Instruction, root, rng.randbytes(32), now_ms, legs=(leg,), **terms) for leg in legs]  # fmt: skip
+        outcomes = bench.append_block(bodies, now_ms)[1].outcomes
+        if any(OUTCOME.decode_trusted(encoded).status != Status.QUEUED for encoded in outcomes):
             raise SystemExit("a payment was not queued")
 
 
-def measure(
+def measure_cases(
     benches: dict[str, BenchLedger], roots: list[bytes], rounds: int, block_ms: int
 ) -> tuple[dict[str, list[float]], float]:
     """Return each case's ledger cost per round, and the cost of admission, in µs per payment."""
-    names = benches[BASELINE].names
+    account_ids = benches[BASELINE].account_ids
 
-    def block_of(draw: Random, at: int) -> tuple[list[CheckedBody], int]:
-        now_ms, cent = CREATED_MS + 2_000 + block_ms * at, {"asset": "USD", "amount_minor": 1}
-        bodies = transfers(draw, names, PAYMENTS - len(roots), now_ms) + [
-            body_of(Transfer, names[0], draw.randbytes(32), now_ms, creditor=root, **cent)
+    def build_block(rng: Random, round_number: int) -> tuple[list[CheckedBody], int]:
+        now_ms, cent = (
+            CREATED_MS + 2_000 + block_ms * round_number,
+            {"asset": "USD", "amount_minor": 1},
+        )
+        bodies = build_random_transfers(rng, account_ids, PAYMENTS - len(roots), now_ms) + [
+            build_checked_body(
+                Transfer, account_ids[0], rng.randbytes(32), now_ms, creditor=root, **cent
+            )
             for root in roots
         ]
         return bodies, now_ms
 
-    return measure_rounds(benches, rounds, block_of)
+    return measure_rounds(benches, rounds, build_block)
 
 
-def report(
+def print_report(
     benches: dict[str, BenchLedger], costs: dict[str, list[float]], admission_us: float
 ) -> None:
     print(f"CPU time per Transfer in µs. Admission costs {admission_us:.1f} in every case.")
     print(f"{'case':30}{'ledger':>8}{'rate':>8}{'with admission':>16}{'passes':>8}{'slowest block':>15}")  # fmt: skip
     base_us = statistics.fmean(costs[BASELINE])
-    for name, each in costs.items():
-        own_us, passes = statistics.fmean(each), benches[name].ledger.state.netting_totals
-        alone, whole = ((base_us + fixed) / (own_us + fixed) for fixed in (0.0, admission_us))
+    for name, round_costs in costs.items():
+        case_us, passes = statistics.fmean(round_costs), benches[name].ledger.state.netting_totals
+        ledger_ratio, total_ratio = (
+            (base_us + fixed_us) / (case_us + fixed_us) for fixed_us in (0.0, admission_us)
+        )
         print(
-            f"{name:30}{own_us:8.1f}{alone:8.3f}{whole:16.3f}{passes['USD', 'passes']:8}"
-            f"{max(each) * PAYMENTS / 1_000:12.0f} ms"
+            f"{name:30}{case_us:8.1f}{ledger_ratio:8.3f}{total_ratio:16.3f}{passes['USD', 'passes']:8}"
+            f"{max(round_costs) * PAYMENTS / 1_000:12.0f} ms"
         )
 
 
@@ -117,11 +128,11 @@ def main(words: list[str]) -> int:
         parser.error("every option must be at least 1, and --banks at most 1,000")
     with tempfile.TemporaryDirectory(prefix="tallystick-queues-") as folder, ExitStack() as stack:
         benches, roots = {}, []
-        for name, (level, amount) in CASES.items():
+        for name, (level, draw_amount) in CASES.items():
             benches[name] = bench = BenchLedger(Path(folder, name), level, ACCOUNTS)
             stack.enter_context(closing(bench.store))
             roots = add_banks(bench, options.banks)
-            if amount is not None:
-                fill(bench, roots, amount)
-        report(benches, *measure(benches, roots, options.rounds, options.block_ms))
+            if draw_amount is not None:
+                fill_queues(bench, roots, draw_amount)
+        print_report(benches, *measure_cases(benches, roots, options.rounds, options.block_ms))
     return 0

@@ -16,17 +16,17 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.runner import show
+from benches.runner import run_and_report
 from localnet.certified_month import generate_month
-from localnet.network import ScriptError, tallystick
+from localnet.network import ScriptError, tallystick_command
 
-VERIFY, ONE, TWO = "ledger verify", "replay, 1 worker", "replay, 2 workers"
+VERIFY, ONE_WORKER, TWO_WORKERS = "ledger verify", "replay, 1 worker", "replay, 2 workers"
 COMMANDS = {
     VERIFY: ("ledger", "verify", "--depth", "execute"),
-    ONE: ("audit", "replay", "--workers", "1"),
-    TWO: ("audit", "replay", "--workers", "2"),
+    ONE_WORKER: ("audit", "replay", "--workers", "1"),
+    TWO_WORKERS: ("audit", "replay", "--workers", "2"),
 }
-ONE_BLOCK = (*COMMANDS[ONE], "--to", "1")
+REPLAY_ONE_BLOCK = (*COMMANDS[ONE_WORKER], "--to", "1")
 SEGMENT_DAYS = 4
 
 
@@ -35,36 +35,40 @@ def _children_cpu_s() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
-def _timed(words: tuple[str, ...], config: Path) -> dict[str, float]:
-    command = tallystick(*words, "--config", str(config), "--json")
-    began_s, began_cpu_s = time.monotonic(), _children_cpu_s()
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    seconds, cpu_s = time.monotonic() - began_s, _children_cpu_s() - began_cpu_s
-    if done.returncode:
-        raise ScriptError(f"{' '.join(words)} failed:\n{done.stdout}{done.stderr}")
-    report = json.loads(done.stdout)
+def _time_command(args: tuple[str, ...], config: Path) -> dict[str, float]:
+    command = tallystick_command(*args, "--config", str(config), "--json")
+    started_s, started_cpu_s = time.monotonic(), _children_cpu_s()
+    completed = subprocess.run(command, capture_output=True, text=True, check=False)
+    seconds, cpu_s = time.monotonic() - started_s, _children_cpu_s() - started_cpu_s
+    if completed.returncode:
+        raise ScriptError(f"{' '.join(args)} failed:\n{completed.stdout}{completed.stderr}")
+    report = json.loads(completed.stdout)
     return {
         "transactions": report["transactions"],
         "seconds": seconds,
         "cpu_seconds": cpu_s,
-        "segment_cpu_seconds": sum(each["cpu_seconds"] for each in report.get("segments", ())),
+        "segment_cpu_seconds": sum(
+            segment["cpu_seconds"] for segment in report.get("segments", ())
+        ),
     }
 
 
-def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     """Generate a history, and time each command on it. Of several rounds, each command's median
     run counts. Startup is the time to replay one block.
     """
     segments = -(-options.days // SEGMENT_DAYS)
     month = generate_month(folder / "network", options.people, options.days, segments)
-    _timed(ONE_BLOCK, month.config)  # the first open also recovers the database's log
-    startup_s = _timed(ONE_BLOCK, month.config)["seconds"]
+    _time_command(REPLAY_ONE_BLOCK, month.config)  # the first open also recovers the database's log
+    startup_s = _time_command(REPLAY_ONE_BLOCK, month.config)["seconds"]
     rounds = [
-        {name: _timed(words, month.config) for name, words in COMMANDS.items()}
+        {name: _time_command(args, month.config) for name, args in COMMANDS.items()}
         for _ in range(options.rounds)
     ]
     runs = {
-        name: sorted((each[name] for each in rounds), key=itemgetter("seconds"))[len(rounds) // 2]
+        name: sorted((round_results[name] for round_results in rounds), key=itemgetter("seconds"))[
+            len(rounds) // 2
+        ]
         for name in COMMANDS
     }
     if len({run["transactions"] for run in runs.values()}) != 1:
@@ -72,19 +76,20 @@ def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     for run in runs.values():
         run["ratio"] = runs[VERIFY]["seconds"] / run["seconds"]
         run["cpu_ratio"] = runs[VERIFY]["cpu_seconds"] / run["cpu_seconds"]
-    one_s, two_s = runs[ONE]["seconds"], runs[TWO]["seconds"]
+    one_worker_s, two_workers_s = runs[ONE_WORKER]["seconds"], runs[TWO_WORKERS]["seconds"]
     return {
         "runs": runs,
         "startup_seconds": startup_s,
-        "speed_up": one_s / two_s,
-        "speed_up_after_startup": (one_s - startup_s) / (two_s - startup_s),
-        "contention": runs[TWO]["segment_cpu_seconds"] / runs[ONE]["segment_cpu_seconds"],
+        "speed_up": one_worker_s / two_workers_s,
+        "speed_up_after_startup": (one_worker_s - startup_s) / (two_workers_s - startup_s),
+        "contention": runs[TWO_WORKERS]["segment_cpu_seconds"]
+        / runs[ONE_WORKER]["segment_cpu_seconds"],
     }
 
 
-def table(result: dict[str, Any]) -> Table:
+def build_table(result: dict[str, Any]) -> Table:
     """Return the rates, and their ratios to those of `ledger verify`."""
-    shown = Table(
+    table = Table(
         "command", "per second", "ratio", "per CPU second", "CPU ratio", "cores used",
         title=f"Re-executing {result['runs'][VERIFY]['transactions']:,} transactions",
         caption=f"Two workers are {result['speed_up']:.2f} times as fast as one, and "
@@ -92,7 +97,7 @@ def table(result: dict[str, Any]) -> Table:
         f"The same segments take {result['contention']:.2f} times the CPU on two busy cores.",
     )  # fmt: skip
     for name, run in result["runs"].items():
-        shown.add_row(
+        table.add_row(
             name,
             f"{run['transactions'] / run['seconds']:,.0f}",
             f"{run['ratio']:.2f}",
@@ -100,7 +105,7 @@ def table(result: dict[str, Any]) -> Table:
             f"{run['cpu_ratio']:.2f}",
             f"{run['cpu_seconds'] / run['seconds']:.2f}",
         )
-    return shown
+    return table
 
 
 def main(words: list[str]) -> int:
@@ -114,4 +119,4 @@ def main(words: list[str]) -> int:
         parser.error(
             f"--people must be at least 10, --days more than {SEGMENT_DAYS}, and --rounds at least 1"
         )
-    return show(measure, table, options)
+    return run_and_report(run_benchmark, build_table, options)

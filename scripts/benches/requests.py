@@ -15,71 +15,71 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.measurement import machine
-from benches.runner import show
+from benches.measurement import describe_machine
+from benches.runner import run_and_report
 from localnet.network import LocalNetwork, ScriptError
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.keys.signers import LocalSigner
 
-WARMING = 10
+WARM_UP_PAYMENTS = 10
 """The number of warm-up payments of each kind."""
 
 
-def wallet_of(folder: Path, name: str) -> Wallet:
+def open_wallet(folder: Path, name: str) -> Wallet:
     password = (folder / f"wallets/{name}.password").read_text().strip()
     signer = LocalSigner.from_keystore(folder / f"wallets/{name}.keystore.json", password)
     return Wallet(folder, signer, token=(folder / f"tokens/{name}.jwt").read_text())
 
 
-async def in_turns(folder: Path, count: int) -> dict[str, list[float]]:
+async def measure_latencies(folder: Path, count: int) -> dict[str, list[float]]:
     """Send both kinds of payment alternately, and return their latencies in milliseconds, by
     kind.
     """
-    took: dict[str, list[float]] = {"plain": [], "request": []}
+    latencies_ms: dict[str, list[float]] = {"plain": [], "request": []}
     async with AsyncExitStack() as stack:
-        mint, payer, shop = [
-            await stack.enter_async_context(wallet_of(folder, name))
+        issuer, payer, shop = [
+            await stack.enter_async_context(open_wallet(folder, name))
             for name in ("central-bank", "bank-a", "bank-b")
         ]
-        await mint.issue(payer.account, "9000.00", "USD")
-        for number in range(WARMING + count):
-            text = str(shop.request("1.00", "USD", f"order-{number}"))
-            pays: list[tuple[str, Callable[[], Awaitable[Outcome]]]] = [
+        await issuer.issue(payer.account, "9000.00", "USD")
+        for number in range(WARM_UP_PAYMENTS + count):
+            payment_request = str(shop.request("1.00", "USD", f"order-{number}"))
+            payment_calls: list[tuple[str, Callable[[], Awaitable[Outcome]]]] = [
                 ("plain", lambda: payer.pay(shop.account, "1.00", "USD")),
-                ("request", lambda text=text: payer.pay_request(text)),  # type: ignore[misc]
+                ("request", lambda text=payment_request: payer.pay_request(text)),  # type: ignore[misc]
             ]
-            for kind, pay in pays if number % 2 else reversed(pays):
-                began = time.perf_counter()
+            for kind, pay in payment_calls if number % 2 else reversed(payment_calls):
+                started_s = time.perf_counter()
                 if not (outcome := await pay()):
                     raise ScriptError(f"a payment did not settle: {outcome}")
-                took[kind].append(1_000 * (time.perf_counter() - began))
-    return {kind: each[WARMING:] for kind, each in took.items()}
+                latencies_ms[kind].append(1_000 * (time.perf_counter() - started_s))
+    return {kind: samples[WARM_UP_PAYMENTS:] for kind, samples in latencies_ms.items()}
 
 
-def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    before, network = machine(), LocalNetwork.init(folder / "network")
+def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+    machine_info, network = describe_machine(), LocalNetwork.init(folder / "network")
     try:
         network.start_all(observer=False)
-        took = asyncio.run(in_turns(network.folder, options.count))
+        latencies_ms = asyncio.run(measure_latencies(network.folder, options.count))
     finally:
         network.stop()
-    found = {
+    percentiles = {
         kind: {
-            "p50_ms": round(statistics.median(each), 2),
-            "p90_ms": round(statistics.quantiles(each, n=10)[-1], 2),
+            "p50_ms": round(statistics.median(samples), 2),
+            "p90_ms": round(statistics.quantiles(samples, n=10)[-1], 2),
         }
-        for kind, each in took.items()
+        for kind, samples in latencies_ms.items()
     }
-    return {**found, "payments": options.count, "machine": before}
+    return {**percentiles, "payments": options.count, "machine": machine_info}
 
 
-def table(result: dict[str, Any]) -> Table:
+def build_table(result: dict[str, Any]) -> Table:
     title = f"{result['payments']} payments of each kind, alternating"
-    show = Table("", "median", "p90", title=title, title_justify="left")
+    table = Table("", "median", "p90", title=title, title_justify="left")
     for kind, name in (("plain", "a plain payment"), ("request", "a payment request")):
-        show.add_row(name, *(f"{result[kind][each]:.1f} ms" for each in ("p50_ms", "p90_ms")))
-    return show
+        table.add_row(name, *(f"{result[kind][key]:.1f} ms" for key in ("p50_ms", "p90_ms")))
+    return table
 
 
 def main(arguments: list[str]) -> int:
@@ -88,4 +88,4 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument("--count", type=int, default=200, help="payments of each kind")
     parser.add_argument("--json", type=Path, metavar="FILE")
-    return show(measure, table, parser.parse_args(arguments))
+    return run_and_report(run_benchmark, build_table, parser.parse_args(arguments))

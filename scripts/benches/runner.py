@@ -14,9 +14,9 @@ from rich.table import Table
 from localnet.network import ScriptError
 
 
-def show(
+def run_and_report(
     measure: Callable[[Path, argparse.Namespace], dict[str, Any]],
-    table: Callable[[dict[str, Any]], Table],
+    build_table: Callable[[dict[str, Any]], Table],
     options: argparse.Namespace,
 ) -> int:
     """Run `measure`, print the table, write `--json`, and return the exit code. On failure, the
@@ -25,11 +25,11 @@ def show(
     folder = Path(tempfile.mkdtemp(prefix="tallystick-bench-"))
     try:
         result = measure(folder, options)
-    except ScriptError as trouble:
-        Console(stderr=True).print(f"[red]bench:[/] {trouble}\nThe logs are in {folder}")
+    except ScriptError as error:
+        Console(stderr=True).print(f"[red]bench:[/] {error}\nThe logs are in {folder}")
         return 1
     shutil.rmtree(folder)
-    Console().print(table(result))
+    Console().print(build_table(result))
     if options.json:
         options.json.write_text(json.dumps(result, indent=1) + "\n")
     return 0

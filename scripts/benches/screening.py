@@ -16,8 +16,8 @@ from typing import Any
 from rapidfuzz import fuzz, process
 from rich.table import Table
 
-from benches.measurement import machine
-from benches.runner import show
+from benches.measurement import describe_machine
+from benches.runner import run_and_report
 from tallystick.services.fraud.screening import evaluation
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.list_import import READERS
@@ -28,7 +28,7 @@ BASELINE_THRESHOLD = 87
 """WRatio gives 85.5 to any two names that share a word, so a usable threshold is above that."""
 
 
-def invented_names(count: int, rng: random.Random) -> list[str]:
+def generate_names(count: int, rng: random.Random) -> list[str]:
     """Return names of two to four words, of which a few are frequent, as in real lists."""
     words = [
         "".join(
@@ -37,75 +37,90 @@ def invented_names(count: int, rng: random.Random) -> list[str]:
         for _ in range(2 * count)
     ]
     weights = [1 / (rank + 20) for rank in range(len(words))]
-    drawn = iter(rng.choices(words, weights, k=4 * count))
-    return [" ".join(next(drawn) for _ in range(rng.randint(2, 4))) for _ in range(count)]
+    sampled_words = iter(rng.choices(words, weights, k=4 * count))
+    return [" ".join(next(sampled_words) for _ in range(rng.randint(2, 4))) for _ in range(count)]
 
 
-def misspelled(name: str, rng: random.Random) -> str:
+def misspell(name: str, rng: random.Random) -> str:
     """Reverse a name's words and delete one letter of its longest word."""
     words = name.replace(",", " ").split()[::-1]
     longest = words.index(max(words, key=len))
-    at = rng.randrange(len(words[longest]))
-    words[longest] = words[longest][:at] + words[longest][at + 1 :]
+    position = rng.randrange(len(words[longest]))
+    words[longest] = words[longest][:position] + words[longest][position + 1 :]
     return " ".join(words)
 
 
-def measure(_: Path, options: argparse.Namespace) -> dict[str, Any]:
+def run_benchmark(_: Path, options: argparse.Namespace) -> dict[str, Any]:
     rng = random.Random(options.seed)
     files = {"ofac-sdn": options.ofac, "ofac-consolidated": options.ofac, "un": options.un}
     lists = {name: READERS[name](path).entries for name, path in files.items() if path}
     if not lists:
-        names = invented_names(options.names, rng)
-        lists = {"invented": tuple(ListEntry(str(n), "person", it) for n, it in enumerate(names))}
-    entries = [each for some in lists.values() for each in some]
-    folded = [name.casefold() for each in entries for name in (each.name, *each.aliases)]
+        names = generate_names(options.names, rng)
+        lists = {
+            "invented": tuple(
+                ListEntry(str(position), "person", entry_name)
+                for position, entry_name in enumerate(names)
+            )
+        }
+    entries = [entry for list_entries in lists.values() for entry in list_entries]
+    folded_names = [name.casefold() for entry in entries for name in (entry.name, *entry.aliases)]
     index = NameIndex(lists)
-    listed = [misspelled(each.name, rng) for each in rng.choices(entries, k=options.queries // 2)]
+    misspelled_names = [
+        misspell(entry.name, rng) for entry in rng.choices(entries, k=options.queries // 2)
+    ]
     matchers: dict[str, Callable[[str], object]] = {
         "Tallystick": lambda name: index.search(name, DEFAULT_THRESHOLD),
         "rapidfuzz WRatio": lambda name: process.extract(
-            name.casefold(), folded, scorer=fuzz.WRatio, score_cutoff=BASELINE_THRESHOLD, limit=None
+            name.casefold(),
+            folded_names,
+            scorer=fuzz.WRatio,
+            score_cutoff=BASELINE_THRESHOLD,
+            limit=None,
         ),
     }
     times: dict[str, list[float]] = {name: [] for name in matchers}
-    found = dict.fromkeys(matchers, 0)
-    for number, query in enumerate([*listed, *invented_names(len(listed), rng)]):
+    hit_counts = dict.fromkeys(matchers, 0)
+    for number, query in enumerate(
+        [*misspelled_names, *generate_names(len(misspelled_names), rng)]
+    ):
         for name, matcher in matchers.items():
-            began_s = time.process_time()
-            found[name] += bool(matcher(query)) and number < len(listed)
-            times[name].append((time.process_time() - began_s) * 1_000)
+            started_s = time.process_time()
+            hit_counts[name] += bool(matcher(query)) and number < len(misspelled_names)
+            times[name].append((time.process_time() - started_s) * 1_000)
     results: dict[str, dict[str, float]] = {
         name: {
-            "median ms": median(own),
-            "p95 ms": quantiles(own, n=20)[-1],
-            "misspelled names hit": found[name] / len(listed),
+            "median ms": median(times_ms),
+            "p95 ms": quantiles(times_ms, n=20)[-1],
+            "misspelled names hit": hit_counts[name] / len(misspelled_names),
         }
-        for name, own in times.items()
+        for name, times_ms in times.items()
     }
     if options.pairs:
-        for name, figures in accuracy(options.pairs).items():
+        for name, figures in evaluate_accuracy(options.pairs).items():
             results[name] |= figures
-    return {"machine": machine(), "names": len(index), "matchers": results}
+    return {"machine": describe_machine(), "names": len(index), "matchers": results}
 
 
-def accuracy(path: Path) -> dict[str, dict[str, float]]:
+def evaluate_accuracy(path: Path) -> dict[str, dict[str, float]]:
     """Return the cross-validated results of both matchers."""
     pairs = evaluation.read_pairs(path)
     results = {
-        "Tallystick": evaluation.evaluate(pairs, DEFAULT_THRESHOLD),
-        "rapidfuzz WRatio": evaluation.evaluate(
+        "Tallystick": evaluation.evaluate_matcher(pairs, DEFAULT_THRESHOLD),
+        "rapidfuzz WRatio": evaluation.evaluate_matcher(
             pairs,
             BASELINE_THRESHOLD,
-            lambda one, other: fuzz.WRatio(one.casefold(), other.casefold()),
+            lambda first_name, second_name: fuzz.WRatio(
+                first_name.casefold(), second_name.casefold()
+            ),
         ),
     }
     return {
         name: {
-            "F1": each.cross_validated.f1,
-            "precision, tuned for recall 0.95": each.high_recall.precision,
-            "recall, tuned for recall 0.95": each.high_recall.recall,
+            "F1": result.cross_validated.f1,
+            "precision, tuned for recall 0.95": result.high_recall.precision,
+            "recall, tuned for recall 0.95": result.high_recall.recall,
         }
-        for name, each in results.items()
+        for name, result in results.items()
     }
 
 
@@ -118,12 +133,12 @@ def main(words: list[str]) -> int:
     parser.add_argument("--pairs", type=Path, help="CSV file with name1, name2 and is_match")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", type=Path, help="also write the results to this file")
-    return show(measure, table, parser.parse_args(words))
+    return run_and_report(run_benchmark, build_table, parser.parse_args(words))
 
 
-def table(found: dict[str, Any]) -> Table:
-    matchers = found["matchers"]
-    shown = Table("", *matchers, title=f"One name against {found['names']:,} (CPU time)")
+def build_table(result: dict[str, Any]) -> Table:
+    matchers = result["matchers"]
+    table = Table("", *matchers, title=f"One name against {result['names']:,} (CPU time)")
     for figure in matchers["Tallystick"]:
-        shown.add_row(figure, *(f"{each[figure]:.3f}" for each in matchers.values()))
-    return shown
+        table.add_row(figure, *(f"{figures[figure]:.3f}" for figures in matchers.values()))
+    return table

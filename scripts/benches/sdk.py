@@ -15,9 +15,9 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.ids import opened
-from benches.measurement import machine
-from benches.runner import show
+from benches.ids import open_wallet
+from benches.measurement import describe_machine
+from benches.runner import run_and_report
 from localnet.network import LocalNetwork, ScriptError
 from tallystick import Settled, Wallet
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -27,7 +27,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 BULK, PAY, PAY_WITH_ID = METHODS = ("submit_many", "pay", "pay with an idempotency key")
 
 
-def signed_payment(wallet: Wallet, payee: AccountId) -> Signed:
+def sign_payment(wallet: Wallet, payee: AccountId) -> Signed:
     transfer = tx_builder.transfer(
         wallet.terms,
         account=wallet.account,
@@ -46,44 +46,47 @@ async def pay_concurrently(
     """Make `count` payments from `tasks` tasks, each of which waits for one payment at a time."""
     numbers, outcomes = iter(range(count)), list[object]()
 
-    async def work() -> None:
+    async def pay_in_loop() -> None:
         for _ in numbers:
             id_ = secrets.token_hex(32) if with_id else None
             outcomes.append(await wallet.pay(payee, "0.01", "USD", id=id_))
 
-    await asyncio.gather(*(work() for _ in range(tasks)))
+    await asyncio.gather(*(pay_in_loop() for _ in range(tasks)))
     return outcomes
 
 
-async def one_round(
+async def measure_round(
     wallet: Wallet, payee: AccountId, method: str, count: int, tasks: int
 ) -> tuple[float, float]:
     """Return the payments per second, and this process's CPU time per payment in microseconds."""
-    signed = [signed_payment(wallet, payee) for _ in range(count if method == BULK else 0)]
-    began_s, began_cpu_s = time.perf_counter(), time.process_time()
+    signed_payments = [sign_payment(wallet, payee) for _ in range(count if method == BULK else 0)]
+    started_s, started_cpu_s = time.perf_counter(), time.process_time()
     outcomes: Sequence[object]
     if method == BULK:
-        outcomes = await wallet.submit_many(signed)
+        outcomes = await wallet.submit_many(signed_payments)
     else:
         outcomes = await pay_concurrently(wallet, payee, count, tasks, method == PAY_WITH_ID)
-    seconds, cpu_s = time.perf_counter() - began_s, time.process_time() - began_cpu_s
+    seconds, cpu_s = time.perf_counter() - started_s, time.process_time() - started_cpu_s
     for outcome in outcomes:
         if not isinstance(outcome, Settled):
             raise ScriptError(f"a payment did not settle: {outcome}")
     return count / seconds, 1e6 * cpu_s / count
 
 
-async def compare(network: LocalNetwork, options: argparse.Namespace) -> dict[str, Any]:
+async def compare_methods(network: LocalNetwork, options: argparse.Namespace) -> dict[str, Any]:
     rounds: dict[str, list[tuple[float, float]]] = {method: [] for method in METHODS}
-    async with opened(network, "central-bank") as mint, opened(network, "bank-a") as bank:
-        payee = opened(network, "bank-b").account
-        await mint.issue(bank.account, "1000000.00", "USD")
+    async with (
+        open_wallet(network, "central-bank") as issuer,
+        open_wallet(network, "bank-a") as bank,
+    ):
+        payee = open_wallet(network, "bank-b").account
+        await issuer.issue(bank.account, "1000000.00", "USD")
         for method in METHODS:  # Warm-up: opens the connections.
-            await one_round(bank, payee, method, 100, options.tasks)
+            await measure_round(bank, payee, method, 100, options.tasks)
         for _ in range(options.rounds):
             for method, results in rounds.items():
                 results.append(
-                    await one_round(bank, payee, method, options.payments, options.tasks)
+                    await measure_round(bank, payee, method, options.payments, options.tasks)
                 )
     rates = {method: median(rate for rate, _ in results) for method, results in rounds.items()}
     return {
@@ -96,22 +99,22 @@ async def compare(network: LocalNetwork, options: argparse.Namespace) -> dict[st
     }
 
 
-def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    before = machine()
+def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+    machine_info = describe_machine()
     network = LocalNetwork.init(folder / "network")
     try:
         network.start_all(observer=False)
-        methods = asyncio.run(compare(network, options))
+        methods = asyncio.run(compare_methods(network, options))
     finally:
         network.stop()
-    return {"machine": before, "tasks": options.tasks, "methods": methods}
+    return {"machine": machine_info, "tasks": options.tasks, "methods": methods}
 
 
-def table(result: dict[str, Any]) -> Table:
-    shown = Table("method", "payments/s", "÷ submit_many", "app CPU per payment, µs")
+def build_table(result: dict[str, Any]) -> Table:
+    table = Table("method", "payments/s", "÷ submit_many", "app CPU per payment, µs")
     for method, row in result["methods"].items():
-        shown.add_row(method, f"{row['per_s']:,}", f"{row['ratio']:.2f}", str(row["cpu_us"]))
-    return shown
+        table.add_row(method, f"{row['per_s']:,}", f"{row['ratio']:.2f}", str(row["cpu_us"]))
+    return table
 
 
 def main(words: list[str]) -> int:
@@ -123,4 +126,4 @@ def main(words: list[str]) -> int:
     options = parser.parse_args(words)
     if min(options.payments, options.tasks, options.rounds) < 1:
         parser.error("--payments, --tasks and --rounds must be at least 1")
-    return show(measure, table, options)
+    return run_and_report(run_benchmark, build_table, options)

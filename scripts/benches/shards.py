@@ -21,9 +21,9 @@ from msgspec.structs import replace
 from rich.table import Table
 from sqlalchemy import Connection, inspect
 
-from benches.runner import show
+from benches.runner import run_and_report
 from localnet.network import ScriptError
-from tallystick.network.proofs.block_range import BLOCK_RUN, GivenRun
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.genesis import ParticipantEntry, RuleEntry
@@ -36,40 +36,46 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync.block_ranges import run_from
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.services.books.block_store.block_ranges import store_ranges
-from tallystick.services.books.certified_block import VerifiedRange, blocks_of
+from tallystick.services.books.certified_block import VerifiedRange, blocks_from_range
 from tallystick.services.books.database import Database, open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.shard import adopt_shard
-from vectors.examples import CREATED_MS, Network, example_genesis, witness_of
+from vectors.examples import CREATED_MS, ExampleNetwork, example_genesis, sign_digest
 
 BANKS, SHARDS, BLOCK_PAYMENTS = 16, 4, 500
-_WITNESS: Final = witness_of(1, bytes(32))
+_WITNESS: Final = sign_digest(1, bytes(32))
 
 
-class History:
+class HistoryBuilder:
     """A ledger that appends signed transactions and returns them as a node would serve them."""
 
     def __init__(self) -> None:
-        self.draw, self.keys = Random(1), dict[bytes, PrivateKey]()
-        roots = [self.new_key() for _ in range(BANKS)]
+        self.rng, self.keys = Random(1), dict[bytes, PrivateKey]()
+        root_keys = [self.generate_key() for _ in range(BANKS)]
         banks = tuple(
             ParticipantEntry(
-                ParticipantId(n), f"bank-{n}", (key.public_key.format(),), 1, bytes([n]) * 16
+                ParticipantId(bank_id),
+                f"bank-{bank_id}",
+                (key.public_key.format(),),
+                1,
+                bytes([bank_id]) * 16,
             )
-            for n, key in enumerate(roots, start=1)
+            for bank_id, key in enumerate(root_keys, start=1)
         )
         rules = tuple(RuleEntry(rule, 1, "USD", tier, 10**9) for rule in (1, 4) for tier in (2, 3))
-        self.network = Network(replace(example_genesis(), participants=banks, rules=rules))
-        self.keys = {self.network.account(n): key for n, key in enumerate(roots, start=1)}
+        self.network = ExampleNetwork(replace(example_genesis(), participants=banks, rules=rules))
+        self.keys = {
+            self.network.account(bank_id): key for bank_id, key in enumerate(root_keys, start=1)
+        }
         self.store = MemoryStore()
         self.ledger, self.now_ms = Ledger(self.network.genesis, self.store), CREATED_MS
 
-    def new_key(self) -> PrivateKey:
-        return PrivateKey(self.draw.randbytes(32))
+    def generate_key(self) -> PrivateKey:
+        return PrivateKey(self.rng.randbytes(32))
 
-    def signed(self, kind: Any, sender: bytes, **fields: Any) -> CheckedBody:
-        id_, key = self.draw.randbytes(32), self.keys[sender]
+    def sign_transaction(self, kind: Any, sender: bytes, **fields: Any) -> CheckedBody:
+        id_, key = self.rng.randbytes(32), self.keys[sender]
         fields |= {"chain": self.network.chain, "lane": 0, "account": sender, "id": id_}
         draft = kind(**fields, valid_until_ms=self.now_ms + 50_000, payload_root=bytes(32))
         digest = self.network.digester.digest(draft)
@@ -81,120 +87,164 @@ class History:
     def append(self, bodies: Sequence[CheckedBody]) -> Iterator[VerifiedRange]:
         """Order the transactions in blocks. Votes are random bytes of a signature's size."""
         ledger = self.ledger
-        for first in range(0, len(bodies), BLOCK_PAYMENTS):
+        for start in range(0, len(bodies), BLOCK_PAYMENTS):
             self.now_ms, parent = self.now_ms + 100, ledger.link
-            layer = ledger.execute(parent, self.now_ms, NodeId(0), bodies[first:][:BLOCK_PAYMENTS])
-            votes = tuple(CertVote(NodeId(node), self.draw.randbytes(64)) for node in range(3))
-            place = Epoch(0), View(0), Height(layer.header.height), layer.link, parent
-            ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *place, votes))
+            layer = ledger.execute(parent, self.now_ms, NodeId(0), bodies[start:][:BLOCK_PAYMENTS])
+            votes = tuple(CertVote(NodeId(node), self.rng.randbytes(64)) for node in range(3))
+            position = Epoch(0), View(0), Height(layer.header.height), layer.link, parent
+            ledger.apply(layer.link, Certificate(int(Phase.COMMIT), *position, votes))
             self.store.write([ledger.rows.drain()])
-            data = bytes(msgspec.msgpack.decode(run_from(ledger, ledger.height), type=GivenRun).run)
-            (block,) = blocks = blocks_of(BLOCK_RUN.decode_own(data))
-            if any(OUTCOME.decode_own(each).status != Status.SETTLED for each in block.outcomes):
+            data = bytes(
+                msgspec.msgpack.decode(run_from(ledger, ledger.height), type=BlockRangeResponse).run
+            )
+            (block,) = blocks = blocks_from_range(BLOCK_RUN.decode_trusted(data))
+            if any(
+                OUTCOME.decode_trusted(outcome).status != Status.SETTLED
+                for outcome in block.outcomes
+            ):
                 raise ScriptError("a transaction did not settle")
             yield VerifiedRange(data, blocks, None)
 
 
-def generate(options: argparse.Namespace) -> tuple[Network, list[VerifiedRange]]:
+def generate_history(options: argparse.Namespace) -> tuple[ExampleNetwork, list[VerifiedRange]]:
     """Open and fund the accounts, then pay between uniformly drawn ones."""
-    made, runs = History(), list[VerifiedRange]()
-    network, draw, serials = made.network, made.draw, range(1, 1 + options.accounts // BANKS)
+    history, ranges = HistoryBuilder(), list[VerifiedRange]()
+    network, rng, serials = history.network, history.rng, range(1, 1 + options.accounts // BANKS)
     banks = {
         network.account(bank, serial): bank for serial in serials for bank in range(1, 1 + BANKS)
     }
-    opened = []
+    openings = []
     for account, bank in banks.items():
-        key = made.keys[account] = made.new_key()
-        own = {"keys": (key.public_key.format(),), "threshold": 1, "seed": draw.randbytes(16)}
-        opened.append(made.signed(OpenAccount, network.account(bank), tier=2, **own))
-    runs += made.append(opened)
+        key = history.keys[account] = history.generate_key()
+        fields = {"keys": (key.public_key.format(),), "threshold": 1, "seed": rng.randbytes(16)}
+        openings.append(
+            history.sign_transaction(OpenAccount, network.account(bank), tier=2, **fields)
+        )
+    ranges += history.append(openings)
     issuer, funds = network.account(1), {"asset": "USD", "amount_minor": 10**6}
-    runs += made.append([made.signed(Issue, issuer, creditor=each, **funds) for each in banks])
-    names = list(banks)
+    ranges += history.append(
+        [
+            history.sign_transaction(Issue, issuer, creditor=account_id, **funds)
+            for account_id in banks
+        ]
+    )
+    account_ids = list(banks)
     for _ in range(options.payments // BLOCK_PAYMENTS):
         bodies = list[CheckedBody]()
         while len(bodies) < BLOCK_PAYMENTS:
-            payer, payee = draw.sample(names, 2)
+            payer, payee = rng.sample(account_ids, 2)
             if not options.interbank or banks[payer] != banks[payee]:
-                paid = {"creditor": payee, "asset": "USD", "amount_minor": draw.randint(1, 9_999)}
-                bodies.append(made.signed(Transfer, payer, **paid))
-        runs += made.append(bodies)
-    return network, runs
+                payment_fields = {
+                    "creditor": payee,
+                    "asset": "USD",
+                    "amount_minor": rng.randint(1, 9_999),
+                }
+                bodies.append(history.sign_transaction(Transfer, payer, **payment_fields))
+        ranges += history.append(bodies)
+    return network, ranges
 
 
-def _write(connection: Connection, writer: BlockWriter, runs: Sequence[VerifiedRange]) -> None:
+def _write_ranges(
+    connection: Connection, writer: BlockWriter, ranges: Sequence[VerifiedRange]
+) -> None:
     store_ranges(
-        connection, runs, writer.write(connection, [b for run in runs for b in run.blocks])
+        connection,
+        ranges,
+        writer.write(connection, [block for block_range in ranges for block in block_range.blocks]),
     )
 
 
-def _size(connection: Connection) -> dict[str, int]:
+def _measure_database_size(connection: Connection) -> dict[str, int]:
     """Return the rows and bytes of all tables with their indexes, and PostgreSQL's log position."""
 
-    def number(sql: str) -> int:
+    def query_int(sql: str) -> int:
         return int(connection.exec_driver_sql(sql).scalar_one())
 
-    names = inspect(connection).get_table_names()
-    rows = sum(number(f"SELECT count(*) FROM {each}") for each in names)  # noqa: S608  # our names
+    table_names = inspect(connection).get_table_names()
+    rows = sum(query_int(f"SELECT count(*) FROM {table_name}") for table_name in table_names)  # noqa: S608  # our names
     if connection.dialect.name == "sqlite":
-        return {"rows": rows, "bytes": number("PRAGMA page_count") * number("PRAGMA page_size")}
-    stored = sum(number(f"SELECT pg_total_relation_size('{each}')") for each in names)
+        return {
+            "rows": rows,
+            "bytes": query_int("PRAGMA page_count") * query_int("PRAGMA page_size"),
+        }
+    stored_bytes = sum(
+        query_int(f"SELECT pg_total_relation_size('{table_name}')") for table_name in table_names
+    )
     return {
         "rows": rows,
-        "bytes": stored,
-        "log": number("SELECT pg_current_wal_insert_lsn() - '0/0'"),
+        "bytes": stored_bytes,
+        "log": query_int("SELECT pg_current_wal_insert_lsn() - '0/0'"),
     }
 
 
-async def _index(
-    database: Database, network: Network, banks: Sequence[int], runs: Sequence[VerifiedRange]
+async def _index_history(
+    database: Database,
+    network: ExampleNetwork,
+    banks: Sequence[int],
+    ranges: Sequence[VerifiedRange],
 ) -> dict[str, float]:
     """Index the history, and return what that added to an empty database."""
     try:
         await database.write(initialize_books, network.genesis)
         await database.write(adopt_shard, network.genesis, [*map(str, banks)])
-        before, writer, began_s = await database.write(_size), BlockWriter(), time.process_time()
-        for first in range(0, len(runs), 4):
-            await database.write(_write, writer, runs[first : first + 4])
-        cpu_s, after = time.process_time() - began_s, await database.write(_size)
+        before, writer, start_s = (
+            await database.write(_measure_database_size),
+            BlockWriter(),
+            time.process_time(),
+        )
+        for start in range(0, len(ranges), 4):
+            await database.write(_write_ranges, writer, ranges[start : start + 4])
+        cpu_s, after = time.process_time() - start_s, await database.write(_measure_database_size)
     finally:
         await database.close()
     return {name: after[name] - before[name] for name in after} | {"cpu_s": cpu_s}
 
 
-async def _instance(
-    folder: Path, server: str, network: Network, banks: Sequence[int], runs: Sequence[VerifiedRange]
+async def _measure_instance(
+    folder: Path,
+    server: str,
+    network: ExampleNetwork,
+    banks: Sequence[int],
+    ranges: Sequence[VerifiedRange],
 ) -> dict[str, float]:
     name = f"tallystick_bench_{os.getpid()}_{min(banks, default=0)}"
     if not server:
-        return await _index(open_database(f"sqlite:///{folder / name}"), network, banks, runs)
+        return await _index_history(
+            open_database(f"sqlite:///{folder / name}"), network, banks, ranges
+        )
     admin, url = await asyncpg.connect(server), urlsplit(server)._replace(path=f"/{name}").geturl()
     await admin.execute(f"CREATE DATABASE {name}")
     try:
-        return await _index(open_database(url), network, banks, runs)
+        return await _index_history(open_database(url), network, banks, ranges)
     finally:
         await admin.execute(f"DROP DATABASE {name} WITH (FORCE)")
         await admin.close()
 
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    network, runs = generate(options)
-    width = BANKS // SHARDS
-    groups = {f"shard {n + 1}": range(n * width + 1, (n + 1) * width + 1) for n in range(SHARDS)}
+    network, ranges = generate_history(options)
+    banks_per_shard = BANKS // SHARDS
+    groups = {
+        f"shard {n + 1}": range(n * banks_per_shard + 1, (n + 1) * banks_per_shard + 1)
+        for n in range(SHARDS)
+    }
     return {
-        name: asyncio.run(_instance(folder, options.postgres, network, banks, runs))
+        name: asyncio.run(_measure_instance(folder, options.postgres, network, banks, ranges))
         for name, banks in ({"full books": range(0)} | groups).items()
     }
 
 
-def table(result: dict[str, Any]) -> Table:
-    full = result["full books"]
+def build_table(result: dict[str, Any]) -> Table:
+    full_figures = result["full books"]
     titles = {"rows": "rows", "bytes": "bytes stored", "log": "WAL bytes", "cpu_s": "writer CPU-s"}
-    shown = Table("instance", *(titles[name] for name in full))
-    for instance, own in result.items():
-        cells = (f"{round(own[name], 1):,} ({own[name] / full[name]:.3f})" for name in full)
-        shown.add_row(instance, *cells)
-    return shown
+    table = Table("instance", *(titles[name] for name in full_figures))
+    for instance, figures in result.items():
+        cells = (
+            f"{round(figures[name], 1):,} ({figures[name] / full_figures[name]:.3f})"
+            for name in full_figures
+        )
+        table.add_row(instance, *cells)
+    return table
 
 
 def main(words: list[str]) -> int:
@@ -211,4 +261,4 @@ def main(words: list[str]) -> int:
         parser.error(
             f"--payments must be at least {BLOCK_PAYMENTS}, and --accounts at least {BANKS}"
         )
-    return show(measure, table, options)
+    return run_and_report(measure, build_table, options)

@@ -11,9 +11,9 @@ import json
 import sys
 from pathlib import Path
 
-from benches.load import commands
+from benches.load import read_commands
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.composition import links_of
+from tallystick.node.composition import create_peer_connections
 from tallystick.node.config import load_config
 from tallystick.node.core.messages import (
     CatchUpMessage,
@@ -29,58 +29,62 @@ from tallystick.node.runtime.clock import WallClock
 from tallystick.server.process.log_setup import configure_logging
 
 
-class Newcomer:
-    """Downloads snapshots and counts the bytes of outcomes and rows received in `bytes_given`."""
+class SnapshotDownloader:
+    """Downloads snapshots and counts the bytes of outcomes and rows in `bytes_received`."""
 
     def __init__(self, peers: CatchUpClient) -> None:
         self._peers = peers
-        self.bytes_given = 0
+        self.bytes_received = 0
 
-    async def join_for_ever(self, wanted: list[str]) -> None:
+    async def download_forever(self, parts: list[str]) -> None:
         while True:
-            members = await self._peers.members()
-            if members and "blocks" in wanted:
-                await self._blocks(members)
-            if members and "state" in wanted:
-                await self._state(members[0])
+            members = await self._peers.list_validators()
+            if members and "blocks" in parts:
+                await self._download_outlines(members)
+            if members and "state" in parts:
+                await self._download_state(members[0])
 
-    async def _blocks(self, members: list[NodeId]) -> None:
+    async def _download_outlines(self, members: list[NodeId]) -> None:
         """Download the outlines of all blocks, rotating among the validators."""
         height, turn = 0, 0
         while True:
             turn += 1
-            asked = OutlinesRequest(height + 1, HEIGHT_MAX)
-            answer = await self._asked(members[turn % len(members)], asked)
-            if not isinstance(answer, Outlines) or not answer.blocks:
+            request = OutlinesRequest(height + 1, HEIGHT_MAX)
+            response = await self._request_with_retry(members[turn % len(members)], request)
+            if not isinstance(response, Outlines) or not response.blocks:
                 return
-            height = answer.blocks[-1].header.height
-            self.bytes_given += sum(sum(map(len, block.outcomes)) for block in answer.blocks)
+            height = response.blocks[-1].header.height
+            self.bytes_received += sum(sum(map(len, block.outcomes)) for block in response.blocks)
 
-    async def _state(self, source: NodeId) -> None:
+    async def _download_state(self, source: NodeId) -> None:
         """Download all state rows of one height from one validator."""
-        answer = await self._asked(source, StateRequest(0, 0))
-        while isinstance(answer, StateChunk) and not answer.last:
-            answer = await self._asked(source, StateRequest(answer.height, answer.number + 1))
-            if isinstance(answer, StateChunk):
-                self.bytes_given += sum(len(key) + len(value) for key, value in answer.rows)
+        response = await self._request_with_retry(source, StateRequest(0, 0))
+        while isinstance(response, StateChunk) and not response.last:
+            response = await self._request_with_retry(
+                source, StateRequest(response.height, response.number + 1)
+            )
+            if isinstance(response, StateChunk):
+                self.bytes_received += sum(len(key) + len(value) for key, value in response.rows)
 
-    async def _asked(self, member: NodeId, question: CatchUpMessage) -> CatchUpMessage | None:
+    async def _request_with_retry(
+        self, member: NodeId, request: CatchUpMessage
+    ) -> CatchUpMessage | None:
         """Send a request and return the response, retrying while the validator asks the client to
         wait.
         """
-        while isinstance(answer := await self._peers.ask(member, question), RetryLater):
-            await asyncio.sleep(answer.wait_ms / 1_000)
-        return answer
+        while isinstance(response := await self._peers.ask(member, request), RetryLater):
+            await asyncio.sleep(response.wait_ms / 1_000)
+        return response
 
 
 async def main(config: Path, wanted: list[str]) -> None:
     configure_logging("newcomer", "error")
-    peers = CatchUpClient(lambda: links_of(load_config(config), WallClock()))
-    newcomer = Newcomer(peers)
-    joining = asyncio.create_task(newcomer.join_for_ever(wanted))
-    async for _ in commands():
-        print(json.dumps({"bytes": newcomer.bytes_given}), flush=True)
-    joining.cancel()
+    peers = CatchUpClient(lambda: create_peer_connections(load_config(config), WallClock()))
+    downloader = SnapshotDownloader(peers)
+    download_task = asyncio.create_task(downloader.download_forever(wanted))
+    async for _ in read_commands():
+        print(json.dumps({"bytes": downloader.bytes_received}), flush=True)
+    download_task.cancel()
     await peers.close()
 
 

@@ -11,13 +11,13 @@ from typing import Any
 
 from rich.table import Table
 
-from benches.measurement import BenchProcess, Loader, machine
-from benches.runner import show
+from benches.measurement import BenchProcess, LoadProcess, describe_machine
+from benches.runner import run_and_report
 from localnet.network import (
     BOOKS,
     LocalNetwork,
-    free_ports,
-    tallystick,
+    find_free_ports,
+    tallystick_command,
 )
 
 RATE = 500
@@ -28,50 +28,50 @@ WEB3_SERVER = "web3"
 
 def start_web3_server(network: LocalNetwork) -> int:
     """Start `tallystick web3 run`, wait until it responds, and return its port."""
-    port, log = free_ports(1, first=20_000), network.folder / "web3.log"
-    config = network.folder_of(BOOKS) / "books.toml"
-    command = tallystick("web3", "run", "--config", str(config), "--port", str(port))
-    network.launch(WEB3_SERVER, command, log, announces=True).wait_for_announcement()
+    port, log_path = find_free_ports(1, first=20_000), network.folder / "web3.log"
+    config = network.node_folder(BOOKS) / "books.toml"
+    command = tallystick_command("web3", "run", "--config", str(config), "--port", str(port))
+    network.launch(WEB3_SERVER, command, log_path, announces=True).wait_for_announcement()
     return port
 
 
 def measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    before, network = machine(), LocalNetwork.init(folder / "network")
-    load = asker = None
+    machine_info, network = describe_machine(), LocalNetwork.init(folder / "network")
+    load = rpc_client = None
     try:
         network.start_all(observer=False)
         network.start(BOOKS)
         network.wait_ready(BOOKS)
-        load = Loader(network)
+        load = LoadProcess(network)
         load.ask("open")
         port = start_web3_server(network)
-        asker = BenchProcess("benches.json_rpc", network.folder)
-        asker.ask("open", port=port, connections=options.connections)
-        asker.ask("ask", seconds=1)
+        rpc_client = BenchProcess("benches.json_rpc", network.folder)
+        rpc_client.ask("open", port=port, connections=options.connections)
+        rpc_client.ask("ask", seconds=1)
         load.ask("sign", count=RATE * (options.seconds + 3))
         load.send("steady", seconds=options.seconds + 2, rate=RATE, batch=10, dead="")
-        load.answer()
+        load.read_reply()
         time.sleep(1.0)
         cpu_s = network.cpu_s(WEB3_SERVER)
-        found = asker.ask("ask", seconds=options.seconds)
+        rpc_stats = rpc_client.ask("ask", seconds=options.seconds)
         cpu_s = network.cpu_s(WEB3_SERVER) - cpu_s
-        paid = load.answer()
+        payment_stats = load.read_reply()
     finally:
-        for helper in (load, asker):
+        for helper in (load, rpc_client):
             if helper is not None:
                 helper.close()
         network.stop()
-    cpu_us = round(1e6 * cpu_s / max(1, found["requests"]))
-    return {**found, "cpu_us": cpu_us, "payments": paid, "machine": before}
+    cpu_us = round(1e6 * cpu_s / max(1, rpc_stats["requests"]))
+    return {**rpc_stats, "cpu_us": cpu_us, "payments": payment_stats, "machine": machine_info}
 
 
-def table(result: dict[str, Any]) -> Table:
-    show = Table("figure", "value", "target", title="web3 server", title_justify="left")
-    show.add_row("requests per second", f"{result['per_s']:,}", f"{TARGET_PER_S:,}")
-    show.add_row("latency p50 / p99", f"{result['p50_ms']:.1f} / {result['p99_ms']:.1f} ms", "")
-    show.add_row("CPU time per request", f"{result['cpu_us']} µs", "")
-    show.add_row("failed requests", str(result["failures"]), "0")
-    return show
+def build_table(result: dict[str, Any]) -> Table:
+    table = Table("figure", "value", "target", title="web3 server", title_justify="left")
+    table.add_row("requests per second", f"{result['per_s']:,}", f"{TARGET_PER_S:,}")
+    table.add_row("latency p50 / p99", f"{result['p50_ms']:.1f} / {result['p99_ms']:.1f} ms", "")
+    table.add_row("CPU time per request", f"{result['cpu_us']} µs", "")
+    table.add_row("failed requests", str(result["failures"]), "0")
+    return table
 
 
 def main(arguments: list[str]) -> int:
@@ -84,4 +84,4 @@ def main(arguments: list[str]) -> int:
     )
     parser.add_argument("--json", type=Path, metavar="FILE")
     options = parser.parse_args(arguments)
-    return show(measure, table, options)
+    return run_and_report(measure, build_table, options)

@@ -17,8 +17,8 @@ from localnet.network import (
     ChildProcess,
     LocalNetwork,
     ScriptError,
-    free_ports,
-    tallystick,
+    find_free_ports,
+    tallystick_command,
 )
 from servers import haproxy, kafka, keycloak, nginx, patroni, prometheus
 from servers import redis_server as redis
@@ -58,51 +58,55 @@ class BackEnd:
 
     folder: Path
     network: LocalNetwork
-    port: int = field(default_factory=lambda: free_ports(50, 7800))
+    port: int = field(default_factory=lambda: find_free_ports(50, 7800))
     relay: ChildProcess | None = None
 
-    def kept(self, name: str) -> ServerDirectory:
+    def server_directory(self, name: str) -> ServerDirectory:
         return ServerDirectory(self.folder / name)
 
-    def port_of(self, name: str) -> int:
+    def service_port(self, name: str) -> int:
         return self.port + PORTS[name]
 
     def stop(self) -> None:
         self.stop_relay()
-        for name in _STARTS.keys() | {"keycloak"}:
-            patroni.stop(self.kept(name))
+        for name in _START_FUNCTIONS.keys() | {"keycloak"}:
+            patroni.stop(self.server_directory(name))
 
     def remove_previous_run(self) -> None:
         """Stop and delete the services left by an earlier run. Keycloak's files are kept, because
         its first start is the slowest.
         """
         self.stop()
-        for name in _STARTS:
-            self.kept(name).remove()
+        for name in _START_FUNCTIONS:
+            self.server_directory(name).remove()
 
     @property
     def databases(self) -> patroni.PatroniCluster:
-        return patroni.PatroniCluster(self.kept("postgres"), self.port_of("postgres"))
+        return patroni.PatroniCluster(
+            self.server_directory("postgres"), self.service_port("postgres")
+        )
 
     @property
     def broker(self) -> kafka.Broker:
-        return kafka.Broker(self.kept("kafka"), self.port_of("kafka"))
+        return kafka.Broker(self.server_directory("kafka"), self.service_port("kafka"))
 
     @property
-    def cache(self) -> redis.Server:
-        return redis.Server(self.kept("redis"), self.port_of("redis"))
+    def cache(self) -> redis.RedisServer:
+        return redis.RedisServer(self.server_directory("redis"), self.service_port("redis"))
 
     @property
     def balancer(self) -> haproxy.Balancer:
-        return haproxy.Balancer(self.kept("haproxy"), self.port_of("haproxy"))
+        return haproxy.Balancer(self.server_directory("haproxy"), self.service_port("haproxy"))
 
     @property
-    def pages(self) -> nginx.Pages:
-        return nginx.Pages(self.kept("nginx"), self.port_of("nginx"))
+    def web_server(self) -> nginx.NginxServer:
+        return nginx.NginxServer(self.server_directory("nginx"), self.service_port("nginx"))
 
     @property
-    def alarms(self) -> prometheus.MonitoringServers:
-        return prometheus.MonitoringServers(self.kept("prometheus"), self.port_of("prometheus"))
+    def monitoring_servers(self) -> prometheus.MonitoringServers:
+        return prometheus.MonitoringServers(
+            self.server_directory("prometheus"), self.service_port("prometheus")
+        )
 
     def start(self, name: str) -> None:
         """Start or restart a service, and wait until it is ready."""
@@ -112,29 +116,31 @@ class BackEnd:
         elif name == RELAY:
             self._start_relay()
         elif name == "keycloak":
-            keycloak.start_server(self.kept(name))
+            keycloak.start_server(self.server_directory(name))
         else:
-            _STARTS[name](self.kept(name), self.port_of(name), self.network.folder)
+            _START_FUNCTIONS[name](
+                self.server_directory(name), self.service_port(name), self.network.folder
+            )
 
-    def sign_on(self) -> SignOn:
+    def create_sign_on_realm(self) -> SignOn:
         """Create the bank's Keycloak realm for this network."""
-        issuer = keycloak.start_server(self.kept("keycloak"))
+        issuer = keycloak.start_server(self.server_directory("keycloak"))
         return add_network(issuer, self.network.folder, [BANK])[BANK]
 
-    def tell(self, sign_on: SignOn) -> None:
+    def write_service_settings(self, sign_on: SignOn) -> None:
         """Add the database, cache, rate-limit store and identity provider to the configuration of
         the nodes and the books service. The settings take effect at their next start.
         """
-        trio, cache = self.databases, self.cache.url
-        common = f'issuers = "{sign_on.issuers}"', f'limits_store = "{cache}"'
+        cluster, cache_url = self.databases, self.cache.url
+        common_settings = f'issuers = "{sign_on.issuers}"', f'limits_store = "{cache_url}"'
         for name in self.network.members:
-            add_settings(self.network.folder_of(name) / "node.toml", *common)
+            add_settings(self.network.node_folder(name) / "node.toml", *common_settings)
         add_settings(
-            self.network.folder_of(BOOKS) / "books.toml",
-            *common,
-            f'database = "{trio.url("tallystick", "read-write")}"',
-            f'replica = "{trio.url("tallystick", "prefer-standby")}"',
-            f'cache = "{cache}"',
+            self.network.node_folder(BOOKS) / "books.toml",
+            *common_settings,
+            f'database = "{cluster.connection_url("tallystick", "read-write")}"',
+            f'replica = "{cluster.connection_url("tallystick", "prefer-standby")}"',
+            f'cache = "{cache_url}"',
             "cache_mb = 0",  # Entries in the in-process cache would not be written to Redis again.
         )
 
@@ -144,13 +150,15 @@ class BackEnd:
         """
         folder = self.network.folder / RELAY
         folder.mkdir(exist_ok=True)
-        listen, log = f"127.0.0.1:{self.port_of(RELAY)}", folder / "relay.log"
-        settings = self.broker.relay_settings(
-            folder, self.network.folder_of(BOOKS) / "books.toml", f'listen = "{listen}"'
+        listen, log_path = f"127.0.0.1:{self.service_port(RELAY)}", folder / "relay.log"
+        settings = self.broker.write_relay_settings(
+            folder, self.network.node_folder(BOOKS) / "books.toml", f'listen = "{listen}"'
         )
         if self.relay is None:
-            command = tallystick(RELAY, "run", "--config", str(settings))
-            self.relay = ChildProcess.start("the relay", command, log, detached=self.network.keep)
+            command = tallystick_command(RELAY, "run", "--config", str(settings))
+            self.relay = ChildProcess.start(
+                "the relay", command, log_path, detached=self.network.keep
+            )
 
         def probe() -> tuple[int, bytes]:
             with urllib.request.urlopen(f"http://{listen}/readyz", timeout=2) as response:
@@ -158,17 +166,17 @@ class BackEnd:
 
         self.relay.wait_ready(probe, SERVICE_TIMEOUT_S)
 
-    def stop_relay(self, how: signal.Signals = signal.SIGTERM) -> None:
+    def stop_relay(self, stop_signal: signal.Signals = signal.SIGTERM) -> None:
         if self.relay is not None:
-            self.relay.stop(how, SERVICE_TIMEOUT_S)
+            self.relay.stop(stop_signal, SERVICE_TIMEOUT_S)
             self.relay = None
 
-    async def entries(self) -> list[dict[str, Any]]:
+    async def read_kafka_events(self) -> list[dict[str, Any]]:
         """Return the data of all events in Kafka. The events of each account are in order."""
-        found = [event.get_data() for event in await self.broker.events()]
-        return [data for data in found if isinstance(data, dict)]
+        payloads = [event.get_data() for event in await self.broker.read_events()]
+        return [data for data in payloads if isinstance(data, dict)]
 
-    def kill(self, name: str) -> None:
+    def kill_service(self, name: str) -> None:
         """Send SIGKILL to all processes of a service. For PostgreSQL, only the primary is
         killed.
         """
@@ -177,12 +185,12 @@ class BackEnd:
         elif name == RELAY:
             self.stop_relay(signal.SIGKILL)
         elif name == "postgres":
-            patroni.crash("primary", self.kept(name))
-        elif not self.kept(name).stop(signal.SIGKILL):
+            patroni.crash_machine("primary", self.server_directory(name))
+        elif not self.server_directory(name).stop(signal.SIGKILL):
             raise ScriptError(f"cannot kill {name}: it is not running")
 
 
-_STARTS: dict[str, Callable[[ServerDirectory, int, Path | None], list[str]]] = {
+_START_FUNCTIONS: dict[str, Callable[[ServerDirectory, int, Path | None], list[str]]] = {
     "postgres": patroni.start,
     "kafka": kafka.start,
     "redis": redis.start,
@@ -197,10 +205,15 @@ def add_settings(file: Path, *lines: str) -> None:
     names.
     """
     names = {line.partition("=")[0].strip() for line in lines}
-    kept = [
+    other_lines = [
         line
         for line in file.read_text().splitlines()
         if line.partition("=")[0].strip() not in names
     ]
-    at = next((number for number, line in enumerate(kept) if line.startswith("[")), len(kept))
-    file.write_text("\n".join([*kept[:at], *lines, "", *kept[at:]]) + "\n")
+    insert_index = next(
+        (number for number, line in enumerate(other_lines) if line.startswith("[")),
+        len(other_lines),
+    )
+    file.write_text(
+        "\n".join([*other_lines[:insert_index], *lines, "", *other_lines[insert_index:]]) + "\n"
+    )

@@ -16,7 +16,7 @@ from typing import Self
 
 import demos.day
 from demos.expected_balances import Row
-from localnet.bulk_client import NodeClient, keystore_signer, limits
+from localnet.bulk_client import NodeClient, find_highest_tier_limits, load_root_signer
 from localnet.network import BOOKS, LocalNetwork, ScriptError
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.json_format import receipt_to_bytes
@@ -24,16 +24,16 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import tx_builder
-from tallystick.wallet.core.approvals import signed_by
+from tallystick.wallet.core.approvals import sign_transaction
 from tallystick.wallet.core.outcomes import FinalOutcome, Rejected, Settled
-from tallystick.wallet.core.signed_transaction import Signed, seal
+from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 from tallystick.wallet.keys.signers import LocalSigner
 
-TURN_S = 0.02
+BATCH_INTERVAL_S = 0.02
 """Payments that become due within this interval are submitted as one batch per bank."""
-CHUNK = 200
+CHUNK_SIZE = 200
 
-Tick = Callable[[int], None]
+ProgressCallback = Callable[[int], None]
 
 
 class DayResults:
@@ -47,55 +47,55 @@ class DayResults:
         self.latencies_s: list[float] = []
         self.heights: list[tuple[float, int]] = []
         self.repeated = 0
-        self.done = 0
+        self.completed_count = 0
         self.seconds = 0.0
-        self._top = 0
+        self._highest_height = 0
 
-    def record(self, outcome: FinalOutcome, began_s: float) -> None:
+    def record(self, outcome: FinalOutcome, start_s: float) -> None:
         now = time.monotonic()
-        self.done += 1
-        self.latencies_s.append(now - began_s)
+        self.completed_count += 1
+        self.latencies_s.append(now - start_s)
         if outcome.reference.body_id in self.outcomes:
             self.repeated += 1
         self.outcomes[outcome.reference.body_id] = outcome
-        if outcome.receipt is not None and outcome.receipt.outcome.height > self._top:
-            self._top = outcome.receipt.outcome.height
-            self.heights.append((now, self._top))
+        if outcome.receipt is not None and outcome.receipt.outcome.height > self._highest_height:
+            self._highest_height = outcome.receipt.outcome.height
+            self.heights.append((now, self._highest_height))
 
-    def settled(self) -> int:
+    def count_settled(self) -> int:
         return sum(isinstance(outcome, Settled) for outcome in self.outcomes.values())
 
-    def rejected(self) -> dict[str, int]:
+    def count_rejections(self) -> dict[str, int]:
         """Return the number of rejected payments for each reason code, sorted by code."""
-        found = Counter(
+        counts = Counter(
             outcome.reason.code
             for outcome in self.outcomes.values()
             if isinstance(outcome, Rejected)
         )
-        return dict(sorted(found.items()))
+        return dict(sorted(counts.items()))
 
     def percentile_ms(self, percent: int) -> float:
-        ordered = sorted(self.latencies_s)
-        return 1000 * ordered[min(len(ordered) - 1, len(ordered) * percent // 100)]
+        latencies = sorted(self.latencies_s)
+        return 1000 * latencies[min(len(latencies) - 1, len(latencies) * percent // 100)]
 
     def longest_pause_ms(self, after_s: float) -> float:
         """Return the longest interval without a new block in the five seconds after `after_s`."""
-        times = [when for when, _ in self.heights]
+        times = [time_s for time_s, _ in self.heights]
         pauses = [
-            1000 * (late - max(early, after_s))
-            for early, late in itertools.pairwise(times)
-            if after_s <= late and early <= after_s + 5.0
+            1000 * (end_s - max(start_s, after_s))
+            for start_s, end_s in itertools.pairwise(times)
+            if after_s <= end_s and start_s <= after_s + 5.0
         ]
         return max(pauses, default=0.0)
 
-    def samples(self) -> dict[str, bytes]:
+    def sample_receipts(self) -> dict[str, bytes]:
         """Return the serialized receipts of one settled and one rejected payment."""
-        found: dict[str, bytes] = {}
+        receipts: dict[str, bytes] = {}
         for outcome in self.outcomes.values():
             kind = "settled" if isinstance(outcome, Settled) else "rejected"
-            if kind not in found and outcome.receipt is not None:
-                found[kind] = receipt_to_bytes(outcome.receipt)
-        return found
+            if kind not in receipts and outcome.receipt is not None:
+                receipts[kind] = receipt_to_bytes(outcome.receipt)
+        return receipts
 
 
 class BankWallets:
@@ -110,95 +110,99 @@ class BankWallets:
         self._accounts: dict[str, AccountId] = {}
         self._signed: dict[tuple[str, ...], Signed] = {}
         self._wallets = {
-            name: Wallet(network.folder, keystore_signer(network, name), token=network.token(name))
+            name: Wallet(network.folder, load_root_signer(network, name), token=network.token(name))
             for name in [*self.banks, demos.day.CENTRAL_BANK]
         }
-        for at, bank in enumerate(self.banks):
-            self._wallets[bank].endpoints.prefer(at)  # each bank tries its own node first
-        found = {limits(network, asset) for asset in demos.day.ASSETS}
-        self._tier = next(iter(found))[0]
+        for index, bank in enumerate(self.banks):
+            self._wallets[bank].endpoints.prefer(index)  # each bank tries its own node first
+        asset_limits = {find_highest_tier_limits(network, asset) for asset in demos.day.ASSETS}
+        self._tier = next(iter(asset_limits))[0]
         self.limits = (demos.day.CAP_MINOR, demos.day.ROLLING_MINOR)
-        if found != {(self._tier, *self.limits)}:
+        if asset_limits != {(self._tier, *self.limits)}:
             raise ScriptError(
                 f"the limits in the genesis file differ from those that {demos.day.__name__} "
-                f"assumes: {sorted(found)}"
+                f"assumes: {sorted(asset_limits)}"
             )
 
-    async def open_accounts(self, names: Sequence[str], tick: Tick) -> None:
+    async def open_accounts(self, names: Sequence[str], on_progress: ProgressCallback) -> None:
         """Generate a key for each customer and open an account at the customer's bank."""
 
-        async def of_bank(bank: str) -> None:
+        async def open_bank_accounts(bank: str) -> None:
             wallet = self._wallets[bank]
-            mine = [name for name in names if name.startswith(f"{bank}/")]
-            self._signers |= {name: LocalSigner.generate() for name in mine}
+            customers = [name for name in names if name.startswith(f"{bank}/")]
+            self._signers |= {name: LocalSigner.generate() for name in customers}
             openings = [
                 wallet.sign(
-                    tx_builder.open_account(
+                    tx_builder.build_open_account(
                         wallet.terms,
                         account=wallet.account,
                         keys=[self._signers[name].key],
                         threshold=1,
                         tier=self._tier,
                         seed=hashlib.sha256(self._signers[name].key).digest()[:16],
-                        id=named(name),
+                        id=derive_payment_id(name),
                         now_ms=unix_ms(),
                     )
                 )
-                for name in mine
+                for name in customers
             ]
             for name, outcome in zip(
-                mine, await submit_and_wait(wallet, openings, tick), strict=True
+                customers, await submit_and_wait(wallet, openings, on_progress), strict=True
             ):
                 if not isinstance(outcome, Settled) or outcome.opened is None:
                     raise ScriptError(f"could not open an account for {name}: {outcome}")
                 self._accounts[name] = outcome.opened
 
-        await asyncio.gather(*(of_bank(bank) for bank in self.banks))
+        await asyncio.gather(*(open_bank_accounts(bank) for bank in self.banks))
 
-    async def issue(self, rows: Sequence[Row], tick: Tick) -> None:
+    async def issue(self, rows: Sequence[Row], on_progress: ProgressCallback) -> None:
         wallet = self._wallets[demos.day.CENTRAL_BANK]
-        signed = [
+        transactions = [
             wallet.sign(
-                tx_builder.issue(
+                tx_builder.build_issue(
                     wallet.terms,
                     account=wallet.account,
                     creditor=self._accounts[row.receiver],
-                    amount=amount(row),
+                    amount=format_row_amount(row),
                     asset=row.asset,
-                    id=named(row.id),
+                    id=derive_payment_id(row.id),
                     now_ms=unix_ms(),
                 )
             )
             for row in rows
         ]
-        self.issued = await submit_and_wait(wallet, signed, tick)
+        self.issued = await submit_and_wait(wallet, transactions, on_progress)
         if not all(isinstance(outcome, Settled) for outcome in self.issued):
             raise ScriptError("the central bank could not issue the money")
 
-    async def play(self, rows: Sequence[Row], rate: int, tick: Tick) -> None:
+    async def submit_payments(
+        self, rows: Sequence[Row], rate: int, on_progress: ProgressCallback
+    ) -> None:
         """Submit the rows in order at `rate` payments per second, and wait until each has a
         verified receipt.
         """
-        began = time.monotonic()
-        at = 0
+        start_s = time.monotonic()
+        next_index = 0
         async with asyncio.TaskGroup() as group:
-            while at < len(rows):
-                due = min(len(rows), int((time.monotonic() - began) * rate) + 1)
+            while next_index < len(rows):
+                due_count = min(len(rows), int((time.monotonic() - start_s) * rate) + 1)
                 by_bank: dict[str, list[Signed]] = {}
-                for row in rows[at:due]:
-                    by_bank.setdefault(row.payer.split("/")[0], []).append(self._payment(row))
-                for bank, signed in by_bank.items():
-                    group.create_task(self._send(bank, signed, tick))
-                at = max(at, due)
-                await asyncio.sleep(TURN_S)
-        self.day.seconds = time.monotonic() - began
+                for row in rows[next_index:due_count]:
+                    by_bank.setdefault(row.payer.split("/")[0], []).append(self._sign_payment(row))
+                for bank, transactions in by_bank.items():
+                    group.create_task(self._submit_batch(bank, transactions, on_progress))
+                next_index = max(next_index, due_count)
+                await asyncio.sleep(BATCH_INTERVAL_S)
+        self.day.seconds = time.monotonic() - start_s
 
-    async def _send(self, bank: str, signed: list[Signed], tick: Tick) -> None:
-        began = time.monotonic()
-        for outcome in await submit_and_wait(self._wallets[bank], signed, tick):
-            self.day.record(outcome, began)
+    async def _submit_batch(
+        self, bank: str, transactions: list[Signed], on_progress: ProgressCallback
+    ) -> None:
+        start_s = time.monotonic()
+        for outcome in await submit_and_wait(self._wallets[bank], transactions, on_progress):
+            self.day.record(outcome, start_s)
 
-    def _payment(self, row: Row) -> Signed:
+    def _sign_payment(self, row: Row) -> Signed:
         """Return the signed payment for a row. A duplicate row returns identical bytes."""
         if row.message not in self._signed:
             wallet = self._wallets[row.payer.split("/")[0]]
@@ -206,79 +210,81 @@ class BankWallets:
                 wallet.terms,
                 account=self._accounts[row.payer],
                 creditor=self._accounts[row.receiver],
-                amount=amount(row),
+                amount=format_row_amount(row),
                 asset=row.asset,
-                id=named(row.id),
+                id=derive_payment_id(row.id),
                 now_ms=unix_ms(),
                 payload_root=hashlib.sha256(row.remark.encode()).digest(),
             )
-            self._signed[row.message] = self._sealed(wallet, transfer, self._signers[row.payer])
+            self._signed[row.message] = self._sign_and_encode(
+                wallet, transfer, self._signers[row.payer]
+            )
         return self._signed[row.message]
 
     @staticmethod
-    def _sealed(wallet: Wallet, transaction: Transaction, signer: LocalSigner) -> Signed:
+    def _sign_and_encode(wallet: Wallet, transaction: Transaction, signer: LocalSigner) -> Signed:
         digest = wallet.digester.digest(transaction)
-        return seal(signed_by(transaction, digest, signer), wallet.digester)
+        return encode_signed(sign_transaction(transaction, digest, signer), wallet.digester)
 
-    async def balances(self, node: str) -> dict[tuple[str, str], int]:
+    async def fetch_node_balances(self, node: str) -> dict[tuple[str, str], int]:
         """Return the non-zero balances in `node`'s certified state, in minor units by (customer,
         asset).
         """
-        found: dict[tuple[str, str], int] = {}
-        async with NodeClient.to(self.network, node, "regulator") as reader:
+        balances: dict[tuple[str, str], int] = {}
+        async with NodeClient.for_node(self.network, node, "regulator") as client:
             for name, account in self._accounts.items():
-                answer = await reader.get(f"/v1/accounts/{account.hex()}")
-                for entry in answer["balances"]:
+                response = await client.get(f"/v1/accounts/{account.hex()}")
+                for entry in response["balances"]:
                     if entry["amount_minor"]:
-                        found[name, entry["asset"]] = entry["amount_minor"]
-        return found
+                        balances[name, entry["asset"]] = entry["amount_minor"]
+        return balances
 
-    async def balances_in_books(self) -> dict[tuple[str, str], int]:
+    async def fetch_books_balances(self) -> dict[tuple[str, str], int]:
         """Return the non-zero balances that the books service has computed, after it has indexed
         the last payment.
         """
         height = max(wallet.checker.height for wallet in self._wallets.values())
-        found: dict[tuple[str, str], int] = {}
-        async with NodeClient.to(self.network, BOOKS, "regulator") as reader:
+        balances: dict[tuple[str, str], int] = {}
+        async with NodeClient.for_node(self.network, BOOKS, "regulator") as client:
             for name, account in self._accounts.items():
                 path = f"/v1/accounts/{account.hex()}/balances?min_height={height}"
-                for entry in (await reader.get(path))["balances"]:
+                for entry in (await client.get(path))["balances"]:
                     if int(entry["balance_minor"]):
-                        found[name, entry["asset"]] = int(entry["balance_minor"])
-        return found
+                        balances[name, entry["asset"]] = int(entry["balance_minor"])
+        return balances
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         await asyncio.gather(*(wallet.close() for wallet in self._wallets.values()))
 
 
 async def submit_and_wait(
-    wallet: Wallet, signed: Sequence[Signed], tick: Tick
+    wallet: Wallet, transactions: Sequence[Signed], on_progress: ProgressCallback
 ) -> list[FinalOutcome]:
     """Submit transactions and return their verified final outcomes in order. Raise the first error
     that prevents an outcome.
     """
     results: list[FinalOutcome] = []
-    for start in range(0, len(signed), CHUNK):
-        for outcome in await wallet.submit_many(signed[start : start + CHUNK]):
+    for start in range(0, len(transactions), CHUNK_SIZE):
+        for outcome in await wallet.submit_many(transactions[start : start + CHUNK_SIZE]):
             if isinstance(outcome, Exception):
                 raise outcome
             results.append(outcome)
-            tick(1)
+            on_progress(1)
     return results
 
 
-def amount(row: Row) -> str:
+def format_row_amount(row: Row) -> str:
     return f"{row.amount_minor // 100}.{row.amount_minor % 100:02}"
 
 
-def named(text: str) -> PaymentId:
+def derive_payment_id(text: str) -> PaymentId:
     """Derive a 32-byte idempotency key from a name in the CSV file."""
     return PaymentId(hashlib.sha256(b"tallystick demo: " + text.encode()).digest())

@@ -16,44 +16,44 @@ class Browser:
 
     def __init__(self, network: LocalNetwork, principal: str) -> None:
         self._network = network
-        self._url, certificate = network.endpoint(BOOKS)
+        self._url, certificate = network.get_endpoint(BOOKS)
         self._token = network.token(principal)
         cookies = urllib.request.HTTPCookieProcessor()
-        secure = urllib.request.HTTPSHandler(context=pinned_tls_context(certificate))
-        self._open = urllib.request.build_opener(cookies, secure).open
+        https_handler = urllib.request.HTTPSHandler(context=pinned_tls_context(certificate))
+        self._open = urllib.request.build_opener(cookies, https_handler).open
         self.send("/sign-in", "/sign-in", token=self._token)
 
     def wait_for_books(self) -> None:
         """Wait until the books service has indexed every block that any validator currently has."""
-        height = max(each["height"] for each in self._network.statuses())
-        late = f"the books service did not reach block {height}"
-        wait_until(lambda: self.document("/v1/status")["height"] >= height, late, BUSY_S)
+        height = max(status["height"] for status in self._network.fetch_statuses())
+        timeout_message = f"the books service did not reach block {height}"
+        wait_until(lambda: self.get_json("/v1/status")["height"] >= height, timeout_message, BUSY_S)
 
-    def page(self, path: str) -> str:
+    def get_page(self, path: str) -> str:
         """Return a page's HTML."""
         return self.download(path).decode()
 
     def download(self, path: str) -> bytes:
         """Return a file's content."""
-        with self._open(self._url + path) as answer:
-            content: bytes = answer.read()
+        with self._open(self._url + path) as response:
+            content: bytes = response.read()
         return content
 
     def send(self, path: str, action: str, /, **fields: str) -> None:
         """Submit a form on the page at `path`."""
-        mark = re.findall(r'name="mark" value="([^"]+)"', self.page(path))
-        form = urllib.parse.urlencode(fields | {"mark": mark[0] if mark else ""})
+        csrf_tokens = re.findall(r'name="mark" value="([^"]+)"', self.get_page(path))
+        form = urllib.parse.urlencode(fields | {"mark": csrf_tokens[0] if csrf_tokens else ""})
         self._open(self._url + action, form.encode()).close()
 
-    def document(self, path: str) -> dict[str, Any]:
+    def get_json(self, path: str) -> dict[str, Any]:
         """Fetch `path` from the JSON API and return the parsed response."""
         headers = {"Authorization": f"Bearer {self._token}"}
-        with self._open(urllib.request.Request(self._url + path, headers=headers)) as answer:  # noqa: S310  # our own books
-            found: dict[str, Any] = json.load(answer)
-        return found
+        with self._open(urllib.request.Request(self._url + path, headers=headers)) as response:  # noqa: S310  # our own books
+            document: dict[str, Any] = json.load(response)
+        return document
 
 
-def texts(html: str, tag: str) -> list[str]:
+def extract_texts(html: str, tag: str) -> list[str]:
     """Return the visible text of every `tag` element in `html`."""
-    found = re.findall(rf"<{tag}\b[^>]*>(.*?)</{tag}>", html, re.DOTALL)
-    return [" ".join(unescape(re.sub(r"<[^>]+>", " ", each)).split()) for each in found]
+    fragments = re.findall(rf"<{tag}\b[^>]*>(.*?)</{tag}>", html, re.DOTALL)
+    return [" ".join(unescape(re.sub(r"<[^>]+>", " ", fragment)).split()) for fragment in fragments]

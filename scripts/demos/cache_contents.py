@@ -14,24 +14,24 @@ from tallystick.services.books.cache.encryption import PREFIX, CacheCipher
 from tallystick.services.books.queries.totals_cache import BALANCES
 from tallystick.services.books.view_models import Balance
 
-ANSWER_S = 30.0
+TIMEOUT_S = 30.0
 """Redis timeout. It is generous because, unlike the books service, this reader has no fallback."""
 
 CachedBalancesByAccount = dict[bytes, tuple[int, tuple[Balance, ...]]]
 """Maps each account to its latest cached balances, as (height, balances)."""
 
 
-def balances_in(address: RedisAddress, seal: CacheCipher) -> CachedBalancesByAccount:
-    """Return the balances cached in Redis that `seal` can decrypt."""
-    found: CachedBalancesByAccount = {}
-    with address.client(ANSWER_S, ANSWER_S) as redis:
-        for name in redis.scan_iter(match=PREFIX + b"*", count=1_000):
-            sealed = redis.get(name)
-            opened = seal.opened(name, sealed) if isinstance(sealed, bytes) else None
+def read_cached_balances(address: RedisAddress, cipher: CacheCipher) -> CachedBalancesByAccount:
+    """Return the balances cached in Redis that `cipher` can decrypt."""
+    balances: CachedBalancesByAccount = {}
+    with address.create_client(TIMEOUT_S, TIMEOUT_S) as redis:
+        for key in redis.scan_iter(match=PREFIX + b"*", count=1_000):
+            ciphertext = redis.get(key)
+            plaintext = cipher.decrypt(key, ciphertext) if isinstance(ciphertext, bytes) else None
             try:
-                kept = BALANCES.decode(opened or b"")
+                entry = BALANCES.decode(plaintext or b"")
             except msgspec.MsgspecError:
                 continue  # not a balance: a page or the totals of a period
-            if kept.until is None and kept.height >= found.get(kept.account, (0, ()))[0]:
-                found[kept.account] = kept.height, kept.sums
-    return found
+            if entry.until is None and entry.height >= balances.get(entry.account, (0, ()))[0]:
+                balances[entry.account] = entry.height, entry.sums
+    return balances

@@ -6,14 +6,14 @@ from random import Random
 from typing import Final
 
 from tallystick.services.fraud.payment_record import CustomerKind
-from tallystick.services.fraud.synthetic.normal_activity import ordinary
+from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
     DAY_MS,
     FIRM_LIMIT_MINOR,
     HOUR_MS,
     PaymentAttempt,
-    Town,
-    generate_town,
+    Population,
+    generate_population,
 )
 
 SEED: Final = 3_000_000
@@ -39,15 +39,17 @@ PATTERNS: Final = tuple(NAMES)[:5]
 class Month:
     """A town's payments in time order, and the account that plays each part in `NAMES`."""
 
-    town: Town
+    town: Population
     payments: list[PaymentAttempt]
     parts: dict[str, bytes]
 
     @property
     def accounts(self) -> set[bytes]:
         """Every account that the ledger needs."""
-        paying = {name for each in self.payments for name in (each.payer, each.payee)}
-        return paying | set(self.parts.values())
+        parties = {
+            account for payment in self.payments for account in (payment.payer, payment.payee)
+        }
+        return parties | set(self.parts.values())
 
 
 def is_at_first_bank(account: bytes) -> bool:
@@ -57,42 +59,53 @@ def is_at_first_bank(account: bytes) -> bool:
 
 def generate_month(now_ms: int) -> Month:
     """Generate the 30 days before `now_ms`. Times are whole hours, so each hour is one block."""
-    dice, begin_ms = Random(SEED), (now_ms // DAY_MS - DAYS) * DAY_MS
-    town = generate_town(dice, "compliance", PEOPLE, DAYS)
-    parts = {part: _account(town, part, part != "listed") for part in NAMES}
-    town.limits[parts["structuring"]] = FIRM_LIMIT_MINOR
-    town.kinds.update(dict.fromkeys(parts.values(), CustomerKind.PERSON))
-    businesses = parts["structuring"], *(each.landlord for each in town.people)
+    rng, start_ms = Random(SEED), (now_ms // DAY_MS - DAYS) * DAY_MS
+    town = generate_population(rng, "compliance", PEOPLE, DAYS)
+    roles = {role: _pick_account(town, role, role != "listed") for role in NAMES}
+    town.limits[roles["structuring"]] = FIRM_LIMIT_MINOR
+    town.kinds.update(dict.fromkeys(roles.values(), CustomerKind.PERSON))
+    businesses = roles["structuring"], *(person.landlord for person in town.people)
     town.kinds.update(dict.fromkeys(businesses, CustomerKind.BUSINESS))
-    days = (ordinary(dice, town, day, begin_ms + day * DAY_MS) for day in range(DAYS))
+    days = (generate_legitimate_day(rng, town, day, start_ms + day * DAY_MS) for day in range(DAYS))
     payments = [
-        replace(each, time_ms=each.time_ms // HOUR_MS * HOUR_MS)
-        for day in (*days, _planted(town, parts, begin_ms))
-        for each in day
-        if each.time_ms < begin_ms + DAYS * DAY_MS and each.payer != each.payee
+        replace(payment, time_ms=payment.time_ms // HOUR_MS * HOUR_MS)
+        for day in (*days, _build_planted_payments(town, roles, start_ms))
+        for payment in day
+        if payment.time_ms < start_ms + DAYS * DAY_MS and payment.payer != payment.payee
     ]
-    return Month(town, sorted(payments, key=lambda each: each.time_ms), parts)
+    return Month(town, sorted(payments, key=lambda payment: payment.time_ms), roles)
 
 
-def _account(town: Town, part: str, at_first_bank: bool) -> bytes:
-    candidates = (town.account(f"{part} {number}") for number in count())
-    return next(each for each in candidates if is_at_first_bank(each) == at_first_bank)
+def _pick_account(town: Population, role: str, at_first_bank: bool) -> bytes:
+    candidates = (town.account(f"{role} {number}") for number in count())
+    return next(account for account in candidates if is_at_first_bank(account) == at_first_bank)
 
 
-def _planted(town: Town, parts: dict[str, bytes], begin_ms: int) -> list[PaymentAttempt]:
-    victim, collector, mule, dealer, sleeper = (parts[each] for each in PATTERNS)
-    others, shop = [_account(town, f"outsider {at}", False) for at in range(9)], town.shops[0]
+def _build_planted_payments(
+    town: Population, roles: dict[str, bytes], start_ms: int
+) -> list[PaymentAttempt]:
+    victim, collector, mule, dealer, dormant = (roles[role_name] for role_name in PATTERNS)
+    outsiders, shop = (
+        [_pick_account(town, f"outsider {index}", False) for index in range(9)],
+        town.shops[0],
+    )
     rows = [
-        (-20, 12, sleeper, shop, 18_40),
-        *((1, 12, parts[each], shop, 24_90) for each in (PATTERNS[0], "payer", "namesake")),
-        (22, 15, victim, others[0], 4_200_00),
-        *((18, 9 + at, others[1 + at], collector, 450_00 + at * 20_00) for at in range(4)),
-        (20, 10, others[5], mule, 2_300_00),
-        (20, 13, mule, others[6], 2_150_00),
-        *((23 + at, 11, dealer, others[7], 9_400_00 + at * 150_00) for at in range(3)),
-        (28, 16, sleeper, others[8], 1_900_00),
+        (-20, 12, dormant, shop, 18_40),
+        *(
+            (1, 12, roles[role_name], shop, 24_90)
+            for role_name in (PATTERNS[0], "payer", "namesake")
+        ),
+        (22, 15, victim, outsiders[0], 4_200_00),
+        *(
+            (18, 9 + index, outsiders[1 + index], collector, 450_00 + index * 20_00)
+            for index in range(4)
+        ),
+        (20, 10, outsiders[5], mule, 2_300_00),
+        (20, 13, mule, outsiders[6], 2_150_00),
+        *((23 + index, 11, dealer, outsiders[7], 9_400_00 + index * 150_00) for index in range(3)),
+        (28, 16, dormant, outsiders[8], 1_900_00),
     ]
     return [
-        PaymentAttempt(begin_ms + day * DAY_MS + hour * HOUR_MS, payer, payee, minor)
-        for day, hour, payer, payee, minor in rows
+        PaymentAttempt(start_ms + day * DAY_MS + hour * HOUR_MS, payer, payee, amount_minor)
+        for day, hour, payer, payee, amount_minor in rows
     ]

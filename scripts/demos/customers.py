@@ -8,7 +8,7 @@ from typing import Any
 
 from demos.display import DemoConsole
 from demos.network import Terminal
-from localnet.network import LocalNetwork, ScriptError, tallystick
+from localnet.network import LocalNetwork, ScriptError, tallystick_command
 
 GOVERNOR = ("--as", "central-bank")
 BANK = ("--as", "bank-a")
@@ -31,41 +31,45 @@ class CustomerDemo:
 
     def open_account(self, name: str) -> None:
         """Create a keystore and open a tier 1 account for it."""
-        password = self.password(name)
-        made = self.json("keys", "new", f"{name}.json", "--fast", "--password-file", password)
-        opened = self.json("account", "open", "--key", made["public_key"], "--tier", "1", *BANK)
-        self.accounts[name] = opened["opened"]
+        password_file = self.password(name)
+        key = self.run_and_print(
+            "keys", "new", f"{name}.json", "--fast", "--password-file", password_file
+        )
+        result = self.run_and_print(
+            "account", "open", "--key", key["public_key"], "--tier", "1", *BANK
+        )
+        self.accounts[name] = result["opened"]
 
-    def json(self, *words: str) -> Facts:
+    def run_and_print(self, *args: str) -> Facts:
         """Print a command as a user would type it, run it with `--json`, and return the parsed
         output.
         """
-        self.stage.command(f"tallystick {shlex.join(words)}")
-        found = self.ask(*words)
-        why = f": {found['detail']}" if "detail" in found else ""
-        self.stage.quote(f"{found.get('outcome') or found.get('public_key')}{why}")
-        return found
+        self.stage.print_command(f"tallystick {shlex.join(args)}")
+        result = self.ask(*args)
+        detail = f": {result['detail']}" if "detail" in result else ""
+        self.stage.print_output(f"{result.get('outcome') or result.get('public_key')}{detail}")
+        return result
 
-    def ask(self, *words: str) -> Facts:
+    def ask(self, *args: str) -> Facts:
         """Run a command silently and return its JSON output. Raise `ScriptError` if it reports an
         error or prints no JSON.
         """
-        run = subprocess.run(
-            tallystick(*words, "--json"),
+        process = subprocess.run(
+            tallystick_command(*args, "--json"),
             cwd=self.network.folder,
             capture_output=True,
             text=True,
             check=False,
         )
         try:
-            found: Facts = json.loads(run.stdout)
+            result: Facts = json.loads(process.stdout)
         except ValueError:
-            raise ScriptError(run.stdout + run.stderr) from None
-        if "error" in found:
-            raise ScriptError(str(found["error"]))
-        return found
+            raise ScriptError(process.stdout + process.stderr) from None
+        if "error" in result:
+            raise ScriptError(str(result["error"]))
+        return result
 
-    def by(self, name: str) -> tuple[str, ...]:
+    def signing_options(self, name: str) -> tuple[str, ...]:
         """Return the CLI options with which a customer of bank-a signs."""
         return (
             "--keystore", f"{name}.json", "--password-file", self.password(name),
@@ -79,7 +83,7 @@ class CustomerDemo:
             path.chmod(0o600)
         return path.name
 
-    def root(self, bank: str) -> str:
+    def root_account(self, bank: str) -> str:
         entries = self.network.document["participants"]
-        found: str = next(each["root_account"] for each in entries if each["name"] == bank)
-        return found
+        account_id: str = next(entry["root_account"] for entry in entries if entry["name"] == bank)
+        return account_id

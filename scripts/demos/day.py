@@ -30,7 +30,7 @@ ROLLING_MINOR = 5_000_000_00
 document), in minor units.
 """
 
-ORDINARY = 5_200
+ORDINARY_PAYMENTS = 5_200
 REMARKS = (
     "rent",
     "invoice",
@@ -46,7 +46,7 @@ REMARKS = (
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class PaymentRow:
     payer: str
     receiver: str
     asset: str
@@ -56,120 +56,147 @@ class Line:
     time: str = ""
 
 
-def accounts() -> list[str]:
+def list_account_names() -> list[str]:
     return [f"{bank}/{number:03}" for bank in BANKS for number in range(1, ACCOUNTS_PER_BANK + 1)]
 
 
-def ordinary(dice: random.Random, names: list[str]) -> Iterator[Line]:
+def generate_ordinary_payments(
+    rng: random.Random, account_names: list[str]
+) -> Iterator[PaymentRow]:
     """Yield payments between random accounts: many small ones and a few large ones."""
-    for _ in range(ORDINARY):
-        payer, receiver = dice.sample(names, 2)
-        amount_minor = int(min(dice.lognormvariate(9.5, 1.4), 2_500_000)) + 100
-        yield Line(payer, receiver, dice.choice(ASSETS), amount_minor, dice.choice(REMARKS))
+    for _ in range(ORDINARY_PAYMENTS):
+        payer, receiver = rng.sample(account_names, 2)
+        amount_minor = int(min(rng.lognormvariate(9.5, 1.4), 2_500_000)) + 100
+        yield PaymentRow(payer, receiver, rng.choice(ASSETS), amount_minor, rng.choice(REMARKS))
 
 
-def over_cap(dice: random.Random, names: list[str]) -> Iterator[Line]:
+def generate_over_cap_payments(
+    rng: random.Random, account_names: list[str]
+) -> Iterator[PaymentRow]:
     """Yield payments from funded accounts that exceed the per-payment limit, and so are always
     rejected.
     """
     for number in range(40):
-        payer, receiver = dice.sample(names, 2)
+        payer, receiver = rng.sample(account_names, 2)
         amount_minor = CAP_MINOR + 1 + 7_919 * number
-        yield Line(payer, receiver, ASSETS[number % 2], amount_minor, "over the cap of one payment")
+        yield PaymentRow(
+            payer, receiver, ASSETS[number % 2], amount_minor, "over the cap of one payment"
+        )
 
 
-def over_rolling_limit(names: list[str]) -> Iterator[Line]:
+def generate_over_limit_payments(account_names: list[str]) -> Iterator[PaymentRow]:
     """Yield seven equal payments from each of four accounts, of which two exceed the 24-hour
     limit.
     """
     share_minor = ROLLING_MINOR // 5
     for number in range(4):
         for _ in range(7):
-            yield Line(
-                names[2 * number],
-                names[2 * number + 1],
+            yield PaymentRow(
+                account_names[2 * number],
+                account_names[2 * number + 1],
                 "USD",
                 share_minor,
                 "over the limit of 24 hours",
             )
 
 
-def unfunded(dice: random.Random, poor: list[str], names: list[str]) -> Iterator[Line]:
+def generate_unfunded_payments(
+    rng: random.Random, unfunded_accounts: list[str], account_names: list[str]
+) -> Iterator[PaymentRow]:
     """Yield payments from accounts that never receive any funds."""
     for number in range(120):
-        amount_minor = dice.randrange(10_00, 900_00)
-        yield Line(
-            poor[number % len(poor)],
-            dice.choice(names),
+        amount_minor = rng.randrange(10_00, 900_00)
+        yield PaymentRow(
+            unfunded_accounts[number % len(unfunded_accounts)],
+            rng.choice(account_names),
             ASSETS[number % 2],
             amount_minor,
             "not funded",
         )
 
 
-def half_funded(thin: list[str], names: list[str]) -> Iterator[Line]:
-    """Yield five equal payments from each account in `thin`, which has funds for only three."""
-    for number, payer in enumerate(thin):
+def generate_underfunded_payments(
+    underfunded_accounts: list[str], account_names: list[str]
+) -> Iterator[PaymentRow]:
+    """Yield five equal payments from each account in `underfunded_accounts`, which has funds for
+    only three.
+    """
+    for number, payer in enumerate(underfunded_accounts):
         for _ in range(5):
-            yield Line(payer, names[number], "EUR", 250_00, "funded for three of five")
+            yield PaymentRow(
+                payer, account_names[number], "EUR", 250_00, "funded for three of five"
+            )
 
 
-def issues(lines: list[Line], thin: list[str]) -> Iterator[Line]:
+def generate_issuances(
+    lines: list[PaymentRow], underfunded_accounts: list[str]
+) -> Iterator[PaymentRow]:
     """Yield the central bank's opening issuances, which fund each payer's ordinary payments."""
-    need: dict[tuple[str, str], int] = {}
+    required_minor: dict[tuple[str, str], int] = {}
     for line in lines:
-        if line.remark == "not funded" or line.payer in thin:
+        if line.remark == "not funded" or line.payer in underfunded_accounts:
             continue
         key = (line.payer, line.asset)
-        need[key] = need.get(key, 0) + line.amount_minor
-    need |= {(payer, "EUR"): 3 * 250_00 for payer in thin}
-    for (name, asset), amount_minor in sorted(need.items()):
-        rounded = amount_minor if name in thin else -(-amount_minor // 1_000_00) * 1_000_00
-        yield Line(CENTRAL_BANK, name, asset, rounded, "issue")
+        required_minor[key] = required_minor.get(key, 0) + line.amount_minor
+    required_minor |= {(payer, "EUR"): 3 * 250_00 for payer in underfunded_accounts}
+    for (name, asset), amount_minor in sorted(required_minor.items()):
+        rounded_minor = (
+            amount_minor
+            if name in underfunded_accounts
+            else -(-amount_minor // 1_000_00) * 1_000_00
+        )
+        yield PaymentRow(CENTRAL_BANK, name, asset, rounded_minor, "issue")
 
 
-def day(seed: int) -> list[Line]:
-    dice = random.Random(seed)
-    names = accounts()
-    poor, thin, names = names[::40], names[20::40], [n for i, n in enumerate(names) if i % 20]
-    capped, names = names[:8], names[8:]
+def generate_day(seed: int) -> list[PaymentRow]:
+    rng = random.Random(seed)
+    account_names = list_account_names()
+    unfunded_accounts, underfunded_accounts, account_names = (
+        account_names[::40],
+        account_names[20::40],
+        [name for index, name in enumerate(account_names) if index % 20],
+    )
+    capped_accounts, account_names = account_names[:8], account_names[8:]
     lines = [
-        *ordinary(dice, names),
-        *over_cap(dice, names),
-        *over_rolling_limit(capped),
-        *unfunded(dice, poor, names),
-        *half_funded(thin, names),
+        *generate_ordinary_payments(rng, account_names),
+        *generate_over_cap_payments(rng, account_names),
+        *generate_over_limit_payments(capped_accounts),
+        *generate_unfunded_payments(rng, unfunded_accounts, account_names),
+        *generate_underfunded_payments(underfunded_accounts, account_names),
     ]
-    morning = list(issues(lines, thin))
-    dice.shuffle(lines)
-    lines = stamped(lines)
-    twice = dice.sample([line for line in lines if line.payer in set(names)], 90)
+    issuances = list(generate_issuances(lines, underfunded_accounts))
+    rng.shuffle(lines)
+    lines = assign_ids_and_times(lines)
+    duplicates = rng.sample([line for line in lines if line.payer in set(account_names)], 90)
     # The first 60 are exact duplicates and share one receipt with the original. The last 30 reuse
     # the id with a different remark, so only one of the pair may settle. Payer, payee and amount
     # are equal, so it does not matter which.
-    twice = twice[:60] + [
-        replace(line, remark=line.remark + " (sent again)") for line in twice[60:]
+    duplicates = duplicates[:60] + [
+        replace(line, remark=line.remark + " (sent again)") for line in duplicates[60:]
     ]
-    for line in twice:
-        lines.insert(dice.randrange(len(lines)), line)
-    opening = [replace(line, time="07:00:00", id=f"I{at:04}") for at, line in enumerate(morning, 1)]
+    for line in duplicates:
+        lines.insert(rng.randrange(len(lines)), line)
+    opening = [
+        replace(line, time="07:00:00", id=f"I{number:04}")
+        for number, line in enumerate(issuances, 1)
+    ]
     return opening + lines
 
 
-def stamped(lines: list[Line]) -> list[Line]:
+def assign_ids_and_times(lines: list[PaymentRow]) -> list[PaymentRow]:
     """Assign sequential ids and times from 08:00:00 to 18:00:00 to the payments."""
-    step = 36_000 / len(lines)
+    step_s = 36_000 / len(lines)
     return [
-        replace(line, id=f"P{at:04}", time=clock(28_800 + int(step * (at - 1))))
-        for at, line in enumerate(lines, 1)
+        replace(line, id=f"P{number:04}", time=format_time(28_800 + int(step_s * (number - 1))))
+        for number, line in enumerate(lines, 1)
     ]
 
 
-def clock(seconds: int) -> str:
+def format_time(seconds: int) -> str:
     return f"{seconds // 3600:02}:{seconds // 60 % 60:02}:{seconds % 60:02}"
 
 
-def write(path: Path, lines: list[Line]) -> None:
+def write_csv(path: Path, lines: list[PaymentRow]) -> None:
     with path.open("w", encoding="ascii", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")
         writer.writerow(COLUMNS)
@@ -185,7 +212,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1826)
     parser.add_argument("--out", type=Path, default=Path(__file__).with_name("day.csv"))
     options = parser.parse_args()
-    write(options.out, day(options.seed))
+    write_csv(options.out, generate_day(options.seed))
     print(options.out, hashlib.sha256(options.out.read_bytes()).hexdigest())
 
 

@@ -19,12 +19,12 @@ from rich.table import Table
 from rich.text import Text
 
 
-class Meter(Protocol):
+class ProgressMeter(Protocol):
     """A progress bar that counts up to a total."""
 
     def advance(self, steps: int = 1) -> None: ...
 
-    def say(self, text: str) -> None:
+    def set_label(self, text: str) -> None:
         """Change the label of the progress bar."""
         ...
 
@@ -36,37 +36,37 @@ class DemoConsole:
         self.console = Console(highlight=False)
         self._number = 0
 
-    def chapter(self, title: str, sentence: str = "") -> None:
+    def begin_chapter(self, title: str, description: str = "") -> None:
         self._number += 1
         self.console.print()
         self.console.rule(f"[bold]{self._number}. {title}[/]", align="left", style="cyan")
-        if sentence:
-            self.console.print(f"[dim]{sentence}[/]")
+        if description:
+            self.console.print(f"[dim]{description}[/]")
 
-    def tell(self, text: str) -> None:
+    def print_line(self, text: str) -> None:
         self.console.print(f"   {text}")
 
-    def quote(self, text: str) -> None:
+    def print_output(self, text: str) -> None:
         """Print another program's output, truncating each line at the terminal width."""
         for line in text.strip().splitlines():
             self.console.print(Text(f"   {line}", style="dim"), no_wrap=True, overflow="ellipsis")
 
-    def good(self, text: str) -> None:
+    def print_success(self, text: str) -> None:
         self.console.print(f" [green]✓[/] {text}")
 
-    def bad(self, text: str) -> None:
+    def print_failure(self, text: str) -> None:
         self.console.print(f" [red]✗[/] {text}")
 
-    def fault(self, text: str) -> None:
+    def print_injected_fault(self, text: str) -> None:
         """Report a fault that the demo injects on purpose, as opposed to a failed check."""
         self.console.print(f" [yellow]![/] {text}")
 
-    def check(self, holds: bool, text: str) -> bool:
-        (self.good if holds else self.bad)(text)
-        return holds
+    def check(self, passed: bool, text: str) -> bool:
+        (self.print_success if passed else self.print_failure)(text)
+        return passed
 
     @contextlib.contextmanager
-    def progress(self, text: str, total: int) -> Iterator[Meter]:
+    def progress(self, text: str, total: int) -> Iterator[ProgressMeter]:
         """Show a progress bar during the `with` block, if the output is a terminal."""
         columns = (
             SpinnerColumn(),
@@ -77,10 +77,10 @@ class DemoConsole:
         )
         silent = not self.console.is_terminal
         with Progress(*columns, console=self.console, transient=True, disable=silent) as bar:
-            yield _Bar(bar, text, total)
+            yield _ProgressBar(bar, text, total)
 
-    def table(self, title: str, rows: Sequence[tuple[str, str]]) -> None:
-        show = Table(
+    def print_table(self, title: str, rows: Sequence[tuple[str, str]]) -> None:
+        result_table = Table(
             show_header=False,
             title=title,
             title_justify="left",
@@ -89,16 +89,16 @@ class DemoConsole:
             padding=(0, 2),
         )
         for name, value in rows:
-            show.add_row(name, value)
+            result_table.add_row(name, value)
         self.console.print()
-        self.console.print(show)
+        self.console.print(result_table)
 
-    def command(self, line: str) -> None:
+    def print_command(self, line: str) -> None:
         """Print a command line without wrapping it, so that it can be copied."""
         self.console.print(Text(f"   {line}", style="cyan"), soft_wrap=True)
 
 
-class _Bar:
+class _ProgressBar:
     def __init__(self, bar: Progress, text: str, total: int) -> None:
         self._bar = bar
         self._task = bar.add_task(text, total=total)
@@ -106,5 +106,5 @@ class _Bar:
     def advance(self, steps: int = 1) -> None:
         self._bar.advance(self._task, steps)
 
-    def say(self, text: str) -> None:
+    def set_label(self, text: str) -> None:
         self._bar.update(self._task, description=text)

@@ -30,10 +30,10 @@ class _DroppingHandler(socketserver.BaseRequestHandler):
     server: _DroppingProxy
 
     def handle(self) -> None:
-        with socket.create_connection(self.server.node) as node, contextlib.suppress(OSError):
-            node.sendall(self.request.recv(65_536))
-            while said := node.recv(65_536):
-                self.request.sendall(said)
+        with socket.create_connection(self.server.node) as upstream, contextlib.suppress(OSError):
+            upstream.sendall(self.request.recv(65_536))
+            while data := upstream.recv(65_536):
+                self.request.sendall(data)
 
 
 @contextlib.contextmanager
@@ -42,14 +42,12 @@ def dropping_connections(network: LocalNetwork, path: Path) -> Iterator[None]:
     `with` block exits.
     """
     document = network.document
-    with contextlib.ExitStack() as open_ports:
+    with contextlib.ExitStack() as stack:
         for entry in document["endpoints"]:
-            node = urlsplit(entry["url"])
-            server = open_ports.enter_context(
-                _DroppingProxy((str(node.hostname), int(node.port or 443)))
-            )
+            url = urlsplit(entry["url"])
+            server = stack.enter_context(_DroppingProxy((str(url.hostname), int(url.port or 443))))
             threading.Thread(target=server.serve_forever, daemon=True).start()
-            open_ports.callback(server.shutdown)
+            stack.callback(server.shutdown)
             entry["url"] = f"https://127.0.0.1:{server.server_address[1]}"
         path.write_text(json.dumps(document))
         yield

@@ -31,7 +31,7 @@ class Row:
 
 
 @dataclass(slots=True)
-class Books:
+class ExpectedTotals:
     balances: dict[tuple[str, str], int] = field(default_factory=dict)
     """Balance in minor units, by (account, asset)."""
     supply: dict[str, int] = field(default_factory=dict)
@@ -41,7 +41,7 @@ class Books:
     """The number of rows that exactly duplicate an earlier row."""
 
 
-def minor(text: str) -> int:
+def parse_minor(text: str) -> int:
     """Convert an unsigned amount with two decimals to minor units ('12.34' → 1234), without using
     floats.
     """
@@ -51,7 +51,7 @@ def minor(text: str) -> int:
     return int(whole) * 100 + int(cents)
 
 
-def read(path: Path) -> Iterator[Row]:
+def read_rows(path: Path) -> Iterator[Row]:
     with path.open(encoding="ascii", newline="") as file:
         for row in csv.DictReader(file):
             yield Row(
@@ -59,50 +59,60 @@ def read(path: Path) -> Iterator[Row]:
                 row["payer"],
                 row["receiver"],
                 row["asset"],
-                minor(row["amount"]),
+                parse_minor(row["amount"]),
                 row["remark"],
             )
 
 
-def compute_expected_totals(rows: Iterable[Row], cap_minor: int, rolling_minor: int) -> Books:
+def compute_expected_totals(
+    rows: Iterable[Row], cap_minor: int, rolling_minor: int
+) -> ExpectedTotals:
     """Apply the rows in order under the rules of the demo network, and return the totals.
 
     A payment is at most `cap_minor`, and an account sends at most `rolling_minor` per day and
     asset. Balances cannot be negative, and a payer cannot reuse an idempotency key.
     """
-    books = Books()
-    first: dict[tuple[str, str], tuple[str, ...]] = {}
-    sent: dict[tuple[str, str], int] = {}
+    totals = ExpectedTotals()
+    first_seen: dict[tuple[str, str], tuple[str, ...]] = {}
+    sent_minor: dict[tuple[str, str], int] = {}
     for row in rows:
-        name = (row.payer, row.id)
-        if first.get(name) == row.message:
-            books.repeated += 1
+        key = (row.payer, row.id)
+        if first_seen.get(key) == row.message:
+            totals.repeated += 1
             continue
-        taken = first.setdefault(name, row.message) != row.message
-        reason = "ID_TAKEN" if taken else refusal(row, books, sent, cap_minor, rolling_minor)
+        is_id_reused = first_seen.setdefault(key, row.message) != row.message
+        reason = (
+            "ID_TAKEN"
+            if is_id_reused
+            else find_reject_reason(row, totals, sent_minor, cap_minor, rolling_minor)
+        )
         if reason:
-            books.rejected[reason] = books.rejected.get(reason, 0) + 1
+            totals.rejected[reason] = totals.rejected.get(reason, 0) + 1
         else:
-            settle(row, books, sent)
-    return books
+            apply_payment(row, totals, sent_minor)
+    return totals
 
 
-def refusal(
-    row: Row, books: Books, sent: dict[tuple[str, str], int], cap_minor: int, rolling_minor: int
+def find_reject_reason(
+    row: Row,
+    totals: ExpectedTotals,
+    sent_minor: dict[tuple[str, str], int],
+    cap_minor: int,
+    rolling_minor: int,
 ) -> str | None:
     key = (row.payer, row.asset)
     if row.payer == ISSUER:
         return None
     if row.amount_minor > cap_minor:
         return "CAP_PER_PAYMENT"
-    if sent.get(key, 0) + row.amount_minor > rolling_minor:
+    if sent_minor.get(key, 0) + row.amount_minor > rolling_minor:
         return "ROLLING_TOTAL"
-    if books.balances.get(key, 0) < row.amount_minor:
+    if totals.balances.get(key, 0) < row.amount_minor:
         return "INSUFFICIENT_FUNDS"
     return None
 
 
-def settle(row: Row, books: Books, sent: dict[tuple[str, str], int]) -> None:
+def apply_payment(row: Row, books: ExpectedTotals, sent: dict[tuple[str, str], int]) -> None:
     debit, credit = (row.payer, row.asset), (row.receiver, row.asset)
     if row.payer == ISSUER:
         books.supply[row.asset] = books.supply.get(row.asset, 0) + row.amount_minor

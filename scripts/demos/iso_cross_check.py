@@ -16,19 +16,19 @@ from xsdata.exceptions import ParserError
 from xsdata.formats.dataclass.parsers import XmlParser
 from xsdata.formats.dataclass.parsers.config import ParserConfig
 
-PUBLISHED: Final = (
+PUBLISHED_SCHEMAS: Final = (
     Path(__file__).resolve().parents[2].parent / "shared" / "vectors" / "iso20022" / "xsd"
 )
 """The optional directory of published schemas, next to this checkout."""
 _NAMESPACE: Final = re.compile(r"urn:iso:std:iso:20022:tech:xsd:(\w+\.\d{3}\.\d{3}\.\d{2})")
 
 
-class Reader:
+class MessageValidator:
     """Validates ISO 20022 messages with lxml or xsdata."""
 
-    def __init__(self, schemas: Path = PUBLISHED) -> None:
-        self._schemas = schemas if schemas.is_dir() else None
-        self._known: dict[str, etree.XMLSchema] = {}
+    def __init__(self, schema_folder: Path = PUBLISHED_SCHEMAS) -> None:
+        self._schema_folder = schema_folder if schema_folder.is_dir() else None
+        self._loaded_schemas: dict[str, etree.XMLSchema] = {}
         self._parser = XmlParser(
             config=ParserConfig(fail_on_unknown_properties=True, fail_on_converter_warnings=True)
         )
@@ -37,44 +37,46 @@ class Reader:
     def name(self) -> str:
         return (
             "lxml and the published schemas"
-            if self._schemas
+            if self._schema_folder
             else "xsdata and the pyiso20022 classes"
         )
 
-    def faults(self, content: bytes) -> list[str]:
+    def find_errors(self, content: bytes) -> list[str]:
         """Return the validation errors of the documents in a file, or an empty list if all are
         valid.
         """
         root = etree.fromstring(content)
-        parts = [
-            each for each in root.iter("{*}AppHdr", "{*}Document") if isinstance(each.tag, str)
+        documents = [
+            element
+            for element in root.iter("{*}AppHdr", "{*}Document")
+            if isinstance(element.tag, str)
         ]
-        if not parts:
+        if not documents:
             return ["the file contains no ISO 20022 message"]
-        return [fault for each in parts if (fault := self._fault(each))]
+        return [error for element in documents if (error := self._find_document_error(element))]
 
-    def _fault(self, part: "etree._Element") -> str:
-        found = _NAMESPACE.match(part.tag[1:].partition("}")[0])
-        if found is None:
-            return f"{part.tag} is not in an ISO 20022 namespace"
-        message = found[1]
-        if self._schemas is not None:
-            schema = self._known.get(message)
+    def _find_document_error(self, element: "etree._Element") -> str:
+        namespace_match = _NAMESPACE.match(element.tag[1:].partition("}")[0])
+        if namespace_match is None:
+            return f"{element.tag} is not in an ISO 20022 namespace"
+        message_type = namespace_match[1]
+        if self._schema_folder is not None:
+            schema = self._loaded_schemas.get(message_type)
             if schema is None:
-                schema = self._known[message] = etree.XMLSchema(
-                    file=str(self._schemas / f"{message}.xsd")
+                schema = self._loaded_schemas[message_type] = etree.XMLSchema(
+                    file=str(self._schema_folder / f"{message_type}.xsd")
                 )
-            alone = etree.fromstring(etree.tostring(part))
+            standalone = etree.fromstring(etree.tostring(element))
             return (
                 ""
-                if schema.validate(alone)
-                else f"{message}: {schema.error_log.last_error.message}"
+                if schema.validate(standalone)
+                else f"{message_type}: {schema.error_log.last_error.message}"
             )
-        area, name = message.partition(".")[0], message.replace(".", "_")
+        area, name = message_type.partition(".")[0], message_type.replace(".", "_")
         module = import_module(f"pyiso20022.{area}.{name}.{name}")
-        kind = module.AppHdr if part.tag.endswith("}AppHdr") else module.Document
+        root_class = module.AppHdr if element.tag.endswith("}AppHdr") else module.Document
         try:
-            self._parser.from_bytes(etree.tostring(part), kind)
+            self._parser.from_bytes(etree.tostring(element), root_class)
         except (ParserError, TypeError, ValueError) as error:
-            return f"{message}: {error}"
+            return f"{message_type}: {error}"
         return ""

@@ -19,10 +19,19 @@ BICS: Final = ("ALDRDEFF", "BRCHFRPP", "CEDRATWW", "DOGWESMM")
 UNKNOWN_BIC: Final = "NOWHITMM"
 """The BIC of a bank that is not on this network."""
 
-_PLACES: Final = {"DE": ("Bonn", 18), "FR": ("Lyon", 23), "AT": ("Graz", 16), "ES": ("Vigo", 20)}
+_COUNTRIES: Final = {"DE": ("Bonn", 18), "FR": ("Lyon", 23), "AT": ("Graz", 16), "ES": ("Vigo", 20)}
 """For each country, a town and the number of IBAN digits after the check digits."""
-_FIRST: Final = ("Anna", "Émile", "Jörg", "Lucía", "Marek", "Noor", "Pia", "Tomás")
-_LAST: Final = ("Ahlers", "Blanc", "Čapek", "Duarte", "Ehrlich", "Fontaine", "Götz", "Herrera")
+_FIRST_NAMES: Final = ("Anna", "Émile", "Jörg", "Lucía", "Marek", "Noor", "Pia", "Tomás")
+_LAST_NAMES: Final = (
+    "Ahlers",
+    "Blanc",
+    "Čapek",
+    "Duarte",
+    "Ehrlich",
+    "Fontaine",
+    "Götz",
+    "Herrera",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +56,7 @@ class DemoPaymentOrder:
     text: str
 
 
-class Day:
+class DayGenerator:
     """Generator of customers and payments. The same seed gives the same data, apart from the
     date.
     """
@@ -55,23 +64,30 @@ class Day:
     def __init__(self, seed: int = 20022) -> None:
         self._random = random.Random(seed)
         self.now = datetime.now(UTC)
-        self.customers = {bic: [self._customer(bic, at) for at in range(8)] for bic in BICS}
+        self.customers = {
+            bic: [self._generate_customer(bic, index) for index in range(8)] for bic in BICS
+        }
 
-    def _customer(self, bic: str, at: int) -> Customer:
+    def _generate_customer(self, bic: str, index: int) -> Customer:
         country = bic[4:6]
-        town, digits = _PLACES[country]
+        town, digits = _COUNTRIES[country]
         number = "".join(self._random.choices("0123456789", k=digits))
-        name = f"{_FIRST[at]} {self._random.choice(_LAST)}"
-        return Customer(name, town, country, iban(country, number), bic)
+        name = f"{_FIRST_NAMES[index]} {self._random.choice(_LAST_NAMES)}"
+        return Customer(name, town, country, build_iban(country, number), bic)
 
     def payments(self, bic: str, count: int) -> list[DemoPaymentOrder]:
         """Return `count` payments from one bank's customers to customers of the other banks."""
-        others = [each for other in BICS if other != bic for each in self.customers[other]]
+        payees = [
+            customer
+            for other_bic in BICS
+            if other_bic != bic
+            for customer in self.customers[other_bic]
+        ]
         return [
             DemoPaymentOrder(
                 str(uuid.UUID(int=self._random.getrandbits(128), version=4)),
                 self._random.choice(self.customers[bic]),
-                self._random.choice(others),
+                self._random.choice(payees),
                 self._random.randrange(5_00, 900_00),
                 f"Invoice {self.now:%Y}-{self._random.randrange(1, 9_999):04}",
             )
@@ -80,36 +96,36 @@ class Day:
 
     def file(self, payments: Sequence[DemoPaymentOrder]) -> str:
         """Return an XML file with one pacs.008 message per payment, in a single envelope."""
-        return f'<?xml version="1.0" encoding="UTF-8"?>\n<Messages>\n{"".join(self._transfers(payments))}</Messages>\n'
+        return f'<?xml version="1.0" encoding="UTF-8"?>\n<Messages>\n{"".join(self._render_transfers(payments))}</Messages>\n'
 
-    def _transfers(self, payments: Sequence[DemoPaymentOrder]) -> Iterator[str]:
-        for each in payments:
-            name = each.uetr[:8].upper()
+    def _render_transfers(self, payments: Sequence[DemoPaymentOrder]) -> Iterator[str]:
+        for payment in payments:
+            reference = payment.uetr[:8].upper()
             yield (
-                f'<Document xmlns="{NAMESPACE}pacs.008.001.08"><FIToFICstmrCdtTrf><GrpHdr><MsgId>M{name}</MsgId>'
+                f'<Document xmlns="{NAMESPACE}pacs.008.001.08"><FIToFICstmrCdtTrf><GrpHdr><MsgId>M{reference}</MsgId>'
                 f"<CreDtTm>{self.now:%Y-%m-%dT%H:%M:%SZ}</CreDtTm><NbOfTxs>1</NbOfTxs><SttlmInf><SttlmMtd>INDA</SttlmMtd></SttlmInf></GrpHdr>"
-                f"<CdtTrfTxInf><PmtId><InstrId>I{name}</InstrId><EndToEndId>E{name}</EndToEndId><UETR>{each.uetr}</UETR></PmtId>"
-                f'<IntrBkSttlmAmt Ccy="EUR">{amount(each.amount_minor)}</IntrBkSttlmAmt><IntrBkSttlmDt>{self.now:%Y-%m-%d}</IntrBkSttlmDt><ChrgBr>SHAR</ChrgBr>'
-                f"{_agent('InstgAgt', each.payer.bic)}{_agent('InstdAgt', each.payee.bic)}"
-                f"{_party('Dbtr', each.payer)}{_agent('DbtrAgt', each.payer.bic)}{_agent('CdtrAgt', each.payee.bic)}{_party('Cdtr', each.payee)}"
-                f"<RmtInf><Ustrd>{escape(each.text)}</Ustrd></RmtInf></CdtTrfTxInf></FIToFICstmrCdtTrf></Document>\n"
+                f"<CdtTrfTxInf><PmtId><InstrId>I{reference}</InstrId><EndToEndId>E{reference}</EndToEndId><UETR>{payment.uetr}</UETR></PmtId>"
+                f'<IntrBkSttlmAmt Ccy="EUR">{format_amount(payment.amount_minor)}</IntrBkSttlmAmt><IntrBkSttlmDt>{self.now:%Y-%m-%d}</IntrBkSttlmDt><ChrgBr>SHAR</ChrgBr>'
+                f"{_render_agent('InstgAgt', payment.payer.bic)}{_render_agent('InstdAgt', payment.payee.bic)}"
+                f"{_render_party('Dbtr', payment.payer)}{_render_agent('DbtrAgt', payment.payer.bic)}{_render_agent('CdtrAgt', payment.payee.bic)}{_render_party('Cdtr', payment.payee)}"
+                f"<RmtInf><Ustrd>{escape(payment.text)}</Ustrd></RmtInf></CdtTrfTxInf></FIToFICstmrCdtTrf></Document>\n"
             )
 
 
-def iban(country: str, number: str) -> str:
+def build_iban(country: str, number: str) -> str:
     """Return the IBAN for an account number, with its check digits (ISO 7064 MOD 97-10)."""
-    digits = "".join(str(int(each, 36)) for each in f"{number}{country}00")
+    digits = "".join(str(int(char, 36)) for char in f"{number}{country}00")
     return f"{country}{98 - int(digits) % 97:02}{number}"
 
 
-def amount(minor: int) -> str:
+def format_amount(minor: int) -> str:
     return f"{minor // 100}.{minor % 100:02}"
 
 
-def _agent(tag: str, bic: str) -> str:
+def _render_agent(tag: str, bic: str) -> str:
     return f"<{tag}><FinInstnId><BICFI>{bic}</BICFI></FinInstnId></{tag}>"
 
 
-def _party(tag: str, who: Customer) -> str:
-    place = f"<PstlAdr><TwnNm>{who.town}</TwnNm><Ctry>{who.country}</Ctry></PstlAdr>"
-    return f"<{tag}><Nm>{escape(who.name)}</Nm>{place}</{tag}><{tag}Acct><Id><IBAN>{who.iban}</IBAN></Id></{tag}Acct>"
+def _render_party(tag: str, customer: Customer) -> str:
+    address = f"<PstlAdr><TwnNm>{customer.town}</TwnNm><Ctry>{customer.country}</Ctry></PstlAdr>"
+    return f"<{tag}><Nm>{escape(customer.name)}</Nm>{address}</{tag}><{tag}Acct><Id><IBAN>{customer.iban}</IBAN></Id></{tag}Acct>"

@@ -19,7 +19,14 @@ from pathlib import Path
 from typing import Any
 
 from demos.display import DemoConsole
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, ScriptError, stop_left_over, tallystick
+from localnet.network import (
+    BOOKS,
+    OBSERVER,
+    LocalNetwork,
+    ScriptError,
+    stop_leftover_processes,
+    tallystick_command,
+)
 from tallystick import LocalSigner, Wallet
 from tallystick.contracts.protocol_levels import NEWEST
 
@@ -40,7 +47,7 @@ class DemoSetup:
     """Whether to start the books service (history, statements and web pages)."""
     window_s: int = 60
     """See `network init --window`."""
-    ready_s: float = 45.0
+    ready_timeout_s: float = 45.0
     """How long to wait for each process to start."""
     latest_level: bool = True
     """Whether the network is upgraded to the latest protocol level before the demo starts."""
@@ -51,42 +58,44 @@ class DemoSetup:
 
 
 def run_demo(
-    stage: DemoConsole, options: argparse.Namespace, setting: DemoSetup, story: DemoScenario
+    console: DemoConsole, options: argparse.Namespace, setup: DemoSetup, scenario: DemoScenario
 ) -> int:
     """Create a network, run a demo scenario on it and clean up. Return 0 if all checks passed."""
-    began = time.monotonic()
+    started_s = time.monotonic()
     folder = options.folder.resolve()
-    stage.console.print(f"[bold]Tallystick[/]: {setting.headline}")
-    network = make_network(stage, folder, options, setting)
-    finished = False
+    console.console.print(f"[bold]Tallystick[/]: {setup.headline}")
+    network = start_network(console, folder, options, setup)
+    passed = False
     try:
-        finished, result = story(stage, network)
+        passed, summary = scenario(console, network)
     finally:
-        if not (options.keep and finished):
+        if not (options.keep and passed):
             network.stop()
     if options.json:
-        options.json.write_text(json.dumps(result, indent=1) + "\n")
-    stage.console.print(
-        f"\n[dim]Finished in {time.monotonic() - began:.0f} seconds. The network's files are "
+        options.json.write_text(json.dumps(summary, indent=1) + "\n")
+    console.console.print(
+        f"\n[dim]Finished in {time.monotonic() - started_s:.0f} seconds. The network's files are "
         f"in {folder}[/]"
     )
-    if options.keep and finished:
-        print_next_steps(stage, network)
-    elif finished:
-        stage.console.print("[dim]Add --keep to leave the network running and try it yourself.[/]")
-    return 0 if finished else 1
+    if options.keep and passed:
+        print_next_steps(console, network)
+    elif passed:
+        console.console.print(
+            "[dim]Add --keep to leave the network running and try it yourself.[/]"
+        )
+    return 0 if passed else 1
 
 
-def make_network(
-    stage: DemoConsole, folder: Path, options: argparse.Namespace, setting: DemoSetup
+def start_network(
+    console: DemoConsole, folder: Path, options: argparse.Namespace, setup: DemoSetup
 ) -> LocalNetwork:
-    nodes = "one validator for each of four banks" + (
-        ", plus a regulator's observer" if setting.observer else ""
+    nodes_text = "one validator for each of four banks" + (
+        ", plus a regulator's observer" if setup.observer else ""
     )
-    stage.chapter(
-        "Create a network", f"Generate the genesis file, keys and certificates. Start {nodes}."
+    console.begin_chapter(
+        "Create a network", f"Generate the genesis file, keys and certificates. Start {nodes_text}."
     )
-    stop_left_over(folder)
+    stop_leftover_processes(folder)
     if folder.exists():
         if not (folder / "genesis.json").is_file() and any(folder.iterdir()):
             raise ScriptError(
@@ -94,30 +103,30 @@ def make_network(
                 "with --folder"
             )
         shutil.rmtree(folder)
-    if setting.found is not None:
-        network = setting.found(folder)
+    if setup.found is not None:
+        network = setup.found(folder)
     else:
         network = LocalNetwork.init(
-            folder, members=4, keep=options.keep, engine=options.engine, window_s=setting.window_s
+            folder, members=4, keep=options.keep, engine=options.engine, window_s=setup.window_s
         )
-    stage.tell(f"genesis   {folder / 'genesis.json'}")
-    names = [*network.members, *([OBSERVER] * setting.observer), *([BOOKS] * setting.books)]
+    console.print_line(f"genesis   {folder / 'genesis.json'}")
+    names = [*network.members, *([OBSERVER] * setup.observer), *([BOOKS] * setup.books)]
     try:
         for name in names:
             network.start(name)
-        with stage.progress("starting the nodes", len(names)) as bar:
+        with console.progress("starting the nodes", len(names)) as bar:
             for name in names:
-                network.wait_ready(name, setting.ready_s)
+                network.wait_ready(name, setup.ready_timeout_s)
                 bar.advance()
-        if setting.latest_level:
+        if setup.latest_level:
             network.raise_level(NEWEST)
     except BaseException:
         network.stop()
         raise
     for name in names:
-        what = ROLE_LABELS.get(name, "validator")
-        stage.tell(
-            f"{name:10} process {network.running[name].pid:<8} {network.endpoint(name)[0]}   [dim]{what}[/]"
+        role = ROLE_LABELS.get(name, "validator")
+        console.print_line(
+            f"{name:10} process {network.running[name].pid:<8} {network.get_endpoint(name)[0]}   [dim]{role}[/]"
         )
     return network
 
@@ -131,78 +140,81 @@ class Terminal:
     stage: DemoConsole
     folder: Path
 
-    def run(self, *words: str, last: int = 0) -> tuple[int, str]:
+    def run(self, *args: str, last: int = 0) -> tuple[int, str]:
         """Run a command and return its exit status and output. Print the last `last` lines of the
         output, or all lines if `last` is 0.
         """
-        self.stage.command(f"tallystick {shlex.join(words)}")
-        run = subprocess.run(
-            tallystick(*words), capture_output=True, text=True, check=False, cwd=self.folder
+        self.stage.print_command(f"tallystick {shlex.join(args)}")
+        completed = subprocess.run(
+            tallystick_command(*args), capture_output=True, text=True, check=False, cwd=self.folder
         )
-        said = (run.stdout + run.stderr).strip()
-        self.stage.quote("\n".join(said.splitlines()[-last:]))
-        return run.returncode, said
+        output = (completed.stdout + completed.stderr).strip()
+        self.stage.print_output("\n".join(output.splitlines()[-last:]))
+        return completed.returncode, output
 
-    def verify(self, path: Path, what: str) -> bool:
+    def check_offline_verification(self, path: Path, description: str) -> bool:
         """Check that a receipt or proof verifies offline, and that it fails after one byte is
         changed.
         """
         name = str(path.relative_to(self.folder))
-        code, _ = self.run("receipt", "verify", name, "--genesis", "genesis.json")
-        held = self.stage.check(code == 0, f"{what} verifies")
-        changed = path.with_stem(f"{path.stem}-changed")
-        changed.write_bytes(with_a_changed_byte(path.read_bytes()))
-        name = str(changed.relative_to(self.folder))
-        code, _ = self.run("receipt", "verify", name, "--genesis", "genesis.json", last=1)
+        exit_code, _ = self.run("receipt", "verify", name, "--genesis", "genesis.json")
+        passed = self.stage.check(exit_code == 0, f"{description} verifies")
+        tampered_path = path.with_stem(f"{path.stem}-changed")
+        tampered_path.write_bytes(tamper_with_document(path.read_bytes()))
+        name = str(tampered_path.relative_to(self.folder))
+        exit_code, _ = self.run("receipt", "verify", name, "--genesis", "genesis.json", last=1)
         return (
             self.stage.check(
-                code == 1, f"with one byte changed, verification fails as it should (exit {code})"
+                exit_code == 1,
+                f"with one byte changed, verification fails as it should (exit {exit_code})",
             )
-            and held
+            and passed
         )
 
 
-def with_a_changed_byte(document: bytes) -> bytes:
+def tamper_with_document(document: bytes) -> bytes:
     """Return `document` with one digit changed in the middle of its longest hex string."""
-    runs = [
-        run for run in document.split(b'"') if len(run) >= 64 and not run.strip(b"0123456789abcdef")
+    hex_strings = [
+        part
+        for part in document.split(b'"')
+        if len(part) >= 64 and not part.strip(b"0123456789abcdef")
     ]
-    longest = max(runs, key=len)
-    at = document.index(longest) + len(longest) // 2
-    digit = b"1" if document[at : at + 1] == b"0" else b"0"
-    return document[:at] + digit + document[at + 1 :]
+    longest = max(hex_strings, key=len)
+    offset = document.index(longest) + len(longest) // 2
+    digit = b"1" if document[offset : offset + 1] == b"0" else b"0"
+    return document[:offset] + digit + document[offset + 1 :]
 
 
-def print_next_steps(stage: DemoConsole, network: LocalNetwork) -> None:
-    here, command = network.folder, Path(sys.executable).with_name("tallystick")
+def print_next_steps(console: DemoConsole, network: LocalNetwork) -> None:
+    folder, command = network.folder, Path(sys.executable).with_name("tallystick")
     roots = {entry["name"]: entry["root_account"] for entry in network.document["participants"]}
-    stage.console.print("\n[bold]The network is still running[/]")
+    console.console.print("\n[bold]The network is still running[/]")
     for name in sorted(network.running):
-        stage.tell(f"{name:10} {network.endpoint(name)[0]}")
-    stage.console.print("\n[bold]Try next[/]")
+        console.print_line(f"{name:10} {network.get_endpoint(name)[0]}")
+    console.console.print("\n[bold]Try next[/]")
     for line in (
-        f"cd {here}",
+        f"cd {folder}",
         f"{command} status --token-file tokens/regulator.jwt",
         f"{command} issue {roots['bank-a']} 100.00 USD --as central-bank",
         f"{command} pay {roots['bank-b']} 12.50 USD --as bank-a",
         f"{command} account history --as bank-b",
     ):
-        stage.command(line)
+        console.print_command(line)
     if BOOKS in network.running:
-        stage.console.print("\n[bold]Open the web pages[/]")
-        stage.tell(
-            f"{network.endpoint(BOOKS)[0]}/   (your browser will warn about the demo's certificate)"
+        console.console.print("\n[bold]Open the web pages[/]")
+        console.print_line(
+            f"{network.get_endpoint(BOOKS)[0]}/   (your browser will warn about the demo's certificate)"
         )
-        stage.tell(f"sign in with the token in {here}/tokens/bank-a.jwt or regulator.jwt")
-    stage.console.print("\n[bold]Stop the network[/]")
-    stage.command(f"kill $(cat {here}/pids)")
+        console.print_line(f"sign in with the token in {folder}/tokens/bank-a.jwt or regulator.jwt")
+    console.console.print("\n[bold]Stop the network[/]")
+    console.print_command(f"kill $(cat {folder}/pids)")
 
 
-def money(amount_minor: int) -> str:
+def format_money(amount_minor: int) -> str:
     return f"{amount_minor // 100:,}.{amount_minor % 100:02}"
 
 
-def root_wallet(network: LocalNetwork, name: str) -> Wallet:
+def load_root_wallet(network: LocalNetwork, name: str) -> Wallet:
     """Return an unopened wallet for a participant's root account."""
     folder = network.folder / "wallets"
     password = (folder / f"{name}.password").read_text()

@@ -19,11 +19,11 @@ import demos.expected_balances
 import demos.sale
 from demos.bank_clients import BankWallets, DayResults
 from demos.display import DemoConsole
-from demos.expected_balances import Books, Row
-from demos.network import DemoSetup, Terminal, money, run_demo
+from demos.expected_balances import ExpectedTotals, Row
+from demos.network import DemoSetup, Terminal, format_money, run_demo
 from localnet.network import OBSERVER, LocalNetwork
 
-DAY = Path(__file__).with_name("day.csv")
+DAY_FILE = Path(__file__).with_name("day.csv")
 PAYMENTS_PER_S = 450
 """The submission rate. The day takes twelve seconds at this rate, which is far below the network's
 capacity.
@@ -44,197 +44,218 @@ class LeaderCrash:
     """The survivor's height just after the leader was killed."""
 
 
-def play(stage: DemoConsole, options: argparse.Namespace) -> int:
+def run(console: DemoConsole, options: argparse.Namespace) -> int:
     """Run the settlement demo. Return 0 if all checks passed."""
-    setting = DemoSetup("four banks settle a day of payments and verify every outcome", books=True)
-    return run_demo(stage, options, setting, lambda *cast: asyncio.run(tell(*cast)))
+    setup = DemoSetup("four banks settle a day of payments and verify every outcome", books=True)
+    return run_demo(console, options, setup, lambda *args: asyncio.run(run_chapters(*args)))
 
 
-async def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, dict[str, Any]]:
+async def run_chapters(console: DemoConsole, network: LocalNetwork) -> tuple[bool, dict[str, Any]]:
     """Run chapters 2 to 6. Return whether all checks passed, and the summary."""
-    rows = list(demos.expected_balances.read(DAY))
-    morning = [row for row in rows if row.payer == demos.day.CENTRAL_BANK]
+    rows = list(demos.expected_balances.read_rows(DAY_FILE))
+    issuances = [row for row in rows if row.payer == demos.day.CENTRAL_BANK]
     payments = [row for row in rows if row.payer != demos.day.CENTRAL_BANK]
-    async with BankWallets(network) as tellers:
-        books = demos.expected_balances.compute_expected_totals(rows, *tellers.limits)
-        await issue(stage, tellers, morning, payments)
-        day, night = await settle_day(stage, network, tellers, payments)
-        held, result = await reconcile_ledger(stage, network, tellers, day, night, books)
-    held &= verify_offline(stage, network, day)
-    held &= await asyncio.to_thread(demos.sale.sell, stage, network)
-    return held, result
+    async with BankWallets(network) as wallets:
+        expected_totals = demos.expected_balances.compute_expected_totals(rows, *wallets.limits)
+        await open_and_fund_accounts(console, wallets, issuances, payments)
+        day, crash = await settle_day(console, network, wallets, payments)
+        passed, summary = await reconcile_ledger(
+            console, network, wallets, day, crash, expected_totals
+        )
+    passed &= verify_receipts_offline(console, network, day)
+    passed &= await asyncio.to_thread(demos.sale.run_sale_chapter, console, network)
+    return passed, summary
 
 
-async def issue(
-    stage: DemoConsole, tellers: BankWallets, morning: list[Row], payments: list[Row]
+async def open_and_fund_accounts(
+    console: DemoConsole, wallets: BankWallets, issuances: list[Row], payments: list[Row]
 ) -> None:
-    stage.chapter(
+    console.begin_chapter(
         "Open accounts and issue money",
         "The banks open customer accounts. The central bank issues dollars and euros.",
     )
-    names = sorted({row.payer for row in payments} | {row.receiver for row in morning + payments})
-    with stage.progress("opening accounts", len(names)) as bar:
-        await tellers.open_accounts(names, bar.advance)
-    stage.good(f"{len(names)} accounts opened at {len(tellers.banks)} banks, each with its own key")
-    with stage.progress("issuing money", len(morning)) as bar:
-        await tellers.issue(morning, bar.advance)
+    customer_names = sorted(
+        {row.payer for row in payments} | {row.receiver for row in issuances + payments}
+    )
+    with console.progress("opening accounts", len(customer_names)) as bar:
+        await wallets.open_accounts(customer_names, bar.advance)
+    console.print_success(
+        f"{len(customer_names)} accounts opened at {len(wallets.banks)} banks, each with its own key"
+    )
+    with console.progress("issuing money", len(issuances)) as bar:
+        await wallets.issue(issuances, bar.advance)
     for asset in demos.day.ASSETS:
-        total = sum(row.amount_minor for row in morning if row.asset == asset)
-        stage.good(f"{money(total)} {asset} issued by the central bank")
+        total = sum(row.amount_minor for row in issuances if row.asset == asset)
+        console.print_success(f"{format_money(total)} {asset} issued by the central bank")
 
 
 async def settle_day(
-    stage: DemoConsole, network: LocalNetwork, tellers: BankWallets, payments: list[Row]
+    console: DemoConsole, network: LocalNetwork, wallets: BankWallets, payments: list[Row]
 ) -> tuple[DayResults, LeaderCrash]:
-    stage.chapter(
+    console.begin_chapter(
         "Settle a day of payments and crash the leader",
-        f"The wallet SDK signs {len(payments):,} payments from {DAY.name} and submits them to "
+        f"The wallet SDK signs {len(payments):,} payments from {DAY_FILE.name} and submits them to "
         "the four validators.",
     )
-    night = LeaderCrash()
-    with stage.progress("payments", len(payments)) as bar:
-        running = asyncio.create_task(tellers.play(payments, PAYMENTS_PER_S, bar.advance))
-        day = tellers.day
-        await reached(day, running, int(KILL_AT * len(payments)))
-        night.leader = await asyncio.to_thread(network.leader)
-        victim = network.running[night.leader].pid
-        done, night.killed_s = day.done, time.monotonic()
-        await asyncio.to_thread(network.kill, night.leader)
-        night.survivor = next(name for name in network.members if name != night.leader)
-        night.height = await asyncio.to_thread(height, network, night.survivor)
-        stage.fault(
-            f"killed the leader, {night.leader}, after {done:,} payments (SIGKILL to process "
-            f"{victim})"
+    crash = LeaderCrash()
+    with console.progress("payments", len(payments)) as bar:
+        payments_task = asyncio.create_task(
+            wallets.submit_payments(payments, PAYMENTS_PER_S, bar.advance)
         )
-        await reached(day, running, int(RESTART_AT * len(payments)))
-        stage.good(
-            f"the other validators resumed after {day.longest_pause_ms(night.killed_s):,.0f} "
+        day = wallets.day
+        await wait_for_payments(day, payments_task, int(KILL_AT * len(payments)))
+        crash.leader = await asyncio.to_thread(network.find_leader)
+        leader_pid = network.running[crash.leader].pid
+        final_count, crash.killed_s = day.completed_count, time.monotonic()
+        await asyncio.to_thread(network.kill, crash.leader)
+        crash.survivor = next(name for name in network.members if name != crash.leader)
+        crash.height = await asyncio.to_thread(fetch_height, network, crash.survivor)
+        console.print_injected_fault(
+            f"killed the leader, {crash.leader}, after {final_count:,} payments (SIGKILL to process "
+            f"{leader_pid})"
+        )
+        await wait_for_payments(day, payments_task, int(RESTART_AT * len(payments)))
+        console.print_success(
+            f"the other validators resumed after {day.longest_pause_ms(crash.killed_s):,.0f} "
             "ms without a leader"
         )
-        await catch_up(stage, network, night)
-        await running
-    stage.good(f"{day.done:,} payments are final, each with a verified receipt")
-    return day, night
+        await restart_and_catch_up(console, network, crash)
+        await payments_task
+    console.print_success(
+        f"{day.completed_count:,} payments are final, each with a verified receipt"
+    )
+    return day, crash
 
 
-async def catch_up(stage: DemoConsole, network: LocalNetwork, night: LeaderCrash) -> None:
+async def restart_and_catch_up(
+    console: DemoConsole, network: LocalNetwork, crash: LeaderCrash
+) -> None:
     """Restart the killed validator, and wait while it fetches and verifies the blocks that it
     missed.
     """
-    process = await asyncio.to_thread(network.start, night.leader)
-    began = time.monotonic()
-    await asyncio.to_thread(network.wait_ready, night.leader)
-    goal = await asyncio.to_thread(height, network, night.survivor)
-    mine = await asyncio.to_thread(height, network, night.leader)
-    while mine < goal and time.monotonic() < began + 30:
+    process = await asyncio.to_thread(network.start, crash.leader)
+    started_s = time.monotonic()
+    await asyncio.to_thread(network.wait_ready, crash.leader)
+    target_height = await asyncio.to_thread(fetch_height, network, crash.survivor)
+    current_height = await asyncio.to_thread(fetch_height, network, crash.leader)
+    while current_height < target_height and time.monotonic() < started_s + 30:
         await asyncio.sleep(0.02)
-        mine = await asyncio.to_thread(height, network, night.leader)
-    caught_up_ms = 1000 * (time.monotonic() - began)
-    stage.check(
-        mine >= goal,
-        f"{night.leader} restarted (process {process.pid}) and caught up on "
-        f"{goal - night.height} blocks in {caught_up_ms:,.0f} ms",
+        current_height = await asyncio.to_thread(fetch_height, network, crash.leader)
+    caught_up_ms = 1000 * (time.monotonic() - started_s)
+    console.check(
+        current_height >= target_height,
+        f"{crash.leader} restarted (process {process.pid}) and caught up on "
+        f"{target_height - crash.height} blocks in {caught_up_ms:,.0f} ms",
     )
 
 
-def height(network: LocalNetwork, name: str) -> int:
+def fetch_height(network: LocalNetwork, name: str) -> int:
     return int(network.status(name)["height"])
 
 
-async def reached(day: DayResults, running: asyncio.Task[None], payments: int) -> None:
-    """Wait until `payments` payments are final or the `running` task has ended."""
-    while day.done < payments and not running.done():
+async def wait_for_payments(
+    day: DayResults, payments_task: asyncio.Task[None], payments: int
+) -> None:
+    """Wait until `payments` payments are final or the `payments_task` task has ended."""
+    while day.completed_count < payments and not payments_task.done():
         await asyncio.sleep(0.02)
-    if running.done():
-        await running
+    if payments_task.done():
+        await payments_task
 
 
 async def reconcile_ledger(
-    stage: DemoConsole,
+    console: DemoConsole,
     network: LocalNetwork,
-    tellers: BankWallets,
+    wallets: BankWallets,
     day: DayResults,
-    night: LeaderCrash,
-    books: Books,
+    crash: LeaderCrash,
+    expected_totals: ExpectedTotals,
 ) -> tuple[bool, dict[str, Any]]:
-    stage.chapter(
+    console.begin_chapter(
         "Reconcile the ledger",
         "Compare the ledger with totals that an independent script computes from the input file.",
     )
-    roots = await asyncio.to_thread(network.wait_same_state, [*network.members, OBSERVER])
-    balances = await tellers.balances(OBSERVER)
-    issued = {asset: books.supply[asset] for asset in demos.day.ASSETS}
-    held = {
-        asset: sum(have for (_, name), have in balances.items() if name == asset)
+    roots = await asyncio.to_thread(network.wait_for_same_state, [*network.members, OBSERVER])
+    balances = await wallets.fetch_node_balances(OBSERVER)
+    issued = {asset: expected_totals.supply[asset] for asset in demos.day.ASSETS}
+    total_balances = {
+        asset: sum(
+            balance_minor
+            for (_, balance_asset), balance_minor in balances.items()
+            if balance_asset == asset
+        )
         for asset in demos.day.ASSETS
     }
-    expected = {key: amount for key, amount in books.balances.items() if amount}
-    rejected = day.rejected()
-    result = {
-        "settled": day.settled(),
+    expected = {key: amount for key, amount in expected_totals.balances.items() if amount}
+    rejected = day.count_rejections()
+    summary = {
+        "settled": day.count_settled(),
         "rejected": rejected,
-        "payments_per_s": round(day.done / day.seconds, 1),
+        "payments_per_s": round(day.completed_count / day.seconds, 1),
         "finality_p50_ms": round(day.percentile_ms(50), 2),
         "finality_p99_ms": round(day.percentile_ms(99), 2),
-        "leaderless_ms": round(day.longest_pause_ms(night.killed_s), 1),
+        "leaderless_ms": round(day.longest_pause_ms(crash.killed_s), 1),
         "state_roots": roots,
         "balances_equal": balances == expected,
-        "supply_conserved": held == issued,
+        "supply_conserved": total_balances == issued,
     }
-    stage.table("Summary", closing_rows(result, day))
-    ok = stage.check(
-        result["settled"] == books.settled - len(tellers.issued),
+    console.print_table("Summary", build_summary_rows(summary, day))
+    passed = console.check(
+        summary["settled"] == expected_totals.settled - len(wallets.issued),
         "the number of settled payments matches the independent calculation",
     )
-    ok &= stage.check(
-        rejected == dict(sorted(books.rejected.items())),
+    passed &= console.check(
+        rejected == dict(sorted(expected_totals.rejected.items())),
         "the number of rejected payments matches for every reason code",
     )
-    ok &= stage.check(balances == expected, f"{len(expected)} balances in the ledger match")
-    told = await tellers.balances_in_books()
-    ok &= stage.check(
-        told == expected, f"{len(told)} balances in the books service (the indexer) match"
+    passed &= console.check(balances == expected, f"{len(expected)} balances in the ledger match")
+    indexed_balances = await wallets.fetch_books_balances()
+    passed &= console.check(
+        indexed_balances == expected,
+        f"{len(indexed_balances)} balances in the books service (the indexer) match",
     )
-    ok &= stage.check(
-        held == issued, "supply conserved: " + ", ".join(f"{money(held[a])} {a}" for a in held)
+    passed &= console.check(
+        total_balances == issued,
+        "supply conserved: "
+        + ", ".join(f"{format_money(total_balances[code])} {code}" for code in total_balances),
     )
-    ok &= stage.check(
+    passed &= console.check(
         len(set(roots.values())) == 1,
         f"all {len(roots)} nodes, including the observer, have the same state root",
     )
-    return ok, result
+    return passed, summary
 
 
-def closing_rows(result: dict[str, Any], day: DayResults) -> list[tuple[str, str]]:
-    rows = [("settled", f"{result['settled']:,}")]
-    rows += [(f"rejected: {reason}", f"{count:,}") for reason, count in result["rejected"].items()]
+def build_summary_rows(summary: dict[str, Any], day: DayResults) -> list[tuple[str, str]]:
+    rows = [("settled", f"{summary['settled']:,}")]
+    rows += [(f"rejected: {reason}", f"{count:,}") for reason, count in summary["rejected"].items()]
     rows += [
         ("duplicates (original receipt returned)", f"{day.repeated:,}"),
-        ("payments per second (offered load)", f"{result['payments_per_s']:,.0f}"),
+        ("payments per second (offered load)", f"{summary['payments_per_s']:,.0f}"),
         (
             "finality p50 / p99",
-            f"{result['finality_p50_ms']:.1f} / {result['finality_p99_ms']:.1f} ms",
+            f"{summary['finality_p50_ms']:.1f} / {summary['finality_p99_ms']:.1f} ms",
         ),
-        ("time without a leader", f"{result['leaderless_ms']:,.0f} ms"),
+        ("time without a leader", f"{summary['leaderless_ms']:,.0f} ms"),
     ]
     rows += [
-        (f"state root of {name}", f"{root[:24]}…") for name, root in result["state_roots"].items()
+        (f"state root of {name}", f"{root[:24]}…") for name, root in summary["state_roots"].items()
     ]
     return rows
 
 
-def verify_offline(stage: DemoConsole, network: LocalNetwork, day: DayResults) -> bool:
-    stage.chapter(
+def verify_receipts_offline(console: DemoConsole, network: LocalNetwork, day: DayResults) -> bool:
+    console.begin_chapter(
         "Verify receipts offline",
         "Verification needs only the receipt and the genesis file. It does not contact the "
         "network or trust the sender.",
     )
     folder = network.folder / "receipts"
     folder.mkdir(exist_ok=True)
-    terminal = Terminal(stage, network.folder)
-    held = True
-    for kind, document in day.samples().items():
+    terminal = Terminal(console, network.folder)
+    passed = True
+    for kind, document in day.sample_receipts().items():
         path = folder / f"{kind}.json"
         path.write_bytes(document)
-        held &= terminal.verify(path, f"the receipt of a {kind} payment")
-    return held
+        passed &= terminal.check_offline_verification(path, f"the receipt of a {kind} payment")
+    return passed

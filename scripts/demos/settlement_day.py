@@ -15,15 +15,15 @@ from random import Random
 from typing import Any
 
 from demos.display import DemoConsole
-from demos.network import DemoSetup, root_wallet, run_demo
+from demos.network import DemoSetup, load_root_wallet, run_demo
 from localnet.network import BOOKS, LocalNetwork
 from tallystick import BusinessDay, Interim, Outcome, Settled, Wallet
 from tallystick.common.clock import unix_ms
-from tallystick.network.wire.transactions.queues import date_number
+from tallystick.network.wire.transactions.queues import date_to_number
 
 CENTRAL_BANK = "central-bank"
 BANKS = A, B, C, D = "bank-a", "bank-b", "bank-c", "bank-d"
-OPENING = 100_000
+OPENING_BALANCE = 100_000
 GRIDLOCK = ((A, B, 250_000), (B, C, 260_000), (C, D, 270_000), (D, A, 240_000))
 CYCLES = 8
 INTERBANK_MS_MIN, INTERBANK_MS_MAX = 10_000, 90_000
@@ -32,33 +32,33 @@ took, so that it grows on a slow machine.
 """
 TIMEOUT_S = 120.0
 
-Facts = dict[str, Any]
+Summary = dict[str, Any]
 
 
-def play(stage: DemoConsole, options: argparse.Namespace) -> int:
+def run(console: DemoConsole, options: argparse.Namespace) -> int:
     """Run the settlement day demo. Return 0 if all checks passed."""
-    setting = DemoSetup("a business day with queues and netting", books=True, ready_s=150)
-    return run_demo(stage, options, setting, tell)
+    setup = DemoSetup("a business day with queues and netting", books=True, ready_timeout_s=150)
+    return run_demo(console, options, setup, run_chapters)
 
 
-def tell(stage: DemoConsole, network: LocalNetwork) -> tuple[bool, Facts]:
+def run_chapters(console: DemoConsole, network: LocalNetwork) -> tuple[bool, Summary]:
     """Run chapters 2 to 6. Return whether all checks passed, and the summary."""
-    story = SettlementDay(stage, network)
-    passed = asyncio.run(story.run())
-    roots = network.wait_same_state(name for name in network.running if name != BOOKS)
-    stage.good(f"all {len(roots)} nodes have the same state")
-    stage.table("The day", list(story.facts.items()))
-    return passed, story.facts | {"state_roots": roots}
+    demo = SettlementDayDemo(console, network)
+    passed = asyncio.run(demo.run())
+    roots = network.wait_for_same_state(name for name in network.running if name != BOOKS)
+    console.print_success(f"all {len(roots)} nodes have the same state")
+    console.print_table("The day", list(demo.facts.items()))
+    return passed, demo.facts | {"state_roots": roots}
 
 
 @dataclass
-class SettlementDay:
+class SettlementDayDemo:
     """The steps of the demo, and the state that they share."""
 
     stage: DemoConsole
     network: LocalNetwork
     wallets: dict[str, Wallet] = field(default_factory=dict)
-    facts: Facts = field(default_factory=dict)
+    facts: Summary = field(default_factory=dict)
     expected: dict[str, Decimal] = field(default_factory=dict)
     """Each bank's balance according to its receipts."""
     settled: Decimal = Decimal(0)
@@ -70,41 +70,59 @@ class SettlementDay:
         async with AsyncExitStack() as stack:
             for name in (CENTRAL_BANK, *BANKS):
                 self.wallets[name] = await stack.enter_async_context(
-                    root_wallet(self.network, name)
+                    load_root_wallet(self.network, name)
                 )
-            for step in (self.open, self.gridlock, self.trade, self.close, self.reconcile):
+            for step in (
+                self.open,
+                self.gridlock,
+                self.settle_payments,
+                self.close_day,
+                self.reconcile_statements,
+            ):
                 if not await step():
                     return False
         return True
 
     async def open(self) -> bool:
-        self.stage.chapter("Fund the banks", f"Each bank starts the day with {OPENING:,} USD.")
+        self.stage.begin_chapter(
+            "Fund the banks", f"Each bank starts the day with {OPENING_BALANCE:,} USD."
+        )
         issuer = self.wallets[CENTRAL_BANK]
         accounts = [self.wallets[name].account for name in BANKS]
         issued = await asyncio.gather(
-            *(issuer.issue(it, str(OPENING), "USD", timeout_s=TIMEOUT_S) for it in accounts)
+            *(
+                issuer.issue(account, str(OPENING_BALANCE), "USD", timeout_s=TIMEOUT_S)
+                for account in accounts
+            )
         )
-        self.expected = dict.fromkeys(BANKS, Decimal(OPENING))
-        return self.stage.check(all(issued), f"{OPENING * len(BANKS):,} USD is issued")
+        self.expected = dict.fromkeys(BANKS, Decimal(OPENING_BALANCE))
+        return self.stage.check(all(issued), f"{OPENING_BALANCE * len(BANKS):,} USD is issued")
 
     async def gridlock(self) -> bool:
-        self.stage.chapter(
+        self.stage.begin_chapter(
             "Resolve a gridlock", "Each bank owes the next one more than twice its balance."
         )
-        alone = await self.wallets[A].pay(
+        plain_outcome = await self.wallets[A].pay(
             self.wallets[B].account, str(GRIDLOCK[0][2]), "USD", timeout_s=TIMEOUT_S
         )
         passed = self.stage.check(
-            code_of(alone) == "INSUFFICIENT_FUNDS", "as a plain payment, the first one is rejected"
+            get_reason_code(plain_outcome) == "INSUFFICIENT_FUNDS",
+            "as a plain payment, the first one is rejected",
         )
-        sent = []
+        initial_outcomes = []
         for payer, payee, amount in GRIDLOCK:
-            sent.append(await self.send(payer, payee, amount))
-            self.stage.quote(f"{payer} pays {payee} {amount:>9,} USD  {state_of(sent[-1])}")
-        ended = await asyncio.gather(*map(self.finish, GRIDLOCK, sent))
+            initial_outcomes.append(await self.queue_payment(payer, payee, amount))
+            self.stage.print_output(
+                f"{payer} pays {payee} {amount:>9,} USD  {describe_state(initial_outcomes[-1])}"
+            )
+        final_outcomes = await asyncio.gather(
+            *map(self.wait_and_record, GRIDLOCK, initial_outcomes)
+        )
         heights = {
-            each.receipt.outcome.height if isinstance(each, Settled) and each.was_queued else 0
-            for each in ended
+            outcome.receipt.outcome.height
+            if isinstance(outcome, Settled) and outcome.was_queued
+            else 0
+            for outcome in final_outcomes
         }
         self.facts["gridlock"] = f"netted in block {max(heights)}"
         return passed and self.stage.check(
@@ -112,64 +130,72 @@ class SettlementDay:
             f"netting settled all four in block {max(heights)}, each with its own receipt",
         )
 
-    async def trade(self) -> bool:
-        self.stage.chapter(
+    async def settle_payments(self) -> bool:
+        self.stage.begin_chapter(
             "Settle the day's payments", "The banks send them without planning funds."
         )
-        random, orders = Random(1), []
+        rng, orders = Random(1), []
         for _ in range(CYCLES):
-            ring, size = random.sample(BANKS, len(BANKS)), random.randrange(30_000, 140_000)
+            ring, base_amount = rng.sample(BANKS, len(BANKS)), rng.randrange(30_000, 140_000)
             pairs = zip(ring, (*ring[1:], ring[0]), strict=True)
-            orders += [(*pair, size + random.randrange(5_000)) for pair in pairs]
-        random.shuffle(orders)
-        sent = await asyncio.gather(*(self.send(*each) for each in orders))
-        ended = await asyncio.gather(*map(self.finish, orders, sent))
-        waited = sum(isinstance(each, Settled) and each.was_queued for each in ended)
-        money = OPENING * len(BANKS)
-        self.facts["turnover"] = f"{self.settled / money:.1f} times the money"
+            orders += [(*pair, base_amount + rng.randrange(5_000)) for pair in pairs]
+        rng.shuffle(orders)
+        initial_outcomes = await asyncio.gather(*(self.queue_payment(*order) for order in orders))
+        final_outcomes = await asyncio.gather(*map(self.wait_and_record, orders, initial_outcomes))
+        queued_count = sum(
+            isinstance(outcome, Settled) and outcome.was_queued for outcome in final_outcomes
+        )
+        total_money = OPENING_BALANCE * len(BANKS)
+        self.facts["turnover"] = f"{self.settled / total_money:.1f} times the money"
         return self.stage.check(
-            all(ended),
-            f"{len(orders)} more payments settled, {waited} of them from a queue: "
-            f"{self.settled:,.0f} USD in all, with {money:,} USD",
+            all(final_outcomes),
+            f"{len(orders)} more payments settled, {queued_count} of them from a queue: "
+            f"{self.settled:,.0f} USD in all, with {total_money:,} USD",
         )
 
-    async def close(self) -> bool:
-        self.stage.chapter(
+    async def close_day(self) -> bool:
+        self.stage.begin_chapter(
             "Pass the cut-off and close",
             "The central bank sets today's cut-offs. Customer payments end before interbank ones.",
         )
         if not await self.set_cutoffs():
             return False
         # A close rejects only payments that were queued after its day was set.
-        late, own, unfunded = await asyncio.gather(
-            self.send(A, B, 500, True), self.send(D, B, 700), self.send(C, A, 900_000)
+        customer_outcome, interbank_outcome, unfunded = await asyncio.gather(
+            self.queue_payment(A, B, 500, True),
+            self.queue_payment(D, B, 700),
+            self.queue_payment(C, A, 900_000),
         )
-        own = await self.finish((D, B, 700), own)
-        left = await self.finish((C, A, 900_000), unfunded)
-        self.facts |= {"after the cut-off": code_of(late), "left at the close": code_of(left)}
-        checks = {
-            "a customer payment is rejected after the cut-off": code_of(late)
-            == "AFTER_CUSTOMER_CUTOFF",
-            "an interbank payment still settles": bool(own),
-            "an unfunded payment is rejected at the close": code_of(left) == "UNSETTLED_AT_CLOSE",
+        interbank_outcome = await self.wait_and_record((D, B, 700), interbank_outcome)
+        unfunded_outcome = await self.wait_and_record((C, A, 900_000), unfunded)
+        self.facts |= {
+            "after the cut-off": get_reason_code(customer_outcome),
+            "left at the close": get_reason_code(unfunded_outcome),
         }
-        results = [self.stage.check(holds, text) for text, holds in checks.items()]
+        checks = {
+            "a customer payment is rejected after the cut-off": get_reason_code(customer_outcome)
+            == "AFTER_CUSTOMER_CUTOFF",
+            "an interbank payment still settles": bool(interbank_outcome),
+            "an unfunded payment is rejected at the close": get_reason_code(unfunded_outcome)
+            == "UNSETTLED_AT_CLOSE",
+        }
+        results = [self.stage.check(passed, text) for text, passed in checks.items()]
         return all(results)
 
-    async def reconcile(self) -> bool:
-        self.stage.chapter(
+    async def reconcile_statements(self) -> bool:
+        self.stage.begin_chapter(
             "Reconcile", f"Compare each bank's statement for {self.date} with the ledger."
         )
         matches = True
         for name in BANKS:
             wallet = self.wallets[name]
-            proven = (await wallet.balance(confirmed=True)).amounts["USD"]
+            proven_balance = (await wallet.balance(confirmed=True)).amounts["USD"]
             (totals,) = (await wallet.statement(str(self.date), asset="USD")).totals
-            self.stage.quote(
+            self.stage.print_output(
                 f"{name}  paid {totals.went_out:>12,}  statement {totals.closing:>10,}  "
-                f"ledger {proven:>10,}"
+                f"ledger {proven_balance:>10,}"
             )
-            matches &= totals.closing == proven == self.expected[name]
+            matches &= totals.closing == proven_balance == self.expected[name]
         self.facts["statements"] = "match" if matches else "differ"
         return self.stage.check(matches, "statements, receipts and proven balances agree")
 
@@ -178,18 +204,18 @@ class SettlementDay:
     async def set_cutoffs(self) -> bool:
         """Publish a business day whose customer cut-off is now."""
         issuer, now_ms = self.wallets[CENTRAL_BANK], unix_ms()
-        left_ms = min(max(now_ms - self.open_ms, INTERBANK_MS_MIN), INTERBANK_MS_MAX)
+        interbank_window_ms = min(max(now_ms - self.open_ms, INTERBANK_MS_MIN), INTERBANK_MS_MAX)
         self.date = datetime.fromtimestamp(now_ms // 1_000, UTC).date()
-        cutoffs = now_ms, now_ms + left_ms
-        day = BusinessDay(date_number(self.date), self.open_ms, *cutoffs, cutoffs[1] + 1_000)
-        planned = await issuer.plan_calendar("USD", [day])
+        cutoffs = now_ms, now_ms + interbank_window_ms
+        day = BusinessDay(date_to_number(self.date), self.open_ms, *cutoffs, cutoffs[1] + 1_000)
+        calendar = await issuer.plan_calendar("USD", [day])
         return self.stage.check(
-            bool(await issuer.set_calendar(planned, timeout_s=TIMEOUT_S)),
+            bool(await issuer.set_calendar(calendar, timeout_s=TIMEOUT_S)),
             f"business day {self.date}: the customer cut-off is now, and the interbank cut-off is "
-            f"in {left_ms / 1_000:.0f} seconds",
+            f"in {interbank_window_ms / 1_000:.0f} seconds",
         )
 
-    async def send(
+    async def queue_payment(
         self, payer: str, payee: str, amount: int, for_customer: bool = False
     ) -> Outcome:
         return await self.wallets[payer].queue_payment(
@@ -200,7 +226,7 @@ class SettlementDay:
             timeout_s=TIMEOUT_S,
         )
 
-    async def finish(self, order: tuple[str, str, int], outcome: Outcome) -> Outcome:
+    async def wait_and_record(self, order: tuple[str, str, int], outcome: Outcome) -> Outcome:
         """Wait for a payment's final outcome, and book it if it settled."""
         payer, payee, _ = order
         if isinstance(outcome, Interim):
@@ -212,9 +238,9 @@ class SettlementDay:
         return outcome
 
 
-def code_of(outcome: Outcome) -> str:
+def get_reason_code(outcome: Outcome) -> str:
     return getattr(getattr(outcome, "reason", None), "code", "")
 
 
-def state_of(outcome: Outcome) -> str:
+def describe_state(outcome: Outcome) -> str:
     return outcome.state if isinstance(outcome, Interim) else type(outcome).__name__.lower()

@@ -15,17 +15,17 @@ from pathlib import Path
 from secrets import token_bytes
 from typing import Final
 
-from localnet.bulk_client import TransactionFactory, keystore_signer
-from localnet.network import LocalNetwork, ScriptError, free_ports
-from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+from localnet.bulk_client import TransactionFactory, load_root_signer
+from localnet.network import LocalNetwork, ScriptError, find_free_ports
+from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.common.clock import unix_ms
-from tallystick.consensus.accountability.double_sign_guard import Guard
+from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
 from tallystick.consensus.pbft.state import RECORD, EngineRecord
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import invariant, present
+from tallystick.network.wire.errors import invariant, require_present
 from tallystick.network.wire.genesis import RuleEntry
 from tallystick.network.wire.ids import AccountId, Height, Link, PaymentId, View
 from tallystick.network.wire.transactions import RaiseLevel, Ready
@@ -45,16 +45,16 @@ from tallystick.services.fraud.synthetic.population import (
     MINUTE_MS,
     PERSON_LIMIT_MINOR,
     PaymentAttempt,
-    Town,
+    Population,
 )
 from tallystick.wallet.keys.signers import LocalSigner
 
 ASSET: Final = "USD"
-PERSON, FIRM = 1, 3
+PERSON_TIER, FIRM_TIER = 1, 3
 """The tiers of individuals and of businesses."""
 FUNDS_MINOR: Final = 10_000_000_00
 BLOCK_MS: Final = 15 * MINUTE_MS
-_TOGETHER: Final = 200
+_BATCH_SIZE: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,52 +71,54 @@ def create_backdated_network(folder: Path, days: int) -> None:
     simulated towns assume.
     """
     rules = tuple(
-        RuleEntry(rule, 1, ASSET, tier, times * cap_minor)
-        for tier, cap_minor in ((PERSON, PERSON_LIMIT_MINOR), (FIRM, FIRM_LIMIT_MINOR))
-        for rule, times in ((1, 1), (4, 20))
+        RuleEntry(rule, 1, ASSET, tier, multiplier * cap_minor)
+        for tier, cap_minor in ((PERSON_TIER, PERSON_LIMIT_MINOR), (FIRM_TIER, FIRM_LIMIT_MINOR))
+        for rule, multiplier in ((1, 1), (4, 20))
     )
-    plan = NetworkPlan(folder, 4, 4, free_ports(12), "tallystick", rules=rules)
-    found(plan, unix_ms() - days * DAY_MS)
+    plan = NetworkPlan(folder, 4, 4, find_free_ports(12), "tallystick", rules=rules)
+    create_network(plan, unix_ms() - days * DAY_MS)
 
 
 def write_history(
     network: LocalNetwork,
-    town: Town,
-    names: Iterable[bytes],
-    moves: Sequence[PaymentAttempt],
+    town: Population,
+    customer_ids: Iterable[bytes],
+    payments: Sequence[PaymentAttempt],
     after_block: Callable[["BlockWriter", dict[bytes, Customer]], None] = lambda *_: None,
 ) -> dict[bytes, Customer]:
-    """Open and fund an account for each of `names`, and write `moves` to the ledger at their
-    simulated times.
+    """Open and fund an account for each of `customer_ids`, and write `payments` to the ledger at
+    their simulated times.
 
     Call this before any validator first starts. `after_block` runs after each block of payments,
     and may add more blocks. Returns the customers by name.
     """
-    first, *others = (network.folder_of(name) for name in network.members)
-    config = load_config(first / "node.toml")
+    first_folder, *other_folders = (network.node_folder(member) for member in network.members)
+    config = load_config(first_folder / "node.toml")
     store = open_store(config.data, open_keys(config.storage.sources, config.source.parent))
     try:
-        blocks = BlockWriter(network, store)
-        customers = _opened(network, blocks, town, sorted(names))
-        for _, some in groupby(moves, key=lambda move: move.time_ms // BLOCK_MS):
-            together = list(some)
-            blocks.press.now_ms = together[-1].time_ms
-            blocks.seal([transfer(blocks.press, customers, move) for move in together])
-            after_block(blocks, customers)
-        blocks.end()
+        writer = BlockWriter(network, store)
+        customers = _open_customer_accounts(network, writer, town, sorted(customer_ids))
+        for _, group in groupby(payments, key=lambda payment: payment.time_ms // BLOCK_MS):
+            block_payments = list(group)
+            writer.factory.now_ms = block_payments[-1].time_ms
+            writer.seal(
+                [sign_transfer(writer.factory, customers, payment) for payment in block_payments]
+            )
+            after_block(writer, customers)
+        writer.finish()
     finally:
         store.close()
-    for folder in others:
-        copy_ledger(first, folder)
+    for folder in other_folders:
+        copy_ledger(first_folder, folder)
     return customers
 
 
-def transfer(
-    press: TransactionFactory, customers: dict[bytes, Customer], move: PaymentAttempt
+def sign_transfer(
+    factory: TransactionFactory, customers: dict[bytes, Customer], payment: PaymentAttempt
 ) -> bytes:
     """Return a simulated payment as a signed `Transfer`."""
-    payer, payee = customers[move.payer], customers[move.payee].account
-    return press.transfer(payer.signer, payer.account, payee, ASSET, move.amount_minor, token_bytes(32))  # fmt: skip
+    payer, payee = customers[payment.payer], customers[payment.payee].account
+    return factory.transfer(payer.signer, payer.account, payee, ASSET, payment.amount_minor, token_bytes(32))  # fmt: skip
 
 
 def copy_ledger(source: Path, folder: Path) -> None:
@@ -129,7 +131,7 @@ def write_guard_file(path: Path, height: Height, link: Link) -> bytes:
     """Write a new double-sign guard file that records a vote for this block, and return the record.
     It is the same for every validator.
     """
-    guard = Guard(0, None)
+    guard = DoubleSignGuard(0, None)
     invariant(
         guard.may_commit(View(0), height, link), "a new double-sign guard refused its first vote"
     )
@@ -150,84 +152,100 @@ class BlockWriter:
     """Builds and certifies blocks as the validators would have."""
 
     def __init__(self, network: LocalNetwork, store: NodeStore) -> None:
-        self.press = TransactionFactory.of(network)
-        genesis = self.press.genesis
-        self.press.now_ms = genesis.created_ms
+        self.factory = TransactionFactory.of(network)
+        genesis = self.factory.genesis
+        self.factory.now_ms = genesis.created_ms
         self.store = store
         self.ledger = Ledger(genesis, store)
         self._checker = BodyChecker(genesis)
-        self._keys = {each.id: network.folder_of(each.name) / "keys" for each in genesis.members}
-        self._voters = {id_: FileVoteSigner(id_, keys / "vote.key") for id_, keys in self._keys.items()}  # fmt: skip
-        self._last: Certificate | None = None
+        self._keys = {
+            member.id: network.node_folder(member.name) / "keys" for member in genesis.members
+        }
+        self._vote_signers = {id_: FileVoteSigner(id_, key_folder / "vote.key") for id_, key_folder in self._keys.items()}  # fmt: skip
+        self._last_certificate: Certificate | None = None
 
-    def seal(self, raws: Sequence[bytes]) -> list[Outcome]:
+    def seal(self, raw_bodies: Sequence[bytes]) -> list[Outcome]:
         """Execute transactions in one block dated `press.now_ms`, and return their outcomes."""
         ledger = self.ledger
-        bodies = [each for each in map(self._checker.check, raws) if isinstance(each, CheckedBody)]
-        parent, time_ms = ledger.link, max(ledger.time_ms, self.press.now_ms or 0)
-        if len(bodies) < len(raws) or ledger.block_fault(parent, time_ms, bodies) is not None:
+        bodies = [
+            body for body in map(self._checker.check, raw_bodies) if isinstance(body, CheckedBody)
+        ]
+        parent, time_ms = ledger.link, max(ledger.time_ms, self.factory.now_ms or 0)
+        if len(bodies) < len(raw_bodies) or ledger.block_fault(parent, time_ms, bodies) is not None:
             raise ScriptError(f"backdated block {ledger.height + 1} is invalid")
         layer = ledger.execute(parent, time_ms, ledger.members.ids[0], bodies)
         if len(layer.bodies) < len(bodies):
             raise ScriptError(f"backdated block {ledger.height + 1} exceeds its budget")
         position = ledger.members.epoch, View(0), Height(layer.header.height)
-        said = vote_message(ledger.chain, ledger.genesis.lane, *position, Phase.COMMIT, layer.link, parent)  # fmt: skip
-        votes = tuple(CertVote(id_, voter.sign(said)) for id_, voter in self._voters.items())
-        self._last = Certificate(Phase.COMMIT, *position, layer.link, parent, votes)
-        ledger.apply(layer.link, self._last)
-        if ledger.height % _TOGETHER == 0:
+        message = vote_message(ledger.chain, ledger.genesis.lane, *position, Phase.COMMIT, layer.link, parent)  # fmt: skip
+        votes = tuple(
+            CertVote(id_, voter.sign(message)) for id_, voter in self._vote_signers.items()
+        )
+        self._last_certificate = Certificate(Phase.COMMIT, *position, layer.link, parent, votes)
+        ledger.apply(layer.link, self._last_certificate)
+        if ledger.height % _BATCH_SIZE == 0:
             self.store.write([ledger.rows.drain()])
         return [
-            OUTCOME.decode(each)
-            for each in present(layer.record, "the executed block has no record").outcomes
+            OUTCOME.decode(outcome)
+            for outcome in require_present(
+                layer.record, "the executed block has no record"
+            ).outcomes
         ]
 
-    def upgrade(self, level: int, governor: LocalSigner) -> None:
+    def upgrade_protocol(self, level: int, governor: LocalSigner) -> None:
         """Add a block that upgrades the network to the next protocol level, `level`."""
-        press, meaning = self.press, level_digest(LEVELS[level])
-        until_ms = max(self.ledger.time_ms, press.now_ms or 0) + MINUTE_MS
-        message = ready_message(press.chain, press.lane, level, meaning, until_ms)
-        ready = tuple(
-            Ready(id_, until_ms, each.sign(message)) for id_, each in self._voters.items()
+        factory, digest = self.factory, level_digest(LEVELS[level])
+        until_ms = max(self.ledger.time_ms, factory.now_ms or 0) + MINUTE_MS
+        message = ready_message(factory.chain, factory.lane, level, digest, until_ms)
+        statements = tuple(
+            Ready(id_, until_ms, signer.sign(message)) for id_, signer in self._vote_signers.items()
         )
-        envelope = press.chain, press.lane, press.root("central-bank"), PaymentId(token_bytes(32))
-        upgrade = RaiseLevel(*envelope, until_ms, ZERO, level, meaning, ready)
-        self.seal([press.sign(upgrade, governor)])
+        envelope = (
+            factory.chain,
+            factory.lane,
+            factory.root("central-bank"),
+            PaymentId(token_bytes(32)),
+        )
+        upgrade = RaiseLevel(*envelope, until_ms, ZERO, level, digest, statements)
+        self.seal([factory.sign(upgrade, governor)])
 
-    def end(self) -> None:
+    def finish(self) -> None:
         """Write the remaining blocks, and the state of the double-sign guards and consensus engines
         after the last block.
         """
         ledger = self.ledger
-        records = {write_guard_file(keys / "guard", ledger.height, ledger.link) for keys in self._keys.values()}  # fmt: skip
-        engine = RECORD.encode(EngineRecord(View(0), self._last, None))
-        self.store.write([ledger.rows.drain(), {schema.GUARD: records.pop(), schema.ENGINE: engine}])  # fmt: skip
+        records = {write_guard_file(key_folder / "guard", ledger.height, ledger.link) for key_folder in self._keys.values()}  # fmt: skip
+        engine_record = RECORD.encode(EngineRecord(View(0), self._last_certificate, None))
+        self.store.write([ledger.rows.drain(), {schema.GUARD: records.pop(), schema.ENGINE: engine_record}])  # fmt: skip
 
 
-def _opened(
-    network: LocalNetwork, blocks: BlockWriter, town: Town, names: Sequence[bytes]
+def _open_customer_accounts(
+    network: LocalNetwork, writer: BlockWriter, town: Population, customer_ids: Sequence[bytes]
 ) -> dict[bytes, Customer]:
-    press, banks = blocks.press, network.members
-    roots = {name: keystore_signer(network, name) for name in (*banks, "central-bank")}
+    factory, banks = writer.factory, network.members
+    root_signers = {
+        participant: load_root_signer(network, participant)
+        for participant in (*banks, "central-bank")
+    }
     customers = {}
-    for at in range(0, len(names), _TOGETHER):
-        some = [
+    for start in range(0, len(customer_ids), _BATCH_SIZE):
+        batch = [
             (
-                name,
-                banks[name[0] % len(banks)],
-                LocalSigner(sha256(name + token_bytes(32)).digest()),
+                customer_id,
+                banks[customer_id[0] % len(banks)],
+                LocalSigner(sha256(customer_id + token_bytes(32)).digest()),
             )
-            for name in names[at : at + _TOGETHER]
+            for customer_id in customer_ids[start : start + _BATCH_SIZE]
         ]
-        opened = blocks.seal(
+        outcomes = writer.seal(
             [
-                press.open_account(bank, roots[bank], signer.key, FIRM if name in town.limits else PERSON, token_bytes(32))
-                for name, bank, signer in some
+                factory.open_account(bank, root_signers[bank], signer.key, FIRM_TIER if customer_id in town.limits else PERSON_TIER, token_bytes(32))
+                for customer_id, bank, signer in batch
             ]
         )  # fmt: skip
-        accounts = [AccountId(each.opened) for each in opened]
-        mint = roots["central-bank"]
-        blocks.seal([press.issue("central-bank", mint, each, ASSET, FUNDS_MINOR, token_bytes(32)) for each in accounts])  # fmt: skip
-        for (name, bank, signer), account in zip(some, accounts, strict=True):
-            customers[name] = Customer(bank, account, signer)
+        accounts = [AccountId(outcome.opened) for outcome in outcomes]
+        issuer = root_signers["central-bank"]
+        writer.seal([factory.issue("central-bank", issuer, account_id, ASSET, FUNDS_MINOR, token_bytes(32)) for account_id in accounts])  # fmt: skip
+        for (customer_id, bank, signer), account in zip(batch, accounts, strict=True):
+            customers[customer_id] = Customer(bank, account, signer)
     return customers

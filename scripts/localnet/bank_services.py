@@ -15,8 +15,8 @@ from urllib.parse import urlsplit
 from localnet.network import (
     LocalNetwork,
     ScriptError,
-    free_ports,
-    tallystick,
+    find_free_ports,
+    tallystick_command,
 )
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.services.books.bootstrap import BooksPlan, create_books_folder
@@ -30,7 +30,7 @@ _COMMANDS: Final = {
     HUB: ("iso", "run", "--config", "iso.toml"),
 }
 
-_ISO: Final = """\
+_ISO_CONFIG_TEMPLATE: Final = """\
 # This bank's hub. Paths are relative to this file; docs/reference/iso20022.md names every setting.
 books = "books.toml"
 keystore = "{wallets}/{bank}.keystore.json"
@@ -70,8 +70,10 @@ class BankServices:
     def account(self) -> str:
         """The bank's root account on the ledger."""
         entries = self.network.document["participants"]
-        found: str = next(each["root_account"] for each in entries if each["name"] == self.bank)
-        return found
+        account_id: str = next(
+            entry["root_account"] for entry in entries if entry["name"] == self.bank
+        )
+        return account_id
 
     def found(self) -> None:
         """Generate keys and write the configuration for both services."""
@@ -82,27 +84,27 @@ class BankServices:
         self.network_file.write_text(
             json.dumps(self.network.document | {"books": [books]}, indent=1)
         )
-        iso = _ISO.format(
+        iso_config = _ISO_CONFIG_TEMPLATE.format(
             bank=self.bank,
             bic=self.bic,
             port=self.port + 1,
             wallets="../../wallets",
             tokens="../../tokens",
         )
-        (self.folder / "iso.toml").write_text(iso)
+        (self.folder / "iso.toml").write_text(iso_config)
 
-    def name_of(self, what: str) -> str:
+    def process_name(self, service: str) -> str:
         """Return the name under which the network tracks one of the two processes."""
-        return f"{self.bank}'s {what}"
+        return f"{self.bank}'s {service}"
 
     def start(self, what: str) -> None:
         """Start the books service or the gateway."""
-        command, log = tallystick(*_COMMANDS[what]), self.folder / f"{what}.log"
-        self.network.launch(self.name_of(what), command, log, cwd=self.folder)
+        command, log_path = tallystick_command(*_COMMANDS[what]), self.folder / f"{what}.log"
+        self.network.launch(self.process_name(what), command, log_path, cwd=self.folder)
 
     def kill(self, what: str) -> None:
         """Kill a process with SIGKILL to simulate a power failure."""
-        self.network.kill(self.name_of(what))
+        self.network.kill(self.process_name(what))
 
     def wait_for(self, what: str, timeout_s: float = 180.0) -> None:
         """Wait until the service responds. Raise `ScriptError` with the tail of its log if it does
@@ -110,51 +112,56 @@ class BankServices:
         """
         context = pinned_tls_context(self.folder / "keys" / "tls.crt")
         client = HttpsClient("127.0.0.1", self.port + (what == HUB), context, timeout_s=3)
-        running = self.network.running[self.name_of(what)]
-        running.wait_ready(lambda: client.request("GET", "/healthz"), timeout_s)
+        process = self.network.running[self.process_name(what)]
+        process.wait_ready(lambda: client.request("GET", "/healthz"), timeout_s)
 
-    def run(self, *words: str) -> subprocess.CompletedProcess[str]:
+    def run(self, *args: str) -> subprocess.CompletedProcess[str]:
         """Run a `tallystick` command in the bank's directory."""
         return subprocess.run(
-            tallystick(*words), cwd=self.folder, capture_output=True, text=True, check=False
+            tallystick_command(*args), cwd=self.folder, capture_output=True, text=True, check=False
         )
 
-    def must(self, *words: str) -> dict[str, Any]:
+    def run_json_command(self, *args: str) -> dict[str, Any]:
         """Run a command with `--json` and return the parsed output. Raise `ScriptError` if it
         fails.
         """
-        done = self.run(*words, "--json")
-        if done.returncode != 0:
+        result = self.run(*args, "--json")
+        if result.returncode != 0:
             raise ScriptError(
-                f"{self.bank}: tallystick {' '.join(words)}: {done.stdout}{done.stderr}"
+                f"{self.bank}: tallystick {' '.join(args)}: {result.stdout}{result.stderr}"
             )
-        return dict(json.loads(done.stdout or "{}"))
+        return dict(json.loads(result.stdout or "{}"))
 
 
 def create_bank_services(network: LocalNetwork, bics: Iterable[str]) -> list[BankServices]:
     """Create a `BankServices` for each bank that has a validator, in the order of the banks."""
-    first = urlsplit(network.document["endpoints"][0]["url"]).port or 0
+    first_port = urlsplit(network.document["endpoints"][0]["url"]).port or 0
     banks = dict(zip(network.members, bics, strict=True))
-    port = free_ports(2 * len(banks), first + 100)
-    offices = [
-        BankServices(network, bank, bic, port + 2 * at)
-        for at, (bank, bic) in enumerate(banks.items())
+    port = find_free_ports(2 * len(banks), first_port + 100)
+    services = [
+        BankServices(network, bank, bic, port + 2 * index)
+        for index, (bank, bic) in enumerate(banks.items())
     ]
-    for each in offices:
-        each.found()
-    return offices
+    for bank_services in services:
+        bank_services.found()
+    return services
 
 
-async def exchange_cards(offices: Sequence[BankServices]) -> None:
+async def exchange_descriptors(services: Sequence[BankServices]) -> None:
     """Create each gateway's descriptor and make the other gateways trust it, as
     `tallystick iso card` and `iso trust` do.
     """
-    settings = {each.bank: load_config(each.folder / "iso.toml") for each in offices}
-    for each in offices:
-        async with open_gateway_admin(settings[each.bank]) as desk:
-            await desk.make_card(f"https://127.0.0.1:{each.port + 1}", new_keys=False, add_to=None)
-    for each in offices:
-        async with open_gateway_admin(settings[each.bank]) as desk:
-            for bank, other in settings.items():
-                if bank != each.bank:
-                    await desk.know(other.card)
+    settings = {
+        bank_services.bank: load_config(bank_services.folder / "iso.toml")
+        for bank_services in services
+    }
+    for bank_services in services:
+        async with open_gateway_admin(settings[bank_services.bank]) as admin:
+            await admin.create_descriptor(
+                f"https://127.0.0.1:{bank_services.port + 1}", new_keys=False, add_to=None
+            )
+    for bank_services in services:
+        async with open_gateway_admin(settings[bank_services.bank]) as admin:
+            for bank, other_config in settings.items():
+                if bank != bank_services.bank:
+                    await admin.trust_descriptor(other_config.card)

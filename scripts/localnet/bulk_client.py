@@ -31,7 +31,7 @@ from tallystick.network.wire.genesis import (
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Issue, OpenAccount, Payment, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.wallet.core.approvals import signed_by
+from tallystick.wallet.core.approvals import sign_transaction
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.tls import Credentials, pinned_context
 
@@ -40,7 +40,7 @@ VALID_FOR_MS = 3_600_000
 BATCH = 200
 
 
-class Row(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class TransactionStatus(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A node's status for one transaction. `state` is 0 (not accepted), 1 (received), 2 (accepted)
     or 3 (final), and `reason` is a numeric reason code.
     """
@@ -54,7 +54,7 @@ class Row(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    rows: tuple[Row, ...]
+    rows: tuple[TransactionStatus, ...]
     bundles: tuple[bytes, ...]
     status: int = 200
 
@@ -76,7 +76,7 @@ class NodeClient:
         )
 
     @classmethod
-    def to(
+    def for_node(
         cls, network: LocalNetwork, name: str, principal: str, connections: int = 16
     ) -> "NodeClient":
         entry = network.entry(name)
@@ -85,12 +85,12 @@ class NodeClient:
         return cls(str(entry["url"]), context, network.token(principal), connections)
 
     async def submit(
-        self, raws: Sequence[bytes], wait: int = FINAL, timeout_ms: int = 10_000
+        self, raw_bodies: Sequence[bytes], wait: int = FINAL, timeout_ms: int = 10_000
     ) -> Reply:
         """Submit one batch. On HTTP 429 or 503 nothing was accepted, and the reply has that status
         and no rows.
         """
-        body = msgspec.msgpack.encode((wait, timeout_ms, raws))
+        body = msgspec.msgpack.encode((wait, timeout_ms, raw_bodies))
         async with self._session.post(self._url, data=body, ssl=self._context) as response:
             content = await response.read()
         if response.status in (429, 503):
@@ -101,7 +101,7 @@ class NodeClient:
                 f"{content[:300].decode(errors='replace')}"
             )
         rows, bundles = msgspec.msgpack.decode(content)
-        return Reply(tuple(Row(*row) for row in rows), tuple(bundles))
+        return Reply(tuple(TransactionStatus(*row) for row in rows), tuple(bundles))
 
     async def get(self, path: str) -> dict[str, Any]:
         """GET `path` and return its JSON object. Raise `ScriptError` unless the status is 200."""
@@ -121,9 +121,9 @@ class NodeClient:
 
     async def __aexit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         await self.close()
 
@@ -150,7 +150,7 @@ class TransactionFactory:
         return account_id(self.chain, self.participants[participant], 0)
 
     def sign(self, transaction: Transaction, signer: LocalSigner) -> bytes:
-        return encode(signed_by(transaction, self._digester.digest(transaction), signer))
+        return encode(sign_transaction(transaction, self._digester.digest(transaction), signer))
 
     def open_account(
         self, participant: str, signer: LocalSigner, key: bytes, tier: int, id_: bytes
@@ -238,55 +238,62 @@ class TransactionFactory:
         return (self.now_ms or unix_ms()) + self._valid_for_ms
 
 
-def limits(network: LocalNetwork, asset: str) -> tuple[int, int, int]:
+def find_highest_tier_limits(network: LocalNetwork, asset: str) -> tuple[int, int, int]:
     """Return (tier, per-payment limit, 24-hour limit) for the tier with the highest limits, in
     minor units of `asset`.
     """
     rules = json.loads((network.folder / "genesis.json").read_text())["rules"]
-    found: dict[int, dict[int, int]] = {}
+    limits_by_tier: dict[int, dict[int, int]] = {}
     for rule in rules:
         if rule["asset"] == asset:
-            found.setdefault(int(rule["tier"]), {})[int(rule["rule"])] = int(rule["limit_minor"])
-    whole = {tier: by_rule for tier, by_rule in found.items() if {1, 4} <= set(by_rule)}
-    if not whole:
+            limits_by_tier.setdefault(int(rule["tier"]), {})[int(rule["rule"])] = int(
+                rule["limit_minor"]
+            )
+    complete_tiers = {
+        tier: by_rule for tier, by_rule in limits_by_tier.items() if {1, 4} <= set(by_rule)
+    }
+    if not complete_tiers:
         raise ScriptError(
             f"no tier of this network has both a per-payment and a 24-hour limit for {asset}"
         )
-    tier = max(whole, key=lambda number: (whole[number][4], whole[number][1]))
-    return tier, whole[tier][1], whole[tier][4]
+    tier = max(
+        complete_tiers,
+        key=lambda candidate: (complete_tiers[candidate][4], complete_tiers[candidate][1]),
+    )
+    return tier, complete_tiers[tier][1], complete_tiers[tier][4]
 
 
-def keystore_signer(network: LocalNetwork, participant: str) -> LocalSigner:
+def load_root_signer(network: LocalNetwork, participant: str) -> LocalSigner:
     """Load the signer for a participant's root account from its keystore."""
     folder = network.folder / "wallets"
     password = (folder / f"{participant}.password").read_text().strip()
     return LocalSigner.from_keystore(Path(folder / f"{participant}.keystore.json"), password)
 
 
-def outcomes(reply: Reply) -> dict[bytes, Outcome]:
+def decode_outcomes(reply: Reply) -> dict[bytes, Outcome]:
     """Return the outcomes in all of a reply's bundles, by body id."""
-    found = {}
+    outcomes_by_id = {}
     for bundle in reply.bundles:
         for item in BUNDLE.decode(bundle).items:
-            found[item.outcome.body_id] = item.outcome
-    return found
+            outcomes_by_id[item.outcome.body_id] = item.outcome
+    return outcomes_by_id
 
 
-async def settle(
-    client: NodeClient, raws: Sequence[bytes], timeout_ms: int = 30_000
+async def submit_until_final(
+    client: NodeClient, raw_bodies: Sequence[bytes], timeout_ms: int = 30_000
 ) -> list[Outcome]:
     """Submit transactions in batches and return their outcomes in order. Raise `ScriptError` if any
     is not accepted or does not become final.
     """
     results: list[Outcome] = []
-    for start in range(0, len(raws), BATCH):
-        reply = await client.submit(raws[start : start + BATCH], FINAL, timeout_ms)
-        found = outcomes(reply)
-        if reply.status != 200 or len(found) != len(reply.rows):
-            open_rows = [row for row in reply.rows if row.state != FINAL]
+    for start in range(0, len(raw_bodies), BATCH):
+        reply = await client.submit(raw_bodies[start : start + BATCH], FINAL, timeout_ms)
+        outcomes_by_id = decode_outcomes(reply)
+        if reply.status != 200 or len(outcomes_by_id) != len(reply.rows):
+            unfinished_rows = [row for row in reply.rows if row.state != FINAL]
             raise ScriptError(
-                f"{len(open_rows)} of {len(reply.rows)} transactions have no outcome (HTTP "
-                f"{reply.status}): {open_rows[:2]}"
+                f"{len(unfinished_rows)} of {len(reply.rows)} transactions have no outcome (HTTP "
+                f"{reply.status}): {unfinished_rows[:2]}"
             )
-        results += [found[row.body_id] for row in reply.rows]
+        results += [outcomes_by_id[row.body_id] for row in reply.rows]
     return results

@@ -16,15 +16,15 @@ from localnet.backdated_network import (
     create_backdated_network,
     write_history,
 )
-from localnet.bulk_client import keystore_signer
+from localnet.bulk_client import load_root_signer
 from localnet.network import OBSERVER, LocalNetwork
-from tallystick.cli.ledger.ledger_source import keys_of
+from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.common.clock import unix_ms
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.node.config import load_config
 from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotKeeper, SnapshotPolicy
-from tallystick.services.fraud.synthetic.normal_activity import ordinary
-from tallystick.services.fraud.synthetic.population import DAY_MS, MINUTE_MS, generate_town
+from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
+from tallystick.services.fraud.synthetic.population import DAY_MS, MINUTE_MS, generate_population
 
 SEED = 3_000_000
 
@@ -44,26 +44,30 @@ def generate_month(folder: Path, people: int = 300, days: int = 30, segments: in
     """Create a network in `folder` whose history ends now, with snapshots that split it into about
     `segments` parts. The protocol upgrades are spread over the first half.
     """
-    dice, span_ms = Random(SEED), days * DAY_MS
+    rng, span_ms = Random(SEED), days * DAY_MS
     begin_ms = unix_ms() - span_ms - MINUTE_MS
-    town = generate_town(dice, "audit", people, days)
-    drawn = (
-        each for day in range(days) for each in ordinary(dice, town, day, begin_ms + day * DAY_MS)
+    town = generate_population(rng, "audit", people, days)
+    attempts = (
+        attempt
+        for day in range(days)
+        for attempt in generate_legitimate_day(rng, town, day, begin_ms + day * DAY_MS)
     )
-    moves = [
-        each for each in drawn if each.time_ms < begin_ms + span_ms and each.payer != each.payee
+    payments = [
+        attempt
+        for attempt in attempts
+        if attempt.time_ms < begin_ms + span_ms and attempt.payer != attempt.payee
     ]
-    moves.sort(key=lambda move: move.time_ms)
+    payments.sort(key=lambda payment: payment.time_ms)
     create_backdated_network(folder, days + 1)
     network = LocalNetwork(folder)
-    validator, observer = network.folder_of(network.members[0]), network.folder_of(OBSERVER)
+    validator, observer = network.node_folder(network.members[0]), network.node_folder(OBSERVER)
     config = observer / "node.toml"
     config.write_text(
         config.read_text().replace("[storage]\n", '[storage]\nsnapshots = "snapshots"\n')
     )
     keys, governor = (
-        keys_of(load_config(validator / "node.toml")),
-        keystore_signer(network, "central-bank"),
+        load_node_keys(load_config(validator / "node.toml")),
+        load_root_signer(network, "central-bank"),
     )
     policy = SnapshotPolicy(observer / "snapshots", span_ms // segments, 10**10)
     levels = {
@@ -71,16 +75,22 @@ def generate_month(folder: Path, people: int = 300, days: int = 30, segments: in
     }
     snapshots_ms = [begin_ms + number * policy.interval_ms for number in range(1, segments)]
 
-    def after_block(blocks: BlockWriter, _: object) -> None:
-        for level in [each for each, due_ms in levels.items() if due_ms <= blocks.ledger.time_ms]:
-            blocks.upgrade(level, governor)
+    def after_block(writer: BlockWriter, _: object) -> None:
+        for level in [
+            due_level for due_level, due_ms in levels.items() if due_ms <= writer.ledger.time_ms
+        ]:
+            writer.upgrade_protocol(level, governor)
             del levels[level]
-        if snapshots_ms and snapshots_ms[0] <= blocks.ledger.time_ms:
+        if snapshots_ms and snapshots_ms[0] <= writer.ledger.time_ms:
             del snapshots_ms[0]
-            blocks.store.write([blocks.ledger.rows.drain()])
-            asyncio.run(SnapshotKeeper(blocks.ledger, blocks.store, policy, lambda: keys).write())
+            writer.store.write([writer.ledger.rows.drain()])
+            asyncio.run(
+                SnapshotKeeper(writer.ledger, writer.store, policy, lambda: keys).write_snapshot()
+            )
 
-    names = {name for each in moves for name in (each.payer, each.payee)}
-    customers = write_history(network, town, names, moves, after_block)
+    customer_ids = {
+        customer_id for attempt in payments for customer_id in (attempt.payer, attempt.payee)
+    }
+    customers = write_history(network, town, customer_ids, payments, after_block)
     copy_ledger(validator, observer)
-    return Month(network, config, customers, len(moves))
+    return Month(network, config, customers, len(payments))

@@ -13,8 +13,8 @@ from localnet.network import (
     ChildProcess,
     LocalNetwork,
     ScriptError,
-    free_ports,
-    tallystick,
+    find_free_ports,
+    tallystick_command,
     wait_until,
 )
 
@@ -36,9 +36,9 @@ class ScoredNetwork(LocalNetwork):
         """Configure every validator to request scores from the fraud service. Call this before the
         first start.
         """
-        self.port = free_ports(1, int(self.entry(BOOKS)["url"].rpartition(":")[2]) + 1)
+        self.port = find_free_ports(1, int(self.entry(BOOKS)["url"].rpartition(":")[2]) + 1)
         for name in self.members:
-            config = self.folder_of(name) / "node.toml"
+            config = self.node_folder(name) / "node.toml"
             config.write_text(f'score_service = "{self.entry(FRAUD)["url"]}"\n{config.read_text()}')
 
     def set_up_service(self) -> str:
@@ -48,10 +48,12 @@ class ScoredNetwork(LocalNetwork):
         (self.folder / "password").write_text("for trying out\n")
         (self.folder / "password").chmod(0o600)
         keys = {
-            name: self.said("keys", "new", f"{name}.json", "--fast", "--password-file", "password")["public_key"]
+            name: self.run_json_command("keys", "new", f"{name}.json", "--fast", "--password-file", "password")["public_key"]
             for name in (*PEOPLE, "score")
         }  # fmt: skip
-        account: str = self.said("account", "open", "--key", keys.pop("score"), *GOVERNOR)["opened"]
+        account: str = self.run_json_command(
+            "account", "open", "--key", keys.pop("score"), *GOVERNOR
+        )["opened"]
         lines = (
             'books = "books/books.toml"',
             f'account = "{account}"',
@@ -64,26 +66,30 @@ class ScoredNetwork(LocalNetwork):
         (self.folder / "fraud.toml").write_text("\n".join(lines) + "\n")
         return account
 
-    def said(self, *words: str) -> dict[str, Any]:
+    def run_json_command(self, *args: str) -> dict[str, Any]:
         """Run a command with `--json` and return the parsed output. Raise `ScriptError` if it
         reports an error.
         """
-        command = tallystick(*words, "--json")
-        run = subprocess.run(command, cwd=self.folder, capture_output=True, text=True, check=False)
+        command = tallystick_command(*args, "--json")
+        result = subprocess.run(
+            command, cwd=self.folder, capture_output=True, text=True, check=False
+        )
         try:
-            found: dict[str, Any] = json.loads(run.stdout)
+            output: dict[str, Any] = json.loads(result.stdout)
         except ValueError:
-            raise ScriptError(run.stdout + run.stderr) from None
-        if "error" in found:
-            raise ScriptError(str(found["error"]))
-        return found
+            raise ScriptError(result.stdout + result.stderr) from None
+        if "error" in output:
+            raise ScriptError(str(output["error"]))
+        return output
 
-    def wait_scored(self, timeout_s: float = 180.0) -> None:
+    def wait_until_scored(self, timeout_s: float = 180.0) -> None:
         """Wait until the fraud service has scored every payment ordered so far."""
         height = self.status(self.members[0], timeout_s)["height"]
-        late = f"the fraud service did not reach block {height}"
+        timeout_message = f"the fraud service did not reach block {height}"
         wait_until(
-            lambda: self.metrics(FRAUD)["tallystick_fraud_height"] >= height, late, timeout_s
+            lambda: self.fetch_metrics(FRAUD)["tallystick_fraud_height"] >= height,
+            timeout_message,
+            timeout_s,
         )
 
     def entry(self, name: str) -> dict[str, Any]:
@@ -94,7 +100,9 @@ class ScoredNetwork(LocalNetwork):
     def start(self, name: str, *options: str) -> ChildProcess:
         if name != FRAUD:
             return LocalNetwork.start(self, name, *options)
-        command = tallystick("fraud", "run", "--config", str(self.folder / "fraud.toml"), *options)
+        command = tallystick_command(
+            "fraud", "run", "--config", str(self.folder / "fraud.toml"), *options
+        )
         return self.launch(name, command, self.folder / "fraud.log")
 
     def get(self, name: str, path: str, timeout_s: float = 30.0) -> tuple[int, bytes]:
@@ -111,6 +119,6 @@ class ScoredNetwork(LocalNetwork):
             connection.close()
 
 
-def by(name: str) -> tuple[str, ...]:
+def signer_args(name: str) -> tuple[str, ...]:
     """Return the CLI options with which one of `PEOPLE` signs a decision about a model."""
     return "--as", name, "--keystore", f"{name}.json", "--password-file", "password"

@@ -12,8 +12,8 @@ from localnet.network import (
     BOOKS,
     ChildProcess,
     LocalNetwork,
-    free_ports,
-    tallystick,
+    find_free_ports,
+    tallystick_command,
 )
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.ids import AccountId
@@ -23,9 +23,9 @@ from tallystick.services.books.projection.table_generations import initialize_bo
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.iso.config import load_config as load_hub
 from tallystick.services.iso.interbank.commands import open_gateway_admin
-from tallystick.services.personal_data.payee_directory import add
-from tallystick.services.personal_data.payee_entry import payee_of
-from tallystick.services.personal_data.tables import bind
+from tallystick.services.personal_data.payee_directory import add_payees
+from tallystick.services.personal_data.payee_entry import build_payee
+from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.tx_builder import Terms
@@ -42,7 +42,7 @@ BICS: Mapping[str, str] = {
 
 
 @dataclass(slots=True)
-class LocalHub:
+class LocalGateway:
     """One bank's ISO 20022 gateway, with its own store and a books service that indexes the ledger
     into that store.
     """
@@ -73,90 +73,96 @@ class LocalHub:
         """Return the path of the message directory `in`, `out` or `received`."""
         return self.folder / "messages" / name
 
-    def make(self) -> None:
+    def create_config(self) -> None:
         """Write the gateway's configuration and descriptor, and add the banks' BICs to its payee
         directory.
         """
         self.folder.mkdir(parents=True)
-        self.port = self.port or free_ports(1, first=12_000 + 10 * list(BICS).index(self.bank))
-        net = self.network.folder
-        books = tomllib.loads((net / BOOKS / "books.toml").read_text())
+        self.port = self.port or find_free_ports(1, first=12_000 + 10 * list(BICS).index(self.bank))
+        network_folder = self.network.folder
+        books = tomllib.loads((network_folder / BOOKS / "books.toml").read_text())
         for name in ("network", "token", "jwks", "tls_key", "tls_certificate"):
-            books[name] = str(net / BOOKS / books[name])
-        self.books.write_text(_toml(books))
-        said = {
+            books[name] = str(network_folder / BOOKS / books[name])
+        self.books.write_text(_format_toml(books))
+        settings = {
             "books": "books.toml",
-            "keystore": str(net / "wallets" / f"{self.bank}.keystore.json"),
-            "password": str(net / "wallets" / f"{self.bank}.password"),
-            "token": str(net / "tokens" / f"{self.bank}.jwt"),
+            "keystore": str(network_folder / "wallets" / f"{self.bank}.keystore.json"),
+            "password": str(network_folder / "wallets" / f"{self.bank}.password"),
+            "token": str(network_folder / "tokens" / f"{self.bank}.jwt"),
             "bic": BICS[self.bank],
             "listen": f"127.0.0.1:{self.port}",
             "hand_over": self.passes,
             "entries": "bank" if self.passes else "none",
         }
-        self.config.write_text(_toml(said))
-        asyncio.run(self._prepare())
+        self.config.write_text(_format_toml(settings))
+        asyncio.run(self._initialize_store())
 
-    async def _prepare(self) -> None:
+    async def _initialize_store(self) -> None:
         config = load_config(self.books)
         vault, database = open_vault(config, self.books), open_books(config, self.books)
         genesis = NetworkFile.load(self.network.folder).genesis
         terms = Terms.of(genesis)
-        numbers = {each.name: each.id for each in genesis.participants}
+        bank_ids = {participant.name: participant.id for participant in genesis.participants}
         banks = [
-            payee_of(name, terms.root_account(numbers[name]), bic=bic)
+            build_payee(name, terms.root_account(bank_ids[name]), bic=bic)
             for name, bic in BICS.items()
-            if name in numbers
+            if name in bank_ids
         ]
         try:
-            await database.keep(initialize_books, genesis)
-            await database.keep(migrate)
-            await database.keep(bind, vault)
-            await database.keep(add, vault, int(numbers[self.bank]), banks, [], "localnet", 1)
+            await database.write_durably(initialize_books, genesis)
+            await database.write_durably(migrate)
+            await database.write_durably(pair_with_key_database, vault)
+            await database.write_durably(
+                add_payees, vault, int(bank_ids[self.bank]), banks, [], "localnet", 1
+            )
         finally:
             await database.close()
             vault.close()
         if self.passes:
-            async with open_gateway_admin(load_hub(self.config)) as desk:
-                await desk.make_card(f"https://127.0.0.1:{self.port}", new_keys=False, add_to=None)
+            async with open_gateway_admin(load_hub(self.config)) as admin:
+                await admin.create_descriptor(
+                    f"https://127.0.0.1:{self.port}", new_keys=False, add_to=None
+                )
 
-    def know(self, other: "LocalHub") -> None:
+    def trust_gateway(self, other: "LocalGateway") -> None:
         """Make this gateway trust another gateway's descriptor."""
 
-        async def known() -> None:
-            async with open_gateway_admin(load_hub(self.config)) as desk:
-                await desk.know(load_hub(other.config).card)
+        async def add_descriptor() -> None:
+            async with open_gateway_admin(load_hub(self.config)) as admin:
+                await admin.trust_descriptor(load_hub(other.config).card)
 
-        asyncio.run(known())
+        asyncio.run(add_descriptor())
 
     def start(self) -> None:
         """Start the gateway and wait until it accepts messages."""
-        log = self.folder / "hub.log"
+        log_path = self.folder / "hub.log"
         if self.passes and (self.following is None or not self.following.is_running):
-            command = tallystick("books", "follow", "--config", str(self.books))
-            self.following = ChildProcess.start("the books service", command, log)
-        command = tallystick("iso", "run", "--config", str(self.config), "--json")
-        self.process = ChildProcess.start("the ISO 20022 gateway", command, log, announces=True)
+            command = tallystick_command("books", "follow", "--config", str(self.books))
+            self.following = ChildProcess.start("the books service", command, log_path)
+        command = tallystick_command("iso", "run", "--config", str(self.config), "--json")
+        self.process = ChildProcess.start(
+            "the ISO 20022 gateway", command, log_path, announces=True
+        )
         self.process.wait_for_announcement()
 
     def kill(self, books: bool = False) -> None:
         """Kill the gateway with SIGKILL to simulate a power failure. With `books`, also kill its
         books service.
         """
-        for each in (self.process, self.following if books else None):
-            if each is not None:
-                each.stop(signal.SIGKILL)
+        for process in (self.process, self.following if books else None):
+            if process is not None:
+                process.stop(signal.SIGKILL)
 
     def stop(self) -> None:
-        for each in (self.process, self.following):
-            if each is not None:
-                each.stop()
+        for process in (self.process, self.following):
+            if process is not None:
+                process.stop()
 
     def hand_in(self, name: str, content: bytes) -> None:
         """Atomically write a file to the gateway's `in` directory."""
-        unfinished = self.place("in") / f".{name}"
-        unfinished.write_bytes(content)
-        unfinished.rename(self.place("in") / name)
+        temporary_path = self.place("in") / f".{name}"
+        temporary_path.write_bytes(content)
+        temporary_path.rename(self.place("in") / name)
 
     def answers(self) -> list[Path]:
         return list(self.place("out").glob("*.xml"))
@@ -168,12 +174,12 @@ class LocalHub:
         return client.request(method, path, body)
 
 
-def _toml(values: Mapping[str, object]) -> str:
+def _format_toml(values: Mapping[str, object]) -> str:
     """Format simple values as TOML, whose syntax for them is the same as JSON's."""
     return "".join(f"{name} = {json.dumps(value)}\n" for name, value in values.items())
 
 
-def wallet_of(network: LocalNetwork, name: str) -> BlockingWallet:
+def open_root_wallet(network: LocalNetwork, name: str) -> BlockingWallet:
     """Open a wallet for a participant's root account. The caller must close it."""
     wallets = network.folder / "wallets"
     password = (wallets / f"{name}.password").read_text().strip()
@@ -183,7 +189,9 @@ def wallet_of(network: LocalNetwork, name: str) -> BlockingWallet:
     )
 
 
-def own_account(network: LocalNetwork, name: str) -> AccountId:
+def get_root_account(network: LocalNetwork, name: str) -> AccountId:
     genesis = NetworkFile.load(network.folder).genesis
-    number = next(each.id for each in genesis.participants if each.name == name)
-    return Terms.of(genesis).root_account(number)
+    participant_id = next(
+        participant.id for participant in genesis.participants if participant.name == name
+    )
+    return Terms.of(genesis).root_account(participant_id)

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from localnet.network import LocalNetwork
-from localnet.payers import Town
+from localnet.payers import PaymentClients
 
 T = TypeVar("T")
 
@@ -25,47 +25,51 @@ measured by the benchmarks.
 """
 
 
-class Load:
+class BackgroundLoad:
     """Context manager that sends payments from every bank until the `with` block exits."""
 
     def __init__(self, network: LocalNetwork, pause_s: float = PAUSE_S) -> None:
-        self.town = Town(network, pause_s=pause_s)
+        self.town = PaymentClients(network, pause_s=pause_s)
         self.settled = 0
         """The number of accepted payments that were confirmed as settled."""
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="load")
         self._ending = asyncio.Event()
-        self._payers: list[Future[None]] = []
+        self._payer_futures: list[Future[None]] = []
 
     def __enter__(self) -> Self:
         self._thread.start()
         try:
-            self._call(self.town.open())
+            self._run_blocking(self.town.open())
         except BaseException:
-            self._end()
+            self._stop_loop()
             raise
-        town = self.town
-        for bank in town.banks:
-            self._payers.append(self._begin(town.pay_on(bank, self._ending)))
+        payers = self.town
+        for bank in payers.banks:
+            self._payer_futures.append(
+                self._schedule(payers.submit_batches_until_stopped(bank, self._ending))
+            )
         # at least one of the two always has a running node
-        for bank in (town.banks[0], town.banks[-1]):
-            self._payers.append(self._begin(town.settle_on(bank, self._ending)))
+        for bank in (payers.banks[0], payers.banks[-1]):
+            self._payer_futures.append(
+                self._schedule(payers.settle_payments_until_stopped(bank, self._ending))
+            )
         return self
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
+        exc_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         self._loop.call_soon_threadsafe(self._ending.set)
         try:
-            for payer in self._payers:
+            for payer in self._payer_futures:
                 payer.result()
             if error is None:
                 self.confirm_settled()
         finally:
-            self._end()
+            self._stop_loop()
 
     def confirm_settled(self) -> int:
         """Check that every payment accepted since the last call has settled, and return their
@@ -73,11 +77,11 @@ class Load:
 
         The load keeps running meanwhile. Raises `ScriptError` if a payment was lost.
         """
-        found = self._call(self.town.settle_up())
-        self.settled += found
-        return found
+        count = self._run_blocking(self.town.confirm_accepted_settled())
+        self.settled += count
+        return count
 
-    def settled_since(self, moment_s: float) -> bool:
+    def has_settled_since(self, moment_s: float) -> bool:
         """Return whether a payment has settled since `moment_s` on the monotonic clock."""
         return bool(self.town.settled_at) and self.town.settled_at[-1][0] > moment_s
 
@@ -85,16 +89,20 @@ class Load:
         """Return the longest interval without a settled payment since `since_s` on the monotonic
         clock.
         """
-        times = [since_s, *(at for at, _ in self.town.settled_at if at > since_s), time.monotonic()]
-        return max(late - early for early, late in pairwise(times))
+        times = [
+            since_s,
+            *(time_s for time_s, _ in self.town.settled_at if time_s > since_s),
+            time.monotonic(),
+        ]
+        return max(end_s - start_s for start_s, end_s in pairwise(times))
 
-    def _begin(self, work: Coroutine[Any, Any, T]) -> Future[T]:
-        return asyncio.run_coroutine_threadsafe(work, self._loop)
+    def _schedule(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
-    def _call(self, work: Coroutine[Any, Any, T]) -> T:
-        return self._begin(work).result()
+    def _run_blocking(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return self._schedule(coroutine).result()
 
-    def _end(self) -> None:
+    def _stop_loop(self) -> None:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()

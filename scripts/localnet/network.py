@@ -25,7 +25,7 @@ from tallystick.network.transport.https_client import HttpsClient, pinned_tls_co
 OBSERVER = "regulator"
 BOOKS = "books"
 FIRST_PORT = "TALLYSTICK_FIRST_PORT"
-"""The environment variable that sets the port at which `free_ports` starts searching."""
+"""The environment variable that sets the port at which `find_free_ports` starts searching."""
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 START_S = 60.0
 BUSY_S = 120.0
@@ -84,29 +84,29 @@ class ChildProcess:
         listening.
         """
         if self.process.stdout is None or not self.process.stdout.readline():
-            raise ScriptError(f"{self.name} did not start:\n{tail(self.log)}")
+            raise ScriptError(f"{self.name} did not start:\n{tail_log(self.log)}")
 
     def wait_ready(self, probe: Callable[[], tuple[int, bytes]], timeout_s: float) -> None:
         """Poll until `probe`, which returns an HTTP status and body, returns status 200. Raise
         `ScriptError` with the tail of the log if the process exits or times out.
         """
-        until = time.monotonic() + timeout_s
-        answer = "no response"
-        while time.monotonic() < until:
+        deadline = time.monotonic() + timeout_s
+        last_response = "no response"
+        while time.monotonic() < deadline:
             if not self.is_running:
                 raise ScriptError(
-                    f"{self.name} exited with status {self.process.returncode}:\n{tail(self.log)}"
+                    f"{self.name} exited with status {self.process.returncode}:\n{tail_log(self.log)}"
                 )
             try:
                 code, body = probe()
                 if code == 200:
                     return
-                answer = body.decode(errors="replace")[:300]
+                last_response = body.decode(errors="replace")[:300]
             except OSError as error:
-                answer = str(error)
+                last_response = str(error)
             time.sleep(0.05)
         raise ScriptError(
-            f"{self.name} is not ready after {timeout_s:.0f} s ({answer}):\n{tail(self.log)}"
+            f"{self.name} is not ready after {timeout_s:.0f} s ({last_response}):\n{tail_log(self.log)}"
         )
 
     def stop(self, number: signal.Signals = signal.SIGTERM, timeout_s: float = 30.0) -> int:
@@ -152,7 +152,7 @@ class LocalNetwork:
         """Create a network in `folder`, which must not exist yet. See `network init` for `window_s`
         and `validity_s`.
         """
-        port = base_port or free_ports(2 * members + 4)
+        port = base_port or find_free_ports(2 * members + 4)
         command = (
             "network",
             "init",
@@ -168,12 +168,16 @@ class LocalNetwork:
             "--validity",
             str(validity_s),
         )
-        run = subprocess.run(
-            tallystick(*command), capture_output=True, text=True, check=False, cwd=folder.parent
+        result = subprocess.run(
+            tallystick_command(*command),
+            capture_output=True,
+            text=True,
+            check=False,
+            cwd=folder.parent,
         )
-        if run.returncode != 0:
+        if result.returncode != 0:
             raise ScriptError(
-                f"network init failed ({run.returncode}): {run.stderr.strip() or run.stdout.strip()}"
+                f"network init failed ({result.returncode}): {result.stderr.strip() or result.stdout.strip()}"
             )
         return cls(folder, keep)
 
@@ -186,14 +190,14 @@ class LocalNetwork:
     def members(self) -> list[str]:
         return sorted(path.name for path in (self.folder / "nodes").iterdir())
 
-    def folder_of(self, name: str) -> Path:
+    def node_folder(self, name: str) -> Path:
         if name == BOOKS:
             return self.folder / BOOKS
         return self.folder / ("observers" if name == OBSERVER else "nodes") / name
 
-    def endpoint(self, name: str) -> tuple[str, Path]:
+    def get_endpoint(self, name: str) -> tuple[str, Path]:
         """Return the URL of a node's API and the path of its TLS certificate."""
-        certificate = self.folder_of(name) / "keys" / "tls.crt"
+        certificate = self.node_folder(name) / "keys" / "tls.crt"
         return str(self.entry(name)["url"]), certificate
 
     def entry(self, name: str) -> dict[str, Any]:
@@ -212,26 +216,26 @@ class LocalNetwork:
         start.
         """
         for name in [*self.members, OBSERVER]:
-            config = self.folder_of(name) / "node.toml"
-            kept = config.read_text().replace("[storage]\n", "").splitlines(keepends=True)
+            config = self.node_folder(name) / "node.toml"
+            lines = config.read_text().replace("[storage]\n", "").splitlines(keepends=True)
             config.write_text(
-                "".join(line for line in kept if not line.startswith('key = "file:keys/storage'))
+                "".join(line for line in lines if not line.startswith('key = "file:keys/storage'))
             )
 
-    def prune(self) -> None:
+    def enable_pruning(self) -> None:
         """Configure the validators to archive blocks as early as possible, in their own
         directories. Call this before the first start.
         """
         for name in self.members:
-            config = self.folder_of(name) / "node.toml"
-            said = '[storage]\narchive = "archive"\nkeep_days = 0\n'
-            config.write_text(config.read_text().replace("[storage]\n", said))
+            config = self.node_folder(name) / "node.toml"
+            settings = '[storage]\narchive = "archive"\nkeep_days = 0\n'
+            config.write_text(config.read_text().replace("[storage]\n", settings))
 
     def start(self, name: str, *options: str) -> ChildProcess:
         """Start a node or the books service. Its output goes to node.log in its directory."""
-        config = self.folder_of(name) / ("books.toml" if name == BOOKS else "node.toml")
+        config = self.node_folder(name) / ("books.toml" if name == BOOKS else "node.toml")
         command = [*self.command(name), "run", "--config", str(config), *options]
-        return self.launch(name, command, self.folder_of(name) / "node.log")
+        return self.launch(name, command, self.node_folder(name) / "node.log")
 
     def launch(
         self,
@@ -252,7 +256,7 @@ class LocalNetwork:
     def command(self, name: str) -> list[str]:
         """Return the command that runs a node or the books service, without options."""
         role = {OBSERVER: "observer", BOOKS: "books"}.get(name)
-        return tallystick(role) if role else [sys.executable, "-m", "tallystick.node"]
+        return tallystick_command(role) if role else [sys.executable, "-m", "tallystick.node"]
 
     def start_all(self, observer: bool = True, timeout_s: float = 120.0) -> None:
         """Start every validator and, optionally, the observer, and wait until all are ready."""
@@ -266,37 +270,39 @@ class LocalNetwork:
         """Upgrade the running network to protocol level `level`, one level at a time, as its
         governor. A new network starts at level 1.
         """
-        present = max(self._levels())
-        for each in range(present + 1, level + 1):
-            command = tallystick("network", "level", "raise", str(each), "--as", "central-bank")
-            done = subprocess.run(
+        current_level = max(self._fetch_levels())
+        for next_level in range(current_level + 1, level + 1):
+            command = tallystick_command(
+                "network", "level", "raise", str(next_level), "--as", "central-bank"
+            )
+            result = subprocess.run(
                 command, cwd=self.folder, capture_output=True, text=True, check=False
             )
-            if done.returncode != 0:
+            if result.returncode != 0:
                 raise ScriptError(
-                    f"could not raise the protocol level to {each}: {done.stderr or done.stdout}"
+                    f"could not raise the protocol level to {next_level}: {result.stderr or result.stdout}"
                 )
-        self.wait_level(level)
+        self.wait_for_level(level)
 
     def raise_to_latest_level(self) -> None:
         """Upgrade the running network to the highest protocol level that this release supports."""
         self.raise_level(max(LEVELS))
 
-    def wait_level(self, level: int) -> None:
+    def wait_for_level(self, level: int) -> None:
         """Wait until every running validator is at protocol level `level` or higher. A validator
         that lags would refuse the new level's transactions.
         """
         wait_until(
-            lambda: min(self._levels()) >= level,
+            lambda: min(self._fetch_levels()) >= level,
             f"not all validators reached protocol level {level}",
             BUSY_S,
         )
 
-    def _levels(self) -> list[int]:
-        return [int(each["level"]) for each in self.statuses()]
+    def _fetch_levels(self) -> list[int]:
+        return [int(status["level"]) for status in self.fetch_statuses()]
 
-    def statuses(self) -> list[dict[str, Any]]:
-        """Return the status of each running validator, waiting up to `BUSY_S` for each."""
+    def fetch_statuses(self) -> list[dict[str, Any]]:
+        """Return the status of each running validator, waiting up to `BUSY_TIMEOUT_S` for each."""
         return [self.status(name, BUSY_S) for name in self.members if name in self.running]
 
     def kill(self, name: str) -> None:
@@ -306,16 +312,16 @@ class LocalNetwork:
     def signal(self, name: str, number: signal.Signals, timeout_s: float = 20.0) -> int:
         """Send a signal to a child process, wait for it to exit, and return its exit status."""
         self.running[name].process.send_signal(number)
-        return self._end_of(name, timeout_s)
+        return self._wait_for_exit(name, timeout_s)
 
-    def _end_of(self, name: str, timeout_s: float = 20.0) -> int:
+    def _wait_for_exit(self, name: str, timeout_s: float = 20.0) -> int:
         """Wait for a process to exit, killing it on timeout, and return its exit status."""
-        running = self.running.pop(name)
+        child = self.running.pop(name)
         try:
-            status = running.process.wait(timeout_s)
+            status = child.process.wait(timeout_s)
         except subprocess.TimeoutExpired:
-            running.process.kill()
-            status = running.process.wait(timeout_s)
+            child.process.kill()
+            status = child.process.wait(timeout_s)
         self.write_pids()
         return status
 
@@ -323,21 +329,21 @@ class LocalNetwork:
         """Send SIGTERM to all processes and wait for them to exit. Each is signalled only once,
         because a second SIGTERM kills a node.
         """
-        for running in self.running.values():
-            if running.is_running:
-                running.process.terminate()
+        for child in self.running.values():
+            if child.is_running:
+                child.process.terminate()
         for name in list(self.running):
-            self._end_of(name)
+            self._wait_for_exit(name)
 
     def write_pids(self) -> None:
-        pids = "".join(f"{running.pid}\n" for running in self.running.values())
+        pids = "".join(f"{child.pid}\n" for child in self.running.values())
         (self.folder / "pids").write_text(pids)
 
     def get(self, name: str, path: str, timeout_s: float = 3.0) -> tuple[int, bytes]:
         """GET `path` with the regulator's token, and return the status and body. Raise `OSError` if
         the node is unreachable.
         """
-        url, certificate = self.endpoint(name)
+        url, certificate = self.get_endpoint(name)
         parts = urlsplit(url)
         host, port = parts.hostname or "", parts.port or 443
         context = pinned_tls_context(certificate)
@@ -356,7 +362,7 @@ class LocalNetwork:
             )
         return dict(json.loads(body))
 
-    def metrics(self, name: str) -> dict[str, float]:
+    def fetch_metrics(self, name: str) -> dict[str, float]:
         """Return every sample from `/metrics`, keyed by its full name including labels."""
         _, body = self.get(name, "/metrics")
         lines = [line for line in body.decode().splitlines() if line and not line.startswith("#")]
@@ -368,7 +374,7 @@ class LocalNetwork:
         """
         self.running[name].wait_ready(lambda: self.get(name, "/readyz"), timeout_s)
 
-    def leader(self) -> str:
+    def find_leader(self) -> str:
         """Return the name of the current leader, according to most running validators."""
         votes: dict[int, int] = {}
         for name in self.members:
@@ -393,23 +399,23 @@ class LocalNetwork:
         line = next(line for line in status.splitlines() if line.startswith(f"{kind}:"))
         return int(line.split()[1]) // 1024
 
-    def wait_same_state(self, names: Iterable[str], timeout_s: float = 120.0) -> dict[str, str]:
+    def wait_for_same_state(self, names: Iterable[str], timeout_s: float = 120.0) -> dict[str, str]:
         """Wait until all nodes in `names` have the same state root. Return the hex roots by node
         name.
         """
         names = list(names)
-        until = time.monotonic() + timeout_s
+        deadline = time.monotonic() + timeout_s
         roots: dict[str, str] = {}
-        while time.monotonic() < until:
-            seen = {}
+        while time.monotonic() < deadline:
+            states = {}
             for name in names:
                 try:
                     status = self.status(name)
                 except OSError:
                     break
-                seen[name] = (status["height"], str(status["state_root"]))
-            roots = {name: root for name, (_, root) in seen.items()}
-            if len(seen) == len(names) and len(set(roots.values())) == 1:
+                states[name] = (status["height"], str(status["state_root"]))
+            roots = {name: root for name, (_, root) in states.items()}
+            if len(states) == len(names) and len(set(roots.values())) == 1:
                 return roots
             time.sleep(0.1)
         raise ScriptError(
@@ -417,23 +423,25 @@ class LocalNetwork:
         )
 
 
-def wait_until(true: Callable[[], object], otherwise: str, seconds: float = START_S) -> None:
+def wait_until(
+    condition: Callable[[], object], timeout_message: str, seconds: float = START_S
+) -> None:
     """Poll until `true()` returns a true value. After `seconds`, raise `ScriptError` with the
-    message `otherwise`.
+    message `timeout_message`.
     """
-    end = time.monotonic() + seconds
-    while not true():
-        if time.monotonic() > end:
-            raise ScriptError(f"timed out after {seconds:.0f} seconds: {otherwise}")
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > deadline:
+            raise ScriptError(f"timed out after {seconds:.0f} seconds: {timeout_message}")
         time.sleep(0.05)
 
 
-def tallystick(*arguments: str) -> list[str]:
+def tallystick_command(*arguments: str) -> list[str]:
     """Return the command line that runs `tallystick` with the current interpreter."""
     return [sys.executable, "-m", "tallystick", *arguments]
 
 
-def free_ports(count: int, first: int = 0) -> int:
+def find_free_ports(count: int, first: int = 0) -> int:
     """Return the first of `count` consecutive free ports, at or above `first` and below the
     ephemeral range.
 
@@ -442,12 +450,12 @@ def free_ports(count: int, first: int = 0) -> int:
     """
     first = first or int(os.environ.get(FIRST_PORT, "7600"))
     for base in range(first, 30_000, 100):
-        if all(is_free(base + offset) for offset in range(count)):
+        if all(is_port_free(base + offset) for offset in range(count)):
             return base
     raise ScriptError(f"not enough consecutive free ports between {first} and 30000")
 
 
-def is_free(port: int) -> bool:
+def is_port_free(port: int) -> bool:
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -457,24 +465,27 @@ def is_free(port: int) -> bool:
     return True
 
 
-def stop_left_over(folder: Path, timeout_s: float = 10.0) -> None:
+def stop_leftover_processes(folder: Path, timeout_s: float = 10.0) -> None:
     """Stop the processes that an earlier run left in `folder`. Only processes whose command line
     contains `folder` are signalled.
     """
-    pids = folder / "pids"
-    if not pids.is_file():
+    pids_path = folder / "pids"
+    if not pids_path.is_file():
         return
-    left = [int(line) for line in pids.read_text().split() if line.isdecimal()]
-    ours = [pid for pid in left if str(folder) in command_line(pid)]
-    for pid in ours:
+    recorded_pids = [int(line) for line in pids_path.read_text().split() if line.isdecimal()]
+    matching_pids = [pid for pid in recorded_pids if str(folder) in read_command_line(pid)]
+    for pid in matching_pids:
         os.kill(pid, signal.SIGTERM)
-    until = time.monotonic() + timeout_s
-    while any(str(folder) in command_line(pid) for pid in ours) and time.monotonic() < until:
+    deadline = time.monotonic() + timeout_s
+    while (
+        any(str(folder) in read_command_line(pid) for pid in matching_pids)
+        and time.monotonic() < deadline
+    ):
         time.sleep(0.05)
-    pids.unlink()
+    pids_path.unlink()
 
 
-def command_line(pid: int) -> str:
+def read_command_line(pid: int) -> str:
     try:
         return (
             Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
@@ -483,5 +494,5 @@ def command_line(pid: int) -> str:
         return ""
 
 
-def tail(path: Path, lines: int = 15) -> str:
+def tail_log(path: Path, lines: int = 15) -> str:
     return "\n".join(path.read_text(errors="replace").splitlines()[-lines:])

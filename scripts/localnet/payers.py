@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from localnet.bulk_client import (
     NodeClient,
     TransactionFactory,
-    keystore_signer,
-    limits,
-    outcomes,
-    settle,
+    decode_outcomes,
+    find_highest_tier_limits,
+    load_root_signer,
+    submit_until_final,
 )
 from localnet.network import LocalNetwork, ScriptError
 from tallystick.network.wire.ids import AccountId
@@ -28,7 +28,7 @@ BATCH = 10
 
 
 @dataclass
-class Town:
+class PaymentClients:
     network: LocalNetwork
     accepted: dict[bytes, bytes] = field(default_factory=dict)
     """The encoded accepted payments, by body id."""
@@ -41,108 +41,122 @@ class Town:
     """The pause between one bank's batches."""
 
     def __post_init__(self) -> None:
-        self.press = TransactionFactory.of(self.network)
+        self.factory = TransactionFactory.of(self.network)
         self.banks = self.network.members
         self.signers = {bank: LocalSigner.generate() for bank in self.banks}
         self.accounts: dict[str, list[AccountId]] = {}
 
     async def open(self) -> None:
         """Open two accounts for each bank and fund the first."""
-        issuer = keystore_signer(self.network, "central-bank")
-        tier, _, _ = limits(self.network, "USD")
-        async with NodeClient.to(self.network, self.banks[0], "central-bank") as mint:
+        issuer = load_root_signer(self.network, "central-bank")
+        tier, _, _ = find_highest_tier_limits(self.network, "USD")
+        async with NodeClient.for_node(
+            self.network, self.banks[0], "central-bank"
+        ) as issuer_client:
             for bank in self.banks:
-                root, key = keystore_signer(self.network, bank), self.signers[bank].key
-                raws = [self.press.open_account(bank, root, key, tier, fresh_id()) for _ in "12"]
-                async with NodeClient.to(self.network, bank, bank) as client:
-                    opened = await settle(client, raws)
-                self.accounts[bank] = [AccountId(outcome.opened) for outcome in opened]
+                root_signer, key = load_root_signer(self.network, bank), self.signers[bank].key
+                raw_bodies = [
+                    self.factory.open_account(bank, root_signer, key, tier, random_id())
+                    for _ in "12"
+                ]
+                async with NodeClient.for_node(self.network, bank, bank) as client:
+                    open_outcomes = await submit_until_final(client, raw_bodies)
+                self.accounts[bank] = [AccountId(outcome.opened) for outcome in open_outcomes]
                 payer = self.accounts[bank][0]
-                issue = self.press.issue("central-bank", issuer, payer, "USD", 10**6, fresh_id())
-                await settle(mint, [issue])
+                issue = self.factory.issue("central-bank", issuer, payer, "USD", 10**6, random_id())
+                await submit_until_final(issuer_client, [issue])
 
     def payment(self, bank: str) -> bytes:
         """Return a signed payment of one US cent from the bank's first account to its second."""
         payer, receiver = self.accounts[bank]
-        return self.press.transfer(self.signers[bank], payer, receiver, "USD", 1, fresh_id())
+        return self.factory.transfer(self.signers[bank], payer, receiver, "USD", 1, random_id())
 
-    async def pay_on(self, bank: str, stop: asyncio.Event) -> None:
+    async def submit_batches_until_stopped(self, bank: str, stop: asyncio.Event) -> None:
         """Submit batches to the bank's own node until `stop` is set, waiting for each to be
         accepted.
         """
-        async with NodeClient.to(self.network, bank, bank) as client:
+        async with NodeClient.for_node(self.network, bank, bank) as client:
             while not stop.is_set():
-                raws = [self.payment(bank) for _ in range(BATCH)]
-                self.submitted += len(raws)
+                raw_bodies = [self.payment(bank) for _ in range(BATCH)]
+                self.submitted += len(raw_bodies)
                 try:
-                    reply = await client.submit(raws, ACCEPTED, 5_000)
+                    reply = await client.submit(raw_bodies, ACCEPTED, 5_000)
                 except Exception:  # noqa: BLE001  # whatever it is, the node did not answer
                     # The node is down. The batch's status is unknown, so it is not recorded.
                     await asyncio.sleep(0.05)
                     continue
-                for raw, row in zip(raws, reply.rows, strict=False):
+                for raw, row in zip(raw_bodies, reply.rows, strict=False):
                     if row.state >= ACCEPTED:
                         self.accepted[row.body_id] = raw
                 await asyncio.sleep(self.pause_s)
 
-    async def settle_on(self, bank: str, stop: asyncio.Event) -> None:
+    async def settle_payments_until_stopped(self, bank: str, stop: asyncio.Event) -> None:
         """Submit payments one at a time to the bank's own node until `stop` is set, waiting for
         each to be final.
         """
-        async with NodeClient.to(self.network, bank, bank) as client:
+        async with NodeClient.for_node(self.network, bank, bank) as client:
             while not stop.is_set():
                 try:
                     reply = await client.submit([self.payment(bank)], FINAL, 10_000)
                 except Exception:  # noqa: BLE001  # whatever it is, the node did not answer
                     await asyncio.sleep(0.02)
                     continue
-                top = self.settled_at[-1][1] if self.settled_at else 0
-                if reply.rows and reply.rows[0].state == FINAL and reply.rows[0].height > top:
+                highest_height = self.settled_at[-1][1] if self.settled_at else 0
+                if (
+                    reply.rows
+                    and reply.rows[0].state == FINAL
+                    and reply.rows[0].height > highest_height
+                ):
                     self.settled_at.append((time.monotonic(), reply.rows[0].height))
                 await asyncio.sleep(0.01)
 
-    async def final_reasons(self) -> dict[bytes, int]:
+    async def fetch_final_reasons(self) -> dict[bytes, int]:
         """Resubmit every accepted payment to a different node, and return the reason codes by body
         id.
         """
-        found: dict[bytes, int] = {}
+        reasons: dict[bytes, int] = {}
         by_bank: dict[str, list[bytes]] = {bank: [] for bank in self.banks}
         owners = {self.accounts[bank][0]: bank for bank in self.banks}
         for raw in self.accepted.values():
             by_bank[owners[AccountId(decode(raw).account)]].append(raw)
-        for at, bank in enumerate(self.banks):
-            other = self.banks[(at + 1) % len(self.banks)]
-            async with NodeClient.to(self.network, other, bank) as client:
+        for index, bank in enumerate(self.banks):
+            other_node = self.banks[(index + 1) % len(self.banks)]
+            async with NodeClient.for_node(self.network, other_node, bank) as client:
                 for start in range(0, len(by_bank[bank]), 200):
-                    part = by_bank[bank][start : start + 200]
-                    reply = await client.submit(part, FINAL, 20_000)
-                    found |= {body: outcome.reason for body, outcome in outcomes(reply).items()}
-        return found
+                    batch = by_bank[bank][start : start + 200]
+                    reply = await client.submit(batch, FINAL, 20_000)
+                    reasons |= {
+                        body_id: outcome.reason
+                        for body_id, outcome in decode_outcomes(reply).items()
+                    }
+        return reasons
 
-    async def settle_up(self) -> int:
+    async def confirm_accepted_settled(self) -> int:
         """Check that every payment accepted since the last call has settled, and return their
         number. The payers keep running meanwhile.
         """
-        looked_at = Town(self.network, accepted=self.accepted)
-        looked_at.accounts, self.accepted = self.accounts, {}
-        reasons = await looked_at.final_reasons()
-        lost = [body.hex() for body in looked_at.accepted if reasons.get(body) != 0]
+        snapshot = PaymentClients(self.network, accepted=self.accepted)
+        snapshot.accounts, self.accepted = self.accounts, {}
+        reasons = await snapshot.fetch_final_reasons()
+        lost = [body_id.hex() for body_id in snapshot.accepted if reasons.get(body_id) != 0]
         if lost:
             raise ScriptError(
                 f"{len(lost)} accepted payments did not settle: {', '.join(lost[:5])}"
             )
-        return len(looked_at.accepted)
+        return len(snapshot.accepted)
 
-    async def nothing_accepted_was_lost(self) -> None:
+    async def assert_no_accepted_payment_lost(self) -> None:
         """Assert that every accepted payment has settled and that all running nodes reach the same
         state.
         """
-        reasons = await self.final_reasons()
+        reasons = await self.fetch_final_reasons()
         assert set(reasons) == set(self.accepted)
         assert all(reason == 0 for reason in reasons.values())
-        roots = await asyncio.to_thread(self.network.wait_same_state, list(self.network.running))
+        roots = await asyncio.to_thread(
+            self.network.wait_for_same_state, list(self.network.running)
+        )
         assert len(set(roots.values())) == 1
 
 
-def fresh_id() -> bytes:
+def random_id() -> bytes:
     return secrets.token_bytes(32)

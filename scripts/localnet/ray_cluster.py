@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from localnet.network import ScriptError, free_ports, tail, tallystick, wait_until
+from localnet.network import ScriptError, find_free_ports, tail_log, tallystick_command, wait_until
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,11 +32,13 @@ def ray_cluster(cpus: int = 2) -> Iterator[RayCluster]:
     """Run a cluster of one machine with room for `cpus` workers."""
     # The folder holds Unix sockets, whose paths are limited to 107 bytes.
     with TemporaryDirectory(prefix="ray", dir="/tmp", ignore_cleanup_errors=True) as name:
-        home, port = Path(name), free_ports(1)
+        home, port = Path(name), find_free_ports(1)
         # Without this file, Ray's head queries the cloud providers' metadata addresses, even if
         # usage statistics are off.
         (home / "ray_bootstrap_config.yaml").write_text("provider:\n  type: local\n")
-        environment = {key: text for key, text in os.environ.items() if "proxy" not in key.lower()}
+        environment = {
+            key: value for key, value in os.environ.items() if "proxy" not in key.lower()
+        }
         environment |= {
             "HOME": name,
             "TMPDIR": name,
@@ -53,19 +55,19 @@ def ray_cluster(cpus: int = 2) -> Iterator[RayCluster]:
             "--disable-usage-stats", "--no-monitor", "--object-store-memory=100000000",
             f"--temp-dir={home / 'ray'}",
         ]  # fmt: skip
-        log = home / "head.log"
-        with log.open("wb") as output:
+        log_path = home / "head.log"
+        with log_path.open("wb") as output:
             head = subprocess.Popen(
                 command, cwd=home, env=environment, stdin=subprocess.DEVNULL, stdout=output,
                 stderr=output, start_new_session=True,
             )  # fmt: skip
         try:
             wait_until(
-                lambda: head.poll() is not None or "runtime started" in log.read_text(),
+                lambda: head.poll() is not None or "runtime started" in log_path.read_text(),
                 "Ray did not start",
             )
             if head.poll() is not None:
-                raise ScriptError(f"Ray did not start:\n{tail(log)}")
+                raise ScriptError(f"Ray did not start:\n{tail_log(log_path)}")
             yield RayCluster(f"127.0.0.1:{port}", environment)
         finally:
             head.terminate()
@@ -82,10 +84,10 @@ def replay_killing_a_worker(
     """Run `tallystick audit replay` on two workers, and kill the one that starts the second
     segment. Return the exit status and the output. Without a cluster, the workers are local.
     """
-    ray = () if cluster is None else ("--ray", cluster.address)
-    lines, started = [], 0
+    ray_args = () if cluster is None else ("--ray", cluster.address)
+    lines, started_count = [], 0
     with subprocess.Popen(
-        tallystick("audit", "replay", *arguments, "--workers", "2", *ray),
+        tallystick_command("audit", "replay", *arguments, "--workers", "2", *ray_args),
         env=None if cluster is None else cluster.environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -94,7 +96,7 @@ def replay_killing_a_worker(
         for line in replay.stdout or ():
             lines.append(line)
             if match := re.search(r"started by process (\d+)", line):
-                started += 1
-                if started == 2:
+                started_count += 1
+                if started_count == 2:
                     os.kill(int(match[1]), signal.SIGKILL)
     return replay.returncode, "".join(lines)

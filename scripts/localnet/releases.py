@@ -16,13 +16,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from localnet.network import OBSERVER, LocalNetwork, ScriptError, free_ports
+from localnet.network import OBSERVER, LocalNetwork, ScriptError, find_free_ports
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-EARLIER = "f95818e"
+PREVIOUS_COMMIT = "f95818e"
 """The commit of the previous release, 0.1.0."""
-EARLIER_VERSION = "0.1.0"
-TODAY = sys.executable
+PREVIOUS_VERSION = "0.1.0"
+CURRENT_PYTHON = sys.executable
 
 AUDITOR = "auditor"
 """A second observer, so that each release can run one."""
@@ -30,12 +30,12 @@ AUDITOR_ID = 1001
 STOP_SECONDS_MAX = 60.0
 
 
-def why_release_unavailable(commit: str = EARLIER) -> str | None:
+def find_release_unavailable_reason(commit: str = PREVIOUS_COMMIT) -> str | None:
     """Return the reason why git cannot provide an earlier release, or None if it can."""
     if shutil.which("git") is None or not (ROOT / ".git").exists():
         return "the previous release is unavailable because this is not a git checkout"
-    look = ["git", "cat-file", "-e", f"{commit}^{{commit}}"]
-    if subprocess.run(look, cwd=ROOT, capture_output=True, check=False).returncode != 0:
+    command = ["git", "cat-file", "-e", f"{commit}^{{commit}}"]
+    if subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode != 0:
         return (
             f"the previous release (commit {commit}) is not in this clone; if it is shallow, run "
             "`git fetch --unshallow`"
@@ -43,50 +43,56 @@ def why_release_unavailable(commit: str = EARLIER) -> str | None:
     return None
 
 
-def earlier_release(folder: Path, commit: str = EARLIER, version: str = EARLIER_VERSION) -> str:
+def unpack_previous_release(
+    folder: Path, commit: str = PREVIOUS_COMMIT, version: str = PREVIOUS_VERSION
+) -> str:
     """Unpack an earlier release into `folder`, and return the path of a Python interpreter that
     imports it.
 
     Raises `ScriptError` if git does not have that commit.
     """
-    if why := why_release_unavailable(commit):
-        raise ScriptError(why)
-    packed = folder / "earlier.tar"
-    subprocess.run(["git", "archive", "--output", str(packed), commit], cwd=ROOT, check=True)
+    if reason := find_release_unavailable_reason(commit):
+        raise ScriptError(reason)
+    archive = folder / "earlier.tar"
+    subprocess.run(["git", "archive", "--output", str(archive), commit], cwd=ROOT, check=True)
     source = folder / "earlier"
-    shutil.unpack_archive(packed, source)
-    packed.unlink()
-    made = [sys.executable, "-m", "venv", "--without-pip", str(source / ".venv")]
-    subprocess.run(made, check=True)
+    shutil.unpack_archive(archive, source)
+    archive.unlink()
+    venv_command = [sys.executable, "-m", "venv", "--without-pip", str(source / ".venv")]
+    subprocess.run(venv_command, check=True)
     (site,) = (source / ".venv" / "lib").glob("python*/site-packages")
     # Directories listed in a .pth file are searched, but their own .pth files, which point to this
     # checkout, are not read.
     (site / "earlier.pth").write_text(f"{source}\n{sysconfig.get_path('purelib')}\n")
-    named = site / f"tallystick-{version}.dist-info"
-    named.mkdir()
-    (named / "METADATA").write_text(
+    dist_info = site / f"tallystick-{version}.dist-info"
+    dist_info.mkdir()
+    (dist_info / "METADATA").write_text(
         f"Metadata-Version: 2.1\nName: tallystick\nVersion: {version}\n"
     )
     python = source / ".venv" / "bin" / "python"
-    where = "import tallystick.node; print(tallystick.node.__file__)"
-    told = subprocess.run([python, "-P", "-c", where], capture_output=True, text=True, check=True)
-    if not Path(told.stdout.strip()).is_relative_to(source):
-        raise ScriptError(f"{python} imports {told.stdout.strip()} instead of the previous release")
+    probe_script = "import tallystick.node; print(tallystick.node.__file__)"
+    result = subprocess.run(
+        [python, "-P", "-c", probe_script], capture_output=True, text=True, check=True
+    )
+    if not Path(result.stdout.strip()).is_relative_to(source):
+        raise ScriptError(
+            f"{python} imports {result.stdout.strip()} instead of the previous release"
+        )
     return str(python)
 
 
 @dataclass(slots=True)
 class MixedNetwork(LocalNetwork):
-    """A network of four validators and two observers on mixed releases. `python_of` maps each node
-    to the interpreter of its release.
+    """A network of four validators and two observers on mixed releases. `python_by_node` maps each
+    node to the interpreter of its release.
     """
 
-    python_of: dict[str, str] = field(default_factory=dict)
+    python_by_node: dict[str, str] = field(default_factory=dict)
 
-    def folder_of(self, name: str) -> Path:
+    def node_folder(self, name: str) -> Path:
         if name == AUDITOR:
             return self.folder / "observers" / AUDITOR
-        return LocalNetwork.folder_of(self, name)
+        return LocalNetwork.node_folder(self, name)
 
     @classmethod
     def found(
@@ -95,33 +101,36 @@ class MixedNetwork(LocalNetwork):
         """Run `network init` with the release of `python`, and assign all nodes to that release. No
         node is started.
         """
-        port = int(os.environ.get("TALLYSTICK_TEST_PORT", "0")) or free_ports(20)
-        words = ("network", "init", str(folder), "--engine", engine, "--base-port", str(port))
-        run(python, *words)
-        made = cls(folder, keep)
+        port = int(os.environ.get("TALLYSTICK_TEST_PORT", "0")) or find_free_ports(20)
+        args = ("network", "init", str(folder), "--engine", engine, "--base-port", str(port))
+        run_release_command(python, *args)
+        network = cls(folder, keep)
         if auditor:
-            made._add_auditor(python)
-        made.python_of = dict.fromkeys(
-            (*made.members, OBSERVER, *([AUDITOR] if auditor else ())), python
+            network._add_auditor(python)
+        network.python_by_node = dict.fromkeys(
+            (*network.members, OBSERVER, *([AUDITOR] if auditor else ())), python
         )
-        return made
+        return network
 
     def _add_auditor(self, python: str) -> None:
         """Add the second observer, reusing the observer keys of a throwaway network."""
-        other = self.folder.with_name(f"{self.folder.name}-other")
-        run(python, "network", "init", str(other))
-        ours, theirs = self.folder_of(OBSERVER), other / "observers" / OBSERVER
-        auditor = self.folder_of(AUDITOR)
-        shutil.copytree(theirs, auditor)
-        stranger = json.loads((other / "network.json").read_text())["observers"][0]
+        other_folder = self.folder.with_name(f"{self.folder.name}-other")
+        run_release_command(python, "network", "init", str(other_folder))
+        observer_folder, donor_folder = (
+            self.node_folder(OBSERVER),
+            other_folder / "observers" / OBSERVER,
+        )
+        auditor = self.node_folder(AUDITOR)
+        shutil.copytree(donor_folder, auditor)
+        donor_entry = json.loads((other_folder / "network.json").read_text())["observers"][0]
         document = self.document
         port = int(document["observers"][0]["url"].rpartition(":")[2])
-        settings = (ours / "node.toml").read_text().replace(OBSERVER, AUDITOR)
+        settings = (observer_folder / "node.toml").read_text().replace(OBSERVER, AUDITOR)
         settings = settings.replace("id = 1000", f"id = {AUDITOR_ID}")
         (auditor / "node.toml").write_text(settings.replace(str(port), str(port + 1)))
         document["observers"].append(
             {
-                **stranger,
+                **donor_entry,
                 "node": AUDITOR_ID,
                 "name": AUDITOR,
                 "url": f"https://127.0.0.1:{port + 1}",
@@ -130,18 +139,20 @@ class MixedNetwork(LocalNetwork):
         )
         (self.folder / "network.json").write_text(json.dumps(document))
         for member in self.members:
-            path = self.folder_of(member) / "node.toml"
+            path = self.node_folder(member) / "node.toml"
             entry = re.search(r"\[\[peers\]\]\nid = 1000\n.*", path.read_text(), re.DOTALL)
             if entry is None:
                 raise ScriptError(f"{path} does not list the observer")
-            more = entry[0].replace(OBSERVER, AUDITOR).replace("id = 1000", f"id = {AUDITOR_ID}")
-            key = f'tls_key_hash = "{stranger["tls_key_hash"]}"'
-            more = re.sub(r'tls_key_hash = ".*"', key, more)
-            path.write_text(f"{path.read_text().rstrip()}\n\n{more}")
+            peer_entry = (
+                entry[0].replace(OBSERVER, AUDITOR).replace("id = 1000", f"id = {AUDITOR_ID}")
+            )
+            key = f'tls_key_hash = "{donor_entry["tls_key_hash"]}"'
+            peer_entry = re.sub(r'tls_key_hash = ".*"', key, peer_entry)
+            path.write_text(f"{path.read_text().rstrip()}\n\n{peer_entry}")
 
     def command(self, name: str) -> list[str]:
         role = "observer" if name in (OBSERVER, AUDITOR) else "node"
-        return [*command_of(self.python_of[name]), role]
+        return [*release_command(self.python_by_node[name]), role]
 
     def replace(self, name: str, python: str, ready_s: float) -> float:
         """Switch one node to another release as an operator would: stop it, restart it with
@@ -149,36 +160,38 @@ class MixedNetwork(LocalNetwork):
 
         Returns the downtime in seconds.
         """
-        began = time.monotonic()
+        start_s = time.monotonic()
         if (status := self.signal(name, signal.SIGTERM, STOP_SECONDS_MAX)) != 0:
             raise ScriptError(f"{name} exited with status {status} after SIGTERM")
-        self.python_of[name] = python
+        self.python_by_node[name] = python
         self.start(name)
         self.wait_ready(name, ready_s)
-        return time.monotonic() - began
+        return time.monotonic() - start_s
 
-    def say(self, python: str, *words: str) -> dict[str, Any]:
+    def say(self, python: str, *args: str) -> dict[str, Any]:
         """Run a command of the given release with `--json` in the network's directory, and return
         the parsed output.
         """
-        return dict(json.loads(run(python, *words, "--json", cwd=self.folder)))
+        return dict(json.loads(run_release_command(python, *args, "--json", cwd=self.folder)))
 
 
-def command_of(python: str) -> list[str]:
+def release_command(python: str) -> list[str]:
     """Return the `tallystick` command of an interpreter's release. `-P` prevents importing the
     package from the current directory.
     """
     return [python, "-P", "-m", "tallystick"]
 
 
-def run(python: str, *words: str, cwd: Path | None = None, exits: tuple[int, ...] = (0,)) -> str:
+def run_release_command(
+    python: str, *args: str, cwd: Path | None = None, allowed_statuses: tuple[int, ...] = (0,)
+) -> str:
     """Run `tallystick` with the given interpreter and return its output. Raise `ScriptError` if the
-    exit status is not in `exits`.
+    exit status is not in `allowed_statuses`.
     """
-    command = [*command_of(python), *words]
-    done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
-    if done.returncode not in exits:
+    command = [*release_command(python), *args]
+    result = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
+    if result.returncode not in allowed_statuses:
         raise ScriptError(
-            f"{' '.join(command)} exited with status {done.returncode}\n{done.stdout}{done.stderr}"
+            f"{' '.join(command)} exited with status {result.returncode}\n{result.stdout}{result.stderr}"
         )
-    return done.stdout
+    return result.stdout

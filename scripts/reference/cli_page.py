@@ -9,9 +9,16 @@ import typer.main
 from typer.core import TyperCommand
 
 import tallystick.__main__ as program
-from reference.docstrings import summary, to_markdown
-from reference.formatting import codes, escape, fenced, link, page, table
-from tallystick.wallet.cli import mount
+from reference.docstrings import first_sentence, to_markdown
+from reference.formatting import (
+    escape,
+    join_code_spans,
+    render_code_block,
+    render_link,
+    render_page,
+    render_table,
+)
+from tallystick.wallet.cli import register_commands
 
 Command = Any
 Parameter = Any
@@ -47,87 +54,109 @@ With `--json`, standard output contains exactly one JSON document. An error has 
 
 
 def generate() -> str:
-    mount(program.app)
-    program._mount_node()
-    commands = dict(_walk("tallystick", typer.main.get_command(program.app)))
-    visible = {path: command for path, command in commands.items() if not command.hidden}
-    blocks = [INTRODUCTION, "## Commands", _index("tallystick", visible)]
-    blocks += ["## Environment variables", *_environment(visible), EXIT_CODES]
-    blocks += ["## Earlier command names", *_aliases(commands, visible)]
-    for path, command in visible.items():
+    register_commands(program.app)
+    program._register_node_commands()
+    commands = dict(_walk_commands("tallystick", typer.main.get_command(program.app)))
+    visible_commands = {path: command for path, command in commands.items() if not command.hidden}
+    blocks = [INTRODUCTION, "## Commands", _render_index("tallystick", visible_commands)]
+    blocks += ["## Environment variables", *_render_environment(visible_commands), EXIT_CODES]
+    blocks += ["## Earlier command names", *_render_aliases(commands, visible_commands)]
+    for path, command in visible_commands.items():
         blocks += [f"{'##' if path.count(' ') == 1 else '###'} `{path}`"]
-        blocks += _describe(path, command, visible)
-    return page("Command-line reference", *blocks)
+        blocks += _render_command(path, command, visible_commands)
+    return render_page("Command-line reference", *blocks)
 
 
-def _walk(path: str, group: Command) -> Iterator[tuple[str, Command]]:
+def _walk_commands(path: str, group: Command) -> Iterator[tuple[str, Command]]:
     for name, command in sorted(getattr(group, "commands", {}).items()):
         yield f"{path} {name}", command
-        yield from _walk(f"{path} {name}", command)
+        yield from _walk_commands(f"{path} {name}", command)
 
 
-def _help(command: Command) -> str:
+def _help_text(command: Command) -> str:
     """Return the help text. A form feed ends the part of a docstring that users see."""
     return inspect.cleandoc(command.help or "").partition("\f")[0]
 
 
-def _index(parent: str, visible: dict[str, Command]) -> str:
+def _render_index(parent: str, visible_commands: dict[str, Command]) -> str:
     rows = [
-        (link(f"`{path.removeprefix('tallystick ')}`", path), summary(_help(command)))
-        for path, command in visible.items()
+        (
+            render_link(f"`{path.removeprefix('tallystick ')}`", path),
+            first_sentence(_help_text(command)),
+        )
+        for path, command in visible_commands.items()
         if path.rpartition(" ")[0] == parent
     ]
-    return table(("Command", "Summary"), rows)
+    return render_table(("Command", "Summary"), rows)
 
 
-def _environment(visible: dict[str, Command]) -> list[str]:
-    found: dict[str, Parameter] = {}
-    for command in visible.values():
+def _render_environment(visible_commands: dict[str, Command]) -> list[str]:
+    by_variable: dict[str, Parameter] = {}
+    for command in visible_commands.values():
         for parameter in command.params:
             if parameter.envvar:
-                found.setdefault(parameter.envvar, parameter)
-    rows = [(f"`{name}`", codes(p.opts), escape(p.help or "")) for name, p in sorted(found.items())]
+                by_variable.setdefault(parameter.envvar, parameter)
+    rows = [
+        (f"`{name}`", join_code_spans(option.opts), escape(option.help or ""))
+        for name, option in sorted(by_variable.items())
+    ]
     return [
         "Each variable supplies the value of an option. The command line takes precedence.",
-        table(("Variable", "Option", "Description"), rows),
+        render_table(("Variable", "Option", "Description"), rows),
     ]
 
 
-def _aliases(commands: dict[str, Command], visible: dict[str, Command]) -> list[str]:
+def _render_aliases(
+    commands: dict[str, Command], visible_commands: dict[str, Command]
+) -> list[str]:
     """List each hidden command with the visible command that runs the same function."""
-    current = {
-        inspect.unwrap(each.callback): path for path, each in visible.items() if each.callback
+    path_by_callback = {
+        inspect.unwrap(visible_command.callback): path
+        for path, visible_command in visible_commands.items()
+        if visible_command.callback
     }
     rows = [
-        (f"`{path}`", link(f"`{current[function]}`", current[function]))
+        (f"`{path}`", render_link(f"`{path_by_callback[function]}`", path_by_callback[function]))
         for path, command in commands.items()
-        if command.hidden and (function := inspect.unwrap(command.callback)) in current
+        if command.hidden and (function := inspect.unwrap(command.callback)) in path_by_callback
     ]
     return [
         "These names keep working, but `--help` does not list them.",
-        table(("Earlier name", "Current name"), rows),
+        render_table(("Earlier name", "Current name"), rows),
     ]
 
 
-def _describe(path: str, command: Command, visible: dict[str, Command]) -> list[str]:
-    shown = [each for each in command.params if not each.hidden]
-    arguments = [each for each in shown if each.param_type_name == "argument"]
-    options = [each for each in shown if each.param_type_name == "option"]
-    subcommands = _index(path, visible)
+def _render_command(path: str, command: Command, visible_commands: dict[str, Command]) -> list[str]:
+    parameters = [parameter for parameter in command.params if not parameter.hidden]
+    arguments = [parameter for parameter in parameters if parameter.param_type_name == "argument"]
+    options = [parameter for parameter in parameters if parameter.param_type_name == "option"]
+    subcommands = _render_index(path, visible_commands)
     usage = [path, *["[OPTIONS]"] * bool(options), *map(_argument_usage, arguments)]
     return [
-        fenced(" ".join(usage + ["COMMAND"] * bool(subcommands))),
-        to_markdown(_help(command), "text"),
+        render_code_block(" ".join(usage + ["COMMAND"] * bool(subcommands))),
+        to_markdown(_help_text(command), "text"),
         subcommands,
-        table(
+        render_table(
             ("Argument", "Default", "Description"),
-            [(f"`{_argument_name(p)}`", _default(p), _description(p)) for p in arguments],
+            [
+                (
+                    f"`{_argument_name(parameter)}`",
+                    _format_default(parameter),
+                    _format_description(parameter),
+                )
+                for parameter in arguments
+            ],
         ),
-        table(
+        render_table(
             ("Option", "Value", "Default", "Description"),
             [
-                (codes([*p.opts, *p.secondary_opts]), _value(p), _default(p), _description(p))
-                for p in options
+                (
+                    join_code_spans([*parameter.opts, *parameter.secondary_opts]),
+                    _format_value_type(parameter),
+                    _format_default(parameter),
+                    _format_description(parameter),
+                )
+                for parameter in options
             ],
         ),
         to_markdown(inspect.cleandoc(command.epilog or ""), "text"),
@@ -144,23 +173,23 @@ def _argument_usage(argument: Parameter) -> str:
     return f"{usage}..." if argument.nargs == -1 else usage
 
 
-def _value(option: Parameter) -> str:
+def _format_value_type(option: Parameter) -> str:
     if option.is_flag or option.count:
         return ""
-    shown: str = option.display_type(typer.Context(TyperCommand("tallystick")))
-    names = shown.strip("<>").removeprefix("list[").removesuffix("]").split("|")
+    display_type: str = option.display_type(typer.Context(TyperCommand("tallystick")))
+    names = display_type.strip("<>").removeprefix("list[").removesuffix("]").split("|")
     if len(names) > 1:
-        return codes(names)
+        return join_code_spans(names)
     kind = names[0].removesuffix(" range").lower()
     limits = [
-        f"{words} {limit}"
-        for words, limit in (("at least", option.min), ("at most", option.max))
+        f"{label} {limit}"
+        for label, limit in (("at least", option.min), ("at most", option.max))
         if limit is not None
     ]
     return ", ".join([_TYPES.get(kind, kind), *limits])
 
 
-def _default(parameter: Parameter) -> str:
+def _format_default(parameter: Parameter) -> str:
     default = parameter.default
     if parameter.required:
         return "required"
@@ -171,10 +200,10 @@ def _default(parameter: Parameter) -> str:
     if default in (None, "", (), []) or callable(default) or not parameter.show_default:
         return ""
     values = default if isinstance(default, list | tuple) else [default]
-    return codes(each.value if isinstance(each, Enum) else each for each in values)
+    return join_code_spans(value.value if isinstance(value, Enum) else value for value in values)
 
 
-def _description(parameter: Parameter) -> str:
+def _format_description(parameter: Parameter) -> str:
     notes = [escape(parameter.help or "")]
     if parameter.multiple and "repeat" not in notes[0].lower():
         notes.append("May be repeated.")

@@ -13,7 +13,7 @@ _BLOCK_MARKER: Final = re.compile(r" (?=[-+#>=]|\d+[.)] )")
 """A space before text that would start a list, heading or quotation at the start of a line."""
 
 
-def page(title: str, *blocks: str) -> str:
+def render_page(title: str, *blocks: str) -> str:
     """Join a title and the non-empty blocks into a page."""
     return "\n\n".join([f"# {title}", NOTICE, *filter(None, blocks)]) + "\n"
 
@@ -28,42 +28,44 @@ def escape(text: str) -> str:
     return "".join(parts)
 
 
-def wrap(markdown: str, first: str = "") -> str:
-    """Wrap one paragraph. `first` is a prefix for its first line, such as a list marker."""
+def wrap(markdown: str, first_prefix: str = "") -> str:
+    """Wrap one paragraph. `first_prefix` is a prefix for its first line, such as a list marker."""
     lines = textwrap.fill(
         _BLOCK_MARKER.sub("\0", " ".join(markdown.split())),
         WIDTH,
-        initial_indent=first,
-        subsequent_indent=" " * len(first),
+        initial_indent=first_prefix,
+        subsequent_indent=" " * len(first_prefix),
         break_long_words=False,
         break_on_hyphens=False,
     )
     return lines.replace("\0", " ")
 
 
-def bullets(items: Iterable[str]) -> str:
+def render_bullets(items: Iterable[str]) -> str:
     return "\n".join(wrap(item, "- ") for item in items)
 
 
-def fenced(text: str, language: str = "text") -> str:
+def render_code_block(text: str, language: str = "text") -> str:
     return f"```{language}\n{text}\n```"
 
 
-def codes(names: Iterable[object], separator: str = ", ") -> str:
+def join_code_spans(names: Iterable[object], separator: str = ", ") -> str:
     return separator.join(f"`{name}`" for name in names)
 
 
-def table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+def render_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     """Format a table without its empty columns. Return an empty string if there are no rows."""
-    cells = [[_cell(cell) for cell in row] for row in rows]
-    used = [column for column in range(len(header)) if any(row[column] for row in cells)]
-    if not used:
+    cells = [[_escape_cell(cell) for cell in row] for row in rows]
+    used_columns = [column for column in range(len(header)) if any(row[column] for row in cells)]
+    if not used_columns:
         return ""
-    lines = ["| " + " | ".join(row[column] for column in used) + " |" for row in (header, *cells)]
-    return "\n".join([lines[0], "|" + "---|" * len(used), *lines[1:]])
+    lines = [
+        "| " + " | ".join(row[column] for column in used_columns) + " |" for row in (header, *cells)
+    ]
+    return "\n".join([lines[0], "|" + "---|" * len(used_columns), *lines[1:]])
 
 
-def _cell(markdown: str) -> str:
+def _escape_cell(markdown: str) -> str:
     """Protect the vertical bars in a cell.
 
     GitHub needs a backslash before a bar in a code span, and MkDocs would print that backslash, so
@@ -76,7 +78,7 @@ def _cell(markdown: str) -> str:
     return "".join(parts).replace("|", "&#124;")
 
 
-def link(text: str, heading: str) -> str:
+def render_link(text: str, heading: str) -> str:
     """Link to a heading on the same page."""
     anchor = re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
     return f"[{text}](#{anchor})"

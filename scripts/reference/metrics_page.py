@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from reference.formatting import codes, escape, page, table, wrap
+from reference.formatting import escape, join_code_spans, render_page, render_table, wrap
 from reference.source import ROOT
 
 SECTIONS: Final = (
@@ -92,26 +92,33 @@ def generate() -> str:
     blocks = [INTRODUCTION]
     for title, folders, introduction in SECTIONS:
         rows = [
-            (f"`{each.name}`", each.kind, codes(each.labels), escape(each.description))
-            for each in sorted({metric for folder in folders for metric in declared_in(folder)})
+            (
+                f"`{entry.name}`",
+                entry.kind,
+                join_code_spans(entry.labels),
+                escape(entry.description),
+            )
+            for entry in sorted(
+                {metric for folder in folders for metric in find_declared_metrics(folder)}
+            )
         ]
         blocks += [
             f"## {title}",
             wrap(introduction),
-            table(("Metric", "Type", "Labels", "Description"), rows),
+            render_table(("Metric", "Type", "Labels", "Description"), rows),
         ]
-    return page("Metrics reference", *blocks, PROCESS)
+    return render_page("Metrics reference", *blocks, PROCESS)
 
 
-def declared_in(folder: str) -> Iterator[Metric]:
+def find_declared_metrics(folder: str) -> Iterator[Metric]:
     """Yield the metrics that the modules in a folder declare."""
     for path in (ROOT / folder).rglob("*.py"):
         text = path.read_text("utf-8")
         if "prometheus_client" in text or "telemetry.watch(" in text:
-            yield from _visit(ast.parse(text), {})
+            yield from _visit_node(ast.parse(text), {})
 
 
-def _visit(node: ast.AST, bindings: Bindings) -> Iterator[Metric]:
+def _visit_node(node: ast.AST, bindings: Bindings) -> Iterator[Metric]:
     """Find declarations below `node`. Track simple assignments, and unroll loops over tables."""
     match node:
         case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(
@@ -119,57 +126,71 @@ def _visit(node: ast.AST, bindings: Bindings) -> Iterator[Metric]:
         ):
             bindings[name] = value
         case ast.FunctionDef():
-            parameters = {each.arg for each in node.args.args}
-            bindings = {name: bound for name, bound in bindings.items() if name not in parameters}
-        case ast.For(ast.Tuple(targets), rows) if _items(rows, bindings):
-            for row in _items(rows, bindings):
-                values = dict(zip(map(ast.unparse, targets), _items(row, bindings), strict=False))
+            parameters = {argument.arg for argument in node.args.args}
+            bindings = {
+                name: expression for name, expression in bindings.items() if name not in parameters
+            }
+        case ast.For(ast.Tuple(targets), rows) if _resolve_items(rows, bindings):
+            for row in _resolve_items(rows, bindings):
+                values = dict(
+                    zip(map(ast.unparse, targets), _resolve_items(row, bindings), strict=False)
+                )
                 for statement in node.body:
-                    yield from _visit(statement, bindings | values)
+                    yield from _visit_node(statement, bindings | values)
             return
-        case ast.Call() if metric := _declaration(node, bindings):
+        case ast.Call() if metric := _parse_declaration(node, bindings):
             yield metric
     for child in ast.iter_child_nodes(node):
-        yield from _visit(child, bindings)
+        yield from _visit_node(child, bindings)
 
 
-def _declaration(call: ast.Call, bindings: Bindings) -> Metric | None:
+def _parse_declaration(call: ast.Call, bindings: Bindings) -> Metric | None:
     """Read a call of a Prometheus class, or of the node's `Telemetry.watch` or `_counter`."""
     function = ast.unparse(call.func).rpartition(".")[2]
-    given = {each.arg: each.value for each in call.keywords}
+    arguments = {keyword.arg: keyword.value for keyword in call.keywords}
     if function in ("watch", "_counter"):
-        given |= zip(("name", "help", "read", "label", "kind"), call.args, strict=False)
+        arguments |= zip(("name", "help", "read", "label", "kind"), call.args, strict=False)
         default = "counter" if function == "_counter" else "gauge"
-        prefix, kind = _PREFIX, _string(given.get("kind"), bindings) or default
-        labels = [given.get("label")]
-    elif known := _CLASS.fullmatch(function):
-        given |= zip(("name", "help", "labelnames"), call.args, strict=False)
-        prefix, kind = "", known[1].lower()
-        labels = [*_items(given.get("labels") or given.get("labelnames"), bindings)]
+        prefix, kind = _PREFIX, _evaluate_string(arguments.get("kind"), bindings) or default
+        labels = [arguments.get("label")]
+    elif class_match := _CLASS.fullmatch(function):
+        arguments |= zip(("name", "help", "labelnames"), call.args, strict=False)
+        prefix, kind = "", class_match[1].lower()
+        labels = [*_resolve_items(arguments.get("labels") or arguments.get("labelnames"), bindings)]
     else:
         return None
-    name, description = _string(given.get("name"), bindings), _string(given.get("help"), bindings)
+    name, description = (
+        _evaluate_string(arguments.get("name"), bindings),
+        _evaluate_string(arguments.get("help"), bindings),
+    )
     if not name or not description:
         return None
-    names = tuple(filter(None, (_string(each, bindings) for each in labels)))
-    return Metric(prefix + name + "_total" * (kind == "counter"), kind, names, description)
+    label_names = tuple(filter(None, (_evaluate_string(label, bindings) for label in labels)))
+    return Metric(prefix + name + "_total" * (kind == "counter"), kind, label_names, description)
 
 
-def _items(node: ast.expr | None, bindings: Bindings) -> list[ast.expr]:
+def _resolve_items(node: ast.expr | None, bindings: Bindings) -> list[ast.expr]:
     value = bindings.get(node.id) if isinstance(node, ast.Name) else node
     return value.elts if isinstance(value, ast.Tuple | ast.List) else []
 
 
-def _string(node: ast.expr | None, bindings: Bindings) -> str | None:
+def _evaluate_string(node: ast.expr | None, bindings: Bindings) -> str | None:
     """Evaluate a string expression, or return None if its value is known only at run time."""
     match node:
         case ast.Constant(str(text)):
             return text
         case ast.Name(name) if name in bindings:
-            return _string(bindings[name], {k: v for k, v in bindings.items() if k != name})
+            return _evaluate_string(
+                bindings[name],
+                {
+                    bound_name: expression
+                    for bound_name, expression in bindings.items()
+                    if bound_name != name
+                },
+            )
         case ast.FormattedValue(value):
-            return _string(value, bindings)
+            return _evaluate_string(value, bindings)
         case ast.JoinedStr(values):
-            parts = [_string(each, bindings) for each in values]
+            parts = [_evaluate_string(part, bindings) for part in values]
             return None if None in parts else "".join(filter(None, parts))
     return None

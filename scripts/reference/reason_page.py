@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from reference.formatting import escape, page, table
+from reference.formatting import escape, render_page, render_table
 from tallystick.network.wire.reason_codes import FIRST_BY_NUMBER, RejectReason
-from tallystick.server.http.error_responses import status_of
+from tallystick.server.http.error_responses import http_status_for
 
 INTRODUCTION: Final = """\
 A reason code says why a request failed or why a transaction did not settle. Codes and their numbers
@@ -50,22 +50,26 @@ def generate() -> str:
     reasons = sorted(RejectReason, key=lambda reason: reason.number)
     errors = [
         (
-            f"`{r.code}`",
-            str(r.number),
-            str(status_of(r)),
-            "yes" if r.retryable else "no",
-            escape(r.sentence),
+            f"`{reason.code}`",
+            str(reason.number),
+            str(http_status_for(reason)),
+            "yes" if reason.retryable else "no",
+            escape(reason.sentence),
         )
-        for r in reasons
-        if not r.on_ledger
+        for reason in reasons
+        if not reason.on_ledger
     ]
-    outcomes = [(f"`{r.code}`", str(r.number), escape(r.sentence)) for r in reasons if r.on_ledger]
-    return page(
+    outcomes = [
+        (f"`{reason.code}`", str(reason.number), escape(reason.sentence))
+        for reason in reasons
+        if reason.on_ledger
+    ]
+    return render_page(
         "Reason codes",
         INTRODUCTION,
         BEFORE_ORDERING,
-        table(("Code", "Number", "HTTP status", "Retryable", "Message"), errors),
+        render_table(("Code", "Number", "HTTP status", "Retryable", "Message"), errors),
         IN_RECEIPTS,
-        table(("Code", "Number", "Message"), outcomes),
+        render_table(("Code", "Number", "Message"), outcomes),
         OTHERS,
     )

@@ -10,12 +10,20 @@ from typing import Any, Final, get_args
 from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
-from reference.docstrings import summary, to_markdown
-from reference.formatting import bullets, codes, escape, link, page, table, wrap
+from reference.docstrings import first_sentence, to_markdown
+from reference.formatting import (
+    escape,
+    join_code_spans,
+    render_bullets,
+    render_link,
+    render_page,
+    render_table,
+    wrap,
+)
 from reference.source import field_docstrings
 from tallystick.node.api import routes as node_api
 from tallystick.node.api.description import ABOUT as NODE_ABOUT
-from tallystick.server.http.openapi import openapi_document
+from tallystick.server.http.openapi import build_openapi_document
 from tallystick.server.http.route import Route
 from tallystick.services.books.api import routes as books_api
 from tallystick.services.iso import api as gateway_api
@@ -41,34 +49,34 @@ This page lists every HTTP route of the ISO 20022 gateway. The
 [ISO 20022 reference](iso20022.md) describes the messages."""
 
 
-def node() -> str:
-    document = openapi_document(node_api.ROUTES, "", NODE_ABOUT)
-    observed = frozenset(route.name for route in node_api.observer_routes())
-    return _page("Node routes", _NODE, node_api.ROUTES, document, observed)
+def generate_node_page() -> str:
+    document = build_openapi_document(node_api.ROUTES, "", NODE_ABOUT)
+    observer_routes = frozenset(route.name for route in node_api.observer_routes())
+    return _render_routes_page("Node routes", _NODE, node_api.ROUTES, document, observer_routes)
 
 
-def books() -> str:
-    document = openapi_document(books_api.ROUTES, "", books_api.ABOUT)
-    return _page("Books service routes", _BOOKS, books_api.ROUTES, document)
+def generate_books_page() -> str:
+    document = build_openapi_document(books_api.ROUTES, "", books_api.ABOUT)
+    return _render_routes_page("Books service routes", _BOOKS, books_api.ROUTES, document)
 
 
-def gateway() -> str:
-    document = openapi_document(gateway_api.ROUTES, "", gateway_api.ABOUT)
-    return _page("ISO 20022 gateway routes", _GATEWAY, gateway_api.ROUTES, document)
+def generate_gateway_page() -> str:
+    document = build_openapi_document(gateway_api.ROUTES, "", gateway_api.API_DESCRIPTION)
+    return _render_routes_page("ISO 20022 gateway routes", _GATEWAY, gateway_api.ROUTES, document)
 
 
-def _page(
+def _render_routes_page(
     title: str,
     introduction: str,
     routes: Sequence[Route],
     document: Json,
-    observed: frozenset[str] = frozenset(),
+    observer_routes: frozenset[str] = frozenset(),
 ) -> str:
     rows = [
         (
-            link(f"`{_heading(route)}`", _heading(route)),
-            summary(route.summary),
-            "yes" * (route.name in observed),
+            render_link(f"`{_route_heading(route)}`", _route_heading(route)),
+            first_sentence(route.summary),
+            "yes" * (route.name in observer_routes),
         )
         for route in routes
     ]
@@ -76,79 +84,98 @@ def _page(
         introduction,
         _CONVENTIONS,
         "## Routes",
-        table(("Route", "Summary", "Observer"), rows),
+        render_table(("Route", "Summary", "Observer"), rows),
     ]
     for route in routes:
-        blocks += _route(route, document["paths"][route.path][route.method.lower()])
-    return page(title, *blocks, "## Schemas", *_schemas(routes))
+        blocks += _render_route(route, document["paths"][route.path][route.method.lower()])
+    return render_page(title, *blocks, "## Schemas", *_render_schemas(routes))
 
 
-def _heading(route: Route) -> str:
+def _route_heading(route: Route) -> str:
     return f"{route.method} {route.path}"
 
 
-def _route(route: Route, operation: Json) -> Iterator[str]:
-    yield f"### `{_heading(route)}`"
+def _render_route(route: Route, operation: Json) -> Iterator[str]:
+    yield f"### `{_route_heading(route)}`"
     yield wrap(escape(route.summary))
-    facts = [
-        f"**Token scopes:** {_scopes(route)}",
+    details = [
+        f"**Token scopes:** {_describe_scopes(route)}",
         f"**Route name:** Rate limit settings and metric labels call this route `{route.name}`.",
     ]
     if route.request:
-        facts.append(f"**Request body:** {_model_link(route.request.__name__)}")
-    models = [_model_link(each.__name__) for each in (route.response, route.short_response) if each]
-    facts.append(f"**Response:** {' or '.join(models)}{', as ' * bool(models)}{codes(route.kinds)}")
-    yield bullets(facts)
-    parameters = [
-        (f"`{each['name']}`", each["in"], escape(each.get("description", "")) or _pattern(each))
-        for each in operation["parameters"]
-        if each["in"] != "header"
+        details.append(f"**Request body:** {_model_link(route.request.__name__)}")
+    models = [
+        _model_link(model.__name__) for model in (route.response, route.short_response) if model
     ]
-    yield table(("Parameter", "In", "Description"), parameters)
+    details.append(
+        f"**Response:** {' or '.join(models)}{', as ' * bool(models)}{join_code_spans(route.kinds)}"
+    )
+    yield render_bullets(details)
+    parameters = [
+        (
+            f"`{parameter['name']}`",
+            parameter["in"],
+            escape(parameter.get("description", "")) or _describe_pattern(parameter),
+        )
+        for parameter in operation["parameters"]
+        if parameter["in"] != "header"
+    ]
+    yield render_table(("Parameter", "In", "Description"), parameters)
     errors = [
-        (status, ", ".join(f"`{c}`" if c.isupper() else c for c in each["description"].split(", ")))
-        for status, each in operation["responses"].items()
+        (
+            status,
+            ", ".join(
+                f"`{code}`" if code.isupper() else code
+                for code in response["description"].split(", ")
+            ),
+        )
+        for status, response in operation["responses"].items()
         if status != "200"
     ]
-    yield table(("Error status", "Codes"), errors)
+    yield render_table(("Error status", "Codes"), errors)
 
 
-def _pattern(parameter: Json) -> str:
+def _describe_pattern(parameter: Json) -> str:
     return f"Must match `{parameter['schema']['pattern']}`."
 
 
-def _scopes(route: Route) -> str:
+def _describe_scopes(route: Route) -> str:
     if route.scopes is None:
         return "none; the route does not require a token"
-    scopes = codes(sorted(scope.value for scope in route.scopes))
-    payer = ". A token with both `submit` and `read:accounts` can also read its accounts' payments."
-    return "any one of " * (len(route.scopes) > 1) + scopes + payer * route.for_payer
+    scopes = join_code_spans(sorted(scope.value for scope in route.scopes))
+    payer_note = (
+        ". A token with both `submit` and `read:accounts` can also read its accounts' payments."
+    )
+    return "any one of " * (len(route.scopes) > 1) + scopes + payer_note * route.for_payer
 
 
 def _model_link(name: str) -> str:
-    return link(f"`{name}`", name)
+    return render_link(f"`{name}`", name)
 
 
-def _models_in(annotation: Any, found: set[type[BaseModel]]) -> None:
-    """Add the models that a type contains, at any depth, to `found`."""
+def _collect_models(annotation: Any, models: set[type[BaseModel]]) -> None:
+    """Add the models that a type contains, at any depth, to `models`."""
     for argument in get_args(annotation):
-        _models_in(argument, found)
-    if hasattr(annotation, "model_fields") and annotation not in found:
-        found.add(annotation)
+        _collect_models(argument, models)
+    if hasattr(annotation, "model_fields") and annotation not in models:
+        models.add(annotation)
         for field in annotation.model_fields.values():
-            _models_in(field.annotation, found)
+            _collect_models(field.annotation, models)
 
 
-def _schemas(routes: Sequence[Route]) -> Iterator[str]:
+def _render_schemas(routes: Sequence[Route]) -> Iterator[str]:
     requests: set[type[BaseModel]] = set()
     responses: set[type[BaseModel]] = set()
     for route in routes:
-        _models_in(route.request, requests)
-        _models_in(route.response, responses)
-        _models_in(route.short_response, responses)
+        _collect_models(route.request, requests)
+        _collect_models(route.response, responses)
+        _collect_models(route.short_response, responses)
     models: list[tuple[type[BaseModel], JsonSchemaMode]] = [
         (model, "validation" if model in requests else "serialization")
-        for model in sorted(requests | responses, key=lambda each: (each.__name__, each.__module__))
+        for model in sorted(
+            requests | responses,
+            key=lambda model_class: (model_class.__name__, model_class.__module__),
+        )
     ]
     references, document = models_json_schema(models, ref_template="{model}")
     for model, mode in models:
@@ -161,34 +188,40 @@ def _schemas(routes: Sequence[Route]) -> Iterator[str]:
         rows = [
             (
                 f"`{name}`",
-                _type(field, document["$defs"]),
-                _default(field, name in schema.get("required", ())) if model in requests else "",
+                _describe_type(field, document["$defs"]),
+                _format_default(field, name in schema.get("required", ()))
+                if model in requests
+                else "",
                 escape(field.get("description") or docstrings.get(name, "")),
             )
             for name, field in schema["properties"].items()
         ]
         yield f"### `{model.__name__}`"
         yield to_markdown(schema.get("description", ""), "json")
-        yield table(("Field", "Type", "Default", "Description"), rows)
+        yield render_table(("Field", "Type", "Default", "Description"), rows)
 
 
-def _default(field: Json, required: bool) -> str:
+def _format_default(field: Json, required: bool) -> str:
     if required:
         return "required"
     return f"`{json.dumps(field['default'])}`" if "default" in field else ""
 
 
-def _type(schema: Json, named: Json) -> str:
+def _describe_type(schema: Json, definitions: Json) -> str:
     """Describe a JSON schema in words, with links to the models that it uses."""
     if "$ref" in schema:
-        target = named[schema["$ref"]]
-        return _model_link(target["title"]) if "properties" in target else _type(target, named)
+        target = definitions[schema["$ref"]]
+        return (
+            _model_link(target["title"])
+            if "properties" in target
+            else _describe_type(target, definitions)
+        )
     if choices := schema.get("anyOf") or schema.get("oneOf"):
-        return " or ".join(_type(each, named) for each in choices)
+        return " or ".join(_describe_type(choice, definitions) for choice in choices)
     if "enum" in schema or "const" in schema:
-        return codes(map(json.dumps, schema.get("enum") or [schema["const"]]))
+        return join_code_spans(map(json.dumps, schema.get("enum") or [schema["const"]]))
     if schema.get("items"):
-        return f"array of {_type(schema['items'], named)}"
+        return f"array of {_describe_type(schema['items'], definitions)}"
     if isinstance(schema.get("additionalProperties"), dict):
-        return f"map of {_type(schema['additionalProperties'], named)}"
+        return f"map of {_describe_type(schema['additionalProperties'], definitions)}"
     return str(schema.get("type", "any"))

@@ -6,8 +6,17 @@ from collections.abc import Iterator
 from typing import Final
 
 from reference import source
-from reference.docstrings import inline, summary, to_markdown
-from reference.formatting import WIDTH, codes, escape, fenced, link, page, table, wrap
+from reference.docstrings import first_sentence, to_inline_markdown, to_markdown
+from reference.formatting import (
+    WIDTH,
+    escape,
+    join_code_spans,
+    render_code_block,
+    render_link,
+    render_page,
+    render_table,
+    wrap,
+)
 from reference.source import Definition, Function
 
 MODULES: Final = (
@@ -57,172 +66,227 @@ Exports = dict[Definition, str]
 def generate() -> str:
     exports: Exports = {}
     for module in MODULES:
-        for found in exported(module).values():
-            exports.setdefault(found, module)
+        for definition in find_exports(module).values():
+            exports.setdefault(definition, module)
     blocks = [INTRODUCTION]
     for module in sorted(MODULES):
-        names = exported(module)
+        names = find_exports(module)
         blocks += [
             f"## Module `{module}`",
-            table(("Name", "Summary"), (_index_row(*each) for each in names.items())),
+            render_table(("Name", "Summary"), (_build_index_row(*item) for item in names.items())),
         ]
-        for found in dict.fromkeys(names.values()):
-            if exports[found] == module:
-                blocks += _describe(found, exports)
+        for definition in dict.fromkeys(names.values()):
+            if exports[definition] == module:
+                blocks += _render_definition(definition, exports)
     blocks += ["## Returned types", "The public functions and attributes return these types."]
-    returned = _returned(exports)
-    classes = [each for each in returned if isinstance(each.node, ast.ClassDef)]
-    names_used = Counter(each.name for each in (*exports, *classes))
-    for found in classes:
-        heading, *body = _describe(found, exports)
-        if names_used[found.name] > 1:
-            heading += f" ({found.module.rpartition('.')[2].replace('_', ' ')})"
+    returned_types = _find_returned_types(exports)
+    classes = [
+        candidate for candidate in returned_types if isinstance(candidate.node, ast.ClassDef)
+    ]
+    name_counts = Counter(candidate.name for candidate in (*exports, *classes))
+    for definition in classes:
+        heading, *body = _render_definition(definition, exports)
+        if name_counts[definition.name] > 1:
+            heading += f" ({definition.module.rpartition('.')[2].replace('_', ' ')})"
         blocks += [heading, *body]
     aliases = [
-        (f"`{each.name}`", f"`{each.text(each.node.value)}`", escape(each.docstring))
-        for each in returned
-        if isinstance(each.node, ast.Assign)
+        (
+            f"`{candidate.name}`",
+            f"`{candidate.source_text(candidate.node.value)}`",
+            escape(candidate.docstring),
+        )
+        for candidate in returned_types
+        if isinstance(candidate.node, ast.Assign)
     ]
-    blocks += ["## Type aliases", table(("Name", "Definition", "Description"), aliases)]
-    return page("Python SDK reference", *blocks)
+    blocks += ["## Type aliases", render_table(("Name", "Definition", "Description"), aliases)]
+    return render_page("Python SDK reference", *blocks)
 
 
-def exported(module: str) -> dict[str, Definition]:
+def find_exports(module: str) -> dict[str, Definition]:
     """Return a module's public names: its `__all__`, or else its classes and functions."""
-    own = source.definitions(module)
-    match own.get("__all__"):
-        case Definition(node=ast.Assign(value=listed)):
-            names = ast.literal_eval(listed)
+    definitions = source.load_definitions(module)
+    match definitions.get("__all__"):
+        case Definition(node=ast.Assign(value=all_value)):
+            names = ast.literal_eval(all_value)
         case _:
-            names = [n for n, each in own.items() if isinstance(each.node, ast.ClassDef | Function)]
+            names = [
+                name
+                for name, definition in definitions.items()
+                if isinstance(definition.node, ast.ClassDef | Function)
+            ]
     names = sorted(names, key=lambda name: (name != "Wallet", name != "BlockingWallet", name))
-    found = {name: source.resolve(module, name) for name in names if not name.startswith("_")}
-    return {name: each for name, each in found.items() if each}
+    resolved = {
+        name: source.resolve_name(module, name) for name in names if not name.startswith("_")
+    }
+    return {name: definition for name, definition in resolved.items() if definition}
 
 
-def _index_row(name: str, found: Definition) -> tuple[str, str]:
-    about = summary(found.docstring) if name == found.name else f"Another name for `{found.name}`."
-    return link(f"`{name}`", found.name), about
+def _build_index_row(name: str, definition: Definition) -> tuple[str, str]:
+    description = (
+        first_sentence(definition.docstring)
+        if name == definition.name
+        else f"Another name for `{definition.name}`."
+    )
+    return render_link(f"`{name}`", definition.name), description
 
 
-def _members(kind: Definition, exports: Exports) -> dict[str, Definition]:
+def _list_public_members(class_def: Definition, exports: Exports) -> dict[str, Definition]:
     """Return a class's public members, except those that a public base class already lists."""
-    found = source.members(kind)
-    for base in source.bases(kind):
+    members = source.list_members(class_def)
+    for base in source.list_bases(class_def):
         if base in exports:
-            inherited = source.members(base)
-            found = {name: each for name, each in found.items() if inherited.get(name) != each}
+            inherited = source.list_members(base)
+            members = {
+                name: member for name, member in members.items() if inherited.get(name) != member
+            }
     return {
-        name: each
-        for name, each in found.items()
+        name: member
+        for name, member in members.items()
         if not name.startswith("_")
-        and name in DOCUMENTED_MEMBERS.get(kind.name, found)
+        and name in DOCUMENTED_MEMBERS.get(class_def.name, members)
         and (
-            name in DOCUMENTED_ATTRIBUTES.get(kind.name, found)
-            or _is_method(each)
-            or _alias_of(each, found)
+            name in DOCUMENTED_ATTRIBUTES.get(class_def.name, members)
+            or _is_method(member)
+            or _find_alias_target(member, members)
         )
     }
 
 
 def _is_method(member: Definition) -> bool:
-    is_property = any("property" in each for each in source.decorators(member.node))
+    is_property = any("property" in decorator for decorator in source.list_decorators(member.node))
     return isinstance(member.node, Function) and not is_property
 
 
-def _annotation(found: Definition) -> ast.expr | None:
+def _get_annotation(definition: Definition) -> ast.expr | None:
     """Return the type of an attribute, or the return type of a function."""
-    match found.node:
+    match definition.node:
         case ast.Assign([ast.Attribute()], ast.Call(ast.Name() as constructor)):
             return constructor if constructor.id.istitle() else None
-    return getattr(found.node, "returns", None) or getattr(found.node, "annotation", None)
+    return getattr(definition.node, "returns", None) or getattr(definition.node, "annotation", None)
 
 
-def _returned(exports: Exports) -> list[Definition]:
+def _find_returned_types(exports: Exports) -> list[Definition]:
     """Return the types that the public names lead to, directly or through attributes."""
     seen, pending = set(exports), list(exports)
     while pending:
-        found = pending.pop()
-        parts = [
+        definition = pending.pop()
+        members = [
             member
-            for member in _members(found, exports).values()
-            if found in exports or not _is_method(member)
+            for member in _list_public_members(definition, exports).values()
+            if definition in exports or not _is_method(member)
         ]
-        annotations = [(each.module, _annotation(each)) for each in (found, *parts)]
-        if isinstance(found.node, ast.Assign):
-            annotations.append((found.module, found.node.value))
+        annotations = [
+            (candidate.module, _get_annotation(candidate)) for candidate in (definition, *members)
+        ]
+        if isinstance(definition.node, ast.Assign):
+            annotations.append((definition.module, definition.node.value))
         for module, annotation in annotations:
-            for each in source.mentioned(module, annotation) if annotation else ():
-                if each not in seen and _is_type(each):
-                    seen.add(each)
-                    pending.append(each)
-    return sorted(seen - set(exports), key=lambda each: (each.name, each.module))
+            for candidate in (
+                source.find_referenced_definitions(module, annotation) if annotation else ()
+            ):
+                if candidate not in seen and _is_type(candidate):
+                    seen.add(candidate)
+                    pending.append(candidate)
+    return sorted(seen - set(exports), key=lambda candidate: (candidate.name, candidate.module))
 
 
-def _is_type(found: Definition) -> bool:
-    if isinstance(found.node, ast.Assign) and "TypeVar(" in found.text(found.node.value):
+def _is_type(definition: Definition) -> bool:
+    if isinstance(definition.node, ast.Assign) and "TypeVar(" in definition.source_text(
+        definition.node.value
+    ):
         return False
-    is_internal = found.name.startswith("_") or found.module.startswith("tallystick.node")
-    return not is_internal and not isinstance(found.node, Function)
+    is_internal = definition.name.startswith("_") or definition.module.startswith("tallystick.node")
+    return not is_internal and not isinstance(definition.node, Function)
 
 
-def _describe(found: Definition, exports: Exports) -> Iterator[str]:
-    yield f"### `{found.name}`"
-    if isinstance(found.node, ast.ClassDef):
-        yield from _class(found, found.node, exports)
+def _render_definition(definition: Definition, exports: Exports) -> Iterator[str]:
+    yield f"### `{definition.name}`"
+    if isinstance(definition.node, ast.ClassDef):
+        yield from _render_class(definition, definition.node, exports)
         return
-    if isinstance(found.node, Function):
-        yield fenced(_signature(found, found.node), "python")
-    elif isinstance(found.node, ast.Assign):
-        value = found.text(found.node.value)
-        yield fenced(wrap(value, f"{found.name} = "), "python")
+    if isinstance(definition.node, Function):
+        yield render_code_block(_format_signature(definition, definition.node), "python")
+    elif isinstance(definition.node, ast.Assign):
+        value = definition.source_text(definition.node.value)
+        yield render_code_block(wrap(value, f"{definition.name} = "), "python")
     else:
-        kind, given = found.type_text(found.node.annotation), found.node.value
-        shown = f" = {found.text(given)}" if given and kind == "TypeAlias" else f": {kind}"
-        yield fenced(found.name + shown, "python")
-    yield to_markdown(found.docstring)
+        type_text, value_node = (
+            definition.type_text(definition.node.annotation),
+            definition.node.value,
+        )
+        suffix = (
+            f" = {definition.source_text(value_node)}"
+            if value_node and type_text == "TypeAlias"
+            else f": {type_text}"
+        )
+        yield render_code_block(definition.name + suffix, "python")
+    yield to_markdown(definition.docstring)
 
 
-def _class(kind: Definition, node: ast.ClassDef, exports: Exports) -> Iterator[str]:
-    internal = {base.name for base in source.bases(kind) if base not in exports}
-    shown = [text for base in node.bases if (text := kind.text(base)) not in internal]
-    yield fenced(f"class {kind.name}" + f"({', '.join(shown)})" * bool(shown), "python")
-    yield to_markdown(kind.docstring)
-    members = _members(kind, exports)
-    if kind.name in DESCRIBED_ELSEWHERE:
-        yield DESCRIBED_ELSEWHERE[kind.name]
-        members = {name: each for name, each in members.items() if isinstance(each.node, Function)}
-    aliases = {name: old for name, each in members.items() if (old := _alias_of(each, members))}
-    wrappers = {name: old for name, each in members.items() if (old := _wrapper_of(each))}
-    own = [each for name, each in members.items() if name not in aliases | wrappers]
-    attributes = [_attribute_row(each) for each in own if not _is_method(each)]
-    yield table(("Attribute", "Type or value", "Description"), attributes)
+def _render_class(class_def: Definition, node: ast.ClassDef, exports: Exports) -> Iterator[str]:
+    internal = {base.name for base in source.list_bases(class_def) if base not in exports}
+    base_names = [
+        text for base in node.bases if (text := class_def.source_text(base)) not in internal
+    ]
+    yield render_code_block(
+        f"class {class_def.name}" + f"({', '.join(base_names)})" * bool(base_names), "python"
+    )
+    yield to_markdown(class_def.docstring)
+    members = _list_public_members(class_def, exports)
+    if class_def.name in DESCRIBED_ELSEWHERE:
+        yield DESCRIBED_ELSEWHERE[class_def.name]
+        members = {
+            name: member for name, member in members.items() if isinstance(member.node, Function)
+        }
+    aliases = {
+        name: target
+        for name, member in members.items()
+        if (target := _find_alias_target(member, members))
+    }
+    wrappers = {
+        name: target
+        for name, member in members.items()
+        if (target := _find_wrapped_heading(member))
+    }
+    own_members = [member for name, member in members.items() if name not in aliases | wrappers]
+    attributes = [_build_attribute_row(member) for member in own_members if not _is_method(member)]
+    yield render_table(("Attribute", "Type or value", "Description"), attributes)
     if wrappers:
-        links = ", ".join(link(f"`{name}`", target) for name, target in sorted(wrappers.items()))
+        links = ", ".join(
+            render_link(f"`{name}`", target) for name, target in sorted(wrappers.items())
+        )
         yield wrap(f"These members are described under `Wallet`: {links}.")
-    methods = sorted(filter(_is_method, own), key=lambda each: (each.name != "connect", each.name))
+    methods = sorted(
+        filter(_is_method, own_members), key=lambda member: (member.name != "connect", member.name)
+    )
     if len(methods) > 8:
         rows = [
-            (link(f"`{m.name}`", f"{kind.name}.{m.name}"), summary(m.docstring)) for m in methods
+            (
+                render_link(f"`{method.name}`", f"{class_def.name}.{method.name}"),
+                first_sentence(method.docstring),
+            )
+            for method in methods
         ]
-        yield table(("Method", "Summary"), rows)
-    constructor = source.members(kind, inherited=False).get("__init__")
-    if constructor and constructor.docstring and kind in exports:
+        yield render_table(("Method", "Summary"), rows)
+    constructor = source.list_members(class_def, inherited=False).get("__init__")
+    if constructor and constructor.docstring and class_def in exports:
         methods.insert(0, constructor)
     for method in methods:
-        yield from _method(kind, method, [name for name in aliases if aliases[name] == method.name])
+        yield from _render_method(
+            class_def, method, [name for name in aliases if aliases[name] == method.name]
+        )
 
 
-def _method(kind: Definition, method: Definition, aliases: list[str]) -> Iterator[str]:
+def _render_method(class_def: Definition, method: Definition, aliases: list[str]) -> Iterator[str]:
     assert isinstance(method.node, Function)
-    yield f"#### `{kind.name}.{method.name}`"
-    yield fenced(_signature(method, method.node), "python")
+    yield f"#### `{class_def.name}.{method.name}`"
+    yield render_code_block(_format_signature(method, method.node), "python")
     yield to_markdown(method.docstring)
     if aliases:
-        yield f"Also available as {codes(aliases)}."
+        yield f"Also available as {join_code_spans(aliases)}."
 
 
-def _alias_of(member: Definition, members: dict[str, Definition]) -> str | None:
+def _find_alias_target(member: Definition, members: dict[str, Definition]) -> str | None:
     """Return `new` for a method that is defined as `old = new`."""
     match member.node:
         case ast.Assign(value=ast.Name(name)) if name in members:
@@ -230,7 +294,7 @@ def _alias_of(member: Definition, members: dict[str, Definition]) -> str | None:
     return None
 
 
-def _wrapper_of(member: Definition) -> str | None:
+def _find_wrapped_heading(member: Definition) -> str | None:
     """Return the heading of the `Wallet` member whose documentation a blocking member reuses."""
     match member.node:
         case (
@@ -239,50 +303,56 @@ def _wrapper_of(member: Definition) -> str | None:
                 decorator_list=[*_, ast.Call(args=[ast.Attribute(ast.Name("Wallet"), name)])]
             )
         ):
-            members = source.members(exported("tallystick")["Wallet"])
-            target = members[_alias_of(members[name], members) or name]
+            members = source.list_members(find_exports("tallystick")["Wallet"])
+            target = members[_find_alias_target(members[name], members) or name]
             return f"Wallet.{target.name}" if _is_method(target) else "Wallet"
     return None
 
 
-def _attribute_row(member: Definition) -> tuple[str, str, str]:
-    shown = ""
-    if annotation := _annotation(member):
-        shown = member.type_text(annotation)
+def _build_attribute_row(member: Definition) -> tuple[str, str, str]:
+    type_text = ""
+    if annotation := _get_annotation(member):
+        type_text = member.type_text(annotation)
     value = getattr(member.node, "value", None)
     if isinstance(value, ast.Constant):
-        shown = " = ".join(filter(None, [shown, member.text(value)]))
-    return f"`{member.name}`", shown and f"`{shown}`", inline(member.docstring)
+        type_text = " = ".join(filter(None, [type_text, member.source_text(value)]))
+    return f"`{member.name}`", type_text and f"`{type_text}`", to_inline_markdown(member.docstring)
 
 
-def _signature(found: Definition, node: Function) -> str:
+def _format_signature(definition: Definition, node: Function) -> str:
     """Format a function's signature without `self` or `cls`."""
-    given = node.args
-    positional = [*given.posonlyargs, *given.args]
-    defaults = [None] * (len(positional) - len(given.defaults)) + given.defaults
+    args = node.args
+    positional = [*args.posonlyargs, *args.args]
+    defaults = [None] * (len(positional) - len(args.defaults)) + args.defaults
     parts = [
-        _parameter(found, each, default)
-        for each, default in zip(positional, defaults, strict=True)
-        if each.arg not in ("self", "cls")
+        _format_parameter(definition, argument, default)
+        for argument, default in zip(positional, defaults, strict=True)
+        if argument.arg not in ("self", "cls")
     ]
-    if given.vararg or given.kwonlyargs:
-        parts.append("*" + (_parameter(found, given.vararg, None) if given.vararg else ""))
+    if args.vararg or args.kwonlyargs:
+        parts.append(
+            "*" + (_format_parameter(definition, args.vararg, None) if args.vararg else "")
+        )
     parts += [
-        _parameter(found, each, default)
-        for each, default in zip(given.kwonlyargs, given.kw_defaults, strict=True)
+        _format_parameter(definition, argument, default)
+        for argument, default in zip(args.kwonlyargs, args.kw_defaults, strict=True)
     ]
-    if given.kwarg:
-        parts.append("**" + _parameter(found, given.kwarg, None))
+    if args.kwarg:
+        parts.append("**" + _format_parameter(definition, args.kwarg, None))
     start = "async " * isinstance(node, ast.AsyncFunctionDef) + f"def {node.name}("
-    end = ")" + (f" -> {found.type_text(node.returns)}" if node.returns else "")
+    end = ")" + (f" -> {definition.type_text(node.returns)}" if node.returns else "")
     line = start + ", ".join(parts) + end
     if len(line) > WIDTH - 20:
         line = "\n".join([start, *(f"    {part}," for part in parts), end])
-    shown = ("classmethod", "staticmethod", "contextmanager", "pytest.fixture")
-    marks = [f"@{each}\n" for each in source.decorators(node) if each.startswith(shown)]
-    return "".join(marks) + line
+    shown_decorators = ("classmethod", "staticmethod", "contextmanager", "pytest.fixture")
+    decorator_lines = [
+        f"@{decorator}\n"
+        for decorator in source.list_decorators(node)
+        if decorator.startswith(shown_decorators)
+    ]
+    return "".join(decorator_lines) + line
 
 
-def _parameter(found: Definition, parameter: ast.arg, default: ast.expr | None) -> str:
-    kind = f": {found.type_text(parameter.annotation)}" if parameter.annotation else ""
-    return parameter.arg + kind + (f" = {found.text(default)}" if default else "")
+def _format_parameter(definition: Definition, parameter: ast.arg, default: ast.expr | None) -> str:
+    annotation = f": {definition.type_text(parameter.annotation)}" if parameter.annotation else ""
+    return parameter.arg + annotation + (f" = {definition.source_text(default)}" if default else "")

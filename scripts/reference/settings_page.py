@@ -8,7 +8,7 @@ from types import NoneType, UnionType
 from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
 from reference.docstrings import to_markdown
-from reference.formatting import codes, escape, link, page, table
+from reference.formatting import escape, join_code_spans, render_link, render_page, render_table
 from reference.source import field_docstrings
 from tallystick.node.config import NodeConfig
 from tallystick.services.books.config import BooksConfig
@@ -42,42 +42,55 @@ _TYPES: Final[dict[Any, str]] = {
 
 
 def generate() -> str:
-    index = [(link(f"`{name}`", name), process) for name, _, process in FILES]
-    blocks = [INTRODUCTION, table(("File", "Configures"), index)]
-    for name, kind, _ in FILES:
-        blocks += [f"## `{name}`", *_settings(kind)]
-    return page("Settings reference", *blocks)
+    index = [(render_link(f"`{name}`", name), process) for name, _, process in FILES]
+    blocks = [INTRODUCTION, render_table(("File", "Configures"), index)]
+    for name, config_class, _ in FILES:
+        blocks += [f"## `{name}`", *_render_settings(config_class)]
+    return render_page("Settings reference", *blocks)
 
 
-def _settings(kind: Any) -> Iterator[str]:
+def _render_settings(config_class: Any) -> Iterator[str]:
     """Yield a table of the plain settings, then a section for each nested TOML table."""
-    hints, docstrings = get_type_hints(kind), field_docstrings(kind)
+    hints, docstrings = get_type_hints(config_class), field_docstrings(config_class)
     rows, nested = [], []
-    for field in fields(kind):
+    for field in fields(config_class):
         hint, name = hints[field.name], field.name
         if not field.compare:  # The loader records the file's own path in such a field.
             continue
         if is_dataclass(hint):
-            nested += [f"### `[{name}]`", to_markdown(docstrings[name]), *_settings(hint)]
-        elif get_origin(hint) is tuple and is_dataclass(row := get_args(hint)[0]):
-            nested += [f"### `[[{name}]]`", to_markdown(docstrings[name]), *_settings(row)]
+            nested += [f"### `[{name}]`", to_markdown(docstrings[name]), *_render_settings(hint)]
+        elif get_origin(hint) is tuple and is_dataclass(row_class := get_args(hint)[0]):
+            nested += [
+                f"### `[[{name}]]`",
+                to_markdown(docstrings[name]),
+                *_render_settings(row_class),
+            ]
         else:
-            rows.append((f"`{name}`", _type(hint), _default(field), escape(docstrings[name])))
-    yield table(("Setting", "Type", "Default", "Description"), rows)
+            rows.append(
+                (
+                    f"`{name}`",
+                    _describe_type(hint),
+                    _format_default(field),
+                    escape(docstrings[name]),
+                )
+            )
+    yield render_table(("Setting", "Type", "Default", "Description"), rows)
     yield from nested
 
 
-def _type(hint: Any) -> str:
+def _describe_type(hint: Any) -> str:
     if get_origin(hint) is UnionType:
-        return " or ".join(_type(each) for each in get_args(hint) if each is not NoneType)
+        return " or ".join(
+            _describe_type(option) for option in get_args(hint) if option is not NoneType
+        )
     if get_origin(hint) is Literal:
-        return codes(map(json.dumps, get_args(hint)))
+        return join_code_spans(map(json.dumps, get_args(hint)))
     if get_origin(hint) is tuple and hint not in _TYPES:
-        return f"list of {_type(get_args(hint)[0])}"
+        return f"list of {_describe_type(get_args(hint)[0])}"
     return _TYPES[hint]
 
 
-def _default(field: Field[object]) -> str:
+def _format_default(field: Field[object]) -> str:
     value = field.default if field.default_factory is MISSING else field.default_factory()
     if value is MISSING:
         return "required"

@@ -17,7 +17,7 @@ from mkdocs.structure.pages import Page
 from pymdownx.superfences import fence_code_format
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-OUTSIDE: Final = "repository/"
+REPOSITORY_PREFIX: Final = "repository/"
 MERMAID: Final = ROOT / "build/mermaid.min.js"
 """Downloaded by `scripts/docs.py`. Without it, the site shows the source text of each diagram."""
 MERMAID_URI: Final = "assets/mermaid.min.js"
@@ -42,19 +42,23 @@ def on_config(config: MkDocsConfig) -> None:
 
 def on_files(files: Files, config: MkDocsConfig) -> None:
     """Add each outside file that the navigation or a page refers to, directly or indirectly."""
-    pending = [uri.removeprefix(OUTSIDE) for uri in _uris(config.nav) if uri.startswith(OUTSIDE)]
+    pending = [
+        uri.removeprefix(REPOSITORY_PREFIX)
+        for uri in _walk_nav_uris(config.nav)
+        if uri.startswith(REPOSITORY_PREFIX)
+    ]
     for page in files.documentation_pages():
-        pending += _targets(f"docs/{page.src_uri}")
+        pending += _find_link_targets(f"docs/{page.src_uri}")
     while pending:
         path = pending.pop()
-        if path.startswith("docs/") or files.get_file_from_path(_uri(path)):
+        if path.startswith("docs/") or files.get_file_from_path(_site_uri(path)):
             continue
         if path.endswith((".md", *_IMAGES)):
-            files.append(File.generated(config, _uri(path), abs_src_path=str(ROOT / path)))
+            files.append(File.generated(config, _site_uri(path), abs_src_path=str(ROOT / path)))
         else:
-            files.append(File.generated(config, _uri(path), content=_source_page(path)))
+            files.append(File.generated(config, _site_uri(path), content=_render_source_page(path)))
         if path.endswith(".md"):
-            pending += _targets(path)
+            pending += _find_link_targets(path)
     if MERMAID.exists():
         files.append(File.generated(config, MERMAID_URI, abs_src_path=str(MERMAID)))
 
@@ -62,15 +66,19 @@ def on_files(files: Files, config: MkDocsConfig) -> None:
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     """Rewrite links from repository paths to site paths. Broken links are left for MkDocs."""
     uri = page.file.src_uri
-    origin = uri.removeprefix(OUTSIDE) if uri.startswith(OUTSIDE) else f"docs/{uri}"
+    origin = (
+        uri.removeprefix(REPOSITORY_PREFIX) if uri.startswith(REPOSITORY_PREFIX) else f"docs/{uri}"
+    )
 
-    def rewrite(match: re.Match[str]) -> str:
-        target = _target(origin, match)
+    def rewrite_link(match: re.Match[str]) -> str:
+        target = _resolve_link(origin, match)
         return (
-            posixpath.relpath(_uri(target), posixpath.dirname(uri) or ".") if target else match[0]
+            posixpath.relpath(_site_uri(target), posixpath.dirname(uri) or ".")
+            if target
+            else match[0]
         )
 
-    return _LINK.sub(rewrite, markdown)
+    return _LINK.sub(rewrite_link, markdown)
 
 
 def on_post_page(output: str, page: Page, **_: object) -> str:
@@ -81,20 +89,20 @@ def on_post_page(output: str, page: Page, **_: object) -> str:
     return output.replace("</head>", f'<script src="{script}"></script></head>', 1)
 
 
-def _uris(navigation: object) -> Iterator[str]:
+def _walk_nav_uris(navigation: object) -> Iterator[str]:
     if isinstance(navigation, str):
         yield navigation
     elif isinstance(navigation, dict | list):
         for entry in navigation.values() if isinstance(navigation, dict) else navigation:
-            yield from _uris(entry)
+            yield from _walk_nav_uris(entry)
 
 
-def _targets(page: str) -> list[str]:
+def _find_link_targets(page: str) -> list[str]:
     matches = _LINK.finditer((ROOT / page).read_text("utf-8"))
-    return [target for match in matches if (target := _target(page, match))]
+    return [target for match in matches if (target := _resolve_link(page, match))]
 
 
-def _target(page: str, match: re.Match[str]) -> str | None:
+def _resolve_link(page: str, match: re.Match[str]) -> str | None:
     """Return the repository path that a link on `page` refers to, or None if it does not exist."""
     if not match["path"]:
         return None
@@ -105,15 +113,15 @@ def _target(page: str, match: re.Match[str]) -> str | None:
     return readme if (ROOT / readme).is_file() else path
 
 
-def _uri(path: str) -> str:
+def _site_uri(path: str) -> str:
     """Return the site path for a repository path."""
     if path.startswith("docs/"):
         return path.removeprefix("docs/")
-    visible = re.sub(r"(^|/)\.", r"\1_", path)  # MkDocs excludes names that start with a dot.
-    return OUTSIDE + visible + ("" if path.endswith((".md", *_IMAGES)) else ".md")
+    escaped_path = re.sub(r"(^|/)\.", r"\1_", path)  # MkDocs excludes names that start with a dot.
+    return REPOSITORY_PREFIX + escaped_path + ("" if path.endswith((".md", *_IMAGES)) else ".md")
 
 
-def _source_page(path: str) -> str:
+def _render_source_page(path: str) -> str:
     """Return a page that shows a source file. The search index leaves it out."""
     file = ROOT / path
     if file.is_dir():

@@ -12,8 +12,8 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from localnet.network import ScriptError, tallystick, wait_until
-from servers.server_folder import ServerDirectory, install
+from localnet.network import ScriptError, tallystick_command, wait_until
+from servers.server_folder import ServerDirectory, install_packages
 from tallystick.cli.edge.haproxy_socket import HaproxyAdmin
 
 PORT = 7443
@@ -29,27 +29,27 @@ class Balancer:
     port: int
 
     @property
-    def wallets(self) -> Path:
+    def network_file(self) -> Path:
         """The network file that routes wallets through HAProxy."""
         return self.kept.folder / "network.json"
 
     @property
-    def control(self) -> HaproxyAdmin:
+    def admin(self) -> HaproxyAdmin:
         """The control socket, used to inspect and drain back ends."""
         return HaproxyAdmin(self.kept.folder / "control")
 
-    def process(self) -> str:
+    def current_pid(self) -> str:
         """Return the id of the HAProxy process that currently responds, or an empty string if none
         does.
         """
         try:
-            lines = self.control.ask("show info").splitlines()
+            lines = self.admin.ask("show info").splitlines()
         except OSError:
             return ""
         return next((line.partition(": ")[2] for line in lines if line.startswith("Pid:")), "")
 
 
-def start(kept: ServerDirectory, port: int = 0, network: Path | None = None) -> list[str]:
+def start(directory: ServerDirectory, port: int = 0, network: Path | None = None) -> list[str]:
     """Start or reload HAProxy with the network's current configuration, and return usage
     instructions.
 
@@ -58,50 +58,54 @@ def start(kept: ServerDirectory, port: int = 0, network: Path | None = None) -> 
     if network is None:
         raise ScriptError("haproxy requires a network; specify one with --network DIR")
     if shutil.which("haproxy") is None:
-        install("haproxy")
-    kept.make()
-    balancer = Balancer(kept, kept.choose_port(port, PORT, 3))
-    _configure(balancer, network)
-    before = balancer.process()
-    running = dict(kept.processes())
+        install_packages("haproxy")
+    directory.create()
+    balancer = Balancer(directory, directory.choose_port(port, PORT, 3))
+    _write_config(balancer, network)
+    previous_pid = balancer.current_pid()
+    running = dict(directory.iter_processes())
     if "haproxy" in running:
         os.kill(running["haproxy"], signal.SIGUSR2)
     else:
-        kept.start("haproxy", ["haproxy", "-W", "-f", str(kept.folder / "haproxy.cfg")])
-    log = kept.folder / "haproxy.log"
+        directory.start("haproxy", ["haproxy", "-W", "-f", str(directory.folder / "haproxy.cfg")])
+    log = directory.folder / "haproxy.log"
     wait_until(
-        lambda: balancer.process() not in ("", before), f"HAProxy is not responding; see {log}"
+        lambda: balancer.current_pid() not in ("", previous_pid),
+        f"HAProxy is not responding; see {log}",
     )
-    wait_until(lambda: balancer.control.ready("nodes"), f"no node of {network} is ready; see {log}")
+    wait_until(
+        lambda: balancer.admin.list_ready_servers("nodes"),
+        f"no node of {network} is ready; see {log}",
+    )
     return [
         (
             f"HAProxy is running. The nodes are at https://127.0.0.1:{balancer.port}, and the "
             "books service is on the next port."
         ),
-        f"To connect a wallet through it, use this network file: {balancer.wallets}",
-        f"  tallystick status --network {balancer.wallets} --token-file {network}/tokens/regulator.jwt",
+        f"To connect a wallet through it, use this network file: {balancer.network_file}",
+        f"  tallystick status --network {balancer.network_file} --token-file {network}/tokens/regulator.jwt",
         "Drain a node before you stop it (add --back to return it to service):",
-        f"  tallystick network edge drain bank-a --socket {balancer.control.path}",
+        f"  tallystick network edge drain bank-a --socket {balancer.admin.path}",
         "After changing network.json, run this command again. No connections are dropped.",
-        f"To stop it: ./scripts/services stop haproxy --folder {kept.folder.parent}",
+        f"To stop it: ./scripts/services stop haproxy --folder {directory.folder.parent}",
     ]
 
 
-def _configure(balancer: Balancer, network: Path) -> None:
+def _write_config(balancer: Balancer, network: Path) -> None:
     """Regenerate the configuration, and install it if HAProxy accepts it."""
     folder = balancer.kept.folder
-    new = folder / "new.cfg"
-    _run(
-        *tallystick("network", "edge", "haproxy", "--network", str(network.resolve())),
-        *("--out", str(new), "--wallets", str(balancer.wallets)),
-        *("--listen", f"127.0.0.1:{balancer.port}", "--socket", str(balancer.control.path)),
+    new_config = folder / "new.cfg"
+    _run_command(
+        *tallystick_command("network", "edge", "haproxy", "--network", str(network.resolve())),
+        *("--out", str(new_config), "--wallets", str(balancer.network_file)),
+        *("--listen", f"127.0.0.1:{balancer.port}", "--socket", str(balancer.admin.path)),
         *("--user", USER if os.getuid() == 0 else ""),
     )
-    _run("haproxy", "-c", "-f", str(new))
-    new.replace(folder / "haproxy.cfg")
+    _run_command("haproxy", "-c", "-f", str(new_config))
+    new_config.replace(folder / "haproxy.cfg")
 
 
-def _run(*command: str) -> None:
-    run = subprocess.run(command, capture_output=True, text=True, check=False)
-    if run.returncode:
-        raise ScriptError(f"{command[0]}: {(run.stderr or run.stdout).strip()[-800:]}")
+def _run_command(*command: str) -> None:
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
+    if process.returncode:
+        raise ScriptError(f"{command[0]}: {(process.stderr or process.stdout).strip()[-800:]}")

@@ -17,9 +17,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from localnet.network import ScriptError, wait_until
-from servers.maven import packages
-from servers.server_folder import ServerDirectory, as_user, make_user, servers_root
-from tallystick.network.transport.tls import make_identity
+from servers.maven import download_artifact
+from servers.server_folder import (
+    ServerDirectory,
+    create_system_user,
+    servers_root,
+    subprocess_user_args,
+)
+from tallystick.network.transport.tls import create_identity
 
 if TYPE_CHECKING:
     from cloudevents.core.base import BaseCloudEvent
@@ -90,24 +95,24 @@ class Broker:
             f'password = "{folder}/password"',
         )
 
-    def relay_settings(self, folder: Path, books: Path, *more: str) -> Path:
+    def write_relay_settings(self, folder: Path, books: Path, *extra_lines: str) -> Path:
         """Write relay.toml into `folder` and return its path, for use with
         `tallystick relay run --config FILE`.
 
-        `books` is the path of books.toml, and `more` holds additional lines.
+        `books` is the path of books.toml, and `extra_lines` holds additional lines.
         """
         file = folder / "relay.toml"
         brokers = (
             ()
-            if any(each.startswith("brokers") for each in more)
+            if any(line.startswith("brokers") for line in extra_lines)
             else (f'brokers = ["{self.address}"]',)
         )
         file.write_text(
-            "\n".join((f"books = {json.dumps(str(books.resolve()))}", *brokers, *more, ""))
+            "\n".join((f"books = {json.dumps(str(books.resolve()))}", *brokers, *extra_lines, ""))
         )
         return file
 
-    async def events(self, topic: str = TOPIC) -> "list[BaseCloudEvent]":
+    async def read_events(self, topic: str = TOPIC) -> "list[BaseCloudEvent]":
         """Return all committed events in the topic, or an empty list if the topic does not exist.
 
         The events of each account are in order, and `event.get_data()` returns the entry.
@@ -117,14 +122,14 @@ class Broker:
         from cloudevents.core.bindings.kafka import KafkaMessage, from_binary
         from cloudevents.core.formats.json import JSONFormat
 
-        found, words = [], JSONFormat()
-        async with AsyncExitStack() as afterwards:
+        events, event_format = [], JSONFormat()
+        async with AsyncExitStack() as stack:
             admin = AIOKafkaAdminClient(bootstrap_servers=self.address)
-            afterwards.push_async_callback(admin.close)
+            stack.push_async_callback(admin.close)
             await admin.start()
-            (described,) = await admin.describe_topics([topic])
+            (topic_info,) = await admin.describe_topics([topic])
             partitions = [
-                TopicPartition(topic, each["partition"]) for each in described["partitions"]
+                TopicPartition(topic, entry["partition"]) for entry in topic_info["partitions"]
             ]
             if not partitions:
                 return []
@@ -133,110 +138,119 @@ class Broker:
                 isolation_level="read_committed",
                 auto_offset_reset="earliest",
             )
-            afterwards.push_async_callback(consumer.stop)
+            stack.push_async_callback(consumer.stop)
             await consumer.start()
             consumer.assign(partitions)
-            ends = await consumer.end_offsets(partitions)
-            while any([await consumer.position(each) < end for each, end in ends.items()]):
+            end_offsets = await consumer.end_offsets(partitions)
+            while any(
+                [await consumer.position(partition) < end for partition, end in end_offsets.items()]
+            ):
                 for records in (await consumer.getmany(timeout_ms=200)).values():
-                    found += [
-                        from_binary(KafkaMessage(dict(each.headers), each.key, each.value), words)
-                        for each in records
+                    events += [
+                        from_binary(
+                            KafkaMessage(dict(record.headers), record.key, record.value),
+                            event_format,
+                        )
+                        for record in records
                     ]
-        return found
+        return events
 
 
-def start(kept: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
+def start(directory: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
     """Start Kafka and return the settings to add to relay.toml. A `port` of 0 reuses the previous
     port.
     """
-    broker = start_broker(kept, port)
+    broker = start_broker(directory, port)
     return [
         f"Kafka is running at {broker.address}. Add to relay.toml:",
         f'  brokers = ["{broker.address}"]',
         "Or with TLS and a password:",
-        *(f"  {each}" for each in broker.secure_settings),
-        f"To stop it: ./scripts/services stop kafka --folder {kept.folder.parent}",
+        *(f"  {line}" for line in broker.secure_settings),
+        f"To stop it: ./scripts/services stop kafka --folder {directory.folder.parent}",
     ]
 
 
-def start_broker(kept: ServerDirectory, port: int = 0) -> Broker:
+def start_broker(directory: ServerDirectory, port: int = 0) -> Broker:
     """Start Kafka if it is not running, and wait until it accepts requests."""
-    programs = _programs()
-    make_user(USER)
-    folder = kept.make(USER)
-    port = kept.choose_port(port, PORT, 3)
-    broker = Broker(kept, port)
+    class_path = _build_class_path()
+    create_system_user(USER)
+    folder = directory.create(USER)
+    port = directory.choose_port(port, PORT, 3)
+    broker = Broker(directory, port)
     settings = folder / "server.properties"
-    if not kept.running():
+    if not directory.is_running():
         settings.write_text(
             _SETTINGS.format(port=port, controller=port + 1, secure=port + 2, folder=folder)
         )
         settings.chmod(0o644)
         if not (folder / "data" / "meta.properties").exists():
-            _found(kept, programs, settings)
-        kept.start("kafka", [*_java(programs), "kafka.Kafka", str(settings)], USER)
-    wait_until(lambda: _answers(broker), f"Kafka is not responding; see {folder}/kafka.log")
+            _initialize_storage(directory, class_path, settings)
+        directory.start("kafka", [*_java_command(class_path), "kafka.Kafka", str(settings)], USER)
+    wait_until(
+        lambda: _accepts_connections(broker), f"Kafka is not responding; see {folder}/kafka.log"
+    )
     return broker
 
 
-def _programs() -> str:
+def _build_class_path() -> str:
     """Return the class path for Kafka and its logging back end. All server directories share one
     copy.
     """
     folder = servers_root(None) / "packages"
-    found = (
-        packages(folder, "org.apache.kafka", "kafka_2.13", VERSION),
-        packages(folder, "org.slf4j", "slf4j-simple", LOG_VERSION),
+    package_folders = (
+        download_artifact(folder, "org.apache.kafka", "kafka_2.13", VERSION),
+        download_artifact(folder, "org.slf4j", "slf4j-simple", LOG_VERSION),
     )
-    return os.pathsep.join(f"{each}/*" for each in found)
+    return os.pathsep.join(f"{package_folder}/*" for package_folder in package_folders)
 
 
-def _java(programs: str) -> list[str]:
+def _java_command(class_path: str) -> list[str]:
     return [
         "java", f"-Xmx{HEAP_MB}m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+ExitOnOutOfMemoryError",
         "-Djava.net.preferIPv4Stack=true", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-        "-Dorg.slf4j.simpleLogger.showDateTime=true", "-cp", programs,
+        "-Dorg.slf4j.simpleLogger.showDateTime=true", "-cp", class_path,
     ]  # fmt: skip
 
 
-def _found(kept: ServerDirectory, programs: str, settings: Path) -> None:
+def _initialize_storage(directory: ServerDirectory, class_path: str, settings: Path) -> None:
     """Create the certificate, the password and an empty data directory, removing anything left by
     an interrupted attempt.
     """
-    folder = kept.folder
+    folder = directory.folder
     shutil.rmtree(folder / "data", ignore_errors=True)
-    key, certificate, both = folder / "tls.key", folder / "tls.crt", folder / "tls.pem"
+    key, certificate, combined_pem = folder / "tls.key", folder / "tls.crt", folder / "tls.pem"
     key.unlink(missing_ok=True)
-    make_identity("kafka", key, certificate)
+    create_identity("kafka", key, certificate)
     password = secrets.token_hex(16)
     for file, content in (
-        (both, key.read_text() + certificate.read_text()),
+        (combined_pem, key.read_text() + certificate.read_text()),
         (folder / "password", password),
     ):
         file.touch(0o600)
         file.write_text(content)
         if os.getuid() == 0:
             shutil.chown(file, USER)
-    cluster = base64.urlsafe_b64encode(secrets.token_bytes(16)).decode().rstrip("=")
-    run = subprocess.run(
+    cluster_id = base64.urlsafe_b64encode(secrets.token_bytes(16)).decode().rstrip("=")
+    process = subprocess.run(
         [
-            *_java(programs), "kafka.tools.StorageTool", "format", "--config", str(settings),
-            f"--cluster-id={cluster}", "--add-scram", f"SCRAM-SHA-512=[name={USER},password={password}]",
+            *_java_command(class_path), "kafka.tools.StorageTool", "format", "--config", str(settings),
+            f"--cluster-id={cluster_id}", "--add-scram", f"SCRAM-SHA-512=[name={USER},password={password}]",
         ],
         capture_output=True,
         text=True,
         check=False,
         cwd=folder,
-        **as_user(USER),
+        **subprocess_user_args(USER),
     )  # fmt: skip
-    if run.returncode:
-        raise ScriptError(f"Kafka could not format its data directory: {run.stderr.strip()[-500:]}")
+    if process.returncode:
+        raise ScriptError(
+            f"Kafka could not format its data directory: {process.stderr.strip()[-500:]}"
+        )
 
 
-def _answers(broker: Broker) -> bool:
+def _accepts_connections(broker: Broker) -> bool:
     """Return whether Kafka accepts connections. Raise `ScriptError` if it has exited."""
-    if not broker.kept.running():
+    if not broker.kept.is_running():
         log = (broker.kept.folder / "kafka.log").read_text(errors="replace")
         raise ScriptError(f"Kafka exited unexpectedly: {log.strip()[-500:]}")
     with socket.socket() as probe:

@@ -20,9 +20,14 @@ from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from localnet.network import ScriptError, wait_until
-from servers.certificates import Authority
-from servers.maven import packages
-from servers.server_folder import ServerDirectory, as_user, make_user, servers_root
+from servers.certificates import CertificateAuthority
+from servers.maven import download_artifact
+from servers.server_folder import (
+    ServerDirectory,
+    create_system_user,
+    servers_root,
+    subprocess_user_args,
+)
 from tallystick.network.transport.https_client import HttpsClient
 
 PORT: Final = 8543
@@ -34,12 +39,12 @@ START_S: Final = 600.0
 machine and minutes on a busy one.
 """
 
-_SETUP: Final = "setup"
+_SETUP_CLIENT: Final = "setup"
 """The admin client that creates realms. Its secret is stored in the server's directory."""
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class KeycloakServer:
     """A running Keycloak."""
 
     kept: ServerDirectory
@@ -50,9 +55,9 @@ class Server:
         return f"https://127.0.0.1:{self.port}"
 
     @property
-    def authority(self) -> Authority:
+    def authority(self) -> CertificateAuthority:
         """The certificate authority for the server and for the apps' client certificates."""
-        return Authority(self.kept.folder / "authority")
+        return CertificateAuthority(self.kept.folder / "authority")
 
     def ask(self, method: str, path: str, document: object = None) -> Any:
         """Call the admin API, for example `GET /realms/NAME`. Return the parsed response, or None
@@ -60,7 +65,7 @@ class Server:
         """
         form = {
             "grant_type": "client_credentials",
-            "client_id": _SETUP,
+            "client_id": _SETUP_CLIENT,
             "client_secret": (self.kept.folder / "setup.secret").read_text(),
         }
         token = self.call("POST", "/realms/master/protocol/openid-connect/token", form=form)
@@ -86,79 +91,81 @@ class Server:
         context = ssl.create_default_context(cafile=self.authority.certificate)
         client = HttpsClient("127.0.0.1", self.port, context, START_S, token or None)
         try:
-            status, said = client.request(method, path, body, headers)
+            status, response_body = client.request(method, path, body, headers)
         except OSError as error:
             raise ScriptError(f"Keycloak did not respond to {method} {path}: {error}") from None
         if status == 404:
             return None
         if status >= 300:
-            words = said.decode(errors="replace")[:500]
-            raise ScriptError(f"Keycloak refused {method} {path}: {status} {words}")
-        return json.loads(said) if said else {}
+            detail = response_body.decode(errors="replace")[:500]
+            raise ScriptError(f"Keycloak refused {method} {path}: {status} {detail}")
+        return json.loads(response_body) if response_body else {}
 
 
-def start_server(kept: ServerDirectory, port: int = 0) -> Server:
+def start_server(directory: ServerDirectory, port: int = 0) -> KeycloakServer:
     """Start Keycloak if it is not running, and wait until it responds. A `port` of 0 reuses the
     previous port.
     """
-    make_user(USER)
-    programs = _programs()
-    folder = kept.make(USER)
-    server = Server(kept, kept.choose_port(port, PORT))
-    if not kept.running():
-        _prepare(server, programs)
+    create_system_user(USER)
+    installation = _ensure_installation()
+    folder = directory.create(USER)
+    server = KeycloakServer(directory, directory.choose_port(port, PORT))
+    if not directory.is_running():
+        _prepare_directory(server, installation)
         secret = (folder / "setup.secret").read_text()
-        names = {
-            "KC_BOOTSTRAP_ADMIN_CLIENT_ID": _SETUP,
+        environment = {
+            "KC_BOOTSTRAP_ADMIN_CLIENT_ID": _SETUP_CLIENT,
             "KC_BOOTSTRAP_ADMIN_CLIENT_SECRET": secret,
         }
-        kept.start("keycloak", _command(server), USER, names)
+        directory.start("keycloak", _build_start_command(server), USER, environment)
     wait_until(
-        lambda: _answers(server), f"Keycloak is not responding; see {folder}/keycloak.log", START_S
+        lambda: _is_responding(server),
+        f"Keycloak is not responding; see {folder}/keycloak.log",
+        START_S,
     )
     return server
 
 
-def _prepare(server: Server, programs: Path) -> None:
+def _prepare_directory(server: KeycloakServer, installation: Path) -> None:
     """Set up the server's directory: create its data directories, link the shared installation, and
     generate its secrets on first start.
     """
     folder, home = server.kept.folder, server.kept.folder / "home"
-    for each in (home, home / "conf", home / "data"):
-        each.mkdir(exist_ok=True)
-        _own(each)
+    for path in (home, home / "conf", home / "data"):
+        path.mkdir(exist_ok=True)
+        _chown_to_server_user(path)
     for name in ("lib", "providers"):
         link = home / name
         link.unlink(missing_ok=True)
-        link.symlink_to(programs / name)
+        link.symlink_to(installation / name)
     if not (folder / "setup.secret").exists():
         (folder / "setup.secret").touch(0o600)
         (folder / "setup.secret").write_text(secrets.token_urlsafe(24))
         authority = server.authority
         authority.issue("Keycloak", folder / "server.crt", folder / "server.key", server=True)
         shutil.copyfile(authority.certificate, folder / "authority.crt")
-        _own(folder / "server.key")
+        _chown_to_server_user(folder / "server.key")
 
 
-def _command(server: Server) -> list[str]:
+def _build_start_command(server: KeycloakServer) -> list[str]:
     """Return the Java command that `kc.sh start` would run. The script is bypassed so that signals
     reach the server directly.
     """
     folder = server.kept.folder
     return [
-        *_java(folder / "home"), "start", "--optimized",
+        *_build_java_command(folder / "home"), "start", "--optimized",
         "--cache=local", "--http-host=127.0.0.1", f"--https-port={server.port}", f"--hostname={server.url}",
         f"--https-certificate-file={folder}/server.crt", f"--https-certificate-key-file={folder}/server.key",
         f"--truststore-paths={folder}/authority.crt",
     ]  # fmt: skip
 
 
-def _java(home: Path) -> list[str]:
-    opened = [f"--add-opens=java.base/java.{name}=ALL-UNNAMED" for name in ("util", "util.concurrent", "security", "lang")]  # fmt: skip
+def _build_java_command(home: Path) -> list[str]:
+    add_opens = [f"--add-opens=java.base/java.{name}=ALL-UNNAMED" for name in ("util", "util.concurrent", "security", "lang")]  # fmt: skip
     factory = "io.quarkus.bootstrap.forkjoin.QuarkusForkJoinWorkerThreadFactory"
     return [
         "java", f"-Xmx{HEAP_MB}m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:+ExitOnOutOfMemoryError",
-        "-Dfile.encoding=UTF-8", "-Djava.net.preferIPv4Stack=true", *opened,
+        "-Dfile.encoding=UTF-8", "-Djava.net.preferIPv4Stack=true", *add_opens,
         f"-Djava.util.concurrent.ForkJoinPool.common.threadFactory={factory}",
         f"-Dkc.home.dir={home}", f"-Djboss.server.config.dir={home}/conf",
         "-Djava.util.logging.manager=org.jboss.logmanager.LogManager", "-Dpicocli.disable.closures=true",
@@ -166,47 +173,49 @@ def _java(home: Path) -> list[str]:
     ]  # fmt: skip
 
 
-def _programs() -> Path:
+def _ensure_installation() -> Path:
     """Return the Keycloak installation, built for an embedded database. All server directories
     share one copy.
     """
     folder = servers_root(None) / "packages"
-    found = folder / f"keycloak-{VERSION}"
-    if found.is_dir():
-        return found
-    fetched = packages(folder, "org.keycloak", "keycloak-quarkus-dist", VERSION, archive=True)
-    partly = folder / f"keycloak-{VERSION}.partly"
-    shutil.rmtree(partly, ignore_errors=True)
-    with zipfile.ZipFile(next(fetched.glob("*.zip"))) as archive:
-        archive.extractall(partly)
-    home = partly / f"keycloak-{VERSION}"
+    installation = folder / f"keycloak-{VERSION}"
+    if installation.is_dir():
+        return installation
+    download_folder = download_artifact(
+        folder, "org.keycloak", "keycloak-quarkus-dist", VERSION, archive=True
+    )
+    staging = folder / f"keycloak-{VERSION}.partly"
+    shutil.rmtree(staging, ignore_errors=True)
+    with zipfile.ZipFile(next(download_folder.glob("*.zip"))) as archive:
+        archive.extractall(staging)
+    home = staging / f"keycloak-{VERSION}"
     for path in (home, *home.rglob("*")):
-        _own(path)
-    run = subprocess.run(
-        [*_java(home), "build", "--db=dev-file", "--https-client-auth=request"],
+        _chown_to_server_user(path)
+    result = subprocess.run(
+        [*_build_java_command(home), "build", "--db=dev-file", "--https-client-auth=request"],
         capture_output=True,
         text=True,
         check=False,
         cwd=home,
-        **as_user(USER),
+        **subprocess_user_args(USER),
     )
-    if run.returncode:
+    if result.returncode:
         raise ScriptError(
-            f"Keycloak could not be built: {(run.stdout + run.stderr).strip()[-500:]}"
+            f"Keycloak could not be built: {(result.stdout + result.stderr).strip()[-500:]}"
         )
-    home.rename(found)
-    shutil.rmtree(partly)
-    return found
+    home.rename(installation)
+    shutil.rmtree(staging)
+    return installation
 
 
-def _own(path: Path) -> None:
+def _chown_to_server_user(path: Path) -> None:
     if os.getuid() == 0:
         shutil.chown(path, USER, USER)
 
 
-def _answers(server: Server) -> bool:
+def _is_responding(server: KeycloakServer) -> bool:
     """Return whether Keycloak accepts requests. Raise `ScriptError` if it has exited."""
-    if not server.kept.running():
+    if not server.kept.is_running():
         log = (server.kept.folder / "keycloak.log").read_text(errors="replace")
         raise ScriptError(f"Keycloak exited unexpectedly: {log.strip()[-500:]}")
     with socket.socket() as probe:

@@ -26,45 +26,49 @@ from urllib.parse import quote, urlencode, urljoin
 from localnet.network import ScriptError
 from servers.keycloak_realms import SignOn
 
-STEP_S: Final = 30
-CALL_S: Final = 60.0
+TOTP_STEP_S: Final = 30
+REQUEST_TIMEOUT_S: Final = 60.0
 
 
-def code(totp: str, at_s: float) -> str:
-    """Return the six-digit TOTP code for the Unix time `at_s`."""
-    secret = b32decode(totp + "=" * (-len(totp) % 8))
-    digest = hmac.digest(secret, struct.pack(">Q", int(at_s) // STEP_S), "sha1")
+def generate_totp_code(totp_secret: str, time_s: float) -> str:
+    """Return the six-digit TOTP code for the Unix time `time_s`."""
+    secret = b32decode(totp_secret + "=" * (-len(totp_secret) % 8))
+    digest = hmac.digest(secret, struct.pack(">Q", int(time_s) // TOTP_STEP_S), "sha1")
     offset = digest[-1] & 15
     number: int = struct.unpack(">I", digest[offset : offset + 4])[0] & 0x7FFFFFFF
     return f"{number % 1_000_000:06}"
 
 
-def sign_in(pages: str, person: SignOn, trusted: Sequence[Path] = ()) -> str:
-    """Sign a user in to the web pages at the URL `pages`, and return the user name that the first
-    page shows.
+def sign_in(base_url: str, credentials: SignOn, trusted_certificates: Sequence[Path] = ()) -> str:
+    """Sign a user in to the web pages at the URL `base_url`, and return the user name that the
+    first page shows.
 
-    `trusted` lists the certificates to trust for that server. On failure, raises `ScriptError` with
-    the text of the last page.
+    `trusted_certificates` lists the certificates to trust for that server. On failure, raises
+    `ScriptError` with the text of the last page.
     """
-    browser = _Browser((person.authority, *trusted))
-    address = f"{pages.rstrip('/')}/sign-in/with/{quote(person.bank, safe='')}"
+    browser = _Browser((credentials.authority, *trusted_certificates))
+    address = f"{base_url.rstrip('/')}/sign-in/with/{quote(credentials.bank, safe='')}"
     page = browser.open(address)
-    page = browser.send(page, username=person.person, password=person.password)
+    page = browser.submit_form(page, username=credentials.person, password=credentials.password)
     # A code can be used only once, so a second sign-in within 30 seconds needs the next code.
-    for ahead_s in (0, STEP_S, -STEP_S):
+    for offset_s in (0, TOTP_STEP_S, -TOTP_STEP_S):
         if "otp" in page.fields:
-            page = browser.send(page, otp=code(person.totp, time.time() + ahead_s))
+            page = browser.submit_form(
+                page, otp=generate_totp_code(credentials.totp, time.time() + offset_s)
+            )
     for _ in range(3):
         if (
-            onward := re.search(r'http-equiv="refresh" content="0;url=([^"]+)"', page.html)
+            redirect := re.search(r'http-equiv="refresh" content="0;url=([^"]+)"', page.html)
         ) is None:
             break
-        page = browser.open(urljoin(page.address, unescape(onward[1])))
-    name = re.search(r'<form class="who".*?<b title="([^"]*)"', page.html, re.DOTALL)
-    if name is None:
-        words = " ".join(unescape(re.sub(r"<[^>]+>", " ", page.html)).split())
-        raise ScriptError(f"could not sign in {person.person} of {person.bank}: {words[-500:]}")
-    return unescape(name[1])
+        page = browser.open(urljoin(page.address, unescape(redirect[1])))
+    name_match = re.search(r'<form class="who".*?<b title="([^"]*)"', page.html, re.DOTALL)
+    if name_match is None:
+        page_text = " ".join(unescape(re.sub(r"<[^>]+>", " ", page.html)).split())
+        raise ScriptError(
+            f"could not sign in {credentials.person} of {credentials.bank}: {page_text[-500:]}"
+        )
+    return unescape(name_match[1])
 
 
 class _Page:
@@ -74,9 +78,9 @@ class _Page:
 
 
 class _Browser:
-    def __init__(self, trusted: Sequence[Path]) -> None:
+    def __init__(self, trusted_certificates: Sequence[Path]) -> None:
         context = ssl.create_default_context()
-        for path in trusted:
+        for path in trusted_certificates:
             context.load_verify_locations(path)
         self._opener = urllib.request.build_opener(
             urllib.request.ProxyHandler({}),
@@ -87,14 +91,14 @@ class _Browser:
     def open(self, address: str, form: dict[str, str] | None = None) -> _Page:
         body = None if form is None else urlencode(form).encode()
         try:
-            with self._opener.open(address, body, CALL_S) as answer:
-                return _Page(answer.url, answer.read().decode())
+            with self._opener.open(address, body, REQUEST_TIMEOUT_S) as response:
+                return _Page(response.url, response.read().decode())
         except urllib.error.HTTPError as error:  # the error page explains the failure
             return _Page(error.url or address, error.read().decode(errors="replace"))
         except OSError as error:
             raise ScriptError(f"{address}: {error}") from None
 
-    def send(self, page: _Page, **fields: str) -> _Page:
+    def submit_form(self, page: _Page, **fields: str) -> _Page:
         """Submit the page's form with `fields`. Return the page unchanged if it has no such
         form.
         """

@@ -22,7 +22,7 @@ from urllib.parse import quote
 
 from localnet.network import ScriptError
 from servers import certificates, nginx
-from servers.keycloak import Server, start_server
+from servers.keycloak import KeycloakServer, start_server
 from servers.server_folder import ServerDirectory
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.genesis import ParticipantEntry, chain_of, genesis_hash
@@ -63,12 +63,12 @@ class SignOn:
         return self.app.parent
 
 
-def start(kept: ServerDirectory, port: int = 0, network: Path | None = None) -> list[str]:
+def start(directory: ServerDirectory, port: int = 0, network: Path | None = None) -> list[str]:
     """Start Keycloak with a realm for each bank of `network`. Return the settings to add to
     node.toml and books.toml.
     """
-    server = start_server(kept, port)
-    end = f"To stop it: ./scripts/services stop keycloak --folder {kept.folder.parent}"
+    server = start_server(directory, port)
+    stop_hint = f"To stop it: ./scripts/services stop keycloak --folder {directory.folder.parent}"
     if network is None:
         return [
             (
@@ -76,95 +76,108 @@ def start(kept: ServerDirectory, port: int = 0, network: Path | None = None) -> 
                 "specify the network's directory:"
             ),
             "  ./scripts/services keycloak --network DIR",
-            end,
+            stop_hint,
         ]
-    found = add_network(server, network)
-    first = next(iter(found.values()))
+    credentials = add_network(server, network)
+    first_bank = next(iter(credentials.values()))
     return [
         (
             f"Keycloak is running at {server.url}. Add to node.toml and books.toml, above the "
             "first [section]:"
         ),
-        f"  issuers = {json.dumps(str(first.issuers))}",
-        f"An app of {first.bank} can now fetch its tokens automatically:",
-        f"  tallystick status --network {network} --token-file {first.app}",
+        f"  issuers = {json.dumps(str(first_bank.issuers))}",
+        f"An app of {first_bank.bank} can now fetch its tokens automatically:",
+        f"  tallystick status --network {network} --token-file {first_bank.app}",
         (
-            f"User {first.person} of {first.bank} can sign in to the web pages with the password "
-            f"and second factor in {first.folder}/person.json"
+            f"User {first_bank.person} of {first_bank.bank} can sign in to the web pages with the password "
+            f"and second factor in {first_bank.folder}/person.json"
         ),
-        end,
+        stop_hint,
     ]
 
 
-def sign_on(network: Path) -> dict[str, SignOn]:
+def load_sign_on_credentials(network: Path) -> dict[str, SignOn]:
     """Return the credentials that `add_network` created for a network directory, by bank name."""
     folder = network.resolve() / FOLDER
-    return {path.parent.name: _read(path.parent) for path in sorted(folder.glob("*/person.json"))}
+    return {
+        path.parent.name: _read_credentials(path.parent)
+        for path in sorted(folder.glob("*/person.json"))
+    }
 
 
 def add_network(
-    server: Server, network: Path, banks: Sequence[str] = (), pages: Sequence[str] = ()
+    server: KeycloakServer, network: Path, banks: Sequence[str] = (), page_urls: Sequence[str] = ()
 ) -> dict[str, SignOn]:
     """Create a realm for each of `banks`, or for all banks of the network if none is given.
     Existing realms are kept.
 
-    `pages` lists additional URLs of the books service's web pages, such as
+    `page_urls` lists additional URLs of the books service's web pages, such as
     `https://localhost:8443`. The URLs in network.json and those of `./scripts/services nginx` are
     always included.
     """
-    file = NetworkFile.load(network)
-    chain = str(chain_of(genesis_hash(file.genesis)))
+    network_file = NetworkFile.load(network)
+    chain = str(chain_of(genesis_hash(network_file.genesis)))
     folder = network.resolve() / FOLDER
     folder.mkdir(mode=0o700, exist_ok=True)
     authority = server.authority.certificate.read_bytes()
     (folder / "authority.crt").write_bytes(authority)
-    port = ServerDirectory(server.kept.folder.parent / "nginx").port() or nginx.PORT
-    before = (f"https://{host}:{port}" for host in ("localhost", "127.0.0.1"))
-    known = {*(each.url.rstrip("/") for each in file.books), *before, *pages}
-    wanted = [each for each in file.genesis.participants if not banks or each.name in banks]
-    if not wanted:
-        raise ScriptError(f"{network} has none of the banks {', '.join(banks)}")
-    for bank in wanted:
-        _add_bank(server, folder / _plain(bank.name), bank, chain)
-        _allow_redirects(server, realm_of(bank.name, chain), known)
-    # Include the banks of earlier calls, because running servers reload this file.
-    there = [
-        each
-        for each in file.genesis.participants
-        if (folder / _plain(each.name) / "person.json").exists()
+    port = ServerDirectory(server.kept.folder.parent / "nginx").read_port() or nginx.PORT
+    proxy_urls = (f"https://{host}:{port}" for host in ("localhost", "127.0.0.1"))
+    redirect_bases = {
+        *(endpoint.url.rstrip("/") for endpoint in network_file.books),
+        *proxy_urls,
+        *page_urls,
+    }
+    selected_banks = [
+        participant
+        for participant in network_file.genesis.participants
+        if not banks or participant.name in banks
     ]
-    text = "\n".join(_entry(server, bank, chain) for bank in there)
+    if not selected_banks:
+        raise ScriptError(f"{network} has none of the banks {', '.join(banks)}")
+    for bank in selected_banks:
+        _create_bank_realm(server, folder / _slugify(bank.name), bank, chain)
+        _allow_redirects(server, realm_name(bank.name, chain), redirect_bases)
+    # Include the banks of earlier calls, because running servers reload this file.
+    configured_banks = [
+        participant
+        for participant in network_file.genesis.participants
+        if (folder / _slugify(participant.name) / "person.json").exists()
+    ]
+    text = "\n".join(_format_issuer_table(server, bank, chain) for bank in configured_banks)
     write_output(folder / "issuers.toml", text.encode())
-    _give(network, folder)
-    return sign_on(network)
+    _chown_to_network_owner(network, folder)
+    return load_sign_on_credentials(network)
 
 
-def realm_of(bank: str, chain: str) -> str:
+def realm_name(bank: str, chain: str) -> str:
     """Return the name of a bank's realm. It includes the chain id so that several networks can
     share one Keycloak.
     """
-    return f"{_plain(bank)}-{chain}"
+    return f"{_slugify(bank)}-{chain}"
 
 
-def _plain(name: str) -> str:
+def _slugify(name: str) -> str:
     """Return a participant's name in a form that is safe in URLs and paths."""
     return re.sub(r"[^a-z0-9-]+", "-", name.lower()).strip("-") or "bank"
 
 
-def _allow_redirects(server: Server, realm: str, pages: set[str]) -> None:
-    """Add the URLs in `pages` to the realm's allowed redirect URIs."""
+def _allow_redirects(server: KeycloakServer, realm: str, page_urls: set[str]) -> None:
+    """Add the URLs in `page_urls` to the realm's allowed redirect URIs."""
     (client,) = server.ask("GET", f"/realms/{quote(realm)}/clients?clientId=books")
-    known = set(client["redirectUris"])
-    wanted = known | {f"{each}/sign-in/back" for each in pages}
-    if wanted != known:
-        client["redirectUris"] = sorted(wanted)
-        outs = sorted(each.removesuffix("/back") for each in wanted)
-        client["attributes"]["post.logout.redirect.uris"] = "##".join(outs)
+    current_uris = set(client["redirectUris"])
+    new_uris = current_uris | {f"{url}/sign-in/back" for url in page_urls}
+    if new_uris != current_uris:
+        client["redirectUris"] = sorted(new_uris)
+        logout_uris = sorted(uri.removesuffix("/back") for uri in new_uris)
+        client["attributes"]["post.logout.redirect.uris"] = "##".join(logout_uris)
         server.ask("PUT", f"/realms/{quote(realm)}/clients/{client['id']}", client)
 
 
-def _add_bank(server: Server, folder: Path, bank: ParticipantEntry, chain: str) -> None:
-    realm = realm_of(bank.name, chain)
+def _create_bank_realm(
+    server: KeycloakServer, folder: Path, bank: ParticipantEntry, chain: str
+) -> None:
+    realm = realm_name(bank.name, chain)
     if (folder / "person.json").exists() and server.ask("GET", f"/realms/{quote(realm)}"):
         return
     server.ask("DELETE", f"/realms/{quote(realm)}")
@@ -173,7 +186,7 @@ def _add_bank(server: Server, folder: Path, bank: ParticipantEntry, chain: str) 
     server.ask(
         "POST",
         "/realms",
-        filled(
+        fill_placeholders(
             json.loads(REALM.read_text()),
             {
                 "realm": realm,
@@ -192,12 +205,14 @@ def _add_bank(server: Server, folder: Path, bank: ParticipantEntry, chain: str) 
     server.authority.issue(
         f"{realm}-payments-bound", folder / "payments-bound.crt", folder / "payments-bound.key"
     )
-    _write(folder / "books.secret", books_secret)
-    _write(folder / "payments.secret", app_secret)
+    _write_private_file(folder / "books.secret", books_secret)
+    _write_private_file(folder / "payments.secret", app_secret)
     issuer = json.dumps(f"{server.url}/realms/{realm}")
     common = f'issuer = {issuer}\nauthority = "../authority.crt"\n'
-    _write(folder / "payments.toml", f'{common}client = "payments"\nsecret = "payments.secret"\n')
-    _write(
+    _write_private_file(
+        folder / "payments.toml", f'{common}client = "payments"\nsecret = "payments.secret"\n'
+    )
+    _write_private_file(
         folder / "payments-bound.toml",
         f'{common}client = "payments-bound"\ncertificate = "payments-bound.crt"\nkey = "payments-bound.key"\n',
     )
@@ -209,31 +224,31 @@ def _add_bank(server: Server, folder: Path, bank: ParticipantEntry, chain: str) 
         "totp": b32encode(totp.encode()).decode().rstrip("="),
     }
     # written last, to mark the setup as complete
-    _write(folder / "person.json", json.dumps(person, indent=1))
+    _write_private_file(folder / "person.json", json.dumps(person, indent=1))
 
 
-def filled(value: Any, words: dict[str, Any]) -> Any:
+def fill_placeholders(value: Any, substitutions: dict[str, Any]) -> Any:
     """Replace each `${name}` in a JSON document. A string that consists of only a placeholder is
     replaced by the value itself.
     """
     if isinstance(value, dict):
-        return {name: filled(each, words) for name, each in value.items()}
+        return {name: fill_placeholders(item, substitutions) for name, item in value.items()}
     if isinstance(value, list):
-        return [filled(each, words) for each in value]
+        return [fill_placeholders(item, substitutions) for item in value]
     if not isinstance(value, str):
         return value
-    if (alone := re.fullmatch(r"\$\{(\w+)\}", value)) is not None:
-        return words[alone[1]]
-    return re.sub(r"\$\{(\w+)\}", lambda found: str(words[found[1]]), value)
+    if (full_match := re.fullmatch(r"\$\{(\w+)\}", value)) is not None:
+        return substitutions[full_match[1]]
+    return re.sub(r"\$\{(\w+)\}", lambda match: str(substitutions[match[1]]), value)
 
 
-def _entry(server: Server, bank: ParticipantEntry, chain: str) -> str:
+def _format_issuer_table(server: KeycloakServer, bank: ParticipantEntry, chain: str) -> str:
     """Return the bank's `[[issuer]]` table for issuers.toml."""
-    folder = _plain(bank.name)
+    folder = _slugify(bank.name)
     return f"""\
 [[issuer]]
 name = {json.dumps(bank.name)}
-url = {json.dumps(f"{server.url}/realms/{realm_of(bank.name, chain)}")}
+url = {json.dumps(f"{server.url}/realms/{realm_name(bank.name, chain)}")}
 authority = "authority.crt"
 participant = {int(bank.id)}
 scopes = {json.dumps(list(_ROLES))}
@@ -245,7 +260,7 @@ amr = ["otp"]
 """
 
 
-def _read(folder: Path) -> SignOn:
+def _read_credentials(folder: Path) -> SignOn:
     person = json.loads((folder / "person.json").read_text())
     return SignOn(
         bank=person["bank"],
@@ -262,13 +277,13 @@ def _read(folder: Path) -> SignOn:
     )
 
 
-def _write(path: Path, text: str) -> None:
+def _write_private_file(path: Path, text: str) -> None:
     path.unlink(missing_ok=True)
     path.touch(0o600)
     path.write_text(text)
 
 
-def _give(network: Path, folder: Path) -> None:
+def _chown_to_network_owner(network: Path, folder: Path) -> None:
     """Give the files in `folder` to the owner of the network directory."""
     if os.getuid() == 0:
         owner = network.stat()

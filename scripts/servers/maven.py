@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from localnet.network import ScriptError
-from servers.server_folder import install
+from servers.server_folder import install_packages
 
 LOCK: Final = Path(__file__).with_name("maven.lock")
 """The lock file, with one `HASH  FILE` entry per line in `sha256sum` format."""
@@ -26,59 +26,65 @@ _PROJECT: Final = """\
   </dependency></dependencies>
 </project>
 """
-_ALONE: Final = (
+_ZIP_WITHOUT_DEPENDENCIES: Final = (
     "<type>zip</type><exclusions><exclusion>"
     "<groupId>*</groupId><artifactId>*</artifactId></exclusion></exclusions>"
 )
 
 
-def packages(folder: Path, group: str, artifact: str, version: str, archive: bool = False) -> Path:
+def download_artifact(
+    folder: Path, group: str, artifact: str, version: str, archive: bool = False
+) -> Path:
     """Download an artifact and its dependencies to a subdirectory of `folder`, and return that
     directory.
 
     With `archive`, download only the artifact's zip file. Raises `ScriptError` on failure.
     """
-    found = folder / f"{artifact}-{version}"
-    if found.is_dir():
-        return found
+    target = folder / f"{artifact}-{version}"
+    if target.is_dir():
+        return target
     missing = [
         package
         for program, package in (("java", "openjdk-17-jre-headless"), ("mvn", "maven"))
         if shutil.which(program) is None
     ]
     if missing:
-        install(*missing)
-    partly = folder / f"{artifact}-{version}.partly"
-    shutil.rmtree(partly, ignore_errors=True)
-    partly.mkdir(parents=True)
-    project = partly / "pom.xml"
-    more = _ALONE if archive else ""
-    project.write_text(_PROJECT.format(group=group, artifact=artifact, version=version, more=more))
-    run = subprocess.run(
-        ["mvn", "-q", "-B", "-f", project, "dependency:copy-dependencies", f"-DoutputDirectory={partly}"],
+        install_packages(*missing)
+    staging = folder / f"{artifact}-{version}.partly"
+    shutil.rmtree(staging, ignore_errors=True)
+    staging.mkdir(parents=True)
+    project = staging / "pom.xml"
+    extra_xml = _ZIP_WITHOUT_DEPENDENCIES if archive else ""
+    project.write_text(
+        _PROJECT.format(group=group, artifact=artifact, version=version, more=extra_xml)
+    )
+    result = subprocess.run(
+        ["mvn", "-q", "-B", "-f", project, "dependency:copy-dependencies", f"-DoutputDirectory={staging}"],
         capture_output=True,
         text=True,
         check=False,
     )  # fmt: skip
-    if run.returncode:
+    if result.returncode:
         raise ScriptError(
-            f"Maven could not fetch {artifact} {version}: {run.stdout.strip()[-500:]}"
+            f"Maven could not fetch {artifact} {version}: {result.stdout.strip()[-500:]}"
         )
     project.unlink()
-    _check(partly)
-    partly.chmod(0o755)
-    partly.rename(found)
-    return found
+    _verify_hashes(staging)
+    staging.chmod(0o755)
+    staging.rename(target)
+    return target
 
 
-def _check(folder: Path) -> None:
+def _verify_hashes(folder: Path) -> None:
     """Raise `ScriptError` if a file's hash does not match the lock file."""
-    named: dict[str, str] = {}
+    expected_hashes: dict[str, str] = {}
     for line in LOCK.read_text().splitlines():
         digest, name = line.split()
-        named[name] = digest
+        expected_hashes[name] = digest
     for path in sorted(folder.iterdir()):
         with path.open("rb") as file:
-            found = hashlib.file_digest(file, "sha256").hexdigest()
-        if named.get(path.name) != found:
-            raise ScriptError(f"{path.name} has SHA-256 {found}, which does not match {LOCK.name}")
+            actual_hash = hashlib.file_digest(file, "sha256").hexdigest()
+        if expected_hashes.get(path.name) != actual_hash:
+            raise ScriptError(
+                f"{path.name} has SHA-256 {actual_hash}, which does not match {LOCK.name}"
+            )

@@ -14,14 +14,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from localnet.network import ScriptError, is_free, tallystick, wait_until
-from servers.server_folder import ServerDirectory, as_user, install
-from tallystick.network.transport.tls import make_identity
+from localnet.network import ScriptError, is_port_free, tallystick_command, wait_until
+from servers.server_folder import ServerDirectory, install_packages, subprocess_user_args
+from tallystick.network.transport.tls import create_identity
 
 PORT = 7450
 USER = "www-data"
 
-_MAIN = """\
+_MAIN_CONFIG = """\
 daemon off;
 {owner}worker_processes 2;
 worker_shutdown_timeout 1h;
@@ -35,7 +35,7 @@ http {{
 
 
 @dataclass(frozen=True, slots=True)
-class Pages:
+class NginxServer:
     """A running nginx that serves the books service's web pages."""
 
     kept: ServerDirectory
@@ -51,86 +51,88 @@ class Pages:
         return self.kept.folder / "access.log"
 
 
-def start(kept: ServerDirectory, port: int = 0, network: Path | None = None) -> list[str]:
+def start(directory: ServerDirectory, port: int = 0, network: Path | None = None) -> list[str]:
     """Start or reload nginx with the network's current configuration, and return usage
     instructions. A `port` of 0 reuses the previous port.
     """
     if network is None:
         raise ScriptError("nginx requires a network; specify one with --network DIR")
-    prepare(kept, USER)
-    pages, folder = Pages(kept, kept.choose_port(port, PORT)), kept.folder
+    prepare(directory, USER)
+    server, folder = NginxServer(directory, directory.choose_port(port, PORT)), directory.folder
     key = folder / "site.key"
     if not key.exists():
-        make_identity("books", key, pages.certificate)
+        create_identity("books", key, server.certificate)
         if os.getuid() == 0:
             shutil.chown(key, USER)
-    run = subprocess.run(
+    result = subprocess.run(
         [
-            *tallystick("network", "edge", "nginx", "--network", str(network.resolve())),
-            *("--out", str(folder / "books.conf"), "--listen", f"127.0.0.1:{pages.port}"),
-            *("--certificate", str(pages.certificate), "--key", str(key)),
-            *("--cache", str(folder / "cache"), "--log", str(pages.log)),
+            *tallystick_command("network", "edge", "nginx", "--network", str(network.resolve())),
+            *("--out", str(folder / "books.conf"), "--listen", f"127.0.0.1:{server.port}"),
+            *("--certificate", str(server.certificate), "--key", str(key)),
+            *("--cache", str(folder / "cache"), "--log", str(server.log)),
         ],
         capture_output=True,
         text=True,
         check=False,
     )
-    if run.returncode:
-        raise ScriptError(run.stderr.strip())
-    serve(kept, [folder / "books.conf"], pages.port, USER)
+    if result.returncode:
+        raise ScriptError(result.stderr.strip())
+    start_or_reload(directory, [folder / "books.conf"], server.port, USER)
     return [
         (
-            f"nginx is running. Open https://localhost:{pages.port}/ (your browser will warn about "
+            f"nginx is running. Open https://localhost:{server.port}/ (your browser will warn about "
             "the certificate once)."
         ),
         f"Sign in with a token, such as {network}/tokens/regulator.jwt",
-        f"Cache hits and misses are logged in {pages.log}",
+        f"Cache hits and misses are logged in {server.log}",
         "After changing network.json, run this command again. No requests are interrupted.",
-        f"To stop it: ./scripts/services stop nginx --folder {kept.folder.parent}",
+        f"To stop it: ./scripts/services stop nginx --folder {directory.folder.parent}",
     ]
 
 
-def prepare(kept: ServerDirectory, user: str = "") -> None:
+def prepare(directory: ServerDirectory, user: str = "") -> None:
     """Install nginx if necessary, and create its directory, owned by `user`."""
     if shutil.which("nginx") is None:
-        install("nginx-light")
-    kept.make(user)
+        install_packages("nginx-light")
+    directory.create(user)
 
 
-def serve(kept: ServerDirectory, files: Sequence[Path], port: int, user: str = "") -> None:
+def start_or_reload(
+    directory: ServerDirectory, files: Sequence[Path], port: int, user: str = ""
+) -> None:
     """Start or reload nginx with `files` included in its `http` block, and wait until it listens on
     `port`.
     """
-    folder = kept.folder
+    folder = directory.folder
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    main = folder / "nginx.conf"
-    main.write_text(
-        _MAIN.format(
+    main_config = folder / "nginx.conf"
+    main_config.write_text(
+        _MAIN_CONFIG.format(
             folder=folder,
             owner=""
             if user or os.getuid()
             else "user root;\n",  # otherwise the workers cannot read root's files
             temporary="".join(f"    {kind}_temp_path {folder}/{kind};\n" for kind in kinds),
-            included="".join(f"    include {each};\n" for each in files),
+            included="".join(f"    include {file};\n" for file in files),
         )
     )
-    command = ["nginx", "-e", str(folder / "error.log"), "-c", str(main)]
-    tried = subprocess.run(
-        [*command, "-t"], capture_output=True, text=True, check=False, **as_user(user)
+    command = ["nginx", "-e", str(folder / "error.log"), "-c", str(main_config)]
+    result = subprocess.run(
+        [*command, "-t"], capture_output=True, text=True, check=False, **subprocess_user_args(user)
     )
-    if tried.returncode:
-        raise ScriptError(f"nginx rejected its configuration: {tried.stderr.strip()[-800:]}")
-    running = dict(kept.processes())
-    if "nginx" in running:
-        os.kill(running["nginx"], signal.SIGHUP)
-    elif not is_free(port):
+    if result.returncode:
+        raise ScriptError(f"nginx rejected its configuration: {result.stderr.strip()[-800:]}")
+    pids = dict(directory.iter_processes())
+    if "nginx" in pids:
+        os.kill(pids["nginx"], signal.SIGHUP)
+    elif not is_port_free(port):
         raise ScriptError(f"port {port} is in use; choose another with --port")
     else:
-        kept.start("nginx", command, user)
-    wait_until(lambda: _listens(port), f"nginx is not responding; see {folder}/error.log")
+        directory.start("nginx", command, user)
+    wait_until(lambda: _is_listening(port), f"nginx is not responding; see {folder}/error.log")
 
 
-def _listens(port: int) -> bool:
+def _is_listening(port: int) -> bool:
     with socket.socket() as probe:
         probe.settimeout(1.0)
         return probe.connect_ex(("127.0.0.1", port)) == 0

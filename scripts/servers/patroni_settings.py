@@ -15,10 +15,10 @@ or a healthy primary could step down.
 LOOP_S: Final = 3
 RETRY_S: Final = 5
 SCOPE: Final = "books"
-SPACE: Final = "/tallystick/"
+NAMESPACE: Final = "/tallystick/"
 """The etcd key prefix for Patroni's data."""
 
-_SHARED: Final[dict[str, Any]] = {
+_CLUSTER_SETTINGS: Final[dict[str, Any]] = {
     "ttl": TTL_S,
     "loop_wait": LOOP_S,
     "retry_timeout": RETRY_S,
@@ -46,7 +46,7 @@ _SHARED: Final[dict[str, Any]] = {
 }
 """The cluster-wide settings, which Patroni stores in etcd at the first start."""
 
-_ACCESS: Final = [
+_HBA_RULES: Final = [
     "local all         postgres                peer",
     "host  replication replicator 127.0.0.1/32 scram-sha-256",
     "host  all         all        127.0.0.1/32 scram-sha-256",
@@ -83,25 +83,25 @@ class MachineLayout:
     store_port: int
 
 
-def settings_of(place: MachineLayout, secrets: Secrets) -> dict[str, Any]:
+def build_patroni_config(layout: MachineLayout, secrets: Secrets) -> dict[str, Any]:
     """Return the contents of one machine's Patroni configuration file."""
-    own, interface = f"127.0.0.1:{place.port}", f"127.0.0.1:{place.interface_port}"
+    postgres_address, api_address = f"127.0.0.1:{layout.port}", f"127.0.0.1:{layout.interface_port}"
     return {
         "scope": SCOPE,
-        "namespace": SPACE,
-        "name": place.name,
+        "namespace": NAMESPACE,
+        "name": layout.name,
         "restapi": {
-            "listen": interface,
-            "connect_address": interface,
+            "listen": api_address,
+            "connect_address": api_address,
             "authentication": {"username": "patroni", "password": secrets.interface},
         },
         "etcd3": {
-            "hosts": [f"127.0.0.1:{place.store_port}"],
+            "hosts": [f"127.0.0.1:{layout.store_port}"],
             "username": "patroni",
             "password": secrets.store,
         },
         "bootstrap": {
-            "dcs": _SHARED,
+            "dcs": _CLUSTER_SETTINGS,
             "initdb": [
                 {"encoding": "UTF8"},
                 {"locale": "C.UTF-8"},
@@ -111,14 +111,14 @@ def settings_of(place: MachineLayout, secrets: Secrets) -> dict[str, Any]:
             ],
         },
         "postgresql": {
-            "listen": own,
-            "connect_address": own,
-            "data_dir": str(place.folder / place.name),
-            "bin_dir": str(place.programs),
-            "pgpass": str(place.folder / f"{place.name}.pgpass"),
+            "listen": postgres_address,
+            "connect_address": postgres_address,
+            "data_dir": str(layout.folder / layout.name),
+            "bin_dir": str(layout.programs),
+            "pgpass": str(layout.folder / f"{layout.name}.pgpass"),
             "use_unix_socket": True,
-            "parameters": {"unix_socket_directories": str(place.folder)},
-            "pg_hba": _ACCESS,
+            "parameters": {"unix_socket_directories": str(layout.folder)},
+            "pg_hba": _HBA_RULES,
             "authentication": {
                 "superuser": {"username": "postgres"},
                 "replication": {"username": "replicator", "password": secrets.replicator},

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from localnet.network import ScriptError, wait_until
-from servers.server_folder import ServerDirectory, as_user, install
+from servers.server_folder import ServerDirectory, install_packages, subprocess_user_args
 
 PORT = 7695
 """The default port of the primary. The replica uses the next port."""
@@ -26,7 +26,7 @@ max_wal_senders = 8
 hot_standby = on
 hot_standby_feedback = on
 """
-_ACCESS = """\
+_HBA_RULES = """\
 local all         postgres             peer
 local replication postgres             peer
 host  all         all      127.0.0.1/32 scram-sha-256
@@ -45,24 +45,24 @@ class Cluster:
     def data(self) -> Path:
         return self.kept.folder / self.name
 
-    def run(self, program: str, *words: str, said: str = "") -> str:
+    def run(self, program: str, *args: str, said: str = "") -> str:
         """Run a PostgreSQL program as the server's user and return its output. Raise `ScriptError`
         if it fails.
         """
-        run = subprocess.run(
-            [str(programs() / program), *words],
+        result = subprocess.run(
+            [str(require_bin_folder() / program), *args],
             input=said,
             capture_output=True,
             text=True,
             check=False,
             cwd=self.kept.folder,
-            **as_user(USER),
+            **subprocess_user_args(USER),
         )
-        if run.returncode:
-            raise ScriptError(f"{program} failed: {run.stderr.strip()[-500:]}")
-        return str(run.stdout).strip()
+        if result.returncode:
+            raise ScriptError(f"{program} failed: {result.stderr.strip()[-500:]}")
+        return str(result.stdout).strip()
 
-    def sql(self, statements: str, database: str = "postgres") -> str:
+    def execute_sql(self, statements: str, database: str = "postgres") -> str:
         return self.run(
             "psql", "-h", str(self.kept.folder), "-p", str(self.port), "-d", database,
             "-v", "ON_ERROR_STOP=1", "-qAt", said=statements,
@@ -71,46 +71,46 @@ class Cluster:
     def start(self) -> None:
         """Start the server if it is not running, and wait until it responds."""
         wait_until(
-            self._begun_and_answers,
+            self._start_and_probe,
             f"PostgreSQL is not responding; see {self.kept.folder}/{self.name}.log",
         )
 
-    def _begun_and_answers(self) -> bool:
+    def _start_and_probe(self) -> bool:
         """Start the server if necessary, and return whether it responds. Several attempts may be
         needed, because PostgreSQL exits at startup while processes of a killed server remain.
         """
-        if self.name not in dict(self.kept.processes()):
-            server = str(programs() / "postgres")
+        if self.name not in dict(self.kept.iter_processes()):
+            server = str(require_bin_folder() / "postgres")
             self.kept.start(self.name, [server, "-D", str(self.data), "-p", str(self.port)], USER)
-        return self._answers()
+        return self._is_responding()
 
-    def _answers(self) -> bool:
+    def _is_responding(self) -> bool:
         try:
-            return self.sql("select 1") == "1"
+            return self.execute_sql("select 1") == "1"
         except ScriptError:
             return False
 
 
-def start(kept: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
+def start(directory: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
     """Start the primary and the replica. Return the settings for books.toml and connection
     instructions for analysts.
 
     `port` is the primary's port; 0 reuses the previous one.
     """
-    if _installed() is None:
-        install("postgresql")
-    if (kept.folder / "machine1").exists():
+    if _find_bin_folder() is None:
+        install_packages("postgresql")
+    if (directory.folder / "machine1").exists():
         raise ScriptError(
-            f"{kept.folder} contains a three-server setup with failover; add --ha to start it, "
+            f"{directory.folder} contains a three-server setup with failover; add --ha to start it, "
             "or --anew to replace it and delete its data"
         )
-    folder = kept.make(USER)
-    port = kept.choose_port(port, PORT, 2, lasting=True)
-    primary, replica = Cluster(kept, "primary", port), Cluster(kept, "replica", port + 1)
+    folder = directory.create(USER)
+    port = directory.choose_port(port, PORT, 2, is_permanent=True)
+    primary, replica = Cluster(directory, "primary", port), Cluster(directory, "replica", port + 1)
     passwords = folder / "pgpass"
     if not passwords.exists():
         shutil.rmtree(primary.data, ignore_errors=True)
-        _found(primary, passwords)
+        _initialize_cluster(primary, passwords)
     primary.start()
     if not (replica.data / "standby.signal").exists():
         shutil.rmtree(replica.data, ignore_errors=True)
@@ -126,51 +126,53 @@ def start(kept: ServerDirectory, port: int = 0, _network: Path | None = None) ->
         f'  replica = "{url.format(user="tallystick", port=port + 1)}"',
         "To connect as a read-only analyst:",
         f"  PGPASSFILE={passwords} psql -h 127.0.0.1 -p {port + 1} -U analyst books",
-        f"To stop it: ./scripts/services stop postgres --folder {kept.folder.parent}",
+        f"To stop it: ./scripts/services stop postgres --folder {directory.folder.parent}",
     ]
 
 
-def _found(primary: Cluster, passwords: Path) -> None:
+def _initialize_cluster(primary: Cluster, passwords: Path) -> None:
     """Initialize a new cluster with the database and its users."""
     primary.run("initdb", "-D", str(primary.data), "--encoding=UTF8", "--locale=C.UTF-8")
     with (primary.data / "postgresql.conf").open("a") as file:
         file.write(_SETTINGS.format(folder=primary.kept.folder))
-    (primary.data / "pg_hba.conf").write_text(_ACCESS)
+    (primary.data / "pg_hba.conf").write_text(_HBA_RULES)
     primary.start()
-    make_users(primary, passwords)
+    create_users(primary, passwords)
 
 
-def make_users(primary: Cluster, passwords: Path) -> None:
+def create_users(primary: Cluster, passwords: Path) -> None:
     """Create the `books` database, its owner and its read-only user. The password file is written
     last, to mark the setup as complete.
     """
-    owner, analyst = secrets.token_hex(16), secrets.token_hex(16)
-    primary.sql(
-        f"create role tallystick login password '{owner}'; create role analyst login password '{analyst}';"
+    owner_password, analyst_password = secrets.token_hex(16), secrets.token_hex(16)
+    primary.execute_sql(
+        f"create role tallystick login password '{owner_password}'; create role analyst login password '{analyst_password}';"
         "create database books owner tallystick;"
     )
     passwords.touch(0o600)
-    passwords.write_text(f"127.0.0.1:*:*:tallystick:{owner}\n127.0.0.1:*:*:analyst:{analyst}\n")
+    passwords.write_text(
+        f"127.0.0.1:*:*:tallystick:{owner_password}\n127.0.0.1:*:*:analyst:{analyst_password}\n"
+    )
 
 
-def _installed() -> Path | None:
+def _find_bin_folder() -> Path | None:
     """Return the binary directory of the newest installed PostgreSQL, or None. Debian does not put
     the server on the PATH.
     """
-    found = sorted(
+    candidates = sorted(
         Path("/usr/lib/postgresql").glob("*/bin/postgres"), key=lambda path: int(path.parts[4])
     )
-    elsewhere = shutil.which("postgres")
-    if found:
-        return found[-1].parent
-    return Path(elsewhere).parent if elsewhere else None
+    on_path = shutil.which("postgres")
+    if candidates:
+        return candidates[-1].parent
+    return Path(on_path).parent if on_path else None
 
 
-def programs() -> Path:
+def require_bin_folder() -> Path:
     """Return the directory of the PostgreSQL binaries. Raise `ScriptError` if PostgreSQL is not
     installed.
     """
-    folder = _installed()
+    folder = _find_bin_folder()
     if folder is None:
         raise ScriptError("PostgreSQL is not installed")
     return folder

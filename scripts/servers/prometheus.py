@@ -16,8 +16,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from localnet.network import ScriptError, wait_until
-from servers.server_folder import ServerDirectory, install
-from tallystick.cli.alerts.config_folder import MonitoringOptions, find_metrics_token, write_alarms
+from servers.server_folder import ServerDirectory, install_packages
+from tallystick.cli.alerts.config_folder import (
+    MonitoringOptions,
+    find_metrics_token,
+    write_monitoring_config,
+)
 from tallystick.network.wire.errors import OperationalError
 
 PORT: Final = 9090
@@ -39,92 +43,101 @@ class MonitoringServers:
     kept: ServerDirectory
     port: int
 
-    def alarms(self) -> list[dict[str, Any]]:
+    def list_alerts(self) -> list[dict[str, Any]]:
         """Return Alertmanager's current alerts. Each has `labels`, `annotations` and `status`,
         whose `state` is `suppressed` if the alert is muted.
         """
-        return list(_ask(self.port + 1, "/api/v2/alerts"))
+        return list(_get_json(self.port + 1, "/api/v2/alerts"))
 
-    def wait_alarm(self, name: str, seconds: float = 60.0, **labels: str) -> dict[str, Any]:
+    def wait_for_alert(self, name: str, seconds: float = 60.0, **labels: str) -> dict[str, Any]:
         """Wait until Alertmanager has an alert with this name and these labels, and return it.
         Raise `ScriptError` on timeout.
         """
-        wanted = {"alertname": name, **labels}
+        expected_labels = {"alertname": name, **labels}
 
-        def found() -> list[dict[str, Any]]:
-            return [each for each in self.alarms() if wanted.items() <= each["labels"].items()]
+        def find_matching_alerts() -> list[dict[str, Any]]:
+            return [
+                alert
+                for alert in self.list_alerts()
+                if expected_labels.items() <= alert["labels"].items()
+            ]
 
-        wait_until(found, f"the alert {name} did not fire", seconds)
-        return found()[0]
+        wait_until(find_matching_alerts, f"the alert {name} did not fire", seconds)
+        return find_matching_alerts()[0]
 
-    def value(self, expression: str) -> list[dict[str, Any]]:
+    def query(self, expression: str) -> list[dict[str, Any]]:
         """Run a PromQL query and return a list of {metric, value} results."""
         from urllib.parse import quote
 
-        return list(_ask(self.port, f"/api/v1/query?query={quote(expression)}")["data"]["result"])
+        return list(
+            _get_json(self.port, f"/api/v1/query?query={quote(expression)}")["data"]["result"]
+        )
 
 
 def start(
-    kept: ServerDirectory, port: int = 0, network: Path | None = None, webhook: str = ""
+    directory: ServerDirectory, port: int = 0, network: Path | None = None, webhook: str = ""
 ) -> list[str]:
     """Start Prometheus and Alertmanager for a network, and return usage instructions.
 
     `port` is Prometheus's port; 0 reuses the previous one. Alerts are posted to `webhook`.
     """
-    pair = start_pair(kept, port, network, webhook)
+    servers = start_servers(directory, port, network, webhook)
     return [
         (
-            f"Prometheus is running at http://127.0.0.1:{pair.port}/targets and "
-            f"http://127.0.0.1:{pair.port}/alerts"
+            f"Prometheus is running at http://127.0.0.1:{servers.port}/targets and "
+            f"http://127.0.0.1:{servers.port}/alerts"
         ),
-        f"To list the alerts: curl http://127.0.0.1:{pair.port + 1}/api/v2/alerts",
-        f"  or: amtool alert --alertmanager.url=http://127.0.0.1:{pair.port + 1}",
+        f"To list the alerts: curl http://127.0.0.1:{servers.port + 1}/api/v2/alerts",
+        f"  or: amtool alert --alertmanager.url=http://127.0.0.1:{servers.port + 1}",
         (
             f"Alerts fire {SPEEDUP} times sooner than with the settings from `tallystick network "
             "alarms`, so that you can try them quickly."
         ),
-        f"To stop both: ./scripts/services stop prometheus --folder {kept.folder.parent}",
+        f"To stop both: ./scripts/services stop prometheus --folder {directory.folder.parent}",
     ]
 
 
-def start_pair(
-    kept: ServerDirectory, port: int, network: Path | None, webhook: str = ""
+def start_servers(
+    directory: ServerDirectory, port: int, network: Path | None, webhook: str = ""
 ) -> MonitoringServers:
     """Start or reload both servers for `network`, or for the previously monitored network if it is
     None.
     """
     missing = [package for package in PROGRAMS.values() if shutil.which(package) is None]
     if missing:
-        install(*missing)
-    folder = kept.make(USER)
-    pair = MonitoringServers(kept, kept.choose_port(port, PORT, 2))
+        install_packages(*missing)
+    folder = directory.create(USER)
+    servers = MonitoringServers(directory, directory.choose_port(port, PORT, 2))
     if network is not None:
-        _write(pair, network, webhook)
+        _write_config(servers, network, webhook)
     elif not (folder / "prometheus.yml").exists():
         raise ScriptError("specify the network to monitor with --network DIR")
-    running = dict(kept.processes())
-    for name, command in _commands(pair).items():
-        if name in running:
-            os.kill(running[name], signal.SIGHUP)  # reload the configuration
+    pids = dict(directory.iter_processes())
+    for name, command in _build_commands(servers).items():
+        if name in pids:
+            os.kill(pids[name], signal.SIGHUP)  # reload the configuration
         else:
-            kept.start(name, command, USER)
-    for each, name in enumerate(PROGRAMS):
-        wait_until(_answers(pair.port + each), f"{name} is not responding; see {folder}/{name}.log")
-    return pair
+            directory.start(name, command, USER)
+    for offset, name in enumerate(PROGRAMS):
+        wait_until(
+            _make_readiness_probe(servers.port + offset),
+            f"{name} is not responding; see {folder}/{name}.log",
+        )
+    return servers
 
 
-def _write(pair: MonitoringServers, network: Path, webhook: str) -> None:
+def _write_config(servers: MonitoringServers, network: Path, webhook: str) -> None:
     """Write the configuration files for a network, owned by the servers' user."""
-    folder = pair.kept.folder
+    folder = servers.kept.folder
     (folder / "alertmanager.yml").unlink(missing_ok=True)
-    wishes = MonitoringOptions(
+    options = MonitoringOptions(
         token=find_metrics_token(network),
         webhook=webhook,
-        alertmanager=f"127.0.0.1:{pair.port + 1}",
+        alertmanager=f"127.0.0.1:{servers.port + 1}",
         haste=SPEEDUP,
     )
     try:
-        write_alarms(network, folder, wishes)
+        write_monitoring_config(network, folder, options)
     except (OSError, OperationalError) as error:
         raise ScriptError(str(error)) from None
     if os.getuid() == 0:
@@ -132,47 +145,47 @@ def _write(pair: MonitoringServers, network: Path, webhook: str) -> None:
             shutil.chown(path, USER)
 
 
-def _commands(pair: MonitoringServers) -> dict[str, list[str]]:
-    folder = pair.kept.folder
+def _build_commands(servers: MonitoringServers) -> dict[str, list[str]]:
+    folder = servers.kept.folder
     return {
         "prometheus": [
             "prometheus",
             f"--config.file={folder}/prometheus.yml",
             f"--storage.tsdb.path={folder}/samples",
-            f"--web.listen-address=127.0.0.1:{pair.port}",
-            f"--web.external-url=http://127.0.0.1:{pair.port}/",  # or links would use the host name
+            f"--web.listen-address=127.0.0.1:{servers.port}",
+            f"--web.external-url=http://127.0.0.1:{servers.port}/",  # or links would use the host name
         ],
         "alertmanager": [
             "prometheus-alertmanager",
             f"--config.file={folder}/alertmanager.yml",
             f"--storage.path={folder}/told",
-            f"--web.listen-address=127.0.0.1:{pair.port + 1}",
-            f"--web.external-url=http://127.0.0.1:{pair.port + 1}/",
+            f"--web.listen-address=127.0.0.1:{servers.port + 1}",
+            f"--web.external-url=http://127.0.0.1:{servers.port + 1}/",
             "--cluster.listen-address=",
         ],
     }
 
 
-def _answers(port: int) -> Callable[[], bool]:
+def _make_readiness_probe(port: int) -> Callable[[], bool]:
     """Return a function that checks whether the server on `port` is ready."""
 
-    def ready() -> bool:
+    def is_ready() -> bool:
         try:
-            return _get(port, "/-/ready")[0] == 200
+            return _http_get(port, "/-/ready")[0] == 200
         except OSError:
             return False
 
-    return ready
+    return is_ready
 
 
-def _ask(port: int, path: str) -> Any:
-    status, body = _get(port, path)
+def _get_json(port: int, path: str) -> Any:
+    status, body = _http_get(port, path)
     if status != 200:
         raise ScriptError(f"port {port} returned HTTP {status} for {path}: {body[:300]!r}")
     return json.loads(body)
 
 
-def _get(port: int, path: str) -> tuple[int, bytes]:
+def _http_get(port: int, path: str) -> tuple[int, bytes]:
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=5.0)
     try:
         connection.request("GET", path)

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from localnet.network import ScriptError, wait_until
-from servers.server_folder import ServerDirectory, as_user, install
-from tallystick.network.transport.tls import make_identity
+from servers.server_folder import ServerDirectory, install_packages, subprocess_user_args
+from tallystick.network.transport.tls import create_identity
 
 PORT = 7697
 """The default plaintext port. The next port uses TLS."""
@@ -39,7 +39,7 @@ dir {folder}
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class RedisServer:
     """A Redis server and its directory."""
 
     kept: ServerDirectory
@@ -57,40 +57,42 @@ class Server:
             f"&ca_file={self.kept.folder}/tls.pem"
         )
 
-    def command(self, *words: str) -> str:
+    def command(self, *args: str) -> str:
         """Run a Redis command and return the reply. Raise `ScriptError` if it fails."""
-        run = subprocess.run(
-            [_program("redis-cli"), "-p", str(self.port), "--no-auth-warning", "-e", *words],
+        result = subprocess.run(
+            [_find_program("redis-cli"), "-p", str(self.port), "--no-auth-warning", "-e", *args],
             capture_output=True,
             text=True,
             check=False,
             env={"REDISCLI_AUTH": (self.kept.folder / "password").read_text()},
         )
-        if run.returncode:
-            raise ScriptError(f"Redis command failed: {(run.stderr or run.stdout).strip()[-300:]}")
-        return run.stdout.strip()
+        if result.returncode:
+            raise ScriptError(
+                f"Redis command failed: {(result.stderr or result.stdout).strip()[-300:]}"
+            )
+        return result.stdout.strip()
 
     def start(self) -> None:
         """Start Redis if it is not running, and wait until it responds."""
-        if not self.kept.running():
+        if not self.kept.is_running():
             self.kept.start(
-                "redis", [_program("redis-server"), str(self.kept.folder / "redis.conf")], USER
+                "redis", [_find_program("redis-server"), str(self.kept.folder / "redis.conf")], USER
             )
         log = self.kept.folder / "redis.log"
-        wait_until(self._answers, f"Redis is not responding; see {log}")
+        wait_until(self._is_responding, f"Redis is not responding; see {log}")
 
-    def _answers(self) -> bool:
+    def _is_responding(self) -> bool:
         try:
             return self.command("ping") == "PONG"
         except ScriptError:
             return False
 
 
-def start(kept: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
+def start(directory: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
     """Start Redis and return the settings for books.toml and node.toml. A `port` of 0 reuses the
     previous port.
     """
-    server = server_in(kept, port)
+    server = start_server(directory, port)
     return [
         "Redis is running. Add to books.toml:",
         f'  cache = "{server.url}"',
@@ -98,34 +100,34 @@ def start(kept: ServerDirectory, port: int = 0, _network: Path | None = None) ->
         f'  limits_store = "{server.url}"',
         "To use TLS instead:",
         f"  {server.tls_url}",
-        f"To stop it: ./scripts/services stop redis --folder {kept.folder.parent}",
+        f"To stop it: ./scripts/services stop redis --folder {directory.folder.parent}",
     ]
 
 
-def server_in(kept: ServerDirectory, port: int = 0) -> Server:
+def start_server(directory: ServerDirectory, port: int = 0) -> RedisServer:
     """Start and return the Redis server in a directory, installing and configuring it first if
     necessary.
     """
     if shutil.which("redis-server") is None:
-        install("redis-server")
-    kept.make(USER)
-    server = Server(kept, kept.choose_port(port, PORT, 2))
-    if not kept.running():
-        _set_up(server)
+        install_packages("redis-server")
+    directory.create(USER)
+    server = RedisServer(directory, directory.choose_port(port, PORT, 2))
+    if not directory.is_running():
+        _write_config(server)
     server.start()
     return server
 
 
-def _set_up(server: Server) -> None:
+def _write_config(server: RedisServer) -> None:
     """Write redis.conf, keeping the password and certificate from an earlier start."""
     folder = server.kept.folder
     password = folder / "password"
     if not password.exists():
-        _write(password, secrets.token_hex(16))
+        _write_private_file(password, secrets.token_hex(16))
     if not (folder / "tls.pem").exists():
         (folder / "tls.key").unlink(missing_ok=True)
-        make_identity("redis", folder / "tls.key", folder / "tls.pem")
-        _give(folder / "tls.key")
+        create_identity("redis", folder / "tls.key", folder / "tls.pem")
+        _chown_to_server_user(folder / "tls.key")
     settings = _SETTINGS.format(
         port=server.port,
         tls_port=server.port + 1,
@@ -133,23 +135,23 @@ def _set_up(server: Server) -> None:
         password=password.read_text(),
         memory_mb=MEMORY_MB,
     )
-    _write(folder / "redis.conf", settings)
+    _write_private_file(folder / "redis.conf", settings)
 
 
-def _write(path: Path, text: str) -> None:
+def _write_private_file(path: Path, text: str) -> None:
     """Write a file that only the server's user can read."""
     path.touch(0o600)
     path.write_text(text)
-    _give(path)
+    _chown_to_server_user(path)
 
 
-def _give(path: Path) -> None:
-    if ids := as_user(USER):
+def _chown_to_server_user(path: Path) -> None:
+    if ids := subprocess_user_args(USER):
         shutil.chown(path, ids["user"], ids["group"])
 
 
-def _program(name: str) -> str:
-    found = shutil.which(name)
-    if found is None:
+def _find_program(name: str) -> str:
+    path = shutil.which(name)
+    if path is None:
         raise ScriptError(f"{name} is not installed")
-    return found
+    return path

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from localnet.network import ScriptError, is_free, wait_until
+from localnet.network import ScriptError, is_port_free, wait_until
 
 POLICY = Path("/usr/sbin/policy-rc.d")
 """Debian runs this script to decide whether a package may start its service."""
@@ -26,12 +26,12 @@ LOCK_S = 300
 """How long apt-get waits for another apt-get to release the lock."""
 
 
-def servers_root(named: Path | None) -> Path:
+def servers_root(folder: Path | None) -> Path:
     """Return the parent directory of all servers' data. For root it is outside the checkout,
     because the servers run as users who cannot access the checkout.
     """
-    if named is not None:
-        return named.resolve()
+    if folder is not None:
+        return folder.resolve()
     if os.getuid() == 0:
         return Path("/var/lib/tallystick-services")
     return Path(__file__).resolve().parents[2] / "run" / "services"
@@ -43,7 +43,7 @@ class ServerDirectory:
 
     folder: Path
 
-    def make(self, user: str = "") -> Path:
+    def create(self, user: str = "") -> Path:
         """Create the directory, accessible only to the user that the server runs as, and return its
         path.
         """
@@ -70,61 +70,67 @@ class ServerDirectory:
                 cwd=self.folder,
                 start_new_session=True,
                 env=None if env is None else {**os.environ, **env},
-                **as_user(user),
+                **subprocess_user_args(user),
             )
-        (self.folder / f"{name}.pid").write_text(f"{process.pid} {_start_time(process.pid)}")
+        (self.folder / f"{name}.pid").write_text(f"{process.pid} {_read_start_time(process.pid)}")
         return process.pid
 
-    def choose_port(self, wanted: int, usual: int, count: int = 1, lasting: bool = False) -> int:
+    def choose_port(
+        self, requested_port: int, default_port: int, count: int = 1, is_permanent: bool = False
+    ) -> int:
         """Choose the server's first port and record it for the next start.
 
-        The port is `wanted` if given, else the previous port, else `usual`. With `lasting`, the
-        port is stored in the server's data and cannot change.
+        The port is `requested_port` if given, else the previous port, else `default_port`. With
+        `is_permanent`, the port is stored in the server's data and cannot change.
         """
-        used = self.port()
-        port = wanted or used or usual
-        if used and port != used and (lasting or self.running()):
-            way = (
-                "use --anew to recreate it, which deletes its data" if lasting else "stop it first"
+        previous_port = self.read_port()
+        port = requested_port or previous_port or default_port
+        if previous_port and port != previous_port and (is_permanent or self.is_running()):
+            advice = (
+                "use --anew to recreate it, which deletes its data"
+                if is_permanent
+                else "stop it first"
             )
-            raise ScriptError(f"{self.folder.name} is already configured for port {used}; {way}")
+            raise ScriptError(
+                f"{self.folder.name} is already configured for port {previous_port}; {advice}"
+            )
         ports = range(port, port + count)
-        if not self.running():
+        if not self.is_running():
             with contextlib.suppress(ScriptError):  # a killed server holds its ports briefly
-                wait_until(lambda: all(map(is_free, ports)), "", 5.0)
-            if taken := [each for each in ports if not is_free(each)]:
-                raise ScriptError(f"port {taken[0]} is in use; choose another with --port")
+                wait_until(lambda: all(map(is_port_free, ports)), "", 5.0)
+            if busy_ports := [candidate for candidate in ports if not is_port_free(candidate)]:
+                raise ScriptError(f"port {busy_ports[0]} is in use; choose another with --port")
         (self.folder / "port").write_text(str(port))
         return port
 
-    def port(self) -> int:
+    def read_port(self) -> int:
         """Return the first port that the server last used, or 0 if it has never run."""
-        note = self.folder / "port"
-        return int(note.read_text()) if note.exists() else 0
+        port_file = self.folder / "port"
+        return int(port_file.read_text()) if port_file.exists() else 0
 
-    def processes(self) -> Iterator[tuple[str, int]]:
+    def iter_processes(self) -> Iterator[tuple[str, int]]:
         """Yield (name, process id) for each process started from this directory that is still
         running.
         """
         for path in sorted(self.folder.glob("*.pid"), reverse=True) if self.folder.is_dir() else ():
-            pid, begun = path.read_text().split()
-            if _start_time(int(pid)) == begun:
+            pid, start_time = path.read_text().split()
+            if _read_start_time(int(pid)) == start_time:
                 yield path.stem, int(pid)
 
-    def running(self) -> bool:
-        return any(True for _ in self.processes())
+    def is_running(self) -> bool:
+        return any(True for _ in self.iter_processes())
 
-    def stop(self, how: signal.Signals = signal.SIGINT) -> bool:
+    def stop(self, stop_signal: signal.Signals = signal.SIGINT) -> bool:
         """Stop the processes in reverse order of their names. Return False if none was running.
 
         SIGKILL is sent to the whole process group, because nothing else would stop the children.
         """
-        stopped = list(self.processes())
-        for name, pid in stopped:
-            (os.killpg if how == signal.SIGKILL else os.kill)(pid, how)
-            wait_until(partial(_ended, pid), f"{name} did not exit", STOP_S)
+        running_processes = list(self.iter_processes())
+        for name, pid in running_processes:
+            (os.killpg if stop_signal == signal.SIGKILL else os.kill)(pid, stop_signal)
+            wait_until(partial(_has_exited, pid), f"{name} did not exit", STOP_S)
             (self.folder / f"{name}.pid").unlink()
-        return bool(stopped)
+        return bool(running_processes)
 
     def remove(self) -> None:
         """Stop the server and delete all of its data."""
@@ -132,11 +138,11 @@ class ServerDirectory:
         shutil.rmtree(self.folder, ignore_errors=True)
 
 
-def _ended(pid: int) -> bool:
-    return not _start_time(pid)
+def _has_exited(pid: int) -> bool:
+    return not _read_start_time(pid)
 
 
-def _start_time(pid: int) -> str:
+def _read_start_time(pid: int) -> str:
     """Return a process's start time, or an empty string if it is not running. The start time guards
     against reuse of the process id.
     """
@@ -148,7 +154,7 @@ def _start_time(pid: int) -> str:
     return "" if fields[0] == "Z" else fields[19]
 
 
-def make_user(name: str) -> None:
+def create_system_user(name: str) -> None:
     """Create a system user for a server, if running as root and the user does not exist."""
     if os.getuid() != 0:
         return
@@ -156,12 +162,12 @@ def make_user(name: str) -> None:
         pwd.getpwnam(name)
     except KeyError:
         command = ["useradd", "--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin", name]  # fmt: skip
-        run = subprocess.run(command, capture_output=True, text=True, check=False)
-        if run.returncode:
-            raise ScriptError(f"could not create user {name}: {run.stderr.strip()}") from None
+        result = subprocess.run(command, capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise ScriptError(f"could not create user {name}: {result.stderr.strip()}") from None
 
 
-def as_user(user: str) -> dict[str, Any]:
+def subprocess_user_args(user: str) -> dict[str, Any]:
     """Return the `subprocess` arguments for running as `user`. They are empty unless running as
     root.
     """
@@ -171,7 +177,7 @@ def as_user(user: str) -> dict[str, Any]:
     return {"user": entry.pw_uid, "group": entry.pw_gid, "extra_groups": []}
 
 
-def install(*packages: str) -> None:
+def install_packages(*packages: str) -> None:
     """Install Debian packages without starting their services."""
     if os.getuid() != 0 or shutil.which("apt-get") is None:
         raise ScriptError(
@@ -179,32 +185,32 @@ def install(*packages: str) -> None:
             f"{' '.join(packages)}"
         )
     print(f"services: apt-get install {' '.join(packages)}", file=sys.stderr)
-    with _nothing_starts():
-        for words in (["install"], ["update"], ["install"]):
-            run = subprocess.run(
+    with _prevent_service_start():
+        for args in (["install"], ["update"], ["install"]):
+            result = subprocess.run(
                 [
                     "apt-get",
-                    *words,
+                    *args,
                     "-y",
                     "-q",
                     "-o",
                     f"DPkg::Lock::Timeout={LOCK_S}",
-                    *(packages if words == ["install"] else ()),
+                    *(packages if args == ["install"] else ()),
                 ],
                 env={**os.environ, "DEBIAN_FRONTEND": "noninteractive"},
                 capture_output=True,
                 text=True,
                 check=False,
             )
-            if words == ["install"] and run.returncode == 0:
+            if args == ["install"] and result.returncode == 0:
                 return
     raise ScriptError(
-        f"apt-get could not install {' '.join(packages)}: {run.stderr.strip()[-500:]}"
+        f"apt-get could not install {' '.join(packages)}: {result.stderr.strip()[-500:]}"
     )
 
 
 @contextlib.contextmanager
-def _nothing_starts() -> Iterator[None]:
+def _prevent_service_start() -> Iterator[None]:
     if POLICY.exists():
         yield
         return

@@ -14,32 +14,32 @@ from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
     Statement,
     StoredCheckpoint,
-    bitmap_of,
     document_to_bytes,
-    note_of,
-    origin_of,
+    encode_signer_bitmap,
+    log_origin,
+    to_signed_note,
     verify_checkpoint,
 )
-from tallystick.network.proofs.log_tiles import tiles_of
+from tallystick.network.proofs.log_tiles import iter_tiles
 from tallystick.network.proofs.merkle import Log, leaf_hash
 from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.proofs.signed_notes import (
     COSIGNATURE_V1,
-    Note,
     NoteKey,
-    cosignature_line,
+    SignedNote,
+    build_cosignature_line,
     cosignature_message,
 )
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bls
-from tallystick.network.wire.errors import invariant, present
+from tallystick.network.wire.errors import invariant, require_present
 from tallystick.network.wire.ids import NodeId
-from vectors.examples import LANE, Network, checkpoint_key, vote_key
-from vectors.receipts import ReceiptBuilder, closing
+from vectors.examples import LANE, ExampleNetwork, make_checkpoint_key, make_vote_key
+from vectors.receipts import ReceiptBuilder, make_epoch_step
 
 SIZE = 300
 """The number of leaves in the example log, which gives one full tile and one partial tile."""
-OLDER = 100
+OLDER_SIZE = 100
 SIGNERS = (0, 1, 3)
 WITNESS = Ed25519PrivateKey.from_private_bytes(b"\x30" * 32)
 TIME_S = 1_700_000_000
@@ -52,8 +52,8 @@ def example_links() -> list[bytes]:
     return [sha256(height.to_bytes(8, "big")).digest() for height in range(SIZE)]
 
 
-def signed(
-    network: Network,
+def build_signed_checkpoint(
+    network: ExampleNetwork,
     statement: Statement,
     signers: tuple[int, ...],
     members: MemberSet | None = None,
@@ -62,93 +62,106 @@ def signed(
     that of epoch 0.
     """
     message = statement.message(network.chain, LANE)
-    total = present(
-        bls.aggregate([checkpoint_key(number).sign(message) for number in signers]), "no signature"
+    aggregate = require_present(
+        bls.aggregate([make_checkpoint_key(number).sign(message) for number in signers]),
+        "no signature",
     )
     members = members or MemberSet.from_genesis(network.genesis)
-    return Checkpoint(statement, bitmap_of(members, {NodeId(each) for each in signers}), total)
+    return Checkpoint(
+        statement, encode_signer_bitmap(members, {NodeId(signer) for signer in signers}), aggregate
+    )
 
 
-def of_epoch_1(network: Network, statement: Statement) -> CheckpointDocument:
+def build_epoch_1_document(network: ExampleNetwork, statement: Statement) -> CheckpointDocument:
     """Return a checkpoint document for epoch 1, in which bank A's spare 101 has replaced validator
     1 and is one of the signers.
     """
-    step = closing(ReceiptBuilder(network))
+    step = make_epoch_step(ReceiptBuilder(network))
     members = MemberSet.of(step.members, network.genesis.engine)
-    later = signed(network, replace(statement, epoch=1), (0, 2, 101), members)
-    return CheckpointDocument(FORMAT, 1, later, (step,))
+    checkpoint = build_signed_checkpoint(network, replace(statement, epoch=1), (0, 2, 101), members)
+    return CheckpointDocument(FORMAT, 1, checkpoint, (step,))
 
 
-def checkpoint_vectors(network: Network) -> dict[str, Any]:
+def checkpoint_vectors(network: ExampleNetwork) -> dict[str, Any]:
     """Return the checkpoint vectors for section 10 of docs/reference/wire-formats.md."""
     links = example_links()
     log = Log(map(leaf_hash, links))
     statement = Statement(0, SIZE - 1, links[-1], log.root())
-    good = signed(network, statement, SIGNERS)
+    valid_checkpoint = build_signed_checkpoint(network, statement, SIGNERS)
     members = MemberSet.from_genesis(network.genesis)
     head = statement.head(network.genesis)
     text = head.text().encode()
-    votes = tuple(CertVote(NodeId(each), vote_key(0x10 + each).sign(text)) for each in SIGNERS)
-    note = note_of(StoredCheckpoint(good, votes), network.genesis, members)
+    votes = tuple(
+        CertVote(NodeId(signer), make_vote_key(0x10 + signer).sign(text)) for signer in SIGNERS
+    )
+    note = to_signed_note(StoredCheckpoint(valid_checkpoint, votes), network.genesis, members)
     witness = NoteKey("witness.example/w1", WITNESS.public_key().public_bytes_raw(), COSIGNATURE_V1)
-    seen = cosignature_message(head, TIME_S)
-    line = cosignature_line(witness, TIME_S, WITNESS.sign(seen))
-    origin = origin_of(network.genesis)
+    cosigned_message = cosignature_message(head, TIME_S)
+    line = build_cosignature_line(witness, TIME_S, WITNESS.sign(cosigned_message))
+    origin = log_origin(network.genesis)
     return {
         "message": statement.message(network.chain, LANE),
-        "share_of_member_0": checkpoint_key(0).sign(statement.message(network.chain, LANE)),
-        "signers": good.signers,
-        "signature": good.signature,
-        "file": document_to_bytes(CheckpointDocument(FORMAT, 1, good)).decode(),
-        "file_epoch_1": document_to_bytes(of_epoch_1(network, statement)).decode(),
+        "share_of_member_0": make_checkpoint_key(0).sign(statement.message(network.chain, LANE)),
+        "signers": valid_checkpoint.signers,
+        "signature": valid_checkpoint.signature,
+        "file": document_to_bytes(CheckpointDocument(FORMAT, 1, valid_checkpoint)).decode(),
+        "file_epoch_1": document_to_bytes(build_epoch_1_document(network, statement)).decode(),
         "note": note.text(),
-        "verifier_keys": [NoteKey(origin, key).vkey() for key in members.vote_keys.values()],
-        "witness_key": witness.vkey(),
-        "cosigned_message": seen,
-        "cosigned_note": Note(head, (*note.lines, line)).text(),
+        "verifier_keys": [NoteKey(origin, key).to_vkey() for key in members.vote_keys.values()],
+        "witness_key": witness.to_vkey(),
+        "cosigned_message": cosigned_message,
+        "cosigned_note": SignedNote(head, (*note.lines, line)).text(),
         "consistency": {
-            "sizes": [OLDER, SIZE],
-            "roots": [log.root(OLDER), log.root()],
-            "proof": list(log.consistency(OLDER, SIZE)),
+            "sizes": [OLDER_SIZE, SIZE],
+            "roots": [log.root(OLDER_SIZE), log.root()],
+            "proof": list(log.consistency_proof(OLDER_SIZE, SIZE)),
         },
-        "tiles": {tile.path: sha256(tile.content(log, links)).digest() for tile in tiles_of(SIZE)},
-        "refused": _refused(network, statement, good),
+        "tiles": {
+            tile.path: sha256(tile.build_content(log, links)).digest() for tile in iter_tiles(SIZE)
+        },
+        "refused": _build_invalid_vectors(network, statement, valid_checkpoint),
     }
 
 
-def _refused(network: Network, statement: Statement, good: Checkpoint) -> dict[str, Any]:
+def _build_invalid_vectors(
+    network: ExampleNetwork, statement: Statement, valid_checkpoint: Checkpoint
+) -> dict[str, Any]:
     """Return well-formed checkpoint documents with one defect each, and the Python verifier's
     message for each.
     """
-    wrong = {
-        "two of four signed": signed(network, statement, (0, 1)),
+    invalid_checkpoints = {
+        "two of four signed": build_signed_checkpoint(network, statement, (0, 1)),
         "two signed and three are claimed": replace(
-            signed(network, statement, (0, 1)), signers=good.signers
+            build_signed_checkpoint(network, statement, (0, 1)), signers=valid_checkpoint.signers
         ),
         "others signed than are claimed": replace(
-            signed(network, statement, (0, 1, 2)), signers=good.signers
+            build_signed_checkpoint(network, statement, (0, 1, 2)), signers=valid_checkpoint.signers
         ),
         "one member counts twice": replace(
-            signed(network, statement, (0, 0, 1)), signers=good.signers
+            build_signed_checkpoint(network, statement, (0, 0, 1)), signers=valid_checkpoint.signers
         ),
-        "a bit is nobody's": replace(good, signers=bytes(7) + bytes([0b11011])),
-        "another height": replace(good, statement=replace(statement, height=SIZE)),
-        "another root": replace(good, statement=replace(statement, history_root=bytes(32))),
-        "another epoch": replace(good, statement=replace(statement, epoch=1)),
-        "the identity as a signature": replace(good, signature=b"\xc0" + bytes(95)),
-        "another spelling of the identity": replace(good, signature=b"\xff" * 96),
-        "a point outside the subgroup": replace(good, signature=outside()),
+        "a bit is nobody's": replace(valid_checkpoint, signers=bytes(7) + bytes([0b11011])),
+        "another height": replace(valid_checkpoint, statement=replace(statement, height=SIZE)),
+        "another root": replace(
+            valid_checkpoint, statement=replace(statement, history_root=bytes(32))
+        ),
+        "another epoch": replace(valid_checkpoint, statement=replace(statement, epoch=1)),
+        "the identity as a signature": replace(valid_checkpoint, signature=b"\xc0" + bytes(95)),
+        "another spelling of the identity": replace(valid_checkpoint, signature=b"\xff" * 96),
+        "a point outside the subgroup": replace(
+            valid_checkpoint, signature=find_point_outside_subgroup()
+        ),
     }
-    told = {}
-    for name, checkpoint in wrong.items():
+    vectors = {}
+    for name, checkpoint in invalid_checkpoints.items():
         document = CheckpointDocument(FORMAT, 1, checkpoint)
-        failed = verify_checkpoint(document, network.genesis).failed
-        sentence = present(failed, "a false checkpoint verifies").sentence
-        told[name] = {"file": document_to_bytes(document).decode(), "why": sentence}
-    return told
+        failed_check = verify_checkpoint(document, network.genesis).failed
+        message = require_present(failed_check, "a false checkpoint verifies").sentence
+        vectors[name] = {"file": document_to_bytes(document).decode(), "why": message}
+    return vectors
 
 
-def outside() -> bytes:
+def find_point_outside_subgroup() -> bytes:
     """Return the first point, by x coordinate, that is on the curve over the extension field but
     not in the subgroup G2. Wycheproof has similar test points.
     """

@@ -63,48 +63,48 @@ from tallystick.network.wire.transactions import (
     TwoAbove,
     Witness,
 )
-from tallystick.network.wire.transactions.codec import body_id, encode, kind_of
+from tallystick.network.wire.transactions.codec import body_id, encode, kind_number
 from tallystick.network.wire.vote_signing import Phase, ready_message
 
 CREATED_MS = 1_700_000_000_000
 LANE, EPOCH, VIEW, HEIGHT = 0, Epoch(0), View(0), Height(1)
 
 
-def spend_key(byte: int) -> PrivateKey:
+def make_spend_key(byte: int) -> PrivateKey:
     """Return the secp256k1 key whose secret is `byte` repeated 32 times."""
     return PrivateKey(bytes([byte]) * 32)
 
 
-def witness_of(secret: int, digest: bytes) -> Witness:
+def sign_digest(secret: int, digest: bytes) -> Witness:
     """Sign `digest` with `spend_key(secret)`, and return the signature with its public key."""
-    key = spend_key(secret)
+    key = make_spend_key(secret)
     signature = key.sign_recoverable(digest, hasher=None)[:64]
     return Witness(SUITE_SECP256K1_EIP712, key.public_key.format(), signature)
 
 
-def vote_key(byte: int) -> Ed25519PrivateKey:
+def make_vote_key(byte: int) -> Ed25519PrivateKey:
     """Return the Ed25519 key whose seed is `byte` repeated 32 times."""
     return Ed25519PrivateKey.from_private_bytes(bytes([byte]) * 32)
 
 
-def member_entry(number: int, participant: ParticipantId, name: str) -> MemberEntry:
+def make_member_entry(number: int, participant: ParticipantId, name: str) -> MemberEntry:
     """Return the entry for validator `number`, whose vote key is `vote_key(0x10 + number)`."""
-    key = vote_key(0x10 + number).public_key().public_bytes_raw()
+    key = make_vote_key(0x10 + number).public_key().public_bytes_raw()
     return MemberEntry(NodeId(number), name, participant, key, sha256(bytes([number])).digest())
 
 
-def checkpoint_key(number: int) -> bls.SecretKey:
+def make_checkpoint_key(number: int) -> bls.SecretKey:
     """Return a validator's BLS checkpoint key, whose secret is the byte 0x20 + (`number` mod 64)
     repeated 32 times.
     """
     return bls.SecretKey(bytes([0x20 + number % 64]) * 32)
 
 
-def checkpoint_entry(number: int) -> CheckpointKey:
+def make_checkpoint_entry(number: int) -> CheckpointKey:
     """Return a validator's public checkpoint key and proof of possession, as registered at genesis
     or later.
     """
-    key = checkpoint_key(number)
+    key = make_checkpoint_key(number)
     return CheckpointKey(NodeId(number), key.public_key, key.prove_possession())
 
 
@@ -116,7 +116,7 @@ def example_genesis() -> Genesis:
         ParticipantEntry(
             ParticipantId(number),
             name,
-            tuple(sorted(spend_key(byte).public_key.format() for byte in secrets)),
+            tuple(sorted(make_spend_key(byte).public_key.format() for byte in secrets)),
             len(secrets),
             bytes([number]) * 16,
         )
@@ -127,7 +127,8 @@ def example_genesis() -> Genesis:
         )
     )
     members = tuple(
-        member_entry(number, ParticipantId(1 + number % 3), f"node-{number}") for number in range(4)
+        make_member_entry(number, ParticipantId(1 + number % 3), f"node-{number}")
+        for number in range(4)
     )
     return Genesis(
         1,
@@ -142,14 +143,14 @@ def example_genesis() -> Genesis:
         (RuleEntry(1, 1, "USD", 0, 100_000), RuleEntry(4, 1, "USD", 0, 5 * 10**8)),
         ParticipantId(1),
         (SpareEntry(NodeId(101), ParticipantId(2)),),
-        tuple(checkpoint_entry(number) for number in range(4)),
+        tuple(make_checkpoint_entry(number) for number in range(4)),
     )
 
 
 T = TypeVar("T", bound=Transaction)
 
 
-class Network:
+class ExampleNetwork:
     """A genesis document and the values derived from it: hash, chain id and EIP-712 domain."""
 
     def __init__(self, genesis: Genesis | None = None) -> None:
@@ -162,29 +163,31 @@ class Network:
     def account(self, participant: int, serial: int = 0) -> AccountId:
         return account_id(self.chain, ParticipantId(participant), serial)
 
-    def signed(self, transaction: T, *secrets: int) -> T:
+    def sign(self, transaction: T, *secrets: int) -> T:
         """Return `transaction` with one signature for each secret, sorted by key."""
         digest = self.digester.digest(transaction)
-        witnesses = [witness_of(secret, digest) for secret in secrets]
-        return replace(transaction, witnesses=tuple(sorted(witnesses, key=lambda each: each.key)))
+        witnesses = [sign_digest(secret, digest) for secret in secrets]
+        return replace(
+            transaction, witnesses=tuple(sorted(witnesses, key=lambda witness: witness.key))
+        )
 
 
-def example_transactions(network: Network) -> list[Transaction]:
+def example_transactions(network: ExampleNetwork) -> list[Transaction]:
     """Return one transaction of each kind. Bank A signs with two keys, and the central bank with
     one.
     """
     return [
         *example_payments(network),
-        *example_changes(network),
-        example_rotation(network),
-        example_raise(network),
-        example_decision(network),
+        *example_validator_changes(network),
+        example_key_rotation(network),
+        example_protocol_upgrade(network),
+        example_governance_change(network),
         example_payment(network),
-        *example_decisions(network),
+        *example_review_transactions(network),
     ]
 
 
-def common_fields(network: Network, participant: int, number: int) -> dict[str, Any]:
+def common_fields(network: ExampleNetwork, participant: int, number: int) -> dict[str, Any]:
     """Return the fields that every transaction kind has."""
     return {
         "chain": network.chain,
@@ -195,7 +198,7 @@ def common_fields(network: Network, participant: int, number: int) -> dict[str, 
     }
 
 
-def example_changes(network: Network) -> list[Transaction]:
+def example_validator_changes(network: ExampleNetwork) -> list[Transaction]:
     """Return two validator set changes: the governor replaces validator 3 with validator 4, and
     bank A replaces validator 1 with its spare id 101.
     """
@@ -203,24 +206,24 @@ def example_changes(network: Network) -> list[Transaction]:
         **common_fields(network, 1, 0xA4),
         payload_root=bytes(32),
         leaving=(NodeId(3),),
-        joining=(member_entry(4, ParticipantId(3), "node-4"),),
+        joining=(make_member_entry(4, ParticipantId(3), "node-4"),),
         spares=(SpareEntry(NodeId(104), ParticipantId(3)),),
-        checkpoint_keys=(checkpoint_entry(4),),
+        checkpoint_keys=(make_checkpoint_entry(4),),
     )
-    new = member_entry(101, ParticipantId(2), "node-1")
+    spare_entry = make_member_entry(101, ParticipantId(2), "node-1")
     activation = ActivateSpare(
         **common_fields(network, 2, 0xA5),
         payload_root=bytes(32),
         member=NodeId(1),
-        spare=new.id,
-        vote_key=new.vote_key,
-        tls_key_hash=new.tls_key_hash,
-        checkpoint_keys=(checkpoint_entry(101),),
+        spare=spare_entry.id,
+        vote_key=spare_entry.vote_key,
+        tls_key_hash=spare_entry.tls_key_hash,
+        checkpoint_keys=(make_checkpoint_entry(101),),
     )
-    return [network.signed(change, 1), network.signed(activation, 2, 9)]
+    return [network.sign(change, 1), network.sign(activation, 2, 9)]
 
 
-def example_rotation(network: Network) -> Transaction:
+def example_key_rotation(network: ExampleNetwork) -> Transaction:
     """Return a transaction in which bank A's root account replaces the keys of the example
     account.
     """
@@ -228,36 +231,38 @@ def example_rotation(network: Network) -> Transaction:
         **common_fields(network, 2, 0xA6),
         payload_root=bytes(32),
         holder=network.account(2, 1),
-        keys=(spend_key(0x24).public_key.format(),),
+        keys=(make_spend_key(0x24).public_key.format(),),
         threshold=1,
     )
-    return network.signed(rotation, 2, 9)
+    return network.sign(rotation, 2, 9)
 
 
-def example_raise(network: Network) -> Transaction:
+def example_protocol_upgrade(network: ExampleNetwork) -> Transaction:
     """Return an upgrade to protocol level 2, with readiness signatures from all four validators.
     Its `meaning` hash is an arbitrary example value.
     """
-    meaning, until_ms = b"\x77" * 32, CREATED_MS + 3_600_000
-    ready = [
+    level_hash, until_ms = b"\x77" * 32, CREATED_MS + 3_600_000
+    readiness = [
         Ready(
             NodeId(number),
             until_ms,
-            vote_key(0x10 + number).sign(ready_message(network.chain, LANE, 2, meaning, until_ms)),
+            make_vote_key(0x10 + number).sign(
+                ready_message(network.chain, LANE, 2, level_hash, until_ms)
+            ),
         )
         for number in range(4)
     ]
-    raises = RaiseLevel(
+    upgrade = RaiseLevel(
         **common_fields(network, 1, 0xA7),
         payload_root=bytes(32),
         level=2,
-        meaning=meaning,
-        ready=tuple(ready),
+        meaning=level_hash,
+        ready=tuple(readiness),
     )
-    return network.signed(raises, 1)
+    return network.sign(upgrade, 1)
 
 
-def example_decision(network: Network) -> Transaction:
+def example_governance_change(network: ExampleNetwork) -> Transaction:
     """Return a governance change that lowers a limit, changes an account's tier, adds an asset with
     its limits, and names a successor.
     """
@@ -274,12 +279,12 @@ def example_decision(network: Network) -> Transaction:
         assets=(NewAsset("GBP", 1, 10**15),),
         roles=(NewRole("successor", network.account(3), 30 * 86_400_000, bytes(32)),),
     )
-    return network.signed(change, 1)
+    return network.sign(change, 1)
 
 
-def example_payment(network: Network) -> Payment:
+def example_payment(network: ExampleNetwork) -> Payment:
     """Return a payment from bank A that pays a payment request and may be held for one day."""
-    draft = Payment(
+    unsigned = Payment(
         **(common_fields(network, 2, 0xA9) | {"valid_until_ms": CREATED_MS + 86_400_000}),
         payload_root=b"\xb0" * 32,
         creditor=network.account(3),
@@ -288,51 +293,53 @@ def example_payment(network: Network) -> Payment:
         priority=Priority.HIGH,
         request=b"\xc0" * 32,
     )
-    return network.signed(draft, 2, 9)
+    return network.sign(unsigned, 2, 9)
 
 
-def example_decisions(network: Network) -> list[Transaction]:
+def example_review_transactions(network: ExampleNetwork) -> list[Transaction]:
     """Return the review transactions for the example payment: bank A's release, the central bank's
     fraud score, and bank A's appointment of a reviewer.
     """
-    asked = example_payment(network)
-    payment = network.digester.digest(asked)
-    scored = Attest(
-        **(common_fields(network, 1, 0) | {"id": PaymentId(payment)}),
+    payment = example_payment(network)
+    payment_digest = network.digester.digest(payment)
+    score = Attest(
+        **(common_fields(network, 1, 0) | {"id": PaymentId(payment_digest)}),
         payload_root=bytes(32),
         subject=Subject.SCORE,
         value=120,
         basis=b"\xba" * 32,
     )
-    named = Appoint(
+    appointment = Appoint(
         **common_fields(network, 2, 0xAC),
         payload_root=bytes(32),
         deciders=(network.account(2, 1),),
         two_above=(TwoAbove("USD", 100_000_000),),
         replaces=bytes(32),
     )
-    let_go = Decide(
+    release = Decide(
         **common_fields(network, 2, 0xAA),
         payload_root=bytes(32),
-        payment=payment,
-        creditor=asked.creditor,
-        asset=asked.asset,
-        amount_minor=asked.amount_minor,
+        payment=payment_digest,
+        creditor=payment.creditor,
+        asset=payment.asset,
+        amount_minor=payment.amount_minor,
         verdict=Ruling.LET_GO,
     )
-    return [network.signed(let_go, 2, 9), network.signed(scored, 1), network.signed(named, 2, 9)]
+    return [network.sign(release, 2, 9), network.sign(score, 1), network.sign(appointment, 2, 9)]
 
 
-def members_of_epoch_1(network: Network) -> EpochMembers:
+def example_epoch_1_members(network: ExampleNetwork) -> EpochMembers:
     """Return the validator set after bank A has activated its spare."""
-    new = member_entry(101, ParticipantId(2), "node-1")
-    members = (*(each for each in network.genesis.members if each.id != 1), new)
-    return EpochMembers(1, members, tuple(checkpoint_key(each.id).public_key for each in members))
+    spare_entry = make_member_entry(101, ParticipantId(2), "node-1")
+    members = (*(member for member in network.genesis.members if member.id != 1), spare_entry)
+    return EpochMembers(
+        1, members, tuple(make_checkpoint_key(member.id).public_key for member in members)
+    )
 
 
-def example_payments(network: Network) -> list[Transaction]:
+def example_payments(network: ExampleNetwork) -> list[Transaction]:
     """Return an account opening, an issuance and a transfer."""
-    keys = tuple(sorted(spend_key(byte).public_key.format() for byte in (0x21, 0x22, 0x23)))
+    keys = tuple(sorted(make_spend_key(byte).public_key.format() for byte in (0x21, 0x22, 0x23)))
     seed = b"\x5e" * 16
     opening = OpenAccount(
         **common_fields(network, 2, 0xA1),
@@ -357,29 +364,33 @@ def example_payments(network: Network) -> list[Transaction]:
         amount_minor=125_075,
         settle_by_ms=CREATED_MS + 30_000,
     )
-    return [network.signed(opening, 2, 9), network.signed(issue, 1), network.signed(payment, 2, 9)]
+    return [network.sign(opening, 2, 9), network.sign(issue, 1), network.sign(payment, 2, 9)]
 
 
-def commit_certificate(
-    network: Network, header: Header, link: Link, signers: Sequence[int] = (0, 2, 3)
+def make_commit_certificate(
+    network: ExampleNetwork, header: Header, link: Link, signers: Sequence[int] = (0, 2, 3)
 ) -> Certificate:
     """Return a quorum certificate with the COMMIT votes of `signers` in the header's epoch."""
-    height, parent, epoch = Height(header.height), Link(header.parent_link), Epoch(header.epoch)
+    height, parent_link, epoch = (
+        Height(header.height),
+        Link(header.parent_link),
+        Epoch(header.epoch),
+    )
     message = vote_signing.vote_message(
-        network.chain, LANE, epoch, VIEW, height, Phase.COMMIT, link, parent
+        network.chain, LANE, epoch, VIEW, height, Phase.COMMIT, link, parent_link
     )
     votes = tuple(
-        CertVote(NodeId(number), vote_key(0x10 + number).sign(message)) for number in signers
+        CertVote(NodeId(number), make_vote_key(0x10 + number).sign(message)) for number in signers
     )
-    return Certificate(Phase.COMMIT, epoch, VIEW, height, link, parent, votes)
+    return Certificate(Phase.COMMIT, epoch, VIEW, height, link, parent_link, votes)
 
 
-def example_outcomes(network: Network, transactions: Sequence[Transaction]) -> list[Outcome]:
-    opened = network.account(2, 1)
-    over = Finding(1, 1, 3, 125_075, 100_000, 100_000)
+def example_outcomes(network: ExampleNetwork, transactions: Sequence[Transaction]) -> list[Outcome]:
+    opened_account = network.account(2, 1)
+    over_limit_finding = Finding(1, 1, 3, 125_075, 100_000, 100_000)
     outcomes = []
     for index, transaction in enumerate(transactions):
-        rejected = isinstance(transaction, Transfer)
+        is_rejected = isinstance(transaction, Transfer)
         outcomes.append(
             Outcome(
                 version=1,
@@ -389,14 +400,14 @@ def example_outcomes(network: Network, transactions: Sequence[Transaction]) -> l
                 cause=0,
                 body_id=body_id(encode(transaction)),
                 digest=network.digester.digest(transaction),
-                kind=kind_of(transaction),
+                kind=kind_number(transaction),
                 account=transaction.account,
                 id=transaction.id,
-                status=2 if rejected else 1,
+                status=2 if is_rejected else 1,
                 final=True,
-                reason=120 if rejected else 0,
-                findings=(over,) if rejected else (),
-                opened=opened if isinstance(transaction, OpenAccount) else b"",
+                reason=120 if is_rejected else 0,
+                findings=(over_limit_finding,) if is_rejected else (),
+                opened=opened_account if isinstance(transaction, OpenAccount) else b"",
             )
         )
     return outcomes

@@ -40,8 +40,8 @@ from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.proofs.state_proof import EMPTY_ROOT
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
 from tallystick.network.proofs.verifier import Verifier
-from tallystick.network.wire.blocks import Header, Result, genesis_link, link_of
-from tallystick.network.wire.errors import invariant, present
+from tallystick.network.wire.blocks import Header, Result, compute_link, genesis_link
+from tallystick.network.wire.errors import invariant, require_present
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import body_id, encode
@@ -49,12 +49,12 @@ from vectors.examples import (
     EPOCH,
     HEIGHT,
     LANE,
-    Network,
-    commit_certificate,
+    ExampleNetwork,
     example_payments,
+    make_commit_certificate,
 )
 
-FILLERS = 60
+FILLER_COUNT = 60
 """The number of filler records in the state, in addition to those that are proven."""
 
 
@@ -63,11 +63,11 @@ class ClosedWindowState:
 
     def __init__(
         self,
-        network: Network,
+        network: ExampleNetwork,
         entries: Sequence[bytes],
         start_ms: int,
         oldest_ms: int,
-        fillers: int = FILLERS,
+        filler_count: int = FILLER_COUNT,
     ) -> None:
         self.network = network
         self.entries = sorted(entries)
@@ -78,14 +78,14 @@ class ClosedWindowState:
         records = {WINDOWS_KEY: WINDOWS_MARK.encode(self.mark)}
         if self.window is not None:
             records[window_key(start_ms)] = CLOSED_WINDOW.encode(self.window)
-        records |= {bytes([number]): b"" for number in range(fillers)}
+        records |= {bytes([number]): b"" for number in range(filler_count)}
         self.state = StateMap()
         self.state.load(
             sorted((sha256(key).digest(), state_leaf(key, value)) for key, value in records.items())
         )
-        self.block = certified(network, self.state.root, oldest_ms)
+        self.block = make_block_proof(network, self.state.root, oldest_ms)
 
-    def neighbour(self, index: int) -> Neighbour | None:
+    def get_neighbour(self, index: int) -> Neighbour | None:
         """Return the entry at `index` with its Merkle path, or None if the index is out of
         range.
         """
@@ -93,68 +93,70 @@ class ClosedWindowState:
             return None
         return Neighbour(index, self.entries[index], self.tree.path(index))
 
-    def absence(self, transaction: Transaction) -> Absence:
+    def prove_absence(self, transaction: Transaction) -> Absence:
         """Return the non-inclusion proof that a node would produce for `transaction`."""
         digest = self.network.digester.digest(transaction)
-        place = lowest_authorized_entry(transaction.account, transaction.id, digest)
-        at = bisect_left(self.entries, place)
+        search_key = lowest_authorized_entry(transaction.account, transaction.id, digest)
+        index = bisect_left(self.entries, search_key)
         key_hashes = (sha256(WINDOWS_KEY).digest(), sha256(window_key(self.start_ms)).digest())
-        mark_proof, window_proof = (self.state.prove(each) for each in key_hashes)
-        before, after = self.neighbour(at - 1), self.neighbour(at)
+        mark_proof, window_proof = (self.state.prove(key_hash) for key_hash in key_hashes)
+        before, after = self.get_neighbour(index - 1), self.get_neighbour(index)
         proof = AbsenceProof(
             self.mark, mark_proof, self.window, window_proof, before, after, self.block
         )
         return Absence(1, encode(replace(transaction, witnesses=())), digest, proof)
 
 
-def certified(network: Network, state_root: bytes, time_ms: int) -> BlockProof:
+def make_block_proof(network: ExampleNetwork, state_root: bytes, time_ms: int) -> BlockProof:
     """Return a proof for an empty block at height 1 with the given state root."""
-    parent = genesis_link(network.hash, EMPTY_ROOT)
-    history, empty = Log([leaf_hash(parent)]).root(), Tree([]).root
-    header = Header(1, network.chain, LANE, EPOCH, HEIGHT, parent, history, time_ms, 0, empty)
-    result = Result(state_root, empty)
-    certificate = commit_certificate(network, header, link_of(header, result))
+    parent_link = genesis_link(network.hash, EMPTY_ROOT)
+    history_root, empty_root = Log([leaf_hash(parent_link)]).root(), Tree([]).root
+    header = Header(
+        1, network.chain, LANE, EPOCH, HEIGHT, parent_link, history_root, time_ms, 0, empty_root
+    )
+    result = Result(state_root, empty_root)
+    certificate = make_commit_certificate(network, header, compute_link(header, result))
     return BlockProof(header, result, certificate)
 
 
-def lost_transfer(network: Network) -> Transaction:
+def lost_transfer(network: ExampleNetwork) -> Transaction:
     """Return the signed example transfer. Non-inclusion proofs contain it without its
     signatures.
     """
     return example_payments(network)[2]
 
 
-def example_entries(network: Network) -> list[bytes]:
+def example_entries(network: ExampleNetwork) -> list[bytes]:
     """Return five window entries: two that sort before the transfer, including a copy signed by an
     unrelated key, and three that sort after it.
     """
-    lost = lost_transfer(network)
-    digest = network.digester.digest(lost)
-    copy = body_id(encode(network.signed(lost, 0x44)))
-    own = lost.account + lost.id + digest + BYTES_ONLY + copy
-    others = [
+    transfer = lost_transfer(network)
+    digest = network.digester.digest(transfer)
+    foreign_copy_id = body_id(encode(network.sign(transfer, 0x44)))
+    copy_entry = transfer.account + transfer.id + digest + BYTES_ONLY + foreign_copy_id
+    other_entries = [
         bytes([byte]) * 20 + bytes([byte]) * 32 + bytes([byte]) * 32 + TOOK_ID + bytes([byte]) * 32
         for byte in (0x00, 0xFD, 0xFE, 0xFF)
     ]
-    return [own, *others]
+    return [copy_entry, *other_entries]
 
 
-def shown_of(
-    network: Network, entries: Sequence[bytes], fillers: int = FILLERS
+def make_closed_window_state(
+    network: ExampleNetwork, entries: Sequence[bytes], filler_count: int = FILLER_COUNT
 ) -> ClosedWindowState:
     """Return a state in which the window of the transfer's deadline contains `entries` and has just
     closed.
     """
     window_ms = network.genesis.parameters.window_ms
     start_ms = window_start(lost_transfer(network).valid_until_ms, window_ms)
-    return ClosedWindowState(network, entries, start_ms, start_ms + window_ms, fillers)
+    return ClosedWindowState(network, entries, start_ms, start_ms + window_ms, filler_count)
 
 
-def example_absences(network: Network) -> dict[str, Absence]:
+def build_valid_absences(network: ExampleNetwork) -> dict[str, Absence]:
     """Return one valid non-inclusion proof for each position that the missing entry can have in its
     window.
     """
-    lost, entries = lost_transfer(network), sorted(example_entries(network))
+    transfer, entries = lost_transfer(network), sorted(example_entries(network))
     windows = {
         "between": entries,
         "first": entries[2:],
@@ -162,87 +164,94 @@ def example_absences(network: Network) -> dict[str, Absence]:
         "alone": entries[:1],
         "empty": [],
     }
-    return {name: shown_of(network, held).absence(lost) for name, held in windows.items()}
+    return {
+        name: make_closed_window_state(network, window_entries).prove_absence(transfer)
+        for name, window_entries in windows.items()
+    }
 
 
-def false_absences(network: Network) -> dict[str, tuple[str, Absence]]:
+def build_invalid_absences(network: ExampleNetwork) -> dict[str, tuple[str, Absence]]:
     """Return invalid non-inclusion proofs, each with the verification step that must fail."""
-    lost, entries = lost_transfer(network), sorted(example_entries(network))
-    shown, true = shown_of(network, entries), example_absences(network)
-    between, empty = true["between"], true["empty"]
-    below, above = (
-        present(each, "no neighbour") for each in (between.proof.before, between.proof.after)
+    transfer, entries = lost_transfer(network), sorted(example_entries(network))
+    state, valid = make_closed_window_state(network, entries), build_valid_absences(network)
+    between, empty = valid["between"], valid["empty"]
+    lower_neighbour, upper_neighbour = (
+        require_present(neighbour, "no neighbour")
+        for neighbour in (between.proof.before, between.proof.after)
     )
-    window = present(between.proof.window, "no window")
-    own = entries[1][:84] + TOOK_ID + body_id(encode(lost))
-    held = shown_of(network, [*entries, own])
-    ordered, at = held.absence(lost), sorted([*entries, own]).index(own)
-    later_ms = shown.start_ms + network.genesis.parameters.window_ms
-    other = replace(lost, valid_until_ms=later_ms)
+    window = require_present(between.proof.window, "no window")
+    transfer_entry = entries[1][:84] + TOOK_ID + body_id(encode(transfer))
+    state_with_transfer = make_closed_window_state(network, [*entries, transfer_entry])
+    false_absence, index = (
+        state_with_transfer.prove_absence(transfer),
+        sorted([*entries, transfer_entry]).index(transfer_entry),
+    )
+    later_ms = state.start_ms + network.genesis.parameters.window_ms
+    later_transfer = replace(transfer, valid_until_ms=later_ms)
 
-    def with_proof(absence: Absence, **changes: Any) -> Absence:
+    def with_proof_changes(absence: Absence, **changes: Any) -> Absence:
         return replace(absence, proof=replace(absence.proof, **changes))
 
     return {
         "a gap between the neighbours": (
-            "absent", with_proof(ordered, before=held.neighbour(at - 1), after=held.neighbour(at + 1))
+            "absent", with_proof_changes(false_absence, before=state_with_transfer.get_neighbour(index - 1), after=state_with_transfer.get_neighbour(index + 1))
         ),
-        "the entry itself as a neighbour": ("absent", ordered),
+        "the entry itself as a neighbour": ("absent", false_absence),
         "neighbours swapped": (
             "absent",
-            with_proof(between, before=between.proof.after, after=between.proof.before),
+            with_proof_changes(between, before=between.proof.after, after=between.proof.before),
         ),
-        "the upper neighbour left out": ("absent", with_proof(between, after=None)),
-        "the lower neighbour left out": ("absent", with_proof(between, before=None)),
+        "the upper neighbour left out": ("absent", with_proof_changes(between, after=None)),
+        "the lower neighbour left out": ("absent", with_proof_changes(between, before=None)),
         "no neighbours of a window that has entries": (
-            "absent", with_proof(between, before=None, after=None)
+            "absent", with_proof_changes(between, before=None, after=None)
         ),
         "neighbours of a window that has none": (
-            "absent", with_proof(empty, before=between.proof.before)
+            "absent", with_proof_changes(empty, before=between.proof.before)
         ),
         "an index that is not the neighbour's": (
             "absent",
-            with_proof(
+            with_proof_changes(
                 between,
-                before=replace(below, index=0),
-                after=replace(above, index=1),
+                before=replace(lower_neighbour, index=0),
+                after=replace(upper_neighbour, index=1),
             ),
         ),
         "a record that is said not to be there": (
-            "window", with_proof(between, window=None, before=None, after=None)
+            "window", with_proof_changes(between, window=None, before=None, after=None)
         ),
         "another window's record": (
-            "window", with_proof(between, window=ClosedWindow(1, window.root))
+            "window", with_proof_changes(between, window=ClosedWindow(1, window.root))
         ),
-        "a window that is not closed yet": ("closed", shown.absence(other)),
+        "a window that is not closed yet": ("closed", state.prove_absence(later_transfer)),
         "another mark": (
-            "closed", with_proof(between, mark=replace(between.proof.mark, oldest_ms=2 * later_ms))
+            "closed", with_proof_changes(between, mark=replace(between.proof.mark, oldest_ms=2 * later_ms))
         ),
         "the deadline of another transaction": (
-            "identity", replace(between, transaction=encode(replace(other, witnesses=())))
+            "identity", replace(between, transaction=encode(replace(later_transfer, witnesses=())))
         ),
-        "a transaction with its signatures": ("transaction", replace(between, transaction=encode(lost))),
+        "a transaction with its signatures": ("transaction", replace(between, transaction=encode(transfer))),
         "a version that is not known": ("transaction", replace(between, version=2)),
     }  # fmt: skip
 
 
-def absence_vectors(network: Network) -> dict[str, Any]:
+def build_absence_vectors(network: ExampleNetwork) -> dict[str, Any]:
     """Return the encoded non-inclusion proof vectors, and one proof as a JSON file."""
     verifier = Verifier(network.genesis)
-    true, false = example_absences(network), false_absences(network)
-    for name, absence in true.items():
+    valid, invalid = build_valid_absences(network), build_invalid_absences(network)
+    for name, absence in valid.items():
         invariant(check_absence(verifier, absence).ok, "an example does not verify", name=name)
     entries = sorted(example_entries(network))
     return {
         "entries": entries,
         "place": lowest_authorized_entry(entries[1][:20], entries[1][20:52], entries[1][52:84]),
-        "window_key": window_key(shown_of(network, entries).start_ms),
+        "window_key": window_key(make_closed_window_state(network, entries).start_ms),
         "window": CLOSED_WINDOW.encode(ClosedWindow(len(entries), Tree(leaf_hashes(entries)).root)),
-        "mark": WINDOWS_MARK.encode(true["between"].proof.mark),
-        "verified": {name: ABSENCE.encode(absence) for name, absence in true.items()},
+        "mark": WINDOWS_MARK.encode(valid["between"].proof.mark),
+        "verified": {name: ABSENCE.encode(absence) for name, absence in valid.items()},
         "refused": {
             name: {"step": step, "absence": ABSENCE.encode(absence)}
-            for name, (step, absence) in false.items()
+            for name, (step, absence) in invalid.items()
         },
-        "file": absence_to_bytes(true["between"]).decode(),
+        "file": absence_to_bytes(valid["between"]).decode(),
     }

@@ -29,150 +29,175 @@ from tallystick.network.proofs.receipts import (
     Outcome2,
     Receipt2,
     Status,
-    without_findings,
+    strip_findings,
 )
-from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.transactions import MovesMoney, Transaction
 from tallystick.network.wire.transactions.codec import body_id, encode
 from vectors.examples import CREATED_MS, example_payment, example_payments
-from vectors.receipts import FILLER, U63_MAX, Example, ReceiptBuilder
+from vectors.receipts import FILLER, U63_MAX, ReceiptBuilder, ReceiptExample
 
 SEED: Final = b"\x02" * 16
 """The seed of bank A's root account in the genesis document."""
-ALLOWED: Final = (
+ALLOW_FINDINGS: Final = (
     Finding2(1, 1, 0, Unit.MINOR, 0, 125_075, 500_000, 374_925),
     Finding2(4, 1, 0, Unit.MINOR, DAY_S, 225_075, 5_000_000, 4_774_925),
 )
-OVER: Final = (ALLOWED[0], Finding2(4, 1, 2, Unit.MINOR, DAY_S, 6_000_000, 5_000_000, 0))
-MANY: Final = (
+OVER_LIMIT_FINDINGS: Final = (
+    ALLOW_FINDINGS[0],
+    Finding2(4, 1, 2, Unit.MINOR, DAY_S, 6_000_000, 5_000_000, 0),
+)
+MIXED_FINDINGS: Final = (
     Finding2(7, 2, 1, Unit.COUNT, 3_600, 11, 10, 0),
     Finding2(28, 1, 0, Unit.BASIS_POINTS, 0, 120, 9_000, 8_880),
     Finding2(31, 1, 0, Unit.SECONDS, EVER_S, 86_400, 0, 0),
     Finding2(999, U63_MAX, 1, Unit.COUNT, EVER_S, U63_MAX, U63_MAX, U63_MAX),
 )
-WAITS: Final[dict[str, Any]] = {"status": Status.QUEUED, "final": False, "reason": 105}
+QUEUED: Final[dict[str, Any]] = {"status": Status.QUEUED, "final": False, "reason": 105}
 HELD: Final[dict[str, Any]] = {"status": Status.HELD, "final": False, "reason": 121}
 ON_TIME: Final[dict[str, Any]] = {"time_ms": CREATED_MS + 1_000}
 A_DAY_LATER: Final[dict[str, Any]] = {"time_ms": CREATED_MS + 86_400_000}
 
 
-def shown(
-    make: ReceiptBuilder, transaction: Transaction, findings: tuple[Finding2, ...]
+def make_shown_findings(
+    builder: ReceiptBuilder, transaction: Transaction, findings: tuple[Finding2, ...]
 ) -> ShownFindings:
     """Return `findings` with the blinding value that the ledger would use."""
-    (blind,) = blinds_for([SEED + make.network.digester.digest(transaction)])
+    (blind,) = blinds_for([SEED + builder.network.digester.digest(transaction)])
     return ShownFindings(1, blind, findings)
 
 
-def receipt2(
+def make_receipt_v2(
     make: ReceiptBuilder,
     transaction: Transaction,
     findings: tuple[Finding2, ...] = (),
     header: dict[str, Any] | None = None,
-    **said: Any,
+    **outcome_fields: Any,
 ) -> Receipt2:
     """Return a version 2 receipt. If the outcome's cause is not the transaction itself, the block
     contains only the outcome.
     """
-    opening = shown(make, transaction, findings) if findings else None
-    first = make.outcome(transaction)
-    settled = said.get("status", Status.SETTLED) == Status.SETTLED
-    moved = (transaction.amount_minor,) if settled and isinstance(transaction, MovesMoney) else ()
-    hashed = b"" if opening is None else commitments_to([SHOWN_FINDINGS.encode(opening)])[0]
-    fields = {name: getattr(first, name) for name in first.__struct_fields__}
-    fields |= {"version": 2, "moved_minor": moved, "findings_hash": hashed} | said
-    return sealed(make, encode(transaction), Outcome2(**fields), header, opening)
+    shown_findings = make_shown_findings(make, transaction, findings) if findings else None
+    v1_outcome = make.outcome(transaction)
+    is_settled = outcome_fields.get("status", Status.SETTLED) == Status.SETTLED
+    moved_minor = (
+        (transaction.amount_minor,) if is_settled and isinstance(transaction, MovesMoney) else ()
+    )
+    findings_hash = (
+        b""
+        if shown_findings is None
+        else commitments_to([SHOWN_FINDINGS.encode(shown_findings)])[0]
+    )
+    fields = {name: getattr(v1_outcome, name) for name in v1_outcome.__struct_fields__}
+    fields |= {
+        "version": 2,
+        "moved_minor": moved_minor,
+        "findings_hash": findings_hash,
+    } | outcome_fields
+    return certify_outcome(make, encode(transaction), Outcome2(**fields), header, shown_findings)
 
 
-def sealed(
-    make: ReceiptBuilder,
+def certify_outcome(
+    builder: ReceiptBuilder,
     raw: bytes,
     outcome: Outcome2,
     header: dict[str, Any] | None = None,
-    opening: ShownFindings | None = None,
+    shown_findings: ShownFindings | None = None,
 ) -> Receipt2:
     """Return a quorum-certified receipt for `outcome`, whether or not the outcome is valid."""
-    waited = outcome.cause != Cause.TRANSACTION
-    top, result, ordered, executed = make.block(FILLER if waited else body_id(raw), outcome, **(header or ON_TIME))  # fmt: skip
-    proof = BlockProof(top, result, make.certificate(top, link_of(top, result)))
-    path = () if waited else ordered.path(0)
-    return Receipt2(2, raw, outcome, path, executed.path(0), proof, opening)
+    was_pending = outcome.cause != Cause.TRANSACTION
+    block_header, result, transaction_tree, outcome_tree = builder.block(FILLER if was_pending else body_id(raw), outcome, **(header or ON_TIME))  # fmt: skip
+    proof = BlockProof(
+        block_header, result, builder.certificate(block_header, compute_link(block_header, result))
+    )
+    path = () if was_pending else transaction_tree.path(0)
+    return Receipt2(2, raw, outcome, path, outcome_tree.path(0), proof, shown_findings)
 
 
-def of_later_kind(make: ReceiptBuilder, chain: int | None = None, **said: Any) -> Receipt2:
+def make_unknown_kind_receipt(
+    builder: ReceiptBuilder, chain: int | None = None, **outcome_fields: Any
+) -> Receipt2:
     """Return a receipt for a transaction of kind 13, which no current release defines."""
-    known = receipt2(make, make.transfer()).outcome
-    chain = make.network.chain if chain is None else chain
-    raw = msgspec.msgpack.encode([13, chain, 0, known.account, known.id, "whatever", [1, 2]])
-    about = {"kind": 13, "body_id": body_id(raw), "digest": FILLER, "moved_minor": (1, 2)}
-    return sealed(make, raw, replace(known, **(about | said)))
+    base_outcome = make_receipt_v2(builder, builder.transfer()).outcome
+    chain = builder.network.chain if chain is None else chain
+    raw = msgspec.msgpack.encode(
+        [13, chain, 0, base_outcome.account, base_outcome.id, "whatever", [1, 2]]
+    )
+    default_fields = {"kind": 13, "body_id": body_id(raw), "digest": FILLER, "moved_minor": (1, 2)}
+    return certify_outcome(builder, raw, replace(base_outcome, **(default_fields | outcome_fields)))
 
 
-def genuine2(make: ReceiptBuilder) -> Iterator[Example]:
+def iter_valid_v2_examples(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
     """Yield one valid version 2 receipt of each kind."""
-    payment, waits = make.transfer(), example_payment(make.network)
-    opening, issue, _ = example_payments(make.network)
-    settled = receipt2(make, payment, ALLOWED)
-    part: dict[str, Any] = {"cause": Cause.POSTED, "moved_minor": (25_000,)}
+    payment, holdable_payment = builder.transfer(), example_payment(builder.network)
+    opening, issue, _ = example_payments(builder.network)
+    settled = make_receipt_v2(builder, payment, ALLOW_FINDINGS)
+    partial_fields: dict[str, Any] = {"cause": Cause.POSTED, "moved_minor": (25_000,)}
     for name, receipt in {
         "a payment settles, with its findings": settled,
-        "a payment settles, without its findings": without_findings(settled),
-        "a payment on which no rule ran": receipt2(make, issue),
-        "an account opens": receipt2(make, opening, opened=b"\x0f" * 20),
-        "a payment is rejected by a rule": receipt2(make, payment, OVER, status=2, reason=121),
-        "counts, shares and ages, over several windows": receipt2(make, payment, MANY),
-        "a payment waits for money": receipt2(make, waits, ALLOWED, **WAITS),
-        "a payment waits for a decision": receipt2(make, waits, OVER, **HELD),
-        "it waits, and nobody says what the rules saw": without_findings(receipt2(make, waits, OVER, **HELD)),
-        "somebody released it a day later": receipt2(make, waits, OVER, A_DAY_LATER, cause=Cause.RELEASED),
-        "there was money a day later": receipt2(make, waits, ALLOWED, A_DAY_LATER, cause=Cause.FUNDED),
-        "a part of it was posted": receipt2(make, waits, ALLOWED, A_DAY_LATER, **part),
-        "its deadline passed": receipt2(make, waits, (), {"time_ms": CREATED_MS + 31 * 86_400_000}, cause=Cause.LAPSED, status=3, reason=165),
-        "a reason of a later release": receipt2(make, payment, OVER, status=2, reason=200),
-        "it waits for a reason of a later release": receipt2(make, waits, ALLOWED, **(HELD | {"reason": 65_535})),
-        "it ended for a cause of a later release": receipt2(make, waits, (), A_DAY_LATER, cause=255, moved_minor=(25_000,)),
-        "a finding in a unit of a later release": receipt2(make, payment, (Finding2(29, 1, 0, 4, 0, 1, 2, 1),)),
-        "a kind of a later release": of_later_kind(make),
+        "a payment settles, without its findings": strip_findings(settled),
+        "a payment on which no rule ran": make_receipt_v2(builder, issue),
+        "an account opens": make_receipt_v2(builder, opening, opened=b"\x0f" * 20),
+        "a payment is rejected by a rule": make_receipt_v2(builder, payment, OVER_LIMIT_FINDINGS, status=2, reason=121),
+        "counts, shares and ages, over several windows": make_receipt_v2(builder, payment, MIXED_FINDINGS),
+        "a payment waits for money": make_receipt_v2(builder, holdable_payment, ALLOW_FINDINGS, **QUEUED),
+        "a payment waits for a decision": make_receipt_v2(builder, holdable_payment, OVER_LIMIT_FINDINGS, **HELD),
+        "it waits, and nobody says what the rules saw": strip_findings(make_receipt_v2(builder, holdable_payment, OVER_LIMIT_FINDINGS, **HELD)),
+        "somebody released it a day later": make_receipt_v2(builder, holdable_payment, OVER_LIMIT_FINDINGS, A_DAY_LATER, cause=Cause.RELEASED),
+        "there was money a day later": make_receipt_v2(builder, holdable_payment, ALLOW_FINDINGS, A_DAY_LATER, cause=Cause.FUNDED),
+        "a part of it was posted": make_receipt_v2(builder, holdable_payment, ALLOW_FINDINGS, A_DAY_LATER, **partial_fields),
+        "its deadline passed": make_receipt_v2(builder, holdable_payment, (), {"time_ms": CREATED_MS + 31 * 86_400_000}, cause=Cause.LAPSED, status=3, reason=165),
+        "a reason of a later release": make_receipt_v2(builder, payment, OVER_LIMIT_FINDINGS, status=2, reason=200),
+        "it waits for a reason of a later release": make_receipt_v2(builder, holdable_payment, ALLOW_FINDINGS, **(HELD | {"reason": 65_535})),
+        "it ended for a cause of a later release": make_receipt_v2(builder, holdable_payment, (), A_DAY_LATER, cause=255, moved_minor=(25_000,)),
+        "a finding in a unit of a later release": make_receipt_v2(builder, payment, (Finding2(29, 1, 0, 4, 0, 1, 2, 1),)),
+        "a kind of a later release": make_unknown_kind_receipt(builder),
     }.items():  # fmt: skip
-        yield Example(f"version 2: {name}", "pbft", receipt)
+        yield ReceiptExample(f"version 2: {name}", "pbft", receipt)
 
 
-def forgeries2(make: ReceiptBuilder) -> Iterator[Example]:
+def iter_v2_forgeries(builder: ReceiptBuilder) -> Iterator[ReceiptExample]:
     """Yield forged version 2 receipts, each with one defect and correctly signed."""
-    payment, waits = make.transfer(), example_payment(make.network)
-    opening = example_payments(make.network)[0]
-    good = receipt2(make, payment, ALLOWED)
-    later = receipt2(make, waits, (), A_DAY_LATER, cause=Cause.FUNDED)
-    other = shown(make, waits, ALLOWED)
+    payment, holdable_payment = builder.transfer(), example_payment(builder.network)
+    opening = example_payments(builder.network)[0]
+    valid_receipt = make_receipt_v2(builder, payment, ALLOW_FINDINGS)
+    funded_receipt = make_receipt_v2(builder, holdable_payment, (), A_DAY_LATER, cause=Cause.FUNDED)
+    other_findings = make_shown_findings(builder, holdable_payment, ALLOW_FINDINGS)
     for name, receipt in {
-        "findings of another payment": replace(good, findings=other),
-        "findings with a number changed": replace(good, findings=shown(make, payment, OVER)),
-        "findings where none were committed to": replace(receipt2(make, payment), findings=other),
-        "half a commitment": receipt2(make, payment, findings_hash=bytes(16)),
-        "more moved than was signed": receipt2(make, payment, moved_minor=(125_076,)),
-        "a part of a payment that nobody held": receipt2(make, payment, moved_minor=(25_000,)),
-        "settled, and nothing moved": receipt2(make, payment, moved_minor=()),
-        "two amounts of one payment": receipt2(make, payment, moved_minor=(125_075, 1)),
-        "rejected, and money moved": receipt2(make, payment, status=2, reason=105, moved_minor=(1,)),
-        "an opening that moves money": receipt2(make, opening, opened=bytes(20), moved_minor=(1,)),
-        "settled, though a rule holds it": receipt2(make, payment, OVER),
-        "a transfer that waits": receipt2(make, payment, **WAITS),
-        "a transfer that waited": receipt2(make, payment, cause=Cause.FUNDED),
-        "held, though no rule says so": receipt2(make, waits, ALLOWED, **HELD),
-        "a reason of a later release, and settled": receipt2(make, payment, reason=200),
-        "a later cause that moves more than was signed": receipt2(make, waits, cause=8, moved_minor=(125_076,)),
-        "let go after its deadline": receipt2(make, waits, (), {"time_ms": CREATED_MS + 31 * 86_400_000}, cause=Cause.RELEASED),
-        "a kind of a later release that is both final and not": of_later_kind(make, final=False),
-        "a posted part of nothing": receipt2(make, waits, cause=Cause.POSTED, moved_minor=(0,)),
-        "a receipt of version 3": replace(good, version=3),
-        "an outcome of version 1 in the form of version 2": receipt2(make, payment, version=1),
+        "findings of another payment": replace(valid_receipt, findings=other_findings),
+        "findings with a number changed": replace(valid_receipt, findings=make_shown_findings(builder, payment, OVER_LIMIT_FINDINGS)),
+        "findings where none were committed to": replace(make_receipt_v2(builder, payment), findings=other_findings),
+        "half a commitment": make_receipt_v2(builder, payment, findings_hash=bytes(16)),
+        "more moved than was signed": make_receipt_v2(builder, payment, moved_minor=(125_076,)),
+        "a part of a payment that nobody held": make_receipt_v2(builder, payment, moved_minor=(25_000,)),
+        "settled, and nothing moved": make_receipt_v2(builder, payment, moved_minor=()),
+        "two amounts of one payment": make_receipt_v2(builder, payment, moved_minor=(125_075, 1)),
+        "rejected, and money moved": make_receipt_v2(builder, payment, status=2, reason=105, moved_minor=(1,)),
+        "an opening that moves money": make_receipt_v2(builder, opening, opened=bytes(20), moved_minor=(1,)),
+        "settled, though a rule holds it": make_receipt_v2(builder, payment, OVER_LIMIT_FINDINGS),
+        "a transfer that waits": make_receipt_v2(builder, payment, **QUEUED),
+        "a transfer that waited": make_receipt_v2(builder, payment, cause=Cause.FUNDED),
+        "held, though no rule says so": make_receipt_v2(builder, holdable_payment, ALLOW_FINDINGS, **HELD),
+        "a reason of a later release, and settled": make_receipt_v2(builder, payment, reason=200),
+        "a later cause that moves more than was signed": make_receipt_v2(builder, holdable_payment, cause=8, moved_minor=(125_076,)),
+        "let go after its deadline": make_receipt_v2(builder, holdable_payment, (), {"time_ms": CREATED_MS + 31 * 86_400_000}, cause=Cause.RELEASED),
+        "a kind of a later release that is both final and not": make_unknown_kind_receipt(builder, final=False),
+        "a posted part of nothing": make_receipt_v2(builder, holdable_payment, cause=Cause.POSTED, moved_minor=(0,)),
+        "a receipt of version 3": replace(valid_receipt, version=3),
+        "an outcome of version 1 in the form of version 2": make_receipt_v2(builder, payment, version=1),
     }.items():  # fmt: skip
-        yield Example(f"version 2: {name}", "pbft", receipt, "outcome")
-    elsewhere = of_later_kind(make, chain=make.network.chain ^ 1)
-    yield Example("version 2: a kind of a later release, on another network", "pbft", elsewhere, "transaction")  # fmt: skip
-    other_bytes = of_later_kind(make, body_id=FILLER)
-    yield Example("version 2: a kind of a later release, other bytes", "pbft", other_bytes, "identity")  # fmt: skip
-    early = receipt2(make, waits, header={"time_ms": CREATED_MS + 86_400_001})
-    yield Example("version 2: ordered a day after its deadline", "pbft", early, "transaction")
-    placed = replace(later, transaction_path=(Tree([FILLER, leaf_hash(OUTCOME.encode(later.outcome))]).root,))  # fmt: skip
-    yield Example("version 2: it waited, and this block orders it", "pbft", placed, "ordered")
+        yield ReceiptExample(f"version 2: {name}", "pbft", receipt, "outcome")
+    wrong_chain = make_unknown_kind_receipt(builder, chain=builder.network.chain ^ 1)
+    yield ReceiptExample("version 2: a kind of a later release, on another network", "pbft", wrong_chain, "transaction")  # fmt: skip
+    wrong_body_id = make_unknown_kind_receipt(builder, body_id=FILLER)
+    yield ReceiptExample("version 2: a kind of a later release, other bytes", "pbft", wrong_body_id, "identity")  # fmt: skip
+    past_deadline = make_receipt_v2(
+        builder, holdable_payment, header={"time_ms": CREATED_MS + 86_400_001}
+    )
+    yield ReceiptExample(
+        "version 2: ordered a day after its deadline", "pbft", past_deadline, "transaction"
+    )
+    with_transaction_path = replace(funded_receipt, transaction_path=(Tree([FILLER, leaf_hash(OUTCOME.encode(funded_receipt.outcome))]).root,))  # fmt: skip
+    yield ReceiptExample(
+        "version 2: it waited, and this block orders it", "pbft", with_transaction_path, "ordered"
+    )

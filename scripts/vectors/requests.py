@@ -6,25 +6,28 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from tallystick.network.proofs.payment_refs import refund_name
+from tallystick.network.proofs.payment_refs import encode_refund_reference
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.core.payee_credential import Badge, badge_digest
 from tallystick.wallet.core.payment_request import PaymentRequest, PaymentRequest2, Share
 from tallystick.wallet.core.refund_ids import refund_id, refund_label
-from vectors.examples import CREATED_MS, Network, witness_of
+from vectors.examples import CREATED_MS, ExampleNetwork, sign_digest
 
 BANK_A_SECRETS = (2, 9)
 """The `spend_key` arguments for the keys of bank A's root account."""
 
 
-def request_vectors(network: Network) -> dict[str, Any]:
+def build_request_vectors(network: ExampleNetwork) -> dict[str, Any]:
     """Return the vectors for a request for 12.50 USD from "Corner Shop", a customer of bank A."""
-    made_s = CREATED_MS // 1_000
+    created_s = CREATED_MS // 1_000
     account = network.account(2, 1)
-    bare = Badge(account, 2, "Corner Shop", made_s + 31_536_000, (bytes(64),))
-    digest = badge_digest(network.digester, account, bare.bank, bare.name, bare.until_s)
+    unsigned_badge = Badge(account, 2, "Corner Shop", created_s + 31_536_000, (bytes(64),))
+    digest = badge_digest(
+        network.digester, account, unsigned_badge.bank, unsigned_badge.name, unsigned_badge.until_s
+    )
     badge = replace(
-        bare, signatures=tuple(witness_of(each, digest).signature for each in BANK_A_SECRETS)
+        unsigned_badge,
+        signatures=tuple(sign_digest(secret, digest).signature for secret in BANK_A_SECRETS),
     )
     request = PaymentRequest(
         1,
@@ -33,8 +36,8 @@ def request_vectors(network: Network) -> dict[str, Any]:
         "USD",
         1_250,
         False,
-        made_s,
-        made_s + 2_592_000,
+        created_s,
+        created_s + 2_592_000,
         bytes(range(16)),
         "order-1001",
     )
@@ -47,20 +50,24 @@ def request_vectors(network: Network) -> dict[str, Any]:
         "attempts": [request.attempt(payer, number) for number in range(2)],
         "refund": {
             "id": refund_id(48_210, 17, 0),
-            "name": refund_name(48_210, 17, refund_label("48210-17", "line-1", request.secret)),
+            "name": encode_refund_reference(
+                48_210, 17, refund_label("48210-17", "line-1", request.secret)
+            ),
         },
         **{
-            name: {"text": str(each), "commitment": each.commitment}
-            for name, each in _version_2(request, network.account(3, 1)).items()
+            name: {"text": str(variant), "commitment": variant.commitment}
+            for name, variant in _build_v2_requests(request, network.account(3, 1)).items()
         },
     }
 
 
-def _version_2(request: PaymentRequest, seller: AccountId) -> dict[str, PaymentRequest2]:
+def _build_v2_requests(request: PaymentRequest, seller: AccountId) -> dict[str, PaymentRequest2]:
     """Return `request` with capture within a week, and as a split signed by `spend_key(4)`."""
     terms = {"form": 2, "capture_s": 604_800, "shares": (), "key": b"", "signature": b""}
     manual = PaymentRequest2(**(asdict(request) | terms))
-    shares = sorted([Share(request.payee, 250), Share(seller, 1_000)], key=lambda it: it.account)
+    shares = sorted(
+        [Share(request.payee, 250), Share(seller, 1_000)], key=lambda share: share.account
+    )
     split = replace(manual, capture_s=0, shares=tuple(shares))
-    signed = witness_of(4, split.split_digest)
-    return {"manual": manual, "split": replace(split, key=signed.key, signature=signed.signature)}
+    witness = sign_digest(4, split.split_digest)
+    return {"manual": manual, "split": replace(split, key=witness.key, signature=witness.signature)}

@@ -15,9 +15,14 @@ from tallystick.network.openid_client import Issuer
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.server import bounds
-from tallystick.server.auth.tokens import SCOPE_CLAIMS, ProviderPermissions, Scope, known_scopes
+from tallystick.server.auth.tokens import (
+    SCOPE_CLAIMS,
+    ProviderPermissions,
+    Scope,
+    parse_known_scopes,
+)
 
-ANY: Final = "any"
+ANY_PARTICIPANT: Final = "any"
 """The `participant` value that lets a provider issue tokens for any bank."""
 
 _FIELDS: Final = frozenset(
@@ -33,7 +38,7 @@ _FIELDS: Final = frozenset(
         "scope_claims",
     }
 )
-_PEOPLE: Final = frozenset({"client", "secret", "acr", "amr", "scope"})
+_LOGIN_FIELDS: Final = frozenset({"client", "secret", "acr", "amr", "scope"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,106 +105,117 @@ def load_issuers(path: Path) -> tuple[IdentityProviderConfig, ...]:
         )
     if not isinstance(entries, list) or not 1 <= len(entries) <= bounds.ISSUERS_MAX:
         raise ValueError(f"{path}: must contain 1 to {bounds.ISSUERS_MAX} [[issuer]] tables")
-    found = tuple(
-        _entry(entry, path.parent, f"{path}: issuer {n}") for n, entry in enumerate(entries)
+    providers = tuple(
+        _parse_provider(entry, path.parent, f"{path}: issuer {index}")
+        for index, entry in enumerate(entries)
     )
     for field in ("name", "url"):
-        if len({getattr(each, field) for each in found}) != len(found):
+        if len({getattr(provider, field) for provider in providers}) != len(providers):
             raise ValueError(f"{path}: two issuers have the same {field}")
-    return found
+    return providers
 
 
-def _entry(entry: Mapping[str, object], folder: Path, where: str) -> IdentityProviderConfig:
+def _parse_provider(
+    entry: Mapping[str, object], folder: Path, context: str
+) -> IdentityProviderConfig:
     if unknown := set(entry) - _FIELDS:
-        raise ValueError(f"{where}: unknown field {min(unknown)}")
-    name = _text(entry, "name", where)
+        raise ValueError(f"{context}: unknown field {min(unknown)}")
+    name = _require_string(entry, "name", context)
     if not name.isprintable() or len(name) > 64:
-        raise ValueError(f"{where}: name must be 1 to 64 printable characters")
-    where = f"{where} ({name})"
+        raise ValueError(f"{context}: name must be 1 to 64 printable characters")
+    context = f"{context} ({name})"
     scopes = entry.get("scopes")
-    if not isinstance(scopes, list) or not scopes or len(known_scopes(scopes)) != len(scopes):
+    if not isinstance(scopes, list) or not scopes or len(parse_known_scopes(scopes)) != len(scopes):
         raise ValueError(
-            f"{where}: scopes must be a non-empty list of values from "
+            f"{context}: scopes must be a non-empty list of values from "
             f"{[scope.value for scope in Scope]}"
         )
-    participant = _participant(entry.get("participant"), where)
+    participant = _parse_participant(entry.get("participant"), context)
     if participant is not None and Scope.READ_ACCOUNTS in scopes:
         raise ValueError(
-            f'{where}: read:accounts requires participant = "{ANY}", because an account id '
+            f'{context}: read:accounts requires participant = "{ANY_PARTICIPANT}", because an account id '
             "does not identify its bank and this provider could grant access to other banks' "
             "accounts"
         )
-    people = entry.get("people")
-    found = IdentityProviderConfig(
+    login_table = entry.get("people")
+    provider = IdentityProviderConfig(
         name,
-        _text(entry, "url", where),
-        ProviderPermissions(known_scopes(scopes), participant),
-        _file(entry, "authority", folder, where),
-        _file(entry, "certificates", folder, where),
-        None if people is None else _people(people, folder, f"{where}: people"),
-        _text(entry, "audience", where) if "audience" in entry else "",
-        _ordered(entry.get("scope_claims", list(SCOPE_CLAIMS)), f"{where}: scope_claims"),
+        _require_string(entry, "url", context),
+        ProviderPermissions(parse_known_scopes(scopes), participant),
+        _parse_file_path(entry, "authority", folder, context),
+        _parse_file_path(entry, "certificates", folder, context),
+        None
+        if login_table is None
+        else _parse_login_settings(login_table, folder, f"{context}: people"),
+        _require_string(entry, "audience", context) if "audience" in entry else "",
+        _parse_string_list(
+            entry.get("scope_claims", list(SCOPE_CLAIMS)), f"{context}: scope_claims"
+        ),
     )
     try:
-        found.client()
+        provider.client()
     except OperationalError as error:
-        raise ValueError(f"{where}: {error}") from None
-    return found
+        raise ValueError(f"{context}: {error}") from None
+    return provider
 
 
-def _participant(value: object, where: str) -> ParticipantId | None:
-    if value == ANY:
+def _parse_participant(value: object, context: str) -> ParticipantId | None:
+    if value == ANY_PARTICIPANT:
         return None
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value < 2**32:
         return ParticipantId(value)
     raise ValueError(
-        f"{where}: participant must be the number of the bank that this provider issues tokens "
-        f'for, or "{ANY}"'
+        f"{context}: participant must be the number of the bank that this provider issues tokens "
+        f'for, or "{ANY_PARTICIPANT}"'
     )
 
 
-def _people(table: object, folder: Path, where: str) -> LoginSettings:
+def _parse_login_settings(table: object, folder: Path, context: str) -> LoginSettings:
     if not isinstance(table, dict):
-        raise ValueError(f"{where}: must be an [issuer.people] table")
-    if unknown := set(table) - _PEOPLE:
-        raise ValueError(f"{where}: unknown field {min(unknown)}")
-    secret = _file(table, "secret", folder, where)
+        raise ValueError(f"{context}: must be an [issuer.people] table")
+    if unknown := set(table) - _LOGIN_FIELDS:
+        raise ValueError(f"{context}: unknown field {min(unknown)}")
+    secret = _parse_file_path(table, "secret", folder, context)
     if secret is None:
         raise ValueError(
-            f"{where}: secret is missing; set it to the file that contains the client secret"
+            f"{context}: secret is missing; set it to the file that contains the client secret"
         )
-    acr, amr = (_texts(table.get(name, []), f"{where}: {name}") for name in ("acr", "amr"))
+    acr, amr = (
+        _parse_string_set(table.get(name, []), f"{context}: {name}") for name in ("acr", "amr")
+    )
     if not acr and not amr:
         raise ValueError(
-            f"{where}: set acr or amr to the values that prove a second factor, such as amr = "
+            f"{context}: set acr or amr to the values that prove a second factor, such as amr = "
             '["otp"]'
         )
-    asked = _text(table, "scope", where).split() if "scope" in table else []
-    scope = " ".join(dict.fromkeys(["openid", *asked]))
-    return LoginSettings(_text(table, "client", where), secret, acr, amr, scope)
+    requested_scopes = _require_string(table, "scope", context).split() if "scope" in table else []
+    scope = " ".join(dict.fromkeys(["openid", *requested_scopes]))
+    return LoginSettings(_require_string(table, "client", context), secret, acr, amr, scope)
 
 
-def _text(entry: Mapping[str, object], field: str, where: str) -> str:
+def _require_string(entry: Mapping[str, object], field: str, context: str) -> str:
     value = entry.get(field)
     if not isinstance(value, str) or not value:
-        raise ValueError(f"{where}: {field} is missing or is not a string")
+        raise ValueError(f"{context}: {field} is missing or is not a string")
     return value
 
 
-def _texts(value: object, where: str) -> frozenset[str]:
-    return frozenset(_ordered(value, where))
+def _parse_string_set(value: object, context: str) -> frozenset[str]:
+    return frozenset(_parse_string_list(value, context))
 
 
-def _ordered(value: object, where: str) -> tuple[str, ...]:
-    if not isinstance(value, list) or not all(isinstance(each, str) and each for each in value):
-        raise ValueError(f"{where} must be a list of non-empty strings")
+def _parse_string_list(value: object, context: str) -> tuple[str, ...]:
+    if not isinstance(value, list) or not all(isinstance(item, str) and item for item in value):
+        raise ValueError(f"{context} must be a list of non-empty strings")
     return tuple(value)
 
 
-def _file(entry: Mapping[str, object], field: str, folder: Path, where: str) -> Path | None:
+def _parse_file_path(
+    entry: Mapping[str, object], field: str, folder: Path, context: str
+) -> Path | None:
     if field not in entry:
         return None
-    path = folder / _text(entry, field, where)
+    path = folder / _require_string(entry, field, context)
     if not path.is_file():
-        raise ValueError(f"{where}: {field}: file not found: {path}")
+        raise ValueError(f"{context}: {field}: file not found: {path}")
     return path

@@ -19,7 +19,7 @@ from tallystick.server import bounds
 
 PublicKey: TypeAlias = ECKey | OKPKey | RSAKey
 
-_ALGORITHMS_OF: Final[Mapping[tuple[object, object], tuple[str, ...]]] = {
+_ALGORITHMS_BY_KEY_TYPE: Final[Mapping[tuple[object, object], tuple[str, ...]]] = {
     ("EC", "P-256"): ("ES256",),
     ("OKP", "Ed25519"): ("Ed25519", "EdDSA"),
     ("RSA", None): ("RS256", "PS256"),
@@ -28,11 +28,13 @@ _ALGORITHMS_OF: Final[Mapping[tuple[object, object], tuple[str, ...]]] = {
 (RFC 8037, RFC 9864).
 """
 
-_PARAMETERS: Final = {"EC": ("crv", "x", "y"), "OKP": ("crv", "x"), "RSA": ("n", "e")}
+_PUBLIC_KEY_FIELDS: Final = {"EC": ("crv", "x", "y"), "OKP": ("crv", "x"), "RSA": ("n", "e")}
 """The fields that make up the public key. All other fields of a JWK are metadata."""
 
 
-_NO_SET: Final = f'the key set (JWKS) must list 1 to {bounds.JWKS_KEYS_MAX} keys under "keys"'
+_BAD_KEY_COUNT_MESSAGE: Final = (
+    f'the key set (JWKS) must list 1 to {bounds.JWKS_KEYS_MAX} keys under "keys"'
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,98 +56,105 @@ def load_jwks(document: bytes) -> dict[str, IssuerKey]:
     no usable key remains, or if a signing key is private, too short, malformed or lacks a unique
     `kid`.
     """
-    keys = _entries(document)
-    if not keys:
-        raise ValueError(_NO_SET)
-    found: dict[str, IssuerKey] = {}
-    passed_over: list[str] = []
-    for position, entry in enumerate(keys):
-        where = f"key {position}"
+    entries = _parse_key_entries(document)
+    if not entries:
+        raise ValueError(_BAD_KEY_COUNT_MESSAGE)
+    keys_by_id: dict[str, IssuerKey] = {}
+    skip_reasons: list[str] = []
+    for position, entry in enumerate(entries):
+        context = f"key {position}"
         try:
-            kid, key = _issuer_key(entry, where)
-        except _UnusableKey as why:
-            passed_over.append(f"{where} {why}")
+            kid, key = _parse_issuer_key(entry, context)
+        except _UnusableKey as error:
+            skip_reasons.append(f"{context} {error}")
             continue
-        if kid in found:
+        if kid in keys_by_id:
             raise ValueError(
-                f"{where}: the kid {kid!r} appears twice; each key needs a unique key id"
+                f"{context}: the kid {kid!r} appears twice; each key needs a unique key id"
             )
-        found[kid] = key
-    if not found:
-        raise ValueError(f"the key set has no key that can verify tokens: {'; '.join(passed_over)}")
-    return found
+        keys_by_id[kid] = key
+    if not keys_by_id:
+        raise ValueError(
+            f"the key set has no key that can verify tokens: {'; '.join(skip_reasons)}"
+        )
+    return keys_by_id
 
 
-def published_keys(document: bytes) -> dict[str, IssuerKey]:
+def parse_published_keys(document: bytes) -> dict[str, IssuerKey]:
     """Return the usable keys in a provider's JWKS response by key id. The result may be empty.
 
     Invalid entries are skipped, so that one malformed new key cannot keep a revoked key in use.
     Raises `ValueError` if the document is not a key set.
     """
-    found: dict[str, IssuerKey] = {}
-    for position, entry in enumerate(_entries(document)):
+    keys_by_id: dict[str, IssuerKey] = {}
+    for position, entry in enumerate(_parse_key_entries(document)):
         with suppress(_UnusableKey, ValueError):
-            kid, key = _issuer_key(entry, f"key {position}")
-            found.setdefault(kid, key)
-    return found
+            kid, key = _parse_issuer_key(entry, f"key {position}")
+            keys_by_id.setdefault(kid, key)
+    return keys_by_id
 
 
-def _entries(document: bytes) -> list[object]:
-    keys = json_object(document).get("keys")
+def _parse_key_entries(document: bytes) -> list[object]:
+    keys = parse_json_object(document).get("keys")
     if not isinstance(keys, list) or len(keys) > bounds.JWKS_KEYS_MAX:
-        raise ValueError(_NO_SET)
+        raise ValueError(_BAD_KEY_COUNT_MESSAGE)
     return keys
 
 
-def _issuer_key(entry: object, where: str) -> tuple[str, IssuerKey]:
+def _parse_issuer_key(entry: object, context: str) -> tuple[str, IssuerKey]:
     if not isinstance(entry, dict):
-        raise ValueError(f"{where}: must be a JSON object")
-    kind = entry.get("kty")
-    if "d" in entry or kind == "oct":
-        raise ValueError(f"{where}: is a private key; provide only the public key")
-    algorithms = _algorithms(entry)
+        raise ValueError(f"{context}: must be a JSON object")
+    key_type = entry.get("kty")
+    if "d" in entry or key_type == "oct":
+        raise ValueError(f"{context}: is a private key; provide only the public key")
+    algorithms = _allowed_algorithms(entry)
     kid = entry.get("kid")
     if not isinstance(kid, str) or not kid:
-        raise ValueError(f"{where}: has no kid (key id)")
+        raise ValueError(f"{context}: has no kid (key id)")
     try:
-        bare = {"kty": kind, **{name: entry[name] for name in _PARAMETERS[str(kind)]}}
-        return kid, IssuerKey(algorithms, _public_key(bare))
+        public_jwk = {
+            "kty": key_type,
+            **{name: entry[name] for name in _PUBLIC_KEY_FIELDS[str(key_type)]},
+        }
+        return kid, IssuerKey(algorithms, _import_public_key(public_jwk))
     except (JoseError, ValueError, KeyError, TypeError) as error:
-        raise ValueError(f"{where}: {error}") from None
+        raise ValueError(f"{context}: {error}") from None
 
 
-def _algorithms(entry: Mapping[str, object]) -> tuple[str, ...]:
+def _allowed_algorithms(entry: Mapping[str, object]) -> tuple[str, ...]:
     """Return the algorithms for which this key may be used. Raises `_UnusableKey` if there are
     none.
     """
-    kind, curve = entry.get("kty"), entry.get("crv")
-    algorithms = _ALGORITHMS_OF.get((str(kind), None if kind == "RSA" else str(curve)))
+    key_type, curve = entry.get("kty"), entry.get("crv")
+    algorithms = _ALGORITHMS_BY_KEY_TYPE.get(
+        (str(key_type), None if key_type == "RSA" else str(curve))
+    )
     if algorithms is None:
-        raise _UnusableKey(f"has the unsupported type {kind} {curve or ''}".rstrip())
+        raise _UnusableKey(f"has the unsupported type {key_type} {curve or ''}".rstrip())
     if entry.get("use", "sig") != "sig":
         raise _UnusableKey("is not a signing key")
     operations = entry.get("key_ops", ["verify"])
     if not isinstance(operations, list) or "verify" not in operations:
         raise _UnusableKey('does not list "verify" in key_ops')
-    named = entry.get("alg")
-    if named is None or (kind == "OKP" and named in algorithms):
+    declared_algorithm = entry.get("alg")
+    if declared_algorithm is None or (key_type == "OKP" and declared_algorithm in algorithms):
         return algorithms
-    if named not in algorithms:
-        raise _UnusableKey(f"uses the unsupported algorithm {named}")
-    return (str(named),)
+    if declared_algorithm not in algorithms:
+        raise _UnusableKey(f"uses the unsupported algorithm {declared_algorithm}")
+    return (str(declared_algorithm),)
 
 
-def _public_key(bare: dict[str, object]) -> PublicKey:
-    match bare["kty"]:
+def _import_public_key(jwk: dict[str, object]) -> PublicKey:
+    match jwk["kty"]:
         case "EC":
-            ec = ECKey.import_key(bare)  # type: ignore[arg-type]  # a document, not its TypedDict
+            ec = ECKey.import_key(jwk)  # type: ignore[arg-type]  # a document, not its TypedDict
             _ = ec.public_key  # joserfc decodes lazily; this rejects an invalid curve point
             return ec
         case "OKP":
-            okp = OKPKey.import_key(bare)  # type: ignore[arg-type]  # a document, not its TypedDict
+            okp = OKPKey.import_key(jwk)  # type: ignore[arg-type]  # a document, not its TypedDict
             _ = okp.public_key
             return okp
-    rsa = RSAKey.import_key(bare)  # type: ignore[arg-type]  # a document, not its TypedDict
+    rsa = RSAKey.import_key(jwk)  # type: ignore[arg-type]  # a document, not its TypedDict
     bits = rsa.public_key.key_size
     if not bounds.RSA_BITS_MIN <= bits <= bounds.RSA_BITS_MAX:
         raise ValueError(
@@ -154,12 +163,12 @@ def _public_key(bare: dict[str, object]) -> PublicKey:
     return rsa
 
 
-def json_object(data: bytes) -> dict[str, object]:
+def parse_json_object(data: bytes) -> dict[str, object]:
     """Parse a JSON object. Raises `ValueError` if `data` is not a JSON object or has duplicate
     keys.
     """
     try:
-        value = json.loads(data, object_pairs_hook=_distinct)
+        value = json.loads(data, object_pairs_hook=_reject_duplicate_keys)
     except RecursionError:
         raise ValueError("the JSON is nested too deeply") from None
     if not isinstance(value, dict):
@@ -167,8 +176,8 @@ def json_object(data: bytes) -> dict[str, object]:
     return value
 
 
-def _distinct(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    found = dict(pairs)
-    if len(found) != len(pairs):
+def _reject_duplicate_keys(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    document = dict(pairs)
+    if len(document) != len(pairs):
         raise ValueError("a JSON object has a duplicate key")
-    return found
+    return document

@@ -22,7 +22,7 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.openid_client import ProviderEndpoints
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.auth.identity_providers import IdentityProviderConfig
-from tallystick.server.auth.jwks import IssuerKey, published_keys
+from tallystick.server.auth.jwks import IssuerKey, parse_published_keys
 from tallystick.server.auth.tokens import NOT_BEFORE_SKEW_S, ProviderPermissions
 
 KEY_REFRESH_S: Final = 300.0
@@ -33,7 +33,7 @@ UNREACHABLE_RETRY_S: Final = 15.0
 """Retry interval for an unreachable provider."""
 AGAIN_S: Final = 5.0
 """Minimum interval between refreshes triggered by unknown key ids."""
-WAIT_S: Final = 3.0
+REFRESH_WAIT_S: Final = 3.0
 """Maximum time that a request waits for a key refresh."""
 
 log = structlog.get_logger("tallystick.api")
@@ -44,36 +44,36 @@ class ProviderKeyCache:
 
     def __init__(
         self,
-        entry: IdentityProviderConfig,
-        kept: Path,
-        changed: Callable[[], None],
+        config: IdentityProviderConfig,
+        cache_file: Path,
+        on_change: Callable[[], None],
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
         """Create the key cache, and load any keys that an earlier process saved to disk.
 
-        `kept` is the cache file. `changed` is called whenever the keys change.
+        `cache_file` is the cache file. `on_change` is called whenever the keys change.
         """
-        self.entry = entry
-        self.issuer = entry.client()
+        self.entry = config
+        self.issuer = config.client()
         self.keys: dict[str, IssuerKey] = {}
-        self.silent_since_s: float | None = None
+        self.unreachable_since_s: float | None = None
         """Unix time in seconds at which the current outage began, or None if the provider is
         reachable.
         """
-        self._offer: ProviderEndpoints | None = None
-        self._kept, self._changed, self._clock_s = kept, changed, clock_s
+        self._endpoints: ProviderEndpoints | None = None
+        self._cache_file, self._on_change, self._clock_s = cache_file, on_change, clock_s
         self._document = b""
-        self._clock_is_off = False
-        self._looked_s = float("-inf")
-        self._looking: asyncio.Task[None] | None = None
-        self._read_kept()
+        self._has_clock_skew = False
+        self._last_refresh_s = float("-inf")
+        self._refresh_task: asyncio.Task[None] | None = None
+        self._load_cached_keys()
 
     @property
     def name(self) -> str:
         return self.entry.name
 
     @property
-    def powers(self) -> ProviderPermissions:
+    def permissions(self) -> ProviderPermissions:
         return self.entry.powers
 
     @property
@@ -85,62 +85,64 @@ class ProviderKeyCache:
         return self.entry.scope_claims
 
     @property
-    def offer(self) -> ProviderEndpoints | None:
+    def endpoints(self) -> ProviderEndpoints | None:
         """The identity provider's endpoint URLs, from its discovery document.
 
         None before the provider's keys are first fetched, and while the provider is unreachable.
         """
-        return self._offer if self.silent_since_s is None else None
+        return self._endpoints if self.unreachable_since_s is None else None
 
     def change(self, entry: IdentityProviderConfig) -> None:
         """Apply a new configuration for the same provider URL."""
-        self.entry, self.issuer, self._offer = entry, entry.client(), None
+        self.entry, self.issuer, self._endpoints = entry, entry.client(), None
 
-    def tend(self) -> None:
+    def refresh_if_due(self) -> None:
         """Start a background key refresh if one is due."""
-        rest_s = KEY_REFRESH_S if self.silent_since_s is None else UNREACHABLE_RETRY_S
-        if self._clock_s() - self._looked_s >= rest_s:
-            self._begin()
+        interval_s = KEY_REFRESH_S if self.unreachable_since_s is None else UNREACHABLE_RETRY_S
+        if self._clock_s() - self._last_refresh_s >= interval_s:
+            self._start_refresh()
 
-    def missed(self) -> None:
+    def on_unknown_key(self) -> None:
         """Start a background refresh for an unknown key id, unless the keys were refreshed very
         recently.
         """
-        if self._clock_s() - self._looked_s >= AGAIN_S:
-            self._begin()
+        if self._clock_s() - self._last_refresh_s >= AGAIN_S:
+            self._start_refresh()
 
     async def refresh_and_wait(self) -> None:
-        """Refresh the keys for an unknown key id and wait up to `WAIT_S` for the result. Concurrent
-        callers share one refresh.
+        """Refresh the keys for an unknown key id and wait up to `REFRESH_WAIT_S` for the result.
+        Concurrent callers share one refresh.
         """
-        self.missed()
-        if self._looking is not None:
-            await asyncio.wait([self._looking], timeout=WAIT_S)
+        self.on_unknown_key()
+        if self._refresh_task is not None:
+            await asyncio.wait([self._refresh_task], timeout=REFRESH_WAIT_S)
 
     def close(self) -> None:
         """Cancel any refresh in progress."""
-        if self._looking is not None:
-            self._looking.cancel()
+        if self._refresh_task is not None:
+            self._refresh_task.cancel()
 
-    def _begin(self) -> None:
-        if self._looking is None:
-            self._looked_s = self._clock_s()
-            self._looking = asyncio.create_task(self._look(), name=f"keys of {self.name}")
-            self._looking.add_done_callback(self._end)
+    def _start_refresh(self) -> None:
+        if self._refresh_task is None:
+            self._last_refresh_s = self._clock_s()
+            self._refresh_task = asyncio.create_task(
+                self._refresh_keys(), name=f"keys of {self.name}"
+            )
+            self._refresh_task.add_done_callback(self._on_refresh_done)
 
-    def _end(self, task: asyncio.Task[None]) -> None:
-        self._looking = None
+    def _on_refresh_done(self, task: asyncio.Task[None]) -> None:
+        self._refresh_task = None
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("issuer not looked after", issuer=self.name, exc_info=error)
 
-    async def _look(self) -> None:
+    async def _refresh_keys(self) -> None:
         issuer = self.issuer
         try:
             document = await issuer.keys()
-            keys = published_keys(document)
+            keys = parse_published_keys(document)
         except (OperationalError, ValueError) as error:
-            if self.silent_since_s is None:
-                self.silent_since_s = time.time()
+            if self.unreachable_since_s is None:
+                self.unreachable_since_s = time.time()
                 log.warning(
                     "issuer silent",
                     issuer=self.name,
@@ -149,32 +151,32 @@ class ProviderKeyCache:
                     effect="tokens signed with cached keys remain valid until they expire",
                 )
             return
-        if self.silent_since_s is not None:
-            silent_s = round(time.time() - self.silent_since_s)
-            log.warning("issuer answers again", issuer=self.name, was_silent_s=silent_s)
-            self.silent_since_s = None
+        if self.unreachable_since_s is not None:
+            outage_s = round(time.time() - self.unreachable_since_s)
+            log.warning("issuer answers again", issuer=self.name, was_silent_s=outage_s)
+            self.unreachable_since_s = None
         if issuer is self.issuer:
-            self._offer = issuer.known
-        self._compare_clocks()
+            self._endpoints = issuer.endpoints
+        self._check_clock_skew()
         if document != self._document:
-            self._take(document, keys)
-            await asyncio.to_thread(self._keep)
+            self._apply_keys(document, keys)
+            await asyncio.to_thread(self._save_cached_keys)
 
-    def _compare_clocks(self) -> None:
+    def _check_clock_skew(self) -> None:
         """Log a warning once if the provider's clock differs enough from ours to affect token
         validity.
         """
-        is_off = abs(self.issuer.clock_ahead_s) > NOT_BEFORE_SKEW_S
-        if is_off and not self._clock_is_off:
+        has_skew = abs(self.issuer.clock_ahead_s) > NOT_BEFORE_SKEW_S
+        if has_skew and not self._has_clock_skew:
             log.warning(
                 "issuer's clock differs",
                 issuer=self.name,
                 ahead_s=round(self.issuer.clock_ahead_s),
                 effect="its tokens may be rejected as expired or not yet valid",
             )
-        self._clock_is_off = is_off
+        self._has_clock_skew = has_skew
 
-    def _take(self, document: bytes, keys: dict[str, IssuerKey]) -> None:
+    def _apply_keys(self, document: bytes, keys: dict[str, IssuerKey]) -> None:
         if not keys:
             log.error(
                 "issuer has no key for tokens",
@@ -184,94 +186,96 @@ class ProviderKeyCache:
         elif set(keys) != set(self.keys):
             log.warning("issuer's keys found", issuer=self.name, kids=sorted(keys))
         self._document, self.keys = document, keys
-        self._changed()
+        self._on_change()
 
-    def _read_kept(self) -> None:
+    def _load_cached_keys(self) -> None:
         """Load the keys cached by an earlier process. Ignore a file that is missing, corrupt or
         from another provider.
         """
         with suppress(OSError, ValueError, TypeError, AttributeError):
-            found = json.loads(self._kept.read_bytes())
-            if found["issuer"] == self.entry.url:
-                self._document = str(found["keys"]).encode()
-                self.keys = published_keys(self._document)
+            cached = json.loads(self._cache_file.read_bytes())
+            if cached["issuer"] == self.entry.url:
+                self._document = str(cached["keys"]).encode()
+                self.keys = parse_published_keys(self._document)
 
-    def _keep(self) -> None:
-        found = {"issuer": self.entry.url, "keys": self._document.decode()}
+    def _save_cached_keys(self) -> None:
+        cached = {"issuer": self.entry.url, "keys": self._document.decode()}
         try:
-            self._kept.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            write_output(self._kept, json.dumps(found, indent=1).encode(), private=True)
+            self._cache_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            write_output(self._cache_file, json.dumps(cached, indent=1).encode(), private=True)
         except OSError as error:
             log.warning(
                 "issuer's keys not kept",
-                file=str(self._kept),
+                file=str(self._cache_file),
                 error=error.strerror,
                 effect="after a restart, its tokens will be rejected until the provider is reachable",
             )
 
 
 class IdentityProviders:
-    """The key caches of all configured identity providers. `by_address` maps each current
+    """The key caches of all configured identity providers. `by_url` maps each current
     provider's URL to its cache.
     """
 
     def __init__(
-        self, kept: Path, changed: Callable[[], None], registry: CollectorRegistry
+        self, cache_folder: Path, on_change: Callable[[], None], registry: CollectorRegistry
     ) -> None:
         """Start with no identity providers, and register their metrics.
 
-        `kept` is the folder in which the providers' keys are cached.
+        `cache_folder` is the folder in which the providers' keys are cached.
         """
-        self.by_address: dict[str, ProviderKeyCache] = {}
-        self._kept, self._changed = kept, changed
-        self._silent = Gauge(
+        self.by_url: dict[str, ProviderKeyCache] = {}
+        self._cache_folder, self._on_change = cache_folder, on_change
+        self._outage_gauge = Gauge(
             "tallystick_issuer_silent_seconds",
             "Seconds for which an identity provider has been unreachable; 0 while it is reachable.",
             ["issuer"],
             registry=registry,
         )
-        self._known = Gauge(
+        self._key_count_gauge = Gauge(
             "tallystick_issuer_keys",
             "Number of cached signing keys of an identity provider.",
             ["issuer"],
             registry=registry,
         )
 
-    def take(self, entries: Iterable[IdentityProviderConfig]) -> None:
+    def replace_providers(self, configs: Iterable[IdentityProviderConfig]) -> None:
         """Replace the configured providers, keeping the cached keys of those that remain."""
-        before = dict(self.by_address)
-        self.by_address.clear()
-        for entry in entries:
-            found = before.pop(entry.url, None)
-            if found is None:
-                kept = self._kept / f"{quote(entry.name, safe='')}.json"
-                found = ProviderKeyCache(entry, kept, self._changed)
-            elif found.entry != entry:
-                found.change(entry)
-            self.by_address[entry.url] = found
-        for gone in before.values():
-            gone.close()
-        self._silent.clear()
-        self._known.clear()
-        self._changed()
-        self.measure()
+        previous = dict(self.by_url)
+        self.by_url.clear()
+        for config in configs:
+            cache = previous.pop(config.url, None)
+            if cache is None:
+                cache_file = self._cache_folder / f"{quote(config.name, safe='')}.json"
+                cache = ProviderKeyCache(config, cache_file, self._on_change)
+            elif cache.entry != config:
+                cache.change(config)
+            self.by_url[config.url] = cache
+        for removed_cache in previous.values():
+            removed_cache.close()
+        self._outage_gauge.clear()
+        self._key_count_gauge.clear()
+        self._on_change()
+        self.update_metrics()
 
-    def tend(self) -> None:
+    def refresh_due_keys(self) -> None:
         """Start any key refreshes that are due, without waiting for them. Call this every few
         seconds.
         """
-        for found in self.by_address.values():
-            found.tend()
-        self.measure()
+        for cache in self.by_url.values():
+            cache.refresh_if_due()
+        self.update_metrics()
 
-    def measure(self) -> None:
+    def update_metrics(self) -> None:
         """Update the provider metrics."""
-        for found in self.by_address.values():
-            since_s = found.silent_since_s
-            self._silent.labels(found.name).set(0 if since_s is None else time.time() - since_s)
-            self._known.labels(found.name).set(len(found.keys))
+        for cache in self.by_url.values():
+            since_s = cache.unreachable_since_s
+            self._outage_gauge.labels(cache.name).set(
+                0 if since_s is None else time.time() - since_s
+            )
+            self._key_count_gauge.labels(cache.name).set(len(cache.keys))
 
     def close(self) -> None:
         """Cancel all key refreshes in progress."""
-        for found in self.by_address.values():
-            found.close()
+        for cache in self.by_url.values():
+            cache.close()

@@ -12,7 +12,7 @@ from pathlib import Path
 from tallystick.network.transport.tls import NO_CHECK_TIME
 
 
-def server_context(
+def create_server_context(
     certificate: Path, key: Path, client_certificates_pem: Iterable[str]
 ) -> ssl.SSLContext:
     """Return a TLS 1.3 server context. An unlisted client certificate fails the handshake, and a
@@ -33,8 +33,8 @@ def trust_client_certificates(context: ssl.SSLContext, certificates_pem: Iterabl
     Certificates cannot be removed. A removed principal still completes the handshake, and
     `server.http.access_control` then rejects its requests.
     """
-    listed = "\n".join(certificates_pem)
-    if listed:
+    pem_bundle = "\n".join(certificates_pem)
+    if pem_bundle:
         context.verify_mode = ssl.CERT_OPTIONAL
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | NO_CHECK_TIME
-        context.load_verify_locations(cadata=listed)
+        context.load_verify_locations(cadata=pem_bundle)

@@ -28,7 +28,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
-from tallystick.server.auth.jwks import IssuerKey, json_object
+from tallystick.server.auth.jwks import IssuerKey, parse_json_object
 
 NOT_BEFORE_SKEW_S = 30
 """Maximum seconds by which an identity provider's clock may be ahead of ours."""
@@ -86,7 +86,7 @@ class Principal:
     """
     issuer: str = field(default="", compare=False)
     """The identity provider's URL, or empty if its keys come from a JWKS file."""
-    powers: str = field(default="", compare=False)
+    provider_permissions: str = field(default="", compare=False)
     """The provider's permissions when the token was verified, as `ProviderPermissions.text`."""
 
     @property
@@ -119,7 +119,7 @@ class KnownIssuer(Protocol):
     @property
     def name(self) -> str: ...
     @property
-    def powers(self) -> ProviderPermissions: ...
+    def permissions(self) -> ProviderPermissions: ...
     @property
     def keys(self) -> Mapping[str, IssuerKey]: ...
     @property
@@ -129,7 +129,7 @@ class KnownIssuer(Protocol):
 
     @property
     def scope_claims(self) -> tuple[str, ...]: ...
-    def missed(self) -> None:
+    def on_unknown_key(self) -> None:
         """Report that a token has an unknown key id."""
 
 
@@ -143,65 +143,75 @@ class UnknownKey(Refused):
     issuer: str = ""
 
 
-def verified_payload(token: str, keys: Mapping[str, IssuerKey]) -> bytes:
+def verify_jws(token: str, keys: Mapping[str, IssuerKey]) -> bytes:
     """Verify a compact JWS against `keys` and return its payload. Raises `Refused(UNAUTHENTICATED)`
     if it is invalid.
     """
     if len(token) > bounds.TOKEN_BYTES_MAX:
-        raise _refused(f"The token is longer than {bounds.TOKEN_BYTES_MAX} bytes.")
+        raise _unauthenticated_error(f"The token is longer than {bounds.TOKEN_BYTES_MAX} bytes.")
     if not _TOKEN.fullmatch(token):
-        raise _refused(
+        raise _unauthenticated_error(
             "This is not a token. A token has three parts separated by dots and usually "
             "starts with eyJ. Check that you copied all of it."
         )
     parts = token.split(".")
     if not all(_is_canonical(part) for part in parts):
-        raise _refused("The token is corrupted or truncated. Check that you copied all of it.")
-    issuer, algorithm = _key_for(_claims_of(_bytes_of(parts[0])), keys)
-    if not _signed(token.rpartition(".")[0].encode(), _bytes_of(parts[2]), issuer, algorithm):
-        raise _refused(
+        raise _unauthenticated_error(
+            "The token is corrupted or truncated. Check that you copied all of it."
+        )
+    issuer_key, algorithm = _select_key(_decode_json_segment(_decode_base64url(parts[0])), keys)
+    if not _is_signature_valid(
+        token.rpartition(".")[0].encode(), _decode_base64url(parts[2]), issuer_key, algorithm
+    ):
+        raise _unauthenticated_error(
             "The token's signature is invalid: it was modified or was not issued by this "
             "network's identity provider. Request a new token."
         )
-    return _bytes_of(parts[1])
+    return _decode_base64url(parts[1])
 
 
-def claims_in(token: str, keys: Mapping[str, IssuerKey]) -> dict[str, object]:
+def verify_and_decode_claims(token: str, keys: Mapping[str, IssuerKey]) -> dict[str, object]:
     """Verify a token's signature against `keys` and return its claims, without validating them."""
-    return _claims_of(verified_payload(token, keys))
+    return _decode_json_segment(verify_jws(token, keys))
 
 
-def _signed(message: bytes, signature: bytes, issuer: IssuerKey, algorithm: str) -> bool:
+def _is_signature_valid(
+    message: bytes, signature: bytes, issuer_key: IssuerKey, algorithm: str
+) -> bool:
     # The header is already validated. The library only verifies the signature, because it would
     # reject unknown header fields.
-    name = "Ed25519" if algorithm == "EdDSA" else algorithm
+    algorithm_name = "Ed25519" if algorithm == "EdDSA" else algorithm
     try:
-        return JWSRegistry.algorithms[name].verify(message, signature, issuer.key)
+        return JWSRegistry.algorithms[algorithm_name].verify(message, signature, issuer_key.key)
     except (JoseError, ValueError, TypeError):
         return False
 
 
-def _key_for(header: Mapping[str, object], keys: Mapping[str, IssuerKey]) -> tuple[IssuerKey, str]:
+def _select_key(
+    header: Mapping[str, object], keys: Mapping[str, IssuerKey]
+) -> tuple[IssuerKey, str]:
     """Return the key and algorithm that a JWT header specifies.
 
     Unknown header fields, including embedded keys, are ignored (RFC 7515, section 4). A header with
     `crit` is refused.
     """
     if "crit" in header:
-        raise _refused(
+        raise _unauthenticated_error(
             "The token's header contains 'crit', but this server supports no header extensions."
         )
     kid = header.get("kid")
     if kid is None and len(keys) == 1:
-        (issuer,) = keys.values()
+        (issuer_key,) = keys.values()
     elif isinstance(kid, str) and kid in keys:
-        issuer = keys[kid]
+        issuer_key = keys[kid]
     else:
         raise UnknownKey(RejectReason.UNAUTHENTICATED, "The token is signed with an unknown key.")
     algorithm = header.get("alg")
-    if not isinstance(algorithm, str) or algorithm not in issuer.algorithms:
-        raise _refused(f"The token's alg must be {issuer.algorithms[0]} to match its key.")
-    return issuer, algorithm
+    if not isinstance(algorithm, str) or algorithm not in issuer_key.algorithms:
+        raise _unauthenticated_error(
+            f"The token's alg must be {issuer_key.algorithms[0]} to match its key."
+        )
+    return issuer_key, algorithm
 
 
 class TokenVerifier:
@@ -225,56 +235,56 @@ class TokenVerifier:
         self._issuers = issuers
         self._audience = audience
         self._now_ms = now_ms
-        self._good: BoundedCache[str, Principal] = BoundedCache(limit=cache_max)
+        self._cache: BoundedCache[str, Principal] = BoundedCache(limit=cache_max)
 
     @property
-    def remembered(self) -> int:
+    def cached_count(self) -> int:
         """The number of cached tokens."""
-        return len(self._good)
+        return len(self._cache)
 
-    def knows(self, kid: str, issuer: str = "", powers: str = "") -> bool:
+    def is_key_trusted(self, kid: str, issuer: str = "", permissions: str = "") -> bool:
         """Return whether the token signing key with this key id is still trusted.
 
         An empty `kid` is accepted if there is exactly one key. If `issuer` is a provider's URL,
-        that provider's permissions must also still equal `powers`.
+        that provider's permissions must also still equal `permissions`.
         """
-        known = self._issuers.get(issuer)
-        if issuer and (known is None or known.powers.text != powers):
+        provider = self._issuers.get(issuer)
+        if issuer and (provider is None or provider.permissions.text != permissions):
             return False
-        keys = self._keys if known is None else known.keys
+        keys = self._keys if provider is None else provider.keys
         return kid in keys or (not kid and len(keys) == 1)
 
     def replace_keys(self, keys: dict[str, IssuerKey]) -> None:
         """Replace the keys from the JWKS file and clear the token cache."""
         self._keys = keys
-        self.forget()
+        self.clear_cache()
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Clear the token cache, so that every token is verified against the current keys."""
-        self._good.clear()
+        self._cache.clear()
 
-    def principal(self, token: str, certificate: bytes | None = None) -> Principal:
+    def authenticate(self, token: str, certificate: bytes | None = None) -> Principal:
         """Verify a token and return its principal.
 
         `certificate` is the DER client certificate of the connection, if any. Raises
         `Refused(UNAUTHENTICATED)` if the token is invalid or bound to another certificate.
         """
         now_s = self._now_ms() / 1000
-        known = self._good.get(token)
-        if known is None:
-            known = self._good.put(token, self._verified(token, now_s))
-        elif now_s >= known.expires_s:
-            del self._good[token]
-            raise _refused(_expired(now_s - known.expires_s))
-        bound_to = known.certificate_hash
-        if bound_to and (certificate is None or sha256(certificate).digest() != bound_to):
-            raise _refused(
+        principal = self._cache.get(token)
+        if principal is None:
+            principal = self._cache.put(token, self._verify_token(token, now_s))
+        elif now_s >= principal.expires_s:
+            del self._cache[token]
+            raise _unauthenticated_error(_expired_message(now_s - principal.expires_s))
+        bound_hash = principal.certificate_hash
+        if bound_hash and (certificate is None or sha256(certificate).digest() != bound_hash):
+            raise _unauthenticated_error(
                 "The token is bound to a client certificate. Present that certificate when "
                 "you connect."
             )
-        return known
+        return principal
 
-    def claimed_identity(self, token: str) -> tuple[str, str] | None:
+    def read_claimed_identity(self, token: str) -> tuple[str, str] | None:
         """Return the issuer and principal name that a token claims, without verifying the token.
 
         Use this only for a token from the server's own configuration, which may have expired.
@@ -283,40 +293,42 @@ class TokenVerifier:
         if not _TOKEN.fullmatch(token) or not _is_canonical(payload := token.split(".")[1]):
             return None
         try:
-            subject = _claims_of(_bytes_of(payload)).get("sub")
-            address, issuer = self._issuer_of(token)
+            subject = _decode_json_segment(_decode_base64url(payload)).get("sub")
+            issuer_url, issuer = self._find_issuer(token)
         except Refused:
             return None
-        return (address, _name_of(subject, issuer)) if isinstance(subject, str) else None
+        return (issuer_url, _principal_name(subject, issuer)) if isinstance(subject, str) else None
 
-    def _verified(self, token: str, now_s: float) -> Principal:
-        address, issuer = self._issuer_of(token)
+    def _verify_token(self, token: str, now_s: float) -> Principal:
+        issuer_url, issuer = self._find_issuer(token)
         try:
-            claims = claims_in(token, self._keys if issuer is None else issuer.keys)
-        except UnknownKey as unknown:
-            unknown.issuer = address
+            claims = verify_and_decode_claims(token, self._keys if issuer is None else issuer.keys)
+        except UnknownKey as error:
+            error.issuer = issuer_url
             if issuer is not None:
-                issuer.missed()
+                issuer.on_unknown_key()
             raise
         expires_s, not_before_s = claims.get("exp"), claims.get("nbf", 0)
         if not _is_time(expires_s):
-            raise _refused("The token has no valid exp claim.")
+            raise _unauthenticated_error("The token has no valid exp claim.")
         if now_s >= expires_s:
-            raise _refused(_expired(now_s - expires_s))
+            raise _unauthenticated_error(_expired_message(now_s - expires_s))
         if not _is_time(not_before_s) or now_s < not_before_s - NOT_BEFORE_SKEW_S:
-            raise _refused("The token is not valid yet according to this server's clock.")
+            raise _unauthenticated_error(
+                "The token is not valid yet according to this server's clock."
+            )
         audience = claims.get("aud")
-        wanted = self._audience if issuer is None else issuer.audience or self._audience
-        if wanted not in (audience if isinstance(audience, list) else [audience]):
-            raise _refused(
+        expected_audience = self._audience if issuer is None else issuer.audience or self._audience
+        if expected_audience not in (audience if isinstance(audience, list) else [audience]):
+            raise _unauthenticated_error(
                 "The token is for another audience. The identity provider must include "
-                f"{wanted} in the aud claim (in Keycloak, add an audience mapper)."
+                f"{expected_audience} in the aud claim (in Keycloak, add an audience mapper)."
             )
         scope_claims = SCOPE_CLAIMS if issuer is None else issuer.scope_claims
-        principal = _principal_of(claims, expires_s, scope_claims)
-        return principal if issuer is None else _restrict_to_provider(principal, issuer, address)
+        principal = _principal_from_claims(claims, expires_s, scope_claims)
+        return principal if issuer is None else _restrict_to_provider(principal, issuer, issuer_url)
 
-    def _issuer_of(self, token: str) -> tuple[str, KnownIssuer | None]:
+    def _find_issuer(self, token: str) -> tuple[str, KnownIssuer | None]:
         """Return the identity provider named in a token's unverified `iss` claim, whose keys must
         then verify the token.
         """
@@ -325,42 +337,42 @@ class TokenVerifier:
             return "", None
         if not _is_canonical(parts[1]):
             return "", None
-        address = _claims_of(_bytes_of(parts[1])).get("iss")
-        known = self._issuers.get(address) if isinstance(address, str) else None
-        return (str(address), known) if known is not None else ("", None)
+        issuer_url = _decode_json_segment(_decode_base64url(parts[1])).get("iss")
+        provider = self._issuers.get(issuer_url) if isinstance(issuer_url, str) else None
+        return (str(issuer_url), provider) if provider is not None else ("", None)
 
 
-def _name_of(subject: str, issuer: KnownIssuer | None) -> str:
+def _principal_name(subject: str, issuer: KnownIssuer | None) -> str:
     """Return a token's principal name. Subjects are unique only within one identity provider."""
     return f"token:{subject}" if issuer is None else f"token:{issuer.name}/{subject}"
 
 
-def _restrict_to_provider(principal: Principal, issuer: KnownIssuer, address: str) -> Principal:
+def _restrict_to_provider(principal: Principal, issuer: KnownIssuer, issuer_url: str) -> Principal:
     """Restrict a principal to the permissions that its identity provider may grant.
 
     If the token lists accounts but the provider may not grant `read:accounts`, all read scopes are
     removed. Otherwise the token would expose the whole bank.
     """
-    bank = issuer.powers.participant
+    bank = issuer.permissions.participant
     if bank is not None and principal.participant not in (None, bank):
-        raise _refused(
+        raise _unauthenticated_error(
             f"The token is for participant {principal.participant}, but its identity provider "
             f"may issue tokens only for participant {bank}."
         )
-    scopes = principal.scopes & issuer.powers.scopes
+    scopes = principal.scopes & issuer.permissions.scopes
     if principal.accounts and Scope.READ_ACCOUNTS not in scopes:
         scopes -= {Scope.READ_OWN, Scope.READ_ALL}
     return replace(
         principal,
-        name=_name_of(principal.name.partition(":")[2], issuer),
+        name=_principal_name(principal.name.partition(":")[2], issuer),
         scopes=scopes,
         participant=principal.participant if bank is None else bank,
-        issuer=address,
-        powers=issuer.powers.text,
+        issuer=issuer_url,
+        provider_permissions=issuer.permissions.text,
     )
 
 
-def _expired(ago_s: float) -> str:
+def _expired_message(ago_s: float) -> str:
     """Return the error message for an expired token. For a long-expired token it includes the age,
     to help diagnose clock skew.
     """
@@ -369,60 +381,72 @@ def _expired(ago_s: float) -> str:
     return f"The token has expired ({ago_s:.0f} seconds ago, according to this server's clock)."
 
 
-def _principal_of(
+def _principal_from_claims(
     claims: dict[str, object], expires_s: float, scope_claims: tuple[str, ...]
 ) -> Principal:
     subject, participant = claims.get("sub"), claims.get("participant")
     if not isinstance(subject, str) or not 1 <= len(subject) <= 128:
-        raise _refused("The token's sub claim must be a string of 1 to 128 characters.")
-    scopes = _scopes_in(claims, scope_claims)
+        raise _unauthenticated_error(
+            "The token's sub claim must be a string of 1 to 128 characters."
+        )
+    scopes = _parse_scope_claim(claims, scope_claims)
     if isinstance(participant, str) and _DIGITS.fullmatch(participant):
         participant = int(participant)  # Keycloak sends attributes as strings by default
     if participant is not None and not (_is_count(participant) and participant < 2**32):
-        raise _refused("The token's participant claim must be a non-negative integer below 2**32.")
-    named = claims.get("accounts")
+        raise _unauthenticated_error(
+            "The token's participant claim must be a non-negative integer below 2**32."
+        )
+    account_claim = claims.get("accounts")
     try:
-        accounts = accounts_of([named] if isinstance(named, str) else named, scopes)
+        accounts = parse_readable_accounts(
+            [account_claim] if isinstance(account_claim, str) else account_claim, scopes
+        )
     except ValueError as error:
-        raise _refused(f"The token {error}.") from None
+        raise _unauthenticated_error(f"The token {error}.") from None
     bank = None if participant is None else ParticipantId(participant)
-    bound_to = _certificate_hash(claims.get("cnf"))
-    return Principal(_name_of(subject, None), scopes, bank, accounts, expires_s, bound_to)
+    bound_hash = _parse_certificate_hash(claims.get("cnf"))
+    return Principal(_principal_name(subject, None), scopes, bank, accounts, expires_s, bound_hash)
 
 
-def _scopes_in(claims: Mapping[str, object], names: tuple[str, ...]) -> frozenset[Scope]:
+def _parse_scope_claim(
+    claims: Mapping[str, object], claim_names: tuple[str, ...]
+) -> frozenset[Scope]:
     """Return the scopes that a token's claims grant.
 
-    They come from the first claim in `names` that is present. The claim is a space-separated
+    They come from the first claim in `claim_names` that is present. The claim is a space-separated
     string; claims other than `scope` may also be lists.
     """
-    name = next((each for each in names if each in claims), None)
-    if name is None:
+    claim_name = next((claim for claim in claim_names if claim in claims), None)
+    if claim_name is None:
         return frozenset()
-    said = claims[name]
-    if isinstance(said, list) and name not in SCOPE_CLAIMS:
-        return known_scopes(said)
-    if not isinstance(said, str):
-        raise _refused(f"The token's {name} claim must be a string.")
-    return known_scopes(said.split())
+    value = claims[claim_name]
+    if isinstance(value, list) and claim_name not in SCOPE_CLAIMS:
+        return parse_known_scopes(value)
+    if not isinstance(value, str):
+        raise _unauthenticated_error(f"The token's {claim_name} claim must be a string.")
+    return parse_known_scopes(value.split())
 
 
-def _certificate_hash(confirmation: object) -> bytes:
+def _parse_certificate_hash(confirmation: object) -> bytes:
     """Return the certificate hash in a `cnf` claim (RFC 8705, section 3.1). Other confirmation
     methods are refused, because they cannot be verified.
     """
     if confirmation is None:
         return b""
-    named = confirmation.get("x5t#S256") if isinstance(confirmation, dict) else None
-    if not isinstance(named, str) or not _HASH.fullmatch(named) or not _is_canonical(named):
-        raise _refused(
+    thumbprint = confirmation.get("x5t#S256") if isinstance(confirmation, dict) else None
+    if (
+        not isinstance(thumbprint, str)
+        or not _HASH.fullmatch(thumbprint)
+        or not _is_canonical(thumbprint)
+    ):
+        raise _unauthenticated_error(
             "The token's cnf claim is not supported. A token can be bound only to a client "
             "certificate hash (x5t#S256)."
         )
-    return _bytes_of(named)
+    return _decode_base64url(thumbprint)
 
 
-def accounts_of(named: object, scopes: frozenset[Scope]) -> frozenset[AccountId]:
+def parse_readable_accounts(account_ids: object, scopes: frozenset[Scope]) -> frozenset[AccountId]:
     """Parse the list of accounts that a client may read under the `read:accounts` scope.
 
     Returns an empty set if the client lacks that scope. Raises `ValueError` with a message that the
@@ -430,20 +454,25 @@ def accounts_of(named: object, scopes: frozenset[Scope]) -> frozenset[AccountId]
     """
     if Scope.READ_ACCOUNTS not in scopes:
         return frozenset()
-    most = bounds.ACCOUNTS_PER_PRINCIPAL_MAX
+    limit = bounds.ACCOUNTS_PER_PRINCIPAL_MAX
     if (
-        not isinstance(named, list)
-        or not 1 <= len(named) <= most
-        or not all(isinstance(each, str) and _ACCOUNT.fullmatch(each) for each in named)
+        not isinstance(account_ids, list)
+        or not 1 <= len(account_ids) <= limit
+        or not all(
+            isinstance(account_id, str) and _ACCOUNT.fullmatch(account_id)
+            for account_id in account_ids
+        )
     ):
         raise ValueError(
-            f"has the scope read:accounts, so `accounts` must list 1 to {most} accounts of 40 "
+            f"has the scope read:accounts, so `accounts` must list 1 to {limit} accounts of 40 "
             "hex digits each"
         )
-    return frozenset(AccountId(bytes.fromhex(each.removeprefix("0x"))) for each in named)
+    return frozenset(
+        AccountId(bytes.fromhex(account_id.removeprefix("0x"))) for account_id in account_ids
+    )
 
 
-def known_scopes(names: Iterable[object]) -> frozenset[Scope]:
+def parse_known_scopes(names: Iterable[object]) -> frozenset[Scope]:
     """Return the recognized scopes in `names`, ignoring all others (RFC 6749, section 3.3)."""
     return frozenset(scope for scope in Scope if scope.value in names)
 
@@ -454,18 +483,20 @@ def _is_canonical(part: str) -> bool:
     """
     if len(part) % 4 == 1:
         return False
-    return urlsafe_b64encode(_bytes_of(part)).rstrip(b"=").decode() == part
+    return urlsafe_b64encode(_decode_base64url(part)).rstrip(b"=").decode() == part
 
 
-def _bytes_of(part: str) -> bytes:
+def _decode_base64url(part: str) -> bytes:
     return urlsafe_b64decode(part + "=" * (-len(part) % 4))
 
 
-def _claims_of(data: bytes) -> dict[str, object]:
+def _decode_json_segment(data: bytes) -> dict[str, object]:
     try:
-        return json_object(data)
+        return parse_json_object(data)
     except ValueError:
-        raise _refused("The token's header and claims must each be a valid JSON object.") from None
+        raise _unauthenticated_error(
+            "The token's header and claims must each be a valid JSON object."
+        ) from None
 
 
 def _is_count(value: object) -> TypeGuard[int]:
@@ -479,5 +510,5 @@ def _is_time(value: object) -> TypeGuard[float]:
     return _is_count(value) or (isinstance(value, float) and math.isfinite(value) and value >= 0)
 
 
-def _refused(sentence: str) -> Refused:
-    return Refused(RejectReason.UNAUTHENTICATED, sentence)
+def _unauthenticated_error(message: str) -> Refused:
+    return Refused(RejectReason.UNAUTHENTICATED, message)

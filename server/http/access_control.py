@@ -27,8 +27,8 @@ from tallystick.server.auth.tokens import (
     Scope,
     TokenVerifier,
     UnknownKey,
-    accounts_of,
-    known_scopes,
+    parse_known_scopes,
+    parse_readable_accounts,
 )
 from tallystick.server.http.route import Route
 
@@ -64,15 +64,18 @@ def load_principals(path: Path) -> tuple[CertifiedPrincipal, ...]:
         raise ValueError(
             f"{path}: must contain at most {bounds.PRINCIPALS_MAX} [[principal]] tables"
         )
-    found = [
-        _certified(entry, path.parent, f"{path}: principal {n}") for n, entry in enumerate(entries)
+    principals = [
+        _parse_certified_principal(entry, path.parent, f"{path}: principal {index}")
+        for index, entry in enumerate(entries)
     ]
-    if len({entry.key_hash for entry in found}) != len(found):
+    if len({entry.key_hash for entry in principals}) != len(principals):
         raise ValueError(f"{path}: two principals have the same key")
-    return tuple(found)
+    return tuple(principals)
 
 
-def _certified(entry: Mapping[str, object], folder: Path, where: str) -> CertifiedPrincipal:
+def _parse_certified_principal(
+    entry: Mapping[str, object], folder: Path, context: str
+) -> CertifiedPrincipal:
     if unknown := set(entry) - {
         "name",
         "certificate",
@@ -81,29 +84,29 @@ def _certified(entry: Mapping[str, object], folder: Path, where: str) -> Certifi
         "participant",
         "accounts",
     }:
-        raise ValueError(f"{where}: unknown field {min(unknown)}")
+        raise ValueError(f"{context}: unknown field {min(unknown)}")
     name, scopes, participant = entry.get("name"), entry.get("scopes"), entry.get("participant")
     if not isinstance(name, str) or not name:
-        raise ValueError(f"{where}: name is missing")
-    if not isinstance(scopes, list) or len(known_scopes(scopes)) != len(scopes):
+        raise ValueError(f"{context}: name is missing")
+    if not isinstance(scopes, list) or len(parse_known_scopes(scopes)) != len(scopes):
         raise ValueError(
-            f"{where}: scopes must be a list of values from {[scope.value for scope in Scope]}"
+            f"{context}: scopes must be a list of values from {[scope.value for scope in Scope]}"
         )
     if participant is not None and not isinstance(participant, int):
-        raise ValueError(f"{where}: participant must be a number")
+        raise ValueError(f"{context}: participant must be a number")
     pem = (folder / str(entry.get("certificate"))).read_text()
-    actual = spki_hash(pem.encode())
-    if str(entry.get("key_hash")).lower().removeprefix("0x") != actual.hex():
+    key_hash = spki_hash(pem.encode())
+    if str(entry.get("key_hash")).lower().removeprefix("0x") != key_hash.hex():
         raise ValueError(
-            f"{where}: key_hash does not match the certificate, whose key hash is {actual.hex()}"
+            f"{context}: key_hash does not match the certificate, whose key hash is {key_hash.hex()}"
         )
     bank = None if participant is None else ParticipantId(participant)
     try:
-        accounts = accounts_of(entry.get("accounts"), known_scopes(scopes))
+        accounts = parse_readable_accounts(entry.get("accounts"), parse_known_scopes(scopes))
     except ValueError as error:
-        raise ValueError(f"{where}: {error}") from None
-    principal = Principal(f"key:{name}", known_scopes(scopes), bank, accounts)
-    return CertifiedPrincipal(principal, actual, pem)
+        raise ValueError(f"{context}: {error}") from None
+    principal = Principal(f"key:{name}", parse_known_scopes(scopes), bank, accounts)
+    return CertifiedPrincipal(principal, key_hash, pem)
 
 
 class AccessControl:
@@ -124,47 +127,49 @@ class AccessControl:
         """
         self._issuers = issuers
         self._tokens = tokens
-        self._certified = certified
+        self._principals_by_key_hash = certified
         self._metrics_open = metrics_open_on_loopback
         self._key_hashes: BoundedCache[bytes, bytes] = BoundedCache(
             limit=bounds.CERTIFICATE_CACHE_MAX
         )
-        self._grant: Callable[[Principal], Principal] = lambda principal: principal
+        self._adjust_principal: Callable[[Principal], Principal] = lambda principal: principal
 
-    def granting(self, grant: Callable[[Principal], Principal]) -> "AccessControl":
+    def with_grant(self, grant: Callable[[Principal], Principal]) -> "AccessControl":
         """Return a copy of this access control that can adjust a client's permissions.
 
         The copy applies `grant` to each authenticated principal before it checks scopes.
         """
-        gate = copy(self)
-        gate._grant = grant
-        return gate
+        access_control = copy(self)
+        access_control._adjust_principal = grant
+        return access_control
 
-    def is_subject_of(self, principal: Principal, token: str) -> bool:
+    def matches_token_subject(self, principal: Principal, token: str) -> bool:
         """Return whether an authenticated client has the same identity provider and subject as a
         token.
 
         The token is not verified, so it must come from the server's own configuration.
         """
-        claimed = None if self._tokens is None else self._tokens.claimed_identity(token)
+        claimed = None if self._tokens is None else self._tokens.read_claimed_identity(token)
         return claimed == (principal.issuer, principal.name)
 
-    async def admitted(self, request: web.Request, route: Route) -> Principal | None:
+    async def authorize_with_key_refresh(
+        self, request: web.Request, route: Route
+    ) -> Principal | None:
         """Authorize a request. If its token has an unknown key id, refresh the signing keys and
         retry once.
 
-        Otherwise the same as `admit`.
+        Otherwise the same as `authorize`.
         """
         try:
-            return self.admit(request, route)
-        except UnknownKey as unknown:
-            issuer = self._issuers.get(unknown.issuer)
+            return self.authorize(request, route)
+        except UnknownKey as error:
+            issuer = self._issuers.get(error.issuer)
             if issuer is None:
                 raise
             await issuer.refresh_and_wait()
-        return self.admit(request, route)
+        return self.authorize(request, route)
 
-    def admit(self, request: web.Request, route: Route) -> Principal | None:
+    def authorize(self, request: web.Request, route: Route) -> Principal | None:
         """Authorize a request and return its principal, or None for a public route. Raises
         `Refused` with UNAUTHENTICATED or FORBIDDEN.
         """
@@ -172,29 +177,33 @@ class AccessControl:
             return None
         if route.name == "metrics" and self._metrics_open and request.remote in _LOOPBACK:
             return LOCAL_METRICS
-        principal = self._grant(self._principal(request))
+        principal = self._adjust_principal(self._authenticate(request))
         if not route.permits(principal.scopes):
-            wanted = " or ".join(sorted(scope.value for scope in route.scopes))
-            raise Refused(RejectReason.FORBIDDEN, f"This request requires the scope {wanted}.")
+            required_scopes = " or ".join(sorted(scope.value for scope in route.scopes))
+            raise Refused(
+                RejectReason.FORBIDDEN, f"This request requires the scope {required_scopes}."
+            )
         return principal
 
-    def _principal(self, request: web.Request) -> Principal:
+    def _authenticate(self, request: web.Request) -> Principal:
         headers = request.headers.getall("Authorization", [])
         if len(headers) > 1:
             raise Refused(
                 RejectReason.UNAUTHENTICATED, "More than one Authorization header was sent."
             )
         if headers:
-            kind, _, token = headers[0].partition(" ")
-            if kind.lower() != "bearer" or self._tokens is None:
+            scheme, _, token = headers[0].partition(" ")
+            if scheme.lower() != "bearer" or self._tokens is None:
                 raise Refused(
                     RejectReason.UNAUTHENTICATED,
                     "The Authorization header must contain a bearer token, and the server must be "
                     "configured to accept tokens.",
                 )
-            return self._tokens.principal(token.strip(), _peer_certificate(request))
-        der = _peer_certificate(request)
-        principal = None if der is None else self._certified.get(self._key_hash(der))
+            return self._tokens.authenticate(token.strip(), _get_peer_certificate(request))
+        der = _get_peer_certificate(request)
+        principal = (
+            None if der is None else self._principals_by_key_hash.get(self._get_key_hash(der))
+        )
         if principal is None:
             raise Refused(
                 RejectReason.UNAUTHENTICATED,
@@ -203,19 +212,19 @@ class AccessControl:
             )
         return principal
 
-    def _key_hash(self, der: bytes) -> bytes:
-        known = self._key_hashes.get(der)
-        if known is None:
-            known = self._key_hashes.put(der, spki_hash(der))
-        return known
+    def _get_key_hash(self, der: bytes) -> bytes:
+        key_hash = self._key_hashes.get(der)
+        if key_hash is None:
+            key_hash = self._key_hashes.put(der, spki_hash(der))
+        return key_hash
 
 
-def _peer_certificate(request: web.Request) -> bytes | None:
+def _get_peer_certificate(request: web.Request) -> bytes | None:
     """Return the verified DER client certificate, or None if the client sent none."""
     if request.transport is None:
         return None
-    connection = request.transport.get_extra_info("ssl_object")
-    if connection is None:
+    ssl_object = request.transport.get_extra_info("ssl_object")
+    if ssl_object is None:
         return None
-    der: bytes | None = connection.getpeercert(binary_form=True)
+    der: bytes | None = ssl_object.getpeercert(binary_form=True)
     return der

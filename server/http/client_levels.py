@@ -103,14 +103,17 @@ class ClientLevels:
         level = read_stated_level(headers)
         if level is not None and level >= CLIENT_LEVEL:
             return
-        bank = self._banks.get(principal.participant)
-        if bank is None:
-            empty = _BankClients(BoundedCache(limit=bounds.OUTDATED_CLIENTS_PER_BANK_MAX))
-            bank = self._banks.put(principal.participant, empty)
-        key, seen = (principal.name[: bounds.CLIENT_SUBJECT_LENGTH_MAX], level), bank.last_seen_ms
-        if key not in seen and len(seen) == bounds.OUTDATED_CLIENTS_PER_BANK_MAX:
-            bank.evicted_ms = next(iter(seen.values()))
-        seen.put(key, self._now_ms(), refresh=True)
+        bank_clients = self._banks.get(principal.participant)
+        if bank_clients is None:
+            new_clients = _BankClients(BoundedCache(limit=bounds.OUTDATED_CLIENTS_PER_BANK_MAX))
+            bank_clients = self._banks.put(principal.participant, new_clients)
+        key, last_seen = (
+            (principal.name[: bounds.CLIENT_SUBJECT_LENGTH_MAX], level),
+            bank_clients.last_seen_ms,
+        )
+        if key not in last_seen and len(last_seen) == bounds.OUTDATED_CLIENTS_PER_BANK_MAX:
+            bank_clients.evicted_ms = next(iter(last_seen.values()))
+        last_seen.put(key, self._now_ms(), refresh=True)
 
     def list_visible_clients(
         self, principal: Principal, governor_bank: int | None

@@ -19,11 +19,11 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
 from tallystick.server.http import request_ids
 from tallystick.server.http.error_responses import (
-    NODE,
+    NODE_ERROR_STYLE,
     ErrorStyle,
     internal_problem,
     problem,
-    problem_of_http,
+    problem_from_http_error,
 )
 
 
@@ -31,33 +31,33 @@ class Connection(web.RequestHandler):
     """An aiohttp connection handler that tracks who is connected and whether the connection is
     idle.
 
-    `connection_to_evict` uses this to choose a connection to close at the connection limit.
+    `choose_connection_to_evict` uses this to choose a connection to close at the connection limit.
     """
 
     def __init__(
         self,
         server: web.Server,
         answered: Callable[[int], None],
-        voice: ErrorStyle = NODE,
+        error_style: ErrorStyle = NODE_ERROR_STYLE,
         **settings: Any,
     ) -> None:
         """Create the handler for one client connection.
 
         Some errors, such as a malformed request, are answered before routing. `answered` is called
-        with the status of each such response, and `voice` provides their messages.
+        with the status of each such response, and `error_style` provides their messages.
         """
         super().__init__(server, loop=asyncio.get_running_loop(), **settings)
-        self._answered = answered
-        self._voice = voice
+        self._on_response = answered
+        self._error_style = error_style
         self.principal: str | None = None
         """Name of the connection's principal, or None before authentication."""
-        self.under_way = False
+        self.is_busy = False
         """True from the arrival of the request headers until the response is written."""
-        self.used_s = time.monotonic()
+        self.last_used_s = time.monotonic()
 
     def begin(self) -> None:
         """Mark the connection as busy with a request."""
-        self.under_way = True
+        self.is_busy = True
 
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
@@ -66,13 +66,13 @@ class Connection(web.RequestHandler):
         documents.
         """
         if isinstance(resp, web.HTTPException):
-            self._answered(resp.status)
-            request_ids.begin(request.headers)
-            resp = _with_headers(problem_of_http(resp, self._voice))
+            self._on_response(resp.status)
+            request_ids.assign_id(request.headers)
+            resp = _with_common_headers(problem_from_http_error(resp, self._error_style))
         try:
             return await super().finish_response(request, resp, start_time)
         finally:
-            self.under_way, self.used_s = False, time.monotonic()
+            self.is_busy, self.last_used_s = False, time.monotonic()
 
     def handle_error(
         self,
@@ -85,51 +85,59 @@ class Connection(web.RequestHandler):
         never echoes the request.
         """
         super().handle_error(request, status, exc, message)  # raises if a response has started
-        self._answered(status)
-        request_ids.begin(request.headers)
+        self._on_response(status)
+        request_ids.assign_id(request.headers)
         if status >= 500:
-            response = internal_problem(self._voice)
+            response = internal_problem(self._error_style)
         else:
-            sentence = (
+            detail = (
                 f"The request line or a header is longer than {bounds.HEADER_BYTES_MAX} bytes."
                 if isinstance(exc, LineTooLong)
                 else "The request is not valid HTTP/1.1."
             )
-            response = problem(RejectReason.BAD_REQUEST, sentence, status=status)
+            response = problem(RejectReason.BAD_REQUEST, detail, status=status)
         response.force_close()
-        return _with_headers(response)
+        return _with_common_headers(response)
 
 
-def open_connections(connections: Iterable[web.RequestHandler]) -> list[Connection]:
+def list_open_connections(connections: Iterable[web.RequestHandler]) -> list[Connection]:
     """Return the open connections. aiohttp lists closed connections for a short time too."""
-    return [each for each in connections if isinstance(each, Connection) and _is_open(each)]
+    return [
+        connection
+        for connection in connections
+        if isinstance(connection, Connection) and _is_open(connection)
+    ]
 
 
-def connection_to_evict(ours: Sequence[Connection]) -> Connection | None:
+def choose_connection_to_evict(connections: Sequence[Connection]) -> Connection | None:
     """Choose the connection to close to make room for a new one, or return None if all are busy."""
-    strangers = [each for each in ours if each.principal is None]
-    if strangers:
-        return strangers[0]  # the oldest one
-    shares = Counter(each.principal for each in ours)
-    idle = [each for each in ours if not each.under_way]
-    return max(idle, key=lambda each: (shares[each.principal], -each.used_s), default=None)
+    unauthenticated = [connection for connection in connections if connection.principal is None]
+    if unauthenticated:
+        return unauthenticated[0]  # the oldest one
+    counts_by_principal = Counter(connection.principal for connection in connections)
+    idle = [connection for connection in connections if not connection.is_busy]
+    return max(
+        idle,
+        key=lambda connection: (counts_by_principal[connection.principal], -connection.last_used_s),
+        default=None,
+    )
 
 
 def _is_open(connection: Connection) -> bool:
     return connection.transport is not None and not connection.transport.is_closing()
 
 
-def set_headers(response: web.StreamResponse) -> None:
+def set_common_headers(response: web.StreamResponse) -> None:
     """Set the headers common to all responses."""
     headers = response.headers
     headers[hdrs.SERVER] = "tallystick"
     headers.setdefault(hdrs.CACHE_CONTROL, "no-store")
     headers["X-Content-Type-Options"] = "nosniff"
-    if request_id := request_ids.current():
+    if request_id := request_ids.current_id():
         headers[request_ids.HEADER] = request_id
 
 
-def _with_headers(response: web.Response) -> web.Response:
+def _with_common_headers(response: web.Response) -> web.Response:
     """Add the common headers to a response that did not come from a route."""
-    set_headers(response)
+    set_common_headers(response)
     return response

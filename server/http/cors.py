@@ -24,11 +24,15 @@ _HEADERS: Final = {
 
 def is_preflight(request: web.Request) -> bool:
     """Return whether `request` is a CORS preflight request, which carries no token."""
-    asks = hdrs.ACCESS_CONTROL_REQUEST_METHOD in request.headers
-    return request.method == hdrs.METH_OPTIONS and asks and request.path.startswith("/v1/")
+    has_request_method = hdrs.ACCESS_CONTROL_REQUEST_METHOD in request.headers
+    return (
+        request.method == hdrs.METH_OPTIONS
+        and has_request_method
+        and request.path.startswith("/v1/")
+    )
 
 
-def allow(request: web.BaseRequest, response: web.StreamResponse) -> None:
+def add_cors_headers(request: web.BaseRequest, response: web.StreamResponse) -> None:
     """Add CORS headers to a `/v1/` response. Other routes are excluded, because they may rely on
     network location instead of a token.
     """

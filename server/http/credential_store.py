@@ -20,11 +20,11 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.server.auth.identity_providers import IdentityProviderConfig, load_issuers
 from tallystick.server.auth.jwks import IssuerKey, load_jwks
 from tallystick.server.auth.oidc_discovery import IdentityProviders, ProviderKeyCache
-from tallystick.server.auth.tls import server_context, trust_client_certificates
+from tallystick.server.auth.tls import create_server_context, trust_client_certificates
 from tallystick.server.auth.tokens import Principal, TokenVerifier
 from tallystick.server.http.access_control import AccessControl, CertifiedPrincipal, load_principals
 
-LOOK_S: Final = 2.0
+CHECK_INTERVAL_S: Final = 2.0
 """Interval in seconds between checks for changed files. Each check takes two system calls."""
 
 KEY_CACHE_FOLDER: Final = "issuer-keys"
@@ -55,20 +55,20 @@ class CredentialStore:
         now_ms: Callable[[], int],
         registry: CollectorRegistry,
         issuers: Path | None = None,
-        own: Path | None = None,
+        writable_folder: Path | None = None,
     ) -> None:
         """Load the credential files without contacting any identity provider.
 
-        Fetched keys are cached under `own`, which defaults to the folder of `issuers`. Raises
-        `OperationalError` if a file is unreadable or invalid.
+        Fetched keys are cached under `writable_folder`, which defaults to the folder of `issuers`.
+        Raises `OperationalError` if a file is unreadable or invalid.
         """
-        self._jwks, self._principals, self._list = jwks, principals, issuers
+        self._jwks, self._principals, self._issuers_file = jwks, principals, issuers
         self._context: ssl.SSLContext | None = None
-        named = (jwks, principals, issuers)
-        self._marks = {path: _mark(path) for path in named if path is not None}
-        self._faults: dict[Path, str] = {}
+        paths = (jwks, principals, issuers)
+        self._file_versions = {path: _read_file_version(path) for path in paths if path is not None}
+        self._last_errors: dict[Path, str] = {}
         """The last logged error of each invalid file."""
-        self._usable = Gauge(
+        self._usable_gauge = Gauge(
             "tallystick_credentials_usable",
             "1 while the credentials file is valid; 0 while it is invalid and an earlier "
             "version remains in effect.",
@@ -76,143 +76,153 @@ class CredentialStore:
             registry=registry,
         )
         try:
-            keys = None if jwks is None else _issuer_keys(jwks)
-            listed = () if principals is None else load_principals(principals)
-            entries = () if issuers is None else load_issuers(issuers)
-            authorities = _authorities(entries)
+            keys = None if jwks is None else _load_jwks_file(jwks)
+            certified_principals = () if principals is None else load_principals(principals)
+            providers = () if issuers is None else load_issuers(issuers)
+            authorities = _load_client_authorities(providers)
         except OSError as error:
             raise OperationalError(f"{error.filename}: {error.strerror}") from None
         except ValueError as error:
             raise OperationalError(str(error)) from None
-        for path in self._marks:
-            self._usable.labels(path.name).set(1)
+        for path in self._file_versions:
+            self._usable_gauge.labels(path.name).set(1)
         self.issuers: dict[str, ProviderKeyCache] = {}
         """The identity providers' key caches, by URL."""
-        self._found: IdentityProviders | None = None
+        self._providers: IdentityProviders | None = None
         if issuers is not None:
-            self._found = IdentityProviders(
-                (own or issuers.parent) / KEY_CACHE_FOLDER, self._forget, registry
+            self._providers = IdentityProviders(
+                (writable_folder or issuers.parent) / KEY_CACHE_FOLDER,
+                self._clear_token_cache,
+                registry,
             )
-            self.issuers = self._found.by_address
+            self.issuers = self._providers.by_url
         self.tokens: TokenVerifier | None = None
         if keys is not None or issuers is not None:
             self.tokens = TokenVerifier(keys or {}, audience, now_ms, issuers=self.issuers)
-        if self._found is not None:
-            self._found.take(entries)
-        self.certified: dict[bytes, Principal] = {each.key_hash: each.principal for each in listed}
-        self._listed = {each.certificate_pem for each in listed} | authorities
+        if self._providers is not None:
+            self._providers.replace_providers(providers)
+        self.certified: dict[bytes, Principal] = {
+            client.key_hash: client.principal for client in certified_principals
+        }
+        self._trusted_certificates = {
+            client.certificate_pem for client in certified_principals
+        } | authorities
 
-    def gate(self, metrics_open_on_loopback: bool = False) -> AccessControl:
+    def create_access_control(self, metrics_open_on_loopback: bool = False) -> AccessControl:
         """Return an `AccessControl` that authenticates requests with these credentials."""
         return AccessControl(self.tokens, self.certified, metrics_open_on_loopback, self.issuers)
 
-    def context(self, certificate: Path, key: Path) -> ssl.SSLContext:
+    def create_tls_context(self, certificate: Path, key: Path) -> ssl.SSLContext:
         """Return the API's TLS context. Client certificates that are listed later are added to
         it.
         """
-        self._context = server_context(certificate, key, self._listed)
+        self._context = create_server_context(certificate, key, self._trusted_certificates)
         return self._context
 
     async def watch(self) -> None:
         """Reload changed files and refresh identity providers' keys until cancelled."""
         try:
             while True:
-                if self._found is not None:
-                    self._found.tend()
-                await asyncio.sleep(LOOK_S)
+                if self._providers is not None:
+                    self._providers.refresh_due_keys()
+                await asyncio.sleep(CHECK_INTERVAL_S)
                 try:
-                    await self.look()
+                    await self.reload_changed_files()
                 except Exception:  # a bug must not stop future revocations
                     log.exception("credentials not looked after")
         finally:
-            if self._found is not None:
-                self._found.close()
+            if self._providers is not None:
+                self._providers.close()
 
-    async def look(self) -> None:
+    async def reload_changed_files(self) -> None:
         """Reload the files that have changed. An invalid file is retried on every call, because the
         cause may be another file that it references.
         """
-        for path, known in list(self._marks.items()):
-            mark = await asyncio.to_thread(_mark, path)
-            if mark == known:
+        for path, previous_version in list(self._file_versions.items()):
+            version = await asyncio.to_thread(_read_file_version, path)
+            if version == previous_version:
                 continue
             try:
                 if path == self._jwks:
-                    self._take_keys(await asyncio.to_thread(_issuer_keys, path))
+                    self._apply_keys(await asyncio.to_thread(_load_jwks_file, path))
                 if path == self._principals:
-                    self._take_principals(await asyncio.to_thread(load_principals, path))
-                if path == self._list:
-                    self._take_issuers(*await asyncio.to_thread(_issuers, path))
+                    self._apply_principals(await asyncio.to_thread(load_principals, path))
+                if path == self._issuers_file:
+                    self._apply_issuers(
+                        *await asyncio.to_thread(_load_issuers_and_authorities, path)
+                    )
             except (OSError, ValueError) as error:
-                self._usable.labels(path.name).set(0)
-                if self._faults.get(path) != str(error):
+                self._usable_gauge.labels(path.name).set(0)
+                if self._last_errors.get(path) != str(error):
                     log.error("credentials unusable", file=str(path), error=str(error))
-                self._faults[path] = str(error)
+                self._last_errors[path] = str(error)
                 continue
-            self._marks[path] = mark
-            self._faults.pop(path, None)
-            self._usable.labels(path.name).set(1)
+            self._file_versions[path] = version
+            self._last_errors.pop(path, None)
+            self._usable_gauge.labels(path.name).set(1)
             log.warning("credentials read again", file=str(path))
 
-    def _take_keys(self, keys: dict[str, IssuerKey]) -> None:
+    def _apply_keys(self, keys: dict[str, IssuerKey]) -> None:
         if self.tokens is not None:
             self.tokens.replace_keys(keys)
 
-    def _forget(self) -> None:
+    def _clear_token_cache(self) -> None:
         if self.tokens is not None:
-            self.tokens.forget()
+            self.tokens.clear_cache()
 
-    def _take_issuers(
+    def _apply_issuers(
         self, entries: tuple[IdentityProviderConfig, ...], authorities: set[str]
     ) -> None:
-        if self._found is not None:
-            self._trust(authorities)
-            self._found.take(entries)
+        if self._providers is not None:
+            self._trust_certificates(authorities)
+            self._providers.replace_providers(entries)
 
-    def _trust(self, certificates: set[str]) -> None:
+    def _trust_certificates(self, certificates: set[str]) -> None:
         """Allow TLS handshakes with these certificates and with any certificate that they have
         issued.
         """
         if self._context is not None:
-            trust_client_certificates(self._context, certificates - self._listed)
-        self._listed |= certificates
+            trust_client_certificates(self._context, certificates - self._trusted_certificates)
+        self._trusted_certificates |= certificates
 
-    def _take_principals(self, listed: tuple[CertifiedPrincipal, ...]) -> None:
-        self._trust({each.certificate_pem for each in listed})
+    def _apply_principals(self, clients: tuple[CertifiedPrincipal, ...]) -> None:
+        self._trust_certificates({client.certificate_pem for client in clients})
         self.certified.clear()
-        self.certified.update({each.key_hash: each.principal for each in listed})
+        self.certified.update({client.key_hash: client.principal for client in clients})
 
 
-def _issuer_keys(path: Path) -> dict[str, IssuerKey]:
+def _load_jwks_file(path: Path) -> dict[str, IssuerKey]:
     try:
         return load_jwks(path.read_bytes())
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from None
 
 
-def _issuers(path: Path) -> tuple[tuple[IdentityProviderConfig, ...], set[str]]:
+def _load_issuers_and_authorities(
+    path: Path,
+) -> tuple[tuple[IdentityProviderConfig, ...], set[str]]:
     entries = load_issuers(path)
-    return entries, _authorities(entries)
+    return entries, _load_client_authorities(entries)
 
 
-def _authorities(entries: Iterable[IdentityProviderConfig]) -> set[str]:
+def _load_client_authorities(entries: Iterable[IdentityProviderConfig]) -> set[str]:
     """Return the CA certificates (PEM) trusted for clients that present both a certificate and a
     token.
     """
-    found = set()
-    for path in {each.certificates for each in entries if each.certificates is not None}:
+    certificates = set()
+    for path in {entry.certificates for entry in entries if entry.certificates is not None}:
         pem = path.read_text()
         try:
             ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_verify_locations(cadata=pem)
         except (ssl.SSLError, ValueError):
             raise ValueError(f"{path}: contains no PEM certificate") from None
-        found.add(pem)
-    return found
+        certificates.add(pem)
+    return certificates
 
 
-def _mark(path: Path) -> FileVersion:
+def _read_file_version(path: Path) -> FileVersion:
     try:
-        found = path.stat()
+        stat = path.stat()
     except OSError:
         return None
-    return found.st_ino, found.st_size, found.st_ctime_ns
+    return stat.st_ino, stat.st_size, stat.st_ctime_ns

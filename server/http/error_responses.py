@@ -45,7 +45,7 @@ _CHALLENGES = {
 }
 """WWW-Authenticate headers for missing or insufficient credentials (RFC 6750, section 3)."""
 
-OVERLOAD = frozenset({RejectReason.OVERLOADED, RejectReason.QUOTA_SPENT})
+OVERLOAD_REASONS = frozenset({RejectReason.OVERLOADED, RejectReason.QUOTA_SPENT})
 """Reason codes that mean that the server is at capacity and the client should retry later."""
 
 _TITLES = {
@@ -66,13 +66,13 @@ class ErrorStyle:
     stopped: str = "The node stopped before it could respond."
     titles: Mapping[RejectReason, str] = field(default_factory=lambda: _TITLES)
     """Titles that override the default messages of these reason codes."""
-    nothing_done: str = NOTHING_ACCEPTED
+    no_effect_note: str = NOTHING_ACCEPTED
     """The last sentence of a refusal, which states that the request had no effect."""
-    outcome_open: str = "The outcome is unknown: query any node by account and id."
+    unknown_outcome_note: str = "The outcome is unknown: query any node by account and id."
     """The last sentence of a failure, which states that the outcome is unknown and what to do."""
 
 
-NODE: Final = ErrorStyle()
+NODE_ERROR_STYLE: Final = ErrorStyle()
 
 
 class TooManyTransactions(Refused):
@@ -81,16 +81,16 @@ class TooManyTransactions(Refused):
     """
 
     def __init__(self, count: int, transactions_max: int) -> None:
-        sentence = (
+        detail = (
             f"The request has {count} transactions, but this client's limit is {transactions_max} "
             "per request. Split it into several requests."
         )
         super().__init__(
-            RejectReason.OVERSIZED, sentence, transactions=count, transactions_max=transactions_max
+            RejectReason.OVERSIZED, detail, transactions=count, transactions_max=transactions_max
         )
 
 
-def status_of(reason: RejectReason) -> int:
+def http_status_for(reason: RejectReason) -> int:
     """Return the HTTP status for a reason code, 400 by default."""
     return _STATUS.get(reason, 400)
 
@@ -100,16 +100,16 @@ def problem(
     detail: str = "",
     status: int | None = None,
     facts: Mapping[str, object] | None = None,
-    voice: ErrorStyle = NODE,
+    error_style: ErrorStyle = NODE_ERROR_STYLE,
 ) -> web.Response:
     """Build the problem+json response for a reason code. Byte values in `facts` are encoded as
     hex.
     """
-    status = status or status_of(reason)
-    title = voice.titles.get(reason, reason.sentence)
-    if reason in voice.titles and detail in ("", reason.sentence):
-        detail = f"{title} {voice.nothing_done}"
-    body: dict[str, object] = {name: _plain(value) for name, value in (facts or {}).items()}
+    status = status or http_status_for(reason)
+    title = error_style.titles.get(reason, reason.sentence)
+    if reason in error_style.titles and detail in ("", reason.sentence):
+        detail = f"{title} {error_style.no_effect_note}"
+    body: dict[str, object] = {name: _to_json_value(value) for name, value in (facts or {}).items()}
     body |= {
         "type": PROBLEM_TYPE + reason.code,
         "title": title,
@@ -117,7 +117,7 @@ def problem(
         "detail": detail or title,
         "code": reason.code,
         "retryable": reason.retryable,
-        "request_id": request_ids.current(),
+        "request_id": request_ids.current_id(),
     }
     headers = {}
     if status in (429, 503):
@@ -134,13 +134,17 @@ def retry_later_message(reason: RejectReason) -> str:
     return f"{_TITLES.get(reason, reason.sentence)} Submit the same bytes again."
 
 
-def problem_of(refused: Refused, voice: ErrorStyle = NODE) -> web.Response:
+def problem_from_refusal(
+    refusal: Refused, error_style: ErrorStyle = NODE_ERROR_STYLE
+) -> web.Response:
     """Convert a `Refused` exception to a problem+json response."""
-    status = 413 if isinstance(refused, TooManyTransactions) else None
-    return problem(refused.reason, refused.detail, status, refused.facts, voice)
+    status = 413 if isinstance(refusal, TooManyTransactions) else None
+    return problem(refusal.reason, refusal.detail, status, refusal.facts, error_style)
 
 
-def problem_of_http(error: web.HTTPException, voice: ErrorStyle = NODE) -> web.Response:
+def problem_from_http_error(
+    error: web.HTTPException, error_style: ErrorStyle = NODE_ERROR_STYLE
+) -> web.Response:
     """Convert an aiohttp HTTP exception to a problem+json response."""
     match error:
         case web.HTTPNotFound():
@@ -154,52 +158,52 @@ def problem_of_http(error: web.HTTPException, voice: ErrorStyle = NODE) -> web.R
             response.headers[hdrs.ALLOW] = ", ".join(sorted(error.allowed_methods))
             return response
         case web.HTTPRequestEntityTooLarge():
-            sentence = (
-                f"The request body exceeds {bounds.BODY_BYTES_MAX} bytes. {voice.nothing_done}"
-            )
-            return problem(RejectReason.OVERSIZED, sentence, status=413)
+            detail = f"The request body exceeds {bounds.BODY_BYTES_MAX} bytes. {error_style.no_effect_note}"
+            return problem(RejectReason.OVERSIZED, detail, status=413)
         case web.HTTPRequestTimeout():
-            sentence = (
-                f"The body did not arrive within {bounds.BODY_READ_S:.0f} s. {voice.nothing_done}"
-            )
-            return problem(RejectReason.BAD_REQUEST, sentence, status=408)
+            detail = f"The body did not arrive within {bounds.BODY_READ_S:.0f} s. {error_style.no_effect_note}"
+            return problem(RejectReason.BAD_REQUEST, detail, status=408)
         case _:
             return problem(RejectReason.BAD_REQUEST, error.reason, status=error.status)
 
 
-def internal_problem(voice: ErrorStyle = NODE) -> web.Response:
+def internal_problem(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
     """Return a 500 response for an internal error. The details appear only in the log."""
-    return _unknown("INTERNAL", 500, voice.failed, voice)
+    return _unknown_outcome_problem("INTERNAL", 500, error_style.failed, error_style)
 
 
-def unavailable_problem(voice: ErrorStyle = NODE) -> web.Response:
+def unavailable_problem(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
     """Return a 503 response for an operational failure during the request, such as a disk error or
     shutdown.
     """
-    return _unknown("UNAVAILABLE", 503, voice.stopped, voice)
+    return _unknown_outcome_problem("UNAVAILABLE", 503, error_style.stopped, error_style)
 
 
-def unread_problem(voice: ErrorStyle = NODE) -> web.Response:
+def unread_responses_problem(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
     """Return the 503 response used when too much earlier response data is still unread by
     clients.
     """
-    return _unknown("UNAVAILABLE", 503, "Too many responses are waiting to be read.", voice)
+    return _unknown_outcome_problem(
+        "UNAVAILABLE", 503, "Too many responses are waiting to be read.", error_style
+    )
 
 
-def _unknown(code: str, status: int, title: str, voice: ErrorStyle) -> web.Response:
+def _unknown_outcome_problem(
+    code: str, status: int, title: str, error_style: ErrorStyle
+) -> web.Response:
     body = {
         "type": PROBLEM_TYPE + code,
         "title": title,
         "status": status,
-        "detail": f"{title} {voice.outcome_open}",
+        "detail": f"{title} {error_style.unknown_outcome_note}",
         "code": code,
         "retryable": True,
-        "request_id": request_ids.current(),
+        "request_id": request_ids.current_id(),
     }
     return web.Response(body=json.dumps(body).encode(), status=status, content_type=CONTENT_TYPE)
 
 
-def _plain(value: object) -> object:
+def _to_json_value(value: object) -> object:
     if isinstance(value, bytes):
         return value.hex()
     if value is None or isinstance(value, str | int | float | bool):

@@ -7,7 +7,7 @@ from pathlib import Path
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.server.http.access_control import load_principals
 from tallystick.server.process.credential_expiry import (
     CredentialKind,
@@ -17,37 +17,37 @@ from tallystick.server.process.credential_expiry import (
 )
 
 
-def expiring_clients(principals: Path | None) -> Iterator[Expiry]:
+def iter_client_certificate_expiries(principals: Path | None) -> Iterator[Expiry]:
     """Yield the expiry time of each client's certificate. If a client has several, the latest
     counts, because it is the renewal.
     """
     try:
-        listed = () if principals is None else load_principals(principals)
+        clients = () if principals is None else load_principals(principals)
     except (OSError, ValueError):
         return  # `server.http.credential_store` reports invalid files
-    ends: dict[str, int] = {}
-    for each in listed:
-        name, end_s = each.principal.name, certificate_expiry(each.certificate_pem.encode())
-        ends[name] = max(end_s, ends.get(name, end_s))
-    for name, end_s in ends.items():
-        yield Expiry(CredentialKind.CLIENT, name.removeprefix("key:"), end_s)
+    expiry_by_name: dict[str, int] = {}
+    for client in clients:
+        name, expires_s = client.principal.name, certificate_expiry(client.certificate_pem.encode())
+        expiry_by_name[name] = max(expires_s, expiry_by_name.get(name, expires_s))
+    for name, expires_s in expiry_by_name.items():
+        yield Expiry(CredentialKind.CLIENT, name.removeprefix("key:"), expires_s)
 
 
-def watch_expiring(
-    app: web.Application, registry: CollectorRegistry, find: Callable[[], Iterable[Expiry]]
+def install_expiry_monitor(
+    app: web.Application, registry: CollectorRegistry, find_expiries: Callable[[], Iterable[Expiry]]
 ) -> None:
     """Report when certificates and tokens expire, as a metric and in the log, while the server
     runs.
 
-    `find` reads the credential files and runs in a thread.
+    `find_expiries` reads the credential files and runs in a thread.
     """
-    expiring = ExpiryMonitor(find)
-    registry.register(expiring)
+    monitor = ExpiryMonitor(find_expiries)
+    registry.register(monitor)
 
-    async def watching(_: web.Application) -> AsyncIterator[None]:
-        task = in_background(expiring.watch(), "expiry")
+    async def run_expiry_monitor(_: web.Application) -> AsyncIterator[None]:
+        task = start_background_task(monitor.watch(), "expiry")
         yield
         task.cancel()
         await asyncio.wait([task])
 
-    app.cleanup_ctx.append(watching)
+    app.cleanup_ctx.append(run_expiry_monitor)

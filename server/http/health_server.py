@@ -28,7 +28,7 @@ class HealthServer(ABC):
         self._runner: web.AppRunner | None = None
 
     @abstractmethod
-    def readiness(self) -> tuple[list[str], dict[str, object]]:
+    def check_readiness(self) -> tuple[list[str], dict[str, object]]:
         """Return the reasons why the service is not ready, and further fields for `/readyz`."""
 
     async def refresh(self) -> None:  # noqa: B027  # optional hook
@@ -42,9 +42,9 @@ class HealthServer(ABC):
     def app(self) -> web.Application:
         """Return the aiohttp application. Subclasses may add routes to it."""
         app = web.Application(client_max_size=self._request_bytes_max)
-        app.router.add_get("/healthz", self._healthz)
-        app.router.add_get("/readyz", self._readyz)
-        app.router.add_get("/metrics", self._metrics)
+        app.router.add_get("/healthz", self._get_healthz)
+        app.router.add_get("/readyz", self._get_readyz)
+        app.router.add_get("/metrics", self._get_metrics)
         return app
 
     async def start(self) -> None:
@@ -68,15 +68,15 @@ class HealthServer(ABC):
         if runner is not None:
             await runner.cleanup()
 
-    async def _healthz(self, _: web.Request) -> web.Response:
+    async def _get_healthz(self, _: web.Request) -> web.Response:
         return web.json_response({"status": "ok"})
 
-    async def _readyz(self, _: web.Request) -> web.Response:
+    async def _get_readyz(self, _: web.Request) -> web.Response:
         await self.refresh()
-        missing, details = self.readiness()
+        missing, details = self.check_readiness()
         document = {"ready": not missing, "missing": missing, **details}
         return web.json_response(document, status=503 if missing else 200)
 
-    async def _metrics(self, _: web.Request) -> web.Response:
+    async def _get_metrics(self, _: web.Request) -> web.Response:
         await self.refresh()
         return web.Response(body=generate_latest(self._registry), content_type="text/plain")

@@ -14,8 +14,12 @@ from aiohttp import web
 from tallystick.network.transport.listen_socket import listen
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server import bounds
-from tallystick.server.http.connection import Connection, connection_to_evict, open_connections
-from tallystick.server.http.middleware import FRONT
+from tallystick.server.http.connection import (
+    Connection,
+    choose_connection_to_evict,
+    list_open_connections,
+)
+from tallystick.server.http.middleware import MIDDLEWARE
 
 _PROTOCOL_LOG: Final = logging.getLogger("tallystick.api.protocol")
 """aiohttp's protocol logger, silenced because it logs a stack trace for every malformed request,
@@ -29,7 +33,7 @@ must retry.
 """
 
 
-class _Refuser(asyncio.Protocol):
+class _RejectingProtocol(asyncio.Protocol):
     """Immediately closes a connection that exceeds the connection limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -54,53 +58,53 @@ class ApiServer:
             "max_field_size": bounds.HEADER_BYTES_MAX,
         }
         self._runner = web.AppRunner(app, shutdown_timeout=SHUTDOWN_S)
-        self._voice = app[FRONT].voice
+        self._error_style = app[MIDDLEWARE].error_style
         self._context = context
         self._connections_max = connections_max
-        self._listening: asyncio.Server | None = None
+        self._listener: asyncio.Server | None = None
 
     async def start(self, host: str, port: int) -> int:
         """Start listening and return the port. If `port` is 0, a free port is chosen."""
         await self._runner.setup()
         try:
-            self._listening = await listen(
-                self._connection, host, port, self._context, bounds.TLS_HANDSHAKE_S
+            self._listener = await listen(
+                self._create_protocol, host, port, self._context, bounds.TLS_HANDSHAKE_S
             )
         except OSError as error:
             raise OperationalError(
                 f"cannot listen for clients on {host}:{port}: {error.strerror}. Check whether "
                 "another process uses this port"
             ) from error
-        bound: int = self._listening.sockets[0].getsockname()[1]
-        return bound
+        bound_port: int = self._listener.sockets[0].getsockname()[1]
+        return bound_port
 
-    def _connection(self) -> asyncio.Protocol:
+    def _create_protocol(self) -> asyncio.Protocol:
         server = self._runner.server
-        if server is None or not self._has_room(server):
-            return _Refuser()
-        return Connection(server, self._count, self._voice, **self._settings)
+        if server is None or not self._ensure_capacity(server):
+            return _RejectingProtocol()
+        return Connection(server, self._count_response, self._error_style, **self._settings)
 
-    def _count(self, status: int) -> None:
+    def _count_response(self, status: int) -> None:
         """Count a response in the request metrics when it was sent before routing, such as a parse
         error.
         """
-        self._runner.app[FRONT].meters.requests.labels("none", str(status)).inc()
+        self._runner.app[MIDDLEWARE].meters.requests.labels("none", str(status)).inc()
 
-    def _has_room(self, server: web.Server) -> bool:
+    def _ensure_capacity(self, server: web.Server) -> bool:
         """Return whether another connection can be accepted, closing an idle one if necessary."""
         if len(server.connections) < self._connections_max:
             return True
-        ours = open_connections(server.connections)
-        if len(ours) < self._connections_max:
+        connections = list_open_connections(server.connections)
+        if len(connections) < self._connections_max:
             return True
-        leaving = connection_to_evict(ours)
-        if leaving is None or leaving.transport is None:
+        victim = choose_connection_to_evict(connections)
+        if victim is None or victim.transport is None:
             return False
-        leaving.transport.abort()
+        victim.transport.abort()
         return True
 
     async def stop(self) -> None:
         """Stop listening, wait briefly for running requests, and close all connections."""
-        if self._listening is not None:
-            self._listening.close()
+        if self._listener is not None:
+            self._listener.close()
         await self._runner.cleanup()

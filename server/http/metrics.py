@@ -16,11 +16,13 @@ def metrics_response(request: web.Request, registry: CollectorRegistry) -> web.R
     """Return the `/metrics` response, in OpenMetrics format if the client accepts it and in the
     Prometheus text format otherwise.
     """
-    encode, kind = choose_encoder(OPEN_METRICS if prefers_open_metrics(request.headers) else "")
-    return web.Response(body=encode(registry), headers={hdrs.CONTENT_TYPE: kind})
+    encode, content_type = choose_encoder(
+        OPEN_METRICS if prefers_open_metrics(request.headers) else ""
+    )
+    return web.Response(body=encode(registry), headers={hdrs.CONTENT_TYPE: content_type})
 
 
-class RequestMeters:
+class RequestMetrics:
     """Prometheus metrics for HTTP request counts and latency."""
 
     def __init__(self, registry: CollectorRegistry) -> None:
@@ -38,9 +40,9 @@ class RequestMeters:
             registry=registry,
         )
         # `labels` validates its arguments and takes a lock on every call.
-        self.requests_with = cache(self.requests.labels)
+        self.request_series = cache(self.requests.labels)
         """Returns the series of `requests` for a route and a status."""
-        self.seconds_with = cache(self.seconds.labels)
+        self.latency_series = cache(self.seconds.labels)
         """Returns the series of `seconds` for a route."""
 
 

@@ -15,13 +15,13 @@ from typing import Final, TypeAlias
 import structlog
 from aiohttp import hdrs, web
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.errors import (
     InvariantError,
     OperationalError,
     Refused,
     invariant,
-    present,
+    require_present,
 )
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
@@ -29,27 +29,27 @@ from tallystick.server.auth.tokens import Principal
 from tallystick.server.http import cors, request_ids
 from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.client_levels import CLIENT_LEVELS, ClientLevels
-from tallystick.server.http.connection import Connection, set_headers
-from tallystick.server.http.content_negotiation import EVENTS, accepts_event_stream
+from tallystick.server.http.connection import Connection, set_common_headers
+from tallystick.server.http.content_negotiation import EVENT_STREAM, accepts_event_stream
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.error_responses import (
-    NODE,
+    NODE_ERROR_STYLE,
     ErrorStyle,
     internal_problem,
     problem,
-    problem_of,
-    problem_of_http,
+    problem_from_http_error,
+    problem_from_refusal,
     unavailable_problem,
-    unread_problem,
+    unread_responses_problem,
 )
-from tallystick.server.http.metrics import RequestMeters
+from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.route import Route
 from tallystick.server.ratelimit.quotas import Quotas
 
 Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
 log = structlog.get_logger("tallystick.api")
 
-_PIECE_BYTES: Final = 256 * 1024
+_CHUNK_BYTES: Final = 256 * 1024
 """Chunk size for writing large responses."""
 
 CLIENT_GONE: Final = 499
@@ -62,17 +62,17 @@ class MiddlewareParts:
 
     gate: AccessControl
     quotas: Quotas
-    meters: RequestMeters
+    meters: RequestMetrics
     credentials: CredentialStore | None = None
     """Credentials to reload while the application runs, if any."""
-    voice: ErrorStyle = NODE
+    error_style: ErrorStyle = NODE_ERROR_STYLE
 
 
-_COME_BACK_MS = 5_000
+_RECONNECT_MS = 5_000
 """Reconnection delay sent to an EventSource client that cannot be served now."""
 
-FRONT: web.AppKey[MiddlewareParts] = web.AppKey("front", MiddlewareParts)
-TABLE: web.AppKey[dict[tuple[str, str], Route]] = web.AppKey("table", dict)
+MIDDLEWARE: web.AppKey[MiddlewareParts] = web.AppKey("front", MiddlewareParts)
+ROUTE_TABLE: web.AppKey[dict[tuple[str, str], Route]] = web.AppKey("table", dict)
 PAGES: web.AppKey[set[tuple[str, str]]] = web.AppKey("pages", set)
 """The (method, path) pairs of web UI pages. They do their own access control, because users log in
 and see errors as HTML.
@@ -81,26 +81,28 @@ PRINCIPAL: web.RequestKey[Principal] = web.RequestKey("principal", Principal)
 
 
 def make_application(
-    front: MiddlewareParts, routes: Sequence[Route], handlers: Mapping[str, Handler]
+    parts: MiddlewareParts, routes: Sequence[Route], handlers: Mapping[str, Handler]
 ) -> web.Application:
     """Create an application that serves exactly `routes`, with HEAD for every GET route. Raises
     `InvariantError` if a route has no handler.
     """
-    app = web.Application(middlewares=[_serve], client_max_size=bounds.BODY_BYTES_MAX)
-    app[FRONT] = front
+    app = web.Application(middlewares=[_handle_request], client_max_size=bounds.BODY_BYTES_MAX)
+    app[MIDDLEWARE] = parts
     app[PAGES] = set()
     app[CLIENT_LEVELS] = ClientLevels()
-    app[TABLE] = {(route.method, route.path): route for route in routes}
-    invariant(len(app[TABLE]) == len(routes), "the route table has a duplicate method and path")
+    app[ROUTE_TABLE] = {(route.method, route.path): route for route in routes}
+    invariant(
+        len(app[ROUTE_TABLE]) == len(routes), "the route table has a duplicate method and path"
+    )
     for name in ("none", *(route.name for route in routes)):
         # Start at 0: Prometheus cannot see an increase in a series that appears with the first
         # error.
-        front.meters.requests.labels(name, "500")
+        parts.meters.requests.labels(name, "500")
     for route in routes:
         invariant(route.name in handlers, "a route in the table has no handler", route=route.name)
         app.router.add_route(route.method, route.path, handlers[route.name])
         if route.method == hdrs.METH_GET:
-            app[TABLE][hdrs.METH_HEAD, route.path] = route
+            app[ROUTE_TABLE][hdrs.METH_HEAD, route.path] = route
             app.router.add_route(hdrs.METH_HEAD, route.path, handlers[route.name])
     app.on_response_prepare.append(_set_headers)
     app.on_startup.append(_refuse_undeclared_routes)
@@ -110,12 +112,14 @@ def make_application(
 
 async def _watch_credentials(app: web.Application) -> AsyncIterator[None]:
     """Reload the credential files in the background while the application runs."""
-    credentials = app[FRONT].credentials
-    watching = None if credentials is None else in_background(credentials.watch(), "credentials")
+    credentials = app[MIDDLEWARE].credentials
+    watcher = (
+        None if credentials is None else start_background_task(credentials.watch(), "credentials")
+    )
     yield
-    if watching is not None:
-        watching.cancel()
-        await asyncio.wait([watching])
+    if watcher is not None:
+        watcher.cancel()
+        await asyncio.wait([watcher])
 
 
 async def _refuse_undeclared_routes(app: web.Application) -> None:
@@ -125,31 +129,31 @@ async def _refuse_undeclared_routes(app: web.Application) -> None:
     for route in app.router.routes():
         path = route.resource.canonical if route.resource else ""
         invariant(
-            (route.method, path) in app[TABLE] or (route.method, path) in app[PAGES],
+            (route.method, path) in app[ROUTE_TABLE] or (route.method, path) in app[PAGES],
             "a registered route is missing from the route table",
             method=route.method,
             path=path,
         )
 
 
-async def _admitted(
-    request: web.Request, handler: Handler, front: MiddlewareParts, route: Route | None
+async def _authorize_and_handle(
+    request: web.Request, handler: Handler, parts: MiddlewareParts, route: Route | None
 ) -> web.StreamResponse:
     """Authorize a request, apply the rate limits and call its handler."""
     if route is None:
         if cors.is_preflight(request):
             return web.Response(status=204)
         return await handler(request)  # aiohttp's own 404 or 405
-    principal = await front.gate.admitted(request, route)
+    principal = await parts.gate.authorize_with_key_refresh(request, route)
     if principal is not None:
-        await front.quotas.admit_request(principal.name, principal.participant, route.name)
+        await parts.quotas.admit_request(principal.name, principal.participant, route.name)
         request[PRINCIPAL] = principal
         if route.name != "metrics":
             request.app[CLIENT_LEVELS].record_request(principal, request.headers)
         if isinstance(connection := request.protocol, Connection):
             connection.principal = principal.name
-        if not route.lasts:
-            with front.quotas.under_way.of(principal.name, 1):
+        if not route.is_streaming:
+            with parts.quotas.in_flight.reserve(principal.name, 1):
                 return await handler(request)
     return await handler(request)
 
@@ -158,46 +162,48 @@ def reauthorize(request: web.Request) -> Principal:
     """Authorize a long-running request again with the current credentials and return its principal.
     Raises `Refused` if its access has expired or been revoked.
     """
-    route = present(_row(request), "the request has no route")
-    return present(
-        request.app[FRONT].gate.admit(request, route),
+    route = require_present(_find_route(request), "the request has no route")
+    return require_present(
+        request.app[MIDDLEWARE].gate.authorize(request, route),
         "a streaming route must require authentication",
     )
 
 
-def _row(request: web.Request) -> Route | None:
+def _find_route(request: web.Request) -> Route | None:
     resource = request.match_info.route.resource
-    return request.app[TABLE].get((request.method, resource.canonical)) if resource else None
+    return request.app[ROUTE_TABLE].get((request.method, resource.canonical)) if resource else None
 
 
 @web.middleware
-async def _serve(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def _handle_request(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Run a request through the pipeline, count it, and return its response or error document."""
-    began = time.perf_counter()
-    request_ids.begin(request.headers)
+    started = time.perf_counter()
+    request_ids.assign_id(request.headers)
     if isinstance(connection := request.protocol, Connection):
         connection.begin()
-    front, route = request.app[FRONT], _row(request)
+    parts, route = request.app[MIDDLEWARE], _find_route(request)
     try:
-        response = await _admitted(request, handler, front, route)
+        response = await _authorize_and_handle(request, handler, parts, route)
     except Exception as error:  # noqa: BLE001  # every error is converted to a response
-        response = _error_response(request, error, front.voice)
-    name, status = route.name if route else "none", response.status
-    seconds = time.perf_counter() - began
-    front.meters.requests_with(name, status).inc()
-    if not (route and route.lasts):
-        front.meters.seconds_with(name).observe(seconds)
+        response = _error_response(request, error, parts.error_style)
+    route_name, status = route.name if route else "none", response.status
+    seconds = time.perf_counter() - started
+    parts.meters.request_series(route_name, status).inc()
+    if not (route and route.is_streaming):
+        parts.meters.latency_series(route_name).observe(seconds)
     if status >= 400:  # logging is costly even when filtered out
-        log.debug("refused", route=name, status=status, seconds=round(seconds, 4))
-    if route and route.lasts and status in (429, 503):
-        response = _for_event_source(request, response)
+        log.debug("refused", route=route_name, status=status, seconds=round(seconds, 4))
+    if route and route.is_streaming and status in (429, 503):
+        response = _to_event_source_error(request, response)
     body = getattr(response, "body", None)  # a streamed response has none
-    if isinstance(body, bytes) and len(body) > _PIECE_BYTES and request.method != hdrs.METH_HEAD:
-        return await _delivered(request, response, body)
+    if isinstance(body, bytes) and len(body) > _CHUNK_BYTES and request.method != hdrs.METH_HEAD:
+        return await _stream_large_response(request, response, body)
     return response
 
 
-def _for_event_source(request: web.Request, refusal: web.StreamResponse) -> web.StreamResponse:
+def _to_event_source_error(
+    request: web.Request, error_response: web.StreamResponse
+) -> web.StreamResponse:
     """Send a temporary error as a server-sent event, so that an EventSource client reconnects
     later.
 
@@ -205,14 +211,14 @@ def _for_event_source(request: web.Request, refusal: web.StreamResponse) -> web.
     (WHATWG HTML, section 9.2.3). A client that does not accept event streams gets the error
     unchanged.
     """
-    body = refusal.body if isinstance(refusal, web.Response) else None
+    body = error_response.body if isinstance(error_response, web.Response) else None
     if not isinstance(body, bytes) or not accepts_event_stream(request.headers):
-        return refusal
-    text = b"retry: %d\nevent: end\ndata: %s\n\n" % (_COME_BACK_MS, body)
-    return web.Response(body=text, content_type=EVENTS)
+        return error_response
+    event = b"retry: %d\nevent: end\ndata: %s\n\n" % (_RECONNECT_MS, body)
+    return web.Response(body=event, content_type=EVENT_STREAM)
 
 
-async def _delivered(
+async def _stream_large_response(
     request: web.Request, response: web.StreamResponse, body: bytes
 ) -> web.StreamResponse:
     """Write a large response in chunks and return once the client has read most of it.
@@ -223,41 +229,46 @@ async def _delivered(
     stream = web.StreamResponse(status=response.status, headers=response.headers)
     stream.content_length = len(body)
     try:
-        with request.app[FRONT].quotas.answering.of(principal.name if principal else "", len(body)):
+        with request.app[MIDDLEWARE].quotas.response_bytes.reserve(
+            principal.name if principal else "", len(body)
+        ):
             async with asyncio.timeout(bounds.ANSWER_READ_S):
                 await stream.prepare(request)
-                for at in range(0, len(body), _PIECE_BYTES):
-                    await stream.write(body[at : at + _PIECE_BYTES])
+                for offset in range(0, len(body), _CHUNK_BYTES):
+                    await stream.write(body[offset : offset + _CHUNK_BYTES])
                 await stream.write_eof()
     except Refused:
-        return unread_problem(request.app[FRONT].voice)
+        return unread_responses_problem(request.app[MIDDLEWARE].error_style)
     except (TimeoutError, ConnectionError):
         if request.transport is not None:
             request.transport.abort()
     return stream
 
 
-def _error_response(request: web.Request, error: Exception, voice: ErrorStyle) -> web.Response:
+def _error_response(
+    request: web.Request, error: Exception, error_style: ErrorStyle
+) -> web.Response:
     """Convert an exception to a response, and log it if it is unexpected."""
     match error:
         case Refused():
-            return problem_of(error, voice)
+            return problem_from_refusal(error, error_style)
         case web.HTTPException():
-            return problem_of_http(error, voice)
+            return problem_from_http_error(error, error_style)
         case web.RequestPayloadError():
             return problem(
-                RejectReason.BAD_REQUEST, f"The request body is incomplete. {voice.nothing_done}"
+                RejectReason.BAD_REQUEST,
+                f"The request body is incomplete. {error_style.no_effect_note}",
             )
         case ConnectionError() if request.transport is None or request.transport.is_closing():
             log.debug("client gone", method=request.method, path=request.path, error=str(error))
             return web.Response(status=CLIENT_GONE)  # only recorded in metrics
         case OperationalError():
             log.warning("unavailable", method=request.method, path=request.path, error=str(error))
-            return unavailable_problem(voice)
+            return unavailable_problem(error_style)
         case _:
             event = "broken invariant" if isinstance(error, InvariantError) else "failure"
             log.error(event, method=request.method, path=request.path, exc_info=error)
-            return internal_problem(voice)
+            return internal_problem(error_style)
 
 
 async def _set_headers(request: web.Request, response: web.StreamResponse) -> None:
@@ -266,5 +277,5 @@ async def _set_headers(request: web.Request, response: web.StreamResponse) -> No
 
 def add_headers(request: web.BaseRequest, response: web.StreamResponse) -> None:
     """Add the headers that every response to this request has."""
-    set_headers(response)
-    cors.allow(request, response)
+    set_common_headers(response)
+    cors.add_cors_headers(request, response)

@@ -11,7 +11,7 @@ from pydantic import BaseModel
 from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
 from tallystick.server.http import request_ids, schemas
-from tallystick.server.http.error_responses import CONTENT_TYPE, status_of
+from tallystick.server.http.error_responses import CONTENT_TYPE, http_status_for
 from tallystick.server.http.route import Route
 
 _REF = "#/components/schemas/{model}"
@@ -25,7 +25,7 @@ REQUEST_ID: Final = {
     "the server generates an id.",
     "schema": {"type": "string", "pattern": "^[A-Za-z0-9._-]{1,64}$"},
 }
-_OF_A_BODY = {408: ["BAD_REQUEST"], 413: ["OVERSIZED"], 415: ["BAD_REQUEST"]}
+_BODY_ERROR_CODES = {408: ["BAD_REQUEST"], 413: ["OVERSIZED"], 415: ["BAD_REQUEST"]}
 """Error codes, by status, that apply only to requests with a body."""
 
 
@@ -41,23 +41,25 @@ class ApiDescription:
     headers: tuple[Mapping[str, object], ...] = (REQUEST_ID,)
 
 
-def openapi_document(
-    routes: Sequence[Route], version: str, about: ApiDescription
+def build_openapi_document(
+    routes: Sequence[Route], version: str, description: ApiDescription
 ) -> dict[str, Any]:
     """Return the OpenAPI document for `routes`."""
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
-        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, about)
+        paths.setdefault(route.path, {})[route.method.lower()] = _build_operation(
+            route, description
+        )
     return {
         "openapi": "3.1.0",
         "info": {
-            "title": about.title,
+            "title": description.title,
             "version": version,
-            "description": about.description,
+            "description": description.description,
         },
         "paths": paths,
         "components": {
-            "schemas": _schemas(routes),
+            "schemas": _build_schemas(routes),
             "securitySchemes": {
                 "bearer": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"},
                 "certificate": {"type": "mutualTLS"},
@@ -66,88 +68,105 @@ def openapi_document(
     }
 
 
-def _operation(route: Route, about: ApiDescription) -> dict[str, Any]:
+def _build_operation(route: Route, description: ApiDescription) -> dict[str, Any]:
     operation: dict[str, Any] = {
         "operationId": route.name,
         "summary": route.summary,
-        "parameters": _parameters(route, about),
-        "responses": _responses(route),
+        "parameters": _build_parameters(route, description),
+        "responses": _build_responses(route),
     }
     if route.scopes is None:
         operation["security"] = []
     else:
-        names = " or ".join(sorted(scope.value for scope in route.scopes))
-        payer = ", or both submit and read:accounts for payments that involve the token's accounts"
-        operation["description"] = f"Requires the scope {names}{payer * route.for_payer}."
+        scope_names = " or ".join(sorted(scope.value for scope in route.scopes))
+        payer_note = (
+            ", or both submit and read:accounts for payments that involve the token's accounts"
+        )
+        operation["description"] = (
+            f"Requires the scope {scope_names}{payer_note * route.for_payer}."
+        )
         operation["security"] = [{"bearer": []}, {"certificate": []}]
     if route.request is not None:
         # Released documents list msgpack for every request body, so it stays in the document.
-        described = route.msgpack_request or "Not supported by this route; send JSON."
+        msgpack_description = route.msgpack_request or "Not supported by this route; send JSON."
         content: dict[str, Any] = {
-            "application/json": {"schema": _ref(route.request)},
-            _MSGPACK: {"schema": {"type": "string", "format": "binary", "description": described}},
+            "application/json": {"schema": _schema_ref(route.request)},
+            _MSGPACK: {
+                "schema": {"type": "string", "format": "binary", "description": msgpack_description}
+            },
         }
         operation["requestBody"] = {"required": True, "content": content}
     return operation
 
 
-def _parameters(route: Route, about: ApiDescription) -> list[dict[str, Any]]:
-    in_path = [
+def _build_parameters(route: Route, description: ApiDescription) -> list[dict[str, Any]]:
+    path_parameters = [
         {
             "name": name,
             "in": "path",
             "required": True,
-            "schema": {"type": "string", "pattern": about.path[name]},
+            "schema": {"type": "string", "pattern": description.path[name]},
         }
         for name in re.findall(r"\{(\w+)\}", route.path)
     ]
-    in_query = [
+    query_parameters = [
         {
             "name": name,
             "in": "query",
             "required": False,
-            "description": meaning,
-            "schema": _string_schema(about.query[name]),
+            "description": explanation,
+            "schema": _string_schema(description.query[name]),
         }
-        for name, meaning in route.query
+        for name, explanation in route.query
     ]
-    return [*in_path, *in_query, *map(dict, about.headers)]
+    return [*path_parameters, *query_parameters, *map(dict, description.headers)]
 
 
-def _responses(route: Route) -> dict[str, Any]:
-    good = {"description": "Done.", "content": {kind: _good(route, kind) for kind in route.kinds}}
+def _build_responses(route: Route) -> dict[str, Any]:
+    success = {
+        "description": "Done.",
+        "content": {
+            media_type: _build_success_schema(route, media_type) for media_type in route.kinds
+        },
+    }
     codes: dict[int, list[str]] = {500: ["INTERNAL"], 503: ["UNAVAILABLE"]}
     for reason in dict.fromkeys(route.possible_refusals()):
-        codes.setdefault(status_of(reason), []).append(reason.code)
+        codes.setdefault(http_status_for(reason), []).append(reason.code)
     if route.request is not None:
-        codes |= _OF_A_BODY
-    responses: dict[str, Any] = {"200": good}
-    for status, each in sorted(codes.items()):
+        codes |= _BODY_ERROR_CODES
+    responses: dict[str, Any] = {"200": success}
+    for status, status_codes in sorted(codes.items()):
         responses[str(status)] = {
-            "description": ", ".join(each),
-            "content": {CONTENT_TYPE: {"schema": _ref(schemas.Problem)}},
+            "description": ", ".join(status_codes),
+            "content": {CONTENT_TYPE: {"schema": _schema_ref(schemas.Problem)}},
         }
     if route.name == "readyz":
         responses["503"]["description"] = "Not ready, or UNAVAILABLE"
-        responses["503"]["content"] |= good["content"]
+        responses["503"]["content"] |= success["content"]
     return responses
 
 
-def _good(route: Route, kind: str) -> dict[str, Any]:
-    """Return the schema of a route's successful response for the media type `kind`."""
-    if kind == "application/json":
+def _build_success_schema(route: Route, media_type: str) -> dict[str, Any]:
+    """Return the schema of a route's successful response for the media type `media_type`."""
+    if media_type == "application/json":
         if route.response is not None and route.short_response is not None:
-            return {"schema": {"anyOf": [_ref(route.response), _ref(route.short_response)]}}
-        return {"schema": {"type": "object"} if route.response is None else _ref(route.response)}
+            return {
+                "schema": {
+                    "anyOf": [_schema_ref(route.response), _schema_ref(route.short_response)]
+                }
+            }
+        return {
+            "schema": {"type": "object"} if route.response is None else _schema_ref(route.response)
+        }
     schema = {"type": "string"}
-    if kind == _MSGPACK:
+    if media_type == _MSGPACK:
         schema |= {"format": "binary", "description": route.msgpack_response}
-    elif kind == "application/octet-stream":
+    elif media_type == "application/octet-stream":
         schema["format"] = "binary"
     return {"schema": schema}
 
 
-def _schemas(routes: Sequence[Route]) -> dict[str, Any]:
+def _build_schemas(routes: Sequence[Route]) -> dict[str, Any]:
     models: list[tuple[type[BaseModel], JsonSchemaMode]] = [(schemas.Problem, "serialization")]
     for route in routes:
         if route.request is not None:
@@ -157,11 +176,11 @@ def _schemas(routes: Sequence[Route]) -> dict[str, Any]:
         if route.short_response is not None:
             models.append((route.short_response, "serialization"))
     _, definitions = models_json_schema(models, ref_template=_REF)
-    found: dict[str, Any] = definitions["$defs"]
-    return found
+    schemas_by_name: dict[str, Any] = definitions["$defs"]
+    return schemas_by_name
 
 
-def _ref(model: type[BaseModel]) -> dict[str, str]:
+def _schema_ref(model: type[BaseModel]) -> dict[str, str]:
     return {"$ref": _REF.format(model=model.__name__)}
 
 

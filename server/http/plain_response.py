@@ -32,32 +32,32 @@ class PlainResponse(web.Response):
         """`content_type` is the whole header value, including any charset."""
         super().__init__(body=body, headers={hdrs.CONTENT_TYPE: content_type})
         self._content = body
-        self._ready: tuple[AbstractStreamWriter, bytes] | None = None
+        self._prepared: tuple[AbstractStreamWriter, bytes] | None = None
         """The connection's writer and the whole message, unless aiohttp writes this response."""
 
     @property
     def keep_alive(self) -> bool | None:
-        return True if self._ready else super().keep_alive
+        return True if self._prepared else super().keep_alive
 
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
-        request_id, headers = request_ids.current(), self.headers
-        is_usual = request.version == HttpVersion11 and request.keep_alive and len(headers) == 1
-        if not is_usual or request_id is None:
+        request_id, headers = request_ids.current_id(), self.headers
+        is_cacheable = request.version == HttpVersion11 and request.keep_alive and len(headers) == 1
+        if not is_cacheable or request_id is None:
             return await super().prepare(request)
         key = request.path, headers[hdrs.CONTENT_TYPE], int(time.time())
-        head = _heads.get(key) or _heads.put(key, _head(request, *key[1:]))
+        head = _heads.get(key) or _heads.put(key, _serialize_head(request, *key[1:]))
         content, writer = self._content, request.writer
-        self._ready = writer, _TAIL % (head, len(content), request_id.encode(), content)
+        self._prepared = writer, _TAIL % (head, len(content), request_id.encode(), content)
         return writer
 
     async def write_eof(self, data: bytes = b"") -> None:
-        if self._ready is None:
+        if self._prepared is None:
             await super().write_eof(data)
         else:
-            await self._ready[0].write_eof(self._ready[1])
+            await self._prepared[0].write_eof(self._prepared[1])
 
 
-def _head(request: web.BaseRequest, content_type: str, second: int) -> bytes:
+def _serialize_head(request: web.BaseRequest, content_type: str, second: int) -> bytes:
     """Serialize the status line and the headers that do not depend on the individual request."""
     date = formatdate(second, usegmt=True)
     sample = web.Response(headers={hdrs.CONTENT_TYPE: content_type, hdrs.DATE: date})

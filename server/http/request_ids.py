@@ -13,25 +13,25 @@ from typing import Final
 import structlog
 
 HEADER: Final = "X-Request-Id"
-_USABLE: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
+_VALID_ID: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 """Pattern for client-supplied ids. Other values must not reach the log."""
 _RANDOM: Final = Random()
 """Ids need not be secret, but sequential ids would reveal other clients' request volume."""
 _CURRENT: Final[ContextVar[str | None]] = ContextVar("request_id", default=None)
 
 
-def begin(headers: Mapping[str, str]) -> str:
+def assign_id(headers: Mapping[str, str]) -> str:
     """Set and return the id of the current request, using the client's X-Request-Id if it is
     valid.
     """
     request_id = headers.get(HEADER)
-    if request_id is None or not _USABLE.fullmatch(request_id):
+    if request_id is None or not _VALID_ID.fullmatch(request_id):
         request_id = f"{_RANDOM.getrandbits(64):016x}"
     _CURRENT.set(request_id)
     structlog.contextvars.bind_contextvars(request_id=request_id)
     return request_id
 
 
-def current() -> str | None:
+def current_id() -> str | None:
     """Return the id of the current request, or None outside a request."""
     return _CURRENT.get()

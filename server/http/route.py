@@ -12,14 +12,14 @@ from pydantic import BaseModel
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 
-_GUARDED = (
+_AUTH_REFUSALS = (
     RejectReason.UNAUTHENTICATED,
     RejectReason.FORBIDDEN,
     RejectReason.QUOTA_SPENT,
     RejectReason.OVERLOADED,
 )
 
-PAYER: Final = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
+PAYER_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_ACCOUNTS})
 """Scopes of a customer's payment app. It receives a receipt when it submits a payment, so it may
 also fetch that receipt later.
 """
@@ -49,7 +49,7 @@ class Route:
     that its accounts sent or received.
     """
     served_by_observer: bool = True
-    lasts: bool = False
+    is_streaming: bool = False
     """True for streaming routes, which have their own concurrency limit and are excluded from
     latency metrics.
     """
@@ -65,8 +65,8 @@ class Route:
         """Return whether a principal with `scopes` may use the route."""
         if self.scopes is None or scopes & self.scopes:
             return True
-        return self.for_payer and scopes >= PAYER
+        return self.for_payer and scopes >= PAYER_SCOPES
 
     def possible_refusals(self) -> tuple[RejectReason, ...]:
         """Return the reason codes that this route can respond with."""
-        return self.refusals if self.scopes is None else (*_GUARDED, *self.refusals)
+        return self.refusals if self.scopes is None else (*_AUTH_REFUSALS, *self.refusals)

@@ -3,7 +3,7 @@
 from importlib.metadata import PackageNotFoundError, version
 
 
-def release() -> str:
+def installed_version() -> str:
     """Return the installed package version, or "0" in a source tree that is not installed."""
     try:
         return version("tallystick")

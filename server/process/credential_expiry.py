@@ -51,21 +51,21 @@ class Expiry:
     kind: CredentialKind
     name: str
     """The credential's owner."""
-    at_s: int
+    expires_s: int
 
-    def words(self, now_s: float) -> str:
+    def describe(self, now_s: float) -> str:
         """Return a description such as "the certificate of bank-a expires in 29 days"."""
-        left_s = self.at_s - now_s
-        if left_s <= 0:
+        remaining_s = self.expires_s - now_s
+        if remaining_s <= 0:
             return f"the {self.kind} of {self.name} has expired"
-        days = int(left_s // DAY_S)
+        days = int(remaining_s // DAY_S)
         return f"the {self.kind} of {self.name} expires in {days} day{'' if days == 1 else 's'}"
 
-    def told(self, now_s: float) -> int:
+    def count_due_warnings(self, now_s: float) -> int:
         """Return how many of the expiry warnings (90, 30 and 7 days ahead) are due for this
         credential.
         """
-        return sum(1 for days in WARNING_DAYS if self.at_s - now_s <= days * DAY_S)
+        return sum(1 for days in WARNING_DAYS if self.expires_s - now_s <= days * DAY_S)
 
 
 def certificate_expiry(pem: bytes) -> int:
@@ -83,24 +83,27 @@ def token_expiry(token: bytes) -> int:
     if len(parts) != 3:
         raise ValueError("token is not a JWT")
     claims = msgspec.json.decode(base64.urlsafe_b64decode(parts[1] + b"=="))
-    end = claims.get("exp") if isinstance(claims, dict) else None
-    if not isinstance(end, int | float) or isinstance(end, bool):
+    expires_at = claims.get("exp") if isinstance(claims, dict) else None
+    if not isinstance(expires_at, int | float) or isinstance(expires_at, bool):
         raise ValueError("token has no valid exp claim")
-    return int(end)
+    return int(expires_at)
 
 
-def expiry_of(
-    kind: CredentialKind, name: str, path: Path, read: Callable[[bytes], int] | None = None
+def read_expiry(
+    kind: CredentialKind, name: str, path: Path, parse_expiry: Callable[[bytes], int] | None = None
 ) -> Iterator[Expiry]:
     """Yield the expiry of the credential in a file, or nothing if the file is unreadable or
     invalid.
 
-    The code that uses the file reports such errors. `read` overrides the default parser for `kind`.
+    The code that uses the file reports such errors. `parse_expiry` overrides the default parser for
+    `kind`.
     """
-    read = read or (token_expiry if kind is CredentialKind.TOKEN else certificate_expiry)
+    parse_expiry = parse_expiry or (
+        token_expiry if kind is CredentialKind.TOKEN else certificate_expiry
+    )
     try:
         with path.open("rb") as file:
-            yield Expiry(kind, name, read(file.read(FILE_BYTES_MAX)))
+            yield Expiry(kind, name, parse_expiry(file.read(FILE_BYTES_MAX)))
     except (OSError, ValueError, OverflowError):  # msgspec's and binascii's errors are ValueErrors
         return
 
@@ -111,34 +114,34 @@ class ExpiryMonitor(Collector):
     """
 
     def __init__(
-        self, find: Callable[[], Iterable[Expiry]], now_s: Callable[[], float] = time.time
+        self, find_expiries: Callable[[], Iterable[Expiry]], now_s: Callable[[], float] = time.time
     ) -> None:
-        """Create the monitor. `find` reads the credential files and is called on a worker
+        """Create the monitor. `find_expiries` reads the credential files and is called on a worker
         thread.
         """
-        self._find = find
+        self._find_expiries = find_expiries
         self._now_s = now_s
-        self._found: tuple[Expiry, ...] = ()
-        self._told: dict[tuple[CredentialKind, str], int] = {}
+        self._expiries: tuple[Expiry, ...] = ()
+        self._warning_counts: dict[tuple[CredentialKind, str], int] = {}
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Read the credential files, and log a warning for each credential that has crossed a new
         threshold.
         """
-        self._found = tuple(self._find())
-        now_s, told = self._now_s(), {}
-        for each in self._found:
-            key, reached = (each.kind, each.name), each.told(now_s)
-            told[key] = reached
-            if reached > self._told.get(key, 0):
-                log.warning("expires", what=each.words(now_s), at=each.at_s)
-        self._told = told
+        self._expiries = tuple(self._find_expiries())
+        now_s, warning_counts = self._now_s(), {}
+        for expiry in self._expiries:
+            key, due_count = (expiry.kind, expiry.name), expiry.count_due_warnings(now_s)
+            warning_counts[key] = due_count
+            if due_count > self._warning_counts.get(key, 0):
+                log.warning("expires", what=expiry.describe(now_s), at=expiry.expires_s)
+        self._warning_counts = warning_counts
 
     async def watch(self) -> None:
         """Check the credentials periodically until cancelled."""
         while True:
             try:
-                await asyncio.to_thread(self.look)
+                await asyncio.to_thread(self.check)
             except Exception:  # one malformed file must not stop future checks
                 log.exception("expiry not looked at")
             await asyncio.sleep(CHECK_INTERVAL_S)
@@ -157,10 +160,12 @@ class ExpiryMonitor(Collector):
             "Expiry time of a certificate or token, as a Unix timestamp.",
             labels=["kind", "name"],
         )
-        ends: dict[tuple[str, str], int] = {}
-        for each in self._found:
-            key = each.kind.value, each.name
-            ends[key] = min(each.at_s, ends.get(key, each.at_s))
-        for labels, at_s in ends.items():
-            family.add_metric(labels, at_s)
+        earliest_expiries: dict[tuple[str, str], int] = {}
+        for expiry in self._expiries:
+            key = expiry.kind.value, expiry.name
+            earliest_expiries[key] = min(
+                expiry.expires_s, earliest_expiries.get(key, expiry.expires_s)
+            )
+        for labels, expires_s in earliest_expiries.items():
+            family.add_metric(labels, expires_s)
         yield family

@@ -26,21 +26,23 @@ def use_large_pages() -> int:
     """
     madvise = ctypes.CDLL(None).madvise
     madvise.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)
-    got = 0
-    for start, end in allocated(Path("/proc/self/maps").read_text("utf-8", "replace")):
+    granted = 0
+    for start, end in parse_anonymous_mappings(
+        Path("/proc/self/maps").read_text("utf-8", "replace")
+    ):
         madvise(start, end - start, _HUGEPAGE)
-        first = -(-start // PAGE_BYTES) * PAGE_BYTES
-        for page in range(first, end - PAGE_BYTES + 1, PAGE_BYTES):
-            got += madvise(page, PAGE_BYTES, _COLLAPSE) == 0
-    return got
+        first_page = -(-start // PAGE_BYTES) * PAGE_BYTES
+        for page in range(first_page, end - PAGE_BYTES + 1, PAGE_BYTES):
+            granted += madvise(page, PAGE_BYTES, _COLLAPSE) == 0
+    return granted
 
 
-def allocated(maps: str) -> Iterator[tuple[int, int]]:
+def parse_anonymous_mappings(maps: str) -> Iterator[tuple[int, int]]:
     """Yield the start and end address of each anonymous memory mapping. `maps` is the content of
     /proc/PID/maps (proc_pid_maps(5)).
     """
     for line in maps.splitlines():
-        addresses, rights, _, _, _, *names = line.split(maxsplit=5)
-        if rights == "rw-p" and names in ([], ["[heap]"]):
+        addresses, permissions, _, _, _, *names = line.split(maxsplit=5)
+        if permissions == "rw-p" and names in ([], ["[heap]"]):
             start, end = addresses.split("-")
             yield int(start, 16), int(end, 16)

@@ -23,7 +23,7 @@ DEPTH_MAX = 6
 ITEMS_MAX = 64
 
 _NUMBERS = (bool, int, float)
-_AS_THEY_ARE = frozenset((*_NUMBERS, type(None)))
+_SCALAR_TYPES = frozenset((*_NUMBERS, type(None)))
 _SECRET = re.compile(
     r"secret|passw|private|credential|authori[sz]ation|bearer|jwt|mnemonic|passphrase"
     r"|(^|_)(seed|pem|token|cookie)(_|$)|(vote|tls|signing|spend)_key$",
@@ -41,73 +41,76 @@ def is_secret_name(name: str) -> bool:
     return _SECRET.search(name) is not None
 
 
-def plain(value: object, depth: int = DEPTH_MAX) -> object:
+def sanitize(value: object, depth: int = DEPTH_MAX) -> object:
     """Convert a value to a JSON-serializable form, with limited depth and size and with secrets
     redacted.
     """
     if depth and type(value) is dict:  # the checks below are slow, and log lines have many of these
-        return plain_fields(value, depth) if value else {}
+        return sanitize_fields(value, depth) if value else {}
     if depth and type(value) is list:
         items = value[:ITEMS_MAX]
-        if _AS_THEY_ARE.issuperset(map(type, items)):
+        if _SCALAR_TYPES.issuperset(map(type, items)):
             return items
-        return [plain(item, depth - 1) for item in items]
+        return [sanitize(item, depth - 1) for item in items]
     if value is None or isinstance(value, _NUMBERS):
         return value
     if isinstance(value, Enum):
         return value.name
     if isinstance(value, str):
-        return _text(value)
+        return _redact_text(value)
     if isinstance(value, bytes | bytearray | memoryview):
-        shown = bytes(value[:BYTES_SHOWN_MAX]).hex()
-        return shown if len(value) <= BYTES_SHOWN_MAX else f"{shown}… ({len(value)} bytes)"
+        hex_text = bytes(value[:BYTES_SHOWN_MAX]).hex()
+        return hex_text if len(value) <= BYTES_SHOWN_MAX else f"{hex_text}… ({len(value)} bytes)"
     if depth == 0:
         return "…"
     if isinstance(value, Struct):
-        return plain_fields({name: getattr(value, name) for name in value.__struct_fields__}, depth)
+        return sanitize_fields(
+            {name: getattr(value, name) for name in value.__struct_fields__}, depth
+        )
     if is_dataclass(value) and not isinstance(value, type):
-        return plain_fields(
+        return sanitize_fields(
             {field.name: getattr(value, field.name) for field in fields(value)}, depth
         )
     if isinstance(value, Mapping):
-        return plain_fields(value, depth)
+        return sanitize_fields(value, depth)
     if isinstance(value, list | tuple | set | frozenset):
-        return [plain(item, depth - 1) for item in list(value)[:ITEMS_MAX]]
+        return [sanitize(item, depth - 1) for item in list(value)[:ITEMS_MAX]]
     return f"<{type(value).__name__}>"
 
 
-def _text(value: str) -> str:
+def _redact_text(value: str) -> str:
     # Few strings contain either marker, and the regular expression is ten times slower.
-    suspect = "PRIVATE KEY" in value or "eyJ" in value
-    return REDACTED if suspect and _PEM.search(value) else value
+    may_be_secret = "PRIVATE KEY" in value or "eyJ" in value
+    return REDACTED if may_be_secret and _PEM.search(value) else value
 
 
 @lru_cache(maxsize=1_024)
-def _are_harmless(*names: object) -> bool:
+def _are_names_safe(*names: object) -> bool:
     """Return whether all these field names are shown as they are, and none suggests a secret.
     Cached because log lines repeat the same few sets of fields.
     """
     return all(
-        type(name) is str and _text(name) == name and not is_secret_name(name) for name in names
+        type(name) is str and _redact_text(name) == name and not is_secret_name(name)
+        for name in names
     )
 
 
-def plain_fields(pairs: Mapping[Any, object], depth: int = DEPTH_MAX) -> dict[str, object]:
+def sanitize_fields(pairs: Mapping[Any, object], depth: int = DEPTH_MAX) -> dict[str, object]:
     """Apply `plain` to a mapping, and redact the fields with secret-like names."""
-    if len(pairs) > ITEMS_MAX or not _are_harmless(*pairs):
-        return dict(_field(*pair, depth) for pair in islice(pairs.items(), ITEMS_MAX))
-    shown = dict(pairs)
+    if len(pairs) > ITEMS_MAX or not _are_names_safe(*pairs):
+        return dict(_sanitize_field(*pair, depth) for pair in islice(pairs.items(), ITEMS_MAX))
+    sanitized = dict(pairs)
     for name, value in pairs.items():
         if type(value) is str:
             if "PRIVATE KEY" in value or "eyJ" in value:
-                shown[name] = _text(value)
-        elif type(value) not in _AS_THEY_ARE:
-            shown[name] = plain(value, depth - 1)
-    return shown
+                sanitized[name] = _redact_text(value)
+        elif type(value) not in _SCALAR_TYPES:
+            sanitized[name] = sanitize(value, depth - 1)
+    return sanitized
 
 
-def _field(key: object, value: object, depth: int) -> tuple[str, object]:
+def _sanitize_field(key: object, value: object, depth: int) -> tuple[str, object]:
     """Return a field's display name and value."""
-    name = key if type(key) is str else str(plain(key, 0))
-    is_hidden = is_secret_name(name) and not isinstance(value, int)
-    return _text(name), REDACTED if is_hidden else plain(value, depth - 1)
+    name = key if type(key) is str else str(sanitize(key, 0))
+    is_secret = is_secret_name(name) and not isinstance(value, int)
+    return _redact_text(name), REDACTED if is_secret else sanitize(value, depth - 1)

@@ -16,7 +16,7 @@ from structlog.processors import add_log_level, format_exc_info
 from structlog.stdlib import ProcessorFormatter
 from structlog.typing import EventDict, FilteringBoundLogger
 
-from tallystick.server.process.log_redaction import plain_fields
+from tallystick.server.process.log_redaction import sanitize_fields
 from tallystick.server.process.log_writer import LogOutput
 
 LOG = LogOutput()
@@ -31,19 +31,19 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
     """
     threshold = logging.getLevelNamesMapping()[level.upper()]
 
-    def line(logger: object, method: str, event: EventDict) -> str:
+    def render_line(logger: object, method: str, event: EventDict) -> str:
         """Add the context, node, level and time to an event, and return it as redacted JSON."""
         merge_contextvars(logger, method, event)
         event.setdefault("node", node)  # threads have no logging context
         add_log_level(logger, method, event)
-        event["timestamp"] = _timestamp()
+        event["timestamp"] = _format_timestamp()
         if "exc_info" in event:
             event = format_exc_info(logger, method, event)
-        return _rendered(plain_fields(event))
+        return _render_json(sanitize_fields(event))
 
     target: TextIO | LogOutput = stream or LOG
     structlog.configure(
-        processors=[line],
+        processors=[render_line],
         wrapper_class=structlog.make_filtering_bound_logger(threshold),
         logger_factory=structlog.WriteLoggerFactory(cast(TextIO, target)),
         cache_logger_on_first_use=False,
@@ -51,53 +51,59 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
     structlog.contextvars.bind_contextvars(node=node)
     handler = logging.StreamHandler(target)
     handler.setFormatter(
-        ProcessorFormatter(processors=[ProcessorFormatter.remove_processors_meta, line])
+        ProcessorFormatter(processors=[ProcessorFormatter.remove_processors_meta, render_line])
     )
     logging.captureWarnings(True)
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(max(threshold, logging.WARNING))
     if stream is None:
-        _log_what_nobody_caught()
+        _install_exception_hooks()
 
 
-def _log_what_nobody_caught() -> None:
+def _install_exception_hooks() -> None:
     """Log uncaught and unraisable exceptions as single JSON lines instead of Python's multi-line
     tracebacks.
     """
     log = structlog.get_logger("python")
 
-    def ended(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
+    def log_uncaught(
+        kind: type[BaseException], error: BaseException, traceback: TracebackType | None
+    ) -> None:
         if not issubclass(kind, Exception):
-            sys.__excepthook__(kind, error, trace)
+            sys.__excepthook__(kind, error, traceback)
             return
-        log.critical("not caught", exc_info=(kind, error, trace))
-        LOG.finish()
+        log.critical("not caught", exc_info=(kind, error, traceback))
+        LOG.drain()
 
-    def ended_thread(args: threading.ExceptHookArgs) -> None:
+    def log_uncaught_in_thread(args: threading.ExceptHookArgs) -> None:
         if args.exc_value is not None:
-            found = args.exc_type, args.exc_value, args.exc_traceback
-            log.critical("not caught", thread=getattr(args.thread, "name", None), exc_info=found)
+            exc_info = args.exc_type, args.exc_value, args.exc_traceback
+            log.critical("not caught", thread=getattr(args.thread, "name", None), exc_info=exc_info)
 
-    def not_raised(args: "sys.UnraisableHookArgs") -> None:
-        found = args.exc_type, args.exc_value, args.exc_traceback
-        log.error(args.err_msg or "not raised", object=repr(args.object), exc_info=found)
+    def log_unraisable(args: "sys.UnraisableHookArgs") -> None:
+        exc_info = args.exc_type, args.exc_value, args.exc_traceback
+        log.error(args.err_msg or "not raised", object=repr(args.object), exc_info=exc_info)
 
-    sys.excepthook, threading.excepthook, sys.unraisablehook = ended, ended_thread, not_raised
+    sys.excepthook, threading.excepthook, sys.unraisablehook = (
+        log_uncaught,
+        log_uncaught_in_thread,
+        log_unraisable,
+    )
 
 
-def _timestamp() -> str:
+def _format_timestamp() -> str:
     """Return the current time in ISO 8601 format, in UTC and with microseconds."""
     seconds, microseconds = divmod(time.time_ns() // 1_000, 1_000_000)
-    return f"{_whole_second(seconds)}.{microseconds:06}Z"
+    return f"{_format_second(seconds)}.{microseconds:06}Z"
 
 
 @lru_cache(maxsize=1)
-def _whole_second(seconds: int) -> str:
+def _format_second(seconds: int) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(seconds))
 
 
-def _rendered(fields: dict[str, object]) -> str:
+def _render_json(fields: dict[str, object]) -> str:
     """Return plain fields as one line of ASCII JSON, with a space after each separator."""
     try:
         return msgspec.json.format(msgspec.json.encode(fields), indent=0).decode("ascii")
@@ -117,7 +123,7 @@ class CachedLogger:
         self._config = structlog.get_config()
         self._bound: FilteringBoundLogger = self._lazy.bind()
 
-    def current(self) -> FilteringBoundLogger:
+    def get(self) -> FilteringBoundLogger:
         """Return the logger for the current configuration."""
         config = structlog.get_config()
         if config != self._config or config["processors"] is not self._config["processors"]:

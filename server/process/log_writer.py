@@ -14,11 +14,11 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final
 
-WAITING_BYTES_MAX: Final = 1024 * 1024
+QUEUE_BYTES_MAX: Final = 1024 * 1024
 """Queue size, enough for several minutes at `info` level or one second at `debug` level under
 load.
 """
-PIECE_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 64 * 1024
 """Maximum bytes per write call. It matches the pipe capacity, so that readers get whole lines."""
 BUSY_LINES_PER_S: Final = 100
 """Rate above which lines are written in groups. Each wake-up of the writer thread takes the GIL
@@ -29,17 +29,17 @@ GROUP_SECONDS: Final = 0.05
 FLUSH_TIMEOUT_SECONDS: Final = 1.0
 """How long an exiting process waits for its remaining log lines to be written."""
 
-_MISSED: Final = (
+_DROPPED_TEMPLATE: Final = (
     '{{"event": "log lines dropped", "level": "warning", "dropped": {}, "timestamp": "{}"}}\n'
 )
 _NEWLINE: Final = 10
 
 
-def _to_standard_error(data: bytes) -> int:
+def _write_stderr(data: bytes) -> int:
     return os.write(2, data)
 
 
-def _now() -> str:
+def _current_timestamp() -> str:
     return datetime.now(UTC).isoformat().replace("+00:00", "Z")
 
 
@@ -49,7 +49,9 @@ class LogOutput:
     """
 
     def __init__(
-        self, write: Callable[[bytes], int] = _to_standard_error, now: Callable[[], str] = _now
+        self,
+        write: Callable[[bytes], int] = _write_stderr,
+        now: Callable[[], str] = _current_timestamp,
     ) -> None:
         """Create the stream. `write` behaves like `os.write` and may block or raise `OSError`.
         `now` returns a timestamp in the log's format.
@@ -58,8 +60,8 @@ class LogOutput:
         self._now = now
         self._lock = threading.RLock()
         self._changed = threading.Condition(self._lock)
-        self._waiting: deque[bytes] = deque()
-        self._waiting_bytes = 0
+        self._queue: deque[bytes] = deque()
+        self._queued_bytes = 0
         self._is_idle = True
         self._thread: threading.Thread | None = None
         self._is_torn = False
@@ -76,12 +78,12 @@ class LogOutput:
         line = text.encode("utf-8", "replace")
         with self._lock:  # cheaper than entering `_changed`
             # Threads no longer run during interpreter shutdown, and starting one would hang.
-            is_late = sys.is_finalizing()
-            if is_late or self._waiting_bytes + len(line) > WAITING_BYTES_MAX:
+            is_finalizing = sys.is_finalizing()
+            if is_finalizing or self._queued_bytes + len(line) > QUEUE_BYTES_MAX:
                 self.dropped += 1
                 return len(text)
-            self._waiting.append(line)
-            self._waiting_bytes += len(line)
+            self._queue.append(line)
+            self._queued_bytes += len(line)
             if not self._is_idle:
                 return len(text)  # the thread has been notified and will find this line
             self._is_idle = False
@@ -94,57 +96,59 @@ class LogOutput:
     def flush(self) -> None:
         """Do nothing. Loggers call this after every line, and it must not block."""
 
-    def finish(self, seconds: float = FLUSH_TIMEOUT_SECONDS) -> bool:
-        """Wait up to `seconds` for all queued lines to be written or dropped. Return True if none
+    def drain(self, timeout_s: float = FLUSH_TIMEOUT_SECONDS) -> bool:
+        """Wait up to `timeout_s` for all queued lines to be written or dropped. Return True if none
         remain.
         """
         with self._changed:
-            return self._changed.wait_for(lambda: self._is_idle, seconds)
+            return self._changed.wait_for(lambda: self._is_idle, timeout_s)
 
     def _run(self) -> None:
         second, count = 0, 0
         while True:
-            lines = self._next()
-            lost = self._put(lines)
+            lines = self._next_lines()
+            lost_count = self._write_lines(lines)
             with self._changed:
-                self.dropped += lost
-                self._is_idle = not self._waiting
-                is_backlogged = self._waiting_bytes >= PIECE_BYTES
+                self.dropped += lost_count
+                self._is_idle = not self._queue
+                is_backlogged = self._queued_bytes >= CHUNK_BYTES
                 self._changed.notify_all()
             now = int(time.monotonic())
             second, count = now, len(lines) + (count if now == second else 0)
             if count > BUSY_LINES_PER_S and not is_backlogged:
                 time.sleep(GROUP_SECONDS)
 
-    def _next(self) -> list[bytes]:
+    def _next_lines(self) -> list[bytes]:
         """Wait for queued lines and return as many as fit in one write, but at least one."""
         with self._changed:
-            self._changed.wait_for(lambda: self._waiting)
-            lines = [self._waiting.popleft()]
+            self._changed.wait_for(lambda: self._queue)
+            lines = [self._queue.popleft()]
             size = len(lines[0])
-            while self._waiting and size + len(self._waiting[0]) <= PIECE_BYTES:
-                lines.append(self._waiting.popleft())
+            while self._queue and size + len(self._queue[0]) <= CHUNK_BYTES:
+                lines.append(self._queue.popleft())
                 size += len(lines[-1])
-            self._waiting_bytes -= size
+            self._queued_bytes -= size
             return lines
 
-    def _put(self, lines: list[bytes]) -> int:
+    def _write_lines(self, lines: list[bytes]) -> int:
         """Write the lines, preceded by a count of any previously dropped lines. Return how many of
         `lines` were lost.
         """
-        missed = self.dropped - self._reported
-        told = _MISSED.format(missed, self._now()).encode() if missed else b""
-        piece = b"\n" * self._is_torn + told + b"".join(lines)
+        unreported = self.dropped - self._reported
+        drop_notice = (
+            _DROPPED_TEMPLATE.format(unreported, self._now()).encode() if unreported else b""
+        )
+        data = b"\n" * self._is_torn + drop_notice + b"".join(lines)
         written = 0
         try:
-            while written < len(piece):
-                written += self._write(piece[written:])
+            while written < len(data):
+                written += self._write(data[written:])
         except OSError:
-            return min(len(lines), piece.count(b"\n", written))
+            return min(len(lines), data.count(b"\n", written))
         finally:
             if written:
-                self._is_torn = piece[written - 1] != _NEWLINE
-        self._reported += missed
+                self._is_torn = data[written - 1] != _NEWLINE
+        self._reported += unreported
         return 0
 
 
@@ -154,7 +158,7 @@ def detach_output() -> None:
     Otherwise, a failure to flush their buffers would change the exit code to 120, and an unread
     pipe would block the exit.
     """
-    nothing = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
-    for number in (1, 2):
-        os.dup2(nothing, number)
-    os.close(nothing)
+    devnull = os.open(os.devnull, os.O_WRONLY | os.O_CLOEXEC)
+    for fd in (1, 2):
+        os.dup2(devnull, fd)
+    os.close(devnull)

@@ -27,7 +27,7 @@ from typing import Any, Final, Protocol
 import structlog
 import uvloop
 
-from tallystick.common.background_tasks import DIED
+from tallystick.common.background_tasks import FAILED_TASK_KEY
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.process.huge_pages import use_large_pages
 from tallystick.server.process.log_setup import LOG, configure_logging
@@ -101,37 +101,37 @@ class Supervisor:
 
     def __init__(
         self,
-        parts: Sequence[Component] = (),
+        components: Sequence[Component] = (),
         wait_halted: Callable[[], Awaitable[str]] = _never_halts,
-        reread: Callable[[], None] = lambda: None,
+        reload: Callable[[], None] = lambda: None,
     ) -> None:
         """Create a supervisor for the given components of a server process.
 
         `wait_halted` returns the reason once the node has halted (`Driver.wait_halted`), and
-        `reread` is called on SIGHUP.
+        `reload` is called on SIGHUP.
         """
-        self._parts = tuple(parts)
+        self._parts = tuple(components)
         self._wait_halted = wait_halted
-        self._reread = reread
+        self._reload = reload
         self._has_died = False
-        self._stop_asked = asyncio.Event()
+        self._stop_requested = asyncio.Event()
 
-    def ask_to_stop(self) -> None:
+    def request_stop(self) -> None:
         """Request a graceful shutdown. Called on SIGTERM."""
-        self._stop_asked.set()
+        self._stop_requested.set()
 
     async def run(self, ready: Callable[[], None] = lambda: None) -> int:
         """Start the components, call `ready`, wait for shutdown and return the exit code. If a
         component fails to start, stop the earlier ones and re-raise its error.
         """
         asyncio.get_running_loop().set_exception_handler(self._on_error)
-        async with self._components():
-            with self._signals():  # immediately, because the API is already serving
-                tune_collector()
+        async with self._run_components():
+            with self._handle_signals():  # immediately, because the API is already serving
+                tune_garbage_collector()
                 _log.info("large pages", got=await asyncio.to_thread(use_large_pages))
                 ready()
                 notify_service_manager("READY=1")
-                code = await self._until_the_end()
+                code = await self._wait_for_exit_code()
                 notify_service_manager("STOPPING=1")
                 if _Process.ending is not None:
                     _Process.ending.put(code)
@@ -151,85 +151,85 @@ class Supervisor:
         The block follower is a child process: it inherits its parent's notification socket, and
         may get a signal from both its parent and the terminal.
         """
-        with self._signals(second_kills=False):
-            async with self._components():
-                task = asyncio.create_task(work(self._stop_asked))
-                asked = asyncio.create_task(self._stop_asked.wait())
+        with self._handle_signals(second_kills=False):
+            async with self._run_components():
+                task = asyncio.create_task(work(self._stop_requested))
+                stop_waiter = asyncio.create_task(self._stop_requested.wait())
                 try:
-                    await asyncio.wait((task, asked), return_when=asyncio.FIRST_COMPLETED)
+                    await asyncio.wait((task, stop_waiter), return_when=asyncio.FIRST_COMPLETED)
                     await asyncio.wait([task], timeout=grace_s)
                 finally:
-                    asked.cancel()
+                    stop_waiter.cancel()
                     task.cancel()
                     await asyncio.wait([task])
                 if not task.cancelled():
                     task.result()
 
     @contextlib.asynccontextmanager
-    async def _components(self) -> AsyncIterator[None]:
+    async def _run_components(self) -> AsyncIterator[None]:
         started: list[Component] = []
         try:
-            for part in self._parts:
-                await part.start()
-                started.append(part)
-                _log.info("started", part=part.name)
+            for component in self._parts:
+                await component.start()
+                started.append(component)
+                _log.info("started", part=component.name)
             yield
         finally:
-            for part in reversed(started):
-                await _stop(part)
+            for component in reversed(started):
+                await _stop_component(component)
 
-    async def _until_the_end(self) -> int:
-        halted = asyncio.ensure_future(self._wait_halted())
-        asked = asyncio.ensure_future(self._stop_asked.wait())
+    async def _wait_for_exit_code(self) -> int:
+        halt_waiter = asyncio.ensure_future(self._wait_halted())
+        stop_waiter = asyncio.ensure_future(self._stop_requested.wait())
         try:
-            await asyncio.wait((halted, asked), return_when=asyncio.FIRST_COMPLETED)
-            if halted.done():
+            await asyncio.wait((halt_waiter, stop_waiter), return_when=asyncio.FIRST_COMPLETED)
+            if halt_waiter.done():
                 return EXIT_HALTED
             return EXIT_DIED if self._has_died else EXIT_OK
         finally:
-            halted.cancel()
-            asked.cancel()
+            halt_waiter.cancel()
+            stop_waiter.cancel()
 
     def _on_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         """Handle an uncaught event loop error. A failed background task shuts the node down."""
-        if DIED not in context:
+        if FAILED_TASK_KEY not in context:
             loop.default_exception_handler(context)
             return
         error = context["exception"]
         if isinstance(error, OperationalError):
             _log.critical("the node cannot go on", why=str(error))
         else:
-            _log.critical("a part has died", task=context[DIED], exc_info=error)
+            _log.critical("a part has died", task=context[FAILED_TASK_KEY], exc_info=error)
         self._has_died = True
-        self.ask_to_stop()
+        self.request_stop()
 
     @contextlib.contextmanager
-    def _signals(self, second_kills: bool = True) -> Iterator[None]:
+    def _handle_signals(self, second_kills: bool = True) -> Iterator[None]:
         loop = asyncio.get_running_loop()
-        numbers = (signal.SIGTERM, signal.SIGINT)
-        terminals = [number for number in (0, 1, 2) if os.isatty(number)]
+        stop_signals = (signal.SIGTERM, signal.SIGINT)
+        terminal_fds = [signum for signum in (0, 1, 2) if os.isatty(signum)]
 
-        def hung_up() -> None:
-            if terminals and not any(map(os.isatty, terminals)):
-                asked(signal.SIGHUP)
+        def on_hangup() -> None:
+            if terminal_fds and not any(map(os.isatty, terminal_fds)):
+                on_stop_signal(signal.SIGHUP)
             else:
-                self._reread()
+                self._reload()
 
-        def asked(number: signal.Signals) -> None:
+        def on_stop_signal(number: signal.Signals) -> None:
             _log.info("stopping", signal=number.name)
             if second_kills:
-                for each in numbers:
-                    loop.remove_signal_handler(each)
-            self.ask_to_stop()
+                for stop_signal in stop_signals:
+                    loop.remove_signal_handler(stop_signal)
+            self.request_stop()
 
-        for number in numbers:
-            loop.add_signal_handler(number, asked, number)
-        loop.add_signal_handler(signal.SIGHUP, hung_up)
+        for fd in stop_signals:
+            loop.add_signal_handler(fd, on_stop_signal, fd)
+        loop.add_signal_handler(signal.SIGHUP, on_hangup)
         try:
             yield
         finally:
-            for number in (*numbers, signal.SIGHUP):
-                loop.remove_signal_handler(number)
+            for signum in (*stop_signals, signal.SIGHUP):
+                loop.remove_signal_handler(signum)
             signal.signal(signal.SIGHUP, signal.SIG_IGN)  # must not interrupt the shutdown
 
 
@@ -252,31 +252,31 @@ def run_process(
     takes longer than `end_seconds_max`.
     """
 
-    ending = _Process.ending = SimpleQueue[int | None]()
+    exit_codes = _Process.ending = SimpleQueue[int | None]()
 
-    def end_anyway() -> None:
-        code = ending.get()
+    def force_exit_after_timeout() -> None:
+        code = exit_codes.get()
         if code is None:
             return  # the node never ran
         time.sleep(end_seconds_max)
         os._exit(code or EXIT_DIED)
 
-    threading.Thread(target=end_anyway, name="end", daemon=True).start()
+    threading.Thread(target=force_exit_after_timeout, name="end", daemon=True).start()
 
     raise_open_files()
     if not any(map(os.isatty, (0, 1, 2))):
         signal.signal(signal.SIGHUP, signal.SIG_IGN)  # startup reads the configuration anyway
 
-    async def live() -> int:
+    async def build_and_run() -> int:
         node = await build()
         return await node.run(ready)
 
     try:
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(live())
+            return runner.run(build_and_run())
     except BaseException:
         _Process.ending = None
-        ending.put(None)
+        exit_codes.put(None)
         raise
 
 
@@ -291,7 +291,7 @@ def run_service(
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             return runner.run(main()) or EXIT_OK
     finally:
-        LOG.finish()
+        LOG.drain()
 
 
 def raise_open_files() -> None:
@@ -299,24 +299,24 @@ def raise_open_files() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= OPEN_FILES_TARGET:
         return
-    allowed = OPEN_FILES_TARGET
-    if hard != resource.RLIM_INFINITY and hard < allowed:
-        allowed = hard
+    new_limit = OPEN_FILES_TARGET
+    if hard != resource.RLIM_INFINITY and hard < new_limit:
+        new_limit = hard
         _log.warning("few open files", allowed=hard, wanted=OPEN_FILES_TARGET)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (new_limit, hard))
 
 
-def tune_collector(thresholds: tuple[int, int, int] = GC_THRESHOLDS) -> None:
+def tune_garbage_collector(thresholds: tuple[int, int, int] = GC_THRESHOLDS) -> None:
     """Tune Python's garbage collector to run rarely and to skip all objects that already exist."""
     gc.collect()
     gc.freeze()
     gc.set_threshold(*thresholds)
 
 
-async def _stop(part: Component) -> None:
+async def _stop_component(component: Component) -> None:
     try:
         async with asyncio.timeout(STOP_SECONDS_MAX):
-            await part.stop()
-        _log.info("stopped", part=part.name)
+            await component.stop()
+        _log.info("stopped", part=component.name)
     except Exception as error:  # noqa: BLE001  # the parts below must still be stopped
-        _log.error("did not stop", part=part.name, error=f"{type(error).__name__}: {error}")
+        _log.error("did not stop", part=component.name, error=f"{type(error).__name__}: {error}")

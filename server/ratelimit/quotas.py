@@ -34,7 +34,7 @@ settled.
 """
 
 
-_OWN: Final = "looks/"
+_LOCAL_KEY_PREFIX: Final = "looks/"
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,9 +54,9 @@ class _Window:
     hits: deque[tuple[float, int]] = field(default_factory=deque)
     total: int = 0
 
-    def forget_before(self, moment: float) -> None:
+    def drop_hits_before(self, cutoff_s: float) -> None:
         hits = self.hits
-        while hits and hits[0][0] <= moment:
+        while hits and hits[0][0] <= cutoff_s:
             self.total -= hits.popleft()[1]
 
 
@@ -97,12 +97,12 @@ class WindowStore(Storage, MovingWindowSupport):
         now = self._now_s()
         window = self._windows.get(key) or self._windows.put(key, _Window())
         self._windows.move_to_end(key)
-        window.forget_before(now - expiry)
+        window.drop_hits_before(now - expiry)
         if window.total + amount > limit:
             return False
         if (
             self._leases is not None
-            and not key.startswith(_OWN)
+            and not key.startswith(_LOCAL_KEY_PREFIX)
             and not self._leases.take(key, limit, expiry, amount)
         ):
             return False
@@ -115,7 +115,7 @@ class WindowStore(Storage, MovingWindowSupport):
         now, window = self._now_s(), self._windows.get(key)
         if window is None:
             return now, 0
-        window.forget_before(now - expiry)
+        window.drop_hits_before(now - expiry)
         return (window.hits[0][0] if window.hits else now), window.total
 
     def check(self) -> bool:
@@ -143,19 +143,23 @@ class ConcurrencyLimit:
     """Limits concurrent use of a resource, both per principal and in total."""
 
     def __init__(
-        self, each_max: int, all_max: int, what: str, nothing_done: str = NOTHING_ACCEPTED
+        self,
+        per_principal_max: int,
+        total_max: int,
+        description: str,
+        nothing_done: str = NOTHING_ACCEPTED,
     ) -> None:
         """Create a concurrency limit with a maximum per client and a maximum in total.
 
-        The error message names the resource as `what` and ends with `nothing_done`.
+        The error message names the resource as `description` and ends with `no_effect_note`.
         """
-        self._each_max = each_max
-        self._all_max = all_max
-        self._refusal = f"Too many {what}. {nothing_done}"
-        self._of: dict[str, int] = {}
+        self._per_principal_max = per_principal_max
+        self._total_max = total_max
+        self._error_message = f"Too many {description}. {nothing_done}"
+        self._usage: dict[str, int] = {}
         self._total = 0
 
-    def of(self, principal: str, size: int) -> AbstractContextManager[None]:
+    def reserve(self, principal: str, size: int) -> AbstractContextManager[None]:
         """Reserve part of a limited resource for one client, for the duration of a `with` block.
 
         Entering the block raises `Refused(OVERLOADED)` if `size` more units would exceed the
@@ -166,21 +170,21 @@ class ConcurrencyLimit:
 
     def acquire(self, principal: str, size: int) -> None:
         """Reserve `size` units, or raise `Refused(OVERLOADED)`. Prefer `of`."""
-        mine = self._of.get(principal, 0)
-        if (mine and mine + size > self._each_max) or (
-            self._total and self._total + size > self._all_max
+        used = self._usage.get(principal, 0)
+        if (used and used + size > self._per_principal_max) or (
+            self._total and self._total + size > self._total_max
         ):
-            raise Refused(RejectReason.OVERLOADED, self._refusal)
-        self._of[principal] = mine + size
+            raise Refused(RejectReason.OVERLOADED, self._error_message)
+        self._usage[principal] = used + size
         self._total += size
 
     def release(self, principal: str, size: int) -> None:
         """Return the units of an earlier `acquire`."""
         self._total -= size
-        if left := self._of.get(principal, 0) - size:
-            self._of[principal] = left
+        if remaining := self._usage.get(principal, 0) - size:
+            self._usage[principal] = remaining
         else:
-            self._of.pop(principal, None)  # already absent after another reservation of size 0
+            self._usage.pop(principal, None)  # already absent after another reservation of size 0
 
 
 class _Reservation(Struct, gc=False):
@@ -212,7 +216,7 @@ class _PerSecond(RateLimitItemPerSecond):
         return self._key_for(*identifiers)
 
 
-def _per_s(amount: int, namespace: str) -> RateLimitItem | None:
+def _optional_rate_limit(amount: int, namespace: str) -> RateLimitItem | None:
     return _PerSecond(amount, namespace=namespace) if amount else None
 
 
@@ -231,42 +235,43 @@ class Quotas:
     ) -> None:
         """Create a server's rate limits and concurrency limits.
 
-        `nothing_done` is appended to each error message to explain what happened to the request.
+        `no_effect_note` is appended to each error message to explain what happened to the request.
         `leases` shares the rate limits with other servers.
         """
         self._nothing_done = nothing_done
         self._limiter = MovingWindowRateLimiter(WindowStore(now_s, leases=leases))
         rules = rules or RequestRules()
-        self._bank = _per_s(rules.bank_per_s, "banks")
+        self._bank = _optional_rate_limit(rules.bank_per_s, "banks")
         self._routes = {
-            route: _per_s(per_s, f"routes/{route}") for route, per_s in rules.route_per_s.items()
+            route: _optional_rate_limit(per_s, f"routes/{route}")
+            for route, per_s in rules.route_per_s.items()
         }
         self._requests = _PerSecond(requests_per_s, namespace="requests")
         self._transactions = _PerSecond(transactions_per_s, namespace="transactions")
         self._participants = _PerSecond(participant_transactions_per_s, namespace="participants")
-        looks_per_s = min(transactions_per_s, bounds.LOOKUPS_PER_S_MAX)
-        self._looks = _PerSecond(looks_per_s, namespace="looks")
+        lookups_per_s = min(transactions_per_s, bounds.LOOKUPS_PER_S_MAX)
+        self._lookups = _PerSecond(lookups_per_s, namespace="looks")
         self.waiting = ConcurrencyLimit(
             bounds.WAITING_PER_PRINCIPAL_MAX,
             bounds.WAITING_MAX,
             "submissions are waiting for a result",
             nothing_done,
         )
-        self.under_way = ConcurrencyLimit(
+        self.in_flight = ConcurrencyLimit(
             bounds.REQUESTS_PER_PRINCIPAL_MAX,
             bounds.CONNECTIONS_MAX,
             "requests are in progress",
             nothing_done,
         )
         """Requests that have not been answered yet."""
-        self.reading = ConcurrencyLimit(
+        self.request_bytes = ConcurrencyLimit(
             bounds.READING_BYTES_PER_PRINCIPAL_MAX,
             bounds.READING_BYTES_MAX,
             "request bodies are being processed",
             nothing_done,
         )
         """Bytes of request bodies that are being read or processed."""
-        self.answering = ConcurrencyLimit(
+        self.response_bytes = ConcurrencyLimit(
             bounds.ANSWERING_BYTES_PER_PRINCIPAL_MAX,
             bounds.ANSWERING_BYTES_MAX,
             "responses are waiting to be read",
@@ -274,22 +279,22 @@ class Quotas:
         )
         """Bytes of responses that clients have not read yet."""
 
-    def take_request(
+    def consume_request(
         self, principal: str, participant: ParticipantId | int | None = None, route: str = ""
     ) -> None:
         """Count one request. Raises `Refused(QUOTA_SPENT)` if it exceeds the per-principal,
         per-bank or per-route rate limit.
         """
         if not self._limiter.hit(self._requests, principal):
-            self._refuse(self._requests, "The quota")
-        bank, of_route = self._bank, self._routes.get(route)
-        if bank is None and of_route is None:
+            self._raise_quota_spent(self._requests, "The quota")
+        bank_limit, route_limit = self._bank, self._routes.get(route)
+        if bank_limit is None and route_limit is None:
             return
-        whose = principal if participant is None else f"bank {participant}"
-        if bank and participant is not None and not self._limiter.hit(bank, whose):
-            self._refuse(bank, "The bank's quota")
-        if of_route and not self._limiter.hit(of_route, whose):
-            self._refuse(of_route, f"The quota of {route}")
+        key = principal if participant is None else f"bank {participant}"
+        if bank_limit and participant is not None and not self._limiter.hit(bank_limit, key):
+            self._raise_quota_spent(bank_limit, "The bank's quota")
+        if route_limit and not self._limiter.hit(route_limit, key):
+            self._raise_quota_spent(route_limit, f"The quota of {route}")
 
     async def admit_request(
         self, principal: str, participant: ParticipantId | int | None, route: str
@@ -301,25 +306,29 @@ class Quotas:
         would slow down the others.
         """
         try:
-            self.take_request(principal, participant, route)
+            self.consume_request(principal, participant, route)
         except Refused:
             await asyncio.sleep(bounds.REFUSAL_DELAY_S)
             raise
 
-    def _refuse(self, quota: RateLimitItem, whose: str, what: str = "requests") -> None:
+    def _raise_quota_spent(
+        self, quota: RateLimitItem, quota_name: str, unit: str = "requests"
+    ) -> None:
         raise Refused(
             RejectReason.QUOTA_SPENT,
-            f"{whose} is {quota.amount} {what} per second. {self._nothing_done}",
+            f"{quota_name} is {quota.amount} {unit} per second. {self._nothing_done}",
         )
 
-    def request_max(self, participant: ParticipantId | None) -> int:
+    def transactions_per_request_max(self, participant: ParticipantId | None) -> int:
         """Return the maximum number of transactions per request. This is the lowest per-second
         limit, because a larger request could never be accepted.
         """
-        own = self._transactions.amount
-        return own if participant is None else min(own, self._participants.amount)
+        principal_max = self._transactions.amount
+        return (
+            principal_max if participant is None else min(principal_max, self._participants.amount)
+        )
 
-    def take_transactions(
+    def consume_transactions(
         self, principal: str, participant: ParticipantId | None, count: int
     ) -> None:
         """Count submitted transactions against the client's rate limit and that of its bank, if it
@@ -328,44 +337,46 @@ class Quotas:
         All principals of a bank (`participant`) share the bank's limit. Raises
         `Refused(QUOTA_SPENT)` without counting any if either limit would be exceeded.
         """
-        wanted = self._of(principal, participant)
-        for quota, key, whose in wanted:
+        limits = self._transaction_limits(principal, participant)
+        for quota, key, quota_name in limits:
             if not self._limiter.test(quota, key, cost=count):
-                self._refuse(quota, whose, "transactions")
-        for quota, key, whose in wanted:
+                self._raise_quota_spent(quota, quota_name, "transactions")
+        for quota, key, quota_name in limits:
             if not self._limiter.hit(quota, key, cost=count):  # used up on other servers
-                self._refuse(quota, whose, "transactions")
+                self._raise_quota_spent(quota, quota_name, "transactions")
 
-    def take_some(self, principal: str, participant: ParticipantId | None, count: int) -> int:
+    def consume_up_to(self, principal: str, participant: ParticipantId | None, count: int) -> int:
         """Count as many of `count` transactions as the rate limits allow and return that number.
         Raises `Refused(QUOTA_SPENT)` if none is allowed.
         """
-        left = [
+        remaining = [
             self._limiter.get_window_stats(quota, key).remaining
-            for quota, key, _ in self._of(principal, participant)
+            for quota, key, _ in self._transaction_limits(principal, participant)
         ]
-        taken = max(1, min(count, *left))
-        self.take_transactions(principal, participant, taken)
-        return taken
+        allowed = max(1, min(count, *remaining))
+        self.consume_transactions(principal, participant, allowed)
+        return allowed
 
-    def take_lookups(self, principal: str, count: int) -> int:
+    def consume_lookups(self, principal: str, count: int) -> int:
         """Return how many of the requested ledger lookups the client's rate limit allows, and count
         them.
 
         A lookup checks whether a temporarily refused transaction is already known from an earlier
         submission.
         """
-        left = self._limiter.get_window_stats(self._looks, principal).remaining
-        taken = min(count, left)
-        if taken:
-            self._limiter.hit(self._looks, principal, cost=taken)
-        return taken
+        remaining = self._limiter.get_window_stats(self._lookups, principal).remaining
+        allowed = min(count, remaining)
+        if allowed:
+            self._limiter.hit(self._lookups, principal, cost=allowed)
+        return allowed
 
-    def _of(
+    def _transaction_limits(
         self, principal: str, participant: ParticipantId | None
     ) -> list[tuple[RateLimitItem, str, str]]:
         """Return the applicable transaction limits as (limit, key, name for error messages)."""
-        found: list[tuple[RateLimitItem, str, str]] = [(self._transactions, principal, "The quota")]
+        limits: list[tuple[RateLimitItem, str, str]] = [
+            (self._transactions, principal, "The quota")
+        ]
         if participant is not None:
-            found.append((self._participants, str(participant), "The participant's quota"))
-        return found
+            limits.append((self._participants, str(participant), "The participant's quota"))
+        return limits

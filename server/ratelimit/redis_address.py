@@ -11,23 +11,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
-from tallystick.common.install_hint import pip_install
+from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.errors import OperationalError
 
 if TYPE_CHECKING:
     from redis import Redis
 
-ANSWER_S: Final = 0.05
+RESPONSE_TIMEOUT_S: Final = 0.05
 """Response timeout. Redis normally responds in under a millisecond."""
-CONNECT_S: Final = 0.25
+CONNECT_TIMEOUT_S: Final = 0.25
 """Connection timeout, including the TLS handshake."""
 
 
-def _need() -> str:
-    return f"Redis support is not installed: {pip_install('cache')}"
+def _missing_package_message() -> str:
+    return f"Redis support is not installed: {pip_install_command('cache')}"
 
 
-_FILES: Final = ("password_file", "ca_file", "cert_file", "key_file")
+_FILE_OPTIONS: Final = ("password_file", "ca_file", "cert_file", "key_file")
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,11 @@ class RedisAddress:
     password: str | None = field(default=None, repr=False)
     files: Mapping[str, Path] = field(default_factory=dict)
 
-    def client(self, answer_s: float = ANSWER_S, connect_s: float = CONNECT_S) -> "Redis":
+    def create_client(
+        self,
+        response_timeout_s: float = RESPONSE_TIMEOUT_S,
+        connect_timeout_s: float = CONNECT_TIMEOUT_S,
+    ) -> "Redis":
         """Return a Redis client with the given response and connection timeouts and no retries.
         Raises `OperationalError` if a file or the redis package is missing.
         """
@@ -51,43 +55,43 @@ class RedisAddress:
             from redis.backoff import NoBackoff
             from redis.retry import Retry
         except ImportError:
-            raise OperationalError(_need()) from None
+            raise OperationalError(_missing_package_message()) from None
         options: dict[str, Any] = {}
         if self.tls:
             options = {
                 "ssl": True,
-                "ssl_ca_certs": self._path("ca_file"),
-                "ssl_certfile": self._path("cert_file"),
-                "ssl_keyfile": self._path("key_file"),
+                "ssl_ca_certs": self._resolve_file("ca_file"),
+                "ssl_certfile": self._resolve_file("cert_file"),
+                "ssl_keyfile": self._resolve_file("key_file"),
             }
         return Redis(
             host=self.host,
             port=self.port,
             db=self.database,
             username=self.user,
-            password=self._password(),
-            socket_timeout=answer_s,
-            socket_connect_timeout=connect_s,
+            password=self._read_password(),
+            socket_timeout=response_timeout_s,
+            socket_connect_timeout=connect_timeout_s,
             retry=Retry(NoBackoff(), 0),
             protocol=2,
             **options,
         )
 
-    def _path(self, name: str) -> str | None:
+    def _resolve_file(self, name: str) -> str | None:
         path = self.files.get(name)
         if path is not None and not path.is_file():
             raise OperationalError(f"Redis: {name}: file not found: {path}")
         return None if path is None else str(path)
 
-    def _password(self) -> str | None:
+    def _read_password(self) -> str | None:
         path = self.files.get("password_file")
         if path is None:
             return self.password
         try:
             return path.read_text().strip()
         except (OSError, UnicodeDecodeError) as error:
-            why = getattr(error, "strerror", None) or "not a text file"
-            raise OperationalError(f"Redis: password_file: {path}: {why}") from None
+            reason = getattr(error, "strerror", None) or "not a text file"
+            raise OperationalError(f"Redis: password_file: {path}: {reason}") from None
 
 
 def redis_address(url: str, folder: Path) -> RedisAddress:
@@ -99,14 +103,14 @@ def redis_address(url: str, folder: Path) -> RedisAddress:
         port, database = parts.port or 6379, int(parts.path.strip("/") or 0)
         query = parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))
     except ValueError:
-        raise OperationalError(_FORM) from None
+        raise OperationalError(_URL_FORMAT_ERROR) from None
     if parts.scheme not in ("redis", "rediss") or not parts.hostname or database < 0:
-        raise OperationalError(_FORM)
+        raise OperationalError(_URL_FORMAT_ERROR)
     for name, value in query:
-        if name not in _FILES or not value:
+        if name not in _FILE_OPTIONS or not value:
             raise OperationalError(
                 f"unknown or empty Redis URL option {name[:40]!r}; the options are "
-                f"{', '.join(_FILES)}"
+                f"{', '.join(_FILE_OPTIONS)}"
             )
     files = {name: folder / value for name, value in query}
     tls = parts.scheme == "rediss"
@@ -139,4 +143,6 @@ def describe_redis_error(error: Exception) -> str:
     return f"{type(error).__name__}: {str(error).partition(chr(10))[0][:200]}"
 
 
-_FORM: Final = "the Redis URL must be redis://HOST:PORT/DB, or rediss://HOST:PORT/DB for TLS"
+_URL_FORMAT_ERROR: Final = (
+    "the Redis URL must be redis://HOST:PORT/DB, or rediss://HOST:PORT/DB for TLS"
+)

@@ -28,20 +28,20 @@ from tallystick.server.ratelimit.redis_address import (
 
 LEASE_S: Final = 0.1
 """Lifetime of a slice, so that an idle server does not hold on to unused quota."""
-SHUT_S: Final = 0.02
+EXHAUSTED_BACKOFF_S: Final = 0.02
 """Time before Redis is asked again about an exhausted quota. This keeps refusals cheap."""
-SLICES: Final = 20
+SLICES_PER_QUOTA: Final = 20
 """A slice is at most the quota divided by this number."""
-ANSWER_S: Final = 0.02
+RESPONSE_TIMEOUT_S: Final = 0.02
 """Redis response timeout. After a timeout, requests bypass Redis until it responds again."""
-AGAIN_S: Final = 1.0
-TRIAL: Final = "trial"
+RETRY_S: Final = 1.0
+PROBE_KEY: Final = "trial"
 """Key of a dummy quota that is used to probe Redis."""
 
 log = structlog.get_logger("tallystick.api")
 
 
-class Counter(Protocol):
+class SharedCounter(Protocol):
     """A usage counter shared by all servers."""
 
     def take(self, key: str, limit: int, window_s: int, amount: int) -> bool | None:
@@ -52,13 +52,13 @@ class Counter(Protocol):
 
 
 @dataclass(slots=True)
-class _Slice:
+class _Lease:
     left: int = 0
-    void_s: float = 0.0
+    expires_s: float = 0.0
     """The time at which the remainder of the slice expires."""
     size: int = 1
     """Size of the next slice to request."""
-    shut_s: float = 0.0
+    exhausted_until_s: float = 0.0
     """The time until which the quota is treated as exhausted."""
 
 
@@ -69,40 +69,40 @@ class QuotaLeases:
 
     def __init__(
         self,
-        counter: Counter,
+        counter: SharedCounter,
         now_s: Callable[[], float],
         keys_max: int = bounds.QUOTA_PRINCIPALS_MAX,
     ) -> None:
         self._counter = counter
         self._now_s = now_s
-        self._slices: BoundedCache[str, _Slice] = BoundedCache(limit=keys_max)
+        self._leases: BoundedCache[str, _Lease] = BoundedCache(limit=keys_max)
 
     def take(self, key: str, limit: int, window_s: int, amount: int) -> bool:
         """Spend `amount` of a shared quota. Return False if it is exhausted."""
-        now = self._now_s()
-        mine = self._slices.use(key, _Slice())
-        if now >= mine.void_s and mine.left:
-            mine.left, mine.size = 0, max(1, mine.size // 2)
-        if mine.left >= amount:
-            mine.left -= amount
+        now_s = self._now_s()
+        lease = self._leases.get_or_put(key, _Lease())
+        if now_s >= lease.expires_s and lease.left:
+            lease.left, lease.size = 0, max(1, lease.size // 2)
+        if lease.left >= amount:
+            lease.left -= amount
             return True
-        if now < mine.shut_s:
+        if now_s < lease.exhausted_until_s:
             return False
-        missing = amount - mine.left
-        for more in sorted({missing, max(missing, mine.size)}, reverse=True):
-            taken = self._counter.take(key, limit, window_s, more)
-            if taken is None:
+        shortfall = amount - lease.left
+        for requested in sorted({shortfall, max(shortfall, lease.size)}, reverse=True):
+            granted = self._counter.take(key, limit, window_s, requested)
+            if granted is None:
                 return True
-            if taken:
-                mine.left += more - amount
-                mine.void_s = now + LEASE_S
-                mine.size = min(2 * mine.size, max(1, limit // SLICES))
+            if granted:
+                lease.left += requested - amount
+                lease.expires_s = now_s + LEASE_S
+                lease.size = min(2 * lease.size, max(1, limit // SLICES_PER_QUOTA))
                 return True
-        mine.shut_s = now + SHUT_S
+        lease.exhausted_until_s = now_s + EXHAUSTED_BACKOFF_S
         return False
 
 
-def sharing_gauge(registry: CollectorRegistry) -> Gauge:
+def create_sharing_gauge(registry: CollectorRegistry) -> Gauge:
     """Create the gauge that reports whether this server's rate limits are currently shared."""
     return Gauge(
         "tallystick_limits_shared",
@@ -117,54 +117,54 @@ class RedisCounter:
     never wait for an unavailable server.
     """
 
-    def __init__(self, address: RedisAddress, about: str) -> None:
+    def __init__(self, address: RedisAddress, namespace: str) -> None:
         """Create the shared counter, and start connecting to Redis in the background.
 
-        `about` is a key namespace, such as the chain id, that separates it from other users of the
-        same Redis.
+        `namespace` is a key namespace, such as the chain id, that separates it from other users of
+        the same Redis.
         """
-        self._redis = address.client(answer_s=ANSWER_S)
-        self._windows = RedisStorage(
+        self._redis = address.create_client(response_timeout_s=RESPONSE_TIMEOUT_S)
+        self._storage = RedisStorage(
             "redis://",
             connection_pool=self._redis.connection_pool,
-            key_prefix=f"tallystick-limits:{about}",
+            key_prefix=f"tallystick-limits:{namespace}",
         )
-        self._faults = redis_error_types()
-        self._there = False
-        self._away = Event()
-        self._away.set()
-        Thread(target=self._wait_for_it, name="shared-limits", daemon=True).start()
+        self._error_types = redis_error_types()
+        self._available = False
+        self._disconnected = Event()
+        self._disconnected.set()
+        Thread(target=self._reconnect_loop, name="shared-limits", daemon=True).start()
 
     @property
     def is_available(self) -> bool:
         """Whether the most recent Redis operation succeeded."""
-        return self._there
+        return self._available
 
     def take(self, key: str, limit: int, window_s: int, amount: int) -> bool | None:
-        if not self._there:
+        if not self._available:
             return None
         try:
-            return self._windows.acquire_entry(key, limit, window_s, amount)
-        except self._faults:
-            self._there = False
-            self._away.set()
+            return self._storage.acquire_entry(key, limit, window_s, amount)
+        except self._error_types:
+            self._available = False
+            self._disconnected.set()
             return None
 
-    def _wait_for_it(self) -> None:
-        told = False
-        while self._away.wait():
+    def _reconnect_loop(self) -> None:
+        outage_logged = False
+        while self._disconnected.wait():
             try:
                 # Probe with a write: PING succeeds even if Redis is full, is a replica or denies
                 # writes to this user.
-                self._windows.acquire_entry(TRIAL, 1, 1, 1)
-            except self._faults as error:
-                if not told:
+                self._storage.acquire_entry(PROBE_KEY, 1, 1, 1)
+            except self._error_types as error:
+                if not outage_logged:
                     log.warning("limits are counted here alone", why=describe_redis_error(error))
-                told = True
-                time.sleep(AGAIN_S)
+                outage_logged = True
+                time.sleep(RETRY_S)
                 continue
-            self._away.clear()
-            self._there = True
-            if told:
+            self._disconnected.clear()
+            self._available = True
+            if outage_logged:
                 log.info("limits are shared again")
-            told = False
+            outage_logged = False

@@ -13,9 +13,9 @@ from prometheus_client import CollectorRegistry
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.ratelimit.quotas import RequestRules
 from tallystick.server.ratelimit.redis_address import redis_address
-from tallystick.server.ratelimit.redis_quotas import QuotaLeases, RedisCounter, sharing_gauge
+from tallystick.server.ratelimit.redis_quotas import QuotaLeases, RedisCounter, create_sharing_gauge
 
-PER_S_MAX: Final = 1_000_000
+REQUESTS_PER_S_MAX: Final = 1_000_000
 
 
 class LimitSettings(Protocol):
@@ -31,26 +31,26 @@ class LimitSettings(Protocol):
     def route_requests_per_s(self) -> str: ...
 
 
-def limits_of(
+def build_limits(
     settings: LimitSettings,
     folder: Path,
     chain: int,
-    known: Collection[str] = (),
+    known_routes: Collection[str] = (),
     registry: CollectorRegistry | None = None,
 ) -> "Limits":
     """Build a server's rate limits from its settings.
 
-    File paths are relative to `folder`. `known` lists the valid route names; if it is empty, any
-    name is accepted. `registry` receives the gauge that reports whether limits are shared. Raises
-    `OperationalError` naming the invalid setting.
+    File paths are relative to `folder`. `known_routes` lists the valid route names; if it is empty,
+    any name is accepted. `registry` receives the gauge that reports whether limits are shared.
+    Raises `OperationalError` naming the invalid setting.
     """
-    routes = parse_route_limits(settings.route_requests_per_s)
-    if known and (strange := sorted(routes.keys() - set(known))):
+    route_limits = parse_route_limits(settings.route_requests_per_s)
+    if known_routes and (unknown_routes := sorted(route_limits.keys() - set(known_routes))):
         raise OperationalError(
-            f"route_requests_per_s: unknown route {strange[0]!r}; the routes are "
-            f"{', '.join(sorted(known))}"
+            f"route_requests_per_s: unknown route {unknown_routes[0]!r}; the routes are "
+            f"{', '.join(sorted(known_routes))}"
         )
-    rules = RequestRules(settings.bank_requests_per_s, routes)
+    rules = RequestRules(settings.bank_requests_per_s, route_limits)
     if not settings.limits_store:
         return Limits(rules, None)
     try:
@@ -58,7 +58,7 @@ def limits_of(
     except OperationalError as error:
         raise OperationalError(f"limits_store: {error}") from None
     if registry is not None:
-        sharing_gauge(registry).set_function(lambda: counter.is_available)
+        create_sharing_gauge(registry).set_function(lambda: counter.is_available)
     return Limits(rules, QuotaLeases(counter, time.monotonic))
 
 
@@ -74,12 +74,12 @@ class Limits:
 
 def parse_route_limits(text: str) -> Mapping[str, int]:
     """Parse per-route rate limits such as `statement=5, history=100`."""
-    found: dict[str, int] = {}
+    limits: dict[str, int] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
-        route, _, number = (word.strip() for word in part.partition("="))
-        if not route or not number.isdecimal() or not 1 <= int(number) <= PER_S_MAX:
+        route, _, number = (token.strip() for token in part.partition("="))
+        if not route or not number.isdecimal() or not 1 <= int(number) <= REQUESTS_PER_S_MAX:
             raise OperationalError(
                 f"route_requests_per_s: {part!r} is not ROUTE=REQUESTS, such as statement=5"
             )
-        found[route] = int(number)
-    return found
+        limits[route] = int(number)
+    return limits

@@ -6,19 +6,19 @@ from typing import Final
 import structlog
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.officer import user_name
+from tallystick.services.books.officer import get_user_name
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.access_log import Access, AccessAction, append_access
 from tallystick.services.books.store.case_tables import OPERATOR
-from tallystick.services.books.store.fraud_dispositions import institution_of
+from tallystick.services.books.store.fraud_dispositions import viewer_institution
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.personal_data.authors import conceal
+from tallystick.services.personal_data.authors import pseudonymize_subject
 
 REPEAT_MS: Final = 5 * 60_000
 """A user's repeated view of one address is logged once in this time, because pages poll."""
-RECENT_MAX: Final = 10_000
+RECENT_VIEWS_MAX: Final = 10_000
 """Maximum number of remembered views. Forgetting one only causes an additional entry."""
-WAIT_S: Final = 2.0
+WRITE_TIMEOUT_S: Final = 2.0
 """How long a request that may proceed without its entry waits for the database."""
 
 _log = structlog.get_logger("tallystick.books")
@@ -29,28 +29,30 @@ class AccessRecorder:
 
     def __init__(self, books: Books) -> None:
         self._books = books
-        self._recent: dict[tuple[int, str, int], int] = {}
+        self._recent_views: dict[tuple[int, str, int], int] = {}
 
     async def record(
         self, viewer: Viewer, action: AccessAction, subject: str, now_ms: int, digest: bytes = b""
     ) -> None:
         """Append an entry durably. Raises `OperationalError` if it cannot be stored."""
-        author = await asyncio.to_thread(conceal, self._books.keys, user_name(viewer))
-        access = Access(_institution(viewer), now_ms, author, action, subject, digest)
-        await self._books.database.keep(append_access, access)
+        author = await asyncio.to_thread(
+            pseudonymize_subject, self._books.keys, get_user_name(viewer)
+        )
+        access = Access(_get_institution(viewer), now_ms, author, action, subject, digest)
+        await self._books.database.write_durably(append_access, access)
 
     async def view(self, viewer: Viewer, path: str, query: str, now_ms: int) -> None:
         """Record a view unless it repeats a recent one. Raises `OperationalError` on failure.
 
         The query string distinguishes views but is not stored, because it may contain a name.
         """
-        key = _institution(viewer), viewer.name, hash((path, query))
-        if key in self._recent and 0 <= now_ms - self._recent[key] < REPEAT_MS:
+        key = _get_institution(viewer), viewer.name, hash((path, query))
+        if key in self._recent_views and 0 <= now_ms - self._recent_views[key] < REPEAT_MS:
             return
         await self.record(viewer, AccessAction.VIEW, path, now_ms)
-        if len(self._recent) >= RECENT_MAX:
-            self._recent.clear()
-        self._recent[key] = now_ms
+        if len(self._recent_views) >= RECENT_VIEWS_MAX:
+            self._recent_views.clear()
+        self._recent_views[key] = now_ms
 
     async def try_record(
         self, viewer: Viewer, action: AccessAction, subject: str, now_ms: int, query: str = ""
@@ -61,7 +63,7 @@ class AccessRecorder:
         the primary is down.
         """
         try:
-            async with asyncio.timeout(WAIT_S):
+            async with asyncio.timeout(WRITE_TIMEOUT_S):
                 if action is AccessAction.VIEW:
                     await self.view(viewer, subject, query, now_ms)
                 else:
@@ -76,6 +78,6 @@ class AccessRecorder:
             )
 
 
-def _institution(viewer: Viewer) -> int:
-    institution = institution_of(viewer)
+def _get_institution(viewer: Viewer) -> int:
+    institution = viewer_institution(viewer)
     return OPERATOR if institution is None else institution

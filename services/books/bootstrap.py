@@ -5,13 +5,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tallystick.common.address import url_host
-from tallystick.network.transport.tls import make_identity
+from tallystick.common.address import format_url_host
+from tallystick.network.transport.tls import create_identity
 from tallystick.network.wire.errors import OperationalError
 
 NAME: Final = "books"
 
-_FILE = """\
+_CONFIG_TEMPLATE = """\
 # Configuration of the books service. Paths are relative to this file.
 # See docs/guides/history-and-statements.md for all settings.
 name = "{name}"
@@ -46,39 +46,41 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
     """Create the service's folder, and return the entry for network.json that wallets
     use.
     """
-    keys = plan.folder / "keys"
-    keys.mkdir(parents=True, mode=0o700, exist_ok=True)
+    keys_folder = plan.folder / "keys"
+    keys_folder.mkdir(parents=True, mode=0o700, exist_ok=True)
     for path in (plan.network, plan.token, plan.jwks):
-        if any(each in str(path) for each in ('"', "\\", "\n")):
+        if any(character in str(path) for character in ('"', "\\", "\n")):
             raise OperationalError(
                 f"{path}: paths in books.toml must not contain quotes, backslashes or newlines"
             )
-    pin = make_identity(plan.name, keys / "tls.key", keys / "tls.crt", _hosts(plan.host))
-    text = _FILE.format(
+    key_hash = create_identity(
+        plan.name, keys_folder / "tls.key", keys_folder / "tls.crt", _certificate_hosts(plan.host)
+    )
+    text = _CONFIG_TEMPLATE.format(
         name=plan.name,
-        network=_relative_to(plan.folder, plan.network),
-        token=_relative_to(plan.folder, plan.token),
-        jwks=_relative_to(plan.folder, plan.jwks),
+        network=_relative_path(plan.folder, plan.network),
+        token=_relative_path(plan.folder, plan.token),
+        jwks=_relative_path(plan.folder, plan.jwks),
         host=plan.host,
         port=plan.port,
     )
     if plan.banks:
         text += f"banks = {list(plan.banks)}   # a change needs `tallystick books rebuild`\n"
     (plan.folder / "books.toml").write_text(text, "utf-8")
-    host = url_host(plan.host)
+    host = format_url_host(plan.host)
     return {
         "name": plan.name,
         "url": f"https://{host}:{plan.port}",
-        "tls_key_hash": pin.hex(),
-        "certificate": _relative_to(plan.network.parent, keys / "tls.crt"),
+        "tls_key_hash": key_hash.hex(),
+        "certificate": _relative_path(plan.network.parent, keys_folder / "tls.crt"),
         **({"banks": list(plan.banks)} if plan.banks else {}),
     }
 
 
-def _hosts(host: str) -> tuple[str, ...]:
-    usual = ("localhost", "127.0.0.1", "::1")
-    return usual if host in usual else (*usual, host)
+def _certificate_hosts(host: str) -> tuple[str, ...]:
+    local_hosts = ("localhost", "127.0.0.1", "::1")
+    return local_hosts if host in local_hosts else (*local_hosts, host)
 
 
-def _relative_to(folder: Path, path: Path) -> str:
+def _relative_path(folder: Path, path: Path) -> str:
     return os.path.relpath(path.resolve(), folder.resolve())

@@ -73,7 +73,7 @@ class CaseSummary:
     @property
     def alerts(self) -> int:
         """The total number of alerts."""
-        return sum(each.alerts for each in self.counts)
+        return sum(count.alerts for count in self.counts)
 
     def is_overdue(self, now_ms: int) -> bool:
         """Return whether the case is open after its deadline."""

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 from tallystick.network.proofs.block_range import BlockRun
 from tallystick.network.proofs.receipts import EpochStep
-from tallystick.network.wire.blocks import Header, Result, link_of
+from tallystick.network.wire.blocks import Header, Result, compute_link
 from tallystick.network.wire.ids import Link
 
 
@@ -64,15 +64,17 @@ class VerifiedRange:
         return sum(len(block.bodies) for block in self.blocks)
 
 
-def blocks_of(run: BlockRun, links: Sequence[Link] = ()) -> tuple[Block, ...]:
+def blocks_from_range(block_range: BlockRun, links: Sequence[Link] = ()) -> tuple[Block, ...]:
     """Convert a verified block range into individual `Block` objects.
 
     Pass the block hashes as `links` if they are already known, to avoid computing them again.
     """
-    found = links or [link_of(block.header, block.result) for block in run.blocks]
+    block_links = links or [
+        compute_link(block.header, block.result) for block in block_range.blocks
+    ]
     return tuple(
         [
             Block(block.header, block.result, link, block.bodies, block.outcomes, block.findings)
-            for block, link in zip(run.blocks, found, strict=True)
+            for block, link in zip(block_range.blocks, block_links, strict=True)
         ]
     )

@@ -10,8 +10,8 @@ from typing import Any, Final, Literal
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import load_settings
 from tallystick.server.ratelimit.redis_address import redis_address
-from tallystick.server.ratelimit.settings import PER_S_MAX, parse_route_limits
-from tallystick.services.books.time_zones import zone_of
+from tallystick.server.ratelimit.settings import REQUESTS_PER_S_MAX, parse_route_limits
+from tallystick.services.books.time_zones import load_time_zone
 
 LogLevel = Literal["debug", "info", "warning", "error"]
 CACHE_MB_MAX: Final = 4_096
@@ -110,17 +110,17 @@ class BooksConfig:
 
 def load_config(path: Path) -> BooksConfig:
     """Load and validate a configuration file. Raises `OperationalError` listing every problem."""
-    return load_settings(path, BooksConfig, _validation_errors, normalize=_with_banks_as_text)
+    return load_settings(path, BooksConfig, _find_config_errors, normalize=_stringify_banks)
 
 
-def _with_banks_as_text(document: dict[str, Any]) -> dict[str, Any]:
+def _stringify_banks(document: dict[str, Any]) -> dict[str, Any]:
     banks = document.get("banks")
     if not isinstance(banks, list):
         return document
-    return document | {"banks": [str(each) if type(each) is int else each for each in banks]}
+    return document | {"banks": [str(bank) if type(bank) is int else bank for bank in banks]}
 
 
-def _validation_errors(config: BooksConfig) -> list[str]:
+def _find_config_errors(config: BooksConfig) -> list[str]:
     """Return the configuration errors that type checking cannot detect."""
     errors = []
     if config.jwks is None and config.issuers is None:
@@ -129,8 +129,8 @@ def _validation_errors(config: BooksConfig) -> list[str]:
         ("api_port", 0, 65_535),
         ("cache_mb", 0, CACHE_MB_MAX),
         ("keep_years", 0, KEEP_YEARS_MAX),
-        ("requests_per_s", 1, PER_S_MAX),
-        ("bank_requests_per_s", 0, PER_S_MAX),
+        ("requests_per_s", 1, REQUESTS_PER_S_MAX),
+        ("bank_requests_per_s", 0, REQUESTS_PER_S_MAX),
     ):
         if not lowest <= (value := getattr(config, name)) <= highest:
             errors.append(f"{name} must be between {lowest} and {highest}, not {value}")
@@ -145,9 +145,9 @@ def _validation_errors(config: BooksConfig) -> list[str]:
     except OperationalError as error:
         errors.append(str(error))
     try:
-        zone_of(config.time_zone)
-    except ValueError as why:
-        errors.append(f"time_zone is {config.time_zone!r}, {why}")
+        load_time_zone(config.time_zone)
+    except ValueError as zone_error:
+        errors.append(f"time_zone is {config.time_zone!r}, {zone_error}")
     return errors
 
 

@@ -85,7 +85,7 @@ class IncomingTables(NamedTuple):
     """
 
 
-def incoming_tables(metadata: MetaData) -> IncomingTables:
+def define_incoming_tables(metadata: MetaData) -> IncomingTables:
     """Define the tables of findings on incoming payments."""
     findings = Table(
         "incoming_findings",
@@ -124,7 +124,7 @@ def incoming_tables(metadata: MetaData) -> IncomingTables:
     return IncomingTables(findings, gaps, progress)
 
 
-def pending_tables(metadata: MetaData, generation: int) -> PendingTables:
+def define_pending_tables(metadata: MetaData, generation: int) -> PendingTables:
     """Define the tables of pending payments for a generation."""
     bodies = Table(
         f"bodies_{generation}",
@@ -144,10 +144,16 @@ def pending_tables(metadata: MetaData, generation: int) -> PendingTables:
         Column("ended", Number),
         sqlite_with_rowid=False,
     )
-    columns, still = parties.c, parties.c.ended.is_(None)
+    columns, is_pending = parties.c, parties.c.ended.is_(None)
     for name, keys in (("account", [columns.account]), ("bank", [columns.bank]), ("all", [])):
-        index = f"parties_{name}_{generation}"
-        Index(index, *keys, columns.position, sqlite_where=still, postgresql_where=still)
+        index_name = f"parties_{name}_{generation}"
+        Index(
+            index_name,
+            *keys,
+            columns.position,
+            sqlite_where=is_pending,
+            postgresql_where=is_pending,
+        )
         Index(f"parties_{name}_began_{generation}", *keys, columns.position)
         Index(f"parties_{name}_ended_{generation}", *keys, columns.ended)
     mismatches = Table(
@@ -160,7 +166,7 @@ def pending_tables(metadata: MetaData, generation: int) -> PendingTables:
     return PendingTables(bodies, parties, mismatches)
 
 
-def control_tables(metadata: MetaData, generation: int) -> ControlTables:
+def define_control_tables(metadata: MetaData, generation: int) -> ControlTables:
     """Define the tables of customers, restrictions, limit rows and bank roles for a generation."""
     customers = Table(
         f"customers_{generation}",
@@ -180,7 +186,10 @@ def control_tables(metadata: MetaData, generation: int) -> ControlTables:
         Column("role", String(64), primary_key=True),
         Column("holder", LargeBinary),
     )
-    versions = _restrictions(metadata, generation), _limit_sets(metadata, generation)
+    versioned_tables = (
+        _define_restrictions_table(metadata, generation),
+        _define_limit_sets_table(metadata, generation),
+    )
     attestations = Table(
         f"attestations_{generation}",
         metadata,
@@ -198,10 +207,10 @@ def control_tables(metadata: MetaData, generation: int) -> ControlTables:
         Column("position", Number, primary_key=True, autoincrement=False),
         Column("level", Integer, nullable=False),
     )
-    return ControlTables(customers, *versions, upgrades, bank_roles, attestations)
+    return ControlTables(customers, *versioned_tables, upgrades, bank_roles, attestations)
 
 
-def _restrictions(metadata: MetaData, generation: int) -> Table:
+def _define_restrictions_table(metadata: MetaData, generation: int) -> Table:
     table = Table(
         f"restrictions_{generation}",
         metadata,
@@ -225,7 +234,7 @@ def _restrictions(metadata: MetaData, generation: int) -> Table:
     return table
 
 
-def _limit_sets(metadata: MetaData, generation: int) -> Table:
+def _define_limit_sets_table(metadata: MetaData, generation: int) -> Table:
     table = Table(
         f"limit_sets_{generation}",
         metadata,

@@ -9,7 +9,7 @@ from tallystick.server.http.credential_store import CredentialStore
 from tallystick.services.books.config import BooksConfig
 
 
-def credentials_of(
+def load_credentials(
     config: BooksConfig, source: Path, chain: int, registry: CollectorRegistry
 ) -> CredentialStore:
     """Load the authentication files named in the configuration at `source`.

@@ -19,8 +19,8 @@ HEIGHT_MAX: Final = 2 ** (63 - INDEX_BITS) - 1
 INDEX_MAX: Final = 2**INDEX_BITS - 1
 """A position with this index sorts after every outcome in its block."""
 
-_TEXT = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
-_NUMBERED = re.compile(r"([0-9-]+)\.([0-9]{1,2})")
+_POSITION_PATTERN = re.compile(r"([0-9]{1,13})-([0-9]{1,7})")
+_CURSOR_PATTERN = re.compile(r"([0-9-]+)\.([0-9]{1,2})")
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -44,15 +44,15 @@ class Place:
         return f"{self.height}-{self.index}"
 
 
-def place_at(position: int) -> Place:
+def decode_position(position: int) -> Place:
     """Convert an integer position from the tables into a height and an index."""
     return Place(position >> INDEX_BITS, position & ((1 << INDEX_BITS) - 1))
 
 
-def parse_place(text: str) -> Place:
+def parse_position(text: str) -> Place:
     """Parse a position sent by a client. Raises `Refused(BAD_REQUEST)` if it is malformed."""
-    found = _TEXT.fullmatch(text)
-    height, index = (int(found[1]), int(found[2])) if found else (HEIGHT_MAX + 1, 0)
+    match = _POSITION_PATTERN.fullmatch(text)
+    height, index = (int(match[1]), int(match[2])) if match else (HEIGHT_MAX + 1, 0)
     if height > HEIGHT_MAX or index >> INDEX_BITS:
         raise Refused(
             RejectReason.BAD_REQUEST,
@@ -71,26 +71,26 @@ class Cursor(NamedTuple):
     number: int = EVENT_NUMBER_MAX
 
     @property
-    def is_whole(self) -> bool:
+    def is_end_of_position(self) -> bool:
         """Whether the cursor stands for everything at its position."""
         return self.number == EVENT_NUMBER_MAX
 
     @property
     def last_complete(self) -> Place:
         """The last position that has nothing after this cursor."""
-        return self.place if self.is_whole else place_at(self.place.position - 1)
+        return self.place if self.is_end_of_position else decode_position(self.place.position - 1)
 
     def __str__(self) -> str:
         """Format the cursor as clients see it, such as `48210-17` or `48210-17.3`."""
-        return str(self.place) if self.is_whole else f"{self.place}.{self.number}"
+        return str(self.place) if self.is_end_of_position else f"{self.place}.{self.number}"
 
 
 def parse_cursor(text: str) -> Cursor:
     """Parse a position with an optional number. Raises `Refused(BAD_REQUEST)` if malformed."""
-    numbered = _NUMBERED.fullmatch(text)
-    if numbered is None:
-        return Cursor(parse_place(text))
-    return Cursor(parse_place(numbered[1]), int(numbered[2]))
+    match = _CURSOR_PATTERN.fullmatch(text)
+    if match is None:
+        return Cursor(parse_position(text))
+    return Cursor(parse_position(match[1]), int(match[2]))
 
 
 def first_position_in(height: int) -> int:

@@ -25,18 +25,18 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.db.engines import postgres_engine, sqlite_engine
+from tallystick.services.db.engines import create_postgres_engine, create_sqlite_engine
 from tallystick.services.db.errors import (
     RETRYABLE_READ_STATES,
     UNREACHABLE,
+    UNSTORABLE_TEXT_STATES,
     UNSUPPORTED_CHARACTER,
-    UNWRITABLE,
     WRITE_CONFLICT_STATES,
+    get_sqlstate,
     postgres_error_message,
     sqlite_error_message,
-    state_of,
 )
-from tallystick.services.db.network_filesystems import MOUNTS, network_file_system
+from tallystick.services.db.network_filesystems import MOUNTS, detect_network_file_system
 from tallystick.services.db.postgres_hosts import PREFER_STANDBY
 
 _log = structlog.get_logger("tallystick.books")
@@ -62,15 +62,15 @@ SWEEP_LOG_BYTES: Final = 100_000_000
 """File size in bytes above which the duration of the sweep is logged."""
 IDLE_MS: Final = 60_000
 """Idle time after which PostgreSQL aborts the transaction of a stalled process."""
-OVERLAPS_MAX: Final = 8
+WRITE_ATTEMPTS_MAX: Final = 8
 """Maximum number of attempts at a durable write that conflicts with concurrent writes."""
 READ_PRIMARY_S: Final = 1.0
 """How long reads go to the primary after a user's write, which a replica may not have yet."""
-RENEW_S: Final = 30
+CONNECTION_AGE_S_MAX: Final = 30
 """Maximum age of a connection, so that readers move off a replica that has been promoted."""
 
 
-AGAIN_S: Final = 1.0
+RETRY_S: Final = 1.0
 """Interval between connection attempts while the database is down at startup."""
 WAIT_LOG_INTERVAL_S: Final = 30.0
 """Interval between log messages while waiting for the database."""
@@ -110,7 +110,7 @@ class Database(Protocol):
         """
         ...
 
-    async def keep(
+    async def write_durably(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """Run a function in one write transaction, and return only once the commit is durable on
@@ -121,7 +121,7 @@ class Database(Protocol):
         """
         ...
 
-    async def sweep(self) -> None:
+    async def purge_deleted_data(self) -> None:
         """Remove from the database files any remains of data that earlier releases stored
         unencrypted.
 
@@ -151,7 +151,7 @@ _POSTGRES: Final = ("postgresql://", "postgres://")
 
 
 @contextmanager
-def _translate_errors(sentence_of: Callable[[BaseException], str | None]) -> Iterator[None]:
+def _translate_errors(describe_error: Callable[[BaseException], str | None]) -> Iterator[None]:
     """Translate database failures into `OperationalError`, and unstorable text into `Refused`.
 
     Programming errors propagate unchanged.
@@ -159,12 +159,12 @@ def _translate_errors(sentence_of: Callable[[BaseException], str | None]) -> Ite
     try:
         yield
     except Exception as error:
-        if state_of(error) in UNWRITABLE:
+        if get_sqlstate(error) in UNSTORABLE_TEXT_STATES:
             raise Refused(RejectReason.BAD_FIELD, UNSUPPORTED_CHARACTER) from None
-        sentence = sentence_of(error)
-        if sentence is None:
+        message = describe_error(error)
+        if message is None:
             raise
-        raise (Unreachable if sentence == UNREACHABLE else OperationalError)(sentence) from None
+        raise (Unreachable if message == UNREACHABLE else OperationalError)(message) from None
 
 
 async def write_when_reachable(
@@ -177,18 +177,18 @@ async def write_when_reachable(
 
     After a reboot, the database may start later than the books service.
     """
-    told_s = -math.inf
+    logged_s = -math.inf
     while True:
         try:
             return await database.write(work, *args, **kwargs)
         except Unreachable as error:
-            if time.monotonic() - told_s > WAIT_LOG_INTERVAL_S:
-                told_s = time.monotonic()
+            if time.monotonic() - logged_s > WAIT_LOG_INTERVAL_S:
+                logged_s = time.monotonic()
                 _log.warning("waiting for the database", why=str(error))
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RETRY_S)
 
 
-def restore_marker(path: Path) -> Path:
+def restore_marker_path(path: Path) -> Path:
     """Return the path of the marker file that exists while the SQLite store is being restored."""
     return Path(f"{path.resolve()}.restoring")
 
@@ -203,24 +203,24 @@ class SqliteDatabase:
         mounts: Path = MOUNTS,
         cache_kb: int = CACHE_KB,
     ) -> None:
-        kind = network_file_system(path, mounts)
-        if kind is not None:
+        file_system = detect_network_file_system(path, mounts)
+        if file_system is not None:
             raise OperationalError(
-                f"{path} is on a network file system ({kind}), which can corrupt SQLite files. "
+                f"{path} is on a network file system ({file_system}), which can corrupt SQLite files. "
                 "Use a folder on a local disk, or use PostgreSQL: database = "
                 '"postgresql://USER@HOST/NAME"'
             )
-        if restore_marker(path).exists():
+        if restore_marker_path(path).exists():
             raise OperationalError(
                 f"a restore of {path} is running or was interrupted. Wait for it, or run"
                 " `tallystick books restore` again"
             )
         self.path = path
-        self._is_there = False
+        self._file_exists = False
         """Whether the database file exists and is not empty."""
         self._log_bytes_max = self._log_bytes_next = log_bytes_max
-        self._reading = sqlite_engine(path, "BEGIN", ("query_only=ON",), BUSY_MS / 1000)
-        self._writing = sqlite_engine(
+        self._read_engine = create_sqlite_engine(path, "BEGIN", ("query_only=ON",), BUSY_MS / 1000)
+        self._write_engine = create_sqlite_engine(
             path,
             "BEGIN IMMEDIATE",
             ("journal_mode=WAL", f"cache_size=-{cache_kb}", f"journal_size_limit={log_bytes_max}"),
@@ -233,11 +233,11 @@ class SqliteDatabase:
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         def run() -> T:
-            if not self._is_there:  # SQLite would create the file, possibly with the wrong owner
-                self._is_there = self.path.exists() and self.path.stat().st_size > 0
-                if not self._is_there:
+            if not self._file_exists:  # SQLite would create the file, possibly with the wrong owner
+                self._file_exists = self.path.exists() and self.path.stat().st_size > 0
+                if not self._file_exists:
                     raise OperationalError(NOT_INITIALIZED)
-            with _translate_errors(sqlite_error_message), self._reading.begin() as connection:
+            with _translate_errors(sqlite_error_message), self._read_engine.begin() as connection:
                 return work(connection, *args, **kwargs)
 
         return await asyncio.get_running_loop().run_in_executor(self._readers, run)
@@ -245,33 +245,36 @@ class SqliteDatabase:
     async def write(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        return await self._write("NORMAL", lambda connection: work(connection, *args, **kwargs))
+        return await self._run_write("NORMAL", lambda connection: work(connection, *args, **kwargs))
 
-    async def keep(
+    async def write_durably(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        return await self._write("FULL", lambda connection: work(connection, *args, **kwargs))
+        return await self._run_write("FULL", lambda connection: work(connection, *args, **kwargs))
 
-    async def _write(self, synchronous: str, work: Callable[[Connection], T]) -> T:
+    async def _run_write(self, synchronous: str, work: Callable[[Connection], T]) -> T:
         def run() -> T:
-            with _translate_errors(sqlite_error_message), self._writing.connect() as connection:
+            with (
+                _translate_errors(sqlite_error_message),
+                self._write_engine.connect() as connection,
+            ):
                 driver: Any = connection.connection.driver_connection
                 driver.execute(f"PRAGMA synchronous={synchronous}")
                 with connection.begin():
-                    done = work(connection)
-                self._bound_log(driver)
-            return done
+                    result = work(connection)
+                self._truncate_wal_if_large(driver)
+            return result
 
         return await asyncio.get_running_loop().run_in_executor(self._writer, run)
 
-    def _bound_log(self, driver: Any) -> None:
+    def _truncate_wal_if_large(self, driver: Any) -> None:
         """Truncate the write-ahead log if it has outgrown its limit.
 
         SQLite resets the log only when no read is active, so the writer waits briefly for such a
         gap. If none occurs, the next attempt is made after the log has grown by the limit again.
         """
-        log = self.path.with_name(self.path.name + "-wal")
-        size = log.stat().st_size if log.exists() else 0
+        wal_path = self.path.with_name(self.path.name + "-wal")
+        size = wal_path.stat().st_size if wal_path.exists() else 0
         if size <= self._log_bytes_max:
             self._log_bytes_next = self._log_bytes_max
         if size <= self._log_bytes_next:
@@ -283,26 +286,29 @@ class SqliteDatabase:
         if in_use:
             _log.warning(
                 "a long-running query is preventing truncation of the write-ahead log",
-                file=str(log),
+                file=str(wal_path),
                 megabytes=size // 1_000_000,
             )
 
-    async def sweep(self) -> None:
+    async def purge_deleted_data(self) -> None:
         """Rewrite the file and truncate its log, because SQLite keeps deleted rows until pages are
         reused.
         """
 
         def run() -> None:
-            with _translate_errors(sqlite_error_message), self._writing.connect() as connection:
+            with (
+                _translate_errors(sqlite_error_message),
+                self._write_engine.connect() as connection,
+            ):
                 driver: Any = connection.connection.driver_connection
                 if driver.execute("PRAGMA user_version").fetchone()[0] >= SWEPT:
                     return
-                size, began_s = self.path.stat().st_size, time.monotonic()
+                size, started_s = self.path.stat().st_size, time.monotonic()
                 driver.execute("VACUUM")
                 driver.execute("PRAGMA wal_checkpoint(TRUNCATE)")
                 driver.execute(f"PRAGMA user_version={SWEPT}")
                 if size > SWEEP_LOG_BYTES:
-                    seconds = round(time.monotonic() - began_s)
+                    seconds = round(time.monotonic() - started_s)
                     _log.info(
                         "completed a one-time rewrite of the database file",
                         bytes=size,
@@ -320,94 +326,104 @@ class SqliteDatabase:
             )
 
     async def close(self) -> None:
-        for threads in (self._readers, self._writer):
-            threads.shutdown()
-        self._reading.dispose()
-        self._writing.dispose()
+        for executor in (self._readers, self._writer):
+            executor.shutdown()
+        self._read_engine.dispose()
+        self._write_engine.dispose()
 
 
 class PostgresDatabase:
     """A PostgreSQL database with an optional read replica."""
 
     def __init__(self, primary: str, replica: str) -> None:
-        self._writing = _postgres(
+        self._write_engine = _create_postgres_engine(
             primary, "read-write", {"synchronous_commit": "off"}, "READ COMMITTED"
         )
-        reading = partial(_postgres, settings={}, isolation="REPEATABLE READ", only_reads=True)
-        self._reading = [reading(replica, PREFER_STANDBY)] if replica else []
-        self._reading.append(reading(primary, "read-write"))
-        self._kept_s = -math.inf
+        create_read_engine = partial(
+            _create_postgres_engine, settings={}, isolation="REPEATABLE READ", read_only=True
+        )
+        self._read_engines = [create_read_engine(replica, PREFER_STANDBY)] if replica else []
+        self._read_engines.append(create_read_engine(primary, "read-write"))
+        self._durable_write_s = -math.inf
         """Time of this process's last durable write."""
 
     async def read(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         with _translate_errors(postgres_error_message):
-            own = time.monotonic() - self._kept_s < READ_PRIMARY_S
-            *others, last = reversed(self._reading) if own else self._reading
-            for engine in others:
+            prefer_primary = time.monotonic() - self._durable_write_s < READ_PRIMARY_S
+            *first_engines, last_engine = (
+                reversed(self._read_engines) if prefer_primary else self._read_engines
+            )
+            for engine in first_engines:
                 try:
-                    return await _run(engine, lambda connection: work(connection, *args, **kwargs))
+                    return await _run_transaction(
+                        engine, lambda connection: work(connection, *args, **kwargs)
+                    )
                 except Exception as error:
                     # The server is down, or it cancelled the read because of a replication
                     # conflict.
-                    if not state_of(error).startswith(RETRYABLE_READ_STATES):
+                    if not get_sqlstate(error).startswith(RETRYABLE_READ_STATES):
                         raise
-            return await _run(last, lambda connection: work(connection, *args, **kwargs))
+            return await _run_transaction(
+                last_engine, lambda connection: work(connection, *args, **kwargs)
+            )
 
     async def write(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         with _translate_errors(postgres_error_message):
-            return await _run(self._writing, lambda connection: work(connection, *args, **kwargs))
+            return await _run_transaction(
+                self._write_engine, lambda connection: work(connection, *args, **kwargs)
+            )
 
-    async def keep(
+    async def write_durably(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        def durable(connection: Connection) -> T:
+        def run_synchronously(connection: Connection) -> T:
             connection.execute(text("SET LOCAL synchronous_commit = on"))
             return work(connection, *args, **kwargs)
 
         with _translate_errors(postgres_error_message):
-            for left in reversed(range(OVERLAPS_MAX)):
+            for attempts_left in reversed(range(WRITE_ATTEMPTS_MAX)):
                 try:
-                    done = await _run(self._writing, durable)
+                    result = await _run_transaction(self._write_engine, run_synchronously)
                     break
                 except Exception as error:
-                    if not left or state_of(error) not in WRITE_CONFLICT_STATES:
+                    if not attempts_left or get_sqlstate(error) not in WRITE_CONFLICT_STATES:
                         raise
-        self._kept_s = time.monotonic()
-        return done
+        self._durable_write_s = time.monotonic()
+        return result
 
-    async def sweep(self) -> None:
+    async def purge_deleted_data(self) -> None:
         """Do nothing: PostgreSQL deletes a table's file when the table is dropped."""
 
     async def close(self) -> None:
-        for engine in (self._writing, *self._reading):
+        for engine in (self._write_engine, *self._read_engines):
             await engine.dispose()
 
 
-async def _run(engine: AsyncEngine, work: Callable[[Connection], T]) -> T:
+async def _run_transaction(engine: AsyncEngine, work: Callable[[Connection], T]) -> T:
     async with engine.begin() as connection:
         return await connection.run_sync(work)
 
 
-def _postgres(
-    url: str, wanted: str, settings: dict[str, str], isolation: Any, only_reads: bool = False
+def _create_postgres_engine(
+    url: str, session_attrs: str, settings: dict[str, str], isolation: Any, read_only: bool = False
 ) -> AsyncEngine:
     """Create a connection pool with the books service's settings.
 
-    `wanted` selects the kind of server if the URL lists several hosts.
+    `session_attrs` selects the kind of server if the URL lists several hosts.
     """
-    own = {"application_name": "tallystick books", **settings}
-    own["idle_in_transaction_session_timeout"] = str(IDLE_MS)
-    return postgres_engine(
+    server_settings = {"application_name": "tallystick books", **settings}
+    server_settings["idle_in_transaction_session_timeout"] = str(IDLE_MS)
+    return create_postgres_engine(
         url,
-        wanted,
-        own,
+        session_attrs,
+        server_settings,
         READERS,
         BUSY_MS / 1000,
         isolation_level=isolation,
-        execution_options={"postgresql_readonly": True} if only_reads else {},
-        pool_recycle=RENEW_S,
+        execution_options={"postgresql_readonly": True} if read_only else {},
+        pool_recycle=CONNECTION_AGE_S_MAX,
     )

@@ -12,7 +12,7 @@ from typing import Final
 
 from sqlalchemy import select
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database import Database
@@ -20,7 +20,7 @@ from tallystick.services.books.historical_proofs.worker import run_proof_jobs
 from tallystick.services.books.http_server import BooksServer, build_books_server
 from tallystick.services.books.payment_messages import MessageSource
 from tallystick.services.books.processes import open_books
-from tallystick.services.books.read_snapshot import AGAIN_S
+from tallystick.services.books.read_snapshot import POLL_S
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.books.tables import GENERATIONS
 
@@ -40,13 +40,13 @@ class RunningBooks:
 
     async def wait_for_height(self, height: int) -> None:
         """Wait until block `height` is indexed, the follower stops, or `LAG_S_MAX` has elapsed."""
-        asked = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
-        ends_s = time.monotonic() + LAG_S_MAX
-        while not self.following.done() and time.monotonic() < ends_s:
+        height_query = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
+        deadline_s = time.monotonic() + LAG_S_MAX
+        while not self.following.done() and time.monotonic() < deadline_s:
             with suppress(OperationalError):  # the database is not initialized yet
-                if (await self.database.read(lambda db: db.scalar(asked)) or 0) >= height:
+                if (await self.database.read(lambda db: db.scalar(height_query)) or 0) >= height:
                     return
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(POLL_S)
 
     async def stop(self) -> None:
         self.stopping.set()
@@ -62,6 +62,6 @@ async def start_books(source: Path, messages: MessageSource | None = None) -> Ru
     database, stopping = open_books(config, source), asyncio.Event()
     server = await build_books_server(config, source, database, messages)
     await server.start()
-    following = in_background(follow(config, database, stopping), "books")
-    proving = in_background(run_proof_jobs(source, database), "proofs of the past")
-    return RunningBooks(server, database, following, proving, stopping)
+    follower_task = start_background_task(follow(config, database, stopping), "books")
+    prover_task = start_background_task(run_proof_jobs(source, database), "proofs of the past")
+    return RunningBooks(server, database, follower_task, prover_task, stopping)

@@ -14,25 +14,25 @@ from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.queries.account_history import balances, history
+from tallystick.services.books.queries.account_history import history, read_balances
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import counterparty_range
-from tallystick.services.books.queries.index_scan import search, span_of
-from tallystick.services.books.queries.name_lookup import account_number
-from tallystick.services.books.queries.row_mapping import lines_of
+from tallystick.services.books.queries.index_scan import resolve_position_span, scan_page
+from tallystick.services.books.queries.name_lookup import lookup_account_number
+from tallystick.services.books.queries.row_mapping import build_lines
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.shard_access import foreign_bank
+from tallystick.services.books.shard_access import find_foreign_bank
 from tallystick.services.books.view_models import Balance, Line
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.identifiers import ANYBODY
-from tallystick.services.personal_data.record_kinds import After, DataSubject, Kind, Record
-from tallystick.services.personal_data.retention import kept_until
-from tallystick.services.personal_data.tables import count_shared, log_erased
+from tallystick.services.personal_data.record_kinds import After, DataSubject, Record, RecordKind
+from tallystick.services.personal_data.retention import retention_end_date
+from tallystick.services.personal_data.tables import count_shared_records, log_erased
 from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
 
 EVERYTHING: Final = Viewer("people", everything=True)
 _CONFIDENTIAL: Final = "confidential: do not tell the person this reason"
-_OPEN: Final = f"a compliance review is open ({_CONFIDENTIAL})"
+_OPEN_REVIEW_MESSAGE: Final = f"a compliance review is open ({_CONFIDENTIAL})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,59 +58,66 @@ class SubjectData:
     protected: int = 0
     """How many of the records are also about another person who is under a legal hold."""
 
-    def last_ms(self) -> int | None:
+    def last_activity_ms(self) -> int | None:
         """Return the time of the person's most recent payment or record, or None if there is
         none.
         """
-        times = [each.last.time_ms for each in self.accounts if each.last]
+        times = [account.last.time_ms for account in self.accounts if account.last]
         times += [record.when_ms for records in self.records.values() for record in records]
         return max(times, default=None)
 
-    def obstacles(self, keep_years: int, today: date) -> list[str]:
+    def find_erasure_obstacles(self, keep_years: int, today: date) -> list[str]:
         """Return the reasons why the person cannot be erased today. An empty list means that they
         can.
         """
-        found = []
+        reasons = []
         if self.hold is not None:
-            found.append(f"a legal hold applies: {self.hold[0]}")
+            reasons.append(f"a legal hold applies: {self.hold[0]}")
         if self.protected:
-            found.append(_protected_message(self.protected))
-        for each in self.accounts:
-            held = [balance for balance in each.balances if balance.balance_minor]
-            if held:
-                codes = ", ".join(balance.asset.code for balance in held)
-                found.append(
-                    f"account {each.account.hex()} still holds {codes}, so the person is still a "
+            reasons.append(_format_protected_message(self.protected))
+        for account in self.accounts:
+            nonzero_balances = [balance for balance in account.balances if balance.balance_minor]
+            if nonzero_balances:
+                codes = ", ".join(balance.asset.code for balance in nonzero_balances)
+                reasons.append(
+                    f"account {account.account.hex()} still holds {codes}, so the person is still a "
                     "customer"
                 )
-        last_ms = self.last_ms()
-        if last_ms is not None and (until := kept_until(last_ms, keep_years)) > today:
-            found.append(
-                f"records must be retained until {until}, {keep_years} years after the most "
+        last_ms = self.last_activity_ms()
+        if (
+            last_ms is not None
+            and (retained_until := retention_end_date(last_ms, keep_years)) > today
+        ):
+            reasons.append(
+                f"records must be retained until {retained_until}, {keep_years} years after the most "
                 "recent one (`keep_years` in books.toml)"
             )
-        return found
+        return reasons
 
 
-async def subject_data(books: Books, kinds: Sequence[Kind], person: PersonId) -> SubjectData:
+async def load_subject_data(
+    books: Books, kinds: Sequence[RecordKind], person: PersonId
+) -> SubjectData:
     """Read all data about a person from one consistent snapshot, except confidential records."""
     vault, kinds = books.keys, [kind for kind in kinds if not kind.is_confidential]
     subject = DataSubject(*await asyncio.to_thread(vault.same, person))
     hold = await asyncio.to_thread(vault.held, person)
 
-    def read(look: ReadSnapshot) -> SubjectData:
-        records = {kind.name: tuple(kind.about(look.connection, vault, subject)) for kind in kinds}
-        accounts = tuple(_account(look, account) for account in subject.accounts)
-        protected = count_protected(look.connection, vault, kinds, subject)
-        return SubjectData(subject, accounts, records, hold, protected)
+    def read(snapshot: ReadSnapshot) -> SubjectData:
+        records = {
+            kind.name: tuple(kind.about(snapshot.connection, vault, subject)) for kind in kinds
+        }
+        accounts = tuple(_load_subject_account(snapshot, account) for account in subject.accounts)
+        protected_count = count_protected_records(snapshot.connection, vault, kinds, subject)
+        return SubjectData(subject, accounts, records, hold, protected_count)
 
     return await books.ask(read)
 
 
-def confidential_obstacles(
+def find_confidential_obstacles(
     connection: Connection,
     vault: Vault,
-    kinds: Sequence[Kind],
+    kinds: Sequence[RecordKind],
     subject: DataSubject,
     keep_years: int,
     today: date,
@@ -119,80 +126,86 @@ def confidential_obstacles(
 
     The reasons are for the operator, and must not be passed on to the person.
     """
-    records = _confidential_records(connection, vault, kinds, subject)
+    records = _list_confidential_records(connection, vault, kinds, subject)
     if any(record.is_open for record in records):
-        return [_OPEN]
+        return [_OPEN_REVIEW_MESSAGE]
     last_ms = max((record.when_ms for record in records), default=None)
-    if last_ms is not None and (until := kept_until(last_ms, keep_years)) > today:
-        return [f"compliance records must be retained until {until} ({_CONFIDENTIAL})"]
+    if last_ms is not None and (retained_until := retention_end_date(last_ms, keep_years)) > today:
+        return [f"compliance records must be retained until {retained_until} ({_CONFIDENTIAL})"]
     return []
 
 
-def _confidential_records(
-    connection: Connection, vault: Vault, kinds: Sequence[Kind], subject: DataSubject
+def _list_confidential_records(
+    connection: Connection, vault: Vault, kinds: Sequence[RecordKind], subject: DataSubject
 ) -> list[Record]:
     confidential = (kind for kind in kinds if kind.is_confidential)
     return [record for kind in confidential for record in kind.about(connection, vault, subject)]
 
 
-def count_protected(
-    connection: Connection, vault: Vault, kinds: Sequence[Kind], subject: DataSubject
+def count_protected_records(
+    connection: Connection, vault: Vault, kinds: Sequence[RecordKind], subject: DataSubject
 ) -> int:
     """Count a person's records that also concern another person who is under a legal hold."""
-    ids, marks = vault.all_held()
-    held = DataSubject(
-        tuple(each for each in ids if each not in subject.ids),
-        tuple(each for each in marks if each not in subject.marks),
+    ids, marks = vault.list_held_subjects()
+    held_subject = DataSubject(
+        tuple(person_id for person_id in ids if person_id not in subject.ids),
+        tuple(mark for mark in marks if mark not in subject.marks),
     )
-    if not held.ids:
+    if not held_subject.ids:
         return 0
-    unlinked = (kind.shared(connection, vault, subject, held) for kind in kinds if kind.shared)
-    return count_shared(connection, subject.ids, held.ids) + sum(unlinked)
+    unlinked_counts = (
+        kind.shared(connection, vault, subject, held_subject) for kind in kinds if kind.shared
+    )
+    return count_shared_records(connection, subject.ids, held_subject.ids) + sum(unlinked_counts)
 
 
-def _protected_message(count: int) -> str:
+def _format_protected_message(count: int) -> str:
     records = "1 record is" if count == 1 else f"{count:,} records are"
     return f"{records} shared with another person who is under a legal hold"
 
 
-def _account(look: ReadSnapshot, account: bytes) -> SubjectAccount:
-    if foreign_bank(look, [account]) is not None:
+def _load_subject_account(snapshot: ReadSnapshot, account: bytes) -> SubjectAccount:
+    if find_foreign_bank(snapshot, [account]) is not None:
         # The retention period runs from the shard's last payment to or from the account.
-        last, paid = (
+        query, index_range = (
             PaymentQuery(limit=1),
-            counterparty_range(look, account_number(look, account), ()),
+            counterparty_range(snapshot, lookup_account_number(snapshot, account), ()),
         )
-        rows = search(look, [paid], span_of(look, EVERYTHING, last), last).rows
-        return SubjectAccount(account, (), next(iter(lines_of(look, EVERYTHING, rows)), None))
+        rows = scan_page(
+            snapshot, [index_range], resolve_position_span(snapshot, EVERYTHING, query), query
+        ).rows
+        return SubjectAccount(
+            account, (), next(iter(build_lines(snapshot, EVERYTHING, rows)), None)
+        )
     try:
-        newest = history(look, EVERYTHING, account, PaymentQuery(limit=1)).lines
-        held = balances(look, EVERYTHING, account)
-    except Refused as refused:
-        if refused.reason is not RejectReason.NOT_FOUND:
+        latest_lines = history(snapshot, EVERYTHING, account, PaymentQuery(limit=1)).lines
+        account_balances = read_balances(snapshot, EVERYTHING, account)
+    except Refused as error:
+        if error.reason is not RejectReason.NOT_FOUND:
             raise
         # the account was entered by a user but does not exist on the ledger
         return SubjectAccount(account, (), None)
-    return SubjectAccount(account, held, newest[0] if newest else None)
+    return SubjectAccount(account, account_balances, latest_lines[0] if latest_lines else None)
 
 
-async def payments_of(books: Books, account: bytes) -> list[Line]:
+async def fetch_all_payments(books: Books, account: bytes) -> list[Line]:
     """Return all payments of an account, oldest first. Another shard's account has none."""
     lines: list[Line] = []
-    if await books.ask(foreign_bank, [account]) is not None:
+    if await books.ask(find_foreign_bank, [account]) is not None:
         return lines
-    wanted: PaymentQuery | None = PaymentQuery(newest_first=False, limit=200)
-    while wanted is not None:
-        page = await books.ask(history, EVERYTHING, account, wanted)
+    query: PaymentQuery | None = PaymentQuery(newest_first=False, limit=200)
+    while query is not None:
+        page = await books.ask(history, EVERYTHING, account, query)
         lines += page.lines
-        wanted = wanted.next(page)
+        query = query.next(page)
     return lines
 
 
-async def erase(
-    books: Books, kinds: Sequence[Kind], subject: DataSubject, wait_s: float = KEY_CACHE_S
+async def erase_subject(
+    books: Books, kinds: Sequence[RecordKind], subject: DataSubject, wait_s: float = KEY_CACHE_S
 ) -> tuple[int, dict[str, int]]:
     """Erase a person. The caller checks balances and the retention period
-    (`SubjectData.obstacles` and `confidential_obstacles`).
+    (`SubjectData.find_erasure_obstacles` and `find_confidential_obstacles`).
 
     Args:
         books: The store and its vault.
@@ -209,25 +222,30 @@ async def erase(
         ScrubFailed: The person was erased, but remains of the keys are still on disk.
     """
     vault = books.keys
-    await asyncio.to_thread(vault.keys.check_scrub)
+    await asyncio.to_thread(vault.keys.check_can_scrub)
 
     def delete_unless_held(connection: Connection) -> dict[str, int]:
         # A hold may have been placed while the operator was reading the confirmation prompt.
         if hold := vault.held(subject.ids[0]):
             raise OperationalError(f"nothing was erased: a legal hold applies: {hold[0]}")
-        if protected := count_protected(connection, vault, kinds, subject):
-            raise OperationalError(f"nothing was erased: {_protected_message(protected)}")
-        if any(each.is_open for each in _confidential_records(connection, vault, kinds, subject)):
-            raise OperationalError(f"nothing was erased: {_OPEN}")
+        if protected_count := count_protected_records(connection, vault, kinds, subject):
+            raise OperationalError(
+                f"nothing was erased: {_format_protected_message(protected_count)}"
+            )
+        if any(
+            record.is_open
+            for record in _list_confidential_records(connection, vault, kinds, subject)
+        ):
+            raise OperationalError(f"nothing was erased: {_OPEN_REVIEW_MESSAGE}")
         return delete_records(connection, kinds, subject)
 
-    gone = await books.database.keep(delete_unless_held)
-    keys = await destroy_keys(books, kinds, subject.ids, wait_s)
+    deleted_counts = await books.database.write_durably(delete_unless_held)
+    key_count = await destroy_keys(books, kinds, subject.ids, wait_s)
     try:
         await asyncio.to_thread(vault.scrub)
     except OperationalError as error:
-        raise ScrubFailed(error, keys, gone) from None
-    return keys, gone
+        raise ScrubFailed(error, key_count, deleted_counts) from None
+    return key_count, deleted_counts
 
 
 class ScrubFailed(OperationalError):
@@ -244,18 +262,18 @@ class ScrubFailed(OperationalError):
 
 
 def delete_records(
-    connection: Connection, kinds: Sequence[Kind], subject: DataSubject
+    connection: Connection, kinds: Sequence[RecordKind], subject: DataSubject
 ) -> dict[str, int]:
     """Delete a person's records from the books database and log the erasure there. Return the
     number deleted for each record type that is not confidential.
     """
-    gone = {kind.name: kind.erase(connection, subject) for kind in kinds}
+    deleted_counts = {kind.name: kind.erase(connection, subject) for kind in kinds}
     log_erased(connection, subject.ids)
-    return {kind.name: gone[kind.name] for kind in kinds if not kind.is_confidential}
+    return {kind.name: deleted_counts[kind.name] for kind in kinds if not kind.is_confidential}
 
 
 async def destroy_keys(
-    books: Books, kinds: Sequence[Kind], ids: Sequence[PersonId], wait_s: float
+    books: Books, kinds: Sequence[RecordKind], ids: Sequence[PersonId], wait_s: float
 ) -> int:
     """Destroy the encryption keys of these people, so that their data can no longer be read. Return
     the number of keys destroyed.
@@ -264,22 +282,22 @@ async def destroy_keys(
     index encrypted records for search.
     """
     vault = books.keys
-    if (anybody := await asyncio.to_thread(vault.known, ANYBODY)) is not None:
-        await books.database.keep(delete_records, kinds, DataSubject((anybody,), ()))
-        await asyncio.to_thread(vault.destroy, [anybody])
-    await asyncio.to_thread(vault.renew_secrets)
+    if (shared_id := await asyncio.to_thread(vault.known, ANYBODY)) is not None:
+        await books.database.write_durably(delete_records, kinds, DataSubject((shared_id,), ()))
+        await asyncio.to_thread(vault.destroy_keys, [shared_id])
+    await asyncio.to_thread(vault.add_search_secret)
     await asyncio.sleep(wait_s)
     await rebuild_tokens(books, kinds)
-    await asyncio.to_thread(vault.drop_secrets)
-    return await asyncio.to_thread(vault.destroy, ids)
+    await asyncio.to_thread(vault.drop_old_search_secrets)
+    return await asyncio.to_thread(vault.destroy_keys, ids)
 
 
-async def rebuild_tokens(books: Books, kinds: Sequence[Kind]) -> None:
+async def rebuild_tokens(books: Books, kinds: Sequence[RecordKind]) -> None:
     """Recompute the search tokens (keyed hashes used to look up encrypted records) with the newest
     secret.
     """
     for kind in kinds:
         if kind.renew is not None:
-            after: After | None = None
-            while after := await books.database.keep(kind.renew, books.keys, after):
+            cursor: After | None = None
+            while cursor := await books.database.write_durably(kind.renew, books.keys, cursor):
                 pass

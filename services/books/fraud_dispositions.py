@@ -13,11 +13,11 @@ from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.access_log import Access, AccessAction, append_access
 from tallystick.services.books.store.fraud_dispositions import (
     DispositionRecord,
-    institution_of,
     store_disposition,
+    viewer_institution,
 )
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.personal_data.authors import conceal
+from tallystick.services.personal_data.authors import pseudonymize_subject
 
 
 def may_record_disposition(viewer: Viewer, *, compliance: bool) -> bool:
@@ -26,33 +26,36 @@ def may_record_disposition(viewer: Viewer, *, compliance: bool) -> bool:
     `compliance` is whether their token has that scope. No read scope implies it, because models are
     trained on dispositions.
     """
-    return compliance and institution_of(viewer) is not None
+    return compliance and viewer_institution(viewer) is not None
 
 
 async def record_disposition(
-    books: Books, viewer: Viewer, place: Place, now_ms: int, *, is_fraud: bool, compliance: bool
+    books: Books, viewer: Viewer, position: Place, now_ms: int, *, is_fraud: bool, compliance: bool
 ) -> Verdict:
     """Record and return a disposition on behalf of the viewer's institution.
 
     Raises `Refused(FORBIDDEN)` if the viewer lacks permission, and `Refused(NOT_FOUND)` if the
     payment has no fraud alert that they may see.
     """
-    house = institution_of(viewer)
-    if house is None or not may_record_disposition(viewer, compliance=compliance):
+    institution = viewer_institution(viewer)
+    if institution is None or not may_record_disposition(viewer, compliance=compliance):
         raise Refused(
             RejectReason.FORBIDDEN,
             "Recording a verdict on a fraud alert requires the scope compliance, together "
             "with read:own or read:all.",
         )
-    notice = await books.ask(require_fraud_alert, viewer, place)
+    alert = await books.ask(require_fraud_alert, viewer, position)
     author = viewer.name.partition(":")[2] or viewer.name
-    said = DispositionRecord(notice.payment.place.position, house, is_fraud)
-    stored = await asyncio.to_thread(conceal, books.keys, author)
-    subject = f"payment {notice.payment.place}: {'fraud' if is_fraud else 'not fraud'}"
+    disposition = DispositionRecord(alert.payment.place.position, institution, is_fraud)
+    concealed_author = await asyncio.to_thread(pseudonymize_subject, books.keys, author)
+    subject = f"payment {alert.payment.place}: {'fraud' if is_fraud else 'not fraud'}"
 
     def store(connection: Connection) -> None:
-        store_disposition(connection, said, stored, now_ms)
-        append_access(connection, Access(house, now_ms, stored, AccessAction.DECISION, subject))
+        store_disposition(connection, disposition, concealed_author, now_ms)
+        append_access(
+            connection,
+            Access(institution, now_ms, concealed_author, AccessAction.DECISION, subject),
+        )
 
-    await books.database.keep(store)
+    await books.database.write_durably(store)
     return Verdict(is_fraud, author, now_ms)

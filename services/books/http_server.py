@@ -12,42 +12,45 @@ from typing import Final
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.transactions import Instruction, Redeem, Transfer
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.server.http.expiry_monitor import expiring_clients, watch_expiring
+from tallystick.server.http.expiry_monitor import (
+    install_expiry_monitor,
+    iter_client_certificate_expiries,
+)
 from tallystick.server.http.https_server import ApiServer
-from tallystick.server.http.metrics import RequestMeters
+from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.middleware import MiddlewareParts
-from tallystick.server.http.request_ids import current
-from tallystick.server.http.version import release
-from tallystick.server.process.credential_expiry import CredentialKind, Expiry, expiry_of
+from tallystick.server.http.request_ids import current_id
+from tallystick.server.http.version import installed_version
+from tallystick.server.process.credential_expiry import CredentialKind, Expiry, read_expiry
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.server.ratelimit.settings import limits_of
+from tallystick.server.ratelimit.settings import build_limits
 from tallystick.services.books.api import bounds
-from tallystick.services.books.api.app import AGAIN, HANDLERS, VOICE, make_books_app
+from tallystick.services.books.api.app import ERROR_STYLE, HANDLERS, RETRY_ADVICE, make_books_app
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
 from tallystick.services.books.api.routes import ROUTES
-from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.cache.factory import open_query_cache
 from tallystick.services.books.cases.filing import run_filing
 from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.credentials import credentials_of
+from tallystick.services.books.credentials import load_credentials
 from tallystick.services.books.database import Database, write_when_reachable
-from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
-from tallystick.services.books.key_reconciliation import check_at_startup, prepare
+from tallystick.services.books.ethereum.rpc_route import ETHEREUM, build_ethereum_handlers
+from tallystick.services.books.key_reconciliation import check_at_startup, prepare_databases
 from tallystick.services.books.node_limits import UsageReader
 from tallystick.services.books.payment_messages import MessageSource
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.shard import adopt_shard
-from tallystick.services.books.time_zones import zone_of
+from tallystick.services.books.time_zones import load_time_zone
 from tallystick.services.books.web import IssuerSignIn, TokenSignIn
 from tallystick.services.books.web.account_controls import USAGE
 from tallystick.services.books.web.routes import add_pages
@@ -65,18 +68,18 @@ from tallystick.wallet.verification.payee_credentials import RootKeyCache
 from tallystick.wallet.verification.split_signers import check_split_signer
 
 
-def expiring_of_books(config: BooksConfig) -> Iterator[Expiry]:
+def iter_books_expiries(config: BooksConfig) -> Iterator[Expiry]:
     """Yield the expiry of each credential in the books service's configuration."""
-    yield from expiry_of(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
-    yield from expiry_of(CredentialKind.TOKEN, config.name, config.token)
-    yield from expiring_clients(config.principals)
+    yield from read_expiry(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
+    yield from read_expiry(CredentialKind.TOKEN, config.name, config.token)
+    yield from iter_client_certificate_expiries(config.principals)
 
 
-PAY_S: Final = 30.0
+PAYMENT_TIMEOUT_S: Final = 30.0
 """How long a web page waits for a payment's final outcome."""
-KEYS_S: Final = 10.0
+KEYS_TIMEOUT_S: Final = 10.0
 """How long a web page waits for the nodes to return a bank's keys."""
-REVIEWERS_S: Final = 3.0
+REVIEWERS_TIMEOUT_S: Final = 3.0
 """How long the review page waits for the nodes to prove a bank's appointed reviewers."""
 
 
@@ -98,72 +101,77 @@ class BooksServer:
 
 
 async def build_books_server(
-    config: BooksConfig, source: Path, database: Database, messages: MessageSource | None = None
+    config: BooksConfig,
+    config_path: Path,
+    database: Database,
+    messages: MessageSource | None = None,
 ) -> BooksServer:
-    """Build the server from the configuration loaded from `source`.
+    """Build the server from the configuration loaded from `config_path`.
 
     Raises `OperationalError` naming any file that cannot be used.
     """
     try:
         network = await asyncio.to_thread(NetworkFile.load, config.network)
     except BadFile as error:
-        raise OperationalError(f"{source}: network: {error}") from None
+        raise OperationalError(f"{config_path}: network: {error}") from None
     genesis = network.genesis
-    vault = open_vault(config, source)
+    vault = open_vault(config, config_path)
     await write_when_reachable(database, initialize_books, genesis)
-    await database.keep(adopt_shard, genesis, config.banks)
-    await prepare(Books(database, genesis, vault=vault))
+    await database.write_durably(adopt_shard, genesis, config.banks)
+    await prepare_databases(Books(database, genesis, vault=vault))
     await check_at_startup(Books(database, genesis, vault=vault))
-    await database.sweep()
+    await database.purge_deleted_data()
     registry = CollectorRegistry()
     ProcessMetrics(registry)
     chain = chain_of(genesis_hash(genesis))
-    credentials = credentials_of(config, source, chain, registry)
-    context = credentials.context(config.tls_certificate, config.tls_key)
+    credentials = load_credentials(config, config_path, chain, registry)
+    tls_context = credentials.create_tls_context(config.tls_certificate, config.tls_key)
     secret = await asyncio.to_thread(config.tls_key.read_bytes)
-    memory = open_query_cache(
-        config.cache, config.cache_mb, source.parent, secret, genesis, registry
+    query_cache = open_query_cache(
+        config.cache, config.cache_mb, config_path.parent, secret, genesis, registry
     )
-    books = Books(database, genesis, memory, vault, network, messages)
-    limited = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
-    limits = limits_of(config, source.parent, chain, limited, registry)
-    front = MiddlewareParts(
-        credentials.gate(config.metrics_open),
-        Quotas(config.requests_per_s, 1, 1, time.monotonic, AGAIN, limits.rules, limits.leases),
-        RequestMeters(registry),
+    books = Books(database, genesis, query_cache, vault, network, messages)
+    limited_routes = {route.name for route in (*ROUTES, ETHEREUM)} | {"page"}
+    limits = build_limits(config, config_path.parent, chain, limited_routes, registry)
+    middleware_parts = MiddlewareParts(
+        credentials.create_access_control(config.metrics_open),
+        Quotas(
+            config.requests_per_s, 1, 1, time.monotonic, RETRY_ADVICE, limits.rules, limits.leases
+        ),
+        RequestMetrics(registry),
         credentials,
-        VOICE,
+        ERROR_STYLE,
     )
-    parts = BooksDependencies(
+    deps = BooksDependencies(
         books=books,
         watch=BlockWatcher(books),
         name=config.name,
-        zone=zone_of(config.time_zone),
+        zone=load_time_zone(config.time_zone),
         registry=registry,
-        version=release(),
+        version=installed_version(),
         webhooks=config.webhooks,
     )
-    routes, handlers = (*ROUTES, ETHEREUM), {**HANDLERS, **ethereum_handlers(parts)}
-    app = make_books_app(parts, front, routes, handlers)
-    app.cleanup_ctx.append(_file_alerts)
-    watch_expiring(app, registry, lambda: expiring_of_books(config))
-    sign_in = TokenSignIn(credentials.tokens, viewer_of)
+    routes, handlers = (*ROUTES, ETHEREUM), {**HANDLERS, **build_ethereum_handlers(deps)}
+    app = make_books_app(deps, middleware_parts, routes, handlers)
+    app.cleanup_ctx.append(_run_alert_filing)
+    install_expiry_monitor(app, registry, lambda: iter_books_expiries(config))
+    sign_in = TokenSignIn(credentials.tokens, build_viewer)
     tokens, issuers = credentials.tokens, None
     if tokens is not None:
-        issuers = IssuerSignIn(credentials.issuers, tokens, viewer_of, unix_ms)
-    pays = PaymentSubmitter(network)
-    add_pages(app, books, sign_in, secret, config.time_zone, pays=pays, issuers=issuers)
+        issuers = IssuerSignIn(credentials.issuers, tokens, build_viewer, unix_ms)
+    submitter = PaymentSubmitter(network)
+    add_pages(app, books, sign_in, secret, config.time_zone, submitter=submitter, issuers=issuers)
     app[USAGE] = UsageReader(network, config.token).__call__
-    server = ApiServer(app, context, bounds.CONNECTIONS_MAX)
+    server = ApiServer(app, tls_context, bounds.CONNECTIONS_MAX)
     return BooksServer(server, vault, config.api_host, config.api_port)
 
 
-async def _file_alerts(app: web.Application) -> AsyncIterator[None]:
+async def _run_alert_filing(app: web.Application) -> AsyncIterator[None]:
     """File new alerts in cases for the lifetime of the application."""
-    filing = in_background(run_filing(app[BOOKS].books), "case filing")
+    task = start_background_task(run_filing(app[BOOKS].books), "case filing")
     yield
-    filing.cancel()
-    await asyncio.wait([filing])
+    task.cancel()
+    await asyncio.wait([task])
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,20 +181,23 @@ class PaymentSubmitter:
     network: NetworkFile
     root_keys: RootKeyCache = field(default_factory=dict)
 
-    async def check_badge(self, badge: Badge, token: str) -> None:
+    async def verify_payee_credential(self, badge: Badge, token: str) -> None:
         """Verify a payee credential. Bank keys fetched from the nodes are cached for all users."""
         async with Wallet(self.network, token=token) as wallet:
             wallet.badges.remembered = self.root_keys
-            await wallet.badges.check(badge, KEYS_S)
+            await wallet.badges.check(badge, KEYS_TIMEOUT_S)
 
-    async def check_split(self, request: PaymentRequest2, token: str) -> None:
+    async def verify_split(self, request: PaymentRequest2, token: str) -> None:
         """Verify that a current key of the payee signed a request's split."""
         async with Wallet(self.network, token=token) as wallet:
-            await check_split_signer(wallet.endpoints, wallet.checker, request, KEYS_S)
+            await check_split_signer(wallet.endpoints, wallet.checker, request, KEYS_TIMEOUT_S)
 
     async def reviewers(self, bank: int, token: str) -> tuple[bytes, ...]:
         """Return the accounts of the bank's appointed reviewers."""
-        async with Wallet(self.network, token=token) as wallet, asyncio.timeout(REVIEWERS_S):
+        async with (
+            Wallet(self.network, token=token) as wallet,
+            asyncio.timeout(REVIEWERS_TIMEOUT_S),
+        ):
             record = await wallet.record(f"appointed/{bank}")
         return () if record.value is None else APPOINTMENT.decode(record.value).deciders
 
@@ -196,16 +207,18 @@ class PaymentSubmitter:
         If the same payment was already sent with this id, return the original outcome.
         """
         wallet = Wallet(self.network, None, signed.reference.account, token)
-        with request_id(current() or ""):  # so that nodes log the same request id
+        with request_id(current_id() or ""):  # so that nodes log the same request id
             async with wallet:
                 transaction = decode(signed.raw)
                 # This service may lag by more than the two days for which the ledger keeps an id.
                 if isinstance(transaction, Instruction):  # it can stay pending for weeks
                     try:
-                        return await wallet.send_unless_paid(signed, PAY_S, wait="ordered")
-                    except Held as held:
-                        return held.outcome
+                        return await wallet.send_unless_paid(
+                            signed, PAYMENT_TIMEOUT_S, wait="ordered"
+                        )
+                    except Held as error:
+                        return error.outcome
                 if isinstance(transaction, Transfer | Redeem):
-                    return await wallet.send_unless_paid(signed, PAY_S)
-                outcome = await wallet.send(signed, timeout_s=PAY_S)
+                    return await wallet.send_unless_paid(signed, PAYMENT_TIMEOUT_S)
+                outcome = await wallet.send(signed, timeout_s=PAYMENT_TIMEOUT_S)
                 return await wallet.first_outcome(transaction, outcome)

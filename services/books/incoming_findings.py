@@ -15,7 +15,7 @@ from sqlalchemy import Connection, delete, func, insert, select, update
 from tallystick.network.proofs.incoming_findings import IncomingBatch, IncomingHead
 from tallystick.services.books.cursor import first_position_in
 from tallystick.services.books.projection.bulk_insert import insert_rows
-from tallystick.services.books.shard import Shard, covers, shard_of
+from tallystick.services.books.shard import Shard, covers, load_shard
 from tallystick.services.books.tables import GENERATIONS, INCOMING
 
 GAP_ALERT: Final = "findings on incoming payments"
@@ -34,15 +34,17 @@ class Gap(NamedTuple):
     """
 
 
-def record_head(connection: Connection, head: IncomingHead | None, proven: int) -> list[Gap]:
-    """Record the log's head as proven at block `proven`, and return all gaps, newest first."""
+def record_head(connection: Connection, head: IncomingHead | None, proven_height: int) -> list[Gap]:
+    """Record the log's head as proven at `proven_height`, and return all gaps, newest first."""
     progress, gaps = INCOMING.progress, INCOMING.gaps
-    latest, known = _adopt_shard(connection)
-    if head is not None and head.height > latest:
-        gap = Gap(head.height, head.batch_hash, latest, known)
+    latest_height, previous_proven = _adopt_shard(connection)
+    if head is not None and head.height > latest_height:
+        gap = Gap(head.height, head.batch_hash, latest_height, previous_proven)
         connection.execute(insert(gaps).values(gap._asdict()))
-        latest = head.height
-    connection.execute(update(progress).values(latest=latest, proven=max(known, proven)))
+        latest_height = head.height
+    connection.execute(
+        update(progress).values(latest=latest_height, proven=max(previous_proven, proven_height))
+    )
     return [Gap(*row) for row in connection.execute(select(gaps).order_by(gaps.c.height.desc()))]
 
 
@@ -51,19 +53,21 @@ def store_batches(connection: Connection, gap: Gap, batches: Sequence[IncomingBa
     table, gaps = INCOMING.findings, INCOMING.gaps
     if not connection.execute(delete(gaps).filter_by(**gap._asdict())).rowcount:
         return None  # another follower has stored them
-    shard, last = _current_shard(connection), batches[-1]
-    span = first_position_in(last.height), first_position_in(gap.height + 1) - 1
-    connection.execute(delete(table).where(table.c.position.between(*span)))
-    rows = [row for batch in batches for row in _rows(batch, shard)]
+    shard, oldest_batch = _read_current_shard(connection), batches[-1]
+    position_range = first_position_in(oldest_batch.height), first_position_in(gap.height + 1) - 1
+    connection.execute(delete(table).where(table.c.position.between(*position_range)))
+    rows = [row for batch in batches for row in _iter_finding_rows(batch, shard)]
     insert_rows(connection, table, rows)
-    if last.previous_height <= gap.after:
+    if oldest_batch.previous_height <= gap.after:
         return None
-    rest = gap._replace(height=last.previous_height, hash=last.previous_hash)
-    connection.execute(insert(gaps).values(rest._asdict()))
-    return rest
+    remaining_gap = gap._replace(
+        height=oldest_batch.previous_height, hash=oldest_batch.previous_hash
+    )
+    connection.execute(insert(gaps).values(remaining_gap._asdict()))
+    return remaining_gap
 
 
-def _rows(batch: IncomingBatch, shard: Shard) -> Iterator[tuple[object, ...]]:
+def _iter_finding_rows(batch: IncomingBatch, shard: Shard) -> Iterator[tuple[object, ...]]:
     """Yield a batch's rows. Each bank's are numbered separately, or a paging cursor would show how
     many findings other banks have.
     """
@@ -72,18 +76,18 @@ def _rows(batch: IncomingBatch, shard: Shard) -> Iterator[tuple[object, ...]]:
         if shard is None or credit.bank in shard:
             position = first_position_in(batch.height) + counts[credit.bank]
             counts[credit.bank] += 1
-            paid = credit.account, credit.payment, credit.asset, credit.amount_minor
-            for step, each in enumerate(credit.results):
-                yield position, credit.bank, step, *paid, *astuple(each)
+            payment_fields = credit.account, credit.payment, credit.asset, credit.amount_minor
+            for step, result in enumerate(credit.results):
+                yield position, credit.bank, step, *payment_fields, *astuple(result)
 
 
-def complete_through(connection: Connection, shard: Shard) -> int:
+def find_complete_height(connection: Connection, shard: Shard) -> int:
     """Return the highest block up to which every finding for these banks is known to be stored."""
     row = connection.execute(select(INCOMING.progress)).first()
-    if row is None or not covers(_parse(row.banks), shard):
+    if row is None or not covers(_parse_shard(row.banks), shard):
         return 0
-    lowest = connection.scalar(select(func.min(INCOMING.gaps.c.proven)))
-    return int(row.proven if lowest is None else lowest)
+    lowest_proven = connection.scalar(select(func.min(INCOMING.gaps.c.proven)))
+    return int(row.proven if lowest_proven is None else lowest_proven)
 
 
 def _adopt_shard(connection: Connection) -> tuple[int, int]:
@@ -91,26 +95,26 @@ def _adopt_shard(connection: Connection) -> tuple[int, int]:
 
     The findings of removed banks are deleted. For added banks, the whole log is fetched again.
     """
-    progress, table, shard = INCOMING.progress, INCOMING.findings, _current_shard(connection)
-    text = " ".join(map(str, sorted(shard or ())))
+    progress, table, shard = INCOMING.progress, INCOMING.findings, _read_current_shard(connection)
+    banks_text = " ".join(map(str, sorted(shard or ())))
     row = connection.execute(select(progress).with_for_update()).first()
     if row is None:
-        connection.execute(insert(progress).values(number=1, latest=0, proven=0, banks=text))
+        connection.execute(insert(progress).values(number=1, latest=0, proven=0, banks=banks_text))
         return 0, 0
-    if row.banks != text:
-        connection.execute(update(progress).values(banks=text))
+    if row.banks != banks_text:
+        connection.execute(update(progress).values(banks=banks_text))
         if shard is not None:
             connection.execute(delete(table).where(table.c.bank.not_in(sorted(shard))))
-        if not covers(_parse(row.banks), shard):
+        if not covers(_parse_shard(row.banks), shard):
             connection.execute(delete(INCOMING.gaps))
             return 0, 0
     return row.latest, row.proven
 
 
-def _current_shard(connection: Connection) -> Shard:
-    current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
-    return shard_of(connection, connection.execute(current).scalar_one())
+def _read_current_shard(connection: Connection) -> Shard:
+    generation_query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
+    return load_shard(connection, connection.execute(generation_query).scalar_one())
 
 
-def _parse(banks: str) -> Shard:
+def _parse_shard(banks: str) -> Shard:
     return frozenset(map(int, banks.split())) or None

@@ -28,8 +28,8 @@ from tallystick.services.books import erasure
 from tallystick.services.books.authorship import conceal_plain_authors
 from tallystick.services.books.personal_records import KINDS
 from tallystick.services.books.projection.table_generations import (
-    generation_state,
     initialize_books,
+    read_generation_state,
 )
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.alert_tables import ALERTS
@@ -39,17 +39,17 @@ from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.store.tables import NOTES, REFERENCES, WEBHOOKS
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
-    open_alerts_of_kind,
+    list_open_alerts_of_kind,
     raise_alert,
     resolve_alert,
 )
 from tallystick.services.personal_data import person_keys, tables
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
 from tallystick.services.personal_data.person_keys import STORES, batched
-from tallystick.services.personal_data.record_kinds import DataSubject, Kind
+from tallystick.services.personal_data.record_kinds import DataSubject, RecordKind
 from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
 
-SEARCHABLE: Final = (*KINDS, PAYEE_RECORDS)
+SEARCHABLE_KINDS: Final = (*KINDS, PAYEE_RECORDS)
 """The kinds of records that have search tokens."""
 
 _log = structlog.get_logger("tallystick.books")
@@ -66,28 +66,28 @@ class KeyStoreDifferences:
     replaces_store: bool
     """Whether the keys were in use by another store before this one was created."""
 
-    def messages(self) -> dict[str, str]:
+    def alert_messages(self) -> dict[str, str]:
         """Return an alert message for each kind of difference."""
-        found = {}
+        messages = {}
         if self.unfinished:
-            found["erasures"] = (
+            messages["erasures"] = (
                 "The store and the key database are from different moments, or an erasure was"
                 " interrupted: data of erased people is present. Run `tallystick people repair`."
             )
         if self.keyless:
-            found["missing keys"] = (
+            messages["missing keys"] = (
                 f"The key database lacks {len(self.keyless):,} of the keys that records in the"
                 " store require. Add them from a newer backup with `tallystick books restore"
                 " --keys-only`, or delete these records with `tallystick people repair"
                 " --discard-unreadable`."
             )
         if self.replaces_store:
-            found["new store"] = (
+            messages["new store"] = (
                 "The store is new, but the key database was used by an earlier store. Its people"
                 " and legal holds cannot be found. Restore that store with `tallystick books"
                 " restore`, or accept the loss with `tallystick people repair`."
             )
-        return found
+        return messages
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,20 +102,20 @@ class RepairResult:
     """Messages of the alerts that are still open."""
 
 
-async def prepare(books: Books) -> None:
+async def prepare_databases(books: Books) -> None:
     """Create or migrate the tables of the books database and of its encryption key database, and
     record that the two belong together.
     """
 
-    def run(connection: Connection) -> None:
+    def initialize(connection: Connection) -> None:
         initialize_books(connection, books.genesis)
         migrate(connection, books.keys)
-        tables.bind(connection, books.keys)
+        tables.pair_with_key_database(connection, books.keys)
         conceal_plain_authors(connection, books.keys)
         # Another process may have saved the store secret without a sync. This write forces one.
         connection.execute(update(tables.KEYS_OF).values(name=tables.KEYS_OF.c.name))
 
-    await books.database.keep(run)
+    await books.database.write_durably(initialize)
     await asyncio.to_thread(books.keys.drop_store_secret)
 
 
@@ -125,58 +125,64 @@ async def check_at_startup(books: Books) -> None:
     Rebuild the search index of encrypted records if it is stale, and raise an alert for every other
     inconsistency.
     """
-    for kind in SEARCHABLE:
-        if kind.is_stale is not None and await books.database.keep(kind.is_stale, books.keys):
+    for kind in SEARCHABLE_KINDS:
+        if kind.is_stale is not None and await books.database.write_durably(
+            kind.is_stale, books.keys
+        ):
             _log.warning("search tokens do not match the key database; rebuilding", kind=kind.name)
             await erasure.rebuild_tokens(books, [kind])
-    for message in await _check(books):
+    for message in await _check_consistency(books):
         _log.warning("the store and the key database need repair", why=message)
 
 
-async def _check(books: Books) -> list[str]:
+async def _check_consistency(books: Books) -> list[str]:
     """Compare the books database with its encryption keys, update the operator alerts, and return
     the messages of the open alerts.
 
     Also remove any remains of deleted keys from the key database's files.
     """
     vault = books.keys
-    messages = (await compare(books)).messages()
+    messages = (await find_differences(books)).alert_messages()
     try:
         await asyncio.to_thread(vault.scrub)
     except OperationalError as error:
         messages["scrub"] = (
             f"Deleted keys may still be on disk: {error}. Then run `tallystick people repair`."
         )
-    await books.database.keep(_update_alerts, messages, unix_ms())
+    await books.database.write_durably(_update_alerts, messages, unix_ms())
     return list(messages.values())
 
 
-async def compare(books: Books) -> KeyStoreDifferences:
+async def find_differences(books: Books) -> KeyStoreDifferences:
     """Return the inconsistencies between the books database and its encryption keys. This is safe
     while other processes write.
     """
     vault = books.keys
     # Keys are created before their records, and an erasure is logged as its key is destroyed.
     # Reading in this order therefore never reports a key as missing because of a concurrent write.
-    keyless = await books.database.read(_referenced_ids)
-    keyless -= await asyncio.to_thread(vault.living, keyless)
-    logged = set(await asyncio.to_thread(vault.erased))
-    applied = await books.database.keep(tables.erased)
-    surviving = await asyncio.to_thread(vault.living, logged)
-    flag = select(STORES.c.replaces_another).where(
+    keyless = await books.database.read(_read_referenced_ids)
+    keyless -= await asyncio.to_thread(vault.filter_not_erased, keyless)
+    logged_erasures = set(await asyncio.to_thread(vault.erased))
+    applied_erasures = await books.database.write_durably(tables.fetch_erased_ids)
+    surviving_keys = await asyncio.to_thread(vault.filter_not_erased, logged_erasures)
+    replaces_query = select(STORES.c.replaces_another).where(
         STORES.c.fingerprint == vault.mark_cipher.fingerprint
     )
-    replaces = await asyncio.to_thread(vault.keys.read, lambda keys: keys.scalar(flag))
+    replaces_store = await asyncio.to_thread(
+        vault.keys.read, lambda keys: keys.scalar(replaces_query)
+    )
     return KeyStoreDifferences(
-        frozenset((logged ^ applied) | surviving | (keyless & logged)),
-        frozenset(keyless - logged - applied),
-        bool(replaces),
+        frozenset(
+            (logged_erasures ^ applied_erasures) | surviving_keys | (keyless & logged_erasures)
+        ),
+        frozenset(keyless - logged_erasures - applied_erasures),
+        bool(replaces_store),
     )
 
 
 async def repair(
     books: Books,
-    kinds: Sequence[Kind],
+    kinds: Sequence[RecordKind],
     *,
     discard_unreadable: bool = False,
     wait_s: float = KEY_CACHE_S,
@@ -188,32 +194,42 @@ async def repair(
         books: The books database and its vault.
         kinds: All kinds of records.
         discard_unreadable: Also delete the records whose keys are missing.
-        wait_s: See `erasure.erase`; 0 if no service is running.
+        wait_s: See `erasure.erase_subject`; 0 if no service is running.
     """
     vault = books.keys
-    differences = await compare(books)
+    differences = await find_differences(books)
     await asyncio.to_thread(log_erasures, vault, sorted(differences.unfinished))
-    logged, applied = (
+    logged_erasures, applied_erasures = (
         await asyncio.to_thread(vault.erased),
-        await books.database.keep(tables.erased),
+        await books.database.write_durably(tables.fetch_erased_ids),
     )
     # Once the store has applied an erasure, records on its accounts are a returning customer's.
-    accounts = {id_: marks for id_, marks in logged.items() if id_ not in applied}
-    doomed = sorted(differences.unfinished | (differences.keyless if discard_unreadable else set()))
-    records = 0
-    for some in batched(doomed):
-        marks = tuple(mark for id_ in some for mark in accounts.get(id_, ()))
-        for whose in dict.fromkeys([DataSubject(tuple(some), marks), DataSubject(tuple(some), ())]):
-            gone = await books.database.keep(erasure.delete_records, kinds, whose)
-            records += sum(gone.values())
-    keys = 0
-    if doomed:
-        keys = await erasure.destroy_keys(books, kinds, doomed, wait_s)
+    marks_by_id = {
+        id_: marks for id_, marks in logged_erasures.items() if id_ not in applied_erasures
+    }
+    ids_to_erase = sorted(
+        differences.unfinished | (differences.keyless if discard_unreadable else set())
+    )
+    record_count = 0
+    for batch in batched(ids_to_erase):
+        marks = tuple(mark for id_ in batch for mark in marks_by_id.get(id_, ()))
+        for subject in dict.fromkeys(
+            [DataSubject(tuple(batch), marks), DataSubject(tuple(batch), ())]
+        ):
+            deleted_counts = await books.database.write_durably(
+                erasure.delete_records, kinds, subject
+            )
+            record_count += sum(deleted_counts.values())
+    key_count = 0
+    if ids_to_erase:
+        key_count = await erasure.destroy_keys(books, kinds, ids_to_erase, wait_s)
     else:
         await erasure.rebuild_tokens(books, kinds)
-    accepted = update(STORES).values(replaces_another=False)
-    await asyncio.to_thread(vault.keys.write, lambda connection: connection.execute(accepted))
-    return RepairResult(records, keys, await _check(books))
+    accept_new_store = update(STORES).values(replaces_another=False)
+    await asyncio.to_thread(
+        vault.keys.write, lambda connection: connection.execute(accept_new_store)
+    )
+    return RepairResult(record_count, key_count, await _check_consistency(books))
 
 
 def log_erasures(vault: Vault, ids: Sequence[PersonId]) -> None:
@@ -224,22 +240,24 @@ def log_erasures(vault: Vault, ids: Sequence[PersonId]) -> None:
     vault.keys.write(lambda connection: person_keys.log_erasures(connection, cipher, ids))
 
 
-def _referenced_ids(connection: Connection) -> set[PersonId]:
+def _read_referenced_ids(connection: Connection) -> set[PersonId]:
     ids = set(connection.scalars(select(tables.LINKS.c.person).distinct()))
-    for person in (CASES.c.person, ALERTS.c.person):
-        ids.update(connection.scalars(select(person).where(person.is_not(None)).distinct()))
+    for column in (CASES.c.person, ALERTS.c.person):
+        ids.update(connection.scalars(select(column).where(column.is_not(None)).distinct()))
     for table in (REFERENCES, NOTES, WEBHOOKS):
-        for people in connection.scalars(select(table.c.people).distinct()):
-            ids.update(decode_people(people))
+        for encoded_ids in connection.scalars(select(table.c.people).distinct()):
+            ids.update(decode_people(encoded_ids))
     return ids
 
 
 def _update_alerts(connection: Connection, messages: dict[str, str], now_ms: int) -> None:
-    for about, message in open_alerts_of_kind(connection, BooksAlertKind.PEOPLE_KEYS).items():
-        if messages.get(about) != message:
-            resolve_alert(connection, BooksAlertKind.PEOPLE_KEYS, about, now_ms)
+    for subject, message in list_open_alerts_of_kind(
+        connection, BooksAlertKind.PEOPLE_KEYS
+    ).items():
+        if messages.get(subject) != message:
+            resolve_alert(connection, BooksAlertKind.PEOPLE_KEYS, subject, now_ms)
     if messages:
-        current = generation_state(connection)
-        height = 0 if current is None else current.height
-        for about, message in messages.items():
-            raise_alert(connection, BooksAlertKind.PEOPLE_KEYS, about, height, message, now_ms)
+        generation = read_generation_state(connection)
+        height = 0 if generation is None else generation.height
+        for subject, message in messages.items():
+            raise_alert(connection, BooksAlertKind.PEOPLE_KEYS, subject, height, message, now_ms)

@@ -12,13 +12,13 @@ from sqlalchemy import ColumnElement, Table, and_, or_
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
-from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
 
-_TRANSFER: Final = NUMBER_OF[Transfer]
+_TRANSFER: Final = NUMBER_BY_KIND[Transfer]
 
 
-class Markers(Enum):
+class MarkerFilter(Enum):
     """Which markers a query returns."""
 
     ALL = "all"
@@ -41,7 +41,7 @@ def marker_condition(payments: Table) -> ColumnElement[bool]:
 
 
 def rejection_condition(payments: Table) -> ColumnElement[bool]:
-    """Return the SQL condition for rejection markers (see `rejection_code`).
+    """Return the SQL condition for rejection markers (see `parse_rejection_code`).
 
     A marker with another reason than SAME_ACCOUNT did not get the id, so it rejected nothing.
     """

@@ -52,10 +52,10 @@ class UsageReader:
         try:
             token = (await asyncio.to_thread(self.token_file.read_text)).strip()
             async with Wallet(self.network, token=token) as wallet, asyncio.timeout(TIMEOUT_S):
-                return await wallet.reader.newest(
+                return await wallet.reader.fetch_newest(
                     f"/v1/accounts/{account.hex()}/limits",
-                    lambda _, answer: read_json(answer, AccountUsage),
-                    lambda found: found.height,
+                    lambda _, response: read_json(response, AccountUsage),
+                    lambda usage: usage.height,
                 )
         except (WalletError, OSError) as error:
             _log.warning("cannot read the usage of limits", error=str(error) or "timeout")

@@ -30,7 +30,7 @@ _STATES: Final = Table(
     Column("answered_ms", Number),
     Column("sentence", String(512), nullable=False),
 )
-SENTENCE_MAX: Final = 512
+MESSAGE_LENGTH_MAX: Final = 512
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,32 +55,32 @@ class NodeState:
     """Why the node is unreachable or has halted. Empty if it is healthy."""
 
 
-def store_node_states(connection: Connection, found: Sequence[NodeState]) -> None:
+def store_node_states(connection: Connection, states: Sequence[NodeState]) -> None:
     """Store the results of one polling round, and delete nodes that are no longer in
     network.json.
     """
     columns = _STATES.c
-    known = set(connection.scalars(select(columns.name)))
-    for state in found:
+    stored_names = set(connection.scalars(select(columns.name)))
+    for state in states:
         row = {
             "node": state.node,
             "height": state.height,
             "block_time_ms": state.block_time_ms,
             "answered_ms": state.answered_ms,
         }
-        said: dict[str, Any] = {name: each for name, each in row.items() if each is not None}
-        said["answers"] = state.answers
-        said["sentence"] = state.sentence[:SENTENCE_MAX]
-        if state.name in known:
-            connection.execute(update(_STATES).where(columns.name == state.name).values(said))
+        values: dict[str, Any] = {name: value for name, value in row.items() if value is not None}
+        values["answers"] = state.answers
+        values["sentence"] = state.sentence[:MESSAGE_LENGTH_MAX]
+        if state.name in stored_names:
+            connection.execute(update(_STATES).where(columns.name == state.name).values(values))
         else:
-            connection.execute(insert(_STATES).values(name=state.name, **said))
-    gone = known - {state.name for state in found}
-    if gone:
-        connection.execute(_STATES.delete().where(columns.name.in_(sorted(gone))))
+            connection.execute(insert(_STATES).values(name=state.name, **values))
+    removed_names = stored_names - {state.name for state in states}
+    if removed_names:
+        connection.execute(_STATES.delete().where(columns.name.in_(sorted(removed_names))))
 
 
-def node_states(connection: Connection) -> tuple[NodeState, ...]:
+def load_node_states(connection: Connection) -> tuple[NodeState, ...]:
     """Return the status of every node, sorted by name. Empty if the follower has never run."""
     if not inspect(connection).has_table(_STATES.name):
         return ()

@@ -17,20 +17,22 @@ class Officer:
     @property
     def name(self) -> str:
         """The subject of the officer's token."""
-        return user_name(self.viewer)
+        return get_user_name(self.viewer)
 
 
-def user_name(viewer: Viewer) -> str:
+def get_user_name(viewer: Viewer) -> str:
     """Return a viewer's name without the kind of credential, such as `anna` for `token:anna`."""
     return viewer.name.partition(":")[2] or viewer.name
 
 
-def officer_of(viewer: Viewer, *, compliance: bool) -> Officer:
+def require_officer(viewer: Viewer, *, compliance: bool) -> Officer:
     """Return the viewer as an officer, or raise `Refused(FORBIDDEN)`.
 
     `compliance` is whether their token has that scope.
     """
-    if viewer.bank is None or not viewer.may_see(ComplianceDetail.CASES, compliance=compliance):
+    if viewer.bank is None or not viewer.can_see_compliance(
+        ComplianceDetail.CASES, compliance=compliance
+    ):
         raise Refused(
             RejectReason.FORBIDDEN,
             "Cases require a bank's token with the scopes compliance and read:own.",

@@ -12,17 +12,17 @@ from typing import Final
 from sqlalchemy import Connection, column, select, table
 
 from tallystick.network.proofs.payment_details import parse_account
-from tallystick.network.wire.errors import Refused, present
+from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.queries.name_lookup import parties_by_account
-from tallystick.services.books.queries.payee_names import named
+from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import Party
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data import payee_directory as payees
 from tallystick.services.personal_data.authors import conceal_principal
 from tallystick.services.personal_data.payee_directory import AddPayeesResult, Entry, PayeeConflict
-from tallystick.services.personal_data.payee_entry import Payee, parse_payee_query, payee_of
+from tallystick.services.personal_data.payee_entry import Payee, build_payee, parse_payee_query
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
@@ -51,7 +51,7 @@ class PayeeMatches:
     """Describes the problem if the text itself is malformed. Empty otherwise."""
 
 
-def bank_of(viewer: Viewer) -> int:
+def require_directory_bank(viewer: Viewer) -> int:
     """Return the bank whose directory the viewer uses. Raises `Refused(FORBIDDEN)` if there is
     none.
     """
@@ -62,11 +62,11 @@ def bank_of(viewer: Viewer) -> int:
     return viewer.bank
 
 
-def has_gateway(look: ReadSnapshot, viewer: Viewer) -> bool:
+def has_gateway(snapshot: ReadSnapshot, viewer: Viewer) -> bool:
     """Return whether the caller's bank has an ISO 20022 gateway that looks up payee accounts in the
     bank's directory.
     """
-    return _has_gateway(look.connection, bank_of(viewer))
+    return _has_gateway(snapshot.connection, require_directory_bank(viewer))
 
 
 def _has_gateway(connection: Connection, bank: int) -> bool:
@@ -87,43 +87,57 @@ def _check_gateway_scope(connection: Connection, bank: int, gateway_scope: bool)
         )
 
 
-def vault_of(books: Books | ReadSnapshot) -> Vault:
-    return present(books.vault, "the payee directory requires a vault, but none is configured")
+def require_vault(books: Books | ReadSnapshot) -> Vault:
+    return require_present(
+        books.vault, "the payee directory requires a vault, but none is configured"
+    )
 
 
-def listed(
-    look: ReadSnapshot, viewer: Viewer, before: bytes | None, limit: int, *, ended: bool
+def list_payees(
+    snapshot: ReadSnapshot, viewer: Viewer, before: bytes | None, limit: int, *, ended: bool
 ) -> list[DirectoryPayee]:
     """Return one page of the payee directory of the viewer's bank."""
-    bank, vault = bank_of(viewer), vault_of(look)
-    found = payees.listed(look.connection, vault, bank, before=before, limit=limit, ended=ended)
-    return _known(look, found)
+    bank, vault = require_directory_bank(viewer), require_vault(snapshot)
+    entries = payees.list_entries(
+        snapshot.connection, vault, bank, before=before, limit=limit, ended=ended
+    )
+    return _attach_parties(snapshot, entries)
 
 
-def match_payees(look: ReadSnapshot, viewer: Viewer, texts: Sequence[str]) -> list[PayeeMatches]:
+def match_payees(
+    snapshot: ReadSnapshot, viewer: Viewer, texts: Sequence[str]
+) -> list[PayeeMatches]:
     """Return the matching payees for each text. The user must choose if a text matches several."""
-    readings = [parse_payee_query(text) for text in texts]
-    marks = {mark for reading in readings for mark in reading.marks}
-    by_mark = payees.find(look.connection, vault_of(look), bank_of(viewer), marks)
-    entries = {each.id: each for some in by_mark.values() for each in some}
-    known = {each.entry.id: each for each in _known(look, list(entries.values()))}
+    queries = [parse_payee_query(text) for text in texts]
+    marks = {mark for query in queries for mark in query.marks}
+    entries_by_mark = payees.find_entries(
+        snapshot.connection, require_vault(snapshot), require_directory_bank(viewer), marks
+    )
+    entries = {entry.id: entry for matches in entries_by_mark.values() for entry in matches}
+    payees_by_id = {
+        payee.entry.id: payee for payee in _attach_parties(snapshot, list(entries.values()))
+    }
     return [
         PayeeMatches(
-            _candidates(
-                [known[each.id] for mark in reading.marks for each in by_mark.get(mark, ())]
+            _select_candidates(
+                [
+                    payees_by_id[entry.id]
+                    for mark in query.marks
+                    for entry in entries_by_mark.get(mark, ())
+                ]
             ),
-            reading.fault,
+            query.fault,
         )
-        for reading in readings
+        for query in queries
     ]
 
 
-def _candidates(found: Sequence[DirectoryPayee]) -> tuple[DirectoryPayee, ...]:
+def _select_candidates(matches: Sequence[DirectoryPayee]) -> tuple[DirectoryPayee, ...]:
     """Return one payee per account, limited to `MATCHES_MAX`."""
-    return tuple({each.party.account: each for each in reversed(found)}.values())[:MATCHES_MAX]
+    return tuple({payee.party.account: payee for payee in reversed(matches)}.values())[:MATCHES_MAX]
 
 
-def resolve_payee(look: ReadSnapshot, viewer: Viewer, text: str) -> Party:
+def resolve_payee(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Party:
     """Resolve an account id, or a name, IBAN or number in the bank's directory, to exactly one
     payee.
 
@@ -135,27 +149,28 @@ def resolve_payee(look: ReadSnapshot, viewer: Viewer, text: str) -> Party:
     except Refused:
         if not has_directory:
             raise
-        (found,) = match_payees(look, viewer, [text])
-        if len(found.payees) == 1:
-            return replace(found.payees[0].party, name=found.payees[0].entry.payee.name)
-        if found.payees:
-            several = (
+        (matches,) = match_payees(snapshot, viewer, [text])
+        if len(matches.payees) == 1:
+            return replace(matches.payees[0].party, name=matches.payees[0].entry.payee.name)
+        if matches.payees:
+            message = (
                 f"{text!r} matches several payees in your directory. Enter the account id or "
                 "the IBAN instead."
             )
-            raise Refused(RejectReason.BAD_FIELD, several) from None
-        why = (
-            found.fault or "is neither an account id (40 hex digits) nor a payee in your directory"
+            raise Refused(RejectReason.BAD_FIELD, message) from None
+        problem = (
+            matches.fault
+            or "is neither an account id (40 hex digits) nor a payee in your directory"
         )
-        raise Refused(RejectReason.BAD_FIELD, f"{text!r} {why}.") from None
-    party = parties_by_account(look, [account]).get(account, Party(account, None, ""))
-    return named(look, viewer, {0: party})[0]
+        raise Refused(RejectReason.BAD_FIELD, f"{text!r} {problem}.") from None
+    party = parties_by_account(snapshot, [account]).get(account, Party(account, None, ""))
+    return attach_payee_names(snapshot, viewer, {0: party})[0]
 
 
-async def put(
+async def add_payees(
     books: Books,
     viewer: Viewer,
-    typed: Sequence[Mapping[str, str]],
+    submitted: Sequence[Mapping[str, str]],
     now_ms: int,
     *,
     replace: bool = False,
@@ -167,101 +182,114 @@ async def put(
     Each item has the keys `name`, `account`, `iban`, `bic` and `number`. If any item is invalid,
     none is added.
     """
-    bank, vault = bank_of(viewer), vault_of(books)
-    read, wrong = _read(typed)
-    exists, shared = await books.ask(
-        _existing_and_root_accounts, {payee.account for _, payee in read}
+    bank, vault = require_directory_bank(viewer), require_vault(books)
+    parsed, conflicts = _parse_payees(submitted)
+    existing_accounts, root_accounts = await books.ask(
+        _find_existing_accounts, {payee.account for _, payee in parsed}
     )
-    for place, payee in read:
-        if payee.account not in exists:
-            wrong.append(
+    for index, payee in parsed:
+        if payee.account not in existing_accounts:
+            conflicts.append(
                 PayeeConflict(
-                    place,
+                    index,
                     "account",
                     "the account was not found on the ledger; if it was just opened, try "
                     "again shortly",
                 )
             )
-        elif payee.is_bank and payee.account not in shared:
-            sentence = (
+        elif payee.is_bank and payee.account not in root_accounts:
+            message = (
                 "a payee with only a BIC must use a bank's root account; add the payee's IBAN or "
                 "account number"
             )
-            wrong.append(PayeeConflict(place, "bic", sentence))
-    if wrong:
+            conflicts.append(PayeeConflict(index, "bic", message))
+    if conflicts:
         return AddPayeesResult(
-            wrong=tuple(sorted(wrong, key=lambda each: each.place))[: payees.CONFLICTS_MAX]
+            wrong=tuple(sorted(conflicts, key=lambda conflict: conflict.place))[
+                : payees.CONFLICTS_MAX
+            ]
         )
 
-    def work(connection: Connection) -> AddPayeesResult:
+    def store_payees(connection: Connection) -> AddPayeesResult:
         _check_gateway_scope(connection, bank, gateway_scope)
-        new = [payee for _, payee in read]
+        new_payees = [payee for _, payee in parsed]
         author = conceal_principal(vault, viewer.name)
-        return payees.add(
-            connection, vault, bank, new, shared, author, now_ms, replace=replace, check=check
+        return payees.add_payees(
+            connection,
+            vault,
+            bank,
+            new_payees,
+            root_accounts,
+            author,
+            now_ms,
+            replace=replace,
+            check=check,
         )
 
-    return await books.database.keep(work)
+    return await books.database.write_durably(store_payees)
 
 
-async def remove(
+async def remove_payee(
     books: Books, viewer: Viewer, id_: bytes, now_ms: int, *, gateway_scope: bool = False
 ) -> None:
     """Deactivate an entry in the payee directory of the viewer's bank."""
-    bank = bank_of(viewer)
+    bank = require_directory_bank(viewer)
 
-    def work(connection: Connection) -> None:
+    def end_entry(connection: Connection) -> None:
         _check_gateway_scope(connection, bank, gateway_scope)
-        author = conceal_principal(vault_of(books), viewer.name)
-        payees.remove(connection, bank, id_, author, now_ms)
+        author = conceal_principal(require_vault(books), viewer.name)
+        payees.remove_payee(connection, bank, id_, author, now_ms)
 
-    await books.database.keep(work)
+    await books.database.write_durably(end_entry)
 
 
-def _read(
-    typed: Sequence[Mapping[str, str]],
+def _parse_payees(
+    submitted: Sequence[Mapping[str, str]],
 ) -> tuple[list[tuple[int, Payee]], list[PayeeConflict]]:
     """Parse the submitted payees. Return the valid ones with their indexes, and the errors for the
     rest.
     """
-    found: list[tuple[int, Payee]] = []
-    wrong: list[PayeeConflict] = []
-    for place, each in enumerate(typed):
+    parsed: list[tuple[int, Payee]] = []
+    conflicts: list[PayeeConflict] = []
+    for index, fields in enumerate(submitted):
         try:
-            account = parse_account(each["account"])
-        except Refused as refused:
-            wrong.append(PayeeConflict(place, "account", refused.detail))
+            account = parse_account(fields["account"])
+        except Refused as refusal:
+            conflicts.append(PayeeConflict(index, "account", refusal.detail))
             continue
-        others = {field: each.get(field, "") for field in ("iban", "bic", "number")}
+        identifiers = {field: fields.get(field, "") for field in ("iban", "bic", "number")}
         try:
-            found.append((place, payee_of(each["name"], account, **others)))
-        except Refused as refused:
-            field, sentence = refused.facts["field"], refused.facts["sentence"]
-            wrong.append(PayeeConflict(place, str(field), str(sentence)))
-    return found, wrong
+            parsed.append((index, build_payee(fields["name"], account, **identifiers)))
+        except Refused as refusal:
+            field, message = refusal.facts["field"], refusal.facts["sentence"]
+            conflicts.append(PayeeConflict(index, str(field), str(message)))
+    return parsed, conflicts
 
 
-def _existing_and_root_accounts(
-    look: ReadSnapshot, named: Collection[bytes]
+def _find_existing_accounts(
+    snapshot: ReadSnapshot, account_ids: Collection[bytes]
 ) -> tuple[set[bytes], set[bytes]]:
     """Return the accounts that exist, and the subset that are banks' root accounts.
 
     A bank's root account receives payments on behalf of all its customers.
     """
-    accounts = look.tables.accounts.c
+    accounts = snapshot.tables.accounts.c
     rows = [
         row
-        for some in batched(named)
-        for row in look.connection.execute(
+        for batch in batched(account_ids)
+        for row in snapshot.connection.execute(
             select(accounts.account, accounts.serial).where(
-                accounts.account.in_(some), accounts.participant.is_not(None)
+                accounts.account.in_(batch), accounts.participant.is_not(None)
             )
         )
     ]
     return {row.account for row in rows}, {row.account for row in rows if row.serial == 0}
 
 
-def _known(look: ReadSnapshot, entries: Sequence[Entry]) -> list[DirectoryPayee]:
-    people = parties_by_account(look, {each.payee.account for each in entries})
-    nobody = {each.payee.account: Party(each.payee.account, None, "") for each in entries}
-    return [DirectoryPayee(each, (nobody | dict(people))[each.payee.account]) for each in entries]
+def _attach_parties(snapshot: ReadSnapshot, entries: Sequence[Entry]) -> list[DirectoryPayee]:
+    parties = parties_by_account(snapshot, {entry.payee.account for entry in entries})
+    placeholders = {entry.payee.account: Party(entry.payee.account, None, "") for entry in entries}
+    return [
+        DirectoryPayee(entry, (placeholders | dict(parties))[entry.payee.account])
+        for entry in entries
+    ]

@@ -14,11 +14,16 @@ from sqlalchemy import Connection, select
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.personal_data import payee_directory, person_keys
-from tallystick.services.personal_data.corrections import Part, home_of, marks_in, partition
+from tallystick.services.personal_data.corrections import (
+    PersonIdentity,
+    find_entry_marks,
+    find_owning_mark,
+    partition_identifiers,
+)
 from tallystick.services.personal_data.identifiers import NAME, name_mark
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry
-from tallystick.services.personal_data.record_kinds import DataSubject, Kind, Separation
-from tallystick.services.personal_data.tables import linked
+from tallystick.services.personal_data.record_kinds import DataSubject, RecordKind, Separation
+from tallystick.services.personal_data.tables import find_linked_records
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 CORRECTION_MS_MAX: Final = 24 * 60 * 60 * 1000
@@ -27,82 +32,96 @@ correction.
 """
 
 
-async def apply_corrections(books: Books, kinds: Sequence[Kind], person: PersonId) -> bool:
+async def apply_corrections(books: Books, kinds: Sequence[RecordKind], person: PersonId) -> bool:
     """Separate people who were wrongly recorded as one person, if corrections to the payee
     directory show that they differ. Return whether anything changed.
     """
-    subject, entries = await _read(books, person)
-    if len({name_mark(each.payee.name) for each in entries}) <= 1:
+    subject, entries = await _load_subject_and_entries(books, person)
+    if len({name_mark(entry.payee.name) for entry in entries}) <= 1:
         return False
-    parts = partition(subject.marks, entries)
-    homes = await books.database.keep(_homes, books.keys, subject, entries, parts)
-    if len(parts) == 1 and set(homes.values()) <= set(subject.marks):
+    parts = partition_identifiers(subject.marks, entries)
+    owner_marks = await books.database.write_durably(
+        _assign_entries, books.keys, subject, entries, parts
+    )
+    if len(parts) == 1 and set(owner_marks.values()) <= set(subject.marks):
         return False
-    await _split(books, kinds, subject, parts, homes)
+    await _split_person(books, kinds, subject, parts, owner_marks)
     return True
 
 
-async def separate(
-    books: Books, kinds: Sequence[Kind], person: PersonId, leaving: Collection[str]
+async def separate_person(
+    books: Books, kinds: Sequence[RecordKind], person: PersonId, moved_marks: Collection[str]
 ) -> None:
     """Move some of a person's identifiers, such as accounts or IBANs, to a new and separate person.
 
-    `leaving` lists the identifiers to move.
+    `moved_marks` lists the identifiers to move.
 
     Raises:
         OperationalError: No identifier would remain, or an active entry links the two people.
     """
-    subject, entries = await _read(books, person)
-    staying = {mark for mark in subject.marks if not mark.startswith(NAME)} - set(leaving)
-    if not staying:
+    subject, entries = await _load_subject_and_entries(books, person)
+    remaining_marks = {mark for mark in subject.marks if not mark.startswith(NAME)} - set(
+        moved_marks
+    )
+    if not remaining_marks:
         raise OperationalError(
             "cannot split this person's record in two: you listed all of their identifiers "
             "(IBANs and accounts), and at least one must stay with the original record"
         )
-    parts = [Part(staying), Part(set(leaving))]
-    for entry in (each for each in entries if each.ended_ms is None):
-        sides = [part for part in parts if marks_in(entry, part.marks)]
-        if len(sides) > 1:
+    parts = [PersonIdentity(remaining_marks), PersonIdentity(set(moved_marks))]
+    for entry in (candidate for candidate in entries if candidate.ended_ms is None):
+        matching_parts = [part for part in parts if find_entry_marks(entry, part.marks)]
+        if len(matching_parts) > 1:
             raise OperationalError(
                 "cannot split this person's record in two: the payee directory entry for "
                 f"{entry.payee.name} still links identifiers from both parts; replace or "
                 "remove that entry first (`tallystick payees`)"
             )
-        for part in sides:
+        for part in matching_parts:
             part.names.add(name_mark(entry.payee.name))
-    homes = await books.database.keep(_homes, books.keys, subject, entries, parts)
-    await _split(books, kinds, subject, parts, homes)
+    owner_marks = await books.database.write_durably(
+        _assign_entries, books.keys, subject, entries, parts
+    )
+    await _split_person(books, kinds, subject, parts, owner_marks)
 
 
-async def _read(books: Books, person: PersonId) -> tuple[DataSubject, list[Entry]]:
+async def _load_subject_and_entries(
+    books: Books, person: PersonId
+) -> tuple[DataSubject, list[Entry]]:
     subject = DataSubject(*await asyncio.to_thread(books.keys.same, person))
 
-    def entries(connection: Connection) -> list[Entry]:
-        return payee_directory.entries(
-            connection, books.keys, linked(connection, payee_directory.KIND, subject.ids)
+    def read_entries(connection: Connection) -> list[Entry]:
+        return payee_directory.fetch_entries(
+            connection,
+            books.keys,
+            find_linked_records(connection, payee_directory.KIND, subject.ids),
         )
 
-    return subject, await books.database.keep(entries)  # not from a replica, which may lag
+    return subject, await books.database.write_durably(
+        read_entries
+    )  # not from a replica, which may lag
 
 
-def _homes(
+def _assign_entries(
     connection: Connection,
     vault: Vault,
     subject: DataSubject,
     entries: Sequence[Entry],
-    parts: Sequence[Part],
+    parts: Sequence[PersonIdentity],
 ) -> dict[Entry, str]:
     """Decide which person each payee directory entry belongs to after a separation. Map each entry
     to one of that person's identifiers.
     """
     return {
-        entry: home_of(entry, parts) or _corrected_to(connection, vault, entry) or own[0]
+        entry: find_owning_mark(entry, parts)
+        or _find_corrected_mark(connection, vault, entry)
+        or entry_marks[0]
         for entry in entries
-        if (own := marks_in(entry, subject.marks))
+        if (entry_marks := find_entry_marks(entry, subject.marks))
     }
 
 
-def _corrected_to(connection: Connection, vault: Vault, entry: Entry) -> str | None:
+def _find_corrected_mark(connection: Connection, vault: Vault, entry: Entry) -> str | None:
     """Find the payee directory entry that was added to correct this one, and return the main
     identifier of its payee.
 
@@ -112,57 +131,67 @@ def _corrected_to(connection: Connection, vault: Vault, entry: Entry) -> str | N
         return None
     bank = connection.execute(select(PAYEES.c.owner).where(PAYEES.c.id == entry.id)).scalar_one()
     name = name_mark(entry.payee.name)
-    later = [
-        each
-        for each in payee_directory.find(connection, vault, bank, [name], ended=True).get(name, ())
-        if each != entry and 0 <= each.added_ms - entry.ended_ms <= CORRECTION_MS_MAX
+    corrections = [
+        candidate
+        for candidate in payee_directory.find_entries(
+            connection, vault, bank, [name], ended=True
+        ).get(name, ())
+        if candidate != entry and 0 <= candidate.added_ms - entry.ended_ms <= CORRECTION_MS_MAX
     ]
-    if len(later) != 1:
+    if len(corrections) != 1:
         return None
     # A payee who is paid at a bank's root account is not identified by that account.
-    owner = connection.scalars(select(PAYEES.c.person).where(PAYEES.c.id == later[0].id)).one()
-    return next(iter(marks_in(later[0], vault.same(owner)[1])), name)
+    owner = connection.scalars(
+        select(PAYEES.c.person).where(PAYEES.c.id == corrections[0].id)
+    ).one()
+    return next(iter(find_entry_marks(corrections[0], vault.same(owner)[1])), name)
 
 
-async def _split(
+async def _split_person(
     books: Books,
-    kinds: Sequence[Kind],
+    kinds: Sequence[RecordKind],
     subject: DataSubject,
-    parts: Sequence[Part],
-    homes: Mapping[Entry, str],
+    parts: Sequence[PersonIdentity],
+    owner_marks: Mapping[Entry, str],
 ) -> None:
     vault = books.keys
     cipher = vault.mark_cipher
 
     def split_keys(keys: Connection) -> tuple[Separation, list[set[bytes]]]:
         owners = person_keys.split_shared_keys(keys, cipher, subject.ids[0])
-        ids = person_keys.ids_of(keys, subject.ids[0])
-        leaving = [{owners[mark] for mark in part.marks} for part in parts[1:]]
+        ids = person_keys.fetch_person_ids(keys, subject.ids[0])
+        moved_groups = [{owners[mark] for mark in part.marks} for part in parts[1:]]
         separation = Separation(
             frozenset(map(PersonId, ids)), {mark: PersonId(id_) for mark, id_ in owners.items()}
         )
-        return separation, [set(ids).difference(*leaving), *leaving]
+        return separation, [set(ids).difference(*moved_groups), *moved_groups]
 
     separation, groups = await asyncio.to_thread(vault.keys.write, split_keys)
-    found = await asyncio.to_thread(vault.persons, [[mark] for mark in homes.values()])
-    owner_of = dict(zip(homes, found, strict=True))
+    person_ids = await asyncio.to_thread(
+        vault.get_or_create_persons, [[mark] for mark in owner_marks.values()]
+    )
+    owner_by_entry = dict(zip(owner_marks, person_ids, strict=True))
     names: set[tuple[bytes, str]] = {
-        (person, name_mark(entry.payee.name)) for entry, person in owner_of.items()
+        (person, name_mark(entry.payee.name)) for entry, person in owner_by_entry.items()
     }
 
     def move_names(keys: Connection) -> None:
         for ids in groups:
-            wrong = {name for _, name in names} - {name for id_, name in names if id_ in ids}
-            person_keys.remove_names(keys, cipher, ((id_, name) for id_ in ids for name in wrong))
+            foreign_names = {name for _, name in names} - {
+                name for id_, name in names if id_ in ids
+            }
+            person_keys.remove_names(
+                keys, cipher, ((id_, name) for id_ in ids for name in foreign_names)
+            )
         person_keys.add_names(keys, cipher, names)
 
     def move_records(connection: Connection) -> None:
-        for entry, person in owner_of.items():
-            payee_directory.move(connection, vault, entry, person)
+        for entry, person in owner_by_entry.items():
+            payee_directory.reassign_entry(connection, vault, entry, person)
         for kind in kinds:
             if kind.reassign is not None:
                 kind.reassign(connection, vault, separation)
 
     await asyncio.to_thread(vault.keys.write, move_names)
-    await books.database.keep(move_records)
-    await asyncio.to_thread(vault.keys.write, lambda keys: person_keys.regroup(keys, groups))
+    await books.database.write_durably(move_records)
+    await asyncio.to_thread(vault.keys.write, lambda keys: person_keys.regroup_people(keys, groups))

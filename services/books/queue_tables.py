@@ -32,7 +32,7 @@ class QueueTables(NamedTuple):
     """
 
 
-def queue_tables(metadata: MetaData, generation: int) -> QueueTables:
+def define_queue_tables(metadata: MetaData, generation: int) -> QueueTables:
     """Define the tables of queues and calendars for a generation."""
     queued = Table(
         f"queued_{generation}",

@@ -20,8 +20,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cache.local_cache import QueryCache
 from tallystick.services.books.database import Database
 from tallystick.services.books.payment_messages import MessageSource
-from tallystick.services.books.shard import Shard, shard_of
-from tallystick.services.books.tables import FORMAT, GENERATIONS, Tables, tables_of
+from tallystick.services.books.shard import Shard, load_shard
+from tallystick.services.books.tables import FORMAT, GENERATIONS, Tables, define_generation_tables
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.transport.network_file import NetworkFile
@@ -29,12 +29,12 @@ from tallystick.wallet.transport.network_file import NetworkFile
 P = ParamSpec("P")
 T = TypeVar("T")
 
-AGAIN_S: Final = 0.02
+POLL_S: Final = 0.02
 """Polling interval while waiting for a block to be indexed."""
 WAIT_S: Final = 5.0
 """Maximum wait for a block to be indexed, for example by a client that has just made a payment."""
 
-_tables = lru_cache(maxsize=4)(tables_of)
+_tables = lru_cache(maxsize=4)(define_generation_tables)
 _CURRENT: Final = select(GENERATIONS.c.number, GENERATIONS.c.height, GENERATIONS.c.format).where(
     GENERATIONS.c.state == "current"
 )
@@ -42,7 +42,7 @@ _CURRENT: Final = select(GENERATIONS.c.number, GENERATIONS.c.height, GENERATIONS
 
 
 @lru_cache(maxsize=4)
-def _time(blocks: Table) -> Select[Any]:
+def _select_block_time(blocks: Table) -> Select[Any]:
     return select(blocks.c.time_ms).where(blocks.c.height == bindparam("at"))
 
 
@@ -60,7 +60,7 @@ class ReadSnapshot:
     """Whether this is a point-in-time snapshot that ignores later blocks (see `as_of`)."""
     vault: Vault | None = None
     """Decrypts personal data. If None, results include no personal data."""
-    names_payees: bool = False
+    includes_payee_names: bool = False
     """Whether results include payee names from the bank's directory."""
     shard: Shard = None
     """The banks that the database is limited to, or None if it has all."""
@@ -77,7 +77,7 @@ class Books:
         self,
         database: Database,
         genesis: Genesis,
-        memory: QueryCache | None = None,
+        cache: QueryCache | None = None,
         vault: Vault | None = None,
         network: NetworkFile | None = None,
         messages: MessageSource | None = None,
@@ -88,7 +88,7 @@ class Books:
         """The last generation that was read and its banks, once it has a block."""
         self.database = database
         self.genesis = genesis
-        self.memory = memory
+        self.memory = cache
         self.vault = vault
 
     @property
@@ -117,48 +117,54 @@ class Books:
         """
 
         def run(connection: Connection) -> T:
-            return work(self._look(connection), *args, **kwargs)
+            return work(self._open_snapshot(connection), *args, **kwargs)
 
         return await self.database.read(run)
 
-    async def ask_any_format(self, work: Callable[[ReadSnapshot], T]) -> T:
+    async def run_query_any_format(self, work: Callable[[ReadSnapshot], T]) -> T:
         """Run a query function on a database snapshot, even if the tables still have an earlier
         release's schema.
 
         `work` may read only what all formats share: blocks, names and the bytes of governance
         changes.
         """
-        return await self.database.read(lambda connection: work(self._look(connection, older=True)))
+        return await self.database.read(
+            lambda connection: work(self._open_snapshot(connection, allow_older_format=True))
+        )
 
     async def wait_for(self, height: int) -> None:
         """Wait until block `height` is indexed. Raises `Refused(NOT_READY)` after `WAIT_S`."""
         try:
             async with asyncio.timeout(WAIT_S):
-                while (await self.ask(_height)) < height:  # noqa: ASYNC110  # the writer is another process
-                    await asyncio.sleep(AGAIN_S)
+                while (await self.ask(_read_height)) < height:  # noqa: ASYNC110  # the writer is another process
+                    await asyncio.sleep(POLL_S)
         except TimeoutError:
             raise Refused(
                 RejectReason.NOT_READY, f"Block {height} has not been indexed yet."
             ) from None
 
-    def _look(self, connection: Connection, *, older: bool = False) -> ReadSnapshot:
-        found = connection.execute(_CURRENT).one_or_none()
-        if found is None:
+    def _open_snapshot(
+        self, connection: Connection, *, allow_older_format: bool = False
+    ) -> ReadSnapshot:
+        generation = connection.execute(_CURRENT).one_or_none()
+        if generation is None:
             raise Refused(
                 RejectReason.NOT_READY, "The books service has not indexed any blocks yet."
             )
-        if found.format != FORMAT and not (older and found.format < FORMAT):
-            sentence = (
+        if generation.format != FORMAT and not (allow_older_format and generation.format < FORMAT):
+            message = (
                 "The database is in the format of a different release. Try again when the upgrade "
                 "of the books service is complete."
             )
-            raise Refused(RejectReason.NOT_READY, sentence)
-        tables = _tables(found.number)
-        time_ms = connection.execute(_time(tables.blocks), {"at": found.height}).scalar()
-        as_of = AsOf(found.height, time_ms or 0)
+            raise Refused(RejectReason.NOT_READY, message)
+        tables = _tables(generation.number)
+        time_ms = connection.execute(
+            _select_block_time(tables.blocks), {"at": generation.height}
+        ).scalar()
+        as_of = AsOf(generation.height, time_ms or 0)
         shard = (
-            self._shard_of(connection, found.number, found.height)
-            if found.format == FORMAT
+            self._get_shard(connection, generation.number, generation.height)
+            if generation.format == FORMAT
             else None
         )
         return ReadSnapshot(
@@ -173,19 +179,19 @@ class Books:
             messages=self.messages,
         )
 
-    def _shard_of(self, connection: Connection, generation: int, height: int) -> Shard:
+    def _get_shard(self, connection: Connection, generation: int, height: int) -> Shard:
         """Return a generation's banks. They must not change while this process runs."""
-        known = self._shard
-        if known is not None and known[0] == generation:
-            return known[1]
-        shard = shard_of(connection, generation)
-        if known is not None and known[1] != shard:
-            sentence = "The books database was rebuilt for other banks. Restart this service."
-            raise Refused(RejectReason.NOT_READY, sentence)
+        cached = self._shard
+        if cached is not None and cached[0] == generation:
+            return cached[1]
+        shard = load_shard(connection, generation)
+        if cached is not None and cached[1] != shard:
+            message = "The books database was rebuilt for other banks. Restart this service."
+            raise Refused(RejectReason.NOT_READY, message)
         if height:  # until then, the books service may still apply its setting
             self._shard = generation, shard
         return shard
 
 
-def _height(look: ReadSnapshot) -> int:
-    return look.as_of.height
+def _read_height(snapshot: ReadSnapshot) -> int:
+    return snapshot.as_of.height

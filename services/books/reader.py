@@ -34,33 +34,33 @@ def open_reader(config: BooksConfig, source: Path) -> Books:
     return Books(open_books(config, source), genesis)
 
 
-async def retry(
+async def retry_until_success(
     attempt: Callable[[], Awaitable[T]],
-    blocked: Callable[[str], None],
+    on_error: Callable[[str], None],
     delay_s: float,
-    ending: asyncio.Event | None = None,
+    stopping: asyncio.Event | None = None,
 ) -> T | None:
     """Retry an operation until it succeeds, and return its result. Return None if shutdown is
     requested first.
 
-    `ending` signals shutdown. After an `OperationalError` or `Refused`, call `blocked` with the
+    `stopping` signals shutdown. After an `OperationalError` or `Refused`, call `on_error` with the
     reason and wait `delay_s`. `WrongNetwork` is raised instead, because only the operator can
     resolve it.
     """
-    ending = ending or asyncio.Event()
-    while not ending.is_set():
+    stopping = stopping or asyncio.Event()
+    while not stopping.is_set():
         try:
             return await attempt()
         except WrongNetwork:
             raise
         except (OperationalError, Refused) as error:
-            blocked(error.detail if isinstance(error, Refused) else str(error))
-        await pause(delay_s, ending)
+            on_error(error.detail if isinstance(error, Refused) else str(error))
+        await sleep_unless_stopped(delay_s, stopping)
     return None
 
 
-async def pause(seconds: float, ending: asyncio.Event) -> None:
-    """Sleep for `seconds`, or until `ending` is set."""
+async def sleep_unless_stopped(seconds: float, stopping: asyncio.Event) -> None:
+    """Sleep for `seconds`, or until `stopping` is set."""
     with suppress(TimeoutError):
         async with asyncio.timeout(seconds):
-            await ending.wait()
+            await stopping.wait()

@@ -13,20 +13,20 @@ from sqlalchemy.schema import DropTable
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.block_store.block_ranges import blocks_from
+from tallystick.services.books.block_store.block_ranges import load_blocks_from
 from tallystick.services.books.certified_block import Block
 from tallystick.services.books.database import Database
 from tallystick.services.books.network_check import check_network
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import (
     create_generation,
-    generation_state,
+    read_generation_state,
 )
-from tallystick.services.books.shard import SHARD_BANKS, Shard, record_shard, shard_of
-from tallystick.services.books.sql_views import make_views
-from tallystick.services.books.tables import FORMAT, GENERATIONS, tables_of
+from tallystick.services.books.shard import SHARD_BANKS, Shard, load_shard, record_shard
+from tallystick.services.books.sql_views import create_views
+from tallystick.services.books.tables import FORMAT, GENERATIONS, define_generation_tables
 
-PAYMENTS: Final = 20_000
+PAYMENTS_PER_BATCH: Final = 20_000
 """Approximate number of payments per transaction. Each blocks the follower for about half a
 second.
 """
@@ -40,50 +40,52 @@ Progress = Callable[[int, int], None]
 
 
 async def rebuild_if_outdated(
-    database: Database, genesis: Genesis, progress: Progress, left_s: float = READER_GRACE_S
+    database: Database, genesis: Genesis, progress: Progress, grace_s: float = READER_GRACE_S
 ) -> None:
     """Rebuild the tables if they are in an older release's format. Call this before writing to
     them.
     """
-    found = await database.write(generation_state)
-    if found is not None and found.format < FORMAT:
-        await rebuild(database, genesis, progress, left_s)
+    generation = await database.write(read_generation_state)
+    if generation is not None and generation.format < FORMAT:
+        await rebuild_tables(database, genesis, progress, grace_s)
 
 
-async def rebuild(
-    database: Database, genesis: Genesis, progress: Progress, left_s: float = READER_GRACE_S
+async def rebuild_tables(
+    database: Database, genesis: Genesis, progress: Progress, grace_s: float = READER_GRACE_S
 ) -> None:
     """Build a new set of ledger-derived tables from the stored blocks, switch to it, and drop the
     old set.
     """
     # Use `keep` so that the reads in between go to the primary, since a replica may lag.
-    shard = await database.keep(current_shard, genesis)
-    number = await database.keep(begin_generation, genesis, shard)
-    writer = BlockWriter(number)
-    while not await database.keep(_switch_generation, writer, number):
+    shard = await database.write_durably(read_current_shard, genesis)
+    generation = await database.write_durably(begin_generation, genesis, shard)
+    writer = BlockWriter(generation)
+    while not await database.write_durably(_switch_generation, writer, generation):
         pause = asyncio.create_task(asyncio.sleep(PAUSE_S))
-        blocks = await database.read(_next_blocks, number, PAYMENTS)
+        blocks = await database.read(_load_next_blocks, generation, PAYMENTS_PER_BATCH)
         await pause
-        await database.keep(writer.write, blocks)
-        progress(blocks[-1].header.height, await database.read(_target_height))
-    height = await database.keep(_target_height)  # the switch itself writes the last blocks
+        await database.write_durably(writer.write, blocks)
+        progress(blocks[-1].header.height, await database.read(_read_target_height))
+    height = await database.write_durably(
+        _read_target_height
+    )  # the switch itself writes the last blocks
     progress(height, height)
-    await drop_replaced(database, left_s)
+    await drop_replaced_generations(database, grace_s)
 
 
-async def drop_replaced(database: Database, left_s: float) -> None:
-    """Drop the generations that a rebuild has replaced, after their readers have had `left_s`."""
-    await asyncio.sleep(left_s)
-    for old in await database.read(_old):
-        await database.write(_drop, old)
+async def drop_replaced_generations(database: Database, grace_s: float) -> None:
+    """Drop the generations that a rebuild has replaced, after their readers have had `grace_s`."""
+    await asyncio.sleep(grace_s)
+    for generation in await database.read(_list_old_generations):
+        await database.write(_drop_generation, generation)
 
 
-def current_shard(connection: Connection, genesis: Genesis) -> Shard:
+def read_current_shard(connection: Connection, genesis: Genesis) -> Shard:
     """Return the banks of the current generation. Raises as `check_network` does."""
     check_network(connection, genesis)
     SHARD_BANKS.create(connection, checkfirst=True)  # an earlier release's database lacks it
-    current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
-    return shard_of(connection, connection.execute(current).scalar_one())
+    query = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
+    return load_shard(connection, connection.execute(query).scalar_one())
 
 
 def begin_generation(connection: Connection, genesis: Genesis, shard: Shard) -> int:
@@ -91,30 +93,36 @@ def begin_generation(connection: Connection, genesis: Genesis, shard: Shard) -> 
     Return its generation number.
     """
     numbers = select(GENERATIONS.c.number)
-    for left in connection.scalars(numbers.where(GENERATIONS.c.state == "filling")).all():
-        found = generation_state(connection, left)
-        if found is not None and found.format == FORMAT and shard_of(connection, left) == shard:
-            return int(left)
-        _drop(connection, left)
+    for unfinished in connection.scalars(numbers.where(GENERATIONS.c.state == "filling")).all():
+        state = read_generation_state(connection, unfinished)
+        if (
+            state is not None
+            and state.format == FORMAT
+            and load_shard(connection, unfinished) == shard
+        ):
+            return int(unfinished)
+        _drop_generation(connection, unfinished)
     number = connection.execute(select(func.max(GENERATIONS.c.number))).scalar_one() + 1
     create_generation(connection, genesis, number, "filling")
     record_shard(connection, number, shard)
     return int(number)
 
 
-def _next_blocks(connection: Connection, number: int, enough: int) -> Sequence[Block]:
+def _load_next_blocks(
+    connection: Connection, generation: int, payments_min: int
+) -> Sequence[Block]:
     """Return the next batch of stored blocks to index into the tables that are being rebuilt.
 
-    The batch grows until it contains `enough` payments or no stored blocks remain.
+    The batch grows until it contains `payments_min` payments or no stored blocks remain.
     """
-    its = select(GENERATIONS.c.height).where(GENERATIONS.c.number == number)
-    first = height = int(connection.execute(its).scalar_one()) + 1
+    height_query = select(GENERATIONS.c.height).where(GENERATIONS.c.number == generation)
+    first = height = int(connection.execute(height_query).scalar_one()) + 1
     blocks: list[Block] = []
-    payments = 0
-    while payments < enough and (more := blocks_from(connection, height)):
-        blocks += more
-        payments += sum(len(block.bodies) for block in more)
-        height = more[-1].header.height + 1
+    payment_count = 0
+    while payment_count < payments_min and (next_blocks := load_blocks_from(connection, height)):
+        blocks += next_blocks
+        payment_count += sum(len(block.bodies) for block in next_blocks)
+        height = next_blocks[-1].header.height + 1
     if not blocks:
         raise OperationalError(
             f"cannot rebuild the tables because block {first} is not stored. Configure a new, "
@@ -123,53 +131,56 @@ def _next_blocks(connection: Connection, number: int, enough: int) -> Sequence[B
     return blocks
 
 
-def _target_height(connection: Connection) -> int:
-    current = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
-    return int(connection.execute(current).scalar_one())
+def _read_target_height(connection: Connection) -> int:
+    query = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
+    return int(connection.execute(query).scalar_one())
 
 
-def _switch_generation(connection: Connection, writer: BlockWriter, number: int) -> bool:
+def _switch_generation(connection: Connection, writer: BlockWriter, generation: int) -> bool:
     """Index the last remaining blocks into the rebuilt tables, and make them the current tables.
     Return False, without switching, if too many blocks remain.
 
     The follower is blocked during the switch and then continues in the new generation.
     """
-    current, filled = generation_state(connection), generation_state(connection, number)
-    if current is None or filled is None:
+    current, rebuilt = (
+        read_generation_state(connection),
+        read_generation_state(connection, generation),
+    )
+    if current is None or rebuilt is None:
         raise OperationalError("another rebuild of this database ran at the same time")
-    if filled.height < current.height:
-        blocks = _next_blocks(connection, number, PAYMENTS // 4)
+    if rebuilt.height < current.height:
+        blocks = _load_next_blocks(connection, generation, PAYMENTS_PER_BATCH // 4)
         if blocks[-1].header.height < current.height:
             return False
         writer.write(connection, blocks)
-    make_current(connection, current.number, number)
+    activate_generation(connection, current.number, generation)
     return True
 
 
-def make_current(connection: Connection, old: int, number: int) -> None:
-    """Replace generation `old` with generation `number`."""
-    for one, state in ((old, "old"), (number, "current")):
+def activate_generation(connection: Connection, old_generation: int, new_generation: int) -> None:
+    """Replace generation `old_generation` with generation `new_generation`."""
+    for generation, state in ((old_generation, "old"), (new_generation, "current")):
         connection.execute(
-            update(GENERATIONS).where(GENERATIONS.c.number == one).values(state=state)
+            update(GENERATIONS).where(GENERATIONS.c.number == generation).values(state=state)
         )
-    make_views(connection, tables_of(number))
+    create_views(connection, define_generation_tables(new_generation))
 
 
-def _old(connection: Connection) -> Sequence[int]:
+def _list_old_generations(connection: Connection) -> Sequence[int]:
     """Return the generation numbers of the table sets that a rebuild has replaced."""
     return connection.scalars(
         select(GENERATIONS.c.number).where(GENERATIONS.c.state == "old")
     ).all()
 
 
-def _drop(connection: Connection, number: int) -> None:
+def _drop_generation(connection: Connection, generation: int) -> None:
     """Drop one set of ledger-derived tables (a generation).
 
     The tables are found by their name suffix, because another release may have created different
     ones.
     """
     for name in inspect(connection).get_table_names():
-        if name.endswith(f"_{number}"):
+        if name.endswith(f"_{generation}"):
             connection.execute(DropTable(Table(name, MetaData())))
-    record_shard(connection, number, None)
-    connection.execute(delete(GENERATIONS).where(GENERATIONS.c.number == number))
+    record_shard(connection, generation, None)
+    connection.execute(delete(GENERATIONS).where(GENERATIONS.c.number == generation))

@@ -7,8 +7,13 @@ from sqlalchemy import Column, Connection, Index, Integer, Table, delete, insert
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.tables import GENERATIONS, PERMANENT_METADATA, Number, tables_of
-from tallystick.wallet.transport.network_file import bank_numbers
+from tallystick.services.books.tables import (
+    GENERATIONS,
+    PERMANENT_METADATA,
+    Number,
+    define_generation_tables,
+)
+from tallystick.wallet.transport.network_file import resolve_bank_numbers
 
 Shard: TypeAlias = frozenset[int] | None
 """The numbers of a shard's banks, or None for full books."""
@@ -22,18 +27,18 @@ SHARD_BANKS: Final = Table(
 """The banks of each table generation. A generation without rows has every bank."""
 
 
-def configured_shard(banks: Sequence[str], genesis: Genesis) -> Shard:
+def resolve_configured_shard(banks: Sequence[str], genesis: Genesis) -> Shard:
     """Resolve the setting `banks`. Raises `OperationalError` for an unknown bank."""
     try:
-        return frozenset(bank_numbers(banks, genesis)) or None
+        return frozenset(resolve_bank_numbers(banks, genesis)) or None
     except ValueError as error:
         raise OperationalError(f"banks: {error}") from None
 
 
-def shard_of(connection: Connection, generation: int) -> Shard:
+def load_shard(connection: Connection, generation: int) -> Shard:
     """Return the banks that a table generation is limited to."""
-    banks = select(SHARD_BANKS.c.bank).where(SHARD_BANKS.c.generation == generation)
-    return frozenset(connection.scalars(banks)) or None
+    query = select(SHARD_BANKS.c.bank).where(SHARD_BANKS.c.generation == generation)
+    return frozenset(connection.scalars(query)) or None
 
 
 def record_shard(connection: Connection, generation: int, shard: Shard) -> None:
@@ -43,7 +48,7 @@ def record_shard(connection: Connection, generation: int, shard: Shard) -> None:
         rows = [{"generation": generation, "bank": bank} for bank in sorted(shard)]
         connection.execute(insert(SHARD_BANKS), rows)
         # Other banks' accounts have no entries, so a search by counterparty needs its own index.
-        entries = tables_of(generation).entries.c
+        entries = define_generation_tables(generation).entries.c
         index = Index(f"entries_other_{generation}", entries.other, entries.position)
         index.create(connection, checkfirst=True)
 
@@ -54,26 +59,28 @@ def adopt_shard(connection: Connection, genesis: Genesis, banks: Sequence[str]) 
     Raises:
         OperationalError: The database was filled for other banks.
     """
-    wanted, columns = configured_shard(banks, genesis), GENERATIONS.c
-    current = select(columns.number, columns.height).where(columns.state == "current")
-    generation, height = connection.execute(current.with_for_update()).one()
-    recorded = shard_of(connection, generation)
-    if recorded == wanted:
+    configured, columns = resolve_configured_shard(banks, genesis), GENERATIONS.c
+    query = select(columns.number, columns.height).where(columns.state == "current")
+    generation, height = connection.execute(query.with_for_update()).one()
+    recorded = load_shard(connection, generation)
+    if recorded == configured:
         return
     if height:
         raise OperationalError(
-            f"this database holds {describe(recorded, genesis)}, but the setting `banks` selects "
-            f"{describe(wanted, genesis)}. Restore the setting, or run `tallystick books rebuild` "
+            f"this database holds {describe_shard(recorded, genesis)}, but the setting `banks` selects "
+            f"{describe_shard(configured, genesis)}. Restore the setting, or run `tallystick books rebuild` "
             "to apply it"
         )
-    record_shard(connection, generation, wanted)
+    record_shard(connection, generation, configured)
 
 
-def describe(shard: Shard, genesis: Genesis) -> str:
+def describe_shard(shard: Shard, genesis: Genesis) -> str:
     """Return the names of a shard's banks, for use in a message."""
     if shard is None:
         return "all banks"
-    return ", ".join(each.name for each in genesis.participants if each.id in shard)
+    return ", ".join(
+        participant.name for participant in genesis.participants if participant.id in shard
+    )
 
 
 def covers(shard: Shard, other: Shard) -> bool:

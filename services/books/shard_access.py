@@ -11,19 +11,19 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.network_check import WrongShard
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.shard import describe
+from tallystick.services.books.shard import describe_shard
 from tallystick.services.books.visibility import Viewer
 
 
-def wrong_shard(look: ReadSnapshot, bank: int | None) -> Refused:
+def wrong_shard_error(snapshot: ReadSnapshot, bank: int | None) -> Refused:
     """Return the refusal of a query about another shard's bank, or about all banks (None)."""
-    network, subject = look.network, "the whole network"
+    network, subject = snapshot.network, "the whole network"
     instances = [] if network is None else [*(network.books_balancers or network.books)]
     if bank is not None:
-        subject = describe(frozenset({bank}), look.genesis) or f"bank {bank}"
+        subject = describe_shard(frozenset({bank}), snapshot.genesis) or f"bank {bank}"
         shards = () if network is None else network.book_shards
-        instances = [each for each in shards if bank in each.banks] or instances
-    detail = f"This books instance has only the data of {describe(look.shard, look.genesis)}."
+        instances = [instance for instance in shards if bank in instance.banks] or instances
+    detail = f"This books instance has only the data of {describe_shard(snapshot.shard, snapshot.genesis)}."
     if not instances:
         advice = f"Its network file lists no instance for {subject}; contact the operator."
         return Refused(RejectReason.WRONG_SHARD, f"{detail} {advice}", bank=bank)
@@ -32,42 +32,45 @@ def wrong_shard(look: ReadSnapshot, bank: int | None) -> Refused:
     return Refused(RejectReason.WRONG_SHARD, f"{detail} {advice}", bank=bank, books=name, url=url)
 
 
-def is_foreign(look: ReadSnapshot, bank: int | None) -> bool:
+def is_foreign_bank(snapshot: ReadSnapshot, bank: int | None) -> bool:
     """Return whether another shard has this bank. An account without a bank is not foreign."""
-    return look.shard is not None and bank is not None and bank not in look.shard
+    return snapshot.shard is not None and bank is not None and bank not in snapshot.shard
 
 
-def foreign_bank(look: ReadSnapshot, accounts: Collection[bytes]) -> int | None:
+def find_foreign_bank(snapshot: ReadSnapshot, accounts: Collection[bytes]) -> int | None:
     """Return the bank of one of these accounts that another shard has, or None."""
-    if look.shard is None or not accounts:
+    if snapshot.shard is None or not accounts:
         return None
-    known = look.tables.accounts.c
-    banks = select(known.participant).where(known.account.in_(sorted(accounts)))
-    return min((b for b in look.connection.scalars(banks) if is_foreign(look, b)), default=None)
+    columns = snapshot.tables.accounts.c
+    query = select(columns.participant).where(columns.account.in_(sorted(accounts)))
+    return min(
+        (bank for bank in snapshot.connection.scalars(query) if is_foreign_bank(snapshot, bank)),
+        default=None,
+    )
 
 
-def require_bank(look: ReadSnapshot, bank: int | None) -> None:
+def require_bank(snapshot: ReadSnapshot, bank: int | None) -> None:
     """Raise `Refused(WRONG_SHARD)` unless the database has this bank, or all banks (None)."""
-    if look.shard is not None and bank not in look.shard:
-        raise wrong_shard(look, bank)
+    if snapshot.shard is not None and bank not in snapshot.shard:
+        raise wrong_shard_error(snapshot, bank)
 
 
-def check_service_bank(look: ReadSnapshot, bank: int | None) -> None:
+def check_service_bank(snapshot: ReadSnapshot, bank: int | None) -> None:
     """Raise `WrongShard` unless the database has the bank that a service works for (None: all)."""
-    if look.shard is not None and bank not in look.shard:
-        needed = describe(None if bank is None else frozenset({bank}), look.genesis)
+    if snapshot.shard is not None and bank not in snapshot.shard:
+        needed = describe_shard(None if bank is None else frozenset({bank}), snapshot.genesis)
         raise WrongShard(
             f"this service needs {needed}, but its books database is a shard that has only "
-            f"{describe(look.shard, look.genesis)}. Configure one of those banks, or another "
+            f"{describe_shard(snapshot.shard, snapshot.genesis)}. Configure one of those banks, or another "
             "books.toml"
         )
 
 
-def require_viewer(look: ReadSnapshot, viewer: Viewer) -> None:
+def require_viewer(snapshot: ReadSnapshot, viewer: Viewer) -> None:
     """Raise `Refused(WRONG_SHARD)` unless the database has everything that the viewer may see."""
     if viewer.everything:
-        require_bank(look, None)
+        require_bank(snapshot, None)
     elif viewer.bank is not None:
-        require_bank(look, viewer.bank)
-    elif (bank := foreign_bank(look, viewer.accounts)) is not None:
-        require_bank(look, bank)
+        require_bank(snapshot, viewer.bank)
+    elif (bank := find_foreign_bank(snapshot, viewer.accounts)) is not None:
+        require_bank(snapshot, bank)

@@ -27,7 +27,7 @@ from sqlalchemy.types import BigInteger, DateTime, Float, String
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
-from tallystick.network.wire.transactions.codec import KIND_OF
+from tallystick.network.wire.transactions.codec import KIND_BY_NUMBER
 from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.services.books.markers import marker_condition
 from tallystick.services.books.tables import Tables
@@ -40,18 +40,18 @@ startup.
 Column = Any
 
 
-def make_views(connection: Connection, tables: Tables) -> None:
+def create_views(connection: Connection, tables: Tables) -> None:
     """Create or replace the analysts' SQL views so that they read from the given tables. This runs
     in the caller's transaction.
     """
     dialect = connection.dialect
     views = {
         name: str(
-            make(tables, _DIALECT_FUNCTIONS[dialect.name]).compile(
+            build_view(tables, _DIALECT_FUNCTIONS[dialect.name]).compile(
                 dialect=dialect, compile_kwargs={"literal_binds": True}
             )
         )
-        for name, make in _MAKERS.items()
+        for name, build_view in _VIEW_BUILDERS.items()
     }
     if dialect.name == "sqlite":
         for name, view in views.items():
@@ -65,10 +65,10 @@ def make_views(connection: Connection, tables: Tables) -> None:
 
 def grant_analyst_access(connection: Connection) -> None:
     """Grant the `ANALYST` role read access to the views, if that role exists."""
-    known = text("SELECT count(*) FROM pg_roles WHERE rolname = :name")
-    if connection.dialect.name != "sqlite" and connection.scalar(known, {"name": ANALYST}):
+    role_query = text("SELECT count(*) FROM pg_roles WHERE rolname = :name")
+    if connection.dialect.name != "sqlite" and connection.scalar(role_query, {"name": ANALYST}):
         # Tables from an older release lack the newer views until they are rebuilt.
-        views = sorted(_MAKERS.keys() & set(inspect(connection).get_view_names()))
+        views = sorted(_VIEW_BUILDERS.keys() & set(inspect(connection).get_view_names()))
         connection.exec_driver_sql(f"GRANT SELECT ON {', '.join(views)} TO {ANALYST}")
 
 
@@ -76,9 +76,9 @@ def grant_analyst_access(connection: Connection) -> None:
 class _DialectFunctions:
     """SQL expressions that differ between SQLite and PostgreSQL."""
 
-    hexed: Callable[[Column], Column]
+    to_hex: Callable[[Column], Column]
     """Formats bytes as hex."""
-    time_of: Callable[[Column], Column]
+    to_iso_time: Callable[[Column], Column]
     """Formats a millisecond timestamp as ISO 8601."""
 
 
@@ -101,54 +101,56 @@ _DIALECT_FUNCTIONS: Final = {
 }
 
 
-def _blocks(tables: Tables, words: _DialectFunctions) -> Select[Any]:
+def _build_blocks_view(tables: Tables, functions: _DialectFunctions) -> Select[Any]:
     blocks = tables.blocks.c
     return select(
         blocks.height,
-        words.time_of(blocks.time_ms).label("time"),
+        functions.to_iso_time(blocks.time_ms).label("time"),
         blocks.transactions,
-        words.hexed(blocks.link).label("link"),
+        functions.to_hex(blocks.link).label("link"),
     )
 
 
-def _accounts(tables: Tables, words: _DialectFunctions) -> Select[Any]:
+def _build_accounts_view(tables: Tables, functions: _DialectFunctions) -> Select[Any]:
     accounts, banks = tables.accounts, tables.banks
     return select(
-        words.hexed(accounts.c.account).label("account"),
+        functions.to_hex(accounts.c.account).label("account"),
         banks.c.name.label("bank"),
         accounts.c.serial,
         accounts.c.tier,
-        _height(accounts.c.opened).label("opened_height"),
+        _height_expression(accounts.c.opened).label("opened_height"),
     ).join_from(accounts, banks, banks.c.number == accounts.c.participant)
 
 
-def _payments(tables: Tables, words: _DialectFunctions) -> Select[Any]:
+def _build_payments_view(tables: Tables, functions: _DialectFunctions) -> Select[Any]:
     payments, blocks, assets = tables.payments, tables.blocks, tables.assets
     payer, payee = tables.accounts.alias("payer"), tables.accounts.alias("payee")
     payer_bank, payee_bank = tables.banks.alias("payer_bank"), tables.banks.alias("payee_bank")
-    kinds = ((number, kind.__name__) for number, kind in KIND_OF.items())
+    kinds = ((number, kind.__name__) for number, kind in KIND_BY_NUMBER.items())
     reasons = ((number, reason.code) for number, reason in BY_NUMBER.items())
     return (
         select(
-            _height(payments.c.position).label("height"),
-            _index(payments.c.position).label("index_in_block"),
-            words.time_of(blocks.c.time_ms).label("time"),
-            _named(payments.c.kind, kinds).label("kind"),
-            words.hexed(payer.c.account).label("payer"),
+            _height_expression(payments.c.position).label("height"),
+            _index_expression(payments.c.position).label("index_in_block"),
+            functions.to_iso_time(blocks.c.time_ms).label("time"),
+            _name_case_expression(payments.c.kind, kinds).label("kind"),
+            functions.to_hex(payer.c.account).label("payer"),
             payer_bank.c.name.label("payer_bank"),
-            words.hexed(payee.c.account).label("payee"),
+            functions.to_hex(payee.c.account).label("payee"),
             payee_bank.c.name.label("payee_bank"),
             assets.c.code.label("asset"),
             payments.c.amount_minor,
             assets.c.exponent,
-            _named(payments.c.status, ((int(each), each.name) for each in Status)).label("status"),
-            _named(payments.c.reason, reasons).label("reason"),
-            words.hexed(payments.c.id).label("id"),
-            words.hexed(payments.c.request).label("request"),
+            _name_case_expression(
+                payments.c.status, ((int(status), status.name) for status in Status)
+            ).label("status"),
+            _name_case_expression(payments.c.reason, reasons).label("reason"),
+            functions.to_hex(payments.c.id).label("id"),
+            functions.to_hex(payments.c.request).label("request"),
             payments.c.leg,
             marker_condition(payments).label("is_marker"),
         )
-        .join_from(payments, blocks, blocks.c.height == _height(payments.c.position))
+        .join_from(payments, blocks, blocks.c.height == _height_expression(payments.c.position))
         .join(payer, payer.c.number == payments.c.payer)
         .outerjoin(payer_bank, payer_bank.c.number == payer.c.participant)
         .outerjoin(payee, payee.c.number == payments.c.payee)
@@ -157,45 +159,45 @@ def _payments(tables: Tables, words: _DialectFunctions) -> Select[Any]:
     )
 
 
-def _entries(tables: Tables, words: _DialectFunctions) -> Select[Any]:
+def _build_entries_view(tables: Tables, functions: _DialectFunctions) -> Select[Any]:
     entries, accounts, assets, blocks = (
         tables.entries,
         tables.accounts,
         tables.assets,
         tables.blocks,
     )
-    other, payments = accounts.alias("other"), tables.payments
-    its_marker = select(payments.c.position).where(
+    counterparty, payments = accounts.alias("other"), tables.payments
+    marker_query = select(payments.c.position).where(
         payments.c.position == entries.c.position, marker_condition(payments)
     )
     return (
         select(
-            words.hexed(accounts.c.account).label("account"),
+            functions.to_hex(accounts.c.account).label("account"),
             assets.c.code.label("asset"),
-            _height(entries.c.position).label("height"),
-            _index(entries.c.position).label("index_in_block"),
-            words.time_of(blocks.c.time_ms).label("time"),
-            words.hexed(other.c.account).label("other"),
+            _height_expression(entries.c.position).label("height"),
+            _index_expression(entries.c.position).label("index_in_block"),
+            functions.to_iso_time(blocks.c.time_ms).label("time"),
+            functions.to_hex(counterparty.c.account).label("other"),
             entries.c.amount_minor.label("moved_minor"),
             entries.c.balance_minor,
             assets.c.exponent,
             entries.c.side.bitwise_rshift(1).label("leg"),
-            and_(entries.c.amount_minor == 0, its_marker.exists()).label("is_marker"),
+            and_(entries.c.amount_minor == 0, marker_query.exists()).label("is_marker"),
         )
         .join_from(accounts, entries, entries.c.account == accounts.c.number)
         .join(assets, assets.c.number == entries.c.asset)
-        .join(blocks, blocks.c.height == _height(entries.c.position))
-        .outerjoin(other, other.c.number == entries.c.other)
+        .join(blocks, blocks.c.height == _height_expression(entries.c.position))
+        .outerjoin(counterparty, counterparty.c.number == entries.c.other)
     )
 
 
-def _balances(tables: Tables, words: _DialectFunctions) -> Select[Any]:
+def _build_balances_view(tables: Tables, functions: _DialectFunctions) -> Select[Any]:
     """Build the balances view, which uses one index lookup per account and asset instead of a
     scan.
     """
     accounts, assets, entries = tables.accounts, tables.assets, tables.entries
 
-    def last(name: str) -> Column:
+    def last_entry_value(name: str) -> Column:
         return (
             select(entries.c[name])
             .where(entries.c.account == accounts.c.number, entries.c.asset == assets.c.number)
@@ -211,40 +213,40 @@ def _balances(tables: Tables, words: _DialectFunctions) -> Select[Any]:
         waits.asset == assets.c.number,
         waits.state != int(PendingState.QUEUED),
     )
-    held = (
+    holdings = (
         select(
-            words.hexed(accounts.c.account).label("account"),
+            functions.to_hex(accounts.c.account).label("account"),
             tables.banks.c.name.label("bank"),
             assets.c.code.label("asset"),
-            last("balance_minor").label("balance_minor"),
+            last_entry_value("balance_minor").label("balance_minor"),
             assets.c.exponent,
-            _height(last("position")).label("since_height"),
+            _height_expression(last_entry_value("position")).label("since_height"),
             reserved.scalar_subquery().label("reserved_minor"),
         )
         .join_from(accounts, tables.banks, tables.banks.c.number == accounts.c.participant)
         .join(assets, assets.c.exponent.is_not(None))
         .subquery("held")
     )
-    return select(held).where(held.c.balance_minor.is_not(None))
+    return select(holdings).where(holdings.c.balance_minor.is_not(None))
 
 
-def _pending(tables: Tables, words: _DialectFunctions) -> Select[Any]:
+def _build_pending_view(tables: Tables, functions: _DialectFunctions) -> Select[Any]:
     waits, assets = tables.waits, tables.assets
     payer, payee = tables.accounts.alias("payer"), tables.accounts.alias("payee")
-    states = ((int(each), each.name) for each in PendingState)
+    states = ((int(state), state.name) for state in PendingState)
     return (
         select(
-            _height(waits.c.position).label("height"),
-            _index(waits.c.position).label("index_in_block"),
+            _height_expression(waits.c.position).label("height"),
+            _index_expression(waits.c.position).label("index_in_block"),
             waits.c.leg,
-            _named(waits.c.state, states).label("waiting_for"),
-            words.hexed(payer.c.account).label("payer"),
-            words.hexed(payee.c.account).label("payee"),
+            _name_case_expression(waits.c.state, states).label("waiting_for"),
+            functions.to_hex(payer.c.account).label("payer"),
+            functions.to_hex(payee.c.account).label("payee"),
             assets.c.code.label("asset"),
             waits.c.amount_minor,
             assets.c.exponent,
-            words.time_of(waits.c.until_ms).label("deadline"),
-            words.hexed(waits.c.digest).label("digest"),
+            functions.to_iso_time(waits.c.until_ms).label("deadline"),
+            functions.to_hex(waits.c.digest).label("digest"),
         )
         .join_from(waits, payer, payer.c.number == waits.c.payer)
         .join(payee, payee.c.number == waits.c.payee)
@@ -253,26 +255,26 @@ def _pending(tables: Tables, words: _DialectFunctions) -> Select[Any]:
     )
 
 
-def _height(position: Column) -> Column:
+def _height_expression(position: Column) -> Column:
     return position.bitwise_rshift(INDEX_BITS)
 
 
-def _index(position: Column) -> Column:
+def _index_expression(position: Column) -> Column:
     return position.bitwise_and(literal((1 << INDEX_BITS) - 1))
 
 
-def _named(column: Column, names: Iterable[tuple[int, str]]) -> Column:
+def _name_case_expression(column: Column, names: Iterable[tuple[int, str]]) -> Column:
     """Return a CASE expression that maps a column's numbers to names, and unknown numbers to
     NULL.
     """
     return case(*((column == number, cast(literal(name), String)) for number, name in names))
 
 
-_MAKERS: Final = {
-    "v1_blocks": _blocks,
-    "v1_accounts": _accounts,
-    "v1_payments": _payments,
-    "v1_entries": _entries,
-    "v1_balances": _balances,
-    "v1_pending": _pending,
+_VIEW_BUILDERS: Final = {
+    "v1_blocks": _build_blocks_view,
+    "v1_accounts": _build_accounts_view,
+    "v1_payments": _build_payments_view,
+    "v1_entries": _build_entries_view,
+    "v1_balances": _build_balances_view,
+    "v1_pending": _build_pending_view,
 }

@@ -10,20 +10,20 @@ from zoneinfo import ZoneInfo
 
 from sqlalchemy import select
 
-from tallystick.network.proofs.receipts import INTERIM, Cause, Receipt, Status
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Receipt, Status
 from tallystick.network.proofs.state_records import ProvenRecord
-from tallystick.network.proofs.statement_file import ProvenStatement, statement_of
-from tallystick.network.proofs.statement_verifier import PART_MS_MAX
+from tallystick.network.proofs.statement_file import ProvenStatement, build_statement
+from tallystick.network.proofs.statement_verifier import RECORD_INTERVAL_MS_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.account_proofs import ACCOUNT_PROOFS, RECORD
+from tallystick.services.books.account_proofs import ACCOUNT_PROOFS, PROVEN_RECORD
 from tallystick.services.books.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.cursor import Place, last_position_in, place_at
+from tallystick.services.books.cursor import Place, decode_position, last_position_in
 from tallystick.services.books.queries.account_history import history
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.periods import period_of, time_of
-from tallystick.services.books.queries.statement_periods import statement_period
+from tallystick.services.books.queries.periods import get_block_time_ms, period_of
+from tallystick.services.books.queries.statement_periods import resolve_statement_period
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import Line
 from tallystick.services.books.visibility import Viewer
@@ -34,7 +34,7 @@ RECEIPT_BATCH: Final = 50
 """Number of receipts built per read snapshot."""
 
 
-async def prove(
+async def build_proven_statement(
     books: Books, viewer: Viewer, account: bytes, first_height: int, last_height: int
 ) -> ProvenStatement:
     """Build a verifiable statement that covers at least blocks `first_height` to `last_height`.
@@ -45,29 +45,29 @@ async def prove(
         Refused: FORBIDDEN for a customer's token, because receipts contain AML findings; NOT_FOUND
             if proofs are missing; OVERSIZED if there are more than `PAYMENTS_MAX` payments.
     """
-    records = await books.ask(_records, viewer, account, first_height, last_height)
-    begin, end = (records[at].block.header.height for at in (0, -1))
-    wanted: PaymentQuery | None = PaymentQuery(
-        after=place_at(last_position_in(begin)),
-        before=Place(end + 1, 0),
+    records = await books.ask(_select_account_proofs, viewer, account, first_height, last_height)
+    begin_height, end_height = (records[index].block.header.height for index in (0, -1))
+    query: PaymentQuery | None = PaymentQuery(
+        after=decode_position(last_position_in(begin_height)),
+        before=Place(end_height + 1, 0),
         newest_first=False,
         limit=RECEIPT_BATCH,
     )
     receipts: list[Receipt] = []
-    while wanted is not None:
-        some, wanted = await books.ask(_receipts, viewer, account, wanted)
-        receipts += some
+    while query is not None:
+        batch, query = await books.ask(_read_receipt_page, viewer, account, query)
+        receipts += batch
         if len(receipts) > PAYMENTS_MAX:
             raise Refused(
                 RejectReason.OVERSIZED,
                 f"The period has more than {PAYMENTS_MAX} settled or held payments. Request a "
                 "shorter period.",
             )
-    return statement_of(account, records, receipts)
+    return build_statement(account, records, receipts)
 
 
-def past_heights(
-    look: ReadSnapshot, period: str, zone: ZoneInfo, account: bytes = b""
+def resolve_proof_heights(
+    snapshot: ReadSnapshot, period: str, zone: ZoneInfo, account: bytes = b""
 ) -> tuple[int, int]:
     """Return the first and last block heights needed to prove a completed year, month or day.
 
@@ -78,58 +78,69 @@ def past_heights(
     One statement proves all of `account`'s assets. If any has a business calendar, the range covers
     each asset's business dates, and also the calendar days once those are over.
     """
-    days, found = period_of(look, period, zone), statement_period(look, account, period, zone)
-    if not found.has_ended:
+    calendar_period, business_period = (
+        period_of(snapshot, period, zone),
+        resolve_statement_period(snapshot, account, period, zone),
+    )
+    if not business_period.has_ended:
         raise Refused(RejectReason.BAD_REQUEST, f"The period {period} has not ended yet.")
-    first, last = min(found.first_height, days.first_height), found.last_height
-    are_days_over = days.end_ms <= look.as_of.time_ms
+    first_height, last_height = (
+        min(business_period.first_height, calendar_period.first_height),
+        business_period.last_height,
+    )
+    are_days_over = calendar_period.end_ms <= snapshot.as_of.time_ms
     if are_days_over:
-        last = max(last, days.last_height)
-    if last < first:
+        last_height = max(last_height, calendar_period.last_height)
+    if last_height < first_height:
         raise Refused(RejectReason.BAD_REQUEST, f"The network produced no blocks in {period}.")
-    if not are_days_over or last > days.last_height:
-        return first, last  # the last block is already at or after the close
-    pause_ms = time_of(look, last + 1) - time_of(look, last)
-    return first, last + (pause_ms <= PART_MS_MAX)
+    if not are_days_over or last_height > calendar_period.last_height:
+        return first_height, last_height  # the last block is already at or after the close
+    pause_ms = get_block_time_ms(snapshot, last_height + 1) - get_block_time_ms(
+        snapshot, last_height
+    )
+    return first_height, last_height + (pause_ms <= RECORD_INTERVAL_MS_MAX)
 
 
-def has_proofs(look: ReadSnapshot, viewer: Viewer, account: bytes, first: int, last: int) -> bool:
+def has_proofs(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, first_height: int, last_height: int
+) -> bool:
     """Return whether the stored proofs cover these blocks.
 
     Raises `Refused` if the viewer may not request such a statement.
     """
     try:
-        _records(look, viewer, account, first, last)
-    except Refused as refused:
-        if refused.reason is RejectReason.NOT_FOUND:
+        _select_account_proofs(snapshot, viewer, account, first_height, last_height)
+    except Refused as error:
+        if error.reason is RejectReason.NOT_FOUND:
             return False
         raise
     return True
 
 
-def _receipts(
-    look: ReadSnapshot, viewer: Viewer, account: bytes, wanted: PaymentQuery
+def _read_receipt_page(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, query: PaymentQuery
 ) -> tuple[list[Receipt], PaymentQuery | None]:
     """Return the receipts for one page of history, and the query for the next page."""
-    page, receipts = history(look, viewer, account, wanted), ReceiptBuilder(look.connection)
-    places = dict.fromkeys(line.place for line in page.lines if _belongs(line))
-    return [receipts.at(place) for place in places], wanted.next(page)
+    page, builder = history(snapshot, viewer, account, query), ReceiptBuilder(snapshot.connection)
+    positions = dict.fromkeys(line.place for line in page.lines if _belongs_in_statement(line))
+    return [builder.at(position) for position in positions], query.next(page)
 
 
-def _belongs(line: Line) -> bool:
+def _belongs_in_statement(line: Line) -> bool:
     """Return whether a payment belongs in the statement: it moved the account's funds, became
-    pending or stopped being pending. These are the outcomes for which `postings_to` has a result.
+    pending or stopped being pending. These are the outcomes for which `compute_account_postings`
+    has a result.
     """
-    return line.status in {Status.SETTLED, *INTERIM} or line.cause != Cause.TRANSACTION
+    return line.status in {Status.SETTLED, *INTERIM_STATUSES} or line.cause != Cause.TRANSACTION
 
 
-def _records(
-    look: ReadSnapshot, viewer: Viewer, account: bytes, first_height: int, last_height: int
+def _select_account_proofs(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, first_height: int, last_height: int
 ) -> list[ProvenRecord]:
     """Select the fewest stored account state proofs that a verifiable statement needs to cover a
     range of blocks.
     """
-    require_readable_account(look, viewer, account)
+    require_readable_account(snapshot, viewer, account)
     if viewer.is_customer:
         raise Refused(
             RejectReason.FORBIDDEN,
@@ -141,46 +152,55 @@ def _records(
             "Invalid block range: the first block must be at least 1 and not after the last block.",
         )
     table = ACCOUNT_PROOFS.c
-    kept = look.connection.execute(
+    stored_proofs = snapshot.connection.execute(
         select(table.height, table.time_ms)
-        .where(table.account == account, table.height.between(1, look.as_of.height))
+        .where(table.account == account, table.height.between(1, snapshot.as_of.height))
         .order_by(table.height)
     ).all()
     # Nothing before block 1 is certified, so block 1's own payments appear in no statement.
-    before = [each for each in kept if each.height < max(2, first_height)]
-    behind = [each for each in kept if each.height > last_height]
-    behind = behind or [each for each in kept if each.height == last_height]
-    if not before or not behind:
-        raise Refused(RejectReason.NOT_FOUND, _missing_proofs_message(kept))
-    chosen, inner = [before[-1]], [each for each in kept if before[-1].height < each.height]
-    while chosen[-1].height < last_height:
-        reached = [each for each in inner if chosen[-1].height < each.height <= behind[0].height]
-        within = [each for each in reached if each.time_ms <= chosen[-1].time_ms + PART_MS_MAX]
-        if not within:
+    earlier = [proof for proof in stored_proofs if proof.height < max(2, first_height)]
+    later = [proof for proof in stored_proofs if proof.height > last_height]
+    later = later or [proof for proof in stored_proofs if proof.height == last_height]
+    if not earlier or not later:
+        raise Refused(RejectReason.NOT_FOUND, _missing_proofs_message(stored_proofs))
+    selected, candidates = (
+        [earlier[-1]],
+        [proof for proof in stored_proofs if earlier[-1].height < proof.height],
+    )
+    while selected[-1].height < last_height:
+        reachable = [
+            proof for proof in candidates if selected[-1].height < proof.height <= later[0].height
+        ]
+        within_a_day = [
+            proof
+            for proof in reachable
+            if proof.time_ms <= selected[-1].time_ms + RECORD_INTERVAL_MS_MAX
+        ]
+        if not within_a_day:
             raise Refused(
                 RejectReason.NOT_FOUND,
                 "The statement cannot be proven: it needs a proof of the account's balance at "
                 "least every 24 hours, but none was stored within 24 hours after block "
-                f"{chosen[-1].height}.",
+                f"{selected[-1].height}.",
             )
-        chosen.append(within[-1])
-    heights = [each.height for each in chosen]
-    rows = look.connection.scalars(
+        selected.append(within_a_day[-1])
+    heights = [proof.height for proof in selected]
+    rows = snapshot.connection.scalars(
         select(table.data)
         .where(table.account == account, table.height.in_(heights))
         .order_by(table.height)
     )
-    return [RECORD.decode_own(zlib.decompress(data or b"")) for data in rows]
+    return [PROVEN_RECORD.decode_trusted(zlib.decompress(data or b"")) for data in rows]
 
 
-def _missing_proofs_message(kept: Sequence[object]) -> str:
-    if not kept:
+def _missing_proofs_message(stored_proofs: Sequence[object]) -> str:
+    if not stored_proofs:
         return (
             "No proofs are stored for this account yet. To generate them, call PUT …/proofs with "
             "this period."
         )
-    first, last = (getattr(kept[at], "height", 0) for at in (0, -1))
+    first_height, last_height = (getattr(stored_proofs[index], "height", 0) for index in (0, -1))
     return (
-        f"Proofs for this account are stored only from block {first} to block {last}. To generate "
+        f"Proofs for this account are stored only from block {first_height} to block {last_height}. To generate "
         "more, call PUT …/proofs with this period."
     )

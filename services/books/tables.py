@@ -24,16 +24,16 @@ from sqlalchemy import (
 )
 
 from tallystick.network.wire.transactions import Issue, Redeem, Seize
-from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.control_tables import (
     ControlTables,
     PendingTables,
-    control_tables,
-    incoming_tables,
-    pending_tables,
+    define_control_tables,
+    define_incoming_tables,
+    define_pending_tables,
 )
 from tallystick.services.books.control_tables import Number as Number  # noqa: PLC0414  # an explicit re-export
-from tallystick.services.books.queue_tables import QueueTables, queue_tables
+from tallystick.services.books.queue_tables import QueueTables, define_queue_tables
 
 
 class BigTotal(TypeDecorator[int]):
@@ -59,13 +59,13 @@ A release that changes the tables increments it, and rebuilds them when it first
 """
 CHUNK_ENTRIES: Final = 1_024
 """Number of entries summarized by one row of `stretches`."""
-REMOVAL_KINDS: Final = (NUMBER_OF[Seize], NUMBER_OF[Redeem])
+REMOVAL_KINDS: Final = (NUMBER_BY_KIND[Seize], NUMBER_BY_KIND[Redeem])
 """The kinds that debit an account without counting towards its limits."""
 
 PERMANENT_METADATA: Final = MetaData()
 """The tables that a rebuild does not touch."""
 
-INCOMING: Final = incoming_tables(PERMANENT_METADATA)
+INCOMING: Final = define_incoming_tables(PERMANENT_METADATA)
 
 RECORDS: Final = Table(
     "records",
@@ -150,7 +150,7 @@ class Tables:
     `amount_minor` is the amount paid if the leg settled, and otherwise the amount requested.
     `payer_minor` is the change in the payer's balance, or NULL if that is minus `amount_minor`.
     `findings` is set, in the first leg, only if a rule's result was not ALLOW or 80% of a limit was
-    used. `id_end` and `digest_end` are the last 8 bytes of the id and of the EIP-712 digest; the
+    used. `id_suffix` and `digest_end` are the last 8 bytes of the id and of the EIP-712 digest; the
     full digest is in the stored block. `request` is what the payment refers to, or NULL.
     """
     entries: Table
@@ -198,7 +198,7 @@ class Tables:
     queues: QueueTables
 
 
-def tables_of(generation: int) -> Tables:
+def define_generation_tables(generation: int) -> Tables:
     """Return the definitions of the ledger-derived tables for a generation number, which is the
     suffix of their names. The tables do not have to exist.
     """
@@ -214,11 +214,11 @@ def tables_of(generation: int) -> Tables:
     )
     Index(f"blocks_time_{generation}", blocks.c.time_ms)
     Index(f"blocks_link_{generation}", blocks.c.link)
-    accounts, banks, assets, keys = _names(metadata, generation)
-    payments, entries = _moves(metadata, generation)
-    stretches, flows, holdings = _sums(metadata, generation)
-    changes, tiers = _decisions(metadata, generation)
-    waits = _waits(metadata, generation)
+    accounts, banks, assets, keys = _define_lookup_tables(metadata, generation)
+    payments, entries = _define_payment_tables(metadata, generation)
+    stretches, flows, holdings = _define_aggregate_tables(metadata, generation)
+    changes, tiers = _define_governance_tables(metadata, generation)
+    waits = _define_waits_table(metadata, generation)
     return Tables(
         generation,
         metadata,
@@ -235,13 +235,13 @@ def tables_of(generation: int) -> Tables:
         waits,
         flows,
         holdings,
-        pending_tables(metadata, generation),
-        control_tables(metadata, generation),
-        queue_tables(metadata, generation),
+        define_pending_tables(metadata, generation),
+        define_control_tables(metadata, generation),
+        define_queue_tables(metadata, generation),
     )
 
 
-def _names(metadata: MetaData, generation: int) -> tuple[Table, ...]:
+def _define_lookup_tables(metadata: MetaData, generation: int) -> tuple[Table, ...]:
     """Define the lookup tables for accounts, banks, assets and spending keys."""
     accounts = Table(
         f"accounts_{generation}",
@@ -282,7 +282,7 @@ def _names(metadata: MetaData, generation: int) -> tuple[Table, ...]:
     return accounts, banks, assets, keys
 
 
-def _moves(metadata: MetaData, generation: int) -> tuple[Table, Table]:
+def _define_payment_tables(metadata: MetaData, generation: int) -> tuple[Table, Table]:
     """Define the table of payments and the table of per-account history entries.
 
     Their partial indexes cost nothing for rows that do not match.
@@ -311,16 +311,21 @@ def _moves(metadata: MetaData, generation: int) -> tuple[Table, Table]:
     columns = payments.c
     Index(f"payments_id_{generation}", columns.id_end)
     Index(f"payments_digest_{generation}", columns.digest_end)
-    for name, keys, where in (
+    for name, keys, predicate in (
         ("reason", (columns.reason, columns.position), columns.reason != 0),
         ("payer", (columns.payer, columns.position), columns.reason != 0),
         ("payee", (columns.payee, columns.position), columns.reason != 0),
         ("findings", (columns.position,), columns.findings.is_not(None)),
         ("request", (columns.request,), columns.request.is_not(None)),
-        ("issues", (columns.asset, columns.position), columns.kind == NUMBER_OF[Issue]),
+        ("issues", (columns.asset, columns.position), columns.kind == NUMBER_BY_KIND[Issue]),
         ("removals", (columns.position,), columns.kind.in_(REMOVAL_KINDS)),
     ):
-        Index(f"payments_{name}_{generation}", *keys, sqlite_where=where, postgresql_where=where)
+        Index(
+            f"payments_{name}_{generation}",
+            *keys,
+            sqlite_where=predicate,
+            postgresql_where=predicate,
+        )
     entries = Table(
         f"entries_{generation}",
         metadata,
@@ -339,7 +344,7 @@ def _moves(metadata: MetaData, generation: int) -> tuple[Table, Table]:
     return payments, entries
 
 
-def _decisions(metadata: MetaData, generation: int) -> tuple[Table, Table]:
+def _define_governance_tables(metadata: MetaData, generation: int) -> tuple[Table, Table]:
     """Define the tables of governance changes and tier changes."""
     changes = Table(
         f"changes_{generation}",
@@ -348,12 +353,12 @@ def _decisions(metadata: MetaData, generation: int) -> tuple[Table, Table]:
         Column("only_tiers", SmallInteger, nullable=False),
         Column("body", LargeBinary, nullable=False),
     )
-    rules = changes.c.only_tiers == 0
+    is_rule_change = changes.c.only_tiers == 0
     Index(
         f"changes_rules_{generation}",
         changes.c.position,
-        sqlite_where=rules,
-        postgresql_where=rules,
+        sqlite_where=is_rule_change,
+        postgresql_where=is_rule_change,
     )
     tiers = Table(
         f"tiers_{generation}",
@@ -366,7 +371,7 @@ def _decisions(metadata: MetaData, generation: int) -> tuple[Table, Table]:
     return changes, tiers
 
 
-def _waits(metadata: MetaData, generation: int) -> Table:
+def _define_waits_table(metadata: MetaData, generation: int) -> Table:
     """Define the table of current and past pending payments."""
     waits = Table(
         f"waits_{generation}",
@@ -386,14 +391,19 @@ def _waits(metadata: MetaData, generation: int) -> Table:
         Column("decision", Number),
         sqlite_with_rowid=False,
     )
-    still = waits.c.ended.is_(None)
-    Index(f"waits_open_{generation}", waits.c.position, sqlite_where=still, postgresql_where=still)
+    is_pending = waits.c.ended.is_(None)
+    Index(
+        f"waits_open_{generation}",
+        waits.c.position,
+        sqlite_where=is_pending,
+        postgresql_where=is_pending,
+    )
     Index(f"waits_payer_{generation}", waits.c.payer, waits.c.position)
     Index(f"waits_ended_{generation}", waits.c.payer, waits.c.ended)
     return waits
 
 
-def _sums(metadata: MetaData, generation: int) -> tuple[Table, Table, Table]:
+def _define_aggregate_tables(metadata: MetaData, generation: int) -> tuple[Table, Table, Table]:
     """Define the aggregate tables, which are maintained on write so that queries need not scan
     history.
     """
@@ -434,7 +444,7 @@ def _sums(metadata: MetaData, generation: int) -> tuple[Table, Table, Table]:
     return stretches, flows, holdings
 
 
-def id_end(id_: bytes) -> int:
+def id_suffix(id_: bytes) -> int:
     """Return the last 8 bytes of an id or digest as the signed integer that is indexed.
 
     The first bytes are unsuitable because they are zero in every id derived from a UETR.
@@ -442,7 +452,7 @@ def id_end(id_: bytes) -> int:
     return int.from_bytes(id_[-8:], "big", signed=True)
 
 
-def id_ends(ids: Sequence[bytes]) -> tuple[int, ...]:
+def id_suffixes(ids: Sequence[bytes]) -> tuple[int, ...]:
     """Return the last 8 bytes of each 32-byte id as a signed integer, the form in which ids are
     indexed.
     """

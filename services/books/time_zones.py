@@ -18,7 +18,7 @@ UTC: Final = ZoneInfo.from_file(
 )
 
 
-def zone_of(name: str) -> ZoneInfo:
+def load_time_zone(name: str) -> ZoneInfo:
     """Return the time zone with this name.
 
     Raises `ValueError` with a clause that the caller appends to a message about the name.

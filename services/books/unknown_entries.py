@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 import msgspec
 from sqlalchemy import ColumnElement, Table, and_
 
-from tallystick.contracts.aml.measures import RESTRICTION_RULE, row_rule
+from tallystick.contracts.aml.measures import RESTRICTION_RULE, decode_rule_number
 from tallystick.network.proofs.aml_findings import DECISIONS, Finding2
 from tallystick.network.proofs.receipts import Cause, Finding, Status
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
@@ -39,14 +39,14 @@ _CAUSES: Final = frozenset(map(int, Cause))
 _decode_findings: Final = msgspec.msgpack.Decoder(tuple[Finding, ...]).decode
 
 
-def status_of(kind: int, status: int, cause: int) -> EntryStatus:
+def resolve_entry_status(kind: int, status: int, cause: int) -> EntryStatus:
     """Return the status of a row of `payments`, or `UNKNOWN` if the row cannot be interpreted."""
     if kind in ALL_KIND_NAMES and cause in _CAUSES:
         return _STATUSES.get(status, UnknownStatus.UNKNOWN)
     return UnknownStatus.UNKNOWN
 
 
-def is_known(payments: Table) -> ColumnElement[bool]:
+def known_row_condition(payments: Table) -> ColumnElement[bool]:
     """Return a SQL condition that selects the payment rows whose type, status and cause this
     release recognizes.
     """
@@ -57,28 +57,29 @@ def is_known(payments: Table) -> ColumnElement[bool]:
     )
 
 
-def known_findings(encoded: bytes) -> tuple[Finding, ...]:
+def decode_known_findings(encoded: bytes) -> tuple[Finding, ...]:
     """Decode a payment's stored AML findings, skipping any whose rule, decision or format this
     release does not recognize.
     """
     try:
         return _decode_findings(encoded)
     except msgspec.ValidationError:
-        return tuple(filter(None, map(_known_finding, msgspec.msgpack.decode(encoded))))
+        return tuple(filter(None, map(_convert_known_finding, msgspec.msgpack.decode(encoded))))
 
 
-def limit_findings(encoded: bytes) -> tuple[Finding2, ...]:
+def decode_limit_findings(encoded: bytes) -> tuple[Finding2, ...]:
     """Decode the findings of limit rows and restrictions among a payment's stored findings."""
     return tuple(
         Finding2(rule, version, outcome, unit, window_s, observed, threshold, headroom)
         for rule, version, outcome, observed, threshold, headroom, unit, window_s in (
             fields for fields in msgspec.msgpack.decode(encoded) if len(fields) == _ROW_FIELDS
         )
-        if outcome < len(DECISIONS) and (rule == RESTRICTION_RULE or row_rule(rule) is not None)
+        if outcome < len(DECISIONS)
+        and (rule == RESTRICTION_RULE or decode_rule_number(rule) is not None)
     )
 
 
-def _known_finding(fields: object) -> Finding | None:
+def _convert_known_finding(fields: object) -> Finding | None:
     try:
         return msgspec.convert(fields, Finding)
     except msgspec.ValidationError:

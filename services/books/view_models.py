@@ -15,7 +15,7 @@ from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.services.books.cursor import Cursor, Place
 from tallystick.services.books.payment_messages import PaymentMessage
 from tallystick.services.books.unknown_entries import EntryStatus
-from tallystick.wallet.core.marker_transactions import rejection_code
+from tallystick.wallet.core.marker_transactions import parse_rejection_code
 
 T = TypeVar("T")
 
@@ -59,10 +59,10 @@ class LegDetail:
 
     def fields(self, moved_minor: int, paid_minor: int) -> dict[str, Any]:
         """Return the further JSON fields of a line with this balance change and settled amount."""
-        found = {"kind": ALL_KIND_NAMES[self.kind].lower(), "leg": self.leg}
+        fields = {"kind": ALL_KIND_NAMES[self.kind].lower(), "leg": self.leg}
         if not self.is_payer:
-            return found | {"side": "payee"}
-        return found | {"side": "payer", "reserved_change_minor": str(paid_minor - moved_minor)}
+            return fields | {"side": "payee"}
+        return fields | {"side": "payer", "reserved_change_minor": str(paid_minor - moved_minor)}
 
 
 class _GatewayDetails:
@@ -79,8 +79,8 @@ class _GatewayDetails:
     @property
     def gateway_reason(self) -> str | None:
         """For a rejection marker, the ISO 20022 code with which the payment was rejected."""
-        has_id = self.is_marker and self.reason is RejectReason.SAME_ACCOUNT
-        return rejection_code(self.id, self.request) if has_id else None
+        is_rejection = self.is_marker and self.reason is RejectReason.SAME_ACCOUNT
+        return parse_rejection_code(self.id, self.request) if is_rejection else None
 
     @property
     def label(self) -> str | None:
@@ -127,7 +127,7 @@ class Line(_GatewayDetails):
     is_marker: bool = False
     """Whether this is a marker of the ISO 20022 gateway (see `markers`), and not a payment."""
     message: PaymentMessage | None = None
-    """Set only where it was requested (`message_details.with_messages`)."""
+    """Set only where it was requested (`message_details.attach_messages`)."""
     side: int = 0
     """Twice the leg, plus 1 for the payee."""
     shares_place: bool = False
@@ -183,7 +183,7 @@ class KnownPayment(_GatewayDetails):
     is_marker: bool = False
     """Whether this is a marker of the ISO 20022 gateway (see `markers`), and not a payment."""
     message: PaymentMessage | None = None
-    """Set only where it was requested (`message_details.with_messages`)."""
+    """Set only where it was requested (`message_details.attach_messages`)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -153,7 +153,7 @@ VISIBLE_CONTROLS: Final[Mapping[ControlSide, frozenset[ControlDetail]]] = Mappin
 """What each side may see. The network's rows apply to every bank's accounts, so every bank sees
 them."""
 
-RULED: Final = frozenset(
+AML_REJECTION_REASONS: Final = frozenset(
     {
         RejectReason.CAP_PER_PAYMENT,
         RejectReason.ROLLING_TOTAL,
@@ -215,10 +215,10 @@ class Viewer:
 
     def owns(self, account: bytes, participant: int | None) -> bool:
         """Return whether the viewer may read this account's history."""
-        ours = self.bank is not None and self.bank == participant
-        return self.everything or ours or account in self.accounts
+        is_own_bank = self.bank is not None and self.bank == participant
+        return self.everything or is_own_bank or account in self.accounts
 
-    def may_see_controls(
+    def can_see_controls(
         self, detail: ControlDetail, bank: int | None, account: bytes | None = None
     ) -> bool:
         """Return whether the viewer may see a part of a bank's or its `account`'s controls."""
@@ -230,7 +230,7 @@ class Viewer:
             side = ControlSide.HOLDER if account in self.accounts else ControlSide.OTHER
         return detail in VISIBLE_CONTROLS[side]
 
-    def may_see(self, detail: ComplianceDetail, *, compliance: bool = False) -> bool:
+    def can_see_compliance(self, detail: ComplianceDetail, *, compliance: bool = False) -> bool:
         """Return whether the viewer may see a part of the compliance records.
 
         `compliance` is whether their token has that scope.

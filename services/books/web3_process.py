@@ -15,9 +15,9 @@ from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.http.https_server import ApiServer
-from tallystick.server.http.metrics import RequestMeters
+from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.middleware import MiddlewareParts
-from tallystick.server.http.version import release
+from tallystick.server.http.version import installed_version
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import (
@@ -27,12 +27,12 @@ from tallystick.server.process.supervisor import (
     run_process,
 )
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.server.ratelimit.settings import limits_of
-from tallystick.services.books.api.app import AGAIN, VOICE
+from tallystick.server.ratelimit.settings import build_limits
+from tallystick.services.books.api.app import ERROR_STYLE, RETRY_ADVICE
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.bounds import CONNECTIONS_MAX
 from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.credentials import credentials_of
+from tallystick.services.books.credentials import load_credentials
 from tallystick.services.books.database import Database
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
@@ -61,52 +61,60 @@ class Web3Server:
         registry, books = CollectorRegistry(), Books(database, genesis, network=network)
         ProcessMetrics(registry)
         chain = chain_of(genesis_hash(genesis))
-        self._credentials = credentials_of(config, source, chain, registry)
-        context = self._credentials.context(config.tls_certificate, config.tls_key)
-        limits = limits_of(config, source.parent, chain, registry=registry)
-        front = MiddlewareParts(
-            self._credentials.gate(config.metrics_open),
+        self._credentials = load_credentials(config, source, chain, registry)
+        context = self._credentials.create_tls_context(config.tls_certificate, config.tls_key)
+        limits = build_limits(config, source.parent, chain, registry=registry)
+        middleware = MiddlewareParts(
+            self._credentials.create_access_control(config.metrics_open),
             Quotas(
-                bounds.REQUESTS_PER_S_MAX, 1, 1, time.monotonic, AGAIN, limits.rules, limits.leases
+                bounds.REQUESTS_PER_S_MAX,
+                1,
+                1,
+                time.monotonic,
+                RETRY_ADVICE,
+                limits.rules,
+                limits.leases,
             ),
-            RequestMeters(registry),
+            RequestMetrics(registry),
             self._credentials,
-            VOICE,
+            ERROR_STYLE,
         )
-        self._watch = BlockWatcher(books)
-        app = make_app(front, RpcHandler(books, self._watch, release()), registry)
+        self._block_watcher = BlockWatcher(books)
+        app = make_app(
+            middleware, RpcHandler(books, self._block_watcher, installed_version()), registry
+        )
         self._server = ApiServer(app, context, CONNECTIONS_MAX)
         self._address = host, port
-        self._watching: asyncio.Task[None] | None = None
+        self._credentials_task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        self._watching = asyncio.create_task(self._credentials.watch())
+        self._credentials_task = asyncio.create_task(self._credentials.watch())
         await self._server.start(*self._address)
 
     async def stop(self) -> None:
         await self._server.stop()
-        await self._watch.close()
-        if self._watching is not None:
-            self._watching.cancel()
-            await asyncio.wait([self._watching])
+        await self._block_watcher.close()
+        if self._credentials_task is not None:
+            self._credentials_task.cancel()
+            await asyncio.wait([self._credentials_task])
 
 
 def run_web3_server(
-    config: BooksConfig, source: Path, host: str, port: int, ready: Callable[[str], None]
+    config: BooksConfig, source: Path, host: str, port: int, on_ready: Callable[[str], None]
 ) -> int:
     """Run the web3 server until SIGTERM and return the exit code."""
     configure_logging("web3", config.log_level)
 
-    async def build() -> Supervisor:
+    async def build_supervisor() -> Supervisor:
         database = open_books(config, source)
         server = Web3Server(config, source, database, host, port)
-        parts = [
+        components = [
             Component("database", no_op, database.close),
             Component("server", server.start, server.stop),
         ]
-        return Supervisor(parts)
+        return Supervisor(components)
 
     try:
-        return run_process(build, partial(ready, f"https://{HostPort(host, port)}/"))
+        return run_process(build_supervisor, partial(on_ready, f"https://{HostPort(host, port)}/"))
     finally:
-        LOG.finish()
+        LOG.drain()

@@ -14,10 +14,10 @@ from sqlalchemy.engine import URL
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
 from tallystick.services.db.postgres_hosts import connect
-from tallystick.services.db.postgres_options import options_of
+from tallystick.services.db.postgres_options import parse_url_options
 
 
-def sqlite_engine(
+def create_sqlite_engine(
     path: Path, begin: str, pragmas: Sequence[str], busy_s: float, **options: Any
 ) -> Engine:
     """Create an engine for a SQLite file, which is opened on first use.
@@ -48,7 +48,7 @@ def sqlite_engine(
     return engine
 
 
-def postgres_engine(
+def create_postgres_engine(
     url: str,
     target: str,
     settings: Mapping[str, str],
@@ -69,7 +69,7 @@ def postgres_engine(
     Raises:
         OperationalError: The URL has an unsupported option.
     """
-    options_of(url)  # report invalid options at startup
+    parse_url_options(url)  # report invalid options at startup
 
     def open_connection(*_: object, **__: object) -> Awaitable[Any]:
         return connect(url, target, dict(settings))

@@ -13,7 +13,7 @@ UNREACHABLE: Final = (
     "it is back"
 )
 
-POOLED: Final = (
+PGBOUNCER_MESSAGE: Final = (
     "PgBouncer is using transaction pooling, which the books service does not support. "
     "Connect directly to the database server; the service opens at most 12 connections. "
     "Alternatively, configure PgBouncer with pool_mode=session for this database and "
@@ -21,18 +21,18 @@ POOLED: Final = (
 )
 UNSUPPORTED_CHARACTER: Final = "A text value contains an unsupported character, such as NUL."
 
-_POSTGRES: Final = {
+_POSTGRES_MESSAGES: Final = {
     "08": UNREACHABLE,
     "25006": "the database is read-only and may be a replica: set `database` to the primary and "
     "`replica` to the replica",
-    "26000": POOLED,
+    "26000": PGBOUNCER_MESSAGE,
     "28": "the database server rejected the user name or password. Passwords are read from "
     "~/.pgpass or the file set by `passfile`; check that it exists and that only its owner "
     "can read it",
     "3D000": "the database does not exist on this server: create it first",
     "40001": "the database server cancelled the query because of a concurrent update: try again",
     "40P01": "the database server cancelled the transaction because of a deadlock: try again",
-    "42P05": POOLED,
+    "42P05": PGBOUNCER_MESSAGE,
     "42501": "the books service's database user lacks the required privileges: make it the owner of "
     "the database",
     "53100": "the database server's disk is full. No data is lost; the books service will resume "
@@ -44,7 +44,7 @@ _POSTGRES: Final = {
 }
 """Messages by SQLSTATE prefix. The longest matching prefix wins."""
 
-_SQLITE: Final = {
+_SQLITE_MESSAGES: Final = {
     "SQLITE_BUSY": "the books database is locked by another process",
     "SQLITE_CANTOPEN": "the books database cannot be opened: check that its folder exists and is writable",
     "SQLITE_CORRUPT": "the books database is damaged. Move it away and it will be rebuilt from the ledger; data "
@@ -59,7 +59,7 @@ _SQLITE: Final = {
 
 WRITE_CONFLICT_STATES: Final = ("23505", "40001", "40P01")
 """SQLSTATEs caused by a concurrent write to the same rows. A retry will succeed."""
-UNWRITABLE: Final = ("22021", "22P05")
+UNSTORABLE_TEXT_STATES: Final = ("22021", "22P05")
 """SQLSTATEs for text that PostgreSQL cannot store, in a query or a write."""
 
 RETRYABLE_READ_STATES: Final = ("08", "40001", "42P01", "42703", "57")
@@ -68,7 +68,7 @@ or a replica that lacks a new table or column.
 """
 
 
-def state_of(error: BaseException) -> str:
+def get_sqlstate(error: BaseException) -> str:
     """Return the SQLSTATE of a PostgreSQL error, "08" for a lost connection, or an empty string for
     any other error.
     """
@@ -76,13 +76,15 @@ def state_of(error: BaseException) -> str:
     state = getattr(cause, "sqlstate", None)
     if state:
         return str(state)
-    lost = getattr(error, "connection_invalidated", False) or _is_client_fault(cause)
-    return "08" if lost or isinstance(cause, OSError) else ""
+    is_connection_lost = getattr(
+        error, "connection_invalidated", False
+    ) or _is_closed_connection_error(cause)
+    return "08" if is_connection_lost or isinstance(cause, OSError) else ""
 
 
-def _is_client_fault(cause: BaseException) -> bool:
+def _is_closed_connection_error(cause: BaseException) -> bool:
     """Return whether `cause` is asyncpg's error for a closed or closing connection."""
-    return any(kind.__name__ == "InterfaceError" for kind in type(cause).__mro__) and (
+    return any(error_type.__name__ == "InterfaceError" for error_type in type(cause).__mro__) and (
         "clos" in str(cause)
     )
 
@@ -92,13 +94,15 @@ def sqlite_error_message(error: BaseException) -> str | None:
     error.
     """
     name = getattr(getattr(error, "orig", error), "sqlite_errorname", "")
-    return next((said for known, said in _SQLITE.items() if name.startswith(known)), None)
+    return next(
+        (message for prefix, message in _SQLITE_MESSAGES.items() if name.startswith(prefix)), None
+    )
 
 
 def postgres_error_message(error: BaseException) -> str | None:
     """Return the operator-facing message for a PostgreSQL error, or None if it is not an
     operational error.
     """
-    state = "53" if isinstance(error, PoolTimeout) else state_of(error)
-    fitting = [known for known in _POSTGRES if state.startswith(known)]
-    return _POSTGRES[max(fitting, key=len)] if fitting else None
+    state = "53" if isinstance(error, PoolTimeout) else get_sqlstate(error)
+    matching_prefixes = [prefix for prefix in _POSTGRES_MESSAGES if state.startswith(prefix)]
+    return _POSTGRES_MESSAGES[max(matching_prefixes, key=len)] if matching_prefixes else None

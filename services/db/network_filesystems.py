@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 MOUNTS: Final = Path("/proc/self/mountinfo")
-KINDS: Final = frozenset(
+NETWORK_FILE_SYSTEMS: Final = frozenset(
     {
         "9p",
         "afs",
@@ -32,7 +32,7 @@ KINDS: Final = frozenset(
 )
 
 
-def network_file_system(path: Path, mounts: Path = MOUNTS) -> str | None:
+def detect_network_file_system(path: Path, mounts: Path = MOUNTS) -> str | None:
     """Return the type of network file system, such as `nfs4`, that holds `path`, or None for a
     local disk. The path need not exist yet.
     """
@@ -44,11 +44,11 @@ def network_file_system(path: Path, mounts: Path = MOUNTS) -> str | None:
         lines = mounts.read_text("utf-8", "replace").splitlines()
     except OSError:
         return None  # not Linux, or no /proc
-    wanted = f"{os.major(device)}:{os.minor(device)}"
+    device_id = f"{os.major(device)}:{os.minor(device)}"
     for line in lines:
         # 36 35 98:0 /mnt1 /mnt2 rw,noatime master:1 - ext3 /dev/root rw,errors=continue
-        before, _, after = line.partition(" - ")
-        if before.split()[2:3] == [wanted]:
-            kind = after.split(" ", 1)[0]
-            return kind if kind in KINDS else None
+        mount_fields, _, filesystem_fields = line.partition(" - ")
+        if mount_fields.split()[2:3] == [device_id]:
+            filesystem_type = filesystem_fields.split(" ", 1)[0]
+            return filesystem_type if filesystem_type in NETWORK_FILE_SYSTEMS else None
     return None

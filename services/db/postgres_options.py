@@ -43,7 +43,7 @@ _URL: Final = re.compile(r"([^?]*)\??(.*)", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class ConnectionOptions:
     """Connection options parsed from a PostgreSQL URL."""
 
     url: str
@@ -55,17 +55,17 @@ class Options:
     """TCP socket options for detecting a dead server. Empty means the system defaults."""
 
 
-def options_of(url: str) -> Options:
+def parse_url_options(url: str) -> ConnectionOptions:
     """Parse the options in a PostgreSQL URL. Raises `OperationalError` for the first unsupported
     option.
     """
     address, query = _URL.fullmatch(url).groups()  # type: ignore[union-attr]  # any text fits
-    left: list[str] = []
-    ours: dict[str, str] = {}
+    passthrough: list[str] = []
+    handled: dict[str, str] = {}
     for part in filter(None, query.split("&")):
-        name, value = (unquote_plus(each) for each in f"{part}=".split("=")[:2])
+        name, value = (unquote_plus(text) for text in f"{part}=".split("=")[:2])
         if name in _HANDLED_OPTIONS:
-            ours[name] = value
+            handled[name] = value
         elif name in _UNSUPPORTED_OPTIONS or not re.fullmatch(
             _IGNORABLE_OPTIONS.get(name, ".*"), value, re.IGNORECASE | re.DOTALL
         ):
@@ -73,14 +73,18 @@ def options_of(url: str) -> Options:
                 f"the database URL option {name}={value} is not supported: remove it"
             )
         elif name not in _IGNORABLE_OPTIONS:
-            left.append(part)
-    numbers = {name: _number(name, ours[name]) for name in ours if name != "application_name"}
-    return Options(
-        f"{address}?{'&'.join(left)}" if left else address,
+            passthrough.append(part)
+    numbers = {
+        name: _parse_int_option(name, handled[name])
+        for name in handled
+        if name != "application_name"
+    }
+    return ConnectionOptions(
+        f"{address}?{'&'.join(passthrough)}" if passthrough else address,
         float(max(2, numbers["connect_timeout"]))
         if numbers.get("connect_timeout", 0) > 0
         else CONNECT_S,
-        ours.get("application_name", ""),
+        handled.get("application_name", ""),
         _socket_options(numbers),
     )
 
@@ -91,15 +95,17 @@ def _socket_options(numbers: Mapping[str, int]) -> dict[int, int]:
     """
     if not hasattr(socket, "TCP_USER_TIMEOUT"):
         return {}
-    found = {socket.TCP_USER_TIMEOUT: numbers.get("tcp_user_timeout", DEAD_SERVER_TIMEOUT_S * 1000)}
+    options = {
+        socket.TCP_USER_TIMEOUT: numbers.get("tcp_user_timeout", DEAD_SERVER_TIMEOUT_S * 1000)
+    }
     if numbers.get("keepalives", 1):
-        found[socket.TCP_KEEPIDLE] = numbers.get("keepalives_idle", DEAD_SERVER_TIMEOUT_S // 2)
-        found[socket.TCP_KEEPINTVL] = numbers.get("keepalives_interval", 1)
-        found[socket.TCP_KEEPCNT] = numbers.get("keepalives_count", 0)
-    return {option: value for option, value in found.items() if value > 0}
+        options[socket.TCP_KEEPIDLE] = numbers.get("keepalives_idle", DEAD_SERVER_TIMEOUT_S // 2)
+        options[socket.TCP_KEEPINTVL] = numbers.get("keepalives_interval", 1)
+        options[socket.TCP_KEEPCNT] = numbers.get("keepalives_count", 0)
+    return {option: value for option, value in options.items() if value > 0}
 
 
-def _number(name: str, value: str) -> int:
+def _parse_int_option(name: str, value: str) -> int:
     try:
         return int(value)
     except ValueError:

@@ -19,11 +19,11 @@ HOURS: Final = 25
 DAYS: Final = 31
 WEEK_DAYS: Final = 8
 """Daily totals that cover a week: today and the seven days before it."""
-LAST_MAX: Final = 32
+RECENT_PAYMENTS_MAX: Final = 32
 """Number of recent payments stored individually. Counts derived from them saturate at this
 value.
 """
-KNOWN_MAX: Final = 256
+COUNTERPARTIES_MAX: Final = 256
 """Maximum number of payees, and of payers, stored per account. The longest inactive is evicted
 first.
 """
@@ -87,7 +87,7 @@ class AccountActivity(Struct, array_like=True, gc=False):
     pairs: dict[bytes, tuple[PairTotals, ...]] = field(default_factory=dict)
     """Daily totals of the last 30 days by payee, with the most recently paid payee last."""
     received: list[tuple[int, int]] = field(default_factory=list)
-    """Time and amount of the last `LAST_MAX` incoming payments."""
+    """Time and amount of the last `RECENT_PAYMENTS_MAX` incoming payments."""
     idle_ms: int = 0
     """Length of the period without payments that ended at `woke_ms`."""
     woke_ms: int = 0
@@ -105,128 +105,140 @@ class AccountActivity(Struct, array_like=True, gc=False):
             received=list(self.received),
         )
 
-    def buckets_at(self, time_ms: int) -> tuple[Bucket, Bucket]:
+    def get_buckets(self, time_ms: int) -> tuple[Bucket, Bucket]:
         """Return the hourly and daily totals to update for a payment at this time, and discard
         totals that are too old to be needed.
         """
         return (
-            _bucket(self.hours, time_ms // HOUR_MS, HOURS),
-            _bucket(self.days, time_ms // DAY_MS, DAYS),
+            _get_or_create_bucket(self.hours, time_ms // HOUR_MS, HOURS),
+            _get_or_create_bucket(self.days, time_ms // DAY_MS, DAYS),
         )
 
-    def day_before(self, time_ms: int) -> Bucket:
+    def last_day_totals(self, time_ms: int) -> Bucket:
         """Return the totals for the last 24 hours."""
-        now = time_ms // HOUR_MS
-        return _sum(bucket for hour, bucket in self.hours.items() if hour > now - HOURS)
+        current_hour = time_ms // HOUR_MS
+        return _sum_buckets(
+            bucket for hour, bucket in self.hours.items() if hour > current_hour - HOURS
+        )
 
-    def month_before(self, time_ms: int) -> Bucket:
+    def baseline_month_totals(self, time_ms: int) -> Bucket:
         """Return the totals for the 30 days before today, as a baseline that current activity does
         not affect.
         """
         today = time_ms // DAY_MS
-        return _sum(bucket for day, bucket in self.days.items() if today - DAYS < day < today)
+        return _sum_buckets(
+            bucket for day, bucket in self.days.items() if today - DAYS < day < today
+        )
 
-    def week_until(self, time_ms: int) -> Bucket:
+    def last_week_totals(self, time_ms: int) -> Bucket:
         """Return the totals for today and the seven days before it."""
         today = time_ms // DAY_MS
-        return _sum(bucket for day, bucket in self.days.items() if day > today - WEEK_DAYS)
+        return _sum_buckets(bucket for day, bucket in self.days.items() if day > today - WEEK_DAYS)
 
-    def paid_to(self, payee: bytes, time_ms: int, days: int) -> PairTotals:
+    def totals_paid_to(self, payee: bytes, time_ms: int, days: int) -> PairTotals:
         """Return the totals paid to a payee on the last `days` days, including today."""
-        first = time_ms // DAY_MS - days + 1
+        first_day = time_ms // DAY_MS - days + 1
         payments = sum_minor = greatest_minor = 0
-        for each in self.pairs.get(payee, ()):
-            if each.day >= first:
-                payments += each.payments
-                sum_minor += each.sum_minor
-                greatest_minor = max(greatest_minor, each.greatest_minor)
-        return PairTotals(first, payments, min(sum_minor, SUM_MAX), greatest_minor)
+        for totals in self.pairs.get(payee, ()):
+            if totals.day >= first_day:
+                payments += totals.payments
+                sum_minor += totals.sum_minor
+                greatest_minor = max(greatest_minor, totals.greatest_minor)
+        return PairTotals(first_day, payments, min(sum_minor, SUM_MAX), greatest_minor)
 
-    def remember_paid(self, payee: bytes, time_ms: int, amount_minor: int) -> None:
+    def record_paid(self, payee: bytes, time_ms: int, amount_minor: int) -> None:
         """Add a settled payment to the pair's daily totals, and discard expired totals."""
-        today, before = time_ms // DAY_MS, self.paid_to(payee, time_ms, 1)
-        earlier = [each for each in self.pairs.pop(payee, ()) if today - DAYS < each.day < today]
+        today, today_totals = time_ms // DAY_MS, self.totals_paid_to(payee, time_ms, 1)
+        earlier = [
+            day_totals
+            for day_totals in self.pairs.pop(payee, ())
+            if today - DAYS < day_totals.day < today
+        ]
         totals = PairTotals(
             today,
-            before.payments + 1,
-            min(before.sum_minor + amount_minor, SUM_MAX),
-            max(before.greatest_minor, amount_minor),
+            today_totals.payments + 1,
+            min(today_totals.sum_minor + amount_minor, SUM_MAX),
+            max(today_totals.greatest_minor, amount_minor),
         )
         self.pairs[payee] = (*earlier, totals)
         while True:
             oldest = next(iter(self.pairs))
-            if len(self.pairs) <= KNOWN_MAX and self.pairs[oldest][-1].day > today - DAYS:
+            if len(self.pairs) <= COUNTERPARTIES_MAX and self.pairs[oldest][-1].day > today - DAYS:
                 return
             del self.pairs[oldest]
 
-    def remember_received(self, time_ms: int, amount_minor: int) -> None:
+    def record_received(self, time_ms: int, amount_minor: int) -> None:
         """Add an incoming payment to the recent ones, dropping the oldest if the list is full."""
         self.received.append((time_ms, amount_minor))
-        if len(self.received) > LAST_MAX:
+        if len(self.received) > RECENT_PAYMENTS_MAX:
             del self.received[0]
 
-    def remember_sent(self, sent: Sent) -> None:
+    def record_sent(self, sent: Sent) -> None:
         """Add a payment to the list of recent payments, dropping the oldest if the list is full."""
         self.sent.append(sent)
-        if len(self.sent) > LAST_MAX:
+        if len(self.sent) > RECENT_PAYMENTS_MAX:
             del self.sent[0]
 
 
-def record_counterparty(known: Counterparties, account: bytes, time_ms: int) -> bool:
+def record_counterparty(counterparties: Counterparties, account: bytes, time_ms: int) -> bool:
     """Record a payment with a counterparty, and return whether the counterparty is new."""
-    before = known.pop(account, None)
-    known[account] = (time_ms if before is None else before[0], time_ms)
-    if len(known) > KNOWN_MAX:
-        del known[next(iter(known))]
-    return before is None
+    previous = counterparties.pop(account, None)
+    counterparties[account] = (time_ms if previous is None else previous[0], time_ms)
+    if len(counterparties) > COUNTERPARTIES_MAX:
+        del counterparties[next(iter(counterparties))]
+    return previous is None
 
 
-def counterparties_since(known: Counterparties, since_ms: int) -> int:
+def count_active_counterparties(counterparties: Counterparties, since_ms: int) -> int:
     """Return the number of counterparties that were active after `since_ms`."""
-    if known and next(iter(known.values()))[1] > since_ms:  # fast path for a busy account
-        return len(known)
-    met = 0
-    for _, last_ms in reversed(known.values()):
+    if (
+        counterparties and next(iter(counterparties.values()))[1] > since_ms
+    ):  # fast path for a busy account
+        return len(counterparties)
+    count = 0
+    for _, last_ms in reversed(counterparties.values()):
         if last_ms <= since_ms:
             break
-        met += 1
-    return met
+        count += 1
+    return count
 
 
-def new_counterparties_since(known: Counterparties, since_ms: int, first_seen_ms: int) -> int:
+def count_new_counterparties(
+    counterparties: Counterparties, since_ms: int, first_seen_ms: int
+) -> int:
     """Count the counterparties that an account first dealt with after a given time.
 
     `since_ms` is that time, and `first_seen_ms` is when the account itself was first seen.
     """
     if first_seen_ms > since_ms:  # the account is so new that all of them are new
-        return len(known)
-    new = 0
-    for first_ms, last_ms in reversed(known.values()):
+        return len(counterparties)
+    count = 0
+    for first_ms, last_ms in reversed(counterparties.values()):
         if last_ms <= since_ms:
             break
-        new += first_ms > since_ms
-    return new
+        count += first_ms > since_ms
+    return count
 
 
-def _bucket(ring: dict[int, Bucket], number: int, size: int) -> Bucket:
-    found = ring.get(number)
-    if found is None:
-        found = ring[number] = Bucket()
+def _get_or_create_bucket(ring: dict[int, Bucket], number: int, size: int) -> Bucket:
+    bucket = ring.get(number)
+    if bucket is None:
+        bucket = ring[number] = Bucket()
         while next(iter(ring)) <= number - size:
             del ring[next(iter(ring))]
-    return found
+    return bucket
 
 
-def _sum(buckets: Iterable[Bucket]) -> Bucket:
+def _sum_buckets(buckets: Iterable[Bucket]) -> Bucket:
     sent = refused = moved = new_payees = out_minor = in_minor = greatest_minor = 0
-    for each in buckets:
-        sent += each.sent
-        refused += each.refused
-        moved += each.moved
-        new_payees += each.new_payees
-        out_minor += each.out_minor
-        in_minor += each.in_minor
-        if each.greatest_minor > greatest_minor:  # max() is three times slower
-            greatest_minor = each.greatest_minor
+    for bucket in buckets:
+        sent += bucket.sent
+        refused += bucket.refused
+        moved += bucket.moved
+        new_payees += bucket.new_payees
+        out_minor += bucket.out_minor
+        in_minor += bucket.in_minor
+        if bucket.greatest_minor > greatest_minor:  # max() is three times slower
+            greatest_minor = bucket.greatest_minor
     out_minor, in_minor = min(out_minor, SUM_MAX), min(in_minor, SUM_MAX)
     return Bucket(sent, refused, moved, new_payees, out_minor, in_minor, greatest_minor)

@@ -23,12 +23,12 @@ from tallystick.network.wire.ids import AccountId, TxDigest
 from tallystick.network.wire.transactions import Attest, Subject
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.controls import Assessment
-from tallystick.services.books.tables import id_end
+from tallystick.services.books.tables import id_suffix
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.scorer import ScoredPayment
 from tallystick.services.fraud.screening.screener import ScreeningResult
-from tallystick.wallet.core.approvals import Signer, signed_by
-from tallystick.wallet.core.hold_builder import attest
+from tallystick.wallet.core.approvals import Signer, sign_transaction
+from tallystick.wallet.core.hold_builder import build_attest
 from tallystick.wallet.core.tx_builder import Terms
 
 SCORE_VALIDITY_MS: Final = 300_000
@@ -37,7 +37,7 @@ a score in the morning for a payment made at night.
 """
 SALT_BYTES: Final = 16
 """The length of the random part of an assessment's basis."""
-REMEMBERED_MAX: Final = 50_000
+CACHED_MAX: Final = 50_000
 """Maximum number of recent attestations that are cached."""
 
 
@@ -66,29 +66,29 @@ class ScoreAttester:
     """Signs and caches attestations with the fraud service's account and key."""
 
     def __init__(self, genesis: Genesis, account: AccountId, signer: Signer) -> None:
-        hash_ = genesis_hash(genesis)
-        self._digester = Digester(Domain(chain_of(hash_), hash_))
+        network_hash = genesis_hash(genesis)
+        self._digester = Digester(Domain(chain_of(network_hash), network_hash))
         self._terms = Terms.of(genesis)
         self._account = account
         self._signer = signer
-        self._said: BoundedCache[tuple[bytes, int], _CachedAttestation] = BoundedCache(
-            limit=REMEMBERED_MAX
+        self._cache: BoundedCache[tuple[bytes, int], _CachedAttestation] = BoundedCache(
+            limit=CACHED_MAX
         )
         """Cached attestations by payer and digest suffix, because the books database stores only
         the suffix.
         """
-        self.lasts_ms = min(SCORE_VALIDITY_MS, self._terms.max_validity_ms // 2)
+        self.validity_ms = min(SCORE_VALIDITY_MS, self._terms.max_validity_ms // 2)
 
     def said(self, payer: bytes, payment: TxDigest, now_ms: int) -> bytes | None:
         """Return the cached attestation for a payment, or None if there is no valid one."""
-        found = self._said.get((payer, id_end(payment)))
-        if found is None or found.digest != payment:
+        cached = self._cache.get((payer, id_suffix(payment)))
+        if cached is None or cached.digest != payment:
             return None
         # An expiry far in the future came from a node with a wrong clock, and the ledger would
         # reject it.
-        return found.raw if 0 < found.until_ms - now_ms <= 2 * self.lasts_ms else None
+        return cached.raw if 0 < cached.until_ms - now_ms <= 2 * self.validity_ms else None
 
-    def rescreened(
+    def get_rescreened_attestation(
         self, payer: bytes, payment: TxDigest, screened: ScreeningResult | None, now_ms: int
     ) -> bytes | None:
         """Return the cached attestation like `said`, with a new screening result unless it has a
@@ -98,8 +98,8 @@ class ScoreAttester:
         one was never ordered.
         """
         raw = self.said(payer, payment, now_ms)
-        found = self._said.get((payer, id_end(payment)))
-        if raw is None or found is None or (earlier := found.assessed) is None:
+        cached = self._cache.get((payer, id_suffix(payment)))
+        if raw is None or cached is None or (earlier := cached.assessed) is None:
             return raw
         if earlier.screened == screened or (earlier.screened and earlier.screened.is_hit):
             return raw
@@ -109,17 +109,19 @@ class ScoreAttester:
         """Return the fraud score that was signed for a payment before it reached the ledger, or
         None if it is no longer cached.
         """
-        found = self._said.get((payment.payer, payment.digest_end))
-        return None if found is None or found.until_ms < payment.time_ms else found.scored
+        cached = self._cache.get((payment.payer, payment.digest_end))
+        return None if cached is None or cached.until_ms < payment.time_ms else cached.scored
 
-    def say(self, payment: TxDigest, scored: ScoredPayment) -> bytes:
+    def attest_score(self, payment: TxDigest, scored: ScoredPayment) -> bytes:
         """Sign a payment's fraud score, and return it as an encoded attestation transaction.
 
         Its validity starts at the scored payment's time, so the local clock is irrelevant.
         """
-        asked, value = scored.payment, scored.score
-        draft = self._draft(payment, Subject.SCORE, value, scored.model.digest, asked.time_ms)
-        return self._sign(asked.payer, draft, asked.time_ms, scored)
+        observed, value = scored.payment, scored.score
+        draft = self._build_attestation(
+            payment, Subject.SCORE, value, scored.model.digest, observed.time_ms
+        )
+        return self._sign_and_cache(observed.payer, draft, observed.time_ms, scored)
 
     def attest_assessment(self, results: PaymentResults, now_ms: int) -> bytes:
         """Sign a payment's assessment, and return it as an encoded attestation transaction.
@@ -141,14 +143,14 @@ class ScoreAttester:
         if screened is not None:
             basis = sha256(basis + screened.lists).digest()
         basis = basis[:-SALT_BYTES] + token_bytes(SALT_BYTES)
-        draft = self._draft(results.digest, Subject.ASSESSMENT, value, basis, now_ms)
+        draft = self._build_attestation(results.digest, Subject.ASSESSMENT, value, basis, now_ms)
         draft = replace(draft, valid_until_ms=results.valid_until_ms)
-        return self._sign(results.payer, draft, now_ms, scored, results)
+        return self._sign_and_cache(results.payer, draft, now_ms, scored, results)
 
-    def _draft(
+    def _build_attestation(
         self, payment: TxDigest, subject: Subject, value: int, basis: bytes, now_ms: int
     ) -> Attest:
-        return attest(
+        return build_attest(
             self._terms,
             account=self._account,
             payment=payment,
@@ -156,10 +158,10 @@ class ScoreAttester:
             value=value,
             basis=basis,
             now_ms=now_ms,
-            valid_for_ms=self.lasts_ms,
+            valid_for_ms=self.validity_ms,
         )
 
-    def _sign(
+    def _sign_and_cache(
         self,
         payer: bytes,
         draft: Attest,
@@ -167,8 +169,8 @@ class ScoreAttester:
         scored: ScoredPayment | None,
         assessed: PaymentResults | None = None,
     ) -> bytes:
-        raw = encode(signed_by(draft, self._digester.digest(draft), self._signer))
-        until_ms = min(now_ms + self.lasts_ms, draft.valid_until_ms)
+        raw = encode(sign_transaction(draft, self._digester.digest(draft), self._signer))
+        until_ms = min(now_ms + self.validity_ms, draft.valid_until_ms)
         cached = _CachedAttestation(TxDigest(draft.id), raw, until_ms, scored, assessed)
-        self._said.put((payer, id_end(draft.id)), cached)
+        self._cache.put((payer, id_suffix(draft.id)), cached)
         return raw

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from tallystick.common.address import address_errors
+from tallystick.common.address import find_address_errors
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.config import load_settings
 from tallystick.services.books.config import load_config as load_books
@@ -113,11 +113,11 @@ _EXPECTED: Final = {
 def load_config(path: Path) -> FraudConfig:
     """Load and validate fraud.toml. Raise `OperationalError` listing every problem found."""
     return load_settings(
-        path, FraudConfig, _validation_errors, normalize=_normalize, expected=_EXPECTED
+        path, FraudConfig, _find_config_errors, normalize=_normalize_settings, expected=_EXPECTED
     )
 
 
-def open_ledger(config: FraudConfig) -> Books:
+def open_books_database(config: FraudConfig) -> Books:
     """Open the books database that fraud.toml refers to; the caller must close it. Raise
     `OperationalError` if `books` is not set.
     """
@@ -130,88 +130,90 @@ def open_ledger(config: FraudConfig) -> Books:
     return open_reader(settings, config.books)
 
 
-def feature_settings(config: FraudConfig, books: Books | None = None) -> FeatureSettings:
+def load_feature_settings(config: FraudConfig, books: Books | None = None) -> FeatureSettings:
     """Return the configured thresholds and kinds of customer. Without `books`, every asset has the
     decimal places of ISO 4217.
 
     Raises:
         OperationalError: A threshold or the customers file is invalid.
     """
-    exponents = {each.code: each.exponent for each in books.genesis.assets} if books else {}
+    exponents = {asset.code: asset.exponent for asset in books.genesis.assets} if books else {}
     kinds = {} if config.customers is None else read_customer_kinds(config.customers)
     return FeatureSettings(parse_thresholds(config.thresholds, exponents), kinds, exponents)
 
 
-def _normalize(document: dict[str, Any]) -> dict[str, Any]:
+def _normalize_settings(document: dict[str, Any]) -> dict[str, Any]:
     """Normalize settings that can be written in several ways: a percentage such as "75 %", and hex
     with a 0x prefix or in upper case.
 
     Percentages are written as in limits.toml.
     """
 
-    def digits(text: object) -> object:
+    def normalize_hex(text: object) -> object:
         return text.strip().lower().removeprefix("0x") if isinstance(text, str) else text
 
-    found = document | {
-        name: digits(document[name]) for name in ("account", "trusted_until") if name in document
+    normalized = document | {
+        name: normalize_hex(document[name])
+        for name in ("account", "trusted_until")
+        if name in document
     }
-    if isinstance(people := found.get("people"), dict):
-        found["people"] = {name: digits(key) for name, key in people.items()}
-    for bank in found["monitoring"] if isinstance(found.get("monitoring"), list) else ():
+    if isinstance(people := normalized.get("people"), dict):
+        normalized["people"] = {name: normalize_hex(key) for name, key in people.items()}
+    for bank in normalized["monitoring"] if isinstance(normalized.get("monitoring"), list) else ():
         if isinstance(bank, dict) and isinstance(officers := bank.get("officers"), dict):
-            bank["officers"] = {name: digits(key) for name, key in officers.items()}
-            bank["trusted_until"] = digits(bank.get("trusted_until", ""))
-    if isinstance(thresholds := found.get("thresholds"), dict):
-        found["thresholds"] = {
+            bank["officers"] = {name: normalize_hex(key) for name, key in officers.items()}
+            bank["trusted_until"] = normalize_hex(bank.get("trusted_until", ""))
+    if isinstance(thresholds := normalized.get("thresholds"), dict):
+        normalized["thresholds"] = {
             asset: str(amount) if type(amount) is int else amount
             for asset, amount in thresholds.items()
         }
-    if percent := _PERCENT.fullmatch(str(found.get("notice_from"))):
-        found["notice_from"] = int(percent[1])
-    return found
+    if percent := _PERCENT.fullmatch(str(normalized.get("notice_from"))):
+        normalized["notice_from"] = int(percent[1])
+    return normalized
 
 
-def _validation_errors(config: FraudConfig) -> list[str]:
+def _find_config_errors(config: FraudConfig) -> list[str]:
     """Return the configuration errors that type checking cannot detect."""
-    faults = [
+    errors = [
         f"people: the key of {name!r} must be {KEY_BYTES * 2} hex digits starting with 02 or 03"
         for name, key in config.people.items()
         if not _KEY.fullmatch(key)
     ]
     if len(set(config.people.values())) < len(config.people):
-        faults.append(
+        errors.append(
             "people: two names have the same key, which would let one person approve their "
             "own model"
         )
     if len({bool(config.account), bool(config.keystore), bool(config.password_file)}) > 1:
-        faults.append("account, keystore and password_file must be set together")
+        errors.append("account, keystore and password_file must be set together")
     if config.account and not _ACCOUNT.fullmatch(config.account):
-        faults.append("account: must be 40 hex digits")
+        errors.append("account: must be 40 hex digits")
     if not 1 <= config.notice_from <= 100:
-        faults.append(f"notice_from: must be a percentage from 1 to 100, not {config.notice_from}")
+        errors.append(f"notice_from: must be a percentage from 1 to 100, not {config.notice_from}")
     if not 50 <= config.screening_threshold <= 100:
-        faults.append(
+        errors.append(
             f"screening_threshold: must be from 50 to 100, not {config.screening_threshold}"
         )
-    faults += _monitoring_errors(config.monitoring)
-    return faults + address_errors("listen", config.listen)
+    errors += _find_monitoring_errors(config.monitoring)
+    return errors + find_address_errors("listen", config.listen)
 
 
-def _monitoring_errors(banks: tuple[MonitoredBank, ...]) -> list[str]:
+def _find_monitoring_errors(banks: tuple[MonitoredBank, ...]) -> list[str]:
     errors = []
-    for at, each in enumerate(banks):
-        where = f"monitoring[{at}]"
-        if any(other.bank == each.bank for other in banks[:at]):
-            errors.append(f"{where}: bank {each.bank} is listed twice")
+    for index, monitored in enumerate(banks):
+        context = f"monitoring[{index}]"
+        if any(other.bank == monitored.bank for other in banks[:index]):
+            errors.append(f"{context}: bank {monitored.bank} is listed twice")
         errors += [
-            f"{where}.officers: the key of {name!r} must be {KEY_BYTES * 2} hex digits starting "
+            f"{context}.officers: the key of {name!r} must be {KEY_BYTES * 2} hex digits starting "
             "with 02 or 03"
-            for name, key in each.officers.items()
+            for name, key in monitored.officers.items()
             if not _KEY.fullmatch(key)
         ]
-        if len(set(each.officers.values())) < max(2, len(each.officers)):
+        if len(set(monitored.officers.values())) < max(2, len(monitored.officers)):
             errors.append(
-                f"{where}.officers: list at least two officers, each with a different key, "
+                f"{context}.officers: list at least two officers, each with a different key, "
                 "because authors cannot activate their own rules"
             )
     return errors

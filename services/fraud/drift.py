@@ -28,7 +28,7 @@ it.
 """
 ANOMALOUS_PER_MILLE_MAX: Final = 50
 """Score drift threshold: five times the expected share of anomalous payments."""
-INDEX_MAX: Final = 100
+STABILITY_INDEX_MAX: Final = 100
 """Feature drift threshold for the population stability index, in hundredths. The usual value of 25
 is meant for comparing whole months; a sample this small would reach it on every payday.
 """
@@ -49,7 +49,7 @@ MONITORED_FEATURES: Final = {
 """The features monitored for drift, with their display names. Features that grow with account age
 or depend on the day of the month are excluded, because they would always drift.
 """
-_PARTS: Final = (20, 40, 60, 80, 95)
+_BIN_PERCENTILES: Final = (20, 40, 60, 80, 95)
 """Percentiles that divide a feature's values into bins."""
 _SHARE_MIN: Final = 0.002
 """Substitute for the share of an empty bin, to avoid taking the logarithm of zero."""
@@ -68,50 +68,58 @@ class FeatureHistogram(Struct, frozen=True, array_like=True):
 FeatureDistributions = dict[str, FeatureHistogram]
 
 
-def feature_distributions(rows: Sequence[Features]) -> FeatureDistributions:
+def compute_feature_distributions(rows: Sequence[Features]) -> FeatureDistributions:
     """Return a histogram of each monitored feature. `rows` must not be empty."""
-    found = {}
-    for name, values in _columns(rows).items():
+    histograms = {}
+    for name, values in _feature_columns(rows).items():
         ranked = np.sort(values)
-        edges = tuple(sorted({int(ranked[len(ranked) * part // 100]) for part in _PARTS}))
-        found[name] = FeatureHistogram(edges, _counted(values, edges))
-    return found
+        edges = tuple(
+            sorted(
+                {int(ranked[len(ranked) * percentile // 100]) for percentile in _BIN_PERCENTILES}
+            )
+        )
+        histograms[name] = FeatureHistogram(edges, _count_bins(values, edges))
+    return histograms
 
 
-def drifted(spread: FeatureDistributions, rows: Sequence[Features]) -> tuple[DriftedFeature, ...]:
+def find_drifted_features(
+    baseline: FeatureDistributions, rows: Sequence[Features]
+) -> tuple[DriftedFeature, ...]:
     """Return the features whose distribution in recent payments has drifted from that in the
     training data, largest drift first.
     """
-    if not spread or len(rows) < DRIFT_SAMPLE_MIN:
+    if not baseline or len(rows) < DRIFT_SAMPLE_MIN:
         return ()
-    columns = _columns(rows)
-    found = [
+    columns = _feature_columns(rows)
+    features = [
         DriftedFeature(
-            name, MONITORED_FEATURES[name], _index(then.counts, _counted(columns[name], then.edges))
+            name,
+            MONITORED_FEATURES[name],
+            _stability_index(histogram.counts, _count_bins(columns[name], histogram.edges)),
         )
-        for name, then in spread.items()
+        for name, histogram in baseline.items()
         if name in columns
     ]
-    return tuple(sorted((each for each in found if each.index > INDEX_MAX), key=lambda each: -each.index))  # fmt: skip
+    return tuple(sorted((feature for feature in features if feature.index > STABILITY_INDEX_MAX), key=lambda feature: -feature.index))  # fmt: skip
 
 
 class AnomalyRate:
     """Tracks the share of recent payments that a model scores as anomalous."""
 
     def __init__(self) -> None:
-        self._last: deque[bool] = deque(maxlen=DRIFT_SAMPLE_SIZE)
+        self._recent: deque[bool] = deque(maxlen=DRIFT_SAMPLE_SIZE)
 
     def __len__(self) -> int:
-        return len(self._last)
+        return len(self._recent)
 
-    def see(self, score: int) -> None:
+    def record_score(self, score: int) -> None:
         """Record the score of one payment."""
-        self._last.append(score >= ANOMALOUS_SCORE)
+        self._recent.append(score >= ANOMALOUS_SCORE)
 
     @property
     def per_mille(self) -> int:
         """Anomalous payments per thousand. About 10 is normal; 0 while the sample is too small."""
-        return sum(self._last) * 1_000 // len(self) if len(self) >= DRIFT_SAMPLE_MIN else 0
+        return sum(self._recent) * 1_000 // len(self) if len(self) >= DRIFT_SAMPLE_MIN else 0
 
     @property
     def is_drift(self) -> bool:
@@ -122,17 +130,24 @@ class AnomalyRate:
 _Column = np.ndarray[tuple[int], np.dtype[np.int64]]
 
 
-def _columns(rows: Sequence[Features]) -> dict[str, _Column]:
+def _feature_columns(rows: Sequence[Features]) -> dict[str, _Column]:
     table = np.array([astuple(row) for row in rows], dtype=np.int64)
     return {name: table[:, NAMES.index(name)] for name in MONITORED_FEATURES}
 
 
-def _counted(values: _Column, edges: tuple[int, ...]) -> tuple[int, ...]:
-    parts = np.searchsorted(edges, values)
-    return tuple(int(each) for each in np.bincount(parts, minlength=len(edges) + 1))
+def _count_bins(values: _Column, edges: tuple[int, ...]) -> tuple[int, ...]:
+    bin_indexes = np.searchsorted(edges, values)
+    return tuple(int(count) for count in np.bincount(bin_indexes, minlength=len(edges) + 1))
 
 
-def _index(then: tuple[int, ...], now: tuple[int, ...]) -> int:
+def _stability_index(baseline: tuple[int, ...], current: tuple[int, ...]) -> int:
     """Return the population stability index of two histograms, in hundredths."""
-    old, new = (np.maximum(np.array(each) / sum(each), _SHARE_MIN) for each in (then, now))
-    return round(100 * float(np.sum((new - old) * np.log(new / old))))
+    baseline_shares, current_shares = (
+        np.maximum(np.array(counts) / sum(counts), _SHARE_MIN) for counts in (baseline, current)
+    )
+    return round(
+        100
+        * float(
+            np.sum((current_shares - baseline_shares) * np.log(current_shares / baseline_shares))
+        )
+    )

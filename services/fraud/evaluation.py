@@ -1,12 +1,12 @@
 """Measures how well a ranking of payments detects fraud, and defines the baseline rankings: rules
 only, and amount only.
 
-Officers can review about 0.5 % of all payments (`ALERTS`). Precision is the share of these
+Officers can review about 0.5 % of all payments (`ALERT_FRACTION`). Precision is the share of these
 top-ranked payments that are fraudulent, and recall is the share of all fraud that they include.
 Each bank has its own alert budget (`services.fraud.evaluation_views`).
 
-The rule baseline uses rules that are common in the industry (`RULES`). Every ranking breaks ties by
-the larger amount, and then pseudo-randomly.
+The rule baseline uses rules that are common in the industry (`BASELINE_RULES`). Every ranking
+breaks ties by the larger amount, and then pseudo-randomly.
 """
 
 from collections import defaultdict
@@ -17,11 +17,11 @@ from zlib import crc32
 
 from msgspec import Struct
 
-from tallystick.services.fraud.evaluation_views import View, supervisor
+from tallystick.services.fraud.evaluation_views import View, supervisor_view
 from tallystick.services.fraud.features import Features
 from tallystick.services.fraud.training_examples import Example
 
-ALERTS: Final = 0.005
+ALERT_FRACTION: Final = 0.005
 """The fraction of all payments that officers review."""
 
 
@@ -38,10 +38,17 @@ class RankingMetrics(Struct, frozen=True):
     recall: int
 
 
-def ranking_metrics(payments: int, fraud: int, alerts: int, found: int) -> RankingMetrics:
+def compute_ranking_metrics(
+    payments: int, fraud: int, alerts: int, true_positives: int
+) -> RankingMetrics:
     """Compute precision and recall from these counts."""
     return RankingMetrics(
-        payments, fraud, alerts, found, percent(found, alerts), percent(found, fraud)
+        payments,
+        fraud,
+        alerts,
+        true_positives,
+        percent(true_positives, alerts),
+        percent(true_positives, fraud),
     )
 
 
@@ -57,41 +64,49 @@ RankKey = tuple[int, int, int]
 """A payment's sort key: its ranking value, its amount, and a pseudo-random tie-breaker."""
 
 
-def rank_keys(examples: Sequence[Example], rank: Rank) -> list[RankKey]:
+def compute_rank_keys(examples: Sequence[Example], rank: Rank) -> list[RankKey]:
     """Return the sort key of each payment. Payments with higher keys are reviewed first."""
-    said = rank([each.features for each in examples])
+    values = rank([example.features for example in examples])
     return [
-        (odd, each.features.amount_of_limit, crc32(b"%d%b" % (each.time_ms, each.payer)))
-        for odd, each in zip(said, examples, strict=True)
+        (
+            anomaly,
+            example.features.amount_of_limit,
+            crc32(b"%d%b" % (example.time_ms, example.payer)),
+        )
+        for anomaly, example in zip(values, examples, strict=True)
     ]
 
 
-def alerts_among(marks: Sequence[RankKey], banks: Iterable[int]) -> list[int]:
+def select_alerts(keys: Sequence[RankKey], banks: Iterable[int]) -> list[int]:
     """Return the indexes of the payments that raise alerts: each bank's highest-ranked payments,
     and at least one per bank.
     """
-    places: defaultdict[int, list[int]] = defaultdict(list)
-    for at, bank in enumerate(banks):
-        places[bank].append(at)
+    indexes_by_bank: defaultdict[int, list[int]] = defaultdict(list)
+    for index, bank in enumerate(banks):
+        indexes_by_bank[bank].append(index)
     return [
-        at
-        for own in places.values()
-        for at in nlargest(max(1, round(len(own) * ALERTS)), own, key=marks.__getitem__)
+        index
+        for indexes in indexes_by_bank.values()
+        for index in nlargest(
+            max(1, round(len(indexes) * ALERT_FRACTION)), indexes, key=keys.__getitem__
+        )
     ]
 
 
 def evaluate_ranking(
-    examples: Sequence[Example], rank: Rank, view: View = supervisor
+    examples: Sequence[Example], rank: Rank, view: View = supervisor_view
 ) -> RankingMetrics:
     """Return the precision and recall of a ranking on these examples."""
-    alerts = alerts_among(rank_keys(examples, rank), (view(each.payer) for each in examples))
-    fraud = sum(each.is_fraud for each in examples)
-    return ranking_metrics(
-        len(examples), fraud, len(alerts), sum(examples[at].is_fraud for at in alerts)
+    alerts = select_alerts(
+        compute_rank_keys(examples, rank), (view(example.payer) for example in examples)
+    )
+    fraud = sum(example.is_fraud for example in examples)
+    return compute_ranking_metrics(
+        len(examples), fraud, len(alerts), sum(examples[index].is_fraud for index in alerts)
     )
 
 
-RULES: Final[tuple[Callable[[Features], bool], ...]] = (
+BASELINE_RULES: Final[tuple[Callable[[Features], bool], ...]] = (
     lambda seen: 0 < seen.sent_usual * 5 <= seen.sent_day * 100 and seen.sent_day >= 8,
     lambda seen: seen.new_payees_hour >= 4 and seen.sent_usual < 300,
     lambda seen: seen.just_below_day >= 3,
@@ -107,12 +122,12 @@ shops and employers rarely trigger them.
 """
 
 
-def by_rules(rows: Sequence[Features]) -> list[int]:
+def rank_by_rules(rows: Sequence[Features]) -> list[int]:
     """Rank payments by the number of baseline rules that they trigger."""
-    return [sum(rule(row) for rule in RULES) for row in rows]
+    return [sum(rule(row) for rule in BASELINE_RULES) for row in rows]
 
 
-def by_amount(rows: Sequence[Features]) -> list[int]:
+def rank_by_amount(rows: Sequence[Features]) -> list[int]:
     """Rank payments by amount relative to the payer's limit. If this trivial baseline performs
     well, the synthetic data gives fraud away by amount alone.
     """

@@ -20,36 +20,36 @@ View = Callable[[bytes], int]
 """Maps an account to the number of the party that sees its payments."""
 
 
-def supervisor(_: bytes) -> int:
+def supervisor_view(_: bytes) -> int:
     """Map every account to the same viewer, which models a supervisor who sees all banks'
     payments.
     """
     return 0
 
 
-def own_bank(account: bytes) -> int:
+def bank_view(account: bytes) -> int:
     """Assign a synthetic account to a bank by hashing its id."""
     return crc32(account) % BANKS
 
 
-VIEWS: Final[dict[str, View]] = {"supervisor": supervisor, "one bank of four": own_bank}
+VIEWS: Final[dict[str, View]] = {"supervisor": supervisor_view, "one bank of four": bank_view}
 
 
-def examples_seen(
-    days: Iterable[LabelledPayment], view: View, is_wanted: Callable[[LabelledPayment], bool]
+def iter_visible_examples(
+    payments: Iterable[LabelledPayment], view: View, is_selected: Callable[[LabelledPayment], bool]
 ) -> Iterator[Example]:
     """Yield a labelled example for each selected payment. Its features use only the history that
     the evaluating party (the supervisor or the payer's bank) can see.
 
-    Payments that `is_wanted` does not select only add to the history.
+    Payments that `is_selected` does not select only add to the history.
     """
-    memories: defaultdict[int, PaymentHistory] = defaultdict(PaymentHistory)
-    for each in days:
-        payment = each.payment
-        ours, theirs = view(payment.payer), view(payment.payee)
-        if payment.went.is_new and is_wanted(each):
-            features = memories[ours].features(payment)
-            yield Example(payment.time_ms, payment.payer, features, each.pattern)
-        memories[ours].take(payment)
-        if theirs != ours:
-            memories[theirs].take(payment)
+    histories: defaultdict[int, PaymentHistory] = defaultdict(PaymentHistory)
+    for labelled in payments:
+        payment = labelled.payment
+        payer_view, payee_view = view(payment.payer), view(payment.payee)
+        if payment.went.is_new and is_selected(labelled):
+            features = histories[payer_view].compute_features(payment)
+            yield Example(payment.time_ms, payment.payer, features, labelled.pattern)
+        histories[payer_view].record_payment(payment)
+        if payee_view != payer_view:
+            histories[payee_view].record_payment(payment)

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.money import decimals_of, parse_amount
+from tallystick.network.wire.money import asset_decimals, parse_amount
 from tallystick.services.fraud.payment_record import NO_THRESHOLD, CustomerKind, ObservedPayment
-from tallystick.wallet.tabular.amount_parser import decimal_sign, plain_amount
+from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, normalize_amount
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +25,7 @@ class FeatureSettings:
 
     def exponent(self, asset: str) -> int:
         """Return an asset's number of decimal places."""
-        return self.exponents.get(asset, decimals_of(asset))
+        return self.exponents.get(asset, asset_decimals(asset))
 
     def apply(self, payment: ObservedPayment) -> ObservedPayment:
         """Return the payment with its threshold and kinds. Values that it already has are kept."""
@@ -35,27 +35,33 @@ class FeatureSettings:
             payment,
             threshold_minor=payment.threshold_minor
             or self.thresholds.get(payment.asset, NO_THRESHOLD),
-            payer_kind=self._kind(payment.payer, payment.payer_kind),
-            payee_kind=self._kind(payment.payee, payment.payee_kind),
+            payer_kind=self._resolve_kind(payment.payer, payment.payer_kind),
+            payee_kind=self._resolve_kind(payment.payee, payment.payee_kind),
         )
 
-    def _kind(self, account: bytes, given: CustomerKind) -> CustomerKind:
-        return self.kinds.get(account, given) if given is CustomerKind.UNKNOWN else given
+    def _resolve_kind(self, account: bytes, stated_kind: CustomerKind) -> CustomerKind:
+        return (
+            self.kinds.get(account, stated_kind)
+            if stated_kind is CustomerKind.UNKNOWN
+            else stated_kind
+        )
 
 
-def parse_thresholds(written: Mapping[str, str], exponents: Mapping[str, int]) -> dict[str, int]:
+def parse_thresholds(texts: Mapping[str, str], exponents: Mapping[str, int]) -> dict[str, int]:
     """Convert thresholds such as "10,000.00" to minor units.
 
     Raises:
         OperationalError: An amount is invalid or ambiguous.
     """
-    found = {}
-    for name, text in written.items():
+    thresholds = {}
+    for name, text in texts.items():
         asset = name.strip().upper()
-        exponent = exponents.get(asset, decimals_of(asset))
+        exponent = exponents.get(asset, asset_decimals(asset))
         try:
-            plain = plain_amount(text.strip(), asset, exponent, decimal_sign([(0, text.strip())]))
-            found[asset] = parse_amount(plain, exponent)
-        except Refused as refused:
-            raise OperationalError(f"thresholds: {name}: {refused.detail}") from None
-    return found
+            decimal_text = normalize_amount(
+                text.strip(), asset, exponent, infer_decimal_separator([(0, text.strip())])
+            )
+            thresholds[asset] = parse_amount(decimal_text, exponent)
+        except Refused as error:
+            raise OperationalError(f"thresholds: {name}: {error.detail}") from None
+    return thresholds

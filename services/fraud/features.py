@@ -27,8 +27,8 @@ from tallystick.services.fraud.account_profile import (
     WEEK_DAYS,
     AccountActivity,
     Sent,
-    counterparties_since,
-    new_counterparties_since,
+    count_active_counterparties,
+    count_new_counterparties,
     record_counterparty,
 )
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
@@ -168,7 +168,7 @@ NAMES: Final = Features.__struct_fields__
 NAMES_BY_VERSION: Final = {1: NAMES[: NAMES.index("payer_kind")], 2: NAMES}
 
 
-def values_in(features: Features, version: int) -> tuple[int, ...]:
+def feature_values(features: Features, version: int) -> tuple[int, ...]:
     """Return the values of the features that exist in a version, in the order of `NAMES`."""
     return astuple(features)[: len(NAMES_BY_VERSION[version])]
 
@@ -182,22 +182,22 @@ class PaymentHistory:
         self.time_ms = 0
         self.started_ms = 0
         """Time of the first recorded payment, or 0 if there is none."""
-        self._pasts: OrderedDict[bytes, AccountActivity] = OrderedDict()
+        self._activities: OrderedDict[bytes, AccountActivity] = OrderedDict()
         """Histories by account and asset, with the most recently active last."""
         self._expired: OrderedDict[bytes, int] = OrderedDict()
         """Time of the last payment of each evicted history, from which dormancy is measured."""
         self.version = VERSION
         """The latest feature version that this history can compute correctly."""
 
-    def require(self, version: int) -> None:
+    def require_version(self, version: int) -> None:
         """Raise `HistoryOutdated` unless this history can compute the features of `version`."""
         if self.version < version:
             raise HistoryOutdated
 
     def __len__(self) -> int:
-        return len(self._pasts)
+        return len(self._activities)
 
-    def features(self, payment: ObservedPayment) -> Features:
+    def compute_features(self, payment: ObservedPayment) -> Features:
         """Compute a payment's features from the history recorded so far. The payment does not have
         to be ordered yet.
         """
@@ -207,9 +207,9 @@ class PaymentHistory:
             now=payment.time_ms,
             before=self.time_ms,
         )
-        return self.features_after(self, payment)
+        return self.compute_features_with(self, payment)
 
-    def take(self, payment: ObservedPayment) -> None:
+    def record_payment(self, payment: ObservedPayment) -> None:
         """Add a payment to the history. Payments must be added exactly once, in ledger order."""
         invariant(
             payment.position > self.position
@@ -220,66 +220,70 @@ class PaymentHistory:
         )
         self.position, self.time_ms = payment.position, payment.time_ms
         self.started_ms = self.started_ms or payment.time_ms
-        payer = self._touched(payment.payer, payment)
+        payer = self._touch_account(payment.payer, payment)
         if payment.went.is_new:
             _record_attempt(payment, payer)
         if payment.went.moves_money:  # otherwise the payee may not even exist
-            _record_transfer(payment, payer, self._touched(payment.payee, payment))
-        self._forget()
+            _record_transfer(payment, payer, self._touch_account(payment.payee, payment))
+        self._evict_histories()
 
     def activity(self, account: bytes, payment: ObservedPayment) -> AccountActivity | None:
         """Return an account's history in the payment's asset, or None if it has none or it has
         expired. The caller must not modify it.
         """
-        found = self._pasts.get(_key(account, payment))
+        activity = self._activities.get(_activity_key(account, payment))
         return (
-            None if found is None or payment.time_ms - found.last_ms > HISTORY_EXPIRY_MS else found
+            None
+            if activity is None or payment.time_ms - activity.last_ms > HISTORY_EXPIRY_MS
+            else activity
         )
 
-    def part(self, payment: ObservedPayment) -> "PaymentHistory":
+    def copy_payer_history(self, payment: ObservedPayment) -> "PaymentHistory":
         """Return an independent copy of the payer's history, to which payments that are not on the
         ledger yet can be added.
         """
-        found = PaymentHistory()
-        found.position, found.time_ms = self.position, self.time_ms
-        found.started_ms = self.started_ms
-        past = self.activity(payment.payer, payment)
-        if past is not None:
-            found._pasts[_key(payment.payer, payment)] = past.copy()
-        elif (last_ms := self._last_ms(payment.payer, payment)) is not None:
-            found._expired[_key(payment.payer, payment)] = last_ms
-        return found
+        history = PaymentHistory()
+        history.position, history.time_ms = self.position, self.time_ms
+        history.started_ms = self.started_ms
+        activity = self.activity(payment.payer, payment)
+        if activity is not None:
+            history._activities[_activity_key(payment.payer, payment)] = activity.copy()
+        elif (last_ms := self._last_activity_ms(payment.payer, payment)) is not None:
+            history._expired[_activity_key(payment.payer, payment)] = last_ms
+        return history
 
-    def features_after(self, part: "PaymentHistory", payment: ObservedPayment) -> Features:
+    def compute_features_with(
+        self, payer_history: "PaymentHistory", payment: ObservedPayment
+    ) -> Features:
         """Compute a payment's features from a separate copy of the payer's history and this
         object's history of the payee.
 
-        The copy comes from the method `part`.
+        The copy comes from the method `payer_history`.
         """
-        return _compare(
+        return _compute_features(
             payment,
-            part.activity(payment.payer, payment),
+            payer_history.activity(payment.payer, payment),
             self.activity(payment.payee, payment),
-            part._idle_ms(payment.payer, payment),
+            payer_history._idle_ms(payment.payer, payment),
             self._idle_ms(payment.payee, payment),
         )
 
-    def forget_payee(self, payment: ObservedPayment) -> None:
+    def remove_payee(self, payment: ObservedPayment) -> None:
         """Remove the history of a payment's payee. This keeps a temporary copy of one payer's
         history from collecting other accounts.
         """
         if payment.payee != payment.payer:
-            self._pasts.pop(_key(payment.payee, payment), None)
+            self._activities.pop(_activity_key(payment.payee, payment), None)
 
     def dump(self) -> bytes:
         """Serialize the payment history, so that it can be loaded after a restart."""
-        pasts, expired = dict(self._pasts), dict(self._expired)
+        activities, expired = dict(self._activities), dict(self._expired)
         return _ENCODER.encode(
-            _Dump(self.version, self.position, self.time_ms, pasts, expired, self.started_ms)
+            _Dump(self.version, self.position, self.time_ms, activities, expired, self.started_ms)
         )
 
     @classmethod
-    def restored(cls, dumped: bytes) -> "PaymentHistory":
+    def from_dump(cls, data: bytes) -> "PaymentHistory":
         """Load a payment history that `dump` serialized.
 
         Raises:
@@ -287,7 +291,7 @@ class PaymentHistory:
                 then reread the ledger.
         """
         try:
-            dump = _DECODER.decode(dumped)
+            dump = _DECODER.decode(data)
         except msgspec.DecodeError as error:
             raise OperationalError(f"cannot decode the saved payment history ({error})") from None
         if dump.version not in NAMES_BY_VERSION:
@@ -295,55 +299,57 @@ class PaymentHistory:
                 f"the saved payment history has feature version {dump.version}, but this "
                 f"release uses version {VERSION}"
             )
-        memory = cls()
-        memory.position, memory.time_ms = dump.position, dump.time_ms
-        memory.started_ms = dump.started_ms
-        memory._pasts = OrderedDict(dump.pasts)
-        memory._expired, memory.version = OrderedDict(dump.expired), dump.version
-        return memory
+        history = cls()
+        history.position, history.time_ms = dump.position, dump.time_ms
+        history.started_ms = dump.started_ms
+        history._activities = OrderedDict(dump.pasts)
+        history._expired, history.version = OrderedDict(dump.expired), dump.version
+        return history
 
-    def _last_ms(self, account: bytes, payment: ObservedPayment) -> int | None:
-        key = _key(account, payment)
-        past = self._pasts.get(key)
-        return self._expired.get(key) if past is None else past.last_ms
+    def _last_activity_ms(self, account: bytes, payment: ObservedPayment) -> int | None:
+        key = _activity_key(account, payment)
+        activity = self._activities.get(key)
+        return self._expired.get(key) if activity is None else activity.last_ms
 
     def _idle_ms(self, account: bytes, payment: ObservedPayment) -> int:
         """Return the length of the account's idle period that ends now or, if it is longer, of the
         one recorded in the last week.
         """
-        last_ms = self._last_ms(account, payment)
+        last_ms = self._last_activity_ms(account, payment)
         idle_ms = 0 if last_ms is None else payment.time_ms - last_ms
-        past = self._pasts.get(_key(account, payment))
-        if past is not None and past.woke_ms > payment.time_ms - WEEK_MS:
-            return max(idle_ms, past.idle_ms)
+        activity = self._activities.get(_activity_key(account, payment))
+        if activity is not None and activity.woke_ms > payment.time_ms - WEEK_MS:
+            return max(idle_ms, activity.idle_ms)
         return idle_ms
 
-    def _touched(self, account: bytes, payment: ObservedPayment) -> AccountActivity:
-        past = self.activity(account, payment) or AccountActivity(payment.time_ms, payment.time_ms)
-        last_ms = self._last_ms(account, payment)
+    def _touch_account(self, account: bytes, payment: ObservedPayment) -> AccountActivity:
+        activity = self.activity(account, payment) or AccountActivity(
+            payment.time_ms, payment.time_ms
+        )
+        last_ms = self._last_activity_ms(account, payment)
         idle_ms = 0 if last_ms is None else payment.time_ms - last_ms
-        if idle_ms > past.idle_ms or past.woke_ms <= payment.time_ms - WEEK_MS:
-            past.idle_ms, past.woke_ms = idle_ms, payment.time_ms
-        past.last_ms = payment.time_ms
-        key = _key(account, payment)
+        if idle_ms > activity.idle_ms or activity.woke_ms <= payment.time_ms - WEEK_MS:
+            activity.idle_ms, activity.woke_ms = idle_ms, payment.time_ms
+        activity.last_ms = payment.time_ms
+        key = _activity_key(account, payment)
         self._expired.pop(key, None)
-        self._pasts[key] = past
-        self._pasts.move_to_end(key)
-        return past
+        self._activities[key] = activity
+        self._activities.move_to_end(key)
+        return activity
 
-    def _forget(self) -> None:
+    def _evict_histories(self) -> None:
         """Evict histories that have expired or that exceed `HISTORIES_MAX`."""
         while True:
-            key = next(iter(self._pasts))
-            is_old = self.time_ms - self._pasts[key].last_ms > HISTORY_EXPIRY_MS
-            if not is_old and len(self._pasts) <= HISTORIES_MAX:
+            key = next(iter(self._activities))
+            is_expired = self.time_ms - self._activities[key].last_ms > HISTORY_EXPIRY_MS
+            if not is_expired and len(self._activities) <= HISTORIES_MAX:
                 return
-            self._expired[key] = self._pasts.pop(key).last_ms
+            self._expired[key] = self._activities.pop(key).last_ms
             if len(self._expired) > HISTORIES_MAX:
                 self._expired.popitem(last=False)
 
 
-def _key(account: bytes, payment: ObservedPayment) -> bytes:
+def _activity_key(account: bytes, payment: ObservedPayment) -> bytes:
     return account + payment.asset.encode()
 
 
@@ -368,7 +374,7 @@ def _record_attempt(payment: ObservedPayment, payer: AccountActivity) -> None:
     """Record a payment attempt in the payer's history, whatever its outcome. The payee becomes
     known only if the payment was not rejected.
     """
-    hour, day = payer.buckets_at(payment.time_ms)
+    hour, day = payer.get_buckets(payment.time_ms)
     is_refused = payment.went is PaymentResult.REFUSED
     is_new = (
         payment.payee not in payer.payees
@@ -380,125 +386,140 @@ def _record_attempt(payment: ObservedPayment, payer: AccountActivity) -> None:
         bucket.refused += is_refused
         bucket.new_payees += is_new
     payer.last_sent_ms = payment.time_ms
-    payer.remember_sent(
-        Sent(payment.time_ms, payment.amount_minor, is_new, _is_just_below(payment))
-    )
+    payer.record_sent(Sent(payment.time_ms, payment.amount_minor, is_new, _is_just_below(payment)))
 
 
 def _record_transfer(
     payment: ObservedPayment, payer: AccountActivity, payee: AccountActivity
 ) -> None:
-    for bucket in payer.buckets_at(payment.time_ms):
+    for bucket in payer.get_buckets(payment.time_ms):
         bucket.moved += 1
         bucket.out_minor = min(bucket.out_minor + payment.amount_minor, SUM_MAX)
         bucket.greatest_minor = max(bucket.greatest_minor, payment.amount_minor)
-    for bucket in payee.buckets_at(payment.time_ms):
+    for bucket in payee.get_buckets(payment.time_ms):
         bucket.in_minor = min(bucket.in_minor + payment.amount_minor, SUM_MAX)
-    payer.remember_paid(payment.payee, payment.time_ms, payment.amount_minor)
-    payee.remember_received(payment.time_ms, payment.amount_minor)
+    payer.record_paid(payment.payee, payment.time_ms, payment.amount_minor)
+    payee.record_received(payment.time_ms, payment.amount_minor)
     payee.last_got_ms = payment.time_ms
     record_counterparty(payee.payers, payment.payer, payment.time_ms)
 
 
-_NONE: Final = AccountActivity(0, 0)
+_EMPTY_ACTIVITY: Final = AccountActivity(0, 0)
 """Empty history for accounts that have never been seen. Must not be modified."""
 
 
-def _compare(
+def _compute_features(
     payment: ObservedPayment,
     payer: AccountActivity | None,
     payee: AccountActivity | None,
     payer_idle_ms: int,
     payee_idle_ms: int,
 ) -> Features:
-    now, amount = payment.time_ms, payment.amount_minor
-    own, theirs = payer or _NONE, payee or _NONE
-    day, month = own.day_before(now), own.month_before(now)
-    their_day = theirs.day_before(now)
-    last_day = [each for each in own.sent if each.time_ms > now - DAY_MS]
-    last_hour = [each for each in last_day if each.time_ms > now - HOUR_MS]
-    pair = own.payees.get(payment.payee)
-    back = own.payers.get(payment.payee)
-    known_days = min(DAYS - 1, _days(own.first_ms, now)) if payer else 0
+    now_ms, amount = payment.time_ms, payment.amount_minor
+    payer_activity, payee_activity = payer or _EMPTY_ACTIVITY, payee or _EMPTY_ACTIVITY
+    day, month = (
+        payer_activity.last_day_totals(now_ms),
+        payer_activity.baseline_month_totals(now_ms),
+    )
+    payee_day = payee_activity.last_day_totals(now_ms)
+    last_day = [sent for sent in payer_activity.sent if sent.time_ms > now_ms - DAY_MS]
+    last_hour = [sent for sent in last_day if sent.time_ms > now_ms - HOUR_MS]
+    pair = payer_activity.payees.get(payment.payee)
+    reverse_pair = payer_activity.payers.get(payment.payee)
+    known_days = min(DAYS - 1, _days_between(payer_activity.first_ms, now_ms)) if payer else 0
     return Features(
         sent_hour=len(last_hour),
         sent_day=day.sent,
         sent_usual=month.sent * 100 // known_days if known_days else 0,
         refused_day=day.refused,
-        payees_day=counterparties_since(own.payees, now - DAY_MS),
-        new_payees_hour=sum(each.is_new_payee for each in last_hour),
-        new_payees_day=new_counterparties_since(own.payees, now - DAY_MS, own.first_ms),
+        payees_day=count_active_counterparties(payer_activity.payees, now_ms - DAY_MS),
+        new_payees_hour=sum(sent.is_new_payee for sent in last_hour),
+        new_payees_day=count_new_counterparties(
+            payer_activity.payees, now_ms - DAY_MS, payer_activity.first_ms
+        ),
         new_payees_month=month.new_payees,
-        payee_known_days=UNKNOWN if pair is None else _days(pair[0], now),
-        amount_of_usual=_percent(amount * month.moved, month.out_minor),
-        amount_of_greatest=_percent(amount, month.greatest_minor),
-        amount_of_limit=_percent(amount, payment.limit_minor),
-        just_below_day=sum(each.is_just_below for each in last_day) + _is_just_below(payment),
-        same_amount_day=sum(each.amount_minor == amount for each in last_day),
-        passed_on=_percent(day.out_minor + amount, day.in_minor),
-        minutes_since_got=(now - own.last_got_ms) // 60_000 if own.last_got_ms else UNKNOWN,
-        payers_day=counterparties_since(own.payers, now - DAY_MS),
-        payer_days=_days(own.first_ms, now) if payer else UNKNOWN,
-        silent_days=_days(own.last_sent_ms, now) if own.last_sent_ms else UNKNOWN,
-        payee_payers_day=counterparties_since(theirs.payers, now - DAY_MS),
-        payee_new_payers_day=new_counterparties_since(theirs.payers, now - DAY_MS, theirs.first_ms),
-        payee_payees_day=counterparties_since(theirs.payees, now - DAY_MS),
-        payee_passed_on=_percent(their_day.out_minor, their_day.in_minor),
-        payee_days=_days(theirs.first_ms, now) if payee else UNKNOWN,
-        comes_back=int(back is not None and back[1] > now - DAY_MS),
+        payee_known_days=UNKNOWN if pair is None else _days_between(pair[0], now_ms),
+        amount_of_usual=_capped_percent(amount * month.moved, month.out_minor),
+        amount_of_greatest=_capped_percent(amount, month.greatest_minor),
+        amount_of_limit=_capped_percent(amount, payment.limit_minor),
+        just_below_day=sum(sent.is_just_below for sent in last_day) + _is_just_below(payment),
+        same_amount_day=sum(sent.amount_minor == amount for sent in last_day),
+        passed_on=_capped_percent(day.out_minor + amount, day.in_minor),
+        minutes_since_got=(now_ms - payer_activity.last_got_ms) // 60_000
+        if payer_activity.last_got_ms
+        else UNKNOWN,
+        payers_day=count_active_counterparties(payer_activity.payers, now_ms - DAY_MS),
+        payer_days=_days_between(payer_activity.first_ms, now_ms) if payer else UNKNOWN,
+        silent_days=_days_between(payer_activity.last_sent_ms, now_ms)
+        if payer_activity.last_sent_ms
+        else UNKNOWN,
+        payee_payers_day=count_active_counterparties(payee_activity.payers, now_ms - DAY_MS),
+        payee_new_payers_day=count_new_counterparties(
+            payee_activity.payers, now_ms - DAY_MS, payee_activity.first_ms
+        ),
+        payee_payees_day=count_active_counterparties(payee_activity.payees, now_ms - DAY_MS),
+        payee_passed_on=_capped_percent(payee_day.out_minor, payee_day.in_minor),
+        payee_days=_days_between(payee_activity.first_ms, now_ms) if payee else UNKNOWN,
+        comes_back=int(reverse_pair is not None and reverse_pair[1] > now_ms - DAY_MS),
         payer_kind=int(payment.payer_kind),
         payee_kind=int(payment.payee_kind),
-        out_day_of_threshold=_percent(day.out_minor + amount, payment.threshold_minor),
-        in_day_of_threshold=_percent(day.in_minor, payment.threshold_minor),
-        payee_in_day_of_threshold=_percent(their_day.in_minor + amount, payment.threshold_minor),
-        pair_age_hours=0 if pair is None else (now - pair[0]) // HOUR_MS,
+        out_day_of_threshold=_capped_percent(day.out_minor + amount, payment.threshold_minor),
+        in_day_of_threshold=_capped_percent(day.in_minor, payment.threshold_minor),
+        payee_in_day_of_threshold=_capped_percent(
+            payee_day.in_minor + amount, payment.threshold_minor
+        ),
+        pair_age_hours=0 if pair is None else (now_ms - pair[0]) // HOUR_MS,
         dormant_days=payer_idle_ms // DAY_MS,
         payee_dormant_days=payee_idle_ms // DAY_MS,
-        **_compare_weeks(payment, own, theirs, month.out_minor),
+        **_compute_weekly_features(payment, payer_activity, payee_activity, month.out_minor),
     )
 
 
-def _compare_weeks(
+def _compute_weekly_features(
     payment: ObservedPayment, payer: AccountActivity, payee: AccountActivity, month_out_minor: int
 ) -> dict[str, int]:
     """Return the features that look back a week or a month, by name.
 
     `month_out_minor` is the payer's outflow in the 30 days before today.
     """
-    now, amount, threshold = payment.time_ms, payment.amount_minor, payment.threshold_minor
-    week, their_week = payer.week_until(now), payee.week_until(now)
-    pair_week = payer.paid_to(payment.payee, now, WEEK_DAYS)
-    pair_month = payer.paid_to(payment.payee, now, DAYS)
+    now_ms, amount, threshold = payment.time_ms, payment.amount_minor, payment.threshold_minor
+    week, payee_week = payer.last_week_totals(now_ms), payee.last_week_totals(now_ms)
+    pair_week = payer.totals_paid_to(payment.payee, now_ms, WEEK_DAYS)
+    pair_month = payer.totals_paid_to(payment.payee, now_ms, DAYS)
     pair_minor = pair_month.sum_minor + amount
-    today = payer.days.get(now // DAY_MS)
+    today = payer.days.get(now_ms // DAY_MS)
     out_minor = month_out_minor + (today.out_minor if today else 0) + amount
-    near = range(-(-threshold * NEAR_THRESHOLD_PERCENT // 100), threshold)
-    sent_near = [each.time_ms for each in payer.sent if each.amount_minor in near]
-    got_near = [time_ms for time_ms, minor in payee.received if minor in near]
-    is_near, week_ago = amount in near, now - WEEK_MS
+    near_range = range(-(-threshold * NEAR_THRESHOLD_PERCENT // 100), threshold)
+    sent_near = [sent.time_ms for sent in payer.sent if sent.amount_minor in near_range]
+    received_near = [time_ms for time_ms, minor in payee.received if minor in near_range]
+    is_near, week_ago = amount in near_range, now_ms - WEEK_MS
     return {
-        "amount_of_threshold": _percent(amount, threshold),
-        "near_threshold_day": sum(each > now - DAY_MS for each in sent_near) + is_near,
-        "near_threshold_week": sum(each > week_ago for each in sent_near) + is_near,
-        "payee_near_threshold_week": sum(each > week_ago for each in got_near) + is_near,
-        "out_week_of_threshold": _percent(week.out_minor + amount, threshold),
-        "in_week_of_threshold": _percent(week.in_minor, threshold),
-        "payee_in_week_of_threshold": _percent(their_week.in_minor + amount, threshold),
+        "amount_of_threshold": _capped_percent(amount, threshold),
+        "near_threshold_day": sum(time_ms > now_ms - DAY_MS for time_ms in sent_near) + is_near,
+        "near_threshold_week": sum(time_ms > week_ago for time_ms in sent_near) + is_near,
+        "payee_near_threshold_week": sum(time_ms > week_ago for time_ms in received_near) + is_near,
+        "out_week_of_threshold": _capped_percent(week.out_minor + amount, threshold),
+        "in_week_of_threshold": _capped_percent(week.in_minor, threshold),
+        "payee_in_week_of_threshold": _capped_percent(payee_week.in_minor + amount, threshold),
         "pair_payments_week": pair_week.payments,
         "pair_payments_month": pair_month.payments,
-        "pair_week_of_threshold": _percent(pair_week.sum_minor + amount, threshold),
-        "pair_month_of_threshold": _percent(pair_minor, threshold),
-        "pair_share_month": _percent(pair_minor, out_minor),
-        "amount_of_pair_greatest": _percent(amount, pair_month.greatest_minor),
-        "pair_returned_month": _percent(
-            payee.paid_to(payment.payer, now, DAYS).sum_minor, pair_minor
+        "pair_week_of_threshold": _capped_percent(pair_week.sum_minor + amount, threshold),
+        "pair_month_of_threshold": _capped_percent(pair_minor, threshold),
+        "pair_share_month": _capped_percent(pair_minor, out_minor),
+        "amount_of_pair_greatest": _capped_percent(amount, pair_month.greatest_minor),
+        "pair_returned_month": _capped_percent(
+            payee.totals_paid_to(payment.payer, now_ms, DAYS).sum_minor, pair_minor
         ),
-        "passed_on_week": _percent(week.out_minor + amount, week.in_minor),
-        "amount_of_last_received": _percent(amount, payer.received[-1][1] if payer.received else 0),
-        "new_payers_week": new_counterparties_since(payer.payers, week_ago, payer.first_ms),
-        "payee_new_payers_week": new_counterparties_since(payee.payers, week_ago, payee.first_ms),
-        "payee_payers_month": counterparties_since(payee.payers, now - (DAYS - 1) * DAY_MS),
-        "payee_passed_on_week": _percent(their_week.out_minor, their_week.in_minor),
+        "passed_on_week": _capped_percent(week.out_minor + amount, week.in_minor),
+        "amount_of_last_received": _capped_percent(
+            amount, payer.received[-1][1] if payer.received else 0
+        ),
+        "new_payers_week": count_new_counterparties(payer.payers, week_ago, payer.first_ms),
+        "payee_new_payers_week": count_new_counterparties(payee.payers, week_ago, payee.first_ms),
+        "payee_payers_month": count_active_counterparties(
+            payee.payers, now_ms - (DAYS - 1) * DAY_MS
+        ),
+        "payee_passed_on_week": _capped_percent(payee_week.out_minor, payee_week.in_minor),
     }
 
 
@@ -508,9 +529,9 @@ def _is_just_below(payment: ObservedPayment) -> bool:
     return amount <= limit and amount * 100 >= limit * JUST_BELOW_PERCENT
 
 
-def _percent(part: int, whole: int) -> int:
-    return min(part * 100 // whole, PERCENT_MAX) if whole > 0 else UNKNOWN
+def _capped_percent(part: int, total: int) -> int:
+    return min(part * 100 // total, PERCENT_MAX) if total > 0 else UNKNOWN
 
 
-def _days(since_ms: int, now_ms: int) -> int:
+def _days_between(since_ms: int, now_ms: int) -> int:
     return (now_ms - since_ms) // DAY_MS

@@ -16,7 +16,7 @@ class FraudServiceStatus(Collector):
 
     waits: str = ""
     """Why reading or writing is currently blocked, or empty if it is not."""
-    is_level: bool = False
+    is_caught_up: bool = False
     """Whether the service has caught up with the books database at least once. Until then it has no
     baseline for normal behaviour.
     """
@@ -34,34 +34,37 @@ class FraudServiceStatus(Collector):
     """Number of banks whose latest decision on monitoring rules could not be applied."""
 
     @property
-    def missing(self) -> list[str]:
+    def not_ready_reasons(self) -> list[str]:
         """The reasons why the service is not ready."""
         return [
-            each
-            for each in ("" if self.is_level else "still catching up with the ledger", self.waits)
-            if each
+            reason
+            for reason in (
+                "" if self.is_caught_up else "still catching up with the ledger",
+                self.waits,
+            )
+            if reason
         ]
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics for a Prometheus scrape."""
-        now = self.health or Health(0, "", False, 0, 0, False)
-        for name, value, says in (
-            ("ready", not self.missing, "1 while the service is following the books database and scoring payments."),
+        health = self.health or Health(0, "", False, 0, 0, False)
+        for name, value, description in (
+            ("ready", not self.not_ready_reasons, "1 while the service is following the books database and scoring payments."),
             ("height", self.height, "Height up to which all payments have been processed."),
             ("lag_seconds", self.lag_ms / 1_000, "Lag behind the latest block in the books database."),
-            ("odd_ratio", now.odd_per_mille / 1_000, "Fraction of recent payments that score 50 % or more; 0.01 is normal."),
-            ("shadow_odd_ratio", now.shadow_odd_per_mille / 1_000, "Fraction of recent payments that the shadow model scores at 50 % or more."),
-            ("score_drift", now.is_score_drift, "1 while the share of anomalous payments is far above normal."),
-            ("feature_drift", len(now.drifted), "Number of features whose distribution has drifted from the training data."),
+            ("odd_ratio", health.odd_per_mille / 1_000, "Fraction of recent payments that score 50 % or more; 0.01 is normal."),
+            ("shadow_odd_ratio", health.shadow_odd_per_mille / 1_000, "Fraction of recent payments that the shadow model scores at 50 % or more."),
+            ("score_drift", health.is_score_drift, "1 while the share of anomalous payments is far above normal."),
+            ("feature_drift", len(health.drifted), "Number of features whose distribution has drifted from the training data."),
             ("models_fault", bool(self.models_fault), "1 while a model or a model decision fails verification."),
             ("rule_errors", self.rule_errors, "Number of banks whose monitoring rules or their approval log fail verification."),
         ):  # fmt: skip
-            yield GaugeMetricFamily(f"tallystick_fraud_{name}", says, float(value))
-        for name, value, says in (
+            yield GaugeMetricFamily(f"tallystick_fraud_{name}", description, float(value))
+        for name, value, description in (
             ("payments", self.payments, "Payments processed."),
             ("noticed", self.noticed, "Payments with a high score."),
             ("answered", self.answered, "Scores signed before the payment was ordered."),
             ("rule_alerts", self.rule_alerts, "Alerts raised by monitoring rules."),
         ):
-            yield CounterMetricFamily(f"tallystick_fraud_{name}", says, value)
+            yield CounterMetricFamily(f"tallystick_fraud_{name}", description, value)
         yield from self.screening.collect()

@@ -13,7 +13,12 @@ import numpy as np
 from msgspec import Struct
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.evaluation import ALERTS, RankingMetrics, percent, ranking_metrics
+from tallystick.services.fraud.evaluation import (
+    ALERT_FRACTION,
+    RankingMetrics,
+    compute_ranking_metrics,
+    percent,
+)
 from tallystick.services.fraud.features import Features, PaymentHistory
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.payment_record import LabelledPayment
@@ -52,57 +57,72 @@ def evaluate_history(
     model: TrainedTrees,
     payments: Iterable[LabelledPayment],
     since_ms: int = 0,
-    alert_share: float = ALERTS,
+    alert_share: float = ALERT_FRACTION,
 ) -> HistoryEvaluation:
     """Evaluate a model on the payments from `since_ms` on. Earlier ones only build up history.
 
     Raises:
         OperationalError: There are no payments from `since_ms` on.
     """
-    raws, amounts, labels = array("q"), array("q"), array("q")
-    numbers, scored_from = {"": 0}, dict.fromkeys(SCORES_SHOWN, 0)
-    compared = _with_features(payments, since_ms)
-    while batch := list(islice(compared, _BATCH_SIZE)):
-        for (each, _), raw in zip(batch, model.raw_scores([row for _, row in batch]), strict=True):
-            is_listed = each.pattern in numbers or len(numbers) <= PATTERNS_MAX
-            number = numbers.setdefault(each.pattern if is_listed else "other", len(numbers))
-            raws.append(raw)
-            amounts.append(each.payment.amount_minor)
-            labels.append(number if each.is_labelled else _UNLABELLED)
+    raw_scores, amounts, labels = array("q"), array("q"), array("q")
+    pattern_ids, scored_from = {"": 0}, dict.fromkeys(SCORES_SHOWN, 0)
+    featured = _pair_with_features(payments, since_ms)
+    while batch := list(islice(featured, _BATCH_SIZE)):
+        for (labelled, _), raw_score in zip(
+            batch, model.raw_scores([row for _, row in batch]), strict=True
+        ):
+            is_listed = labelled.pattern in pattern_ids or len(pattern_ids) <= PATTERNS_MAX
+            pattern_id = pattern_ids.setdefault(
+                labelled.pattern if is_listed else "other", len(pattern_ids)
+            )
+            raw_scores.append(raw_score)
+            amounts.append(labelled.payment.amount_minor)
+            labels.append(pattern_id if labelled.is_labelled else _UNLABELLED)
             for score in SCORES_SHOWN:
-                scored_from[score] += model.scale.score(raw) >= score * 100
-    if not raws:
+                scored_from[score] += model.scale.score(raw_score) >= score * 100
+    if not raw_scores:
         raise OperationalError("the history file has no payments from the time in --since on")
     is_known = np.asarray(labels) != _UNLABELLED
-    known, sizes = np.asarray(labels)[is_known], np.asarray(amounts)[is_known]
-    unlabelled, fraud = len(raws) - len(known), int(np.count_nonzero(known))
-    if not fraud:
-        return HistoryEvaluation(len(raws), unlabelled, scored_from, None, None, ())
-    alerts = max(1, round(len(known) * alert_share))
-    by_model = known[np.lexsort((sizes, np.asarray(raws)[is_known]))[-alerts:]]
-    by_amount = known[np.argsort(sizes, kind="stable")[-alerts:]]
+    known_labels, known_amounts = np.asarray(labels)[is_known], np.asarray(amounts)[is_known]
+    unlabelled, fraud_count = (
+        len(raw_scores) - len(known_labels),
+        int(np.count_nonzero(known_labels)),
+    )
+    if not fraud_count:
+        return HistoryEvaluation(len(raw_scores), unlabelled, scored_from, None, None, ())
+    alert_count = max(1, round(len(known_labels) * alert_share))
+    by_model = known_labels[
+        np.lexsort((known_amounts, np.asarray(raw_scores)[is_known]))[-alert_count:]
+    ]
+    by_amount = known_labels[np.argsort(known_amounts, kind="stable")[-alert_count:]]
     return HistoryEvaluation(
-        len(raws),
+        len(raw_scores),
         unlabelled,
         scored_from,
-        ranking_metrics(len(known), fraud, alerts, int(np.count_nonzero(by_model))),
-        ranking_metrics(len(known), fraud, alerts, int(np.count_nonzero(by_amount))),
+        compute_ranking_metrics(
+            len(known_labels), fraud_count, alert_count, int(np.count_nonzero(by_model))
+        ),
+        compute_ranking_metrics(
+            len(known_labels), fraud_count, alert_count, int(np.count_nonzero(by_amount))
+        ),
         tuple(
-            PatternRecall(name, int(np.sum(known == number)), int(np.sum(by_model == number)))
-            for name, number in sorted(numbers.items())
+            PatternRecall(
+                name, int(np.sum(known_labels == pattern_id)), int(np.sum(by_model == pattern_id))
+            )
+            for name, pattern_id in sorted(pattern_ids.items())
             if name
         ),
     )
 
 
-def _with_features(
+def _pair_with_features(
     payments: Iterable[LabelledPayment], since_ms: int
 ) -> Iterator[tuple[LabelledPayment, Features]]:
-    memory = PaymentHistory()
-    for each in payments:
-        if each.payment.time_ms >= since_ms:
-            yield each, memory.features(each.payment)
-        memory.take(each.payment)
+    history = PaymentHistory()
+    for labelled in payments:
+        if labelled.payment.time_ms >= since_ms:
+            yield labelled, history.compute_features(labelled.payment)
+        history.record_payment(labelled.payment)
 
 
 def format_history_evaluation(result: HistoryEvaluation) -> str:
@@ -116,12 +136,14 @@ def format_history_evaluation(result: HistoryEvaluation) -> str:
     lines += ["", f"Fraudulent payments: {result.model.fraud:,}. Alerts: {result.model.alerts:,}."]
     lines += ["", "| ranked by | fraud found | precision | recall |", "|---|---|---|---|"]
     lines += [
-        f"| {name} | {each.found:,} | {each.precision} % | {each.recall} % |"
-        for name, each in (("the model", result.model), ("the amount", result.amount))
+        f"| {name} | {metrics.found:,} | {metrics.precision} % | {metrics.recall} % |"
+        for name, metrics in (("the model", result.model), ("the amount", result.amount))
     ]
     lines += ["", "| pattern | payments | found by the model | recall |", "|---|---|---|---|"]
-    for each in result.patterns:
-        name = "".join(filter(str.isprintable, each.pattern)).replace("|", "\\|")
-        recall = percent(each.found, each.payments)
-        lines.append(f"| {name} | {each.payments:,} | {each.found:,} | {recall} % |")
+    for pattern_recall in result.patterns:
+        name = "".join(filter(str.isprintable, pattern_recall.pattern)).replace("|", "\\|")
+        recall = percent(pattern_recall.found, pattern_recall.payments)
+        lines.append(
+            f"| {name} | {pattern_recall.payments:,} | {pattern_recall.found:,} | {recall} % |"
+        )
     return "\n".join(lines)

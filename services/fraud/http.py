@@ -12,53 +12,56 @@ from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 
 REQUEST_BYTES_MAX: Final = 2**20
-_QUESTION: Final = msgspec.msgpack.Decoder(Question)
+_REQUEST_DECODER: Final = msgspec.msgpack.Decoder(Question)
 
 
 class FraudHttpServer(HealthServer):
     """The fraud service's HTTP server."""
 
     def __init__(
-        self, progress: FraudServiceStatus, answers: ScoreRequestHandler | None, listen: str
+        self, status: FraudServiceStatus, score_handler: ScoreRequestHandler | None, listen: str
     ) -> None:
         """Create the fraud service's HTTP server.
 
-        `answers` handles scoring requests. It is None if the service has no signing key.
+        `score_handler` handles scoring requests. It is None if the service has no signing key.
         """
-        super().__init__(listen, progress, REQUEST_BYTES_MAX)
-        self._progress, self._answers = progress, answers
+        super().__init__(listen, status, REQUEST_BYTES_MAX)
+        self._status, self._score_handler = status, score_handler
 
-    def readiness(self) -> tuple[list[str], dict[str, object]]:
+    def check_readiness(self) -> tuple[list[str], dict[str, object]]:
         """Return the reasons why the service is not ready, if any, and the block height that it has
         processed.
         """
-        return self._progress.missing, {"height": self._progress.height}
+        return self._status.not_ready_reasons, {"height": self._status.height}
 
     def app(self) -> web.Application:
         """Return the aiohttp application, with the scoring route added."""
         app = super().app()
-        app.router.add_post(PATH, self._asked)
+        app.router.add_post(PATH, self._handle_score_request)
         return app
 
-    async def _asked(self, request: web.Request) -> web.Response:
+    async def _handle_score_request(self, request: web.Request) -> web.Response:
         """Handle a node's msgpack-encoded request to score payments, and respond with signed
         scores. Some payments may be left unscored.
         """
-        if self._answers is None or not self._progress.is_level:
-            why = (
+        if self._score_handler is None or not self._status.is_caught_up:
+            reason = (
                 "still catching up with the ledger"
-                if self._answers
+                if self._score_handler
                 else "no signing account and key are configured in fraud.toml"
             )
-            return web.json_response({"error": why}, status=503)
+            return web.json_response({"error": reason}, status=503)
         try:
-            asked = _QUESTION.decode(await request.read())
-            said = await self._answers.scores(
-                asked.payments, asked.now_ms, asked.assess, asked.required
+            score_request = _REQUEST_DECODER.decode(await request.read())
+            scores = await self._score_handler.scores(
+                score_request.payments,
+                score_request.now_ms,
+                score_request.assess,
+                score_request.required,
             )
         except (msgspec.DecodeError, Refused) as error:
             return web.json_response({"error": str(error)}, status=400)
         except OperationalError as error:
             return web.json_response({"error": str(error)}, status=503)
-        self._progress.answered += len(said)
-        return web.Response(body=msgspec.msgpack.encode(said), content_type="application/msgpack")
+        self._status.answered += len(scores)
+        return web.Response(body=msgspec.msgpack.encode(scores), content_type="application/msgpack")

@@ -15,17 +15,17 @@ from msgspec.structs import replace
 from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Cause, Status
-from tallystick.services.books.queries.reserved_funds import is_review_case
+from tallystick.services.books.queries.reserved_funds import review_case_condition
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.store.fraud_dispositions import has_fraud_tables, verdicts
+from tallystick.services.books.store.fraud_dispositions import has_fraud_tables, list_dispositions
 from tallystick.services.books.store.fraud_tables import NOTICES, SUPERVISOR
 from tallystick.services.fraud.account_profile import DAY_MS
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
-from tallystick.services.fraud.payment_source import all_payments
+from tallystick.services.fraud.payment_source import iter_payment_batches
 from tallystick.services.fraud.training_examples import Example
 
-JUDGED: Final = "fraud, as a person has said"
+CONFIRMED_FRAUD_PATTERN: Final = "fraud, as a person has said"
 EXAMPLES_MAX: Final = 1_000_000
 """Maximum number of unreviewed payments used; the newest are kept. Reviewed payments are used
 regardless of age.
@@ -43,70 +43,84 @@ class AlertLabels:
     unknown: frozenset[int]
 
 
-def read_alert_labels(look: ReadSnapshot) -> AlertLabels:
+def read_alert_labels(snapshot: ReadSnapshot) -> AlertLabels:
     """Return the labels that officers have assigned to payments.
 
     The supervisor's disposition overrides the bank's. If there is no disposition, a flagged payment
     that was denied is labelled fraud, and one that was released is labelled legitimate.
     """
-    if not has_fraud_tables(look.connection):
+    if not has_fraud_tables(snapshot.connection):
         return AlertLabels({}, frozenset())
-    notices, waits, ends = NOTICES.c, look.tables.waits.c, look.tables.payments.c
-    run = look.connection.execute
-    high = {row.position: row.bank for row in run(select(notices.position, notices.bank).where(notices.is_high))}  # fmt: skip
-    decided = select(waits.position, ends.cause).join(look.tables.payments, ends.position == waits.ended).where(is_review_case(look))  # fmt: skip
-    words = {
-        row.position: (high[row.position], row.cause == Cause.DENIED)
-        for row in run(decided.where((ends.cause == int(Cause.DENIED)) | (ends.status == int(Status.SETTLED))))
-        if row.position in high
+    notices, waits, payments = NOTICES.c, snapshot.tables.waits.c, snapshot.tables.payments.c
+    execute = snapshot.connection.execute
+    high_alert_banks = {row.position: row.bank for row in execute(select(notices.position, notices.bank).where(notices.is_high))}  # fmt: skip
+    reviews_query = select(waits.position, payments.cause).join(snapshot.tables.payments, payments.position == waits.ended).where(review_case_condition(snapshot))  # fmt: skip
+    dispositions = {
+        row.position: (high_alert_banks[row.position], row.cause == Cause.DENIED)
+        for row in execute(reviews_query.where((payments.cause == int(Cause.DENIED)) | (payments.status == int(Status.SETTLED))))
+        if row.position in high_alert_banks
     }  # fmt: skip
-    for each in reversed(verdicts(look.connection)):
-        words[each.position] = each.house, each.is_fraud
-    counted = _limit_per_bank(words)
-    return AlertLabels(counted, frozenset((high.keys() | words.keys()) - counted.keys()))
+    for verdict in reversed(list_dispositions(snapshot.connection)):
+        dispositions[verdict.position] = verdict.house, verdict.is_fraud
+    labels = _limit_per_bank(dispositions)
+    return AlertLabels(
+        labels, frozenset((high_alert_banks.keys() | dispositions.keys()) - labels.keys())
+    )
 
 
-def _limit_per_bank(words: dict[int, tuple[int, bool]]) -> dict[int, bool]:
+def _limit_per_bank(dispositions: dict[int, tuple[int, bool]]) -> dict[int, bool]:
     """Limit how many fraud labels each bank contributes, so that no single bank can dominate the
     training data.
 
     A bank keeps its newest labels, up to the combined count of all other sources or
     `BANK_QUOTA_MIN`, whichever is larger. All of the supervisor's labels are kept.
     """
-    given, taken, found = Counter(house for house, _ in words.values()), Counter[int](), {}
-    for position in sorted(words, reverse=True):
-        house, is_fraud = words[position]
-        taken[house] += 1
-        if house == SUPERVISOR or taken[house] <= max(BANK_QUOTA_MIN, len(words) - given[house]):
-            found[position] = is_fraud
-    return found
+    total_by_bank, used_by_bank, labels = (
+        Counter(bank for bank, _ in dispositions.values()),
+        Counter[int](),
+        {},
+    )
+    for position in sorted(dispositions, reverse=True):
+        bank, is_fraud = dispositions[position]
+        used_by_bank[bank] += 1
+        if bank == SUPERVISOR or used_by_bank[bank] <= max(
+            BANK_QUOTA_MIN, len(dispositions) - total_by_bank[bank]
+        ):
+            labels[position] = is_fraud
+    return labels
 
 
-async def examples_in(books: Books, settings: FeatureSettings | None = None) -> list[Example]:
+async def load_ledger_examples(
+    books: Books, settings: FeatureSettings | None = None
+) -> list[Example]:
     """Return training examples for the payments on the ledger, in chronological order."""
-    known, memory = await books.ask(read_alert_labels), PaymentHistory()
-    judged: list[Example] = []
-    others: deque[Example] = deque(maxlen=EXAMPLES_MAX)
-    doubtful: set[tuple[bytes, int]] = set()
-    async for payments in all_payments(books, _BATCH_SIZE, settings):
-        for each in payments:
-            if each.went.is_new:
-                is_fraud = known.is_fraud.get(each.position)
-                example = Example(each.time_ms, each.payer, memory.features(each), JUDGED if is_fraud else "", is_fraud is not None)  # fmt: skip
-                (judged if example.is_judged else others).append(example)
-                if is_fraud is not None or each.position in known.unknown:
-                    doubtful.add((each.payer, each.time_ms // DAY_MS))
-            memory.take(each)
-    ordinary = (each for each in others if (each.payer, each.time_ms // DAY_MS) not in doubtful)
-    return sorted((*judged, *ordinary), key=lambda each: each.time_ms)
+    labels, history = await books.ask(read_alert_labels), PaymentHistory()
+    reviewed: list[Example] = []
+    unreviewed: deque[Example] = deque(maxlen=EXAMPLES_MAX)
+    suspect_payer_days: set[tuple[bytes, int]] = set()
+    async for payments in iter_payment_batches(books, _BATCH_SIZE, settings):
+        for payment in payments:
+            if payment.went.is_new:
+                is_fraud = labels.is_fraud.get(payment.position)
+                example = Example(payment.time_ms, payment.payer, history.compute_features(payment), CONFIRMED_FRAUD_PATTERN if is_fraud else "", is_fraud is not None)  # fmt: skip
+                (reviewed if example.is_judged else unreviewed).append(example)
+                if is_fraud is not None or payment.position in labels.unknown:
+                    suspect_payer_days.add((payment.payer, payment.time_ms // DAY_MS))
+            history.record_payment(payment)
+    legitimate = (
+        example
+        for example in unreviewed
+        if (example.payer, example.time_ms // DAY_MS) not in suspect_payer_days
+    )
+    return sorted((*reviewed, *legitimate), key=lambda example: example.time_ms)
 
 
-def interleave_examples(practised: Sequence[Example], ledger: Sequence[Example]) -> list[Example]:
+def interleave_examples(synthetic: Sequence[Example], ledger: Sequence[Example]) -> list[Example]:
     """Spread the real training examples evenly over the time span of the synthetic ones. The last
     quarter, which training holds out, then contains a quarter of each set.
     """
-    moved = (
-        replace(each, time_ms=practised[at * len(practised) // len(ledger)].time_ms)
-        for at, each in enumerate(ledger)
+    retimed = (
+        replace(example, time_ms=synthetic[index * len(synthetic) // len(ledger)].time_ms)
+        for index, example in enumerate(ledger)
     )
-    return sorted((*practised, *moved), key=lambda each: each.time_ms)
+    return sorted((*synthetic, *retimed), key=lambda example: example.time_ms)

@@ -24,9 +24,9 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.keys import low_s, verify_spend
+from tallystick.network.wire.keys import normalize_low_s, verify_spend
 
-FILE: Final = "decisions.jsonl"
+LOG_FILE: Final = "decisions.jsonl"
 BYTES_MAX: Final = 4 * 2**20
 """Maximum size of the decision log, enough for about 10,000 decisions."""
 _TAG: Final = Tag(b"tallystick/fraud-model-decision")
@@ -51,7 +51,7 @@ class LogPolicy(Struct, frozen=True):
 MODEL_LOG: Final = LogPolicy()
 
 
-class Key(Protocol):
+class SigningKey(Protocol):
     """A key that can sign decisions, such as a `wallet.keys.signers.LocalSigner`."""
 
     key: bytes
@@ -76,8 +76,8 @@ class Decision(Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def digest(self) -> TxDigest:
         """The digest that the signature covers."""
-        said = (self.what, self.model, self.by, self.before)
-        return TxDigest(_TAG.hash(msgspec.msgpack.encode(said)))
+        signed_fields = (self.what, self.model, self.by, self.before)
+        return TxDigest(_TAG.hash(msgspec.msgpack.encode(signed_fields)))
 
 
 class ApprovalState(Struct, frozen=True):
@@ -93,7 +93,7 @@ class ApprovalState(Struct, frozen=True):
     """Hash of the last line of the log."""
 
     @property
-    def running(self) -> str | None:
+    def active(self) -> str | None:
         """The name of the approved model that is in use. None if no model is approved, in which
         case the unsupervised online model scores payments.
         """
@@ -101,18 +101,21 @@ class ApprovalState(Struct, frozen=True):
 
 
 def read_approval_state(
-    models: Path, people: Mapping[str, bytes], trusted: str = "", policy: LogPolicy = MODEL_LOG
+    log_dir: Path,
+    signer_keys: Mapping[str, bytes],
+    trusted_until: str = "",
+    policy: LogPolicy = MODEL_LOG,
 ) -> ApprovalState:
     """Verify the decision log and return the current approval state.
 
-    `trusted` is the hash of a line up to which signatures are not re-verified, so that staff can
-    leave and keys can be rotated. That hash commits to all earlier lines.
+    `trusted_until` is the hash of a line up to which signatures are not re-verified, so that staff
+    can leave and keys can be rotated. That hash commits to all earlier lines.
 
     Raises:
         OperationalError: A line has an invalid signature or breaks the approval rules. The message
             identifies the first such line.
     """
-    return DecisionLogReader(models, people, trusted, policy).now()
+    return DecisionLogReader(log_dir, signer_keys, trusted_until, policy).now()
 
 
 class DecisionLogReader:
@@ -120,15 +123,15 @@ class DecisionLogReader:
 
     def __init__(
         self,
-        models: Path,
-        people: Mapping[str, bytes],
-        trusted: str = "",
+        log_dir: Path,
+        signer_keys: Mapping[str, bytes],
+        trusted_until: str = "",
         policy: LogPolicy = MODEL_LOG,
     ) -> None:
-        self._models, self._people, self._trusted = models, people, trusted
+        self._log_dir, self._signer_keys, self._trusted_until = log_dir, signer_keys, trusted_until
         self._policy = policy
-        self._read: Sequence[bytes] = ()
-        self._now = ApprovalState()
+        self._verified_lines: Sequence[bytes] = ()
+        self._state = ApprovalState()
 
     def now(self) -> ApprovalState:
         """Read any new entries in the decision log, and return the current approval state of the
@@ -138,69 +141,73 @@ class DecisionLogReader:
             OperationalError: The log is invalid, as in `read_approval_state`, or a previously read
                 decision has changed or disappeared.
         """
-        lines, known = _lines(self._models / FILE), len(self._read)
-        if list(lines[:known]) != list(self._read):
+        lines, verified_count = _read_log_lines(self._log_dir / LOG_FILE), len(self._verified_lines)
+        if list(lines[:verified_count]) != list(self._verified_lines):
             raise OperationalError(
-                f"{self._models / FILE}: a recorded decision to approve or roll back a "
+                f"{self._log_dir / LOG_FILE}: a recorded decision to approve or roll back a "
                 f"{self._policy.noun} was modified or removed"
             )
-        hashes, now = [sha256(line).hexdigest() for line in lines[known:]], self._now
-        if self._trusted and not known and self._trusted not in hashes:
+        hashes, state = [sha256(line).hexdigest() for line in lines[verified_count:]], self._state
+        if self._trusted_until and not verified_count and self._trusted_until not in hashes:
             raise OperationalError(
                 "trusted_until in fraud.toml does not match any decision in the "
-                f"{self._policy.noun} approval log {self._models / FILE}: the value is mistyped, "
+                f"{self._policy.noun} approval log {self._log_dir / LOG_FILE}: the value is mistyped, "
                 "or decisions were removed from the log"
             )
-        first_checked = hashes.index(self._trusted) + 1 if self._trusted in hashes else 0
-        for at, line in enumerate(lines[known:]):
-            where = f"{self._models / FILE}, line {known + at + 1}"
-            decision = self._decision(line, now.last, at >= first_checked, where)
-            now = _apply_decision(now, decision, hashes[at], self._policy)
-        self._read, self._now = lines, now
-        return now
+        first_checked = (
+            hashes.index(self._trusted_until) + 1 if self._trusted_until in hashes else 0
+        )
+        for index, line in enumerate(lines[verified_count:]):
+            location = f"{self._log_dir / LOG_FILE}, line {verified_count + index + 1}"
+            decision = self._parse_and_verify(line, state.last, index >= first_checked, location)
+            state = _apply_decision(state, decision, hashes[index], self._policy)
+        self._verified_lines, self._state = lines, state
+        return state
 
-    def _decision(self, line: bytes, before: str, is_checked: bool, where: str) -> Decision:
+    def _parse_and_verify(
+        self, line: bytes, previous_hash: str, check_signature: bool, location: str
+    ) -> Decision:
         try:
             decision = msgspec.json.decode(line, type=Decision)
             signature = bytes.fromhex(decision.signature)
         except (msgspec.DecodeError, ValueError) as error:
-            raise OperationalError(f"{where}: {error}") from None
-        key = self._people.get(decision.by)
-        is_signed = not is_checked or (
+            raise OperationalError(f"{location}: {error}") from None
+        key = self._signer_keys.get(decision.by)
+        is_signed = not check_signature or (
             key is not None and verify_spend(key, decision.digest, signature)
         )
-        fault = f"{where}: no valid signature by {decision.by!r} for this position in the log"
-        if decision.before != before:
-            raise OperationalError(fault)
+        message = f"{location}: no valid signature by {decision.by!r} for this position in the log"
+        if decision.before != previous_hash:
+            raise OperationalError(message)
         if not is_signed:
-            why = (
+            reason = (
                 "does not list that name" if key is None else "lists a different key for that name"
             )
             table = self._policy.signers
             raise OperationalError(
-                f"{fault}, or {table} in fraud.toml {why}. Restart the service after editing "
+                f"{message}, or {table} in fraud.toml {reason}. Restart the service after editing "
                 f"{table}. If a person has left or changed their key, set trusted_until"
             )
         return decision
 
 
-def check_signer(people: Mapping[str, bytes], name: str, signer: Key) -> None:
+def check_signer(signer_keys: Mapping[str, bytes], name: str, signer: SigningKey) -> None:
     """Raise `OperationalError` unless `signer` has the key that fraud.toml lists for `name`."""
-    if people.get(name) != signer.key:
-        known = ", ".join(sorted(people)) or "nobody"
+    if signer_keys.get(name) != signer.key:
+        listed_names = ", ".join(sorted(signer_keys)) or "nobody"
         raise OperationalError(
-            f"the signing key is not the key of {name!r}; names listed in fraud.toml: {known}"
+            f"the signing key is not the key of {name!r}; names listed in fraud.toml: {listed_names}"
         )
 
 
-def decide(
-    models: Path,
-    people: Mapping[str, bytes],
+def record_decision(
+    log_dir: Path,
+    signer_keys: Mapping[str, bytes],
     what: DecisionKind,
     model: str,
     by: str,
-    signer: Key,
-    trusted: str = "",
+    signer: SigningKey,
+    trusted_until: str = "",
     policy: LogPolicy = MODEL_LOG,
 ) -> ApprovalState:
     """Sign a decision about a model, such as an approval or a rollback, append it to the decision
@@ -209,43 +216,47 @@ def decide(
     Raises:
         OperationalError: The person named in `by` is not allowed to make this decision.
     """
-    check_signer(people, by, signer)
-    with _exclusive_lock(models):
-        before = read_approval_state(models, people, trusted, policy)
+    check_signer(signer_keys, by, signer)
+    with _exclusive_lock(log_dir):
+        old_state = read_approval_state(log_dir, signer_keys, trusted_until, policy)
         if what == "back":
-            model = before.running or ""
-        draft = Decision(what, model, by, before.last)
-        signed = Decision(what, model, by, before.last, low_s(signer.sign(draft.digest)).hex())
+            model = old_state.active or ""
+        draft = Decision(what, model, by, old_state.last)
+        signed = Decision(
+            what, model, by, old_state.last, normalize_low_s(signer.sign(draft.digest)).hex()
+        )
         line = msgspec.json.encode(signed)
-        after = _apply_decision(before, signed, sha256(line).hexdigest(), policy)
+        new_state = _apply_decision(old_state, signed, sha256(line).hexdigest(), policy)
         # Write atomically: the service may read the file at any time, and a power failure must not
         # truncate it.
-        write_output(models / FILE, b"\n".join((*_lines(models / FILE), line, b"")))
-        return after
+        write_output(
+            log_dir / LOG_FILE, b"\n".join((*_read_log_lines(log_dir / LOG_FILE), line, b""))
+        )
+        return new_state
 
 
 def _apply_decision(
-    now: ApprovalState, said: Decision, line: str, policy: LogPolicy
+    state: ApprovalState, decision: Decision, line_hash: str, policy: LogPolicy
 ) -> ApprovalState:
-    authors, approved, shadow = dict(now.authors), now.approved, now.shadow
-    if said.what == "made":
-        authors.setdefault(said.model, said.by)
-        shadow = shadow if said.model in approved else said.model
-    elif said.what == "approved":
-        author = authors.get(said.model)
+    authors, approved, shadow = dict(state.authors), state.approved, state.shadow
+    if decision.what == "made":
+        authors.setdefault(decision.model, decision.by)
+        shadow = shadow if decision.model in approved else decision.model
+    elif decision.what == "approved":
+        author = authors.get(decision.model)
         if author is None:
             raise OperationalError(
-                f"{policy.noun} {said.model!r} has no signed record of its author"
+                f"{policy.noun} {decision.model!r} has no signed record of its author"
             )
-        if author == said.by:
+        if author == decision.by:
             raise OperationalError(
-                f"{said.by} {policy.authored} this {policy.noun}, so a different person must approve it"
+                f"{decision.by} {policy.authored} this {policy.noun}, so a different person must approve it"
             )
-        if said.model != now.running:
-            approved = (*approved, said.model)
-        shadow = None if shadow == said.model else shadow
+        if decision.model != state.active:
+            approved = (*approved, decision.model)
+        shadow = None if shadow == decision.model else shadow
     else:
-        if not approved or said.model != now.running:
+        if not approved or decision.model != state.active:
             raise OperationalError(
                 f"no {policy.noun} is approved, so there is nothing to roll back"
             )
@@ -255,10 +266,10 @@ def _apply_decision(
                 "a second person approve it"
             )
         approved = approved[:-1]
-    return ApprovalState(authors, approved, shadow, line)
+    return ApprovalState(authors, approved, shadow, line_hash)
 
 
-def _lines(path: Path) -> Sequence[bytes]:
+def _read_log_lines(path: Path) -> Sequence[bytes]:
     try:
         with path.open("rb") as file:
             content = file.read(BYTES_MAX + 1)
@@ -272,9 +283,9 @@ def _lines(path: Path) -> Sequence[bytes]:
 
 
 @contextmanager
-def _exclusive_lock(models: Path) -> Iterator[None]:
+def _exclusive_lock(log_dir: Path) -> Iterator[None]:
     """Hold an exclusive lock on the decision log."""
-    models.mkdir(parents=True, exist_ok=True)
-    with (models / ".lock").open("w") as file:
+    log_dir.mkdir(parents=True, exist_ok=True)
+    with (log_dir / ".lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
         yield

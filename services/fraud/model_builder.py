@@ -12,13 +12,13 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from tallystick.services.fraud.evaluation import Rank, by_amount, by_rules
+from tallystick.services.fraud.evaluation import Rank, rank_by_amount, rank_by_rules
 from tallystick.services.fraud.features import VERSION
 from tallystick.services.fraud.ledger_examples import interleave_examples
 from tallystick.services.fraud.model_card import format_model_card, format_results
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.model_store import save_model
-from tallystick.services.fraud.models.training import train
+from tallystick.services.fraud.models.training import train_model
 from tallystick.services.fraud.scenario_evaluation import (
     AMOUNT,
     MODEL,
@@ -29,19 +29,19 @@ from tallystick.services.fraud.scenario_evaluation import (
 )
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.synthetic.dataset import generate_payments
-from tallystick.services.fraud.synthetic.isolated_cases import EvaluationTown
+from tallystick.services.fraud.synthetic.isolated_cases import EvaluationPopulation
 from tallystick.services.fraud.synthetic.varied_towns import generate_varied_payments
-from tallystick.services.fraud.training_examples import Example, examples_of
+from tallystick.services.fraud.training_examples import Example, build_examples
 
 __all__ = [
     "EVALUATION_SEED",
     "DatasetSize",
     "EvaluationResult",
+    "build_model",
+    "combine_training_data",
     "evaluate_model",
     "format_results",
-    "make_model",
-    "synthetic_examples",
-    "training_data",
+    "generate_synthetic_examples",
 ]
 
 EVALUATION_SEED: Final = 1_000_000
@@ -60,7 +60,7 @@ class DatasetSize(Struct, frozen=True):
     towns: int = 3
 
 
-def synthetic_examples(
+def generate_synthetic_examples(
     size: DatasetSize, seed: int, feature_version: int = VERSION
 ) -> list[Example]:
     """Generate training examples from the payments of simulated customer populations, in
@@ -73,17 +73,17 @@ def synthetic_examples(
             "these random seeds are reserved for evaluation data and cannot be used for training; "
             "choose a lower seed"
         )
-    towns = (
-        generate_payments(seed + town, size.days, size.people)
+    populations = (
+        generate_payments(seed + offset, size.days, size.people)
         if feature_version == 1
-        else generate_varied_payments(seed + town, 2 * size.days, size.people)
-        for town in range(size.towns)
+        else generate_varied_payments(seed + offset, 2 * size.days, size.people)
+        for offset in range(size.towns)
     )
-    found = [example for town in towns for example in examples_of(town)]
-    return sorted(found, key=lambda each: each.time_ms)
+    examples = [example for population in populations for example in build_examples(population)]
+    return sorted(examples, key=lambda example: example.time_ms)
 
 
-def training_data(
+def combine_training_data(
     size: DatasetSize | None,
     seed: int,
     feature_version: int,
@@ -96,27 +96,37 @@ def training_data(
     parts: list[tuple[Sequence[Example], str]] = []
     if size is not None:
         days = size.days * (1 if feature_version == 1 else 2)
-        towns = f"{size.towns} synthetic towns of {size.people} people over {days} days"
+        synthetic_description = (
+            f"{size.towns} synthetic towns of {size.people} people over {days} days"
+        )
         parts.append(
-            (synthetic_examples(size, seed, feature_version), f"{towns}, from seed {seed}")
+            (
+                generate_synthetic_examples(size, seed, feature_version),
+                f"{synthetic_description}, from seed {seed}",
+            )
         )
     if history is not None:
-        fraud = sum(each.is_fraud for each in history)
-        text = f"{len(history)} payments from a history file, {fraud} of them labelled as fraud"
-        parts.append((history, text))
+        fraud_count = sum(example.is_fraud for example in history)
+        description = (
+            f"{len(history)} payments from a history file, {fraud_count} of them labelled as fraud"
+        )
+        parts.append((history, description))
     if ledger is not None:
-        judged = sum(each.is_judged for each in ledger)
+        reviewed_count = sum(example.is_judged for example in ledger)
         parts.append(
-            (ledger, f"{len(ledger)} ledger payments, {judged} of them reviewed by officers")
+            (
+                ledger,
+                f"{len(ledger)} ledger payments, {reviewed_count} of them reviewed by officers",
+            )
         )
     examples = list(parts[0][0])
-    for more, _ in parts[1:]:
-        examples = interleave_examples(examples, more)
-    return examples, ", and ".join(text for _, text in reversed(parts))
+    for extra_examples, _ in parts[1:]:
+        examples = interleave_examples(examples, extra_examples)
+    return examples, ", and ".join(description for _, description in reversed(parts))
 
 
-def make_model(
-    models: Path,
+def build_model(
+    models_dir: Path,
     examples: Sequence[Example],
     source: str,
     size: DatasetSize,
@@ -128,16 +138,20 @@ def make_model(
     Evaluation never uses more than the default data set size, so that model cards remain
     comparable.
     """
-    trained = train(examples, feature_version)
-    usual = DatasetSize()
+    trained = train_model(examples, feature_version)
+    default_size = DatasetSize()
     size = DatasetSize(
-        min(size.days, usual.days), min(size.people, usual.people), min(size.towns, usual.towns)
+        min(size.days, default_size.days),
+        min(size.people, default_size.people),
+        min(size.towns, default_size.towns),
     )
-    lines = _evaluate(
+    results = _evaluate_with_baselines(
         TrainedTrees(trained.text, trained.scale, b""), size, EVALUATION_SEED, with_trees=False
     )
-    figures = msgspec.json.format(msgspec.json.encode(lines))
-    return save_model(models, trained, source, figures, format_model_card(trained, source, lines))
+    results_json = msgspec.json.format(msgspec.json.encode(results))
+    return save_model(
+        models_dir, trained, source, results_json, format_model_card(trained, source, results)
+    )
 
 
 def evaluate_model(
@@ -146,31 +160,37 @@ def evaluate_model(
     """Compare a trained model with baselines that rank payments by fixed rules or by amount. If the
     data set is large enough, also compare it with the unsupervised model (half-space trees).
     """
-    return _evaluate(model, size, seed, with_trees=size.days * size.people >= TREES_DAYS_MIN)
+    return _evaluate_with_baselines(
+        model, size, seed, with_trees=size.days * size.people >= TREES_DAYS_MIN
+    )
 
 
-def _evaluate(
+def _evaluate_with_baselines(
     model: TrainedTrees, size: DatasetSize, seed: int, *, with_trees: bool
 ) -> list[EvaluationResult]:
     """Evaluate a model on simulated customer populations that are derived from the seed and never
     used in training.
     """
 
-    def rankings_in(stage: EvaluationTown) -> dict[str, Rank]:
-        fixed: dict[str, Rank] = {MODEL: model.scores, RULES: by_rules, AMOUNT: by_amount}
-        return fixed | {TREES: trees_of(stage)} if with_trees else fixed
+    def build_rankings(population: EvaluationPopulation) -> dict[str, Rank]:
+        rankings: dict[str, Rank] = {
+            MODEL: model.score_batch,
+            RULES: rank_by_rules,
+            AMOUNT: rank_by_amount,
+        }
+        return rankings | {TREES: train_online_ranker(population)} if with_trees else rankings
 
-    towns = [f"judged {seed}/{number}" for number in range(size.towns)]
-    return evaluate_rankings(towns, size.days, size.people, rankings_in)
+    population_seeds = [f"judged {seed}/{number}" for number in range(size.towns)]
+    return evaluate_rankings(population_seeds, size.days, size.people, build_rankings)
 
 
-def trees_of(stage: EvaluationTown) -> Rank:
+def train_online_ranker(population: EvaluationPopulation) -> Rank:
     """Train the unsupervised model (half-space trees) on the simulated payments before the
     evaluation period, and return a function that scores payments with it.
     """
-    watch = PaymentScorer()
-    for each in stage.life:
-        if each.payment.time_ms < stage.judged_from_ms:
-            watch.take(each.payment)
-    trees = watch.trees[stage.life[0].payment.bank]
+    scorer = PaymentScorer()
+    for labelled in population.legitimate_payments:
+        if labelled.payment.time_ms < population.evaluation_start_ms:
+            scorer.process_payment(labelled.payment)
+    trees = scorer.trees[population.legitimate_payments[0].payment.bank]
     return lambda rows: [trees.score(row) or 0 for row in rows]

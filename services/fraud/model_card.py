@@ -5,7 +5,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
-from tallystick.services.fraud.evaluation import ALERTS, percent
+from tallystick.services.fraud.evaluation import ALERT_FRACTION, percent
 from tallystick.services.fraud.models.training import TrainingResult
 from tallystick.services.fraud.scenario_evaluation import MODEL, EvaluationResult
 
@@ -13,20 +13,24 @@ _Comparisons = dict[tuple[str, str], dict[str, EvaluationResult]]
 """Maps (view, pattern group) to the result of each ranking."""
 
 
-def format_results(lines: Iterable[EvaluationResult]) -> str:
+def format_results(results: Iterable[EvaluationResult]) -> str:
     """Format a model's evaluation results as Markdown: detection rates per payment and per fraud
     incident, and a list of where a baseline beats the model.
     """
-    rivals: _Comparisons = defaultdict(dict)
-    for line in lines:
-        rivals[line.view, line.patterns][line.ranked_by] = line
-    names = list(dict.fromkeys(name for each in rivals.values() for name in each))
-    losses = [f"- {each}" for each in _losses(rivals)]
+    comparisons: _Comparisons = defaultdict(dict)
+    for result in results:
+        comparisons[result.view, result.patterns][result.ranked_by] = result
+    names = list(dict.fromkeys(name for by_ranking in comparisons.values() for name in by_ranking))
+    losses = [f"- {loss}" for loss in _describe_baseline_wins(comparisons)]
     parts = (
         "Precision / recall, by payment:",
-        _table(("view", "patterns", "fraud", "best possible", *names), _by_payments(rivals)),
+        _format_markdown_table(
+            ("view", "patterns", "fraud", "best possible", *names), _build_payment_rows(comparisons)
+        ),
         "Cases with at least one payment among the alerts:",
-        _table(("view", "patterns", "pattern", "cases", *names), _by_cases(rivals)),
+        _format_markdown_table(
+            ("view", "patterns", "pattern", "cases", *names), _build_case_rows(comparisons)
+        ),
         "Where another ranking beats the model (small differences may be due to chance):"
         if losses
         else "No other ranking detects more fraud than the model in any group or pattern.",
@@ -35,53 +39,67 @@ def format_results(lines: Iterable[EvaluationResult]) -> str:
     return "\n\n".join(parts).rstrip()
 
 
-def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    first, *others = (f"| {' | '.join(row)} |" for row in (head, *rows))
-    return "\n".join((first, "|---" * len(head) + "|", *others))
+def _format_markdown_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    header_line, *body_lines = (f"| {' | '.join(row)} |" for row in (header, *rows))
+    return "\n".join((header_line, "|---" * len(header) + "|", *body_lines))
 
 
-def _by_payments(rivals: _Comparisons) -> Iterator[Sequence[str]]:
-    for (view, group), lines in rivals.items():
-        whole = lines[MODEL].figures
-        most = min(whole.fraud, whole.alerts)
-        best = f"{percent(most, whole.alerts)} / {percent(most, whole.fraud)} %"
-        each = (f"{line.figures.precision} / {line.figures.recall} %" for line in lines.values())
-        yield view, group, f"{100 * whole.fraud / whole.payments:.2f} %", best, *each
+def _build_payment_rows(comparisons: _Comparisons) -> Iterator[Sequence[str]]:
+    for (view, group), results in comparisons.items():
+        model_figures = results[MODEL].figures
+        max_detectable = min(model_figures.fraud, model_figures.alerts)
+        best_possible = f"{percent(max_detectable, model_figures.alerts)} / {percent(max_detectable, model_figures.fraud)} %"
+        rate_cells = (
+            f"{result.figures.precision} / {result.figures.recall} %" for result in results.values()
+        )
+        yield (
+            view,
+            group,
+            f"{100 * model_figures.fraud / model_figures.payments:.2f} %",
+            best_possible,
+            *rate_cells,
+        )
 
 
-def _by_cases(rivals: _Comparisons) -> Iterator[Sequence[str]]:
-    for (view, group), lines in rivals.items():
-        for row in zip(*(line.caught for line in lines.values()), strict=True):
-            yield view, group, row[0].pattern, str(row[0].cases), *(str(one.noticed) for one in row)
+def _build_case_rows(comparisons: _Comparisons) -> Iterator[Sequence[str]]:
+    for (view, group), results in comparisons.items():
+        for row in zip(*(result.caught for result in results.values()), strict=True):
+            yield (
+                view,
+                group,
+                row[0].pattern,
+                str(row[0].cases),
+                *(str(counts.noticed) for counts in row),
+            )
 
 
-def _losses(rivals: _Comparisons) -> Iterator[str]:
+def _describe_baseline_wins(comparisons: _Comparisons) -> Iterator[str]:
     """Yield a sentence for each fraud pattern, or group of patterns, in which a baseline detects
     more fraud than the model.
     """
-    for (view, group), lines in rivals.items():
-        model = lines[MODEL]
-        for name, line in lines.items():
-            if line.figures.found > model.figures.found:
+    for (view, group), results in comparisons.items():
+        model = results[MODEL]
+        for name, result in results.items():
+            if result.figures.found > model.figures.found:
                 yield (
-                    f"{view.capitalize()}, patterns {group}: {line.figures.found} fraudulent "
+                    f"{view.capitalize()}, patterns {group}: {result.figures.found} fraudulent "
                     f"payments detected by {name}, {model.figures.found} by the model."
                 )
-        for at, own in enumerate(model.caught):
-            better = [
-                f"{line.caught[at].noticed} by {name}"
-                for name, line in lines.items()
-                if line.caught[at].noticed > own.noticed
+        for index, model_counts in enumerate(model.caught):
+            better_baselines = [
+                f"{result.caught[index].noticed} by {name}"
+                for name, result in results.items()
+                if result.caught[index].noticed > model_counts.noticed
             ]
-            if better:
+            if better_baselines:
                 yield (
-                    f"{view.capitalize()}, {own.pattern}: of {own.cases} cases, {own.noticed} "
-                    f"detected by the model, {' and '.join(better)}."
+                    f"{view.capitalize()}, {model_counts.pattern}: of {model_counts.cases} cases, {model_counts.noticed} "
+                    f"detected by the model, {' and '.join(better_baselines)}."
                 )
 
 
 def format_model_card(
-    trained: TrainingResult, source: str, lines: Sequence[EvaluationResult]
+    trained: TrainingResult, source: str, results: Sequence[EvaluationResult]
 ) -> str:
     """Return the text of the model card, card.md."""
     return f"""\
@@ -94,7 +112,7 @@ version {trained.feature_version} of the features.
 **Training data.** {trained.examples} payments, {trained.fraud} of them fraudulent: {source}.
 SHA-256 of the data: `{trained.data}`.
 
-**Evaluation.** Officers are assumed to review the {ALERTS:.1%} of payments that rank highest.
+**Evaluation.** Officers are assumed to review the {ALERT_FRACTION:.1%} of payments that rank highest.
 Precision is the share of those payments that are fraudulent. Recall is the share of all fraud that
 they include. The test data is the later days of synthetic towns that were not used in training. Its
 labels are model-labelled, so the figures compare rankings and do not predict results for real
@@ -106,7 +124,7 @@ models are trained on other patterns that resemble several in both groups, so ne
 novel fraud for them. The supervisor sees all payments. A bank sees payments to and from its own
 accounts, and ranks those that its customers make.
 
-{format_results(lines)}
+{format_results(results)}
 
 **Limitations.** A high score means that a payment is unusual; it is not proof of fraud. The model
 sees only this network, and nothing of cash, cards or other networks. An account with no history

@@ -11,17 +11,17 @@ from sqlalchemy import ColumnElement, func, select
 
 from tallystick.network.proofs.governance_records import Limit
 from tallystick.network.proofs.outcome_checks import UNAUTHORISED
-from tallystick.network.proofs.receipts import INTERIM, Cause, Status
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue, Seize
-from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.cursor import INDEX_BITS, last_position_in
 from tallystick.services.books.markers import marker_condition
-from tallystick.services.books.queries.active_limits import limits_by_height
-from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.queries.active_limits import make_limits_lookup
+from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.shard_access import is_foreign
-from tallystick.services.books.unknown_entries import is_known
+from tallystick.services.books.shard_access import is_foreign_bank
+from tallystick.services.books.unknown_entries import known_row_condition
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.payment_record import (
@@ -34,7 +34,7 @@ from tallystick.services.fraud.payment_record import (
 BEFORE_ALL: Final = -1
 """The position before the first payment."""
 
-_NOT_BY_PAYER: Final = (NUMBER_OF[Issue], NUMBER_OF[Seize])
+_NOT_BY_PAYER: Final = (NUMBER_BY_KIND[Issue], NUMBER_BY_KIND[Seize])
 """The kinds that move money without the decision of an account holder."""
 _UNAUTHORISED_REASONS: Final = [reason.number for reason in UNAUTHORISED]
 """Rejection reasons for payments that the payer did not authorize. These are skipped, so that an
@@ -46,7 +46,7 @@ _NO_ASSET: Final = RejectReason.UNKNOWN_ASSET.number
 """Payments in an unknown asset stay excluded even if the asset is created later. Otherwise a replay
 would see more payments than the live service did.
 """
-_CAP: Final = 1
+_CAP_RULE: Final = 1
 """The number of rule R01, the per-payment limit."""
 
 
@@ -65,74 +65,98 @@ class PaymentBatch:
     """Position of the latest ledger change. When it advances, account tiers may have changed."""
 
     @property
-    def is_level(self) -> bool:
+    def is_caught_up(self) -> bool:
         """Whether the batch reaches the end of the latest block."""
         return self.until >= last_position_in(self.as_of.height)
 
 
-def payments_after(look: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch:
+def fetch_payments_after(snapshot: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch:
     """Return up to `payments_max` payments after `position`.
 
     Each leg is one payment. A batch is longer if it would otherwise end between two legs.
     """
-    payments, blocks = look.tables.payments, look.tables.blocks
-    payer, payee = look.tables.accounts.alias("payers"), look.tables.accounts.alias("payees")
-    assets, rows, newest = look.tables.assets, payments.c, last_position_in(look.as_of.height)
-    wanted = (
+    payments, blocks = snapshot.tables.payments, snapshot.tables.blocks
+    payer, payee = (
+        snapshot.tables.accounts.alias("payers"),
+        snapshot.tables.accounts.alias("payees"),
+    )
+    assets, columns, last_position = (
+        snapshot.tables.assets,
+        payments.c,
+        last_position_in(snapshot.as_of.height),
+    )
+    query = (
         select(
-            rows.position, blocks.c.time_ms, payer.c.account, payee.c.account, assets.c.code,
-            rows.amount_minor, rows.status, rows.cause, _tier_then(look, payer.c.number, payer.c.tier),
-            payer.c.participant, rows.digest_end, func.coalesce(payee.c.participant, UNSPECIFIED),
-            func.coalesce(_tier_then(look, payee.c.number, payee.c.tier), UNSPECIFIED), rows.leg,
+            columns.position, blocks.c.time_ms, payer.c.account, payee.c.account, assets.c.code,
+            columns.amount_minor, columns.status, columns.cause, _tier_at_payment(snapshot, payer.c.number, payer.c.tier),
+            payer.c.participant, columns.digest_end, func.coalesce(payee.c.participant, UNSPECIFIED),
+            func.coalesce(_tier_at_payment(snapshot, payee.c.number, payee.c.tier), UNSPECIFIED), columns.leg,
         )
-        .join_from(payments, blocks, blocks.c.height == height_in(rows.position))
-        .join(payer, payer.c.number == rows.payer)
-        .join(payee, payee.c.number == rows.payee)
-        .join(assets, assets.c.number == rows.asset)
+        .join_from(payments, blocks, blocks.c.height == height_expression(columns.position))
+        .join(payer, payer.c.number == columns.payer)
+        .join(payee, payee.c.number == columns.payee)
+        .join(assets, assets.c.number == columns.asset)
         .where(
-            rows.position > position,
-            rows.position <= newest,
-            rows.kind.not_in(_NOT_BY_PAYER),
-            is_known(payments),
+            columns.position > position,
+            columns.position <= last_position,
+            columns.kind.not_in(_NOT_BY_PAYER),
+            known_row_condition(payments),
             ~marker_condition(payments),
-            rows.reason.not_in([*_UNAUTHORISED_REASONS, _NO_ASSET, _SELF_TRANSFER]),
+            columns.reason.not_in([*_UNAUTHORISED_REASONS, _NO_ASSET, _SELF_TRANSFER]),
             payer.c.participant.is_not(None),
             assets.c.exponent.is_not(None),
         )
-        .order_by(rows.position, rows.leg)
+        .order_by(columns.position, columns.leg)
     )  # fmt: skip
-    found = list(look.connection.execute(wanted.limit(payments_max)))
-    if len(found) == payments_max:
-        rest = wanted.where(rows.position == found[-1].position, rows.leg > found[-1].leg)
-        found += look.connection.execute(rest)
-    limits = _caps(limits_by_height(look))
-    read = []
-    for place, time_ms, payer_id, payee_id, code, amount, status, cause, tier, *others in found:
-        bank, digest_end, payee_bank, payee_tier, leg = others
-        went = _classify_outcome(status, cause)
-        if went is not None:
-            limit = limits(place >> INDEX_BITS).get((code, tier), NO_LIMIT)
-            read.append(
+    rows_found = list(snapshot.connection.execute(query.limit(payments_max)))
+    if len(rows_found) == payments_max:
+        remaining_legs = query.where(
+            columns.position == rows_found[-1].position, columns.leg > rows_found[-1].leg
+        )
+        rows_found += snapshot.connection.execute(remaining_legs)
+    get_caps = _make_cap_lookup(make_limits_lookup(snapshot))
+    observed = []
+    for (
+        row_position,
+        time_ms,
+        payer_id,
+        payee_id,
+        code,
+        amount,
+        status,
+        cause,
+        tier,
+        *other_columns,
+    ) in rows_found:
+        bank, digest_end, payee_bank, payee_tier, leg = other_columns
+        result = _classify_outcome(status, cause)
+        if result is not None:
+            limit = get_caps(row_position >> INDEX_BITS).get((code, tier), NO_LIMIT)
+            observed.append(
                 ObservedPayment(
-                    place, time_ms, payer_id, payee_id, code, amount, went, limit, bank, digest_end,
+                    row_position, time_ms, payer_id, payee_id, code, amount, result, limit, bank, digest_end,
                     payee_bank=payee_bank, tier=tier, payee_tier=payee_tier, leg=leg,
                 )
             )  # fmt: skip
-    until = newest if len(found) < payments_max else found[-1].position
-    changed = look.connection.scalar(select(func.max(look.tables.changes.c.position))) or 0
-    return PaymentBatch(read, until, look.as_of, limits(look.as_of.height + 1), changed)
+    until = last_position if len(rows_found) < payments_max else rows_found[-1].position
+    last_change = (
+        snapshot.connection.scalar(select(func.max(snapshot.tables.changes.c.position))) or 0
+    )
+    return PaymentBatch(
+        observed, until, snapshot.as_of, get_caps(snapshot.as_of.height + 1), last_change
+    )
 
 
-def poll_payments(look: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch | None:
+def poll_payments(snapshot: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch | None:
     """Return the next batch of payments after a ledger position, or None if there is no new block.
 
-    Finding no new block costs a tenth as much as a call to `payments_after`.
+    Finding no new block costs a tenth as much as a call to `fetch_payments_after`.
     """
-    is_all = position >= last_position_in(look.as_of.height)
-    return None if is_all else payments_after(look, position, payments_max)
+    is_caught_up = position >= last_position_in(snapshot.as_of.height)
+    return None if is_caught_up else fetch_payments_after(snapshot, position, payments_max)
 
 
-async def all_payments(
+async def iter_payment_batches(
     books: Books, payments_max: int, settings: FeatureSettings | None = None
 ) -> AsyncIterator[Sequence[ObservedPayment]]:
     """Yield all payments in the books database, in batches of up to `payments_max`, with the
@@ -140,11 +164,11 @@ async def all_payments(
     """
     until = BEFORE_ALL
     while True:
-        read = await books.ask(payments_after, until, payments_max)
-        yield read.payments if settings is None else list(map(settings.apply, read.payments))
-        if read.is_level:
+        batch = await books.ask(fetch_payments_after, until, payments_max)
+        yield batch.payments if settings is None else list(map(settings.apply, batch.payments))
+        if batch.is_caught_up:
             return
-        until = read.until
+        until = batch.until
 
 
 class Payer(NamedTuple):
@@ -156,55 +180,55 @@ class Payer(NamedTuple):
     """Whether another shard has the account's history, so that its payments cannot be scored."""
 
 
-def payers(look: ReadSnapshot, wanted: Collection[bytes]) -> dict[bytes, Payer]:
+def fetch_payers(snapshot: ReadSnapshot, wanted: Collection[bytes]) -> dict[bytes, Payer]:
     """Look up these accounts in the books database, and return the bank and limit tier of each one
     that exists.
     """
-    accounts = look.tables.accounts.c
-    rows = look.connection.execute(
+    accounts = snapshot.tables.accounts.c
+    rows = snapshot.connection.execute(
         select(accounts.account, accounts.participant, accounts.tier).where(
             accounts.account.in_(wanted), accounts.participant.is_not(None)
         )
     )
     return {
-        each.account: Payer(each.participant, each.tier, is_foreign(look, each.participant))
-        for each in rows
+        row.account: Payer(row.participant, row.tier, is_foreign_bank(snapshot, row.participant))
+        for row in rows
     }
 
 
-def _tier_then(
-    look: ReadSnapshot, account: ColumnElement[int], tier: ColumnElement[int]
+def _tier_at_payment(
+    snapshot: ReadSnapshot, account: ColumnElement[int], tier: ColumnElement[int]
 ) -> ColumnElement[int]:
     """Return a SQL expression for the limit tier that an account had at the time of the payment.
 
     That is the tier before the first later change, or the current tier if it has not changed since.
     """
-    tiers = look.tables.tiers.c
-    before = (
+    tiers = snapshot.tables.tiers.c
+    previous_tier = (
         select(tiers.before)
-        .where(tiers.account == account, tiers.position > look.tables.payments.c.position)
+        .where(tiers.account == account, tiers.position > snapshot.tables.payments.c.position)
         .order_by(tiers.position)
         .limit(1)
-        .correlate(look.tables.payments, account.table)
+        .correlate(snapshot.tables.payments, account.table)
         .scalar_subquery()
     )
-    return func.coalesce(before, tier)
+    return func.coalesce(previous_tier, tier)
 
 
-def _caps(
+def _make_cap_lookup(
     limits_at: Callable[[int], tuple[Limit, ...]],
 ) -> Callable[[int], dict[tuple[str, int], int]]:
     """Return a function that maps a height to the per-payment limits by asset and tier."""
 
     @lru_cache(maxsize=2)
-    def caps(height: int) -> dict[tuple[str, int], int]:
+    def get_caps(height: int) -> dict[tuple[str, int], int]:
         return {
-            (each.asset, each.tier): each.limit_minor
-            for each in limits_at(height)
-            if each.rule == _CAP
+            (limit.asset, limit.tier): limit.limit_minor
+            for limit in limits_at(height)
+            if limit.rule == _CAP_RULE
         }
 
-    return caps
+    return get_caps
 
 
 def _classify_outcome(status: int, cause: int) -> PaymentResult | None:
@@ -215,4 +239,4 @@ def _classify_outcome(status: int, cause: int) -> PaymentResult | None:
         return PaymentResult.LET_GO if status == Status.SETTLED else None
     if status == Status.SETTLED:
         return PaymentResult.SETTLED
-    return PaymentResult.WAITS if status in INTERIM else PaymentResult.REFUSED
+    return PaymentResult.WAITS if status in INTERIM_STATUSES else PaymentResult.REFUSED

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from tallystick.common.bounded_cache import BoundedCache
-from tallystick.services.fraud.account_profile import LAST_MAX
+from tallystick.services.fraud.account_profile import RECENT_PAYMENTS_MAX
 from tallystick.services.fraud.features import Features, Inspector, PaymentHistory
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 
@@ -27,7 +27,7 @@ class _PayerInFlight:
     """The in-flight payments of one payer in one asset."""
 
     payments: list[ObservedPayment] = field(default_factory=list)
-    """The most recent `LAST_MAX` payments."""
+    """The most recent `RECENT_PAYMENTS_MAX` payments."""
     part: PaymentHistory | None = None
     """The payer's history including these payments, or None if it must be rebuilt."""
 
@@ -35,68 +35,73 @@ class _PayerInFlight:
 class InFlightPayments:
     """Payments that nodes have submitted for scoring and that are not yet in the books database."""
 
-    def __init__(self, memory: PaymentHistory, lasts_ms: int) -> None:
-        """Create an empty tracker. `lasts_ms` is how long a score is valid; a payment that is not
-        ordered within that time is dropped.
+    def __init__(self, history: PaymentHistory, lifetime_ms: int) -> None:
+        """Create an empty tracker. `lifetime_ms` is how long a score is valid; a payment that is
+        not ordered within that time is dropped.
         """
-        self._memory = memory
-        self._lasts_ms = lasts_ms
+        self._history = history
+        self._lifetime_ms = lifetime_ms
         self._payers: BoundedCache[tuple[bytes, str], _PayerInFlight] = BoundedCache(
             limit=PAYERS_MAX
         )
 
-    def features(self, payment: ObservedPayment, inspect: Inspector | None = None) -> Features:
+    def compute_features(
+        self, payment: ObservedPayment, inspect: Inspector | None = None
+    ) -> Features:
         """Return the features of a payment that is not yet ordered, and include it in the features
         of the payer's later payments.
 
         `inspect` receives a history that is complete for the payer only.
         """
         key = payment.payer, payment.asset
-        in_flight = self._payers.use(key, _PayerInFlight())
-        still = [
-            each
-            for each in in_flight.payments
-            if abs(each.time_ms - payment.time_ms) <= self._lasts_ms  # node clocks may be wrong
-            and each.digest_end != payment.digest_end
+        in_flight = self._payers.get_or_put(key, _PayerInFlight())
+        remaining = [
+            earlier
+            for earlier in in_flight.payments
+            if abs(earlier.time_ms - payment.time_ms)
+            <= self._lifetime_ms  # node clocks may be wrong
+            and earlier.digest_end != payment.digest_end
         ]
-        if len(still) < len(in_flight.payments):
-            in_flight.payments, in_flight.part = still, None
+        if len(remaining) < len(in_flight.payments):
+            in_flight.payments, in_flight.part = remaining, None
         if in_flight.payments:
             if in_flight.part is None:
-                in_flight.part = self._memory.part(payment)
-                for each in in_flight.payments:
-                    _as_if_settled(in_flight.part, each)
+                in_flight.part = self._history.copy_payer_history(payment)
+                for earlier in in_flight.payments:
+                    _record_as_settled(in_flight.part, earlier)
             payment = replace(payment, time_ms=max(payment.time_ms, in_flight.part.time_ms))
-            found = self._memory.features_after(in_flight.part, payment)
+            features = self._history.compute_features_with(in_flight.part, payment)
             if inspect is not None:
                 inspect(in_flight.part, payment)
-            _as_if_settled(in_flight.part, payment)
+            _record_as_settled(in_flight.part, payment)
         else:
-            found = self._memory.features(payment)
+            features = self._history.compute_features(payment)
             if inspect is not None:
-                inspect(self._memory, payment)
-        in_flight.payments = [*in_flight.payments[1 - LAST_MAX :], payment]
-        return found
+                inspect(self._history, payment)
+        in_flight.payments = [*in_flight.payments[1 - RECENT_PAYMENTS_MAX :], payment]
+        return features
 
-    def ordered(self, payment: ObservedPayment) -> None:
+    def mark_ordered(self, payment: ObservedPayment) -> None:
         """Stop tracking an in-flight payment once it has been read from the ledger, and invalidate
         the cached histories of its payer and payee.
         """
-        if (theirs := self._payers.get((payment.payee, payment.asset))) is not None:
-            theirs.part = None
+        if (payee_in_flight := self._payers.get((payment.payee, payment.asset))) is not None:
+            payee_in_flight.part = None
         key = payment.payer, payment.asset
         if (in_flight := self._payers.get(key)) is not None:
             in_flight.part = None
             in_flight.payments = [
-                each for each in in_flight.payments if each.digest_end != payment.digest_end
+                pending
+                for pending in in_flight.payments
+                if pending.digest_end != payment.digest_end
             ]
             if not in_flight.payments:
                 del self._payers[key]
 
 
-def _as_if_settled(part: PaymentHistory, payment: ObservedPayment) -> None:
-    time_ms = max(payment.time_ms, part.time_ms)
-    part.take(
-        replace(payment, position=part.position + 1, time_ms=time_ms, went=PaymentResult.SETTLED)
+def _record_as_settled(history: PaymentHistory, payment: ObservedPayment) -> None:
+    time_ms = max(payment.time_ms, history.time_ms)
+    history.record_payment(
+        replace(payment, position=history.position + 1, time_ms=time_ms, went=PaymentResult.SETTLED)
     )
-    part.forget_payee(payment)  # payee history is never read here and would pile up
+    history.remove_payee(payment)  # payee history is never read here and would pile up

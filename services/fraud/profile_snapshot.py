@@ -16,17 +16,17 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.scorer import PaymentScorer
 
-_CHECK_BYTES: Final = 32
+_CHECKSUM_BYTES: Final = 32
 
 log = structlog.get_logger("fraud")
 
 
-def save_state(path: Path, network: bytes, watch: PaymentScorer) -> None:
+def save_state(path: Path, network: bytes, scorer: PaymentScorer) -> None:
     """Write the state file, and log a warning on failure. `network` is the genesis hash."""
-    dumped = watch.dump()
+    data = scorer.dump()
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        write_output(path, sha256(network + dumped).digest() + dumped, private=True)
+        write_output(path, sha256(network + data).digest() + data, private=True)
     except OSError as error:
         log.warning(
             "the next start will read more of the ledger", file=str(path), why=error.strerror
@@ -42,20 +42,20 @@ def load_state(path: Path, network: bytes, until: int, version_min: int = 1) -> 
     """
     try:
         content = path.read_bytes()
-        check, dumped = content[:_CHECK_BYTES], content[_CHECK_BYTES:]
-        if sha256(network + dumped).digest() != check:
+        checksum, data = content[:_CHECKSUM_BYTES], content[_CHECKSUM_BYTES:]
+        if sha256(network + data).digest() != checksum:
             raise OperationalError("the state file is corrupt or belongs to another network")
-        found = PaymentScorer.restored(dumped)
-        if found.memory.position > until:
+        scorer = PaymentScorer.from_bytes(data)
+        if scorer.memory.position > until:
             raise OperationalError(
                 "the fraud service's state file is ahead of the books database: it covers ledger "
                 "positions that the database does not have"
             )
-        if found.memory.version < version_min:
+        if scorer.memory.version < version_min:
             raise OperationalError(f"the state file lacks the features of version {version_min}")
     except FileNotFoundError:
         return PaymentScorer()
     except (OSError, OperationalError) as error:
         log.warning("the ledger is read from its beginning", file=str(path), why=str(error))
         return PaymentScorer()
-    return found
+    return scorer

@@ -16,8 +16,8 @@ from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import load_model
 from tallystick.services.fraud.payment_record import ObservedPayment
-from tallystick.services.fraud.payment_source import all_payments
-from tallystick.services.fraud.score_recorder import ScoreDigest, ScoredRange, stretches
+from tallystick.services.fraud.payment_source import iter_payment_batches
+from tallystick.services.fraud.score_recorder import ScoreDigest, ScoredRange, read_scored_ranges
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.settings_log import SettingsLog
 
@@ -36,15 +36,15 @@ class FraudReplayResult(Struct, frozen=True):
     """The recorded ranges that the replay did not reproduce."""
 
 
-def models_in(folder: Path) -> ModelLoader:
+def make_model_loader(folder: Path) -> ModelLoader:
     """Return a caching loader for the models in `folder`. The loader raises `OperationalError` if a
     model is missing or modified.
     """
     return cache(lambda digest: None if digest == DIGEST else load_model(folder, digest.hex()))
 
 
-async def replay(
-    books: Books, loads: ModelLoader, settings: SettingsLog | None = None
+async def replay_scores(
+    books: Books, model_loader: ModelLoader, settings: SettingsLog | None = None
 ) -> FraudReplayResult:
     """Score all past payments again, and check the results against the hashes that were recorded
     during live scoring.
@@ -52,20 +52,20 @@ async def replay(
     Each hash covers a range of payments. If recorded ranges overlap, only the first is compared.
     """
     recorded: list[ScoredRange] = []
-    for each in await books.database.read(stretches):
-        if not recorded or each.after >= recorded[-1].until:
-            recorded.append(each)
+    for scored_range in await books.database.read(read_scored_ranges):
+        if not recorded or scored_range.after >= recorded[-1].until:
+            recorded.append(scored_range)
     settings = settings or SettingsLog()
-    again = _Rescorer(recorded, loads)
-    async for payments in all_payments(books, _BATCH_SIZE):
-        again.take(list(map(settings.apply, payments)))
-        if not again.open:
+    rescorer = _Rescorer(recorded, model_loader)
+    async for payments in iter_payment_batches(books, _BATCH_SIZE):
+        rescorer.rescore(list(map(settings.apply, payments)))
+        if not rescorer.open:
             break
-    differ = (then for then, now in zip(recorded, again.tallies, strict=True) if then != now.stretch())  # fmt: skip
+    mismatches = (original for original, replayed in zip(recorded, rescorer.digests, strict=True) if original != replayed.to_range())  # fmt: skip
     return FraudReplayResult(
-        sum(each.payments for each in recorded),
-        len({each.model for each in recorded}),
-        tuple(differ),
+        sum(scored_range.payments for scored_range in recorded),
+        len({scored_range.model for scored_range in recorded}),
+        tuple(mismatches),
     )
 
 
@@ -74,25 +74,29 @@ class _Rescorer:
     payments.
     """
 
-    def __init__(self, recorded: Sequence[ScoredRange], loads: ModelLoader) -> None:
-        self.tallies = [ScoreDigest(each.after, each.model) for each in recorded]
-        self.open = deque(zip(recorded, self.tallies, strict=True))
-        self._loads = loads
-        self._watch = PaymentScorer()
+    def __init__(self, recorded: Sequence[ScoredRange], model_loader: ModelLoader) -> None:
+        self.digests = [
+            ScoreDigest(scored_range.after, scored_range.model) for scored_range in recorded
+        ]
+        self.open = deque(zip(recorded, self.digests, strict=True))
+        self._model_loader = model_loader
+        self._scorer = PaymentScorer()
 
-    def take(self, payments: Sequence[ObservedPayment]) -> None:
+    def rescore(self, payments: Sequence[ObservedPayment]) -> None:
         while payments and self.open:
-            then, now = self.open[0]
-            first, end = (bisect_right(payments, at, key=_position) for at in (then.after, then.until))  # fmt: skip
-            for each in payments[:first]:
-                self._watch.remember(each)
-            self._watch.use(self._loads(then.model), None)
+            recorded, digest = self.open[0]
+            first, end = (bisect_right(payments, position, key=_get_position) for position in (recorded.after, recorded.until))  # fmt: skip
+            for payment in payments[:first]:
+                self._scorer.update_without_scoring(payment)
+            self._scorer.set_models(self._model_loader(recorded.model), None)
             if first < end:
-                now.add(self._watch.take_all(payments[first:end]), payments[end - 1].position)
+                digest.add(
+                    self._scorer.process_payments(payments[first:end]), payments[end - 1].position
+                )
             payments = payments[end:]
-            if payments or now.until == then.until:
+            if payments or digest.until == recorded.until:
                 self.open.popleft()
 
 
-def _position(payment: ObservedPayment) -> int:
+def _get_position(payment: ObservedPayment) -> int:
     return payment.position

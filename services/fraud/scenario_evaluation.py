@@ -21,15 +21,19 @@ from tallystick.services.fraud.evaluation import (
     Rank,
     RankingMetrics,
     RankKey,
-    alerts_among,
-    rank_keys,
-    ranking_metrics,
+    compute_rank_keys,
+    compute_ranking_metrics,
+    select_alerts,
 )
-from tallystick.services.fraud.evaluation_views import VIEWS, View, examples_seen
+from tallystick.services.fraud.evaluation_views import VIEWS, View, iter_visible_examples
 from tallystick.services.fraud.payment_record import LabelledPayment
-from tallystick.services.fraud.synthetic.fraud_patterns import HELD_BACK, TRAINING_PATTERNS, Pattern
-from tallystick.services.fraud.synthetic.held_out_patterns import UNSEEN
-from tallystick.services.fraud.synthetic.isolated_cases import EvaluationTown
+from tallystick.services.fraud.synthetic.fraud_patterns import (
+    HELD_OUT_PATTERNS,
+    TRAINING_PATTERNS,
+    Pattern,
+)
+from tallystick.services.fraud.synthetic.held_out_patterns import BLIND_PATTERNS
+from tallystick.services.fraud.synthetic.isolated_cases import EvaluationPopulation
 from tallystick.services.fraud.training_examples import Example
 
 MODEL: Final = "the model"
@@ -39,13 +43,13 @@ TREES: Final = "half-space trees"
 
 GROUPS: Final[dict[str, Mapping[str, Pattern]]] = {
     "shown in training": TRAINING_PATTERNS,
-    "held back": HELD_BACK,
-    "written blind": UNSEEN,
+    "held back": HELD_OUT_PATTERNS,
+    "written blind": BLIND_PATTERNS,
 }
 
-DAYS_A_CASE: Final = 2_400
+PERSON_DAYS_PER_CASE: Final = 2_400
 """Person-days per fraud case in a round, which makes about one payment in 200 fraudulent."""
-ROUNDS_A_PATTERN: Final = 2
+ROUNDS_PER_PATTERN: Final = 2
 
 
 class PatternDetections(Struct, frozen=True):
@@ -87,7 +91,7 @@ class _Tally:
 
     def add_round(
         self,
-        usual: tuple[list[RankKey], list[int]],
+        legitimate: tuple[list[RankKey], list[int]],
         cases: Sequence[list[Example]],
         view: View,
         rank: Rank,
@@ -95,72 +99,92 @@ class _Tally:
         """Rank a few simulated fraud incidents together with all legitimate payments, and add the
         resulting alerts and detections to the totals.
         """
-        marks, banks = usual
-        fraud = [each for case in cases for each in case]
-        case_of = [number for number, case in enumerate(cases) for _ in case]
-        alerts = alerts_among(
-            marks + rank_keys(fraud, rank), banks + [view(each.payer) for each in fraud]
+        legitimate_keys, banks = legitimate
+        fraud = [example for case in cases for example in case]
+        case_indexes = [number for number, case in enumerate(cases) for _ in case]
+        alerts = select_alerts(
+            legitimate_keys + compute_rank_keys(fraud, rank),
+            banks + [view(example.payer) for example in fraud],
         )
-        found = [case_of[at - len(marks)] for at in alerts if at >= len(marks)]
-        self.payments += len(marks) + len(fraud)
+        detected = [
+            case_indexes[index - len(legitimate_keys)]
+            for index in alerts
+            if index >= len(legitimate_keys)
+        ]
+        self.payments += len(legitimate_keys) + len(fraud)
         self.fraud += len(fraud)
         self.alerts += len(alerts)
-        self.found += len(found)
+        self.found += len(detected)
         self.cases.update(case[0].pattern for case in cases)
-        self.noticed.update(cases[number][0].pattern for number in set(found))
+        self.noticed.update(cases[number][0].pattern for number in set(detected))
 
     def line(self, view: str, group: str, ranked_by: str) -> EvaluationResult:
-        figures = ranking_metrics(self.payments, self.fraud, self.alerts, self.found)
-        caught = (
+        figures = compute_ranking_metrics(self.payments, self.fraud, self.alerts, self.found)
+        detections = (
             PatternDetections(name, self.cases[name], self.noticed[name]) for name in GROUPS[group]
         )
-        return EvaluationResult(view, group, ranked_by, figures, tuple(caught))
+        return EvaluationResult(view, group, ranked_by, figures, tuple(detections))
 
 
 def evaluate_rankings(
-    towns: Iterable[str],
+    population_seeds: Iterable[str],
     days: int,
     people: int,
-    rankings_in: Callable[[EvaluationTown], Mapping[str, Rank]],
+    build_rankings: Callable[[EvaluationPopulation], Mapping[str, Rank]],
 ) -> list[EvaluationResult]:
     """Evaluate each model or baseline on simulated customer populations. Return one result for each
     combination of method, group of fraud patterns, and viewpoint (supervisor or bank).
     """
     tallies: defaultdict[tuple[str, str, str], _Tally] = defaultdict(_Tally)
-    at_once = max(1, round(days * people / DAYS_A_CASE))
-    for town in towns:
-        stage = EvaluationTown(town, days, people)
-        rankings = rankings_in(stage)
-        played = {group: _generate_cases(stage, each, at_once) for group, each in GROUPS.items()}
-        for who, view in VIEWS.items():
-            life = _legitimate_examples(stage, view)
-            banks = [view(each.payer) for each in life]
-            marks = {by: rank_keys(life, rank) for by, rank in rankings.items()}
-            for group, ledgers in played.items():
+    cases_per_round = max(1, round(days * people / PERSON_DAYS_PER_CASE))
+    for seed in population_seeds:
+        population = EvaluationPopulation(seed, days, people)
+        rankings = build_rankings(population)
+        cases_by_group = {
+            group: _generate_cases(population, patterns, cases_per_round)
+            for group, patterns in GROUPS.items()
+        }
+        for view_name, view in VIEWS.items():
+            legitimate = _build_legitimate_examples(population, view)
+            banks = [view(example.payer) for example in legitimate]
+            legitimate_keys = {
+                ranking_name: compute_rank_keys(legitimate, rank)
+                for ranking_name, rank in rankings.items()
+            }
+            for group, ledgers in cases_by_group.items():
                 cases = [
-                    list(examples_seen(each, view, lambda one: one.is_fraud)) for each in ledgers
+                    list(iter_visible_examples(ledger, view, lambda labelled: labelled.is_fraud))
+                    for ledger in ledgers
                 ]
-                for first in range(0, len(cases), at_once):
-                    dealt = cases[first : first + at_once]
-                    for by, rank in rankings.items():
-                        tallies[who, group, by].add_round((marks[by], banks), dealt, view, rank)
+                for start in range(0, len(cases), cases_per_round):
+                    round_cases = cases[start : start + cases_per_round]
+                    for ranking_name, rank in rankings.items():
+                        tallies[view_name, group, ranking_name].add_round(
+                            (legitimate_keys[ranking_name], banks), round_cases, view, rank
+                        )
     return [tally.line(*key) for key, tally in tallies.items()]
 
 
 def _generate_cases(
-    stage: EvaluationTown, patterns: Mapping[str, Pattern], at_once: int
+    population: EvaluationPopulation, patterns: Mapping[str, Pattern], cases_per_round: int
 ) -> list[list[LabelledPayment]]:
     """Generate simulated fraud incidents from each pattern in turn. Each is merged with the
     legitimate payments of the accounts involved.
     """
     return [
-        stage.around(stage.case(name, pattern, number))
-        for number in range(ROUNDS_A_PATTERN * at_once)
+        population.merge_with_history(population.case(name, pattern, number))
+        for number in range(ROUNDS_PER_PATTERN * cases_per_round)
         for name, pattern in patterns.items()
     ]
 
 
-def _legitimate_examples(stage: EvaluationTown, view: View) -> list[Example]:
+def _build_legitimate_examples(population: EvaluationPopulation, view: View) -> list[Example]:
     """Return the legitimate payments of the evaluation period."""
-    from_ms = stage.judged_from_ms
-    return list(examples_seen(stage.life, view, lambda each: each.payment.time_ms >= from_ms))
+    from_ms = population.evaluation_start_ms
+    return list(
+        iter_visible_examples(
+            population.legitimate_payments,
+            view,
+            lambda labelled: labelled.payment.time_ms >= from_ms,
+        )
+    )

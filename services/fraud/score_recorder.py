@@ -18,7 +18,7 @@ from tallystick.services.books.store.alerts import NewAlert, raise_alerts
 from tallystick.services.books.store.fraud_dispositions import has_fraud_tables
 from tallystick.services.books.store.fraud_tables import HEALTH, NOTICES, STRETCHES, Health
 from tallystick.services.fraud.account_profile import HOUR_MS
-from tallystick.services.fraud.features import values_in
+from tallystick.services.fraud.features import feature_values
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import BEFORE_ALL
 from tallystick.services.fraud.scorer import ScoredPayment
@@ -70,13 +70,13 @@ class ScoreDigest:
         """Add scores to the running hash, and extend the range that it covers to the given ledger
         position.
         """
-        for each in scores:
-            values = values_in(each.features, each.model.feature_version)
-            self._digest.update(_ENCODER.encode((each.payment.position, values, each.score)))
+        for scored in scores:
+            values = feature_values(scored.features, scored.model.feature_version)
+            self._digest.update(_ENCODER.encode((scored.payment.position, values, scored.score)))
             self.payments += 1
         self.until = until
 
-    def stretch(self) -> ScoredRange:
+    def to_range(self) -> ScoredRange:
         """Return the range of payments scored so far, with the hash of their scores."""
         return ScoredRange(self.after, self.until, self.model, self.payments, self._digest.digest())
 
@@ -84,44 +84,48 @@ class ScoreDigest:
 class ResultBuffer:
     """Alerts and score digests that have not yet been written to the database."""
 
-    def __init__(self, until: int, high_from: int) -> None:
+    def __init__(self, until: int, high_threshold: int) -> None:
         """Create an empty buffer of scoring results.
 
         Args:
             until: The ledger position up to which payments are already scored.
-            high_from: The alert threshold, in basis points.
+            high_threshold: The alert threshold, in basis points.
         """
         self.until = self.written_until = until
         self.notices: list[dict[str, Any]] = []
         self.rule_alerts: list[NewAlert] = []
-        self.stretches: dict[int, ScoredRange] = {}
+        self.scored_ranges: dict[int, ScoredRange] = {}
         self._unexplained: list[tuple[ObservedPayment, ScoredPayment]] = []
-        self._high_from = high_from
-        self._tally: ScoreDigest | None = None
+        self._high_threshold = high_threshold
+        self._score_digest: ScoreDigest | None = None
         self._hour = 0
-        self._in_hour = Counter[bytes]()
+        self._hourly_alert_counts = Counter[bytes]()
 
     def count(self, scores: Sequence[ScoredPayment], model: bytes, until: int) -> None:
         """Add a batch of scores to the running hash that a replay later verifies, and advance the
         ledger position scored so far.
         """
-        tally = self._tally
-        if tally is None or tally.model != model or tally.payments >= SCORED_RANGE_MAX:
-            tally = self._tally = ScoreDigest(self.until, model)
-        tally.add(scores, until)
+        score_digest = self._score_digest
+        if (
+            score_digest is None
+            or score_digest.model != model
+            or score_digest.payments >= SCORED_RANGE_MAX
+        ):
+            score_digest = self._score_digest = ScoreDigest(self.until, model)
+        score_digest.add(scores, until)
         self.until = until
-        self.stretches[tally.after] = tally.stretch()
+        self.scored_ranges[score_digest.after] = score_digest.to_range()
 
     def notice(self, payment: ObservedPayment, scored: ScoredPayment) -> bool:
         """Queue an alert if the payment is held or its score is high. Return whether the score is
         high.
         """
-        is_high = scored.score >= self._high_from
-        if payment.went is PaymentResult.WAITS or (is_high and self._has_room(payment)):
+        is_high = scored.score >= self._high_threshold
+        if payment.went is PaymentResult.WAITS or (is_high and self._consume_hourly_quota(payment)):
             self._unexplained.append((payment, scored))
         return is_high
 
-    def explain(self) -> bool:
+    def explain_next_alert(self) -> bool:
         """Compute the explanation for one queued fraud alert, or return False if none is waiting.
 
         An explanation takes as long as scoring ten payments.
@@ -134,26 +138,28 @@ class ResultBuffer:
                 "position": payment.position,
                 "bank": payment.bank,
                 "score": scored.score,
-                "is_high": scored.score >= self._high_from,
+                "is_high": scored.score >= self._high_threshold,
                 "model": scored.model.digest,
                 "reasons": msgspec.json.encode(scored.reasons()),
             }
         )
         return True
 
-    def written(self) -> None:
+    def mark_written(self) -> None:
         """Clear the buffer after a successful `write`."""
-        self.notices, self.stretches, self.written_until = [], {}, self.until
+        self.notices, self.scored_ranges, self.written_until = [], {}, self.until
         self.rule_alerts = []
 
-    def _has_room(self, payment: ObservedPayment) -> bool:
+    def _consume_hourly_quota(self, payment: ObservedPayment) -> bool:
         if payment.time_ms // HOUR_MS != self._hour:
-            self._hour, self._in_hour = payment.time_ms // HOUR_MS, Counter()
-        self._in_hour[payment.payer] += 1
-        return self._in_hour[payment.payer] <= HOURLY_MAX
+            self._hour, self._hourly_alert_counts = payment.time_ms // HOUR_MS, Counter()
+        self._hourly_alert_counts[payment.payer] += 1
+        return self._hourly_alert_counts[payment.payer] <= HOURLY_MAX
 
 
-def write(connection: Connection, record: ResultBuffer, health: Health, now_ms: int) -> None:
+def write_results(
+    connection: Connection, buffer: ResultBuffer, health: Health, now_ms: int
+) -> None:
     """Write the buffered alerts, score digests and health. The write is idempotent, and existing
     alerts are never changed because an officer may have read them.
 
@@ -161,31 +167,31 @@ def write(connection: Connection, record: ResultBuffer, health: Health, now_ms: 
         RecordedScoresLost: Earlier results are missing from the database. Continuing would leave
             those payments permanently without alerts.
     """
-    if recorded_until(connection) < record.written_until:
+    if read_recorded_position(connection) < buffer.written_until:
         raise RecordedScoresLost
-    for at in range(0, len(record.notices), _BATCH_SIZE):
-        some = {each["position"]: each for each in record.notices[at : at + _BATCH_SIZE]}
-        known = select(NOTICES.c.position).where(NOTICES.c.position.in_(some))
-        for position in connection.scalars(known).all():
-            del some[position]
-        if some:
-            connection.execute(insert(NOTICES), list(some.values()))
-    raise_alerts(connection, record.rule_alerts)
-    for each in record.stretches.values():
-        connection.execute(delete(STRETCHES).where(STRETCHES.c.after == each.after))
-        connection.execute(insert(STRETCHES), msgspec.structs.asdict(each))
+    for start in range(0, len(buffer.notices), _BATCH_SIZE):
+        batch = {alert["position"]: alert for alert in buffer.notices[start : start + _BATCH_SIZE]}
+        existing_query = select(NOTICES.c.position).where(NOTICES.c.position.in_(batch))
+        for position in connection.scalars(existing_query).all():
+            del batch[position]
+        if batch:
+            connection.execute(insert(NOTICES), list(batch.values()))
+    raise_alerts(connection, buffer.rule_alerts)
+    for scored_range in buffer.scored_ranges.values():
+        connection.execute(delete(STRETCHES).where(STRETCHES.c.after == scored_range.after))
+        connection.execute(insert(STRETCHES), msgspec.structs.asdict(scored_range))
     connection.execute(delete(HEALTH))
     row = {"number": 1, "told_ms": now_ms, "health": msgspec.json.encode(health)}
     connection.execute(insert(HEALTH), row)
 
 
-def recorded_until(connection: Connection) -> int:
+def read_recorded_position(connection: Connection) -> int:
     """Return the position up to which scores have been recorded."""
-    found = connection.scalar(select(func.max(STRETCHES.c.until)))
-    return BEFORE_ALL if found is None else int(found)
+    position = connection.scalar(select(func.max(STRETCHES.c.until)))
+    return BEFORE_ALL if position is None else int(position)
 
 
-def stretches(connection: Connection) -> list[ScoredRange]:
+def read_scored_ranges(connection: Connection) -> list[ScoredRange]:
     """Return all recorded score digests in ledger order. Their ranges overlap if two services ran
     at the same time.
     """

@@ -18,7 +18,7 @@ from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.tables import id_end
+from tallystick.services.books.tables import id_suffix
 from tallystick.services.fraud.attestations import PaymentResults, ScoreAttester
 from tallystick.services.fraud.features import Features
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
@@ -28,13 +28,13 @@ from tallystick.services.fraud.payment_record import (
     ObservedPayment,
     PaymentResult,
 )
-from tallystick.services.fraud.payment_source import Payer, PaymentBatch, payers
+from tallystick.services.fraud.payment_source import Payer, PaymentBatch, fetch_payers
 from tallystick.services.fraud.prescored_payments import InFlightPayments
 from tallystick.services.fraud.scorer import PaymentScorer, ScoredPayment
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.screener import Screener, ScreeningResult
 
-ANSWER_S: Final = 0.035
+TIME_BUDGET_S: Final = 0.035
 """Time budget for one request, because nodes wait at most 50 ms. Payments not scored by then get no
 score.
 """
@@ -54,37 +54,41 @@ class ScoreRequestHandler:
     def __init__(
         self,
         books: Books,
-        watch: PaymentScorer,
-        statements: ScoreAttester,
+        scorer: PaymentScorer,
+        attester: ScoreAttester,
         monitor: RuleMonitor | None = None,
         screener: Screener | None = None,
     ) -> None:
         self._monitor, self._screener = monitor or RuleMonitor(), screener
-        self._books, self._watch, self._statements = books, watch, statements
+        self._books, self._scorer, self._attester = books, scorer, attester
         self._checker = BodyChecker(books.genesis)
-        self._ahead = InFlightPayments(watch.memory, statements.lasts_ms)
+        self._in_flight = InFlightPayments(scorer.memory, attester.validity_ms)
         self._payers: dict[bytes, Payer] = {}
         self._caps: Mapping[tuple[str, int], int] = {}
-        self._changed = self._time_ms = 0
+        self._accounts_changed = self._time_ms = 0
 
-    def update_from_block(self, read: PaymentBatch) -> None:
+    def update_from_block(self, batch: PaymentBatch) -> None:
         """Update the ledger time and limits from the latest block, and clear the payer cache if
         accounts have changed.
         """
-        if read.changed != self._changed or len(self._payers) > PAYERS_MAX:
+        if batch.changed != self._accounts_changed or len(self._payers) > PAYERS_MAX:
             self._payers = {}
-        self._caps, self._changed, self._time_ms = read.caps, read.changed, read.as_of.time_ms
+        self._caps, self._accounts_changed, self._time_ms = (
+            batch.caps,
+            batch.changed,
+            batch.as_of.time_ms,
+        )
 
-    def ordered(self, payment: ObservedPayment) -> ScoredPayment | None:
+    def mark_ordered(self, payment: ObservedPayment) -> ScoredPayment | None:
         """Record that a payment was ordered, and return the score that was signed for it, if
         any.
         """
-        self._ahead.ordered(payment)
-        return self._statements.signed(payment) if payment.went.is_new else None
+        self._in_flight.mark_ordered(payment)
+        return self._attester.signed(payment) if payment.went.is_new else None
 
     async def scores(
         self,
-        raws: Sequence[bytes],
+        raw_transactions: Sequence[bytes],
         now_ms: int,
         assess: bool = False,
         required: Collection[int] = (),
@@ -95,62 +99,79 @@ class ScoreRequestHandler:
         in the books database are skipped. So are payments with an invalid signature, which would
         otherwise affect the scores of the payer's later payments. `required` is as in `Question`.
         """
-        ends_s = time.monotonic() + ANSWER_S
+        deadline_s = time.monotonic() + TIME_BUDGET_S
         payments: list[tuple[bytes, _Outgoing]] = [
-            (raw, each)
-            for raw, each in zip(raws, map(TRANSACTION.decode, raws), strict=True)
-            if isinstance(each, Transfer | Payment | Instruction)
-            and (assess or isinstance(each, Payment))
+            (raw, transaction)
+            for raw, transaction in zip(
+                raw_transactions, map(TRANSACTION.decode, raw_transactions), strict=True
+            )
+            if isinstance(transaction, Transfer | Payment | Instruction)
+            and (assess or isinstance(transaction, Payment))
         ]
-        known = self._payers
-        accounts = {account for _, each in payments for account in _accounts(each, assess)}
-        if unknown := {each for each in accounts if each not in known}:
-            known |= await self._books.ask(payers, unknown)
-        found: list[bytes] = []
-        required_raws = {raws[at] for at in required if 0 <= at < len(raws)}
-        for at in range(0, len(payments), SCORING_BATCH_SIZE):
+        account_info = self._payers
+        accounts = {
+            account for _, payment in payments for account in _collect_accounts(payment, assess)
+        }
+        if unknown := {account_id for account_id in accounts if account_id not in account_info}:
+            account_info |= await self._books.ask(fetch_payers, unknown)
+        attestations: list[bytes] = []
+        required_raws = {
+            raw_transactions[index] for index in required if 0 <= index < len(raw_transactions)
+        }
+        for start in range(0, len(payments), SCORING_BATCH_SIZE):
             verified = [
-                (checked, each)
-                for raw, each in payments[at : at + SCORING_BATCH_SIZE]
-                if each.account in known
-                and not known[each.account].is_foreign
+                (checked, payment)
+                for raw, payment in payments[start : start + SCORING_BATCH_SIZE]
+                if payment.account in account_info
+                and not account_info[payment.account].is_foreign
                 and isinstance(checked := self._checker.check(raw), CheckedBody)
             ]
-            genuine = {body.digest: each for body, each in verified}
-            needed = {body.digest for body, _ in verified if body.raw in required_raws}
-            screened = await self._screen(genuine, known, now_ms, ends_s) if assess else None
-            found += self._attest(genuine, known, now_ms, screened, needed)
-            if time.monotonic() > ends_s:
+            by_digest = {body.digest: payment for body, payment in verified}
+            required_digests = {body.digest for body, _ in verified if body.raw in required_raws}
+            screened = (
+                await self._screen_payments(by_digest, account_info, now_ms, deadline_s)
+                if assess
+                else None
+            )
+            attestations += self._attest_payments(
+                by_digest, account_info, now_ms, screened, required_digests
+            )
+            if time.monotonic() > deadline_s:
                 break
-        return found
+        return attestations
 
     def _ledger_time_ms(self, now_ms: int) -> int:
-        return max(now_ms, self._time_ms, self._watch.memory.time_ms)
+        return max(now_ms, self._time_ms, self._scorer.memory.time_ms)
 
-    async def _screen(
+    async def _screen_payments(
         self,
         payments: Mapping[TxDigest, _Outgoing],
-        known: Mapping[bytes, Payer],
+        account_info: Mapping[bytes, Payer],
         now_ms: int,
-        ends_s: float,
+        deadline_s: float,
     ) -> Mapping[bytes, ScreeningResult]:
         """Screen the payments, including those with a cached attestation that may be outdated."""
         if self._screener is None:
             return {}
-        now_ms, new = self._ledger_time_ms(now_ms), []
-        for digest, each in payments.items():
-            legs, bank = own_legs(each), known[each.account].bank
-            asset, others = legs[0].asset, tuple(_accounts(each, True) - {each.account})
-            amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
-            new.append(
-                PaymentToScreen(digest, bank, each.account, each.id, others, asset, amount_minor)
+        now_ms, to_screen = self._ledger_time_ms(now_ms), []
+        for digest, payment in payments.items():
+            legs, bank = own_legs(payment), account_info[payment.account].bank
+            asset, counterparties = (
+                legs[0].asset,
+                tuple(_collect_accounts(payment, True) - {payment.account}),
             )
-        return await self._screener.screen(new, now_ms, ends_s)
+            amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
+            to_screen.append(
+                PaymentToScreen(
+                    digest, bank, payment.account, payment.id, counterparties, asset, amount_minor
+                )
+            )
+        return await self._screener.screen(to_screen, now_ms, deadline_s)
 
-    def _attest(
+    def _attest_payments(
         self,
         payments: Mapping[TxDigest, _Outgoing],
-        known: Mapping[bytes, Payer],
+        account_info: Mapping[bytes, Payer],
         now_ms: int,
         screened: Mapping[bytes, ScreeningResult] | None,
         required: Container[TxDigest],
@@ -163,62 +184,75 @@ class ScoreRequestHandler:
         assessed. A `required` assessment therefore expires soon, which stops the delayed payment.
         Any other lasts until the payment's deadline, or the payer could wait for a hit to expire.
         """
-        memory, now_ms = self._watch.memory, self._ledger_time_ms(now_ms)
-        self._watch.settings.advance(memory.position)
-        found: list[bytes] = []
+        history, now_ms = self._scorer.memory, self._ledger_time_ms(now_ms)
+        self._scorer.settings.advance(history.position)
+        attestations: list[bytes] = []
         digests: list[TxDigest] = []
         held: set[TxDigest] = set()
-        compared: list[tuple[ObservedPayment, Features]] = []
-        for digest, each in payments.items():
+        with_features: list[tuple[ObservedPayment, Features]] = []
+        for digest, payment in payments.items():
             result = None if screened is None else screened.get(digest)
             if (
-                said := self._statements.rescreened(each.account, digest, result, now_ms)
+                attestation := self._attester.get_rescreened_attestation(
+                    payment.account, digest, result, now_ms
+                )
             ) is not None:
-                found.append(said)
+                attestations.append(attestation)
                 continue
-            for leg in own_legs(each):
+            for leg in own_legs(payment):
                 # Until a payment is ordered, its position is its index in `digests`.
-                asked = self._observed(len(digests), digest, leg, known, now_ms)
+                observed = self._build_observed_payment(
+                    len(digests), digest, leg, account_info, now_ms
+                )
                 if screened is None:
-                    features = self._ahead.features(asked)
+                    features = self._in_flight.compute_features(observed)
                 else:
-                    features, is_held = self._monitor.assess(asked, self._ahead)
+                    features, is_held = self._monitor.assess_payment(observed, self._in_flight)
                     held.update([digest] if is_held else [])
-                compared.append((asked, features))
+                with_features.append((observed, features))
             digests.append(digest)
-        ascending = sorted(self._watch.scores(compared), key=lambda each: each.score)
-        scores = {digests[each.payment.position]: each for each in ascending}
+        ascending = sorted(self._scorer.score_batch(with_features), key=lambda item: item.score)
+        scores = {digests[item.payment.position]: item for item in ascending}
         for digest in digests:
             payer, scored = payments[digest].account, scores.get(digest)
             if screened is not None:
-                verdict = digest in held if known[payer].bank in self._monitor.active else None
+                verdict = (
+                    digest in held if account_info[payer].bank in self._monitor.active else None
+                )
                 until_ms, result = payments[digest].valid_until_ms, screened.get(digest)
                 if digest in required:
-                    until_ms = min(until_ms, now_ms + self._statements.lasts_ms)
+                    until_ms = min(until_ms, now_ms + self._attester.validity_ms)
                 results = PaymentResults(digest, payer, scored, result, verdict, until_ms)
                 if (scored, results.screened, verdict) != (None, None, None):
-                    found.append(self._statements.attest_assessment(results, now_ms))
+                    attestations.append(self._attester.attest_assessment(results, now_ms))
             elif scored is not None:
-                found.append(self._statements.say(digest, scored))
+                attestations.append(self._attester.attest_score(digest, scored))
             if scored is not None:
-                log.debug("scored", payment=digest.hex(), score=scored.score, after=memory.position)
-        return found
+                log.debug(
+                    "scored", payment=digest.hex(), score=scored.score, after=history.position
+                )
+        return attestations
 
-    def _observed(
-        self, position: int, digest: TxDigest, leg: Leg, known: Mapping[bytes, Payer], now_ms: int
+    def _build_observed_payment(
+        self,
+        position: int,
+        digest: TxDigest,
+        leg: Leg,
+        account_info: Mapping[bytes, Payer],
+        now_ms: int,
     ) -> ObservedPayment:
-        bank, tier, _ = known[leg.debtor]
-        payee = known.get(leg.creditor, Payer(UNSPECIFIED, UNSPECIFIED))
-        asked = ObservedPayment(
+        bank, tier, _ = account_info[leg.debtor]
+        payee = account_info.get(leg.creditor, Payer(UNSPECIFIED, UNSPECIFIED))
+        observed = ObservedPayment(
             position, now_ms, leg.debtor, leg.creditor, leg.asset, leg.amount_minor,
-            PaymentResult.WAITS, self._caps.get((leg.asset, tier), NO_LIMIT), bank, id_end(digest),
+            PaymentResult.WAITS, self._caps.get((leg.asset, tier), NO_LIMIT), bank, id_suffix(digest),
             payee_bank=payee.bank, tier=tier, payee_tier=payee.tier,
         )  # fmt: skip
-        return self._watch.settings.current.apply(asked)
+        return self._scorer.settings.current.apply(observed)
 
 
-def _accounts(payment: _Outgoing, with_counterparties: bool) -> set[bytes]:
+def _collect_accounts(payment: _Outgoing, with_counterparties: bool) -> set[bytes]:
     """Return the payer's account, and optionally those of all other parties."""
     legs = signed_legs(payment)
-    others = (account for leg in legs for account in (leg.debtor, leg.creditor))
-    return {payment.account, *others} if with_counterparties else {payment.account}
+    party_accounts = (account for leg in legs for account in (leg.debtor, leg.creditor))
+    return {payment.account, *party_accounts} if with_counterparties else {payment.account}

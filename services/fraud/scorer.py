@@ -14,8 +14,8 @@ from msgspec import Struct
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.store.fraud_tables import DriftedFeature, Reason
-from tallystick.services.fraud.drift import DRIFT_SAMPLE_SIZE, AnomalyRate, drifted
-from tallystick.services.fraud.explanations import reasons_for
+from tallystick.services.fraud.drift import DRIFT_SAMPLE_SIZE, AnomalyRate, find_drifted_features
+from tallystick.services.fraud.explanations import explain_score
 from tallystick.services.fraud.features import Features, Inspector, PaymentHistory
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST, OnlineTrees
@@ -35,7 +35,7 @@ class ScoredPayment(Struct, frozen=True, gc=False):
 
     def reasons(self) -> tuple[Reason, ...]:
         """Return the reasons for the score, strongest first. This costs as much as ten scores."""
-        return reasons_for(self.features, self.model.weights(self.features))
+        return explain_score(self.features, self.model.feature_contributions(self.features))
 
 
 class PaymentScorer:
@@ -55,43 +55,47 @@ class PaymentScorer:
         """The model awaiting approval. It also scores ordered payments, but its scores have no
         effect.
         """
-        self.odd, self.shadow_odd = AnomalyRate(), AnomalyRate()
-        self._last: deque[Features] = deque(maxlen=DRIFT_SAMPLE_SIZE)
+        self.odd, self.shadow_anomaly_rate = AnomalyRate(), AnomalyRate()
+        self._recent_features: deque[Features] = deque(maxlen=DRIFT_SAMPLE_SIZE)
 
     @property
     def digest(self) -> bytes:
         """The digest of the active model."""
         return DIGEST if self.model is None else self.model.digest
 
-    def use(self, model: TrainedTrees | None, shadow: TrainedTrees | None) -> None:
+    def set_models(self, model: TrainedTrees | None, shadow: TrainedTrees | None) -> None:
         """Switch the active and shadow models, starting with the next payment.
 
         Raises:
             HistoryOutdated: A model reads features that the loaded history cannot compute.
         """
-        self.memory.require(
-            max((each.feature_version for each in (model, shadow) if each), default=1)
+        self.memory.require_version(
+            max(
+                (candidate.feature_version for candidate in (model, shadow) if candidate), default=1
+            )
         )
-        before = self.digest
-        self.model, self.shadow, self.shadow_odd = model, shadow, AnomalyRate()
-        if self.digest != before:
+        old_digest = self.digest
+        self.model, self.shadow, self.shadow_anomaly_rate = model, shadow, AnomalyRate()
+        if self.digest != old_digest:
             self.odd = AnomalyRate()
 
-    def scores(self, compared: Sequence[tuple[ObservedPayment, Features]]) -> list[ScoredPayment]:
+    def score_batch(
+        self, with_features: Sequence[tuple[ObservedPayment, Features]]
+    ) -> list[ScoredPayment]:
         """Score these payments without updating the history. Payments that the online model cannot
         score yet are omitted.
         """
         if self.model is not None:
-            marks = self.model.scores([features for _, features in compared])
-            return [ScoredPayment(*each, mark, self.model) for each, mark in zip(compared, marks, strict=True)]  # fmt: skip
-        found = []
-        for payment, features in compared:
+            scores = self.model.score_batch([features for _, features in with_features])
+            return [ScoredPayment(*pair, score, self.model) for pair, score in zip(with_features, scores, strict=True)]  # fmt: skip
+        scored = []
+        for payment, features in with_features:
             trees = self.trees[payment.bank]
-            if (mark := trees.score(features)) is not None:
-                found.append(ScoredPayment(payment, features, mark, trees))
-        return found
+            if (score := trees.score(features)) is not None:
+                scored.append(ScoredPayment(payment, features, score, trees))
+        return scored
 
-    def take_all(
+    def process_payments(
         self, payments: Sequence[ObservedPayment], inspect: Inspector | None = None
     ) -> list[ScoredPayment]:
         """Add payments from the ledger to the account history, and return their fraud scores.
@@ -99,64 +103,72 @@ class PaymentScorer:
         A held payment is not scored again when it is released. A payment's own outcome never
         affects its score. `inspect` is called for every payment.
         """
-        compared, found = [], list[ScoredPayment]()
+        with_features, scored = [], list[ScoredPayment]()
         for payment in payments:
             if payment.went.is_new:
-                compared.append((payment, self.memory.features(payment)))
+                with_features.append((payment, self.memory.compute_features(payment)))
                 if self.model is None:  # score before learning from the payment
-                    found += self.scores(compared[-1:])
-                self.trees[payment.bank].learn(compared[-1][1], payment.time_ms)
+                    scored += self.score_batch(with_features[-1:])
+                self.trees[payment.bank].learn(with_features[-1][1], payment.time_ms)
             if inspect is not None:
                 inspect(self.memory, payment)
-            self.memory.take(payment)
+            self.memory.record_payment(payment)
         if self.model is not None:
-            found = self.scores(compared)
-        rows = [features for _, features in compared]
-        self._last.extend(rows)
-        for each in found:
-            self.odd.see(each.score)
-        for mark in () if self.shadow is None else self.shadow.scores(rows):
-            self.shadow_odd.see(mark)
-        return found
+            scored = self.score_batch(with_features)
+        rows = [features for _, features in with_features]
+        self._recent_features.extend(rows)
+        for result in scored:
+            self.odd.record_score(result.score)
+        for score in () if self.shadow is None else self.shadow.score_batch(rows):
+            self.shadow_anomaly_rate.record_score(score)
+        return scored
 
-    def take(self, payment: ObservedPayment) -> ScoredPayment | None:
+    def process_payment(self, payment: ObservedPayment) -> ScoredPayment | None:
         """Process one ordered payment and return its score, or None if it gets none."""
-        return next(iter(self.take_all([payment])), None)
+        return next(iter(self.process_payments([payment])), None)
 
-    def remember(self, payment: ObservedPayment) -> None:
+    def update_without_scoring(self, payment: ObservedPayment) -> None:
         """Update the account history and the online model with a payment, without scoring it.
 
         The resulting state is the same as after `take`.
         """
-        if payment.went.is_new and (trees := self.trees[payment.bank]).wants(payment.time_ms):
-            trees.learn(self.memory.features(payment), payment.time_ms)
-        self.memory.take(payment)
+        if payment.went.is_new and (trees := self.trees[payment.bank]).should_learn(
+            payment.time_ms
+        ):
+            trees.learn(self.memory.compute_features(payment), payment.time_ms)
+        self.memory.record_payment(payment)
 
     def drifted(self) -> tuple[DriftedFeature, ...]:
         """Return the features whose recent distribution has drifted from the approved model's
         training data.
         """
-        return () if self.model is None else drifted(self.model.spread, self._last)
+        return (
+            ()
+            if self.model is None
+            else find_drifted_features(self.model.spread, self._recent_features)
+        )
 
     def dump(self) -> bytes:
         """Serialize the account history and the online models, so that they can be loaded after a
         restart.
         """
-        trees = {bank: each.dump() for bank, each in sorted(self.trees.items())}
+        trees = {bank: model.dump() for bank, model in sorted(self.trees.items())}
         return msgspec.msgpack.encode((self.memory.dump(), trees))
 
     @classmethod
-    def restored(cls, dumped: bytes) -> "PaymentScorer":
+    def from_bytes(cls, data: bytes) -> "PaymentScorer":
         """Load a scorer that `dump` serialized. No trained model is selected yet.
 
         Raises:
             OperationalError: The data is invalid or has another feature version.
         """
         try:
-            memory, trees = msgspec.msgpack.decode(dumped, type=tuple[bytes, dict[int, bytes]])
+            history, trees = msgspec.msgpack.decode(data, type=tuple[bytes, dict[int, bytes]])
         except msgspec.DecodeError as error:
             raise OperationalError(f"cannot decode the saved payment history ({error})") from None
-        found = cls()
-        found.memory = PaymentHistory.restored(memory)
-        found.trees.update({bank: OnlineTrees.restored(each) for bank, each in trees.items()})
-        return found
+        scorer = cls()
+        scorer.memory = PaymentHistory.from_dump(history)
+        scorer.trees.update(
+            {bank: OnlineTrees.from_bytes(saved_model) for bank, saved_model in trees.items()}
+        )
+        return scorer

@@ -22,14 +22,14 @@ from tallystick.server.process.supervisor import (
     Supervisor,
     no_op,
     run_service,
-    tune_collector,
+    tune_garbage_collector,
 )
 from tallystick.services.books.database import write_when_reachable
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.fraud.attestations import ScoreAttester
-from tallystick.services.fraud.config import FraudConfig, open_ledger
+from tallystick.services.fraud.config import FraudConfig, open_books_database
 from tallystick.services.fraud.features import VERSION, HistoryOutdated
 from tallystick.services.fraud.http import FraudHttpServer
 from tallystick.services.fraud.model_approval import DecisionLogReader
@@ -40,7 +40,7 @@ from tallystick.services.fraud.profile_snapshot import load_state, save_state
 from tallystick.services.fraud.score_recorder import (
     RecordedScoresLost,
     ResultBuffer,
-    recorded_until,
+    read_recorded_position,
 )
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.screening.composition import open_screener
@@ -50,7 +50,7 @@ from tallystick.services.fraud.settings_source import SettingsSource
 from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.wallet.core.approvals import Signer
 
-SWITCH_S: Final = 0.001
+THREAD_SWITCH_INTERVAL_S: Final = 0.001
 """Thread switch interval, which bounds how long a database thread can delay a score response.
 Python's default is 5 ms.
 """
@@ -60,27 +60,27 @@ thresholds, the service would pause for 40 to 130 ms every few seconds.
 """
 APPROVAL_POLL_S: Final = 1.0
 """Polling interval for the model decision log."""
-_LEARNING: Final = "the online model"
+_ONLINE_MODEL_NAME: Final = "the online model"
 
 log = structlog.get_logger("fraud")
 
 
-def run_fraud(config: FraudConfig, signer: Signer | None, ready: Callable[[str], None]) -> int:
+def run_fraud(config: FraudConfig, signer: Signer | None, on_ready: Callable[[str], None]) -> int:
     """Run the fraud service until SIGTERM and return the exit code.
 
-    `signer` is the key of the account with the `score` role. `ready` is called with the listening
-    address.
+    `signer` is the key of the account with the `score` role. `on_ready` is called with the
+    listening address.
     """
-    sys.setswitchinterval(SWITCH_S)
+    sys.setswitchinterval(THREAD_SWITCH_INTERVAL_S)
 
     async def main() -> None:
-        books = open_ledger(config)
+        books = open_books_database(config)
         supervisor = Supervisor([Component("database", no_op, books.database.close)])
         await supervisor.run_task(lambda _: serve(books))
 
     async def serve(books: Books) -> None:
         async with open_screener(config, books) as screener:
-            await serve_fraud(config, books, signer, ready, screener)
+            await serve_fraud(config, books, signer, on_ready, screener)
 
     return run_service("fraud", config.log_level, main)
 
@@ -89,7 +89,7 @@ async def serve_fraud(
     config: FraudConfig,
     books: Books,
     signer: Signer | None,
-    ready: Callable[[str], None],
+    on_ready: Callable[[str], None],
     screener: Screener | None = None,
 ) -> None:
     """Score payments and serve requests until cancelled, then save the results and state. Raise
@@ -98,72 +98,72 @@ async def serve_fraud(
     version_min = 1
     while True:
         try:
-            await _resume(config, books, signer, ready, version_min, screener)
+            await _resume_service(config, books, signer, on_ready, version_min, screener)
         except* HistoryOutdated:
             version_min = VERSION
         except* RecordedScoresLost:
             log.warning("the books' database has lost scores: these payments are scored again")
 
 
-async def _resume(
+async def _resume_service(
     config: FraudConfig,
     books: Books,
     signer: Signer | None,
-    ready: Callable[[str], None],
+    on_ready: Callable[[str], None],
     version_min: int,
     screener: Screener | None,
 ) -> None:
     """Run the service, resuming from the last position recorded in the database."""
     network = genesis_hash(books.genesis)
-    until = await write_when_reachable(books.database, _begin, books.genesis)
-    watch = load_state(config.state, network, until, version_min)
+    until = await write_when_reachable(books.database, _initialize_database, books.genesis)
+    scorer = load_state(config.state, network, until, version_min)
     results = ResultBuffer(until, config.notice_from * 100)
     settings = SettingsSource(config, books, results)
-    watch.settings = settings.log
+    scorer.settings = settings.log
     monitor = start_monitor(config, books.genesis)
-    answers = None
+    handler = None
     if signer is not None:
-        statements = ScoreAttester(books.genesis, AccountId(bytes.fromhex(config.account)), signer)
-        answers = ScoreRequestHandler(books, watch, statements, monitor, screener)
-    stream = ScoringStream(books, watch, results, answers, monitor=monitor)
+        attester = ScoreAttester(books.genesis, AccountId(bytes.fromhex(config.account)), signer)
+        handler = ScoreRequestHandler(books, scorer, attester, monitor, screener)
+    stream = ScoringStream(books, scorer, results, handler, monitor=monitor)
     approvals = DecisionLogReader(config.models, config.keys, config.trusted_until)
-    use_approved(config, approvals, stream)
-    _use_active_rules(stream)
+    apply_approved_models(config, approvals, stream)
+    _apply_active_rules(stream)
     if screener is not None:
-        await screener.reload()
+        await screener.reload_lists()
         stream.progress.screening = screener.status
-    server = FraudHttpServer(stream.progress, answers, config.listen)
+    server = FraudHttpServer(stream.progress, handler, config.listen)
     try:
         await server.start()
-        tune_collector(GC_THRESHOLDS)
-        ready(server.address)
+        tune_garbage_collector(GC_THRESHOLDS)
+        on_ready(server.address)
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(stream.follow())
-            tasks.create_task(settings.follow())
+            tasks.create_task(stream.run())
+            tasks.create_task(settings.watch_customers_file())
             tasks.create_task(_poll_approvals(config, approvals, stream))
             if screener is not None:
                 tasks.create_task(BackgroundScreening(screener).run())
     except asyncio.CancelledError:
         await server.stop()
         if screener is not None:
-            await screener.record_or_report()
+            await screener.flush_findings_or_log()
         with suppress(
             OperationalError, RecordedScoresLost
         ):  # the next start will rescore these payments
-            await stream.write()
-            save_state(config.state, network, watch)
+            await stream.write_results()
+            save_state(config.state, network, scorer)
         raise
     finally:
         await server.stop()
 
 
-def _begin(connection: Connection, genesis: Genesis) -> int:
+def _initialize_database(connection: Connection, genesis: Genesis) -> int:
     """Create any missing tables, so that the fraud service can start before the books service.
     Return the position up to which payments have been scored.
     """
     initialize_books(connection, genesis)
     migrate(connection)
-    return recorded_until(connection)
+    return read_recorded_position(connection)
 
 
 async def _poll_approvals(
@@ -172,52 +172,56 @@ async def _poll_approvals(
     """Poll the decision logs, and switch models or rules after an approval or a rollback."""
     while True:
         await asyncio.sleep(APPROVAL_POLL_S)
-        _use_active_rules(stream)
+        _apply_active_rules(stream)
         try:
-            use_approved(config, approvals, stream)
+            apply_approved_models(config, approvals, stream)
         except OperationalError as error:
             _report_model_error(stream, str(error))
 
 
-def _use_active_rules(stream: ScoringStream) -> None:
+def _apply_active_rules(stream: ScoringStream) -> None:
     """Switch the stream to each bank's active monitoring rules."""
     stream.monitor.reload()
     stream.progress.rule_errors = len(stream.monitor.errors)
     if stream.monitor.active:
-        stream.watch.memory.require(FEATURE_VERSION)
+        stream.scorer.memory.require_version(FEATURE_VERSION)
 
 
-def use_approved(config: FraudConfig, approvals: DecisionLogReader, stream: ScoringStream) -> None:
+def apply_approved_models(
+    config: FraudConfig, approvals: DecisionLogReader, stream: ScoringStream
+) -> None:
     """Switch the stream to the currently approved model and shadow model.
 
     If the approved model or a decision has been tampered with, raise `OperationalError`. The
     previous model then stays active, unless it was rolled back. A shadow model that has been
     tampered with is skipped.
     """
-    now, watch, fault = approvals.now(), stream.watch, ""
-    used = {each.digest.hex(): each for each in (watch.model, watch.shadow) if each is not None}
+    state, scorer, error_message = approvals.now(), stream.scorer, ""
+    loaded_models = {
+        model.digest.hex(): model for model in (scorer.model, scorer.shadow) if model is not None
+    }
 
-    def loaded(name: str | None) -> TrainedTrees | None:
-        return None if name is None else used.get(name) or load_model(config.models, name)
+    def get_or_load_model(name: str | None) -> TrainedTrees | None:
+        return None if name is None else loaded_models.get(name) or load_model(config.models, name)
 
     try:
-        running = loaded(now.running)
+        active = get_or_load_model(state.active)
     except OperationalError:
-        if watch.model is not None and watch.digest.hex() not in now.approved:
-            watch.use(None, watch.shadow)
-            log.info("model", counts=_LEARNING)
+        if scorer.model is not None and scorer.digest.hex() not in state.approved:
+            scorer.set_models(None, scorer.shadow)
+            log.info("model", counts=_ONLINE_MODEL_NAME)
         raise
     try:
-        shadow = loaded(now.shadow)
+        shadow = get_or_load_model(state.shadow)
     except OperationalError as error:
-        shadow, fault = None, str(error)
-    _report_model_error(stream, fault)
-    if running is not watch.model or shadow is not watch.shadow:
-        watch.use(running, shadow)
-        log.info("model", counts=now.running or _LEARNING, shadow=now.shadow)
+        shadow, error_message = None, str(error)
+    _report_model_error(stream, error_message)
+    if active is not scorer.model or shadow is not scorer.shadow:
+        scorer.set_models(active, shadow)
+        log.info("model", counts=state.active or _ONLINE_MODEL_NAME, shadow=state.shadow)
 
 
-def _report_model_error(stream: ScoringStream, fault: str) -> None:
-    if fault and fault != stream.progress.models_fault:
-        log.error("a model is not used", why=fault)
-    stream.progress.models_fault = fault
+def _report_model_error(stream: ScoringStream, error_message: str) -> None:
+    if error_message and error_message != stream.progress.models_fault:
+        log.error("a model is not used", why=error_message)
+    stream.progress.models_fault = error_message

@@ -37,7 +37,9 @@ class SettingsLog:
         """
         self._folder = folder
         count = len(list(folder.glob("[0-9]*.json"))) if folder else 0
-        self._pending = deque(_read(_file(folder, at)) for at in range(count) if folder)
+        self._pending = deque(
+            _read_change(_change_path(folder, number)) for number in range(count) if folder
+        )
         self._count = count
         self._kinds: dict[bytes, CustomerKind] = {}
         self.current = FeatureSettings({}, self._kinds)
@@ -64,9 +66,9 @@ class SettingsLog:
             OperationalError: The change cannot be written. The earlier settings stay in force.
         """
         kinds, thresholds, after = dict(self._kinds), self.current.thresholds, scored_until
-        for each in self._pending:
-            kinds.update(each.kinds)
-            thresholds, after = each.thresholds, max(after, each.after)
+        for pending_change in self._pending:
+            kinds.update(pending_change.kinds)
+            thresholds, after = pending_change.thresholds, max(after, pending_change.after)
         unknown = CustomerKind.UNKNOWN
         changed = {
             account: kind
@@ -79,7 +81,7 @@ class SettingsLog:
         if self._folder is not None:
             try:
                 self._folder.mkdir(parents=True, exist_ok=True)
-                path = _file(self._folder, self._count)
+                path = _change_path(self._folder, self._count)
                 write_output(path, msgspec.json.encode(change), private=True)
             except OSError as error:
                 raise OperationalError(f"{self._folder}: {error.strerror}") from None
@@ -87,11 +89,11 @@ class SettingsLog:
         self._pending.append(change)
 
 
-def _file(folder: Path, number: int) -> Path:
+def _change_path(folder: Path, number: int) -> Path:
     return folder / f"{number:08}.json"
 
 
-def _read(path: Path) -> _Change:
+def _read_change(path: Path) -> _Change:
     try:
         return msgspec.json.decode(path.read_bytes(), type=_Change)
     except (OSError, msgspec.DecodeError) as error:

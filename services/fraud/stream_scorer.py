@@ -16,28 +16,28 @@ import structlog
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.cursor import place_at
+from tallystick.services.books.cursor import decode_position
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.reader import retry
+from tallystick.services.books.reader import retry_until_success
 from tallystick.services.books.store.fraud_tables import HEALTH_REPORT_INTERVAL_S, Health
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.payment_source import poll_payments
-from tallystick.services.fraud.score_recorder import ResultBuffer, write
+from tallystick.services.fraud.score_recorder import ResultBuffer, write_results
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.scorer import PaymentScorer
 
 PAYMENTS_MAX: Final = 500
 """Maximum number of payments per database read."""
-SLICE: Final = 10
+SLICE_SIZE: Final = 10
 """Number of payments processed before yielding to score requests; about one millisecond of work."""
 POLL_INTERVAL_S: Final = 0.1
 """Polling interval when the books database has no new payments."""
 RETRY_DELAY_S: Final = 1.0
 """Retry delay when the books database is unavailable."""
-WRITE_S: Final = 1.0
+WRITE_INTERVAL_S: Final = 1.0
 """Minimum interval between two database writes."""
 BACKOFF_FACTOR: Final = 5
 """Back-off factor. After waiting for the CPU, the stream sleeps for this multiple of the wait time,
@@ -53,126 +53,136 @@ class ScoringStream:
     def __init__(
         self,
         books: Books,
-        watch: PaymentScorer,
-        record: ResultBuffer,
-        answers: ScoreRequestHandler | None = None,
+        scorer: PaymentScorer,
+        results: ResultBuffer,
+        handler: ScoreRequestHandler | None = None,
         *,
         monitor: RuleMonitor | None = None,
     ) -> None:
-        self.watch = watch
+        self.scorer = scorer
         self.monitor = monitor or RuleMonitor()
         self.progress = FraudServiceStatus()
-        self._books, self._record, self._answers = books, record, answers
-        self._until = watch.memory.position
-        self._written_s = -math.inf
-        self._rest_s = 0.0
+        self._books, self._record, self._handler = books, results, handler
+        self._until = scorer.memory.position
+        self._last_write_s = -math.inf
+        self._backoff_s = 0.0
 
-    async def follow(self) -> None:
+    async def run(self) -> None:
         """Process new payments from the books database until cancelled."""
         while True:
             try:
-                is_all = await self.read_on()
-                if self._is_due():
-                    await self.write()
+                is_caught_up = await self.process_next_batch()
+                if self._is_write_due():
+                    await self.write_results()
             except (OperationalError, Refused) as error:
                 self.progress.waits = str(error)
-                await self._written_at_last()
+                await self._retry_write()
                 continue
             self.progress.waits = ""
-            if is_all:
+            if is_caught_up:
                 await asyncio.sleep(POLL_INTERVAL_S)
-            elif self.progress.is_level:
-                await asyncio.sleep(self._rest_s)
+            elif self.progress.is_caught_up:
+                await asyncio.sleep(self._backoff_s)
 
-    async def read_on(self) -> bool:
+    async def process_next_batch(self) -> bool:
         """Process the next batch of payments, and return whether the stream has caught up."""
-        read = await self._books.ask(poll_payments, self._until, PAYMENTS_MAX)
-        if read is None:
-            self.progress.is_level = True
+        batch = await self._books.ask(poll_payments, self._until, PAYMENTS_MAX)
+        if batch is None:
+            self.progress.is_caught_up = True
             return True
-        if self._answers is not None:
-            self._answers.update_from_block(read)
-        began_s, used_s = time.monotonic(), time.process_time()
-        for at in range(0, len(read.payments), SLICE):
-            self._take(read.payments[at : at + SLICE])
+        if self._handler is not None:
+            self._handler.update_from_block(batch)
+        started_s, cpu_started_s = time.monotonic(), time.process_time()
+        for start in range(0, len(batch.payments), SLICE_SIZE):
+            self._process_payments(batch.payments[start : start + SLICE_SIZE])
             await asyncio.sleep(0)
-        worked_s = time.process_time() - used_s
-        self._rest_s = BACKOFF_FACTOR * min(
-            worked_s, max(0.0, time.monotonic() - began_s - worked_s)
+        cpu_time_s = time.process_time() - cpu_started_s
+        self._backoff_s = BACKOFF_FACTOR * min(
+            cpu_time_s, max(0.0, time.monotonic() - started_s - cpu_time_s)
         )
-        self._until = max(self._until, read.until)
-        now = self.progress
-        now.height = read.as_of.height if read.is_level else place_at(self._until).height - 1
-        now.lag_ms = 0 if read.is_level else read.as_of.time_ms - self.watch.memory.time_ms
-        now.is_level = now.is_level or read.is_level
-        return read.is_level
+        self._until = max(self._until, batch.until)
+        progress = self.progress
+        progress.height = (
+            batch.as_of.height if batch.is_caught_up else decode_position(self._until).height - 1
+        )
+        progress.lag_ms = (
+            0 if batch.is_caught_up else batch.as_of.time_ms - self.scorer.memory.time_ms
+        )
+        progress.is_caught_up = progress.is_caught_up or batch.is_caught_up
+        return batch.is_caught_up
 
-    async def write(self) -> None:
+    async def write_results(self) -> None:
         """Write pending results and the service's health to the database. If that fails, raise
         `OperationalError` and keep the results for a retry.
         """
-        while self._record.explain():  # noqa: ASYNC110  # requests are served between steps
+        while self._record.explain_next_alert():  # noqa: ASYNC110  # requests are served between steps
             await asyncio.sleep(0)
-        health = self._health()
-        await self._books.database.write(write, self._record, health, unix_ms())
-        self._record.written()
-        self._written_s = time.monotonic()
+        health = self._update_health()
+        await self._books.database.write(write_results, self._record, health, unix_ms())
+        self._record.mark_written()
+        self._last_write_s = time.monotonic()
 
-    def _take(self, payments: Sequence[ObservedPayment]) -> None:
-        payments = list(map(self.watch.settings.apply, payments))
-        scored_before = bisect_right(payments, self._record.until, key=lambda each: each.position)
-        for each in payments[:scored_before]:
-            self.watch.remember(each)
-        if new := payments[scored_before:]:
-            scores = self.watch.take_all(new, self.monitor.inspect)
-            alerts = self.monitor.collect()
+    def _process_payments(self, payments: Sequence[ObservedPayment]) -> None:
+        payments = list(map(self.scorer.settings.apply, payments))
+        scored_before = bisect_right(
+            payments, self._record.until, key=lambda payment: payment.position
+        )
+        for payment in payments[:scored_before]:
+            self.scorer.update_without_scoring(payment)
+        if unscored := payments[scored_before:]:
+            scores = self.scorer.process_payments(unscored, self.monitor.queue_alerts)
+            alerts = self.monitor.drain_alerts()
             self._record.rule_alerts += alerts
             self.progress.rule_alerts += len(alerts)
-            self._record.count(scores, self.watch.digest, new[-1].position)
-            by_leg = {(each.payment.position, each.payment.leg): each for each in scores}
-            for each in new:
-                signed = None if self._answers is None else self._answers.ordered(each)
-                if (scored := signed or by_leg.get((each.position, each.leg))) is not None:
-                    self.progress.noticed += self._record.notice(each, scored)
-            self.progress.payments += len(new)
+            self._record.count(scores, self.scorer.digest, unscored[-1].position)
+            by_leg = {(result.payment.position, result.payment.leg): result for result in scores}
+            for payment in unscored:
+                signed = None if self._handler is None else self._handler.mark_ordered(payment)
+                if (scored := signed or by_leg.get((payment.position, payment.leg))) is not None:
+                    self.progress.noticed += self._record.notice(payment, scored)
+            self.progress.payments += len(unscored)
         self._until = payments[-1].position
 
-    def _is_due(self) -> bool:
-        told = self.progress.health
-        has_news = self._record.stretches or told is None or told.model != self.watch.digest.hex()
-        return time.monotonic() - self._written_s >= (
-            WRITE_S if has_news else HEALTH_REPORT_INTERVAL_S / 2
+    def _is_write_due(self) -> bool:
+        last_health = self.progress.health
+        has_changes = (
+            self._record.scored_ranges
+            or last_health is None
+            or last_health.model != self.scorer.digest.hex()
+        )
+        return time.monotonic() - self._last_write_s >= (
+            WRITE_INTERVAL_S if has_changes else HEALTH_REPORT_INTERVAL_S / 2
         )
 
-    async def _written_at_last(self) -> None:
+    async def _retry_write(self) -> None:
         """Retry writing the pending results until it succeeds. Reading more payments in the
         meantime would use unbounded memory.
         """
         await asyncio.sleep(RETRY_DELAY_S)
-        await retry(self.write, self._blocked, RETRY_DELAY_S)
+        await retry_until_success(self.write_results, self._set_blocked_reason, RETRY_DELAY_S)
 
-    def _blocked(self, why: str) -> None:
-        self.progress.waits = why
+    def _set_blocked_reason(self, reason: str) -> None:
+        self.progress.waits = reason
 
-    def _health(self) -> Health:
+    def _update_health(self) -> Health:
         """Return the service's current health, and log a warning when drift begins."""
-        watch, before = self.watch, self.progress.health
-        now = self.progress.health = Health(
+        scorer, previous = self.scorer, self.progress.health
+        health = self.progress.health = Health(
             height=self.progress.height,
-            model=watch.digest.hex(),
-            is_approved=watch.model is not None,
-            judged=len(watch.odd) if len(watch.odd) >= DRIFT_SAMPLE_MIN else 0,
-            odd_per_mille=watch.odd.per_mille,
-            is_score_drift=watch.odd.is_drift,
-            drifted=watch.drifted(),
-            shadow="" if watch.shadow is None else watch.shadow.digest.hex(),
-            shadow_odd_per_mille=watch.shadow_odd.per_mille,
+            model=scorer.digest.hex(),
+            is_approved=scorer.model is not None,
+            judged=len(scorer.odd) if len(scorer.odd) >= DRIFT_SAMPLE_MIN else 0,
+            odd_per_mille=scorer.odd.per_mille,
+            is_score_drift=scorer.odd.is_drift,
+            drifted=scorer.drifted(),
+            shadow="" if scorer.shadow is None else scorer.shadow.digest.hex(),
+            shadow_odd_per_mille=scorer.shadow_anomaly_rate.per_mille,
         )
-        if _drifts(now) and not (before and _drifts(before)):
-            features = [each.feature for each in now.drifted]
-            log.warning("drift", odd_per_mille=now.odd_per_mille, features=features, model=now.model[:12])  # fmt: skip
-        return now
+        if _has_drift(health) and not (previous and _has_drift(previous)):
+            features = [drifted.feature for drifted in health.drifted]
+            log.warning("drift", odd_per_mille=health.odd_per_mille, features=features, model=health.model[:12])  # fmt: skip
+        return health
 
 
-def _drifts(health: Health) -> bool:
+def _has_drift(health: Health) -> bool:
     return health.is_score_drift or bool(health.drifted)

@@ -26,19 +26,22 @@ class Example(Struct, frozen=True, array_like=True):
         return bool(self.pattern)
 
 
-def examples_of(
-    days: Iterable[LabelledPayment], sees: Callable[[ObservedPayment], bool] = lambda _: True
+def build_examples(
+    payments: Iterable[LabelledPayment],
+    is_visible: Callable[[ObservedPayment], bool] = lambda _: True,
 ) -> Iterator[Example]:
     """Yield a labelled training example for each payment in ledger order, with the features that
     the live service would compute.
 
-    Payments for which `sees` returns False are ignored, as if they were not visible.
+    Payments for which `is_visible` returns False are ignored, as if they were not visible.
     """
-    memory = PaymentHistory()
-    for each in days:
-        payment = each.payment
-        if not sees(payment):
+    history = PaymentHistory()
+    for labelled in payments:
+        payment = labelled.payment
+        if not is_visible(payment):
             continue
         if payment.went.is_new:
-            yield Example(payment.time_ms, payment.payer, memory.features(payment), each.pattern)
-        memory.take(payment)
+            yield Example(
+                payment.time_ms, payment.payer, history.compute_features(payment), labelled.pattern
+            )
+        history.record_payment(payment)

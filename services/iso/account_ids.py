@@ -21,13 +21,13 @@ def short_account_number(participant: int, serial: int) -> str:
     return f"{participant}-{serial}"
 
 
-def parse_short_account_number(look: ReadSnapshot, number: str) -> bytes | None:
+def parse_short_account_number(snapshot: ReadSnapshot, number: str) -> bytes | None:
     """Return the account id for a short account number, or None if `number` is malformed.
 
     The account need not exist.
     """
-    found = _NUMBER.fullmatch(number)
-    if found is None or int(found[1]) > _PARTICIPANT_MAX:
+    match = _NUMBER.fullmatch(number)
+    if match is None or int(match[1]) > _PARTICIPANT_MAX:
         return None
-    chain = chain_of(genesis_hash(look.genesis))
-    return account_id(chain, ParticipantId(int(found[1])), int(found[2]))
+    chain = chain_of(genesis_hash(snapshot.genesis))
+    return account_id(chain, ParticipantId(int(match[1])), int(match[2]))

@@ -19,44 +19,51 @@ from zoneinfo import ZoneInfo
 import structlog
 
 from tallystick.network.iso20022.camt_writer import (
-    CLOSED_DAY,
-    SINGLE,
-    WITHIN_DAY,
+    INTRADAY_REPORT,
+    NOTIFICATION,
+    STATEMENT,
     Balance,
     Entry,
     Money,
     OriginalQuery,
     Report,
-    report_file,
+    build_report_file,
 )
-from tallystick.network.iso20022.identifier_codes import currency_fault
-from tallystick.network.iso20022.status_writer import Writer, answer_header
+from tallystick.network.iso20022.identifier_codes import find_currency_error
+from tallystick.network.iso20022.status_writer import RespondingBank, build_response_header
 from tallystick.network.iso20022.values import Account, Header
 from tallystick.network.wire.errors import Refused, invariant
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import INDEX_MAX, Place
 from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.business_dates import business_period, current_date
+from tallystick.services.books.queries.business_dates import (
+    get_business_period,
+    get_current_business_date,
+)
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.index_ranges import assets_held
+from tallystick.services.books.queries.index_ranges import list_held_assets
 from tallystick.services.books.queries.name_lookup import (
-    asset_number,
-    assets,
+    assets_by_number,
+    lookup_asset_number,
     require_readable_account,
 )
-from tallystick.services.books.queries.periods import time_of
+from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import Asset
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.iso.booked_balances import balances_after, count_unknown
-from tallystick.services.iso.pending_entries import PendingCursor, PendingScope, pending_entries
+from tallystick.services.iso.booked_balances import count_unknown_entries, fetch_balances
+from tallystick.services.iso.pending_entries import (
+    PendingCursor,
+    PendingScope,
+    read_pending_entries,
+)
 from tallystick.services.iso.report_entries import (
     NoReportData,
     ReportDataSource,
-    entries_of,
-    moment_at,
-    sides_of,
+    build_booked_entries,
+    ledger_time_to_datetime,
+    read_account_sides,
 )
 
 ENTRIES_MAX: Final = 1_000
@@ -123,7 +130,7 @@ class Reporter:
     books: Books
     bank: int
     """The bank's participant id."""
-    by: Writer
+    by: RespondingBank
     """How the bank identifies itself in messages."""
     zone: ZoneInfo
     """The time zone of day boundaries. It must be the one that the books service uses."""
@@ -147,172 +154,198 @@ class Reporter:
         held.
 
         Args:
-            name: `CLOSED_DAY`, `WITHIN_DAY` or `SINGLE` (entries without balances).
+            name: `STATEMENT`, `INTRADAY_REPORT` or `NOTIFICATION` (entries without balances).
             day: The business date, or None for each currency's latest. A currency whose day has
-                not begun or, for `CLOSED_DAY`, not ended is omitted.
+                not begun or, for `STATEMENT`, not ended is omitted.
             header: The header of the message that requested the reports.
 
         Raises:
             Refused: The account belongs to another bank (FOREIGN_ACCOUNT) or does not exist
                 (NOT_FOUND), or every currency is omitted (NOT_READY).
         """
-        for wish in await self.books.ask(self._report_specs, name, account, day, asked):
-            after: Place | PendingCursor = Place(wish.first_height - 1, INDEX_MAX)
-            page, balance = 1, None
+        for spec in await self.books.ask(self._build_report_specs, name, account, day, asked):
+            cursor: Place | PendingCursor = Place(spec.first_height - 1, INDEX_MAX)
+            page_number, balance_minor = 1, None
             while True:
-                found = await self.books.ask(self._page, wish, after)
-                opening = found.opening_minor if balance is None else balance
-                balance = opening + sum(it.moved_minor for it in found.entries if not it.is_pending)
-                is_last = found.next is None
-                if is_last and balance != found.closing_minor:
-                    await self.books.ask(self._explain_difference, wish)
-                    balance = found.closing_minor
-                balances = _balances(wish, found, opening, balance, page == 1, is_last)
-                message_id = f"{wish.report_id}-{page}"
+                report_page = await self.books.ask(self._fetch_page, spec, cursor)
+                opening_minor = (
+                    report_page.opening_minor if balance_minor is None else balance_minor
+                )
+                balance_minor = opening_minor + sum(
+                    entry.moved_minor for entry in report_page.entries if not entry.is_pending
+                )
+                is_last = report_page.next is None
+                if is_last and balance_minor != report_page.closing_minor:
+                    await self.books.ask(self._warn_about_difference, spec)
+                    balance_minor = report_page.closing_minor
+                balances = _build_balances(
+                    spec, report_page, opening_minor, balance_minor, page_number == 1, is_last
+                )
+                message_id = f"{spec.report_id}-{page_number}"
                 report = Report(
-                    wish.name,
+                    spec.name,
                     message_id,
-                    wish.report_id,
+                    spec.report_id,
                     now,
-                    wish.account,
-                    wish.money,
-                    found.entries,
+                    spec.account,
+                    spec.money,
+                    report_page.entries,
                     balances,
-                    wish.begin,
-                    wish.end,
-                    wish.day.toordinal() if name == CLOSED_DAY else None,
-                    page,
+                    spec.begin,
+                    spec.end,
+                    spec.day.toordinal() if name == STATEMENT else None,
+                    page_number,
                     is_last,
                     asked,
                 )
-                outside = answer_header(self.by, header, name, now, message_id)
-                yield ReportFile(message_id, report_file(self.by.agent, report, outside))
-                if found.next is None:
+                response_header = build_response_header(self.by, header, name, now, message_id)
+                yield ReportFile(
+                    message_id, build_report_file(self.by.agent, report, response_header)
+                )
+                if report_page.next is None:
                     break
-                after, page = found.next, page + 1
+                cursor, page_number = report_page.next, page_number + 1
 
-    def _explain_difference(self, look: ReadSnapshot, wish: _ReportSpec) -> None:
+    def _warn_about_difference(self, snapshot: ReadSnapshot, spec: _ReportSpec) -> None:
         """Log a warning about a report whose entries do not add up to its closing balance.
 
         The only valid cause is entries that this release cannot interpret.
         """
-        held = (
-            require_readable_account(look, self.viewer, wish.holder),
-            asset_number(look, wish.money.currency),
+        account_and_asset = (
+            require_readable_account(snapshot, self.viewer, spec.holder),
+            lookup_asset_number(snapshot, spec.money.currency),
         )
-        unknown = count_unknown(look, *held, wish.first_height, wish.last_height)
+        unknown_count = count_unknown_entries(
+            snapshot, *account_and_asset, spec.first_height, spec.last_height
+        )
         invariant(
-            unknown > 0,
+            unknown_count > 0,
             "the report's opening balance plus its entries does not equal its closing balance",
-            report=wish.report_id,
+            report=spec.report_id,
         )
         log.warning(
             "report omits entries of a later release; upgrade the gateway and request it again",
-            report=wish.report_id,
-            entries=unknown,
+            report=spec.report_id,
+            entries=unknown_count,
         )
 
-    def latest_date(self, look: ReadSnapshot, name: str, account: bytes) -> date:
+    def find_latest_date(self, snapshot: ReadSnapshot, message_name: str, account: bytes) -> date:
         """Return the latest date for which any of an account's currencies has this report."""
-        held = self._currencies(look, require_readable_account(look, self.viewer, account))
-        return max(_latest_date(look, name, code, self.zone) for code in held or [""])
+        currencies = self._list_currencies(
+            snapshot, require_readable_account(snapshot, self.viewer, account)
+        )
+        return max(
+            _latest_business_date(snapshot, message_name, code, self.zone)
+            for code in currencies or [""]
+        )
 
-    def _currencies(self, look: ReadSnapshot, number: int) -> dict[str, Asset]:
-        held = assets(look, assets_held(look, number)).values()
-        return {each.code: each for each in held if is_reportable_asset(each)}
+    def _list_currencies(self, snapshot: ReadSnapshot, number: int) -> dict[str, Asset]:
+        held_assets = assets_by_number(snapshot, list_held_assets(snapshot, number)).values()
+        return {asset.code: asset for asset in held_assets if is_reportable_asset(asset)}
 
-    def _report_specs(
+    def _build_report_specs(
         self,
-        look: ReadSnapshot,
-        name: str,
+        snapshot: ReadSnapshot,
+        message_name: str,
         account: bytes,
         day: date | None,
-        asked: OriginalQuery | None,
+        original_query: OriginalQuery | None,
     ) -> list[_ReportSpec]:
         """Return the parameters of an account's daily reports, one for each currency that it has
         held. Assets that are not currencies are skipped.
         """
-        number = require_readable_account(look, self.viewer, account)
-        held = self._currencies(look, number)
-        latest = {code: _latest_date(look, name, code, self.zone) for code in held or [""]}
-        if day is not None and day > max(latest.values()):
-            raise _not_ready(name, day)
-        own = sides_of(look, self.known, {account})[account]
-        found = []
-        for its in held.values():
-            on = day or latest[its.code]
-            if on > latest[its.code]:
+        number = require_readable_account(snapshot, self.viewer, account)
+        currencies = self._list_currencies(snapshot, number)
+        latest_dates = {
+            code: _latest_business_date(snapshot, message_name, code, self.zone)
+            for code in currencies or [""]
+        }
+        if day is not None and day > max(latest_dates.values()):
+            raise _not_ready_error(message_name, day)
+        account_side = read_account_sides(snapshot, self.known, {account})[account]
+        specs = []
+        for asset in currencies.values():
+            report_date = day or latest_dates[asset.code]
+            if report_date > latest_dates[asset.code]:
                 continue
-            period = business_period(look, its.code, on, self.zone)
-            begin_ms, closed_ms = period.begin_ms, time_of(look, period.last_height)
-            last_ms = max(begin_ms, closed_ms, min(period.end_ms - 1, look.as_of.time_ms))
-            asker = "" if asked is None else asked.message_id
-            told = f"{name} {account.hex()} {its.code} {period.last_height} {on} {asker}".encode()
-            digest = sha256(genesis_hash(look.genesis) + told).hexdigest()[:12]
-            wish = _ReportSpec(
-                name,
-                f"{name[5:8]}-{on:%Y%m%d}-{digest}",
-                own.in_currency(its.code),
+            period = get_business_period(snapshot, asset.code, report_date, self.zone)
+            begin_ms, closed_ms = period.begin_ms, get_block_time_ms(snapshot, period.last_height)
+            last_ms = max(begin_ms, closed_ms, min(period.end_ms - 1, snapshot.as_of.time_ms))
+            request_id = "" if original_query is None else original_query.message_id
+            id_input = f"{message_name} {account.hex()} {asset.code} {period.last_height} {report_date} {request_id}".encode()
+            digest = sha256(genesis_hash(snapshot.genesis) + id_input).hexdigest()[:12]
+            spec = _ReportSpec(
+                message_name,
+                f"{message_name[5:8]}-{report_date:%Y%m%d}-{digest}",
+                account_side.account_with_currency(asset.code),
                 account,
-                Money(its.code, its.exponent),
-                on,
-                moment_at(begin_ms, self.zone),
-                moment_at(last_ms, self.zone),
+                Money(asset.code, asset.exponent),
+                report_date,
+                ledger_time_to_datetime(begin_ms, self.zone),
+                ledger_time_to_datetime(last_ms, self.zone),
                 period.first_height,
                 period.last_height,
-                asked,
+                original_query,
             )
-            found.append(wish)
-        return sorted(found, key=lambda wish: wish.money.currency)
+            specs.append(spec)
+        return sorted(specs, key=lambda spec: spec.money.currency)
 
-    def _page(self, look: ReadSnapshot, wish: _ReportSpec, after: Place | PendingCursor) -> _Page:
+    def _fetch_page(
+        self, snapshot: ReadSnapshot, spec: _ReportSpec, after: Place | PendingCursor
+    ) -> _Page:
         """Return the next page of a report's entries, with the day's opening and closing
         balances.
         """
         entries: list[Entry] = []
-        next_: Place | PendingCursor | None = after
+        next_cursor: Place | PendingCursor | None = after
         if isinstance(after, Place):
-            entries, next_ = self._booked(look, wish, after)
-            if next_ is None and wish.name == WITHIN_DAY:
-                next_ = PendingCursor()
-        if isinstance(next_, PendingCursor):
-            asset = Asset(wish.money.currency, wish.money.decimals)
-            scope = PendingScope(wish.holder, asset, wish.last_height)
-            room = max(0, self.entries_max - len(entries))
-            pending, next_ = pending_entries(look, self.known, scope, self.zone, next_, room)
+            entries, next_cursor = self._fetch_booked_entries(snapshot, spec, after)
+            if next_cursor is None and spec.name == INTRADAY_REPORT:
+                next_cursor = PendingCursor()
+        if isinstance(next_cursor, PendingCursor):
+            asset = Asset(spec.money.currency, spec.money.decimals)
+            scope = PendingScope(spec.holder, asset, spec.last_height)
+            remaining = max(0, self.entries_max - len(entries))
+            pending, next_cursor = read_pending_entries(
+                snapshot, self.known, scope, self.zone, next_cursor, remaining
+            )
             entries += pending
         # Look up the row numbers again, because the books may have been rebuilt since the last
         # page.
-        held = (
-            require_readable_account(look, self.viewer, wish.holder),
-            asset_number(look, wish.money.currency),
+        account_and_asset = (
+            require_readable_account(snapshot, self.viewer, spec.holder),
+            lookup_asset_number(snapshot, spec.money.currency),
         )
-        opening, _ = balances_after(look, *held, wish.first_height - 1)
-        closing, spendable = balances_after(look, *held, wish.last_height)
-        return _Page(entries, next_, opening, closing, spendable)
+        opening_minor, _ = fetch_balances(snapshot, *account_and_asset, spec.first_height - 1)
+        closing_minor, spendable_minor = fetch_balances(
+            snapshot, *account_and_asset, spec.last_height
+        )
+        return _Page(entries, next_cursor, opening_minor, closing_minor, spendable_minor)
 
-    def _booked(
-        self, look: ReadSnapshot, wish: _ReportSpec, after: Place
+    def _fetch_booked_entries(
+        self, snapshot: ReadSnapshot, spec: _ReportSpec, after: Place
     ) -> tuple[list[Entry], Place | None]:
         """Return a page of booked entries, and a cursor if there are more."""
-        before = Place(wish.last_height + 1, 0)
+        before = Place(spec.last_height + 1, 0)
         entries: list[Entry] = []
-        wanted: PaymentQuery | None = PaymentQuery(
-            after=after, before=before, newest_first=False, limit=min(LIMIT_MAX, self.entries_max), asset=wish.money.currency
+        query: PaymentQuery | None = PaymentQuery(
+            after=after, before=before, newest_first=False, limit=min(LIMIT_MAX, self.entries_max), asset=spec.money.currency
         )  # fmt: skip
-        while wanted is not None and len(entries) < self.entries_max:
-            page = history(look, self.viewer, wish.holder, wanted)
-            found = entries_of(look, self.known, page.lines, self.zone, wish.day)
-            entries += [each.entry for each in found]
-            wanted = wanted.next(page)
-        return entries, None if wanted is None else wanted.after
+        while query is not None and len(entries) < self.entries_max:
+            page = history(snapshot, self.viewer, spec.holder, query)
+            booked = build_booked_entries(snapshot, self.known, page.lines, self.zone, spec.day)
+            entries += [item.entry for item in booked]
+            query = query.next(page)
+        return entries, None if query is None else query.after
 
 
-def _latest_date(look: ReadSnapshot, name: str, asset: str, zone: ZoneInfo) -> date:
-    """Return an asset's current business date or, for `CLOSED_DAY`, the latest that has ended."""
-    day = current_date(look, asset, zone)
-    for _ in range(_DAYS_OFF_MAX if name == CLOSED_DAY else 0):
-        period = business_period(look, asset, day, zone)
+def _latest_business_date(
+    snapshot: ReadSnapshot, message_name: str, asset: str, zone: ZoneInfo
+) -> date:
+    """Return an asset's current business date or, for `STATEMENT`, the latest that has ended."""
+    day = get_current_business_date(snapshot, asset, zone)
+    for _ in range(_DAYS_OFF_MAX if message_name == STATEMENT else 0):
+        period = get_business_period(snapshot, asset, day, zone)
         is_day_off = period.follows_calendar and period.begin_ms == period.end_ms
         if period.has_ended and not is_day_off:
             break
@@ -320,12 +353,12 @@ def _latest_date(look: ReadSnapshot, name: str, asset: str, zone: ZoneInfo) -> d
     return day
 
 
-def _not_ready(name: str, day: date) -> Refused:
-    if name == CLOSED_DAY:
+def _not_ready_error(message_name: str, day: date) -> Refused:
+    if message_name == STATEMENT:
         return Refused(
             RejectReason.NOT_READY,
             f"No end-of-day statement is available: {day} has not ended yet in the books "
-            f"service. Request a {WITHIN_DAY} (intraday report) instead.",
+            f"service. Request a {INTRADAY_REPORT} (intraday report) instead.",
         )
     return Refused(
         RejectReason.NOT_READY,
@@ -336,22 +369,27 @@ def _not_ready(name: str, day: date) -> Refused:
 
 def is_reportable_asset(asset: Asset) -> bool:
     """Return whether amounts of this asset can be expressed in an ISO 20022 message."""
-    is_currency = len(asset.code) == 3 and currency_fault(asset.code) is None
+    is_currency = len(asset.code) == 3 and find_currency_error(asset.code) is None
     return is_currency and asset.exponent <= DECIMALS_MAX
 
 
-def _balances(
-    wish: _ReportSpec, found: _Page, opening: int, closing: int, is_first: bool, is_last: bool
+def _build_balances(
+    spec: _ReportSpec,
+    page: _Page,
+    opening_minor: int,
+    closing_minor: int,
+    is_first: bool,
+    is_last: bool,
 ) -> tuple[Balance, ...]:
     """Return a page's opening and closing balances, plus the available balance on the last page."""
-    if wish.name == SINGLE:
+    if spec.name == NOTIFICATION:
         return ()
-    if wish.name == CLOSED_DAY:
-        kinds, at = ("CLBD", "CLAV"), wish.day
+    if spec.name == STATEMENT:
+        codes, as_of = ("CLBD", "CLAV"), spec.day
     else:
-        kinds, at = ("ITBD", "ITAV"), wish.end
+        codes, as_of = ("ITBD", "ITAV"), spec.end
     balances = (
-        Balance("OPBD", opening, wish.day, not is_first),
-        Balance(kinds[0], closing, at, not is_last),
+        Balance("OPBD", opening_minor, spec.day, not is_first),
+        Balance(codes[0], closing_minor, as_of, not is_last),
     )
-    return (*balances, Balance(kinds[1], found.spendable_minor, at)) if is_last else balances
+    return (*balances, Balance(codes[1], page.spendable_minor, as_of)) if is_last else balances

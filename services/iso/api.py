@@ -18,8 +18,13 @@ from typing import Final
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
-from tallystick.network.iso20022.status_writer import status_in
-from tallystick.network.proofs.uetr_ids import MESSAGE_TYPES, attempt_ids, ids_for_uetr, payment_id
+from tallystick.network.iso20022.status_writer import parse_status
+from tallystick.network.proofs.uetr_ids import (
+    MESSAGE_TYPES,
+    derive_payment_id,
+    ids_for_uetr,
+    list_attempt_ids,
+)
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal, Scope
@@ -30,12 +35,12 @@ from tallystick.server.http.middleware import PRINCIPAL, Handler, MiddlewarePart
 from tallystick.server.http.openapi import (
     OPENAPI,
     ApiDescription,
+    build_openapi_document,
     encode_document,
-    openapi_document,
 )
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import HealthResponse
-from tallystick.server.http.version import release
+from tallystick.server.http.version import installed_version
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.inbox import Inbox
@@ -53,11 +58,11 @@ POLL_INTERVAL_S: Final = 0.25
 """Interval at which a waiting request polls for its payment's outcome if it is not notified."""
 DECLARATION_END: Final = b"?>\n"
 
-VOICE: Final = ErrorStyle(
+ERROR_STYLE: Final = ErrorStyle(
     failed="The gateway failed to process the request. See its log for the cause.",
     stopped="The gateway's database is unavailable, or the gateway is shutting down.",
-    nothing_done="No part of the request was accepted.",
-    outcome_open="The message may have been accepted. It is safe to resend it: it is paid at most once.",
+    no_effect_note="No part of the request was accepted.",
+    unknown_outcome_note="The message may have been accepted. It is safe to resend it: it is paid at most once.",
 )
 
 ROUTES: Final = (
@@ -119,7 +124,7 @@ ROUTES: Final = (
     ),
     Route("openapi", "GET", "/openapi.json", None, "This OpenAPI document.", None),
 )
-ABOUT: Final = ApiDescription(
+API_DESCRIPTION: Final = ApiDescription(
     "Tallystick ISO 20022 gateway",
     "Receives a bank's ISO 20022 messages, pays them on the ledger and answers them.",
     MappingProxyType({"uetr": "^[0-9a-fA-F-]{36}$"}),
@@ -136,7 +141,7 @@ class ApiParts:
     intake: Intake
     inbox: Inbox
     answers: GatewayResponses
-    working: GatewayWorker
+    worker: GatewayWorker
     watch: GatewayMetrics
     registry: CollectorRegistry
     answer_s: float
@@ -149,29 +154,35 @@ class ApiParts:
 GATEWAY_PARTS: web.AppKey[ApiParts] = web.AppKey("hub", ApiParts)
 
 
-def make_iso_app(parts: ApiParts, front: MiddlewareParts, passed: Handler) -> web.Application:
+def make_iso_app(
+    parts: ApiParts, middleware: MiddlewareParts, forwarded_handler: Handler
+) -> web.Application:
     """Create the gateway's web application.
 
-    `passed` is the handler for encrypted messages from other banks' gateways.
+    `forwarded_handler` is the handler for encrypted messages from other banks' gateways.
     """
     handlers: Mapping[str, Handler] = {
         "iso_take": _submit_messages,
-        "iso_answers": _answers,
-        "iso_passed": passed,
-        "healthz": _healthz,
-        "readyz": _readyz,
-        "metrics": _metrics,
-        "openapi": _openapi,
+        "iso_answers": _get_status_reports,
+        "iso_passed": forwarded_handler,
+        "healthz": _get_healthz,
+        "readyz": _get_readyz,
+        "metrics": _get_metrics,
+        "openapi": _get_openapi,
     }
-    gate = front.gate.granting(partial(_with_implied_scope, front.gate, parts.token_file))
-    app = make_application(replace(front, gate=gate), ROUTES, handlers)
+    access_control = middleware.gate.with_grant(
+        partial(_grant_implied_scope, middleware.gate, parts.token_file)
+    )
+    app = make_application(replace(middleware, gate=access_control), ROUTES, handlers)
     app[GATEWAY_PARTS] = parts
-    app[OPENAPI] = encode_document(openapi_document(ROUTES, release(), ABOUT))
+    app[OPENAPI] = encode_document(
+        build_openapi_document(ROUTES, installed_version(), API_DESCRIPTION)
+    )
     return app
 
 
-def _with_implied_scope(
-    gate: AccessControl, token_file: Path | None, principal: Principal
+def _grant_implied_scope(
+    access_control: AccessControl, token_file: Path | None, principal: Principal
 ) -> Principal:
     """Grant the `gateway` scope to a caller who may submit payments and whose token has the same
     subject as the gateway's own token.
@@ -186,34 +197,38 @@ def _with_implied_scope(
         own_token = read_secret_text(token_file)
     except WalletError as error:
         raise OperationalError(str(error)) from None
-    if not gate.is_subject_of(principal, own_token.strip()):
+    if not access_control.matches_token_subject(principal, own_token.strip()):
         return principal
     return replace(principal, scopes=scopes | {Scope.GATEWAY})
 
 
 async def _submit_messages(request: web.Request) -> web.Response:
     """Handle `POST /v1/iso20022`: store the messages and return their status reports."""
-    parts = _authorized_parts(request)
-    taken = await parts.intake.take([await request.read()], is_request=True)
-    if taken.bad is not None:
-        refusal = await parts.answers.refuse_file(taken.bad, "request", in_folder=False)
+    parts = _authorize_caller(request)
+    result = await parts.intake.ingest_file([await request.read()], is_request=True)
+    if result.bad is not None:
+        refusal = await parts.answers.reject_file(result.bad, "request", in_folder=False)
         return web.Response(status=422, body=refusal, content_type=XML)
-    parts.working.call()
-    found = await _await_responses(parts, [*taken.repeated, *taken.numbers], parts.answer_s)
-    return _xml(found)
+    parts.worker.call()
+    responses = await _await_responses(parts, [*result.repeated, *result.numbers], parts.answer_s)
+    return _xml_response(responses)
 
 
-async def _answers(request: web.Request) -> web.Response:
+async def _get_status_reports(request: web.Request) -> web.Response:
     """Handle `GET /v1/iso20022/{uetr}`: return the latest status reports for a UETR."""
-    parts, uetr = _authorized_parts(request), request.match_info["uetr"].lower()
+    parts, uetr = _authorize_caller(request), request.match_info["uetr"].lower()
     try:
         ids = ids_for_uetr(uetr)
-    except Refused as refused:
-        raise Refused(RejectReason.BAD_REQUEST, refused.detail) from None
-    rows = await parts.database.read(store.found, ids)
+    except Refused as error:
+        raise Refused(RejectReason.BAD_REQUEST, error.detail) from None
+    rows = await parts.database.read(store.find_messages, ids)
     reports = []
     for message_type in MESSAGE_TYPES:
-        attempts = [rows[id_] for id_ in attempt_ids(payment_id(message_type, uetr)) if id_ in rows]
+        attempts = [
+            rows[id_]
+            for id_ in list_attempt_ids(derive_payment_id(message_type, uetr))
+            if id_ in rows
+        ]
         if attempts:
             reports += await _latest_reports(parts, uetr, message_type, attempts[-1])
     if not reports and parts.status_from_ledger is not None:
@@ -221,49 +236,53 @@ async def _answers(request: web.Request) -> web.Response:
         reports = [] if report is None else [report]
     if not reports:
         raise Refused(RejectReason.NOT_FOUND, f"no payment with UETR {uetr} has been received")
-    return _xml(reports)
+    return _xml_response(reports)
 
 
 async def _latest_reports(
-    parts: ApiParts, uetr: str, message_type: str, row: store.Row
+    parts: ApiParts, uetr: str, message_type: str, row: store.MessageRow
 ) -> list[bytes]:
     """Return the responses to a payment's last stored attempt, unless a later one supersedes it."""
     reports = await _await_responses(parts, [row.number], 0.0)
-    stored = status_in(reports[0]) if reports else None
+    stored = parse_status(reports[0]) if reports else None
     if stored and Verdict(*stored).allows_later_attempt and parts.status_from_ledger is not None:
         report = await parts.status_from_ledger(uetr, message_type)
-        if report is not None and (current := status_in(report)) and current[:2] != stored[:2]:
+        if report is not None and (current := parse_status(report)) and current[:2] != stored[:2]:
             return [report]
     return reports
 
 
-async def _await_responses(parts: ApiParts, numbers: Sequence[int], seconds: float) -> list[bytes]:
-    """Wait up to `seconds` for final responses to these messages, and report the rest as
+async def _await_responses(
+    parts: ApiParts, numbers: Sequence[int], timeout_s: float
+) -> list[bytes]:
+    """Wait up to `timeout_s` for final responses to these messages, and report the rest as
     pending.
     """
-    until_s = time.monotonic() + seconds
-    while left := await parts.database.read(store.open_among, numbers):
-        rest_s = until_s - time.monotonic()
-        if rest_s <= 0:
-            await parts.working.say_open(left)
+    deadline_s = time.monotonic() + timeout_s
+    while unanswered := await parts.database.read(store.read_open_messages, numbers):
+        remaining_s = deadline_s - time.monotonic()
+        if remaining_s <= 0:
+            await parts.worker.report_pending(unanswered)
             break
-        await parts.answers.wait(min(POLL_INTERVAL_S, rest_s))
-    answers = await parts.answers.of(numbers)
-    return [content for number in numbers for _, content in answers.get(number, [])]
+        await parts.answers.wait(min(POLL_INTERVAL_S, remaining_s))
+    responses = await parts.answers.of(numbers)
+    return [content for number in numbers for _, content in responses.get(number, [])]
 
 
-def _xml(answers: Sequence[bytes]) -> web.Response:
+def _xml_response(messages: Sequence[bytes]) -> web.Response:
     """Build an XML response. Multiple messages are wrapped in an `<Answers>` element."""
-    if len(answers) == 1:
-        return web.Response(body=answers[0], content_type=XML)
-    bare = [each.partition(DECLARATION_END)[2] for each in answers]
-    whole = (
-        b'<?xml version="1.0" encoding="UTF-8"?>\n<Answers>\n' + b"".join(bare) + b"</Answers>\n"
+    if len(messages) == 1:
+        return web.Response(body=messages[0], content_type=XML)
+    documents = [message.partition(DECLARATION_END)[2] for message in messages]
+    body = (
+        b'<?xml version="1.0" encoding="UTF-8"?>\n<Answers>\n'
+        + b"".join(documents)
+        + b"</Answers>\n"
     )
-    return web.Response(body=whole, content_type=XML)
+    return web.Response(body=body, content_type=XML)
 
 
-def _authorized_parts(request: web.Request) -> ApiParts:
+def _authorize_caller(request: web.Request) -> ApiParts:
     """Return the handlers' dependencies, after checking that the caller may act for this bank."""
     parts, principal = request.app[GATEWAY_PARTS], request[PRINCIPAL]
     if principal.participant != parts.bank:
@@ -280,24 +299,24 @@ def _authorized_parts(request: web.Request) -> ApiParts:
     return parts
 
 
-async def _healthz(_: web.Request) -> web.Response:
+async def _get_healthz(_: web.Request) -> web.Response:
     return web.json_response({"status": "ok"})
 
 
-async def _readyz(request: web.Request) -> web.Response:
+async def _get_readyz(request: web.Request) -> web.Response:
     parts = request.app[GATEWAY_PARTS]
-    trouble = parts.working.trouble or parts.inbox.trouble
-    document = {"ready": not trouble, "missing": [trouble] if trouble else []}
-    return web.json_response(document, status=503 if trouble else 200)
+    problem = parts.worker.blocking_error or parts.inbox.problem
+    document = {"ready": not problem, "missing": [problem] if problem else []}
+    return web.json_response(document, status=503 if problem else 200)
 
 
-async def _metrics(request: web.Request) -> web.Response:
+async def _get_metrics(request: web.Request) -> web.Response:
     parts, principal = request.app[GATEWAY_PARTS], request[PRINCIPAL]
     if principal.scopes.isdisjoint({Scope.READ_ALL, Scope.READ_METRICS}):
-        _authorized_parts(request)
-    await parts.watch.look()
+        _authorize_caller(request)
+    await parts.watch.refresh()
     return metrics_response(request, parts.registry)
 
 
-async def _openapi(request: web.Request) -> web.Response:
+async def _get_openapi(request: web.Request) -> web.Response:
     return web.Response(body=request.app[OPENAPI], content_type="application/json")

@@ -36,31 +36,31 @@ class BankCodes:
         self._banks = {bic[:8] for bic in bics.values()}
         self._lengths = sorted({len(code) for code in bics}, reverse=True)
 
-    def bic_of(self, iban: str) -> str | None:
+    def find_bic(self, iban: str) -> str | None:
         """Return the BIC for the longest configured code that matches, or None."""
         code = (iban[:2] + iban[5 if iban[:2] in _ITALIAN_FORMAT else 4 :]).upper()
-        return next(filter(None, (self._bics.get(code[:n]) for n in self._lengths)), None)
+        return next(filter(None, (self._bics.get(code[:length]) for length in self._lengths)), None)
 
-    def excludes(self, iban: str, bic: str) -> bool:
+    def is_foreign_iban(self, iban: str, bic: str) -> bool:
         """Return whether an IBAN is known not to belong to the bank with this BIC.
 
         If no bank code is configured for that bank, the IBAN is excluded only if it has another
         bank's code or is from another country.
         """
-        if (found := self.bic_of(iban)) is not None:
-            return found[:8] != bic[:8]
-        countries = {_IBAN_COUNTRY.get(each, each) for each in (iban[:2], bic[4:6])}
+        if (iban_bic := self.find_bic(iban)) is not None:
+            return iban_bic[:8] != bic[:8]
+        countries = {_IBAN_COUNTRY.get(country, country) for country in (iban[:2], bic[4:6])}
         return bic[:8] in self._banks or len(countries) > 1
 
 
-def is_same_bank(one: Agent | None, other: Agent | None) -> bool | None:
+def is_same_bank(first: Agent | None, second: Agent | None) -> bool | None:
     """Return whether two agents are the same bank, ignoring branches, or None if that is
     unknown.
     """
-    if one is None or other is None:
+    if first is None or second is None:
         return None
-    if one.bic and other.bic:
-        return one.bic[:8] == other.bic[:8]
-    if one.member_id and other.member_id and one.clearing_system == other.clearing_system:
-        return one.member_id == other.member_id
+    if first.bic and second.bic:
+        return first.bic[:8] == second.bic[:8]
+    if first.member_id and second.member_id and first.clearing_system == second.clearing_system:
+        return first.member_id == second.member_id
     return None

@@ -8,11 +8,11 @@ balance. A statement shows both balances.
 from sqlalchemy import func, not_, select
 
 from tallystick.services.books.cursor import first_position_in, last_position_in
-from tallystick.services.books.queries.index_ranges import of_entry
-from tallystick.services.books.queries.reserved_funds import reserved_at
-from tallystick.services.books.queries.running_totals import running_totals_at
+from tallystick.services.books.queries.index_ranges import entry_join_condition
+from tallystick.services.books.queries.reserved_funds import load_reserved_funds
+from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.unknown_entries import is_known
+from tallystick.services.books.unknown_entries import known_row_condition
 from tallystick.services.books.view_models import Line
 
 
@@ -21,28 +21,32 @@ def booked_minor(line: Line) -> int:
     return line.paid_minor
 
 
-def count_unknown(
-    look: ReadSnapshot, account: int, asset: int, first_height: int, last_height: int
+def count_unknown_entries(
+    snapshot: ReadSnapshot, account: int, asset: int, first_height: int, last_height: int
 ) -> int:
     """Count an account's entries in a block range that this software version cannot interpret."""
-    entries, payments = look.tables.entries, look.tables.payments
-    count = look.connection.scalar(
+    entries, payments = snapshot.tables.entries, snapshot.tables.payments
+    count = snapshot.connection.scalar(
         select(func.count())
-        .select_from(entries.join(payments, of_entry(look)))
+        .select_from(entries.join(payments, entry_join_condition(snapshot)))
         .where(
             entries.c.account == account,
             entries.c.asset == asset,
             entries.c.position.between(
                 first_position_in(first_height), last_position_in(last_height)
             ),
-            not_(is_known(payments)),
+            not_(known_row_condition(payments)),
         )
     )
     return count or 0
 
 
-def balances_after(look: ReadSnapshot, account: int, asset: int, height: int) -> tuple[int, int]:
+def fetch_balances(
+    snapshot: ReadSnapshot, account: int, asset: int, height: int
+) -> tuple[int, int]:
     """Return an account's booked and available balances after a block, in minor units."""
     position = last_position_in(height)
-    spendable = running_totals_at(look, account, asset, position).balance_minor
-    return spendable + reserved_at(look, account, position)[asset], spendable
+    available_minor = fetch_running_totals(snapshot, account, asset, position).balance_minor
+    return available_minor + load_reserved_funds(snapshot, account, position)[
+        asset
+    ], available_minor

@@ -5,14 +5,14 @@ from typing import Final
 from zoneinfo import ZoneInfo
 
 from tallystick.network.iso20022.business_day_writer import DayError, DayReport
-from tallystick.network.iso20022.identifier_codes import currency_fault
+from tallystick.network.iso20022.identifier_codes import find_currency_error
 from tallystick.network.iso20022.values import BusinessDayCriteria, BusinessDayRequest
 from tallystick.network.proofs.business_calendar import CalendarRecord
 from tallystick.network.wire.errors import OperationalError
-from tallystick.network.wire.transactions.queues import date_number, date_of
+from tallystick.network.wire.transactions.queues import date_from_number, date_to_number
 from tallystick.services.iso.identity import is_invalid_token
 from tallystick.services.iso.network_rules import NetworkRules
-from tallystick.services.iso.report_entries import moment_at
+from tallystick.services.iso.report_entries import ledger_time_to_datetime
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, WalletError
 
@@ -39,43 +39,61 @@ async def business_days(
         if isinstance(error, Denied) and not is_invalid_token(error):
             return [_NOT_READABLE]
         raise OperationalError(f"cannot read the list of assets: {error.sentence}") from None
-    known = sorted(it for it in wallet.terms.exponents if len(it) == 3 and not currency_fault(it))
-    wanted = dict.fromkeys(
-        (each.day, currency)
-        for each in dict.fromkeys(request.criteria) or [BusinessDayCriteria(None, ())]
-        for currency in each.currencies or known
+    currencies = sorted(
+        code for code in wallet.terms.exponents if len(code) == 3 and not find_currency_error(code)
     )
-    if len(wanted) > REPORTS_MAX:
+    requested = dict.fromkeys(
+        (criteria.day, currency)
+        for criteria in dict.fromkeys(request.criteria) or [BusinessDayCriteria(None, ())]
+        for currency in criteria.currencies or currencies
+    )
+    if len(requested) > REPORTS_MAX:
         return [DayError("NARR", f"Request at most {REPORTS_MAX} dates and currencies at a time.")]
-    named = {currency for _, currency in wanted}
+    requested_currencies = {currency for _, currency in requested}
     calendars: dict[str, CalendarRecord] = {}
-    for currency in named.intersection(known):
+    for currency in requested_currencies.intersection(currencies):
         if (calendar := await rules.calendar(currency, since_ms=now_ms)) is None:
             return [_NOT_READABLE]
         calendars[currency] = calendar
     return [
-        day_report(currency, calendars[currency], day, now_ms, zone)
+        build_day_report(currency, calendars[currency], day, now_ms, zone)
         if currency in calendars
         else DayError("AM03", f"Currency {currency} is not supported on this network.")
-        for day, currency in wanted
+        for day, currency in requested
     ] or [DayError("AM03", "The network has no currencies.")]
 
 
-def day_report(
-    currency: str, calendar: CalendarRecord, asked: date | None, now_ms: int, zone: ZoneInfo
+def build_day_report(
+    currency: str,
+    calendar: CalendarRecord,
+    requested_date: date | None,
+    now_ms: int,
+    zone: ZoneInfo,
 ) -> DayReport | DayError:
     """Report a business date of a currency. By default it is the one that is open or opens next."""
-    current, today = calendar.day_at(now_ms), moment_at(now_ms, zone).date()
+    current, today = calendar.day_at(now_ms), ledger_time_to_datetime(now_ms, zone).date()
     day = current
-    if asked is not None:
-        day = next((it for it in calendar.days if it.date == date_number(asked)), None)
-    if day is None and current is None and asked in (None, today):
+    if requested_date is not None:
+        day = next(
+            (
+                candidate
+                for candidate in calendar.days
+                if candidate.date == date_to_number(requested_date)
+            ),
+            None,
+        )
+    if day is None and current is None and requested_date in (None, today):
         return DayReport(currency, today, "ACTV")
     if day is None:
-        return DayError("DT01", f"The current calendar of {currency} has no business day {asked}.")
+        return DayError(
+            "DT01", f"The current calendar of {currency} has no business day {requested_date}."
+        )
     status = "CLSD"
     if day.open_ms <= now_ms < day.close_ms:
         status = "ACTV" if now_ms < day.customer_cutoff_ms else "CLSG"
     instants = day.open_ms, day.customer_cutoff_ms, day.interbank_cutoff_ms, day.close_ms
-    events = [(name, moment_at(at, zone)) for name, at in zip(_EVENTS, instants, strict=True)]
-    return DayReport(currency, date_of(day.date), status, events)
+    events = [
+        (name, ledger_time_to_datetime(time_ms, zone))
+        for name, time_ms in zip(_EVENTS, instants, strict=True)
+    ]
+    return DayReport(currency, date_from_number(day.date), status, events)

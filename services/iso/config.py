@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal
 
-from tallystick.common.address import address_errors
-from tallystick.network.iso20022.identifier_codes import bic_fault
+from tallystick.common.address import find_address_errors
+from tallystick.network.iso20022.identifier_codes import find_bic_error
 from tallystick.server.config import load_settings
 from tallystick.services.iso.bank_codes import BANK_CODE
 from tallystick.services.iso.queue_terms import WAIT_MS_MAX
@@ -114,38 +114,40 @@ _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
 
 def load_config(path: Path) -> IsoConfig:
     """Load a gateway's configuration file, raising an `OperationalError` that lists all errors."""
-    return load_settings(path, IsoConfig, _wrong)
+    return load_settings(path, IsoConfig, _find_config_errors)
 
 
-def _wrong(config: IsoConfig) -> list[str]:
+def _find_config_errors(config: IsoConfig) -> list[str]:
     """Return the configuration errors that the field types alone cannot detect."""
-    faults = []
+    errors = []
     if not config.bic and not (config.clearing_system and config.member_id):
-        faults.append(
+        errors.append(
             "bic is missing: set it, or clearing_system and member_id, to identify the bank"
         )
     if bool(config.clearing_system) != bool(config.member_id):
-        faults.append("clearing_system and member_id must be set together")
-    if config.bic and (not _BIC.fullmatch(config.bic) or bic_fault(config.bic)):
-        faults.append(f"bic: {config.bic!r} is not a BIC, such as DEUTDEFF")
+        errors.append("clearing_system and member_id must be set together")
+    if config.bic and (not _BIC.fullmatch(config.bic) or find_bic_error(config.bic)):
+        errors.append(f"bic: {config.bic!r} is not a BIC, such as DEUTDEFF")
     for code, bic in config.bank_codes.items():
         if not BANK_CODE.fullmatch(code):
-            faults.append(
+            errors.append(
                 f"bank_codes: {code!r} is not an uppercase country and bank code, such as "
                 "DE37040044"
             )
-        if not _BIC.fullmatch(bic) or bic_fault(bic):
-            faults.append(f"bank_codes.{code}: {bic!r} is not a BIC, such as DEUTDEFF")
+        if not _BIC.fullmatch(bic) or find_bic_error(bic):
+            errors.append(f"bank_codes.{code}: {bic!r} is not a BIC, such as DEUTDEFF")
     if config.account and not _ACCOUNT.fullmatch(config.account):
-        faults.append(f"account: {config.account!r} is not an account (40 hex digits)")
-    times = ("answer_s", "open_after_s", "valid_for_s", "give_up_s", "queue_for_s")
-    faults += [f"{name} must be at least 1" for name in times if getattr(config, name) < 1]
+        errors.append(f"account: {config.account!r} is not an account (40 hex digits)")
+    duration_fields = ("answer_s", "open_after_s", "valid_for_s", "give_up_s", "queue_for_s")
+    errors += [
+        f"{name} must be at least 1" for name in duration_fields if getattr(config, name) < 1
+    ]
     if config.queue_for_s * 1_000 > WAIT_MS_MAX:
-        faults.append(f"queue_for_s must be at most {WAIT_MS_MAX // 1_000} (7 days)")
+        errors.append(f"queue_for_s must be at most {WAIT_MS_MAX // 1_000} (7 days)")
     if config.hold_for_s < 0:
-        faults.append("hold_for_s must not be negative")
+        errors.append("hold_for_s must not be negative")
     if config.hold_for_s and not config.may_wait:
-        faults.append("hold_for_s has no effect without may_wait = true")
+        errors.append("hold_for_s has no effect without may_wait = true")
     if config.listen:
-        faults += address_errors("listen", config.listen)
-    return faults
+        errors += find_address_errors("listen", config.listen)
+    return errors

@@ -32,7 +32,7 @@ from tallystick.services.personal_data.vault import PersonId, Vault
 Originals = Mapping[str, Sequence[PersonId]]
 """The data subjects of earlier payments, by UETR."""
 
-_NAMED: Final = re.compile(
+_QUOTED_PARTY: Final = re.compile(
     rb"<(Dbtr|Cdtr)><Pty><Nm>([^<]*)</Nm>.*?</\1>(?:<\1Acct><Id><IBAN>([^<]*))?", re.DOTALL
 )
 """Matches the payer or payee of an original payment that is quoted in a canonical document."""
@@ -42,7 +42,7 @@ _INDIRECT_PARTY: Final = re.compile(
 """Matches the name of an ultimate debtor, ultimate creditor or initiating party."""
 
 
-def data_subjects_of(
+def resolve_data_subjects(
     vault: Vault, messages: Sequence[tuple[Content, bytes]], originals: Originals
 ) -> list[tuple[PersonId, ...]]:
     """Return the ids of the people whose personal data each message contains, and register any who
@@ -50,17 +50,29 @@ def data_subjects_of(
 
     Each message is given as its parsed content and its canonical XML.
     """
-    living = vault.living(person for some in originals.values() for person in some)
+    living_ids = vault.filter_not_erased(
+        person for people in originals.values() for person in people
+    )
     inherited, marks = [], []
     for content, canonical in messages:
-        known = [living.intersection(originals.get(each, ())) for each in referenced_uetrs(content)]
-        inherited.append(sorted(person for some in known for person in some))
-        own = _marks(content)
-        marks.append(own if known and all(known) else _with_named(own, canonical))
-    found = iter(vault.persons([one for each in marks for one in each]))
+        original_subjects = [
+            living_ids.intersection(originals.get(uetr, ())) for uetr in referenced_uetrs(content)
+        ]
+        inherited.append(sorted(person for people in original_subjects for person in people))
+        party_marks = _extract_marks(content)
+        marks.append(
+            party_marks
+            if original_subjects and all(original_subjects)
+            else _add_quoted_parties(party_marks, canonical)
+        )
+    person_ids = iter(
+        vault.get_or_create_persons(
+            [mark_group for message_marks in marks for mark_group in message_marks]
+        )
+    )
     return [
-        tuple(dict.fromkeys([*(next(found) for _ in own), *others]))
-        for own, others in zip(marks, inherited, strict=True)
+        tuple(dict.fromkeys([*(next(person_ids) for _ in party_marks), *inherited_ids]))
+        for party_marks, inherited_ids in zip(marks, inherited, strict=True)
     ]
 
 
@@ -70,13 +82,13 @@ def referenced_uetrs(content: Content) -> list[str]:
         case Return():
             originals = [content.original]
         case Recall() | RecallResolution() | StatusRequest() | StatusReport():
-            originals = [each.original for each in content.payments]
+            originals = [payment.original for payment in content.payments]
         case _:
             return []
-    return [each.ids.uetr for each in originals if each.ids.uetr]
+    return [original.ids.uetr for original in originals if original.ids.uetr]
 
 
-def code_of(agent: Agent | None) -> str:
+def bank_identifier(agent: Agent | None) -> str:
     """Return a bank's BIC, or else its clearing system member id, or "" if it has neither."""
     if agent is None:
         return ""
@@ -84,58 +96,62 @@ def code_of(agent: Agent | None) -> str:
     return agent.bic or (member if agent.clearing_system and agent.member_id else "")
 
 
-def _marks(content: Content) -> list[list[str]]:
+def _extract_marks(content: Content) -> list[list[str]]:
     """Return the identifiers, such as name and IBAN, of a message's payer and payee. Where there is
     no customer, a bank's name is used instead.
     """
     match content:
         case CustomerTransfer():
-            return _customers(content)
-        case BankTransfer(covers=Underlying() as covered):
-            return _customers(covered)
+            return _customer_marks(content)
+        case BankTransfer(covers=Underlying() as underlying):
+            return _customer_marks(underlying)
         case BankTransfer():
-            return [_bank(content.debtor), _bank(content.creditor)]
+            return [_bank_marks(content.debtor), _bank_marks(content.creditor)]
         case Initiation(batches=(batch,)) if batch.orders:
             order = batch.orders[0]
-            payee = _party(order.creditor, order.creditor_account, order.creditor_agent)
-            return [_party(batch.debtor, batch.debtor_account, batch.debtor_agent), payee]
+            payee = _party_marks(order.creditor, order.creditor_account, order.creditor_agent)
+            return [_party_marks(batch.debtor, batch.debtor_account, batch.debtor_agent), payee]
         case ReportRequest():  # the reports may name any payer or payee
             return [[ANYBODY]]
-    return [_bank(None)]
+    return [_bank_marks(None)]
 
 
-def _with_named(marks: list[list[str]], canonical: bytes) -> list[list[str]]:
+def _add_quoted_parties(marks: list[list[str]], canonical: bytes) -> list[list[str]]:
     """Extend a list of party identifiers with the names and IBANs of any other parties that the XML
     document mentions.
     """
-    found = list(marks)
-    for _, name, iban in _NAMED.findall(canonical) if b"<Pty>" in canonical else ():
-        found.append([_name(name), iban_mark(iban.decode())] if iban else [_name(name)])
-    had = {mark for each in found for mark in each}
-    behind = dict.fromkeys(map(_name, _INDIRECT_PARTY.findall(canonical)))
-    return found + [[name] for name in behind if name not in had]
+    all_marks = list(marks)
+    for _, name, iban in _QUOTED_PARTY.findall(canonical) if b"<Pty>" in canonical else ():
+        all_marks.append(
+            [_decode_name_mark(name), iban_mark(iban.decode())]
+            if iban
+            else [_decode_name_mark(name)]
+        )
+    known_marks = {mark for party_marks in all_marks for mark in party_marks}
+    indirect_names = dict.fromkeys(map(_decode_name_mark, _INDIRECT_PARTY.findall(canonical)))
+    return all_marks + [[name] for name in indirect_names if name not in known_marks]
 
 
-def _name(written: bytes) -> str:
-    return name_mark(unescape(written.decode()))
+def _decode_name_mark(raw_name: bytes) -> str:
+    return name_mark(unescape(raw_name.decode()))
 
 
-def _customers(payment: CustomerTransfer | Underlying) -> list[list[str]]:
+def _customer_marks(payment: CustomerTransfer | Underlying) -> list[list[str]]:
     return [
-        _party(payment.debtor, payment.debtor_account, payment.debtor_agent),
-        _party(payment.creditor, payment.creditor_account, payment.creditor_agent),
+        _party_marks(payment.debtor, payment.debtor_account, payment.debtor_agent),
+        _party_marks(payment.creditor, payment.creditor_account, payment.creditor_agent),
     ]
 
 
-def _party(party: Party | None, account: Account | None, agent: Agent | None) -> list[str]:
+def _party_marks(party: Party | None, account: Account | None, agent: Agent | None) -> list[str]:
     marks = [name_mark(party.name)] if party is not None and party.name else []
     if account is not None and account.iban:
         marks.append(iban_mark(account.iban))
-    elif account is not None and account.number and (code := code_of(agent)):
+    elif account is not None and account.number and (code := bank_identifier(agent)):
         marks.append(number_mark(code, account.number))
-    return marks or _bank(agent)
+    return marks or _bank_marks(agent)
 
 
-def _bank(agent: Agent | None) -> list[str]:
-    known = None if agent is None else agent.bic or agent.member_id or agent.name
-    return [name_mark(known or "a bank")]
+def _bank_marks(agent: Agent | None) -> list[str]:
+    identifier = None if agent is None else agent.bic or agent.member_id or agent.name
+    return [name_mark(identifier or "a bank")]

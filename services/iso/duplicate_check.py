@@ -13,36 +13,36 @@ from dataclasses import dataclass, replace
 from datetime import date
 from typing import Final
 
-from tallystick.network.proofs.outcome_checks import moved_in
-from tallystick.network.proofs.payment_details import payment_in
+from tallystick.network.proofs.outcome_checks import moved_amount
+from tallystick.network.proofs.payment_details import extract_payment
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.errors import Refused, present
+from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Instruction, Seize
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.cursor import Place, decode_position
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.iso.payment_lookup import use_of_id
+from tallystick.services.iso.payment_lookup import find_id_use
 from tallystick.services.iso.payment_status import (
     DATE_WITHDRAWN,
-    OPEN,
+    PENDING,
     QUEUED,
     SETTLED,
     Verdict,
     decode_missed_date,
-    expired,
+    decode_refusal_note,
+    expired_status,
+    ledger_rejection_status,
     missed_date_id,
-    refusal_in,
-    rejected,
-    waiting,
+    pending_status,
 )
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.marker_transactions import note_of
+from tallystick.wallet.core.marker_transactions import get_marker_note
 from tallystick.wallet.core.outcomes import Expired, Interim, ReceiptOutcome, Rejected, Settled
 from tallystick.wallet.errors import Unreachable, WalletError
 from tallystick.wallet.submission.used_ids import NoOutcome
-from tallystick.wallet.submission.used_ids_bulk import perhaps_used
+from tallystick.wallet.submission.used_ids_bulk import find_possibly_used
 
 LOOKUP_TIMEOUT_S: Final = 5.0
 """Timeout for querying the nodes about one id."""
@@ -51,7 +51,7 @@ CONCURRENT_LOOKUPS_MAX: Final = 16
 
 _LEFT_QUEUE: Final = (RejectReason.REVOKED, RejectReason.NOT_FUNDED)
 _BOOKS_BEHIND: Final = Verdict(
-    OPEN,
+    PENDING,
     None,
     "The duplicate check is waiting for the bank's books service to catch up with the ledger.",
 )
@@ -99,7 +99,7 @@ class DuplicateCheck:
         self._wallet = wallet
         self._books = books
 
-    async def among(
+    async def find_earlier_transactions(
         self, ids: Sequence[bytes], account: AccountId | None = None
     ) -> dict[bytes, EarlierTransaction]:
         """Look up payment ids on the ledger, and return the earlier transaction for each id that
@@ -110,13 +110,17 @@ class DuplicateCheck:
         account = account or self._wallet.account
         used = await self._look_up_ids(ids, account)
         # A marker says if a payment left the queue because its date was withdrawn (`value_dates`).
-        left_queue = {missed_date_id(id_): id_ for id_ in used if used[id_].has_left_queue}
+        left_queue = {
+            missed_date_id(payment_id): payment_id
+            for payment_id in used
+            if used[payment_id].has_left_queue
+        }
         for marker_id, marker in (await self._look_up_ids(list(left_queue), account)).items():
-            id_ = left_queue[marker_id]
+            payment_id = left_queue[marker_id]
             if marker.is_unknown:
-                used[id_] = marker
+                used[payment_id] = marker
             elif decode_missed_date(marker.note) is not None:
-                used[id_] = replace(used[id_], verdict=DATE_WITHDRAWN)
+                used[payment_id] = replace(used[payment_id], verdict=DATE_WITHDRAWN)
         return used
 
     async def missed_dates(self, ids: Sequence[bytes]) -> dict[bytes, date | None]:
@@ -124,48 +128,55 @@ class DuplicateCheck:
 
         A payment without a record is omitted. Its date is None if the lookup failed.
         """
-        payment_ids = {missed_date_id(id_): id_ for id_ in ids}
+        payment_ids = {missed_date_id(payment_id): payment_id for payment_id in ids}
         markers = await self._look_up_ids(list(payment_ids), self._wallet.account)
         return {
-            payment_ids[id_]: decode_missed_date(marker.note) for id_, marker in markers.items()
+            payment_ids[payment_id]: decode_missed_date(marker.note)
+            for payment_id, marker in markers.items()
         }
 
     async def _look_up_ids(
         self, ids: Sequence[bytes], account: AccountId
     ) -> dict[bytes, EarlierTransaction]:
         wallet = self._wallet
-        left = sorted(await perhaps_used(wallet.endpoints, wallet.checker, account, ids))
+        left = sorted(await find_possibly_used(wallet.endpoints, wallet.checker, account, ids))
         found: dict[bytes, EarlierTransaction] = {}
         for at in range(0, len(left), CONCURRENT_LOOKUPS_MAX):
             some = left[at : at + CONCURRENT_LOOKUPS_MAX]
-            ends = await asyncio.gather(*(self._one(account, id_) for id_ in some))
-            for id_, end in zip(some, ends, strict=True):
+            ends = await asyncio.gather(
+                *(self._look_up_id(account, payment_id) for payment_id in some)
+            )
+            for payment_id, end in zip(some, ends, strict=True):
                 if end is not None:
-                    found[id_] = unknown(end.sentence) if isinstance(end, WalletError) else end
+                    found[payment_id] = (
+                        unknown_result(end.sentence) if isinstance(end, WalletError) else end
+                    )
             if silent := next((end for end in ends if isinstance(end, Unreachable)), None):
                 return found | dict.fromkeys(
-                    left[at + CONCURRENT_LOOKUPS_MAX :], unknown(silent.sentence)
+                    left[at + CONCURRENT_LOOKUPS_MAX :], unknown_result(silent.sentence)
                 )
         return found
 
-    async def _one(self, account: AccountId, id_: bytes) -> EarlierTransaction | WalletError | None:
+    async def _look_up_id(
+        self, account: AccountId, payment_id: bytes
+    ) -> EarlierTransaction | WalletError | None:
         try:
-            found = await self._wallet.used_ids.outcome_ever(
-                account, PaymentId(id_), LOOKUP_TIMEOUT_S
+            outcome = await self._wallet.used_ids.outcome_ever(
+                account, PaymentId(payment_id), LOOKUP_TIMEOUT_S
             )
         except WalletError as error:
             return error
-        if not isinstance(found, NoOutcome):
-            return earlier_of(found, self._wallet.now_ms())
-        if found.ever:
+        if not isinstance(outcome, NoOutcome):
+            return earlier_from_outcome(outcome, self._wallet.now_ms())
+        if outcome.ever:
             return None
         try:
-            return await self._books.ask(self._booked, account, id_)
+            return await self._books.ask(self._find_in_books, account, payment_id)
         except Refused:
             return EarlierTransaction(_BOOKS_BEHIND)
 
-    def _booked(
-        self, look: ReadSnapshot, account: AccountId, id_: bytes
+    def _find_in_books(
+        self, snapshot: ReadSnapshot, account: AccountId, payment_id: bytes
     ) -> EarlierTransaction | None:
         """Look up the transaction that used a payment id in the bank's own index of the ledger (the
         books database).
@@ -173,51 +184,60 @@ class DuplicateCheck:
         The database may lag only by blocks so recent that the ledger still reserves their ids.
         """
         wallet = self._wallet
-        use = use_of_id(look, account, id_)
-        if use is None:
-            behind_ms = wallet.now_ms() - look.as_of.time_ms
+        usage = find_id_use(snapshot, account, payment_id)
+        if usage is None:
+            behind_ms = wallet.now_ms() - snapshot.as_of.time_ms
             is_behind = behind_ms > wallet.terms.max_validity_ms // 2
             return EarlierTransaction(_BOOKS_BEHIND) if is_behind else None
-        note = (use.request or b"") if use.payee == account else b""
-        if use.status == Status.SETTLED:
-            verdict = Verdict(SETTLED, settled_ms=use.time_ms, entry=str(place_at(use.position)))
-        elif use.status in (Status.HELD, Status.QUEUED):
-            verdict = waiting(BY_NUMBER.get(use.reason))
-        elif use.status == Status.EXPIRED:
-            verdict = expired(BY_NUMBER[use.reason])
+        note = (usage.request or b"") if usage.payee == account else b""
+        if usage.status == Status.SETTLED:
+            verdict = Verdict(
+                SETTLED, settled_ms=usage.time_ms, entry=str(decode_position(usage.position))
+            )
+        elif usage.status in (Status.HELD, Status.QUEUED):
+            verdict = pending_status(BY_NUMBER.get(usage.reason))
+        elif usage.status == Status.EXPIRED:
+            verdict = expired_status(BY_NUMBER[usage.reason])
         else:
-            verdict = refusal_in(note) or rejected(BY_NUMBER[use.reason])
-        has_left_queue = BY_NUMBER.get(use.reason) in _LEFT_QUEUE
+            verdict = decode_refusal_note(note) or ledger_rejection_status(BY_NUMBER[usage.reason])
+        has_left_queue = BY_NUMBER.get(usage.reason) in _LEFT_QUEUE
         return EarlierTransaction(
-            verdict, use.payee, use.asset, use.amount_minor, note, has_left_queue=has_left_queue
+            verdict,
+            usage.payee,
+            usage.asset,
+            usage.amount_minor,
+            note,
+            has_left_queue=has_left_queue,
         )
 
 
-def unknown(why: str) -> EarlierTransaction:
+def unknown_result(why: str) -> EarlierTransaction:
     """Return the result for an id whose use could not be determined."""
-    return EarlierTransaction(Verdict(OPEN, None, why))
+    return EarlierTransaction(Verdict(PENDING, None, why))
 
 
-def earlier_of(outcome: ReceiptOutcome, now_ms: int) -> EarlierTransaction:
+def earlier_from_outcome(outcome: ReceiptOutcome, now_ms: int) -> EarlierTransaction:
     """Extract a transaction's status, payee and amount from its ledger receipt."""
-    receipt = present(outcome.receipt, "the outcome has no receipt")
-    signed = decode(receipt.transaction)
-    note = note_of(signed)
-    verdict = refusal_in(note) or status_for_outcome(outcome)
-    moved_minor = moved_in(receipt.outcome) if isinstance(outcome, Settled) else None
-    paid = None if isinstance(signed, Seize) else payment_in(signed, {}, moved_minor)
-    if paid is None:
+    receipt = require_present(outcome.receipt, "the outcome has no receipt")
+    transaction = decode(receipt.transaction)
+    note = get_marker_note(transaction)
+    verdict = decode_refusal_note(note) or status_for_outcome(outcome)
+    moved_minor = moved_amount(receipt.outcome) if isinstance(outcome, Settled) else None
+    payment = (
+        None if isinstance(transaction, Seize) else extract_payment(transaction, {}, moved_minor)
+    )
+    if payment is None:
         return EarlierTransaction(verdict)
     interim = outcome if isinstance(outcome, Interim) else None
-    earliest_ms = signed.earliest_ms if isinstance(signed, Instruction) else 0
+    earliest_ms = transaction.earliest_ms if isinstance(transaction, Instruction) else 0
     if interim is not None and interim.is_queued and earliest_ms <= now_ms:
         verdict = QUEUED
     has_left_queue = isinstance(outcome, Rejected | Expired) and outcome.reason in _LEFT_QUEUE
     return EarlierTransaction(
         verdict,
-        paid.payee,
-        paid.asset,
-        paid.amount_minor,
+        payment.payee,
+        payment.asset,
+        payment.amount_minor,
         note,
         interim,
         has_left_queue,
@@ -233,8 +253,8 @@ def status_for_outcome(outcome: ReceiptOutcome) -> Verdict:
             place = Place(receipt.outcome.height, receipt.outcome.index)
             return Verdict(SETTLED, settled_ms=receipt.block.header.time_ms, entry=str(place))
         case Rejected():
-            return rejected(outcome.reason)
+            return ledger_rejection_status(outcome.reason)
         case Expired():
-            return expired(outcome.reason)
+            return expired_status(outcome.reason)
         case Interim():
-            return waiting(outcome.reason)
+            return pending_status(outcome.reason)

@@ -1,7 +1,7 @@
 """Reads the dates and times at which a message asks to be paid, and detects future-dated payments.
 
 Days begin at midnight in the network's time zone, which also applies to times without a UTC offset.
-`queue_terms` decides which future-dated payments can wait in the ledger's queue.
+`compute_queue_terms` decides which future-dated payments can wait in the ledger's queue.
 """
 
 from datetime import date, datetime, time, timedelta, tzinfo
@@ -17,22 +17,22 @@ CLOCK_SKEW_MAX: Final = timedelta(seconds=60)
 """How far in the future a requested time may be, to allow for skew in the sender's clock."""
 
 
-def future_date_error(message: Message, now: datetime) -> Fault | None:
+def find_future_date_error(message: Message, now: datetime) -> Fault | None:
     """Return a validation error if the message is a future-dated payment, otherwise None.
 
     `now` must be in the network's time zone.
     """
-    for element, said in dates_in(message):
-        if _is_ahead(said, now):
+    for element, date_text in list_execution_dates(message):
+        if _is_in_future(date_text, now):
             rule = (
                 f"is in the future (time zone {now.tzinfo}), and this gateway cannot schedule "
                 "the payment. Nothing in this file was paid or stored: resend it when it is due"
             )
-            return Fault(element, said, rule, message.line)
+            return Fault(element, date_text, rule, message.line)
     return None
 
 
-def dates_in(message: Message) -> list[tuple[str, str]]:
+def list_execution_dates(message: Message) -> list[tuple[str, str]]:
     """Return the elements that specify when to pay, each with its date or date-time value."""
     match content := message.content:
         case CustomerTransfer() | BankTransfer() if content.from_time is not None:
@@ -41,13 +41,13 @@ def dates_in(message: Message) -> list[tuple[str, str]]:
         case CustomerTransfer() | BankTransfer() | Return():
             return [("IntrBkSttlmDt", content.settlement_date.isoformat())]
         case Initiation():
-            return [("PmtInf/ReqdExctnDt", each.execution.strip()) for each in content.batches]
+            return [("PmtInf/ReqdExctnDt", batch.execution.strip()) for batch in content.batches]
     return []
 
 
 def value_date(payment: Message) -> date:
     """Return the date on which a single payment asks to be paid."""
-    ((_, requested),) = dates_in(payment)
+    ((_, requested),) = list_execution_dates(payment)
     return date.fromisoformat(requested[:10])
 
 
@@ -58,21 +58,21 @@ def till_time(payment: Message) -> str | None:
     return clock.strip() if clock else None
 
 
-def _is_ahead(said: str, now: datetime) -> bool:
+def _is_in_future(date_text: str, now: datetime) -> bool:
     """Return whether a date or date-time is in the future. A plain date's UTC offset is ignored."""
-    day, clock = date.fromisoformat(said[:10]), said.partition("T")[2]
-    if not clock:
+    day, time_text = date.fromisoformat(date_text[:10]), date_text.partition("T")[2]
+    if not time_text:
         return day > now.date()
-    ahead = timedelta(milliseconds=instant_ms(day, clock, now.tzinfo) - now.timestamp() * 1_000)
-    return ahead > CLOCK_SKEW_MAX
+    lead = timedelta(milliseconds=to_unix_ms(day, time_text, now.tzinfo) - now.timestamp() * 1_000)
+    return lead > CLOCK_SKEW_MAX
 
 
-def instant_ms(day: date, clock: str, zone: tzinfo | None) -> int:
+def to_unix_ms(day: date, time_text: str, zone: tzinfo | None) -> int:
     """Convert a date and an XML time to Unix milliseconds. 24:00:00 is the end of the day."""
-    clock = clock.strip()
-    is_end = clock.startswith("24")
-    at = time.fromisoformat(f"00{clock[2:]}" if is_end else clock)
-    moment = datetime.combine(day, at, at.tzinfo or zone)
-    if is_end and day < date.max:
-        moment += timedelta(days=1)  # wall-clock arithmetic: the day may have 23 or 25 hours
-    return round(moment.timestamp() * 1_000)
+    time_text = time_text.strip()
+    is_end_of_day = time_text.startswith("24")
+    time_of_day = time.fromisoformat(f"00{time_text[2:]}" if is_end_of_day else time_text)
+    instant = datetime.combine(day, time_of_day, time_of_day.tzinfo or zone)
+    if is_end_of_day and day < date.max:
+        instant += timedelta(days=1)  # wall-clock arithmetic: the day may have 23 or 25 hours
+    return round(instant.timestamp() * 1_000)

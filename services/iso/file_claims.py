@@ -20,17 +20,17 @@ from tallystick.services.iso.duplicate_check import (
     DuplicateCheck,
     EarlierTransaction,
 )
-from tallystick.services.iso.message_ids import file_key_of
+from tallystick.services.iso.message_ids import derive_file_key
 from tallystick.services.iso.order_files import payments_hash
-from tallystick.services.iso.payment_status import OTHER_CONTENT, Verdict, refused
-from tallystick.services.iso.refusal_markers import Refusals
-from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.iso.payment_status import DUPLICATE_UETR, Verdict, gateway_rejection_status
+from tallystick.services.iso.refusal_markers import RefusalRecorder
+from tallystick.services.iso.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
 
 _CLAIM: Final = b"pain.001".ljust(16, b"\0")
 """The first half of a claim's note. The second half is `payments_hash`."""
-_OTHER_FILE: Final = refused(
-    OTHER_CONTENT,
+_OTHER_FILE: Final = gateway_rejection_status(
+    DUPLICATE_UETR,
     "MsgId was already used by another file, which may have paid this order. Do not pay it again.",
 )
 
@@ -41,63 +41,80 @@ class FileClaims:
     """
 
     def __init__(
-        self, before: DuplicateCheck, refusals: Refusals, database: Database, vault: Vault
+        self,
+        duplicate_check: DuplicateCheck,
+        refusals: RefusalRecorder,
+        database: Database,
+        vault: Vault,
     ) -> None:
-        self._before = before
+        self._duplicate_check = duplicate_check
         self._refusals = refusals
         self._database = database
         self._vault = vault
-        self._turn = asyncio.Lock()
+        self._claim_lock = asyncio.Lock()
         """Ensures that only one of a large file's concurrent batches submits the claim."""
 
-    async def reused(self, summaries: Sequence[Message]) -> Message | None:
+    async def find_reused_msg_id(self, summaries: Sequence[Message]) -> Message | None:
         """Check pain.001 files for a `MsgId` that a different file has already reserved on the
         ledger. Return the summary of the first such file, or None.
 
         Files are accepted while the nodes are unreachable. `claim` checks them before they pay.
         """
-        keys = [file_key_of(summary) for summary in summaries]
+        keys = [derive_file_key(summary) for summary in summaries]
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                found = await self._before.among(keys)
+                claims = await self._duplicate_check.find_earlier_transactions(keys)
         except TimeoutError:
             return None
         for key, summary in zip(keys, summaries, strict=True):
-            if key in found and _verdict(found[key], _note(summary)) is _OTHER_FILE:
+            if (
+                key in claims
+                and _check_claim(claims[key], _build_claim_note(summary)) is _OTHER_FILE
+            ):
                 return summary
         return None
 
-    async def claim(self, payments: Sequence[tuple[store.Row, Message]]) -> dict[int, Verdict]:
+    async def claim_msg_ids(
+        self, payments: Sequence[tuple[store.MessageRow, Message]]
+    ) -> dict[int, Verdict]:
         """Reserve on the ledger the `MsgId` of each file that these payment orders came from.
 
         Returns:
             The status, by row number, of each order that must not be paid.
         """
-        files = {row.number: file_key_of(message) for row, message in payments if message.order}
-        if not files:
+        file_keys = {
+            row.number: derive_file_key(message) for row, message in payments if message.order
+        }
+        if not file_keys:
             return {}
-        notes = await self._notes(set(files.values()))
-        async with self._turn:
-            found = await self._refusals.mark_unused(notes)
-        verdicts = {key: _verdict(found[key], note) for key, note in notes.items()}
-        return {number: why for number, key in files.items() if (why := verdicts.get(key))}
+        notes = await self._load_claim_notes(set(file_keys.values()))
+        async with self._claim_lock:
+            claims = await self._refusals.mark_unused(notes)
+        verdicts = {key: _check_claim(claims[key], note) for key, note in notes.items()}
+        return {
+            number: verdict for number, key in file_keys.items() if (verdict := verdicts.get(key))
+        }
 
-    async def _notes(self, keys: set[bytes]) -> Mapping[bytes, bytes]:
+    async def _load_claim_notes(self, keys: set[bytes]) -> Mapping[bytes, bytes]:
         """Return the hash that identifies each stored file's payments in its `MsgId` reservation.
 
         Files that earlier releases stored are omitted, because they have different keys.
         """
-        rows = await self._database.read(store.found, keys)
+        rows = await self._database.read(store.find_messages, keys)
         pairs = [(row.people, row.sealed) for row in rows.values()]
-        summaries = await asyncio.to_thread(unsealed, self._vault, pairs)
-        return {key: _note(it) for key, it in zip(rows, summaries, strict=True) if it is not None}
+        summaries = await asyncio.to_thread(decrypt_messages, self._vault, pairs)
+        return {
+            key: _build_claim_note(summary)
+            for key, summary in zip(rows, summaries, strict=True)
+            if summary is not None
+        }
 
 
-def _note(summary: Message) -> bytes:
+def _build_claim_note(summary: Message) -> bytes:
     return _CLAIM + payments_hash(summary)
 
 
-def _verdict(claim: EarlierTransaction, note: bytes) -> Verdict | None:
+def _check_claim(claim: EarlierTransaction, note: bytes) -> Verdict | None:
     """Check that the `MsgId` reservation on the ledger belongs to this file.
 
     Returns:

@@ -35,7 +35,7 @@ class GatewayResponse:
         return set(_STATUS.findall(self.text))
 
 
-def send(config: IsoConfig, file: Path) -> GatewayResponse:
+def submit_file(config: IsoConfig, file: Path) -> GatewayResponse:
     """Submit a file to the gateway and return its response.
 
     Raises:
@@ -53,10 +53,10 @@ def send(config: IsoConfig, file: Path) -> GatewayResponse:
         )
     context = pinned_tls_context(load_books(config.books).tls_certificate)
     address = HostPort.parse(config.listen)
-    seconds = config.answer_s + MARGIN_S
+    timeout_s = config.answer_s + MARGIN_S
     try:
         token = read_secret_text(config.token)
-        client = HttpsClient(address.host, address.port, context, seconds, token)
+        client = HttpsClient(address.host, address.port, context, timeout_s, token)
         status, body = client.request(
             "POST", "/v1/iso20022", content, {"Content-Type": "application/xml"}
         )

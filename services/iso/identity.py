@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from tallystick.network.wire.errors import OperationalError, present
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
@@ -22,28 +22,30 @@ class Identity(NamedTuple):
     account: AccountId
 
 
-async def identify(
+async def resolve_identity(
     wallet: Wallet, configured: AccountId | None, stored: Identity | None
 ) -> Identity:
     """Return the identity of the gateway that signs with this wallet's key.
 
     The ledger is authoritative. If it is unreachable or does not list the key, the gateway falls
     back to the genesis document or the store (`stored`), so that it can start and accept messages
-    in the meantime. `credential_error` then reports a key that cannot sign.
+    in the meantime. `find_credential_error` then reports a key that cannot sign.
 
     Raises:
         OperationalError: No source identifies the gateway.
     """
-    key = present(wallet.signer, "the gateway's wallet has no key").key
+    key = require_present(wallet.signer, "the gateway's wallet has no key").key
     banks = sorted(wallet.network.genesis.participants, key=lambda bank: key not in bank.keys)
     roots = {wallet.terms.root_account(bank.id): bank for bank in banks}
-    why = "the key is not a current key of any account that the token may read"
+    reason = "the key is not a current key of any account that the token may read"
     try:
         async with asyncio.timeout(LOOKUP_S):
-            if found := await _holder(wallet, key, [configured] if configured else roots):
-                return found
+            if identity := await _find_key_holder(
+                wallet, key, [configured] if configured else roots
+            ):
+                return identity
     except (WalletError, TimeoutError) as error:
-        why = f"cannot look up the key's account on the ledger ({str(error) or 'timed out'})"
+        reason = f"cannot look up the key's account on the ledger ({str(error) or 'timed out'})"
         if stored is not None and configured is None and key not in banks[0].keys:
             return stored
     if stored is not None and configured == stored.account:
@@ -51,29 +53,31 @@ async def identify(
     if key in banks[0].keys:
         account = configured or wallet.terms.root_account(banks[0].id)
         return Identity(int(roots.get(account, banks[0]).id), account)
-    raise OperationalError(f"keystore: {why}; check `keystore`, `account` and `token`")
+    raise OperationalError(f"keystore: {reason}; check `keystore`, `account` and `token`")
 
 
-async def _holder(wallet: Wallet, key: bytes, accounts: Iterable[AccountId]) -> Identity | None:
+async def _find_key_holder(
+    wallet: Wallet, key: bytes, accounts: Iterable[AccountId]
+) -> Identity | None:
     for account in accounts:
         try:
-            found = await wallet.balance(account)
+            balance = await wallet.balance(account)
         except (Denied, NotFound) as error:  # another bank's account, or a mistyped one
             if is_invalid_token(error):
                 raise
             continue
-        if key in found.keys:
-            return Identity(found.participant, account)
+        if key in balance.keys:
+            return Identity(balance.participant, account)
     return None
 
 
-async def credential_error(wallet: Wallet) -> str | None:
+async def find_credential_error(wallet: Wallet) -> str | None:
     """Return why the token or key is unusable, "" if both work, or None if no node responds."""
-    key = present(wallet.signer, "the gateway's wallet has no key").key
+    key = require_present(wallet.signer, "the gateway's wallet has no key").key
     with suppress(TimeoutError):
         try:
             async with asyncio.timeout(LOOKUP_S):
-                found = await wallet.balance()
+                balance = await wallet.balance()
         except WalletError as error:
             if is_invalid_token(error):
                 return (
@@ -81,7 +85,7 @@ async def credential_error(wallet: Wallet) -> str | None:
                     "`token` file"
                 )
             return None
-        if key in found.keys:
+        if key in balance.keys:
             return ""
         return (
             f"the key in `keystore` is no longer a key of account {wallet.account.hex()}:"

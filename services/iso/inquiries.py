@@ -13,13 +13,13 @@ from typing import Final, NamedTuple, Protocol
 
 import structlog
 
-from tallystick.network.iso20022.business_day_writer import business_day_file
+from tallystick.network.iso20022.business_day_writer import build_business_day_file
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.status_writer import (
-    Writer,
-    payment_status,
-    recall_resolution,
-    rejection_file,
+    RespondingBank,
+    build_payment_status_report,
+    build_recall_resolution,
+    build_rejection_file,
 )
 from tallystick.network.iso20022.values import (
     BusinessDayRequest,
@@ -31,8 +31,8 @@ from tallystick.network.iso20022.values import (
     ReportRequest,
     StatusRequest,
 )
-from tallystick.network.proofs.uetr_ids import next_attempt_id, payment_id
-from tallystick.network.wire.errors import OperationalError, Refused, broken
+from tallystick.network.proofs.uetr_ids import derive_payment_id, next_attempt_id
+from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
 from tallystick.network.wire.money import format_amount
 from tallystick.services.iso import store
 from tallystick.services.iso.account_reports import Reporter
@@ -43,11 +43,22 @@ from tallystick.services.iso.message_ids import (
     response_message_id,
 )
 from tallystick.services.iso.payment_finder import COVERED, FoundPayment, PaymentFinder
-from tallystick.services.iso.payment_lookup import settled, settled_with_uetr
+from tallystick.services.iso.payment_lookup import find_settled_payments, settled_with_uetr
 from tallystick.services.iso.payment_processor import Ledger
-from tallystick.services.iso.payment_status import OPEN, OTHER_CONTENT, REJECTED, SETTLED, Verdict
-from tallystick.services.iso.recall_responses import DECLINED, notices_for, refusal_of, refusal_text
-from tallystick.services.iso.report_requests import requested_reports
+from tallystick.services.iso.payment_status import (
+    DUPLICATE_UETR,
+    PENDING,
+    REJECTED,
+    SETTLED,
+    Verdict,
+)
+from tallystick.services.iso.recall_responses import (
+    DECLINED,
+    build_response_notices,
+    find_recall_refusal,
+    format_refusal_text,
+)
+from tallystick.services.iso.report_requests import generate_requested_reports
 from tallystick.services.iso.responses import Reply
 from tallystick.services.personal_data.vault import Vault
 
@@ -59,8 +70,8 @@ _STATUS_REQUEST: Final = (
     "<MsgId>NOTPROVIDED</MsgId><CreDtTm>{now:%Y-%m-%dT%H:%M:%S}Z</CreDtTm></GrpHdr>"
     "<TxInf><OrgnlUETR>{uetr}</OrgnlUETR></TxInf></FIToFIPmtStsReq></Document>"
 )
-DECIDED: Final = ("CNCL", "RJCR")
-NO_REPORT: Final = "No report is available: the account has never held a currency."
+FINAL_RECALL_STATUSES: Final = ("CNCL", "RJCR")
+NO_REPORT_TEXT: Final = "No report is available: the account has never held a currency."
 
 log = structlog.get_logger("iso")
 
@@ -101,74 +112,82 @@ class InquiryHandler:
     finder: PaymentFinder
     reporter: Reporter
     ledger: Ledger
-    telling: NoticeSender | None
-    by: Writer
+    notice_sender: NoticeSender | None
+    by: RespondingBank
     account: bytes
     """The ledger account that the gateway pays from."""
 
-    async def answer(self, asked: Sequence[tuple[store.Row, Message]]) -> InquiryResults:
+    async def answer(self, inquiries: Sequence[tuple[store.MessageRow, Message]]) -> InquiryResults:
         """Process a batch of non-payment messages and return the responses that are available
         now.
         """
-        answered = InquiryResults()
-        for row, message in asked:
+        results = InquiryResults()
+        for row, message in inquiries:
             try:
-                await self._answer(row, message, answered)
-            except Refused as why:
-                log.warning("inquiry postponed until the books service is ready", why=why.detail)
-                answered.later.append(row.number)
-        return answered
+                await self._answer_inquiry(row, message, results)
+            except Refused as error:
+                log.warning("inquiry postponed until the books service is ready", why=error.detail)
+                results.later.append(row.number)
+        return results
 
-    async def _answer(self, row: store.Row, message: Message, answered: InquiryResults) -> None:
+    async def _answer_inquiry(
+        self, row: store.MessageRow, message: Message, results: InquiryResults
+    ) -> None:
         match message.content:
             case StatusRequest() as request:
-                answered.final += await self._statuses(row, message, request)
+                results.final += await self._build_status_replies(row, message, request)
             case Recall() as recall:
-                replies = await self._resolutions(row, message, recall)
-                (answered.final if replies[0].status in DECIDED else answered.interim).extend(
-                    replies
-                )
+                replies = await self._build_recall_replies(row, message, recall)
+                (
+                    results.final if replies[0].status in FINAL_RECALL_STATUSES else results.interim
+                ).extend(replies)
             case RecallResolution() as resolution:
-                await self._pass_on(row, message, resolution, answered)
+                await self._forward_resolution(row, message, resolution, results)
             case ReportRequest():
-                answered.final += await self._reports(row, message)
+                results.final += await self._build_report_replies(row, message)
             case BusinessDayRequest() as query:
-                await self._business_days(row, message, query, answered)
+                await self._answer_business_day_request(row, message, query, results)
             case _:  # a status report needs no response
-                answered.silent.append(row.number)
+                results.silent.append(row.number)
 
-    async def _pass_on(
+    async def _forward_resolution(
         self,
-        row: store.Row,
+        row: store.MessageRow,
         message: Message,
         resolution: RecallResolution,
-        answered: InquiryResults,
+        results: InquiryResults,
     ) -> None:
         """Forward this bank's response to a recall (camt.029) to the payer's bank. The submitter
         gets a reply only if it cannot be delivered.
         """
         reporter, error = self.reporter, None
-        sent = await reporter.books.ask(notices_for, reporter.bank, row.key, message, resolution)
-        if self.telling is None:
-            error = "This gateway does not forward messages to other banks (hand_over is false)."
-        elif isinstance(sent, str):
-            error = sent
-        elif failed := list(filter(None, await self.telling.tell(*sent))):
-            if not all(each.is_final for each in failed):
-                answered.later.append(row.number)
-                return
-            error = f"The payer's bank rejected the camt.029: {failed[0].sentence}"
-        if error is None:
-            answered.silent.append(row.number)
-            return
-        number, about = response_message_id(row.key, "undelivered"), message.reference or ""
-        content = rejection_file(
-            self.by, about, "NARR", error, None, _received_at(row), number, message.header
+        outbound = await reporter.books.ask(
+            build_response_notices, reporter.bank, row.key, message, resolution
         )
-        answered.final.append(Reply(row, REJECTED, number, content))
+        if self.notice_sender is None:
+            error = "This gateway does not forward messages to other banks (hand_over is false)."
+        elif isinstance(outbound, str):
+            error = outbound
+        elif failures := list(filter(None, await self.notice_sender.tell(*outbound))):
+            if not all(failure.is_final for failure in failures):
+                results.later.append(row.number)
+                return
+            error = f"The payer's bank rejected the camt.029: {failures[0].sentence}"
+        if error is None:
+            results.silent.append(row.number)
+            return
+        message_id, reference = response_message_id(row.key, "undelivered"), message.reference or ""
+        content = build_rejection_file(
+            self.by, reference, "NARR", error, None, _received_at(row), message_id, message.header
+        )
+        results.final.append(Reply(row, REJECTED, message_id, content))
 
-    async def _business_days(
-        self, row: store.Row, message: Message, query: BusinessDayRequest, answered: InquiryResults
+    async def _answer_business_day_request(
+        self,
+        row: store.MessageRow,
+        message: Message,
+        query: BusinessDayRequest,
+        results: InquiryResults,
     ) -> None:
         """Answer a camt.018 with a camt.019, or postpone it while the nodes cannot be reached."""
         wallet, now_ms = self.ledger.wallet, self.ledger.wallet.now_ms()
@@ -176,75 +195,95 @@ class InquiryHandler:
             days = await business_days(wallet, self.ledger.rules, query, now_ms, self.reporter.zone)
         except OperationalError as error:
             log.warning("camt.018 postponed until the nodes respond", why=str(error))
-            answered.later.append(row.number)
+            results.later.append(row.number)
             return
-        number, now = (
+        message_id, now = (
             response_message_id(row.key, "day"),
             datetime.fromtimestamp(now_ms / 1_000, UTC),
         )
-        content = business_day_file(self.by, message, days, now, number)
-        answered.final.append(Reply(row, "RPRT", number, content))
+        content = build_business_day_file(self.by, message, days, now, message_id)
+        results.final.append(Reply(row, "RPRT", message_id, content))
 
-    async def _reports(self, row: store.Row, message: Message) -> list[Reply]:
+    async def _build_report_replies(self, row: store.MessageRow, message: Message) -> list[Reply]:
         """Return the requested reports, or an admi.002 if there are none."""
         files = [
-            file async for file in requested_reports(self.reporter, message, _received_at(row))
+            file
+            async for file in generate_requested_reports(self.reporter, message, _received_at(row))
         ]
         replies = [
-            Reply(row, "RPRT", response_message_id(row.key, str(place)), file.content)
-            for place, file in enumerate(files)
+            Reply(row, "RPRT", response_message_id(row.key, str(index)), file.content)
+            for index, file in enumerate(files)
         ]
         if replies:
             return replies
-        number, about = response_message_id(row.key, "none"), message.reference or ""
-        content = rejection_file(
-            self.by, about, "NARR", NO_REPORT, None, _received_at(row), number, message.header
+        message_id, reference = response_message_id(row.key, "none"), message.reference or ""
+        content = build_rejection_file(
+            self.by,
+            reference,
+            "NARR",
+            NO_REPORT_TEXT,
+            None,
+            _received_at(row),
+            message_id,
+            message.header,
         )
-        return [Reply(row, "RPRT", number, content)]
+        return [Reply(row, "RPRT", message_id, content)]
 
-    async def _statuses(
-        self, row: store.Row, message: Message, request: StatusRequest
+    async def _build_status_replies(
+        self, row: store.MessageRow, message: Message, request: StatusRequest
     ) -> list[Reply]:
         """Return a pacs.002 with the current status of each payment in the request."""
         replies = []
-        for place, asked in enumerate(request.payments, 1):
-            found = await self.finder.find(asked.original)
-            said = Verdict(OPEN, None, UNKNOWN_UETR_TEXT) if found is None else found.verdict
-            number = response_message_id(row.key, str(place))
-            content = self._status_report(message, place, said, _received_at(row), number)
-            replies.append(Reply(row, "STAT", number, content))
+        for index, requested in enumerate(request.payments, 1):
+            payment = await self.finder.find(requested.original)
+            verdict = (
+                Verdict(PENDING, None, UNKNOWN_UETR_TEXT) if payment is None else payment.verdict
+            )
+            message_id = response_message_id(row.key, str(index))
+            content = self._status_report(message, index, verdict, _received_at(row), message_id)
+            replies.append(Reply(row, "STAT", message_id, content))
         return replies
 
-    async def _resolutions(self, row: store.Row, message: Message, recall: Recall) -> list[Reply]:
+    async def _build_recall_replies(
+        self, row: store.MessageRow, message: Message, recall: Recall
+    ) -> list[Reply]:
         """Build a response (camt.029) for each payment in a recall request. The responses are
         interim until every payment in the request has a decision.
         """
-        found = [await self._resolution(row, message, each) for each in recall.payments]
-        decided = all(each.status in DECIDED for each in found)
+        resolutions = [
+            await self._resolve_recall(row, message, recalled) for recalled in recall.payments
+        ]
+        is_decided = all(resolution.status in FINAL_RECALL_STATUSES for resolution in resolutions)
         replies = []
-        for place, each in enumerate(found, 1):
-            number = response_message_id(row.key, f"{place} {decided}")
-            content = recall_resolution(self.by, message, place, *each, _received_at(row), number)
-            replies.append(Reply(row, each.status if decided else "PDCR", number, content))
+        for index, resolution in enumerate(resolutions, 1):
+            message_id = response_message_id(row.key, f"{index} {is_decided}")
+            content = build_recall_resolution(
+                self.by, message, index, *resolution, _received_at(row), message_id
+            )
+            replies.append(
+                Reply(row, resolution.status if is_decided else "PDCR", message_id, content)
+            )
         return replies
 
-    async def _resolution(
-        self, row: store.Row, message: Message, recalled: RecalledPayment
+    async def _resolve_recall(
+        self, row: store.MessageRow, message: Message, recalled: RecalledPayment
     ) -> Resolution:
         original = recalled.original
-        found = await self.finder.find(original)
-        if found is None:
+        payment = await self.finder.find(original)
+        if payment is None:
             return Resolution("RJCR", "NOOR", "No payment with this UETR has been received.")
-        key, said = await self._cancelled(found, original)
-        if not said.is_final:
+        key, verdict = await self._cancel_recalled_payments(payment, original)
+        if not verdict.is_final:
             return Resolution("PDCR", None, "The outcome of the payment is not known yet.")
-        if said.reason == OTHER_CONTENT:
+        if verdict.reason == DUPLICATE_UETR:
             return Resolution("RJCR", "NARR", "This UETR was used for a different payment.")
-        if said.status == REJECTED:
+        if verdict.status == REJECTED:
             return Resolution("CNCL", None, "The payment was not made. No funds were transferred.")
         return await self._request_return(row, message, key, recalled)
 
-    async def _cancelled(self, found: FoundPayment, original: Original) -> tuple[bytes, Verdict]:
+    async def _cancel_recalled_payments(
+        self, payment: FoundPayment, original: Original
+    ) -> tuple[bytes, Verdict]:
         """Cancel every payment that a recall can refer to, and return the id and status that
         decide the response.
 
@@ -253,31 +292,31 @@ class InquiryHandler:
         settle any more.
         """
         uetr, name = original.ids.uetr or "", (original.message_name or "")[:8]
-        key, verdict, row = found
-        if verdict.status == SETTLED or verdict.reason == OTHER_CONTENT:
+        key, verdict, row = payment
+        if verdict.status == SETTLED or verdict.reason == DUPLICATE_UETR:
             return key, verdict
-        cover = payment_id("pacs.009", uetr)
+        cover_id = derive_payment_id("pacs.009", uetr)
         names = (
             [name]
-            if any(each[:8] == name for each in PAYMENT_CONTENT_TYPES)
+            if any(content_type[:8] == name for content_type in PAYMENT_CONTENT_TYPES)
             else ["pacs.008", "pacs.009"]
         )
-        keys = [key, *(payment_id(each, uetr) for each in names)]
+        keys = [key, *(derive_payment_id(message_name, uetr) for message_name in names)]
         if verdict.reason == COVERED or await self._needs_cover(row):
-            keys = [cover]  # the cover moves the money, and may still arrive
+            keys = [cover_id]  # the cover moves the money, and may still arrive
         cancelled: set[bytes] = set()
         while keys:
             if (key := keys.pop(0)) in cancelled:
                 continue
             cancelled.add(key)
-            key, verdict = await self._cancel(key, found)
+            key, verdict = await self._cancel_by_id(key, payment)
             if verdict.reason == COVERED:
-                keys.append(cover)
-            elif verdict.status != REJECTED or verdict.reason == OTHER_CONTENT:
+                keys.append(cover_id)
+            elif verdict.status != REJECTED or verdict.reason == DUPLICATE_UETR:
                 return key, verdict
         return key, verdict
 
-    async def _cancel(self, key: bytes, payment: FoundPayment) -> tuple[bytes, Verdict]:
+    async def _cancel_by_id(self, key: bytes, payment: FoundPayment) -> tuple[bytes, Verdict]:
         """Cancel a payment if that is still possible, and return its last id and status.
 
         After a missed value date, the next attempt is cancelled too, because it may be on its way.
@@ -285,14 +324,14 @@ class InquiryHandler:
         earlier, row = await self.ledger.refusals.cancel(key), payment.row
         if row is not None and row.key == key:
             database = self.reporter.books.database  # have the worker answer it immediately
-            await database.write(store.postpone, [row.number], self.ledger.wallet.now_ms())
+            await database.write(store.reschedule, [row.number], self.ledger.wallet.now_ms())
         if earlier.verdict.has_missed_date and (next_id := next_attempt_id(key)):
-            return await self._cancel(next_id, payment)
+            return await self._cancel_by_id(next_id, payment)
         if row is not None and row.key == key and not payment.verdict.is_final:
             return key, await self.finder.current_status(row)  # a former id may have settled
         return key, earlier.verdict
 
-    async def _needs_cover(self, row: store.Row | None) -> bool:
+    async def _needs_cover(self, row: store.MessageRow | None) -> bool:
         """Return whether a stored payment is a pacs.008 that a covering pacs.009 settles."""
         if row is None:
             return False
@@ -301,39 +340,54 @@ class InquiryHandler:
         return isinstance(content, CustomerTransfer) and content.settlement_method == "COVE"
 
     async def _request_return(
-        self, row: store.Row, message: Message, key: bytes, recalled: RecalledPayment
+        self, row: store.MessageRow, message: Message, key: bytes, recalled: RecalledPayment
     ) -> Resolution:
         """Ask the payee's bank to return a settled payment, unless it has already returned or
         declined.
         """
         books, uetr = self.reporter.books, recalled.original.ids.uetr or ""
-        paid = await books.ask(settled, [key], self.account)
-        bank = paid[0].payee_bank if paid else None
-        for each in await books.ask(settled_with_uetr, uetr, "pacs.004") if paid else ():
-            if (each.payer_bank, each.payee, each.asset) == (bank, self.account, paid[0].asset):
-                exponent = self.ledger.wallet.terms.decimals(each.asset)
-                back, of = (format_amount(x.amount_minor, exponent) for x in (each, paid[0]))
-                return Resolution("CNCL", None, f"{back} of {of} {each.asset} was returned.")
+        payments = await books.ask(find_settled_payments, [key], self.account)
+        bank = payments[0].payee_bank if payments else None
+        for returned in await books.ask(settled_with_uetr, uetr, "pacs.004") if payments else ():
+            if (returned.payer_bank, returned.payee, returned.asset) == (
+                bank,
+                self.account,
+                payments[0].asset,
+            ):
+                exponent = self.ledger.wallet.terms.decimals(returned.asset)
+                returned_amount, original_amount = (
+                    format_amount(payment.amount_minor, exponent)
+                    for payment in (returned, payments[0])
+                )
+                return Resolution(
+                    "CNCL",
+                    None,
+                    f"{returned_amount} of {original_amount} {returned.asset} was returned.",
+                )
         if bank == self.reporter.bank:
             return Resolution(
                 "RJCR", "NARR", "The payee's account is at this bank. Contact the payee directly."
             )
-        if self.telling is None:
+        if self.notice_sender is None:
             text = "This gateway does not forward recalls. Contact the payee's bank directly."
             return Resolution("RJCR", "NARR", text)
         if bank is not None:
-            refusal = await refusal_of(books.database, self.vault, bank, key, recalled, row.came_ms)
+            refusal = await find_recall_refusal(
+                books.database, self.vault, bank, key, recalled, row.came_ms
+            )
             if refusal is not None:
-                return Resolution(DECLINED, refusal.code or "NARR", refusal_text(refusal))
-            (why,) = await self.telling.tell(bank, [OutboundNotice(row.key, key, message)])
-            if why is not None and why.is_final:
-                text = f"The payee's bank rejected the recall: {why.sentence}"
+                return Resolution(DECLINED, refusal.code or "NARR", format_refusal_text(refusal))
+            (failure,) = await self.notice_sender.tell(
+                bank, [OutboundNotice(row.key, key, message)]
+            )
+            if failure is not None and failure.is_final:
+                text = f"The payee's bank rejected the recall: {failure.sentence}"
                 return Resolution("RJCR", "NARR", text)
         return Resolution(
             "PDCR", None, "The payment has settled. The payee's bank has been asked to return it."
         )
 
-    async def status_from_ledger(self, uetr: str, message_type: str | None) -> bytes | None:
+    async def build_status_report(self, uetr: str, message_type: str | None) -> bytes | None:
         """Return a status report (pacs.002) for the payment with this UETR, or None if there is no
         such payment.
 
@@ -343,27 +397,27 @@ class InquiryHandler:
         now = datetime.fromtimestamp(self.ledger.wallet.now_ms() / 1_000, UTC)
         (message,) = read([_STATUS_REQUEST.format(now=now, uetr=uetr).encode()])
         if not isinstance(message.content, StatusRequest):
-            broken("the gateway's own status request is invalid")
+            fail_invariant("the gateway's own status request is invalid")
         original = message.content.payments[0].original
-        found = await self.finder.find(replace(original, message_name=message_type))
-        if found is None:
+        payment = await self.finder.find(replace(original, message_name=message_type))
+        if payment is None:
             return None
-        said = found.verdict
-        number = response_message_id(found.key, f"ledger {said.status}")
-        return self._status_report(message, 1, said, now, number)
+        verdict = payment.verdict
+        message_id = response_message_id(payment.key, f"ledger {verdict.status}")
+        return self._status_report(message, 1, verdict, now, message_id)
 
     def _status_report(
-        self, request: Message, position: int, verdict: Verdict, now: datetime, number: str
+        self, request: Message, position: int, verdict: Verdict, now: datetime, message_id: str
     ) -> bytes:
         """Return the pacs.002 for the payment at this position in a status request."""
         status = verdict.status, verdict.reason, verdict.text
         settled, entry = verdict.settlement_time, verdict.entry
-        return payment_status(
-            self.by, request, position, *status, now, number, settled=settled, entry=entry
+        return build_payment_status_report(
+            self.by, request, position, *status, now, message_id, settled=settled, entry=entry
         )
 
 
-def _received_at(row: store.Row) -> datetime:
+def _received_at(row: store.MessageRow) -> datetime:
     """Return when the message was received. Responses use this time so that they are
     reproducible.
     """

@@ -8,26 +8,26 @@ from collections.abc import Mapping, Sequence
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.payment_events import own_legs
-from tallystick.network.wire.errors import OperationalError, broken
+from tallystick.network.wire.errors import OperationalError, fail_invariant
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.amounts import amount_of
+from tallystick.services.iso.amounts import resolve_ledger_amount
 from tallystick.services.iso.duplicate_check import (
     DuplicateCheck,
     EarlierTransaction,
 )
-from tallystick.services.iso.message_ids import keys_of, uetr_in
+from tallystick.services.iso.message_ids import get_uetr, list_message_keys
 from tallystick.services.iso.payment_routes import Paid, Route, Routing, Verdicts
 from tallystick.services.iso.payment_status import (
-    OPEN,
-    OTHER_CONTENT,
+    DUPLICATE_UETR,
+    PENDING,
     REJECTED,
     SETTLED,
     UNKNOWN_CURRENCY,
     Verdict,
-    refusal_in,
-    refused,
+    decode_refusal_note,
+    gateway_rejection_status,
 )
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
@@ -37,14 +37,16 @@ class LedgerStatus:
     """Looks up stored payments on the ledger, and compares them with what it finds."""
 
     def __init__(
-        self, wallet: Wallet, before: DuplicateCheck, database: Database, routing: Routing
+        self, wallet: Wallet, duplicate_check: DuplicateCheck, database: Database, routing: Routing
     ) -> None:
         self._wallet = wallet
-        self._before = before
+        self._duplicate_check = duplicate_check
         self._database = database
         self._routing = routing
 
-    async def lookup(self, payments: Sequence[Paid]) -> dict[bytes, EarlierTransaction]:
+    async def find_earlier_transactions(
+        self, payments: Sequence[Paid]
+    ) -> dict[bytes, EarlierTransaction]:
         """Look up the ledger transactions that have already used these payments' ids, and return
         them by each payment's database key.
 
@@ -54,20 +56,20 @@ class LedgerStatus:
         aliases = {
             (row.key, alias)
             for row, message in payments
-            if message.order and uetr_in(message) is None
-            for alias in keys_of(message)
+            if message.order and get_uetr(message) is None
+            for alias in list_message_keys(message)
             if alias != row.key
         }
-        others = {alias for _, alias in aliases}
-        if others:
-            others -= (await self._database.read(store.found, others)).keys()
+        alias_keys = {alias for _, alias in aliases}
+        if alias_keys:
+            alias_keys -= (await self._database.read(store.find_messages, alias_keys)).keys()
         keys = {row.key for row, _ in payments}
-        found = await self._before.among([*keys, *others])
-        used = {key: found[key] for key in keys if key in found}
+        earlier = await self._duplicate_check.find_earlier_transactions([*keys, *alias_keys])
+        used = {key: earlier[key] for key in keys if key in earlier}
         for key, alias in aliases:
-            is_open = key not in used or used[key].verdict.status == REJECTED
-            if is_open and alias in others and alias in found:
-                used[key] = found[alias]
+            is_unresolved = key not in used or used[key].verdict.status == REJECTED
+            if is_unresolved and alias in alias_keys and alias in earlier:
+                used[key] = earlier[alias]
         return used
 
     async def verdicts(
@@ -80,44 +82,50 @@ class LedgerStatus:
         unsigned = []
         for row, message in payments:
             earlier = used[row.key]
-            if earlier.is_unknown or refusal_in(earlier.note):
+            if earlier.is_unknown or decode_refusal_note(earlier.note):
                 verdicts[row.number] = earlier.verdict
             elif row.signed is not None:
-                verdicts[row.number] = _status_from_earlier(earlier, *_money_in(row.signed))
+                verdicts[row.number] = _status_from_earlier(
+                    earlier, *_decode_amount_and_payee(row.signed)
+                )
             else:
                 unsigned.append((row, message))
-        for row, _, route, amount in await self.resolved(unsigned):
+        for row, _, route, amount in await self.resolve_payments(unsigned):
             payee = route.payee if isinstance(route, Route) else None
             verdicts[row.number] = _status_from_earlier(used[row.key], amount, payee)
         return verdicts
 
-    async def resolved(
+    async def resolve_payments(
         self, payments: Sequence[Paid]
-    ) -> list[tuple[store.Row, Message, Route | Verdict, Amount | Verdict]]:
+    ) -> list[tuple[store.MessageRow, Message, Route | Verdict, Amount | Verdict]]:
         """Return each payment with its destination account and its amount in the ledger's minor
         units. If a currency is unknown, the ledger's asset list is reloaded first.
         """
         if not payments:
             return []
         wallet, messages = self._wallet, [message for _, message in payments]
-        amounts = [amount_of(message, wallet.terms.exponents) for message in messages]
-        if any(isinstance(it, Verdict) and it.reason == UNKNOWN_CURRENCY for it in amounts):
+        amounts = [resolve_ledger_amount(message, wallet.terms.exponents) for message in messages]
+        if any(
+            isinstance(amount, Verdict) and amount.reason == UNKNOWN_CURRENCY for amount in amounts
+        ):
             try:
                 await wallet.learn_assets()
             except WalletError as error:
                 raise OperationalError(
                     f"cannot read the list of assets (currencies) from the ledger: {error.sentence}"
                 ) from None
-            amounts = [amount_of(message, wallet.terms.exponents) for message in messages]
-        routes = await self._routing.routes(messages)
+            amounts = [
+                resolve_ledger_amount(message, wallet.terms.exponents) for message in messages
+            ]
+        routes = await self._routing.resolve_routes(messages)
         return list(zip((row for row, _ in payments), messages, routes, amounts, strict=True))
 
 
-def _money_in(raw: bytes) -> tuple[Amount, bytes]:
+def _decode_amount_and_payee(raw: bytes) -> tuple[Amount, bytes]:
     """Return the amount and the payee of a signed payment."""
     legs = own_legs(decode(raw))
     if len(legs) != 1:
-        broken("the store holds signed bytes that are not a payment")
+        fail_invariant("the store holds signed bytes that are not a payment")
     return Amount(legs[0].asset, legs[0].amount_minor), legs[0].creditor
 
 
@@ -132,10 +140,10 @@ def _status_from_earlier(
     """
     if not earlier.verdict.is_final:
         return earlier.verdict
-    asked = None if isinstance(amount, Verdict) else (amount.currency, amount.minor)
-    if asked != (earlier.asset, earlier.amount_minor):
-        return refused(
-            OTHER_CONTENT,
+    requested = None if isinstance(amount, Verdict) else (amount.currency, amount.minor)
+    if requested != (earlier.asset, earlier.amount_minor):
+        return gateway_rejection_status(
+            DUPLICATE_UETR,
             "This UETR was already used for a different payment, which is not affected.",
         )
     if payee == earlier.payee or earlier.verdict.status != SETTLED:
@@ -145,4 +153,4 @@ def _status_from_earlier(
         f"Do not pay again: this UETR and amount have settled to {account}. The payee directory "
         "does not list that account for this payee."
     )
-    return Verdict(OPEN, None, text)
+    return Verdict(PENDING, None, text)

@@ -18,14 +18,19 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Initiation
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.message_ids import duplicate_hash, file_key_of, legacy_key_of, uetr_in
+from tallystick.services.iso.message_ids import (
+    derive_file_key,
+    derive_legacy_key,
+    duplicate_hash,
+    get_uetr,
+)
 from tallystick.services.iso.order_files import Known
-from tallystick.services.iso.stored_messages import New, unsealed
+from tallystick.services.iso.stored_messages import NewMessage, decrypt_messages
 from tallystick.services.iso.tables import LEGACY_ORDERS
 from tallystick.services.personal_data.vault import Vault
 
 _Location = tuple[bytes, int]
-"""An order's file key (`message_ids.file_key_of`) and its position in the file."""
+"""An order's file key (`message_ids.derive_file_key`) and its position in the file."""
 
 log = structlog.get_logger("iso")
 
@@ -38,19 +43,19 @@ async def index_legacy_orders(database: Database, vault: Vault) -> None:
     interrupted run continues where it stopped. An order that has been erased cannot be indexed.
     """
     count = 0
-    while keys := await database.read(_unindexed):
+    while keys := await database.read(_fetch_unindexed_keys):
         if not count:
             log.info("indexing the customer orders that an earlier release stored")
-        rows = await database.read(store.found, keys)
-        pairs = [(row.people, row.sealed) for row in rows.values()]
-        messages = await asyncio.to_thread(unsealed, vault, pairs)
+        rows = await database.read(store.find_messages, keys)
+        encrypted = [(row.people, row.sealed) for row in rows.values()]
+        messages = await asyncio.to_thread(decrypt_messages, vault, encrypted)
         # A row under any other key has a UETR, or was rejected as a duplicate and never paid.
         locations = {
-            key: (file_key_of(message), message.order)
+            key: (derive_file_key(message), message.order)
             for key, message in zip(rows, messages, strict=True)
-            if message is not None and message.order and key == legacy_key_of(message)
+            if message is not None and message.order and key == derive_legacy_key(message)
         }
-        await database.keep(_index, keys, locations)
+        await database.write_durably(_write_index, keys, locations)
         count += len(keys)
     if count:
         log.info("indexed the customer orders of an earlier release", messages=count)
@@ -62,104 +67,123 @@ class LegacyOrders:
     """
 
     def __init__(
-        self, database: Database, known: Callable[[Iterable[bytes]], Awaitable[Known]]
+        self, database: Database, load_stored: Callable[[Iterable[bytes]], Awaitable[Known]]
     ) -> None:
-        """Set up the matching. `known` returns the stored messages that have the given keys."""
+        """Set up the matching. `load_stored_range` returns the stored messages that have the given
+        keys.
+        """
         self._database = database
-        self._known = known
+        self._load_stored = load_stored
         self._sizes: dict[bytes, int] = {}
         """The number of indexed positions, by file key. Files without any are omitted."""
         self._matched = Counter[bytes]()
         self._changed: set[bytes] = set()
         """The keys of indexed files for which the incoming file has an order that is not stored."""
 
-    async def rekeyed(
-        self, new: Sequence[New], messages: Sequence[Message]
-    ) -> tuple[list[New], Message | None]:
+    async def apply_legacy_keys(
+        self, new_rows: Sequence[NewMessage], messages: Sequence[Message]
+    ) -> tuple[list[NewMessage], Message | None]:
         """Look up the next batch of the file's payment orders among those that an earlier software
         version stored, and give each match its old database key.
 
         Returns:
             The rows, with the legacy key for each order that is stored under one, and the first
-            summary (`order_files.with_summaries`) whose orders differ from the stored ones.
+            summary (`order_files.add_file_summaries`) whose orders differ from the stored ones.
         """
-        rows = list(new)
-        files = {
-            at: file_key_of(message)
-            for at, message in enumerate(messages)
+        rows = list(new_rows)
+        file_keys = {
+            index: derive_file_key(message)
+            for index, message in enumerate(messages)
             if isinstance(message.content, Initiation)
         }
-        if unseen := set(files.values()) - self._sizes.keys():
-            self._sizes |= await self._database.read(_sizes, unseen)
-        locations = {at: (it, messages[at].order) for at, it in files.items() if it in self._sizes}
+        if unseen := set(file_keys.values()) - self._sizes.keys():
+            self._sizes |= await self._database.read(_count_orders_by_file, unseen)
+        locations = {
+            index: (file_key, messages[index].order)
+            for index, file_key in file_keys.items()
+            if file_key in self._sizes
+        }
         if not locations:
             return rows, None
-        indexed = await self._database.read(_keys_at, list(locations.values()))
-        known = await self._known(
-            key for at, it in locations.items() for key in (rows[at].key, *indexed.get(it, ()))
+        indexed = await self._database.read(_fetch_keys_by_location, list(locations.values()))
+        stored = await self._load_stored(
+            key
+            for index, location in locations.items()
+            for key in (rows[index].key, *indexed.get(location, ()))
         )
-        for at, (file, position) in locations.items():
-            message = messages[at]
+        for index, (file_key, position) in locations.items():
+            message = messages[index]
             if not position:
-                if self._matched.pop(file, 0) < self._sizes[file] or file in self._changed:
+                if (
+                    self._matched.pop(file_key, 0) < self._sizes[file_key]
+                    or file_key in self._changed
+                ):
                     return rows, message
-            elif key := _same_order(message, indexed.get((file, position), ()), known):
-                self._matched[file] += 1
-                rows[at] = replace(rows[at], key=key)
-            elif uetr_in(message) is None or rows[at].key not in known:
-                self._changed.add(file)
+            elif key := _find_matching_key(message, indexed.get((file_key, position), ()), stored):
+                self._matched[file_key] += 1
+                rows[index] = replace(rows[index], key=key)
+            elif get_uetr(message) is None or rows[index].key not in stored:
+                self._changed.add(file_key)
         return rows, None
 
 
-def _same_order(order: Message, keys: Iterable[bytes], known: Known) -> bytes | None:
+def _find_matching_key(order: Message, keys: Iterable[bytes], stored: Known) -> bytes | None:
     """Return the first candidate key whose stored message is the same as this payment order, or
     None.
     """
-    said = duplicate_hash(order)
+    order_hash = duplicate_hash(order)
     return next(
-        (key for key in keys if key in known and duplicate_hash(known[key][1]) == said), None
+        (key for key in keys if key in stored and duplicate_hash(stored[key][1]) == order_hash),
+        None,
     )
 
 
-def _unindexed(connection: Connection) -> list[bytes]:
-    keys = select(LEGACY_ORDERS.c.key).where(LEGACY_ORDERS.c.file_key.is_(None))
-    return list(connection.scalars(keys.limit(store.TOGETHER_MAX)))
+def _fetch_unindexed_keys(connection: Connection) -> list[bytes]:
+    query = select(LEGACY_ORDERS.c.key).where(LEGACY_ORDERS.c.file_key.is_(None))
+    return list(connection.scalars(query.limit(store.KEYS_PER_QUERY_MAX)))
 
 
-def _index(
+def _write_index(
     connection: Connection, keys: Sequence[bytes], locations: Mapping[bytes, _Location]
 ) -> None:
     """Record the file and position of each legacy payment order in the index. Remove the given keys
     that have no such location.
     """
-    rows = [{"of": key, "file": file, "at": at} for key, (file, at) in locations.items()]
+    rows = [
+        {"of": key, "file": file_key, "at": position}
+        for key, (file_key, position) in locations.items()
+    ]
     if rows:
-        one = update(LEGACY_ORDERS).where(LEGACY_ORDERS.c.key == bindparam("of"))
-        connection.execute(one.values(file_key=bindparam("file"), position=bindparam("at")), rows)
-    others = [key for key in keys if key not in locations]
-    connection.execute(delete(LEGACY_ORDERS).where(LEGACY_ORDERS.c.key.in_(others)))
+        statement = update(LEGACY_ORDERS).where(LEGACY_ORDERS.c.key == bindparam("of"))
+        connection.execute(
+            statement.values(file_key=bindparam("file"), position=bindparam("at")), rows
+        )
+    unlocated_keys = [key for key in keys if key not in locations]
+    connection.execute(delete(LEGACY_ORDERS).where(LEGACY_ORDERS.c.key.in_(unlocated_keys)))
 
 
-def _sizes(connection: Connection, files: Collection[bytes]) -> dict[bytes, int]:
-    column = LEGACY_ORDERS.c
-    sizes = select(column.file_key, func.count(column.position.distinct()))
-    rows = connection.execute(sizes.where(column.file_key.in_(files)).group_by(column.file_key))
+def _count_orders_by_file(connection: Connection, file_keys: Collection[bytes]) -> dict[bytes, int]:
+    columns = LEGACY_ORDERS.c
+    query = select(columns.file_key, func.count(columns.position.distinct()))
+    rows = connection.execute(
+        query.where(columns.file_key.in_(file_keys)).group_by(columns.file_key)
+    )
     return dict(rows.all())
 
 
-def _keys_at(
+def _fetch_keys_by_location(
     connection: Connection, locations: Sequence[_Location]
 ) -> dict[_Location, list[bytes]]:
     """Return the database keys of the legacy payment orders at these file positions.
 
     A position can have several keys, because the key depended on the initiating party.
     """
-    column, positions = LEGACY_ORDERS.c, [position for _, position in locations if position]
-    found: dict[_Location, list[bytes]] = defaultdict(list)
-    wanted = select(column.file_key, column.position, column.key).where(
-        column.file_key.in_({file for file, _ in locations}),
-        column.position.between(min(positions, default=0), max(positions, default=0)),
+    columns, positions = LEGACY_ORDERS.c, [position for _, position in locations if position]
+    keys_by_location: dict[_Location, list[bytes]] = defaultdict(list)
+    query = select(columns.file_key, columns.position, columns.key).where(
+        columns.file_key.in_({file_key for file_key, _ in locations}),
+        columns.position.between(min(positions, default=0), max(positions, default=0)),
     )
-    for file, position, key in connection.execute(wanted.order_by(column.key)):
-        found[file, position].append(key)
-    return found
+    for file_key, position, key in connection.execute(query.order_by(columns.key)):
+        keys_by_location[file_key, position].append(key)
+    return keys_by_location

@@ -24,9 +24,9 @@ from tallystick.network.iso20022.values import (
     Return,
     StatusRequest,
 )
-from tallystick.network.proofs.uetr_ids import attempt_ids, payment_id
+from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import broken
+from tallystick.network.wire.errors import fail_invariant
 
 PAYMENT_CONTENT_TYPES: Final = {
     "pacs.008.001.08": CustomerTransfer,
@@ -42,7 +42,7 @@ _QUERIES: Final = (BusinessDayRequest, ReportRequest, StatusRequest)
 _MESSAGE: Final = Tag(b"tallystick/iso/message")
 _ANSWER: Final = Tag(b"tallystick/iso/answer")
 _OTHER: Final = Tag(b"tallystick/iso/other-content")
-_STAMP: Final = re.compile(rb"<GrpHdr><MsgId>[^<]*</MsgId><CreDtTm>[^<]*</CreDtTm>")
+_GROUP_HEADER_IDS: Final = re.compile(rb"<GrpHdr><MsgId>[^<]*</MsgId><CreDtTm>[^<]*</CreDtTm>")
 _ORDER_HEADER: Final = re.compile(rb"<GrpHdr>.*?</GrpHdr>", re.DOTALL)
 """An order's identity does not depend on its submitter or on the file's creation time."""
 
@@ -54,26 +54,28 @@ def is_payment_message(message: Message) -> bool:
     return message.name in PAYMENT_CONTENT_TYPES and bool(message.canonical)
 
 
-def key_of(message: Message) -> bytes:
+def derive_message_key(message: Message) -> bytes:
     """Return a message's 32-byte key: a payment's ledger id, or else a hash of sender and message
     id.
     """
-    uetr = uetr_in(message)
+    uetr = get_uetr(message)
     if uetr is not None:
-        return payment_id(message.name, uetr)
+        return derive_payment_id(message.name, uetr)
     if isinstance(message.content, Initiation):
-        return file_key_of(message, message.order)
-    return _key(message.name, *_sender(message), message.order)
+        return derive_file_key(message, message.order)
+    return _derive_key(message.name, *_get_sender_and_id(message), message.order)
 
 
-def file_key_of(message: Message, order: int = 0) -> bytes:
+def derive_file_key(message: Message, order: int = 0) -> bytes:
     """Derive the key that identifies a pain.001 file from its debited account and `MsgId`. If an
     order's position is given, derive that order's key instead.
     """
     content = message.content
     if not isinstance(content, Initiation):
-        broken("tried to get the file key of a message that is not a pain.001", name=message.name)
-    return _key("pain.001", debited_account(content) or "", content.message_id, order)
+        fail_invariant(
+            "tried to get the file key of a message that is not a pain.001", name=message.name
+        )
+    return _derive_key("pain.001", debited_account(content) or "", content.message_id, order)
 
 
 def debited_account(orders: Initiation) -> str | None:
@@ -88,7 +90,7 @@ def debited_account(orders: Initiation) -> str | None:
     return (account.iban or account.number or "").strip().upper()
 
 
-def legacy_key_of(message: Message, order: int | None = None) -> bytes | None:
+def derive_legacy_key(message: Message, order: int | None = None) -> bytes | None:
     """Return the key that earlier releases gave to a pain.001, or to an order without a UETR.
 
     They identified the customer by the initiating party. Stores and the ledger still hold such
@@ -97,27 +99,31 @@ def legacy_key_of(message: Message, order: int | None = None) -> bytes | None:
     Args:
         order: Return the key of the order at this position in the same pain.001 instead.
     """
-    if not isinstance(message.content, Initiation) or uetr_in(message) is not None:
+    if not isinstance(message.content, Initiation) or get_uetr(message) is not None:
         return None
-    return _key("pain.001.001.09", *_sender(message), message.order if order is None else order)
+    return _derive_key(
+        "pain.001.001.09", *_get_sender_and_id(message), message.order if order is None else order
+    )
 
 
-def keys_of(message: Message) -> tuple[bytes, ...]:
+def list_message_keys(message: Message) -> tuple[bytes, ...]:
     """Return the database keys under which a message may be stored: the ids of its attempts,
     or else its current key and any key that earlier software versions used.
 
-    A message that conflicts with another one is stored under neither (`key_of_other_content`).
+    A message that conflicts with another one is stored under neither (`derive_conflict_key`).
     """
-    if uetr_in(message) is not None:
-        return tuple(attempt_ids(key_of(message)))
-    legacy = legacy_key_of(message)
-    return (key_of(message),) if legacy is None else (key_of(message), legacy)
+    if get_uetr(message) is not None:
+        return tuple(list_attempt_ids(derive_message_key(message)))
+    legacy = derive_legacy_key(message)
+    return (
+        (derive_message_key(message),) if legacy is None else (derive_message_key(message), legacy)
+    )
 
 
-def _key(name: str, sender: str, message_id: str, order: int) -> bytes:
+def _derive_key(name: str, sender: str, message_id: str, order: int) -> bytes:
     key = _MESSAGE.hash(repr((name, sender, message_id, order)).encode())
     # An order without a UETR is sent with a derived one, which returns and recalls then refer to.
-    return payment_id(name, derived_uetr(key)) if order else key
+    return derive_payment_id(name, derive_uetr(key)) if order else key
 
 
 def duplicate_hash(message: Message) -> bytes:
@@ -131,11 +137,11 @@ def duplicate_hash(message: Message) -> bytes:
         return _OTHER.hash(message.content_hash + message.header.message_id.encode())
     if not is_payment_message(message):
         return message.content_hash
-    stamp = _ORDER_HEADER if message.order else _STAMP
-    return _OTHER.hash(stamp.sub(b"", message.canonical, count=1))
+    volatile_part = _ORDER_HEADER if message.order else _GROUP_HEADER_IDS
+    return _OTHER.hash(volatile_part.sub(b"", message.canonical, count=1))
 
 
-def uetr_in(message: Message) -> str | None:
+def get_uetr(message: Message) -> str | None:
     """Return the UETR of the payment that a message instructs, or None if there is none."""
     match message.content:
         case CustomerTransfer(ids=ids) | BankTransfer(ids=ids):
@@ -147,38 +153,38 @@ def uetr_in(message: Message) -> str | None:
     return None
 
 
-def derived_uetr(key: bytes) -> str:
+def derive_uetr(key: bytes) -> str:
     """Derive a deterministic UETR from the key of a payment that has none."""
-    bare = UUID(bytes=key[16:32])
-    return str(UUID(int=bare.int, version=4))
+    base_uuid = UUID(bytes=key[16:32])
+    return str(UUID(int=base_uuid.int, version=4))
 
 
-def key_of_other_content(key: bytes, message: Message) -> bytes:
+def derive_conflict_key(key: bytes, message: Message) -> bytes:
     """Return a separate key for a message that reuses an earlier one's key with different
     content.
     """
     return _OTHER.hash(key + duplicate_hash(message))
 
 
-def response_message_id(key: bytes, which: str) -> str:
+def response_message_id(key: bytes, response_kind: str) -> str:
     """Return the 32-character message id of a response. A regenerated response gets the same id."""
-    return _ANSWER.hash(key + which.encode()).hex()[:32]
+    return _ANSWER.hash(key + response_kind.encode()).hex()[:32]
 
 
-def _sender(message: Message) -> tuple[str, str]:
+def _get_sender_and_id(message: Message) -> tuple[str, str]:
     """Return a message's sender and its message id."""
     content = message.content
     if content is None:
-        broken("tried to get the key of an invalid message", name=message.name)
-    by = None if message.header is None else message.header.sender
+        fail_invariant("tried to get the key of an invalid message", name=message.name)
+    sender = None if message.header is None else message.header.sender
     match content:
         case Initiation(initiator=initiator):
-            return _named(initiator), content.message_id
+            return _party_identifier(initiator), content.message_id
         case Recall(assigner=assigner) | RecallResolution(assigner=assigner):
-            return _named(assigner), content.message_id
-    return ("" if by is None else _named(by)), content.message_id
+            return _party_identifier(assigner), content.message_id
+    return ("" if sender is None else _party_identifier(sender)), content.message_id
 
 
-def _named(side: Agent | Party) -> str:
-    member = side.member_id if isinstance(side, Agent) else "/".join(side.other_ids)
-    return side.bic or side.lei or member or side.name or ""
+def _party_identifier(party: Agent | Party) -> str:
+    member = party.member_id if isinstance(party, Agent) else "/".join(party.other_ids)
+    return party.bic or party.lei or member or party.name or ""

@@ -15,10 +15,10 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database import Database
 from tallystick.services.iso.interbank import store as interbank_store
 from tallystick.services.iso.interbank.tables import PASSED
-from tallystick.services.iso.search_tokens import SearchTokens, search_tokens
-from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.iso.search_tokens import SearchTokens, compute_search_tokens
+from tallystick.services.iso.stored_messages import decrypt_messages
 from tallystick.services.iso.tables import MESSAGES
-from tallystick.services.personal_data.record_kinds import SAMPLE, After
+from tallystick.services.personal_data.record_kinds import SAMPLE_SIZE, After
 from tallystick.services.personal_data.vault import Vault
 
 BATCH_ROWS: Final = 500
@@ -49,9 +49,9 @@ class MessageIndexer:
     async def index_missing(self) -> None:
         """Index every message that has no tokens. Each batch is committed separately."""
         for table in _TABLES:
-            missing = table.c.end_to_end_token.is_(None)
-            while await self.database.read(_has_rows, table, missing):
-                await self.database.write(_index_batch, self.vault, table, missing)
+            is_unindexed = table.c.end_to_end_token.is_(None)
+            while await self.database.read(_has_rows, table, is_unindexed):
+                await self.database.write(_index_batch, self.vault, table, is_unindexed)
 
 
 def renew_tokens(connection: Connection, vault: Vault, after: After | None) -> After | None:
@@ -68,9 +68,9 @@ def has_stale_tokens(connection: Connection, vault: Vault) -> bool:
     """Return whether a sample of messages has tokens that the newest secret does not produce."""
     for table in _TABLES:
         for order in (table.c.key, table.c.key.desc()):
-            indexed = select(table.c.key, table.c.end_to_end_token)
-            indexed = indexed.where(table.c.end_to_end_token > b"").order_by(order).limit(SAMPLE)
-            stored = dict(connection.execute(indexed).tuples().all())
+            query = select(table.c.key, table.c.end_to_end_token)
+            query = query.where(table.c.end_to_end_token > b"").order_by(order).limit(SAMPLE_SIZE)
+            stored = dict(connection.execute(query).tuples().all())
             current = _compute_tokens(connection, vault, table, list(stored))
             if any(current[key].end_to_end_token not in (b"", stored[key]) for key in current):
                 return True
@@ -91,8 +91,8 @@ def _index_batch(
     order: ColumnElement[bytes] | None = None,
 ) -> list[bytes]:
     """Write the tokens of up to `BATCH_ROWS` matching messages, and return their keys."""
-    batch = select(table.c.key).where(condition).order_by(order).limit(BATCH_ROWS)
-    keys = list(connection.scalars(batch))
+    query = select(table.c.key).where(condition).order_by(order).limit(BATCH_ROWS)
+    keys = list(connection.scalars(query))
     tokens = _compute_tokens(connection, vault, table, keys)
     if tokens:
         values = [{"row_key": key, **pair._asdict()} for key, pair in tokens.items()]
@@ -106,11 +106,11 @@ def _compute_tokens(
     rows = connection.execute(select(table).where(table.c.key.in_(keys))).all()
     messages: Mapping[bytes, Message | None]
     if table is MESSAGES:
-        decrypted = unsealed(vault, [(row.people, row.sealed) for row in rows])
+        decrypted = decrypt_messages(vault, [(row.people, row.sealed) for row in rows])
         messages = {row.key: message for row, message in zip(rows, decrypted, strict=True)}
     else:
-        exchanged = map(interbank_store.row_of, rows)
-        received = [row for row in exchanged if row.key.side is interbank_store.Side.GOT]
-        payments = zip(received, interbank_store.payments_in(vault, received), strict=True)
+        interbank_rows = map(interbank_store.decode_row, rows)
+        received = [row for row in interbank_rows if row.key.side is interbank_store.Side.GOT]
+        payments = zip(received, interbank_store.decrypt_payments(vault, received), strict=True)
         messages = {row.key.raw: payment[1] for row, payment in payments if payment is not None}
-    return {row.key: search_tokens(vault, messages.get(row.key)) for row in rows}
+    return {row.key: compute_search_tokens(vault, messages.get(row.key)) for row in rows}

@@ -20,9 +20,9 @@ from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.interbank.store import Key, Side, State
 from tallystick.services.iso.message_ids import PAYMENT_CONTENT_TYPES
 from tallystick.services.iso.report_entries import ReportedPayment
-from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.iso.stored_messages import decrypt_messages
 from tallystick.services.personal_data.identifiers import account_mark
-from tallystick.services.personal_data.payee_directory import account_for, find
+from tallystick.services.personal_data.payee_directory import find_account, find_entries
 from tallystick.services.personal_data.vault import Vault
 
 
@@ -48,49 +48,56 @@ class StoredMessages:
         """Return the stored message of each payment, whether from this bank or from another
         bank.
         """
-        taken = self._taken(connection, payments)
-        return taken | self._shared(connection, [each for each in payments if each not in taken])
+        submitted = self._find_submitted_messages(connection, payments)
+        return submitted | self._find_interbank_messages(
+            connection, [payment for payment in payments if payment not in submitted]
+        )
 
-    def _taken(
+    def _find_submitted_messages(
         self, connection: Connection, payments: Collection[ReportedPayment]
     ) -> dict[ReportedPayment, tuple[Message, int]]:
         """Return the messages that this bank submitted to its gateway for these payments."""
-        own = {each.id: each for each in payments if each.payer == self.paying}
+        own_payments = {payment.id: payment for payment in payments if payment.payer == self.paying}
         rows = [
             row
-            for row in taken_messages.found(connection, own).values()
+            for row in taken_messages.find_messages(connection, own_payments).values()
             if row.name in PAYMENT_CONTENT_TYPES
         ]
-        messages = unsealed(self.vault, [(row.people, row.sealed) for row in rows])
+        messages = decrypt_messages(self.vault, [(row.people, row.sealed) for row in rows])
         return {
-            own[row.key]: (message, 1)
+            own_payments[row.key]: (message, 1)
             for row, message in zip(rows, messages, strict=True)
-            if message is not None and instructed_amount(message) == _amount_of(own[row.key])
+            if message is not None
+            and instructed_amount(message) == _payment_amount(own_payments[row.key])
         }
 
-    def _shared(
+    def _find_interbank_messages(
         self, connection: Connection, payments: Collection[ReportedPayment]
     ) -> dict[ReportedPayment, tuple[Message, int]]:
         """Return the messages that were exchanged with other banks' gateways for these payments."""
-        keys = {key: paid for paid in payments if (key := self._key(paid)) is not None}
+        keys = {
+            key: payment
+            for payment in payments
+            if (key := self._interbank_key(payment)) is not None
+        }
         rows = [
             row
-            for row in store.found(connection, list(keys)).values()
+            for row in store.fetch_rows(connection, list(keys)).values()
             if row.state is not State.DISPUTED
         ]
-        found = {}
-        for row, kept in zip(rows, store.payments_in(self.vault, rows), strict=True):
-            paid = keys[row.key]
-            if kept is not None and _is_of(kept[0], paid):
-                found[paid] = kept[1], 1
-        return found
+        messages = {}
+        for row, decrypted in zip(rows, store.decrypt_payments(self.vault, rows), strict=True):
+            payment = keys[row.key]
+            if decrypted is not None and _matches_payment(decrypted[0], payment):
+                messages[payment] = decrypted[1], 1
+        return messages
 
-    def _key(self, paid: ReportedPayment) -> Key | None:
+    def _interbank_key(self, payment: ReportedPayment) -> Key | None:
         """Return the key of a payment's interbank message, or None if no other bank is involved."""
-        if paid.payer_bank == self.bank and paid.payee_bank not in (None, self.bank):
-            return Key(Side.GIVEN, paid.payee_bank or 0, paid.id)
-        if paid.payee_bank == self.bank and paid.payer_bank not in (None, self.bank):
-            return Key(Side.GOT, paid.payer_bank or 0, paid.id)
+        if payment.payer_bank == self.bank and payment.payee_bank not in (None, self.bank):
+            return Key(Side.GIVEN, payment.payee_bank or 0, payment.id)
+        if payment.payee_bank == self.bank and payment.payer_bank not in (None, self.bank):
+            return Key(Side.GOT, payment.payer_bank or 0, payment.id)
         return None
 
     def accounts(
@@ -100,28 +107,28 @@ class StoredMessages:
         one.
         """
         marks = {account_mark(account): account for account in accounts}
-        found = {}
-        for mark, entries in find(connection, self.vault, self.bank, marks).items():
-            numbers = {(each.payee.iban or None, each.payee.number or None) for each in entries}
+        account_numbers = {}
+        for mark, entries in find_entries(connection, self.vault, self.bank, marks).items():
+            numbers = {(entry.payee.iban or None, entry.payee.number or None) for entry in entries}
             iban, number = numbers.pop()
             if not numbers and (iban or number):
-                found[marks[mark]] = Account(iban, number, None)
-        return found
+                account_numbers[marks[mark]] = Account(iban, number, None)
+        return account_numbers
 
-    def account(self, connection: Connection, named: Account) -> bytes | None:
+    def account(self, connection: Connection, account: Account) -> bytes | None:
         """Return the ledger account that the payee directory has for an IBAN or number, or None."""
-        return account_for(
+        return find_account(
             connection,
             self.vault,
             self.bank,
-            iban=named.iban,
-            bic=self.bic if named.number else None,
-            number=named.number,
+            iban=account.iban,
+            bic=self.bic if account.number else None,
+            number=account.number,
         )
 
 
-def _amount_of(paid: ReportedPayment) -> Amount:
-    return Amount(paid.asset, paid.amount_minor)
+def _payment_amount(payment: ReportedPayment) -> Amount:
+    return Amount(payment.asset, payment.amount_minor)
 
 
 def instructed_amount(message: Message) -> Amount | None:
@@ -137,9 +144,21 @@ def instructed_amount(message: Message) -> Amount | None:
     return None
 
 
-def _is_of(passed: AnnouncedPayment, paid: ReportedPayment) -> bool:
+def _matches_payment(announced: AnnouncedPayment, payment: ReportedPayment) -> bool:
     """Return whether a payment that was announced between gateways has the same id, accounts, asset
     and amount as the settled payment.
     """
-    said = passed.payment, passed.payer, passed.payee, passed.asset, passed.amount_minor
-    return said == (paid.id, paid.payer, paid.payee, paid.asset, paid.amount_minor)
+    announced_fields = (
+        announced.payment,
+        announced.payer,
+        announced.payee,
+        announced.asset,
+        announced.amount_minor,
+    )
+    return announced_fields == (
+        payment.id,
+        payment.payer,
+        payment.payee,
+        payment.asset,
+        payment.amount_minor,
+    )

@@ -6,9 +6,9 @@ from typing import Final
 
 from sqlalchemy import ColumnElement, Connection, Table, or_, select
 
-from tallystick.network.iso20022.entry_details import details_of
+from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import status_in
+from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.iso20022.values import Account, Agent, Party
 from tallystick.services.books.payment_messages import (
     MessageMatch,
@@ -17,19 +17,19 @@ from tallystick.services.books.payment_messages import (
     PaymentMessage,
 )
 from tallystick.services.iso import store
-from tallystick.services.iso.data_subjects import code_of
-from tallystick.services.iso.interbank.store import key_from
+from tallystick.services.iso.data_subjects import bank_identifier
+from tallystick.services.iso.interbank.store import decode_key
 from tallystick.services.iso.interbank.tables import PASSED
 from tallystick.services.iso.message_lookup import StoredMessages, instructed_amount
 from tallystick.services.iso.payment_status import REJECTED
 from tallystick.services.iso.report_entries import ReportedPayment
 from tallystick.services.iso.search_tokens import (
+    compute_text_tokens,
     end_to_end_id,
     remittance_reference,
-    tokens_of_text,
 )
 from tallystick.services.iso.store_ownership import owner
-from tallystick.services.iso.stored_messages import ANSWER, unsealed
+from tallystick.services.iso.stored_messages import ANSWER_PURPOSE, decrypt_messages
 from tallystick.services.iso.tables import MESSAGES
 from tallystick.services.personal_data.vault import Vault
 
@@ -57,7 +57,7 @@ class GatewayMessages:
         summaries = {
             PaymentKey(*payment): summary
             for payment, (message, _) in messages.items()
-            if (summary := _summarize(message)) is not None
+            if (summary := _summarize_message(message)) is not None
         }
         own_rejections = [key for key in rejections if key.payer == gateway.account]
         return summaries | _read_rejected_messages(connection, vault, own_rejections)
@@ -69,14 +69,16 @@ class GatewayMessages:
         gateway = owner(connection)
         if gateway is None or gateway.bank != bank:
             return ()
-        tokens = tokens_of_text(vault, text)
-        sent = select(MESSAGES.c.key).where(_has_token(MESSAGES, tokens))
-        sent_ids = connection.scalars(sent.order_by(MESSAGES.c.came_ms.desc()).limit(MATCHES_MAX))
-        matches = [MessageMatch(id_, payer=gateway.account) for id_ in sent_ids]
-        received = select(PASSED.c.key, PASSED.c.root).where(_has_token(PASSED, tokens))
+        tokens = compute_text_tokens(vault, text)
+        sent_query = select(MESSAGES.c.key).where(_has_token(MESSAGES, tokens))
+        sent_ids = connection.scalars(
+            sent_query.order_by(MESSAGES.c.came_ms.desc()).limit(MATCHES_MAX)
+        )
+        matches = [MessageMatch(payment_id, payer=gateway.account) for payment_id in sent_ids]
+        received_query = select(PASSED.c.key, PASSED.c.root).where(_has_token(PASSED, tokens))
         return matches + [
-            MessageMatch(key_from(key).id, commitment=root)
-            for key, root in connection.execute(received.limit(MATCHES_MAX))
+            MessageMatch(decode_key(key).id, commitment=root)
+            for key, root in connection.execute(received_query.limit(MATCHES_MAX))
         ]
 
 
@@ -88,26 +90,26 @@ def _read_rejected_messages(
     connection: Connection, vault: Vault, markers: Collection[PaymentKey]
 ) -> dict[PaymentKey, PaymentMessage]:
     """Return the message that each marker rejected, with the explanation that the sender got."""
-    rows = list(store.found(connection, {marker.id for marker in markers}).values())
-    responses = store.answers_to(connection, [row.number for row in rows])
-    messages = unsealed(vault, [(row.people, row.sealed) for row in rows])
+    rows = list(store.find_messages(connection, {marker.id for marker in markers}).values())
+    responses = store.read_responses(connection, [row.number for row in rows])
+    messages = decrypt_messages(vault, [(row.people, row.sealed) for row in rows])
     summaries = {}
     for row, message in zip(rows, messages, strict=True):
-        if message is None or (summary := _summarize(message)) is None:
+        if message is None or (summary := _summarize_message(message)) is None:
             continue
         final = [it for it in responses.get(row.number, ()) if it.status == REJECTED]
-        document = vault.open(final[0].people, final[0].sealed, ANSWER) if final else None
-        status = None if document is None else status_in(document)
+        document = vault.open(final[0].people, final[0].sealed, ANSWER_PURPOSE) if final else None
+        status = None if document is None else parse_status(document)
         summaries[row.key] = replace(summary, explanation=None if status is None else status.text)
     return {marker: summaries[marker.id] for marker in markers if marker.id in summaries}
 
 
-def _summarize(message: Message) -> PaymentMessage | None:
+def _summarize_message(message: Message) -> PaymentMessage | None:
     """Return the fields of a payment message, or None for any other message."""
     amount = instructed_amount(message)
     if amount is None:
         return None
-    details = details_of(message)
+    details = extract_details(message)
     return PaymentMessage(
         name=message.name,
         message_id=details.message_id,
@@ -128,5 +130,5 @@ def _describe_party(
 ) -> MessageParty:
     name = None if party is None else party.name or party.bic
     number = None if account is None else account.iban or account.number or account.alias
-    bank = None if agent is None else code_of(agent) or agent.name
+    bank = None if agent is None else bank_identifier(agent) or agent.name
     return MessageParty(name or "", number or "", bank or "")

@@ -17,7 +17,7 @@ class GatewayMetrics:
     ) -> None:
         self._database = database
         self._now_ms = now_ms
-        self.answers = Counter(
+        self.responses = Counter(
             "tallystick_iso_answers",
             "Responses sent, by status.",
             ["status"],
@@ -37,14 +37,14 @@ class GatewayMetrics:
             registry=registry,
         )
         for status in ("ACSC", "RJCT", "PDNG"):
-            self.answers.labels(status)
+            self.responses.labels(status)
 
-    async def look(self) -> None:
+    async def refresh(self) -> None:
         """Refresh the gauges of pending messages, keeping their values if the database is
         unavailable.
         """
         try:
-            count, since_ms = await self._database.read(store.waiting)
+            count, since_ms = await self._database.read(store.read_backlog)
         except OperationalError:
             return
         self._waiting.set(count)

@@ -12,11 +12,11 @@ import structlog
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store_ownership
-from tallystick.services.iso.identity import credential_error
+from tallystick.services.iso.identity import find_credential_error
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.wallet.client import Wallet
 
-EVERY_S: Final = 5.0
+CHECK_INTERVAL_S: Final = 5.0
 """The pause between two checks. Together with a slow check, it must stay below
 `store_ownership.LEASE_MS`.
 """
@@ -30,7 +30,7 @@ class Monitor:
 
     database: Database
     wallet: Wallet
-    working: GatewayWorker
+    worker: GatewayWorker
     holder: bytes
     now_ms: Callable[[], int]
 
@@ -38,7 +38,7 @@ class Monitor:
         """Run the checks periodically until cancelled."""
         while True:
             await self.check()
-            await asyncio.sleep(EVERY_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
 
     async def check(self) -> None:
         """Renew the lease, and report a refused token or key in the log and in `/readyz`.
@@ -47,18 +47,20 @@ class Monitor:
             OperationalError: Another gateway has taken over the store.
         """
         try:
-            is_ours = await self.database.write(store_ownership.renew, self.holder, self.now_ms())
+            holds_lease = await self.database.write(
+                store_ownership.renew, self.holder, self.now_ms()
+            )
         except OperationalError:  # the worker reports an unavailable store
-            is_ours = True
-        if not is_ours:
+            holds_lease = True
+        if not holds_lease:
             raise OperationalError(
                 "another gateway has taken over the store (this gateway's database); run only "
                 "one gateway per store"
             )
-        error = await credential_error(self.wallet)
-        if error is None or error == self.working.credential_error:
+        error = await find_credential_error(self.wallet)
+        if error is None or error == self.worker.credential_error:
             return
-        self.working.credential_error = error
+        self.worker.credential_error = error
         if error:
             log.error("cannot make payments", why=error)
         else:

@@ -30,43 +30,49 @@ _ROLES: Final = {
 _BICS: Final = ("BICFI", "BIC", "AnyBIC", "BICOrBEI")
 
 
-def parties_in(canonical: bytes) -> tuple[ScreenedParty, ...]:
+def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
     """Return the parties that have a name or an identifier, each once, in its first role."""
     # Renaming the namespace declaration leaves the tags unqualified.
     root = fromstring(canonical.replace(b" xmlns=", b" ns=", 1))  # noqa: S314  # the gateway wrote it, without a DTD
-    found: dict[object, ScreenedParty] = {}
+    parties: dict[object, ScreenedParty] = {}
     for parent in root.iter():
         for element in parent:
             if element.tag in _ROLES:
-                party = _party(parent, element)
+                party = _parse_party(parent, element)
                 if party.name or party.identifiers:
-                    found.setdefault((party.identity, party.identifiers), party)
-    return tuple(found.values())
+                    parties.setdefault((party.identity, party.identifiers), party)
+    return tuple(parties.values())
 
 
-def _party(parent: Element, element: Element) -> ScreenedParty:
-    name, bic, lei = _first(element, "Nm"), _first(element, *_BICS), _first(element, "LEI")
+def _parse_party(parent: Element, element: Element) -> ScreenedParty:
+    name, bic, lei = (
+        _first_text(element, "Nm"),
+        _first_text(element, *_BICS),
+        _first_text(element, "LEI"),
+    )
     account, iban, mark = parent.find(f"{element.tag}Acct"), "", ""
     if account is not None:
-        iban, number = _first(account, "IBAN"), account.findtext("Id/Othr/Id")
+        iban, number = _first_text(account, "IBAN"), account.findtext("Id/Othr/Id")
         if iban:
             mark = iban_mark(iban)
-        elif number and (code := _bank_code(parent.find(f"{element.tag}Agt"))):
+        elif number and (code := _parse_bank_code(parent.find(f"{element.tag}Agt"))):
             mark = number_mark(code, number)
     is_bank = next(element.iter("FinInstnId"), None) is not None
     if (bic or lei) and (is_bank or not (name or mark)):
         mark = bank_mark(bic or lei)
     identifiers = tuple(filter(None, (iban, bic, lei)))
-    return ScreenedParty(name, _ROLES[element.tag], mark, identifiers, _first(element, "BirthDt"))
+    return ScreenedParty(
+        name, _ROLES[element.tag], mark, identifiers, _first_text(element, "BirthDt")
+    )
 
 
-def _bank_code(agent: Element | None) -> str:
-    """Return a bank's BIC or clearing system member id, like `data_subjects.code_of`."""
+def _parse_bank_code(agent: Element | None) -> str:
+    """Return a bank's BIC or clearing system member id, like `data_subjects.bank_identifier`."""
     if agent is None:
         return ""
-    system, member = agent.findtext(".//ClrSysId/*"), _first(agent, "MmbId")
-    return _first(agent, *_BICS) or (f"{system}/{member}" if system and member else "")
+    system, member = agent.findtext(".//ClrSysId/*"), _first_text(agent, "MmbId")
+    return _first_text(agent, *_BICS) or (f"{system}/{member}" if system and member else "")
 
 
-def _first(element: Element, *tags: str) -> str:
-    return next((each.text for tag in tags for each in element.iter(tag) if each.text), "")
+def _first_text(element: Element, *tags: str) -> str:
+    return next((child.text for tag in tags for child in element.iter(tag) if child.text), "")

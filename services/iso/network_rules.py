@@ -47,7 +47,7 @@ class NetworkRules:
     def __init__(self, wallet: Wallet, bank: int) -> None:
         self._wallet = wallet
         self._bank = bank
-        self._known: Capabilities | None = None
+        self._capabilities: Capabilities | None = None
         self._calendars: dict[str, tuple[int, CalendarRecord | None]] = {}
         """Each asset's calendar, with the time at which it was requested."""
 
@@ -58,16 +58,16 @@ class NetworkRules:
                 await self.refresh()
             await asyncio.sleep(REFRESH_S)
 
-    async def current(self) -> Capabilities:
+    async def get_capabilities(self) -> Capabilities:
         """Return the latest known capabilities, reading them first if there are none."""
-        return self._known or await self.refresh()
+        return self._capabilities or await self.refresh()
 
     async def for_signing(self, now_ms: int) -> Capabilities:
         """Return the capabilities for a payment that is signed at `now_ms`.
 
         The account's role is read again if a new one would make the ledger reject a plain payment.
         """
-        known = await self.current()
+        known = await self.get_capabilities()
         is_plain = not (known.may_queue or known.is_role_unknown)
         if is_plain and known.level >= BINDING_DAY_LEVEL and known.read_ms < now_ms:
             return await self.refresh()
@@ -75,42 +75,42 @@ class NetworkRules:
 
     async def refresh(self) -> Capabilities:
         """Read the capabilities from the nodes, and drop the cached calendars."""
-        level = 0 if self._known is None else self._known.level
+        level = 0 if self._capabilities is None else self._capabilities.level
         read_ms = self._wallet.now_ms()
         try:
             if level < BINDING_DAY_LEVEL:
-                level = max(level, await self._level())
+                level = max(level, await self._fetch_level())
             may_queue = level >= QUEUES_LEVEL and await self._is_settlement_account()
         except WalletError as error:
             raise OperationalError(f"cannot read the protocol level: {error.sentence}") from None
-        self._known = Capabilities(level, bool(may_queue), may_queue is None, read_ms)
+        self._capabilities = Capabilities(level, bool(may_queue), may_queue is None, read_ms)
         self._calendars = {}
-        return self._known
+        return self._capabilities
 
     async def calendar(self, asset: str, *, since_ms: int = 0) -> CalendarRecord | None:
         """Return an asset's proven calendar, `NO_CALENDAR`, or None if the token may not read it.
 
         A cached calendar is used only if it was read at `since_ms` or later.
         """
-        if (await self.current()).level < QUEUES_LEVEL:
+        if (await self.get_capabilities()).level < QUEUES_LEVEL:
             return NO_CALENDAR
         if asset in self._calendars and self._calendars[asset][0] >= since_ms:
             return self._calendars[asset][1]
-        found, read_ms = None, self._wallet.now_ms()
+        calendar, read_ms = None, self._wallet.now_ms()
         try:
             value = (await self._wallet.record(f"calendar/{asset}")).value
-            found = NO_CALENDAR if value is None else CALENDAR_RECORD.decode(value)
+            calendar = NO_CALENDAR if value is None else CALENDAR_RECORD.decode(value)
         except WalletError as error:
             if not _is_out_of_scope(error):
-                why = f"cannot read the {asset} calendar: {error.sentence}"
-                raise OperationalError(why) from None
-        self._calendars[asset] = read_ms, found
-        return found
+                message = f"cannot read the {asset} calendar: {error.sentence}"
+                raise OperationalError(message) from None
+        self._calendars[asset] = read_ms, calendar
+        return calendar
 
-    async def _level(self) -> int:
+    async def _fetch_level(self) -> int:
         try:
-            found = await self._wallet.level()
-            levels = [found.level for node in found.nodes if node.error is None]
+            report = await self._wallet.level()
+            levels = [report.level for node in report.nodes if node.error is None]
         except Denied as error:
             if not _is_out_of_scope(error):
                 raise

@@ -12,16 +12,16 @@ from typing import Final, Protocol
 
 import structlog
 
-from tallystick.network.iso20022.camt_writer import SINGLE, Money, Report, report_file
+from tallystick.network.iso20022.camt_writer import NOTIFICATION, Money, Report, build_report_file
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.cursor import INDEX_MAX, Place
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.payments import entries
+from tallystick.services.books.queries.payments import list_entries
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.reader import pause, retry
+from tallystick.services.books.reader import retry_until_success, sleep_unless_stopped
 from tallystick.services.books.view_models import Line
 from tallystick.services.iso.account_reports import Reporter, ReportFile, is_reportable_asset
-from tallystick.services.iso.report_entries import entries_of
+from tallystick.services.iso.report_entries import build_booked_entries
 
 POLL_INTERVAL_S: Final = 0.2
 """Interval between polls of the books database when there is nothing new."""
@@ -44,7 +44,7 @@ class Outbox(Protocol):
         """
         ...
 
-    async def put(self, files: Sequence[ReportFile], until: Place) -> None:
+    async def publish(self, files: Sequence[ReportFile], until: Place) -> None:
         """Publish each file exactly once and save the position, atomically even if the process
         crashes.
         """
@@ -63,25 +63,27 @@ class Notifier:
     """The position after which a new outbox starts, or None to start at the latest block."""
     ending: asyncio.Event = field(default_factory=asyncio.Event)
     """Set this event to stop after the current batch."""
-    _waits: str = ""
+    _blocked_reason: str = ""
 
     async def run(self, once: bool = False) -> None:
         """Write notifications until `ending` is set or, with `once`, until there are no new
         entries.
         """
         while not self.ending.is_set():
-            progressed = await retry(self.step, self._blocked, RETRY_S, self.ending)
-            self._waits = ""
+            progressed = await retry_until_success(
+                self.step, self._log_blocked, RETRY_S, self.ending
+            )
+            self._blocked_reason = ""
             if not progressed:
                 if once:
                     return
-                await pause(POLL_INTERVAL_S, self.ending)
+                await sleep_unless_stopped(POLL_INTERVAL_S, self.ending)
 
-    def _blocked(self, why: str) -> None:
+    def _log_blocked(self, reason: str) -> None:
         """Log why notifications are blocked, once per reason."""
-        if why != self._waits:
-            log.warning("notifications are blocked; will retry", why=why)
-        self._waits = why
+        if reason != self._blocked_reason:
+            log.warning("notifications are blocked; will retry", why=reason)
+        self._blocked_reason = reason
 
     async def start(self) -> Place:
         """Initialize the outbox if it is new, and return the position that it has reached.
@@ -89,58 +91,62 @@ class Notifier:
         Raises:
             Refused: NOT_READY if the books database has not been initialized yet.
         """
-        place = await self.outbox.position()
-        if place is None:
-            newest: Place = await self.reporter.books.ask(_newest)
-            place = self.begin or newest
-            await self.outbox.put((), place)
-        return place
+        position = await self.outbox.position()
+        if position is None:
+            latest: Place = await self.reporter.books.ask(_latest_position)
+            position = self.begin or latest
+            await self.outbox.publish((), position)
+        return position
 
     async def step(self) -> bool:
         """Publish the next batch of notifications, or return False if there is no new block."""
-        place = await self.start()
-        files, until = await self.reporter.books.ask(self._after, place)
-        if until <= place:
+        position = await self.start()
+        files, until = await self.reporter.books.ask(self._build_next_batch, position)
+        if until <= position:
             return False
-        await self.outbox.put(files, until)
+        await self.outbox.publish(files, until)
         return True
 
-    def _after(self, look: ReadSnapshot, place: Place) -> tuple[list[ReportFile], Place]:
+    def _build_next_batch(
+        self, snapshot: ReadSnapshot, position: Place
+    ) -> tuple[list[ReportFile], Place]:
         """Build the next batch of camt.054 notifications after a ledger position, and return it
         with the position to continue from.
         """
-        newest = _newest(look)
-        if newest <= place:
-            return [], place
+        latest = _latest_position(snapshot)
+        if latest <= position:
+            return [], position
         reporter = self.reporter
         lines: list[Line] = []
-        wanted: PaymentQuery | None = PaymentQuery(after=place, newest_first=False, limit=LIMIT_MAX)
-        while wanted is not None and len(lines) < ENTRIES_PER_BATCH:
-            page = entries(look, reporter.viewer, wanted)
+        query: PaymentQuery | None = PaymentQuery(
+            after=position, newest_first=False, limit=LIMIT_MAX
+        )
+        while query is not None and len(lines) < ENTRIES_PER_BATCH:
+            page = list_entries(snapshot, reporter.viewer, query)
             lines += page.lines
-            wanted = wanted.next(page)
+            query = query.next(page)
         if self.accounts is not None:
             lines = [line for line in lines if line.account in self.accounts]
-        network = genesis_hash(look.genesis)
-        found = []
-        for booked in entries_of(look, reporter.known, lines, reporter.zone):
+        network_hash = genesis_hash(snapshot.genesis)
+        files = []
+        for booked in build_booked_entries(snapshot, reporter.known, lines, reporter.zone):
             line, entry = booked.line, booked.entry
             if not is_reportable_asset(line.asset):
                 continue
-            owner = sha256(network + line.account).hexdigest()[:6]
-            message_id = f"054-{entry.reference}-{owner}"
+            account_tag = sha256(network_hash + line.account).hexdigest()[:6]
+            message_id = f"054-{entry.reference}-{account_tag}"
             report = Report(
-                SINGLE,
+                NOTIFICATION,
                 message_id,
                 message_id,
                 entry.booked,
-                booked.own.in_currency(line.asset.code),
+                booked.own.account_with_currency(line.asset.code),
                 Money(line.asset.code, line.asset.exponent),
                 (entry,),
             )
-            found.append(ReportFile(message_id, report_file(reporter.by.agent, report)))
-        return found, (None if wanted is None else wanted.after) or newest
+            files.append(ReportFile(message_id, build_report_file(reporter.by.agent, report)))
+        return files, (None if query is None else query.after) or latest
 
 
-def _newest(look: ReadSnapshot) -> Place:
-    return Place(look.as_of.height, INDEX_MAX)
+def _latest_position(snapshot: ReadSnapshot) -> Place:
+    return Place(snapshot.as_of.height, INDEX_MAX)

@@ -13,12 +13,23 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
-MOUNTS: Final = Path("/proc/self/mountinfo")
-REMOTE: Final = ("nfs", "cifs", "smb", "fuse", "9p", "virtiofs", "ceph", "gfs", "ocfs", "lustre")
+MOUNTINFO_PATH: Final = Path("/proc/self/mountinfo")
+REMOTE_FS_PREFIXES: Final = (
+    "nfs",
+    "cifs",
+    "smb",
+    "fuse",
+    "9p",
+    "virtiofs",
+    "ceph",
+    "gfs",
+    "ocfs",
+    "lustre",
+)
 """Prefixes of the file system types that other hosts can write to."""
 
 
-class Writer(Enum):
+class WriterState(Enum):
     """Whether a file is open for writing."""
 
     NONE = auto()
@@ -26,30 +37,32 @@ class Writer(Enum):
     UNKNOWN = auto()
 
 
-def writer_of(file: Path) -> Writer:
+def detect_writer(file: Path) -> WriterState:
     """Return whether any process has the file open for writing at this moment."""
     if sys.platform != "linux":
-        return Writer.UNKNOWN
+        return WriterState.UNKNOWN
     try:
-        with file.open("rb") as opened:
-            if _is_remote(os.fstat(opened.fileno()).st_dev):
-                return Writer.UNKNOWN
+        with file.open("rb") as stream:
+            if _is_remote_device(os.fstat(stream.fileno()).st_dev):
+                return WriterState.UNKNOWN
             # A writer that opens the file during the lease triggers a signal. The default, SIGIO,
             # would terminate this process; SIGURG is ignored.
-            fcntl.fcntl(opened, fcntl.F_SETSIG, signal.SIGURG)
-            fcntl.fcntl(opened, fcntl.F_SETLEASE, fcntl.F_RDLCK)
-            fcntl.fcntl(opened, fcntl.F_SETLEASE, fcntl.F_UNLCK)
+            fcntl.fcntl(stream, fcntl.F_SETSIG, signal.SIGURG)
+            fcntl.fcntl(stream, fcntl.F_SETLEASE, fcntl.F_RDLCK)
+            fcntl.fcntl(stream, fcntl.F_SETLEASE, fcntl.F_UNLCK)
     except BlockingIOError:
-        return Writer.OPEN
+        return WriterState.OPEN
     except OSError:
-        return Writer.UNKNOWN
-    return Writer.NONE
+        return WriterState.UNKNOWN
+    return WriterState.NONE
 
 
-def _is_remote(device: int) -> bool:
-    number = f"{os.major(device)}:{os.minor(device)}"
-    mounts = (line.split(" ") for line in MOUNTS.read_text(errors="replace").split("\n") if line)
+def _is_remote_device(device: int) -> bool:
+    device_id = f"{os.major(device)}:{os.minor(device)}"
+    mounts = (
+        line.split(" ") for line in MOUNTINFO_PATH.read_text(errors="replace").split("\n") if line
+    )
     return any(
-        fields[2] == number and fields[fields.index("-") + 1].startswith(REMOTE)
+        fields[2] == device_id and fields[fields.index("-") + 1].startswith(REMOTE_FS_PREFIXES)
         for fields in mounts
     )

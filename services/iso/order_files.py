@@ -1,9 +1,9 @@
 """Detects a pain.001 that was received before.
 
 A customer's message is identified by the debited account and its `MsgId`, and each order without a
-UETR also by its position (`message_ids.key_of`). A message that reuses a `MsgId` with different or
-reordered orders could be paid twice, so it is rejected. `legacy_orders` does the same for files
-that an earlier release stored.
+UETR also by its position (`message_ids.derive_message_key`). A message that reuses a `MsgId` with
+different or reordered orders could be paid twice, so it is rejected. `legacy_orders` does the same
+for files that an earlier release stored.
 """
 
 from collections.abc import Iterable, Iterator
@@ -14,7 +14,7 @@ from typing import Final
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Batch, Initiation
 from tallystick.services.iso import store
-from tallystick.services.iso.message_ids import debited_account, duplicate_hash, key_of
+from tallystick.services.iso.message_ids import debited_account, derive_message_key, duplicate_hash
 
 REUSED_ID: Final = "DU01"
 REUSED_ID_TEXT: Final = (
@@ -24,7 +24,7 @@ REUSED_ID_TEXT: Final = (
 
 _HALF_BYTES: Final = 16
 
-Known = dict[bytes, tuple[store.Row, Message]]
+Known = dict[bytes, tuple[store.MessageRow, Message]]
 """Stored messages by their keys."""
 
 
@@ -33,32 +33,32 @@ def is_summary(message: Message) -> bool:
     return isinstance(message.content, Initiation) and not message.order
 
 
-def with_summaries(messages: Iterable[Message]) -> Iterator[Message]:
+def add_file_summaries(messages: Iterable[Message]) -> Iterator[Message]:
     """Pass messages through, replacing each pain.001's end-of-file record with one summary per
     debited account. A summary holds hashes of the file's orders, for duplicate detection.
 
     The first half of a summary's content hash covers the orders in their sequence, but not the
     group header. The second half is `payments_hash`.
     """
-    digest, payments, batches = sha256(), sha256(), dict[str | None, Batch]()
+    digest, payments_digest, batches = sha256(), sha256(), dict[str | None, Batch]()
     for message in messages:
         content = message.content
         if not isinstance(content, Initiation):
             yield message
         elif message.order:
             digest.update(duplicate_hash(message))
-            payments.update(key_of(message) + _payment_terms(content))
+            payments_digest.update(derive_message_key(message) + _encode_payment_terms(content))
             batches[debited_account(content)] = replace(content.batches[0], orders=())
             yield message
         else:
-            both = digest.digest()[:_HALF_BYTES] + payments.digest()[:_HALF_BYTES]
+            combined_hash = digest.digest()[:_HALF_BYTES] + payments_digest.digest()[:_HALF_BYTES]
             for batch in batches.values():
                 summary = replace(content, batches=(batch,))
-                yield replace(message, content=summary, hash_of_parts=both)
-            digest, payments, batches = sha256(), sha256(), {}
+                yield replace(message, content=summary, hash_of_parts=combined_hash)
+            digest, payments_digest, batches = sha256(), sha256(), {}
 
 
-def _payment_terms(orders: Initiation) -> bytes:
+def _encode_payment_terms(orders: Initiation) -> bytes:
     """Return what distinguishes one order from another, regardless of the message version.
 
     The debited account and `MsgId` act as a salt. Neither is on the ledger, so a reader of the

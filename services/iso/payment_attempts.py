@@ -6,8 +6,8 @@ attempt's id only after the ledger has proven that every earlier attempt was rej
 one attempt can settle.
 
 A payment's transaction does not contain its value date. Before such a rejection is reported, a
-marker records the date (`payment_status.missed_date_id`). A rejected message therefore stays with
-its own attempt after a restore, and is never mistaken for the next one.
+marker records the date (`build_payment_status_report.missed_date_id`). A rejected message therefore
+stays with its own attempt after a restore, and is never mistaken for the next one.
 """
 
 import asyncio
@@ -23,26 +23,26 @@ from tallystick.services.iso import store
 from tallystick.services.iso.duplicate_check import DuplicateCheck
 from tallystick.services.iso.execution_dates import value_date
 from tallystick.services.iso.message_ids import (
+    derive_conflict_key,
+    derive_message_key,
     duplicate_hash,
-    key_of,
-    key_of_other_content,
-    keys_of,
-    uetr_in,
+    get_uetr,
+    list_message_keys,
 )
 from tallystick.services.iso.payment_routes import Paid, Verdicts
-from tallystick.services.iso.payment_status import OTHER_CONTENT, Verdict, refused
-from tallystick.services.iso.refusal_markers import Refusals
-from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.iso.payment_status import DUPLICATE_UETR, Verdict, gateway_rejection_status
+from tallystick.services.iso.refusal_markers import RefusalRecorder
+from tallystick.services.iso.stored_messages import decrypt_messages
 from tallystick.services.iso.tables import State
 from tallystick.services.personal_data.vault import Vault
 
-_REUSED_UETR: Final = refused(
-    OTHER_CONTENT,
+_REUSED_UETR: Final = gateway_rejection_status(
+    DUPLICATE_UETR,
     "An earlier message with this UETR had different content and may have settled. Do not pay "
     "again. Request its status with a pacs.028.",
 )
-_DATE_NOT_LATER: Final = refused(
-    OTHER_CONTENT,
+_DATE_NOT_LATER: Final = gateway_rejection_status(
+    DUPLICATE_UETR,
     "An earlier message with this UETR missed its value date. A new attempt needs a later value "
     f"date, and a UETR has at most {ATTEMPTS_MAX} attempts.",
 )
@@ -52,7 +52,7 @@ class Attempt(NamedTuple):
     """The attempt that a message belongs to."""
 
     id: bytes
-    holder: store.Row | None
+    holder: store.MessageRow | None
     """The stored message that has this id as its key."""
     has_missed_date: bool
 
@@ -70,14 +70,14 @@ def needs_assignment(message: Message, verdict: Verdict) -> bool:
     """Return whether a status may belong to an earlier attempt, so that it must not be reported
     before `PaymentAttempts.assign` confirms it.
     """
-    return verdict.allows_later_attempt and uetr_in(message) is not None
+    return verdict.allows_later_attempt and get_uetr(message) is not None
 
 
 class PaymentAttempts:
     """Assigns messages to attempts, and rejects those that conflict with an earlier message."""
 
     def __init__(
-        self, before: DuplicateCheck, refusals: Refusals, database: Database, vault: Vault
+        self, before: DuplicateCheck, refusals: RefusalRecorder, database: Database, vault: Vault
     ) -> None:
         self._before = before
         self._refusals = refusals
@@ -100,7 +100,7 @@ class PaymentAttempts:
             if (attempt := attempts.get(row.number)) is None:
                 continue
             # A message that conflicted at intake gets the first id only if that cannot be paid.
-            may_take_id = attempt.has_missed_date or attempt.id != key_of(message)
+            may_take_id = attempt.has_missed_date or attempt.id != derive_message_key(message)
             if attempt.id == row.key:
                 result.rejections[row.number] = rejections[row.number]
             elif attempt.holder is None and may_take_id:
@@ -118,11 +118,11 @@ class PaymentAttempts:
         It is the first attempt that has not missed a value date before the message's own.
         """
         attempts: dict[int, Attempt] = {}
-        candidates = [(key_of(message), row, message) for row, message in payments]
+        candidates = [(derive_message_key(message), row, message) for row, message in payments]
         while candidates:
             messages = {id_: message for id_, _, message in reversed(candidates)}
-            holders = await self._database.read(store.found, messages)
-            used = await self._before.among(list(messages))
+            holders = await self._database.read(store.find_messages, messages)
+            used = await self._before.find_earlier_transactions(list(messages))
             missed = {id_: messages[id_] for id_ in used if used[id_].verdict.has_missed_date}
             dates = await self._record_dates(missed, holders)
             later = []
@@ -130,7 +130,7 @@ class PaymentAttempts:
                 if (id_ in used and used[id_].is_unknown) or (id_ in missed and id_ not in dates):
                     continue
                 is_later = id_ in dates and value_date(message) > dates[id_]
-                if is_later and uetr_in(message) and (next_id := next_attempt_id(id_)):
+                if is_later and get_uetr(message) and (next_id := next_attempt_id(id_)):
                     later.append((bytes(next_id), row, message))
                 else:
                     attempts[row.number] = Attempt(id_, holders.get(id_), id_ in missed)
@@ -138,7 +138,7 @@ class PaymentAttempts:
         return attempts
 
     async def _record_dates(
-        self, missed: Mapping[bytes, Message], holders: Mapping[bytes, store.Row]
+        self, missed: Mapping[bytes, Message], holders: Mapping[bytes, store.MessageRow]
     ) -> dict[bytes, date]:
         """Record the value dates of rejected attempts, and return the dates that the ledger has.
 
@@ -153,7 +153,7 @@ class PaymentAttempts:
         return await self._refusals.record_missed_dates(dates)
 
     async def _release_key(
-        self, row: store.Row, message: Message, holder: store.Row | None
+        self, row: store.MessageRow, message: Message, holder: store.MessageRow | None
     ) -> bool:
         """Store a conflicting message under a key that is not a payment id.
 
@@ -161,25 +161,27 @@ class PaymentAttempts:
         """
         if holder is not None and await self._delete_if_copy(row, message, holder):
             return False
-        if row.key not in keys_of(message):
+        if row.key not in list_message_keys(message):
             return True
-        await self._move(row, message, key_of_other_content(key_of(message), message))
+        await self._move(row, message, derive_conflict_key(derive_message_key(message), message))
         return False  # its response needs the new key, so it is rejected in the next pass
 
-    async def _move(self, row: store.Row, message: Message, key: bytes) -> bool:
+    async def _move(self, row: store.MessageRow, message: Message, key: bytes) -> bool:
         """Change a message's key, and return False if another message has that key."""
         async with self._move_lock:
-            holder = await self._database.keep(store.change_key, row, key)
+            holder = await self._database.write_durably(store.change_key, row, key)
         if holder is not None and holder.number != row.number:
             await self._delete_if_copy(row, message, holder)
         return holder is not None and holder.number == row.number
 
-    async def _delete_if_copy(self, row: store.Row, message: Message, holder: store.Row) -> bool:
+    async def _delete_if_copy(
+        self, row: store.MessageRow, message: Message, holder: store.MessageRow
+    ) -> bool:
         """Delete a copy that the intake missed because its original was being moved."""
         (original,) = await self._decrypt_messages([holder])
         is_copy = original is not None and duplicate_hash(original) == duplicate_hash(message)
         if is_copy and holder.state is not State.CHECKED:
-            await self._database.keep(store.forget, [row.key])
+            await self._database.write_durably(store.delete_messages, [row.key])
         return is_copy
 
     async def _reject_conflicts(self, conflicts: Mapping[int, Attempt]) -> Verdicts:
@@ -193,7 +195,9 @@ class PaymentAttempts:
             for number, attempt in conflicts.items()
             if attempt.holder is None or attempt.holder.state is State.ENDED
         }
-        used = await self._refusals.refuse({attempt.id: _REUSED_UETR for attempt in ended.values()})
+        used = await self._refusals.refuse_unused(
+            {attempt.id: _REUSED_UETR for attempt in ended.values()}
+        )
         rejections: dict[int, Verdict] = {}
         for number, attempt in ended.items():
             outcome = used[attempt.id].verdict
@@ -201,6 +205,6 @@ class PaymentAttempts:
                 rejections[number] = _DATE_NOT_LATER if attempt.has_missed_date else _REUSED_UETR
         return rejections
 
-    async def _decrypt_messages(self, rows: Sequence[store.Row]) -> list[Message | None]:
+    async def _decrypt_messages(self, rows: Sequence[store.MessageRow]) -> list[Message | None]:
         pairs = [(row.people, row.sealed) for row in rows]
-        return await asyncio.to_thread(unsealed, self._vault, pairs)
+        return await asyncio.to_thread(decrypt_messages, self._vault, pairs)

@@ -11,35 +11,39 @@ from datetime import date
 from typing import Final, NamedTuple
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import status_in
+from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.iso20022.values import Original
 from tallystick.network.proofs.uetr_ids import (
     MESSAGE_TYPES,
-    attempt_id,
+    derive_attempt_id,
+    derive_payment_id,
     ids_for_uetr,
     next_attempt_id,
     parse_uetr_id,
-    payment_id,
 )
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.duplicate_check import DuplicateCheck
-from tallystick.services.iso.message_ids import PAYMENT_CONTENT_TYPES, is_payment_message, key_of
+from tallystick.services.iso.message_ids import (
+    PAYMENT_CONTENT_TYPES,
+    derive_message_key,
+    is_payment_message,
+)
 from tallystick.services.iso.payment_attempts import needs_assignment
 from tallystick.services.iso.payment_processor import PaymentProcessor
-from tallystick.services.iso.payment_status import OPEN, REJECTED, SETTLED, Verdict
+from tallystick.services.iso.payment_status import PENDING, REJECTED, SETTLED, Verdict
 from tallystick.services.iso.responses import GatewayResponses
-from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.iso.stored_messages import decrypt_messages
 from tallystick.services.iso.tables import State
 from tallystick.services.personal_data.vault import Vault
 
 COVERED: Final = "AG03"
 """The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""
 
-_NOT_ON_LEDGER: Final = Verdict(OPEN, None, "The payment has not reached the ledger yet.")
-_OUTCOME_UNKNOWN: Final = Verdict(OPEN, None, "The outcome of the payment is not known yet.")
+_NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the ledger yet.")
+_OUTCOME_UNKNOWN: Final = Verdict(PENDING, None, "The outcome of the payment is not known yet.")
 _DATE_NOT_RECEIVED: Final = Verdict(
-    OPEN,
+    PENDING,
     None,
     "This UETR was rejected for an earlier value date, and has not been received with this one. It "
     "is safe to resend it: it is paid at most once.",
@@ -52,7 +56,7 @@ class FoundPayment(NamedTuple):
     key: bytes
     """The payment's id on the ledger."""
     verdict: Verdict
-    row: store.Row | None
+    row: store.MessageRow | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +78,7 @@ class PaymentFinder:
         payment = await self._select_payment(original)
         if payment is None or not payment.verdict.has_missed_date:
             return payment
-        if await self._has_unassigned_message(attempt_id(payment.key, 1)):
+        if await self._has_unassigned_message(derive_attempt_id(payment.key, 1)):
             return payment._replace(verdict=_NOT_ON_LEDGER)
         if original.settlement_date is not None:
             dates = await self.before.missed_dates([payment.key])
@@ -87,19 +91,19 @@ class PaymentFinder:
         latest = await self._select_payment(original)
         return payment if latest is None or latest.key == payment.key else latest
 
-    async def current_status(self, row: store.Row) -> Verdict:
+    async def current_status(self, row: store.MessageRow) -> Verdict:
         """Return the ledger's status of a stored payment."""
         (message,) = await self.decrypt_messages([row])
         if message is None:
-            earlier = (await self.before.among([row.key])).get(row.key)
+            earlier = (await self.before.find_earlier_transactions([row.key])).get(row.key)
             return _NOT_ON_LEDGER if earlier is None else earlier.verdict
         verdict = await self.paying.status((row, message))
         return _NOT_ON_LEDGER if verdict is None or needs_assignment(message, verdict) else verdict
 
-    async def decrypt_messages(self, rows: Sequence[store.Row]) -> list[Message | None]:
+    async def decrypt_messages(self, rows: Sequence[store.MessageRow]) -> list[Message | None]:
         """Return the messages of these rows, with None for an erased one."""
         pairs = [(row.people, row.sealed) for row in rows]
-        return await asyncio.to_thread(unsealed, self.vault, pairs)
+        return await asyncio.to_thread(decrypt_messages, self.vault, pairs)
 
     async def _select_payment(self, original: Original) -> FoundPayment | None:
         """Select one of the payments with a UETR.
@@ -110,7 +114,7 @@ class PaymentFinder:
         """
         uetr, name = original.ids.uetr or "", (original.message_name or "")[:8]
         payments = await self._latest_attempts(uetr)
-        named_id, return_id = payment_id(name, uetr), payment_id("pacs.004", uetr)
+        named_id, return_id = derive_payment_id(name, uetr), derive_payment_id("pacs.004", uetr)
         if named_id in payments and payments[named_id].verdict.reason != COVERED:
             return payments[named_id]
         others = [
@@ -122,32 +126,34 @@ class PaymentFinder:
 
     async def _latest_attempts(self, uetr: str) -> dict[bytes, FoundPayment]:
         """Return the latest attempt of each payment with a UETR, by its first attempt's id."""
-        rows = await self.database.read(store.found, ids_for_uetr(uetr))
+        rows = await self.database.read(store.find_messages, ids_for_uetr(uetr))
         rows = {key: row for key, row in rows.items() if row.state is not State.CHECKED}
         latest: dict[bytes, FoundPayment] = {}
-        ids = [payment_id(name, uetr) for name in MESSAGE_TYPES]
+        ids = [derive_payment_id(name, uetr) for name in MESSAGE_TYPES]
         while ids:
-            used = await self.before.among([id_ for id_ in ids if id_ not in rows])
+            used = await self.before.find_earlier_transactions(
+                [id_ for id_ in ids if id_ not in rows]
+            )
             next_ids = []
             for id_ in ids:
                 verdict = await self._stored_status(rows[id_]) if id_ in rows else None
                 verdict = used[id_].verdict if id_ in used else verdict
                 if verdict is not None:
-                    latest[attempt_id(id_, 1)] = FoundPayment(id_, verdict, rows.get(id_))
+                    latest[derive_attempt_id(id_, 1)] = FoundPayment(id_, verdict, rows.get(id_))
                 next_id = next_attempt_id(id_)
                 if next_id and (next_id in rows or (verdict and verdict.allows_later_attempt)):
                     next_ids.append(next_id)
             ids = next_ids
         return latest
 
-    async def _stored_status(self, row: store.Row) -> Verdict:
+    async def _stored_status(self, row: store.MessageRow) -> Verdict:
         """Return a stored payment's final response, or else its status on the ledger."""
         responses = (await self.answers.of([row.number])).get(row.number, ())
-        status = next(filter(None, (status_in(content) for _, content in responses)), None)
-        if status is None or status.status == OPEN:
+        status = next(filter(None, (parse_status(content) for _, content in responses)), None)
+        if status is None or status.status == PENDING:
             return await self.current_status(row)
         if status.status == SETTLED:  # the ledger also has its entry and its settlement time
-            earlier = (await self.before.among([row.key])).get(row.key)
+            earlier = (await self.before.find_earlier_transactions([row.key])).get(row.key)
             if earlier is not None and earlier.verdict.status == SETTLED:
                 return earlier.verdict
         return Verdict(*status)
@@ -156,8 +162,10 @@ class PaymentFinder:
         """Return whether an unanswered message may become another attempt of this payment."""
         keys = await self.database.read(store.open_keys, PAYMENT_CONTENT_TYPES)
         keys = [key for key in keys if key == first_id or parse_uetr_id(key) is None]
-        rows = await self.database.read(store.found, keys)
+        rows = await self.database.read(store.find_messages, keys)
         return any(
-            message is not None and is_payment_message(message) and key_of(message) == first_id
+            message is not None
+            and is_payment_message(message)
+            and derive_message_key(message) == first_id
             for message in await self.decrypt_messages(list(rows.values()))
         )

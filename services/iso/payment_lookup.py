@@ -9,21 +9,21 @@ from typing import NamedTuple
 from sqlalchemy import or_, select, true
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.proofs.uetr_ids import attempt_ids, payment_id
+from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, first_position_in, place_at
+from tallystick.services.books.cursor import Place, decode_position, first_position_in
 from tallystick.services.books.projection.decoded_transactions import SEIZE
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.tables import id_end
+from tallystick.services.books.tables import id_suffix
 
 SAME_ID_MAX = 100
 """Maximum number of payments read for one id. Different accounts may use the same id."""
-_LEAVE_THE_ID = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN)
+_ID_UNUSED_REASONS = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN)
 """A transaction that is rejected for one of these reasons does not use its id."""
 
 
 @dataclass(frozen=True, slots=True)
-class Booked:
+class SettledPayment:
     """A payment that has settled."""
 
     payer: bytes
@@ -37,16 +37,18 @@ class Booked:
 
     @property
     def place(self) -> Place:
-        return place_at(self.position)
+        return decode_position(self.position)
 
 
-def settled(look: ReadSnapshot, ids: Sequence[bytes], paid_by: bytes | None = None) -> list[Booked]:
+def find_settled_payments(
+    snapshot: ReadSnapshot, ids: Sequence[bytes], paid_by: bytes | None = None
+) -> list[SettledPayment]:
     """Return the settled payments with any of these ids, newest first, optionally from one
     payer.
     """
-    payments, assets = look.tables.payments.c, look.tables.assets.c
-    payer, payee = look.tables.accounts.alias("payer"), look.tables.accounts.alias("payee")
-    found = look.connection.execute(
+    payments, assets = snapshot.tables.payments.c, snapshot.tables.assets.c
+    payer, payee = snapshot.tables.accounts.alias("payer"), snapshot.tables.accounts.alias("payee")
+    rows = snapshot.connection.execute(
         select(
             payer.c.account,
             payer.c.participant,
@@ -59,9 +61,9 @@ def settled(look: ReadSnapshot, ids: Sequence[bytes], paid_by: bytes | None = No
         )
         .join(payer, payer.c.number == payments.payer)
         .join(payee, payee.c.number == payments.payee)
-        .join(look.tables.assets, assets.number == payments.asset)
+        .join(snapshot.tables.assets, assets.number == payments.asset)
         .where(
-            payments.id_end.in_({id_end(id_) for id_ in ids}),
+            payments.id_end.in_({id_suffix(id_) for id_ in ids}),
             payments.id.in_(ids),
             payments.status == int(Status.SETTLED),
             payments.kind != SEIZE,  # its row has the holder as payer, but the sender's id
@@ -70,13 +72,17 @@ def settled(look: ReadSnapshot, ids: Sequence[bytes], paid_by: bytes | None = No
         .order_by(payments.position.desc())
         .limit(SAME_ID_MAX)
     )
-    return [Booked(*row) for row in found]
+    return [SettledPayment(*row) for row in rows]
 
 
-def settled_with_uetr(look: ReadSnapshot, uetr: str, *message_types: str) -> list[Booked]:
+def settled_with_uetr(
+    snapshot: ReadSnapshot, uetr: str, *message_types: str
+) -> list[SettledPayment]:
     """Return the settled payments of these message types with a UETR, in whichever attempt."""
-    first_ids = [payment_id(name, uetr) for name in message_types]
-    return settled(look, [id_ for first_id in first_ids for id_ in attempt_ids(first_id)])
+    first_ids = [derive_payment_id(name, uetr) for name in message_types]
+    return find_settled_payments(
+        snapshot, [id_ for first_id in first_ids for id_ in list_attempt_ids(first_id)]
+    )
 
 
 class IdUse(NamedTuple):
@@ -92,14 +98,14 @@ class IdUse(NamedTuple):
     time_ms: int
 
 
-def use_of_id(look: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
+def find_id_use(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
     """Return the outcome of the transaction in which an account used a payment id, or None if the
     id is unused. If there are several, prefer the settled one, then the newest.
     """
-    blocks = look.tables.blocks.c
-    payments, assets = look.tables.payments.c, look.tables.assets.c
-    payer, payee = look.tables.accounts.alias("payer"), look.tables.accounts.alias("payee")
-    found = look.connection.execute(
+    blocks = snapshot.tables.blocks.c
+    payments, assets = snapshot.tables.payments.c, snapshot.tables.assets.c
+    payer, payee = snapshot.tables.accounts.alias("payer"), snapshot.tables.accounts.alias("payee")
+    row = snapshot.connection.execute(
         select(
             payments.status,
             payments.reason,
@@ -110,19 +116,19 @@ def use_of_id(look: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
             payments.request,
             blocks.time_ms,
         )
-        .select_from(look.tables.payments)
-        .join(look.tables.blocks, blocks.height == payments.position // first_position_in(1))
+        .select_from(snapshot.tables.payments)
+        .join(snapshot.tables.blocks, blocks.height == payments.position // first_position_in(1))
         .join(payer, payer.c.number == payments.payer)
         .outerjoin(payee, payee.c.number == payments.payee)
-        .outerjoin(look.tables.assets, assets.number == payments.asset)
+        .outerjoin(snapshot.tables.assets, assets.number == payments.asset)
         .where(
-            payments.id_end == id_end(id_),
+            payments.id_end == id_suffix(id_),
             payments.id == id_,
             payer.c.account == account,
             or_(payments.kind != SEIZE, payments.amount_minor.is_(None)),
-            payments.reason.not_in([reason.number for reason in _LEAVE_THE_ID]),
+            payments.reason.not_in([reason.number for reason in _ID_UNUSED_REASONS]),
         )
         .order_by(payments.status != int(Status.SETTLED), payments.position.desc())
         .limit(1)
     ).one_or_none()
-    return None if found is None else IdUse(*found)
+    return None if row is None else IdUse(*row)

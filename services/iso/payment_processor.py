@@ -18,17 +18,17 @@ from datetime import datetime, tzinfo
 from typing import Protocol
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Return
 from tallystick.network.iso20022.xml_element import Amount
-from tallystick.network.proofs.uetr_ids import attempt_ids
+from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.amounts import currency_of
+from tallystick.services.iso.amounts import get_currency
 from tallystick.services.iso.bank_codes import is_same_bank
 from tallystick.services.iso.duplicate_check import (
     CONCURRENT_LOOKUPS_MAX,
@@ -39,21 +39,25 @@ from tallystick.services.iso.execution_dates import value_date
 from tallystick.services.iso.file_claims import FileClaims
 from tallystick.services.iso.interbank.sender import DeliveryFailure, OutboundPayment
 from tallystick.services.iso.ledger_status import LedgerStatus
-from tallystick.services.iso.message_ids import is_payment_message, key_of, key_of_other_content
+from tallystick.services.iso.message_ids import (
+    derive_conflict_key,
+    derive_message_key,
+    is_payment_message,
+)
 from tallystick.services.iso.network_rules import QUEUES_LEVEL, NetworkRules
-from tallystick.services.iso.pacs008_builder import pacs008_for_order
+from tallystick.services.iso.pacs008_builder import build_pacs008
 from tallystick.services.iso.payment_routes import Paid, Report, Route, Routing, Verdicts
 from tallystick.services.iso.payment_signer import PaymentSigner, SigningTerms
 from tallystick.services.iso.payment_status import (
     BANK_UNREACHABLE,
-    OPEN,
+    PENDING,
     Verdict,
-    refused,
+    gateway_rejection_status,
 )
 from tallystick.services.iso.payment_submission import PaymentSubmitter
 from tallystick.services.iso.queue_terms import NOT_DUE
-from tallystick.services.iso.refusal_markers import Refusals
-from tallystick.services.iso.returns import Returns
+from tallystick.services.iso.refusal_markers import RefusalRecorder
+from tallystick.services.iso.returns import ReturnReserver
 from tallystick.services.iso.screening import MessageScreening
 from tallystick.services.iso.tables import State
 from tallystick.services.iso.value_dates import ValueDates
@@ -64,7 +68,7 @@ from tallystick.wallet.client import Wallet
 class RoutedPayment:
     """A payment that is about to be signed."""
 
-    row: store.Row
+    row: store.MessageRow
     message: Message
     amount: Amount
     route: Route
@@ -86,8 +90,8 @@ class Ledger:
 
     wallet: Wallet
     before: DuplicateCheck
-    refusals: Refusals
-    returns: Returns
+    refusals: RefusalRecorder
+    returns: ReturnReserver
     signing: PaymentSigner
     claims: FileClaims
     rules: NetworkRules
@@ -101,9 +105,9 @@ class PaymentProcessor:
         ledger: Ledger,
         database: Database,
         routing: Routing,
-        handing: PaymentMessageSender | None,
+        sender: PaymentMessageSender | None,
         bank: int,
-        by: Writer,
+        writer: RespondingBank,
         zone: tzinfo,
         give_up_ms: int,
         screening: MessageScreening,
@@ -111,9 +115,9 @@ class PaymentProcessor:
         """Set up payment processing for one bank.
 
         Args:
-            handing: None if messages are not sent to other banks.
+            sender: None if messages are not sent to other banks.
             bank: The bank's participant id.
-            by: The identifiers of the bank in the messages that it writes.
+            writer: The identifiers of the bank in the messages that it writes.
             zone: The time zone in which the network's days begin.
             give_up_ms: The age at which a payment that has not reached the ledger is rejected.
         """
@@ -125,9 +129,9 @@ class PaymentProcessor:
             ledger.wallet, ledger.before, ledger.refusals, self._statuses, database, give_up_ms
         )
         self._value_dates = ValueDates(ledger.rules, ledger.refusals, zone)
-        self._handing = handing
+        self._sender = sender
         self._own_bank = bank
-        self._by = by
+        self._writer = writer
         self._zone = zone
         self._screening = screening
 
@@ -138,46 +142,51 @@ class PaymentProcessor:
         The caller must pass a payment again later unless it has received a final status for it.
         """
         # Deadlines count from before the lookup, so the ledger still reserves any id used since.
-        asked_ms = self._wallet.now_ms()
-        used = await self._statuses.lookup(payments)
-        known, fresh, signed = [], [], []
+        lookup_ms = self._wallet.now_ms()
+        used = await self._statuses.find_earlier_transactions(payments)
+        on_ledger, unsigned, signed = [], [], []
         for row, message in payments:
             earlier = used.get(row.key)
             if earlier is not None and not (earlier.is_unknown and row.signed):
-                known.append((row, message))
+                on_ledger.append((row, message))
             elif row.signed is None:
-                fresh.append((row, message))
+                unsigned.append((row, message))
             elif earlier is None and not self._has_our_signature(row.signed):
-                await self._database.keep(store.unsign, row.number, row.signed, asked_ms)
-                fresh.append((replace(row, signed=None), message))
+                await self._database.write_durably(
+                    store.discard_signed, row.number, row.signed, lookup_ms
+                )
+                unsigned.append((replace(row, signed=None), message))
             else:
                 signed.append((row, message))
-        if known:
-            used |= await self._value_dates.revoke_withdrawn(known, used, asked_ms)
-            yield await self._known_statuses(known, used)
-        if blocked := await self._ledger.claims.claim(fresh):
+        if on_ledger:
+            used |= await self._value_dates.revoke_withdrawn(on_ledger, used, lookup_ms)
+            yield await self._known_statuses(on_ledger, used)
+        if blocked := await self._ledger.claims.claim_msg_ids(unsigned):
             yield blocked
-        fresh = [it for it in fresh if it[0].number not in blocked]
-        by_bank, refusals = await self._routed(fresh, asked_ms)
+        unsigned = [payment for payment in unsigned if payment[0].number not in blocked]
+        by_bank, refusals = await self._route_payments(unsigned, lookup_ms)
         reports = asyncio.Queue[Verdicts | None]()
         report = reports.put_nowait
         # Each bank's payments proceed on their own, so a slow bank delays no others.
-        jobs = [self._pay_to(bank, some, asked_ms, report) for bank, some in by_bank.items()]
-        jobs.append(self._refuse(refusals, asked_ms, report))
+        jobs = [
+            self._pay_bank(bank, bank_payments, lookup_ms, report)
+            for bank, bank_payments in by_bank.items()
+        ]
+        jobs.append(self._report_unpaid(refusals, lookup_ms, report))
         jobs.append(self._submitter.submit(signed, report, is_repeat=True))
-        running = asyncio.create_task(_run_all(jobs))
-        running.add_done_callback(lambda _: reports.put_nowait(None))
+        task = asyncio.create_task(_run_concurrently(jobs))
+        task.add_done_callback(lambda _: reports.put_nowait(None))
         try:
             while (verdicts := await reports.get()) is not None:
                 yield verdicts
-            running.result()
+            task.result()
         finally:
-            running.cancel()
+            task.cancel()
 
     async def status(self, payment: Paid) -> Verdict | None:
         """Return a payment's status on the ledger, or None if its id is unused."""
         row, _ = payment
-        used = await self._statuses.lookup([payment])
+        used = await self._statuses.find_earlier_transactions([payment])
         return (await self._known_statuses([payment], used))[row.number] if used else None
 
     async def _known_statuses(
@@ -190,7 +199,7 @@ class PaymentProcessor:
             for row, message in payments
         }
 
-    async def accepts_early(self, message: Message) -> bool:
+    async def should_accept_early(self, message: Message) -> bool:
         """Return whether to accept a future-dated message, instead of rejecting its file.
 
         It is accepted if the ledger can queue it. It is also accepted if it may have been queued
@@ -200,12 +209,15 @@ class PaymentProcessor:
             OperationalError: The nodes cannot be reached, so neither is known.
         """
         ledger = self._ledger
-        if (await ledger.rules.current()).level < QUEUES_LEVEL:
+        if (await ledger.rules.get_capabilities()).level < QUEUES_LEVEL:
             return False
         if not is_payment_message(message):  # the summary of orders that have been accepted
             return True
         now_ms = self._wallet.now_ms()
-        if await ledger.signing.terms_for(message, currency_of(message), now_ms) is not NOT_DUE:
+        if (
+            await ledger.signing.compute_terms(message, get_currency(message), now_ms)
+            is not NOT_DUE
+        ):
             return True
         return await self._may_be_known(message)
 
@@ -215,14 +227,14 @@ class PaymentProcessor:
         Attempts that missed an earlier date are skipped, so that a later attempt's date is checked
         like a first one's.
         """
-        before, first_id = self._ledger.before, key_of(message)
-        if await self._database.read(store.found, [key_of_other_content(first_id, message)]):
+        before, first_id = self._ledger.before, derive_message_key(message)
+        if await self._database.read(store.find_messages, [derive_conflict_key(first_id, message)]):
             return True
-        for id_ in attempt_ids(first_id):
-            row = (await self._database.read(store.found, [id_])).get(id_)
+        for id_ in list_attempt_ids(first_id):
+            row = (await self._database.read(store.find_messages, [id_])).get(id_)
             if row is not None and row.state is not State.ENDED:
                 return True
-            earlier = (await before.among([id_])).get(id_)
+            earlier = (await before.find_earlier_transactions([id_])).get(id_)
             if earlier is not None and earlier.is_unknown and row is None:
                 why = earlier.verdict.text
                 raise OperationalError(f"cannot check a future-dated payment: {why}")
@@ -236,160 +248,192 @@ class PaymentProcessor:
     def _has_our_signature(self, raw: bytes) -> bool:
         """Return whether a stored transaction was signed with the gateway's current key."""
         signer = self._wallet.signer
-        return signer is not None and any(it.key == signer.key for it in decode(raw).witnesses)
+        return signer is not None and any(
+            witness.key == signer.key for witness in decode(raw).witnesses
+        )
 
-    async def _routed(
-        self, fresh: Sequence[Paid], asked_ms: int
+    async def _route_payments(
+        self, unsigned: Sequence[Paid], lookup_ms: int
     ) -> tuple[dict[int, list[RoutedPayment]], list[tuple[Paid, Verdict]]]:
         """Return the payable messages grouped by the payee's bank, and the statuses of the
         others.
         """
         by_bank: dict[int, list[RoutedPayment]] = defaultdict(list)
-        others = []
-        for row, message, route, amount in await self._statuses.resolved(fresh):
-            if not _is_instructed_by(message, self._by):
-                why = refused(
+        unpayable = []
+        for row, message, route, amount in await self._statuses.resolve_payments(unsigned):
+            if not _is_instructing_agent(message, self._writer):
+                verdict = gateway_rejection_status(
                     "AGNT",
                     "InstgAgt is another bank. This gateway pays only its own bank's instructions.",
                 )
             elif isinstance(route, Verdict):
-                why = route
+                verdict = route
             elif isinstance(amount, Verdict):
-                why = amount
+                verdict = amount
             elif route.payee == self._wallet.account:
-                why = refused("AC03", RejectReason.SAME_ACCOUNT.sentence)
+                verdict = gateway_rejection_status("AC03", RejectReason.SAME_ACCOUNT.sentence)
             else:
-                terms = await self._ledger.signing.terms_for(message, amount.currency, asked_ms)
+                terms = await self._ledger.signing.compute_terms(
+                    message, amount.currency, lookup_ms
+                )
                 if isinstance(terms, SigningTerms):
                     by_bank[route.bank].append(RoutedPayment(row, message, amount, route, terms))
                     continue
-                why = terms
-            others.append(((row, message), why))
-        return by_bank, others
+                verdict = terms
+            unpayable.append(((row, message), verdict))
+        return by_bank, unpayable
 
-    async def _refuse(
-        self, stopped: Sequence[tuple[Paid, Verdict]], asked_ms: int, report: Report
+    async def _report_unpaid(
+        self, stopped: Sequence[tuple[Paid, Verdict]], lookup_ms: int, report: Report
     ) -> None:
         """Report why payments were not made. A final rejection is first recorded on the ledger."""
-        report({row.number: why for (row, _), why in stopped if not why.is_final})
-        final = [(paid, why) for paid, why in stopped if why.is_final]
+        report({row.number: verdict for (row, _), verdict in stopped if not verdict.is_final})
+        final = [(payment, verdict) for payment, verdict in stopped if verdict.is_final]
         used = await self._ledger.refusals.record(
-            {row.key: why for (row, _), why in final}, asked_ms
+            {row.key: verdict for (row, _), verdict in final}, lookup_ms
         )
-        report(await self._statuses.verdicts([paid for paid, _ in final], used))
+        report(await self._statuses.verdicts([payment for payment, _ in final], used))
 
-    async def _pay_to(
-        self, bank: int, sendings: Sequence[RoutedPayment], asked_ms: int, report: Report
+    async def _pay_bank(
+        self, bank: int, routed: Sequence[RoutedPayment], lookup_ms: int, report: Report
     ) -> None:
         """Screen, send, sign, store and submit new payments to one bank."""
-        ready, stopped = await self._reserved(sendings)
-        until_ms = max(each.terms.until_ms for each in sendings)
-        messages = [(each.row, each.message) for each in ready]
+        ready, stopped = await self._reserve_returns(routed)
+        until_ms = max(payment.terms.until_ms for payment in routed)
+        messages = [(payment.row, payment.message) for payment in ready]
         await self._screening.screen_outgoing(self._wallet.account, messages, until_ms)
-        if self._handing is not None and bank != self._own_bank and ready:
-            roots = await self._hand(self._handing, bank, ready)
-            handed = list(zip(ready, roots, strict=True))
-            ready = [replace(each, root=root) for each, root in handed if isinstance(root, bytes)]
-            stopped += [
-                ((each.row, each.message), self._not_given(each.row, why))
-                for each, why in handed
-                if isinstance(why, DeliveryFailure)
+        if self._sender is not None and bank != self._own_bank and ready:
+            roots = await self._deliver_messages(self._sender, bank, ready)
+            deliveries = list(zip(ready, roots, strict=True))
+            ready = [
+                replace(payment, root=root)
+                for payment, root in deliveries
+                if isinstance(root, bytes)
             ]
-        raws = await asyncio.to_thread(self._signed, ready)
-        gone = await self._database.keep(store.sign, raws) if raws else set()
+            stopped += [
+                (
+                    (payment.row, payment.message),
+                    self._status_for_delivery_failure(payment.row, failure),
+                )
+                for payment, failure in deliveries
+                if isinstance(failure, DeliveryFailure)
+            ]
+        raw_by_row = await asyncio.to_thread(self._sign_payments, ready)
+        missing_rows = (
+            await self._database.write_durably(store.store_signed, raw_by_row)
+            if raw_by_row
+            else set()
+        )
         signed = [
-            (replace(each.row, signed=raws[each.row.number]), each.message)
-            for each in ready
-            if each.row.number not in gone
+            (replace(payment.row, signed=raw_by_row[payment.row.number]), payment.message)
+            for payment in ready
+            if payment.row.number not in missing_rows
         ]
-        await _run_all(
-            [self._refuse(stopped, asked_ms, report), self._submitter.submit(signed, report)]
+        await _run_concurrently(
+            [
+                self._report_unpaid(stopped, lookup_ms, report),
+                self._submitter.submit(signed, report),
+            ]
         )
 
-    async def _reserved(
-        self, sendings: Sequence[RoutedPayment]
+    async def _reserve_returns(
+        self, routed: Sequence[RoutedPayment]
     ) -> tuple[list[RoutedPayment], list[tuple[Paid, Verdict]]]:
         """Reserve the amount of each payment return (pacs.004) against its original payment. Return
         the payments that may proceed, and the blocked returns with their statuses.
         """
-        ready = [each for each in sendings if each.route.original is None]
-        returns = [(each, each.route.original) for each in sendings if each.route.original]
+        ready = [payment for payment in routed if payment.route.original is None]
+        returns = [
+            (payment, payment.route.original) for payment in routed if payment.route.original
+        ]
         stopped = []
-        for at in range(0, len(returns), CONCURRENT_LOOKUPS_MAX):
-            some = returns[at : at + CONCURRENT_LOOKUPS_MAX]
+        for start in range(0, len(returns), CONCURRENT_LOOKUPS_MAX):
+            batch = returns[start : start + CONCURRENT_LOOKUPS_MAX]
             reserve = self._ledger.returns.reserve
-            ends = await asyncio.gather(*(reserve(it.row.key, of, it.amount) for it, of in some))
-            for (each, _), why in zip(some, ends, strict=True):
-                if why is None:
-                    ready.append(each)
+            results = await asyncio.gather(
+                *(reserve(item.row.key, original, item.amount) for item, original in batch)
+            )
+            for (payment, _), verdict in zip(batch, results, strict=True):
+                if verdict is None:
+                    ready.append(payment)
                 else:
-                    stopped.append(((each.row, each.message), why))
+                    stopped.append(((payment.row, payment.message), verdict))
         return ready, stopped
 
-    async def _hand(
-        self, handing: PaymentMessageSender, bank: int, sendings: Sequence[RoutedPayment]
+    async def _deliver_messages(
+        self, sender: PaymentMessageSender, bank: int, routed: Sequence[RoutedPayment]
     ) -> list[bytes | DeliveryFailure]:
         """Send the payments' ISO 20022 messages to the payee's bank. For each, return the hash
         commitment to include in the ledger payment, or why delivery failed.
         """
-        messages = await asyncio.to_thread(self._between_banks, sendings)
-        handed = [
+        messages = await asyncio.to_thread(self._build_interbank_messages, routed)
+        outbound = [
             OutboundPayment(
-                each.row.key,
+                payment.row.key,
                 self._wallet.account,
-                each.route.payee,
-                each.amount.currency,
-                each.amount.minor,
-                each.terms.until_ms,
+                payment.route.payee,
+                payment.amount.currency,
+                payment.amount.minor,
+                payment.terms.until_ms,
                 message,
             )
-            for each, message in zip(sendings, messages, strict=True)
+            for payment, message in zip(routed, messages, strict=True)
             if isinstance(message, Message)
         ]
-        roots = iter(await handing.hand_over(bank, handed))
-        return [each if isinstance(each, DeliveryFailure) else next(roots) for each in messages]
+        roots = iter(await sender.hand_over(bank, outbound))
+        return [
+            result if isinstance(result, DeliveryFailure) else next(roots) for result in messages
+        ]
 
-    def _between_banks(self, sendings: Sequence[RoutedPayment]) -> list[Message | DeliveryFailure]:
+    def _build_interbank_messages(
+        self, routed: Sequence[RoutedPayment]
+    ) -> list[Message | DeliveryFailure]:
         """Return the interbank message for each payment, converting customer orders to pacs.008."""
-        found: list[Message | DeliveryFailure] = []
-        for each in sendings:
-            message: Message | DeliveryFailure = each.message
-            if each.message.order:
-                came = datetime.fromtimestamp(each.row.came_ms / 1_000, self._zone)
-                agents = each.route.instructed, each.route.creditor_agent
-                message = pacs008_for_order(each.message, self._by, each.row.key, came, *agents)
-            found.append(message)
-        return found
+        messages: list[Message | DeliveryFailure] = []
+        for payment in routed:
+            message: Message | DeliveryFailure = payment.message
+            if payment.message.order:
+                received_at = datetime.fromtimestamp(payment.row.came_ms / 1_000, self._zone)
+                agents = payment.route.instructed, payment.route.creditor_agent
+                message = build_pacs008(
+                    payment.message, self._writer, payment.row.key, received_at, *agents
+                )
+            messages.append(message)
+        return messages
 
-    def _not_given(self, row: store.Row, why: DeliveryFailure) -> Verdict:
+    def _status_for_delivery_failure(
+        self, row: store.MessageRow, failure: DeliveryFailure
+    ) -> Verdict:
         """Return the status of a payment whose message was not delivered to the payee's bank."""
-        if why.is_final:
-            return refused(why.code, why.sentence)
-        if self._submitter.is_late(row):
-            return refused(
-                BANK_UNREACHABLE, f"The payee's bank could not be reached: {why.sentence}"
+        if failure.is_final:
+            return gateway_rejection_status(failure.code, failure.sentence)
+        if self._submitter.is_overdue(row):
+            return gateway_rejection_status(
+                BANK_UNREACHABLE, f"The payee's bank could not be reached: {failure.sentence}"
             )
         return Verdict(
-            OPEN, None, f"The payee's bank has not accepted the message yet: {why.sentence}"
+            PENDING, None, f"The payee's bank has not accepted the message yet: {failure.sentence}"
         )
 
-    def _signed(self, sendings: Sequence[RoutedPayment]) -> dict[int, bytes]:
+    def _sign_payments(self, routed: Sequence[RoutedPayment]) -> dict[int, bytes]:
         """Sign payments, and return their bytes by row number."""
         sign = self._ledger.signing.sign
         return {
-            it.row.number: sign(it.row.key, it.route.payee, it.amount, it.root, it.terms).raw
-            for it in sendings
+            payment.row.number: sign(
+                payment.row.key, payment.route.payee, payment.amount, payment.root, payment.terms
+            ).raw
+            for payment in routed
         }
 
 
-async def _run_all(jobs: Sequence[Coroutine[object, object, None]]) -> None:
+async def _run_concurrently(jobs: Sequence[Coroutine[object, object, None]]) -> None:
     """Run jobs concurrently until all finish, then raise the first error, if any."""
-    for end in await asyncio.gather(*jobs, return_exceptions=True):
-        if isinstance(end, BaseException):
-            raise end
+    for result in await asyncio.gather(*jobs, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
 
 
-def _is_instructed_by(message: Message, by: Writer) -> bool:
+def _is_instructing_agent(message: Message, writer: RespondingBank) -> bool:
     """Return whether this bank is the instructing agent, so that it never pays for another bank.
 
     If the two have no identifier in common, the sender is trusted.
@@ -397,4 +441,4 @@ def _is_instructed_by(message: Message, by: Writer) -> bool:
     content = message.content
     if not isinstance(content, CustomerTransfer | BankTransfer | Return):
         return True
-    return is_same_bank(content.instructing, by.agent) is not False
+    return is_same_bank(content.instructing, writer.agent) is not False

@@ -8,12 +8,12 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.iso import store
-from tallystick.services.iso.payment_lookup import Booked
+from tallystick.services.iso.payment_lookup import SettledPayment
 from tallystick.services.iso.payment_status import (
     Verdict,
 )
 
-Paid = tuple[store.Row, Message]
+Paid = tuple[store.MessageRow, Message]
 Verdicts = dict[int, Verdict]
 """Payment statuses by row number."""
 Report = Callable[[Verdicts], None]
@@ -30,13 +30,13 @@ class Route:
     """For a customer's order, the bank that is paid."""
     creditor_agent: Agent | None = None
     """The payee's bank according to the directory, for a customer's order that does not name it."""
-    original: Booked | None = None
+    original: SettledPayment | None = None
     """For a return, the payment that is returned."""
 
 
 class Routing(Protocol):
     """Determines the destination of payments."""
 
-    async def routes(self, messages: Sequence[Message]) -> list[Route | Verdict]:
+    async def resolve_routes(self, messages: Sequence[Message]) -> list[Route | Verdict]:
         """Return each payment's route, or the status that explains why it has none."""
         ...

@@ -20,22 +20,27 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Leg, Payment, Priority, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.services.iso.execution_dates import future_date_error
+from tallystick.services.iso.execution_dates import find_future_date_error
 from tallystick.services.iso.network_rules import BINDING_DAY_LEVEL, HOLDS_LEVEL, NetworkRules
 from tallystick.services.iso.payment_status import Verdict
-from tallystick.services.iso.queue_terms import NOT_DUE, WAIT_MS_MAX, QueueTerms, queue_terms
+from tallystick.services.iso.queue_terms import (
+    NOT_DUE,
+    WAIT_MS_MAX,
+    QueueTerms,
+    compute_queue_terms,
+)
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.hold_builder import CLOCK_MS
+from tallystick.wallet.core.hold_builder import CLOCK_SKEW_MS
 from tallystick.wallet.core.instruction_builder import instruction
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.core.tx_builder import envelope_of
+from tallystick.wallet.core.tx_builder import build_envelope
 
 
 def longest_hold_ms(max_validity_ms: int) -> int:
     """Return the longest time for which a payment may be held on a network, allowing for clock
     skew.
     """
-    return min(WAIT_MS_MAX, max(max_validity_ms - CLOCK_MS, max_validity_ms // 2))
+    return min(WAIT_MS_MAX, max(max_validity_ms - CLOCK_SKEW_MS, max_validity_ms // 2))
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,23 +75,25 @@ class PaymentSigner:
     """
     allow_past_dates: bool
 
-    async def terms_for(self, message: Message, asset: str, now_ms: int) -> SigningTerms | Verdict:
+    async def compute_terms(
+        self, message: Message, asset: str, now_ms: int
+    ) -> SigningTerms | Verdict:
         """Return how to sign a payment at `now_ms`, or why it cannot be signed.
 
         Raises:
             OperationalError: The protocol level or the calendar cannot be read.
         """
-        allowed = await self.rules.for_signing(now_ms)
+        rules = await self.rules.for_signing(now_ms)
         now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
-        hold_ms = self.hold_for_ms if allowed.level >= HOLDS_LEVEL else None
+        hold_ms = self.hold_for_ms if rules.level >= HOLDS_LEVEL else None
         wait_ms = hold_ms or self.queue_for_ms
-        if allowed.may_queue:
+        if rules.may_queue:
             queue = await self._queue_terms(message, asset, now, wait_ms)
-        elif future_date_error(message, now):  # accepted while the account could still queue
+        elif find_future_date_error(message, now):  # accepted while the account could still queue
             return NOT_DUE
-        elif allowed.is_role_unknown and allowed.level >= BINDING_DAY_LEVEL:
+        elif rules.is_role_unknown and rules.level >= BINDING_DAY_LEVEL:
             # Any account may send an untimed instruction. Only a settlement account's is queued.
-            queue = queue_terms(message, now, NO_CALENDAR, wait_ms)
+            queue = compute_queue_terms(message, now, NO_CALENDAR, wait_ms)
             queue = queue if isinstance(queue, Verdict) else replace(queue, earliest_ms=0)
         else:
             return SigningTerms(now_ms, hold_ms or self.valid_for_ms, hold_ms is not None)
@@ -104,7 +111,7 @@ class PaymentSigner:
         for since_ms in (0, round(now.timestamp() * 1_000)):
             # If the token may not read the calendar, the ledger still applies the cut-offs.
             calendar = await self.rules.calendar(asset, since_ms=since_ms) or NO_CALENDAR
-            terms = queue_terms(message, now, calendar, wait_ms, self.allow_past_dates)
+            terms = compute_queue_terms(message, now, calendar, wait_ms, self.allow_past_dates)
             if isinstance(terms, QueueTerms) or not terms.is_final:
                 break
         return terms
@@ -115,7 +122,7 @@ class PaymentSigner:
         """Build and sign a ledger payment that includes a hash commitment to its ISO 20022
         message.
         """
-        wallet, money = self.wallet, (payee, amount.currency, amount.minor)
+        wallet, transfer_args = self.wallet, (payee, amount.currency, amount.minor)
         if (queue := terms.queue) is not None:
             options = InstructionOption.MAY_QUEUE
             if queue.is_for_customer:
@@ -124,7 +131,7 @@ class PaymentSigner:
                 options |= InstructionOption.MAY_HOLD
             draft = instruction(
                 wallet.terms,
-                [Leg(wallet.account, *money)],
+                [Leg(wallet.account, *transfer_args)],
                 account=wallet.account,
                 id=PaymentId(id_),
                 now_ms=terms.now_ms,
@@ -136,8 +143,14 @@ class PaymentSigner:
                 earliest_ms=queue.earliest_ms,
             )
             return wallet.sign(draft)
-        common = wallet.terms, wallet.account, PaymentId(id_), terms.now_ms, terms.valid_for_ms
+        envelope_args = (
+            wallet.terms,
+            wallet.account,
+            PaymentId(id_),
+            terms.now_ms,
+            terms.valid_for_ms,
+        )
         if not terms.may_hold:
-            return wallet.sign(Transfer(*envelope_of(*common, root), *money))
-        envelope = envelope_of(*common, ZERO)
-        return wallet.sign(Payment(*envelope, *money, int(Priority.NORMAL), request=root))
+            return wallet.sign(Transfer(*build_envelope(*envelope_args, root), *transfer_args))
+        envelope = build_envelope(*envelope_args, ZERO)
+        return wallet.sign(Payment(*envelope, *transfer_args, int(Priority.NORMAL), request=root))

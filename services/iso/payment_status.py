@@ -13,9 +13,9 @@ from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
 
 SETTLED: Final = "ACSC"
 REJECTED: Final = "RJCT"
-OPEN: Final = "PDNG"
+PENDING: Final = "PDNG"
 
-OTHER_CONTENT: Final = "AM05"
+DUPLICATE_UETR: Final = "AM05"
 """Duplication: an earlier message had the same UETR but different content."""
 UNKNOWN_CURRENCY: Final = "AM03"
 NOT_FUNDED: Final = "AM04"
@@ -45,7 +45,7 @@ class Verdict:
 
     @property
     def is_final(self) -> bool:
-        return self.status != OPEN
+        return self.status != PENDING
 
     @property
     def settlement_time(self) -> datetime | None:
@@ -61,19 +61,19 @@ class Verdict:
     @property
     def allows_later_attempt(self) -> bool:
         """Whether the payment may have another attempt. AM05 hides the status of its id."""
-        return self.has_missed_date or self.reason == OTHER_CONTENT
+        return self.has_missed_date or self.reason == DUPLICATE_UETR
 
 
-HELD: Final = Verdict(OPEN, None, "The payment is held for manual review.", is_waiting=True)
+HELD: Final = Verdict(PENDING, None, "The payment is held for manual review.", is_waiting=True)
 QUEUED: Final = Verdict(
-    OPEN,
+    PENDING,
     None,
     "The payment is queued until the account has enough funds and no payment with priority is "
     "ahead of it.",
     is_waiting=True,
 )
 """A receipt says why a payment entered the queue, which need not be why it is still there."""
-_WAITING: Final[dict[RejectReason | None, str | None]] = {
+_PENDING_TEXTS: Final[dict[RejectReason | None, str | None]] = {
     RejectReason.INSUFFICIENT_FUNDS: QUEUED.text,
     RejectReason.BEHIND_IN_QUEUE: QUEUED.text,
     RejectReason.AWAITING_EARLIEST_TIME: (
@@ -95,11 +95,11 @@ _MISSED_DATE_ID: Final = Tag(b"tallystick/iso/missed-date")
 _MISSED_DATE: Final = b"missed-date:"
 """Prefix of the note of a marker that records a missed value date. The date follows."""
 
-_CODES: Final = {
+_ISO_REASON_CODES: Final = {
     RejectReason.KEYS_REPLACED: "DS0H",
     RejectReason.UNKNOWN_ACCOUNT: "AC02",
     RejectReason.WRONG_KEYS: "DS0H",
-    RejectReason.ID_TAKEN: OTHER_CONTENT,
+    RejectReason.ID_TAKEN: DUPLICATE_UETR,
     RejectReason.UNKNOWN_CREDITOR: "AC03",
     RejectReason.UNKNOWN_ASSET: "AM03",
     RejectReason.INSUFFICIENT_FUNDS: NOT_FUNDED,
@@ -132,24 +132,24 @@ _REPORTED_AS: Final = {
 }
 
 
-def waiting(reason: RejectReason | None) -> Verdict:
+def pending_status(reason: RejectReason | None) -> Verdict:
     """Return the PDNG status for a payment that is pending on the ledger for `reason`."""
-    text = _WAITING.get(reason)
-    return HELD if text is None else Verdict(OPEN, None, text, is_waiting=True)
+    text = _PENDING_TEXTS.get(reason)
+    return HELD if text is None else Verdict(PENDING, None, text, is_waiting=True)
 
 
-def expired(reason: RejectReason) -> Verdict:
+def expired_status(reason: RejectReason) -> Verdict:
     """Return the RJCT status for a payment that has expired on the ledger for `reason`."""
-    return Verdict(REJECTED, _CODES.get(reason, TOO_LATE), reason.sentence)
+    return Verdict(REJECTED, _ISO_REASON_CODES.get(reason, TOO_LATE), reason.sentence)
 
 
-def rejected(reason: RejectReason) -> Verdict:
+def ledger_rejection_status(reason: RejectReason) -> Verdict:
     """Return the RJCT status for a payment that the ledger has rejected for `reason`."""
     reason = _REPORTED_AS.get(reason, reason)
-    return Verdict(REJECTED, _CODES.get(reason, "NARR"), reason.sentence)
+    return Verdict(REJECTED, _ISO_REASON_CODES.get(reason, "NARR"), reason.sentence)
 
 
-def refused(code: str, text: str) -> Verdict:
+def gateway_rejection_status(code: str, text: str) -> Verdict:
     """Return the RJCT status for a payment that the gateway itself rejects.
 
     `refusal_markers` records the rejection on the ledger before it is reported.
@@ -157,14 +157,14 @@ def refused(code: str, text: str) -> Verdict:
     return Verdict(REJECTED, code, text)
 
 
-def refusal_note(verdict: Verdict) -> bytes:
+def encode_refusal_note(verdict: Verdict) -> bytes:
     """Encode a rejection as the 32-byte note of a ledger transaction. The note contains the reason
     code but not the explanation.
     """
     return (REJECTION_PREFIX + (verdict.reason or "NARR").encode()).ljust(32, b"\0")
 
 
-def refusal_in(note: bytes) -> Verdict | None:
+def decode_refusal_note(note: bytes) -> Verdict | None:
     """Decode the rejection that is recorded in a ledger transaction's note, or return None if the
     note is not a rejection.
     """
@@ -174,8 +174,12 @@ def refusal_in(note: bytes) -> Verdict | None:
     if code == RECALLED.reason:
         return RECALLED
     if code == AFTER_CUTOFF:
-        return refused(code, "The payment was rejected earlier, because its value date had closed.")
-    return refused(code, "The payment was rejected earlier, and its UETR cannot be used again.")
+        return gateway_rejection_status(
+            code, "The payment was rejected earlier, because its value date had closed."
+        )
+    return gateway_rejection_status(
+        code, "The payment was rejected earlier, and its UETR cannot be used again."
+    )
 
 
 def missed_date_id(payment_id: bytes) -> bytes:

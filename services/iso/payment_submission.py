@@ -15,17 +15,17 @@ from tallystick.services.iso.duplicate_check import (
 from tallystick.services.iso.ledger_status import LedgerStatus
 from tallystick.services.iso.payment_routes import Paid, Report, Verdicts
 from tallystick.services.iso.payment_status import (
-    OPEN,
+    PENDING,
     TOO_LATE,
     Verdict,
-    refused,
-    waiting,
+    gateway_rejection_status,
+    pending_status,
 )
-from tallystick.services.iso.refusal_markers import Refusals
+from tallystick.services.iso.refusal_markers import RefusalRecorder
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected
-from tallystick.wallet.core.signed_transaction import Signed, unseal
+from tallystick.wallet.core.signed_transaction import Signed, decode_signed
 from tallystick.wallet.errors import NotAccepted, WalletError
 
 SUBMIT_TIMEOUT_S: Final = 30.0
@@ -43,7 +43,7 @@ class PaymentSubmitter:
 
     wallet: Wallet
     before: DuplicateCheck
-    refusals: Refusals
+    refusals: RefusalRecorder
     statuses: LedgerStatus
     database: Database
     give_up_ms: int
@@ -55,64 +55,70 @@ class PaymentSubmitter:
         """Submit stored, signed payments, and report each outcome as soon as it is known."""
         if not payments:
             return
-        signed = await asyncio.to_thread(self._unsealed, payments)
-        ends: dict[int, ReceiptOutcome | WalletError] = {}
-        sending = asyncio.create_task(
+        signed = await asyncio.to_thread(self._decode_signed_payments, payments)
+        outcomes: dict[int, ReceiptOutcome | WalletError] = {}
+        task = asyncio.create_task(
             self.wallet.submit_many(
                 signed,
                 sent_before=frozenset(range(len(signed)) if is_repeat else ()),
                 timeout_s=SUBMIT_TIMEOUT_S,
-                ended=ends.__setitem__,
+                ended=outcomes.__setitem__,
                 wait="ordered",
             )
         )
         try:
-            while ends or not sending.done():
-                await asyncio.wait([sending], timeout=REPORT_INTERVAL_S)
-                some = [(payments[position], end) for position, end in ends.items()]
-                ends.clear()
-                report(await self._outcomes(some))
-            sending.result()
+            while outcomes or not task.done():
+                await asyncio.wait([task], timeout=REPORT_INTERVAL_S)
+                batch = [(payments[position], outcome) for position, outcome in outcomes.items()]
+                outcomes.clear()
+                report(await self._resolve_statuses(batch))
+            task.result()
         finally:
-            sending.cancel()
+            task.cancel()
 
-    def _unsealed(self, payments: Sequence[Paid]) -> list[Signed]:
-        return [unseal(row.signed or b"", self.wallet.digester) for row, _ in payments]
+    def _decode_signed_payments(self, payments: Sequence[Paid]) -> list[Signed]:
+        return [decode_signed(row.signed or b"", self.wallet.digester) for row, _ in payments]
 
-    async def _outcomes(
-        self, ends: Sequence[tuple[Paid, ReceiptOutcome | WalletError]]
+    async def _resolve_statuses(
+        self, outcomes: Sequence[tuple[Paid, ReceiptOutcome | WalletError]]
     ) -> Verdicts:
         """Convert the results of submitted transactions to payment statuses."""
         verdicts: Verdicts = {}
-        taken, abandoned = [], []
-        for paid, end in ends:
-            row, _ = paid
-            reason = end.reason if isinstance(end, Rejected) else None
-            is_void = reason in _NOT_AUTHORISED or (isinstance(end, Expired) and not end.receipt)
-            if (is_void or isinstance(end, NotAccepted)) and self.is_late(row):
-                abandoned.append(paid)
-            elif isinstance(end, Held):
-                verdicts[row.number] = waiting(end.outcome.reason)
-            elif isinstance(end, WalletError):
-                text = f"The outcome is not known yet: {end.sentence}"
-                verdicts[row.number] = Verdict(OPEN, None, text)
+        duplicates, abandoned = [], []
+        for payment, outcome in outcomes:
+            row, _ = payment
+            reason = outcome.reason if isinstance(outcome, Rejected) else None
+            is_void = reason in _NOT_AUTHORISED or (
+                isinstance(outcome, Expired) and not outcome.receipt
+            )
+            if (is_void or isinstance(outcome, NotAccepted)) and self.is_overdue(row):
+                abandoned.append(payment)
+            elif isinstance(outcome, Held):
+                verdicts[row.number] = pending_status(outcome.outcome.reason)
+            elif isinstance(outcome, WalletError):
+                text = f"The outcome is not known yet: {outcome.sentence}"
+                verdicts[row.number] = Verdict(PENDING, None, text)
             elif is_void:
                 now_ms = self.wallet.now_ms()
-                await self.database.keep(store.unsign, row.number, row.signed or b"", now_ms)
+                await self.database.write_durably(
+                    store.discard_signed, row.number, row.signed or b"", now_ms
+                )
                 text = (
                     "The ledger did not execute the payment. It will be signed and submitted again."
                 )
-                verdicts[row.number] = Verdict(OPEN, None, text)
+                verdicts[row.number] = Verdict(PENDING, None, text)
             elif reason is RejectReason.ID_TAKEN:
-                taken.append(paid)
+                duplicates.append(payment)
             else:
-                verdicts[row.number] = status_for_outcome(end)
-        too_late = refused(TOO_LATE, "The payment did not reach the ledger in time.")
-        used = await self.refusals.refuse({row.key: too_late for row, _ in abandoned})
-        used |= await self.before.among([row.key for row, _ in taken])
-        shown = [paid for paid in (*abandoned, *taken) if paid[0].key in used]
-        return verdicts | await self.statuses.verdicts(shown, used)
+                verdicts[row.number] = status_for_outcome(outcome)
+        too_late = gateway_rejection_status(
+            TOO_LATE, "The payment did not reach the ledger in time."
+        )
+        used = await self.refusals.refuse_unused({row.key: too_late for row, _ in abandoned})
+        used |= await self.before.find_earlier_transactions([row.key for row, _ in duplicates])
+        on_ledger = [payment for payment in (*abandoned, *duplicates) if payment[0].key in used]
+        return verdicts | await self.statuses.verdicts(on_ledger, used)
 
-    def is_late(self, row: store.Row) -> bool:
+    def is_overdue(self, row: store.MessageRow) -> bool:
         """Return whether a payment that cannot reach the ledger should now be rejected."""
         return self.wallet.now_ms() - row.came_ms > self.give_up_ms

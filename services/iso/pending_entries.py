@@ -13,13 +13,17 @@ from sqlalchemy import and_, literal, or_, select, tuple_
 from tallystick.network.iso20022.camt_writer import Entry
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Cause, Status
-from tallystick.services.books.cursor import last_position_in, place_at
+from tallystick.services.books.cursor import decode_position, last_position_in
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION
-from tallystick.services.books.queries.name_lookup import account_number, asset_number, parties
-from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.queries.name_lookup import (
+    lookup_account_number,
+    lookup_asset_number,
+    parties_by_number,
+)
+from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, LegDetail, Line
-from tallystick.services.iso.report_entries import ReportDataSource, described
+from tallystick.services.iso.report_entries import ReportDataSource, build_entries
 
 _NOTES: Final[dict[int, str]] = {
     PendingState.CAPTURE: "Authorization awaiting capture",
@@ -43,50 +47,54 @@ class PendingScope(NamedTuple):
     height: int
 
 
-def pending_entries(
-    look: ReadSnapshot,
-    known: ReportDataSource,
+def read_pending_entries(
+    snapshot: ReadSnapshot,
+    data_source: ReportDataSource,
     scope: PendingScope,
     zone: ZoneInfo,
     after: PendingCursor,
     limit: int,
 ) -> tuple[list[Entry], PendingCursor | None]:
     """Return up to `limit` pending entries, oldest first, and a cursor if there are more."""
-    tables, own = look.tables, account_number(look, scope.account)
-    named, waits, payments = tables.pending.parties.c, tables.waits.c, tables.payments.c
-    end = last_position_in(scope.height)
-    rows = look.connection.execute(
+    tables, own_number = snapshot.tables, lookup_account_number(snapshot, scope.account)
+    party_columns, waits, payments = tables.pending.parties.c, tables.waits.c, tables.payments.c
+    last_position = last_position_in(scope.height)
+    rows = snapshot.connection.execute(
         select(tables.waits, payments.id, tables.blocks.c.time_ms)
-        .join_from(tables.pending.parties, tables.waits, waits.digest == named.digest)
+        .join_from(tables.pending.parties, tables.waits, waits.digest == party_columns.digest)
         .join(tables.payments, and_(payments.position == waits.position, payments.leg == waits.leg))
-        .join(tables.blocks, tables.blocks.c.height == height_in(waits.position))
+        .join(tables.blocks, tables.blocks.c.height == height_expression(waits.position))
         .where(
-            named.account == scope.account,
-            named.position.between(after.position, end),
-            or_(named.ended.is_(None), named.ended > end),
-            or_(waits.payer == own, waits.payee == own),
-            waits.asset == asset_number(look, scope.asset.code),
+            party_columns.account == scope.account,
+            party_columns.position.between(after.position, last_position),
+            or_(party_columns.ended.is_(None), party_columns.ended > last_position),
+            or_(waits.payer == own_number, waits.payee == own_number),
+            waits.asset == lookup_asset_number(snapshot, scope.asset.code),
             tuple_(waits.position, waits.leg) > tuple_(*map(literal, after)),
         )
-        .order_by(named.position, waits.leg)
+        .order_by(party_columns.position, waits.leg)
         .limit(limit + 1)
     ).all()
     has_more, rows = len(rows) > limit, rows[:limit]
-    others = parties(look, (number for row in rows for number in (row.payer, row.payee)))
+    counterparties = parties_by_number(
+        snapshot, (number for row in rows for number in (row.payer, row.payee))
+    )
     amounts = []
     for row in rows:
-        is_payer = row.payer == own
+        is_payer = row.payer == own_number
         line = Line(
-            place_at(row.position), row.time_ms, scope.account,
-            others[row.payee if is_payer else row.payer], scope.asset,
+            decode_position(row.position), row.time_ms, scope.account,
+            counterparties[row.payee if is_payer else row.payer], scope.asset,
             moved_minor=0, balance_minor=0, asked_minor=row.amount_minor,
             status=Status.HELD, reason=None, cause=Cause.TRANSACTION, id=row.id,
             detail=LegDetail(INSTRUCTION, row.leg, is_payer),
         )  # fmt: skip
         amounts.append((line, -row.amount_minor if is_payer else row.amount_minor))
     entries = [
-        replace(each.entry, is_pending=True, note=_NOTES[row.state])
-        for row, each in zip(rows, described(look, known, amounts, zone), strict=True)
+        replace(booked.entry, is_pending=True, note=_NOTES[row.state])
+        for row, booked in zip(
+            rows, build_entries(snapshot, data_source, amounts, zone), strict=True
+        )
     ]
     last = PendingCursor(rows[-1].position, rows[-1].leg) if rows else after
     return entries, last if has_more else None

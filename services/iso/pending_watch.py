@@ -1,7 +1,7 @@
 """Wakes the worker when a held or queued payment ends, so that its final status is not delayed.
 
 The books database is only a hint. The worker reads the outcome from the nodes, and also polls for
-it (`worker.HELD_MS_MAX`).
+it (`worker.HELD_RECHECK_MS_MAX`).
 """
 
 import asyncio
@@ -14,12 +14,12 @@ from sqlalchemy import select
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.cursor import last_position_in
-from tallystick.services.books.queries.name_lookup import account_number
+from tallystick.services.books.queries.name_lookup import lookup_account_number
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso import store
 from tallystick.services.iso.tables import State
 
-EVERY_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 """Interval between two polls of the books database."""
 ENDED_MAX: Final = 2_000
 """Maximum number of payments per poll."""
@@ -41,28 +41,30 @@ class PendingWatch:
         while True:
             with suppress(OperationalError, Refused):  # the worker's own polling takes over
                 await self.check()
-            await asyncio.sleep(EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def check(self) -> None:
         """Make the messages of newly ended payments due."""
-        ids, self._position = await self.books.ask(self._ended)
+        ids, self._position = await self.books.ask(self._read_ended_payments)
         if ids:
-            rows = await self.books.database.read(store.found, ids)
+            rows = await self.books.database.read(store.find_messages, ids)
             numbers = [row.number for row in rows.values() if row.state is not State.CHECKED]
-            await self.books.database.write(store.postpone, numbers, self.now_ms())
+            await self.books.database.write(store.reschedule, numbers, self.now_ms())
             self.wake()
 
-    def _ended(self, look: ReadSnapshot) -> tuple[list[bytes], int]:
+    def _read_ended_payments(self, snapshot: ReadSnapshot) -> tuple[list[bytes], int]:
         """Return the ids of the payments that have ended, and the position to continue from."""
-        newest = last_position_in(look.as_of.height)
+        newest = last_position_in(snapshot.as_of.height)
         if self._position is None or newest <= self._position:
             return [], newest
-        waits, payments = look.tables.waits.c, look.tables.payments.c
-        rows = look.connection.execute(
+        waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c
+        rows = snapshot.connection.execute(
             select(payments.id, waits.ended)
-            .join_from(look.tables.waits, look.tables.payments, payments.position == waits.position)
+            .join_from(
+                snapshot.tables.waits, snapshot.tables.payments, payments.position == waits.position
+            )
             .where(
-                waits.payer == account_number(look, self.account),
+                waits.payer == lookup_account_number(snapshot, self.account),
                 waits.ended.between(self._position + 1, newest),
             )
             .order_by(waits.ended)

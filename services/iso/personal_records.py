@@ -12,62 +12,78 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.services.iso import store
 from tallystick.services.iso.message_index import has_stale_tokens, renew_tokens
-from tallystick.services.iso.stored_messages import ANSWER, PURPOSE, people_of, unsealed
-from tallystick.services.iso.subject_reassignment import new_people
+from tallystick.services.iso.stored_messages import (
+    ANSWER_PURPOSE,
+    PURPOSE,
+    decrypt_messages,
+    split_subject_ids,
+)
+from tallystick.services.iso.subject_reassignment import find_new_subjects
 from tallystick.services.iso.tables import ANSWERS, MESSAGES
-from tallystick.services.personal_data.record_kinds import DataSubject, Kind, Record, Separation
-from tallystick.services.personal_data.tables import linked, relink
+from tallystick.services.personal_data.record_kinds import (
+    DataSubject,
+    Record,
+    RecordKind,
+    Separation,
+)
+from tallystick.services.personal_data.tables import find_linked_records, relink_record
 from tallystick.services.personal_data.vault import Vault
 
 
-def _about(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Record]:
-    rows = store.found(connection, linked(connection, store.KIND, subject.ids)).values()
+def _list_subject_records(
+    connection: Connection, vault: Vault, subject: DataSubject
+) -> Iterator[Record]:
+    rows = store.find_messages(
+        connection, find_linked_records(connection, store.KIND, subject.ids)
+    ).values()
     ordered = sorted(rows, key=lambda row: row.number)
-    messages = unsealed(vault, ((row.people, row.sealed) for row in ordered))
+    messages = decrypt_messages(vault, ((row.people, row.sealed) for row in ordered))
     for row, message in zip(ordered, messages, strict=True):
         if message is not None:
-            says = {"message": message.name, "payment": row.key.hex()}
-            yield Record(row.came_ms, says | {"document": message.canonical.decode()})
+            fields = {"message": message.name, "payment": row.key.hex()}
+            yield Record(row.came_ms, fields | {"document": message.canonical.decode()})
 
 
-def _erase(connection: Connection, subject: DataSubject) -> int:
-    keys = linked(connection, store.KIND, subject.ids)
-    store.forget(connection, keys)
+def _erase_subject_messages(connection: Connection, subject: DataSubject) -> int:
+    keys = find_linked_records(connection, store.KIND, subject.ids)
+    store.delete_messages(connection, keys)
     return len(keys)
 
 
-def _reassign(connection: Connection, vault: Vault, separation: Separation) -> None:
-    rows = store.found(connection, linked(connection, store.KIND, list(separation.ids)))
-    messages = unsealed(vault, ((row.people, row.sealed) for row in rows.values()))
+def _reassign_messages(connection: Connection, vault: Vault, separation: Separation) -> None:
+    rows = store.find_messages(
+        connection, find_linked_records(connection, store.KIND, list(separation.ids))
+    )
+    messages = decrypt_messages(vault, ((row.people, row.sealed) for row in rows.values()))
     documents = {
-        key: (people_of(row.people), message.canonical)
+        key: (split_subject_ids(row.people), message.canonical)
         for (key, row), message in zip(rows.items(), messages, strict=True)
         if message is not None
     }
-    for key, new in new_people(separation, documents).items():
-        row, old = rows[key], documents[key][0]
-        sealed = vault.reseal(old, new, row.sealed, PURPOSE)
+    for key, new_subjects in find_new_subjects(separation, documents).items():
+        row, old_subjects = rows[key], documents[key][0]
+        sealed = vault.reencrypt(old_subjects, new_subjects, row.sealed, PURPOSE)
         connection.execute(
             update(MESSAGES)
             .where(MESSAGES.c.key == key)
-            .values(people=b"".join(new), sealed=sealed)
+            .values(people=b"".join(new_subjects), sealed=sealed)
         )
         for answer in connection.execute(
             select(ANSWERS).where(ANSWERS.c.message == row.number)
         ).all():
-            sealed = vault.reseal(old, new, answer.sealed, ANSWER)
+            sealed = vault.reencrypt(old_subjects, new_subjects, answer.sealed, ANSWER_PURPOSE)
             connection.execute(
                 update(ANSWERS).where(ANSWERS.c.id == answer.id).values(sealed=sealed)
             )
-        relink(connection, store.KIND, key, new)
+        relink_record(connection, store.KIND, key, new_subjects)
 
 
-GATEWAY_RECORDS: Final = Kind(
+GATEWAY_RECORDS: Final = RecordKind(
     "messages to the hub",
-    _about,
-    _erase,
+    _list_subject_records,
+    _erase_subject_messages,
     renew_tokens,
-    reassign=_reassign,
+    reassign=_reassign_messages,
     is_stale=has_stale_tokens,
 )
 """Also maintains the search tokens of interbank messages."""

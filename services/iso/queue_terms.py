@@ -12,15 +12,25 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Initiation, Return
 from tallystick.network.proofs.business_calendar import CalendarRecord
 from tallystick.network.wire.transactions import Priority
-from tallystick.network.wire.transactions.queues import BusinessDay, date_number, date_of
+from tallystick.network.wire.transactions.queues import (
+    BusinessDay,
+    date_from_number,
+    date_to_number,
+)
 from tallystick.services.iso.execution_dates import (
     CLOCK_SKEW_MAX,
-    dates_in,
-    instant_ms,
+    list_execution_dates,
     till_time,
+    to_unix_ms,
     value_date,
 )
-from tallystick.services.iso.payment_status import AFTER_CUTOFF, OPEN, TOO_LATE, Verdict, refused
+from tallystick.services.iso.payment_status import (
+    AFTER_CUTOFF,
+    PENDING,
+    TOO_LATE,
+    Verdict,
+    gateway_rejection_status,
+)
 
 WAIT_MS_MAX: Final = 7 * 24 * 3_600_000
 """The longest time for which a payment is held or queued. Other banks' gateways accept a deadline
@@ -29,8 +39,10 @@ that is at most eight days away.
 OPENING_MS_MAX: Final = WAIT_MS_MAX - 24 * 3_600_000
 """How long before its business day opens a payment can be queued."""
 
-NOT_DUE: Final = Verdict(OPEN, None, "The payment is not due yet. It will be submitted when it is.")
-DATE_CLOSED: Final = refused(
+NOT_DUE: Final = Verdict(
+    PENDING, None, "The payment is not due yet. It will be submitted when it is."
+)
+DATE_CLOSED: Final = gateway_rejection_status(
     AFTER_CUTOFF,
     "The value date has closed or is not a business day. Send the payment again with a later one.",
 )
@@ -54,7 +66,7 @@ class QueueTerms:
     """The payment must be ordered before this time, or it would settle on a later business day."""
 
 
-def queue_terms(
+def compute_queue_terms(
     message: Message,
     now: datetime,
     calendar: CalendarRecord,
@@ -72,35 +84,50 @@ def queue_terms(
         allow_past_dates: Pay on the current business day if the value date has closed.
     """
     now_ms, content, zone = round(now.timestamp() * 1_000), message.content, now.tzinfo
-    day, clock = value_date(message), _start_clock(message)
-    earliest_ms = instant_ms(day, clock, zone) if clock else 0
+    day, time_of_day = value_date(message), _start_clock(message)
+    earliest_ms = to_unix_ms(day, time_of_day, zone) if time_of_day else 0
     is_instant = _names_an_instant(message)
     if is_instant and now_ms < earliest_ms < now_ms + WAIT_MS_MAX:
         day = datetime.fromtimestamp(earliest_ms / 1_000, zone).date()
     is_firm = not allow_past_dates and (day != NO_DATE or not isinstance(content, Initiation))
-    current, dated = calendar.day_at(now_ms), _payable_day(calendar, day, now_ms)
-    if dated is not None:
-        if clock and not is_instant:
-            earliest_ms = _within_day_ms(dated, clock, zone, dated.open_ms - 1) or earliest_ms
-            if is_firm and earliest_ms >= dated.close_ms:
-                return refused(AFTER_CUTOFF, "FrTm is after the close of the value date.")
-        earliest_ms = max(earliest_ms, dated.open_ms)
-    elif current is not None and is_firm and date_number(day) < current.date:
+    current, business_day = calendar.day_at(now_ms), _payable_day(calendar, day, now_ms)
+    if business_day is not None:
+        if time_of_day and not is_instant:
+            earliest_ms = (
+                _find_instant_in_day(business_day, time_of_day, zone, business_day.open_ms - 1)
+                or earliest_ms
+            )
+            if is_firm and earliest_ms >= business_day.close_ms:
+                return gateway_rejection_status(
+                    AFTER_CUTOFF, "FrTm is after the close of the value date."
+                )
+        earliest_ms = max(earliest_ms, business_day.open_ms)
+    elif current is not None and is_firm and date_to_number(day) < current.date:
         if not is_instant or earliest_ms < (calendar.last_close_ms(now_ms) or current.open_ms):
             return DATE_CLOSED
-    elif (current is not None and not is_instant and date_number(day) > current.date) or (
-        day > now.date() and (not clock or earliest_ms > now_ms)
+    elif (current is not None and not is_instant and date_to_number(day) > current.date) or (
+        day > now.date() and (not time_of_day or earliest_ms > now_ms)
     ):
         return NOT_DUE
-    settle_by_ms = _deadline_ms(message, calendar, zone, max(now_ms, earliest_ms), wait_ms, dated)
+    settle_by_ms = _deadline_ms(
+        message, calendar, zone, max(now_ms, earliest_ms), wait_ms, business_day
+    )
     if settle_by_ms <= now_ms:
-        return refused(TOO_LATE, "RjctTm had passed before the payment reached the ledger.")
+        return gateway_rejection_status(
+            TOO_LATE, "RjctTm had passed before the payment reached the ledger."
+        )
     if settle_by_ms <= earliest_ms:
-        return refused("DT01", "RjctTm is not later than FrTm or the opening of the business day.")
+        return gateway_rejection_status(
+            "DT01", "RjctTm is not later than FrTm or the opening of the business day."
+        )
     if earliest_ms >= now_ms + WAIT_MS_MAX:
         return NOT_DUE
     priority = content.priority if isinstance(content, _INTERBANK) else None
-    following = calendar.day_at(dated.close_ms) if dated and is_firm and not is_instant else None
+    following = (
+        calendar.day_at(business_day.close_ms)
+        if business_day and is_firm and not is_instant
+        else None
+    )
     return QueueTerms(
         min(settle_by_ms, now_ms + WAIT_MS_MAX),
         earliest_ms if earliest_ms > now_ms - CLOCK_SKEW_MAX.seconds * 1_000 else 0,
@@ -116,8 +143,8 @@ def till_time_ms(
     """Return the instant of a payment's `TillTm`, given as `clock`."""
     day = value_date(message)
     dated = _listed_day(calendar, day)
-    within_ms = _within_day_ms(dated, clock, zone, dated.open_ms) if dated else None
-    return within_ms or instant_ms(day, clock, zone)
+    within_ms = _find_instant_in_day(dated, clock, zone, dated.open_ms) if dated else None
+    return within_ms or to_unix_ms(day, clock, zone)
 
 
 def is_date_withdrawn(
@@ -125,17 +152,17 @@ def is_date_withdrawn(
 ) -> bool:
     """Return whether a payment was queued for a date that the calendar has since removed."""
     day, replacement = value_date(message), calendar.day_at(earliest_ms)
-    if replacement is None or replacement.date < date_number(day) or _listed_day(calendar, day):
+    if replacement is None or replacement.date < date_to_number(day) or _listed_day(calendar, day):
         return False
     first = calendar.days[0]
-    if first.date > date_number(day) and first.close_ms <= now_ms:
+    if first.date > date_to_number(day) and first.close_ms <= now_ms:
         return False  # the calendar drops old business days too
     return not _names_an_instant(message) or earliest_ms < replacement.open_ms
 
 
 def _start_clock(message: Message) -> str:
     """Return the time of day from which a payment may settle, or "" if it states none."""
-    ((_, start),) = dates_in(message)
+    ((_, start),) = list_execution_dates(message)
     return start.partition("T")[2]
 
 
@@ -145,15 +172,19 @@ def _names_an_instant(message: Message) -> bool:
 
 
 def _listed_day(calendar: CalendarRecord, day: date) -> BusinessDay | None:
-    return next((listed for listed in calendar.days if listed.date == date_number(day)), None)
+    return next((listed for listed in calendar.days if listed.date == date_to_number(day)), None)
 
 
 def _payable_day(calendar: CalendarRecord, day: date, now_ms: int) -> BusinessDay | None:
     """Return the business day with this date if it is open, or opens next and soon enough."""
     dated = calendar.day_at(now_ms)
-    if dated is not None and dated.date != date_number(day) and dated.open_ms <= now_ms:
+    if dated is not None and dated.date != date_to_number(day) and dated.open_ms <= now_ms:
         dated = calendar.day_at(dated.close_ms)
-    if dated is None or dated.date != date_number(day) or dated.open_ms > now_ms + OPENING_MS_MAX:
+    if (
+        dated is None
+        or dated.date != date_to_number(day)
+        or dated.open_ms > now_ms + OPENING_MS_MAX
+    ):
         return None
     return dated
 
@@ -169,23 +200,29 @@ def _deadline_ms(
     """Return when a payment that waits from `start_ms` expires. Only `RjctTm` can shorten that."""
     content = message.content
     if isinstance(content, CustomerTransfer | BankTransfer) and content.reject_time:
-        within_ms = _within_day_ms(dated, content.reject_time, zone, start_ms) if dated else None
-        return within_ms or instant_ms(value_date(message), content.reject_time, zone)
+        within_ms = (
+            _find_instant_in_day(dated, content.reject_time, zone, start_ms) if dated else None
+        )
+        return within_ms or to_unix_ms(value_date(message), content.reject_time, zone)
     clock = till_time(message)
     return max(start_ms + wait_ms, till_time_ms(message, clock, calendar, zone) if clock else 0)
 
 
-def _within_day_ms(day: BusinessDay, clock: str, zone: tzinfo | None, after_ms: int) -> int | None:
+def _find_instant_in_day(
+    day: BusinessDay, time_of_day: str, zone: tzinfo | None, after_ms: int
+) -> int | None:
     """Return the instant after `after_ms` at which a time of day occurs during a business day.
 
     A business day can span midnight, locally or in the time's UTC offset, so the instant may be on
     the date before or after. Returns None if there is none, and for 00:00:00 and 24:00:00, which
     senders use to mean "no restriction".
     """
-    if clock.strip().startswith(("00:00:00", "24")):
+    if time_of_day.strip().startswith(("00:00:00", "24")):
         return None
-    for days in (0, -1, 1):
-        at_ms = instant_ms(date_of(day.date) + timedelta(days=days), clock, zone)
+    for day_offset in (0, -1, 1):
+        at_ms = to_unix_ms(
+            date_from_number(day.date) + timedelta(days=day_offset), time_of_day, zone
+        )
         if day.open_ms <= at_ms <= day.close_ms:
             return at_ms if at_ms > after_ms else None
     return None

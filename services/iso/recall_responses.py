@@ -17,7 +17,7 @@ from tallystick.network.iso20022.values import (
     ResolvedPayment,
 )
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.services.books.database import Database
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank import store as passed
@@ -34,8 +34,12 @@ _PREFIX: Final = Tag(b"tallystick/iso/recall-response")
 _PREFIX_BYTES: Final = 16
 
 
-def notices_for(
-    look: ReadSnapshot, own_bank: int, key: bytes, message: Message, resolution: RecallResolution
+def build_response_notices(
+    snapshot: ReadSnapshot,
+    own_bank: int,
+    key: bytes,
+    message: Message,
+    resolution: RecallResolution,
 ) -> tuple[int, list[OutboundNotice]] | str:
     """Return the payer's bank and the notices that forward a camt.029 to it, or an error message.
 
@@ -46,33 +50,35 @@ def notices_for(
     notices = {}
     for payment in resolution.payments:
         uetr = payment.original.ids.uetr or ""
-        received = _first_received(look, own_bank, uetr)
+        received = _find_first_received(snapshot, own_bank, uetr)
         if received is None:
             return f"No payment with the UETR {uetr} was received from another bank."
         bank, id_ = received
         banks.add(bank)
-        notices[id_] = OutboundNotice(_prefix(id_) + key[_PREFIX_BYTES:], id_, message)
+        notices[id_] = OutboundNotice(_notice_id_prefix(id_) + key[_PREFIX_BYTES:], id_, message)
     if len(banks) > 1:
         return "The payments came from different banks. Send one camt.029 per bank."
     return banks.pop(), list(notices.values())
 
 
-def _first_received(look: ReadSnapshot, own_bank: int, uetr: str) -> tuple[int, bytes] | None:
+def _find_first_received(
+    snapshot: ReadSnapshot, own_bank: int, uetr: str
+) -> tuple[int, bytes] | None:
     """Return the bank and id of the first payment received with a UETR. Later ones may be
     copies.
     """
     received = [
         (payment.position, payment.payer_bank, payment.id)
-        for payment in settled_with_uetr(look, uetr, "pacs.008", "pacs.009")
+        for payment in settled_with_uetr(snapshot, uetr, "pacs.008", "pacs.009")
         if payment.payee_bank == own_bank and payment.payer_bank not in (None, own_bank)
     ]
     if not received:
         return None
     _, bank, id_ = min(received)
-    return present(bank, "a received payment has no bank"), id_
+    return require_present(bank, "a received payment has no bank"), id_
 
 
-async def refusal_of(
+async def find_recall_refusal(
     database: Database,
     vault: Vault,
     bank: int,
@@ -87,31 +93,33 @@ async def refusal_of(
         payment: The payment's id on the ledger.
         recalled_ms: When the recall was received. Earlier responses answered another recall.
     """
-    rows = await database.read(_responses, bank, payment)
+    rows = await database.read(_read_responses, bank, payment)
     newer = [row for row in rows if row.word.taken_ms >= recalled_ms]
-    for notice in await asyncio.to_thread(passed.unsealed, vault, newer):
+    for notice in await asyncio.to_thread(passed.decrypt_messages, vault, newer):
         content = None if notice is None else read([notice.document])[0].content
-        for each in content.payments if isinstance(content, RecallResolution) else ():
-            if each.status == DECLINED and _answers(each, recalled):
-                return each.reasons[0] if each.reasons else Reason(None, ())
+        for response in content.payments if isinstance(content, RecallResolution) else ():
+            if response.status == DECLINED and _is_response_to_recall(response, recalled):
+                return response.reasons[0] if response.reasons else Reason(None, ())
     return None
 
 
-def refusal_text(reason: Reason) -> str:
+def format_refusal_text(reason: Reason) -> str:
     """Return the explanation for the bank that asked for the recall."""
     return " ".join(("The payee's bank has declined the recall.", *reason.texts))
 
 
-def _answers(response: ResolvedPayment, recalled: RecalledPayment) -> bool:
-    cases = {each.case_id for each in (response.case, recalled.case) if each is not None}
-    return response.original.ids.uetr == recalled.original.ids.uetr and len(cases) < 2
+def _is_response_to_recall(response: ResolvedPayment, recalled: RecalledPayment) -> bool:
+    case_ids = {case.case_id for case in (response.case, recalled.case) if case is not None}
+    return response.original.ids.uetr == recalled.original.ids.uetr and len(case_ids) < 2
 
 
-def _responses(connection: Connection, bank: int, payment: bytes) -> list[passed.Row]:
-    first = passed.Key(passed.Side.GOT, bank, _prefix(payment)).raw
-    wanted = select(PASSED).where(PASSED.c.key.between(first, first + b"\xff" * _PREFIX_BYTES))
-    return [passed.row_of(row) for row in connection.execute(wanted.limit(RESPONSES_MAX))]
+def _read_responses(connection: Connection, bank: int, payment: bytes) -> list[passed.Row]:
+    first_key = passed.Key(passed.Side.GOT, bank, _notice_id_prefix(payment)).raw
+    query = select(PASSED).where(
+        PASSED.c.key.between(first_key, first_key + b"\xff" * _PREFIX_BYTES)
+    )
+    return [passed.decode_row(row) for row in connection.execute(query.limit(RESPONSES_MAX))]
 
 
-def _prefix(payment: bytes) -> bytes:
+def _notice_id_prefix(payment: bytes) -> bytes:
     return _PREFIX.hash(payment)[:_PREFIX_BYTES]

@@ -16,57 +16,61 @@ from typing import Final
 
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.iso.duplicate_check import DuplicateCheck, EarlierTransaction, unknown
+from tallystick.services.iso.duplicate_check import (
+    DuplicateCheck,
+    EarlierTransaction,
+    unknown_result,
+)
 from tallystick.services.iso.payment_status import (
     DATE_WITHDRAWN,
     RECALLED,
     Verdict,
     decode_missed_date,
+    encode_refusal_note,
+    ledger_rejection_status,
     missed_date_id,
     missed_date_note,
-    refusal_note,
-    rejected,
 )
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.marker_transactions import marker
+from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Interim, Outcome, Rejected
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import WalletError
 
-RECORD_S: Final = 10.0
+RECORD_TIMEOUT_S: Final = 10.0
 """How long one attempt waits for the ledger. An unrecorded rejection is retried later."""
 
 
-class Refusals:
+class RefusalRecorder:
     """Records rejections and cancellations of one account's payments on the ledger."""
 
-    def __init__(self, wallet: Wallet, before: DuplicateCheck, valid_for_ms: int) -> None:
+    def __init__(self, wallet: Wallet, duplicate_check: DuplicateCheck, valid_for_ms: int) -> None:
         self._wallet = wallet
-        self._before = before
+        self._duplicate_check = duplicate_check
         self._valid_for_ms = valid_for_ms
 
     async def record(
-        self, refusals: Mapping[bytes, Verdict], asked_ms: int
+        self, refusals: Mapping[bytes, Verdict], lookup_ms: int
     ) -> dict[bytes, EarlierTransaction]:
         """Record each rejection on the ledger under the payment's id, so that the payment can never
         be made. Return the transaction that ended up using each id.
 
         Args:
             refusals: The refusal for each id. `DuplicateCheck` must have found the ids unused.
-            asked_ms: The time just before that lookup. Deadlines count from it, so that the ledger
+            lookup_ms: The time just before that lookup. Deadlines count from it, so that the ledger
                 still reserves any id that was used since.
         """
-        notes = {id_: refusal_note(verdict) for id_, verdict in refusals.items()}
-        return await self._mark(notes, asked_ms, refusals)
+        notes = {id_: encode_refusal_note(verdict) for id_, verdict in refusals.items()}
+        return await self._submit_markers(notes, lookup_ms, refusals)
 
     async def mark_unused(self, notes: Mapping[bytes, bytes]) -> dict[bytes, EarlierTransaction]:
         """Reserve each payment id that is still unused by submitting a placeholder transaction with
         the given note. Return the transaction that ended up using each id.
         """
-        asked_ms = self._wallet.now_ms()
-        used = await self._before.among(list(notes))
+        lookup_ms = self._wallet.now_ms()
+        used = await self._duplicate_check.find_earlier_transactions(list(notes))
         unused = {id_: note for id_, note in notes.items() if id_ not in used}
-        return used | await self._mark(unused, asked_ms, {})
+        return used | await self._submit_markers(unused, lookup_ms, {})
 
     async def record_missed_dates(self, dates: Mapping[bytes, date]) -> dict[bytes, date]:
         """Record the value date that each payment has missed, unless one is recorded already.
@@ -82,36 +86,42 @@ class Refusals:
             if (day := decode_missed_date(markers[missed_date_id(id_)].note))
         }
 
-    async def _mark(
-        self, notes: Mapping[bytes, bytes], asked_ms: int, verdicts: Mapping[bytes, Verdict]
+    async def _submit_markers(
+        self, notes: Mapping[bytes, bytes], lookup_ms: int, verdicts: Mapping[bytes, Verdict]
     ) -> dict[bytes, EarlierTransaction]:
         if not notes:
             return {}
-        markers = await asyncio.to_thread(self._markers, notes, asked_ms)
-        ends = await self._wallet.submit_many(markers, timeout_s=RECORD_S)
-        found: dict[bytes, EarlierTransaction] = {}
-        taken = []
-        for (id_, note), end in zip(notes.items(), ends, strict=True):
-            reason = end.reason if isinstance(end, Rejected) else None
+        markers = await asyncio.to_thread(self._sign_markers, notes, lookup_ms)
+        outcomes = await self._wallet.submit_many(markers, timeout_s=RECORD_TIMEOUT_S)
+        results: dict[bytes, EarlierTransaction] = {}
+        duplicate_ids = []
+        for (id_, note), outcome in zip(notes.items(), outcomes, strict=True):
+            reason = outcome.reason if isinstance(outcome, Rejected) else None
             if reason is RejectReason.SAME_ACCOUNT:
-                found[id_] = EarlierTransaction(verdicts.get(id_) or rejected(reason), note=note)
+                results[id_] = EarlierTransaction(
+                    verdicts.get(id_) or ledger_rejection_status(reason), note=note
+                )
                 continue
-            why = end.sentence if isinstance(end, WalletError) else str(end)
-            found[id_] = unknown(f"The ledger has not confirmed the payment's status: {why}")
+            detail = outcome.sentence if isinstance(outcome, WalletError) else str(outcome)
+            results[id_] = unknown_result(
+                f"The ledger has not confirmed the payment's status: {detail}"
+            )
             if reason is RejectReason.ID_TAKEN:
-                taken.append(id_)
-        return found | await self._before.among(taken)
+                duplicate_ids.append(id_)
+        return results | await self._duplicate_check.find_earlier_transactions(duplicate_ids)
 
-    async def refuse(self, refusals: Mapping[bytes, Verdict]) -> dict[bytes, EarlierTransaction]:
+    async def refuse_unused(
+        self, refusals: Mapping[bytes, Verdict]
+    ) -> dict[bytes, EarlierTransaction]:
         """Record a rejection on the ledger for each payment id that is still unused. Return the
         transaction that ended up using each id.
 
         Unlike `record`, this looks the ids up first.
         """
-        asked_ms = self._wallet.now_ms()
-        used = await self._before.among(list(refusals))
+        lookup_ms = self._wallet.now_ms()
+        used = await self._duplicate_check.find_earlier_transactions(list(refusals))
         unused = {id_: verdict for id_, verdict in refusals.items() if id_ not in used}
-        return used | await self.record(unused, asked_ms)
+        return used | await self.record(unused, lookup_ms)
 
     async def cancel(self, id_: bytes) -> EarlierTransaction:
         """Cancel a payment unless it has already settled, and return the ledger transaction that
@@ -121,20 +131,24 @@ class Refusals:
         can settle just before its cancellation is executed.
         """
         wallet = self._wallet
-        earlier = (await self.refuse({id_: RECALLED}))[id_]
+        earlier = (await self.refuse_unused({id_: RECALLED}))[id_]
         if earlier.verdict.is_waiting:
             with suppress(WalletError):  # the lookup below reports whether it is still pending
                 held: Outcome | None = earlier.interim
                 if held is None:
                     held = await wallet.resolve(wallet.account, PaymentId(id_))
                 if isinstance(held, Interim):
-                    await wallet.cancel(held, timeout_s=RECORD_S)
-            earlier = (await self._before.among([id_])).get(id_, earlier)
+                    await wallet.cancel(held, timeout_s=RECORD_TIMEOUT_S)
+            earlier = (await self._duplicate_check.find_earlier_transactions([id_])).get(
+                id_, earlier
+            )
         if not earlier.has_left_queue or earlier.verdict.has_missed_date:
             return earlier
         # If a missed date were recorded later, the cancelled payment would get another attempt.
         marker_id = missed_date_id(id_)
-        date_marker = (await self.mark_unused({marker_id: refusal_note(RECALLED)}))[marker_id]
+        date_marker = (await self.mark_unused({marker_id: encode_refusal_note(RECALLED)}))[
+            marker_id
+        ]
         if date_marker.is_unknown:
             return date_marker
         return (
@@ -143,18 +157,18 @@ class Refusals:
             else earlier
         )
 
-    def _markers(self, notes: Mapping[bytes, bytes], asked_ms: int) -> list[Signed]:
+    def _sign_markers(self, notes: Mapping[bytes, bytes], lookup_ms: int) -> list[Signed]:
         wallet = self._wallet
         asset = min(wallet.terms.exponents, default="NONE")  # any code is rejected
         drafts = (
-            marker(
+            build_marker(
                 wallet.terms,
                 account=wallet.account,
                 id_=PaymentId(id_),
                 note=note,
                 asset=asset,
                 amount_minor=1,
-                now_ms=asked_ms,
+                now_ms=lookup_ms,
                 valid_for_ms=self._valid_for_ms,
             )
             for id_, note in notes.items()

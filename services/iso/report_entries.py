@@ -14,13 +14,16 @@ from zoneinfo import ZoneInfo
 from sqlalchemy import Connection, select
 
 from tallystick.network.iso20022.camt_writer import Entry
-from tallystick.network.iso20022.entry_details import Details, details_of
+from tallystick.network.iso20022.entry_details import Details, extract_details
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Account, Agent, PaymentIds, Remittance
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, REDEEM, SEIZE
-from tallystick.services.books.queries.business_dates import assets_with_calendar, business_date
+from tallystick.services.books.queries.business_dates import (
+    find_assets_with_calendar,
+    get_business_date,
+)
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Line
@@ -63,7 +66,7 @@ class ReportDataSource(Protocol):
         """Return the IBAN or account number of each of these ledger accounts that has one."""
         ...
 
-    def account(self, connection: Connection, named: Account) -> bytes | None:
+    def account(self, connection: Connection, account: Account) -> bytes | None:
         """Return the ledger account with this IBAN or account number, or None if it is unknown."""
         ...
 
@@ -83,137 +86,170 @@ class NoReportData:
     ) -> Mapping[bytes, Account]:
         return {}
 
-    def account(self, connection: Connection, named: Account) -> bytes | None:
+    def account(self, connection: Connection, account: Account) -> bytes | None:
         return None
 
 
-def moment_at(time_ms: int, zone: ZoneInfo) -> datetime:
+def ledger_time_to_datetime(time_ms: int, zone: ZoneInfo) -> datetime:
     """Convert a ledger timestamp in milliseconds to a datetime in `zone`."""
-    whole = datetime.fromtimestamp(time_ms // 1000, zone)
-    return whole.replace(microsecond=time_ms % 1000 * 1000)
+    seconds = datetime.fromtimestamp(time_ms // 1000, zone)
+    return seconds.replace(microsecond=time_ms % 1000 * 1000)
 
 
 @dataclass(frozen=True, slots=True)
-class Side:
+class AccountSide:
     """A ledger account and its bank, as identified in messages."""
 
     account: Account
     participant: int | None
     bank: Agent
 
-    def in_currency(self, code: str) -> Account:
+    def account_with_currency(self, code: str) -> Account:
         """Return the account with its currency set to `code`."""
         return replace(self.account, currency=code)
 
 
 @dataclass(frozen=True, slots=True)
-class Booked:
+class BookedEntry:
     """An ISO 20022 report entry, with the account and the line of its payment history that the
     entry was built from.
     """
 
     line: Line
-    own: Side
+    own: AccountSide
     entry: Entry
 
 
-def sides_of(
-    look: ReadSnapshot, known: ReportDataSource, named: Collection[bytes]
-) -> Mapping[bytes, Side]:
+def read_account_sides(
+    snapshot: ReadSnapshot, data_source: ReportDataSource, account_ids: Collection[bytes]
+) -> Mapping[bytes, AccountSide]:
     """Return how each ledger account is identified in reports.
 
     The IBAN or the bank's own account number is preferred, otherwise a short number such as `2-17`
     is used. The 40-digit hex account id is given as the alias.
     """
-    table = look.tables.accounts.c
-    rows = look.connection.execute(
-        select(table.account, table.participant, table.serial).where(table.account.in_(set(named)))
+    table = snapshot.tables.accounts.c
+    rows = snapshot.connection.execute(
+        select(table.account, table.participant, table.serial).where(
+            table.account.in_(set(account_ids))
+        )
     )
-    own = known.accounts(look.connection, named)
-    found = {}
+    account_numbers = data_source.accounts(snapshot.connection, account_ids)
+    sides = {}
     for account, participant, serial in rows:
         number = None if participant is None else short_account_number(participant, serial)
-        kept = own.get(account) or Account(None, number or "NOTPROVIDED", None)
-        bank = Agent(None, None, None, None, bank_name(look, participant) or None)
-        found[account] = Side(replace(kept, alias=account.hex()), participant, bank)
-    return found
+        identifier = account_numbers.get(account) or Account(None, number or "NOTPROVIDED", None)
+        bank = Agent(None, None, None, None, bank_name(snapshot, participant) or None)
+        sides[account] = AccountSide(replace(identifier, alias=account.hex()), participant, bank)
+    return sides
 
 
-def entries_of(
-    look: ReadSnapshot,
-    known: ReportDataSource,
+def build_booked_entries(
+    snapshot: ReadSnapshot,
+    data_source: ReportDataSource,
     lines: Sequence[Line],
     zone: ZoneInfo,
     day: date | None = None,
-) -> list[Booked]:
+) -> list[BookedEntry]:
     """Convert history lines to entries, in order, skipping lines that change no booked balance.
 
     `day` is the business date of all the lines, if the caller knows it.
     """
-    booked = [(line, minor) for line in lines if (minor := booked_minor(line))]
-    dated = assets_with_calendar(look) if booked and day is None else frozenset()
-    blocks = {(it.asset.code, it.place.height) for it, _ in booked if it.asset.code in dated}
-    dates = {block: business_date(look, *block, zone) for block in blocks}
-    found = []
-    for each in described(look, known, booked, zone):
-        on = day or dates.get((each.line.asset.code, each.line.place.height))
-        found.append(
-            each if on is None else replace(each, entry=replace(each.entry, business_date=on))
+    booked = [(line, amount_minor) for line in lines if (amount_minor := booked_minor(line))]
+    calendar_assets = find_assets_with_calendar(snapshot) if booked and day is None else frozenset()
+    blocks = {
+        (history_line.asset.code, history_line.place.height)
+        for history_line, _ in booked
+        if history_line.asset.code in calendar_assets
+    }
+    dates = {block: get_business_date(snapshot, *block, zone) for block in blocks}
+    entries = []
+    for item in build_entries(snapshot, data_source, booked, zone):
+        entry_date = day or dates.get((item.line.asset.code, item.line.place.height))
+        entries.append(
+            item
+            if entry_date is None
+            else replace(item, entry=replace(item.entry, business_date=entry_date))
         )
-    return found
+    return entries
 
 
-def described(
-    look: ReadSnapshot, known: ReportDataSource, amounts: Sequence[tuple[Line, int]], zone: ZoneInfo
-) -> list[Booked]:
+def build_entries(
+    snapshot: ReadSnapshot,
+    data_source: ReportDataSource,
+    amounts: Sequence[tuple[Line, int]],
+    zone: ZoneInfo,
+) -> list[BookedEntry]:
     """Return an entry for each line and its signed amount, with the details of its payment."""
-    people = {line.account for line, _ in amounts}
-    sides = sides_of(look, known, people | {it.other.account for it, _ in amounts if it.other})
-    payments = {paid for line, minor in amounts if (paid := _paid(line, minor, sides)) is not None}
-    messages = known.messages(look.connection, payments)
-    found = []
-    for line, minor in amounts:
-        details, paid = _from_ledger(line, minor, sides), _paid(line, minor, sides)
-        told = None if paid is None else messages.get(paid)
-        if told is not None:
-            details = _completed(details_of(*told), details)
-        at = moment_at(line.time_ms, zone)
-        entry = Entry(_reference(line), minor, at, details, note=_note(line))
-        found.append(Booked(line, sides[line.account], entry))
-    return found
+    account_ids = {line.account for line, _ in amounts}
+    sides = read_account_sides(
+        snapshot,
+        data_source,
+        account_ids
+        | {history_line.other.account for history_line, _ in amounts if history_line.other},
+    )
+    payments = {
+        payment
+        for line, amount_minor in amounts
+        if (payment := _to_reported_payment(line, amount_minor, sides)) is not None
+    }
+    messages = data_source.messages(snapshot.connection, payments)
+    entries = []
+    for line, amount_minor in amounts:
+        details, payment = (
+            _build_ledger_details(line, amount_minor, sides),
+            _to_reported_payment(line, amount_minor, sides),
+        )
+        stored_message = None if payment is None else messages.get(payment)
+        if stored_message is not None:
+            details = _fill_missing_details(extract_details(*stored_message), details)
+        booked_at = ledger_time_to_datetime(line.time_ms, zone)
+        entry = Entry(
+            _format_entry_reference(line),
+            amount_minor,
+            booked_at,
+            details,
+            note=_get_entry_note(line),
+        )
+        entries.append(BookedEntry(line, sides[line.account], entry))
+    return entries
 
 
-def _reference(line: Line) -> str:
+def _format_entry_reference(line: Line) -> str:
     """Return an entry's reference. The legs of a payment share one ledger position."""
     leg = 0 if line.detail is None else line.detail.leg
     return f"{line.place}-{leg}" if leg else str(line.place)
 
 
-def _kind(line: Line) -> int | None:
+def _get_transaction_kind(line: Line) -> int | None:
     return None if line.detail is None else line.detail.kind
 
 
-def _note(line: Line) -> str | None:
-    if _kind(line) == INSTRUCTION and line.cause == Cause.POSTED:
+def _get_entry_note(line: Line) -> str | None:
+    if _get_transaction_kind(line) == INSTRUCTION and line.cause == Cause.POSTED:
         return "Capture of an authorization"
-    return _NOTES.get(_kind(line))
+    return _NOTES.get(_get_transaction_kind(line))
 
 
-def _paid(line: Line, minor: int, sides: Mapping[bytes, Side]) -> ReportedPayment | None:
+def _to_reported_payment(
+    line: Line, amount_minor: int, sides: Mapping[bytes, AccountSide]
+) -> ReportedPayment | None:
     """Return the payment behind an entry, or None for an issuance, redemption or seizure."""
-    if line.other is None or _kind(line) == SEIZE:
+    if line.other is None or _get_transaction_kind(line) == SEIZE:
         return None
     own = line.account, sides[line.account].participant
     other = line.other.account, line.other.participant
-    payer, payee = (own, other) if minor < 0 else (other, own)
-    return ReportedPayment(line.id, *payer, *payee, line.asset.code, abs(minor))
+    payer, payee = (own, other) if amount_minor < 0 else (other, own)
+    return ReportedPayment(line.id, *payer, *payee, line.asset.code, abs(amount_minor))
 
 
-def _from_ledger(line: Line, minor: int, sides: Mapping[bytes, Side]) -> Details:
+def _build_ledger_details(
+    line: Line, amount_minor: int, sides: Mapping[bytes, AccountSide]
+) -> Details:
     own = sides[line.account]
     other = None if line.other is None else sides.get(line.other.account)
-    debtor, creditor = (own, other) if minor < 0 else (other, own)
-    is_seizure = _kind(line) == SEIZE
+    debtor, creditor = (own, other) if amount_minor < 0 else (other, own)
+    is_seizure = _get_transaction_kind(line) == SEIZE
     if other is None or is_seizure:
         family = "OTHR"
     elif line.refunds is not None:
@@ -221,25 +257,28 @@ def _from_ledger(line: Line, minor: int, sides: Mapping[bytes, Side]) -> Details
     else:
         family = "BOOK" if own.participant == other.participant else "DMCT"
     reference = line.reference or ""
-    is_id = len(reference) <= 35
+    fits_id_field = len(reference) <= 35
     # This links the legs of a split, and an authorization with its capture.
-    shared = line.id[16:].hex() if _kind(line) == INSTRUCTION else None
+    shared_id = line.id[16:].hex() if _get_transaction_kind(line) == INSTRUCTION else None
     parsed_id = None if is_seizure else parse_uetr_id(line.id)
     uetr = None if parsed_id is None else parsed_id.uetr
     return Details(
-        PaymentIds(None, reference if is_id else None, shared, uetr),
+        PaymentIds(None, reference if fits_id_field else None, shared_id, uetr),
         debtor_account=None if debtor is None else debtor.account,
         debtor_agent=None if debtor is None else debtor.bank,
         creditor_account=None if creditor is None else creditor.account,
         creditor_agent=None if creditor is None else creditor.bank,
-        remittance=None if is_id else Remittance((reference,), (), ()),
+        remittance=None if fits_id_field else Remittance((reference,), (), ()),
         family=family,
     )
 
 
-def _completed(told: Details, ledger: Details) -> Details:
+def _fill_missing_details(from_message: Details, from_ledger: Details) -> Details:
     """Fill in missing accounts and banks in a message's payment details, using data from the
     ledger.
     """
     names = ("debtor_account", "debtor_agent", "creditor_account", "creditor_agent")
-    return replace(told, **{name: getattr(told, name) or getattr(ledger, name) for name in names})
+    return replace(
+        from_message,
+        **{name: getattr(from_message, name) or getattr(from_ledger, name) for name in names},
+    )

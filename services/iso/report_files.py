@@ -5,17 +5,17 @@ from datetime import date, datetime
 from pathlib import Path
 
 from tallystick.common.atomic_files import write_output
-from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.config import load_config
-from tallystick.services.books.queries.name_lookup import participant_of
+from tallystick.services.books.queries.name_lookup import lookup_participant
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.reader import open_reader
-from tallystick.services.books.time_zones import zone_of
+from tallystick.services.books.time_zones import load_time_zone
 from tallystick.services.iso.account_ids import parse_short_account_number
 from tallystick.services.iso.account_reports import Reporter
 from tallystick.services.iso.message_lookup import StoredMessages
@@ -40,13 +40,20 @@ async def write_reports(
     books, vault = open_reader(config, source), open_vault(config, source)
     database, genesis = books.database, books.genesis
     try:
-        holder, bank = await books.ask(_holder, account)
-        name = next((each.name for each in genesis.participants if each.id == bank), None)
-        by = Writer(bic or None, None, None, name)
+        holder, bank = await books.ask(_resolve_account_and_bank, account)
+        name = next(
+            (participant.name for participant in genesis.participants if participant.id == bank),
+            None,
+        )
+        writer = RespondingBank(bic or None, None, None, name)
         chain = chain_of(genesis_hash(genesis))
-        own = account_id(chain, ParticipantId(bank), 0)
-        known = StoredMessages(vault, bank, own, bic) if vault.keys.exists() else NoReportData()
-        reporter = Reporter(books, bank, by, zone_of(config.time_zone), known)
+        root_account = account_id(chain, ParticipantId(bank), 0)
+        data_source = (
+            StoredMessages(vault, bank, root_account, bic)
+            if vault.keys.exists()
+            else NoReportData()
+        )
+        reporter = Reporter(books, bank, writer, load_time_zone(config.time_zone), data_source)
         await asyncio.to_thread(folder.mkdir, parents=True, exist_ok=True)
         files = []
         async for file in reporter.day(KINDS[kind], holder, day, now):
@@ -58,12 +65,12 @@ async def write_reports(
         await database.close()
 
 
-def _holder(look: ReadSnapshot, named: str) -> tuple[bytes, int]:
+def _resolve_account_and_bank(snapshot: ReadSnapshot, identifier: str) -> tuple[bytes, int]:
     """Resolve an account number or id to (account, bank), or raise `Refused` (NOT_FOUND)."""
-    account = parse_short_account_number(look, named.strip()) or parse_account(named)
-    bank = participant_of(look, account)
+    account = parse_short_account_number(snapshot, identifier.strip()) or parse_account(identifier)
+    bank = lookup_participant(snapshot, account)
     if bank is None:
         raise Refused(
-            RejectReason.NOT_FOUND, f"Account {named} was not found in the books database."
+            RejectReason.NOT_FOUND, f"Account {identifier} was not found in the books database."
         )
     return account, bank

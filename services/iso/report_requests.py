@@ -10,9 +10,14 @@ from datetime import date, datetime, timedelta
 from hashlib import sha256
 from typing import Final
 
-from tallystick.network.iso20022.camt_writer import CLOSED_DAY, SINGLE, WITHIN_DAY, OriginalQuery
+from tallystick.network.iso20022.camt_writer import (
+    INTRADAY_REPORT,
+    NOTIFICATION,
+    STATEMENT,
+    OriginalQuery,
+)
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import Writer, rejection_file
+from tallystick.network.iso20022.status_writer import RespondingBank, build_rejection_file
 from tallystick.network.iso20022.values import Account, AskedReport, ReportRequest
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
@@ -24,7 +29,7 @@ from tallystick.services.iso.account_reports import Reporter, ReportFile
 DAYS_MAX: Final = 366
 """Maximum number of days in one request. Each day is a separate report."""
 
-KINDS: Final = {name[:8]: name for name in (WITHIN_DAY, CLOSED_DAY, SINGLE)}
+KINDS: Final = {name[:8]: name for name in (INTRADAY_REPORT, STATEMENT, NOTIFICATION)}
 """Full names of the supported reports, by message type without the version."""
 
 
@@ -33,15 +38,15 @@ class _Declined(Exception):
     element.
     """
 
-    def __init__(self, code: str, sentence: str, element: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, code: str, text: str, element: str) -> None:
+        super().__init__(text)
         self.code = code
-        self.sentence = sentence
+        self.sentence = text
         self.element = element
 
 
 @dataclass(frozen=True, slots=True)
-class _Found:
+class _ValidatedRequest:
     """A validated report request: the report type, the account and the days."""
 
     name: str
@@ -50,59 +55,81 @@ class _Found:
     """None stands for each currency's latest day."""
 
 
-async def requested_reports(
-    reporter: Reporter, about: Message, now: datetime
+async def generate_requested_reports(
+    reporter: Reporter, message: Message, now: datetime
 ) -> AsyncIterator[ReportFile]:
     """Yield the files that answer a camt.060: the pages of each requested report, or a
     rejection.
     """
-    request = about.content
+    request = message.content
     if not isinstance(request, ReportRequest):
-        raise TypeError(f"{about.name} is not a report request")
-    asked = OriginalQuery(request.message_id, about.name, request.created)
-    for number, wish in enumerate(request.reports, 1):
-        place = f"AcctRptgReq/RptgReq[{number}]"
+        raise TypeError(f"{message.name} is not a report request")
+    query = OriginalQuery(request.message_id, message.name, request.created)
+    for number, requested in enumerate(request.reports, 1):
+        element_path = f"AcctRptgReq/RptgReq[{number}]"
         try:
-            found = await reporter.books.ask(_validated_request, reporter, wish)
-            for day in found.days:
+            validated = await reporter.books.ask(_validate_request, reporter, requested)
+            for day in validated.days:
                 async for file in reporter.day(
-                    found.name, found.account, day, now, asked, about.header
+                    validated.name, validated.account, day, now, query, message.header
                 ):
                     yield file
-        except _Declined as why:
-            yield _refusal(
-                reporter.by, about, number, why.code, why.sentence, f"{place}/{why.element}", now
+        except _Declined as error:
+            yield _build_rejection_file(
+                reporter.by,
+                message,
+                number,
+                error.code,
+                error.sentence,
+                f"{element_path}/{error.element}",
+                now,
             )
-        except Refused as why:
-            yield _refusal(reporter.by, about, number, "NARR", why.detail, place, now)
+        except Refused as error:
+            yield _build_rejection_file(
+                reporter.by, message, number, "NARR", error.detail, element_path, now
+            )
 
 
-def _refusal(
-    by: Writer, about: Message, number: int, code: str, sentence: str, place: str, now: datetime
+def _build_rejection_file(
+    writer: RespondingBank,
+    message: Message,
+    number: int,
+    code: str,
+    text: str,
+    element_path: str,
+    now: datetime,
 ) -> ReportFile:
-    digest = sha256(about.content_hash + number.to_bytes(4)).hexdigest()[:24]
+    digest = sha256(message.content_hash + number.to_bytes(4)).hexdigest()[:24]
     message_id = f"060-{digest}"
-    reference = about.reference or ""
-    content = rejection_file(by, reference, code, sentence, place, now, message_id, about.header)
+    reference = message.reference or ""
+    content = build_rejection_file(
+        writer, reference, code, text, element_path, now, message_id, message.header
+    )
     return ReportFile(message_id, content)
 
 
-def _validated_request(look: ReadSnapshot, reporter: Reporter, wish: AskedReport) -> _Found:
-    name = KINDS.get(wish.message_name[:8])
-    if name is None or wish.message_name not in (name, name[:8]):
-        known = ", ".join(KINDS.values())
+def _validate_request(
+    snapshot: ReadSnapshot, reporter: Reporter, requested: AskedReport
+) -> _ValidatedRequest:
+    name = KINDS.get(requested.message_name[:8])
+    if name is None or requested.message_name not in (name, name[:8]):
+        supported = ", ".join(KINDS.values())
         raise _Declined(
-            "NARR", f"{wish.message_name} is not supported. Request one of {known}.", "ReqdMsgNmId"
+            "NARR",
+            f"{requested.message_name} is not supported. Request one of {supported}.",
+            "ReqdMsgNmId",
         )
-    account = _account(look, reporter, wish.account)
-    if wish.first_day is None:
-        return _Found(name, account, [None])
-    newest = reporter.latest_date(look, name, account)
-    first, last = wish.first_day, min(wish.last_day or newest, newest)
+    account = _resolve_account(snapshot, reporter, requested.account)
+    if requested.first_day is None:
+        return _ValidatedRequest(name, account, [None])
+    newest = reporter.find_latest_date(snapshot, name, account)
+    first, last = requested.first_day, min(requested.last_day or newest, newest)
     if first > newest:
-        what = "has not ended" if name == CLOSED_DAY else "has not started"
+        problem = "has not ended" if name == STATEMENT else "has not started"
         raise _Declined(
-            "DT01", f"No report is available: {first} {what} yet in the books service.", "RptgPrd"
+            "DT01",
+            f"No report is available: {first} {problem} yet in the books service.",
+            "RptgPrd",
         )
     if last < first:
         raise _Declined("DT01", f"The period ends before its start date, {first}.", "RptgPrd")
@@ -110,30 +137,32 @@ def _validated_request(look: ReadSnapshot, reporter: Reporter, wish: AskedReport
         raise _Declined(
             "DT01", f"The period is longer than the limit of {DAYS_MAX} days.", "RptgPrd"
         )
-    return _Found(
-        name, account, [first + timedelta(days=n) for n in range((last - first).days + 1)]
+    return _ValidatedRequest(
+        name, account, [first + timedelta(days=offset) for offset in range((last - first).days + 1)]
     )
 
 
-def _account(look: ReadSnapshot, reporter: Reporter, asked: Account | None) -> bytes:
+def _resolve_account(
+    snapshot: ReadSnapshot, reporter: Reporter, requested: Account | None
+) -> bytes:
     """Resolve a requested account of this bank by IBAN or number, short number, or ledger alias."""
-    if asked is None:
-        return parse_short_account_number(look, short_account_number(reporter.bank, 0)) or b""
+    if requested is None:
+        return parse_short_account_number(snapshot, short_account_number(reporter.bank, 0)) or b""
     account = (
-        reporter.known.account(look.connection, asked)
-        or parse_short_account_number(look, asked.number or "")
-        or _alias(asked)
+        reporter.known.account(snapshot.connection, requested)
+        or parse_short_account_number(snapshot, requested.number or "")
+        or _parse_account_alias(requested)
     )
     try:
-        require_readable_account(look, reporter.viewer, account or b"")
+        require_readable_account(snapshot, reporter.viewer, account or b"")
     except Refused:
-        shown = asked.iban or asked.number
-        raise _Declined("AC01", f"{shown} is not an account at this bank.", "Acct") from None
+        identifier = requested.iban or requested.number
+        raise _Declined("AC01", f"{identifier} is not an account at this bank.", "Acct") from None
     return account or b""
 
 
-def _alias(asked: Account) -> bytes | None:
+def _parse_account_alias(requested: Account) -> bytes | None:
     try:
-        return parse_account(asked.alias or "")
+        return parse_account(requested.alias or "")
     except Refused:
         return None

@@ -17,22 +17,22 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
-from tallystick.services.iso.intake import INVALID_FILE, NOT_TAKEN, FileRejection
+from tallystick.services.iso.intake import INVALID_FILE, NOT_ACCEPTED_REASON, FileRejection
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.message_ids import response_message_id
 from tallystick.services.iso.metrics import GatewayMetrics
-from tallystick.services.iso.payment_status import OPEN, Verdict
-from tallystick.services.iso.stored_messages import ANSWER, people_of
+from tallystick.services.iso.payment_status import PENDING, Verdict
+from tallystick.services.iso.stored_messages import ANSWER_PURPOSE, split_subject_ids
 from tallystick.services.personal_data.vault import Vault
 
-StatusUpdate = tuple[store.Row, Message, Verdict]
+StatusUpdate = tuple[store.MessageRow, Message, Verdict]
 
 
 @dataclass(frozen=True, slots=True)
 class Reply:
     """A response message that has not been stored yet."""
 
-    row: store.Row
+    row: store.MessageRow
     status: str
     number: str
     content: bytes
@@ -45,9 +45,9 @@ class GatewayResponses:
         self,
         database: Database,
         vault: Vault,
-        by: answers.Writer,
+        writer: answers.RespondingBank,
         folder: AtomicFolder | None,
-        watch: GatewayMetrics,
+        metrics: GatewayMetrics,
         now_ms: Callable[[], int],
         pain_002: bool = False,
     ) -> None:
@@ -57,64 +57,74 @@ class GatewayResponses:
             folder: Where responses are published, or None if they are only served on request.
             pain_002: Answer pain.001.001.09 with pain.002. Version 03 always gets pain.002.
         """
-        self._pain_002 = pain_002
+        self._use_pain_002 = pain_002
         self._database = database
         self._vault = vault
-        self._by = by
+        self._writer = writer
         self._folder = folder
-        self._watch = watch
+        self._metrics = metrics
         self._now_ms = now_ms
-        self._news = asyncio.Condition()
-        self._is_behind = False
+        self._new_response = asyncio.Condition()
+        self._has_unpublished = False
         """True if an error may have left stored responses unpublished."""
 
     async def begin(self) -> None:
         """Recover the output folder at startup: publish the response files that the database has
         recorded, and delete any other files in the staging folder.
         """
-        left = await self._show_staged()
+        staged_ids = await self._publish_staged()
         if self._folder is not None:
-            await asyncio.to_thread(self._folder.discard_all_but, set(map(file_name, left)))
+            await asyncio.to_thread(
+                self._folder.discard_all_but, set(map(response_file_name, staged_ids))
+            )
 
     async def catch_up(self) -> None:
         """Publish the stored responses that a disk or database error has left unpublished."""
-        if self._is_behind:
-            self._is_behind = False
-            with self._noting_errors():
-                await self._show_staged()
+        if self._has_unpublished:
+            self._has_unpublished = False
+            with self._flag_backlog_on_error():
+                await self._publish_staged()
 
-    async def _show_staged(self) -> list[str]:
+    async def _publish_staged(self) -> list[str]:
         """Publish all responses that may not have been published yet, and return their ids."""
-        left = await self._database.read(store.staged)
-        await self._show_open([(id_, n) for id_, n, status in left if status in store.INTERIM])
-        await self._publish([id_ for id_, _, status in left if status not in store.INTERIM])
-        return [id_ for id_, _, _ in left]
+        staged = await self._database.read(store.read_staged_responses)
+        await self._publish_interim(
+            [(id_, number) for id_, number, status in staged if status in store.INTERIM_STATUSES]
+        )
+        await self._publish_final(
+            [id_ for id_, _, status in staged if status not in store.INTERIM_STATUSES]
+        )
+        return [id_ for id_, _, _ in staged]
 
     @contextmanager
-    def _noting_errors(self) -> Iterator[None]:
+    def _flag_backlog_on_error(self) -> Iterator[None]:
         try:
             yield
         except Exception:
-            self._is_behind = True
+            self._has_unpublished = True
             raise
 
-    async def say(self, verdicts: Sequence[StatusUpdate]) -> bool:
+    async def send_final_statuses(self, verdicts: Sequence[StatusUpdate]) -> bool:
         """Send the final status of these payments, and return whether any response was new."""
         if not verdicts:
             return False
-        return await self.end(await asyncio.to_thread(self._written, verdicts))
+        return await self.end(await asyncio.to_thread(self._build_status_replies, verdicts))
 
-    async def say_open(self, messages: Sequence[tuple[store.Row, Message, str]]) -> None:
+    async def send_pending_statuses(
+        self, messages: Sequence[tuple[store.MessageRow, Message, str]]
+    ) -> None:
         """Send PDNG, with the given explanation, for each payment that has no response yet."""
         if not messages:
             return
-        said = [(row, message, Verdict(OPEN, None, why)) for row, message, why in messages]
-        await self.open(await asyncio.to_thread(self._written, said))
+        updates = [(row, message, Verdict(PENDING, None, text)) for row, message, text in messages]
+        await self.open(await asyncio.to_thread(self._build_status_replies, updates))
 
     async def send_warnings(self, warnings: Sequence[StatusUpdate]) -> None:
         """Send each of these PDNG statuses once, in place of the payment's earlier PDNG."""
         if warnings:
-            await self.open(await asyncio.to_thread(self._written, warnings), supersede=True)
+            await self.open(
+                await asyncio.to_thread(self._build_status_replies, warnings), supersede=True
+            )
 
     async def open(self, replies: Sequence[Reply], supersede: bool = False) -> None:
         """Store and publish interim responses, except for messages that already have a response.
@@ -123,14 +133,16 @@ class GatewayResponses:
         """
         if not replies:
             return
-        new = await asyncio.to_thread(self._sealed, replies)
-        with self._noting_errors():
-            kept = await self._database.keep(store.add_interim_responses, new, supersede)
-            self._count(kept)
-            await self._show_open([(each.id, each.message) for each in kept])
-        await self._tell()
+        encrypted = await asyncio.to_thread(self._encrypt_replies, replies)
+        with self._flag_backlog_on_error():
+            stored = await self._database.write_durably(
+                store.add_interim_responses, encrypted, supersede
+            )
+            self._count_responses(stored)
+            await self._publish_interim([(response.id, response.message) for response in stored])
+        await self._notify_waiters()
 
-    async def _show_open(self, answers: Sequence[tuple[str, int]]) -> None:
+    async def _publish_interim(self, answers: Sequence[tuple[str, int]]) -> None:
         """Publish interim responses to the output folder, skipping messages that already have a
         final response.
 
@@ -138,8 +150,8 @@ class GatewayResponses:
         """
         if answers:
             ids = [id_ for id_, _ in answers]
-            await self.repeat(sorted({number for _, number in answers}), set(ids))
-            await self._database.write(store.published, ids)
+            await self.republish(sorted({number for _, number in answers}), set(ids))
+            await self._database.write(store.mark_published, ids)
 
     async def end(self, replies: Sequence[Reply]) -> bool:
         """Store and publish final responses, and return whether any was new.
@@ -148,54 +160,62 @@ class GatewayResponses:
         """
         if not replies:
             return False
-        with self._noting_errors():
-            kept = await self._end(replies)
-        await self._tell()
-        return kept
+        with self._flag_backlog_on_error():
+            has_new = await self._store_and_publish_final(replies)
+        await self._notify_waiters()
+        return has_new
 
-    async def _end(self, replies: Sequence[Reply]) -> bool:
+    async def _store_and_publish_final(self, replies: Sequence[Reply]) -> bool:
         if self._folder is not None:
-            files = {file_name(each.number): each.content for each in replies}
+            files = {response_file_name(reply.number): reply.content for reply in replies}
             await asyncio.to_thread(self._folder.stage, files)
-        new = await asyncio.to_thread(self._sealed, replies)
-        kept = await self._database.keep(store.end, new)
-        self._count(kept)
-        await self._publish([each.id for each in kept])
-        if self._folder is not None and len(kept) < len(new):
-            noted = {id_ for id_, _, _ in await self._database.read(store.staged)}
-            lost = [file_name(each.id) for each in new if each.id not in noted]
-            await asyncio.to_thread(self._folder.discard, lost)
-        return bool(kept)
+        encrypted = await asyncio.to_thread(self._encrypt_replies, replies)
+        stored = await self._database.write_durably(store.add_final_responses, encrypted)
+        self._count_responses(stored)
+        await self._publish_final([response.id for response in stored])
+        if self._folder is not None and len(stored) < len(encrypted):
+            recorded_ids = {
+                id_ for id_, _, _ in await self._database.read(store.read_staged_responses)
+            }
+            orphaned = [
+                response_file_name(response.id)
+                for response in encrypted
+                if response.id not in recorded_ids
+            ]
+            await asyncio.to_thread(self._folder.discard, orphaned)
+        return bool(stored)
 
-    async def repeat(self, numbers: Sequence[int], only: Collection[str] | None = None) -> None:
+    async def republish(
+        self, numbers: Sequence[int], only_ids: Collection[str] | None = None
+    ) -> None:
         """Publish the existing responses to these messages again.
 
-        If `only` is given, only the responses with those ids are published.
+        If `only_ids` is given, only the responses with those ids are published.
         """
-        for at in range(0, len(numbers), store.TOGETHER_MAX):
-            found = await self.of(numbers[at : at + store.TOGETHER_MAX])
+        for start in range(0, len(numbers), store.KEYS_PER_QUERY_MAX):
+            responses = await self.of(numbers[start : start + store.KEYS_PER_QUERY_MAX])
             files = {
-                file_name(id_): content
-                for answers in found.values()
+                response_file_name(id_): content
+                for answers in responses.values()
                 for id_, content in answers
-                if only is None or id_ in only
+                if only_ids is None or id_ in only_ids
             }
             if self._folder is not None and files:
-                await asyncio.to_thread(self._folder.put, files)
+                await asyncio.to_thread(self._folder.write_and_publish, files)
 
     async def of(self, numbers: Sequence[int]) -> Mapping[int, list[tuple[str, bytes]]]:
         """Return the (id, content) of the current responses, by message number.
 
         Messages without a response, or whose data subjects were erased, are omitted.
         """
-        known = await self._database.read(store.answers_to, numbers)
-        found = [each for answers in known.values() for each in answers]
-        sealed = [(each.people, each.sealed, ANSWER) for each in found]
-        opened = await asyncio.to_thread(self._vault.open_many, sealed)
+        by_message = await self._database.read(store.read_responses, numbers)
+        stored = [response for answers in by_message.values() for response in answers]
+        sealed = [(response.people, response.sealed, ANSWER_PURPOSE) for response in stored]
+        decrypted = await asyncio.to_thread(self._vault.decrypt_many, sealed)
         answers: dict[int, list[tuple[str, bytes]]] = defaultdict(list)
-        for each, content in zip(found, opened, strict=True):
+        for response, content in zip(stored, decrypted, strict=True):
             if content is not None:
-                answers[each.message].append((each.id, content))
+                answers[response.message].append((response.id, content))
         return answers
 
     async def wait(self, seconds: float) -> bool:
@@ -203,87 +223,114 @@ class GatewayResponses:
         one.
         """
         try:
-            async with asyncio.timeout(seconds), self._news:
-                await self._news.wait()
+            async with asyncio.timeout(seconds), self._new_response:
+                await self._new_response.wait()
         except TimeoutError:
             return False
         return True
 
-    async def refuse_file(self, bad: FileRejection, name: str, in_folder: bool = True) -> bytes:
+    async def reject_file(
+        self, rejection: FileRejection, name: str, in_folder: bool = True
+    ) -> bytes:
         """Create and return the rejection of a whole file. `name` is the sender's name for the
         file.
         """
-        self._watch.refused_files.inc()
-        number = response_message_id(f"{name}\n{bad.sentence}".encode(errors="replace"), "file")
-        header = None if bad.message is None else bad.message.header
-        reference = bad.reference or name
-        by, now = self._by, self._now()
-        if bad.message is not None and self._gets_pain_002(bad.message):
-            reason = INVALID_FILE if bad.reason == NOT_TAKEN else bad.reason
-            content = answers.orders_rejected(by, bad.message, reason, bad.sentence, now, number)
+        self._metrics.refused_files.inc()
+        message_id = response_message_id(
+            f"{name}\n{rejection.sentence}".encode(errors="replace"), "file"
+        )
+        header = None if rejection.message is None else rejection.message.header
+        reference = rejection.reference or name
+        writer, now = self._writer, self._now()
+        if rejection.message is not None and self._should_use_pain_002(rejection.message):
+            reason = INVALID_FILE if rejection.reason == NOT_ACCEPTED_REASON else rejection.reason
+            content = answers.build_initiation_rejection(
+                writer, rejection.message, reason, rejection.sentence, now, message_id
+            )
         else:
-            content = answers.rejection_file(
-                by, reference, bad.reason, bad.sentence, bad.place, now, number, header
+            content = answers.build_rejection_file(
+                writer,
+                reference,
+                rejection.reason,
+                rejection.sentence,
+                rejection.place,
+                now,
+                message_id,
+                header,
             )
         if self._folder is not None and in_folder:
-            await asyncio.to_thread(self._folder.put, {file_name(number): content})
+            await asyncio.to_thread(
+                self._folder.write_and_publish, {response_file_name(message_id): content}
+            )
         return content
 
-    def _written(self, verdicts: Sequence[StatusUpdate]) -> list[Reply]:
+    def _build_status_replies(self, verdicts: Sequence[StatusUpdate]) -> list[Reply]:
         now = self._now()
         replies = []
         for row, message, verdict in verdicts:
             # Each status has its own file name, so a late status never replaces the staged file of
             # the recorded one.
             detail = "warning" if verdict.is_warning else verdict.reason or ""
-            number = response_message_id(row.key, verdict.status + detail)
-            content = self._status(message, verdict, now, number)
-            replies.append(Reply(row, verdict.status, number, content))
+            message_id = response_message_id(row.key, verdict.status + detail)
+            content = self._build_status_report(message, verdict, now, message_id)
+            replies.append(Reply(row, verdict.status, message_id, content))
         return replies
 
-    def _status(self, message: Message, verdict: Verdict, now: datetime, number: str) -> bytes:
+    def _build_status_report(
+        self, message: Message, verdict: Verdict, now: datetime, message_id: str
+    ) -> bytes:
         """Return the pacs.002 or pain.002 that reports a payment's status."""
-        by, entry, settled = self._by, verdict.entry, verdict.settlement_time
+        writer, entry, settled_at = self._writer, verdict.entry, verdict.settlement_time
         status = answers.Status(verdict.status, verdict.reason, verdict.text)
-        if self._gets_pain_002(message):
-            return answers.order_status(by, message, message.order, status, now, number, entry)
-        return answers.payment_status(
-            by, message, message.order or None, *status, now, number, settled=settled, entry=entry
+        if self._should_use_pain_002(message):
+            return answers.build_order_status_report(
+                writer, message, message.order, status, now, message_id, entry
+            )
+        return answers.build_payment_status_report(
+            writer,
+            message,
+            message.order or None,
+            *status,
+            now,
+            message_id,
+            settled=settled_at,
+            entry=entry,
         )
 
-    def _gets_pain_002(self, message: Message) -> bool:
+    def _should_use_pain_002(self, message: Message) -> bool:
         name = message.name
-        return name == PAIN_001_2009 or (self._pain_002 and name == "pain.001.001.09")
+        return name == PAIN_001_2009 or (self._use_pain_002 and name == "pain.001.001.09")
 
-    def _sealed(self, replies: Sequence[Reply]) -> list[store.Answer]:
+    def _encrypt_replies(self, replies: Sequence[Reply]) -> list[store.Answer]:
         now_ms = self._now_ms()
-        sealed = self._vault.seal_many(
-            (people_of(each.row.people), each.content, ANSWER) for each in replies
+        sealed = self._vault.encrypt_many(
+            (split_subject_ids(reply.row.people), reply.content, ANSWER_PURPOSE)
+            for reply in replies
         )
         return [
-            store.Answer(each.number, each.row.number, each.status, data, now_ms)
-            for each, data in zip(replies, sealed, strict=True)
+            store.Answer(reply.number, reply.row.number, reply.status, data, now_ms)
+            for reply, data in zip(replies, sealed, strict=True)
         ]
 
-    def _count(self, answers: Sequence[store.Answer]) -> None:
-        for each in answers:
-            self._watch.answers.labels(each.status).inc()
+    def _count_responses(self, answers: Sequence[store.Answer]) -> None:
+        for response in answers:
+            self._metrics.responses.labels(response.status).inc()
 
-    async def _tell(self) -> None:
-        async with self._news:
-            self._news.notify_all()
+    async def _notify_waiters(self) -> None:
+        async with self._new_response:
+            self._new_response.notify_all()
 
-    async def _publish(self, ids: Sequence[str]) -> None:
+    async def _publish_final(self, ids: Sequence[str]) -> None:
         if not ids:
             return
         if self._folder is not None:
-            await asyncio.to_thread(self._folder.publish, [file_name(id_) for id_ in ids])
-        await self._database.write(store.published, ids)
+            await asyncio.to_thread(self._folder.publish, [response_file_name(id_) for id_ in ids])
+        await self._database.write(store.mark_published, ids)
 
     def _now(self) -> datetime:
         return datetime.fromtimestamp(self._now_ms() / 1000, UTC)
 
 
-def file_name(id_: str) -> str:
+def response_file_name(id_: str) -> str:
     """Return the file name of the response with this id."""
     return f"{id_}.xml"

@@ -14,11 +14,16 @@ from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.iso.duplicate_check import DuplicateCheck
-from tallystick.services.iso.payment_lookup import Booked
-from tallystick.services.iso.payment_status import OPEN, REJECTED, Verdict, refused
-from tallystick.services.iso.refusal_markers import RECORD_S
+from tallystick.services.iso.payment_lookup import SettledPayment
+from tallystick.services.iso.payment_status import (
+    PENDING,
+    REJECTED,
+    Verdict,
+    gateway_rejection_status,
+)
+from tallystick.services.iso.refusal_markers import RECORD_TIMEOUT_S
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.marker_transactions import marker
+from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Rejected
 from tallystick.wallet.core.refund_ids import refund_id
 from tallystick.wallet.payment_requests.refunds import REFUNDS_MAX
@@ -26,16 +31,16 @@ from tallystick.wallet.payment_requests.refunds import REFUNDS_MAX
 WRONG_AMOUNT: Final = "AM09"
 
 
-class Returns:
+class ReturnReserver:
     """Checks each payment return against the amount that has not been refunded yet, and reserves
     its amount on the ledger.
     """
 
     def __init__(self, wallet: Wallet, before: DuplicateCheck) -> None:
         self._wallet = wallet
-        self._before = before
+        self._duplicate_check = before
 
-    async def reserve(self, id_: bytes, original: Booked, amount: Amount) -> Verdict | None:
+    async def reserve(self, id_: bytes, original: SettledPayment, amount: Amount) -> Verdict | None:
         """Reserve the amount of a payment return against the original payment. Return None if it
         may be paid, or otherwise a status that explains why not.
 
@@ -44,51 +49,59 @@ class Returns:
         """
         wallet, place = self._wallet, original.place
         if amount.currency != original.asset:
-            return refused(
+            return gateway_rejection_status(
                 WRONG_AMOUNT,
                 f"The return must be in {original.asset}, the currency of the original payment.",
             )
-        asked_ms = wallet.now_ms()
-        left_minor, reserved_minor = original.amount_minor, 0
+        lookup_ms = wallet.now_ms()
+        remaining_minor, reserved_minor = original.amount_minor, 0
         for number in range(REFUNDS_MAX):
             slot = refund_id(place.height, place.index, number)
-            used = (await self._before.among([slot], AccountId(original.payee))).get(slot)
-            if used is None:
+            earlier = (
+                await self._duplicate_check.find_earlier_transactions(
+                    [slot], AccountId(original.payee)
+                )
+            ).get(slot)
+            if earlier is None:
                 break
-            if used.is_unknown:
-                return used.verdict
-            if used.note == id_:
-                reserved_minor = max(reserved_minor, used.amount_minor or 0)
-            elif used.verdict.status != REJECTED:  # a held refund may still settle
-                left_minor -= used.amount_minor or 0
+            if earlier.is_unknown:
+                return earlier.verdict
+            if earlier.note == id_:
+                reserved_minor = max(reserved_minor, earlier.amount_minor or 0)
+            elif earlier.verdict.status != REJECTED:  # a held refund may still settle
+                remaining_minor -= earlier.amount_minor or 0
         else:
-            return refused(
+            return gateway_rejection_status(
                 "NARR", f"The payment has reached the limit of {REFUNDS_MAX} refund attempts."
             )
-        if amount.minor > left_minor:
-            left = f"{wallet.terms.text(max(0, left_minor), original.asset)} {original.asset}"
-            text = f"The return exceeds what is left of the payment after refunds: {left}."
-            return refused(WRONG_AMOUNT, text)
+        if amount.minor > remaining_minor:
+            remaining_text = (
+                f"{wallet.terms.text(max(0, remaining_minor), original.asset)} {original.asset}"
+            )
+            text = (
+                f"The return exceeds what is left of the payment after refunds: {remaining_text}."
+            )
+            return gateway_rejection_status(WRONG_AMOUNT, text)
         if original.payee != wallet.account or reserved_minor >= amount.minor:
             return None
-        return await self._mark(slot, id_, amount, asked_ms)
+        return await self._submit_reservation(slot, id_, amount, lookup_ms)
 
-    async def _mark(
-        self, slot: PaymentId, id_: bytes, amount: Amount, asked_ms: int
+    async def _submit_reservation(
+        self, slot: PaymentId, id_: bytes, amount: Amount, lookup_ms: int
     ) -> Verdict | None:
         wallet = self._wallet
-        draft = marker(
+        draft = build_marker(
             wallet.terms,
             account=wallet.account,
             id_=slot,
             note=id_,
             asset=amount.currency,
             amount_minor=amount.minor,
-            now_ms=asked_ms,
+            now_ms=lookup_ms,
         )
-        (end,) = await wallet.submit_many([wallet.sign(draft)], timeout_s=RECORD_S)
-        if isinstance(end, Rejected) and end.reason is RejectReason.SAME_ACCOUNT:
+        (outcome,) = await wallet.submit_many([wallet.sign(draft)], timeout_s=RECORD_TIMEOUT_S)
+        if isinstance(outcome, Rejected) and outcome.reason is RejectReason.SAME_ACCOUNT:
             return None
         return Verdict(
-            OPEN, None, "The amount of the return has not been reserved on the ledger yet."
+            PENDING, None, "The amount of the return has not been reserved on the ledger yet."
         )

@@ -12,16 +12,16 @@ from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.books.database import Database
-from tallystick.services.books.store.screening_lists import SILENT_MS, list_versions, progress_of
+from tallystick.services.books.store.screening_lists import SILENT_MS, list_versions, load_progress
 from tallystick.services.books.store.screening_requests import (
     ScreeningRequest,
     add_requests,
     count_unscreened,
     outgoing_key,
 )
-from tallystick.services.iso.named_parties import parties_in
-from tallystick.services.iso.store import Row
-from tallystick.services.iso.stored_messages import people_of
+from tallystick.services.iso.named_parties import extract_parties
+from tallystick.services.iso.store import MessageRow
+from tallystick.services.iso.stored_messages import split_subject_ids
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 POLL_S: Final = 0.05
@@ -49,26 +49,26 @@ class MessageScreening:
         self._database, self._vault, self._bank, self._now_ms = database, vault, bank, now_ms
 
     async def screen_outgoing(
-        self, payer: bytes, payments: Sequence[tuple[Row, Message]], until_ms: int
+        self, payer: bytes, payments: Sequence[tuple[MessageRow, Message]], until_ms: int
     ) -> None:
         """Have the names in these payments screened. Call this before signing them, so that a
         resubmitted payment has a stored request too.
         """
         messages = []
         for row, message in payments:
-            people, key = people_of(row.people), outgoing_key(payer, row.key)
+            people, key = split_subject_ids(row.people), outgoing_key(payer, row.key)
             messages.append(MessageToScreen(message.canonical, people, key, payer, None, until_ms))
-        await self._wait(await self.request(messages))
+        await self._wait_until_screened(await self.request(messages))
 
     async def request(self, messages: Sequence[MessageToScreen]) -> list[bytes]:
         """Durably store the messages' parties. Return the keys of the stored requests."""
         if not messages or not await self._database.read(list_versions, self._bank):
             return []
-        requests = await asyncio.to_thread(list, map(self._request_for, messages))
-        await self._database.keep(add_requests, self._vault, requests)
-        return [each.key for each in messages]
+        requests = await asyncio.to_thread(list, map(self._build_request, messages))
+        await self._database.write_durably(add_requests, self._vault, requests)
+        return [message.key for message in messages]
 
-    async def _wait(self, keys: Sequence[bytes]) -> None:
+    async def _wait_until_screened(self, keys: Sequence[bytes]) -> None:
         """Wait until the fraud service has screened these requests, unless it is down.
 
         A node waits only milliseconds for an attestation, which is too short to match the names of
@@ -76,18 +76,24 @@ class MessageScreening:
         """
         pending, deadline_s = len(keys), time.monotonic() + STALL_S
         while pending and time.monotonic() < deadline_s:
-            before, pending = pending, await self._database.read(self._pending, keys)
-            if pending < before:
+            previous, pending = pending, await self._database.read(self._count_pending, keys)
+            if pending < previous:
                 deadline_s = time.monotonic() + STALL_S
             await asyncio.sleep(POLL_S if pending else 0)
 
-    def _pending(self, connection: Connection, keys: Sequence[bytes]) -> int:
-        progress = progress_of(connection, self._bank)
+    def _count_pending(self, connection: Connection, keys: Sequence[bytes]) -> int:
+        progress = load_progress(connection, self._bank)
         is_running = progress is not None and self._now_ms() - progress.reported_ms < SILENT_MS
         return count_unscreened(connection, keys) if is_running else 0
 
-    def _request_for(self, it: MessageToScreen) -> ScreeningRequest:
-        parties = parties_in(it.canonical)
+    def _build_request(self, message: MessageToScreen) -> ScreeningRequest:
+        parties = extract_parties(message.canonical)
         return ScreeningRequest(
-            it.key, self._bank, it.account, it.position, it.until_ms, it.people, parties
+            message.key,
+            self._bank,
+            message.account,
+            message.position,
+            message.until_ms,
+            message.people,
+            parties,
         )

@@ -7,10 +7,10 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Column, LargeBinary
 
-from tallystick.network.iso20022.entry_details import Details, details_of
+from tallystick.network.iso20022.entry_details import Details, extract_details
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.iso.message_ids import is_payment_message
-from tallystick.services.personal_data.identifiers import folded
+from tallystick.services.personal_data.identifiers import fold_text
 from tallystick.services.personal_data.vault import Vault
 
 _PURPOSE: Final = "payment message"
@@ -35,18 +35,18 @@ def token_columns() -> list[Column[bytes]]:
     return [Column(name, LargeBinary) for name in SearchTokens._fields]
 
 
-def search_tokens(vault: Vault, message: Message | None) -> SearchTokens:
+def compute_search_tokens(vault: Vault, message: Message | None) -> SearchTokens:
     """Return the tokens to store with a message. Only a readable payment has any."""
     if message is None or not is_payment_message(message):
         return NO_TOKENS
-    details = details_of(message)
+    details = extract_details(message)
     texts = end_to_end_id(details), remittance_reference(details)
-    return SearchTokens(*(tokens_of_text(vault, text)[0] if text else b"" for text in texts))
+    return SearchTokens(*(compute_text_tokens(vault, text)[0] if text else b"" for text in texts))
 
 
-def tokens_of_text(vault: Vault, text: str) -> tuple[bytes, ...]:
+def compute_text_tokens(vault: Vault, text: str) -> tuple[bytes, ...]:
     """Return the tokens that a text can have in the store, ignoring case and spacing."""
-    return vault.tokens(folded(text), _PURPOSE)
+    return vault.search_tokens(fold_text(text), _PURPOSE)
 
 
 def end_to_end_id(details: Details) -> str | None:

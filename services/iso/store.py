@@ -23,23 +23,23 @@ from typing import Any, Final, TypeVar
 from sqlalchemy import ColumnElement, Connection, bindparam, delete, func, insert, select, update
 from sqlalchemy import Row as SqlRow
 
-from tallystick.services.iso.stored_messages import New, people_of
+from tallystick.services.iso.stored_messages import NewMessage, split_subject_ids
 from tallystick.services.iso.tables import ANSWERS, MESSAGES, State
-from tallystick.services.personal_data.tables import link, relink, unlink
+from tallystick.services.personal_data.tables import link_records, relink_record, unlink_records
 from tallystick.services.personal_data.vault import PersonId
 
 T = TypeVar("T")
 
 KIND: Final = "iso"
 """The record kind of the links between these messages and their data subjects."""
-INTERIM: Final = ("PDNG", "PDCR")
+INTERIM_STATUSES: Final = ("PDNG", "PDCR")
 """The statuses of interim responses, which are followed by a final one."""
-TOGETHER_MAX: Final = 500
+KEYS_PER_QUERY_MAX: Final = 500
 """Maximum number of keys in one SQL condition."""
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class MessageRow:
     """A stored, encrypted message and its processing state."""
 
     number: int
@@ -75,141 +75,151 @@ class SealedAnswer:
     sealed: bytes
 
 
-def found(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, Row]:
+def find_messages(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, MessageRow]:
     """Return the stored messages that have these keys."""
-    rows: dict[bytes, Row] = {}
-    for some in _chunks(keys):
-        for row in connection.execute(select(*_COLUMNS).where(MESSAGES.c.key.in_(some))):
-            rows[row.key] = _row(row)
+    rows: dict[bytes, MessageRow] = {}
+    for chunk in _iter_chunks(keys):
+        for row in connection.execute(select(*_COLUMNS).where(MESSAGES.c.key.in_(chunk))):
+            rows[row.key] = _to_message_row(row)
     return rows
 
 
-def add(connection: Connection, file: int, new: Sequence[New], now_ms: int) -> None:
+def add_messages(
+    connection: Connection, file: int, messages: Sequence[NewMessage], now_ms: int
+) -> None:
     """Insert messages, in state CHECKED, from a file that is still being read."""
     rows = [
         {
-            "key": each.key,
+            "key": message.key,
             "file": file,
-            "name": each.name,
+            "name": message.name,
             "state": State.CHECKED,
-            "people": b"".join(each.people),
-            "sealed": each.sealed,
+            "people": b"".join(message.people),
+            "sealed": message.sealed,
             "came_ms": now_ms,
-            **each.tokens._asdict(),
+            **message.tokens._asdict(),
         }
-        for each in new
+        for message in messages
     ]
     if rows:
         connection.execute(insert(MESSAGES), rows)
-        link(connection, KIND, ((person, each.key) for each in new for person in each.people))
+        link_records(
+            connection,
+            KIND,
+            ((person, message.key) for message in messages for person in message.people),
+        )
 
 
-def release(connection: Connection, file: int, now_ms: int) -> int:
+def release_file(connection: Connection, file: int, now_ms: int) -> int:
     """Queue the messages of a fully validated file for processing, and return their count."""
-    of_file = update(MESSAGES).where(*_checked(file))
-    return connection.execute(of_file.values(state=State.RELEASED, due_ms=now_ms)).rowcount
+    statement = update(MESSAGES).where(*_unreleased_conditions(file))
+    return connection.execute(statement.values(state=State.RELEASED, due_ms=now_ms)).rowcount
 
 
-def drop(connection: Connection, file: int) -> None:
+def drop_file(connection: Connection, file: int) -> None:
     """Delete the unreleased messages of a rejected file."""
-    _drop(connection, MESSAGES.c.file == file)
+    _delete_unreleased(connection, MESSAGES.c.file == file)
 
 
 def drop_unreleased(connection: Connection) -> None:
     """Delete the messages of all files that a previous process did not finish reading."""
-    _drop(connection)
+    _delete_unreleased(connection)
 
 
-def forget(connection: Connection, keys: Sequence[bytes]) -> None:
+def delete_messages(connection: Connection, keys: Sequence[bytes]) -> None:
     """Delete messages and their responses, for example because a data subject is being erased."""
-    for some in _chunks(keys):
-        of_them = select(MESSAGES.c.number).where(MESSAGES.c.key.in_(some))
-        connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(of_them)))
-        connection.execute(delete(MESSAGES).where(MESSAGES.c.key.in_(some)))
-    unlink(connection, KIND, keys)
+    for chunk in _iter_chunks(keys):
+        message_numbers = select(MESSAGES.c.number).where(MESSAGES.c.key.in_(chunk))
+        connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(message_numbers)))
+        connection.execute(delete(MESSAGES).where(MESSAGES.c.key.in_(chunk)))
+    unlink_records(connection, KIND, keys)
 
 
-def due(connection: Connection, now_ms: int, count: int, busy: Iterable[int] = ()) -> list[Row]:
+def read_due_messages(
+    connection: Connection, now_ms: int, count: int, busy: Iterable[int] = ()
+) -> list[MessageRow]:
     """Return the oldest messages that are due for processing, skipping those already in progress.
 
     `count` limits the result, and `busy` lists the numbers of the messages to skip.
     """
-    wanted = select(*_COLUMNS).where(
+    query = select(*_COLUMNS).where(
         MESSAGES.c.due_ms <= now_ms, MESSAGES.c.number.not_in(list(busy))
     )
-    rows = connection.execute(wanted.order_by(MESSAGES.c.due_ms, MESSAGES.c.number).limit(count))
-    return [_row(row) for row in rows]
+    rows = connection.execute(query.order_by(MESSAGES.c.due_ms, MESSAGES.c.number).limit(count))
+    return [_to_message_row(row) for row in rows]
 
 
-def sign(connection: Connection, signed: Mapping[int, bytes]) -> set[int]:
+def store_signed(connection: Connection, signed: Mapping[int, bytes]) -> set[int]:
     """Store the signed bytes of payments. This must happen before they are submitted.
 
     Returns the numbers of the messages that have been completed or erased in the meantime, which
     must not be submitted.
     """
-    waiting = _in_state(connection, list(signed), State.RELEASED)
-    rows = [{"of": number, "bytes": signed[number]} for number in waiting]
+    unsigned = _lock_rows_in_state(connection, list(signed), State.RELEASED)
+    rows = [{"of": number, "bytes": signed[number]} for number in unsigned]
     if rows:
         values = {"signed": bindparam("bytes"), "state": State.SIGNED}
         connection.execute(_BY_NUMBER.values(**values), rows)
-    return signed.keys() - waiting
+    return signed.keys() - unsigned
 
 
-def unsign(connection: Connection, number: int, signed: bytes, now_ms: int) -> None:
+def discard_signed(connection: Connection, number: int, signed: bytes, now_ms: int) -> None:
     """Discard a payment's signed transaction once it provably cannot settle, so that the payment is
     signed again.
 
     Does nothing if the payment has a different signed transaction by now or is complete.
     """
-    still = MESSAGES.c.state == State.SIGNED, MESSAGES.c.signed == signed
-    again = update(MESSAGES).where(MESSAGES.c.number == number, *still)
-    connection.execute(again.values(signed=None, state=State.RELEASED, due_ms=now_ms))
+    conditions = MESSAGES.c.state == State.SIGNED, MESSAGES.c.signed == signed
+    statement = update(MESSAGES).where(MESSAGES.c.number == number, *conditions)
+    connection.execute(statement.values(signed=None, state=State.RELEASED, due_ms=now_ms))
 
 
-def change_key(connection: Connection, row: Row, key: bytes) -> Row | None:
+def change_key(connection: Connection, row: MessageRow, key: bytes) -> MessageRow | None:
     """Move an unanswered message to another key, unless that key is taken. Return the message that
     then has the key.
 
     Its signed transaction is discarded, so the ledger must have rejected the old id.
     """
-    if not found(connection, [key]):
+    if not find_messages(connection, [key]):
         is_open = MESSAGES.c.key == row.key, MESSAGES.c.state != State.ENDED
         move = update(MESSAGES).where(MESSAGES.c.number == row.number, *is_open)
         if connection.execute(move.values(key=key, signed=None, state=State.RELEASED)).rowcount:
             people = select(MESSAGES.c.people).where(MESSAGES.c.key == key)
-            unlink(connection, KIND, [row.key])
-            relink(connection, KIND, key, people_of(connection.scalars(people).one()))
-    return found(connection, [key]).get(key)
+            unlink_records(connection, KIND, [row.key])
+            relink_record(
+                connection, KIND, key, split_subject_ids(connection.scalars(people).one())
+            )
+    return find_messages(connection, [key]).get(key)
 
 
-def postpone(connection: Connection, numbers: Sequence[int], due_ms: int) -> None:
+def reschedule(connection: Connection, numbers: Sequence[int], due_ms: int) -> None:
     """Schedule these messages for processing at `due_ms`, unless they are complete."""
-    for some in _chunks(numbers):
-        open_ = MESSAGES.c.number.in_(some), MESSAGES.c.state != State.ENDED
-        connection.execute(update(MESSAGES).where(*open_).values(due_ms=due_ms))
+    for chunk in _iter_chunks(numbers):
+        conditions = MESSAGES.c.number.in_(chunk), MESSAGES.c.state != State.ENDED
+        connection.execute(update(MESSAGES).where(*conditions).values(due_ms=due_ms))
 
 
-def end(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
+def add_final_responses(connection: Connection, answers: Sequence[Answer]) -> list[Answer]:
     """Store final responses and mark their messages as complete. Return the responses that were
     newly stored.
 
     The response files must already be in the staging folder. A message that is already complete
     gets no second response.
     """
-    numbers = list({each.message for each in answers})
-    open_ = _in_state(connection, numbers, State.RELEASED, State.SIGNED)
-    new = [each for each in answers if each.message in open_]
-    if new:
-        connection.execute(insert(ANSWERS), [_answer_row(each) for each in new])
-        finish(connection, list(open_))
-    return new
+    numbers = list({answer.message for answer in answers})
+    open_numbers = _lock_rows_in_state(connection, numbers, State.RELEASED, State.SIGNED)
+    added = [answer for answer in answers if answer.message in open_numbers]
+    if added:
+        connection.execute(insert(ANSWERS), [_to_answer_row(answer) for answer in added])
+        mark_complete(connection, list(open_numbers))
+    return added
 
 
-def finish(connection: Connection, numbers: Sequence[int]) -> None:
+def mark_complete(connection: Connection, numbers: Sequence[int]) -> None:
     """Mark these messages as complete."""
     if numbers:
-        ended = _BY_NUMBER.values(state=State.ENDED, due_ms=None)
-        connection.execute(ended, [{"of": number} for number in numbers])
+        statement = _BY_NUMBER.values(state=State.ENDED, due_ms=None)
+        connection.execute(statement, [{"of": number} for number in numbers])
 
 
 def add_interim_responses(
@@ -219,39 +229,43 @@ def add_interim_responses(
 
     With `supersede`, a response that is not stored yet replaces its message's earlier one.
     """
-    numbers = list({each.message for each in answers})
-    wanted = _in_state(connection, numbers, State.RELEASED, State.SIGNED)
+    numbers = list({answer.message for answer in answers})
+    unanswered_numbers = _lock_rows_in_state(connection, numbers, State.RELEASED, State.SIGNED)
     if not supersede:
-        wanted -= answers_to(connection, numbers).keys()
+        unanswered_numbers -= read_responses(connection, numbers).keys()
     # An id can also belong to a message that has since moved to another key (`change_key`).
     stored_ids: set[str] = set()
-    for ids in _chunks(answer.id for answer in answers):
+    for ids in _iter_chunks(answer.id for answer in answers):
         stored_ids.update(connection.scalars(select(ANSWERS.c.id).where(ANSWERS.c.id.in_(ids))))
-    new = [answer for answer in answers if answer.message in wanted and answer.id not in stored_ids]
-    for superseded in _chunks(answer.message for answer in new if supersede):
+    added = [
+        answer
+        for answer in answers
+        if answer.message in unanswered_numbers and answer.id not in stored_ids
+    ]
+    for superseded in _iter_chunks(answer.message for answer in added if supersede):
         connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(superseded)))
-    if new:
-        connection.execute(insert(ANSWERS), [_answer_row(each) for each in new])
-    return new
+    if added:
+        connection.execute(insert(ANSWERS), [_to_answer_row(answer) for answer in added])
+    return added
 
 
-def staged(connection: Connection) -> list[tuple[str, int, str]]:
+def read_staged_responses(connection: Connection) -> list[tuple[str, int, str]]:
     """Return (id, message number, status) for each response that may not be published yet."""
-    wanted = select(ANSWERS.c.id, ANSWERS.c.message, ANSWERS.c.status).where(ANSWERS.c.staged == 1)
-    return [(id_, message, status) for id_, message, status in connection.execute(wanted)]
+    query = select(ANSWERS.c.id, ANSWERS.c.message, ANSWERS.c.status).where(ANSWERS.c.staged == 1)
+    return [(id_, message, status) for id_, message, status in connection.execute(query)]
 
 
-def published(connection: Connection, ids: Sequence[str]) -> None:
+def mark_published(connection: Connection, ids: Sequence[str]) -> None:
     """Record that the files of these responses have been published."""
-    for some in _chunks(ids):
-        connection.execute(update(ANSWERS).where(ANSWERS.c.id.in_(some)).values(staged=0))
+    for chunk in _iter_chunks(ids):
+        connection.execute(update(ANSWERS).where(ANSWERS.c.id.in_(chunk)).values(staged=0))
 
 
-def answers_to(connection: Connection, numbers: Sequence[int]) -> dict[int, list[SealedAnswer]]:
+def read_responses(connection: Connection, numbers: Sequence[int]) -> dict[int, list[SealedAnswer]]:
     """Return each message's final responses, or its interim ones if there is no final one."""
-    found: dict[int, list[SealedAnswer]] = defaultdict(list)
-    for some in _chunks(numbers):
-        wanted = (
+    by_message: dict[int, list[SealedAnswer]] = defaultdict(list)
+    for group in _iter_chunks(numbers):
+        query = (
             select(
                 ANSWERS.c.id,
                 ANSWERS.c.message,
@@ -260,35 +274,37 @@ def answers_to(connection: Connection, numbers: Sequence[int]) -> dict[int, list
                 ANSWERS.c.sealed,
             )
             .join(MESSAGES, MESSAGES.c.number == ANSWERS.c.message)
-            .where(ANSWERS.c.message.in_(some))
+            .where(ANSWERS.c.message.in_(group))
             .order_by(ANSWERS.c.made_ms, ANSWERS.c.id)
         )
-        for row in connection.execute(wanted):
-            found[row.message].append(
-                SealedAnswer(row.id, row.message, row.status, people_of(row.people), row.sealed)
+        for row in connection.execute(query):
+            by_message[row.message].append(
+                SealedAnswer(
+                    row.id, row.message, row.status, split_subject_ids(row.people), row.sealed
+                )
             )
     return {
-        number: [each for each in some if each.status not in INTERIM] or some
-        for number, some in found.items()
+        number: [answer for answer in group if answer.status not in INTERIM_STATUSES] or group
+        for number, group in by_message.items()
     }
 
 
-def numbers_of(connection: Connection, file: int) -> list[int]:
+def read_file_row_numbers(connection: Connection, file: int) -> list[int]:
     """Return, in order, the row numbers of the messages from a file that has not been queued for
     processing yet.
     """
-    of_file = select(MESSAGES.c.number).where(*_checked(file))
-    return list(connection.scalars(of_file.order_by(MESSAGES.c.number)))
+    query = select(MESSAGES.c.number).where(*_unreleased_conditions(file))
+    return list(connection.scalars(query.order_by(MESSAGES.c.number)))
 
 
-def open_among(connection: Connection, numbers: Sequence[int]) -> list[Row]:
+def read_open_messages(connection: Connection, numbers: Sequence[int]) -> list[MessageRow]:
     """Return those of these messages that have no final response yet."""
-    rows: list[Row] = []
-    for some in _chunks(numbers):
-        wanted = select(*_COLUMNS).where(
-            MESSAGES.c.number.in_(some), MESSAGES.c.state != State.ENDED
+    rows: list[MessageRow] = []
+    for chunk in _iter_chunks(numbers):
+        query = select(*_COLUMNS).where(
+            MESSAGES.c.number.in_(chunk), MESSAGES.c.state != State.ENDED
         )
-        rows += [_row(row) for row in connection.execute(wanted)]
+        rows += [_to_message_row(row) for row in connection.execute(query)]
     return rows
 
 
@@ -298,25 +314,29 @@ def open_keys(connection: Connection, names: Iterable[str]) -> list[bytes]:
     return list(connection.scalars(select(MESSAGES.c.key).where(*is_open)))
 
 
-def unanswered(connection: Connection, came_before_ms: int, after: int) -> list[Row]:
+def read_unanswered_messages(
+    connection: Connection, came_before_ms: int, after: int
+) -> list[MessageRow]:
     """Return the next page of unfinished messages that arrived before a given time and have had no
     response yet.
 
     `after` is the last message number of the previous page.
     """
-    answered = select(ANSWERS.c.id).where(ANSWERS.c.message == MESSAGES.c.number).exists()
-    numbers = select(MESSAGES.c.number).where(
-        MESSAGES.c.due_ms > 0, MESSAGES.c.came_ms < came_before_ms, ~answered
+    has_response = select(ANSWERS.c.id).where(ANSWERS.c.message == MESSAGES.c.number).exists()
+    query = select(MESSAGES.c.number).where(
+        MESSAGES.c.due_ms > 0, MESSAGES.c.came_ms < came_before_ms, ~has_response
     )
     # Sort in Python, so that the database uses the index of open messages instead of a full scan.
-    wanted = nsmallest(TOGETHER_MAX, (n for n in connection.scalars(numbers) if n > after))
-    return open_among(connection, wanted)
+    page = nsmallest(
+        KEYS_PER_QUERY_MAX, (number for number in connection.scalars(query) if number > after)
+    )
+    return read_open_messages(connection, page)
 
 
-def waiting(connection: Connection) -> tuple[int, int | None]:
+def read_backlog(connection: Connection) -> tuple[int, int | None]:
     """Return the number of messages without a final response, and when the oldest was received."""
-    open_ = select(func.count(), func.min(MESSAGES.c.came_ms)).where(MESSAGES.c.due_ms.is_not(None))
-    row = connection.execute(open_).one()
+    query = select(func.count(), func.min(MESSAGES.c.came_ms)).where(MESSAGES.c.due_ms.is_not(None))
+    row = connection.execute(query).one()
     return row[0], row[1]
 
 
@@ -327,22 +347,22 @@ _COLUMNS: Final = [
 _BY_NUMBER: Final = update(MESSAGES).where(MESSAGES.c.number == bindparam("of"))
 
 
-def _in_state(connection: Connection, numbers: Sequence[int], *states: State) -> set[int]:
+def _lock_rows_in_state(connection: Connection, numbers: Sequence[int], *states: State) -> set[int]:
     """Return those of these messages that are in one of `states`, locking their rows."""
-    found: set[int] = set()
-    for some in _chunks(numbers):
-        wanted = select(MESSAGES.c.number).where(
-            MESSAGES.c.number.in_(some), MESSAGES.c.state.in_(states)
+    locked: set[int] = set()
+    for chunk in _iter_chunks(numbers):
+        query = select(MESSAGES.c.number).where(
+            MESSAGES.c.number.in_(chunk), MESSAGES.c.state.in_(states)
         )
-        found.update(connection.scalars(wanted.with_for_update()))
-    return found
+        locked.update(connection.scalars(query.with_for_update()))
+    return locked
 
 
-def _row(row: SqlRow[Any]) -> Row:
-    return Row(**{**row._mapping, "state": State(row.state)})
+def _to_message_row(row: SqlRow[Any]) -> MessageRow:
+    return MessageRow(**{**row._mapping, "state": State(row.state)})
 
 
-def _answer_row(answer: Answer) -> dict[str, object]:
+def _to_answer_row(answer: Answer) -> dict[str, object]:
     return {
         "id": answer.id,
         "message": answer.message,
@@ -353,21 +373,21 @@ def _answer_row(answer: Answer) -> dict[str, object]:
     }
 
 
-def _checked(file: int) -> tuple[ColumnElement[bool], ...]:
+def _unreleased_conditions(file: int) -> tuple[ColumnElement[bool], ...]:
     return MESSAGES.c.file == file, MESSAGES.c.state == State.CHECKED
 
 
-def _drop(connection: Connection, *which: ColumnElement[bool]) -> None:
+def _delete_unreleased(connection: Connection, *conditions: ColumnElement[bool]) -> None:
     while True:
-        some = select(MESSAGES.c.key).where(MESSAGES.c.state == State.CHECKED, *which)
-        keys = list(connection.scalars(some.limit(TOGETHER_MAX)))
+        query = select(MESSAGES.c.key).where(MESSAGES.c.state == State.CHECKED, *conditions)
+        keys = list(connection.scalars(query.limit(KEYS_PER_QUERY_MAX)))
         if not keys:
             return
-        unlink(connection, KIND, keys)
+        unlink_records(connection, KIND, keys)
         connection.execute(delete(MESSAGES).where(MESSAGES.c.key.in_(keys)))
 
 
-def _chunks(values: Iterable[T]) -> Iterator[list[T]]:
-    rest = iter(values)
-    while some := list(islice(rest, TOGETHER_MAX)):
-        yield some
+def _iter_chunks(values: Iterable[T]) -> Iterator[list[T]]:
+    iterator = iter(values)
+    while chunk := list(islice(iterator, KEYS_PER_QUERY_MAX)):
+        yield chunk

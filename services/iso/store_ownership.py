@@ -23,7 +23,7 @@ folders.
 PAYMENTS_INSPECTED: Final = 1_000
 """How many recent payments identify the owner of a store from an earlier release."""
 
-_OWN_STORE: Final = "give this gateway a books.toml with a separate database"
+_SEPARATE_STORE_HINT: Final = "give this gateway a books.toml with a separate database"
 
 
 def owner(connection: Connection) -> Identity | None:
@@ -57,22 +57,22 @@ def acquire(
         return
     if row.bank != identity.bank:
         raise OperationalError(
-            f"this database belongs to the gateway of bank {row.bank}: {_OWN_STORE}"
+            f"this database belongs to the gateway of bank {row.bank}: {_SEPARATE_STORE_HINT}"
         )
     if row.holder != holder and now_ms - row.renewed_ms < LEASE_MS:
         raise OperationalError(
             "another gateway is using the store (this gateway's database): stop the other "
             f"gateway first, or if it has crashed, try again in {LEASE_MS // 1_000} seconds"
         )
-    if row.account != identity.account and store.waiting(connection)[0]:
-        raise OperationalError(_open_messages_of(row.account))
+    if row.account != identity.account and store.read_backlog(connection)[0]:
+        raise OperationalError(_format_unfinished_error(row.account))
     connection.execute(update(GATEWAY).values(**values))
 
 
 def renew(connection: Connection, holder: bytes, now_ms: int) -> bool:
     """Extend the lease, or return False if another gateway has taken it."""
-    ours = update(GATEWAY).where(GATEWAY.c.holder == holder)
-    return connection.execute(ours.values(renewed_ms=now_ms)).rowcount == 1
+    statement = update(GATEWAY).where(GATEWAY.c.holder == holder)
+    return connection.execute(statement.values(renewed_ms=now_ms)).rowcount == 1
 
 
 def release(connection: Connection, holder: bytes) -> None:
@@ -86,20 +86,22 @@ def _check_earlier_payments(
     """Raise `OperationalError` if a database from an earlier software version contains payments
     that another gateway signed.
     """
-    recent = select(MESSAGES.c.signed).where(MESSAGES.c.signed.is_not(None))
-    recent = recent.order_by(MESSAGES.c.number.desc()).limit(PAYMENTS_INSPECTED)
-    accounts = {decode(raw).account for raw in connection.scalars(recent)}
-    others = sorted(accounts - {identity.account})
-    if identity.account not in accounts and any(each in other_banks for each in others):
+    query = select(MESSAGES.c.signed).where(MESSAGES.c.signed.is_not(None))
+    query = query.order_by(MESSAGES.c.number.desc()).limit(PAYMENTS_INSPECTED)
+    accounts = {decode(raw).account for raw in connection.scalars(query)}
+    other_accounts = sorted(accounts - {identity.account})
+    if identity.account not in accounts and any(
+        account in other_banks for account in other_accounts
+    ):
         raise OperationalError(
-            f"this database holds payments of another bank's gateway: {_OWN_STORE}"
+            f"this database holds payments of another bank's gateway: {_SEPARATE_STORE_HINT}"
         )
-    if others and store.waiting(connection)[0]:
-        raise OperationalError(_open_messages_of(others[0]))
+    if other_accounts and store.read_backlog(connection)[0]:
+        raise OperationalError(_format_unfinished_error(other_accounts[0]))
 
 
-def _open_messages_of(account: bytes) -> str:
+def _format_unfinished_error(account: bytes) -> str:
     return (
         f"the store has unfinished messages from the gateway of account {account.hex()}: let "
-        f"that gateway finish them, or {_OWN_STORE}"
+        f"that gateway finish them, or {_SEPARATE_STORE_HINT}"
     )

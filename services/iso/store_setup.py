@@ -5,7 +5,7 @@ from sqlalchemy import Connection
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.store.migration_runner import migrate
-from tallystick.services.personal_data.tables import bind
+from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import Vault
 
 
@@ -15,4 +15,4 @@ def prepare_store(connection: Connection, vault: Vault, genesis: Genesis) -> Non
     """
     initialize_books(connection, genesis)
     migrate(connection)
-    bind(connection, vault)
+    pair_with_key_database(connection, vault)

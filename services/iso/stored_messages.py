@@ -12,17 +12,21 @@ import msgspec
 
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import Content, Header
-from tallystick.services.iso.data_subjects import Originals, data_subjects_of
-from tallystick.services.iso.message_ids import PAYMENT_CONTENT_TYPES, is_payment_message, key_of
-from tallystick.services.iso.search_tokens import SearchTokens, search_tokens
+from tallystick.services.iso.data_subjects import Originals, resolve_data_subjects
+from tallystick.services.iso.message_ids import (
+    PAYMENT_CONTENT_TYPES,
+    derive_message_key,
+    is_payment_message,
+)
+from tallystick.services.iso.search_tokens import SearchTokens, compute_search_tokens
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 PURPOSE: Final = "iso message"
-ANSWER: Final = "iso answer"
+ANSWER_PURPOSE: Final = "iso answer"
 PERSON_BYTES: Final = 16
 
 
-class _Kept(msgspec.Struct, array_like=True, frozen=True):
+class _StoredMessage(msgspec.Struct, array_like=True, frozen=True):
     """The plaintext of a stored message. New fields must be added at the end."""
 
     name: str
@@ -37,7 +41,7 @@ class _Kept(msgspec.Struct, array_like=True, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class New:
+class NewMessage:
     """An encrypted message that is ready to be stored."""
 
     key: bytes
@@ -47,37 +51,49 @@ class New:
     tokens: SearchTokens
 
 
-def rows_for(vault: Vault, messages: Sequence[Message], originals: Originals) -> list[New]:
+def encrypt_messages(
+    vault: Vault, messages: Sequence[Message], originals: Originals
+) -> list[NewMessage]:
     """Encrypt messages for storage, registering any new data subjects."""
-    said = [(each.content, each.canonical) for each in messages if each.content is not None]
-    people = data_subjects_of(vault, said, originals)
-    sealed = vault.seal_many(
-        (some, _packed(each), PURPOSE) for some, each in zip(people, messages, strict=True)
+    contents = [(item.content, item.canonical) for item in messages if item.content is not None]
+    subjects = resolve_data_subjects(vault, contents, originals)
+    sealed = vault.encrypt_many(
+        (subject_ids, _pack_message(item), PURPOSE)
+        for subject_ids, item in zip(subjects, messages, strict=True)
     )
     return [
-        New(key_of(message), message.name, some, data, search_tokens(vault, message))
-        for message, some, data in zip(messages, people, sealed, strict=True)
+        NewMessage(
+            derive_message_key(message),
+            message.name,
+            subject_ids,
+            data,
+            compute_search_tokens(vault, message),
+        )
+        for message, subject_ids, data in zip(messages, subjects, sealed, strict=True)
     ]
 
 
-def unsealed(vault: Vault, rows: Iterable[tuple[bytes, bytes]]) -> list[Message | None]:
+def decrypt_messages(vault: Vault, rows: Iterable[tuple[bytes, bytes]]) -> list[Message | None]:
     """Decrypt (data subject ids, ciphertext) pairs into messages, giving None for erased ones."""
-    opened = vault.open_many((people_of(people), sealed, PURPOSE) for people, sealed in rows)
-    return [None if each is None else _unpacked(each) for each in opened]
+    decrypted = vault.decrypt_many(
+        (split_subject_ids(people), sealed, PURPOSE) for people, sealed in rows
+    )
+    return [None if plaintext is None else _unpack_message(plaintext) for plaintext in decrypted]
 
 
-def people_of(joined: bytes) -> tuple[PersonId, ...]:
+def split_subject_ids(joined: bytes) -> tuple[PersonId, ...]:
     """Split a row's `people` column into data subject ids."""
     return tuple(
-        PersonId(joined[at : at + PERSON_BYTES]) for at in range(0, len(joined), PERSON_BYTES)
+        PersonId(joined[start : start + PERSON_BYTES])
+        for start in range(0, len(joined), PERSON_BYTES)
     )
 
 
-def _packed(message: Message) -> bytes:
+def _pack_message(message: Message) -> bytes:
     """Serialize a message for encryption. For the summary of a whole pain.001 file, only its id and
     hash are included, and no names.
     """
-    kept = _Kept(
+    stored = _StoredMessage(
         message.name,
         message.order,
         message.header if message.canonical else None,
@@ -86,10 +102,10 @@ def _packed(message: Message) -> bytes:
         message.hash_of_parts,
         msgspec.msgpack.encode(message.content) if is_payment_message(message) else b"",
     )
-    return msgspec.msgpack.encode(kept)
+    return msgspec.msgpack.encode(stored)
 
 
-def content_from(name: str, packed: bytes, canonical: bytes) -> Content | None:
+def decode_content(name: str, packed: bytes, canonical: bytes) -> Content | None:
     """Decode a stored message's content, falling back to parsing its XML. Return None if neither
     form is available.
     """
@@ -101,15 +117,15 @@ def content_from(name: str, packed: bytes, canonical: bytes) -> Content | None:
     return read([canonical])[0].content if canonical else None
 
 
-def _unpacked(data: bytes) -> Message:
-    kept = msgspec.msgpack.decode(data, type=_Kept)
+def _unpack_message(data: bytes) -> Message:
+    stored = msgspec.msgpack.decode(data, type=_StoredMessage)
     return Message(
-        kept.name,
+        stored.name,
         0,
-        kept.header,
-        content_from(kept.name, kept.content, kept.canonical),
-        kept.canonical,
-        order=kept.order,
-        hash_of_parts=kept.hash,
-        reference=kept.reference,
+        stored.header,
+        decode_content(stored.name, stored.content, stored.canonical),
+        stored.canonical,
+        order=stored.order,
+        hash_of_parts=stored.hash,
+        reference=stored.reference,
     )

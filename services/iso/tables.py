@@ -42,7 +42,7 @@ MESSAGES: Final = Table(
 )
 """Received messages, in order of arrival.
 
-- `key`: see `message_ids.key_of`.
+- `key`: see `message_ids.derive_message_key`.
 - `people`: the ids of the data subjects, 16 bytes each.
 - `signed`: the signed transaction, exactly as first submitted.
 - `due_ms`: when to process the message next, or NULL if nothing is scheduled.

@@ -21,16 +21,16 @@ class TokenFile(AppToken):
         super().__init__(issuer=str(path), client="")
         self._path = path
         self._token = read_secret_text(path).strip()
-        self._read_s = time.monotonic()
+        self._last_read_s = time.monotonic()
 
     async def current(self) -> str:
         """Return the file's token, or the previous one while the file is missing or empty."""
-        if time.monotonic() - self._read_s >= REREAD_S:
-            self._read_s = time.monotonic()
+        if time.monotonic() - self._last_read_s >= REREAD_S:
+            self._last_read_s = time.monotonic()
             with suppress(BadFile):
                 self._token = read_secret_text(self._path).strip() or self._token
         return self._token
 
     def refused(self, token: str) -> None:
         """Handle a rejected token: make the next request read the token file again."""
-        self._read_s = float("-inf")
+        self._last_read_s = float("-inf")

@@ -15,14 +15,14 @@ from typing import Final
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.business_calendar import NO_CALENDAR
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.iso.amounts import currency_of
+from tallystick.services.iso.amounts import get_currency
 from tallystick.services.iso.duplicate_check import CONCURRENT_LOOKUPS_MAX, EarlierTransaction
 from tallystick.services.iso.execution_dates import till_time, value_date
 from tallystick.services.iso.network_rules import NetworkRules
 from tallystick.services.iso.payment_routes import Paid
 from tallystick.services.iso.payment_status import NOT_FUNDED, Verdict
 from tallystick.services.iso.queue_terms import is_date_withdrawn, till_time_ms
-from tallystick.services.iso.refusal_markers import Refusals
+from tallystick.services.iso.refusal_markers import RefusalRecorder
 
 WARNING_MS: Final = 15 * 60_000
 """How long before its `TillTm` the sender is warned that a payment is still pending."""
@@ -33,7 +33,7 @@ class ValueDates:
     """Watches the dates of one account's pending payments."""
 
     rules: NetworkRules
-    refusals: Refusals
+    refusals: RefusalRecorder
     zone: tzinfo
 
     async def revoke_withdrawn(
@@ -47,7 +47,7 @@ class ValueDates:
             for row, message in payments:
                 earliest_ms, verdict = used[row.key].earliest_ms, used[row.key].verdict
                 if earliest_ms and (verdict.is_waiting or verdict.reason == NOT_FUNDED):
-                    calendar = await self.rules.calendar(currency_of(message), since_ms=now_ms)
+                    calendar = await self.rules.calendar(get_currency(message), since_ms=now_ms)
                     if calendar and is_date_withdrawn(message, earliest_ms, calendar, now_ms):
                         dates[row.key] = value_date(message)
         ids = list(await self.refusals.record_missed_dates(dates))
@@ -62,7 +62,7 @@ class ValueDates:
         clock = till_time(message)
         if clock is None or not verdict.is_waiting:
             return verdict
-        calendar = await self.rules.calendar(currency_of(message)) or NO_CALENDAR
+        calendar = await self.rules.calendar(get_currency(message)) or NO_CALENDAR
         if now_ms < till_time_ms(message, clock, calendar, self.zone) - WARNING_MS:
             return verdict
         text = f"TillTm {clock} is near or has passed. {verdict.text}"

@@ -17,16 +17,16 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.inquiries import InquiryResults
-from tallystick.services.iso.message_ids import is_payment_message, keys_of
+from tallystick.services.iso.message_ids import is_payment_message, list_message_keys
 from tallystick.services.iso.payment_attempts import PaymentAttempts, needs_assignment
 from tallystick.services.iso.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment_routes import Paid, Verdicts
-from tallystick.services.iso.payment_status import OPEN, Verdict
+from tallystick.services.iso.payment_status import PENDING, Verdict
 from tallystick.services.iso.responses import GatewayResponses
-from tallystick.services.iso.stored_messages import unsealed
+from tallystick.services.iso.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
 
-BATCH: Final = 500
+BATCH_SIZE: Final = 500
 """Maximum number of messages per batch."""
 BATCHES_MAX: Final = 4
 """Maximum number of concurrent batches. While one waits for its block, the next is signed."""
@@ -34,11 +34,11 @@ RECHECK_MS: Final = 5_000
 """Delay before rechecking a message whose outcome is unknown."""
 RECALL_RECHECK_MS: Final = 30_000
 """Delay before rechecking an undecided recall."""
-HELD_MS_MAX: Final = 60_000
+HELD_RECHECK_MS_MAX: Final = 60_000
 """The longest interval between two lookups of a held or queued payment. It grows with the payment's
 age. `pending_watch` normally triggers the lookup as soon as the payment ends.
 """
-FAULT_MS: Final = 60_000
+ERROR_RETRY_MS: Final = 60_000
 """Delay before retrying a message that caused an internal error."""
 POLL_INTERVAL_S: Final = 1.0
 """Interval at which the store is polled for due messages if the worker is not woken."""
@@ -51,7 +51,7 @@ log = structlog.get_logger("iso")
 class InquiryResponder(Protocol):
     """Answers non-payment messages, such as status requests and recalls."""
 
-    async def answer(self, asked: Sequence[Paid]) -> InquiryResults:
+    async def answer(self, inquiries: Sequence[Paid]) -> InquiryResults:
         """Return the responses that are available now. Messages without a final one are retried."""
         ...
 
@@ -78,51 +78,51 @@ class GatewayWorker:
         """
         self._parts = parts
         self._open_after_ms = open_after_ms
-        self._busy: dict[int, None] = {}
-        self._called = asyncio.Event()
+        self._in_progress: dict[int, None] = {}
+        self._wakeup = asyncio.Event()
         self._error = ""
         self.credential_error = ""
         """Why the nodes refuse the gateway's token or key; empty if they do not."""
 
     @property
-    def trouble(self) -> str:
+    def blocking_error(self) -> str:
         """Why messages cannot be processed now; empty if they can."""
         return self.credential_error or self._error
 
     def call(self) -> None:
         """Wake the worker because new messages have been stored."""
-        self._called.set()
+        self._wakeup.set()
 
     async def run(self) -> None:
         """Process due messages until cancelled."""
         batch_slots = asyncio.Semaphore(BATCHES_MAX)
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._keep_informed())
+            group.create_task(self._report_overdue_periodically())
             while True:
                 await batch_slots.acquire()
-                rows = await self._due()
+                rows = await self._read_due_messages()
                 if rows:
-                    self._busy |= dict.fromkeys(row.number for row in rows)
-                    task = group.create_task(self._work(rows))
+                    self._in_progress |= dict.fromkeys(row.number for row in rows)
+                    task = group.create_task(self._process_batch(rows))
                     task.add_done_callback(lambda _: batch_slots.release())
                     continue
                 batch_slots.release()
-                self._called.clear()
+                self._wakeup.clear()
                 try:
                     async with asyncio.timeout(POLL_INTERVAL_S):
-                        await self._called.wait()
+                        await self._wakeup.wait()
                 except TimeoutError:
                     continue
 
-    async def _keep_informed(self) -> None:
+    async def _report_overdue_periodically(self) -> None:
         while True:
             await asyncio.sleep(RECHECK_MS / 1_000)
             try:
-                await self.inform()
+                await self.report_overdue()
             except (OperationalError, OSError) as error:
                 self._record_error(error)
 
-    async def inform(self) -> None:
+    async def report_overdue(self) -> None:
         """Publish responses that an error has delayed, and report PDNG for overdue payments.
 
         This runs separately from the batches, so senders get a status even if processing is stuck.
@@ -130,22 +130,24 @@ class GatewayWorker:
         parts, after = self._parts, 0
         await parts.answers.catch_up()
         before_ms = parts.now_ms() - self._open_after_ms - RECHECK_MS
-        while rows := await parts.database.read(store.unanswered, before_ms, after):
-            await self.say_open(rows)
+        while rows := await parts.database.read(store.read_unanswered_messages, before_ms, after):
+            await self.report_pending(rows)
             after = max(row.number for row in rows)
 
-    async def _due(self) -> list[store.Row]:
+    async def _read_due_messages(self) -> list[store.MessageRow]:
         parts = self._parts
         try:
-            return await parts.database.read(store.due, parts.now_ms(), BATCH, list(self._busy))
+            return await parts.database.read(
+                store.read_due_messages, parts.now_ms(), BATCH_SIZE, list(self._in_progress)
+            )
         except OperationalError as error:
             self._record_error(error)
             return []
 
-    async def _work(self, rows: Sequence[store.Row]) -> None:
+    async def _process_batch(self, rows: Sequence[store.MessageRow]) -> None:
         """Process one batch. Operational errors are logged, and the batch is retried later."""
         try:
-            await self._answer(rows)
+            await self._dispatch_messages(rows)
             self._error = ""
         except (OperationalError, Refused, OSError) as error:
             self._record_error(error)
@@ -153,48 +155,51 @@ class GatewayWorker:
         except Exception:  # one message must not keep the others from being answered
             if len(rows) > 1:
                 for row in rows:
-                    await self._work([row])
+                    await self._process_batch([row])
             else:
                 log.exception("failed to process a message", number=rows[0].number)
-                later_ms = self._parts.now_ms() + FAULT_MS
-                await self._parts.database.keep(store.postpone, [rows[0].number], later_ms)
+                retry_ms = self._parts.now_ms() + ERROR_RETRY_MS
+                await self._parts.database.write_durably(
+                    store.reschedule, [rows[0].number], retry_ms
+                )
         finally:
             for row in rows:
-                self._busy.pop(row.number, None)
+                self._in_progress.pop(row.number, None)
 
     def _record_error(self, error: Exception) -> None:
         if self._error != str(error):
             log.warning("message processing is blocked; will retry", why=str(error))
         self._error = str(error)
 
-    async def _answer(self, rows: Sequence[store.Row]) -> None:
+    async def _dispatch_messages(self, rows: Sequence[store.MessageRow]) -> None:
         parts = self._parts
         pairs = [(row.people, row.sealed) for row in rows]
-        messages = await asyncio.to_thread(unsealed, parts.vault, pairs)
-        gone: list[int] = []
-        paid: dict[int, Paid] = {}
-        asked: list[Paid] = []
+        messages = await asyncio.to_thread(decrypt_messages, parts.vault, pairs)
+        no_response: list[int] = []
+        payments: dict[int, Paid] = {}
+        inquiries: list[Paid] = []
         conflicting: list[Paid] = []
         for row, message in zip(rows, messages, strict=True):
             # A data subject was erased, or this is a whole pain.001, whose orders are answered.
             if message is None or message.content is None:
-                gone.append(row.number)
+                no_response.append(row.number)
             elif not is_payment_message(message):
-                asked.append((row, message))
-            elif row.key not in keys_of(message):
+                inquiries.append((row, message))
+            elif row.key not in list_message_keys(message):
                 conflicting.append((row, message))
             else:
-                paid[row.number] = row, message
-        if lost := messages.count(None):
+                payments[row.number] = row, message
+        if unreadable_count := messages.count(None):
             log.error(
-                "messages cannot be decrypted and will get no response; resend them", count=lost
+                "messages cannot be decrypted and will get no response; resend them",
+                count=unreadable_count,
             )
-        if gone:
-            await parts.database.keep(store.finish, gone)
-        if asked:  # first, so that a recall finds its payment unsigned
-            await self._ask(asked)
-        if paid:
-            await self._pay(paid)
+        if no_response:
+            await parts.database.write_durably(store.mark_complete, no_response)
+        if inquiries:  # first, so that a recall finds its payment unsigned
+            await self._answer_inquiries(inquiries)
+        if payments:
+            await self._process_payments(payments)
         if conflicting:
             await self._assign_attempts(conflicting, {})
 
@@ -203,67 +208,71 @@ class GatewayWorker:
         parts = self._parts
         result = await parts.attempts.assign(payments, rejections)
         rejected = [(row, message) for row, message in payments if row.number in result.rejections]
-        await parts.answers.say(
+        await parts.answers.send_final_statuses(
             [(row, message, result.rejections[row.number]) for row, message in rejected]
         )
         numbers = [row.number for row, _ in payments]
-        await parts.database.write(store.postpone, numbers, parts.now_ms() + RECHECK_MS)
+        await parts.database.write(store.reschedule, numbers, parts.now_ms() + RECHECK_MS)
         if result.moved:
-            await self._pay({row.number: (row, message) for row, message in result.moved})
+            await self._process_payments(
+                {row.number: (row, message) for row, message in result.moved}
+            )
 
-    async def _ask(self, asked: Sequence[Paid]) -> None:
+    async def _answer_inquiries(self, inquiries: Sequence[Paid]) -> None:
         """Answer non-payment messages, and reschedule those that have no final response yet."""
         parts = self._parts
-        answered = await parts.asked.answer(asked)
-        await parts.answers.end(answered.final)
-        await parts.answers.open(answered.interim)
-        await parts.database.keep(store.finish, answered.silent)
+        results = await parts.asked.answer(inquiries)
+        await parts.answers.end(results.final)
+        await parts.answers.open(results.interim)
+        await parts.database.write_durably(store.mark_complete, results.silent)
         now_ms = parts.now_ms()
-        await parts.database.write(store.postpone, answered.later, now_ms + RECHECK_MS)
-        open_ = {each.row.number for each in answered.interim}
-        await parts.database.write(store.postpone, list(open_), now_ms + RECALL_RECHECK_MS)
+        await parts.database.write(store.reschedule, results.later, now_ms + RECHECK_MS)
+        interim_numbers = {reply.row.number for reply in results.interim}
+        await parts.database.write(
+            store.reschedule, list(interim_numbers), now_ms + RECALL_RECHECK_MS
+        )
 
-    async def _pay(self, paid: Mapping[int, Paid]) -> None:
-        parts, left = self._parts, dict(paid)
+    async def _process_payments(self, payments: Mapping[int, Paid]) -> None:
+        parts, unfinished = self._parts, dict(payments)
         latest: Verdicts = {}
         unassigned: list[Paid] = []
-        async with aclosing(parts.paying.pay(list(paid.values()))) as reports:
+        async with aclosing(parts.paying.pay(list(payments.values()))) as reports:
             async for verdicts in reports:
                 latest |= verdicts
-                ends = []
+                final = []
                 for number, verdict in verdicts.items():
-                    if needs_assignment(paid[number][1], verdict):
-                        unassigned.append(left.pop(number))
+                    if needs_assignment(payments[number][1], verdict):
+                        unassigned.append(unfinished.pop(number))
                     elif verdict.is_final:
-                        ends.append((*left.pop(number), verdict))
-                await parts.answers.say(ends)
+                        final.append((*unfinished.pop(number), verdict))
+                await parts.answers.send_final_statuses(final)
         if unassigned:
             await self._assign_attempts(unassigned, latest)
         now_ms = parts.now_ms()
         pending, warnings, by_delay = [], [], defaultdict[int, list[int]](list)
-        for number, (row, message) in left.items():
-            verdict, age_ms = latest.get(number, Verdict(OPEN)), now_ms - row.came_ms
+        for number, (row, message) in unfinished.items():
+            verdict, age_ms = latest.get(number, Verdict(PENDING)), now_ms - row.came_ms
             if verdict.is_warning:
                 warnings.append((row, message, verdict))
             elif verdict.is_waiting or age_ms > self._open_after_ms:
                 pending.append((row, message, verdict.text or OUTCOME_UNKNOWN_TEXT))
             steps = max(1, age_ms // (10 * RECHECK_MS)) if verdict.is_waiting else 1
-            by_delay[min(HELD_MS_MAX, steps * RECHECK_MS)].append(number)
-        await parts.answers.say_open(pending)
+            by_delay[min(HELD_RECHECK_MS_MAX, steps * RECHECK_MS)].append(number)
+        await parts.answers.send_pending_statuses(pending)
         await parts.answers.send_warnings(warnings)
         for delay_ms, numbers in by_delay.items():
-            await parts.database.write(store.postpone, numbers, now_ms + delay_ms)
+            await parts.database.write(store.reschedule, numbers, now_ms + delay_ms)
 
-    async def say_open(self, rows: Sequence[store.Row]) -> None:
+    async def report_pending(self, rows: Sequence[store.MessageRow]) -> None:
         """Report PDNG for those of these payments that have no response yet."""
         pairs = [(row.people, row.sealed) for row in rows]
-        messages = await asyncio.to_thread(unsealed, self._parts.vault, pairs)
-        said = zip(rows, messages, strict=True)
-        await self._parts.answers.say_open(
+        messages = await asyncio.to_thread(decrypt_messages, self._parts.vault, pairs)
+        decrypted = zip(rows, messages, strict=True)
+        await self._parts.answers.send_pending_statuses(
             [
-                (row, each, OUTCOME_UNKNOWN_TEXT)
-                for row, each in said
-                if each is not None and is_payment_message(each)
+                (row, message, OUTCOME_UNKNOWN_TEXT)
+                for row, message in decrypted
+                if message is not None and is_payment_message(message)
             ]
         )
 

@@ -19,14 +19,14 @@ _PSEUDONYM: Final = re.compile(rf"([a-z]+:)?{PREFIX}([0-9a-f]{{32}})")
 _PRINCIPAL: Final = re.compile(r"([a-z]{1,16}:)?(.*)", re.DOTALL)
 
 
-def pseudonym(person: PersonId) -> str:
+def format_pseudonym(person: PersonId) -> str:
     """Return the text that represents a user in the store."""
     return PREFIX + person.hex()
 
 
-def conceal(vault: Vault, subject: str) -> str:
+def pseudonymize_subject(vault: Vault, subject: str) -> str:
     """Return the pseudonym of a token's subject."""
-    return pseudonym(vault.person(USER + subject.replace("\0", "")[:SUBJECT_MAX]))
+    return format_pseudonym(vault.person(USER + subject.replace("\0", "")[:SUBJECT_MAX]))
 
 
 def conceal_principal(vault: Vault, name: str) -> str:
@@ -34,22 +34,22 @@ def conceal_principal(vault: Vault, name: str) -> str:
     a pseudonym.
     """
     kind, subject = _PRINCIPAL.findall(name)[0]
-    return str(kind) + conceal(vault, subject)
+    return str(kind) + pseudonymize_subject(vault, subject)
 
 
-def is_concealed(author: str) -> bool:
+def is_pseudonym(author: str) -> bool:
     """Return whether a stored author is a pseudonym. Earlier releases stored plain names."""
     return _PSEUDONYM.fullmatch(author) is not None
 
 
-def reveal(vault: Vault | None, stored: Iterable[str]) -> dict[str, str]:
+def resolve_pseudonyms(vault: Vault | None, stored: Iterable[str]) -> dict[str, str]:
     """Map each stored author pseudonym to the user name to display. If no vault of encryption keys
     is given, the pseudonyms are returned unchanged.
     """
     names = {author: author for author in stored}
     matches = [match for author in names if (match := _PSEUDONYM.fullmatch(author))]
     if vault is not None and matches:
-        users = vault.users({PersonId(bytes.fromhex(match[2])) for match in matches})
+        users = vault.get_user_names({PersonId(bytes.fromhex(match[2])) for match in matches})
         for match in matches:
             subject = users.get(bytes.fromhex(match[2]))
             names[match[0]] = ERASED_AUTHOR if subject is None else (match[1] or "") + subject

@@ -11,73 +11,82 @@ from dataclasses import dataclass, field
 
 from tallystick.services.personal_data.identifiers import NAME, name_mark
 from tallystick.services.personal_data.payee_directory import Entry
-from tallystick.services.personal_data.person_keys import unique_marks
+from tallystick.services.personal_data.person_keys import select_unique_marks
 
 
 @dataclass(eq=False, slots=True)
-class Part:
+class PersonIdentity:
     """The unique identifiers and the names that the directory attributes to one person."""
 
     marks: set[str]
     names: set[str] = field(default_factory=set)
 
 
-def partition(marks: Collection[str], entries: Sequence[Entry]) -> list[Part]:
+def partition_identifiers(marks: Collection[str], entries: Sequence[Entry]) -> list[PersonIdentity]:
     """Split the identifiers (such as IBANs and accounts) that were attributed to one person into
     one set per actual person, according to the payee directory.
 
     The first part is that of the oldest entry. It also gets the identifiers that no entry names.
     """
-    entries = sorted((each for each in entries if marks_in(each, marks)), key=lambda each: each.id)
-    part_of = {mark: Part({mark}) for entry in entries for mark in marks_in(entry, marks)}
-    aliases = _aliases(marks, entries)
-    for entry in sorted(entries, key=_precedence):
+    entries = sorted(
+        (payee_entry for payee_entry in entries if find_entry_marks(payee_entry, marks)),
+        key=lambda payee_entry: payee_entry.id,
+    )
+    part_by_mark = {
+        mark: PersonIdentity({mark}) for entry in entries for mark in find_entry_marks(entry, marks)
+    }
+    aliases = _group_name_aliases(marks, entries)
+    for entry in sorted(entries, key=_entry_sort_key):
         name = name_mark(entry.payee.name)
-        parts = [part_of[mark] for mark in marks_in(entry, marks)]
+        parts = [part_by_mark[mark] for mark in find_entry_marks(entry, marks)]
         if entry.ended_ms is not None:
             parts = [part for part in parts if not part.names or part.names & aliases[name]]
-        joined = Part({mark for part in parts for mark in part.marks})
+        joined = PersonIdentity({mark for part in parts for mark in part.marks})
         joined.names.update(*(part.names for part in parts))
         if entry.ended_ms is None or not joined.names:
             joined.names.add(name)
-        part_of |= dict.fromkeys(joined.marks, joined)
-    found = list(dict.fromkeys(part_of.values())) or [Part(set())]
-    found[0].marks |= {mark for mark in marks if mark not in part_of and not mark.startswith(NAME)}
-    return found
+        part_by_mark |= dict.fromkeys(joined.marks, joined)
+    identities = list(dict.fromkeys(part_by_mark.values())) or [PersonIdentity(set())]
+    identities[0].marks |= {
+        mark for mark in marks if mark not in part_by_mark and not mark.startswith(NAME)
+    }
+    return identities
 
 
-def marks_in(entry: Entry, marks: Collection[str]) -> list[str]:
+def find_entry_marks(entry: Entry, marks: Collection[str]) -> list[str]:
     """Return a payee entry's unique identifiers, such as its IBAN, that are also in the given set.
     The primary identifier comes first.
     """
-    own = unique_marks(entry.payee.marks)
-    return [mark for mark in own if mark in marks]
+    entry_marks = select_unique_marks(entry.payee.marks)
+    return [mark for mark in entry_marks if mark in marks]
 
 
-def home_of(entry: Entry, parts: Sequence[Part]) -> str | None:
+def find_owning_mark(entry: Entry, parts: Sequence[PersonIdentity]) -> str | None:
     """Find which person a payee entry belongs to. Return the entry's first identifier that is owned
     by a person with the same name, or None.
     """
     name = name_mark(entry.payee.name)
-    own = {mark for part in parts if name in part.names for mark in part.marks}
-    return next(iter(marks_in(entry, own)), None)
+    owned_marks = {mark for part in parts if name in part.names for mark in part.marks}
+    return next(iter(find_entry_marks(entry, owned_marks)), None)
 
 
-def _aliases(marks: Collection[str], entries: Sequence[Entry]) -> dict[str, set[str]]:
+def _group_name_aliases(marks: Collection[str], entries: Sequence[Entry]) -> dict[str, set[str]]:
     """Map each payee name to all names of the same person. Entries with the same IBAN and account
     but different names are treated as one person who was renamed.
     """
-    aliases = {name: {name} for name in (name_mark(each.payee.name) for each in entries)}
+    aliases = {
+        name: {name} for name in (name_mark(payee_entry.payee.name) for payee_entry in entries)
+    }
     first_name: dict[tuple[str, ...], str] = {}
     for entry in entries:
-        own, name = tuple(marks_in(entry, marks)), name_mark(entry.payee.name)
-        if len(own) > 1:
-            same = aliases[name] | aliases[first_name.setdefault(own, name)]
-            aliases |= dict.fromkeys(same, same)
+        entry_marks, name = tuple(find_entry_marks(entry, marks)), name_mark(entry.payee.name)
+        if len(entry_marks) > 1:
+            merged = aliases[name] | aliases[first_name.setdefault(entry_marks, name)]
+            aliases |= dict.fromkeys(merged, merged)
     return aliases
 
 
-def _precedence(entry: Entry) -> tuple[bool, int]:
+def _entry_sort_key(entry: Entry) -> tuple[bool, int]:
     """Return the sort key of a payee entry: current entries first, then removed or replaced ones,
     longest-lived first.
     """

@@ -23,7 +23,7 @@ FORMAT: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
-class Erased:
+class ErasureStatement:
     """The signed statement in an erasure certificate."""
 
     books: str
@@ -47,30 +47,32 @@ class Erased:
     """
 
 
-def signed(erased: Erased, key_pem: bytes, certificate_pem: bytes) -> bytes:
+def sign_erasure_certificate(
+    erased: ErasureStatement, key_pem: bytes, certificate_pem: bytes
+) -> bytes:
     """Sign an erasure statement and return the content of the certificate file."""
-    said = asdict(erased)
+    statement = asdict(erased)
     key: Any = load_pem_private_key(key_pem, None)
     match key:
         case ed25519.Ed25519PrivateKey():
-            signature = key.sign(_canonical(said))
+            signature = key.sign(_canonical_json(statement))
         case ec.EllipticCurvePrivateKey():
-            signature = key.sign(_canonical(said), ec.ECDSA(SHA256()))
+            signature = key.sign(_canonical_json(statement), ec.ECDSA(SHA256()))
         case rsa.RSAPrivateKey():
-            signature = key.sign(_canonical(said), padding.PKCS1v15(), SHA256())
+            signature = key.sign(_canonical_json(statement), padding.PKCS1v15(), SHA256())
         case _:
             raise OperationalError(
                 "cannot sign with the books service's TLS key: it must be an EC, Ed25519 or RSA key"
             )
     document = {
-        "erased": said,
+        "erased": statement,
         "certificate": certificate_pem.decode("ascii"),
         "signature": b64encode(signature).decode("ascii"),
     }
     return json.dumps(document, indent=2).encode() + b"\n"
 
 
-def read(file: bytes) -> Erased:
+def read(file: bytes) -> ErasureStatement:
     """Verify an erasure certificate and return its statement.
 
     Raises:
@@ -79,23 +81,23 @@ def read(file: bytes) -> Erased:
     """
     try:
         document = json.loads(file)
-        said, signature = document["erased"], b64decode(document["signature"])
+        statement, signature = document["erased"], b64decode(document["signature"])
         key: Any = load_pem_x509_certificate(document["certificate"].encode()).public_key()
         match key:
             case ed25519.Ed25519PublicKey():
-                key.verify(signature, _canonical(said))
+                key.verify(signature, _canonical_json(statement))
             case ec.EllipticCurvePublicKey():
-                key.verify(signature, _canonical(said), ec.ECDSA(SHA256()))
+                key.verify(signature, _canonical_json(statement), ec.ECDSA(SHA256()))
             case rsa.RSAPublicKey():
-                key.verify(signature, _canonical(said), padding.PKCS1v15(), SHA256())
+                key.verify(signature, _canonical_json(statement), padding.PKCS1v15(), SHA256())
             case _:
                 raise InvalidSignature
-        return Erased(**said)
+        return ErasureStatement(**statement)
     except (InvalidSignature, ValueError, KeyError, TypeError, AttributeError):
         raise OperationalError(
             "the file is not a valid erasure certificate, or it has been modified"
         ) from None
 
 
-def _canonical(said: dict[str, Any]) -> bytes:
-    return json.dumps(said, sort_keys=True, separators=(",", ":")).encode()
+def _canonical_json(statement: dict[str, Any]) -> bytes:
+    return json.dumps(statement, sort_keys=True, separators=(",", ":")).encode()

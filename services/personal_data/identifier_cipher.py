@@ -23,13 +23,13 @@ class MarkCipher:
     """
 
     def __init__(self, secret: bytes) -> None:
-        def derive(label: bytes) -> bytes:
+        def derive_key(label: bytes) -> bytes:
             return blake2b(b"tallystick/marks/" + label, digest_size=32, key=secret).digest()
 
-        self.fingerprint = derive(b"fingerprint")
+        self.fingerprint = derive_key(b"fingerprint")
         """Identifies the store in the key database without revealing its secret."""
-        self._token_key = derive(b"token")
-        self._cipher = AESGCMSIV(derive(b"encryption"))
+        self._token_key = derive_key(b"token")
+        self._cipher = AESGCMSIV(derive_key(b"encryption"))
 
     def token(self, text: str) -> bytes:
         """Return the keyed hash under which `text` is indexed."""

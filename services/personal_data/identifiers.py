@@ -48,10 +48,10 @@ def number_mark(bic: str, number: str) -> str:
 
 def name_mark(name: str) -> str:
     """Return the identifier for a name, ignoring case, character width and extra spaces."""
-    return NAME + folded(name)
+    return NAME + fold_text(name)
 
 
-def folded(text: str) -> str:
+def fold_text(text: str) -> str:
     """Normalize text for comparison, ignoring case, width, extra spaces and invisible
     characters.
     """
@@ -64,22 +64,22 @@ def marks_for_query(text: str) -> list[str]:
     It is always treated as a name and a user, and may also be a ledger account, an IBAN or
     `BIC/number`.
     """
-    found = [name_mark(text), USER + text.strip().removeprefix("token:")]
-    pressed = _alphanumeric_upper(text)
+    marks = [name_mark(text), USER + text.strip().removeprefix("token:")]
+    compacted = _alphanumeric_upper(text)
     bank, slash, number = text.partition("/")
-    if re.fullmatch(r"(0X)?[0-9A-F]{40}", pressed):
-        found.insert(0, account_mark(bytes.fromhex(pressed[-40:])))
-    elif re.fullmatch(r"[A-Z]{2}[0-9]{2}[A-Z0-9]{8,30}", pressed):
-        found.insert(0, iban_mark(text))
+    if re.fullmatch(r"(0X)?[0-9A-F]{40}", compacted):
+        marks.insert(0, account_mark(bytes.fromhex(compacted[-40:])))
+    elif re.fullmatch(r"[A-Z]{2}[0-9]{2}[A-Z0-9]{8,30}", compacted):
+        marks.insert(0, iban_mark(text))
     if slash and _alphanumeric_upper(bank) and _alphanumeric_upper(number):
-        found.insert(0, number_mark(bank, number))
-    return found
+        marks.insert(0, number_mark(bank, number))
+    return marks
 
 
-def normalized_account_number(text: str) -> str:
+def normalize_account_number(text: str) -> str:
     """Return the text as a normalized account number, or "" if it contains no digit."""
-    pressed = _alphanumeric_upper(text)
-    return pressed if any(each.isdecimal() for each in pressed) else ""
+    compacted = _alphanumeric_upper(text)
+    return compacted if any(char.isdecimal() for char in compacted) else ""
 
 
 def _alphanumeric_upper(text: str) -> str:

@@ -21,16 +21,21 @@ from sqlalchemy.engine import URL
 from sqlalchemy.util.concurrency import await_only, in_greenlet
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.db.engines import postgres_engine, sqlite_engine
-from tallystick.services.db.errors import postgres_error_message, sqlite_error_message, state_of
-from tallystick.services.db.network_filesystems import network_file_system
+from tallystick.services.db.engines import create_postgres_engine, create_sqlite_engine
+from tallystick.services.db.errors import get_sqlstate, postgres_error_message, sqlite_error_message
+from tallystick.services.db.network_filesystems import detect_network_file_system
 from tallystick.services.personal_data import postgres_scrub
-from tallystick.services.personal_data.key_upgrade import ALL_TABLES, missing
-from tallystick.services.personal_data.person_keys import BOOK, KEYS, PEOPLE, TOGETHER_MAX
+from tallystick.services.personal_data.key_upgrade import ALL_TABLES, missing_database_message
+from tallystick.services.personal_data.person_keys import (
+    KEY_DATABASE_INFO,
+    KEYS,
+    PEOPLE,
+    VALUES_PER_QUERY_MAX,
+)
 
 T = TypeVar("T")
 
-BUSY_S: Final = 10.0
+BUSY_TIMEOUT_S: Final = 10.0
 """How long to wait for another writer."""
 CONNECTIONS: Final = 4
 NO_TABLE: Final = "42P01"
@@ -41,7 +46,7 @@ SNAPSHOT_WAIT_S: Final = 10.0
 _POLL_S: Final = 0.05
 
 
-class Keys(Protocol):
+class KeyDatabase(Protocol):
     """The interface of a key database. Failures raise `OperationalError` with a readable
     message.
     """
@@ -53,7 +58,7 @@ class Keys(Protocol):
         """Return whether the key database has been created."""
         ...
 
-    def make(self) -> None:
+    def create_tables(self) -> None:
         """Create the tables."""
         ...
 
@@ -71,7 +76,7 @@ class Keys(Protocol):
         """
         ...
 
-    def check_scrub(self) -> None:
+    def check_can_scrub(self) -> None:
         """Raise `OperationalError` if it is already clear that deleted keys cannot be purged from
         the database's files.
         """
@@ -84,40 +89,40 @@ class Keys(Protocol):
     def close(self) -> None: ...
 
 
-def open_keys(url: str, folder: Path) -> Keys:
+def open_key_database(url: str, folder: Path) -> KeyDatabase:
     """Return the key database for a URL, without creating it. SQLite paths are relative to
     `folder`.
     """
     if url.startswith("sqlite:///"):
-        return SqliteKeys(folder / url.removeprefix("sqlite:///"))
+        return SqliteKeyDatabase(folder / url.removeprefix("sqlite:///"))
     if url.startswith(("postgresql://", "postgres://")):
-        return PostgresKeys(url)
+        return PostgresKeyDatabase(url)
     raise OperationalError("people_keys must be sqlite:///FILE or postgresql://USER@HOST/NAME")
 
 
 @contextmanager
-def _translated_errors(
-    sentence_of: Callable[[BaseException], str | None],
-    where: str,
+def _translate_errors(
+    describe_error: Callable[[BaseException], str | None],
+    location: str,
     label: str = "the key database",
 ) -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        if state_of(error) == NO_TABLE:
-            raise OperationalError(missing(where)) from None
-        if state_of(error) == LOCK_TIMEOUT:
+        if get_sqlstate(error) == NO_TABLE:
+            raise OperationalError(missing_database_message(location)) from None
+        if get_sqlstate(error) == LOCK_TIMEOUT:
             raise OperationalError(
-                f"another session, such as pg_dump, holds a lock on the key database ({where});"
+                f"another session, such as pg_dump, holds a lock on the key database ({location});"
                 " try again when it has ended"
             ) from None
-        sentence = sentence_of(error)
-        if sentence is None:
+        message = describe_error(error)
+        if message is None:
             raise
-        raise OperationalError(f"{label} ({where}): {sentence}") from None
+        raise OperationalError(f"{label} ({location}): {message}") from None
 
 
-class SqliteKeys:
+class SqliteKeyDatabase:
     """A key database in a SQLite file that only its owner can read.
 
     It uses a persistent rollback journal instead of a write-ahead log, so that the journal can be
@@ -125,52 +130,57 @@ class SqliteKeys:
     """
 
     def __init__(self, path: Path) -> None:
-        kind = network_file_system(path)
-        if kind is not None:
+        file_system = detect_network_file_system(path)
+        if file_system is not None:
             raise OperationalError(
-                f"{path} is on a network file system ({kind}), which can corrupt SQLite files. "
+                f"{path} is on a network file system ({file_system}), which can corrupt SQLite files. "
                 "Use a folder on a local disk, or use PostgreSQL: people_keys = "
                 '"postgresql://USER@HOST/NAME"'
             )
         self.path, self.where = path, str(path)
-        self._reading = self._engine("BEGIN")
-        self._writing = self._engine("BEGIN IMMEDIATE")
+        self._read_engine = self._create_engine("BEGIN")
+        self._write_engine = self._create_engine("BEGIN IMMEDIATE")
 
-    def _engine(self, begin: str) -> Engine:
+    def _create_engine(self, begin_statement: str) -> Engine:
         pragmas = (
             "journal_mode=PERSIST",
             "secure_delete=ON",
             "synchronous=EXTRA",
             "temp_store=MEMORY",
         )
-        return sqlite_engine(
-            self.path, begin, pragmas, BUSY_S, pool_size=CONNECTIONS, max_overflow=-1
+        return create_sqlite_engine(
+            self.path,
+            begin_statement,
+            pragmas,
+            BUSY_TIMEOUT_S,
+            pool_size=CONNECTIONS,
+            max_overflow=-1,
         )
 
     def exists(self) -> bool:
         return self.path.exists() and self.path.stat().st_size > 0
 
-    def make(self) -> None:
-        with _translated_errors(sqlite_error_message, self.where):
+    def create_tables(self) -> None:
+        with _translate_errors(sqlite_error_message, self.where):
             try:
                 os.close(os.open(self.path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600))
             except FileExistsError:
                 pass  # opening and closing it here would drop this process's locks on it
             except OSError as error:
                 raise OperationalError(f"{self.path}: {error.strerror}") from None
-            with self._writing.begin() as connection:
+            with self._write_engine.begin() as connection:
                 KEYS.create_all(connection)
 
     def read(self, work: Callable[[Connection], T]) -> T:
-        return self._run(self._reading, work)
+        return self._run_transaction(self._read_engine, work)
 
     def write(self, work: Callable[[Connection], T]) -> T:
-        return self._run(self._writing, work)
+        return self._run_transaction(self._write_engine, work)
 
-    def _run(self, engine: Engine, work: Callable[[Connection], T]) -> T:
+    def _run_transaction(self, engine: Engine, work: Callable[[Connection], T]) -> T:
         if not self.exists():  # SQLite would create the file
-            raise OperationalError(missing(self.where))
-        with _translated_errors(sqlite_error_message, self.where), engine.begin() as connection:
+            raise OperationalError(missing_database_message(self.where))
+        with _translate_errors(sqlite_error_message, self.where), engine.begin() as connection:
             return work(connection)
 
     def scrub(self) -> None:
@@ -180,8 +190,8 @@ class SqliteKeys:
         """
         journal = self.path.with_name(self.path.name + "-journal")
         with (
-            _translated_errors(sqlite_error_message, self.where),
-            self._reading.connect() as connection,
+            _translate_errors(sqlite_error_message, self.where),
+            self._read_engine.connect() as connection,
         ):
             driver: Any = connection.connection.driver_connection
             driver.execute("VACUUM")
@@ -198,30 +208,30 @@ class SqliteKeys:
     def is_intact(self) -> bool:
         """Return whether the file passes SQLite's integrity check."""
         try:
-            with closing(sqlite3.connect(self.path, BUSY_S)) as file:
-                return bool(file.execute("PRAGMA integrity_check(1)").fetchone() == ("ok",))
+            with closing(sqlite3.connect(self.path, BUSY_TIMEOUT_S)) as connection:
+                return bool(connection.execute("PRAGMA integrity_check(1)").fetchone() == ("ok",))
         except sqlite3.OperationalError as error:
             raise OperationalError(f"{self.where}: {error}") from None
         except sqlite3.DatabaseError:
             return False
 
-    def check_scrub(self) -> None:
+    def check_can_scrub(self) -> None:
         """Do nothing: a process that can write the file can also scrub it."""
 
     def copy_to(self, path: Path) -> None:
         with (
-            _translated_errors(sqlite_error_message, self.where),
-            self._reading.connect() as connection,
+            _translate_errors(sqlite_error_message, self.where),
+            self._read_engine.connect() as connection,
         ):
             driver: Any = connection.connection.driver_connection
             driver.execute("VACUUM INTO ?", [os.fspath(path)])
 
     def close(self) -> None:
-        self._reading.dispose()
-        self._writing.dispose()
+        self._read_engine.dispose()
+        self._write_engine.dispose()
 
 
-class PostgresKeys:
+class PostgresKeyDatabase:
     """A key database on a PostgreSQL server.
 
     Its connections run in a dedicated thread. A `Vault` can therefore be used from any thread, and
@@ -232,8 +242,10 @@ class PostgresKeys:
         """Start the connection thread. `label` names the database in error messages."""
         self._label = label
         self.where = url.partition("?")[0].rpartition("@")[2]
-        own = {"application_name": "tallystick people"}
-        self._engine = postgres_engine(url, "read-write", own, CONNECTIONS, BUSY_S)
+        server_settings = {"application_name": "tallystick people"}
+        self._engine = create_postgres_engine(
+            url, "read-write", server_settings, CONNECTIONS, BUSY_TIMEOUT_S
+        )
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(
             target=self._loop.run_forever, name="people-keys", daemon=True
@@ -241,49 +253,54 @@ class PostgresKeys:
         self._thread.start()
 
     def exists(self) -> bool:
-        return self._run(lambda connection: inspect(connection).has_table(BOOK.name))
+        return self._run_transaction(
+            lambda connection: inspect(connection).has_table(KEY_DATABASE_INFO.name)
+        )
 
-    def make(self) -> None:
-        self._run(KEYS.create_all)
+    def create_tables(self) -> None:
+        self._run_transaction(KEYS.create_all)
 
     def read(self, work: Callable[[Connection], T]) -> T:
-        return self._run(work)
+        return self._run_transaction(work)
 
     def write(self, work: Callable[[Connection], T]) -> T:
-        def alone(connection: Connection) -> T:
+        def run_exclusively(connection: Connection) -> T:
             connection.execute(text(f"LOCK TABLE {PEOPLE.name} IN SHARE ROW EXCLUSIVE MODE"))
             return work(connection)
 
-        return self._run(alone)
+        return self._run_transaction(run_exclusively)
 
     def scrub(self) -> None:
         """Purge deleted keys from disk by rewriting the tables, once no open transaction can still
         see the deleted rows.
         """
-        self.check_scrub()
-        tables, timeout_ms = KEYS.sorted_tables, int(BUSY_S * 1000)
-        self._run(
-            lambda connection: postgres_scrub.rewrite(connection, tables, timeout_ms), "AUTOCOMMIT"
+        self.check_can_scrub()
+        tables, timeout_ms = KEYS.sorted_tables, int(BUSY_TIMEOUT_S * 1000)
+        self._run_transaction(
+            lambda connection: postgres_scrub.rewrite_tables(connection, tables, timeout_ms),
+            "AUTOCOMMIT",
         )
 
-    def check_scrub(self) -> None:
-        self._run(
+    def check_can_scrub(self) -> None:
+        self._run_transaction(
             lambda connection: postgres_scrub.require_ownership(connection, KEYS.sorted_tables)
         )
-        horizon = self._run(postgres_scrub.horizon)
+        horizon = self._run_transaction(postgres_scrub.read_next_transaction_id)
         deadline_s = time.monotonic() + SNAPSHOT_WAIT_S
-        while found := self._run(lambda connection: postgres_scrub.blockers(connection, horizon)):
+        while blockers := self._run_transaction(
+            lambda connection: postgres_scrub.list_blockers(connection, horizon)
+        ):
             if time.monotonic() >= deadline_s:
                 raise OperationalError(
                     "PostgreSQL cannot purge the erased encryption keys from the files of the "
                     f"key database ({self.where}), because they are still needed by "
-                    f"{found[0]}; end that session or prepared transaction, or drop that "
+                    f"{blockers[0]}; end that session or prepared transaction, or drop that "
                     "replication slot, and try again"
                 )
             time.sleep(_POLL_S)
 
     def copy_to(self, path: Path) -> None:
-        def copy(source: Connection) -> None:
+        def copy_tables(source: Connection) -> None:
             engine = create_engine(URL.create("sqlite", database=os.fspath(path)))
             try:
                 with engine.begin() as target:
@@ -291,22 +308,24 @@ class PostgresKeys:
                         if inspect(source).has_table(table.name):
                             table.create(target)
                             rows = source.execute(select(table)).mappings()
-                            for some in rows.partitions(TOGETHER_MAX):
-                                target.execute(insert(table), [dict(row) for row in some])
+                            for batch in rows.partitions(VALUES_PER_QUERY_MAX):
+                                target.execute(insert(table), [dict(row) for row in batch])
             finally:
                 engine.dispose()
 
-        with _translated_errors(sqlite_error_message, str(path)):
-            self._run(copy, "REPEATABLE READ")
+        with _translate_errors(sqlite_error_message, str(path)):
+            self._run_transaction(copy_tables, "REPEATABLE READ")
 
-    def _run(self, work: Callable[[Connection], T], isolation: str = "READ COMMITTED") -> T:
+    def _run_transaction(
+        self, work: Callable[[Connection], T], isolation: str = "READ COMMITTED"
+    ) -> T:
         async def run() -> T:
             async with self._engine.connect() as connection:
                 await connection.execution_options(isolation_level=isolation)
                 async with connection.begin():
                     return await connection.run_sync(work)
 
-        with _translated_errors(postgres_error_message, self.where, self._label):
+        with _translate_errors(postgres_error_message, self.where, self._label):
             future = asyncio.run_coroutine_threadsafe(run(), self._loop)
             if in_greenlet():  # called in another database's transaction; do not block its loop
                 return await_only(asyncio.wrap_future(future))
@@ -319,26 +338,26 @@ class PostgresKeys:
         self._loop.close()
 
 
-def store_secret(url: str, folder: Path) -> bytes | None:
+def read_store_secret(url: str, folder: Path) -> bytes | None:
     """Read from the main database the secret that protects the identifiers in the key database.
     Return None if no secret has been created yet.
     """
     query = "SELECT name FROM people_keys_of"
     if not url.startswith("sqlite:///"):
 
-        def read(connection: Connection) -> bytes | None:
-            exists = inspect(connection).has_table("people_keys_of")
-            return connection.scalar(text(query)) if exists else None
+        def read_secret(connection: Connection) -> bytes | None:
+            has_table = inspect(connection).has_table("people_keys_of")
+            return connection.scalar(text(query)) if has_table else None
 
-        with closing(PostgresKeys(url, "the books database")) as server:
-            return server.read(read)
+        with closing(PostgresKeyDatabase(url, "the books database")) as server:
+            return server.read(read_secret)
     path = folder / url.removeprefix("sqlite:///")
     if not path.exists():
         return None
     with (
-        _translated_errors(sqlite_error_message, str(path)),
-        closing(sqlite3.connect(path, BUSY_S)) as store,
+        _translate_errors(sqlite_error_message, str(path)),
+        closing(sqlite3.connect(path, BUSY_TIMEOUT_S)) as store,
     ):
-        exists = store.execute("SELECT 1 FROM sqlite_master WHERE name = 'people_keys_of'")
-        row = store.execute(query).fetchone() if exists.fetchone() else None
+        table_query = store.execute("SELECT 1 FROM sqlite_master WHERE name = 'people_keys_of'")
+        row = store.execute(query).fetchone() if table_query.fetchone() else None
         return None if row is None else bytes(row[0])

@@ -19,7 +19,7 @@ class Settings(Protocol):
     def database(self) -> str: ...
 
 
-def keys_url(config: Settings) -> str:
+def key_database_url(config: Settings) -> str:
     """Return the URL of the key database.
 
     By default it is stored alongside the store, where the books service has write access and all of

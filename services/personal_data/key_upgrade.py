@@ -27,8 +27,8 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.personal_data import person_keys
 from tallystick.services.personal_data.identifier_cipher import MarkCipher
 from tallystick.services.personal_data.person_keys import (
-    BOOK,
     HOLDS,
+    KEY_DATABASE_INFO,
     KEYS,
     MARKS,
     NAMES,
@@ -62,47 +62,51 @@ ALL_TABLES: Final = (*KEYS.sorted_tables, *_FORMAT_1.sorted_tables)
 """The tables that a key database of any format may have."""
 
 
-def pair(connection: Connection, secret: bytes | None, where: str) -> bytes:
+def pair_with_store(connection: Connection, secret: bytes | None, location: str) -> bytes:
     """Migrate the key database to the current format, and return the secret that pairs it with the
     main database (the store).
 
     Args:
         connection: A write transaction on a key database whose tables exist.
         secret: The secret that the store holds, or None for a new store.
-        where: The location of the key database, for error messages.
+        location: The location of the key database, for error messages.
 
     Raises:
         OperationalError: The keys are missing, belong to another store, or are too new.
     """
-    row = connection.execute(select(BOOK)).one_or_none()
+    row = connection.execute(select(KEY_DATABASE_INFO)).one_or_none()
     if row is None and secret is not None:
-        raise OperationalError(missing(where))
+        raise OperationalError(missing_database_message(location))
     if row is None:
         initialize(connection)
     elif row.format > FORMAT:
         raise OperationalError(
-            f"the key database ({where}) was written by a newer release; run that release"
+            f"the key database ({location}) was written by a newer release; run that release"
         )
     elif row.format == 1 and secret in (None, row.name):
-        _upgrade(connection, bytes(row.name))
+        _upgrade_from_format_1(connection, bytes(row.name))
     stores = connection.execute(select(STORES)).all()
     if secret is None:
-        unsaved = [bytes(each.secret) for each in stores if each.secret is not None]
-        return unsaved[0] if unsaved else _add_store(connection, urandom(person_keys.ID_BYTES))
-    if MarkCipher(secret).fingerprint not in {each.fingerprint for each in stores}:
+        unsaved_secrets = [bytes(store.secret) for store in stores if store.secret is not None]
+        return (
+            unsaved_secrets[0]
+            if unsaved_secrets
+            else _add_store(connection, urandom(person_keys.ID_BYTES))
+        )
+    if MarkCipher(secret).fingerprint not in {store.fingerprint for store in stores}:
         raise OperationalError(
-            f"the key database at {where} belongs to another store (books database); restore "
+            f"the key database at {location} belongs to another store (books database); restore "
             "the key database that was created with this one, because only those keys can "
             "decrypt its records"
         )
     return secret
 
 
-def belongs_to(connection: Connection, secret: bytes | None) -> bool:
+def is_paired_with(connection: Connection, secret: bytes | None) -> bool:
     """Return whether a key database, in any format, is paired with the main database that holds the
     given secret.
     """
-    row = connection.execute(select(BOOK)).one_or_none()
+    row = connection.execute(select(KEY_DATABASE_INFO)).one_or_none()
     if row is None or secret is None:
         return False
     if row.format == 1:
@@ -112,15 +116,15 @@ def belongs_to(connection: Connection, secret: bytes | None) -> bool:
 
 def initialize(connection: Connection) -> None:
     """Write the first rows of an empty key database."""
-    connection.execute(insert(BOOK), {"name": b"", "format": FORMAT})
+    connection.execute(insert(KEY_DATABASE_INFO), {"name": b"", "format": FORMAT})
     connection.execute(insert(SECRETS), {"number": 1, "secret": urandom(person_keys.KEY_BYTES)})
     _exclude_from_statistics(connection)
 
 
-def missing(where: str) -> str:
+def missing_database_message(location: str) -> str:
     """Return the error message for a key database that does not exist."""
     return (
-        f"there is no key database at {where}. If the books service has run before, restore "
+        f"there is no key database at {location}. If the books service has run before, restore "
         "its key database (`tallystick books restore`), because no other can decrypt its "
         "records. Otherwise, start it with `tallystick books run`"
     )
@@ -134,32 +138,32 @@ def _add_store(connection: Connection, secret: bytes) -> bytes:
     return secret
 
 
-def _upgrade(connection: Connection, secret: bytes) -> None:
+def _upgrade_from_format_1(connection: Connection, secret: bytes) -> None:
     cipher = MarkCipher(secret)
-    for plain, table, row_of in (
-        (_PLAIN_MARKS, MARKS, person_keys.mark_row),
-        (_PLAIN_NAMES, NAMES, person_keys.name_row),
+    for plain_table, table, build_row in (
+        (_PLAIN_MARKS, MARKS, person_keys.build_mark_row),
+        (_PLAIN_NAMES, NAMES, person_keys.build_name_row),
     ):
-        order = list(plain.primary_key)
-        batch = first = select(plain).order_by(*order).limit(_BATCH)
-        while rows := connection.execute(batch).all():
+        order = list(plain_table.primary_key)
+        query = first_query = select(plain_table).order_by(*order).limit(_BATCH)
+        while rows := connection.execute(query).all():
             connection.execute(
-                insert(table), [row_of(cipher, row.mark, row.person) for row in rows]
+                insert(table), [build_row(cipher, row.mark, row.person) for row in rows]
             )
-            last: list[Any] = [rows[-1]._mapping[column] for column in order]
-            batch = first.where(tuple_(*order) > tuple_(*last))
-    for held in connection.execute(select(_PLAIN_HOLDS).order_by(_PLAIN_HOLDS.c.since_ms)).all():
+            last_key: list[Any] = [rows[-1]._mapping[column] for column in order]
+            query = first_query.where(tuple_(*order) > tuple_(*last_key))
+    for hold in connection.execute(select(_PLAIN_HOLDS).order_by(_PLAIN_HOLDS.c.since_ms)).all():
         # Two holds may have ended up on one person. Each id keeps its own, or gets the oldest.
-        sealed = cipher.encrypt(held.reason)
-        values = {"fingerprint": cipher.fingerprint, "sealed": sealed, "since_ms": held.since_ms}
-        for id_ in person_keys.ids_of(connection, held.person):
-            own = HOLDS.c.person == id_
-            if connection.execute(select(HOLDS).where(own)).first() is None:
-                connection.execute(insert(HOLDS), values | {"person": id_})
-            elif id_ == held.person:
-                connection.execute(update(HOLDS).where(own).values(values))
+        sealed = cipher.encrypt(hold.reason)
+        values = {"fingerprint": cipher.fingerprint, "sealed": sealed, "since_ms": hold.since_ms}
+        for person_id in person_keys.fetch_person_ids(connection, hold.person):
+            is_own_hold = HOLDS.c.person == person_id
+            if connection.execute(select(HOLDS).where(is_own_hold)).first() is None:
+                connection.execute(insert(HOLDS), values | {"person": person_id})
+            elif person_id == hold.person:
+                connection.execute(update(HOLDS).where(is_own_hold).values(values))
     _FORMAT_1.drop_all(connection)
-    connection.execute(update(BOOK).values(name=b"", format=FORMAT))
+    connection.execute(update(KEY_DATABASE_INFO).values(name=b"", format=FORMAT))
     _add_store(connection, secret)
     _exclude_from_statistics(connection)
     person_keys.request_scrub(connection)
@@ -167,5 +171,7 @@ def _upgrade(connection: Connection, secret: bytes) -> None:
 
 def _exclude_from_statistics(connection: Connection) -> None:
     for table in KEYS.sorted_tables:
-        secret = [each for each in table.c if each.name in ("key", "secret", "sealed", "name")]
-        drop_statistics(connection, secret, permanently=True)
+        secret_columns = [
+            column for column in table.c if column.name in ("key", "secret", "sealed", "name")
+        ]
+        drop_statistics(connection, secret_columns, permanently=True)

@@ -31,7 +31,7 @@ from sqlalchemy import (
 from tallystick.network.wire.errors import Refused, invariant
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.personal_data.authors import reveal
+from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.identifiers import (
     account_mark,
     iban_mark,
@@ -40,12 +40,12 @@ from tallystick.services.personal_data.identifiers import (
 )
 from tallystick.services.personal_data.payee_entry import Payee, bank_mark
 from tallystick.services.personal_data.person_keys import batched
-from tallystick.services.personal_data.tables import NUMBER, STORE, link, relink
+from tallystick.services.personal_data.tables import NUMBER, STORE, link_records, relink_record
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 KIND: Final = "payee"
 """The record kind of the links between entries and their data subjects."""
-TOGETHER_MAX: Final = 10_000
+PAYEES_PER_REQUEST_MAX: Final = 10_000
 """Maximum number of payees in one change."""
 CONFLICTS_MAX: Final = 1_000
 """Maximum number of conflicts reported for one change."""
@@ -77,7 +77,7 @@ PAYEE_MARKS: Final = Table(
     Column("token", LargeBinary, primary_key=True),
     Column("payee", LargeBinary, primary_key=True),
 )
-"""The search tokens of each entry. See `Vault.tokens`."""
+"""The search tokens of each entry. See `Vault.search_tokens`."""
 Index("payee_marks_of", PAYEE_MARKS.c.payee)
 
 
@@ -120,7 +120,7 @@ class AddPayeesResult:
     wrong: tuple[PayeeConflict, ...] = ()
 
 
-def account_for(
+def find_account(
     connection: Connection,
     vault: Vault,
     bank: int,
@@ -136,11 +136,11 @@ def account_for(
     as `USABA/021000021`. An IBAN takes precedence over the other arguments, and never falls back to
     its bank's account. Returns None unless exactly one account matches.
     """
-    mark = mark_for(iban, bic, number)
-    return None if mark is None else accounts_for(connection, vault, bank, [mark]).get(mark)
+    mark = build_lookup_mark(iban, bic, number)
+    return None if mark is None else find_accounts(connection, vault, bank, [mark]).get(mark)
 
 
-def mark_for(iban: str | None, bic: str | None, number: str | None) -> str | None:
+def build_lookup_mark(iban: str | None, bic: str | None, number: str | None) -> str | None:
     """Return the normalized directory lookup key for an IBAN, a BIC with an account number, or a
     BIC alone. Return None if there is neither an IBAN nor a BIC.
     """
@@ -151,7 +151,7 @@ def mark_for(iban: str | None, bic: str | None, number: str | None) -> str | Non
     return None
 
 
-def accounts_for(
+def find_accounts(
     connection: Connection, vault: Vault, bank: int, marks: Collection[str]
 ) -> dict[str, AccountId]:
     """Look up identifiers, such as IBANs, in a bank's payee directory and return the ledger account
@@ -159,12 +159,12 @@ def accounts_for(
     """
     return {
         mark: entries[0].payee.account
-        for mark, entries in find(connection, vault, bank, marks).items()
-        if len({each.payee.account for each in entries}) == 1
+        for mark, entries in find_entries(connection, vault, bank, marks).items()
+        if len({entry.payee.account for entry in entries}) == 1
     }
 
 
-def find(
+def find_entries(
     connection: Connection,
     vault: Vault,
     bank: int,
@@ -177,25 +177,31 @@ def find(
     Identifiers without entries are omitted. With `ended`, replaced and removed entries are
     included.
     """
-    sought = {token: mark for mark in marks for token in vault.tokens(mark, _purpose(bank))}
-    if not sought:
+    marks_by_token = {
+        token: mark
+        for mark in marks
+        for token in vault.search_tokens(mark, _encryption_purpose(bank))
+    }
+    if not marks_by_token:
         return {}
-    found: dict[bytes, set[str]] = defaultdict(set)
+    marks_by_entry: dict[bytes, set[str]] = defaultdict(set)
     rows: dict[bytes, Row[Any]] = {}
-    for some in batched(sought):
+    for batch in batched(marks_by_token):
         statement = (
             select(PAYEES, PAYEE_MARKS.c.token)
             .join(PAYEE_MARKS, PAYEE_MARKS.c.payee == PAYEES.c.id)
-            .where(PAYEE_MARKS.c.token.in_(some), PAYEES.c.owner == bank)
+            .where(PAYEE_MARKS.c.token.in_(batch), PAYEES.c.owner == bank)
         )
         if not ended:
             statement = statement.where(PAYEES.c.ended_ms.is_(None))
         for row in connection.execute(statement):
             rows[row.id] = row
-            found[row.id].add(sought[row.token])
+            marks_by_entry[row.id].add(marks_by_token[row.token])
     by_mark: dict[str, list[Entry]] = defaultdict(list)
-    for entry in _opened(vault, sorted(rows.values(), key=lambda row: row.id, reverse=True)):
-        for mark in found[entry.id]:
+    for entry in _decrypt_entries(
+        vault, sorted(rows.values(), key=lambda row: row.id, reverse=True)
+    ):
+        for mark in marks_by_entry[entry.id]:
             invariant(
                 mark in entry.payee.marks,
                 "a search token matched an entry that does not have the identifier",
@@ -204,7 +210,7 @@ def find(
     return by_mark
 
 
-def names_of(
+def find_payee_names(
     connection: Connection, vault: Vault, bank: int, accounts: Iterable[bytes]
 ) -> dict[bytes, str]:
     """Return the payee names that a bank's directory has for these ledger accounts.
@@ -213,21 +219,23 @@ def names_of(
     that payee. An account with several payees gets a text that covers them all.
     """
     marks = {account_mark(account): account for account in accounts}
-    found = find(connection, vault, bank, marks, ended=True)
+    entries_by_mark = find_entries(connection, vault, bank, marks, ended=True)
     names = {}
-    for mark, entries in found.items():
-        now = [each.payee.name for each in entries if each.ended_ms is None]
-        names[marks[mark]] = _one_of(list(dict.fromkeys(now or [entries[0].payee.name])))
+    for mark, entries in entries_by_mark.items():
+        current_names = [entry.payee.name for entry in entries if entry.ended_ms is None]
+        names[marks[mark]] = _format_alternatives(
+            list(dict.fromkeys(current_names or [entries[0].payee.name]))
+        )
     return names
 
 
-def _one_of(names: Sequence[str]) -> str:
+def _format_alternatives(names: Sequence[str]) -> str:
     if len(names) <= len(("one", "other")):
         return " or ".join(names)
     return f"{names[0]} or {len(names) - 1} others"
 
 
-def listed(
+def list_entries(
     connection: Connection,
     vault: Vault,
     bank: int,
@@ -245,15 +253,15 @@ def listed(
         statement = statement.where(PAYEES.c.id < before)
     if not ended:
         statement = statement.where(PAYEES.c.ended_ms.is_(None))
-    return _opened(vault, connection.execute(statement.limit(limit)).all())
+    return _decrypt_entries(vault, connection.execute(statement.limit(limit)).all())
 
 
-def add(
+def add_payees(
     connection: Connection,
     vault: Vault,
     bank: int,
     payees: Sequence[Payee],
-    shared: Collection[bytes],
+    shared_accounts: Collection[bytes],
     author: str,
     now_ms: int,
     *,
@@ -263,74 +271,80 @@ def add(
     """Add payees to a bank's directory. If any of them has a conflict, none is added.
 
     Args:
-        shared: Accounts that receive payments for several people, such as a bank's root account.
-            They do not identify a person.
+        shared_accounts: Accounts that receive payments for several people, such as a bank's root
+            account. They do not identify a person.
         replace: End conflicting entries instead of reporting them.
         check: Report the result without changing anything.
     """
-    if len(payees) > TOGETHER_MAX:
+    if len(payees) > PAYEES_PER_REQUEST_MAX:
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"too many payees: at most {TOGETHER_MAX} can be added in one request",
+            f"too many payees: at most {PAYEES_PER_REQUEST_MAX} can be added in one request",
         )
-    plan = _plan(connection, vault, bank, payees)
+    plan = _plan_additions(connection, vault, bank, payees)
     if plan.twice or (plan.taken and not replace):
         return AddPayeesResult(wrong=(*plan.twice, *plan.taken)[:CONFLICTS_MAX])
-    new = plan.new
-    if check or not new:
-        return AddPayeesResult(len(new), len(payees) - len(new), len(plan.ending))
-    _end(connection, plan.ending, author, now_ms)
-    people = vault.persons([_person_marks(each, shared) for each in new])
-    ids = [now_ms.to_bytes(6) + urandom(10) for _ in new]
-    sealed = vault.seal_many(
-        ([person], _PAYEE.encode(payee), _purpose(bank, id_))
-        for id_, person, payee in zip(ids, people, new, strict=True)
+    new_payees = plan.new
+    if check or not new_payees:
+        return AddPayeesResult(len(new_payees), len(payees) - len(new_payees), len(plan.ending))
+    _end_entries(connection, plan.ending, author, now_ms)
+    person_ids = vault.get_or_create_persons(
+        [_person_marks(new_payee, shared_accounts) for new_payee in new_payees]
+    )
+    ids = [now_ms.to_bytes(6) + urandom(10) for _ in new_payees]
+    sealed = vault.encrypt_many(
+        ([person], _PAYEE.encode(payee), _encryption_purpose(bank, entry_id))
+        for entry_id, person, payee in zip(ids, person_ids, new_payees, strict=True)
     )
     rows = [
-        {"id": id_, "owner": bank, "person": person, "sealed": data, "author": author, "added_ms": now_ms}
-        for id_, person, data in zip(ids, people, sealed, strict=True)
+        {"id": entry_id, "owner": bank, "person": person, "sealed": data, "author": author, "added_ms": now_ms}
+        for entry_id, person, data in zip(ids, person_ids, sealed, strict=True)
     ]  # fmt: skip
     connection.execute(insert(PAYEES), rows)
-    mark(connection, vault, bank, zip(ids, new, strict=True))
-    link(connection, KIND, zip(people, ids, strict=True))
-    return AddPayeesResult(len(new), len(payees) - len(new), len(plan.ending))
+    index_payees(connection, vault, bank, zip(ids, new_payees, strict=True))
+    link_records(connection, KIND, zip(person_ids, ids, strict=True))
+    return AddPayeesResult(len(new_payees), len(payees) - len(new_payees), len(plan.ending))
 
 
-def remove(connection: Connection, bank: int, id_: bytes, author: str, now_ms: int) -> None:
+def remove_payee(
+    connection: Connection, bank: int, entry_id: bytes, author: str, now_ms: int
+) -> None:
     """Mark a payee in a bank's directory as removed, or raise `Refused` (NOT_FOUND) if there is no
     such current entry.
     """
-    mine = select(PAYEES.c.id).where(
-        PAYEES.c.id == id_, PAYEES.c.owner == bank, PAYEES.c.ended_ms.is_(None)
+    query = select(PAYEES.c.id).where(
+        PAYEES.c.id == entry_id, PAYEES.c.owner == bank, PAYEES.c.ended_ms.is_(None)
     )
-    if connection.execute(mine).first() is None:
+    if connection.execute(query).first() is None:
         raise Refused(RejectReason.NOT_FOUND, "This payee is not in your directory.")
-    _end(connection, {id_}, author, now_ms)
+    _end_entries(connection, {entry_id}, author, now_ms)
 
 
-def entries(connection: Connection, vault: Vault, ids: Sequence[bytes]) -> list[Entry]:
+def fetch_entries(connection: Connection, vault: Vault, ids: Sequence[bytes]) -> list[Entry]:
     """Return the entries with these ids from any bank's directory, omitting erased ones."""
     return [
         entry
-        for some in batched(ids)
-        for entry in _opened(
-            vault, connection.execute(select(PAYEES).where(PAYEES.c.id.in_(some))).all()
+        for batch in batched(ids)
+        for entry in _decrypt_entries(
+            vault, connection.execute(select(PAYEES).where(PAYEES.c.id.in_(batch))).all()
         )
     ]
 
 
-def move(connection: Connection, vault: Vault, entry: Entry, person: PersonId) -> None:
+def reassign_entry(connection: Connection, vault: Vault, entry: Entry, person: PersonId) -> None:
     """Reassign a payee entry to another person, and re-encrypt it with that person's key."""
     row = connection.execute(select(PAYEES).where(PAYEES.c.id == entry.id)).one()
     if row.person != person:
-        sealed = vault.seal([person], _PAYEE.encode(entry.payee), _purpose(row.owner, row.id))
+        sealed = vault.seal(
+            [person], _PAYEE.encode(entry.payee), _encryption_purpose(row.owner, row.id)
+        )
         connection.execute(
             update(PAYEES).where(PAYEES.c.id == entry.id).values(person=person, sealed=sealed)
         )
-        relink(connection, KIND, entry.id, [person])
+        relink_record(connection, KIND, entry.id, [person])
 
 
-class _Sealed(msgspec.Struct, array_like=True, frozen=True):
+class _StoredPayee(msgspec.Struct, array_like=True, frozen=True):
     """The plaintext of an encrypted directory entry."""
 
     name: str
@@ -340,52 +354,54 @@ class _Sealed(msgspec.Struct, array_like=True, frozen=True):
     number: str
 
 
-class _Payees:
+class _PayeeCodec:
     """Encodes and decodes payees as MessagePack."""
 
-    _decoder = msgspec.msgpack.Decoder(_Sealed)
+    _decoder = msgspec.msgpack.Decoder(_StoredPayee)
 
     def encode(self, payee: Payee) -> bytes:
-        said = _Sealed(payee.name, payee.account, payee.iban, payee.bic, payee.number)
-        return msgspec.msgpack.encode(said)
+        stored = _StoredPayee(payee.name, payee.account, payee.iban, payee.bic, payee.number)
+        return msgspec.msgpack.encode(stored)
 
     def decode(self, data: bytes) -> Payee:
-        said = self._decoder.decode(data)
-        return Payee(said.name, AccountId(said.account), said.iban, said.bic, said.number)
+        stored = self._decoder.decode(data)
+        return Payee(stored.name, AccountId(stored.account), stored.iban, stored.bic, stored.number)
 
 
-_PAYEE: Final = _Payees()
+_PAYEE: Final = _PayeeCodec()
 
 
-def _purpose(bank: int, id_: bytes = b"") -> str:
+def _encryption_purpose(bank: int, entry_id: bytes = b"") -> str:
     """Return the domain separation string for a bank's payee directory. It binds search hashes to
     that directory, and each ciphertext to its row.
     """
-    return f"{KIND}/{bank}/{id_.hex()}"
+    return f"{KIND}/{bank}/{entry_id.hex()}"
 
 
-def _opened(vault: Vault, rows: Sequence[Row[Any]]) -> list[Entry]:
+def _decrypt_entries(vault: Vault, rows: Sequence[Row[Any]]) -> list[Entry]:
     """Decrypt rows into entries, omitting those whose data subject has been erased."""
-    opened = vault.open_many(
-        ([row.person], row.sealed, _purpose(row.owner, row.id)) for row in rows
+    plaintexts = vault.decrypt_many(
+        ([row.person], row.sealed, _encryption_purpose(row.owner, row.id)) for row in rows
     )
-    name = reveal(vault, {each for row in rows for each in (row.author, row.ended_by or "")})
+    user_names = resolve_pseudonyms(
+        vault, {author for row in rows for author in (row.author, row.ended_by or "")}
+    )
     return [
         Entry(
             row.id,
             _PAYEE.decode(data),
-            name[row.author],
+            user_names[row.author],
             row.added_ms,
-            row.ended_by and name[row.ended_by],
+            row.ended_by and user_names[row.ended_by],
             row.ended_ms,
         )
-        for row, data in zip(rows, opened, strict=True)
+        for row, data in zip(rows, plaintexts, strict=True)
         if data is not None
     ]
 
 
 @dataclass(frozen=True, slots=True)
-class _Plan:
+class _AddPlan:
     """The changes and conflicts that would result from adding a list of payees."""
 
     new: Sequence[Payee]
@@ -397,40 +413,46 @@ class _Plan:
     """Conflicts that replacing cannot resolve, such as duplicates within the list."""
 
 
-def _plan(connection: Connection, vault: Vault, bank: int, payees: Sequence[Payee]) -> _Plan:
-    sought = {name_mark(payee.name) for payee in payees}
-    sought |= {mark for payee in payees for mark in payee.own_marks}
-    there = find(connection, vault, bank, sought)
-    new: dict[Payee, None] = {}
-    said: dict[str, Payee] = {}
-    ending: set[bytes] = set()
-    taken: list[PayeeConflict] = []
-    twice: list[PayeeConflict] = []
-    for place, payee in enumerate(payees):
-        called = there.get(name_mark(payee.name), ())
-        if payee in new or any(_is_already_listed(payee, each.payee) for each in called):
+def _plan_additions(
+    connection: Connection, vault: Vault, bank: int, payees: Sequence[Payee]
+) -> _AddPlan:
+    marks = {name_mark(payee.name) for payee in payees}
+    marks |= {mark for payee in payees for mark in payee.unique_marks}
+    existing = find_entries(connection, vault, bank, marks)
+    new_payees: dict[Payee, None] = {}
+    payee_by_mark: dict[str, Payee] = {}
+    replaced_ids: set[bytes] = set()
+    replaceable: list[PayeeConflict] = []
+    unresolvable: list[PayeeConflict] = []
+    for index, payee in enumerate(payees):
+        same_name = existing.get(name_mark(payee.name), ())
+        if payee in new_payees or any(
+            _is_already_listed(payee, entry.payee) for entry in same_name
+        ):
             continue
-        new[payee] = None
-        for mark in payee.own_marks or (name_mark(payee.name),):
-            field, in_the_way = mark.partition(":")[0], there.get(mark, ())
-            if (other := said.setdefault(mark, payee)) is not payee:
-                sentence = f"appears twice, also for {other.name} at {other.account.hex()}"
-                twice.append(PayeeConflict(place, field, sentence))
-            elif len(in_the_way) > 1:
-                sentence = (
-                    f"is already used by {len(in_the_way)} payees; add an IBAN, or remove those "
+        new_payees[payee] = None
+        for mark in payee.unique_marks or (name_mark(payee.name),):
+            field, conflicting = mark.partition(":")[0], existing.get(mark, ())
+            if (other := payee_by_mark.setdefault(mark, payee)) is not payee:
+                message = f"appears twice, also for {other.name} at {other.account.hex()}"
+                unresolvable.append(PayeeConflict(index, field, message))
+            elif len(conflicting) > 1:
+                message = (
+                    f"is already used by {len(conflicting)} payees; add an IBAN, or remove those "
                     "entries"
                 )
-                twice.append(PayeeConflict(place, field, sentence))
-            elif in_the_way:
-                ending.add(in_the_way[0].id)
-                taken.append(PayeeConflict(place, field, _conflict_message(in_the_way[0].payee)))
-    return _Plan(tuple(new), ending, taken, twice)
+                unresolvable.append(PayeeConflict(index, field, message))
+            elif conflicting:
+                replaced_ids.add(conflicting[0].id)
+                replaceable.append(
+                    PayeeConflict(index, field, _conflict_message(conflicting[0].payee))
+                )
+    return _AddPlan(tuple(new_payees), replaced_ids, replaceable, unresolvable)
 
 
-def _is_already_listed(payee: Payee, known: Payee) -> bool:
+def _is_already_listed(payee: Payee, existing: Payee) -> bool:
     """Return whether an existing entry already contains all of a payee's data."""
-    return payee == known or (not payee.own_marks and payee.account == known.account)
+    return payee == existing or (not payee.unique_marks and payee.account == existing.account)
 
 
 def _conflict_message(other: Payee) -> str:
@@ -440,31 +462,31 @@ def _conflict_message(other: Payee) -> str:
     )
 
 
-def _end(connection: Connection, ids: Iterable[bytes], author: str, now_ms: int) -> None:
-    for some in batched(ids):
+def _end_entries(connection: Connection, ids: Iterable[bytes], author: str, now_ms: int) -> None:
+    for batch in batched(ids):
         connection.execute(
-            update(PAYEES).where(PAYEES.c.id.in_(some)).values(ended_by=author, ended_ms=now_ms)
+            update(PAYEES).where(PAYEES.c.id.in_(batch)).values(ended_by=author, ended_ms=now_ms)
         )
 
 
-def mark(
+def index_payees(
     connection: Connection, vault: Vault, bank: int, payees: Iterable[tuple[bytes, Payee]]
 ) -> None:
     """Add payee entries to the search index, as keyed hashes of their identifiers under the newest
     search secret.
     """
-    purpose = _purpose(bank)
+    purpose = _encryption_purpose(bank)
     rows = [
-        {"token": vault.tokens(mark, purpose)[0], "payee": id_}
-        for id_, payee in payees
+        {"token": vault.search_tokens(mark, purpose)[0], "payee": entry_id}
+        for entry_id, payee in payees
         for mark in payee.marks
     ]
     connection.execute(insert(PAYEE_MARKS), rows)
 
 
-def _person_marks(payee: Payee, shared: Collection[bytes]) -> tuple[str, ...]:
+def _person_marks(payee: Payee, shared_accounts: Collection[bytes]) -> tuple[str, ...]:
     """Return the name and account identifiers that identify a payee as a person. A ledger account
     that several payees share is omitted.
     """
-    account = () if payee.account in shared else (account_mark(payee.account),)
-    return (name_mark(payee.name), *payee.own_marks, *account)
+    account = () if payee.account in shared_accounts else (account_mark(payee.account),)
+    return (name_mark(payee.name), *payee.unique_marks, *account)

@@ -9,7 +9,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from tallystick.network.card_numbers import holds_card_number
-from tallystick.network.iso20022.identifier_codes import bic_fault, iban_fault, parse_typed_bic
+from tallystick.network.iso20022.identifier_codes import (
+    find_bic_error,
+    find_iban_error,
+    parse_typed_bic,
+)
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -39,7 +43,7 @@ _AT_BANK: Final = re.compile(rf"({_MEMBER}|{_BIC})(?:\s*[/,;:]\s*|\s+)(\S.*)")
 
 @dataclass(frozen=True, slots=True)
 class Payee:
-    """A named payee and their ledger account. Use `payee_of` to create one from user input."""
+    """A named payee and their ledger account. Use `build_payee` to create one from user input."""
 
     name: str
     account: AccountId
@@ -55,7 +59,7 @@ class Payee:
         return bool(self.bic) and not self.iban and not self.number
 
     @property
-    def own_marks(self) -> tuple[str, ...]:
+    def unique_marks(self) -> tuple[str, ...]:
         """The identifiers that must be unique within a directory."""
         if self.is_bank:
             return (bank_mark(self.bic),)
@@ -65,7 +69,7 @@ class Payee:
     @property
     def marks(self) -> tuple[str, ...]:
         """All identifiers by which the payee can be found."""
-        return (name_mark(self.name), *self.own_marks, account_mark(self.account))
+        return (name_mark(self.name), *self.unique_marks, account_mark(self.account))
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +81,7 @@ class PayeeQuery:
     """A likely mistake, such as wrong check digits, to report if nothing matches. May be empty."""
 
 
-def payee_of(
+def build_payee(
     name: str, account: AccountId, iban: str = "", bic: str = "", number: str = ""
 ) -> Payee:
     """Validate and normalize user input into a `Payee`.
@@ -87,18 +91,18 @@ def payee_of(
     """
     name = plain(name)
     if not name or len(name) > NAME_MAX or not is_printable(name):
-        raise _refused("name", f"must be 1 to {NAME_MAX} printable characters")
+        raise _field_error("name", f"must be 1 to {NAME_MAX} printable characters")
     if holds_card_number(name):
-        raise _refused("name", "must not contain a payment card number")
-    iban, bic, number = compact(iban), bank_code(bic), plain(number)
-    if iban and (fault := _iban_fault(iban)):
-        raise _refused("iban", f"{iban} {fault}")
-    if bic and (fault := _bank_fault(bic)):
-        raise _refused("bic", f"{bic} {fault}")
+        raise _field_error("name", "must not contain a payment card number")
+    iban, bic, number = compact_iban(iban), normalize_bank_code(bic), plain(number)
+    if iban and (error := _find_iban_error(iban)):
+        raise _field_error("iban", f"{iban} {error}")
+    if bic and (error := _find_bank_code_error(bic)):
+        raise _field_error("bic", f"{bic} {error}")
     if number and not bic:
-        raise _refused("number", "an account number requires the BIC of its bank")
-    if len(number) > NUMBER_MAX or (number and not _bare(number)):
-        raise _refused(
+        raise _field_error("number", "an account number requires the BIC of its bank")
+    if len(number) > NUMBER_MAX or (number and not _strip_punctuation(number)):
+        raise _field_error(
             "number", f"{number!r} is not an account number of 1 to {NUMBER_MAX} characters"
         )
     return Payee(name, account, iban, bic, number)
@@ -109,56 +113,62 @@ def parse_payee_query(text: str) -> PayeeQuery:
     example.
     """
     text = plain(text[:TEXT_MAX])
-    marks, fault = [name_mark(text)], ""
-    if _IBAN.fullmatch(iban := compact(text)):
-        fault = iban_fault(iban) or ""
-        marks += [] if fault else [iban_mark(iban)]
-    capitals = text.upper()
-    is_bank = _BANK.fullmatch(capitals) or parse_typed_bic(capitals)
-    if is_bank and not _bank_fault(bank := bank_code(capitals)):
+    marks, error = [name_mark(text)], ""
+    if _IBAN.fullmatch(iban := compact_iban(text)):
+        error = find_iban_error(iban) or ""
+        marks += [] if error else [iban_mark(iban)]
+    uppercase = text.upper()
+    is_bank = _BANK.fullmatch(uppercase) or parse_typed_bic(uppercase)
+    if is_bank and not _find_bank_code_error(bank := normalize_bank_code(uppercase)):
         marks.append(bank_mark(bank))
-    if (both := _AT_BANK.fullmatch(capitals)) and any(map(str.isdigit, both[2])):
-        marks += [] if _bank_fault(both[1]) else [number_mark(bank_code(both[1]), both[2])]
-    return PayeeQuery(tuple(marks), fault)
+    if (bank_and_number := _AT_BANK.fullmatch(uppercase)) and any(
+        map(str.isdigit, bank_and_number[2])
+    ):
+        marks += (
+            []
+            if _find_bank_code_error(bank_and_number[1])
+            else [number_mark(normalize_bank_code(bank_and_number[1]), bank_and_number[2])]
+        )
+    return PayeeQuery(tuple(marks), error)
 
 
-def compact(text: str) -> str:
+def compact_iban(text: str) -> str:
     """Convert an IBAN to its electronic format: `IBAN de89 3704…` becomes `DE893704…`."""
     return "".join(plain(text).upper().split()).removeprefix("IBAN").removeprefix(":")
 
 
-def bank_code(text: str) -> str:
+def normalize_bank_code(text: str) -> str:
     """Normalize a bank code to upper case, and remove the head office suffix from a BIC."""
     code = parse_typed_bic(plain(text)) or "".join(plain(text).upper().split())
-    is_long = len(code) == BIC_MAX and "/" not in code
-    return code.removesuffix(HEAD_OFFICE) if is_long else code
+    is_bic11 = len(code) == BIC_MAX and "/" not in code
+    return code.removesuffix(HEAD_OFFICE) if is_bic11 else code
 
 
 def bank_mark(bic: str) -> str:
     """Return the identifier of a bank itself, which maps its BIC to its root account."""
-    return f"bank:{bank_code(bic)}"
+    return f"bank:{normalize_bank_code(bic)}"
 
 
-def _bare(number: str) -> str:
+def _strip_punctuation(number: str) -> str:
     return "".join(filter(str.isalnum, plain(number).upper()))
 
 
-def _iban_fault(iban: str) -> str | None:
+def _find_iban_error(iban: str) -> str | None:
     return (
-        iban_fault(iban)
+        find_iban_error(iban)
         if _IBAN.fullmatch(iban)
         else "is not an IBAN, such as DE89 3704 0044 0532 0130 00"
     )
 
 
-def _bank_fault(code: str) -> str | None:
+def _find_bank_code_error(code: str) -> str | None:
     if not _BANK.fullmatch(code):
         return (
             "is neither a BIC, such as DEUTDEFF, nor a clearing system member id, such as "
             "USABA/021000021"
         )
-    return None if "/" in code else bic_fault(code)
+    return None if "/" in code else find_bic_error(code)
 
 
-def _refused(field: str, sentence: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, f"{field}: {sentence}", field=field, sentence=sentence)
+def _field_error(field: str, message: str) -> Refused:
+    return Refused(RejectReason.BAD_FIELD, f"{field}: {message}", field=field, sentence=message)

@@ -10,24 +10,30 @@ from tallystick.services.personal_data.payee_directory import (
     KIND,
     PAYEE_MARKS,
     PAYEES,
-    entries,
-    find,
-    mark,
+    fetch_entries,
+    find_entries,
+    index_payees,
 )
 from tallystick.services.personal_data.person_keys import batched
-from tallystick.services.personal_data.record_kinds import SAMPLE, After, DataSubject, Kind, Record
-from tallystick.services.personal_data.tables import linked, unlink
+from tallystick.services.personal_data.record_kinds import (
+    SAMPLE_SIZE,
+    After,
+    DataSubject,
+    Record,
+    RecordKind,
+)
+from tallystick.services.personal_data.tables import find_linked_records, unlink_records
 from tallystick.services.personal_data.vault import Vault
 
-RENEWED: Final = 1_000
+RENEW_BATCH_SIZE: Final = 1_000
 """Number of entries whose search tokens are rewritten per transaction."""
 
 
-def _about(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Record]:
-    ids = sorted(linked(connection, KIND, subject.ids))
-    for entry in entries(connection, vault, ids):
+def _list_records(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Record]:
+    ids = sorted(find_linked_records(connection, KIND, subject.ids))
+    for entry in fetch_entries(connection, vault, ids):
         payee = entry.payee
-        says = {
+        fields = {
             "name": payee.name,
             "account": payee.account.hex(),
             "iban": payee.iban,
@@ -42,45 +48,51 @@ def _about(connection: Connection, vault: Vault, subject: DataSubject) -> Iterat
                 "iban": iban_mark(payee.iban),
                 "number": number_mark(payee.bic, payee.number),
             }
-            says |= {field: "" for field, each in marks.items() if each not in subject.marks}
-        yield Record(entry.added_ms, {name: text for name, text in says.items() if text})
+            fields |= {
+                field: "" for field, identifier in marks.items() if identifier not in subject.marks
+            }
+        yield Record(entry.added_ms, {name: text for name, text in fields.items() if text})
 
 
-def _erase(connection: Connection, subject: DataSubject) -> int:
-    ids = linked(connection, KIND, subject.ids)
-    for some in batched(ids):
-        connection.execute(delete(PAYEE_MARKS).where(PAYEE_MARKS.c.payee.in_(some)))
-        connection.execute(delete(PAYEES).where(PAYEES.c.id.in_(some)))
-    unlink(connection, KIND, ids)
+def _erase_records(connection: Connection, subject: DataSubject) -> int:
+    ids = find_linked_records(connection, KIND, subject.ids)
+    for batch in batched(ids):
+        connection.execute(delete(PAYEE_MARKS).where(PAYEE_MARKS.c.payee.in_(batch)))
+        connection.execute(delete(PAYEES).where(PAYEES.c.id.in_(batch)))
+    unlink_records(connection, KIND, ids)
     return len(ids)
 
 
-def _renew(connection: Connection, vault: Vault, after: After | None) -> After | None:
+def _renew_tokens(connection: Connection, vault: Vault, cursor: After | None) -> After | None:
     rows = connection.execute(
         select(PAYEES.c.id, PAYEES.c.owner)
-        .where(PAYEES.c.id > (b"" if after is None else after[0]))
+        .where(PAYEES.c.id > (b"" if cursor is None else cursor[0]))
         .order_by(PAYEES.c.id)
-        .limit(RENEWED)
+        .limit(RENEW_BATCH_SIZE)
     ).all()
     if not rows:
         return None
     owners = {row.id: row.owner for row in rows}
     connection.execute(delete(PAYEE_MARKS).where(PAYEE_MARKS.c.payee.in_(list(owners))))
-    for entry in entries(connection, vault, list(owners)):
-        mark(connection, vault, owners[entry.id], [(entry.id, entry.payee)])
+    for entry in fetch_entries(connection, vault, list(owners)):
+        index_payees(connection, vault, owners[entry.id], [(entry.id, entry.payee)])
     return (rows[-1].id,)
 
 
-def _is_stale(connection: Connection, vault: Vault) -> bool:
+def _has_stale_tokens(connection: Connection, vault: Vault) -> bool:
     for order in (PAYEES.c.id, PAYEES.c.id.desc()):
-        rows = connection.execute(select(PAYEES.c.id, PAYEES.c.owner).order_by(order).limit(SAMPLE))
+        rows = connection.execute(
+            select(PAYEES.c.id, PAYEES.c.owner).order_by(order).limit(SAMPLE_SIZE)
+        )
         owners = {row.id: row.owner for row in rows}
-        for entry in entries(connection, vault, list(owners)):
-            sought = entry.payee.marks[-2]  # the most specific one besides the ledger account
-            found = find(connection, vault, owners[entry.id], [sought], ended=True)
-            if entry not in found.get(sought, ()):
+        for entry in fetch_entries(connection, vault, list(owners)):
+            sample_mark = entry.payee.marks[-2]  # the most specific one besides the ledger account
+            matches = find_entries(connection, vault, owners[entry.id], [sample_mark], ended=True)
+            if entry not in matches.get(sample_mark, ()):
                 return True
     return False
 
 
-PAYEE_RECORDS: Final = Kind("payees", _about, _erase, _renew, is_stale=_is_stale)
+PAYEE_RECORDS: Final = RecordKind(
+    "payees", _list_records, _erase_records, _renew_tokens, is_stale=_has_stale_tokens
+)

@@ -35,11 +35,11 @@ T = TypeVar("T")
 
 KEY_BYTES: Final = 32
 ID_BYTES: Final = 16
-TOGETHER_MAX: Final = 1_000
+VALUES_PER_QUERY_MAX: Final = 1_000
 """Maximum number of values in one SQL condition."""
 
 KEYS: Final = MetaData()
-BOOK: Final = Table(
+KEY_DATABASE_INFO: Final = Table(
     "key_database",
     KEYS,
     Column("name", LargeBinary, primary_key=True),
@@ -118,7 +118,7 @@ class _Owner(NamedTuple):
     group: bytes
 
 
-def known(
+def find_person_ids(
     connection: Connection, cipher: MarkCipher, each: Sequence[Sequence[str]]
 ) -> list[bytes | None]:
     """Look up the person for each set of identifiers, such as a name and an IBAN. Return their id,
@@ -126,75 +126,91 @@ def known(
 
     The id is that of the set's primary identifier.
     """
-    unique = [unique_marks(marks) for marks in each]
-    owner = _owners(connection, cipher, {mark for own in unique for mark in own})
+    unique_sets = [select_unique_marks(marks) for marks in each]
+    owners = _fetch_owners(
+        connection, cipher, {mark for own_marks in unique_sets for mark in own_marks}
+    )
     ids: list[bytes | None] = []
-    for own in unique:
-        groups = {owner[mark].group if mark in owner else None for mark in own}
-        ids.append(owner[own[0]].id if len(groups) == 1 and None not in groups else None)
+    for own_marks in unique_sets:
+        groups = {owners[mark].group if mark in owners else None for mark in own_marks}
+        ids.append(owners[own_marks[0]].id if len(groups) == 1 and None not in groups else None)
     names = [
-        {(id_, mark) for mark in marks if id_ is not None and mark not in own}
-        for id_, marks, own in zip(ids, each, unique, strict=True)
+        {(person_id, mark) for mark in marks if person_id is not None and mark not in own_marks}
+        for person_id, marks, own_marks in zip(ids, each, unique_sets, strict=True)
     ]
-    missing = _missing_names(connection, cipher, {pair for some in names for pair in some})
-    return [None if some & missing else id_ for id_, some in zip(ids, names, strict=True)]
+    missing_names = _find_missing_names(
+        connection, cipher, {pair for name_pairs in names for pair in name_pairs}
+    )
+    return [
+        None if name_pairs & missing_names else person_id
+        for person_id, name_pairs in zip(ids, names, strict=True)
+    ]
 
 
-def note(connection: Connection, cipher: MarkCipher, each: Sequence[Sequence[str]]) -> list[bytes]:
+def register_people(
+    connection: Connection, cipher: MarkCipher, each: Sequence[Sequence[str]]
+) -> list[bytes]:
     """Record that each set of identifiers belongs to one person, and return that person's id. Keys
     are created for new identifiers, and existing people are merged as needed.
     """
-    unique = [unique_marks(marks) for marks in each]
-    owner = _owners(connection, cipher, {mark for own in unique for mark in own})
-    people: list[dict[str, Any]] = []
-    marked: list[dict[str, Any]] = []
-    for own in unique:
-        groups = list(dict.fromkeys(owner[mark].group for mark in own if mark in owner))
+    unique_sets = [select_unique_marks(marks) for marks in each]
+    owners = _fetch_owners(
+        connection, cipher, {mark for own_marks in unique_sets for mark in own_marks}
+    )
+    person_rows: list[dict[str, Any]] = []
+    mark_rows: list[dict[str, Any]] = []
+    for own_marks in unique_sets:
+        groups = list(dict.fromkeys(owners[mark].group for mark in own_marks if mark in owners))
         if len(groups) > 1:
-            _flush(connection, people, PEOPLE)
+            _flush_rows(connection, person_rows, PEOPLE)
             connection.execute(update(PEOPLE).where(PEOPLE.c.one.in_(groups)).values(one=groups[0]))
-            owner = {
-                mark: _Owner(had.id, groups[0]) if had.group in groups else had
-                for mark, had in owner.items()
+            owners = {
+                mark: _Owner(previous.id, groups[0]) if previous.group in groups else previous
+                for mark, previous in owners.items()
             }
-        for mark in own:
-            if mark not in owner:
-                id_ = urandom(ID_BYTES)
-                groups = groups or [id_]
-                owner[mark] = _Owner(id_, groups[0])
-                people.append({"id": id_, "one": groups[0], "key": urandom(KEY_BYTES)})
-                marked.append(mark_row(cipher, mark, id_))
-    _flush(connection, people, PEOPLE)
-    _flush(connection, marked, MARKS)
-    ids = [owner[own[0]].id for own in unique]
-    sets = zip(ids, each, unique, strict=True)
-    names = {(id_, mark) for id_, marks, own in sets for mark in marks if mark not in own}
+        for mark in own_marks:
+            if mark not in owners:
+                person_id = urandom(ID_BYTES)
+                groups = groups or [person_id]
+                owners[mark] = _Owner(person_id, groups[0])
+                person_rows.append({"id": person_id, "one": groups[0], "key": urandom(KEY_BYTES)})
+                mark_rows.append(build_mark_row(cipher, mark, person_id))
+    _flush_rows(connection, person_rows, PEOPLE)
+    _flush_rows(connection, mark_rows, MARKS)
+    ids = [owners[own_marks[0]].id for own_marks in unique_sets]
+    resolved = zip(ids, each, unique_sets, strict=True)
+    names = {
+        (person_id, mark)
+        for person_id, marks, own_marks in resolved
+        for mark in marks
+        if mark not in own_marks
+    }
     add_names(connection, cipher, names)
     return ids
 
 
-def unique_marks(marks: Sequence[str]) -> list[str]:
+def select_unique_marks(marks: Sequence[str]) -> list[str]:
     """Return the identifiers that are unique to a person, the primary one first.
 
     An IBAN or an account number precedes a ledger account. A name counts only if it is alone.
     """
-    own = {mark for mark in marks if not mark.startswith(NAME)} or set(marks)
-    return sorted(own, key=lambda mark: (mark.startswith(ACCOUNT), mark))
+    own_marks = {mark for mark in marks if not mark.startswith(NAME)} or set(marks)
+    return sorted(own_marks, key=lambda mark: (mark.startswith(ACCOUNT), mark))
 
 
-def mark_row(cipher: MarkCipher, mark: str, person: bytes) -> dict[str, Any]:
+def build_mark_row(cipher: MarkCipher, mark: str, person: bytes) -> dict[str, Any]:
     """Build the `MARKS` row for a unique identifier."""
     is_number = mark.startswith(NUMBER_MARK)
     number = cipher.token("/" + mark.rpartition("/")[2]) if is_number else None
-    return name_row(cipher, mark, person) | {"number": number}
+    return build_name_row(cipher, mark, person) | {"number": number}
 
 
-def name_row(cipher: MarkCipher, mark: str, person: bytes) -> dict[str, Any]:
+def build_name_row(cipher: MarkCipher, mark: str, person: bytes) -> dict[str, Any]:
     """Build the `NAMES` row for a name."""
     return {"token": cipher.token(mark), "person": person, "sealed": cipher.encrypt(mark)}
 
 
-def found(connection: Connection, cipher: MarkCipher, mark: str) -> list[bytes]:
+def find_people_by_mark(connection: Connection, cipher: MarkCipher, mark: str) -> list[bytes]:
     """Return the ids of the people who have this identifier. A name can match several people."""
     token = cipher.token(mark)
     return sorted(
@@ -210,13 +226,13 @@ def found(connection: Connection, cipher: MarkCipher, mark: str) -> list[bytes]:
     )
 
 
-def with_number(connection: Connection, cipher: MarkCipher, number: str) -> list[bytes]:
+def find_people_by_number(connection: Connection, cipher: MarkCipher, number: str) -> list[bytes]:
     """Return the ids of the people who have this account number at any bank."""
-    groups = select(PEOPLE.c.one).join(MARKS, PEOPLE.c.id == MARKS.c.person)
-    return list(connection.scalars(groups.where(MARKS.c.number == cipher.token("/" + number))))
+    query = select(PEOPLE.c.one).join(MARKS, PEOPLE.c.id == MARKS.c.person)
+    return list(connection.scalars(query.where(MARKS.c.number == cipher.token("/" + number))))
 
 
-def marks_by_id(
+def fetch_marks_by_id(
     connection: Connection, cipher: MarkCipher, people: Iterable[bytes], table: Table = MARKS
 ) -> list[tuple[bytes, str]]:
     """Return the decrypted identifiers of these people as (person id, identifier) pairs.
@@ -225,51 +241,57 @@ def marks_by_id(
     """
     return [
         (row.person, cipher.decrypt(row.sealed))
-        for some in batched(people)
-        for row in connection.execute(select(table).where(table.c.person.in_(some)))
+        for batch in batched(people)
+        for row in connection.execute(select(table).where(table.c.person.in_(batch)))
     ]
 
 
-def marks_of(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> list[str]:
+def fetch_marks(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> list[str]:
     """Return all identifiers of these people, including their names."""
     tables = (MARKS, NAMES)
     return sorted(
-        {mark for table in tables for _, mark in marks_by_id(connection, cipher, people, table)}
+        {
+            mark
+            for table in tables
+            for _, mark in fetch_marks_by_id(connection, cipher, people, table)
+        }
     )
 
 
-def ids_of(connection: Connection, person: bytes) -> list[bytes]:
+def fetch_person_ids(connection: Connection, person: bytes) -> list[bytes]:
     """Return all ids that belong to the same person as this id. A person has one id for each unique
     identifier, such as an IBAN.
     """
-    one = select(PEOPLE.c.one).where(PEOPLE.c.id == person).scalar_subquery()
-    return sorted(connection.execute(select(PEOPLE.c.id).where(PEOPLE.c.one == one)).scalars())
+    group_id = select(PEOPLE.c.one).where(PEOPLE.c.id == person).scalar_subquery()
+    return sorted(connection.execute(select(PEOPLE.c.id).where(PEOPLE.c.one == group_id)).scalars())
 
 
-def keys_of(connection: Connection, people: Iterable[bytes]) -> dict[bytes, bytes]:
+def fetch_keys(connection: Connection, people: Iterable[bytes]) -> dict[bytes, bytes]:
     """Return the encryption key for each of these person ids, omitting people who have been
     erased.
     """
     return {
         row.id: row.key
-        for some in batched(people)
+        for batch in batched(people)
         for row in connection.execute(
-            select(PEOPLE.c.id, PEOPLE.c.key).where(PEOPLE.c.id.in_(some))
+            select(PEOPLE.c.id, PEOPLE.c.key).where(PEOPLE.c.id.in_(batch))
         )
     }
 
 
 def batched(values: Iterable[T]) -> Iterator[list[T]]:
     """Split values into batches that are small enough for one SQL condition in any database."""
-    rest = iter(values)
-    while some := list(islice(rest, TOGETHER_MAX)):
-        yield some
+    iterator = iter(values)
+    while batch := list(islice(iterator, VALUES_PER_QUERY_MAX)):
+        yield batch
 
 
 def add_names(connection: Connection, cipher: MarkCipher, names: set[tuple[bytes, str]]) -> None:
     """Store each (person id, normalized name) pair that is not stored yet."""
-    missing = _missing_names(connection, cipher, names)
-    _flush(connection, [name_row(cipher, mark, person) for person, mark in missing], NAMES)
+    missing_names = _find_missing_names(connection, cipher, names)
+    _flush_rows(
+        connection, [build_name_row(cipher, mark, person) for person, mark in missing_names], NAMES
+    )
 
 
 def remove_names(
@@ -290,25 +312,27 @@ def split_shared_keys(
 
     Only ids of format 1 have several identifiers. Such an id stays in the group, without any.
     """
-    marks = marks_by_id(connection, cipher, ids_of(connection, person))
-    count = Counter(id_ for id_, _ in marks)
-    owners = {mark: id_ for id_, mark in marks}
-    for shared, mark in marks:
-        if count[shared] == 1:
+    marks = fetch_marks_by_id(connection, cipher, fetch_person_ids(connection, person))
+    mark_counts = Counter(person_id for person_id, _ in marks)
+    owners = {mark: person_id for person_id, mark in marks}
+    for shared_id, mark in marks:
+        if mark_counts[shared_id] == 1:
             continue
-        new = owners[mark] = urandom(ID_BYTES)
-        group = connection.scalar(select(PEOPLE.c.one).where(PEOPLE.c.id == shared))
-        connection.execute(insert(PEOPLE), {"id": new, "one": group, "key": urandom(KEY_BYTES)})
+        new_id = owners[mark] = urandom(ID_BYTES)
+        group = connection.scalar(select(PEOPLE.c.one).where(PEOPLE.c.id == shared_id))
+        connection.execute(insert(PEOPLE), {"id": new_id, "one": group, "key": urandom(KEY_BYTES)})
         connection.execute(
-            update(MARKS).where(MARKS.c.token == cipher.token(mark)).values(person=new)
+            update(MARKS).where(MARKS.c.token == cipher.token(mark)).values(person=new_id)
         )
-        held = connection.execute(select(HOLDS).where(HOLDS.c.person == shared)).mappings().first()
-        if held is not None:
-            connection.execute(insert(HOLDS), {**held, "person": new})
+        hold_row = (
+            connection.execute(select(HOLDS).where(HOLDS.c.person == shared_id)).mappings().first()
+        )
+        if hold_row is not None:
+            connection.execute(insert(HOLDS), {**hold_row, "person": new_id})
     return owners
 
 
-def regroup(connection: Connection, groups: Iterable[Collection[bytes]]) -> None:
+def regroup_people(connection: Connection, groups: Iterable[Collection[bytes]]) -> None:
     """Record that each of these sets of ids belongs to one separate person."""
     for ids in filter(None, groups):
         connection.execute(update(PEOPLE).where(PEOPLE.c.id.in_(ids)).values(one=min(ids)))
@@ -316,34 +340,41 @@ def regroup(connection: Connection, groups: Iterable[Collection[bytes]]) -> None
 
 def log_erasures(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> None:
     """Add these ids to the erasure log, unless they are in it."""
-    for some in batched(people):
-        logged = connection.scalars(select(ERASURES.c.person).where(ERASURES.c.person.in_(some)))
-        accounts: dict[bytes, list[str]] = {id_: [] for id_ in set(some) - set(logged)}
-        for id_, mark in marks_by_id(connection, cipher, list(accounts)):
+    for batch in batched(people):
+        logged_ids = connection.scalars(
+            select(ERASURES.c.person).where(ERASURES.c.person.in_(batch))
+        )
+        accounts: dict[bytes, list[str]] = {
+            person_id: [] for person_id in set(batch) - set(logged_ids)
+        }
+        for person_id, mark in fetch_marks_by_id(connection, cipher, list(accounts)):
             if mark.startswith(ACCOUNT):
-                accounts[id_].append(mark)
+                accounts[person_id].append(mark)
         rows = [
-            {"person": id_, "fingerprint": cipher.fingerprint, "sealed": cipher.encrypt(" ".join(marks))}
-            for id_, marks in accounts.items()
+            {"person": person_id, "fingerprint": cipher.fingerprint, "sealed": cipher.encrypt(" ".join(marks))}
+            for person_id, marks in accounts.items()
         ]  # fmt: skip
-        _flush(connection, rows, ERASURES)
+        _flush_rows(connection, rows, ERASURES)
 
 
-def erase(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> int:
+def erase_people(connection: Connection, cipher: MarkCipher, people: Sequence[bytes]) -> int:
     """Delete the encryption keys, identifiers and legal holds of these people, and log the erasure.
     Return the number of keys destroyed.
     """
     log_erasures(connection, cipher, people)
-    destroyed = 0
-    for some in batched(people):
+    destroyed_count = 0
+    for batch in batched(people):
         for table in (MARKS, NAMES, HOLDS):
-            connection.execute(delete(table).where(table.c.person.in_(some)))
-        destroyed += connection.execute(delete(PEOPLE).where(PEOPLE.c.id.in_(some))).rowcount
-        left = connection.execute(select(PEOPLE).where(PEOPLE.c.one.in_(some))).all()
-        groups = {row.one for row in left}
-        regroup(connection, ([row.id for row in left if row.one == one] for one in groups))
+            connection.execute(delete(table).where(table.c.person.in_(batch)))
+        destroyed_count += connection.execute(delete(PEOPLE).where(PEOPLE.c.id.in_(batch))).rowcount
+        remaining_rows = connection.execute(select(PEOPLE).where(PEOPLE.c.one.in_(batch))).all()
+        groups = {row.one for row in remaining_rows}
+        regroup_people(
+            connection,
+            ([row.id for row in remaining_rows if row.one == group_id] for group_id in groups),
+        )
     request_scrub(connection)
-    return destroyed
+    return destroyed_count
 
 
 def request_scrub(connection: Connection) -> None:
@@ -353,45 +384,47 @@ def request_scrub(connection: Connection) -> None:
     connection.execute(insert(SCRUBS_DUE), {"id": urandom(ID_BYTES)})
 
 
-def hold(
+def set_legal_hold(
     connection: Connection, cipher: MarkCipher, person: bytes, reason: str, now_ms: int
 ) -> None:
     """Place a legal hold on a person, or release it if `reason` is empty."""
-    ids = ids_of(connection, person)
+    ids = fetch_person_ids(connection, person)
     connection.execute(delete(HOLDS).where(HOLDS.c.person.in_(ids)))
     if reason:
         sealed = cipher.encrypt(reason)
         row = {"fingerprint": cipher.fingerprint, "sealed": sealed, "since_ms": now_ms}
-        _flush(connection, [row | {"person": id_} for id_ in ids], HOLDS)
+        _flush_rows(connection, [row | {"person": person_id} for person_id in ids], HOLDS)
 
 
-def _owners(connection: Connection, cipher: MarkCipher, marks: Iterable[str]) -> dict[str, _Owner]:
+def _fetch_owners(
+    connection: Connection, cipher: MarkCipher, marks: Iterable[str]
+) -> dict[str, _Owner]:
     by_token = {cipher.token(mark): mark for mark in marks}
     return {
         by_token[row.token]: _Owner(row.id, row.one)
-        for some in batched(by_token)
+        for batch in batched(by_token)
         for row in connection.execute(
             select(MARKS.c.token, PEOPLE.c.id, PEOPLE.c.one)
             .join(PEOPLE, PEOPLE.c.id == MARKS.c.person)
-            .where(MARKS.c.token.in_(some))
+            .where(MARKS.c.token.in_(batch))
         )
     }
 
 
-def _missing_names(
+def _find_missing_names(
     connection: Connection, cipher: MarkCipher, names: set[tuple[bytes, str]]
 ) -> set[tuple[bytes, str]]:
     stored = {
         (row.person, row.token)
-        for some in batched({person for person, _ in names})
+        for batch in batched({person for person, _ in names})
         for row in connection.execute(
-            select(NAMES.c.person, NAMES.c.token).where(NAMES.c.person.in_(some))
+            select(NAMES.c.person, NAMES.c.token).where(NAMES.c.person.in_(batch))
         )
     }
     return {(person, mark) for person, mark in names if (person, cipher.token(mark)) not in stored}
 
 
-def _flush(connection: Connection, rows: list[dict[str, Any]], table: Table) -> None:
+def _flush_rows(connection: Connection, rows: list[dict[str, Any]], table: Table) -> None:
     if rows:
         connection.execute(insert(table), rows)
         rows.clear()

@@ -45,10 +45,11 @@ def drop_statistics(
         return
     quote = connection.dialect.identifier_preparer.quote
     changes = [
-        f"ALTER {quote(each.name)} TYPE {each.type.compile(connection.dialect)}" for each in columns
+        f"ALTER {quote(column.name)} TYPE {column.type.compile(connection.dialect)}"
+        for column in columns
     ]
     if permanently:
-        changes += [f"ALTER {quote(each.name)} SET STATISTICS 0" for each in columns]
+        changes += [f"ALTER {quote(column.name)} SET STATISTICS 0" for column in columns]
     connection.exec_driver_sql(f"ALTER TABLE {quote(columns[0].table.name)} {', '.join(changes)}")
 
 
@@ -62,19 +63,19 @@ def require_ownership(connection: Connection, tables: Sequence[Table]) -> None:
         )
 
 
-def horizon(connection: Connection) -> int:
+def read_next_transaction_id(connection: Connection) -> int:
     """Return a transaction id that is newer than every transaction committed so far."""
     return int(connection.execute(_NEXT_TRANSACTION).scalar_one())
 
 
-def blockers(connection: Connection, horizon: int) -> list[str]:
+def list_blockers(connection: Connection, horizon: int) -> list[str]:
     """Describe each thing that prevents PostgreSQL from physically removing the rows that were
     deleted before the given transaction id.
     """
     return list(connection.scalars(_OLDER_THAN, {"horizon": horizon}))
 
 
-def rewrite(connection: Connection, tables: Sequence[Table], lock_timeout_ms: int) -> None:
+def rewrite_tables(connection: Connection, tables: Sequence[Table], lock_timeout_ms: int) -> None:
     """Rewrite the tables and replace their statistics. Requires autocommit."""
     connection.exec_driver_sql(f"SET lock_timeout = {lock_timeout_ms}")
     try:

@@ -1,8 +1,8 @@
 """The interface through which each kind of personal record is listed, erased and re-indexed.
 
-Each kind of record in the store defines one `Kind` next to its table, and `tallystick people`
-combines them. Kinds whose rows contain no account are found through `tables.link` and
-`tables.linked`.
+Each kind of record in the store defines one `RecordKind` next to its table, and `tallystick people`
+combines them. Kinds whose rows contain no account are found through `tables.link_records` and
+`tables.find_linked_records`.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -13,8 +13,8 @@ from sqlalchemy import Connection
 
 from tallystick.services.personal_data.vault import PersonId, Vault
 
-SAMPLE: Final = 20
-"""Rows at each end of a table that `Kind.is_stale` checks."""
+SAMPLE_SIZE: Final = 20
+"""Rows at each end of a table that `RecordKind.is_stale` checks."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,9 +27,11 @@ class DataSubject:
     @property
     def accounts(self) -> tuple[bytes, ...]:
         """The data subject's ledger accounts."""
-        found = (mark.partition("account:") for mark in self.marks)
+        split_marks = (mark.partition("account:") for mark in self.marks)
         return tuple(
-            bytes.fromhex(account) for before, kind, account in found if kind and not before
+            bytes.fromhex(account)
+            for prefix, separator, account in split_marks
+            if separator and not prefix
         )
 
 
@@ -63,7 +65,7 @@ After: TypeAlias = tuple[bytes | int | str, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class RecordKind:
     """The operations on one kind of personal record. Each call runs in one store transaction."""
 
     name: str
@@ -73,12 +75,12 @@ class Kind:
     erase: Callable[[Connection, DataSubject], int]
     """Delete a data subject's rows, including those shared with others, and return their count."""
     renew: Callable[[Connection, Vault, After | None], After | None] | None = None
-    """Rewrite the search tokens (`Vault.tokens`) of about 1,000 rows, and return the next cursor,
-    or None at the end. Not set for kinds without tokens.
+    """Rewrite the search tokens (`Vault.search_tokens`) of about 1,000 rows, and return the next
+    cursor, or None at the end. Not set for kinds without tokens.
     """
     shared: Callable[[Connection, Vault, DataSubject, DataSubject], int] | None = None
     """Count the second person's records that erasing the first would delete. Not needed for records
-    that are linked (`tables.link`) to all of their data subjects.
+    that are linked (`tables.link_records`) to all of their data subjects.
     """
     reassign: Callable[[Connection, Vault, Separation], None] | None = None
     """Re-encrypt each record of a group under the id of the identifier that the record names."""

@@ -7,10 +7,12 @@ AMLR (EU) 2024/1624, Article 77: five years after the end of the business relati
 from datetime import UTC, date, datetime
 
 
-def kept_until(last_ms: int, years: int) -> date:
-    """Return the first day on which records may be erased, `years` after the time `last_ms`."""
-    last = datetime.fromtimestamp(last_ms / 1000, UTC).date()
+def retention_end_date(last_ms: int, years: int) -> date:
+    """Return the first day on which records may be erased, `years` after the time
+    `last_activity_ms`.
+    """
+    last_date = datetime.fromtimestamp(last_ms / 1000, UTC).date()
     try:
-        return last.replace(year=last.year + years)
+        return last_date.replace(year=last_date.year + years)
     except ValueError:  # 29 February does not exist in that year
-        return date(last.year + years, 3, 1)
+        return date(last_date.year + years, 3, 1)

@@ -45,16 +45,16 @@ LINKS: Final = Table(
     Column("record", LargeBinary, primary_key=True),
 )
 """Links between data subjects and records. `record` is the primary key of a row of this kind. See
-`record_kinds.Kind`.
+`record_kinds.RecordKind`.
 """
 Index("people_links_record", LINKS.c.kind, LINKS.c.record)
 
 Link = tuple[PersonId, bytes]
 """A data subject's id and the key of a record about them."""
-_TOGETHER: Final = 500
+_BATCH_SIZE: Final = 500
 
 
-def bind(connection: Connection, vault: Vault) -> None:
+def pair_with_key_database(connection: Connection, vault: Vault) -> None:
     """Pair the main database (the store) with the database that holds its encryption keys. The key
     database is created on first start.
 
@@ -62,13 +62,13 @@ def bind(connection: Connection, vault: Vault) -> None:
         OperationalError: The keys are missing or belong to another store, so the existing records
             could not be decrypted.
     """
-    name = connection.execute(select(KEYS_OF.c.name)).scalar()
-    made = vault.begin(name)
-    if name is None:
-        connection.execute(insert(KEYS_OF), {"name": made})
+    stored_secret = connection.execute(select(KEYS_OF.c.name)).scalar()
+    secret = vault.begin(stored_secret)
+    if stored_secret is None:
+        connection.execute(insert(KEYS_OF), {"name": secret})
 
 
-def link(connection: Connection, kind: str, links: Iterable[Link]) -> None:
+def link_records(connection: Connection, kind: str, links: Iterable[Link]) -> None:
     """Link new records to their data subjects, so that they can be listed and erased."""
     rows = [
         {"person": person, "kind": kind, "record": record}
@@ -78,42 +78,49 @@ def link(connection: Connection, kind: str, links: Iterable[Link]) -> None:
         connection.execute(insert(LINKS), rows)
 
 
-def unlink(connection: Connection, kind: str, records: Sequence[bytes]) -> None:
+def unlink_records(connection: Connection, kind: str, records: Sequence[bytes]) -> None:
     """Remove the data subject links of deleted records."""
-    for start in range(0, len(records), _TOGETHER):
-        some = records[start : start + _TOGETHER]
-        connection.execute(delete(LINKS).where(LINKS.c.kind == kind, LINKS.c.record.in_(some)))
+    for start in range(0, len(records), _BATCH_SIZE):
+        batch = records[start : start + _BATCH_SIZE]
+        connection.execute(delete(LINKS).where(LINKS.c.kind == kind, LINKS.c.record.in_(batch)))
 
 
-def linked(connection: Connection, kind: str, people: Sequence[PersonId]) -> list[bytes]:
+def find_linked_records(
+    connection: Connection, kind: str, people: Sequence[PersonId]
+) -> list[bytes]:
     """Return the keys of the records of this kind that are linked to any of `people`."""
-    wanted = select(LINKS.c.record).where(LINKS.c.kind == kind, LINKS.c.person.in_(people))
-    return list(connection.execute(wanted.distinct()).scalars())
+    query = select(LINKS.c.record).where(LINKS.c.kind == kind, LINKS.c.person.in_(people))
+    return list(connection.execute(query.distinct()).scalars())
 
 
-def relink(connection: Connection, kind: str, record: bytes, people: Iterable[PersonId]) -> None:
+def relink_record(
+    connection: Connection, kind: str, record: bytes, people: Iterable[PersonId]
+) -> None:
     """Replace the data subjects that a record is linked to."""
-    unlink(connection, kind, [record])
-    link(connection, kind, ((person, record) for person in people))
+    unlink_records(connection, kind, [record])
+    link_records(connection, kind, ((person, record) for person in people))
 
 
-def count_shared(
+def count_shared_records(
     connection: Connection, people: Sequence[PersonId], others: Iterable[PersonId]
 ) -> int:
     """Count the records that are about someone in the first group of people and also about someone
     in the second.
     """
-    own, other = LINKS.alias("own"), LINKS.alias("other")
-    pairs = (
-        select(own.c.kind, own.c.record)
-        .join(other, (other.c.kind == own.c.kind) & (other.c.record == own.c.record))
-        .where(own.c.person.in_(people))
+    own_links, other_links = LINKS.alias("own"), LINKS.alias("other")
+    query = (
+        select(own_links.c.kind, own_links.c.record)
+        .join(
+            other_links,
+            (other_links.c.kind == own_links.c.kind) & (other_links.c.record == own_links.c.record),
+        )
+        .where(own_links.c.person.in_(people))
     )
     return len(
         {
             (row.kind, row.record)
-            for some in batched(others)
-            for row in connection.execute(pairs.where(other.c.person.in_(some)))
+            for batch in batched(others)
+            for row in connection.execute(query.where(other_links.c.person.in_(batch)))
         }
     )
 
@@ -122,12 +129,12 @@ def log_erased(connection: Connection, people: Iterable[PersonId]) -> None:
     """Record that these people's data has been erased, and delete the links between them and their
     records.
     """
-    for some in batched(set(people)):
-        connection.execute(delete(LINKS).where(LINKS.c.person.in_(some)))
-        connection.execute(delete(ERASED).where(ERASED.c.person.in_(some)))
-        connection.execute(insert(ERASED), [{"person": person} for person in some])
+    for batch in batched(set(people)):
+        connection.execute(delete(LINKS).where(LINKS.c.person.in_(batch)))
+        connection.execute(delete(ERASED).where(ERASED.c.person.in_(batch)))
+        connection.execute(insert(ERASED), [{"person": person} for person in batch])
 
 
-def erased(connection: Connection) -> set[PersonId]:
+def fetch_erased_ids(connection: Connection) -> set[PersonId]:
     """Return the ids of the people whose records were erased from this database."""
     return set(connection.scalars(select(ERASED.c.person)))

@@ -33,11 +33,15 @@ from tallystick.services.personal_data.identifiers import (
     USER,
     marks_for_query,
     name_mark,
-    normalized_account_number,
+    normalize_account_number,
 )
-from tallystick.services.personal_data.key_database import Keys, open_keys, store_secret
-from tallystick.services.personal_data.key_location import Settings, keys_url
-from tallystick.services.personal_data.key_upgrade import missing, pair
+from tallystick.services.personal_data.key_database import (
+    KeyDatabase,
+    open_key_database,
+    read_store_secret,
+)
+from tallystick.services.personal_data.key_location import Settings, key_database_url
+from tallystick.services.personal_data.key_upgrade import missing_database_message, pair_with_store
 from tallystick.services.personal_data.person_keys import (
     ERASURES,
     HOLDS,
@@ -57,11 +61,11 @@ KEY_CACHE_S: Final = 5.0
 KEY_CACHE_MAX: Final = 5_000
 """Maximum number of cached keys, not counting those needed by the current call."""
 TOKEN_BYTES: Final = 16
-_SEALED: Final = b"\x01"
+_FORMAT_BYTE: Final = b"\x01"
 """The format byte at the start of every ciphertext."""
 _NONCE_BYTES: Final = 12
-_HEAD: Final = len(_SEALED) + _NONCE_BYTES
-_ABOUT: Final = b"tallystick/people/1"
+_HEADER_BYTES: Final = len(_FORMAT_BYTE) + _NONCE_BYTES
+_HKDF_INFO: Final = b"tallystick/people/1"
 
 
 class Erased(OperationalError):
@@ -74,8 +78,8 @@ def open_vault(config: Settings, source: Path) -> "Vault":
     The keys are created when the books service first starts.
     """
     folder = source.parent.resolve()
-    keys = open_keys(keys_url(config), folder)
-    return Vault(keys, read_secret=lambda: store_secret(config.database, folder))
+    keys = open_key_database(key_database_url(config), folder)
+    return Vault(keys, read_secret=lambda: read_store_secret(config.database, folder))
 
 
 class _KeyCache:
@@ -96,7 +100,7 @@ class Vault:
 
     def __init__(
         self,
-        keys: Keys,
+        keys: KeyDatabase,
         clock_s: Callable[[], float] = time.monotonic,
         read_secret: Callable[[], bytes | None] = lambda: None,
     ) -> None:
@@ -109,8 +113,8 @@ class Vault:
         self._clock_s = clock_s
         self._read_secret = read_secret
         self._mark_cipher: MarkCipher | None = None
-        self._remembered: _KeyCache | None = None
-        self._forgetting: threading.Timer | None = None
+        self._cache: _KeyCache | None = None
+        self._expiry_timer: threading.Timer | None = None
 
     def begin(self, secret: bytes | None = None) -> bytes:
         """Create or migrate the key database, and return the secret that pairs it with the main
@@ -123,9 +127,11 @@ class Vault:
             OperationalError: The keys of that store are not in this key database.
         """
         if secret is not None and not self.keys.exists():
-            raise OperationalError(missing(self.keys.where))
-        self.keys.make()
-        paired = self.keys.write(lambda connection: pair(connection, secret, self.keys.where))
+            raise OperationalError(missing_database_message(self.keys.where))
+        self.keys.create_tables()
+        paired = self.keys.write(
+            lambda connection: pair_with_store(connection, secret, self.keys.where)
+        )
         self._mark_cipher = MarkCipher(paired)
         return paired
 
@@ -150,55 +156,66 @@ class Vault:
         """Delete the key database's temporary copy of the secret that pairs it with the main
         database. The main database must already have saved the secret durably.
         """
-        own = STORES.c.fingerprint == self.mark_cipher.fingerprint, STORES.c.secret.is_not(None)
+        conditions = (
+            STORES.c.fingerprint == self.mark_cipher.fingerprint,
+            STORES.c.secret.is_not(None),
+        )
 
-        def drop(connection: Connection) -> None:
-            if connection.execute(update(STORES).where(*own).values(secret=None)).rowcount:
+        def clear_secret(connection: Connection) -> None:
+            if connection.execute(update(STORES).where(*conditions).values(secret=None)).rowcount:
                 persons.request_scrub(connection)
 
-        self.keys.write(drop)
+        self.keys.write(clear_secret)
 
     def person(self, *marks: str) -> PersonId:
         """Return the id of the person with these identifiers, creating or merging people as needed.
 
         Afterwards, all of the identifiers belong to that person. A shared name never merges people.
         """
-        return self.persons([marks])[0]
+        return self.get_or_create_persons([marks])[0]
 
-    def persons(self, each: Sequence[Sequence[str]]) -> list[PersonId]:
+    def get_or_create_persons(self, mark_sets: Sequence[Sequence[str]]) -> list[PersonId]:
         """Return the person's id for each set of identifiers. This is the batch form of
         `person`.
         """
         cipher = self.mark_cipher
-        found = self.keys.read(lambda connection: persons.known(connection, cipher, each))
-        new = [marks for marks, person in zip(each, found, strict=True) if person is None]
-        noted = iter(
-            self.keys.write(lambda connection: persons.note(connection, cipher, new)) if new else ()
+        existing = self.keys.read(
+            lambda connection: persons.find_person_ids(connection, cipher, mark_sets)
         )
-        return [PersonId(next(noted) if person is None else person) for person in found]
+        unknown = [
+            marks for marks, person in zip(mark_sets, existing, strict=True) if person is None
+        ]
+        created = iter(
+            self.keys.write(lambda connection: persons.register_people(connection, cipher, unknown))
+            if unknown
+            else ()
+        )
+        return [PersonId(next(created) if person is None else person) for person in existing]
 
-    def living(self, people: Iterable[PersonId]) -> set[PersonId]:
+    def filter_not_erased(self, people: Iterable[PersonId]) -> set[PersonId]:
         """Return those of these people who have not been erased."""
-        wanted = set(people)
-        if not wanted:
-            return wanted
-        keys = self.keys.read(lambda connection: persons.keys_of(connection, wanted))
-        return wanted.intersection(keys)
+        person_ids = set(people)
+        if not person_ids:
+            return person_ids
+        keys = self.keys.read(lambda connection: persons.fetch_keys(connection, person_ids))
+        return person_ids.intersection(keys)
 
     def known(self, mark: str) -> PersonId | None:
         """Return the person with this identifier, or None if there is no match or more than one."""
-        found = self.found(mark)
-        return found[0] if len(found) == 1 else None
+        matches = self.found(mark)
+        return matches[0] if len(matches) == 1 else None
 
     def found(self, mark: str) -> list[PersonId]:
         """Return every person who has this identifier."""
         cipher = self.mark_cipher
         return [
-            PersonId(each)
-            for each in self.keys.read(lambda connection: persons.found(connection, cipher, mark))
+            PersonId(id_)
+            for id_ in self.keys.read(
+                lambda connection: persons.find_people_by_mark(connection, cipher, mark)
+            )
         ]
 
-    def meant(self, text: str) -> list[PersonId]:
+    def search_persons(self, text: str) -> list[PersonId]:
         """Return every person who matches a search text.
 
         The text may be a name, an IBAN, a ledger account, or an account number with or without its
@@ -207,63 +224,71 @@ class Vault:
         """
         cipher = self.mark_cipher
 
-        def read(connection: Connection) -> list[PersonId]:
+        def read_matches(connection: Connection) -> list[PersonId]:
             if text.startswith(NAME):
-                alone = persons.known(connection, cipher, [[name_mark(text.removeprefix(NAME))]])
-                return [PersonId(each) for each in alone if each is not None]
-            typed = [text] if text.startswith(USER) else marks_for_query(text)
-            each = {one for mark in typed for one in persons.found(connection, cipher, mark)}
-            if number := normalized_account_number(text):
-                each.update(persons.with_number(connection, cipher, number))
-            return sorted(map(PersonId, each))
+                by_name = persons.find_person_ids(
+                    connection, cipher, [[name_mark(text.removeprefix(NAME))]]
+                )
+                return [PersonId(matches) for matches in by_name if matches is not None]
+            marks = [text] if text.startswith(USER) else marks_for_query(text)
+            matches = {
+                id_
+                for mark in marks
+                for id_ in persons.find_people_by_mark(connection, cipher, mark)
+            }
+            if number := normalize_account_number(text):
+                matches.update(persons.find_people_by_number(connection, cipher, number))
+            return sorted(map(PersonId, matches))
 
-        return self.keys.read(read)
+        return self.keys.read(read_matches)
 
     def same(self, person: PersonId) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
         """Return all ids and identifiers of a person. Both are empty after an erasure."""
         cipher = self.mark_cipher
 
         def read(connection: Connection) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
-            ids = persons.ids_of(connection, person)
-            return tuple(map(PersonId, ids)), tuple(persons.marks_of(connection, cipher, ids))
+            ids = persons.fetch_person_ids(connection, person)
+            return tuple(map(PersonId, ids)), tuple(persons.fetch_marks(connection, cipher, ids))
 
         return self.keys.read(read)
 
-    def users(self, people: Collection[PersonId]) -> dict[bytes, str]:
+    def get_user_names(self, people: Collection[PersonId]) -> dict[bytes, str]:
         """Return the user name (the subject of their access token) for each of these person ids,
         omitting users who have been erased.
         """
-        remembered = self._fresh().users
-        found: dict[bytes, str] = {id_: remembered[id_] for id_ in people if id_ in remembered}
-        if wanted := [id_ for id_ in people if id_ not in found]:
+        cache = self._get_cache().users
+        names: dict[bytes, str] = {id_: cache[id_] for id_ in people if id_ in cache}
+        if uncached := [id_ for id_ in people if id_ not in names]:
             cipher = self.mark_cipher
-            marks = self.keys.read(lambda keys: persons.marks_by_id(keys, cipher, wanted))
-            found |= {id_: mark.removeprefix(USER) for id_, mark in marks if mark.startswith(USER)}
-            if len(remembered) < KEY_CACHE_MAX:
-                remembered.update(found)
-        return found
+            marks = self.keys.read(lambda keys: persons.fetch_marks_by_id(keys, cipher, uncached))
+            names |= {id_: mark.removeprefix(USER) for id_, mark in marks if mark.startswith(USER)}
+            if len(cache) < KEY_CACHE_MAX:
+                cache.update(names)
+        return names
 
     def hold(self, person: PersonId, reason: str, now_ms: int) -> None:
         """Place a legal hold on a person, or release it if `reason` is empty."""
         cipher = self.mark_cipher
-        self.keys.write(lambda connection: persons.hold(connection, cipher, person, reason, now_ms))
+        self.keys.write(
+            lambda connection: persons.set_legal_hold(connection, cipher, person, reason, now_ms)
+        )
 
     def held(self, person: PersonId) -> tuple[str, int] | None:
         """Return the reason and start time (ms) of a person's legal hold, if there is one."""
         ids, _ = self.same(person)
-        wanted = select(HOLDS).where(HOLDS.c.person.in_(ids)).order_by(HOLDS.c.since_ms)
-        row = self.keys.read(lambda connection: connection.execute(wanted).first())
+        query = select(HOLDS).where(HOLDS.c.person.in_(ids)).order_by(HOLDS.c.since_ms)
+        row = self.keys.read(lambda connection: connection.execute(query).first())
         return None if row is None else (self.mark_cipher.decrypt(row.sealed), row.since_ms)
 
-    def all_held(self) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
+    def list_held_subjects(self) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
         """Return the ids and identifiers of everyone who is under a legal hold."""
         cipher, people = self.mark_cipher, persons.PEOPLE.c
-        own = select(HOLDS.c.person).where(HOLDS.c.fingerprint == cipher.fingerprint)
-        groups = select(people.one).where(people.id.in_(own)).correlate(None)
+        held_ids = select(HOLDS.c.person).where(HOLDS.c.fingerprint == cipher.fingerprint)
+        groups = select(people.one).where(people.id.in_(held_ids)).correlate(None)
 
         def read(connection: Connection) -> tuple[tuple[PersonId, ...], tuple[str, ...]]:
             ids = tuple(connection.scalars(select(people.id).where(people.one.in_(groups))))
-            return ids, tuple(persons.marks_of(connection, cipher, ids))
+            return ids, tuple(persons.fetch_marks(connection, cipher, ids))
 
         return self.keys.read(read)
 
@@ -271,19 +296,21 @@ class Vault:
         """Destroy all encryption keys and identifiers of a person, and purge them from disk. Return
         the number of keys destroyed.
         """
-        destroyed = self.destroy(self.same(person)[0])
+        destroyed = self.destroy_keys(self.same(person)[0])
         self.scrub()
         return destroyed
 
-    def destroy(self, ids: Sequence[PersonId]) -> int:
+    def destroy_keys(self, ids: Sequence[PersonId]) -> int:
         """Destroy the encryption keys of exactly these ids, log the erasure, and return the number
         of keys.
 
         The caller must then call `scrub` to purge them from disk.
         """
         cipher = self.mark_cipher
-        destroyed = self.keys.write(lambda connection: persons.erase(connection, cipher, ids))
-        self.forget()
+        destroyed = self.keys.write(
+            lambda connection: persons.erase_people(connection, cipher, ids)
+        )
+        self.clear_cache()
         return destroyed
 
     def erased(self) -> dict[PersonId, tuple[str, ...]]:
@@ -291,8 +318,8 @@ class Vault:
         accounts.
         """
         cipher = self.mark_cipher
-        own = select(ERASURES).where(ERASURES.c.fingerprint == cipher.fingerprint)
-        rows = self.keys.read(lambda connection: connection.execute(own).all())
+        query = select(ERASURES).where(ERASURES.c.fingerprint == cipher.fingerprint)
+        rows = self.keys.read(lambda connection: connection.execute(query).all())
         return {row.person: tuple(cipher.decrypt(row.sealed).split()) for row in rows}
 
     def scrub(self) -> None:
@@ -304,8 +331,8 @@ class Vault:
         due = self.keys.read(lambda connection: connection.scalars(select(SCRUBS_DUE)).all())
         if due:
             self.keys.scrub()
-            done = delete(SCRUBS_DUE).where(SCRUBS_DUE.c.id.in_(due))
-            self.keys.write(lambda connection: connection.execute(done))
+            statement = delete(SCRUBS_DUE).where(SCRUBS_DUE.c.id.in_(due))
+            self.keys.write(lambda connection: connection.execute(statement))
 
     def seal(self, people: Sequence[PersonId], data: bytes, purpose: str) -> bytes:
         """Encrypt `data` so that decrypting it requires the keys of all of `people`.
@@ -316,21 +343,21 @@ class Vault:
         Raises:
             Erased: One of the people has been erased.
         """
-        return self.seal_many([(people, data, purpose)])[0]
+        return self.encrypt_many([(people, data, purpose)])[0]
 
-    def seal_many(self, each: Iterable[Sealing]) -> list[bytes]:
+    def encrypt_many(self, records: Iterable[Sealing]) -> list[bytes]:
         """Encrypt many records like `seal`, reading all of their keys together."""
-        each = list(each)
-        ciphers = self._ciphers([people for people, _, _ in each])
+        records = list(records)
+        ciphers = self._get_ciphers([people for people, _, _ in records])
         sealed = []
-        for cipher, (_, data, purpose) in zip(ciphers, each, strict=True):
+        for cipher, (_, data, purpose) in zip(ciphers, records, strict=True):
             if cipher is None:
                 raise Erased(
                     "cannot encrypt the record: the personal data of someone named in it has just "
                     "been erased"
                 )
             nonce = urandom(_NONCE_BYTES)
-            sealed.append(_SEALED + nonce + cipher.encrypt(nonce, data, purpose.encode()))
+            sealed.append(_FORMAT_BYTE + nonce + cipher.encrypt(nonce, data, purpose.encode()))
         return sealed
 
     def open(self, people: Sequence[PersonId], sealed: bytes, purpose: str) -> bytes | None:
@@ -339,18 +366,18 @@ class Vault:
         Raises:
             OperationalError: The ciphertext is corrupt or belongs to another context.
         """
-        return self.open_many([(people, sealed, purpose)])[0]
+        return self.decrypt_many([(people, sealed, purpose)])[0]
 
-    def open_many(self, each: Iterable[Sealing]) -> list[bytes | None]:
+    def decrypt_many(self, records: Iterable[Sealing]) -> list[bytes | None]:
         """Decrypt many records like `open`, reading all of their keys together."""
-        each = list(each)
-        ciphers = self._ciphers([people for people, _, _ in each])
+        records = list(records)
+        ciphers = self._get_ciphers([people for people, _, _ in records])
         return [
-            None if cipher is None else _opened(cipher, sealed, purpose)
-            for cipher, (_, sealed, purpose) in zip(ciphers, each, strict=True)
+            None if cipher is None else _decrypt_record(cipher, sealed, purpose)
+            for cipher, (_, sealed, purpose) in zip(ciphers, records, strict=True)
         ]
 
-    def reseal(
+    def reencrypt(
         self, old: Sequence[PersonId], new: Sequence[PersonId], sealed: bytes, purpose: str
     ) -> bytes:
         """Re-encrypt a record for different data subjects, raising `Erased` if any was erased."""
@@ -362,28 +389,27 @@ class Vault:
             )
         return self.seal(new, data, purpose)
 
-    def tokens(self, text: str, purpose: str) -> tuple[bytes, ...]:
+    def search_tokens(self, text: str, purpose: str) -> tuple[bytes, ...]:
         """Return the search tokens (blind indexes) of a text, one per secret, newest first.
 
         Store the first token with a row, and search for all of them: during a rotation, some rows
         still have an older one.
         """
-        remembered = self._fresh()
-        if not remembered.secrets:
-            newest = select(SECRETS.c.secret).order_by(SECRETS.c.number.desc())
-            remembered.secrets = self.keys.read(
-                lambda connection: tuple(connection.execute(newest).scalars())
+        cache = self._get_cache()
+        if not cache.secrets:
+            query = select(SECRETS.c.secret).order_by(SECRETS.c.number.desc())
+            cache.secrets = self.keys.read(
+                lambda connection: tuple(connection.execute(query).scalars())
             )
-        asked = purpose.encode() + b"\0" + text.encode()
+        data = purpose.encode() + b"\0" + text.encode()
         return tuple(
-            blake2b(asked, digest_size=TOKEN_BYTES, key=secret).digest()
-            for secret in remembered.secrets
+            blake2b(data, digest_size=TOKEN_BYTES, key=secret).digest() for secret in cache.secrets
         )
 
-    def renew_secrets(self) -> None:
+    def add_search_secret(self) -> None:
         """Add a new secret for the keyed hashes that make encrypted data searchable.
 
-        Earlier secrets remain until `drop_secrets` is called.
+        Earlier secrets remain until `drop_old_search_secrets` is called.
         """
         newest = select(func.max(SECRETS.c.number))
         self.keys.write(
@@ -395,9 +421,9 @@ class Vault:
                 },
             )
         )
-        self.forget()
+        self.clear_cache()
 
-    def drop_secrets(self) -> None:
+    def drop_old_search_secrets(self) -> None:
         """Delete all but the newest search secret. Rows with older tokens can no longer be
         found.
         """
@@ -405,44 +431,45 @@ class Vault:
         self.keys.write(
             lambda connection: connection.execute(delete(SECRETS).where(SECRETS.c.number < newest))
         )
-        self.forget()
+        self.clear_cache()
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Clear the key cache. This also happens automatically `KEY_CACHE_S` after it was
         created.
         """
-        self._remembered = None
+        self._cache = None
 
     def close(self) -> None:
-        if self._forgetting is not None:
-            self._forgetting.cancel()
-        self.forget()
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
+        self.clear_cache()
         self.keys.close()
 
-    def _fresh(self) -> _KeyCache:
+    def _get_cache(self) -> _KeyCache:
         """Return the key cache, replacing it if it has expired. A timer also clears it when
         idle.
         """
-        remembered = self._remembered
-        if remembered is not None and self._clock_s() - remembered.since_s < KEY_CACHE_S:
-            return remembered
-        remembered = self._remembered = _KeyCache(self._clock_s())
-        if self._forgetting is not None:
-            self._forgetting.cancel()
-        self._forgetting = threading.Timer(KEY_CACHE_S, self.forget)
-        self._forgetting.daemon = True
-        self._forgetting.start()
-        return remembered
+        cache = self._cache
+        if cache is not None and self._clock_s() - cache.since_s < KEY_CACHE_S:
+            return cache
+        cache = self._cache = _KeyCache(self._clock_s())
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
+        self._expiry_timer = threading.Timer(KEY_CACHE_S, self.clear_cache)
+        self._expiry_timer.daemon = True
+        self._expiry_timer.start()
+        return cache
 
-    def _ciphers(self, each: Sequence[Sequence[PersonId]]) -> list[AESGCMSIV | None]:
+    def _get_ciphers(self, subject_groups: Sequence[Sequence[PersonId]]) -> list[AESGCMSIV | None]:
         """Return the cipher for each group of data subjects, or None if one of them has no key."""
-        remembered = self._fresh()
+        cache = self._get_cache()
         groups = [
-            tuple(people) if len(people) == 1 else tuple(sorted({*people})) for people in each
+            tuple(people) if len(people) == 1 else tuple(sorted({*people}))
+            for people in subject_groups
         ]
-        found = [remembered.ciphers.get(group) for group in groups]
-        if None not in found:
-            return found
+        cached = [cache.ciphers.get(group) for group in groups]
+        if None not in cached:
+            return cached
         invariant(
             all(groups),
             "tried to encrypt a record without data subjects, which anyone could decrypt",
@@ -451,36 +478,36 @@ class Vault:
         # Copy the keys, because another thread may clear the cache at any time, and a missing key
         # would be mistaken for an erased one.
         keys: dict[bytes, bytes] = {
-            person: key for person in people if (key := remembered.keys.get(person))
+            person: key for person in people if (key := cache.keys.get(person))
         }
-        if wanted := people - keys.keys():
-            keys |= self.keys.read(lambda connection: persons.keys_of(connection, wanted))
-        if max(len(remembered.keys) + len(wanted), len(remembered.ciphers)) > KEY_CACHE_MAX:
-            remembered.keys.clear()
-            remembered.ciphers.clear()
-        remembered.keys.update(keys)
-        return [_cipher(remembered, keys, group) for group in groups]
+        if uncached := people - keys.keys():
+            keys |= self.keys.read(lambda connection: persons.fetch_keys(connection, uncached))
+        if max(len(cache.keys) + len(uncached), len(cache.ciphers)) > KEY_CACHE_MAX:
+            cache.keys.clear()
+            cache.ciphers.clear()
+        cache.keys.update(keys)
+        return [_derive_cipher(cache, keys, group) for group in groups]
 
 
-def _cipher(
-    remembered: _KeyCache, keys: Mapping[bytes, bytes], group: tuple[PersonId, ...]
+def _derive_cipher(
+    cache: _KeyCache, keys: Mapping[bytes, bytes], group: tuple[PersonId, ...]
 ) -> AESGCMSIV | None:
-    cipher = remembered.ciphers.get(group)
+    cipher = cache.ciphers.get(group)
     if cipher is None:
         try:
             joined = b"".join(sorted(keys[person] for person in group))
         except KeyError:
             return None
-        derived = HKDF(SHA256(), KEY_BYTES, None, _ABOUT).derive(joined)
-        cipher = remembered.ciphers[group] = AESGCMSIV(derived)
+        derived = HKDF(SHA256(), KEY_BYTES, None, _HKDF_INFO).derive(joined)
+        cipher = cache.ciphers[group] = AESGCMSIV(derived)
     return cipher
 
 
-def _opened(cipher: AESGCMSIV, sealed: bytes, purpose: str) -> bytes:
+def _decrypt_record(cipher: AESGCMSIV, sealed: bytes, purpose: str) -> bytes:
     try:
-        if sealed[0] != _SEALED[0]:
+        if sealed[0] != _FORMAT_BYTE[0]:
             raise InvalidTag
-        return cipher.decrypt(sealed[1:_HEAD], sealed[_HEAD:], purpose.encode())
+        return cipher.decrypt(sealed[1:_HEADER_BYTES], sealed[_HEADER_BYTES:], purpose.encode())
     except (InvalidTag, ValueError, IndexError):
         raise OperationalError(
             f"cannot decrypt a record ({purpose}): it is corrupt or was copied from another row"

@@ -8,17 +8,17 @@ from tallystick.services.books.database import Database
 from tallystick.services.books.network_check import check_network
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.view_models import AsOf
-from tallystick.services.relay.event_reader import EventBatch, EventFilter, events_after
+from tallystick.services.relay.event_reader import EventBatch, EventFilter, read_events_after
 
 
 class BooksSource:
     """Reads events from the books database. Implements `publisher.Source`."""
 
-    def __init__(self, database: Database, genesis: Genesis, wanted: EventFilter) -> None:
+    def __init__(self, database: Database, genesis: Genesis, event_filter: EventFilter) -> None:
         self._database = database
         self._books = Books(database, genesis)
-        self._wanted = wanted
-        self._is_known = False
+        self._filter = event_filter
+        self._is_network_checked = False
 
     async def after(self, place: Place, payments_max: int) -> EventBatch:
         """Return the next batch of payment events after a ledger position.
@@ -27,20 +27,20 @@ class BooksSource:
             OperationalError: The database is not initialized yet.
             WrongNetwork: The database belongs to another network.
         """
-        await self._know()
-        return await self._books.ask(events_after, self._wanted, place, payments_max)
+        await self._check_network_once()
+        return await self._books.ask(read_events_after, self._filter, place, payments_max)
 
     async def newest(self) -> AsOf:
         """Return the latest block in the books database."""
-        await self._know()
-        return await self._books.ask(_newest)
+        await self._check_network_once()
+        return await self._books.ask(_get_latest_block)
 
-    async def _know(self) -> None:
+    async def _check_network_once(self) -> None:
         """Check, on first use, that the database belongs to the expected network."""
-        if not self._is_known:
+        if not self._is_network_checked:
             await self._database.read(check_network, self._books.genesis)
-            self._is_known = True
+            self._is_network_checked = True
 
 
-def _newest(look: ReadSnapshot) -> AsOf:
-    return look.as_of
+def _get_latest_block(snapshot: ReadSnapshot) -> AsOf:
+    return snapshot.as_of

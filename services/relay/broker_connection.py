@@ -14,9 +14,9 @@ from aiokafka import errors
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.relay.config import RelayConfig
 
-REQUEST_MS: Final = 10_000
+REQUEST_TIMEOUT_MS: Final = 10_000
 """Timeout for one broker request."""
-END_S: Final = 1.0
+CLOSE_TIMEOUT_S: Final = 1.0
 
 
 def connection_options(config: RelayConfig) -> dict[str, Any]:
@@ -25,20 +25,22 @@ def connection_options(config: RelayConfig) -> dict[str, Any]:
     """
     options: dict[str, Any] = {
         "bootstrap_servers": [
-            each if _has_port(each) else f"{each}:9092" for each in config.brokers
+            broker if _has_port(broker) else f"{broker}:9092" for broker in config.brokers
         ],
         "client_id": "tallystick-relay",
-        "request_timeout_ms": REQUEST_MS,
+        "request_timeout_ms": REQUEST_TIMEOUT_MS,
         "security_protocol": ("SASL_" if config.sasl else "")
-        + ("SSL" if config.encrypted else "PLAINTEXT"),
+        + ("SSL" if config.uses_tls else "PLAINTEXT"),
     }
-    if config.encrypted:
-        options["ssl_context"] = _context(config)
+    if config.uses_tls:
+        options["ssl_context"] = _build_ssl_context(config)
     if config.sasl and config.password is not None:
         try:
             password = config.password.read_text("utf-8").strip()
         except (OSError, UnicodeDecodeError) as error:
-            raise OperationalError(f"password: {config.password}: {_why(error)}") from None
+            raise OperationalError(
+                f"password: {config.password}: {_describe_error(error)}"
+            ) from None
         options |= {
             "sasl_mechanism": config.sasl,
             "sasl_plain_username": config.user,
@@ -52,7 +54,7 @@ async def close_kafka_client(close: Callable[[], Awaitable[None]]) -> None:
     30 seconds; the connection still closes by itself.
     """
     with suppress(errors.KafkaError, TimeoutError):
-        async with asyncio.timeout(END_S):
+        async with asyncio.timeout(CLOSE_TIMEOUT_S):
             await close()
 
 
@@ -60,21 +62,23 @@ def _has_port(address: str) -> bool:
     return address.rpartition(":")[2].isdecimal() and not address.endswith("]")
 
 
-def _context(config: RelayConfig) -> ssl.SSLContext:
+def _build_ssl_context(config: RelayConfig) -> ssl.SSLContext:
     try:
         context = ssl.create_default_context(cafile=config.tls_ca)
     except (OSError, ssl.SSLError) as error:
-        raise OperationalError(f"tls_ca: {config.tls_ca}: {_why(error)}") from None
+        raise OperationalError(f"tls_ca: {config.tls_ca}: {_describe_error(error)}") from None
     if config.tls_certificate and config.tls_key:
         try:
             context.load_cert_chain(config.tls_certificate, config.tls_key, password="")
         except (OSError, ssl.SSLError) as error:
             files = f"{config.tls_certificate}, {config.tls_key}"
-            raise OperationalError(f"tls_certificate, tls_key: {files}: {_why(error)}") from None
+            raise OperationalError(
+                f"tls_certificate, tls_key: {files}: {_describe_error(error)}"
+            ) from None
     return context
 
 
-def _why(error: Exception) -> str:
+def _describe_error(error: Exception) -> str:
     return getattr(error, "strerror", None) or str(error)
 
 
@@ -110,18 +114,18 @@ _ERROR_MESSAGES: Final = {
 }
 
 
-def describe_kafka_error(error: BaseException, topic: str, said: str) -> str:
+def describe_kafka_error(error: BaseException, topic: str, last_warning: str) -> str:
     """Return a message for the operator that describes a Kafka error.
 
-    `said` is aiokafka's latest warning.
+    `last_warning` is aiokafka's latest warning.
     """
     if isinstance(error, TimeoutError):
-        return f"the Kafka request timed out{_more(said)}"
-    for kind, sentence in _ERROR_MESSAGES.items():
+        return f"the Kafka request timed out{_format_detail(last_warning)}"
+    for kind, template in _ERROR_MESSAGES.items():
         if isinstance(error, kind):
-            return f"{sentence.format(topic=topic)}{_more(said)}"
-    return f"Kafka error: {error}{_more(said)}"
+            return f"{template.format(topic=topic)}{_format_detail(last_warning)}"
+    return f"Kafka error: {error}{_format_detail(last_warning)}"
 
 
-def _more(said: str) -> str:
-    return f" ({said})" if said else ""
+def _format_detail(last_warning: str) -> str:
+    return f" ({last_warning})" if last_warning else ""

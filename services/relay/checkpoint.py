@@ -74,7 +74,7 @@ class RelayIdentity:
             self.relay,
         )
 
-    def beginning(self, found: TopicState, height: int | None) -> Position:
+    def find_start_position(self, state: TopicState, height: int | None) -> Position:
         """Return the ledger position from which to resume publishing to a topic.
 
         `height` is the operator's starting height for a new topic, or None for the first block.
@@ -83,10 +83,10 @@ class RelayIdentity:
             RelayMisconfigured: The topic belongs to another network or other accounts, or either
                 the events or the position are missing and `height` is None.
         """
-        last = found.position
+        last = state.position
         if last is not None:
-            self._check(last)
-        if last is not None and (last.events == 0 or not found.is_empty):
+            self._check_matches(last)
+        if last is not None and (last.events == 0 or not state.is_empty):
             return self.at(last.place, last.events)
         if height is None and last is not None:
             raise RelayMisconfigured(
@@ -94,7 +94,7 @@ class RelayIdentity:
                 f"up to block {last.height}; it must have been deleted. To republish, run the "
                 "relay once with --from 0, or with the height that its consumers need"
             )
-        if height is None and not found.is_empty:
+        if height is None and not state.is_empty:
             raise RelayMisconfigured(
                 f"cannot tell where to resume publishing: Kafka topic {self.topic} has events, "
                 f"but the relay's progress topic {self.topic}.position has no position for "
@@ -103,16 +103,16 @@ class RelayIdentity:
             )
         return self.at(place_before(height or 0), 0)
 
-    def _check(self, found: Position) -> None:
-        if found.network != self.network:
+    def _check_matches(self, position: Position) -> None:
+        if position.network != self.network:
             raise RelayMisconfigured(
-                f"topic {self.topic} has events from another network ({found.network[:16]}…; "
+                f"topic {self.topic} has events from another network ({position.network[:16]}…; "
                 f"this network is {self.network[:16]}…); set a different topic in relay.toml"
             )
-        if (found.participant, found.readers) != (self.participant, self.readers):
+        if (position.participant, position.readers) != (self.participant, self.readers):
             raise RelayMisconfigured(
-                f"topic {self.topic} was created for {_words(found)}, but relay.toml specifies "
-                f"{_words(self)}; set a different topic in relay.toml"
+                f"topic {self.topic} was created for {_describe_filter(position)}, but relay.toml specifies "
+                f"{_describe_filter(self)}; set a different topic in relay.toml"
             )
 
 
@@ -136,6 +136,10 @@ def place_before(height: int) -> Place:
     return Place(height - 1, INDEX_MAX) if height > 0 else Place(0, 0)
 
 
-def _words(of: Position | RelayIdentity) -> str:
-    accounts = "all accounts" if of.participant is None else f"accounts of bank {of.participant}"
-    return f"{accounts} and readers = {of.readers!r}"
+def _describe_filter(settings: Position | RelayIdentity) -> str:
+    accounts = (
+        "all accounts"
+        if settings.participant is None
+        else f"accounts of bank {settings.participant}"
+    )
+    return f"{accounts} and readers = {settings.readers!r}"

@@ -4,7 +4,7 @@ The message key is the account, which preserves the order of each account's even
 (height, index, leg), so it is the same whenever the event is published. Headers are built directly,
 which is eight times faster than the `cloudevents` package; the tests decode them with that package.
 
-The format is stable for a given `TYPE`. `services.relay.event_reader` decides which fields
+The format is stable for a given `EVENT_TYPE`. `services.relay.event_reader` decides which fields
 consumers may see.
 """
 
@@ -18,7 +18,7 @@ from msgspec import UNSET, Meta, UnsetType
 
 from tallystick.services.books.queries.pending_events import PendingEvent
 
-TYPE: Final = "tallystick.entry.v1"
+EVENT_TYPE: Final = "tallystick.entry.v1"
 """The CloudEvents type. Fields may be added; any other change requires a new version number."""
 
 Header = tuple[str, bytes]
@@ -131,7 +131,7 @@ class Message(msgspec.Struct, frozen=True):
     headers: list[Header]  # aiokafka requires a list
 
 
-def source_of(chain: int, books: str) -> str:
+def format_event_source(chain: int, books: str) -> str:
     """Return the CloudEvents `source` for a chain id and the name of a books service, which may be
     any string.
     """
@@ -142,37 +142,41 @@ def common_headers(source: str) -> tuple[Header, ...]:
     """Return the headers that all events of one relay share."""
     return (
         ("ce_specversion", b"1.0"),
-        ("ce_type", TYPE.encode()),
+        ("ce_type", EVENT_TYPE.encode()),
         ("ce_source", source.encode()),
         ("content-type", b"application/json"),
     )
 
 
-def message_of(event: Event | PendingEvent, common: tuple[Header, ...]) -> Message:
+def encode_event(event: Event | PendingEvent, shared_headers: tuple[Header, ...]) -> Message:
     """Encode an event as a Kafka record."""
     if isinstance(event, PendingEvent):
-        headers = dict(common) | {
+        headers = dict(shared_headers) | {
             "ce_id": f"{event.cursor.place}-{event.cursor.number}".encode(),
-            "ce_time": _time(event.time_ms),
+            "ce_time": _format_time(event.time_ms),
             "ce_type": f"tallystick.{event.type}.v1".encode(),
         }
         return Message(event.account.hex().encode(), _encode(event.document), [*headers.items()])
     entry = event.entry
-    own = (("ce_id", event.id.encode()), ("ce_time", _time(entry.time_ms)))
-    return Message(entry.account.encode(), _encode(entry), [*own, *common])
+    event_headers = (("ce_id", event.id.encode()), ("ce_time", _format_time(entry.time_ms)))
+    return Message(entry.account.encode(), _encode(entry), [*event_headers, *shared_headers])
 
 
-def schema() -> dict[str, Any]:
+def build_json_schema() -> dict[str, Any]:
     """Return the JSON Schema of the events' data."""
-    described = msgspec.json.schema(Entry)
-    return {"$schema": "https://json-schema.org/draft/2020-12/schema", "title": TYPE, **described}
+    entry_schema = msgspec.json.schema(Entry)
+    return {
+        "$schema": "https://json-schema.org/draft/2020-12/schema",
+        "title": EVENT_TYPE,
+        **entry_schema,
+    }
 
 
 _encode: Final = msgspec.json.Encoder().encode
 
 
 @lru_cache(maxsize=64)
-def _time(time_ms: int) -> bytes:
+def _format_time(time_ms: int) -> bytes:
     """Format a block time as RFC 3339 with milliseconds. Cached because all events of a block share
     it.
     """

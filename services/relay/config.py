@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
-from tallystick.common.address import address_errors
+from tallystick.common.address import find_address_errors
 from tallystick.server.config import load_settings
 
 _TOPIC: Final = re.compile(r"[a-zA-Z0-9._-]{1,200}")
@@ -82,7 +82,7 @@ class RelayConfig:
     """Minimum level to log."""
 
     @property
-    def encrypted(self) -> bool:
+    def uses_tls(self) -> bool:
         return self.tls or any((self.tls_ca, self.tls_certificate, self.tls_key))
 
 
@@ -96,30 +96,30 @@ def load_config(path: Path) -> RelayConfig:
 
 def _validation_errors(config: RelayConfig) -> list[str]:
     """Return the configuration errors that type checking cannot detect."""
-    faults = []
+    errors = []
     if not config.brokers:
-        faults.append("brokers must list at least one address")
-    faults += [
-        f"brokers: {each!r} is not HOST:PORT"
-        for each in config.brokers
-        if not _BROKER.fullmatch(each)
+        errors.append("brokers must list at least one address")
+    errors += [
+        f"brokers: {broker!r} is not HOST:PORT"
+        for broker in config.brokers
+        if not _BROKER.fullmatch(broker)
     ]
     if not _TOPIC.fullmatch(config.topic) or config.topic in (".", ".."):
-        faults.append(
+        errors.append(
             f"topic: {config.topic!r} is invalid; use up to 200 letters, digits, '.', '_' and '-'"
         )
     if not config.events:
-        faults.append("events must list one or more of: payment, authorization, deal")
+        errors.append("events must list one or more of: payment, authorization, deal")
     if config.partitions < 1:
-        faults.append("partitions must be at least 1")
+        errors.append("partitions must be at least 1")
     if config.replicas < 1 and config.replicas != -1:
-        faults.append("replicas must be at least 1, or -1 for the broker default")
+        errors.append("replicas must be at least 1, or -1 for the broker default")
     if config.keep_days < 0:
-        faults.append("keep_days must not be negative")
+        errors.append("keep_days must not be negative")
     if bool(config.tls_certificate) != bool(config.tls_key):
-        faults.append("tls_certificate and tls_key must be set together")
+        errors.append("tls_certificate and tls_key must be set together")
     if bool(config.sasl) != bool(config.user and config.password):
-        faults.append("sasl, user and password must be set together")
+        errors.append("sasl, user and password must be set together")
     if config.listen:
-        faults += address_errors("listen", config.listen)
-    return faults
+        errors += find_address_errors("listen", config.listen)
+    return errors

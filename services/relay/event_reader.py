@@ -24,39 +24,44 @@ from tallystick.services.books.cursor import (
     INDEX_MAX,
     Cursor,
     Place,
+    decode_position,
     last_position_in,
-    parse_place,
-    place_at,
+    parse_position,
 )
 from tallystick.services.books.markers import is_marker_row
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
-    of_bank,
-    settled,
+    bank_condition,
+    settled_condition,
     side_range,
 )
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.limit_findings import finding_document
-from tallystick.services.books.queries.name_lookup import assets, parties
-from tallystick.services.books.queries.payment_refs import refunds_in, request_in
+from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
+from tallystick.services.books.queries.payment_refs import find_refund_originals, get_request_hash
 from tallystick.services.books.queries.pending_events import (
     PAYMENT,
     PAYMENTS_ONLY,
     PendingEvent,
-    pending_events,
+    list_pending_events,
 )
-from tallystick.services.books.queries.row_mapping import DETAILED
+from tallystick.services.books.queries.row_mapping import DETAILED_KINDS
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.shard_access import check_service_bank
 from tallystick.services.books.unknown_entries import (
     STATUS_NAMES,
     UnknownStatus,
-    known_findings,
-    limit_findings,
-    status_of,
+    decode_known_findings,
+    decode_limit_findings,
+    resolve_entry_status,
 )
-from tallystick.services.books.visibility import RULED, VISIBLE_DETAILS, PaymentDetail, ViewerSide
+from tallystick.services.books.visibility import (
+    AML_REJECTION_REASONS,
+    VISIBLE_DETAILS,
+    PaymentDetail,
+    ViewerSide,
+)
 from tallystick.services.relay.cloud_events import Entry, Event, Finding, Party
 
 
@@ -99,53 +104,57 @@ class EventBatch:
         return Place(self.as_of.height, INDEX_MAX)
 
     @property
-    def is_level(self) -> bool:
+    def is_caught_up(self) -> bool:
         """Whether the batch reaches the end of the latest block."""
         return self.until >= self.newest
 
 
-def events_after(
-    look: ReadSnapshot, wanted: EventFilter, after: Place, payments_max: int
+def read_events_after(
+    snapshot: ReadSnapshot, event_filter: EventFilter, after: Place, payments_max: int
 ) -> EventBatch:
     """Return the events of up to `payments_max` payments after position `after`."""
-    check_service_bank(look, wanted.participant)
-    rows, newest = look.tables.payments.c, last_position_in(look.as_of.height)
+    check_service_bank(snapshot, event_filter.participant)
+    payments, newest = snapshot.tables.payments.c, last_position_in(snapshot.as_of.height)
     if newest <= after.position:
-        return EventBatch((), place_at(newest), look.as_of.time_ms, look.as_of)
-    end = look.connection.execute(
-        select(rows.position)
-        .where(rows.position > after.position, rows.position <= newest)
-        .order_by(rows.position)
+        return EventBatch((), decode_position(newest), snapshot.as_of.time_ms, snapshot.as_of)
+    end = snapshot.connection.execute(
+        select(payments.position)
+        .where(payments.position > after.position, payments.position <= newest)
+        .order_by(payments.position)
         .offset(payments_max - 1)
         .limit(1)
     ).scalar()
     until = newest if end is None else end
-    found: list[Any] = []
-    for leg in (PAYER, PAYEE) if PAYMENT in wanted.kinds else ():
-        conditions = [] if leg == PAYER else [settled(look)]
-        if wanted.participant is not None:
-            account = rows.payer if leg == PAYER else rows.payee
-            conditions.append(of_bank(look, account, wanted.participant))
-        within = rows.position.between(after.position + 1, until)
-        legs = side_range(look, leg, (within,), conditions).found.order_by(rows.position)
-        found += look.connection.execute(legs).columns(*_COLUMNS)
-    found.sort(key=itemgetter(0, 1))
-    time_ms = look.as_of.time_ms if end is None else _time_ms(look, place_at(end).height)
-    events: list[Event | PendingEvent] = [*_events(look, wanted, found)]
-    if pending := _pending_events(
-        look, wanted, PositionSpan(after.position + 1, until), payments_max
+    rows: list[Any] = []
+    for leg in (PAYER, PAYEE) if PAYMENT in event_filter.kinds else ():
+        conditions = [] if leg == PAYER else [settled_condition(snapshot)]
+        if event_filter.participant is not None:
+            account = payments.payer if leg == PAYER else payments.payee
+            conditions.append(bank_condition(snapshot, account, event_filter.participant))
+        in_range = payments.position.between(after.position + 1, until)
+        query = side_range(snapshot, leg, (in_range,), conditions).found.order_by(payments.position)
+        rows += snapshot.connection.execute(query).columns(*_COLUMNS)
+    rows.sort(key=itemgetter(0, 1))
+    time_ms = (
+        snapshot.as_of.time_ms
+        if end is None
+        else _read_block_time_ms(snapshot, decode_position(end).height)
+    )
+    events: list[Event | PendingEvent] = [*_build_events(snapshot, event_filter, rows)]
+    if pending := _read_pending_events(
+        snapshot, event_filter, PositionSpan(after.position + 1, until), payments_max
     ):
         events = sorted([*events, *pending], key=_event_cursor)
-    return EventBatch(events, place_at(until), time_ms, look.as_of)
+    return EventBatch(events, decode_position(until), time_ms, snapshot.as_of)
 
 
-def _pending_events(
+def _read_pending_events(
     snapshot: ReadSnapshot, selection: EventFilter, span: PositionSpan, payments_max: int
 ) -> Sequence[PendingEvent]:
     """Return the authorization and deal events in a span of at most `payments_max` payments."""
     bank = snapshot.tables.pending.parties.c.bank
     is_party = true() if selection.participant is None else bank == selection.participant
-    return pending_events(
+    return list_pending_events(
         snapshot, is_party, selection.kinds, span, payments_max * EVENT_NUMBER_MAX
     ).lines
 
@@ -153,13 +162,13 @@ def _pending_events(
 def _event_cursor(event: Event | PendingEvent) -> Cursor:
     if isinstance(event, PendingEvent):
         return event.cursor
-    return Cursor(parse_place(event.entry.place), event.leg)
+    return Cursor(parse_position(event.entry.place), event.leg)
 
 
-def _time_ms(look: ReadSnapshot, height: int) -> int:
-    blocks = look.tables.blocks.c
-    found = look.connection.execute(select(blocks.time_ms).where(blocks.height == height))
-    time_ms: int = found.scalar_one()
+def _read_block_time_ms(snapshot: ReadSnapshot, height: int) -> int:
+    blocks = snapshot.tables.blocks.c
+    result = snapshot.connection.execute(select(blocks.time_ms).where(blocks.height == height))
+    time_ms: int = result.scalar_one()
     return time_ms
 
 
@@ -167,83 +176,100 @@ _COLUMNS: Final = (
     "position", "side", "account", "other", "asset", "moved_minor", "balance_minor", "amount_minor", "status", "reason", "id", "findings",
     "time_ms", "kind", "cause", "request", "leg", "payer", "payee",
 )  # fmt: skip
-"""The row's columns in the order in which `_events` unpacks them. Access by name would double the
-processing time.
+"""The row's columns in the order in which `_build_events` unpacks them. Access by name would double
+the processing time.
 """
 _REQUEST: Final = _COLUMNS.index("request")
 
 
-def _events(look: ReadSnapshot, wanted: EventFilter, rows: Sequence[Any]) -> list[Event]:
+def _build_events(
+    snapshot: ReadSnapshot, event_filter: EventFilter, rows: Sequence[Any]
+) -> list[Event]:
     numbers = {row[2] for row in rows} | {row[3] for row in rows}
     people = {
-        number: Party(party.account.hex(), party.participant, party.bank)
-        for number, party in parties(look, numbers).items()
+        status_number: Party(party.account.hex(), party.participant, party.bank)
+        for status_number, party in parties_by_number(snapshot, numbers).items()
     }
-    codes = assets(look, {row[4] for row in rows})
-    found, refunds = [], refunds_in(look, [row for row in rows if row[_REQUEST] is not None])
+    codes = assets_by_number(snapshot, {row[4] for row in rows})
+    events, refunds = (
+        [],
+        find_refund_originals(snapshot, [row for row in rows if row[_REQUEST] is not None]),
+    )
     for row in rows:
-        position, leg, own, other, code, moved, balance, amount, *outcome = row
-        number, why, id_, seen, ms, kind, cause, request, *_ = outcome
-        shown, asset, status = wanted.shown(leg), codes[code], status_of(kind, number, cause)
-        if number == Status.HELD and PaymentDetail.WAITS not in shown:
+        position, leg, account_number, other, code, moved, balance, amount, *outcome = row
+        status_number, reason_number, id_, encoded_findings, time_ms, kind, cause, request, *_ = (
+            outcome
+        )
+        visible, asset, status = (
+            event_filter.shown(leg),
+            codes[code],
+            resolve_entry_status(kind, status_number, cause),
+        )
+        if status_number == Status.HELD and PaymentDetail.WAITS not in visible:
             continue
         is_unknown = status is UnknownStatus.UNKNOWN
         if is_unknown and balance is None:  # the account has no entry for this payment
             continue
         entry = Entry(
-            account=people[own].account,
+            account=people[account_number].account,
             other=people.get(other),
             asset=asset.code,
             exponent=asset.exponent,
             moved_minor="0" if is_unknown else str(moved),
             balance_minor=str(balance),
             amount_minor=str(amount or 0),
-            place=_place(position),
-            time_ms=ms,
+            place=_format_position(position),
+            time_ms=time_ms,
             status=STATUS_NAMES[status],
-            reason=_reason(why, shown) if why else None,
+            reason=_visible_reason_code(reason_number, visible) if reason_number else None,
             id=id_.hex(),
-            findings=_findings(seen) if seen and PaymentDetail.FINDINGS in shown else (),
+            findings=_decode_findings(encoded_findings)
+            if encoded_findings and PaymentDetail.FINDINGS in visible
+            else (),
         )
         if request is not None:
-            paid, refunded = request_in(row), refunds.get((position, leg // 2))
+            request_hash, refunded = get_request_hash(row), refunds.get((position, leg // 2))
             entry = replace(
                 entry,
-                request=paid.hex() if paid else None,
+                request=request_hash.hex() if request_hash else None,
                 refunds=str(refunded) if refunded else None,
             )
             if is_marker_row(kind, row.payer, row.payee, request):
                 entry = replace(entry, is_marker=True)
-        if kind in DETAILED and not is_unknown:
+        if kind in DETAILED_KINDS and not is_unknown:
             detail = view_models.LegDetail(kind, leg // 2, leg % 2 == PAYER)
-            entry = replace(entry, **detail.fields(moved, -amount * (number == Status.SETTLED)))
-        found.append(Event(entry, leg))
-    return found
+            entry = replace(
+                entry, **detail.fields(moved, -amount * (status_number == Status.SETTLED))
+            )
+        events.append(Event(entry, leg))
+    return events
 
 
-def _reason(number: int, shown: frozenset[PaymentDetail]) -> str | None:
+def _visible_reason_code(number: int, visible: frozenset[PaymentDetail]) -> str | None:
     reason = BY_NUMBER.get(number)
-    if reason is None or (reason in RULED and PaymentDetail.RULED not in shown):
+    if reason is None or (reason in AML_REJECTION_REASONS and PaymentDetail.RULED not in visible):
         return None
     return reason.code
 
 
 @lru_cache(maxsize=2)
-def _place(position: int) -> str:
+def _format_position(position: int) -> str:
     """Format a ledger position. Cached because both legs of a payment share it."""
-    return str(place_at(position))
+    return str(decode_position(position))
 
 
-def _findings(seen: bytes) -> tuple[Finding, ...]:
-    of_rules = (
+def _decode_findings(encoded: bytes) -> tuple[Finding, ...]:
+    rule_findings = (
         Finding(
-            rule=f"R{each.rule:02}",
-            version=each.version,
-            decision=DECISIONS[each.outcome],
-            observed_minor=str(each.observed_minor),
-            threshold_minor=str(each.threshold_minor),
-            headroom_minor=str(each.headroom_minor),
+            rule=f"R{finding.rule:02}",
+            version=finding.version,
+            decision=DECISIONS[finding.outcome],
+            observed_minor=str(finding.observed_minor),
+            threshold_minor=str(finding.threshold_minor),
+            headroom_minor=str(finding.headroom_minor),
         )
-        for each in known_findings(seen)
+        for finding in decode_known_findings(encoded)
     )
-    return *of_rules, *(Finding(**finding_document(each)) for each in limit_findings(seen))
+    return *rule_findings, *(
+        Finding(**finding_document(finding)) for finding in decode_limit_findings(encoded)
+    )

@@ -46,27 +46,27 @@ class RelayHttpServer(HealthServer):
     """The relay's HTTP server for health checks and metrics."""
 
     def __init__(
-        self, progress: RelayStatus, listen: str, newest: Callable[[], Awaitable[AsOf]]
+        self, progress: RelayStatus, listen: str, read_latest_block: Callable[[], Awaitable[AsOf]]
     ) -> None:
         """Create the relay's monitoring server.
 
-        `listen` is `HOST:PORT`, or empty to disable it. `newest` fetches the latest block from the
-        books database, which a blocked relay does not poll.
+        `listen` is `HOST:PORT`, or empty to disable it. `read_latest_block` fetches the latest
+        block from the books database, which a blocked relay does not poll.
         """
         super().__init__(listen, RelayCollector(progress))
         self._progress = progress
-        self._newest = newest
+        self._read_latest_block = read_latest_block
 
-    def readiness(self) -> tuple[list[str], dict[str, object]]:
+    def check_readiness(self) -> tuple[list[str], dict[str, object]]:
         """Return why publishing is blocked, if it is, and the relay's position and lag."""
-        now = self._progress
-        return [now.waits] if now.waits else [], {
-            "published": str(now.published),
-            "lag_blocks": now.lag_blocks,
-            "lag_ms": now.lag_ms,
+        status = self._progress
+        return [status.waits] if status.waits else [], {
+            "published": str(status.published),
+            "lag_blocks": status.lag_blocks,
+            "lag_ms": status.lag_ms,
         }
 
     async def refresh(self) -> None:
         """Update the status with the latest block, if the books database is reachable."""
         with suppress(OperationalError, Refused):
-            self._progress.see(await self._newest())
+            self._progress.record_latest_block(await self._read_latest_block())

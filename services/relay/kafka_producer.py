@@ -47,19 +47,19 @@ BATCH_BYTES: Final = 512 * 1024
 """Maximum size of one partition's records per request. Brokers accept 1 MB by default."""
 BATCH_BYTES_MIN: Final = 8 * 1024
 """Minimum batch size. A smaller batch might not hold a single event."""
-OPEN_S: Final = 60.0
+OPEN_TIMEOUT_S: Final = 60.0
 """Timeout for opening the topic. A broker that has just started must first abort any transaction
 that a killed relay left open.
 """
-PUBLISH_S: Final = 15.0
+PUBLISH_TIMEOUT_S: Final = 15.0
 """Timeout for publishing one transaction."""
-TRANSACTION_MS: Final = 20_000
+TRANSACTION_TIMEOUT_MS: Final = 20_000
 """Time after which the broker aborts a killed relay's transaction, unless the next relay does so
 first. Until then, `read_committed` consumers receive no events.
 """
-LOOK_BACK: Final = 64
+LOOKBACK_RECORDS: Final = 64
 """Number of records initially read to find the latest position. Compaction can lag by a day."""
-FENCED_S: Final = 60.0
+FENCED_WAIT_S: Final = 60.0
 """How long a fenced relay waits for another relay's name to appear in the position topic. None may
 appear, because a broker also fences a relay that was suspended.
 """
@@ -78,29 +78,29 @@ class KafkaTopic:
         """
         self._config = config
         self._options = connection_options(config)
-        self._relay = relay
+        self._relay_name = relay
         self._topic = config.topic
-        self._positions = TopicPartition(position_topic(config.topic), 0)
+        self._position_partition = TopicPartition(position_topic(config.topic), 0)
         self._producer: Any = None
         self._partitions = 0
         self._batch_bytes = BATCH_BYTES
-        self._aiokafka = LastWarningHandler()
+        self._warnings = LastWarningHandler()
 
     async def open(self) -> TopicState:
         """Take over the topic, fencing earlier relays, and return its current state."""
         with self._translate_errors():
-            async with asyncio.timeout(OPEN_S):
+            async with asyncio.timeout(OPEN_TIMEOUT_S):
                 await ensure_topics(self._config, self._options)
                 self._producer = AIOKafkaProducer(
                     **self._options,
                     transactional_id=self._topic,
-                    transaction_timeout_ms=TRANSACTION_MS,
+                    transaction_timeout_ms=TRANSACTION_TIMEOUT_MS,
                     max_batch_size=self._batch_bytes,
                     max_request_size=2 * BATCH_BYTES,
                 )
                 await self._producer.start()
                 self._partitions = len(await self._producer.partitions_for(self._topic))
-                return await self._standing()
+                return await self._read_topic_state()
 
     async def publish(self, messages: Sequence[Message], position: Position) -> None:
         """Commit the messages and the position in one transaction. After an error the outcome is
@@ -108,8 +108,8 @@ class KafkaTopic:
         """
         try:
             with self._translate_errors():
-                async with asyncio.timeout(PUBLISH_S):
-                    await self._transaction(messages, position)
+                async with asyncio.timeout(PUBLISH_TIMEOUT_S):
+                    await self._commit_transaction(messages, position)
         except KafkaUnavailable as error:
             if isinstance(error.__cause__, ProducerFenced | InvalidProducerEpoch):
                 await self._check_for_successor()
@@ -126,48 +126,50 @@ class KafkaTopic:
         await close_kafka_client(producer._sender.close)
         await close_kafka_client(producer.client.close)
 
-    async def _transaction(self, messages: Sequence[Message], position: Position) -> None:
+    async def _commit_transaction(self, messages: Sequence[Message], position: Position) -> None:
         producer = self._producer
         await producer.begin_transaction()
         now_ms = unix_ms()
-        sent = []
-        for partition, batches in self._batches(messages, now_ms).items():
-            sent += [
-                await producer.send_batch(each, self._topic, partition=partition)
-                for each in batches
+        futures = []
+        for partition, batches in self._batch_by_partition(messages, now_ms).items():
+            futures += [
+                await producer.send_batch(batch, self._topic, partition=partition)
+                for batch in batches
             ]
-        last = producer.create_batch()
-        last.append(timestamp=now_ms, key=KEY, value=encode_position(position))
-        sent.append(
+        position_batch = producer.create_batch()
+        position_batch.append(timestamp=now_ms, key=KEY, value=encode_position(position))
+        futures.append(
             await producer.send_batch(
-                last, self._positions.topic, partition=self._positions.partition
+                position_batch,
+                self._position_partition.topic,
+                partition=self._position_partition.partition,
             )
         )
-        await asyncio.gather(*sent)
+        await asyncio.gather(*futures)
         await producer.commit_transaction()
 
-    def _batches(self, messages: Sequence[Message], now_ms: int) -> dict[int, list[Any]]:
+    def _batch_by_partition(self, messages: Sequence[Message], now_ms: int) -> dict[int, list[Any]]:
         """Group messages into aiokafka batches by partition.
 
         Records are stamped with the current time. If they had their block's time, Kafka's retention
         would delete old events immediately.
         """
-        new = self._producer.create_batch
-        found: dict[int, list[Any]] = defaultdict(lambda: [new()])
-        for each in messages:
-            batches = found[partition_of(each.key, self._partitions)]
+        create_batch = self._producer.create_batch
+        by_partition: dict[int, list[Any]] = defaultdict(lambda: [create_batch()])
+        for message in messages:
+            batches = by_partition[partition_for_key(message.key, self._partitions)]
             content = {
                 "timestamp": now_ms,
-                "key": each.key,
-                "value": each.value,
-                "headers": each.headers,
+                "key": message.key,
+                "value": message.value,
+                "headers": message.headers,
             }
             if batches[-1].append(**content) is None:
-                batches.append(new())
+                batches.append(create_batch())
                 batches[-1].append(**content)
-        return found
+        return by_partition
 
-    async def _standing(self) -> TopicState:
+    async def _read_topic_state(self) -> TopicState:
         """Return the latest committed position and whether the topic has ever contained events."""
         consumer = AIOKafkaConsumer(
             **self._options,
@@ -177,45 +179,49 @@ class KafkaTopic:
         )
         await consumer.start()
         try:
-            events = [TopicPartition(self._topic, number) for number in range(self._partitions)]
-            ends = await consumer.end_offsets([self._positions, *events])
-            consumer.assign([self._positions])
-            value = await self._newest_before(consumer, ends[self._positions])
+            event_partitions = [
+                TopicPartition(self._topic, number) for number in range(self._partitions)
+            ]
+            end_offsets = await consumer.end_offsets([self._position_partition, *event_partitions])
+            consumer.assign([self._position_partition])
+            value = await self._read_latest_record(consumer, end_offsets[self._position_partition])
             position = None if value is None else decode_position(value)
-            return TopicState(position, is_empty=not any(ends[each] for each in events))
+            return TopicState(
+                position, is_empty=not any(end_offsets[partition] for partition in event_partitions)
+            )
         finally:
             await close_kafka_client(consumer.stop)
 
-    async def _newest_before(self, consumer: Any, end: int) -> bytes | None:
+    async def _read_latest_record(self, consumer: Any, end: int) -> bytes | None:
         """Return the latest committed record in the position topic, which may be followed by many
         aborted records.
         """
-        back, value = LOOK_BACK, None
+        lookback, value = LOOKBACK_RECORDS, None
         while value is None:
-            begin = max(0, end - back)
-            consumer.seek(self._positions, begin)
-            while await consumer.position(self._positions) < end:
+            start = max(0, end - lookback)
+            consumer.seek(self._position_partition, start)
+            while await consumer.position(self._position_partition) < end:
                 for records in (await consumer.getmany(timeout_ms=200)).values():
                     value = records[-1].value
-            if begin == 0:
+            if start == 0:
                 break
-            back *= 16
+            lookback *= 16
         return value
 
     async def _check_for_successor(self) -> None:
         """Wait briefly to see whether another relay has taken over the topic, and raise
         `RelayReplaced` if so.
 
-        The other relay has up to `FENCED_S` to write its name. Without this wait, two relays could
-        fence each other forever.
+        The other relay has up to `FENCED_WAIT_S` to write its name. Without this wait, two relays
+        could fence each other forever.
         """
-        end_s = time.monotonic() + FENCED_S
-        while time.monotonic() < end_s:
+        deadline_s = time.monotonic() + FENCED_WAIT_S
+        while time.monotonic() < deadline_s:
             await asyncio.sleep(FENCED_POLL_S)
             with self._translate_errors():
-                async with asyncio.timeout(OPEN_S):
-                    last = (await self._standing()).position
-            if last is not None and last.relay != self._relay:
+                async with asyncio.timeout(OPEN_TIMEOUT_S):
+                    last = (await self._read_topic_state()).position
+            if last is not None and last.relay != self._relay_name:
                 raise RelayReplaced(
                     f"another relay ({last.relay}) has taken over topic {self._topic}; exiting"
                 )
@@ -231,19 +237,19 @@ class KafkaTopic:
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
         """Convert Kafka errors into `KafkaUnavailable` with a readable message."""
-        self._aiokafka.words = ""
+        self._warnings.words = ""
         try:
             yield
         except (KafkaError, TimeoutError, OSError, AssertionError) as error:
             # aiokafka raises AssertionError when a background error has left its producer in an
             # unexpected state.
             raise KafkaUnavailable(
-                describe_kafka_error(error, self._topic, self._aiokafka.words)
+                describe_kafka_error(error, self._topic, self._warnings.words)
             ) from error
 
 
 @lru_cache(maxsize=65_536)
-def partition_of(key: bytes, partitions: int) -> int:
+def partition_for_key(key: bytes, partitions: int) -> int:
     """Return the partition that Kafka's default partitioner chooses for `key`."""
-    chosen: int = (murmur2(key) & 0x7FFFFFFF) % partitions
-    return chosen
+    partition: int = (murmur2(key) & 0x7FFFFFFF) % partitions
+    return partition

@@ -16,10 +16,10 @@ import structlog
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.reader import pause, retry
+from tallystick.services.books.reader import retry_until_success, sleep_unless_stopped
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
-from tallystick.services.relay.cloud_events import Message, common_headers, message_of
+from tallystick.services.relay.cloud_events import Message, common_headers, encode_event
 from tallystick.services.relay.errors import KafkaUnavailable
 from tallystick.services.relay.event_reader import EventBatch
 
@@ -29,7 +29,7 @@ POLL_INTERVAL_S: Final = 0.05
 """Polling interval when the books database has no new payments."""
 RETRY_DELAY_S: Final = 1.0
 """Retry delay when Kafka or the database is unavailable."""
-IDLE_S: Final = 10.0
+IDLE_CHECKPOINT_S: Final = 10.0
 """Interval for writing the position when there are no events, so that a restart does not reread
 many empty blocks.
 """
@@ -73,7 +73,7 @@ class RelayStatus:
     transactions: int = 0
     interruptions: int = 0
 
-    def see(self, newest: AsOf) -> None:
+    def record_latest_block(self, newest: AsOf) -> None:
         """Record the latest block in the books database."""
         self.books_height, self.books_ms = newest.height, newest.time_ms
 
@@ -86,8 +86,8 @@ class RelayStatus:
         """The time between the last published block and the latest block in the books database, or
         0 if unknown.
         """
-        known = self.lag_blocks and self.published_ms
-        return max(0, self.books_ms - self.published_ms) if known else 0
+        is_known = self.lag_blocks and self.published_ms
+        return max(0, self.books_ms - self.published_ms) if is_known else 0
 
 
 @dataclass(slots=True)
@@ -102,12 +102,12 @@ class Relay:
     begin: int | None = None
     """The starting height for a new topic, or None for the first block."""
     progress: RelayStatus = field(default_factory=RelayStatus)
-    look_s: float = POLL_INTERVAL_S
-    again_s: float = RETRY_DELAY_S
+    poll_interval_s: float = POLL_INTERVAL_S
+    retry_delay_s: float = RETRY_DELAY_S
     payments_max: int = PAYMENTS_MAX
     ending: asyncio.Event = field(default_factory=asyncio.Event)
     """Set this event to stop gracefully after the current transaction."""
-    _written_s: float = 0.0
+    _last_commit_s: float = 0.0
 
     async def run(self, once: bool = False) -> None:
         """Publish events to the topic until the relay is told to stop, reconnecting after temporary
@@ -118,83 +118,89 @@ class Relay:
         """
         while not self.ending.is_set():
             try:
-                position = self.owner.beginning(await self.topic.open(), self.begin)
-                await self._send((), position)  # announce our name to any fenced relay
+                position = self.owner.find_start_position(await self.topic.open(), self.begin)
+                await self._commit_batch((), position)  # announce our name to any fenced relay
                 log.info("goes on", topic=self.owner.topic, after=str(position.place))
                 self.begin = None
-                await self._publish(position, once)
+                await self._publish_events(position, once)
                 return
             except KafkaUnavailable as error:
                 self.progress.interruptions += 1
-                self._wait(str(error))
+                self._set_blocked_reason(str(error))
             finally:
                 await self.topic.close()
-            await pause(self.again_s, self.ending)
+            await sleep_unless_stopped(self.retry_delay_s, self.ending)
 
-    async def _publish(self, position: Position, once: bool) -> None:
+    async def _publish_events(self, position: Position, once: bool) -> None:
         """Publish the events after `position`, reading the next batch while the current one is
         being sent.
         """
-        common, goal = common_headers(self.name), START
-        reading = asyncio.create_task(self._read(position.place))
+        headers, goal = common_headers(self.name), START
+        read_task = asyncio.create_task(self._read_batch(position.place))
         try:
-            while (read := await reading) is not None:
-                goal = goal if goal != START else read.newest
-                is_last = once and read.until >= goal
-                if not read.is_level:
-                    reading = asyncio.create_task(self._read(read.until))
-                messages = [message_of(event, common) for event in read.events]
-                position = self.owner.at(read.until, position.events + len(messages))
-                if messages or is_last or time.monotonic() - self._written_s > IDLE_S:
-                    await self._send(messages, position)
-                self._note(read)
+            while (batch := await read_task) is not None:
+                goal = goal if goal != START else batch.newest
+                is_last = once and batch.until >= goal
+                if not batch.is_caught_up:
+                    read_task = asyncio.create_task(self._read_batch(batch.until))
+                messages = [encode_event(event, headers) for event in batch.events]
+                position = self.owner.at(batch.until, position.events + len(messages))
+                if (
+                    messages
+                    or is_last
+                    or time.monotonic() - self._last_commit_s > IDLE_CHECKPOINT_S
+                ):
+                    await self._commit_batch(messages, position)
+                self._record_progress(batch)
                 if is_last:
                     return
-                if read.is_level:
-                    await pause(self.look_s, self.ending)
-                    reading = asyncio.create_task(self._read(read.until))
+                if batch.is_caught_up:
+                    await sleep_unless_stopped(self.poll_interval_s, self.ending)
+                    read_task = asyncio.create_task(self._read_batch(batch.until))
         finally:
-            reading.cancel()
+            read_task.cancel()
 
-    async def _read(self, place: Place) -> EventBatch | None:
+    async def _read_batch(self, place: Place) -> EventBatch | None:
         """Return the next batch, retrying until the books database can provide it. Return None if
         the relay is stopping.
         """
 
         async def attempt() -> EventBatch:
-            read = await self.source.after(place, self.payments_max)
-            if read.as_of.height < place.height:
+            batch = await self.source.after(place, self.payments_max)
+            if batch.as_of.height < place.height:
                 raise OperationalError(
                     f"the topic has events up to block {place.height}, but the books database "
-                    f"is only at block {read.as_of.height}: it was rolled back or follows "
+                    f"is only at block {batch.as_of.height}: it was rolled back or follows "
                     "lagging nodes. Publishing resumes when it catches up"
                 )
-            return read
+            return batch
 
-        return await retry(attempt, self._wait, self.again_s, self.ending)
+        return await retry_until_success(
+            attempt, self._set_blocked_reason, self.retry_delay_s, self.ending
+        )
 
-    async def _send(self, messages: Sequence[Message], position: Position) -> None:
+    async def _commit_batch(self, messages: Sequence[Message], position: Position) -> None:
         await self.topic.publish(messages, position)
-        self._written_s = time.monotonic()
+        self._last_commit_s = time.monotonic()
         self.progress.events += len(messages)
         self.progress.transactions += 1
 
-    def _note(self, read: EventBatch) -> None:
+    def _record_progress(self, batch: EventBatch) -> None:
         """Update the status after a published batch, and log if publishing has resumed."""
         progress = self.progress
-        progress.published, progress.published_ms = read.until, read.until_ms
-        progress.see(read.as_of)
+        progress.published, progress.published_ms = batch.until, batch.until_ms
+        progress.record_latest_block(batch.as_of)
         if progress.waits:
-            log.info("publishes", topic=self.owner.topic, after=str(read.until))
+            log.info("publishes", topic=self.owner.topic, after=str(batch.until))
             progress.waits = ""
 
-    def _wait(self, why: str) -> None:
+    def _set_blocked_reason(self, reason: str) -> None:
         """Record why publishing is blocked, and log each new reason once."""
-        if _gist(why) != _gist(self.progress.waits):
-            log.warning("waits", topic=self.owner.topic, why=why)
-        self.progress.waits = why
+        if _strip_detail(reason) != _strip_detail(self.progress.waits):
+            log.warning("waits", topic=self.owner.topic, why=reason)
+        self.progress.waits = reason
 
 
-def _gist(why: str) -> str:
+def _strip_detail(reason: str) -> str:
     """Strip aiokafka's detail in parentheses from a message, because it varies between attempts."""
-    return why.partition(" (")[0]
+    return reason.partition(" (")[0]

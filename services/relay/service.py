@@ -19,13 +19,13 @@ from tallystick.server.process.supervisor import (
     Supervisor,
     no_op,
     run_service,
-    tune_collector,
+    tune_garbage_collector,
 )
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.reader import open_reader
 from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.checkpoint import RelayIdentity
-from tallystick.services.relay.cloud_events import source_of
+from tallystick.services.relay.cloud_events import format_event_source
 from tallystick.services.relay.config import RelayConfig
 from tallystick.services.relay.errors import RelayReplaced
 from tallystick.services.relay.event_reader import EventFilter
@@ -38,65 +38,77 @@ EXIT_REPLACED: Final = 70
 keep replacing each other.
 """
 
-END_S: Final = 10.0
+SHUTDOWN_GRACE_S: Final = 10.0
 """Grace period for the last transaction after a shutdown signal."""
 
 log = structlog.get_logger("relay")
 
 
 def run_relay(
-    config: RelayConfig, begin: int | None, once: bool, ready: Callable[[str], None]
+    config: RelayConfig, start_height: int | None, once: bool, on_ready: Callable[[str], None]
 ) -> int:
-    """Publish until SIGTERM, or with `once` until caught up, and return the exit code. `ready` is
-    called with the monitoring address.
+    """Publish until SIGTERM, or with `once` until caught up, and return the exit code. `on_ready`
+    is called with the monitoring address.
     """
-    return run_service("relay", config.log_level, lambda: _run(config, begin, once, ready))
+    return run_service(
+        "relay", config.log_level, lambda: _serve(config, start_height, once, on_ready)
+    )
 
 
-async def _run(
-    config: RelayConfig, begin: int | None, once: bool, ready: Callable[[str], None]
+async def _serve(
+    config: RelayConfig, start_height: int | None, once: bool, on_ready: Callable[[str], None]
 ) -> int:
     books = load_books(config.books)
     reader = open_reader(books, config.books)
     database, genesis = reader.database, reader.genesis
-    banks = {each.id: each.name for each in genesis.participants}
+    banks = {participant.id: participant.name for participant in genesis.participants}
     if config.participant is not None and config.participant not in banks:
-        known = ", ".join(f"{number} ({name})" for number, name in banks.items())
-        raise OperationalError(
-            f"participant: there is no bank {config.participant}; the network's banks are {known}"
+        known_banks = ", ".join(
+            f"{number} ({event_source})" for number, event_source in banks.items()
         )
-    wanted = EventFilter(config.participant, config.readers == "bank", frozenset(config.events))
-    owner = RelayIdentity(
-        config.topic, genesis_hash(genesis).hex(), config.participant, config.readers, _own_name()
+        raise OperationalError(
+            f"participant: there is no bank {config.participant}; the network's banks are {known_banks}"
+        )
+    event_filter = EventFilter(
+        config.participant, config.readers == "bank", frozenset(config.events)
     )
-    name = source_of(chain_of(genesis_hash(genesis)), books.name)
-    source = BooksSource(database, genesis, wanted)
-    topic = KafkaTopic(config, owner.relay)
+    identity = RelayIdentity(
+        config.topic,
+        genesis_hash(genesis).hex(),
+        config.participant,
+        config.readers,
+        _make_process_name(),
+    )
+    event_source = format_event_source(chain_of(genesis_hash(genesis)), books.name)
+    source = BooksSource(database, genesis, event_filter)
+    topic = KafkaTopic(config, identity.relay)
     progress = RelayStatus()
     server = RelayHttpServer(progress, config.listen, source.newest)
 
-    async def publish(ending: asyncio.Event) -> None:
-        tune_collector()
-        ready(server.address)
+    async def publish(stop_event: asyncio.Event) -> None:
+        tune_garbage_collector()
+        on_ready(server.address)
         try:
-            await Relay(source, topic, owner, name, begin, progress, ending=ending).run(once)
+            await Relay(
+                source, topic, identity, event_source, start_height, progress, ending=stop_event
+            ).run(once)
         except asyncio.CancelledError:
             log.warning("ends within a transaction, which the next relay undoes")
             raise
 
-    parts = (
+    components = (
         Component("database", no_op, database.close),
         Component("server", server.start, server.stop),
     )
     try:
-        await Supervisor(parts).run_task(publish, END_S)
-    except RelayReplaced as replaced:
-        log.critical("ends", why=str(replaced))
+        await Supervisor(components).run_task(publish, SHUTDOWN_GRACE_S)
+    except RelayReplaced as error:
+        log.critical("ends", why=str(error))
         return EXIT_REPLACED
     return EXIT_OK
 
 
-def _own_name() -> str:
+def _make_process_name() -> str:
     """Return a unique name for this process that lets an operator identify which relay has taken
     over.
     """

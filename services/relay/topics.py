@@ -18,14 +18,14 @@ because Kafka compacts only full segments.
 DAY_MS: Final = 86_400_000
 
 
-def entries_settings(config: RelayConfig) -> dict[str, str]:
+def event_topic_settings(config: RelayConfig) -> dict[str, str]:
     """Return the retention settings for the Kafka event topic.
 
     Without them, Kafka's default retention (normally seven days) would delete events, and balances
     computed from the topic would be wrong.
     """
-    keep_ms = config.keep_days * DAY_MS or -1
-    return {"cleanup.policy": "delete", "retention.ms": str(keep_ms), "retention.bytes": "-1"}
+    retention_ms = config.keep_days * DAY_MS or -1
+    return {"cleanup.policy": "delete", "retention.ms": str(retention_ms), "retention.bytes": "-1"}
 
 
 def position_topic(topic: str) -> str:
@@ -39,41 +39,54 @@ async def ensure_topics(config: RelayConfig, options: dict[str, Any]) -> None:
     admin = AIOKafkaAdminClient(**options)
     await admin.start()
     try:
-        there = set(await admin.list_topics())
-        missing = [each for each in _wanted(config) if each.name not in there]
+        existing = set(await admin.list_topics())
+        missing = [topic for topic in _required_topics(config) if topic.name not in existing]
         if missing and not config.create_topics:
             raise RelayMisconfigured(
-                "\n".join(("the relay's topics are missing; create them with:", *commands(config)))
+                "\n".join(
+                    (
+                        "the relay's topics are missing; create them with:",
+                        *format_create_commands(config),
+                    )
+                )
             )
         if missing:
-            answer = await admin.create_topics(missing)
-            for name, code, *_ in answer.topic_errors:
+            response = await admin.create_topics(missing)
+            for name, code, *_ in response.topic_errors:
                 if code and for_code(code) is not TopicAlreadyExistsError:
                     raise for_code(code)(name)
     finally:
         await close_kafka_client(admin.close)
 
 
-def _wanted(config: RelayConfig) -> list[NewTopic]:
+def _required_topics(config: RelayConfig) -> list[NewTopic]:
     assignments: dict[int, list[int]] = {}  # aiokafka needs this to use the default replication
-    given = assignments if config.replicas == -1 else None
+    replica_assignments = assignments if config.replicas == -1 else None
     return [
-        NewTopic(config.topic, config.partitions, config.replicas, given, entries_settings(config)),
-        NewTopic(position_topic(config.topic), 1, config.replicas, given, POSITION_SETTINGS),
+        NewTopic(
+            config.topic,
+            config.partitions,
+            config.replicas,
+            replica_assignments,
+            event_topic_settings(config),
+        ),
+        NewTopic(
+            position_topic(config.topic), 1, config.replicas, replica_assignments, POSITION_SETTINGS
+        ),
     ]
 
 
-def commands(config: RelayConfig) -> list[str]:
+def format_create_commands(config: RelayConfig) -> list[str]:
     """Return the `kafka-topics.sh` commands that create both topics."""
-    begin = (
+    prefix = (
         f"kafka-topics.sh --bootstrap-server {config.brokers[0]} --create --if-not-exists --topic"
     )
-    copies = "" if config.replicas == -1 else f" --replication-factor {config.replicas}"
-    ours, its = (
+    replication = "" if config.replicas == -1 else f" --replication-factor {config.replicas}"
+    event_options, position_options = (
         "".join(f" --config {key}={value}" for key, value in settings.items())
-        for settings in (entries_settings(config), POSITION_SETTINGS)
+        for settings in (event_topic_settings(config), POSITION_SETTINGS)
     )
     return [
-        f"  {begin} {config.topic} --partitions {config.partitions}{copies}{ours}",
-        f"  {begin} {position_topic(config.topic)} --partitions 1{copies}{its}",
+        f"  {prefix} {config.topic} --partitions {config.partitions}{replication}{event_options}",
+        f"  {prefix} {position_topic(config.topic)} --partitions 1{replication}{position_options}",
     ]

@@ -20,7 +20,15 @@ from tallystick.services.books.store.alerts import (
 from tallystick.services.books.store.screening_hits import ScreenedParty, add_hit
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.vault import Vault
-from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, Holder, Town, town_genesis
+from tests.books.ledgers import (
+    ALDER,
+    BIRCH,
+    CAP_MINOR,
+    CENTRAL,
+    AccountHolder,
+    FakeLedger,
+    make_test_genesis,
+)
 from tests.books.waiting import people_decide
 
 DAY_MS = 86_400_000
@@ -31,21 +39,21 @@ LISTED_NAME = "Dorian Velkasz"
 
 
 @dataclass(frozen=True, slots=True)
-class MuleTown:
+class MuleScenario:
     """Eight customers of Birch Bank pay the mule 100, 200, … 800 USD. The mule passes on 3,000 USD,
     has one payment rejected, and has one held.
     """
 
-    town: Town
-    mule: Holder
-    other: Holder
+    town: FakeLedger
+    mule: AccountHolder
+    other: AccountHolder
     """Another customer of Alder Bank."""
-    collector: Holder
+    collector: AccountHolder
     received: tuple[Outcome, ...]
     passed_on: Outcome
     held: Outcome
 
-    def fan_in(self, payment: int = -1, **changed: object) -> NewAlert:
+    def make_fan_in_alert(self, payment: int = -1, **overrides: object) -> NewAlert:
         """Return Alder Bank's alert on one of the payments that the mule received."""
         outcome = self.received[payment]
         position = Place(outcome.height, outcome.index).position
@@ -60,9 +68,11 @@ class MuleTown:
             "position": position,
             "details": AlertDetails((THRESHOLD,)),
         }
-        return NewAlert(**fields | changed)
+        return NewAlert(**fields | overrides)
 
-    def raise_hit(self, connection: Connection, vault: Vault, account: bytes | None) -> bytes:
+    def store_sanctions_hit(
+        self, connection: Connection, vault: Vault, account: bytes | None
+    ) -> bytes:
         """Store a hit on the payee of the held payment, with its alert. Return the hit's id."""
         party, now_ms = ScreenedParty(LISTED_NAME, "payee"), self.town.now_ms
         hit = add_hit(connection, vault, ALDER, party, (), now_ms)
@@ -87,14 +97,24 @@ class MuleTown:
         return hit.id
 
 
-def mule_town() -> MuleTown:
-    town = Town(replace(town_genesis(), governor=CENTRAL))
-    mule, other, collector = town.open(ALDER), town.open(ALDER), town.open(BIRCH)
-    payers = [town.open(BIRCH) for _ in range(8)]
-    town.seal(*(town.issues(each, 1_000_00) for each in payers), town.issues(other, 90_000_00))
-    people_decide(town)
-    received = town.seal(*(town.pays(each, mule, at * 100_00) for at, each in enumerate(payers, 1)))
-    passed_on, _ = town.seal(town.pays(mule, collector, 3_000_00), town.pays(mule, other, 900_00))
-    town.seal(town.issues(mule, CAP_MINOR))
-    (held,) = town.seal(town.may_wait(mule, collector, CAP_MINOR + 100_00))
-    return MuleTown(town, mule, other, collector, tuple(received), passed_on, held)
+def build_mule_scenario() -> MuleScenario:
+    network = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    mule, other, collector = network.open(ALDER), network.open(ALDER), network.open(BIRCH)
+    payers = [network.open(BIRCH) for _ in range(8)]
+    network.seal(
+        *(network.make_issue(payer, 1_000_00) for payer in payers),
+        network.make_issue(other, 90_000_00),
+    )
+    people_decide(network)
+    received = network.seal(
+        *(
+            network.make_transfer(payer, mule, number * 100_00)
+            for number, payer in enumerate(payers, 1)
+        )
+    )
+    passed_on, _ = network.seal(
+        network.make_transfer(mule, collector, 3_000_00), network.make_transfer(mule, other, 900_00)
+    )
+    network.seal(network.make_issue(mule, CAP_MINOR))
+    (held,) = network.seal(network.make_holdable_payment(mule, collector, CAP_MINOR + 100_00))
+    return MuleScenario(network, mule, other, collector, tuple(received), passed_on, held)

@@ -5,19 +5,19 @@ from pathlib import Path
 from sqlalchemy import insert, text
 
 from tallystick.services.personal_data import person_keys
-from tallystick.services.personal_data.key_database import open_keys
+from tallystick.services.personal_data.key_database import open_key_database
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
 from tallystick.services.personal_data.vault import Vault
 
 
-def new_vault(folder: Path) -> Vault:
+def create_vault(folder: Path) -> Vault:
     """Return a vault with new keys, stored in a file in `folder`."""
-    vault = Vault(open_keys("sqlite:///people-keys.sqlite", folder))
+    vault = Vault(open_key_database("sqlite:///people-keys.sqlite", folder))
     vault.begin()
     return vault
 
 
-def write_format_1(keys, secret: bytes, people, marks, names=(), holds=()) -> None:
+def write_format_1_keys(keys, secret: bytes, people, marks, names=(), holds=()) -> None:
     """Create a key database with the tables of release 72ae21c. Rows are given as tuples."""
     tables = {
         "key_database": ("name BYTEA PRIMARY KEY, format INTEGER NOT NULL", [(secret, 1)]),
@@ -28,23 +28,23 @@ def write_format_1(keys, secret: bytes, people, marks, names=(), holds=()) -> No
         "holds": ("person BYTEA PRIMARY KEY, reason VARCHAR, since_ms BIGINT", holds),
     }
 
-    def write(connection) -> None:
+    def write_tables(connection) -> None:
         for table in ALL_TABLES:
             connection.execute(text(f"DROP TABLE IF EXISTS {table.name}"))
         for name, (columns, rows) in tables.items():
             connection.execute(text(f"CREATE TABLE {name} ({columns})"))
             for row in rows:
-                values = {f"v{at}": value for at, value in enumerate(row)}
+                values = {f"v{index}": value for index, value in enumerate(row)}
                 connection.execute(
                     text(f"INSERT INTO {name} VALUES (:{', :'.join(values)})"), values
                 )
 
-    keys.make()
-    keys.write(write)
+    keys.create_tables()
+    keys.write(write_tables)
 
 
 def share_one_key(vault: Vault, *marks: str) -> None:
     """Give these marks a single id and key, as format 1 did for all marks of one data subject."""
-    first, cipher = vault.person(marks[0]), vault.mark_cipher
-    rows = [person_keys.mark_row(cipher, mark, first) for mark in marks[1:]]
+    person_id, cipher = vault.person(marks[0]), vault.mark_cipher
+    rows = [person_keys.build_mark_row(cipher, mark, person_id) for mark in marks[1:]]
     vault.keys.write(lambda connection: connection.execute(insert(person_keys.MARKS), rows))

@@ -7,8 +7,9 @@ Transactions are signed, executed by the core's ledger, and certified with the v
     town.seal(town.issues(alice, 100_00))
     town.seal(town.pays(alice, bob, 25_00), town.pays(alice, bob, 900_00))  # second: rejected
 
-Two ready-made networks exist: `everyday()`, in which each outcome that banks encounter occurs once,
-and `random_town(seed, …)`. `filled_books(database, town)` loads a network into a database.
+Two ready-made networks exist: `build_everyday_scenario()`, in which each outcome that banks
+encounter occurs once, and `random_town(seed, …)`. `filled_books(database, town)` loads a network
+into a database.
 """
 
 from dataclasses import dataclass, field
@@ -19,10 +20,10 @@ from typing import Any, Final
 
 from tallystick.contracts import Account
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
-from tallystick.network.proofs.governance_records import RULES_KEY, Limit, limits_in
+from tallystick.network.proofs.governance_records import RULES_KEY, Limit, decode_limits
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import (
     AssetEntry,
     Genesis,
@@ -61,8 +62,8 @@ from tallystick.services.books.shard import adopt_shard
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.personal_data.vault import Vault
-from tests.deciding import money_of
-from tests.sim.crypto import Purse, VoteKeys, spend_public
+from tests.deciding import payment_fields
+from tests.sim.crypto import TransactionSigner, VoteKeys, derive_spend_public_key
 
 START_MS: Final = 1_767_600_000_000
 """Monday, 5 January 2026, 08:00 UTC."""
@@ -79,7 +80,7 @@ SUPPLY_CAP_MINOR: Final = 10**15
 
 
 @dataclass(frozen=True, slots=True)
-class Holder:
+class AccountHolder:
     """An account holder, with their account, bank and key."""
 
     account: AccountId
@@ -88,7 +89,7 @@ class Holder:
 
 
 @cache
-def town_genesis() -> Genesis:
+def make_test_genesis() -> Genesis:
     """Return a genesis document with four banks, one validator each, and four assets with two or no
     decimal places. One bank name needs HTML escaping.
     """
@@ -107,7 +108,9 @@ def town_genesis() -> Genesis:
             for node, (bank, _) in enumerate(banks)
         ),
         participants=tuple(
-            ParticipantEntry(bank, name, (spend_public(bank),), 1, bytes([bank % 251]) * 16)
+            ParticipantEntry(
+                bank, name, (derive_spend_public_key(bank),), 1, bytes([bank % 251]) * 16
+            )
             for bank, name in banks
         ),
         assets=tuple(
@@ -125,10 +128,10 @@ def town_genesis() -> Genesis:
 
 
 @dataclass
-class Town:
+class FakeLedger:
     """An in-memory network that finalises each block immediately."""
 
-    genesis: Genesis = field(default_factory=town_genesis)
+    genesis: Genesis = field(default_factory=make_test_genesis)
     now_ms: int = START_MS
     """The current time. Increase it to let time pass."""
     blocks: list[Block] = field(default_factory=list)
@@ -138,33 +141,33 @@ class Town:
     changed: list[dict[bytes, Account]] = field(default_factory=list)
     """The accounts that each block changed, in their state after that block."""
     asked: dict[bytes, Payment] = field(default_factory=dict)
-    """The payments created by `may_wait`, by digest."""
+    """The payments created by `make_holdable_payment`, by digest."""
 
     def __post_init__(self) -> None:
         self.ledger = Ledger(self.genesis, MemoryStore())
-        self.purse = Purse(self.genesis)
+        self.purse = TransactionSigner(self.genesis)
         self._keys = VoteKeys(len(self.genesis.members), real=True)
         self._checker = BodyChecker(self.genesis)
-        self._count = 0
+        self._id_counter = 0
 
     # -- blocks ------------------------------------------------------------------------------------
 
-    def seal(self, *raws: bytes) -> list[Outcome]:
+    def seal(self, *transactions: bytes) -> list[Outcome]:
         """Order these transactions in one block, half a second after the previous one. Certify the
         block and return the outcomes.
         """
         self.now_ms += 500
-        bodies = [self._checked(raw) for raw in raws]
+        bodies = [self._check_transaction(raw) for raw in transactions]
         ledger = self.ledger
         parent, members = ledger.link, ledger.members
-        fault = ledger.block_fault(parent, self.now_ms, bodies)
-        if fault is not None:
-            raise AssertionError(f"no member would vote for this block: {fault}")
+        error = ledger.block_fault(parent, self.now_ms, bodies)
+        if error is not None:
+            raise AssertionError(f"no member would vote for this block: {error}")
         layer = ledger.execute(parent, self.now_ms, members.ids[0], bodies)
         assert len(layer.bodies) == len(bodies), "the block exceeds its metered budget"
-        ledger.apply(layer.link, self._certificate(layer.link, parent, layer.header.height))
+        ledger.apply(layer.link, self._make_certificate(layer.link, parent, layer.header.height))
         ledger.store.write([ledger.rows.drain()])  # type: ignore[attr-defined]
-        record = present(layer.record, "a final block without its record")
+        record = require_present(layer.record, "a final block without its record")
         self.records.append(record)
         self.blocks.append(
             Block(
@@ -183,36 +186,48 @@ class Town:
         """Order a protocol upgrade for which all validators are ready. From the next block, level 2
         allows limit changes and level 3 allows held payments.
         """
-        chain, meaning = self.ledger.chain, level_digest(LEVELS[level])
+        chain, level_hash = self.ledger.chain, level_digest(LEVELS[level])
         until_ms = self.now_ms + 60_000
-        said = ready_message(chain, 0, level, meaning, until_ms)
-        ready = tuple(
-            Ready(node, until_ms, self._keys.sign(node, said)) for node in self.ledger.members.ids
+        message = ready_message(chain, 0, level, level_hash, until_ms)
+        readiness = tuple(
+            Ready(node, until_ms, self._keys.sign(node, message))
+            for node in self.ledger.members.ids
         )
-        draft = RaiseLevel(
-            **self._common(self.root(CENTRAL)), level=level, meaning=meaning, ready=ready
+        unsigned = RaiseLevel(
+            **self._next_common_fields(self.get_root_holder(CENTRAL)),
+            level=level,
+            meaning=level_hash,
+            ready=readiness,
         )
-        (outcome,) = self.seal(self.purse.sign(draft, CENTRAL))
+        (outcome,) = self.seal(self.purse.sign(unsigned, CENTRAL))
         assert outcome.status == 1
 
-    def changes(self, **lists: tuple[Any, ...]) -> bytes:
+    def changes(self, **fields: tuple[Any, ...]) -> bytes:
         """Return a `Change` transaction signed by the central bank, which is the governor."""
-        empty: dict[str, tuple[Any, ...]] = {"limits": (), "tiers": (), "assets": (), "roles": ()}
+        defaults: dict[str, tuple[Any, ...]] = {
+            "limits": (),
+            "tiers": (),
+            "assets": (),
+            "roles": (),
+        }
         return self.purse.sign(
-            Change(**self._common(self.root(CENTRAL)), **(empty | lists)), CENTRAL
+            Change(
+                **self._next_common_fields(self.get_root_holder(CENTRAL)), **(defaults | fields)
+            ),
+            CENTRAL,
         )
 
     def limits(self) -> tuple[Limit, ...]:
         """The AML limits in the ledger's state."""
-        return limits_in(self.ledger.state.record(RULES_KEY))
+        return decode_limits(self.ledger.state.record(RULES_KEY))
 
-    def _checked(self, raw: bytes) -> CheckedBody:
-        verdict = self._checker.check(raw)
-        if not isinstance(verdict, CheckedBody):
-            raise AssertionError(f"no node would take this transaction: {verdict}")
-        return verdict
+    def _check_transaction(self, raw: bytes) -> CheckedBody:
+        result = self._checker.check(raw)
+        if not isinstance(result, CheckedBody):
+            raise AssertionError(f"no node would take this transaction: {result}")
+        return result
 
-    def _certificate(self, link: Link, parent: Link, height: int) -> Certificate:
+    def _make_certificate(self, link: Link, parent: Link, height: int) -> Certificate:
         members, chain = self.ledger.members, self.ledger.chain
         position = members.epoch, View(0), height
         message = vote_message(chain, 0, *position, Phase.COMMIT, link, parent)
@@ -223,66 +238,79 @@ class Town:
 
     # -- account holders ---------------------------------------------------------------------------
 
-    def root(self, bank: ParticipantId) -> Holder:
+    def get_root_holder(self, bank: ParticipantId) -> AccountHolder:
         """Return a bank's root account."""
-        return Holder(account_id(self.ledger.chain, bank, 0), bank, bank)
+        return AccountHolder(account_id(self.ledger.chain, bank, 0), bank, bank)
 
-    def open(self, bank: ParticipantId, tier: int = 2) -> Holder:
+    def open(self, bank: ParticipantId, tier: int = 2) -> AccountHolder:
         """Open a customer account in a new block, and return its holder."""
-        key = 100 + self._count
-        (outcome,) = self.seal(self.opens(bank, key, tier))
-        return Holder(AccountId(outcome.opened), bank, key)
+        key = 100 + self._id_counter
+        (outcome,) = self.seal(self.make_open_account(bank, key, tier))
+        return AccountHolder(AccountId(outcome.opened), bank, key)
 
-    def balance(self, holder: Holder, asset: str = "USD") -> int:
+    def balance(self, holder: AccountHolder, asset: str = "USD") -> int:
         """Return the holder's current balance on the ledger."""
         account = self.ledger.account(holder.account)
         return 0 if account is None else account.balance(asset)
 
     # -- transactions, signed and encoded ----------------------------------------------------------
 
-    def opens(self, bank: ParticipantId, key: int, tier: int = 2) -> bytes:
-        common = self._common(self.root(bank))
-        seed = sha256(b"seed %d" % self._count).digest()[:16]
-        draft = OpenAccount(**common, keys=(spend_public(key),), threshold=1, tier=tier, seed=seed)
-        return self.purse.sign(draft, bank)
+    def make_open_account(self, bank: ParticipantId, key: int, tier: int = 2) -> bytes:
+        common = self._next_common_fields(self.get_root_holder(bank))
+        seed = sha256(b"seed %d" % self._id_counter).digest()[:16]
+        unsigned = OpenAccount(
+            **common, keys=(derive_spend_public_key(key),), threshold=1, tier=tier, seed=seed
+        )
+        return self.purse.sign(unsigned, bank)
 
-    def issues(
-        self, creditor: Holder, amount_minor: int, asset: str = "USD", issuer: Holder | None = None
-    ) -> bytes:
-        issuer = issuer or self.root(CENTRAL)
-        common = self._common(issuer)
-        draft = Issue(**common, creditor=creditor.account, asset=asset, amount_minor=amount_minor)
-        return self.purse.sign(draft, issuer.key)
-
-    def pays(
+    def make_issue(
         self,
-        payer: Holder,
-        payee: Holder | bytes,
+        creditor: AccountHolder,
+        amount_minor: int,
+        asset: str = "USD",
+        issuer: AccountHolder | None = None,
+    ) -> bytes:
+        issuer = issuer or self.get_root_holder(CENTRAL)
+        common = self._next_common_fields(issuer)
+        unsigned = Issue(
+            **common, creditor=creditor.account, asset=asset, amount_minor=amount_minor
+        )
+        return self.purse.sign(unsigned, issuer.key)
+
+    def make_transfer(
+        self,
+        payer: AccountHolder,
+        payee: AccountHolder | bytes,
         amount_minor: int,
         asset: str = "USD",
         payment_id: bytes | None = None,
         settle_by_ms: int = 0,
         payload_root: bytes = bytes(32),
     ) -> bytes:
-        draft = Transfer(
-            **(self._common(payer, payment_id) | {"payload_root": payload_root}),
-            creditor=payee.account if isinstance(payee, Holder) else AccountId(payee),
+        unsigned = Transfer(
+            **(self._next_common_fields(payer, payment_id) | {"payload_root": payload_root}),
+            creditor=payee.account if isinstance(payee, AccountHolder) else AccountId(payee),
             asset=asset,
             amount_minor=amount_minor,
             settle_by_ms=settle_by_ms,
         )
-        return self.purse.sign(draft, payer.key)
+        return self.purse.sign(unsigned, payer.key)
 
-    def may_wait(
-        self, payer: Holder, payee: Holder, amount_minor: int, asset: str = "USD", for_ms: int = 0
+    def make_holdable_payment(
+        self,
+        payer: AccountHolder,
+        payee: AccountHolder,
+        amount_minor: int,
+        asset: str = "USD",
+        valid_for_ms: int = 0,
     ) -> bytes:
-        """Return a payment that is held for review if a rule requires it. It is valid for `for_ms`,
-        or an hour by default.
+        """Return a payment that is held for review if a rule requires it. It is valid for
+        `valid_for_ms`, or an hour by default.
         """
-        common = self._common(payer)
-        if for_ms:
-            common["valid_until_ms"] = self.now_ms + for_ms
-        draft = Payment(
+        common = self._next_common_fields(payer)
+        if valid_for_ms:
+            common["valid_until_ms"] = self.now_ms + valid_for_ms
+        unsigned = Payment(
             **common,
             creditor=payee.account,
             asset=asset,
@@ -290,49 +318,54 @@ class Town:
             priority=0,
             request=bytes(32),
         )
-        self.asked[self.purse.digest(draft)] = draft
-        return self.purse.sign(draft, payer.key)
+        self.asked[self.purse.digest(unsigned)] = unsigned
+        return self.purse.sign(unsigned, payer.key)
 
-    def decides(self, officer: Holder, payment: bytes, ruling: Ruling) -> bytes:
+    def make_decision(self, officer: AccountHolder, payment: bytes, ruling: Ruling) -> bytes:
         """Return a reviewer's decision on the held payment whose digest is `payment`."""
-        draft = Decide(
-            **self._common(officer),
+        unsigned = Decide(
+            **self._next_common_fields(officer),
             payment=payment,
-            **money_of(self.asked[payment]),
+            **payment_fields(self.asked[payment]),
             verdict=int(ruling),
         )
-        return self.purse.sign(draft, officer.key)
+        return self.purse.sign(unsigned, officer.key)
 
-    def replaces_keys(self, holder: Holder, key: int) -> bytes:
-        draft = ReplaceKeys(
-            **self._common(holder), holder=holder.account, keys=(spend_public(key),), threshold=1
+    def make_key_replacement(self, holder: AccountHolder, key: int) -> bytes:
+        unsigned = ReplaceKeys(
+            **self._next_common_fields(holder),
+            holder=holder.account,
+            keys=(derive_spend_public_key(key),),
+            threshold=1,
         )
-        return self.purse.sign(draft, holder.key)
+        return self.purse.sign(unsigned, holder.key)
 
-    def _common(self, payer: Holder, payment_id: bytes | None = None) -> dict[str, object]:
-        self._count += 1
+    def _next_common_fields(
+        self, payer: AccountHolder, payment_id: bytes | None = None
+    ) -> dict[str, object]:
+        self._id_counter += 1
         return {
             "chain": self.ledger.chain,
             "lane": 0,
             "account": payer.account,
-            "id": PaymentId(payment_id or sha256(b"id %d" % self._count).digest()),
+            "id": PaymentId(payment_id or sha256(b"id %d" % self._id_counter).digest()),
             "valid_until_ms": self.now_ms + 3_600_000,
             "payload_root": bytes(32),
         }
 
 
 @dataclass(frozen=True, slots=True)
-class Everyday:
-    """The result of `everyday()`: the network, its customers, and the position of each kind of
-    outcome.
+class EverydayScenario:
+    """The result of `build_everyday_scenario()`: the network, its customers, and the position of
+    each kind of outcome.
     """
 
-    town: Town
-    alice: Holder
+    town: FakeLedger
+    alice: AccountHolder
     """A customer of Alder Bank who makes every kind of mistake."""
-    bob: Holder
+    bob: AccountHolder
     """A customer of Birch & Sons."""
-    carol: Holder
+    carol: AccountHolder
     """A customer of Cedar Bank who has no payments."""
     places: dict[str, tuple[int, int]]
     """Maps SETTLED or a reason code to the (height, index) of the last payment with that
@@ -340,108 +373,129 @@ class Everyday:
     """
 
 
-def everyday() -> Everyday:
+def build_everyday_scenario() -> EverydayScenario:
     """Return a network with settled payments, and one rejected payment for each reason that
     customers and banks encounter.
     """
-    town = Town()
-    alice, bob, carol = (town.open(bank) for bank in (ALDER, BIRCH, CEDAR))
-    nobody, central = b"\x99" * 20, town.root(CENTRAL)
-    town.seal(
-        *(town.issues(alice, 30_000_00, code) for code in ("CHF", "EUR", "USD")),
-        town.issues(bob, 1_000_000, "JPY"),
+    network = FakeLedger()
+    alice, bob, carol = (network.open(bank) for bank in (ALDER, BIRCH, CEDAR))
+    unknown_account, central = b"\x99" * 20, network.get_root_holder(CENTRAL)
+    network.seal(
+        *(network.make_issue(alice, 30_000_00, code) for code in ("CHF", "EUR", "USD")),
+        network.make_issue(bob, 1_000_000, "JPY"),
     )
-    town.seal(town.pays(alice, bob, 25_00), town.pays(bob, alice, 10_00), town.pays(alice, bob, 1))
-    used = sha256(b"an id that is used twice").digest()
-    town.now_ms += 86_400_000
-    town.seal(town.pays(alice, bob, 5_00, "EUR", used))
-    thief = Holder(alice.account, alice.bank, bob.key)
-    wrong = {
-        "INSUFFICIENT_FUNDS": town.pays(bob, alice, 4_000_00),
-        "CAP_PER_PAYMENT": town.pays(alice, bob, CAP_MINOR + 1),
-        "UNKNOWN_CREDITOR": town.pays(alice, nobody, 7_00),
-        "UNKNOWN_ASSET": town.pays(alice, bob, 7_00, "XYZ"),
-        "SAME_ACCOUNT": town.pays(alice, alice, 7_00),
-        "MISSING_RULE": town.pays(alice, bob, 7_00, "CHF"),
-        "SETTLE_BY_PASSED": town.pays(alice, bob, 7_00, settle_by_ms=START_MS),
-        "WRONG_KEYS": town.pays(thief, bob, 7_00),
-        "ID_TAKEN": town.pays(alice, bob, 9_00, "EUR", used),
-        "UNKNOWN_ACCOUNT": town.pays(Holder(AccountId(nobody), ALDER, alice.key), bob, 7_00),
-        "NOT_ISSUER": town.issues(alice, 7_00, issuer=alice),
-        "SUPPLY_CAP": town.issues(alice, SUPPLY_CAP_MINOR, issuer=central),
+    network.seal(
+        network.make_transfer(alice, bob, 25_00),
+        network.make_transfer(bob, alice, 10_00),
+        network.make_transfer(alice, bob, 1),
+    )
+    reused_id = sha256(b"an id that is used twice").digest()
+    network.now_ms += 86_400_000
+    network.seal(network.make_transfer(alice, bob, 5_00, "EUR", reused_id))
+    thief = AccountHolder(alice.account, alice.bank, bob.key)
+    rejected_payments = {
+        "INSUFFICIENT_FUNDS": network.make_transfer(bob, alice, 4_000_00),
+        "CAP_PER_PAYMENT": network.make_transfer(alice, bob, CAP_MINOR + 1),
+        "UNKNOWN_CREDITOR": network.make_transfer(alice, unknown_account, 7_00),
+        "UNKNOWN_ASSET": network.make_transfer(alice, bob, 7_00, "XYZ"),
+        "SAME_ACCOUNT": network.make_transfer(alice, alice, 7_00),
+        "MISSING_RULE": network.make_transfer(alice, bob, 7_00, "CHF"),
+        "SETTLE_BY_PASSED": network.make_transfer(alice, bob, 7_00, settle_by_ms=START_MS),
+        "WRONG_KEYS": network.make_transfer(thief, bob, 7_00),
+        "ID_TAKEN": network.make_transfer(alice, bob, 9_00, "EUR", reused_id),
+        "UNKNOWN_ACCOUNT": network.make_transfer(
+            AccountHolder(AccountId(unknown_account), ALDER, alice.key), bob, 7_00
+        ),
+        "NOT_ISSUER": network.make_issue(alice, 7_00, issuer=alice),
+        "SUPPLY_CAP": network.make_issue(alice, SUPPLY_CAP_MINOR, issuer=central),
     }
-    outcomes = town.seal(*wrong.values())
-    places = {
-        code: (outcome.height, outcome.index) for code, outcome in zip(wrong, outcomes, strict=True)
+    outcomes = network.seal(*rejected_payments.values())
+    positions = {
+        code: (outcome.height, outcome.index)
+        for code, outcome in zip(rejected_payments, outcomes, strict=True)
     }
     for _ in range(ROLLING_MINOR // CAP_MINOR + 1):
-        places["ROLLING_TOTAL"] = _place(town.seal(town.pays(alice, bob, CAP_MINOR)))
-    town.seal()
-    places["SETTLED"] = _place(town.seal(town.pays(bob, alice, 100_00)))
-    return Everyday(town, alice, bob, carol, places)
+        positions["ROLLING_TOTAL"] = _get_last_position(
+            network.seal(network.make_transfer(alice, bob, CAP_MINOR))
+        )
+    network.seal()
+    positions["SETTLED"] = _get_last_position(
+        network.seal(network.make_transfer(bob, alice, 100_00))
+    )
+    return EverydayScenario(network, alice, bob, carol, positions)
 
 
-def _place(outcomes: list[Outcome]) -> tuple[int, int]:
+def _get_last_position(outcomes: list[Outcome]) -> tuple[int, int]:
     return outcomes[-1].height, outcomes[-1].index
 
 
-def random_town(
-    seed: int, blocks: int = 20, payments: int = 20, customers: int = 12, pause_ms: int = 0
-) -> Town:
+def build_random_ledger(
+    seed: int, blocks: int = 20, payments: int = 20, customer_count: int = 12, pause_ms: int = 0
+) -> FakeLedger:
     """Return a network with `blocks` blocks, each with up to `payments` random payments among
-    `customers` customers.
+    `customer_count` customers.
 
     About one payment in ten is rejected, for various reasons. The first customer is a party to half
     of the payments. `pause_ms` is the average extra time between blocks, in addition to the usual
     half second.
     """
-    draw, town = Random(seed), Town()
-    people = [town.open(draw.choice((ALDER, BIRCH, CEDAR))) for _ in range(customers)]
+    rng, network = Random(seed), FakeLedger()
+    holders = [network.open(rng.choice((ALDER, BIRCH, CEDAR))) for _ in range(customer_count)]
     codes = ("EUR", "JPY", "USD")
-    town.seal(*(town.issues(each, 50_000_00, code) for each in people for code in codes))
+    network.seal(
+        *(network.make_issue(holder, 50_000_00, code) for holder in holders for code in codes)
+    )
     for _ in range(blocks):
-        town.now_ms += draw.randint(0, 2 * pause_ms)
-        town.seal(*(_anything(draw, town, people) for _ in range(draw.randint(0, payments))))
-    return town
+        network.now_ms += rng.randint(0, 2 * pause_ms)
+        network.seal(
+            *(_make_random_payment(rng, network, holders) for _ in range(rng.randint(0, payments)))
+        )
+    return network
 
 
-def _anything(draw: Random, town: Town, people: list[Holder]) -> bytes:
+def _make_random_payment(rng: Random, network: FakeLedger, holders: list[AccountHolder]) -> bytes:
     """Return a random customer payment."""
-    payer, payee = draw.sample(people, 2)
-    if draw.random() < 0.4:
-        payer, payee = draw.sample((people[0], payee if payee != people[0] else payer), 2)
-    asset = draw.choice(("EUR", "JPY", "USD", "USD"))
-    match draw.randrange(60):
+    payer, payee = rng.sample(holders, 2)
+    if rng.random() < 0.4:
+        payer, payee = rng.sample((holders[0], payee if payee != holders[0] else payer), 2)
+    asset = rng.choice(("EUR", "JPY", "USD", "USD"))
+    match rng.randrange(60):
         case 0:
-            return town.pays(payer, draw.randbytes(20), 1_00, asset)
+            return network.make_transfer(payer, rng.randbytes(20), 1_00, asset)
         case 1:
-            return town.pays(payer, payee, 1_00, draw.choice(("XYZ", "CHF")))
+            return network.make_transfer(payer, payee, 1_00, rng.choice(("XYZ", "CHF")))
         case 2:
-            return town.pays(Holder(payer.account, payer.bank, 7), payee, 1_00, asset)
+            return network.make_transfer(
+                AccountHolder(payer.account, payer.bank, 7), payee, 1_00, asset
+            )
         case 3:
-            return town.pays(payer, payer, 1_00, asset)
+            return network.make_transfer(payer, payer, 1_00, asset)
         case 4:
-            return town.issues(payee, draw.randint(1, 1_000_00), asset)
+            return network.make_issue(payee, rng.randint(1, 1_000_00), asset)
         case 5:
-            return town.pays(payer, payee, 1_00, asset, settle_by_ms=START_MS)
+            return network.make_transfer(payer, payee, 1_00, asset, settle_by_ms=START_MS)
         case 6 | 7:
-            return town.pays(payer, payee, CAP_MINOR + 1, asset)
+            return network.make_transfer(payer, payee, CAP_MINOR + 1, asset)
         case _:
-            return town.pays(payer, payee, draw.randint(1, 300_00), asset)
+            return network.make_transfer(payer, payee, rng.randint(1, 300_00), asset)
 
 
-async def filled_books(
-    database: Database, town: Town, vault: Vault | None = None, banks: tuple[int, ...] = ()
+async def load_books(
+    database: Database, network: FakeLedger, vault: Vault | None = None, banks: tuple[int, ...] = ()
 ) -> Books:
     """Load a test network's ledger into an empty books database, with the records that receipts and
     rebuilds need. With `banks`, the database is a shard.
     """
-    from tests.books.runs import runs_of  # avoids a circular import of `Town`
+    from tests.books.runs import iter_encoded_ranges  # avoids a circular import of `FakeLedger`
 
     await database.write(migrate)
-    await database.write(initialize_books, town.genesis)
-    checker = BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
-    await database.write(adopt_shard, town.genesis, [*map(str, banks)])
-    written = await database.write(BlockWriter().write, town.blocks)
-    await database.write(store_ranges, [checker.take(data) for data in runs_of(town)], written)
-    return Books(database, town.genesis, vault=vault)
+    await database.write(initialize_books, network.genesis)
+    verifier = BlockRangeVerifier(network.genesis, 0, network.blocks[0].header.parent_link)
+    await database.write(adopt_shard, network.genesis, [*map(str, banks)])
+    indexed_blocks = await database.write(BlockWriter().write, network.blocks)
+    await database.write(
+        store_ranges,
+        [verifier.verify_next_range(data) for data in iter_encoded_ranges(network)],
+        indexed_blocks,
+    )
+    return Books(database, network.genesis, vault=vault)

@@ -5,11 +5,11 @@ import json
 from dataclasses import dataclass, field
 from typing import Any, Self
 
-from tests.security.edge import Edge
+from tests.security.edge import RawHttpsClient
 
 
 @dataclass
-class Event:
+class ServerSentEvent:
     """One server-sent event."""
 
     id: str | None = None
@@ -21,14 +21,19 @@ class Event:
         return json.loads("\n".join(self.data))
 
 
-class Listener:
+class EventStreamClient:
     """An open event stream, used as a context manager."""
 
     def __init__(
-        self, edge: Edge, path: str, token: str, last_event_id: str = "", timeout_s: float = 20.0
+        self,
+        edge: RawHttpsClient,
+        path: str,
+        token: str,
+        last_event_id: str = "",
+        timeout_s: float = 20.0,
     ) -> None:
         self._connection = http.client.HTTPSConnection(
-            edge.host, edge.port, timeout=timeout_s, context=edge.context()
+            edge.host, edge.port, timeout=timeout_s, context=edge.create_ssl_context()
         )
         headers = {"Authorization": f"Bearer {token}", "Accept": "text/event-stream"}
         if last_event_id:
@@ -37,11 +42,11 @@ class Listener:
         self.answer = self._connection.getresponse()
         self.last_event_id = last_event_id
 
-    def next(self) -> Event | None:
+    def next(self) -> ServerSentEvent | None:
         """Return the next event, with or without data, or None if the stream has ended."""
-        event, empty = Event(), True
+        event, is_empty = ServerSentEvent(), True
         while line := self.answer.readline().decode().rstrip("\n"):
-            empty = False
+            is_empty = False
             name, _, value = line.partition(": ")
             match name:
                 case "id":
@@ -50,9 +55,9 @@ class Listener:
                     event.kind = value
                 case "data":
                     event.data.append(value)
-        return None if empty else event
+        return None if is_empty else event
 
-    def tell(self) -> Event | None:
+    def read_data_event(self) -> ServerSentEvent | None:
         """Return the next event that is not a position update."""
         while (event := self.next()) is not None and event.kind == "position":
             pass

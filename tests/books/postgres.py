@@ -21,7 +21,7 @@ from typing import Any, Final
 import pytest
 
 USER: Final = "postgres"
-START_S: Final = 60.0
+START_TIMEOUT_S: Final = 60.0
 _SETTINGS: Final = """
 listen_addresses = ''
 unix_socket_directories = '{folder}'
@@ -35,8 +35,8 @@ def binaries() -> Path | None:
     """Return the directory of the newest installed PostgreSQL server, or None. Debian does not put
     it on the PATH.
     """
-    found = list(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
-    return max(found, key=lambda path: int(path.parts[4])).parent if found else None
+    candidates = list(Path("/usr/lib/postgresql").glob("*/bin/postgres"))
+    return max(candidates, key=lambda path: int(path.parts[4])).parent if candidates else None
 
 
 @dataclass
@@ -45,18 +45,18 @@ class Server:
     server refuses to run as root.
     """
 
-    programs: Path
+    bin_folder: Path
     folder: Path = field(default_factory=lambda: Path(mkdtemp(prefix="tallystick-postgres-")))
-    databases: int = 0
+    database_count: int = 0
 
     def __post_init__(self) -> None:
-        self._as: dict[str, Any] = {}
+        self._user_kwargs: dict[str, Any] = {}
         if os.getuid() == 0:
             user = pwd.getpwnam(USER)
-            self._as = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+            self._user_kwargs = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
             shutil.chown(self.folder, user.pw_uid, user.pw_gid)
-        data = str(self.folder / "data")
-        self._run("initdb", "-D", data, "-U", USER, "-E", "UTF8", "--locale=C.UTF-8", "-A", "trust", "--no-sync")  # fmt: skip
+        data_folder = str(self.folder / "data")
+        self._run("initdb", "-D", data_folder, "-U", USER, "-E", "UTF8", "--locale=C.UTF-8", "-A", "trust", "--no-sync")  # fmt: skip
         with (self.folder / "data" / "postgresql.conf").open("a") as file:
             file.write(_SETTINGS.format(folder=self.folder))
         self.start()
@@ -65,16 +65,16 @@ class Server:
         """Start the server and wait until it responds."""
         with (self.folder / "log").open("ab") as log:
             self._process = subprocess.Popen(
-                [self.programs / "postgres", "-D", self.folder / "data"],
+                [self.bin_folder / "postgres", "-D", self.folder / "data"],
                 stdout=log,
                 stderr=log,
                 cwd=self.folder,
-                **self._as,
+                **self._user_kwargs,
             )
-        end = time.monotonic() + START_S
-        asks = [self.programs / "pg_isready", "-q", "-h", self.folder]
-        while subprocess.run(asks, check=False).returncode:
-            if self._process.poll() is not None or time.monotonic() > end:
+        deadline = time.monotonic() + START_TIMEOUT_S
+        ready_command = [self.bin_folder / "pg_isready", "-q", "-h", self.folder]
+        while subprocess.run(ready_command, check=False).returncode:
+            if self._process.poll() is not None or time.monotonic() > deadline:
                 raise AssertionError((self.folder / "log").read_text()[-2_000:])
             time.sleep(0.02)
 
@@ -93,36 +93,36 @@ class Server:
         """Run SQL statements and return psql's output, one row per line."""
         return self._run("psql", "-h", str(self.folder), "-U", USER, "-d", database, "-qAtc", statements)  # fmt: skip
 
-    def new_database(self) -> str:
+    def create_database(self) -> str:
         """Create an empty database and return its URL."""
-        self.databases += 1
-        name = f"books_{self.databases}"
+        self.database_count += 1
+        name = f"books_{self.database_count}"
         self.sql(f"create database {name}")
         return f"postgresql://{USER}@/{name}?host={self.folder}"
 
-    def _run(self, program: str, *words: str) -> str:
-        run = subprocess.run(
-            [self.programs / program, *words],
+    def _run(self, program: str, *args: str) -> str:
+        completed = subprocess.run(
+            [self.bin_folder / program, *args],
             check=False,
             capture_output=True,
             text=True,
             cwd=self.folder,
-            **self._as,
+            **self._user_kwargs,
         )
-        if run.returncode:
-            raise AssertionError(f"{program} failed: {run.stderr[-2_000:]}")
-        return run.stdout.strip()
+        if completed.returncode:
+            raise AssertionError(f"{program} failed: {completed.stderr[-2_000:]}")
+        return completed.stdout.strip()
 
 
 @pytest.fixture(scope="session")
 def server() -> Iterator[Server]:
     """Provide one PostgreSQL server for the whole session. Each test uses a separate database."""
-    programs = binaries()
-    if programs is None:
+    bin_folder = binaries()
+    if bin_folder is None:
         pytest.skip("no PostgreSQL here: apt-get install postgresql")
-    running = Server(programs)
-    yield running
-    running.remove()
+    postgres = Server(bin_folder)
+    yield postgres
+    postgres.remove()
 
 
 @pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)])
@@ -133,7 +133,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     if request.param == "sqlite":
         yield f"sqlite:///{tmp_path / 'books.sqlite'}"
         return
-    made: Server = request.getfixturevalue("server")
-    found, number = made.new_database(), made.databases
-    yield found
-    made.sql(f"drop database if exists books_{number} with (force)")
+    postgres: Server = request.getfixturevalue("server")
+    database_url, number = postgres.create_database(), postgres.database_count
+    yield database_url
+    postgres.sql(f"drop database if exists books_{number} with (force)")

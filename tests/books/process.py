@@ -7,7 +7,7 @@ from typing import Self
 
 from tallystick.testing import RunningNetwork
 
-_FOLLOW = """
+_FOLLOWER_SCRIPT = """
 import asyncio, sys
 from pathlib import Path
 from tallystick.services.books.config import load_config
@@ -29,20 +29,22 @@ class BooksProcess:
 
     def __init__(self, network: RunningNetwork) -> None:
         self.config = network.folder / "books" / "books.toml"
-        self._answering: subprocess.Popen[str] | None = None
-        self._following: subprocess.Popen[str] | None = None
+        self._api_process: subprocess.Popen[str] | None = None
+        self._follower_process: subprocess.Popen[str] | None = None
 
     def start(self) -> None:
         """Start the API process and wait until it responds."""
-        self._answering = started(
+        self._api_process = start_process(
             "books", "run", "--config", str(self.config), "--no-follow", "--json"
         )
-        if self._following is None:
-            self._following = subprocess.Popen([sys.executable, "-c", _FOLLOW, str(self.config)])
+        if self._follower_process is None:
+            self._follower_process = subprocess.Popen(
+                [sys.executable, "-c", _FOLLOWER_SCRIPT, str(self.config)]
+            )
 
     def stop(self) -> None:
         """Stop the API process gracefully."""
-        ended(self._answering)
+        stop_process(self._api_process)
 
     def __enter__(self) -> Self:
         self.start()
@@ -50,17 +52,17 @@ class BooksProcess:
 
     def __exit__(
         self,
-        kind: type[BaseException] | None,
+        error_type: type[BaseException] | None,
         error: BaseException | None,
-        trace: TracebackType | None,
+        traceback: TracebackType | None,
     ) -> None:
         self.stop()
-        if self._following is not None:
-            self._following.kill()
-            self._following.wait()
+        if self._follower_process is not None:
+            self._follower_process.kill()
+            self._follower_process.wait()
 
 
-def started(*command: str) -> subprocess.Popen[str]:
+def start_process(*command: str) -> subprocess.Popen[str]:
     """Start a `tallystick` process and wait for its first line of output, which signals that it is
     ready.
     """
@@ -75,7 +77,7 @@ def started(*command: str) -> subprocess.Popen[str]:
     return process
 
 
-def ended(process: subprocess.Popen[str] | None) -> None:
+def stop_process(process: subprocess.Popen[str] | None) -> None:
     if process is not None and process.poll() is None:
         process.terminate()
         try:

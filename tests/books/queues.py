@@ -26,25 +26,27 @@ from tallystick.network.wire.transactions.queues import (
     QueueAction,
     SetCalendar,
 )
-from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, START_MS, Holder
-from tests.books.settlement import DAY_MS, SettlementTown
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, START_MS, AccountHolder
+from tests.books.settlement import DAY_MS, SettlementScenario
 
 HOUR_MS: Final = 3_600_000
 MILLION: Final = 1_000_000_00
 
 
-def at(day: int, hour: float) -> int:
+def january_time_ms(day: int, hour: float) -> int:
     """Return a time in UTC on a day of January 2026. The 5th is a Monday."""
     return START_MS + (day - 5) * DAY_MS + round((hour - 8) * HOUR_MS)
 
 
-def business_day(day: int, close_hour: int = 18) -> BusinessDay:
+def make_business_day(day: int, close_hour: int = 18) -> BusinessDay:
     """Return a day of January 2026 that opens at 7, with cut-offs at 16 and 17."""
-    return BusinessDay(2026_01_00 + day, *(at(day, hour) for hour in (7, 16, 17, close_hour)))
+    return BusinessDay(
+        2026_01_00 + day, *(january_time_ms(day, hour) for hour in (7, 16, 17, close_hour))
+    )
 
 
 @dataclass
-class QueueTown(SettlementTown):
+class QueueScenario(SettlementScenario):
     """Alder, Birch and Cedar pay each other from their root accounts."""
 
     payments: dict[str, bytes] = field(default_factory=dict)
@@ -52,120 +54,165 @@ class QueueTown(SettlementTown):
 
     def __post_init__(self) -> None:
         self.central, self.alder, self.birch, self.cedar = (
-            self.town.root(bank) for bank in (CENTRAL, ALDER, BIRCH, CEDAR)
+            self.town.get_root_holder(bank) for bank in (CENTRAL, ALDER, BIRCH, CEDAR)
         )
         for level in range(2, 7):
             self.town.raise_level(level)
 
     def wait(self, day: int, hour: float) -> None:
         """Make the next block have this time."""
-        self.town.now_ms = at(day, hour) - 500
+        self.town.now_ms = january_time_ms(day, hour) - 500
 
-    def pays(self, name: str, payer: Holder, payee: Holder, millions: int, **more: Any) -> bytes:
+    def make_queued_payment(
+        self, name: str, payer: AccountHolder, payee: AccountHolder, millions: int, **overrides: Any
+    ) -> bytes:
         """Return a USD payment that may be queued."""
-        usual = {"options": int(InstructionOption.MAY_QUEUE), "settle_by_ms": at(9, 17)}
+        defaults = {
+            "options": int(InstructionOption.MAY_QUEUE),
+            "settle_by_ms": january_time_ms(9, 17),
+        }
         leg = payer, payee, "USD", millions * MILLION
-        self.payments[name] = self.instruction(payer, leg, **usual | more)
+        self.payments[name] = self.make_instruction(payer, leg, **defaults | overrides)
         return self.payments[name]
 
-    def moves(self, name: str, action: QueueAction, priority: int = 0) -> bytes:
+    def make_queue_change(self, name: str, action: QueueAction, priority: int = 0) -> bytes:
         """Return Alder's change to one of its queued payments."""
         raw = self.payments[name]
         payment = decode_canonical(raw)
-        named = {"payer": payment.account, "payment_id": payment.id, "payment": self.digest(raw)}
-        return self.signed(ManageQueue, self.alder, **named, action=int(action), priority=priority)
+        payment_fields = {
+            "payer": payment.account,
+            "payment_id": payment.id,
+            "payment": self.digest(raw),
+        }
+        return self.make_transaction(
+            ManageQueue, self.alder, **payment_fields, action=int(action), priority=priority
+        )
 
     def calendar(self) -> CalendarRecord:
         stored = self.town.ledger.state.record(calendar_key("USD"))
         return NO_CALENDAR if stored is None else CALENDAR_RECORD.decode(stored)
 
-    def sets(self, *days: BusinessDay) -> bytes:
+    def make_set_calendar(self, *days: BusinessDay) -> bytes:
         replaces = calendar_digest(self.calendar())
-        return self.signed(SetCalendar, self.central, asset="USD", days=days, replaces=replaces)
+        return self.make_transaction(
+            SetCalendar, self.central, asset="USD", days=days, replaces=replaces
+        )
 
-    def queue(self, bank: int) -> tuple[QueueEntry, ...]:
+    def get_queue(self, bank: int) -> tuple[QueueEntry, ...]:
         stored = self.town.ledger.state.record(queue_key(bank, "USD"))
         return () if stored is None else QUEUE_RECORD.decode(stored).entries
 
 
 @cache
-def queue_town() -> QueueTown:
+def shared_queue_scenario() -> QueueScenario:
     """Return the shared network. Callers must not add blocks to it."""
-    return new_queue_town()
+    return build_queue_scenario()
 
 
-def new_queue_town() -> QueueTown:
-    made = QueueTown()
-    town, banks = made.town, (made.alder, made.birch, made.cedar)
-    made.seal("calendar", made.sets(*map(business_day, (5, 7, 8))))
-    town.seal(*(town.issues(each, 10 * MILLION, code) for each in banks for code in ("USD", "EUR")))
-    _monday(made)
-    _wednesday(made)
-    return made
+def build_queue_scenario() -> QueueScenario:
+    scenario = QueueScenario()
+    network, banks = scenario.town, (scenario.alder, scenario.birch, scenario.cedar)
+    scenario.seal("calendar", scenario.make_set_calendar(*map(make_business_day, (5, 7, 8))))
+    network.seal(
+        *(network.make_issue(bank, 10 * MILLION, code) for bank in banks for code in ("USD", "EUR"))
+    )
+    _run_monday(scenario)
+    _run_wednesday(scenario)
+    return scenario
 
 
-def _monday(made: QueueTown) -> None:
-    town, alder, birch, cedar = made.town, made.alder, made.birch, made.cedar
-    made.wait(5, 9)
-    made.seal("ab bc", made.pays("ab", alder, birch, 100), made.pays("bc", birch, cedar, 96))
-    made.wait(5, 10)
-    made.seal("ca ab_netted bc_netted ca_netted", made.pays("ca", cedar, alder, 93))
-    made.wait(5, 11)
-    late = made.pays("late", alder, birch, 41, settle_by_ms=at(5, 12))
-    made.seal("late wrong left", late, *(made.pays(n, alder, cedar, 57) for n in ("wrong", "left")))
-    cancel = made.resolves(alder, made.payments["wrong"], ResolveAction.CANCEL, 57 * MILLION)
-    made.seal("cancel !revoked", cancel)
-    made.wait(5, 13)
-    made.seal("expired")
-    _extend(made)
-    made.wait(5, 18.5)
-    made.seal("extended", town.pays(birch, alder, 1 * MILLION))
-    made.wait(5, 19)
-    made.seal("!closed_out")
-    made.wait(5, 21)
-    made.seal(
-        "evening evening_eur", *(town.pays(birch, alder, 2 * MILLION, c) for c in ("USD", "EUR"))
+def _run_monday(scenario: QueueScenario) -> None:
+    network, alder, birch, cedar = scenario.town, scenario.alder, scenario.birch, scenario.cedar
+    scenario.wait(5, 9)
+    scenario.seal(
+        "ab bc",
+        scenario.make_queued_payment("ab", alder, birch, 100),
+        scenario.make_queued_payment("bc", birch, cedar, 96),
+    )
+    scenario.wait(5, 10)
+    scenario.seal(
+        "ca ab_netted bc_netted ca_netted", scenario.make_queued_payment("ca", cedar, alder, 93)
+    )
+    scenario.wait(5, 11)
+    late = scenario.make_queued_payment(
+        "late", alder, birch, 41, settle_by_ms=january_time_ms(5, 12)
+    )
+    scenario.seal(
+        "late wrong left",
+        late,
+        *(scenario.make_queued_payment(name, alder, cedar, 57) for name in ("wrong", "left")),
+    )
+    cancel = scenario.make_resolve(
+        alder, scenario.payments["wrong"], ResolveAction.CANCEL, 57 * MILLION
+    )
+    scenario.seal("cancel !revoked", cancel)
+    scenario.wait(5, 13)
+    scenario.seal("expired")
+    _extend_business_day(scenario)
+    scenario.wait(5, 18.5)
+    scenario.seal("extended", network.make_transfer(birch, alder, 1 * MILLION))
+    scenario.wait(5, 19)
+    scenario.seal("!closed_out")
+    scenario.wait(5, 21)
+    scenario.seal(
+        "evening evening_eur",
+        *(network.make_transfer(birch, alder, 2 * MILLION, code) for code in ("USD", "EUR")),
     )
 
 
-def _extend(made: QueueTown) -> None:
-    operator = made.town.open(CENTRAL)
-    instants = {"customer_cutoff_ms": at(5, 16), "interbank_cutoff_ms": at(5, 18)}
-    fields = {"asset": "USD", "date": 2026_01_05, "close_ms": at(5, 19), **instants}
-    reviewers = {"deciders": (operator.account,), "two_above": (), "replaces": ZERO}
-    made.seal("appointed", made.signed(Appoint, made.central, **reviewers))
-    extension = made.signed(ExtendDay, operator, **fields, cosigner=made.central.account)
-    endorsed = {"subject": int(Subject.ENDORSEMENT), "value": 1, "basis": ZERO}
-    made.seal("endorsed", made.signed(Attest, made.central, id=made.digest(extension), **endorsed))
-    made.seal("extension", extension)
+def _extend_business_day(scenario: QueueScenario) -> None:
+    operator = scenario.town.open(CENTRAL)
+    cutoffs = {
+        "customer_cutoff_ms": january_time_ms(5, 16),
+        "interbank_cutoff_ms": january_time_ms(5, 18),
+    }
+    fields = {"asset": "USD", "date": 2026_01_05, "close_ms": january_time_ms(5, 19), **cutoffs}
+    appointment_fields = {"deciders": (operator.account,), "two_above": (), "replaces": ZERO}
+    scenario.seal(
+        "appointed", scenario.make_transaction(Appoint, scenario.central, **appointment_fields)
+    )
+    extension = scenario.make_transaction(
+        ExtendDay, operator, **fields, cosigner=scenario.central.account
+    )
+    endorsement_fields = {"subject": int(Subject.ENDORSEMENT), "value": 1, "basis": ZERO}
+    scenario.seal(
+        "endorsed",
+        scenario.make_transaction(
+            Attest, scenario.central, id=scenario.digest(extension), **endorsement_fields
+        ),
+    )
+    scenario.seal("extension", extension)
 
 
-def _wednesday(made: QueueTown) -> None:
-    town, alder, birch, cedar = made.town, made.alder, made.birch, made.cedar
-    made.wait(6, 12)
-    town.seal()
+def _run_wednesday(scenario: QueueScenario) -> None:
+    network, alder, birch, cedar = scenario.town, scenario.alder, scenario.birch, scenario.cedar
+    scenario.wait(6, 12)
+    network.seal()
     for hour, payer, payee, millions in (
         (8, cedar, alder, 6),
         (9.5, alder, birch, 9),
         (11, birch, alder, 2),
     ):
-        made.wait(7, hour)
-        made.seal("funded", made.pays("funded", payer, payee, millions))
-    made.wait(7, 12)
-    town.seal(
-        made.pays("first", alder, birch, 30),
-        made.pays("second", alder, cedar, 25),
-        made.pays("third", alder, birch, 20),
-        made.pays("high", alder, cedar, 40, priority=int(Priority.HIGH)),
-        made.pays("timed", alder, birch, 3, earliest_ms=at(7, 15)),
+        scenario.wait(7, hour)
+        scenario.seal("funded", scenario.make_queued_payment("funded", payer, payee, millions))
+    scenario.wait(7, 12)
+    network.seal(
+        scenario.make_queued_payment("first", alder, birch, 30),
+        scenario.make_queued_payment("second", alder, cedar, 25),
+        scenario.make_queued_payment("third", alder, birch, 20),
+        scenario.make_queued_payment("high", alder, cedar, 40, priority=int(Priority.HIGH)),
+        scenario.make_queued_payment("timed", alder, birch, 3, earliest_ms=january_time_ms(7, 15)),
     )
-    town.seal(
-        made.moves("third", QueueAction.MOVE_TO_FRONT),
-        made.moves("second", QueueAction.SET_PRIORITY, int(Priority.URGENT)),
-        made.moves("first", QueueAction.MOVE_TO_END),
-        made.moves("timed", QueueAction.SET_PRIORITY, int(Priority.NORMAL)),
+    network.seal(
+        scenario.make_queue_change("third", QueueAction.MOVE_TO_FRONT),
+        scenario.make_queue_change("second", QueueAction.SET_PRIORITY, int(Priority.URGENT)),
+        scenario.make_queue_change("first", QueueAction.MOVE_TO_END),
+        scenario.make_queue_change("timed", QueueAction.SET_PRIORITY, int(Priority.NORMAL)),
     )
-    made.wait(7, 13)
-    town.seal(made.pays("ba", birch, alder, 50), made.pays("cb", cedar, birch, 90))
-    made.wait(7, 14)
-    town.seal()
+    scenario.wait(7, 13)
+    network.seal(
+        scenario.make_queued_payment("ba", birch, alder, 50),
+        scenario.make_queued_payment("cb", cedar, birch, 90),
+    )
+    scenario.wait(7, 14)
+    network.seal()

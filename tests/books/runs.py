@@ -5,7 +5,7 @@ from typing import Protocol
 
 import msgspec
 
-from tallystick.network.proofs.block_range import GivenRun
+from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync.block_ranges import run_from
 
@@ -17,14 +17,14 @@ class HasLedger(Protocol):
     def ledger(self) -> Ledger: ...
 
 
-def given(town: HasLedger, first: int) -> GivenRun:
-    """Return a node's response for the block range that starts at `first`."""
-    return msgspec.msgpack.decode(run_from(town.ledger, first), type=GivenRun)
+def build_range_response(source: HasLedger, first_height: int) -> BlockRangeResponse:
+    """Return a node's response for the block range that starts at `first_height`."""
+    return msgspec.msgpack.decode(run_from(source.ledger, first_height), type=BlockRangeResponse)
 
 
-def runs_of(town: HasLedger, first: int = 1) -> Iterator[bytes]:
+def iter_encoded_ranges(source: HasLedger, first: int = 1) -> Iterator[bytes]:
     """Yield every encoded block range, starting at `first`."""
-    while first <= town.ledger.height:
-        data = bytes(given(town, first).run)
+    while first <= source.ledger.height:
+        data = bytes(build_range_response(source, first).run)
         yield data
         first += len(msgspec.msgpack.decode(data)[1])

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from tallystick.contracts.aml.measures import assessments, totals
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT
-from tallystick.network.proofs.payment_refs import refund_name
+from tallystick.network.proofs.payment_refs import encode_refund_reference
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import (
@@ -33,26 +33,26 @@ from tallystick.network.wire.transactions.controls import (
 )
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.services.books.cursor import Place
-from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, Holder, Town
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, AccountHolder, FakeLedger
 
 CUSTOMER: Final = b"c" * 32
 ORDER: Final = b"o" * 32
 REQUEST: Final = b"r" * 32
 DAY_MS: Final = 86_400_000
-VISIBLE: Final = LimitRow(
+VISIBLE_ROW: Final = LimitRow(
     totals.SENT_AMOUNT.number, int(Period.WEEK), False, 4_444_44, REJECT, visible=True
 )
-HIDDEN: Final = LimitRow(totals.SENT_AMOUNT.number, 0, False, 777_77, HOLD)
-SCREENED: Final = LimitRow(assessments.SCREENING.number, 0, False, 0, REJECT)
+HIDDEN_ROW: Final = LimitRow(totals.SENT_AMOUNT.number, 0, False, 777_77, HOLD)
+SCREENING_ROW: Final = LimitRow(assessments.SCREENING.number, 0, False, 0, REJECT)
 
 
 @dataclass
-class SettlementTown:
+class SettlementScenario:
     """Alice and her second account bank with Alder, the shop and seller with Birch, and Carol with
     Cedar. `places` has the position of each named outcome.
     """
 
-    town: Town = field(default_factory=Town)
+    town: FakeLedger = field(default_factory=FakeLedger)
     places: dict[str, Place] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -63,13 +63,15 @@ class SettlementTown:
         )
         self.authority = self.town.open(CENTRAL)
 
-    def signed(self, kind: Any, sender: Holder, **fields: Any) -> bytes:
+    def make_transaction(self, kind: Any, sender: AccountHolder, **fields: Any) -> bytes:
         """Return a signed transaction of any kind."""
-        return self.town.purse.sign(kind(**self.town._common(sender) | fields), sender.key)
+        return self.town.purse.sign(
+            kind(**self.town._next_common_fields(sender) | fields), sender.key
+        )
 
-    def seal(self, names: str, *raws: bytes) -> list[Outcome]:
+    def seal(self, names: str, *transactions: bytes) -> list[Outcome]:
         """Order a block, and name its outcomes. A name that starts with ! must be a rejection."""
-        outcomes = self.town.seal(*raws)
+        outcomes = self.town.seal(*transactions)
         for name, outcome in zip(names.split(), outcomes, strict=True):
             assert (outcome.status == Status.REJECTED) == name.startswith("!"), (
                 name,
@@ -78,130 +80,217 @@ class SettlementTown:
             self.places[name.lstrip("!")] = Place(outcome.height, outcome.index)
         return outcomes
 
-    def instruction(
-        self, sender: Holder, *legs: tuple[Holder, Holder, str, int], **more: Any
+    def make_instruction(
+        self,
+        sender: AccountHolder,
+        *legs: tuple[AccountHolder, AccountHolder, str, int],
+        **overrides: Any,
     ) -> bytes:
-        made = tuple(Leg(a.account, b.account, asset, minor) for a, b, asset, minor in legs)
-        return self.signed(Instruction, sender, legs=made, **more)
+        built_legs = tuple(
+            Leg(debtor.account, creditor.account, asset, amount_minor)
+            for debtor, creditor, asset, amount_minor in legs
+        )
+        return self.make_transaction(Instruction, sender, legs=built_legs, **overrides)
 
-    def authorizes(self, minor: int, **more: Any) -> bytes:
-        more |= {"capturer": self.shop.account, "settle_by_ms": self.town.now_ms + DAY_MS}
-        return self.instruction(self.alice, (self.alice, self.shop, "USD", minor), **more)
+    def make_authorization(self, amount_minor: int, **overrides: Any) -> bytes:
+        overrides |= {"capturer": self.shop.account, "settle_by_ms": self.town.now_ms + DAY_MS}
+        return self.make_instruction(
+            self.alice, (self.alice, self.shop, "USD", amount_minor), **overrides
+        )
 
     def digest(self, raw: bytes) -> bytes:
         return self.town.purse.digest(decode_canonical(raw))
 
-    def resolves(self, sender: Holder, raw: bytes, action: ResolveAction, minor: int) -> bytes:
+    def make_resolve(
+        self, sender: AccountHolder, raw: bytes, action: ResolveAction, amount_minor: int
+    ) -> bytes:
         payment = decode_canonical(raw)
-        named = {"payer": payment.account, "payment_id": payment.id, "payment": self.digest(raw)}
-        return self.signed(
-            Resolve, sender, **named, action=int(action), asset="USD", amount_minor=minor
+        payment_fields = {
+            "payer": payment.account,
+            "payment_id": payment.id,
+            "payment": self.digest(raw),
+        }
+        return self.make_transaction(
+            Resolve,
+            sender,
+            **payment_fields,
+            action=int(action),
+            asset="USD",
+            amount_minor=amount_minor,
         )
 
-    def policy(self, bank: Any, *sets: LimitSet, roles: tuple[NewRole, ...] = ()) -> bytes:
-        lists = {"limits": (), "tiers": (), "assets": (), "roles": roles, "limit_sets": sets}
-        return self.signed(ChangePolicy, self.town.root(bank), for_bank=bank != CENTRAL, **lists)
+    def make_policy_change(
+        self, bank: Any, *limit_sets: LimitSet, roles: tuple[NewRole, ...] = ()
+    ) -> bytes:
+        fields = {"limits": (), "tiers": (), "assets": (), "roles": roles, "limit_sets": limit_sets}
+        return self.make_transaction(
+            ChangePolicy, self.town.get_root_holder(bank), for_bank=bank != CENTRAL, **fields
+        )
 
-    def restricts(self, sender: Holder, holder: Holder, add: int, **more: Any) -> bytes:
+    def make_restriction(
+        self, sender: AccountHolder, holder: AccountHolder, add: int, **overrides: Any
+    ) -> bytes:
         fields = {"whole_customer": False, "by_authority": False, "reference": ZERO, "lift": 0}
-        return self.signed(Restrict, sender, holder=holder.account, add=int(add), **fields | more)
+        return self.make_transaction(
+            Restrict, sender, holder=holder.account, add=int(add), **fields | overrides
+        )
 
 
 @cache
-def settlement_town() -> SettlementTown:
+def shared_settlement_scenario() -> SettlementScenario:
     """Return the shared network. Callers must not add blocks to it."""
-    made = SettlementTown()
-    town = made.town
+    scenario = SettlementScenario()
+    network = scenario.town
     for level in range(2, 6):
-        town.raise_level(level)
-    funded = made.alice, made.second, made.carol, town.root(CENTRAL)
-    town.seal(*(town.issues(each, 4_000_00, code) for each in funded for code in ("USD", "EUR")))
-    _instructions(made)
-    _deals(made)
-    _controls(made)
-    return made
+        network.raise_level(level)
+    funded = scenario.alice, scenario.second, scenario.carol, network.get_root_holder(CENTRAL)
+    network.seal(
+        *(
+            network.make_issue(holder, 4_000_00, code)
+            for holder in funded
+            for code in ("USD", "EUR")
+        )
+    )
+    _add_instructions(scenario)
+    _add_deals(scenario)
+    _add_controls(scenario)
+    return scenario
 
 
-def _instructions(made: SettlementTown) -> None:
-    town, alice, shop, seller = made.town, made.alice, made.shop, made.seller
+def _add_instructions(scenario: SettlementScenario) -> None:
+    network, alice, shop, seller = scenario.town, scenario.alice, scenario.shop, scenario.seller
     legs = (alice, seller, "USD", 90_00), (alice, shop, "USD", 10_00), (alice, shop, "EUR", 5_00)
-    made.seal("split", made.instruction(alice, *legs))
-    name = refund_name(made.places["split"].height, 0, bytes(12))
-    made.seal("refund", town.pays(shop, alice, 2_00, "EUR", payload_root=name))
-    wide = [
-        (alice, each, code, 1)
-        for each in (*made.people[1:], made.authority, town.root(ALDER))
+    scenario.seal("split", scenario.make_instruction(alice, *legs))
+    refund_root = encode_refund_reference(scenario.places["split"].height, 0, bytes(12))
+    scenario.seal(
+        "refund", network.make_transfer(shop, alice, 2_00, "EUR", payload_root=refund_root)
+    )
+    many_legs = [
+        (alice, payee, code, 1)
+        for payee in (*scenario.people[1:], scenario.authority, network.get_root_holder(ALDER))
         for code in ("USD", "EUR")
     ]
-    made.seal("wide", made.instruction(alice, *wide))
-    made.seal(
+    scenario.seal("wide", scenario.make_instruction(alice, *many_legs))
+    scenario.seal(
         "!unfunded",
-        made.instruction(seller, (seller, shop, "USD", 999_00), (seller, shop, "EUR", 1)),
+        scenario.make_instruction(seller, (seller, shop, "USD", 999_00), (seller, shop, "EUR", 1)),
     )
-    first, voided = made.authorizes(120_00), made.authorizes(7_00)
-    made.seal("authorized open", first, made.authorizes(33_00, request=REQUEST))
-    made.seal("capture captured", made.resolves(shop, first, ResolveAction.CAPTURE, 95_00))
-    made.seal("brief void !voided", voided, made.resolves(shop, voided, ResolveAction.VOID, 7_00))
-    made.seal("redeemed", made.signed(Redeem, town.root(CENTRAL), asset="USD", amount_minor=500_00))
+    captured, voided = scenario.make_authorization(120_00), scenario.make_authorization(7_00)
+    scenario.seal("authorized open", captured, scenario.make_authorization(33_00, request=REQUEST))
+    scenario.seal(
+        "capture captured", scenario.make_resolve(shop, captured, ResolveAction.CAPTURE, 95_00)
+    )
+    scenario.seal(
+        "brief void !voided", voided, scenario.make_resolve(shop, voided, ResolveAction.VOID, 7_00)
+    )
+    scenario.seal(
+        "redeemed",
+        scenario.make_transaction(
+            Redeem, network.get_root_holder(CENTRAL), asset="USD", amount_minor=500_00
+        ),
+    )
 
 
-def _deals(made: SettlementTown) -> None:
-    alice, carol = made.alice, made.carol
-    until = {"settle_by_ms": made.town.now_ms + DAY_MS}
+def _add_deals(scenario: SettlementScenario) -> None:
+    alice, carol = scenario.alice, scenario.carol
+    deadline = {"settle_by_ms": scenario.town.now_ms + DAY_MS}
     legs = (carol, alice, "EUR", 50_00), (alice, carol, "USD", 55_00)
-    sides = [made.instruction(each, *legs, request=b"1" * 32, **until) for each in (alice, carol)]
-    made.seal("first_side second_side matched", *sides)
-    made.seal("offer", made.instruction(carol, *legs, request=b"2" * 32, **until))
-    other = legs[0], (alice, carol, "USD", 54_99)
-    made.seal("!differs", made.instruction(alice, *other, request=b"2" * 32, **until))
+    sides = [
+        scenario.make_instruction(sender, *legs, request=b"1" * 32, **deadline)
+        for sender in (alice, carol)
+    ]
+    scenario.seal("first_side second_side matched", *sides)
+    scenario.seal("offer", scenario.make_instruction(carol, *legs, request=b"2" * 32, **deadline))
+    mismatched_legs = legs[0], (alice, carol, "USD", 54_99)
+    scenario.seal(
+        "!differs",
+        scenario.make_instruction(alice, *mismatched_legs, request=b"2" * 32, **deadline),
+    )
 
 
-def _controls(made: SettlementTown) -> None:
-    town, alice, shop, alder = made.town, made.alice, made.shop, made.town.root(ALDER)
-    rows = LimitSet("USD", 2, NO_ACCOUNT, (VISIBLE, HIDDEN, SCREENED), ZERO)
-    attester = NewRole("attester", made.attester.account, 0, ZERO)
-    authority = NewRole("freeze-authority", made.authority.account, 0, ZERO)
-    made.seal(
+def _add_controls(scenario: SettlementScenario) -> None:
+    network, alice, shop, alder = (
+        scenario.town,
+        scenario.alice,
+        scenario.shop,
+        scenario.town.get_root_holder(ALDER),
+    )
+    limit_set = LimitSet("USD", 2, NO_ACCOUNT, (VISIBLE_ROW, HIDDEN_ROW, SCREENING_ROW), ZERO)
+    attester = NewRole("attester", scenario.attester.account, 0, ZERO)
+    authority = NewRole("freeze-authority", scenario.authority.account, 0, ZERO)
+    scenario.seal(
         "rows authority",
-        made.policy(ALDER, rows, roles=(attester,)),
-        made.policy(CENTRAL, roles=(authority,)),
+        scenario.make_policy_change(ALDER, limit_set, roles=(attester,)),
+        scenario.make_policy_change(CENTRAL, roles=(authority,)),
     )
-    holders = tuple(sorted((alice.account, made.second.account)))
-    made.seal("linked", made.signed(LinkCustomer, alder, customer=CUSTOMER, holders=holders))
-    waits = {"options": int(InstructionOption.MAY_HOLD), "settle_by_ms": town.now_ms + DAY_MS}
-    held = made.instruction(
-        alice, (alice, shop, "USD", 700_00), (alice, made.seller, "USD", 100_00), **waits
+    holders = tuple(sorted((alice.account, scenario.second.account)))
+    scenario.seal(
+        "linked", scenario.make_transaction(LinkCustomer, alder, customer=CUSTOMER, holders=holders)
     )
-    made.seal("held !declined", held, town.pays(alice, shop, 800_00))
-    hit = made.instruction(
-        alice, (alice, made.carol, "USD", 60_00), (alice, made.carol, "EUR", 9_00)
+    hold_options = {
+        "options": int(InstructionOption.MAY_HOLD),
+        "settle_by_ms": network.now_ms + DAY_MS,
+    }
+    held = scenario.make_instruction(
+        alice, (alice, shop, "USD", 700_00), (alice, scenario.seller, "USD", 100_00), **hold_options
     )
-    assessed = {
+    scenario.seal("held !declined", held, network.make_transfer(alice, shop, 800_00))
+    screened_payment = scenario.make_instruction(
+        alice, (alice, scenario.carol, "USD", 60_00), (alice, scenario.carol, "EUR", 9_00)
+    )
+    assessment_fields = {
         "subject": int(Subject.ASSESSMENT),
         "value": Assessment(None, True).value,
         "basis": ZERO,
     }
-    made.seal("assessed", made.signed(Attest, made.attester, id=made.digest(hit), **assessed))
-    made.seal("!hit", hit)
-    order = {"by_authority": True, "reference": ORDER, "asset": "USD", "amount_minor": 300_00}
-    made.seal(
-        "ordered", made.restricts(made.authority, alice, RestrictionFlag.BLOCK_AMOUNT, **order)
+    scenario.seal(
+        "assessed",
+        scenario.make_transaction(
+            Attest, scenario.attester, id=scenario.digest(screened_payment), **assessment_fields
+        ),
     )
-    seizure = {
+    scenario.seal("!hit", screened_payment)
+    order = {"by_authority": True, "reference": ORDER, "asset": "USD", "amount_minor": 300_00}
+    scenario.seal(
+        "ordered",
+        scenario.make_restriction(scenario.authority, alice, RestrictionFlag.BLOCK_AMOUNT, **order),
+    )
+    seizure_fields = {
         "holder": alice.account,
-        "creditor": made.carol.account,
+        "creditor": scenario.carol.account,
         **order,
         "amount_minor": 100_00,
     }
-    made.seal("!unendorsed", made.signed(Seize, made.authority, **seizure))
-    seize = made.signed(Seize, made.authority, **seizure, cosigner=town.root(CENTRAL).account)
-    endorsed = {"subject": int(Subject.ENDORSEMENT), "value": 1, "basis": ZERO}
-    made.seal(
-        "endorsed", made.signed(Attest, town.root(CENTRAL), id=made.digest(seize), **endorsed)
+    scenario.seal(
+        "!unendorsed", scenario.make_transaction(Seize, scenario.authority, **seizure_fields)
     )
-    made.seal("seized", seize)
-    made.seal("closed", made.restricts(town.root(BIRCH), made.seller, RestrictionFlag.NO_CREDITS))
-    made.seal("!bounced", town.pays(alice, made.seller, 1_00))
-    made.seal(
-        "flagged", made.restricts(alder, made.second, RestrictionFlag.REVIEW, whole_customer=True)
+    seizure = scenario.make_transaction(
+        Seize,
+        scenario.authority,
+        **seizure_fields,
+        cosigner=network.get_root_holder(CENTRAL).account,
+    )
+    endorsement_fields = {"subject": int(Subject.ENDORSEMENT), "value": 1, "basis": ZERO}
+    scenario.seal(
+        "endorsed",
+        scenario.make_transaction(
+            Attest,
+            network.get_root_holder(CENTRAL),
+            id=scenario.digest(seizure),
+            **endorsement_fields,
+        ),
+    )
+    scenario.seal("seized", seizure)
+    scenario.seal(
+        "closed",
+        scenario.make_restriction(
+            network.get_root_holder(BIRCH), scenario.seller, RestrictionFlag.NO_CREDITS
+        ),
+    )
+    scenario.seal("!bounced", network.make_transfer(alice, scenario.seller, 1_00))
+    scenario.seal(
+        "flagged",
+        scenario.make_restriction(
+            alder, scenario.second, RestrictionFlag.REVIEW, whole_customer=True
+        ),
     )

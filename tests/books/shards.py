@@ -8,46 +8,63 @@ from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile, ShardEntry
 from tests.books import settlement
-from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, Holder, _anything
-from tests.books.queues import QueueTown, new_queue_town
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, AccountHolder, _make_random_payment
+from tests.books.queues import QueueScenario, build_queue_scenario
 
-GROUPS: Final = {"west": (ALDER,), "east": (BIRCH,), "north": (CENTRAL, CEDAR)}
+SHARD_BANKS: Final = {"west": (ALDER,), "east": (BIRCH,), "north": (CENTRAL, CEDAR)}
 """The banks of each shard."""
 
 
 @cache
-def mixed_town() -> QueueTown:
+def shared_mixed_scenario() -> QueueScenario:
     """Return a network with queues, instructions, deals, controls and random plain payments."""
-    made = new_queue_town()
-    settlement.SettlementTown.__post_init__(made)
-    town, draw = made.town, Random(4)
-    funded = made.alice, made.second, made.carol, made.central
-    town.seal(*(town.issues(each, 4_000_00, code) for each in funded for code in ("USD", "EUR")))
-    for part in (settlement._instructions, settlement._deals, settlement._controls):
-        part(made)
-    order = {"by_authority": True, "reference": b"p" * 32, "whole_customer": True}
-    made.seal(
-        "frozen", made.restricts(made.authority, made.second, RestrictionFlag.NO_DEBITS, **order)
+    scenario = build_queue_scenario()
+    settlement.SettlementScenario.__post_init__(scenario)
+    network, rng = scenario.town, Random(4)
+    funded = scenario.alice, scenario.second, scenario.carol, scenario.central
+    network.seal(
+        *(
+            network.make_issue(holder, 4_000_00, code)
+            for holder in funded
+            for code in ("USD", "EUR")
+        )
     )
-    early = Holder(account_id(town.ledger.chain, CEDAR, 2), CEDAR, 7)
-    made.seal("!early !premature", town.pays(early, made.shop, 1), town.pays(made.shop, early, 1))
-    made.people += [town.open(bank) for bank in (CEDAR, ALDER, BIRCH)]
-    assert made.people[-3].account == early.account
-    traders = [*made.people[-3:], made.shop, made.carol]
-    town.seal(
-        *(town.issues(each, 900_00, code) for each in traders for code in ("USD", "EUR", "JPY"))
+    for add_step in (settlement._add_instructions, settlement._add_deals, settlement._add_controls):
+        add_step(scenario)
+    order = {"by_authority": True, "reference": b"p" * 32, "whole_customer": True}
+    scenario.seal(
+        "frozen",
+        scenario.make_restriction(
+            scenario.authority, scenario.second, RestrictionFlag.NO_DEBITS, **order
+        ),
+    )
+    unopened = AccountHolder(account_id(network.ledger.chain, CEDAR, 2), CEDAR, 7)
+    scenario.seal(
+        "!early !premature",
+        network.make_transfer(unopened, scenario.shop, 1),
+        network.make_transfer(scenario.shop, unopened, 1),
+    )
+    scenario.people += [network.open(bank) for bank in (CEDAR, ALDER, BIRCH)]
+    assert scenario.people[-3].account == unopened.account
+    traders = [*scenario.people[-3:], scenario.shop, scenario.carol]
+    network.seal(
+        *(
+            network.make_issue(holder, 900_00, code)
+            for holder in traders
+            for code in ("USD", "EUR", "JPY")
+        )
     )
     for _ in range(3):
-        town.seal(*(_anything(draw, town, traders) for _ in range(13)))
-    made.seal("rekeyed", town.replaces_keys(made.carol, 999))
-    return made
+        network.seal(*(_make_random_payment(rng, network, traders) for _ in range(13)))
+    scenario.seal("rekeyed", network.make_key_replacement(scenario.carol, 999))
+    return scenario
 
 
-def network_of(made: QueueTown) -> NetworkFile:
-    """Return a network file that lists the shards of `GROUPS` and full books."""
+def make_sharded_network_file(scenario: QueueScenario) -> NetworkFile:
+    """Return a network file that lists the shards of `SHARD_BANKS` and full books."""
     shards = tuple(
         ShardEntry(name, f"https://{name}.invalid", "0" * 64, banks=banks)
-        for name, banks in GROUPS.items()
+        for name, banks in SHARD_BANKS.items()
     )
     full = EndpointEntry("full", "https://full.invalid", "0" * 64)
-    return NetworkFile("town", made.town.genesis, (), books=(full,), book_shards=shards)
+    return NetworkFile("town", scenario.town.genesis, (), books=(full,), book_shards=shards)

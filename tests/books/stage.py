@@ -20,10 +20,10 @@ from sqlalchemy import Connection
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.https_server import ApiServer
-from tallystick.server.http.metrics import RequestMeters
+from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.middleware import MiddlewareParts
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.services.books.api.app import AGAIN, VOICE, make_books_app
+from tallystick.services.books.api.app import ERROR_STYLE, RETRY_ADVICE, make_books_app
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BooksDependencies
 from tallystick.services.books.block_store.block_ranges import store_ranges
@@ -34,70 +34,70 @@ from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.shard import adopt_shard
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tallystick.services.personal_data.tables import bind
-from tests.books.keys import new_vault
-from tests.books.ledgers import Holder, Town
-from tests.books.runs import runs_of
-from tests.security.edge import Edge, Reply
-from tests.security.stage import Clock, Issuer, certificate_files
+from tallystick.services.personal_data.tables import pair_with_key_database
+from tests.books.keys import create_vault
+from tests.books.ledgers import AccountHolder, FakeLedger
+from tests.books.runs import iter_encoded_ranges
+from tests.security.edge import RawHttpsClient, Reply
+from tests.security.stage import FakeClock, FakeTokenIssuer, write_certificate_files
 
 T = TypeVar("T")
 
 
-class BooksStage:
+class BooksHarness:
     """A context manager that runs the books server in a separate thread."""
 
     def __init__(
         self,
         folder: Path,
-        town: Town,
+        town: FakeLedger,
         url: str = "",
         zone: str = "UTC",
         requests_per_s: int = 10_000,
         connections_max: int = 2_048,
         issuers: Path | None = None,
         banks: tuple[str, ...] = (),
-        **parts: Any,
+        **overrides: Any,
     ) -> None:
         self.town, self.banks = town, banks
-        self.clock = Clock()
+        self.clock = FakeClock()
         self.clock.ms = town.now_ms
-        self.issuer = Issuer()
+        self.issuer = FakeTokenIssuer()
         self.database = open_database(url or f"sqlite:///{folder / 'books.sqlite'}")
-        self.vault = new_vault(folder)
+        self.vault = create_vault(folder)
         self.books = Books(self.database, town.genesis, vault=self.vault)
         self.chain = str(chain_of(genesis_hash(town.genesis)))
         self.supervisor = self.token("read:all")
         self._writer = BlockWriter()
-        first = town.blocks[0].header.parent_link if town.blocks else town.ledger.link
-        self._checker = BlockRangeVerifier(town.genesis, 0, first)
-        crt, key = certificate_files(folder, "books")
+        genesis_link = town.blocks[0].header.parent_link if town.blocks else town.ledger.link
+        self._verifier = BlockRangeVerifier(town.genesis, 0, genesis_link)
+        certificate_path, key = write_certificate_files(folder, "books")
         self.jwks = folder / "jwks.json"
         self.jwks.write_bytes(self.issuer.jwks())
         registry = CollectorRegistry()
         self.credentials = CredentialStore(
             self.jwks, None, self.chain, self.clock.now_ms, registry, issuers
         )
-        self.front = MiddlewareParts(
-            self.credentials.gate(),
-            Quotas(requests_per_s, 1, 1, time.monotonic, AGAIN),
-            RequestMeters(registry),
+        self.middleware_parts = MiddlewareParts(
+            self.credentials.create_access_control(),
+            Quotas(requests_per_s, 1, 1, time.monotonic, RETRY_ADVICE),
+            RequestMetrics(registry),
             self.credentials,
-            VOICE,
+            ERROR_STYLE,
         )
         self.parts = BooksDependencies(
             self.books,
-            BlockWatcher(self.books, look_s=0.005),
+            BlockWatcher(self.books, poll_interval_s=0.005),
             zone=ZoneInfo(zone),
             registry=registry,
             now_ms=self.clock.now_ms,
-            **parts,
+            **overrides,
         )
-        context = self.context = self.credentials.context(crt, key)
-        self.certificate = crt.read_text()
+        context = self.context = self.credentials.create_tls_context(certificate_path, key)
+        self.certificate = certificate_path.read_text()
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
-        self.app = make_books_app(self.parts, self.front)
+        self.app = make_books_app(self.parts, self.middleware_parts)
         """The web application. Routes can be added until the server starts."""
         self.server = ApiServer(self.app, context, connections_max)
 
@@ -107,26 +107,29 @@ class BooksStage:
             scope, participant, **{"aud": self.chain, "exp": self.clock.ms // 1000 + 3_600} | claims
         )
 
-    def bank(self, holder: Holder) -> str:
+    def bank(self, holder: AccountHolder) -> str:
         """Return an access token for the holder's bank."""
         return self.token("read:own", holder.bank)
 
-    def customer(self, *holders: Holder) -> str:
+    def customer(self, *holders: AccountHolder) -> str:
         """Return an access token restricted to these accounts."""
-        return self.token("read:accounts", accounts=[each.account.hex() for each in holders])
+        return self.token("read:accounts", accounts=[holder.account.hex() for holder in holders])
 
     def get(self, path: str, token: str | None, headers: Mapping[str, str] | None = None) -> Reply:
         return self.edge.call("GET", path, token=token, headers=headers)
 
-    def take(self) -> None:
+    def index_new_blocks(self) -> None:
         """Index the blocks added since the last call, verifying them like a node's response."""
-        runs = [self._checker.take(data) for data in runs_of(self.town, self._checker.height + 1)]
+        ranges = [
+            self._verifier.verify_next_range(data)
+            for data in iter_encoded_ranges(self.town, self._verifier.height + 1)
+        ]
 
-        def work(connection: Connection) -> None:
-            blocks = [block for run in runs for block in run.blocks]
-            store_ranges(connection, runs, self._writer.write(connection, blocks))
+        def write_blocks(connection: Connection) -> None:
+            blocks = [block for block_range in ranges for block in block_range.blocks]
+            store_ranges(connection, ranges, self._writer.write(connection, blocks))
 
-        self.run(self.database.write(work))
+        self.run(self.database.write(write_blocks))
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the server's event loop and return its result."""
@@ -137,10 +140,12 @@ class BooksStage:
         self.run(self.database.write(initialize_books, self.town.genesis))
         self.run(self.database.write(adopt_shard, self.town.genesis, self.banks))
         self.run(self.database.write(migrate))
-        self.run(self.database.write(bind, self.vault))
+        self.run(self.database.write(pair_with_key_database, self.vault))
         if self.town.blocks:
-            self.take()
-        self.edge = Edge("127.0.0.1", self.run(self.server.start("127.0.0.1", 0)), self.certificate)
+            self.index_new_blocks()
+        self.edge = RawHttpsClient(
+            "127.0.0.1", self.run(self.server.start("127.0.0.1", 0)), self.certificate
+        )
         return self
 
     def __exit__(self, *_: object) -> None:

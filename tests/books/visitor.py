@@ -15,36 +15,36 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.web import IssuerSignIn, TokenSignIn
 from tallystick.services.books.web.payment_form import TransactionSubmitter
 from tallystick.services.books.web.routes import add_pages
-from tests.books.ledgers import Town
-from tests.books.stage import BooksStage
+from tests.books.ledgers import FakeLedger
+from tests.books.stage import BooksHarness
 
 SECRET = b"the TLS key of these servers"
 
 
-class PagesStage(BooksStage):
+class PagesHarness(BooksHarness):
     """The books server with its web pages, in the test network's time zone."""
 
     def __init__(
         self,
         folder: Path,
-        town: Town,
+        network: FakeLedger,
         zone: str = "Europe/Zurich",
-        pays: TransactionSubmitter | None = None,
-        **more: Any,
+        submitter: TransactionSubmitter | None = None,
+        **options: Any,
     ) -> None:
-        super().__init__(folder, town, zone=zone, **more)
+        super().__init__(folder, network, zone=zone, **options)
         tokens, now_ms = self.credentials.tokens, self.clock.now_ms
-        issuers = IssuerSignIn(self.credentials.issuers, tokens, viewer_of, now_ms)
-        sign_in = TokenSignIn(tokens, viewer_of)
-        add_pages(self.app, self.books, sign_in, SECRET, zone, now_ms, pays, issuers)
+        issuers = IssuerSignIn(self.credentials.issuers, tokens, build_viewer, now_ms)
+        sign_in = TokenSignIn(tokens, build_viewer)
+        add_pages(self.app, self.books, sign_in, SECRET, zone, now_ms, submitter, issuers)
 
 
 @dataclass(frozen=True)
-class Seen:
+class PageResponse:
     """The response to a page request."""
 
     status: int
@@ -54,64 +54,68 @@ class Seen:
     @property
     def text(self) -> str:
         """The page's visible text, with tags removed and whitespace collapsed."""
-        bare = re.sub(r"<(script|style|head)\b.*?</\1>|<[^>]+>", " ", self.html, flags=re.DOTALL)
-        return " ".join(unescape(bare).split())
+        without_tags = re.sub(
+            r"<(script|style|head)\b.*?</\1>|<[^>]+>", " ", self.html, flags=re.DOTALL
+        )
+        return " ".join(unescape(without_tags).split())
 
-    def links(self, beginning: str) -> list[str]:
-        """Return the link targets that start with `beginning`."""
-        found = (unescape(link) for link in re.findall(r'href="([^"]+)"', self.html))
-        return [link for link in found if link.startswith(beginning)]
+    def links(self, prefix: str) -> list[str]:
+        """Return the link targets that start with `prefix`."""
+        links = (unescape(link) for link in re.findall(r'href="([^"]+)"', self.html))
+        return [link for link in links if link.startswith(prefix)]
 
 
 @dataclass
-class Visitor:
+class PageClient:
     """A test user of the web pages, who keeps cookies and submits forms."""
 
-    stage: BooksStage
+    stage: BooksHarness
     cookies: dict[str, str] = field(default_factory=dict)
 
-    def signed_in(self, token: str) -> "Visitor":
+    def sign_in(self, token: str) -> "PageClient":
         """Sign in with `token` and return this visitor."""
-        answer = self.send("/sign-in", token=token)
-        assert answer.status == 303, answer.text
+        response = self.send("/sign-in", token=token)
+        assert response.status == 303, response.text
         return self
 
-    def open(self, path: str, **headers: str) -> Seen:
-        return self._call("GET", path, None, headers)
+    def open(self, path: str, **headers: str) -> PageResponse:
+        return self._request("GET", path, None, headers)
 
     def download(self, path: str, **headers: str) -> bytes:
         """Download a file and return its bytes."""
         cookies = "; ".join(f"{name}={value}" for name, value in self.cookies.items())
-        sent = {name.replace("_", "-"): value for name, value in headers.items()}
-        reply = self.stage.edge.call("GET", path, headers={"Cookie": cookies} | sent)
+        extra_headers = {name.replace("_", "-"): value for name, value in headers.items()}
+        reply = self.stage.edge.call("GET", path, headers={"Cookie": cookies} | extra_headers)
         assert reply.status == 200, reply.body
         return reply.body
 
-    def send(self, path: str, **fields: str) -> Seen:
+    def send(self, path: str, **fields: str) -> PageResponse:
         """Open the form's page as a browser would, then submit the form with its CSRF token."""
         page = self.open("/sign-in" if path == "/sign-in" else "/payments")
-        mark = re.search(r'name="mark" value="(\w+)"', page.html)
-        return self.post(path, {"mark": "" if mark is None else mark[1]} | fields)
+        csrf_match = re.search(r'name="mark" value="(\w+)"', page.html)
+        return self.post(path, {"mark": "" if csrf_match is None else csrf_match[1]} | fields)
 
-    def post(self, path: str, fields: Mapping[str, str]) -> Seen:
-        kind = {"Content-Type": "application/x-www-form-urlencoded"}
-        return self._call("POST", path, urlencode(fields).encode(), kind)
+    def post(self, path: str, fields: Mapping[str, str]) -> PageResponse:
+        headers = {"Content-Type": "application/x-www-form-urlencoded"}
+        return self._request("POST", path, urlencode(fields).encode(), headers)
 
-    def upload(self, path: str, parts: Mapping[str, bytes]) -> Seen:
+    def upload(self, path: str, parts: Mapping[str, bytes]) -> PageResponse:
         """Submit a form with a file upload."""
         body = b"".join(
             b'--cut\r\nContent-Disposition: form-data; name="%s"%s\r\n\r\n%s\r\n'
             % (name.encode(), b'; filename="token.jwt"' if name == "file" else b"", content)
             for name, content in parts.items()
         )
-        kind = {"Content-Type": "multipart/form-data; boundary=cut"}
-        return self._call("POST", path, body + b"--cut--\r\n", kind)
+        headers = {"Content-Type": "multipart/form-data; boundary=cut"}
+        return self._request("POST", path, body + b"--cut--\r\n", headers)
 
-    def _call(self, method: str, path: str, body: bytes | None, headers: Mapping[str, str]) -> Seen:
+    def _request(
+        self, method: str, path: str, body: bytes | None, headers: Mapping[str, str]
+    ) -> PageResponse:
         cookies = "; ".join(f"{name}={value}" for name, value in self.cookies.items())
-        sent = {name.replace("_", "-"): value for name, value in headers.items()}
+        extra_headers = {name.replace("_", "-"): value for name, value in headers.items()}
         reply = self.stage.edge.call(
-            method, path, body, headers={"Accept": "text/html", "Cookie": cookies} | sent
+            method, path, body, headers={"Accept": "text/html", "Cookie": cookies} | extra_headers
         )
         for header in reply.cookies:
             for name, morsel in SimpleCookie(header).items():
@@ -119,4 +123,4 @@ class Visitor:
                     self.cookies.pop(name, None)
                 else:
                     self.cookies[name] = morsel.value
-        return Seen(reply.status, reply.headers, reply.body.decode())
+        return PageResponse(reply.status, reply.headers, reply.body.decode())

@@ -27,15 +27,15 @@ from tallystick.services.books.certified_block import Block
 from tallystick.services.books.database import open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import (
-    generation_state,
     initialize_books,
+    read_generation_state,
 )
-from tests.books.ledgers import START_MS, town_genesis
+from tests.books.ledgers import START_MS, make_test_genesis
 
-PER_BLOCK: Final = 500
-TOGETHER: Final = 20
+PAYMENTS_PER_BLOCK: Final = 500
+BLOCKS_PER_WRITE: Final = 20
 """The number of blocks per database transaction."""
-BUSY: Final = 0.6
+BUSY_CUSTOMER_SHARE: Final = 0.6
 """The fraction of payments in which the first customer is the payer or the payee."""
 WITNESS: Final = (Witness(0, b"\x02" + bytes(range(32)), bytes(range(64))),)
 FINDINGS: Final = (
@@ -44,96 +44,113 @@ FINDINGS: Final = (
 )
 
 
-class Volume:
+class BlockGenerator:
     """Generates consecutive blocks in which `customers` accounts are opened and funded, and then
     pay each other.
     """
 
-    def __init__(self, genesis: Genesis, link: bytes, customers: int = 10_000) -> None:
+    def __init__(self, genesis: Genesis, link: bytes, customer_count: int = 10_000) -> None:
         self._chain = chain_of(genesis_hash(genesis))
-        self._draw = Random(1)
+        self._rng = Random(1)
         self._link, self._height = link, 0
         self._count = 0
         bank = ParticipantId(2)
         self._customers = [
-            account_id(self._chain, bank, serial) for serial in range(1, customers + 1)
+            account_id(self._chain, bank, serial) for serial in range(1, customer_count + 1)
         ]
         self._root = account_id(self._chain, bank, 0)
 
-    def blocks(self, payments: int) -> Iterator[Block]:
+    def iter_blocks(self, payments: int) -> Iterator[Block]:
         """Yield blocks until `payments` payments have been generated."""
-        every = self._customers
-        for begin in range(0, len(every), PER_BLOCK):
-            yield self._block([self._opens(each) for each in every[begin : begin + PER_BLOCK]])
-        for begin in range(0, len(every), PER_BLOCK):
-            yield self._block([self._issues(each) for each in every[begin : begin + PER_BLOCK]])
-        for begin in range(0, payments, PER_BLOCK):
-            yield self._block([self._pays() for _ in range(min(PER_BLOCK, payments - begin))])
+        customers = self._customers
+        for start in range(0, len(customers), PAYMENTS_PER_BLOCK):
+            yield self._make_block(
+                [
+                    self._make_open_account(account)
+                    for account in customers[start : start + PAYMENTS_PER_BLOCK]
+                ]
+            )
+        for start in range(0, len(customers), PAYMENTS_PER_BLOCK):
+            yield self._make_block(
+                [
+                    self._make_issue(account)
+                    for account in customers[start : start + PAYMENTS_PER_BLOCK]
+                ]
+            )
+        for start in range(0, payments, PAYMENTS_PER_BLOCK):
+            yield self._make_block(
+                [self._make_transfer() for _ in range(min(PAYMENTS_PER_BLOCK, payments - start))]
+            )
 
-    def _block(self, pairs: list[tuple[OpenAccount | Issue | Transfer, Outcome]]) -> Block:
+    def _make_block(self, pairs: list[tuple[OpenAccount | Issue | Transfer, Outcome]]) -> Block:
         self._height += 1
         header = Header(1, self._chain, 0, 0, self._height, self._link, ZERO, START_MS + 500 * self._height, 0, ZERO)  # fmt: skip
         self._link = Link(self._height.to_bytes(32, "big"))
         encode = OUTCOME.encode
-        outcomes = [encode(replace(outcome, height=self._height, index=at)) for at, (_, outcome) in enumerate(pairs)]  # fmt: skip
+        outcomes = [encode(replace(outcome, height=self._height, index=index)) for index, (_, outcome) in enumerate(pairs)]  # fmt: skip
         bodies = tuple([TRANSACTION.encode(transaction) for transaction, _ in pairs])
         return Block(header, Result(ZERO, ZERO), self._link, bodies, tuple(outcomes))
 
-    def _outcome(self, kind: int, account: AccountId, id_: bytes, opened: bytes = b"") -> Outcome:
-        digest, findings = self._draw.randbytes(32), FINDINGS if kind == 3 else ()
+    def _make_outcome(
+        self, kind: int, account: AccountId, id_: bytes, opened: bytes = b""
+    ) -> Outcome:
+        digest, findings = self._rng.randbytes(32), FINDINGS if kind == 3 else ()
         return Outcome(1, 0, 0, 0, 0, digest, digest, kind, account, id_, Status.SETTLED, True, 0, findings, opened)  # fmt: skip
 
-    def _opens(self, account: AccountId) -> tuple[OpenAccount, Outcome]:
-        id_ = PaymentId(self._draw.randbytes(32))
+    def _make_open_account(self, account: AccountId) -> tuple[OpenAccount, Outcome]:
+        id_ = PaymentId(self._rng.randbytes(32))
         key = bytes.fromhex("0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798")
         opening = OpenAccount(self._chain, 0, self._root, id_, START_MS, ZERO, (key,), 1, 2, bytes(16), WITNESS)  # fmt: skip
-        return opening, self._outcome(1, self._root, id_, account)
+        return opening, self._make_outcome(1, self._root, id_, account)
 
-    def _issues(self, account: AccountId) -> tuple[Issue, Outcome]:
-        id_ = PaymentId(self._draw.randbytes(32))
+    def _make_issue(self, account: AccountId) -> tuple[Issue, Outcome]:
+        id_ = PaymentId(self._rng.randbytes(32))
         issue = Issue(self._chain, 0, self._root, id_, START_MS, ZERO, account, "USD", 10**12, WITNESS)  # fmt: skip
-        return issue, self._outcome(2, self._root, id_)
+        return issue, self._make_outcome(2, self._root, id_)
 
-    def _pays(self) -> tuple[Transfer, Outcome]:
-        draw, busy = self._draw, self._customers[0]
-        payer, payee = draw.choice(self._customers), draw.choice(self._customers)
-        chance = draw.random()
-        if chance < BUSY / 2:
-            payer = busy
-        elif chance < BUSY:
-            payee = busy
-        id_ = PaymentId(draw.randbytes(32))
-        payment = Transfer(self._chain, 0, payer, id_, START_MS, ZERO, payee, "USD", draw.randint(1, 100_000), 0, WITNESS)  # fmt: skip
-        return payment, self._outcome(3, payer, id_)
+    def _make_transfer(self) -> tuple[Transfer, Outcome]:
+        rng, busy_customer = self._rng, self._customers[0]
+        payer, payee = rng.choice(self._customers), rng.choice(self._customers)
+        chance = rng.random()
+        if chance < BUSY_CUSTOMER_SHARE / 2:
+            payer = busy_customer
+        elif chance < BUSY_CUSTOMER_SHARE:
+            payee = busy_customer
+        id_ = PaymentId(rng.randbytes(32))
+        payment = Transfer(self._chain, 0, payer, id_, START_MS, ZERO, payee, "USD", rng.randint(1, 100_000), 0, WITNESS)  # fmt: skip
+        return payment, self._make_outcome(3, payer, id_)
 
 
-async def fill(url: str, payments: int) -> None:
+async def fill_database(url: str, payment_count: int) -> None:
     """Fill an empty database, and print the cost per payment."""
-    genesis, database, writer = town_genesis(), open_database(url), BlockWriter()
+    genesis, database, writer = make_test_genesis(), open_database(url), BlockWriter()
     await database.write(initialize_books, genesis)
-    begun = await database.write(generation_state)
-    assert begun is not None
-    spent_s, written, waiting = 0.0, 0, list[Block]()
+    generation = await database.write(read_generation_state)
+    assert generation is not None
+    spent_s, written_count, pending_blocks = 0.0, 0, list[Block]()
 
-    async def write() -> None:
-        nonlocal spent_s, written
-        before = time.process_time()
-        await database.write(writer.write, waiting)
-        took_s = time.process_time() - before
-        spent_s, written = spent_s + took_s, written + sum(len(each.bodies) for each in waiting)
-        if not writer_turns % 20:
-            print(f"{written:>9,} payments: {took_s / len(waiting) / PER_BLOCK * 1e6:.1f} us each now, {spent_s / written * 1e6:.1f} on average", flush=True)  # fmt: skip
-        waiting.clear()
+    async def write_pending() -> None:
+        nonlocal spent_s, written_count
+        started_s = time.process_time()
+        await database.write(writer.write, pending_blocks)
+        elapsed_s = time.process_time() - started_s
+        spent_s, written_count = (
+            spent_s + elapsed_s,
+            written_count + sum(len(block.bodies) for block in pending_blocks),
+        )
+        if not write_count % 20:
+            print(f"{written_count:>9,} payments: {elapsed_s / len(pending_blocks) / PAYMENTS_PER_BLOCK * 1e6:.1f} us each now, {spent_s / written_count * 1e6:.1f} on average", flush=True)  # fmt: skip
+        pending_blocks.clear()
 
-    writer_turns = 0
-    for block in Volume(genesis, begun.link).blocks(payments):
-        waiting.append(block)
-        if len(waiting) == TOGETHER:
-            writer_turns += 1
-            await write()
-    await write()
+    write_count = 0
+    for block in BlockGenerator(genesis, generation.link).iter_blocks(payment_count):
+        pending_blocks.append(block)
+        if len(pending_blocks) == BLOCKS_PER_WRITE:
+            write_count += 1
+            await write_pending()
+    await write_pending()
     await database.close()
 
 
 if __name__ == "__main__":
-    asyncio.run(fill(sys.argv[1], int(sys.argv[2])))
+    asyncio.run(fill_database(sys.argv[1], int(sys.argv[2])))

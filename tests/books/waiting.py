@@ -10,23 +10,31 @@ from msgspec.structs import replace
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewLimit, Ruling
-from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, Holder, Town, town_genesis
+from tests.books.ledgers import (
+    ALDER,
+    BIRCH,
+    CAP_MINOR,
+    CENTRAL,
+    AccountHolder,
+    FakeLedger,
+    make_test_genesis,
+)
 
-PEOPLE = 2
+MANUAL_REVIEW_RULE = 2
 """The number of the rule that sets the maximum amount for manual review."""
 
 
 @dataclass(frozen=True, slots=True)
-class WaitingTown:
+class HeldPaymentScenario:
     """The test network, its account holders, and the first and last outcome of each held
     payment.
     """
 
-    town: Town
-    alice: Holder
+    town: FakeLedger
+    alice: AccountHolder
     """A customer of Alder Bank whose payments all exceed her limit."""
-    bob: Holder
-    officer: Holder
+    bob: AccountHolder
+    officer: AccountHolder
     """Alder Bank's root account."""
     began: dict[str, Outcome]
     """The initial outcomes, keyed by how each payment ended (released, denied, cancelled, lapsed),
@@ -35,46 +43,54 @@ class WaitingTown:
     ended: dict[str, Outcome]
 
 
-def people_decide(town: Town, limit_minor: int = 10**9) -> None:
+def people_decide(network: FakeLedger, limit_minor: int = 10**9) -> None:
     """Upgrade the network to protocol level 3, and allow manual review of customers' USD payments
     up to `limit_minor`.
     """
-    town.raise_level(2)
-    town.raise_level(3)
-    (outcome,) = town.seal(town.changes(limits=(NewLimit(PEOPLE, "USD", 2, limit_minor, 0, ZERO),)))
+    network.raise_level(2)
+    network.raise_level(3)
+    (outcome,) = network.seal(
+        network.changes(limits=(NewLimit(MANUAL_REVIEW_RULE, "USD", 2, limit_minor, 0, ZERO),))
+    )
     assert outcome.status == 1
 
 
-def waiting_town(look: Callable[[Town], None] = lambda _: None) -> WaitingTown:
+def build_held_payment_scenario(
+    on_step: Callable[[FakeLedger], None] = lambda _: None,
+) -> HeldPaymentScenario:
     """Return a network in which one held payment ends in each way, the last by expiry.
 
-    `look` is called before any payment is held, while all are held, and at the end.
+    `on_step` is called before any payment is held, while all are held, and at the end.
     """
-    town = Town(replace(town_genesis(), governor=CENTRAL))
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    officer = town.root(ALDER)
-    town.seal(town.issues(alice, 100_000_00))
-    people_decide(town)
-    look(town)
+    network = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    alice, bob = network.open(ALDER), network.open(BIRCH)
+    reviewer = network.get_root_holder(ALDER)
+    network.seal(network.make_issue(alice, 100_000_00))
+    people_decide(network)
+    on_step(network)
     names = ("released", "denied", "cancelled", "lapsed", "waits")
     payments = [
-        town.may_wait(alice, bob, CAP_MINOR + at, for_ms=120_000 if name == "lapsed" else 0)
-        for at, name in enumerate(names, 1)
+        network.make_holdable_payment(
+            alice, bob, CAP_MINOR + number, valid_for_ms=120_000 if name == "lapsed" else 0
+        )
+        for number, name in enumerate(names, 1)
     ]
-    began = dict(zip(names, town.seal(*payments), strict=True))
-    look(town)
-    ended: dict[str, Outcome] = {}
-    _, ended["released"] = town.seal(town.decides(officer, began["released"].digest, Ruling.LET_GO))
-    outcomes = town.seal(
-        town.decides(officer, began["denied"].digest, Ruling.DENY),
-        town.pays(bob, alice, 7_00),
-        town.decides(alice, began["cancelled"].digest, Ruling.CANCEL),
+    initial_outcomes = dict(zip(names, network.seal(*payments), strict=True))
+    on_step(network)
+    final_outcomes: dict[str, Outcome] = {}
+    _, final_outcomes["released"] = network.seal(
+        network.make_decision(reviewer, initial_outcomes["released"].digest, Ruling.LET_GO)
     )
-    ended["denied"], ended["cancelled"] = outcomes[3:]
-    town.now_ms += 300_000
-    while "lapsed" not in ended:
-        for outcome in town.seal():
-            ended["lapsed"] = outcome
-    town.seal(town.pays(bob, alice, 1_00))
-    look(town)
-    return WaitingTown(town, alice, bob, officer, began, ended)
+    outcomes = network.seal(
+        network.make_decision(reviewer, initial_outcomes["denied"].digest, Ruling.DENY),
+        network.make_transfer(bob, alice, 7_00),
+        network.make_decision(alice, initial_outcomes["cancelled"].digest, Ruling.CANCEL),
+    )
+    final_outcomes["denied"], final_outcomes["cancelled"] = outcomes[3:]
+    network.now_ms += 300_000
+    while "lapsed" not in final_outcomes:
+        for outcome in network.seal():
+            final_outcomes["lapsed"] = outcome
+    network.seal(network.make_transfer(bob, alice, 1_00))
+    on_step(network)
+    return HeldPaymentScenario(network, alice, bob, reviewer, initial_outcomes, final_outcomes)

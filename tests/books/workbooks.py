@@ -9,19 +9,19 @@ from io import BytesIO
 from pathlib import Path
 from zipfile import ZipFile
 
-from tallystick.wallet.tabular.xlsx_reader import sheet_tables
+from tallystick.wallet.tabular.xlsx_reader import read_xlsx_sheets
 
 OFFICE = "{urn:oasis:names:tc:opendocument:xmlns:office:1.0}"
 TABLE = "{urn:oasis:names:tc:opendocument:xmlns:table:1.0}"
-GERMAN = "CSV:59,34,76,1,,1031,false,true"
+GERMAN_CSV_FILTER = "CSV:59,34,76,1,,1031,false,true"
 """LibreOffice's default import settings for a semicolon-separated file in a German locale: UTF-8,
 German numbers, and detection of special numbers.
 """
 
 
-def sheets_in(content: bytes) -> list[list[list[str]]]:
+def read_sheets(content: bytes) -> list[list[list[str]]]:
     """Return each sheet of a workbook as rows of strings."""
-    tables = sheet_tables(ZipFile(BytesIO(content)))
+    tables = read_xlsx_sheets(ZipFile(BytesIO(content)))
     return [[list(row.cells) for row in table.rows()] for table in tables]
 
 
@@ -36,22 +36,22 @@ class Cell:
     formula: str = ""
 
 
-def opened(soffice: str, file: Path, how: str = "") -> list[list[Cell]]:
-    """Open the file in LibreOffice, as a user would, and return its first sheet. `how` gives the
-    import settings.
+def read_with_libreoffice(soffice: str, file: Path, import_filter: str = "") -> list[list[Cell]]:
+    """Open the file in LibreOffice, as a user would, and return its first sheet. `import_filter`
+    gives the import settings.
     """
     folder = file.parent
-    command = [soffice, f"-env:UserInstallation=file://{folder}/profile", "--headless", *([f"--infilter={how}"] if how else []), "--convert-to", "fods", "--outdir", str(folder), str(file)]  # fmt: skip
+    command = [soffice, f"-env:UserInstallation=file://{folder}/profile", "--headless", *([f"--infilter={import_filter}"] if import_filter else []), "--convert-to", "fods", "--outdir", str(folder), str(file)]  # fmt: skip
     subprocess.run(command, check=True, capture_output=True, timeout=240)
     rows = []
     for row in ET.parse(file.with_suffix(".fods")).iter(f"{TABLE}table-row"):
         cells: list[Cell] = []
         for cell in row.iter(f"{TABLE}table-cell"):
             kind = cell.get(f"{OFFICE}value-type", "")
-            text = "\n".join("".join(each.itertext()) for each in cell)
+            text = "\n".join("".join(child.itertext()) for child in cell)
             value = cell.get(f"{OFFICE}date-value") or cell.get(f"{OFFICE}value") or text
-            again = int(cell.get(f"{TABLE}number-columns-repeated", "1"))
-            cells += [Cell(kind, value, cell.get(f"{TABLE}formula", ""))] * min(again, 64)
+            repeat_count = int(cell.get(f"{TABLE}number-columns-repeated", "1"))
+            cells += [Cell(kind, value, cell.get(f"{TABLE}formula", ""))] * min(repeat_count, 64)
         if any(cell.kind for cell in cells):
             rows.append(cells)
     return rows

@@ -17,20 +17,20 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the modules with the longest timeouts first, so that no worker is left with a slow one at
     the end.
     """
-    here, asked_s = Path(__file__).parent, Counter[Path]()
+    e2e_folder, timeouts_s = Path(__file__).parent, Counter[Path]()
     for item in items:
-        if item.path.parent == here and (mark := item.get_closest_marker("timeout")):
-            asked_s[item.path] = max(asked_s[item.path], mark.args[0])
-    items.sort(key=lambda item: -asked_s[item.path])
+        if item.path.parent == e2e_folder and (mark := item.get_closest_marker("timeout")):
+            timeouts_s[item.path] = max(timeouts_s[item.path], mark.args[0])
+    items.sort(key=lambda item: -timeouts_s[item.path])
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
     """A running network of four validators and an observer."""
     folder: Path = tmp_path_factory.mktemp("e2e") / "network"
-    made = LocalNetwork.init(folder)
+    local_network = LocalNetwork.init(folder)
     try:
-        made.start_all()
-        yield made
+        local_network.start_all()
+        yield local_network
     finally:
-        made.stop()
+        local_network.stop()

@@ -21,50 +21,54 @@ from pathlib import Path
 
 CLONE = Path(sys.argv[1]).resolve()
 PAGE = CLONE / "docs/operations/join-a-network.md"
-WORK = Path("/srv/banks")
-OTHERS = ("bank-a", "bank-b", "bank-c", "bank-d")
+WORK_DIR = Path("/srv/banks")
+OTHER_BANKS = ("bank-a", "bank-b", "bank-c", "bank-d")
 
 os.environ["PATH"] = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"  # root's PATH on Debian
 
-seconds: dict[str, float] = {}
+step_seconds: dict[str, float] = {}
 
 
-def step(name: str) -> str:
+def read_step_commands(name: str) -> str:
     """Return the commands that follow the named HTML comment in the page."""
-    found = re.findall(rf"<!-- {name} -->\n```sh\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
-    assert len(found) == 1, name
-    text = str(found[0])
+    matches = re.findall(rf"<!-- {name} -->\n```sh\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+    assert len(matches) == 1, name
+    text = str(matches[0])
     text = re.sub(r'"tallystick\[node\] @ git\+[^"]*"', f'"{CLONE}[node]"', text)
     return text.replace("192.0.2.5", "127.0.0.1")
 
 
-def typed(name: str, folder: Path, expects: int = 0) -> str:
-    """Run a step's commands in order. `expects` is the expected exit code of the last command."""
-    text = step(name)
-    began = time.monotonic()
-    done = subprocess.run(["sh", "-ec", text], cwd=folder, capture_output=True, text=True, check=False)  # fmt: skip
-    seconds[name] = round(seconds.get(name, 0.0) + time.monotonic() - began, 1)
-    if done.returncode != expects:
-        sys.exit(f"{name}: exit code {done.returncode}\n{text}\n{done.stdout}{done.stderr}")
-    return done.stdout
+def run_step(name: str, folder: Path, expected_code: int = 0) -> str:
+    """Run a step's commands in order. `expected_code` is the expected exit code of the last
+    command.
+    """
+    commands = read_step_commands(name)
+    started = time.monotonic()
+    result = subprocess.run(["sh", "-ec", commands], cwd=folder, capture_output=True, text=True, check=False)  # fmt: skip
+    step_seconds[name] = round(step_seconds.get(name, 0.0) + time.monotonic() - started, 1)
+    if result.returncode != expected_code:
+        sys.exit(
+            f"{name}: exit code {result.returncode}\n{commands}\n{result.stdout}{result.stderr}"
+        )
+    return result.stdout
 
 
-def others() -> "LocalNetwork":  # noqa: F821  # imported where it is installed
+def start_other_banks() -> "LocalNetwork":  # noqa: F821  # imported where it is installed
     """Start four banks' nodes, with their configuration files where the page expects them."""
     sys.path.insert(0, str(CLONE / "scripts"))
     from localnet.network import LocalNetwork
 
-    made = [sys.executable, "-m", "tallystick", "network", "init", "my-network"]
-    subprocess.run([*made, "--participants", "5", "--base-port", "7700"], cwd=WORK, check=True, stdout=subprocess.DEVNULL)  # fmt: skip
-    network = LocalNetwork(WORK / "my-network")
+    init_command = [sys.executable, "-m", "tallystick", "network", "init", "my-network"]
+    subprocess.run([*init_command, "--participants", "5", "--base-port", "7700"], cwd=WORK_DIR, check=True, stdout=subprocess.DEVNULL)  # fmt: skip
+    network = LocalNetwork(WORK_DIR / "my-network")
     Path("/etc/tallystick").mkdir(exist_ok=True)
-    for name in OTHERS:
-        Path(f"/etc/tallystick/{name}").symlink_to(network.folder_of(name))
+    for name in OTHER_BANKS:
+        Path(f"/etc/tallystick/{name}").symlink_to(network.node_folder(name))
     network.start_all(observer=False)
     return network
 
 
-def loopback() -> None:
+def bring_up_loopback() -> None:
     """Bring up the loopback interface in a new network namespace."""
     up_and_running = 0x41
     with socket.socket() as any_socket:
@@ -72,36 +76,38 @@ def loopback() -> None:
         fcntl.ioctl(any_socket, 0x8914, request)  # SIOCSIFFLAGS
 
 
-def play() -> None:
+def run_join_steps() -> None:
     """Run all steps that follow the installation."""
-    loopback()
-    shutil.rmtree(WORK, ignore_errors=True)
-    WORK.mkdir()
-    network = others()
+    bring_up_loopback()
+    shutil.rmtree(WORK_DIR, ignore_errors=True)
+    WORK_DIR.mkdir()
+    network = start_other_banks()
     try:
-        typed("member: invite", WORK)
-        typed("new bank: make", WORK)
-        shutil.copy("/etc/tallystick/bank-e/card.json", WORK)
-        for name in OTHERS:
+        run_step("member: invite", WORK_DIR)
+        run_step("new bank: make", WORK_DIR)
+        shutil.copy("/etc/tallystick/bank-e/card.json", WORK_DIR)
+        for name in OTHER_BANKS:
             # The other banks' nodes do not run as services, so send them the same signal directly.
-            text = step("member: add").replace("bank-a", name).splitlines()[0]
-            subprocess.run(["sh", "-ec", text], cwd=WORK, check=True, stdout=subprocess.DEVNULL)
+            text = read_step_commands("member: add").replace("bank-a", name).splitlines()[0]
+            subprocess.run(["sh", "-ec", text], cwd=WORK_DIR, check=True, stdout=subprocess.DEVNULL)
             network.running[name].process.send_signal(1)
-        said = typed("new bank: start", WORK, expects=1).splitlines()
-        assert sum(line.startswith("ok    peer bank-") for line in said) == len(OTHERS), said
-        to_mend = [line for line in said if line.startswith("mend")]
-        assert all(line.startswith("mend  clock: ") for line in to_mend), (
-            to_mend
+        output_lines = run_step("new bank: start", WORK_DIR, expected_code=1).splitlines()
+        assert sum(line.startswith("ok    peer bank-") for line in output_lines) == len(
+            OTHER_BANKS
+        ), output_lines
+        problems = [line for line in output_lines if line.startswith("mend")]
+        assert all(line.startswith("mend  clock: ") for line in problems), (
+            problems
         )  # there is no time server here
-        typed("governor", WORK)
+        run_step("governor", WORK_DIR)
         config = "/etc/tallystick/bank-e/node.toml"
-        end = time.monotonic() + 60
+        deadline = time.monotonic() + 60
         while subprocess.run(["tallystick", "node", "status", "--config", config], capture_output=True, check=False).returncode:  # fmt: skip
-            assert time.monotonic() < end, "it does not vote"
+            assert time.monotonic() < deadline, "it does not vote"
             time.sleep(0.5)
-        assert "ready" in typed("new bank: see", WORK)
-        shutil.copy(network.folder / "tokens" / "operator.jwt", WORK)
-        typed("new bank: backup", WORK)
+        assert "ready" in run_step("new bank: see", WORK_DIR)
+        shutil.copy(network.folder / "tokens" / "operator.jwt", WORK_DIR)
+        run_step("new bank: backup", WORK_DIR)
         assert list(Path("/var/backups/tallystick/bank-e").glob("*/manifest.json"))
     finally:
         subprocess.run(["systemctl", "stop", "tallystick-bank-e"], check=False)
@@ -110,7 +116,7 @@ def play() -> None:
 
 if __name__ == "__main__":
     if sys.argv[2:] == ["install"]:
-        typed("new bank: install", Path("/root"), expects=1)
+        run_step("new bank: install", Path("/root"), expected_code=1)
     else:
-        play()
-    print(json.dumps(seconds))
+        run_join_steps()
+    print(json.dumps(step_seconds))

@@ -8,65 +8,69 @@ from dataclasses import replace
 from pathlib import Path
 
 from tallystick.common.clock import unix_ms
-from tallystick.network.proofs.uetr_ids import payment_id
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso import store
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.service import RunningGateway, open_gateway
 from tallystick.testing import RunningNetwork
-from tests.unit.network.iso20022.samples import UETR, document
+from tests.unit.network.iso20022.samples import UETR, sample_document
 
 
-def message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> str:
-    return document(name).replace(UETR, uetr).replace("1250.75", amount)
+def build_message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> str:
+    return sample_document(name).replace(UETR, uetr).replace("1250.75", amount)
 
 
-class Running:
+class GatewayDriver:
     """A running gateway that the test drives step by step."""
 
-    def __init__(self, hub: RunningGateway, office: Path) -> None:
-        self.hub, self.out = hub, office / "messages" / "out"
-        self.database = hub.working._parts.database
+    def __init__(self, gateway: RunningGateway, folder: Path) -> None:
+        self.gateway, self.out_folder = gateway, folder / "messages" / "out"
+        self.database = gateway.worker._parts.database
 
     async def take(self, *texts: str) -> None:
-        taken = await self.hub.inbox._intake.take(["<All>{}</All>".format("".join(texts)).encode()])
-        assert taken.bad is None
+        result = await self.gateway.inbox._intake.ingest_file(
+            ["<All>{}</All>".format("".join(texts)).encode()]
+        )
+        assert result.bad is None
 
-    async def work(self) -> list[str]:
+    async def process_messages(self) -> list[str]:
         """Process each open message once, then consume the new responses and return their statuses
         and reasons.
         """
-        rows = await self.database.read(store.due, unix_ms() + 3_600_000, 500)
-        await self.hub.working._answer(rows)
-        await self.hub.working.say_open(rows)
-        self.said = [file.read_text() for file in self.out.glob("*.xml")]
-        for file in self.out.glob("*.xml"):
+        rows = await self.database.read(store.read_due_messages, unix_ms() + 3_600_000, 500)
+        await self.gateway.worker._dispatch_messages(rows)
+        await self.gateway.worker.report_pending(rows)
+        self.responses = [file.read_text() for file in self.out_folder.glob("*.xml")]
+        for file in self.out_folder.glob("*.xml"):
             file.unlink()
         codes = r"<(?:TxSts|Conf|Rsn><Cd|Rsn><Prtry)>(\w+)<"
-        return sorted(" ".join(re.findall(codes, each)) for each in self.said)
+        return sorted(" ".join(re.findall(codes, response)) for response in self.responses)
 
     async def answers(self, *texts: str) -> list[str]:
         await self.take(*texts)
-        return await self.work()
+        return await self.process_messages()
 
 
 @asynccontextmanager
-async def running(office: Path, **settings: object) -> AsyncIterator[Running]:
+async def run_gateway(office: Path, **settings: object) -> AsyncIterator[GatewayDriver]:
     source = office / "iso.toml"
-    async with open_gateway(replace(load_config(source), **settings), source) as hub:
-        yield Running(hub, office)
+    async with open_gateway(replace(load_config(source), **settings), source) as gateway:
+        yield GatewayDriver(gateway, office)
 
 
-def change(office: Path, statement: str) -> None:
-    with closing(sqlite3.connect(office / "books.sqlite")) as rows, rows:
-        rows.execute(statement)
+def execute_sql(folder: Path, statement: str) -> None:
+    with closing(sqlite3.connect(folder / "books.sqlite")) as connection, connection:
+        connection.execute(statement)
 
 
-async def received(net: RunningNetwork) -> int:
+async def fetch_payee_balance(net: RunningNetwork) -> int:
     async with net.wallet("bank-b") as bank:
         return (await bank.balance(confirmed=True)).minor.get("EUR", 0)
 
 
-async def pay_by_hand(net: RunningNetwork, uetr: str, to: str = "bank-b") -> None:
+async def pay_directly(net: RunningNetwork, uetr: str, to: str = "bank-b") -> None:
     """Make the payment directly, as a gateway process would have done before its store was lost."""
     async with net.wallet("bank-a") as bank:
-        assert await bank.pay(net.account(to), "1.00", "EUR", id=payment_id("pacs.008", uetr))
+        assert await bank.pay(
+            net.account(to), "1.00", "EUR", id=derive_payment_id("pacs.008", uetr)
+        )

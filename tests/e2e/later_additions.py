@@ -13,9 +13,9 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Issue
 from tallystick.testing import RunningNetwork
-from tallystick.wallet.core.tx_builder import Terms, envelope_of
+from tallystick.wallet.core.tx_builder import Terms, build_envelope
 
-Scene = Callable[[RunningNetwork, BlockingWallet, AccountId], Outcome]
+Scenario = Callable[[RunningNetwork, BlockingWallet, AccountId], Outcome]
 """Takes the network, the wallet of bank A's root account, and a funded customer of that bank."""
 
 
@@ -62,7 +62,7 @@ def link_too_many_counters(network: RunningNetwork, bank: BlockingWallet, _: Acc
 
         def draft_issue(holder: AccountId, code: str) -> Issue:
             id_ = PaymentId(secrets.token_bytes(32))
-            envelope = envelope_of(terms, issuer.account, id_, time.time_ns() // 1_000_000, None)
+            envelope = build_envelope(terms, issuer.account, id_, time.time_ns() // 1_000_000, None)
             return Issue(*envelope, holder, code, 1)
 
         issues = [issuer.sign(draft_issue(holder, code)) for holder in holders for code in codes]
@@ -78,7 +78,7 @@ def pay_behind_urgent_payment(
     return bank.pay_split({payee: "1.00"}, "USD")
 
 
-SCENES: Final[dict[str, Scene]] = {
+SCENARIOS: Final[dict[str, Scenario]] = {
     "REPLACE_SEED": replace_seeds,
     "SEIZURE_OVER_LIMIT": exceed_seizure_limit,
     "TOO_MANY_COUNTERS": link_too_many_counters,

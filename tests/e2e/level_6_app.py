@@ -51,7 +51,7 @@ async def read_account(wallet: Wallet, account: str, task: dict[str, Any]) -> di
     }
 
 
-async def capture_in_part(wallet: Wallet, shop: Wallet) -> Any:
+async def capture_partially(wallet: Wallet, shop: Wallet) -> Any:
     """Authorize and capture a payment, which reads the records of pending instructions."""
     authorization = await wallet.authorize(shop.account, "2.00", "USD")
     await shop.authorizations()
@@ -74,7 +74,7 @@ async def main(task: dict[str, Any]) -> dict[str, Any]:
         async with Wallet.connect(
             task["network"], signer, task["accounts"][1], task["token"]
         ) as shop:
-            sent.append(await capture_in_part(wallet, shop))
+            sent.append(await capture_partially(wallet, shop))
         return {
             "newest": NEWEST,
             "level": (await wallet.level()).level,

@@ -15,13 +15,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
-from localnet.network import LocalNetwork, free_ports
+from localnet.network import LocalNetwork, find_free_ports
 
 CHUNK_BYTES = 64 * 1024
 
 
 @dataclass
-class Cable:
+class Relay:
     """A relay for the connections that one validator opens to another, in both directions."""
 
     port: int
@@ -37,14 +37,14 @@ class Relays:
     """
 
     network: LocalNetwork
-    cables: list[Cable] = field(default_factory=list)
-    cut: set[tuple[str, str]] = field(default_factory=set)
+    relays: list[Relay] = field(default_factory=list)
+    blocked: set[tuple[str, str]] = field(default_factory=set)
     """The (from, to) directions in which data is held back."""
     delay_s: float = 0.0
     """The delay added to every chunk, in both directions."""
 
     def __enter__(self) -> Self:
-        self._lay()
+        self._assign_ports()
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._run, name="relays", daemon=True)
         self._ready = threading.Event()
@@ -61,75 +61,83 @@ class Relays:
         """Block all traffic between this validator and the others."""
         for other in self.network.members:
             if other != name:
-                self.cut |= {(name, other), (other, name)}
+                self.blocked |= {(name, other), (other, name)}
 
-    def part(self, some: Iterable[str]) -> None:
+    def partition(self, names: Iterable[str]) -> None:
         """Partition these validators from the others."""
-        side = set(some)
+        side = set(names)
         others = set(self.network.members) - side
-        self.cut |= {(a, b) for a in side for b in others} | {(b, a) for a in side for b in others}
+        self.blocked |= {(a, b) for a in side for b in others} | {
+            (b, a) for a in side for b in others
+        }
 
-    def mend(self) -> None:
-        self.cut.clear()
+    def heal(self) -> None:
+        self.blocked.clear()
 
     # Relay internals
 
-    def _lay(self) -> None:
+    def _assign_ports(self) -> None:
         """Point every [[peers]] entry at a new relay port, and record its original target."""
         members = self.network.members
-        own = int(str(self.network.entry(members[-1])["url"]).rpartition(":")[2])
-        base = free_ports(len(members) ** 2, first=own + 100)  # skip the nodes' still unbound ports
-        for at, name in enumerate(members):
-            path: Path = self.network.folder_of(name) / "node.toml"
+        last_node_port = int(str(self.network.entry(members[-1])["url"]).rpartition(":")[2])
+        base_port = find_free_ports(
+            len(members) ** 2, first=last_node_port + 100
+        )  # skip the nodes' still unbound ports
+        for member_index, name in enumerate(members):
+            path: Path = self.network.node_folder(name) / "node.toml"
             parts = path.read_text().split("[[peers]]")
             for index, part in enumerate(parts[1:], 1):
                 peer = re.search(r'name = "([^"]+)"', part)
                 port = re.search(r"port = (\d+)", part)
                 if peer is None or port is None or peer[1] not in members:
                     continue  # observers connect to us
-                laid = base + at * len(members) + members.index(peer[1])
-                self.cables.append(Cable(laid, int(port[1]), (name, peer[1])))
-                parts[index] = part.replace(port[0], f"port = {laid}")
+                relay_port = base_port + member_index * len(members) + members.index(peer[1])
+                self.relays.append(Relay(relay_port, int(port[1]), (name, peer[1])))
+                parts[index] = part.replace(port[0], f"port = {relay_port}")
             path.write_text("[[peers]]".join(parts))
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)
-        self._loop.run_until_complete(self._open())
+        self._loop.run_until_complete(self._start_servers())
         self._ready.set()
         self._loop.run_forever()
         for task in asyncio.all_tasks(self._loop):
             task.cancel()
         self._loop.run_until_complete(asyncio.sleep(0))
 
-    async def _open(self) -> None:
+    async def _start_servers(self) -> None:
         self._servers = [
-            await asyncio.start_server(self._joiner(cable), "127.0.0.1", cable.port)
-            for cable in self.cables
+            await asyncio.start_server(self._make_handler(relay), "127.0.0.1", relay.port)
+            for relay in self.relays
         ]
 
-    def _joiner(self, cable: Cable):  # type: ignore[no-untyped-def]  # asyncio's callback
-        async def join(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def _make_handler(self, relay: Relay):  # type: ignore[no-untyped-def]  # asyncio's callback
+        async def handle_connection(
+            reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        ) -> None:
             try:
-                far_reader, far_writer = await asyncio.open_connection("127.0.0.1", cable.target)
+                target_reader, target_writer = await asyncio.open_connection(
+                    "127.0.0.1", relay.target
+                )
             except OSError:
                 writer.close()
                 return
-            here, there = cable.ends
+            source, target = relay.ends
             await asyncio.gather(
-                self._pump(reader, far_writer, (here, there)),
-                self._pump(far_reader, writer, (there, here)),
+                self._forward(reader, target_writer, (source, target)),
+                self._forward(target_reader, writer, (target, source)),
             )
 
-        return join
+        return handle_connection
 
-    async def _pump(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, way: tuple[str, str]
+    async def _forward(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, direction: tuple[str, str]
     ) -> None:
         with contextlib.suppress(OSError):
             while chunk := await reader.read(CHUNK_BYTES):
                 if self.delay_s:
                     await asyncio.sleep(self.delay_s)
-                while way in self.cut:
+                while direction in self.blocked:
                     await asyncio.sleep(0.02)
                 writer.write(chunk)
                 await writer.drain()

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import LocalNetwork, tallystick
+from localnet.network import LocalNetwork, tallystick_command
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Rejected, Settled
-from tests.e2e.test_smoke import verify, wallet_of
+from tests.e2e.test_smoke import open_wallet, run_verify_command
 
 
 @pytest.fixture
@@ -21,29 +21,27 @@ def network(tmp_path: Path) -> Iterator[LocalNetwork]:
     """A network with short expiry windows, so that proofs arrive quickly even with generous
     deadlines.
     """
-    made = LocalNetwork.init(tmp_path / "network", window_s=5)
+    local_network = LocalNetwork.init(tmp_path / "network", window_s=5)
     try:
-        made.start_all()
-        yield made
+        local_network.start_all()
+        yield local_network
     finally:
-        made.stop()
+        local_network.stop()
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(300)
-async def test_a_payment_that_was_lost_on_the_way_is_proven_never_to_settle(
-    network: LocalNetwork, tmp_path: Path
-) -> None:
+async def test_lost_payment_gets_non_inclusion_proof(network: LocalNetwork, tmp_path: Path) -> None:
     """Another payment from the same account was ordered in the same window, and is the neighbour in
     the proof.
     """
-    async with wallet_of(network, "bank-a") as bank, wallet_of(network, "bank-b") as other:
+    async with open_wallet(network, "bank-a") as bank, open_wallet(network, "bank-b") as payee:
         lost, ordered = (
             bank.sign(
                 tx_builder.transfer(
                     bank.terms,
                     account=bank.account,
-                    creditor=other.account,
+                    creditor=payee.account,
                     amount="1.00",
                     asset="USD",
                     id=tx_builder.parse_id(name),
@@ -56,23 +54,37 @@ async def test_a_payment_that_was_lost_on_the_way_is_proven_never_to_settle(
             for name in ("LOST-1", "SENT-1")
         )
         assert isinstance(await bank.send(ordered), Settled | Rejected)
-        ours, out, journal = lost.reference, tmp_path / "absent.json", tmp_path / "journal"
+        lost_reference, out, journal = (
+            lost.reference,
+            tmp_path / "absent.json",
+            tmp_path / "journal",
+        )
         journal.write_text(f'{{"raw":"{lost.raw.hex()}"}}\n')
-        command = tallystick(
-            "receipt", "absent", ours.account.hex(), ours.id.hex(), ours.digest.hex(),
+        command = tallystick_command(
+            "receipt", "absent", lost_reference.account.hex(), lost_reference.id.hex(), lost_reference.digest.hex(),
             "--transaction", str(journal), "--out", str(out), "--timeout", "100",
             "--network", str(network.folder), "--as", "bank-a",
         )  # fmt: skip
-        done = await asyncio.to_thread(
+        result = await asyncio.to_thread(
             subprocess.run, command, capture_output=True, text=True, check=False
         )
-        assert done.returncode == 0, done.stdout + done.stderr
-        found = ordered.reference
-        ended = await bank.resolve(found.account, found.id, transaction=ordered, timeout_s=60)
-        assert isinstance(ended, Settled | Rejected)
+        assert result.returncode == 0, result.stdout + result.stderr
+        ordered_reference = ordered.reference
+        outcome = await bank.resolve(
+            ordered_reference.account, ordered_reference.id, transaction=ordered, timeout_s=60
+        )
+        assert isinstance(outcome, Settled | Rejected)
     document = out.read_bytes()
-    good = await asyncio.to_thread(verify, network, document, tmp_path / "again.json")
-    assert (good.returncode, "never ordered" in good.stdout) == (0, True), good.stdout
-    spoilt = document.replace(ours.digest.hex().encode(), found.digest.hex().encode())
-    bad = await asyncio.to_thread(verify, network, spoilt, tmp_path / "spoilt.json")
-    assert bad.returncode == 1
+    valid_result = await asyncio.to_thread(
+        run_verify_command, network, document, tmp_path / "again.json"
+    )
+    assert (valid_result.returncode, "never ordered" in valid_result.stdout) == (0, True), (
+        valid_result.stdout
+    )
+    tampered = document.replace(
+        lost_reference.digest.hex().encode(), ordered_reference.digest.hex().encode()
+    )
+    invalid_result = await asyncio.to_thread(
+        run_verify_command, network, tampered, tmp_path / "spoilt.json"
+    )
+    assert invalid_result.returncode == 1

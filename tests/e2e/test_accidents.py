@@ -7,13 +7,13 @@ from pathlib import Path
 import pytest
 
 import accidents
-from tests.more import long
+from tests.more import mark_long
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("engine", ["pbft", long("raft")])
-def test_accidents_in_turn_lose_nothing_that_was_accepted(engine: str, tmp_path: Path) -> None:
-    done = accidents.play(tmp_path, minutes=0.5, seed=7, engine=engine)
-    assert {"kill -9", "stop"} <= set(done.played)
-    assert done.looked_after > 0
+@pytest.mark.parametrize("engine", ["pbft", mark_long("raft")])
+def test_injected_failures_lose_no_accepted_payment(engine: str, tmp_path: Path) -> None:
+    report = accidents.run_campaign(tmp_path, minutes=0.5, seed=7, engine=engine)
+    assert {"kill -9", "stop"} <= set(report.failure_counts)
+    assert report.confirmed_payments > 0

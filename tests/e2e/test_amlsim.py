@@ -15,7 +15,13 @@ from pathlib import Path
 
 import pytest
 
-from localnet.bulk_client import NodeClient, TransactionFactory, keystore_signer, limits, settle
+from localnet.bulk_client import (
+    NodeClient,
+    TransactionFactory,
+    find_highest_tier_limits,
+    load_root_signer,
+    submit_until_final,
+)
 from localnet.network import LocalNetwork
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.keys.signers import LocalSigner
@@ -24,13 +30,13 @@ TRANSACTIONS = 20_000
 WAVE = 500
 
 
-def minor(text: str) -> int:
+def parse_minor(text: str) -> int:
     """Convert '123.45', '123.4' or '123' to hundredths without using a float."""
     whole, _, cents = text.partition(".")
     return int(whole) * 100 + int(cents.ljust(2, "0")[:2] or "0")
 
 
-def member(archive: tarfile.TarFile, name: str) -> Iterator[dict[str, str]]:
+def read_archive_csv(archive: tarfile.TarFile, name: str) -> Iterator[dict[str, str]]:
     entry = next(entry for entry in archive.getmembers() if entry.name.endswith(name))
     file = archive.extractfile(entry)
     if file is None:
@@ -45,11 +51,14 @@ def graph(shared_vectors: Path) -> tuple[dict[str, int], list[tuple[str, str, in
     if not path.is_file():
         pytest.skip(f"no transaction graph at {path}")
     with tarfile.open(path) as archive:
-        nodes = {row["nodeid"]: minor(row["init_balance"]) for row in member(archive, "nodes.csv")}
+        nodes = {
+            row["nodeid"]: parse_minor(row["init_balance"])
+            for row in read_archive_csv(archive, "nodes.csv")
+        }
         payments = [
-            (row["sourceNodeId"], row["targetNodeId"], minor(row["value"]))
+            (row["sourceNodeId"], row["targetNodeId"], parse_minor(row["value"]))
             for row, _ in zip(
-                member(archive, "transactions.csv"), range(TRANSACTIONS), strict=False
+                read_archive_csv(archive, "transactions.csv"), range(TRANSACTIONS), strict=False
             )
         ]
     assert len(nodes) == 20_000
@@ -57,24 +66,24 @@ def graph(shared_vectors: Path) -> tuple[dict[str, int], list[tuple[str, str, in
     return nodes, payments
 
 
-def waves(payments: list[tuple[str, str, int]]) -> Iterator[list[tuple[str, str, int]]]:
+def split_into_waves(payments: list[tuple[str, str, int]]) -> Iterator[list[tuple[str, str, int]]]:
     """Yield runs of payments in which no account both pays and receives, so their order does not
     matter.
     """
     wave: list[tuple[str, str, int]] = []
-    paid: set[str] = set()
-    received: set[str] = set()
+    payers: set[str] = set()
+    receivers: set[str] = set()
     for payer, receiver, amount in payments:
-        if len(wave) >= WAVE or payer in received or receiver in paid or payer in paid:
+        if len(wave) >= WAVE or payer in receivers or receiver in payers or payer in payers:
             yield wave
-            wave, paid, received = [], set(), set()
+            wave, payers, receivers = [], set(), set()
         wave.append((payer, receiver, amount))
-        paid.add(payer)
-        received.add(receiver)
+        payers.add(payer)
+        receivers.add(receiver)
     yield wave
 
 
-def add_up(
+def compute_expected_balances(
     opening: dict[str, int],
     payments: list[tuple[str, str, int]],
     cap_minor: int,
@@ -95,17 +104,19 @@ def add_up(
     return balances, settled
 
 
-class Ledger:
+class GraphReplayer:
     """Maps the graph's nodes to accounts at four banks, with one key per bank."""
 
     def __init__(self, network: LocalNetwork, names: list[str]) -> None:
         self.network = network
-        self.press = TransactionFactory.of(network)
+        self.factory = TransactionFactory.of(network)
         self.banks = network.members
-        self.bank_of = {name: self.banks[at % len(self.banks)] for at, name in enumerate(names)}
+        self.bank_of = {
+            name: self.banks[index % len(self.banks)] for index, name in enumerate(names)
+        }
         self.signers = {bank: LocalSigner.generate() for bank in self.banks}
         self.accounts: dict[str, AccountId] = {}
-        self.clients = {bank: NodeClient.to(network, bank, bank) for bank in self.banks}
+        self.clients = {bank: NodeClient.for_node(network, bank, bank) for bank in self.banks}
         self._count = 0
 
     def id(self) -> bytes:
@@ -113,36 +124,48 @@ class Ledger:
         return self._count.to_bytes(32, "big")
 
     async def open(self, tier: int) -> None:
-        async def one_bank(bank: str) -> None:
-            root = keystore_signer(self.network, bank)
+        async def open_bank_accounts(bank: str) -> None:
+            root = load_root_signer(self.network, bank)
             key = self.signers[bank].key
-            names = [name for name, home in self.bank_of.items() if home == bank]
-            raws = [self.press.open_account(bank, root, key, tier, self.id()) for _ in names]
-            opened = await settle(self.clients[bank], raws)
+            names = [name for name, owner_bank in self.bank_of.items() if owner_bank == bank]
+            raw_transactions = [
+                self.factory.open_account(bank, root, key, tier, self.id()) for _ in names
+            ]
+            outcomes = await submit_until_final(self.clients[bank], raw_transactions)
             self.accounts |= {
-                name: AccountId(outcome.opened) for name, outcome in zip(names, opened, strict=True)
+                name: AccountId(outcome.opened)
+                for name, outcome in zip(names, outcomes, strict=True)
             }
 
-        await asyncio.gather(*(one_bank(bank) for bank in self.banks))
+        await asyncio.gather(*(open_bank_accounts(bank) for bank in self.banks))
 
     async def fund(self, opening: dict[str, int]) -> None:
-        issuer = keystore_signer(self.network, "central-bank")
-        raws = [
-            self.press.issue("central-bank", issuer, self.accounts[name], "USD", amount, self.id())
+        issuer = load_root_signer(self.network, "central-bank")
+        raw_transactions = [
+            self.factory.issue(
+                "central-bank", issuer, self.accounts[name], "USD", amount, self.id()
+            )
             for name, amount in opening.items()
             if amount
         ]
-        async with NodeClient.to(self.network, self.banks[0], "central-bank") as mint:
-            parts = await asyncio.gather(*(settle(mint, raws[at::4]) for at in range(4)))
+        async with NodeClient.for_node(
+            self.network, self.banks[0], "central-bank"
+        ) as issuer_client:
+            parts = await asyncio.gather(
+                *(
+                    submit_until_final(issuer_client, raw_transactions[offset::4])
+                    for offset in range(4)
+                )
+            )
         assert all(outcome.reason == 0 for outcomes in parts for outcome in outcomes)
 
-    async def play(self, wave: list[tuple[str, str, int]]) -> int:
+    async def submit_wave(self, wave: list[tuple[str, str, int]]) -> int:
         """Submit each payment of a wave to its bank's node, and return the number that settled."""
-        raws: dict[str, list[bytes]] = {bank: [] for bank in self.banks}
+        raw_by_bank: dict[str, list[bytes]] = {bank: [] for bank in self.banks}
         for payer, receiver, amount in wave:
             bank = self.bank_of[payer]
-            raws[bank].append(
-                self.press.transfer(
+            raw_by_bank[bank].append(
+                self.factory.transfer(
                     self.signers[bank],
                     self.accounts[payer],
                     self.accounts[receiver],
@@ -152,27 +175,32 @@ class Ledger:
                 )
             )
         results = await asyncio.gather(
-            *(settle(self.clients[bank], raws[bank]) for bank in self.banks)
+            *(submit_until_final(self.clients[bank], raw_by_bank[bank]) for bank in self.banks)
         )
         return sum(outcome.reason == 0 for result in results for outcome in result)
 
-    async def balances(self) -> dict[str, int]:
+    async def fetch_balances(self) -> dict[str, int]:
         """Return every account's balance, read from the four nodes in turn with the regulator's
         token.
         """
-        readers = [NodeClient.to(self.network, bank, "regulator") for bank in self.banks]
-        found: dict[str, int] = {}
+        readers = [NodeClient.for_node(self.network, bank, "regulator") for bank in self.banks]
+        balances: dict[str, int] = {}
 
-        async def some(names: list[str], reader: NodeClient) -> None:
+        async def fetch_batch(names: list[str], reader: NodeClient) -> None:
             for name in names:
-                answer = await reader.get(f"/v1/accounts/{self.accounts[name].hex()}")
-                held = {entry["asset"]: entry["amount_minor"] for entry in answer["balances"]}
-                found[name] = held.get("USD", 0)
+                response = await reader.get(f"/v1/accounts/{self.accounts[name].hex()}")
+                by_asset = {entry["asset"]: entry["amount_minor"] for entry in response["balances"]}
+                balances[name] = by_asset.get("USD", 0)
 
         names = list(self.accounts)
-        await asyncio.gather(*(some(names[at :: len(readers)], r) for at, r in enumerate(readers)))
+        await asyncio.gather(
+            *(
+                fetch_batch(names[offset :: len(readers)], reader)
+                for offset, reader in enumerate(readers)
+            )
+        )
         await asyncio.gather(*(reader.close() for reader in readers))
-        return found
+        return balances
 
     async def close(self) -> None:
         await asyncio.gather(*(client.close() for client in self.clients.values()))
@@ -180,32 +208,34 @@ class Ledger:
 
 @pytest.mark.campaign
 @pytest.mark.timeout(900)
-async def test_twenty_thousand_transactions_end_in_the_balances_that_plain_addition_gives(
+async def test_replayed_graph_balances_match_reference_model(
     graph: tuple[dict[str, int], list[tuple[str, str, int]]], network: LocalNetwork
 ) -> None:
     opening, payments = graph
-    tier, cap_minor, rolling_minor = limits(network, "USD")
-    expected, expected_settled = add_up(opening, payments, cap_minor, rolling_minor)
-    ledger = Ledger(network, list(opening))
+    tier, cap_minor, rolling_minor = find_highest_tier_limits(network, "USD")
+    expected, expected_settled = compute_expected_balances(
+        opening, payments, cap_minor, rolling_minor
+    )
+    ledger = GraphReplayer(network, list(opening))
     try:
         await ledger.open(tier)
         await ledger.fund(opening)
         settled = 0
-        for wave in waves(payments):
-            settled += await ledger.play(wave)
-        balances = await ledger.balances()
+        for wave in split_into_waves(payments):
+            settled += await ledger.submit_wave(wave)
+        balances = await ledger.fetch_balances()
     finally:
         await ledger.close()
     assert settled == expected_settled
     assert balances == expected
     assert sum(balances.values()) == sum(opening.values())
-    roots = await asyncio.to_thread(network.wait_same_state, [*network.members, "regulator"])
+    roots = await asyncio.to_thread(network.wait_for_same_state, [*network.members, "regulator"])
     assert len(set(roots.values())) == 1
 
 
-def test_amounts_with_one_decimal_are_tenths() -> None:
+def test_single_decimal_digit_parses_as_tenths() -> None:
     """The file writes 123.40 as 123.4. Reading the fraction as 4 hundredths would lose money."""
-    assert [minor(text) for text in ("123.4", "123.40", "123.04", "123")] == [
+    assert [parse_minor(text) for text in ("123.4", "123.40", "123.04", "123")] == [
         12_340,
         12_340,
         12_304,

@@ -14,38 +14,42 @@ from tallystick.network.wire.genesis import genesis_to_json
 from tests.vectors.levels.play import genesis
 
 
-def audit(*words: object) -> tuple[int, str]:
-    result = CliRunner().invoke(audit_app, list(map(str, words)), catch_exceptions=False)
+def run_audit(*args: object) -> tuple[int, str]:
+    result = CliRunner().invoke(audit_app, list(map(str, args)), catch_exceptions=False)
     return result.exit_code, result.output
 
 
 @pytest.mark.slow
-def test_an_export_from_a_stopped_observer_continues_from_the_running_one(tmp_path: Path) -> None:
+def test_export_from_stopped_observer_resumes_from_running_one(tmp_path: Path) -> None:
     month, folder = generate_month(tmp_path / "network", 30, 6, 2), tmp_path / "export"
     network, today = month.network, datetime.now(UTC).date()
-    early, late = (("--through", today - timedelta(days=days)) for days in (4, 2))
-    local, tokens = ("export", "--to", folder, "--config", month.config), network.folder / "tokens"
-    assert audit(*local, *early)[0] == 0
-    url, certificate = network.endpoint(OBSERVER)
-    remote = "export", "--to", tmp_path / "remote", "--node", url, "--certificate", certificate
-    token, own = (
+    early_args, late_args = (("--through", today - timedelta(days=days)) for days in (4, 2))
+    local_args, tokens = (
+        ("export", "--to", folder, "--config", month.config),
+        network.folder / "tokens",
+    )
+    assert run_audit(*local_args, *early_args)[0] == 0
+    url, certificate = network.get_endpoint(OBSERVER)
+    remote_args = "export", "--to", tmp_path / "remote", "--node", url, "--certificate", certificate
+    token_args, genesis_args = (
         ("--token", tokens / "regulator.jwt"),
         ("--genesis", network.folder / "genesis.json"),
     )
     (tmp_path / "other.json").write_bytes(genesis_to_json(genesis()))
     try:
         network.start(OBSERVER)  # without validators it serves blocks, but never becomes ready
-        log = network.folder_of(OBSERVER) / "node.log"
+        log = network.node_folder(OBSERVER) / "node.log"
         wait_until(lambda: "clients at" in log.read_text(), "the observer did not start")
-        assert "the node is running: pass --token" in audit(*local)[1]
-        assert "the node refused" in audit(*local, "--token", tokens / "bank-a.jwt")[1]
+        assert "the node is running: pass --token" in run_audit(*local_args)[1]
+        assert "the node refused" in run_audit(*local_args, "--token", tokens / "bank-a.jwt")[1]
         assert (
-            "a different network" in audit(*remote, *token, "--genesis", tmp_path / "other.json")[1]
+            "a different network"
+            in run_audit(*remote_args, *token_args, "--genesis", tmp_path / "other.json")[1]
         )
-        code, output = audit(*local, *token, *late, "--json")
+        code, output = run_audit(*local_args, *token_args, *late_args, "--json")
         assert (code, len(json.loads(output)["written"])) == (0, 2), output
-        assert audit(*remote, *token, *own, *late)[0] == 0
+        assert run_audit(*remote_args, *token_args, *genesis_args, *late_args)[0] == 0
     finally:
         network.stop()
-    for each in (folder, tmp_path / "remote"):
-        assert audit("verify", each, *own, *late)[0] == 0
+    for export_folder in (folder, tmp_path / "remote"):
+        assert run_audit("verify", export_folder, *genesis_args, *late_args)[0] == 0

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from localnet.certified_month import Month, generate_month
-from localnet.network import OBSERVER, LocalNetwork, tallystick, wait_until
+from localnet.network import OBSERVER, LocalNetwork, tallystick_command, wait_until
 from localnet.ray_cluster import ray_cluster, replay_killing_a_worker
 from tallystick.network.wire.errors import OperationalError
 
@@ -23,15 +23,15 @@ def month(tmp_path_factory: pytest.TempPathFactory) -> Month:
     return generate_month(tmp_path_factory.mktemp("audit") / "network", 40, 6, 4)
 
 
-def run(*words: object) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(tallystick(*map(str, words)), capture_output=True, text=True, check=False)
+def run_cli(*args: object) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        tallystick_command(*map(str, args)), capture_output=True, text=True, check=False
+    )
 
 
-def test_a_backup_and_snapshots_are_replayed_although_a_worker_is_killed(
-    month: Month, tmp_path: Path
-) -> None:
-    made = run("ledger", "backup", "--to", tmp_path / "backup", "--config", month.config)
-    assert made.returncode == 0, made.stderr
+def test_replay_of_backup_survives_killed_worker(month: Month, tmp_path: Path) -> None:
+    result = run_cli("ledger", "backup", "--to", tmp_path / "backup", "--config", month.config)
+    assert result.returncode == 0, result.stderr
     observer = month.config.parent
     code, output = replay_killing_a_worker(
         [
@@ -58,7 +58,7 @@ def test_ray_address_of_another_service_is_refused(
     reply: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ray = pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
-    from tallystick.node.maintenance.replay.ray_workers import connected
+    from tallystick.node.maintenance.replay.ray_workers import connect_to_cluster
 
     def respond() -> None:
         with server.accept()[0] as client:
@@ -69,13 +69,16 @@ def test_ray_address_of_another_service_is_refused(
     with socket.create_server(("127.0.0.1", 0)) as server:
         Thread(target=respond, daemon=True).start()
         address = f"127.0.0.1:{server.getsockname()[1]}"
-        with pytest.raises(OperationalError, match="is not a Ray head"), connected(address):
+        with (
+            pytest.raises(OperationalError, match="is not a Ray head"),
+            connect_to_cluster(address),
+        ):
             pass
 
 
 @pytest.mark.parametrize("outcome", ["rows", OSError("lost")])
 @pytest.mark.parametrize("is_early", [True, False])
-def test_a_call_gets_its_outcome_even_if_ray_completes_it_at_once(
+def test_ray_call_gets_outcome_even_if_completed_immediately(
     outcome: object, is_early: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ray = pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
@@ -94,21 +97,21 @@ def test_a_call_gets_its_outcome_even_if_ray_completes_it_at_once(
     assert (call.exception(0) or call.result(0)) is outcome
 
 
-def test_a_running_observer_writes_encrypted_snapshots_that_a_replay_confirms(
+def test_replay_verifies_encrypted_observer_snapshots(
     tmp_path: Path,
 ) -> None:
     network = LocalNetwork.init(tmp_path / "network", members=1)
-    config = network.folder_of(OBSERVER) / "node.toml"
+    config = network.node_folder(OBSERVER) / "node.toml"
     settings = '[storage]\nsnapshots = "snapshots"\nsnapshot_interval_s = 1\n'
     config.write_text(config.read_text().replace("[storage]\n", settings))
     try:
         network.start_all()
         wait_until(lambda: len(list(config.parent.glob("snapshots/state-*"))) > 2, "no snapshots")
-        assert "is in use" in run("audit", "replay", "--config", config).stderr
+        assert "is in use" in run_cli("audit", "replay", "--config", config).stderr
     finally:
         network.stop()
     files = list(config.parent.glob("snapshots/*/*"))
     assert all(file.read_bytes().startswith(b"tallystick-segment/1") for file in files)
-    report = json.loads(run("audit", "replay", "--config", config, "--json").stdout)
+    report = json.loads(run_cli("audit", "replay", "--config", config, "--json").stdout)
     assert (report["sound"], report["verified"]["height"]) == (True, report["last"])
     assert len(report["segments"]) > 2

@@ -15,7 +15,7 @@ PAGE = Path(__file__).resolve().parents[2] / "docs/reference/books-api.md"
 
 
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
-def test_the_example_requests_succeed(tmp_path: Path) -> None:
+def test_example_requests_succeed(tmp_path: Path) -> None:
     commands = re.findall(r"^```sh\n(.*?)^```$", PAGE.read_text("utf-8"), re.DOTALL | re.MULTILINE)
     assert len(commands) == 2
     with running_network(tmp_path / "network", members=1) as network:
@@ -31,14 +31,14 @@ def test_the_example_requests_succeed(tmp_path: Path) -> None:
             .replace("curl ", "curl --fail ")
         )
         script = script.replace("tallystick ", f"{sys.executable} -m tallystick ")
-        ran = subprocess.run(
+        result = subprocess.run(
             ["bash", "-euc", script + "as app $books/v1/accounts/$account/balances"],
             cwd=network.folder,
             capture_output=True,
             text=True,
             check=False,
         )
-    assert ran.returncode == 0, ran.stderr
-    assert '"moved_minor":"12550"' in ran.stdout
-    assert '"reason":"INSUFFICIENT_FUNDS"' in ran.stdout
-    assert "payment_amount" in ran.stdout
+    assert result.returncode == 0, result.stderr
+    assert '"moved_minor":"12550"' in result.stdout
+    assert '"reason":"INSUFFICIENT_FUNDS"' in result.stdout
+    assert "payment_amount" in result.stdout

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
-from tests.books.ledgers import Everyday, everyday
-from tests.books.visitor import PagesStage
+from tests.books.ledgers import EverydayScenario, build_everyday_scenario
+from tests.books.visitor import PagesHarness
 from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]
@@ -24,18 +24,20 @@ pytestmark = pytest.mark.campaign
 
 AXE = Path(__file__).with_name("axe") / "node_modules" / "axe-core" / "axe.min.js"
 PHONE = {"width": 320, "height": 640}
-DESK = {"width": 1280, "height": 900}
+DESKTOP = {"width": 1280, "height": 900}
 
 
 @pytest.fixture(scope="module")
-def day() -> Everyday:
-    return everyday()
+def day() -> EverydayScenario:
+    return build_everyday_scenario()
 
 
 @pytest.fixture(scope="module")
-def stage(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PagesStage]:
-    with PagesStage(tmp_path_factory.mktemp("books"), day.town) as running:
-        yield running
+def pages(
+    day: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[PagesHarness]:
+    with PagesHarness(tmp_path_factory.mktemp("books"), day.town) as harness:
+        yield harness
 
 
 @pytest.fixture(scope="module")
@@ -49,102 +51,108 @@ def browser(chromium: str) -> Iterator[Browser]:
         launched.close()
 
 
-def address(stage: PagesStage, path: str = "/") -> str:
-    return f"https://127.0.0.1:{stage.edge.port}{path}"
+def page_url(pages: PagesHarness, path: str = "/") -> str:
+    return f"https://127.0.0.1:{pages.edge.port}{path}"
 
 
 @contextmanager
-def signed_in(browser: Browser, stage: PagesStage, token: str, **how: Any) -> Iterator[Page]:
+def signed_in_tab(
+    browser: Browser, pages: PagesHarness, token: str, **context_options: Any
+) -> Iterator[Page]:
     """Yield a signed-in browser tab. On exit, assert that it contacted no other address and that
     the console is empty.
     """
-    context = browser.new_context(**{"ignore_https_errors": True, "viewport": DESK} | how)
+    context = browser.new_context(
+        **{"ignore_https_errors": True, "viewport": DESKTOP} | context_options
+    )
     tab = context.new_page()
-    strange: list[str] = []
+    problems: list[str] = []
 
-    def console(message: ConsoleMessage) -> None:
+    def on_console(message: ConsoleMessage) -> None:
         if message.type in {"error", "warning"}:
-            strange.append(f"{tab.url}: {message.text}")
+            problems.append(f"{tab.url}: {message.text}")
 
-    tab.on("console", console)
-    tab.on("pageerror", lambda error: strange.append(f"{tab.url}: {error}"))
+    tab.on("console", on_console)
+    tab.on("pageerror", lambda error: problems.append(f"{tab.url}: {error}"))
     tab.on(
         "request",
-        lambda sent: None if sent.url.startswith(address(stage)) else strange.append(sent.url),
+        lambda request: (
+            None if request.url.startswith(page_url(pages)) else problems.append(request.url)
+        ),
     )
-    tab.goto(address(stage))
+    tab.goto(page_url(pages))
     tab.fill("#token", token)
     tab.click("main button")
-    tab.wait_for_url(address(stage))
+    tab.wait_for_url(page_url(pages))
     yield tab
     context.close()
-    assert strange == []
+    assert problems == []
 
 
-def paths_of(day: Everyday) -> list[str]:
-    alice = f"/accounts/{day.alice.account.hex()}"
-    places = [f"/payments/{height}-{index}" for height, index in day.places.values()]
+def list_page_paths(day: EverydayScenario) -> list[str]:
+    account_path = f"/accounts/{day.alice.account.hex()}"
+    payment_paths = [f"/payments/{height}-{index}" for height, index in day.places.values()]
     return [
         "/compliance",
         "/rules",
         "/?day=2026-01-05",
         "/accounts?asset=USD&day=2026-01-05",
-        f"{alice}/statement/proofs?period=2026-01-05",
+        f"{account_path}/statement/proofs?period=2026-01-05",
         "/payments",
-        places[0],
-        places[-1],
+        payment_paths[0],
+        payment_paths[-1],
         "/accounts",
-        alice,
-        f"{alice}/history",
-        f"{alice}/statement?period=2026-01-05",
+        account_path,
+        f"{account_path}/history",
+        f"{account_path}/statement?period=2026-01-05",
         "/search?q=birch",
         "/",
     ]
 
 
-def faults(tab: Page) -> list[str]:
+def find_axe_violations(tab: Page) -> list[str]:
     """Return the accessibility violations that axe-core finds on the page."""
     report = tab.evaluate(
         f"{AXE.read_text('utf-8')}; axe.run(document, {{resultTypes: ['violations']}})"
     )
     return [
-        f"{tab.url}: {each['id']}: {node['html'][:200]}"
-        for each in report["violations"]
-        if each["impact"] in {"serious", "critical"}
-        for node in each["nodes"]
+        f"{tab.url}: {violation['id']}: {node['html'][:200]}"
+        for violation in report["violations"]
+        if violation["impact"] in {"serious", "critical"}
+        for node in violation["nodes"]
     ]
 
 
 @pytest.mark.parametrize(
     ("role", "scheme"), [("supervisor", "light"), ("bank", "dark"), ("customer", "light")]
 )
-def test_no_page_has_a_serious_fault_of_accessibility(
-    browser: Browser, stage: PagesStage, day: Everyday, role: str, scheme: str
+def test_pages_have_no_serious_accessibility_violations(
+    browser: Browser, pages: PagesHarness, day: EverydayScenario, role: str, scheme: str
 ) -> None:
     if not AXE.is_file():
         pytest.skip("axe-core is not installed (./scripts/setup --all)")
     tokens = {
-        "supervisor": stage.supervisor,
-        "bank": stage.bank(day.alice),
-        "customer": stage.customer(day.alice),
+        "supervisor": pages.supervisor,
+        "bank": pages.bank(day.alice),
+        "customer": pages.customer(day.alice),
     }
-    found = []
-    with signed_in(browser, stage, tokens[role], color_scheme=scheme) as tab:
-        for path in paths_of(day):
-            if tab.request.get(address(stage, path)).ok:  # customers see only some payments
-                tab.goto(address(stage, path))
+    violations = []
+    with signed_in_tab(browser, pages, tokens[role], color_scheme=scheme) as tab:
+        for path in list_page_paths(day):
+            if tab.request.get(page_url(pages, path)).ok:  # customers see only some payments
+                tab.goto(page_url(pages, path))
                 tab.evaluate(
                     "document.querySelectorAll('details').forEach((each) => (each.open = true))"
                 )
-                found += faults(tab)
-    assert found == []
+                violations += find_axe_violations(tab)
+    assert violations == []
 
 
-def test_an_officer_closes_a_case_on_a_phone(
-    browser: Browser, stage: PagesStage, day: Everyday
+def test_officer_closes_case_on_phone(
+    browser: Browser, pages: PagesHarness, day: EverydayScenario
 ) -> None:
-    officer = stage.token("read:own compliance", day.alice.bank)
-    with signed_in(browser, stage, officer, viewport=PHONE) as tab:
+    officer = pages.token("read:own compliance", day.alice.bank)
+    with signed_in_tab(browser, pages, officer, viewport=PHONE) as tab:
         tab.click("nav >> text=Cases")
         tab.fill("#new-account", day.alice.account.hex())
         tab.fill("#new-reason", "A branch reported unusual payments.")
@@ -155,20 +163,20 @@ def test_an_officer_closes_a_case_on_a_phone(
         tab.click("button:text('Close case')")
         expect(tab.locator("button:text('Reopen case')")).to_be_visible()
         for path in ("/cases/1", "/cases?state=all", "/access-log?verify=yes"):
-            tab.goto(address(stage, path))
+            tab.goto(page_url(pages, path))
             assert tab.evaluate("document.documentElement.scrollWidth") <= PHONE["width"], path
-            assert not AXE.is_file() or faults(tab) == []
+            assert not AXE.is_file() or find_axe_violations(tab) == []
 
 
-def test_a_clerk_keeps_payees_on_a_phone(
-    browser: Browser, stage: PagesStage, day: Everyday
+def test_clerk_manages_payees_on_phone(
+    browser: Browser, pages: PagesHarness, day: EverydayScenario
 ) -> None:
     """Using the keyboard, the clerk adds a payee, finds it by IBAN, and sees its name next to a
     payment.
     """
-    clerk = stage.token("submit read:own", day.carol.bank)
-    with signed_in(browser, stage, clerk, viewport=PHONE) as tab:
-        tab.goto(address(stage, "/payees"))
+    clerk = pages.token("submit read:own", day.carol.bank)
+    with signed_in_tab(browser, pages, clerk, viewport=PHONE) as tab:
+        tab.goto(page_url(pages, "/payees"))
         tab.fill("#name", "Åsa & Söhne")
         tab.fill("#account", day.alice.account.hex())
         tab.fill("#iban", "de89 3704 0044 0532 0130 00")
@@ -180,52 +188,52 @@ def test_a_clerk_keeps_payees_on_a_phone(
         expect(tab.get_by_role("cell", name="Åsa & Söhne", exact=True)).to_be_visible()
         assert tab.evaluate("document.documentElement.scrollWidth") <= PHONE["width"]
         if AXE.is_file():
-            assert faults(tab) == []
+            assert find_axe_violations(tab) == []
         tab.get_by_role("button", name="Remove Åsa & Söhne").click()
         expect(tab.get_by_role("status")).to_contain_text("Payee removed")
 
 
-def test_nothing_scrolls_sideways_on_the_smallest_phone(
-    browser: Browser, stage: PagesStage, day: Everyday
+def test_pages_do_not_scroll_sideways_on_small_phone(
+    browser: Browser, pages: PagesHarness, day: EverydayScenario
 ) -> None:
-    with signed_in(browser, stage, stage.supervisor, viewport=PHONE) as tab:
-        for path in paths_of(day):
-            tab.goto(address(stage, path))
+    with signed_in_tab(browser, pages, pages.supervisor, viewport=PHONE) as tab:
+        for path in list_page_paths(day):
+            tab.goto(page_url(pages, path))
             tab.evaluate(
                 "document.querySelectorAll('details').forEach((each) => (each.open = true))"
             )
             assert tab.evaluate("document.documentElement.scrollWidth") <= PHONE["width"], path
 
 
-def test_by_keyboard_alone_somebody_finds_why_his_payment_was_rejected(
-    browser: Browser, stage: PagesStage, day: Everyday
+def test_rejection_reason_is_reachable_by_keyboard(
+    browser: Browser, pages: PagesHarness, day: EverydayScenario
 ) -> None:
-    def tab_to(tab: Page, name: re.Pattern[str]) -> None:
+    def tab_until_focused(tab: Page, pattern: re.Pattern[str]) -> None:
         for _ in range(80):
             tab.keyboard.press("Tab")
             focused = tab.evaluate(
                 "document.activeElement.textContent + ' ' + (document.activeElement.id || '')"
             )
-            if name.search(focused):
+            if pattern.search(focused):
                 outline = tab.evaluate("getComputedStyle(document.activeElement).outlineStyle")
                 assert outline == "solid", "nobody sees where he is"
                 return
-        raise AssertionError(f"no way to {name.pattern}")
+        raise AssertionError(f"no way to {pattern.pattern}")
 
-    with signed_in(browser, stage, stage.bank(day.alice)) as tab:
-        tab.goto(address(stage, f"/accounts/{day.alice.account.hex()}"))
-        tab_to(tab, re.compile("Skip to content"))
+    with signed_in_tab(browser, pages, pages.bank(day.alice)) as tab:
+        tab.goto(page_url(pages, f"/accounts/{day.alice.account.hex()}"))
+        tab_until_focused(tab, re.compile("Skip to content"))
         tab.keyboard.press("Enter")
-        tab_to(tab, re.compile("cause-"))
+        tab_until_focused(tab, re.compile("cause-"))
         tab.keyboard.press("Enter")
         expect(tab.locator(".notice")).to_contain_text("Next step:")
 
 
-def test_without_scripts_everything_is_there(
-    browser: Browser, stage: PagesStage, day: Everyday
+def test_pages_work_without_javascript(
+    browser: Browser, pages: PagesHarness, day: EverydayScenario
 ) -> None:
-    with signed_in(browser, stage, stage.bank(day.alice), java_script_enabled=False) as tab:
-        tab.goto(address(stage, f"/accounts/{day.alice.account.hex()}?asset=USD"))
+    with signed_in_tab(browser, pages, pages.bank(day.alice), java_script_enabled=False) as tab:
+        tab.goto(page_url(pages, f"/accounts/{day.alice.account.hex()}?asset=USD"))
         expect(tab.locator(".chart")).to_be_hidden()
         tab.get_by_text("View as table").click()
         expect(tab.locator("#day-figures")).to_be_visible()
@@ -234,47 +242,43 @@ def test_without_scripts_everything_is_there(
         expect(tab.locator("h1")).to_contain_text("Results for")
 
 
-def test_a_payment_shows_while_the_page_is_open_but_not_under_somebodys_hands(
-    browser: Browser, stage: PagesStage, day: Everyday
+def test_live_update_waits_while_text_is_selected(
+    browser: Browser, pages: PagesHarness, day: EverydayScenario
 ) -> None:
-    town = day.town
-    with signed_in(browser, stage, stage.bank(day.alice)) as tab:
-        tab.goto(address(stage, f"/accounts/{day.alice.account.hex()}"))
+    ledger = day.town
+    with signed_in_tab(browser, pages, pages.bank(day.alice)) as tab:
+        tab.goto(page_url(pages, f"/accounts/{day.alice.account.hex()}"))
         tab.locator("#who-paid").evaluate("(place) => getSelection().selectAllChildren(place)")
-        town.seal(town.pays(day.bob, day.alice, 77_77))
-        stage.take()
-        height = f"{town.ledger.height}"
+        ledger.seal(ledger.make_transfer(day.bob, day.alice, 77_77))
+        pages.index_new_blocks()
+        height = f"{ledger.ledger.height}"
         expect(tab.locator("#as-of b").first).to_have_text(height, timeout=60_000)
         assert tab.get_by_text("+77.77").count() == 0
         tab.evaluate("getSelection().removeAllRanges()")
         expect(tab.get_by_text("+77.77").first).to_be_visible(timeout=60_000)
 
 
-def test_a_page_whose_session_ends_becomes_the_sign_in_page_as_a_whole(
-    browser: Browser, stage: PagesStage
-) -> None:
+def test_expired_session_replaces_page_with_sign_in(browser: Browser, pages: PagesHarness) -> None:
     context = browser.new_context(ignore_https_errors=True)
-    tab, now_ms = context.new_page(), stage.clock.ms
-    tab.goto(address(stage, "/compliance"))
-    tab.fill("#token", stage.supervisor)
+    tab, now_ms = context.new_page(), pages.clock.ms
+    tab.goto(page_url(pages, "/compliance"))
+    tab.fill("#token", pages.supervisor)
     tab.click("main button")
     try:
-        stage.clock.ms += 3_600_000
+        pages.clock.ms += 3_600_000
         tab.wait_for_url(re.compile("/sign-in"), timeout=60_000)
         assert tab.locator("main").count() == 1
         assert tab.locator("main table").count() == 0
     finally:
-        stage.clock.ms = now_ms
+        pages.clock.ms = now_ms
         context.close()
 
 
-def test_a_link_from_elsewhere_leads_to_the_page_itself(
-    browser: Browser, stage: PagesStage
-) -> None:
+def test_cross_site_link_opens_target_page(browser: Browser, pages: PagesHarness) -> None:
     """Browsers withhold a SameSite=Strict cookie when following a link from another site."""
-    with signed_in(browser, stage, stage.supervisor) as tab:
+    with signed_in_tab(browser, pages, pages.supervisor) as tab:
         mail = tab.context.new_page()
-        mail.goto(f"data:text/html,<a href='{address(stage, '/payments?asset=USD')}'>look</a>")
+        mail.goto(f"data:text/html,<a href='{page_url(pages, '/payments?asset=USD')}'>look</a>")
         mail.click("a")
         expect(mail.locator("h1")).to_have_text("Payments")
-        assert mail.url == address(stage, "/payments?asset=USD")
+        assert mail.url == page_url(pages, "/payments?asset=USD")

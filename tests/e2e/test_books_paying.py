@@ -21,7 +21,7 @@ __all__ = ["chromium"]
 pytestmark = pytest.mark.campaign
 expect.set_options(timeout=60_000)
 
-WALLET = """
+WALLET_SCRIPT = """
 window.ethereum = {
   request: async ({ method, params = [] }) => {
     const answer = JSON.parse(await window.walletAsked(method, JSON.stringify(params)));
@@ -38,18 +38,18 @@ class BrowserWallet:
     def __init__(self, secret, chain):
         self.account = Account.from_key(secret)
         self.chain = chain
-        self.shown = []
+        self.signed_messages = []
 
-    def asked(self, method, params):
-        given = json.loads(params)
+    def handle_request(self, method, params):
+        args = json.loads(params)
         match method:
             case "eth_chainId":
                 return json.dumps({"result": self.chain})
             case "eth_requestAccounts":
                 return json.dumps({"result": [self.account.address]})
-            case "eth_signTypedData_v4" if given[0] == self.account.address:
-                document = json.loads(given[1])
-                self.shown.append(document["message"])
+            case "eth_signTypedData_v4" if args[0] == self.account.address:
+                document = json.loads(args[1])
+                self.signed_messages.append(document["message"])
                 signed = self.account.sign_typed_data(full_message=document)
                 return json.dumps({"result": signed.signature.to_0x_hex()})
         return json.dumps({"error": {"code": 4902, "message": f"no {method} here"}})
@@ -69,7 +69,7 @@ def network(tmp_path_factory):
         yield network
 
 
-def test_a_payment_is_signed_in_the_wallet_and_settles(network, chromium):
+def test_payment_signed_in_browser_wallet_settles(network, chromium):
     secret = bytes([7]) * 32
     anna = network.open_account("bank-a", LocalSigner(secret))
     network.fund(anna, "50.00", "USD")
@@ -79,8 +79,8 @@ def test_a_payment_is_signed_in_the_wallet_and_settles(network, chromium):
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
         tab = browser.new_context(ignore_https_errors=True).new_page()
-        tab.expose_function("walletAsked", wallet.asked)
-        tab.add_init_script(WALLET)
+        tab.expose_function("walletAsked", wallet.handle_request)
+        tab.add_init_script(WALLET_SCRIPT)
         tab.goto(f"{address}/sign-in?next=/pay")
         tab.fill("#token", network.token("bank-a"))
         tab.click("main button")
@@ -98,7 +98,7 @@ def test_a_payment_is_signed_in_the_wallet_and_settles(network, chromium):
         expect(tab.locator("h1")).to_contain_text("bank-a paid 12.50 USD to bank-b")
         expect(tab.locator("dl").first).to_contain_text("invoice-77")
         browser.close()
-    (message,) = wallet.shown
+    (message,) = wallet.signed_messages
     assert (message["creditor"], message["amountMinor"]) == (f"0x{shop.hex()}", 1250)
     with network.blocking_wallet("bank-b") as bank:
-        assert [str(each.moved) for each in bank.history(limit=1)] == ["12.50"]
+        assert [str(entry.moved) for entry in bank.history(limit=1)] == ["12.50"]

@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 from typer.testing import CliRunner
 
-from localnet.gateway import LocalHub
+from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.cli.books import books_app
 from tallystick.network.wire.errors import OperationalError
@@ -17,12 +17,12 @@ from tallystick.services.books.sharding import resharding
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import NotAccepted
 from tallystick.wallet.transport.network_file import NetworkFile
-from tests.e2e.gateway import message, pay_by_hand, received, running
+from tests.e2e.gateway import build_message, fetch_payee_balance, pay_directly, run_gateway
 
 pytestmark = pytest.mark.slow
 
 
-async def _keep_replaced(*_: object) -> None:
+async def _skip_drop_replaced(*_: object) -> None:
     """Skip the ten seconds for which a rebuild waits for readers of the old tables."""
 
 
@@ -31,21 +31,37 @@ def _stop_books(network: RunningNetwork) -> None:
     network._books = None
 
 
-def test_a_shard_serves_its_bank_and_gains_another(
+def test_shard_serves_its_bank_and_adds_another_on_rebuild(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resharding.rebuild, "drop_replaced", _keep_replaced)
+    monkeypatch.setattr(resharding.rebuild, "drop_replaced_generations", _skip_drop_replaced)
     with running_network(tmp_path / "network", members=1) as network:
         folder, runner = network.folder / "books", CliRunner()
-        usual, file = load_config(folder / "books.toml"), network.folder / "network.json"
+        default_config, file = load_config(folder / "books.toml"), network.folder / "network.json"
         folder.rename(folder.with_name("full"))
         folder.mkdir()
         token = tmp_path / "token.jwt"
         token.write_text(network.token("regulator"))
-        files = "--network", file, "--token-file", token, "--jwks", usual.jwks.resolve()
-        words = "init", folder, *files, "--port", usual.api_port, "--bank", "bank-a", "--json"
-        made = runner.invoke(books_app, [*map(str, words)])
-        shards = json.loads(made.stdout)["book_shards"]
+        file_args = (
+            "--network",
+            file,
+            "--token-file",
+            token,
+            "--jwks",
+            default_config.jwks.resolve(),
+        )
+        args = (
+            "init",
+            folder,
+            *file_args,
+            "--port",
+            default_config.api_port,
+            "--bank",
+            "bank-a",
+            "--json",
+        )
+        result = runner.invoke(books_app, [*map(str, args)])
+        shards = json.loads(result.stdout)["book_shards"]
         file.write_text(
             json.dumps(json.loads(file.read_text()) | {"books": [], "book_shards": shards})
         )
@@ -73,38 +89,38 @@ def test_a_shard_serves_its_bank_and_gains_another(
             assert len(payer.history(receipts=True)) == 3
 
 
-def test_a_gateway_works_on_a_shard_that_was_split_from_a_backup_of_full_books(
+def test_gateway_works_on_shard_restored_from_full_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resharding.rebuild, "drop_replaced", _keep_replaced)
+    monkeypatch.setattr(resharding.rebuild, "drop_replaced_generations", _skip_drop_replaced)
     with running_network(tmp_path / "network", members=1) as network:
         config, uetrs = network.folder / "books/books.toml", [str(uuid4()), str(uuid4())]
 
-        def books(*words: object) -> None:
-            done = CliRunner().invoke(books_app, [*map(str, words), "--config", str(config)])
-            assert done.exit_code == 0, done.output
+        def run_books(*args: object) -> None:
+            result = CliRunner().invoke(books_app, [*map(str, args), "--config", str(config)])
+            assert result.exit_code == 0, result.output
 
         network.fund(network.account("bank-a"), "9.00", "EUR")
-        asyncio.run(pay_by_hand(network, uetrs[0]))
+        asyncio.run(pay_directly(network, uetrs[0]))
         network.start_books()
-        books("backup", "--to", tmp_path / "backups")
+        run_books("backup", "--to", tmp_path / "backups")
         _stop_books(network)
         for file in config.parent.glob("*.sqlite*"):
             file.unlink()
         config.write_text('banks = ["bank-a"]\n' + config.read_text())
-        books("restore", *(tmp_path / "backups").glob("books-*"), "--yes")
-        books("rebuild")
+        run_books("restore", *(tmp_path / "backups").glob("books-*"), "--yes")
+        run_books("rebuild")
         network.start_books()
 
-        async def answers(bank: str) -> list[str]:
-            hub = LocalHub(LocalNetwork(network.folder), bank, passes=False)
-            await asyncio.to_thread(hub.make)
-            async with running(hub.folder) as gateway:
-                return await gateway.answers(*map(message, uetrs))
+        async def send_through_gateway(bank: str) -> list[str]:
+            hub = LocalGateway(LocalNetwork(network.folder), bank, passes=False)
+            await asyncio.to_thread(hub.create_config)
+            async with run_gateway(hub.folder) as gateway:
+                return await gateway.answers(*map(build_message, uetrs))
 
-        assert asyncio.run(answers("bank-a")) == ["ACSC", "ACSC"]
-        assert asyncio.run(received(network)) == 2_00
+        assert asyncio.run(send_through_gateway("bank-a")) == ["ACSC", "ACSC"]
+        assert asyncio.run(fetch_payee_balance(network)) == 2_00
         with network.blocking_wallet("bank-a") as payer:
             assert len(payer.history(receipts=True)) == 3
         with pytest.raises(OperationalError, match=r"needs bank-b, .* has only bank-a"):
-            asyncio.run(answers("bank-b"))
+            asyncio.run(send_through_gateway("bank-b"))

@@ -13,9 +13,9 @@ from tallystick.cli.node_client import NodeClient
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
     Statement,
-    check_note,
     document_from_bytes,
     verify_checkpoint,
+    verify_signed_note,
 )
 from tallystick.network.proofs.merkle import verify_consistency
 from tallystick.network.proofs.signed_notes import parse_note
@@ -30,61 +30,63 @@ ENGINES: tuple[EngineName, ...] = ("pbft", "raft")
 @pytest.fixture(scope="module")
 def networks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, RunningNetwork]]:
     """One network per engine. They run concurrently because they mostly wait for checkpoints."""
-    with ExitStack() as running:
+    with ExitStack() as stack:
         yield {
-            engine: running.enter_context(
+            engine: stack.enter_context(
                 running_network(tmp_path_factory.mktemp(engine) / "network", engine=engine)
             )
             for engine in ENGINES
         }
 
 
-def client(network: RunningNetwork, name: str) -> NodeClient:
+def make_client(network: RunningNetwork, name: str) -> NodeClient:
     settings = network.node(name).config
     return NodeClient(
         settings.api_host, settings.api_port, settings.tls_certificate, network.token("regulator")
     )
 
 
-def newest(network: RunningNetwork, name: str, above: int) -> CheckpointDocument:
+def wait_for_checkpoint(network: RunningNetwork, name: str, above: int) -> CheckpointDocument:
     """Wait for this node's latest checkpoint to exceed height `above`, and return it. One is made
     every ten seconds of block time.
     """
-    until = time.monotonic() + 120
-    while time.monotonic() < until:
+    deadline = time.monotonic() + 120
+    while time.monotonic() < deadline:
         try:
-            found = document_from_bytes(client(network, name).read("/v1/checkpoints/latest"))
+            document = document_from_bytes(
+                make_client(network, name).read("/v1/checkpoints/latest")
+            )
         except OperationalError:
-            found = None
-        if found is not None and found.checkpoint.statement.height > above:
-            return found
+            document = None
+        if document is not None and document.checkpoint.statement.height > above:
+            return document
         time.sleep(0.1)
     raise AssertionError(f"{name} has no checkpoint above {above}")
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_every_member_has_it_and_three_of_four_go_on(
+def test_checkpoints_agree_and_continue_with_three_of_four(
     engine: EngineName, networks: dict[str, RunningNetwork]
 ) -> None:
     network = networks[engine]
     genesis = network.file.genesis
     members = MemberSet.from_genesis(genesis)
-    said: dict[int, Statement] = {}
+    statements: dict[int, Statement] = {}
     for name in network.running:
-        document = newest(network, name, 0)
+        document = wait_for_checkpoint(network, name, 0)
         verdict = verify_checkpoint(document, genesis)
         assert verdict.ok, verdict.failed
         statement = document.checkpoint.statement
-        assert said.setdefault(statement.height, statement) == statement
+        assert statements.setdefault(statement.height, statement) == statement
         path = f"/v1/checkpoints/{statement.height}?form=note"
-        note = parse_note(client(network, name).read(path))
-        assert len(check_note(note, genesis, members)) >= members.quorum
-    first = max(said)
+        note = parse_note(make_client(network, name).read(path))
+        assert len(verify_signed_note(note, genesis, members)) >= members.quorum
+    first_height = max(statements)
     network.stop_node("bank-d")
-    later = newest(network, "bank-b", first).checkpoint.statement
-    query = f"/v1/history/consistency?from={first}&to={later.height}"
-    told = json.loads(client(network, "bank-a").read(query))
-    older, newer = (bytes.fromhex(each) for each in told["roots"])
-    assert (older, newer) == (said[first].history_root, later.history_root)
-    proof = [bytes.fromhex(each) for each in told["proof"]]
-    assert verify_consistency(first + 1, later.height + 1, older, newer, proof)
+    later = wait_for_checkpoint(network, "bank-b", first_height).checkpoint.statement
+    query = f"/v1/history/consistency?from={first_height}&to={later.height}"
+    response = json.loads(make_client(network, "bank-a").read(query))
+    older, newer = (bytes.fromhex(hex_hash) for hex_hash in response["roots"])
+    assert (older, newer) == (statements[first_height].history_root, later.history_root)
+    proof = [bytes.fromhex(hex_hash) for hex_hash in response["proof"]]
+    assert verify_consistency(first_height + 1, later.height + 1, older, newer, proof)

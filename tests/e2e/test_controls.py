@@ -23,22 +23,24 @@ from tallystick.wallet import cli
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.cli import protocol_upgrade
 from tallystick.wallet.errors import Denied, NotSent
-from tallystick.wallet.history.limit_replay import ask_books
+from tallystick.wallet.history.limit_replay import call_books
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/aml-controls.md"
 REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}
 
 APP = typer.Typer()
-cli.mount(APP)
+cli.register_commands(APP)
 APP.add_typer(protocol_upgrade.app, name="level")
 
 
-def run(*words: str) -> str:
-    done = CliRunner().invoke(APP, words, catch_exceptions=False)
-    return f"exit {done.exit_code}\n{done.output}"
+def run_cli(*args: str) -> str:
+    result = CliRunner().invoke(APP, args, catch_exceptions=False)
+    return f"exit {result.exit_code}\n{result.output}"
 
 
-def customer(net: RunningNetwork, bank: str = "bank-a", tier: int = 1) -> BlockingWallet:
+def connect_new_customer(
+    net: RunningNetwork, bank: str = "bank-a", tier: int = 1
+) -> BlockingWallet:
     """Open a funded account, and connect with a token that is bound to it."""
     key = LocalSigner.generate()
     account = net.open_account(bank, key, tier)
@@ -46,7 +48,7 @@ def customer(net: RunningNetwork, bank: str = "bank-a", tier: int = 1) -> Blocki
     return BlockingWallet.connect(net.file, key, account, net.account_token(bank, account))
 
 
-def reason_of(outcome: object) -> RejectReason | None:
+def rejection_reason(outcome: object) -> RejectReason | None:
     return outcome.reason if isinstance(outcome, Rejected) else None
 
 
@@ -58,81 +60,96 @@ def net(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningNetw
 
 
 @pytest.mark.slow
-def test_the_guide_does_what_it_says(net: RunningNetwork) -> None:
+def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
     net.raise_to_latest_level()
     net.start_books()
     names = {"SHOP": net.account("bank-b").hex()}
     Path("own.password").write_text("correct horse\n")
     for name in ("CHECKING", "SAVINGS", "DESK", "BLOCKED"):
-        signs = f"{name}.json --password-file own.password"
-        made = json.loads(run(*f"keys new {signs} --fast --json".split()).partition("\n")[2])
-        words = f"account open --key {made['public_key']} --tier 1 --as bank-a --json"
-        names[name] = json.loads(run(*words.split()).partition("\n")[2])["opened"]
+        key_options = f"{name}.json --password-file own.password"
+        new_key = json.loads(
+            run_cli(*f"keys new {key_options} --fast --json".split()).partition("\n")[2]
+        )
+        command_line = f"account open --key {new_key['public_key']} --tier 1 --as bank-a --json"
+        names[name] = json.loads(run_cli(*command_line.split()).partition("\n")[2])["opened"]
         net.fund(names[name], "5000.00")
         Path(f"{name}.jwt").write_text(net.account_token("bank-a", names[name]))
-        names[f"AS_{name}"] = f"--keystore {signs} --account {names[name]} -t {name}.jwt"
+        names[f"AS_{name}"] = f"--keystore {key_options} --account {names[name]} -t {name}.jwt"
     Path("order.pdf").write_bytes(b"%PDF order 17")
     page = GUIDE.read_text("utf-8")
     for file, text in re.findall(r"```toml (\S+)\n(.*?)```", page, re.DOTALL):
         Path(file).write_text(Template(text).substitute(names))
     for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
         for step in block.split("$ tallystick ")[1:]:
-            command, *shown = step.strip().split("\n")
-            said = " ".join(run(*shlex.split(Template(command).substitute(names))).split())
-            code = {"rejected:": 1, "interim": 3}.get(shown[0].split()[0] if shown else "", 0)
-            assert said.startswith(f"exit {code}"), f"{command}: {said}"
-            missing = [each for each in shown if each != "…" and " ".join(each.split()) not in said]
-            assert not missing, f"{command}: {said}"
+            command, *expected_lines = step.strip().split("\n")
+            output = " ".join(run_cli(*shlex.split(Template(command).substitute(names))).split())
+            code = {"rejected:": 1, "interim": 3}.get(
+                expected_lines[0].split()[0] if expected_lines else "", 0
+            )
+            assert output.startswith(f"exit {code}"), f"{command}: {output}"
+            missing = [
+                line
+                for line in expected_lines
+                if line != "…" and " ".join(line.split()) not in output
+            ]
+            assert not missing, f"{command}: {output}"
             if "$AS_CHECKING" in command or "$AS_SAVINGS" in command:
-                assert not re.search("Bank rule|Restriction|confidential", said), said
+                assert not re.search("Bank rule|Restriction|confidential", output), output
             if command.startswith("waiting list"):
-                names["DIGEST"] = re.findall(r"digest:? ([0-9a-f]{64})", said)[0]
+                names["DIGEST"] = re.findall(r"digest:? ([0-9a-f]{64})", output)[0]
     with net.blocking_wallet("bank-a") as bank:
         assert str(bank.balance(names["BLOCKED"]).amounts["USD"]) == "5500.00"
 
 
-def test_after_the_upgrade_no_kind_of_payment_escapes_the_score_rule(net: RunningNetwork) -> None:
+def test_closing_gaps_applies_score_rule_to_all_payments(net: RunningNetwork) -> None:
     net.raise_level()
-    scored = {"fraud_score": "75 %", "no_score": "wait", "people_decide": "50000.00"}
+    score_rule = {"fraud_score": "75 %", "no_score": "wait", "people_decide": "50000.00"}
     shop = net.account("bank-b")
-    with net.blocking_wallet("central-bank") as governor, customer(net) as payer:
-        assert governor.change({"limit": [{"asset": "USD", "tier": 1} | scored]})
+    with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
+        assert governor.change({"limit": [{"asset": "USD", "tier": 1} | score_rule]})
         with pytest.raises(NotSent, match="requires protocol level 4"):
             governor.plan_change({"role": [{"role": "limit-author", "holder": "bank-a"}]})
-        said = run("level", "raise", "--latest", "--as", "central-bank")
+        output = run_cli("level", "raise", "--latest", "--as", "central-bank")
         assert payer.pay(shop, "90.00", "USD"), "the older rule keeps its reach"
-        printed = run("controls", "gaps", "--as", "central-bank").partition("\n")[2]
-        assert "USD, tier 1: from 75 %" in printed
-        assert printed in said
-        Path("close.toml").write_text(printed)
+        gap_file = run_cli("controls", "gaps", "--as", "central-bank").partition("\n")[2]
+        assert "USD, tier 1: from 75 %" in gap_file
+        assert gap_file in output
+        Path("close.toml").write_text(gap_file)
         assert governor.change("close.toml")
-        assert "[[limit]]" not in run("controls", "gaps", "--as", "central-bank")
+        assert "[[limit]]" not in run_cli("controls", "gaps", "--as", "central-bank")
         held = payer.pay(shop, "90.00", "USD", may_wait=True)
         assert isinstance(held, Interim)
         with net.blocking_wallet("bank-a") as bank:
             assert bank.deny(held)
-        assert reason_of(payer.pay(shop, "90.00", "USD")) is RejectReason.DECLINED
-        with customer(net, "bank-b") as seller, net.blocking_wallet("bank-b") as sellers_bank:
+        assert rejection_reason(payer.pay(shop, "90.00", "USD")) is RejectReason.DECLINED
+        with (
+            connect_new_customer(net, "bank-b") as seller,
+            net.blocking_wallet("bank-b") as sellers_bank,
+        ):
             badge = sellers_bank.sign_badge(seller.account, "Shop")
             request = seller.request("5.00", "USD", "order 1", badge=badge)
-        assert reason_of(payer.pay_request(request)) is RejectReason.DECLINED
-        again = payer.pay_request(request, may_wait=True)
-        assert isinstance(again, Interim), "the second attempt has a derived id"
+        assert rejection_reason(payer.pay_request(request)) is RejectReason.DECLINED
+        retry = payer.pay_request(request, may_wait=True)
+        assert isinstance(retry, Interim), "the second attempt has a derived id"
         with net.blocking_wallet("bank-a") as bank:
-            assert bank.release(again)
-        assert payer.pay_request(request).reference == again.reference
+            assert bank.release(retry)
+        assert payer.pay_request(request).reference == retry.reference
         Path("list.csv").write_text(f"id,creditor,amount,asset\n1,{shop.hex()},90.00,USD\n")
-        assert governor.change({"limit": [{"asset": "USD", "tier": 3} | scored]})
+        assert governor.change({"limit": [{"asset": "USD", "tier": 3} | score_rule]})
         net.fund(net.account("bank-a"), "100.00")
-        said = run("pay", "--file", "list.csv", "--as", "bank-a")
-        assert said.startswith("exit 1"), said
-        assert "DECLINED" in said
+        output = run_cli("pay", "--file", "list.csv", "--as", "bank-a")
+        assert output.startswith("exit 1"), output
+        assert "DECLINED" in output
 
 
-def test_four_eyes_and_confidential_controls(net: RunningNetwork) -> None:
+def test_bank_rules_need_endorsement_and_stay_confidential(net: RunningNetwork) -> None:
     net.raise_to_latest_level()
     shop = net.account("bank-b")
-    with net.blocking_wallet("bank-a") as bank, customer(net) as author, customer(net) as payer:
+    with (
+        net.blocking_wallet("bank-a") as bank,
+        connect_new_customer(net) as author,
+        connect_new_customer(net) as payer,
+    ):
         assert bank.assign_bank_role("limit-author", author.account)
         row = {"asset": "USD", "account": payer.account.hex(), "measure": "amount sent"}
         row |= {"per": "week", "action": "reject"}
@@ -144,21 +161,23 @@ def test_four_eyes_and_confidential_controls(net: RunningNetwork) -> None:
         assert bank.change(plan), "the missing endorsement did not use up the id"
 
         assert payer.pay(shop, "150.00", "USD")
-        assert reason_of(payer.pay(shop, "100.00", "USD")) is RejectReason.DECLINED
-        assert reason_of(payer.pay(shop, "200.00", "USD")) is RejectReason.LIMIT_EXCEEDED
+        assert rejection_reason(payer.pay(shop, "100.00", "USD")) is RejectReason.DECLINED
+        assert rejection_reason(payer.pay(shop, "200.00", "USD")) is RejectReason.LIMIT_EXCEEDED
         before = payer.limits()
-        assert [(each.period, str(each.used)) for each in before.rules] == [("week", "150.00")]
+        assert [(rule.period, str(rule.used)) for rule in before.rules] == [("week", "150.00")]
         assert str(before.assets["USD"].next_payment) == "150.00"
         seen_by_bank = bank.limits(payer.account)
-        assert [bool(each.counted_since_ms) for each in seen_by_bank.rules] == [True, True]
+        assert [bool(rule.counted_since_ms) for rule in seen_by_bank.rules] == [True, True]
         assert seen_by_bank.assets == before.assets
 
         assert bank.restrict(payer.account, RestrictionFlag.CLOSED)
         assert (payer.limits().rules, payer.limits().assets) == (before.rules, before.assets)
-        assert [each.flags for each in bank.controls(payer.account).restrictions] == [8]
+        assert [restriction.flags for restriction in bank.controls(payer.account).restrictions] == [
+            8
+        ]
         with pytest.raises(Denied):
             payer.controls(payer.account)
-        assert reason_of(author.pay(payer.account, "1.00", "USD")) is RejectReason.DECLINED
+        assert rejection_reason(author.pay(payer.account, "1.00", "USD")) is RejectReason.DECLINED
 
         assert bank.assign_bank_role("limit-author", None)
         plan = bank.plan_change({"bank_rule": [visible | {"threshold": "900"}]})
@@ -172,36 +191,38 @@ def test_four_eyes_and_confidential_controls(net: RunningNetwork) -> None:
 
 
 @pytest.mark.slow
-def test_the_books_collect_findings_and_replay_a_basic_limit(net: RunningNetwork) -> None:
+def test_books_list_findings_and_replay_limit_change(net: RunningNetwork) -> None:
     net.raise_to_latest_level()
     shop = net.account("bank-b")
     rule = {"asset": "USD", "tier": 3, "measure": "amount received", "per": "payment"}
-    with net.blocking_wallet("bank-b") as bank, customer(net) as payer:
+    with net.blocking_wallet("bank-b") as bank, connect_new_customer(net) as payer:
         assert bank.change({"bank_rule": [rule | {"threshold": "1.00", "action": "report"}]})
-        assert all(payer.pay(shop, f"{whole}.00", "USD") for whole in range(2, 20))
+        assert all(payer.pay(shop, f"{amount}.00", "USD") for amount in range(2, 20))
     net.start_books()
-    assert asyncio.run(_incoming_amounts(net, "bank-b", 18)) == list(range(19_00, 1_00, -1_00))
-    assert asyncio.run(_incoming_amounts(net, "bank-a", 0)) == []
+    assert asyncio.run(_wait_for_finding_amounts(net, "bank-b", 18)) == list(
+        range(19_00, 1_00, -1_00)
+    )
+    assert asyncio.run(_wait_for_finding_amounts(net, "bank-a", 0)) == []
     with net.blocking_wallet("central-bank") as governor, net.blocking_wallet("bank-a") as bank:
         plan = governor.plan_change({"limit": [{"asset": "USD", "tier": 1, "one_payment": "17"}]})
         (total,) = bank.replay_change(plan).totals
         assert (total.after, total.payments, total.amount_minor) == ("REJECT", 2, "3700")
 
 
-async def _incoming_amounts(net: RunningNetwork, bank: str, count: int) -> list[int]:
+async def _wait_for_finding_amounts(net: RunningNetwork, bank: str, count: int) -> list[int]:
     """Return the amounts of a bank's findings, once the books service lists `count` of them."""
     async with net.wallet(bank) as wallet, asyncio.timeout(60):
         while True:
-            page = await ask_books(wallet.books._endpoints, "GET", "/v1/incoming-findings", dict)
+            page = await call_books(wallet.books._endpoints, "GET", "/v1/incoming-findings", dict)
             if len(page["findings"]) >= count:
-                return [int(each["amount_minor"]) for each in page["findings"]]
+                return [int(finding["amount_minor"]) for finding in page["findings"]]
             await asyncio.sleep(0.25)
 
 
 @pytest.mark.slow
-def test_a_payer_frees_an_overdue_hold_before_the_sweep(net: RunningNetwork) -> None:
+def test_payer_cancels_overdue_hold_before_sweep(net: RunningNetwork) -> None:
     net.raise_to_latest_level()
-    with net.blocking_wallet("central-bank") as governor, customer(net) as payer:
+    with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
         assert governor.change({"limit": [REVIEWED]})
         held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=3)
         assert isinstance(held, Interim)
@@ -216,29 +237,31 @@ def test_a_payer_frees_an_overdue_hold_before_the_sweep(net: RunningNetwork) -> 
 
 
 @pytest.mark.slow
-def test_a_non_inclusion_proof_does_not_show_that_a_neighbour_was_held(tmp_path: Path) -> None:
+def test_non_inclusion_proof_hides_neighbour_hold(tmp_path: Path) -> None:
     with running_network(tmp_path / "net", 1, parameters=Parameters(window_ms=1_000)) as net:
         net.raise_to_latest_level()
-        with net.blocking_wallet("central-bank") as governor, customer(net) as payer:
+        with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
             assert governor.change({"limit": [REVIEWED]})
             held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=3)
             assert isinstance(held, Interim)
         until_ms = decode(held.receipt.transaction).valid_until_ms
-        proof = asyncio.run(_neighbours(net, until_ms))
+        proof = asyncio.run(_fetch_non_inclusion_proof(net, until_ms))
     entries = [proof[side]["entry"] for side in ("before", "after") if proof.get(side)]
-    named = held.reference.account.hex() + held.reference.id.hex()
-    (flag,) = [each[168:170] for each in entries if each.startswith(named)]
+    entry_prefix = held.reference.account.hex() + held.reference.id.hex()
+    (flag,) = [entry[168:170] for entry in entries if entry.startswith(entry_prefix)]
     assert flag != "03"
 
 
-async def _neighbours(net: RunningNetwork, until_ms: int) -> dict[str, dict[str, str]]:
+async def _fetch_non_inclusion_proof(
+    net: RunningNetwork, until_ms: int
+) -> dict[str, dict[str, str]]:
     """Return bank-b's non-inclusion proof for an unused id, once its window has closed."""
     zeros = "00" * 32
     path = f"/v1/absences/{net.account('bank-b').hex()}/{zeros}?digest={zeros}"
     async with net.wallet("bank-b") as wallet, asyncio.timeout(60):
         while True:
             node = wallet.endpoints.nodes[0]
-            answer = await wallet.endpoints.call(node, "GET", f"{path}&valid_until_ms={until_ms}")
-            if answer.status == 200:
-                return dict(json.loads(answer.body))
+            response = await wallet.endpoints.call(node, "GET", f"{path}&valid_until_ms={until_ms}")
+            if response.status == 200:
+                return dict(json.loads(response.body))
             await asyncio.sleep(0.25)

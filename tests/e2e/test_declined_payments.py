@@ -15,13 +15,13 @@ from tallystick.cli import people_app, rules_app
 from tallystick.errors import NotFound, NotSent
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.cli import mount
-from tests.e2e.test_controls import customer, reason_of
+from tallystick.wallet.cli import register_commands
+from tests.e2e.test_controls import connect_new_customer, rejection_reason
 
 pytestmark = pytest.mark.slow
 
 APP = typer.Typer()
-mount(APP)
+register_commands(APP)
 APP.add_typer(people_app, name="people")
 APP.add_typer(rules_app, name="rules")
 
@@ -34,20 +34,18 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
         yield network
 
 
-def run(*words: object, code: int = 0) -> str:
-    done = CliRunner().invoke(APP, [str(each) for each in words], catch_exceptions=False)
-    assert done.exit_code == code, done.output
-    return done.output
+def run_cli(*args: object, code: int = 0) -> str:
+    result = CliRunner().invoke(APP, [str(arg) for arg in args], catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result.output
 
 
-def test_the_reported_limit_is_the_one_that_the_ledger_enforces(
-    net: RunningNetwork, tmp_path: Path
-) -> None:
+def test_reported_limit_matches_enforced_limit(net: RunningNetwork, tmp_path: Path) -> None:
     shop = net.account("bank-b")
     limit = {"asset": "USD", "tier": 0, "one_payment": "100.00", "in_24_hours": "100.00"}
     with net.blocking_wallet("central-bank") as governor:
         assert governor.change({"limit": [limit | {"in_24_hours": "9000", "one_payment": "9000"}]})
-        payer = customer(net, tier=0)
+        payer = connect_new_customer(net, tier=0)
         assert governor.change({"limit": [limit]})
     with payer, net.blocking_wallet("bank-b") as payee, net.blocking_wallet("bank-a") as bank:
         first = payer.authorize(shop, "30.00", "USD")
@@ -55,9 +53,9 @@ def test_the_reported_limit_is_the_one_that_the_ledger_enforces(
         assert payee.capture(first, "10.00")
         assert payee.void(payer.authorize(shop, "20.00", "USD"))
         assert payer.pay(shop, "5.00", "USD")
-        found = payer.limits().assets["USD"]
-        assert (found.sent, found.next_payment, found.bound) == (15, 85, "R04")
-        assert reason_of(payer.pay(shop, "85.01", "USD")) is RejectReason.ROLLING_TOTAL
+        usage = payer.limits().assets["USD"]
+        assert (usage.sent, usage.next_payment, usage.bound) == (15, 85, "R04")
+        assert rejection_reason(payer.pay(shop, "85.01", "USD")) is RejectReason.ROLLING_TOTAL
 
         file, account = tmp_path / "rule.toml", payer.account.hex()
         file.write_text(
@@ -66,16 +64,16 @@ def test_the_reported_limit_is_the_one_that_the_ledger_enforces(
         )
         payer.history()  # waits until the books service has indexed the payments
         replay = "rules", "replay", file, "--bank", "Bank-A"
-        said = run(*replay, "--books", net.folder / "books/books.toml")
-        assert "would have rejected 1 payment (30.00 USD)" in said
-        assert "pass --books" in run(*replay, "--config", "node.toml", code=1)
+        output = run_cli(*replay, "--books", net.folder / "books/books.toml")
+        assert "would have rejected 1 payment (30.00 USD)" in output
+        assert "pass --books" in run_cli(*replay, "--config", "node.toml", code=1)
         assert bank.change(file)
         options = "--as", "bank-a", "--network", net.folder
-        assert run("account", "balance", account, *options).split()[-1] == "25.00"
+        assert run_cli("account", "balance", account, *options).split()[-1] == "25.00"
 
 
-def test_a_repeated_void_of_a_request_returns_the_first_result(net: RunningNetwork) -> None:
-    with customer(net) as payer, customer(net, "bank-b") as shop:
+def test_repeated_void_returns_first_result(net: RunningNetwork) -> None:
+    with connect_new_customer(net) as payer, connect_new_customer(net, "bank-b") as shop:
         with net.blocking_wallet("bank-b") as bank:
             badge = bank.sign_badge(shop.account, "Shop")
         request = str(shop.request("20.00", "USD", "order 1", capture="manual", badge=badge))
@@ -88,7 +86,7 @@ def test_a_repeated_void_of_a_request_returns_the_first_result(net: RunningNetwo
         verdict = verify_receipt(first.receipt, net.file.genesis)
         assert (bool(verdict), verdict.paid, verdict.reserved) == (True, False, False)
         retry = payer.pay_request(request)
-        assert (reason_of(retry), retry.reserved) == (RejectReason.VOIDED, False)
+        assert (rejection_reason(retry), retry.reserved) == (RejectReason.VOIDED, False)
         assert "again=True" in retry.advice
         assert payer.balance().reserved["USD"] == 0
 
@@ -100,16 +98,16 @@ def test_a_repeated_void_of_a_request_returns_the_first_result(net: RunningNetwo
         assert payer.balance().reserved["USD"] == 0
 
 
-def test_cancelled_request_voids_its_authorization_and_makes_later_payments_too_late(
+def test_cancel_request_voids_authorization_and_marks_late_payments(
     net: RunningNetwork,
 ) -> None:
-    with customer(net) as payer, customer(net, "bank-b") as shop:
+    with connect_new_customer(net) as payer, connect_new_customer(net, "bank-b") as shop:
         with net.blocking_wallet("bank-b") as bank:
             badge = bank.sign_badge(shop.account, "Shop")
         manual = shop.request("20.00", "USD", "order 2", capture="manual", badge=badge)
         assert payer.pay_request(manual).reserved
         assert shop.cancel_request(manual).state == "cancelled"
-        assert reason_of(payer.pay_request(manual)) is RejectReason.VOIDED
+        assert rejection_reason(payer.pay_request(manual)) is RejectReason.VOIDED
         assert payer.pay_request(manual, again=True).reserved
         status = shop.cancel_request(manual)
         assert (status.state, len(status.authorizations)) == ("cancelled", 1)
@@ -129,7 +127,7 @@ def test_cancelled_request_voids_its_authorization_and_makes_later_payments_too_
 
 
 def test_refund_of_an_unsettled_outcome_is_not_sent(net: RunningNetwork) -> None:
-    with customer(net) as payer, customer(net, "bank-b") as shop:
+    with connect_new_customer(net) as payer, connect_new_customer(net, "bank-b") as shop:
         authorization = payer.authorize(shop.account, "5.00", "USD")
         assert shop.void(authorization)
         for outcome in (authorization, shop.capture(authorization)):
@@ -137,38 +135,36 @@ def test_refund_of_an_unsettled_outcome_is_not_sent(net: RunningNetwork) -> None
                 shop.refund(outcome)
 
 
-def test_commands_report_a_void_and_a_cancelled_request(
-    net: RunningNetwork, tmp_path: Path
-) -> None:
+def test_cli_reports_void_and_cancelled_request(net: RunningNetwork, tmp_path: Path) -> None:
     shop, payer = (("--as", bank, "--network", net.folder) for bank in ("bank-b", "bank-a"))
     net.fund(net.account("bank-a"), "7.00")
-    request = run(
+    request = run_cli(
         "request", "7.00", "USD", "--for", "order 4", "--capture", "manual", *shop
     ).strip()
-    assert "reserved   yes" in run("pay", request, *payer, code=3)
-    void = json.loads(run("void", request, *shop, "--json"))
-    run("receipt", "show", void["account"], void["id"], "-o", tmp_path / "void.json", *shop)
-    verified = run("receipt", "verify", tmp_path / "void.json", "--genesis", net.genesis_file)
+    assert "reserved   yes" in run_cli("pay", request, *payer, code=3)
+    void = json.loads(run_cli("void", request, *shop, "--json"))
+    run_cli("receipt", "show", void["account"], void["id"], "-o", tmp_path / "void.json", *shop)
+    verified = run_cli("receipt", "verify", tmp_path / "void.json", "--genesis", net.genesis_file)
     assert "voided. This receipt does not prove a payment" in verified
     assert "paid       no" in verified
-    assert "--again" in run("pay", request, *payer, code=1)
-    assert "reserved   yes" in run("pay", request, "--again", *payer, code=3)
-    status = json.loads(run("request-cancel", request, *shop, "--json"))
+    assert "--again" in run_cli("pay", request, *payer, code=1)
+    assert "reserved   yes" in run_cli("pay", request, "--again", *payer, code=3)
+    status = json.loads(run_cli("request-cancel", request, *shop, "--json"))
     assert (status["state"], status["authorizations"]) == ("cancelled", [])
-    assert "cancelled" in run("request-status", request, *shop, code=1)
+    assert "cancelled" in run_cli("request-status", request, *shop, code=1)
 
 
-def test_a_declined_refund_is_retried_and_paid_once(net: RunningNetwork) -> None:
+def test_declined_refund_is_retried_and_paid_once(net: RunningNetwork) -> None:
     with (
-        customer(net) as payer,
-        customer(net, "bank-b") as shop,
+        connect_new_customer(net) as payer,
+        connect_new_customer(net, "bank-b") as shop,
         net.blocking_wallet("bank-a") as bank,
     ):
         paid = payer.pay(shop.account, "40.00", "USD")
         assert bank.restrict(payer.account, RestrictionFlag.NO_CREDITS)
         for may_wait in (False, True):
             declined = shop.refund(paid, may_wait=may_wait)
-            assert reason_of(declined) is RejectReason.DECLINED
+            assert rejection_reason(declined) is RejectReason.DECLINED
             assert "Repeat the refund" in declined.advice
         assert "--may-wait" not in shop.pay(payer.account, "1.00", "USD", may_wait=True).advice
         assert bank.lift(payer.account)
@@ -178,25 +174,27 @@ def test_a_declined_refund_is_retried_and_paid_once(net: RunningNetwork) -> None
         assert payer.balance().amounts["USD"] == 5000
 
 
-def test_a_seizure_is_in_both_histories_and_the_export_shows_no_control(
+def test_seizure_appears_in_histories_and_export_hides_controls(
     net: RunningNetwork, tmp_path: Path
 ) -> None:
     with (
-        customer(net) as holder,
-        customer(net) as blocked,
-        customer(net) as desk,
+        connect_new_customer(net) as holder,
+        connect_new_customer(net) as blocked,
+        connect_new_customer(net) as reviewer,
         net.blocking_wallet("bank-a") as bank,
     ):
-        signs = "--as", "bank-a", "--network", net.folder
-        run("waiting", "appoint", desk.account.hex(), *signs)
+        options = "--as", "bank-a", "--network", net.folder
+        run_cli("waiting", "appoint", reviewer.account.hex(), *options)
         assert bank.restrict(blocked.account, RestrictionFlag.NO_DEBITS)
         assert bank.restrict(holder.account, RestrictionFlag.REVIEW)
-        run("controls", "block", holder.account.hex(), "600.00", "USD", *signs)
-        assert reason_of(holder.pay(desk.account, "1.00", "USD")) is RejectReason.DECLINED
-        plan = bank.plan_seizure(
-            holder.account, blocked.account, "500.00", "USD", cosigner=desk.account
+        run_cli("controls", "block", holder.account.hex(), "600.00", "USD", *options)
+        assert (
+            rejection_reason(holder.pay(reviewer.account, "1.00", "USD")) is RejectReason.DECLINED
         )
-        assert desk.endorse(plan)
+        plan = bank.plan_seizure(
+            holder.account, blocked.account, "500.00", "USD", cosigner=reviewer.account
+        )
+        assert reviewer.endorse(plan)
         seized = bank.seize(plan)
         assert isinstance(seized, Settled)
         with closing(
@@ -207,13 +205,13 @@ def test_a_seizure_is_in_both_histories_and_the_export_shows_no_control(
             for receipts in (False, True):
                 (entry,) = wallet.history(limit=1, receipts=receipts)
                 assert (entry.kind, entry.moved, entry.received) == ("seize", moved, moved > 0)
-        assert "seized" in run("account", "history", holder.account.hex(), *signs)
+        assert "seized" in run_cli("account", "history", holder.account.hex(), *options)
 
-        run("payees", "add", "Carla Beispiel", holder.account.hex(), *signs)
+        run_cli("payees", "add", "Carla Beispiel", holder.account.hex(), *options)
         file, config = tmp_path / "export.json", net.folder / "books/books.toml"
-        run("people", "export", holder.account.hex(), "--config", config, "--output", file)
+        run_cli("people", "export", holder.account.hex(), "--config", config, "--output", file)
         (account,) = json.loads(file.read_text())["accounts"]
-        assert [each["status"] for each in account["payments"]] == [
+        assert [payment["status"] for payment in account["payments"]] == [
             "settled",
             "rejected",
             "settled",

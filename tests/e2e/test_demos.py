@@ -8,17 +8,17 @@ from pathlib import Path
 import pytest
 
 import demo
-from localnet.releases import why_release_unavailable
-from tests.more import long
+from localnet.releases import find_release_unavailable_reason
+from tests.more import mark_long
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("engine", ["pbft", long("raft")])
+@pytest.mark.parametrize("engine", ["pbft", mark_long("raft")])
 @pytest.mark.parametrize("name", list(demo.DEMOS))
-def test_a_demo_ends_well(name: str, engine: str, tmp_path: Path) -> None:
-    if name == "upgrade" and (why := why_release_unavailable()):
-        pytest.skip(why)
+def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path: Path) -> None:
+    if name == "upgrade" and (reason := find_release_unavailable_reason()):
+        pytest.skip(reason)
     if (name, engine) == ("upgrade", "raft"):
         pytest.skip("test_releases tells the same story under Raft")
     if name in ("fraud", "compliance") and engine == "raft":
@@ -31,14 +31,14 @@ def test_a_demo_ends_well(name: str, engine: str, tmp_path: Path) -> None:
         pytest.importorskip("ray", reason="only ./scripts/setup --all installs Ray")
     facts, folder = tmp_path / "facts.json", tmp_path / "new" / "network"
     command = [sys.executable, str(demo.__file__), name, "--engine", engine]
-    run = subprocess.run(
+    result = subprocess.run(
         [*command, "--folder", str(folder), "--json", str(facts)],
         capture_output=True,
         text=True,
         check=False,
         timeout=840,
     )
-    assert run.returncode == 0, run.stdout + run.stderr
+    assert result.returncode == 0, result.stdout + result.stderr
     if name == "audit":  # it starts no validators
         assert json.loads(facts.read_text())["replay"] == {"sound": True, "worker_killed": True}
         exported = {"answers": 3, "sound": True, "edit_caught": True}

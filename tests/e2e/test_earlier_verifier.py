@@ -7,12 +7,12 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-from localnet.releases import earlier_release
+from localnet.releases import unpack_previous_release
 
 PUBLISHED: dict[str, Any] = json.loads(
     (Path(__file__).parent.parent / "vectors" / "receipts.json").read_bytes()
 )
-SAYS = """
+VERIFY_SCRIPT = """
 import json, sys
 from tallystick.network.proofs.document import receipt_from_bytes
 from tallystick.network.proofs.verify import Verifier
@@ -34,23 +34,37 @@ in the earlier release, so it uses the module paths of that release.
 """
 
 
-def expected(case: dict[str, Any]) -> str:
-    said = case["expect"]
-    return "VERIFIED" if said["verified"] else str(said.get("refused") or said["step"])
+def expected_verdict(case: dict[str, Any]) -> str:
+    expectation = case["expect"]
+    return (
+        "VERIFIED"
+        if expectation["verified"]
+        else str(expectation.get("refused") or expectation["step"])
+    )
 
 
-def test_an_earlier_verifier_refuses_every_receipt_of_version_2_and_no_other(
+def test_earlier_verifier_refuses_only_version_2_receipts(
     tmp_path: Path,
 ) -> None:
-    python = earlier_release(tmp_path)
+    python = unpack_previous_release(tmp_path)
     cases = [case for case in PUBLISHED["receipts"] if "file" in case]
-    asked = json.dumps({"genesis": PUBLISHED["genesis"], "receipts": cases})
-    told = subprocess.run(
-        [python, "-P", "-c", SAYS], input=asked, capture_output=True, text=True, check=True
+    script_input = json.dumps({"genesis": PUBLISHED["genesis"], "receipts": cases})
+    result = subprocess.run(
+        [python, "-P", "-c", VERIFY_SCRIPT],
+        input=script_input,
+        capture_output=True,
+        text=True,
+        check=True,
     )
-    found = dict(zip([case["name"] for case in cases], told.stdout.split(), strict=True))
-    second = {name for name in found if name.startswith(("version 2: ", "levels 4 to 6: "))}
-    assert len(second) > 30
-    assert {found[name] for name in second} == {"MALFORMED"}
-    first = {case["name"]: expected(case) for case in cases if case["name"] not in second}
-    assert {name: found[name] for name in first} == first
+    verdicts = dict(zip([case["name"] for case in cases], result.stdout.split(), strict=True))
+    version_2_names = {
+        name for name in verdicts if name.startswith(("version 2: ", "levels 4 to 6: "))
+    }
+    assert len(version_2_names) > 30
+    assert {verdicts[name] for name in version_2_names} == {"MALFORMED"}
+    version_1_verdicts = {
+        case["name"]: expected_verdict(case)
+        for case in cases
+        if case["name"] not in version_2_names
+    }
+    assert {name: verdicts[name] for name in version_1_verdicts} == version_1_verdicts

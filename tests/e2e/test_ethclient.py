@@ -15,13 +15,13 @@ import pytest
 
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tallystick.wallet.errors import NotTaken
-from tests.books.process import BooksProcess, ended, started
+from tests.books.process import BooksProcess, start_process, stop_process
 
 PROGRAM = Path(__file__).resolve().parent / "ethclient"
-BUILD_S = 900
+BUILD_TIMEOUT_S = 900
 """The first go-ethereum build takes several minutes. Go caches the result."""
 
-pytestmark = [pytest.mark.campaign(long=True), pytest.mark.timeout(BUILD_S + 300)]
+pytestmark = [pytest.mark.campaign(long=True), pytest.mark.timeout(BUILD_TIMEOUT_S + 300)]
 
 
 @pytest.fixture(scope="module")
@@ -31,14 +31,14 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Path:
         pytest.skip("there is no Go here")
     program = tmp_path_factory.mktemp("go") / "reader"
 
-    def go(*command: str | Path) -> subprocess.CompletedProcess[str]:
+    def run_go(*command: str | Path) -> subprocess.CompletedProcess[str]:
         environment = os.environ | {"CGO_ENABLED": "0"}
         return subprocess.run(
             ["go", *command], cwd=PROGRAM, env=environment, capture_output=True, text=True, check=False
         )  # fmt: skip
 
-    built = go("build", "-o", program, ".")
-    if built.returncode and go("mod", "download").returncode:
+    built = run_go("build", "-o", program, ".")
+    if built.returncode and run_go("mod", "download").returncode:
         pytest.skip("Go cannot get its packages here")
     assert built.returncode == 0, built.stderr
     return program
@@ -50,7 +50,7 @@ def network(reader: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         yield running
 
 
-def test_every_block_transaction_receipt_and_log_is_read(
+def test_ethclient_reads_blocks_transactions_receipts_and_logs(
     reader: Path, network: RunningNetwork
 ) -> None:
     with BooksProcess(network) as books:
@@ -63,14 +63,14 @@ def test_every_block_transaction_receipt_and_log_is_read(
                     bank.history(limit=1)  # returns once both are indexed
                     break
         config, port = str(books.config), free_base_port(1)
-        door = started("web3", "run", "--config", config, "--port", str(port), "--json")
+        server = start_process("web3", "run", "--config", config, "--port", str(port), "--json")
         try:
             url = f"https://127.0.0.1:{port}/{network.token('regulator')}"
             certificate = network.folder / "books" / "keys" / "tls.crt"
-            run = subprocess.run(
+            result = subprocess.run(
                 [reader, url, certificate], capture_output=True, text=True, check=False
             )
         finally:
-            ended(door)
-    assert run.returncode == 0, run.stderr
-    assert run.stdout.split() == ["true", "3", "3", "2"]
+            stop_process(server)
+    assert result.returncode == 0, result.stderr
+    assert result.stdout.split() == ["true", "3", "3", "2"]

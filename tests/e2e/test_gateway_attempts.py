@@ -12,20 +12,20 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from localnet.gateway import LocalHub
+from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.common.clock import unix_ms
-from tallystick.network.iso20022.status_writer import status_in
-from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, payment_id
+from tallystick.network.iso20022.status_writer import parse_status
+from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
 from tallystick.network.wire.genesis import Parameters
-from tallystick.network.wire.transactions.queues import BusinessDay, date_number
+from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
 from tallystick.services.iso import store
-from tallystick.services.iso.payment_lookup import settled, use_of_id
-from tallystick.services.iso.refusal_markers import Refusals
+from tallystick.services.iso.payment_lookup import find_id_use, find_settled_payments
+from tallystick.services.iso.refusal_markers import RefusalRecorder
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import RefundTooLarge
-from tests.e2e.gateway import message, received, running
-from tests.e2e.test_gateway_netting import token_file
+from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
+from tests.e2e.test_gateway_netting import write_token_file
 from tests.unit.network.iso20022.samples import DAY
 
 pytestmark = pytest.mark.slow
@@ -40,17 +40,17 @@ def business_day(offset: int, opens_h: float, cutoff_h: float, closes_h: float) 
     """Return the business day `offset` days from today. Its times are hours from now."""
     hours = opens_h, cutoff_h, cutoff_h, closes_h
     instants = (unix_ms() + int(hour * HOUR_MS) for hour in hours)
-    return BusinessDay(date_number(TODAY + timedelta(days=offset)), *instants)
+    return BusinessDay(date_to_number(TODAY + timedelta(days=offset)), *instants)
 
 
 def payment_on(uetr: str, offset: int, name: str = CUSTOMER, currency: str = "EUR") -> str:
-    text = message(uetr, name).replace(DAY, str(TODAY + timedelta(days=offset)))
+    text = build_message(uetr, name).replace(DAY, str(TODAY + timedelta(days=offset)))
     return text.replace("EUR", currency)
 
 
 def about(uetr: str, name: str, payment: str = CUSTOMER) -> str:
     """Return a new status request or recall for a payment."""
-    return message(uetr, name).replace(CUSTOMER, payment).replace("M-1", uuid.uuid4().hex)
+    return build_message(uetr, name).replace(CUSTOMER, payment).replace("M-1", uuid.uuid4().hex)
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +67,7 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
             for currency, cutoff_h in (("EUR", 2), ("USD", -1)):
                 days = [business_day(0, -2, cutoff_h, 3), business_day(1, 4, 5, 6)]
                 assert issuer.set_calendar(issuer.plan_calendar(currency, days))
-        LocalHub(LocalNetwork(network.folder), "bank-a", passes=False).make()
+        LocalGateway(LocalNetwork(network.folder), "bank-a", passes=False).create_config()
         yield network
 
 
@@ -88,9 +88,9 @@ def uetr() -> str:
 
 
 async def wait_until_indexed(hub, id_: bytes) -> None:
-    books = hub.hub.pending.books
+    books = hub.gateway.pending.books
     async with asyncio.timeout(60):
-        while not await books.ask(settled, [id_]):
+        while not await books.ask(find_settled_payments, [id_]):
             await asyncio.sleep(0.1)
 
 
@@ -99,93 +99,97 @@ async def test_later_date_settles_once_whichever_backup_is_restored(net, new_off
     first, second, before = (
         payment_on(uetr, -1, name),
         payment_on(uetr, 0, name),
-        await received(net),
+        await fetch_payee_balance(net),
     )
     office = new_office()
-    async with running(office) as hub:
+    async with run_gateway(office) as hub:
         assert await hub.answers(first) == ["RJCT TM01"]
     between_attempts = new_office(office)
-    async with running(office) as hub:
+    async with run_gateway(office) as hub:
         assert await hub.answers(second) == ["ACSC"]
         await hub.take(second.replace("M-1", "M-2"))
-        assert await hub.work() == []  # it is a duplicate, not a new message
+        assert await hub.process_messages() == []  # it is a duplicate, not a new message
         assert await hub.answers(payment_on(uetr, 1, name)) == ["RJCT AM05"]
     for restored in (between_attempts, new_office()):
-        async with running(restored, allow_past_dates=True) as hub:
+        async with run_gateway(restored, allow_past_dates=True) as hub:
             assert await hub.answers(about(uetr, STATUS, name)) == ["ACSC"]
-            assert "<ClrSysRef>" in hub.said[0]
+            assert "<ClrSysRef>" in hub.responses[0]
             assert await hub.answers(second) == ["ACSC"]
-    async with running(new_office(), allow_past_dates=True) as hub:
+    async with run_gateway(new_office(), allow_past_dates=True) as hub:
         assert await hub.answers(first) == ["RJCT TM01"]
-    assert await received(net) == before + 1_00
+    assert await fetch_payee_balance(net) == before + 1_00
 
 
 async def test_rejected_message_is_not_the_next_attempt_after_a_restore(net, new_office, uetr):
-    before = await received(net)
-    async with running(new_office()) as hub:
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
-    async with running(new_office(), allow_past_dates=True) as hub:
+    async with run_gateway(new_office(), allow_past_dates=True) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, -1).replace(">1.00<", ">2.00<")) == ["RJCT AM05"]
-        assert "may have settled" not in hub.said[0]
-    assert await received(net) == before
-    async with running(new_office()) as hub:
+        assert "may have settled" not in hub.responses[0]
+    assert await fetch_payee_balance(net) == before
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, 0).replace(">1.00<", ">2.00<")) == ["ACSC"]
-    assert await received(net) == before + 2_00
+    assert await fetch_payee_balance(net) == before + 2_00
 
 
 async def test_later_attempt_that_is_dated_too_far_ahead_is_rejected_with_its_file(
     net, new_office, uetr
 ):
     async def file_rejection(hub, text: str) -> str | None:
-        rejection = (await hub.hub.inbox._intake.take([text.encode()])).bad
+        rejection = (await hub.gateway.inbox._intake.ingest_file([text.encode()])).bad
         return rejection and rejection.reason
 
     office = new_office()
-    async with running(office) as hub:
+    async with run_gateway(office) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
     for folder in (new_office(), office):
-        async with running(folder) as hub:
+        async with run_gateway(folder) as hub:
             assert await file_rejection(hub, payment_on(uetr, 365)) == "DT04"
-    async with running(office) as hub:
+    async with run_gateway(office) as hub:
         assert await hub.answers(payment_on(uetr, 0)) == ["ACSC"]
         assert await hub.answers(payment_on(uetr, 365)) == ["RJCT AM05"]
 
 
 async def test_attempts_that_are_resent_in_reverse_order_keep_their_statuses(net, new_office, uetr):
-    first, second, before = payment_on(uetr, -1), payment_on(uetr, 0), await received(net)
-    async with running(new_office()) as hub:
+    first, second, before = (
+        payment_on(uetr, -1),
+        payment_on(uetr, 0),
+        await fetch_payee_balance(net),
+    )
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(first, second) == ["ACSC", "RJCT TM01"]
-    async with running(new_office(), allow_past_dates=True) as hub:
+    async with run_gateway(new_office(), allow_past_dates=True) as hub:
         assert await hub.answers(second, first) == ["ACSC", "RJCT TM01"]
-    assert await received(net) == before + 1_00
+    assert await fetch_payee_balance(net) == before + 1_00
 
 
 async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_office, uetr):
-    before = await received(net)
-    async with running(new_office()) as hub, running(new_office()) as other:
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_office()) as hub, run_gateway(new_office()) as other:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         answers = await asyncio.gather(
             hub.answers(payment_on(uetr, 0)), other.answers(payment_on(uetr, 0))
         )
         assert answers == [["ACSC"], ["ACSC"]]
-    assert await received(net) == before + 1_00
+    assert await fetch_payee_balance(net) == before + 1_00
 
 
 async def test_later_date_is_no_attempt_unless_the_date_was_missed(net, new_office, uetr):
-    before = await received(net)
-    async with running(new_office()) as hub:
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, -2).replace("BANKFRPP", "NOBKFRPP")) == [
             "RJCT RC04"
         ]
         assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
     paid = str(uuid.uuid4())
-    async with running(new_office(), allow_past_dates=True) as hub:
+    async with run_gateway(new_office(), allow_past_dates=True) as hub:
         assert await hub.answers(payment_on(paid, -1)) == ["ACSC"]
         assert await hub.answers(payment_on(paid, 0)) == ["RJCT AM05"]
-    async with running(new_office()) as hub:
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(paid, 0)) == ["ACSC"]
-    assert await received(net) == before + 1_00
+    assert await fetch_payee_balance(net) == before + 1_00
 
 
 async def test_missed_date_is_reported_only_after_it_is_recorded(
@@ -194,123 +198,126 @@ async def test_missed_date_is_reported_only_after_it_is_recorded(
     async def record_nothing(self, dates):
         return {}
 
-    async with running(new_office()) as hub:
+    async with run_gateway(new_office()) as hub:
         with monkeypatch.context() as patch:
-            patch.setattr(Refusals, "record_missed_dates", record_nothing)
+            patch.setattr(RefusalRecorder, "record_missed_dates", record_nothing)
             assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["PDNG", "PDNG"]
-        assert await hub.work() == ["ACSC", "RJCT TM01"]
+        assert await hub.process_messages() == ["ACSC", "RJCT TM01"]
 
 
 async def test_status_request_does_not_report_tm01_for_a_later_attempt(net, new_office, uetr):
     reference = f"<OrgnlTxRef><IntrBkSttlmDt>{TODAY}</IntrBkSttlmDt></OrgnlTxRef></TxInf>"
-    async with running(new_office()) as hub:
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
         assert await hub.answers(about(uetr, STATUS).replace("</TxInf>", reference)) == ["PDNG"]
         assert await hub.answers(payment_on(uetr, 0), about(uetr, STATUS)) == ["ACSC", "PDNG"]
         assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
-        assert "<ClrSysRef>" in hub.said[0]
-        assert "<FctvIntrBkSttlmDt>" in hub.said[0]
+        assert "<ClrSysRef>" in hub.responses[0]
+        assert "<FctvIntrBkSttlmDt>" in hub.responses[0]
 
 
 async def test_http_lookup_reports_the_latest_attempt(net, new_office, uetr):
     async def look_up(hub) -> str:
-        port = await hub.hub.server.start("127.0.0.1", 0)
+        port = await hub.gateway.server.start("127.0.0.1", 0)
         url = f"https://127.0.0.1:{port}/v1/iso20022/{uetr}"
         headers = {"Authorization": f"Bearer {net.token('bank-a')}"}
         try:
             async with aiohttp.request("GET", url, headers=headers, ssl=False) as response:
                 return " ".join(re.findall("<TxSts>(.*?)<", await response.text()))
         finally:
-            await hub.hub.server.stop()
+            await hub.gateway.server.stop()
 
     office = new_office()
-    async with running(office) as hub:
+    async with run_gateway(office) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         assert await look_up(hub) == "RJCT"
     between_attempts = new_office(office)
-    async with running(office) as hub:
+    async with run_gateway(office) as hub:
         assert await hub.answers(payment_on(uetr, 0)) == ["ACSC"]
         assert await look_up(hub) == "ACSC"
-    async with running(between_attempts) as hub:
+    async with run_gateway(between_attempts) as hub:
         assert await look_up(hub) == "ACSC"
 
 
 async def test_recall_between_attempts_prevents_the_next(net, new_office, uetr):
-    before = await received(net)
-    async with running(new_office()) as hub:
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, 0), about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
-    async with running(new_office()) as hub:
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, 0)) == ["RJCT DS02"]
-    assert await received(net) == before
+    assert await fetch_payee_balance(net) == before
 
 
 async def test_recall_of_a_settled_later_attempt_is_not_confirmed(net, new_office, uetr):
-    async with running(new_office()) as hub:
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["ACSC", "RJCT TM01"]
-    async with running(new_office()) as hub:
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
 
 
 async def test_next_business_date_waits_after_the_ledger_rejects_today(net, new_office, uetr):
-    async with running(new_office()) as hub:
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, 0, currency="USD")) == ["RJCT TM01"]
-        assert "cut-off" in hub.said[0]
-    async with running(new_office()) as hub:
+        assert "cut-off" in hub.responses[0]
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, 1, currency="USD")) == ["PDNG"]
-        assert "earliest settlement time" in hub.said[0]
-    async with running(new_office()) as hub:
+        assert "earliest settlement time" in hub.responses[0]
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(about(uetr, RECALL)) == ["CNCL"]
         assert await hub.answers(payment_on(uetr, 1, currency="USD")) == ["RJCT DS02"]
 
 
 async def test_attempts_are_limited(net, new_office, uetr):
-    async with running(new_office()) as hub:
+    async with run_gateway(new_office()) as hub:
         for offset in range(-ATTEMPTS_MAX, 0):
             assert await hub.answers(payment_on(uetr, offset)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
 
 
 async def test_later_attempt_of_a_return_counts_against_refunds(net, new_office, uetr):
-    paid_id, books = payment_id(CUSTOMER, uetr, 2), net.folder / "books" / "books.toml"
+    paid_id, books = derive_payment_id(CUSTOMER, uetr, 2), net.folder / "books" / "books.toml"
     async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
-        async with running(new_office(), books=books) as hub:
+        async with run_gateway(new_office(), books=books) as hub:
             await wait_until_indexed(hub, paid_id)
             (payment,) = await bank.history(limit=1)
             assert await hub.answers(payment_on(uetr, -1, RETURN)) == ["RJCT TM01"]
             assert await hub.answers(payment_on(uetr, 0, RETURN)) == ["ACSC"]
-            return_id = payment_id(RETURN, uetr, 2)
+            return_id = derive_payment_id(RETURN, uetr, 2)
             await wait_until_indexed(hub, return_id)
-            use = await hub.hub.pending.books.ask(use_of_id, bank.account, return_id)
+            use = await hub.gateway.pending.books.ask(find_id_use, bank.account, return_id)
             outcome = await bank.resolve(bank.account, return_id)
             assert use.time_ms == outcome.receipt.block.header.time_ms
         with pytest.raises(RefundTooLarge):
             await bank.refund(payment, "1.00")
-        assert int((await bank.books.returned(bank.account, payment.place)).settled_minor) == 1_00
+        assert (
+            int((await bank.books.fetch_returned_amount(bank.account, payment.place)).settled_minor)
+            == 1_00
+        )
 
 
 async def test_pending_payment_gets_one_warning_at_its_till_time(net, new_office, uetr):
     till = f"{datetime.now(UTC) + timedelta(minutes=5):%H:%M:%S}Z"
     times = f"</IntrBkSttlmDt><SttlmTmReq><TillTm>{till}</TillTm></SttlmTmReq>"
     unfunded = payment_on(uetr, 0).replace(">1.00<", ">900.00<").replace("</IntrBkSttlmDt>", times)
-    async with running(new_office()) as hub:
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(unfunded) == ["PDNG"]
-        assert await hub.work() == ["PDNG"]
-        assert f"TillTm {till}" in hub.said[0]
-        assert await hub.work() == []
+        assert await hub.process_messages() == ["PDNG"]
+        assert f"TillTm {till}" in hub.responses[0]
+        assert await hub.process_messages() == []
         assert await hub.answers(about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
 
 
 async def test_settlement_account_queues_at_level_7_without_knowing_its_role(net, new_office):
     account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
     office, other = new_office(), new_office()
-    token = await asyncio.to_thread(token_file, net, other, "--scope=submit")
+    token = await asyncio.to_thread(write_token_file, net, other, "--scope=submit")
     async with (
         net.wallet("bank-a") as bank,
-        running(office, account=account.hex()) as stale,
-        running(other, account=account.hex(), token=token) as narrow,
+        run_gateway(office, account=account.hex()) as stale,
+        run_gateway(other, account=account.hex(), token=token) as narrow,
     ):
         assert await stale.answers(payment_on(str(uuid.uuid4()), 0)) == ["RJCT AM04"]
         assert await bank.assign_bank_role("settlement-account", account)
@@ -320,22 +327,24 @@ async def test_settlement_account_queues_at_level_7_without_knowing_its_role(net
 
 async def test_plain_payment_outside_the_business_day_has_missed_its_date(net, new_office, uetr):
     async with net.wallet("bank-a") as bank:
-        outcome = await bank.pay(net.account("bank-b"), "1.00", "USD", id=payment_id(BANK, uetr))
+        outcome = await bank.pay(
+            net.account("bank-b"), "1.00", "USD", id=derive_payment_id(BANK, uetr)
+        )
         assert outcome.reason.code == "NOT_PERMITTED"
-    async with running(new_office()) as hub:
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(payment_on(uetr, 0, BANK, "USD")) == ["RJCT TM01"]
 
 
 async def test_payment_for_a_new_holiday_is_revoked_and_can_be_sent_again(net, new_office, uetr):
     """This test runs last, because it changes the calendar."""
-    async with running(new_office()) as hub, net.wallet("central-bank") as issuer:
+    async with run_gateway(new_office()) as hub, net.wallet("central-bank") as issuer:
         assert await hub.answers(payment_on(uetr, 1)) == ["PDNG"]
-        assert await hub.work() == []
+        assert await hub.process_messages() == []
         plan = await issuer.plan_calendar("EUR", [business_day(2, 28, 29, 30)])
         assert await issuer.set_calendar(plan)
-        assert await hub.work() == ["RJCT TM01"]
-        assert "no longer a business day" in status_in(hub.said[0].encode()).text
-        assert not await hub.database.read(store.due, unix_ms() + HOUR_MS, 1)
-    async with running(new_office()) as hub:
+        assert await hub.process_messages() == ["RJCT TM01"]
+        assert "no longer a business day" in parse_status(hub.responses[0].encode()).text
+        assert not await hub.database.read(store.read_due_messages, unix_ms() + HOUR_MS, 1)
+    async with run_gateway(new_office()) as hub:
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, 2)) == ["PDNG"]

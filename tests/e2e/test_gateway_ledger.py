@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from localnet.gateway import LocalHub
+from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
-from tallystick.network.proofs.payment_refs import named_by
-from tallystick.network.proofs.uetr_ids import payment_id
+from tallystick.network.proofs.payment_refs import get_payment_reference
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.codec import decode
@@ -21,17 +21,17 @@ from tallystick.services.iso import duplicate_check
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.interbank.commands import open_gateway_admin
 from tallystick.services.iso.payment_submission import PaymentSubmitter
-from tallystick.services.iso.returns import Returns
+from tallystick.services.iso.returns import ReturnReserver
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import RefundTooLarge, Unreachable
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.keys.signers import LocalSigner
-from tallystick.wallet.payment_requests.refunds import refunded_minor
+from tallystick.wallet.payment_requests.refunds import fetch_refund_totals
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word
-from tests.e2e.gateway import message, received, running
-from tests.e2e.test_token_scopes import bound_token
+from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
+from tests.e2e.test_token_scopes import issue_bound_token
 
 LIMITS = {"tier": 3, "one_payment": "100.00", "in_24_hours": "100000.00"}
 REVIEWER = LocalSigner.generate()
@@ -50,7 +50,7 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
             assert governor.change({"limit": [limit]})
         for bank in ("bank-a", "bank-b", "bank-c"):
             network.fund(network.account(bank), "10000.00", "EUR")
-            LocalHub(LocalNetwork(network.folder), bank, passes=False).make()
+            LocalGateway(LocalNetwork(network.folder), bank, passes=False).create_config()
         yield network
 
 
@@ -78,15 +78,17 @@ def uetr() -> str:
     return str(uuid.uuid4())
 
 
-async def indexed(net: RunningNetwork) -> None:
+async def wait_until_indexed(net: RunningNetwork) -> None:
     """Wait until the books service has indexed everything that is final."""
     await asyncio.to_thread(net.fund, net.account("bank-c"), "0.01", "EUR")
 
 
-async def incoming(net: RunningNetwork, bank: Wallet, uetr: str, kind: str = "pacs.008") -> Entry:
+async def receive_payment(
+    net: RunningNetwork, bank: Wallet, uetr: str, kind: str = "pacs.008"
+) -> Entry:
     async with net.wallet("bank-b") as payer:
-        assert await payer.pay(bank.account, "50.00", "EUR", id=payment_id(kind, uetr))
-    await indexed(net)
+        assert await payer.pay(bank.account, "50.00", "EUR", id=derive_payment_id(kind, uetr))
+    await wait_until_indexed(net)
     return (await bank.history(limit=1))[0]
 
 
@@ -100,213 +102,218 @@ async def incoming(net: RunningNetwork, bank: Wallet, uetr: str, kind: str = "pa
         ("expired", ["RJCT AB03"], 0),
     ],
 )
-async def test_a_held_payment_is_pending_until_it_ends(
+async def test_held_payment_is_pending_until_it_ends(
     net, reviewer, office, tmp_path, uetr, end, answers, moved_minor
 ):
     backup = Path(shutil.copytree(office, tmp_path / "backup"))
-    order, before = message(uetr, amount="200.00"), await received(net)
+    order, before = build_message(uetr, amount="200.00"), await fetch_payee_balance(net)
     settings = {"may_wait": True, "hold_for_s": 6 if end == "expired" else 0}
     async with (
-        running(office, **settings) as hub,
+        run_gateway(office, **settings) as gateway,
         net.wallet("bank-a") as bank,
-        net.wallet("bank-a", reviewer, REVIEWER) as officer,
+        net.wallet("bank-a", reviewer, REVIEWER) as reviewer_wallet,
     ):
-        assert await hub.answers(order) == ["PDNG"]
-        assert "held for manual review" in hub.said[0]
-        held = await bank.resolve(bank.account, payment_id("pacs.008", uetr))
-        actions = {"released": officer.let_go, "denied": officer.deny, "cancelled": bank.cancel}
+        assert await gateway.answers(order) == ["PDNG"]
+        assert "held for manual review" in gateway.responses[0]
+        held = await bank.resolve(bank.account, derive_payment_id("pacs.008", uetr))
+        actions = {
+            "released": reviewer_wallet.let_go,
+            "denied": reviewer_wallet.deny,
+            "cancelled": bank.cancel,
+        }
         if end == "recalled":
-            await hub.take(message(uetr, RECALL))
+            await gateway.take(build_message(uetr, RECALL))
         else:
             assert end == "expired" or await actions[end](held)
             await bank.end_of(held, timeout_s=120)
-        assert await hub.work() == answers
-    async with running(backup, **settings) as restored:
+        assert await gateway.process_messages() == answers
+    async with run_gateway(backup, **settings) as restored:
         assert await restored.answers(order) == answers[-1:]
-    assert await received(net) == before + moved_minor
+    assert await fetch_payee_balance(net) == before + moved_minor
 
 
-async def test_a_held_payment_names_its_message_which_the_payees_bank_keeps_long_enough(
-    net, office, uetr
-):
+async def test_held_payment_carries_message_root_and_announced_deadline(net, office, uetr):
     root, announced = b"\1" * 32, []
 
-    class Banks:
+    class FakeInterbankSender:
         async def hand_over(self, bank, payments):
             announced.extend(payments)
             return [root]
 
-    async with running(office, may_wait=True) as hub, net.wallet("bank-a") as bank:
-        hub.hub.working._parts.paying._handing = Banks()
-        assert await hub.answers(message(uetr, amount="200.00")) == ["PDNG"]
-        held = await bank.resolve(bank.account, payment_id("pacs.008", uetr))
+    async with run_gateway(office, may_wait=True) as gateway, net.wallet("bank-a") as bank:
+        gateway.gateway.worker._parts.paying._sender = FakeInterbankSender()
+        assert await gateway.answers(build_message(uetr, amount="200.00")) == ["PDNG"]
+        held = await bank.resolve(bank.account, derive_payment_id("pacs.008", uetr))
     signed = decode(held.receipt.transaction)
-    assert (named_by(signed), signed.valid_until_ms) == (root, announced[0].until_ms)
+    assert (get_payment_reference(signed), signed.valid_until_ms) == (root, announced[0].until_ms)
 
 
-async def test_without_may_wait_a_payment_above_the_limit_is_rejected(office, uetr):
-    async with running(office) as hub:
-        assert await hub.answers(message(uetr, amount="200.00")) == ["RJCT AM02"]
+async def test_payment_above_limit_is_rejected_without_may_wait(office, uetr):
+    async with run_gateway(office) as gateway:
+        assert await gateway.answers(build_message(uetr, amount="200.00")) == ["RJCT AM02"]
 
 
 @pytest.mark.parametrize(("amount", "answer"), [("30.01", "RJCT AM09"), ("30.00", "ACSC")])
-async def test_a_return_counts_earlier_refunds(net, office, books, uetr, amount, answer):
-    async with running(office, books=books) as hub, net.wallet("bank-a") as bank:
-        assert await bank.refund(await incoming(net, bank, uetr), "20.00")
-        assert await hub.answers(message(uetr, RETURN, amount)) == [answer]
+async def test_return_counts_earlier_refunds(net, office, books, uetr, amount, answer):
+    async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
+        assert await bank.refund(await receive_payment(net, bank, uetr), "20.00")
+        assert await gateway.answers(build_message(uetr, RETURN, amount)) == [answer]
 
 
-async def test_a_refund_counts_an_earlier_return(net, office, books, uetr):
-    async with running(office, books=books) as hub, net.wallet("bank-a") as bank:
-        payment = await incoming(net, bank, uetr)
-        assert await hub.answers(message(uetr, RETURN, "20.00")) == ["ACSC"]
+async def test_refund_counts_earlier_return(net, office, books, uetr):
+    async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
+        payment = await receive_payment(net, bank, uetr)
+        assert await gateway.answers(build_message(uetr, RETURN, "20.00")) == ["ACSC"]
         with pytest.raises(RefundTooLarge):
             await bank.refund(payment, "30.01")
         assert (await bank.refund(payment)).amount_minor == 30_00
         assert (await bank.refund(payment)).settled_before
-        assert await refunded_minor(bank, payment, None) == (50_00, 0)
+        assert await fetch_refund_totals(bank, payment, None) == (50_00, 0)
 
 
-async def test_a_refund_cannot_overtake_a_return_that_is_about_to_be_paid(
-    net, office, books, uetr, monkeypatch
-):
-    reserve = Returns.reserve
+async def test_refund_cannot_overtake_reserved_return(net, office, books, uetr, monkeypatch):
+    reserve = ReturnReserver.reserve
 
-    async def then_refund(*arguments):
+    async def reserve_then_refund(*arguments):
         assert await reserve(*arguments) is None
         with pytest.raises(RefundTooLarge):
             await bank.refund(payment)
 
-    async with running(office, books=books) as hub, net.wallet("bank-a") as bank:
-        payment = await incoming(net, bank, uetr)
-        monkeypatch.setattr(Returns, "reserve", then_refund)
-        assert await hub.answers(message(uetr, RETURN, "50.00")) == ["ACSC"]
+    async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
+        payment = await receive_payment(net, bank, uetr)
+        monkeypatch.setattr(ReturnReserver, "reserve", reserve_then_refund)
+        assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["ACSC"]
 
 
-async def test_a_return_does_not_overtake_a_refund(net, office, books, uetr, monkeypatch):
-    mark = Returns._mark
+async def test_return_cannot_overtake_refund(net, office, books, uetr, monkeypatch):
+    mark = ReturnReserver._submit_reservation
 
-    async def after_a_refund(*arguments):
+    async def refund_then_mark(*arguments):
         assert await bank.refund(payment)
         return await mark(*arguments)
 
-    async with running(office, books=books) as hub, net.wallet("bank-a") as bank:
-        payment = await incoming(net, bank, uetr)
-        monkeypatch.setattr(Returns, "_mark", after_a_refund)
-        assert await hub.answers(message(uetr, RETURN, "50.00")) == ["PDNG"]
-        assert await hub.work() == ["RJCT AM09"]
+    async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
+        payment = await receive_payment(net, bank, uetr)
+        monkeypatch.setattr(ReturnReserver, "_submit_reservation", refund_then_mark)
+        assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["PDNG"]
+        assert await gateway.process_messages() == ["RJCT AM09"]
 
 
-async def test_a_payment_to_a_customers_account_is_not_refunded_and_returned(net, office, books):
+async def test_customer_payment_is_not_both_refunded_and_returned(net, office, books):
     key, first, second = LocalSigner.generate(), str(uuid.uuid4()), str(uuid.uuid4())
     account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
-    bound = await asyncio.to_thread(bound_token, net, account, "submit")
+    token = await asyncio.to_thread(issue_bound_token, net, account, "submit")
     async with (
-        running(office, books=books) as hub,
+        run_gateway(office, books=books) as gateway,
         net.wallet("bank-a", account, key) as customer,
-        Wallet.connect(net.file, key, account, bound) as shop,
+        Wallet.connect(net.file, key, account, token) as shop,
     ):
-        assert await shop.refund(await incoming(net, shop, first))
-        assert await hub.answers(message(first, RETURN, "50.00")) == ["RJCT AM09"]
-        payment = await incoming(net, customer, second)
-        assert await hub.answers(message(second, RETURN, "50.00")) == ["ACSC"]
+        assert await shop.refund(await receive_payment(net, shop, first))
+        assert await gateway.answers(build_message(first, RETURN, "50.00")) == ["RJCT AM09"]
+        payment = await receive_payment(net, customer, second)
+        assert await gateway.answers(build_message(second, RETURN, "50.00")) == ["ACSC"]
         for wallet in (customer, shop):
             with pytest.raises(RefundTooLarge):
                 await wallet.refund(payment)
 
 
 @pytest.mark.parametrize(("end", "returned_minor"), [("let_go", 150_00), ("deny", 0)])
-async def test_a_bound_token_counts_the_banks_held_and_partial_return(
+async def test_bound_token_counts_held_partial_return(
     net, reviewer, office, books, uetr, end, returned_minor
 ):
     key = LocalSigner.generate()
     account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
-    bound = await asyncio.to_thread(bound_token, net, account, "submit")
-    their_reviewer = await asyncio.to_thread(net.open_account, "bank-b", key)
+    token = await asyncio.to_thread(issue_bound_token, net, account, "submit")
+    payer_reviewer = await asyncio.to_thread(net.open_account, "bank-b", key)
     async with (
-        running(office, books=books, may_wait=True) as hub,
+        run_gateway(office, books=books, may_wait=True) as gateway,
         net.wallet("bank-a") as bank,
-        net.wallet("bank-a", reviewer, REVIEWER) as officer,
+        net.wallet("bank-a", reviewer, REVIEWER) as reviewer_wallet,
         net.wallet("bank-b") as payer,
-        net.wallet("bank-b", their_reviewer, key) as their_officer,
-        Wallet.connect(net.file, key, account, bound) as shop,
+        net.wallet("bank-b", payer_reviewer, key) as payer_reviewer_wallet,
+        Wallet.connect(net.file, key, account, token) as shop,
     ):
-        assert await payer.appoint([their_reviewer])
-        id_ = payment_id("pacs.008", uetr)
+        assert await payer.appoint([payer_reviewer])
+        id_ = derive_payment_id("pacs.008", uetr)
         await payer.pay(account, "200.00", "EUR", id=id_, may_wait=True)
-        assert await their_officer.let_go(await payer.resolve(payer.account, id_))
-        await indexed(net)
+        assert await payer_reviewer_wallet.let_go(await payer.resolve(payer.account, id_))
+        await wait_until_indexed(net)
         (payment,) = await shop.history(limit=1)
-        assert await hub.answers(message(uetr, RETURN, "150.00")) == ["PDNG"]
-        assert await refunded_minor(shop, payment, None) == (0, 150_00)
-        held = await bank.resolve(bank.account, payment_id("pacs.004", uetr))
-        assert await getattr(officer, end)(held)
-        assert await hub.work() == ["ACSC" if returned_minor else "RJCT MS03"]
-        assert await refunded_minor(shop, payment, None) == (returned_minor, 0)
+        assert await gateway.answers(build_message(uetr, RETURN, "150.00")) == ["PDNG"]
+        assert await fetch_refund_totals(shop, payment, None) == (0, 150_00)
+        held = await bank.resolve(bank.account, derive_payment_id("pacs.004", uetr))
+        assert await getattr(reviewer_wallet, end)(held)
+        assert await gateway.process_messages() == ["ACSC" if returned_minor else "RJCT MS03"]
+        assert await fetch_refund_totals(shop, payment, None) == (returned_minor, 0)
         with pytest.raises(RefundTooLarge):
             await shop.refund(payment, shop.terms.text(200_01 - returned_minor, "EUR"))
         assert await shop.refund(payment, "50.00")
 
 
-async def test_a_bound_token_does_not_refund_while_it_cannot_check_for_a_return(
-    net, uetr, monkeypatch
-):
-    async def down(*_):
+async def test_bound_token_refund_fails_if_returns_cannot_be_checked(net, uetr, monkeypatch):
+    async def raise_unreachable(*_):
         raise Unreachable("The books service is down.")
 
     key = LocalSigner.generate()
     account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
-    bound = await asyncio.to_thread(bound_token, net, account, "submit")
-    monkeypatch.setattr(BooksClient, "returned", down)
+    token = await asyncio.to_thread(issue_bound_token, net, account, "submit")
+    monkeypatch.setattr(BooksClient, "fetch_returned_amount", raise_unreachable)
     async with (
         net.wallet("bank-a", account, key) as customer,
-        Wallet.connect(net.file, key, account, bound) as shop,
+        Wallet.connect(net.file, key, account, token) as shop,
     ):
-        payment = await incoming(net, shop, uetr)
+        payment = await receive_payment(net, shop, uetr)
         with pytest.raises(Unreachable):
             await shop.refund(payment)
         assert await customer.refund(payment)
 
 
-async def test_a_return_that_came_in_is_not_returned(net, office, books, uetr):
-    async with running(office, books=books) as hub, net.wallet("bank-a") as bank:
-        await incoming(net, bank, uetr, "pacs.004")
-        assert await hub.answers(message(uetr, RETURN, "50.00")) == ["RJCT AG09"]
+async def test_incoming_return_cannot_be_returned(net, office, books, uetr):
+    async with run_gateway(office, books=books) as gateway, net.wallet("bank-a") as bank:
+        await receive_payment(net, bank, uetr, "pacs.004")
+        assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["RJCT AG09"]
 
 
-async def test_the_books_remember_a_refusal_after_the_nodes_have_pruned_it(
-    net, office, books, uetr, monkeypatch
-):
-    async def all_of(*arguments):
+async def test_books_remember_refusal_after_pruning(net, office, books, uetr, monkeypatch):
+    async def report_all_used(*arguments):
         return set(arguments[-1])
 
-    async def pruned(*_):
+    async def report_pruned(*_):
         return NoOutcome(Word.LEDGER)
 
     above_limit = str(uuid.uuid4())
-    orders = message(uetr).replace("BANKFRPP", "NEWBFRPP"), message(above_limit, amount="200.00")
-    async with running(office) as hub:
-        assert await hub.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
-    await indexed(net)
-    monkeypatch.setattr(duplicate_check, "perhaps_used", all_of)
-    monkeypatch.setattr(UsedIds, "outcome_ever", pruned)
+    orders = (
+        build_message(uetr).replace("BANKFRPP", "NEWBFRPP"),
+        build_message(above_limit, amount="200.00"),
+    )
+    async with run_gateway(office) as gateway:
+        assert await gateway.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
+    await wait_until_indexed(net)
+    monkeypatch.setattr(duplicate_check, "find_possibly_used", report_all_used)
+    monkeypatch.setattr(UsedIds, "outcome_ever", report_pruned)
     monkeypatch.delattr(Wallet, "submit_many")  # the ledger no longer reserves the ids
-    async with running(office, books=books) as hub:
-        assert await hub.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
+    async with run_gateway(office, books=books) as gateway:
+        assert await gateway.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
 
 
-async def test_an_asset_that_was_added_after_genesis_is_paid(net, office, uetr):
+async def test_asset_added_after_genesis_is_paid(net, office, uetr):
     asset = {"code": "NOK", "issuer": "central-bank", "supply_cap": "1000.00"}
-    async with running(office) as hub, net.wallet("central-bank") as governor:
-        assert await hub.answers(message(str(uuid.uuid4())).replace("EUR", "NOK")) == ["RJCT AM03"]
+    async with run_gateway(office) as gateway, net.wallet("central-bank") as governor:
+        assert await gateway.answers(build_message(str(uuid.uuid4())).replace("EUR", "NOK")) == [
+            "RJCT AM03"
+        ]
         assert await governor.change({"asset": [asset], "limit": [{"asset": "NOK", **LIMITS}]})
         assert await governor.issue(net.account("bank-a"), "5.00", "NOK")
-        assert await hub.answers(message(uetr).replace("EUR", "NOK")) == ["ACSC"]
+        assert await gateway.answers(build_message(uetr).replace("EUR", "NOK")) == ["ACSC"]
 
 
-async def test_a_replaced_key_is_reported_and_the_new_one_pays(net, tmp_path, uetr, monkeypatch):
-    office = Path(shutil.copytree(net.folder / "hubs" / "bank-c", tmp_path / "office"))
-    key, keystore, password = LocalSigner.generate(), office / "key.json", office / "key.password"
+async def test_replaced_key_is_reported_and_new_key_pays(net, tmp_path, uetr, monkeypatch):
+    config_dir = Path(shutil.copytree(net.folder / "hubs" / "bank-c", tmp_path / "office"))
+    key, keystore, password = (
+        LocalSigner.generate(),
+        config_dir / "key.json",
+        config_dir / "key.password",
+    )
     for file, text in (
         (keystore, json.dumps(key.to_keystore("a password"))),
         (password, "a password"),
@@ -314,73 +321,77 @@ async def test_a_replaced_key_is_reported_and_the_new_one_pays(net, tmp_path, ue
         file.touch(0o600)
         file.write_text(text)
 
-    async def not_sent(*_, **__):
+    async def skip_submit(*_, **__):
         return
 
-    async with running(office) as hub, net.wallet("bank-c") as bank:
+    async with run_gateway(config_dir) as gateway, net.wallet("bank-c") as bank:
         with monkeypatch.context() as patch:
-            patch.setattr(PaymentSubmitter, "submit", not_sent)
-            assert await hub.answers(message(uetr).replace("BANKDEFF", "BANKITMM")) == ["PDNG"]
+            patch.setattr(PaymentSubmitter, "submit", skip_submit)
+            assert await gateway.answers(build_message(uetr).replace("BANKDEFF", "BANKITMM")) == [
+                "PDNG"
+            ]
         assert await bank.replace_keys([key.key])
-        await hub.hub.monitor.check()
-        assert "no longer a key" in hub.hub.working.trouble
-    async with running(office, keystore=keystore, password=password) as hub:
-        assert await hub.work() == ["ACSC"]
+        await gateway.gateway.monitor.check()
+        assert "no longer a key" in gateway.gateway.worker.blocking_error
+    async with run_gateway(config_dir, keystore=keystore, password=password) as gateway:
+        assert await gateway.process_messages() == ["ACSC"]
 
 
-async def test_a_refused_token_is_reported_and_a_renewed_one_is_read(net, office, uetr):
+async def test_rejected_token_is_reported_and_renewed_token_is_read(net, office, uetr):
     token = office / "token.jwt"
     token.write_text(net.token("bank-a").strip()[:-8] + "AAAAAAAA")
-    async with running(office, token=token) as hub:
+    async with run_gateway(office, token=token) as gateway:
         with capture_logs() as logs:
-            await hub.hub.monitor.check()
-        assert "rejected the token" in hub.hub.working.trouble
-        assert "cannot make payments" in [each["event"] for each in logs]
+            await gateway.gateway.monitor.check()
+        assert "rejected the token" in gateway.gateway.worker.blocking_error
+        assert "cannot make payments" in [entry["event"] for entry in logs]
         token.write_text(net.token("bank-a"))
-        await hub.hub.monitor.check()
-        assert hub.hub.working.trouble == ""
-        assert await hub.answers(message(uetr)) == ["ACSC"]
+        await gateway.gateway.monitor.check()
+        assert gateway.gateway.worker.blocking_error == ""
+        assert await gateway.answers(build_message(uetr)) == ["ACSC"]
 
 
-async def test_a_bank_that_does_not_respond_delays_no_other_payment(office, uetr):
+async def test_unresponsive_bank_does_not_delay_other_payments(office, uetr):
     answered = asyncio.Event()
 
-    class Banks:
+    class BlockingInterbankSender:
         async def hand_over(self, bank, payments):
-            if payments[0].payment == payment_id("pacs.008", uetr):
+            if payments[0].payment == derive_payment_id("pacs.008", uetr):
                 await answered.wait()
             return [b"\1" * 32]
 
-    async with running(office) as hub:
-        parts = hub.hub.working._parts
-        parts.paying._handing = Banks()
-        await hub.take(message(uetr), message(str(uuid.uuid4())).replace("BANKFRPP", "BANKITMM"))
-        working = asyncio.create_task(hub.work())
+    async with run_gateway(office) as gateway:
+        parts = gateway.gateway.worker._parts
+        parts.paying._sender = BlockingInterbankSender()
+        await gateway.take(
+            build_message(uetr), build_message(str(uuid.uuid4())).replace("BANKFRPP", "BANKITMM")
+        )
+        work_task = asyncio.create_task(gateway.process_messages())
         assert await parts.answers.wait(120)
         answered.set()
-        assert await working == ["ACSC", "ACSC"]
+        assert await work_task == ["ACSC", "ACSC"]
 
 
-async def test_a_second_gateway_does_not_start_on_the_same_store(net, office, tmp_path):
+async def test_second_gateway_cannot_use_same_store(net, office, tmp_path):
     same_store = office / "books.toml"
     other_bank = Path(shutil.copytree(net.folder / "hubs" / "bank-b", tmp_path / "other"))
-    async with running(office):
+    async with run_gateway(office):
         with pytest.raises(OperationalError, match="another gateway is using the store"):
-            async with running(office, folder=tmp_path / "second"):
+            async with run_gateway(office, folder=tmp_path / "second"):
                 pass
     with pytest.raises(OperationalError, match="belongs to the gateway of bank"):
-        async with running(other_bank, books=same_store):
+        async with run_gateway(other_bank, books=same_store):
             pass
-    async with running(office, folder=tmp_path / "second"):
+    async with run_gateway(office, folder=tmp_path / "second"):
         pass
 
 
-async def test_a_card_can_be_trusted_before_the_store_exists(net, office):
+async def test_descriptor_can_be_trusted_before_store_exists(net, office):
     other = load_config(net.folder / "hubs" / "bank-b" / "iso.toml")
-    async with open_gateway_admin(other) as desk:
-        await desk.make_card("https://127.0.0.1:7691", new_keys=False, add_to=None)
+    async with open_gateway_admin(other) as admin:
+        await admin.create_descriptor("https://127.0.0.1:7691", new_keys=False, add_to=None)
     for file in office.glob("*.sqlite*"):
         file.unlink()
-    async with open_gateway_admin(load_config(office / "iso.toml")) as desk:
-        card, name = await desk.know(other.card)
-        assert await desk.known() == [(card, "bank-b")] == [(card, name)]
+    async with open_gateway_admin(load_config(office / "iso.toml")) as admin:
+        card, name = await admin.trust_descriptor(other.card)
+        assert await admin.known() == [(card, "bank-b")] == [(card, name)]

@@ -15,31 +15,31 @@ from pathlib import Path
 
 import pytest
 
-from localnet.gateway import LocalHub
+from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
-from tallystick.network.iso20022.messages import read_in_parts
-from tallystick.network.proofs.uetr_ids import payment_id
+from tallystick.network.iso20022.messages import iter_messages
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso import store
-from tallystick.services.iso.duplicate_check import DuplicateCheck, unknown
-from tallystick.services.iso.message_ids import legacy_key_of
-from tallystick.services.iso.payment_status import OPEN, Verdict, refused
+from tallystick.services.iso.duplicate_check import DuplicateCheck, unknown_result
+from tallystick.services.iso.message_ids import derive_legacy_key
+from tallystick.services.iso.payment_status import PENDING, Verdict, gateway_rejection_status
 from tallystick.services.iso.routing import DirectoryRouter
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.e2e.gateway import Running, message, received, running
-from tests.unit.network.iso20022.samples import account, agent
+from tests.e2e.gateway import GatewayDriver, build_message, fetch_payee_balance, run_gateway
+from tests.unit.network.iso20022.samples import account_xml, agent_xml
 
-DURABLE = ("release", "sign", "end")
+DURABLE_WRITES = ("release", "sign", "end")
 """The store writes that change the contents of a backup."""
-RECALL, QUESTION = "camt.056.001.08", "pacs.028.001.03"
+RECALL, STATUS_REQUEST = "camt.056.001.08", "pacs.028.001.03"
 
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     with running_network(tmp_path_factory.mktemp("restores") / "network", members=1) as network:
         network.fund(network.account("bank-a"), "1000.00", "EUR")
-        LocalHub(LocalNetwork(network.folder), passes=False).make()
+        LocalGateway(LocalNetwork(network.folder), passes=False).create_config()
         yield network
 
 
@@ -53,385 +53,429 @@ class Killed(BaseException):
     """Raised to simulate the death of the gateway process."""
 
 
-def back_up(office: Path) -> dict[Path, bytes]:
+def back_up_store(gateway_dir: Path) -> dict[Path, bytes]:
     """Copy the store and its keys while the gateway runs."""
     copies = {}
-    for file in office.glob("*.sqlite"):
+    for file in gateway_dir.glob("*.sqlite"):
         with closing(sqlite3.connect(file)) as database:
             copies[file] = database.serialize()
     return copies
 
 
-def restore(backup: dict[Path, bytes]) -> None:
+def restore_store(backup: dict[Path, bytes]) -> None:
     for file, content in backup.items():
-        for each in file.parent.glob(f"{file.name}*"):
-            each.unlink()
+        for path in file.parent.glob(f"{file.name}*"):
+            path.unlink()
         file.write_bytes(content)
 
 
-class Life:
+class CrashingGatewayRun:
     """One run of a gateway process. Each durable write and each submission counts as a step."""
 
-    def __init__(self, hub: Running, office: Path, steps: int, patch: pytest.MonkeyPatch) -> None:
-        self.office, self.steps_left = office, steps
-        self.backups = [back_up(office)]
+    def __init__(
+        self, hub: GatewayDriver, gateway_dir: Path, steps: int, patch: pytest.MonkeyPatch
+    ) -> None:
+        self.office, self.steps_left = gateway_dir, steps
+        self.backups = [back_up_store(gateway_dir)]
         self.in_flight = []
         """Transactions that were sent as the process died and have not been ordered yet."""
-        keep, submit_many = hub.database.keep, Wallet.submit_many
+        original_write, original_submit = hub.database.write_durably, Wallet.submit_many
 
-        async def kept(work, *arguments):
+        async def write_with_crash(work, *arguments):
             if self.steps_left < 0:
                 raise Killed
-            result = await keep(work, *arguments)
-            if work.__name__ in DURABLE:
-                self.backups.append(back_up(office))
-                self.step()
+            result = await original_write(work, *arguments)
+            if work.__name__ in DURABLE_WRITES:
+                self.backups.append(back_up_store(gateway_dir))
+                self.count_step()
             return result
 
-        async def submitted(wallet, transactions, **options):
+        async def submit_with_crash(wallet, transactions, **options):
             self.in_flight = list(transactions)
-            self.step()
+            self.count_step()
             self.in_flight = []
-            ends = await submit_many(wallet, transactions, **{**options, "ended": None})
-            self.step()
-            for position, end in enumerate(ends):
-                (options.get("ended") or (lambda *_: None))(position, end)
-            return ends
+            results = await original_submit(wallet, transactions, **{**options, "ended": None})
+            self.count_step()
+            for position, result in enumerate(results):
+                (options.get("ended") or (lambda *_: None))(position, result)
+            return results
 
-        patch.setattr(hub.database, "keep", kept)
-        patch.setattr(Wallet, "submit_many", submitted)
+        patch.setattr(hub.database, "write_durably", write_with_crash)
+        patch.setattr(Wallet, "submit_many", submit_with_crash)
 
-    def step(self) -> None:
+    def count_step(self) -> None:
         self.steps_left -= 1
         if self.steps_left < 0:
             raise Killed
 
 
-def route_with(patch: pytest.MonkeyPatch, verdict: Verdict) -> None:
-    async def routes(_, messages):
+def patch_router(patch: pytest.MonkeyPatch, verdict: Verdict) -> None:
+    async def fixed_routes(_, messages):
         return [verdict] * len(messages)
 
-    patch.setattr(DirectoryRouter, "routes", routes)
+    patch.setattr(DirectoryRouter, "resolve_routes", fixed_routes)
 
 
-async def paid(hub: Running, uetr: str, patch: pytest.MonkeyPatch, said: list[str]) -> None:
-    said += await hub.answers(message(uetr))
+async def pay_order(
+    hub: GatewayDriver, uetr: str, patch: pytest.MonkeyPatch, said: list[str]
+) -> None:
+    said += await hub.answers(build_message(uetr))
 
 
-async def rejected(hub: Running, uetr: str, patch: pytest.MonkeyPatch, said: list[str]) -> None:
+async def reject_order(
+    hub: GatewayDriver, uetr: str, patch: pytest.MonkeyPatch, said: list[str]
+) -> None:
     """Reject the order for an unknown payee during this run only, so that a later run could pay
     it.
     """
-    route_with(patch, refused("RC04", "The payee is unknown."))
-    said += await hub.answers(message(uetr))
+    patch_router(patch, gateway_rejection_status("RC04", "The payee is unknown."))
+    said += await hub.answers(build_message(uetr))
 
 
-async def recalled(hub: Running, uetr: str, patch: pytest.MonkeyPatch, said: list[str]) -> None:
-    route_with(patch, Verdict(OPEN, None, "The payee's bank is down."))
-    said += await hub.answers(message(uetr))
-    said += await hub.answers(message(uetr, RECALL))
+async def recall_order(
+    hub: GatewayDriver, uetr: str, patch: pytest.MonkeyPatch, statuses: list[str]
+) -> None:
+    patch_router(patch, Verdict(PENDING, None, "The payee's bank is down."))
+    statuses += await hub.answers(build_message(uetr))
+    statuses += await hub.answers(build_message(uetr, RECALL))
 
 
-async def resent(hub: Running, uetr: str) -> list[str]:
-    return [*await hub.work(), *await hub.answers(message(uetr)), *await hub.work()]
+async def resend_order(hub: GatewayDriver, uetr: str) -> list[str]:
+    return [
+        *await hub.process_messages(),
+        *await hub.answers(build_message(uetr)),
+        *await hub.process_messages(),
+    ]
 
 
-async def recalled_then_resent(hub: Running, uetr: str) -> list[str]:
-    return [*await hub.answers(message(uetr, RECALL)), *await resent(hub, uetr)]
+async def recall_then_resend(hub: GatewayDriver, uetr: str) -> list[str]:
+    return [*await hub.answers(build_message(uetr, RECALL)), *await resend_order(hub, uetr)]
 
 
 @pytest.mark.parametrize(
     ("before", "after", "undisturbed"),
     [
-        (paid, resent, "ACSC"),
-        (paid, recalled_then_resent, "ACSC"),
-        (rejected, resent, "RJCT RC04"),
-        (recalled, resent, "CNCL"),
+        (pay_order, resend_order, "ACSC"),
+        (pay_order, recall_then_resend, "ACSC"),
+        (reject_order, resend_order, "RJCT RC04"),
+        (recall_order, resend_order, "CNCL"),
     ],
 )
-async def test_an_order_keeps_its_final_status(
+async def test_final_status_survives_any_crash_and_restore(
     net, office, monkeypatch, before, after, undisturbed
 ):
-    empty = back_up(office)
+    empty_backup = back_up_store(office)
     for steps in count():
-        for restored in count():
-            restore(empty)
-            uetr, balance, said = str(uuid.uuid4()), await received(net), []
-            async with running(office) as hub:
+        for backup_index in count():
+            restore_store(empty_backup)
+            uetr, balance, statuses = str(uuid.uuid4()), await fetch_payee_balance(net), []
+            async with run_gateway(office) as hub:
                 with monkeypatch.context() as patch, suppress(Killed):
-                    life = Life(hub, office, steps, patch)
-                    await before(hub, uetr, patch, said)
-            assert life.steps_left < 0 or undisturbed in said
-            restore(life.backups[restored])  # the last backup is a plain restart
-            async with running(office) as hub, net.wallet("bank-a") as bank:
-                said += await after(hub, uetr)
-                await bank.submit_many(life.in_flight)
-                said += await hub.answers(message(uetr, QUESTION))
-            case = steps, restored, said
-            (final,) = {each for each in said if each[:4] in ("ACSC", "RJCT")} or {None}
-            assert final is not None, case
-            assert await received(net) - balance == (100 if final == "ACSC" else 0), case
-            assert not (final == "ACSC" and "CNCL" in said), case
-            if restored == len(life.backups) - 1:
+                    gateway_run = CrashingGatewayRun(hub, office, steps, patch)
+                    await before(hub, uetr, patch, statuses)
+            assert gateway_run.steps_left < 0 or undisturbed in statuses
+            restore_store(gateway_run.backups[backup_index])  # the last backup is a plain restart
+            async with run_gateway(office) as hub, net.wallet("bank-a") as bank:
+                statuses += await after(hub, uetr)
+                await bank.submit_many(gateway_run.in_flight)
+                statuses += await hub.answers(build_message(uetr, STATUS_REQUEST))
+            case = steps, backup_index, statuses
+            (final_status,) = {status for status in statuses if status[:4] in ("ACSC", "RJCT")} or {
+                None
+            }
+            assert final_status is not None, case
+            assert await fetch_payee_balance(net) - balance == (
+                100 if final_status == "ACSC" else 0
+            ), case
+            assert not (final_status == "ACSC" and "CNCL" in statuses), case
+            if backup_index == len(gateway_run.backups) - 1:
                 break
-        if life.steps_left >= 0:
+        if gateway_run.steps_left >= 0:
             break
     assert steps >= 4, "the test no longer intercepts the gateway's steps"
 
 
-async def test_a_store_that_lacks_a_payment_reports_what_the_ledger_has(net, office, monkeypatch):
-    empty = back_up(office)
-    settled, refused_, cancelled, unused = (str(uuid.uuid4()) for _ in range(4))
-    async with running(office) as hub:
-        for life, uetr in ((paid, settled), (rejected, refused_), (recalled, cancelled)):
+async def test_restored_store_reports_status_from_ledger(net, office, monkeypatch):
+    empty_backup = back_up_store(office)
+    settled_uetr, rejected_uetr, cancelled_uetr, unused_uetr = (str(uuid.uuid4()) for _ in range(4))
+    async with run_gateway(office) as hub:
+        for scenario, uetr in (
+            (pay_order, settled_uetr),
+            (reject_order, rejected_uetr),
+            (recall_order, cancelled_uetr),
+        ):
             with monkeypatch.context() as patch:
-                await life(hub, uetr, patch, [])
+                await scenario(hub, uetr, patch, [])
     for uetr, status, resolution in (
-        (settled, "ACSC", "RJCR NARR"),
-        (refused_, "RJCT RC04", "CNCL"),
-        (cancelled, "RJCT DS02", "CNCL"),
-        (unused, "PDNG", "RJCR NOOR"),
+        (settled_uetr, "ACSC", "RJCR NARR"),
+        (rejected_uetr, "RJCT RC04", "CNCL"),
+        (cancelled_uetr, "RJCT DS02", "CNCL"),
+        (unused_uetr, "PDNG", "RJCR NOOR"),
     ):
-        restore(empty)
-        async with running(office) as hub:
-            assert await hub.answers(message(uetr, QUESTION)) == [status]
-            assert await hub.answers(message(uetr, RECALL)) == [resolution]
-            report = await hub.hub.working._parts.asked.status_from_ledger(uetr, None)
-            assert report is None if uetr == unused else f">{status[:4]}<".encode() in report
+        restore_store(empty_backup)
+        async with run_gateway(office) as hub:
+            assert await hub.answers(build_message(uetr, STATUS_REQUEST)) == [status]
+            assert await hub.answers(build_message(uetr, RECALL)) == [resolution]
+            report = await hub.gateway.worker._parts.asked.build_status_report(uetr, None)
+            assert report is None if uetr == unused_uetr else f">{status[:4]}<".encode() in report
 
 
-async def test_a_reused_uetr_is_rejected_only_when_it_can_no_longer_be_paid(office, monkeypatch):
-    empty, uetr = back_up(office), str(uuid.uuid4())
-    second = message(uetr, amount="2.00")
-    async with running(office) as hub:
+async def test_reused_uetr_is_rejected_only_after_original_is_final(office, monkeypatch):
+    empty_backup, uetr = back_up_store(office), str(uuid.uuid4())
+    second = build_message(uetr, amount="2.00")
+    async with run_gateway(office) as hub:
         with monkeypatch.context() as patch:
-            route_with(patch, Verdict(OPEN))
-            assert await hub.answers(message(uetr), second) == ["PDNG", "PDNG"]
-        assert await hub.work() == ["ACSC", "RJCT AM05"]
-    restore(empty)
-    async with running(office) as hub:
+            patch_router(patch, Verdict(PENDING))
+            assert await hub.answers(build_message(uetr), second) == ["PDNG", "PDNG"]
+        assert await hub.process_messages() == ["ACSC", "RJCT AM05"]
+    restore_store(empty_backup)
+    async with run_gateway(office) as hub:
         assert await hub.answers(second) == ["RJCT AM05"]
 
 
-async def test_the_recall_of_a_covered_payment_also_stops_its_cover(office):
+async def test_recall_of_covered_payment_stops_cover(office):
     uetr = str(uuid.uuid4())
-    async with running(office) as hub:
-        assert await hub.answers(message(uetr).replace("INDA", "COVE")) == ["RJCT AG03"]
-        assert await hub.answers(message(uetr, RECALL)) == ["CNCL"]
-        assert await hub.answers(message(uetr, "pacs.009.001.08")) == ["RJCT DS02"]
-        assert await hub.database.read(store.waiting) == (0, None)
+    async with run_gateway(office) as hub:
+        assert await hub.answers(build_message(uetr).replace("INDA", "COVE")) == ["RJCT AG03"]
+        assert await hub.answers(build_message(uetr, RECALL)) == ["CNCL"]
+        assert await hub.answers(build_message(uetr, "pacs.009.001.08")) == ["RJCT DS02"]
+        assert await hub.database.read(store.read_backlog) == (0, None)
 
 
-async def test_a_refusal_uses_the_id_and_moves_no_money(net, office):
+async def test_rejected_order_consumes_id_and_moves_no_money(net, office):
     uetr = str(uuid.uuid4())
-    async with running(office) as hub, net.wallet("bank-a") as bank:
+    async with run_gateway(office) as hub, net.wallet("bank-a") as bank:
         balance = (await bank.balance(confirmed=True)).minor
-        assert await hub.answers(message(uetr).replace("BANKFRPP", "NEWBFRPP")) == ["RJCT RC04"]
-        id_ = payment_id("pacs.008", uetr)
+        assert await hub.answers(build_message(uetr).replace("BANKFRPP", "NEWBFRPP")) == [
+            "RJCT RC04"
+        ]
+        id_ = derive_payment_id("pacs.008", uetr)
         assert not await bank.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
         assert (await bank.balance(confirmed=True)).minor == balance
 
 
-async def test_an_order_that_an_earlier_release_paid_under_its_former_id_is_not_paid_again(
-    net, office
-):
-    file = message("", "pain.001.001.09").replace("M-1", uuid.uuid4().hex)
-    file = file.replace("<Cdtr>", agent("CdtrAgt", "BANKFRPP") + "<Cdtr>")
-    orders = [each for each in read_in_parts([file.encode()]) if each.order]
-    async with running(office) as hub, net.wallet("bank-a") as bank:
+async def test_order_paid_under_legacy_id_is_not_paid_again(net, office):
+    file = build_message("", "pain.001.001.09").replace("M-1", uuid.uuid4().hex)
+    file = file.replace("<Cdtr>", agent_xml("CdtrAgt", "BANKFRPP") + "<Cdtr>")
+    orders = [part for part in iter_messages([file.encode()]) if part.order]
+    async with run_gateway(office) as hub, net.wallet("bank-a") as bank:
         for order in orders:
             amount = bank.terms.text(order.content.batches[0].orders[0].amount.minor, "EUR")
-            assert await bank.pay(net.account("bank-b"), amount, "EUR", id=legacy_key_of(order))
-        balance = await received(net)
+            assert await bank.pay(net.account("bank-b"), amount, "EUR", id=derive_legacy_key(order))
+        balance = await fetch_payee_balance(net)
         assert await hub.answers(file) == ["ACSC"] * 2
-        assert await received(net) == balance
+        assert await fetch_payee_balance(net) == balance
 
 
-def customer_file(message_id: str, *amounts: str) -> str:
+def build_customer_file(message_id: str, *amounts: str) -> str:
     """Return a pain.001 with one order without a UETR for each amount."""
-    file = message("", "pain.001.001.09").replace("M-1", message_id)
-    first, *_ = orders = re.findall("<CdtTrfTxInf>.*?</CdtTrfTxInf>", file, re.DOTALL)
-    first = first.replace("<Cdtr>", agent("CdtrAgt", "BANKFRPP") + "<Cdtr>")
-    new = "".join(re.sub(r'(Ccy="EUR">)[0-9.]+', rf"\g<1>{each}", first) for each in amounts)
-    file = re.sub("<CtrlSum>.*?</CtrlSum>", "", file.replace("".join(orders), new))
+    file = build_message("", "pain.001.001.09").replace("M-1", message_id)
+    template, *_ = orders = re.findall("<CdtTrfTxInf>.*?</CdtTrfTxInf>", file, re.DOTALL)
+    template = template.replace("<Cdtr>", agent_xml("CdtrAgt", "BANKFRPP") + "<Cdtr>")
+    new_orders = "".join(
+        re.sub(r'(Ccy="EUR">)[0-9.]+', rf"\g<1>{amount}", template) for amount in amounts
+    )
+    file = re.sub("<CtrlSum>.*?</CtrlSum>", "", file.replace("".join(orders), new_orders))
     return re.sub("<NbOfTxs>[0-9]+<", f"<NbOfTxs>{len(amounts)}<", file)
 
 
 @pytest.mark.parametrize("amounts", [("1.00", "2.00", "4.00"), ("4.00", "1.00", "2.00"), ("1.00",)])
-async def test_a_reused_msgid_is_rejected_after_a_restore(net, office, amounts):
-    empty, id_, balance = back_up(office), uuid.uuid4().hex, await received(net)
-    first, second = customer_file(id_, "1.00", "2.00"), customer_file(id_, *amounts)
-    async with running(office) as hub:
+async def test_reused_msgid_is_rejected_after_restore(net, office, amounts):
+    empty_backup, id_, balance = (
+        back_up_store(office),
+        uuid.uuid4().hex,
+        await fetch_payee_balance(net),
+    )
+    first, second = build_customer_file(id_, "1.00", "2.00"), build_customer_file(id_, *amounts)
+    async with run_gateway(office) as hub:
         assert await hub.answers(first) == ["ACSC"] * 2
-    restore(empty)
-    async with running(office) as hub:
-        assert (await hub.hub.inbox._intake.take([second.encode()])).bad.reason == "DU01"
-        later = re.sub("<CreDtTm>[^<]*", "<CreDtTm>2026-01-02T03:04:05Z", first)
-        assert await hub.answers(later) == ["ACSC"] * 2
-    assert await received(net) == balance + 3_00
+    restore_store(empty_backup)
+    async with run_gateway(office) as hub:
+        assert (await hub.gateway.inbox._intake.ingest_file([second.encode()])).bad.reason == "DU01"
+        redated_file = re.sub("<CreDtTm>[^<]*", "<CreDtTm>2026-01-02T03:04:05Z", first)
+        assert await hub.answers(redated_file) == ["ACSC"] * 2
+    assert await fetch_payee_balance(net) == balance + 3_00
 
 
-async def test_a_reused_msgid_that_is_accepted_while_the_nodes_are_down_pays_nothing(
-    net, office, monkeypatch
-):
-    async def unreachable(_, ids):
-        return dict.fromkeys(ids, unknown("No node responds."))
+async def test_reused_msgid_accepted_during_outage_pays_nothing(net, office, monkeypatch):
+    async def report_unreachable(_, ids):
+        return dict.fromkeys(ids, unknown_result("No node responds."))
 
-    empty, id_, balance = back_up(office), uuid.uuid4().hex, await received(net)
-    async with running(office) as hub:
-        assert await hub.answers(customer_file(id_, "1.00")) == ["ACSC"]
-    restore(empty)
-    async with running(office) as hub:
+    empty_backup, id_, balance = (
+        back_up_store(office),
+        uuid.uuid4().hex,
+        await fetch_payee_balance(net),
+    )
+    async with run_gateway(office) as hub:
+        assert await hub.answers(build_customer_file(id_, "1.00")) == ["ACSC"]
+    restore_store(empty_backup)
+    async with run_gateway(office) as hub:
         with monkeypatch.context() as patch:
-            patch.setattr(DuplicateCheck, "among", unreachable)
-            assert await hub.answers(customer_file(id_, "4.00", "1.00")) == ["PDNG"] * 2
-        assert await hub.work() == ["RJCT AM05"] * 2
-    assert await received(net) == balance + 1_00
+            patch.setattr(DuplicateCheck, "find_earlier_transactions", report_unreachable)
+            assert await hub.answers(build_customer_file(id_, "4.00", "1.00")) == ["PDNG"] * 2
+        assert await hub.process_messages() == ["RJCT AM05"] * 2
+    assert await fetch_payee_balance(net) == balance + 1_00
 
 
-def with_uetr(file: str, position: int, uetr: str) -> str:
+def add_uetr(file: str, position: int, uetr: str) -> str:
     """Give a UETR to the order at a 0-based position."""
     end = list(re.finditer("</EndToEndId>", file))[position].end()
     return f"{file[:end]}<UETR>{uetr}</UETR>{file[end:]}"
 
 
-def swapped_accounts(id_: str) -> tuple[str, str]:
-    file = customer_file(id_, "1.00")
-    (ours,) = re.findall("<PmtInf>.*</PmtInf>", file, re.DOTALL)
-    other = ours.replace(account("DbtrAcct"), account("DbtrAcct", "DE02120300000000202051"))
+def build_swapped_accounts(id_: str) -> tuple[str, str]:
+    file = build_customer_file(id_, "1.00")
+    (batch,) = re.findall("<PmtInf>.*</PmtInf>", file, re.DOTALL)
+    other_batch = batch.replace(
+        account_xml("DbtrAcct"), account_xml("DbtrAcct", "DE02120300000000202051")
+    )
     file = file.replace("<NbOfTxs>1<", "<NbOfTxs>2<", 1)
-    return file.replace(ours, ours + other), file.replace(ours, other + ours)
+    return file.replace(batch, batch + other_batch), file.replace(batch, other_batch + batch)
 
 
-def swapped_uetr(id_: str) -> tuple[str, str]:
-    file, uetr = customer_file(id_, "1.00", "1.00"), str(uuid.uuid4())
-    return with_uetr(file, 0, uetr), with_uetr(file, 1, uetr)
+def build_swapped_uetr(id_: str) -> tuple[str, str]:
+    file, uetr = build_customer_file(id_, "1.00", "1.00"), str(uuid.uuid4())
+    return add_uetr(file, 0, uetr), add_uetr(file, 1, uetr)
 
 
-def added_uetrs(id_: str) -> tuple[str, str]:
-    file = customer_file(id_, "1.00", "1.00")
-    return file, with_uetr(with_uetr(file, 0, str(uuid.uuid4())), 1, str(uuid.uuid4()))
+def build_added_uetrs(id_: str) -> tuple[str, str]:
+    file = build_customer_file(id_, "1.00", "1.00")
+    return file, add_uetr(add_uetr(file, 0, str(uuid.uuid4())), 1, str(uuid.uuid4()))
 
 
-def removed_uetrs(id_: str) -> tuple[str, str]:
-    return added_uetrs(id_)[::-1]
+def build_removed_uetrs(id_: str) -> tuple[str, str]:
+    return build_added_uetrs(id_)[::-1]
 
 
 @pytest.mark.parametrize("is_checked_on_intake", [True, False])
-@pytest.mark.parametrize("files", [swapped_accounts, swapped_uetr, added_uetrs, removed_uetrs])
-async def test_the_same_amounts_under_other_payment_ids_pay_nothing_after_a_restore(
+@pytest.mark.parametrize(
+    "files", [build_swapped_accounts, build_swapped_uetr, build_added_uetrs, build_removed_uetrs]
+)
+async def test_file_with_changed_payment_ids_pays_nothing_after_restore(
     net, office, monkeypatch, files, is_checked_on_intake
 ):
-    empty, balance = back_up(office), await received(net)
+    empty_backup, balance = back_up_store(office), await fetch_payee_balance(net)
     first, second = files(uuid.uuid4().hex)
-    async with running(office) as hub:
+    async with run_gateway(office) as hub:
         assert await hub.answers(first) == ["ACSC"] * 2
-    restore(empty)
-    async with running(office) as hub:
-        intake = hub.hub.inbox._intake
+    restore_store(empty_backup)
+    async with run_gateway(office) as hub:
+        intake = hub.gateway.inbox._intake
         if not is_checked_on_intake:  # as when the nodes are unreachable
-            monkeypatch.setattr(intake, "_reused", None)
-        taken = await intake.take([second.encode()])
-        said = await hub.work()
-    assert await received(net) == balance + 2_00
-    assert taken.bad.reason == "DU01" if is_checked_on_intake else "RJCT AM05" in said
+            monkeypatch.setattr(intake, "_find_reused_id", None)
+        intake_result = await intake.ingest_file([second.encode()])
+        statuses = await hub.process_messages()
+    assert await fetch_payee_balance(net) == balance + 2_00
+    assert intake_result.bad.reason == "DU01" if is_checked_on_intake else "RJCT AM05" in statuses
 
 
 COVER = "pacs.009.001.08"
 
 
-def covered(uetr):
-    return message(uetr).replace("INDA", "COVE")
+def build_covered_payment(uetr):
+    return build_message(uetr).replace("INDA", "COVE")
 
 
-def recall_of(uetr, name="pacs.008.001.08"):
-    return message(uetr, RECALL).replace("pacs.008.001.08<", f"{name}<")
+def build_recall(uetr, name="pacs.008.001.08"):
+    return build_message(uetr, RECALL).replace("pacs.008.001.08<", f"{name}<")
 
 
-def cancelled(answers):
-    return any("CNCL" in each for each in answers)
+def has_cancellation(statuses):
+    return any("CNCL" in status for status in statuses)
 
 
-async def test_a_recall_stops_the_cover_of_a_payment_that_has_no_response_yet(net, office):
-    uetr, before = str(uuid.uuid4()), await received(net)
-    async with running(office) as hub:
-        assert cancelled(await hub.answers(covered(uetr), recall_of(uetr)))
-        await hub.answers(message(uetr, COVER))
-    assert await received(net) == before
+async def test_recall_stops_cover_of_unanswered_payment(net, office):
+    uetr, balance_before = str(uuid.uuid4()), await fetch_payee_balance(net)
+    async with run_gateway(office) as hub:
+        assert has_cancellation(await hub.answers(build_covered_payment(uetr), build_recall(uetr)))
+        await hub.answers(build_message(uetr, COVER))
+    assert await fetch_payee_balance(net) == balance_before
 
 
-async def test_a_recall_does_not_report_a_settled_cover_as_cancelled(net, office):
-    uetr, before = str(uuid.uuid4()), await received(net)
-    async with running(office) as hub:
-        await hub.answers(message(uetr, COVER))
-        assert not cancelled(await hub.answers(covered(uetr), recall_of(uetr)))
-    assert await received(net) > before
+async def test_recall_does_not_cancel_settled_cover(net, office):
+    uetr, balance_before = str(uuid.uuid4()), await fetch_payee_balance(net)
+    async with run_gateway(office) as hub:
+        await hub.answers(build_message(uetr, COVER))
+        assert not has_cancellation(
+            await hub.answers(build_covered_payment(uetr), build_recall(uetr))
+        )
+    assert await fetch_payee_balance(net) > balance_before
 
 
-async def test_a_failed_lookup_after_a_restore_does_not_cancel_a_settled_cover(
-    net, office, monkeypatch
-):
-    empty, uetr, before = back_up(office), str(uuid.uuid4()), await received(net)
-    async with running(office) as hub:
-        await hub.answers(covered(uetr), message(uetr, COVER))
-    restore(empty)
-    among, failures = DuplicateCheck.among, [unknown("No node responds.")]
+async def test_failed_lookup_after_restore_does_not_cancel_settled_cover(net, office, monkeypatch):
+    empty_backup, uetr, balance_before = (
+        back_up_store(office),
+        str(uuid.uuid4()),
+        await fetch_payee_balance(net),
+    )
+    async with run_gateway(office) as hub:
+        await hub.answers(build_covered_payment(uetr), build_message(uetr, COVER))
+    restore_store(empty_backup)
+    original_lookup, failures = (
+        DuplicateCheck.find_earlier_transactions,
+        [unknown_result("No node responds.")],
+    )
 
-    async def fails_once(self, ids, *more):
+    async def fail_once(self, ids, *args):
         if ids and failures:
             return dict.fromkeys(ids, failures.pop())
-        return await among(self, ids, *more)
+        return await original_lookup(self, ids, *args)
 
-    async with running(office) as hub:
-        monkeypatch.setattr(DuplicateCheck, "among", fails_once)
-        answers = await hub.answers(recall_of(uetr)) + await hub.work()
+    async with run_gateway(office) as hub:
+        monkeypatch.setattr(DuplicateCheck, "find_earlier_transactions", fail_once)
+        statuses = await hub.answers(build_recall(uetr)) + await hub.process_messages()
     assert not failures
-    assert not cancelled(answers)
-    assert await received(net) > before
+    assert not has_cancellation(statuses)
+    assert await fetch_payee_balance(net) > balance_before
 
 
 @pytest.mark.parametrize(
     ("known", "lost"), [("pacs.008.001.08", COVER), (COVER, "pacs.008.001.08")]
 )
-async def test_a_recall_stops_the_named_payment_even_if_a_restore_lost_it(
-    net, office, monkeypatch, known, lost
-):
-    empty, uetr, before = back_up(office), str(uuid.uuid4()), await received(net)
-    async with running(office) as hub:
+async def test_recall_stops_payment_lost_in_restore(net, office, monkeypatch, known, lost):
+    empty_backup, uetr, balance_before = (
+        back_up_store(office),
+        str(uuid.uuid4()),
+        await fetch_payee_balance(net),
+    )
+    async with run_gateway(office) as hub:
         with monkeypatch.context() as patch:
-            route_with(patch, refused("RC04", "Unknown bank."))
-            await hub.answers(message(uetr, known))
+            patch_router(patch, gateway_rejection_status("RC04", "Unknown bank."))
+            await hub.answers(build_message(uetr, known))
         with monkeypatch.context() as patch:
-            route_with(patch, Verdict(OPEN))
-            await hub.answers(message(uetr, lost))
-    restore(empty)
-    async with running(office) as hub:
-        assert cancelled(await hub.answers(recall_of(uetr, lost)))
-        await hub.answers(message(uetr, lost))
-    assert await received(net) == before
+            patch_router(patch, Verdict(PENDING))
+            await hub.answers(build_message(uetr, lost))
+    restore_store(empty_backup)
+    async with run_gateway(office) as hub:
+        assert has_cancellation(await hub.answers(build_recall(uetr, lost)))
+        await hub.answers(build_message(uetr, lost))
+    assert await fetch_payee_balance(net) == balance_before
 
 
-async def test_reordered_orders_of_equal_amounts_pay_nothing_after_a_restore(
-    net, office, monkeypatch
-):
-    empty, before = back_up(office), await received(net)
-    file = customer_file(uuid.uuid4().hex, "1.00", "1.00")
+async def test_reordered_equal_orders_pay_nothing_after_restore(net, office, monkeypatch):
+    empty_backup, balance_before = back_up_store(office), await fetch_payee_balance(net)
+    file = build_customer_file(uuid.uuid4().hex, "1.00", "1.00")
     order = re.findall("<CdtTrfTxInf>.*?</CdtTrfTxInf>", file, re.DOTALL)[0]
     alice, bob = (re.sub("<EndToEndId>[^<]*", f"<EndToEndId>{n}", order) for n in ("ALICE", "BOB"))
-    routes = DirectoryRouter.routes
+    original_routes = DirectoryRouter.resolve_routes
 
-    async def bob_waits(self, messages):
-        found = zip(messages, await routes(self, messages), strict=True)
-        return [Verdict(OPEN) if b">BOB<" in each.canonical else route for each, route in found]
+    async def keep_bob_pending(self, messages):
+        pairs = zip(messages, await original_routes(self, messages), strict=True)
+        return [
+            Verdict(PENDING) if b">BOB<" in order_message.canonical else route
+            for order_message, route in pairs
+        ]
 
-    async with running(office) as hub:
+    async with run_gateway(office) as hub:
         with monkeypatch.context() as patch:
-            patch.setattr(DirectoryRouter, "routes", bob_waits)
+            patch.setattr(DirectoryRouter, "resolve_routes", keep_bob_pending)
             await hub.answers(file.replace(order + order, alice + bob))
-    assert await received(net) - before == 100
-    restore(empty)
-    async with running(office) as hub:
+    assert await fetch_payee_balance(net) - balance_before == 100
+    restore_store(empty_backup)
+    async with run_gateway(office) as hub:
         reordered = file.replace(order + order, bob + alice)
-        assert (await hub.hub.inbox._intake.take([reordered.encode()])).bad.reason == "DU01"
-        await hub.work()
-    assert await received(net) - before == 100
+        assert (
+            await hub.gateway.inbox._intake.ingest_file([reordered.encode()])
+        ).bad.reason == "DU01"
+        await hub.process_messages()
+    assert await fetch_payee_balance(net) - balance_before == 100

@@ -25,70 +25,79 @@ def network(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningN
         yield network
 
 
-def leader_of(network: RunningNetwork) -> str:
+def wait_for_leader(network: RunningNetwork) -> str:
     """Wait until all validators agree on a leader, and return its name."""
-    until = time.monotonic() + 120
-    while time.monotonic() < until:
-        known = {name: network.node(name).driver.status() for name in network.running}
-        leaders = {(status.view, status.leader) for status in known.values()}
-        names = [name for name, status in known.items() if status.node == status.leader]
-        if len(leaders) == 1 and len(names) == 1 and all(s.height > 1 for s in known.values()):
-            return names[0]
+    deadline = time.monotonic() + 120
+    while time.monotonic() < deadline:
+        statuses = {name: network.node(name).driver.status() for name in network.running}
+        leaders = {(status.view, status.leader) for status in statuses.values()}
+        leader_names = [name for name, status in statuses.items() if status.node == status.leader]
+        if (
+            len(leaders) == 1
+            and len(leader_names) == 1
+            and all(status.height > 1 for status in statuses.values())
+        ):
+            return leader_names[0]
         time.sleep(0.02)
     raise AssertionError("the members do not agree on a leader")
 
 
-async def pay_on(wallet: Wallet, creditor: AccountId, count: int) -> None:
+async def send_payments(wallet: Wallet, creditor: AccountId, count: int) -> None:
     """Make `count` payments in sequence and assert that each settles."""
     for _ in range(count):
         assert isinstance(await wallet.pay(creditor, "0.01", "USD"), Settled)
 
 
 @pytest.fixture
-def goodbyes(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
+def handover_results(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     """The result of each completed leadership transfer: whether another validator became leader."""
-    told: list[bool] = []
-    honest = Leadership.hand_over
+    results: list[bool] = []
+    original_hand_over = Leadership.hand_over
 
-    async def watched(self: Leadership, to: NodeId | None) -> bool:
-        told.append(await honest(self, to))
-        return told[-1]
+    async def record_hand_over(self: Leadership, to: NodeId | None) -> bool:
+        results.append(await original_hand_over(self, to))
+        return results[-1]
 
-    monkeypatch.setattr(Leadership, "hand_over", watched)
-    return told
+    monkeypatch.setattr(Leadership, "hand_over", record_hand_over)
+    return results
 
 
-async def test_a_leader_that_is_stopped_in_order_goes_when_another_leads(
-    network: RunningNetwork, goodbyes: list[bool]
+async def test_leader_transfers_leadership_before_graceful_stop(
+    network: RunningNetwork, handover_results: list[bool]
 ) -> None:
     """No timeout is needed: the old leader already follows the new one when it disconnects."""
-    stopped = await asyncio.to_thread(leader_of, network)
-    leaving = network.node(stopped).driver
-    view = leaving.status().view
-    bank = next(name for name in network.running if name != stopped)
+    old_leader = await asyncio.to_thread(wait_for_leader, network)
+    old_leader_driver = network.node(old_leader).driver
+    view = old_leader_driver.status().view
+    bank = next(name for name in network.running if name != old_leader)
     async with (
         network.wallet("central-bank") as issuer,
         network.wallet(bank) as payer,
-        network.wallet(bank) as another,
+        network.wallet(bank) as second_payer,
     ):
         root = network.account(bank)
         await issuer.issue(root, "100.00", "USD")
-        to = network.account("central-bank")
-        await asyncio.gather(*(pay_on(each, to, PAYMENTS) for each in (payer, another)))
-        paying = [asyncio.create_task(pay_on(each, to, PAYMENTS)) for each in (payer, another)]
-        await asyncio.to_thread(network.stop_node, stopped)
-        await asyncio.gather(*paying)
-    assert goodbyes == [True]
-    heir = leaving.status()
-    assert heir.view == View(view + 1), "one change of view, and no second one"
-    assert heir.leader not in (None, heir.node)
-    assert await asyncio.to_thread(leader_of, network) != stopped
+        payee = network.account("central-bank")
+        await asyncio.gather(
+            *(send_payments(wallet, payee, PAYMENTS) for wallet in (payer, second_payer))
+        )
+        payment_tasks = [
+            asyncio.create_task(send_payments(wallet, payee, PAYMENTS))
+            for wallet in (payer, second_payer)
+        ]
+        await asyncio.to_thread(network.stop_node, old_leader)
+        await asyncio.gather(*payment_tasks)
+    assert handover_results == [True]
+    final_status = old_leader_driver.status()
+    assert final_status.view == View(view + 1), "one change of view, and no second one"
+    assert final_status.leader not in (None, final_status.node)
+    assert await asyncio.to_thread(wait_for_leader, network) != old_leader
 
 
-async def test_a_reader_at_any_member_sees_what_another_has_just_settled(
+async def test_confirmed_read_sees_latest_settled_payment(
     network: RunningNetwork,
 ) -> None:
-    await asyncio.to_thread(leader_of, network)
+    await asyncio.to_thread(wait_for_leader, network)
     async with network.wallet("central-bank") as issuer:
         for number in range(1, 9):
             await issuer.issue(network.account("bank-a"), "1.00", "USD")

@@ -13,234 +13,263 @@ from signal import SIGTERM
 
 import pytest
 
-from localnet.gateway import LocalHub, own_account, wallet_of
-from localnet.network import ChildProcess, LocalNetwork, tallystick
+from localnet.gateway import LocalGateway, get_root_account, open_root_wallet
+from localnet.network import ChildProcess, LocalNetwork, tallystick_command
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.values import StatusReport
-from tests.unit.network.iso20022.samples import BETWEEN, UETR, agent, document
+from tests.unit.network.iso20022.samples import INTERBANK_AGENTS, UETR, agent_xml, sample_document
 
 PAYMENTS = 200
 
 
-def payment(uetr: str, amount: str = "1.00", name: str = "pacs.008.001.08") -> bytes:
-    return document(name).replace(UETR, uetr).replace("1250.75", amount).encode()
+def build_message(uetr: str, amount: str = "1.00", name: str = "pacs.008.001.08") -> bytes:
+    return sample_document(name).replace(UETR, uetr).replace("1250.75", amount).encode()
 
 
 def new_uetrs(count: int) -> list[str]:
     return [str(uuid.uuid4()) for _ in range(count)]
 
 
-def whole(messages: list[bytes]) -> bytes:
+def join_messages(messages: list[bytes]) -> bytes:
     return b"<All>" + b"".join(messages) + b"</All>"
 
 
-def statuses(hub: LocalHub) -> dict[str, list[str]]:
+def read_statuses(hub: LocalGateway) -> dict[str, list[str]]:
     """Map each UETR to the statuses reported for it in all response files."""
-    found: dict[str, list[str]] = {}
+    statuses_by_uetr: dict[str, list[str]] = {}
     for file in hub.answers():
         (message,) = read([file.read_bytes()])
         if isinstance(message.content, StatusReport):
-            (said,) = message.content.payments
-            found.setdefault(said.original.ids.uetr or "", []).append(said.status or "")
-    return found
+            (payment_status,) = message.content.payments
+            statuses_by_uetr.setdefault(payment_status.original.ids.uetr or "", []).append(
+                payment_status.status or ""
+            )
+    return statuses_by_uetr
 
 
-def booked(hub: LocalHub, uetrs: list[str]) -> dict[str, int]:
+def wait_for_bookings(hub: LocalGateway, uetrs: list[str]) -> dict[str, int]:
     """Wait for as many camt.054 notifications as payments, and return the count for each
     payment.
     """
-    until, found = time.monotonic() + 120, Counter[str]()
-    while found.total() < len(uetrs) and time.monotonic() < until:
+    deadline, counts = time.monotonic() + 120, Counter[str]()
+    while counts.total() < len(uetrs) and time.monotonic() < deadline:
         time.sleep(0.1)
         texts = [file.read_text() for file in hub.place("booked").glob("*.xml")]
-        found = Counter(each for text in texts for each in re.findall("<UETR>(.*?)</UETR>", text))
-        found = Counter({each: found[each] for each in uetrs if each in found})
-    return dict(found)
+        counts = Counter(uetr for text in texts for uetr in re.findall("<UETR>(.*?)</UETR>", text))
+        counts = Counter({uetr: counts[uetr] for uetr in uetrs if uetr in counts})
+    return dict(counts)
 
 
 @pytest.fixture(scope="module")
-def hubs(network: LocalNetwork) -> Iterator[tuple[LocalHub, LocalHub]]:
+def hubs(network: LocalNetwork) -> Iterator[tuple[LocalGateway, LocalGateway]]:
     """The gateways of bank A, which is funded, and bank B. They trust each other."""
-    with wallet_of(network, "central-bank") as mint:
-        assert mint.issue(own_account(network, "bank-a"), "100000.00", "EUR")
-    made = LocalHub(network, "bank-a"), LocalHub(network, "bank-b")
-    for each in made:
-        each.make()
-    made[0].know(made[1])
-    made[1].know(made[0])
+    with open_root_wallet(network, "central-bank") as issuer:
+        assert issuer.issue(get_root_account(network, "bank-a"), "100000.00", "EUR")
+    gateways = LocalGateway(network, "bank-a"), LocalGateway(network, "bank-b")
+    for gateway in gateways:
+        gateway.create_config()
+    gateways[0].trust_gateway(gateways[1])
+    gateways[1].trust_gateway(gateways[0])
     try:
-        for each in made:
-            each.start()
-        yield made
+        for gateway in gateways:
+            gateway.start()
+        yield gateways
     finally:
-        for each in made:
-            each.stop()
+        for gateway in gateways:
+            gateway.stop()
 
 
 @pytest.fixture
-def hub(hubs: tuple[LocalHub, LocalHub]) -> LocalHub:
+def hub(hubs: tuple[LocalGateway, LocalGateway]) -> LocalGateway:
     return hubs[0]
 
 
-def received(network: LocalNetwork) -> int:
+def get_payee_balance(network: LocalNetwork) -> int:
     """Return bank B's balance in euro cents."""
-    with wallet_of(network, "bank-b") as bank:
+    with open_root_wallet(network, "bank-b") as bank:
         return bank.balance(confirmed=True).minor.get("EUR", 0)
 
 
-def wait_for(condition: Callable[[], bool], what: str) -> None:
-    until = time.monotonic() + 120
+def wait_for(condition: Callable[[], bool], description: str) -> None:
+    deadline = time.monotonic() + 120
     while not condition():
-        assert time.monotonic() < until, what
+        assert time.monotonic() < deadline, description
         time.sleep(0.05)
 
 
-def test_a_message_by_request_is_settled_and_gets_the_same_answer_again(
-    network: LocalNetwork, hubs: tuple[LocalHub, LocalHub]
+def test_posted_message_settles_and_repeats_same_response(
+    network: LocalNetwork, hubs: tuple[LocalGateway, LocalGateway]
 ) -> None:
     """The payee's bank receives the same message once the payment has settled."""
-    hub, other = hubs
+    hub, payee_hub = hubs
     (uetr,) = new_uetrs(1)
-    before = received(network)
-    wait_for(lambda: "ACSC" in ask(hub, payment(uetr)), "the payment is settled")
-    first = hub.call("POST", "/v1/iso20022", payment(uetr))
-    assert hub.call("POST", "/v1/iso20022", payment(uetr)) == first
-    assert hub.call("GET", f"/v1/iso20022/{uetr}") == first
-    assert "AM05" in answered(hub, payment(uetr, "2.00"))
-    assert received(network) == before + 100
-    assert booked(hub, [uetr]) == {uetr: 1}
-    (place,) = re.findall("<ClrSysRef>(.*?)</ClrSysRef>", first[1].decode())
-    assert len(list(hub.place("booked").glob(f"054-{place}-*.xml"))) == 1
-    wait_for(lambda: any(other.place("received").glob("*.xml")), "bank B has the message")
-    (file,) = other.place("received").glob("*.xml")
+    balance_before = get_payee_balance(network)
+    wait_for(lambda: "ACSC" in post_message(hub, build_message(uetr)), "the payment is settled")
+    first_response = hub.call("POST", "/v1/iso20022", build_message(uetr))
+    assert hub.call("POST", "/v1/iso20022", build_message(uetr)) == first_response
+    assert hub.call("GET", f"/v1/iso20022/{uetr}") == first_response
+    assert "AM05" in post_until_final(hub, build_message(uetr, "2.00"))
+    assert get_payee_balance(network) == balance_before + 100
+    assert wait_for_bookings(hub, [uetr]) == {uetr: 1}
+    (position,) = re.findall("<ClrSysRef>(.*?)</ClrSysRef>", first_response[1].decode())
+    assert len(list(hub.place("booked").glob(f"054-{position}-*.xml"))) == 1
+    wait_for(lambda: any(payee_hub.place("received").glob("*.xml")), "bank B has the message")
+    (file,) = payee_hub.place("received").glob("*.xml")
     (message,) = read([file.read_bytes()])
-    (sent,) = read([payment(uetr)])
+    (sent,) = read([build_message(uetr)])
     assert message.content == sent.content
 
 
-def ask(hub: LocalHub, message: bytes) -> str:
+def post_message(hub: LocalGateway, message: bytes) -> str:
     code, body = hub.call("POST", "/v1/iso20022", message)
     assert code == 200, body
     return body.decode()
 
 
-def answered(hub: LocalHub, message: bytes) -> str:
+def post_until_final(hub: LocalGateway, message: bytes) -> str:
     """Resend a message until the response has a status other than PDNG, and return that response.
 
     A request waits only a few seconds, so a slow gateway returns PDNG or no status.
     """
-    until = time.monotonic() + 120
-    while not re.search("<(TxSts|Conf)>(?!PDNG)", said := ask(hub, message)):
-        assert time.monotonic() < until, said
-    return said
+    deadline = time.monotonic() + 120
+    while not re.search("<(TxSts|Conf)>(?!PDNG)", response := post_message(hub, message)):
+        assert time.monotonic() < deadline, response
+    return response
 
 
-def all_settled(hub: LocalHub, ids: list[str]) -> bool:
-    found = statuses(hub) if len(hub.answers()) >= len(ids) else {}
-    return all("ACSC" in found.get(each, ()) for each in ids)
+def are_all_settled(hub: LocalGateway, uetrs: list[str]) -> bool:
+    statuses_by_uetr = read_statuses(hub) if len(hub.answers()) >= len(uetrs) else {}
+    return all("ACSC" in statuses_by_uetr.get(uetr, ()) for uetr in uetrs)
 
 
-def test_everything_dies_in_the_middle_and_each_payment_happens_once(
-    network: LocalNetwork, hubs: tuple[LocalHub, LocalHub]
+def test_crashes_mid_file_pay_each_order_once(
+    network: LocalNetwork, hubs: tuple[LocalGateway, LocalGateway]
 ) -> None:
-    hub, other = hubs
-    ids = new_uetrs(PAYMENTS)
-    before = received(network)
-    hub.hand_in("day.xml", whole([payment(each) for each in ids]))
+    hub, payee_hub = hubs
+    uetrs = new_uetrs(PAYMENTS)
+    balance_before = get_payee_balance(network)
+    hub.hand_in("day.xml", join_messages([build_message(uetr) for uetr in uetrs]))
     time.sleep(0.7)  # the exact moment must not matter
     hub.kill()
     hub.start()
-    follower = next(name for name in network.members if name != network.leader())
+    follower = next(name for name in network.members if name != network.find_leader())
     network.kill(follower)
     hub.kill(books=True)
-    hub.hand_in("again.xml", whole([payment(each) for each in ids]))
+    hub.hand_in("again.xml", join_messages([build_message(uetr) for uetr in uetrs]))
     hub.start()
     network.start(follower)
-    wait_for(lambda: all_settled(hub, ids), "all are settled")
-    found = statuses(hub)
-    assert all(found[each].count("ACSC") == 1 for each in ids)
-    assert not any("RJCT" in found[each] for each in ids)
-    assert received(network) == before + 100 * PAYMENTS
-    assert booked(hub, ids) == dict.fromkeys(ids, 1)
-    arrived = other.place("received")
-    wait_for(lambda: len(list(arrived.glob("*.xml"))) >= PAYMENTS, "bank B has the messages")
+    wait_for(lambda: are_all_settled(hub, uetrs), "all are settled")
+    statuses_by_uetr = read_statuses(hub)
+    assert all(statuses_by_uetr[uetr].count("ACSC") == 1 for uetr in uetrs)
+    assert not any("RJCT" in statuses_by_uetr[uetr] for uetr in uetrs)
+    assert get_payee_balance(network) == balance_before + 100 * PAYMENTS
+    assert wait_for_bookings(hub, uetrs) == dict.fromkeys(uetrs, 1)
+    received_dir = payee_hub.place("received")
+    wait_for(lambda: len(list(received_dir.glob("*.xml"))) >= PAYMENTS, "bank B has the messages")
 
 
-def test_a_settled_payment_is_asked_back_and_an_unknown_one_is_not(hub: LocalHub) -> None:
+def test_recall_is_pending_if_settled_and_rejected_if_unknown(hub: LocalGateway) -> None:
     (uetr,) = new_uetrs(1)
-    wait_for(lambda: "ACSC" in ask(hub, payment(uetr)), "the payment is settled")
-    recall = payment(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-1</Id>")
-    assert "<Conf>PDCR</Conf>" in answered(hub, recall)
-    (stranger,) = new_uetrs(1)
-    recall = payment(stranger, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-2</Id>")
-    assert "<Conf>RJCR</Conf>" in answered(hub, recall)
-    assert "<TxSts>ACSC</TxSts>" in answered(hub, payment(uetr, name="pacs.028.001.03"))
+    wait_for(lambda: "ACSC" in post_message(hub, build_message(uetr)), "the payment is settled")
+    recall = build_message(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-1</Id>")
+    assert "<Conf>PDCR</Conf>" in post_until_final(hub, recall)
+    (unknown_uetr,) = new_uetrs(1)
+    recall = build_message(unknown_uetr, name="camt.056.001.08").replace(
+        b"<Id>M-1</Id>", b"<Id>R-2</Id>"
+    )
+    assert "<Conf>RJCR</Conf>" in post_until_final(hub, recall)
+    assert "<TxSts>ACSC</TxSts>" in post_until_final(
+        hub, build_message(uetr, name="pacs.028.001.03")
+    )
 
 
-def test_a_recall_that_the_payees_bank_declines_ends_with_its_reason(
-    hubs: tuple[LocalHub, LocalHub],
+def test_declined_recall_ends_with_payee_banks_reason(
+    hubs: tuple[LocalGateway, LocalGateway],
 ) -> None:
-    hub, other = hubs
-    uetr, unknown = new_uetrs(2)
-    wait_for(lambda: "ACSC" in ask(hub, payment(uetr)), "the payment is settled")
-    wait_for(lambda: f"<UETR>{uetr}" in in_folder(other, "received"), "bank B has the payment")
-    recall = payment(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-4</Id>")
-    assert "<Conf>PDCR</Conf>" in answered(hub, recall)
-    wait_for(lambda: f"<OrgnlUETR>{uetr}" in in_folder(other, "received"), "bank B has the recall")
-    ask(other, payment(uetr, name="camt.029.001.09"))
-    wait_for(lambda: "<Conf>RJCR</Conf>" in ask(hub, recall), "the recall ends")
-    assert "<Cd>CUST</Cd>" in ask(hub, recall)
-    stray = payment(unknown, name="camt.029.001.09")
-    wait_for(lambda: "No payment with the UETR" in ask(other, stray), "it is refused")
+    hub, payee_hub = hubs
+    uetr, unknown_uetr = new_uetrs(2)
+    wait_for(lambda: "ACSC" in post_message(hub, build_message(uetr)), "the payment is settled")
+    wait_for(
+        lambda: f"<UETR>{uetr}" in read_folder_text(payee_hub, "received"), "bank B has the payment"
+    )
+    recall = build_message(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-4</Id>")
+    assert "<Conf>PDCR</Conf>" in post_until_final(hub, recall)
+    wait_for(
+        lambda: f"<OrgnlUETR>{uetr}" in read_folder_text(payee_hub, "received"),
+        "bank B has the recall",
+    )
+    post_message(payee_hub, build_message(uetr, name="camt.029.001.09"))
+    wait_for(lambda: "<Conf>RJCR</Conf>" in post_message(hub, recall), "the recall ends")
+    assert "<Cd>CUST</Cd>" in post_message(hub, recall)
+    stray = build_message(unknown_uetr, name="camt.029.001.09")
+    wait_for(lambda: "No payment with the UETR" in post_message(payee_hub, stray), "it is refused")
 
 
-def test_an_order_without_a_uetr_is_given_back_and_its_recall_ends(
-    network: LocalNetwork, hubs: tuple[LocalHub, LocalHub]
+def test_order_without_uetr_can_be_returned_and_recalled(
+    network: LocalNetwork, hubs: tuple[LocalGateway, LocalGateway]
 ) -> None:
     """Bank B identifies the order by the UETR that it arrived with."""
-    hub, other = hubs
-    before = received(network)
-    orders = document("pain.001.001.09").replace("<Cdtr>", agent("CdtrAgt", "BANKFRPP") + "<Cdtr>")
-    wait_for(lambda: ask(hub, orders.encode()).count(">ACSC<") == 2, "both orders are settled")
+    hub, payee_hub = hubs
+    balance_before = get_payee_balance(network)
+    orders = sample_document("pain.001.001.09").replace(
+        "<Cdtr>", agent_xml("CdtrAgt", "BANKFRPP") + "<Cdtr>"
+    )
+    wait_for(
+        lambda: post_message(hub, orders.encode()).count(">ACSC<") == 2, "both orders are settled"
+    )
 
-    def arrived() -> list[str]:
-        texts = (file.read_text() for file in other.place("received").glob("*.xml"))
-        return [re.findall("<UETR>(.*?)<", each)[0] for each in texts if "Anna Blau" in each]
+    def list_arrived_uetrs() -> list[str]:
+        texts = (file.read_text() for file in payee_hub.place("received").glob("*.xml"))
+        return [re.findall("<UETR>(.*?)<", text)[0] for text in texts if "Anna Blau" in text]
 
-    wait_for(lambda: len(arrived()) == 2, "bank B has the messages")
-    uetr, kept = arrived()
+    wait_for(lambda: len(list_arrived_uetrs()) == 2, "bank B has the messages")
+    uetr, kept_uetr = list_arrived_uetrs()
 
-    def back(uetr: str, amount: str) -> bytes:
-        between = agent("InstgAgt", "BANKFRPP") + agent("InstdAgt", "BANKDEFF")
-        return payment(uetr, amount, "pacs.004.001.09").replace(BETWEEN.encode(), between.encode())
+    def build_return(uetr: str, amount: str) -> bytes:
+        agents = agent_xml("InstgAgt", "BANKFRPP") + agent_xml("InstdAgt", "BANKDEFF")
+        return build_message(uetr, amount, "pacs.004.001.09").replace(
+            INTERBANK_AGENTS.encode(), agents.encode()
+        )
 
-    wait_for(lambda: "AM09" in ask(other, back(kept, "20.51")), "too much is not given back")
-    wait_for(lambda: "ACSC" in ask(other, back(uetr, "20.00")), "the return is settled")
-    assert received(network) == before + 2 * 20_50 - 20_00
-    wait_for(lambda: f"<OrgnlUETR>{uetr}" in in_folder(hub, "received"), "bank A has the return")
-    recall = payment(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-3</Id>")
-    wait_for(lambda: "20.00 of 20.50 EUR was returned" in ask(hub, recall), "the recall ends")
+    wait_for(
+        lambda: "AM09" in post_message(payee_hub, build_return(kept_uetr, "20.51")),
+        "too much is not given back",
+    )
+    wait_for(
+        lambda: "ACSC" in post_message(payee_hub, build_return(uetr, "20.00")),
+        "the return is settled",
+    )
+    assert get_payee_balance(network) == balance_before + 2 * 20_50 - 20_00
+    wait_for(
+        lambda: f"<OrgnlUETR>{uetr}" in read_folder_text(hub, "received"), "bank A has the return"
+    )
+    recall = build_message(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-3</Id>")
+    wait_for(
+        lambda: "20.00 of 20.50 EUR was returned" in post_message(hub, recall), "the recall ends"
+    )
 
 
-def in_folder(hub: LocalHub, name: str) -> str:
+def read_folder_text(hub: LocalGateway, name: str) -> str:
     return "".join(file.read_text() for file in hub.place(name).glob("*.xml"))
 
 
-def test_a_report_is_asked_for_and_answered(hub: LocalHub) -> None:
-    asked = re.sub("<Acct>.*</Acct>|<RptgPrd>.*</RptgPrd>", "", document("camt.060.001.05"))
-    request = asked.replace("camt.053", "camt.052").encode()
-    wait_for(lambda: "<BkToCstmrAcctRpt>" in ask(hub, request), "the report comes")
+def test_report_request_returns_account_report(hub: LocalGateway) -> None:
+    template = re.sub(
+        "<Acct>.*</Acct>|<RptgPrd>.*</RptgPrd>", "", sample_document("camt.060.001.05")
+    )
+    request = template.replace("camt.053", "camt.052").encode()
+    wait_for(lambda: "<BkToCstmrAcctRpt>" in post_message(hub, request), "the report comes")
 
 
-def screening(hub: LocalHub, *words: str) -> dict:
-    command = tallystick("fraud", "screening", *words, "--bank", hub.bank, "--json")
-    done = subprocess.run(command, cwd=hub.folder, capture_output=True, text=True, check=False)
-    assert done.stdout, done.stderr
-    return json.loads(done.stdout)
+def run_screening_command(hub: LocalGateway, *args: str) -> dict:
+    command = tallystick_command("fraud", "screening", *args, "--bank", hub.bank, "--json")
+    result = subprocess.run(command, cwd=hub.folder, capture_output=True, text=True, check=False)
+    assert result.stdout, result.stderr
+    return json.loads(result.stdout)
 
 
 @pytest.mark.slow
-def test_both_banks_find_a_listed_name_in_a_message(hubs: tuple[LocalHub, LocalHub]) -> None:
+def test_both_banks_flag_listed_name_in_message(hubs: tuple[LocalGateway, LocalGateway]) -> None:
     """Each bank's gateway passes the names to that bank's fraud service."""
     services = []
     try:
@@ -249,32 +278,35 @@ def test_both_banks_find_a_listed_name_in_a_message(hubs: tuple[LocalHub, LocalH
             (hub.folder / "list.csv").write_text(
                 "id,schema,name,aliases\nNK-1,Person,Oskel Varnik,\n"
             )
-            screening(hub, "import", "opensanctions", "list.csv", "--name", "test")
-            command = tallystick(
+            run_screening_command(hub, "import", "opensanctions", "list.csv", "--name", "test")
+            command = tallystick_command(
                 "fraud", "run", "--config", str(hub.folder / "fraud.toml"), "--json"
             )
             services.append(
                 ChildProcess.start("fraud", command, hub.folder / "fraud.log", announces=True)
             )
-        for each in services:
-            each.wait_for_announcement()
-        message = payment(*new_uetrs(1)).replace(b"Boulangerie Petit", b"Oskel Varnick")
+        for service in services:
+            service.wait_for_announcement()
+        message = build_message(*new_uetrs(1)).replace(b"Boulangerie Petit", b"Oskel Varnick")
         # No limit row enforces screening on this network, so the payment settles.
-        assert "ACSC" in answered(hubs[0], message)
+        assert "ACSC" in post_until_final(hubs[0], message)
         for hub in hubs:
-            wait_for(lambda hub=hub: screening(hub, "status")["hits"]["open"] == 1, hub.bank)
+            wait_for(
+                lambda hub=hub: run_screening_command(hub, "status")["hits"]["open"] == 1, hub.bank
+            )
     finally:
-        for each in services:
-            each.stop()
+        for service in services:
+            service.stop()
         for hub in hubs:
-            screening(hub, "remove", "test")
+            run_screening_command(hub, "remove", "test")
     for hub in hubs:
         assert (
-            "varnick" not in "".join(each.read_text() for each in hub.folder.glob("*.log")).lower()
+            "varnick"
+            not in "".join(log_file.read_text() for log_file in hub.folder.glob("*.log")).lower()
         )
 
 
-def test_a_stopped_hub_ends_in_order(hub: LocalHub) -> None:
+def test_gateway_exits_cleanly_on_sigterm(hub: LocalGateway) -> None:
     """This test must be the last in the module, because it leaves the shared gateway stopped."""
     assert hub.process is not None
     assert hub.process.stop(SIGTERM, 20) == 0

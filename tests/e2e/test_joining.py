@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from localnet.bulk_client import NodeClient, settle
-from localnet.network import OBSERVER, LocalNetwork, ScriptError, tail, tallystick
-from localnet.payers import Town
+from localnet.bulk_client import NodeClient, submit_until_final
+from localnet.network import OBSERVER, LocalNetwork, ScriptError, tail_log, tallystick_command
+from localnet.payers import PaymentClients
 from tallystick.network.wire.transactions.codec import decode
 
 PAYMENTS = 600
@@ -23,88 +23,88 @@ PAYMENTS = 600
 def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
     """A running network of four validators, without an observer."""
     folder: Path = tmp_path_factory.mktemp("e2e") / "network"
-    made = LocalNetwork.init(folder)
+    network = LocalNetwork.init(folder)
     try:
-        made.start_all(observer=False)
-        yield made
+        network.start_all(observer=False)
+        yield network
     finally:
-        made.stop()
+        network.stop()
 
 
-def verified(network: LocalNetwork, *options: str) -> subprocess.CompletedProcess[str]:
-    config = network.folder_of(OBSERVER) / "node.toml"
-    command = tallystick("ledger", "verify", "--config", str(config), "--json", *options)
+def run_ledger_verify(network: LocalNetwork, *options: str) -> subprocess.CompletedProcess[str]:
+    config = network.node_folder(OBSERVER) / "node.toml"
+    command = tallystick_command("ledger", "verify", "--config", str(config), "--json", *options)
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
 def receipt_path(raw: bytes) -> str:
-    paid = decode(raw)
-    return f"/v1/receipts/{paid.account.hex()}/{paid.id.hex()}"
+    transaction = decode(raw)
+    return f"/v1/receipts/{transaction.account.hex()}/{transaction.id.hex()}"
 
 
-def killed_while_joining(network: LocalNetwork, after_s: float) -> None:
-    join = network.folder_of(OBSERVER) / "data" / "join"
+def kill_during_join(network: LocalNetwork, after_s: float) -> None:
+    join_dir = network.node_folder(OBSERVER) / "data" / "join"
     network.start(OBSERVER, "--join")
-    until = time.monotonic() + 120
-    while not (join / "ledger").is_dir():
-        assert time.monotonic() < until, tail(network.running[OBSERVER].log)
+    deadline = time.monotonic() + 120
+    while not (join_dir / "ledger").is_dir():
+        assert time.monotonic() < deadline, tail_log(network.running[OBSERVER].log)
         time.sleep(0.01)
     time.sleep(after_s)
     network.kill(OBSERVER)
 
 
 @pytest.mark.timeout(180)
-async def test_an_observer_joins_from_a_snapshot_and_is_killed_on_the_way(
+async def test_observer_resumes_snapshot_join_after_kill(
     banks: LocalNetwork,
 ) -> None:
-    town = Town(banks)
-    await town.open()
-    bank = town.banks[0]
-    async with NodeClient.to(banks, bank, bank) as client:
-        early = town.payment(bank)
-        (settled,) = await settle(client, [early])
+    workload = PaymentClients(banks)
+    await workload.open()
+    bank = workload.banks[0]
+    async with NodeClient.for_node(banks, bank, bank) as client:
+        early = workload.payment(bank)
+        (settled,) = await submit_until_final(client, [early])
         for _ in range(PAYMENTS // 50):
-            await settle(client, [town.payment(bank) for _ in range(50)])
-        data = banks.folder_of(OBSERVER) / "data"
-        await asyncio.to_thread(killed_while_joining, banks, 1.1)
-        assert (data / "join").is_dir(), "it was done before it was killed"
-        assert not (data / "ledger").exists()
+            await submit_until_final(client, [workload.payment(bank) for _ in range(50)])
+        data_dir = banks.node_folder(OBSERVER) / "data"
+        await asyncio.to_thread(kill_during_join, banks, 1.1)
+        assert (data_dir / "join").is_dir(), "it was done before it was killed"
+        assert not (data_dir / "ledger").exists()
         await asyncio.to_thread(banks.start, OBSERVER)
         with pytest.raises(ScriptError, match="started and not finished"):
             await asyncio.to_thread(banks.wait_ready, OBSERVER)
         banks.running.pop(OBSERVER)
 
         await asyncio.to_thread(banks.start, OBSERVER, "--join")
-        late = town.payment(bank)
-        await settle(client, [late])
+        late = workload.payment(bank)
+        await submit_until_final(client, [late])
         await asyncio.to_thread(banks.wait_ready, OBSERVER)
-        after = town.payment(bank)
-        await settle(client, [after])
-    roots = await asyncio.to_thread(banks.wait_same_state, [*banks.members, OBSERVER])
+        post_join = workload.payment(bank)
+        await submit_until_final(client, [post_join])
+    roots = await asyncio.to_thread(banks.wait_for_same_state, [*banks.members, OBSERVER])
     assert len(set(roots.values())) == 1
-    assert not (data / "join").exists()
+    assert not (data_dir / "join").exists()
 
     log = banks.running[OBSERVER].log.read_text()
     assert "takes the state" in log
     assert "joined at height" in log
-    block = f"/v1/blocks/{settled.height}"
+    block_path = f"/v1/blocks/{settled.height}"
     body_ids = [
-        json.loads((await asyncio.to_thread(banks.get, name, block))[1])["body_ids"]
+        json.loads((await asyncio.to_thread(banks.get, name, block_path))[1])["body_ids"]
         for name in (bank, OBSERVER)
     ]
     assert body_ids[0] == body_ids[1] != []
     code, body = await asyncio.to_thread(banks.get, OBSERVER, receipt_path(early))
     assert (code, json.loads(body)["code"]) == (410, "BELOW_SNAPSHOT")
     assert (await asyncio.to_thread(banks.get, OBSERVER, receipt_path(late)))[0] in (200, 410)
-    code, body = await asyncio.to_thread(banks.get, OBSERVER, receipt_path(after))
+    code, body = await asyncio.to_thread(banks.get, OBSERVER, receipt_path(post_join))
     assert code == 200, body
 
     banks.kill(OBSERVER)
-    report = await asyncio.to_thread(verified, banks)
+    report = await asyncio.to_thread(run_ledger_verify, banks)
     assert report.returncode == 0, report.stdout + report.stderr
     assert json.loads(report.stdout)["whole_from"] > 2
-    refused = await asyncio.to_thread(verified, banks, "--level", "execute")
-    assert refused.returncode == 1
-    assert "BELOW_SNAPSHOT" in refused.stdout + refused.stderr
+    execute_report = await asyncio.to_thread(run_ledger_verify, banks, "--level", "execute")
+    assert execute_report.returncode == 1
+    assert "BELOW_SNAPSHOT" in execute_report.stdout + execute_report.stderr
     await asyncio.to_thread(banks.start, OBSERVER, "--join")  # no-op: it has a ledger
     await asyncio.to_thread(banks.wait_ready, OBSERVER)

@@ -8,9 +8,9 @@ import time
 
 import pytest
 
-from localnet.bulk_client import NodeClient, settle
+from localnet.bulk_client import NodeClient, submit_until_final
 from localnet.network import LocalNetwork
-from localnet.payers import Town
+from localnet.payers import PaymentClients
 
 PAYMENTS = 400
 """The minimum number of accepted payments, sent in batches of ten."""
@@ -20,51 +20,54 @@ PAYMENTS = 400
     "GDPR 32(1)(b)", "no accepted payment is lost when nodes are killed under load"
 )
 @pytest.mark.timeout(240)
-async def test_kill_9_of_any_node_under_load_loses_nothing_that_was_accepted(
+async def test_sigkill_under_load_loses_no_accepted_payment(
     network: LocalNetwork,
 ) -> None:
-    town = Town(network)
-    await town.open()
+    workload = PaymentClients(network)
+    await workload.open()
     stop = asyncio.Event()
-    payers = [asyncio.create_task(town.pay_on(bank, stop)) for bank in town.banks]
-    dice = random.Random(5)
-    leader = network.leader()
+    payers = [
+        asyncio.create_task(workload.submit_batches_until_stopped(bank, stop))
+        for bank in workload.banks
+    ]
+    rng = random.Random(5)
+    leader = network.find_leader()
     for victim in [leader, *(name for name in network.members if name != leader)]:
-        await asyncio.sleep(0.5 + dice.random())
+        await asyncio.sleep(0.5 + rng.random())
         await asyncio.to_thread(network.kill, victim)
         await asyncio.sleep(1.5)
         await asyncio.to_thread(network.start, victim)
         await asyncio.to_thread(network.wait_ready, victim)
     await asyncio.sleep(0.5)
-    until = time.monotonic() + 60
-    while len(town.accepted) < PAYMENTS and time.monotonic() < until:
+    deadline = time.monotonic() + 60
+    while len(workload.accepted) < PAYMENTS and time.monotonic() < deadline:
         await asyncio.sleep(0.1)
     stop.set()
     await asyncio.gather(*payers)
 
-    assert len(town.accepted) >= PAYMENTS, (
-        f"only {len(town.accepted)} of {town.submitted} were accepted"
+    assert len(workload.accepted) >= PAYMENTS, (
+        f"only {len(workload.accepted)} of {workload.submitted} were accepted"
     )
-    await town.nothing_accepted_was_lost()
+    await workload.assert_no_accepted_payment_lost()
 
 
 @pytest.mark.timeout(60)
-async def test_a_network_without_its_leader_settles_again_under_another_without_help(
+async def test_network_settles_under_new_leader_after_kill(
     network: LocalNetwork,
 ) -> None:
     """The network recovers while the killed leader stays down. The benchmark measures the duration
     (`leader_kill_gap_ms`).
     """
-    town = Town(network)
-    await town.open()
-    leader = network.leader()
+    workload = PaymentClients(network)
+    await workload.open()
+    leader = network.find_leader()
     view = network.status(leader)["view"]
     bank = next(name for name in network.members if name != leader)
-    async with NodeClient.to(network, bank, bank) as client:
+    async with NodeClient.for_node(network, bank, bank) as client:
         await asyncio.to_thread(network.kill, leader)
-        (outcome,) = await settle(client, [town.payment(bank)])
+        (outcome,) = await submit_until_final(client, [workload.payment(bank)])
     assert outcome.reason == 0
-    assert await asyncio.to_thread(network.leader) != leader
+    assert await asyncio.to_thread(network.find_leader) != leader
     assert network.status(bank)["view"] > view
     await asyncio.to_thread(network.start, leader)
     await asyncio.to_thread(network.wait_ready, leader)

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from localnet.network import LocalNetwork
-from localnet.payers import Town
+from localnet.payers import PaymentClients
 
 KILLS = 20
 DOWN_S = 1.2
@@ -26,32 +26,33 @@ GAP_MS_MAX = 10_000
 @pytest.mark.campaign(long=True)
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-async def test_twenty_killed_leaders_cost_a_gap_each_and_nothing_that_was_accepted(
-    engine: str, tmp_path: Path
-) -> None:
+async def test_repeated_leader_kills_lose_no_accepted_payment(engine: str, tmp_path: Path) -> None:
     network = LocalNetwork.init(tmp_path / "network", engine=engine)
     try:
         await asyncio.to_thread(network.start_all)
-        town = Town(network)
-        await town.open()
+        workload = PaymentClients(network)
+        await workload.open()
         stop = asyncio.Event()
         payers = [
-            asyncio.create_task(work(bank, stop))
-            for bank, work in itertools.product(town.banks, (town.pay_on, town.settle_on))
+            asyncio.create_task(worker(bank, stop))
+            for bank, worker in itertools.product(
+                workload.banks,
+                (workload.submit_batches_until_stopped, workload.settle_payments_until_stopped),
+            )
         ]
-        killed_at = await kill_leaders(network)
+        kill_times = await kill_leaders(network)
         stop.set()
         await asyncio.gather(*payers)
 
-        gaps = sorted(gap_ms(town, at) for at in killed_at)
+        gaps = sorted(longest_gap_ms(workload, kill_time) for kill_time in kill_times)
         print(
-            f"\n{engine}: {KILLS} leaders killed, {len(town.accepted)} payments accepted, "
+            f"\n{engine}: {KILLS} leaders killed, {len(workload.accepted)} payments accepted, "
             f"no block for {gaps[KILLS // 2]:.0f} ms (median), {gaps[KILLS * 95 // 100 - 1]:.0f} ms (p95), "
             f"{gaps[-1]:.0f} ms (worst)"
         )
         assert gaps[-1] < GAP_MS_MAX
-        assert len(town.accepted) > 10 * KILLS
-        await town.nothing_accepted_was_lost()
+        assert len(workload.accepted) > 10 * KILLS
+        await workload.assert_no_accepted_payment_lost()
     finally:
         await asyncio.to_thread(network.stop)
 
@@ -60,27 +61,27 @@ async def kill_leaders(network: LocalNetwork) -> list[float]:
     """Kill the leader repeatedly, restarting each before the next kill, and return the kill
     times.
     """
-    dice, moments = random.Random(20), []
+    rng, kill_times = random.Random(20), []
     for _ in range(KILLS):
-        await asyncio.sleep(0.3 + dice.random() / 2)
-        leader = await asyncio.to_thread(network.leader)
-        moments.append(time.monotonic())
+        await asyncio.sleep(0.3 + rng.random() / 2)
+        leader = await asyncio.to_thread(network.find_leader)
+        kill_times.append(time.monotonic())
         await asyncio.to_thread(network.kill, leader)
         await asyncio.sleep(DOWN_S)
         await asyncio.to_thread(network.start, leader)
         await asyncio.to_thread(network.wait_ready, leader)
     await asyncio.sleep(1.0)
-    return moments
+    return kill_times
 
 
-def gap_ms(town: Town, killed_at: float) -> float:
+def longest_gap_ms(workload: PaymentClients, killed_at: float) -> float:
     """Return the longest pause, in ms, between new blocks seen by clients from the kill until the
     restart.
 
     The time to the next block would be misleading, because a block in flight may become final just
     after its leader dies.
     """
-    times = [at for at, _ in town.settled_at]
+    times = [settled_time for settled_time, _ in workload.settled_at]
     pauses = [
         later - max(earlier, killed_at)
         for earlier, later in itertools.pairwise(times)

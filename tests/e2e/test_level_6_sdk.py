@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from localnet.releases import earlier_release, why_release_unavailable
+from localnet.releases import find_release_unavailable_reason, unpack_previous_release
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.testing import running_network
-from tests.e2e.later_additions import SCENES
+from tests.e2e.later_additions import SCENARIOS
 
 COMMIT = "9d94f64"
 APP = Path(__file__).with_name("level_6_app.py")
@@ -39,10 +39,10 @@ def collect_names(outcome: Outcome) -> set[str]:
     return {kind, Status(outcome.status).name, Cause(outcome.cause).name, *reasons}
 
 
-def test_every_addition_since_level_6_has_a_scene() -> None:
+def test_every_addition_since_level_6_has_scenario() -> None:
     """If this fails, add a scene for the new type, reason, status or cause to `later_additions`."""
     reasons = [reason for reason in RejectReason if reason.on_ledger]
-    assert set(SCENES) == {
+    assert set(SCENARIOS) == {
         *(name for number, name in ALL_KIND_NAMES.items() if number not in RELEASED_KINDS),
         *(reason.code for reason in reasons if reason.number not in RELEASED_REASONS),
         *(status.name for status in Status if status not in RELEASED_STATUSES),
@@ -52,10 +52,10 @@ def test_every_addition_since_level_6_has_a_scene() -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_level_6_sdk_reads_and_pays_past_every_addition(tmp_path: Path) -> None:
-    if obstacle := why_release_unavailable(COMMIT):
+def test_level_6_sdk_tolerates_all_later_additions(tmp_path: Path) -> None:
+    if obstacle := find_release_unavailable_reason(COMMIT):
         pytest.skip(obstacle)
-    python = earlier_release(tmp_path, COMMIT, "0.2.0")
+    python = unpack_previous_release(tmp_path, COMMIT, "0.2.0")
     with running_network(tmp_path / "network", members=1) as network:
         network.raise_to_latest_level()
         network.start_books()
@@ -64,8 +64,10 @@ def test_level_6_sdk_reads_and_pays_past_every_addition(tmp_path: Path) -> None:
         for account in (root, customer):
             network.fund(account, "50.00")
         with network.blocking_wallet("bank-a") as bank:
-            outcomes = [scene(network, bank, customer).receipt.outcome for scene in SCENES.values()]
-        for name, outcome in zip(SCENES, outcomes, strict=True):
+            outcomes = [
+                scene(network, bank, customer).receipt.outcome for scene in SCENARIOS.values()
+            ]
+        for name, outcome in zip(SCENARIOS, outcomes, strict=True):
             assert name in collect_names(outcome)
         for account in (root, customer):
             network.fund(account, "3.00")
@@ -91,19 +93,19 @@ def test_level_6_sdk_reads_and_pays_past_every_addition(tmp_path: Path) -> None:
         with network.blocking_wallet("bank-a") as bank:
             (client,) = bank.list_outdated_clients(NEWEST).clients
     assert process.returncode == 0, process.stderr
-    seen = json.loads(process.stdout)
-    assert (seen["newest"], seen["level"], seen["queued"]) == (6, NEWEST, 1)
-    assert seen["resolved"] == [
+    report = json.loads(process.stdout)
+    assert (report["newest"], report["level"], report["queued"]) == (6, NEWEST, 1)
+    assert report["resolved"] == [
         ["Rejected" if outcome.reason else "Settled", outcome.reason, True] for outcome in outcomes
     ]
-    assert seen["sent"] == [
+    assert report["sent"] == [
         ["Rejected", RejectReason.BLOCKED_BY_QUEUE.number, True],
         ["Rejected", RejectReason.INSUFFICIENT_FUNDS.number, True],
         ["Settled", 0, True],
         ["Settled", 0, True],
     ]
-    for account in seen["accounts"].values():
+    for account in report["accounts"].values():
         assert account["incoming"] == [["50.00", "3.00"]] * 2
         assert account["closing"] == account["balance"] == "53.00"
-    assert ["rejected", "BLOCKED_BY_QUEUE", "0.00"] in seen["accounts"][root.hex()]["history"]
+    assert ["rejected", "BLOCKED_BY_QUEUE", "0.00"] in report["accounts"][root.hex()]["history"]
     assert (client.subject, client.level) == ("token:bank-a", None)

@@ -10,61 +10,65 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import BOOKS, LocalNetwork, tallystick
+from localnet.network import BOOKS, LocalNetwork, tallystick_command
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/change-limits.md"
 
 
-def run(network: LocalNetwork, *words: str, code: int = 0) -> str:
-    done = subprocess.run(
-        tallystick(*words), capture_output=True, text=True, check=False, cwd=network.folder
+def run_cli(network: LocalNetwork, *args: str, code: int = 0) -> str:
+    result = subprocess.run(
+        tallystick_command(*args), capture_output=True, text=True, check=False, cwd=network.folder
     )
-    assert done.returncode == code, done.stdout + done.stderr
-    return done.stdout
+    assert result.returncode == code, result.stdout + result.stderr
+    return result.stdout
 
 
-def steps(page: str) -> Iterator[tuple[list[str], list[str]]]:
+def iter_documented_commands(page: str) -> Iterator[tuple[list[str], list[str]]]:
     """Yield each command of the page with its expected output lines. `…` marks omitted lines."""
     for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
         for step in block.split("$ tallystick ")[1:]:
-            command, *shown = step.strip().split("\n")
-            yield shlex.split(command), [line for line in shown if line != "…"]
+            command, *expected_lines = step.strip().split("\n")
+            yield shlex.split(command), [line for line in expected_lines if line != "…"]
 
 
 @pytest.mark.timeout(600)  # about thirty processes in sequence
-def test_the_page_does_what_it_says(network: LocalNetwork) -> None:
+def test_documented_commands_print_documented_output(network: LocalNetwork) -> None:
     page = PAGE.read_text("utf-8")
-    governor, alder = ("--as", "central-bank"), ("--as", "bank-a")
+    governor, bank_a = ("--as", "central-bank"), ("--as", "bank-a")
     payer, payee = (
-        json.loads(run(network, "account", "show", "--as", name, "--json"))["account"]
+        json.loads(run_cli(network, "account", "show", "--as", name, "--json"))["account"]
         for name in ("bank-a", "bank-b")
     )
-    run(network, "issue", payer, "50000", "USD", *governor)
+    run_cli(network, "issue", payer, "50000", "USD", *governor)
     for amount in ("8000", "10"):
-        run(network, "pay", payee, amount, "USD", *alder)
-    assert "does not support this transaction type" in _refused(network, "limits.toml", page)
-    run(network, "network", "level", "raise", "2", *governor)
+        run_cli(network, "pay", payee, amount, "USD", *bank_a)
+    assert "does not support this transaction type" in _run_refused_change(
+        network, "limits.toml", page
+    )
+    run_cli(network, "network", "level", "raise", "2", *governor)
     network.start(BOOKS)
     network.wait_ready(BOOKS)
-    for command, shown in steps(page):
+    for command, expected_lines in iter_documented_commands(page):
         deadline = time.monotonic() + 60
         while True:  # the books service may lag slightly
-            said = " ".join(run(network, *command).split())
-            missing = [line for line in shown if " ".join(line.split()) not in said]
+            output = " ".join(run_cli(network, *command).split())
+            missing = [line for line in expected_lines if " ".join(line.split()) not in output]
             if not missing or command[0] != "rules" or time.monotonic() > deadline:
                 break
-        assert not missing, said
+        assert not missing, output
     assert (network.folder / "chart.png").read_bytes().startswith(b"\x89PNG")
-    assert "CAP_PER_PAYMENT" in run(network, "pay", payee, "7500.01", "USD", *alder, code=1)
-    balance = json.loads(run(network, "account", "show", *alder, "--json"))
+    assert "CAP_PER_PAYMENT" in run_cli(network, "pay", payee, "7500.01", "USD", *bank_a, code=1)
+    balance = json.loads(run_cli(network, "account", "show", *bank_a, "--json"))
     assert balance["headroom"]["USD"] == "7500.00"
-    assert re.search(r"7,500.00 USD +since block \d+ +central-bank", run(network, "record", "show", "rules", *governor))  # fmt: skip
+    assert re.search(r"7,500.00 USD +since block \d+ +central-bank", run_cli(network, "record", "show", "rules", *governor))  # fmt: skip
 
 
-def _refused(network: LocalNetwork, name: str, page: str) -> str:
+def _run_refused_change(network: LocalNetwork, name: str, page: str) -> str:
     """Write the page's example file and return the error from a network below protocol level 2."""
-    (found,) = re.findall(rf"```toml {name}\n(.*?)```", page, re.DOTALL)
-    (network.folder / name).write_text(found)
-    command = tallystick("change", name, "--as", "central-bank", "--yes")
-    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=network.folder)
-    return done.stderr
+    (content,) = re.findall(rf"```toml {name}\n(.*?)```", page, re.DOTALL)
+    (network.folder / name).write_text(content)
+    command = tallystick_command("change", name, "--as", "central-bank", "--yes")
+    result = subprocess.run(
+        command, capture_output=True, text=True, check=False, cwd=network.folder
+    )
+    return result.stderr

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from localnet.bulk_client import keystore_signer
+from localnet.bulk_client import load_root_signer
 from localnet.network import LocalNetwork
 from tallystick import Rejected, Settled, Wallet, request_id
 
@@ -17,7 +17,7 @@ NODE = "bank-a"
 
 
 @pytest.fixture
-def alone(tmp_path: Path) -> Iterator[LocalNetwork]:
+def single_node_network(tmp_path: Path) -> Iterator[LocalNetwork]:
     """A network with a single validator."""
     network = LocalNetwork.init(tmp_path / "network", members=1)
     try:
@@ -28,24 +28,28 @@ def alone(tmp_path: Path) -> Iterator[LocalNetwork]:
         network.stop()
 
 
-def wallet_of(network: LocalNetwork, participant: str) -> Wallet:
-    signer = keystore_signer(network, participant)
+def open_wallet(network: LocalNetwork, participant: str) -> Wallet:
+    signer = load_root_signer(network, participant)
     return Wallet(network.folder, signer, token=network.token(participant))
 
 
-async def test_one_search_finds_what_became_of_a_payment(alone: LocalNetwork) -> None:
-    async with wallet_of(alone, "central-bank") as mint, wallet_of(alone, NODE) as bank:
+async def test_request_id_finds_payment_outcome_in_log(single_node_network: LocalNetwork) -> None:
+    async with (
+        open_wallet(single_node_network, "central-bank") as issuer,
+        open_wallet(single_node_network, NODE) as bank,
+    ):
         with request_id("order-4711"):
-            assert isinstance(await mint.issue(bank.account, "4.00", "USD"), Settled)
-        too_much = await bank.pay(mint.account, "5.00", "USD")
-        assert isinstance(too_much, Rejected)
-    alone.stop()
+            assert isinstance(await issuer.issue(bank.account, "4.00", "USD"), Settled)
+        rejection = await bank.pay(issuer.account, "5.00", "USD")
+        assert isinstance(rejection, Rejected)
+    single_node_network.stop()
     lines: list[dict[str, Any]] = [
-        json.loads(line) for line in (alone.folder_of(NODE) / "node.log").read_text().splitlines()
+        json.loads(line)
+        for line in (single_node_network.node_folder(NODE) / "node.log").read_text().splitlines()
     ]
-    (issued,) = (line for line in lines if line.get("request_id") == "order-4711")
-    assert (issued["event"], issued["outcome"]) == ("submitted", "settled")
-    (refused,) = (line for line in lines if line.get("request_id") == too_much.request_id)
-    assert (refused["outcome"], refused["why"]) == ("rejected", "INSUFFICIENT_FUNDS")
-    assert refused["id"] == too_much.reference.id.hex()
-    assert refused["height"] == too_much.height
+    (issue_line,) = (line for line in lines if line.get("request_id") == "order-4711")
+    assert (issue_line["event"], issue_line["outcome"]) == ("submitted", "settled")
+    (rejection_line,) = (line for line in lines if line.get("request_id") == rejection.request_id)
+    assert (rejection_line["outcome"], rejection_line["why"]) == ("rejected", "INSUFFICIENT_FUNDS")
+    assert rejection_line["id"] == rejection.reference.id.hex()
+    assert rejection_line["height"] == rejection.height

@@ -14,109 +14,113 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import LocalNetwork, free_ports, tail, tallystick
-from localnet.payers import Town
-from tests.e2e.test_faults import Payers, assert_settles
+from localnet.network import LocalNetwork, find_free_ports, tail_log, tallystick_command
+from localnet.payers import PaymentClients
+from tests.e2e.test_faults import BackgroundPayers, assert_settles
 
-OTHERS = ["bank-a", "bank-c", "bank-d"]
-OLD, SPARE = "bank-b", "bank-b-spare"
+OTHER_BANKS = ["bank-a", "bank-c", "bank-d"]
+LOST_NODE, SPARE = "bank-b", "bank-b-spare"
 SPARE_ID = 501
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
 
-def run(*words: str) -> dict[str, object]:
+def run_cli(*args: str) -> dict[str, object]:
     """Run a command and return its JSON output."""
-    done = subprocess.run(tallystick(*words, "--json"), capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr + done.stdout
-    return dict(json.loads(done.stdout))
+    completed = subprocess.run(
+        tallystick_command(*args, "--json"), capture_output=True, text=True, check=False
+    )
+    assert completed.returncode == 0, completed.stderr + completed.stdout
+    return dict(json.loads(completed.stdout))
 
 
-def prepare(network: LocalNetwork) -> tuple[dict[str, object], int]:
+def prepare_spare(network: LocalNetwork) -> tuple[dict[str, object], int]:
     """Create the spare's directory and add it to the other nodes' configuration. Return its
     descriptor and API port.
     """
-    own = int(str(network.entry(network.members[-1])["url"]).rpartition(":")[2])
-    port = free_ports(2, first=own + 100)
-    made = run(
-        "node", "prepare-spare", "--config", str(network.folder_of(OLD) / "node.toml"),
+    last_port = int(str(network.entry(network.members[-1])["url"]).rpartition(":")[2])
+    port = find_free_ports(2, first=last_port + 100)
+    descriptor = run_cli(
+        "node", "prepare-spare", "--config", str(network.node_folder(LOST_NODE) / "node.toml"),
         "--spare", str(SPARE_ID), "--folder", str(network.folder / "nodes" / SPARE),
         "--peer-port", str(port), "--api-port", str(port + 1),
     )  # fmt: skip
-    for name in [*OTHERS, OLD]:
-        with (network.folder_of(name) / "node.toml").open("a") as file:
-            file.write(f"\n{made['peer']}")
-    return made, port + 1
+    for name in [*OTHER_BANKS, LOST_NODE]:
+        with (network.node_folder(name) / "node.toml").open("a") as file:
+            file.write(f"\n{descriptor['peer']}")
+    return descriptor, port + 1
 
 
-def activate(network: LocalNetwork, made: dict[str, object]) -> None:
+def activate_spare(network: LocalNetwork, descriptor: dict[str, object]) -> None:
     """Activate the spare as the bank would: signed by its root account, without a vote."""
-    old = network.entry(OLD)["node"]
-    run(
-        "members", "activate-spare", "--member", str(old), "--spare", str(SPARE_ID),
-        "--vote-key", str(made["vote_key"]), "--tls-key-hash", str(made["tls_key_hash"]),
-        "--checkpoint-key", str(made["checkpoint_key"]),
-        "--network", str(network.folder / "network.json"), "--as", OLD,
+    old_node_id = network.entry(LOST_NODE)["node"]
+    run_cli(
+        "members", "activate-spare", "--member", str(old_node_id), "--spare", str(SPARE_ID),
+        "--vote-key", str(descriptor["vote_key"]), "--tls-key-hash", str(descriptor["tls_key_hash"]),
+        "--checkpoint-key", str(descriptor["checkpoint_key"]),
+        "--network", str(network.folder / "network.json"), "--as", LOST_NODE,
     )  # fmt: skip
 
 
-def tell_clients(network: LocalNetwork, made: dict[str, object], api_port: int) -> None:
+def update_client_endpoint(
+    network: LocalNetwork, descriptor: dict[str, object], api_port: int
+) -> None:
     """Update network.json so that the bank's endpoint is the new node."""
     document = network.document
     for entry in document["endpoints"]:
-        if entry["name"] == OLD:
+        if entry["name"] == LOST_NODE:
             entry |= {
                 "node": SPARE_ID, "name": SPARE, "url": f"https://127.0.0.1:{api_port}",
-                "tls_key_hash": made["tls_key_hash"], "certificate": f"nodes/{SPARE}/keys/tls.crt",
+                "tls_key_hash": descriptor["tls_key_hash"], "certificate": f"nodes/{SPARE}/keys/tls.crt",
             }  # fmt: skip
     (network.folder / "network.json").write_text(json.dumps(document))
 
 
 def wait_for_epoch(network: LocalNetwork, epoch: int, names: list[str]) -> None:
-    until = time.monotonic() + PATIENCE_S
-    seen: list[object] = []
-    while time.monotonic() < until:
+    deadline = time.monotonic() + TIMEOUT_S
+    epochs: list[object] = []
+    while time.monotonic() < deadline:
         with suppress(ConnectionError):
-            seen = [network.status(name)["epoch"] for name in names]
-        if seen == [epoch] * len(names):
+            epochs = [network.status(name)["epoch"] for name in names]
+        if epochs == [epoch] * len(names):
             return
         time.sleep(0.05)
-    raise AssertionError(f"epochs {seen} of {names}, wanted {epoch}")
+    raise AssertionError(f"epochs {epochs} of {names}, wanted {epoch}")
 
 
 @pytest.mark.timeout(180)
 @pytest.mark.campaign
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-async def test_a_lost_machine_is_replaced_while_the_others_pay_on(
-    engine: str, tmp_path: Path
-) -> None:
+async def test_spare_replaces_lost_validator_under_load(engine: str, tmp_path: Path) -> None:
     network = LocalNetwork.init(tmp_path / "network", engine=engine)
-    made, api_port = await asyncio.to_thread(prepare, network)
+    descriptor, api_port = await asyncio.to_thread(prepare_spare, network)
     try:
-        for name in [*OTHERS, OLD, SPARE]:
+        for name in [*OTHER_BANKS, LOST_NODE, SPARE]:
             network.start(name)
-        for name in [*OTHERS, OLD]:
+        for name in [*OTHER_BANKS, LOST_NODE]:
             await asyncio.to_thread(network.wait_ready, name)
-        town = Town(network)
-        town.banks = OTHERS
-        await town.open()
-        async with Payers(town):
+        workload = PaymentClients(network)
+        workload.banks = OTHER_BANKS
+        await workload.open()
+        async with BackgroundPayers(workload):
             await asyncio.sleep(0.5)
-            await asyncio.to_thread(network.kill, OLD)
-            await asyncio.to_thread(activate, network, made)
-            await asyncio.to_thread(wait_for_epoch, network, 1, OTHERS)
-            tell_clients(network, made, api_port)
+            await asyncio.to_thread(network.kill, LOST_NODE)
+            await asyncio.to_thread(activate_spare, network, descriptor)
+            await asyncio.to_thread(wait_for_epoch, network, 1, OTHER_BANKS)
+            update_client_endpoint(network, descriptor, api_port)
             await asyncio.to_thread(network.wait_ready, SPARE)
             # A quorum needs three of four validators, so the spare must now vote.
             await asyncio.to_thread(network.kill, "bank-d")
-            await assert_settles(town, [name for name in (*OTHERS, SPARE) if name != "bank-d"])
+            await assert_settles(
+                workload, [name for name in (*OTHER_BANKS, SPARE) if name != "bank-d"]
+            )
             await asyncio.to_thread(network.start, "bank-d")
             await asyncio.to_thread(network.wait_ready, "bank-d")
         assert {entry["id"] for entry in network.status(SPARE)["members"]} == {0, 2, 3, SPARE_ID}
         # A node started from the old disk reports that it was removed from the validator set.
-        old = network.start(OLD)
-        assert await asyncio.to_thread(old.process.wait, 60) == 1
-        assert "was removed from the validator set" in tail(old.log)
-        del network.running[OLD]
-        await town.nothing_accepted_was_lost()
+        old_node = network.start(LOST_NODE)
+        assert await asyncio.to_thread(old_node.process.wait, 60) == 1
+        assert "was removed from the validator set" in tail_log(old_node.log)
+        del network.running[LOST_NODE]
+        await workload.assert_no_accepted_payment_lost()
     finally:
         await asyncio.to_thread(network.stop)

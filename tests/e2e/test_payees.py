@@ -13,10 +13,10 @@ from typer.testing import CliRunner, Result
 
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.cli.payment_file import payee_lookup
-from tests.unit.wallet.desk import command
+from tests.unit.wallet.desk import make_wallet_app
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/guides/payees.md"
-BLOCK = re.compile(r"^```(csv|console) ?(\S*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+CODE_BLOCK = re.compile(r"^```(csv|console) ?(\S*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
 @pytest.fixture(scope="module")
@@ -35,93 +35,106 @@ def folder(net: RunningNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     return tmp_path
 
 
-def run(*words: str, said: str | None = None) -> Result:
-    done = CliRunner().invoke(command(), words, input=said)
-    assert "Traceback" not in done.output
-    return done
+def run_cli(*args: str, said: str | None = None) -> Result:
+    result = CliRunner().invoke(make_wallet_app(), args, input=said)
+    assert "Traceback" not in result.output
+    return result
 
 
-def looked_at(file: str) -> dict[str, object]:
-    return dict(json.loads(run("pay", "--file", file, "--as", "bank-a", "--dry-run", "--json").stdout))  # fmt: skip
+def dry_run_file(file: str) -> dict[str, object]:
+    return dict(json.loads(run_cli("pay", "--file", file, "--as", "bank-a", "--dry-run", "--json").stdout))  # fmt: skip
 
 
-def test_the_page_does_what_it_says(net: RunningNetwork, folder: Path) -> None:
-    named = {"SHOP": net.account("bank-b").hex(), "BAKERY": net.account("central-bank").hex()}
-    commands = 0
-    for kind, name, text in BLOCK.findall(PAGE.read_text("utf-8")):
+def test_guide_commands_print_documented_output(net: RunningNetwork, folder: Path) -> None:
+    placeholders = {
+        "SHOP": net.account("bank-b").hex(),
+        "BAKERY": net.account("central-bank").hex(),
+    }
+    command_count = 0
+    for kind, name, text in CODE_BLOCK.findall(PAGE.read_text("utf-8")):
         if kind == "csv":
-            for word, meant in named.items():
-                text = text.replace(word, meant)
+            for token, value in placeholders.items():
+                text = text.replace(token, value)
             (folder / name).write_text(text, "utf-8")
             continue
-        for said in text.split("$ tallystick ")[1:]:
-            words, *shown = said.splitlines()
-            done = run(*(named.get(word, word) for word in shlex.split(words)))
-            assert done.exit_code == 0, done.output
-            if "--dry-run" in words:
-                named["CODE"] = str(looked_at("payments.csv")["payees_code"])
-            lines = [line.replace("CODE", named.get("CODE", "")) for line in shown]
-            assert [line for line in lines if line not in done.output] == []
-            commands += 1
-    assert commands == 4
+        for step in text.split("$ tallystick ")[1:]:
+            command_line, *expected_lines = step.splitlines()
+            result = run_cli(
+                *(placeholders.get(token, token) for token in shlex.split(command_line))
+            )
+            assert result.exit_code == 0, result.output
+            if "--dry-run" in command_line:
+                placeholders["CODE"] = str(dry_run_file("payments.csv")["payees_code"])
+            lines = [line.replace("CODE", placeholders.get("CODE", "")) for line in expected_lines]
+            assert [line for line in lines if line not in result.output] == []
+            command_count += 1
+    assert command_count == 4
 
 
-def test_who_is_paid_by_name_is_who_was_seen(net: RunningNetwork, folder: Path) -> None:
+def test_pay_by_name_requires_confirmed_payees(net: RunningNetwork, folder: Path) -> None:
     """The directory changes between the dry run and the payment, and again after the payment."""
     shop, other = net.account("bank-b").hex(), net.account("central-bank").hex()
-    clerk = ("--as", "bank-a")
-    assert run("payees", "add", "Eva Lind", shop, *clerk).exit_code == 0
+    clerk_args = ("--as", "bank-a")
+    assert run_cli("payees", "add", "Eva Lind", shop, *clerk_args).exit_code == 0
     Path("list.csv").write_text("id,creditor,amount,asset\neva-1,Eva Lind,3.00,USD\n")
-    seen = looked_at("list.csv")
-    assert [(row["payee"], row["payee_name"]) for row in seen["lines"]] == [(shop, "Eva Lind")]  # type: ignore[attr-defined]
-    paying = ("pay", "--file", "list.csv", *clerk)
-    unseen = run(*paying)
-    assert (unseen.exit_code, "they have not been confirmed" in unseen.stderr) == (2, True)
-    taken = run("payees", "add", "Eva Lind", other, *clerk)
-    assert (taken.exit_code, shop in taken.stderr) == (2, True)
-    assert run("payees", "add", "Eva Lind", other, "--replace", *clerk).exit_code == 0
-    late = run(*paying, "--payees", str(seen["payees_code"]))
-    assert (late.exit_code, "does not match these payees" in late.stderr) == (2, True)
+    preview = dry_run_file("list.csv")
+    assert [(row["payee"], row["payee_name"]) for row in preview["lines"]] == [(shop, "Eva Lind")]  # type: ignore[attr-defined]
+    pay_args = ("pay", "--file", "list.csv", *clerk_args)
+    unconfirmed = run_cli(*pay_args)
+    assert (unconfirmed.exit_code, "they have not been confirmed" in unconfirmed.stderr) == (
+        2,
+        True,
+    )
+    duplicate = run_cli("payees", "add", "Eva Lind", other, *clerk_args)
+    assert (duplicate.exit_code, shop in duplicate.stderr) == (2, True)
+    assert run_cli("payees", "add", "Eva Lind", other, "--replace", *clerk_args).exit_code == 0
+    stale = run_cli(*pay_args, "--payees", str(preview["payees_code"]))
+    assert (stale.exit_code, "does not match these payees" in stale.stderr) == (2, True)
     assert not Path("list.csv.journal").exists(), "nothing was signed"
-    code = str(looked_at("list.csv")["payees_code"])
-    assert run(*paying, "--payees", code).exit_code == 0
-    again = run(*paying, "--payees", code)
-    assert (again.exit_code, "already paid" in again.stdout) == (0, True)
-    assert run("payees", "add", "Eva Lind", shop, "--replace", *clerk).exit_code == 0
-    changed = run(*paying, "--payees", str(seen["payees_code"]))
+    payees_code = str(dry_run_file("list.csv")["payees_code"])
+    assert run_cli(*pay_args, "--payees", payees_code).exit_code == 0
+    repeated = run_cli(*pay_args, "--payees", payees_code)
+    assert (repeated.exit_code, "already paid" in repeated.stdout) == (0, True)
+    assert run_cli("payees", "add", "Eva Lind", shop, "--replace", *clerk_args).exit_code == 0
+    changed = run_cli(*pay_args, "--payees", str(preview["payees_code"]))
     assert (changed.exit_code, f"eva-1 already paid 3.00 USD to {other}" in changed.stderr) == (2, True)  # fmt: skip
 
 
-def test_a_name_that_is_unknown_or_of_two_stops_the_file_at_its_cell(
-    net: RunningNetwork, folder: Path
-) -> None:
+def test_unknown_or_ambiguous_payee_is_reported_by_cell(net: RunningNetwork, folder: Path) -> None:
     shop, other = net.account("bank-b").hex(), net.account("central-bank").hex()
     Path("namesakes.csv").write_text(
         f"Name;Konto;IBAN;Account\nLi Wei;;DE89370400440532013000;{shop}\nLi Wei;;FR1420041010050500013M02606;{other}\n"
     )
-    done = run("payees", "import", "namesakes.csv", "--as", "bank-a")
-    assert (done.exit_code, "ignored columns: Konto" in done.stderr) == (0, True), done.output
+    result = run_cli("payees", "import", "namesakes.csv", "--as", "bank-a")
+    assert (result.exit_code, "ignored columns: Konto" in result.stderr) == (0, True), result.output
     Path("list.csv").write_text(
         "id,creditor,amount,asset\n1,Li Wei,1,USD\n2,Nobody,1,USD\n3,DE89370400440532013001,1,USD\n"
     )
-    faults = looked_at("list.csv")["faults"]
-    said = [(each["line"], each["column"], each["sentence"]) for each in faults]  # type: ignore[attr-defined]
-    assert [each[:2] for each in said] == [(2, "creditor"), (3, "creditor"), (4, "creditor")]
-    assert "DE89370400440532013000" in said[0][2]
-    assert "FR1420041010050500013M02606" in said[0][2]
-    assert "nor a payee in your bank's directory" in said[1][2]
-    assert "check digits are wrong" in said[2][2]
+    errors = dry_run_file("list.csv")["faults"]
+    located_errors = [(error["line"], error["column"], error["sentence"]) for error in errors]  # type: ignore[attr-defined]
+    assert [error[:2] for error in located_errors] == [
+        (2, "creditor"),
+        (3, "creditor"),
+        (4, "creditor"),
+    ]
+    assert "DE89370400440532013000" in located_errors[0][2]
+    assert "FR1420041010050500013M02606" in located_errors[0][2]
+    assert "nor a payee in your bank's directory" in located_errors[1][2]
+    assert "check digits are wrong" in located_errors[2][2]
 
 
-def test_at_a_terminal_the_clerk_is_shown_the_payees_and_asked(
+def test_interactive_pay_prompts_to_confirm_payees(
     net: RunningNetwork, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop = net.account("bank-b").hex()
-    assert run("payees", "add", "Ole Berg", shop, "--as", "bank-a").exit_code == 0
+    assert run_cli("payees", "add", "Ole Berg", shop, "--as", "bank-a").exit_code == 0
     Path("ole.csv").write_text("id,creditor,amount,asset\nole-1,Ole Berg,4.00,USD\n")
     monkeypatch.setattr(payee_lookup, "is_interactive", lambda: True)
-    paying = ("pay", "--file", "ole.csv", "--as", "bank-a")
-    no = run(*paying, said="n\n")
-    assert (no.exit_code, f"Ole Berg: Ole Berg, {shop} at bank-b" in no.stderr) == (2, True)
+    pay_args = ("pay", "--file", "ole.csv", "--as", "bank-a")
+    declined = run_cli(*pay_args, said="n\n")
+    assert (declined.exit_code, f"Ole Berg: Ole Berg, {shop} at bank-b" in declined.stderr) == (
+        2,
+        True,
+    )
     assert not Path("ole.csv.journal").exists(), "nothing was signed"
-    assert run(*paying, said="y\n").exit_code == 0
+    assert run_cli(*pay_args, said="y\n").exit_code == 0

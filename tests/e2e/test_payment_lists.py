@@ -12,10 +12,10 @@ from typer.testing import CliRunner
 
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import parse_id
-from tallystick.wallet.submission.used_ids_bulk import perhaps_used, settled_among
-from tests.unit.wallet.desk import command
+from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments, find_possibly_used
+from tests.unit.wallet.desk import make_wallet_app
 
-LINES = 40
+LINE_COUNT = 40
 
 
 @pytest.fixture(scope="module")
@@ -25,39 +25,50 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
         yield running
 
 
-def computer(net: RunningNetwork, name: str) -> Path:
+def make_clerk_folder(net: RunningNetwork, name: str) -> Path:
     """Create a directory with a clerk's copy of the network files."""
     folder = net.folder.parent / name
-    names = shutil.ignore_patterns("nodes", "books", "payment-journals.txt")
-    shutil.copytree(net.folder, folder / "net", ignore=names)
+    ignored = shutil.ignore_patterns("nodes", "books", "payment-journals.txt")
+    shutil.copytree(net.folder, folder / "net", ignore=ignored)
     return folder
 
 
-def pay(folder: Path, *words: str) -> tuple[int, dict[str, object]]:
-    files = ("--file", str(folder / "salaries.csv"), "--network", str(folder / "net"))
-    done = CliRunner().invoke(command(), ("pay", *files, "--as", "bank-a", "--json", *words))
-    return done.exit_code, json.loads(done.stdout)
+def pay_file(folder: Path, *args: str) -> tuple[int, dict[str, object]]:
+    file_args = ("--file", str(folder / "salaries.csv"), "--network", str(folder / "net"))
+    result = CliRunner().invoke(
+        make_wallet_app(), ("pay", *file_args, "--as", "bank-a", "--json", *args)
+    )
+    return result.exit_code, json.loads(result.stdout)
 
 
-def test_a_list_is_begun_here_finished_there_and_each_line_paid_once(net: RunningNetwork) -> None:
+def test_file_resumed_on_other_computer_pays_each_line_once(net: RunningNetwork) -> None:
     payee = net.account("bank-b").hex()
-    rows = ["id,creditor,amount,asset", *(f"{n:03},{payee},1.00,USD" for n in range(LINES + 5))]
-    first, second = computer(net, "first"), computer(net, "second")
-    (first / "salaries.csv").write_text("\n".join(rows[: LINES + 1]))
+    rows = [
+        "id,creditor,amount,asset",
+        *(f"{number:03},{payee},1.00,USD" for number in range(LINE_COUNT + 5)),
+    ]
+    first, second = make_clerk_folder(net, "first"), make_clerk_folder(net, "second")
+    (first / "salaries.csv").write_text("\n".join(rows[: LINE_COUNT + 1]))
     (second / "salaries.csv").write_text("\n".join(rows))
-    assert pay(first)[0] == 0
-    code, said = pay(second)
-    assert (code, said["payments"], said["settled_before"]) == (0, LINES + 5, LINES)
+    assert pay_file(first)[0] == 0
+    exit_code, report = pay_file(second)
+    assert (exit_code, report["payments"], report["settled_before"]) == (
+        0,
+        LINE_COUNT + 5,
+        LINE_COUNT,
+    )
     with net.blocking_wallet("bank-b") as shop:
-        assert shop.balance(confirmed=True).minor["USD"] == 100 * (LINES + 5)
+        assert shop.balance(confirmed=True).minor["USD"] == 100 * (LINE_COUNT + 5)
 
 
-async def test_many_ids_are_looked_up_together(net: RunningNetwork) -> None:
+async def test_bulk_lookup_finds_used_and_settled_ids(net: RunningNetwork) -> None:
     """Looks up the ids of the payment file above, plus some unused ids."""
-    ids = [parse_id(f"{n:03}") for n in range(LINES + 10)]
+    ids = [parse_id(f"{number:03}") for number in range(LINE_COUNT + 10)]
     payer, payee = net.account("bank-a"), net.account("bank-b")
     async with net.wallet("bank-a") as wallet:
-        used = await perhaps_used(wallet.endpoints, wallet.checker, payer, ids)
-        found = await settled_among(wallet.endpoints, wallet.checker, wallet.digester, payer, ids)
-    assert used == set(ids[: LINES + 5])
-    assert {id_: each.payee for id_, each in found.items()} == dict.fromkeys(used, payee)
+        used = await find_possibly_used(wallet.endpoints, wallet.checker, payer, ids)
+        settled = await fetch_settled_payments(
+            wallet.endpoints, wallet.checker, wallet.digester, payer, ids
+        )
+    assert used == set(ids[: LINE_COUNT + 5])
+    assert {id_: payment.payee for id_, payment in settled.items()} == dict.fromkeys(used, payee)

@@ -20,10 +20,10 @@ from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.alerts import AlertSource, NewAlert, raise_alerts
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.unit.cli.whole_command import have_whole_command
+from tests.unit.cli.whole_command import mount_all_commands
 
 PAGE = Path(__file__).parents[2] / "docs/guides/data-subject-requests.md"
-FOUND = "Mustermann", "mustermann", "DE89370400440532013000"
+PERSONAL_DATA = "Mustermann", "mustermann", "DE89370400440532013000"
 
 
 @pytest.fixture(scope="module")
@@ -34,98 +34,106 @@ def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
 
 
 @pytest.fixture(autouse=True)
-def there(net: RunningNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
+def in_network_folder(net: RunningNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
     """Change to the network directory and load all CLI commands."""
-    have_whole_command()
+    mount_all_commands()
     monkeypatch.chdir(net.folder)
 
 
-def run(line: str, code: int = 0) -> str:
+def run_cli(line: str, code: int = 0) -> str:
     """Run one command from the page."""
-    first, *words = [each.strip('"') for each in re.findall(r'"[^"]*"|\S+', line)]
-    assert first == "tallystick"
-    done = CliRunner().invoke(app, words)
-    assert done.exit_code == code, (line, done.output, done.exception)
-    return done.output
+    program, *args = [token.strip('"') for token in re.findall(r'"[^"]*"|\S+', line)]
+    assert program == "tallystick"
+    result = CliRunner().invoke(app, args)
+    assert result.exit_code == code, (line, result.output, result.exception)
+    return result.output
 
 
-def holding(folder: Path) -> set[str]:
+def find_files_with_personal_data(folder: Path) -> set[str]:
     """Return the files that contain the customer's personal data.
 
     A subprocess does the search, because closing a database file in this process would release
     SQLite's locks.
     """
-    words = [word for each in FOUND for word in ("-e", each)]
-    done = subprocess.run(
-        ["grep", "-rlaF", *words, "."], cwd=folder, capture_output=True, text=True, check=False
+    args = [arg for value in PERSONAL_DATA for arg in ("-e", value)]
+    result = subprocess.run(
+        ["grep", "-rlaF", *args, "."], cwd=folder, capture_output=True, text=True, check=False
     )
-    assert done.returncode < 2, done.stderr
-    return {Path(line).name for line in done.stdout.splitlines()}
+    assert result.returncode < 2, result.stderr
+    return {Path(line).name for line in result.stdout.splitlines()}
 
 
-def test_the_page_does_what_it_says(net: RunningNetwork) -> None:
+def test_guide_commands_export_and_erase_personal_data(net: RunningNetwork) -> None:
     erika = net.open_account("bank-a", LocalSigner.generate()).hex()
     page = PAGE.read_text().replace("3fc2…", erika).replace("Max Muster", "Erika Mustermann")
     lines = re.findall(r"^tallystick .*", page, re.MULTILINE)
-    add, show, export, erase, hold, free, certify = lines
-    run(add)
-    assert erika in run(show)
-    run(export)
+    add, show, export, erase, hold, release_hold, certify = lines
+    run_cli(add)
+    assert erika in run_cli(show)
+    run_cli(export)
     assert "DE89370400440532013000" in (net.folder / "erika.json").read_text()
     (net.folder / "erika.json").unlink()  # handed to the customer
 
-    assert "5 years" in run(f"{erase} --yes", 1)
+    assert "5 years" in run_cli(f"{erase} --yes", 1)
     config = net.folder / "books" / "books.toml"
     config.write_text(config.read_text() + "\nkeep_years = 0\n")
-    run(hold)
-    assert "Amtsgericht" in run(f"{erase} --yes", 1)
-    assert "Amtsgericht" in run(show)
-    assert "Amtsgericht" in json.loads(run(f"{export} --json"))["legal_hold"]
+    run_cli(hold)
+    assert "Amtsgericht" in run_cli(f"{erase} --yes", 1)
+    assert "Amtsgericht" in run_cli(show)
+    assert "Amtsgericht" in json.loads(run_cli(f"{export} --json"))["legal_hold"]
     assert not re.search("Amtsgericht|legal hold", (net.folder / "erika.json").read_text())
     (net.folder / "erika.json").unlink()
-    run(free)
-    assert holding(net.folder) == set()
-    assert "--request contains the person's name" in run(
+    run_cli(release_hold)
+    assert find_files_with_personal_data(net.folder) == set()
+    assert "--request contains the person's name" in run_cli(
         f"{erase} --yes --request 17/mustermann", 1
     )
-    assert "payees" in run(f"{erase} --yes --json")
-    assert "no person matches" in run(show, 1)
-    assert holding(net.folder) == set()
+    assert "payees" in run_cli(f"{erase} --yes --json")
+    assert "no person matches" in run_cli(show, 1)
+    assert find_files_with_personal_data(net.folder) == set()
 
     certificate = net.folder / "erased-2026-17.json"
-    assert "settled" in run(certify)
+    assert "settled" in run_cli(certify)
     digest = sha256(certificate.read_bytes()).hexdigest()
-    asked = f"tallystick receipt show {net.account('bank-a').hex()} {digest} --as bank-a --network . --out proof.json"
-    run(asked)
+    show_receipt = f"tallystick receipt show {net.account('bank-a').hex()} {digest} --as bank-a --network . --out proof.json"
+    run_cli(show_receipt)
     receipt = receipt_from_bytes((net.folder / "proof.json").read_bytes())
     assert decode(receipt.transaction).payload_root.hex() == digest
-    assert "already" in run(certify)
+    assert "already" in run_cli(certify)
 
 
 @pytest.mark.slow
-def test_the_service_opens_a_case_that_prevents_erasure_and_is_not_exported(
+def test_open_case_blocks_erasure_and_is_not_exported(
     net: RunningNetwork,
 ) -> None:
     account, config = net.open_account("bank-a", LocalSigner.generate()), "books/books.toml"
 
     async def raise_alert(books: Books, _: object) -> None:
-        bank = next(each.id for each in books.genesis.participants if each.name == "bank-a")
+        bank = next(
+            participant.id
+            for participant in books.genesis.participants
+            if participant.name == "bank-a"
+        )
         alert = NewAlert(AlertSource.RULE, bank, "key", "Pass-through", 1, account)
-        await books.database.keep(raise_alerts, [alert])
+        await books.database.write_durably(raise_alerts, [alert])
         async with asyncio.timeout(60):
             while (await books.database.read(verify_log, books.keys, bank)).entries < 2:
                 await asyncio.sleep(0.2)
 
     run_with_books(Path(config), False, raise_alert)
-    assert "case 1 event 2: alert" in run(f"tallystick cases access-log BANK-A --config {config}")
+    assert "case 1 event 2: alert" in run_cli(
+        f"tallystick cases access-log BANK-A --config {config}"
+    )
     verify = f"tallystick cases verify-log bank-a --config {config}"
-    head = run(verify).split()[-1]
-    assert "3 entries verified" in run(f"{verify} --head {head}")
-    assert "rewritten" in run(f"{verify} --head 2:{'0' * 64}", 1)
-    assert "unknown log" in run(f"tallystick cases verify-log nobody --config {config}", 1)
+    head = run_cli(verify).split()[-1]
+    assert "3 entries verified" in run_cli(f"{verify} --head {head}")
+    assert "rewritten" in run_cli(f"{verify} --head 2:{'0' * 64}", 1)
+    assert "unknown log" in run_cli(f"tallystick cases verify-log nobody --config {config}", 1)
 
-    person = f"{account.hex()} --config {config}"
-    run(f"tallystick people export {person} --output mule.json")
+    person_args = f"{account.hex()} --config {config}"
+    run_cli(f"tallystick people export {person_args} --output mule.json")
     assert not re.search("case|compliance|Pass-through", Path("mule.json").read_text())
-    assert "is open" in run(f"tallystick people erase {person} --certificate mule --yes", 1)
-    assert "export" in run(f"tallystick cases access-log operator --config {config} --limit 1")
+    assert "is open" in run_cli(
+        f"tallystick people erase {person_args} --certificate mule --yes", 1
+    )
+    assert "export" in run_cli(f"tallystick cases access-log operator --config {config} --limit 1")

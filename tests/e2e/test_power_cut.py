@@ -7,27 +7,30 @@ import asyncio
 import pytest
 
 from localnet.network import LocalNetwork
-from localnet.payers import Town
-from tests.unit.node.storage.power import tear
+from localnet.payers import PaymentClients
+from tests.unit.node.storage.power import append_torn_write
 
 
 @pytest.mark.timeout(180)
-async def test_a_power_cut_of_all_nodes_at_once_loses_nothing_that_was_accepted(
+async def test_power_cut_of_all_nodes_loses_no_accepted_payment(
     network: LocalNetwork,
 ) -> None:
-    town = Town(network)
-    await town.open()
+    workload = PaymentClients(network)
+    await workload.open()
     stop = asyncio.Event()
-    payers = [asyncio.create_task(town.pay_on(bank, stop)) for bank in town.banks]
-    while len(town.accepted) < 200:
+    payers = [
+        asyncio.create_task(workload.submit_batches_until_stopped(bank, stop))
+        for bank in workload.banks
+    ]
+    while len(workload.accepted) < 200:
         await asyncio.sleep(0.05)
     names = list(network.running)
     for name in names:
         network.running[name].process.kill()
     for seed, name in enumerate(names):
         await asyncio.to_thread(network.kill, name)
-        tear(max((network.folder_of(name) / "data" / "ledger").glob("*.log")), seed)
+        append_torn_write(max((network.node_folder(name) / "data" / "ledger").glob("*.log")), seed)
     stop.set()
     await asyncio.gather(*payers)
     await asyncio.to_thread(network.start_all)
-    await town.nothing_accepted_was_lost()
+    await workload.assert_no_accepted_payment_lost()

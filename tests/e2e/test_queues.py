@@ -20,88 +20,99 @@ from typer.testing import CliRunner
 from tallystick import BusinessDay, Expired, Interim, LocalSigner, Rejected, Settled, Wallet
 from tallystick.cli import liquidity_app
 from tallystick.errors import Denied, NotSent
-from tallystick.network.wire.transactions.queues import date_number
+from tallystick.network.wire.transactions.queues import date_to_number
 from tallystick.testing import RunningNetwork, running_network
-from tallystick.wallet.cli import mount
-from tallystick.wallet.history.business_closes import early_closes
+from tallystick.wallet.cli import register_commands
+from tallystick.wallet.history.business_closes import fetch_early_closes
 
 pytestmark = pytest.mark.slow
 
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/manage-liquidity.md").read_text("utf-8")
 APP = typer.Typer()
-mount(APP)
+register_commands(APP)
 APP.add_typer(liquidity_app, name="liquidity")
 
 
 @pytest.fixture(scope="module")
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("queues") / "net", members=1) as network:
-        network.raise_level(5)
+    with running_network(tmp_path_factory.mktemp("queues") / "net", members=1) as running:
+        running.raise_level(5)
         too_early = pytest.raises(NotSent, match="level 6, but the network is at level 5")
-        with network.blocking_wallet("bank-a") as bank, too_early:
-            bank.queue_payment(network.account("bank-b"), "1.00", "USD")
-        network.raise_level(6)
-        network.start_books()
-        yield network
+        with running.blocking_wallet("bank-a") as bank, too_early:
+            bank.queue_payment(running.account("bank-b"), "1.00", "USD")
+        running.raise_level(6)
+        running.start_books()
+        yield running
 
 
-def run(line: str, code: int = 0) -> str:
-    done = CliRunner().invoke(APP, shlex.split(line, comments=True))
-    assert done.exit_code == code, (line, done.output, done.exception)
-    return done.output
+def run_cli(line: str, code: int = 0) -> str:
+    result = CliRunner().invoke(APP, shlex.split(line, comments=True))
+    assert result.exit_code == code, (line, result.output, result.exception)
+    return result.output
 
 
-def reason(outcome: object) -> str:
+def get_reason_code(outcome: object) -> str:
     assert isinstance(outcome, Rejected | Expired | Interim), outcome
     return outcome.reason.code
 
 
-async def order(bank: Wallet) -> list[int]:
-    return [int(each.amount) for each in (await bank.queue("USD")).payments]
+async def list_queued_amounts(bank: Wallet) -> list[int]:
+    return [int(payment.amount) for payment in (await bank.queue("USD")).payments]
 
 
-def test_the_steps_of_the_guide_work(net: RunningNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_liquidity_guide_commands_work(
+    net: RunningNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(net.folder)
     Path("day.csv").write_text(re.findall(r"```csv\n(.*?)```", GUIDE, re.DOTALL)[0])
     Path("operator.password").write_text("a password for this test\n")
-    run("keys new operator.json --password-file operator.password")
+    run_cli("keys new operator.json --password-file operator.password")
     key = LocalSigner.from_keystore(Path("operator.json"), "a password for this test")
     operator = net.open_account("central-bank", key)
     with net.blocking_wallet("central-bank") as issuer:
         assert issuer.appoint([operator])
-    names = {"BANK_A": net.account("bank-a"), "BANK_B": net.account("bank-b"), "OPERATOR": operator}
+    accounts = {
+        "BANK_A": net.account("bank-a"),
+        "BANK_B": net.account("bank-b"),
+        "OPERATOR": operator,
+    }
     script = Template("".join(re.findall(r"```sh\n(.*?)```", GUIDE, re.DOTALL)))
-    lines = script.substitute({name: it.hex() for name, it in names.items()}).replace("\\\n", "")
-    said = "".join(
-        run(line.removeprefix("tallystick"), 3 * ("exits with 3" in line))
+    lines = script.substitute({name: account.hex() for name, account in accounts.items()}).replace(
+        "\\\n", ""
+    )
+    output = "".join(
+        run_cli(line.removeprefix("tallystick"), 3 * ("exits with 3" in line))
         for line in lines.splitlines()
     )
     for text in ("queued: INSUFFICIENT_FUNDS", "3 queued, 820.00 USD", "settled from the queue"):
-        assert text in said
-    assert json.loads(run("queue wait mm-1 --as bank-a --json"))["was_queued"]
-    assert "REVOKED" in run("queue wait mm-2 --as bank-a", 1)
-    assert "queued: AWAITING_EARLIEST_TIME" in run("queue wait mm-3 --as bank-a --timeout 0", 3)
-    assert "NOT_PENDING" in run("queue front mm-1 --as bank-a", 1)
-    assert "1 queued, 20.00 USD" in run("queue show USD --bank bank-a --as regulator")
-    assert "50.00" in run("account balance --as bank-a")
-    first, second = json.loads(run("calendar show EUR --as bank-a --json"))["days"][:2]
-    assert [day["close_ms"] - day["open_ms"] for day in (first, second)] == [45_000_000, 39_600_000]
-    assert "already done" in run("approval send extend.json --as central-bank")
+        assert text in output
+    assert json.loads(run_cli("queue wait mm-1 --as bank-a --json"))["was_queued"]
+    assert "REVOKED" in run_cli("queue wait mm-2 --as bank-a", 1)
+    assert "queued: AWAITING_EARLIEST_TIME" in run_cli("queue wait mm-3 --as bank-a --timeout 0", 3)
+    assert "NOT_PENDING" in run_cli("queue front mm-1 --as bank-a", 1)
+    assert "1 queued, 20.00 USD" in run_cli("queue show USD --bank bank-a --as regulator")
+    assert "50.00" in run_cli("account balance --as bank-a")
+    first_day, second_day = json.loads(run_cli("calendar show EUR --as bank-a --json"))["days"][:2]
+    assert [day["close_ms"] - day["open_ms"] for day in (first_day, second_day)] == [
+        45_000_000,
+        39_600_000,
+    ]
+    assert "already done" in run_cli("approval send extend.json --as central-bank")
 
-    hours = "calendar set EUR --zone berlin --opens 7am --as central-bank --closes"
-    assert "must open before its customer cut-off" in run(f"{hours} 6", 2)
-    assert "not confirmed" in run(f"{hours} 6pm", 2)
+    set_calendar = "calendar set EUR --zone berlin --opens 7am --as central-bank --closes"
+    assert "must open before its customer cut-off" in run_cli(f"{set_calendar} 6", 2)
+    assert "not confirmed" in run_cli(f"{set_calendar} 6pm", 2)
     Path("holidays.csv").write_text(
         "Holidays 2031\nDate;Name\n1.1.2031;New Year\nJan 6, 2031;Epiphany\n"
     )
     period = "--from 2031-01-01 --until '7 Jan 2031' --holidays holidays.csv --dry-run --json"
-    days = json.loads(run(f"{hours} 6pm {period}"))["days"]
-    assert [each["date"][-2:] for each in days] == ["02", "03", "07"]
-    assert "or pass --replace" in run(f"{hours} 6pm --from 2031-01-01 --yes", 2)
+    days = json.loads(run_cli(f"{set_calendar} 6pm {period}"))["days"]
+    assert [entry["date"][-2:] for entry in days] == ["02", "03", "07"]
+    assert "or pass --replace" in run_cli(f"{set_calendar} 6pm --from 2031-01-01 --yes", 2)
     first_date, second_date = (date.fromisoformat(day["date"]) for day in days[:2])
     for renewal in (f"--from {first_date} --until {first_date} --replace", f"--from {second_date}"):
-        run(f"{hours} 6pm {renewal} --yes")
-    renewed = json.loads(run("calendar show EUR --as bank-a --json"))["days"]
+        run_cli(f"{set_calendar} 6pm {renewal} --yes")
+    renewed = json.loads(run_cli("calendar show EUR --as bank-a --json"))["days"]
     assert [day["date"] for day in renewed[-128:-126]] == [str(first_date), str(second_date)]
     with net.blocking_wallet("central-bank") as issuer:
         planned = issuer.plan_calendar("EUR", [], within=(second_date, second_date))
@@ -112,59 +123,75 @@ def test_the_steps_of_the_guide_work(net: RunningNetwork, monkeypatch: pytest.Mo
     )
     payer = net.account("bank-a").hex()
     queued, netted = (
-        run(f"receipt show {payer} mm-{n} --as bank-a", code) for n, code in ((3, 3), (1, 0))
+        run_cli(f"receipt show {payer} mm-{number} --as bank-a", code)
+        for number, code in ((3, 3), (1, 0))
     )
     assert ("No funds are reserved" in queued, "finally" in netted) == (True, True)
 
 
-async def test_a_queue_is_managed_idempotently_and_history_verifies(net: RunningNetwork) -> None:
+async def test_queue_management_is_idempotent_and_history_verifies(net: RunningNetwork) -> None:
     guide: dict[str, Any] = {}
     exec(re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)[0], guide)
-    async with net.wallet("bank-c") as c, net.wallet("bank-d") as d:
+    async with net.wallet("bank-c") as bank_c, net.wallet("bank-d") as bank_d:
         soon = datetime.now(UTC) + timedelta(seconds=3)
-        brief = await c.queue_payment(d.account, "9", "USD", latest=soon, id="brief")
-        sent = [await c.queue_payment(d.account, n, "USD", id=f"q{n}") for n in ("1", "2", "3")]
-        assert all(isinstance(each, Interim) and each.is_queued for each in (brief, *sent))
-        assert await c.queue_payment(d.account, "1", "USD", id="q1", priority="urgent") == sent[0]
-        expired = await c.wait_for_outcome(brief, timeout_s=30)
-        assert reason(expired) == "NOT_FUNDED"
-        assert await c.queue_payment(d.account, "9", "USD", latest=soon, id="brief") == expired
+        short_lived = await bank_c.queue_payment(
+            bank_d.account, "9", "USD", latest=soon, id="brief"
+        )
+        sent = [
+            await bank_c.queue_payment(bank_d.account, amount, "USD", id=f"q{amount}")
+            for amount in ("1", "2", "3")
+        ]
+        assert all(isinstance(entry, Interim) and entry.is_queued for entry in (short_lived, *sent))
+        assert (
+            await bank_c.queue_payment(bank_d.account, "1", "USD", id="q1", priority="urgent")
+            == sent[0]
+        )
+        expired = await bank_c.wait_for_outcome(short_lived, timeout_s=30)
+        assert get_reason_code(expired) == "NOT_FUNDED"
+        assert (
+            await bank_c.queue_payment(bank_d.account, "9", "USD", latest=soon, id="brief")
+            == expired
+        )
         with pytest.raises(NotSent, match="latest time has already passed"):
-            await c.queue_payment(d.account, "9", "USD", latest=soon)
+            await bank_c.queue_payment(bank_d.account, "9", "USD", latest=soon)
 
-        assert await c.move_to_front("q3", id="front")
-        assert await order(c) == [3, 1, 2]
-        assert await c.move_to_end(sent[2])
-        assert (await c.move_to_front("q3", id="front")).settled_before
-        assert await c.set_priority((await c.queue("USD")).payments[1], "High")
-        assert await order(c) == [2, 1, 3]
-        assert await c.cancel_queued("q1")
-        assert (await c.cancel_queued(sent[0])).settled_before
+        assert await bank_c.move_to_front("q3", id="front")
+        assert await list_queued_amounts(bank_c) == [3, 1, 2]
+        assert await bank_c.move_to_end(sent[2])
+        assert (await bank_c.move_to_front("q3", id="front")).settled_before
+        assert await bank_c.set_priority((await bank_c.queue("USD")).payments[1], "High")
+        assert await list_queued_amounts(bank_c) == [2, 1, 3]
+        assert await bank_c.cancel_queued("q1")
+        assert (await bank_c.cancel_queued(sent[0])).settled_before
         with pytest.raises(Denied):
-            await d.queue("USD", bank=(await c.balance()).participant)
+            await bank_d.queue("USD", bank=(await bank_c.balance()).participant)
         with pytest.raises(NotSent, match="UNKNOWN_ASSET"):
-            await c.queue("usd")
+            await bank_c.queue("usd")
 
-        netted = await guide["pay_and_wait"](d, c.account, "5", "back")
+        netted = await guide["pay_and_wait"](bank_d, bank_c.account, "5", "back")
         assert isinstance(netted, Settled)
-        assert (netted.was_queued, netted.amount, await order(c)) == (True, 5, [])
-        entries = await c.history(receipts=True)
-        assert all(each.receipt is not None for each in entries)
-        assert sorted((each.status, each.moved) for each in entries) == [
+        assert (netted.was_queued, netted.amount, await list_queued_amounts(bank_c)) == (
+            True,
+            5,
+            [],
+        )
+        entries = await bank_c.history(receipts=True)
+        assert all(entry.receipt is not None for entry in entries)
+        assert sorted((entry.status, entry.moved) for entry in entries) == [
             ("expired", 0), *[("queued", 0)] * 4, ("rejected", 0),
             ("settled", -3), ("settled", -2), ("settled", 5),
         ]  # fmt: skip
 
 
-async def test_a_late_payment_and_a_conflicting_calendar_are_explained(net: RunningNetwork) -> None:
-    now_ms, today = round(time.time() * 1_000), date_number(datetime.now(UTC).date())
+async def test_late_payment_and_calendar_conflict_give_clear_errors(net: RunningNetwork) -> None:
+    now_ms, today = round(time.time() * 1_000), date_to_number(datetime.now(UTC).date())
     day = BusinessDay(today, *(now_ms + minutes * 60_000 for minutes in (-60, -1, 30, 60)))
     async with net.wallet("central-bank") as issuer, net.wallet("bank-c") as bank:
         for is_repeat in (False, True):
             outcome = await issuer.set_calendar(await issuer.plan_calendar("USD", [day], id="days"))
             assert outcome.settled_before == is_repeat
         late = await bank.queue_payment(issuer.account, "1", "USD", for_customer=True)
-        assert reason(late) == "AFTER_CUSTOMER_CUTOFF"
+        assert get_reason_code(late) == "AFTER_CUSTOMER_CUTOFF"
         assert "earliest time" in late.advice
         shorter = BusinessDay(today, day.open_ms, *[day.interbank_cutoff_ms] * 3)
         with pytest.raises(NotSent, match="has already opened"):
@@ -174,11 +201,11 @@ async def test_a_late_payment_and_a_conflicting_calendar_are_explained(net: Runn
             await issuer.extend_day(planned)
 
 
-async def test_the_close_rejects_what_is_left_and_ends_the_statement_period(
+async def test_day_close_rejects_queued_payment_and_ends_period(
     net: RunningNetwork,
 ) -> None:
     now = datetime.now(UTC)
-    day = BusinessDay(date_number(now.date()), 1, *[round(now.timestamp() * 1_000) + 6_000] * 3)
+    day = BusinessDay(date_to_number(now.date()), 1, *[round(now.timestamp() * 1_000) + 6_000] * 3)
     policy = {
         "asset": [{"code": "CHF", "issuer": "central-bank", "supply_cap": "100.00"}],
         "limit": [{"asset": "CHF", "tier": 3, "one_payment": "50.00", "in_24_hours": "50.00"}],
@@ -187,7 +214,10 @@ async def test_the_close_rejects_what_is_left_and_ends_the_statement_period(
         assert await issuer.change(policy)
         assert await issuer.set_calendar(await issuer.plan_calendar("CHF", [day]))
         assert await issuer.issue(issuer.account, "5", "CHF")
-        left = await issuer.queue_payment(net.account("bank-a"), "6", "CHF")
-        assert reason(await issuer.wait_for_outcome(left, timeout_s=30)) == "UNSETTLED_AT_CLOSE"
-        closes = await early_closes(issuer.reader, ("CHF", "EUR"), str(now.date()), "UTC")
+        unfunded = await issuer.queue_payment(net.account("bank-a"), "6", "CHF")
+        assert (
+            get_reason_code(await issuer.wait_for_outcome(unfunded, timeout_s=30))
+            == "UNSETTLED_AT_CLOSE"
+        )
+        closes = await fetch_early_closes(issuer.reader, ("CHF", "EUR"), str(now.date()), "UTC")
         assert closes["CHF"] == day.close_ms

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import free_ports
+from localnet.network import find_free_ports
 from tallystick.cli.bootstrap.local_network import run_validators
 from tallystick.contracts.protocol_levels import NEWEST
 
@@ -59,7 +59,7 @@ def run_network(command, folder):
 def test_quickstart_prints_what_it_shows_and_survives_a_restart(tmp_path):
     (start, banner), *steps = read_steps()
     (tmp_path / "pay.py").write_text(re.search(r"```python\n(.*?)```", PAGE, re.DOTALL)[1])
-    with run_network(f"{start} --base-port {free_ports(11)}", tmp_path) as output:
+    with run_network(f"{start} --base-port {find_free_ports(11)}", tmp_path) as output:
         assert_matches(banner, output)
         assert f"level {NEWEST}." in output
         payee = re.search(r"tallystick pay (\w+)", output)[1]
@@ -78,7 +78,7 @@ def test_quickstart_prints_what_it_shows_and_survives_a_restart(tmp_path):
 
 @pytest.mark.slow
 def test_init_can_start_at_the_latest_level(tmp_path):
-    options = f"--members 1 --base-port {free_ports(5)} --latest-level --json"
+    options = f"--members 1 --base-port {find_free_ports(5)} --latest-level --json"
     result = run_command(f"tallystick network init network {options}", tmp_path)
     assert json.loads(result.stdout)["members"] == ["bank-a"]
     with run_validators(tmp_path / "network") as runner, runner.blocking_wallet("bank-a") as wallet:

@@ -11,33 +11,31 @@ from localnet.network import LocalNetwork
 README = Path(__file__).resolve().parent.parent.parent / "README.md"
 
 
-def example() -> str:
-    found = re.findall(
+def read_example() -> str:
+    examples = re.findall(
         r"<!-- example: .*? -->\n```python\n(.*?)```", README.read_text("utf-8"), re.DOTALL
     )
-    assert len(found) == 1
-    return str(found[0])
+    assert len(examples) == 1
+    return str(examples[0])
 
 
-def test_the_example_is_short() -> None:
+def test_readme_example_is_short() -> None:
     lines = [
         line
-        for line in example().splitlines()
+        for line in read_example().splitlines()
         if line.strip() and not line.startswith(("import", "from"))
     ]
     assert len(lines) <= 15
 
 
-def test_the_example_of_the_readme_runs_as_it_is_written(
-    network: LocalNetwork, tmp_path: Path
-) -> None:
+def test_readme_example_prints_documented_output(network: LocalNetwork, tmp_path: Path) -> None:
     """The test network takes the place of the one that `./scripts/demo --keep` leaves behind."""
-    (shown,) = re.findall(r"```text\n(.*?)```", README.read_text("utf-8"), re.DOTALL)
+    (expected_output,) = re.findall(r"```text\n(.*?)```", README.read_text("utf-8"), re.DOTALL)
     (tmp_path / "tallystick-demo").symlink_to(network.folder)
     script = tmp_path / "example.py"
-    script.write_text(example())
+    script.write_text(read_example())
     for _ in range(2):  # the second run returns the first outcome
-        run = subprocess.run(
+        completed = subprocess.run(
             [sys.executable, str(script)],
             cwd=tmp_path,
             capture_output=True,
@@ -45,6 +43,6 @@ def test_the_example_of_the_readme_runs_as_it_is_written(
             check=False,
             timeout=60,
         )
-        assert run.returncode == 0, run.stderr
-        assert run.stdout == shown
+        assert completed.returncode == 0, completed.stderr
+        assert completed.stdout == expected_output
     shutil.rmtree(tmp_path, ignore_errors=True)

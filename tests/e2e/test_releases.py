@@ -15,203 +15,259 @@ from pathlib import Path
 
 import pytest
 
-from localnet.load import Load
+from localnet.load import BackgroundLoad
 from localnet.network import OBSERVER, ScriptError, wait_until
-from localnet.releases import AUDITOR, TODAY, MixedNetwork, earlier_release, run
+from localnet.releases import (
+    AUDITOR,
+    CURRENT_PYTHON,
+    MixedNetwork,
+    run_release_command,
+    unpack_previous_release,
+)
 
-FIRST, LAST = ("bank-a", "bank-b"), ("bank-c", "bank-d")
+FIRST_GROUP, LAST_GROUP = ("bank-a", "bank-b"), ("bank-c", "bank-d")
 """The validators, in upgrade order."""
-HALTED = 70
+EXIT_HALTED = 70
 """The exit code of a node that has halted and needs an operator."""
-READY_S = 180
+READY_TIMEOUT_S = 180
 """Six processes start simultaneously, possibly on a busy machine."""
 
 
 @pytest.fixture(scope="module")
-def earlier(tmp_path_factory: pytest.TempPathFactory) -> str:
+def earlier_python(tmp_path_factory: pytest.TempPathFactory) -> str:
     """The Python interpreter that has the previous release installed."""
     try:
-        return earlier_release(tmp_path_factory.mktemp("releases"))
-    except ScriptError as trouble:
-        pytest.skip(str(trouble))
+        return unpack_previous_release(tmp_path_factory.mktemp("releases"))
+    except ScriptError as error:
+        pytest.skip(str(error))
 
 
 @pytest.fixture(params=["pbft", "raft"])
-def network(request: pytest.FixtureRequest, earlier: str, tmp_path: Path) -> Iterator[MixedNetwork]:
+def network(
+    request: pytest.FixtureRequest, earlier_python: str, tmp_path: Path
+) -> Iterator[MixedNetwork]:
     """A network on the previous release, with the regulator's observer not yet started."""
-    made = MixedNetwork.found(tmp_path / "network", earlier, request.param)
-    names = [*made.members, AUDITOR]
+    mixed = MixedNetwork.found(tmp_path / "network", earlier_python, request.param)
+    names = [*mixed.members, AUDITOR]
     try:
         for name in names:
-            made.start(name)
+            mixed.start(name)
         for name in names:
-            made.wait_ready(name, READY_S)
-        yield made
+            mixed.wait_ready(name, READY_TIMEOUT_S)
+        yield mixed
     finally:
-        made.stop()
+        mixed.stop()
 
 
 @dataclass
-class Story:
+class UpgradeScenario:
     """The steps of the upgrade scenario, each with its assertions."""
 
     network: MixedNetwork
     earlier: str
-    load: Load
+    load: BackgroundLoad
     paid: int = 0
 
-    def goes_over(self, name: str, python: str = TODAY) -> None:
+    def switch_release(self, name: str, python: str = CURRENT_PYTHON) -> None:
         """Restart a validator on another release, and assert that no client waited longer than its
         downtime.
         """
-        began = time.monotonic()
-        away_s = self.network.replace(name, python, READY_S)
-        assert self.load.longest_gap_s(began) <= away_s
+        started_s = time.monotonic()
+        downtime_s = self.network.replace(name, python, READY_TIMEOUT_S)
+        assert self.load.longest_gap_s(started_s) <= downtime_s
         assert self.load.confirm_settled() > 0
 
-    def comes_back(self, members: tuple[str, ...]) -> None:
+    def crash_and_restart_leader(self, members: tuple[str, ...]) -> None:
         """Make one of `members` the leader, kill it, and check that it catches up after a
         restart.
         """
-        leader = self.let_lead(members)
+        leader = self.transfer_leadership(members)
         self.network.kill(leader)
-        self.settles()
+        self.assert_cross_release_payments()
         self.network.start(leader)
-        self.network.wait_ready(leader, READY_S)
+        self.network.wait_ready(leader, READY_TIMEOUT_S)
 
-    def let_lead(self, members: tuple[str, ...]) -> str:
+    def transfer_leadership(self, members: tuple[str, ...]) -> str:
         """Transfer leadership until one of `members` leads, and return its name.
 
         Each transfer uses the CLI of the leader's own release. Raft transfers to the named
         validator; PBFT only to the next one in order.
         """
-        network, until = self.network, time.monotonic() + 2 * READY_S
-        wanted = cycle([*(("--to", str(network.entry(name)["node"])) for name in members), ()])
-        while (leader := network.leader()) not in members:
-            assert time.monotonic() < until, f"{leader} leads, none of {members}"
-            config = str(network.folder_of(leader) / "node.toml")
+        network, deadline = self.network, time.monotonic() + 2 * READY_TIMEOUT_S
+        target_options = cycle(
+            [*(("--to", str(network.entry(name)["node"])) for name in members), ()]
+        )
+        while (leader := network.find_leader()) not in members:
+            assert time.monotonic() < deadline, f"{leader} leads, none of {members}"
+            config = str(network.node_folder(leader) / "node.toml")
             token = str(network.folder / "tokens" / "operator.jwt")
-            words = ("node", "hand-over", "--config", config, "--token", token, *next(wanted))
-            run(network.python_of[leader], *words, exits=(0, 1))
+            args = (
+                "node",
+                "hand-over",
+                "--config",
+                config,
+                "--token",
+                token,
+                *next(target_options),
+            )
+            run_release_command(network.python_by_node[leader], *args, allowed_statuses=(0, 1))
         return leader
 
-    def joins(self, observer: str, python: str) -> None:
+    def join_observer(self, observer: str, python: str) -> None:
         """Join an observer that has no ledger from the validators' snapshot."""
-        self.network.python_of[observer] = python
+        self.network.python_by_node[observer] = python
         log = self.network.start(observer, "--join").log
-        self.network.wait_ready(observer, READY_S)
+        self.network.wait_ready(observer, READY_TIMEOUT_S)
         assert re.search(rf"(?m)^{observer} joined at height [1-9]", log.read_text())
 
-    def empties(self, observer: str) -> None:
+    def clear_observer_data(self, observer: str) -> None:
         """Stop the observer and move its ledger aside."""
-        assert self.network.signal(observer, signal.SIGTERM, READY_S) == 0
-        data = self.network.folder_of(observer) / "data"
+        assert self.network.signal(observer, signal.SIGTERM, READY_TIMEOUT_S) == 0
+        data = self.network.node_folder(observer) / "data"
         data.rename(data.with_name(f"data-{time.monotonic_ns()}"))
 
-    def restores(self, observer: str, member: str, python: str) -> None:
+    def back_up_and_restore(self, observer: str, member: str, python: str) -> None:
         """Back up a running validator with its own release, and restore the backup with the release
         of `python`.
         """
-        network, to = self.network, f"backup-of-{member}"
-        folder = network.folder_of(member)
-        token = ("--token", "tokens/operator.jwt")
-        backup = ("ledger", "backup", "--config", str(folder / "node.toml"), "--to", to, *token)
-        made = network.say(network.python_of[member], *backup)
-        config = str(network.folder_of(observer) / "node.toml")
+        network, backup_name = self.network, f"backup-of-{member}"
+        folder = network.node_folder(member)
+        token_args = ("--token", "tokens/operator.jwt")
+        backup_args = (
+            "ledger",
+            "backup",
+            "--config",
+            str(folder / "node.toml"),
+            "--to",
+            backup_name,
+            *token_args,
+        )
+        backed_up = network.say(network.python_by_node[member], *backup_args)
+        config = str(network.node_folder(observer) / "node.toml")
         key = f"file:{folder}/keys/storage.key"
         restored = network.say(
-            python, "ledger", "restore", to, "--config", config, "--key", key, "--level", "execute"
+            python,
+            "ledger",
+            "restore",
+            backup_name,
+            "--config",
+            config,
+            "--key",
+            key,
+            "--level",
+            "execute",
         )
-        assert restored["state_root"] == made["state_root"]
+        assert restored["state_root"] == backed_up["state_root"]
 
-    def raises_the_level(self, left_behind: str) -> None:
+    def upgrade_protocol(self, downgraded: str) -> None:
         """Upgrade the protocol after a validator has signed its readiness and then downgraded.
 
         That validator stops safely at the upgrade, as does an observer on the previous release.
         Both resume on the current release.
         """
-        network, level, governor = self.network, ("network", "level"), ("--as", "central-bank")
-        network.say(TODAY, *level, "ready", "2", *governor, "--out", "ready.json")
-        self.goes_over(left_behind, self.earlier)
-        raised = network.say(TODAY, *level, "raise", "2", *governor, "--ready", "ready.json")
+        network, level_args, governor_args = (
+            self.network,
+            ("network", "level"),
+            ("--as", "central-bank"),
+        )
+        network.say(
+            CURRENT_PYTHON, *level_args, "ready", "2", *governor_args, "--out", "ready.json"
+        )
+        self.switch_release(downgraded, self.earlier)
+        raised = network.say(
+            CURRENT_PYTHON, *level_args, "raise", "2", *governor_args, "--ready", "ready.json"
+        )
         assert raised["outcome"] == "settled"
-        assert network.running.pop(left_behind).process.wait(READY_S) == HALTED
-        self.pays(TODAY, "bank-c", "bank-a")
+        assert network.running.pop(downgraded).process.wait(READY_TIMEOUT_S) == EXIT_HALTED
+        self.pay(CURRENT_PYTHON, "bank-c", "bank-a")
         assert (
-            network.signal(AUDITOR, signal.SIGTERM, READY_S) == HALTED
+            network.signal(AUDITOR, signal.SIGTERM, READY_TIMEOUT_S) == EXIT_HALTED
         )  # it serves queries until it is stopped
-        stopped = (left_behind, AUDITOR)
+        stopped = (downgraded, AUDITOR)
         for name in stopped:
-            network.python_of[name] = TODAY
+            network.python_by_node[name] = CURRENT_PYTHON
             network.start(name)
         for name in stopped:
-            network.wait_ready(name, READY_S)
+            network.wait_ready(name, READY_TIMEOUT_S)
         wait_until(  # a ready node may still lack the last few blocks
             lambda: {network.status(name)["level"] for name in network.running} == {2},
             "not every node has come to level 2",
-            READY_S,
+            READY_TIMEOUT_S,
         )
 
-    def cannot_go_back(self, observer: str) -> None:
+    def assert_downgrade_fails(self, observer: str) -> None:
         """Assert that the previous release refuses a ledger that is past the protocol upgrade."""
-        assert self.network.signal(observer, signal.SIGTERM, READY_S) == 0
-        self.network.python_of[observer] = self.earlier
+        assert self.network.signal(observer, signal.SIGTERM, READY_TIMEOUT_S) == 0
+        self.network.python_by_node[observer] = self.earlier
         self.network.start(observer)
-        assert self.network.running.pop(observer).process.wait(READY_S) != 0
+        assert self.network.running.pop(observer).process.wait(READY_TIMEOUT_S) != 0
 
-    def pays(self, python: str, payer: str, payee: str) -> str:
+    def pay(self, python: str, payer: str, payee: str) -> str:
         """Make one payment with that release's wallet and return its id."""
         self.paid += 1
-        name = f"paid-{self.paid}"
-        pay = ("pay", self.account(payee), "1.25", "USD", "--as", payer, "--id", name)
-        assert self.network.say(python, *pay)["outcome"] == "settled"
-        return name
+        payment_id = f"paid-{self.paid}"
+        args = ("pay", self.account(payee), "1.25", "USD", "--as", payer, "--id", payment_id)
+        assert self.network.say(python, *args)["outcome"] == "settled"
+        return payment_id
 
-    def settles(self) -> None:
+    def assert_cross_release_payments(self) -> None:
         """Pay with each release's wallet, and verify the receipt with the other release."""
-        for payer, payee, python, other in (
-            ("bank-a", "bank-c", self.earlier, TODAY),
-            ("bank-c", "bank-a", TODAY, self.earlier),
+        for payer, payee, python, other_python in (
+            ("bank-a", "bank-c", self.earlier, CURRENT_PYTHON),
+            ("bank-c", "bank-a", CURRENT_PYTHON, self.earlier),
         ):
-            name = self.pays(python, payer, payee)
-            file = f"{name}.json"
-            shown = ("receipt", "show", self.account(payer), name, "--as", payer, "--out", file)
-            run(python, *shown, cwd=self.network.folder)
-            run(other, "receipt", "verify", file, cwd=self.network.folder)
+            payment_id = self.pay(python, payer, payee)
+            file = f"{payment_id}.json"
+            show_args = (
+                "receipt",
+                "show",
+                self.account(payer),
+                payment_id,
+                "--as",
+                payer,
+                "--out",
+                file,
+            )
+            run_release_command(python, *show_args, cwd=self.network.folder)
+            run_release_command(other_python, "receipt", "verify", file, cwd=self.network.folder)
 
     def fund(self) -> None:
-        for python, bank in ((self.earlier, "bank-a"), (TODAY, "bank-c")):
+        for python, bank in ((self.earlier, "bank-a"), (CURRENT_PYTHON, "bank-c")):
             issue = ("issue", self.account(bank), "100.00", "USD", "--as", "central-bank")
             assert self.network.say(python, *issue)["outcome"] == "settled"
 
     def account(self, name: str) -> str:
-        known = self.network.document["participants"]
-        return next(str(each["root_account"]) for each in known if each["name"] == name)
+        participants = self.network.document["participants"]
+        return next(
+            str(participant["root_account"])
+            for participant in participants
+            if participant["name"] == name
+        )
 
 
 @pytest.mark.timeout(1_800)
-def test_a_network_goes_over_to_todays_release_while_it_settles(
-    network: MixedNetwork, earlier: str
+def test_rolling_upgrade_keeps_settling_payments(
+    network: MixedNetwork, earlier_python: str
 ) -> None:
-    with Load(network) as load:
-        story = Story(network, earlier, load)
-        story.fund()
-        story.joins(OBSERVER, TODAY)  # from validators on the previous release
-        for name in FIRST:
-            story.goes_over(name)
+    with BackgroundLoad(network) as load:
+        scenario = UpgradeScenario(network, earlier_python, load)
+        scenario.fund()
+        scenario.join_observer(OBSERVER, CURRENT_PYTHON)  # from validators on the previous release
+        for name in FIRST_GROUP:
+            scenario.switch_release(name)
         for members in (
-            FIRST,
-            LAST,
+            FIRST_GROUP,
+            LAST_GROUP,
         ):  # two validators per release, so every quorum includes both
-            story.comes_back(members)
-        story.empties(AUDITOR)
-        story.restores(AUDITOR, FIRST[0], earlier)
+            scenario.crash_and_restart_leader(members)
+        scenario.clear_observer_data(AUDITOR)
+        scenario.back_up_and_restore(AUDITOR, FIRST_GROUP[0], earlier_python)
         network.start(AUDITOR)
-        for name in LAST:
-            story.goes_over(name)
-        story.empties(AUDITOR)
-        story.joins(AUDITOR, earlier)  # from validators on the current release
-        story.settles()
-        story.raises_the_level(LAST[1])
-        story.cannot_go_back(AUDITOR)
-    network.wait_same_state(network.running, READY_S)
+        for name in LAST_GROUP:
+            scenario.switch_release(name)
+        scenario.clear_observer_data(AUDITOR)
+        scenario.join_observer(AUDITOR, earlier_python)  # from validators on the current release
+        scenario.assert_cross_release_payments()
+        scenario.upgrade_protocol(LAST_GROUP[1])
+        scenario.assert_downgrade_fails(AUDITOR)
+    network.wait_for_same_state(network.running, READY_TIMEOUT_S)

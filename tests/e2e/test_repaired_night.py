@@ -18,13 +18,13 @@ from typing import Any
 
 import pytest
 
-from localnet.bulk_client import NodeClient, settle
-from localnet.network import OBSERVER, LocalNetwork, tallystick
-from localnet.payers import Town
-from tallystick.cli.ledger.ledger_source import keys_of
+from localnet.bulk_client import NodeClient, submit_until_final
+from localnet.network import OBSERVER, LocalNetwork, tallystick_command
+from localnet.payers import PaymentClients
+from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.pruning_boundary import first_of
+from tallystick.node.core.ledger.pruning_boundary import first_stored_height
 from tallystick.node.maintenance.prune.block_completion import LocalBlocks
 from tallystick.node.storage.store_factory import open_store
 
@@ -33,116 +33,136 @@ VALIDITY_S, WINDOW_S = 12, 3
 
 
 @pytest.fixture(scope="module")
-def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
+def pruning_network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalNetwork]:
     """Four validators and an observer. Two validators and the observer keep an archive."""
     folder: Path = tmp_path_factory.mktemp("e2e") / "network"
     port = int(os.environ.get("TALLYSTICK_TEST_PORT", "0")) or None
-    made = LocalNetwork.init(folder, base_port=port, window_s=WINDOW_S, validity_s=VALIDITY_S)
-    for name in (BANK, made.members[1], OBSERVER):
-        config = made.folder_of(name) / "node.toml"
-        said = '[storage]\narchive = "archive"\nkeep_days = 0\n'
-        config.write_text(config.read_text().replace("[storage]\n", said))
+    network = LocalNetwork.init(folder, base_port=port, window_s=WINDOW_S, validity_s=VALIDITY_S)
+    for name in (BANK, network.members[1], OBSERVER):
+        config = network.node_folder(name) / "node.toml"
+        storage_section = '[storage]\narchive = "archive"\nkeep_days = 0\n'
+        config.write_text(config.read_text().replace("[storage]\n", storage_section))
     try:
-        made.start_all()
-        yield made
+        network.start_all()
+        yield network
     finally:
-        made.stop()
+        network.stop()
 
 
-def ledger(network: LocalNetwork, name: str, command: str, *options: str, code: int = 0) -> Any:
+def run_ledger_command(
+    network: LocalNetwork, name: str, command: str, *options: str, code: int = 0
+) -> Any:
     """Run `tallystick ledger COMMAND --json` for this node and return its output."""
-    config = network.folder_of(name) / "node.toml"
-    words = tallystick("ledger", command, "--config", str(config), "--json", *options)
-    run = subprocess.run(words, capture_output=True, text=True, check=False)
-    assert run.returncode == code, run.stdout + run.stderr
-    return json.loads(run.stdout)
+    config = network.node_folder(name) / "node.toml"
+    args = tallystick_command("ledger", command, "--config", str(config), "--json", *options)
+    completed = subprocess.run(args, capture_output=True, text=True, check=False)
+    assert completed.returncode == code, completed.stdout + completed.stderr
+    return json.loads(completed.stdout)
 
 
-async def pay(town: Town, network: LocalNetwork, count: int) -> None:
-    bank = town.banks[2]
-    async with NodeClient.to(network, bank, bank) as client:
+async def send_payments(workload: PaymentClients, network: LocalNetwork, count: int) -> None:
+    bank = workload.banks[2]
+    async with NodeClient.for_node(network, bank, bank) as client:
         for _ in range(count):
-            await settle(client, [town.payment(bank) for _ in range(5)])
+            await submit_until_final(client, [workload.payment(bank) for _ in range(5)])
 
 
-async def pay_until_pruned(town: Town, network: LocalNetwork, name: str) -> int:
+async def pay_until_pruned(workload: PaymentClients, network: LocalNetwork, name: str) -> int:
     """Pay until the node has pruned more blocks, and return the height of its first remaining
     block.
     """
-    before = network.metrics(name)["tallystick_first_height"]
-    until = time.monotonic() + 150
-    while (first := (await asyncio.to_thread(network.metrics, name))["tallystick_first_height"]) == before:  # fmt: skip
-        assert time.monotonic() < until, "nothing was pruned"
-        await pay(town, network, 4)
-    return int(first)
+    initial_first = network.fetch_metrics(name)["tallystick_first_height"]
+    deadline = time.monotonic() + 150
+    while (first_height := (await asyncio.to_thread(network.fetch_metrics, name))["tallystick_first_height"]) == initial_first:  # fmt: skip
+        assert time.monotonic() < deadline, "nothing was pruned"
+        await send_payments(workload, network, 4)
+    return int(first_height)
 
 
-def damage(network: LocalNetwork, name: str) -> tuple[int, int]:
+def corrupt_ledger(network: LocalNetwork, name: str) -> tuple[int, int]:
     """Corrupt an account and a block in the middle. Return the heights of the first block and the
     corrupted one.
     """
-    settings = load_config(network.folder_of(name) / "node.toml")
-    store = open_store(settings.data, keys_of(settings))
-    first = first_of(store)
+    settings = load_config(network.node_folder(name) / "node.toml")
+    store = open_store(settings.data, load_node_keys(settings))
+    first_height = first_stored_height(store)
     height = int.from_bytes((store.get(schema.FINAL) or b"")[:8], "big")
     # The repair fetches only blocks that have transactions, because a snapshot supplies the others.
     blocks = LocalBlocks(store, None)
-    paid = [at for at in range(first, height + 1) if any(each.bodies for each in blocks.find(at))]
-    middle = paid[len(paid) // 2]
+    payment_heights = [
+        block_height
+        for block_height in range(first_height, height + 1)
+        if any(record.bodies for record in blocks.find_records(block_height))
+    ]
+    middle_height = payment_heights[len(payment_heights) // 2]
     account = min(key for key, _ in store.scan(schema.ACCOUNT))
-    store.write([{schema.at_height(schema.BLOCK, middle): b"rot", account: b"rot"}])
+    store.write([{schema.height_key(schema.BLOCK, middle_height): b"rot", account: b"rot"}])
     store.close()
-    return first, middle
+    return first_height, middle_height
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", [BANK, OBSERVER])
-async def test_a_node_that_prunes_is_damaged_and_every_block_is_there_again(
-    banks: LocalNetwork, name: str
+async def test_repair_recovers_all_blocks_of_pruned_node(
+    pruning_network: LocalNetwork, name: str
 ) -> None:
-    town = Town(banks)
-    await town.open()
-    await pay_until_pruned(town, banks, name)
-    await asyncio.to_thread(banks.signal, name, signal.SIGTERM)
-    first, middle = damage(banks, name)
-    found = ledger(banks, name, "verify", code=3)
-    assert middle in [each["height"] for each in found["findings"]]
-    assert found["archive"]["sound"]
+    workload = PaymentClients(pruning_network)
+    await workload.open()
+    await pay_until_pruned(workload, pruning_network, name)
+    await asyncio.to_thread(pruning_network.signal, name, signal.SIGTERM)
+    first_height, middle_height = corrupt_ledger(pruning_network, name)
+    damage_report = run_ledger_command(pruning_network, name, "verify", code=3)
+    assert middle_height in [finding["height"] for finding in damage_report["findings"]]
+    assert damage_report["archive"]["sound"]
 
-    done = ledger(banks, name, "repair")
-    assert (done["repaired"], done["without_transactions"], done["only_in_kept"]) == (True, [], [])
-    assert middle in done["fetched"]
-    sound = ledger(banks, name, "verify")
-    assert (sound["sound"], sound["archive"]["sound"], sound["archive"]["first"]) == (True, True, 1)
-    assert sound["whole_from"] == first == sound["archive"]["last"] + 1
+    repair_report = run_ledger_command(pruning_network, name, "repair")
+    assert (
+        repair_report["repaired"],
+        repair_report["without_transactions"],
+        repair_report["only_in_kept"],
+    ) == (True, [], [])
+    assert middle_height in repair_report["fetched"]
+    final_report = run_ledger_command(pruning_network, name, "verify")
+    assert (
+        final_report["sound"],
+        final_report["archive"]["sound"],
+        final_report["archive"]["first"],
+    ) == (True, True, 1)
+    assert final_report["whole_from"] == first_height == final_report["archive"]["last"] + 1
 
-    await asyncio.to_thread(banks.start, name)
-    await asyncio.to_thread(banks.wait_ready, name)
-    assert await pay_until_pruned(town, banks, name) > first
-    await asyncio.to_thread(banks.signal, name, signal.SIGTERM)
-    archive = str(banks.folder_of(name) / "archive")
-    back = ledger(banks, name, "prune", "--archive", archive, "--put-back")
-    assert (back["first"], back["lacking"]) == (1, [])
-    assert ledger(banks, name, "verify", "--level", "execute")["sound"]
-    await asyncio.to_thread(banks.start, name)
-    await asyncio.to_thread(banks.wait_ready, name)
-    await asyncio.to_thread(banks.wait_same_state, [*banks.members, OBSERVER])
+    await asyncio.to_thread(pruning_network.start, name)
+    await asyncio.to_thread(pruning_network.wait_ready, name)
+    assert await pay_until_pruned(workload, pruning_network, name) > first_height
+    await asyncio.to_thread(pruning_network.signal, name, signal.SIGTERM)
+    archive = str(pruning_network.node_folder(name) / "archive")
+    restored = run_ledger_command(
+        pruning_network, name, "prune", "--archive", archive, "--put-back"
+    )
+    assert (restored["first"], restored["lacking"]) == (1, [])
+    assert run_ledger_command(pruning_network, name, "verify", "--level", "execute")["sound"]
+    await asyncio.to_thread(pruning_network.start, name)
+    await asyncio.to_thread(pruning_network.wait_ready, name)
+    await asyncio.to_thread(
+        pruning_network.wait_for_same_state, [*pruning_network.members, OBSERVER]
+    )
 
 
 @pytest.mark.campaign
 @pytest.mark.timeout(600)
-async def test_a_node_that_lost_its_disk_joins_on_to_its_archive(banks: LocalNetwork) -> None:
-    town = Town(banks)
-    await town.open()
-    await pay_until_pruned(town, banks, OBSERVER)
-    await asyncio.to_thread(banks.signal, OBSERVER, signal.SIGTERM)
-    shutil.rmtree(banks.folder_of(OBSERVER) / "data")
-    await asyncio.to_thread(banks.start, OBSERVER, "--join")
-    await asyncio.to_thread(banks.wait_ready, OBSERVER)
-    await pay_until_pruned(town, banks, OBSERVER)
-    await asyncio.to_thread(banks.signal, OBSERVER, signal.SIGTERM)
-    archive = str(banks.folder_of(OBSERVER) / "archive")
-    back = ledger(banks, OBSERVER, "prune", "--archive", archive, "--put-back")
-    assert (back["first"], back["lacking"]) == (1, [])
-    assert ledger(banks, OBSERVER, "verify", "--level", "execute")["sound"]
+async def test_rejoined_node_continues_its_archive(pruning_network: LocalNetwork) -> None:
+    workload = PaymentClients(pruning_network)
+    await workload.open()
+    await pay_until_pruned(workload, pruning_network, OBSERVER)
+    await asyncio.to_thread(pruning_network.signal, OBSERVER, signal.SIGTERM)
+    shutil.rmtree(pruning_network.node_folder(OBSERVER) / "data")
+    await asyncio.to_thread(pruning_network.start, OBSERVER, "--join")
+    await asyncio.to_thread(pruning_network.wait_ready, OBSERVER)
+    await pay_until_pruned(workload, pruning_network, OBSERVER)
+    await asyncio.to_thread(pruning_network.signal, OBSERVER, signal.SIGTERM)
+    archive = str(pruning_network.node_folder(OBSERVER) / "archive")
+    restored = run_ledger_command(
+        pruning_network, OBSERVER, "prune", "--archive", archive, "--put-back"
+    )
+    assert (restored["first"], restored["lacking"]) == (1, [])
+    assert run_ledger_command(pruning_network, OBSERVER, "verify", "--level", "execute")["sound"]

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 
 SEED = 47
 LIMITS = {"one_payment": "100.00", "in_24_hours": "90000.00", "people_decide": "5000.00"}
-HELD = "150.00"
+HELD_AMOUNT = "150.00"
 """An amount that is held for review."""
 LATE_MS = 2 * 3_600_000
 """How far the late wallets' clocks are ahead. All deadlines in the scenarios are earlier."""
@@ -72,34 +72,34 @@ class Actors:
     def __getitem__(self, actor: str) -> bytes:
         return self.wallets[actor][0].account
 
-    def request(self, amount: str, **options: object) -> str:
+    def make_request(self, amount: str, **options: object) -> str:
         badge = self.wallets["bank-b"][0].sign_badge(self["shop"], "Shop")
         shop = self.wallets["shop"][0]
         return str(
             shop.request(amount, "USD", "order", badge=badge, until=self.deadline, **options)
         )
 
-    def deal(self, name: str, price: str) -> Deal:
+    def make_deal(self, name: str, price: str) -> Deal:
         alice, shop = self["alice"], self["shop"]
         return Deal(
             name, [(alice, shop, price, "USD"), (shop, alice, "1.00", "USD")], self.deadline
         )
 
 
-def payments(actors: Actors) -> Scenario:
+def payments_scenario(actors: Actors) -> Scenario:
     shop, settle_by_ms = actors["shop"], int(actors.deadline.timestamp() * 1_000)
     paid = yield Call("alice", "pay", shop, "9.00", "USD", id="pay", settle_by_ms=settle_by_ms)
     yield Call("shop", "refund", paid, "2.00", name="part")
     yield Call("shop", "refund", paid)
     yield Call("alice", "pay", shop, "9000.00", "USD", id="large", expect="CAP_PER_PAYMENT")
     yield Call("alice", "pay_split", {shop: "1.00", actors["bank-b"]: "2.00"}, "USD", id="split")
-    yield Call("alice", "pay_request", actors.request("3.00"))
-    yield Call("alice", "pay_request", actors.request("4.00", several=True), id="gift")
+    yield Call("alice", "pay_request", actors.make_request("3.00"))
+    yield Call("alice", "pay_request", actors.make_request("4.00", several=True), id="gift")
     split = {shop: "1.00", actors["bank-b"]: "4.00"}
-    yield Call("alice", "pay_request", actors.request("5.00", split=split))
+    yield Call("alice", "pay_request", actors.make_request("5.00", split=split))
 
 
-def authorizations(actors: Actors) -> Scenario:
+def authorizations_scenario(actors: Actors) -> Scenario:
     terms, reserved = (actors["shop"], "20.00", "USD"), "AWAITING_CAPTURE"
     first = yield Call("alice", "authorize", *terms, id="a", until=actors.deadline, expect=reserved)
     yield Call("shop", "capture", first, "5.00")
@@ -109,9 +109,9 @@ def authorizations(actors: Actors) -> Scenario:
     yield Call("shop", "capture", second, expect="VOIDED")
 
 
-def voided_requests(actors: Actors) -> Scenario:
+def voided_requests_scenario(actors: Actors) -> Scenario:
     for is_paid_again in (False, True):
-        request = actors.request("30.00", capture="manual")
+        request = actors.make_request("30.00", capture="manual")
         yield (first := Call("alice", "pay_request", request, expect="AWAITING_CAPTURE"))
         yield Call("shop", "void", request)
         if is_paid_again:
@@ -120,15 +120,15 @@ def voided_requests(actors: Actors) -> Scenario:
             yield Call("shop", "capture", request, "10.00")
 
 
-def request_with_two_payers(actors: Actors) -> Scenario:
-    request = actors.request("31.00", capture="manual")
+def two_payers_scenario(actors: Actors) -> Scenario:
+    request = actors.make_request("31.00", capture="manual")
     yield Call("alice", "pay_request", request, expect="AWAITING_CAPTURE")
     yield Call("shop", "void", request)
     yield Call("bank-b", "pay_request", request, expect="AWAITING_CAPTURE")
 
 
-def holds(actors: Actors) -> Scenario:
-    terms, review = (actors["shop"], HELD, "USD"), {"expect": "A_PERSON_DECIDES"}
+def holds_scenario(actors: Actors) -> Scenario:
+    terms, review = (actors["shop"], HELD_AMOUNT, "USD"), {"expect": "A_PERSON_DECIDES"}
     for actor, decision in (("bank-a", "release"), ("bank-a", "deny"), ("alice", "cancel")):
         for name, option in (("may_wait", True), ("review_until", actors.deadline)):
             id_ = f"{decision}-{name}"
@@ -137,17 +137,19 @@ def holds(actors: Actors) -> Scenario:
             yield Call(actor, decision, subject, id=f"decide-{id_}")
 
 
-def cancelled_holds(actors: Actors) -> Scenario:
+def cancelled_holds_scenario(actors: Actors) -> Scenario:
     review = {"may_wait": True, "expect": "A_PERSON_DECIDES"}
-    held = yield Call("alice", "pay_request", actors.request(HELD), **review)
+    held = yield Call("alice", "pay_request", actors.make_request(HELD_AMOUNT), **review)
     yield Call("alice", "cancel", held, id="cancel-request")
-    paid = yield Call("bank-b", "pay", actors["shop"], HELD, "USD", id="to-refund")
+    paid = yield Call("bank-b", "pay", actors["shop"], HELD_AMOUNT, "USD", id="to-refund")
     held = yield Call("shop", "refund", paid, **review)
     yield Call("shop", "cancel", held, id="cancel-refund")
 
 
-def corrected_deal(actors: Actors) -> Scenario:
-    first, second, third = (actors.deal("corrected", price) for price in ("7.00", "8.00", "9.00"))
+def corrected_deal_scenario(actors: Actors) -> Scenario:
+    first, second, third = (
+        actors.make_deal("corrected", price) for price in ("7.00", "8.00", "9.00")
+    )
     yield Call("alice", "commit", first, expect="AWAITING_COUNTERPARTY")
     yield Call("alice", "cancel_deal", first)
     yield Call("alice", "commit", second, expect="AWAITING_COUNTERPARTY")
@@ -158,7 +160,7 @@ def corrected_deal(actors: Actors) -> Scenario:
 
 def replaced_deal(actors: Actors) -> Scenario:
     """A late cancellation of terms that have ended must leave their successor in place."""
-    old, new = (actors.deal("replaced", price) for price in ("7.00", "8.00"))
+    old, new = (actors.make_deal("replaced", price) for price in ("7.00", "8.00"))
     side = yield Call("alice", "commit", old, expect="AWAITING_COUNTERPARTY")
     yield Call("bank-a", "deny", side.reference, id="deny-deal")
     yield Call("alice", "commit", new, expect="AWAITING_COUNTERPARTY")
@@ -166,19 +168,19 @@ def replaced_deal(actors: Actors) -> Scenario:
     yield Call("shop", "commit", new)
 
 
-def recommitted_deal(actors: Actors) -> Scenario:
-    deal = actors.deal("recommitted", "6.00")
+def recommitted_deal_scenario(actors: Actors) -> Scenario:
+    deal = actors.make_deal("recommitted", "6.00")
     yield (first := Call("alice", "commit", deal, expect="AWAITING_COUNTERPARTY"))
     yield Call("alice", "cancel_deal", deal)
     first.successor = Call("alice", "commit", deal, again=True, expect=first.expect)
     yield first.successor
 
 
-def queues(actors: Actors) -> Scenario:
+def queues_scenario(actors: Actors) -> Scenario:
     terms = actors["bank-b"], "50.00", "EUR"
-    waiting = {"latest": actors.deadline, "expect": "INSUFFICIENT_FUNDS"}
+    queue_options = {"latest": actors.deadline, "expect": "INSUFFICIENT_FUNDS"}
     for id_ in ("first", "second"):
-        yield Call("bank-a", "queue_payment", *terms, id=id_, **waiting)
+        yield Call("bank-a", "queue_payment", *terms, id=id_, **queue_options)
     yield Call("bank-a", "move_to_front", "second", id="front")
     yield Call("bank-a", "move_to_end", "second", id="end")
     yield Call("bank-a", "set_priority", "first", "urgent", id="urgent")
@@ -187,13 +189,13 @@ def queues(actors: Actors) -> Scenario:
     yield Call("bank-a", "cancel_queued", "second", id="revoke")
 
 
-def administration(actors: Actors) -> Scenario:
+def administration_scenario(actors: Actors) -> Scenario:
     yield Call("central-bank", "issue", actors["central-bank"], "10.00", "USD", id="issue")
     yield Call("central-bank", "redeem", "10.00", "USD", id="redeem")
-    old, new = LocalSigner.generate().key, LocalSigner.generate().key
-    account = (yield Call("bank-b", "open_account", [old], id="open")).opened
-    yield Call("bank-b", "replace_keys", [new], holder=account, id="new-keys")
-    yield Call("bank-b", "replace_keys", [old], holder=account, id="old-keys")
+    old_key, new_key = LocalSigner.generate().key, LocalSigner.generate().key
+    account = (yield Call("bank-b", "open_account", [old_key], id="open")).opened
+    yield Call("bank-b", "replace_keys", [new_key], holder=account, id="new-keys")
+    yield Call("bank-b", "replace_keys", [old_key], holder=account, id="old-keys")
     yield Call("bank-b", "restrict", account, RestrictionFlag.NO_DEBITS, id="freeze")
     yield Call("bank-b", "lift", account, id="lift")
     yield Call("bank-b", "appoint", [account], id="appoint")
@@ -206,28 +208,28 @@ def administration(actors: Actors) -> Scenario:
 
 
 SCENARIOS = (
-    payments,
-    authorizations,
-    voided_requests,
-    request_with_two_payers,
-    holds,
-    cancelled_holds,
-    corrected_deal,
+    payments_scenario,
+    authorizations_scenario,
+    voided_requests_scenario,
+    two_payers_scenario,
+    holds_scenario,
+    cancelled_holds_scenario,
+    corrected_deal_scenario,
     replaced_deal,
-    recommitted_deal,
-    queues,
-    administration,
+    recommitted_deal_scenario,
+    queues_scenario,
+    administration_scenario,
 )
 
 
 @pytest.fixture
 def net(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("repeated") / "net", members=1) as network:
-        network.raise_to_latest_level()
-        with network.blocking_wallet("central-bank") as governor:
+    with running_network(tmp_path_factory.mktemp("repeated") / "net", members=1) as running:
+        running.raise_to_latest_level()
+        with running.blocking_wallet("central-bank") as governor:
             assert governor.change({"limit": [{"asset": "USD", "tier": 1, **LIMITS}]})
-        network.start_books()
-        yield network
+        running.start_books()
+        yield running
 
 
 async def open_actors(net: RunningNetwork, stack: AsyncExitStack) -> Actors:
@@ -265,7 +267,9 @@ async def test_repeated_call_signs_nothing_and_returns_the_current_outcome(
     rng = random.Random(SEED)
     async with AsyncExitStack() as stack:
         actors = await open_actors(net, stack)
-        running = [(scenario := start(actors), next(scenario)) for start in SCENARIOS]
+        running = [
+            (scenario := make_scenario(actors), next(scenario)) for make_scenario in SCENARIOS
+        ]
         repeatable: list[Call] = []
         while running:
             scenario, call = running.pop(rng.randrange(len(running)))

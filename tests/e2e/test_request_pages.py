@@ -10,7 +10,7 @@ from playwright.sync_api import expect, sync_playwright
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.testing import running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.e2e.test_books_paying import WALLET, BrowserWallet, sign_and_pay
+from tests.e2e.test_books_paying import WALLET_SCRIPT, BrowserWallet, sign_and_pay
 from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]
@@ -26,7 +26,7 @@ def network(tmp_path_factory):
         yield network
 
 
-def test_a_link_is_paid_once_from_two_tabs_and_the_shop_knows_the_order(network, chromium):
+def test_link_opened_in_two_tabs_is_paid_once(network, chromium):
     secret = bytes([7]) * 32
     anna = network.open_account("bank-a", LocalSigner(secret))
     network.fund(anna, "50.00", "USD")
@@ -36,63 +36,63 @@ def test_a_link_is_paid_once_from_two_tabs_and_the_shop_knows_the_order(network,
         badge = str(bank.sign_badge(shop, "Corner Shop"))
     wallet = BrowserWallet(secret, hex(chain_of(genesis_hash(network.file.genesis))))
     address = network.file.books[0].url
-    seen = []
+    requested_urls = []
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
 
-        def opened(participant):
+        def open_tab(participant):
             context = browser.new_context(ignore_https_errors=True)
-            context.expose_function("walletAsked", wallet.asked)
-            context.add_init_script(WALLET)
-            context.on("request", lambda request: seen.append(request.url))
+            context.expose_function("walletAsked", wallet.handle_request)
+            context.add_init_script(WALLET_SCRIPT)
+            context.on("request", lambda request: requested_urls.append(request.url))
             tab = context.new_page()
             return context, tab, network.token(participant)
 
-        _, till, token = opened("bank-b")
-        till.goto(f"{address}/ask")
-        till.fill("#token", token)
-        till.click("main button")
-        till.fill("#reference", "order-1001")
-        till.fill("#amount", "12.50")
-        till.select_option("#asset", "USD")
-        till.fill("#badge", badge[:-2])
-        till.click("text=Create request")
-        expect(till.get_by_role("alert")).to_contain_text("missing or mistyped")
-        till.fill("#badge", badge)
-        till.click("text=Create request")
-        expect(till.locator(".qr svg")).to_be_visible()
-        link = till.locator("dl a").get_attribute("href")
+        _, shop_tab, token = open_tab("bank-b")
+        shop_tab.goto(f"{address}/ask")
+        shop_tab.index_blocks("#token", token)
+        shop_tab.click("main button")
+        shop_tab.index_blocks("#reference", "order-1001")
+        shop_tab.index_blocks("#amount", "12.50")
+        shop_tab.select_option("#asset", "USD")
+        shop_tab.index_blocks("#badge", badge[:-2])
+        shop_tab.click("text=Create request")
+        expect(shop_tab.get_by_role("alert")).to_contain_text("missing or mistyped")
+        shop_tab.index_blocks("#badge", badge)
+        shop_tab.click("text=Create request")
+        expect(shop_tab.locator(".qr svg")).to_be_visible()
+        link = shop_tab.locator("dl a").get_attribute("href")
 
-        context, tab, token = opened("bank-a")
+        context, tab, token = open_tab("bank-a")
         tab.goto(link)
-        tab.fill("#token", token)
+        tab.index_blocks("#token", token)
         tab.click("main button")
         expect(tab.locator("h1")).to_contain_text("Corner Shop requests 12.50 USD")
-        other = context.new_page()
-        other.goto(link)
-        for each in (tab, other):
-            expect(each.locator("dl")).to_contain_text("order-1001")
-            each.select_option("#payer", anna.hex())
-            each.click("text=Review payment")
-        for each in (tab, other):
-            sign_and_pay(each)
-            expect(each.locator("h1")).to_contain_text("bank-a paid 12.50 USD to bank-b")
-        assert tab.url.split("?")[0] == other.url.split("?")[0]
+        second_tab = context.new_page()
+        second_tab.goto(link)
+        for page in (tab, second_tab):
+            expect(page.locator("dl")).to_contain_text("order-1001")
+            page.select_option("#payer", anna.hex())
+            page.click("text=Review payment")
+        for page in (tab, second_tab):
+            sign_and_pay(page)
+            expect(page.locator("h1")).to_contain_text("bank-a paid 12.50 USD to bank-b")
+        assert tab.url.split("?")[0] == second_tab.url.split("?")[0]
 
-        other.goto(link)
-        expect(other.locator("dl")).to_contain_text("order-1001")
-        other.select_option("#payer", anna.hex())
-        other.click("text=Review payment")
-        other.wait_for_url("**/payments/*")
+        second_tab.goto(link)
+        expect(second_tab.locator("dl")).to_contain_text("order-1001")
+        second_tab.select_option("#payer", anna.hex())
+        second_tab.click("text=Review payment")
+        second_tab.wait_for_url("**/payments/*")
         browser.close()
     assert not [
         url
-        for url in seen
+        for url in requested_urls
         if "TALLYSTICK" in url.split("#")[0].upper().replace("TALLYSTICK-REQUEST", "")
     ]
-    assert len({json.dumps(message["id"]) for message in wallet.shown}) == 1
+    assert len({json.dumps(message["id"]) for message in wallet.signed_messages}) == 1
     with network.blocking_wallet("bank-b", shop, shop_key) as owner:
         owner.expect(link)
-        assert [(each.order, str(each.balance)) for each in owner.history()] == [
+        assert [(entry.order, str(entry.balance)) for entry in owner.history()] == [
             ("order-1001", "12.50")
         ]

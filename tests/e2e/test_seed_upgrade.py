@@ -25,7 +25,7 @@ from tallystick.network.proofs.state_proof import blind_of
 from tallystick.network.wire.transactions import ReplaceSeed
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.testing import RunningNetwork, running_network
-from tests.unit.cli.whole_command import have_whole_command
+from tests.unit.cli.whole_command import mount_all_commands
 
 pytestmark = pytest.mark.slow
 
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[RunningNetwork]:
     """A network at level 6 with books, in whose directory the commands run."""
-    have_whole_command()
+    mount_all_commands()
     with running_network(tmp_path / "network", members=1) as running, chdir(running.folder):
         running.raise_level(6)
         running.start_books()
@@ -41,13 +41,13 @@ def network(tmp_path: Path) -> Iterator[RunningNetwork]:
         yield running
 
 
-def run(command: str, exits: tuple[int, ...] = (0,)) -> Result:
+def run_cli(command: str, exit_codes: tuple[int, ...] = (0,)) -> Result:
     result = CliRunner().invoke(app, command.split())
-    assert result.exit_code in exits, (result.output, result.exception)
+    assert result.exit_code in exit_codes, (result.output, result.exception)
     return result
 
 
-def get(network: RunningNetwork, server: str, path: str, token: str) -> bytes:
+def http_get(network: RunningNetwork, server: str, path: str, token: str) -> bytes:
     """Send a request that states no level to "node" or "books", and return the response's body."""
     entry = network.file.books[0] if server == "books" else network.file.endpoints[0]
     folder = network.folder / ("books" if server == "books" else f"nodes/{entry.name}")
@@ -62,31 +62,33 @@ def get(network: RunningNetwork, server: str, path: str, token: str) -> bytes:
             return error.read()
 
 
-def seed_findings(options: str) -> list[dict[str, Any]]:
-    report = json.loads(run(f"doctor --json {options}", exits=(0, 1, 3)).stdout)
+def run_seed_checks(options: str) -> list[dict[str, Any]]:
+    report = json.loads(run_cli(f"doctor --json {options}", exit_codes=(0, 1, 3)).stdout)
     return [finding for finding in report["findings"] if "seed" in finding["about"]]
 
 
 def test_upgrade_warns_of_outdated_clients_by_subject(network: RunningNetwork) -> None:
-    def subjects(bank: str, exits: int) -> list[str]:
-        report = json.loads(run(f"network level clients --json --as {bank}", (exits,)).stdout)
+    def list_outdated_subjects(bank: str, exit_code: int) -> list[str]:
+        report = json.loads(
+            run_cli(f"network level clients --json --as {bank}", (exit_code,)).stdout
+        )
         return [client["subject"] for client in report["clients"]]
 
     with network.blocking_wallet("bank-b") as bank:
         assert bank.pay(network.account("bank-a"), "1.00", "USD")
         bank.history()
-    assert subjects("central-bank", exits=0) == []
+    assert list_outdated_subjects("central-bank", exit_code=0) == []
     assert (
         "not covered: regulator: it did not respond"
-        in run("network level clients --as bank-b").stdout
+        in run_cli("network level clients --as bank-b").stdout
     )
     network.start_observer()
-    get(network, "node", "/v1/status", network.token("bank-a"))
-    get(network, "books", "/v1/status", network.token("bank-b"))
-    assert subjects("bank-b", exits=1) == ["token:bank-b"]
-    assert subjects("central-bank", exits=1) == ["token:bank-a", "token:bank-b"]
+    http_get(network, "node", "/v1/status", network.token("bank-a"))
+    http_get(network, "books", "/v1/status", network.token("bank-b"))
+    assert list_outdated_subjects("bank-b", exit_code=1) == ["token:bank-b"]
+    assert list_outdated_subjects("central-bank", exit_code=1) == ["token:bank-a", "token:bank-b"]
 
-    upgrade = run("network level raise 7 --as central-bank --json")
+    upgrade = run_cli("network level raise 7 --as central-bank --json")
     assert json.loads(upgrade.stdout)["outcome"] == "settled"
     assert "bank-a (bank-a): unknown level" in upgrade.stderr
     assert "bank-b (bank-b): unknown level" in upgrade.stderr
@@ -95,33 +97,38 @@ def test_upgrade_warns_of_outdated_clients_by_subject(network: RunningNetwork) -
 
 
 def test_doctor_warns_until_bank_with_two_keys_replaces_its_seed(network: RunningNetwork) -> None:
-    (early,) = seed_findings("--as bank-b")
-    assert (early["about"], early["verdict"]) == ("root account seed of bank-b", "look")
-    assert "upgrade to protocol level 7" in early["do"]
-    assert "NOT_AT_THIS_LEVEL" in run("account replace-seed --as bank-b", (1, 2, 4)).output
+    (early_finding,) = run_seed_checks("--as bank-b")
+    assert (early_finding["about"], early_finding["verdict"]) == (
+        "root account seed of bank-b",
+        "look",
+    )
+    assert "upgrade to protocol level 7" in early_finding["do"]
+    assert "NOT_AT_THIS_LEVEL" in run_cli("account replace-seed --as bank-b", (1, 2, 4)).output
     network.raise_level(7)
     Path("windows.jwt").write_text(network.token("bank-b") + "\r\n", "utf-16")
-    (warning,) = seed_findings("--token-file windows.jwt")
+    (warning,) = run_seed_checks("--token-file windows.jwt")
     assert warning["do"] == "tallystick account replace-seed --as bank-b"
 
     with network.blocking_wallet("bank-b") as bank:
         assert bank.replace_keys([network.signer(name).key for name in ("bank-b", "bank-a")], 2)
-    run("account replace-seed --as bank-b --approvals seed.json")
-    shown = json.loads(run("approval show seed.json --json").stdout)
-    assert "seed" not in shown["transaction"]
+    run_cli("account replace-seed --as bank-b --approvals seed.json")
+    approval = json.loads(run_cli("approval show seed.json --json").stdout)
+    assert "seed" not in approval["transaction"]
     for keystore in ("bank-b", "bank-a"):
-        assert "Replace the secret seed" in run(f"approval sign seed.json --as {keystore}").stdout
+        assert (
+            "Replace the secret seed" in run_cli(f"approval sign seed.json --as {keystore}").stdout
+        )
     assert Path("seed.json").stat().st_mode & 0o077 == 0
-    run("approval send seed.json --as bank-b")
+    run_cli("approval send seed.json --as bank-b")
 
-    assert [finding["verdict"] for finding in seed_findings("--as bank-b")] == ["ok"]
-    assert [finding["verdict"] for finding in seed_findings("--as bank-a")] == ["look"]
+    assert [finding["verdict"] for finding in run_seed_checks("--as bank-b")] == ["ok"]
+    assert [finding["verdict"] for finding in run_seed_checks("--as bank-a")] == ["look"]
     for options in ("--token-file tokens/operator.jwt", "--as nobody"):
-        (unchecked,) = seed_findings(options)
-        assert unchecked["says"].startswith("could not be checked")
+        (unchecked_finding,) = run_seed_checks(options)
+        assert unchecked_finding["says"].startswith("could not be checked")
 
 
-def test_repeated_replacement_has_no_second_effect_and_survives_restart(
+def test_seed_replacement_is_idempotent_and_survives_restart(
     network: RunningNetwork,
 ) -> None:
     network.raise_level(7)
@@ -130,13 +137,13 @@ def test_repeated_replacement_has_no_second_effect_and_survives_restart(
         authorization = bank.authorize(network.account("bank-a"), "5.00", "USD")
         first = bank.replace_seed(id="once")
         key = bank.controls(bank.account).proof.controls.key
-        again = bank.replace_seed(id="once")
+        repeated = bank.replace_seed(id="once")
     assert isinstance(first, Settled)
-    assert isinstance(again, Settled)
-    assert again.receipt.outcome == first.receipt.outcome
+    assert isinstance(repeated, Settled)
+    assert repeated.receipt.outcome == first.receipt.outcome
     (node,) = (entry.name for entry in network.file.endpoints)
     network.stop_node(node)
-    run(f"ledger verify --config nodes/{node}/node.toml --level execute")
+    run_cli(f"ledger verify --config nodes/{node}/node.toml --level execute")
     network.start_node(node)
     with network.blocking_wallet("bank-b") as bank, network.blocking_wallet("bank-a") as shop:
         controls = bank.controls(bank.account)
@@ -151,12 +158,14 @@ def read_every_route(
 ) -> bytes:
     """Return the responses of all GET routes that end, for all combinations of `values`."""
     bodies = []
-    for template, methods in json.loads(get(network, server, "/openapi.json", ""))["paths"].items():
+    for template, methods in json.loads(http_get(network, server, "/openapi.json", ""))[
+        "paths"
+    ].items():
         names = [name for _, name, _, _ in Formatter().parse(template) if name]
         if "get" in methods and not template.endswith("/stream"):
-            for chosen in product(*(values.get(name, ["1"]) for name in names)):
-                path = template.format(**dict(zip(names, chosen, strict=True)))
-                bodies.append(get(network, server, path, token))
+            for combination in product(*(values.get(name, ["1"]) for name in names)):
+                path = template.format(**dict(zip(names, combination, strict=True)))
+                bodies.append(http_get(network, server, path, token))
     return b"".join(bodies)
 
 
@@ -169,27 +178,29 @@ def test_no_route_shows_new_seed_to_another_bank_or_customer(network: RunningNet
         proofs = [bank.controls(account).proof for account in (bank.account, customer)]
         assert not bank.has_public_seed(bank.account)
     outcomes = [outcome.receipt.outcome for outcome in (*replacements, payment)]
-    sent = [decode(outcome.receipt.transaction) for outcome in replacements]
-    assert all(isinstance(transaction, ReplaceSeed) for transaction in sent)
+    transactions = [decode(outcome.receipt.transaction) for outcome in replacements]
+    assert all(isinstance(transaction, ReplaceSeed) for transaction in transactions)
     seeds = [proof.controls.key[-16:] for proof in proofs]
     assert proofs[0].account.blind == blind_of(seeds[0], proofs[0].written_height)
     assert payment.receipt.findings.blind == blinds_for([seeds[0] + outcomes[-1].digest])[0]
-    secrets = [*seeds, *(transaction.seed for transaction in sent)]
+    secrets = [*seeds, *(transaction.seed for transaction in transactions)]
     values = {
-        "account": [name.hex() for name in (bank.account, customer, network.account("bank-a"))],
+        "account": [
+            account.hex() for account in (bank.account, customer, network.account("bank-a"))
+        ],
         "id": [outcome.id.hex() for outcome in outcomes],
         "height": [str(outcome.height) for outcome in outcomes],
         "place": [f"{outcome.height}-{outcome.index}" for outcome in outcomes],
     }
 
-    def books_height() -> int:
+    def read_books_height() -> int:
         return int(
-            json.loads(get(network, "books", "/v1/status", network.token("bank-b")))["height"]
+            json.loads(http_get(network, "books", "/v1/status", network.token("bank-b")))["height"]
         )
 
-    wait_until(lambda: books_height() >= outcomes[-1].height, "the books lack the payment")
+    wait_until(lambda: read_books_height() >= outcomes[-1].height, "the books lack the payment")
 
-    def secrets_shown_to(token: str, server: str) -> list[bytes]:
+    def find_leaked_secrets(token: str, server: str) -> list[bytes]:
         responses = read_every_route(network, server, token, values)
         return [
             secret
@@ -198,6 +209,6 @@ def test_no_route_shows_new_seed_to_another_bank_or_customer(network: RunningNet
         ]
 
     for server in ("node", "books"):
-        assert secrets_shown_to(network.token("bank-b"), server)
-        assert secrets_shown_to(network.token("bank-a"), server) == []
-        assert secrets_shown_to(network.account_token("bank-b", customer), server) == []
+        assert find_leaked_secrets(network.token("bank-b"), server)
+        assert find_leaked_secrets(network.token("bank-a"), server) == []
+        assert find_leaked_secrets(network.account_token("bank-b", customer), server) == []

@@ -26,7 +26,7 @@ __all__ = ["chromium"]
 
 pytestmark = pytest.mark.campaign
 
-MORTAL = """
+CRASHING_SHOP_SCRIPT = """
 import os, runpy, sqlite3
 
 left, connect = int(os.environ["DIES_BEFORE"]), sqlite3.connect
@@ -48,7 +48,9 @@ def mortal(*args, **named):
 sqlite3.connect = mortal
 runpy.run_path("shop.py", run_name="__main__")
 """
-SEEN = "h1 => [h1.innerText, location.href, document.querySelector('a')?.getAttribute('href')]"
+READ_PAGE_SCRIPT = (
+    "h1 => [h1.innerText, location.href, document.querySelector('a')?.getAttribute('href')]"
+)
 """Reads everything in one call, because the page reloads every two seconds and the shop may be down
 by then.
 """
@@ -64,7 +66,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
 
 
 @contextmanager
-def mortal_shop(network: RunningNetwork, home: Path, port: int) -> Iterator[list[int]]:
+def run_crashing_shop(network: RunningNetwork, home: Path, port: int) -> Iterator[list[int]]:
     """Run the shop, restarting it after each crash so that it survives one more statement. Yield
     the list of exit codes.
     """
@@ -72,26 +74,26 @@ def mortal_shop(network: RunningNetwork, home: Path, port: int) -> Iterator[list
         "NETWORK": str(network.folder), "SHOP": str(home), "SHOP_PASSWORD": "a long password",
         "PORT": str(port), "PYTHONPATH": f"{home}{os.pathsep}{ROOT}",
     }  # fmt: skip
-    deaths: list[int] = []
-    over = threading.Event()
-    lives: list[subprocess.Popen[bytes]] = []
+    exit_codes: list[int] = []
+    stopping = threading.Event()
+    processes: list[subprocess.Popen[bytes]] = []
 
-    def live() -> None:
-        while not over.is_set():
+    def restart_until_stopped() -> None:
+        while not stopping.is_set():
             # The first four statements only create the tables.
-            life = env | {"DIES_BEFORE": str(5 + len(deaths))}
-            lives.append(subprocess.Popen([sys.executable, "mortal.py"], cwd=home, env=life))
-            deaths.append(lives[-1].wait())
+            run_env = env | {"DIES_BEFORE": str(5 + len(exit_codes))}
+            processes.append(subprocess.Popen([sys.executable, "mortal.py"], cwd=home, env=run_env))
+            exit_codes.append(processes[-1].wait())
 
-    supervisor = threading.Thread(target=live)
+    supervisor = threading.Thread(target=restart_until_stopped)
     supervisor.start()
     try:
-        yield deaths
+        yield exit_codes
     finally:
-        over.set()
+        stopping.set()
         while supervisor.is_alive():  # it may be starting another process
-            for life in lives[-1:]:
-                life.kill()
+            for process in processes[-1:]:
+                process.kill()
             supervisor.join(0.1)
 
 
@@ -101,33 +103,33 @@ def pay(network: RunningNetwork, link: str) -> Outcome:
 
 
 @pytest.mark.timeout(900)
-def test_whatever_kills_it_an_order_is_shipped_once_and_refunded_once(
+def test_order_is_shipped_and_refunded_once_despite_crashes(
     network: RunningNetwork, chromium: str, tmp_path: Path
 ) -> None:
     page = (ROOT / "docs/guides/accept-payments.md").read_text("utf-8")
-    for found in BLOCK.finditer(page):
-        (tmp_path / found["name"]).write_text(found["code"], "utf-8")
-    (tmp_path / "mortal.py").write_text(MORTAL)
-    opening = "import asyncio, sys; from pathlib import Path; from open_shop import open_shop; asyncio.run(open_shop(Path(sys.argv[1]), Path('.'), 'a long password'))"
+    for match in BLOCK.finditer(page):
+        (tmp_path / match["name"]).write_text(match["code"], "utf-8")
+    (tmp_path / "mortal.py").write_text(CRASHING_SHOP_SCRIPT)
+    setup_script = "import asyncio, sys; from pathlib import Path; from open_shop import open_shop; asyncio.run(open_shop(Path(sys.argv[1]), Path('.'), 'a long password'))"
     env = os.environ | {"PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"}
     subprocess.run(
-        [sys.executable, "-c", opening, str(network.folder)], cwd=tmp_path, env=env, check=True
+        [sys.executable, "-c", setup_script, str(network.folder)], cwd=tmp_path, env=env, check=True
     )
     address = f"http://127.0.0.1:{(port := free_base_port(1))}"
 
-    with mortal_shop(network, tmp_path, port) as deaths, sync_playwright() as playwright:
+    with run_crashing_shop(network, tmp_path, port) as exit_codes, sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
         tab = browser.new_page()
-        ends_s = time.monotonic() + 600
+        deadline_s = time.monotonic() + 600
 
-        def until(does: str, shows: str, order: str = "") -> tuple[str, str]:
+        def click_until(does: str, expected_heading: str, order: str = "") -> tuple[str, str]:
             """Click a button repeatedly until the expected page appears. Return the order's URL and
             payment link.
             """
-            while time.monotonic() < ends_s:
+            while time.monotonic() < deadline_s:
                 with suppress(Error):
-                    heading, url, link = tab.locator("h1").evaluate(SEEN, timeout=500)
-                    if shows in heading:
+                    heading, url, link = tab.locator("h1").evaluate(READ_PAGE_SCRIPT, timeout=500)
+                    if expected_heading in heading:
                         return url, link
                 with suppress(Error):
                     tab.click(f"text={does}", timeout=500)
@@ -140,19 +142,21 @@ def test_whatever_kills_it_an_order_is_shipped_once_and_refunded_once(
                         )
                         tab.click("text=Buy tea", timeout=500)
                         tab.wait_for_url("**/orders/*", timeout=2_000)
-            raise AssertionError(f"{shows!r} never came; the shop has died {len(deaths)} times")
+            raise AssertionError(
+                f"{expected_heading!r} never came; the shop has died {len(exit_codes)} times"
+            )
 
-        order, link = until("Buy tea", "is open")
+        order, link = click_until("Buy tea", "is open")
         with ThreadPoolExecutor(1) as customer:  # Playwright owns this thread's loop
             assert customer.submit(pay, network, link).result()
-        until("Pay nothing more", "is paid", order)
-        until("Return the order", "is refunded", order)
+        click_until("Pay nothing more", "is paid", order)
+        click_until("Return the order", "is refunded", order)
         browser.close()
-        assert deaths.count(9) > 5
+        assert exit_codes.count(9) > 5
     with network.blocking_wallet("bank-a") as wallet:
         wallet.balance(confirmed=True)  # so that the history must include the refund's block
-        lines = wallet.history(limit=10, status="settled", counterparty="bank-b")
-    assert [str(each.moved) for each in lines] == ["12.50", "-12.50"]
-    assert lines[0].refunds == lines[1].place
+        entries = wallet.history(limit=10, status="settled", counterparty="bank-b")
+    assert [str(entry.moved) for entry in entries] == ["12.50", "-12.50"]
+    assert entries[0].refunds == entries[1].place
     with sqlite3.connect(tmp_path / "shop.db") as database:
         assert database.execute("SELECT count(*) FROM parcels").fetchone() == (1,)

@@ -14,8 +14,8 @@ from tallystick.cli import network_app
 from tallystick.errors import Denied
 from tallystick.network.wire.transactions import Subject
 from tallystick.testing import RunningNetwork, running_network
-from tests.security.edge import Edge
-from tests.unit.wallet.desk import command
+from tests.security.edge import RawHttpsClient
+from tests.unit.wallet.desk import make_wallet_app
 
 
 @pytest.fixture(scope="module")
@@ -27,25 +27,25 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
         yield running
 
 
-def bound_token(network: RunningNetwork, account: bytes, *scopes: str) -> str:
-    words = ["token", str(network.folder), "--subject", "app", "--participant", "bank-a"]
-    words += [f"--scope={each}" for each in ("read:accounts", *scopes)]
-    result = CliRunner().invoke(network_app, [*words, "--account", account.hex()])
+def issue_bound_token(network: RunningNetwork, account: bytes, *scopes: str) -> str:
+    args = ["token", str(network.folder), "--subject", "app", "--participant", "bank-a"]
+    args += [f"--scope={scope}" for scope in ("read:accounts", *scopes)]
+    result = CliRunner().invoke(network_app, [*args, "--account", account.hex()])
     assert result.exit_code == 0, result.output
     return result.stdout.strip()
 
 
-def edge(network: RunningNetwork, url: str, folder: str) -> Edge:
+def make_http_client(network: RunningNetwork, url: str, folder: str) -> RawHttpsClient:
     certificate = (network.folder / folder / "keys" / "tls.crt").read_text()
-    return Edge("127.0.0.1", int(url.rpartition(":")[2]), certificate)
+    return RawHttpsClient("127.0.0.1", int(url.rpartition(":")[2]), certificate)
 
 
-async def test_a_token_bound_to_one_account_is_sufficient_for_a_shop(
+async def test_account_bound_token_is_sufficient_for_shop(
     network: RunningNetwork,
 ) -> None:
     key = LocalSigner.generate()
     account = network.open_account("bank-a", key)
-    token = bound_token(network, account, "submit")
+    token = issue_bound_token(network, account, "submit")
     async with (
         asyncio.timeout(60),
         Wallet.connect(network.file, key, account, token) as shop,
@@ -64,11 +64,13 @@ async def test_a_token_bound_to_one_account_is_sufficient_for_a_shop(
             for read in (shop.balance, shop.limits):
                 with pytest.raises(Denied):
                     await read(other)
-    async with Wallet.connect(network.file, None, account, bound_token(network, account)) as reader:
+    async with Wallet.connect(
+        network.file, None, account, issue_bound_token(network, account)
+    ) as reader:
         assert (await reader.balance()).amounts["USD"] == Decimal("10.00")
 
 
-async def test_the_bank_that_hosts_the_score_account_does_not_read_scores(
+async def test_bank_hosting_score_account_cannot_read_scores(
     network: RunningNetwork,
 ) -> None:
     key, digest = LocalSigner.generate(), b"\x07" * 32
@@ -79,29 +81,38 @@ async def test_the_bank_that_hosts_the_score_account_does_not_read_scores(
     async with network.wallet("bank-a", account, key) as service:
         score = await service.attest(digest, Subject.SCORE, 9_000)
     assert isinstance(score, Settled)
-    node = edge(network, network.file.endpoints[0].url, f"nodes/{network.running[0]}")
-    books = edge(network, network.file.books[0].url, "books")
+    node = make_http_client(network, network.file.endpoints[0].url, f"nodes/{network.running[0]}")
+    books = make_http_client(network, network.file.books[0].url, "books")
     path, outcome = f"/v1/receipts/{account.hex()}/{digest.hex()}", score.receipt.outcome
-    host, own = network.token("bank-a"), bound_token(network, account, "submit")
+    host_token, service_token = (
+        network.token("bank-a"),
+        issue_bound_token(network, account, "submit"),
+    )
     for server, query in ((node, ""), (books, f"?min_height={outcome.height}")):
-        tokens = host, own, network.token("regulator")
-        assert [server.call("GET", path + query, token=t).status for t in tokens] == [403, 200, 200]
+        tokens = host_token, service_token, network.token("regulator")
+        assert [server.call("GET", path + query, token=token).status for token in tokens] == [
+            403,
+            200,
+            200,
+        ]
     # The service itself can still recover a lost response, because it knows the signed bytes.
-    assert node.call("GET", f"{path}?body_id={outcome.body_id.hex()}", token=host).status == 200
+    assert (
+        node.call("GET", f"{path}?body_id={outcome.body_id.hex()}", token=host_token).status == 200
+    )
     ids = json.dumps({"ids": [digest.hex()]}).encode()
-    used = node.call("POST", f"/v1/accounts/{account.hex()}/ids?receipts=yes", ids, host).document
-    assert (used["used"], used["transactions"]) == ([digest.hex()], [])
+    response = node.call(
+        "POST", f"/v1/accounts/{account.hex()}/ids?receipts=yes", ids, host_token
+    ).document
+    assert (response["used"], response["transactions"]) == ([digest.hex()], [])
 
 
-def test_a_bank_that_may_not_change_a_tier_is_told_who_may(
-    network: RunningNetwork, tmp_path: Path
-) -> None:
+def test_forbidden_tier_change_names_role_holder(network: RunningNetwork, tmp_path: Path) -> None:
     customer = network.open_account("bank-a", LocalSigner.generate(), tier=2)
     (file := tmp_path / "tier.toml").write_text(
         f'[[account]]\naccount = "{customer.hex()}"\ntier = 0\n'
     )
-    words = ["change", str(file), "--yes", "--as", "bank-a", "--network", str(network.folder)]
-    result = CliRunner().invoke(command(), words)
+    args = ["change", str(file), "--yes", "--as", "bank-a", "--network", str(network.folder)]
+    result = CliRunner().invoke(make_wallet_app(), args)
     assert result.exit_code != 0
     assert f"account {network.account('central-bank').hex()} holds the role" in result.output
     assert "FOREIGN_ACCOUNT" not in result.output

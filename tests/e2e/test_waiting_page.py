@@ -8,52 +8,56 @@ from pathlib import Path
 import pytest
 
 from localnet.network import BOOKS, LocalNetwork
-from tests.e2e.test_limits_page import run, steps
+from tests.e2e.test_limits_page import iter_documented_commands, run_cli
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/review-held-payments.md"
 LIMITS = '[[limit]]\nasset = "USD"\ntier = 1\none_payment = "1000"\nin_24_hours = "5000"\npeople_decide = "50000"\n'
 
 
 @pytest.mark.timeout(600)  # about thirty processes in sequence
-def test_the_page_does_what_it_says(network: LocalNetwork) -> None:
+def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
     governor, bank = ("--as", "central-bank"), ("--as", "bank-a")
     network.raise_level()
     (network.folder / "limits.toml").write_text(LIMITS)
-    run(network, "change", "limits.toml", "--yes", *governor)
-    people = {name: customer(network, name) for name in ("alice", "desk")}
-    run(network, "issue", people["alice"][-1], "50000", "USD", *governor)
-    shop = json.loads(run(network, "account", "show", "--as", "bank-b", "--json"))["account"]
+    run_cli(network, "change", "limits.toml", "--yes", *governor)
+    customers = {name: create_customer(network, name) for name in ("alice", "desk")}
+    run_cli(network, "issue", customers["alice"][-1], "50000", "USD", *governor)
+    shop = json.loads(run_cli(network, "account", "show", "--as", "bank-b", "--json"))["account"]
     payments = [
-        json.loads(run(network, "pay", shop, amount, "USD", "--may-wait", *people["alice"], "--json", code=3))
+        json.loads(run_cli(network, "pay", shop, amount, "USD", "--may-wait", *customers["alice"], "--json", code=3))
         for amount in ("8000", "3000")
     ]  # fmt: skip
     network.start(BOOKS)
     network.wait_ready(BOOKS)
-    named = dict(zip(("DIGEST", "OTHER"), [each["digest"] for each in payments], strict=True)) | {
-        "DESK": people["desk"][-1],
-        "CUSTOMER": people["alice"][-1],
+    placeholders = dict(
+        zip(("DIGEST", "OTHER"), [payment["digest"] for payment in payments], strict=True)
+    ) | {
+        "DESK": customers["desk"][-1],
+        "CUSTOMER": customers["alice"][-1],
     }
-    for command, shown in steps(PAGE.read_text("utf-8")):
-        words = [named.get(word, word) for word in command]
-        if words[-1] == "desk":
-            words[-2:] = people["desk"]
-        said = " ".join(run(network, *words).split())
-        missing = [line for line in shown if " ".join(line.split()) not in said]
-        assert not missing, said
-    ends = [
-        json.loads(run(network, "receipt", "show", each["account"], each["id"], *bank, "--json", code=code))["outcome"]
-        for each, code in zip(payments, (0, 1), strict=True)
+    for command, expected_lines in iter_documented_commands(PAGE.read_text("utf-8")):
+        args = [placeholders.get(arg, arg) for arg in command]
+        if args[-1] == "desk":
+            args[-2:] = customers["desk"]
+        output = " ".join(run_cli(network, *args).split())
+        missing = [line for line in expected_lines if " ".join(line.split()) not in output]
+        assert not missing, output
+    outcomes = [
+        json.loads(run_cli(network, "receipt", "show", payment["account"], payment["id"], *bank, "--json", code=code))["outcome"]
+        for payment, code in zip(payments, (0, 1), strict=True)
     ]  # fmt: skip
-    assert ends == ["settled", "rejected"]
+    assert outcomes == ["settled", "rejected"]
 
 
-def customer(network: LocalNetwork, name: str) -> tuple[str, ...]:
+def create_customer(network: LocalNetwork, name: str) -> tuple[str, ...]:
     """Create a bank-a customer and return their CLI options. The last item is the account."""
     (network.folder / f"{name}.password").write_text("words\n")
     (network.folder / f"{name}.password").chmod(0o600)
-    secret = ("--password-file", f"{name}.password")
-    made = json.loads(run(network, "keys", "new", f"{name}.json", "--fast", *secret, "--json"))
-    opened = json.loads(
-        run(network, "account", "open", "--key", made["public_key"], "--tier", "1", "--as", "bank-a", "--json")
+    password_args = ("--password-file", f"{name}.password")
+    key_info = json.loads(
+        run_cli(network, "keys", "new", f"{name}.json", "--fast", *password_args, "--json")
+    )
+    account = json.loads(
+        run_cli(network, "account", "open", "--key", key_info["public_key"], "--tier", "1", "--as", "bank-a", "--json")
     )["opened"]  # fmt: skip
-    return ("--keystore", f"{name}.json", *secret, "--token-file", "tokens/bank-a.jwt", "--account", opened)  # fmt: skip
+    return ("--keystore", f"{name}.json", *password_args, "--token-file", "tokens/bank-a.jwt", "--account", account)  # fmt: skip

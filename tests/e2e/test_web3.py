@@ -18,7 +18,7 @@ from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.process import BooksProcess
 
-COMPILED: list[dict[str, Any]] = [
+ERC20_ABI: list[dict[str, Any]] = [
     {"type": "constructor", "inputs": [], "stateMutability": "nonpayable"},
     *(
         {
@@ -84,72 +84,68 @@ EXAMPLE = re.compile(r"<!-- web3: .*? -->\n```python\n(.*?)```", re.DOTALL)
 
 
 @pytest.mark.parametrize("page", ["docs/guides/web3.md"])
-def test_the_example_of_the_manual_runs_as_it_is_written(
+def test_manual_example_runs_as_written(
     page: str, network: RunningNetwork, bank: Web3, tmp_path: Path
 ) -> None:
     """The test network takes the place of the one that `./scripts/demo --keep` leaves behind."""
-    found = EXAMPLE.findall((ROOT / page).read_text("utf-8"))
-    (example,) = found
+    examples = EXAMPLE.findall((ROOT / page).read_text("utf-8"))
+    (example,) = examples
     (tmp_path / "tallystick-demo").symlink_to(network.folder)
     script = tmp_path / "example.py"
     script.write_text(example)
-    run = subprocess.run(
+    result = subprocess.run(
         [sys.executable, script], cwd=tmp_path, capture_output=True, text=True, check=False
     )
-    assert run.returncode == 0, run.stderr
-    assert run.stderr == ""
-    assert "'value': 1250" in run.stdout
+    assert result.returncode == 0, result.stderr
+    assert result.stderr == ""
+    assert "'value': 1250" in result.stdout
 
 
-def dollars(w3: Any) -> Any:
-    return w3.eth.contract(w3.provider.assets["USD"], abi=COMPILED)
+def usd_contract(w3: Any) -> Any:
+    return w3.eth.contract(w3.provider.assets["USD"], abi=ERC20_ABI)
 
 
-def customer(network: RunningNetwork, bank: str = "bank-b") -> str:
+def create_customer(network: RunningNetwork, bank: str = "bank-b") -> str:
     """Open an account for a new customer and return the address of its key."""
     signer = LocalSigner.generate()
     network.open_account(bank, signer)
     return Web3.to_checksum_address(signer.address)
 
 
-def test_a_payment_moves_money_and_prints_its_event(network: RunningNetwork, bank: Web3) -> None:
-    usd, payee = dollars(bank), customer(network)
-    before = usd.functions.balanceOf(bank.eth.accounts[0]).call()
+def test_transfer_moves_funds_and_emits_event(network: RunningNetwork, bank: Web3) -> None:
+    usd, payee = usd_contract(bank), create_customer(network)
+    balance_before = usd.functions.balanceOf(bank.eth.accounts[0]).call()
     receipt = bank.eth.wait_for_transaction_receipt(usd.functions.transfer(payee, 1250).transact())
     (event,) = usd.events.Transfer().process_receipt(receipt)
     assert dict(event["args"]) == {"from": bank.eth.accounts[0], "to": payee, "value": 1250}
     assert receipt["status"] == 1
-    assert usd.functions.balanceOf(bank.eth.accounts[0]).call() == before - 1250
+    assert usd.functions.balanceOf(bank.eth.accounts[0]).call() == balance_before - 1250
 
 
-def test_an_asset_reads_as_an_erc20_contract(bank: Web3) -> None:
-    functions = dollars(bank).functions
-    own = bank.eth.accounts[0]
+def test_asset_reads_as_erc20_contract(bank: Web3) -> None:
+    functions = usd_contract(bank).functions
+    address = bank.eth.accounts[0]
     assert (functions.name().call(), functions.symbol().call()) == ("USD", "USD")
     assert functions.decimals().call() == 2
     assert functions.totalSupply().call() >= 10_000_00
-    assert functions.allowance(own, own).call() == 0
+    assert functions.allowance(address, address).call() == 0
     assert bank.eth.get_code(bank.provider.assets["USD"])  # type: ignore[attr-defined]
     with pytest.raises(ContractLogicError, match="owner must sign each payment"):
-        functions.approve(own, 1).transact()
+        functions.train_and_approve_model(address, 1).transact()
 
 
-def test_twenty_payments_without_waiting_are_twenty_payments(
-    network: RunningNetwork, bank: Web3
-) -> None:
-    usd, payee = dollars(bank), customer(network)
+def test_twenty_unawaited_transfers_all_settle(network: RunningNetwork, bank: Web3) -> None:
+    usd, payee = usd_contract(bank), create_customer(network)
     hashes = [usd.functions.transfer(payee, amount).transact() for amount in range(1, 21)]
     assert len(set(hashes)) == 20
-    receipts = [bank.eth.wait_for_transaction_receipt(each) for each in hashes]
-    assert {each["status"] for each in receipts} == {1}
+    receipts = [bank.eth.wait_for_transaction_receipt(tx_hash) for tx_hash in hashes]
+    assert {receipt["status"] for receipt in receipts} == {1}
     logs = usd.events.Transfer().get_logs(from_block=0, argument_filters={"to": payee})
     assert sorted(log["args"]["value"] for log in logs) == list(range(1, 21))
 
 
-def test_what_would_be_rejected_says_why_when_it_is_estimated(
-    network: RunningNetwork, bank: Web3
-) -> None:
-    transfer, payee = dollars(bank).functions.transfer, customer(network)
+def test_gas_estimation_reports_rejection_reason(network: RunningNetwork, bank: Web3) -> None:
+    transfer, payee = usd_contract(bank).functions.transfer, create_customer(network)
     with pytest.raises(ContractLogicError, match="balance does not cover"):
         transfer(payee, 10**12).transact()
     with pytest.raises(ContractLogicError, match="No account has the address 0x1111"):
@@ -158,76 +154,76 @@ def test_what_would_be_rejected_says_why_when_it_is_estimated(
         bank.eth.send_transaction({"to": payee, "value": 1})  # type: ignore[typeddict-item]
 
 
-def test_a_rejected_payment_has_a_mined_receipt_with_status_0(
-    network: RunningNetwork, bank: Web3
-) -> None:
+def test_rejected_payment_has_receipt_with_status_0(network: RunningNetwork, bank: Web3) -> None:
     """Passing `gas` explicitly skips gas estimation."""
-    usd, payee = dollars(bank), customer(network)
-    sent = usd.functions.transfer(payee, 10**12).transact({"gas": 21000})
-    receipt = bank.eth.wait_for_transaction_receipt(sent)
+    usd, payee = usd_contract(bank), create_customer(network)
+    tx_hash = usd.functions.transfer(payee, 10**12).transact({"gas": 21000})
+    receipt = bank.eth.wait_for_transaction_receipt(tx_hash)
     assert (receipt["status"], receipt["logs"]) == (0, [])
-    assert bank.eth.get_transaction(sent)["blockNumber"] == receipt["blockNumber"]
+    assert bank.eth.get_transaction(tx_hash)["blockNumber"] == receipt["blockNumber"]
 
 
-def test_a_nonce_pays_once_however_often_it_is_sent(network: RunningNetwork, bank: Web3) -> None:
+def test_repeated_nonce_pays_once(network: RunningNetwork, bank: Web3) -> None:
     """This also holds for a program that has restarted and kept no state."""
-    payee = customer(network)
+    payee = create_customer(network)
     nonce = bank.eth.get_transaction_count(bank.eth.accounts[0])
-    first = dollars(bank).functions.transfer(payee, 5).transact({"nonce": nonce})
+    first_hash = usd_contract(bank).functions.transfer(payee, 5).transact({"nonce": nonce})
     key = network.signer("bank-a").reveal().hex()
     with tallystick.web3.Provider(network.folder, key, network.token("bank-a")) as provider:
-        again = Web3(provider)
-        transfer = dollars(again).functions.transfer
-        assert transfer(payee, 5).transact({"nonce": nonce}) == first
-        assert again.eth.wait_for_transaction_receipt(first)["status"] == 1
-        other = transfer(payee, 6).transact({"nonce": nonce})
-        assert again.eth.wait_for_transaction_receipt(other)["status"] == 0
+        restarted = Web3(provider)
+        transfer = usd_contract(restarted).functions.transfer
+        assert transfer(payee, 5).transact({"nonce": nonce}) == first_hash
+        assert restarted.eth.wait_for_transaction_receipt(first_hash)["status"] == 1
+        conflicting_hash = transfer(payee, 6).transact({"nonce": nonce})
+        assert restarted.eth.wait_for_transaction_receipt(conflicting_hash)["status"] == 0
         assert (
-            dollars(again)
+            usd_contract(restarted)
             .events.Transfer()
             .get_logs(from_block=0, argument_filters={"to": payee})[0]["args"]["value"]
             == 5
         )
 
 
-def test_two_workers_with_a_number_each_make_two_payments(
-    network: RunningNetwork, bank: Web3
-) -> None:
+def test_two_workers_get_distinct_nonces_and_both_pay(network: RunningNetwork, bank: Web3) -> None:
     """Both pay the same amount to the same shop concurrently, and see the same state of the books
     service.
     """
-    payee, key, token = customer(network), network.signer("bank-a"), network.token("bank-a")
+    payee, key, token = create_customer(network), network.signer("bank-a"), network.token("bank-a")
     with tallystick.web3.Provider(network.folder, key, token) as provider:
         workers = bank, Web3(provider)
-        numbers = [each.eth.get_transaction_count(each.eth.accounts[0]) for each in workers]
-        assert numbers[0] != numbers[1]
-        for worker, number in zip(workers, numbers, strict=True):
-            sent = dollars(worker).functions.transfer(payee, 500).transact({"nonce": number})
-            assert worker.eth.wait_for_transaction_receipt(sent)["status"] == 1
+        nonces = [w3.eth.get_transaction_count(w3.eth.accounts[0]) for w3 in workers]
+        assert nonces[0] != nonces[1]
+        for worker, nonce in zip(workers, nonces, strict=True):
+            tx_hash = usd_contract(worker).functions.transfer(payee, 500).transact({"nonce": nonce})
+            assert worker.eth.wait_for_transaction_receipt(tx_hash)["status"] == 1
         # Only a provider that made a payment waits for the books service to index it.
-        events = dollars(workers[-1]).events.Transfer()
+        events = usd_contract(workers[-1]).events.Transfer()
         logs = events.get_logs(from_block=0, argument_filters={"to": payee})
         assert [log["args"]["value"] for log in logs] == [500, 500]
 
 
-def test_a_job_that_another_worker_took_over_is_paid_once_and_told_as_paid(
-    network: RunningNetwork, bank: Web3
-) -> None:
+def test_nonce_reused_by_another_worker_pays_once(network: RunningNetwork, bank: Web3) -> None:
     """The nonce was stored with the order. When the original worker returns, it must not be told to
     pay again.
     """
-    payee, key, token = customer(network), network.signer("bank-a"), network.token("bank-a")
-    number = bank.eth.get_transaction_count(bank.eth.accounts[0])
+    payee, key, token = create_customer(network), network.signer("bank-a"), network.token("bank-a")
+    nonce = bank.eth.get_transaction_count(bank.eth.accounts[0])
     with tallystick.web3.Provider(network.folder, key, token) as provider:
-        other = dollars(Web3(provider)).functions.transfer(payee, 5).transact({"nonce": number})
+        first_hash = (
+            usd_contract(Web3(provider)).functions.transfer(payee, 5).transact({"nonce": nonce})
+        )
     for _ in range(2):
-        assert dollars(bank).functions.transfer(payee, 5).transact({"nonce": number}) == other
-        assert bank.eth.wait_for_transaction_receipt(other)["status"] == 1
-    logs = dollars(bank).events.Transfer().get_logs(from_block=0, argument_filters={"to": payee})
+        assert (
+            usd_contract(bank).functions.transfer(payee, 5).transact({"nonce": nonce}) == first_hash
+        )
+        assert bank.eth.wait_for_transaction_receipt(first_hash)["status"] == 1
+    logs = (
+        usd_contract(bank).events.Transfer().get_logs(from_block=0, argument_filters={"to": payee})
+    )
     assert [log["args"]["value"] for log in logs] == [5]
 
 
-def test_an_address_is_paid_for_ever_also_after_its_key_was_replaced(
+def test_address_stays_payable_after_key_replacement(
     network: RunningNetwork,
 ) -> None:
     """Nodes confirm the old address from the transaction that opened the account, and the new one
@@ -241,26 +237,28 @@ def test_an_address_is_paid_for_ever_also_after_its_key_was_replaced(
     with tallystick.web3.Provider(network.folder, key, token) as provider:  # empty cache
         w3 = Web3(provider)
         for address in (first.address, second.address, "0x" + shop.hex()):
-            sent = dollars(w3).functions.transfer(Web3.to_checksum_address(address), 7).transact()
-            assert w3.eth.wait_for_transaction_receipt(sent)["status"] == 1
+            tx_hash = (
+                usd_contract(w3).functions.transfer(Web3.to_checksum_address(address), 7).transact()
+            )
+            assert w3.eth.wait_for_transaction_receipt(tx_hash)["status"] == 1
     with network.blocking_wallet("bank-b") as bank_b:
         assert bank_b.balance(shop, confirmed=True).minor == {"USD": 21}
 
 
-def test_a_receipt_of_another_program_is_verified_too(network: RunningNetwork, bank: Web3) -> None:
-    sent = dollars(bank).functions.transfer(customer(network), 7).transact()
-    receipt = bank.eth.wait_for_transaction_receipt(sent)
+def test_receipt_from_another_client_is_verified(network: RunningNetwork, bank: Web3) -> None:
+    tx_hash = usd_contract(bank).functions.transfer(create_customer(network), 7).transact()
+    receipt = bank.eth.wait_for_transaction_receipt(tx_hash)
     with tallystick.web3.Provider(network.folder, token=network.token("regulator")) as provider:
         regulator = Web3(provider)
-        assert regulator.eth.wait_for_transaction_receipt(sent) == receipt
+        assert regulator.eth.wait_for_transaction_receipt(tx_hash) == receipt
         assert list(regulator.eth.accounts) == []
         with pytest.raises(TransactionNotFound):
             regulator.eth.get_transaction_receipt("0x" + "00" * 32)  # type: ignore[arg-type]
         with pytest.raises(Web3RPCError, match="has no key"):
-            dollars(regulator).functions.transfer("0x" + "11" * 20, 1).transact({"gas": 21000})
+            usd_contract(regulator).functions.transfer("0x" + "11" * 20, 1).transact({"gas": 21000})
 
 
-def test_raw_transactions_are_answered_with_the_ways_that_work(bank: Web3) -> None:
+def test_raw_transaction_error_names_alternatives(bank: Web3) -> None:
     account = Account.create()
     signed = account.sign_transaction(
         {"to": account.address, "value": 0, "gas": 21000, "gasPrice": 0, "nonce": 0, "chainId": 1}
@@ -271,41 +269,45 @@ def test_raw_transactions_are_answered_with_the_ways_that_work(bank: Web3) -> No
         bank.eth.send_raw_transaction(signed.raw_transaction)
 
 
-async def test_async_web3_pays_and_reads_alike(network: RunningNetwork, bank: Web3) -> None:
-    payee = await asyncio.to_thread(customer, network)
+async def test_async_web3_pays_and_reads_logs(network: RunningNetwork, bank: Web3) -> None:
+    payee = await asyncio.to_thread(create_customer, network)
     signer, token = network.signer("bank-a"), network.token("bank-a")
     provider = tallystick.web3.AsyncProvider(network.folder, signer, token)
     w3 = AsyncWeb3(provider)
-    usd = dollars(w3)
+    usd = usd_contract(w3)
     assert await w3.is_connected()
-    sent = await asyncio.gather(*(usd.functions.transfer(payee, 1).transact() for _ in range(5)))
-    receipts = [await w3.eth.wait_for_transaction_receipt(each) for each in sent]
-    assert [each["status"] for each in receipts] == [1] * 5
+    hashes = await asyncio.gather(*(usd.functions.transfer(payee, 1).transact() for _ in range(5)))
+    receipts = [await w3.eth.wait_for_transaction_receipt(tx_hash) for tx_hash in hashes]
+    assert [receipt["status"] for receipt in receipts] == [1] * 5
     logs = await usd.events.Transfer().get_logs(from_block=0, argument_filters={"to": payee})
     assert len(logs) == 5
     await provider.disconnect()
 
 
-def test_a_filter_of_the_provider_loses_and_repeats_nothing_while_the_books_restart(
+def test_filter_delivers_events_once_across_books_restart(
     network: RunningNetwork, books: BooksProcess, bank: Web3
 ) -> None:
-    usd, payee = dollars(bank), customer(network)
-    heard = usd.events.Transfer().create_filter(from_block="latest", argument_filters={"to": payee})
+    usd, payee = usd_contract(bank), create_customer(network)
+    event_filter = usd.events.Transfer().create_filter(
+        from_block="latest", argument_filters={"to": payee}
+    )
     values = []
     for amount in range(1, 5):
-        sent = usd.functions.transfer(payee, amount).transact()
-        bank.eth.wait_for_transaction_receipt(sent)
+        tx_hash = usd.functions.transfer(payee, amount).transact()
+        bank.eth.wait_for_transaction_receipt(tx_hash)
         if amount == 2:
             books.stop()
             books.start()
         if amount != 3:
-            values += [event["args"]["value"] for event in news(bank, heard, amount)]
+            values += [
+                event["args"]["value"] for event in wait_for_entries(bank, event_filter, amount)
+            ]
     assert values == [1, 2, 3, 4]
 
 
-def news(w3: Web3, heard: Any, last: int) -> list[Any]:
+def wait_for_entries(w3: Web3, event_filter: Any, last_amount: int) -> list[Any]:
     """Return the filter's new entries once the books service has indexed the last payment."""
-    found: list[Any] = []
-    while not found or found[-1]["args"]["value"] < last:
-        found += heard.get_new_entries()
-    return found
+    entries: list[Any] = []
+    while not entries or entries[-1]["args"]["value"] < last_amount:
+        entries += event_filter.get_new_entries()
+    return entries

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from web3 import Web3
 
 import tallystick.web3
-from tallystick.network.transport.tls import make_identity
-from tallystick.server.auth.tls import server_context
+from tallystick.network.transport.tls import create_identity
+from tallystick.server.auth.tls import create_server_context
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
@@ -26,42 +26,44 @@ from tests.books.process import BooksProcess
 Fault = Literal["silence", "503"]
 
 
-class BadLine:
+class FaultyProxy:
     """A proxy between a client and all nodes that injects faults after the node has processed a
     request.
     """
 
     def __init__(self, network: NetworkFile, folder: Path) -> None:
-        self._nodes = {each.name: each for each in network.endpoints}
+        self._nodes = {endpoint.name: endpoint for endpoint in network.endpoints}
         certificate, key = folder / "line.crt", folder / "line.key"
-        self._pin = make_identity("line", key, certificate, ("127.0.0.1",)).hex()
-        self._context = server_context(certificate, key, ())
-        self.spoil: list[Fault] = []
+        self._pin = create_identity("line", key, certificate, ("127.0.0.1",)).hex()
+        self._context = create_server_context(certificate, key, ())
+        self.pending_faults: list[Fault] = []
         """The faults to inject, one per upcoming submission."""
-        self.spoiled = 0
+        self.injected_count = 0
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
-        self._port = self._wait(self._start())
+        self._port = self._run_on_loop(self._start())
 
     def network(self, network: NetworkFile) -> NetworkFile:
         """Return a copy of the network file that routes through this proxy."""
         entries = tuple(
-            EndpointEntry(each.name, f"https://127.0.0.1:{self._port}/{each.name}", self._pin)
-            for each in network.endpoints
+            EndpointEntry(
+                endpoint.name, f"https://127.0.0.1:{self._port}/{endpoint.name}", self._pin
+            )
+            for endpoint in network.endpoints
         )
         return replace(network, endpoints=entries)
 
     def close(self) -> None:
-        self._wait(self._runner.cleanup())
-        self._wait(self._session.close())
+        self._run_on_loop(self._runner.cleanup())
+        self._run_on_loop(self._session.close())
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
 
     async def _start(self) -> int:
         self._session = aiohttp.ClientSession()
         app = web.Application()
-        app.router.add_route("*", "/{node}/{path:.*}", self._pass_on)
+        app.router.add_route("*", "/{node}/{path:.*}", self._forward)
         self._runner = web.AppRunner(app, shutdown_timeout=0.1)
         await self._runner.setup()
         site = web.TCPSite(self._runner, "127.0.0.1", 0, ssl_context=self._context)
@@ -69,7 +71,7 @@ class BadLine:
         port: int = self._runner.addresses[0][1]
         return port
 
-    async def _pass_on(self, request: web.Request) -> web.Response:
+    async def _forward(self, request: web.Request) -> web.Response:
         node = self._nodes[request.match_info["node"]]
         async with self._session.request(
             request.method,
@@ -81,17 +83,17 @@ class BadLine:
                 if name in request.headers
             },
             ssl=pinned_context(node.pin, Credentials(None, None, None)),
-        ) as answer:
-            body = await answer.read()
-        if request.method == "POST" and self.spoil:
-            self.spoiled += 1
-            if self.spoil.pop(0) == "silence":
+        ) as response:
+            body = await response.read()
+        if request.method == "POST" and self.pending_faults:
+            self.injected_count += 1
+            if self.pending_faults.pop(0) == "silence":
                 await asyncio.sleep(3600)
             return web.Response(status=503)
-        return web.Response(body=body, status=answer.status, content_type=answer.content_type)
+        return web.Response(body=body, status=response.status, content_type=response.content_type)
 
-    def _wait(self, work: Any) -> Any:
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
+    def _run_on_loop(self, coroutine: Any) -> Any:
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(30)
 
 
 @pytest.fixture
@@ -100,27 +102,25 @@ def network(tmp_path: Path) -> Iterator[RunningNetwork]:
         yield running
 
 
-def test_a_payment_whose_answers_are_lost_is_made_once(
-    network: RunningNetwork, tmp_path: Path
-) -> None:
+def test_payment_with_lost_responses_settles_once(network: RunningNetwork, tmp_path: Path) -> None:
     network.fund(network.account("bank-a"), "100.00")
-    line = BadLine(network.file, tmp_path)
+    proxy = FaultyProxy(network.file, tmp_path)
     key, token = network.signer("bank-a"), network.token("bank-a")
     signer = LocalSigner.generate()
     network.open_account("bank-b", signer)
     payee = Web3.to_checksum_address(signer.address)
     with (
         BooksProcess(network),
-        tallystick.web3.Provider(line.network(network.file), key, token) as provider,
+        tallystick.web3.Provider(proxy.network(network.file), key, token) as provider,
     ):
         w3 = Web3(provider)
         usd = w3.eth.contract(provider.assets["USD"], abi=tallystick.web3.ERC20)
         faults: list[list[Fault]] = [["silence"], ["503"], ["503", "silence", "503"], ["503"] * 6]
-        for amount, spoil in enumerate(faults, start=1):
-            line.spoil = list(spoil)
-            sent = usd.functions.transfer(payee, amount).transact()
-            assert w3.eth.wait_for_transaction_receipt(sent)["status"] == 1
-        assert line.spoiled == sum(map(len, faults))
+        for amount, fault_sequence in enumerate(faults, start=1):
+            proxy.pending_faults = list(fault_sequence)
+            tx_hash = usd.functions.transfer(payee, amount).transact()
+            assert w3.eth.wait_for_transaction_receipt(tx_hash)["status"] == 1
+        assert proxy.injected_count == sum(map(len, faults))
         logs = usd.events.Transfer().get_logs(from_block=0, argument_filters={"to": payee})
         assert [log["args"]["value"] for log in logs] == [1, 2, 3, 4]
-    line.close()
+    proxy.close()

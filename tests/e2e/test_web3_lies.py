@@ -15,15 +15,15 @@ from web3 import Web3
 from web3.exceptions import Web3Exception
 
 import tallystick.web3
-from tallystick.network.ethereum.erc20 import Assets
+from tallystick.network.ethereum.erc20 import AssetRegistry
 from tallystick.network.ethereum.errors import REFUSED, REVERTED
-from tallystick.network.ethereum.methods import Methods
+from tallystick.network.ethereum.methods import MethodDispatcher
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.books.liar import Liar, changed, lies_about, truth
+from tests.books.liar import TamperingProxy, falsify_at_path, leave_unchanged, list_scalar_paths
 from tests.books.process import BooksProcess
 
-PROVEN = {
+VERIFIED_METHODS = {
     "eth_blockNumber",
     "eth_call",
     "eth_getBlockByHash",
@@ -39,7 +39,7 @@ PROVEN = {
     "tallystick_proofs",
 }
 """Methods whose responses are verified against receipts and nodes."""
-HARMLESS = {
+UNVERIFIED_METHODS = {
     "eth_estimateGas": "nothing costs anything, and what is refused here was not paid",
     "eth_feeHistory": "nothing costs anything",
     "eth_getBalance": "there is no native currency",
@@ -55,10 +55,10 @@ HARMLESS = {
 """Methods whose responses can safely be trusted without verification, with the reason."""
 
 
-def test_every_method_that_reads_the_books_is_known_here(network: RunningNetwork) -> None:
-    methods = Methods(Assets(network.file.genesis), "", bytes)
-    assert set(methods.reading) == PROVEN | set(HARMLESS)
-    assert not PROVEN & set(HARMLESS)
+def test_every_books_method_is_classified(network: RunningNetwork) -> None:
+    methods = MethodDispatcher(AssetRegistry(network.file.genesis), "", bytes)
+    assert set(methods.ledger_handlers) == VERIFIED_METHODS | set(UNVERIFIED_METHODS)
+    assert not VERIFIED_METHODS & set(UNVERIFIED_METHODS)
 
 
 @pytest.fixture(scope="module")
@@ -69,19 +69,21 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
 
 
 @pytest.fixture(scope="module")
-def liar(network: RunningNetwork) -> Iterator[Liar]:
+def malicious_books(network: RunningNetwork) -> Iterator[TamperingProxy]:
     keys: Path = network.folder / "books" / "keys"
     url = network.file.books[0].url
-    with BooksProcess(network), Liar(url, keys / "tls.crt", keys / "tls.key") as running:
-        yield running
+    with BooksProcess(network), TamperingProxy(url, keys / "tls.crt", keys / "tls.key") as proxy:
+        yield proxy
 
 
-class App:
+class ShopApp:
     """A shop that reads and a customer that pays, both through the malicious books service."""
 
-    def __init__(self, network: RunningNetwork, liar: Liar) -> None:
+    def __init__(self, network: RunningNetwork, malicious_books: TamperingProxy) -> None:
         (books,) = network.file.books
-        file = replace(network.file, books=(replace(books, url=f"https://127.0.0.1:{liar.port}"),))
+        file = replace(
+            network.file, books=(replace(books, url=f"https://127.0.0.1:{malicious_books.port}"),)
+        )
         self.file = file
         self.shop = tallystick.web3.Provider(file, token=network.token("bank-b"))
         key, token = network.signer("bank-a"), network.token("bank-a")
@@ -95,98 +97,108 @@ class App:
         """Pay, wait until the payment is indexed, and return the customer's receipt."""
         w3 = Web3(self.customer)
         usd = w3.eth.contract(self.usd, abi=tallystick.web3.ERC20)
-        sent = usd.functions.transfer(self.payee, amount).transact()
-        Web3(self.shop).eth.wait_for_transaction_receipt(sent)
-        return w3.eth.wait_for_transaction_receipt(sent)
+        tx_hash = usd.functions.transfer(self.payee, amount).transact()
+        Web3(self.shop).eth.wait_for_transaction_receipt(tx_hash)
+        return w3.eth.wait_for_transaction_receipt(tx_hash)
 
     def ask(self, method: str, *params: Any) -> Any:
         """Return the JSON result of a request, or None on error."""
         try:
-            answer: dict[str, Any] = dict(self.shop.make_request(method, params))  # type: ignore[arg-type]
+            response: dict[str, Any] = dict(self.shop.make_request(method, params))  # type: ignore[arg-type]
         except ConnectionError:
             return None
-        return answer.get("result")
+        return response.get("result")
 
 
 @pytest.fixture(scope="module")
-def app(network: RunningNetwork, liar: Liar) -> Iterator[App]:
-    made = App(network, liar)
-    yield made
-    made.shop.close()
-    made.customer.close()
+def app(network: RunningNetwork, malicious_books: TamperingProxy) -> Iterator[ShopApp]:
+    shop_app = ShopApp(network, malicious_books)
+    yield shop_app
+    shop_app.shop.close()
+    shop_app.customer.close()
 
 
-def questions(app: App) -> dict[str, tuple[Any, ...]]:
+def build_queries(app: ShopApp) -> dict[str, tuple[Any, ...]]:
     """Return one query of each kind about a payment of 12.50, requesting full objects."""
-    paid = app.pay(1250)
-    digest, block = paid["transactionHash"].to_0x_hex(), hex(paid["blockNumber"])
-    logs = {"fromBlock": block, "toBlock": block, "address": app.usd}
+    receipt = app.pay(1250)
+    digest, block = receipt["transactionHash"].to_0x_hex(), hex(receipt["blockNumber"])
+    log_filter = {"fromBlock": block, "toBlock": block, "address": app.usd}
     return {
         "eth_getTransactionReceipt": (digest,),
         "eth_getTransactionByHash": (digest,),
-        "eth_getLogs": (logs,),
+        "eth_getLogs": (log_filter,),
         "eth_getBlockByNumber": (block, True),
-        "eth_getBlockByHash": (paid["blockHash"].to_0x_hex(), True),
+        "eth_getBlockByHash": (receipt["blockHash"].to_0x_hex(), True),
         "eth_getBlockReceipts": (block,),
     }
 
 
-def test_no_field_of_a_payment_or_a_block_is_the_books_word(app: App, liar: Liar) -> None:
-    told = 0
-    for method, params in questions(app).items():
-        liar.lie = truth
-        true = app.ask(method, *params)
-        assert true, method
-        first = true[0] if isinstance(true, list) else true
-        for path in lies_about(first):
+def test_falsified_payment_and_block_fields_are_detected(
+    app: ShopApp, malicious_books: TamperingProxy
+) -> None:
+    tampered_count = 0
+    for method, params in build_queries(app).items():
+        malicious_books.tamper = leave_unchanged
+        genuine = app.ask(method, *params)
+        assert genuine, method
+        sample = genuine[0] if isinstance(genuine, list) else genuine
+        for path in list_scalar_paths(sample):
 
-            def lie(_: str, asked: Any, answer: Any, path: tuple[str, ...] = path) -> Any:
-                nonlocal told
-                if asked["method"] != method or not answer.get("result"):  # noqa: B023
-                    return answer
-                told += 1
-                return answer | {"result": changed(answer["result"], path)}
+            def tamper(_: str, request: Any, response: Any, path: tuple[str, ...] = path) -> Any:
+                nonlocal tampered_count
+                if request["method"] != method or not response.get("result"):  # noqa: B023
+                    return response
+                tampered_count += 1
+                return response | {"result": falsify_at_path(response["result"], path)}
 
-            liar.lie = lie
-            assert app.ask(method, *params) in (true, None), (method, path)
-    assert told > 100
+            malicious_books.tamper = tamper
+            assert app.ask(method, *params) in (genuine, None), (method, path)
+    assert tampered_count > 100
 
 
-def test_no_payment_is_told_that_never_was_or_once_more(app: App, liar: Liar) -> None:
-    liar.lie = truth
-    asked = questions(app)
+def test_duplicated_or_invented_payments_are_rejected(
+    app: ShopApp, malicious_books: TamperingProxy
+) -> None:
+    malicious_books.tamper = leave_unchanged
+    queries = build_queries(app)
     for method in ("eth_getLogs", "eth_getBlockReceipts"):
-        liar.lie = lambda _, __, answer: (
-            answer
-            | ({"result": answer["result"] * 2} if isinstance(answer.get("result"), list) else {})
+        malicious_books.tamper = lambda _, __, response: (
+            response
+            | (
+                {"result": response["result"] * 2}
+                if isinstance(response.get("result"), list)
+                else {}
+            )
         )
-        assert app.ask(method, *asked[method]) is None
-    never = "0x" + "ab" * 32
-    (digest,) = asked["eth_getTransactionReceipt"]
+        assert app.ask(method, *queries[method]) is None
+    unknown_hash = "0x" + "ab" * 32
+    (digest,) = queries["eth_getTransactionReceipt"]
     for method in ("eth_getTransactionReceipt", "eth_getTransactionByHash"):
-        liar.lie = truth
+        malicious_books.tamper = leave_unchanged
         genuine = app.ask(method, digest)
-        liar.lie = lambda _, asked, answer, genuine=genuine: (
-            answer | {"result": genuine} if never in asked["params"] else answer
+        malicious_books.tamper = lambda _, asked, response, genuine=genuine: (
+            response | {"result": genuine} if unknown_hash in asked["params"] else response
         )
-        assert app.ask(method, never) is None
+        assert app.ask(method, unknown_hash) is None
 
 
-def test_no_other_way_of_asking_gives_the_books_word(app: App, liar: Liar) -> None:
-    liar.lie = truth
-    asked = questions(app)
-    (log,) = app.ask("eth_getLogs", *asked["eth_getLogs"])
+def test_indirect_queries_do_not_trust_books(app: ShopApp, malicious_books: TamperingProxy) -> None:
+    malicious_books.tamper = leave_unchanged
+    queries = build_queries(app)
+    (log,) = app.ask("eth_getLogs", *queries["eth_getLogs"])
     filter_ = app.ask("eth_newFilter", {"address": app.usd, "fromBlock": log["blockNumber"]})
-    block = app.ask("eth_getBlockByNumber", *asked["eth_getBlockByNumber"])
-    receipts = app.ask("eth_getBlockReceipts", *asked["eth_getBlockReceipts"])
-    told = {
+    block = app.ask("eth_getBlockByNumber", *queries["eth_getBlockByNumber"])
+    receipts = app.ask("eth_getBlockReceipts", *queries["eth_getBlockReceipts"])
+    forged_results = {
         "eth_getFilterLogs": [log | {"data": "0x" + "ff" * 32}],
         "eth_getTransactionByBlockNumberAndIndex": block["transactions"][0],
         "eth_getBlockByNumber": block | {"number": "0xffffff"},
         "eth_getBlockReceipts": receipts,
     }
-    liar.lie = lambda _, asked, answer: (
-        {"result": told[asked["method"]]} if asked["method"] in told else answer
+    malicious_books.tamper = lambda _, request, response: (
+        {"result": forged_results[request["method"]]}
+        if request["method"] in forged_results
+        else response
     )
     assert app.ask("eth_getFilterLogs", filter_) == [log]
     assert app.ask("eth_getTransactionByBlockNumberAndIndex", "0x1", "0x0") is None
@@ -194,104 +206,111 @@ def test_no_other_way_of_asking_gives_the_books_word(app: App, liar: Liar) -> No
     assert app.ask("eth_getBlockReceipts", "0x1") is None
 
 
-def test_an_event_of_somebody_elses_payment_is_none_of_ours(
-    app: App, liar: Liar, network: RunningNetwork
+def test_event_of_another_payee_is_rejected(
+    app: ShopApp, malicious_books: TamperingProxy, network: RunningNetwork
 ) -> None:
     """The books service returns a genuine event of another payee to a query for the shop's incoming
     payments.
     """
-    liar.lie = truth
-    ours = "0x" + app.payee[2:].lower().rjust(64, "0")
-    other = LocalSigner.generate()
-    network.open_account("bank-b", other)
-    app.payee, payee = Web3.to_checksum_address(other.address), app.payee
+    malicious_books.tamper = leave_unchanged
+    payee_topic = "0x" + app.payee[2:].lower().rjust(64, "0")
+    other_signer = LocalSigner.generate()
+    network.open_account("bank-b", other_signer)
+    app.payee, payee = Web3.to_checksum_address(other_signer.address), app.payee
     block = hex(app.pay(77)["blockNumber"])
     app.payee = payee
-    everything = {"fromBlock": block, "toBlock": block}
-    (log,) = app.ask("eth_getLogs", everything)
-    liar.lie = lambda _, asked, answer: (
-        answer | {"result": [log]} if asked["method"] == "eth_getLogs" else answer
+    block_filter = {"fromBlock": block, "toBlock": block}
+    (log,) = app.ask("eth_getLogs", block_filter)
+    malicious_books.tamper = lambda _, request, response: (
+        response | {"result": [log]} if request["method"] == "eth_getLogs" else response
     )
-    assert app.ask("eth_getLogs", everything) == [log]
-    assert app.ask("eth_getLogs", everything | {"topics": [None, None, ours]}) is None
+    assert app.ask("eth_getLogs", block_filter) == [log]
+    assert app.ask("eth_getLogs", block_filter | {"topics": [None, None, payee_topic]}) is None
 
 
-def test_a_balance_is_what_the_nodes_prove(app: App, liar: Liar) -> None:
-    liar.lie = truth
+def test_balance_comes_from_node_proofs(app: ShopApp, malicious_books: TamperingProxy) -> None:
+    malicious_books.tamper = leave_unchanged
     app.pay(5)
     call = {"to": app.usd, "data": "0x70a08231" + app.payee[2:].lower().rjust(64, "0")}
-    true = app.ask("eth_call", call, "latest")
-    liar.lie = lambda _, asked, answer: (
-        answer | {"result": "0x" + "ff" * 32} if asked["method"] == "eth_call" else answer
+    genuine = app.ask("eth_call", call, "latest")
+    malicious_books.tamper = lambda _, request, response: (
+        response | {"result": "0x" + "ff" * 32} if request["method"] == "eth_call" else response
     )
-    assert int(true, 16) > 0
-    assert app.ask("eth_call", call, "latest") == true
+    assert int(genuine, 16) > 0
+    assert app.ask("eth_call", call, "latest") == genuine
 
 
-def test_a_filter_hears_each_event_once_and_passes_over_no_block(app: App, liar: Liar) -> None:
-    liar.lie = lambda _, asked, answer: (
-        answer | {"result": "0x00"} if asked["method"] == "eth_newFilter" else answer
+def test_filter_rejects_repeated_events_and_skipped_blocks(
+    app: ShopApp, malicious_books: TamperingProxy
+) -> None:
+    malicious_books.tamper = lambda _, request, response: (
+        response | {"result": "0x00"} if request["method"] == "eth_newFilter" else response
     )
     filter_ = app.ask("eth_newFilter", {"address": app.usd})
-    liar.lie = truth
-    paid = app.pay(33)
-    while not (found := app.ask("eth_getFilterChanges", filter_)):
+    malicious_books.tamper = leave_unchanged
+    receipt = app.pay(33)
+    while not (events := app.ask("eth_getFilterChanges", filter_)):
         pass
-    assert [int(each["data"], 16) for each in found] == [33]
-    for lie in (
-        {"height": hex(paid["blockNumber"] + 10**6), "found": []},
-        {"height": hex(paid["blockNumber"] + 1), "found": found},
+    assert [int(event["data"], 16) for event in events] == [33]
+    for forged in (
+        {"height": hex(receipt["blockNumber"] + 10**6), "found": []},
+        {"height": hex(receipt["blockNumber"] + 1), "found": events},
     ):
-        liar.lie = lambda _, asked, answer, lie=lie: (
-            answer | {"result": lie} if asked["method"] == "tallystick_changes" else answer
+        malicious_books.tamper = lambda _, asked, response, forged=forged: (
+            response | {"result": forged} if asked["method"] == "tallystick_changes" else response
         )
         assert app.ask("eth_getFilterChanges", filter_) is None
-    liar.lie = lambda _, asked, answer: (
-        answer | {"result": "0xffffff"} if asked["method"] == "eth_blockNumber" else answer
+    malicious_books.tamper = lambda _, request, response: (
+        response | {"result": "0xffffff"} if request["method"] == "eth_blockNumber" else response
     )
     assert app.ask("eth_blockNumber") is None
-    liar.lie = truth
+    malicious_books.tamper = leave_unchanged
     app.pay(34)
-    while not (found := app.ask("eth_getFilterChanges", filter_)):
+    while not (events := app.ask("eth_getFilterChanges", filter_)):
         pass
-    assert [int(each["data"], 16) for each in found] == [34]
+    assert [int(event["data"], 16) for event in events] == [34]
 
 
-def test_books_that_lack_a_new_account_are_asked_again(
-    app: App, liar: Liar, network: RunningNetwork
+def test_lookup_is_retried_when_books_lack_new_account(
+    app: ShopApp, malicious_books: TamperingProxy, network: RunningNetwork
 ) -> None:
     """The service is honest, but one block behind on the first payer and payee lookups. Explicit
     `gas` skips estimation.
     """
-    lacking = {"tallystick_payer": REFUSED, "tallystick_payee": REVERTED}
-    liar.lie = lambda _, asked, answer: (
-        {"error": {"code": lacking.pop(asked["method"]), "message": "There is no such account."}}
-        if asked["method"] in lacking
-        else answer
+    pending_errors = {"tallystick_payer": REFUSED, "tallystick_payee": REVERTED}
+    malicious_books.tamper = lambda _, request, response: (
+        {
+            "error": {
+                "code": pending_errors.pop(request["method"]),
+                "message": "There is no such account.",
+            }
+        }
+        if request["method"] in pending_errors
+        else response
     )
     key, token = network.signer("bank-a"), network.token("bank-a")
     with tallystick.web3.Provider(app.file, key, token=token) as provider:
         w3 = Web3(provider)
         usd = w3.eth.contract(app.usd, abi=tallystick.web3.ERC20)
-        sent = usd.functions.transfer(app.payee, 5).transact({"gas": 21000})
-        assert w3.eth.wait_for_transaction_receipt(sent)["status"] == 1
-    assert not lacking
+        tx_hash = usd.functions.transfer(app.payee, 5).transact({"gas": 21000})
+        assert w3.eth.wait_for_transaction_receipt(tx_hash)["status"] == 1
+    assert not pending_errors
 
 
 @pytest.mark.parametrize("method", ["tallystick_payee", "tallystick_payer"])
 @pytest.mark.parametrize("field", ["account", "address"])
-def test_whoever_is_paid_is_the_one_who_was_meant(
-    app: App, liar: Liar, network: RunningNetwork, method: str, field: str
+def test_substituted_payee_or_payer_is_rejected(
+    app: ShopApp, malicious_books: TamperingProxy, network: RunningNetwork, method: str, field: str
 ) -> None:
     """The books service substitutes bank C for the payee, or for the payer whose address an app
     displays.
     """
-    liar.lie = truth
+    malicious_books.tamper = leave_unchanged
     thief = "0x" + network.account("bank-c").hex()
-    liar.lie = lambda _, asked, answer: (
-        answer | {"result": answer["result"] | {field: thief}}
-        if asked["method"] == method
-        else answer
+    malicious_books.tamper = lambda _, request, response: (
+        response | {"result": response["result"] | {field: thief}}
+        if request["method"] == method
+        else response
     )
     key, token = network.signer("bank-a"), network.token("bank-a")
     with tallystick.web3.Provider(app.file, key, token=token) as provider:

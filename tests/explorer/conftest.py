@@ -2,8 +2,8 @@
 
 import pytest
 
-CHUNK = 250
-CAMPAIGN_FROM = 10_000
+RUNS_PER_TEST = 250
+CAMPAIGN_FIRST_SEED = 10_000
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -14,5 +14,5 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "campaign_first" in metafunc.fixturenames:
         runs = metafunc.config.getoption("--explore", default=12_000)
-        firsts = range(CAMPAIGN_FROM, CAMPAIGN_FROM + runs, CHUNK)
-        metafunc.parametrize("campaign_first", firsts)
+        first_seeds = range(CAMPAIGN_FIRST_SEED, CAMPAIGN_FIRST_SEED + runs, RUNS_PER_TEST)
+        metafunc.parametrize("campaign_first", first_seeds)

@@ -17,14 +17,14 @@ from tallystick.consensus.engine_api import Tick, ValidationResult
 from tallystick.consensus.raft import Raft
 from tallystick.network.wire.ids import NodeId
 from tests.scenarios import lies
-from tests.scenarios.stage import Broken, Stage, Wire, hold
+from tests.scenarios.stage import ConsensusHarness, InFlightMessage, InvariantViolation, require
 
 EPOCHS = 40
-LIES = ("prepare", "commit", "proposal", "view-change", "new-view")
+BYZANTINE_MESSAGE_KINDS = ("prepare", "commit", "proposal", "view-change", "new-view")
 
 
 @dataclass(frozen=True, slots=True)
-class Explored:
+class ExplorationStats:
     """Statistics of one run, used to detect an explorer that exercises nothing."""
 
     height: int
@@ -34,196 +34,208 @@ class Explored:
     lies: int
 
 
-class Run:
+class Exploration:
     def __init__(self, engine: str, seed: int) -> None:
-        draw = self.draw = Random(f"explorer/{engine}/{seed}")
-        members = draw.choice((4, 4, 4, 5)) if engine == "pbft" else draw.choice((2, 3, 3, 3, 5))
-        lying = engine == "pbft" and draw.random() < 0.6
-        self.stage = Stage(
+        rng = self.rng = Random(f"explorer/{engine}/{seed}")
+        members = rng.choice((4, 4, 4, 5)) if engine == "pbft" else rng.choice((2, 3, 3, 3, 5))
+        has_byzantine = engine == "pbft" and rng.random() < 0.6
+        self.cluster = ConsensusHarness(
             engine,
             members,
-            pipeline=draw.choice((1, 2, 2, 4)),
-            liars=frozenset([draw.randrange(members)]) if lying else frozenset(),
-            entries_per_append=draw.choice((1, 1, 2, 8)),
+            pipeline=rng.choice((1, 2, 2, 4)),
+            byzantine_nodes=frozenset([rng.randrange(members)]) if has_byzantine else frozenset(),
+            entries_per_append=rng.choice((1, 1, 2, 8)),
             seed=seed,
         )
-        self.stage.on_sent = self._sent
+        self.cluster.on_sent = self._record_sent
         self.archive: lies.Archive = []
         self.committed: dict[int, bytes | None] = {}
         self.crashes = self.lies = 0
-        self.patience = draw.choice((0.1, 0.3, 0.6))
-        self.power = draw.choice((0.0, 0.1, 0.3))
-        self.doubt = draw.choice((0.0, 0.0, 0.1))
+        self.timeout_rate = rng.choice((0.1, 0.3, 0.6))
+        self.power_failure_rate = rng.choice((0.0, 0.1, 0.3))
+        self.no_verdict_rate = rng.choice((0.0, 0.0, 0.1))
 
-    def _sent(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
+    def _record_sent(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
         self.archive.append((sender, to, data))
 
-    def play(self, epochs: int = EPOCHS) -> Explored:
+    def run(self, epochs: int = EPOCHS) -> ExplorationStats:
         """Run the exploration. Raise any violation found by an invariant, the specification or an
         engine.
         """
-        stage, draw = self.stage, self.draw
-        stage.verdict = lambda _, __: None if draw.random() < self.doubt else ValidationResult.AGREE
+        cluster, rng = self.cluster, self.rng
+        cluster.get_validation_result = lambda _, __: (
+            None if rng.random() < self.no_verdict_rate else ValidationResult.AGREE
+        )
         for _ in range(epochs):
-            self._epoch()
-        up = [stage.members[node] for node in stage.honest]
-        return Explored(
-            max(len(member.final) for member in up),
-            stage.witness.statements,
-            max(member.engine.status().view for member in up),
+            self._run_epoch()
+        honest = [cluster.members[node] for node in cluster.honest]
+        return ExplorationStats(
+            max(len(member.final) for member in honest),
+            cluster.witness.statements,
+            max(member.engine.status().view for member in honest),
             self.crashes,
             self.lies,
         )
 
     # -- one epoch ---------------------------------------------------------------------------------
 
-    def _epoch(self) -> None:
-        stage, draw = self.stage, self.draw
-        stage.now_ms += draw.choice((0, 1, 5, 20))
-        for node in stage.honest:
-            member = stage.members[node]
+    def _run_epoch(self) -> None:
+        cluster, rng = self.cluster, self.rng
+        cluster.now_ms += rng.choice((0, 1, 5, 20))
+        for node in cluster.honest:
+            member = cluster.members[node]
             if not member.up:
-                if draw.random() < 0.6:
-                    stage.restart(node)
+                if rng.random() < 0.6:
+                    cluster.restart(node)
                 continue
-            member.slow = draw.random() < self.power
-            if draw.random() < 0.4:
-                stage.work(node, draw.choice((1, 12)))
-            if draw.random() < 0.3:
-                stage.answer(node)
-        if draw.random() < self.patience:
-            self._impatient()
-        if draw.random() < 0.1:
-            self._cut()
-        if stage.liars:
-            for _ in range(draw.randrange(4)):
-                self._lie()
-        for _ in range(draw.choice((1, 1, 2, 6))):
-            self._deliver()
-            self._logs_agree()
-        self._power_fails()
+            member.slow = rng.random() < self.power_failure_rate
+            if rng.random() < 0.4:
+                cluster.add_transactions(node, rng.choice((1, 12)))
+            if rng.random() < 0.3:
+                cluster.answer(node)
+        if rng.random() < self.timeout_rate:
+            self._fire_timeouts()
+        if rng.random() < 0.1:
+            self._change_partition()
+        if cluster.liars:
+            for _ in range(rng.randrange(4)):
+                self._send_byzantine_message()
+        for _ in range(rng.choice((1, 1, 2, 6))):
+            self._deliver_messages()
+            self._check_raft_logs()
+        self._inject_power_failures()
 
-    def _logs_agree(self) -> None:
+    def _check_raft_logs(self) -> None:
         """Check that Raft validators agree on committed entries, and that each leader's match
         indexes are correct.
         """
-        for node in self.stage.honest:
-            member = self.stage.members[node]
+        for node in self.cluster.honest:
+            member = self.cluster.members[node]
             if not isinstance(member.engine, Raft) or not member.up:
                 continue
             state = member.engine._state
             for height in range(state.final_height + 1, state.commit + 1):
                 link = state.log.link_at(height)
-                known = self.committed.setdefault(height, link)
-                hold(known == link, f"member {node} takes another block {height} for committed")
+                committed_link = self.committed.setdefault(height, link)
+                require(
+                    committed_link == link,
+                    f"member {node} takes another block {height} for committed",
+                )
             for peer, progress in state.progress.items() if state.leads else ():
-                other = self.stage.members[peer]
+                other = self.cluster.members[peer]
                 if isinstance(other.engine, Raft) and other.up:
-                    theirs = other.engine._state
-                    if theirs.term == state.term and progress.match > theirs.final_height:
+                    peer_state = other.engine._state
+                    if peer_state.term == state.term and progress.match > peer_state.final_height:
                         link = state.log.link_at(progress.match)
-                        hold(theirs.log.link_at(progress.match) == link, "match is not true")
+                        require(peer_state.log.link_at(progress.match) == link, "match is not true")
 
-    def _impatient(self) -> None:
+    def _fire_timeouts(self) -> None:
         """Fire the timeout of one validator and a random share of the others. The rest see no time
         pass.
         """
-        stage, draw = self.stage, self.draw
-        share = draw.choice((0.0, 0.4, 1.0))
-        chosen = [draw.choice(stage.honest), *(n for n in stage.honest if draw.random() < share)]
-        for node in chosen:
-            if stage.members[node].up:
-                stage.wake(node)
-                if draw.random() < 0.5:
-                    stage.feed(node, Tick())
+        cluster, rng = self.cluster, self.rng
+        share = rng.choice((0.0, 0.4, 1.0))
+        timed_out = [
+            rng.choice(cluster.honest),
+            *(n for n in cluster.honest if rng.random() < share),
+        ]
+        for node in timed_out:
+            if cluster.members[node].up:
+                cluster.wake(node)
+                if rng.random() < 0.5:
+                    cluster.feed(node, Tick())
 
-    def _cut(self) -> None:
-        stage, draw = self.stage, self.draw
-        if stage.cut or draw.random() < 0.3:
-            return stage.separate(set())
-        side = {node for node in stage.ids if draw.random() < 0.5}
-        one_way = draw.random() < 0.4
+    def _change_partition(self) -> None:
+        cluster, rng = self.cluster, self.rng
+        if cluster.cut or rng.random() < 0.3:
+            return cluster.set_partition(set())
+        side = {node for node in cluster.ids if rng.random() < 0.5}
+        one_way = rng.random() < 0.4
         pairs: set[tuple[int, int]]
-        pairs = {(a, b) for a in stage.ids for b in stage.ids if a in side and b not in side}
-        return stage.separate(pairs if one_way else pairs | {(b, a) for a, b in pairs})
+        pairs = {(a, b) for a in cluster.ids for b in cluster.ids if a in side and b not in side}
+        return cluster.set_partition(pairs if one_way else pairs | {(b, a) for a, b in pairs})
 
-    def _deliver(self) -> None:
+    def _deliver_messages(self) -> None:
         """Deliver none, one, some or all of each channel's messages, mostly in order, with
         occasional loss and duplication.
         """
-        stage, draw = self.stage, self.draw
-        channels: dict[tuple[NodeId, NodeId], list[Wire]] = {}
-        for wire in stage.wires:
+        cluster, rng = self.cluster, self.rng
+        channels: dict[tuple[NodeId, NodeId], list[InFlightMessage]] = {}
+        for wire in cluster.wires:
             channels.setdefault((wire.sender, wire.to), []).append(wire)
         order = sorted(channels)
-        draw.shuffle(order)
+        rng.shuffle(order)
         for channel in order:
             wires = channels[channel]
-            amount = draw.choice((0, 1, 2, len(wires), len(wires)))
-            if draw.random() < 0.1:
-                draw.shuffle(wires)
-            for wire in wires[:amount]:
-                if wire not in stage.wires:
+            count = rng.choice((0, 1, 2, len(wires), len(wires)))
+            if rng.random() < 0.1:
+                rng.shuffle(wires)
+            for wire in wires[:count]:
+                if wire not in cluster.wires:
                     continue  # the receiver has since lost power, or the link was cut
-                if draw.random() < 0.05:
-                    stage.wires.remove(wire)
+                if rng.random() < 0.05:
+                    cluster.wires.remove(wire)
                 else:
-                    stage.deliver(wire, keep=draw.random() < 0.03)
-        if len(stage.wires) > 400:
-            stage.wires = stage.wires[-100:]
+                    cluster.deliver(wire, keep=rng.random() < 0.03)
+        if len(cluster.wires) > 400:
+            cluster.wires = cluster.wires[-100:]
 
-    def _power_fails(self) -> None:
+    def _inject_power_failures(self) -> None:
         """Cut the power right after an effect, with all, some or none of the pending writes
         persisted.
         """
-        stage, draw = self.stage, self.draw
-        for node in stage.honest:
-            member = stage.members[node]
+        cluster, rng = self.cluster, self.rng
+        for node in cluster.honest:
+            member = cluster.members[node]
             if not member.up or not member.slow:
                 continue
-            if draw.random() < 0.5:
-                stage.crash(node, draw.choice((0, len(member.steps), draw.randint(0, 3))))
+            if rng.random() < 0.5:
+                cluster.crash(node, rng.choice((0, len(member.steps), rng.randint(0, 3))))
                 self.crashes += 1
             else:
                 member.slow = False
-                stage.sync(node)
+                cluster.sync(node)
 
     # -- the Byzantine validator -------------------------------------------------------------------
 
-    def _lie(self) -> None:
+    def _send_byzantine_message(self) -> None:
         """Send some validators an arbitrary statement signed by the Byzantine validator, about any
         block in any view.
         """
-        stage, draw = self.stage, self.draw
-        liar = min(stage.liars)
-        views = [stage.members[node].engine.status().view for node in stage.honest]
-        view = max(0, draw.choice(views) + draw.choice((-1, 0, 0, 0, 1)))
-        blocks = sorted(name for link, name in stage.names.items() if link in stage.known)
-        kind = draw.choice(LIES)
-        if not blocks or (kind == "proposal" and draw.random() < 0.4):
-            parents = [name for _, name in sorted(stage.names.items())][-6:]
-            parent = draw.choice(parents)
-            links = {name: link for link, name in stage.names.items()}
-            below = stage.known.get(links[parent])
+        cluster, rng = self.cluster, self.rng
+        byzantine = min(cluster.liars)
+        views = [cluster.members[node].engine.status().view for node in cluster.honest]
+        view = max(0, rng.choice(views) + rng.choice((-1, 0, 0, 0, 1)))
+        blocks = sorted(
+            name for link, name in cluster.block_names.items() if link in cluster.blocks
+        )
+        kind = rng.choice(BYZANTINE_MESSAGE_KINDS)
+        if not blocks or (kind == "proposal" and rng.random() < 0.4):
+            parents = [name for _, name in sorted(cluster.block_names.items())][-6:]
+            parent = rng.choice(parents)
+            links = {name: link for link, name in cluster.block_names.items()}
+            parent_block = cluster.blocks.get(links[parent])
             self.lies += 1
             name = f"x{self.lies}"
-            stage.name(1 if below is None else below.height + 1, links[parent], name)
+            cluster.name(
+                1 if parent_block is None else parent_block.height + 1, links[parent], name
+            )
             blocks = [name]
-        block = draw.choice(blocks[-8:])
-        shown = draw.choice(("nothing", f"prepared:{max(0, view - 1)}:{block}"))
-        signers = "".join(chr(ord("A") + node) for node in stage.ids if draw.random() < 0.8)
-        words = [kind, f"view={view}", f"block={block}", f"shows={shown}", f"from={signers}"]
+        block = rng.choice(blocks[-8:])
+        evidence = rng.choice(("nothing", f"prepared:{max(0, view - 1)}:{block}"))
+        signers = "".join(chr(ord("A") + node) for node in cluster.ids if rng.random() < 0.8)
+        args = [kind, f"view={view}", f"block={block}", f"shows={evidence}", f"from={signers}"]
         if kind == "new-view":
-            words.append("liar-shows=nothing")
+            args.append("liar-shows=nothing")
         try:
-            data = lies.message(stage, liar, words, self.archive)
-        except (Broken, KeyError):
+            data = lies.build_message(cluster, byzantine, args, self.archive)
+        except (InvariantViolation, KeyError):
             return  # the votes or view changes that this message needs do not exist
         self.lies += 1
-        for node in stage.honest:
-            if draw.random() < 0.6:
-                stage.lie(liar, node, data)
+        for node in cluster.honest:
+            if rng.random() < 0.6:
+                cluster.send_byzantine(byzantine, node, data)
 
 
-def explore(engine: str, seed: int, epochs: int = EPOCHS) -> Explored:
-    return Run(engine, seed).play(epochs)
+def explore(engine: str, seed: int, epochs: int = EPOCHS) -> ExplorationStats:
+    return Exploration(engine, seed).run(epochs)

@@ -18,22 +18,24 @@ from tallystick.consensus.raft.state import RaftState
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.ids import Height, View
-from tests.explorer.explorer import Explored, explore
+from tests.explorer.explorer import ExplorationStats, explore
 
-CHUNK = 250
+CHUNK_SIZE = 250
 RUNS = {"raft": 2_000, "pbft": 1_500}
 """The number of runs per engine, which take about half a minute on one core."""
-LOUD = (AssertionError, InvariantError)
+VIOLATION_ERRORS = (AssertionError, InvariantError)
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 
-QUICK = 2
+QUICK_CHUNKS = 2
 """The number of chunks per engine in a run without `--long`."""
 CHUNKS = [
-    pytest.param(engine, first, marks=[pytest.mark.campaign] if first >= QUICK * CHUNK else [])
+    pytest.param(
+        engine, first, marks=[pytest.mark.campaign] if first >= QUICK_CHUNKS * CHUNK_SIZE else []
+    )
     for engine in RUNS
-    for first in range(0, RUNS[engine], CHUNK)
+    for first in range(0, RUNS[engine], CHUNK_SIZE)
 ]
 
 
@@ -41,17 +43,17 @@ def explore_chunk(engine: str, first: int) -> None:
     """Run one chunk of seeds, and check that it exercised blocks, view changes, crashes and
     Byzantine messages. `explore` raises on disagreement.
     """
-    found: list[Explored] = []
-    for seed in range(first, first + CHUNK):
+    runs: list[ExplorationStats] = []
+    for seed in range(first, first + CHUNK_SIZE):
         try:
-            found.append(explore(engine, seed))
-        except LOUD as error:
+            runs.append(explore(engine, seed))
+        except VIOLATION_ERRORS as error:
             raise AssertionError(f"explore({engine!r}, {seed}): {error}") from error
-    assert sum(run.height for run in found) > 2 * CHUNK
-    assert sum(run.views for run in found) > 2 * CHUNK
-    assert sum(run.crashes for run in found) > CHUNK
-    assert sum(run.statements for run in found) > 50 * CHUNK
-    assert engine == "raft" or sum(run.lies for run in found) > CHUNK
+    assert sum(run.height for run in runs) > 2 * CHUNK_SIZE
+    assert sum(run.views for run in runs) > 2 * CHUNK_SIZE
+    assert sum(run.crashes for run in runs) > CHUNK_SIZE
+    assert sum(run.statements for run in runs) > 50 * CHUNK_SIZE
+    assert engine == "raft" or sum(run.lies for run in runs) > CHUNK_SIZE
 
 
 def explore_all(engine: str, seeds: range) -> None:
@@ -60,17 +62,17 @@ def explore_all(engine: str, seeds: range) -> None:
 
 
 @pytest.mark.parametrize(("engine", "first"), CHUNKS)
-def test_whatever_part_of_the_messages_arrives_the_members_agree(engine: str, first: int) -> None:
+def test_validators_agree_under_partial_delivery(engine: str, first: int) -> None:
     explore_chunk(engine, first)
 
 
 @pytest.mark.campaign(long=True)
 @pytest.mark.parametrize("engine", RUNS)
-def test_many_more_parts(engine: str, campaign_first: int) -> None:
+def test_validators_agree_on_campaign_seeds(engine: str, campaign_first: int) -> None:
     explore_chunk(engine, campaign_first)
 
 
-def test_a_run_is_the_same_twice() -> None:
+def test_exploration_is_deterministic() -> None:
     for engine in RUNS:
         assert explore(engine, 3) == explore(engine, 3)
 
@@ -78,111 +80,129 @@ def test_a_run_is_the_same_twice() -> None:
 # -- planted bugs ----------------------------------------------------------------------------------
 
 
-def acknowledges_its_whole_log(patch: pytest.MonkeyPatch) -> None:
-    honest = follower._acknowledge
+def plant_ack_of_whole_log(patch: pytest.MonkeyPatch) -> None:
+    original = follower._send_append_ack
 
-    def whole_log(at: RaftState, match: Height, round_: int) -> None:
-        honest(at, at.log.last_height, round_)
+    def acknowledge_whole_log(engine_state: RaftState, match: Height, round_: int) -> None:
+        original(engine_state, engine_state.log.last_height, round_)
 
-    patch.setattr(follower, "_acknowledge", whole_log)
-
-
-def commit_index_past_the_append(patch: pytest.MonkeyPatch) -> None:
-    def trusts(at: RaftState) -> None:
-        at.commit = Height(max(at.commit, min(at.leader_commit, at.log.last_height)))
-
-    patch.setattr(follower, "advance_commit", trusts)
+    patch.setattr(follower, "_send_append_ack", acknowledge_whole_log)
 
 
-def vote_not_persisted(patch: pytest.MonkeyPatch) -> None:
+def plant_commit_past_append(patch: pytest.MonkeyPatch) -> None:
+    def trust_leader_commit(engine_state: RaftState) -> None:
+        engine_state.commit = Height(
+            max(engine_state.commit, min(engine_state.leader_commit, engine_state.log.last_height))
+        )
+
+    patch.setattr(follower, "advance_commit", trust_leader_commit)
+
+
+def plant_unpersisted_vote(patch: pytest.MonkeyPatch) -> None:
     """Persist votes in neither the engine's record nor the guard, so that terms survive a crash but
     votes do not.
     """
-    began = raft_core.Raft.__init__
+    original_init = raft_core.Raft.__init__
 
-    def init(self: raft_core.Raft, *given: Any, **named: Any) -> None:
-        began(self, *given, **named)
+    def init_without_vote(self: raft_core.Raft, *args: Any, **kwargs: Any) -> None:
+        original_init(self, *args, **kwargs)
         self._state.voted_for = None
 
-    patch.setattr(raft_core.Raft, "__init__", init)
-    patch.setattr(double_sign_guard.Guard, "may_change_view", lambda *_: True)
+    patch.setattr(raft_core.Raft, "__init__", init_without_vote)
+    patch.setattr(double_sign_guard.DoubleSignGuard, "may_change_view", lambda *_: True)
 
 
-def term_and_vote_not_persisted(patch: pytest.MonkeyPatch) -> None:
-    recorded = raft_state.RaftState._record
+def plant_unpersisted_term_and_vote(patch: pytest.MonkeyPatch) -> None:
+    original_record = raft_state.RaftState._encode_record
 
-    def record(self: RaftState) -> bytes:
-        kept = raft_state.RECORD.decode(recorded(self))
-        return raft_state.RECORD.encode(replace(kept, term=View(0), voted_for=None))
+    def record_without_term(self: RaftState) -> bytes:
+        decoded = raft_state.RECORD.decode(original_record(self))
+        return raft_state.RECORD.encode(replace(decoded, term=View(0), voted_for=None))
 
-    patch.setattr(raft_state.RaftState, "_record", record)
-    patch.setattr(double_sign_guard.Guard, "floor", property(lambda _: View(0)))
-    patch.setattr(double_sign_guard.Guard, "may_change_view", lambda *_: True)
-    patch.setattr(double_sign_guard.Guard, "may_prepare", lambda *_: True)
-    patch.setattr(double_sign_guard.Guard, "may_commit", lambda *_: True)
-
-
-def any_log_may_lead(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(elections, "_may_lead", lambda *_: True)
+    patch.setattr(raft_state.RaftState, "_encode_record", record_without_term)
+    patch.setattr(double_sign_guard.DoubleSignGuard, "floor", property(lambda _: View(0)))
+    patch.setattr(double_sign_guard.DoubleSignGuard, "may_change_view", lambda *_: True)
+    patch.setattr(double_sign_guard.DoubleSignGuard, "may_prepare", lambda *_: True)
+    patch.setattr(double_sign_guard.DoubleSignGuard, "may_commit", lambda *_: True)
 
 
-def largest(rank: Callable[[Certificate], Any]) -> Any:
-    def tip_of(changes: Iterable[ViewChange]) -> Certificate | None:
-        shown = [change.certificate for change in changes if change.certificate is not None]
-        return max(shown, key=rank, default=None)
-
-    return tip_of
+def plant_stale_log_may_lead(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(elections, "_is_log_up_to_date", lambda *_: True)
 
 
-def tip_by_view_alone(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(view_change, "tip_of", largest(lambda each: (each.view, -each.height)))
+def make_tip_selector(rank: Callable[[Certificate], Any]) -> Any:
+    def select_tip(changes: Iterable[ViewChange]) -> Certificate | None:
+        certificates = [change.certificate for change in changes if change.certificate is not None]
+        return max(certificates, key=rank, default=None)
+
+    return select_tip
 
 
-def tip_by_height_first(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(view_change, "tip_of", largest(lambda each: (each.height, each.view)))
+def plant_tip_by_view_only(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(
+        view_change,
+        "select_tip",
+        make_tip_selector(lambda certificate: (certificate.view, -certificate.height)),
+    )
 
 
-def view_changes_show_nothing(patch: pytest.MonkeyPatch) -> None:
-    signed = view_change.signed_change
-    patch.setattr(view_change, "signed_change", lambda at, view, _: signed(at, view, None))
+def plant_tip_by_height_first(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(
+        view_change,
+        "select_tip",
+        make_tip_selector(lambda certificate: (certificate.height, certificate.view)),
+    )
 
 
-def guard_not_consulted(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(double_sign_guard.Guard, "_vacant", lambda *_: True)
-    patch.setattr(double_sign_guard.Guard, "last_prepared", lambda *_: None)
-    patch.setattr(double_sign_guard.Guard, "may_prepare", lambda *_: True)
+def plant_view_change_without_proof(patch: pytest.MonkeyPatch) -> None:
+    original = view_change.sign_view_change
+    patch.setattr(
+        view_change,
+        "sign_view_change",
+        lambda engine_state, view, _: original(engine_state, view, None),
+    )
 
 
-def prepare_for_a_child_of_another_parent(patch: pytest.MonkeyPatch) -> None:
-    def next_block(at: state.PbftState) -> Any:
-        height = at.last[0] + 1 if at.last is not None else at.final_height + 1
-        link = at.proposals.get(Height(height))
-        return None if link is None else at.blocks.get(link)
+def plant_ignored_guard(patch: pytest.MonkeyPatch) -> None:
+    patch.setattr(double_sign_guard.DoubleSignGuard, "_try_record_slot", lambda *_: True)
+    patch.setattr(double_sign_guard.DoubleSignGuard, "get_last_prepared", lambda *_: None)
+    patch.setattr(double_sign_guard.DoubleSignGuard, "may_prepare", lambda *_: True)
 
-    patch.setattr(normal_case, "_next_block", next_block)
-    patch.setattr(double_sign_guard, "_child", lambda *_: True)
+
+def plant_prepare_for_wrong_parent(patch: pytest.MonkeyPatch) -> None:
+    def next_block(engine_state: state.PbftState) -> Any:
+        height = (
+            engine_state.last[0] + 1
+            if engine_state.last is not None
+            else engine_state.final_height + 1
+        )
+        link = engine_state.proposals.get(Height(height))
+        return None if link is None else engine_state.blocks.get(link)
+
+    patch.setattr(normal_case, "_find_next_block", next_block)
+    patch.setattr(double_sign_guard, "_is_valid_successor", lambda *_: True)
 
 
 @pytest.mark.parametrize(
     ("engine", "plant"),
     [
-        ("raft", acknowledges_its_whole_log),
-        ("raft", commit_index_past_the_append),
-        ("raft", vote_not_persisted),
-        ("raft", term_and_vote_not_persisted),
-        ("raft", any_log_may_lead),
-        ("pbft", tip_by_view_alone),
+        ("raft", plant_ack_of_whole_log),
+        ("raft", plant_commit_past_append),
+        ("raft", plant_unpersisted_vote),
+        ("raft", plant_unpersisted_term_and_vote),
+        ("raft", plant_stale_log_may_lead),
+        ("pbft", plant_tip_by_view_only),
         # found by one run in 700
-        pytest.param("pbft", tip_by_height_first, marks=pytest.mark.campaign),
-        ("pbft", view_changes_show_nothing),
-        ("pbft", guard_not_consulted),
-        ("pbft", prepare_for_a_child_of_another_parent),
+        pytest.param("pbft", plant_tip_by_height_first, marks=pytest.mark.campaign),
+        ("pbft", plant_view_change_without_proof),
+        ("pbft", plant_ignored_guard),
+        ("pbft", plant_prepare_for_wrong_parent),
     ],
     ids=lambda value: getattr(value, "__name__", str(value)),
 )
-def test_the_explorer_meets_a_planted_bug(
+def test_explorer_finds_planted_bug(
     engine: str, plant: Plant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plant(monkeypatch)
-    with pytest.raises(LOUD):
+    with pytest.raises(VIOLATION_ERRORS):
         explore_all(engine, range(RUNS[engine]))

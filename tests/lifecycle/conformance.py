@@ -15,19 +15,26 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.webhooks import delivery
 from tallystick.testing import running_network
 from tests.lifecycle.clients import WebhookReceiver
-from tests.lifecycle.gateway import Pacs
+from tests.lifecycle.gateway import PacsSender
 from tests.lifecycle.histories import History
 from tests.lifecycle.readers import READERS, http_books_balance
-from tests.lifecycle.scene import Scene
-from tests.lifecycle.senders import Cli, Erc20, Http, Npm, Sdk
+from tests.lifecycle.scene import LifecycleHarness
+from tests.lifecycle.senders import CliSender, Erc20Sender, HttpSender, NpmSender, SdkSender
 
-SENDERS = {"sdk": Sdk, "cli": Cli, "http": Http, "javascript": Npm, "web3": Erc20, "pacs": Pacs}
-READ = "sdk"
+SENDERS = {
+    "sdk": SdkSender,
+    "cli": CliSender,
+    "http": HttpSender,
+    "javascript": NpmSender,
+    "web3": Erc20Sender,
+    "pacs": PacsSender,
+}
+READER_SENDER = "sdk"
 """The sender whose payments all readers are asked about. It supports every history."""
 
 
 @contextmanager
-def played(folder: Path, histories: Sequence[History]) -> Iterator[Scene]:
+def run_histories(folder: Path, histories: Sequence[History]) -> Iterator[LifecycleHarness]:
     """Start a network in `folder`, and play every history through every sender that supports it."""
     with ExitStack() as stack:
         parameters = Parameters(window_ms=1_000)
@@ -37,11 +44,19 @@ def played(folder: Path, histories: Sequence[History]) -> Iterator[Scene]:
         settings = re.sub(r"(?m)^webhooks\b.*", "", config.read_text())
         config.write_text(f'webhooks = ["{receiver.address}"]\n{settings}')
         patch = stack.enter_context(pytest.MonkeyPatch.context())
-        patch.setattr(delivery, "TRUST", ssl.create_default_context(cafile=keys / "tls.crt"))
+        patch.setattr(
+            delivery,
+            "DEFAULT_TLS_VERIFICATION",
+            ssl.create_default_context(cafile=keys / "tls.crt"),
+        )
         net.start_books()
-        scene = Scene(net, stack, receiver)
-        names = [name for name in SENDERS if not (name == "javascript" and _npm_missing())]
-        scene.play(histories, {name: SENDERS[name](scene) for name in names}, READ)
+        scene = LifecycleHarness(net, stack, receiver)
+        names = [
+            name for name in SENDERS if not (name == "javascript" and _npm_unavailable_reason())
+        ]
+        scene.run_histories(
+            histories, {name: SENDERS[name](scene) for name in names}, READER_SENDER
+        )
         yield scene
 
 
@@ -60,12 +75,12 @@ def reader_cases(histories: Sequence[History]) -> list[tuple[str, str]]:
     ]
 
 
-def check_sender(scene: Scene, interface: str, history: str) -> None:
+def check_sender(scene: LifecycleHarness, interface: str, history: str) -> None:
     _skip_without_npm(interface)
     payment, sender = scene.payments[interface, history], scene.senders[interface]
     first, last = (
         outcome._replace(reason=sender.conceals.get(outcome.reason, outcome.reason))._replace(
-            **dict.fromkeys(sender.omits)
+            **dict.fromkeys(sender.omitted_fields)
         )
         for outcome in (payment.first_outcome, payment.outcome)
     )
@@ -75,9 +90,9 @@ def check_sender(scene: Scene, interface: str, history: str) -> None:
         assert http_books_balance(scene, account) == account.balance
 
 
-def check_reader(scene: Scene, interface: str, history: str) -> None:
+def check_reader(scene: LifecycleHarness, interface: str, history: str) -> None:
     _skip_without_npm(interface)
-    payment, reader = scene.payments[READ, history], READERS[interface]
+    payment, reader = scene.payments[READER_SENDER, history], READERS[interface]
     for subject in (
         [payment] if reader.view in ("outcome", "verdict", "answers") else payment.accounts
     ):
@@ -85,15 +100,15 @@ def check_reader(scene: Scene, interface: str, history: str) -> None:
 
 
 def _skip_without_npm(interface: str) -> None:
-    if interface.startswith("javascript") and _npm_missing():
-        pytest.skip(f"the npm package was not built: {_npm_missing()}")
+    if interface.startswith("javascript") and _npm_unavailable_reason():
+        pytest.skip(f"the npm package was not built: {_npm_unavailable_reason()}")
 
 
 @cache
-def _npm_missing() -> str | None:
+def _npm_unavailable_reason() -> str | None:
     """Return why the npm package cannot be built on this machine, or None after building it."""
     try:
-        javascript.build()
-    except verifier.NotInstalled as why:
-        return str(why)
+        javascript.build_package()
+    except verifier.NotInstalled as error:
+        return str(error)
     return None

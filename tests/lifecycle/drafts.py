@@ -10,77 +10,77 @@ from tallystick import Deal
 from tallystick.network.wire.transactions import Leg, Resolve, Transaction
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.wallet.core import hold_builder, instruction_builder, tx_builder
-from tallystick.wallet.core.deal import wire_legs
+from tallystick.wallet.core.deal import to_wire_legs
 from tests.lifecycle.histories import ASSET
-from tests.lifecycle.views import Account, Payment, decimal
+from tests.lifecycle.views import Account, Payment, format_decimal
 
 if TYPE_CHECKING:
-    from tests.lifecycle.scene import Scene
+    from tests.lifecycle.scene import LifecycleHarness
 
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def lifetime(payment: Payment) -> timedelta:
+def pending_lifetime(payment: Payment) -> timedelta:
     """Return for how long an instruction can be pending."""
     return timedelta(seconds=payment.history.order.valid_for_s or 3_600)
 
 
-def single_leg(payment: Payment) -> tuple[str, str, str]:
+def single_leg_args(payment: Payment) -> tuple[str, str, str]:
     """Return the payee, amount and asset as most interfaces take them."""
     (amount,) = payment.history.order.amounts
-    return payment.payees[0].id.hex() if payment.payees else "", decimal(amount), ASSET
+    return payment.payees[0].id.hex() if payment.payees else "", format_decimal(amount), ASSET
 
 
-def shares(payment: Payment) -> dict[str, str]:
+def split_shares(payment: Payment) -> dict[str, str]:
     pairs = zip(payment.payees, payment.history.order.amounts, strict=True)
-    return {payee.id.hex(): decimal(amount) for payee, amount in pairs}
+    return {payee.id.hex(): format_decimal(amount) for payee, amount in pairs}
 
 
-def deal(scene: "Scene", payment: Payment) -> Deal:
+def get_deal(scene: "LifecycleHarness", payment: Payment) -> Deal:
     """Return the payment's deal. Its deadline is fixed by the first call."""
     order, payer, payee = payment.history.order, payment.payer.id, payment.payees[0].id
     legs = (
-        (payer, payee, decimal(*order.amounts), ASSET),
-        (payee, payer, decimal(order.in_return), ASSET),
+        (payer, payee, format_decimal(*order.amounts), ASSET),
+        (payee, payer, format_decimal(order.in_return), ASSET),
     )
-    return scene.shared(_deal, legs, lifetime(payment))
+    return scene.get_or_create(_create_deal, legs, pending_lifetime(payment))
 
 
-def _deal(_: "Scene", legs: tuple, lasts: timedelta) -> Deal:
-    return Deal("trade-42", legs, datetime.now(UTC) + lasts)
+def _create_deal(_: "LifecycleHarness", legs: tuple, duration: timedelta) -> Deal:
+    return Deal("trade-42", legs, datetime.now(UTC) + duration)
 
 
-def request(scene: "Scene", payment: Payment) -> str:
+def create_request(scene: "LifecycleHarness", payment: Payment) -> str:
     """Return the first payee's request for a split or an authorization."""
     order, payee = payment.history.order, payment.payees[0]
-    terms = {"capture": "manual", "capture_within": lifetime(payment)}
+    terms = {"capture": "manual", "capture_within": pending_lifetime(payment)}
     if len(order.amounts) > 1:
-        terms = {"split": shares(payment)}
-    badge = scene.wallet(scene.root(payee.bank)).sign_badge(payee.id, "Corner Shop")
-    total = decimal(sum(order.amounts))
-    return str(scene.wallet(payee).request(total, ASSET, "order-1", badge=badge, **terms))
+        terms = {"split": split_shares(payment)}
+    badge = scene.get_wallet(scene.get_root_account(payee.bank)).sign_badge(payee.id, "Corner Shop")
+    total = format_decimal(sum(order.amounts))
+    return str(scene.get_wallet(payee).request(total, ASSET, "order-1", badge=badge, **terms))
 
 
-def unsigned(scene: "Scene", payment: Payment) -> Transaction:
+def build_unsigned_transaction(scene: "LifecycleHarness", payment: Payment) -> Transaction:
     """Return the transaction of an order. A seizure has been endorsed."""
-    order, wallet = payment.history.order, scene.wallet(payment.sender)
+    order, wallet = payment.history.order, scene.get_wallet(payment.sender)
     common = {"account": payment.sender.id, "id": payment.id, "now_ms": now_ms()}
     terms = wallet.wallet.terms
     if len(order.amounts) > 1 or order.kind in ("authorization", "deal", "queue"):
         return instruction_builder.instruction(
             terms, **_instruction_fields(scene, payment), **common
         )
-    payee, amount, asset = single_leg(payment)
+    payee, amount, asset = single_leg_args(payment)
     if order.kind == "redemption":
-        return instruction_builder.redeem(terms, amount=amount, asset=asset, **common)
+        return instruction_builder.build_redeem(terms, amount=amount, asset=asset, **common)
     if order.kind == "seizure":
         options = {"cosigner": scene.reviewer.account, "id": payment.id}
         planned = wallet.plan_seizure(payment.payer.id, payee, amount, asset, **options)
         assert scene.reviewer.endorse(planned)
         return planned
-    draft = (hold_builder.payment if order.may_wait else tx_builder.transfer)(
+    draft = (hold_builder.build_payment if order.may_wait else tx_builder.transfer)(
         terms,
         creditor=bytes.fromhex(payee),
         amount=amount,
@@ -91,16 +91,20 @@ def unsigned(scene: "Scene", payment: Payment) -> Transaction:
     return replace(draft, settle_by_ms=now_ms() - 60_000) if order.is_overdue else draft
 
 
-def _instruction_fields(scene: "Scene", payment: Payment) -> dict[str, object]:
+def _instruction_fields(scene: "LifecycleHarness", payment: Payment) -> dict[str, object]:
     order = payment.history.order
     if order.kind == "deal":
-        agreed = deal(scene, payment)
-        legs = wire_legs(agreed, scene.reviewer.wallet.terms)
-        return {"legs": legs, "request": agreed.name_hash, "settle_by_ms": agreed.settle_by_ms}
+        deal_terms = get_deal(scene, payment)
+        legs = to_wire_legs(deal_terms, scene.reviewer.wallet.terms)
+        return {
+            "legs": legs,
+            "request": deal_terms.name_hash,
+            "settle_by_ms": deal_terms.settle_by_ms,
+        }
     pairs = zip(payment.payees, order.amounts, strict=True)
     fields = {
         "legs": [Leg(payment.payer.id, payee.id, ASSET, amount) for payee, amount in pairs],
-        "settle_by_ms": instruction_builder.deadline_ms(lifetime(payment), now_ms()),
+        "settle_by_ms": instruction_builder.to_deadline_ms(pending_lifetime(payment), now_ms()),
     }
     if order.kind == "authorization":
         return fields | {"capturer": payment.payees[0].id}
@@ -109,11 +113,24 @@ def _instruction_fields(scene: "Scene", payment: Payment) -> dict[str, object]:
     return fields | {"options": options}
 
 
-def resolution(
-    scene: "Scene", payment: Payment, by: Account, action: ResolveAction, part: int
+def build_resolution(
+    scene: "LifecycleHarness",
+    payment: Payment,
+    signer: Account,
+    action: ResolveAction,
+    amount_minor: int,
 ) -> Resolve:
-    """Return the transaction that ends an instruction. `part` is the amount to capture, or 0."""
-    named = payment.payer.id, payment.id, payment.digest
-    pending = instruction_builder.PendingKey(*named, ASSET, sum(payment.history.order.amounts))
-    common = {"account": by.id, "id": payment.digest, "now_ms": now_ms(), "amount_minor": part}
-    return instruction_builder.resolve(scene.reviewer.wallet.terms, pending, action, **common)
+    """Return the transaction that ends an instruction. `amount_minor` is the amount to capture, or
+    0.
+    """
+    identifiers = payment.payer.id, payment.id, payment.digest
+    pending = instruction_builder.PendingKey(
+        *identifiers, ASSET, sum(payment.history.order.amounts)
+    )
+    common = {
+        "account": signer.id,
+        "id": payment.digest,
+        "now_ms": now_ms(),
+        "amount_minor": amount_minor,
+    }
+    return instruction_builder.build_resolve(scene.reviewer.wallet.terms, pending, action, **common)

@@ -10,20 +10,20 @@ from contextlib import suppress
 from pathlib import Path
 from typing import ClassVar
 
-from localnet.gateway import LocalHub
+from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.config import load_config
 from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.sync.block_follower import follow
-from tallystick.services.personal_data.payee_directory import add
-from tallystick.services.personal_data.payee_entry import payee_of
+from tallystick.services.personal_data.payee_directory import add_payees
+from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.vault import open_vault
-from tests.e2e.gateway import message, running
-from tests.lifecycle.scene import PAYER_BANK, Scene
+from tests.e2e.gateway import build_message, run_gateway
+from tests.lifecycle.scene import PAYER_BANK, LifecycleHarness
 from tests.lifecycle.senders import Sender
-from tests.lifecycle.views import Outcome, Payment, decimal
+from tests.lifecycle.views import Outcome, Payment, format_decimal
 
 PAYEE_IBAN = "FR1420041010050500013M02606"
 """The creditor account of the sample messages."""
@@ -40,7 +40,7 @@ OUTCOMES = {
     "RJCT QUEUE_FULL": ("rejected", "QUEUE_FULL"),
 }
 """What the status and reason codes of a pacs.002 mean."""
-BY_TEXT = {
+OUTCOMES_BY_TEXT = {
     "queued until the account has enough funds": ("queued", "INSUFFICIENT_FUNDS"),
     "queued until its earliest": ("queued", "AWAITING_EARLIEST_TIME"),
     "from its queue": ("rejected", "REVOKED"),
@@ -52,89 +52,97 @@ BY_TEXT = {
 """The outcomes that share their codes with others, by a part of their explanation."""
 
 
-class Pacs(Sender):
+class PacsSender(Sender):
     features: ClassVar = {"hold", "queue"}
-    omits: ClassVar = ("amount",)
+    omitted_fields: ClassVar = ("amount",)
     conceals: ClassVar = {"DENIED": "DECLINED"}
-    _said = ""
+    _last_responses = ""
     """The XML of the latest responses."""
 
     def send(self, payment: Payment) -> Outcome:
-        (answer,) = self._exchange(payment, "pacs.008.001.08")
-        return self._meaning(answer)
+        (code,) = self._exchange(payment, "pacs.008.001.08")
+        return self._to_outcome(code)
 
     def cancel(self, payment: Payment) -> None:
         assert "CNCL" in self._exchange(payment, "camt.056.001.08")
 
     def outcome(self, payment: Payment) -> Outcome:
         # The payment's own final response may appear as well, and must say the same.
-        (answer,) = set(self._exchange(payment, "pacs.028.001.03"))
-        return self._meaning(answer)
+        (code,) = set(self._exchange(payment, "pacs.028.001.03"))
+        return self._to_outcome(code)
 
-    def _meaning(self, answer: str) -> Outcome:
-        explained = (found for text, found in BY_TEXT.items() if text in self._said)
-        return Outcome(*(next(explained, None) or OUTCOMES[answer]), None)
+    def _to_outcome(self, code: str) -> Outcome:
+        matches = (
+            outcome for text, outcome in OUTCOMES_BY_TEXT.items() if text in self._last_responses
+        )
+        return Outcome(*(next(matches, None) or OUTCOMES[code]), None)
 
     def _exchange(self, payment: Payment, name: str) -> list[str]:
         """Submit a message about the payment, and return the codes of the responses."""
         order = payment.history.order
-        office = self.scene.shared(_office, payment.payees[0].id)
-        text = message(self.scene.uetrs[payment.id], name, decimal(*order.amounts))
+        gateway_dir = self.scene.get_or_create(_create_gateway_dir, payment.payees[0].id)
+        text = build_message(self.scene.uetrs[payment.id], name, format_decimal(*order.amounts))
         settings = {"may_wait": order.may_wait, "hold_for_s": order.valid_for_s or 0}
         if order.valid_for_s and not order.may_wait:  # the deadline of a queued payment
             settings |= {"hold_for_s": 0, "queue_for_s": order.valid_for_s}
 
-        async def exchange() -> list[str]:
-            async with running(office, account=payment.payer.id.hex(), **settings) as gateway:
-                answers = await gateway.answers(text)
-                self._said = "".join(gateway.said)
-                return answers
+        async def submit_message() -> list[str]:
+            async with run_gateway(
+                gateway_dir, account=payment.payer.id.hex(), **settings
+            ) as gateway:
+                codes = await gateway.answers(text)
+                self._last_responses = "".join(gateway.responses)
+                return codes
 
-        return self.scene.run(exchange())
+        return self.scene.run(submit_message())
 
 
-def _template(scene: Scene) -> Path:
+def _create_template_gateway(scene: LifecycleHarness) -> Path:
     """Return the folder of a gateway that has never run, and whose books have all accounts."""
-    hub = LocalHub(LocalNetwork(scene.net.folder), passes=False)
-    hub.make()
+    gateway = LocalGateway(LocalNetwork(scene.net.folder), passes=False)
+    gateway.create_config()
     height = scene.net.node(scene.net.running[0]).driver.status().height
 
     async def catch_up() -> None:
-        config = load_config(hub.books)
-        database, stopping = open_books(config, hub.books), asyncio.Event()
+        config = load_config(gateway.books)
+        database, stopping = open_books(config, gateway.books), asyncio.Event()
         books = Books(database, scene.net.file.genesis)
-        following = asyncio.create_task(follow(config, database, stopping))
+        follow_task = asyncio.create_task(follow(config, database, stopping))
         await _wait_for_height(books, height)
         stopping.set()
-        await following
+        await follow_task
         await database.close()
 
     scene.run(catch_up())
-    return hub.folder
+    return gateway.folder
 
 
 async def _wait_for_height(books: Books, height: int) -> None:
     while True:
         with suppress(Refused):  # the books have no block yet
-            if await books.ask(lambda look: look.as_of.height) >= height:
+            if await books.ask(lambda snapshot: snapshot.as_of.height) >= height:
                 return
         await asyncio.sleep(0.05)
 
 
-def _office(scene: Scene, payee: bytes) -> Path:
+def _create_gateway_dir(scene: LifecycleHarness, payee: bytes) -> Path:
     """Return the folder of a new gateway whose directory maps `PAYEE_IBAN` to this account."""
-    template = scene.shared(_template)
-    office = Path(shutil.copytree(template, template.with_name(payee.hex())))
-    banks = {each.name: each.id for each in scene.net.file.genesis.participants}
+    template = scene.get_or_create(_create_template_gateway)
+    gateway_dir = Path(shutil.copytree(template, template.with_name(payee.hex())))
+    banks = {
+        participant.name: participant.id for participant in scene.net.file.genesis.participants
+    }
 
-    async def register() -> None:
-        source = office / "books.toml"
+    async def register_payee() -> None:
+        source = gateway_dir / "books.toml"
         config = load_config(source)
         vault, database = open_vault(config, source), open_books(config, source)
-        entries = [payee_of("Boulangerie Petit", payee, iban=PAYEE_IBAN)]
-        await database.keep(add, vault, banks[PAYER_BANK], entries, [], "lifecycle", 1)
+        entries = [build_payee("Boulangerie Petit", payee, iban=PAYEE_IBAN)]
+        await database.write_durably(
+            add_payees, vault, banks[PAYER_BANK], entries, [], "lifecycle", 1
+        )
         await database.close()
         vault.close()
 
-    scene.run(register())
-    return office
+    scene.run(register_payee())
+    return gateway_dir

@@ -61,14 +61,14 @@ class Order:
     @property
     def features(self) -> set[str]:
         """What an interface must support to send this order."""
-        used = {
+        required = {
             "hold": self.may_wait,
             "deadline": self.is_overdue,
             "split": len(self.amounts) > 1,
             "short authorization": self.kind == "authorization" and self.valid_for_s,
             self.kind: self.kind != "payment",
         }
-        return {name for name, is_used in used.items() if is_used}
+        return {name for name, is_used in required.items() if is_used}
 
 
 class Step(NamedTuple):
@@ -105,27 +105,27 @@ class History:
     """The actions that precede the order."""
 
 
-def held(amount: int, reason: str = "A_PERSON_DECIDES") -> Step:
+def held_step(amount: int, reason: str = "A_PERSON_DECIDES") -> Step:
     return Step("held", reason, amount, moved=-amount)
 
 
-def authorized(amount: int) -> Step:
-    return held(amount, "AWAITING_CAPTURE")
+def authorized_step(amount: int) -> Step:
+    return held_step(amount, "AWAITING_CAPTURE")
 
 
-def queued(amount: int) -> Step:
+def queued_step(amount: int) -> Step:
     return Step("queued", "INSUFFICIENT_FUNDS", amount)
 
 
-def paid(amount: int) -> Step:
+def paid_step(amount: int) -> Step:
     return Step("settled", None, amount, moved=-amount, booked=-amount)
 
 
-def paid_from_reserve(amount: int, returned: int = 0) -> Step:
+def paid_from_reserve_step(amount: int, returned: int = 0) -> Step:
     return Step("settled", None, amount, moved=returned, booked=-amount)
 
 
-def received(amount: int) -> tuple[Step, ...]:
+def received_steps(amount: int) -> tuple[Step, ...]:
     return (Step("settled", None, amount, moved=amount, booked=amount),)
 
 
@@ -135,14 +135,14 @@ HISTORIES = (
         Order((12_50,)),
         actions=(),
         payer=(Step("settled", None, 12_50, moved=-12_50, booked=-12_50),),
-        payees=(received(12_50),),
+        payees=(received_steps(12_50),),
     ),
     History(
         "settled without a hold",
         Order((13_75,), may_wait=True),
         actions=(),
         payer=(Step("settled", None, 13_75, moved=-13_75, booked=-13_75),),
-        payees=(received(13_75),),
+        payees=(received_steps(13_75),),
     ),
     History(
         "rejected for insufficient funds",
@@ -167,47 +167,47 @@ HISTORIES = (
         "still held",
         Order((400_04,), may_wait=True),
         actions=(),
-        payer=(held(400_04),),
+        payer=(held_step(400_04),),
     ),
     History(
         "held and released",
         Order((500_05,), may_wait=True),
         actions=("release",),
-        payer=(held(500_05), Step("settled", None, 500_05, booked=-500_05)),
-        payees=(received(500_05),),
+        payer=(held_step(500_05), Step("settled", None, 500_05, booked=-500_05)),
+        payees=(received_steps(500_05),),
     ),
     History(
         "held and denied",
         Order((600_06,), may_wait=True),
         actions=("deny",),
-        payer=(held(600_06), Step("rejected", "DENIED", 600_06, moved=600_06)),
+        payer=(held_step(600_06), Step("rejected", "DENIED", 600_06, moved=600_06)),
     ),
     History(
         "held and cancelled",
         Order((700_07,), may_wait=True),
         actions=("cancel",),
-        payer=(held(700_07), Step("rejected", "CANCELLED", 700_07, moved=700_07)),
+        payer=(held_step(700_07), Step("rejected", "CANCELLED", 700_07, moved=700_07)),
     ),
     History(
         "held and expired",
         # Long enough to be ordered on a busy machine. It passes while the other rows are played.
         Order((800_08,), may_wait=True, valid_for_s=12),
         actions=("expire",),
-        payer=(held(800_08), Step("expired", "NOBODY_DECIDED", 800_08, moved=800_08)),
+        payer=(held_step(800_08), Step("expired", "NOBODY_DECIDED", 800_08, moved=800_08)),
     ),
     History(
         "split",
         Order((61_00, 7_09)),
         actions=(),
-        payer=(paid(61_00), paid(7_09)),
-        payees=(received(61_00), received(7_09)),
+        payer=(paid_step(61_00), paid_step(7_09)),
+        payees=(received_steps(61_00), received_steps(7_09)),
     ),
     History(
         "captured in part",
         Order((90_10,), kind="authorization"),
         actions=("capture",),
-        payer=(authorized(90_10), paid_from_reserve(65_00, returned=25_10)),
-        payees=(received(65_00),),
+        payer=(authorized_step(90_10), paid_from_reserve_step(65_00, returned=25_10)),
+        payees=(received_steps(65_00),),
     ),
     History(
         "queued and settled",
@@ -215,8 +215,8 @@ HISTORIES = (
         before=("appoint settlement account",),
         actions=("fund",),
         funds=10_00,
-        payer=(queued(50_11), *received(50_11), paid(50_11)),
-        payees=(received(50_11),),
+        payer=(queued_step(50_11), *received_steps(50_11), paid_step(50_11)),
+        payees=(received_steps(50_11),),
     ),
 )
 """The histories of the default run."""
@@ -255,30 +255,30 @@ CONTROL_HISTORIES = (
         Order((216_16,), may_wait=True),
         tier=ROWS_TIER,
         actions=("release",),
-        payer=(held(216_16), paid_from_reserve(216_16)),
-        payees=(received(216_16),),
+        payer=(held_step(216_16), paid_from_reserve_step(216_16)),
+        payees=(received_steps(216_16),),
     ),
     History(
         "held by a row and denied",
         Order((217_17,), may_wait=True),
         tier=ROWS_TIER,
         actions=("deny",),
-        payer=(held(217_17), Step("rejected", "DENIED", 217_17, moved=217_17)),
+        payer=(held_step(217_17), Step("rejected", "DENIED", 217_17, moved=217_17)),
     ),
     History(
         "declined at release",
         Order((218_18,), may_wait=True),
         tier=ROWS_TIER,
         actions=("freeze payer", "release"),
-        payer=(held(218_18), Step("rejected", "DECLINED", 218_18, moved=218_18)),
+        payer=(held_step(218_18), Step("rejected", "DECLINED", 218_18, moved=218_18)),
     ),
     History(
         "seized",
         Order((919_19,), kind="seizure"),
         before=("block funds",),
         actions=(),
-        payer=(paid(919_19),),
-        payees=(received(919_19),),
+        payer=(paid_step(919_19),),
+        payees=(received_steps(919_19),),
     ),
 )
 """Protocol level 4."""
@@ -289,8 +289,13 @@ INSTRUCTION_HISTORIES = (
         Order((150_00, 70_20), may_wait=True),
         tier=ROWS_TIER,
         actions=("release",),
-        payer=(held(150_00), held(70_20), paid_from_reserve(150_00), paid_from_reserve(70_20)),
-        payees=(received(150_00), received(70_20)),
+        payer=(
+            held_step(150_00),
+            held_step(70_20),
+            paid_from_reserve_step(150_00),
+            paid_from_reserve_step(70_20),
+        ),
+        payees=(received_steps(150_00), received_steps(70_20)),
     ),
     History(
         "split without funds",
@@ -304,26 +309,29 @@ INSTRUCTION_HISTORIES = (
         "still authorized",
         Order((22_22,), kind="authorization"),
         actions=(),
-        payer=(authorized(22_22),),
+        payer=(authorized_step(22_22),),
     ),
     History(
         "captured in full",
         Order((23_23,), kind="authorization"),
         actions=("capture",),
-        payer=(authorized(23_23), paid_from_reserve(23_23)),
-        payees=(received(23_23),),
+        payer=(authorized_step(23_23), paid_from_reserve_step(23_23)),
+        payees=(received_steps(23_23),),
     ),
     History(
         "voided",
         Order((24_24,), kind="authorization"),
         actions=("void",),
-        payer=(authorized(24_24), Step("rejected", "VOIDED", 24_24, moved=24_24)),
+        payer=(authorized_step(24_24), Step("rejected", "VOIDED", 24_24, moved=24_24)),
     ),
     History(
         "authorization expired",
         Order((25_25,), kind="authorization", valid_for_s=12),
         actions=("expire",),
-        payer=(authorized(25_25), Step("expired", "AUTHORIZATION_EXPIRED", 25_25, moved=25_25)),
+        payer=(
+            authorized_step(25_25),
+            Step("expired", "AUTHORIZATION_EXPIRED", 25_25, moved=25_25),
+        ),
     ),
     History(
         "deal settled",
@@ -331,15 +339,19 @@ INSTRUCTION_HISTORIES = (
         Order((46_26,), kind="deal", in_return=15_00),
         payee_funds=20_00,
         actions=("match",),
-        payer=(held(46_26, "AWAITING_COUNTERPARTY"), *received(15_00), paid_from_reserve(46_26)),
-        payees=((paid(15_00), *received(46_26)),),
+        payer=(
+            held_step(46_26, "AWAITING_COUNTERPARTY"),
+            *received_steps(15_00),
+            paid_from_reserve_step(46_26),
+        ),
+        payees=((paid_step(15_00), *received_steps(46_26)),),
     ),
     History(
         "deal unmatched",
         Order((47_27,), kind="deal", in_return=15_00, valid_for_s=12),
         actions=("expire",),
         payer=(
-            held(47_27, "AWAITING_COUNTERPARTY"),
+            held_step(47_27, "AWAITING_COUNTERPARTY"),
             Step("expired", "UNMATCHED", 47_27, moved=47_27),
         ),
     ),
@@ -347,7 +359,7 @@ INSTRUCTION_HISTORIES = (
         "redeemed",
         Order((28_28,), kind="redemption"),
         actions=(),
-        payer=(paid(28_28),),
+        payer=(paid_step(28_28),),
         payees=(),
     ),
 )
@@ -360,7 +372,7 @@ QUEUE_HISTORIES = (
         before=("appoint settlement account",),
         funds=10_00,
         actions=(),
-        payer=(queued(29_29),),
+        payer=(queued_step(29_29),),
     ),
     History(
         "netted",
@@ -368,8 +380,8 @@ QUEUE_HISTORIES = (
         before=("appoint settlement account",),
         funds=10_00,
         actions=("offset",),
-        payer=(queued(50_30), paid(50_30)._replace(netted=45_00), *received(45_00)),
-        payees=((queued(45_00), *received(50_30), paid(45_00)),),
+        payer=(queued_step(50_30), paid_step(50_30)._replace(netted=45_00), *received_steps(45_00)),
+        payees=((queued_step(45_00), *received_steps(50_30), paid_step(45_00)),),
     ),
     History(
         "revoked",
@@ -377,7 +389,7 @@ QUEUE_HISTORIES = (
         before=("appoint settlement account",),
         funds=10_00,
         actions=("cancel",),
-        payer=(queued(31_31), Step("rejected", "REVOKED", 31_31)),
+        payer=(queued_step(31_31), Step("rejected", "REVOKED", 31_31)),
     ),
     History(
         "queued and expired",
@@ -385,7 +397,7 @@ QUEUE_HISTORIES = (
         before=("appoint settlement account",),
         funds=10_00,
         actions=("expire",),
-        payer=(queued(32_32), Step("expired", "NOT_FUNDED", 32_32)),
+        payer=(queued_step(32_32), Step("expired", "NOT_FUNDED", 32_32)),
     ),
 )
 """Protocol level 6."""

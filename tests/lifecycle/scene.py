@@ -15,18 +15,18 @@ from typer.testing import CliRunner, Result
 from tallystick import LocalSigner, Wallet
 from tallystick.__main__ import app
 from tallystick.network.proofs.state_records import ProvenRecord
-from tallystick.network.proofs.uetr_ids import payment_id
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.config import load_config
 from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import Books
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.blocking import BlockingWallet
-from tests.lifecycle.actions import act, lift_restrictions
-from tests.lifecycle.histories import ASSET, POLICY, History, received
-from tests.lifecycle.views import Account, Payment, decimal
-from tests.security.edge import Edge
-from tests.unit.cli.whole_command import have_whole_command
+from tests.lifecycle.actions import lift_restrictions, perform_action
+from tests.lifecycle.histories import ASSET, POLICY, History, received_steps
+from tests.lifecycle.views import Account, Payment, format_decimal
+from tests.security.edge import RawHttpsClient
+from tests.unit.cli.whole_command import mount_all_commands
 
 if TYPE_CHECKING:
     from tests.lifecycle.clients import WebhookReceiver
@@ -38,19 +38,21 @@ PAYER_BANK, PAYEE_BANK, ISSUER = "bank-a", "bank-b", "central-bank"
 MARKER_ASSET = "USD"
 """Each account that is read finally receives one cent of it. A stream is complete at that entry,
 and a reader that stops earlier never reaches it."""
-PATIENCE_S = 90
+TIMEOUT_S = 90
 
 
-class Scene:
+class LifecycleHarness:
     """The running network, and the clients that the adapters share."""
 
-    def __init__(self, net: RunningNetwork, stack: ExitStack, receiver: "WebhookReceiver") -> None:
-        self.net, self.stack, self.webhook_receiver = net, stack, receiver
+    def __init__(
+        self, network: RunningNetwork, stack: ExitStack, receiver: "WebhookReceiver"
+    ) -> None:
+        self.net, self.stack, self.webhook_receiver = network, stack, receiver
         self.senders: dict[str, Sender] = {}
-        self.books_config = net.folder / "books" / "books.toml"
-        self.node = self._edge(net.file.endpoints[0].url, f"nodes/{net.running[0]}")
-        self.indexer = self._edge(net.file.books[0].url, "books")
-        self.signer = net.signer(PAYER_BANK)
+        self.books_config = network.folder / "books" / "books.toml"
+        self.node = self._make_edge(network.file.endpoints[0].url, f"nodes/{network.running[0]}")
+        self.indexer = self._make_edge(network.file.books[0].url, "books")
+        self.signer = network.signer(PAYER_BANK)
         """The key of the payers' accounts. Every account has the key of its bank's root account."""
         self.opening_records: dict[bytes, ProvenRecord] = {}
         """The proof of each account before it was funded."""
@@ -62,33 +64,33 @@ class Scene:
         """The block of the last marker."""
         self._first_day = self._last_day = datetime.now(UTC).date()
         self._runner = stack.enter_context(asyncio.Runner())
-        self._shared: dict[object, Any] = {}
+        self._cache: dict[object, Any] = {}
         self.books = self.run(self._open_books())
         """The books' database, as the relay and the gateway open it."""
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        return self._runner.run(asyncio.wait_for(work, PATIENCE_S))
+        return self._runner.run(asyncio.wait_for(work, TIMEOUT_S))
 
-    def shared(self, make: Callable[..., T], *arguments: object) -> T:
+    def get_or_create(self, factory: Callable[..., T], *arguments: object) -> T:
         """Return `make(scene, *arguments)`, which is called only once."""
-        if (make, arguments) not in self._shared:
-            self._shared[make, arguments] = make(self, *arguments)
-        return self._shared[make, arguments]
+        if (factory, arguments) not in self._cache:
+            self._cache[factory, arguments] = factory(self, *arguments)
+        return self._cache[factory, arguments]
 
-    def wallet(self, account: Account) -> BlockingWallet:
+    def get_wallet(self, account: Account) -> BlockingWallet:
         """Return a wallet for the account, with its bank's token."""
-        return self.shared(_wallet, account.bank, account.id)
+        return self.get_or_create(_open_wallet, account.bank, account.id)
 
-    def root(self, bank: str) -> Account:
+    def get_root_account(self, bank: str) -> Account:
         return Account(self.net.account(bank), bank, ())
 
-    def command(self, account: Account, *words: object, as_json: bool = True) -> Result:
+    def run_cli(self, account: Account, *args: object, as_json: bool = True) -> Result:
         """Run `tallystick WORDS` as the account's bank."""
-        have_whole_command()
-        who = "--network", self.net.folder, "--as", account.bank, *["--json"] * as_json
-        return CliRunner().invoke(app, [str(each) for each in (*words, *who)])
+        mount_all_commands()
+        common_args = "--network", self.net.folder, "--as", account.bank, *["--json"] * as_json
+        return CliRunner().invoke(app, [str(arg) for arg in (*args, *common_args)])
 
-    def get(self, server: Edge, path: str, bank: str = PAYER_BANK) -> bytes:
+    def get(self, server: RawHttpsClient, path: str, bank: str = PAYER_BANK) -> bytes:
         reply = server.call("GET", path, token=self.net.token(bank))
         assert reply.status == 200, reply.body
         return reply.body
@@ -98,13 +100,19 @@ class Scene:
         """The days on which the payments were made: two if the test runs over midnight."""
         return sorted({self._first_day, self._last_day})
 
-    def play(self, histories: Sequence[History], senders: "dict[str, Sender]", read: str) -> None:
-        """Play each history through each sender that supports it. Readers use those of `read`."""
+    def run_histories(
+        self, histories: Sequence[History], senders: "dict[str, Sender]", reader_source: str
+    ) -> None:
+        """Play each history through each sender that supports it. Readers use those of
+        `reader_source`.
+        """
         self.senders = senders
         self._prepare_network()
         plan = [
             (name, history)
-            for history in sorted(histories, key=lambda each: "expire" not in each.actions)
+            for history in sorted(
+                histories, key=lambda candidate: "expire" not in candidate.actions
+            )
             for name, sender in senders.items()
             if sender.supports(history)
         ]
@@ -115,36 +123,50 @@ class Scene:
         }
         # Only four accounts of a bank can queue at once, so those histories take turns. The one
         # that stays queued goes last.
-        later = [it for it in histories if it.order.kind == "queue" and "expire" not in it.actions]
-        self._play_round([(name, history) for name, history in plan if history not in later])
-        for turn in sorted(later, key=lambda each: not each.actions):
-            self._play_round([(name, history) for name, history in plan if history == turn])
-        marked = [self.payments[read, history.name] for history in histories]
-        for payment in marked:
+        queued_histories = [
+            item
+            for item in histories
+            if item.order.kind == "queue" and "expire" not in item.actions
+        ]
+        self._run_round(
+            [(name, history) for name, history in plan if history not in queued_histories]
+        )
+        for queued_history in sorted(queued_histories, key=lambda candidate: not candidate.actions):
+            self._run_round(
+                [(name, history) for name, history in plan if history == queued_history]
+            )
+        read_payments = [self.payments[reader_source, history.name] for history in histories]
+        for payment in read_payments:
             lift_restrictions(self, payment)
-        self.height = self.run(self._mark([each for one in marked for each in one.accounts]))
+        self.height = self.run(
+            self._issue_markers(
+                [candidate for read_payment in read_payments for candidate in read_payment.accounts]
+            )
+        )
         self.wait_for_books(self.height)
         self._last_day = datetime.now(UTC).date()
 
-    def _play_round(self, plan: list[tuple[str, History]]) -> None:
+    def _run_round(self, plan: list[tuple[str, History]]) -> None:
         """Send every order, and then take the actions, with the first orders' last."""
         for name, history in plan:
             sender, payment = self.senders[name], self.payments[name, history.name]
             for action in history.before:
-                act(self, action, sender, payment)
+                perform_action(self, action, sender, payment)
             payment.response = sender.send(payment)
         self.wait_for_books(self.reviewer.balance(confirmed=True).height)
         for name, history in reversed(plan):
             for action in history.actions:
-                act(self, action, self.senders[name], self.payments[name, history.name])
+                perform_action(self, action, self.senders[name], self.payments[name, history.name])
 
     def _prepare_network(self) -> None:
-        net, key = self.net, LocalSigner.generate()
-        net.raise_to_latest_level()
-        assert self.wallet(self.root(ISSUER)).change(POLICY)
-        desk = net.open_account(PAYER_BANK, key)
-        assert self.wallet(self.root(PAYER_BANK)).appoint([desk])
-        self.reviewer = self.stack.enter_context(net.blocking_wallet(PAYER_BANK, desk, key))
+        network, key = self.net, LocalSigner.generate()
+        network.raise_to_latest_level()
+        assert self.get_wallet(self.get_root_account(ISSUER)).change(POLICY)
+        reviewer_account = network.open_account(PAYER_BANK, key)
+        assert self.get_wallet(self.get_root_account(PAYER_BANK)).appoint([reviewer_account])
+        self.reviewer = self.stack.enter_context(
+            network.blocking_wallet(PAYER_BANK, reviewer_account, key)
+        )
 
     async def _open_accounts(self, histories: list[History]) -> list[Payment]:
         async with (
@@ -153,48 +175,58 @@ class Scene:
             self.net.wallet(ISSUER) as issuer,
         ):
             banks = {PAYER_BANK: payer_bank, PAYEE_BANK: payee_bank}
-            redemptions = [each for each in histories if each.order.kind == "redemption"]
+            redemptions = [history for history in histories if history.order.kind == "redemption"]
             # The issuer has only one account, so it shows every sender's redemption.
-            issued = [step for each in redemptions for step in received(each.funds)]
-            steps = (*issued, *(step for each in redemptions for step in each.payer))
-            issuers_own = Account(issuer.account, ISSUER, steps)
-            self.opening_records[issuer.account] = await _record(issuer, issuer.account)
+            issuance_steps = [
+                step for history in redemptions for step in received_steps(history.funds)
+            ]
+            steps = (*issuance_steps, *(step for history in redemptions for step in history.payer))
+            issuer_account = Account(issuer.account, ISSUER, steps)
+            self.opening_records[issuer.account] = await _fetch_account_record(
+                issuer, issuer.account
+            )
 
-            async def open_at(bank: str, tier: int = 1) -> AccountId:
-                opened = (
+            async def open_account(bank: str, tier: int = 1) -> AccountId:
+                account_id = (
                     await banks[bank].open_account([banks[bank].signer.key], tier=tier)
                 ).opened
-                self.opening_records[opened] = await _record(banks[bank], opened)
-                return opened
+                self.opening_records[account_id] = await _fetch_account_record(
+                    banks[bank], account_id
+                )
+                return account_id
 
-            async def prepare(history: History) -> Payment:
-                is_seizure, payer = history.order.kind == "seizure", issuers_own
+            async def prepare_payment(history: History) -> Payment:
+                is_seizure, payer = history.order.kind == "seizure", issuer_account
                 if history not in redemptions:
-                    opened = await open_at(PAYER_BANK, history.tier)
-                    payer = Account(opened, PAYER_BANK, received(history.funds) + history.payer)
-                assert await issuer.issue(payer.id, decimal(history.funds), ASSET)
+                    account_id = await open_account(PAYER_BANK, history.tier)
+                    payer = Account(
+                        account_id, PAYER_BANK, received_steps(history.funds) + history.payer
+                    )
+                assert await issuer.issue(payer.id, format_decimal(history.funds), ASSET)
                 bank, payees = PAYER_BANK if is_seizure else PAYEE_BANK, []
                 # Legs are in ascending order of account.
-                accounts = sorted([await open_at(bank) for _ in history.payees])
-                for opened, steps in zip(accounts, history.payees, strict=True):
-                    funding = received(history.payee_funds) if history.payee_funds else ()
+                accounts = sorted([await open_account(bank) for _ in history.payees])
+                for account_id, steps in zip(accounts, history.payees, strict=True):
+                    funding = received_steps(history.payee_funds) if history.payee_funds else ()
                     if funding:
-                        assert await issuer.issue(opened, decimal(history.payee_funds), ASSET)
-                    payees.append(Account(opened, bank, funding + steps))
+                        assert await issuer.issue(
+                            account_id, format_decimal(history.payee_funds), ASSET
+                        )
+                    payees.append(Account(account_id, bank, funding + steps))
                 uetr = str(uuid.uuid4())
-                id_ = payment_id("pacs.008", uetr)
+                id_ = derive_payment_id("pacs.008", uetr)
                 self.uetrs[id_] = uetr
-                sender = self.root(PAYER_BANK) if is_seizure else payer
+                sender = self.get_root_account(PAYER_BANK) if is_seizure else payer
                 return Payment(history, payer, tuple(payees), id_, sender)
 
-            return await _gather_in_turns(map(prepare, histories))
+            return await _gather_in_turns(map(prepare_payment, histories))
 
-    async def _mark(self, accounts: list[Account]) -> int:
+    async def _issue_markers(self, accounts: list[Account]) -> int:
         async with self.net.wallet("central-bank") as issuer:
-            issues = (issuer.issue(each.id, "0.01", MARKER_ASSET) for each in accounts)
+            issues = (issuer.issue(account.id, "0.01", MARKER_ASSET) for account in accounts)
             outcomes = await _gather_in_turns(issues)
         assert all(outcomes)
-        return max(each.height for each in outcomes)
+        return max(outcome.height for outcome in outcomes)
 
     async def _open_books(self) -> Books:
         database = open_books(load_config(self.books_config), self.books_config)
@@ -202,31 +234,31 @@ class Scene:
         return Books(database, self.net.file.genesis)
 
     def wait_for_books(self, height: int) -> None:
-        until(lambda: json.loads(self.get(self.indexer, "/v1/status"))["height"] >= height)
+        wait_until(lambda: json.loads(self.get(self.indexer, "/v1/status"))["height"] >= height)
 
-    def _edge(self, url: str, folder: str) -> Edge:
+    def _make_edge(self, url: str, folder: str) -> RawHttpsClient:
         certificate = (self.net.folder / folder / "keys" / "tls.crt").read_text()
-        return Edge("127.0.0.1", urlsplit(url).port, certificate, PATIENCE_S)
+        return RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate, TIMEOUT_S)
 
 
-def until(condition: Callable[[], object]) -> None:
+def wait_until(condition: Callable[[], object]) -> None:
     """Poll a server's state until the condition holds."""
-    deadline_s = time.monotonic() + PATIENCE_S
+    deadline_s = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < deadline_s, "the condition never held"
         time.sleep(0.05)
 
 
-async def _record(wallet: Wallet, account: AccountId) -> ProvenRecord:
+async def _fetch_account_record(wallet: Wallet, account: AccountId) -> ProvenRecord:
     return await wallet.record(f"account/{account.hex()}")
 
 
-def _signer(scene: Scene, bank: str) -> LocalSigner:
+def _load_signer(scene: LifecycleHarness, bank: str) -> LocalSigner:
     return scene.net.signer(bank)
 
 
-def _wallet(scene: Scene, bank: str, account: AccountId) -> BlockingWallet:
-    signer = scene.shared(_signer, bank)
+def _open_wallet(scene: LifecycleHarness, bank: str, account: AccountId) -> BlockingWallet:
+    signer = scene.get_or_create(_load_signer, bank)
     return scene.stack.enter_context(scene.net.blocking_wallet(bank, account, signer))
 
 

@@ -12,26 +12,26 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.wallet.core import hold_builder, outcomes
 from tests.lifecycle import drafts
-from tests.lifecycle.clients import Document, JavaScript, erc20
-from tests.lifecycle.drafts import single_leg
+from tests.lifecycle.clients import Document, JavaScriptDriver, connect_erc20
+from tests.lifecycle.drafts import single_leg_args
 from tests.lifecycle.histories import ASSET, History
-from tests.lifecycle.scene import PAYER_BANK, Scene
-from tests.lifecycle.views import Account, Outcome, Payment, minor
+from tests.lifecycle.scene import PAYER_BANK, LifecycleHarness
+from tests.lifecycle.views import Account, Outcome, Payment, parse_minor
 
-INSTRUCTIONS = {"split", "authorization", "deal", "queue", "redemption"}
-EVERYTHING = {"hold", "deadline", "short authorization", "seizure", *INSTRUCTIONS}
+INSTRUCTION_FEATURES = {"split", "authorization", "deal", "queue", "redemption"}
+ALL_FEATURES = {"hold", "deadline", "short authorization", "seizure", *INSTRUCTION_FEATURES}
 
 
 class Sender:
     """Base class. A sender plays the histories whose orders need only its `features`."""
 
     features: ClassVar[set[str]] = {"hold"}
-    omits: ClassVar[tuple[str, ...]] = ()
+    omitted_fields: ClassVar[tuple[str, ...]] = ()
     """Fields of `Outcome` that the interface does not report."""
     conceals: ClassVar[dict[str, str]] = {}
     """Reasons that the interface must not reveal, and those that it reports instead."""
 
-    def __init__(self, scene: Scene) -> None:
+    def __init__(self, scene: LifecycleHarness) -> None:
         self.scene = scene
 
     @classmethod
@@ -51,55 +51,63 @@ class Sender:
 
     def capture(self, payment: Payment, amount: str) -> None:
         """Capture as the payee. An interface that cannot leaves this to the SDK."""
-        assert self.scene.wallet(payment.payees[0]).capture(self._reference(payment), amount).paid
+        assert (
+            self.scene.get_wallet(payment.payees[0])
+            .capture(self._resolve_reference(payment), amount)
+            .paid
+        )
 
     def void(self, payment: Payment) -> None:
-        void = self.scene.wallet(payment.payees[0]).void(self._reference(payment))
-        assert (bool(void), void.paid, void.reserved) == (True, False, False)
+        outcome = self.scene.get_wallet(payment.payees[0]).void(self._resolve_reference(payment))
+        assert (bool(outcome), outcome.paid, outcome.reserved) == (True, False, False)
 
-    def _reference(self, payment: Payment) -> outcomes.Reference:
-        return self.scene.wallet(payment.payer).resolve(payment.payer.id, payment.id).reference
+    def _resolve_reference(self, payment: Payment) -> outcomes.Reference:
+        return self.scene.get_wallet(payment.payer).resolve(payment.payer.id, payment.id).reference
 
 
-class Sdk(Sender):
-    features: ClassVar = EVERYTHING
+class SdkSender(Sender):
+    features: ClassVar = ALL_FEATURES
 
     def send(self, payment: Payment) -> Outcome:
-        outcome = self._order(payment)
+        outcome = self._send_order(payment)
         payment.id, payment.digest = outcome.reference.id, outcome.reference.digest
-        return self._read(outcome)
+        return self._convert_outcome(outcome)
 
-    def _order(self, payment: Payment) -> outcomes.Outcome:
-        order, wallet = payment.history.order, self.scene.wallet(payment.sender)
-        lifetime = drafts.lifetime(payment)
+    def _send_order(self, payment: Payment) -> outcomes.Outcome:
+        order, wallet = payment.history.order, self.scene.get_wallet(payment.sender)
+        lifetime = drafts.pending_lifetime(payment)
         if order.is_overdue:  # `pay` refuses a deadline that has already passed
-            return wallet.send(wallet.sign(drafts.unsigned(self.scene, payment)))
+            return wallet.send(wallet.sign(drafts.build_unsigned_transaction(self.scene, payment)))
         if len(order.amounts) > 1:
             until = lifetime if order.may_wait else None
             return wallet.pay_split(
-                drafts.shares(payment), ASSET, id=payment.id, review_until=until
+                drafts.split_shares(payment), ASSET, id=payment.id, review_until=until
             )
         calls = {
             "authorization": lambda leg: wallet.authorize(*leg, until=lifetime, id=payment.id),
             "queue": lambda leg: wallet.queue_payment(*leg, latest=lifetime, id=payment.id),
-            "deal": lambda _: wallet.commit(drafts.deal(self.scene, payment)),
-            "seizure": lambda _: wallet.seize(drafts.unsigned(self.scene, payment)),
+            "deal": lambda _: wallet.commit(drafts.get_deal(self.scene, payment)),
+            "seizure": lambda _: wallet.seize(
+                drafts.build_unsigned_transaction(self.scene, payment)
+            ),
             "redemption": lambda leg: wallet.redeem(*leg[1:], id=payment.id),
             "payment": lambda leg: wallet.pay(
                 *leg, id=payment.id, may_wait=order.may_wait, valid_for_s=order.valid_for_s
             ),
         }
-        return calls[order.kind](single_leg(payment))
+        return calls[order.kind](single_leg_args(payment))
 
     def cancel(self, payment: Payment) -> None:
-        wallet = self.scene.wallet(payment.payer)
+        wallet = self.scene.get_wallet(payment.payer)
         is_queued = payment.history.order.kind == "queue"
         assert wallet.cancel_queued(payment.id) if is_queued else wallet.cancel(payment.digest)
 
     def outcome(self, payment: Payment) -> Outcome:
-        return self._read(self.scene.wallet(payment.sender).resolve(payment.sender.id, payment.id))
+        return self._convert_outcome(
+            self.scene.get_wallet(payment.sender).resolve(payment.sender.id, payment.id)
+        )
 
-    def _read(self, outcome: outcomes.ReceiptOutcome) -> Outcome:
+    def _convert_outcome(self, outcome: outcomes.ReceiptOutcome) -> Outcome:
         status = getattr(outcome, "state", type(outcome).__name__.lower())
         assert bool(outcome) == (status == "settled")
         assert outcome.reserved == (status == "held")
@@ -108,100 +116,110 @@ class Sdk(Sender):
             return Outcome(status, reason, outcome.payment.amount_minor)
         if not outcome.legs:  # a redemption has no payee
             return Outcome(status, reason, decode(outcome.receipt.transaction).amount_minor)
-        own = (leg for leg in outcome.legs if leg.payer == outcome.reference.account)
-        return Outcome(status, reason, sum(leg.amount_minor for leg in own))
+        own_legs = (leg for leg in outcome.legs if leg.payer == outcome.reference.account)
+        return Outcome(status, reason, sum(leg.amount_minor for leg in own_legs))
 
 
-class Cli(Sender):
-    features: ClassVar = {"hold", *INSTRUCTIONS}
+class CliSender(Sender):
+    features: ClassVar = {"hold", *INSTRUCTION_FEATURES}
     EXIT_CODES: ClassVar = {"settled": 0, "rejected": 1, "expired": 1, "held": 3, "queued": 3}
 
     def send(self, payment: Payment) -> Outcome:
-        return self._run(payment, *self._words(payment), "--account", payment.payer.id.hex())
+        return self._run_for_outcome(
+            payment, *self._build_args(payment), "--account", payment.payer.id.hex()
+        )
 
-    def _words(self, payment: Payment) -> list[object]:
-        order, named = payment.history.order, ["--id", payment.id.hex()]
+    def _build_args(self, payment: Payment) -> list[object]:
+        order, id_args = payment.history.order, ["--id", payment.id.hex()]
         if len(order.amounts) > 1:
-            shares = (f"{payee}={amount}" for payee, amount in drafts.shares(payment).items())
-            return ["split", ASSET, *shares, *named, *["--review-days", 1] * order.may_wait]
-        leg = single_leg(payment)
+            shares = (f"{payee}={amount}" for payee, amount in drafts.split_shares(payment).items())
+            return ["split", ASSET, *shares, *id_args, *["--review-days", 1] * order.may_wait]
+        leg = single_leg_args(payment)
         match order.kind:
             case "authorization":
-                return ["authorize", *leg, *named]
+                return ["authorize", *leg, *id_args]
             case "queue":
-                latest = f"{drafts.lifetime(payment) // timedelta(seconds=1)}s"
-                return ["queue", "pay", *leg, "--latest", latest, *named]
+                latest = f"{drafts.pending_lifetime(payment) // timedelta(seconds=1)}s"
+                return ["queue", "pay", *leg, "--latest", latest, *id_args]
             case "deal":
-                return ["deal", "commit", drafts.deal(self.scene, payment), "--yes"]
+                return ["deal", "commit", drafts.get_deal(self.scene, payment), "--yes"]
             case "redemption":
-                return ["redeem", *leg[1:], *named]
+                return ["redeem", *leg[1:], *id_args]
         validity = ["--valid-for", order.valid_for_s] if order.valid_for_s else []
-        return ["pay", *leg, *named, *["--may-wait"] * order.may_wait, *validity]
+        return ["pay", *leg, *id_args, *["--may-wait"] * order.may_wait, *validity]
 
     def cancel(self, payment: Payment) -> None:
         if payment.history.order.kind == "queue":
-            self._succeed(payment.payer, "queue", "cancel", payment.id.hex())
+            self._run_successfully(payment.payer, "queue", "cancel", payment.id.hex())
         else:
-            self._succeed(payment.payer, "waiting", "cancel", payment.digest.hex())
+            self._run_successfully(payment.payer, "waiting", "cancel", payment.digest.hex())
 
     def capture(self, payment: Payment, amount: str) -> None:
-        words = "capture", self._authorization(payment), amount
-        assert self._succeed(payment.payees[0], *words)["paid"]
+        args = "capture", self._find_authorization(payment), amount
+        assert self._run_successfully(payment.payees[0], *args)["paid"]
 
     def void(self, payment: Payment) -> None:
-        void = self._succeed(payment.payees[0], "void", self._authorization(payment))
-        assert (void["action"], void["paid"], void["reserved"]) == ("void", False, False)
+        result = self._run_successfully(
+            payment.payees[0], "void", self._find_authorization(payment)
+        )
+        assert (result["action"], result["paid"], result["reserved"]) == ("void", False, False)
 
     def outcome(self, payment: Payment) -> Outcome:
-        return self._run(payment, "receipt", "show", payment.sender.id.hex(), payment.id.hex())
+        return self._run_for_outcome(
+            payment, "receipt", "show", payment.sender.id.hex(), payment.id.hex()
+        )
 
-    def _authorization(self, payment: Payment) -> str:
-        (found,) = self._succeed(payment.payees[0], "authorizations")["authorizations"]
-        return found["authorization"]
+    def _find_authorization(self, payment: Payment) -> str:
+        (entry,) = self._run_successfully(payment.payees[0], "authorizations")["authorizations"]
+        return entry["authorization"]
 
-    def _succeed(self, account: Account, *words: object) -> Document:
-        result = self.scene.command(account, *words, "--account", account.id.hex())
+    def _run_successfully(self, account: Account, *args: object) -> Document:
+        result = self.scene.run_cli(account, *args, "--account", account.id.hex())
         assert result.exit_code == 0, result.output
         return json.loads(result.stdout)
 
-    def _run(self, payment: Payment, *words: object) -> Outcome:
-        result = self.scene.command(payment.sender, *words)
+    def _run_for_outcome(self, payment: Payment, *args: object) -> Outcome:
+        result = self.scene.run_cli(payment.sender, *args)
         assert '"outcome"' in result.stdout, (result.output, result.exception)
         document = json.loads(result.stdout)
         status = document.get("state", document["outcome"])
         assert result.exit_code == self.EXIT_CODES[status]
         assert document["reserved"] == (status == "held")
         payment.id = bytes.fromhex(document["id"])  # a deal derives its own
-        own = [leg for leg in document.get("legs", ()) if leg["payer"] == document["account"]]
-        amount = sum(minor(each["amount"]) for each in own or [document])
+        own_legs = [leg for leg in document.get("legs", ()) if leg["payer"] == document["account"]]
+        amount = sum(parse_minor(item["amount"]) for item in own_legs or [document])
         return Outcome(status, document.get("reason"), amount)
 
 
-class Http(Sender):
+class HttpSender(Sender):
     """A node's HTTP API. The SDK only builds and signs the bytes."""
 
-    features: ClassVar = EVERYTHING
+    features: ClassVar = ALL_FEATURES
 
     def send(self, payment: Payment) -> Outcome:
-        result = self._submit(payment.sender, drafts.unsigned(self.scene, payment))
-        return self._read(result, result["receipt"])
+        result = self._submit(
+            payment.sender, drafts.build_unsigned_transaction(self.scene, payment)
+        )
+        return self._convert_outcome(result, result["receipt"])
 
     def capture(self, payment: Payment, amount: str) -> None:
-        self._resolve(payment, payment.payees[0], ResolveAction.CAPTURE, minor(amount))
+        self._submit_resolve(payment, payment.payees[0], ResolveAction.CAPTURE, parse_minor(amount))
 
     def void(self, payment: Payment) -> None:
-        self._resolve(payment, payment.payees[0], ResolveAction.VOID)
+        self._submit_resolve(payment, payment.payees[0], ResolveAction.VOID)
 
-    def _resolve(self, payment: Payment, by: Account, action: ResolveAction, part: int = 0) -> None:
-        draft = drafts.resolution(self.scene, payment, by, action, part)
-        assert self._submit(by, draft)["status"] == "settled"
+    def _submit_resolve(
+        self, payment: Payment, signer: Account, action: ResolveAction, part: int = 0
+    ) -> None:
+        draft = drafts.build_resolution(self.scene, payment, signer, action, part)
+        assert self._submit(signer, draft)["status"] == "settled"
 
     def cancel(self, payment: Payment) -> None:
         if payment.history.order.kind == "queue":
-            self._resolve(payment, payment.payer, ResolveAction.CANCEL)
+            self._submit_resolve(payment, payment.payer, ResolveAction.CANCEL)
             return
-        decision = hold_builder.decide(
-            self.scene.wallet(payment.payer).wallet.terms,
+        decision = hold_builder.build_decide(
+            self.scene.get_wallet(payment.payer).wallet.terms,
             account=payment.payer.id,
             payment=payment.digest,
             creditor=payment.payees[0].id,
@@ -215,28 +233,38 @@ class Http(Sender):
         assert result["status"] == "settled"
 
     def outcome(self, payment: Payment) -> Outcome:
-        scene, name = self.scene, f"{payment.sender.id.hex()}/{payment.id.hex()}"
+        scene, payment_path = self.scene, f"{payment.sender.id.hex()}/{payment.id.hex()}"
         state, receipt = (
-            json.loads(scene.get(scene.node, f"/v1/{route}/{name}", payment.sender.bank))
+            json.loads(scene.get(scene.node, f"/v1/{route}/{payment_path}", payment.sender.bank))
             for route in ("transactions", "receipts")
         )
-        return self._read(state, receipt)
+        return self._convert_outcome(state, receipt)
 
     def _submit(self, account: Account, draft: Transaction) -> Document:
-        token, raw = self.scene.net.token(account.bank), self.scene.wallet(account).sign(draft).raw
+        token, raw = (
+            self.scene.net.token(account.bank),
+            self.scene.get_wallet(account).sign(draft).raw,
+        )
         reply = self.scene.node.submit(token, raw, wait="final")
         assert reply.status == 200, reply.body
         return reply.document["results"][0]
 
-    def _read(self, state: Document, receipt: Document) -> Outcome:
+    def _convert_outcome(self, state: Document, receipt: Document) -> Outcome:
         assert state["state"] == ("final" if receipt["outcome"]["final"] else "waiting")
-        recorded = receipt_from_document(receipt)
-        signed, moved = decode(recorded.transaction), sum(recorded.outcome.moved_minor)
-        asked = sum(signed.own_amounts) if isinstance(signed, Instruction) else signed.amount_minor
-        return Outcome(state["status"], state["reason"], moved or asked)
+        parsed_receipt = receipt_from_document(receipt)
+        transaction, moved_minor = (
+            decode(parsed_receipt.transaction),
+            sum(parsed_receipt.outcome.moved_minor),
+        )
+        requested_minor = (
+            sum(transaction.own_amounts)
+            if isinstance(transaction, Instruction)
+            else transaction.amount_minor
+        )
+        return Outcome(state["status"], state["reason"], moved_minor or requested_minor)
 
 
-class Npm(Sender):
+class NpmSender(Sender):
     """The npm package. It sends a split or an authorization only in response to a request."""
 
     features: ClassVar = {"hold", "split", "authorization", "short authorization"}
@@ -245,11 +273,11 @@ class Npm(Sender):
         order = payment.history.order
         if order.features - {"hold"}:
             options = {"mayWait": order.may_wait or order.kind == "authorization"}
-            text = drafts.request(self.scene, payment)
+            text = drafts.create_request(self.scene, payment)
             return self._call(payment, "payRequest", text, None, options)
         options = {"id": payment.id.hex(), "mayWait": order.may_wait}
         options["validForMs"] = order.valid_for_s and order.valid_for_s * 1000
-        return self._call(payment, "pay", *single_leg(payment), options)
+        return self._call(payment, "pay", *single_leg_args(payment), options)
 
     def cancel(self, payment: Payment) -> None:
         assert self._call(payment, "cancel", payment.id.hex()).reason == "CANCELLED"
@@ -258,27 +286,32 @@ class Npm(Sender):
         return self._call(payment, "outcomeOf", payment.id.hex())
 
     def _call(self, payment: Payment, method: str, *arguments: object) -> Outcome:
-        found = self.scene.shared(JavaScript).call(payment.sender, method, *arguments)
-        payment.id = bytes.fromhex(found["id"])  # a request derives its own
-        status, reason, paid = found["status"], found["reason"], found["status"] == "SETTLED"
-        assert found["final"] == (status not in ("HELD", "QUEUED"))
-        shared = {"paid": paid, "reserved": status == "HELD", "status": status, "reason": reason}
-        assert found["verdict"] == {"ok": found["final"], **shared}
-        assert {name: found[name] for name in shared} == shared
-        assert minor(found["moved"]) == (minor(found["amount"]) if paid else 0)
-        if found["capturer"]:
-            assert minor(found["authorized"]) == payment.first_outcome.amount
-        return Outcome(status.lower(), reason, minor(found["amount"]))
+        result = self.scene.get_or_create(JavaScriptDriver).call(payment.sender, method, *arguments)
+        payment.id = bytes.fromhex(result["id"])  # a request derives its own
+        status, reason, is_paid = result["status"], result["reason"], result["status"] == "SETTLED"
+        assert result["final"] == (status not in ("HELD", "QUEUED"))
+        expected_fields = {
+            "paid": is_paid,
+            "reserved": status == "HELD",
+            "status": status,
+            "reason": reason,
+        }
+        assert result["verdict"] == {"ok": result["final"], **expected_fields}
+        assert {name: result[name] for name in expected_fields} == expected_fields
+        assert parse_minor(result["moved"]) == (parse_minor(result["amount"]) if is_paid else 0)
+        if result["capturer"]:
+            assert parse_minor(result["authorized"]) == payment.first_outcome.amount
+        return Outcome(status.lower(), reason, parse_minor(result["amount"]))
 
 
-class Erc20(Sender):
+class Erc20Sender(Sender):
     """web3.py. ERC-20's `transfer` has no way to consent to a hold, and receipts have no reason."""
 
     features: ClassVar = set()
-    omits = ("reason",)
+    omitted_fields = ("reason",)
 
     def send(self, payment: Payment) -> Outcome:
-        contract = self.scene.shared(erc20, PAYER_BANK, payment.payer.id)
+        contract = self.scene.get_or_create(connect_erc20, PAYER_BANK, payment.payer.id)
         payee = Web3.to_checksum_address(payment.payees[0].id)
         transfer = contract.functions.transfer(payee, *payment.history.order.amounts)
         payment.digest = bytes(transfer.transact({"gas": 1}))  # an estimate would fail in advance
@@ -286,7 +319,7 @@ class Erc20(Sender):
         return self.outcome(payment)
 
     def outcome(self, payment: Payment) -> Outcome:
-        contract = self.scene.shared(erc20, PAYER_BANK, payment.payer.id)
+        contract = self.scene.get_or_create(connect_erc20, PAYER_BANK, payment.payer.id)
         receipt = contract.w3.eth.get_transaction_receipt(payment.digest)
         _, call = contract.decode_function_input(
             contract.w3.eth.get_transaction(payment.digest).input

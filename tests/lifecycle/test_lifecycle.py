@@ -6,24 +6,26 @@ import pytest
 
 from tests.lifecycle import conformance
 from tests.lifecycle.histories import HISTORIES
-from tests.lifecycle.scene import Scene
+from tests.lifecycle.scene import LifecycleHarness
 
 
 @pytest.fixture(scope="module")
-def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
-    with conformance.played(tmp_path_factory.mktemp("lifecycle") / "net", HISTORIES) as played:
-        yield played
+def harness(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LifecycleHarness]:
+    with conformance.run_histories(
+        tmp_path_factory.mktemp("lifecycle") / "net", HISTORIES
+    ) as running:
+        yield running
 
 
 @pytest.mark.parametrize(("interface", "history"), conformance.sender_cases(HISTORIES))
-def test_a_sender_reports_the_response_and_the_outcome_and_pays_once(
-    scene: Scene, interface: str, history: str
+def test_sender_reports_outcomes_and_pays_once(
+    harness: LifecycleHarness, interface: str, history: str
 ) -> None:
-    conformance.check_sender(scene, interface, history)
+    conformance.check_sender(harness, interface, history)
 
 
 @pytest.mark.parametrize(("interface", "history"), conformance.reader_cases(HISTORIES))
-def test_a_reader_reports_status_amounts_and_balances(
-    scene: Scene, interface: str, history: str
+def test_reader_reports_status_amounts_and_balances(
+    harness: LifecycleHarness, interface: str, history: str
 ) -> None:
-    conformance.check_reader(scene, interface, history)
+    conformance.check_reader(harness, interface, history)

@@ -17,7 +17,7 @@ class Outcome(NamedTuple):
     amount: int
 
 
-class Answers(NamedTuple):
+class PaymentFlags(NamedTuple):
     """Whether a payee was paid, and whether the payer's funds are reserved."""
 
     paid: bool
@@ -118,17 +118,19 @@ class Payment:
 
     @property
     def first_outcome(self) -> Outcome:
-        return _outcome_of(self._own_steps[: len(self.history.order.amounts)])
+        return _combine_legs(self._own_steps[: len(self.history.order.amounts)])
 
     @property
     def outcome(self) -> Outcome:
-        return _outcome_of(self._own_steps[-len(self.history.order.amounts) :])
+        return _combine_legs(self._own_steps[-len(self.history.order.amounts) :])
 
     @property
-    def answers(self) -> Answers:
+    def answers(self) -> PaymentFlags:
         """Derived from the payer's and the payees' balances, and not from any status."""
         is_paid = any(step.booked > 0 for steps in self.history.payees for step in steps)
-        return Answers(is_paid, sum(step.moved - step.booked for step in self.history.payer) < 0)
+        return PaymentFlags(
+            is_paid, sum(step.moved - step.booked for step in self.history.payer) < 0
+        )
 
     @property
     def verdict(self) -> Verdict:
@@ -142,14 +144,14 @@ class Payment:
         return [step for step in self.history.payer if step.booked <= 0]
 
 
-def _outcome_of(legs: list[Step]) -> Outcome:
+def _combine_legs(legs: list[Step]) -> Outcome:
     return Outcome(legs[0].status, legs[0].reason, sum(leg.amount for leg in legs))
 
 
-def minor(amount: str | Decimal) -> int:
+def parse_minor(amount: str | Decimal) -> int:
     """Return the minor units of an amount as an interface writes it."""
     return int(Decimal(str(amount).replace(",", "").replace("\u2212", "-")) * 100)
 
 
-def decimal(amount_minor: int) -> str:
+def format_decimal(amount_minor: int) -> str:
     return f"{amount_minor // 100}.{amount_minor % 100:02}"

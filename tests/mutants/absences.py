@@ -17,35 +17,33 @@ from tallystick.network.wire.bounds import PIPELINE_MAX
 from tallystick.network.wire.genesis import Genesis
 from tallystick.node.core.ledger import pruning_boundary, schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.used_ids import TakenIds
+from tallystick.node.core.ledger.used_ids import UsedIds
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.prune import pruner
-from tests.mutants.killers import play
+from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
-from tests.mutants.sealed_rows import in_a_folder
+from tests.mutants.sealed_rows import make_temp_dir_killer
 from tests.unit.contracts import test_closing, test_state
 from tests.unit.network.proofs import test_non_inclusion
 from tests.unit.node.core.ledger import test_reserved_ids
 from tests.unit.node.maintenance.prune import test_online_pruner, test_pruner
 
 
-@mutant(play(test_non_inclusion.test_a_gap_between_the_neighbours_is_seen))
+@mutant(make_test_killer(test_non_inclusion.test_non_adjacent_neighbors_are_rejected))
 def gap_between_neighbours_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     """Accept any two entries around a payment as proof of non-inclusion, even if the payment is
     between them.
     """
-    real = verification_result.expect
+    original = verification_result.require_proof
 
-    def expect(condition: bool, sentence: str) -> None:
-        real(condition or sentence.startswith("the two neighbouring entries"), sentence)
+    def expect(condition: bool, message: str) -> None:
+        original(condition or message.startswith("the two neighbouring entries"), message)
 
-    patch.setattr("tallystick.network.proofs.non_inclusion.expect", expect)
+    patch.setattr("tallystick.network.proofs.non_inclusion.require_proof", expect)
 
 
-@mutant(
-    play(test_non_inclusion.test_a_strangers_copies_neither_hide_the_absence_nor_feign_the_digest)
-)
-def strangers_copies_count(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_non_inclusion.test_unauthorized_copies_do_not_affect_non_inclusion))
+def foreign_copy_blocks_absence_proof(patch: pytest.MonkeyPatch) -> None:
     """Let a copy of a payment signed with a stranger's keys block the payment's non-inclusion
     proof.
     """
@@ -56,136 +54,132 @@ def strangers_copies_count(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@mutant(play(test_closing.test_a_block_hashes_no_more_than_its_share, lab=test_closing.place))
-def a_window_is_hashed_at_once(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_closing.test_hashing_per_block_is_limited, lab=test_closing.funded))
+def window_is_hashed_in_one_block(patch: pytest.MonkeyPatch) -> None:
     """Hash a whole minute's expiry window in one block, which stalls every validator for a third of
     a second.
     """
-    begun = replay_protection._WindowCloser.__init__
+    original = replay_protection._WindowCloser.__init__
 
-    def begin(self: Any, *arguments: Any) -> None:
-        begun(self, *arguments)
-        self._left = 2**31
+    def patched_init(self: Any, *arguments: Any) -> None:
+        original(self, *arguments)
+        self._entries_left = 2**31
 
-    patch.setattr(replay_protection._WindowCloser, "__init__", begin)
+    patch.setattr(replay_protection._WindowCloser, "__init__", patched_init)
 
 
 @mutant(
-    play(
-        test_closing.test_a_deadline_at_the_last_millisecond_of_its_window_may_still_be_ordered,
-        lab=test_closing.place,
+    make_test_killer(
+        test_closing.test_deadline_at_last_millisecond_can_be_ordered,
+        lab=test_closing.funded,
     )
 )
-def a_window_closes_a_millisecond_early(patch: pytest.MonkeyPatch) -> None:
+def window_closes_one_ms_early(patch: pytest.MonkeyPatch) -> None:
     """Close an expiry window 1 ms early, so that a payment ordered in its last millisecond is
     missing from its tree.
     """
-    early = "tallystick.contracts.replay_protection.window_start"
-    patch.setattr(early, lambda at, width: expiry_windows.window_start(at + 1, width))
+    target = "tallystick.contracts.replay_protection.window_start"
+    patch.setattr(
+        target, lambda time_ms, window_ms: expiry_windows.window_start(time_ms + 1, window_ms)
+    )
 
 
-def payments_are_pruned() -> None:
+def run_pruning_test() -> None:
     """Run the pruning test as pytest would, in a temporary directory."""
     lab = inspect.unwrap(test_pruner.lab)()
     with TemporaryDirectory() as folder:
-        test_pruner.test_what_was_settled_is_never_absent_while_its_id_is_taken(lab, Path(folder))
+        test_pruner.test_reserved_id_gets_no_non_inclusion_proof(lab, Path(folder))
 
 
-def pruning_takes(patch: pytest.MonkeyPatch, table: bytes) -> None:
-    honest = pruner.next_prunable_range
+def patch_pruner_to_delete_table(patch: pytest.MonkeyPatch, table: bytes) -> None:
+    original = pruner.next_prunable_range
 
-    def greedy(store: Store, genesis: Genesis, keep_ms: int = 0) -> pruner.PrunableRange | None:
-        piece = honest(store, genesis, keep_ms)
-        if piece is None:
+    def prune_whole_table(
+        store: Store, genesis: Genesis, keep_ms: int = 0
+    ) -> pruner.PrunableRange | None:
+        block_range = original(store, genesis, keep_ms)
+        if block_range is None:
             return None
-        gone = dict.fromkeys(key for key, _ in store.scan(table))
-        return replace(piece, steps=[*piece.steps, gone])
+        deletions = dict.fromkeys(key for key, _ in store.scan(table))
+        return replace(block_range, steps=[*block_range.steps, deletions])
 
-    patch.setattr(pruner, "next_prunable_range", greedy)
+    patch.setattr(pruner, "next_prunable_range", prune_whole_table)
 
 
-@mutant(payments_are_pruned)
-def what_was_consumed_is_pruned(patch: pytest.MonkeyPatch) -> None:
+@mutant(run_pruning_test)
+def window_entries_are_pruned(patch: pytest.MonkeyPatch) -> None:
     """Prune the entries of closed windows with their blocks, so that a settled payment is in no
     window (L3).
     """
-    pruning_takes(patch, schema.CONSUMED)
+    patch_pruner_to_delete_table(patch, schema.CONSUMED)
 
 
-@mutant(payments_are_pruned)
-def taken_ids_are_pruned(patch: pytest.MonkeyPatch) -> None:
+@mutant(run_pruning_test)
+def used_ids_are_pruned(patch: pytest.MonkeyPatch) -> None:
     """Free used ids when a node prunes instead of when the protocol says, so that a second digest
     could be ordered (L8).
     """
-    pruning_takes(patch, schema.TAKEN)
+    patch_pruner_to_delete_table(patch, schema.TAKEN)
 
 
-@mutant(
-    in_a_folder(
-        test_online_pruner.test_an_id_that_is_taken_again_while_its_first_block_leaves_stays_taken
-    )
-)
-def an_id_that_is_taken_again_leaves_with_its_first_block(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_temp_dir_killer(test_online_pruner.test_id_reused_during_pruning_stays_reserved))
+def reused_id_is_pruned_with_first_block(patch: pytest.MonkeyPatch) -> None:
     """Delete an id's row even though the id was reused after the pruner read it, so that the id is
     free on this node only.
     """
-    patch.setattr(pruning_boundary, "without_retaken", lambda pairs, read_at, row: pairs)
+    patch.setattr(pruning_boundary, "exclude_reused_ids", lambda pairs, read_at, row: pairs)
 
 
-@mutant(test_reserved_ids.test_the_network_agrees_on_when_an_id_is_free_and_a_late_member_too)
-def ids_are_taken_for_as_long_as_a_row_is_there(patch: pytest.MonkeyPatch) -> None:
+@mutant(test_reserved_ids.test_all_validators_agree_when_id_becomes_reusable)
+def id_is_used_while_its_row_exists(patch: pytest.MonkeyPatch) -> None:
     """Treat an id as used for as long as its row exists, so that validators that pruned differently
     disagree.
     """
-    honest = TakenIds.taken_by
-    patch.setattr(TakenIds, "taken_by", lambda mine, key, since_ms=0: honest(mine, key))
+    original = UsedIds.find_digest
+    patch.setattr(UsedIds, "find_digest", lambda self, key, since_ms=0: original(self, key))
 
 
 @mutant(
-    play(
-        test_online_pruner.test_a_payment_of_long_ago_that_is_handed_in_again_is_not_said_to_be_merely_late,
+    make_test_killer(
+        test_online_pruner.test_resubmitted_pruned_payment_reports_below_snapshot,
         lab=test_online_pruner.lab,
     )
 )
-def what_was_forgotten_was_never_paid(patch: pytest.MonkeyPatch) -> None:
+def pruned_payment_is_reported_expired(patch: pytest.MonkeyPatch) -> None:
     """Report a settled payment whose block was pruned as expired, so that its bank signs it again
     under the freed id and pays twice.
     """
-    patch.setattr(Ledger, "may_have_forgotten", lambda mine, valid_until_ms: False)
+    patch.setattr(Ledger, "may_have_pruned", lambda self, valid_until_ms: False)
 
 
-@mutant(play(test_state.test_a_bucket_and_a_sum_saturate))
-def sums_of_turnover_overflow(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_state.test_bucket_and_sum_saturate))
+def daily_total_overflows(patch: pytest.MonkeyPatch) -> None:
     """Remove the cap on an account's daily total, so that it eventually cannot be encoded (L6)."""
     patch.setattr(sums, "AMOUNT_MINOR_MAX", 2**70)
 
 
-@mutant(
-    play(
-        test_online_pruner.test_an_id_that_was_taken_again_before_its_first_block_leaves_stays_taken
-    )
-)
-def nobody_takes_an_id_again(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_online_pruner.test_id_reused_before_pruning_stays_reserved))
+def pruner_assumes_no_id_reuse(patch: pytest.MonkeyPatch) -> None:
     """Make the pruner assume that ids are never reused, so that it frees one that a later block has
     used (L8).
     """
-    patch.setattr(TakenIds, "may_be_retaken", lambda *_: False)
+    patch.setattr(UsedIds, "may_be_reused", lambda *_: False)
 
 
-@mutant(
-    play(
-        test_online_pruner.test_an_id_stays_taken_though_who_took_it_again_stood_far_above_the_last_final_block
-    )
-)
-def who_takes_an_id_again_stands_right_above_the_last_final_block(
+@mutant(make_test_killer(test_online_pruner.test_id_reused_in_non_final_block_stays_reserved))
+def lagging_validator_prunes_reused_id(
     patch: pytest.MonkeyPatch,
 ) -> None:
     """Make a lagging validator delete the row of a reused id, so that it disagrees when the id is
     used a third time.
     """
-    honest = Ledger.highest
-    patch.setattr(Ledger, "highest", lambda mine: min(honest(mine), mine.height + PIPELINE_MAX - 1))
+    original = Ledger.highest_executed_height
+    patch.setattr(
+        Ledger,
+        "highest_executed_height",
+        lambda self: min(original(self), self.height + PIPELINE_MAX - 1),
+    )
 
 
-ABSENCES = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
+ABSENCES = {each.name for each in MUTANTS if each.apply.__module__ == __name__}
 """The names of this module's mutants."""

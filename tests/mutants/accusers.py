@@ -19,7 +19,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import Epoch, View
 from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.proposals import censorship_detection
-from tests.mutants.killers import play
+from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.consensus.accountability import test_equivocation_evidence
 from tests.unit.network.proofs import test_equivocation, test_equivocation_file
@@ -28,95 +28,99 @@ from tests.unit.node.core.proposals import test_censorship_detection
 # -- evidence --------------------------------------------------------------------------------------
 
 
-def _of_any(patch: pytest.MonkeyPatch, places: Callable[[Any], list[Any]]) -> None:
+def _accept_signatures_at(
+    patch: pytest.MonkeyPatch, get_variants: Callable[[Any], list[Any]]
+) -> None:
     """Patch evidence verification to accept each signature at any of these positions, instead of
     only the claimed one.
     """
 
-    def check_evidence(found: Any, chain: int, lane: int, key: bytes, genuine: Any) -> None:
-        def anywhere(key: bytes, _: bytes, signature: bytes) -> bool:
-            said = found.first if signature == found.first.signature else found.second
+    def check_evidence(claim: Any, chain: int, lane: int, key: bytes, verify: Any) -> None:
+        def verify_at_any_position(key: bytes, _: bytes, signature: bytes) -> bool:
+            statement = claim.first if signature == claim.first.signature else claim.second
             return any(
-                genuine(key, evidence.signed_bytes(place, said), signature)
-                for place in places(found)
+                verify(key, evidence.signed_bytes(variant, statement), signature)
+                for variant in get_variants(claim)
             )
 
-        honest(found, chain, lane, key, anywhere)
+        original(claim, chain, lane, key, verify_at_any_position)
 
-    honest = evidence.check_evidence
+    original = evidence.check_evidence
     for module in (evidence, weighing):
         patch.setattr(module, "check_evidence", check_evidence)
 
 
 @mutant(
-    play(test_equivocation_evidence.test_votes_of_two_views_or_two_phases_convict_nobody),
-    play(test_equivocation_file.test_no_two_statements_of_an_honest_member_convict_it_whatever_place_is_claimed),
+    make_test_killer(test_equivocation_evidence.test_votes_in_different_views_or_phases_are_not_evidence),
+    make_test_killer(test_equivocation_file.test_honest_statements_never_form_valid_evidence),
 )  # fmt: skip
 def votes_of_two_views_convict(patch: pytest.MonkeyPatch) -> None:
     """Treat a vote for another block in a later view as a double vote, which accuses every
     validator after a view change (P11).
     """
-    _of_any(patch, lambda found: [replace(found, view=View(view)) for view in range(3)])
-    honest = normal_case.on_vote
+    _accept_signatures_at(
+        patch, lambda claim: [replace(claim, view=View(view)) for view in range(3)]
+    )
+    original = normal_case.on_vote
 
-    def on_vote(at: Any, sender: Any, vote: Any) -> None:
-        for (_, height, phase), ballots in list(at.ballots.items()):
+    def on_vote(state: Any, sender: Any, vote: Any) -> None:
+        for (_, height, phase), ballots in list(state.ballots.items()):
             earlier = ballots.get(sender)
             if (height, phase) == (vote.height, Phase(vote.phase)) and earlier is not None:
-                equivocation.report_double_vote(at, sender, earlier, vote)
-        honest(at, sender, vote)
+                equivocation.report_double_vote(state, sender, earlier, vote)
+        original(state, sender, vote)
 
     patch.setattr(normal_case, "on_vote", on_vote)
 
 
-@mutant(play(test_equivocation_file.test_no_two_statements_of_an_honest_member_convict_it_whatever_place_is_claimed))  # fmt: skip
+@mutant(make_test_killer(test_equivocation_file.test_honest_statements_never_form_valid_evidence))  # fmt: skip
 def statements_of_two_epochs_convict(patch: pytest.MonkeyPatch) -> None:
     """Compare statements across epochs. Views restart in each epoch, so an honest validator appears
     to have left view 1 twice.
     """
-    _of_any(patch, lambda found: [replace(found, epoch=Epoch(epoch)) for epoch in range(2)])
+    _accept_signatures_at(
+        patch, lambda claim: [replace(claim, epoch=Epoch(epoch)) for epoch in range(2)]
+    )
 
 
-@mutant(play(test_equivocation_file.test_no_two_statements_of_an_honest_member_convict_it_whatever_place_is_claimed))  # fmt: skip
-def prepare_and_commit_exclude_each_other(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_equivocation_file.test_honest_statements_never_form_valid_evidence))  # fmt: skip
+def evidence_ignores_statement_kind(patch: pytest.MonkeyPatch) -> None:
     """Ignore the statement's kind, which accuses a validator that PREPAREs one block and COMMITs
     another in a later view.
     """
-    _of_any(patch, lambda found: [replace(found, kind=kind) for kind in evidence.Kind])
+    _accept_signatures_at(
+        patch, lambda claim: [replace(claim, kind=kind) for kind in evidence.Kind]
+    )
 
 
 @mutant(
-    play(test_equivocation_file.test_the_chain_of_another_epoch_convicts_nobody, 1, 0),
-    play(test_equivocation_file.test_the_chain_of_another_epoch_convicts_nobody, 0, 2),
+    make_test_killer(test_equivocation_file.test_evidence_requires_chain_of_its_own_epoch, 1, 0),
+    make_test_killer(test_equivocation_file.test_evidence_requires_chain_of_its_own_epoch, 0, 2),
 )
-def any_epochs_members_will_do(patch: pytest.MonkeyPatch) -> None:
+def evidence_epoch_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     """Skip the check that the validator set belongs to the evidence's epoch, which confuses past
     and present holders of a node id.
     """
-    honest = evidence.verify_evidence
+    original = evidence.verify_evidence
 
-    def verify_evidence(found: Any, members: Any, *rest: Any) -> None:
+    def verify_evidence(claim: Any, members: Any, *rest: Any) -> None:
         keys, engine = members.vote_keys, members.engine
-        honest(found, MemberSet(found.epoch, keys, engine), *rest)
+        original(claim, MemberSet(claim.epoch, keys, engine), *rest)
 
     patch.setattr(equivocation_file, "verify_evidence", verify_evidence)
 
 
-@mutant(play(test_equivocation_file.test_a_chain_that_no_quorum_signed_convicts_nobody))
-def members_chain_taken_on_faith(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_equivocation_file.test_forged_epoch_chain_cannot_frame_validator))
+def validator_set_changes_are_not_verified(patch: pytest.MonkeyPatch) -> None:
     """Follow validator set changes without verifying their certificates, so that an attacker can
     put their own key under an honest id.
     """
-    patch.setattr(verifier.Verifier, "_signed", lambda *_: "")
+    patch.setattr(verifier.Verifier, "_check_quorum_signatures", lambda *_: "")
 
 
 @mutant(
-    play(
-        test_equivocation_evidence.test_a_forged_second_vote_convicts_nobody_and_is_held_against_its_sender
-    ),
-    play(
-        test_equivocation_evidence.test_a_second_proposal_that_the_leader_did_not_sign_convicts_nobody
-    ),
+    make_test_killer(test_equivocation_evidence.test_forged_second_vote_is_traced_without_evidence),
+    make_test_killer(test_equivocation_evidence.test_forged_second_proposal_is_not_evidence),
 )
 def evidence_is_kept_unchecked(patch: pytest.MonkeyPatch) -> None:
     """Accept any two differing statements as evidence, so that one forged message convicts a
@@ -125,47 +129,51 @@ def evidence_is_kept_unchecked(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(weighing, "check_evidence", lambda *_: None)
 
 
-def _file_unchecked(patch: pytest.MonkeyPatch, which: int) -> None:
-    honest = evidence.check_evidence
+def _skip_signature_check(patch: pytest.MonkeyPatch, index: int) -> None:
+    original = evidence.check_evidence
 
-    def check_evidence(found: Any, chain: int, lane: int, key: bytes, genuine: Any) -> None:
-        unchecked = (found.first, found.second)[which]
+    def check_evidence(claim: Any, chain: int, lane: int, key: bytes, verify: Any) -> None:
+        unchecked = (claim.first, claim.second)[index]
 
-        def lenient(key: bytes, message: bytes, signature: bytes) -> bool:
-            return signature == unchecked.signature or bool(genuine(key, message, signature))
+        def verify_leniently(key: bytes, message: bytes, signature: bytes) -> bool:
+            return signature == unchecked.signature or bool(verify(key, message, signature))
 
-        honest(found, chain, lane, key, lenient)
+        original(claim, chain, lane, key, verify_leniently)
 
     patch.setattr(evidence, "check_evidence", check_evidence)
 
 
 @mutant(
-    play(test_equivocation.test_no_changed_byte_convicts, test_equivocation.COMMITS),
-    play(test_equivocation_file.test_no_two_statements_of_an_honest_member_convict_it_whatever_place_is_claimed),
+    make_test_killer(test_equivocation.test_evidence_with_any_changed_byte_fails, test_equivocation.COMMITS),
+    make_test_killer(test_equivocation_file.test_honest_statements_never_form_valid_evidence),
 )  # fmt: skip
 def first_signature_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     """Skip the first signature check, so that one forged and one genuine vote pass as evidence."""
-    _file_unchecked(patch, 0)
+    _skip_signature_check(patch, 0)
 
 
-@mutant(play(test_equivocation.test_no_changed_byte_convicts, test_equivocation.CHANGES))
+@mutant(
+    make_test_killer(
+        test_equivocation.test_evidence_with_any_changed_byte_fails, test_equivocation.CHANGES
+    )
+)
 def second_signature_is_not_checked(patch: pytest.MonkeyPatch) -> None:
     """Skip the second signature check, so that one genuine and one forged vote pass as evidence."""
-    _file_unchecked(patch, 1)
+    _skip_signature_check(patch, 1)
 
 
-@mutant(play(test_equivocation.test_what_was_not_signed_convicts_nobody, {"second": test_equivocation.COMMITS.first}))  # fmt: skip
-def one_statement_twice_convicts(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_equivocation.test_evidence_with_changed_field_fails, {"second": test_equivocation.COMMITS.first}))  # fmt: skip
+def identical_statements_count_as_evidence(patch: pytest.MonkeyPatch) -> None:
     """Skip the check that the two statements differ, which accuses any validator whose vote is seen
     twice.
     """
-    honest = evidence.check_evidence
+    original = evidence.check_evidence
 
-    def check_evidence(found: Any, *rest: Any) -> None:
+    def check_evidence(claim: Any, *rest: Any) -> None:
         try:
-            honest(found, *rest)
-        except Refused as refused:
-            if "are identical" not in refused.detail:
+            original(claim, *rest)
+        except Refused as refusal:
+            if "are identical" not in refusal.detail:
                 raise
 
     patch.setattr(evidence, "check_evidence", check_evidence)
@@ -173,88 +181,92 @@ def one_statement_twice_convicts(patch: pytest.MonkeyPatch) -> None:
 
 # -- the censorship bound --------------------------------------------------------------------------
 
-Count = Callable[[censorship_detection.Fairness, Mapping[int, int]], int | None]
+Count = Callable[[censorship_detection.CensorshipDetector, Mapping[int, int]], int | None]
 
 
-def _counting(patch: pytest.MonkeyPatch, wrap: Callable[[Count, Any, Any], int | None]) -> None:
-    honest: Any = censorship_detection.Fairness.count
+def _wrap_fairness_count(
+    patch: pytest.MonkeyPatch, wrapper: Callable[[Count, Any, Any], int | None]
+) -> None:
+    original: Any = censorship_detection.CensorshipDetector.count_unfair_block
     patch.setattr(
-        censorship_detection.Fairness, "count", lambda at, served: wrap(honest, at, served)
+        censorship_detection.CensorshipDetector,
+        "count_unfair_block",
+        lambda state, served: wrapper(original, state, served),
     )
 
 
-@mutant(
-    play(test_censorship_detection.test_service_pays_what_is_owed_and_the_next_in_line_begins_anew)
-)
+@mutant(make_test_killer(test_censorship_detection.test_serving_bank_resets_count))
 def service_pays_nothing(patch: pytest.MonkeyPatch) -> None:
     """Never reset a bank's count of unfair blocks, so that an honest leader is replaced after 16 in
     total (P28).
     """
 
-    def count(honest: Count, at: Any, served: Any) -> int | None:
+    def count(original: Count, at: Any, served: Any) -> int | None:
         before = {bank: tracked.unfair for bank, tracked in at._banks.items()}
-        said = honest(at, served)
+        result = original(at, served)
         for bank, tracked in at._banks.items():
             if tracked.unfair < before.get(bank, 0):
                 tracked.unfair = before[bank]
-        return said
+        return result
 
-    _counting(patch, count)
+    _wrap_fairness_count(patch, count)
 
 
-@mutant(play(test_censorship_detection.test_another_view_begins_with_a_clean_sheet))
+@mutant(make_test_killer(test_censorship_detection.test_new_view_resets_count))
 def next_leader_inherits_the_count(patch: pytest.MonkeyPatch) -> None:
     """Keep the count of unfair blocks across views, so that a censor's successor is replaced
     immediately (P28).
     """
 
-    def view_entered(at: censorship_detection.Fairness) -> None:
-        at._marks = ()
+    def view_entered(state: censorship_detection.CensorshipDetector) -> None:
+        state._resend_marks = ()
 
-    patch.setattr(censorship_detection.Fairness, "view_entered", view_entered)
+    patch.setattr(censorship_detection.CensorshipDetector, "on_view_entered", view_entered)
 
 
 @mutant(
-    play(test_censorship_detection.test_so_many_blocks_without_the_bank_and_no_fewer),
-    play(
-        test_censorship_detection.test_a_leader_that_never_serves_one_bank_is_left_and_the_next_one_serves_it
-    ),
+    make_test_killer(test_censorship_detection.test_censorship_is_reported_only_beyond_block_limit),
+    make_test_killer(test_censorship_detection.test_leader_censoring_one_bank_is_replaced),
 )
 def payments_of_the_leaders_own_bank_are_service(patch: pytest.MonkeyPatch) -> None:
     """Count any non-empty block as fair to all banks, so that a censor stays leader by including
     its own payments (P28).
     """
 
-    def count(honest: Count, at: Any, served: Any) -> int | None:
-        return honest(at, dict.fromkeys(at.pool.heads(), 0) if served else served)
+    def count(original: Count, at: Any, served: Any) -> int | None:
+        return original(at, dict.fromkeys(at.pool.oldest_by_bank(), 0) if served else served)
 
-    _counting(patch, count)
+    _wrap_fairness_count(patch, count)
 
 
-@mutant(play(test_censorship_detection.test_a_bank_that_is_served_with_what_came_before_waits_on_and_with_what_came_later_is_passed_over))  # fmt: skip
-def later_payments_of_the_bank_are_service(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_censorship_detection.test_serving_only_newer_transactions_counts_as_censorship))  # fmt: skip
+def later_payments_count_as_service(patch: pytest.MonkeyPatch) -> None:
     """Count a bank's later payments as service, so that its oldest payment can wait forever
     (P28).
     """
-    _counting(patch, lambda honest, at, served: honest(at, dict.fromkeys(served, 0)))
+    _wrap_fairness_count(
+        patch, lambda original, state, served: original(state, dict.fromkeys(served, 0))
+    )
 
 
-@mutant(play(test_censorship_detection.test_a_deadline_that_passes_does_not_pay_what_is_owed))
-def lapsed_payments_are_service(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_censorship_detection.test_expired_transaction_does_not_reset_count))
+def expired_payments_count_as_service(patch: pytest.MonkeyPatch) -> None:
     """Reset the count when a payment expires, so that a censor only has to wait for the deadline
     (P28).
     """
 
-    def count(honest: Count, at: Any, served: Any) -> int | None:
-        for bank, (oldest, _) in at.pool.heads().items():
+    def count(original: Count, at: Any, served: Any) -> int | None:
+        for bank, (oldest, _) in at.pool.oldest_by_bank().items():
             if bank in at._banks and at._banks[bank].oldest != oldest:
                 del at._banks[bank]
-        return honest(at, served)
+        return original(at, served)
 
-    _counting(patch, count)
+    _wrap_fairness_count(patch, count)
 
 
-@mutant(play(test_censorship_detection.test_so_many_blocks_without_the_bank_and_no_fewer))
+@mutant(
+    make_test_killer(test_censorship_detection.test_censorship_is_reported_only_beyond_block_limit)
+)
 def left_one_block_too_late(patch: pytest.MonkeyPatch) -> None:
     """Replace a censoring leader after 17 unfair blocks instead of 16 (P28)."""
     patch.setattr(
@@ -262,7 +274,9 @@ def left_one_block_too_late(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@mutant(play(test_censorship_detection.test_so_many_blocks_without_the_bank_and_no_fewer))
+@mutant(
+    make_test_killer(test_censorship_detection.test_censorship_is_reported_only_beyond_block_limit)
+)
 def left_one_block_too_early(patch: pytest.MonkeyPatch) -> None:
     """Replace a leader after 15 unfair blocks instead of 16, which can count blocks already in
     flight when it learned of the payment (P28).
@@ -272,5 +286,5 @@ def left_one_block_too_early(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-ACCUSERS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
+ACCUSERS = {each.name for each in MUTANTS if each.apply.__module__ == __name__}
 """The names of this module's mutants."""

@@ -17,9 +17,9 @@ from tallystick.node.core.sync import block_outlines
 from tallystick.node.core.sync.quorum_reads import QuorumReads
 from tallystick.node.runtime import clock
 from tallystick.node.runtime.clock import WallClock
-from tests.mutants.killers import play, seed
+from tests.mutants.killers import make_seed_killer, make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
-from tests.sim.crypto import Bodies
+from tests.sim.crypto import CachingBodyChecker
 from tests.sim.hosts import Host
 from tests.sim.kernel import Kernel
 from tests.unit.consensus.raft import test_repaired
@@ -29,8 +29,8 @@ from tests.unit.node.core.sync import test_quorum_reads, test_refuted_serving
 from tests.unit.node.runtime import test_clock
 
 
-@mutant(play(test_clock.test_time_outs_do_not_notice_that_the_machines_clock_is_set))
-def time_outs_follow_the_time_of_day(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_clock.test_monotonic_clock_ignores_wall_clock_jumps))
+def timeouts_use_wall_clock(patch: pytest.MonkeyPatch) -> None:
     """Base timeouts on the wall clock, so that a clock step fires all of them or delays them by the
     size of the step.
     """
@@ -38,93 +38,99 @@ def time_outs_follow_the_time_of_day(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(WallClock, "steady_ms", lambda self: steady_ms(self) + self.ahead_ms)
 
 
-@mutant(play(test_clock.test_one_wrong_reading_never_counts))
-def a_wrong_reading_counts_at_once(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_clock.test_transient_wrong_reading_is_ignored))
+def single_wrong_reading_is_accepted(patch: pytest.MonkeyPatch) -> None:
     """Accept a single wrong reading from a time server, which then enters block time
     permanently.
     """
     patch.setattr(clock, "HOLD_MS", 0)
 
 
-@mutant(
-    play(test_clocks.test_after_all_clocks_were_ahead_and_are_put_right_payments_settle_at_once)
-)
-def block_time_waits_for_the_clocks(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_clocks.test_payments_settle_after_fast_clocks_are_corrected))
+def voting_stops_after_clock_correction(patch: pytest.MonkeyPatch) -> None:
     """Stop voting after fast clocks are corrected, for as long as the clocks had been ahead."""
 
     def believable_from(
-        self: block_time.TimeOfDay, time_ms: int, _parent: int, _final: int, parameters: Parameters
+        self: block_time.WallClockTracker,
+        time_ms: int,
+        _parent: int,
+        _final: int,
+        parameters: Parameters,
     ) -> int:
-        return block_time.acceptable_at(time_ms, parameters) - self.ahead_ms
+        return block_time.earliest_acceptance_ms(time_ms, parameters) - self.ahead_ms
 
-    patch.setattr(block_time.TimeOfDay, "believable_from", believable_from)
+    patch.setattr(block_time.WallClockTracker, "earliest_vote_ms", believable_from)
 
 
-@mutant(play(test_quorum_reads.test_an_answer_to_a_question_of_an_earlier_life_serves_nobody, -2_000))  # fmt: skip
-def any_later_answer_serves_a_reader(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_quorum_reads.test_response_from_before_restart_is_not_used, -2_000))  # fmt: skip
+def quorum_read_accepts_any_later_round(patch: pytest.MonkeyPatch) -> None:
     """Accept any later round for a quorum read. After a restart with an earlier clock, a delayed
     response to the previous process is served as fresh.
     """
 
     def known(self: QuorumReads, round_: int, index: Height) -> None:
-        self._known = max(self._known, (round_, index))
+        self._confirmed = max(self._confirmed, (round_, index))
 
-    patch.setattr(QuorumReads, "known", known)
+    patch.setattr(QuorumReads, "on_read_index", known)
 
 
-@mutant(play(test_refuted_serving.test_an_answers_frame_is_counted_whole_whatever_the_blocks_hold))
-def an_answer_is_counted_without_its_lengths(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_refuted_serving.test_outline_size_estimate_covers_whole_frame))
+def response_size_omits_length_prefixes(patch: pytest.MonkeyPatch) -> None:
     """Omit length prefixes from a response's size, so that a request for many small outcomes
     exceeds the frame limit and halts the node.
     """
-    patch.setattr(block_outlines, "PART_BYTES", 0)
+    patch.setattr(block_outlines, "LENGTH_PREFIX_BYTES", 0)
 
 
-@mutant(play(test_repaired.test_a_follower_that_lacks_compacted_entries_is_asked_once_a_heartbeat))
-def an_acknowledgement_is_answered_at_once(patch: pytest.MonkeyPatch) -> None:
+@mutant(
+    make_test_killer(test_repaired.test_follower_behind_compaction_is_probed_once_per_heartbeat)
+)
+def every_ack_is_answered_immediately(patch: pytest.MonkeyPatch) -> None:
     """Answer every acknowledgement immediately, so that a leader and a follower that lacks
     compacted entries exchange empty appends in a tight loop.
     """
 
-    def on_append_ack(at: state.RaftState, sender: NodeId, acked: AppendAck, now_ms: int) -> None:
-        honest(at, sender, acked, now_ms)
-        if sender in at.progress:
-            at.progress[sender].probing = at.progress[sender].paused = False
+    def on_append_ack(raft: state.RaftState, sender: NodeId, ack: AppendAck, now_ms: int) -> None:
+        original(raft, sender, ack, now_ms)
+        if sender in raft.progress:
+            raft.progress[sender].probing = raft.progress[sender].paused = False
 
-    honest = replication.on_append_ack
+    original = replication.on_append_ack
     patch.setattr(replication, "on_append_ack", on_append_ack)
 
 
-@mutant(play(test_repaired.test_it_gives_no_vote_to_a_log_without_the_blocks_that_it_lacks_itself))
-def a_repaired_member_votes_at_once(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_repaired.test_repaired_node_does_not_vote_until_caught_up))
+def repaired_validator_votes_immediately(patch: pytest.MonkeyPatch) -> None:
     """Let a repaired validator vote while its ledger is behind what it acknowledged, which can
     elect a leader that lacks a final block.
     """
-    patch.setattr(state.RaftState, "may_vote", property(lambda at: at.asking is None))
+    patch.setattr(state.RaftState, "may_vote", property(lambda raft: raft.asking is None))
 
 
-@mutant(play(test_closed_windows.test_a_closed_window_leaves_memory_and_is_still_found))
+@mutant(make_test_killer(test_closed_windows.test_closed_window_is_evicted_but_still_readable))
 def closed_windows_stay_in_memory(patch: pytest.MonkeyPatch) -> None:
     """Keep closed expiry windows in memory, which leaks one record per minute."""
     patch.setattr(certified_state, "window_keys_before", lambda *_: [])
 
 
-@mutant(seed(13_000_000))
-def one_member_has_another_table_of_characters(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_seed_killer(13_000_000))
+def validator_uses_other_unicode_tables(patch: pytest.MonkeyPatch) -> None:
     """Make validator 1 validate names with another Python release's Unicode tables, so that it
     disagrees with the others.
     """
-    others: dict[int, Bodies] = {}
+    checkers: dict[int, CachingBodyChecker] = {}
 
     def checked(self: Kernel, host: Host, raw: bytes) -> BodyVerdict:
         if host.node != 1:
-            return honest(self, host, raw)
-        with patched.object(field_checks, "is_name", lambda name: name.isascii()):
-            return others.setdefault(id(self), Bodies(BodyChecker(self.genesis))).check(raw)
+            return original(self, host, raw)
+        with patched.object(field_checks, "is_valid_name", lambda name: name.isascii()):
+            return checkers.setdefault(
+                id(self), CachingBodyChecker(BodyChecker(self.genesis))
+            ).check(raw)
 
-    honest = Kernel.checked
-    patch.setattr(Kernel, "checked", checked)
+    original = Kernel.check_body
+    patch.setattr(Kernel, "check_body", checked)
 
 
-CLOCKS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
+CLOCKS = {each.name for each in MUTANTS if each.apply.__module__ == __name__}
 """The names of this module's mutants."""

@@ -16,53 +16,53 @@ from tallystick.node.maintenance import data_folder as folder
 from tallystick.node.runtime.disk_writer import DiskWriter
 from tallystick.node.storage import guard_file, leveldb, wal_repair
 from tallystick.wallet.cli.payment_file import journal
-from tests.mutants.killers import play
+from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.node.core import test_restart
 from tests.unit.node.runtime import test_disk_writer
 from tests.unit.node.storage import test_power_cuts, test_stores, test_wal_repair
 
 
-@mutant(play(test_disk_writer.test_a_failed_sync_is_told_once_and_nothing_is_written_after_it))
-def failed_sync_is_tried_again(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_disk_writer.test_failed_sync_is_reported_once_and_stops_writes))
+def failed_sync_is_retried(patch: pytest.MonkeyPatch) -> None:
     """Retry a failed sync, which reports success although the kernel has dropped the pages (S1; ATC
     '20).
     """
 
     def write(self: DiskWriter, batches: Sequence[DiskBatch]) -> None:
         try:
-            honest(self, batches)
+            original(self, batches)
         except OperationalError:
-            honest(self, batches)
+            original(self, batches)
 
-    honest = DiskWriter._write
-    patch.setattr(DiskWriter, "_write", write)
+    original = DiskWriter._write_batches
+    patch.setattr(DiskWriter, "_write_batches", write)
 
 
-@mutant(play(test_stores.test_a_database_without_its_current_file_is_not_begun_anew))
-def lost_database_is_begun_anew(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_stores.test_database_without_current_file_is_not_recreated))
+def lost_database_is_recreated(patch: pytest.MonkeyPatch) -> None:
     """Let LevelDB create an empty database if the rename of CURRENT was lost, which discards the
     whole ledger (S2; LevelDB 195).
     """
-    patch.setattr(leveldb, "has_rows", lambda _: False)
+    patch.setattr(leveldb, "has_database_files", lambda _: False)
 
 
-@mutant(play(test_stores.test_a_flipped_bit_in_the_log_is_not_a_torn_tail))
-def damage_is_taken_for_a_torn_tail(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_stores.test_flipped_log_bit_is_reported_as_damage))
+def corruption_is_treated_as_torn_write(patch: pytest.MonkeyPatch) -> None:
     """Silently skip log data after a bad checksum and keep running (S3; FAST '18)."""
 
-    def lenient(path: str, **options: Any) -> Any:
+    def open_without_checks(path: str, **options: Any) -> Any:
         return plyvel.DB(path, **options | {"paranoid_checks": False})
 
-    patch.setattr(leveldb, "plyvel", SimpleNamespace(DB=lenient, Error=plyvel.Error))
+    patch.setattr(leveldb, "plyvel", SimpleNamespace(DB=open_without_checks, Error=plyvel.Error))
     patch.setattr(leveldb, "drop_torn_write", lambda folder: None)
 
 
 @mutant(
-    *(play(test_power_cuts.test_a_file_that_was_written_durably_outlives_a_power_cut, name)
+    *(make_test_killer(test_power_cuts.test_durably_written_file_survives_power_failure, name)
     for name in ("guard", "segment", "payments.journal"))
 )  # fmt: skip
-def new_names_are_not_synced(patch: pytest.MonkeyPatch) -> None:
+def directories_are_not_synced(patch: pytest.MonkeyPatch) -> None:
     """Sync files but not their directories, so that a power failure loses a guard file, pruned
     blocks or a payment journal (R11; etcd 6368).
     """
@@ -71,38 +71,38 @@ def new_names_are_not_synced(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    play(test_restart.test_a_guard_ahead_of_its_database_refuses_to_start),
-    play(test_restart.test_another_nodes_database_under_our_guard_refuses_to_start),
-    play(test_restart.test_a_database_that_lost_the_engines_record_refuses_to_start, "pbft"),
-    play(test_restart.test_a_database_that_lost_the_engines_record_refuses_to_start, "raft"),
+    make_test_killer(test_restart.test_node_refuses_to_start_if_guard_is_ahead),
+    make_test_killer(test_restart.test_node_refuses_to_start_with_other_nodes_database),
+    make_test_killer(test_restart.test_node_refuses_to_start_without_engine_record, "pbft"),
+    make_test_killer(test_restart.test_node_refuses_to_start_without_engine_record, "raft"),
 )
-def any_database_will_do(patch: pytest.MonkeyPatch) -> None:
+def database_is_not_checked_against_guard(patch: pytest.MonkeyPatch) -> None:
     """Start a validator with any database, even an older one, another node's, or one with a missing
     row (R12, P7).
     """
-    patch.setattr(recovery, "guard_fault", lambda *_: None)
+    patch.setattr(recovery, "find_guard_error", lambda *_: None)
 
 
-@mutant(play(test_wal_repair.test_zeros_in_what_was_acknowledged_are_damage))
-def whatever_is_unreadable_is_cut_off(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_test_killer(test_wal_repair.test_zeros_in_acknowledged_write_are_reported))
+def log_is_truncated_at_any_hole(patch: pytest.MonkeyPatch) -> None:
     """Treat any hole in the log as a torn final write, which discards all acknowledged writes after
     it.
     """
-    patch.setattr(wal_repair, "_is_whole", lambda log, at: False)
+    patch.setattr(wal_repair, "_is_intact_record", lambda log, offset: False)
 
 
 @mutant(
-    play(
-        test_wal_repair.test_the_write_under_way_is_left_out_whichever_of_its_pages_are_zeros,
+    make_test_killer(
+        test_wal_repair.test_last_write_with_zeroed_pages_is_dropped,
         rows=4,
     )
 )
-def the_write_under_way_stays_in_the_log(patch: pytest.MonkeyPatch) -> None:
+def torn_write_stays_in_log(patch: pytest.MonkeyPatch) -> None:
     """Leave a torn final write in the log, so that the database does not open and the validator
     must return under its spare id.
     """
     patch.setattr(leveldb, "drop_torn_write", lambda folder: None)
 
 
-DISKS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
+DISKS = {each.name for each in MUTANTS if each.apply.__module__ == __name__}
 """The names of this module's mutants."""

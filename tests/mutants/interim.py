@@ -11,27 +11,27 @@ from tallystick.network.proofs import verifier
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.verification_result import EXIT_VERIFIED
 from tallystick.wallet.submission import outcome_lookup, retry
-from tests.mutants.killers import play
+from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
-from tests.pauses import without_pauses
+from tests.pauses import ignore_process_pauses
 from tests.unit.network.proofs import test_verifier
 from tests.unit.wallet import test_interim
 from tests.unit.wallet.networks import small_network
-from tests.unit.wallet.test_client import World
+from tests.unit.wallet.test_client import FakeCluster
 
 
-def paying(test: Callable[[World], Awaitable[None]]) -> Callable[[], None]:
+def make_wallet_killer(test: Callable[[FakeCluster], Awaitable[None]]) -> Callable[[], None]:
     """Return a killer that runs a wallet test against fake nodes."""
 
     async def run(folder: Path) -> None:
-        world = World(small_network(), folder)
+        world = FakeCluster(small_network(), folder)
         try:
             await test(world)
         finally:
             await world.stop()
 
     def kill() -> None:
-        with TemporaryDirectory() as folder, without_pauses():
+        with TemporaryDirectory() as folder, ignore_process_pauses():
             asyncio.run(run(Path(folder)))
 
     kill.__name__ = test.__name__
@@ -39,8 +39,8 @@ def paying(test: Callable[[World], Awaitable[None]]) -> Callable[[], None]:
 
 
 @mutant(
-    play(
-        test_verifier.test_an_interim_outcome_verifies_as_of_its_height_with_an_exit_code_of_its_own,
+    make_test_killer(
+        test_verifier.test_interim_outcome_verifies_with_interim_exit_code,
         test_verifier.QUEUED,
         (),
         Status.QUEUED,
@@ -54,8 +54,8 @@ def interim_verifies_like_final(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    paying(test_interim.test_pay_does_not_end_with_a_payment_that_waits),
-    paying(test_interim.test_resolve_gives_it_as_interim_and_asks_on_for_who_has_the_transaction),
+    make_wallet_killer(test_interim.test_pay_does_not_return_interim_outcome_as_final),
+    make_wallet_killer(test_interim.test_resolve_returns_interim_unless_given_transaction),
 )
 def wallet_ends_with_an_interim_receipt(patch: pytest.MonkeyPatch) -> None:
     """Make the wallet return a valid interim receipt as the payment's final outcome."""
@@ -63,5 +63,5 @@ def wallet_ends_with_an_interim_receipt(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(module, "Interim", type("Nothing", (), {}))
 
 
-INTERIM = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
+INTERIM = {each.name for each in MUTANTS if each.apply.__module__ == __name__}
 """The names of this module's mutants."""

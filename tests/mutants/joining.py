@@ -12,26 +12,26 @@ from tallystick.network.wire.ids import Epoch, NodeId
 from tallystick.network.wire.membership import EpochMembers
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import BlockOutline, CatchUpMessage
-from tallystick.node.core.sync.snapshot_server import STATE_TABLES, Snapshots
+from tallystick.node.core.sync.snapshot_server import STATE_TABLES, SnapshotServer
 from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.join import snapshot_import
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.verify.validator_sets import Epochs
-from tests.mutants.killers import play
+from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, Killer, mutant
 from tests.sim import test_upkeep
 from tests.unit.node.maintenance.join import test_joined, test_joining_lies, test_procedure
 
 
-def lying(lie: str) -> Killer:
+def make_join_killer(falsification: str) -> Killer:
     """Return a killer that runs the join test in which a validator tells this lie."""
-    test = test_joining_lies.test_a_lying_member_is_named_and_another_one_is_asked
-    killer = found(play(test, lie, lab=test_joining_lies.lab))
-    killer.__name__ = lie
+    test = test_joining_lies.test_malicious_source_is_dropped_and_join_succeeds
+    killer = fail_on_join_error(make_test_killer(test, falsification, lab=test_joining_lies.lab))
+    killer.__name__ = falsification
     return killer
 
 
-def found(killer: Killer) -> Killer:
+def fail_on_join_error(killer: Killer) -> Killer:
     """Wrap a killer so that a failure to join also counts as killing the mutant."""
 
     def kill() -> None:
@@ -44,51 +44,55 @@ def found(killer: Killer) -> Killer:
     return kill
 
 
-@mutant(lying("an outcome is left out"), lying("what took no id is left out"))
-def outlines_are_taken_as_they_come(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_join_killer("an outcome is left out"), make_join_killer("what took no id is left out"))
+def outlines_are_not_verified(patch: pytest.MonkeyPatch) -> None:
     """Skip verifying an outline's outcomes against their root, so that a used id can be omitted and
     used again.
     """
 
     def check_outline(outline: BlockOutline) -> list[Outcome]:
         outcomes = [OUTCOME.decode(encoded) for encoded in outline.outcomes]
-        return [each for each in outcomes if outline.alone or each.reason not in (100, 101, 102)]
+        return [
+            outcome
+            for outcome in outcomes
+            if outline.alone or outcome.reason not in (100, 101, 102)
+        ]
 
     patch.setattr(snapshot_import, "check_outline", check_outline)
 
 
-@mutant(lying("a row is left out"), lying("two rows are swapped"))
-def state_is_not_held_against_its_root(patch: pytest.MonkeyPatch) -> None:
+@mutant(make_join_killer("a row is left out"), make_join_killer("two rows are swapped"))
+def state_is_not_checked_against_root(patch: pytest.MonkeyPatch) -> None:
     """Trust any snapshot rows that decode, so that money appears or disappears on the joining
     node.
     """
-    patch.setattr(snapshot_import, "check_state", lambda *given: b"")
+    patch.setattr(snapshot_import, "check_state", lambda *args: b"")
 
 
-@mutant(found(test_procedure.test_the_state_stands_still_while_payments_settle))
+@mutant(fail_on_join_error(test_procedure.test_snapshot_stays_fixed_while_payments_settle))
 def state_is_read_table_by_table(patch: pytest.MonkeyPatch) -> None:
     """Scan each table at a different time, so that a snapshot mixes accounts and records from
     different heights.
     """
-    honest: Callable[..., CatchUpMessage] = Snapshots._begin
+    original: Callable[..., CatchUpMessage] = SnapshotServer._open_snapshot
 
-    def begin(self: Snapshots, peer: NodeId, ledger: Ledger, now_ms: int) -> CatchUpMessage:
-        first = honest(self, peer, ledger, now_ms)
+    def begin(self: SnapshotServer, peer: NodeId, ledger: Ledger, now_ms: int) -> CatchUpMessage:
+        first_chunk = original(self, peer, ledger, now_ms)
 
-        def late() -> Iterator[tuple[bytes, bytes]]:
+        def scan_lazily() -> Iterator[tuple[bytes, bytes]]:
             for table in STATE_TABLES:
                 yield from ledger.store.scan(table)
 
         state: Any = self._states.get(peer)
         if state is not None:
-            state.rows = late()
-        return first
+            state.rows = scan_lazily()
+        return first_chunk
 
-    patch.setattr(Snapshots, "_begin", begin)
+    patch.setattr(SnapshotServer, "_open_snapshot", begin)
 
 
-@mutant(found(test_joined.test_a_false_set_of_members_is_refused_and_its_giver_named))
-def members_of_an_epoch_are_taken_as_they_come(patch: pytest.MonkeyPatch) -> None:
+@mutant(fail_on_join_error(test_joined.test_forged_validator_set_drops_source))
+def validator_set_is_not_verified(patch: pytest.MonkeyPatch) -> None:
     """Trust any claimed validator set, so that the snapshot's provider can certify later blocks
     with its own keys.
     """
@@ -96,27 +100,27 @@ def members_of_an_epoch_are_taken_as_they_come(patch: pytest.MonkeyPatch) -> Non
     def learn(self: Epochs, members: EpochMembers, next_epoch: bytes) -> None:
         self._sets[Epoch(members.epoch)] = MemberSet.of(members, self._genesis.engine)
 
-    patch.setattr(Epochs, "learn", learn)
+    patch.setattr(Epochs, "add_validator_set", learn)
 
 
-def an_observer_joins_in_chaos() -> None:
-    test_upkeep.test_a_liar_is_named_and_the_observer_joins()
+def run_chaotic_observer_join() -> None:
+    test_upkeep.test_observer_drops_byzantine_source_and_joins()
 
 
-@mutant(an_observer_joins_in_chaos)
-def a_torn_join_is_taken_for_a_whole_one(patch: pytest.MonkeyPatch) -> None:
+@mutant(run_chaotic_observer_join)
+def incomplete_join_is_marked_ready(patch: pytest.MonkeyPatch) -> None:
     """Mark the new ledger as ready before writing its rows, so that a power failure installs an
     incomplete ledger.
     """
-    honest = StagingFolder.open
+    original = StagingFolder.open
 
-    def begin(self: StagingFolder, *, from_scratch: bool = False) -> WritableStore:
-        made = honest(self, from_scratch=from_scratch)
-        self.set_ready()
-        return made
+    def open_and_mark_ready(self: StagingFolder, *, from_scratch: bool = False) -> WritableStore:
+        store = original(self, from_scratch=from_scratch)
+        self.mark_ready()
+        return store
 
-    patch.setattr(StagingFolder, "open", begin)
+    patch.setattr(StagingFolder, "open", open_and_mark_ready)
 
 
-JOINING = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
+JOINING = {each.name for each in MUTANTS if each.apply.__module__ == __name__}
 """The names of this module's mutants."""

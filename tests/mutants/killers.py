@@ -10,45 +10,45 @@ from typing import Any
 
 import pytest
 
-from tests.scenarios.play import Play
+from tests.scenarios.play import Scenario
 from tests.sim.run import run_seed
 from tests.unit.consensus.pbft import test_view_change
-from tests.unit.node.core.proposals.test_validation import Stage
+from tests.unit.node.core.proposals.test_validation import ProposalHarness
 
 SCENARIOS = Path(__file__).resolve().parent.parent / "scenarios"
 
 
-def play(
-    test: Callable[..., Any], *arguments: Any, lab: Any = None, **named: Any
+def make_test_killer(
+    test: Callable[..., Any], *args: Any, lab: Any = None, **kwargs: Any
 ) -> Callable[[], None]:
     """Return a killer that runs a test as pytest would, with the suite's fixtures and these
     arguments.
     """
 
     def kill() -> None:
-        given: list[Any] = []
-        names = list(inspect.signature(test).parameters)
-        if "stage" in names:
-            given.append(Stage())
-        elif "left" in names:
-            given.append(inspect.unwrap(test_view_change.left)())
+        fixtures: list[Any] = []
+        parameter_names = list(inspect.signature(test).parameters)
+        if "stage" in parameter_names:
+            fixtures.append(ProposalHarness())
+        elif "left" in parameter_names:
+            fixtures.append(inspect.unwrap(test_view_change.left)())
         elif lab is not None:
-            given.append(inspect.unwrap(lab)())
+            fixtures.append(inspect.unwrap(lab)())
         with ExitStack() as stack:
-            own: dict[str, Any] = dict(named)
-            if "tmp_path" in names:
-                own["tmp_path"] = Path(stack.enter_context(TemporaryDirectory()))
-            if "monkeypatch" in names:
-                own["monkeypatch"] = stack.enter_context(pytest.MonkeyPatch.context())
-            coroutine = test(*given, *arguments, **own)
-            if inspect.iscoroutine(coroutine):
-                asyncio.run(coroutine)
+            call_kwargs: dict[str, Any] = dict(kwargs)
+            if "tmp_path" in parameter_names:
+                call_kwargs["tmp_path"] = Path(stack.enter_context(TemporaryDirectory()))
+            if "monkeypatch" in parameter_names:
+                call_kwargs["monkeypatch"] = stack.enter_context(pytest.MonkeyPatch.context())
+            result = test(*fixtures, *args, **call_kwargs)
+            if inspect.iscoroutine(result):
+                asyncio.run(result)
 
     kill.__name__ = test.__name__
     return kill
 
 
-def seed(number: int) -> Callable[[], None]:
+def make_seed_killer(number: int) -> Callable[[], None]:
     """Return a killer that runs a simulator seed and raises any violation."""
 
     def kill() -> None:
@@ -60,13 +60,13 @@ def seed(number: int) -> Callable[[], None]:
     return kill
 
 
-def scenario(name: str) -> Callable[[], None]:
+def make_scenario_killer(name: str) -> Callable[[], None]:
     """Return a killer that runs a golden scenario. Only its expectations, the invariants and the
     specification can kill; a changed transcript cannot.
     """
 
     def kill() -> None:
-        Play.read(SCENARIOS / f"{name}.txt").perform()
+        Scenario.read(SCENARIOS / f"{name}.txt").run()
 
     kill.__name__ = f"scenario {name}"
     return kill

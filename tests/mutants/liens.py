@@ -4,15 +4,15 @@ import pytest
 
 from tallystick.contracts import holds, state_machine
 from tallystick.contracts.state import WorkingSet
-from tests.mutants.killers import play
+from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.contracts import test_holds
 
 
 @mutant(
-    play(
-        test_holds.test_a_payment_does_not_outlive_the_key_that_signed_it,
-        lab=test_holds.place,
+    make_test_killer(
+        test_holds.test_release_fails_after_payer_keys_are_replaced,
+        lab=test_holds.world,
     )
 )
 def payment_outlives_the_stolen_key(patch: pytest.MonkeyPatch) -> None:
@@ -20,38 +20,42 @@ def payment_outlives_the_stolen_key(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(holds, "meets_threshold", lambda *_: True)
 
 
-@mutant(play(test_holds.test_a_decision_counts_once_and_in_time, lab=test_holds.place))
+@mutant(
+    make_test_killer(
+        test_holds.test_decision_applies_once_and_before_deadline, lab=test_holds.world
+    )
+)
 def deleted_record_comes_back(patch: pytest.MonkeyPatch) -> None:
     """Read a record that the block deleted from the parent state, so that a payment can be both
     released and denied in one block.
     """
 
     def record(working: WorkingSet, key: bytes) -> bytes | None:
-        return working.written.get(key) or working.state.record(key)
+        return working.written_records.get(key) or working.state.record(key)
 
     patch.setattr(WorkingSet, "record", record)
 
 
 @mutant(
-    play(
-        test_holds.test_what_waits_lapses_though_the_level_is_raised_meanwhile,
+    make_test_killer(
+        test_holds.test_held_payment_expires_across_upgrade,
         True,
-        lab=test_holds.place,
+        lab=test_holds.world,
     )
 )
 def raise_closes_the_window_of_what_waits(patch: pytest.MonkeyPatch) -> None:
     """Close expiry windows in a protocol upgrade's block, which skips its level's processing, so
     that their held payments never end.
     """
-    honest = state_machine.window_records
+    original = state_machine.update_window_records
     patch.setattr(
         state_machine,
-        "window_records",
-        lambda state, block, consumed, most, lapsing: honest(
-            state, block, consumed, most or 64, lapsing
+        "update_window_records",
+        lambda state, block, consumed, limit, expiring: original(
+            state, block, consumed, limit or 64, expiring
         ),
     )
 
 
-LIENS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
+LIENS = {each.name for each in MUTANTS if each.apply.__module__ == __name__}
 """The names of this module's mutants."""

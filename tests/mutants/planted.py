@@ -29,18 +29,18 @@ from tallystick.network.wire.transactions import Transfer
 from tallystick.node.core import effect_collector, replica
 from tallystick.node.core.effects import SendNow
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.accounts import Accounts
-from tallystick.node.core.ledger.used_ids import TakenIds
+from tallystick.node.core.ledger.accounts import AccountCache
+from tallystick.node.core.ledger.used_ids import UsedIds
 from tallystick.node.core.mempool import client_intake
 from tallystick.node.core.mempool.durable_batches import Batches
 from tallystick.node.core.mempool.intake import DiskIntake
-from tallystick.node.core.mempool.peer_intake import MemberIntake
+from tallystick.node.core.mempool.peer_intake import PeerIntake
 from tallystick.node.core.mempool.pool import Mempool
 from tallystick.node.core.proposals import block_builder
 from tallystick.node.core.sync import catch_up
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.explorer import test_explorer
-from tests.mutants.killers import play, scenario, seed
+from tests.mutants.killers import make_scenario_killer, make_seed_killer, make_test_killer
 from tests.sim import test_set_back
 from tests.unit.consensus.accountability import test_double_sign_guard
 from tests.unit.consensus.pbft import test_epochs as test_engine_epochs
@@ -52,29 +52,29 @@ from tests.unit.node.core.mempool import test_pool
 from tests.unit.node.core.proposals import test_early_proposals, test_validation
 from tests.unit.node.core.sync import test_catch_up
 
-Plant = Callable[[pytest.MonkeyPatch], None]
+ApplyMutant = Callable[[pytest.MonkeyPatch], None]
 Killer = Callable[[], None]
 
 
 @dataclass(frozen=True)
 class Mutant:
     name: str
-    story: str
-    plant: Plant
+    description: str
+    apply: ApplyMutant
     killers: tuple[Killer, ...]
 
 
 MUTANTS: list[Mutant] = []
 
 
-def mutant(*killers: Killer) -> Callable[[Plant], Plant]:
+def mutant(*killers: Killer) -> Callable[[ApplyMutant], ApplyMutant]:
     """Return a decorator that registers a mutant under its function's name, with the docstring as
     its description.
     """
 
-    def register(plant: Plant) -> Plant:
-        MUTANTS.append(Mutant(plant.__name__, (plant.__doc__ or "").strip(), plant, killers))
-        return plant
+    def register(apply: ApplyMutant) -> ApplyMutant:
+        MUTANTS.append(Mutant(apply.__name__, (apply.__doc__ or "").strip(), apply, killers))
+        return apply
 
     return register
 
@@ -83,22 +83,22 @@ def mutant(*killers: Killer) -> Callable[[Plant], Plant]:
 
 
 @mutant(
-    scenario("pbft/machine_snapshot"),
-    scenario("raft/machine_snapshot"),
-    play(test_rollback_detection.test_a_forgotten_view_change_halts_it),
-    play(test_restart.test_a_machine_that_was_set_back_halts_before_it_signs, "pbft"),
-    play(test_restart.test_a_machine_that_was_set_back_halts_before_it_signs, "raft"),
-    play(test_set_back.test_a_machine_that_is_set_back_halts_before_it_signs, "pbft"),
-    play(test_set_back.test_a_machine_that_is_set_back_halts_before_it_signs, "raft"),
+    make_scenario_killer("pbft/machine_snapshot"),
+    make_scenario_killer("raft/machine_snapshot"),
+    make_test_killer(test_rollback_detection.test_forgotten_view_change_halts_node),
+    make_test_killer(test_restart.test_rolled_back_node_halts_before_signing, "pbft"),
+    make_test_killer(test_restart.test_rolled_back_node_halts_before_signing, "raft"),
+    make_test_killer(test_set_back.test_rolled_back_machine_halts_before_signing, "pbft"),
+    make_test_killer(test_set_back.test_rolled_back_machine_halts_before_signing, "raft"),
 )
 def starts_without_asking_its_peers(patch: pytest.MonkeyPatch) -> None:
     """Skip the rollback check, so that a machine whose guard and database were both rolled back
     votes from outdated state (P17).
     """
-    patch.setattr(rollback_detection, "begin", lambda *_: None)
+    patch.setattr(rollback_detection, "start_check", lambda *_: None)
 
 
-@mutant(play(test_rollback_detection.test_a_claim_without_the_keys_signature_halts_nobody_and_blames_the_liar))  # fmt: skip
+@mutant(make_test_killer(test_rollback_detection.test_forged_statement_blames_sender_without_halting))  # fmt: skip
 def believes_what_peers_say_that_it_signed(patch: pytest.MonkeyPatch) -> None:
     """Trust peers' unverified claims about what this key signed, so that one Byzantine peer halts
     every validator that restarts.
@@ -110,89 +110,95 @@ def believes_what_peers_say_that_it_signed(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    play(test_restart.test_no_vote_leaves_before_its_batch_and_its_guard_are_durable),
-    play(test_restart.test_a_holder_signs_only_when_the_batch_is_on_its_disk),
-    seed(3),
+    make_test_killer(test_restart.test_vote_is_sent_only_after_batch_and_guard_are_durable),
+    make_test_killer(test_restart.test_holder_signs_only_after_batch_is_durable),
+    make_seed_killer(3),
 )
 def promise_released_before_durability(patch: pytest.MonkeyPatch) -> None:
     """Send a vote or an acknowledgement before it is durable (etcd 14370, PySyncObj)."""
 
-    def promise(
+    def send_immediately(
         self: effect_collector.Step, channel: Any, payload: bytes, to: NodeId | None = None
     ) -> None:
         self.now.append(SendNow(to, pack(channel, payload)))
 
-    patch.setattr(effect_collector.Step, "send_after_sync", promise)
-
-
-@mutant(play(test_view_change.test_what_is_said_again_is_a_promise_again), seed(3))
-def repeated_statements_do_not_wait(patch: pytest.MonkeyPatch) -> None:
-    """Retransmit a statement before the record that it depends on is durable."""
-    promised = state.PbftState.send_after_sync
-
-    def promise(self: state.PbftState, message: Any, to: NodeId | None = None) -> None:
-        if to is None:
-            promised(self, message)
-        else:
-            self.send(message, to)
-
-    patch.setattr(state.PbftState, "send_after_sync", promise)
-
-
-@mutant(play(test_restart.test_a_member_does_not_count_its_own_vote_before_it_is_durable))
-def own_vote_counts_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
-    """Deliver a validator's votes to its own engine before they are durable."""
-    carried_out = replica.Replica._carry_out
-
-    def carry_out(self: replica.Replica, effect: Any, now_ms: int) -> Any:
-        answer = carried_out(self, effect, now_ms)
-        if isinstance(effect, engine_api.SendMessage) and effect.after_sync:
-            self._step.durable.own.remove(effect.message)
-            return engine_api.MessageReceived(self.me, effect.message)
-        return answer
-
-    patch.setattr(replica.Replica, "_carry_out", carry_out)
+    patch.setattr(effect_collector.Step, "send_after_sync", send_immediately)
 
 
 @mutant(
-    play(test_restart.test_a_guard_behind_its_database_catches_up_before_anything_leaves), seed(87)
+    make_test_killer(test_view_change.test_retransmissions_wait_for_disk_sync), make_seed_killer(3)
+)
+def repeated_statements_do_not_wait(patch: pytest.MonkeyPatch) -> None:
+    """Retransmit a statement before the record that it depends on is durable."""
+    original = state.PbftState.send_after_sync
+
+    def send_unicast_immediately(
+        self: state.PbftState, message: Any, to: NodeId | None = None
+    ) -> None:
+        if to is None:
+            original(self, message)
+        else:
+            self.send(message, to)
+
+    patch.setattr(state.PbftState, "send_after_sync", send_unicast_immediately)
+
+
+@mutant(make_test_killer(test_restart.test_own_vote_counts_only_after_it_is_durable))
+def own_vote_counts_before_it_is_durable(patch: pytest.MonkeyPatch) -> None:
+    """Deliver a validator's votes to its own engine before they are durable."""
+    original = replica.Replica._perform_effect
+
+    def carry_out(self: replica.Replica, effect: Any, now_ms: int) -> Any:
+        event = original(self, effect, now_ms)
+        if isinstance(effect, engine_api.SendMessage) and effect.after_sync:
+            self._step.durable.own.remove(effect.message)
+            return engine_api.MessageReceived(self.me, effect.message)
+        return event
+
+    patch.setattr(replica.Replica, "_perform_effect", carry_out)
+
+
+@mutant(
+    make_test_killer(test_restart.test_stale_guard_is_updated_before_sending), make_seed_killer(87)
 )
 def guard_stays_behind_after_a_crash(patch: pytest.MonkeyPatch) -> None:
     """Leave the guard file outdated after a crash between the database write and the guard
     write.
     """
-    patch.setattr(replica.recovery, "guard_to_repeat", lambda *_: None)
+    patch.setattr(replica.recovery, "find_guard_to_rewrite", lambda *_: None)
 
 
-@mutant(play(test_restart.test_a_batch_that_is_sent_on_while_it_is_read_back_keeps_its_row))
+@mutant(make_test_killer(test_restart.test_batch_forwarded_during_reload_keeps_its_row))
 def batch_row_deleted_while_it_is_needed(patch: pytest.MonkeyPatch) -> None:
     """Delete a reloaded batch that contains nothing new, even though other transactions depend on
     its row.
     """
-    plain = DiskIntake.on_checked
+    original = DiskIntake.on_checked
 
-    def from_disk(self: DiskIntake, origin: Any, verdicts: Any, to: effect_collector.Step) -> None:
-        plain(self, origin, verdicts, to)
+    def on_checked(
+        self: DiskIntake, origin: Any, verdicts: Any, step: effect_collector.Step
+    ) -> None:
+        original(self, origin, verdicts, step)
         pool = self.batches.pool
-        waiting = [pool.get(verdict.body_id) for verdict in verdicts]
-        if all(each is None or each.entry != pool.own for each in waiting):
-            to.pairs[schema.BATCH + origin.batch] = None
+        pooled = [pool.get(verdict.body_id) for verdict in verdicts]
+        if all(transaction is None or transaction.entry != pool.own for transaction in pooled):
+            step.pairs[schema.BATCH + origin.batch] = None
 
-    patch.setattr(DiskIntake, "on_checked", from_disk)
+    patch.setattr(DiskIntake, "on_checked", on_checked)
 
 
-@mutant(seed(19), seed(34))
+@mutant(make_seed_killer(19), make_seed_killer(34))
 def disk_that_lies(patch: pytest.MonkeyPatch) -> None:
     """Drop every third write while fsync reports success (ATC '20). The nodes cannot detect this,
     so the checkers must.
     """
-    honest = MemoryStore.write
+    original = MemoryStore.write
     count = [0]
 
     def write(self: MemoryStore, batches: Any) -> None:
         count[0] += 1
         if count[0] % 3:
-            honest(self, batches)
+            original(self, batches)
 
     patch.setattr(MemoryStore, "write", write)
 
@@ -201,74 +207,72 @@ def disk_that_lies(patch: pytest.MonkeyPatch) -> None:
 
 
 @mutant(
-    play(
-        test_normal_case.test_a_restarted_member_prepares_no_second_block_of_an_equivocating_leader
-    ),
-    play(test_double_sign_guard.test_the_chain_rule_survives_a_restart),
+    make_test_killer(test_normal_case.test_restarted_validator_refuses_conflicting_proposal),
+    make_test_killer(test_double_sign_guard.test_prepare_chain_rule_survives_restart),
 )
 def guard_not_consulted(patch: pytest.MonkeyPatch) -> None:
     """Disable the double-sign guard, so that it allows everything and records nothing (CometBFT
     ADR-056).
     """
-    test_explorer.guard_not_consulted(patch)
+    test_explorer.plant_ignored_guard(patch)
 
 
-@mutant(play(test_double_sign_guard.test_kinds_and_heights_do_not_stand_in_each_others_way))
+@mutant(make_test_killer(test_double_sign_guard.test_kinds_and_heights_are_independent))
 def guard_refuses_whatever_is_lower(patch: pytest.MonkeyPatch) -> None:
     """Make the guard refuse any lower position, which blocks the pipeline at COMMIT(1) after
     PREPARE(2).
     """
-    vacant = double_sign_guard.Guard._vacant
+    original = double_sign_guard.DoubleSignGuard._try_record_slot
 
-    def stricter(
-        self: double_sign_guard.Guard, kind: int, view: Any, height: Any, link: bytes
+    def is_vacant_if_highest(
+        self: double_sign_guard.DoubleSignGuard, kind: int, view: Any, height: Any, link: bytes
     ) -> bool:
-        highest = max((place[1] for place in self._slots), default=0)
-        return height >= highest and vacant(self, kind, view, height, link)
+        highest = max((slot[1] for slot in self._slots), default=0)
+        return height >= highest and original(self, kind, view, height, link)
 
-    patch.setattr(double_sign_guard.Guard, "_vacant", stricter)
+    patch.setattr(double_sign_guard.DoubleSignGuard, "_try_record_slot", is_vacant_if_highest)
 
 
-@mutant(play(test_double_sign_guard.test_joining_a_view_by_whatever_message_raises_the_floor))
+@mutant(make_test_killer(test_double_sign_guard.test_joining_view_raises_floor))
 def joining_a_view_keeps_the_floor(patch: pytest.MonkeyPatch) -> None:
     """Let a validator that joined through a NEW-VIEW keep signing in the old view."""
-    patch.setattr(double_sign_guard.Guard, "join", lambda *_: None)
+    patch.setattr(double_sign_guard.DoubleSignGuard, "join_view", lambda *_: None)
 
 
-@mutant(play(test_normal_case.test_votes_of_two_views_never_add_up))
+@mutant(make_test_killer(test_normal_case.test_votes_from_different_views_do_not_combine))
 def votes_of_two_views_add_up(patch: pytest.MonkeyPatch) -> None:
     """Combine matching votes from different views into one certificate."""
-    heard = normal_case.on_vote
+    original = normal_case.on_vote
 
-    def on_vote(at: state.PbftState, sender: NodeId, vote: Vote) -> None:
-        heard(at, sender, replace(vote, view=at.view))
+    def on_vote(pbft_state: state.PbftState, sender: NodeId, vote: Vote) -> None:
+        original(pbft_state, sender, replace(vote, view=pbft_state.view))
 
     patch.setattr(normal_case, "on_vote", on_vote)
-    patch.setattr(state.PbftState, "_genuine", lambda *_: True)
+    patch.setattr(state.PbftState, "_verify_vote", lambda *_: True)
 
 
-@mutant(play(test_normal_case.test_five_members_do_not_decide_with_three_votes))
+@mutant(make_test_killer(test_normal_case.test_three_of_five_votes_are_not_quorum))
 def quorum_of_2f_plus_1(patch: pytest.MonkeyPatch) -> None:
     """Use 2f+1 as the quorum, so that with five validators {a,b,c} and {c,d,e} share only c."""
-    patch.setattr(state, "quorum_of", lambda members: 2 * ((members - 1) // 3) + 1)
+    patch.setattr(state, "pbft_quorum_size", lambda members: 2 * ((members - 1) // 3) + 1)
 
 
-@mutant(play(test_normal_case.test_a_child_of_another_parent_gets_no_prepare))
+@mutant(make_test_killer(test_normal_case.test_child_of_unprepared_parent_gets_no_prepare))
 def prepare_for_a_child_of_another_parent(patch: pytest.MonkeyPatch) -> None:
     """Prepare a block on a different parent. If a leader certifies 1 and then 2' on 1', PREPARE(2')
     implies a block that was never prepared.
     """
-    test_explorer.prepare_for_a_child_of_another_parent(patch)
+    test_explorer.plant_prepare_for_wrong_parent(patch)
 
 
-@mutant(play(test_normal_case.test_prepares_do_not_count_as_commits))
+@mutant(make_test_killer(test_normal_case.test_prepares_do_not_count_as_commits))
 def commit_after_prepares(patch: pytest.MonkeyPatch) -> None:
     """Treat a prepared certificate as a commit, a shortcut that breaks the view change."""
-    prepared = normal_case._on_prepared
+    original = normal_case._on_prepared
 
-    def on_prepared(at: state.PbftState, certificate: Certificate) -> None:
-        prepared(at, certificate)
-        normal_case.on_commit_certificate(at, certificate, 0)
+    def on_prepared(pbft_state: state.PbftState, certificate: Certificate) -> None:
+        original(pbft_state, certificate)
+        normal_case.on_commit_certificate(pbft_state, certificate, 0)
 
     patch.setattr(normal_case, "_on_prepared", on_prepared)
 
@@ -276,60 +280,60 @@ def commit_after_prepares(patch: pytest.MonkeyPatch) -> None:
 # -- the view change -------------------------------------------------------------------------------
 
 
-@mutant(play(test_view_change.test_of_one_view_the_tip_is_the_highest))
+@mutant(make_test_killer(test_view_change.test_tip_is_highest_certificate_within_view))
 def tip_by_view_alone(patch: pytest.MonkeyPatch) -> None:
     """Select the tip by view alone. If view 0 commits blocks 1 and 2, a validator that knows only 1
     can set the tip, and 2 is replaced.
     """
-    tip_of = test_explorer.largest(lambda certificate: certificate.view)
-    patch.setattr(view_change, "tip_of", tip_of)
+    tip_of = test_explorer.make_tip_selector(lambda certificate: certificate.view)
+    patch.setattr(view_change, "select_tip", tip_of)
 
 
-@mutant(play(test_view_change.test_a_later_view_outranks_a_greater_height))
+@mutant(make_test_killer(test_view_change.test_later_view_outranks_greater_height))
 def tip_by_height_first(patch: pytest.MonkeyPatch) -> None:
     """Select the tip by height first. If view 0 prepares blocks 1 and 2, and view 1 commits another
     1, view 2 picks the stale 2.
     """
-    test_explorer.tip_by_height_first(patch)
+    test_explorer.plant_tip_by_height_first(patch)
 
 
-@mutant(play(test_view_change.test_a_leader_dies_when_it_alone_knows_that_a_block_is_final))
+@mutant(make_test_killer(test_view_change.test_block_final_only_at_dead_leader_is_preserved))
 def prepared_request_lost_in_a_view_change(patch: pytest.MonkeyPatch) -> None:
     """Omit the prepared certificate from view changes (indy-plenum PR 1268)."""
-    test_explorer.view_changes_show_nothing(patch)
+    test_explorer.plant_view_change_without_proof(patch)
 
 
-@mutant(play(test_view_change.test_a_member_that_committed_and_then_prepared_nothing_shows_its_commit_certificate))  # fmt: skip
+@mutant(make_test_killer(test_view_change.test_view_change_after_restart_has_commit_certificate))  # fmt: skip
 def view_change_omits_the_commit_certificate(patch: pytest.MonkeyPatch) -> None:
     """Omit a committed block's certificate from view changes, even if only this validator has
     it.
     """
-    signed = view_change.signed_change
+    original = view_change.sign_view_change
 
-    def omit(at: state.PbftState, view: Any, certificate: Certificate | None) -> ViewChange:
+    def sign_without_commit(
+        pbft_state: state.PbftState, view: Any, certificate: Certificate | None
+    ) -> ViewChange:
         commits = certificate is not None and certificate.commits
-        return signed(at, view, None if commits else certificate)
+        return original(pbft_state, view, None if commits else certificate)
 
-    patch.setattr(view_change, "signed_change", omit)
+    patch.setattr(view_change, "sign_view_change", sign_without_commit)
 
 
-@mutant(play(test_view_change.test_a_new_view_shows_q_view_changes))
+@mutant(make_test_killer(test_view_change.test_new_view_requires_quorum_of_view_changes))
 def new_view_of_too_few(patch: pytest.MonkeyPatch) -> None:
     """Accept a new view with only two of four view changes."""
-    patch.setattr(view_change, "_justified", lambda *_: True)
+    patch.setattr(view_change, "_is_valid_new_view", lambda *_: True)
 
 
-@mutant(play(test_view_change.test_a_view_change_with_a_certificate_that_is_none_does_not_count))
+@mutant(make_test_killer(test_view_change.test_view_change_with_invalid_certificate_is_ignored))
 def certificates_of_view_changes_unchecked(patch: pytest.MonkeyPatch) -> None:
     """Skip verifying the certificates in view changes, so that a forged one becomes every
     validator's tip.
     """
-    patch.setattr(view_change, "genuine_certificate", lambda *_: True)
+    patch.setattr(view_change, "is_valid_certificate", lambda *_: True)
 
 
-@mutant(
-    play(test_normal_case.test_a_proposal_is_judged_as_fresh_and_a_tip_that_is_carried_over_is_not)
-)
+@mutant(make_test_killer(test_normal_case.test_carried_over_tip_is_not_validated_as_fresh))
 def time_test_on_carried_over_blocks(patch: pytest.MonkeyPatch) -> None:
     """Check the timestamp of carried-over blocks, so that no view can commit a prepared block once
     it is old (indy-plenum 1488).
@@ -341,7 +345,7 @@ def time_test_on_carried_over_blocks(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@mutant(play(test_normal_case.test_the_age_of_a_view_is_counted_from_the_last_certificate))
+@mutant(make_test_killer(test_normal_case.test_view_age_counts_from_last_certificate))
 def lateness_by_the_absolute_view(patch: pytest.MonkeyPatch) -> None:
     """Scale the timestamp tolerance by the absolute view number, so that at view 1,000 a leader can
     freeze block time for hours.
@@ -353,145 +357,154 @@ def lateness_by_the_absolute_view(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-@mutant(play(test_view_change.test_one_member_gone_ahead_alone_counts_as_gone))
+@mutant(make_test_killer(test_view_change.test_validator_in_later_view_counts_towards_quorum))
 def members_further_ahead_do_not_count(patch: pytest.MonkeyPatch) -> None:
     """Ignore view changes for higher views. With two validators waiting for view 1, one in view 2
     and one down, the network deadlocks.
     """
-    opened = view_change._open
+    original = view_change._maybe_start_new_view
 
-    def open_(at: state.PbftState, now_ms: int) -> None:
-        equal = [change for change in at.changes.values() if change.view == at.view]
-        if len(equal) >= at.quorum:
-            opened(at, now_ms)
+    def open_(pbft_state: state.PbftState, now_ms: int) -> None:
+        same_view_changes = [
+            change for change in pbft_state.changes.values() if change.view == pbft_state.view
+        ]
+        if len(same_view_changes) >= pbft_state.quorum:
+            original(pbft_state, now_ms)
 
-    patch.setattr(view_change, "_open", open_)
+    patch.setattr(view_change, "_maybe_start_new_view", open_)
 
 
 @mutant(
-    *(play(test_view_change.test_after_a_blackout_everybody_leaves_again, down) for down in (2, 3))
+    *(
+        make_test_killer(test_view_change.test_network_recovers_after_total_power_loss, down)
+        for down in (2, 3)
+    )
 )
 def own_view_change_forgotten_after_a_restart(patch: pytest.MonkeyPatch) -> None:
     """Forget a validator's own view change on restart, so that q view changes are never collected
     and no timer runs.
     """
-    began = core.Pbft.__init__
+    original = core.Pbft.__init__
 
     def init(self: core.Pbft, setup: Any, crypto: Any, restored: Restored, now_ms: int) -> None:
-        began(self, setup, crypto, restored, now_ms)
+        original(self, setup, crypto, restored, now_ms)
         self._state.changes.clear()
         if not self._state.active:
-            self._state.synchronizer.left(now_ms)
+            self._state.view_timer.on_view_left(now_ms)
 
     patch.setattr(core.Pbft, "__init__", init)
 
 
-@mutant(play(test_view_change.test_a_restarted_leader_hands_its_view_on))
+@mutant(make_test_killer(test_view_change.test_restarted_leader_starts_view_change))
 def restarted_leader_goes_on(patch: pytest.MonkeyPatch) -> None:
     """Let a restarted leader propose in a view in which it may already have proposed a different
     block.
     """
-    began = core.Pbft.__init__
+    original = core.Pbft.__init__
 
     def init(self: core.Pbft, setup: Any, crypto: Any, restored: Restored, now_ms: int) -> None:
-        began(self, setup, crypto, restored, now_ms)
-        self._leave_first, self._state.may_lead = False, True
+        original(self, setup, crypto, restored, now_ms)
+        self._must_leave_initial_view, self._state.may_lead = False, True
 
     patch.setattr(core.Pbft, "__init__", init)
 
 
-@mutant(play(test_early_proposals.test_the_first_proposal_of_a_view_waits_for_the_disk))
+@mutant(make_test_killer(test_early_proposals.test_first_proposal_of_view_waits_for_disk))
 def no_proposal_waits_for_the_disk(patch: pytest.MonkeyPatch) -> None:
     """Let a leader propose before its view is durable, so that after a restart it leads the same
     view with a different block.
     """
 
     def propose_early(state: Any, message: Any, to: NodeId | None = None) -> None:
-        early = isinstance(message, Proposal)
-        state.out.append(engine_api.SendMessage(MESSAGE.encode(message), to, after_sync=not early))
+        is_proposal = isinstance(message, Proposal)
+        state.out.append(
+            engine_api.SendMessage(MESSAGE.encode(message), to, after_sync=not is_proposal)
+        )
 
     patch.setattr(state.PbftState, "send_after_sync", propose_early)
 
 
-@mutant(
-    play(
-        test_early_proposals.test_a_leader_that_is_shown_its_own_view_after_a_restart_does_not_lead_it_again
-    )
-)
+@mutant(make_test_killer(test_early_proposals.test_restarted_leader_does_not_lead_same_view_again))
 def view_is_led_again_after_a_restart(patch: pytest.MonkeyPatch) -> None:
     """Let a leader start over when it or its peers reopen its view, which produces two proposals
     for one height.
     """
-    honest = state.PbftState.begin_view
+    original = state.PbftState.begin_view
 
-    def forgetful(self: state.PbftState, view: View, active: bool) -> None:
-        honest(self, view, active)
+    def begin_view(self: state.PbftState, view: View, active: bool) -> None:
+        original(self, view, active)
         self.may_lead = True
 
-    patch.setattr(state.PbftState, "begin_view", forgetful)
+    patch.setattr(state.PbftState, "begin_view", begin_view)
 
 
-@mutant(play(test_normal_case.test_a_leader_that_is_alone_wakes_for_nothing), seed(26))
+@mutant(
+    make_test_killer(test_normal_case.test_isolated_leader_stays_in_view_without_spinning),
+    make_seed_killer(26),
+)
 def deadline_in_the_past_while_isolated(patch: pytest.MonkeyPatch) -> None:
     """Leave an isolated validator's deadline in the past, so that it requests ticks in a busy
     loop.
     """
-    patch.setattr(state.PbftState, "reaches_quorum", property(lambda _: True))
+    patch.setattr(state.PbftState, "has_quorum_connected", property(lambda _: True))
     patch.setattr(view_change, "start_view_change", lambda *_: None)
 
 
 # -- the ledger ------------------------------------------------------------------------------------
 
 
-@mutant(play(test_validation.test_a_block_that_orders_something_again_is_refused), seed(1))
+@mutant(
+    make_test_killer(test_validation.test_block_repeating_ordered_transaction_is_refused),
+    make_seed_killer(1),
+)
 def exactly_once_off(patch: pytest.MonkeyPatch) -> None:
     """Disable duplicate detection, so that a transaction is ordered and paid twice."""
-    patch.setattr(state_machine, "_ordering_fault", lambda *_: None)
-    patch.setattr(block_builder.BlockBuilder, "_orderable", lambda self, bodies, *_: bodies)
-    patch.setattr(client_intake, "known_outcome", lambda *_: None)
+    patch.setattr(state_machine, "_find_ordering_error", lambda *_: None)
+    patch.setattr(block_builder.BlockBuilder, "_filter_orderable", lambda self, bodies, *_: bodies)
+    patch.setattr(client_intake, "find_existing_outcome", lambda *_: None)
     patch.setattr(
         Batches,
-        "unknown",
+        "filter_orderable",
         lambda self, bodies: [body for body in bodies if body.body_id not in self.pool],
     )
-    patch.setattr(TakenIds, "taken_by", lambda *_: None)
-    patch.setattr(Mempool, "known", Mempool.waiting)
+    patch.setattr(UsedIds, "find_digest", lambda *_: None)
+    patch.setattr(Mempool, "filter_known", Mempool.filter_pending)
 
 
-def generous(working: WorkingSet, transaction: Transfer, debtor: Account) -> Any:
+def transfer_with_extra_cent(working: WorkingSet, transaction: Transfer, debtor: Account) -> Any:
     decision = PLAIN_TRANSFER(working, transaction, debtor)
     if decision.status == 1:
-        creditor, code = working.changed[transaction.creditor], transaction.asset
+        creditor, code = working.changed_accounts[transaction.creditor], transaction.asset
         creditor.set_balance(code, creditor.balance(code) + 1)
     return decision
 
 
-PLAIN_TRANSFER = state_machine._EXECUTED_BY[1][Transfer]
+PLAIN_TRANSFER = state_machine._CONTRACTS_BY_LEVEL[1][Transfer]
 
 
-@mutant(seed(1))
+@mutant(make_seed_killer(1))
 def one_cent_too_many(patch: pytest.MonkeyPatch) -> None:
     """Credit one cent too much. The node's conservation invariant must halt it before it signs."""
-    patch.setitem(state_machine._EXECUTED_BY[1], Transfer, generous)
+    patch.setitem(state_machine._CONTRACTS_BY_LEVEL[1], Transfer, transfer_with_extra_cent)
 
 
-@mutant(seed(1))
+@mutant(make_seed_killer(1))
 def one_cent_too_many_and_no_invariant(patch: pytest.MonkeyPatch) -> None:
     """Credit one cent too much with the node's invariant disabled. The simulator's model must
     detect it.
     """
-    patch.setitem(state_machine._EXECUTED_BY[1], Transfer, generous)
+    patch.setitem(state_machine._CONTRACTS_BY_LEVEL[1], Transfer, transfer_with_extra_cent)
     patch.setattr(state_machine, "check_supply", lambda *_: None)
     patch.setattr(invariants, "check_supply", lambda *_: None)
 
 
-@mutant(play(test_catch_up.test_a_hostile_answer_moves_and_stops_nobody, test_catch_up.other_transactions, lab=test_catch_up.lab), seed(78))  # fmt: skip
+@mutant(make_test_killer(test_catch_up.test_invalid_response_is_ignored_and_next_peer_is_asked, test_catch_up.altered_transactions, lab=test_catch_up.cluster), make_seed_killer(78))  # fmt: skip
 def transactions_of_a_run_unchecked(patch: pytest.MonkeyPatch) -> None:
     """Skip verifying fetched transactions, so that a peer halts an honest node by sending genuine
     headers with other bodies.
     """
 
-    class Anything(bytes):
+    class AlwaysEqual(bytes):
         __hash__ = bytes.__hash__
 
         def __eq__(self, _: object) -> bool:
@@ -500,85 +513,93 @@ def transactions_of_a_run_unchecked(patch: pytest.MonkeyPatch) -> None:
         def __ne__(self, _: object) -> bool:
             return False
 
-    patch.setattr(catch_up, "root_of", lambda _: Anything())
+    patch.setattr(catch_up, "merkle_root", lambda _: AlwaysEqual())
 
 
-@mutant(play(test_pool.test_the_first_look_finds_all_that_is_overdue), seed(8))
+@mutant(
+    make_test_killer(test_pool.test_first_sweep_finds_all_overdue_transactions), make_seed_killer(8)
+)
 def expired_transactions_stay(patch: pytest.MonkeyPatch) -> None:
     """Never remove expired transactions from the mempool, so that after a restart they stay overdue
     and cause endless view changes.
     """
-    patch.setattr(Mempool, "expired", lambda *_: [])
+    patch.setattr(Mempool, "find_expired", lambda *_: [])
 
 
-@mutant(play(test_accounts.test_no_older_version_comes_back_when_a_newer_one_is_forgotten), seed(7))
+@mutant(
+    make_test_killer(test_accounts.test_eviction_never_exposes_stale_account), make_seed_killer(7)
+)
 def fetched_rows_outlive_their_block(patch: pytest.MonkeyPatch) -> None:
     """Keep an unused prefetched account row after the next block changes the account, and serve it
     as current.
     """
-    honest = Accounts.update
+    original = AccountCache.update
 
-    def update(self: Accounts, changed: Mapping[bytes, Account]) -> None:
+    def update(self: AccountCache, changed: Mapping[bytes, Account]) -> None:
         fetched = self._fetched
-        honest(self, changed)
+        original(self, changed)
         self._fetched = fetched
 
-    patch.setattr(Accounts, "update", update)
+    patch.setattr(AccountCache, "update", update)
 
 
-@mutant(seed(72))
+@mutant(make_seed_killer(72))
 def far_deadlines_are_taken_in(patch: pytest.MonkeyPatch) -> None:
     """Accept a transaction that a Byzantine validator forwards with a deadline ten years ahead."""
-    patch.setattr(MemberIntake, "_deadline_ms_max", lambda *_: 2**63)
+    patch.setattr(PeerIntake, "_deadline_ms_max", lambda *_: 2**63)
 
 
 # -- validator set changes -------------------------------------------------------------------------
 
 
 @mutant(
-    play(test_engine_epochs.test_epoch_change_full_pipeline, 3),
-    play(
-        test_engine_epochs.test_a_hostile_leaders_child_of_the_last_block_is_not_even_judged, False
-    ),
+    make_test_killer(test_engine_epochs.test_epoch_change_full_pipeline, 3),
+    make_test_killer(test_engine_epochs.test_child_of_closing_block_is_not_validated, False),
 )
 def epoch_change_inside_the_pipeline(patch: pytest.MonkeyPatch) -> None:
     """Let the old validators propose and vote on blocks after the one that changes the validator
     set (P18).
     """
-    patch.setattr(state.PbftState, "closes", lambda *_: False)
+    patch.setattr(state.PbftState, "is_last_in_epoch", lambda *_: False)
 
 
-@mutant(play(test_epoch_change.test_a_spare_waits_for_its_epoch))
+@mutant(make_test_killer(test_epoch_change.test_spare_signs_nothing_before_its_epoch))
 def spare_votes_in_its_old_epoch(patch: pytest.MonkeyPatch) -> None:
     """Let a spare vote before its epoch begins, so that its bank has two votes and quorums may not
     intersect (P27).
     """
 
-    def engine(name: str, setup: engine_api.Setup, *rest: Any) -> engine_api.Engine:
+    def build_engine(name: str, setup: engine_api.Setup, *args: Any) -> engine_api.Engine:
         keys = {**setup.vote_keys, setup.me: bytes(32)}
-        return core.Pbft(dataclasses.replace(setup, vote_keys=keys), *rest)
+        return core.Pbft(dataclasses.replace(setup, vote_keys=keys), *args)
 
-    patch.setattr(replica, "engine_of", engine)
-    patch.setattr(replica.Replica, "votes", property(lambda _: True))
+    patch.setattr(replica, "create_engine", build_engine)
+    patch.setattr(replica.Replica, "is_voter", property(lambda _: True))
 
 
-@mutant(play(test_engine_epochs.test_the_next_epoch_begins_with_no_view_and_no_certificate))
+@mutant(
+    make_test_killer(test_engine_epochs.test_next_epoch_starts_at_view_zero_without_certificate)
+)
 def certificate_of_the_old_epoch_is_carried_over(patch: pytest.MonkeyPatch) -> None:
     """Carry the closing block's certificate into the next epoch, whose validators cannot verify it,
     so that no view ever opens.
     """
-    begun = core.Pbft.__init__
+    original = core.Pbft.__init__
 
-    def begin(self: core.Pbft, setup: Any, crypto: Any, restored: Restored, now_ms: int) -> None:
-        begun(self, setup, crypto, restored, now_ms)
+    def init(self: core.Pbft, setup: Any, crypto: Any, restored: Restored, now_ms: int) -> None:
+        original(self, setup, crypto, restored, now_ms)
         self._state.high = restored.final
 
-    patch.setattr(core.Pbft, "__init__", begin)
+    patch.setattr(core.Pbft, "__init__", init)
 
 
-@mutant(play(test_membership.test_no_id_is_used_twice))
+@mutant(make_test_killer(test_membership.test_member_id_cannot_be_reused))
 def retired_ids_come_back(patch: pytest.MonkeyPatch) -> None:
     """Let a bank rejoin under a retired id after losing its disk, so that it signs at positions
     that it has forgotten.
     """
-    patch.setattr(membership, "_used_ids", lambda now: {each.id for each in now.members})
+    patch.setattr(
+        membership,
+        "_collect_used_ids",
+        lambda member_set: {member.id for member in member_set.members},
+    )

@@ -7,32 +7,34 @@ import pytest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.errors import Denied, NotTaken, WalletError
 from tallystick.wallet.submission.retry import SubmissionTracker
-from tests.mutants.interim import paying
+from tests.mutants.interim import make_wallet_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.wallet import test_client
-from tests.unit.wallet.test_client import World
+from tests.unit.wallet.test_client import FakeCluster
 
 
-async def a_liar_keeps_one_of_many(world: World) -> None:
-    kept = test_client.test_a_member_that_says_late_and_hands_the_payment_in_has_it_paid_once
-    await kept(world, many=True)
+async def run_withheld_bulk_payment_test(world: FakeCluster) -> None:
+    test = test_client.test_payment_refused_as_late_but_ordered_is_paid_once
+    await test(world, many=True)
 
 
-@mutant(paying(a_liar_keeps_one_of_many))
+@mutant(make_wallet_killer(run_withheld_bulk_payment_test))
 def a_refusal_as_late_ends_the_search(patch: pytest.MonkeyPatch) -> None:
     """Report a payment as not accepted after a "past deadline" refusal. The application pays again,
     and the Byzantine validator submits the first payment.
     """
-    honest = SubmissionTracker.refused
+    original = SubmissionTracker.record_refusal
 
-    def believing(self: SubmissionTracker, node: str, why: NotTaken | Denied) -> WalletError | None:
-        if why.reason is not RejectReason.PAST_DEADLINE:
-            return honest(self, node, why)
-        self._refusals[node] = why
-        return why if self._agree(lambda _: True) else None
+    def trust_late_refusal(
+        self: SubmissionTracker, node: str, error: NotTaken | Denied
+    ) -> WalletError | None:
+        if error.reason is not RejectReason.PAST_DEADLINE:
+            return original(self, node, error)
+        self._refusals[node] = error
+        return error if self._has_refusal_quorum(lambda _: True) else None
 
-    patch.setattr(SubmissionTracker, "refused", believing)
+    patch.setattr(SubmissionTracker, "record_refusal", trust_late_refusal)
 
 
-REFUSALS = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
+REFUSALS = {each.name for each in MUTANTS if each.apply.__module__ == __name__}
 """The names of this module's mutants."""

@@ -12,14 +12,14 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import ledger
 from tallystick.node.core.mempool.durable_batches import Batches
-from tests.mutants.killers import play
+from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.unit.node.core import test_key_rotation
 
 
 @mutant(
-    play(
-        test_key_rotation.test_what_the_old_key_signed_stands_in_the_next_block_and_is_rejected_there,
+    make_test_killer(
+        test_key_rotation.test_old_key_payment_is_ordered_and_rejected,
         lab=test_key_rotation.lab,
     )
 )
@@ -28,19 +28,19 @@ def state_decides_whether_a_block_is_valid(patch: pytest.MonkeyPatch) -> None:
     that honest leaders are rejected repeatedly (P20).
     """
 
-    def strict(state: StateReader, block: BlockInput) -> RejectReason | None:
+    def check_block_with_keys(state: StateReader, block: BlockInput) -> RejectReason | None:
         for checked in block.transactions:
             payer = state.account(checked.transaction.account)
             if payer is not None and not meets_threshold(payer, checked.transaction.witnesses):
                 return RejectReason.WRONG_KEYS
         return check_block(state, block)
 
-    patch.setattr(ledger, "check_block", strict)
+    patch.setattr(ledger, "check_block", check_block_with_keys)
 
 
 @mutant(
-    play(
-        test_key_rotation.test_members_that_know_the_new_key_already_still_take_such_a_body_for_a_block,
+    make_test_killer(
+        test_key_rotation.test_validators_accept_old_key_transaction_in_block,
         lab=test_key_rotation.lab,
     )
 )
@@ -48,17 +48,19 @@ def state_decides_which_bodies_are_taken(patch: pytest.MonkeyPatch) -> None:
     """Discard transactions that the local ledger would reject, so that a validator never has all
     the bodies of a valid block (P20).
     """
-    honest = Batches.add_stored
+    original = Batches.add_stored
 
-    def picky(batches: Batches, bodies: list[CheckedBody], entry: NodeId, digest: bytes) -> None:
-        def may(body: CheckedBody) -> bool:
+    def add_only_authorized(
+        batches: Batches, bodies: list[CheckedBody], entry: NodeId, digest: bytes
+    ) -> None:
+        def is_authorized(body: CheckedBody) -> bool:
             account = batches.ledger.account(body.transaction.account)
             return account is not None and meets_threshold(account, body.transaction.witnesses)
 
-        honest(batches, [body for body in bodies if may(body)], entry, digest)
+        original(batches, [body for body in bodies if is_authorized(body)], entry, digest)
 
-    patch.setattr(Batches, "add_stored", picky)
+    patch.setattr(Batches, "add_stored", add_only_authorized)
 
 
-ROTATION = {each.name for each in MUTANTS if each.plant.__module__ == __name__}
+ROTATION = {each.name for each in MUTANTS if each.apply.__module__ == __name__}
 """The names of this module's mutants."""

@@ -6,13 +6,13 @@ import pytest
 
 from tallystick.network.wire.errors import InvariantError
 from tests.mutants import accusers, engines, planted
-from tests.mutants.killers import scenario
+from tests.mutants.killers import make_scenario_killer
 from tests.mutants.test_mutants import CASES
 
-LOUD = (AssertionError, InvariantError)
+DETECTION_ERRORS = (AssertionError, InvariantError)
 
 
-FAMOUS: dict[str, tuple[str, ...]] = {
+KNOWN_BUGS: dict[str, tuple[str, ...]] = {
     "R1": ("second_change_before_the_first_counts", "old_acknowledgement_counts_for_the_last_block"),
     "R2": ("quorum_of_the_union",),
     "R3": ("commits_old_terms_by_counting",),
@@ -80,15 +80,15 @@ ROWS = [
 ]
 
 
-def test_no_famous_bug_is_left_out() -> None:
-    assert list(FAMOUS) == ROWS
-    known = {mutant.name for mutant, _ in CASES}
-    assert all(FAMOUS.values())
-    assert {name for row in FAMOUS.values() for name in row} <= known
-    assert known >= engines.MODULE_MUTANTS | accusers.ACCUSERS
+def test_every_known_bug_has_mutant() -> None:
+    assert list(KNOWN_BUGS) == ROWS
+    mutant_names = {mutant.name for mutant, _ in CASES}
+    assert all(KNOWN_BUGS.values())
+    assert {name for row in KNOWN_BUGS.values() for name in row} <= mutant_names
+    assert mutant_names >= engines.MODULE_MUTANTS | accusers.ACCUSERS
 
 
-ALSO_BY_A_PLAY = {
+SCENARIO_KILLERS = {
     "votes_of_two_views_add_up": "pbft/votes_of_two_views_never_add",
     "prepared_request_lost_in_a_view_change": "pbft/leader_dies_alone_with_commit",
     "tip_by_view_alone": "pbft/short_view_must_not_hide_tip",
@@ -107,11 +107,9 @@ ALSO_BY_A_PLAY = {
 """Mutants that a unit test kills, and that their golden scenario must also kill."""
 
 
-@pytest.mark.parametrize("name", ALSO_BY_A_PLAY)
-def test_a_golden_play_kills_the_bug_that_it_holds_off(
-    name: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    [mutant] = [each for each in planted.MUTANTS if each.name == name]
-    mutant.plant(monkeypatch)
-    with pytest.raises(LOUD):
-        scenario(ALSO_BY_A_PLAY[name])()
+@pytest.mark.parametrize("name", SCENARIO_KILLERS)
+def test_golden_scenario_kills_its_mutant(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    [mutant] = [candidate for candidate in planted.MUTANTS if candidate.name == name]
+    mutant.apply(monkeypatch)
+    with pytest.raises(DETECTION_ERRORS):
+        make_scenario_killer(SCENARIO_KILLERS[name])()

@@ -26,21 +26,28 @@ from tests.mutants import (
 from tests.mutants.engines import MUTANTS
 from tests.mutants.planted import Killer, Mutant
 from tests.sim.checkers import Violation
-from tests.unit.consensus.raft.owner import Broken
+from tests.unit.consensus.raft.owner import InvariantViolation
 
-FOUND = (AssertionError, InvariantError, OperationalError, Violation, Broken, pytest.fail.Exception)
+DETECTION_ERRORS = (
+    AssertionError,
+    InvariantError,
+    OperationalError,
+    Violation,
+    InvariantViolation,
+    pytest.fail.Exception,
+)
 CASES = [(mutant, killer) for mutant in MUTANTS for killer in mutant.killers]
-NAMES = [f"{mutant.name}-{killer.__name__}" for mutant, killer in CASES]
+CASE_IDS = [f"{mutant.name}-{killer.__name__}" for mutant, killer in CASES]
 
 
-@pytest.mark.parametrize(("mutant", "killer"), CASES, ids=NAMES)
-def test_a_planted_bug_is_found(
+@pytest.mark.parametrize(("mutant", "killer"), CASES, ids=CASE_IDS)
+def test_killer_detects_mutant(
     mutant: Mutant, killer: Killer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert mutant.story, "a mutant tells which bug it is"
+    assert mutant.description, "a mutant tells which bug it is"
     with monkeypatch.context() as patch:
-        mutant.plant(patch)
-        with pytest.raises(FOUND):
+        mutant.apply(patch)
+        with pytest.raises(DETECTION_ERRORS):
             killer()
 
 
@@ -51,11 +58,11 @@ KILLERS = {name: killer for _, killer in CASES if not (name := killer.__name__).
 
 
 @pytest.mark.parametrize("name", KILLERS)
-def test_the_test_that_finds_it_passes_without_it(name: str) -> None:
+def test_killer_passes_without_mutant(name: str) -> None:
     KILLERS[name]()
 
 
-def test_the_bugs_that_this_design_must_not_have_are_all_planted() -> None:
+def test_required_mutants_are_registered() -> None:
     """The design requires these mutants. More may be added, but none of these may be removed."""
     assert {mutant.name for mutant in MUTANTS} >= {
         "promise_released_before_durability",

@@ -23,18 +23,18 @@ from tests.unit.contracts.ledger import (
     BANK_A,
     BANK_B,
     HOUR_MS,
-    Ledger,
-    checked,
-    h,
-    reason_of,
-    rules,
-    signed_by,
-    town,
+    FakeLedger,
+    default_rules,
+    fake_hash,
+    make_checked,
+    make_funded_ledger,
+    make_witnesses,
+    rejection_reason,
 )
 
 SIGNERS = ("alice", "bob", "a", "mallory")
 ASSETS = ("USD", "EUR", "GBP")
-LIMITS = {(rule.rule, rule.asset, rule.tier): rule.limit_minor for rule in rules()}
+LIMITS = {(rule.rule, rule.asset, rule.tier): rule.limit_minor for rule in default_rules()}
 
 
 @dataclass(frozen=True)
@@ -102,45 +102,45 @@ class Model:
             return RejectReason.ROLLING_TOTAL
         if self.balances.get((debtor, asset), 0) < amount:
             return RejectReason.INSUFFICIENT_FUNDS
-        self.move(debtor, asset, -amount)
-        self.move(payment.creditor, asset, amount)
+        self.adjust_balance(debtor, asset, -amount)
+        self.adjust_balance(payment.creditor, asset, amount)
         self.settled.append((time_ms // HOUR_MS, debtor, asset, amount))
         return None
 
-    def move(self, account: bytes, asset: str, amount: int) -> None:
+    def adjust_balance(self, account: bytes, asset: str, amount: int) -> None:
         self.balances[account, asset] = self.balances.get((account, asset), 0) + amount
 
     def sent(self, debtor: bytes, asset: str, time_ms: int) -> int:
-        now = time_ms // HOUR_MS
+        current_hour = time_ms // HOUR_MS
         return sum(
             amount
-            for hour, who, what, amount in self.settled
-            if (who, what) == (debtor, asset) and now - hour < 25
+            for hour, payer, paid_asset, amount in self.settled
+            if (payer, paid_asset) == (debtor, asset) and current_hour - hour < 25
         )
 
 
-def world() -> tuple[Ledger, Model, list[bytes]]:
-    place = town(usd=2_000, eur=6_000)
-    ledger = place.ledger
+def build_ledger_and_model() -> tuple[FakeLedger, Model, list[bytes]]:
+    fixture = make_funded_ledger(usd=2_000, eur=6_000)
+    ledger = fixture.ledger
     root = ledger.root(BANK_A)
     model = Model(
-        keys={place.alice: "alice", place.bob: "bob", root: "a", ledger.root(BANK_B): "b"},
-        tiers={place.alice: 2, place.bob: 2, root: 3, ledger.root(BANK_B): 3},
+        keys={fixture.alice: "alice", fixture.bob: "bob", root: "a", ledger.root(BANK_B): "b"},
+        tiers={fixture.alice: 2, fixture.bob: 2, root: 3, ledger.root(BANK_B): 3},
     )
-    model.move(place.alice, "USD", 2_000)
-    model.move(place.alice, "EUR", 6_000)
-    return ledger, model, [place.alice, place.bob, root, h("nobody")[:20]]
+    model.adjust_balance(fixture.alice, "USD", 2_000)
+    model.adjust_balance(fixture.alice, "EUR", 6_000)
+    return ledger, model, [fixture.alice, fixture.bob, root, fake_hash("nobody")[:20]]
 
 
-def written_down(
-    ledger: Ledger, names: list[bytes], intent: Intent, model: Model, last_id: bytes
+def build_payment(
+    ledger: FakeLedger, account_ids: list[bytes], intent: Intent, model: Model, last_id: bytes
 ) -> tuple[Transfer, str]:
-    debtor = names[intent.debtor]
+    debtor = account_ids[intent.debtor]
     signer = intent.signer or model.keys.get(debtor, "mallory")
     offset = intent.settle_by_offset_ms
     payment = ledger.pays(
         debtor,
-        names[intent.creditor],
+        account_ids[intent.creditor],
         intent.amount,
         signer,
         asset=intent.asset,
@@ -151,88 +151,97 @@ def written_down(
 
 @settings(max_examples=120, deadline=None)
 @given(BLOCKS)
-def test_the_contracts_agree_with_the_plain_model(
+def test_contracts_agree_with_reference_model(
     blocks: list[tuple[int, list[Intent]]],
 ) -> None:
-    ledger, model, names = world()
-    last_id = h("first")
-    for later_ms, intents in blocks:
-        ledger.time_ms += later_ms
+    ledger, model, account_ids = build_ledger_and_model()
+    last_id = fake_hash("first")
+    for elapsed_ms, intents in blocks:
+        ledger.time_ms += elapsed_ms
         payments: list[Transaction] = []
         expected: list[RejectReason | None] = []
         for intent in intents:
-            payment, signer = written_down(ledger, names, intent, model, last_id)
-            if {checked(payment).digest} & {checked(other).digest for other in payments} or (
-                ledger.ids.get(payment.account + payment.id, (0, b""))[1] == checked(payment).digest
-                or checked(payment).body_id in ledger.bodies
+            payment, signer = build_payment(ledger, account_ids, intent, model, last_id)
+            if {make_checked(payment).digest} & {
+                make_checked(other).digest for other in payments
+            } or (
+                ledger.ids.get(payment.account + payment.id, (0, b""))[1]
+                == make_checked(payment).digest
+                or make_checked(payment).body_id in ledger.bodies
             ):
                 continue  # a duplicate invalidates the block; unit tests cover that
             last_id = payment.id
             payments.append(payment)
             expected.append(model.decide(payment, signer, ledger.time_ms))
-        outcomes = ledger.play(*payments)
-        assert [reason_of(outcome) for outcome in outcomes] == expected
-        _compare(ledger, model, names)
-        _every_finding_is_true(outcomes)
+        outcomes = ledger.execute(*payments)
+        assert [rejection_reason(outcome) for outcome in outcomes] == expected
+        _assert_matches_model(ledger, model, account_ids)
+        _assert_findings_consistent(outcomes)
 
 
-def _compare(ledger: Ledger, model: Model, names: list[bytes]) -> None:
+def _assert_matches_model(ledger: FakeLedger, model: Model, account_ids: list[bytes]) -> None:
     for asset, supply in (("USD", 2_000), ("EUR", 6_000)):
-        held = {name: account.balance(asset) for name, account in ledger.accounts.items()}
-        assert sum(held.values()) == supply
-        assert min(held.values()) >= 0
+        balances = {
+            account_id: account.balance(asset) for account_id, account in ledger.accounts.items()
+        }
+        assert sum(balances.values()) == supply
+        assert min(balances.values()) >= 0
         assert ASSET.decode(ledger.records[asset_key(asset)]).supply_minor == supply
-        for name in names[:3]:
-            assert held[name] == model.balances.get((name, asset), 0)
-            window = ledger.accounts[name].window(asset)
+        for account_id in account_ids[:3]:
+            assert balances[account_id] == model.balances.get((account_id, asset), 0)
+            window = ledger.accounts[account_id].window(asset)
             hour = ledger.time_ms // HOUR_MS
             sent = window.sent_minor(hour) if window else 0
-            assert sent == model.sent(name, asset, ledger.time_ms)
+            assert sent == model.sent(account_id, asset, ledger.time_ms)
     for account in ledger.accounts.values():
         assert Account.decode(account.encode(), account.seed) == account
 
 
-def _every_finding_is_true(outcomes: list[Outcome]) -> None:
+def _assert_findings_consistent(outcomes: list[Outcome]) -> None:
     for outcome in outcomes:
-        ran = reason_of(outcome) in {
+        rules_ran = rejection_reason(outcome) in {
             None,
             RejectReason.CAP_PER_PAYMENT,
             RejectReason.ROLLING_TOTAL,
             RejectReason.INSUFFICIENT_FUNDS,
         }
-        assert [finding.rule for finding in outcome.findings] == ([1, 4] if ran else [])
+        assert [finding.rule for finding in outcome.findings] == ([1, 4] if rules_ran else [])
         for finding in outcome.findings:
             assert (finding.outcome == 0) == (finding.observed_minor <= finding.threshold_minor)
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(INTENTS, min_size=1, max_size=12), st.lists(st.integers(0, 12), max_size=4))
-def test_outcomes_depend_on_order_and_time_not_on_how_the_blocks_are_cut(
-    intents: list[Intent], cuts: list[int]
-) -> None:
-    whole, model, names = world()
-    pieces, _, _ = world()
-    payments = [written_down(whole, names, intent, model, b"")[0] for intent in intents]
+def test_outcomes_do_not_depend_on_block_boundaries(intents: list[Intent], cuts: list[int]) -> None:
+    single_block_ledger, model, account_ids = build_ledger_and_model()
+    multi_block_ledger, _, _ = build_ledger_and_model()
+    payments = [
+        build_payment(single_block_ledger, account_ids, intent, model, b"")[0] for intent in intents
+    ]
     payments = [payment for payment in payments if len(payment.id) == 32]
-    edges = sorted({0, len(payments), *(cut for cut in cuts if cut < len(payments))})
-    one = whole.play(*payments)
-    many = [
-        outcome for start, end in pairwise(edges) for outcome in pieces.play(*payments[start:end])
+    boundaries = sorted({0, len(payments), *(cut for cut in cuts if cut < len(payments))})
+    single_outcomes = single_block_ledger.execute(*payments)
+    split_outcomes = [
+        outcome
+        for start, end in pairwise(boundaries)
+        for outcome in multi_block_ledger.execute(*payments[start:end])
     ]
-    assert [(o.digest, o.status, o.reason, o.findings) for o in one] == [
-        (o.digest, o.status, o.reason, o.findings) for o in many
+    assert [(o.digest, o.status, o.reason, o.findings) for o in single_outcomes] == [
+        (o.digest, o.status, o.reason, o.findings) for o in split_outcomes
     ]
-    assert whole.accounts == pieces.accounts
-    assert whole.ids == pieces.ids
-    assert whole.bodies == pieces.bodies
+    assert single_block_ledger.accounts == multi_block_ledger.accounts
+    assert single_block_ledger.ids == multi_block_ledger.ids
+    assert single_block_ledger.bodies == multi_block_ledger.bodies
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(INTENTS, max_size=8))
-def test_the_same_block_gives_the_same_bytes(intents: list[Intent]) -> None:
-    ledger, model, names = world()
-    payments = [written_down(ledger, names, intent, model, h("x"))[0] for intent in intents]
-    unique = list({checked(payment).digest: payment for payment in payments}.values())
+def test_block_execution_is_deterministic(intents: list[Intent]) -> None:
+    ledger, model, account_ids = build_ledger_and_model()
+    payments = [
+        build_payment(ledger, account_ids, intent, model, fake_hash("x"))[0] for intent in intents
+    ]
+    unique = list({make_checked(payment).digest: payment for payment in payments}.values())
     block = ledger.block(*unique)
     assert check_block(ledger, block) is None
     assert execute_block(ledger, block) == execute_block(ledger, block)
@@ -241,23 +250,25 @@ def test_the_same_block_gives_the_same_bytes(intents: list[Intent]) -> None:
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.tuples(st.integers(1, 2**63 - 1), st.booleans(), st.booleans()), max_size=8))
 def test_issues_conserve_supply_up_to_any_cap(amounts: list[tuple[int, bool, bool]]) -> None:
-    ledger, _, names = world()
+    ledger, _, account_ids = build_ledger_and_model()
     ledger.records[asset_key("USD")] = ASSET.encode(
         replace(ASSET.decode(ledger.records[asset_key("USD")]), supply_cap_minor=AMOUNT_MINOR_MAX)
     )
     issues: list[Issue] = []
-    for amount, foreign, to_bob in amounts:
-        issue = ledger.issues(names[int(to_bob)], amount)
-        issues.append(replace(issue, witnesses=signed_by("mallory")) if foreign else issue)
-    outcomes = ledger.play(*issues)
+    for amount, is_unauthorized, to_bob in amounts:
+        issue = ledger.build_issue(account_ids[int(to_bob)], amount)
+        issues.append(
+            replace(issue, witnesses=make_witnesses("mallory")) if is_unauthorized else issue
+        )
+    outcomes = ledger.execute(*issues)
     issued = sum(
         issue.amount_minor
         for issue, outcome in zip(issues, outcomes, strict=True)
         if outcome.status == 1
     )
     supply = ASSET.decode(ledger.records[asset_key("USD")]).supply_minor
-    held = sum(account.balance("USD") for account in ledger.accounts.values())
-    assert held == supply == 2_000 + issued <= AMOUNT_MINOR_MAX
+    total_balance = sum(account.balance("USD") for account in ledger.accounts.values())
+    assert total_balance == supply == 2_000 + issued <= AMOUNT_MINOR_MAX
 
 
 @given(
@@ -268,7 +279,7 @@ def test_issues_conserve_supply_up_to_any_cap(amounts: list[tuple[int, bool, boo
     ),
     st.integers(0, 40),
 )
-def test_a_window_is_the_saturated_sum_of_its_last_25_hours(
+def test_window_is_saturated_sum_of_last_25_hours(
     payments: list[tuple[int, int]], later: int
 ) -> None:
     hour, window = 1_000, None
@@ -279,6 +290,8 @@ def test_a_window_is_the_saturated_sum_of_its_last_25_hours(
         history.append((hour, amount))
         window.check()
     assert window is not None
-    at = hour + later
-    wanted = sum(amount for when, amount in history if at - when < BUCKETS)
-    assert window.sent_minor(at) == min(AMOUNT_MINOR_MAX, wanted)
+    query_hour = hour + later
+    expected = sum(
+        amount for payment_hour, amount in history if query_hour - payment_hour < BUCKETS
+    )
+    assert window.sent_minor(query_hour) == min(AMOUNT_MINOR_MAX, expected)

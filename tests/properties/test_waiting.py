@@ -10,7 +10,11 @@ from random import Random
 
 from msgspec.structs import replace
 
-from tallystick.network.proofs.governance_records import APPOINTMENT, appointment_key, replaced
+from tallystick.network.proofs.governance_records import (
+    APPOINTMENT,
+    appointment_key,
+    setting_digest,
+)
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import (
@@ -22,258 +26,279 @@ from tallystick.network.wire.transactions import (
     Transaction,
     TwoAbove,
 )
-from tests.deciding import money_of
+from tests.deciding import payment_fields
 from tests.unit.contracts.ledger import (
     BANK_A,
     BANK_B,
     CAP,
     HOUR_MS,
-    checked,
-    genesis_of,
-    key_of,
-    rules,
-    town,
+    default_rules,
+    fake_public_key,
+    make_checked,
+    make_funded_ledger,
+    make_genesis,
 )
 
-PEOPLE_DECIDE, TWO_ABOVE = 2_000, 1_200
+REVIEW_LIMIT, DUAL_APPROVAL_ABOVE = 2_000, 1_200
 
 
 @dataclass
-class Case:
+class ModelHeldPayment:
     """A held payment in the model."""
 
     payment: Payment
     since: int
-    let_go: str = ""
+    first_approver: str = ""
     """The reviewer who gave the first of two approvals."""
 
 
 @dataclass
-class Journal:
+class LedgerModel:
     """A simple model of balances and held payments."""
 
     balances: dict[bytes, int]
     keys: dict[bytes, str]
     bank: dict[bytes, int]
-    officers: dict[int, set[bytes]]
+    reviewers: dict[int, set[bytes]]
     """The accounts that may review each bank's payments, including its root account."""
-    four_eyes: dict[int, bool] = field(default_factory=dict)
-    waiting: dict[bytes, Case] = field(default_factory=dict)
+    dual_approval: dict[int, bool] = field(default_factory=dict)
+    waiting: dict[bytes, ModelHeldPayment] = field(default_factory=dict)
     ended: set[bytes] = field(default_factory=set)
-    ends: list[tuple[bytes, str]] = field(default_factory=list)
+    ending: list[tuple[bytes, str]] = field(default_factory=list)
     """The held payments that end in the current block."""
 
-    def plays(self, said: Transaction, height: int, now: int) -> str:
-        if isinstance(said, Payment):
-            return self.pays(said, height)
-        if isinstance(said, Decide):
-            return self.decides(said, height, now)
-        if isinstance(said, ReplaceKeys):
-            name = next(each for each in NAMES if (key_of(each),) == said.keys)
-            self.keys[said.holder] = name
-        if isinstance(said, Appoint):
-            bank = self.bank[said.account]
-            self.officers[bank] = {said.account, *said.deciders}
-            self.four_eyes[bank] = bool(said.two_above)
+    def apply_transaction(self, transaction: Transaction, height: int, now: int) -> str:
+        if isinstance(transaction, Payment):
+            return self.apply_payment(transaction, height)
+        if isinstance(transaction, Decide):
+            return self.apply_decision(transaction, height, now)
+        if isinstance(transaction, ReplaceKeys):
+            key_name = next(
+                candidate
+                for candidate in KEY_NAMES
+                if (fake_public_key(candidate),) == transaction.keys
+            )
+            self.keys[transaction.holder] = key_name
+        if isinstance(transaction, Appoint):
+            bank = self.bank[transaction.account]
+            self.reviewers[bank] = {transaction.account, *transaction.deciders}
+            self.dual_approval[bank] = bool(transaction.two_above)
         return "SETTLED"
 
-    def pays(self, said: Payment, height: int) -> str:
-        large = said.amount_minor > CAP
-        if said.amount_minor > PEOPLE_DECIDE:
+    def apply_payment(self, payment: Payment, height: int) -> str:
+        needs_review = payment.amount_minor > CAP
+        if payment.amount_minor > REVIEW_LIMIT:
             return "CAP_PER_PAYMENT"
-        if self.balances[said.account] < said.amount_minor:
+        if self.balances[payment.account] < payment.amount_minor:
             return "INSUFFICIENT_FUNDS"
-        self.balances[said.account] -= said.amount_minor
-        if large:
-            self.waiting[checked(said).digest] = Case(said, height)
+        self.balances[payment.account] -= payment.amount_minor
+        if needs_review:
+            self.waiting[make_checked(payment).digest] = ModelHeldPayment(payment, height)
             return "A_PERSON_DECIDES, held"
-        self.balances[said.creditor] += said.amount_minor
+        self.balances[payment.creditor] += payment.amount_minor
         return "SETTLED"
 
-    def decides(self, said: Decide, height: int, now: int) -> str:
-        case = self.waiting.get(said.payment)
-        who, bank = said.account, self.bank[said.account]
-        cancels, officer = said.verdict == Ruling.CANCEL, who in self.officers[bank]
-        if not (cancels or officer):
+    def apply_decision(self, said: Decide, height: int, now: int) -> str:
+        held = self.waiting.get(said.payment)
+        sender, bank = said.account, self.bank[said.account]
+        is_cancel, is_reviewer = said.verdict == Ruling.CANCEL, sender in self.reviewers[bank]
+        if not (is_cancel or is_reviewer):
             return "NOT_PERMITTED"
         if (
-            case is None
-            or self.bank[case.payment.account] != bank
-            or case.since == height
-            or said.payment in {digest for digest, _ in self.ends}
-            or case.payment.valid_until_ms < now
+            held is None
+            or self.bank[held.payment.account] != bank
+            or held.since == height
+            or said.payment in {digest for digest, _ in self.ending}
+            or held.payment.valid_until_ms < now
         ):
             return "NOT_WAITING"
-        if cancels and who != case.payment.account:
-            return "NOT_PERMITTED" if officer else "NOT_WAITING"
-        if money_of(said) != money_of(case.payment):
+        if is_cancel and sender != held.payment.account:
+            return "NOT_PERMITTED" if is_reviewer else "NOT_WAITING"
+        if payment_fields(said) != payment_fields(held.payment):
             return "PAYMENT_DIFFERS"
-        if cancels:
-            self.ends.append((said.payment, "CANCELLED"))
+        if is_cancel:
+            self.ending.append((said.payment, "CANCELLED"))
             return "SETTLED"
         if said.verdict == Ruling.DENY:
-            self.ends.append((said.payment, "DENIED"))
+            self.ending.append((said.payment, "DENIED"))
             return "SETTLED"
-        signed = {witness.key for witness in case.payment.witnesses}
-        mine = key_of(self.keys[who])
-        if who == case.payment.account or mine in signed:
+        signer_keys = {witness.key for witness in held.payment.witnesses}
+        reviewer_key = fake_public_key(self.keys[sender])
+        if sender == held.payment.account or reviewer_key in signer_keys:
             return "OWN_PAYMENT"
-        if self.four_eyes.get(bank) and case.payment.amount_minor > TWO_ABOVE:
-            first, _, key = case.let_go.partition(" ")
-            holder = bytes.fromhex(first)
-            if holder not in self.officers[bank] or self.keys[holder] != key:
-                case.let_go = f"{who.hex()} {self.keys[who]}"
+        if self.dual_approval.get(bank) and held.payment.amount_minor > DUAL_APPROVAL_ABOVE:
+            holder_hex, _, key_name = held.first_approver.partition(" ")
+            holder = bytes.fromhex(holder_hex)
+            if holder not in self.reviewers[bank] or self.keys[holder] != key_name:
+                held.first_approver = f"{sender.hex()} {self.keys[sender]}"
                 return "SETTLED"
-            if holder == who or key_of(key) == mine:
+            if holder == sender or fake_public_key(key_name) == reviewer_key:
                 return "SECOND_PERSON"
-        self.ends.append((said.payment, "SETTLED"))
+        self.ending.append((said.payment, "SETTLED"))
         return "SETTLED"
 
-    def lapse(self, digest: bytes) -> None:
-        self.ends.append((digest, "NOBODY_DECIDED"))
+    def expire(self, digest: bytes) -> None:
+        self.ending.append((digest, "NOBODY_DECIDED"))
 
-    def close(self) -> list[str]:
+    def end_block(self) -> list[str]:
         """End the block, and move the funds of the held payments that ended in it."""
-        said = []
-        for digest, how in self.ends:
+        results = []
+        for digest, result in self.ending:
             payment = self.waiting.pop(digest).payment
             assert digest not in self.ended
             self.ended.add(digest)
-            current = key_of(self.keys[payment.account])
-            if how == "SETTLED" and payment.witnesses[0].key != current:
-                how = "KEYS_REPLACED"
-            paid = payment.creditor if how == "SETTLED" else payment.account
-            self.balances[paid] += payment.amount_minor
-            said.append(how)
-        self.ends = []
-        return said
+            current_key = fake_public_key(self.keys[payment.account])
+            if result == "SETTLED" and payment.witnesses[0].key != current_key:
+                result = "KEYS_REPLACED"
+            recipient = payment.creditor if result == "SETTLED" else payment.account
+            self.balances[recipient] += payment.amount_minor
+            results.append(result)
+        self.ending = []
+        return results
 
 
-NAMES = tuple(f"key {number}" for number in range(40))
+KEY_NAMES = tuple(f"key {number}" for number in range(40))
 
 
-class Play:
+class ModelHarness:
     """Runs a ledger at protocol level 3 alongside its model."""
 
     def __init__(self, seed: int) -> None:
-        self.draw = Random(seed)
-        no_total = tuple(replace(rule, limit_minor=10**12) if rule.rule == 4 else rule for rule in rules())  # fmt: skip
-        place = town(genesis_of(no_total), usd=20_000, eur=0)
-        self.ledger = ledger = place.ledger
-        ledger.raise_to(3)
-        ledger.lets_people_decide(PEOPLE_DECIDE)
-        rooted = ((BANK_A, "a"), (BANK_B, "b"))
-        opened = ledger.play(*(ledger.opens(bank, root, [f"{root}{at}"]) for bank, root in rooted for at in (1, 2)))  # fmt: skip
-        a1, a2, b1, b2 = (outcome.opened for outcome in opened)
+        self.rng = Random(seed)
+        relaxed_rules = tuple(replace(rule, limit_minor=10**12) if rule.rule == 4 else rule for rule in default_rules())  # fmt: skip
+        world = make_funded_ledger(make_genesis(relaxed_rules), usd=20_000, eur=0)
+        self.ledger = ledger = world.ledger
+        ledger.upgrade_to(3)
+        ledger.set_review_limit(REVIEW_LIMIT)
+        bank_roots = ((BANK_A, "a"), (BANK_B, "b"))
+        outcomes = ledger.execute(*(ledger.opens(bank, root, [f"{root}{index}"]) for bank, root in bank_roots for index in (1, 2)))  # fmt: skip
+        a1, a2, b1, b2 = (outcome.opened for outcome in outcomes)
         root_a, root_b = ledger.root(BANK_A), ledger.root(BANK_B)
-        keys = {root_a: "a", root_b: "b", place.alice: "alice", place.bob: "bob", a1: "a1", a2: "a2", b1: "b1", b2: "b2"}  # fmt: skip
+        keys = {root_a: "a", root_b: "b", world.alice: "alice", world.bob: "bob", a1: "a1", a2: "a2", b1: "b1", b2: "b2"}  # fmt: skip
         self.roots = {int(BANK_A): root_a, int(BANK_B): root_b}
-        bank = {name: int(ledger.accounts[name].participant) for name in keys}
-        balances = {name: ledger.balance(name) for name in keys}
-        self.journal = Journal(balances, keys, bank, {number: {root} for number, root in self.roots.items()})  # fmt: skip
-        self.customers = [place.alice, place.bob, a1, b1]
-        self.fresh = list(NAMES)
-        self.seen: set[str] = set()
-        self.asked: dict[bytes, Payment] = {}
+        bank = {account_id: int(ledger.accounts[account_id].participant) for account_id in keys}
+        balances = {account_id: ledger.balance(account_id) for account_id in keys}
+        self.model = LedgerModel(balances, keys, bank, {number: {root} for number, root in self.roots.items()})  # fmt: skip
+        self.customers = [world.alice, world.bob, a1, b1]
+        self.unused_keys = list(KEY_NAMES)
+        self.seen_outcomes: set[str] = set()
+        self.payments: dict[bytes, Payment] = {}
 
-    def one(self) -> Transaction:
+    def random_transaction(self) -> Transaction:
         """Return a random transaction."""
-        draw, ledger, journal = self.draw, self.ledger, self.journal
-        what = draw.random()
-        if what < 0.5:
-            payer, payee = draw.sample(self.customers, 2)
-            until = ledger.time_ms + draw.choice((70_000, 600_000, 5 * HOUR_MS, 20 * HOUR_MS))
-            amount = draw.choice(
-                (1, 40, CAP, CAP + 1, 900, TWO_ABOVE, TWO_ABOVE + 1, 1_500, 2_000, 2_001)
+        rng, ledger, model = self.rng, self.ledger, self.model
+        roll = rng.random()
+        if roll < 0.5:
+            payer, payee = rng.sample(self.customers, 2)
+            until_ms = ledger.time_ms + rng.choice((70_000, 600_000, 5 * HOUR_MS, 20 * HOUR_MS))
+            amount = rng.choice(
+                (
+                    1,
+                    40,
+                    CAP,
+                    CAP + 1,
+                    900,
+                    DUAL_APPROVAL_ABOVE,
+                    DUAL_APPROVAL_ABOVE + 1,
+                    1_500,
+                    2_000,
+                    2_001,
+                )
             )
-            payment = ledger.asks(payer, payee, amount, journal.keys[payer], until_ms=until)
-            self.asked[checked(payment).digest] = payment
+            payment = ledger.asks(payer, payee, amount, model.keys[payer], until_ms=until_ms)
+            self.payments[make_checked(payment).digest] = payment
             return payment
-        if what < 0.9 and journal.waiting:
-            half = [digest for digest, case in journal.waiting.items() if case.let_go]
-            digest = draw.choice([*journal.waiting, *half * 5, *list(journal.ended)[-3:]])
-            case = journal.waiting.get(digest)
-            who = draw.choice(list(journal.keys))
-            verdict = draw.choice((Ruling.LET_GO, Ruling.LET_GO, Ruling.DENY, Ruling.CANCEL))
-            if case is not None and draw.random() < 0.8:
-                bank = journal.bank[case.payment.account]
-                who = draw.choice(sorted(journal.officers[bank]))
-                who = case.payment.account if verdict == Ruling.CANCEL else who
-            shown = money_of(self.asked[digest])
-            if draw.random() < 0.05:
-                shown |= draw.choice(
+        if roll < 0.9 and model.waiting:
+            half_approved = [
+                digest for digest, held in model.waiting.items() if held.first_approver
+            ]
+            digest = rng.choice([*model.waiting, *half_approved * 5, *list(model.ended)[-3:]])
+            held = model.waiting.get(digest)
+            sender = rng.choice(list(model.keys))
+            verdict = rng.choice((Ruling.LET_GO, Ruling.LET_GO, Ruling.DENY, Ruling.CANCEL))
+            if held is not None and rng.random() < 0.8:
+                bank = model.bank[held.payment.account]
+                sender = rng.choice(sorted(model.reviewers[bank]))
+                sender = held.payment.account if verdict == Ruling.CANCEL else sender
+            shown = payment_fields(self.payments[digest])
+            if rng.random() < 0.05:
+                shown |= rng.choice(
                     ({"amount_minor": 7}, {"creditor": bytes(20)}, {"asset": "EUR"})
                 )
             return ledger.says(
-                Decide, who, journal.keys[who], payment=digest, verdict=verdict, **shown
+                Decide, sender, model.keys[sender], payment=digest, verdict=verdict, **shown
             )
-        if what < 0.93 and self.fresh:
-            holder = draw.choice(list(journal.keys))
-            keys = (key_of(self.fresh.pop()),)
-            return ledger.says(ReplaceKeys, holder, journal.keys[holder], holder=holder, keys=keys, threshold=1)  # fmt: skip
-        bank = draw.choice(list(self.roots))
-        own = [name for name, where in journal.bank.items() if where == bank]
-        deciders = tuple(sorted(draw.sample(own, 2)))
-        above = draw.choice(((), *[(TwoAbove("USD", TWO_ABOVE),)] * 3))
-        root, before = self.roots[bank], ledger.records.get(appointment_key(bank))
-        replaces = replaced(None if before is None else APPOINTMENT.decode(before))
-        return ledger.says(Appoint, root, journal.keys[root], deciders=deciders, two_above=above, replaces=replaces)  # fmt: skip
+        if roll < 0.93 and self.unused_keys:
+            holder = rng.choice(list(model.keys))
+            keys = (fake_public_key(self.unused_keys.pop()),)
+            return ledger.says(ReplaceKeys, holder, model.keys[holder], holder=holder, keys=keys, threshold=1)  # fmt: skip
+        bank = rng.choice(list(self.roots))
+        bank_accounts = [
+            account_id for account_id, account_bank in model.bank.items() if account_bank == bank
+        ]
+        reviewers = tuple(sorted(rng.sample(bank_accounts, 2)))
+        thresholds = rng.choice(((), *[(TwoAbove("USD", DUAL_APPROVAL_ABOVE),)] * 3))
+        root, previous = self.roots[bank], ledger.records.get(appointment_key(bank))
+        replaces = setting_digest(None if previous is None else APPOINTMENT.decode(previous))
+        return ledger.says(Appoint, root, model.keys[root], deciders=reviewers, two_above=thresholds, replaces=replaces)  # fmt: skip
 
     def block(self, count: int) -> None:
-        ledger, journal = self.ledger, self.journal
-        said: list[Transaction] = []
-        wanted: list[str] = []
+        ledger, model = self.ledger, self.model
+        transactions: list[Transaction] = []
+        expected: list[str] = []
         for _ in range(count):
-            one = self.one()
+            transaction = self.random_transaction()
             # A key or reviewer change must end the block, because the other transactions are signed
             # in advance.
-            said.append(one)
-            wanted.append(journal.plays(one, ledger.height + 1, ledger.time_ms))
-            if isinstance(one, ReplaceKeys | Appoint):
+            transactions.append(transaction)
+            expected.append(model.apply_transaction(transaction, ledger.height + 1, ledger.time_ms))
+            if isinstance(transaction, ReplaceKeys | Appoint):
                 break
-        outcomes = ledger.play(*said)
-        self.seen.update(wanted)
-        assert [words(each) for each in outcomes[: len(said)]] == wanted
-        later = outcomes[len(said) :]
-        for outcome in later:
+        outcomes = ledger.execute(*transactions)
+        self.seen_outcomes.update(expected)
+        assert [describe_outcome(outcome) for outcome in outcomes[: len(transactions)]] == expected
+        final_outcomes = outcomes[len(transactions) :]
+        for outcome in final_outcomes:
             assert outcome.final
             if outcome.cause == Cause.LAPSED:
-                case = journal.waiting[outcome.digest]
-                assert case.payment.valid_until_ms < ledger.time_ms
-                journal.lapse(outcome.digest)
-        ends = [digest for digest, _ in journal.ends]
-        assert [outcome.digest for outcome in later] == ends
-        closed = journal.close()
-        assert [words(outcome) for outcome in later] == closed
-        self.seen.update(closed)
-        assert {name: ledger.balance(name) for name in journal.balances} == journal.balances
-        assert min(journal.balances.values()) >= 0
-        assert sum(key.startswith(b"waiting/") for key in ledger.records) == len(journal.waiting)
+                held = model.waiting[outcome.digest]
+                assert held.payment.valid_until_ms < ledger.time_ms
+                model.expire(outcome.digest)
+        ending_digests = [digest for digest, _ in model.ending]
+        assert [outcome.digest for outcome in final_outcomes] == ending_digests
+        expected_final = model.end_block()
+        assert [describe_outcome(outcome) for outcome in final_outcomes] == expected_final
+        self.seen_outcomes.update(expected_final)
+        assert {
+            account_id: ledger.balance(account_id) for account_id in model.balances
+        } == model.balances
+        assert min(model.balances.values()) >= 0
+        assert sum(key.startswith(b"waiting/") for key in ledger.records) == len(model.waiting)
 
 
-def words(outcome: Outcome) -> str:
+def describe_outcome(outcome: Outcome) -> str:
     if outcome.status == Status.SETTLED:
         return "SETTLED"
     return BY_NUMBER[outcome.reason].code + (", held" if outcome.status == Status.HELD else "")
 
 
-WAYS = {
+EXPECTED_OUTCOMES = {
     "SETTLED", "A_PERSON_DECIDES, held", "CAP_PER_PAYMENT", "INSUFFICIENT_FUNDS", "NOT_WAITING", "NOT_PERMITTED",
     "PAYMENT_DIFFERS", "OWN_PAYMENT", "SECOND_PERSON", "DENIED", "CANCELLED", "NOBODY_DECIDED", "KEYS_REPLACED",
 }  # fmt: skip
 
 
-def test_money_that_waits_is_where_the_journal_says() -> None:
-    seen: set[str] = set()
+def test_held_payments_and_balances_match_model() -> None:
+    seen_outcomes: set[str] = set()
     for seed in range(12):
-        play = Play(seed)
+        harness = ModelHarness(seed)
         for _ in range(60):
-            play.ledger.time_ms += play.draw.choice((10, 1_000, 30_000, 90_000, HOUR_MS))
-            play.block(play.draw.randint(0, 8))
+            harness.ledger.time_ms += harness.rng.choice((10, 1_000, 30_000, 90_000, HOUR_MS))
+            harness.block(harness.rng.randint(0, 8))
         for _ in range(60):
-            play.ledger.time_ms += HOUR_MS
-            play.block(0)
-        assert not play.journal.waiting, seed
-        assert not [key for key in play.ledger.records if key.startswith(b"waiting/")]
-        seen |= play.seen
-    assert seen == WAYS
+            harness.ledger.time_ms += HOUR_MS
+            harness.block(0)
+        assert not harness.model.waiting, seed
+        assert not [key for key in harness.ledger.records if key.startswith(b"waiting/")]
+        seen_outcomes |= harness.seen_outcomes
+    assert seen_outcomes == EXPECTED_OUTCOMES

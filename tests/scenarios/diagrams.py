@@ -1,17 +1,20 @@
 """Renders a scenario as a Mermaid sequence diagram of its messages and finalised blocks."""
 
-from tests.scenarios.play import Play
-from tests.scenarios.words import letter
+from tests.scenarios.play import Scenario
+from tests.scenarios.words import format_node
 
 
-def diagram(play: Play) -> str:
+def render_diagram(scenario: Scenario) -> str:
     """Return the Mermaid diagram of a scenario. Call `perform` first."""
-    title = play.head[0].lstrip("# ").rstrip(".") if play.head else play.path.stem
+    title = scenario.head[0].lstrip("# ").rstrip(".") if scenario.head else scenario.path.stem
     lines = ["---", f"title: {title.replace(':', ' -')}", "---", "sequenceDiagram"]
-    lines += [f"  participant {letter(node)}" for node in play.stage.ids]
-    for each in play.story:
-        text = each.text.replace(";", ",").replace("#", "")
-        if each.to is None:
-            lines.append(f"  Note over {letter(each.sender)}: {text}")
-        lines += [f"  {letter(each.sender)}->>{letter(node)}: {text}" for node in each.to or ()]
+    lines += [f"  participant {format_node(node)}" for node in scenario.harness.ids]
+    for event in scenario.events:
+        text = event.text.replace(";", ",").replace("#", "")
+        if event.to is None:
+            lines.append(f"  Note over {format_node(event.sender)}: {text}")
+        lines += [
+            f"  {format_node(event.sender)}->>{format_node(node)}: {text}"
+            for node in event.to or ()
+        ]
     return "\n".join(lines) + "\n"

@@ -19,103 +19,116 @@ expect judged A b1 aged|fresh    whether the block's last validation checked its
 from typing import Any
 
 from tallystick.consensus.raft.engine import Raft
-from tests.scenarios.stage import Broken, Member, Stage, hold
-from tests.scenarios.words import ALL, letter
+from tests.scenarios.stage import ConsensusHarness, InvariantViolation, Member, require
+from tests.scenarios.words import NODE_LETTERS, format_node
 
-Story = list[tuple[int, str]]
+EventLog = list[tuple[int, str]]
 
 
-def check(stage: Stage, story: Story, rest: list[str]) -> None:
-    name, *facts = rest
+def check_expectation(harness: ConsensusHarness, events: EventLog, tokens: list[str]) -> None:
+    name, *args = tokens
     match name:
         case "agreement":
-            _agreement(stage)
+            _check_agreement(harness)
         case "height":
-            for member in _members(stage, facts[1]):
-                got = len(member.final)
-                hold(got == int(facts[0]), f"{letter(member.node)} stands at {got}")
+            for member in _select_members(harness, args[1]):
+                height = len(member.final)
+                require(height == int(args[0]), f"{format_node(member.node)} stands at {height}")
         case "begins":
-            for member in _members(stage, facts[0]):
-                got_names = [stage.names[block.link] for block in member.final]
-                hold(
-                    got_names[: len(facts) - 1] == facts[1:], f"{letter(member.node)}: {got_names}"
+            for member in _select_members(harness, args[0]):
+                block_names = [harness.block_names[block.link] for block in member.final]
+                require(
+                    block_names[: len(args) - 1] == args[1:],
+                    f"{format_node(member.node)}: {block_names}",
                 )
         case "ledger":
-            wanted = [] if facts[1:] == ["nothing"] else facts[1:]
-            for member in _members(stage, facts[0]):
-                got_names = [stage.names[block.link] for block in member.final]
-                hold(got_names == wanted, f"{letter(member.node)} has {got_names}")
+            expected = [] if args[1:] == ["nothing"] else args[1:]
+            for member in _select_members(harness, args[0]):
+                block_names = [harness.block_names[block.link] for block in member.final]
+                require(block_names == expected, f"{format_node(member.node)} has {block_names}")
         case "said" | "told":
-            hold(_found(story, facts), f"nobody of {facts[0]} ever did")
+            require(_has_matching_event(events, args), f"nobody of {args[0]} ever did")
         case "never":
-            hold(not _found(story, facts), f"somebody of {facts[0]} did")
+            require(not _has_matching_event(events, args), f"somebody of {args[0]} did")
         case "view":
-            for member in _members(stage, facts[1]):
+            for member in _select_members(harness, args[1]):
                 status = member.engine.status()
-                hold(status.view == int(facts[0]), f"{letter(member.node)}: view {status.view}")
-                if len(facts) > 2:
-                    hold(status.active == (facts[2] == "open"), f"open: {status.active}")
+                require(
+                    status.view == int(args[0]), f"{format_node(member.node)}: view {status.view}"
+                )
+                if len(args) > 2:
+                    require(status.active == (args[2] == "open"), f"open: {status.active}")
         case "leader":
-            _leader(stage, facts)
+            _check_leader(harness, args)
         case "log" | "commit" | "match":
-            _log(stage, name, facts)
+            _check_raft_log(harness, name, args)
         case "judged":
-            for member in _members(stage, facts[0]):
-                judged = [j for j in member.judged if stage.names[j.block.link] == facts[1]]
-                hold(bool(judged), f"{facts[1]} was never judged")
-                hold(judged[-1].fresh == (facts[2] == "fresh"), f"fresh: {judged[-1].fresh}")
+            for member in _select_members(harness, args[0]):
+                validations = [
+                    validation
+                    for validation in member.judged
+                    if harness.block_names[validation.block.link] == args[1]
+                ]
+                require(bool(validations), f"{args[1]} was never judged")
+                require(
+                    validations[-1].fresh == (args[2] == "fresh"), f"fresh: {validations[-1].fresh}"
+                )
         case _:
-            raise Broken(f"there is no expectation {name!r}")
+            raise InvariantViolation(f"there is no expectation {name!r}")
 
 
-def _members(stage: Stage, text: str) -> list[Member]:
-    return [stage.members[stage.ids[ALL.index(each)]] for each in text]
+def _select_members(harness: ConsensusHarness, node_letters: str) -> list[Member]:
+    return [
+        harness.members[harness.ids[NODE_LETTERS.index(node_letter)]]
+        for node_letter in node_letters
+    ]
 
 
-def _found(story: Story, facts: list[str]) -> bool:
-    who = {ALL.index(each) for each in facts[0]}
+def _has_matching_event(events: EventLog, args: list[str]) -> bool:
+    senders = {NODE_LETTERS.index(node_letter) for node_letter in args[0]}
     return any(
-        sender in who and all(word in text.split() for word in facts[1:]) for sender, text in story
+        sender in senders and all(word in text.split() for word in args[1:])
+        for sender, text in events
     )
 
 
-def _agreement(stage: Stage) -> None:
-    chains = [[block.link for block in stage.members[node].final] for node in stage.honest]
+def _check_agreement(harness: ConsensusHarness) -> None:
+    chains = [[block.link for block in harness.members[node].final] for node in harness.honest]
     longest = max(chains, key=len)
-    hold(all(longest[: len(chain)] == chain for chain in chains), "ledgers differ")
+    require(all(longest[: len(chain)] == chain for chain in chains), "ledgers differ")
 
 
-def _leader(stage: Stage, facts: list[str]) -> None:
-    leading = [
-        letter(node)
-        for node in stage.honest
-        if stage.members[node].up and _state(stage.members[node]).leads
+def _check_leader(harness: ConsensusHarness, args: list[str]) -> None:
+    leaders = [
+        format_node(node)
+        for node in harness.honest
+        if harness.members[node].up and _get_raft_state(harness.members[node]).leads
     ]
-    if facts[0] == "nobody":
-        return hold(not leading, f"{leading} lead")
-    hold(facts[0] in leading, f"{leading} lead")
-    if len(facts) > 1:
-        term = _members(stage, facts[0])[0].engine.status().view
-        hold(f"term={term}" == facts[1], f"in term {term}")
+    if args[0] == "nobody":
+        return require(not leaders, f"{leaders} lead")
+    require(args[0] in leaders, f"{leaders} lead")
+    if len(args) > 1:
+        term = _select_members(harness, args[0])[0].engine.status().view
+        require(f"term={term}" == args[1], f"in term {term}")
     return None
 
 
-def _log(stage: Stage, name: str, facts: list[str]) -> None:
-    for member in _members(stage, facts[0]):
-        state = _state(member)
+def _check_raft_log(harness: ConsensusHarness, name: str, args: list[str]) -> None:
+    for member in _select_members(harness, args[0]):
+        state = _get_raft_state(member)
         if name == "commit":
-            hold(state.commit == int(facts[1]), f"committed is {state.commit}")
+            require(state.commit == int(args[1]), f"committed is {state.commit}")
         elif name == "match":
-            for other in _members(stage, facts[1]):
+            for other in _select_members(harness, args[1]):
                 match = state.progress[other.node].match
-                hold(match == int(facts[2]), f"match is {match}")
+                require(match == int(args[2]), f"match is {match}")
         else:
-            names = [stage.names[entry.block.link] for entry in state.log.entries]
-            hold(names == facts[1:], f"{letter(member.node)}'s log is {names}")
+            names = [harness.block_names[entry.block.link] for entry in state.log.entries]
+            require(names == args[1:], f"{format_node(member.node)}'s log is {names}")
 
 
-def _state(member: Member) -> Any:
+def _get_raft_state(member: Member) -> Any:
     engine: Any = member.engine
     if not isinstance(engine, Raft):
-        raise Broken("only Raft has a log, a leader's term and match indexes")
+        raise InvariantViolation("only Raft has a log, a leader's term and match indexes")
     return engine._state

@@ -22,66 +22,82 @@ from tallystick.consensus.pbft.messages import (
     Vote,
     changes_digest,
 )
-from tallystick.network.proofs.quorum_certificates import Certificate, CertVote, quorum_of
+from tallystick.network.proofs.quorum_certificates import Certificate, CertVote, pbft_quorum_size
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.vote_signing import (
     Phase,
-    new_view_message,
-    proposal_message,
-    view_change_message,
+    build_new_view_message,
+    build_proposal_message,
+    build_view_change_message,
 )
-from tests.scenarios.stage import Broken, Stage, hold
-from tests.scenarios.words import ALL
-from tests.unit.consensus.pbft.table import CHAIN, Keys, signed_vote
+from tests.scenarios.stage import ConsensusHarness, InvariantViolation, require
+from tests.scenarios.words import NODE_LETTERS
+from tests.unit.consensus.pbft.table import CHAIN, Keys, build_signed_vote
 
 Archive = list[tuple[NodeId, NodeId | None, bytes]]
 EPOCH = Epoch(0)
 
 
-def message(stage: Stage, liar: NodeId, said: list[str], archive: Archive) -> bytes:
-    hold(liar in stage.liars, f"{ALL[liar]} is no liar: a play speaks for liars only")
-    facts = dict(each.split("=", 1) for each in said[1:] if "=" in each)
-    view = View(int(facts.get("view", "0")))
-    made: Message
+def build_message(
+    harness: ConsensusHarness, byzantine_node: NodeId, said: list[str], archive: Archive
+) -> bytes:
+    require(
+        byzantine_node in harness.liars,
+        f"{NODE_LETTERS[byzantine_node]} is no liar: a play speaks for liars only",
+    )
+    options = dict(token.split("=", 1) for token in said[1:] if "=" in token)
+    view = View(int(options.get("view", "0")))
+    outgoing: Message
     match said[0]:
         case "proposal":
-            block = stage.known[_link(stage, facts["block"])]
-            signed = proposal_message(
+            block = harness.blocks[_find_block_hash(harness, options["block"])]
+            payload = build_proposal_message(
                 CHAIN, 0, EPOCH, view, block.height, block.link, block.parent_link
             )
-            made = Proposal(EPOCH, view, block.data, Keys(liar).sign(signed))
+            outgoing = Proposal(EPOCH, view, block.data, Keys(byzantine_node).sign(payload))
         case "prepare" | "commit":
-            block = stage.known[_link(stage, facts["block"])]
+            block = harness.blocks[_find_block_hash(harness, options["block"])]
             phase = Phase[said[0].upper()]
-            made = signed_vote(liar, phase, view, block.height, block.link, block.parent_link)
+            outgoing = build_signed_vote(
+                byzantine_node, phase, view, block.height, block.link, block.parent_link
+            )
         case "view-change":
-            made = _change(liar, view, _certificate(stage, facts["shows"], archive))
+            outgoing = _build_view_change(
+                byzantine_node, view, _build_certificate(harness, options["shows"], archive)
+            )
         case "new-view":
-            made = _new_view(stage, liar, view, facts, archive)
+            outgoing = _build_new_view(harness, byzantine_node, view, options, archive)
         case "decided":
-            certificate = _certificate(stage, said[1], archive)
+            certificate = _build_certificate(harness, said[1], archive)
             if certificate is None:
-                raise Broken("there is nothing to show")
-            made = Decided(certificate)
+                raise InvariantViolation("there is nothing to show")
+            outgoing = Decided(certificate)
         case _:
-            raise Broken(f"a liar cannot say {said[0]!r}")
-    return MESSAGE.encode(made)
+            raise InvariantViolation(f"a liar cannot say {said[0]!r}")
+    return MESSAGE.encode(outgoing)
 
 
-def _link(stage: Stage, name: str) -> Link:
-    return {known: link for link, known in stage.names.items()}[name]
+def _find_block_hash(harness: ConsensusHarness, name: str) -> Link:
+    return {block_name: link for link, block_name in harness.block_names.items()}[name]
 
 
-def _change(signer: NodeId, view: View, certificate: Certificate | None) -> ViewChange:
+def _build_view_change(signer: NodeId, view: View, certificate: Certificate | None) -> ViewChange:
     if certificate is None:
-        shown = (0, View(0), Height(0), Link(bytes(32)))
+        certificate_fields = (0, View(0), Height(0), Link(bytes(32)))
     else:
-        shown = (certificate.phase, certificate.view, certificate.height, certificate.link)
-    signed = view_change_message(CHAIN, 0, EPOCH, view, *shown)
-    return ViewChange(EPOCH, view, signer, certificate, Keys(signer).sign(signed))
+        certificate_fields = (
+            certificate.phase,
+            certificate.view,
+            certificate.height,
+            certificate.link,
+        )
+    payload = build_view_change_message(CHAIN, 0, EPOCH, view, *certificate_fields)
+    return ViewChange(EPOCH, view, signer, certificate, Keys(signer).sign(payload))
 
 
-def _certificate(stage: Stage, name: str, archive: Archive) -> Certificate | None:
+def _build_certificate(
+    harness: ConsensusHarness, name: str, archive: Archive
+) -> Certificate | None:
     """Build a certificate from the votes that honest validators have sent and the Byzantine
     validators' own votes.
     """
@@ -89,36 +105,48 @@ def _certificate(stage: Stage, name: str, archive: Archive) -> Certificate | Non
         return None
     phase_name, view_text, block_name = name.split(":")
     phase = Phase.COMMIT if phase_name == "committed" else Phase.PREPARE
-    view, block = View(int(view_text)), stage.known[_link(stage, block_name)]
+    view, block = View(int(view_text)), harness.blocks[_find_block_hash(harness, block_name)]
     votes: dict[NodeId, Vote] = {
-        liar: signed_vote(liar, phase, view, block.height, block.link, block.parent_link)
-        for liar in stage.liars
+        byzantine_node: build_signed_vote(
+            byzantine_node, phase, view, block.height, block.link, block.parent_link
+        )
+        for byzantine_node in harness.liars
     }
     for sender, _, data in archive:
-        said = MESSAGE.decode(data)
-        if isinstance(said, Vote) and (said.phase, said.view, said.link) == (
+        decoded = MESSAGE.decode(data)
+        if isinstance(decoded, Vote) and (decoded.phase, decoded.view, decoded.link) == (
             phase,
             view,
             block.link,
         ):
-            votes[sender] = said
-    quorum = quorum_of(len(stage.ids))
-    hold(len(votes) >= quorum, f"{name} does not exist: only {len(votes)} voted for it")
-    chosen = tuple(CertVote(node, votes[node].signature) for node in sorted(votes)[:quorum])
-    return Certificate(phase, EPOCH, view, block.height, block.link, block.parent_link, chosen)
+            votes[sender] = decoded
+    quorum = pbft_quorum_size(len(harness.ids))
+    require(len(votes) >= quorum, f"{name} does not exist: only {len(votes)} voted for it")
+    quorum_votes = tuple(CertVote(node, votes[node].signature) for node in sorted(votes)[:quorum])
+    return Certificate(
+        phase, EPOCH, view, block.height, block.link, block.parent_link, quorum_votes
+    )
 
 
-def _new_view(
-    stage: Stage, liar: NodeId, view: View, facts: dict[str, str], archive: Archive
+def _build_new_view(
+    harness: ConsensusHarness,
+    byzantine_node: NodeId,
+    view: View,
+    options: dict[str, str],
+    archive: Archive,
 ) -> NewView:
     changes: dict[NodeId, ViewChange] = {}
     for _, _, data in archive:
-        said = MESSAGE.decode(data)
-        if isinstance(said, ViewChange) and said.view == view:
-            changes[said.signer] = said
-    if "liar-shows" in facts:
-        changes[liar] = _change(liar, view, _certificate(stage, facts["liar-shows"], archive))
-    chosen = tuple(changes[NodeId(ALL.index(each))] for each in sorted(facts["from"]))
-    digest = changes_digest(chosen)
-    signed = new_view_message(CHAIN, 0, EPOCH, view, digest)
-    return NewView(EPOCH, view, chosen, Keys(liar).sign(signed))
+        decoded = MESSAGE.decode(data)
+        if isinstance(decoded, ViewChange) and decoded.view == view:
+            changes[decoded.signer] = decoded
+    if "liar-shows" in options:
+        changes[byzantine_node] = _build_view_change(
+            byzantine_node, view, _build_certificate(harness, options["liar-shows"], archive)
+        )
+    selected_changes = tuple(
+        changes[NodeId(NODE_LETTERS.index(node_letter))] for node_letter in sorted(options["from"])
+    )
+    digest = changes_digest(selected_changes)
+    payload = build_new_view_message(CHAIN, 0, EPOCH, view, digest)
+    return NewView(EPOCH, view, selected_changes, Keys(byzantine_node).sign(payload))

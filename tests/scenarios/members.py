@@ -20,12 +20,12 @@ class Member:
     certificate: Certificate | None = None
     held: dict[Link, Block] = field(default_factory=dict)
     executed: set[Link] = field(default_factory=set)
-    parked: list[ValidateBlock] = field(default_factory=list)
-    behind: Certificate | None = None
+    deferred_validations: list[ValidateBlock] = field(default_factory=list)
+    catch_up_target: Certificate | None = None
     steps: list[Step] = field(default_factory=list)
-    alarms: list[str] = field(default_factory=list)
+    alerts: list[str] = field(default_factory=list)
     judged: list[ValidateBlock] = field(default_factory=list)
-    pool: int = 0
+    pending_count: int = 0
     up: bool = True
     slow: bool = False
 
@@ -38,16 +38,16 @@ class Member:
         """Return the pending work, counting each non-final block as one pending transaction."""
         height = len(self.final)
         open_blocks = sum(block.height > height for block in self.held.values())
-        return WorkWaiting(self.pool, self.pool + open_blocks, self.pool)
+        return WorkWaiting(self.pending_count, self.pending_count + open_blocks, self.pending_count)
 
-    def stands_on(self, link: Link) -> bool:
+    def try_execute(self, link: Link) -> bool:
         """Execute a stored block and its ancestors, if all of them are available."""
         if link == self.link or link in self.executed:
             return True
         block = self.held.get(link)
         if block is None or block.height <= len(self.final):
             return False
-        if not self.stands_on(block.parent_link):
+        if not self.try_execute(block.parent_link):
             return False
         self.executed.add(link)
         return True

@@ -45,30 +45,37 @@ from tallystick.consensus.engine_api import (
 )
 from tallystick.consensus.pbft import Pbft
 from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
-from tallystick.consensus.raft import Raft, jitter_of
+from tallystick.consensus.raft import Raft, generate_jitter
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
 from tallystick.consensus.raft.state import Tuning
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId
 from tests.scenarios.members import Member
-from tests.scenarios.pools import Pools
+from tests.scenarios.pools import Mempools
 from tests.spec import pbft_witness, raft_witness
-from tests.unit.consensus.pbft.table import CHAIN, GENESIS, Keys, describe, keys_of, make_block
-from tests.unit.consensus.raft.owner import Broken, Disk, Step, Wire, hold
+from tests.unit.consensus.pbft.table import (
+    CHAIN,
+    GENESIS,
+    Keys,
+    build_vote_keys,
+    decode_block,
+    make_block,
+)
+from tests.unit.consensus.raft.owner import Disk, InFlightMessage, InvariantViolation, Step, require
 
 TIMING = Timing(view_timeout_ms=100, view_timeout_ms_max=800, idle_block_ms=5_000)
 ROUNDS_MAX = 300
 """The limit on delivery rounds. A longer exchange of messages is treated as an infinite loop."""
 
-Answer = ValidationResult | None
+OptionalValidationResult = ValidationResult | None
 
 
-class Stage:
+class ConsensusHarness:
     """A network of consensus engines that a scenario drives step by step.
 
     `engine` is "pbft" or "raft". `liars` are Byzantine validators, which have no engine and send
     what the scenario dictates. A starting validator's rollback check is answered immediately and
-    left out of the transcript, unless `asks_openly` is set.
+    left out of the transcript, unless `show_statement_requests` is set.
     """
 
     def __init__(
@@ -77,38 +84,38 @@ class Stage:
         members: int = 4,
         *,
         pipeline: int = 2,
-        liars: frozenset[int] = frozenset(),
+        byzantine_nodes: frozenset[int] = frozenset(),
         entries_per_append: int = 8,
         seed: int = 0,
         timing: Timing = TIMING,
-        asks_openly: bool = False,
+        show_statement_requests: bool = False,
     ) -> None:
         self.kind, self.pipeline, self.timing, self.seed = engine, pipeline, timing, seed
         self.tuning = Tuning(entries_per_append)
         self.ids = tuple(NodeId(node) for node in range(members))
-        self.now_ms, self.lives, self.made = 0, 0, 0
-        self.wires: list[Wire] = []
+        self.now_ms, self.start_count, self.blocks_built = 0, 0, 0
+        self.wires: list[InFlightMessage] = []
         self.cut: set[tuple[NodeId, NodeId]] = set()
-        self.names: dict[Link, str] = {GENESIS: "genesis"}
-        self.known: dict[Link, Block] = {}
-        self.settled: dict[int, Link] = {}
-        self.fetches = True
-        self.verdict: Callable[[NodeId, ValidateBlock], Answer] = lambda _, __: (
-            ValidationResult.AGREE
+        self.block_names: dict[Link, str] = {GENESIS: "genesis"}
+        self.blocks: dict[Link, Block] = {}
+        self.final_links: dict[int, Link] = {}
+        self.auto_fetch = True
+        self.get_validation_result: Callable[[NodeId, ValidateBlock], OptionalValidationResult] = (
+            lambda _, __: ValidationResult.AGREE
         )
         self.on_sent: Callable[[NodeId, NodeId | None, bytes], None] = lambda *_: None
-        self.asks_openly = asks_openly
-        self.asked: list[Wire] = []
-        self.copies: dict[NodeId, Disk] = {}
-        self.on_told: Callable[[NodeId, str], None] = lambda *_: None
-        self.liars = frozenset(NodeId(node) for node in liars)
-        self.pools = Pools(self.honest)
-        self.witness: pbft_witness.Witness | raft_witness.Witness
+        self.show_statement_requests = show_statement_requests
+        self.hidden_messages: list[InFlightMessage] = []
+        self.disk_snapshots: dict[NodeId, Disk] = {}
+        self.on_event: Callable[[NodeId, str], None] = lambda *_: None
+        self.liars = frozenset(NodeId(node) for node in byzantine_nodes)
+        self.pools = Mempools(self.honest)
+        self.witness: pbft_witness.PbftChecker | raft_witness.RaftChecker
         if engine == "pbft":
-            self.witness = pbft_witness.Witness(members, GENESIS, describe, self.liars)
+            self.witness = pbft_witness.PbftChecker(members, GENESIS, decode_block, self.liars)
         else:
-            self.witness = raft_witness.Witness(members, describe)
-        self.members = {node: self._start(node, Disk()) for node in self.honest}
+            self.witness = raft_witness.RaftChecker(members, decode_block)
+        self.members = {node: self._start_member(node, Disk()) for node in self.honest}
         for node in self.honest:
             self._connect(node)
 
@@ -118,7 +125,7 @@ class Stage:
 
     # -- processes ---------------------------------------------------------------------------------
 
-    def _start(self, node: NodeId, disk: Disk) -> Member:
+    def _start_member(self, node: NodeId, disk: Disk) -> Member:
         final = list(disk.final)
         blocks = [block for block in disk.kept.values() if block.height >= len(final)]
         restored = Restored(
@@ -131,7 +138,7 @@ class Stage:
         )
         setup = Setup(
             node,
-            keys_of(len(self.ids)),
+            build_vote_keys(len(self.ids)),
             CHAIN,
             0,
             Epoch(0),
@@ -139,24 +146,24 @@ class Stage:
             self.pipeline,
             10,
             self.timing,
-            describe,
+            decode_block,
         )
-        self.lives += 1
+        self.start_count += 1
         engine: Engine
         if self.kind == "pbft":
             engine = Pbft(setup, Keys(node), restored, self.now_ms)
         else:
-            jitter = jitter_of(b"%d %d %d" % (self.seed, node, self.lives))
+            jitter = generate_jitter(b"%d %d %d" % (self.seed, node, self.start_count))
             engine = Raft(setup, Keys(node), restored, jitter, self.now_ms, self.tuning)
-        held = {block.link: block for block in blocks}
-        return Member(node, engine, disk, final, disk.certificate, held)
+        blocks_by_link = {block.link: block for block in blocks}
+        return Member(node, engine, disk, final, disk.certificate, blocks_by_link)
 
     def _connect(self, node: NodeId) -> None:
         for other in self.ids:
-            if other != node and self._alive(other) and (node, other) not in self.cut:
+            if other != node and self._is_alive(other) and (node, other) not in self.cut:
                 self.feed(node, PeerUp(other))
 
-    def _alive(self, node: NodeId) -> bool:
+    def _is_alive(self, node: NodeId) -> bool:
         return node in self.liars or self.members[node].up
 
     def crash(self, node: int, synced: int = 0) -> None:
@@ -165,7 +172,7 @@ class Stage:
         """
         member = self.members[NodeId(node)]
         for step in member.steps[:synced]:
-            self._write(member, step)
+            self._persist_step(member, step)
         member.steps.clear()
         member.up = False
         self.wires = [wire for wire in self.wires if wire.to != node]
@@ -174,194 +181,204 @@ class Stage:
                 self.feed(other, PeerDown(member.node))
 
     def restart(self, node: int) -> None:
-        dead = self.members[NodeId(node)]
-        hold(not dead.up, "only who is down can restart")
-        self.members[dead.node] = self._start(dead.node, dead.disk)
-        self._connect(dead.node)
+        crashed = self.members[NodeId(node)]
+        require(not crashed.up, "only who is down can restart")
+        self.members[crashed.node] = self._start_member(crashed.node, crashed.disk)
+        self._connect(crashed.node)
         for other in self.honest:
-            if other != node and self.members[other].up and (other, dead.node) not in self.cut:
-                self.feed(other, PeerUp(dead.node))
+            if other != node and self.members[other].up and (other, crashed.node) not in self.cut:
+                self.feed(other, PeerUp(crashed.node))
 
     def snapshot(self, node: int) -> None:
         """Back up the validator's whole machine, including its database and guard."""
         disk = self.members[NodeId(node)].disk
-        self.copies[NodeId(node)] = replace(disk, kept=dict(disk.kept), final=list(disk.final))
+        self.disk_snapshots[NodeId(node)] = replace(
+            disk, kept=dict(disk.kept), final=list(disk.final)
+        )
 
     def roll_back(self, node: int) -> None:
         member = self.members[NodeId(node)]
-        hold(not member.up, "a machine is set back while it is down")
-        member.disk = self.copies[member.node]
+        require(not member.up, "a machine is set back while it is down")
+        member.disk = self.disk_snapshots[member.node]
 
     # -- one step ----------------------------------------------------------------------------------
 
     def feed(self, node: int, event: Event) -> None:
         """Pass one event to a validator's engine and ledger."""
-        self._feed(node, event)
-        while self.asked:
-            wire = self.asked.pop(0)
+        self._run_step(node, event)
+        while self.hidden_messages:
+            wire = self.hidden_messages.pop(0)
             if wire.to in self.members and (wire.sender, wire.to) not in self.cut:
-                self._feed(wire.to, MessageReceived(wire.sender, wire.data))
+                self._run_step(wire.to, MessageReceived(wire.sender, wire.data))
 
-    def _feed(self, node: int, event: Event) -> None:
+    def _run_step(self, node: int, event: Event) -> None:
         member, step = self.members[NodeId(node)], Step()
         if not member.up:
             return
-        self._handle(member, event, step)
-        if self.fetches and member.behind is not None:
-            self._fetch(member, step)
-        if not step.empty:
+        self._handle_event(member, event, step)
+        if self.auto_fetch and member.catch_up_target is not None:
+            self._fetch_blocks(member, step)
+        if not step.is_empty:
             member.steps.append(step)
         if not member.slow:
             self.sync(node)
 
-    def _handle(self, member: Member, event: Event, step: Step) -> None:
+    def _handle_event(self, member: Member, event: Event, step: Step) -> None:
         events = [event]
         while events:
             for effect in member.engine.handle(events.pop(0), self.now_ms):
-                answer = self._one(member, effect, step)
-                if answer is not None:
-                    events.append(answer)
+                follow_up = self._apply_effect(member, effect, step)
+                if follow_up is not None:
+                    events.append(follow_up)
 
-    def _one(self, member: Member, effect: Effect, step: Step) -> Event | None:
+    def _apply_effect(self, member: Member, effect: Effect, step: Step) -> Event | None:
         match effect:
             case SendMessage():
                 if effect.after_sync:
-                    step.promises.append(effect)
+                    step.messages.append(effect)
                 else:
-                    self._post(member.node, effect.to, effect.message)
+                    self._send_immediately(member.node, effect.to, effect.message)
             case PersistRecord(record):
                 step.record = record
             case PersistGuard(record):
                 step.guard = record
             case PersistBlock(block):
-                member.held[block.link] = self.known[block.link] = block
+                member.held[block.link] = self.blocks[block.link] = block
                 step.kept.append(block)
             case CacheBlock(block):
                 member.held[block.link] = block
             case MakeBlock():
-                return self._make(member, effect)
+                return self._build_block(member, effect)
             case ValidateBlock():
-                return self._judge(member, effect)
+                return self._validate_block(member, effect)
             case Final(block, certificate):
-                return self._final(member, block, certificate, step)
+                return self._finalize_block(member, block, certificate, step)
             case Behind(certificate):
-                if member.behind is None or certificate.height > member.behind.height:
-                    member.behind = certificate
-            case Anomaly(sentence, halt):
-                member.alarms.append(sentence)
-                self.on_told(member.node, f"{'halts' if halt else 'alarm'}: {sentence}")
+                if (
+                    member.catch_up_target is None
+                    or certificate.height > member.catch_up_target.height
+                ):
+                    member.catch_up_target = certificate
+            case Anomaly(message, halt):
+                member.alerts.append(message)
+                self.on_event(member.node, f"{'halts' if halt else 'alarm'}: {message}")
             case ViewEntered():
-                member.parked.clear()
-                self.pools.view_entered(member.node)
+                member.deferred_validations.clear()
+                self.pools.on_view_entered(member.node)
                 return member.waiting
             case Trace(name, facts):
-                self._noted(member.node, name, dict(facts))
+                self._on_trace(member.node, name, dict(facts))
             case _:
                 pass
         return None
 
-    def _make(self, member: Member, wish: MakeBlock) -> BlockMade:
-        hold(member.stands_on(wish.parent_link), f"{member.node} extends what it did not execute")
-        self.made += 1
-        block = self.name(wish.height, wish.parent_link, f"b{self.made}")
+    def _build_block(self, member: Member, request: MakeBlock) -> BlockMade:
+        require(
+            member.try_execute(request.parent_link),
+            f"{member.node} extends what it did not execute",
+        )
+        self.blocks_built += 1
+        block = self.name(request.height, request.parent_link, f"b{self.blocks_built}")
         member.held[block.link] = block
         member.executed.add(block.link)
-        taken = 0 if wish.empty else member.pool
-        member.pool -= taken
-        if taken and self.pools.used:
-            for bank in self.pools.take(member.node, block):
-                self.on_told(member.node, f"serves bank {bank}")
-        return BlockMade(wish.parent_link, block, taken)
+        transaction_count = 0 if request.empty else member.pending_count
+        member.pending_count -= transaction_count
+        if transaction_count and self.pools.in_use:
+            for bank in self.pools.fill_block(member.node, block):
+                self.on_event(member.node, f"serves bank {bank}")
+        return BlockMade(request.parent_link, block, transaction_count)
 
     def name(self, height: int, parent: Link, name: str) -> Block:
         block = make_block(height, parent, name)
-        self.names[block.link], self.known[block.link] = name, block
+        self.block_names[block.link], self.blocks[block.link] = name, block
         return block
 
-    def _judge(self, member: Member, judge: ValidateBlock) -> BlockValidated | None:
-        member.held[judge.block.link] = judge.block
-        member.judged.append(judge)
-        verdict = self.verdict(member.node, judge)
-        if self.kind == "pbft" and not self._stands_on(member, judge.block.parent_link):
-            verdict = None  # like a replica, request the ancestors and defer the result
-        if verdict is None:
-            member.parked.append(judge)
+    def _validate_block(self, member: Member, request: ValidateBlock) -> BlockValidated | None:
+        member.held[request.block.link] = request.block
+        member.judged.append(request)
+        result = self.get_validation_result(member.node, request)
+        if self.kind == "pbft" and not self._fetch_and_execute(member, request.block.parent_link):
+            result = None  # like a replica, request the ancestors and defer the result
+        if result is None:
+            member.deferred_validations.append(request)
             return None
-        return self._answer(member, judge, verdict)
+        return self._build_validated_event(member, request, result)
 
-    def _stands_on(self, member: Member, link: Link) -> bool:
-        at = self.known.get(link)
-        while self.fetches and at is not None and at.height > len(member.final):
-            member.held.setdefault(at.link, at)
-            at = self.known.get(at.parent_link)
-        return member.stands_on(link)
+    def _fetch_and_execute(self, member: Member, link: Link) -> bool:
+        ancestor = self.blocks.get(link)
+        while self.auto_fetch and ancestor is not None and ancestor.height > len(member.final):
+            member.held.setdefault(ancestor.link, ancestor)
+            ancestor = self.blocks.get(ancestor.parent_link)
+        return member.try_execute(link)
 
-    def _answer(
-        self, member: Member, judge: ValidateBlock, verdict: ValidationResult
+    def _build_validated_event(
+        self, member: Member, request: ValidateBlock, result: ValidationResult
     ) -> BlockValidated:
-        link = judge.block.link
-        if verdict is ValidationResult.AGREE:
-            hold(member.stands_on(link), f"{member.node} is asked to judge before the parent")
-            return BlockValidated(judge.view, link, verdict, link)
-        return BlockValidated(judge.view, link, verdict, Link(bytes(32)))
+        link = request.block.link
+        if result is ValidationResult.AGREE:
+            require(member.try_execute(link), f"{member.node} is asked to judge before the parent")
+            return BlockValidated(request.view, link, result, link)
+        return BlockValidated(request.view, link, result, Link(bytes(32)))
 
     def answer(self, node: int, verdict: ValidationResult = ValidationResult.AGREE) -> None:
         """Complete the validator's deferred block validations with `verdict`."""
         member = self.members[NodeId(node)]
-        parked, member.parked = member.parked, []
-        for judge in parked:
-            if judge.block.height > len(member.final) and member.stands_on(judge.block.parent_link):
-                self.feed(node, self._answer(member, judge, verdict))
+        deferred, member.deferred_validations = member.deferred_validations, []
+        for request in deferred:
+            if request.block.height > len(member.final) and member.try_execute(
+                request.block.parent_link
+            ):
+                self.feed(node, self._build_validated_event(member, request, verdict))
 
-    def _noted(self, node: NodeId, name: str, facts: dict[str, object]) -> None:
+    def _on_trace(self, node: NodeId, name: str, facts: dict[str, object]) -> None:
         if name in {"guard-refused", "equivocation", "double-vote", "leader", "truncate"} or (
             name.startswith(("forged", "bad"))
             or name in {"gives-up", "stepped-down", "declined", "unfair"}
         ):
-            shown = [f"{key}={value}" for key, value in facts.items() if key != "link"]
-            self.on_told(node, " ".join([name, *shown]))
+            fields = [f"{key}={value}" for key, value in facts.items() if key != "link"]
+            self.on_event(node, " ".join([name, *fields]))
 
     # -- the ledger --------------------------------------------------------------------------------
 
-    def _final(
+    def _finalize_block(
         self, member: Member, block: Block, certificate: Certificate, step: Step
     ) -> Event | None:
         """Finalise a block. Return the event that reports a censoring leader to the engine, if the
         scenario tracks payments by bank and one is detected.
         """
-        hold(block.parent_link == member.link, f"final at {member.node} before its parent")
-        hold(block.link in member.executed, f"final at {member.node} before it was executed")
-        known = self.settled.setdefault(block.height, block.link)
-        hold(known == block.link, f"two blocks are final at height {block.height}")
+        require(block.parent_link == member.link, f"final at {member.node} before its parent")
+        require(block.link in member.executed, f"final at {member.node} before it was executed")
+        final_link = self.final_links.setdefault(block.height, block.link)
+        require(final_link == block.link, f"two blocks are final at height {block.height}")
         member.final.append(block)
         member.certificate = step.certificate = certificate
         step.final.append(block)
-        self.on_told(member.node, f"final height={block.height} {self.names[block.link]}")
-        if not self.pools.used:
+        self.on_event(member.node, f"final height={block.height} {self.block_names[block.link]}")
+        if not self.pools.in_use:
             return None
-        heard = self.pools.final(member.node, block.link, member.engine)
-        member.pool = self.pools.ready(member.node)
-        return heard
+        fairness_event = self.pools.on_block_final(member.node, block.link, member.engine)
+        member.pending_count = self.pools.count_proposable(member.node)
+        return fairness_event
 
     def fetch(self, node: int) -> None:
         """Fetch blocks from any peer, up to the certificate that showed the validator that it is
         behind.
         """
         member, step = self.members[NodeId(node)], Step()
-        self._fetch(member, step)
-        if not step.empty:
+        self._fetch_blocks(member, step)
+        if not step.is_empty:
             member.steps.append(step)
         if not member.slow:
             self.sync(node)
 
-    def _fetch(self, member: Member, step: Step) -> None:
-        target, member.behind = member.behind, None
+    def _fetch_blocks(self, member: Member, step: Step) -> None:
+        target, member.catch_up_target = member.catch_up_target, None
         if target is None or target.height <= len(member.final):
             return
         path: list[Block] = []
         link = target.link
         while link != member.link:
-            block = self.known.get(link)
+            block = self.blocks.get(link)
             if block is None or block.height <= len(member.final):
                 return
             path.append(block)
@@ -369,22 +386,22 @@ class Stage:
         for block in reversed(path):
             member.held[block.link] = block
             member.executed.add(block.link)
-            self._final(member, block, target, step)
-        self._handle(member, CaughtUp(target), step)
+            self._finalize_block(member, block, target, step)
+        self._handle_event(member, CaughtUp(target), step)
 
     # -- disk and wires ----------------------------------------------------------------------------
 
-    def _write(self, member: Member, step: Step) -> None:
+    def _persist_step(self, member: Member, step: Step) -> None:
         disk = member.disk
         disk.record, disk.guard = step.record or disk.record, step.guard or disk.guard
         disk.kept.update((block.link, block) for block in step.kept)
         disk.final.extend(step.final)
         disk.certificate = step.certificate or disk.certificate
-        for say in step.promises:
-            self._witnessed(member.node, say.to, say.message)
+        for outgoing in step.messages:
+            self._notify_witness(member.node, outgoing.to, outgoing.message)
 
-    def _witnessed(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
-        if isinstance(self.witness, raft_witness.Witness):
+    def _notify_witness(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
+        if isinstance(self.witness, raft_witness.RaftChecker):
             self.witness.said(sender, data, to)
         else:
             self.witness.said(sender, data)
@@ -398,52 +415,54 @@ class Stage:
             if not member.steps or not member.up:
                 return
             step = member.steps.pop(0)
-            self._write(member, step)
-            for say in step.promises:
-                if say.to != member.node:
-                    self._send(member.node, say.to, say.message)
-            for say in step.promises:
-                self.feed(node, MessageReceived(member.node, say.message))
+            self._persist_step(member, step)
+            for outgoing in step.messages:
+                if outgoing.to != member.node:
+                    self._send(member.node, outgoing.to, outgoing.message)
+            for outgoing in step.messages:
+                self.feed(node, MessageReceived(member.node, outgoing.message))
 
-    def _post(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
+    def _send_immediately(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
         codec = PBFT_MESSAGE if self.kind == "pbft" else RAFT_MESSAGE
-        asks = isinstance(codec.decode(data), SignedStatementsRequest | SignedStatementsReply)
-        if asks and to is not None and not self.asks_openly:
-            self.asked.append(Wire(sender, to, data))
+        is_statement_exchange = isinstance(
+            codec.decode(data), SignedStatementsRequest | SignedStatementsReply
+        )
+        if is_statement_exchange and to is not None and not self.show_statement_requests:
+            self.hidden_messages.append(InFlightMessage(sender, to, data))
             return
-        self._witnessed(sender, to, data)
+        self._notify_witness(sender, to, data)
         self._send(sender, to, data)
 
     def _send(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
         self.on_sent(sender, to, data)
         for other in self.ids if to is None else (to,):
-            if other != sender and self._alive(other) and (sender, other) not in self.cut:
-                self.wires.append(Wire(sender, other, data))
+            if other != sender and self._is_alive(other) and (sender, other) not in self.cut:
+                self.wires.append(InFlightMessage(sender, other, data))
 
-    def lie(self, sender: int, to: int, data: bytes) -> None:
+    def send_byzantine(self, sender: int, to: int, data: bytes) -> None:
         """Send a scripted message from a Byzantine validator."""
-        self._witnessed(NodeId(sender), None, data)
+        self._notify_witness(NodeId(sender), None, data)
         self._send(NodeId(sender), NodeId(to), data)
 
-    def deliver(self, wire: Wire, keep: bool = False) -> None:
+    def deliver(self, wire: InFlightMessage, keep: bool = False) -> None:
         if not keep:
             self.wires.remove(wire)
         if wire.to in self.members and (wire.sender, wire.to) not in self.cut:
             self.feed(wire.to, MessageReceived(wire.sender, wire.data))
 
-    def separate(self, pairs: Collection[tuple[int, int]]) -> None:
+    def set_partition(self, pairs: Collection[tuple[int, int]]) -> None:
         """Cut exactly these directed links, and notify the validators that lose a connection."""
-        before = self.cut
+        previous_cuts = self.cut
         self.cut = {(NodeId(a), NodeId(b)) for a, b in pairs}
         self.wires = [wire for wire in self.wires if (wire.sender, wire.to) not in self.cut]
         for a in self.honest:
             for b in self.ids:
-                if a == b or not self.members[a].up or not self._alive(b):
+                if a == b or not self.members[a].up or not self._is_alive(b):
                     continue
-                was = (a, b) in before or (b, a) in before
-                now = (a, b) in self.cut or (b, a) in self.cut
-                if now != was:
-                    self.feed(a, PeerDown(b) if now else PeerUp(b))
+                was_cut = (a, b) in previous_cuts or (b, a) in previous_cuts
+                is_cut = (a, b) in self.cut or (b, a) in self.cut
+                if is_cut != was_cut:
+                    self.feed(a, PeerDown(b) if is_cut else PeerUp(b))
 
     # -- time and work -----------------------------------------------------------------------------
 
@@ -461,20 +480,29 @@ class Stage:
         self.now_ms = max(self.now_ms, member.engine.deadline_ms)
         self.feed(node, Tick())
 
-    def work(self, node: int, transactions: int = 1) -> None:
+    def add_transactions(self, node: int, transactions: int = 1) -> None:
         member = self.members[NodeId(node)]
-        member.pool += transactions
+        member.pending_count += transactions
         self.feed(node, member.waiting)
 
     def pay(self, nodes: list[NodeId], bank: int) -> None:
         """Add a payment from this bank to these validators' mempools."""
-        self.pools.wait(nodes, bank)
+        self.pools.add_payment(nodes, bank)
         for node in nodes:
-            self.members[node].pool = self.pools.ready(node)
+            self.members[node].pending_count = self.pools.count_proposable(node)
             self.feed(node, self.members[node].waiting)
 
     def heights(self) -> list[int]:
         return [len(self.members[node].final) for node in self.honest]
 
 
-__all__ = ["ROUNDS_MAX", "TIMING", "Answer", "Broken", "Member", "Stage", "Wire", "hold"]
+__all__ = [
+    "ROUNDS_MAX",
+    "TIMING",
+    "ConsensusHarness",
+    "InFlightMessage",
+    "InvariantViolation",
+    "Member",
+    "OptionalValidationResult",
+    "require",
+]

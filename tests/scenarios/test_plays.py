@@ -9,30 +9,34 @@ from pathlib import Path
 
 import pytest
 
-from tests.scenarios.diagrams import diagram
-from tests.scenarios.play import Play
+from tests.scenarios.diagrams import render_diagram
+from tests.scenarios.play import Scenario
 
 FOLDER = Path(__file__).resolve().parent
-PLAYS = sorted(FOLDER.glob("*/*.txt"))
+SCENARIO_PATHS = sorted(FOLDER.glob("*/*.txt"))
 
 
-@pytest.mark.parametrize("path", PLAYS, ids=lambda path: f"{path.parent.name}/{path.stem}")
-def test_a_play_goes_as_it_is_written(path: Path, request: pytest.FixtureRequest) -> None:
-    play = Play.read(path)
-    expected = [line for commands, _ in play.scenes for line in commands if "expect" in line]
-    assert len(expected) >= 2, "a play ends with what it expects"
-    played = play.perform()
+@pytest.mark.parametrize("path", SCENARIO_PATHS, ids=lambda path: f"{path.parent.name}/{path.stem}")
+def test_scenario_matches_golden_transcript(path: Path, request: pytest.FixtureRequest) -> None:
+    scenario = Scenario.read(path)
+    expect_lines = [
+        line for commands, _ in scenario.scenes for line in commands if "expect" in line
+    ]
+    assert len(expect_lines) >= 2, "a play ends with what it expects"
+    actual = scenario.run()
     if request.config.getoption("--rewrite", default=False):
-        path.write_text(played, "utf-8")
+        path.write_text(actual, "utf-8")
     folder = request.config.getoption("--diagrams", default=None)
     if folder is not None:
         target = Path(folder) / path.parent.name / f"{path.stem}.mmd"
         target.parent.mkdir(parents=True, exist_ok=True)
-        target.write_text(diagram(play), "utf-8")
-    assert path.read_text("utf-8") == played, "run pytest with --rewrite and review what changed"
+        target.write_text(render_diagram(scenario), "utf-8")
+    assert path.read_text("utf-8") == actual, "run pytest with --rewrite and review what changed"
 
 
-def test_every_play_names_the_bug_that_it_holds_off() -> None:
-    nameless = [path.name for path in PLAYS if "Holds off:" not in path.read_text("utf-8")]
-    assert nameless == []
-    assert len(PLAYS) >= 20
+def test_every_scenario_names_its_bug() -> None:
+    undocumented = [
+        path.name for path in SCENARIO_PATHS if "Holds off:" not in path.read_text("utf-8")
+    ]
+    assert undocumented == []
+    assert len(SCENARIO_PATHS) >= 20

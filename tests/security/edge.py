@@ -34,7 +34,7 @@ class Reply:
         return None
 
 
-class Edge:
+class RawHttpsClient:
     """An HTTPS client for one node."""
 
     def __init__(self, host: str, port: int, certificate_pem: str, timeout_s: float = 20.0) -> None:
@@ -43,7 +43,7 @@ class Edge:
         self.timeout_s = timeout_s
         self._certificate_pem = certificate_pem
 
-    def context(self, client: tuple[Path, Path] | None = None) -> ssl.SSLContext:
+    def create_ssl_context(self, client: tuple[Path, Path] | None = None) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.check_hostname = False
@@ -63,22 +63,22 @@ class Edge:
         client: tuple[Path, Path] | None = None,
     ) -> Reply:
         connection = http.client.HTTPSConnection(
-            self.host, self.port, timeout=self.timeout_s, context=self.context(client)
+            self.host, self.port, timeout=self.timeout_s, context=self.create_ssl_context(client)
         )
-        sent = dict(headers or {})
+        request_headers = dict(headers or {})
         if token is not None:
-            sent["Authorization"] = f"Bearer {token}"
+            request_headers["Authorization"] = f"Bearer {token}"
         try:
-            connection.request(method, path, body=body, headers=sent)
-            answer = connection.getresponse()
-            received = {name.lower(): value for name, value in answer.getheaders()}
-            cookies = tuple(answer.headers.get_all("Set-Cookie") or ())
-            return Reply(answer.status, received, answer.read(), cookies)
+            connection.request(method, path, body=body, headers=request_headers)
+            response = connection.getresponse()
+            response_headers = {name.lower(): value for name, value in response.getheaders()}
+            cookies = tuple(response.headers.get_all("Set-Cookie") or ())
+            return Reply(response.status, response_headers, response.read(), cookies)
         finally:
             connection.close()
 
-    def submit(self, token: str | None, *raws: bytes, wait: str = "received") -> Reply:
-        document = {"transactions": [raw.hex() for raw in raws], "wait": wait}
+    def submit(self, token: str | None, *transactions: bytes, wait: str = "received") -> Reply:
+        document = {"transactions": [raw.hex() for raw in transactions], "wait": wait}
         return self.post(json.dumps(document).encode(), token)
 
     def post(self, body: bytes, token: str | None, kind: str = "application/json") -> Reply:
@@ -86,5 +86,5 @@ class Edge:
 
     def connect(self) -> ssl.SSLSocket:
         """Open a raw TLS connection for sending non-HTTP data."""
-        bare = socket.create_connection((self.host, self.port), timeout=self.timeout_s)
-        return self.context().wrap_socket(bare)
+        tcp_socket = socket.create_connection((self.host, self.port), timeout=self.timeout_s)
+        return self.create_ssl_context().wrap_socket(tcp_socket)

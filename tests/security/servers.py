@@ -15,12 +15,12 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.server.http.https_server import ApiServer
 from tallystick.services.books.api.app import HANDLERS, make_books_app
 from tallystick.services.books.api.routes import ROUTES
-from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.cases.filing import file_alerts
 from tallystick.services.books.database import open_database
 from tallystick.services.books.ethereum import server as web3
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
-from tallystick.services.books.ethereum.rpc_route import ETHEREUM, ethereum_handlers
+from tallystick.services.books.ethereum.rpc_route import ETHEREUM, build_ethereum_handlers
 from tallystick.services.books.web import TokenSignIn
 from tallystick.services.books.web.routes import add_pages
 from tallystick.services.fraud import http as fraud
@@ -29,18 +29,18 @@ from tallystick.services.iso.api import ApiParts, make_iso_app
 from tallystick.services.relay import health as relay
 from tallystick.services.relay.publisher import RelayStatus as RelayProgress
 from tests.books.ledgers import ALDER, CEDAR
-from tests.books.noticed import noticed_town
-from tests.books.stage import BooksStage
+from tests.books.noticed import build_fraud_alert_scenario
+from tests.books.stage import BooksHarness
 from tests.books.visitor import SECRET
-from tests.security.edge import Edge
-from tests.security.stage import OWN, THIRD, Stage
-from tests.unit.services.iso.gateway.stage import Hub
+from tests.security.edge import RawHttpsClient
+from tests.security.stage import OWN, THIRD, NodeApiHarness
+from tests.unit.services.iso.gateway.stage import GatewayHarness
 
 GATEWAY_SUBJECT = "alder-gateway"
 
 
 @dataclass(frozen=True)
-class Server:
+class RunningServer:
     """A running server, and the payment that requests to it are about."""
 
     app: web.Application
@@ -55,15 +55,15 @@ class Server:
     """Neither of them is a party to the payment."""
     values: Mapping[str, str] = field(default_factory=dict)
     """Values for the parameters in paths."""
-    stage: Stage | BooksStage | None = None
+    harness: NodeApiHarness | BooksHarness | None = None
 
-    def routes(self) -> set[str]:
+    def served_routes(self) -> set[str]:
         """Return what the application really serves. HEAD is left out where it is the GET
         handler.
         """
         handlers = {
-            (each.method, each.resource.canonical): each.handler
-            for each in self.app.router.routes()
+            (route.method, route.resource.canonical): route.handler
+            for route in self.app.router.routes()
         }
         return {
             f"{method} {path}"
@@ -72,7 +72,7 @@ class Server:
         }
 
 
-class _Nodes:
+class _FakeNodeClient:
     """What the pages read from the nodes. No request in this test gets as far as paying."""
 
     async def reviewers(self, bank: int, token: str) -> list[bytes]:
@@ -80,41 +80,43 @@ class _Nodes:
 
 
 @contextmanager
-def all_servers(folder: Path) -> Iterator[dict[str, Server]]:
+def run_all_servers(folder: Path) -> Iterator[dict[str, RunningServer]]:
     """Start all servers. Those that read the books share one database and one event loop."""
     for name in ("node", "observer", "books", "gateway"):
         (folder / name).mkdir()
     with ExitStack() as stack:
-        node = stack.enter_context(Stage(folder / "node"))
-        observer = stack.enter_context(Stage(folder / "observer", observer=True))
-        servers = {"node": _node(node), "observer": _node(observer)}
-        yield servers | _beside_books(folder, stack)
+        node = stack.enter_context(NodeApiHarness(folder / "node"))
+        observer = stack.enter_context(NodeApiHarness(folder / "observer", observer=True))
+        servers = {"node": _wrap_node_server(node), "observer": _wrap_node_server(observer)}
+        yield servers | _start_books_servers(folder, stack)
 
 
-def _node(stage: Stage) -> Server:
-    accounts = stage.node.reader.accounts
-    accounts[account_id(stage.parts.network.chain, ParticipantId(1), 0)] = accounts[OWN]
+def _wrap_node_server(harness: NodeApiHarness) -> RunningServer:
+    accounts = harness.node.reader.accounts
+    accounts[account_id(harness.parts.network.chain, ParticipantId(1), 0)] = accounts[OWN]
     values = {
-        "id": TRANSACTION.decode(stage.settled).id.hex(),
+        "id": TRANSACTION.decode(harness.settled).id.hex(),
         "height": "1",
         "address": OWN.hex(),
         "key": "02" * 33,
         "bank": "1",
-        "signed": stage.settled.hex(),
+        "signed": harness.settled.hex(),
     }
-    connect = _over_tls(stage.edge)
-    return Server(stage.app, connect, stage.issuer.token, 2, OWN, 4, THIRD, values, stage)
+    connect = _make_tls_connector(harness.edge)
+    return RunningServer(
+        harness.app, connect, harness.issuer.token, 2, OWN, 4, THIRD, values, harness
+    )
 
 
-def _beside_books(folder: Path, stack: ExitStack) -> dict[str, Server]:
-    story = noticed_town()
-    stage = stack.enter_context(BooksStage(folder / "books", story.town))
-    stage.run(stage.database.write(story.write_notices))
-    stage.run(file_alerts(stage.books, story.town.now_ms))
+def _start_books_servers(folder: Path, stack: ExitStack) -> dict[str, RunningServer]:
+    scenario = build_fraud_alert_scenario()
+    harness = stack.enter_context(BooksHarness(folder / "books", scenario.town))
+    harness.run(harness.database.write(scenario.write_alerts))
+    harness.run(file_alerts(harness.books, scenario.town.now_ms))
     values = {
-        "id": story.outcomes["abroad"].id.hex(),
-        "place": str(story.place("abroad")),
-        "digest": story.outcomes["waits"].digest.hex(),
+        "id": scenario.outcomes["abroad"].id.hex(),
+        "place": str(scenario.get_position("abroad")),
+        "digest": scenario.outcomes["waits"].digest.hex(),
         "commitment": "00" * 32,
         "number": "1",
         "table": "alerts",
@@ -122,62 +124,70 @@ def _beside_books(folder: Path, stack: ExitStack) -> dict[str, Server]:
         "name": "books.css",
         "uetr": "00000000-0000-4000-8000-000000000000",
     }
-    parties = ALDER, story.alice.account, CEDAR, story.town.root(CEDAR).account
+    parties = ALDER, scenario.alice.account, CEDAR, scenario.town.get_root_holder(CEDAR).account
 
-    def served(app: web.Application) -> Server:
-        server = ApiServer(app, stage.context)
-        port = stage.run(server.start("127.0.0.1", 0))
-        stack.callback(lambda: stage.run(server.stop()))
-        connect = _over_tls(Edge("127.0.0.1", port, stage.certificate))
-        return Server(app, connect, stage.token, *parties, values, stage)
+    def serve_with_tls(app: web.Application) -> RunningServer:
+        server = ApiServer(app, harness.context)
+        port = harness.run(server.start("127.0.0.1", 0))
+        stack.callback(lambda: harness.run(server.stop()))
+        connect = _make_tls_connector(RawHttpsClient("127.0.0.1", port, harness.certificate))
+        return RunningServer(app, connect, harness.token, *parties, values, harness)
 
-    def plain(app: web.Application) -> Server:
+    def serve_without_tls(app: web.Application) -> RunningServer:
         runner = web.AppRunner(app)
-        stage.run(runner.setup())
-        stage.run(web.TCPSite(runner, "127.0.0.1", 0).start())
-        stack.callback(lambda: stage.run(runner.cleanup()))
+        harness.run(runner.setup())
+        harness.run(web.TCPSite(runner, "127.0.0.1", 0).start())
+        stack.callback(lambda: harness.run(runner.cleanup()))
         host, port = runner.addresses[0]
-        return Server(app, lambda: HTTPConnection(host, port), stage.token, *parties)
+        return RunningServer(app, lambda: HTTPConnection(host, port), harness.token, *parties)
 
-    answering = RpcHandler(stage.books, stage.parts.watch, "0")
-    newest = lambda: stage.books.ask(lambda look: look.as_of)  # noqa: E731
+    rpc_handler = RpcHandler(harness.books, harness.parts.watch, "0")
+    read_latest_block = lambda: harness.books.ask(lambda snapshot: snapshot.as_of)  # noqa: E731
     return {
-        "books": served(_books_with_pages(stage)),
-        "web3": served(web3.make_app(stage.front, answering, CollectorRegistry())),
-        "gateway": served(_gateway(folder / "gateway", stage, stack)),
-        "fraud": plain(fraud.FraudHttpServer(FraudProgress(is_level=True), None, "").app()),
-        "relay": plain(relay.RelayHttpServer(RelayProgress(waits=""), "", newest).app()),
+        "books": serve_with_tls(_build_books_app(harness)),
+        "web3": serve_with_tls(
+            web3.make_app(harness.middleware_parts, rpc_handler, CollectorRegistry())
+        ),
+        "gateway": serve_with_tls(_build_gateway_app(folder / "gateway", harness, stack)),
+        "fraud": serve_without_tls(
+            fraud.FraudHttpServer(FraudProgress(is_caught_up=True), None, "").app()
+        ),
+        "relay": serve_without_tls(
+            relay.RelayHttpServer(RelayProgress(waits=""), "", read_latest_block).app()
+        ),
     }
 
 
-def _books_with_pages(stage: BooksStage) -> web.Application:
+def _build_books_app(harness: BooksHarness) -> web.Application:
     """Return the application as `books run` assembles it."""
-    parts = replace(stage.parts, registry=CollectorRegistry())
-    handlers = {**HANDLERS, **ethereum_handlers(parts)}
-    app = make_books_app(parts, stage.front, (*ROUTES, ETHEREUM), handlers)
-    sign_in = TokenSignIn(stage.credentials.tokens, viewer_of)
-    add_pages(app, stage.books, sign_in, SECRET, "UTC", stage.clock.now_ms, _Nodes())
+    parts = replace(harness.parts, registry=CollectorRegistry())
+    handlers = {**HANDLERS, **build_ethereum_handlers(parts)}
+    app = make_books_app(parts, harness.middleware_parts, (*ROUTES, ETHEREUM), handlers)
+    sign_in = TokenSignIn(harness.credentials.tokens, build_viewer)
+    add_pages(app, harness.books, sign_in, SECRET, "UTC", harness.clock.now_ms, _FakeNodeClient())
     return app
 
 
-def _gateway(folder: Path, stage: BooksStage, stack: ExitStack) -> web.Application:
+def _build_gateway_app(folder: Path, harness: BooksHarness, stack: ExitStack) -> web.Application:
     """Return the gateway of Alder Bank. Its own token has expired: only the subject matters."""
-    hub = Hub(folder, open_database(f"sqlite:///{folder / 'books.sqlite'}"))
-    stage.run(hub.start())
-    stack.callback(hub.vault.close)
-    stack.callback(lambda: stage.run(hub.database.close()))
+    gateway = GatewayHarness(folder, open_database(f"sqlite:///{folder / 'books.sqlite'}"))
+    harness.run(gateway.start())
+    stack.callback(gateway.vault.close)
+    stack.callback(lambda: harness.run(gateway.database.close()))
     token_file = folder / "gateway.jwt"
-    token_file.write_text(stage.token("submit read:own", ALDER, sub=GATEWAY_SUBJECT, exp=1) + "\n")
-    workers = hub.intake, hub.inbox, hub.answers, hub.working, hub.watch
-    parts = ApiParts(ALDER, hub.database, *workers, CollectorRegistry(), 1, token_file)
+    token_file.write_text(
+        harness.token("submit read:own", ALDER, sub=GATEWAY_SUBJECT, exp=1) + "\n"
+    )
+    workers = gateway.intake, gateway.inbox, gateway.answers, gateway.worker, gateway.metrics
+    parts = ApiParts(ALDER, gateway.database, *workers, CollectorRegistry(), 1, token_file)
 
-    async def handover(_: web.Request) -> web.Response:
+    async def handle_interbank(_: web.Request) -> web.Response:
         """Replace the handler that authenticates other banks by their encrypted envelopes."""
         return web.Response(status=204)
 
-    return make_iso_app(parts, stage.front, handover)
+    return make_iso_app(parts, harness.middleware_parts, handle_interbank)
 
 
-def _over_tls(edge: Edge) -> Callable[[], HTTPConnection]:
-    context = edge.context()
+def _make_tls_connector(edge: RawHttpsClient) -> Callable[[], HTTPConnection]:
+    context = edge.create_ssl_context()
     return lambda: HTTPSConnection(edge.host, edge.port, timeout=edge.timeout_s, context=context)

@@ -26,8 +26,8 @@ from joserfc.jwk import ECKey, OKPKey
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 
-from tallystick.consensus.stall_status import Phase, Waiting
-from tallystick.contracts.deadlines import deadline_error
+from tallystick.consensus.stall_status import Phase, WaitStatus
+from tallystick.contracts.deadlines import find_deadline_error
 from tallystick.contracts.state import Account
 from tallystick.network.proofs.checkpoints import Checkpoint, CheckpointDocument, Statement
 from tallystick.network.proofs.equivocation_file import EvidenceFile
@@ -44,7 +44,7 @@ from tallystick.network.proofs.receipts import (
     Receipt,
     Status,
 )
-from tallystick.network.proofs.signed_notes import Note, NoteLine
+from tallystick.network.proofs.signed_notes import SignatureLine, SignedNote
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.transport.tls import spki_hash
@@ -53,10 +53,10 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, BodyId, NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment, Ready, Transaction, Transfer
-from tallystick.network.wire.transactions.codec import TRANSACTION, body_id, encode, kind_of
+from tallystick.network.wire.transactions.codec import TRANSACTION, body_id, encode, kind_number
 from tallystick.node.api.app import make_app
-from tallystick.node.api.dependencies import ApiParts, Network
-from tallystick.node.api.metrics import Meters, NodeGauges
+from tallystick.node.api.dependencies import ApiDependencies, Network
+from tallystick.node.api.metrics import NodeGauges, NodeRequestMetrics
 from tallystick.node.api.routes import ROUTES, observer_routes
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import BadBody, Wait
@@ -65,7 +65,7 @@ from tallystick.server import bounds
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.ratelimit.quotas import Quotas
-from tests.security.edge import Edge
+from tests.security.edge import RawHttpsClient
 from tests.unit.network.wire import examples
 
 NOW_MS = 1_700_000_000_000
@@ -92,7 +92,7 @@ class Block:
     bodies: tuple[bytes, ...]
 
 
-WAITING = Waiting(Phase.PROPOSAL, (NodeId(3),), 1, NOW_MS, 2, "a proposal of member 3")
+WAITING = WaitStatus(Phase.PROPOSAL, (NodeId(3),), 1, NOW_MS, 2, "a proposal of member 3")
 
 
 @dataclass(frozen=True)
@@ -111,7 +111,7 @@ class NodeStatus:
     peers_up: tuple[NodeId, ...] = (NodeId(1), NodeId(2))
     in_flight: int = 1
     waiting_for: str = "nothing"
-    waiting: Waiting = WAITING
+    waiting: WaitStatus = WAITING
     peers_down: tuple[tuple[NodeId, int], ...] = ((NodeId(3), NOW_MS - 5_000),)
     catch_up_to: int | None = None
     final_since_start: bool = True
@@ -119,7 +119,7 @@ class NodeStatus:
     halted: str | None = None
 
 
-def transfer_of(account: AccountId, creditor: AccountId, number: int = 1) -> bytes:
+def signed_transfer(account: AccountId, creditor: AccountId, number: int = 1) -> bytes:
     """Return a transfer signed by spend key 1."""
     draft = replace(
         examples.transfer(),
@@ -129,17 +129,19 @@ def transfer_of(account: AccountId, creditor: AccountId, number: int = 1) -> byt
         id=number.to_bytes(32, "big"),
         valid_until_ms=NOW_MS + 60_000,
     )
-    witness = examples.sign_spend(examples.spend_key(1), NETWORK.digest(draft))
+    witness = examples.sign_digest(examples.spend_key(1), NETWORK.digest(draft))
     return encode(replace(draft, witnesses=(witness,)))
 
 
-def payment_of(account: AccountId, creditor: AccountId, number: int) -> bytes:
+def signed_holdable_payment(account: AccountId, creditor: AccountId, number: int) -> bytes:
     """Return a payment that may be held, signed by spend key 1."""
-    plain = TRANSACTION.decode(transfer_of(account, creditor, number))
-    assert isinstance(plain, Transfer)
+    transfer = TRANSACTION.decode(signed_transfer(account, creditor, number))
+    assert isinstance(transfer, Transfer)
     names = "chain", "lane", "account", "id", "valid_until_ms", "payload_root", "creditor", "asset", "amount_minor"  # fmt: skip
-    draft = Payment(**{name: getattr(plain, name) for name in names}, priority=0, request=bytes(32))
-    witness = examples.sign_spend(examples.spend_key(1), NETWORK.digest(draft))
+    draft = Payment(
+        **{name: getattr(transfer, name) for name in names}, priority=0, request=bytes(32)
+    )
+    witness = examples.sign_digest(examples.spend_key(1), NETWORK.digest(draft))
     return encode(replace(draft, witnesses=(witness,)))
 
 
@@ -150,8 +152,8 @@ class FakeLedger:
         self.height, self.time_ms, self.level = 1, NOW_MS, 1
         self.link, self.state_root = b"\x0c" * 32, b"\x0d" * 32
         self.raws = list(raws)
-        self.convicted: list[EvidenceFile] = []
-        self.said: tuple[Status, bool, int] = (Status.SETTLED, True, 0)
+        self.evidence_files: list[EvidenceFile] = []
+        self.outcome_fields: tuple[Status, bool, int] = (Status.SETTLED, True, 0)
         """The status, finality and reason that every outcome reports."""
         self.waited = 0
         """The number of trailing transactions that were ordered in an earlier block and became
@@ -178,10 +180,10 @@ class FakeLedger:
     def pending(self, account: bytes, payment_id: bytes, /) -> None:
         """Return None, because nothing is pending."""
 
-    def written_height(self, account: bytes, /) -> int:
+    def last_modified_height(self, account: bytes, /) -> int:
         return 1
 
-    def proven(self, key: bytes, /) -> ProvenRecord:
+    def prove_record(self, key: bytes, /) -> ProvenRecord:
         record = self.accounts.get(AccountId(key.removeprefix(b"account/")))
         value = None if record is None else record.encode()
         state = StateMap()
@@ -191,7 +193,7 @@ class FakeLedger:
             "tallystick/record", 1, key, value, bytes(32), proof, self._block_proof()
         )
 
-    def absence(
+    def prepare_absence_proof(
         self, account: bytes, payment_id: bytes, digest: bytes, valid_until_ms: int, /
     ) -> Callable[[], AbsenceProof]:
         """Return a proof builder. Every window up to now is closed and empty."""
@@ -210,12 +212,12 @@ class FakeLedger:
                 return Place(1, index, NETWORK.digest(transaction))
         return None
 
-    def check_known(self, valid_until_ms: int | None, /) -> None:
+    def require_history(self, valid_until_ms: int | None, /) -> None:
         """Do nothing, because no blocks are pruned."""
 
-    def locate_body(self, wanted: bytes, /) -> Place | None:
+    def locate_body(self, target_id: bytes, /) -> Place | None:
         for index, raw in enumerate(self.raws):
-            if body_id(raw) == wanted:
+            if body_id(raw) == target_id:
                 return Place(1, index, NETWORK.digest(TRANSACTION.decode(raw)))
         return None
 
@@ -233,21 +235,23 @@ class FakeLedger:
         """Return a block range that contains no verifiable block."""
         return msgspec.msgpack.encode((self.height, None))
 
-    def evidence(self) -> list[EvidenceFile]:
-        return self.convicted
+    def list_evidence(self) -> list[EvidenceFile]:
+        return self.evidence_files
 
-    def checkpoint(self, height: int | None, /) -> tuple[CheckpointDocument, Note]:
+    def checkpoint(self, height: int | None, /) -> tuple[CheckpointDocument, SignedNote]:
         if height not in (None, 1):
             raise Refused(RejectReason.NOT_FOUND, "There is no such checkpoint.")
         statement = Statement(0, 1, self.link, bytes(32))
-        found = Checkpoint(statement, bytes(8), bytes(96))
-        note = Note(statement.head(NETWORK.genesis), (NoteLine("a", bytes(4), bytes(64)),))
-        return CheckpointDocument("tallystick/checkpoint", 1, found), note
+        checkpoint = Checkpoint(statement, bytes(8), bytes(96))
+        note = SignedNote(
+            statement.head(NETWORK.genesis), (SignatureLine("a", bytes(4), bytes(64)),)
+        )
+        return CheckpointDocument("tallystick/checkpoint", 1, checkpoint), note
 
     def links(self, first: int, count: int, /) -> bytes:
         return self.link * 2
 
-    def consistency(self, first: int, second: int, /) -> tuple[bytes, bytes, list[bytes]]:
+    def prove_consistency(self, first: int, second: int, /) -> tuple[bytes, bytes, list[bytes]]:
         if second > 2:
             raise Refused(RejectReason.NOT_FOUND, "There is no such height.")
         return bytes(32), bytes(32), []
@@ -271,10 +275,10 @@ class FakeLedger:
             0,
             body_id(raw),
             NETWORK.digest(transaction),
-            kind_of(transaction),
+            kind_number(transaction),
             transaction.account,
             transaction.id,
-            *self.said,
+            *self.outcome_fields,
         )
         return OUTCOME.decode(OUTCOME.encode(outcome))
 
@@ -293,13 +297,13 @@ class FakeNode:
     """
 
     ledger: FakeLedger
-    status_now: NodeStatus = NodeStatus()
+    current_status: NodeStatus = NodeStatus()
     answers: dict[bytes, Answer] = field(default_factory=dict)
-    seen: list[tuple[tuple[bytes, ...], Wait, ParticipantId | None, float]] = field(
+    submissions: list[tuple[tuple[bytes, ...], Wait, ParticipantId | None, float]] = field(
         default_factory=list
     )
     refusal: Refused | None = None
-    hold: threading.Event | None = None
+    block_event: threading.Event | None = None
     """If set, submissions block on it, which simulates a slow driver."""
     room: bool = True
 
@@ -308,10 +312,10 @@ class FakeNode:
         return self.ledger
 
     def status(self) -> NodeStatus:
-        return self.status_now
+        return self.current_status
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return self.room
 
     async def submit(
@@ -321,14 +325,14 @@ class FakeNode:
         participant: ParticipantId | None,
         timeout_s: float,
     ) -> tuple[Answer, ...]:
-        self.seen.append((tuple(bodies), wait, participant, timeout_s))
+        self.submissions.append((tuple(bodies), wait, participant, timeout_s))
         if self.refusal is not None:
             raise self.refusal
-        if self.hold is not None:
-            await asyncio.to_thread(self.hold.wait)
-        return tuple(self._answer(raw, participant) for raw in bodies)
+        if self.block_event is not None:
+            await asyncio.to_thread(self.block_event.wait)
+        return tuple(self._build_answer(raw, participant) for raw in bodies)
 
-    def _answer(self, raw: bytes, participant: ParticipantId | None) -> Answer:
+    def _build_answer(self, raw: bytes, participant: ParticipantId | None) -> Answer:
         if raw in self.answers:
             return self.answers[raw]
         if raw in self.ledger.raws:
@@ -343,8 +347,8 @@ class FakeNode:
             verdict.transaction.valid_until_ms,
             NETWORK.genesis.parameters.max_validity_ms,
         )
-        if fault := deadline_error(until_ms, self.ledger.time_ms, validity_ms):
-            return Answer("refused", body_id(raw), fault)
+        if reason := find_deadline_error(until_ms, self.ledger.time_ms, validity_ms):
+            return Answer("refused", body_id(raw), reason)
         record = self.ledger.accounts.get(verdict.transaction.account)
         if participant is not None and record is not None and record.participant != participant:
             return Answer("refused", body_id(raw), RejectReason.FOREIGN_ACCOUNT)
@@ -352,14 +356,14 @@ class FakeNode:
 
 
 @dataclass
-class FakeLeading:
+class FakeLeadership:
     """Confirms every read and transfers leadership to validator 1, unless `refusal` is set."""
 
     refusal: RejectReason | None = None
     reads: int = 0
     handed_to: list[NodeId | None] = field(default_factory=list)
 
-    async def read_at_quorum(self) -> None:
+    async def confirm_quorum_read(self) -> None:
         self.reads += 1
         if self.refusal is not None:
             raise Refused(self.refusal)
@@ -370,7 +374,7 @@ class FakeLeading:
             raise Refused(self.refusal)
         return True
 
-    async def ready_for(self, level: int) -> Ready:
+    async def sign_level_readiness(self, level: int) -> Ready:
         if self.refusal is not None:
             raise Refused(self.refusal)
         return Ready(NodeId(0), NOW_MS + level, bytes(64))
@@ -383,7 +387,7 @@ class FakeAudit:
     divergence: str | None = None
 
 
-class Clock:
+class FakeClock:
     def __init__(self) -> None:
         self.ms = NOW_MS
 
@@ -394,19 +398,19 @@ class Clock:
         return self.ms / 1000
 
 
-def certificate_files(folder: Path, name: str) -> tuple[Path, Path]:
+def write_certificate_files(folder: Path, name: str) -> tuple[Path, Path]:
     """Write a self-signed certificate and its key, and return their paths."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-    begin = datetime.now(UTC) - timedelta(days=1)
+    not_before = datetime.now(UTC) - timedelta(days=1)
     certificate = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(begin)
-        .not_valid_after(begin + timedelta(days=365))
+        .not_valid_before(not_before)
+        .not_valid_after(not_before + timedelta(days=365))
         .add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
         .sign(key, hashes.SHA256())
     )
@@ -428,7 +432,7 @@ participant = {participant}
 """
 
 
-class Issuer:
+class FakeTokenIssuer:
     """A test identity provider with an ES256 key and an Ed25519 key."""
 
     def __init__(self) -> None:
@@ -441,18 +445,18 @@ class Issuer:
 
     def token(self, scope: str, participant: int | None = None, **claims: object) -> str:
         """Return a valid token. `claims` override the defaults, and None removes a claim."""
-        full: dict[str, object] = {
+        payload: dict[str, object] = {
             "sub": "tester",
             "scope": scope,
             "aud": str(NETWORK.chain),
             "exp": EXPIRES_S,
             "participant": participant,
         }
-        full = {name: value for name, value in (full | claims).items() if value is not None}
-        return jwt.encode({"alg": "ES256", "kid": "p"}, full, self.es256)
+        payload = {name: value for name, value in (payload | claims).items() if value is not None}
+        return jwt.encode({"alg": "ES256", "kid": "p"}, payload, self.es256)
 
 
-class Stage:
+class NodeApiHarness:
     """Context manager that runs the server in a separate thread."""
 
     def __init__(
@@ -467,49 +471,51 @@ class Stage:
     ) -> None:
         self._host = host
         self._issuers = issuers
-        self.clock = Clock()
-        self.issuer = Issuer()
-        self.settled = transfer_of(OWN, OTHER, 1)
-        self.foreign = transfer_of(OTHER, THIRD, 2)
+        self.clock = FakeClock()
+        self.issuer = FakeTokenIssuer()
+        self.settled = signed_transfer(OWN, OTHER, 1)
+        self.foreign = signed_transfer(OTHER, THIRD, 2)
         self.node = FakeNode(FakeLedger([self.settled, self.foreign]))
         self.waiting: set[tuple[bytes, bytes]] = set()
         """The (account, id) pairs that the node reports as pending."""
         self.audit = FakeAudit()
-        self.leading = FakeLeading()
-        self.principal_files = certificate_files(folder, "treasury")
-        self.stranger_files = certificate_files(folder, "stranger")
-        crt, key = certificate_files(folder, "node")
+        self.leadership = FakeLeadership()
+        self.principal_files = write_certificate_files(folder, "treasury")
+        self.stranger_files = write_certificate_files(folder, "stranger")
+        crt, key = write_certificate_files(folder, "node")
         self.jwks, self.principals = folder / "jwks.json", folder / "principals.toml"
         self.jwks.write_bytes(self.issuer.jwks())
         self.principals.write_text(principal_entry(self.principal_files[0]))
-        self.parts = self._parts(observer, requests_per_s, transactions_per_s)
+        self.parts = self._build_parts(observer, requests_per_s, transactions_per_s)
         self.app = make_app(self.parts, observer_routes() if observer else ROUTES)
-        self.context = self.credentials.context(crt, key)
+        self.context = self.credentials.create_tls_context(crt, key)
         self.certificate = crt.read_text()
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
         self.server = ApiServer(self.app, self.context, idle_s=idle_s)
 
-    def _parts(self, observer: bool, requests_per_s: int, transactions_per_s: int) -> ApiParts:
+    def _build_parts(
+        self, observer: bool, requests_per_s: int, transactions_per_s: int
+    ) -> ApiDependencies:
         registry = CollectorRegistry()
         registry.register(NodeGauges(self.node.status, self.clock.now_ms))
         audience = str(NETWORK.chain)
         self.credentials = CredentialStore(
             self.jwks, self.principals, audience, self.clock.now_ms, registry, self._issuers
         )
-        return ApiParts(
+        return ApiDependencies(
             network=NETWORK,
             node=self.node,
             submitter=None if observer else self.node,
-            gate=self.credentials.gate(),
+            gate=self.credentials.create_access_control(),
             credentials=self.credentials,
             quotas=Quotas(requests_per_s, transactions_per_s, 10_000, self.clock.now_s),
             waits=lambda account, payment_id: (account, payment_id) in self.waiting,
             now_ms=self.clock.now_ms,
             registry=registry,
-            meters=Meters(registry),
+            meters=NodeRequestMetrics(registry),
             audit=(lambda: self.audit) if observer else None,
-            leading=None if observer else self.leading,
+            leading=None if observer else self.leadership,
             ledger_rows=None if observer else lambda: iter([[(b"m/final", bytes(40))]]),
         )
 
@@ -518,7 +524,7 @@ class Stage:
         port = asyncio.run_coroutine_threadsafe(
             self.server.start(self._host, 0), self._loop
         ).result()
-        self.edge = Edge("127.0.0.1", port, self.certificate)
+        self.edge = RawHttpsClient("127.0.0.1", port, self.certificate)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -528,5 +534,5 @@ class Stage:
         self._loop.close()
 
 
-def refused(raw: bytes, reason: RejectReason) -> Answer:
+def refused_answer(raw: bytes, reason: RejectReason) -> Answer:
     return Answer("refused", BodyId(body_id(raw)), reason)

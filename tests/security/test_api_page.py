@@ -9,30 +9,30 @@ import pytest
 
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.wallet.cli.payment_file.journal import Journal
-from tallystick.wallet.core.signed_transaction import unseal
-from tests.security.bad_inputs import good
+from tallystick.wallet.core.signed_transaction import decode_signed
+from tests.security.bad_inputs import encode_valid_transfer
 from tests.security.real_node import RealNetwork
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/node-api.md"
 
 
-def test_the_commands_of_the_page_work_as_written(tmp_path: Path) -> None:
+def test_node_api_reference_commands_work(tmp_path: Path) -> None:
     if shutil.which("curl") is None:
         pytest.skip("there is no curl here")
     commands = re.findall(r"^```sh\n(.*?)^```$", PAGE.read_text("utf-8"), re.DOTALL | re.MULTILINE)
     assert len(commands) == 2
     with RealNetwork(tmp_path / "network") as network:
-        issue = network.issue(1_000_000)
+        issue = network.build_issue(1_000_000)
         assert network.edge.submit(network.token("central-bank"), issue, wait="final").status == 200
         digester = Digester(Domain(network.network.chain, network.network.hash))
-        payment = unseal(good(network.target(), 1), digester)
+        payment = decode_signed(encode_valid_transfer(network.build_target(), 1), digester)
         journal = Journal.open(network.folder / "signed.txt", digester)
         journal.note([payment])
-        journal.note_settled({payment.reference.digest: 7})
+        journal.record_settled({payment.reference.digest: 7})
         script = "\n".join(commands).replace(":7601", f":{network.edge.port}")
-        ran = subprocess.run(
+        result = subprocess.run(
             ["bash", "-euc", script], cwd=network.folder, capture_output=True, text=True, check=True
         )
-    assert '"role":"member"' in ran.stdout
-    assert "HTTP/1.1 200 OK" in ran.stdout
-    assert '"state":"final"' in ran.stdout
+    assert '"role":"member"' in result.stdout
+    assert "HTTP/1.1 200 OK" in result.stdout
+    assert '"state":"final"' in result.stdout

@@ -23,28 +23,42 @@ from tallystick.network.wire.transactions.codec import TRANSACTION, body_id
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.server import bounds
-from tests.security.bad_inputs import Case, Target, all_cases, good, judge
-from tests.security.stage import NETWORK, NOW_MS, OTHER, OWN, Stage, refused, transfer_of
+from tests.security.bad_inputs import (
+    InvalidTransaction,
+    Target,
+    all_cases,
+    check_case,
+    encode_valid_transfer,
+)
+from tests.security.stage import (
+    NETWORK,
+    NOW_MS,
+    OTHER,
+    OWN,
+    NodeApiHarness,
+    refused_answer,
+    signed_transfer,
+)
 from tests.unit.network.wire import examples
 
 MSGPACK = "application/msgpack"
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
-    with Stage(tmp_path_factory.mktemp("stage")) as stage:
-        yield stage
+def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
+    with NodeApiHarness(tmp_path_factory.mktemp("stage")) as harness:
+        yield harness
 
 
 @pytest.fixture(scope="module")
-def target(stage: Stage) -> Target:
-    return target_of(stage)
+def target(stage: NodeApiHarness) -> Target:
+    return build_target(stage)
 
 
-def target_of(stage: Stage) -> Target:
+def build_target(harness: NodeApiHarness) -> Target:
     return Target(
-        edge=stage.edge,
-        token=stage.issuer.token("submit read:own", 2),
+        edge=harness.edge,
+        token=harness.issuer.token("submit read:own", 2),
         chain=NETWORK.chain,
         digest=NETWORK.digest,
         payer=OWN,
@@ -57,9 +71,9 @@ def target_of(stage: Stage) -> Target:
     )
 
 
-def cases() -> tuple[Case, ...]:
+def stateless_cases() -> tuple[InvalidTransaction, ...]:
     """Return the table of cases for a dummy target. Only their names and bytes are used."""
-    blank = Target(
+    dummy_target = Target(
         None,  # type: ignore[arg-type]
         "",
         NETWORK.chain,
@@ -72,37 +86,42 @@ def cases() -> tuple[Case, ...]:
         NOW_MS,
         NETWORK.genesis.parameters.max_validity_ms,
     )
-    return tuple(case for case in all_cases(blank) if not case.needs_ledger)
+    return tuple(case for case in all_cases(dummy_target) if not case.needs_ledger)
 
 
-@pytest.mark.parametrize("case", cases(), ids=lambda case: case.name)
-def test_a_bad_transaction_gets_its_own_code(target: Target, case: Case) -> None:
-    assert judge(target, case) is None
+@pytest.mark.parametrize("case", stateless_cases(), ids=lambda case: case.name)
+def test_invalid_transaction_gets_specific_code(target: Target, case: InvalidTransaction) -> None:
+    assert check_case(target, case) is None
 
 
-def test_the_table_has_no_two_cases_of_one_name() -> None:
-    names = [case.name for case in cases()]
+def test_case_names_are_unique() -> None:
+    names = [case.name for case in stateless_cases()]
     assert len(set(names)) == len(names) == 36
 
 
-def test_a_good_transaction_passes_between_all_the_bad_ones(target: Target) -> None:
-    reply = target.edge.submit(target.token, good(target, 700))
+def test_valid_transaction_is_received(target: Target) -> None:
+    reply = target.edge.submit(target.token, encode_valid_transfer(target, 700))
     assert reply.status == 200
     (result,) = reply.document["results"]
-    transaction = TRANSACTION.decode(good(target, 700))
+    transaction = TRANSACTION.decode(encode_valid_transfer(target, 700))
     assert result["state"] == "received"
     assert result["digest"] == NETWORK.digest(transaction).hex()
     assert result["id"] == transaction.id.hex()
 
 
-def test_among_several_each_has_its_own_result(target: Target) -> None:
-    reply = target.edge.submit(target.token, good(target, 701), b"\x01", good(target, 702))
+def test_batch_reports_result_per_transaction(target: Target) -> None:
+    reply = target.edge.submit(
+        target.token,
+        encode_valid_transfer(target, 701),
+        b"\x01",
+        encode_valid_transfer(target, 702),
+    )
     assert reply.status == 200
-    states = [(each["state"], each["reason"]) for each in reply.document["results"]]
+    states = [(result["state"], result["reason"]) for result in reply.document["results"]]
     assert states == [("received", None), ("refused", "MALFORMED"), ("received", None)]
 
 
-def test_a_final_one_brings_its_receipt(stage: Stage, target: Target) -> None:
+def test_final_result_includes_receipt(stage: NodeApiHarness, target: Target) -> None:
     reply = target.edge.submit(target.token, stage.settled, wait="final")
     (result,) = reply.document["results"]
     assert result["state"] == "final"
@@ -147,13 +166,13 @@ BAD_MSGPACK = {
 
 
 @pytest.mark.parametrize("name", BAD_JSON)
-def test_bad_json_is_a_bad_request(target: Target, name: str) -> None:
+def test_invalid_json_returns_400(target: Target, name: str) -> None:
     reply = target.edge.post(BAD_JSON[name], target.token)
     assert (reply.status, reply.code) == (400, "BAD_REQUEST"), reply.body
 
 
 @pytest.mark.parametrize("name", BAD_MSGPACK)
-def test_bad_msgpack_is_a_bad_request(target: Target, name: str) -> None:
+def test_invalid_msgpack_returns_400(target: Target, name: str) -> None:
     reply = target.edge.post(BAD_MSGPACK[name], target.token, MSGPACK)
     assert (reply.status, reply.code) == (400, "BAD_REQUEST"), reply.body
 
@@ -184,7 +203,7 @@ def test_bad_msgpack_is_a_bad_request(target: Target, name: str) -> None:
         "/v1/blocks/%D9%A1",
     ],
 )
-def test_a_bad_path_is_a_bad_request(stage: Stage, path: str) -> None:
+def test_invalid_path_returns_400(stage: NodeApiHarness, path: str) -> None:
     reply = stage.edge.call("GET", path, token=stage.issuer.token("read:all"))
     assert (reply.status, reply.code) == (400, "BAD_REQUEST")
 
@@ -203,33 +222,35 @@ def test_a_bad_path_is_a_bad_request(stage: Stage, path: str) -> None:
         "/../../etc/passwd",
     ],
 )
-def test_what_is_not_there_is_not_found(stage: Stage, path: str) -> None:
+def test_missing_resource_returns_404(stage: NodeApiHarness, path: str) -> None:
     reply = stage.edge.call("GET", path, token=stage.issuer.token("read:all"))
     assert (reply.status, reply.code) == (404, "NOT_FOUND")
 
 
-def test_an_id_taken_by_another_digest_says_by_which(stage: Stage) -> None:
+def test_receipt_digest_mismatch_reports_actual_digest(stage: NodeApiHarness) -> None:
     settled = TRANSACTION.decode(stage.settled)
     path = f"/v1/receipts/{OWN.hex()}/{settled.id.hex()}"
     token = stage.issuer.token("read:all")
-    right = NETWORK.digest(settled).hex()
-    assert stage.edge.call("GET", f"{path}?digest={right}", token=token).status == 200
-    wrong = stage.edge.call("GET", f"{path}?digest={'00' * 32}", token=token)
-    assert (wrong.status, wrong.code) == (404, "NOT_FOUND")
-    assert wrong.document["taken_by"] == right
+    actual_digest = NETWORK.digest(settled).hex()
+    assert stage.edge.call("GET", f"{path}?digest={actual_digest}", token=token).status == 200
+    mismatch = stage.edge.call("GET", f"{path}?digest={'00' * 32}", token=token)
+    assert (mismatch.status, mismatch.code) == (404, "NOT_FOUND")
+    assert mismatch.document["taken_by"] == actual_digest
     by_body = stage.edge.call("GET", f"{path}?body_id={body_id(stage.settled).hex()}", token=token)
     assert by_body.status == 200
-    another = stage.edge.call("GET", f"{path}?body_id={body_id(stage.foreign).hex()}", token=token)
-    assert another.status == 404
+    other_body = stage.edge.call(
+        "GET", f"{path}?body_id={body_id(stage.foreign).hex()}", token=token
+    )
+    assert other_body.status == 404
 
 
 @pytest.mark.parametrize("kind", ["text/plain", "application/xml", "multipart/form-data", ""])
-def test_another_content_type_is_415(target: Target, kind: str) -> None:
+def test_unsupported_content_type_returns_415(target: Target, kind: str) -> None:
     reply = target.edge.post(b"{}", target.token, kind)
     assert (reply.status, reply.code) == (415, "BAD_REQUEST")
 
 
-def test_a_compressed_body_is_415_so_no_bomb_is_unpacked(target: Target) -> None:
+def test_compressed_body_is_rejected(target: Target) -> None:
     headers = {"Content-Type": "application/json", "Content-Encoding": "gzip"}
     reply = target.edge.call("POST", "/v1/transactions", b"\x1f\x8b", target.token, headers)
     assert reply.status in {400, 415}
@@ -237,7 +258,7 @@ def test_a_compressed_body_is_415_so_no_bomb_is_unpacked(target: Target) -> None
 
 
 @pytest.mark.parametrize("method", ["PUT", "DELETE", "PATCH", "GET"])
-def test_another_method_is_405_and_names_the_right_one(target: Target, method: str) -> None:
+def test_wrong_method_returns_405_with_allow_header(target: Target, method: str) -> None:
     reply = target.edge.call(method, "/v1/transactions", token=target.token)
     assert (reply.status, reply.code) == (405, "BAD_REQUEST")
     assert reply.headers["allow"] == "POST"
@@ -254,83 +275,85 @@ def test_another_method_is_405_and_names_the_right_one(target: Target, method: s
         b"GET /" + b"a" * 9_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n",
     ],
 )
-def test_bytes_that_are_no_http_get_400_and_disturb_nobody(stage: Stage, garbage: bytes) -> None:
-    with stage.edge.connect() as bare:
-        bare.sendall(garbage)
-        assert bare.recv(4_096).split(b" ")[1] == b"400"
+def test_malformed_http_returns_400_and_server_survives(
+    stage: NodeApiHarness, garbage: bytes
+) -> None:
+    with stage.edge.connect() as connection:
+        connection.sendall(garbage)
+        assert connection.recv(4_096).split(b" ")[1] == b"400"
     assert stage.edge.call("GET", "/healthz").status == 200
 
 
-def test_bytes_that_are_no_tls_disturb_nobody(stage: Stage) -> None:
-    with socket.create_connection(("127.0.0.1", stage.edge.port), timeout=10) as bare:
-        bare.sendall(b"GET /healthz HTTP/1.1\r\n\r\n")
-        assert b"200" not in bare.recv(4_096)
+def test_plaintext_request_does_not_affect_server(stage: NodeApiHarness) -> None:
+    with socket.create_connection(("127.0.0.1", stage.edge.port), timeout=10) as connection:
+        connection.sendall(b"GET /healthz HTTP/1.1\r\n\r\n")
+        assert b"200" not in connection.recv(4_096)
     assert stage.edge.call("GET", "/healthz").status == 200
 
 
-def test_a_body_that_ends_early_disturbs_nobody(stage: Stage, target: Target) -> None:
-    before = len(stage.node.seen)
-    with stage.edge.connect() as bare:
+def test_truncated_body_is_not_submitted(stage: NodeApiHarness, target: Target) -> None:
+    submission_count = len(stage.node.submissions)
+    with stage.edge.connect() as connection:
         head = (
             f"POST /v1/transactions HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {target.token}\r\n"
         )
         head += "Content-Type: application/json\r\nContent-Length: 100\r\n\r\n"
-        bare.sendall(head.encode() + b'{"transactions":["')
+        connection.sendall(head.encode() + b'{"transactions":["')
     assert stage.edge.call("GET", "/healthz").status == 200
-    assert len(stage.node.seen) == before
+    assert len(stage.node.submissions) == submission_count
 
 
 # At and over the limits
 
 
-def test_a_body_at_its_bound_is_read_and_over_it_is_413(target: Target) -> None:
+def test_body_over_size_limit_returns_413(target: Target) -> None:
     text = b'{"transactions":["00"]}'
-    at = text + b" " * (bounds.BODY_BYTES_MAX - len(text))
-    assert target.edge.post(at, target.token).code == "MALFORMED"
-    over = target.edge.post(at + b" ", target.token)
-    assert (over.status, over.code) == (413, "OVERSIZED")
+    max_body = text + b" " * (bounds.BODY_BYTES_MAX - len(text))
+    assert target.edge.post(max_body, target.token).code == "MALFORMED"
+    oversized_reply = target.edge.post(max_body + b" ", target.token)
+    assert (oversized_reply.status, oversized_reply.code) == (413, "OVERSIZED")
 
 
-def test_the_number_of_transactions_has_a_bound(target: Target) -> None:
-    at = {"transactions": ["00"] * bounds.REQUEST_TRANSACTIONS_MAX, "wait": "received"}
-    reply = target.edge.post(json.dumps(at).encode(), target.token)
+def test_json_transaction_count_is_limited(target: Target) -> None:
+    document = {"transactions": ["00"] * bounds.REQUEST_TRANSACTIONS_MAX, "wait": "received"}
+    reply = target.edge.post(json.dumps(document).encode(), target.token)
     assert reply.status == 200
     assert len(reply.document["results"]) == bounds.REQUEST_TRANSACTIONS_MAX
-    at["transactions"] = ["00"] * (bounds.REQUEST_TRANSACTIONS_MAX + 1)
-    assert target.edge.post(json.dumps(at).encode(), target.token).code == "BAD_REQUEST"
+    document["transactions"] = ["00"] * (bounds.REQUEST_TRANSACTIONS_MAX + 1)
+    assert target.edge.post(json.dumps(document).encode(), target.token).code == "BAD_REQUEST"
 
 
-def test_the_binary_twin_has_the_same_bound(stage: Stage) -> None:
+def test_msgpack_transaction_count_is_limited(stage: NodeApiHarness) -> None:
     token = stage.issuer.token("submit", sub="bulk")
-    at = msgpack.encode([1, 0, [b"\x00"] * bounds.REQUEST_TRANSACTIONS_MAX])
-    assert stage.edge.post(at, token, MSGPACK).status == 200
-    over = msgpack.encode([1, 0, [b"\x00"] * (bounds.REQUEST_TRANSACTIONS_MAX + 1)])
-    assert stage.edge.post(over, token, MSGPACK).code == "BAD_REQUEST"
+    at_limit = msgpack.encode([1, 0, [b"\x00"] * bounds.REQUEST_TRANSACTIONS_MAX])
+    assert stage.edge.post(at_limit, token, MSGPACK).status == 200
+    over_limit = msgpack.encode([1, 0, [b"\x00"] * (bounds.REQUEST_TRANSACTIONS_MAX + 1)])
+    assert stage.edge.post(over_limit, token, MSGPACK).code == "BAD_REQUEST"
 
 
-def test_a_full_node_refuses_bulk_before_it_reads_it(stage: Stage, target: Target) -> None:
+def test_full_node_rejects_bulk_before_reading_it(stage: NodeApiHarness, target: Target) -> None:
     """A single payment still gets an individual response, because it may already be pending at this
     node.
     """
-    body = msgpack.encode([1, 0, [good(target, 703)]])
-    handed_in = len(stage.node.seen)
+    body = msgpack.encode([1, 0, [encode_valid_transfer(target, 703)]])
+    submission_count = len(stage.node.submissions)
     stage.node.room = False
     try:
         reply = target.edge.post(body, target.token, MSGPACK)
         assert (reply.status, reply.code) == (429, "OVERLOADED")
         assert "Nothing in this request was accepted" in reply.document["detail"]
         assert int(reply.headers["retry-after"]) >= 1
-        assert len(stage.node.seen) == handed_in
-        assert target.edge.submit(target.token, good(target, 703)).status == 200
+        assert len(stage.node.submissions) == submission_count
+        assert target.edge.submit(target.token, encode_valid_transfer(target, 703)).status == 200
     finally:
         stage.node.room = True
     assert target.edge.post(body, target.token, MSGPACK).status == 200
 
 
-def test_a_transaction_that_is_not_on_disk_yet_when_the_time_is_over_is_pending(
-    stage: Stage, target: Target
+def test_unpersisted_transaction_is_pending_on_timeout(
+    stage: NodeApiHarness, target: Target
 ) -> None:
-    raw = good(target, 704)
+    raw = encode_valid_transfer(target, 704)
     stage.node.answers[raw] = Answer("pending", body_id(raw))
     (result,) = target.edge.submit(target.token, raw).document["results"]
     assert result["state"] == "pending"
@@ -340,25 +363,25 @@ def test_a_transaction_that_is_not_on_disk_yet_when_the_time_is_over_is_pending(
     assert (rows, bundles) == ([[4, body_id(raw), 0, 0, 0]], [])
 
 
-def test_the_longest_time_out_is_taken(stage: Stage, target: Target) -> None:
+def test_maximum_timeout_is_accepted(stage: NodeApiHarness, target: Target) -> None:
     body = b'{"transactions":["00"],"wait":"accepted","timeout_ms":60000}'
     assert target.edge.post(body, target.token).code == "MALFORMED"
-    assert stage.node.seen[-1][1:] == (Wait.ACCEPTED, 2, 60.0)
+    assert stage.node.submissions[-1][1:] == (Wait.ACCEPTED, 2, 60.0)
 
 
-def test_0x_and_capitals_are_taken(stage: Stage, target: Target) -> None:
+def test_hex_prefix_and_uppercase_are_accepted(stage: NodeApiHarness, target: Target) -> None:
     body = json.dumps({"transactions": ["0x" + stage.settled.hex().upper()]}).encode()
     assert target.edge.post(body, target.token).document["results"][0]["state"] == "final"
-    assert stage.node.seen[-1][1:] == (Wait.FINAL, 2, bounds.TIMEOUT_MS_DEFAULT / 1000)
+    assert stage.node.submissions[-1][1:] == (Wait.FINAL, 2, bounds.TIMEOUT_MS_DEFAULT / 1000)
 
 
 # MessagePack submissions
 
 
-def test_the_binary_twin_answers_states_and_one_bundle_for_each_block(
-    stage: Stage, target: Target
+def test_msgpack_response_has_states_and_bundle_per_block(
+    stage: NodeApiHarness, target: Target
 ) -> None:
-    raws = [stage.settled, b"\x01", good(target, 703), stage.foreign]
+    raws = [stage.settled, b"\x01", encode_valid_transfer(target, 703), stage.foreign]
     reply = stage.edge.post(msgpack.encode([3, 100, raws]), stage.issuer.token("submit"), MSGPACK)
     assert reply.headers["content-type"] == MSGPACK
     rows, bundles = msgpack.decode(reply.body)
@@ -366,7 +389,7 @@ def test_the_binary_twin_answers_states_and_one_bundle_for_each_block(
     assert [row[1] for row in rows] == [body_id(raw) for raw in raws]
     assert [row[2] for row in rows] == [0, RejectReason.MALFORMED.number, 0, 0]
     assert [(row[3], row[4]) for row in rows] == [(1, 0), (0, 0), (0, 0), (1, 1)]
-    (bundle,) = (BUNDLE.decode(each) for each in bundles)
+    (bundle,) = (BUNDLE.decode(encoded) for encoded in bundles)
     assert [item.outcome.index for item in bundle.items] == [0, 1]
 
 
@@ -374,11 +397,11 @@ def test_the_binary_twin_answers_states_and_one_bundle_for_each_block(
 
 
 @pytest.mark.parametrize("reason", [RejectReason.OVERLOADED, RejectReason.QUOTA_SPENT])
-def test_a_full_node_answers_429_and_speaks_of_this_request_alone(
-    stage: Stage, target: Target, reason: RejectReason
+def test_overload_returns_429_only_if_nothing_was_accepted(
+    stage: NodeApiHarness, target: Target, reason: RejectReason
 ) -> None:
-    raws = [good(target, number) for number in (710, 711, 712)]
-    stage.node.answers.update({raw: refused(raw, reason) for raw in raws[:2]})
+    raws = [encode_valid_transfer(target, number) for number in (710, 711, 712)]
+    stage.node.answers.update({raw: refused_answer(raw, reason) for raw in raws[:2]})
     body = msgpack.encode([1, 0, raws[:2]])
     for reply in (
         stage.edge.submit(target.token, raws[0]),
@@ -391,7 +414,7 @@ def test_a_full_node_answers_429_and_speaks_of_this_request_alone(
         assert reply.document["retryable"] is True
     mixed = stage.edge.submit(target.token, *raws)
     assert mixed.status == 200
-    assert [each["state"] for each in mixed.document["results"]] == [
+    assert [result["state"] for result in mixed.document["results"]] == [
         "refused",
         "refused",
         "received",
@@ -399,19 +422,17 @@ def test_a_full_node_answers_429_and_speaks_of_this_request_alone(
     assert mixed.document["results"][0]["retryable"] is True
 
 
-def test_a_node_that_takes_no_work_answers_503(stage: Stage, target: Target) -> None:
+def test_node_not_ready_returns_503(stage: NodeApiHarness, target: Target) -> None:
     stage.node.refusal = Refused(RejectReason.NOT_READY)
     try:
-        reply = stage.edge.submit(target.token, good(target, 713))
+        reply = stage.edge.submit(target.token, encode_valid_transfer(target, 713))
     finally:
         stage.node.refusal = None
     assert (reply.status, reply.code) == (503, "NOT_READY")
     assert reply.headers["retry-after"] == "1"
 
 
-def test_a_node_that_stops_in_the_middle_says_that_the_outcome_is_open(
-    stage: Stage, target: Target
-) -> None:
+def test_operational_error_reports_unknown_outcome(stage: NodeApiHarness, target: Target) -> None:
     stage.node.refusal = OperationalError("secret disk path")  # type: ignore[assignment]
     try:
         reply = stage.edge.submit(target.token, stage.settled)
@@ -422,7 +443,7 @@ def test_a_node_that_stops_in_the_middle_says_that_the_outcome_is_open(
     assert "outcome is unknown" in reply.document["detail"]
 
 
-def test_our_own_failure_is_a_500_that_tells_nothing(stage: Stage, target: Target) -> None:
+def test_internal_error_returns_500_without_details(stage: NodeApiHarness, target: Target) -> None:
     stage.node.refusal = ZeroDivisionError("secret")  # type: ignore[assignment]
     try:
         reply = stage.edge.submit(target.token, stage.settled)
@@ -432,148 +453,148 @@ def test_our_own_failure_is_a_500_that_tells_nothing(stage: Stage, target: Targe
     assert b"secret" not in reply.body
 
 
-def test_a_spent_request_quota_is_429_and_another_principal_is_not_disturbed(
+def test_request_quota_is_enforced_per_principal(
     tmp_path: Path,
 ) -> None:
-    with Stage(tmp_path, requests_per_s=3) as stage:
-        eager, calm = (
-            stage.issuer.token("submit", sub="eager"),
-            stage.issuer.token("submit", sub="calm"),
+    with NodeApiHarness(tmp_path, requests_per_s=3) as harness:
+        busy_token, other_token = (
+            harness.issuer.token("submit", sub="eager"),
+            harness.issuer.token("submit", sub="calm"),
         )
-        codes = [stage.edge.call("GET", "/v1/status", token=eager).status for _ in range(4)]
+        codes = [harness.edge.call("GET", "/v1/status", token=busy_token).status for _ in range(4)]
         assert codes == [200, 200, 200, 429]
-        assert stage.edge.call("GET", "/v1/status", token=calm).status == 200
-        assert stage.edge.call("GET", "/healthz").status == 200
-        stage.clock.ms += 1_001
-        assert stage.edge.call("GET", "/v1/status", token=eager).status == 200
+        assert harness.edge.call("GET", "/v1/status", token=other_token).status == 200
+        assert harness.edge.call("GET", "/healthz").status == 200
+        harness.clock.ms += 1_001
+        assert harness.edge.call("GET", "/v1/status", token=busy_token).status == 200
 
 
-def test_a_spent_transaction_quota_takes_none_of_the_request(tmp_path: Path) -> None:
-    with Stage(tmp_path) as stage:
-        token = stage.issuer.token("submit", sub="bulk")
-        full = msgpack.encode([1, 0, [b"\x00"] * 2_000])
-        statuses = [stage.edge.post(full, token, MSGPACK).status for _ in range(6)]
+def test_spent_transaction_quota_rejects_whole_request(tmp_path: Path) -> None:
+    with NodeApiHarness(tmp_path) as harness:
+        token = harness.issuer.token("submit", sub="bulk")
+        full_batch = msgpack.encode([1, 0, [b"\x00"] * 2_000])
+        statuses = [harness.edge.post(full_batch, token, MSGPACK).status for _ in range(6)]
         assert statuses == [200] * 5 + [429]
-        assert len(stage.node.seen) == 5
+        assert len(harness.node.submissions) == 5
 
 
-def test_the_crowd_that_waits_is_bounded_for_each_principal(
+def test_pending_requests_are_limited_per_principal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(bounds, "WAITING_PER_PRINCIPAL_MAX", 2)
-    with Stage(tmp_path) as stage:
-        stage.node.hold = threading.Event()
-        token = stage.issuer.token("submit", sub="slow")
+    with NodeApiHarness(tmp_path) as harness:
+        harness.node.block_event = threading.Event()
+        token = harness.issuer.token("submit", sub="slow")
         replies: list[int] = []
         threads = [
             threading.Thread(
-                target=lambda: replies.append(stage.edge.submit(token, stage.settled).status)
+                target=lambda: replies.append(harness.edge.submit(token, harness.settled).status)
             )
             for _ in range(2)
         ]
         for thread in threads:
             thread.start()
-        while len(stage.node.seen) < 2:
+        while len(harness.node.submissions) < 2:
             threading.Event().wait(0.001)
-        third = stage.edge.submit(token, transfer_of(OWN, OTHER, 720))
-        stage.node.hold.set()
+        third = harness.edge.submit(token, signed_transfer(OWN, OTHER, 720))
+        harness.node.block_event.set()
         for thread in threads:
             thread.join()
         assert (third.status, third.code) == (429, "OVERLOADED")
         assert replies == [200, 200]
-        assert stage.edge.submit(token, stage.settled).status == 200
+        assert harness.edge.submit(token, harness.settled).status == 200
 
 
-def known(stage: Stage) -> ssl.SSLSocket:
+def open_authenticated_connection(harness: NodeApiHarness) -> ssl.SSLSocket:
     """Return a connection that has made an authenticated request."""
-    connection = stage.edge.connect()
-    token = stage.issuer.token("read:own", 2)
+    connection = harness.edge.connect()
+    token = harness.issuer.token("read:own", 2)
     request = f"GET /v1/status HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n"
     connection.sendall(request.encode())
     assert connection.recv(4_096).startswith(b"HTTP/1.1 200")
     return connection
 
 
-def test_connections_beyond_the_bound_are_closed_while_all_others_are_in_use(
+def test_excess_connection_is_closed_when_all_are_busy(
     tmp_path: Path,
 ) -> None:
-    stage = Stage(tmp_path)
-    stage.server._connections_max = 2
-    with stage:
-        busy = [known(stage) for _ in range(2)]
-        for each in busy:
+    harness = NodeApiHarness(tmp_path)
+    harness.server._connections_max = 2
+    with harness:
+        busy = [open_authenticated_connection(harness) for _ in range(2)]
+        for connection in busy:
             head = "POST /v1/transactions HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
-            head += f"Authorization: Bearer {stage.issuer.token('submit')}\r\n"
+            head += f"Authorization: Bearer {harness.issuer.token('submit')}\r\n"
             head += "Expect: 100-continue\r\nContent-Length: 9\r\n\r\n"
-            each.sendall(head.encode())
-            assert each.recv(25) == b"HTTP/1.1 100 Continue\r\n\r\n"
+            connection.sendall(head.encode())
+            assert connection.recv(25) == b"HTTP/1.1 100 Continue\r\n\r\n"
         with contextlib.suppress(ConnectionError):
-            assert stage.edge.connect().recv(1) == b""
-        for each in busy:
-            each.close()
+            assert harness.edge.connect().recv(1) == b""
+        for connection in busy:
+            connection.close()
 
 
-def test_strangers_who_say_nothing_keep_no_client_out(tmp_path: Path) -> None:
+def test_idle_anonymous_connections_do_not_block_clients(tmp_path: Path) -> None:
     """Otherwise 14 idle connections per second, each kept for 75 seconds, would fill every slot."""
-    stage = Stage(tmp_path)
-    stage.server._connections_max = 4
-    with stage:
-        client = known(stage)
-        strangers = [stage.edge.connect() for _ in range(6)]
-        known(stage).close()
+    harness = NodeApiHarness(tmp_path)
+    harness.server._connections_max = 4
+    with harness:
+        client = open_authenticated_connection(harness)
+        anonymous = [harness.edge.connect() for _ in range(6)]
+        open_authenticated_connection(harness).close()
         client.sendall(b"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n")
         assert client.recv(4_096).startswith(b"HTTP/1.1 200"), "it was there before them, and stays"
-        for each in (client, *strangers):
-            each.close()
+        for connection in (client, *anonymous):
+            connection.close()
 
 
-def test_a_client_that_trickles_its_head_is_cut_off(tmp_path: Path) -> None:
-    stage = Stage(tmp_path, idle_s=0.2)
-    with stage, stage.edge.connect() as bare:
-        bare.sendall(b"GET /healthz HTTP/1.1\r\nHost:")
-        assert bare.recv(64) == b""
+def test_slow_headers_close_connection(tmp_path: Path) -> None:
+    harness = NodeApiHarness(tmp_path, idle_s=0.2)
+    with harness, harness.edge.connect() as connection:
+        connection.sendall(b"GET /healthz HTTP/1.1\r\nHost:")
+        assert connection.recv(64) == b""
 
 
-def test_a_client_that_trickles_its_body_gets_408(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_slow_body_returns_408(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "BODY_READ_S", 0.2)
-    with Stage(tmp_path) as stage, stage.edge.connect() as bare:
+    with NodeApiHarness(tmp_path) as harness, harness.edge.connect() as connection:
         head = "POST /v1/transactions HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
         head += (
-            f"Authorization: Bearer {stage.issuer.token('submit')}\r\nContent-Length: 9\r\n\r\n{{"
+            f"Authorization: Bearer {harness.issuer.token('submit')}\r\nContent-Length: 9\r\n\r\n{{"
         )
-        bare.sendall(head.encode())
-        assert bare.recv(4_096).startswith(b"HTTP/1.1 408")
+        connection.sendall(head.encode())
+        assert connection.recv(4_096).startswith(b"HTTP/1.1 408")
 
 
 # Readiness
 
 
-def test_ready_means_caught_up_with_a_quorum_and_not_halted(tmp_path: Path) -> None:
-    with Stage(tmp_path) as stage:
-        assert stage.edge.call("GET", "/readyz").status == 200
-        for changes, word in (
+def test_readiness_needs_recent_block_quorum_and_no_halt(tmp_path: Path) -> None:
+    with NodeApiHarness(tmp_path) as harness:
+        assert harness.edge.call("GET", "/readyz").status == 200
+        for changes, expected_text in (
             ({"block_time_ms": NOW_MS - 10_001}, "latest block"),
             ({"peers_up": (1,)}, "2 of 4 members"),
             ({"halted": "fsync failed"}, "halted"),
         ):
-            stage.node.status_now = replace(type(stage.node.status_now)(), **changes)
-            reply = stage.edge.call("GET", "/readyz")
+            harness.node.current_status = replace(type(harness.node.current_status)(), **changes)
+            reply = harness.edge.call("GET", "/readyz")
             assert reply.status == 503
-            assert word in reply.document["missing"][0]
-        assert stage.edge.call("GET", "/healthz").status == 503
-        stage.node.status_now = replace(stage.node.status_now, halted=None)
-        assert stage.edge.call("GET", "/healthz").status == 200
+            assert expected_text in reply.document["missing"][0]
+        assert harness.edge.call("GET", "/healthz").status == 503
+        harness.node.current_status = replace(harness.node.current_status, halted=None)
+        assert harness.edge.call("GET", "/healthz").status == 200
 
 
-def test_an_observer_that_diverged_is_not_ready(tmp_path: Path) -> None:
-    with Stage(tmp_path, observer=True) as stage:
-        assert stage.edge.call("GET", "/readyz").status == 200
-        stage.audit.divergence = "height 7: another state root"
-        reply = stage.edge.call("GET", "/readyz")
+def test_diverged_observer_is_not_ready(tmp_path: Path) -> None:
+    with NodeApiHarness(tmp_path, observer=True) as harness:
+        assert harness.edge.call("GET", "/readyz").status == 200
+        harness.audit.divergence = "height 7: another state root"
+        reply = harness.edge.call("GET", "/readyz")
         assert reply.status == 503
         assert reply.document["missing"] == ["divergence: height 7: another state root"]
-        status = stage.edge.call("GET", "/v1/status", token=stage.issuer.token("read:all")).document
+        status = harness.edge.call(
+            "GET", "/v1/status", token=harness.issuer.token("read:all")
+        ).document
         assert status["audit"]["divergence"] == "height 7: another state root"
         assert status["role"] == "observer"

@@ -9,10 +9,15 @@ import pytest
 from msgspec import msgpack
 
 from tallystick.network.proofs.json_format import receipt_from_document
-from tallystick.network.proofs.receipts import BUNDLE, receipt_of
+from tallystick.network.proofs.receipts import BUNDLE, build_receipt
 from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_id
-from tests.security.bad_inputs import all_cases, good, judge_all, reason_of
+from tests.security.bad_inputs import (
+    all_cases,
+    check_all_cases,
+    encode_valid_transfer,
+    get_reason_code,
+)
 from tests.security.real_node import RealNetwork
 
 
@@ -20,48 +25,52 @@ from tests.security.real_node import RealNetwork
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNetwork]:
     with RealNetwork(tmp_path_factory.mktemp("network")) as network:
         reply = network.edge.submit(
-            network.token("central-bank"), network.issue(1_000_000), wait="final"
+            network.token("central-bank"), network.build_issue(1_000_000), wait="final"
         )
         assert reply.status == 200, reply.body
-        assert reason_of(reply) is None
+        assert get_reason_code(reply) is None
         yield network
 
 
-def test_every_bad_transaction_gets_its_code_from_a_real_node(network: RealNetwork) -> None:
-    target = network.target()
+def test_real_node_returns_expected_code_for_each_case(network: RealNetwork) -> None:
+    target = network.build_target()
     assert len(all_cases(target)) == 39
-    assert judge_all(target) == []
+    assert check_all_cases(target) == []
 
 
-def test_a_settled_payment_is_read_and_verified_by_both_sides(network: RealNetwork) -> None:
-    raw = good(network.target(), 100)
+def test_settled_receipt_is_visible_only_to_parties_and_supervisor(network: RealNetwork) -> None:
+    raw = encode_valid_transfer(network.build_target(), 100)
     network.edge.submit(network.token("bank-a"), raw, wait="final")
     transaction = TRANSACTION.decode(raw)
-    place = f"{transaction.account.hex()}/{transaction.id.hex()}"
+    payment_path = f"{transaction.account.hex()}/{transaction.id.hex()}"
     for bank in ("bank-a", "bank-b", "regulator"):
-        found = network.edge.call("GET", f"/v1/receipts/{place}", token=network.token(bank))
-        verdict = verify_receipt(receipt_from_document(found.document), network.network.genesis)
+        reply = network.edge.call("GET", f"/v1/receipts/{payment_path}", token=network.token(bank))
+        verdict = verify_receipt(receipt_from_document(reply.document), network.network.genesis)
         assert verdict.ok
-    by_body = f"/v1/receipts/{place}?body_id={body_id(raw).hex()}"
+    by_body = f"/v1/receipts/{payment_path}?body_id={body_id(raw).hex()}"
     assert network.edge.call("GET", by_body, token=network.token("bank-a")).status == 200
-    state = network.edge.call("GET", f"/v1/transactions/{place}", token=network.token("bank-a"))
+    state = network.edge.call(
+        "GET", f"/v1/transactions/{payment_path}", token=network.token("bank-a")
+    )
     assert (state.document["state"], state.document["status"]) == ("final", "settled")
-    third = network.edge.call("GET", f"/v1/receipts/{place}", token=network.token("central-bank"))
-    assert (third.status, third.code) == (403, "FOREIGN_ACCOUNT")
+    unrelated_reply = network.edge.call(
+        "GET", f"/v1/receipts/{payment_path}", token=network.token("central-bank")
+    )
+    assert (unrelated_reply.status, unrelated_reply.code) == (403, "FOREIGN_ACCOUNT")
 
 
-def test_an_account_is_read_with_its_proof_and_headroom(network: RealNetwork) -> None:
-    path = f"/v1/accounts/{network.root(2).hex()}"
-    found = network.edge.call("GET", path, token=network.token("bank-a")).document
-    (usd,) = (entry for entry in found["headroom"] if entry["asset"] == "USD")
+def test_account_response_includes_proof_and_headroom(network: RealNetwork) -> None:
+    path = f"/v1/accounts/{network.root_account(2).hex()}"
+    document = network.edge.call("GET", path, token=network.token("bank-a")).document
+    (usd,) = (entry for entry in document["headroom"] if entry["asset"] == "USD")
     assert usd["limit_minor"] - usd["sent_minor"] >= usd["headroom_minor"]
-    assert found["balances"][0]["amount_minor"] == 1_000_000 - usd["sent_minor"]
-    assert found["proof"]["block"]["header"]["height"] == found["height"]
+    assert document["balances"][0]["amount_minor"] == 1_000_000 - usd["sent_minor"]
+    assert document["proof"]["block"]["header"]["height"] == document["height"]
     assert network.edge.call("GET", path, token=network.token("bank-b")).code == "FOREIGN_ACCOUNT"
 
 
-def test_the_binary_twin_brings_bundles_that_verify(network: RealNetwork) -> None:
-    raws = [good(network.target(), number) for number in range(200, 250)]
+def test_msgpack_response_bundles_verify(network: RealNetwork) -> None:
+    raws = [encode_valid_transfer(network.build_target(), number) for number in range(200, 250)]
     reply = network.edge.post(
         msgpack.encode([3, 10_000, raws]), network.token("bank-a"), "application/msgpack"
     )
@@ -73,35 +82,42 @@ def test_the_binary_twin_brings_bundles_that_verify(network: RealNetwork) -> Non
     bodies = {body_id(raw): raw for raw in raws}
     assert len(items) == len(raws)
     for block, item in items:
-        receipt = receipt_of(bodies[item.outcome.body_id], block, item)  # type: ignore[index]
+        receipt = build_receipt(bodies[item.outcome.body_id], block, item)  # type: ignore[index]
         assert verify_receipt(receipt, network.network.genesis).ok
 
 
-def test_an_observer_follows_and_agrees_and_serves_readers_only(network: RealNetwork) -> None:
+def test_observer_matches_validator_and_is_read_only(network: RealNetwork) -> None:
     edge = network.start_observer()
-    wanted = network.edge.call("GET", "/v1/status", token=network.token("regulator")).document
+    validator_status = network.edge.call(
+        "GET", "/v1/status", token=network.token("regulator")
+    ).document
     status = edge.call("GET", "/v1/status", token=network.token("regulator")).document
     pause = threading.Event()
     for _ in range(6_000):
-        if status["height"] >= wanted["height"]:
+        if status["height"] >= validator_status["height"]:
             break
         pause.wait(0.02)
         status = edge.call("GET", "/v1/status", token=network.token("regulator")).document
     assert status["role"] == "observer"
-    assert status["audit"]["blocks_executed"] == status["height"] >= wanted["height"]
+    assert status["audit"]["blocks_executed"] == status["height"] >= validator_status["height"]
     assert status["audit"]["divergence"] is None
     blocks = [
-        each.call(
-            "GET", f"/v1/blocks/{wanted['height']}", token=network.token("regulator")
+        server.call(
+            "GET", f"/v1/blocks/{validator_status['height']}", token=network.token("regulator")
         ).document
-        for each in (edge, network.edge)
+        for server in (edge, network.edge)
     ]
     assert blocks[0] == blocks[1]
-    assert edge.submit(network.token("bank-a"), good(network.target(), 300)).status == 404
+    assert (
+        edge.submit(
+            network.token("bank-a"), encode_valid_transfer(network.build_target(), 300)
+        ).status
+        == 404
+    )
     assert edge.call("GET", "/v1/status", token=network.token("bank-a")).code == "FORBIDDEN"
 
 
-def test_the_member_is_ready_and_its_metrics_count_what_happened(network: RealNetwork) -> None:
+def test_validator_is_ready_and_reports_metrics(network: RealNetwork) -> None:
     assert network.edge.call("GET", "/readyz").document == {"ready": True, "missing": []}
     text = network.edge.call("GET", "/metrics", token=network.token("regulator")).body.decode()
     samples = dict(

@@ -8,11 +8,11 @@ import pytest
 
 from tallystick.server.auth.tokens import Scope
 from tallystick.services.books.api.routes import ROUTES
-from tests.books.ledgers import Everyday, everyday
-from tests.books.stage import BooksStage
+from tests.books.ledgers import EverydayScenario, build_everyday_scenario
+from tests.books.stage import BooksHarness
 from tests.security.edge import Reply
 
-ODD = (
+UNUSUAL_VALUES = (
     "0",
     "-1",
     "9" * 19,
@@ -45,98 +45,102 @@ ODD = (
 
 
 @pytest.fixture(scope="module")
-def day() -> Everyday:
-    return everyday()
+def scenario() -> EverydayScenario:
+    return build_everyday_scenario()
 
 
 @pytest.fixture(scope="module")
-def stage(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksStage]:
-    with BooksStage(tmp_path_factory.mktemp("books"), day.town) as running:
+def harness(
+    scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[BooksHarness]:
+    with BooksHarness(tmp_path_factory.mktemp("books"), scenario.town) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def connection(stage: BooksStage) -> Iterator[HTTPSConnection]:
+def connection(harness: BooksHarness) -> Iterator[HTTPSConnection]:
     """One connection shared by all requests, because a handshake takes longer than a request."""
-    edge = stage.edge
-    opened = HTTPSConnection(edge.host, edge.port, timeout=20, context=edge.context())
-    yield opened
-    opened.close()
+    edge = harness.edge
+    https = HTTPSConnection(edge.host, edge.port, timeout=20, context=edge.create_ssl_context())
+    yield https
+    https.close()
 
 
-def ask(connection: HTTPSConnection, path: str, token: str) -> Reply:
+def http_get(connection: HTTPSConnection, path: str, token: str) -> Reply:
     connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
-    answer = connection.getresponse()
-    return Reply(answer.status, {k.lower(): v for k, v in answer.getheaders()}, answer.read())
+    response = connection.getresponse()
+    return Reply(response.status, {k.lower(): v for k, v in response.getheaders()}, response.read())
 
 
 PATHS = {
     (name, route.scopes == {Scope.COMPLIANCE}): route.path
     for route in ROUTES
-    if route.method == "GET" and not route.lasts
+    if route.method == "GET" and not route.is_streaming
     for name, _ in route.query
 }
 """Maps each parameter to a path that accepts it, separately for the officers' routes."""
 
 
 @pytest.mark.parametrize(("name", "for_officers"), sorted(PATHS))
-def test_odd_parameters_get_an_answer_of_ours(
-    stage: BooksStage,
+def test_unusual_parameters_never_cause_server_error(
+    harness: BooksHarness,
     connection: HTTPSConnection,
-    day: Everyday,
+    scenario: EverydayScenario,
     name: str,
     for_officers: bool,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("tallystick.services.books.api.block_waiters.WAIT_S", 0.01)
     path = PATHS[name, for_officers].format(
-        account=day.bob.account.hex(),
+        account=scenario.bob.account.hex(),
         id="ab" * 32,
         place="14-0",
         commitment="cd" * 32,
         table="alerts",
     )
-    token = stage.bank(day.bob) if path == "/v1/payees" else stage.supervisor
+    token = harness.bank(scenario.bob) if path == "/v1/payees" else harness.supervisor
     if for_officers:
-        token = stage.token("read:own compliance", day.bob.bank)
-    for value in ODD:
-        reply = ask(connection, f"{path}?{name}={quote(value)}", token)
+        token = harness.token("read:own compliance", scenario.bob.bank)
+    for value in UNUSUAL_VALUES:
+        reply = http_get(connection, f"{path}?{name}={quote(value)}", token)
         assert reply.status in (200, 400, 404, 503), (value, reply.body)
         if reply.status != 200:
             assert reply.code in ("BAD_REQUEST", "BAD_FIELD", "NOT_FOUND", "NOT_READY"), value
         assert b"payments_1" not in reply.body or "payments_1" in value
 
 
-@pytest.mark.parametrize("value", ODD)
-def test_odd_paths_get_an_answer_of_ours(
-    stage: BooksStage, connection: HTTPSConnection, value: str
+@pytest.mark.parametrize("value", UNUSUAL_VALUES)
+def test_unusual_paths_return_400_or_404(
+    harness: BooksHarness, connection: HTTPSConnection, value: str
 ) -> None:
     for path in (
         f"/v1/accounts/{quote(value, safe='')}/history",
         f"/v1/payments/{quote(value, safe='')}",
         f"/v1/receipts/{quote(value, safe='')}/{quote(value, safe='')}",
     ):
-        reply = ask(connection, path, stage.supervisor)
+        reply = http_get(connection, path, harness.supervisor)
         assert reply.status in (400, 404), (path, reply.body)
         assert reply.code in ("BAD_REQUEST", "NOT_FOUND")
 
 
-@pytest.mark.parametrize("value", ODD)
-def test_an_odd_last_event_id_is_told_before_a_stream_begins(
-    stage: BooksStage, value: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("value", UNUSUAL_VALUES)
+def test_unusual_last_event_id_never_causes_server_error(
+    harness: BooksHarness, value: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.services.books.api.block_waiters.WAIT_S", 0.01)
     if not value.isprintable() or not value.isascii():
         return  # cannot be sent in a header
     headers = {"Last-Event-ID": value}
-    reply = stage.edge.call("HEAD", "/v1/stream", token=stage.supervisor, headers=headers)
+    reply = harness.edge.call("HEAD", "/v1/stream", token=harness.supervisor, headers=headers)
     assert reply.status in (200, 400, 503)
 
 
-def test_whoever_has_just_paid_never_sees_an_older_state(stage: BooksStage, day: Everyday) -> None:
-    height = day.town.ledger.height
-    path = f"/v1/accounts/{day.bob.account.hex()}/balances"
-    assert stage.get(f"{path}?min_height={height}", stage.supervisor).status == 200
+def test_min_height_is_accepted_as_parameter_or_header(
+    harness: BooksHarness, scenario: EverydayScenario
+) -> None:
+    height = scenario.town.ledger.height
+    path = f"/v1/accounts/{scenario.bob.account.hex()}/balances"
+    assert harness.get(f"{path}?min_height={height}", harness.supervisor).status == 200
     headers = {"Tallystick-Min-Height": str(height)}
-    assert stage.get(path, stage.supervisor, headers).status == 200
-    assert stage.get(path, stage.supervisor, {"Tallystick-Min-Height": "soon"}).status == 400
+    assert harness.get(path, harness.supervisor, headers).status == 200
+    assert harness.get(path, harness.supervisor, {"Tallystick-Min-Height": "soon"}).status == 400

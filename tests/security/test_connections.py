@@ -14,101 +14,99 @@ import structlog
 
 from tallystick.server import bounds
 from tests.security.edge import Reply
-from tests.security.stage import Stage
+from tests.security.stage import NodeApiHarness
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
-    with Stage(tmp_path_factory.mktemp("stage")) as stage:
-        yield stage
+def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
+    with NodeApiHarness(tmp_path_factory.mktemp("stage")) as harness:
+        yield harness
 
 
-def ask(connection: ssl.SSLSocket, token: str, path: str = "/v1/status") -> bytes:
+def get_status_line(connection: ssl.SSLSocket, token: str, path: str = "/v1/status") -> bytes:
     head = f"GET {path} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n\r\n"
     connection.sendall(head.encode())
     return connection.recv(12)
 
 
-def raw(stage: Stage, request: bytes) -> Reply:
+def send_raw_request(harness: NodeApiHarness, request: bytes) -> Reply:
     """Send raw bytes and return the complete response."""
-    with stage.edge.connect() as bare:
-        bare.sendall(request)
+    with harness.edge.connect() as connection:
+        connection.sendall(request)
         data = b""
-        while part := bare.recv(65_536):
+        while part := connection.recv(65_536):
             data += part
     head, _, body = data.partition(b"\r\n\r\n")
-    first, *lines = head.decode().split("\r\n")
+    status_line, *lines = head.decode().split("\r\n")
     headers = dict(line.lower().split(": ", 1) for line in lines)
-    return Reply(int(first.split()[1]), headers, body)
+    return Reply(int(status_line.split()[1]), headers, body)
 
 
 # Connection slots
 
 
-def test_idle_connections_of_one_client_shut_nobody_out(tmp_path: Path) -> None:
-    stage = Stage(tmp_path)
-    stage.server._connections_max = 6
-    with stage:
-        greedy = stage.issuer.token("read:own", 2, sub="greedy")
-        calm = stage.issuer.token("read:own", 3, sub="calm")
-        first = stage.edge.connect()
-        assert ask(first, calm) == b"HTTP/1.1 200"
-        opened = []
+def test_idle_connections_do_not_lock_out_other_clients(tmp_path: Path) -> None:
+    harness = NodeApiHarness(tmp_path)
+    harness.server._connections_max = 6
+    with harness:
+        greedy_token = harness.issuer.token("read:own", 2, sub="greedy")
+        other_token = harness.issuer.token("read:own", 3, sub="calm")
+        first = harness.edge.connect()
+        assert get_status_line(first, other_token) == b"HTTP/1.1 200"
+        connections = []
         for _ in range(12):
-            opened.append(stage.edge.connect())
-            assert ask(opened[-1], greedy) == b"HTTP/1.1 200"
+            connections.append(harness.edge.connect())
+            assert get_status_line(connections[-1], greedy_token) == b"HTTP/1.1 200"
         for _ in range(3):
-            with stage.edge.connect() as one_more:
-                assert ask(one_more, calm) == b"HTTP/1.1 200"
+            with harness.edge.connect() as extra:
+                assert get_status_line(extra, other_token) == b"HTTP/1.1 200"
         # A client with only one connection keeps it, even though it has been idle the longest.
         first.recv(65_536)
-        assert ask(first, calm) == b"HTTP/1.1 200"
-        for each in (first, *opened):
-            each.close()
+        assert get_status_line(first, other_token) == b"HTTP/1.1 200"
+        for connection in (first, *connections):
+            connection.close()
 
 
-def test_requests_under_way_have_a_bound_for_each_principal(
+def test_in_flight_requests_are_limited_per_principal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Busy connections are never evicted, so no principal may occupy all of them."""
     monkeypatch.setattr(bounds, "REQUESTS_PER_PRINCIPAL_MAX", 2)
-    with Stage(tmp_path) as stage:
-        greedy, calm = (
-            stage.issuer.token("submit", sub="greedy"),
-            stage.issuer.token("submit", sub="calm"),
+    with NodeApiHarness(tmp_path) as harness:
+        greedy_token, other_token = (
+            harness.issuer.token("submit", sub="greedy"),
+            harness.issuer.token("submit", sub="calm"),
         )
-        opened = [stage.edge.connect() for _ in range(2)]
-        for each in opened:
-            head = (
-                f"POST /v1/transactions HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {greedy}\r\n"
-            )
+        connections = [harness.edge.connect() for _ in range(2)]
+        for connection in connections:
+            head = f"POST /v1/transactions HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {greedy_token}\r\n"
             head += "Content-Type: application/json\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n"
-            each.sendall(head.encode())
-            assert each.recv(25) == b"HTTP/1.1 100 Continue\r\n\r\n"
-        over = stage.edge.call("GET", "/v1/status", token=greedy)
-        assert (over.status, over.code) == (429, "OVERLOADED")
-        assert stage.edge.call("GET", "/v1/status", token=calm).status == 200
-        for each in opened:
-            each.close()
+            connection.sendall(head.encode())
+            assert connection.recv(25) == b"HTTP/1.1 100 Continue\r\n\r\n"
+        excess_reply = harness.edge.call("GET", "/v1/status", token=greedy_token)
+        assert (excess_reply.status, excess_reply.code) == (429, "OVERLOADED")
+        assert harness.edge.call("GET", "/v1/status", token=other_token).status == 200
+        for connection in connections:
+            connection.close()
 
 
 # Client disconnects
 
 
-def test_a_client_that_leaves_in_the_middle_is_no_failure_of_ours(tmp_path: Path) -> None:
-    with Stage(tmp_path) as stage, structlog.testing.capture_logs() as lines:
-        token = stage.issuer.token("submit")
+def test_client_disconnect_is_not_logged_as_server_error(tmp_path: Path) -> None:
+    with NodeApiHarness(tmp_path) as harness, structlog.testing.capture_logs() as lines:
+        token = harness.issuer.token("submit")
         for _ in range(3):
-            with stage.edge.connect() as bare:
+            with harness.edge.connect() as connection:
                 head = f"POST /v1/transactions HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {token}\r\n"
                 head += "Content-Type: application/json\r\nExpect: 100-continue\r\nContent-Length: 9\r\n\r\n"
-                bare.sendall(head.encode())
-                assert bare.recv(25) == b"HTTP/1.1 100 Continue\r\n\r\n"
-                bare.sendall(b"{")
-        reader = stage.issuer.token("read:all")
+                connection.sendall(head.encode())
+                assert connection.recv(25) == b"HTTP/1.1 100 Continue\r\n\r\n"
+                connection.sendall(b"{")
+        reader = harness.issuer.token("read:all")
         metrics = ""
         while 'route="submit",status="499"} 3.0' not in metrics:
-            metrics = stage.edge.call("GET", "/metrics", token=reader).body.decode()
+            metrics = harness.edge.call("GET", "/metrics", token=reader).body.decode()
     assert set(re.findall(r'requests_total{.*status="500"} (.*)', metrics)) == {"0.0"}
     assert {line["log_level"] for line in lines} <= {"debug"}
 
@@ -145,10 +143,10 @@ SECRET = b"a" * 9_000
         (b"GET /x HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n", 404, "no such path"),
     ],
 )
-def test_every_error_is_a_problem_document(
-    stage: Stage, request_: bytes, status: int, word: str
+def test_errors_before_routing_return_problem_documents(
+    stage: NodeApiHarness, request_: bytes, status: int, word: str
 ) -> None:
-    reply = raw(stage, request_)
+    reply = send_raw_request(stage, request_)
     assert reply.status == status
     assert reply.headers["content-type"] == "application/problem+json"
     assert (reply.headers["server"], reply.headers["cache-control"]) == ("tallystick", "no-store")
@@ -161,7 +159,7 @@ def test_every_error_is_a_problem_document(
 # Request ids
 
 
-def test_a_request_id_goes_from_the_client_through_the_log_to_the_answer(stage: Stage) -> None:
+def test_request_id_propagates_to_log_and_response(stage: NodeApiHarness) -> None:
     headers = {"X-Request-Id": "shop-7.A_1"}
     stage.node.refusal = ZeroDivisionError("ours")  # type: ignore[assignment]
     processors = [structlog.contextvars.merge_contextvars]
@@ -169,8 +167,8 @@ def test_a_request_id_goes_from_the_client_through_the_log_to_the_answer(stage: 
         with structlog.testing.capture_logs(processors=processors) as lines:
             body = json.dumps({"transactions": ["00"]}).encode()
             token = stage.issuer.token("submit")
-            sent = headers | {"Content-Type": "application/json"}
-            reply = stage.edge.call("POST", "/v1/transactions", body, token, sent)
+            request_headers = headers | {"Content-Type": "application/json"}
+            reply = stage.edge.call("POST", "/v1/transactions", body, token, request_headers)
     finally:
         stage.node.refusal = None
     assert reply.status == 500
@@ -183,13 +181,13 @@ def test_a_request_id_goes_from_the_client_through_the_log_to_the_answer(stage: 
 
 
 @pytest.mark.parametrize("wanted", ["", "a" * 65, "a b", "a,b", '{"a"}', "é"])
-def test_an_id_that_is_no_plain_word_is_replaced(stage: Stage, wanted: str) -> None:
-    seen = set()
+def test_invalid_request_id_is_replaced(stage: NodeApiHarness, wanted: str) -> None:
+    generated_ids = set()
     for _ in range(2):
         reply = stage.edge.call("GET", "/healthz", headers={"X-Request-Id": wanted})
         assert re.fullmatch("[0-9a-f]{16}", reply.headers["x-request-id"])
-        seen.add(reply.headers["x-request-id"])
-    assert len(seen) == 2
+        generated_ids.add(reply.headers["x-request-id"])
+    assert len(generated_ids) == 2
     longest = {"X-Request-Id": "a" * 64}
     assert stage.edge.call("GET", "/healthz", headers=longest).headers["x-request-id"] == "a" * 64
 
@@ -197,12 +195,12 @@ def test_an_id_that_is_no_plain_word_is_replaced(stage: Stage, wanted: str) -> N
 # HEAD and formats
 
 
-def test_head_works_where_get_does_and_nowhere_else(stage: Stage) -> None:
+def test_head_is_allowed_only_on_get_routes(stage: NodeApiHarness) -> None:
     token = stage.issuer.token("read:all operate")
     for path in ("/healthz", "/metrics", "/v1/status", "/v1/blocks/1", "/v1/operations/backup"):
-        head, got = (stage.edge.call(method, path, token=token) for method in ("HEAD", "GET"))
-        assert (head.status, head.body) == (got.status, b"") == (200, b"")
-        assert head.headers["content-type"] == got.headers["content-type"]
+        head, get = (stage.edge.call(method, path, token=token) for method in ("HEAD", "GET"))
+        assert (head.status, head.body) == (get.status, b"") == (200, b"")
+        assert head.headers["content-type"] == get.headers["content-type"]
     assert stage.edge.call("HEAD", "/v1/status").status == 401
     post = stage.edge.call("HEAD", "/v1/transactions", token=token)
     assert (post.status, post.headers["allow"]) == (405, "POST")
@@ -230,8 +228,8 @@ def test_head_works_where_get_does_and_nowhere_else(stage: Stage) -> None:
         ("application/openmetrics-text;q=0, ;;,=;q=x", "text/plain", b"\n"),
     ],
 )
-def test_metrics_come_in_the_format_that_is_accepted(
-    stage: Stage, accept: str | None, kind: str, end: bytes
+def test_metrics_format_follows_accept_header(
+    stage: NodeApiHarness, accept: str | None, kind: str, end: bytes
 ) -> None:
     headers = {} if accept is None else {"Accept": accept}
     reply = stage.edge.call(
@@ -245,10 +243,10 @@ def test_metrics_come_in_the_format_that_is_accepted(
 # Listen addresses
 
 
-def test_the_address_of_everything_is_reached_by_both_families(tmp_path: Path) -> None:
+def test_wildcard_address_accepts_ipv4_and_ipv6(tmp_path: Path) -> None:
     if not socket.has_dualstack_ipv6():
         pytest.skip("this system has no IPv6")
-    with Stage(tmp_path, host="::") as stage:
+    with NodeApiHarness(tmp_path, host="::") as harness:
         for address in ("127.0.0.1", "::1"):
-            edge = type(stage.edge)(address, stage.edge.port, stage.certificate)
+            edge = type(harness.edge)(address, harness.edge.port, harness.certificate)
             assert edge.call("GET", "/healthz").status == 200

@@ -8,31 +8,31 @@ import msgspec
 import pytest
 
 from tallystick.network.proofs.json_format import receipt_to_document
-from tallystick.network.proofs.receipts import BUNDLE, receipt_of, without_findings
+from tallystick.network.proofs.receipts import BUNDLE, build_receipt, strip_findings
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tests.security.stage import OWN, Stage
-from tests.unit.wallet.test_second_receipts import raised
+from tests.security.stage import OWN, NodeApiHarness
+from tests.unit.wallet.test_second_receipts import build_level_2_ledger
 
 
 @pytest.mark.parametrize(("scopes", "is_told"), [("submit", True), ("submit read:accounts", False)])
-def test_the_answer_to_a_submission_has_findings_for_the_bank_alone(
+def test_submission_response_includes_findings_only_for_bank(
     tmp_path: Path, scopes: str, is_told: bool
 ) -> None:
-    reader, height = LedgerReader(raised().ledger), len(raised().blocks)
-    whole = reader.receipt(height, 0)
-    assert whole.findings is not None
-    wanted = whole if is_told else without_findings(whole)
-    with Stage(tmp_path) as stage:
-        raw, ledger = stage.settled, stage.node.ledger
-        ledger.receipt, ledger.bundle = reader.receipt, reader.bundle
-        stage.node.answers[raw] = Answer("final", body_id(raw), height=height)
-        token = stage.issuer.token(scopes, 2, accounts=[OWN.hex()])
-        as_json = stage.edge.submit(token, raw)
+    reader, height = LedgerReader(build_level_2_ledger().ledger), len(build_level_2_ledger().blocks)
+    full_receipt = reader.receipt(height, 0)
+    assert full_receipt.findings is not None
+    expected = full_receipt if is_told else strip_findings(full_receipt)
+    with NodeApiHarness(tmp_path) as harness:
+        raw, ledger = harness.settled, harness.node.ledger
+        ledger.receipt, ledger.bundle = reader.receipt, reader.build_bundle
+        harness.node.answers[raw] = Answer("final", body_id(raw), height=height)
+        token = harness.issuer.token(scopes, 2, accounts=[OWN.hex()])
+        as_json = harness.edge.submit(token, raw)
         headers = {"Content-Type": "application/msgpack"}
         body = msgspec.msgpack.encode((3, 1_000, [raw]))
-        as_msgpack = stage.edge.call("POST", "/v1/transactions", body, token, headers)
-    assert as_json.document["results"][0]["receipt"] == receipt_to_document(wanted)
+        as_msgpack = harness.edge.call("POST", "/v1/transactions", body, token, headers)
+    assert as_json.document["results"][0]["receipt"] == receipt_to_document(expected)
     bundle = BUNDLE.decode(msgspec.msgpack.decode(as_msgpack.body)[1][0])
-    assert receipt_of(whole.transaction, bundle.block, bundle.items[0]) == wanted
+    assert build_receipt(full_receipt.transaction, bundle.block, bundle.items[0]) == expected

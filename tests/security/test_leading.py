@@ -10,19 +10,19 @@ from tallystick.contracts.protocol_levels import LEVELS, NEWEST, level_digest
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tests.security.stage import OWN, Stage
+from tests.security.stage import OWN, NodeApiHarness
 
 HAND_OVER = "/v1/operations/hand-over"
 
 
 @pytest.fixture
-def stage(tmp_path: Path) -> Iterator[Stage]:
-    with Stage(tmp_path) as stage:
-        yield stage
+def harness(tmp_path: Path) -> Iterator[NodeApiHarness]:
+    with NodeApiHarness(tmp_path) as running:
+        yield running
 
 
-def paths(stage: Stage) -> tuple[str, ...]:
-    settled = TRANSACTION.decode(stage.settled)
+def list_read_paths(harness: NodeApiHarness) -> tuple[str, ...]:
+    settled = TRANSACTION.decode(harness.settled)
     pair = f"{OWN.hex()}/{settled.id.hex()}"
     return (
         f"/v1/receipts/{pair}",
@@ -33,36 +33,40 @@ def paths(stage: Stage) -> tuple[str, ...]:
 
 
 @pytest.mark.parametrize("number", range(4))
-def test_every_reading_route_can_ask_a_quorum_first(stage: Stage, number: int) -> None:
-    path, token = paths(stage)[number], stage.issuer.token("read:all")
-    assert stage.edge.call("GET", path, token=token).status == 200
-    assert stage.edge.call("GET", f"{path}?read=local", token=token).status == 200
-    assert stage.leading.reads == 0
-    assert stage.edge.call("GET", f"{path}?read=quorum", token=token).status == 200
-    assert stage.leading.reads == 1
-    reply = stage.edge.call("GET", f"{path}?read=maybe", token=token)
+def test_read_routes_support_quorum_reads(harness: NodeApiHarness, number: int) -> None:
+    path, token = list_read_paths(harness)[number], harness.issuer.token("read:all")
+    assert harness.edge.call("GET", path, token=token).status == 200
+    assert harness.edge.call("GET", f"{path}?read=local", token=token).status == 200
+    assert harness.leadership.reads == 0
+    assert harness.edge.call("GET", f"{path}?read=quorum", token=token).status == 200
+    assert harness.leadership.reads == 1
+    reply = harness.edge.call("GET", f"{path}?read=maybe", token=token)
     assert (reply.status, reply.code) == (400, "BAD_REQUEST")
 
 
-def test_what_no_quorum_confirmed_is_not_read(stage: Stage) -> None:
-    stage.leading.refusal = RejectReason.NOT_CONFIRMED
-    for path in paths(stage):
-        reply = stage.edge.call("GET", f"{path}?read=quorum", token=stage.issuer.token("read:all"))
+def test_unconfirmed_quorum_read_returns_503(harness: NodeApiHarness) -> None:
+    harness.leadership.refusal = RejectReason.NOT_CONFIRMED
+    for path in list_read_paths(harness):
+        reply = harness.edge.call(
+            "GET", f"{path}?read=quorum", token=harness.issuer.token("read:all")
+        )
         assert (reply.status, reply.code) == (503, "NOT_CONFIRMED")
         assert b"balances" not in reply.body
 
 
-def test_whoever_may_not_read_does_not_make_the_members_talk(stage: Stage) -> None:
-    path = f"{paths(stage)[2]}?read=quorum"
-    assert stage.edge.call("GET", path, token=stage.issuer.token("submit", 2)).status == 403
-    assert stage.edge.call("GET", path).status == 401
-    assert stage.leading.reads == 0
+def test_unauthorized_request_triggers_no_quorum_read(harness: NodeApiHarness) -> None:
+    path = f"{list_read_paths(harness)[2]}?read=quorum"
+    assert harness.edge.call("GET", path, token=harness.issuer.token("submit", 2)).status == 403
+    assert harness.edge.call("GET", path).status == 401
+    assert harness.leadership.reads == 0
 
 
-def test_an_observer_confirms_no_reads(tmp_path: Path) -> None:
-    with Stage(tmp_path, observer=True) as stage:
-        reply = stage.edge.call(
-            "GET", f"{paths(stage)[2]}?read=quorum", token=stage.issuer.token("read:all")
+def test_observer_refuses_quorum_reads(tmp_path: Path) -> None:
+    with NodeApiHarness(tmp_path, observer=True) as harness:
+        reply = harness.edge.call(
+            "GET",
+            f"{list_read_paths(harness)[2]}?read=quorum",
+            token=harness.issuer.token("read:all"),
         )
         assert (reply.status, reply.code) == (400, "BAD_REQUEST")
 
@@ -79,38 +83,38 @@ def test_an_observer_confirms_no_reads(tmp_path: Path) -> None:
         ("?to=" + "1" * 5_000, 400, None),
     ],
 )
-def test_a_hand_over_goes_to_another_member(
-    stage: Stage, query: str, status: int, to: int | None
+def test_leadership_transfer_validates_target(
+    harness: NodeApiHarness, query: str, status: int, to: int | None
 ) -> None:
-    token = stage.issuer.token("operate")
-    reply = stage.edge.call("POST", HAND_OVER + query, token=token)
+    token = harness.issuer.token("operate")
+    reply = harness.edge.call("POST", HAND_OVER + query, token=token)
     assert reply.status == status, reply.body
-    assert stage.leading.handed_to == (
+    assert harness.leadership.handed_to == (
         [] if status != 200 else [None if to is None else NodeId(to)]
     )
 
 
-def test_a_node_that_does_not_lead_says_so(stage: Stage) -> None:
-    stage.leading.refusal = RejectReason.NOT_LEADER
-    reply = stage.edge.call("POST", HAND_OVER, token=stage.issuer.token("operate"))
+def test_leadership_transfer_on_follower_returns_not_leader(harness: NodeApiHarness) -> None:
+    harness.leadership.refusal = RejectReason.NOT_LEADER
+    reply = harness.edge.call("POST", HAND_OVER, token=harness.issuer.token("operate"))
     assert (reply.status, reply.code) == (409, "NOT_LEADER")
 
 
 @pytest.mark.control(
     "PCI 10.2.1.2", "operator actions on a running node are logged with the operator's name"
 )
-def test_every_hand_over_is_logged_with_who_asked_and_what_came_of_it(stage: Stage) -> None:
-    with structlog.testing.capture_logs() as lines:
-        stage.edge.call("POST", HAND_OVER + "?to=1", token=stage.issuer.token("operate"))
-        stage.leading.refusal = RejectReason.NOT_LEADER
-        stage.edge.call("POST", HAND_OVER, token=stage.issuer.token("operate"))
-        stage.edge.call("POST", HAND_OVER, token=stage.issuer.token("read:all"))
-    said = [
-        (line["operation"], line["principal"], line["outcome"])
-        for line in lines
-        if line["event"] == "operation"
+def test_leadership_transfer_is_logged_with_principal_and_outcome(harness: NodeApiHarness) -> None:
+    with structlog.testing.capture_logs() as log_entries:
+        harness.edge.call("POST", HAND_OVER + "?to=1", token=harness.issuer.token("operate"))
+        harness.leadership.refusal = RejectReason.NOT_LEADER
+        harness.edge.call("POST", HAND_OVER, token=harness.issuer.token("operate"))
+        harness.edge.call("POST", HAND_OVER, token=harness.issuer.token("read:all"))
+    operations = [
+        (entry["operation"], entry["principal"], entry["outcome"])
+        for entry in log_entries
+        if entry["event"] == "operation"
     ]
-    assert said == [
+    assert operations == [
         ("hand-over", "token:tester", "done"),
         ("hand-over", "token:tester", "NOT_LEADER"),
     ]
@@ -129,26 +133,26 @@ def test_every_hand_over_is_logged_with_who_asked_and_what_came_of_it(stage: Sta
         ("operate", None, "?level=" + "2" * 5_000, 400),
     ],
 )
-def test_a_member_signs_that_it_knows_a_level_for_its_operators_and_the_governor(
-    stage: Stage, scope: str, bank: int | None, query: str, status: int
+def test_readiness_is_signed_for_operator_or_governor_only(
+    harness: NodeApiHarness, scope: str, bank: int | None, query: str, status: int
 ) -> None:
-    reply = stage.edge.call(
-        "POST", f"/v1/operations/ready{query}", token=stage.issuer.token(scope, bank)
+    reply = harness.edge.call(
+        "POST", f"/v1/operations/ready{query}", token=harness.issuer.token(scope, bank)
     )
     assert reply.status == status, reply.body
     if status == 200:
         assert reply.document["meaning"] == level_digest(LEVELS[2]).hex()
 
 
-def test_a_customer_of_the_governor_gets_no_readiness_signature(stage: Stage) -> None:
-    governor = stage.parts.network.genesis.governor
-    token = stage.issuer.token("submit read:accounts", governor, accounts=["ab" * 20])
-    assert stage.edge.call("POST", "/v1/operations/ready?level=2", token=token).status == 403
+def test_governors_customer_gets_no_readiness_signature(harness: NodeApiHarness) -> None:
+    governor = harness.parts.network.genesis.governor
+    token = harness.issuer.token("submit read:accounts", governor, accounts=["ab" * 20])
+    assert harness.edge.call("POST", "/v1/operations/ready?level=2", token=token).status == 403
 
 
-def test_a_release_that_does_not_know_a_level_says_what_to_install(stage: Stage) -> None:
-    token = stage.issuer.token("operate")
-    reply = stage.edge.call("POST", f"/v1/operations/ready?level={NEWEST + 1}", token=token)
+def test_readiness_for_unknown_level_advises_upgrade(harness: NodeApiHarness) -> None:
+    token = harness.issuer.token("operate")
+    reply = harness.edge.call("POST", f"/v1/operations/ready?level={NEWEST + 1}", token=token)
     assert (reply.code, "Install a newer version" in reply.document["detail"]) == (
         "WRONG_LEVEL",
         True,

@@ -12,28 +12,31 @@ import pytest
 
 from tallystick.node.api.submission import JSON, MSGPACK
 from tallystick.server import bounds
-from tests.security.stage import OTHER, OWN, Stage, transfer_of
+from tests.security.stage import OTHER, OWN, NodeApiHarness, signed_transfer
 
-LARGEST = bounds.BODY_BYTES_MAX
-AT_ONCE = bounds.READING_BYTES_PER_PRINCIPAL_MAX // LARGEST
+BODY_BYTES = bounds.BODY_BYTES_MAX
+CONCURRENT_BODIES_MAX = bounds.READING_BYTES_PER_PRINCIPAL_MAX // BODY_BYTES
 
 
 @pytest.fixture
-def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Stage]:
+def validator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[NodeApiHarness]:
     monkeypatch.setattr(bounds, "BODY_READ_S", 600.0)  # no body read times out
-    with Stage(tmp_path) as stage:
-        yield stage
+    with NodeApiHarness(tmp_path) as harness:
+        yield harness
 
 
-def begin(
-    stage: Stage, token: str, framing: str = f"Content-Length: {LARGEST}", kind: str = JSON
+def start_incomplete_submission(
+    harness: NodeApiHarness,
+    token: str,
+    framing: str = f"Content-Length: {BODY_BYTES}",
+    kind: str = JSON,
 ) -> ssl.SSLSocket:
     """Start a submission and leave its body incomplete."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    bare = socket.create_connection(("127.0.0.1", stage.edge.port), timeout=60)
-    connection = context.wrap_socket(bare)
+    tcp_socket = socket.create_connection(("127.0.0.1", harness.edge.port), timeout=60)
+    connection = context.wrap_socket(tcp_socket)
     head = (
         f"POST /v1/transactions HTTP/1.1\r\nHost: node\r\nAuthorization: Bearer {token}\r\n"
         f"Content-Type: {kind}\r\n{framing}\r\n\r\n"
@@ -42,68 +45,75 @@ def begin(
     return connection
 
 
-def answers(opened: list[ssl.SSLSocket]) -> list[bytes]:
+def collect_responses(connections: list[ssl.SSLSocket]) -> list[bytes]:
     """Return the start of each response received so far, and remove those connections from the
     list.
     """
-    found = []
-    for connection in opened[:]:
+    responses = []
+    for connection in connections[:]:
         connection.setblocking(False)
         with suppress(ssl.SSLWantReadError):
-            found.append(connection.recv(12))
-            opened.remove(connection)
+            responses.append(connection.recv(12))
+            connections.remove(connection)
             connection.close()
-    return found
+    return responses
 
 
-@pytest.mark.parametrize("framing", [f"Content-Length: {LARGEST}", "Transfer-Encoding: chunked"])
-def test_bodies_under_way_have_a_bound_for_each_principal(member: Stage, framing: str) -> None:
-    greedy = member.issuer.token("submit", 2, sub="greedy")
-    fair = member.issuer.token("submit", 3, sub="fair")
-    opened = [begin(member, greedy, framing) for _ in range(AT_ONCE + 1)]
-    while not (refused := answers(opened)):
+@pytest.mark.parametrize("framing", [f"Content-Length: {BODY_BYTES}", "Transfer-Encoding: chunked"])
+def test_incomplete_bodies_are_limited_per_principal(
+    validator: NodeApiHarness, framing: str
+) -> None:
+    greedy_token = validator.issuer.token("submit", 2, sub="greedy")
+    other_token = validator.issuer.token("submit", 3, sub="fair")
+    connections = [
+        start_incomplete_submission(validator, greedy_token, framing)
+        for _ in range(CONCURRENT_BODIES_MAX + 1)
+    ]
+    while not (refused := collect_responses(connections)):
         threading.Event().wait(0.001)
     # Another principal is still served. The greedy one is served again once the node sees its
     # connections close.
-    assert member.edge.submit(fair, transfer_of(OTHER, OWN, 5)).status == 200
-    assert refused + answers(opened) == [b"HTTP/1.1 429"], "the others are read on"
-    for connection in opened:
+    assert validator.edge.submit(other_token, signed_transfer(OTHER, OWN, 5)).status == 200
+    assert refused + collect_responses(connections) == [b"HTTP/1.1 429"], "the others are read on"
+    for connection in connections:
         connection.close()
-    while (last := member.edge.post(b"{}", greedy)).status == 429:
+    while (reply := validator.edge.post(b"{}", greedy_token)).status == 429:
         threading.Event().wait(0.001)
-    assert last.status == 400
+    assert reply.status == 400
 
 
-def test_bodies_that_wait_for_their_answer_count_as_well(member: Stage) -> None:
+def test_bodies_awaiting_response_count_towards_limit(validator: NodeApiHarness) -> None:
     """While nothing becomes final, each submission waits for up to a minute and keeps its body in
     memory.
     """
-    member.node.hold = threading.Event()
-    greedy = member.issuer.token("submit", 2, sub="greedy")
-    body = json.dumps({"transactions": [member.settled.hex()]}).encode().ljust(LARGEST)
+    validator.node.block_event = threading.Event()
+    greedy_token = validator.issuer.token("submit", 2, sub="greedy")
+    body = json.dumps({"transactions": [validator.settled.hex()]}).encode().ljust(BODY_BYTES)
     statuses: list[int] = []
-    crowd = [
-        threading.Thread(target=lambda: statuses.append(member.edge.post(body, greedy).status))
-        for _ in range(AT_ONCE)
+    threads = [
+        threading.Thread(
+            target=lambda: statuses.append(validator.edge.post(body, greedy_token).status)
+        )
+        for _ in range(CONCURRENT_BODIES_MAX)
     ]
-    for each in crowd:
-        each.start()
-    while len(member.node.seen) < AT_ONCE:
+    for thread in threads:
+        thread.start()
+    while len(validator.node.submissions) < CONCURRENT_BODIES_MAX:
         threading.Event().wait(0.001)
-    one_more = begin(member, greedy)
+    extra_connection = start_incomplete_submission(validator, greedy_token)
     try:
-        assert one_more.recv(12) == b"HTTP/1.1 429"
+        assert extra_connection.recv(12) == b"HTTP/1.1 429"
     finally:
-        one_more.close()
-        member.node.hold.set()
-        for each in crowd:
-            each.join()
-    assert statuses == [200] * AT_ONCE
+        extra_connection.close()
+        validator.node.block_event.set()
+        for thread in threads:
+            thread.join()
+    assert statuses == [200] * CONCURRENT_BODIES_MAX
 
 
-def test_a_full_node_answers_bulk_before_its_body_has_come(member: Stage) -> None:
-    token = member.issuer.token("submit", 2, sub="flood")
-    member.node.room = False
-    flood = begin(member, token, kind=MSGPACK)
-    assert flood.recv(12) == b"HTTP/1.1 429"
-    flood.close()
+def test_full_node_refuses_bulk_before_reading_body(validator: NodeApiHarness) -> None:
+    token = validator.issuer.token("submit", 2, sub="flood")
+    validator.node.room = False
+    connection = start_incomplete_submission(validator, token, kind=MSGPACK)
+    assert connection.recv(12) == b"HTTP/1.1 429"
+    connection.close()

@@ -13,9 +13,9 @@ import pytest
 
 from tallystick.network.transport import peer_connections
 from tallystick.server.process.supervisor import OPEN_FILES_TARGET
-from tests.security.test_tls_between_nodes import Stage
+from tests.security.test_tls_between_nodes import PeerCluster
 
-_RAISE = """
+_RAISE_LIMIT_SCRIPT = """
 import resource, sys
 hard = int(sys.argv[1])
 resource.setrlimit(resource.RLIMIT_NOFILE, (min(256, hard), hard))
@@ -26,28 +26,31 @@ print(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
 
 
 @pytest.fixture
-async def stage(tmp_path: Path) -> AsyncIterator[Stage]:
-    made = Stage(tmp_path)
-    yield made
-    for each in made.running:
-        await each.stop()
+async def harness(tmp_path: Path) -> AsyncIterator[PeerCluster]:
+    created = PeerCluster(tmp_path)
+    yield created
+    for node in created.running:
+        await node.stop()
 
 
 @pytest.mark.parametrize("hard", [OPEN_FILES_TARGET, 600])
-def test_a_node_takes_as_many_open_files_as_it_wants_or_may(hard: int) -> None:
+def test_open_file_limit_is_raised_up_to_hard_limit(hard: int) -> None:
     if resource.getrlimit(resource.RLIMIT_NOFILE)[1] < hard:
         pytest.skip("this system does not allow so many")
-    ran = subprocess.run(
-        [sys.executable, "-c", _RAISE, str(hard)], capture_output=True, text=True, check=True
+    completed = subprocess.run(
+        [sys.executable, "-c", _RAISE_LIMIT_SCRIPT, str(hard)],
+        capture_output=True,
+        text=True,
+        check=True,
     )
-    assert int(ran.stdout.splitlines()[-1]) == hard
+    assert int(completed.stdout.splitlines()[-1]) == hard
 
 
-async def test_a_stranger_who_says_nothing_to_the_peer_port_is_soon_gone(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+async def test_silent_peer_connection_is_closed_after_timeout(
+    harness: PeerCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(peer_connections, "HANDSHAKE_SECONDS_MAX", 0.2)
-    node, _ = await stage.start(2, (1,))
+    node, _ = await harness.start(2, (1,))
     reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
     async with asyncio.timeout(120):
         assert await reader.read() == b""

@@ -14,14 +14,14 @@ from tallystick.wallet.keys import keystore
 from tallystick.wallet.transport import responses
 from tallystick.wallet.transport.endpoints import HttpAnswer
 from tallystick.wallet.transport.responses import (
-    OPENINGS_MAX,
+    BRACKETS_MAX,
     StatusAnswer,
     SubmitAnswer,
     read_bulk,
     read_json,
 )
 
-_RAISED = """
+_RAISED_LIMIT_SCRIPT = """
 import sys
 from pathlib import Path
 from tallystick.wallet.transport.responses import SubmitAnswer, problem_of, read_bulk, read_json
@@ -46,62 +46,69 @@ except BadKeystore:
 """
 
 
-def _answer(body: bytes) -> HttpAnswer:
+def _json_response(body: bytes) -> HttpAnswer:
     return HttpAnswer("n", 200, "application/json", body)
 
 
-def test_a_process_whose_recursion_limit_was_raised_survives_nested_answers_and_keystores(
+def test_deep_nesting_is_refused_with_raised_recursion_limit(
     tmp_path: Path,
 ) -> None:
     file = tmp_path / "key.json"
     file.write_bytes(b'{"a":' + b"[" * (keystore.FILE_BYTES_MAX - 5))
-    ran = subprocess.run(
-        [sys.executable, "-c", _RAISED, str(file)], capture_output=True, text=True, check=False
+    completed = subprocess.run(
+        [sys.executable, "-c", _RAISED_LIMIT_SCRIPT, str(file)],
+        capture_output=True,
+        text=True,
+        check=False,
     )
-    assert (ran.returncode, ran.stdout.strip()) == (0, "refused"), ran.stderr
+    assert (completed.returncode, completed.stdout.strip()) == (0, "refused"), completed.stderr
 
 
-def test_opening_a_keystore_leaves_the_recursion_limit_as_it_was() -> None:
+def test_opening_keystore_keeps_recursion_limit() -> None:
     script = (
         "import sys; from tallystick.wallet.keys import keystore; before = sys.getrecursionlimit();"
         "keystore.decrypt(keystore.encrypt(bytes(31) + b'\\1', 'pw', fast=True), 'pw');"
         "assert 'py_ecc' in sys.modules; print(before == sys.getrecursionlimit())"
     )
-    ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    assert ran.stdout.strip() == "True"
+    completed = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, text=True, check=True
+    )
+    assert completed.stdout.strip() == "True"
 
 
-@pytest.mark.parametrize(("openings", "taken"), [(OPENINGS_MAX, True), (OPENINGS_MAX + 1, False)])
-def test_the_brackets_of_an_answer_have_a_bound(openings: int, taken: bool) -> None:
+@pytest.mark.parametrize(("openings", "taken"), [(BRACKETS_MAX, True), (BRACKETS_MAX + 1, False)])
+def test_response_bracket_count_is_limited(openings: int, taken: bool) -> None:
     # One opening for the object, one for `results`, and the rest in an unknown field.
-    more = msgspec.json.encode([[] for _ in range(openings - 3)])
-    answer = _answer(b'{"results":[],"news":' + more + b"}")
+    padding = msgspec.json.encode([[] for _ in range(openings - 3)])
+    response = _json_response(b'{"results":[],"news":' + padding + b"}")
     if taken:
-        assert read_json(answer, SubmitAnswer).results == ()
+        assert read_json(response, SubmitAnswer).results == ()
     else:
         with pytest.raises(Untrusted, match="brackets"):
-            read_json(answer, SubmitAnswer)
+            read_json(response, SubmitAnswer)
 
 
-def test_a_key_file_with_more_brackets_than_any_keystore_is_refused(tmp_path: Path) -> None:
+def test_keystore_with_too_many_brackets_is_refused(tmp_path: Path) -> None:
     file = tmp_path / "key.json"
-    file.write_bytes(msgspec.json.encode({"a": [[] for _ in range(keystore.OPENINGS_MAX - 2)]}))
+    file.write_bytes(msgspec.json.encode({"a": [[] for _ in range(keystore.BRACKETS_MAX - 2)]}))
     assert keystore.load(file)
-    file.write_bytes(msgspec.json.encode({"a": [[] for _ in range(keystore.OPENINGS_MAX - 1)]}))
+    file.write_bytes(msgspec.json.encode({"a": [[] for _ in range(keystore.BRACKETS_MAX - 1)]}))
     with pytest.raises(BadKeystore):
         keystore.load(file)
 
 
-def test_a_bulk_answer_is_closed_so_that_nothing_unknown_is_skipped() -> None:
-    longer = msgspec.msgpack.encode(([], [], []))
+def test_bulk_response_rejects_extra_fields() -> None:
+    extra_element = msgspec.msgpack.encode(([], [], []))
     with pytest.raises(Untrusted):
-        read_bulk(HttpAnswer("n", 200, "application/msgpack", longer))
-    row = msgspec.msgpack.encode(([[1, b"", 0, 0, 0, 0]], []))
+        read_bulk(HttpAnswer("n", 200, "application/msgpack", extra_element))
+    extra_column = msgspec.msgpack.encode(([[1, b"", 0, 0, 0, 0]], []))
     with pytest.raises(Untrusted):
-        read_bulk(HttpAnswer("n", 200, "application/msgpack", row))
+        read_bulk(HttpAnswer("n", 200, "application/msgpack", extra_column))
 
 
-def test_answers_still_ignore_fields_that_a_newer_node_says() -> None:
+def test_json_response_ignores_unknown_fields() -> None:
     with pytest.raises(Untrusted, match="missing required"):
-        read_json(_answer(b'{"news":[1]}'), StatusAnswer)
-    assert responses.read_json(_answer(b'{"results":[],"news":1}'), SubmitAnswer).results == ()
+        read_json(_json_response(b'{"news":[1]}'), StatusAnswer)
+    assert (
+        responses.read_json(_json_response(b'{"results":[],"news":1}'), SubmitAnswer).results == ()
+    )

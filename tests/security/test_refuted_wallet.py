@@ -18,29 +18,29 @@ from tallystick.wallet.core.outcomes import Pending, Received, Rejected, Settled
 from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.errors import NotTaken, OutcomeUnknown, Untrusted
 from tallystick.wallet.transport.network_file import NetworkFile
-from tests.pauses import without_pauses
+from tests.pauses import ignore_process_pauses
 from tests.unit.wallet.fake_node import (
     FakeNode,
-    Manner,
-    problem,
-    received,
-    refusing,
-    settling,
-    silent,
+    NodeBehavior,
+    never_respond,
+    problem_response,
+    refuse_with,
+    reply_received,
+    settle_all,
 )
 from tests.unit.wallet.networks import small_network
-from tests.unit.wallet.test_client import HASTE, World, decode_unsigned
+from tests.unit.wallet.test_client import SHORT_TIMEOUTS, FakeCluster, make_transfer
 
 
 @pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[World]:
-    with without_pauses():  # these wallets have a 0.2 s timeout
-        made = World(small_network(), tmp_path)
-        yield made
-        await made.stop()
+async def world(tmp_path: Path) -> AsyncIterator[FakeCluster]:
+    with ignore_process_pauses():  # these wallets have a 0.2 s timeout
+        created = FakeCluster(small_network(), tmp_path)
+        yield created
+        await created.stop()
 
 
-def _copied_by_a_stranger(world: World, raw: bytes) -> bytes:
+def _sign_with_foreign_key(world: FakeCluster, raw: bytes) -> bytes:
     """Return the same transaction signed by another key, as a malicious validator could order it to
     confuse the payer.
     """
@@ -52,165 +52,172 @@ def _copied_by_a_stranger(world: World, raw: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("by_digest", [True, False])
-async def test_a_strangers_rejected_copy_does_not_answer_for_the_id(
-    world: World, by_digest: bool
+async def test_rejected_foreign_copy_is_untrusted_as_outcome(
+    world: FakeCluster, by_digest: bool
 ) -> None:
-    wallet = await world.start(received)
-    mine = await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="received")
-    assert isinstance(mine, Received)
-    copy = _copied_by_a_stranger(world, world.asked[0])
-    world.ledger.order([copy], RejectReason.WRONG_KEYS)
-    digest = mine.reference.digest if by_digest else None
+    wallet = await world.start(reply_received)
+    outcome = await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="received")
+    assert isinstance(outcome, Received)
+    copy = _sign_with_foreign_key(world, world.submitted[0])
+    world.ledger.add_block([copy], RejectReason.WRONG_KEYS)
+    digest = outcome.reference.digest if by_digest else None
     # Trusting this receipt would report the payment as unpaid, while the payer's own transaction
     # may still settle.
     with pytest.raises(Untrusted, match="did not consume the id"):
         await wallet.resolve(wallet.account, "INV-1", digest)
 
 
-async def test_a_later_repeat_does_not_answer_for_the_one_that_took_the_id(world: World) -> None:
-    wallet = await world.start(received)
-    repeat = await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="received")
-    world.ledger.order([world.asked[0]], RejectReason.ID_TAKEN)
+async def test_rejected_duplicate_is_not_outcome_of_id(world: FakeCluster) -> None:
+    wallet = await world.start(reply_received)
+    duplicate = await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="received")
+    world.ledger.add_block([world.submitted[0]], RejectReason.ID_TAKEN)
     with pytest.raises(Untrusted, match="did not consume the id"):
         await wallet.resolve(wallet.account, "INV-1")
     # It is the correct outcome for that specific digest.
-    own = await wallet.resolve(wallet.account, "INV-1", repeat.reference.digest)
-    assert isinstance(own, Rejected)
+    outcome = await wallet.resolve(wallet.account, "INV-1", duplicate.reference.digest)
+    assert isinstance(outcome, Rejected)
 
 
-async def test_a_liar_with_a_copys_receipt_does_not_hide_the_payment_that_another_node_proves(
-    world: World,
+async def test_foreign_copy_receipt_does_not_hide_settled_payment(
+    world: FakeCluster,
 ) -> None:
-    wallet = await world.start(received, settling)
+    wallet = await world.start(reply_received, settle_all)
     await wallet.pay(world.creditor, "4.00", "USD", id="INV-1", wait="received")
-    raw = world.asked[0]
-    liar, honest = world.nodes
-    lies = type(world.ledger)(world.network, height=10)
-    lies.order([_copied_by_a_stranger(world, raw)], RejectReason.WRONG_KEYS)
-    liar.ledger = lies
-    settling(honest, [raw])
+    raw = world.submitted[0]
+    malicious, honest = world.nodes
+    forged_ledger = type(world.ledger)(world.network, height=10)
+    forged_ledger.add_block([_sign_with_foreign_key(world, raw)], RejectReason.WRONG_KEYS)
+    malicious.ledger = forged_ledger
+    settle_all(honest, [raw])
     assert isinstance(await wallet.resolve(wallet.account, "INV-1"), Settled)
 
 
-async def test_a_payment_that_still_waits_is_pending_though_the_node_names_no_body(
-    world: World, monkeypatch: pytest.MonkeyPatch
+async def test_pending_status_without_body_id_resolves_as_pending(
+    world: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def waiting(node: FakeNode, request: web.Request) -> web.Response:
+    async def respond_pending(node: FakeNode, request: web.Request) -> web.Response:
         if "receipts" in request.path:
-            return problem(RejectReason.NOT_FOUND)
+            return problem_response(RejectReason.NOT_FOUND)
         # The exact response of a real node while the transaction is pending.
-        names = request.match_info
-        answer = {"account": names["account"], "id": names["id"], "state": "received"}
+        path_params = request.match_info
+        document = {"account": path_params["account"], "id": path_params["id"], "state": "received"}
         nulls = ("digest", "body_id", "status", "reason", "height", "index", "opened")
-        return web.json_response(answer | dict.fromkeys(nulls))
+        return web.json_response(document | dict.fromkeys(nulls))
 
-    monkeypatch.setattr(FakeNode, "_missing", waiting)
-    wallet = await world.start(received)
+    monkeypatch.setattr(FakeNode, "_handle_not_found", respond_pending)
+    wallet = await world.start(reply_received)
     outcome = await wallet.resolve(wallet.account, "INV-1")
     assert isinstance(outcome, Pending)
     assert (outcome.state, outcome.reference.id) == ("received", parse_id("INV-1"))
 
 
-def _with_two_addresses(world: World, wallet: Wallet) -> Wallet:
+def _with_duplicate_endpoint(world: FakeCluster, wallet: Wallet) -> Wallet:
     """Return a copy of the wallet whose network file lists the first validator twice."""
     first, *others = wallet.network.endpoints
-    twice = (first, msgspec.structs.replace(first, name="again"), *others)
-    file = NetworkFile("small", world.network.genesis, twice)
-    made = Wallet(file, wallet.signer, patience=HASTE, now_ms=lambda: world.now_ms)
-    made.checker._member_pins = wallet.checker._member_pins
-    world.wallets.append(made)
-    return made
+    endpoints = (first, msgspec.structs.replace(first, name="again"), *others)
+    file = NetworkFile("small", world.network.genesis, endpoints)
+    copy = Wallet(file, wallet.signer, patience=SHORT_TIMEOUTS, now_ms=lambda: world.now_ms)
+    copy.checker._member_pins = wallet.checker._member_pins
+    world.wallets.append(copy)
+    return copy
 
 
-async def test_a_member_with_two_addresses_refuses_once(world: World) -> None:
-    wallet = _with_two_addresses(
-        world, await world.start(refusing(RejectReason.BAD_SIGNATURE), settling, settling)
+async def test_duplicate_endpoint_counts_as_one_refusal(world: FakeCluster) -> None:
+    wallet = _with_duplicate_endpoint(
+        world, await world.start(refuse_with(RejectReason.BAD_SIGNATURE), settle_all, settle_all)
     )
     assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
-    everybody = _with_two_addresses(
-        world, await world.start(*[refusing(RejectReason.BAD_SIGNATURE)] * 2)
+    refused_wallet = _with_duplicate_endpoint(
+        world, await world.start(*[refuse_with(RejectReason.BAD_SIGNATURE)] * 2)
     )
     with pytest.raises(NotTaken):
-        await everybody.pay(world.creditor, "4.00", "USD")
+        await refused_wallet.pay(world.creditor, "4.00", "USD")
 
 
-async def test_a_member_with_two_addresses_does_not_prove_alone_that_a_payment_expired(
-    world: World,
+async def test_duplicate_endpoint_cannot_prove_expiry_alone(
+    world: FakeCluster,
 ) -> None:
-    wallet = _with_two_addresses(world, await world.start(received))
+    wallet = _with_duplicate_endpoint(world, await world.start(reply_received))
     world.now_ms += 10_000
     signed_until_ms = world.now_ms + 1_000
 
-    def later() -> int:
+    def after_deadline() -> int:
         return signed_until_ms + 1
 
     outcome = await wallet.pay(world.creditor, "4.00", "USD", valid_for_s=1, wait="received")
     assert isinstance(outcome, Received)
-    raw = world.asked[0]
-    wallet.now_ms = later
+    raw = world.submitted[0]
+    wallet.now_ms = after_deadline
     world.ledger.time_ms = signed_until_ms + 1
     with pytest.raises(OutcomeUnknown):
         await wallet.send(decode(raw), timeout_s=1.0)
 
 
-def _behind(refusal: RejectReason, times: int = 1) -> Manner:
+def _make_lagging_behaviour(refusal: RejectReason, times: int = 1) -> NodeBehavior:
     """Return the behaviour of an honest but lagging node, which refuses a valid transaction and
     settles it later.
     """
-    asked = 0
+    call_count = 0
 
-    def manner(node: FakeNode, raws: list[bytes]) -> Any:
-        nonlocal asked
-        asked += 1
-        return refusing(refusal)(node, raws) if asked <= times else settling(node, raws)
+    def respond(node: FakeNode, raws: list[bytes]) -> Any:
+        nonlocal call_count
+        call_count += 1
+        return refuse_with(refusal)(node, raws) if call_count <= times else settle_all(node, raws)
 
-    return manner
+    return respond
 
 
 @pytest.mark.parametrize("reason", [RejectReason.WRONG_KEYS, RejectReason.UNKNOWN_ACCOUNT])
-async def test_nodes_that_do_not_know_an_accounts_new_keys_yet_do_not_say_that_nothing_was_paid(
-    world: World, reason: RejectReason
+async def test_lagging_nodes_refusals_do_not_fail_payment(
+    world: FakeCluster, reason: RejectReason
 ) -> None:
     """The first node may have the transaction. If told that it was not accepted, the payer would
     pay again with a new id.
     """
-    wallet = await world.start(silent, _behind(reason), _behind(reason))
+    wallet = await world.start(
+        never_respond, _make_lagging_behaviour(reason), _make_lagging_behaviour(reason)
+    )
     assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
-    assert len(set(world.asked)) == 1
+    assert len(set(world.submitted)) == 1
 
 
-async def test_one_liar_and_one_that_is_behind_do_not_say_together_that_nothing_was_paid(
-    world: World,
+async def test_malicious_and_lagging_refusals_do_not_fail_payment(
+    world: FakeCluster,
 ) -> None:
     """Only the malicious node gives a reason that is independent of ledger state."""
-    liar = refusing(RejectReason.BAD_SIGNATURE)
-    wallet = await world.start(silent, liar, _behind(RejectReason.WRONG_KEYS, times=2), silent)
+    malicious = refuse_with(RejectReason.BAD_SIGNATURE)
+    wallet = await world.start(
+        never_respond,
+        malicious,
+        _make_lagging_behaviour(RejectReason.WRONG_KEYS, times=2),
+        never_respond,
+    )
     assert isinstance(await wallet.pay(world.creditor, "4.00", "USD"), Settled)
 
 
-async def test_a_token_that_ends_meanwhile_does_not_unsay_what_was_handed_over(
-    world: World,
+async def test_token_expiry_after_submission_gives_unknown_outcome(
+    world: FakeCluster,
 ) -> None:
-    denied = refusing(RejectReason.UNAUTHENTICATED)
-    wallet = await world.start(silent, denied, denied)
+    denied = refuse_with(RejectReason.UNAUTHENTICATED)
+    wallet = await world.start(never_respond, denied, denied)
     with pytest.raises(OutcomeUnknown, match="UNAUTHENTICATED"):
         await wallet.pay(world.creditor, "4.00", "USD")
 
 
-async def test_among_many_one_with_the_wrong_keys_is_refused_and_its_node_no_liar(
-    world: World,
+async def test_bulk_wrong_keys_refusal_does_not_penalize_nodes(
+    world: FakeCluster,
 ) -> None:
-    def honest(node: FakeNode, raws: list[bytes]) -> Any:
+    def refuse_stale(node: FakeNode, raws: list[bytes]) -> Any:
         return [
             {"state": "refused", "reason": "WRONG_KEYS"} if raw == stale.raw else settled
-            for raw, settled in zip(raws, settling(node, raws), strict=True)
+            for raw, settled in zip(raws, settle_all(node, raws), strict=True)
         ]
 
-    wallet = await world.start(honest, honest)
-    good, stale = (wallet.sign(decode_unsigned(wallet, world, number)) for number in range(2))
-    ends = await wallet.submit_many([good, stale])
-    assert isinstance(ends[0], Settled)
-    assert isinstance(ends[1], NotTaken)
-    assert ends[1].reason is RejectReason.WRONG_KEYS
-    assert [each.failures for each in wallet.endpoints.all] == [0, 0]
-    assert world.asked.count(stale.raw) == 2, "asked no more often than two voices need"
+    wallet = await world.start(refuse_stale, refuse_stale)
+    valid, stale = (wallet.sign(make_transfer(wallet, world, number)) for number in range(2))
+    outcomes = await wallet.submit_many([valid, stale])
+    assert isinstance(outcomes[0], Settled)
+    assert isinstance(outcomes[1], NotTaken)
+    assert outcomes[1].reason is RejectReason.WRONG_KEYS
+    assert [endpoint.failures for endpoint in wallet.endpoints.all] == [0, 0]
+    assert world.submitted.count(stale.raw) == 2, "asked no more often than two voices need"

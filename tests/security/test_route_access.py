@@ -17,9 +17,9 @@ import pytest
 
 from tallystick.network.wire.errors import Refused
 from tallystick.server.auth.tokens import Scope
-from tallystick.services.books.web.request_context import SHARED
-from tallystick.services.books.web.sessions import FORM, SESSION
-from tests.security.servers import GATEWAY_SUBJECT, Server, all_servers
+from tallystick.services.books.web.request_context import WEB_DEPENDENCIES
+from tallystick.services.books.web.sessions import CSRF_COOKIE, SESSION_COOKIE
+from tests.security.servers import GATEWAY_SUBJECT, RunningServer, run_all_servers
 from tests.security.stage import NOW_MS
 
 
@@ -33,7 +33,7 @@ class Caller:
     subject: str = "tester"
     is_expired: bool = False
 
-    def token(self, server: Server) -> str:
+    def token(self, server: RunningServer) -> str:
         bank = {"own": server.bank, "other": server.other_bank, None: None}[self.bank]
         account = {"own": server.account, "other": server.other_account, None: b""}[self.account]
         claims = {"accounts": [account.hex()]} if account else {}
@@ -41,10 +41,10 @@ class Caller:
         return server.token(self.scopes, bank, sub=self.subject, **claims)
 
 
-BANK = "submit read:own gateway compliance"
+BANK_SCOPES = "submit read:own gateway compliance"
 CALLERS: Mapping[str, Caller | None] = {
     "anonymous": None,
-    "expired": Caller(BANK, is_expired=True),
+    "expired": Caller(BANK_SCOPES, is_expired=True),
     "no scope": Caller(""),
     "submit": Caller("submit"),
     "read:own": Caller("read:own"),
@@ -54,8 +54,8 @@ CALLERS: Mapping[str, Caller | None] = {
     "operate": Caller("operate", bank=None),
     "gateway": Caller("gateway"),
     "compliance": Caller("compliance"),
-    "bank": Caller(BANK),
-    "other bank": Caller(BANK, bank="other", subject=GATEWAY_SUBJECT),
+    "bank": Caller(BANK_SCOPES),
+    "other bank": Caller(BANK_SCOPES, bank="other", subject=GATEWAY_SUBJECT),
     "bank's app": Caller("submit read:own"),
     "gateway's subject": Caller("submit read:own", subject=GATEWAY_SUBJECT),
     "officer": Caller("read:own compliance"),
@@ -70,21 +70,21 @@ CALLERS: Mapping[str, Caller | None] = {
 EVERYONE = set(CALLERS)
 AUTHENTICATED = EVERYONE - {"anonymous", "expired"}
 SUPERVISORS = {"read:all", "supervisor"}
-OWN_BANK_PAYS = {"bank", "bank's app", "gateway's subject"}
-OWN_BANK = OWN_BANK_PAYS | {"read:own", "officer"}
+OWN_BANK_PAYERS = {"bank", "bank's app", "gateway's subject"}
+OWN_BANK = OWN_BANK_PAYERS | {"read:own", "officer"}
 BANKS = OWN_BANK | {"other bank"}
 INSTITUTIONS = BANKS | SUPERVISORS
 SHOP = {"shop", "shop with bank scopes"}
 CUSTOMER = SHOP | {"read:accounts"}
 OWNERS = OWN_BANK | CUSTOMER | SUPERVISORS
 """Callers that may read the payer's account."""
-STRANGERS = {"other bank", "other shop"}
-READERS = OWNERS | STRANGERS
-SUBMITTERS = OWN_BANK_PAYS | SHOP | STRANGERS | {"submit"}
+OTHER_BANK_CALLERS = {"other bank", "other shop"}
+READERS = OWNERS | OTHER_BANK_CALLERS
+SUBMITTERS = OWN_BANK_PAYERS | SHOP | OTHER_BANK_CALLERS | {"submit"}
 NETWORK = SUBMITTERS | INSTITUTIONS | {"operate"}
 """Callers that may read what the whole network shares."""
 MONITORS = SUPERVISORS | {"read:metrics"}
-JUDGES = {"bank", "officer", "supervisor"}
+DISPOSITION_WRITERS = {"bank", "officer", "supervisor"}
 OWN_OFFICERS = {"bank", "officer"}
 OFFICERS = OWN_OFFICERS | {"other bank"}
 
@@ -97,24 +97,24 @@ def allow(callers: set[str], status: int = 200) -> Row:
     return dict.fromkeys(callers, status)
 
 
-def rows(row: Row, *routes: str) -> dict[str, Row]:
+def for_routes(row: Row, *routes: str) -> dict[str, Row]:
     return dict.fromkeys(routes, row)
 
 
-HEALTH = rows(allow(EVERYONE), "GET /healthz", "GET /readyz")
+HEALTH = for_routes(allow(EVERYONE), "GET /healthz", "GET /readyz")
 COMMON = HEALTH | {"GET /openapi.json": allow(EVERYONE), "GET /metrics": allow(MONITORS)}
-HIDDEN_FROM_STRANGERS = allow(OWNERS) | allow(STRANGERS, 404)
+HIDDEN_FROM_STRANGERS = allow(OWNERS) | allow(OTHER_BANK_CALLERS, 404)
 OWN_CASE = allow(OWN_OFFICERS) | allow({"other bank"}, 404)
 
 INCOMING = {"GET /v1/incoming-findings": allow(SUPERVISORS, 400)}  # the request names no block
 LEDGER_READS = {
-    **rows(
+    **for_routes(
         allow(OWNERS - {"read:accounts"}),
         "GET /v1/receipts/{account}/{id}",
         "GET /v1/transactions/{account}/{id}",
         "GET /v1/absences/{account}/{id}",
     ),
-    **rows(
+    **for_routes(
         allow(OWNERS),
         "GET /v1/accounts/{account}",
         "GET /v1/accounts/{account}/limits",
@@ -123,7 +123,7 @@ LEDGER_READS = {
         "GET /v1/records",
     ),
     "GET /v1/accounts/{account}/controls": allow(OWN_BANK | SUPERVISORS),
-    **rows(
+    **for_routes(
         allow(NETWORK),
         "GET /v1/accounts/{account}/addresses/{address}",
         "GET /v1/history/consistency",
@@ -131,7 +131,7 @@ LEDGER_READS = {
         "GET /v1/genesis",
     ),
     "GET /v1/status": allow(NETWORK | CUSTOMER),
-    **rows(
+    **for_routes(
         allow(SUPERVISORS),
         "GET /v1/blocks",
         "GET /v1/blocks/{height}",
@@ -145,16 +145,16 @@ NODE = {
     **CLIENTS,
     **LEDGER_READS,
     **INCOMING,
-    "POST /v1/transactions": allow(SUBMITTERS - STRANGERS),
+    "POST /v1/transactions": allow(SUBMITTERS - OTHER_BANK_CALLERS),
     "POST /v1/accounts/{account}/ids": allow(OWN_BANK | SUPERVISORS),
-    **rows(
+    **for_routes(
         allow(NETWORK),
         "GET /v1/banks/{bank}/keys",
         "GET /v1/accounts/{account}/keys/{key}",
         "GET /v1/checkpoints/latest",
         "GET /v1/checkpoints/{height}",
     ),
-    **rows(
+    **for_routes(
         allow({"operate"}),
         "POST /v1/operations/hand-over",
         "POST /v1/operations/ready",
@@ -164,8 +164,8 @@ NODE = {
 BOOKS_API = {
     **COMMON,
     **CLIENTS,
-    **rows(allow(NETWORK | CUSTOMER), "GET /v1/status", "GET /v1/genesis"),
-    **rows(
+    **for_routes(allow(NETWORK | CUSTOMER), "GET /v1/status", "GET /v1/genesis"),
+    **for_routes(
         allow(READERS),
         "GET /v1/accounts",
         "GET /v1/payments",
@@ -175,7 +175,7 @@ BOOKS_API = {
         "GET /v1/webhooks",
         "POST /v1/ethereum",
     ),
-    **rows(
+    **for_routes(
         allow(OWNERS),
         "GET /v1/accounts/{account}/balances",
         "GET /v1/accounts/{account}/history",
@@ -185,8 +185,8 @@ BOOKS_API = {
         "GET /v1/payments/{account}/{id}",
         "GET /v1/receipts/{account}/{id}",
     ),
-    **rows(allow(READERS), "GET /v1/pending", "GET /v1/limits"),
-    **rows(
+    **for_routes(allow(READERS), "GET /v1/pending", "GET /v1/limits"),
+    **for_routes(
         allow(INSTITUTIONS),
         "GET /v1/limits/changes",
         "GET /v1/bank-roles/changes",
@@ -195,21 +195,21 @@ BOOKS_API = {
         "GET /v1/incoming-findings",
     ),
     # The request names no asset.
-    **rows(allow(INSTITUTIONS, 400), "GET /v1/queue", "GET /v1/liquidity"),
+    **for_routes(allow(INSTITUTIONS, 400), "GET /v1/queue", "GET /v1/liquidity"),
     "GET /v1/calendar": allow(READERS, 400),
     "GET /v1/gridlock": allow(SUPERVISORS),
     "POST /v1/limits/replay": allow(INSTITUTIONS, 400),
     "GET /v1/accounts/{account}/customer": allow(OWN_BANK | SUPERVISORS),
     # The account did not receive the payment at this position.
     "GET /v1/accounts/{account}/returns/{place}": allow(OWNERS, 404),
-    **rows(HIDDEN_FROM_STRANGERS, "GET /v1/payments/{place}", "GET /v1/receipts/{place}"),
+    **for_routes(HIDDEN_FROM_STRANGERS, "GET /v1/payments/{place}", "GET /v1/receipts/{place}"),
     "GET /v1/accounts/{account}/statement/proven": allow(OWN_BANK | SUPERVISORS, 404),
     "PUT /v1/accounts/{account}/proofs": allow(OWN_BANK | SUPERVISORS),
     "PUT /v1/references": allow(OWN_BANK),
     "GET /v1/payments/{account}/{id}/notes": allow(INSTITUTIONS),
     "POST /v1/payments/{account}/{id}/notes": allow(INSTITUTIONS),
     "POST /v1/webhooks": allow(READERS, 400),
-    **rows(
+    **for_routes(
         allow(READERS, 404),
         "DELETE /v1/webhooks/{number}",
         "POST /v1/webhooks/{number}/secret",
@@ -219,26 +219,30 @@ BOOKS_API = {
     ),
     "GET /v1/payees": allow(BANKS),
     "POST /v1/payees/find": allow(BANKS),
-    "POST /v1/payees": allow(OWN_BANK_PAYS | {"other bank"}, 400),
-    "DELETE /v1/payees/{payee}": allow(OWN_BANK_PAYS | {"other bank"}, 404),
+    "POST /v1/payees": allow(OWN_BANK_PAYERS | {"other bank"}, 400),
+    "DELETE /v1/payees/{payee}": allow(OWN_BANK_PAYERS | {"other bank"}, 404),
     "GET /v1/notices": allow(INSTITUTIONS),
     "GET /v1/notices/{place}": allow(OWN_BANK | SUPERVISORS) | allow({"other bank"}, 404),
-    "PUT /v1/notices/{place}/verdict": allow(JUDGES) | allow({"other bank"}, 404),
-    **rows(allow(OFFICERS), "GET /v1/cases", "GET /v1/case-exports/{table}"),
+    "PUT /v1/notices/{place}/verdict": allow(DISPOSITION_WRITERS) | allow({"other bank"}, 404),
+    **for_routes(allow(OFFICERS), "GET /v1/cases", "GET /v1/case-exports/{table}"),
     "POST /v1/cases": allow(OWN_OFFICERS),
-    **rows(
+    **for_routes(
         OWN_CASE,
         "GET /v1/cases/{number}",
         "GET /v1/cases/{number}/export",
         "POST /v1/cases/{number}/history",
     ),
-    **rows(allow(OFFICERS | JUDGES), "GET /v1/access-log", "GET /v1/access-log/verification"),
+    **for_routes(
+        allow(OFFICERS | DISPOSITION_WRITERS),
+        "GET /v1/access-log",
+        "GET /v1/access-log/verification",
+    ),
 }
 
 NOT_FOUND_FOR_OTHERS = allow(AUTHENTICATED, 404) | allow(OWNERS)
 PAGES = {
     # A session without a read scope opens these pages, and they are empty.
-    **rows(
+    **for_routes(
         allow(AUTHENTICATED),
         "GET /",
         "GET /compliance",
@@ -260,7 +264,7 @@ PAGES = {
         "GET /redeem",
         "GET /submit",
     ),
-    **rows(
+    **for_routes(
         allow(OWNERS),
         "GET /accounts/{account}",
         "GET /accounts/{account}/history",
@@ -271,7 +275,7 @@ PAGES = {
     "GET /accounts/{account}/statement/proofs": allow(OWN_BANK | SUPERVISORS),
     "POST /accounts/{account}/statement/proofs": allow(OWN_BANK | SUPERVISORS, 303),
     "GET /accounts/{account}/statement/proven": allow(OWN_BANK | SUPERVISORS, 404),
-    **rows(
+    **for_routes(
         NOT_FOUND_FOR_OTHERS,
         "GET /waiting/{digest}",
         "GET /waiting/{digest}/send",
@@ -279,8 +283,8 @@ PAGES = {
         "GET /payments/{place}/verdict",
     ),
     "GET /payments/{place}/receipt": NOT_FOUND_FOR_OTHERS,
-    "POST /payments/{place}/verdict": allow(JUDGES, 303) | allow({"other bank"}, 404),
-    **rows(
+    "POST /payments/{place}/verdict": allow(DISPOSITION_WRITERS, 303) | allow({"other bank"}, 404),
+    **for_routes(
         allow(BANKS),
         "GET /payees",
         "GET /payees/find",
@@ -288,9 +292,9 @@ PAGES = {
         "GET /payees/remove",
         "POST /payees/find",
     ),
-    **rows(allow(OWN_BANK_PAYS | {"other bank"}, 400), "POST /payees", "POST /payees/file"),
-    "POST /payees/remove": allow(OWN_BANK_PAYS | {"other bank"}, 404),
-    **rows(
+    **for_routes(allow(OWN_BANK_PAYERS | {"other bank"}, 400), "POST /payees", "POST /payees/file"),
+    "POST /payees/remove": allow(OWN_BANK_PAYERS | {"other bank"}, 404),
+    **for_routes(
         allow(SUBMITTERS, 400),
         "POST /pay",
         "POST /pay/send",
@@ -305,18 +309,18 @@ PAGES = {
     # The digest is that of a review hold. `test_instruction_pages.py` covers the parties.
     "GET /pending/{digest}": allow(AUTHENTICATED, 404),
     "POST /pending/{digest}": allow(SUBMITTERS, 404),
-    **rows(
-        allow(SUBMITTERS, 404) | allow(OWN_BANK_PAYS | SHOP, 400),
+    **for_routes(
+        allow(SUBMITTERS, 404) | allow(OWN_BANK_PAYERS | SHOP, 400),
         "POST /waiting/{digest}",
         "POST /waiting/{digest}/send",
     ),
-    **rows(allow(OFFICERS), "GET /cases", "GET /case-exports/{table}"),
+    **for_routes(allow(OFFICERS), "GET /cases", "GET /case-exports/{table}"),
     "POST /cases": allow(OFFICERS, 400),
-    **rows(OWN_CASE, "GET /cases/{number}", "GET /cases/{number}/export"),
+    **for_routes(OWN_CASE, "GET /cases/{number}", "GET /cases/{number}/export"),
     "POST /cases/{number}": OWN_CASE | allow(OWN_OFFICERS, 400),
     "GET /cases/{number}/blocked": OWN_CASE,
     "POST /cases/{number}/blocked": allow({"bank"}, 400) | allow({"other bank"}, 404),
-    **rows(
+    **for_routes(
         allow(INSTITUTIONS),
         "GET /rules/limits",
         "GET /compliance/restrictions",
@@ -325,17 +329,17 @@ PAGES = {
         "GET /compliance/send",
     ),
     "GET /accounts/{account}/controls": allow(OWN_BANK | SUPERVISORS),
-    "POST /accounts/{account}/controls": allow(OWN_BANK_PAYS, 400),
-    "POST /compliance/send": allow(OWN_BANK_PAYS | {"other bank"}, 400),
+    "POST /accounts/{account}/controls": allow(OWN_BANK_PAYERS, 400),
+    "POST /compliance/send": allow(OWN_BANK_PAYERS | {"other bank"}, 400),
     "GET /queue": allow(INSTITUTIONS),
-    **rows(allow(AUTHENTICATED, 404), "GET /queue/{digest}", "GET /queue/{digest}/send"),
-    "POST /queue/{digest}": allow(OWN_BANK_PAYS | {"other bank"}, 404),
-    "POST /queue/{digest}/send": allow(OWN_BANK_PAYS | {"other bank"}, 400),
-    "GET /access-log": allow(OFFICERS | JUDGES),
+    **for_routes(allow(AUTHENTICATED, 404), "GET /queue/{digest}", "GET /queue/{digest}/send"),
+    "POST /queue/{digest}": allow(OWN_BANK_PAYERS | {"other bank"}, 404),
+    "POST /queue/{digest}/send": allow(OWN_BANK_PAYERS | {"other bank"}, 400),
+    "GET /access-log": allow(OFFICERS | DISPOSITION_WRITERS),
     "POST /pay/request": allow(SUBMITTERS),
     "GET /sign-in": allow(EVERYONE) | allow(AUTHENTICATED, 303),
     "POST /sign-in": allow(EVERYONE, 400) | allow(AUTHENTICATED, 303),
-    **rows(allow(EVERYONE, 404), "GET /sign-in/with/{name}", "GET /sign-in/back"),
+    **for_routes(allow(EVERYONE, 404), "GET /sign-in/with/{name}", "GET /sign-in/back"),
     "POST /sign-out": allow(EVERYONE, 303),
     "GET /static/{name}": allow(EVERYONE),
 }
@@ -343,12 +347,12 @@ PAGES = {
 GATEWAY_USERS = {"gateway", "bank", "gateway's subject"}
 ACCESS: Mapping[str, Mapping[str, Row]] = {
     "node": NODE,
-    "observer": COMMON | rows(allow(SUPERVISORS), *LEDGER_READS, *CLIENTS) | INCOMING,
+    "observer": COMMON | for_routes(allow(SUPERVISORS), *LEDGER_READS, *CLIENTS) | INCOMING,
     "books": BOOKS_API | PAGES,
     "web3": {
-        **rows(allow(READERS), "POST /", "POST /{token}"),
-        **rows(allow(READERS, 101), "GET /", "GET /{token}"),
-        **rows(allow(EVERYONE, 204), "OPTIONS /", "OPTIONS /{token}"),
+        **for_routes(allow(READERS), "POST /", "POST /{token}"),
+        **for_routes(allow(READERS, 101), "GET /", "GET /{token}"),
+        **for_routes(allow(EVERYONE, 204), "OPTIONS /", "OPTIONS /{token}"),
         "GET /metrics": allow(MONITORS),
     },
     "gateway": {
@@ -401,20 +405,20 @@ BROWSER = "a-browser"
 
 
 @pytest.fixture(scope="module")
-def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Server]]:
-    with all_servers(tmp_path_factory.mktemp("servers")) as running:
+def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, RunningServer]]:
+    with run_all_servers(tmp_path_factory.mktemp("servers")) as running:
         yield running
 
 
 @pytest.mark.control("PCI 7.3.3", "the tests fail if a route is missing from the access table")
 @pytest.mark.parametrize("name", ACCESS)
-def test_the_table_lists_exactly_the_routes_that_are_served(
-    servers: dict[str, Server], name: str
+def test_access_table_lists_exactly_served_routes(
+    servers: dict[str, RunningServer], name: str
 ) -> None:
-    assert servers[name].routes() == set(ACCESS[name])
+    assert servers[name].served_routes() == set(ACCESS[name])
 
 
-def test_every_server_has_a_table_and_every_scope_has_a_caller(servers: dict[str, Server]) -> None:
+def test_access_table_covers_every_server_and_scope(servers: dict[str, RunningServer]) -> None:
     assert set(servers) == set(ACCESS)
     assert {caller.scopes for caller in CALLERS.values() if caller} >= set(Scope)
 
@@ -425,57 +429,75 @@ def test_every_server_has_a_table_and_every_scope_has_a_caller(servers: dict[str
 @pytest.mark.parametrize(
     ("name", "route"), [(name, route) for name, table in ACCESS.items() for route in table]
 )
-def test_every_caller_on_every_route(servers: dict[str, Server], name: str, route: str) -> None:
+def test_route_status_matches_access_table(
+    servers: dict[str, RunningServer], name: str, route: str
+) -> None:
     server, is_page = servers[name], name == "books" and route in PAGES
-    refused = allow(EVERYONE, 303 if is_page else 401) | allow(AUTHENTICATED, 403)
-    found = {}
+    default_statuses = allow(EVERYONE, 303 if is_page else 401) | allow(AUTHENTICATED, 403)
+    statuses = {}
     with closing(server.connect()) as connection:
         for caller, kind in CALLERS.items():
             token = "" if kind is None else kind.token(server)
-            request = _page_request if is_page else _api_request
-            found[caller] = _status(connection, *request(server, route, token))
-    expected = refused | ACCESS[name][route]
-    wrong = [f"{each}: {found[each]}" for each in CALLERS if found[each] != expected[each]]
-    assert not wrong, ", ".join(wrong)
+            build_request = _build_page_request if is_page else _build_api_request
+            statuses[caller] = _fetch_status(connection, *build_request(server, route, token))
+    expected = default_statuses | ACCESS[name][route]
+    mismatches = [
+        f"{caller_name}: {statuses[caller_name]}"
+        for caller_name in CALLERS
+        if statuses[caller_name] != expected[caller_name]
+    ]
+    assert not mismatches, ", ".join(mismatches)
 
 
 Request = tuple[str, str, str | None, dict[str, str]]
 """Method, path, body and headers."""
 
 
-def _api_request(server: Server, route: str, token: str) -> Request:
-    method, path = _target(route)
+def _build_api_request(server: RunningServer, route: str, token: str) -> Request:
+    method, path = _parse_route(route)
     headers = {"Content-Type": "application/json"}
     if method == "GET" and path in ("/", "/{token}"):
         headers |= WEBSOCKET
     if token and "{token}" not in path:
         headers["Authorization"] = f"Bearer {token}"
-    return method, _filled(path, server, token), _filled(BODIES.get(route, ""), server), headers
+    return (
+        method,
+        _fill_placeholders(path, server, token),
+        _fill_placeholders(BODIES.get(route, ""), server),
+        headers,
+    )
 
 
-def _page_request(server: Server, route: str, token: str) -> Request:
+def _build_page_request(server: RunningServer, route: str, token: str) -> Request:
     """Return the request of a browser that has signed in with the token, if it is valid."""
-    method, path = _target(route)
-    pages, cookie = server.app[SHARED], f"{FORM}={BROWSER}"
+    method, path = _parse_route(route)
+    pages, cookie = server.app[WEB_DEPENDENCIES], f"{CSRF_COOKIE}={BROWSER}"
     with suppress(Refused):
-        cookie += f"; {SESSION}={pages.sessions.sealed(pages.sign_in.identify(token))}"
+        cookie += (
+            f"; {SESSION_COOKIE}={pages.sessions.encrypt_session(pages.sign_in.identify(token))}"
+        )
     fields = FORM_FIELDS | {"mark": pages.sessions.csrf_token(BROWSER), "token": token}
     headers = {"Cookie": cookie, "Content-Type": "application/x-www-form-urlencoded"}
-    return method, _filled(path, server), urlencode(fields) if method == "POST" else None, headers
+    return (
+        method,
+        _fill_placeholders(path, server),
+        urlencode(fields) if method == "POST" else None,
+        headers,
+    )
 
 
-def _target(route: str) -> tuple[str, str]:
+def _parse_route(route: str) -> tuple[str, str]:
     method, path = route.split()
     return method, f"{path}?{QUERIES[route]}" if route in QUERIES else path
 
 
-def _filled(text: str, server: Server, token: str = "") -> str:
+def _fill_placeholders(text: str, server: RunningServer, token: str = "") -> str:
     """Replace `{name}` and `$name` with the server's values."""
     values = {**server.values, "account": server.account.hex(), "token": token or "a.b.c"}
     return re.sub(r"\{(\w+)\}|\$(\w+)", lambda match: values[match[1] or match[2]], text)
 
 
-def _status(
+def _fetch_status(
     connection: HTTPConnection, method: str, path: str, body: str | None, headers: dict[str, str]
 ) -> int:
     connection.request(method, path, body or None, headers)

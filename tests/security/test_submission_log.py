@@ -11,75 +11,85 @@ from typing import Any
 import pytest
 import structlog
 
-from tests.security.stage import OTHER, OWN, Stage, transfer_of
+from tests.security.stage import OTHER, OWN, NodeApiHarness, signed_transfer
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stage]:
-    with Stage(tmp_path_factory.mktemp("stage")) as stage:
-        yield stage
+def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeApiHarness]:
+    with NodeApiHarness(tmp_path_factory.mktemp("stage")) as harness:
+        yield harness
 
 
-def submit(stage: Stage, request_id: str, *raws: bytes, token: str = "") -> None:
+def submit(api: NodeApiHarness, request_id: str, *raw_transactions: bytes, token: str = "") -> None:
     headers = {"Content-Type": "application/json", "X-Request-Id": request_id}
-    body = json.dumps({"transactions": [raw.hex() for raw in raws], "wait": "final"}).encode()
-    stage.edge.call(
-        "POST", "/v1/transactions", body, token or stage.issuer.token("submit", 2), headers
-    )
+    body = json.dumps(
+        {"transactions": [raw.hex() for raw in raw_transactions], "wait": "final"}
+    ).encode()
+    api.edge.call("POST", "/v1/transactions", body, token or api.issuer.token("submit", 2), headers)
 
 
-def lines_of(log_output: io.StringIO, request_id: str) -> list[dict[str, Any]]:
+def find_log_lines(log_output: io.StringIO, request_id: str) -> list[dict[str, Any]]:
     """Parse each log line as JSON and return those with this request id."""
     lines = [json.loads(line) for line in log_output.getvalue().splitlines()]
     return [line for line in lines if line.get("request_id") == request_id]
 
 
 @pytest.mark.control("PCI 10.2.2", "the log records each payment's sender, time and outcome")
-def test_a_settled_payment_is_found_with_its_block(stage: Stage, log_output: io.StringIO) -> None:
+def test_settled_payment_is_logged_with_height(
+    stage: NodeApiHarness, log_output: io.StringIO
+) -> None:
     submit(stage, "order-1", stage.settled)
-    (line,) = lines_of(log_output, "order-1")
+    (line,) = find_log_lines(log_output, "order-1")
     assert (line["event"], line["outcome"], line["height"]) == ("submitted", "settled", 1)
     assert (line["account"], line["principal"]) == (OWN.hex(), "token:tester")
     assert {"timestamp", "level", "id"} <= line.keys()
 
 
 @pytest.mark.control("PCI 10.2.2", "the log records the reason for each refused payment")
-def test_a_refused_payment_is_found_with_the_reason(stage: Stage, log_output: io.StringIO) -> None:
-    submit(stage, "order-2", transfer_of(OTHER, OWN, 7))
-    (line,) = lines_of(log_output, "order-2")
+def test_refused_payment_is_logged_with_reason(
+    stage: NodeApiHarness, log_output: io.StringIO
+) -> None:
+    submit(stage, "order-2", signed_transfer(OTHER, OWN, 7))
+    (line,) = find_log_lines(log_output, "order-2")
     assert (line["state"], line["reason"]) == ("refused", "FOREIGN_ACCOUNT")
 
 
-def test_a_request_that_cannot_be_read_is_found(stage: Stage, log_output: io.StringIO) -> None:
+def test_malformed_request_is_logged(stage: NodeApiHarness, log_output: io.StringIO) -> None:
     headers = {"Content-Type": "application/json", "X-Request-Id": "order-3"}
     token = stage.issuer.token("submit", 2)
     stage.edge.call("POST", "/v1/transactions", b'{"transactions": 4}', token, headers)
-    (line,) = lines_of(log_output, "order-3")
+    (line,) = find_log_lines(log_output, "order-3")
     assert (line["event"], line["reason"]) == ("submission refused", "BAD_REQUEST")
 
 
-def test_of_many_payments_the_log_says_how_many_got_how_far(
-    stage: Stage, log_output: io.StringIO
+def test_bulk_submission_logs_counts_by_state(
+    stage: NodeApiHarness, log_output: io.StringIO
 ) -> None:
-    submit(stage, "file-1", stage.settled, transfer_of(OWN, OTHER, 8), transfer_of(OTHER, OWN, 9))
-    (line,) = lines_of(log_output, "file-1")
+    submit(
+        stage,
+        "file-1",
+        stage.settled,
+        signed_transfer(OWN, OTHER, 8),
+        signed_transfer(OTHER, OWN, 9),
+    )
+    (line,) = find_log_lines(log_output, "file-1")
     assert line["states"] == {"final": 1, "received": 1, "refused": 1}
     assert (line["reasons"], line["heights"]) == ({"FOREIGN_ACCOUNT": 1}, [1])
 
 
 @pytest.mark.control("PCI 6.2.4", "user input cannot forge a log line")
-def test_a_name_with_a_line_of_its_own_in_it_forges_none(
-    stage: Stage, log_output: io.StringIO
+def test_newline_in_subject_cannot_forge_log_line(
+    stage: NodeApiHarness, log_output: io.StringIO
 ) -> None:
     forged = 'x\n{"event": "submitted", "request_id": "order-5"}'
     submit(stage, "order-4", stage.settled, token=stage.issuer.token("submit", 2, sub=forged))
-    assert lines_of(log_output, "order-5") == []
-    (line,) = lines_of(log_output, "order-4")
+    assert find_log_lines(log_output, "order-5") == []
+    (line,) = find_log_lines(log_output, "order-4")
     assert line["principal"] == f"token:{forged}"
 
 
-def test_lines_of_libraries_have_the_id_and_the_node_as_well(log_output: io.StringIO) -> None:
+def test_library_log_lines_carry_request_id_and_node(log_output: io.StringIO) -> None:
     with structlog.contextvars.bound_contextvars(request_id="order-6"):
         logging.getLogger("aiohttp").error("two\nlines")
-    (line,) = lines_of(log_output, "order-6")
+    (line,) = find_log_lines(log_output, "order-6")
     assert (line["event"], line["node"], line["level"]) == ("two\nlines", "bank-a", "error")

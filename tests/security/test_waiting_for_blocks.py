@@ -12,18 +12,18 @@ import msgspec
 import pytest
 
 from tallystick.node.api.app import make_app
-from tallystick.node.api.block_feed import WAITING
+from tallystick.node.api.block_feed import LONG_POLLS
 from tallystick.node.api.routes import ROUTES
 from tallystick.node.runtime.event_loop import FinalBlockNotifier
 from tallystick.server import bounds
 from tallystick.server.http.https_server import ApiServer
 from tests.security.edge import Reply
-from tests.security.stage import Stage
+from tests.security.stage import NodeApiHarness
 
 PATH = f"/v1/blocks?from=2&wait_ms={bounds.BLOCK_WAIT_MS_MAX}"
 
 
-class Waiting(Stage):
+class LongPollHarness(NodeApiHarness):
     """A server whose next block arrives when the test triggers it."""
 
     def __init__(self, folder: Path) -> None:
@@ -35,42 +35,44 @@ class Waiting(Stage):
     def block(self, height: int) -> None:
         """Make the block at `height` final and wake the waiting requests."""
         self.node.ledger.height = height
-        self._loop.call_soon_threadsafe(self.arrivals.wake)
+        self._loop.call_soon_threadsafe(self.arrivals.notify)
 
-    def asked(self, threads: ThreadPoolExecutor, count: int = 1) -> "list[Future[Reply]]":
+    def start_long_polls(
+        self, threads: ThreadPoolExecutor, count: int = 1
+    ) -> "list[Future[Reply]]":
         """Start `count` long-poll requests and return once all of them are waiting."""
         token = self.issuer.token("read:all")
         futures = [threads.submit(self.edge.call, "GET", PATH, token=token) for _ in range(count)]
-        while len(self.app[WAITING]) < count:
+        while len(self.app[LONG_POLLS]) < count:
             time.sleep(0.001)
         return futures
 
 
 @pytest.fixture
-def stage(tmp_path: Path) -> Iterator[Waiting]:
-    with Waiting(tmp_path) as stage:
-        yield stage
+def api(tmp_path: Path) -> Iterator[LongPollHarness]:
+    with LongPollHarness(tmp_path) as harness:
+        yield harness
 
 
-def test_all_who_wait_are_woken_by_the_block_that_they_wait_for(stage: Waiting) -> None:
+def test_new_block_wakes_all_long_polls(api: LongPollHarness) -> None:
     with ThreadPoolExecutor(5) as threads:
-        futures = stage.asked(threads, 5)
-        stage.block(1)  # an older block wakes them, but they keep waiting
-        stage.block(2)
-        replies = [future.result() for future in futures]
-    assert [reply.status for reply in replies] == [200] * 5
-    assert {msgspec.msgpack.decode(reply.body)[0] for reply in replies} == {2}
-    assert not stage.app[WAITING]
+        futures = api.start_long_polls(threads, 5)
+        api.block(1)  # an older block wakes them, but they keep waiting
+        api.block(2)
+        responses = [future.result() for future in futures]
+    assert [response.status for response in responses] == [200] * 5
+    assert {msgspec.msgpack.decode(response.body)[0] for response in responses} == {2}
+    assert not api.app[LONG_POLLS]
 
 
-def test_who_waits_has_an_answer_before_the_server_stops(tmp_path: Path) -> None:
+def test_long_poll_is_answered_on_shutdown(tmp_path: Path) -> None:
     with ThreadPoolExecutor(1) as threads:
-        with Waiting(tmp_path) as stage:
-            (future,) = stage.asked(threads)
+        with LongPollHarness(tmp_path) as api:
+            (future,) = api.start_long_polls(threads)
         assert msgspec.msgpack.decode(future.result().body) == [1, None]
 
 
-def test_when_the_time_is_over_the_answer_is_that_there_is_none(stage: Waiting) -> None:
-    token = stage.issuer.token("read:all")
-    reply = stage.edge.call("GET", "/v1/blocks?from=2&wait_ms=1", token=token)
-    assert (reply.status, msgspec.msgpack.decode(reply.body)) == (200, [1, None])
+def test_long_poll_timeout_returns_no_block(api: LongPollHarness) -> None:
+    token = api.issuer.token("read:all")
+    response = api.edge.call("GET", "/v1/blocks?from=2&wait_ms=1", token=token)
+    assert (response.status, msgspec.msgpack.decode(response.body)) == (200, [1, None])

@@ -17,7 +17,7 @@ from tallystick.services.books.api.etag_responses import HEIGHT_HEADER
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.outcomes import Settled
 
-QUIET_S = 60.0
+RECOVERY_S = 60.0
 """The time allowed for full recovery."""
 
 
@@ -34,18 +34,18 @@ class Bank:
     """Maps each payment id to its height, in ledger order."""
     confirmed: set[str] = field(default_factory=set)
     """Ids whose references the books service has acknowledged."""
-    heard: list[str] = field(default_factory=list)
+    streamed_ids: list[str] = field(default_factory=list)
     """Ids received from the stream."""
     told: list[str] = field(default_factory=list)
     """Ids received by the webhook."""
-    older: list[tuple[int, int]] = field(default_factory=list)
+    stale_reads: list[tuple[int, int]] = field(default_factory=list)
     """(requested height, response height) for each response that was too stale."""
     stopping: bool = False
 
-    async def live(self) -> None:
+    async def run(self) -> None:
         certificate = self.network.folder / "books" / "keys" / "tls.crt"
         async with (
-            self._hooked() as hook,
+            self._run_webhook_server() as webhook_url,
             aiohttp.ClientSession(
                 self.network.file.books[0].url,
                 headers={"Authorization": f"Bearer {self.network.token('bank-a')}"},
@@ -53,17 +53,21 @@ class Bank:
                 timeout=aiohttp.ClientTimeout(total=None),
             ) as books,
         ):
-            async with books.post("/v1/webhooks", json={"url": hook, "after": "0-0"}) as answer:
-                assert answer.status == 200, await answer.text()
-            listening = asyncio.create_task(self._listen(books))
-            paying = asyncio.create_task(self._pay())
-            await asyncio.gather(paying, self._note(books, paying), self._ask(books))
-            async with asyncio.timeout(QUIET_S):
-                while len(self.heard) < len(self.paid) or set(self.told) < self.paid.keys():
+            async with books.post(
+                "/v1/webhooks", json={"url": webhook_url, "after": "0-0"}
+            ) as response:
+                assert response.status == 200, await response.text()
+            stream_task = asyncio.create_task(self._consume_stream(books))
+            pay_task = asyncio.create_task(self._pay_continuously())
+            await asyncio.gather(
+                pay_task, self._upload_references(books, pay_task), self._ask(books)
+            )
+            async with asyncio.timeout(RECOVERY_S):
+                while len(self.streamed_ids) < len(self.paid) or set(self.told) < self.paid.keys():
                     await asyncio.sleep(0.05)
-            listening.cancel()
+            stream_task.cancel()
 
-    async def _pay(self) -> None:
+    async def _pay_continuously(self) -> None:
         payee = self.network.account("bank-b")
         async with self.network.wallet("bank-a") as wallet:
             while not self.stopping:
@@ -71,42 +75,46 @@ class Bank:
                 assert isinstance(outcome, Settled)
                 self.paid[outcome.reference.id.hex()] = outcome.receipt.block.header.height
 
-    async def _note(self, books: aiohttp.ClientSession, paying: asyncio.Task[None]) -> None:
+    async def _upload_references(
+        self, books: aiohttp.ClientSession, pay_task: asyncio.Task[None]
+    ) -> None:
         """Upload references until all are acknowledged, retrying after every 503."""
         account = self.network.account("bank-a").hex()
-        while not paying.done() or self.paid.keys() - self.confirmed:
+        while not pay_task.done() or self.paid.keys() - self.confirmed:
             await asyncio.sleep(0.05)
-            if not (new := [*(self.paid.keys() - self.confirmed)][:100]):
+            if not (pending_ids := [*(self.paid.keys() - self.confirmed)][:100]):
                 continue
-            named = [{"account": account, "id": id_, "reference": f"Rent {id_}"} for id_ in new]
-            async with books.put("/v1/references", json={"references": named}) as answer:
-                assert answer.status in (200, 503), await answer.text()
-                if answer.status == 200:
-                    self.confirmed.update(new)
+            references = [
+                {"account": account, "id": id_, "reference": f"Rent {id_}"} for id_ in pending_ids
+            ]
+            async with books.put("/v1/references", json={"references": references}) as response:
+                assert response.status in (200, 503), await response.text()
+                if response.status == 200:
+                    self.confirmed.update(pending_ids)
 
     async def _ask(self, books: aiohttp.ClientSession) -> None:
         account = self.network.account("bank-a").hex()
         while not self.stopping:
-            least = max(self.paid.values(), default=0)
-            path = f"/v1/accounts/{account}/balances?min_height={least}"
-            async with books.get(path) as answer:
-                assert answer.status in (200, 503), await answer.text()
-                if answer.status == 200 and int(answer.headers[HEIGHT_HEADER]) < least:
-                    self.older.append((least, int(answer.headers[HEIGHT_HEADER])))
+            min_height = max(self.paid.values(), default=0)
+            path = f"/v1/accounts/{account}/balances?min_height={min_height}"
+            async with books.get(path) as response:
+                assert response.status in (200, 503), await response.text()
+                if response.status == 200 and int(response.headers[HEIGHT_HEADER]) < min_height:
+                    self.stale_reads.append((min_height, int(response.headers[HEIGHT_HEADER])))
             await asyncio.sleep(0.05)
 
-    async def _listen(self, books: aiohttp.ClientSession) -> None:
+    async def _consume_stream(self, books: aiohttp.ClientSession) -> None:
         """Consume the stream over a single connection for the whole test."""
-        async with books.get("/v1/stream?from=0") as answer:
-            async for line in answer.content:
+        async with books.get("/v1/stream?from=0") as response:
+            async for line in response.content:
                 if line.startswith(b"data: ") and (event := json.loads(line[6:])):
-                    self.heard += [event["id"]] if event["moved_minor"] == "-1" else []
+                    self.streamed_ids += [event["id"]] if event["moved_minor"] == "-1" else []
 
     @asynccontextmanager
-    async def _hooked(self) -> AsyncIterator[str]:
+    async def _run_webhook_server(self) -> AsyncIterator[str]:
         """Run the webhook server and yield its address."""
         app = web.Application()
-        app.router.add_post("/paid", self._hear)
+        app.router.add_post("/paid", self._handle_webhook)
         runner = web.AppRunner(app)
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=self.certificate).start()
@@ -115,7 +123,7 @@ class Bank:
         finally:
             await runner.cleanup()
 
-    async def _hear(self, request: web.Request) -> web.Response:
+    async def _handle_webhook(self, request: web.Request) -> web.Response:
         event = (await request.json())["data"]
         if event["moved_minor"] == "-1":
             self.told.append(event["id"])

@@ -26,19 +26,19 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(scope="module")
-def kept() -> Iterator[Callable[[str], ServerDirectory]]:
+def make_server_dir() -> Iterator[Callable[[str], ServerDirectory]]:
     """`kept(name)` returns an empty directory for a server. Servers started in it stop when the
     module ends.
     """
     folder = Path(mkdtemp(prefix="tallystick-services-"))
     folder.chmod(0o755)  # servers run as separate users
-    made: list[ServerDirectory] = []
+    directories: list[ServerDirectory] = []
 
-    def new(name: str) -> ServerDirectory:
-        made.append(ServerDirectory(folder / name))
-        return made[-1]
+    def create_directory(name: str) -> ServerDirectory:
+        directories.append(ServerDirectory(folder / name))
+        return directories[-1]
 
-    yield new
-    for each in reversed(made):
-        each.stop()
+    yield create_directory
+    for directory in reversed(directories):
+        directory.stop()
     shutil.rmtree(folder, ignore_errors=True)

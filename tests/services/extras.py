@@ -36,7 +36,7 @@ for package in sys.argv[1:]:
 """
 
 
-def declared() -> dict[str, list[Requirement]]:
+def read_declared_requirements() -> dict[str, list[Requirement]]:
     """Return the requirements of each extra. The key "" holds those of every installation."""
     lines = (ROOT / "requirements.in").read_text().splitlines()
     base = [text for line in lines if (text := line.partition("#")[0].strip())]
@@ -46,17 +46,21 @@ def declared() -> dict[str, list[Requirement]]:
 
 
 def lower_bound(requirement: Requirement) -> Version | None:
-    bounds = (Version(each.version) for each in requirement.specifier if each.operator == ">=")
+    bounds = (
+        Version(specifier.version)
+        for specifier in requirement.specifier
+        if specifier.operator == ">="
+    )
     return max(bounds, default=None)
 
 
-def checked(*command: object, **options: object) -> str:
+def run_checked(*command: object, **options: object) -> str:
     """Run a command that must succeed, and return its standard output."""
-    done = subprocess.run(
+    result = subprocess.run(
         list(map(str, command)), capture_output=True, text=True, check=False, **options
     )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 def build_wheel(folder: Path) -> Path:
@@ -69,7 +73,7 @@ def build_wheel(folder: Path) -> Path:
     for name in ("pyproject.toml", "requirements.in", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, source)
     options = ("--no-deps", "--no-build-isolation", "--no-index", "-w", folder)
-    checked(sys.executable, "-m", "pip", "wheel", *options, source)
+    run_checked(sys.executable, "-m", "pip", "wheel", *options, source)
     (wheel,) = folder.glob("*.whl")
     return wheel
 
@@ -80,67 +84,67 @@ class Installation:
 
     venv: Path
     folder: Path
-    variables: Mapping[str, str]
+    env: Mapping[str, str]
 
     @classmethod
     def create(cls, wheel: Path, extra: str, folder: Path, *, lowest: bool) -> "Installation":
         """Install the lowest declared versions, or else the locked ones."""
         # Every environment is created at the same path, so that all can share the bytecode cache.
         venv = wheel.parent / ("lowest" if lowest else "locked")
-        checked(UV, "venv", "--clear", "--python", sys.executable, venv)
+        run_checked(UV, "venv", "--clear", "--python", sys.executable, venv)
         if lowest:
             # `lowest-direct` applies only to requirements that the command line names.
-            groups = declared()
+            groups = read_declared_requirements()
             options = ["--resolution", "lowest-direct", *groups[""], *groups[extra]]
         else:
             locks = ("requirements-dev.lock", "requirements-ray.lock")
             options = [f"--constraints={ROOT / name}" for name in locks]
         target = f"{wheel}[{extra}]" if extra else wheel
-        checked(UV, "pip", "install", "--python", venv, *options, target, cwd=folder)
-        variables = {name: text for name, text in os.environ.items() if "PYTHON" not in name}
-        return cls(venv, folder, variables | {"PYTHONPYCACHEPREFIX": f"{venv}-bytecode"})
+        run_checked(UV, "pip", "install", "--python", venv, *options, target, cwd=folder)
+        env = {name: text for name, text in os.environ.items() if "PYTHON" not in name}
+        return cls(venv, folder, env | {"PYTHONPYCACHEPREFIX": f"{venv}-bytecode"})
 
-    def versions(self) -> dict[str, Version]:
-        listed = checked(UV, "pip", "list", "--python", self.venv, "--format", "freeze")
-        pairs = (line.split("==") for line in listed.splitlines())
+    def list_versions(self) -> dict[str, Version]:
+        output = run_checked(UV, "pip", "list", "--python", self.venv, "--format", "freeze")
+        pairs = (line.split("==") for line in output.splitlines())
         return {canonicalize_name(name): Version(version) for name, version in pairs}
 
-    def python(self, code: str, *arguments: object) -> str:
+    def run_python(self, code: str, *args: object) -> str:
         python = self.venv / "bin" / "python"
-        return checked(python, "-c", code, *arguments, cwd=self.folder, env=self.variables)
+        return run_checked(python, "-c", code, *args, cwd=self.folder, env=self.env)
 
     def import_all(self, *packages: str) -> None:
         """Import every module of these packages, also those that commands import on first use."""
-        self.python(_IMPORT_ALL, *packages)
+        self.run_python(_IMPORT_ALL, *packages)
 
-    def run(self, *arguments: object, exit_code: int = 0, **variables: str) -> str:
+    def run(self, *args: object, exit_code: int = 0, **extra_env: str) -> str:
         """Run `tallystick`, and return its standard output and standard error."""
-        done = subprocess.run(
-            self._command(arguments),
+        result = subprocess.run(
+            self._build_command(args),
             cwd=self.folder,
-            env={**self.variables, **variables},
+            env={**self.env, **extra_env},
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
             check=False,
         )
-        output = done.stdout + done.stderr
-        assert done.returncode == exit_code, output
+        output = result.stdout + result.stderr
+        assert result.returncode == exit_code, output
         assert "Traceback" not in output, output
         return output
 
     @contextmanager
-    def serving(self, *arguments: object) -> Iterator[None]:
+    def run_server(self, *args: object) -> Iterator[None]:
         """Run a server from the moment that it prints its first line until the block ends."""
         log = self.folder / "server.log"
         with (
-            log.open("w") as errors,
+            log.open("w") as log_file,
             subprocess.Popen(
-                self._command(arguments),
+                self._build_command(args),
                 cwd=self.folder,
-                env=self.variables,
+                env=self.env,
                 stdout=subprocess.PIPE,
-                stderr=errors,
+                stderr=log_file,
             ) as server,
         ):
             try:
@@ -152,5 +156,5 @@ class Installation:
         assert server.returncode == 0, log.read_text()
         assert "Traceback" not in log.read_text(), log.read_text()
 
-    def _command(self, arguments: tuple[object, ...]) -> list[str]:
-        return [str(self.venv / "bin" / "tallystick"), *map(str, arguments)]
+    def _build_command(self, args: tuple[object, ...]) -> list[str]:
+        return [str(self.venv / "bin" / "tallystick"), *map(str, args)]

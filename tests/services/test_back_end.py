@@ -18,27 +18,27 @@ PAGE = ROOT / "docs/operations/external-services.md"
 
 
 @pytest.mark.timeout(900)
-def test_payments_settle_on_while_each_service_is_dead_and_all_totals_agree(tmp_path: Path) -> None:
-    facts = tmp_path / "facts.json"
-    command = [sys.executable, str(demo.__file__), "services", "--json", str(facts)]
-    run = subprocess.run(
+def test_payments_settle_during_each_service_outage(tmp_path: Path) -> None:
+    report_file = tmp_path / "facts.json"
+    command = [sys.executable, str(demo.__file__), "services", "--json", str(report_file)]
+    result = subprocess.run(
         [*command, "--folder", str(tmp_path / "network")],
         capture_output=True,
         text=True,
         check=False,
     )
-    assert run.returncode == 0, run.stdout + run.stderr
-    found = json.loads(facts.read_text())
-    assert set(found["settled_after_ms"]) == set(SERVICES)
-    assert found["payments"] > 0
-    assert len(set(found["totals_minor"].values())) == 1
-    assert len(found["totals_minor"]) == 4
+    assert result.returncode == 0, result.stdout + result.stderr
+    report = json.loads(report_file.read_text())
+    assert set(report["settled_after_ms"]) == set(SERVICES)
+    assert report["payments"] > 0
+    assert len(set(report["totals_minor"].values())) == 1
+    assert len(report["totals_minor"]) == 4
 
 
-def test_the_manual_says_what_stops_without_each_service() -> None:
+def test_manual_documents_impact_of_each_outage() -> None:
     table = PAGE.read_text().partition("## Impact of an outage")[2].lower()
-    dead = [line.split("|")[1] for line in table.splitlines() if line.startswith("| ")]
-    named = {"keycloak": "identity provider", "postgres": "postgresql"}
+    service_cells = [line.split("|")[1] for line in table.splitlines() if line.startswith("| ")]
+    display_names = {"keycloak": "identity provider", "postgres": "postgresql"}
     for service in SERVICES:
-        assert any(named.get(service, service) in row for row in dead), service
+        assert any(display_names.get(service, service) in row for row in service_cells), service
     assert set(local_services.SERVERS) <= set(SERVICES)

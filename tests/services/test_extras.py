@@ -17,8 +17,8 @@ from packaging.utils import canonicalize_name
 
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.services.extras import Installation, build_wheel, declared, lower_bound
-from tests.unit.network.iso20022.samples import document
+from tests.services.extras import Installation, build_wheel, lower_bound, read_declared_requirements
+from tests.unit.network.iso20022.samples import sample_document
 
 
 @pytest.fixture(scope="module")
@@ -33,19 +33,21 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
         yield running
 
 
-def wallet(installed: Installation, network: RunningNetwork) -> None:
-    payee, settings = network.account("central-bank").hex(), str(network.folder)
-    paid = installed.run("pay", payee, "1.00", "USD", "--as", "bank-a", TALLYSTICK_NETWORK=settings)
-    assert "settled" in paid.lower()
-    installed.import_all("wallet.cli", "wallet.core", "wallet.history")
+def wallet(installation: Installation, network: RunningNetwork) -> None:
+    payee, network_dir = network.account("central-bank").hex(), str(network.folder)
+    output = installation.run(
+        "pay", payee, "1.00", "USD", "--as", "bank-a", TALLYSTICK_NETWORK=network_dir
+    )
+    assert "settled" in output.lower()
+    installation.import_all("wallet.cli", "wallet.core", "wallet.history")
 
 
-def stopped_node(installed: Installation) -> str:
+def create_stopped_node(installation: Installation) -> str:
     """Create a network of one node, settle a transaction, and return the node's configuration."""
-    installed.run("network", "init", "net", "--members", 1, "--base-port", free_base_port(5))
-    (config,) = (installed.folder / "net" / "nodes").glob("*/node.toml")
-    with installed.serving("node", "run", "--config", config):
-        installed.python(
+    installation.run("network", "init", "net", "--members", 1, "--base-port", free_base_port(5))
+    (config,) = (installation.folder / "net" / "nodes").glob("*/node.toml")
+    with installation.run_server("node", "run", "--config", config):
+        installation.run_python(
             "from tallystick import BlockingWallet, LocalSigner\n"
             "read = lambda name: open(f'net/{name}').read().strip()\n"
             "password = read('wallets/central-bank.password')\n"
@@ -56,94 +58,102 @@ def stopped_node(installed: Installation) -> str:
     return str(config)
 
 
-def node(installed: Installation, _: RunningNetwork) -> None:
-    installed.run("ledger", "verify", "--config", stopped_node(installed))
-    installed.import_all("node.api", "node.runtime", "node.storage", "node.maintenance")
+def node(installation: Installation, _: RunningNetwork) -> None:
+    installation.run("ledger", "verify", "--config", create_stopped_node(installation))
+    installation.import_all("node.api", "node.runtime", "node.storage", "node.maintenance")
 
 
-def books(installed: Installation, network: RunningNetwork) -> None:
+def books(installation: Installation, network: RunningNetwork) -> None:
     caller = ("--as", "bank-a", "--network", network.folder)
-    with installed.serving("books", "run", "--config", network.folder / "books" / "books.toml"):
-        installed.run("pay", network.account("central-bank").hex(), "12.34", "USD", *caller)
-        installed.run("payees", "add", "Acme", network.account("central-bank").hex(), *caller)
-        assert "Acme" in installed.run("payees", "list", *caller)
-        assert "1000.00" in installed.run("account", "history", *caller).replace(",", "")
-    installed.import_all("services.books", "services.personal_data", "services.iso")
+    with installation.run_server(
+        "books", "run", "--config", network.folder / "books" / "books.toml"
+    ):
+        installation.run("pay", network.account("central-bank").hex(), "12.34", "USD", *caller)
+        installation.run("payees", "add", "Acme", network.account("central-bank").hex(), *caller)
+        assert "Acme" in installation.run("payees", "list", *caller)
+        assert "1000.00" in installation.run("account", "history", *caller).replace(",", "")
+    installation.import_all("services.books", "services.personal_data", "services.iso")
 
 
-def events(installed: Installation, network: RunningNetwork) -> None:
+def events(installation: Installation, network: RunningNetwork) -> None:
     config = f'books = "{network.folder}/books/books.toml"\nbrokers = ["127.0.0.1:1"]\n'
-    (installed.folder / "relay.toml").write_text(config + "participant = 99\n")
-    output = installed.run("relay", "run", "--config", "relay.toml", exit_code=1)
+    (installation.folder / "relay.toml").write_text(config + "participant = 99\n")
+    output = installation.run("relay", "run", "--config", "relay.toml", exit_code=1)
     assert "99" in output
-    installed.import_all("services.relay")
-    installed.python("from cloudevents.core.bindings.kafka import KafkaMessage, from_binary")
+    installation.import_all("services.relay")
+    installation.run_python("from cloudevents.core.bindings.kafka import KafkaMessage, from_binary")
 
 
-def fraud(installed: Installation, _: RunningNetwork) -> None:
+def fraud(installation: Installation, _: RunningNetwork) -> None:
     signer = LocalSigner(b"\x01" * 32)
-    (installed.folder / "key.json").write_text(json.dumps(signer.to_keystore("secret", fast=True)))
-    (installed.folder / "password").write_text("secret")
-    (installed.folder / "fraud.toml").write_text(f'[people]\nanna = "{signer.key.hex()}"\n')
+    (installation.folder / "key.json").write_text(
+        json.dumps(signer.to_keystore("secret", fast=True))
+    )
+    (installation.folder / "password").write_text("secret")
+    (installation.folder / "fraud.toml").write_text(f'[people]\nanna = "{signer.key.hex()}"\n')
     author = ("--as", "anna", "-k", "key.json", "--password-file", "password")
-    small = ("--days", 10, "--people", 100, "--towns", 2)
-    assert "trained by anna" in installed.run("fraud", "train", *author, *small)
-    installed.import_all("services.fraud")
+    small_dataset_args = ("--days", 10, "--people", 100, "--towns", 2)
+    assert "trained by anna" in installation.run("fraud", "train", *author, *small_dataset_args)
+    installation.import_all("services.fraud")
 
 
-def charts(installed: Installation, _: RunningNetwork) -> None:
+def charts(installation: Installation, _: RunningNetwork) -> None:
     limits = '[[limit]]\nasset = "USD"\ntier = 3\none_payment = "5.00"\n'
-    (installed.folder / "limits.toml").write_text(limits)
-    config = stopped_node(installed)
-    installed.run("rules", "replay", "limits.toml", "--config", config, "--chart", "chart.png")
-    assert (installed.folder / "chart.png").read_bytes().startswith(b"\x89PNG")
+    (installation.folder / "limits.toml").write_text(limits)
+    config = create_stopped_node(installation)
+    installation.run("rules", "replay", "limits.toml", "--config", config, "--chart", "chart.png")
+    assert (installation.folder / "chart.png").read_bytes().startswith(b"\x89PNG")
 
 
-def iso(installed: Installation, _: RunningNetwork) -> None:
+def iso(installation: Installation, _: RunningNetwork) -> None:
     namespace = "urn:iso:std:iso:20022:tech:xsd:pacs.008.001.08"
-    (installed.folder / "empty.xsd").write_text(
+    (installation.folder / "empty.xsd").write_text(
         f'<schema xmlns="http://www.w3.org/2001/XMLSchema" targetNamespace="{namespace}">'
         '<element name="Document"><complexType/></element></schema>'
     )
-    (installed.folder / "order.xml").write_text(document("pacs.008.001.08"))
-    output = installed.run("iso", "check", "order.xml", "--schemas", ".", exit_code=1)
+    (installation.folder / "order.xml").write_text(sample_document("pacs.008.001.08"))
+    output = installation.run("iso", "check", "order.xml", "--schemas", ".", exit_code=1)
     assert "violates the schema" in output
 
 
-def parquet(installed: Installation, _: RunningNetwork) -> None:
-    installed.python(
+def parquet(installation: Installation, _: RunningNetwork) -> None:
+    installation.run_python(
         "import pyarrow, pyarrow.parquet as parquet\n"
         "parquet.write_table(pyarrow.table({'amount': [1]}), 'payments.parquet')\n"
         "assert parquet.ParquetFile('payments.parquet').metadata.num_rows == 1\n"
     )
 
 
-def audit(installed: Installation, network: RunningNetwork) -> None:
-    parquet(installed, network)
-    installed.python("import duckdb; assert duckdb.sql(\"from 'payments.parquet'\").fetchall()")
-    installed.import_all("cli.audit")
-    installed.import_all("node.maintenance.export")
+def audit(installation: Installation, network: RunningNetwork) -> None:
+    parquet(installation, network)
+    installation.run_python(
+        "import duckdb; assert duckdb.sql(\"from 'payments.parquet'\").fetchall()"
+    )
+    installation.import_all("cli.audit")
+    installation.import_all("node.maintenance.export")
 
 
-def ray(installed: Installation, _: RunningNetwork) -> None:
-    assert "sound" in installed.run("audit", "replay", "--config", stopped_node(installed))
-    installed.import_all("node.maintenance.replay")
+def ray(installation: Installation, _: RunningNetwork) -> None:
+    assert "sound" in installation.run(
+        "audit", "replay", "--config", create_stopped_node(installation)
+    )
+    installation.import_all("node.maintenance.replay")
 
 
-def cache(installed: Installation, _: RunningNetwork) -> None:
-    installed.python(
+def cache(installation: Installation, _: RunningNetwork) -> None:
+    installation.run_python(
         "from pathlib import Path\n"
         "from tallystick.server.ratelimit.redis_address import redis_address\n"
         "redis_address('redis://127.0.0.1:1', Path()).client()\n"
     )
 
 
-def pkcs11(installed: Installation, _: RunningNetwork) -> None:
-    installed.run("network", "init", "net", "--members", 1)
-    (config,) = (installed.folder / "net" / "nodes").glob("*/node.toml")
+def pkcs11(installation: Installation, _: RunningNetwork) -> None:
+    installation.run("network", "init", "net", "--members", 1)
+    (config,) = (installation.folder / "net" / "nodes").glob("*/node.toml")
     key = "pkcs11:token=bank;object=storage?module-path=/no/driver.so&pin-source=env:PIN"
     config.write_text(re.sub(r'(?m)^key = "file:.*', f'key = "{key}"', config.read_text()))
-    output = installed.run("node", "seal", "--config", config, exit_code=1, PIN="1234")
+    output = installation.run("node", "seal", "--config", config, exit_code=1, PIN="1234")
     assert "cannot use the key 'storage' of the token 'bank'" in output
 
 
@@ -161,13 +171,13 @@ assert w3.eth.wait_for_transaction_receipt(sent)["status"] == 1
 """
 
 
-def web3(installed: Installation, _: RunningNetwork) -> None:
+def web3(installation: Installation, _: RunningNetwork) -> None:
     # The provider reads from the books service, which the `books` scenario starts by itself.
-    with running_network(installed.folder / "network", members=1) as network:
+    with running_network(installation.folder / "network", members=1) as network:
         network.start_books()
         network.fund(network.account("bank-a"), "20.00")
-        installed.python(WEB3_PAYMENT, network.folder, network.token("bank-a"))
-    installed.import_all("wallet.web3")
+        installation.run_python(WEB3_PAYMENT, network.folder, network.token("bank-a"))
+    installation.import_all("wallet.web3")
 
 
 SCENARIOS: dict[str, Callable[[Installation, RunningNetwork], None]] = {"": wallet} | {
@@ -177,17 +187,19 @@ SCENARIOS: dict[str, Callable[[Installation, RunningNetwork], None]] = {"": wall
 
 
 @pytest.mark.parametrize("versions", ["lowest", "locked"])
-@pytest.mark.parametrize("extra", declared(), ids=lambda extra: extra or "wallet")
-def test_an_extra_installs_alone_and_runs_its_command(
+@pytest.mark.parametrize("extra", read_declared_requirements(), ids=lambda extra: extra or "wallet")
+def test_extra_installs_alone_and_runs_its_command(
     extra: str, versions: str, wheel: Path, network: RunningNetwork, tmp_path: Path
 ) -> None:
-    installed = Installation.create(wheel, extra, tmp_path, lowest=versions == "lowest")
+    installation = Installation.create(wheel, extra, tmp_path, lowest=versions == "lowest")
     if versions == "lowest":
         bounds = {
-            canonicalize_name(each.name): lower_bound(each)
-            for each in declared()[extra]
-            if each.marker is None or each.marker.evaluate()
+            canonicalize_name(requirement.name): lower_bound(requirement)
+            for requirement in read_declared_requirements()[extra]
+            if requirement.marker is None or requirement.marker.evaluate()
         }
-        found = installed.versions()
-        assert {name: found[name] for name in bounds} == bounds, "a lower bound is not installable"
-    SCENARIOS[extra](installed, network)
+        installed_versions = installation.list_versions()
+        assert {name: installed_versions[name] for name in bounds} == bounds, (
+            "a lower bound is not installable"
+        )
+    SCENARIOS[extra](installation, network)

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.systemd.installer import HIDDEN
+from tallystick.cli.systemd.installer import HIDDEN_DIRS
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-ALONE = """
+ISOLATION_SCRIPT = """
 set -e
 mount -t proc proc /proc
 mount -t tmpfs tmpfs /mnt
@@ -35,25 +35,35 @@ exits.
 
 
 @pytest.fixture(autouse=True)
-def _may_install() -> None:
+def _skip_unless_installable() -> None:
     if os.geteuid() != 0:
         pytest.skip("only root can install a service")
-    if any(ROOT.is_relative_to(place) for place in HIDDEN):
+    if any(ROOT.is_relative_to(path) for path in HIDDEN_DIRS):
         pytest.skip(f"services do not see {ROOT}")
 
 
-def alone(program: str) -> str:
+def run_isolated(program: str) -> str:
     """Run a test script in isolated namespaces and return its last line of output."""
-    enter = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-c", ALONE]
-    command = [*enter, str(ROOT), sys.executable, str(ROOT / program), str(ROOT)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout.splitlines()[-1]
+    unshare_command = [
+        "unshare",
+        "--mount",
+        "--net",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "sh",
+        "-c",
+        ISOLATION_SCRIPT,
+    ]
+    command = [*unshare_command, str(ROOT), sys.executable, str(ROOT / program), str(ROOT)]
+    result = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout.splitlines()[-1]
 
 
-def test_the_first_page_makes_a_service_that_votes() -> None:
-    assert "new bank: backup" in json.loads(alone("tests/e2e/first_member.py"))
+def test_setup_guide_creates_voting_service() -> None:
+    assert "new bank: backup" in json.loads(run_isolated("tests/e2e/first_member.py"))
 
 
-def test_observers_books_the_web3_door_and_fraud_scores_work_within_their_restrictions() -> None:
-    assert alone("tests/services/closed_services.py") == "all answer"
+def test_services_run_under_unit_restrictions() -> None:
+    assert run_isolated("tests/services/closed_services.py") == "all answer"

@@ -22,15 +22,15 @@ from localnet.network import wait_until
 from servers.kafka import Broker, start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.cursor import Place, parse_position
 from tallystick.services.books.database import open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.relay.event_reader import EventFilter, events_after
+from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.testing import free_base_port
-from tests.books.ledgers import Town, random_town
-from tests.books.process import ended, started
+from tests.books.ledgers import FakeLedger, build_random_ledger
+from tests.books.process import start_process, stop_process
 
 MANUAL = Path(__file__).parents[2] / "docs/guides/kafka.md"
 BLOCKS = 120
@@ -42,8 +42,10 @@ class GrowingBooks:
     """A books service directory whose database indexes a test ledger's blocks one at a time."""
 
     folder: Path
-    town: Town = field(default_factory=lambda: random_town(5, BLOCKS, payments=60, customers=20))
-    is_full: bool = False
+    town: FakeLedger = field(
+        default_factory=lambda: build_random_ledger(5, BLOCKS, payments=60, customer_count=20)
+    )
+    is_indexed: bool = False
 
     def __post_init__(self) -> None:
         (self.folder / "genesis.json").write_bytes(genesis_to_json(self.town.genesis))
@@ -51,18 +53,18 @@ class GrowingBooks:
         network = {"name": "town", "genesis": "genesis.json", "endpoints": [node]}
         (self.folder / "network.json").write_text(json.dumps(network))
         files = ("token", "tls_key", "tls_certificate", "jwks")
-        lines = ['network = "network.json"', *(f'{each} = "none"' for each in files)]
+        lines = ['network = "network.json"', *(f'{setting} = "none"' for setting in files)]
         self.file = self.folder / "books.toml"
         self.file.write_text("\n".join(lines))
         self.url = f"sqlite:///{self.folder / 'books.sqlite'}"
 
-    def fill(self, pause_s: float = 0.0) -> None:
+    def index_blocks(self, pause_s: float = 0.0) -> None:
         """Index every block, pausing after each. Do nothing if they are already indexed."""
-        if self.is_full:
+        if self.is_indexed:
             return
-        self.is_full = True
+        self.is_indexed = True
 
-        async def fill() -> None:
+        async def write_blocks() -> None:
             database, writer = open_database(self.url), BlockWriter()
             await database.write(initialize_books, self.town.genesis)
             for block in self.town.blocks:
@@ -70,27 +72,29 @@ class GrowingBooks:
                 await asyncio.sleep(pause_s)
             await database.close()
 
-        asyncio.run(fill())
+        asyncio.run(write_blocks())
 
-    def events(self) -> dict[str, object]:
+    def read_events(self) -> dict[str, object]:
         """Return every event in the books database, keyed by id."""
 
-        async def read() -> dict[str, object]:
+        async def read_all() -> dict[str, object]:
             database = open_database(self.url)
             books = Books(database, self.town.genesis)
-            found = await books.ask(events_after, EventFilter(None, False), Place(0, 0), 1_000_000)
+            page = await books.ask(
+                read_events_after, EventFilter(None, False), Place(0, 0), 1_000_000
+            )
             await database.close()
             return {
-                each.id: msgspec.json.decode(msgspec.json.encode(each.entry))
-                for each in found.events
+                event.id: msgspec.json.decode(msgspec.json.encode(event.entry))
+                for event in page.events
             }
 
-        return asyncio.run(read())
+        return asyncio.run(read_all())
 
 
 @pytest.fixture(scope="module")
-def broker(kept: Callable[[str], ServerDirectory]) -> Broker:
-    return start_broker(kept("kafka"), free_base_port(3))
+def broker(make_server_dir: Callable[[str], ServerDirectory]) -> Broker:
+    return start_broker(make_server_dir("kafka"), free_base_port(3))
 
 
 @pytest.fixture(scope="module")
@@ -101,77 +105,83 @@ def books(tmp_path_factory: pytest.TempPathFactory) -> GrowingBooks:
 @pytest.fixture
 def relay() -> Iterator[Start]:
     """`relay(settings, …)` starts a relay process. All of them are stopped after the test."""
-    running: list[subprocess.Popen[str]] = []
+    processes: list[subprocess.Popen[str]] = []
 
-    def start(settings: Path, *words: str) -> subprocess.Popen[str]:
-        running.append(started("relay", "run", "--config", str(settings), *words))
-        return running[-1]
+    def start(settings: Path, *args: str) -> subprocess.Popen[str]:
+        processes.append(start_process("relay", "run", "--config", str(settings), *args))
+        return processes[-1]
 
     yield start
-    for each in running:
-        ended(each)
+    for process in processes:
+        stop_process(process)
 
 
-def crash(broker: Broker) -> None:
-    for _, pid in broker.kept.processes():
+def kill_broker(broker: Broker) -> None:
+    for _, pid in broker.kept.iter_processes():
         os.kill(pid, signal.SIGKILL)
-    wait_until(lambda: not broker.kept.running(), "Kafka does not end")
+    wait_until(lambda: not broker.kept.is_running(), "Kafka does not end")
 
 
-def test_whoever_is_killed_under_load_every_entry_is_in_the_topic_once_and_in_order(
+def test_events_arrive_once_in_order_despite_crashes(
     broker: Broker, books: GrowingBooks, relay: Start
 ) -> None:
-    settings = broker.relay_settings(books.folder, books.file, 'listen = ""')
-    growing = threading.Thread(target=books.fill, args=(0.1,))
-    growing.start()
-    draw = Random(1)
+    settings = broker.write_relay_settings(books.folder, books.file, 'listen = ""')
+    indexer = threading.Thread(target=books.index_blocks, args=(0.1,))
+    indexer.start()
+    rng = Random(1)
     for number in range(5):
-        running = relay(settings)
-        sleep(draw.uniform(0.5, 2.5))  # crash at a random moment
+        process = relay(settings)
+        sleep(rng.uniform(0.5, 2.5))  # crash at a random moment
         if number in (1, 3):
-            crash(broker)
+            kill_broker(broker)
             start_broker(broker.kept)
-            sleep(draw.uniform(0.0, 2.0))
-        running.kill()
-        running.wait()
-    growing.join()
+            sleep(rng.uniform(0.0, 2.0))
+        process.kill()
+        process.wait()
+    indexer.join()
     assert relay(settings, "--once").wait() == 0
 
-    events = asyncio.run(broker.events())
-    expected = books.events()
+    events = asyncio.run(broker.read_events())
+    expected = books.read_events()
     assert len(events) == len(expected) > 3_000
-    assert {str(each.get_id()): each.get_data() for each in events} == expected
-    places: dict[str, list[Place]] = {}
-    for each in events:
-        entry = each.get_data()
-        places.setdefault(entry["account"], []).append(parse_place(entry["place"]))
-    assert all(one <= other for own in places.values() for one, other in pairwise(own))
+    assert {str(event.get_id()): event.get_data() for event in events} == expected
+    positions: dict[str, list[Place]] = {}
+    for event in events:
+        entry = event.get_data()
+        positions.setdefault(entry["account"], []).append(parse_position(entry["place"]))
+    assert all(
+        previous <= current
+        for account_positions in positions.values()
+        for previous, current in pairwise(account_positions)
+    )
 
 
-def test_relays_sign_in_over_tls_and_of_two_only_one_goes_on(
+def test_relays_authenticate_over_tls_and_only_one_runs(
     broker: Broker, books: GrowingBooks, relay: Start
 ) -> None:
-    settings = broker.relay_settings(
+    settings = broker.write_relay_settings(
         books.folder, books.file, 'listen = ""', 'topic = "secured"', *broker.secure_settings
     )
-    books.fill()
-    both = [relay(settings), relay(settings)]
-    wait_until(lambda: any(each.poll() is not None for each in both), "both relays run", 120.0)
-    assert [each.poll() for each in both if each.poll() is not None] == [70]
+    books.index_blocks()
+    relays = [relay(settings), relay(settings)]
+    wait_until(
+        lambda: any(process.poll() is not None for process in relays), "both relays run", 120.0
+    )
+    assert [process.poll() for process in relays if process.poll() is not None] == [70]
     assert relay(settings, "--once").wait() == 0
-    assert len(asyncio.run(broker.events("secured"))) == len(books.events())
+    assert len(asyncio.run(broker.read_events("secured"))) == len(books.read_events())
 
 
-def test_the_consumer_in_the_manual_reads_every_event(
+def test_documented_consumer_reads_every_event(
     broker: Broker, books: GrowingBooks, relay: Start
 ) -> None:
-    books.fill()
-    settings = broker.relay_settings(books.folder, books.file, 'listen = ""')
+    books.index_blocks()
+    settings = broker.write_relay_settings(books.folder, books.file, 'listen = ""')
     assert relay(settings, "--once").wait() == 0
-    found = re.search(r"<!-- events: .*? -->\n```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
-    assert found is not None
-    script = found[1].replace("127.0.0.1:9092", broker.address)
-    expected = books.events()
+    match = re.search(r"<!-- events: .*? -->\n```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
+    assert match is not None
+    script = match[1].replace("127.0.0.1:9092", broker.address)
+    expected = books.read_events()
     reader = subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE, text=True)
     assert reader.stdout is not None
     lines = [reader.stdout.readline().split() for _ in expected]

@@ -11,9 +11,11 @@ from tallystick.testing import free_base_port
 
 
 @pytest.fixture(scope="module")
-def running(kept: Callable[[str], ServerDirectory]) -> tuple[postgres.Cluster, postgres.Cluster]:
+def clusters(
+    make_server_dir: Callable[[str], ServerDirectory],
+) -> tuple[postgres.Cluster, postgres.Cluster]:
     """The running primary and replica."""
-    folder, port = kept("postgres"), free_base_port(2)
+    folder, port = make_server_dir("postgres"), free_base_port(2)
     postgres.start(folder, port)
     return (
         postgres.Cluster(folder, "primary", port),
@@ -21,23 +23,29 @@ def running(kept: Callable[[str], ServerDirectory]) -> tuple[postgres.Cluster, p
     )
 
 
-def test_what_the_primary_is_told_the_replica_knows(
-    running: tuple[postgres.Cluster, postgres.Cluster],
+def test_replica_receives_primary_writes(
+    clusters: tuple[postgres.Cluster, postgres.Cluster],
 ) -> None:
-    primary, replica = running
-    primary.sql("create table words (word text); insert into words values ('paid')", "books")
-    wait_until(
-        lambda: replica.sql("select to_regclass('words')", "books"), "the replica lags", 20.0
+    primary, replica = clusters
+    primary.execute_sql(
+        "create table words (word text); insert into words values ('paid')", "books"
     )
-    wait_until(lambda: replica.sql("select word from words", "books") == "paid", "no row", 20.0)
+    wait_until(
+        lambda: replica.execute_sql("select to_regclass('words')", "books"),
+        "the replica lags",
+        20.0,
+    )
+    wait_until(
+        lambda: replica.execute_sql("select word from words", "books") == "paid", "no row", 20.0
+    )
 
 
-def test_a_server_that_was_killed_starts_again_with_its_data(
-    running: tuple[postgres.Cluster, postgres.Cluster],
+def test_restarted_server_keeps_its_data(
+    clusters: tuple[postgres.Cluster, postgres.Cluster],
 ) -> None:
-    primary, _ = running
-    primary.sql("create table kept (number int); insert into kept values (7)", "books")
+    primary, _ = clusters
+    primary.execute_sql("create table kept (number int); insert into kept values (7)", "books")
     primary.kept.stop()
-    assert not primary.kept.running()
+    assert not primary.kept.is_running()
     postgres.start(primary.kept)
-    assert primary.sql("select number from kept", "books") == "7"
+    assert primary.execute_sql("select number from kept", "books") == "7"

@@ -14,10 +14,10 @@ from typing import Any
 
 import pytest
 
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, free_ports, wait_until
-from servers.prometheus import MonitoringServers, start_pair
+from localnet.network import BOOKS, OBSERVER, LocalNetwork, find_free_ports, wait_until
+from servers.prometheus import MonitoringServers, start_servers
 from servers.server_folder import ServerDirectory
-from tallystick.cli.bootstrap.tokens import issue, load_issuer
+from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
 from tallystick.network.wire.genesis import chain_of, genesis_from_json, genesis_hash
 from tallystick.server.auth.tokens import Scope
 
@@ -25,39 +25,43 @@ DAY_S = 86_400
 
 
 @dataclass
-class Person:
+class NotificationRecorder:
     """Records Alertmanager notifications. Each one names its receiver and its alerts."""
 
     messages: list[dict[str, Any]] = field(default_factory=list)
 
-    def heard(self, alarm: str, **labels: str) -> list[dict[str, Any]]:
+    def find_notifications(self, alarm: str, **labels: str) -> list[dict[str, Any]]:
         """Return the notifications that contain this alert with these labels."""
-        wanted = {"alertname": alarm, **labels}.items()
+        expected_labels = {"alertname": alarm, **labels}.items()
         return [
-            each
-            for each in self.messages
-            if any(wanted <= one["labels"].items() for one in each["alerts"])
+            message
+            for message in self.messages
+            if any(expected_labels <= entry["labels"].items() for entry in message["alerts"])
         ]
 
     def wait(self, alarm: str, **labels: str) -> dict[str, Any]:
-        wait_until(lambda: self.heard(alarm, **labels), f"nobody tells of {alarm}", 120.0)
-        return self.heard(alarm, **labels)[0]
+        wait_until(
+            lambda: self.find_notifications(alarm, **labels), f"nobody tells of {alarm}", 120.0
+        )
+        return self.find_notifications(alarm, **labels)[0]
 
 
 @dataclass(frozen=True)
-class Watched:
+class MonitoredNetwork:
     network: LocalNetwork
-    pair: MonitoringServers
-    person: Person
+    monitoring: MonitoringServers
+    person: NotificationRecorder
 
 
 @pytest.fixture(scope="module")
-def person() -> Iterator[tuple[Person, str]]:
-    found = Person()
+def alert_receiver() -> Iterator[tuple[NotificationRecorder, str]]:
+    recorder = NotificationRecorder()
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
-            found.messages.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+            recorder.messages.append(
+                json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            )
             self.send_response(200)
             self.end_headers()
 
@@ -66,7 +70,7 @@ def person() -> Iterator[tuple[Person, str]]:
     server = HTTPServer(("127.0.0.1", 0), Handler)
     thread = threading.Thread(target=server.serve_forever)
     thread.start()
-    yield found, f"http://127.0.0.1:{server.server_port}/"
+    yield recorder, f"http://127.0.0.1:{server.server_port}/"
     server.shutdown()
     thread.join()
     server.server_close()
@@ -74,20 +78,22 @@ def person() -> Iterator[tuple[Person, str]]:
 
 @pytest.fixture(scope="module")
 def watched(
-    kept: Callable[[str], ServerDirectory],
-    person: tuple[Person, str],
+    make_server_dir: Callable[[str], ServerDirectory],
+    alert_receiver: tuple[NotificationRecorder, str],
     tmp_path_factory: pytest.TempPathFactory,
-) -> Iterator[Watched]:
+) -> Iterator[MonitoredNetwork]:
     """Four validators, an observer, and a books service whose token expires in 20 days."""
     network = LocalNetwork.init(tmp_path_factory.mktemp("watched") / "network")
     _shorten_token(network.folder, days=20)
     try:
         network.start_all()
         network.start(BOOKS)
-        found, address = person
-        ports = free_ports(2, first=9_100)
-        yield Watched(
-            network, start_pair(kept("prometheus"), ports, network.folder, address), found
+        recorder, address = alert_receiver
+        ports = find_free_ports(2, first=9_100)
+        yield MonitoredNetwork(
+            network,
+            start_servers(make_server_dir("prometheus"), ports, network.folder, address),
+            recorder,
         )
     finally:
         network.stop()
@@ -95,55 +101,55 @@ def watched(
 
 def _shorten_token(folder: Path, days: int) -> None:
     chain = chain_of(genesis_hash(genesis_from_json((folder / "genesis.json").read_bytes())))
-    ends_s = int(time.time()) + days * DAY_S
+    expires_s = int(time.time()) + days * DAY_S
     key = load_issuer(folder / "tokens")
-    token = issue(key, chain, BOOKS, (Scope.READ_ALL,), None, ends_s)
+    token = issue_token(key, chain, BOOKS, (Scope.READ_ALL,), None, expires_s)
     (folder / "tokens" / "books.jwt").write_text(token)
 
 
-def test_every_server_is_asked_over_tls_and_answers(watched: Watched) -> None:
-    everybody = {*watched.network.members, OBSERVER, BOOKS}
+def test_every_server_is_scraped_over_tls(watched: MonitoredNetwork) -> None:
+    all_servers = {*watched.network.members, OBSERVER, BOOKS}
 
-    def answering() -> set[str]:
-        return {each["metric"]["node"] for each in watched.pair.value("up == 1")}
+    def list_servers_up() -> set[str]:
+        return {sample["metric"]["node"] for sample in watched.monitoring.query("up == 1")}
 
-    wait_until(lambda: answering() == everybody, "somebody is not scraped", 40.0)
+    wait_until(lambda: list_servers_up() == all_servers, "somebody is not scraped", 40.0)
 
 
-def test_a_token_that_ends_within_a_month_is_told(watched: Watched) -> None:
-    told = watched.person.wait("ExpiresIn30Days")
-    assert told["receiver"] == "ticket"
-    assert [each["annotations"]["summary"] for each in told["alerts"]] == [
+def test_token_expiring_within_30_days_raises_alert(watched: MonitoredNetwork) -> None:
+    notification = watched.person.wait("ExpiresIn30Days")
+    assert notification["receiver"] == "ticket"
+    assert [alert["annotations"]["summary"] for alert in notification["alerts"]] == [
         "The token of books expires within 30 days"
     ]
 
 
-def test_a_configuration_that_cannot_be_taken_over_is_told(watched: Watched) -> None:
+def test_unusable_configuration_raises_alert(watched: MonitoredNetwork) -> None:
     network = watched.network
-    config = network.folder_of("bank-b") / "node.toml"
-    sound = config.read_text()
-    config.write_text("no_such_setting = 1\n" + sound)
+    config = network.node_folder("bank-b") / "node.toml"
+    valid_config = config.read_text()
+    config.write_text("no_such_setting = 1\n" + valid_config)
     network.running["bank-b"].process.send_signal(signal.SIGHUP)
-    told = watched.person.wait("ConfigurationUnusable")
-    assert {each["labels"]["node"] for each in told["alerts"]} == {"bank-b"}
-    config.write_text(sound)
+    notification = watched.person.wait("ConfigurationUnusable")
+    assert {alert["labels"]["node"] for alert in notification["alerts"]} == {"bank-b"}
+    config.write_text(valid_config)
     network.running["bank-b"].process.send_signal(signal.SIGHUP)
     wait_until(
-        lambda: not watched.pair.value("tallystick_configuration_usable == 0"), "no end", 20.0
+        lambda: not watched.monitoring.query("tallystick_configuration_usable == 0"), "no end", 20.0
     )
 
 
-def test_a_killed_node_is_one_page(watched: Watched) -> None:
+def test_killed_node_sends_single_page(watched: MonitoredNetwork) -> None:
     watched.network.kill("bank-d")
     # Two seconds of downtime fire an alert here, so a busy machine may already have caused one for
     # another node.
-    told = watched.person.wait("NodeDown", node="bank-d")
-    assert told["receiver"] == "page"
-    (alarm,) = told["alerts"]
-    assert alarm["annotations"]["summary"] == "bank-d is not responding"
-    assert alarm["annotations"]["runbook"].endswith("alarms.md#nodedown")
+    notification = watched.person.wait("NodeDown", node="bank-d")
+    assert notification["receiver"] == "page"
+    (alert,) = notification["alerts"]
+    assert alert["annotations"]["summary"] == "bank-d is not responding"
+    assert alert["annotations"]["runbook"].endswith("alarms.md#nodedown")
     # The other nodes report the validator as unreachable. That follows from the first alert, so it
     # is suppressed.
-    held_back = watched.pair.wait_alarm("MemberUnreachable")
-    assert held_back["status"]["state"] == "suppressed"
-    assert not watched.person.heard("MemberUnreachable")
+    suppressed_alert = watched.monitoring.wait_for_alert("MemberUnreachable")
+    assert suppressed_alert["status"]["state"] == "suppressed"
+    assert not watched.person.find_notifications("MemberUnreachable")

@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class PlainStatus:
+class FakeStatus:
     height: int = 0
     halted: str | None = None
     clock_ahead_ms: int = 0
@@ -37,28 +37,28 @@ class ScriptedReplica:
 
     def __init__(self, script: Script) -> None:
         self.script = script
-        self.heard: list[tuple[int, Event]] = []
+        self.events: list[tuple[int, Event]] = []
         self.reader = "the certified ledger"
-        self.has_room = True
+        self.has_capacity = True
         self.leads = False
 
     def handle(self, event: Event, now_ms: int, /) -> Effects:
-        self.heard.append((now_ms, event))
+        self.events.append((now_ms, event))
         return self.script(event, now_ms)
 
-    def status(self) -> PlainStatus:
-        return PlainStatus(height=7)
+    def status(self) -> FakeStatus:
+        return FakeStatus(height=7)
 
-    def of_kind(self, kind: type[T]) -> list[T]:
-        return [event for _, event in self.heard if isinstance(event, kind)]
+    def events_of_type(self, event_type: type[T]) -> list[T]:
+        return [event for _, event in self.events if isinstance(event, event_type)]
 
 
 @dataclass
-class HeldDisk:
+class ManualSyncDisk:
     """A fake disk that syncs only when the test calls `sync`."""
 
     waiting: list[DiskBatch] = field(default_factory=list)
-    story: list[str] = field(default_factory=list)
+    log: list[str] = field(default_factory=list)
     stopped: bool = False
 
     def start(
@@ -66,17 +66,17 @@ class HeldDisk:
     ) -> None:
         self._on_written, self._on_error = on_written, on_error
 
-    def hand_over(self, batch: DiskBatch) -> None:
+    def enqueue(self, batch: DiskBatch) -> None:
         self.waiting.append(batch)
 
     def expedite(self) -> None:
-        self.story += [f"expedited {batch.token}" for batch in self.waiting if not batch.awaited]
+        self.log += [f"expedited {batch.token}" for batch in self.waiting if not batch.awaited]
 
     def sync(self, count: int = 1) -> None:
         """Complete the oldest `count` batches as one group commit."""
-        done, self.waiting = self.waiting[:count], self.waiting[count:]
-        self.story.append("synced " + ",".join(str(batch.token) for batch in done))
-        self._on_written(GroupCommit(tuple(batch.token for batch in done), 0.001))
+        synced, self.waiting = self.waiting[:count], self.waiting[count:]
+        self.log.append("synced " + ",".join(str(batch.token) for batch in synced))
+        self._on_written(GroupCommit(tuple(batch.token for batch in synced), 0.001))
 
     def fail(self, error: Exception) -> None:
         self._on_error(error)
@@ -86,21 +86,21 @@ class HeldDisk:
 
 
 @dataclass
-class LoudNetwork:
+class RecordingNetwork:
     """A fake network that records outgoing messages in the same log as the disk."""
 
-    story: list[str]
+    log: list[str]
     blamed: list[NodeId] = field(default_factory=list)
 
     def send(self, to: NodeId | None, frame: bytes, *, promise: bool) -> None:
         kind = "promise" if promise else "hearsay"
-        self.story.append(f"{kind} {frame.decode()} to {'all' if to is None else to}")
+        self.log.append(f"{kind} {frame.decode()} to {'all' if to is None else to}")
 
     def blame(self, peer: NodeId) -> None:
         self.blamed.append(peer)
 
 
-class RefusingVerifiers:
+class RejectingVerifiers:
     """Fake verifiers that reject every transaction and record which were checked together."""
 
     parallel = 1
@@ -119,7 +119,7 @@ class RefusingVerifiers:
         """Do nothing, because there are no workers to stop."""
 
 
-class Seal:
+class FakeSigner:
     sealed = False
 
     def seal(self) -> None:
@@ -137,18 +137,18 @@ class LoopClock:
         return self.steady_ms() + self.ahead_ms
 
 
-class Shell:
+class DriverHarness:
     """A driver with all its fakes, running on a virtual-time event loop."""
 
     def __init__(self, folder: Path, script: Script) -> None:
         self.loop = VirtualLoop()
         self.replica = ScriptedReplica(script)
-        self.disk = HeldDisk()
-        self.story = self.disk.story
-        self.network = LoudNetwork(self.story)
-        self.verifiers = RefusingVerifiers()
+        self.disk = ManualSyncDisk()
+        self.log = self.disk.log
+        self.network = RecordingNetwork(self.log)
+        self.verifiers = RejectingVerifiers()
         self.telemetry = Telemetry()
-        self.signer = Seal()
+        self.signer = FakeSigner()
         self.folder = folder
         self.clock = LoopClock(self.loop)
         self.driver = Driver(
@@ -163,24 +163,24 @@ class Shell:
         )
 
 
-def silent(event: Event, now_ms: int) -> Effects:
+def no_effects(event: Event, now_ms: int) -> Effects:
     """Return no effects for any event."""
     return Effects()
 
 
-def frames(answers: dict[bytes, Effects]) -> Script:
-    """Return a script that looks up the effects for peer frames in `answers` and ignores all other
-    events.
+def make_frame_script(effects_by_frame: dict[bytes, Effects]) -> Script:
+    """Return a script that looks up the effects for peer frames in `effects_by_frame` and ignores
+    all other events.
     """
 
     def script(event: Event, now_ms: int) -> Effects:
         frame = getattr(event, "frame", None)
-        return answers.get(frame, Effects()) if frame is not None else Effects()
+        return effects_by_frame.get(frame, Effects()) if frame is not None else Effects()
 
     return script
 
 
-def ticking(deadlines: list[int]) -> Script:
+def make_tick_script(deadlines: list[int]) -> Script:
     """Return a script that requests the next of `deadlines` on each tick."""
 
     def script(event: Event, now_ms: int) -> Effects:

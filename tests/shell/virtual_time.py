@@ -40,18 +40,18 @@ class VirtualLoop(asyncio.SelectorEventLoop):
         return START_MS + round(self._stub.now_s * 1_000)
 
 
-def play(story: Coroutine[Any, Any, T], loop: VirtualLoop) -> T:
-    """Run `story` to completion on `loop`."""
+def run_until_complete(coroutine: Coroutine[Any, Any, T], loop: VirtualLoop) -> T:
+    """Run `coroutine` to completion on `loop`."""
     try:
-        return loop.run_until_complete(story)
+        return loop.run_until_complete(coroutine)
     finally:
-        loop.run_until_complete(_end_the_rest())
+        loop.run_until_complete(_cancel_remaining_tasks())
         loop.run_until_complete(loop.shutdown_asyncgens())
         loop.close()
 
 
-async def _end_the_rest() -> None:
-    left = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in left:
+async def _cancel_remaining_tasks() -> None:
+    remaining = asyncio.all_tasks() - {asyncio.current_task()}
+    for task in remaining:
         task.cancel()
-    await asyncio.gather(*left, return_exceptions=True)
+    await asyncio.gather(*remaining, return_exceptions=True)

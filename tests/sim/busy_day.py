@@ -28,11 +28,11 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction, date_number
+from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction, date_to_number
 from tests.sim import waiting
 from tests.sim.plan import BANKS
-from tests.sim.queueing import Queueing
-from tests.sim.settling import Move, Settling
+from tests.sim.queueing import QueueingWorkload
+from tests.sim.settling import Move, SettlingWorkload
 from tests.sim.workload import SCARCE_ASSETS
 from tests.sim.world import World
 
@@ -45,20 +45,20 @@ def in_scarce_asset(move: Move) -> Move:
     """Return a move that uses one of the scarce assets, usually the last."""
 
     def run(workload: "BusyDay") -> list[Transaction]:
-        (workload.asset,) = workload.draw.choices(SCARCE_ASSETS, (1, 3))
+        (workload.asset,) = workload.rng.choices(SCARCE_ASSETS, (1, 3))
         try:
             return list(move(workload))
         finally:
-            workload.asset = Settling.asset
+            workload.asset = SettlingWorkload.asset
 
     return run
 
 
-class BusyDay(Queueing):
+class BusyDay(QueueingWorkload):
     """Adds scarce funds, settlement accounts, longer calendars and their extension."""
 
-    def __init__(self, world: World, holds: waiting.Waiting, draw: Random) -> None:
-        super().__init__(world, holds, draw)
+    def __init__(self, world: World, holds: waiting.HeldPaymentWorkload, rng: Random) -> None:
+        super().__init__(world, holds, rng)
         self.queued: dict[bytes, Instruction] = {}
         self._calendar_ms: dict[str, int] = {}
         """When each asset's calendar was last sent."""
@@ -74,20 +74,20 @@ class BusyDay(Queueing):
         elif outcome.cause:
             self.queued.pop(outcome.digest, None)
 
-    def _banks(self, count: int) -> list[bytes]:
+    def _sample_bank_accounts(self, count: int) -> list[bytes]:
         """Return the root or settlement accounts of different banks."""
-        return [self._treasury(bank) for bank in self.draw.sample(range(BANKS), count)]
+        return [self._pick_bank_account(bank) for bank in self.rng.sample(range(BANKS), count)]
 
-    def _treasury(self, bank: int) -> bytes:
-        role = self.read(ROLE, bank_role_key(bank, SETTLEMENT_ACCOUNT))
-        return self._root(bank) if role is None or self.draw.random() < 0.4 else role.holder
+    def _pick_bank_account(self, bank: int) -> bytes:
+        role = self.read_record(ROLE, bank_role_key(bank, SETTLEMENT_ACCOUNT))
+        return self._root_account(bank) if role is None or self.rng.random() < 0.4 else role.holder
 
-    def _calendar(self) -> CalendarRecord:
-        return self.read(CALENDAR_RECORD, calendar_key(self.asset)) or NO_CALENDAR
+    def _read_calendar(self) -> CalendarRecord:
+        return self.read_record(CALENDAR_RECORD, calendar_key(self.asset)) or NO_CALENDAR
 
-    def _some_queued(self) -> Instruction | None:
+    def _pick_queued_payment(self) -> Instruction | None:
         """Return a queued payment, preferring recent ones, which are likely to stay queued."""
-        return self.draw.choice(list(self.queued.values())[-8:]) if self.queued else None
+        return self.rng.choice(list(self.queued.values())[-8:]) if self.queued else None
 
     # -- moves --
 
@@ -98,110 +98,123 @@ class BusyDay(Queueing):
         """Name a customer's account, which is subject to limit rows and key replacements."""
         if not self._customers():
             return []
-        holder = self.draw.choice(self._customers())
-        return [self.assign_in_bank(self._root_of(holder), SETTLEMENT_ACCOUNT, holder)]
+        holder = self.rng.choice(self._customers())
+        return [self.assign_bank_role(self._bank_root_for(holder), SETTLEMENT_ACCOUNT, holder)]
 
     def replace_keys(self) -> list[Transaction]:
         return [decode(self.clients.replace_keys())]
 
-    def fund_poorest(self) -> list[Transaction]:
+    def fund_empty_account(self) -> list[Transaction]:
         """Fund an account that cannot pay its side of a deal."""
         for payer in self.clients.payers:
             account = self.account(payer.account)
             if account is not None and not (account.balance("USD") and account.balance("EUR")):
-                money = {"creditor": payer.account, "amount_minor": 20_000}
-                return [self.sign(Issue, self._root(0), asset=code, **money) for code in ("USD", "EUR")]  # fmt: skip
+                fields = {"creditor": payer.account, "amount_minor": 20_000}
+                return [self.sign(Issue, self._root_account(0), asset=code, **fields) for code in ("USD", "EUR")]  # fmt: skip
         return []
 
     def add_liquidity(self) -> list[Transaction]:
-        (payee,) = self._banks(1)
-        money = {"asset": self.asset, "amount_minor": self.draw.randint(1, 1_500)}
-        return [self.sign(Issue, self._root(0), creditor=payee, **money)]
+        (payee,) = self._sample_bank_accounts(1)
+        fields = {"asset": self.asset, "amount_minor": self.rng.randint(1, 1_500)}
+        return [self.sign(Issue, self._root_account(0), creditor=payee, **fields)]
 
     def pay_later(self) -> list[Transaction]:
         """Return a timed payment, which may become due after a cut-off or on a later day."""
-        payer, payee = self._banks(2)
-        earliest_ms = self.now_ms + self.draw.randrange(2_500)
+        payer, payee = self._sample_bank_accounts(2)
+        earliest_ms = self.now_ms + self.rng.randrange(2_500)
         times = {"earliest_ms": earliest_ms, "settle_by_ms": earliest_ms + self.pending_ms}
-        return [self._queued(payer, payee, self.draw.randint(1, 300), **times)]
+        return [self._build_queued_payment(payer, payee, self.rng.randint(1, 300), **times)]
 
     def pay_back(self) -> list[Transaction]:
         """Return a payment that offsets a queued one."""
-        target = self._some_queued()
+        target = self._pick_queued_payment()
         if target is None:
             return []
-        (leg,), priority = target.legs, self.draw.randrange(3)
-        back = (self.leg(leg.creditor, leg.debtor, leg.amount_minor, leg.asset),)
+        (leg,), priority = target.legs, self.rng.randrange(3)
+        reverse_legs = (self.leg(leg.creditor, leg.debtor, leg.amount_minor, leg.asset),)
         fields = {"options": target.options, "settle_by_ms": self.now_ms + 60_000}
-        return [self.sign(Instruction, leg.creditor, legs=back, priority=priority, **fields)]
+        return [
+            self.sign(Instruction, leg.creditor, legs=reverse_legs, priority=priority, **fields)
+        ]
 
-    def reorder(self) -> list[Transaction]:
-        target, action = self._some_queued(), self.draw.choice(list(QueueAction))
+    def reorder_queued_payment(self) -> list[Transaction]:
+        target, action = self._pick_queued_payment(), self.rng.choice(list(QueueAction))
         if target is None:
             return []
-        priority = self.draw.randrange(3) if action is QueueAction.SET_PRIORITY else 0
-        named = {"payer": target.account, "payment_id": target.id, "payment": self.digest(target)}
-        sender = self.draw.choice((target.account, self._root_of(target.account)))
-        return [self.sign(ManageQueue, sender, action=int(action), priority=priority, **named)]
+        priority = self.rng.randrange(3) if action is QueueAction.SET_PRIORITY else 0
+        payment_fields = {
+            "payer": target.account,
+            "payment_id": target.id,
+            "payment": self.digest(target),
+        }
+        sender = self.rng.choice((target.account, self._bank_root_for(target.account)))
+        return [
+            self.sign(ManageQueue, sender, action=int(action), priority=priority, **payment_fields)
+        ]
 
-    def revoke(self) -> list[Transaction]:
-        target = self._some_queued()
+    def revoke_queued_payment(self) -> list[Transaction]:
+        target = self._pick_queued_payment()
         if target is None:
             return []
-        if self.draw.random() < 0.5:
+        if self.rng.random() < 0.5:
             return [self.resolve(target.account, target, ResolveAction.CANCEL)]
-        return [self.resolve(self._root_of(target.account), target, ResolveAction.DENY)]
+        return [self.resolve(self._bank_root_for(target.account), target, ResolveAction.DENY)]
 
     def set_calendar(self) -> list[Transaction]:
         """Replace the coming days with up to three short ones, or occasionally with none."""
-        current, draw = self._calendar(), self.draw
+        current, rng = self._read_calendar(), self.rng
         is_recent = self.now_ms < self._calendar_ms.get(self.asset, 0) + _CALENDAR_PAUSE_MS
-        if is_recent or (current.until_ms > self.now_ms and draw.random() < 0.8):
+        if is_recent or (current.until_ms > self.now_ms and rng.random() < 0.8):
             return []
         self._calendar_ms[self.asset] = self.now_ms
-        begun = [day for day in current.days if day.open_ms <= self.now_ms + 300]
-        open_ms = max([self.now_ms, *(day.close_ms for day in begun)])
-        moments = (open_ms // 1_000 + days * _DAY_S for days in range(-6, 7))
-        dates = [date_number(datetime.fromtimestamp(each, UTC).date()) for each in moments]
-        unused = [each for each in dates if all(each > day.date for day in begun)]
+        started_days = [day for day in current.days if day.open_ms <= self.now_ms + 300]
+        open_ms = max([self.now_ms, *(day.close_ms for day in started_days)])
+        timestamps = (open_ms // 1_000 + days * _DAY_S for days in range(-6, 7))
+        dates = [
+            date_to_number(datetime.fromtimestamp(timestamp, UTC).date())
+            for timestamp in timestamps
+        ]
+        unused = [
+            candidate for candidate in dates if all(candidate > day.date for day in started_days)
+        ]
         days = []
-        for date in unused[: draw.choice((0, 1, 2, 2, 3, 3, 3, 3))]:
-            close_ms = open_ms + draw.choice((1_800, 2_200, 3_000))
+        for date in unused[: rng.choice((0, 1, 2, 2, 3, 3, 3, 3))]:
+            close_ms = open_ms + rng.choice((1_800, 2_200, 3_000))
             days.append(BusinessDay(date, open_ms, close_ms - 1_100, close_ms - 500, close_ms))
-            open_ms = close_ms + draw.choice((0, 300))
+            open_ms = close_ms + rng.choice((0, 300))
         fields = {"asset": self.asset, "days": tuple(days), "replaces": calendar_digest(current)}
-        return [self.sign(SetCalendar, self._root(self.world.genesis.governor), **fields)]
+        return [self.sign(SetCalendar, self._root_account(self.world.genesis.governor), **fields)]
 
     def extend_day(self) -> list[Transaction]:
         """Return an extension by the governor, after the issuer's endorsement."""
-        day, issuer = self._calendar().day_at(self.now_ms + 400), self._root(0)
+        day, issuer = self._read_calendar().day_at(self.now_ms + 400), self._root_account(0)
         if day is None:
             return []
-        names = "customer_cutoff_ms", "interbank_cutoff_ms", "close_ms"
-        later = {name: getattr(day, name) + 400 for name in names}
-        governor = self._root(self.world.genesis.governor)
-        extension = self.sign(ExtendDay, governor, asset=self.asset, date=day.date, cosigner=issuer, **later)  # fmt: skip
+        field_names = "customer_cutoff_ms", "interbank_cutoff_ms", "close_ms"
+        extended_times = {name: getattr(day, name) + 400 for name in field_names}
+        governor = self._root_account(self.world.genesis.governor)
+        extension = self.sign(ExtendDay, governor, asset=self.asset, date=day.date, cosigner=issuer, **extended_times)  # fmt: skip
         return [self.endorse(issuer, extension), extension]
 
     moves: ClassVar[tuple[tuple[int, Move, int], ...]] = (
-        *Settling.moves,
+        *SettlingWorkload.moves,
         (3, open_customer, 10),
-        (3, fund_poorest, 8),
+        (3, fund_empty_account, 8),
         (3, replace_keys, 2),
         (3, in_scarce_asset(add_liquidity), 5),
         (4, name_settlement_account, 2),
-        (4, in_scarce_asset(Settling.change_limits), 1),
-        (4, in_scarce_asset(Settling.restrict_for_a_while), 1),
-        (5, Settling.deal, 4),
-        (5, in_scarce_asset(Settling.authorize_payment), 1),
-        (5, in_scarce_asset(Queueing.pay_or_queue), 2),
-        (6, in_scarce_asset(Queueing.pay_or_queue), 12),
+        (4, in_scarce_asset(SettlingWorkload.change_limits), 1),
+        (4, in_scarce_asset(SettlingWorkload.restrict_temporarily), 1),
+        (5, SettlingWorkload.make_deal, 4),
+        (5, in_scarce_asset(SettlingWorkload.authorize_payment), 1),
+        (5, in_scarce_asset(QueueingWorkload.pay_or_queue), 2),
+        (6, in_scarce_asset(QueueingWorkload.pay_or_queue), 12),
         (6, in_scarce_asset(pay_later), 4),
-        (6, in_scarce_asset(Queueing.gridlock), 7),
-        (6, in_scarce_asset(Queueing.flood), 1),
+        (6, in_scarce_asset(QueueingWorkload.gridlock), 7),
+        (6, in_scarce_asset(QueueingWorkload.flood), 1),
         (6, pay_back, 7),
-        (6, reorder, 7),
-        (6, revoke, 3),
+        (6, reorder_queued_payment, 7),
+        (6, revoke_queued_payment, 3),
         (6, in_scarce_asset(set_calendar), 12),
         (6, in_scarce_asset(extend_day), 3),
     )

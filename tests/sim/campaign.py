@@ -16,13 +16,13 @@ from itertools import islice
 from multiprocessing import get_context
 from pathlib import Path
 
-from tests.sim.plan import FAIR, Engine, plan_of
+from tests.sim.plan import IDEAL_CONDITIONS, Engine, build_plan
 from tests.sim.run import Result, run_seed
-from tests.sim.shrink import changed, replay_command, shrink
+from tests.sim.shrink import apply_changes, replay_command, shrink
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 
-AHEAD = 8
+PREFETCH_SEEDS = 8
 """The number of seeds queued for the workers in addition to those that are running."""
 
 SEEDS_PER_PROCESS = 500
@@ -30,7 +30,7 @@ SEEDS_PER_PROCESS = 500
 accumulate.
 """
 
-ROWS = {
+FAULT_ROWS = {
     "crash": "F1", "blackout": "F2", "crash: torn batch": "F3", "crash: torn guard": "F3",
     "read-error": "F4", "write-error": "F4", "full-disk": "F5", "slow-disk": "F7",
     "loss": "F8", "duplication": "F9", "reorder": "F10", "hostile: garbage": "F11",
@@ -45,7 +45,7 @@ ROWS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class SeedSummary:
     """The summary of one seed's run."""
 
     seed: int
@@ -73,43 +73,43 @@ class Campaign:
     outcome_seeds: Counter[str] = field(default_factory=Counter)
     """In how many seeds each case occurred."""
     failures: list[tuple[int, str]] = field(default_factory=list)
-    took_s: float = 0.0
+    elapsed_s: float = 0.0
 
-    def add(self, told: Told) -> None:
-        self.first = told.seed if not self.seeds else self.first
-        self.seeds, self.last = self.seeds + 1, told.seed
-        self.events += told.events
-        self.virtual_ms += told.virtual_ms
-        self.blocks += told.height
-        for name, count in told.faults.items():
+    def add(self, summary: SeedSummary) -> None:
+        self.first = summary.seed if not self.seeds else self.first
+        self.seeds, self.last = self.seeds + 1, summary.seed
+        self.events += summary.events
+        self.virtual_ms += summary.virtual_ms
+        self.blocks += summary.height
+        for name, count in summary.faults.items():
             self.faults[name] = self.faults.get(name, 0) + count
-        self.outcomes.update(told.outcomes)
-        self.outcome_seeds.update(told.outcomes.keys())
-        if told.invariant is not None:
-            self.failures.append((told.seed, told.invariant))
+        self.outcomes.update(summary.outcomes)
+        self.outcome_seeds.update(summary.outcomes.keys())
+        if summary.invariant is not None:
+            self.failures.append((summary.seed, summary.invariant))
 
-    def report(self) -> str:
+    def format_json(self) -> str:
         """Return the campaign's results as a JSON object."""
-        facts = {
+        results = {
             "engine": self.engine, "first": self.first, "last": self.last, "seeds": self.seeds,
             "events": self.events, "virtual_hours": round(self.virtual_ms / 3_600_000, 2),
-            "blocks": self.blocks, "minutes": round(self.took_s / 60, 1),
+            "blocks": self.blocks, "minutes": round(self.elapsed_s / 60, 1),
             "faults": dict(sorted(self.faults.items())), "rows": self.rows,
             "outcomes": dict(sorted(self.outcomes.items())),
             "outcome_seeds": dict(sorted(self.outcome_seeds.items())),
-            "failures": self.failures, "commit": commit(), "date": f"{datetime.now(UTC):%Y-%m-%d}",
+            "failures": self.failures, "commit": get_current_commit(), "date": f"{datetime.now(UTC):%Y-%m-%d}",
         }  # fmt: skip
-        return json.dumps(facts, indent=1) + "\n"
+        return json.dumps(results, indent=1) + "\n"
 
     @property
     def rows(self) -> list[str]:
         """The rows of the fault table that this campaign covered. Every invariant is checked in
         every seed.
         """
-        found = {ROWS[name] for name in self.faults if name in ROWS}
-        return sorted(found, key=lambda row: int(row[1:]))
+        row_ids = {FAULT_ROWS[name] for name in self.faults if name in FAULT_ROWS}
+        return sorted(row_ids, key=lambda row: int(row[1:]))
 
-    def summary(self) -> str:
+    def format_markdown(self) -> str:
         """Return the campaign's results as Markdown."""
         failures = "none" if not self.failures else ""
         return "\n".join(
@@ -119,12 +119,12 @@ class Campaign:
                 "| Item | Value |",
                 "|---|---|",
                 f"| Date | {datetime.now(UTC):%Y-%m-%d} |",
-                f"| Commit | {commit()} |",
+                f"| Commit | {get_current_commit()} |",
                 f"| Seeds | {self.seeds:,} ({self.first} to {self.last}, each once) |",
                 f"| Events | {self.events:,} |",
                 f"| Simulated hours | {self.virtual_ms / 3_600_000:.2f} |",
                 f"| Blocks | {self.blocks:,} |",
-                f"| Wall-clock minutes | {self.took_s / 60:.1f} |",
+                f"| Wall-clock minutes | {self.elapsed_s / 60:.1f} |",
                 f"| Fault categories covered | {' '.join(self.rows)} |",
                 f"| Failures | {len(self.failures)} |",
                 "",
@@ -132,14 +132,14 @@ class Campaign:
                 "|---|---|",
                 *[f"| {name} | {count:,} |" for name, count in sorted(self.faults.items())],
                 "",
-                *self._outcome_table(),
+                *self._format_outcome_table(),
                 f"Failing seeds: {failures}",
                 *[f"- {seed}: {invariant}" for seed, invariant in self.failures],
                 "",
             ]
         )
 
-    def _outcome_table(self) -> list[str]:
+    def _format_outcome_table(self) -> list[str]:
         rows = [
             f"| {name} | {count:,} | {self.outcome_seeds[name]:,} |"
             for name, count in sorted(self.outcomes.items())
@@ -147,75 +147,85 @@ class Campaign:
         return ["| Outcome | Count | Seeds |", "|---|---|---|", *rows, ""] if rows else []
 
 
-def commit() -> str:
+def get_current_commit() -> str:
     """Return the current commit, with a `+` if the working tree is modified, or "unknown" if git is
     unavailable.
     """
     try:
-        name = _git("rev-parse", "--short=12", "HEAD")
-        return name + ("+" if _git("status", "--porcelain", "--untracked-files=no") else "")
+        commit_hash = _run_git("rev-parse", "--short=12", "HEAD")
+        return commit_hash + (
+            "+" if _run_git("status", "--porcelain", "--untracked-files=no") else ""
+        )
     except (OSError, subprocess.CalledProcessError):
         return "unknown"
 
 
-def _git(*command: str) -> str:
-    run = subprocess.run(
-        ["git", *command], cwd=ROOT, capture_output=True, text=True, check=True, timeout=30
+def _run_git(*args: str) -> str:
+    process = subprocess.run(
+        ["git", *args], cwd=ROOT, capture_output=True, text=True, check=True, timeout=30
     )
-    return run.stdout.strip()
+    return process.stdout.strip()
 
 
-def play(engine: Engine, seeds: Iterable[int], until: float | None, jobs: int) -> Iterator[Told]:
+def run_seeds(
+    engine: Engine, seeds: Iterable[int], until: float | None, jobs: int
+) -> Iterator[SeedSummary]:
     """Run the seeds and yield their results in seed order. No new seed starts after `until`, in
     monotonic seconds.
     """
-    source = iter(seeds)
+    seed_iterator = iter(seeds)
     if jobs == 1:
-        for seed in source:
-            yield tell(engine, seed)
+        for seed in seed_iterator:
+            yield run_and_summarize_seed(engine, seed)
             if until is not None and time.monotonic() >= until:
                 return
         return
     context = get_context("spawn")
     with ProcessPoolExecutor(jobs, context, max_tasks_per_child=SEEDS_PER_PROCESS) as pool:
-        waiting: deque[Future[Told]] = deque(
-            pool.submit(tell, engine, seed) for seed in islice(source, jobs + AHEAD)
+        futures: deque[Future[SeedSummary]] = deque(
+            pool.submit(run_and_summarize_seed, engine, seed)
+            for seed in islice(seed_iterator, jobs + PREFETCH_SEEDS)
         )
-        while waiting:
-            yield waiting.popleft().result()
+        while futures:
+            yield futures.popleft().result()
             if until is None or time.monotonic() < until:
-                waiting.extend(pool.submit(tell, engine, seed) for seed in islice(source, 1))
+                futures.extend(
+                    pool.submit(run_and_summarize_seed, engine, seed)
+                    for seed in islice(seed_iterator, 1)
+                )
 
 
-def tell(engine: Engine, seed: int) -> Told:
+def run_and_summarize_seed(engine: Engine, seed: int) -> SeedSummary:
     """Run one seed and return its summary."""
-    plan = plan_of(seed, engine)
+    plan = build_plan(seed, engine)
     result = run_seed(seed, plan=plan)
-    faults = dict(result.struck)
-    weather = {name: getattr(plan.weather, name) for name in ("loss", "duplication", "reorder")}
-    drawn = [name for name, share in weather.items() if share]
-    drawn += [f"hostile: {nature}" for nature in plan.hostile.values()]
-    drawn += ["set-back"] if plan.set_back is not None else []
-    drawn += ["bad submissions"] if plan.bad_share else []
-    drawn += ["delay"] if plan.weather.delay_ms_mean > FAIR.delay_ms_mean else []
-    for name in drawn:
+    faults = dict(result.fault_counts)
+    network_conditions = {
+        name: getattr(plan.weather, name) for name in ("loss", "duplication", "reorder")
+    }
+    conditions = [name for name, share in network_conditions.items() if share]
+    conditions += [f"hostile: {nature}" for nature in plan.hostile.values()]
+    conditions += ["set-back"] if plan.set_back is not None else []
+    conditions += ["bad submissions"] if plan.bad_share else []
+    conditions += ["delay"] if plan.weather.delay_ms_mean > IDEAL_CONDITIONS.delay_ms_mean else []
+    for name in conditions:
         faults[name] = faults.get(name, 0) + 1
-    return _told(seed, result, faults)
+    return _build_summary(seed, result, faults)
 
 
-def _told(seed: int, result: Result, faults: dict[str, int]) -> Told:
-    broken = result.violation
-    facts = (seed, result.events, result.virtual_ms, result.height, faults)
-    if broken is None:
-        return Told(*facts, outcomes=result.outcomes)
-    return Told(*facts, broken.invariant, broken.sentence, result.outcomes)
+def _build_summary(seed: int, result: Result, faults: dict[str, int]) -> SeedSummary:
+    violation = result.violation
+    fields = (seed, result.events, result.virtual_ms, result.height, faults)
+    if violation is None:
+        return SeedSummary(*fields, outcomes=result.outcomes)
+    return SeedSummary(*fields, violation.invariant, violation.message, result.outcomes)
 
 
-def smallest(engine: Engine, seed: int, invariant: str) -> str:
+def shrink_failing_seed(engine: Engine, seed: int, invariant: str) -> str:
     """Shrink a failing seed's plan, and return the command that replays the smallest plan found
     that violates the same invariant.
     """
-    plan = plan_of(seed, engine)
+    plan = build_plan(seed, engine)
     changes = shrink(plan, invariant)
-    left = changed(plan, changes)
-    return f"{replay_command(plan, changes)}   # {left.members} members, faults {left.faults}"
+    shrunk_plan = apply_changes(plan, changes)
+    return f"{replay_command(plan, changes)}   # {shrunk_plan.members} members, faults {shrunk_plan.faults}"

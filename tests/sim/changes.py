@@ -1,7 +1,7 @@
 """Draws a seed's validator set changes: which validators leave and join, when, and which faults
 coincide with each change.
 
-Changes use a separate random stream and start at `plan.CHANGING_FROM`, so earlier seeds are
+Changes use a separate random stream and start at `plan.MEMBER_CHANGES_FROM`, so earlier seeds are
 unaffected. This module only plans the changes; `changing` signs and submits them during the fault
 phase.
 """
@@ -14,15 +14,15 @@ KINDS = ("spare", "swap", "grow", "shrink", "approve")
 validator, adds one or two, removes one, or approves a spare without changing the set.
 """
 
-LEAVERS = ("leader", "leader", "hostile", "anybody")
+LEAVER_KINDS = ("leader", "leader", "hostile", "anybody")
 """Which kind of validator is removed, if one of that kind exists."""
 
-AROUND = ("member down", "cut", "closer dies", "blackout")
+BOUNDARY_FAULTS = ("member down", "cut", "closer dies", "blackout")
 """Faults injected as soon as the block that closes the epoch is sent: a remaining validator goes
 down, the network partitions, the block's sender crashes, or all nodes lose power.
 """
 
-NEWCOMERS = ("follows", "late", "wiped")
+JOINER_KINDS = ("follows", "late", "wiped")
 """How a joining validator starts: it has followed the ledger from the beginning, starts with an
 empty disk after its epoch begins, or has followed but loses its disk at the epoch boundary.
 """
@@ -49,31 +49,33 @@ class MemberChange:
     """The bank that owns the spare."""
 
 
-def drawn(draw: Random, members: int, banks: int, chaos_ms: int) -> tuple[MemberChange, ...]:
+def draw_member_changes(
+    rng: Random, members: int, banks: int, chaos_ms: int
+) -> tuple[MemberChange, ...]:
     """Draw one to three validator set changes within the fault phase.
 
     New node ids follow the existing ones. At most one machine is lost, because it counts against
     the network's fault tolerance.
     """
     changes: list[MemberChange] = []
-    free, lost = members, False
-    for _ in range(draw.choice((1, 1, 2, CHANGES_MAX))):
-        kind = draw.choice(KINDS)
-        count = {"grow": draw.choice((1, 1, 2)), "shrink": 1}.get(kind, 1)
-        lose = not lost and kind in {"spare", "swap"} and draw.random() < 0.3
-        lost = lost or lose
+    next_node_id, any_lost = members, False
+    for _ in range(rng.choice((1, 1, 2, CHANGES_MAX))):
+        kind = rng.choice(KINDS)
+        count = {"grow": rng.choice((1, 1, 2)), "shrink": 1}.get(kind, 1)
+        loses_machine = not any_lost and kind in {"spare", "swap"} and rng.random() < 0.3
+        any_lost = any_lost or loses_machine
         changes.append(
             MemberChange(
-                at_ms=draw.randrange(200, chaos_ms * 2 // 3),
+                at_ms=rng.randrange(200, chaos_ms * 2 // 3),
                 kind=kind,
-                leaver=draw.choice(LEAVERS),
-                lost=lose,
-                cut_before=draw.random() < 0.3,
-                around=tuple(each for each in AROUND if draw.random() < 0.3),
-                newcomer=draw.choice(NEWCOMERS),
-                ids=tuple(range(free, free + count)),
-                bank=draw.randrange(banks),
+                leaver=rng.choice(LEAVER_KINDS),
+                lost=loses_machine,
+                cut_before=rng.random() < 0.3,
+                around=tuple(fault for fault in BOUNDARY_FAULTS if rng.random() < 0.3),
+                newcomer=rng.choice(JOINER_KINDS),
+                ids=tuple(range(next_node_id, next_node_id + count)),
+                bank=rng.randrange(banks),
             )
         )
-        free += count
+        next_node_id += count
     return tuple(changes)

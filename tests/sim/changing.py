@@ -15,34 +15,34 @@ from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
 from tallystick.consensus.pbft.messages import Proposal, Vote
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
 from tallystick.consensus.raft.messages import AppendEntries
-from tallystick.network.proofs.quorum_certificates import faults_of
+from tallystick.network.proofs.quorum_certificates import max_byzantine_faults
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.frames import Channel, pack
 from tallystick.network.wire.ids import Epoch, NodeId, ParticipantId
-from tallystick.network.wire.membership import MemberEntry, SpareEntry, count_fault
+from tallystick.network.wire.membership import MemberEntry, SpareEntry, find_member_count_error
 from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers
 from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.core.events import Wait
-from tallystick.node.core.ledger.block_data import describe
+from tallystick.node.core.ledger.block_data import decode_block
 from tallystick.node.core.replica import Replica
 from tests.sim.changes import MemberChange
-from tests.sim.crypto import Purse
+from tests.sim.crypto import TransactionSigner
 from tests.sim.hosts import OBSERVER, Host
 from tests.sim.nemesis import Nemesis
 from tests.sim.plan import BANKS
 from tests.sim.workload import Attempt, Workload
 from tests.sim.world import World
 
-PATIENCE = 15
+LEADER_WAIT_TRIES = 15
 """How many times a change waits 100 ms for a leader from its bank before it picks another
 validator.
 """
 
-KEEPS_COUNT = frozenset({"spare", "swap", "approve"})
+SIZE_PRESERVING_KINDS = frozenset({"spare", "swap", "approve"})
 
 
 @dataclass(slots=True)
-class Wish:
+class PendingChange:
     change: MemberChange
     raw: bytes | None = None
     """The most recently signed transaction."""
@@ -51,43 +51,47 @@ class Wish:
     """The transaction's deadline, in block time."""
     leaving: int | None = None
     tries: int = 0
-    over: bool = False
+    done: bool = False
 
 
-class Changing:
+class MemberChangeDriver:
     """Carries out the plan's validator set changes in one simulated world."""
 
-    def __init__(self, world: World, clients: Workload, purse: Purse, nemesis: Nemesis) -> None:
+    def __init__(
+        self, world: World, clients: Workload, purse: TransactionSigner, nemesis: Nemesis
+    ) -> None:
         self.world, self.clients, self.purse, self.nemesis = world, clients, purse, nemesis
         self.plan = world.plan
-        self.draw = Random(f"changing/{self.plan.engine}/{self.plan.seed}")
-        self.wishes = [Wish(change) for change in self.plan.changes]
-        self.ghosts: dict[int, None] = {}
+        self.rng = Random(f"changing/{self.plan.engine}/{self.plan.seed}")
+        self.pending_changes = [PendingChange(change) for change in self.plan.changes]
+        self.removed_byzantine: dict[int, None] = {}
         """Byzantine validators that were removed but keep voting."""
-        self._closing = -1
+        self._last_closed_epoch = -1
         """The last epoch whose closing block has been seen."""
 
     def begin(self) -> None:
-        self.world.on_frame = self._frame
-        for wish in self.wishes:
-            self.world.at(wish.change.at_ms, partial(self._pursue, wish))
+        self.world.on_frame = self._on_frame
+        for pending in self.pending_changes:
+            self.world.schedule(pending.change.at_ms, partial(self._submit_until_settled, pending))
 
     # -- planned changes ---------------------------------------------------------------------------
 
-    def _pursue(self, wish: Wish) -> None:
+    def _submit_until_settled(self, pending: PendingChange) -> None:
         """Sign and submit the change, and retry until it settles."""
-        if wish.over or self.world.healed:
+        if pending.done or self.world.healed:
             return None
-        status = self.world.epochs.answered.get(wish.id)
-        if wish.raw is not None and status == Status.SETTLED:
-            return self._settled(wish)
-        if status is not None or self._chain_ms > wish.until_ms:
-            wish.raw = None
-        if wish.raw is None and not self._must_wait(wish):
-            self._sign(wish)
-        if wish.raw is not None:
-            self.clients.try_(Attempt((wish.raw,), Wait.FINAL))
-        self.world.at(100 + self.draw.randrange(500), partial(self._pursue, wish))
+        status = self.world.epochs.answered.get(pending.id)
+        if pending.raw is not None and status == Status.SETTLED:
+            return self._on_settled(pending)
+        if status is not None or self._chain_ms > pending.until_ms:
+            pending.raw = None
+        if pending.raw is None and not self._should_wait(pending):
+            self._sign_change(pending)
+        if pending.raw is not None:
+            self.clients.submit_attempt(Attempt((pending.raw,), Wait.FINAL))
+        self.world.schedule(
+            100 + self.rng.randrange(500), partial(self._submit_until_settled, pending)
+        )
         return None
 
     @property
@@ -95,231 +99,245 @@ class Changing:
         chain = self.world.chain
         return chain.times.get(chain.height, 0)
 
-    def _must_wait(self, wish: Wish) -> bool:
+    def _should_wait(self, pending: PendingChange) -> bool:
         """Return whether this change must wait for another change that is in flight."""
         return any(
-            other is not wish
+            other is not pending
             and other.raw is not None
-            and not other.over
+            and not other.done
             and not (
-                {wish.change.kind, other.change.kind} <= KEEPS_COUNT
-                and not (wish.change.lost or other.change.lost)
+                {pending.change.kind, other.change.kind} <= SIZE_PRESERVING_KINDS
+                and not (pending.change.lost or other.change.lost)
             )
-            for other in self.wishes
+            for other in self.pending_changes
         )
 
-    def _sign(self, wish: Wish) -> None:
-        change, epochs = wish.change, self.world.epochs
-        draft = self._spare(wish) if change.kind == "spare" else self._governed(wish)
+    def _sign_change(self, pending: PendingChange) -> None:
+        change, epochs = pending.change, self.world.epochs
+        draft = (
+            self._build_activate_spare(pending)
+            if change.kind == "spare"
+            else self._build_change_members(pending)
+        )
         if draft is None:
             return
-        first = wish.id == b""
-        wish.id, wish.until_ms = draft.id, draft.valid_until_ms
-        payer = self.clients.account_of(draft.account)
-        wish.raw = self.purse.sign(draft, payer.key)
-        if not first:
+        is_first_attempt = pending.id == b""
+        pending.id, pending.until_ms = draft.id, draft.valid_until_ms
+        payer = self.clients.find_payer(draft.account)
+        pending.raw = self.purse.sign(draft, payer.key)
+        if not is_first_attempt:
             return
         self._count(change.kind)
-        if wish.leaving is not None:
-            self._goes(wish, wish.leaving)
+        if pending.leaving is not None:
+            self._on_leaver_chosen(pending, pending.leaving)
         if change.cut_before:
             self._count("cut before")
-            self._cut()
-        self.nemesis.count(f"change: signed in epoch {min(epochs.epoch, 3)}")
+            self._partition_network()
+        self.nemesis.count_fault(f"change: signed in epoch {min(epochs.epoch, 3)}")
 
-    def _spare(self, wish: Wish) -> ActivateSpare | None:
+    def _build_activate_spare(self, pending: PendingChange) -> ActivateSpare | None:
         """Build the transaction with which a bank replaces one of its validators with its approved
         spare.
         """
         epochs = self.world.epochs
         for spare, bank in sorted(epochs.spares.items()):
-            ours = [node for node, entry in epochs.members.items() if entry.participant == bank]
-            if ours and spare in self.world.by_node:
-                leaving = self._leaver(wish, sorted(ours))
+            bank_nodes = [
+                node for node, entry in epochs.members.items() if entry.participant == bank
+            ]
+            if bank_nodes and spare in self.world.by_node:
+                leaving = self._choose_leaver(pending, sorted(bank_nodes))
                 if leaving is None:
                     return None
-                wish.leaving = leaving
-                mine = {"member": NodeId(leaving), "spare": NodeId(spare), "vote_key": self.world.keys.public[spare], "tls_key_hash": bytes([spare]) * 32}  # fmt: skip
-                return ActivateSpare(**(self._fields(bank) | mine))  # type: ignore[arg-type]
-        wish.over = True  # that bank has no validator left
+                pending.leaving = leaving
+                change_fields = {"member": NodeId(leaving), "spare": NodeId(spare), "vote_key": self.world.keys.public[spare], "tls_key_hash": bytes([spare]) * 32}  # fmt: skip
+                return ActivateSpare(**(self._common_fields(bank) | change_fields))  # type: ignore[arg-type]
+        pending.done = True  # that bank has no validator left
         return None
 
-    def _governed(self, wish: Wish) -> ChangeMembers | None:
-        change, members = wish.change, self.world.epochs.members
-        used = any(change.ids[0] in ids for ids in self.world.epochs.sets)
+    def _build_change_members(self, pending: PendingChange) -> ChangeMembers | None:
+        change, members = pending.change, self.world.epochs.members
+        id_in_use = any(change.ids[0] in ids for ids in self.world.epochs.validator_sets)
         leaving: tuple[int, ...] = ()
         if change.kind in {"swap", "shrink"}:
-            one = self._leaver(wish, sorted(members))
-            if one is None:
+            leaver = self._choose_leaver(pending, sorted(members))
+            if leaver is None:
                 return None
-            wish.leaving, leaving = one, (one,)
+            pending.leaving, leaving = leaver, (leaver,)
         joining = change.ids if change.kind in {"swap", "grow"} else ()
-        if change.kind == "shrink" and not self._bears({*members} - {*leaving}):
+        if change.kind == "shrink" and not self._is_safe_validator_set({*members} - {*leaving}):
             joining = change.ids  # too few validators would remain, so add one
         approved = [SpareEntry(NodeId(change.ids[0]), ParticipantId(change.bank))]
-        if used or not self._bears(({*members} - {*leaving}) | {*joining}):
-            wish.over = True
+        if id_in_use or not self._is_safe_validator_set(({*members} - {*leaving}) | {*joining}):
+            pending.done = True
             return None
         entries = tuple(
             MemberEntry(NodeId(node), f"node-{node}", ParticipantId(node % BANKS), self.world.keys.public[node], bytes([node]) * 32)
             for node in joining
         )  # fmt: skip
-        mine = {"leaving": tuple(map(NodeId, leaving)), "joining": entries, "spares": tuple(approved) if change.kind == "approve" else ()}  # fmt: skip
+        change_fields = {"leaving": tuple(map(NodeId, leaving)), "joining": entries, "spares": tuple(approved) if change.kind == "approve" else ()}  # fmt: skip
         governor = self.world.genesis.governor
-        return ChangeMembers(**(self._fields(governor) | mine))  # type: ignore[arg-type]
+        return ChangeMembers(**(self._common_fields(governor) | change_fields))  # type: ignore[arg-type]
 
-    def _fields(self, bank: int) -> dict[str, object]:
-        until_ms = self.clients.town.shown_ms() + self.draw.choice((700, 1_500, 3_500))
-        return self.clients.fields(self.clients.payers[bank], valid_until_ms=until_ms)
+    def _common_fields(self, bank: int) -> dict[str, object]:
+        until_ms = self.clients.town.wall_clock_ms() + self.rng.choice((700, 1_500, 3_500))
+        return self.clients.common_fields(self.clients.payers[bank], valid_until_ms=until_ms)
 
-    def _bears(self, ids: set[int]) -> bool:
+    def _is_safe_validator_set(self, ids: set[int]) -> bool:
         """Return whether `ids` is a valid validator set that tolerates the Byzantine validators in
         it.
         """
-        arbitrary = len(ids & self.plan.hostile.keys())
-        if count_fault(self.plan.engine, len(ids)) is not None:
+        byzantine_count = len(ids & self.plan.hostile.keys())
+        if find_member_count_error(self.plan.engine, len(ids)) is not None:
             return False
-        return self.plan.engine == "raft" or arbitrary <= faults_of(len(ids))
+        return self.plan.engine == "raft" or byzantine_count <= max_byzantine_faults(len(ids))
 
-    def _leaver(self, wish: Wish, choice: list[int]) -> int | None:
+    def _choose_leaver(self, pending: PendingChange, candidates: list[int]) -> int | None:
         """Choose the validator to remove, or return None to wait."""
-        wish.tries += 1
-        if wish.leaving is not None and self.world.host(f"node-{wish.leaving}").lost:
-            return wish.leaving if wish.leaving in choice else None
-        patient = wish.tries < PATIENCE
-        match wish.change.leaver:
+        pending.tries += 1
+        if pending.leaving is not None and self.world.get_host(f"node-{pending.leaving}").lost:
+            return pending.leaving if pending.leaving in candidates else None
+        can_wait = pending.tries < LEADER_WAIT_TRIES
+        match pending.change.leaver:
             case "leader":
-                leading = [node for node in choice if node in self._leaders()]
-                if leading or patient:
-                    return leading[0] if leading else None
+                leaders = [node for node in candidates if node in self._find_leaders()]
+                if leaders or can_wait:
+                    return leaders[0] if leaders else None
             case "hostile":
-                hostile = [node for node in choice if node in self.plan.hostile]
+                hostile = [node for node in candidates if node in self.plan.hostile]
                 if hostile:
                     return hostile[0]
-        return self.draw.choice(choice)
+        return self.rng.choice(candidates)
 
-    def _leaders(self) -> list[int]:
+    def _find_leaders(self) -> list[int]:
         hosts = self.world.hosts
         return [
             host.node
             for host in hosts
-            if isinstance(host.core, Replica) and host.core.votes and host.core.leads
+            if isinstance(host.core, Replica) and host.core.is_voter and host.core.leads
         ]
 
-    def _goes(self, wish: Wish, leaving: int) -> None:
+    def _on_leaver_chosen(self, pending: PendingChange, leaving: int) -> None:
         """Handle the choice of `leaving` as the validator to remove."""
-        if leaving in self._leaders():
+        if leaving in self._find_leaders():
             self._count("leader removed")
         if leaving in self.plan.hostile:
             self._count("hostile validator removed")
-        host = self.world.host(f"node-{leaving}")
+        host = self.world.get_host(f"node-{leaving}")
         epochs = self.world.epochs
-        arbitrary = len(epochs.members.keys() & self.plan.hostile.keys())
-        bears = arbitrary < epochs.faults(epochs.epoch) and self.world.may_be_lost(host)
-        if wish.change.lost and host.honest and bears:
+        byzantine_count = len(epochs.members.keys() & self.plan.hostile.keys())
+        can_lose = byzantine_count < epochs.max_faults(epochs.epoch) and self.world.may_be_lost(
+            host
+        )
+        if pending.change.lost and host.honest and can_lose:
             self._count("machine lost")
-            self.world.lose(host)
+            self.world.lose_host(host)
 
-    def _settled(self, wish: Wish) -> None:
+    def _on_settled(self, pending: PendingChange) -> None:
         """Handle the start of the new epoch: start late joiners, and resubmit old transactions to
         the available nodes.
         """
-        wish.over = True
+        pending.done = True
         self._count("settled")
-        for host in self._joining(wish):
-            if not host.up and host.life == 0:
+        for host in self._joining_hosts(pending):
+            if not host.is_up and host.incarnation == 0:
                 self._count("joins with an empty disk")
-                delay_ms = self.draw.randrange(1_500)
-                self.world.at(delay_ms, partial(self._start, host))
-        if wish.leaving in self.plan.hostile and self.plan.engine == "pbft":
-            self.ghosts[wish.leaving] = None
+                delay_ms = self.rng.randrange(1_500)
+                self.world.schedule(delay_ms, partial(self._start_if_down, host))
+        if pending.leaving in self.plan.hostile and self.plan.engine == "pbft":
+            self.removed_byzantine[pending.leaving] = None
         if self.clients.sent:
-            again = tuple([self.draw.choice(self.clients.sent) for _ in range(4)])
-            self.clients.try_(Attempt(again, Wait.FINAL))
+            resubmitted = tuple([self.rng.choice(self.clients.sent) for _ in range(4)])
+            self.clients.submit_attempt(Attempt(resubmitted, Wait.FINAL))
 
-    def _start(self, host: Host) -> None:
-        if not host.up:
+    def _start_if_down(self, host: Host) -> None:
+        if not host.is_up:
             self.world.start(host)
 
-    def _joining(self, wish: Wish) -> list[Host]:
+    def _joining_hosts(self, pending: PendingChange) -> list[Host]:
         members = self.world.epochs.members
-        return [host for node in wish.change.ids if node in members for host in self.world.by_node[node]]  # fmt: skip
+        return [host for node in pending.change.ids if node in members for host in self.world.by_node[node]]  # fmt: skip
 
     # -- epoch boundary ----------------------------------------------------------------------------
 
-    def _frame(self, host: Host, frame: bytes) -> None:
+    def _on_frame(self, host: Host, frame: bytes) -> None:
         """Check whether a sent frame contains the block that closes an epoch."""
         if frame[0] != Channel.CONSENSUS or self.world.healed:
             return
         if self.plan.engine == "raft":
             append = RAFT_MESSAGE.decode(frame[1:])
             if isinstance(append, AppendEntries) and append.entries:
-                self._proposed(host, append.epoch, append.entries[-1].block)
+                self._on_proposal(host, append.epoch, append.entries[-1].block)
             return
         message = PBFT_MESSAGE.decode(frame[1:])
         if isinstance(message, Proposal):
-            self._proposed(host, message.epoch, message.block)
+            self._on_proposal(host, message.epoch, message.block)
         elif isinstance(message, Vote) and host.honest and message.epoch:
-            self._haunt(message)
+            self._send_removed_validator_votes(message)
 
-    def _proposed(self, host: Host, epoch: int, encoded: bytes) -> None:
-        if epoch <= self._closing:
+    def _on_proposal(self, host: Host, epoch: int, encoded: bytes) -> None:
+        if epoch <= self._last_closed_epoch:
             return
-        block = describe(encoded)
+        block = decode_block(encoded)
         if block is not None and block.closes:
-            self._closing = epoch
+            self._last_closed_epoch = epoch
             # Run after this step, so that the block is already in transit when a node crashes.
-            self.world.at(1, lambda: self._at_boundary(host))
+            self.world.schedule(1, lambda: self._inject_boundary_faults(host))
 
-    def _at_boundary(self, closer: Host) -> None:
-        world, draw = self.world, self.draw
+    def _inject_boundary_faults(self, closer: Host) -> None:
+        world, rng = self.world, self.rng
         if world.healed:
             return
-        under_way = [wish for wish in self.wishes if wish.raw is not None and not wish.over]
-        going = [wish.leaving for wish in under_way]
-        for wish in under_way:
-            if wish.change.newcomer == "wiped":
-                self._wipe(wish)
-            for fault in wish.change.around:
+        in_flight = [
+            pending
+            for pending in self.pending_changes
+            if pending.raw is not None and not pending.done
+        ]
+        leaving_nodes = [pending.leaving for pending in in_flight]
+        for pending in in_flight:
+            if pending.change.newcomer == "wiped":
+                self._wipe_joiner(pending)
+            for fault in pending.change.around:
                 self._count(fault)
                 match fault:
                     case "member down":
-                        staying = [host for host in world.honest if host.up and host != closer and host.node not in (*going, OBSERVER)]  # fmt: skip
+                        staying = [host for host in world.honest_hosts if host.is_up and host != closer and host.node not in (*leaving_nodes, OBSERVER)]  # fmt: skip
                         if staying:
-                            world.crash(draw.choice(staying), draw.choice((300, 1_000, 3_000)))
+                            world.crash(rng.choice(staying), rng.choice((300, 1_000, 3_000)))
                     case "cut":
-                        self._cut()
+                        self._partition_network()
                     case "closer dies":
-                        world.crash(closer, draw.choice((200, 1_500)))
+                        world.crash(closer, rng.choice((200, 1_500)))
                     case _:
                         for host in world.hosts:
-                            world.crash(host, draw.randint(1, 300))
+                            world.crash(host, rng.randint(1, 300))
 
-    def _wipe(self, wish: Wish) -> None:
+    def _wipe_joiner(self, pending: PendingChange) -> None:
         """Wipe the joining validator's disk. It has not signed anything yet, so it may return under
         the same id.
         """
-        nodes = {*wish.change.ids, *self.world.epochs.spares}
+        nodes = {*pending.change.ids, *self.world.epochs.spares}
         for host in self.world.hosts:
-            waits = isinstance(host.core, Replica) and not host.core.votes
-            if host.node in nodes and waits and host.disk.guard.read() is None:
+            is_non_voter = isinstance(host.core, Replica) and not host.core.is_voter
+            if host.node in nodes and is_non_voter and host.disk.guard.read() is None:
                 self._count("newcomer wiped")
-                self.world.wipe(host, self.draw.choice((1, 100, 800)))
+                self.world.wipe(host, self.rng.choice((1, 100, 800)))
 
-    def _cut(self) -> None:
-        self.world.cut(self.nemesis.pairs(self.draw), self.draw.random() < 0.5, self.draw.choice((200, 700, 2_500)))  # fmt: skip
+    def _partition_network(self) -> None:
+        self.world.cut_links(self.nemesis.draw_partition(self.rng), self.rng.random() < 0.5, self.rng.choice((200, 700, 2_500)))  # fmt: skip
 
-    def _haunt(self, vote: Vote) -> None:
+    def _send_removed_validator_votes(self, vote: Vote) -> None:
         """Make each removed Byzantine validator send the same vote as the current validators."""
-        for ghost in self.ghosts:
-            signed = vote_message(
+        for node in self.removed_byzantine:
+            payload = vote_message(
                 self.clients.purse.chain, 0, Epoch(vote.epoch), vote.view, vote.height,
                 Phase(vote.phase), vote.link, vote.parent_link,
             )  # fmt: skip
-            signature = self.world.keys.sign(ghost, signed)
-            false = Vote(vote.phase, vote.epoch, vote.view, vote.height, vote.link, vote.parent_link, signature)  # fmt: skip
+            signature = self.world.keys.sign(node, payload)
+            stale_vote = Vote(vote.phase, vote.epoch, vote.view, vote.height, vote.link, vote.parent_link, signature)  # fmt: skip
             self._count("votes from a removed validator")
-            self.world.haunt(NodeId(ghost), pack(Channel.CONSENSUS, PBFT_MESSAGE.encode(false)))
+            self.world.send_from_removed_node(
+                NodeId(node), pack(Channel.CONSENSUS, PBFT_MESSAGE.encode(stale_vote))
+            )
 
-    def _count(self, what: str) -> None:
-        self.nemesis.count(f"change: {what}")
+    def _count(self, event: str) -> None:
+        self.nemesis.count_fault(f"change: {event}")

@@ -22,21 +22,21 @@ class Clock:
     def read(self, true_ms: int) -> int:
         if self.frozen_at_ms is not None:
             true_ms = min(true_ms, self.frozen_at_ms)
-        self._last_ms = max(self._last_ms, self._raw(true_ms))
+        self._last_ms = max(self._last_ms, self._read_raw(true_ms))
         return self._last_ms
 
-    def _raw(self, true_ms: int) -> int:
+    def _read_raw(self, true_ms: int) -> int:
         """Return the machine's raw clock reading, which may go backwards."""
         return EPOCH_MS + self.offset_ms + true_ms + true_ms * self.drift_ppm // 1_000_000
 
-    def true_until(self, shown_ms: int, true_ms: int) -> int:
-        """Return the true milliseconds until the clock reads at least `shown_ms`. The result is at
+    def true_ms_until(self, target_ms: int, true_ms: int) -> int:
+        """Return the true milliseconds until the clock reads at least `target_ms`. The result is at
         least 1 and is rounded up.
         """
         self.read(true_ms)
-        stands_at_ms = true_ms if self.frozen_at_ms is None else min(true_ms, self.frozen_at_ms)
-        missing = shown_ms - self._raw(stands_at_ms)
-        return max(1, missing + abs(missing * self.drift_ppm) // 1_000_000)
+        effective_ms = true_ms if self.frozen_at_ms is None else min(true_ms, self.frozen_at_ms)
+        remaining_ms = target_ms - self._read_raw(effective_ms)
+        return max(1, remaining_ms + abs(remaining_ms * self.drift_ppm) // 1_000_000)
 
     def jump(self, by_ms: int) -> None:
         """Step the clock forwards or backwards. After a backward step, the node's reading stays

@@ -32,30 +32,30 @@ class VoteKeys:
     def __init__(self, members: int, real: bool) -> None:
         self._real = real
         self._secrets = {node: sha256(b"vote key %d" % node).digest() for node in range(members)}
-        self._private = {
+        self._private_keys = {
             node: Ed25519PrivateKey.from_private_bytes(secret)
             for node, secret in self._secrets.items()
         }
         self.public = {
-            node: self._private[node].public_key().public_bytes_raw() for node in self._secrets
+            node: self._private_keys[node].public_key().public_bytes_raw() for node in self._secrets
         }
-        self._owner = {public: self._secrets[node] for node, public in self.public.items()}
+        self._secret_by_key = {public: self._secrets[node] for node, public in self.public.items()}
 
     def sign(self, node: int, message: bytes) -> bytes:
         if self._real:
-            return self._private[node].sign(message)
+            return self._private_keys[node].sign(message)
         return blake2b(message, key=self._secrets[node]).digest()
 
-    def sign_for_the_ledger(self, node: int, message: bytes) -> bytes:
+    def sign_with_real_key(self, node: int, message: bytes) -> bytes:
         """Return a real signature with the node's vote key, because contracts always verify real
         signatures.
         """
-        return self._private[node].sign(message)
+        return self._private_keys[node].sign(message)
 
     def verify(self, key: bytes, message: bytes, signature: bytes) -> bool:
         if self._real:
             return verify_vote(key, message, signature)
-        secret = self._owner.get(key)
+        secret = self._secret_by_key.get(key)
         return secret is not None and blake2b(message, key=secret).digest() == signature
 
 
@@ -71,17 +71,17 @@ class Signer:
 
 
 @cache
-def spend_key(number: int) -> PrivateKey:
+def derive_spend_key(number: int) -> PrivateKey:
     """Return a client's private key, which is the same in every run."""
     return PrivateKey(sha256(b"spend key %d" % number).digest())
 
 
 @cache
-def spend_public(number: int) -> bytes:
-    return spend_key(number).public_key.format()
+def derive_spend_public_key(number: int) -> bytes:
+    return derive_spend_key(number).public_key.format()
 
 
-class Purse:
+class TransactionSigner:
     """Signs transactions for one network."""
 
     def __init__(self, genesis: Genesis) -> None:
@@ -93,7 +93,11 @@ class Purse:
         """Return the encoded transaction with one valid signature per key, sorted by key."""
         digest = self.digest(draft)
         witnesses = [
-            Witness(0, spend_public(key), spend_key(key).sign_recoverable(digest, hasher=None)[:64])
+            Witness(
+                0,
+                derive_spend_public_key(key),
+                derive_spend_key(key).sign_recoverable(digest, hasher=None)[:64],
+            )
             for key in keys
         ]
         witnesses.sort(key=lambda witness: witness.key)
@@ -101,7 +105,7 @@ class Purse:
 
 
 @dataclass(slots=True)
-class Bodies:
+class CachingBodyChecker:
     """A `BodyChecker` that caches its results."""
 
     checker: BodyChecker
@@ -115,11 +119,11 @@ class Bodies:
             self.by_id[verdict.body_id] = verdict
         return verdict
 
-    def verdict_of(self, body: BodyId) -> BodyVerdict:
+    def get_result(self, body: BodyId) -> BodyVerdict:
         """Return the cached result for a body that has already been checked."""
         return self.by_id[body]
 
-    def raw_of(self, body: BodyId) -> bytes:
+    def get_raw(self, body: BodyId) -> bytes:
         """Return the bytes of a valid transaction."""
         verdict = self.by_id[body]
         if not isinstance(verdict, CheckedBody):

@@ -18,28 +18,28 @@ from random import Random
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.effects import DiskBatch, Outgoing
-from tallystick.node.storage.guard_file import SLOT_BYTES, newest_slot, slot_of
+from tallystick.node.storage.guard_file import SLOT_BYTES, encode_slot, find_latest_record
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
 from tests.sim.plan import HOLES
 
-BEFORE = ("before the batch", "torn batch", HOLES)
+LOST_WRITE_POINTS = ("before the batch", "torn batch", HOLES)
 """The crash points at which a maintenance write, which is a single batch, is lost."""
 
 
 PAGE_BYTES = 4096
 
 
-def whole_despite_holes(sizes: list[int], draw: Random) -> int:
+def count_surviving_batches(sizes: list[int], rng: Random) -> int:
     """Return how many batches of one write are readable after a power failure.
 
     Any page may remain zeroed. Everything after the first hole is discarded, even if it is intact,
     because it was never acknowledged.
     """
     pages = range(-(-sum(sizes) // PAGE_BYTES))
-    holes = [page for page in pages if draw.random() < 0.5]
+    holes = [page for page in pages if rng.random() < 0.5]
     end = holes[0] * PAGE_BYTES if holes else sum(sizes)
     ends = list(accumulate(sizes))
-    return sum(1 for each in ends if each <= end)
+    return sum(1 for batch_end in ends if batch_end <= end)
 
 
 class PowerLost(Exception):
@@ -56,10 +56,10 @@ class SimStore(MemoryStore):
             raise OperationalError("the disk cannot be read")
         return super().get(key)
 
-    def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
+    def find_missing_keys(self, keys: AbstractSet[bytes]) -> set[bytes]:
         if self.unreadable:
             raise OperationalError("the disk cannot be read")
-        return super().lacking(keys)
+        return super().find_missing_keys(keys)
 
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         if self.unreadable:
@@ -67,7 +67,7 @@ class SimStore(MemoryStore):
         return super().scan(prefix)
 
 
-SYNCED_AFTER = 3
+RECORDS_PER_SYNC = 3
 """The number of guard records written per sync of the guard file."""
 
 
@@ -85,66 +85,66 @@ class SimGuard(MemoryGuard):
     def write(self, record: bytes) -> None:
         super().write(record)
         self._unsynced += 1
-        if self._unsynced == SYNCED_AFTER or not self._slots:
+        if self._unsynced == RECORDS_PER_SYNC or not self._slots:
             self.sync()
 
     def sync(self) -> None:
         if self._unsynced and self._record is not None:
-            self._slots = [*self._slots[-1:], (self._next, self._record)]
+            self._slots = [*self._slots[-1:], (self._next_sequence, self._record)]
             self._unsynced = 0
 
-    def lose_unsynced(self) -> None:
+    def discard_unsynced(self) -> None:
         """Drop unsynced records, as in a power failure. The database is synced first and still has
         them.
         """
         self._record = self._slots[-1][1] if self._slots else None
         self._unsynced = 0
 
-    def tear(self, record: bytes, part: float) -> None:
-        """Simulate a power failure after the fraction `part` (0 to 1) of the new slot has been
+    def tear_write(self, record: bytes, fraction: float) -> None:
+        """Simulate a power failure after the fraction `fraction` (0 to 1) of the new slot has been
         written.
         """
         image = bytearray(2 * SLOT_BYTES)
-        for sequence, kept in self._slots:
-            _put(image, sequence, slot_of(sequence, kept))
-        torn = slot_of(self._next, record)
-        _put(image, self._next, torn[: int(part * len(torn))])
-        found = newest_slot(bytes(image))
-        if found is None:
+        for sequence, slot_record in self._slots:
+            _write_slot(image, sequence, encode_slot(sequence, slot_record))
+        encoded_slot = encode_slot(self._next_sequence, record)
+        _write_slot(image, self._next_sequence, encoded_slot[: int(fraction * len(encoded_slot))])
+        latest = find_latest_record(bytes(image))
+        if latest is None:
             raise OperationalError("the guard file has no whole slot")
-        whole, self._record = found
-        self._unsynced = int(whole == self._next)
+        latest_sequence, self._record = latest
+        self._unsynced = int(latest_sequence == self._next_sequence)
         self.sync()
 
     @property
-    def _next(self) -> int:
+    def _next_sequence(self) -> int:
         return self._slots[-1][0] + 1 if self._slots else 1
 
 
-def _put(image: bytearray, sequence: int, data: bytes) -> None:
-    at = (sequence % 2) * SLOT_BYTES
-    image[at : at + len(data)] = data
+def _write_slot(image: bytearray, sequence: int, data: bytes) -> None:
+    offset = (sequence % 2) * SLOT_BYTES
+    image[offset : offset + len(data)] = data
 
 
 @dataclass(slots=True)
-class Write:
+class PendingWrite:
     batch: DiskBatch
     after: tuple[Outgoing, ...]
     mark: int
 
 
-def size_of(batch: DiskBatch) -> int:
+def estimate_batch_size(batch: DiskBatch) -> int:
     """Return the approximate size of a batch in the database log, in bytes."""
     return 12 + sum(len(key) + len(value or b"") + 6 for key, value in batch.pairs.items())
 
 
 @dataclass(slots=True)
-class Disk:
+class SimDisk:
     """`MemoryStore` and `MemoryGuard` behind one writer with group commit."""
 
     store: SimStore = field(default_factory=SimStore)
     guard: SimGuard = field(default_factory=SimGuard)
-    waiting: list[Write] = field(default_factory=list)
+    waiting: list[PendingWrite] = field(default_factory=list)
     writing: bool = False
     crash_point: str | None = None
     """The point at which the next write of a guard record crashes."""
@@ -158,44 +158,46 @@ class Disk:
     """
     full: bool = False
     """Whether the disk is full, so that every write raises an error."""
-    beside: dict[str, SimStore | str] = field(default_factory=dict)
+    other_entries: dict[str, SimStore | str] = field(default_factory=dict)
     """The other contents of the data directory, by name: databases and small maintenance files."""
     changes_left: int | None = None
     """The number of maintenance changes left before the power fails."""
 
     @property
-    def failing(self) -> bool:
+    def is_failing(self) -> bool:
         return self.read_fails or self.write_fails is not None or self.full
 
     def hand_over(self, batch: DiskBatch, after: tuple[Outgoing, ...]) -> None:
-        self.waiting.append(Write(batch, after, self.store.mark))
+        self.waiting.append(PendingWrite(batch, after, self.store.mark))
 
-    def write(self, together: int, written: Callable[[Write], None]) -> None:
-        """Persist the first `together` batches in one write, then call `written` for each.
+    def write(self, batch_count: int, on_written: Callable[[PendingWrite], None]) -> None:
+        """Persist the first `batch_count` batches in one write, then call `on_written` for each.
 
         Raise `PowerLost` if a crash is armed, or `OperationalError` if the disk fails. In both
         cases nothing is released.
         """
-        group, self.waiting = self.waiting[:together], self.waiting[together:]
+        group, self.waiting = self.waiting[:batch_count], self.waiting[batch_count:]
         records = [write.batch.guard for write in group if write.batch.guard is not None]
-        self._fail(group)
+        self._raise_if_failing(group)
         point = self.crash_point if records else None
         if point == "before the batch":
             raise PowerLost
         if point == "torn batch":
             # Database batches are atomic, so log recovery drops the torn batch entirely.
-            self.store.write([write.batch.pairs for write in group[: int(self.tear_at * together)]])
+            self.store.write(
+                [write.batch.pairs for write in group[: int(self.tear_at * batch_count)]]
+            )
             raise PowerLost
         if point == HOLES:
-            sizes = [size_of(write.batch) for write in group]
-            kept = whole_despite_holes(sizes, Random(f"{self.tear_at}"))
-            self.store.write([write.batch.pairs for write in group[:kept]])
+            sizes = [estimate_batch_size(write.batch) for write in group]
+            surviving_count = count_surviving_batches(sizes, Random(f"{self.tear_at}"))
+            self.store.write([write.batch.pairs for write in group[:surviving_count]])
             raise PowerLost
         self.store.write([write.batch.pairs for write in group])
         if point == "after the database":
             raise PowerLost
         if records and point == "torn guard":
-            self.guard.tear(records[-1], self.tear_at)
+            self.guard.tear_write(records[-1], self.tear_at)
             raise PowerLost
         if records:
             self.guard.write(records[-1])
@@ -203,9 +205,9 @@ class Disk:
             raise PowerLost
         self.store.release(group[-1].mark)
         for write in group:
-            written(write)
+            on_written(write)
 
-    def _fail(self, group: list[Write]) -> None:
+    def _raise_if_failing(self, group: list[PendingWrite]) -> None:
         if self.full:
             raise OperationalError("no space left on the disk")
         if self.write_fails is None:
@@ -220,7 +222,7 @@ class Disk:
         """
         if self.full:
             raise OperationalError("no space left on the disk")
-        if self.changes_left == 0 or self.crash_point in BEFORE:
+        if self.changes_left == 0 or self.crash_point in LOST_WRITE_POINTS:
             self.changes_left = 0  # cleanup code must not write after the power failure
             raise PowerLost
         if self.write_fails != "lost":
@@ -239,24 +241,24 @@ class Disk:
         self.writing = self.read_fails = False
         self.crash_point = self.write_fails = self.changes_left = None
         self.store = SimStore(self.store.snapshot())
-        self.guard.lose_unsynced()
+        self.guard.discard_unsynced()
 
-    def heal(self) -> None:
+    def clear_faults(self) -> None:
         """Disarm all pending disk faults."""
         self.crash_point = self.write_fails = self.changes_left = None
         self.read_fails = self.full = False
 
-    def copy(self) -> "Copy":
+    def take_backup(self) -> "DiskBackup":
         """Return a backup of the whole machine, taken between two steps."""
-        return Copy(self.store.snapshot(), self.guard.read())
+        return DiskBackup(self.store.snapshot(), self.guard.read())
 
-    def restore(self, copy: "Copy") -> None:
+    def restore(self, backup: "DiskBackup") -> None:
         """Roll back the database and the double-sign guard together."""
         self.crash()
-        self.store, self.guard = SimStore(copy.database), SimGuard(copy.guard)
+        self.store, self.guard = SimStore(backup.database), SimGuard(backup.guard)
 
 
 @dataclass(frozen=True, slots=True)
-class Copy:
+class DiskBackup:
     database: dict[bytes, bytes]
     guard: bytes | None

@@ -16,9 +16,9 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.effects import Effects, SendNow, TraceEvent
 from tallystick.node.core.events import Event, PeerDown, PeerFrame, PeerUp
 from tallystick.node.maintenance.peer_client import PeerLinks
-from tests.sim.loop import Loop
+from tests.sim.loop import VirtualTimeLoop
 
-Work = Callable[[Callable[[], PeerLinks]], Awaitable[Any]]
+MaintenanceWork = Callable[[Callable[[], PeerLinks]], Awaitable[Any]]
 """A maintenance task. Its argument opens the connections to its peers."""
 
 
@@ -29,15 +29,15 @@ class SimLinks:
 
     def __init__(self) -> None:
         self.sent: list[SendNow] = []
-        self._up: dict[NodeId, None] = {}
+        self._connected: dict[NodeId, None] = {}
         self._sink: PeerSink | None = None
 
     def attach(self, sink: PeerSink) -> None:
         self._sink = sink
 
     async def start(self) -> None:
-        for peer in self._up:
-            self.hear(PeerUp(peer))
+        for peer in self._connected:
+            self.deliver(PeerUp(peer))
 
     async def stop(self) -> None:
         self._sink = None
@@ -45,45 +45,50 @@ class SimLinks:
     def send(self, to: NodeId | None, frame: bytes, *, promise: bool) -> None:
         self.sent.append(SendNow(to, frame))
 
-    def hear(self, event: Event) -> None:
+    def deliver(self, event: Event) -> None:
         """Deliver a network event to this process."""
         sink = self._sink
         match event:
             case PeerUp(peer):
-                self._up[peer] = None
+                self._connected[peer] = None
                 if sink is not None:
                     sink.on_peer_up(peer)
             case PeerDown(peer):
-                self._up.pop(peer, None)
+                self._connected.pop(peer, None)
                 if sink is not None:
                     sink.on_peer_down(peer)
             case PeerFrame(peer, frame) if sink is not None:
                 sink.on_frame(peer, frame)
 
 
-class Errand:
+class MaintenanceProcess:
     """One run of a maintenance command. `task` holds its result."""
 
-    def __init__(self, name: str, work: Work, now_ms: int) -> None:
+    def __init__(self, name: str, work: MaintenanceWork, now_ms: int) -> None:
         self.name = name
-        self._loop = Loop(now_ms)
+        self._loop = VirtualTimeLoop(now_ms)
         self._links = SimLinks()
         self.task = self._loop.create_task(self._run(work))
 
-    async def _run(self, work: Work) -> Any:
+    async def _run(self, work: MaintenanceWork) -> Any:
         return await work(lambda: self._links)
 
     def handle(self, event: Event, now_ms: int) -> Effects:
         """Handle one event and run the command until it blocks."""
         self._loop.now_ms = now_ms
-        with capture_logs() as lines:
-            self._links.hear(event)
+        with capture_logs() as log_entries:
+            self._links.deliver(event)
             deadline_ms = self._loop.run()
         sent, self._links.sent = self._links.sent, []
         return Effects(
             immediate=tuple(sent),
             deadline_ms=deadline_ms,
-            trace=tuple([TraceEvent(str(line["event"]), _facts(line)) for line in lines]),
+            trace=tuple(
+                [
+                    TraceEvent(str(entry["event"]), _extract_log_fields(entry))
+                    for entry in log_entries
+                ]
+            ),
         )
 
     def kill(self) -> None:
@@ -94,11 +99,11 @@ class Errand:
         self._loop.close()
 
 
-def _facts(line: Mapping[str, object]) -> dict[str, object]:
-    return {name: value for name, value in line.items() if name not in ("event", "log_level")}
+def _extract_log_fields(entry: Mapping[str, object]) -> dict[str, object]:
+    return {name: value for name, value in entry.items() if name not in ("event", "log_level")}
 
 
-def outcome(task: asyncio.Task[Any]) -> Any:
+def get_task_result(task: asyncio.Task[Any]) -> Any:
     """Return a finished task's result, or its exception if it failed."""
     error = task.exception()
     return task.result() if error is None else error

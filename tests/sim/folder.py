@@ -10,22 +10,22 @@ from collections.abc import Set as AbstractSet
 from pathlib import Path
 
 from tallystick.network.wire.errors import OperationalError
-from tests.sim.disk import Disk, SimStore
+from tests.sim.disk import SimDisk, SimStore
 
 LEDGER = "ledger"
 
 
-class HeldStore:
+class SimWritableStore:
     """A database opened by one process (`node.maintenance.ports.WritableStore`)."""
 
-    def __init__(self, disk: Disk, store: SimStore) -> None:
+    def __init__(self, disk: SimDisk, store: SimStore) -> None:
         self._disk, self._store = disk, store
 
     def get(self, key: bytes) -> bytes | None:
         return self._store.get(key)
 
-    def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
-        return self._store.lacking(keys)
+    def find_missing_keys(self, keys: AbstractSet[bytes]) -> set[bytes]:
+        return self._store.find_missing_keys(keys)
 
     def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
         return self._store.found(keys)
@@ -48,63 +48,69 @@ class SimFolder:
     store is empty.
     """
 
-    def __init__(self, name: str, disk: Disk) -> None:
+    def __init__(self, name: str, disk: SimDisk) -> None:
         self.path = Path(name)
         self._disk = disk
 
     @property
     def _entries(self) -> dict[str, SimStore | str]:
         ledger = {LEDGER: self._disk.store} if self._disk.store.snapshot() else {}
-        return ledger | self._disk.beside
+        return ledger | self._disk.other_entries
 
-    def ledger(self) -> HeldStore:
-        if not self.has(LEDGER):
+    def ledger(self) -> SimWritableStore:
+        if not self.exists(LEDGER):
             raise OperationalError(f"there is no ledger in {self.path}")
-        return HeldStore(self._disk, self._disk.store)
+        return SimWritableStore(self._disk, self._disk.store)
 
-    def make(self, name: str) -> HeldStore:
-        made = self._disk.beside.setdefault(f"{name}/{LEDGER}", SimStore())
-        if isinstance(made, str):
+    def open_database(self, name: str) -> SimWritableStore:
+        store = self._disk.other_entries.setdefault(f"{name}/{LEDGER}", SimStore())
+        if isinstance(store, str):
             raise OperationalError(f"{name}/{LEDGER} is a file")
-        return HeldStore(self._disk, made)
+        return SimWritableStore(self._disk, store)
 
-    def has(self, name: str) -> bool:
-        return any(each == name or each.startswith(f"{name}/") for each in self._entries)
+    def exists(self, name: str) -> bool:
+        return any(
+            entry_name == name or entry_name.startswith(f"{name}/") for entry_name in self._entries
+        )
 
-    def names(self, name: str) -> list[str]:
-        inside = [each for each in self._entries if each.startswith(f"{name}/")]
-        return sorted({each.removeprefix(f"{name}/").split("/")[0] for each in inside})
+    def list_entries(self, name: str) -> list[str]:
+        children = [entry_name for entry_name in self._entries if entry_name.startswith(f"{name}/")]
+        return sorted(
+            {entry_name.removeprefix(f"{name}/").split("/")[0] for entry_name in children}
+        )
 
     def read(self, name: str) -> str:
-        found = self._disk.beside[name]
-        if not isinstance(found, str):
+        entry = self._disk.other_entries[name]
+        if not isinstance(entry, str):
             raise OperationalError(f"{name} is a folder")
-        return found
+        return entry
 
     def write(self, name: str, text: str) -> None:
-        self._disk.change(lambda: self._disk.beside.update({name: text}))
+        self._disk.change(lambda: self._disk.other_entries.update({name: text}))
 
-    def move(self, name: str, to: str) -> None:
-        self._disk.change(lambda: self._put(to, self._taken(name)))
+    def move(self, name: str, destination: str) -> None:
+        self._disk.change(lambda: self._put_entry(destination, self._pop_entry(name)))
 
     def remove(self, name: str) -> None:
-        if self.has(name):
-            self._disk.change(lambda: self._forget(name))
+        if self.exists(name):
+            self._disk.change(lambda: self._delete_entries(name))
 
-    def _taken(self, name: str) -> SimStore | str:
+    def _pop_entry(self, name: str) -> SimStore | str:
         if name != LEDGER:
-            return self._disk.beside.pop(name)
+            return self._disk.other_entries.pop(name)
         ledger, self._disk.store = self._disk.store, SimStore()
         return ledger
 
-    def _put(self, name: str, entry: SimStore | str) -> None:
+    def _put_entry(self, name: str, entry: SimStore | str) -> None:
         if name == LEDGER and isinstance(entry, SimStore):
             self._disk.store = entry
         else:
-            self._disk.beside[name] = entry
+            self._disk.other_entries[name] = entry
 
-    def _forget(self, name: str) -> None:
-        for each in [
-            each for each in self._disk.beside if each == name or each.startswith(f"{name}/")
+    def _delete_entries(self, name: str) -> None:
+        for entry_name in [
+            entry_name
+            for entry_name in self._disk.other_entries
+            if entry_name == name or entry_name.startswith(f"{name}/")
         ]:
-            del self._disk.beside[each]
+            del self._disk.other_entries[entry_name]

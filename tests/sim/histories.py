@@ -36,84 +36,93 @@ class Operation:
     answer: Any = UNKNOWN
 
 
-class _Line:
+class _EventList:
     """A time-ordered list of calls and returns, from which the search removes and reinserts
     operations.
     """
 
     def __init__(self, operations: Sequence[Operation]) -> None:
-        moments = [(each.invoked, number, True) for number, each in enumerate(operations)]
-        for number, each in enumerate(operations):
-            if each.returned is not None:
-                moments.append((each.returned, number, False))
-        moments.sort()
-        self.events = [(number, call) for _, number, call in moments]
+        timeline = [
+            (operation.invoked, number, True) for number, operation in enumerate(operations)
+        ]
+        for number, operation in enumerate(operations):
+            if operation.returned is not None:
+                timeline.append((operation.returned, number, False))
+        timeline.sort()
+        self.events = [(number, call) for _, number, call in timeline]
         last = len(self.events)
         self.head: int = last
         self.end: int = last
         self.next: list[int] = [*range(1, last + 1), 0]
-        self.before = [last, *range(last)]
-        self.call_at = {number: at for at, (number, call) in enumerate(self.events) if call}
-        self.return_at = {number: at for at, (number, call) in enumerate(self.events) if not call}
+        self.previous = [last, *range(last)]
+        self.call_at = {
+            number: position for position, (number, call) in enumerate(self.events) if call
+        }
+        self.return_at = {
+            number: position for position, (number, call) in enumerate(self.events) if not call
+        }
 
     @property
     def first(self) -> int:
         return self.next[self.head]
 
-    def lift(self, number: int) -> None:
-        self._out(self.call_at[number])
+    def remove(self, number: int) -> None:
+        self._unlink(self.call_at[number])
         if number in self.return_at:
-            self._out(self.return_at[number])
+            self._unlink(self.return_at[number])
 
-    def put_back(self, number: int) -> None:
+    def restore(self, number: int) -> None:
         if number in self.return_at:
-            self._in(self.return_at[number])
-        self._in(self.call_at[number])
+            self._relink(self.return_at[number])
+        self._relink(self.call_at[number])
 
-    def _out(self, at: int) -> None:
-        self.next[self.before[at]], self.before[self.next[at]] = self.next[at], self.before[at]
+    def _unlink(self, position: int) -> None:
+        self.next[self.previous[position]], self.previous[self.next[position]] = (
+            self.next[position],
+            self.previous[position],
+        )
 
-    def _in(self, at: int) -> None:
-        self.next[self.before[at]] = self.before[self.next[at]] = at
+    def _relink(self, position: int) -> None:
+        self.next[self.previous[position]] = self.previous[self.next[position]] = position
 
 
-def strictly_serialisable(
-    operations: Sequence[Operation], first_state: Hashable, step: Step
+def is_strictly_serialisable(
+    operations: Sequence[Operation], initial_state: Hashable, step: Step
 ) -> bool:
     """Return whether some order of the operations explains every response. An empty history
     passes.
     """
-    line = _Line(operations)
-    state, placed = first_state, 0
-    owed = len(line.return_at)
+    events = _EventList(operations)
+    state, placed = initial_state, 0
+    remaining = len(events.return_at)
     """Operations that returned must be placed in the order; the others are optional."""
     undo: list[tuple[int, Hashable]] = []
     seen: set[tuple[int, Hashable]] = set()
-    at = line.first
-    while owed:
-        number, is_call = line.events[at] if at != line.end else (-1, False)
+    position = events.first
+    while remaining:
+        number, is_call = events.events[position] if position != events.end else (-1, False)
         if is_call:
-            each = operations[number]
-            after = step(state, each.call, each.answer)
-            mark = (placed | 1 << number, after)
-            if after is not None and mark not in seen:
-                seen.add(mark)
+            operation = operations[number]
+            next_state = step(state, operation.call, operation.answer)
+            search_key = (placed | 1 << number, next_state)
+            if next_state is not None and search_key not in seen:
+                seen.add(search_key)
                 undo.append((number, state))
-                placed, state = mark
-                owed -= number in line.return_at
-                line.lift(number)
-                at = line.first
+                placed, state = search_key
+                remaining -= number in events.return_at
+                events.remove(number)
+                position = events.first
             else:
-                at = line.next[at]
+                position = events.next[position]
             continue
         # An operation returned before any remaining one could take effect, so backtrack.
         if not undo:
             return False
         number, state = undo.pop()
         placed ^= 1 << number
-        owed += number in line.return_at
-        line.put_back(number)
-        at = line.next[line.call_at[number]]
+        remaining += number in events.return_at
+        events.restore(number)
+        position = events.next[events.call_at[number]]
     return True
 
 
@@ -123,31 +132,31 @@ REFUSED = "refused"
 """The response to a failed compare-and-swap, or to a payment with insufficient funds."""
 
 
-def register(state: Any, call: Any, answer: Any) -> Hashable | None:
+def register_model(state: Any, call: Any, response: Any) -> Hashable | None:
     """Model a register. The state is (value,), and the calls are ("read",), ("write", v) and
     ("cas", expected, new).
     """
     match call:
         case ("read",):
-            return state if answer in ((), state) or answer is UNKNOWN else None
+            return state if response in ((), state) or response is UNKNOWN else None
         case ("write", value):
             return (value,)
         case ("cas", expected, new):
-            if answer is UNKNOWN:
+            if response is UNKNOWN:
                 return (new,) if state == (expected,) else state
             if state == (expected,):
-                return None if answer == REFUSED else (new,)
-            return state if answer == REFUSED else None
+                return None if response == REFUSED else (new,)
+            return state if response == REFUSED else None
     raise ValueError(call)
 
 
-def text(state: Any, call: Any, answer: Any) -> Hashable | None:
+def key_value_model(state: Any, call: Any, response: Any) -> Hashable | None:
     """Model one key of a key-value store. The state is its text, and the calls are ("get",),
     ("put", s) and ("append", s).
     """
     match call:
         case ("get",):
-            return state if answer is UNKNOWN or answer == state else None
+            return state if response is UNKNOWN or response == state else None
         case ("put", value):
             return str(value)
         case ("append", value):
@@ -155,30 +164,30 @@ def text(state: Any, call: Any, answer: Any) -> Hashable | None:
     raise ValueError(call)
 
 
-def bank(state: Any, call: Any, answer: Any) -> Hashable | None:
+def bank_model(state: Any, call: Any, response: Any) -> Hashable | None:
     """Model a bank whose state is the sorted non-zero balances, as ((account, asset), amount).
 
     The calls are ("issue", creditor, asset, amount), ("transfer", debtor, creditor, asset, amount),
     ("read", account, asset) and ("other",). The answer is "settled", `REFUSED` for insufficient
     funds, or an amount for a read. Any other answer is a rejection unrelated to balances.
     """
-    held = dict(state)
+    balances = dict(state)
     match call:
         case ("read", account, asset):
-            return state if answer == held.get((account, asset), 0) else None
-        case ("issue", creditor, asset, amount) if answer == "settled":
-            return _with(held, [((creditor, asset), amount)])
-        case ("transfer", debtor, creditor, asset, amount) if answer in ("settled", REFUSED):
-            covered = held.get((debtor, asset), 0) >= amount
-            if covered != (answer == "settled"):
+            return state if response == balances.get((account, asset), 0) else None
+        case ("issue", creditor, asset, amount) if response == "settled":
+            return _apply_moves(balances, [((creditor, asset), amount)])
+        case ("transfer", debtor, creditor, asset, amount) if response in ("settled", REFUSED):
+            covered = balances.get((debtor, asset), 0) >= amount
+            if covered != (response == "settled"):
                 return None
             moves = [((debtor, asset), -amount), ((creditor, asset), amount)]
-            return _with(held, moves) if covered else state
+            return _apply_moves(balances, moves) if covered else state
     unchanged: Hashable = state
     return unchanged
 
 
-def _with(held: dict[Any, int], moves: Iterable[tuple[Any, int]]) -> Hashable:
-    for place, amount in moves:
-        held[place] = held.get(place, 0) + amount
-    return tuple(sorted(pair for pair in held.items() if pair[1]))
+def _apply_moves(balances: dict[Any, int], moves: Iterable[tuple[Any, int]]) -> Hashable:
+    for key, amount in moves:
+        balances[key] = balances.get(key, 0) + amount
+    return tuple(sorted(pair for pair in balances.items() if pair[1]))

@@ -4,12 +4,12 @@ from dataclasses import dataclass, field
 
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import Event
-from tallystick.node.core.observer_replica import Follower
+from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.replica import Replica
 from tallystick.node.runtime.clock import WallClock
 from tests.sim.clock import Clock
-from tests.sim.disk import Disk
-from tests.sim.errand import Errand
+from tests.sim.disk import SimDisk
+from tests.sim.errand import MaintenanceProcess
 
 OBSERVER = 1_000
 """The observer's node id."""
@@ -24,23 +24,23 @@ class Host:
     honest: bool
     clock: Clock
     """The host's clock. It serves as the monotonic clock in runs that step the wall clock by
-    minutes (`set_ms`).
+    minutes (`wall_offset_ms`).
     """
-    set_ms: int = 0
+    wall_offset_ms: int = 0
     """How far an operator or time server has set the wall clock ahead of `clock`."""
     wall: WallClock | None = None
     """The running node's wall clock, or None if the node reads only `clock`."""
-    began_ms: int = 0
-    """The value of `set_ms` when the node started, which is the offset of its monotonic time from
-    `clock`.
+    start_offset_ms: int = 0
+    """The value of `wall_offset_ms` when the node started, which is the offset of its monotonic
+    time from `clock`.
     """
-    told_ms: int = 0
+    reported_offset_ms: int = 0
     """The wall clock offset that was last reported to the node."""
-    disk: Disk = field(default_factory=Disk)
-    core: Replica | Follower | None = None
-    errand: Errand | None = None
+    disk: SimDisk = field(default_factory=SimDisk)
+    core: Replica | ObserverReplica | None = None
+    errand: MaintenanceProcess | None = None
     """The maintenance command that is running instead of the node, if any."""
-    life: int = 0
+    incarnation: int = 0
     paused_until_ms: int = 0
     backlog: list[Event] = field(default_factory=list)
     tick_ms: int | None = None
@@ -54,10 +54,10 @@ class Host:
     """Whether the machine and its disk are permanently lost."""
 
     @property
-    def process(self) -> Replica | Follower | Errand | None:
+    def process(self) -> Replica | ObserverReplica | MaintenanceProcess | None:
         return self.errand if self.core is None else self.core
 
     @property
-    def up(self) -> bool:
+    def is_up(self) -> bool:
         """Whether a process is running on this host and receiving from its peers."""
         return self.process is not None

@@ -7,7 +7,7 @@ It is the standard library's loop with a selector that never blocks. Where the l
 import asyncio
 
 
-class Loop(asyncio.BaseEventLoop):
+class VirtualTimeLoop(asyncio.BaseEventLoop):
     """An event loop without sockets, threads or a real clock. Its owner sets `now_ms` and calls
     `run` after each event.
     """
@@ -18,11 +18,11 @@ class Loop(asyncio.BaseEventLoop):
         self._selector = self
         self._clock_resolution = 0.0005
         """Timers due within half a millisecond fire now, to allow for floating-point rounding."""
-        self._began_ms = now_ms
+        self._start_ms = now_ms
         self._idle_s: float | None = None
 
     def time(self) -> float:
-        return (self.now_ms - self._began_ms) / 1_000
+        return (self.now_ms - self._start_ms) / 1_000
 
     def run(self) -> int | None:
         """Run all ready callbacks. Return the time of the next timer in milliseconds, or None if

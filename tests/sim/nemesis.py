@@ -10,17 +10,17 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Protocol
 
-from tests.sim.net import Net, Pair
+from tests.sim.net import Pair, SimulatedNetwork
 from tests.sim.plan import HOLES, LATER_CRASH_POINTS, Plan
 
-TORN = (*LATER_CRASH_POINTS, HOLES)
+TORN_CRASH_POINTS = (*LATER_CRASH_POINTS, HOLES)
 
 
-class Victims(Protocol):
+class FaultTarget(Protocol):
     """The operations that the nemesis can perform on the simulated world."""
 
     @property
-    def net(self) -> Net: ...
+    def net(self) -> SimulatedNetwork: ...
 
     @property
     def host_names(self) -> list[str]:
@@ -36,21 +36,21 @@ class Victims(Protocol):
 
     def pause(self, name: str, for_ms: int) -> None: ...
 
-    def cut(self, pairs: set[Pair], noticed: bool, for_ms: int) -> None: ...
+    def cut_links(self, pairs: set[Pair], noticed: bool, for_ms: int) -> None: ...
 
     def slow_disk(self, name: str, factor: int, for_ms: int) -> None: ...
 
-    def clock_jump(self, name: str, by_ms: int) -> None:
+    def jump_clock(self, name: str, by_ms: int) -> None:
         """Step a host's clock forwards, or backwards if `by_ms` is negative. A backward step pauses
         a monotonic clock.
         """
         ...
 
-    def clock_set(self, names: list[str], by_ms: int, for_ms: int) -> None: ...
+    def step_wall_clocks(self, names: list[str], by_ms: int, for_ms: int) -> None: ...
 
     def fail_read(self, name: str, back_after_ms: int) -> None: ...
 
-    def fail_write(self, name: str, kept: bool, back_after_ms: int) -> None: ...
+    def fail_write(self, name: str, is_persisted: bool, back_after_ms: int) -> None: ...
 
     def fill_disk(self, name: str, for_ms: int, back_after_ms: int) -> None: ...
 
@@ -62,97 +62,99 @@ class Victims(Protocol):
 @dataclass(slots=True)
 class Nemesis:
     plan: Plan
-    draw: Random
-    victims: Victims
-    struck: dict[str, int] = field(default_factory=dict)
+    rng: Random
+    target: FaultTarget
+    fault_counts: dict[str, int] = field(default_factory=dict)
     """How often each fault was injected."""
 
-    def strike(self) -> None:
+    def inject_fault(self) -> None:
         """Inject one fault."""
         if not self.plan.faults:
             return
-        draw, victims = self.draw, self.victims
-        name = draw.choice(victims.host_names)
-        fault = draw.choice(self.plan.faults)
-        self.count(fault)
+        rng, target = self.rng, self.target
+        name = rng.choice(target.host_names)
+        fault = rng.choice(self.plan.faults)
+        self.count_fault(fault)
         match fault:
             case "crash":
-                point = draw.choice(self.plan.crash_points)
-                self.count(f"crash: {point}")
-                back_after_ms = draw.choice((1, 50, 400, 2_000))
-                tear_at = draw.random() if point in TORN else 0.5
-                victims.arm_crash(name, point, back_after_ms, tear_at)
+                point = rng.choice(self.plan.crash_points)
+                self.count_fault(f"crash: {point}")
+                back_after_ms = rng.choice((1, 50, 400, 2_000))
+                tear_at = rng.random() if point in TORN_CRASH_POINTS else 0.5
+                target.arm_crash(name, point, back_after_ms, tear_at)
             case "blackout":
-                for each in victims.host_names:
-                    victims.arm_crash(each, "now", draw.randint(1, 300))
+                for host_name in target.host_names:
+                    target.arm_crash(host_name, "now", rng.randint(1, 300))
             case "pause":
-                victims.pause(name, draw.choice((50, 300, 1_500)))
+                target.pause(name, rng.choice((50, 300, 1_500)))
             case "partition":
-                victims.cut(self.pairs(draw), draw.random() < 0.5, draw.choice((100, 700, 2_500)))
+                target.cut_links(
+                    self.draw_partition(rng), rng.random() < 0.5, rng.choice((100, 700, 2_500))
+                )
             case "slow-disk":
-                victims.slow_disk(name, draw.choice((5, 30)), draw.choice((300, 1_500)))
+                target.slow_disk(name, rng.choice((5, 30)), rng.choice((300, 1_500)))
             case "clock-jump":
-                victims.clock_jump(name, draw.randint(1, self.plan.parameters.precision_ms // 2))
+                target.jump_clock(name, rng.randint(1, self.plan.parameters.precision_ms // 2))
             case _:
-                self._strike_later(fault, name)
+                self._inject_extended_fault(fault, name)
 
-    def _strike_later(self, fault: str, name: str) -> None:
+    def _inject_extended_fault(self, fault: str, name: str) -> None:
         """Inject one of the faults that the second random stream adds."""
-        draw, victims = self.draw, self.victims
-        back_after_ms = draw.choice((1, 50, 400, 2_000))
+        rng, target = self.rng, self.target
+        back_after_ms = rng.choice((1, 50, 400, 2_000))
         match fault:
             case "read-error":
-                victims.fail_read(name, back_after_ms)
+                target.fail_read(name, back_after_ms)
             case "write-error":
-                victims.fail_write(name, draw.random() < 0.5, back_after_ms)
+                target.fail_write(name, rng.random() < 0.5, back_after_ms)
             case "full-disk":
-                victims.fill_disk(name, draw.choice((300, 1_500)), back_after_ms)
+                target.fill_disk(name, rng.choice((300, 1_500)), back_after_ms)
             case "rolled-back-disk":
-                victims.roll_back_disk(name, draw.choice((100, 500, 2_000)))
+                target.roll_back_disk(name, rng.choice((100, 500, 2_000)))
             case "clock-back":
-                victims.clock_jump(name, -draw.randint(1, self.plan.parameters.precision_ms))
+                target.jump_clock(name, -rng.randint(1, self.plan.parameters.precision_ms))
             case "swizzle":
-                order = list(victims.nodes)
-                draw.shuffle(order)
-                chosen = order[: draw.randint(1, len(order))]
-                step_ms, hold_ms = draw.choice((20, 100, 400)), draw.choice((100, 700))
-                victims.swizzle(chosen, draw.random() < 0.5, step_ms, hold_ms)
+                order = list(target.nodes)
+                rng.shuffle(order)
+                chosen = order[: rng.randint(1, len(order))]
+                step_ms, hold_ms = rng.choice((20, 100, 400)), rng.choice((100, 700))
+                target.swizzle(chosen, rng.random() < 0.5, step_ms, hold_ms)
             case "clock-set":
-                victims.clock_set(*self._wrong_clocks(name))
+                target.step_wall_clocks(*self._draw_clock_error(name))
             case "sick-disk":
-                victims.slow_disk(name, 300, draw.choice((1_500, 4_000)))
+                target.slow_disk(name, 300, rng.choice((1_500, 4_000)))
             case _:
                 raise ValueError(fault)
 
-    def _wrong_clocks(self, name: str) -> tuple[list[str], int, int]:
+    def _draw_clock_error(self, name: str) -> tuple[list[str], int, int]:
         """Draw a clock error of several minutes that affects one machine, more than f, or all, and
         lasts for one reading or for seconds.
         """
-        draw, names = self.draw, self.victims.host_names
-        count = draw.choice((1, min(len(names), self.plan.faults_max + 1), len(names)))
-        self.count(f"clock-set: {'all' if count == len(names) else count}")
-        by_ms = draw.choice((-1, 1)) * draw.choice((30_000, 120_000, 600_000))
-        chosen = [name] if count == 1 else draw.sample(names, count)
-        return chosen, by_ms, draw.choice((50, 1_500, 4_000))
+        rng, names = self.rng, self.target.host_names
+        count = rng.choice((1, min(len(names), self.plan.faults_max + 1), len(names)))
+        self.count_fault(f"clock-set: {'all' if count == len(names) else count}")
+        by_ms = rng.choice((-1, 1)) * rng.choice((30_000, 120_000, 600_000))
+        chosen = [name] if count == 1 else rng.sample(names, count)
+        return chosen, by_ms, rng.choice((50, 1_500, 4_000))
 
-    def pairs(self, draw: Random) -> set[Pair]:
+    def draw_partition(self, rng: Random) -> set[Pair]:
         """Return the links to cut for a partition of random shape. The network draws any choices
         within that shape.
         """
-        net, nodes = self.victims.net, self.victims.nodes
-        shape = draw.choice(self.plan.shapes)
-        self.count(f"partition: {shape}")
+        net, nodes = self.target.net, self.target.nodes
+        shape = rng.choice(self.plan.shapes)
+        self.count_fault(f"partition: {shape}")
         match shape:
             case "isolate":
-                return net.isolate(draw.choice(nodes), nodes)
+                return net.isolation_links(rng.choice(nodes), nodes)
             case "halves":
-                return net.halves(nodes)
+                return net.halves_links(nodes)
             case "bridge":
-                return net.bridge(nodes)
+                return net.bridge_links(nodes)
             case "ring":
-                return net.ring(nodes)
+                return net.ring_links(nodes)
             case _:
-                return net.one_way(nodes)
+                return net.one_way_links(nodes)
 
-    def count(self, what: str) -> None:
-        self.struck[what] = self.struck.get(what, 0) + 1
+    def count_fault(self, what: str) -> None:
+        self.fault_counts[what] = self.fault_counts.get(what, 0) + 1

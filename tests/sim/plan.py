@@ -16,22 +16,22 @@ from typing import Literal
 from msgspec.structs import replace as with_fields
 
 from tallystick.network.proofs.quorum_certificates import (
-    crashes_of,
-    faults_of,
-    majority_of,
-    quorum_of,
+    max_byzantine_faults,
+    max_crash_faults,
+    pbft_quorum_size,
+    raft_quorum_size,
 )
 from tallystick.network.wire.genesis import Parameters
 from tests.sim import upkeep
-from tests.sim.changes import MemberChange, drawn
-from tests.sim.upkeep import Upkeep
+from tests.sim.changes import MemberChange, draw_member_changes
+from tests.sim.upkeep import MaintenancePlan
 
 Engine = Literal["pbft", "raft"]
 
 EPOCH_MS = 1_764_000_000_000
 """The reading of an accurate clock at the start of a run."""
 
-HOSTILE = (
+BYZANTINE_BEHAVIOURS = (
     "wrong-clock-ahead",
     "wrong-clock-behind",
     "frozen-clock",
@@ -71,15 +71,15 @@ LATER_FAULTS = (
 LATER_FROM = 10_000
 """The first PBFT seed that uses the second random stream."""
 
-ASKING_FROM = 40_000
+QUORUM_READS_FROM = 40_000
 """The first seed, for both engines, with quorum reads and leadership transfers (third random
 stream).
 """
 
-SETTING_BACK = range(1_000_000, 2_000_000)
+ROLLBACK_SEEDS = range(1_000_000, 2_000_000)
 """The Raft seeds in which one validator's whole machine is rolled back (separate random stream)."""
 
-CHANGING_FROM = 2_000_000
+MEMBER_CHANGES_FROM = 2_000_000
 """The first seed, for both engines, that can change the validator set during the fault phase. Three
 runs in four do (fourth random stream).
 """
@@ -99,7 +99,7 @@ OVERFILLER = "overfiller"
 but are otherwise valid.
 """
 
-MENDING_FROM = 10_000_000
+REPAIRS_FROM = 10_000_000
 """The first seed, for both engines, that corrupts several disks at once, even during validator set
 changes, and restores archives (sixth random stream).
 """
@@ -117,12 +117,12 @@ ACCIDENTS_FROM = 13_000_000
 writes left with holes by a power failure (seventh random stream).
 """
 
-RAISING_FROM = 14_000_000
+UPGRADES_FROM = 14_000_000
 """The first seed, for both engines, with a protocol upgrade while some validators run an older
 release.
 """
 
-WAITING_FROM = 15_000_000
+HOLDS_FROM = 15_000_000
 """The first seed, for both engines, with held payments. The network starts at protocol level 3 and
 is upgraded once more.
 """
@@ -177,7 +177,7 @@ survive, or a torn guard record.
 
 
 @dataclass(frozen=True, slots=True)
-class Weather:
+class NetworkConditions:
     """The network conditions between nodes. Probabilities are per frame, and times are in
     milliseconds.
     """
@@ -189,7 +189,7 @@ class Weather:
     delay_ms_mean: int
 
 
-FAIR = Weather(0.0, 0.0, 0.0, 1, 2)
+IDEAL_CONDITIONS = NetworkConditions(0.0, 0.0, 0.0, 1, 2)
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,7 +200,7 @@ class Plan:
     real_keys: bool
     observer: bool
     parameters: Parameters
-    weather: Weather
+    weather: NetworkConditions
     disk_ms: tuple[int, int]
     """The minimum and maximum duration of a disk write."""
     check_ms: tuple[int, int]
@@ -228,7 +228,7 @@ class Plan:
     """The average interval between leadership transfers, or 0 for none."""
     changes: tuple[MemberChange, ...] = ()
     """The validator set changes during the fault phase."""
-    upkeep: Upkeep | None = None
+    upkeep: MaintenancePlan | None = None
     sets_clocks: bool = False
     """Whether nodes have a monotonic clock and a separate wall clock that is stepped by minutes."""
     quiet_ms: int = 0
@@ -242,7 +242,11 @@ class Plan:
 
     @property
     def quorum(self) -> int:
-        return majority_of(self.members) if self.engine == "raft" else quorum_of(self.members)
+        return (
+            raft_quorum_size(self.members)
+            if self.engine == "raft"
+            else pbft_quorum_size(self.members)
+        )
 
     @property
     def newcomers(self) -> tuple[int, ...]:
@@ -252,49 +256,53 @@ class Plan:
     @property
     def faults_max(self) -> int:
         """The number of faulty validators tolerated: Byzantine under PBFT, crashed under Raft."""
-        return crashes_of(self.members) if self.engine == "raft" else faults_of(self.members)
+        return (
+            max_crash_faults(self.members)
+            if self.engine == "raft"
+            else max_byzantine_faults(self.members)
+        )
 
 
-def plan_of(seed: int, engine: Engine = "pbft") -> Plan:
+def build_plan(seed: int, engine: Engine = "pbft") -> Plan:
     """Return the plan for `seed`, with everything that is decided before the run starts."""
-    plan = _plan_of(seed, engine)
-    if seed >= ASKING_FROM:
-        plan = _asking(plan)
-    if engine == "raft" and seed in SETTING_BACK and plan.members > 2:
+    plan = _build_base_plan(seed, engine)
+    if seed >= QUORUM_READS_FROM:
+        plan = _with_reads_and_handovers(plan)
+    if engine == "raft" and seed in ROLLBACK_SEEDS and plan.members > 2:
         plan = replace(plan, set_back=Random(f"plan/set-back/{seed}").randrange(plan.members))
-    if seed >= CHANGING_FROM:
-        plan = _changing(plan)
+    if seed >= MEMBER_CHANGES_FROM:
+        plan = _with_member_changes(plan)
     if seed >= UPKEEP_FROM:
-        plan = _looked_after(plan)
+        plan = _with_maintenance(plan)
     if seed >= OVERFILLING_FROM:
-        plan = _overfilled(plan)
-    if seed >= MENDING_FROM and plan.upkeep is not None:
-        draw = Random(f"plan/mending/{engine}/{seed}")
-        plan = replace(plan, upkeep=upkeep.mended(draw, plan.upkeep, plan.chaos_ms))
+        plan = _with_overfiller(plan)
+    if seed >= REPAIRS_FROM and plan.upkeep is not None:
+        rng = Random(f"plan/mending/{engine}/{seed}")
+        plan = replace(plan, upkeep=upkeep.add_repair_events(rng, plan.upkeep, plan.chaos_ms))
     if seed >= PRUNING_LATE_FROM and plan.upkeep is not None:
         plan = replace(plan, upkeep=replace(plan.upkeep, prunes_late_ms=400))
     if seed >= ACCIDENTS_FROM:
         plan = _with_accidents(plan)
     if seed >= BUSY_FROM:
-        plan = _busy(plan)
+        plan = _with_steady_traffic(plan)
     return plan
 
 
-def _busy(plan: Plan) -> Plan:
+def _with_steady_traffic(plan: Plan) -> Plan:
     """Give the plan steady traffic, and in most runs blocks and clocks that keep up with it.
 
     An instruction fills a block of the smallest size, and a clock that is minutes ahead stops the
     ledger's time for the rest of the run. Either leaves few payments that can queue or settle.
     """
-    draw = Random(f"plan/busy/{plan.engine}/{plan.seed}")
+    rng = Random(f"plan/busy/{plan.engine}/{plan.seed}")
     parameters, faults = plan.parameters, plan.faults
-    if draw.random() < 0.9:
+    if rng.random() < 0.9:
         sizes = ((8, 500), (8, 40_000), (50, 1_000), (50, 40_000), (2_000, 40_000))
-        count, work = draw.choice(sizes[:1] if OVERFILLER in plan.hostile.values() else sizes)
+        count, work = rng.choice(sizes[:1] if OVERFILLER in plan.hostile.values() else sizes)
         parameters = with_fields(parameters, block_transactions_max=count, block_work_max=work)
-    if draw.random() < 0.7:
-        faults = tuple(each for each in faults if each != "clock-set")
-    every_ms, bodies = draw.choice(((80, 6), (120, 10), (160, 14)))
+    if rng.random() < 0.7:
+        faults = tuple(fault_name for fault_name in faults if fault_name != "clock-set")
+    every_ms, bodies = rng.choice(((80, 6), (120, 10), (160, 14)))
     return replace(
         plan,
         parameters=parameters,
@@ -303,154 +311,162 @@ def _busy(plan: Plan) -> Plan:
         bodies_per_submission=bodies,
         validity_ms=(max(1_000, plan.validity_ms[0]), plan.validity_ms[1]),
         chaos_ms=max(plan.chaos_ms, 6_000),
-        quiet_ms=draw.choice((0, 1_500, 1_500, 2_000, 2_000)),
+        quiet_ms=rng.choice((0, 1_500, 1_500, 2_000, 2_000)),
     )
 
 
 def _with_accidents(plan: Plan) -> Plan:
-    draw = Random(f"plan/accidents/{plan.engine}/{plan.seed}")
-    added = tuple(fault for fault in ACCIDENTS if draw.random() < 0.7)
-    holes = (HOLES,) if draw.random() < 0.6 else ()
-    faults = tuple(each for each in plan.faults if each not in {"clock-jump", "clock-back"})
+    rng = Random(f"plan/accidents/{plan.engine}/{plan.seed}")
+    added = tuple(fault for fault in ACCIDENTS if rng.random() < 0.7)
+    holes = (HOLES,) if rng.random() < 0.6 else ()
+    faults = tuple(
+        fault_name for fault_name in plan.faults if fault_name not in {"clock-jump", "clock-back"}
+    )
     return replace(
         plan, faults=faults + added, crash_points=plan.crash_points + holes, sets_clocks=True
     )
 
 
-def _asking(plan: Plan) -> Plan:
-    draw = Random(f"plan/asking/{plan.engine}/{plan.seed}")
-    every_ms, hand_over_ms = draw.choice((30, 100, 400)), draw.choice((0, 300, 1_000))
+def _with_reads_and_handovers(plan: Plan) -> Plan:
+    rng = Random(f"plan/asking/{plan.engine}/{plan.seed}")
+    every_ms, hand_over_ms = rng.choice((30, 100, 400)), rng.choice((0, 300, 1_000))
     return replace(plan, quorum_read_every_ms=every_ms, hand_over_every_ms=hand_over_ms)
 
 
-def _changing(plan: Plan) -> Plan:
+def _with_member_changes(plan: Plan) -> Plan:
     """Add validator set changes to three runs in four. A network too small to lose a validator
     starts with four (PBFT) or three (Raft).
     """
-    draw = Random(f"plan/changes/{plan.engine}/{plan.seed}")
-    if draw.random() < 0.25:
+    rng = Random(f"plan/changes/{plan.engine}/{plan.seed}")
+    if rng.random() < 0.25:
         return plan
     members = max(plan.members, 4 if plan.engine == "pbft" else 3)
     chaos_ms = max(plan.chaos_ms, 4_000)
-    changes = drawn(draw, members, BANKS, chaos_ms)
+    changes = draw_member_changes(rng, members, BANKS, chaos_ms)
     plan = replace(plan, members=members, chaos_ms=chaos_ms, changes=changes)
     nodes, half = (*range(members), *plan.newcomers), plan.parameters.precision_ms // 2
-    offsets = {node: draw.randint(-half, half) for node in nodes} | plan.clock_offset_ms
-    drifts = {node: draw.randint(-200, 200) for node in nodes} | plan.clock_drift_ppm
+    offsets = {node: rng.randint(-half, half) for node in nodes} | plan.clock_offset_ms
+    drifts = {node: rng.randint(-200, 200) for node in nodes} | plan.clock_drift_ppm
     return replace(plan, clock_offset_ms=offsets, clock_drift_ppm=drifts)
 
 
-def _looked_after(plan: Plan) -> Plan:
+def _with_maintenance(plan: Plan) -> Plan:
     """Add ledger maintenance and an observer. In half of the runs, one Byzantine validator lies to
     nodes that are catching up.
     """
-    draw = Random(f"plan/upkeep/{plan.engine}/{plan.seed}")
+    rng = Random(f"plan/upkeep/{plan.engine}/{plan.seed}")
     chaos_ms = max(plan.chaos_ms, 5_000)
     hostile = dict(plan.hostile)
-    if plan.engine == "pbft" and plan.faults_max and draw.random() < 0.5:
-        hostile[draw.choice(list(hostile) or range(plan.members))] = "liar-in-catch-up"
-    drawn = upkeep.drawn(draw, chaos_ms)
-    if drawn.prunes_every_ms:  # transactions become prunable five seconds after they are ordered
-        short = with_fields(plan.parameters, max_validity_ms=2_000, window_ms=1_000)
-        plan = replace(plan, parameters=short, validity_ms=(200, 2_000))
-    return replace(plan, observer=True, chaos_ms=chaos_ms, hostile=hostile, upkeep=drawn)
+    if plan.engine == "pbft" and plan.faults_max and rng.random() < 0.5:
+        hostile[rng.choice(list(hostile) or range(plan.members))] = "liar-in-catch-up"
+    maintenance = upkeep.draw_maintenance(rng, chaos_ms)
+    if (
+        maintenance.prunes_every_ms
+    ):  # transactions become prunable five seconds after they are ordered
+        short_windows = with_fields(plan.parameters, max_validity_ms=2_000, window_ms=1_000)
+        plan = replace(plan, parameters=short_windows, validity_ms=(200, 2_000))
+    return replace(plan, observer=True, chaos_ms=chaos_ms, hostile=hostile, upkeep=maintenance)
 
 
-def _overfilled(plan: Plan) -> Plan:
+def _with_overfiller(plan: Plan) -> Plan:
     """Add block limits that the pending transactions can reach, and a validator that exceeds
     them.
     """
-    draw = Random(f"plan/overfilling/{plan.seed}")
-    if plan.engine == "raft" or not plan.faults_max or draw.random() < 0.5:
+    rng = Random(f"plan/overfilling/{plan.seed}")
+    if plan.engine == "raft" or not plan.faults_max or rng.random() < 0.5:
         return plan
-    overfiller = draw.choice(list(plan.hostile) or range(plan.members))
+    overfiller = rng.choice(list(plan.hostile) or range(plan.members))
     parameters = with_fields(
         plan.parameters,
-        block_transactions_max=draw.choice((1, 3, 8)),
-        block_work_max=draw.choice((30, 200)),
+        block_transactions_max=rng.choice((1, 3, 8)),
+        block_work_max=rng.choice((30, 200)),
     )
     return replace(plan, hostile=plan.hostile | {overfiller: OVERFILLER}, parameters=parameters)
 
 
-def _plan_of(seed: int, engine: Engine) -> Plan:
+def _build_base_plan(seed: int, engine: Engine) -> Plan:
     if engine == "raft":
-        draw = Random(f"plan/raft/{seed}")
-        members = draw.choice((3, 3, 3, 3, 5, 5, 5, 1, 4, 7))
-        return _later(_drawn(draw, seed, engine, members, {}))
-    draw = Random(f"plan/{seed}")
-    members = draw.choice((4, 4, 4, 4, 4, 4, 5, 5, 7, 1))
-    plan = _drawn(draw, seed, engine, members, _hostile(draw, seed, members))
-    return plan if seed < LATER_FROM else _later(plan)
+        rng = Random(f"plan/raft/{seed}")
+        members = rng.choice((3, 3, 3, 3, 5, 5, 5, 1, 4, 7))
+        return _with_extended_faults(_draw_base_plan(rng, seed, engine, members, {}))
+    rng = Random(f"plan/{seed}")
+    members = rng.choice((4, 4, 4, 4, 4, 4, 5, 5, 7, 1))
+    plan = _draw_base_plan(
+        rng, seed, engine, members, _draw_byzantine_validators(rng, seed, members)
+    )
+    return plan if seed < LATER_FROM else _with_extended_faults(plan)
 
 
-def _drawn(draw: Random, seed: int, engine: Engine, members: int, hostile: dict[int, str]) -> Plan:
+def _draw_base_plan(
+    rng: Random, seed: int, engine: Engine, members: int, hostile: dict[int, str]
+) -> Plan:
     """Draw from the first random stream: network conditions, constants, clients and the basic
     faults.
     """
     parameters = Parameters(
-        max_validity_ms=draw.choice((4_000, 20_000, 600_000)),
-        window_ms=draw.choice((1_000, 2_000, 4_000)),
-        precision_ms=draw.choice((50, 500)),
-        late_ms=draw.choice((500, 5_000)),
-        idle_block_ms=draw.choice((150, 300, 600)),
-        view_timeout_ms=draw.choice((150, 300, 600)),
-        view_timeout_ms_max=draw.choice((600, 1_200, 2_000)),
-        pipeline=draw.choice((1, 1, 2, 2, 4)),
-        block_transactions_max=draw.choice((1, 3, 8, 50, 2_000)),
-        block_work_max=draw.choice((30, 200, 40_000)),
+        max_validity_ms=rng.choice((4_000, 20_000, 600_000)),
+        window_ms=rng.choice((1_000, 2_000, 4_000)),
+        precision_ms=rng.choice((50, 500)),
+        late_ms=rng.choice((500, 5_000)),
+        idle_block_ms=rng.choice((150, 300, 600)),
+        view_timeout_ms=rng.choice((150, 300, 600)),
+        view_timeout_ms_max=rng.choice((600, 1_200, 2_000)),
+        pipeline=rng.choice((1, 1, 2, 2, 4)),
+        block_transactions_max=rng.choice((1, 3, 8, 50, 2_000)),
+        block_work_max=rng.choice((30, 200, 40_000)),
     )
-    calm = draw.random() < 0.1
-    weather = Weather(
-        loss=0.0 if calm else draw.choice((0.0, 0.0, 0.01, 0.05, 0.2)),
-        duplication=draw.choice((0.0, 0.0, 0.05, 0.3)),
-        reorder=draw.choice((0.0, 0.0, 0.1, 0.5)),
-        delay_ms_min=draw.choice((0, 1, 5)),
-        delay_ms_mean=draw.choice((1, 3, 10, 40)),
+    is_calm = rng.random() < 0.1
+    conditions = NetworkConditions(
+        loss=0.0 if is_calm else rng.choice((0.0, 0.0, 0.01, 0.05, 0.2)),
+        duplication=rng.choice((0.0, 0.0, 0.05, 0.3)),
+        reorder=rng.choice((0.0, 0.0, 0.1, 0.5)),
+        delay_ms_min=rng.choice((0, 1, 5)),
+        delay_ms_mean=rng.choice((1, 3, 10, 40)),
     )
     half = parameters.precision_ms // 2
-    offsets = {node: draw.randint(-half, half) for node in range(members)}
+    offsets = {node: rng.randint(-half, half) for node in range(members)}
     faults = tuple(
         fault
         for fault in FAULTS
-        if draw.random() < (0.3 if fault in {"blackout", "clock-jump"} else 0.5)
+        if rng.random() < (0.3 if fault in {"blackout", "clock-jump"} else 0.5)
     )
     return Plan(
         seed=seed,
         engine=engine,
         members=members,
         real_keys=seed % 20 == 0,
-        observer=draw.random() < 0.3,
+        observer=rng.random() < 0.3,
         parameters=parameters,
-        weather=weather,
-        disk_ms=draw.choice(((0, 1), (1, 3), (2, 30))),
-        check_ms=draw.choice(((0, 1), (0, 5), (0, 40))),
+        weather=conditions,
+        disk_ms=rng.choice(((0, 1), (1, 3), (2, 30))),
+        check_ms=rng.choice(((0, 1), (0, 5), (0, 40))),
         clock_offset_ms=offsets,
-        clock_drift_ppm={node: draw.randint(-200, 200) for node in range(members)},
+        clock_drift_ppm={node: rng.randint(-200, 200) for node in range(members)},
         hostile=hostile,
-        faults=() if calm else faults,
-        crash_points=tuple(point for point in CRASH_POINTS if draw.random() < 0.6) or ("now",),
+        faults=() if is_calm else faults,
+        crash_points=tuple(point for point in CRASH_POINTS if rng.random() < 0.6) or ("now",),
         shapes=SHAPES,
-        fault_every_ms=draw.choice((300, 800, 2_000)),
-        submissions_every_ms=draw.choice((10, 40, 150)),
-        bodies_per_submission=draw.choice((1, 2, 6)),
-        chaos_ms=draw.choice((3_000, 5_000, 8_000)),
-        bad_share=draw.choice((0.1, 0.3, 0.6)),
-        retry_ms=draw.choice((100, 500, 2_000)),
-        validity_ms=draw.choice(((200, 2_000), (1_000, 4_000), (3_000, 4_000))),
+        fault_every_ms=rng.choice((300, 800, 2_000)),
+        submissions_every_ms=rng.choice((10, 40, 150)),
+        bodies_per_submission=rng.choice((1, 2, 6)),
+        chaos_ms=rng.choice((3_000, 5_000, 8_000)),
+        bad_share=rng.choice((0.1, 0.3, 0.6)),
+        retry_ms=rng.choice((100, 500, 2_000)),
+        validity_ms=rng.choice(((200, 2_000), (1_000, 4_000), (3_000, 4_000))),
     )
 
 
-def _later(plan: Plan) -> Plan:
+def _with_extended_faults(plan: Plan) -> Plan:
     """Draw from the second random stream: each additional fault in a third of the runs, and
     occasionally a machine rollback.
     """
-    draw = Random(f"plan/later/{plan.engine}/{plan.seed}")
-    faults = tuple(fault for fault in LATER_FAULTS if draw.random() < 0.3)
-    points = tuple(point for point in LATER_CRASH_POINTS if draw.random() < 0.4)
-    ring = draw.random() < 0.5
+    rng = Random(f"plan/later/{plan.engine}/{plan.seed}")
+    faults = tuple(fault for fault in LATER_FAULTS if rng.random() < 0.3)
+    points = tuple(point for point in LATER_CRASH_POINTS if rng.random() < 0.4)
+    ring = rng.random() < 0.5
     hostile = dict(plan.hostile)
-    if plan.engine == "pbft" and len(hostile) < plan.faults_max and draw.random() < 0.3:
-        hostile[draw.choice([node for node in range(plan.members) if node not in hostile])] = (
+    if plan.engine == "pbft" and len(hostile) < plan.faults_max and rng.random() < 0.3:
+        hostile[rng.choice([node for node in range(plan.members) if node not in hostile])] = (
             SET_BACK
         )
     return replace(
@@ -462,20 +478,22 @@ def _later(plan: Plan) -> Plan:
     )
 
 
-def _hostile(draw: Random, seed: int, members: int) -> dict[int, str]:
+def _draw_byzantine_validators(rng: Random, seed: int, members: int) -> dict[int, str]:
     """Make up to f validators Byzantine in two runs out of five. Validator 0 is the first leader,
     so it is often chosen.
     """
-    faults = faults_of(members)
-    if not faults or draw.random() < 0.6:
+    faults = max_byzantine_faults(members)
+    if not faults or rng.random() < 0.6:
         return {}
-    chosen = [0] if draw.random() < 0.5 else [draw.randrange(members)]
-    if faults > 1 and draw.random() < 0.5:
-        chosen.append((chosen[0] + draw.randrange(1, members)) % members)
-    natures = {node: draw.choice(HOSTILE[:10]) for node in sorted(chosen)}
+    chosen = [0] if rng.random() < 0.5 else [rng.randrange(members)]
+    if faults > 1 and rng.random() < 0.5:
+        chosen.append((chosen[0] + rng.randrange(1, members)) % members)
+    behaviours = {node: rng.choice(BYZANTINE_BEHAVIOURS[:10]) for node in sorted(chosen)}
     # Newer behaviours use a separate stream, so that other seeds are unaffected.
-    later = Random(f"natures/{seed}")
+    later_rng = Random(f"natures/{seed}")
     return {
-        node: later.choice((*HOSTILE[10:], "wrong-link")) if later.random() < 0.25 else nature
-        for node, nature in natures.items()
+        node: later_rng.choice((*BYZANTINE_BEHAVIOURS[10:], "wrong-link"))
+        if later_rng.random() < 0.25
+        else behaviour
+        for node, behaviour in behaviours.items()
     }

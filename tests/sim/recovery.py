@@ -12,8 +12,8 @@ from tallystick.node.core.events import Wait
 from tallystick.node.core.replica import Replica
 from tests.sim.changes import MemberChange
 from tests.sim.hosts import Host
-from tests.sim.plan import FAIR, Engine, plan_of
-from tests.sim.run import Play
+from tests.sim.plan import IDEAL_CONDITIONS, Engine, build_plan
+from tests.sim.run import Simulation
 
 VALIDATORS = 4
 SPARE = VALIDATORS
@@ -40,12 +40,12 @@ class Cluster:
     ) -> None:
         clocks = dict.fromkeys(range(SPARE + 1), 0)
         plan = replace(
-            plan_of(seed, engine),
+            build_plan(seed, engine),
             members=VALIDATORS,
             real_keys=False,
             observer=False,
             parameters=parameters,
-            weather=FAIR,
+            weather=IDEAL_CONDITIONS,
             disk_ms=(1, 3),
             check_ms=(0, 1),
             clock_offset_ms=clocks,
@@ -55,16 +55,16 @@ class Cluster:
             validity_ms=(2 * WAIT_MS_MAX, 2 * WAIT_MS_MAX),
             changes=changes,
         )
-        self._play = Play(plan)
-        self.world = self._play.world
+        self._simulation = Simulation(plan)
+        self.world = self._simulation.world
         self.payments: list[Payment] = []
         self.avoided: set[str] = set()
         """Names of the validators to which clients send nothing."""
         self.world.start_all()
-        if self._play.changing is not None:
-            self._play.changing.begin()
-        self._pay()
-        self.run(2_000 + self._play.draw.randrange(500))
+        if self._simulation.membership_changer is not None:
+            self._simulation.membership_changer.begin()
+        self._submit_payment()
+        self.run(2_000 + self._simulation.rng.randrange(500))
 
     def run(self, for_ms: int) -> None:
         self.world.run(self.world.now_ms + for_ms)
@@ -74,19 +74,21 @@ class Cluster:
         """The running validators that vote, by name."""
         cores = {host.name: host.core for host in self.world.hosts}
         return {
-            name: core for name, core in cores.items() if isinstance(core, Replica) and core.votes
+            name: core
+            for name, core in cores.items()
+            if isinstance(core, Replica) and core.is_voter
         }
 
     @property
     def leader(self) -> Host:
         (name,) = (name for name, core in self.validators.items() if core.leads)
-        return self.world.host(name)
+        return self.world.get_host(name)
 
     @property
     def views(self) -> set[int]:
         return {core.status().view for core in self.validators.values()}
 
-    def longest_wait_ms(self, during_ms: int) -> int:
+    def measure_max_latency_ms(self, during_ms: int) -> int:
         """Run for `during_ms`, and return the longest latency of a payment submitted meanwhile."""
         first = len(self.payments)
         self.run(during_ms)
@@ -96,31 +98,33 @@ class Cluster:
         """Return the longest latency of the payments, not counting the time before `since_ms`."""
         assert payments
         until_ms = self.world.now_ms + WAIT_MS_MAX
-        while any(each.final_ms is None for each in payments) and self.world.now_ms < until_ms:
+        while (
+            any(payment.final_ms is None for payment in payments) and self.world.now_ms < until_ms
+        ):
             self.run(10)
         return max(
-            (each.final_ms or self.world.now_ms) - max(each.submitted_ms, since_ms)
-            for each in payments
+            (payment.final_ms or self.world.now_ms) - max(payment.submitted_ms, since_ms)
+            for payment in payments
         )
 
-    def rejoin_ms(self, host: Host) -> int:
+    def measure_rejoin_ms(self, host: Host) -> int:
         """Return how long `host` takes to reach the height that the others have at that moment."""
-        began_ms = self.world.now_ms
-        while self.world.now_ms < began_ms + WAIT_MS_MAX:
+        started_ms = self.world.now_ms
+        while self.world.now_ms < started_ms + WAIT_MS_MAX:
             if host.core is not None and host.core.ledger.height >= self.world.chain.height:
                 break
             self.run(5)
-        return self.world.now_ms - began_ms
+        return self.world.now_ms - started_ms
 
-    def _pay(self) -> None:
+    def _submit_payment(self) -> None:
         payment = Payment(self.world.now_ms)
         self.payments.append(payment)
 
-        def answered(answers: tuple[Answer, ...]) -> None:
+        def on_reply(answers: tuple[Answer, ...]) -> None:
             if answers[0].state == "final":
                 payment.final_ms = self.world.now_ms
 
         names = [name for name in self.validators if name not in self.avoided]
-        host = self.world.host(names[len(self.payments) % len(names)])
-        self.world.submit(host, (self._play.clients.issue(),), Wait.FINAL, answered)
-        self.world.at(PAYMENT_EVERY_MS, self._pay)
+        host = self.world.get_host(names[len(self.payments) % len(names)])
+        self.world.submit(host, (self._simulation.clients.make_issue(),), Wait.FINAL, on_reply)
+        self.world.schedule(PAYMENT_EVERY_MS, self._submit_payment)

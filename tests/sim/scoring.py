@@ -22,14 +22,14 @@ from tallystick.network.proofs.governance_records import (
     LimitsRecord,
     RoleRecord,
     ScoreRule,
-    latest,
-    limits_in,
-    replaced,
+    decode_limits,
+    latest_limits,
     role_key,
+    setting_digest,
 )
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import Genesis, account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import (
@@ -43,8 +43,8 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import decode
 from tests.sim import waiting
-from tests.sim.checkers.scores import R28, Scores
-from tests.sim.crypto import Purse
+from tests.sim.checkers.scores import R28, ScoreChecker
+from tests.sim.crypto import TransactionSigner
 from tests.sim.world import World
 
 HIGH_POINTS = 7_000
@@ -53,117 +53,131 @@ SERVICE_BANK = ParticipantId(2)
 SERVICE_KEY = role_key("score")
 
 
-def first_scores(genesis: Genesis) -> Scores:
+def initial_scores(genesis: Genesis) -> ScoreChecker:
     """Return the score model for a new network, with its initial service and rule."""
-    service = account_id(Purse(genesis).chain, SERVICE_BANK, 0)
-    return Scores(service, _rule(Random(f"scoring/{genesis.engine}/{genesis.name}")), waiting.PEOPLE_MINOR)  # fmt: skip
+    service = account_id(TransactionSigner(genesis).chain, SERVICE_BANK, 0)
+    return ScoreChecker(service, _random_rule(Random(f"scoring/{genesis.engine}/{genesis.name}")), waiting.REVIEW_MAX_MINOR)  # fmt: skip
 
 
-def _rule(draw: Random) -> ScoreRule:
-    return ScoreRule(HIGH_POINTS, draw.random() < 0.8, draw.random() < 0.5, draw.choice((0, 20, 50)))  # fmt: skip
+def _random_rule(rng: Random) -> ScoreRule:
+    return ScoreRule(HIGH_POINTS, rng.random() < 0.8, rng.random() < 0.5, rng.choice((0, 20, 50)))  # fmt: skip
 
 
-def founded(genesis: Genesis) -> BlockResult:
-    """Return the initial state of `waiting.founded`, with an approved scoring service and limits
-    for rule R28.
+def build_initial_state(genesis: Genesis) -> BlockResult:
+    """Return the initial state of `waiting.build_level_3_state`, with an approved scoring service
+    and limits for rule R28.
     """
-    first, scores = waiting.founded(genesis), first_scores(genesis)
-    limits, number = limits_in(first.records[RULES_KEY]), present(scores.rule, "a rule").limit
-    added = [replace(each, rule=R28, limit_minor=number) for each in limits if each.rule == 1]
-    first.records[RULES_KEY] = LIMITS.encode(LimitsRecord(2, (*limits, *added)))
-    first.records[SERVICE_KEY] = ROLE.encode(RoleRecord(1, scores.service, 0, 0, b"", b""))
-    return first
+    state, scores = waiting.build_level_3_state(genesis), initial_scores(genesis)
+    limits, rule_limit = (
+        decode_limits(state.records[RULES_KEY]),
+        require_present(scores.rule, "a rule").limit,
+    )
+    added = [
+        replace(limit, rule=R28, limit_minor=rule_limit) for limit in limits if limit.rule == 1
+    ]
+    state.records[RULES_KEY] = LIMITS.encode(LimitsRecord(2, (*limits, *added)))
+    state.records[SERVICE_KEY] = ROLE.encode(RoleRecord(1, scores.service, 0, 0, b"", b""))
+    return state
 
 
 @dataclass(slots=True)
-class Scoring:
+class ScoringWorkload:
     """Generates the transactions of `waiting.Waiting`, attestations for its payments, and changes
     to the score rule and service.
     """
 
     world: World
     waiting: waiting.Waiting
-    scores: Scores
-    draw: Random
+    scores: ScoreChecker
+    rng: Random
     later: list[tuple[int, bytes]] = field(default_factory=list)
     """Signed transactions to send later, each with its earliest send time."""
 
     def on_outcome(self, height: int, transaction: Transaction, outcome: Outcome) -> None:
         self.waiting.on_outcome(height, transaction, outcome)
 
-    def make(self) -> bytes | None:
+    def make_transaction(self) -> bytes | None:
         """Return a transaction, or None to let the client generate a different kind."""
         if self.later and min(self.later)[0] <= self._now_ms:
             self.later.sort()
             return self.later.pop(0)[1]
-        if self.draw.random() < 0.03:
-            return self._change()
-        raw = self.waiting.make()
+        if self.rng.random() < 0.03:
+            return self._make_change()
+        raw = self.waiting.make_transaction()
         if raw is None or not isinstance(payment := decode(raw), Payment):
             return raw
-        if self.draw.random() < 0.5:  # small enough that only the score rule can trigger
-            payment = replace(payment, amount_minor=self.draw.randint(1, 99))
+        if self.rng.random() < 0.5:  # small enough that only the score rule can trigger
+            payment = replace(payment, amount_minor=self.rng.randint(1, 99))
             clients = self.waiting.clients
-            raw = clients.purse.sign(payment, clients.account_of(payment.account).key)
-        return self._first_of(payment, raw)
+            raw = clients.purse.sign(payment, clients.find_payer(payment.account).key)
+        return self._schedule_pair(payment, raw)
 
     @property
     def _now_ms(self) -> int:
-        return self.waiting.clients.town.shown_ms()
+        return self.waiting.clients.town.wall_clock_ms()
 
-    def _first_of(self, payment: Payment, raw: bytes) -> bytes:
+    def _schedule_pair(self, payment: Payment, raw: bytes) -> bytes:
         """Return either the payment or its attestation, and schedule the other for later."""
-        draw, now_ms = self.draw, self._now_ms
-        match draw.choice(("with", "before", "before", "run out", "after", "twice", "never")):
+        rng, now_ms = self.rng, self._now_ms
+        match rng.choice(("with", "before", "before", "run out", "after", "twice", "never")):
             case "with":
                 self.later.append((now_ms, raw))
             case "before":
                 self.later.append((now_ms + 300, raw))
             case "run out":
                 self.later.append((now_ms + 700, raw))
-                return self._statement(payment, valid_until_ms=now_ms + 600)
+                return self._make_attestation(payment, valid_until_ms=now_ms + 600)
             case "after":
-                self.later.append((now_ms + 100, self._statement(payment)))
+                self.later.append((now_ms + 100, self._make_attestation(payment)))
                 return raw
             case "twice":
-                self.later += [(now_ms, self._statement(payment)), (now_ms + 300, raw)]
+                self.later += [(now_ms, self._make_attestation(payment)), (now_ms + 300, raw)]
             case _:
                 return raw
-        return self._statement(payment)
+        return self._make_attestation(payment)
 
-    def _statement(self, payment: Payment, **changes: object) -> bytes:
-        clients, draw = self.waiting.clients, self.draw
-        who = clients.account_of(self.scores.service)
-        if draw.random() < 0.1:
-            who = draw.choice(clients.payers)
-        said = {
+    def _make_attestation(self, payment: Payment, **changes: object) -> bytes:
+        clients, rng = self.waiting.clients, self.rng
+        attester = clients.find_payer(self.scores.service)
+        if rng.random() < 0.1:
+            attester = rng.choice(clients.payers)
+        attestation_fields = {
             "id": clients.purse.digest(payment),
-            "subject": int(Subject.SCORE if draw.random() < 0.95 else Subject.SCREENING),
-            "value": draw.choice((0, HIGH_POINTS - 1, HIGH_POINTS, SCORE_MAX, SCORE_MAX + 1)),
+            "subject": int(Subject.SCORE if rng.random() < 0.95 else Subject.SCREENING),
+            "value": rng.choice((0, HIGH_POINTS - 1, HIGH_POINTS, SCORE_MAX, SCORE_MAX + 1)),
             "basis": ZERO,
         }
-        return clients.purse.sign(Attest(**clients.fields(who, **said, **changes)), who.key)  # type: ignore[arg-type]  # the fields are of mixed types
+        return clients.purse.sign(
+            Attest(**clients.common_fields(attester, **attestation_fields, **changes)), attester.key
+        )  # type: ignore[arg-type]  # the fields are of mixed types
 
-    def _change(self) -> bytes | None:
+    def _make_change(self) -> bytes | None:
         """Return a change to the score rule or service, based on one node's possibly stale
         state.
         """
-        clients, draw = self.waiting.clients, self.draw
-        cores = [host.core for host in self.world.honest if host.core is not None]
+        clients, rng = self.waiting.clients, self.rng
+        cores = [host.core for host in self.world.honest_hosts if host.core is not None]
         if not cores:
             return None
-        record = draw.choice(cores).ledger.state.record
+        record = rng.choice(cores).ledger.state.record
         parts: dict[str, object] = {"limits": (), "tiers": (), "assets": (), "roles": ()}
-        if draw.random() < 0.3:
-            before = ROLE.decode(present(record(SERVICE_KEY), "the service"))
-            holder = draw.choice(clients.payers).account
-            parts["roles"] = (NewRole("score", holder, 0, replaced(before)),)
+        if rng.random() < 0.3:
+            current_role = ROLE.decode(require_present(record(SERVICE_KEY), "the service"))
+            holder = rng.choice(clients.payers).account
+            parts["roles"] = (NewRole("score", holder, 0, setting_digest(current_role)),)
         else:
-            number = _rule(draw).limit if draw.random() < 0.85 else SCORES_OFF
-            now = latest(limits_in(record(RULES_KEY)))
+            rule_limit = _random_rule(rng).limit if rng.random() < 0.85 else SCORES_OFF
+            current_limits = latest_limits(decode_limits(record(RULES_KEY)))
             parts["limits"] = tuple(
-                NewLimit(R28, "USD", tier, number, 0, replaced(now[R28, "USD", tier]))
+                NewLimit(
+                    R28,
+                    "USD",
+                    tier,
+                    rule_limit,
+                    0,
+                    setting_digest(current_limits[R28, "USD", tier]),
+                )
                 for tier in range(4)
             )
         governor = clients.payers[self.world.genesis.governor]
-        return clients.purse.sign(Change(**clients.fields(governor, **parts)), governor.key)  # type: ignore[arg-type]  # the fields are of mixed types
+        return clients.purse.sign(Change(**clients.common_fields(governor, **parts)), governor.key)  # type: ignore[arg-type]  # the fields are of mixed types

@@ -12,13 +12,13 @@ from dataclasses import replace
 from tests.sim.plan import Plan
 from tests.sim.run import run_seed
 
-CALM_WEATHER = ("loss", "duplication", "reorder")
+NETWORK_FAULTS = ("loss", "duplication", "reorder")
 
 TRIALS_MAX = 40
 """The maximum number of runs per shrink, which limits it to a few minutes."""
 
 
-def smaller(plan: Plan, change: str) -> Plan:
+def apply_change(plan: Plan, change: str) -> Plan:
     """Return the plan with one change applied, or raise `ValueError` if the change is unknown.
 
     The changes are `members=4`, `chaos=1000` (ms), `without=FAULT`, `no-hostile`, `no-observer`,
@@ -34,7 +34,7 @@ def smaller(plan: Plan, change: str) -> Plan:
         case "changes":
             return replace(plan, changes=plan.changes[: int(value)])
         case "without":
-            return replace(plan, faults=tuple(each for each in plan.faults if each != value))
+            return replace(plan, faults=tuple(fault for fault in plan.faults if fault != value))
         case "no-upkeep":
             return replace(plan, upkeep=None)
         case "no-hostile":
@@ -52,9 +52,9 @@ def smaller(plan: Plan, change: str) -> Plan:
     raise ValueError(f"no such change: {change}")
 
 
-def changed(plan: Plan, changes: tuple[str, ...]) -> Plan:
+def apply_changes(plan: Plan, changes: tuple[str, ...]) -> Plan:
     for change in changes:
-        plan = smaller(plan, change)
+        plan = apply_change(plan, change)
     return plan
 
 
@@ -62,64 +62,68 @@ def _with_members(plan: Plan, members: int) -> Plan:
     """Return the plan with fewer validators, keeping as many of the remaining Byzantine ones as the
     network tolerates.
     """
-    fewer = replace(plan, members=members)
-    left = [node for node in sorted(plan.hostile) if node < members]
-    return replace(fewer, hostile={node: plan.hostile[node] for node in left[: fewer.faults_max]})
+    reduced = replace(plan, members=members)
+    remaining = [node for node in sorted(plan.hostile) if node < members]
+    return replace(
+        reduced, hostile={node: plan.hostile[node] for node in remaining[: reduced.faults_max]}
+    )
 
 
-def _offers(plan: Plan) -> Iterator[str]:
+def _candidate_changes(plan: Plan) -> Iterator[str]:
     """Yield the candidate changes, largest first."""
     if plan.hostile:
         yield "no-hostile"
     if plan.upkeep is not None:
         yield "no-upkeep"
-    yield from (f"changes={fewer}" for fewer in range(len(plan.changes)))
+    yield from (f"changes={count}" for count in range(len(plan.changes)))
     yield from (f"without={fault}" for fault in plan.faults)
-    least = 4 if plan.engine == "pbft" else 3
-    if plan.members > least:
-        yield f"members={least}"
-    for part in (4, 2):
-        if plan.chaos_ms // part >= 500:
-            yield f"chaos={plan.chaos_ms // part}"
+    members_min = 4 if plan.engine == "pbft" else 3
+    if plan.members > members_min:
+        yield f"members={members_min}"
+    for divisor in (4, 2):
+        if plan.chaos_ms // divisor >= 500:
+            yield f"chaos={plan.chaos_ms // divisor}"
     if plan.observer:
         yield "no-observer"
     if plan.bad_share:
         yield "no-bad"
-    for name in CALM_WEATHER:
+    for name in NETWORK_FAULTS:
         if getattr(plan.weather, name):
             yield f"no-{name}"
 
 
-def _breaks(plan: Plan) -> str | None:
+def _find_violation(plan: Plan) -> str | None:
     """Return the invariant that the plan violates, or None."""
     violation = run_seed(plan.seed, plan=plan).violation
     return None if violation is None else violation.invariant
 
 
 def shrink(
-    plan: Plan, invariant: str, breaks: Callable[[Plan], str | None] = _breaks
+    plan: Plan, invariant: str, find_violation: Callable[[Plan], str | None] = _find_violation
 ) -> tuple[str, ...]:
     """Return changes under which the plan still violates `invariant`. Adding any single rejected
     change would lose the violation.
     """
-    kept: list[str] = []
+    applied: list[str] = []
     trials = 0
     progress = True
     while progress:
         progress = False
-        for change in _offers(plan):
+        for change in _candidate_changes(plan):
             if trials == TRIALS_MAX:
-                return tuple(kept)
+                return tuple(applied)
             trials += 1
-            attempt = smaller(plan, change)
-            if breaks(attempt) == invariant:
-                plan, progress = attempt, True
-                kept.append(change)
+            candidate = apply_change(plan, change)
+            if find_violation(candidate) == invariant:
+                plan, progress = candidate, True
+                applied.append(change)
                 break
-    return tuple(kept)
+    return tuple(applied)
 
 
 def replay_command(plan: Plan, changes: tuple[str, ...] = ()) -> str:
     """Return the command that replays the plan with these changes."""
     engine = "" if plan.engine == "pbft" else f" --engine {plan.engine}"
-    return f"./scripts/replay {plan.seed}{engine}" + "".join(f" --with {each}" for each in changes)
+    return f"./scripts/replay {plan.seed}{engine}" + "".join(
+        f" --with {change}" for change in changes
+    )

@@ -13,7 +13,7 @@ from tests.sim.busy_day import BusyDay, in_scarce_asset
 from tests.sim.settling import AUTHORITY, Move
 
 
-class StrictDay(BusyDay):
+class StrictDayWorkload(BusyDay):
     """Adds the transactions whose rules level 7 introduces or changes."""
 
     last_level: ClassVar[int] = 7
@@ -24,18 +24,18 @@ class StrictDay(BusyDay):
 
     def renew_seed(self) -> list[Transaction]:
         """Replace a seed, preferably that of an account with a pending instruction."""
-        instruction = self._some_instruction()
-        holder = self._anyone(1)[0] if instruction is None else instruction.account
-        sender = self.draw.choice((holder, self._root_of(holder)))
-        return [self.replace_seed(holder, sender, seed=self.draw.randbytes(16))]
+        instruction = self._pick_instruction()
+        holder = self._sample_accounts(1)[0] if instruction is None else instruction.account
+        sender = self.rng.choice((holder, self._bank_root_for(holder)))
+        return [self.replace_seed(holder, sender, seed=self.rng.randbytes(16))]
 
     def transfer_between_banks(self) -> list[Transaction]:
-        payer, payee = self._banks(2)
-        return [self.transfer(payer, payee, self.draw.randint(1, 200))]
+        payer, payee = self._sample_bank_accounts(2)
+        return [self.transfer(payer, payee, self.rng.randint(1, 200))]
 
     def recall_reserved_funds(self) -> list[Transaction]:
         """Freeze a pending instruction's payer, deny it as the authority, and lift the order."""
-        instruction, authority = self._some_instruction(), self._root(AUTHORITY)
+        instruction, authority = self._pick_instruction(), self._root_account(AUTHORITY)
         if instruction is None:
             return []
         payer, flag = instruction.account, RestrictionFlag.NO_DEBITS

@@ -13,311 +13,352 @@ from tempfile import mkdtemp
 from weakref import finalize
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.core.events import Forget
+from tallystick.node.core.events import PruneRows
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.pruning_boundary import whole_from
+from tallystick.node.core.ledger.pruning_boundary import first_complete_height
 from tallystick.node.core.replica import Replica
-from tallystick.node.core.sync.block_outlines import is_whole
+from tallystick.node.core.sync.block_outlines import has_all_bodies
 from tallystick.node.maintenance.atomic_swap import StagingFolder
-from tallystick.node.maintenance.join.procedure import Joined, join_in
-from tallystick.node.maintenance.peer_client import CatchUpClient, PeerBlocks, PeerLinks
+from tallystick.node.maintenance.join.procedure import JoinResult, join_in_folder
+from tallystick.node.maintenance.peer_client import CatchUpClient, PeerBlockFetcher, PeerLinks
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.pruner import Pruned, next_prunable_range, next_windows
+from tallystick.node.maintenance.prune.pruner import (
+    PruneResult,
+    next_prunable_range,
+    next_window_deletions,
+)
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
-from tallystick.node.maintenance.repair.procedure import Repaired, RepairTarget, repair_in
-from tallystick.node.maintenance.verify.checked_reads import final_of
-from tallystick.node.maintenance.verify.findings import silent
-from tests.sim.checkers import Violation, hold
-from tests.sim.damage import damage, height_of, keepers
-from tests.sim.disk import Copy, PowerLost, SimStore
-from tests.sim.errand import Errand
+from tallystick.node.maintenance.repair.procedure import (
+    RepairResult,
+    RepairTarget,
+    repair_locked_folder,
+)
+from tallystick.node.maintenance.verify.checked_reads import decode_final_row
+from tallystick.node.maintenance.verify.findings import ignore_progress
+from tests.sim.checkers import Violation, require
+from tests.sim.damage import corrupt_row, find_hosts_with_full_history, read_disk_height
+from tests.sim.disk import DiskBackup, PowerLost, SimStore
+from tests.sim.errand import MaintenanceProcess
 from tests.sim.folder import LEDGER, SimFolder
 from tests.sim.hosts import OBSERVER, Host
 from tests.sim.nemesis import Nemesis
-from tests.sim.upkeep import DIES_AFTER, Upkeep
+from tests.sim.upkeep import CRASH_AFTER_WRITES, MaintenancePlan
 from tests.sim.world import World
 
 
-class Tending:
+class MaintenanceDriver:
     """Carries out the plan's ledger maintenance in one simulated world."""
 
-    def __init__(self, world: World, nemesis: Nemesis, upkeep: Upkeep) -> None:
+    def __init__(self, world: World, nemesis: Nemesis, upkeep: MaintenancePlan) -> None:
         self.world, self.nemesis, self.upkeep = world, nemesis, upkeep
-        self.draw = Random(f"upkeep/{world.plan.engine}/{world.plan.seed}")
-        self._first = {member.id for member in world.genesis.members}
+        self.rng = Random(f"upkeep/{world.plan.engine}/{world.plan.seed}")
+        self._genesis_ids = {member.id for member in world.genesis.members}
         """The genesis validators, which never need to join."""
         self._archives: dict[str, Archive] = {}
         """Each host's archive of pruned data, stored on a real disk without faults."""
-        self._wants_back: dict[str, None] = {}
+        self._pending_restores: dict[str, None] = {}
         """The hosts that restore their archive before they start."""
-        self._rotten: dict[str, tuple[str, int]] = {}
+        self._corrupt: dict[str, tuple[str, int]] = {}
         """Maps each host with a corrupt disk to the kind of damage and the number of replaced
         ledgers that it had then.
         """
-        self._forgotten: dict[str, Copy] = {}
+        self._lost_ledgers: dict[str, DiskBackup] = {}
         """The contents of each validator's disk before its ledger was lost."""
-        self._looked_after: dict[str, bool] = {}
+        self._maintained: dict[str, bool] = {}
         """The hosts whose maintenance is done, so that their node starts next."""
-        world.errand_due, world.errand_over = self._due, self._over
-        world.may_be_lost = self._may_be_missed
+        world.get_due_errand, world.on_errand_done = self._find_due_command, self._on_command_done
+        world.may_be_lost = self._can_lose_host
 
     def begin(self) -> None:
         for at_ms in self.upkeep.wipes_ms:
-            self.world.at(at_ms, self._wipe)
-        for at_ms in self.upkeep.forgets_ms:
-            self.world.at(at_ms, self._forget)
-        for at_ms in self.upkeep.rots_ms:
-            self.world.at(at_ms, self._rot)
-        for at_ms in self.upkeep.rots_together_ms:
-            self.world.at(at_ms, self._rot_together)
-        for at_ms in self.upkeep.puts_back_ms:
-            self.world.at(at_ms, self._put_back)
+            self.world.schedule(at_ms, self._wipe_observer)
+        for at_ms in self.upkeep.ledger_losses_ms:
+            self.world.schedule(at_ms, self._lose_ledger)
+        for at_ms in self.upkeep.corruptions_ms:
+            self.world.schedule(at_ms, self._corrupt_one_disk)
+        for at_ms in self.upkeep.joint_corruptions_ms:
+            self.world.schedule(at_ms, self._corrupt_several_disks)
+        for at_ms in self.upkeep.archive_restores_ms:
+            self.world.schedule(at_ms, self._schedule_restore)
         if self.upkeep.prunes_every_ms:
             self._prune()
 
-    def _wipe(self) -> None:
+    def _wipe_observer(self) -> None:
         (observer,) = self.world.by_node[OBSERVER]
         if not self.world.healed:
-            self._count("disk lost")
-            self._wants_back.pop(observer.name, None)
-            self.world.wipe(observer, self.draw.choice((1, 100, 800)))
+            self._count_event("disk lost")
+            self._pending_restores.pop(observer.name, None)
+            self.world.wipe(observer, self.rng.choice((1, 100, 800)))
 
-    def _forget(self) -> None:
+    def _lose_ledger(self) -> None:
         """Delete the ledger, but not the guard, of a validator that has signed. It must not rejoin
         under its id, because it has forgotten its votes.
         """
-        signed = [host for host in self.world.honest if isinstance(host.core, Replica) and host.disk.guard.read()]  # fmt: skip
-        if signed and not self.world.healed:
-            host = self.draw.choice(signed)
+        signers = [host for host in self.world.honest_hosts if isinstance(host.core, Replica) and host.disk.guard.read()]  # fmt: skip
+        if signers and not self.world.healed:
+            host = self.rng.choice(signers)
             self.world.crash(host, None)
-            self._forgotten[host.name] = copy = host.disk.copy()
-            host.disk.restore(Copy({}, copy.guard))
+            self._lost_ledgers[host.name] = copy = host.disk.take_backup()
+            host.disk.restore(DiskBackup({}, copy.guard))
             self.world.start(host)
 
-    def _rot(self) -> None:
+    def _corrupt_one_disk(self) -> None:
         """Delete, modify or misplace a row on one disk. Only one disk is corrupt at a time, so
         other nodes still have the row.
         """
-        up = [
-            host for host in self.world.honest if host.core is not None and host.core.ledger.height
+        running = [
+            host
+            for host in self.world.honest_hosts
+            if host.core is not None and host.core.ledger.height
         ]
-        alone = self.world.plan.members == 1  # no peer could supply its blocks
-        if self.world.healed or self._rotten or self.world.plan.changes or alone or not up:
+        is_single_node = self.world.plan.members == 1  # no peer could supply its blocks
+        if (
+            self.world.healed
+            or self._corrupt
+            or self.world.plan.changes
+            or is_single_node
+            or not running
+        ):
             return
-        self._damage(self.draw.choice(up), self.draw)
+        self._corrupt_disk(self.rng.choice(running), self.rng)
 
-    def _damage(self, host: Host, draw: Random) -> None:
+    def _corrupt_disk(self, host: Host, rng: Random) -> None:
         self.world.crash(host, None)
-        how = damage(draw, host.disk.store)
-        if how is not None:
-            self._rotten[host.name] = (how, _replaced(host))
-            self._count(f"row {how.split()[0]}")
+        damage_kind = corrupt_row(rng, host.disk.store)
+        if damage_kind is not None:
+            self._corrupt[host.name] = (damage_kind, _count_replaced_ledgers(host))
+            self._count_event(f"row {damage_kind.split()[0]}")
         self.world.start(host)
 
-    def _rot_together(self) -> None:
+    def _corrupt_several_disks(self) -> None:
         """Corrupt the same or different rows on several disks, even while other disks are being
         repaired.
         """
-        sound = [host for host in self.world.honest if host.core is not None and host.core.ledger.height and host.name not in self._rotten]  # fmt: skip
-        if self.world.healed or not sound:
+        healthy = [host for host in self.world.honest_hosts if host.core is not None and host.core.ledger.height and host.name not in self._corrupt]  # fmt: skip
+        if self.world.healed or not healthy:
             return
-        struck = self.draw.sample(sound, self.draw.randint(1, len(sound)))
-        while struck and not self._mendable(struck):
-            struck.pop()
-        number, same = self.draw.getrandbits(32), self.draw.random() < 0.5
-        for host in struck:
-            self._damage(host, Random(number) if same else self.draw)
-        self._count(f"{len(struck)} disks at once")
+        victims = self.rng.sample(healthy, self.rng.randint(1, len(healthy)))
+        while victims and not self._can_repair(victims):
+            victims.pop()
+        seed, same_rows = self.rng.getrandbits(32), self.rng.random() < 0.5
+        for host in victims:
+            self._corrupt_disk(host, Random(seed) if same_rows else self.rng)
+        self._count_event(f"{len(victims)} disks at once")
 
-    def _mendable(self, struck: Sequence[Host], gone: Host | None = None) -> bool:
+    def _can_repair(self, victims: Sequence[Host], excluded: Host | None = None) -> bool:
         """Return whether another node could supply every block to these hosts and to the already
         damaged ones.
         """
-        named = {host.name for host in struck} | self._rotten.keys()
-        damaged = [host for host in self.world.hosts if host.name in named]
-        sound = [host for host in self.world.honest if host.name not in named and host is not gone]
-        return bool(keepers(sound, max(map(height_of, damaged), default=0)))
+        damaged_names = {host.name for host in victims} | self._corrupt.keys()
+        damaged = [host for host in self.world.hosts if host.name in damaged_names]
+        healthy = [
+            host
+            for host in self.world.honest_hosts
+            if host.name not in damaged_names and host is not excluded
+        ]
+        return bool(
+            find_hosts_with_full_history(healthy, max(map(read_disk_height, damaged), default=0))
+        )
 
-    def _may_be_missed(self, host: Host) -> bool:
+    def _can_lose_host(self, host: Host) -> bool:
         """Return whether all pending repairs can complete without this host."""
-        return not self._rotten or self._mendable((), host)
+        return not self._corrupt or self._can_repair((), host)
 
     def _prune(self) -> None:
         """Prune one block range online, like `node.maintenance.prune.online_pruner`. The other
         nodes keep their blocks for lagging peers.
         """
-        host = self.draw.choice((self.world.hosts[0], *self.world.by_node[OBSERVER]))
-        late_ms = self._let_go(host) if self._may_prune(host) else 0
-        wait_ms = 1 + self.draw.randrange(2 * self.upkeep.prunes_every_ms)
-        self.world.at(late_ms + wait_ms, self._prune)
+        host = self.rng.choice((self.world.hosts[0], *self.world.by_node[OBSERVER]))
+        delay_ms = self._prune_range(host) if self._can_prune(host) else 0
+        wait_ms = 1 + self.rng.randrange(2 * self.upkeep.prunes_every_ms)
+        self.world.schedule(delay_ms + wait_ms, self._prune)
 
-    def _may_prune(self, host: Host) -> bool:
-        runs = host.honest and host.core is not None and self.world.now_ms >= host.paused_until_ms
-        has_last_copy = self.upkeep.rots_together_ms and not self._may_be_missed(host)
-        return runs and not has_last_copy
+    def _can_prune(self, host: Host) -> bool:
+        is_running = (
+            host.honest and host.core is not None and self.world.now_ms >= host.paused_until_ms
+        )
+        has_last_copy = self.upkeep.joint_corruptions_ms and not self._can_lose_host(host)
+        return is_running and not has_last_copy
 
-    def _let_go(self, host: Host) -> int:
+    def _prune_range(self, host: Host) -> int:
         """Start pruning one block range on the host, and return how long it will take in
         milliseconds.
         """
         store, genesis = host.disk.store, self.world.genesis
-        for pairs in next_windows(store, genesis):
-            self.world.step(host, Forget(pairs, 0))
+        for pairs in next_window_deletions(store, genesis):
+            self.world.step(host, PruneRows(pairs, 0))
         if host.core is None:
             return 0  # the host lost power in the meantime
-        piece = next_prunable_range(
-            store, genesis, may_be_retaken=host.core.ledger.state.ids.may_be_retaken
+        block_range = next_prunable_range(
+            store, genesis, can_reuse_ids=host.core.ledger.state.ids.may_be_reused
         )
-        if piece is None:
+        if block_range is None:
             return 0
-        if piece.rows:
-            self._archive_of(host).keep(piece.first, piece.last, piece.rows)
-        self._count("pruned")
+        if block_range.rows:
+            self._get_archive(host).write_segment(
+                block_range.first, block_range.last, block_range.rows
+            )
+        self._count_event("pruned")
         # Run only some of the steps before looking for the next range, as after a power failure.
-        steps, process = piece.steps[: 1 + self.draw.randrange(len(piece.steps))], host.core
+        steps, process = (
+            block_range.steps[: 1 + self.rng.randrange(len(block_range.steps))],
+            host.core,
+        )
 
-        def leave() -> None:
-            if host.core is process and self._may_prune(host):
+        def apply_steps() -> None:
+            if host.core is process and self._can_prune(host):
                 for pairs in steps:
-                    self.world.step(host, Forget(pairs, piece.read_at))
+                    self.world.step(host, PruneRows(pairs, block_range.read_at_height))
 
-        late_ms = self.upkeep.prunes_late_ms and self.draw.randrange(self.upkeep.prunes_late_ms)
-        if late_ms:
-            self.world.at(late_ms, leave)
+        delay_ms = self.upkeep.prunes_late_ms and self.rng.randrange(self.upkeep.prunes_late_ms)
+        if delay_ms:
+            self.world.schedule(delay_ms, apply_steps)
         else:
-            leave()
-        return late_ms
+            apply_steps()
+        return delay_ms
 
-    def _archive_of(self, host: Host) -> Archive:
+    def _get_archive(self, host: Host) -> Archive:
         if host.name not in self._archives:
             folder = Path(mkdtemp(prefix="tallystick-sim-"))
             finalize(self, rmtree, folder)
             self._archives[host.name] = Archive(folder)
         return self._archives[host.name]
 
-    def _put_back(self) -> None:
+    def _schedule_restore(self) -> None:
         """Stop a pruned node so that it restores its old transactions from its archive."""
         pruned = [
             host
-            for host in self.world.honest
+            for host in self.world.honest_hosts
             if host.core is not None and host.name in self._archives
         ]
         if pruned and not self.world.healed:
-            host = self.draw.choice(pruned)
+            host = self.rng.choice(pruned)
             self.world.crash(host, None)
-            self._wants_back[host.name] = None
+            self._pending_restores[host.name] = None
             self.world.start(host)
 
     # -- before a node starts ----------------------------------------------------------------------
 
-    def _due(self, host: Host) -> Errand | None:
+    def _find_due_command(self, host: Host) -> MaintenanceProcess | None:
         """Return the maintenance command that must run before this host's node starts, or None."""
-        if self._looked_after.pop(host.name, False) or not host.honest:
+        if self._maintained.pop(host.name, False) or not host.honest:
             return None
         folder = SimFolder(host.name, host.disk)
-        if host.name in self._rotten:
-            return self._repair(host, folder)
-        if host.name in self._wants_back:
-            return self._unpack(host, folder)
-        first = host.node in self._first and host.name not in self._forgotten
-        if first or (folder.has(LEDGER) and not StagingFolder(folder, "join").exists):
+        if host.name in self._corrupt:
+            return self._build_repair_command(host, folder)
+        if host.name in self._pending_restores:
+            return self._build_restore_command(host, folder)
+        is_genesis_validator = (
+            host.node in self._genesis_ids and host.name not in self._lost_ledgers
+        )
+        if is_genesis_validator or (
+            folder.exists(LEDGER) and not StagingFolder(folder, "join").exists
+        ):
             return None
         if not self.world.healed:
-            host.disk.changes_left = self.draw.choice(DIES_AFTER)
-        host.down_for_ms = self.draw.choice((1, 50, 400))
-        self._count("join begun")
-        signed, keys = host.disk.guard.read() is not None, self.world.keys
+            host.disk.changes_left = self.rng.choice(CRASH_AFTER_WRITES)
+        host.down_for_ms = self.rng.choice((1, 50, 400))
+        self._count_event("join begun")
+        has_signed, keys = host.disk.guard.read() is not None, self.world.keys
 
-        async def join(open_links: Callable[[], PeerLinks]) -> Joined | None:
+        async def join(open_links: Callable[[], PeerLinks]) -> JoinResult | None:
             peers = CatchUpClient(open_links)
-            return await join_in(folder, self.world.genesis, peers, silent, signed, keys.verify)
+            return await join_in_folder(
+                folder, self.world.genesis, peers, ignore_progress, has_signed, keys.verify
+            )
 
-        return Errand("join", join, host.clock.read(self.world.now_ms))
+        return MaintenanceProcess("join", join, host.clock.read(self.world.now_ms))
 
-    def _repair(self, host: Host, folder: SimFolder) -> Errand:
+    def _build_repair_command(self, host: Host, folder: SimFolder) -> MaintenanceProcess:
         """Return a run of `ledger repair` for a host with a corrupt disk. It is repeated until it
         completes.
         """
         if not self.world.healed:
-            host.disk.changes_left = self.draw.choice(DIES_AFTER)
-        host.down_for_ms = self.draw.choice((1, 50, 400))
+            host.disk.changes_left = self.rng.choice(CRASH_AFTER_WRITES)
+        host.down_for_ms = self.rng.choice((1, 50, 400))
         genesis, verify = self.world.genesis, self.world.keys.verify
         node = RepairTarget(folder.path, genesis, host.node != OBSERVER, host.disk.guard.read())
 
-        async def repair(open_links: Callable[[], PeerLinks]) -> Repaired:
-            ask = PeerBlocks(open_links).ask
-            return await repair_in(folder, node, ask, silent, False, False, verify)
+        async def repair(open_links: Callable[[], PeerLinks]) -> RepairResult:
+            fetch_blocks = PeerBlockFetcher(open_links).ask
+            return await repair_locked_folder(
+                folder, node, fetch_blocks, ignore_progress, False, False, verify
+            )
 
-        return Errand("repair", repair, host.clock.read(self.world.now_ms))
+        return MaintenanceProcess("repair", repair, host.clock.read(self.world.now_ms))
 
-    def _unpack(self, host: Host, folder: SimFolder) -> Errand:
+    def _build_restore_command(self, host: Host, folder: SimFolder) -> MaintenanceProcess:
         """Return a run of `ledger prune --put-back`."""
         if not self.world.healed:
-            host.disk.changes_left = self.draw.choice(DIES_AFTER)
-        host.down_for_ms = self.draw.choice((1, 50, 400))
-        archive = self._archive_of(host)
+            host.disk.changes_left = self.rng.choice(CRASH_AFTER_WRITES)
+        host.down_for_ms = self.rng.choice((1, 50, 400))
+        archive = self._get_archive(host)
 
-        async def unpack(_: Callable[[], PeerLinks]) -> Pruned:
+        async def restore(_: Callable[[], PeerLinks]) -> PruneResult:
             genesis, verify = self.world.genesis, self.world.keys.verify
             return restore_blocks(folder.ledger(), genesis, archive, check_vote=verify)
 
-        return Errand("put back", unpack, host.clock.read(self.world.now_ms))
+        return MaintenanceProcess("put back", restore, host.clock.read(self.world.now_ms))
 
-    def _over(self, host: Host, errand: Errand) -> None:
+    def _on_command_done(self, host: Host, command: MaintenanceProcess) -> None:
         """Handle the end of a maintenance command: start the node on success, or run the command
         again.
         """
-        error = errand.task.exception()
-        if host.name in self._forgotten:
-            refused = isinstance(error, OperationalError) and "spare id" in str(error)
-            hold(refused, "I5", f"{host.name} has signed, lost its ledger, and joins: {error!r}")
-            self._count("join refused")
+        error = command.task.exception()
+        if host.name in self._lost_ledgers:
+            was_refused = isinstance(error, OperationalError) and "spare id" in str(error)
+            require(
+                was_refused, "I5", f"{host.name} has signed, lost its ledger, and joins: {error!r}"
+            )
+            self._count_event("join refused")
             self.world.crash(host, 1)
-            host.disk.restore(self._forgotten.pop(host.name))
+            host.disk.restore(self._lost_ledgers.pop(host.name))
         elif error is None:
-            self._installed(host, errand.task.result())
+            self._check_installed_ledger(host, command.task.result())
             self.world.crash(host, None)
             self.world.start(host)
         elif isinstance(error, PowerLost | OperationalError):
-            why = "cut off" if isinstance(error, PowerLost) else "given up"
-            self._count(f"{errand.name} {why}")
+            reason = "cut off" if isinstance(error, PowerLost) else "given up"
+            self._count_event(f"{command.name} {reason}")
             self.world.crash(host, host.down_for_ms)
         else:
-            what = f"{errand.name} on {host.name} raised {type(error).__name__}: {error}"
-            raise Violation("crash", what) from error
+            message = f"{command.name} on {host.name} raised {type(error).__name__}: {error}"
+            raise Violation("crash", message) from error
 
-    def _installed(self, host: Host, done: Joined | Repaired | Pruned | None) -> None:
-        self._looked_after[host.name] = True
-        if isinstance(done, Repaired):
-            how, replaced = self._rotten.pop(host.name)
+    def _check_installed_ledger(
+        self, host: Host, result: JoinResult | RepairResult | PruneResult | None
+    ) -> None:
+        self._maintained[host.name] = True
+        if isinstance(result, RepairResult):
+            damage_kind, replaced_before = self._corrupt.pop(host.name)
             # If the power failed after the ledger was swapped but before that was reported, the
             # next run had nothing to do.
-            noticed = done.rebuilt or _replaced(host) > replaced
-            hold(noticed, "I13", f"{host.name} has {how}, and nobody noticed")
-            self._count("repaired")
-        elif isinstance(done, Pruned):
-            del self._wants_back[host.name]
-            self._count("put back")
-            self._is_whole(host, host.disk.store)
+            was_detected = result.rebuilt or _count_replaced_ledgers(host) > replaced_before
+            require(was_detected, "I13", f"{host.name} has {damage_kind}, and nobody noticed")
+            self._count_event("repaired")
+        elif isinstance(result, PruneResult):
+            del self._pending_restores[host.name]
+            self._count_event("put back")
+            self._check_ledger_complete(host, host.disk.store)
         else:
-            self._count("joined" if done else "nothing to join")
+            self._count_event("joined" if result else "nothing to join")
         store = host.disk.store
         if store.snapshot():  # a swap begun by an earlier process does not report what it installed
-            hold(
+            require(
                 store.get(schema.FINAL) is not None,
                 "I13",
                 f"{host.name} has half a ledger in place",
             )
-            self.world.chain.installed(host.name, Ledger(self.world.genesis, store))
-            host.durable = final_of(store.get(schema.FINAL))
+            self.world.chain.on_ledger_installed(host.name, Ledger(self.world.genesis, store))
+            host.durable = decode_final_row(store.get(schema.FINAL))
 
     # -- afterwards --------------------------------------------------------------------------------
 
-    def afterwards(self) -> None:
+    def run_final_checks(self) -> None:
         """Check that pruning lost nothing: each archive restores its ledger completely."""
         for name, archive in self._archives.items():
-            host = self.world.host(name)
+            host = self.world.get_host(name)
             if host.honest:
                 store = SimStore(host.disk.store.snapshot())
                 try:
@@ -328,24 +369,24 @@ class Tending:
                     raise Violation(
                         "I3", f"{host.name}'s archive does not come back: {error}"
                     ) from error
-                self._is_whole(host, store)
+                self._check_ledger_complete(host, store)
 
-    def _is_whole(self, host: Host, store: SimStore) -> None:
+    def _check_ledger_complete(self, host: Host, store: SimStore) -> None:
         """Check that the ledger is complete from block 1. The observer may have rejoined, so its
         check starts where its ledger and archive meet.
         """
-        first = whole_from(store)
-        hold(first == 1 or host.node == OBSERVER, "I3", f"{host.name} has blocks from {first} on, and no others in its archive")  # fmt: skip
+        first = first_complete_height(store)
+        require(first == 1 or host.node == OBSERVER, "I3", f"{host.name} has blocks from {first} on, and no others in its archive")  # fmt: skip
         ledger = Ledger(self.world.genesis, store)
         for height in range(first, ledger.height + 1):
             record = ledger.block(height)
-            whole = record is not None and is_whole(record)
-            hold(whole, "I3", f"{host.name} has lost the transactions of {height}")
+            is_complete = record is not None and has_all_bodies(record)
+            require(is_complete, "I3", f"{host.name} has lost the transactions of {height}")
 
-    def _count(self, what: str) -> None:
-        self.nemesis.count(f"upkeep: {what}")
+    def _count_event(self, event: str) -> None:
+        self.nemesis.count_fault(f"upkeep: {event}")
 
 
-def _replaced(host: Host) -> int:
+def _count_replaced_ledgers(host: Host) -> int:
     """Return the number of replaced ledgers in the host's data directory."""
-    return len({name.split("/")[0] for name in host.disk.beside if name.startswith("old-")})
+    return len({name.split("/")[0] for name in host.disk.other_entries if name.startswith("old-")})

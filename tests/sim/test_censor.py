@@ -13,8 +13,8 @@ from msgspec.structs import replace as changed
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.pool import Mempool
 from tallystick.node.core.replica import Replica
-from tests.more import first_of
-from tests.sim.plan import Plan, plan_of
+from tests.more import split_quick_and_campaign
+from tests.sim.plan import Plan, build_plan
 from tests.sim.run import run_seed
 
 CENSORED = 1
@@ -27,19 +27,19 @@ class CensoringPool:
 
     pool: Mempool
 
-    def take(self, count: int, work: int) -> list[CheckedBody]:
-        hidden = self.pool._queues().get(CENSORED, [])
-        self.pool.claim([each.body.body_id for each in hidden])
-        return self.pool.take(count, work)
+    def select_for_block(self, count: int, work: int) -> list[CheckedBody]:
+        hidden = self.pool._build_bank_queues().get(CENSORED, [])
+        self.pool.mark_proposed([entry.body.body_id for entry in hidden])
+        return self.pool.select_for_block(count, work)
 
-    def end_block(self, included, left_out) -> None:
-        self.pool.end_block(included, left_out)
+    def requeue_left_out(self, included, left_out) -> None:
+        self.pool.requeue_left_out(included, left_out)
 
 
-def censor_0(*parts: Any) -> Replica:
-    core = Replica(*parts)
+def make_censoring_replica(*args: Any) -> Replica:
+    core = Replica(*args)
     if core.me == 0:
-        core.proposing = replace(core.proposing, pool=CensoringPool(core.pool))  # type: ignore[arg-type]
+        core.block_builder = replace(core.block_builder, pool=CensoringPool(core.pool))  # type: ignore[arg-type]
     return core
 
 
@@ -47,11 +47,11 @@ def censored_plan(seed: int) -> Plan:
     """Return a plan with no other faults, in which views and payments last long enough for
     censorship to be detected.
     """
-    plan = plan_of(seed)
+    plan = build_plan(seed)
     members = max(plan.members, 4)
-    whole = plan if plan.members == members else plan_of(1)
+    base_plan = plan if plan.members == members else build_plan(1)
     parameters = changed(
-        whole.parameters,
+        base_plan.parameters,
         view_timeout_ms=3_000,
         view_timeout_ms_max=6_000,
         max_validity_ms=60_000,
@@ -60,7 +60,7 @@ def censored_plan(seed: int) -> Plan:
         late_ms=10_000,
     )
     return replace(
-        whole,
+        base_plan,
         seed=seed,
         hostile={0: "censor"},
         faults=(),
@@ -70,18 +70,18 @@ def censored_plan(seed: int) -> Plan:
     )
 
 
-@pytest.mark.parametrize("seed", first_of((9_001, 9_002, 9_004, 9_006), 2))
-def test_a_censored_bank_is_served_by_the_next_leader(seed: int) -> None:
+@pytest.mark.parametrize("seed", split_quick_and_campaign((9_001, 9_002, 9_004, 9_006), 2))
+def test_censored_bank_is_served_by_next_leader(seed: int) -> None:
     plan = censored_plan(seed)
-    result = run_seed(seed, make_replica=censor_0, plan=plan, told=True)
+    result = run_seed(seed, make_replica=make_censoring_replica, plan=plan, record_trace=True)
     assert result.violation is None, result.violation
-    unfair = [line for line in result.story if " unfair view=" in line]
-    views = {int(line.partition("view=")[2].split()[0]) for line in unfair}
+    unfair_lines = [line for line in result.trace_lines if " unfair view=" in line]
+    views = {int(line.partition("view=")[2].split()[0]) for line in unfair_lines}
     assert {view % plan.members for view in views} == {0}, "an honest leader was called unfair"
 
 
-@pytest.mark.parametrize("seed", first_of(range(9_101, 9_109), 2))
-def test_honest_leaders_are_never_called_unfair(seed: int) -> None:
-    result = run_seed(seed, plan=replace(plan_of(seed), hostile={}))
+@pytest.mark.parametrize("seed", split_quick_and_campaign(range(9_101, 9_109), 2))
+def test_honest_leaders_are_never_flagged_unfair(seed: int) -> None:
+    result = run_seed(seed, plan=replace(build_plan(seed), hostile={}))
     assert result.violation is None, result.violation
-    assert result.noted.get("unfair", 0) == 0
+    assert result.event_counts.get("unfair", 0) == 0

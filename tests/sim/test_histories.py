@@ -16,13 +16,13 @@ from tests.sim.histories import (
     REFUSED,
     UNKNOWN,
     Operation,
-    bank,
-    register,
-    strictly_serialisable,
-    text,
+    bank_model,
+    is_strictly_serialisable,
+    key_value_model,
+    register_model,
 )
-from tests.sim.plan import Engine, plan_of
-from tests.sim.run import Play
+from tests.sim.plan import Engine, build_plan
+from tests.sim.run import Simulation
 
 # -- the published histories -----------------------------------------------------------------------
 
@@ -30,165 +30,176 @@ _JEPSEN = re.compile(r"^INFO\s+jepsen\.util - (\d+)\s+:(\w+)\s+:(\w+)\s+(.*)$")
 _KV = re.compile(r':process (\d+), :type :(\w+), :f :(\w+), :key "([^"]*)", :value (?:"([^"]*)"|nil)')  # fmt: skip
 
 
-def jepsen(lines: list[str]) -> list[Operation]:
+def parse_jepsen_log(lines: list[str]) -> list[Operation]:
     """Parse a Jepsen log of an etcd register. A failed comparison is a response, and a write that
     timed out may take effect at any later time.
     """
-    begun: dict[str, tuple[int, tuple[Any, ...]]] = {}
-    done: list[Operation] = []
-    for moment, line in enumerate(lines):
-        found = _JEPSEN.match(line.strip())
-        if found is None:
+    pending: dict[str, tuple[int, tuple[Any, ...]]] = {}
+    operations: list[Operation] = []
+    for line_number, line in enumerate(lines):
+        match = _JEPSEN.match(line.strip())
+        if match is None:
             continue
-        process, kind, name, value = found.groups()
+        process, kind, operation_name, value = match.groups()
         if kind == "invoke":
-            numbers = [None if word == "nil" else int(word) for word in re.findall(r"nil|\d+", value)]  # fmt: skip
-            begun[process] = (moment, (name, *numbers) if name != "read" else ("read",))
+            numbers = [None if token == "nil" else int(token) for token in re.findall(r"nil|\d+", value)]  # fmt: skip
+            pending[process] = (
+                line_number,
+                (operation_name, *numbers) if operation_name != "read" else ("read",),
+            )
             continue
-        invoked, call = begun.pop(process)
+        invoked, call = pending.pop(process)
         if kind == "ok":
-            answer: Any = UNKNOWN
-            if name == "read":
-                answer = (None if value == "nil" else int(value),)
-            elif name == "cas":
-                answer = "swapped"
-            done.append(Operation(invoked, moment, call, answer))
-        elif kind == "fail" and name == "cas" and "timed-out" not in value:
-            done.append(Operation(invoked, moment, call, REFUSED))
-        elif kind == "info" and name != "read":
-            done.append(Operation(invoked, None, call))
-    done.extend(Operation(invoked, None, call) for invoked, call in begun.values() if call != ("read",))  # fmt: skip
-    return done
+            response: Any = UNKNOWN
+            if operation_name == "read":
+                response = (None if value == "nil" else int(value),)
+            elif operation_name == "cas":
+                response = "swapped"
+            operations.append(Operation(invoked, line_number, call, response))
+        elif kind == "fail" and operation_name == "cas" and "timed-out" not in value:
+            operations.append(Operation(invoked, line_number, call, REFUSED))
+        elif kind == "info" and operation_name != "read":
+            operations.append(Operation(invoked, None, call))
+    operations.extend(Operation(invoked, None, call) for invoked, call in pending.values() if call != ("read",))  # fmt: skip
+    return operations
 
 
-def by_key(lines: list[str]) -> list[list[Operation]]:
+def parse_kv_log(lines: list[str]) -> list[list[Operation]]:
     """Parse a key-value store's log into one history per key."""
-    begun: dict[str, tuple[int, str, tuple[Any, ...]]] = {}
-    keys: dict[str, list[Operation]] = {}
-    for moment, line in enumerate(lines):
-        found = _KV.search(line)
-        if found is None:
+    pending: dict[str, tuple[int, str, tuple[Any, ...]]] = {}
+    histories: dict[str, list[Operation]] = {}
+    for line_number, line in enumerate(lines):
+        match = _KV.search(line)
+        if match is None:
             continue
-        process, kind, name, key, value = found.groups()
+        process, kind, operation_name, key, value = match.groups()
         if kind == "invoke":
-            begun[process] = (moment, key, ("get",) if name == "get" else (name, value))
+            pending[process] = (
+                line_number,
+                key,
+                ("get",) if operation_name == "get" else (operation_name, value),
+            )
         else:
-            invoked, key, call = begun.pop(process)
-            answer = value if name == "get" else UNKNOWN
-            keys.setdefault(key, []).append(Operation(invoked, moment, call, answer))
-    for invoked, key, call in begun.values():
+            invoked, key, call = pending.pop(process)
+            response = value if operation_name == "get" else UNKNOWN
+            histories.setdefault(key, []).append(Operation(invoked, line_number, call, response))
+    for invoked, key, call in pending.values():
         if call != ("get",):
-            keys.setdefault(key, []).append(Operation(invoked, None, call))
-    return [keys[key] for key in sorted(keys)]
+            histories.setdefault(key, []).append(Operation(invoked, None, call))
+    return [histories[key] for key in sorted(histories)]
 
 
-def test_every_published_verdict_is_ours_too(shared_vectors: Path) -> None:
+def test_checker_agrees_with_published_verdicts(shared_vectors: Path) -> None:
     folder = shared_vectors / "histories"
     verdicts = json.loads((folder / "verdicts.json").read_text())
     assert len(verdicts) > 60
-    for name, fact in verdicts.items():
+    for name, expected in verdicts.items():
         lines = (folder / name).read_text().splitlines()
-        if fact["model"] == "register":
-            operations = jepsen(lines)
-            found = strictly_serialisable(operations, (None,), register)
+        if expected["model"] == "register":
+            operations = parse_jepsen_log(lines)
+            is_serialisable = is_strictly_serialisable(operations, (None,), register_model)
         else:
-            parts = by_key(lines)
-            operations = [each for part in parts for each in part]
-            found = all(strictly_serialisable(part, "", text) for part in parts)
-        if fact["linearizable"] is None:
+            histories = parse_kv_log(lines)
+            operations = [operation for history in histories for operation in history]
+            is_serialisable = all(
+                is_strictly_serialisable(history, "", key_value_model) for history in histories
+            )
+        if expected["linearizable"] is None:
             assert operations == []
         else:
-            assert found == fact["linearizable"], name
+            assert is_serialisable == expected["linearizable"], name
 
 
 # -- short examples --------------------------------------------------------------------------------
 
 
-def test_a_read_that_misses_a_write_which_had_ended_is_found() -> None:
+def test_stale_read_after_completed_write_is_detected() -> None:
     write = Operation(1, 2, ("write", 7))
-    assert not strictly_serialisable([write, Operation(3, 4, ("read",), (None,))], (None,), register)  # fmt: skip
-    assert strictly_serialisable([write, Operation(3, 4, ("read",), (7,))], (None,), register)
+    assert not is_strictly_serialisable([write, Operation(3, 4, ("read",), (None,))], (None,), register_model)  # fmt: skip
+    assert is_strictly_serialisable(
+        [write, Operation(3, 4, ("read",), (7,))], (None,), register_model
+    )
     overlapping = replace(write, returned=5)
-    assert strictly_serialisable([overlapping, Operation(3, 4, ("read",), (None,))], (None,), register)  # fmt: skip
+    assert is_strictly_serialisable([overlapping, Operation(3, 4, ("read",), (None,))], (None,), register_model)  # fmt: skip
 
 
-def test_a_write_that_never_returned_may_have_happened_or_not_but_not_both() -> None:
-    lost = Operation(1, None, ("write", 7))
-    old, new = Operation(3, 4, ("read",), (None,)), Operation(5, 6, ("read",), (7,))
-    assert strictly_serialisable([lost, old, new], (None,), register)
-    flipped = [lost, Operation(3, 4, ("read",), (7,)), Operation(5, 6, ("read",), (None,))]
-    assert not strictly_serialisable(flipped, (None,), register)
+def test_unacknowledged_write_may_apply_but_not_revert() -> None:
+    pending_write = Operation(1, None, ("write", 7))
+    old_read, new_read = Operation(3, 4, ("read",), (None,)), Operation(5, 6, ("read",), (7,))
+    assert is_strictly_serialisable([pending_write, old_read, new_read], (None,), register_model)
+    flipped = [pending_write, Operation(3, 4, ("read",), (7,)), Operation(5, 6, ("read",), (None,))]
+    assert not is_strictly_serialisable(flipped, (None,), register_model)
 
 
-def test_two_payments_cannot_both_spend_the_same_money() -> None:
+def test_double_spend_is_not_serialisable() -> None:
     first = Operation(1, 10, ("transfer", "a", "b", "USD", 6), "settled")
     second = Operation(2, 9, ("transfer", "a", "c", "USD", 6), "settled")
-    assert not strictly_serialisable([first, second], ((("a", "USD"), 10),), bank)
+    assert not is_strictly_serialisable([first, second], ((("a", "USD"), 10),), bank_model)
     refused = replace(second, answer=REFUSED)
-    assert strictly_serialisable([first, refused], ((("a", "USD"), 10),), bank)
-    assert not strictly_serialisable([first, refused], ((("a", "USD"), 12),), bank)
+    assert is_strictly_serialisable([first, refused], ((("a", "USD"), 10),), bank_model)
+    assert not is_strictly_serialisable([first, refused], ((("a", "USD"), 12),), bank_model)
 
 
 # -- a simulated network's clients -----------------------------------------------------------------
 
 
-def lived(seed: int, engine: Engine) -> Play:
+def run_short_simulation(seed: int, engine: Engine) -> Simulation:
     """Return a short run with few clients, so that the search over all orders finishes quickly."""
-    plan = plan_of(seed, engine)
-    play = Play(replace(plan, chaos_ms=3_000, submissions_every_ms=60, bodies_per_submission=1))
-    play.chaos()
-    play.calm()
-    play.afterwards()
-    return play
+    plan = build_plan(seed, engine)
+    simulation = Simulation(
+        replace(plan, chaos_ms=3_000, submissions_every_ms=60, bodies_per_submission=1)
+    )
+    simulation.run_fault_phase()
+    simulation.run_recovery_phase()
+    simulation.run_final_checks()
+    return simulation
 
 
 @pytest.mark.parametrize(("engine", "seed"), [("pbft", 2), ("pbft", 10_004), ("raft", 4), ("raft", 6)])  # fmt: skip
-def test_the_search_and_the_ledgers_order_agree_on_what_clients_lived_through(
-    engine: Engine, seed: int
-) -> None:
-    history = lived(seed, engine).world.history
-    operations = history.operations("USD")
+def test_simulated_client_history_is_strictly_serialisable(engine: Engine, seed: int) -> None:
+    history = run_short_simulation(seed, engine).world.history
+    operations = history.list_operations("USD")
     end = 10**9
     balances = history.model.balances
-    accounts = [account for account, asset in history.known if asset == "USD"]
-    for number, account in enumerate(accounts):
+    accounts = [account for account, asset in history.known_balances if asset == "USD"]
+    for index, account in enumerate(accounts):
         amount = balances.get((account, "USD"), 0)
-        moment = end + 2 * number
-        operations.append(Operation(moment, moment + 1, ("read", account, "USD"), amount))
+        timestamp = end + 2 * index
+        operations.append(Operation(timestamp, timestamp + 1, ("read", account, "USD"), amount))
     assert len(operations) > 10
-    assert {each.answer for each in operations} >= {"settled", REFUSED}
+    assert {operation.answer for operation in operations} >= {"settled", REFUSED}
     assert history.reads > 10
-    assert strictly_serialisable(operations, (), bank)
+    assert is_strictly_serialisable(operations, (), bank_model)
     last = operations[-1]
-    wrong = [*operations[:-1], replace(last, answer=last.answer + 1)]
-    assert not strictly_serialisable(wrong, (), bank)
+    tampered = [*operations[:-1], replace(last, answer=last.answer + 1)]
+    assert not is_strictly_serialisable(tampered, (), bank_model)
 
 
-def test_an_order_against_real_time_is_found() -> None:
-    history = lived(2, "pbft").world.history
+def test_real_time_order_violation_is_detected() -> None:
+    history = run_short_simulation(2, "pbft").world.history
     bodies = sorted(history.answered, key=lambda body: history.model.bodies.get(body, (0, 0)))
-    ended = next(body for body in bodies if body in history.model.bodies)
+    earlier = next(body for body in bodies if body in history.model.bodies)
     later: BodyId = next(
         body
         for body in history.asked
-        if history.asked[body] > history.answered[ended] and body in history.model.bodies
+        if history.asked[body] > history.answered[earlier] and body in history.model.bodies
     )
-    places = history.model.bodies
-    places[ended], places[later] = places[later], places[ended]
+    positions = history.model.bodies
+    positions[earlier], positions[later] = positions[later], positions[earlier]
     with pytest.raises(Violation, match="I9"):
         history.check()
 
 
-def test_a_read_of_what_the_payments_do_not_make_is_found() -> None:
-    play = lived(2, "pbft")
-    history, host = play.world.history, play.world.honest[0]
+def test_stale_or_wrong_balance_read_is_detected() -> None:
+    simulation = run_short_simulation(2, "pbft")
+    history, host = simulation.world.history, simulation.world.honest_hosts[0]
     assert host.core is not None
-    account, asset = history.known[0]
+    account, asset = history.known_balances[0]
     history.read(host.name, host.core.ledger, account, asset)
     history.told[host.name] = host.core.ledger.height + 1
     with pytest.raises(Violation, match="I9"):
         history.read(host.name, host.core.ledger, account, asset)
     history.told.clear()
-    history._shown[account, asset].append((host.core.ledger.height, -1))
+    history._balance_history[account, asset].append((host.core.ledger.height, -1))
     with pytest.raises(Violation, match="I9"):
         history.read(host.name, host.core.ledger, account, asset)

@@ -9,9 +9,9 @@ from tallystick.contracts.queues import admission, schedule
 from tallystick.contracts.queues.netting_pass import NettingPass
 from tests.sim.plan import BUSY_FROM, Engine
 from tests.sim.run import run_seed
-from tests.sim.test_seeds import broken
+from tests.sim.test_seeds import describe_failures
 
-USUAL = {
+COMMON_CASES = {
     "Instruction AWAITING_COUNTERPARTY",
     "Queue: entered INSUFFICIENT_FUNDS",
     "Queue: join, repair or restore with queued payments",
@@ -38,20 +38,20 @@ _net = NettingPass.net
 
 
 @pytest.mark.slow
-def test_payments_queue_and_every_invariant_holds() -> None:
+def test_queueing_seeds_keep_invariants() -> None:
     results = [run_seed(BUSY_FROM + number) for number in range(3)]
-    assert broken(results) == []
-    assert not USUAL.difference(*(each.outcomes for each in results))
+    assert describe_failures(results) == []
+    assert not COMMON_CASES.difference(*(result.outcomes for result in results))
 
 
 @pytest.mark.campaign
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-def test_every_case_happens_and_every_invariant_holds(engine: Engine) -> None:
+def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine) -> None:
     results = [run_seed(BUSY_FROM + number, engine=engine) for number in range(8)]
-    assert broken(results, engine) == []
-    seeds = Counter(case for each in results for case in each.outcomes)
-    assert {case for case in USUAL if seeds[case] < len(results) / 2} == set()
-    assert CASES - seeds.keys() == set()
+    assert describe_failures(results, engine) == []
+    seed_counts = Counter(case for result in results for case in result.outcomes)
+    assert {case for case in COMMON_CASES if seed_counts[case] < len(results) / 2} == set()
+    assert CASES - seed_counts.keys() == set()
 
 
 @pytest.mark.campaign
@@ -61,11 +61,11 @@ def test_every_case_happens_and_every_invariant_holds(engine: Engine) -> None:
         (NettingPass, "net", lambda self, due_ms: _net(self, due_ms + 60_000), "earliest time"),
         (BankQueue, "blocks", lambda *_: False, "overtook an urgent or high one"),
         (admission, "timing_fault", lambda *_: None, "accepted after its cut-off"),
-        (schedule, "_assets_to_pass", lambda *_: [], "a payment that can end stays queued"),
+        (schedule, "_select_assets_for_pass", lambda *_: [], "a payment that can end stays queued"),
     ],
     ids=["earliest times", "priorities", "cut-offs", "passes"],
 )
-def test_a_ledger_that_ignores_a_rule_is_found(
+def test_planted_queueing_bug_is_detected(
     monkeypatch: pytest.MonkeyPatch, owner: object, name: str, planted: object, message: str
 ) -> None:
     monkeypatch.setattr(owner, name, planted)

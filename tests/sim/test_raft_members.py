@@ -15,21 +15,21 @@ from tallystick.consensus.raft.messages import (
 )
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.core.ledger.block_data import describe
+from tallystick.node.core.ledger.block_data import decode_block
 from tallystick.node.core.replica import Replica
-from tests.more import first_of
+from tests.more import split_quick_and_campaign
 from tests.sim import kernel
 from tests.sim.checkers.epochs import BallotsByEpoch
 from tests.sim.hosts import Host
-from tests.sim.plan import Plan, plan_of
-from tests.sim.test_members import MemberPlay, SpareWorld
+from tests.sim.plan import Plan, build_plan
+from tests.sim.test_members import SpareSimulation, SpareWorld
 
 SEEDS = (30_001, 30_003, 30_005, 30_006, 30_009, 30_010, 30_013, 30_017)
 
 
-def closes(append: AppendEntries) -> bool:
-    last = describe(append.entries[-1].block)
-    return last is not None and last.closes
+def has_closing_block(append: AppendEntries) -> bool:
+    last_block = decode_block(append.entries[-1].block)
+    return last_block is not None and last_block.closes
 
 
 class RaftWorld(SpareWorld):
@@ -43,14 +43,18 @@ class RaftWorld(SpareWorld):
     def _send(self, host: Host, to: NodeId | None, frame: bytes) -> None:
         super()._send(host, to, frame)
         if self.kills_closer and frame[0] == Channel.CONSENSUS:
-            said = MESSAGE.decode(frame[1:])
-            if isinstance(said, AppendEntries) and said.entries and closes(said):
+            message = MESSAGE.decode(frame[1:])
+            if (
+                isinstance(message, AppendEntries)
+                and message.entries
+                and has_closing_block(message)
+            ):
                 self.kills_closer = False
-                self.at(1, lambda: self.crash(host, 1_500))
+                self.schedule(1, lambda: self.crash(host, 1_500))
 
 
-class RaftPlay(MemberPlay):
-    world_of = RaftWorld
+class RaftSpareSimulation(SpareSimulation):
+    world_factory = RaftWorld
 
     @property
     def ballots(self) -> BallotsByEpoch:
@@ -61,38 +65,40 @@ def plan_for(seed: int) -> Plan:
     """Return the seed's plan with at least three validators and enough time for a change and its
     aftermath.
     """
-    plan = plan_of(seed, "raft")
+    plan = build_plan(seed, "raft")
     if plan.members < 3:
         clocks = dict.fromkeys(range(3), 0)
         plan = replace(plan, members=3, clock_offset_ms=clocks, clock_drift_ppm=clocks)
     return replace(plan, chaos_ms=max(plan.chaos_ms, 4_000))
 
 
-def played(seed: int) -> RaftPlay:
-    play = RaftPlay(plan_for(seed))
-    play.chaos()
-    play.calm()
-    play.afterwards()
-    return play
+def run_simulation(seed: int) -> RaftSpareSimulation:
+    simulation = RaftSpareSimulation(plan_for(seed))
+    simulation.run_fault_phase()
+    simulation.run_recovery_phase()
+    simulation.run_final_checks()
+    return simulation
 
 
-@pytest.mark.parametrize("seed", first_of(SEEDS, 3))
-def test_a_raft_network_changes_a_member_in_the_middle_of_chaos(seed: int) -> None:
-    play = played(seed)
-    voting = play._voting()
+@pytest.mark.parametrize("seed", split_quick_and_campaign(SEEDS, 3))
+def test_raft_replaces_validator_under_faults(seed: int) -> None:
+    simulation = run_simulation(seed)
+    voting = simulation._voting_replicas()
     assert {core.ledger.members.epoch for core in voting} == {1}, "this seed changes its members"
-    assert play.replaced not in {core.me for core in voting}
-    assert play.plan.members in play.ballots.of(1).promised, "the spare has promised something"
+    assert simulation.replaced not in {core.me for core in voting}
+    assert simulation.plan.members in simulation.ballots.of(1).highest_terms, (
+        "the spare has promised something"
+    )
 
 
 @pytest.mark.parametrize("seed", [30_003, 30_004, 30_010])
-def test_the_leader_dies_as_soon_as_it_has_sent_the_closing_block_and_the_next_takes_it_again(
+def test_next_leader_adopts_closing_block_after_crash(
     seed: int,
 ) -> None:
-    play = RaftPlay(plan_for(seed))
-    play.world.kills_closer = True  # type: ignore[attr-defined]
-    play.chaos()
-    play.calm()
-    play.afterwards()
-    assert {core.ledger.members.epoch for core in play._voting()} == {1}
-    assert play.ballots.again
+    simulation = RaftSpareSimulation(plan_for(seed))
+    simulation.world.kills_closer = True  # type: ignore[attr-defined]
+    simulation.run_fault_phase()
+    simulation.run_recovery_phase()
+    simulation.run_final_checks()
+    assert {core.ledger.members.epoch for core in simulation._voting_replicas()} == {1}
+    assert simulation.ballots.adopted_count

@@ -7,12 +7,12 @@ from collections import Counter
 import pytest
 
 from tallystick.contracts import fraud_score, holds
-from tallystick.contracts.roles import holder_of
+from tallystick.contracts.roles import get_role_holder
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.hold_records import ATTESTED_RECORD, attested_key
 from tests.sim.plan import SCORING_FROM, Engine
 from tests.sim.run import run_seed
-from tests.sim.test_seeds import broken
+from tests.sim.test_seeds import describe_failures
 
 CASES = {
     "said",
@@ -25,29 +25,29 @@ CASES = {
     "another rule",
     "another service",
 }
-RICH = 10
+FULL_COVERAGE_OFFSET = 10
 """The offset of a Raft seed in the scoring range that covers every case."""
 
 
 @pytest.mark.parametrize(
     ("engine", "numbers"),
     [
-        ("raft", (RICH,)),
+        ("raft", (FULL_COVERAGE_OFFSET,)),
         pytest.param("pbft", (0, 4, 13, 14, 23), marks=pytest.mark.campaign),
         pytest.param("raft", (0, 14, 20, 27), marks=pytest.mark.campaign),
     ],
 )
-def test_every_case_happens_and_every_invariant_holds(
+def test_seeds_cover_all_cases_and_keep_invariants(
     engine: Engine, numbers: tuple[int, ...]
 ) -> None:
     results = [run_seed(SCORING_FROM + number, engine=engine) for number in numbers]
-    assert broken(results, engine) == []
-    assert sum((Counter(each.scored) for each in results), Counter[str]()).keys() == CASES
+    assert describe_failures(results, engine) == []
+    assert sum((Counter(result.score_counts) for result in results), Counter[str]()).keys() == CASES
 
 
-def for_ever(working: WorkingSet, payment: bytes) -> int | None:
+def read_score_ignoring_expiry(working: WorkingSet, payment: bytes) -> int | None:
     """A planted bug that treats an expired attestation as valid until it is removed."""
-    service = holder_of(working, "score") or b""
+    service = get_role_holder(working, "score") or b""
     stored = working.record(attested_key(service, payment))
     return None if stored is None else ATTESTED_RECORD.decode(stored).value
 
@@ -55,13 +55,13 @@ def for_ever(working: WorkingSet, payment: bytes) -> int | None:
 @pytest.mark.campaign
 @pytest.mark.parametrize(
     ("module", "name", "planted"),
-    [(fraud_score, "network_score", for_ever), (fraud_score, "network_score", lambda *_: None), (holds, "ATTESTS", b"?")],
+    [(fraud_score, "network_score", read_score_ignoring_expiry), (fraud_score, "network_score", lambda *_: None), (holds, "ATTESTS", b"?")],
     ids=["counts for ever", "is never read", "is never dropped"],
 )  # fmt: skip
-def test_a_statement_that_is_treated_wrongly_is_found(
+def test_planted_attestation_bug_is_detected(
     monkeypatch: pytest.MonkeyPatch, module: object, name: str, planted: object
 ) -> None:
     monkeypatch.setattr(module, name, planted)
-    violation = run_seed(SCORING_FROM + RICH, engine="raft").violation
+    violation = run_seed(SCORING_FROM + FULL_COVERAGE_OFFSET, engine="raft").violation
     assert violation is not None
     assert violation.invariant == "I10"

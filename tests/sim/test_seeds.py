@@ -17,30 +17,30 @@ from tests.sim.changes import KINDS
 from tests.sim.plan import (
     ACCIDENTS,
     ACCIDENTS_FROM,
-    ASKING_FROM,
     BUSY_FROM,
-    CHANGING_FROM,
+    BYZANTINE_BEHAVIOURS,
     CRASH_POINTS,
     FAULTS,
+    HOLDS_FROM,
     HOLES,
-    HOSTILE,
     LATER_CRASH_POINTS,
     LATER_FAULTS,
     LATER_FROM,
+    MEMBER_CHANGES_FROM,
     OVERFILLING_FROM,
     PRUNING_LATE_FROM,
-    RAISING_FROM,
+    QUORUM_READS_FROM,
+    ROLLBACK_SEEDS,
     ROTATING_FROM,
     SCORING_FROM,
     SET_BACK,
-    SETTING_BACK,
     SETTLING_FROM,
     SHAPES,
     STRICT_FROM,
+    UPGRADES_FROM,
     UPKEEP_FROM,
-    WAITING_FROM,
     Engine,
-    plan_of,
+    build_plan,
 )
 from tests.sim.run import Result, run_seed
 
@@ -52,11 +52,11 @@ DEFAULT: list[tuple[Engine, int]] = [
     *[("pbft", first) for first in range(1, 161, CHUNK)],
     *[("pbft", first) for first in range(LATER_FROM, LATER_FROM + 30, CHUNK)],
     *[("raft", first) for first in range(1, 81, CHUNK)],
-    ("pbft", ASKING_FROM),
-    ("raft", ASKING_FROM),
-    ("raft", SETTING_BACK.start),
-    *[("pbft", first) for first in range(CHANGING_FROM, CHANGING_FROM + 20, CHUNK)],
-    *[("raft", first) for first in range(CHANGING_FROM, CHANGING_FROM + 20, CHUNK)],
+    ("pbft", QUORUM_READS_FROM),
+    ("raft", QUORUM_READS_FROM),
+    ("raft", ROLLBACK_SEEDS.start),
+    *[("pbft", first) for first in range(MEMBER_CHANGES_FROM, MEMBER_CHANGES_FROM + 20, CHUNK)],
+    *[("raft", first) for first in range(MEMBER_CHANGES_FROM, MEMBER_CHANGES_FROM + 20, CHUNK)],
     ("pbft", UPKEEP_FROM),
     ("raft", UPKEEP_FROM),
     ("pbft", ROTATING_FROM),
@@ -68,18 +68,18 @@ DEFAULT: list[tuple[Engine, int]] = [
     ),  # the previous ten seeds have only three validator set changes; the long run covers them
     ("pbft", ACCIDENTS_FROM),
     ("raft", ACCIDENTS_FROM),
-    ("pbft", RAISING_FROM),
-    ("raft", RAISING_FROM),
-    ("pbft", WAITING_FROM),
-    ("raft", WAITING_FROM),
+    ("pbft", UPGRADES_FROM),
+    ("raft", UPGRADES_FROM),
+    ("pbft", HOLDS_FROM),
+    ("raft", HOLDS_FROM),
 ]
-DRAW = 7_621
+SELECTION_SEED = 7_621
 """The random seed that selects the seeds of a run without `--long`. It was chosen by trial to cover
 nearly every kind of network, fault and Byzantine behaviour.
 """
-_DRAWN = Random(DRAW)
+_SELECTION_RNG = Random(SELECTION_SEED)
 QUICK: list[tuple[Engine, int]] = [
-    *((engine, first + _DRAWN.randrange(CHUNK)) for engine, first in DEFAULT),
+    *((engine, first + _SELECTION_RNG.randrange(CHUNK)) for engine, first in DEFAULT),
     ("pbft", 36),  # covers twins, which the selection lacks
 ]
 LONG_CHUNK = 25
@@ -87,9 +87,9 @@ LONG_RUN: list[tuple[Engine, range]] = [
     ("pbft", range(2_001, 2_401)),
     ("pbft", range(LATER_FROM + 100, LATER_FROM + 300)),
     ("raft", range(2_001, 2_401)),
-    ("raft", SETTING_BACK[50:250]),
-    ("pbft", range(CHANGING_FROM + 50, CHANGING_FROM + 150)),
-    ("raft", range(CHANGING_FROM + 50, CHANGING_FROM + 150)),
+    ("raft", ROLLBACK_SEEDS[50:250]),
+    ("pbft", range(MEMBER_CHANGES_FROM + 50, MEMBER_CHANGES_FROM + 150)),
+    ("raft", range(MEMBER_CHANGES_FROM + 50, MEMBER_CHANGES_FROM + 150)),
     ("pbft", range(UPKEEP_FROM + 50, UPKEEP_FROM + 100)),
     ("raft", range(UPKEEP_FROM + 50, UPKEEP_FROM + 100)),
     ("pbft", range(OVERFILLING_FROM + 50, OVERFILLING_FROM + 100)),
@@ -99,10 +99,10 @@ LONG_RUN: list[tuple[Engine, range]] = [
     ("raft", range(PRUNING_LATE_FROM, PRUNING_LATE_FROM + 50)),
     ("pbft", range(ACCIDENTS_FROM + 50, ACCIDENTS_FROM + 150)),
     ("raft", range(ACCIDENTS_FROM + 50, ACCIDENTS_FROM + 150)),
-    ("pbft", range(RAISING_FROM + 50, RAISING_FROM + 100)),
-    ("raft", range(RAISING_FROM + 50, RAISING_FROM + 100)),
-    ("pbft", range(WAITING_FROM + 50, WAITING_FROM + 150)),
-    ("raft", range(WAITING_FROM + 50, WAITING_FROM + 150)),
+    ("pbft", range(UPGRADES_FROM + 50, UPGRADES_FROM + 100)),
+    ("raft", range(UPGRADES_FROM + 50, UPGRADES_FROM + 100)),
+    ("pbft", range(HOLDS_FROM + 50, HOLDS_FROM + 150)),
+    ("raft", range(HOLDS_FROM + 50, HOLDS_FROM + 150)),
     ("pbft", range(SCORING_FROM, SCORING_FROM + 25)),
     ("raft", range(SCORING_FROM, SCORING_FROM + 25)),
     ("pbft", range(SETTLING_FROM, SETTLING_FROM + 50)),
@@ -115,7 +115,7 @@ LONG_RUN: list[tuple[Engine, range]] = [
 CAMPAIGN = [(engine, first) for engine, seeds in LONG_RUN for first in seeds[::LONG_CHUNK]]
 
 
-def broken(results: list[Result], engine: Engine = "pbft") -> list[str]:
+def describe_failures(results: list[Result], engine: Engine = "pbft") -> list[str]:
     """Return one line per failed seed, with the command that replays it."""
     return [
         f"{result.violation}  ->  ./scripts/replay {result.seed} --engine {engine}\n{result.cause}"
@@ -124,64 +124,70 @@ def broken(results: list[Result], engine: Engine = "pbft") -> list[str]:
     ]
 
 
-def play(engine: Engine, seeds: range) -> list[Result]:
+def run_passing_seeds(engine: Engine, seeds: range) -> list[Result]:
     results = [run_seed(seed, engine=engine) for seed in seeds]
-    assert broken(results, engine) == []
+    assert describe_failures(results, engine) == []
     return results
 
 
 @pytest.mark.parametrize(("engine", "seed"), QUICK)
-def test_every_invariant_holds_in_one_seed_of_each_chunk(engine: Engine, seed: int) -> None:
-    (result,) = play(engine, range(seed, seed + 1))
+def test_invariants_hold_in_one_seed_per_chunk(engine: Engine, seed: int) -> None:
+    (result,) = run_passing_seeds(engine, range(seed, seed + 1))
     assert "final" in result.answers
 
 
 @pytest.mark.campaign
 @pytest.mark.parametrize(("engine", "first"), DEFAULT)
-def test_every_invariant_holds_in_the_seeds_of_the_default_run(engine: Engine, first: int) -> None:
-    results = play(engine, range(first, first + CHUNK))
-    told = [name for result in results for name in result.answers]
-    assert "final" in told
-    assert "accepted" in told
+def test_invariants_hold_in_default_seeds(engine: Engine, first: int) -> None:
+    results = run_passing_seeds(engine, range(first, first + CHUNK))
+    states = [state for result in results for state in result.answers]
+    assert "final" in states
+    assert "accepted" in states
     assert sum(result.height for result in results) > 10 * CHUNK
-    if first >= CHANGING_FROM:  # runs with clock steps of minutes have less time for changes
-        least = CHUNK // 3 if first >= ACCIDENTS_FROM else CHUNK // 2
-        assert sum(result.epochs for result in results) >= least
+    if first >= MEMBER_CHANGES_FROM:  # runs with clock steps of minutes have less time for changes
+        epochs_min = CHUNK // 3 if first >= ACCIDENTS_FROM else CHUNK // 2
+        assert sum(result.epochs for result in results) >= epochs_min
 
 
 @pytest.mark.campaign(long=True)
 @pytest.mark.parametrize(("engine", "first"), CAMPAIGN)
-def test_every_invariant_holds_in_the_seeds_of_the_long_run(engine: Engine, first: int) -> None:
-    play(engine, range(first, first + LONG_CHUNK))
+def test_invariants_hold_in_long_run_seeds(engine: Engine, first: int) -> None:
+    run_passing_seeds(engine, range(first, first + LONG_CHUNK))
 
 
-def known_seeds() -> list[tuple[Engine, int, str]]:
+def load_regression_seeds() -> list[tuple[Engine, int, str]]:
     """Return the regression seeds. Lines have the form `SEED STORY` for PBFT and `raft/SEED STORY`
     for Raft.
     """
     lines = REGRESSIONS.read_text("utf-8").splitlines()
-    told = [line.split(maxsplit=1) for line in lines if line.strip() and not line.startswith("#")]
+    entries = [
+        line.split(maxsplit=1) for line in lines if line.strip() and not line.startswith("#")
+    ]
     return [
-        ("raft" if name.startswith("raft/") else "pbft", int(name.removeprefix("raft/")), story)
-        for name, story in told
+        (
+            "raft" if name.startswith("raft/") else "pbft",
+            int(name.removeprefix("raft/")),
+            description,
+        )
+        for name, description in entries
     ]
 
 
-@pytest.mark.parametrize(("engine", "seed", "story"), known_seeds())
-def test_a_seed_that_failed_once_never_fails_again(engine: Engine, seed: int, story: str) -> None:
+@pytest.mark.parametrize(("engine", "seed", "story"), load_regression_seeds())
+def test_regression_seed_passes(engine: Engine, seed: int, story: str) -> None:
     assert story
-    play(engine, range(seed, seed + 1))
+    run_passing_seeds(engine, range(seed, seed + 1))
 
 
-def test_the_same_seed_gives_the_same_trace_in_other_processes() -> None:
+def test_seed_trace_is_deterministic_across_processes() -> None:
     """Three hash seeds must give the same digest, which shows that nothing depends on set order or
     a real clock.
     """
     seeds: list[tuple[Engine, int]] = [("pbft", 23), ("pbft", LATER_FROM + 9), ("raft", 5)]
-    here = [run_seed(seed, engine=engine).digest for engine, seed in seeds]
+    local_digests = [run_seed(seed, engine=engine).digest for engine, seed in seeds]
     code = f"from tests.sim.run import run_seed; print(*(run_seed(s, engine=e).digest for e, s in {seeds}))"
     for hash_seed in ("0", "4242"):
-        run = subprocess.run(
+        process = subprocess.run(
             [sys.executable, "-c", code],
             cwd=ROOT,
             env={**os.environ, "PYTHONHASHSEED": hash_seed},
@@ -189,13 +195,13 @@ def test_the_same_seed_gives_the_same_trace_in_other_processes() -> None:
             text=True,
             check=True,
         )
-        assert run.stdout.split() == here
-    assert len(set(here)) == len(seeds)
+        assert process.stdout.split() == local_digests
+    assert len(set(local_digests)) == len(seeds)
 
 
-def test_the_quick_run_plays_every_kind_of_fault_and_of_hostile_member() -> None:
+def test_quick_seeds_cover_all_faults_and_byzantine_types() -> None:
     for engine in ("pbft", "raft"):
-        plans = [plan_of(seed, engine) for of, seed in QUICK if of == engine]
+        plans = [build_plan(seed, engine) for seed_engine, seed in QUICK if seed_engine == engine]
         assert {fault for plan in plans for fault in plan.faults} == {
             *FAULTS,
             *LATER_FAULTS,
@@ -206,18 +212,18 @@ def test_the_quick_run_plays_every_kind_of_fault_and_of_hostile_member() -> None
         assert {change.kind for plan in plans for change in plan.changes} == set(KINDS)
         assert any(plan.real_keys for plan in plans)
         if engine == "pbft":
-            natures = {nature for plan in plans for nature in plan.hostile.values()}
-            assert natures >= {*HOSTILE, SET_BACK}
+            behaviours = {behaviour for plan in plans for behaviour in plan.hostile.values()}
+            assert behaviours >= {*BYZANTINE_BEHAVIOURS, SET_BACK}
 
 
-def test_the_default_run_plays_every_kind_of_fault_and_of_hostile_member() -> None:
+def test_default_seeds_cover_all_faults_and_byzantine_types() -> None:
     """A fault that is never drawn would silently go untested."""
-    plans = [plan_of(seed) for seed in range(1, 201)]
+    plans = [build_plan(seed) for seed in range(1, 201)]
     assert {plan.members for plan in plans} == {1, 4, 5, 7}
     assert {fault for plan in plans for fault in plan.faults} == set(FAULTS)
-    natures = [nature for plan in plans for nature in plan.hostile.values()]
-    assert set(natures) >= {"wrong-clock-ahead", "wrong-clock-behind", "wrong-link", "twins"}
-    assert set(natures) == set(HOSTILE)
+    behaviours = [behaviour for plan in plans for behaviour in plan.hostile.values()]
+    assert set(behaviours) >= {"wrong-clock-ahead", "wrong-clock-behind", "wrong-link", "twins"}
+    assert set(behaviours) == set(BYZANTINE_BEHAVIOURS)
     assert sum(plan.real_keys for plan in plans) == 10
     assert sum(plan.observer for plan in plans) > 30
     assert {point for plan in plans for point in plan.crash_points} == set(CRASH_POINTS)
@@ -225,28 +231,28 @@ def test_the_default_run_plays_every_kind_of_fault_and_of_hostile_member() -> No
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-def test_the_default_run_plays_every_later_fault_with_each_engine(engine: Engine) -> None:
-    plans = [plan_of(seed, of) for of, first in DEFAULT if of == engine for seed in range(first, first + CHUNK)]  # fmt: skip
-    later = [plan for plan in plans if engine == "raft" or plan.seed >= LATER_FROM]
-    assert {fault for plan in later for fault in plan.faults} == {
+def test_default_seeds_cover_later_faults_per_engine(engine: Engine) -> None:
+    plans = [build_plan(seed, seed_engine) for seed_engine, first in DEFAULT if seed_engine == engine for seed in range(first, first + CHUNK)]  # fmt: skip
+    later_plans = [plan for plan in plans if engine == "raft" or plan.seed >= LATER_FROM]
+    assert {fault for plan in later_plans for fault in plan.faults} == {
         *FAULTS,
         *LATER_FAULTS,
         *ACCIDENTS,
     }
-    points = {point for plan in later for point in plan.crash_points}
+    points = {point for plan in later_plans for point in plan.crash_points}
     assert points == {*CRASH_POINTS, *LATER_CRASH_POINTS, HOLES}
-    assert any("ring" in plan.shapes for plan in later)
-    assert any(SET_BACK in plan.hostile.values() for plan in later) == (engine == "pbft")
+    assert any("ring" in plan.shapes for plan in later_plans)
+    assert any(SET_BACK in plan.hostile.values() for plan in later_plans) == (engine == "pbft")
     if engine == "raft":
         assert {plan.members for plan in plans} == {1, 3, 4, 5, 7}
         assert not any(plan.hostile for plan in plans)
 
 
-def test_the_plans_of_old_seeds_have_no_later_fault() -> None:
+def test_old_seeds_have_no_later_faults() -> None:
     """Existing seeds must not change, so that past failures stay reproducible."""
     for seed in range(1, 400):
-        plan = plan_of(seed)
-        later = {*LATER_FAULTS, *LATER_CRASH_POINTS, *ACCIDENTS, HOLES}
-        assert not {*plan.faults, *plan.crash_points} & later
+        plan = build_plan(seed)
+        later_faults = {*LATER_FAULTS, *LATER_CRASH_POINTS, *ACCIDENTS, HOLES}
+        assert not {*plan.faults, *plan.crash_points} & later_faults
         assert plan.shapes == SHAPES
         assert SET_BACK not in plan.hostile.values()

@@ -9,7 +9,7 @@ from tallystick.contracts import clearance, state_machine
 from tallystick.contracts.aml import profile
 from tests.sim.plan import SETTLING_FROM, Engine
 from tests.sim.run import run_seed
-from tests.sim.test_seeds import broken
+from tests.sim.test_seeds import describe_failures
 
 CASES = {
     "Instruction SETTLED",
@@ -34,12 +34,10 @@ CASES = {
         pytest.param("raft", range(8), marks=pytest.mark.campaign),
     ],
 )
-def test_every_case_happens_and_every_invariant_holds(
-    engine: Engine, numbers: Sequence[int]
-) -> None:
+def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine, numbers: Sequence[int]) -> None:
     results = [run_seed(SETTLING_FROM + number, engine=engine) for number in numbers]
-    assert broken(results, engine) == []
-    assert not CASES - sum((Counter(each.outcomes) for each in results), Counter[str]()).keys()
+    assert describe_failures(results, engine) == []
+    assert not CASES - sum((Counter(result.outcomes) for result in results), Counter[str]()).keys()
 
 
 @pytest.mark.slow
@@ -51,7 +49,7 @@ def test_every_case_happens_and_every_invariant_holds(
     ],
     ids=["a freeze is ignored", "a total is ignored"],
 )
-def test_a_planted_bug_is_found(
+def test_planted_control_bug_is_detected(
     monkeypatch: pytest.MonkeyPatch, module: object, name: str, planted: object, message: str
 ) -> None:
     monkeypatch.setattr(module, name, planted)
@@ -59,7 +57,7 @@ def test_a_planted_bug_is_found(
 
 
 @pytest.mark.slow
-def test_a_pending_id_that_becomes_free_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_machine, "record_at", lambda *_: None)
+def test_reuse_of_pending_id_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state_machine, "read_pending_record", lambda *_: None)
     violation = run_seed(SETTLING_FROM + 4, engine="raft").violation
     assert str(violation).startswith("I8: the id of a pending instruction was used again")

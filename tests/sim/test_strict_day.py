@@ -4,7 +4,7 @@ import pytest
 
 from tests.sim.plan import STRICT_FROM
 from tests.sim.run import run_seed
-from tests.sim.test_seeds import broken
+from tests.sim.test_seeds import describe_failures
 
 UPGRADE_CASES = {
     "Upgrade to 7 with A_PERSON_DECIDES",
@@ -18,5 +18,5 @@ UPGRADE_CASES = {
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 def test_upgrade_with_holds_deals_and_queues_keeps_every_invariant(engine):
     results = [run_seed(STRICT_FROM + number, engine=engine) for number in range(6)]
-    assert broken(results, engine) == []
+    assert describe_failures(results, engine) == []
     assert not UPGRADE_CASES.difference(*(result.outcomes for result in results))

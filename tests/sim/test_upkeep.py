@@ -14,180 +14,199 @@ from tests.sim.checkers.chain import IdUse
 from tests.sim.disk import SimStore
 from tests.sim.hosts import OBSERVER
 from tests.sim.plan import (
-    CHANGING_FROM,
-    FAIR,
+    IDEAL_CONDITIONS,
     LATER_FROM,
-    MENDING_FROM,
+    MEMBER_CHANGES_FROM,
+    REPAIRS_FROM,
     UPKEEP_FROM,
     Engine,
     Plan,
-    plan_of,
+    build_plan,
 )
-from tests.sim.run import Play
-from tests.sim.upkeep import Pace, Upkeep
+from tests.sim.run import Simulation
+from tests.sim.upkeep import MaintenancePlan, TransferTuning
 
 ENGINES = ["pbft", "raft"]
 
-SMALL = Pace(
+SMALL_TUNING = TransferTuning(
     state_chunk_bytes=200,
     outlines_bytes=1,
     read_bytes_per_ms=256,
     states_max=4,
     state_idle_ms=3_000,
-    patience_ms=150,
+    peer_timeout_ms=150,
 )
 
 
-def plan_with(engine: Engine, upkeep: Upkeep, **changes: object) -> Plan:
+def plan_with(engine: Engine, upkeep: MaintenancePlan, **changes: object) -> Plan:
     """Return a plan with four validators, an observer, a healthy network, few clients, and only
     this maintenance.
     """
-    plan = replace(plan_of(UPKEEP_FROM, engine), members=4, changes=(), hostile={}, faults=())
-    calm = {"chaos_ms": 5_000, "weather": FAIR, "submissions_every_ms": 150, "quorum_read_every_ms": 0, "hand_over_every_ms": 0}  # fmt: skip
-    room = with_fields(plan.parameters, max_validity_ms=4_000, idle_block_ms=300, block_transactions_max=50, block_work_max=40_000)  # fmt: skip
-    return replace(plan, parameters=room, upkeep=upkeep, **(calm | changes))  # type: ignore[arg-type]
+    plan = replace(build_plan(UPKEEP_FROM, engine), members=4, changes=(), hostile={}, faults=())
+    defaults = {"chaos_ms": 5_000, "weather": IDEAL_CONDITIONS, "submissions_every_ms": 150, "quorum_read_every_ms": 0, "hand_over_every_ms": 0}  # fmt: skip
+    parameters = with_fields(plan.parameters, max_validity_ms=4_000, idle_block_ms=300, block_transactions_max=50, block_work_max=40_000)  # fmt: skip
+    return replace(plan, parameters=parameters, upkeep=upkeep, **(defaults | changes))  # type: ignore[arg-type]
 
 
-def forgetful(upkeep: Upkeep) -> Plan:
+def build_short_retention_plan(upkeep: MaintenancePlan) -> Plan:
     """Return a plan in which used ids are freed after five seconds and the run lasts more than
     twice as long.
     """
     plan = plan_with("pbft", upkeep, chaos_ms=12_000)
-    short = with_fields(plan.parameters, max_validity_ms=2_000, window_ms=1_000)
-    return replace(plan, parameters=short, validity_ms=(200, 2_000))
+    parameters = with_fields(plan.parameters, max_validity_ms=2_000, window_ms=1_000)
+    return replace(plan, parameters=parameters, validity_ms=(200, 2_000))
 
 
-def played(plan: Plan) -> Play:
-    play = Play(plan)
+def run_simulation(plan: Plan) -> Simulation:
+    simulation = Simulation(plan)
     assert plan.upkeep is not None
-    with plan.upkeep.pace.kept():
-        play.chaos()
-        play.calm()
-        play.afterwards()
-    return play
+    with plan.upkeep.tuning.patch_constants():
+        simulation.run_fault_phase()
+        simulation.run_recovery_phase()
+        simulation.run_final_checks()
+    return simulation
 
 
 # -- generated plans -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_new_seeds_look_after_ledgers_at_every_pace(engine: Engine) -> None:
-    plans = [plan_of(seed, engine) for seed in range(UPKEEP_FROM, UPKEEP_FROM + 40)]
+def test_new_seeds_cover_all_maintenance_settings(engine: Engine) -> None:
+    plans = [build_plan(seed, engine) for seed in range(UPKEEP_FROM, UPKEEP_FROM + 40)]
     upkeeps = [plan.upkeep for plan in plans if plan.upkeep is not None]
     assert len(upkeeps) == 40
     assert {len(upkeep.wipes_ms) for upkeep in upkeeps} == {1, 2, 3}
-    assert any(upkeep.forgets_ms for upkeep in upkeeps)
-    assert any(plan.upkeep.rots_ms and not plan.changes for plan in plans if plan.upkeep)
+    assert any(upkeep.ledger_losses_ms for upkeep in upkeeps)
+    assert any(plan.upkeep.corruptions_ms and not plan.changes for plan in plans if plan.upkeep)
     assert {upkeep.prunes_every_ms for upkeep in upkeeps} == {0, 200, 800}
-    assert {upkeep.pace.states_max for upkeep in upkeeps} == {1, 2, 4}
+    assert {upkeep.tuning.states_max for upkeep in upkeeps} == {1, 2, 4}
     assert all(plan.observer for plan in plans)
-    liars = [plan for plan in plans if "liar-in-catch-up" in plan.hostile.values()]
-    assert bool(liars) == (engine == "pbft")
+    byzantine_plans = [plan for plan in plans if "liar-in-catch-up" in plan.hostile.values()]
+    assert bool(byzantine_plans) == (engine == "pbft")
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_old_seeds_look_after_no_ledger(engine: Engine) -> None:
+def test_old_seeds_have_no_newer_maintenance(engine: Engine) -> None:
     """Existing seeds must not change, so that past failures stay reproducible."""
-    for seed in (1, LATER_FROM, 40_000, CHANGING_FROM, 3_000_000, UPKEEP_FROM - 1):
-        assert plan_of(seed, engine).upkeep is None
-    for seed in (UPKEEP_FROM, 5_000_000, 8_000_000, MENDING_FROM - 1):
-        upkeep = plan_of(seed, engine).upkeep
+    for seed in (1, LATER_FROM, 40_000, MEMBER_CHANGES_FROM, 3_000_000, UPKEEP_FROM - 1):
+        assert build_plan(seed, engine).upkeep is None
+    for seed in (UPKEEP_FROM, 5_000_000, 8_000_000, REPAIRS_FROM - 1):
+        upkeep = build_plan(seed, engine).upkeep
         assert upkeep is not None
-        assert not upkeep.rots_together_ms + upkeep.puts_back_ms
+        assert not upkeep.joint_corruptions_ms + upkeep.archive_restores_ms
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_the_newest_seeds_damage_several_disks_also_while_members_change(engine: Engine) -> None:
-    plans = [plan_of(seed, engine) for seed in range(MENDING_FROM, MENDING_FROM + 40)]
-    both = [(plan, plan.upkeep) for plan in plans if plan.upkeep is not None]
-    assert any(upkeep.rots_together_ms and plan.changes for plan, upkeep in both)
-    assert any(upkeep.rots_together_ms and not plan.changes for plan, upkeep in both)
-    assert all(bool(upkeep.puts_back_ms) == bool(upkeep.prunes_every_ms) for _, upkeep in both)
-    assert any(upkeep.puts_back_ms for _, upkeep in both)
+def test_newest_seeds_corrupt_several_disks_during_changes(engine: Engine) -> None:
+    plans = [build_plan(seed, engine) for seed in range(REPAIRS_FROM, REPAIRS_FROM + 40)]
+    pairs = [(plan, plan.upkeep) for plan in plans if plan.upkeep is not None]
+    assert any(upkeep.joint_corruptions_ms and plan.changes for plan, upkeep in pairs)
+    assert any(upkeep.joint_corruptions_ms and not plan.changes for plan, upkeep in pairs)
+    assert all(
+        bool(upkeep.archive_restores_ms) == bool(upkeep.prunes_every_ms) for _, upkeep in pairs
+    )
+    assert any(upkeep.archive_restores_ms for _, upkeep in pairs)
 
 
 # -- runs ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_an_observer_joins_twice_and_a_member_that_has_signed_never(engine: Engine) -> None:
-    play = played(plan_with(engine, Upkeep(SMALL, (1_500, 3_000), (2_000,))))
-    struck = play.nemesis.struck
-    assert struck["upkeep: disk lost"] == 2
-    assert struck["upkeep: joined"] >= 2
-    assert struck["upkeep: join refused"] == 1
-    (observer,) = play.world.by_node[OBSERVER]
+def test_observer_rejoins_but_validator_that_signed_cannot(engine: Engine) -> None:
+    simulation = run_simulation(
+        plan_with(engine, MaintenancePlan(SMALL_TUNING, (1_500, 3_000), (2_000,)))
+    )
+    fault_counts = simulation.nemesis.fault_counts
+    assert fault_counts["upkeep: disk lost"] == 2
+    assert fault_counts["upkeep: joined"] >= 2
+    assert fault_counts["upkeep: join refused"] == 1
+    (observer,) = simulation.world.by_node[OBSERVER]
     assert observer.core is not None
-    assert observer.core.ledger.blocks.whole_from > 1
+    assert observer.core.ledger.blocks.complete_from_height > 1
 
 
-def test_who_prunes_while_it_runs_goes_on_with_the_others() -> None:
-    play = played(forgetful(Upkeep(SMALL, (), (), prunes_every_ms=100)))
-    assert play.nemesis.struck["upkeep: pruned"] > 1
-    ledgers = [host.core.ledger for host in play.world.honest if host.core is not None]
+def test_online_pruning_keeps_nodes_in_sync() -> None:
+    simulation = run_simulation(
+        build_short_retention_plan(MaintenancePlan(SMALL_TUNING, (), (), prunes_every_ms=100))
+    )
+    assert simulation.nemesis.fault_counts["upkeep: pruned"] > 1
+    ledgers = [host.core.ledger for host in simulation.world.honest_hosts if host.core is not None]
     assert [ledger.first > 1 for ledger in ledgers] == [True, False, False, False, True]
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_a_damaged_disk_is_mended_from_the_others_and_its_node_votes_on(engine: Engine) -> None:
-    play = played(plan_with(engine, Upkeep(SMALL, (), (), rots_ms=(2_000, 3_500))))
-    assert play.nemesis.struck["upkeep: repaired"] == 2
+def test_corrupt_disk_is_repaired_from_peers(engine: Engine) -> None:
+    simulation = run_simulation(
+        plan_with(engine, MaintenancePlan(SMALL_TUNING, (), (), corruptions_ms=(2_000, 3_500)))
+    )
+    assert simulation.nemesis.fault_counts["upkeep: repaired"] == 2
 
 
 @pytest.mark.parametrize("engine", ENGINES)
-def test_several_disks_are_damaged_at_once_and_whoever_is_sound_mends_them_all(engine: Engine) -> None:  # fmt: skip
-    play = played(plan_with(engine, Upkeep(SMALL, (), (), rots_together_ms=(1_500, 2_500, 3_500))))
-    struck = play.nemesis.struck
-    assert any(f"upkeep: {count} disks at once" in struck for count in (2, 3, 4))
-    assert struck["upkeep: repaired"] >= 3
+def test_several_corrupt_disks_are_repaired_at_once(engine: Engine) -> None:  # fmt: skip
+    simulation = run_simulation(
+        plan_with(
+            engine,
+            MaintenancePlan(SMALL_TUNING, (), (), joint_corruptions_ms=(1_500, 2_500, 3_500)),
+        )
+    )
+    fault_counts = simulation.nemesis.fault_counts
+    assert any(f"upkeep: {count} disks at once" in fault_counts for count in (2, 3, 4))
+    assert fault_counts["upkeep: repaired"] >= 3
 
 
-def test_what_was_pruned_comes_back_from_the_archive() -> None:
-    upkeep = Upkeep(SMALL, (), (), prunes_every_ms=100, puts_back_ms=(11_900,))
-    play = played(forgetful(upkeep))
-    assert play.nemesis.struck["upkeep: put back"] == 1
+def test_pruned_data_is_restored_from_archive() -> None:
+    upkeep = MaintenancePlan(
+        SMALL_TUNING, (), (), prunes_every_ms=100, archive_restores_ms=(11_900,)
+    )
+    simulation = run_simulation(build_short_retention_plan(upkeep))
+    assert simulation.nemesis.fault_counts["upkeep: put back"] == 1
 
 
-def test_a_liar_is_named_and_the_observer_joins() -> None:
-    plan = plan_with("pbft", Upkeep(SMALL, (1_000, 2_000, 3_000, 4_000), ()))
-    play = played(replace(plan, hostile={0: "liar-in-catch-up"}))
-    assert play.world.noted["source dropped"] > 0
-    assert play.nemesis.struck["upkeep: joined"] >= 4
+def test_observer_drops_byzantine_source_and_joins() -> None:
+    plan = plan_with("pbft", MaintenancePlan(SMALL_TUNING, (1_000, 2_000, 3_000, 4_000), ()))
+    simulation = run_simulation(replace(plan, hostile={0: "liar-in-catch-up"}))
+    assert simulation.world.trace_counts["source dropped"] > 0
+    assert simulation.nemesis.fault_counts["upkeep: joined"] >= 4
 
 
 # -- checkers detect violations --------------------------------------------------------------------
 
 
 @pytest.fixture(scope="module")
-def joined() -> Play:
-    return played(plan_with("pbft", Upkeep(SMALL, (2_500,), ())))
+def joined_simulation() -> Simulation:
+    return run_simulation(plan_with("pbft", MaintenancePlan(SMALL_TUNING, (2_500,), ())))
 
 
-def test_a_ledger_that_forgot_an_id_is_seen_before_its_node_starts(joined: Play) -> None:
-    world = joined.world
+def test_installed_ledger_with_missing_id_is_detected(joined_simulation: Simulation) -> None:
+    world = joined_simulation.world
     (observer,) = world.by_node[OBSERVER]
     rows = observer.disk.store.snapshot()
-    world.chain.installed("sound", Ledger(world.genesis, SimStore(rows)))
-    taken = max(key for key in rows if key[:1] == schema.TAKEN)
-    without = {key: value for key, value in rows.items() if key != taken}
+    world.chain.on_ledger_installed("sound", Ledger(world.genesis, SimStore(rows)))
+    id_row = max(key for key in rows if key[:1] == schema.TAKEN)
+    incomplete_rows = {key: value for key, value in rows.items() if key != id_row}
     with pytest.raises(Violation, match=r"I8.*forgot who took an id"):
-        world.chain.installed("torn", Ledger(world.genesis, SimStore(without)))
-    link = schema.at_height(schema.LINK, 2)
+        world.chain.on_ledger_installed("torn", Ledger(world.genesis, SimStore(incomplete_rows)))
+    link_key = schema.height_key(schema.LINK, 2)
     with pytest.raises(Violation, match=r"I2.*another block at 2"):
-        world.chain.installed("other", Ledger(world.genesis, SimStore({**rows, link: bytes(32)})))
+        world.chain.on_ledger_installed(
+            "other", Ledger(world.genesis, SimStore({**rows, link_key: bytes(32)}))
+        )
 
 
-def test_an_id_that_is_reused_later_still_belongs_to_its_first_use_in_an_older_ledger(
-    joined: Play, monkeypatch: pytest.MonkeyPatch
+def test_older_ledger_must_keep_first_use_of_reused_id(
+    joined_simulation: Simulation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    world, model = joined.world, joined.world.chain.model
+    world, model = joined_simulation.world, joined_simulation.world.chain.model
     (observer,) = world.by_node[OBSERVER]
     rows = observer.disk.store.snapshot()
     row = max(key for key in rows if key[:1] == schema.TAKEN)
     ledger, (first,) = Ledger(world.genesis, SimStore(rows)), model.id_uses[row[1:]]
     second = IdUse(bytes(32), ledger.height + 1, first.time_ms + model.reserved_ms + 1)
     monkeypatch.setitem(model.id_uses, row[1:], [first, second])
-    world.chain.installed("behind", ledger)
-    without = {key: value for key, value in rows.items() if key != row}
+    world.chain.on_ledger_installed("behind", ledger)
+    incomplete_rows = {key: value for key, value in rows.items() if key != row}
     with pytest.raises(Violation, match=r"I8.*forgot who took an id"):
-        world.chain.installed("forgetful", Ledger(world.genesis, SimStore(without)))
+        world.chain.on_ledger_installed(
+            "forgetful", Ledger(world.genesis, SimStore(incomplete_rows))
+        )

@@ -14,15 +14,15 @@ class Timeline:
         self._heap: list[tuple[int, int, Callable[[], None]]] = []
         self._count = 0
 
-    def next_count(self) -> int:
+    def next_sequence(self) -> int:
         """Return a unique, increasing number, used to order simultaneous events and to identify
         submissions.
         """
         self._count += 1
         return self._count
 
-    def at(self, delay_ms: int, action: Callable[[], None]) -> None:
-        heapq.heappush(self._heap, (self.now_ms + delay_ms, self.next_count(), action))
+    def schedule(self, delay_ms: int, action: Callable[[], None]) -> None:
+        heapq.heappush(self._heap, (self.now_ms + delay_ms, self.next_sequence(), action))
 
     def run(self, until_ms: int) -> None:
         """Run all events scheduled up to `until_ms`."""

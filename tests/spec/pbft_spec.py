@@ -1,10 +1,10 @@
 """An executable specification of chain-linked PBFT: what a validator may sign, given what has been
 signed (see DIVERGENCE.md in consensus/pbft).
 
-`Rules` is the protocol, with one method per rule. `search.search` explores every order of its
-actions within a bound, with one Byzantine validator among four. `pbft_witness` checks real engines
-against the same rules. A weakened rule is a subclass that overrides one method, and the search must
-then find two blocks committed at one height.
+`Rules` is the protocol, with one method per rule. `search.show_search_page` explores every order of
+its actions within a bound, with one Byzantine validator among four. `pbft_witness` checks real
+engines against the same rules. A weakened rule is a subclass that overrides one method, and the
+search must then find two blocks committed at one height.
 
 The state space is small for three reasons:
 
@@ -27,7 +27,7 @@ Certificate: TypeAlias = tuple[int, int, Link]
 Place: TypeAlias = tuple[int, Link]
 
 ROOT = ""
-NONE: Certificate = (-1, 0, ROOT)
+INITIAL_CERTIFICATE: Certificate = (-1, 0, ROOT)
 """The initial certificate: nothing is prepared, and the root is every validator's tip."""
 
 
@@ -42,15 +42,17 @@ class Rules:
 
     mixes_prepares = mixes_commits = votes_in_the_past = False
 
-    def tips(self, shown: Iterable[Certificate]) -> frozenset[Certificate]:
+    def select_tips(self, certificates: Iterable[Certificate]) -> frozenset[Certificate]:
         """Return the certificates on which a new view may open, given those in q view changes. The
         correct rule allows exactly one.
         """
-        found = list(shown)
-        top = max(self.measure(certificate) for certificate in found)
-        return frozenset(each for each in found if self.measure(each) == top)
+        candidates = list(certificates)
+        best_rank = max(self.rank_key(certificate) for certificate in candidates)
+        return frozenset(
+            candidate for candidate in candidates if self.rank_key(candidate) == best_rank
+        )
 
-    def measure(self, certificate: Certificate) -> tuple[int, ...]:
+    def rank_key(self, certificate: Certificate) -> tuple[int, ...]:
         return rank(certificate)
 
     def may_prepare(
@@ -67,46 +69,48 @@ class Rules:
         The block must be a child of the last prepared block, or the tip if none was prepared, or a
         child of a committed block that is above both the last prepared block and a tip.
         """
-        height, link = block
+        height, block_hash = block
         if prepared:
             last_height, last = prepared[-1]
             return parent == last or (parent in committed and height > last_height)
-        if any(link == tip[2] for tip in tips):
+        if any(block_hash == tip[2] for tip in tips):
             return True
         return parent in committed and any(tip[1] < height for tip in tips)
 
-    def may_show(self, known: Certificate, shown: Certificate, committed: Container[Link]) -> bool:
-        """Return whether a VIEW-CHANGE may carry `shown`. It must carry the sender's highest
+    def may_report(
+        self, known: Certificate, reported: Certificate, committed: Container[Link]
+    ) -> bool:
+        """Return whether a VIEW-CHANGE may carry `reported`. It must carry the sender's highest
         certificate, which is at least `known`.
         """
-        return rank(shown) >= rank(known)
+        return rank(reported) >= rank(known)
 
 
 class TipByViewAlone(Rules):
-    def measure(self, certificate: Certificate) -> tuple[int, ...]:
+    def rank_key(self, certificate: Certificate) -> tuple[int, ...]:
         return (certificate[0],)
 
 
 class TipByHeightAlone(Rules):
-    def measure(self, certificate: Certificate) -> tuple[int, ...]:
+    def rank_key(self, certificate: Certificate) -> tuple[int, ...]:
         return (certificate[1],)
 
 
 class TipByHeightFirst(Rules):
-    def measure(self, certificate: Certificate) -> tuple[int, ...]:
+    def rank_key(self, certificate: Certificate) -> tuple[int, ...]:
         return certificate[1], certificate[0]
 
 
-class FirstPrepareForAnAncestor(Rules):
+class FirstPrepareForAncestor(Rules):
     def may_prepare(self, tips, prepared, block, parent, committed):  # type: ignore[no-untyped-def]
-        ancestor = not prepared and any(str(tip[2]).startswith(str(block[1])) for tip in tips)
-        return ancestor or super().may_prepare(tips, prepared, block, parent, committed)
+        is_ancestor = not prepared and any(str(tip[2]).startswith(str(block[1])) for tip in tips)
+        return is_ancestor or super().may_prepare(tips, prepared, block, parent, committed)
 
 
-class FirstPrepareForAFreshBlock(Rules):
+class FirstPrepareForFreshBlock(Rules):
     def may_prepare(self, tips, prepared, block, parent, committed):  # type: ignore[no-untyped-def]
-        fresh = not prepared and parent in committed
-        return fresh or super().may_prepare(tips, prepared, block, parent, committed)
+        is_fresh = not prepared and parent in committed
+        return is_fresh or super().may_prepare(tips, prepared, block, parent, committed)
 
 
 class PreparesOfTwoViewsAdd(Rules):
@@ -117,34 +121,34 @@ class CommitsOfTwoViewsAdd(Rules):
     mixes_commits = True
 
 
-class VotesInAViewLeftBehind(Rules):
+class VotesInAbandonedView(Rules):
     """A weakened rule: validators keep voting in the old view after signing VIEW-CHANGE, so their
     view changes omit what they later commit.
     """
 
     votes_in_the_past = True
 
-    def may_show(self, known, shown, committed):  # type: ignore[no-untyped-def]
+    def may_report(self, known, reported, committed):  # type: ignore[no-untyped-def]
         return True
 
 
-class PrepareWithoutItsParent(Rules):
+class PrepareWithoutParent(Rules):
     def may_prepare(self, tips, prepared, block, parent, committed):  # type: ignore[no-untyped-def]
         if prepared:
             return all(block[0] != height for height, _ in prepared)
         return super().may_prepare(tips, prepared, block, parent, committed)
 
 
-class ShowsNothingOfWhatIsCommitted(Rules):
-    def may_show(self, known, shown, committed):  # type: ignore[no-untyped-def]
-        return known[2] in committed or rank(shown) >= rank(known)
+class OmitsCommittedCertificate(Rules):
+    def may_report(self, known, reported, committed):  # type: ignore[no-untyped-def]
+        return known[2] in committed or rank(reported) >= rank(known)
 
 
 # -- the bounded search ----------------------------------------------------------------------------
 
 
 class Member(NamedTuple):
-    known: Certificate = NONE
+    known: Certificate = INITIAL_CERTIFICATE
     prepared: tuple[Place, ...] = ()
     committed: tuple[Place, ...] = ()
     old_prepared: tuple[Place, ...] = ()
@@ -153,8 +157,8 @@ class Member(NamedTuple):
 
 class State(NamedTuple):
     view: int = 0
-    tips: frozenset[Certificate] = frozenset([NONE])
-    certificates: frozenset[Certificate] = frozenset([NONE])
+    tips: frozenset[Certificate] = frozenset([INITIAL_CERTIFICATE])
+    certificates: frozenset[Certificate] = frozenset([INITIAL_CERTIFICATE])
     """The prepared certificates of earlier views."""
     committed: frozenset[Link] = frozenset([ROOT])
     members: tuple[Member, ...] = (Member(), Member(), Member())
@@ -162,127 +166,150 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True)
-class World:
+class PbftModel:
     rules: Rules = field(default_factory=Rules)
     views: int = 2
     heights: int = 2
-    lying_leaders: frozenset[int] | None = None
+    byzantine_views: frozenset[int] | None = None
     """The views with a Byzantine leader, or None for all views. In other views, all validators see
     one chain of proposals.
     """
 
-    def blocks(self) -> list[str]:
-        runs = [product("ab", repeat=height) for height in range(1, self.heights + 1)]
-        return ["".join(payloads) for run in runs for payloads in run]
+    def list_blocks(self) -> list[str]:
+        chains_by_height = [product("ab", repeat=height) for height in range(1, self.heights + 1)]
+        return ["".join(payloads) for chains in chains_by_height for payloads in chains]
 
-    def start(self) -> State:
+    def initial_state(self) -> State:
         return State()
 
-    def canonical(self, state: State) -> State:
+    def canonicalize(self, state: State) -> State:
         return state  # validators are already sorted on each transition
 
-    def fault(self, state: State) -> str:
-        links = sorted(str(link) for link in state.committed)
-        for one, other in combinations(links, 2):
-            if not _one_chain(one, other):
-                return f"{one} and {other} are committed"
+    def find_violation(self, state: State) -> str:
+        block_hashes = sorted(str(block_hash) for block_hash in state.committed)
+        for first, second in combinations(block_hashes, 2):
+            if not _is_same_chain(first, second):
+                return f"{first} and {second} are committed"
         return ""
 
-    def next(self, state: State) -> Iterator[tuple[str, State]]:
-        yield from self._prepares(state)
-        yield from self._commits(state)
+    def iter_transitions(self, state: State) -> Iterator[tuple[str, State]]:
+        yield from self._prepare_transitions(state)
+        yield from self._commit_transitions(state)
         if state.view + 1 < self.views:
-            yield from self._views(state)
+            yield from self._view_transitions(state)
 
-    def _prepares(self, state: State) -> Iterator[tuple[str, State]]:
-        used = _used(state)
-        honest = self.lying_leaders is not None and state.view not in self.lying_leaders
-        others = [str(link) for member in state.members for _, link in member.prepared]
-        for at, member in enumerate(state.members):
-            for link in self.blocks():
-                block = (len(link), link)
-                if block in member.prepared or not _first_free_name(link, used):
+    def _prepare_transitions(self, state: State) -> Iterator[tuple[str, State]]:
+        used = _used_hashes(state)
+        is_leader_honest = (
+            self.byzantine_views is not None and state.view not in self.byzantine_views
+        )
+        prepared_hashes = [
+            str(block_hash) for member in state.members for _, block_hash in member.prepared
+        ]
+        for index, member in enumerate(state.members):
+            for block_hash in self.list_blocks():
+                block = (len(block_hash), block_hash)
+                if block in member.prepared or not _is_canonical_name(block_hash, used):
                     continue
-                if honest and not all(_one_chain(link, other) for other in others):
+                if is_leader_honest and not all(
+                    _is_same_chain(block_hash, prepared_hash) for prepared_hash in prepared_hashes
+                ):
                     continue
                 if self.rules.may_prepare(
-                    state.tips, member.prepared, block, link[:-1], state.committed
+                    state.tips, member.prepared, block, block_hash[:-1], state.committed
                 ):
                     known = member.known
                     if not member.prepared and not self.rules.votes_in_the_past:
-                        shown = [tip for tip in state.tips if link.startswith(str(tip[2]))]
-                        known = max(known, min(shown or [NONE], key=rank), key=rank)
+                        matching_tips = [
+                            tip for tip in state.tips if block_hash.startswith(str(tip[2]))
+                        ]
+                        known = max(
+                            known, min(matching_tips or [INITIAL_CERTIFICATE], key=rank), key=rank
+                        )
                     prepared = tuple(sorted({*member.prepared, block}))
-                    moved = member._replace(known=known, prepared=prepared)
-                    yield f"PREPARE {link}", self._with(state, at, moved)
+                    updated = member._replace(known=known, prepared=prepared)
+                    yield f"PREPARE {block_hash}", self._replace_member(state, index, updated)
 
-    def _commits(self, state: State) -> Iterator[tuple[str, State]]:
-        for link in sorted(self._prepared(state)):
-            block = (len(link), link)
-            for at, member in enumerate(state.members):
-                if any(height == len(link) for height, _ in member.committed):
+    def _commit_transitions(self, state: State) -> Iterator[tuple[str, State]]:
+        for block_hash in sorted(self._prepared_hashes(state)):
+            block = (len(block_hash), block_hash)
+            for index, member in enumerate(state.members):
+                if any(height == len(block_hash) for height, _ in member.committed):
                     continue
                 known = max(member.known, (state.view, *block), key=rank)
                 if self.rules.votes_in_the_past:
                     known = member.known
                 committed = tuple(sorted({*member.committed, block}))
-                moved = member._replace(known=known, committed=committed)
-                yield f"COMMIT {link}", self._with(state, at, moved)
+                updated = member._replace(known=known, committed=committed)
+                yield f"COMMIT {block_hash}", self._replace_member(state, index, updated)
 
-    def _views(self, state: State) -> Iterator[tuple[str, State]]:
-        new = {(state.view, len(link), link) for link in self._prepared(state)}
-        certificates = state.certificates | new
+    def _view_transitions(self, state: State) -> Iterator[tuple[str, State]]:
+        new_certificates = {
+            (state.view, len(block_hash), block_hash) for block_hash in self._prepared_hashes(state)
+        }
+        certificates = state.certificates | new_certificates
         known = tuple(member.known for member in state.members)
-        members = tuple(sorted(self._aged(member) for member in state.members))
-        for tips in _tip_sets(self.rules, known, certificates, state.committed):
-            shown = " ".join(sorted(str(tip) for tip in tips))
+        members = tuple(sorted(self._advance_member(member) for member in state.members))
+        for tips in _maximal_tip_sets(self.rules, known, certificates, state.committed):
+            tips_text = " ".join(sorted(str(tip) for tip in tips))
             yield (
-                f"VIEW {state.view + 1} on {shown}",
+                f"VIEW {state.view + 1} on {tips_text}",
                 State(state.view + 1, tips, certificates, state.committed, members),
             )
 
-    def _aged(self, member: Member) -> Member:
+    def _advance_member(self, member: Member) -> Member:
         rules = self.rules
-        old_p = {*member.old_prepared, *member.prepared} if rules.mixes_prepares else ()
-        old_c = {*member.old_committed, *member.committed} if rules.mixes_commits else ()
-        return Member(member.known, (), (), tuple(sorted(old_p)), tuple(sorted(old_c)))
+        old_prepared = {*member.old_prepared, *member.prepared} if rules.mixes_prepares else ()
+        old_committed = {*member.old_committed, *member.committed} if rules.mixes_commits else ()
+        return Member(
+            member.known, (), (), tuple(sorted(old_prepared)), tuple(sorted(old_committed))
+        )
 
-    def _prepared(self, state: State) -> set[str]:
-        return _quorums(member.prepared + member.old_prepared for member in state.members)
+    def _prepared_hashes(self, state: State) -> set[str]:
+        return _hashes_with_quorum(
+            member.prepared + member.old_prepared for member in state.members
+        )
 
-    def _with(self, state: State, at: int, member: Member) -> State:
-        members = tuple(sorted((*state.members[:at], member, *state.members[at + 1 :])))
-        new = _quorums(member.committed + member.old_committed for member in members)
-        return state._replace(members=members, committed=state.committed | new)
+    def _replace_member(self, state: State, index: int, member: Member) -> State:
+        members = tuple(sorted((*state.members[:index], member, *state.members[index + 1 :])))
+        newly_committed = _hashes_with_quorum(
+            member.committed + member.old_committed for member in members
+        )
+        return state._replace(members=members, committed=state.committed | newly_committed)
 
 
-def _quorums(ballots: Iterable[tuple[Place, ...]]) -> set[str]:
+def _hashes_with_quorum(ballots: Iterable[tuple[Place, ...]]) -> set[str]:
     """Return the block hashes with two honest votes. The Byzantine validator supplies the third."""
-    votes = [str(link) for ballot in ballots for _, link in set(ballot)]
-    return {link for link in votes if votes.count(link) >= 2}
+    votes = [str(block_hash) for ballot in ballots for _, block_hash in set(ballot)]
+    return {block_hash for block_hash in votes if votes.count(block_hash) >= 2}
 
 
-def _one_chain(one: str, other: str) -> bool:
-    return one.startswith(other) or other.startswith(one)
+def _is_same_chain(first: str, second: str) -> bool:
+    return first.startswith(second) or second.startswith(first)
 
 
-def _used(state: State) -> set[str]:
-    links = {str(link) for *_, link in state.certificates} | {str(link) for link in state.committed}
+def _used_hashes(state: State) -> set[str]:
+    block_hashes = {str(block_hash) for *_, block_hash in state.certificates} | {
+        str(block_hash) for block_hash in state.committed
+    }
     for member in state.members:
         for votes in (member.prepared, member.committed, member.old_prepared, member.old_committed):
-            links.update(str(link) for _, link in votes)
-    return {link[:end] for link in links for end in range(len(link) + 1)}
+            block_hashes.update(str(block_hash) for _, block_hash in votes)
+    return {block_hash[:end] for block_hash in block_hashes for end in range(len(block_hash) + 1)}
 
 
-def _first_free_name(link: str, used: set[str]) -> bool:
-    """Return whether `link` uses payload `b` only where `a` is in use on the same parent. Payloads
-    are interchangeable, so this removes symmetric states.
+def _is_canonical_name(block_hash: str, used: set[str]) -> bool:
+    """Return whether `block_hash` uses payload `b` only where `a` is in use on the same parent.
+    Payloads are interchangeable, so this removes symmetric states.
     """
-    return all(payload == "a" or link[:at] + "a" in used for at, payload in enumerate(link))
+    return all(
+        payload == "a" or block_hash[:index] + "a" in used
+        for index, payload in enumerate(block_hash)
+    )
 
 
 @lru_cache(maxsize=100_000)
-def _tip_sets(
+def _maximal_tip_sets(
     rules: Rules,
     known: tuple[Certificate, ...],
     certificates: frozenset[Certificate],
@@ -291,12 +318,25 @@ def _tip_sets(
     """Return the sets of tips that a leader may choose from after any honest view changes. Only
     maximal sets are returned, because more tips allow more behaviours.
     """
-    real = sorted(certificates, key=lambda certificate: (rank(certificate), str(certificate[2])))
-    shows = [[each for each in real if rules.may_show(mine, each, committed)] for mine in known]
-    found: set[frozenset[Certificate]] = set()
-    for honest in product(*shows):
+    sorted_certificates = sorted(
+        certificates, key=lambda certificate: (rank(certificate), str(certificate[2]))
+    )
+    options = [
+        [
+            candidate
+            for candidate in sorted_certificates
+            if rules.may_report(highest, candidate, committed)
+        ]
+        for highest in known
+    ]
+    tip_sets: set[frozenset[Certificate]] = set()
+    for honest in product(*options):
         quorums = [honest]
-        quorums += [(*pair, lie) for pair in combinations(honest, 2) for lie in real]
-        found.add(frozenset().union(*(rules.tips(quorum) for quorum in quorums)))
-    largest = [tips for tips in found if not any(tips < other for other in found)]
-    return sorted(largest, key=lambda tips: sorted(str(tip) for tip in tips))
+        quorums += [
+            (*pair, byzantine_choice)
+            for pair in combinations(honest, 2)
+            for byzantine_choice in sorted_certificates
+        ]
+        tip_sets.add(frozenset().union(*(rules.select_tips(quorum) for quorum in quorums)))
+    maximal = [tips for tips in tip_sets if not any(tips < other_tips for other_tips in tip_sets)]
+    return sorted(maximal, key=lambda tips: sorted(str(tip) for tip in tips))

@@ -23,7 +23,7 @@ Log: TypeAlias = tuple[int, ...]
 """A Raft log, as the term of each entry starting at height 1."""
 
 
-def last_of(log: Log) -> tuple[int, int]:
+def last_entry_of(log: Log) -> tuple[int, int]:
     return (log[-1] if log else 0), len(log)
 
 
@@ -48,13 +48,13 @@ class Rules:
         """
         return entry_term == term
 
-    def commit_limit(self, met: int, length: int) -> int:
+    def commit_limit(self, match_index: int, length: int) -> int:
         """Return the highest commit index that a follower may adopt, which is the end of the prefix
         known to match the leader's log.
         """
-        return met
+        return match_index
 
-    def taken(self, log: Log, prev: int, entries: Log) -> Log:
+    def apply_append(self, log: Log, prev: int, entries: Log) -> Log:
         """Return the follower's log after a matching append. Only a conflict truncates the log."""
         end = prev + len(entries)
         if log[prev:end] == entries:
@@ -72,13 +72,13 @@ class CountsEntriesOfOlderTerms(Rules):
         return True
 
 
-class CommitIndexPastTheAppend(Rules):
+class CommitIndexPastAppend(Rules):
     def commit_limit(self, met: int, length: int) -> int:
         return length
 
 
 class TruncatesOnEveryAppend(Rules):
-    def taken(self, log: Log, prev: int, entries: Log) -> Log:
+    def apply_append(self, log: Log, prev: int, entries: Log) -> Log:
         return log[:prev] + entries
 
 
@@ -86,7 +86,7 @@ class VoteNotPersisted(Rules):
     votes_again = True
 
 
-class AcknowledgesItsWholeLog(Rules):
+class AcknowledgesWholeLog(Rules):
     acknowledges_its_whole_log = True
 
 
@@ -100,7 +100,7 @@ class Member(NamedTuple):
     commit: int = 0
 
 
-class Term(NamedTuple):
+class TermHistory(NamedTuple):
     """The history of one Raft term."""
 
     asks: tuple[tuple[int, int] | None, ...]
@@ -115,13 +115,13 @@ class Term(NamedTuple):
 
 class State(NamedTuple):
     members: tuple[Member, ...]
-    terms: tuple[Term, ...]
+    terms: tuple[TermHistory, ...]
     settled: Log = ()
     """The longest log that any validator knew to be committed."""
 
 
 @dataclass(frozen=True)
-class World:
+class RaftModel:
     rules: Rules = field(default_factory=Rules)
     members: int = 3
     terms: int = 2
@@ -135,181 +135,207 @@ class World:
     def majority(self) -> int:
         return self.members // 2 + 1
 
-    def start(self) -> State:
-        empty = Term((None,) * self.members, ((),) * self.members)
+    def initial_state(self) -> State:
+        empty = TermHistory((None,) * self.members, ((),) * self.members)
         state = State((Member(),) * self.members, (empty,) * self.terms)
         for name in self.after:
-            state = dict(self.next(state))[name]
+            state = dict(self.iter_transitions(state))[name]
         return state
 
-    def next(self, state: State) -> Iterator[tuple[str, State]]:
+    def iter_transitions(self, state: State) -> Iterator[tuple[str, State]]:
         for node in range(self.members):
-            yield from self._stand(state, node)
-            yield from self._lead(state, node)
-        for term, said in enumerate(state.terms, 1):
-            for node, ask in enumerate(said.asks):
-                if ask is not None:
-                    yield from self._vote(state, term, node, ask)
-            if said.leader is not None:
-                yield from self._propose(state, term, said)
-                yield from self._commit(state, term, said)
-                yield from self._append(state, term, said)
+            yield from self._campaign_transitions(state, node)
+            yield from self._election_transitions(state, node)
+        for term, history in enumerate(state.terms, 1):
+            for node, last_entry in enumerate(history.asks):
+                if last_entry is not None:
+                    yield from self._vote_transitions(state, term, node, last_entry)
+            if history.leader is not None:
+                yield from self._propose_transitions(state, term, history)
+                yield from self._commit_transitions(state, term, history)
+                yield from self._append_transitions(state, term, history)
 
-    def _stand(self, state: State, node: int) -> Iterator[tuple[str, State]]:
+    def _campaign_transitions(self, state: State, node: int) -> Iterator[tuple[str, State]]:
         member = state.members[node]
         term = member.term + 1
         if term <= self.terms:
-            said = state.terms[term - 1]
-            said = said._replace(
-                asks=_put(said.asks, node, last_of(member.log)),
-                votes=_put(said.votes, node, (node,)),
+            history = state.terms[term - 1]
+            history = history._replace(
+                asks=_replace_at(history.asks, node, last_entry_of(member.log)),
+                votes=_replace_at(history.votes, node, (node,)),
             )
             yield (
                 f"{node} stands in {term}",
-                self._moved(state, node, member._replace(term=term), term, said),
+                self._update_state(state, node, member._replace(term=term), term, history),
             )
 
-    def _vote(
-        self, state: State, term: int, node: int, ask: tuple[int, int]
+    def _vote_transitions(
+        self, state: State, term: int, node: int, last_entry: tuple[int, int]
     ) -> Iterator[tuple[str, State]]:
         for voter, member in enumerate(state.members):
-            said = state.terms[term - 1]
-            given = said.votes[voter]
-            free = not given or (self.rules.votes_again and node not in given)
-            complete = self.rules.may_lead(ask, last_of(member.log))
-            if voter != node and member.term <= term and free and complete:
-                said = said._replace(votes=_put(said.votes, voter, (*given, node)))
+            history = state.terms[term - 1]
+            cast_votes = history.votes[voter]
+            can_vote = not cast_votes or (self.rules.votes_again and node not in cast_votes)
+            is_up_to_date = self.rules.may_lead(last_entry, last_entry_of(member.log))
+            if voter != node and member.term <= term and can_vote and is_up_to_date:
+                history = history._replace(
+                    votes=_replace_at(history.votes, voter, (*cast_votes, node))
+                )
                 yield (
                     f"{voter} votes for {node} in {term}",
-                    self._moved(state, voter, member._replace(term=term), term, said),
+                    self._update_state(state, voter, member._replace(term=term), term, history),
                 )
 
-    def _lead(self, state: State, node: int) -> Iterator[tuple[str, State]]:
+    def _election_transitions(self, state: State, node: int) -> Iterator[tuple[str, State]]:
         member = state.members[node]
         if not member.term:
             return
-        said = state.terms[member.term - 1]
-        won = sum(node in votes for votes in said.votes) >= self.majority
-        if won and said.asks[node] is not None and said.leader is None:
-            matches = tuple(len(member.log) if at == node else 0 for at in range(self.members))
-            said = said._replace(leader=node, log=member.log, commit=member.commit, matches=matches)
-            yield f"{node} leads {member.term}", self._moved(state, node, member, member.term, said)
+        history = state.terms[member.term - 1]
+        has_won = sum(node in votes for votes in history.votes) >= self.majority
+        if has_won and history.asks[node] is not None and history.leader is None:
+            matches = tuple(
+                len(member.log) if index == node else 0 for index in range(self.members)
+            )
+            history = history._replace(
+                leader=node, log=member.log, commit=member.commit, matches=matches
+            )
+            yield (
+                f"{node} leads {member.term}",
+                self._update_state(state, node, member, member.term, history),
+            )
 
-    def _propose(self, state: State, term: int, said: Term) -> Iterator[tuple[str, State]]:
-        node = said.leader
-        if node is None or state.members[node].term != term or len(said.log) >= self.entries:
+    def _propose_transitions(
+        self, state: State, term: int, history: TermHistory
+    ) -> Iterator[tuple[str, State]]:
+        node = history.leader
+        if node is None or state.members[node].term != term or len(history.log) >= self.entries:
             return
-        log = (*said.log, term)
-        said = said._replace(log=log, matches=_put(said.matches, node, len(log)))
+        log = (*history.log, term)
+        history = history._replace(log=log, matches=_replace_at(history.matches, node, len(log)))
         yield (
             f"{node} proposes {len(log)} in {term}",
-            self._moved(state, node, state.members[node]._replace(log=log), term, said),
+            self._update_state(state, node, state.members[node]._replace(log=log), term, history),
         )
 
-    def _commit(self, state: State, term: int, said: Term) -> Iterator[tuple[str, State]]:
-        node = said.leader
+    def _commit_transitions(
+        self, state: State, term: int, history: TermHistory
+    ) -> Iterator[tuple[str, State]]:
+        node = history.leader
         if node is None or state.members[node].term != term:
             return
-        index = sorted(said.matches, reverse=True)[self.majority - 1]
-        if index > said.commit and self.rules.may_count(said.log[index - 1], term):
+        index = sorted(history.matches, reverse=True)[self.majority - 1]
+        if index > history.commit and self.rules.may_count(history.log[index - 1], term):
             member = state.members[node]._replace(commit=index)
             yield (
                 f"{node} commits {index} in {term}",
-                self._moved(state, node, member, term, said._replace(commit=index)),
+                self._update_state(state, node, member, term, history._replace(commit=index)),
             )
 
-    def _append(self, state: State, term: int, said: Term) -> Iterator[tuple[str, State]]:
+    def _append_transitions(
+        self, state: State, term: int, history: TermHistory
+    ) -> Iterator[tuple[str, State]]:
         """Yield the delivery, to any follower, of any log slice that the leader could have sent in
         its term. Lower commit indexes are omitted because they allow less.
         """
         for node, member in enumerate(state.members):
-            if node == said.leader or member.term > term:
+            if node == history.leader or member.term > term:
                 continue
-            for prev in range(len(said.log) + 1):
-                for end in range(prev, len(said.log) + 1):
-                    yield from self._arrives(state, term, said, node, prev, end)
+            for prev in range(len(history.log) + 1):
+                for end in range(prev, len(history.log) + 1):
+                    yield from self._deliver_append(state, term, history, node, prev, end)
 
-    def _arrives(
-        self, state: State, term: int, said: Term, node: int, prev: int, end: int
+    def _deliver_append(
+        self, state: State, term: int, history: TermHistory, node: int, prev: int, end: int
     ) -> Iterator[tuple[str, State]]:
         rules, member = self.rules, state.members[node]
         name = f"{node} hears {prev}+{end - prev} of {term}"
-        if member.log[:prev][-1:] != said.log[:prev][-1:] or len(member.log) < prev:
+        if member.log[:prev][-1:] != history.log[:prev][-1:] or len(member.log) < prev:
             if rules.hint_is_match:
                 hint = min(len(member.log), prev - 1)
-                said = said._replace(matches=_put(said.matches, node, hint))
-            yield name, self._moved(state, node, member._replace(term=term), term, said)
+                history = history._replace(matches=_replace_at(history.matches, node, hint))
+            yield name, self._update_state(state, node, member._replace(term=term), term, history)
             return
-        log = rules.taken(member.log, prev, said.log[prev:end])
+        log = rules.apply_append(member.log, prev, history.log[prev:end])
         match = len(log) if rules.acknowledges_its_whole_log else end
-        match = min(match, len(said.log))
-        said = said._replace(matches=_put(said.matches, node, max(said.matches[node], match)))
-        committed = max(member.commit, min(said.commit, rules.commit_limit(end, len(log))))
-        yield name, self._moved(state, node, Member(term, log, committed), term, said)
+        match = min(match, len(history.log))
+        history = history._replace(
+            matches=_replace_at(history.matches, node, max(history.matches[node], match))
+        )
+        committed = max(member.commit, min(history.commit, rules.commit_limit(end, len(log))))
+        yield name, self._update_state(state, node, Member(term, log, committed), term, history)
 
-    def _moved(self, state: State, node: int, member: Member, term: int, said: Term) -> State:
+    def _update_state(
+        self, state: State, node: int, member: Member, term: int, history: TermHistory
+    ) -> State:
         settled = member.log[: member.commit]
         if len(settled) <= len(state.settled):
             settled = state.settled
-        return State(_put(state.members, node, member), _put(state.terms, term - 1, said), settled)
+        return State(
+            _replace_at(state.members, node, member),
+            _replace_at(state.terms, term - 1, history),
+            settled,
+        )
 
-    def fault(self, state: State) -> str:
+    def find_violation(self, state: State) -> str:
         for node, member in enumerate(state.members):
-            known = member.log[: member.commit]
-            if known != state.settled[: len(known)] or len(known) < member.commit:
-                return f"member {node} has committed {known}, somebody {state.settled}"
-        for term, said in enumerate(state.terms, 1):
+            committed_prefix = member.log[: member.commit]
+            if (
+                committed_prefix != state.settled[: len(committed_prefix)]
+                or len(committed_prefix) < member.commit
+            ):
+                return f"member {node} has committed {committed_prefix}, somebody {state.settled}"
+        for term, history in enumerate(state.terms, 1):
             elected = [
                 node
                 for node in range(self.members)
-                if sum(node in votes for votes in said.votes) >= self.majority
+                if sum(node in votes for votes in history.votes) >= self.majority
             ]
             if len(elected) > 1:
                 return f"{elected} are both elected in term {term}"
-            for node, match in enumerate(said.matches):
+            for node, match in enumerate(history.matches):
                 member = state.members[node]
-                if member.term == term and member.log[:match] != said.log[:match]:
+                if member.term == term and member.log[:match] != history.log[:match]:
                     return f"member {node} does not match the leader of term {term} up to {match}"
         return ""
 
-    def canonical(self, state: State) -> State:
+    def canonicalize(self, state: State) -> State:
         """Return the state with its interchangeable validators sorted by their history. A tie may
         leave duplicate states, which only costs time.
         """
-        order = sorted(range(self.members), key=lambda node: _deeds(state, node))
-        return _renamed(state, order)
+        order = sorted(range(self.members), key=lambda node: _member_sort_key(state, node))
+        return _permute_members(state, order)
 
 
-def _deeds(state: State, node: int) -> tuple[object, ...]:
+def _member_sort_key(state: State, node: int) -> tuple[object, ...]:
     per_term = tuple(
         (
-            said.asks[node] or (-1, -1),
-            said.leader == node,
-            said.matches[node] if said.matches else -1,
-            len(said.votes[node]),
-            node in said.votes[node],
-            sum(node in votes for votes in said.votes),
+            history.asks[node] or (-1, -1),
+            history.leader == node,
+            history.matches[node] if history.matches else -1,
+            len(history.votes[node]),
+            node in history.votes[node],
+            sum(node in votes for votes in history.votes),
         )
-        for said in state.terms
+        for history in state.terms
     )
     return state.members[node], per_term
 
 
-def _put(row: tuple, at: int, value: object) -> tuple:  # type: ignore[type-arg]
-    return (*row[:at], value, *row[at + 1 :])
+def _replace_at(row: tuple, index: int, value: object) -> tuple:  # type: ignore[type-arg]
+    return (*row[:index], value, *row[index + 1 :])
 
 
-def _renamed(state: State, order: list[int]) -> State:
-    to = {old: new for new, old in enumerate(order)}
+def _permute_members(state: State, order: list[int]) -> State:
+    new_ids = {old: new for new, old in enumerate(order)}
     terms = tuple(
-        Term(
-            tuple(said.asks[old] for old in order),
-            tuple(tuple(sorted(to[node] for node in said.votes[old])) for old in order),
-            None if said.leader is None else to[said.leader],
-            said.log,
-            said.commit,
-            tuple(said.matches[old] for old in order) if said.matches else (),
+        TermHistory(
+            tuple(history.asks[old] for old in order),
+            tuple(tuple(sorted(new_ids[node] for node in history.votes[old])) for old in order),
+            None if history.leader is None else new_ids[history.leader],
+            history.log,
+            history.commit,
+            tuple(history.matches[old] for old in order) if history.matches else (),
         )
-        for said in state.terms
+        for history in state.terms
     )
     return State(tuple(state.members[old] for old in order), terms, state.settled)

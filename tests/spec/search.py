@@ -10,56 +10,56 @@ from typing import Protocol, TypeVar
 State = TypeVar("State", bound=Hashable)
 
 
-class Bounded(Protocol[State]):
-    def start(self) -> State: ...
+class BoundedModel(Protocol[State]):
+    def initial_state(self) -> State: ...
 
-    def next(self, state: State) -> Iterator[tuple[str, State]]:
+    def iter_transitions(self, state: State) -> Iterator[tuple[str, State]]:
         """Yield (action name, next state) for each possible transition."""
         ...
 
-    def canonical(self, state: State) -> State:
+    def canonicalize(self, state: State) -> State:
         """Return one representative for all states that differ only by a renaming of validators."""
         ...
 
-    def fault(self, state: State) -> str:
+    def find_violation(self, state: State) -> str:
         """Describe the violation in this state, or return an empty string."""
         ...
 
 
 @dataclass
-class Found:
+class SearchResult:
     states: int = 0
-    broken: str = ""
+    violation: str = ""
     trace: list[str] = field(default_factory=list)
 
 
-def search(world: Bounded[State], states_max: int) -> Found:
+def search(model: BoundedModel[State], states_max: int) -> SearchResult:
     """Explore all reachable states. Raise an error beyond `states_max`, because an incomplete
     search proves nothing.
     """
-    start = world.canonical(world.start())
-    came: dict[State, tuple[State, str] | None] = {start: None}
+    start = model.canonicalize(model.initial_state())
+    parents: dict[State, tuple[State, str] | None] = {start: None}
     queue = deque([start])
     while queue:
         state = queue.popleft()
-        for what, moved in world.next(state):
-            after = world.canonical(moved)
-            if after in came:
+        for action, next_state in model.iter_transitions(state):
+            canonical_state = model.canonicalize(next_state)
+            if canonical_state in parents:
                 continue
-            came[after] = (state, what)
-            fault = world.fault(after)
-            if fault:
-                return Found(len(came), fault, _trace(came, after))
-            queue.append(after)
-        if len(came) > states_max:
+            parents[canonical_state] = (state, action)
+            violation = model.find_violation(canonical_state)
+            if violation:
+                return SearchResult(len(parents), violation, _build_trace(parents, canonical_state))
+            queue.append(canonical_state)
+        if len(parents) > states_max:
             raise AssertionError(f"more than {states_max} states: the bound of the search is wrong")
-    return Found(len(came))
+    return SearchResult(len(parents))
 
 
-def _trace(came: dict[State, tuple[State, str] | None], state: State) -> list[str]:
-    names: list[str] = []
-    step = came[state]
+def _build_trace(parents: dict[State, tuple[State, str] | None], state: State) -> list[str]:
+    actions: list[str] = []
+    step = parents[state]
     while step is not None:
-        names.append(step[1])
-        step = came[step[0]]
-    return names[::-1]
+        actions.append(step[1])
+        step = parents[step[0]]
+    return actions[::-1]

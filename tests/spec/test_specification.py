@@ -12,24 +12,24 @@ NO_LYING_LEADER: frozenset[int] = frozenset()
 FIRST_LEADER_LIES = frozenset([0])
 
 
-def test_pbft_agrees_in_two_views_and_two_heights() -> None:
-    found = search(pbft_spec.World(), 30_000)
-    assert found.broken == ""
-    assert found.states > 20_000
+def test_pbft_is_safe_with_two_views_and_two_heights() -> None:
+    result = search(pbft_spec.PbftModel(), 30_000)
+    assert result.violation == ""
+    assert result.states > 20_000
 
 
 @pytest.mark.campaign
-def test_pbft_agrees_in_three_views_and_two_heights() -> None:
-    found = search(pbft_spec.World(views=3), 2_000_000)
-    assert found.broken == ""
-    assert found.states > 300_000
+def test_pbft_is_safe_with_three_views_and_two_heights() -> None:
+    result = search(pbft_spec.PbftModel(views=3), 2_000_000)
+    assert result.violation == ""
+    assert result.states > 300_000
 
 
 @pytest.mark.campaign
-def test_pbft_agrees_in_six_views_and_one_height() -> None:
-    found = search(pbft_spec.World(views=6, heights=1), 1_000_000)
-    assert found.broken == ""
-    assert found.states == 132_681, "as many as another checker of the same rules counted"
+def test_pbft_is_safe_with_six_views_and_one_height() -> None:
+    result = search(pbft_spec.PbftModel(views=6, heights=1), 1_000_000)
+    assert result.violation == ""
+    assert result.states == 132_681, "as many as another checker of the same rules counted"
 
 
 @pytest.mark.parametrize(
@@ -38,30 +38,28 @@ def test_pbft_agrees_in_six_views_and_one_height() -> None:
         (pbft_spec.TipByViewAlone, 2),
         (pbft_spec.TipByHeightAlone, 3),
         (pbft_spec.TipByHeightFirst, 3),
-        (pbft_spec.FirstPrepareForAnAncestor, 2),
-        (pbft_spec.FirstPrepareForAFreshBlock, 2),
+        (pbft_spec.FirstPrepareForAncestor, 2),
+        (pbft_spec.FirstPrepareForFreshBlock, 2),
         (pbft_spec.PreparesOfTwoViewsAdd, 2),
-        (pbft_spec.VotesInAViewLeftBehind, 2),
-        (pbft_spec.PrepareWithoutItsParent, 2),
-        (pbft_spec.ShowsNothingOfWhatIsCommitted, 2),
+        (pbft_spec.VotesInAbandonedView, 2),
+        (pbft_spec.PrepareWithoutParent, 2),
+        (pbft_spec.OmitsCommittedCertificate, 2),
     ],
     ids=lambda value: getattr(value, "__name__", str(value)),
 )
-def test_pbft_with_a_weaker_rule_commits_two_blocks_at_one_height(
-    rules: type[pbft_spec.Rules], views: int
-) -> None:
-    found = search(pbft_spec.World(rules(), views), 200_000)
-    assert "are committed" in found.broken
-    assert found.trace[-1].startswith("COMMIT")
+def test_weakened_pbft_commits_conflicting_blocks(rules: type[pbft_spec.Rules], views: int) -> None:
+    result = search(pbft_spec.PbftModel(rules(), views), 200_000)
+    assert "are committed" in result.violation
+    assert result.trace[-1].startswith("COMMIT")
 
 
 @pytest.mark.campaign
-def test_pbft_with_commits_of_two_views_in_one_certificate_commits_two_blocks() -> None:
+def test_pbft_mixing_commits_across_views_is_unsafe() -> None:
     """The shortest counterexample needs three views, and works even if the last two leaders are
     honest.
     """
-    world = pbft_spec.World(pbft_spec.CommitsOfTwoViewsAdd(), 3, 2, FIRST_LEADER_LIES)
-    assert search(world, 500_000).broken != ""
+    model = pbft_spec.PbftModel(pbft_spec.CommitsOfTwoViewsAdd(), 3, 2, FIRST_LEADER_LIES)
+    assert search(model, 500_000).violation != ""
 
 
 FIGURE_8 = (
@@ -80,38 +78,38 @@ on their own disk only.
 """
 
 
-def test_raft_agrees_in_two_terms_and_two_entries() -> None:
-    found = search(raft_spec.World(), 40_000)
-    assert found.broken == ""
-    assert found.states > 30_000
+def test_raft_is_safe_with_two_terms_and_two_entries() -> None:
+    result = search(raft_spec.RaftModel(), 40_000)
+    assert result.violation == ""
+    assert result.states > 30_000
 
 
 @pytest.mark.campaign
-def test_raft_agrees_after_the_beginning_of_figure_8() -> None:
-    world = raft_spec.World(terms=4, entries=1, after=FIGURE_8)
-    assert search(world, 2_000_000).broken == ""
+def test_raft_is_safe_after_figure_8_setup() -> None:
+    model = raft_spec.RaftModel(terms=4, entries=1, after=FIGURE_8)
+    assert search(model, 2_000_000).violation == ""
 
 
 @pytest.mark.parametrize(
     ("rules", "story"),
     [
         (raft_spec.AnyLogMayLead, "committed"),
-        (raft_spec.CommitIndexPastTheAppend, "committed"),
+        (raft_spec.CommitIndexPastAppend, "committed"),
         (raft_spec.TruncatesOnEveryAppend, "does not match"),
         (raft_spec.VoteNotPersisted, "both elected"),
-        (raft_spec.AcknowledgesItsWholeLog, "does not match"),
+        (raft_spec.AcknowledgesWholeLog, "does not match"),
         (raft_spec.HintIsMatch, "does not match"),
     ],
     ids=lambda value: getattr(value, "__name__", str(value)),
 )
-def test_raft_with_a_weaker_rule_breaks(rules: type[raft_spec.Rules], story: str) -> None:
-    found = search(raft_spec.World(rules()), 60_000)
-    assert story in found.broken
+def test_weakened_raft_is_unsafe(rules: type[raft_spec.Rules], story: str) -> None:
+    result = search(raft_spec.RaftModel(rules()), 60_000)
+    assert story in result.violation
 
 
-def test_raft_that_counts_entries_of_older_terms_breaks_as_figure_8_shows() -> None:
+def test_raft_counting_old_term_entries_fails_figure_8() -> None:
     rules = raft_spec.CountsEntriesOfOlderTerms()
-    world = raft_spec.World(rules, terms=4, entries=1, after=FIGURE_8)
-    found = search(world, 200_000)
-    assert "committed" in found.broken
-    assert any("commits 1 in 3" in step for step in found.trace)
+    model = raft_spec.RaftModel(rules, terms=4, entries=1, after=FIGURE_8)
+    result = search(model, 200_000)
+    assert "committed" in result.violation
+    assert any("commits 1 in 3" in step for step in result.trace)

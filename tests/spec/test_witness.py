@@ -8,98 +8,100 @@ from tallystick.consensus.pbft.messages import MESSAGE, Message, ViewChange, Vot
 from tallystick.consensus.raft import messages as raft
 from tallystick.network.wire.ids import Epoch, Height, NodeId, View
 from tallystick.network.wire.vote_signing import Phase
-from tests.sim.checkers.votes import Votes
-from tests.sim.plan import plan_of
-from tests.sim.run import Play
+from tests.sim.checkers.votes import PbftVoteChecker
+from tests.sim.plan import build_plan
+from tests.sim.run import Simulation
 from tests.spec import raft_witness
-from tests.spec.pbft_witness import NotAllowed, Witness
-from tests.unit.consensus.pbft.table import GENESIS, describe, make_block, signed_vote
+from tests.spec.pbft_witness import PbftChecker, SpecViolation
+from tests.unit.consensus.pbft.table import GENESIS, build_signed_vote, decode_block, make_block
 
 ONE, OTHER = make_block(1, GENESIS, "one"), make_block(1, GENESIS, "other")
 TWO = make_block(2, ONE.link, "two")
 EPOCH = Epoch(0)
 
 
-def vote(signer: int, phase: Phase, view: int = 0, block: object = ONE) -> Vote:
+def make_vote(signer: int, phase: Phase, view: int = 0, block: object = ONE) -> Vote:
     assert isinstance(block, type(ONE))
-    return signed_vote(signer, phase, view, block.height, block.link, block.parent_link)
+    return build_signed_vote(signer, phase, view, block.height, block.link, block.parent_link)
 
 
-def say(witness: Witness, signer: int, message: Message) -> None:
-    witness.said(signer, MESSAGE.encode(message))
+def send_message(checker: PbftChecker, signer: int, message: Message) -> None:
+    checker.said(signer, MESSAGE.encode(message))
 
 
-def prepared() -> Witness:
-    witness = Witness(4, GENESIS, describe)
+def make_prepared_checker() -> PbftChecker:
+    checker = PbftChecker(4, GENESIS, decode_block)
     for signer in (0, 1, 2):
-        say(witness, signer, vote(signer, Phase.PREPARE))
-    return witness
+        send_message(checker, signer, make_vote(signer, Phase.PREPARE))
+    return checker
 
 
-def left(signer: int, view: int) -> ViewChange:
+def make_view_change(signer: int, view: int) -> ViewChange:
     return ViewChange(EPOCH, View(view), NodeId(signer), None, bytes(64))
 
 
-def test_a_commit_needs_what_its_own_view_prepared() -> None:
-    witness = prepared()
-    say(witness, 0, vote(0, Phase.COMMIT))
-    with pytest.raises(NotAllowed, match="did not prepare"):
-        say(witness, 1, vote(1, Phase.COMMIT, block=OTHER))
+def test_commit_requires_prepare_in_same_view() -> None:
+    checker = make_prepared_checker()
+    send_message(checker, 0, make_vote(0, Phase.COMMIT))
+    with pytest.raises(SpecViolation, match="did not prepare"):
+        send_message(checker, 1, make_vote(1, Phase.COMMIT, block=OTHER))
 
 
 @pytest.mark.parametrize(
     ("second", "why"),
     [
-        (vote(0, Phase.PREPARE, block=OTHER), "two blocks"),
-        (vote(0, Phase.PREPARE, view=1, block=TWO), "out of turn"),
+        (make_vote(0, Phase.PREPARE, block=OTHER), "two blocks"),
+        (make_vote(0, Phase.PREPARE, view=1, block=TWO), "out of turn"),
     ],
 )
-def test_a_second_prepare_follows_the_first(second: Vote, why: str) -> None:
-    witness = prepared()
-    say(witness, 0, vote(0, Phase.PREPARE))  # a retransmission
-    with pytest.raises(NotAllowed, match=why):
-        say(witness, 0, second)
-    say(witness, 0, vote(0, Phase.PREPARE, block=TWO))
+def test_second_prepare_must_extend_first(second: Vote, why: str) -> None:
+    checker = make_prepared_checker()
+    send_message(checker, 0, make_vote(0, Phase.PREPARE))  # a retransmission
+    with pytest.raises(SpecViolation, match=why):
+        send_message(checker, 0, second)
+    send_message(checker, 0, make_vote(0, Phase.PREPARE, block=TWO))
 
 
-def test_who_left_a_view_votes_there_no_more() -> None:
-    witness = prepared()
-    say(witness, 0, left(0, 1))
-    with pytest.raises(NotAllowed, match="after it left"):
-        say(witness, 0, vote(0, Phase.COMMIT))
+def test_vote_after_leaving_view_is_violation() -> None:
+    checker = make_prepared_checker()
+    send_message(checker, 0, make_view_change(0, 1))
+    with pytest.raises(SpecViolation, match="after it left"):
+        send_message(checker, 0, make_vote(0, Phase.COMMIT))
 
 
-def test_who_committed_shows_at_least_that() -> None:
-    witness = prepared()
-    say(witness, 0, vote(0, Phase.COMMIT))
-    with pytest.raises(NotAllowed, match="knows"):
-        say(witness, 0, left(0, 1))
+def test_view_change_must_carry_committed_certificate() -> None:
+    checker = make_prepared_checker()
+    send_message(checker, 0, make_vote(0, Phase.COMMIT))
+    with pytest.raises(SpecViolation, match="knows"):
+        send_message(checker, 0, make_view_change(0, 1))
 
 
-def test_a_raft_member_votes_once_per_term_and_acknowledges_what_was_sent() -> None:
-    witness = raft_witness.Witness(3, describe)
+def test_raft_checker_rejects_double_votes_and_false_acks() -> None:
+    checker = raft_witness.RaftChecker(3, decode_block)
     zero, term = Height(0), View(1)
 
-    def said(sender: int, message: raft.Message, to: int | None = None) -> None:
-        witness.said(sender, raft.MESSAGE.encode(message), to)
+    def send_raft_message(sender: int, message: raft.Message, to: int | None = None) -> None:
+        checker.said(sender, raft.MESSAGE.encode(message), to)
 
     for candidate in (0, 1):
-        said(candidate, raft.RequestVote(EPOCH, term, False, View(0), zero, zero, False))
-    said(2, raft.RequestVoteReply(EPOCH, term, False, True), to=0)
-    with pytest.raises(NotAllowed, match="votes for"):
-        said(2, raft.RequestVoteReply(EPOCH, term, False, True), to=1)
+        send_raft_message(
+            candidate, raft.RequestVote(EPOCH, term, False, View(0), zero, zero, False)
+        )
+    send_raft_message(2, raft.RequestVoteReply(EPOCH, term, False, True), to=0)
+    with pytest.raises(SpecViolation, match="votes for"):
+        send_raft_message(2, raft.RequestVoteReply(EPOCH, term, False, True), to=1)
     row = raft.LogEntry(term, ONE.data)
-    said(0, raft.AppendEntries(EPOCH, term, zero, View(0), (row,), zero, 0))
-    with pytest.raises(NotAllowed, match="lead"):
-        said(1, raft.AppendEntries(EPOCH, term, zero, View(0), (row,), zero, 0))
-    said(2, raft.AppendAck(EPOCH, term, Height(1), 0, zero))
-    with pytest.raises(NotAllowed, match="nobody sent"):
-        said(2, raft.AppendAck(EPOCH, term, Height(2), 0, zero))
+    send_raft_message(0, raft.AppendEntries(EPOCH, term, zero, View(0), (row,), zero, 0))
+    with pytest.raises(SpecViolation, match="lead"):
+        send_raft_message(1, raft.AppendEntries(EPOCH, term, zero, View(0), (row,), zero, 0))
+    send_raft_message(2, raft.AppendAck(EPOCH, term, Height(1), 0, zero))
+    with pytest.raises(SpecViolation, match="nobody sent"):
+        send_raft_message(2, raft.AppendAck(EPOCH, term, Height(2), 0, zero))
 
 
-def test_the_simulator_asks_the_witness_about_every_statement() -> None:
-    play = Play(plan_of(23))
-    play.chaos()
-    votes = play.world.votes
-    assert isinstance(votes, Votes)
+def test_simulator_passes_statements_to_checker() -> None:
+    simulation = Simulation(build_plan(23))
+    simulation.run_fault_phase()
+    votes = simulation.world.votes
+    assert isinstance(votes, PbftVoteChecker)
     assert votes.witness.statements > 50

@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent.parent
 CELLS = tomllib.loads((ROOT / "tests" / "cells.toml").read_text("utf-8"))
 
-MUST_HOLD = {
+REQUIRED_CELLS = {
     "F1": "I1 I2 I3 I4 I5 I6 I7 I8 I9 I11 I14",
     "F2": "I2 I3 I4 I5 I6 I7 I8 I14",
     "F3": "I2 I3 I4 I5 I6 I11 I13",
@@ -37,7 +37,7 @@ MUST_HOLD = {
     "F24": "I2 I6 I7 I14 I15",
 }
 
-FAULTY = (
+FAULT_TEST_PATHS = (
     "tests/scenarios",
     "tests/e2e/test_faults.py",
     "tests/e2e/test_leader_kills.py",
@@ -51,17 +51,17 @@ FAULTY = (
 )
 """Locations that contain only fault tests, so each test there must appear in a cell."""
 
-NO_FAULT = {
-    "test_a_play_goes_as_it_is_written",  # the individual scenarios are listed in the cells
-    "test_every_play_names_the_bug_that_it_holds_off",
-    "test_the_plans_of_old_seeds_have_no_later_fault",
+NON_FAULT_TESTS = {
+    "test_scenario_matches_golden_transcript",  # the individual scenarios are listed in the cells
+    "test_every_scenario_names_its_bug",
+    "test_old_seeds_have_no_later_faults",
     "test_old_seeds_change_no_members",
-    "test_old_seeds_look_after_no_ledger",
-    "test_half_of_the_new_seeds_have_one_and_no_old_seed_has",
+    "test_old_seeds_have_no_newer_maintenance",
+    "test_overfiller_appears_only_in_new_pbft_seeds",
 }
 
 
-def cells() -> dict[tuple[str, str], list[str]]:
+def read_cells() -> dict[tuple[str, str], list[str]]:
     """Map each (fault, invariant) pair to its test names."""
     return {
         (fault, invariant): names.split()
@@ -72,50 +72,56 @@ def cells() -> dict[tuple[str, str], list[str]]:
 
 
 @cache
-def functions(path: str) -> frozenset[str]:
+def read_function_names(path: str) -> frozenset[str]:
     tree = ast.parse((ROOT / path).read_text("utf-8"))
-    kinds = ast.FunctionDef | ast.AsyncFunctionDef
-    return frozenset(node.name for node in ast.walk(tree) if isinstance(node, kinds))
+    node_types = ast.FunctionDef | ast.AsyncFunctionDef
+    return frozenset(node.name for node in ast.walk(tree) if isinstance(node, node_types))
 
 
-def test_every_cell_that_must_hold_has_a_test_and_there_is_no_other() -> None:
-    wanted = {(fault, each) for fault, row in MUST_HOLD.items() for each in row.split()}
-    found = cells()
-    assert len(wanted) == 146
-    assert set(found) == wanted
-    assert [cell for cell, names in found.items() if not names] == []
-    assert {invariant for _, invariant in wanted} == set(CELLS["invariants"])
-    assert set(CELLS["open"]) <= set(MUST_HOLD)
+def test_cells_match_required_set_and_have_tests() -> None:
+    required = {
+        (fault, invariant_id)
+        for fault, row in REQUIRED_CELLS.items()
+        for invariant_id in row.split()
+    }
+    actual = read_cells()
+    assert len(required) == 146
+    assert set(actual) == required
+    assert [cell for cell, names in actual.items() if not names] == []
+    assert {invariant for _, invariant in required} == set(CELLS["invariants"])
+    assert set(CELLS["open"]) <= set(REQUIRED_CELLS)
 
 
-def test_every_name_in_a_cell_is_a_test() -> None:
+def test_every_cell_entry_names_existing_test() -> None:
     tests = CELLS["tests"]
-    named = {name for names in cells().values() for name in names}
-    assert named - set(tests) == set(), "names without a test"
+    referenced = {name for names in read_cells().values() for name in names}
+    assert referenced - set(tests) == set(), "names without a test"
     missing = []
     for target in tests.values():
         path, _, function = target.partition("::")
-        if not (ROOT / path).is_file() or (function and function not in functions(path)):
+        if not (ROOT / path).is_file() or (function and function not in read_function_names(path)):
             missing.append(target)
     assert missing == []
 
 
-def test_every_test_of_faults_stands_in_a_cell() -> None:
+def test_every_fault_test_appears_in_cell() -> None:
     tests = CELLS["tests"]
-    standing = {tests[name] for names in cells().values() for name in names}
-    forgotten = []
-    for place in FAULTY:
-        files = [ROOT / place] if place.endswith(".py") else sorted((ROOT / place).rglob("*"))
+    listed = {tests[name] for names in read_cells().values() for name in names}
+    unlisted = []
+    for location in FAULT_TEST_PATHS:
+        files = (
+            [ROOT / location] if location.endswith(".py") else sorted((ROOT / location).rglob("*"))
+        )
         for file in files:
             path = str(file.relative_to(ROOT))
-            if file.suffix == ".txt" and path not in standing:
-                forgotten.append(path)
+            if file.suffix == ".txt" and path not in listed:
+                unlisted.append(path)
             elif file.name.startswith("test_") and file.suffix == ".py":
-                forgotten += [
+                unlisted += [
                     f"{path}::{name}"
-                    for name in sorted(functions(path))
+                    for name in sorted(read_function_names(path))
                     if name.startswith("test_")
-                    and name not in NO_FAULT
-                    and f"{path}::{name}" not in standing
+                    and name not in NON_FAULT_TESTS
+                    and f"{path}::{name}" not in listed
                 ]
-    assert forgotten == []
+    assert unlisted == []

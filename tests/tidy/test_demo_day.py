@@ -12,29 +12,31 @@ import demos.expected_balances
 FILE = Path(demos.day.__file__).with_name("day.csv")
 
 
-def rows() -> tuple[list[demos.expected_balances.Row], list[demos.expected_balances.Row]]:
+def read_rows() -> tuple[list[demos.expected_balances.Row], list[demos.expected_balances.Row]]:
     """Return the morning's issuances and the day's payments."""
-    lines = list(demos.expected_balances.read(FILE))
+    lines = list(demos.expected_balances.read_rows(FILE))
     return (
         [row for row in lines if row.payer == demos.expected_balances.ISSUER],
         [row for row in lines if row.payer != demos.expected_balances.ISSUER],
     )
 
 
-def books(lines: list[demos.expected_balances.Row]) -> demos.expected_balances.Books:
+def compute_totals(
+    lines: list[demos.expected_balances.Row],
+) -> demos.expected_balances.ExpectedTotals:
     return demos.expected_balances.compute_expected_totals(
         lines, demos.day.CAP_MINOR, demos.day.ROLLING_MINOR
     )
 
 
-def test_the_shipped_file_is_what_the_generator_writes(tmp_path: Path) -> None:
-    demos.day.write(tmp_path / "day.csv", demos.day.day(1826))
+def test_shipped_file_matches_generator(tmp_path: Path) -> None:
+    demos.day.write_csv(tmp_path / "day.csv", demos.day.generate_day(1826))
     assert (tmp_path / "day.csv").read_bytes() == FILE.read_bytes()
 
 
-def test_the_day_has_what_the_demo_promises() -> None:
-    morning, day = rows()
-    result = books(morning + day)
+def test_demo_day_has_expected_size_and_rejections() -> None:
+    morning, day = read_rows()
+    result = compute_totals(morning + day)
     payers = {row.payer for row in day}
     assert len(day) >= 5_000
     assert len(payers) >= 300
@@ -52,29 +54,29 @@ def test_the_day_has_what_the_demo_promises() -> None:
     )
 
 
-def test_the_day_ends_the_same_in_every_order() -> None:
-    morning, day = rows()
-    expected = books(morning + day)
+def test_final_balances_do_not_depend_on_order() -> None:
+    morning, day = read_rows()
+    expected = compute_totals(morning + day)
     for seed in range(20):
         random.Random(seed).shuffle(day)
-        assert books(morning + day) == expected, f"order {seed}"
+        assert compute_totals(morning + day) == expected, f"order {seed}"
 
 
 def test_no_balance_is_negative_and_supply_is_conserved() -> None:
-    morning, day = rows()
-    result = books(morning + day)
+    morning, day = read_rows()
+    result = compute_totals(morning + day)
     assert min(result.balances.values()) >= 0
     for asset, supply in result.supply.items():
-        held = sum(amount for (_, name), amount in result.balances.items() if name == asset)
-        assert held == supply
+        total = sum(amount for (_, code), amount in result.balances.items() if code == asset)
+        assert total == supply
 
 
-def test_amounts_are_read_as_text() -> None:
-    assert demos.expected_balances.minor("0.29") == 29
-    assert demos.expected_balances.minor("90071992547409.93") == 9_007_199_254_740_993
-    for wrong in ("1", "1.2", "1.234", "-1.00", "1,00", "1e2.00", ""):
+def test_amounts_are_parsed_exactly() -> None:
+    assert demos.expected_balances.parse_minor("0.29") == 29
+    assert demos.expected_balances.parse_minor("90071992547409.93") == 9_007_199_254_740_993
+    for invalid in ("1", "1.2", "1.234", "-1.00", "1,00", "1e2.00", ""):
         try:
-            demos.expected_balances.minor(wrong)
+            demos.expected_balances.parse_minor(invalid)
         except ValueError:
             continue
-        raise AssertionError(f"{wrong!r} was read")
+        raise AssertionError(f"{invalid!r} was read")

@@ -2,20 +2,26 @@
 them.
 """
 
-from tests.services.extras import ROOT, declared, lower_bound
+from tests.services.extras import ROOT, lower_bound, read_declared_requirements
 
 
-def test_every_requirement_has_a_lower_bound() -> None:
-    requirements = [each for group in declared().values() for each in group]
-    assert [each.name for each in requirements if lower_bound(each) is None] == []
+def test_every_requirement_has_lower_bound() -> None:
+    requirements = [
+        requirement for group in read_declared_requirements().values() for requirement in group
+    ]
+    assert [
+        requirement.name for requirement in requirements if lower_bound(requirement) is None
+    ] == []
 
 
-def test_the_services_that_read_the_books_include_their_requirements() -> None:
-    groups = declared()
+def test_events_and_fraud_extras_include_books_requirements() -> None:
+    groups = read_declared_requirements()
     for extra in ("events", "fraud"):
         assert set(groups["books"]) <= set(groups[extra])
 
 
-def test_the_installation_page_lists_every_extra() -> None:
+def test_installation_page_lists_every_extra() -> None:
     page = (ROOT / "docs/operations/install.md").read_text()
-    assert [extra for extra in declared() if extra and f"\n| `{extra}` |" not in page] == []
+    assert [
+        extra for extra in read_declared_requirements() if extra and f"\n| `{extra}` |" not in page
+    ] == []

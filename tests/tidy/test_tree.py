@@ -21,7 +21,7 @@ PACKAGES = (
     "services",
     "wallet",
 )
-TEXT = {
+TEXT_SUFFIXES = {
     ".py",
     ".pyi",
     ".js",
@@ -38,21 +38,27 @@ TEXT = {
 }
 
 
-def tracked() -> list[Path]:
-    run = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, check=False)
-    if run.returncode != 0:
+def list_tracked_files() -> list[Path]:
+    result = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, check=False)
+    if result.returncode != 0:
         pytest.skip("not a git checkout")
     return [
-        ROOT / name for name in run.stdout.decode().split("\0") if name and (ROOT / name).is_file()
+        ROOT / name
+        for name in result.stdout.decode().split("\0")
+        if name and (ROOT / name).is_file()
     ]
 
 
-def texts() -> list[tuple[Path, str]]:
-    files = [path for path in tracked() if path.suffix in TEXT and not path.is_symlink()]
+def read_tracked_texts() -> list[tuple[Path, str]]:
+    files = [
+        path
+        for path in list_tracked_files()
+        if path.suffix in TEXT_SUFFIXES and not path.is_symlink()
+    ]
     return [(path, path.read_text("utf-8")) for path in files]
 
 
-def test_every_package_is_a_relative_link_under_the_one_import_name() -> None:
+def test_packages_are_relative_symlinks_under_tallystick() -> None:
     for name in PACKAGES:
         link = ROOT / "tallystick" / name
         assert link.is_symlink(), f"{link} is not a link"
@@ -60,7 +66,7 @@ def test_every_package_is_a_relative_link_under_the_one_import_name() -> None:
         assert (link / "__init__.py").is_file()
 
 
-def test_every_package_has_an_exhaustive_layer_contract() -> None:
+def test_every_package_has_exhaustive_layer_contract() -> None:
     """A new subpackage fails `lint-imports` until it is given a layer."""
     settings = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]
     covered = {
@@ -73,7 +79,7 @@ def test_every_package_has_an_exhaustive_layer_contract() -> None:
     assert covered >= {"tallystick", *(f"tallystick.{name}" for name in layered)}
 
 
-def test_every_folder_with_code_is_a_package() -> None:
+def test_every_code_folder_is_package() -> None:
     for package in PACKAGES:
         folders = {
             path.parent
@@ -85,31 +91,31 @@ def test_every_folder_with_code_is_a_package() -> None:
         ] == []
 
 
-def test_no_tracked_file_names_a_place_on_somebodys_machine() -> None:
+def test_no_tracked_file_has_local_paths_or_index_urls() -> None:
     """Package index URLs are forbidden too. A checkout must use the configuration of the machine
     that it runs on.
     """
-    places = re.compile(
+    pattern = re.compile(
         r"(?<![\w.])/(?:home|root|Users|work)/\w|--(?:extra-)?index-url|/simple/?\b.*pypi|pypi\.org|pythonhosted|registry\.npmjs"
     )
-    mine = Path(__file__).resolve()
-    found = [
+    this_file = Path(__file__).resolve()
+    violations = [
         f"{path.relative_to(ROOT)}:{number}: {line.strip()[:100]}"
-        for path, text in texts()
-        if path != mine
+        for path, text in read_tracked_texts()
+        if path != this_file
         for number, line in enumerate(text.splitlines(), 1)
-        if places.search(line)
+        if pattern.search(line)
     ]
-    assert found == []
+    assert violations == []
 
 
-def test_every_relative_link_of_a_document_leads_somewhere() -> None:
-    link = re.compile(r"\[[^\]]*\]\(([^)#\s]+)(?:#[^)]*)?\)")
+def test_relative_links_in_documents_resolve() -> None:
+    link_pattern = re.compile(r"\[[^\]]*\]\(([^)#\s]+)(?:#[^)]*)?\)")
     missing = [
         f"{path.relative_to(ROOT)} -> {target}"
-        for path, text in texts()
+        for path, text in read_tracked_texts()
         if path.suffix == ".md"
-        for target in link.findall(text)
+        for target in link_pattern.findall(text)
         if "://" not in target
         and not target.startswith("mailto:")
         and not (path.parent / target).exists()
@@ -117,7 +123,7 @@ def test_every_relative_link_of_a_document_leads_somewhere() -> None:
     assert missing == []
 
 
-def test_every_document_that_a_newcomer_looks_for_is_there() -> None:
+def test_standard_project_documents_exist() -> None:
     names = (
         "README.md",
         "CONTRIBUTING.md",
@@ -136,7 +142,7 @@ def test_every_document_that_a_newcomer_looks_for_is_there() -> None:
 
 @pytest.mark.control("PCI 6.3.2", "dependencies are pinned by hash")
 def test_requirements_are_locked_by_hash() -> None:
-    for name, fewest in (
+    for name, min_pins in (
         ("requirements.lock", 40),
         ("requirements-dev.lock", 40),
         ("requirements-docs.lock", 20),
@@ -147,11 +153,11 @@ def test_requirements_are_locked_by_hash() -> None:
         blocks = [
             block for block in re.split(r"^(?=[a-z0-9])", text, flags=re.MULTILINE) if "==" in block
         ]
-        assert len(pins) > fewest
+        assert len(pins) > min_pins
         assert [block.split()[0] for block in blocks if "--hash=sha256:" not in block] == []
 
 
-def test_the_scripts_are_a_few_lines_of_shell_around_checked_python() -> None:
+def test_scripts_are_thin_shell_wrappers() -> None:
     for name in ("demo", "test", "bench", "sim", "replay", "verifier", "build", "controls", "docs"):
         shell = ROOT / "scripts" / name
         assert shell.stat().st_mode & 0o111, f"{shell} is not executable"

@@ -13,33 +13,33 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-JUDGES = ("network/wire", "network/proofs", "contracts")
-OUR_TABLE = "network/wire/text_checks.py"
+CHECKED_FOLDERS = ("network/wire", "network/proofs", "contracts")
+EXEMPT_FILE = "network/wire/text_checks.py"
 
-ALWAYS = frozenset({
+UNICODE_METHODS = frozenset({
     "isprintable", "isalnum", "isalpha", "isdigit", "isdecimal", "isnumeric", "isspace", "isupper", "islower", "istitle",
     "isidentifier", "lower", "upper", "title", "capitalize", "swapcase", "casefold", "splitlines",
 })  # fmt: skip
-WITHOUT_ARGUMENTS = frozenset({"strip", "lstrip", "rstrip", "split", "rsplit"})
+WHITESPACE_METHODS = frozenset({"strip", "lstrip", "rstrip", "split", "rsplit"})
 """String methods that use the Unicode definition of whitespace when called without arguments."""
 MODULES = frozenset({"unicodedata", "locale", "stringprep"})
 CLASSES = re.compile(r"(?<!\\)(?:\\\\)*\\[wWdDsSbB]")
 """Regex character classes that use the Unicode tables unless the pattern is ASCII-only."""
 
 
-def is_ascii_first(call: ast.Call, tree: ast.Module) -> bool:
+def has_ascii_guard(call: ast.Call, tree: ast.Module) -> bool:
     """Return True if the call is guarded as in `x.isascii() and x.isdecimal()`. The tables never
     change for ASCII.
     """
     assert isinstance(call.func, ast.Attribute)
-    asked = f"{ast.unparse(call.func.value)}.isascii()"
+    guard = f"{ast.unparse(call.func.value)}.isascii()"
     for node in ast.walk(tree):
         if isinstance(node, ast.BoolOp) and isinstance(node.op, ast.And) and call in node.values:
-            return asked in map(ast.unparse, node.values[: node.values.index(call)])
+            return guard in map(ast.unparse, node.values[: node.values.index(call)])
     return False
 
 
-def is_name_of_a_member(call: ast.Call) -> bool:
+def is_enum_name_call(call: ast.Call) -> bool:
     """Return True for a call on an enum member's name, such as `Status.SETTLED.name.lower()`, whose
     text is fixed in the source.
     """
@@ -47,7 +47,7 @@ def is_name_of_a_member(call: ast.Call) -> bool:
     return isinstance(call.func.value, ast.Attribute) and call.func.value.attr == "name"
 
 
-def uses(tree: ast.Module) -> Iterator[tuple[int, str]]:
+def find_unicode_uses(tree: ast.Module) -> Iterator[tuple[int, str]]:
     """Yield (line, name) for every use of the Unicode tables."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import | ast.ImportFrom):
@@ -56,27 +56,27 @@ def uses(tree: ast.Module) -> Iterator[tuple[int, str]]:
         elif isinstance(node, ast.Attribute) and node.attr == "UNICODE":
             yield node.lineno, "re.UNICODE"
         elif isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
-            name, given = node.func.attr, node.args or node.keywords
-            asks = name in ALWAYS or (name in WITHOUT_ARGUMENTS and not given)
-            if asks and not is_ascii_first(node, tree) and not is_name_of_a_member(node):
+            name, arguments = node.func.attr, node.args or node.keywords
+            uses_tables = name in UNICODE_METHODS or (name in WHITESPACE_METHODS and not arguments)
+            if uses_tables and not has_ascii_guard(node, tree) and not is_enum_name_call(node):
                 yield node.lineno, f"{name}()"
             if ast.unparse(node.func.value) == "re" and node.args:
                 pattern = node.args[0]
-                text = isinstance(pattern, ast.Constant) and isinstance(pattern.value, str)
+                is_text = isinstance(pattern, ast.Constant) and isinstance(pattern.value, str)
                 ascii_only = "re.ASCII" in map(ast.unparse, node.args)
-                if text and CLASSES.search(pattern.value) and not ascii_only:
+                if is_text and CLASSES.search(pattern.value) and not ascii_only:
                     yield node.lineno, f"re: {pattern.value}"
 
 
-def test_nothing_that_is_judged_depends_on_pythons_unicode_tables() -> None:
-    found = [
+def test_validation_code_does_not_use_unicode_tables() -> None:
+    violations = [
         f"{path.relative_to(ROOT)}:{line}: {name}"
-        for folder in JUDGES
+        for folder in CHECKED_FOLDERS
         for path in sorted((ROOT / folder).rglob("*.py"))
-        if path != ROOT / OUR_TABLE
-        for line, name in uses(ast.parse(path.read_text("utf-8")))
+        if path != ROOT / EXEMPT_FILE
+        for line, name in find_unicode_uses(ast.parse(path.read_text("utf-8")))
     ]
-    assert found == []
+    assert violations == []
 
 
 @pytest.mark.parametrize(
@@ -97,5 +97,5 @@ def test_nothing_that_is_judged_depends_on_pythons_unicode_tables() -> None:
         (r"re.match('[0-9]+', x)", []),
     ],
 )
-def test_the_check_sees_what_it_is_for(code: str, names: list[str]) -> None:
-    assert [name for _, name in uses(ast.parse(code))] == names
+def test_unicode_check_detects_table_uses(code: str, names: list[str]) -> None:
+    assert [name for _, name in find_unicode_uses(ast.parse(code))] == names

@@ -14,14 +14,14 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, utils
 
 
-class Case(NamedTuple):
+class SignatureCase(NamedTuple):
     """One signature verification case. For secp256k1, `message` is the 32-byte digest."""
 
     what: str
     key: bytes
     message: bytes
     signature: bytes
-    genuine: bool
+    is_valid: bool
 
 
 Point = tuple[int, int]
@@ -36,155 +36,177 @@ G = (
 )
 
 
-def add(one: Point | None, two: Point | None) -> Point | None:
+def add_points(first: Point | None, second: Point | None) -> Point | None:
     """Add two points on secp256k1. None is the point at infinity."""
-    if one is None or two is None:
-        return one or two
-    if one[0] == two[0]:
-        if (one[1] + two[1]) % PRIME == 0:
+    if first is None or second is None:
+        return first or second
+    if first[0] == second[0]:
+        if (first[1] + second[1]) % PRIME == 0:
             return None
-        slope = 3 * one[0] ** 2 * pow(2 * one[1], -1, PRIME)
+        slope = 3 * first[0] ** 2 * pow(2 * first[1], -1, PRIME)
     else:
-        slope = (two[1] - one[1]) * pow(two[0] - one[0], -1, PRIME)
-    x = (slope * slope - one[0] - two[0]) % PRIME
-    return x, (slope * (one[0] - x) - one[1]) % PRIME
+        slope = (second[1] - first[1]) * pow(second[0] - first[0], -1, PRIME)
+    x = (slope * slope - first[0] - second[0]) % PRIME
+    return x, (slope * (first[0] - x) - first[1]) % PRIME
 
 
-def times(number: int, point: Point | None) -> Point | None:
+def multiply_point(scalar: int, point: Point | None) -> Point | None:
     total = None
-    for bit in f"{number % ORDER:b}":
-        total = add(total, total)
+    for bit in f"{scalar % ORDER:b}":
+        total = add_points(total, total)
         if bit == "1":
-            total = add(total, point)
+            total = add_points(total, point)
     return total
 
 
-def first_point(x: int) -> Point:
+def first_point_from(x: int) -> Point:
     """Return the curve point with the smallest x coordinate at or above `x`."""
     while pow(x**3 + 7, (PRIME - 1) // 2, PRIME) != 1:
         x += 1
     return x, pow(x**3 + 7, (PRIME + 1) // 4, PRIME)
 
 
-def compressed(point: Point | None) -> bytes:
+def compress_point(point: Point | None) -> bytes:
     assert point is not None
     return bytes([2 + point[1] % 2]) + point[0].to_bytes(32, "big")
 
 
-def rs(r: int, s: int) -> bytes:
+def encode_rs(r: int, s: int) -> bytes:
     return r.to_bytes(32, "big") + s.to_bytes(32, "big")
 
 
-def der(r: int, s: int) -> bytes:
+def encode_der(r: int, s: int) -> bytes:
     parts = b"".join(
         b"\x02" + bytes([len(raw)]) + raw
-        for raw in (each.to_bytes(each.bit_length() // 8 + 1, "big") for each in (r, s))
+        for raw in (value.to_bytes(value.bit_length() // 8 + 1, "big") for value in (r, s))
     )
     return b"\x30" + bytes([len(parts)]) + parts
 
 
-def key_for(point: Point, s: int, z: int) -> Point | None:
+def recover_public_key(point: Point, s: int, z: int) -> Point | None:
     """Return the public key r⁻¹(sR − zG), under which x(point)‖s is a valid signature of z. Its
     private key is unknown.
     """
     inverse = pow(point[0], -1, ORDER)
-    return times(inverse, add(times(s, point), times(-z, G)))
+    return multiply_point(inverse, add_points(multiply_point(s, point), multiply_point(-z, G)))
 
 
-def odd_spends() -> Iterator[Case]:
+def spend_edge_cases() -> Iterator[SignatureCase]:
     """Yield cases for `verify_spend`: r and s at their limits with malleated variants, then other
     encodings and algorithms.
     """
     points = {
-        "r is tiny": first_point(1),
-        "R's x is above the order, so r has wrapped": first_point(ORDER + 1),
-        "r is just below the order": first_point(ORDER - 40),
+        "r is tiny": first_point_from(1),
+        "R's x is above the order, so r has wrapped": first_point_from(ORDER + 1),
+        "r is just below the order": first_point_from(ORDER - 40),
     }
     digests = [0, 1, ORDER - 1, ORDER, ORDER + 1, 2**256 - 1, int.from_bytes(b"\xa5" * 32, "big")]
     for name, point in points.items():
         r = point[0] % ORDER
         for s in (1, 2, ORDER // 2):
             for z in digests:
-                what, digest = f"{name}, s = {s}, digest {z:x}", z.to_bytes(32, "big")
-                key = compressed(key_for(point, s, z))
-                yield Case(what, key, digest, rs(r, s), True)
-                yield Case(f"high s: {what}", key, digest, rs(r, ORDER - s), False)
+                label, digest = f"{name}, s = {s}, digest {z:x}", z.to_bytes(32, "big")
+                key = compress_point(recover_public_key(point, s, z))
+                yield SignatureCase(label, key, digest, encode_rs(r, s), True)
+                yield SignatureCase(f"high s: {label}", key, digest, encode_rs(r, ORDER - s), False)
             if s + ORDER < 2**256:
-                yield Case(f"s and the order: {what}", key, digest, rs(r, s + ORDER), False)
+                yield SignatureCase(
+                    f"s and the order: {label}", key, digest, encode_rs(r, s + ORDER), False
+                )
             if r != s:
-                yield Case(f"r and s exchanged: {what}", key, digest, rs(s, r), False)
+                yield SignatureCase(
+                    f"r and s exchanged: {label}", key, digest, encode_rs(s, r), False
+                )
             if r + ORDER < 2**256:
-                yield Case(f"r and the order: {what}", key, digest, rs(r + ORDER, s), False)
-            for bad in (0, ORDER, PRIME, 2**256 - 1):
-                yield Case(f"r = {bad:x}: {what}", key, digest, rs(bad, s), False)
-                yield Case(f"s = {bad:x}: {what}", key, digest, rs(r, bad), False)
-    yield from _sums_that_meet()
-    yield from _other_encodings()
-    yield from _foreign_spends()
+                yield SignatureCase(
+                    f"r and the order: {label}", key, digest, encode_rs(r + ORDER, s), False
+                )
+            for invalid in (0, ORDER, PRIME, 2**256 - 1):
+                yield SignatureCase(
+                    f"r = {invalid:x}: {label}", key, digest, encode_rs(invalid, s), False
+                )
+                yield SignatureCase(
+                    f"s = {invalid:x}: {label}", key, digest, encode_rs(r, invalid), False
+                )
+    yield from _coinciding_term_cases()
+    yield from _spend_encoding_cases()
+    yield from _foreign_spend_cases()
 
 
-def _sums_that_meet() -> Iterator[Case]:
+def _coinciding_term_cases() -> Iterator[SignatureCase]:
     """Yield cases in which the terms of u₁G + u₂Q are equal or cancel each other."""
     secret, nonce = 0xC0FFEE, 0xBEEF
-    key, point = compressed(times(secret, G)), times(nonce, G)
+    key, point = compress_point(multiply_point(secret, G)), multiply_point(nonce, G)
     assert point is not None
     r = point[0] % ORDER
     z = r * secret % ORDER
     s = 2 * z * pow(nonce, -1, ORDER) % ORDER
-    yield Case("a doubling", key, z.to_bytes(32, "big"), rs(r, min(s, ORDER - s)), True)
-    yield Case("infinity", key, (ORDER - z).to_bytes(32, "big"), rs(r, min(s, ORDER - s)), False)
+    yield SignatureCase(
+        "a doubling", key, z.to_bytes(32, "big"), encode_rs(r, min(s, ORDER - s)), True
+    )
+    yield SignatureCase(
+        "infinity", key, (ORDER - z).to_bytes(32, "big"), encode_rs(r, min(s, ORDER - s)), False
+    )
 
 
-def _other_encodings() -> Iterator[Case]:
-    point, s, z = first_point(2**206), ORDER // 2 - 1, 7
-    found, digest = key_for(point, s, z), z.to_bytes(32, "big")
-    assert found is not None
-    key, good = compressed(found), rs(point[0], s)
-    yield Case("r of 26 bytes", key, digest, good, True)
-    as_der = der(point[0], s)
+def _spend_encoding_cases() -> Iterator[SignatureCase]:
+    point, s, z = first_point_from(2**206), ORDER // 2 - 1, 7
+    key_point, digest = recover_public_key(point, s, z), z.to_bytes(32, "big")
+    assert key_point is not None
+    key, valid_signature = compress_point(key_point), encode_rs(point[0], s)
+    yield SignatureCase("r of 26 bytes", key, digest, valid_signature, True)
+    as_der = encode_der(point[0], s)
     assert len(as_der) == 64, "the one length at which DER could pass for r‖s"
-    yield Case("DER of 64 bytes", key, digest, as_der, False)
-    yield Case("little-endian", key, digest, good[31::-1] + good[:31:-1], False)
+    yield SignatureCase("DER of 64 bytes", key, digest, as_der, False)
+    yield SignatureCase(
+        "little-endian", key, digest, valid_signature[31::-1] + valid_signature[:31:-1], False
+    )
     for size in (0, 1, 32, 63):
-        yield Case(f"{size} bytes", key, digest, good[:size], False)
-    for more in (b"\0", b"\1", b"\x1b", bytes(64)):
-        yield Case(f"{len(more)} bytes too many", key, digest, good + more, False)
-    x, y = key[1:], found[1].to_bytes(32, "big")
-    for name, other in {
+        yield SignatureCase(f"{size} bytes", key, digest, valid_signature[:size], False)
+    for suffix in (b"\0", b"\1", b"\x1b", bytes(64)):
+        yield SignatureCase(
+            f"{len(suffix)} bytes too many", key, digest, valid_signature + suffix, False
+        )
+    x, y = key[1:], key_point[1].to_bytes(32, "big")
+    for name, other_key in {
         "uncompressed": b"\4" + x + y,
         "hybrid": bytes([6 + y[-1] % 2]) + x + y,
         "without a prefix": x,
         "x and y alone": x + y,
         "the other sign": bytes([5 - key[0]]) + x,
-        "x above the prime": b"\2" + (PRIME + first_point(1)[0]).to_bytes(32, "big"),
+        "x above the prime": b"\2" + (PRIME + first_point_from(1)[0]).to_bytes(32, "big"),
         "no key": b"",
     }.items():
-        yield Case(f"key: {name}", other, digest, good, False)
+        yield SignatureCase(f"key: {name}", other_key, digest, valid_signature, False)
     for size in (0, 31, 33, 64):
-        yield Case(f"a digest of {size} bytes", key, digest.ljust(64, b"\0")[:size], good, False)
+        yield SignatureCase(
+            f"a digest of {size} bytes", key, digest.ljust(64, b"\0")[:size], valid_signature, False
+        )
 
 
-def _foreign_spends() -> Iterator[Case]:
+def _foreign_spend_cases() -> Iterator[SignatureCase]:
     """Yield signatures of the same message with the same secret, made with other algorithms."""
     raw, message = bytes(range(1, 33)), b"pay 12.50 USD"
     secret, digest = PrivateKey(raw), hashlib.sha256(message).digest()
     key = secret.public_key.format()
 
-    def ecdsa(hashed: bytes) -> bytes:
+    def sign_ecdsa(hashed: bytes) -> bytes:
         return secret.sign_recoverable(hashed, hasher=None)[:64]
 
-    yield Case("ECDSA over SHA-256", key, digest, ecdsa(digest), True)
+    yield SignatureCase("ECDSA over SHA-256", key, digest, sign_ecdsa(digest), True)
     for name in ("sha512", "sha3_256", "blake2s"):
-        other = hashlib.new(name, message).digest()[:32]
-        yield Case(f"ECDSA over {name}", key, digest, ecdsa(other), False)
-    yield Case("hashed twice", key, digest, ecdsa(hashlib.sha256(digest).digest()), False)
-    yield Case("BIP 340", key, digest, secret.sign_schnorr(digest), False)
+        other_digest = hashlib.new(name, message).digest()[:32]
+        yield SignatureCase(f"ECDSA over {name}", key, digest, sign_ecdsa(other_digest), False)
+    yield SignatureCase(
+        "hashed twice", key, digest, sign_ecdsa(hashlib.sha256(digest).digest()), False
+    )
+    yield SignatureCase("BIP 340", key, digest, secret.sign_schnorr(digest), False)
     p256 = ec.derive_private_key(int.from_bytes(raw, "big"), ec.SECP256R1())
     prehashed = ec.ECDSA(utils.Prehashed(hashes.SHA256()))
     r, s = utils.decode_dss_signature(p256.sign(digest, prehashed))  # s is not normalized
-    yield Case("P-256", key, digest, rs(r, s), False)
-    votes = ed25519.Ed25519PrivateKey.from_private_bytes(raw)
-    yield Case("Ed25519", key, digest, votes.sign(digest), False)
+    yield SignatureCase("P-256", key, digest, encode_rs(r, s), False)
+    ed25519_key = ed25519.Ed25519PrivateKey.from_private_bytes(raw)
+    yield SignatureCase("Ed25519", key, digest, ed25519_key.sign(digest), False)
 
 
 # Ed25519: −x² + y² = 1 + dx²y²
@@ -195,16 +217,16 @@ LARGE_ORDER = 2**252 + 27742317777372353535851937790883648493
 """L, the order of the base point."""
 
 
-def edwards_add(one: Point, two: Point) -> Point:
-    product = D * one[0] * two[0] * one[1] * two[1]
-    x = (one[0] * two[1] + one[1] * two[0]) * pow(1 + product, -1, FIELD)
-    y = (one[1] * two[1] + one[0] * two[0]) * pow(1 - product, -1, FIELD)
+def edwards_add(first: Point, second: Point) -> Point:
+    product = D * first[0] * second[0] * first[1] * second[1]
+    x = (first[0] * second[1] + first[1] * second[0]) * pow(1 + product, -1, FIELD)
+    y = (first[1] * second[1] + first[0] * second[0]) * pow(1 - product, -1, FIELD)
     return x % FIELD, y % FIELD
 
 
-def edwards_times(number: int, point: Point) -> Point:
+def edwards_multiply(scalar: int, point: Point) -> Point:
     total = (0, 1)
-    for bit in f"{number:b}":
+    for bit in f"{scalar:b}":
         total = edwards_add(total, total)
         if bit == "1":
             total = edwards_add(total, point)
@@ -225,20 +247,20 @@ def edwards_point(y: int) -> Point | None:
 BASE = edwards_point(4 * pow(5, -1, FIELD) % FIELD) or (0, 1)
 
 
-def encoded(point: Point) -> bytes:
+def encode_edwards_point(point: Point) -> bytes:
     return (point[1] | (point[0] % 2) << 255).to_bytes(32, "little")
 
 
-def small_orders() -> list[Point]:
+def small_order_points() -> list[Point]:
     """Return the eight points whose order divides 8. Multiplying any curve point by L gives one of
     them.
     """
     for y in range(2, 100):
         point = edwards_point(y)
         if point is not None:
-            eighth = edwards_times(LARGE_ORDER, point)
-            if edwards_times(4, eighth) != (0, 1):
-                return [edwards_times(number, eighth) for number in range(8)]
+            generator = edwards_multiply(LARGE_ORDER, point)
+            if edwards_multiply(4, generator) != (0, 1):
+                return [edwards_multiply(number, generator) for number in range(8)]
     raise AssertionError("no point has a part of order 8")
 
 
@@ -251,95 +273,127 @@ SECRET, NONCE = 0x7A11, 0x571C
 MESSAGE = b"prepare height 7"
 
 
-def signed(key: bytes, message: bytes, r: bytes, nonce: int = NONCE, before: bytes = b"") -> bytes:
+def sign_ed25519(
+    key: bytes, message: bytes, r: bytes, nonce: int = NONCE, before: bytes = b""
+) -> bytes:
     """Return the signature R‖s for the given encoding of R, with the matching s."""
     s = (nonce + challenge(r, key, message, before) * SECRET) % LARGE_ORDER
     return r + s.to_bytes(32, "little")
 
 
-def odd_votes() -> Iterator[Case]:
+def vote_edge_cases() -> Iterator[SignatureCase]:
     """Yield cases for `verify_vote`: s at its limit, small-order points in the key and R, other
     encodings and other algorithms.
     """
-    point, nonce = edwards_times(SECRET, BASE), edwards_times(NONCE, BASE)
-    key, r = encoded(point), encoded(nonce)
+    point, nonce = edwards_multiply(SECRET, BASE), edwards_multiply(NONCE, BASE)
+    key, r = encode_edwards_point(point), encode_edwards_point(nonce)
     for size in (0, 1, 32, 63, 64, 127, 128, 1000):
         message = b"m" * size
-        good = signed(key, message, r)
-        yield Case(f"a message of {size} bytes", key, message, good, True)
-        yield Case(f"one byte more than {size}", key, message + b"\0", good, False)
-    good = signed(key, MESSAGE, r)
-    s = int.from_bytes(good[32:], "little")
-    for many in range(1, 16):
-        grown = (s + many * LARGE_ORDER).to_bytes(32, "little")
-        yield Case(f"s and {many} times the order", key, MESSAGE, r + grown, False)
-    for what, other in {
+        valid_signature = sign_ed25519(key, message, r)
+        yield SignatureCase(f"a message of {size} bytes", key, message, valid_signature, True)
+        yield SignatureCase(
+            f"one byte more than {size}", key, message + b"\0", valid_signature, False
+        )
+    valid_signature = sign_ed25519(key, MESSAGE, r)
+    s = int.from_bytes(valid_signature[32:], "little")
+    for multiple in range(1, 16):
+        unreduced_s = (s + multiple * LARGE_ORDER).to_bytes(32, "little")
+        yield SignatureCase(
+            f"s and {multiple} times the order", key, MESSAGE, r + unreduced_s, False
+        )
+    for label, signature in {
         "s negated": r + (LARGE_ORDER - s).to_bytes(32, "little"),
         "s = 0": r + bytes(32),
         "s = L": r + LARGE_ORDER.to_bytes(32, "little"),
         "s of ones": r + b"\xff" * 32,
-        "R negated": r[:31] + bytes([r[31] ^ 0x80]) + good[32:],
-        "R and s exchanged": good[32:] + r,
-        "big-endian": good[31::-1] + good[:31:-1],
+        "R negated": r[:31] + bytes([r[31] ^ 0x80]) + valid_signature[32:],
+        "R and s exchanged": valid_signature[32:] + r,
+        "big-endian": valid_signature[31::-1] + valid_signature[:31:-1],
         "nothing but zeros": bytes(64),
-        "too short": good[:63],
-        "too long": good + b"\0",
+        "too short": valid_signature[:63],
+        "too long": valid_signature + b"\0",
         "empty": b"",
     }.items():
-        yield Case(what, key, MESSAGE, other, False)
-    yield from _points_of_small_order(point, nonce)
-    yield from _other_spellings(key, good)
-    yield from _foreign_votes(key, r)
+        yield SignatureCase(label, key, MESSAGE, signature, False)
+    yield from _small_order_cases(point, nonce)
+    yield from _non_canonical_cases(key, valid_signature)
+    yield from _foreign_vote_cases(key, r)
 
 
-def _points_of_small_order(point: Point, nonce: Point) -> Iterator[Case]:
+def _small_order_cases(point: Point, nonce: Point) -> Iterator[SignatureCase]:
     """Yield cases that a cofactored verifier always accepts. This project's cofactorless verifier
     accepts only exact matches.
     """
-    key = encoded(point)
-    for number, small in enumerate(small_orders()):
-        what = f"small point {number}"
-        r = encoded(edwards_add(nonce, small))
-        yield Case(f"R and {what}", key, MESSAGE, signed(key, MESSAGE, r), number == 0)
-        r = encoded(small)
-        yield Case(f"R is {what}", key, MESSAGE, signed(key, MESSAGE, r, 0), number == 0)
-        for_all = encoded(small)
-        yield Case(f"the key is {what}", for_all, MESSAGE, encoded((0, 1)) + bytes(32), False)
-        mixed, r = encoded(edwards_add(point, small)), encoded(nonce)
+    key = encode_edwards_point(point)
+    for number, small_point in enumerate(small_order_points()):
+        label = f"small point {number}"
+        r = encode_edwards_point(edwards_add(nonce, small_point))
+        yield SignatureCase(
+            f"R and {label}", key, MESSAGE, sign_ed25519(key, MESSAGE, r), number == 0
+        )
+        r = encode_edwards_point(small_point)
+        yield SignatureCase(
+            f"R is {label}", key, MESSAGE, sign_ed25519(key, MESSAGE, r, 0), number == 0
+        )
+        small_key = encode_edwards_point(small_point)
+        yield SignatureCase(
+            f"the key is {label}",
+            small_key,
+            MESSAGE,
+            encode_edwards_point((0, 1)) + bytes(32),
+            False,
+        )
+        mixed_key, r = (
+            encode_edwards_point(edwards_add(point, small_point)),
+            encode_edwards_point(nonce),
+        )
         for attempt in range(8):
             message = b"attempt %d" % attempt
-            exact = challenge(r, mixed, message) * number % 8 == 0
-            made = signed(mixed, message, r)
-            yield Case(f"the key and {what}, {attempt}", mixed, message, made, exact)
+            exact = challenge(r, mixed_key, message) * number % 8 == 0
+            signature = sign_ed25519(mixed_key, message, r)
+            yield SignatureCase(
+                f"the key and {label}, {attempt}", mixed_key, message, signature, exact
+            )
 
 
-def _other_spellings(key: bytes, good: bytes) -> Iterator[Case]:
+def _non_canonical_cases(key: bytes, valid_signature: bytes) -> Iterator[SignatureCase]:
     """Yield non-canonical encodings: values at or above 2²⁵⁵ − 19, and x = 0 with the sign bit
     set.
     """
-    one, odd = (FIELD + 1).to_bytes(32, "little"), (1 | 1 << 255).to_bytes(32, "little")
-    for r in (one, odd):
-        yield Case("R = 1, spelled otherwise", key, MESSAGE, signed(key, MESSAGE, r, 0), False)
+    unreduced_one, signed_one = (
+        (FIELD + 1).to_bytes(32, "little"),
+        (1 | 1 << 255).to_bytes(32, "little"),
+    )
+    for r in (unreduced_one, signed_one):
+        yield SignatureCase(
+            "R = 1, spelled otherwise", key, MESSAGE, sign_ed25519(key, MESSAGE, r, 0), False
+        )
     for y in range(FIELD, 2**255):
-        other = y.to_bytes(32, "little")
-        yield Case(f"the key's y is p + {y - FIELD}", other, MESSAGE, good, False)
-    for what, other in {
+        other_key = y.to_bytes(32, "little")
+        yield SignatureCase(
+            f"the key's y is p + {y - FIELD}", other_key, MESSAGE, valid_signature, False
+        )
+    for label, other_key in {
         "negated": key[:31] + bytes([key[31] ^ 0x80]),
         "too short": key[:31],
         "too long": key + b"\0",
         "with a prefix": b"\xed\1" + key,
         "empty": b"",
     }.items():
-        yield Case(f"the key {what}", other, MESSAGE, good, False)
+        yield SignatureCase(f"the key {label}", other_key, MESSAGE, valid_signature, False)
 
 
-def _foreign_votes(key: bytes, r: bytes) -> Iterator[Case]:
+def _foreign_vote_cases(key: bytes, r: bytes) -> Iterator[SignatureCase]:
     """Yield signatures made with Ed25519ph and Ed25519ctx (RFC 8032), over a prehashed message, and
     with ECDSA.
     """
     hashed, tag = hashlib.sha512(MESSAGE).digest(), b"SigEd25519 no Ed25519 collisions"
-    yield Case("Ed25519ph", key, MESSAGE, signed(key, hashed, r, before=tag + b"\1\0"), False)
-    yield Case("Ed25519ctx", key, MESSAGE, signed(key, MESSAGE, r, before=tag + b"\0\1a"), False)
-    yield Case("hashed beforehand", key, MESSAGE, signed(key, hashed, r), False)
+    yield SignatureCase(
+        "Ed25519ph", key, MESSAGE, sign_ed25519(key, hashed, r, before=tag + b"\1\0"), False
+    )
+    yield SignatureCase(
+        "Ed25519ctx", key, MESSAGE, sign_ed25519(key, MESSAGE, r, before=tag + b"\0\1a"), False
+    )
+    yield SignatureCase("hashed beforehand", key, MESSAGE, sign_ed25519(key, hashed, r), False)
     ecdsa = PrivateKey(SECRET.to_bytes(32, "big")).sign_recoverable(MESSAGE)[:64]
-    yield Case("ECDSA", key, MESSAGE, ecdsa, False)
+    yield SignatureCase("ECDSA", key, MESSAGE, ecdsa, False)

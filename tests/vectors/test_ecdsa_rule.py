@@ -2,32 +2,34 @@
 `odd_signatures`.
 """
 
-from tallystick.network.wire.keys import check_spend_key, is_low_s, verify_spend
-from tests.vectors.odd_signatures import odd_spends
+from tallystick.network.wire.keys import is_low_s, is_valid_spend_key, verify_spend
+from tests.vectors.odd_signatures import spend_edge_cases
 
 
-def test_every_odd_signature_of_a_payer_gets_the_verdict_that_it_was_made_for() -> None:
-    cases = list(odd_spends())
-    wrong = [
+def test_edge_case_payer_signatures_verify_as_expected() -> None:
+    cases = list(spend_edge_cases())
+    mismatches = [
         case.what
         for case in cases
-        if verify_spend(case.key, case.message, case.signature) is not case.genuine
+        if verify_spend(case.key, case.message, case.signature) is not case.is_valid
     ]
-    assert wrong == []
-    genuine = [case for case in cases if case.genuine]
+    assert mismatches == []
+    genuine = [case for case in cases if case.is_valid]
     assert (len(genuine), len(cases)) == (66, 249)
-    assert all(check_spend_key(case.key) and is_low_s(case.signature) for case in genuine)
+    assert all(is_valid_spend_key(case.key) and is_low_s(case.signature) for case in genuine)
 
 
-def test_a_high_s_is_refused_for_being_high_alone() -> None:
+def test_high_s_is_only_reason_for_rejection() -> None:
     """The signature is otherwise valid. Normalizing s to the lower half of the order gives the
     accepted signature.
     """
-    cases = {case.what: case for case in odd_spends()}
-    high = [case for what, case in cases.items() if what.startswith("high s: ")]
-    assert len(high) == 63
-    for case in high:
-        twin = cases[case.what.removeprefix("high s: ")]
+    cases = {case.what: case for case in spend_edge_cases()}
+    high_s_cases = [
+        case for description, case in cases.items() if description.startswith("high s: ")
+    ]
+    assert len(high_s_cases) == 63
+    for case in high_s_cases:
+        low_s_case = cases[case.what.removeprefix("high s: ")]
         assert not is_low_s(case.signature)
-        assert twin.signature[:32] == case.signature[:32]
-        assert verify_spend(twin.key, twin.message, twin.signature)
+        assert low_s_case.signature[:32] == case.signature[:32]
+        assert verify_spend(low_s_case.key, low_s_case.message, low_s_case.signature)

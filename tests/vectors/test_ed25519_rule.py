@@ -8,14 +8,14 @@ from pathlib import Path
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from tallystick.network.wire.keys import check_vote_key, verify_vote
-from tests.vectors.odd_signatures import encoded, odd_votes, small_orders
+from tallystick.network.wire.keys import is_valid_vote_key, verify_vote
+from tests.vectors.odd_signatures import encode_edwards_point, small_order_points, vote_edge_cases
 
 P = 2**255 - 19
 D = -121665 * pow(121666, -1, P) % P
 
 
-def openssl(key: bytes, message: bytes, signature: bytes) -> bool:
+def verify_with_openssl(key: bytes, message: bytes, signature: bytes) -> bool:
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, message)
     except (InvalidSignature, ValueError):
@@ -23,7 +23,7 @@ def openssl(key: bytes, message: bytes, signature: bytes) -> bool:
     return True
 
 
-def times_eight_is_identity(key: bytes) -> bool:
+def has_small_order(key: bytes) -> bool:
     """Check for small order by doubling the y coordinate three times, independently of the
     production code's table.
     """
@@ -34,19 +34,19 @@ def times_eight_is_identity(key: bytes) -> bool:
     return y == 1
 
 
-def test_small_order_and_odd_spellings_follow_the_rule(shared_vectors: Path) -> None:
-    found = json.loads((shared_vectors / "ed25519" / "small_order.json").read_text())["cases"]
-    assert len(found) == 119
+def test_small_order_and_non_canonical_keys_are_rejected(shared_vectors: Path) -> None:
+    cases = json.loads((shared_vectors / "ed25519" / "small_order.json").read_text())["cases"]
+    assert len(cases) == 119
     refused_keys, accepted_by_openssl = 0, 0
-    for case in found:
+    for case in cases:
         key, message, signature = (
             bytes.fromhex(case[name]) for name in ("public_key", "message", "signature")
         )
         canonical = int.from_bytes(key, "little") % 2**255 < P
-        bad_key = times_eight_is_identity(key) or not canonical
-        assert check_vote_key(key) is not bad_key, case["index"]
+        bad_key = has_small_order(key) or not canonical
+        assert is_valid_vote_key(key) is not bad_key, case["index"]
         refused_keys += bad_key
-        assert openssl(key, message, signature) is case["accepted_by_openssl"]
+        assert verify_with_openssl(key, message, signature) is case["accepted_by_openssl"]
         accepted_by_openssl += case["accepted_by_openssl"]
         expected = not bad_key and case["accepted_by_openssl"]
         assert verify_vote(key, message, signature) is expected, case["index"]
@@ -55,21 +55,21 @@ def test_small_order_and_odd_spellings_follow_the_rule(shared_vectors: Path) -> 
     assert (refused_keys, accepted_by_openssl) == (119, 8)
 
 
-def test_every_odd_vote_gets_the_verdict_that_it_was_made_for() -> None:
-    cases = list(odd_votes())
-    wrong = [
+def test_edge_case_votes_verify_as_expected() -> None:
+    cases = list(vote_edge_cases())
+    mismatches = [
         case.what
         for case in cases
-        if verify_vote(case.key, case.message, case.signature) is not case.genuine
+        if verify_vote(case.key, case.message, case.signature) is not case.is_valid
     ]
-    assert wrong == []
-    genuine = [case for case in cases if case.genuine]
+    assert mismatches == []
+    genuine = [case for case in cases if case.is_valid]
     assert (len(genuine), len(cases)) == (31, 160)
-    assert all(check_vote_key(case.key) for case in genuine)
+    assert all(is_valid_vote_key(case.key) for case in genuine)
 
 
-def test_a_key_of_small_order_or_in_another_spelling_is_no_key() -> None:
-    small = [encoded(point) for point in small_orders()]
-    assert len(set(small)) == 8
-    assert not any(map(check_vote_key, small))
-    assert not any(check_vote_key(y.to_bytes(32, "little")) for y in range(P, 2**255))
+def test_small_order_or_unreduced_vote_key_is_invalid() -> None:
+    small_order_keys = [encode_edwards_point(point) for point in small_order_points()]
+    assert len(set(small_order_keys)) == 8
+    assert not any(map(is_valid_vote_key, small_order_keys))
+    assert not any(is_valid_vote_key(y.to_bytes(32, "little")) for y in range(P, 2**255))

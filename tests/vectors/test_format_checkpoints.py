@@ -18,17 +18,17 @@ from py_ecc.bls.ciphersuites import G2ProofOfPossession
 
 import formats
 from tallystick.network.proofs.checkpoints import (
-    check_note,
     document_from_bytes,
     document_to_bytes,
     verify_checkpoint,
+    verify_signed_note,
 )
-from tallystick.network.proofs.signed_notes import parse_note, parse_vkey, verify_lines
+from tallystick.network.proofs.signed_notes import parse_note, parse_vkey, verify_note_signatures
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.genesis import genesis_from_json
 
 PUBLISHED: dict[str, Any] = msgspec.json.decode(formats.VECTORS.read_bytes())
-MINE: dict[str, Any] = PUBLISHED["checkpoint"]
+CHECKPOINT_VECTORS: dict[str, Any] = PUBLISHED["checkpoint"]
 GENESIS: dict[str, Any] = msgspec.json.decode(PUBLISHED["genesis"]["file"])
 POP: Any = G2ProofOfPossession
 
@@ -36,7 +36,7 @@ POP: Any = G2ProofOfPossession
 # -- independent implementation --
 
 
-def stranger_verifies(file: str) -> bool:
+def verifies_independently(file: str) -> bool:
     """Verify a checkpoint as in section 10, except for the epoch steps, which are the same as for
     receipts.
 
@@ -45,14 +45,14 @@ def stranger_verifies(file: str) -> bool:
     document = msgspec.json.decode(file)
     checkpoint, epochs = document["checkpoint"], document["epochs"]
     statement = checkpoint["statement"]
-    keys = {each["member"]: bytes.fromhex(each["key"]) for each in GENESIS["checkpoint_keys"]}
+    keys = {entry["member"]: bytes.fromhex(entry["key"]) for entry in GENESIS["checkpoint_keys"]}
     if epochs:
-        opened = epochs[-1]["members"]
-        listed = zip(opened["members"], opened["checkpoint_keys"], strict=True)
-        keys = {member["id"]: bytes.fromhex(key) for member, key in listed}
+        membership = epochs[-1]["members"]
+        member_keys = zip(membership["members"], membership["checkpoint_keys"], strict=True)
+        keys = {member["id"]: bytes.fromhex(key) for member, key in member_keys}
     ids = sorted(keys)
     bits = int(checkpoint["signers"], 16)
-    signers = [member for place, member in enumerate(ids) if bits >> place & 1]
+    signers = [member for position, member in enumerate(ids) if bits >> position & 1]
     if (
         bits >> len(ids)
         or len(signers) < -(-2 * len(ids) // 3)
@@ -61,100 +61,104 @@ def stranger_verifies(file: str) -> bool:
         return False
     link, root = bytes.fromhex(statement["link"]), bytes.fromhex(statement["history_root"])
     tag = b"tallystick/checkpoint\0"
-    place = struct.pack(
+    position = struct.pack(
         ">QHQQ", PUBLISHED["genesis"]["chain"], GENESIS["lane"], len(epochs), statement["height"]
     )
-    message = tag + place + link + root
+    message = tag + position + link + root
     signature = bytes.fromhex(checkpoint["signature"])
-    return bool(POP.FastAggregateVerify([keys[each] for each in signers], message, signature))
+    return bool(POP.FastAggregateVerify([keys[signer] for signer in signers], message, signature))
 
 
-def test_a_stranger_with_py_ecc_verifies_the_published_documents() -> None:
-    assert stranger_verifies(MINE["file"])
-    assert stranger_verifies(MINE["file_epoch_1"])
+def test_py_ecc_verifies_published_checkpoints() -> None:
+    assert verifies_independently(CHECKPOINT_VECTORS["file"])
+    assert verifies_independently(CHECKPOINT_VECTORS["file_epoch_1"])
     entry = GENESIS["checkpoint_keys"][2]
     assert POP.PopVerify(bytes.fromhex(entry["key"]), bytes.fromhex(entry["possession"]))
 
 
-@pytest.mark.parametrize("name", sorted(MINE["refused"]))
-def test_a_stranger_and_our_verifier_refuse_each_false_document(name: str) -> None:
-    case = MINE["refused"][name]
+@pytest.mark.parametrize("name", sorted(CHECKPOINT_VECTORS["refused"]))
+def test_both_verifiers_reject_invalid_checkpoints(name: str) -> None:
+    case = CHECKPOINT_VECTORS["refused"][name]
     document = document_from_bytes(case["file"].encode())
-    verdict = verify_checkpoint(document, genesis_from_json(PUBLISHED["genesis"]["file"].encode()))
-    assert verdict.failed is not None
-    assert verdict.failed.sentence == case["why"]
-    assert not stranger_verifies(case["file"])
+    verification = verify_checkpoint(
+        document, genesis_from_json(PUBLISHED["genesis"]["file"].encode())
+    )
+    assert verification.failed is not None
+    assert verification.failed.sentence == case["why"]
+    assert not verifies_independently(case["file"])
 
 
-def test_a_stranger_reads_the_note_and_finds_a_quorum_and_a_witness() -> None:
-    text, _, lines = MINE["cosigned_note"].rpartition("\n\n")
+def test_note_has_quorum_and_witness_signatures() -> None:
+    text, _, lines = CHECKPOINT_VECTORS["cosigned_note"].rpartition("\n\n")
     text += "\n"
     origin, size, root, end = text.split("\n")
     assert origin == f"tallystick/{PUBLISHED['genesis']['hash']}/{GENESIS['lane']}"
     assert end == ""
-    statement = msgspec.json.decode(MINE["file"])["checkpoint"]["statement"]
+    statement = msgspec.json.decode(CHECKPOINT_VECTORS["file"])["checkpoint"]["statement"]
     assert int(size) == statement["height"] + 1
     assert b64decode(root).hex() == statement["history_root"]
     keys = {}
     for member in GENESIS["members"]:
         key = bytes.fromhex(member["vote_key"])
         keys[sha256(origin.encode() + b"\n\x01" + key).digest()[:4]] = key
-    genuine = 0
+    validator_signatures = 0
     for line in lines.splitlines():
         dash, name, encoded = line.split(" ")
         raw = b64decode(encoded)
         assert dash == "\u2014"
         if name == origin:
             Ed25519PublicKey.from_public_bytes(keys[raw[:4]]).verify(raw[4:], text.encode())
-            genuine += 1
+            validator_signatures += 1
         else:
-            _, _, vkey = MINE["witness_key"].split("+", 2)
+            _, _, vkey = CHECKPOINT_VECTORS["witness_key"].split("+", 2)
             time_s = int.from_bytes(raw[4:12], "big")
             message = f"cosignature/v1\ntime {time_s}\n{text}".encode()
-            assert message.hex() == MINE["cosigned_message"]
+            assert message.hex() == CHECKPOINT_VECTORS["cosigned_message"]
             Ed25519PublicKey.from_public_bytes(b64decode(vkey)[1:]).verify(raw[12:], message)
-    assert genuine == 3
+    assert validator_signatures == 3
 
 
-def test_a_stranger_makes_the_same_tiles() -> None:
+def test_tiles_are_independently_reproducible() -> None:
     links = [sha256(struct.pack(">Q", height)).digest() for height in range(300)]
     leaves = [sha256(b"\0" + link).digest() for link in links]
     level = leaves[:256]
     while len(level) > 1:
         pairs = zip(level[::2], level[1::2], strict=True)
         level = [sha256(b"\1" + left + right).digest() for left, right in pairs]
-    made = {
+    tiles = {
         "tile/0/000": b"".join(leaves[:256]),
         "tile/0/001.p/44": b"".join(leaves[256:]),
         "tile/1/000.p/1": level[0],
         "tile/entries/000": b"".join(b"\0\x20" + link for link in links[:256]),
         "tile/entries/001.p/44": b"".join(b"\0\x20" + link for link in links[256:]),
     }
-    assert {path: sha256(data).hexdigest() for path, data in made.items()} == MINE["tiles"]
+    assert {path: sha256(data).hexdigest() for path, data in tiles.items()} == CHECKPOINT_VECTORS[
+        "tiles"
+    ]
 
 
 # -- the project's verifier --
 
 
-def test_our_verifier_takes_what_is_published() -> None:
+def test_verifier_accepts_published_checkpoints_and_note() -> None:
     genesis = genesis_from_json(PUBLISHED["genesis"]["file"].encode())
-    for file in (MINE["file"], MINE["file_epoch_1"]):
+    for file in (CHECKPOINT_VECTORS["file"], CHECKPOINT_VECTORS["file_epoch_1"]):
         document = document_from_bytes(file.encode())
-        verdict = verify_checkpoint(document, genesis)
-        assert (verdict.ok, verdict.height) == (True, 299)
+        verification = verify_checkpoint(document, genesis)
+        assert (verification.ok, verification.height) == (True, 299)
         assert document_to_bytes(document).decode() == file
-    note = parse_note(MINE["cosigned_note"].encode())
-    assert check_note(note, genesis, MemberSet.from_genesis(genesis)) == [0, 1, 3]
-    witness = parse_vkey(MINE["witness_key"])
-    assert verify_lines(note, [witness]) == [witness]
-    assert b64encode(note.head.root).decode() in MINE["note"]
+    note = parse_note(CHECKPOINT_VECTORS["cosigned_note"].encode())
+    assert verify_signed_note(note, genesis, MemberSet.from_genesis(genesis)) == [0, 1, 3]
+    witness = parse_vkey(CHECKPOINT_VECTORS["witness_key"])
+    assert verify_note_signatures(note, [witness]) == [witness]
+    assert b64encode(note.head.root).decode() in CHECKPOINT_VECTORS["note"]
 
 
-def test_a_members_line_over_another_size_is_not_genuine() -> None:
-    other = MINE["note"].replace("\n300\n", "\n301\n")
-    vkey = MINE["verifier_keys"][0]
-    raw = b64decode(other.splitlines()[-1].split(" ")[2])
-    text = other.rpartition("\n\n")[0] + "\n"
+def test_note_signature_fails_for_other_tree_size() -> None:
+    tampered = CHECKPOINT_VECTORS["note"].replace("\n300\n", "\n301\n")
+    vkey = CHECKPOINT_VECTORS["verifier_keys"][0]
+    raw = b64decode(tampered.splitlines()[-1].split(" ")[2])
+    text = tampered.rpartition("\n\n")[0] + "\n"
     key = b64decode(vkey.split("+", 2)[2])[1:]
     with pytest.raises(InvalidSignature):
         Ed25519PublicKey.from_public_bytes(key).verify(raw[4:], text.encode())

@@ -13,91 +13,93 @@ import pytest
 from tallystick.network.proofs.statement_file import STATEMENT, statement_from_bytes
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.genesis import genesis_from_json
-from tests.vectors.test_formats import PUBLISHED, Reader, tagged
+from tests.vectors.test_formats import PUBLISHED, IndependentVerifier, tagged_hash
 
 STATEMENTS = PUBLISHED["statement"]
 GENESIS = genesis_from_json(PUBLISHED["genesis"]["file"].encode())
 HOUR_MS = 3_600_000
 
 
-def test_our_verifier_takes_the_published_statement() -> None:
+def test_verifier_accepts_published_statement() -> None:
     statement = statement_from_bytes(STATEMENTS["file"].encode())
     assert STATEMENT.encode(statement).hex() == STATEMENTS["verified"]
     assert verify_statement(statement, GENESIS).ok
 
 
 @pytest.mark.parametrize("name", STATEMENTS["refused"])
-def test_our_verifier_stops_at_the_published_step(name: str) -> None:
+def test_verifier_fails_at_published_step(name: str) -> None:
     case = STATEMENTS["refused"][name]
-    verdict = verify_statement(STATEMENT.decode(bytes.fromhex(case["statement"])), GENESIS)
-    assert verdict.failed is not None
-    assert verdict.failed.name == case["step"]
+    verification = verify_statement(STATEMENT.decode(bytes.fromhex(case["statement"])), GENESIS)
+    assert verification.failed is not None
+    assert verification.failed.name == case["step"]
 
 
 # -- independent implementation --
 
 
-def stranger(statement: list[Any]) -> None:
+def verify_independently(statement: list[Any]) -> None:
     """Assert every check that the specification lists for an account statement."""
     format_, version, account, epochs, records, blocks = statement
     assert (format_, version) == ("tallystick/statement", 1)
-    reader = Reader(PUBLISHED)
-    held = []
+    reader = IndependentVerifier(PUBLISHED)
+    snapshots = []
     for value, blind, (bucket, steps), proof in records:
-        header, result, certificate, anchor, own = proof
+        header, result, certificate, anchor, block_epochs = proof
         # the map has one record, and each block has its own certificate
-        assert (anchor, own, steps) == (None, [], [])
-        reader.walk(epochs[: certificate[1]])
-        reader.certificate(certificate, header, reader.link(header, result))
+        assert (anchor, block_epochs, steps) == (None, [], [])
+        reader.verify_epochs(epochs[: certificate[1]])
+        reader.verify_certificate(certificate, header, reader.compute_link(header, result))
         key = b"account/" + account
-        leaf = tagged("leaf", blind, len(key).to_bytes(2, "big"), key, value)
+        leaf = tagged_hash("leaf", blind, len(key).to_bytes(2, "big"), key, value)
         assert bucket == sha256(key).digest() + leaf
-        assert tagged("bucket", bucket) == result[0]
-        held.append((header, msgspec.msgpack.decode(value)))
-    moved, last = [], (held[0][0][4] + 1, -1)
+        assert tagged_hash("bucket", bucket) == result[0]
+        snapshots.append((header, msgspec.msgpack.decode(value)))
+    movements, last_position = [], (snapshots[0][0][4] + 1, -1)
     for proof, entries in blocks:
         header = proof[0]
         for raw, outcome, *paths in entries:
-            told = msgspec.msgpack.decode(outcome)
-            assert reader.receipt([1, raw, told, *paths, [*proof[:4], epochs]]) == 1
-            assert last < (header[4], told[3])
-            last = header[4], told[3]
-            paid = msgspec.msgpack.decode(raw)
-            assert paid[0] in {2, 3}
-            assert account in {paid[3], paid[7]}
-            out = paid[9] if paid[0] == 3 and paid[3] == account else 0
-            came = paid[9] if paid[7] == account else 0
-            moved.append((header[4], header[7] // HOUR_MS, paid[8], came, out))
-    assert last[0] <= held[-1][0][4]
-    for (first, before), (second, after) in pairwise(held):
-        assert first[4] < second[4]
-        assert second[7] - first[7] <= 86_400_000
-        begin = first[7] // HOUR_MS
-        balances, sent = Counter(dict(before[6])), sent_since(before, begin)
-        for height, hour, asset, came, out in moved:
-            if first[4] < height <= second[4]:
-                balances[asset] += came - out
-                sent[asset, hour] += out
+            outcome_fields = msgspec.msgpack.decode(outcome)
+            assert reader.receipt([1, raw, outcome_fields, *paths, [*proof[:4], epochs]]) == 1
+            assert last_position < (header[4], outcome_fields[3])
+            last_position = header[4], outcome_fields[3]
+            transaction = msgspec.msgpack.decode(raw)
+            assert transaction[0] in {2, 3}
+            assert account in {transaction[3], transaction[7]}
+            sent_minor = transaction[9] if transaction[0] == 3 and transaction[3] == account else 0
+            received_minor = transaction[9] if transaction[7] == account else 0
+            movements.append(
+                (header[4], header[7] // HOUR_MS, transaction[8], received_minor, sent_minor)
+            )
+    assert last_position[0] <= snapshots[-1][0][4]
+    for (start_header, before), (end_header, after) in pairwise(snapshots):
+        assert start_header[4] < end_header[4]
+        assert end_header[7] - start_header[7] <= 86_400_000
+        start_hour = start_header[7] // HOUR_MS
+        balances, sent = Counter(dict(before[6])), sent_by_hour(before, start_hour)
+        for height, hour, asset, received_minor, sent_minor in movements:
+            if start_header[4] < height <= end_header[4]:
+                balances[asset] += received_minor - sent_minor
+                sent[asset, hour] += sent_minor
         assert +balances == +Counter(dict(after[6]))
-        assert +sent == +sent_since(after, begin)
+        assert +sent == +sent_by_hour(after, start_hour)
 
 
-def sent_since(contents: list[Any], begin: int) -> Counter[tuple[str, int]]:
+def sent_by_hour(contents: list[Any], start_hour: int) -> Counter[tuple[str, int]]:
     """Return the account's outgoing totals by asset and hour, according to its record."""
     hours: Counter[tuple[str, int]] = Counter()
     for asset, (hour, current, _, earlier) in contents[7]:
-        for at, minor in [*earlier, [hour, current]]:
-            if at >= begin:
-                hours[asset, at] = minor
+        for entry_hour, amount_minor in [*earlier, [hour, current]]:
+            if entry_hour >= start_hour:
+                hours[asset, entry_hour] = amount_minor
     return hours
 
 
-def test_a_stranger_takes_the_published_statement() -> None:
-    stranger(msgspec.msgpack.decode(bytes.fromhex(STATEMENTS["verified"])))
+def test_independent_verifier_accepts_published_statement() -> None:
+    verify_independently(msgspec.msgpack.decode(bytes.fromhex(STATEMENTS["verified"])))
 
 
 @pytest.mark.parametrize("name", STATEMENTS["refused"])
-def test_a_stranger_refuses_what_is_not_true(name: str) -> None:
+def test_independent_verifier_rejects_invalid_statements(name: str) -> None:
     statement = msgspec.msgpack.decode(bytes.fromhex(STATEMENTS["refused"][name]["statement"]))
     with pytest.raises(AssertionError):
-        stranger(statement)
+        verify_independently(statement)

@@ -11,17 +11,17 @@ from lxml import etree
 
 from tallystick.network.iso20022.message_definitions import DOCUMENTS
 from tallystick.network.iso20022.messages import read
-from tests.unit.network.iso20022.samples import document, one
+from tests.unit.network.iso20022.samples import parse_single_message, sample_document
 
 VECTORS = json.loads(Path(__file__).with_name("iso20022.json").read_text("utf-8"))
 
 
-def test_there_is_a_vector_for_each_message_that_is_taken() -> None:
-    assert {each["name"] for each in VECTORS} == DOCUMENTS.keys()
+def test_every_supported_message_has_vector() -> None:
+    assert {vector["name"] for vector in VECTORS} == DOCUMENTS.keys()
 
 
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: vector["name"])
-def test_each_vector_has_its_canonical_form_and_hash(vector: dict[str, str]) -> None:
+def test_vectors_match_canonical_form_and_hash(vector: dict[str, str]) -> None:
     [message] = read([vector["document"].encode()])
     assert message.faults == ()
     assert message.canonical.decode() == vector["canonical"]
@@ -30,20 +30,22 @@ def test_each_vector_has_its_canonical_form_and_hash(vector: dict[str, str]) -> 
 
 
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda vector: vector["name"])
-def test_the_canonical_form_is_canonical_xml_and_its_own_canonical_form(
+def test_canonical_form_is_c14n_and_idempotent(
     vector: dict[str, str],
 ) -> None:
     canonical = vector["canonical"].encode()
     assert etree.tostring(etree.fromstring(canonical), method="c14n", exclusive=True) == canonical
-    assert one(canonical).canonical == canonical
+    assert parse_single_message(canonical).canonical == canonical
 
 
-def test_what_others_add_to_a_message_is_written_canonically_too() -> None:
+def test_supplementary_data_is_canonicalized() -> None:
     extra = (
         '<SplmtryData><Envlp><x:A xmlns:x="urn:x" xmlns:y="urn:y" b="&lt;&quot;&#10;" y:c="1" a="2"><x:B> &gt; </x:B><C xmlns=""/></x:A>'
         "</Envlp></SplmtryData></FIToFICstmrCdtTrf>"
     )
-    canonical = one(document().replace("</FIToFICstmrCdtTrf>", extra)).canonical
+    canonical = parse_single_message(
+        sample_document().replace("</FIToFICstmrCdtTrf>", extra)
+    ).canonical
     assert b"&lt;&quot;&#xA;" in canonical
     assert b'<C xmlns=""></C>' in canonical
     assert etree.tostring(etree.fromstring(canonical), method="c14n", exclusive=True) == canonical
@@ -62,10 +64,8 @@ def test_what_others_add_to_a_message_is_written_canonically_too() -> None:
         ("Müller", "Muller", False),
     ],
 )
-def test_two_spellings_have_one_hash_exactly_if_they_say_the_same(
-    old: str, new: str, same: bool
-) -> None:
-    assert old in document()
-    other = one(document().replace(old, new))
-    assert other.faults == ()
-    assert (other.content_hash == one(document()).content_hash) is same
+def test_hash_is_equal_only_for_equivalent_values(old: str, new: str, same: bool) -> None:
+    assert old in sample_document()
+    variant = parse_single_message(sample_document().replace(old, new))
+    assert variant.faults == ()
+    assert (variant.content_hash == parse_single_message(sample_document()).content_hash) is same

@@ -17,19 +17,19 @@ def cases(shared_vectors: Path) -> dict[str, Any]:
     path = shared_vectors / "keystore" / "basic_tests.json"
     if not path.is_file():
         pytest.skip(f"no keystore vectors at {path}")
-    read: dict[str, Any] = json.loads(path.read_text("utf-8"))
-    return read
+    loaded: dict[str, Any] = json.loads(path.read_text("utf-8"))
+    return loaded
 
 
-def test_every_published_file_opens_to_its_key(cases: dict[str, Any]) -> None:
+def test_published_keystores_decrypt_to_their_keys(cases: dict[str, Any]) -> None:
     for name, case in cases.items():
         assert keystore.decrypt(case["json"], case["password"]).hex() == case["priv"], name
     assert len(cases) == CASES
 
 
-def test_a_flipped_bit_or_another_password_does_not_open_it(cases: dict[str, Any]) -> None:
+def test_flipped_bit_or_wrong_password_is_refused(cases: dict[str, Any]) -> None:
     case = cases["mycrypto"]  # scrypt with N = 8,192 is fast enough to repeat
-    tried = 0
+    attempts = 0
     for field in ("ciphertext", "mac"):
         document = json.loads(json.dumps(case["json"]))
         flipped = bytearray.fromhex(document["crypto"][field])
@@ -37,13 +37,16 @@ def test_a_flipped_bit_or_another_password_does_not_open_it(cases: dict[str, Any
         document["crypto"][field] = flipped.hex()
         with pytest.raises(BadKeystore):
             keystore.decrypt(document, case["password"])
-        tried += 1
+        attempts += 1
     document = json.loads(json.dumps(case["json"]))
     salt = bytearray.fromhex(document["crypto"]["kdfparams"]["salt"])
     salt[-1] ^= 128
     document["crypto"]["kdfparams"]["salt"] = salt.hex()
-    for bad, password in ((document, case["password"]), (case["json"], case["password"] + "x")):
+    for candidate, password in (
+        (document, case["password"]),
+        (case["json"], case["password"] + "x"),
+    ):
         with pytest.raises(BadKeystore):
-            keystore.decrypt(bad, password)
-        tried += 1
-    assert tried == 4
+            keystore.decrypt(candidate, password)
+        attempts += 1
+    assert attempts == 4

@@ -14,13 +14,13 @@ from tallystick.network.wire.genesis import genesis_from_json
 PUBLISHED: dict[str, Any] = msgspec.json.decode(receipt_vectors.VECTORS.read_bytes())
 
 
-def test_the_code_makes_exactly_the_receipts_that_are_published() -> None:
+def test_generated_receipts_match_published_file() -> None:
     """After an intentional change, run `.venv/bin/python scripts/receipt_vectors.py`."""
-    made = receipt_vectors.vectors() | {"flips": receipt_vectors.flipped()}
-    assert receipt_vectors.as_file(made) == receipt_vectors.VECTORS.read_bytes()
+    generated = receipt_vectors.build_vectors() | {"flips": receipt_vectors.build_flip_vectors()}
+    assert receipt_vectors.encode_vectors(generated) == receipt_vectors.VECTORS.read_bytes()
 
 
-def test_every_published_case_read_as_a_stranger_would_gets_its_verdict() -> None:
+def test_published_cases_give_expected_results() -> None:
     """Use only the vector file: apply each edit as the specification describes, and parse the
     genesis document from its text.
     """
@@ -28,28 +28,30 @@ def test_every_published_case_read_as_a_stranger_would_gets_its_verdict() -> Non
         name: Verifier(genesis_from_json(text.encode()))
         for name, text in PUBLISHED["genesis"].items()
     }
-    first = PUBLISHED["receipts"][0]["file"].encode()
-    counted = Counter[str]()
+    base_file = PUBLISHED["receipts"][0]["file"].encode()
+    step_counts = Counter[str]()
     for case in PUBLISHED["receipts"]:
-        file = case["file"].encode() if "file" in case else edited(first, case["edit"])
-        verdict = receipt_vectors.verdict_on(file, verifiers[case["genesis"]])
-        assert receipt_vectors.expected(verdict) == case["expect"], case["name"]
-        counted[receipt_vectors.short(verdict)] += 1
-    assert len({case["name"] for case in PUBLISHED["receipts"]}) == counted.total()
+        file = case["file"].encode() if "file" in case else apply_edit(base_file, case["edit"])
+        verification = receipt_vectors.verify_file(file, verifiers[case["genesis"]])
+        assert receipt_vectors.to_expectation(verification) == case["expect"], case["name"]
+        step_counts[receipt_vectors.summarize_verdict(verification)] += 1
+    assert len({case["name"] for case in PUBLISHED["receipts"]}) == step_counts.total()
     # Every verification step has a receipt that only that step rejects. "form" is the parsing step.
     steps = ["members", "header", "link", "certificate", "transaction", "identity", "signatures"]
     steps += ["ordered", "executed", "outcome"]
-    assert all(counted[step] >= 2 for step in [*steps, "VERIFIED", "MALFORMED", "NON_CANONICAL"])
+    assert all(
+        step_counts[step] >= 2 for step in [*steps, "VERIFIED", "MALFORMED", "NON_CANONICAL"]
+    )
 
 
-def edited(file: bytes, edit: dict[str, Any]) -> bytes:
-    at = edit["at"]
-    return file[:at] + bytes.fromhex(edit["insert"]) + file[at + edit["remove"] :]
+def apply_edit(file: bytes, edit: dict[str, Any]) -> bytes:
+    offset = edit["at"]
+    return file[:offset] + bytes.fromhex(edit["insert"]) + file[offset + edit["remove"] :]
 
 
-def test_no_published_flip_verifies_and_the_runs_cover_each_byte() -> None:
+def test_published_flips_cover_every_byte_and_never_verify() -> None:
     files = {case["name"]: case.get("file") for case in PUBLISHED["receipts"]}
     assert len(PUBLISHED["flips"]["runs"]) == 4
     for name, runs in PUBLISHED["flips"]["runs"].items():
         assert sum(count for count, _ in runs) == len(files[name].encode())
-        assert "VERIFIED" not in {answer for _, answer in runs}
+        assert "VERIFIED" not in {result for _, result in runs}

@@ -9,32 +9,32 @@ from pathlib import Path
 import pytest
 
 import verifier
-from tests.verifier.other import Other
+from tests.verifier.other import JsVerifier
 
 
-def built() -> tuple[Path, Path]:
+def build_or_skip() -> tuple[Path, Path]:
     try:
         return verifier.build()
-    except verifier.NotInstalled as why:
-        pytest.skip(f"the verifier for browsers was not built: {why}")
+    except verifier.NotInstalled as error:
+        pytest.skip(f"the verifier for browsers was not built: {error}")
 
 
 @pytest.fixture(scope="session")
 def page() -> Path:
     """Return the path of the single-file HTML verifier."""
-    return built()[0]
+    return build_or_skip()[0]
 
 
 @pytest.fixture(scope="session")
-def other() -> Other:
+def other() -> JsVerifier:
     """Return a client that runs the same modules under Node.js."""
-    return Other(built()[1])
+    return JsVerifier(build_or_skip()[1])
 
 
 @pytest.fixture(scope="session")
 def chromium() -> str:
     """Return the path of the system's Chromium, so that Playwright does not download a browser."""
     for name in ("chromium", "chromium-browser"):
-        if (found := shutil.which(name)) is not None:
-            return os.fspath(found)
+        if (executable := shutil.which(name)) is not None:
+            return os.fspath(executable)
     pytest.skip("no chromium is installed (on Debian: apt-get install chromium)")

@@ -14,81 +14,85 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json
 
-SECONDS_MAX = 840
+TIMEOUT_S = 840
 
-Short: TypeAlias = str | list[Any]
+ShortResult: TypeAlias = str | list[Any]
 """A short result: a refusal code, or [verified, name of the last check, its message]."""
 
 
-class Other:
+class JsVerifier:
     """A client for the `batch.mjs` bundle. Each response is one JSON value."""
 
     def __init__(self, bundle: Path) -> None:
         self._bundle = bundle
 
-    def ask(self, lines: Iterable[dict[str, Any]]) -> list[Any]:
+    def ask(self, requests: Iterable[dict[str, Any]]) -> list[Any]:
         """Send the requests and return the responses in order. If the program crashes, fail the
         test with its error output.
         """
-        asked = [json.dumps(line) for line in lines]
-        run = subprocess.run(
+        request_lines = [json.dumps(entry) for entry in requests]
+        process = subprocess.run(
             ["node", str(self._bundle)],
-            input="\n".join(asked),
+            input="\n".join(request_lines),
             capture_output=True,
             text=True,
-            timeout=SECONDS_MAX,
+            timeout=TIMEOUT_S,
             check=False,
         )
-        assert run.returncode == 0, run.stderr[-2000:]
-        answers = [json.loads(line) for line in run.stdout.splitlines()]
-        assert len(answers) == len(asked)
-        return answers
+        assert process.returncode == 0, process.stderr[-2000:]
+        responses = [json.loads(entry) for entry in process.stdout.splitlines()]
+        assert len(responses) == len(request_lines)
+        return responses
 
-    def receipts(self, genesis: bytes, files: Iterable[bytes]) -> list[Any]:
+    def verify_files(self, genesis: bytes, files: Iterable[bytes]) -> list[Any]:
         """Return the full verification result for each file."""
-        return self.ask([about(genesis), *({"receipt": encoded(file)} for file in files)])[1:]
+        return self.ask(
+            [genesis_request(genesis), *({"receipt": encode_base64(file)} for file in files)]
+        )[1:]
 
-    def flips(self, genesis: bytes, file: bytes, flips: Sequence[tuple[int, int]]) -> list[Short]:
+    def verify_flips(
+        self, genesis: bytes, file: bytes, flips: Sequence[tuple[int, int]]
+    ) -> list[ShortResult]:
         """Return the short result for each copy of `file` with one (offset, byte) change
         applied.
         """
-        line = {"receipt": encoded(file), "flips": flips}
-        answers: list[Short] = self.ask([about(genesis), line])[1]
-        return answers
+        request = {"receipt": encode_base64(file), "flips": flips}
+        results: list[ShortResult] = self.ask([genesis_request(genesis), request])[1]
+        return results
 
 
-def about(genesis: bytes) -> dict[str, str]:
-    return {"genesis": encoded(genesis)}
+def genesis_request(genesis: bytes) -> dict[str, str]:
+    return {"genesis": encode_base64(genesis)}
 
 
-def encoded(data: bytes) -> str:
+def encode_base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def ours(file: bytes, verifier: Verifier) -> Short:
+def verify_in_python(file: bytes, verifier: Verifier) -> ShortResult:
     """Return the Python verifier's short result."""
     try:
         receipt = receipt_from_bytes(file)
     except Refused as refusal:
         return refusal.reason.code
-    verdict = verifier.receipt(receipt)
-    last = verdict.checks[-1]
-    return [verdict.ok, last.name, last.sentence]
+    verification = verifier.receipt(receipt)
+    last_check = verification.checks[-1]
+    return [verification.ok, last_check.name, last_check.sentence]
 
 
-def ours_of(file: bytes, genesis: bytes) -> Short:
+def verify_with_genesis(file: bytes, genesis: bytes) -> ShortResult:
     """Return the Python verifier's short result for a genesis file that may itself be invalid."""
     try:
         verifier = Verifier(genesis_from_json(genesis))
     except Refused as refusal:
         return refusal.reason.code
-    return ours(file, verifier)
+    return verify_in_python(file, verifier)
 
 
-def short(verdict: dict[str, Any]) -> Short:
+def to_short_result(verdict: dict[str, Any]) -> ShortResult:
     """Convert a full result of the JavaScript verifier to the short form."""
     if "refused" in verdict:
         code: str = verdict["refused"]["code"]
         return code
-    last = verdict["checks"][-1]
-    return [verdict["ok"], last["name"], last["sentence"]]
+    last_check = verdict["checks"][-1]
+    return [verdict["ok"], last_check["name"], last_check["sentence"]]

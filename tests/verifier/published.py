@@ -12,31 +12,29 @@ PUBLISHED: Final[dict[str, Any]] = msgspec.json.decode(receipt_vectors.VECTORS.r
 GENUINE: Final = [case for case in PUBLISHED["receipts"] if case["expect"]["verified"]]
 
 
-def file_of(case: dict[str, Any]) -> bytes:
+def case_file_bytes(case: dict[str, Any]) -> bytes:
     if "file" in case:
         return str(case["file"]).encode()
-    good, edit = file_of(PUBLISHED["receipts"][0]), case["edit"]
-    at, insert = edit["at"], bytes.fromhex(edit["insert"])
-    return good[:at] + insert + good[at + edit["remove"] :]
+    base_file, edit = case_file_bytes(PUBLISHED["receipts"][0]), case["edit"]
+    offset, insert = edit["at"], bytes.fromhex(edit["insert"])
+    return base_file[:offset] + insert + base_file[offset + edit["remove"] :]
 
 
-def genesis_of(case: dict[str, Any]) -> bytes:
+def case_genesis_bytes(case: dict[str, Any]) -> bytes:
     return str(PUBLISHED["genesis"][case["genesis"]]).encode()
 
 
-def published_form(verdict: dict[str, Any]) -> dict[str, Any]:
+def to_published_form(result: dict[str, Any]) -> dict[str, Any]:
     """Convert a result of the JavaScript verifier to the format of the vector file."""
-    if "refused" in verdict:
-        assert verdict["refused"]["file"] == "receipt"
-        return {"verified": False, "exit_code": 1, "refused": verdict["refused"]["code"]}
-    said = {"verified": verdict["ok"], "exit_code": verdict["exit_code"]}
-    last = verdict["checks"][-1]
-    assert [check["ok"] for check in verdict["checks"]][:-1] == [True] * (
-        len(verdict["checks"]) - 1
-    )
-    assert last["ok"] is verdict["ok"]
-    if not verdict["ok"]:
-        return said | {"step": last["name"], "sentence": last["sentence"]}
-    facts = ("assurance", "height", "time_ms", "status", "reason", "consumed")
-    sentences = [check["sentence"] for check in verdict["checks"]]
-    return said | {name: verdict[name] for name in facts} | {"sentences": sentences}
+    if "refused" in result:
+        assert result["refused"]["file"] == "receipt"
+        return {"verified": False, "exit_code": 1, "refused": result["refused"]["code"]}
+    summary = {"verified": result["ok"], "exit_code": result["exit_code"]}
+    last_check = result["checks"][-1]
+    assert [check["ok"] for check in result["checks"]][:-1] == [True] * (len(result["checks"]) - 1)
+    assert last_check["ok"] is result["ok"]
+    if not result["ok"]:
+        return summary | {"step": last_check["name"], "sentence": last_check["sentence"]}
+    field_names = ("assurance", "height", "time_ms", "status", "reason", "consumed")
+    messages = [check["sentence"] for check in result["checks"]]
+    return summary | {name: result[name] for name in field_names} | {"sentences": messages}

@@ -17,9 +17,9 @@ from tallystick.network.proofs.state_proof import (
     StateProof,
     Step,
     bucket_hash,
+    get_nibble,
     inner_hash,
     leaf_hash,
-    nibble_of,
 )
 from tallystick.network.proofs.state_records import (
     ProvenRecord,
@@ -32,10 +32,10 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_from_json
 from tests.vectors.test_formats import PUBLISHED
-from tests.verifier.other import Other, Short, short
-from vectors.examples import Network
-from vectors.instructions import Cast
-from vectors.non_inclusion import certified, example_entries, shown_of
+from tests.verifier.other import JsVerifier, ShortResult, to_short_result
+from vectors.examples import ExampleNetwork
+from vectors.instructions import ExampleTransactions
+from vectors.non_inclusion import example_entries, make_block_proof, make_closed_window_state
 
 pytestmark = pytest.mark.campaign
 
@@ -48,114 +48,129 @@ FILES = {
 }
 
 
-def verdict_on(file: bytes, verifier: Verifier, absence: bool) -> Verdict:
-    if absence:
+def check_proof_file(file: bytes, verifier: Verifier, is_absence: bool) -> Verdict:
+    if is_absence:
         return check_absence(verifier, absence_from_bytes(file))
     return check_record(verifier, record_from_bytes(file))
 
 
-def ours(file: bytes, verifier: Verifier, absence: bool) -> Short:
+def python_short_result(file: bytes, verifier: Verifier, is_absence: bool) -> ShortResult:
     try:
-        last = verdict_on(file, verifier, absence).checks[-1]
+        last_check = check_proof_file(file, verifier, is_absence).checks[-1]
     except Refused as refusal:
         return refusal.reason.code
-    return [last.ok, last.name, last.sentence]
+    return [last_check.ok, last_check.name, last_check.sentence]
 
 
 def published_absences() -> Iterator[bytes]:
     encoded = [*ABSENCES["verified"].values()]
     encoded += [case["absence"] for case in ABSENCES["refused"].values()]
-    for each in encoded:
-        yield absence_to_bytes(ABSENCE.decode(bytes.fromhex(each)))
-    network = Network()
-    closed = shown_of(network, example_entries(network))
-    later = [closed.absence(each) for each in Cast(network).kinds()]
-    yield from map(absence_to_bytes, later)
-    for raw in (b"\x91\x0d", later[0].transaction[:-1]):
-        yield absence_to_bytes(msgspec.structs.replace(later[0], transaction=raw))
+    for encoded_hex in encoded:
+        yield absence_to_bytes(ABSENCE.decode(bytes.fromhex(encoded_hex)))
+    network = ExampleNetwork()
+    window = make_closed_window_state(network, example_entries(network))
+    later_absences = [
+        window.prove_absence(transaction)
+        for transaction in ExampleTransactions(network).list_one_per_kind()
+    ]
+    yield from map(absence_to_bytes, later_absences)
+    for raw in (b"\x91\x0d", later_absences[0].transaction[:-1]):
+        yield absence_to_bytes(msgspec.structs.replace(later_absences[0], transaction=raw))
 
 
-def test_every_published_absence_gets_our_verdict_sentence_by_sentence(other: Other) -> None:
+def test_verifiers_agree_on_published_absences(other: JsVerifier) -> None:
     files, verifier = list(published_absences()), Verifier(genesis_from_json(GENESIS))
-    seen = set()
-    for file, theirs in zip(files, other.receipts(GENESIS, files), strict=True):
-        mine = verdict_on(file, verifier, absence=True)
-        assert [list(each.values()) for each in theirs["checks"]] == [
-            [each.name, each.ok, each.sentence] for each in mine.checks
+    seen_steps = set()
+    for file, js_result in zip(files, other.verify_files(GENESIS, files), strict=True):
+        python_result = check_proof_file(file, verifier, is_absence=True)
+        assert [list(check.values()) for check in js_result["checks"]] == [
+            [check.name, check.ok, check.sentence] for check in python_result.checks
         ]
-        assert (theirs["ok"], theirs["exit_code"]) == (mine.ok, mine.exit_code)
-        seen.add("VERIFIED" if mine.ok else mine.checks[-1].name)
-    assert seen == {"VERIFIED", "transaction", "identity", "closed", "window", "absent"}
+        assert (js_result["ok"], js_result["exit_code"]) == (
+            python_result.ok,
+            python_result.exit_code,
+        )
+        seen_steps.add("VERIFIED" if python_result.ok else python_result.checks[-1].name)
+    assert seen_steps == {"VERIFIED", "transaction", "identity", "closed", "window", "absent"}
 
 
 KEY, OTHER, VALUE = b"rules", b"members", b"\x01"
 
 
-def entry(key: bytes) -> bytes:
+def bucket_entry(key: bytes) -> bytes:
     return sha256(key).digest() + leaf_hash(key, VALUE)
 
 
-def above(bucket: bytes, count: int) -> tuple[StateProof, bytes]:
+def proof_with_inner_node(bucket: bytes, count: int) -> tuple[StateProof, bytes]:
     """Return a proof with one inner node above the bucket for `KEY`, and its root."""
     siblings = bytes(15 * 32)
-    at = 32 * nibble_of(sha256(KEY).digest(), 0)
-    children = siblings[:at] + bucket_hash(bucket) + siblings[at:]
+    offset = 32 * get_nibble(sha256(KEY).digest(), 0)
+    children = siblings[:offset] + bucket_hash(bucket) + siblings[offset:]
     proof = StateProof(bucket, (Step(count, siblings),))
     return proof, inner_hash(count.to_bytes(8, "big") + children)
 
 
 def signed_records() -> Iterator[tuple[str, ProvenRecord]]:
     """Yield records from quorum-signed states, with both canonical and non-canonical proofs."""
-    ascending = b"".join(sorted((entry(KEY), entry(OTHER))))
-    falling = ascending[64:] + ascending[:64]
-    twice = entry(KEY) + entry(KEY)[:32] + bytes(32)
-    flat = [("two", ascending), ("falling", falling), ("twice", twice), ("half", ascending[:96])]
-    states = [(name, StateProof(bucket, ()), bucket_hash(bucket)) for name, bucket in flat]
+    ascending = b"".join(sorted((bucket_entry(KEY), bucket_entry(OTHER))))
+    descending = ascending[64:] + ascending[:64]
+    duplicated = bucket_entry(KEY) + bucket_entry(KEY)[:32] + bytes(32)
+    buckets = [
+        ("two", ascending),
+        ("falling", descending),
+        ("twice", duplicated),
+        ("half", ascending[:96]),
+    ]
+    states = [(name, StateProof(bucket, ()), bucket_hash(bucket)) for name, bucket in buckets]
     states += [
-        (name, *above(bucket, count))
+        (name, *proof_with_inner_node(bucket, count))
         for name, bucket, count in (
-            ("deep", entry(KEY), 33),
-            ("few", entry(KEY), 32),
+            ("deep", bucket_entry(KEY), 33),
+            ("few", bucket_entry(KEY), 32),
             ("astray", ascending, 40),
             ("nothing", b"", 33),
         )
     ]
-    network = Network()
+    network = ExampleNetwork()
     for name, proof, root in states:
-        block = certified(network, root, 1_700_000_001_000)
+        block = make_block_proof(network, root, 1_700_000_001_000)
         for value in (VALUE, None, b"\x02"):
             yield name, ProvenRecord("tallystick/record", 1, KEY, value, NO_BLIND, proof, block)
-    hidden = ProvenRecord("tallystick/record", 1, KEY, None, b"\x01" * 32, proof, block)
-    yield "a blind of nothing", hidden
+    blinded_absence = ProvenRecord("tallystick/record", 1, KEY, None, b"\x01" * 32, proof, block)
+    yield "a blind of nothing", blinded_absence
 
 
-def test_a_quorums_state_is_believed_in_its_one_form_only(other: Other) -> None:
-    named = list(signed_records())
-    files, verifier = [record_to_bytes(record) for _, record in named], Verifier(genesis_from_json(GENESIS))  # fmt: skip
-    mine = [ours(file, verifier, absence=False) for file in files]
-    assert [short(each) for each in other.receipts(GENESIS, files)] == mine
-    believed = [(name, record.value) for (name, record), said in zip(named, mine, strict=True) if said[0] is True]  # fmt: skip
-    assert believed == [("two", VALUE), ("deep", VALUE), ("nothing", None)]
+def test_verifiers_accept_only_canonical_state_proofs(other: JsVerifier) -> None:
+    records = list(signed_records())
+    files, verifier = [record_to_bytes(record) for _, record in records], Verifier(genesis_from_json(GENESIS))  # fmt: skip
+    python_results = [python_short_result(file, verifier, is_absence=False) for file in files]
+    assert [
+        to_short_result(js_result) for js_result in other.verify_files(GENESIS, files)
+    ] == python_results
+    accepted = [(name, record.value) for (name, record), result in zip(records, python_results, strict=True) if result[0] is True]  # fmt: skip
+    assert accepted == [("two", VALUE), ("deep", VALUE), ("nothing", None)]
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_every_byte_may_be_changed_and_both_say_the_same(other: Other, name: str) -> None:
+def test_verifiers_agree_on_every_changed_byte(other: JsVerifier, name: str) -> None:
     """Only whitespace in a record file may change without invalidating it."""
-    file, chosen = FILES[name], random.Random(name)
-    kinds: tuple[Callable[[int], int], ...] = (
+    file, rng = FILES[name], random.Random(name)
+    mutations: tuple[Callable[[int], int], ...] = (
         lambda byte: byte ^ 0x20,
-        lambda _: chosen.choice(b'0123456789abcdef",{}[]: \n\\'),
-        lambda byte: byte ^ chosen.randrange(1, 256),
+        lambda _: rng.choice(b'0123456789abcdef",{}[]: \n\\'),
+        lambda byte: byte ^ rng.randrange(1, 256),
     )
-    flips = [(at, kind(byte)) for at, byte in enumerate(file) for kind in kinds]
-    flips = [(at, byte) for at, byte in flips if file[at] != byte]
-    verifier, absence = Verifier(genesis_from_json(GENESIS)), name == "an-absence"
-    differ: list[Any] = []
-    for (at, byte), theirs in zip(flips, other.flips(GENESIS, file, flips), strict=True):
-        changed = file[:at] + bytes([byte]) + file[at + 1 :]
-        mine = ours(changed, verifier, absence)
-        free = not absence and mine[0] is True and msgspec.json.format(changed, indent=2) + b"\n" == file  # fmt: skip
-        if mine != theirs or (mine[0] is True and not free):
-            differ.append((at, byte, mine, theirs))
-    assert differ == []
+    flips = [(offset, mutate(byte)) for offset, byte in enumerate(file) for mutate in mutations]
+    flips = [(offset, byte) for offset, byte in flips if file[offset] != byte]
+    verifier, is_absence = Verifier(genesis_from_json(GENESIS)), name == "an-absence"
+    mismatches: list[Any] = []
+    for (offset, byte), js_result in zip(
+        flips, other.verify_flips(GENESIS, file, flips), strict=True
+    ):
+        mutated = file[:offset] + bytes([byte]) + file[offset + 1 :]
+        python_result = python_short_result(mutated, verifier, is_absence)
+        only_whitespace = not is_absence and python_result[0] is True and msgspec.json.format(mutated, indent=2) + b"\n" == file  # fmt: skip
+        if python_result != js_result or (python_result[0] is True and not only_whitespace):
+            mismatches.append((offset, byte, python_result, js_result))
+    assert mismatches == []
     assert len(flips) > 2 * len(file)

@@ -24,44 +24,50 @@ from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.server.http.client_levels import read_stated_level
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.payment_request import PaymentRequest
-from vectors.examples import Network, example_payment
+from vectors.examples import ExampleNetwork, example_payment
 from vectors.receipts import ReceiptBuilder
-from vectors.receipts_v2 import HELD, OVER, WAITS, of_later_kind, receipt2
+from vectors.receipts_v2 import (
+    HELD,
+    OVER_LIMIT_FINDINGS,
+    QUEUED,
+    make_receipt_v2,
+    make_unknown_kind_receipt,
+)
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 
 
-def run(*words: str, folder: Path) -> str:
-    done = subprocess.run(
-        words, cwd=folder, capture_output=True, text=True, timeout=240, check=False
+def run_command(*args: str, folder: Path) -> str:
+    result = subprocess.run(
+        args, cwd=folder, capture_output=True, text=True, timeout=240, check=False
     )
-    assert done.returncode == 0, done.stderr[-2000:]
-    return done.stdout
+    assert result.returncode == 0, result.stderr[-2000:]
+    return result.stdout
 
 
 @pytest.fixture(scope="module")
 def app(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return an empty project with the packed package installed offline."""
     try:
-        package = javascript.build()
-    except verifier.NotInstalled as why:
-        pytest.skip(f"the package was not built: {why}")
+        package = javascript.build_package()
+    except verifier.NotInstalled as error:
+        pytest.skip(f"the package was not built: {error}")
     folder = tmp_path_factory.mktemp("app")
-    packed = run("npm", "pack", "--silent", str(package), folder=folder).strip()
+    tarball = run_command("npm", "pack", "--silent", str(package), folder=folder).strip()
     (folder / "package.json").write_text('{"name": "app", "version": "1.0.0", "type": "module"}')
-    run(
+    run_command(
         "npm",
         "install",
         "--offline",
         "--ignore-scripts",
         "--no-audit",
         "--no-fund",
-        packed,
+        tarball,
         folder=folder,
     )
-    assert sorted(each.name for each in (folder / "node_modules").iterdir() if each.is_dir()) == [
-        "tallystick"
-    ]
+    assert sorted(
+        entry.name for entry in (folder / "node_modules").iterdir() if entry.is_dir()
+    ) == ["tallystick"]
     return folder
 
 
@@ -73,9 +79,7 @@ def network(app: Path) -> Iterator[RunningNetwork]:
         yield running
 
 
-def test_the_three_lines_of_its_readme_pay_a_request_once(
-    app: Path, network: RunningNetwork
-) -> None:
+def test_readme_example_pays_request_once(app: Path, network: RunningNetwork) -> None:
     example = re.findall(
         r"```js\n(.*?)```", (app / "node_modules/tallystick/README.md").read_text(), re.DOTALL
     )[0]
@@ -83,21 +87,26 @@ def test_the_three_lines_of_its_readme_pay_a_request_once(
     (app / "pay.js").write_text(
         example.replace("console.log(", "console.log(JSON.stringify(").replace("));", ")));")
     )
-    with network.blocking_wallet("bank-b") as shop, network.blocking_wallet("bank-a") as python:
+    with (
+        network.blocking_wallet("bank-b") as shop,
+        network.blocking_wallet("bank-a") as python_wallet,
+    ):
         text = str(shop.request("12.50", "USD", "order-1001"))
-        first, again = (json.loads(run("node", "pay.js", text, folder=app)) for _ in range(2))
+        first, repeated = (
+            json.loads(run_command("node", "pay.js", text, folder=app)) for _ in range(2)
+        )
         assert (first["status"], first["before"], first["amount"]) == ("SETTLED", False, "12.50")
-        assert (again["status"], again["before"], again["place"]) == (
+        assert (repeated["status"], repeated["before"], repeated["place"]) == (
             "SETTLED",
             True,
             first["place"],
         )
-        assert python.pay_request(text).settled_before  # type: ignore[union-attr]
+        assert python_wallet.pay_request(text).settled_before  # type: ignore[union-attr]
         receipt = receipt_from_bytes(first["receipt"].encode())
         assert verify_receipt(receipt, network.file.genesis, payee=shop.account, amount="12.50").ok
 
 
-STATES_ITS_LEVEL = """
+LEVEL_SCRIPT = """
 import { open as openInNode } from "tallystick";
 import { open as openInBrowser } from "./node_modules/tallystick/browser.mjs";
 import { readFileSync } from "node:fs";
@@ -113,13 +122,15 @@ await (await openInBrowser(options)).payRequest(request);
 """
 
 
-def test_requests_state_the_newest_level_in_node_and_in_browsers(
+def test_requests_state_newest_level_in_node_and_browser(
     app: Path, network: RunningNetwork
 ) -> None:
-    (app / "level.js").write_text(STATES_ITS_LEVEL)
+    (app / "level.js").write_text(LEVEL_SCRIPT)
     with network.blocking_wallet("bank-b") as shop, network.blocking_wallet("bank-d") as bank:
         request = str(shop.request("1.00", "USD", "order-level"))
-        headers = json.loads(run("node", "level.js", request, bank.account.hex(), folder=app))
+        headers = json.loads(
+            run_command("node", "level.js", request, bank.account.hex(), folder=app)
+        )
         report = bank.list_outdated_clients(NEWEST)
     assert report.since_ms is not None
     assert report.clients == ()
@@ -128,7 +139,7 @@ def test_requests_state_the_newest_level_in_node_and_in_browsers(
     assert headers.keys() <= {"Accept", "Authorization", "Content-Type"}
 
 
-TRIES = """
+RETRY_SCRIPT = """
 import { open, Refused } from "tallystick";
 const poor = await open("tallystick-demo", { as: "bank-c" });
 const said = [];
@@ -145,23 +156,23 @@ console.log(JSON.stringify(said));
 """
 
 
-def test_a_rejected_request_is_tried_again_and_a_forged_one_never_paid(
+def test_rejected_request_is_retried_and_forged_one_refused(
     app: Path, network: RunningNetwork
 ) -> None:
-    (app / "tries.js").write_text(TRIES)
+    (app / "tries.js").write_text(RETRY_SCRIPT)
     with network.blocking_wallet("bank-b") as shop:
         text = str(shop.request("5.00", "USD", "order-1002"))
-        wrong = text[:40] + ("B" if text[40] == "A" else "A") + text[41:]
-        said = json.loads(run("node", "tries.js", text, text, wrong, folder=app))
-        assert said == [["REJECTED", "INSUFFICIENT_FUNDS", False]] * 2 + ["BAD_FIELD"]
+        forged = text[:40] + ("B" if text[40] == "A" else "A") + text[41:]
+        results = json.loads(run_command("node", "tries.js", text, text, forged, folder=app))
+        assert results == [["REJECTED", "INSUFFICIENT_FUNDS", False]] * 2 + ["BAD_FIELD"]
         network.fund(network.account("bank-c"), "5.00")
-        assert json.loads(run("node", "tries.js", text, text, folder=app)) == [
+        assert json.loads(run_command("node", "tries.js", text, text, folder=app)) == [
             ["SETTLED", None, False],
             ["SETTLED", None, True],
         ]
 
 
-TROUBLES = """
+FAILURE_SCRIPT = """
 import { readFileSync } from "node:fs";
 import { Network, OutcomeUnknown, open } from "tallystick";
 const bank = await open("tallystick-demo", { as: "bank-a" });
@@ -200,13 +211,13 @@ console.log(JSON.stringify(said));
 """
 
 
-def test_what_may_have_been_paid_is_never_called_refused_nor_paid_again(
+def test_possibly_paid_payment_is_never_refused_or_repeated(
     app: Path, network: RunningNetwork
 ) -> None:
-    (app / "troubles.js").write_text(TROUBLES)
+    (app / "troubles.js").write_text(FAILURE_SCRIPT)
     with network.blocking_wallet("bank-d") as shop:
-        words = shop.account.hex(), str(shop.request("1.00", "USD", "order-1003"))
-    assert json.loads(run("node", "troubles.js", *words, folder=app)) == {
+        args = shop.account.hex(), str(shop.request("1.00", "USD", "order-1003"))
+    assert json.loads(run_command("node", "troubles.js", *args, folder=app)) == {
         "failed": "unknown",
         "oneRefuses": "unknown",
         "allRefuse": "OVERLOADED",
@@ -222,7 +233,7 @@ def test_what_may_have_been_paid_is_never_called_refused_nor_paid_again(
     }
 
 
-BADGES = """
+BADGE_SCRIPT = """
 import { readFileSync } from "node:fs";
 import { Network, OutcomeUnknown, open } from "tallystick";
 const bank = await open("tallystick-demo", { as: "bank-a" });
@@ -252,16 +263,14 @@ console.log(JSON.stringify(said));
 """
 
 
-def test_a_badge_counts_by_the_keys_that_enough_nodes_name_today(
-    app: Path, network: RunningNetwork
-) -> None:
-    (app / "badges.js").write_text(BADGES)
+def test_badge_is_verified_against_current_quorum_keys(app: Path, network: RunningNetwork) -> None:
+    (app / "badges.js").write_text(BADGE_SCRIPT)
     key = LocalSigner.generate()
     with network.blocking_wallet("bank-b") as shop:
         texts = [str(shop.request("1.00", "USD", name)) for name in "ab"]
         shop.wallet.signer = key
         texts.append(str(shop.request("1.00", "USD", "c")))
-    assert json.loads(run("node", "badges.js", key.key.hex(), *texts, folder=app)) == {
+    assert json.loads(run_command("node", "badges.js", key.key.hex(), *texts, folder=app)) == {
         "newKey": [False, "bank-b", 4],
         "oldKey": "BAD_SIGNATURE",
         "paidBefore": True,
@@ -274,7 +283,7 @@ def test_a_badge_counts_by_the_keys_that_enough_nodes_name_today(
     }
 
 
-OPTIONS = """
+OPTIONS_SCRIPT = """
 delete globalThis.crypto; // as on Node 18
 const { open } = await import("tallystick");
 const bank = await open("tallystick-demo", { as: "bank-a" });
@@ -287,13 +296,15 @@ console.log(JSON.stringify(said));
 """
 
 
-def test_an_id_is_used_or_refused_but_never_ignored(app: Path, network: RunningNetwork) -> None:
-    (app / "options.js").write_text(OPTIONS)
-    said = json.loads(run("node", "options.js", network.account("bank-d").hex(), folder=app))
-    assert said == [False, True, True, *["BAD_FIELD"] * 4, False]
+def test_id_is_used_or_refused_but_never_ignored(app: Path, network: RunningNetwork) -> None:
+    (app / "options.js").write_text(OPTIONS_SCRIPT)
+    results = json.loads(
+        run_command("node", "options.js", network.account("bank-d").hex(), folder=app)
+    )
+    assert results == [False, True, True, *["BAD_FIELD"] * 4, False]
 
 
-UNRESPONSIVE = """
+UNRESPONSIVE_SCRIPT = """
 import { readFileSync } from "node:fs";
 import { Network, open } from "tallystick";
 const [file, payee] = process.argv.slice(2);
@@ -308,20 +319,18 @@ console.log(JSON.stringify([...(await Promise.all(paid)).map(({ status }) => sta
 """
 
 
-def test_a_node_that_accepts_connections_and_never_responds_blocks_no_call(
-    app: Path, network: RunningNetwork
-) -> None:
-    (app / "unresponsive.js").write_text(UNRESPONSIVE)
-    with socket.create_server(("127.0.0.1", 0)) as frozen:
-        file = json.loads((network.folder / "network.json").read_text())
-        file["endpoints"][0]["url"] = f"https://127.0.0.1:{frozen.getsockname()[1]}"
-        (network.folder / "frozen.json").write_text(json.dumps(file))
-        words = str(network.folder / "frozen.json"), network.account("bank-d").hex()
-        said = json.loads(run("node", "unresponsive.js", *words, folder=app))
-    assert said == ["SETTLED", "SETTLED", "OutcomeUnknown"]
+def test_unresponsive_node_blocks_no_call(app: Path, network: RunningNetwork) -> None:
+    (app / "unresponsive.js").write_text(UNRESPONSIVE_SCRIPT)
+    with socket.create_server(("127.0.0.1", 0)) as frozen_server:
+        network_file = json.loads((network.folder / "network.json").read_text())
+        network_file["endpoints"][0]["url"] = f"https://127.0.0.1:{frozen_server.getsockname()[1]}"
+        (network.folder / "frozen.json").write_text(json.dumps(network_file))
+        args = str(network.folder / "frozen.json"), network.account("bank-d").hex()
+        results = json.loads(run_command("node", "unresponsive.js", *args, folder=app))
+    assert results == ["SETTLED", "SETTLED", "OutcomeUnknown"]
 
 
-SIGNERS = """
+SIGNER_SCRIPT = """
 import { execFileSync } from "node:child_process";
 import { open } from "tallystick";
 const [python, secret, publicKey, account, payee] = process.argv.slice(2);
@@ -341,7 +350,7 @@ for (const [name, signer] of Object.entries(signers)) {
 }
 console.log(JSON.stringify(said));
 """
-SIGN = """
+SIGNING_HELPER_SCRIPT = """
 import json, sys
 secret, form, digest, typed = sys.argv[1:]
 if form == "typed":
@@ -356,16 +365,16 @@ else:
 """
 
 
-def test_a_signer_hook_pays_without_revealing_the_key(app: Path, network: RunningNetwork) -> None:
-    (app / "signers.js").write_text(SIGNERS)
-    (app / "sign.py").write_text(SIGN)
+def test_signer_hook_pays_without_exposing_key(app: Path, network: RunningNetwork) -> None:
+    (app / "signers.js").write_text(SIGNER_SCRIPT)
+    (app / "sign.py").write_text(SIGNING_HELPER_SCRIPT)
     secret = b"\x07" * 32
     key = LocalSigner(secret)
     account = network.open_account("bank-a", key)
     network.fund(account, "5.00")
-    words = sys.executable, secret.hex(), key.key.hex(), account.hex()
-    said = run("node", "signers.js", *words, network.account("bank-d").hex(), folder=app)
-    assert json.loads(said) == {
+    args = sys.executable, secret.hex(), key.key.hex(), account.hex()
+    output = run_command("node", "signers.js", *args, network.account("bank-d").hex(), folder=app)
+    assert json.loads(output) == {
         "wallet": "SETTLED",
         "highDer": "SETTLED",
         "anotherDigest": "BAD_SIGNATURE",
@@ -376,7 +385,7 @@ def test_a_signer_hook_pays_without_revealing_the_key(app: Path, network: Runnin
         assert bank.balance(account, confirmed=True).minor["USD"] == 3_00
 
 
-MAILS = """
+EMAIL_SCRIPT = """
 import { open } from "tallystick";
 const bank = await open("tallystick-demo", { as: "bank-a" });
 const read = (text) => { try { return bank.readRequest(text).reference; } catch (error) { return error.code; } };
@@ -384,10 +393,8 @@ console.log(JSON.stringify(JSON.parse(process.argv[2]).map(read)));
 """
 
 
-def test_a_request_is_read_from_a_mail_as_the_python_sdk_reads_it(
-    app: Path, network: RunningNetwork
-) -> None:
-    (app / "mails.js").write_text(MAILS)
+def test_request_in_email_parses_as_in_python_sdk(app: Path, network: RunningNetwork) -> None:
+    (app / "mails.js").write_text(EMAIL_SCRIPT)
     with network.blocking_wallet("bank-b") as shop:
         text = str(shop.request("1.00", "USD", "mail-1"))
     lines = textwrap.wrap(text, 60)
@@ -398,12 +405,14 @@ def test_a_request_is_read_from_a_mail_as_the_python_sdk_reads_it(
         "https://shop.example/pay%23" + quote("\u200b".join(lines)),
     ]
     damaged = "\n".join([*lines[:1], *lines[2:], "Kind regards"])
-    assert [PaymentRequest.read(each).reference for each in readable] == ["mail-1"] * 4
-    said = json.loads(run("node", "mails.js", json.dumps([*readable, damaged]), folder=app))
-    assert said == [*["mail-1"] * 4, "BAD_FIELD"]
+    assert [PaymentRequest.read(email).reference for email in readable] == ["mail-1"] * 4
+    results = json.loads(
+        run_command("node", "mails.js", json.dumps([*readable, damaged]), folder=app)
+    )
+    assert results == [*["mail-1"] * 4, "BAD_FIELD"]
 
 
-HELD_REQUEST = """
+HELD_REQUEST_SCRIPT = """
 import { OutcomeUnknown, open } from "tallystick";
 const [text, account, token] = process.argv.slice(2);
 const customer = await open("tallystick-demo", { as: "bank-a", account, token });
@@ -423,10 +432,8 @@ console.log(JSON.stringify({
 """
 
 
-def test_a_request_is_not_paid_again_while_its_payment_is_held(
-    app: Path, network: RunningNetwork
-) -> None:
-    (app / "held.js").write_text(HELD_REQUEST)
+def test_request_is_not_paid_again_while_held(app: Path, network: RunningNetwork) -> None:
+    (app / "held.js").write_text(HELD_REQUEST_SCRIPT)
     network.raise_level()
     limit = {"asset": "USD", "tier": 2, "one_payment": "10.00", "people_decide": "500.00"}
     with network.blocking_wallet("central-bank") as governor:
@@ -436,7 +443,7 @@ def test_a_request_is_not_paid_again_while_its_payment_is_held(
     with network.blocking_wallet("bank-b") as shop:
         text = str(shop.request("20.00", "USD", "order-1004"))
     token = network.account_token("bank-a", account)
-    assert json.loads(run("node", "held.js", text, account.hex(), token, folder=app)) == {
+    assert json.loads(run_command("node", "held.js", text, account.hex(), token, folder=app)) == {
         "first": ["HELD", "A_PERSON_DECIDES", False],
         "repeated": ["HELD", "A_PERSON_DECIDES", True],
         "withoutConsent": "unknown",
@@ -449,7 +456,7 @@ def test_a_request_is_not_paid_again_while_its_payment_is_held(
     }
 
 
-VERDICTS = """
+VERDICT_SCRIPT = """
 import { readFileSync } from "node:fs";
 import { verdictOf } from "tallystick";
 const [genesis, ...receipts] = process.argv.slice(2).map((name) => readFileSync(name));
@@ -457,27 +464,33 @@ console.log(JSON.stringify(receipts.map((each) => verdictOf(each, genesis)).map(
 """
 
 
-def test_only_a_settled_payment_of_a_known_kind_is_paid(app: Path) -> None:
-    make = ReceiptBuilder(Network())
-    settled, holdable = receipt2(make, make.transfer()), example_payment(make.network)
+def test_only_settled_payment_of_known_type_is_paid(app: Path) -> None:
+    builder = ReceiptBuilder(ExampleNetwork())
+    settled, holdable = (
+        make_receipt_v2(builder, builder.transfer()),
+        example_payment(builder.network),
+    )
     cases = [
         (settled, [True, True, True]),
-        (receipt2(make, make.transfer(), status=2, reason=200), [True, True, False]),
-        (receipt2(make, holdable, OVER, **HELD), [True, False, False]),
-        (receipt2(make, holdable, **WAITS), [True, False, False]),
-        (of_later_kind(make), [True, True, False]),
-        (receipt2(make, make.transfer(), moved_minor=(1,)), [False, False, False]),
+        (make_receipt_v2(builder, builder.transfer(), status=2, reason=200), [True, True, False]),
+        (make_receipt_v2(builder, holdable, OVER_LIMIT_FINDINGS, **HELD), [True, False, False]),
+        (make_receipt_v2(builder, holdable, **QUEUED), [True, False, False]),
+        (make_unknown_kind_receipt(builder), [True, True, False]),
+        (make_receipt_v2(builder, builder.transfer(), moved_minor=(1,)), [False, False, False]),
     ]
-    files = [genesis_to_json(make.network.genesis), *(receipt_to_bytes(each) for each, _ in cases)]
+    files = [
+        genesis_to_json(builder.network.genesis),
+        *(receipt_to_bytes(receipt) for receipt, _ in cases),
+    ]
     for number, content in enumerate(files):
         (app / f"proof-{number}.json").write_bytes(content)
-    (app / "verdicts.js").write_text(VERDICTS)
+    (app / "verdicts.js").write_text(VERDICT_SCRIPT)
     names = [f"proof-{number}.json" for number in range(len(files))]
-    said = json.loads(run("node", "verdicts.js", *names, folder=app))
-    assert said == [expected for _, expected in cases]
+    results = json.loads(run_command("node", "verdicts.js", *names, folder=app))
+    assert results == [expected for _, expected in cases]
 
 
-LATER_KIND = """
+UNKNOWN_TYPE_SCRIPT = """
 import { readFileSync } from "node:fs";
 import { Network } from "tallystick";
 const [account, id, payee] = process.argv.slice(2);
@@ -488,20 +501,20 @@ console.log(JSON.stringify([final, moved, await bank.pay(payee, "1.00", "USD", i
 """
 
 
-def test_a_transaction_of_a_later_kind_is_not_taken_for_a_payment(app: Path) -> None:
-    make = ReceiptBuilder(Network())
-    receipt = of_later_kind(make)
+def test_unknown_transaction_type_is_not_treated_as_payment(app: Path) -> None:
+    builder = ReceiptBuilder(ExampleNetwork())
+    receipt = make_unknown_kind_receipt(builder)
     (app / "later.json").write_bytes(receipt_to_bytes(receipt))
-    (app / "later-genesis.json").write_bytes(genesis_to_json(make.network.genesis))
-    (app / "later.js").write_text(LATER_KIND)
-    words = receipt.outcome.account.hex(), receipt.outcome.id.hex(), "11" * 20
-    assert json.loads(run("node", "later.js", *words, folder=app)) == [True, "0", "ID_TAKEN"]
+    (app / "later-genesis.json").write_bytes(genesis_to_json(builder.network.genesis))
+    (app / "later.js").write_text(UNKNOWN_TYPE_SCRIPT)
+    args = receipt.outcome.account.hex(), receipt.outcome.id.hex(), "11" * 20
+    assert json.loads(run_command("node", "later.js", *args, folder=app)) == [True, "0", "ID_TAKEN"]
 
 
-def test_the_package_contains_the_licence_of_every_bundled_library(app: Path) -> None:
-    installed = app / "node_modules" / "tallystick"
-    bundled = re.findall(r"// (node_modules/@[^/]+/[^/]+)/", (installed / "node.mjs").read_text())
-    licences = (installed / "THIRD-PARTY-LICENSES.txt").read_text()
+def test_package_includes_licenses_of_bundled_libraries(app: Path) -> None:
+    package_dir = app / "node_modules" / "tallystick"
+    bundled = re.findall(r"// (node_modules/@[^/]+/[^/]+)/", (package_dir / "node.mjs").read_text())
+    licences = (package_dir / "THIRD-PARTY-LICENSES.txt").read_text()
     assert bundled
     for folder in set(bundled):
         assert (verifier.SOURCE / folder / "LICENSE").read_text().strip() in licences

@@ -13,12 +13,17 @@ from pathlib import Path
 import pytest
 
 import verifier
-from tests.verifier.other import Other, about, encoded
-from tests.verifier.published import PUBLISHED, file_of, genesis_of, published_form
+from tests.verifier.other import JsVerifier, encode_base64, genesis_request
+from tests.verifier.published import (
+    PUBLISHED,
+    case_file_bytes,
+    case_genesis_bytes,
+    to_published_form,
+)
 
 pytestmark = pytest.mark.campaign
 
-PLANTED = {
+MUTANTS = {
     "a-vote-is-checked-with-the-cofactor": (
         "keys.js",
         "return equal(Point.BASE.multiplyUnsafe(s).subtract(point.multiplyUnsafe(k)).toBytes(), R);",
@@ -76,7 +81,7 @@ PLANTED = {
 }
 
 
-def bundled(source: Path, folder: Path) -> Path:
+def bundle_verifier(source: Path, folder: Path) -> Path:
     """Bundle the modules in `source` into a single file for Node.js."""
     target = folder / "batch.mjs"
     esbuild = str(verifier.SOURCE / "node_modules" / ".bin" / "esbuild")
@@ -89,9 +94,9 @@ def bundled(source: Path, folder: Path) -> Path:
     return target
 
 
-@pytest.mark.parametrize(("file", "found", "put", "case"), PLANTED.values(), ids=PLANTED)
+@pytest.mark.parametrize(("file", "found", "put", "case"), MUTANTS.values(), ids=MUTANTS)
 @pytest.mark.usefixtures("other")
-def test_a_check_that_is_missing_is_found(
+def test_vectors_detect_missing_check(
     tmp_path: Path, file: str, found: str, put: str, case: str
 ) -> None:
     source = tmp_path / "src"
@@ -99,7 +104,12 @@ def test_a_check_that_is_missing_is_found(
     text = (source / file).read_text("utf-8")
     assert text.count(found) == 1
     (source / file).write_text(text.replace(found, put), "utf-8")
-    asked = next(each for each in PUBLISHED["receipts"] if each["name"] == case)
-    mutant = Other(bundled(source, tmp_path))
-    _, verdict = mutant.ask([about(genesis_of(asked)), {"receipt": encoded(file_of(asked))}])
-    assert published_form(verdict) != asked["expect"]
+    vector = next(candidate for candidate in PUBLISHED["receipts"] if candidate["name"] == case)
+    mutant = JsVerifier(bundle_verifier(source, tmp_path))
+    _, verdict = mutant.ask(
+        [
+            genesis_request(case_genesis_bytes(vector)),
+            {"receipt": encode_base64(case_file_bytes(vector))},
+        ]
+    )
+    assert to_published_form(verdict) != vector["expect"]

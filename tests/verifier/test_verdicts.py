@@ -22,97 +22,127 @@ from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.network.wire.keys import verify_spend, verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
 from tests.unit.network.wire.test_keys import BORDER_CASES
-from tests.vectors.odd_signatures import odd_votes
-from tests.verifier.other import Other, about, encoded, ours, ours_of, short
-from tests.verifier.published import GENUINE, PUBLISHED, file_of, genesis_of, published_form
+from tests.vectors.odd_signatures import vote_edge_cases
+from tests.verifier.other import (
+    JsVerifier,
+    encode_base64,
+    genesis_request,
+    to_short_result,
+    verify_in_python,
+    verify_with_genesis,
+)
+from tests.verifier.published import (
+    GENUINE,
+    PUBLISHED,
+    case_file_bytes,
+    case_genesis_bytes,
+    to_published_form,
+)
 
 pytestmark = [pytest.mark.campaign, pytest.mark.timeout(900)]
 
 
-def test_every_published_case_gets_the_published_verdict(other: Other) -> None:
-    asked, seen = PUBLISHED["receipts"], Counter[str]()
-    lines: list[dict[str, Any]] = []
-    for case in asked:
-        lines += [about(genesis_of(case)), {"receipt": encoded(file_of(case))}]
-    for case, verdict in zip(asked, other.ask(lines)[1::2], strict=True):
-        assert published_form(verdict) == case["expect"], case["name"]
-        seen[case["expect"].get("step") or case["expect"].get("refused") or "VERIFIED"] += 1
+def test_every_published_case_gets_published_verdict(other: JsVerifier) -> None:
+    cases, step_counts = PUBLISHED["receipts"], Counter[str]()
+    requests: list[dict[str, Any]] = []
+    for case in cases:
+        requests += [
+            genesis_request(case_genesis_bytes(case)),
+            {"receipt": encode_base64(case_file_bytes(case))},
+        ]
+    for case, verdict in zip(cases, other.ask(requests)[1::2], strict=True):
+        assert to_published_form(verdict) == case["expect"], case["name"]
+        step_counts[case["expect"].get("step") or case["expect"].get("refused") or "VERIFIED"] += 1
     steps = {"members", "header", "link", "certificate", "transaction", "identity", "signatures"}
     steps |= {"ordered", "executed", "outcome", "VERIFIED", "MALFORMED", "NON_CANONICAL"}
-    assert set(seen) == steps
-    assert sum(seen.values()) > 140
+    assert set(step_counts) == steps
+    assert sum(step_counts.values()) > 140
 
 
-def test_every_published_flip_gets_the_published_answer(other: Other) -> None:
+def test_every_published_flip_gets_published_result(other: JsVerifier) -> None:
     flips = PUBLISHED["flips"]
-    named = {case["name"]: case for case in PUBLISHED["receipts"]}
+    cases_by_name = {case["name"]: case for case in PUBLISHED["receipts"]}
     for name, runs in flips["runs"].items():
-        file = file_of(named[name])
-        mutations = [(at, byte ^ flips["xor"]) for at, byte in enumerate(file)]
-        found = other.flips(genesis_of(named[name]), file, mutations)
-        expected = [answer for count, answer in runs for _ in range(count)]
-        assert [each if isinstance(each, str) else each[1] for each in found] == expected, name
-        assert not any(each[0] for each in found if isinstance(each, list)), name
+        file = case_file_bytes(cases_by_name[name])
+        mutations = [(offset, byte ^ flips["xor"]) for offset, byte in enumerate(file)]
+        results = other.verify_flips(case_genesis_bytes(cases_by_name[name]), file, mutations)
+        expected = [result for count, result in runs for _ in range(count)]
+        assert [item if isinstance(item, str) else item[1] for item in results] == expected, name
+        assert not any(item[0] for item in results if isinstance(item, list)), name
 
 
-def mutations(file: bytes, name: str, each: int) -> list[tuple[int, int]]:
-    """Return `each` mutations per byte: case and space bit flips, JSON syntax characters and random
-    bytes.
+def make_mutations(file: bytes, name: str, per_byte: int) -> list[tuple[int, int]]:
+    """Return `per_byte` mutations per byte: case and space bit flips, JSON syntax characters and
+    random bytes.
     """
-    chosen = random.Random(name)
-    kinds: tuple[Callable[[int], int], ...] = (
+    rng = random.Random(name)
+    mutators: tuple[Callable[[int], int], ...] = (
         lambda byte: byte ^ 0x20,
-        lambda _: chosen.choice(b'0123456789abcdef",{}[]: \n\\'),
-        lambda byte: byte ^ chosen.randrange(1, 256),
+        lambda _: rng.choice(b'0123456789abcdef",{}[]: \n\\'),
+        lambda byte: byte ^ rng.randrange(1, 256),
     )
-    changed = [
-        (at, kind(byte)) for at, byte in enumerate(file) for kind in chosen.sample(kinds, each)
+    candidates = [
+        (offset, mutate(byte))
+        for offset, byte in enumerate(file)
+        for mutate in rng.sample(mutators, per_byte)
     ]
-    return [(at, byte) for at, byte in changed if file[at] != byte]
+    return [(offset, byte) for offset, byte in candidates if file[offset] != byte]
 
 
 @pytest.mark.parametrize("case", GENUINE, ids=lambda case: case["name"].replace(" ", "-"))
-def test_every_byte_of_every_genuine_receipt_may_be_changed_and_both_refuse_it_alike(
-    other: Other, case: dict[str, Any]
+def test_both_verifiers_reject_any_changed_receipt_byte(
+    other: JsVerifier, case: dict[str, Any]
 ) -> None:
-    file, genesis = file_of(case), genesis_of(case)
-    flips = mutations(file, case["name"], 3 if case is GENUINE[0] else 1)
+    file, genesis = case_file_bytes(case), case_genesis_bytes(case)
+    flips = make_mutations(file, case["name"], 3 if case is GENUINE[0] else 1)
     verifier = Verifier(genesis_from_json(genesis))
-    differ = [
-        (at, byte, mine, theirs)
-        for (at, byte), theirs in zip(flips, other.flips(genesis, file, flips), strict=True)
-        if (mine := ours(file[:at] + bytes([byte]) + file[at + 1 :], verifier)) != theirs
-        or theirs[0] is True
+    differences = [
+        (offset, byte, python_result, js_result)
+        for (offset, byte), js_result in zip(
+            flips, other.verify_flips(genesis, file, flips), strict=True
+        )
+        if (
+            python_result := verify_in_python(
+                file[:offset] + bytes([byte]) + file[offset + 1 :], verifier
+            )
+        )
+        != js_result
+        or js_result[0] is True
     ]
-    assert differ == []
+    assert differences == []
     assert len(flips) > 0.9 * len(file)
 
 
-def test_a_receipt_that_ends_early_anywhere_is_refused_alike(other: Other) -> None:
+def test_both_verifiers_reject_truncated_receipts(other: JsVerifier) -> None:
     case = GENUINE[0]
-    file, genesis = file_of(case), genesis_of(case)
-    parts = [file[:size] for size in range(0, len(file), 3)]
+    file, genesis = case_file_bytes(case), case_genesis_bytes(case)
+    prefixes = [file[:size] for size in range(0, len(file), 3)]
     verifier = Verifier(genesis_from_json(genesis))
-    answers = [short(verdict) for verdict in other.receipts(genesis, parts)]
-    assert answers == [ours(part, verifier) for part in parts]
-    assert not any(isinstance(answer, list) for answer in answers)
+    results = [to_short_result(verdict) for verdict in other.verify_files(genesis, prefixes)]
+    assert results == [verify_in_python(prefix, verifier) for prefix in prefixes]
+    assert not any(isinstance(result, list) for result in results)
 
 
-def test_two_neighbouring_bytes_may_change_places_and_both_refuse_it_alike(other: Other) -> None:
+def test_both_verifiers_reject_swapped_adjacent_bytes(other: JsVerifier) -> None:
     case = GENUINE[0]
-    file, genesis = file_of(case), genesis_of(case)
+    file, genesis = case_file_bytes(case), case_genesis_bytes(case)
     swapped = [
-        file[:at] + file[at + 1 : at + 2] + file[at : at + 1] + file[at + 2 :]
-        for at in range(len(file) - 1)
-        if file[at] != file[at + 1]
+        file[:offset]
+        + file[offset + 1 : offset + 2]
+        + file[offset : offset + 1]
+        + file[offset + 2 :]
+        for offset in range(len(file) - 1)
+        if file[offset] != file[offset + 1]
     ]
     verifier = Verifier(genesis_from_json(genesis))
-    answers = [short(verdict) for verdict in other.receipts(genesis, swapped)]
-    assert answers == [ours(each, verifier) for each in swapped]
-    assert not any(answer[0] is True for answer in answers)
+    results = [to_short_result(verdict) for verdict in other.verify_files(genesis, swapped)]
+    assert results == [verify_in_python(variant, verifier) for variant in swapped]
+    assert not any(result[0] is True for result in results)
 
 
-def places(document: Any, above: tuple[str | int, ...] = ()) -> Iterator[tuple[str | int, ...]]:
+def iter_value_paths(
+    document: Any, prefix: tuple[str | int, ...] = ()
+) -> Iterator[tuple[str | int, ...]]:
     """Yield the path to every value in a JSON document, excluding the root."""
     items: Any = ()
     if isinstance(document, dict):
@@ -120,48 +150,50 @@ def places(document: Any, above: tuple[str | int, ...] = ()) -> Iterator[tuple[s
     elif isinstance(document, list):
         items = enumerate(document)
     for name, value in items:
-        yield (*above, name)
-        yield from places(value, (*above, name))
+        yield (*prefix, name)
+        yield from iter_value_paths(value, (*prefix, name))
 
 
-def at_place(document: Any, place: tuple[str | int, ...]) -> Any:
-    for name in place:
+def get_at_path(document: Any, path: tuple[str | int, ...]) -> Any:
+    for name in path:
         document = document[name]
     return document
 
 
-def test_parts_of_two_genuine_receipts_may_be_exchanged_and_both_say_the_same(other: Other) -> None:
+def test_verifiers_agree_on_mixed_receipts(other: JsVerifier) -> None:
     """Any mix that still verifies must take both its transaction and its outcome from the same
     receipt.
     """
-    chosen = random.Random(7)
+    rng = random.Random(7)
     cases = [case for case in GENUINE if case["genesis"] == "pbft"]
-    documents = [msgspec.json.decode(file_of(case)) for case in cases]
+    documents = [msgspec.json.decode(case_file_bytes(case)) for case in cases]
     files: list[bytes] = []
-    for one in documents:
-        for two in documents:
-            common = sorted(set(places(one)) & set(places(two)), key=str)
-            for place in chosen.sample(common, 15):
-                mixed = copy.deepcopy(one)
-                at_place(mixed, place[:-1])[place[-1]] = at_place(two, place)
+    for base in documents:
+        for donor in documents:
+            common_paths = sorted(
+                set(iter_value_paths(base)) & set(iter_value_paths(donor)), key=str
+            )
+            for path in rng.sample(common_paths, 15):
+                mixed = copy.deepcopy(base)
+                get_at_path(mixed, path[:-1])[path[-1]] = get_at_path(donor, path)
                 files.append(msgspec.json.format(msgspec.json.encode(mixed), indent=2) + b"\n")
-    genesis = genesis_of(cases[0])
+    genesis = case_genesis_bytes(cases[0])
     verifier = Verifier(genesis_from_json(genesis))
-    answers = [short(verdict) for verdict in other.receipts(genesis, files)]
-    assert answers == [ours(each, verifier) for each in files]
-    told = [(each["transaction"], each["outcome"]) for each in documents]
-    for file, answer in zip(files, answers, strict=True):
-        if answer[0] is True:
+    results = [to_short_result(verdict) for verdict in other.verify_files(genesis, files)]
+    assert results == [verify_in_python(content, verifier) for content in files]
+    genuine_pairs = [(document["transaction"], document["outcome"]) for document in documents]
+    for file, result in zip(files, results, strict=True):
+        if result[0] is True:
             mixed = msgspec.json.decode(file)
-            assert (mixed["transaction"], mixed["outcome"]) in told
-    assert {answer[1] for answer in answers if answer[0] is False} >= {"link", "identity"}
+            assert (mixed["transaction"], mixed["outcome"]) in genuine_pairs
+    assert {result[1] for result in results if result[0] is False} >= {"link", "identity"}
     assert len(files) > 2_000
 
 
-def changed_geneses(genesis: bytes) -> Iterator[bytes]:
-    for at, byte in enumerate(genesis):
-        yield genesis[:at] + bytes([byte ^ 0x01]) + genesis[at + 1 :]
-    for before, after in (
+def iter_changed_geneses(genesis: bytes) -> Iterator[bytes]:
+    for offset, byte in enumerate(genesis):
+        yield genesis[:offset] + bytes([byte ^ 0x01]) + genesis[offset + 1 :]
+    for original, replacement in (
         (b'"lane": 0', b'"lane":0'),
         (b'"lane": 0', b'"lane": -0'),
         (b'"lane": 0', b'"lane": 0.0'),
@@ -179,76 +211,84 @@ def changed_geneses(genesis: bytes) -> Iterator[bytes]:
         (b'"supply_cap_minor": 1000000000000000', b'"supply_cap_minor": 9223372036854775808'),
         (b'"supply_cap_minor": 1000000000000000', b'"supply_cap_minor": "1000000000000000"'),
     ):
-        assert before in genesis
-        yield genesis.replace(before, after, 1)
+        assert original in genesis
+        yield genesis.replace(original, replacement, 1)
 
 
-def test_every_byte_of_the_genesis_file_may_be_changed_and_both_say_the_same(other: Other) -> None:
+def test_verifiers_agree_on_any_changed_genesis_byte(other: JsVerifier) -> None:
     case = GENUINE[0]
-    file = file_of(case)
-    geneses = list(changed_geneses(genesis_of(case)))
-    lines: list[dict[str, Any]] = []
+    file = case_file_bytes(case)
+    geneses = list(iter_changed_geneses(case_genesis_bytes(case)))
+    requests: list[dict[str, Any]] = []
     for genesis in geneses:
-        lines += [about(genesis), {"receipt": encoded(file)}]
-    answers = [short(verdict) for verdict in other.ask(lines)[1::2]]
-    expected = [ours_of(file, genesis) for genesis in geneses]
-    differ = [
-        (at, mine, theirs)
-        for at, (mine, theirs) in enumerate(zip(expected, answers, strict=True))
-        if mine != theirs
+        requests += [genesis_request(genesis), {"receipt": encode_base64(file)}]
+    results = [to_short_result(verdict) for verdict in other.ask(requests)[1::2]]
+    expected = [verify_with_genesis(file, genesis) for genesis in geneses]
+    differences = [
+        (index, python_result, js_result)
+        for index, (python_result, js_result) in enumerate(zip(expected, results, strict=True))
+        if python_result != js_result
     ]
-    assert differ == []
+    assert differences == []
     # Whitespace in a genesis file is ignored. Any other change makes it invalid or defines a
     # different network.
-    assert {str(answer[1]) for answer in answers if answer[0] is False} == {"header"}
+    assert {str(result[1]) for result in results if result[0] is False} == {"header"}
 
 
-def signatures(folder: Path) -> Iterator[tuple[str, list[str]]]:
+def iter_vote_cases(folder: Path) -> Iterator[tuple[str, list[str]]]:
     """Yield the published cases for both key types, and the cases on which libraries disagree."""
     for key, signature, _ in BORDER_CASES:
         yield "vote", [key, b"hello".hex(), signature]
-    small = json.loads((folder / "ed25519" / "small_order.json").read_text())["cases"]
-    for case in small:
+    small_order_cases = json.loads((folder / "ed25519" / "small_order.json").read_text())["cases"]
+    for case in small_order_cases:
         yield "vote", [case["public_key"], case["message"], case["signature"]]
-    for odd in odd_votes():
-        yield "vote", [odd.key.hex(), odd.message.hex(), odd.signature.hex()]
+    for vote in vote_edge_cases():
+        yield "vote", [vote.key.hex(), vote.message.hex(), vote.signature.hex()]
 
 
-def test_both_give_one_verdict_on_every_odd_vote(other: Other, shared_vectors: Path) -> None:
-    asked = list(signatures(shared_vectors))
-    found = other.ask({kind: case} for kind, case in asked)
-    expected = [verify_vote(*map(bytes.fromhex, case)) for _, case in asked]
-    assert found == expected
-    assert len(asked) == 284
-    assert 0 < sum(found) < len(found)
+def test_verifiers_agree_on_edge_case_votes(other: JsVerifier, shared_vectors: Path) -> None:
+    cases = list(iter_vote_cases(shared_vectors))
+    results = other.ask({kind: case} for kind, case in cases)
+    expected = [verify_vote(*map(bytes.fromhex, case)) for _, case in cases]
+    assert results == expected
+    assert len(cases) == 284
+    assert 0 < sum(results) < len(results)
 
 
-def test_both_give_one_verdict_on_every_odd_signature_of_a_payer(other: Other) -> None:
+def test_verifiers_agree_on_edge_case_payer_signatures(other: JsVerifier) -> None:
     """Try r, s and the key at and around their limits."""
     order = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
     prime = 2**256 - 2**32 - 977
     case = next(case for case in PUBLISHED["receipts"] if case["name"] == "a payment settles")
-    document = msgspec.json.decode(file_of(case))
+    document = msgspec.json.decode(case_file_bytes(case))
     witness, digest = document["transaction"]["witnesses"][0], document["outcome"]["digest"]
     key, signature = witness["key"], bytes.fromhex(witness["signature"])
     r, s = (int.from_bytes(part, "big") for part in (signature[:32], signature[32:]))
-    odd = (0, 1, order // 2, order // 2 + 1, order - 1, order, order + 1, prime, 2**256 - 1)
+    edge_values = (0, 1, order // 2, order // 2 + 1, order - 1, order, order + 1, prime, 2**256 - 1)
     pairs = [(r, s), (r, order - s), (order - r, s)]
-    pairs += [(each, s) for each in odd] + [(r, each) for each in odd]
+    pairs += [(value, s) for value in edge_values] + [(r, value) for value in edge_values]
     cases = [[key, digest, (a.to_bytes(32, "big") + b.to_bytes(32, "big")).hex()] for a, b in pairs]
-    good = signature.hex()
+    valid_signature = signature.hex()
     keys = [bytes([head]) + bytes.fromhex(key)[1:] for head in (0, 1, 2, 3, 4, 5, 6, 7)]
     keys += [b"\x02" + x.to_bytes(32, "big") for x in (0, 1, 5, prime - 1, prime, prime + 1)]
     keys += [b"", bytes.fromhex(key)[:-1], bytes.fromhex(key) + b"\0"]
-    cases += [[each.hex(), digest, good] for each in keys]
-    cases += [[key, digest, good[:-2]], [key, digest, good + "00"], [key, digest[:-2], good]]
-    found = other.ask({"spend": case} for case in cases)
-    assert found == [verify_spend(*map(bytes.fromhex, case)) for case in cases]
-    assert sum(found) == 2  # the original signature, which appears twice among the cases
+    cases += [[candidate.hex(), digest, valid_signature] for candidate in keys]
+    cases += [
+        [key, digest, valid_signature[:-2]],
+        [key, digest, valid_signature + "00"],
+        [key, digest[:-2], valid_signature],
+    ]
+    results = other.ask({"spend": case} for case in cases)
+    assert results == [verify_spend(*map(bytes.fromhex, case)) for case in cases]
+    assert sum(results) == 2  # the original signature, which appears twice among the cases
 
 
-def test_both_tables_of_reasons_are_one(other: Other) -> None:
+def test_reason_tables_match(other: JsVerifier) -> None:
     (table,) = other.ask([{"reasons": True}])
-    expected = [(each.number, each.code, each.on_ledger, each.sentence) for each in RejectReason]
-    found = [(each["number"], each["code"], each["onLedger"], each["sentence"]) for each in table]
-    assert sorted(found) == sorted(expected)
+    expected = [
+        (reason.number, reason.code, reason.on_ledger, reason.sentence) for reason in RejectReason
+    ]
+    actual = [
+        (entry["number"], entry["code"], entry["onLedger"], entry["sentence"]) for entry in table
+    ]
+    assert sorted(actual) == sorted(expected)

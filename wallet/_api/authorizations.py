@@ -11,21 +11,21 @@ from datetime import datetime, timedelta
 from decimal import Decimal
 from typing import Final, TypeAlias
 
-from tallystick.network.proofs.payment_details import kind_of
+from tallystick.network.proofs.payment_details import describe_value_type
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Leg, Resolve
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.wallet._api.instructions import ATTEMPTS_MAX, InstructionsMixin
-from tallystick.wallet.argument_checks import account_from, id_from
+from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.authorization import (
     AUTHORIZATION_TEXT,
     Authorization,
-    authorization_of,
-    pending_key_in,
-    satisfies,
+    build_authorization,
+    extract_pending_key,
+    satisfies_request,
 )
 from tallystick.wallet.core.instruction_builder import PendingKey
 from tallystick.wallet.core.outcomes import (
@@ -34,12 +34,12 @@ from tallystick.wallet.core.outcomes import (
     Reference,
     Settled,
     before,
-    instruction_in,
+    get_instruction,
 )
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import NotFound, NotSent, WalletError, own_errors
 from tallystick.wallet.history.pending_instructions import PendingInstructions
-from tallystick.wallet.verification.response_checks import outcome_of
+from tallystick.wallet.verification.response_checks import outcome_from_receipt
 
 AUTHORIZATION_LIFETIME: Final = timedelta(days=7)
 
@@ -93,20 +93,20 @@ class AuthorizationsMixin(InstructionsMixin):
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._require_instructions("An authorization")
-        await self._know(asset)
-        payee, now_ms = account_from(creditor), self._time_ms()
-        until_ms = build.deadline_ms(until, now_ms)
+        await self._ensure_asset_known(asset)
+        payee, now_ms = parse_account_id(creditor), self._reference_time_ms()
+        until_ms = build.to_deadline_ms(until, now_ms)
         draft = build.instruction(
             self.terms,
             [Leg(self.account, payee, asset, self.terms.minor(amount, asset))],
             account=self.account,
-            id=id_from(id),
+            id=parse_or_generate_id(id),
             now_ms=now_ms,
             settle_by_ms=max(until_ms, now_ms + 1),
-            capturer=payee if capturer is None else account_from(capturer),
+            capturer=payee if capturer is None else parse_account_id(capturer),
         )
         if until_ms <= now_ms:
-            return await self._retry_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
+            return await self._earlier_outcome_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
         return await self._send_instruction(draft, id is not None, timeout_s)
 
     async def capture(
@@ -146,16 +146,20 @@ class AuthorizationsMixin(InstructionsMixin):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        pending = await self._authorization_key(authorization, id, timeout_s)
-        await self._know(pending.asset)
-        minor = None if amount is None else self.terms.minor(amount, pending.asset)
-        outcome = await self._resolve_pending(pending, ResolveAction.CAPTURE, id, timeout_s, minor)
+        pending = await self._resolve_authorization_key(authorization, id, timeout_s)
+        await self._ensure_asset_known(pending.asset)
+        amount_minor = None if amount is None else self.terms.minor(amount, pending.asset)
+        outcome = await self._resolve_pending(
+            pending, ResolveAction.CAPTURE, id, timeout_s, amount_minor
+        )
         if isinstance(outcome, Settled):
             reference = Reference(pending.payer, pending.id, TxDigest(pending.digest), BodyId(b""))
             with suppress(WalletError):  # The capture has settled, so this call must not fail.
-                if isinstance(paid := await self._latest(reference), Settled):
-                    earlier = outcome.settled_before
-                    return replace(paid, settled_before=earlier, request_id=outcome.request_id)
+                if isinstance(payment := await self._fetch_latest_outcome(reference), Settled):
+                    settled_before = outcome.settled_before
+                    return replace(
+                        payment, settled_before=settled_before, request_id=outcome.request_id
+                    )
             return replace(outcome, stands_for_payment=True)
         return outcome
 
@@ -193,10 +197,14 @@ class AuthorizationsMixin(InstructionsMixin):
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._require_instructions("An authorization")
-        given = _parse(authorization) if isinstance(authorization, str) else authorization
-        if isinstance(given, PaymentRequest) and id is None:
-            return await self._void_request(given, timeout_s)
-        pending = await self._authorization_key(authorization, id, timeout_s)
+        parsed = (
+            _parse_authorization_text(authorization)
+            if isinstance(authorization, str)
+            else authorization
+        )
+        if isinstance(parsed, PaymentRequest) and id is None:
+            return await self._void_request(parsed, timeout_s)
+        pending = await self._resolve_authorization_key(authorization, id, timeout_s)
         return await self._resolve_pending(pending, ResolveAction.VOID, id, timeout_s)
 
     async def authorizations(
@@ -220,9 +228,11 @@ class AuthorizationsMixin(InstructionsMixin):
             Unreachable: The books service or the nodes did not respond.
         """
         self._check_open()
-        asked = PaymentRequest.read(request) if isinstance(request, str) else request
-        found = await self._pending_instructions(None if asked is None else asked.commitment)
-        return self._authorizations_in(found, asked)
+        payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
+        pending = await self._fetch_pending_instructions(
+            None if payment_request is None else payment_request.commitment
+        )
+        return self._build_authorizations(pending, payment_request)
 
     async def _void_request(self, request: PaymentRequest, timeout_s: float | None) -> Outcome:
         """Void a request's authorization, or return the outcome of its earlier void.
@@ -231,57 +241,58 @@ class AuthorizationsMixin(InstructionsMixin):
         """
         earlier: Outcome | None = None
         self.used_ids.expire_cached_height()
-        for number in range(ATTEMPTS_MAX):
-            id_ = build.void_id(request.commitment, number)
-            used = await self.used_ids.outcome_ever(self.account, id_, timeout_s)
-            if not isinstance(used, Proven):
+        for attempt in range(ATTEMPTS_MAX):
+            void_id = build.derive_void_id(request.commitment, attempt)
+            outcome = await self.used_ids.outcome_ever(self.account, void_id, timeout_s)
+            if not isinstance(outcome, Proven):
                 break
-            earlier = used
+            earlier = outcome
         if earlier is not None:
             return before(earlier)
         # The id also finds a concurrent void, which has removed the authorization from the list.
-        pending = await self._key_for_request(request, id_, timeout_s)
-        return await self._resolve_pending(pending, ResolveAction.VOID, id_, timeout_s)
+        pending = await self._find_key_for_request(request, void_id, timeout_s)
+        return await self._resolve_pending(pending, ResolveAction.VOID, void_id, timeout_s)
 
-    def _authorizations_in(
-        self, found: PendingInstructions, request: PaymentRequest | None
+    def _build_authorizations(
+        self, pending: PendingInstructions, request: PaymentRequest | None
     ) -> list[Authorization]:
         return [
-            authorization_of(outcome, signed, self.terms)
-            for outcome, signed in found.instructions
-            if signed.is_authorization
+            build_authorization(outcome, instruction, self.terms)
+            for outcome, instruction in pending.instructions
+            if instruction.is_authorization
             and (
-                request is None or satisfies(request, signed, outcome.receipt.block.header.time_ms)
+                request is None
+                or satisfies_request(request, instruction, outcome.receipt.block.header.time_ms)
             )
         ]
 
-    async def _authorization_key(
-        self, given: Authorized, id_: PaymentId | str | None, timeout_s: float | None
+    async def _resolve_authorization_key(
+        self, authorization: Authorized, payment_id: PaymentId | str | None, timeout_s: float | None
     ) -> PendingKey:
         """Identify the authorization that a capture or void applies to."""
         await self._require_instructions("An authorization")
-        if isinstance(given, str):
-            parsed = _parse(given)
+        if isinstance(authorization, str):
+            parsed = _parse_authorization_text(authorization)
             if isinstance(parsed, PendingKey):
                 return parsed
-            given = parsed
-        if isinstance(given, PaymentRequest):
-            return await self._key_for_request(given, id_, timeout_s)
-        if isinstance(given, Authorization):
-            return pending_key_in(given.outcome)
-        if isinstance(given, Proven):
-            return pending_key_in(given)
-        reference = getattr(given, "reference", given)
+            authorization = parsed
+        if isinstance(authorization, PaymentRequest):
+            return await self._find_key_for_request(authorization, payment_id, timeout_s)
+        if isinstance(authorization, Authorization):
+            return extract_pending_key(authorization.outcome)
+        if isinstance(authorization, Proven):
+            return extract_pending_key(authorization)
+        reference = getattr(authorization, "reference", authorization)
         if not isinstance(reference, Reference):
-            detail = f"expected an authorization or a payment request, not {kind_of(given)}"
+            detail = f"expected an authorization or a payment request, not {describe_value_type(authorization)}"
             raise NotSent(RejectReason.BAD_FIELD, detail)
-        return pending_key_in(await self._latest(reference))
+        return extract_pending_key(await self._fetch_latest_outcome(reference))
 
-    async def _key_for_request(
-        self, request: PaymentRequest, id_: PaymentId | str | None, timeout_s: float | None
+    async def _find_key_for_request(
+        self, request: PaymentRequest, payment_id: PaymentId | str | None, timeout_s: float | None
     ) -> PendingKey:
-        """Return the authorization that answers a request: the one that `id_` was used for, or else
-        the one that was captured, or else the oldest open one.
+        """Return the authorization that answers a request: the one that `payment_id` was used for,
+        or else the one that was captured, or else the oldest open one.
 
         A retry therefore never moves on to a second customer's authorization of the same request.
         """
@@ -291,40 +302,48 @@ class AuthorizationsMixin(InstructionsMixin):
                 "authorization; pass an item of `authorizations()` instead"
             )
             raise NotSent(RejectReason.BAD_FIELD, detail)
-        if id_ is not None:
-            used = await self.used_ids.outcome_ever(self.account, id_from(id_), timeout_s)
-            if isinstance(used, Proven) and (earlier := await self._key_of_resolve(used, request)):
+        if payment_id is not None:
+            outcome = await self.used_ids.outcome_ever(
+                self.account, parse_or_generate_id(payment_id), timeout_s
+            )
+            if isinstance(outcome, Proven) and (
+                earlier := await self._find_resolved_key(outcome, request)
+            ):
                 return earlier
         # An authorization that is captured between the two queries appears in the second.
-        still_open = await self.authorizations(request)
-        paid = await self.books.request_payments(self.account, request.commitment, True)
-        for entry in paid.entries:
+        open_authorizations = await self.authorizations(request)
+        payments = await self.books.fetch_request_payments(self.account, request.commitment, True)
+        for entry in payments.entries:
             if entry.receipt is not None and request.verdict(entry):
                 with suppress(NotSent):
-                    return pending_key_in(outcome_of(entry.receipt))
+                    return extract_pending_key(outcome_from_receipt(entry.receipt))
                 raise NotSent(RejectReason.ALREADY_CAPTURED, "the request was paid directly")
-        if not still_open:
+        if not open_authorizations:
             raise NotFound(
                 "This payment request has no open authorization.",
                 hint="The payer has not authorized it yet, or the authorization was voided or has "
                 "expired. After a void, send the payer a new request.",
             )
-        return pending_key_in(still_open[0].outcome)
+        return extract_pending_key(open_authorizations[0].outcome)
 
-    async def _key_of_resolve(self, used: Proven, request: PaymentRequest) -> PendingKey | None:
+    async def _find_resolved_key(
+        self, outcome: Proven, request: PaymentRequest
+    ) -> PendingKey | None:
         """Return the authorization that an earlier transaction ended, if it answers `request`."""
-        signed = None if used.receipt is None else decode(used.receipt.transaction)
-        if not isinstance(signed, Resolve):
+        transaction = None if outcome.receipt is None else decode(outcome.receipt.transaction)
+        if not isinstance(transaction, Resolve):
             return None
-        id_, digest = PaymentId(signed.payment_id), TxDigest(signed.payment)
-        found = await self._latest(Reference(signed.payer, id_, digest, BodyId(b"")))
-        authorized = instruction_in(found)
-        is_for_request = authorized is not None and authorized.request == request.commitment
-        return pending_key_in(found) if is_for_request else None
+        payment_id, digest = PaymentId(transaction.payment_id), TxDigest(transaction.payment)
+        latest = await self._fetch_latest_outcome(
+            Reference(transaction.payer, payment_id, digest, BodyId(b""))
+        )
+        instruction = get_instruction(latest)
+        is_for_request = instruction is not None and instruction.request == request.commitment
+        return extract_pending_key(latest) if is_for_request else None
 
 
 @own_errors
-def _parse(text: str) -> PendingKey | PaymentRequest:
+def _parse_authorization_text(text: str) -> PendingKey | PaymentRequest:
     """Parse the text of an authorization or of a payment request."""
     if AUTHORIZATION_TEXT.scheme in text.upper():
         return AUTHORIZATION_TEXT.read(text)

@@ -9,13 +9,17 @@ from datetime import date, timedelta
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, ExtendDay, SetCalendar
-from tallystick.network.wire.transactions.queues import BusinessDay, date_of
+from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
 from tallystick.wallet._api.instructions import InstructionsMixin
-from tallystick.wallet.argument_checks import account_from, id_from, refusing
+from tallystick.wallet.argument_checks import (
+    convert_refusals,
+    parse_account_id,
+    parse_or_generate_id,
+)
 from tallystick.wallet.core import queue_builder
 from tallystick.wallet.core.calendar_plan import merge_days
 from tallystick.wallet.core.outcomes import Outcome
-from tallystick.wallet.core.payment_queue import Calendar, calendar_in
+from tallystick.wallet.core.payment_queue import Calendar, decode_calendar
 from tallystick.wallet.errors import NotSent
 
 
@@ -39,7 +43,7 @@ class CalendarsMixin(InstructionsMixin):
             Unreachable: No node responded.
         """
         await self._require_asset("A calendar", asset)
-        return calendar_in(await self.record(f"calendar/{asset}"), asset)
+        return decode_calendar(await self.record(f"calendar/{asset}"), asset)
 
     async def plan_calendar(
         self,
@@ -68,16 +72,24 @@ class CalendarsMixin(InstructionsMixin):
                 is below protocol level 6.
             Unreachable: No node responded.
         """
-        current, now_ms = (await self.calendar(asset)).record, self._time_ms()
+        current, now_ms = (await self.calendar(asset)).record, self._reference_time_ms()
         if within is not None:
-            coming = [day for day in current.days if day.open_ms > now_ms]
-            with refusing():
-                days = merge_days(coming, days, *within)
+            upcoming_days = [day for day in current.days if day.open_ms > now_ms]
+            with convert_refusals():
+                days = merge_days(upcoming_days, days, *within)
         draft = queue_builder.set_calendar(
-            self.terms, asset, days, current, account=self.account, id=id_from(id), now_ms=now_ms
+            self.terms,
+            asset,
+            days,
+            current,
+            account=self.account,
+            id=parse_or_generate_id(id),
+            now_ms=now_ms,
         )
-        conflict = queue_builder.calendar_conflict(current, draft.days, now_ms)
-        if conflict and await self._earlier.outcome(draft) is None:  # else a repeated call
+        conflict = queue_builder.find_calendar_conflict(current, draft.days, now_ms)
+        if (
+            conflict and await self._idempotency_check.outcome(draft) is None
+        ):  # else a repeated call
             raise NotSent(RejectReason.CALENDAR_CONFLICT, conflict)
         return draft
 
@@ -135,22 +147,29 @@ class CalendarsMixin(InstructionsMixin):
             Unreachable: No node responded.
         """
         current = await self.calendar(asset)
-        found = next((each for each in current.days if day in (None, date_of(each.date))), None)
-        if found is None:
-            which = "business day" if day is None else f"business day {day}"
-            detail = f"{asset} has no {which} that is open or still to come"
+        business_day = next(
+            (
+                candidate
+                for candidate in current.days
+                if day in (None, date_from_number(candidate.date))
+            ),
+            None,
+        )
+        if business_day is None:
+            label = "business day" if day is None else f"business day {day}"
+            detail = f"{asset} has no {label} that is open or still to come"
             raise NotSent(RejectReason.CALENDAR_CONFLICT, detail)
         by_ms = by // timedelta(milliseconds=1)
         return queue_builder.extend_day(
             self.terms,
             asset,
             current.record,
-            found,
+            business_day,
             (by_ms if customers else 0, by_ms),
             account=self.account,
-            cosigner=NO_ACCOUNT if cosigner is None else account_from(cosigner),
-            id=id_from(id),
-            now_ms=self._time_ms(),
+            cosigner=NO_ACCOUNT if cosigner is None else parse_account_id(cosigner),
+            id=parse_or_generate_id(id),
+            now_ms=self._reference_time_ms(),
         )
 
     async def extend_day(self, planned: ExtendDay, *, timeout_s: float | None = None) -> Outcome:
@@ -171,9 +190,9 @@ class CalendarsMixin(InstructionsMixin):
         await self.check_endorsement(planned)
         return await self._sign_and_send(planned, True, "final", timeout_s)
 
-    async def _require_asset(self, what: str, asset: str) -> None:
+    async def _require_asset(self, feature: str, asset: str) -> None:
         """Raise `NotSent` for an unknown asset, whose record would look like an empty one."""
-        await self._require_instructions(what, queue_builder.LEVEL)
-        await self._know(asset)
-        with refusing():
+        await self._require_instructions(feature, queue_builder.LEVEL)
+        await self._ensure_asset_known(asset)
+        with convert_refusals():
             self.terms.known_asset(asset)

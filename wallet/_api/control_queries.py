@@ -4,8 +4,8 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
 from tallystick.wallet._api.governance import GovernanceMixin, PlannedChange
-from tallystick.wallet.argument_checks import account_from
-from tallystick.wallet.core.change_description import Names, describe_change
+from tallystick.wallet.argument_checks import parse_account_id
+from tallystick.wallet.core.change_description import NameFormatter, describe_change
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.history.limit_replay import LimitReplay
 from tallystick.wallet.reads.controls import AccountControls, read_controls
@@ -33,7 +33,7 @@ class ControlQueriesMixin(GovernanceMixin):
             Unreachable: No node responded.
         """
         self._check_open()
-        return await read_controls(self.reader, self.checker, account_from(account))
+        return await read_controls(self.reader, self.checker, parse_account_id(account))
 
     async def has_public_seed(self, account: AccountId | str) -> bool:
         """Return whether an account still has a seed from the genesis file, verified by proofs.
@@ -73,15 +73,19 @@ class ControlQueriesMixin(GovernanceMixin):
         """
         self._check_open()
         await self.learn_assets()
-        bank, sets = None, change.limit_sets if isinstance(change, ChangePolicy) else ()
+        bank, limit_sets = None, change.limit_sets if isinstance(change, ChangePolicy) else ()
         if isinstance(change, ChangePolicy) and change.for_bank:
             bank = (await self.balance(AccountId(change.account))).participant
-        holders = {each.holder for each in change.tiers} - {NO_ACCOUNT}
-        now = await self._policy_state(
-            set(map(AccountId, holders)), bank, {(s.asset, s.tier, s.holder) for s in sets}
+        holders = {tier_change.holder for tier_change in change.tiers} - {NO_ACCOUNT}
+        state = await self._fetch_policy_state(
+            set(map(AccountId, holders)),
+            bank,
+            {(limit_set.asset, limit_set.tier, limit_set.holder) for limit_set in limit_sets},
         )
-        sentences = describe_change(change, self.terms, Names(self.network.genesis), now)
-        return PlannedChange(change, tuple(sentences))
+        description = describe_change(
+            change, self.terms, NameFormatter(self.network.genesis), state
+        )
+        return PlannedChange(change, tuple(description))
 
     async def replay_change(self, planned: PlannedChange, *, days: int = 30) -> LimitReplay:
         """Report which past payments a change of limits would have treated differently.
@@ -107,4 +111,4 @@ class ControlQueriesMixin(GovernanceMixin):
         has_rows = isinstance(change, ChangePolicy) and change.limit_sets
         if not (has_rows or change.limits or change.tiers):
             raise NotSent(RejectReason.BAD_FIELD, "the change has no rules, limits or tiers")
-        return await self.books.replay(change, days)
+        return await self.books.replay_change(change, days)

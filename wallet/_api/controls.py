@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Sequence
 from decimal import Decimal
 
-from tallystick.network.proofs.governance_records import ROLE, replaced
+from tallystick.network.proofs.governance_records import ROLE, setting_digest
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
@@ -25,11 +25,16 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet._api.control_queries import ControlQueriesMixin
 from tallystick.wallet._api.governance import PlannedChange
-from tallystick.wallet.argument_checks import account_from, id_from, milliseconds, refusing
+from tallystick.wallet.argument_checks import (
+    convert_refusals,
+    parse_account_id,
+    parse_or_generate_id,
+    seconds_to_ms,
+)
 from tallystick.wallet.core import control_builder, hold_builder
-from tallystick.wallet.core.control_builder import ALL_FLAGS, hash_from
+from tallystick.wallet.core.control_builder import ALL_FLAGS, parse_hash
 from tallystick.wallet.core.outcomes import Outcome
-from tallystick.wallet.core.tx_builder import Parts, envelope_of
+from tallystick.wallet.core.tx_builder import ChangeParts, build_envelope
 from tallystick.wallet.errors import NotSent
 
 Hash = bytes | str
@@ -77,20 +82,20 @@ class ControlsMixin(ControlQueriesMixin):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
         """
-        await self._know(asset)
-        with refusing():
-            draft = control_builder.restrict(
+        await self._ensure_asset_known(asset)
+        with convert_refusals():
+            draft = control_builder.build_restrict(
                 self.terms,
                 account=self.account,
-                holder=account_from(holder),
+                holder=parse_account_id(holder),
                 add=flags,
                 whole_customer=customer,
                 by_authority=order is not None,
-                reference=_grounds(reference, order),
+                reference=_restriction_reference(reference, order),
                 amount=amount,
                 asset=asset,
-                id=id_from(id),
-                now_ms=self._time_ms(),
+                id=parse_or_generate_id(id),
+                now_ms=self._reference_time_ms(),
             )
         return await self._sign_and_send(draft, id is not None, "final", timeout_s)
 
@@ -127,17 +132,17 @@ class ControlsMixin(ControlQueriesMixin):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
         """
-        with refusing():
-            draft = control_builder.restrict(
+        with convert_refusals():
+            draft = control_builder.build_restrict(
                 self.terms,
                 account=self.account,
-                holder=account_from(holder),
+                holder=parse_account_id(holder),
                 lift=flags,
                 whole_customer=customer,
                 by_authority=order is not None,
-                reference=_grounds(reference, order),
-                id=id_from(id),
-                now_ms=self._time_ms(),
+                reference=_restriction_reference(reference, order),
+                id=parse_or_generate_id(id),
+                now_ms=self._reference_time_ms(),
             )
         return await self._sign_and_send(draft, id is not None, "final", timeout_s)
 
@@ -168,14 +173,14 @@ class ControlsMixin(ControlQueriesMixin):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
         """
-        with refusing():
-            draft = control_builder.link_customer(
+        with convert_refusals():
+            draft = control_builder.build_link_customer(
                 self.terms,
                 account=self.account,
-                customer=hash_from(customer, "the customer's pseudonym"),
-                holders=[account_from(each) for each in accounts],
-                id=id_from(id),
-                now_ms=self._time_ms(),
+                customer=parse_hash(customer, "the customer's pseudonym"),
+                holders=[parse_account_id(account) for account in accounts],
+                id=parse_or_generate_id(id),
+                now_ms=self._reference_time_ms(),
             )
         return await self._sign_and_send(draft, id is not None, "final", timeout_s)
 
@@ -206,9 +211,11 @@ class ControlsMixin(ControlQueriesMixin):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
         """
-        with refusing():
-            holder_id = self.account if holder is None else account_from(holder)
-            envelope = envelope_of(self.terms, self.account, id_from(id), self._time_ms(), None)
+        with convert_refusals():
+            holder_id = self.account if holder is None else parse_account_id(holder)
+            envelope = build_envelope(
+                self.terms, self.account, parse_or_generate_id(id), self._reference_time_ms(), None
+            )
         draft = ReplaceSeed(*envelope, holder_id, secrets.token_bytes(16))
         return await self._sign_and_send(draft, id is not None, "final", timeout_s)
 
@@ -249,21 +256,21 @@ class ControlsMixin(ControlQueriesMixin):
         Raises:
             NotSent: An argument is invalid.
         """
-        await self._know(asset)
-        with refusing():
-            return control_builder.seize(
+        await self._ensure_asset_known(asset)
+        with convert_refusals():
+            return control_builder.build_seize(
                 self.terms,
                 account=self.account,
-                holder=account_from(holder),
-                creditor=account_from(creditor),
+                holder=parse_account_id(holder),
+                creditor=parse_account_id(creditor),
                 amount=amount,
                 asset=asset,
                 by_authority=order is not None,
-                reference=_grounds(reference, order),
-                cosigner=NO_ACCOUNT if cosigner is None else account_from(cosigner),
-                id=id_from(id),
-                now_ms=self._time_ms(),
-                valid_for_ms=milliseconds(valid_for_s),
+                reference=_restriction_reference(reference, order),
+                cosigner=NO_ACCOUNT if cosigner is None else parse_account_id(cosigner),
+                id=parse_or_generate_id(id),
+                now_ms=self._reference_time_ms(),
+                valid_for_ms=seconds_to_ms(valid_for_s),
             )
 
     async def seize(self, planned: Seize, *, timeout_s: float | None = None) -> Outcome:
@@ -314,15 +321,15 @@ class ControlsMixin(ControlQueriesMixin):
                 detail = "an account cannot endorse its own transaction; nothing was sent"
                 raise NotSent(RejectReason.ENDORSEMENT_MISSING, detail)
             what = self.digester.digest(what)
-        with refusing():
-            draft = hold_builder.attest(
+        with convert_refusals():
+            draft = hold_builder.build_attest(
                 self.terms,
                 account=self.account,
-                payment=TxDigest(hash_from(what, "the digest")),
+                payment=TxDigest(parse_hash(what, "the digest")),
                 subject=Subject.ENDORSEMENT,
                 value=1,
                 basis=ZERO,
-                now_ms=self._time_ms(),
+                now_ms=self._reference_time_ms(),
             )
         return await self._sign_and_send(draft, True, "final", timeout_s)
 
@@ -353,26 +360,28 @@ class ControlsMixin(ControlQueriesMixin):
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
         """
         if role not in control_builder.BANK_ROLES:
-            known = ", ".join(control_builder.BANK_ROLES)
-            raise NotSent(RejectReason.UNKNOWN_ROLE, f"a bank's roles are {known}, not {role!r}")
+            role_names = ", ".join(control_builder.BANK_ROLES)
+            raise NotSent(
+                RejectReason.UNKNOWN_ROLE, f"a bank's roles are {role_names}, not {role!r}"
+            )
         bank = (await self.balance()).participant
-        current = await self._value(f"bank-role/{bank}/{role}", ROLE)
-        account = NO_ACCOUNT if holder is None else account_from(holder)
-        draft = control_builder.change_policy(
+        current = await self._fetch_record_value(f"bank-role/{bank}/{role}", ROLE)
+        account = NO_ACCOUNT if holder is None else parse_account_id(holder)
+        draft = control_builder.build_change_policy(
             self.terms,
-            Parts(roles=(NewRole(role, account, 0, replaced(current)),)),
+            ChangeParts(roles=(NewRole(role, account, 0, setting_digest(current)),)),
             for_bank=True,
             account=self.account,
-            id=id_from(id),
-            now_ms=self._time_ms(),
+            id=parse_or_generate_id(id),
+            now_ms=self._reference_time_ms(),
         )
         return await self._sign_and_send(draft, id is not None, "final", timeout_s)
 
 
-def _grounds(reference: Hash | None, order: Hash | None) -> bytes:
+def _restriction_reference(reference: Hash | None, order: Hash | None) -> bytes:
     """Return the reference that identifies a restriction on the ledger."""
     if order is None:
-        return ZERO if reference is None else hash_from(reference, "the reference")
+        return ZERO if reference is None else parse_hash(reference, "the reference")
     if reference is not None:
         raise NotSent(RejectReason.BAD_FIELD, "give either a reference or an order, not both")
-    return hash_from(order, "the order's hash")
+    return parse_hash(order, "the order's hash")

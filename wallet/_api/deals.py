@@ -16,14 +16,20 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.wallet._api.instructions import ATTEMPTS_MAX, InstructionsMixin
 from tallystick.wallet.core import instruction_builder as build
-from tallystick.wallet.core.advice import advice_for
-from tallystick.wallet.core.deal import Deal, attempt_id, cancellation_id, deal_of, wire_legs
+from tallystick.wallet.core.advice import get_advice
+from tallystick.wallet.core.deal import (
+    Deal,
+    attempt_id,
+    cancellation_id,
+    deal_from_instruction,
+    to_wire_legs,
+)
 from tallystick.wallet.core.deal_status import (
     DealStatus,
     PendingDeal,
-    differences_from,
+    compute_deal_status,
+    find_term_differences,
     is_withdrawn,
-    status_of,
 )
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import (
@@ -35,12 +41,12 @@ from tallystick.wallet.core.outcomes import (
     Rejected,
     Settled,
     before,
-    instruction_in,
+    get_instruction,
 )
 from tallystick.wallet.errors import Archived, NotFound, NotSent, OutcomeUnknown, Unreachable
 from tallystick.wallet.payment_requests.request_payer import (
     HISTORY_UNAVAILABLE_HINT,
-    ended_before,
+    has_failed_earlier,
 )
 from tallystick.wallet.submission.used_ids import NoOutcome
 
@@ -89,21 +95,23 @@ class DealsMixin(InstructionsMixin):
             Unreachable: No node could be reached, or the deadline has passed and no server can
                 tell whether the deal settled. Nothing was sent.
         """
-        terms = await self._deal_from(deal)
+        terms = await self._parse_deal(deal)
         # The validity period starts before the lookup; see `submission.used_ids`.
-        now_ms = self._time_ms()
+        now_ms = self._reference_time_ms()
         # Until the deadline, the ledger itself refuses a second commitment or settlement.
-        attempts = await self._attempts(terms, timeout_s, terms.settle_by_ms <= now_ms)
-        for number in range(len(attempts), ATTEMPTS_MAX + 1):
-            if (earlier := self._earlier_commitment(terms, attempts, again, now_ms)) is not None:
+        attempts = await self._fetch_attempts(terms, timeout_s, terms.settle_by_ms <= now_ms)
+        for attempt in range(len(attempts), ATTEMPTS_MAX + 1):
+            if (
+                earlier := self._find_earlier_commitment(terms, attempts, again, now_ms)
+            ) is not None:
                 return before(earlier)
-            if number == ATTEMPTS_MAX:
+            if attempt == ATTEMPTS_MAX:
                 break
             if terms.settle_by_ms <= now_ms:
                 detail = "the deal's deadline has passed; agree on a new one with the counterparty"
                 raise NotSent(RejectReason.SETTLE_BY_PASSED, detail)
-            outcome = await self._commit_once(terms, number, now_ms, timeout_s)
-            if not (isinstance(outcome, Rejected | Expired) and ended_before(outcome)):
+            outcome = await self._commit_once(terms, attempt, now_ms, timeout_s)
+            if not (isinstance(outcome, Rejected | Expired) and has_failed_earlier(outcome)):
                 return outcome
             attempts.append(outcome)
         detail = f"{ATTEMPTS_MAX} attempts to commit this deal have failed; give it a new name"
@@ -140,29 +148,36 @@ class DealsMixin(InstructionsMixin):
             Unreachable: No node could be reached, or no server can tell whether this account is
                 committed. Nothing was sent, so the deal may still settle.
         """
-        terms = await self._deal_from(deal)
+        terms = await self._parse_deal(deal)
         self.used_ids.expire_cached_height()
-        attempts = await self._attempts(terms, timeout_s, complete=True)
-        last, id_ = _last_attempt(attempts), None
+        attempts = await self._fetch_attempts(terms, timeout_s, complete=True)
+        last_attempt, cancel_id = _last_attempt(attempts), None
         if not again:
-            own_id = cancellation_id(terms, self.terms)
-            earlier = await self.used_ids.outcome_ever(self.account, own_id, timeout_s)
+            derived_id = cancellation_id(terms, self.terms)
+            earlier = await self.used_ids.outcome_ever(self.account, derived_id, timeout_s)
             if isinstance(earlier, Proven):
                 return before(earlier)
-            same = self._with_same_terms(terms, attempts)
-            last = _last_attempt([side for side in same if _is_cancelled(side)] or same or attempts)
-            if not (_is_cancelled(last) or (isinstance(last, Interim) and last in same)):
+            matching_attempts = self._filter_same_terms(terms, attempts)
+            last_attempt = _last_attempt(
+                [side for side in matching_attempts if _is_cancelled(side)]
+                or matching_attempts
+                or attempts
+            )
+            if not (
+                _is_cancelled(last_attempt)
+                or (isinstance(last_attempt, Interim) and last_attempt in matching_attempts)
+            ):
                 # No cancelled side will have these terms, so only this id reveals a retry.
-                id_ = own_id
-        _check_explained(last)
-        signed = None if last is None else instruction_in(last)
-        if last is None or signed is None:
+                cancel_id = derived_id
+        _check_no_missing_attempt(last_attempt)
+        instruction = None if last_attempt is None else get_instruction(last_attempt)
+        if last_attempt is None or instruction is None:
             raise NotFound(
                 "This account has not committed to the deal.",
                 hint="If a commitment is still in flight, wait for its outcome and cancel again.",
             )
-        pending = build.pending_key_of(signed, last.reference.digest)
-        return await self._resolve_pending(pending, ResolveAction.CANCEL, id_, timeout_s)
+        pending = build.derive_pending_key(instruction, last_attempt.reference.digest)
+        return await self._resolve_pending(pending, ResolveAction.CANCEL, cancel_id, timeout_s)
 
     async def deal_status(self, deal: Deal | str, *, timeout_s: float | None = None) -> DealStatus:
         """Return the state of a deal, and how its terms differ from the committed ones.
@@ -184,22 +199,24 @@ class DealsMixin(InstructionsMixin):
             Denied: The token is invalid or may not read this account.
             Unreachable: Too few servers responded, or none has the account's history.
         """
-        terms = await self._deal_from(deal)
-        own = _last_attempt(await self._attempts(terms, timeout_s, complete=True))
-        if isinstance(own, Settled | Interim):
+        terms = await self._parse_deal(deal)
+        own_side = _last_attempt(await self._fetch_attempts(terms, timeout_s, complete=True))
+        if isinstance(own_side, Settled | Interim):
             # An interim receipt does not show how late it is, so only the ledger reports expiry.
-            return status_of(terms, own, None, 0, self.terms)
-        found = await self._pending_instructions(terms.name_hash)
+            return compute_deal_status(terms, own_side, None, 0, self.terms)
+        pending = await self._fetch_pending_instructions(terms.name_hash)
         sides = {
-            signed.account: outcome
-            for outcome, signed in found.instructions
-            if {signed.account, signed.counterparty} == set(terms.payers)
+            instruction.account: outcome
+            for outcome, instruction in pending.instructions
+            if {instruction.account, instruction.counterparty} == set(terms.payers)
         }
         # Another process may have committed since the first lookup.
-        own = _last_attempt(await self._attempts(terms, timeout_s, complete=True))
-        own = sides.pop(self.account, own)
-        _check_explained(own)
-        return status_of(terms, own, next(iter(sides.values()), None), found.time_ms, self.terms)
+        own_side = _last_attempt(await self._fetch_attempts(terms, timeout_s, complete=True))
+        own_side = sides.pop(self.account, own_side)
+        _check_no_missing_attempt(own_side)
+        return compute_deal_status(
+            terms, own_side, next(iter(sides.values()), None), pending.time_ms, self.terms
+        )
 
     async def pending_deals(self, *, awaiting_me: bool = False) -> list[PendingDeal]:
         """List the deals that involve the wallet's account and to which only one side has
@@ -222,25 +239,31 @@ class DealsMixin(InstructionsMixin):
         """
         self._check_open()
         return [
-            PendingDeal(deal_of(signed, self.terms), signed.account, AccountId(other), outcome)
-            for outcome, signed in (await self._pending_instructions()).instructions
-            if (other := signed.counterparty) and (other == self.account or not awaiting_me)
+            PendingDeal(
+                deal_from_instruction(instruction, self.terms),
+                instruction.account,
+                AccountId(counterparty),
+                outcome,
+            )
+            for outcome, instruction in (await self._fetch_pending_instructions()).instructions
+            if (counterparty := instruction.counterparty)
+            and (counterparty == self.account or not awaiting_me)
         ]
 
-    async def _deal_from(self, given: Deal | str) -> Deal:
+    async def _parse_deal(self, deal_or_text: Deal | str) -> Deal:
         """Parse a deal and check that this account can commit to it on this network."""
-        deal = given if isinstance(given, Deal) else Deal.read(given)
+        deal = deal_or_text if isinstance(deal_or_text, Deal) else Deal.read(deal_or_text)
         if self.account not in deal.payers:
-            payers = " and ".join(each.hex() for each in deal.payers)
+            payers = " and ".join(payer.hex() for payer in deal.payers)
             detail = f"account {self.account.hex()} does not pay in this deal; {payers} do"
             raise NotSent(RejectReason.BAD_FIELD, detail)
         await self._require_instructions("A deal")
         for asset in {leg.asset for leg in deal.legs}:
-            await self._know(asset)
-        wire_legs(deal, self.terms)
+            await self._ensure_asset_known(asset)
+        to_wire_legs(deal, self.terms)
         return deal
 
-    async def _attempts(
+    async def _fetch_attempts(
         self, deal: Deal, timeout_s: float | None, complete: bool = False
     ) -> list[ReceiptOutcome]:
         """Return the outcomes of this account's attempts to commit a deal, oldest first.
@@ -248,18 +271,22 @@ class DealsMixin(InstructionsMixin):
         With `complete`, raise `Unreachable` if no server can rule out a further attempt.
         """
         attempts: list[ReceiptOutcome] = []
-        for number in range(ATTEMPTS_MAX):
-            id_ = attempt_id(deal, number)
-            found = await self.used_ids.outcome_ever(self.account, id_, timeout_s)
-            if isinstance(found, NoOutcome):
-                if complete and not (found.ever or self._is_recent(_last_attempt(attempts))):
+        for attempt in range(ATTEMPTS_MAX):
+            payment_id = attempt_id(deal, attempt)
+            outcome = await self.used_ids.outcome_ever(self.account, payment_id, timeout_s)
+            if isinstance(outcome, NoOutcome):
+                if complete and not (outcome.ever or self._is_recent(_last_attempt(attempts))):
                     message = "No reachable server can tell whether this deal was committed"
                     raise Unreachable(message, hint=HISTORY_UNAVAILABLE_HINT)
                 break
             # The responding node may not have seen the final outcome yet.
-            last = await self._latest(found.reference) if isinstance(found, Interim) else found
-            attempts.append(last)
-            if isinstance(last, Settled | Interim):
+            latest = (
+                await self._fetch_latest_outcome(outcome.reference)
+                if isinstance(outcome, Interim)
+                else outcome
+            )
+            attempts.append(latest)
+            if isinstance(latest, Settled | Interim):
                 break
         return attempts
 
@@ -267,36 +294,41 @@ class DealsMixin(InstructionsMixin):
         """Return whether even pruned nodes still know every id that was used after an attempt."""
         if attempt is None or attempt.receipt is None:
             return False
-        age_ms = self._time_ms() - attempt.receipt.block.header.time_ms
+        age_ms = self._reference_time_ms() - attempt.receipt.block.header.time_ms
         return age_ms < self.terms.max_validity_ms
 
-    def _with_same_terms(
+    def _filter_same_terms(
         self, deal: Deal, attempts: Sequence[ReceiptOutcome]
     ) -> list[ReceiptOutcome]:
-        return [side for side in attempts if not differences_from(deal, side, self.terms)]
+        return [side for side in attempts if not find_term_differences(deal, side, self.terms)]
 
-    def _earlier_commitment(
+    def _find_earlier_commitment(
         self, deal: Deal, attempts: Sequence[ReceiptOutcome], again: bool, now_ms: int
     ) -> ReceiptOutcome | None:
         """Return the attempt that answers a call to commit `deal`, or None to make a new one.
 
         Raises `NotSent` if other terms are pending or have settled, unless these terms had ended.
         """
-        same, last = self._with_same_terms(deal, attempts), _last_attempt(attempts)
+        matching_attempts, last_attempt = (
+            self._filter_same_terms(deal, attempts),
+            _last_attempt(attempts),
+        )
         is_late = deal.settle_by_ms <= now_ms
         if is_late:
-            _check_explained(last)
-        if same and (is_late or (not again and any(map(is_withdrawn, same)))):
-            _check_explained(same[-1])
-            return same[-1]
-        if isinstance(last, Settled | Interim):
-            self._check_same_terms(deal, last)
-            return last
+            _check_no_missing_attempt(last_attempt)
+        if matching_attempts and (
+            is_late or (not again and any(map(is_withdrawn, matching_attempts)))
+        ):
+            _check_no_missing_attempt(matching_attempts[-1])
+            return matching_attempts[-1]
+        if isinstance(last_attempt, Settled | Interim):
+            self._check_same_terms(deal, last_attempt)
+            return last_attempt
         return None
 
     def _check_same_terms(self, deal: Deal, side: Settled | Interim) -> None:
         """Raise `NotSent` if a side has settled or is pending with other terms than `deal`."""
-        differences = differences_from(deal, side, self.terms)
+        differences = find_term_differences(deal, side, self.terms)
         if not differences:
             return
         reason, state = RejectReason.ALREADY_COMMITTED, "is already committed"
@@ -305,16 +337,16 @@ class DealsMixin(InstructionsMixin):
         detail = (
             f"a deal with this name {state} with other terms (theirs): {'; '.join(differences)}"
         )
-        raise NotSent(reason, detail, hint=advice_for(reason, None))
+        raise NotSent(reason, detail, hint=get_advice(reason, None))
 
     async def _commit_once(
-        self, deal: Deal, number: int, now_ms: int, timeout_s: float | None
+        self, deal: Deal, attempt: int, now_ms: int, timeout_s: float | None
     ) -> Outcome:
         draft = build.instruction(
             self.terms,
-            wire_legs(deal, self.terms),
+            to_wire_legs(deal, self.terms),
             account=self.account,
-            id=attempt_id(deal, number),
+            id=attempt_id(deal, attempt),
             now_ms=now_ms,
             settle_by_ms=deal.settle_by_ms,
             request=deal.name_hash,
@@ -328,7 +360,7 @@ class DealsMixin(InstructionsMixin):
             raise OutcomeUnknown(message, outcome.reference, hint="Check the deal's status.")
         if isinstance(outcome, Settled | Interim):
             self._check_same_terms(deal, outcome)
-        _check_explained(outcome)
+        _check_no_missing_attempt(outcome)
         return outcome
 
 
@@ -340,7 +372,7 @@ def _is_cancelled(side: ReceiptOutcome | None) -> bool:
     return isinstance(side, Rejected) and side.reason is RejectReason.CANCELLED
 
 
-def _check_explained(attempt: Outcome | None) -> None:
+def _check_no_missing_attempt(attempt: Outcome | None) -> None:
     """Raise `Archived` if an attempt was rejected because of an earlier one that was not found.
 
     That happens if the earlier block was pruned, or if another client chose its own id. A caller

@@ -19,15 +19,15 @@ from tallystick.network.proofs.governance_records import (
     TIER,
     RoleRecord,
     TierRecord,
-    limits_in,
+    decode_limits,
     required_author,
 )
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.text_checks import is_code
+from tallystick.network.wire.text_checks import is_valid_code
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
     Change,
@@ -37,22 +37,22 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.queues import ExtendDay
 from tallystick.wallet._api.submission import SubmissionMixin
-from tallystick.wallet.argument_checks import id_from, milliseconds, refusing
+from tallystick.wallet.argument_checks import convert_refusals, parse_or_generate_id, seconds_to_ms
 from tallystick.wallet.core import account_record, control_builder, two_approvals, tx_builder
 from tallystick.wallet.core.account_record import AccountRecord
 from tallystick.wallet.core.change_description import (
     GovernanceState,
-    Names,
+    NameFormatter,
     SetKey,
     describe_change,
 )
-from tallystick.wallet.core.change_file import FILE_BYTES_MAX, Entry, entries_of, read_entries
+from tallystick.wallet.core.change_file import FILE_BYTES_MAX, Entry, parse_entries, read_entries
 from tallystick.wallet.core.change_plan import (
     LEVEL_4_ROLES,
     SCORE_FIELDS,
     ChangePlanner,
+    find_required_signer,
     needs_level_4,
-    sender_of,
 )
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.signed_transaction import Signed
@@ -82,7 +82,7 @@ class PlannedChange:
     """A `ChangePolicy` only from protocol level 4. It has all fields of a `Change`."""
     sentences: tuple[str, ...]
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     def __str__(self) -> str:
         return "\n".join(self.sentences)
@@ -127,27 +127,29 @@ class GovernanceMixin(SubmissionMixin):
         """
         self._check_open()
         genesis = self.network.genesis
-        with refusing():
-            entries = _entries(what)
-            wanted = ChangePlanner(genesis, self.terms, entries).accounts()
-        await self._check_level()
+        with convert_refusals():
+            entries = _load_change_entries(what)
+            accounts = ChangePlanner(genesis, self.terms, entries).accounts()
+        await self._require_governance_level()
         await self.learn_assets()
-        if await self._writes_rows(entries):
-            return await self._plan_policy(entries, wanted, id_from(id), milliseconds(valid_for_s))
-        now = await self._present(wanted)
-        with refusing():
-            parts = ChangePlanner(genesis, self.terms, entries).parts(now)
-            sender = sender_of(parts, genesis, now, self.own_account)
-            planned = tx_builder.change(
+        if await self._needs_policy_change(entries):
+            return await self._plan_policy_change(
+                entries, accounts, parse_or_generate_id(id), seconds_to_ms(valid_for_s)
+            )
+        state = await self._fetch_governance_state(accounts)
+        with convert_refusals():
+            parts = ChangePlanner(genesis, self.terms, entries).parts(state)
+            sender = find_required_signer(parts, genesis, state, self.own_account)
+            transaction = tx_builder.build_change(
                 self.terms,
                 parts,
                 account=sender,
-                id=id_from(id),
-                now_ms=self._time_ms(),
-                valid_for_ms=milliseconds(valid_for_s),
+                id=parse_or_generate_id(id),
+                now_ms=self._reference_time_ms(),
+                valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        sentences = describe_change(planned, self.terms, Names(genesis), now)
-        return PlannedChange(planned, tuple(sentences))
+        description = describe_change(transaction, self.terms, NameFormatter(genesis), state)
+        return PlannedChange(transaction, tuple(description))
 
     async def change(
         self,
@@ -211,14 +213,16 @@ class GovernanceMixin(SubmissionMixin):
         """
         self._check_open()
         try:
-            endorser = await self._endorser(transaction)
+            endorser = await self._find_required_endorser(transaction)
             if endorser is None or await self._has_endorsed(endorser, transaction):
                 return
         except Denied:
             return
-        if await self._earlier.outcome(transaction) is None:  # otherwise, this is a repeated call
-            who = "a cosigner" if endorser == NO_ACCOUNT else f"account {endorser.hex()}"
-            detail = f"{who} must endorse this transaction first; nothing was sent"
+        if (
+            await self._idempotency_check.outcome(transaction) is None
+        ):  # otherwise, this is a repeated call
+            endorser_label = "a cosigner" if endorser == NO_ACCOUNT else f"account {endorser.hex()}"
+            detail = f"{endorser_label} must endorse this transaction first; nothing was sent"
             if endorser == NO_ACCOUNT and isinstance(transaction, Change | ChangePolicy):
                 detail = (
                     "limits cannot change for 7 days after a root account has replaced the limit "
@@ -293,14 +297,14 @@ class GovernanceMixin(SubmissionMixin):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        with refusing():
-            transaction = tx_builder.raise_level(
+        with convert_refusals():
+            transaction = tx_builder.build_raise_level(
                 self.terms,
                 account=self.account,
                 ready=ready,
-                id=id_from(id),
-                now_ms=self._time_ms(),
-                valid_for_ms=milliseconds(valid_for_s),
+                id=parse_or_generate_id(id),
+                now_ms=self._reference_time_ms(),
+                valid_for_ms=seconds_to_ms(valid_for_s),
             )
         return await self._sign_and_send(transaction, id is not None, wait, timeout_s, keep)
 
@@ -312,18 +316,18 @@ class GovernanceMixin(SubmissionMixin):
             Untrusted: No node returned a valid proof.
             Unreachable: No node responded.
         """
-        added = await self._value("assets", ASSETS)
-        if added is not None:
-            self.terms = self.terms.with_assets(added.codes)
+        assets_record = await self._fetch_record_value("assets", ASSETS)
+        if assets_record is not None:
+            self.terms = self.terms.with_assets(assets_record.codes)
 
-    async def _know(self, asset: str) -> None:
+    async def _ensure_asset_known(self, asset: str) -> None:
         """Refresh the asset list if `asset` is unknown.
 
         If the refresh fails, assume that the asset exists. The nodes and the ledger reject it
         otherwise.
         """
         if asset in self.terms.exponents or not (
-            is_code(asset) and 3 <= len(asset) <= bounds.ASSET_CODE_LENGTH_MAX
+            is_valid_code(asset) and 3 <= len(asset) <= bounds.ASSET_CODE_LENGTH_MAX
         ):
             return
         try:
@@ -331,38 +335,40 @@ class GovernanceMixin(SubmissionMixin):
         except WalletError:
             self.terms = self.terms.with_assets([asset])
 
-    def _time_ms(self) -> int:
+    def _reference_time_ms(self) -> int:
         """Return the time from which transaction deadlines are computed: the local clock or the
         latest verified block's timestamp, whichever is later.
         """
         return max(self.now_ms(), self.checker.time_ms)
 
-    async def _check_level(self) -> None:
+    async def _require_governance_level(self) -> None:
         """Raise `NotSent` if the protocol level does not support governance changes yet.
 
         The level is inferred from the format of the `members` record, which every release serves.
         """
-        members = (await self.record("members")).value or b""
-        if members[1:2] == b"\x01":
+        members_record = (await self.record("members")).value or b""
+        if members_record[1:2] == b"\x01":
             raise NotSent(RejectReason.NOT_AT_THIS_LEVEL)
 
-    async def _endorser(self, transaction: Transaction) -> bytes | None:
+    async def _find_required_endorser(self, transaction: Transaction) -> bytes | None:
         """Return the account that must endorse a transaction, or None if none is required."""
         if isinstance(transaction, Seize | ExtendDay):
-            is_alone = len(transaction.witnesses) < 2 or await self.needs_cosigner(transaction)
-            return transaction.cosigner if is_alone else None
+            needs_endorser = len(transaction.witnesses) < 2 or await self.needs_cosigner(
+                transaction
+            )
+            return transaction.cosigner if needs_endorser else None
         if not isinstance(transaction, Change | ChangePolicy):
             return None
         policy = transaction if isinstance(transaction, ChangePolicy) else None
         if not (transaction.limits or transaction.tiers or (policy and policy.limit_sets)):
             return None
-        owner = "role"
+        key_prefix = "role"
         if policy is not None and policy.for_bank:
-            owner = f"bank-role/{(await self.balance(AccountId(policy.account))).participant}"
-        role = await self._value(f"{owner}/{LIMIT_AUTHOR}", ROLE)
+            key_prefix = f"bank-role/{(await self.balance(AccountId(policy.account))).participant}"
+        role = await self._fetch_record_value(f"{key_prefix}/{LIMIT_AUTHOR}", ROLE)
         if role is None:
             return None
-        outgoing = await self._value(f"{owner}/{OUTGOING_AUTHOR}", ROLE)
+        outgoing = await self._fetch_record_value(f"{key_prefix}/{OUTGOING_AUTHOR}", ROLE)
         return required_author(role, outgoing, self.checker.time_ms)
 
     async def _has_endorsed(self, endorser: bytes, transaction: Transaction) -> bool:
@@ -374,115 +380,127 @@ class GovernanceMixin(SubmissionMixin):
         except (NotFound, Archived):  # an endorsement expires before its block can be pruned
             return False
 
-    async def _writes_rows(self, entries: Sequence[Entry]) -> bool:
+    async def _needs_policy_change(self, entries: Sequence[Entry]) -> bool:
         """Return whether a change file is planned as a `ChangePolicy`. Raise `NotSent` if the file
         requires that, but the protocol level is too low.
         """
-        newer = next(filter(needs_level_4, entries), None)
-        if newer is None and not any(SCORE_FIELDS & each.values.keys() for each in entries):
+        level_4_entry = next(filter(needs_level_4, entries), None)
+        if level_4_entry is None and not any(
+            SCORE_FIELDS & entry.values.keys() for entry in entries
+        ):
             return False
         level = (await self.level()).level
-        if newer is not None and level < CONTROLS_LEVEL:
-            line = f"line {newer.lines['']}: " if newer.lines else ""
+        if level_4_entry is not None and level < CONTROLS_LEVEL:
+            line_prefix = f"line {level_4_entry.lines['']}: " if level_4_entry.lines else ""
             raise NotSent(
                 RejectReason.NOT_AT_THIS_LEVEL,
-                f"{line}this [[{newer.table}]] requires protocol level {CONTROLS_LEVEL}, but the "
+                f"{line_prefix}this [[{level_4_entry.table}]] requires protocol level {CONTROLS_LEVEL}, but the "
                 f"network is at level {level}",
             )
         return level >= CONTROLS_LEVEL
 
-    async def _plan_policy(
+    async def _plan_policy_change(
         self,
         entries: Sequence[Entry],
         accounts: set[AccountId],
-        id_: PaymentId,
+        payment_id: PaymentId,
         valid_for_ms: int | None,
     ) -> PlannedChange:
         # Imported here, because loading the measure registry would slow down every command.
         from tallystick.wallet.core.rule_plan import RulePlanner
 
         genesis = self.network.genesis
-        with refusing():
+        with convert_refusals():
             planner = RulePlanner(genesis, self.terms, entries)
-            for_bank, keys = planner.for_bank, planner.set_keys()
+            for_bank, keys = planner.for_bank, planner.changed_set_keys()
         bank = (await self.balance()).participant if for_bank else None
-        now = await self._policy_state(accounts, bank, keys)
-        with refusing():
-            parts, sets = planner.parts(now), planner.limit_sets(now)
+        state = await self._fetch_policy_state(accounts, bank, keys)
+        with convert_refusals():
+            parts, limit_sets = planner.parts(state), planner.limit_sets(state)
             if for_bank:
-                parts, sender = replace(parts, roles=planner.bank_roles(now)), self.account
+                parts, sender = replace(parts, roles=planner.build_bank_roles(state)), self.account
             else:
-                sender = sender_of(parts, genesis, now, self.own_account, sets)
-            planned = control_builder.change_policy(
+                sender = find_required_signer(parts, genesis, state, self.own_account, limit_sets)
+            transaction = control_builder.build_change_policy(
                 self.terms,
                 parts,
-                sets,
+                limit_sets,
                 for_bank=for_bank,
                 account=sender,
-                id=id_,
-                now_ms=self._time_ms(),
+                id=payment_id,
+                now_ms=self._reference_time_ms(),
                 valid_for_ms=valid_for_ms,
             )
-        return PlannedChange(planned, (*describe_change(planned, self.terms, Names(genesis), now),))
+        return PlannedChange(
+            transaction, (*describe_change(transaction, self.terms, NameFormatter(genesis), state),)
+        )
 
-    async def _policy_state(
+    async def _fetch_policy_state(
         self, accounts: set[AccountId], bank: int | None, keys: set[SetKey]
     ) -> GovernanceState:
         """Fetch the state with the roles and limit sets of a bank, or of the network for None."""
         if bank is None:
-            now, owner = await self._present(accounts, "role", (*ROLES, *LEVEL_4_ROLES)), "limits"
+            state, key_prefix = (
+                await self._fetch_governance_state(accounts, "role", (*ROLES, *LEVEL_4_ROLES)),
+                "limits",
+            )
         else:
-            now = await self._present(accounts, f"bank-role/{bank}", control_builder.BANK_ROLES)
-            owner = f"bank-limits/{bank}"
+            state = await self._fetch_governance_state(
+                accounts, f"bank-role/{bank}", control_builder.BANK_ROLES
+            )
+            key_prefix = f"bank-limits/{bank}"
         policies = {
-            asset: await self._value(f"{owner}/{asset}", POLICY_RECORD) or NO_POLICY
+            asset: await self._fetch_record_value(f"{key_prefix}/{asset}", POLICY_RECORD)
+            or NO_POLICY
             for asset in {key[0] for key in keys}
         }
-        sets: dict[SetKey, StoredLimitSet | None] = {}
+        limit_sets: dict[SetKey, StoredLimitSet | None] = {}
         for asset, tier, holder in keys:
             if holder == NO_ACCOUNT:
-                sets[asset, tier, holder] = policies[asset].tiers[tier]
+                limit_sets[asset, tier, holder] = policies[asset].tiers[tier]
                 continue
             try:
-                found = await read_controls(self.reader, self.checker, AccountId(holder))
+                controls = await read_controls(self.reader, self.checker, AccountId(holder))
             except (NotFound, Denied):
                 detail = f"account {holder.hex()} is not an account that your bank's token can read"
                 raise NotSent(RejectReason.UNKNOWN_HOLDER, detail) from None
-            sets[asset, tier, holder] = dict(found.own.limits).get(asset)
-        return replace(now, limit_sets=sets)
+            limit_sets[asset, tier, holder] = dict(controls.own.limits).get(asset)
+        return replace(state, limit_sets=limit_sets)
 
-    async def _present(
-        self, accounts: set[AccountId], owner: str = "role", names: Sequence[str] = ROLES
+    async def _fetch_governance_state(
+        self, accounts: set[AccountId], key_prefix: str = "role", role_names: Sequence[str] = ROLES
     ) -> GovernanceState:
         rules = await self.record("rules")
         roles: dict[str, RoleRecord] = {}
-        for name in names:
-            role = await self._value(f"{owner}/{name}", ROLE)
+        for name in role_names:
+            role = await self._fetch_record_value(f"{key_prefix}/{name}", ROLE)
             if role is not None:
                 roles[name] = role
         holders: dict[bytes, AccountRecord | None] = {}
         tiers: dict[bytes, TierRecord] = {}
         for account in accounts:
             try:
-                found = await self.record(f"account/{account.hex()}")
-                tier = await self._value(f"tier/{account.hex()}", TIER)
+                account_proof = await self.record(f"account/{account.hex()}")
+                tier = await self._fetch_record_value(f"tier/{account.hex()}", TIER)
             except Denied:
                 # The account belongs to another bank. The ledger checks whether it exists.
                 continue
-            holders[account] = None if found.value is None else account_record.read(found.value)
+            holders[account] = (
+                None if account_proof.value is None else account_record.read(account_proof.value)
+            )
             if tier is not None:
                 tiers[account] = tier
         return GovernanceState(
-            rules.block.header.height, limits_in(rules.value), roles, holders, tiers
+            rules.block.header.height, decode_limits(rules.value), roles, holders, tiers
         )
 
-    async def _value(self, name: str, codec: Codec[T]) -> T | None:
+    async def _fetch_record_value(self, name: str, codec: Codec[T]) -> T | None:
         """Return the decoded value of a proven state record, or None if it does not exist."""
         record = await self.record(name)
         return None if record.value is None else codec.decode(record.value)
 
 
-def _entries(what: ChangeSource) -> tuple[Entry, ...]:
-    if isinstance(what, Mapping):
-        return entries_of(what)
-    return read_entries(read_bounded(Path(what), FILE_BYTES_MAX + 1))
+def _load_change_entries(source: ChangeSource) -> tuple[Entry, ...]:
+    if isinstance(source, Mapping):
+        return parse_entries(source)
+    return read_entries(read_bounded(Path(source), FILE_BYTES_MAX + 1))

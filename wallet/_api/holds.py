@@ -20,13 +20,18 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Payment, Ruling, Subject
-from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.wallet._api.instructions import InstructionsMixin
-from tallystick.wallet.argument_checks import account_from, id_from, milliseconds, refusing
+from tallystick.wallet.argument_checks import (
+    convert_refusals,
+    parse_account_id,
+    parse_or_generate_id,
+    seconds_to_ms,
+)
 from tallystick.wallet.core import hold_builder as waiting
-from tallystick.wallet.core.account_limits import Limits, limits_of
-from tallystick.wallet.core.instruction_builder import pending_key_of
+from tallystick.wallet.core.account_limits import Limits, compute_limits
+from tallystick.wallet.core.instruction_builder import derive_pending_key
 from tallystick.wallet.core.outcomes import (
     Accepted,
     FinalOutcome,
@@ -39,7 +44,12 @@ from tallystick.wallet.core.outcomes import (
 )
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Archived, NotFound, NotSent, OutcomeUnknown, WalletError
-from tallystick.wallet.history.held_payments import CaseAnswer, Usual, WaitingPayment, activity_of
+from tallystick.wallet.history.held_payments import (
+    CaseAnswer,
+    Usual,
+    WaitingPayment,
+    to_payer_activity,
+)
 from tallystick.wallet.reads.controls import read_usage
 from tallystick.wallet.submission.retry import Wait
 
@@ -48,9 +58,9 @@ Waiting: TypeAlias = WaitingPayment | Interim | Reference | TxDigest | bytes | s
 A digest is looked up in the books service.
 """
 
-AT_ONCE: Final = 16
+LOOKUPS_MAX: Final = 16
 """Maximum number of receipts to fetch concurrently."""
-ASKED_EVERY_S: Final = 2.0
+POLL_INTERVAL_S: Final = 2.0
 """Seconds between polls for the outcome of a held payment."""
 
 _ACTIONS: Final = {
@@ -89,14 +99,14 @@ class HoldsMixin(InstructionsMixin):
         """
         self._check_open()
         reference = payment if isinstance(payment, Reference) else payment.reference
-        ends_s = None if timeout_s is None else time.monotonic() + timeout_s
-        why = "the payment is still held"
+        deadline_s = None if timeout_s is None else time.monotonic() + timeout_s
+        reason = "the payment is still held"
         while True:
             try:
-                found = await self._current(reference)
+                outcome = await self._fetch_current_outcome(reference)
             except WalletError as error:
-                why = error.message
-                if isinstance(error, NotFound) and await self._used_again(reference):
+                reason = error.message
+                if isinstance(error, NotFound) and await self._is_id_reused(reference):
                     raise OutcomeUnknown(
                         "The nodes can no longer report this payment's outcome: the payment "
                         "has ended, and its id has been reused by a newer payment",
@@ -105,40 +115,40 @@ class HoldsMixin(InstructionsMixin):
                         "search its web pages for the id.",
                     ) from None
             else:
-                if is_final(found):
-                    return found
-                why = (
-                    found.sentence
-                    if isinstance(found, Interim)
+                if is_final(outcome):
+                    return outcome
+                reason = (
+                    outcome.sentence
+                    if isinstance(outcome, Interim)
                     else "the payment has not been ordered yet"
                 )
-            left_s = ASKED_EVERY_S if ends_s is None else ends_s - time.monotonic()
-            if left_s <= 0:
-                raise OutcomeUnknown(f"The final outcome is unknown: {why}", reference)
-            await asyncio.sleep(min(ASKED_EVERY_S, left_s))
+            remaining_s = POLL_INTERVAL_S if deadline_s is None else deadline_s - time.monotonic()
+            if remaining_s <= 0:
+                raise OutcomeUnknown(f"The final outcome is unknown: {reason}", reference)
+            await asyncio.sleep(min(POLL_INTERVAL_S, remaining_s))
 
-    async def _current(self, reference: Reference) -> Outcome:
+    async def _fetch_current_outcome(self, reference: Reference) -> Outcome:
         """Return a payment's current state, from the books service if the nodes have pruned its
         block.
         """
         try:
-            found = await self.reader.resolve(
+            outcome = await self.reader.resolve(
                 reference.account, reference.id, reference.digest or None
             )
         except Archived:
-            return await self._latest(reference)
-        is_pruned = isinstance(found, Pending) and found.state == "waiting"
-        return await self._latest(reference) if is_pruned else found
+            return await self._fetch_latest_outcome(reference)
+        is_pruned = isinstance(outcome, Pending) and outcome.state == "waiting"
+        return await self._fetch_latest_outcome(reference) if is_pruned else outcome
 
-    async def _used_again(self, reference: Reference) -> bool:
+    async def _is_id_reused(self, reference: Reference) -> bool:
         """Return whether a node proves that the payer has since reused this payment's id for a
         different payment.
         """
         try:
-            newest = await self.reader.resolve(reference.account, reference.id, None)
+            latest = await self.reader.resolve(reference.account, reference.id, None)
         except WalletError:
             return False
-        return bool(reference.digest) and newest.reference.digest != reference.digest
+        return bool(reference.digest) and latest.reference.digest != reference.digest
 
     async def waiting(self) -> list[WaitingPayment]:
         """List the bank's payments that are held for manual review. If the access token is
@@ -157,43 +167,48 @@ class HoldsMixin(InstructionsMixin):
             Unreachable: The books service or the nodes did not respond.
         """
         self._check_open()
-        listed = await self.books.cases()
-        found: list[WaitingPayment] = []
-        for begin in range(0, len(listed), AT_ONCE):
-            some = listed[begin : begin + AT_ONCE]
-            found += filter(None, await asyncio.gather(*map(self._proven_case, some)))
-        return found
+        cases = await self.books.cases()
+        held_payments: list[WaitingPayment] = []
+        for start in range(0, len(cases), LOOKUPS_MAX):
+            batch = cases[start : start + LOOKUPS_MAX]
+            held_payments += filter(
+                None, await asyncio.gather(*map(self._verify_held_payment, batch))
+            )
+        return held_payments
 
-    async def _proven_case(self, case: CaseAnswer) -> WaitingPayment | None:
+    async def _verify_held_payment(self, case: CaseAnswer) -> WaitingPayment | None:
         """Verify one held payment from the books service's list against a node's receipt, and
         return it.
 
         Return None if the payment is no longer held, or if this SDK release cannot decode its
         transaction type.
         """
-        payer, id_ = bytes.fromhex(case.payment.payer.account), bytes.fromhex(case.payment.id)
-        digest = TxDigest(bytes.fromhex(case.digest))
-        found = await self._current(
-            Reference(AccountId(payer), PaymentId(id_), digest, BodyId(b""))
+        payer, payment_id = (
+            bytes.fromhex(case.payment.payer.account),
+            bytes.fromhex(case.payment.id),
         )
-        if not isinstance(found, Interim):
+        digest = TxDigest(bytes.fromhex(case.digest))
+        outcome = await self._fetch_current_outcome(
+            Reference(AccountId(payer), PaymentId(payment_id), digest, BodyId(b""))
+        )
+        if not isinstance(outcome, Interim):
             return None
-        if later_kind(found.receipt.transaction) is not None:
+        if unknown_kind_number(outcome.receipt.transaction) is not None:
             log.warning("skipped held transaction %s: upgrade tallystick to read it", case.digest)
             return None
-        signed = decode(found.receipt.transaction)
-        if found.reason in (RejectReason.AWAITING_CAPTURE, RejectReason.AWAITING_COUNTERPARTY):
+        transaction = decode(outcome.receipt.transaction)
+        if outcome.reason in (RejectReason.AWAITING_CAPTURE, RejectReason.AWAITING_COUNTERPARTY):
             return None
-        usual, asset = case.usual, found.legs[0].asset if found.legs else ""
+        usual, asset = case.usual, outcome.legs[0].asset if outcome.legs else ""
         activity = case.since_held
         return WaitingPayment(
-            outcome=found,
-            since_ms=found.receipt.block.header.time_ms,
-            until_ms=signed.settle_by_ms
-            if isinstance(signed, Instruction)
-            else signed.valid_until_ms,
+            outcome=outcome,
+            since_ms=outcome.receipt.block.header.time_ms,
+            until_ms=transaction.settle_by_ms
+            if isinstance(transaction, Instruction)
+            else transaction.valid_until_ms,
             reference=case.payment.reference or "",
-            let_go_by=tuple(bytes.fromhex(each.officer.account) for each in case.decisions),
+            let_go_by=tuple(bytes.fromhex(decision.officer.account) for decision in case.decisions),
             usual=None
             if usual is None
             else Usual(
@@ -203,7 +218,7 @@ class HoldsMixin(InstructionsMixin):
                 Decimal(self.terms.text(int(usual.typical_minor), asset)),
                 usual.to_this_payee,
             ),
-            since_held=None if activity is None else tuple(map(activity_of, activity)),
+            since_held=None if activity is None else tuple(map(to_payer_activity, activity)),
         )
 
     async def release(
@@ -239,7 +254,7 @@ class HoldsMixin(InstructionsMixin):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        return await self._decide(payment, Ruling.LET_GO, id, timeout_s)
+        return await self._submit_ruling(payment, Ruling.LET_GO, id, timeout_s)
 
     async def deny(
         self,
@@ -271,7 +286,7 @@ class HoldsMixin(InstructionsMixin):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        return await self._decide(payment, Ruling.DENY, id, timeout_s)
+        return await self._submit_ruling(payment, Ruling.DENY, id, timeout_s)
 
     async def cancel(
         self,
@@ -304,7 +319,7 @@ class HoldsMixin(InstructionsMixin):
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
-        return await self._decide(payment, Ruling.CANCEL, id, timeout_s)
+        return await self._submit_ruling(payment, Ruling.CANCEL, id, timeout_s)
 
     async def appoint(
         self,
@@ -343,19 +358,19 @@ class HoldsMixin(InstructionsMixin):
         """
         self._check_open()
         bank = (await self.balance()).participant
-        present = await self._value(f"appointed/{bank}", APPOINTMENT)
+        current = await self._fetch_record_value(f"appointed/{bank}", APPOINTMENT)
         for asset in two_above or {}:
-            await self._know(asset)
-        with refusing():
-            draft = waiting.appoint(
+            await self._ensure_asset_known(asset)
+        with convert_refusals():
+            draft = waiting.build_appoint(
                 self.terms,
                 account=self.account,
-                deciders=[account_from(each) for each in deciders],
+                deciders=[parse_account_id(decider) for decider in deciders],
                 two_above=two_above or {},
-                present=present,
-                id=id_from(id),
-                now_ms=self._time_ms(),
-                valid_for_ms=milliseconds(valid_for_s),
+                present=current,
+                id=parse_or_generate_id(id),
+                now_ms=self._reference_time_ms(),
+                valid_for_ms=seconds_to_ms(valid_for_s),
             )
         return await self._sign_and_send(draft, id is not None, "final", timeout_s)
 
@@ -403,16 +418,16 @@ class HoldsMixin(InstructionsMixin):
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
-        with refusing():
-            draft = waiting.attest(
+        with convert_refusals():
+            draft = waiting.build_attest(
                 self.terms,
                 account=self.account,
-                payment=digest_from(payment),
+                payment=parse_digest(payment),
                 subject=subject,
                 value=value,
                 basis=basis,
-                now_ms=self._time_ms(),
-                valid_for_ms=milliseconds(valid_for_s),
+                now_ms=self._reference_time_ms(),
+                valid_for_ms=seconds_to_ms(valid_for_s),
             )
         return await self._sign_and_send(draft, True, "final", timeout_s)
 
@@ -435,44 +450,48 @@ class HoldsMixin(InstructionsMixin):
             Unreachable: No node responded.
         """
         self._check_open()
-        name = self.account if account is None else account_from(account)
-        record = await self.record(f"account/{name.hex()}")
+        account_id = self.account if account is None else parse_account_id(account)
+        record = await self.record(f"account/{account_id.hex()}")
         rules = await self.record("rules")
         await self.learn_assets()
-        usage = await read_usage(self.reader, self.terms, name)
-        return limits_of(name, record, rules, self.terms, usage)
+        usage = await read_usage(self.reader, self.terms, account_id)
+        return compute_limits(account_id, record, rules, self.terms, usage)
 
     # Earlier names, kept for compatibility
     end_of = wait_for_outcome
     let_go = release
 
-    async def _decide(
+    async def _submit_ruling(
         self,
         payment: Waiting,
         ruling: Ruling,
-        id_: PaymentId | str | None,
+        payment_id: PaymentId | str | None,
         timeout_s: float | None,
     ) -> Outcome:
         self._check_open()
-        digest, signed = await self._signed_payment(payment)
-        if isinstance(signed, Instruction):
-            pending = pending_key_of(signed, digest)
-            return await self._resolve_pending(pending, _ACTIONS[ruling], id_from(id_), timeout_s)
-        with refusing():
-            draft = waiting.decide(
+        digest, transaction = await self._fetch_signed_payment(payment)
+        if isinstance(transaction, Instruction):
+            pending = derive_pending_key(transaction, digest)
+            return await self._resolve_pending(
+                pending, _ACTIONS[ruling], parse_or_generate_id(payment_id), timeout_s
+            )
+        with convert_refusals():
+            draft = waiting.build_decide(
                 self.terms,
                 account=self.account,
                 payment=digest,
-                creditor=signed.creditor,
-                asset=signed.asset,
-                amount_minor=signed.amount_minor,
+                creditor=transaction.creditor,
+                asset=transaction.asset,
+                amount_minor=transaction.amount_minor,
                 ruling=ruling,
-                id=id_from(id_),
-                now_ms=self._time_ms(),
+                id=parse_or_generate_id(payment_id),
+                now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(draft, id_ is not None, "final", timeout_s)
+        return await self._sign_and_send(draft, payment_id is not None, "final", timeout_s)
 
-    async def _signed_payment(self, payment: Waiting) -> tuple[TxDigest, Payment | Instruction]:
+    async def _fetch_signed_payment(
+        self, payment: Waiting
+    ) -> tuple[TxDigest, Payment | Instruction]:
         """Return a payment's digest and signed transaction, read from a verified receipt.
 
         A decision therefore names the true payee and amount even if the books service reports false
@@ -481,27 +500,27 @@ class HoldsMixin(InstructionsMixin):
         if isinstance(payment, WaitingPayment):
             payment = payment.outcome
         if isinstance(payment, Interim):
-            found: Outcome = payment
+            outcome: Outcome = payment
         else:
             if not isinstance(payment, Reference):
-                with refusing():
-                    digest = digest_from(payment)
+                with convert_refusals():
+                    digest = parse_digest(payment)
                 case = (await self.books.case(digest)).payment
-                account, id_ = bytes.fromhex(case.payer.account), bytes.fromhex(case.id)
-                payment = Reference(AccountId(account), PaymentId(id_), digest, BodyId(b""))
-            found = await self._current(payment)
-        receipt = None if isinstance(found, Received | Accepted | Pending) else found.receipt
-        signed = None if receipt is None else decode(receipt.transaction)
-        if receipt is None or not isinstance(signed, Payment | Instruction):
+                account, payment_id = bytes.fromhex(case.payer.account), bytes.fromhex(case.id)
+                payment = Reference(AccountId(account), PaymentId(payment_id), digest, BodyId(b""))
+            outcome = await self._fetch_current_outcome(payment)
+        receipt = None if isinstance(outcome, Received | Accepted | Pending) else outcome.receipt
+        transaction = None if receipt is None else decode(receipt.transaction)
+        if receipt is None or not isinstance(transaction, Payment | Instruction):
             raise NotSent(RejectReason.NOT_WAITING)
-        return TxDigest(receipt.outcome.digest), signed
+        return TxDigest(receipt.outcome.digest), transaction
 
-    async def _pay_or_wait(
+    async def _pay_with_review(
         self,
         creditor: AccountId | str,
         amount: str | Decimal,
         asset: str,
-        id_: PaymentId | str | None,
+        payment_id: PaymentId | str | None,
         valid_for_s: int | None,
         payload_root: bytes,
         *,
@@ -512,27 +531,29 @@ class HoldsMixin(InstructionsMixin):
         """Send a payment that an AML rule may hold for manual review instead of rejecting it. This
         implements `Wallet.pay(may_wait=True)`.
         """
-        with refusing():
-            draft = waiting.payment(
+        with convert_refusals():
+            draft = waiting.build_payment(
                 self.terms,
                 account=self.account,
-                creditor=account_from(creditor),
+                creditor=parse_account_id(creditor),
                 amount=amount,
                 asset=asset,
-                id=id_from(id_),
-                now_ms=self._time_ms(),
-                valid_for_ms=milliseconds(valid_for_s),
+                id=parse_or_generate_id(payment_id),
+                now_ms=self._reference_time_ms(),
+                valid_for_ms=seconds_to_ms(valid_for_s),
                 payload_root=payload_root,
             )
-        wanted: Wait = "ordered" if wait == "final" else wait
+        effective_wait: Wait = "ordered" if wait == "final" else wait
         try:
-            return await self._sign_and_send(draft, id_ is not None, wanted, timeout_s, keep)
-        except OutcomeUnknown as unknown:
+            return await self._sign_and_send(
+                draft, payment_id is not None, effective_wait, timeout_s, keep
+            )
+        except OutcomeUnknown as error:
             # The same payment was sent earlier with this id. If it is held, return that state.
-            return await self._waiting_instead(unknown, draft)
+            return await self._recover_held_outcome(error, draft)
 
 
-def digest_from(payment: TxDigest | bytes | str) -> TxDigest:
+def parse_digest(payment: TxDigest | bytes | str) -> TxDigest:
     """Parse a transaction digest given as bytes or hex digits. Raise `Refused` if it is
     malformed.
     """

@@ -18,7 +18,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg, Transaction, all_parties
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.wallet._api.governance import GovernanceMixin
-from tallystick.wallet.argument_checks import id_from, is_new, milliseconds
+from tallystick.wallet.argument_checks import consume_new_id, parse_or_generate_id, seconds_to_ms
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.instruction_builder import PendingKey, Split
@@ -29,7 +29,7 @@ from tallystick.wallet.core.outcomes import (
     ReceiptOutcome,
     Reference,
     Rejected,
-    instruction_in,
+    get_instruction,
 )
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import (
@@ -130,14 +130,14 @@ class InstructionsMixin(GovernanceMixin):
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._require_instructions("A redemption")
-        await self._know(asset)
-        draft = build.redeem(
+        await self._ensure_asset_known(asset)
+        draft = build.build_redeem(
             self.terms,
             account=self.account,
             amount=amount,
             asset=asset,
-            id=id_from(id),
-            now_ms=self._time_ms(),
+            id=parse_or_generate_id(id),
+            now_ms=self._reference_time_ms(),
         )
         return await self._sign_and_send(draft, id is not None, "final", timeout_s)
 
@@ -145,7 +145,7 @@ class InstructionsMixin(GovernanceMixin):
         self,
         split: Split,
         asset: str,
-        id_: PaymentId | str | None,
+        payment_id: PaymentId | str | None,
         review_until: datetime | timedelta | None,
         *,
         timeout_s: float | None,
@@ -155,135 +155,145 @@ class InstructionsMixin(GovernanceMixin):
         keep: Callable[[Signed], None] | None = None,
     ) -> Outcome:
         """Send an instruction in which the wallet's account pays every leg."""
-        await self._know(asset)
-        shares, now_ms = build.shares_of(self.terms, split, asset), self._time_ms()
-        until_ms = None if review_until is None else build.deadline_ms(review_until, now_ms)
+        await self._ensure_asset_known(asset)
+        shares, now_ms = build.split_to_shares(self.terms, split, asset), self._reference_time_ms()
+        until_ms = None if review_until is None else build.to_deadline_ms(review_until, now_ms)
         draft = build.instruction(
             self.terms,
-            [Leg(self.account, each.account, asset, each.amount_minor) for each in shares],
+            [Leg(self.account, share.account, asset, share.amount_minor) for share in shares],
             account=self.account,
-            id=id_from(id_),
+            id=parse_or_generate_id(payment_id),
             now_ms=now_ms,
-            valid_for_ms=milliseconds(valid_for_s),
+            valid_for_ms=seconds_to_ms(valid_for_s),
             settle_by_ms=0 if until_ms is None else max(until_ms, now_ms + 1),
             options=0 if review_until is None else InstructionOption.MAY_HOLD,
             payload_root=payload_root,
         )
         if until_ms is not None and until_ms <= now_ms:
-            return await self._retry_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
-        return await self._send_instruction(draft, id_ is not None, timeout_s, wait, keep)
+            return await self._earlier_outcome_after_deadline(draft, build.BAD_DEADLINE, timeout_s)
+        return await self._send_instruction(draft, payment_id is not None, timeout_s, wait, keep)
 
-    async def _retry_after_deadline(
-        self, draft: Transaction, refusal: str, timeout_s: float | None
+    async def _earlier_outcome_after_deadline(
+        self, draft: Transaction, error_message: str, timeout_s: float | None
     ) -> Outcome:
         """Return the earlier outcome of a payment whose deadline has passed, and send nothing.
 
         A caller who was only told that the deadline is invalid would pay again. Raises `NotSent`
-        with the message `refusal` if this payment was never made.
+        with the message `error_message` if this payment was never made.
         """
         self.used_ids.expire_cached_height()
         try:
-            first = (
-                None if is_new(draft.id) else await self._earlier.before_signing(draft, timeout_s)
+            earlier = (
+                None
+                if consume_new_id(draft.id)
+                else await self._idempotency_check.check_before_signing(draft, timeout_s)
             )
         except Held as held:
             return held.outcome
-        if first is None:
-            raise NotSent(RejectReason.BAD_FIELD, refusal)
-        return first
+        if earlier is None:
+            raise NotSent(RejectReason.BAD_FIELD, error_message)
+        return earlier
 
     async def _send_instruction(
         self,
         draft: Instruction,
-        named: bool,
+        has_own_id: bool,
         timeout_s: float | None,
         wait: Wait = "final",
-        keep: Callable[[Signed], None] | None = None,
+        on_signed: Callable[[Signed], None] | None = None,
     ) -> Outcome:
         """Send an instruction and return its first outcome. For a repeated instruction, return the
         latest outcome of the original, even if that is not final.
         """
-        wanted: Wait = "ordered" if wait == "final" else wait
+        effective_wait: Wait = "ordered" if wait == "final" else wait
         try:
-            return await self._sign_and_send(draft, named, wanted, timeout_s, keep)
+            return await self._sign_and_send(
+                draft, has_own_id, effective_wait, timeout_s, on_signed
+            )
         except Held as held:
             return held.outcome
-        except OutcomeUnknown as unknown:
-            return await self._waiting_instead(unknown, draft)
+        except OutcomeUnknown as error:
+            return await self._recover_held_outcome(error, draft)
 
     async def _resolve_pending(
         self,
         pending: PendingKey,
         action: ResolveAction,
-        id_: PaymentId | str | None,
+        payment_id: PaymentId | str | None,
         timeout_s: float | None,
         amount_minor: int | None = None,
     ) -> Outcome:
         """End a pending instruction, and return the outcome of the transaction that does so.
 
-        Without `id_`, the id is derived from the arguments, so a repeated call returns the first
-        result. Only a rejection that left the instruction pending is followed by a new attempt.
+        Without `payment_id`, the id is derived from the arguments, so a repeated call returns the
+        first result. Only a rejection that left the instruction pending is followed by a new
+        attempt.
         """
         amount_minor = amount_minor or pending.amount_minor
         for attempt in range(ATTEMPTS_MAX):
-            derived = build.resolve_id(pending, action, amount_minor, attempt)
-            draft = build.resolve(
+            derived_id = build.derive_resolve_id(pending, action, amount_minor, attempt)
+            draft = build.build_resolve(
                 self.terms,
                 pending,
                 action,
                 account=self.account,
-                id=derived if id_ is None else id_from(id_),
-                now_ms=self._time_ms(),
+                id=derived_id if payment_id is None else parse_or_generate_id(payment_id),
+                now_ms=self._reference_time_ms(),
                 amount_minor=amount_minor,
             )
             outcome = await self._sign_and_send(draft, True, "final", timeout_s)
-            if id_ is not None or not _was_declined_before(outcome):
+            if payment_id is not None or not _was_declined_before(outcome):
                 return outcome
         raise NotSent(RejectReason.DECLINED, f"{ATTEMPTS_MAX} attempts were declined; pass an id")
 
-    async def _latest(self, reference: Reference) -> ReceiptOutcome:
+    async def _fetch_latest_outcome(self, reference: Reference) -> ReceiptOutcome:
         """Return the latest verified outcome of an instruction.
 
         An instruction can be pending for longer than the nodes keep its block. Its receipt then
         comes from the books service.
         """
-        account, id_, digest = reference.account, reference.id, reference.digest or None
+        account, payment_id, digest = reference.account, reference.id, reference.digest or None
         try:
-            found = await self.reader.resolve(account, id_, digest)
-            if isinstance(found, Proven):
-                return found
+            outcome = await self.reader.resolve(account, payment_id, digest)
+            if isinstance(outcome, Proven):
+                return outcome
         except Archived:
             if not self.books.known:
                 raise
-        stored = await self.books.outcome(account, id_, 0) if self.books.known else None
+        stored = await self.books.outcome(account, payment_id, 0) if self.books.known else None
         if stored is None or digest not in (None, stored.reference.digest):
             raise NotFound("No server has a receipt for this payment.")
         return stored
 
-    async def _pending_instructions(self, request: bytes | None = None) -> PendingInstructions:
+    async def _fetch_pending_instructions(
+        self, request: bytes | None = None
+    ) -> PendingInstructions:
         """Return the authorizations and deals that involve the wallet's account and are pending.
 
         The books service lists them, and their receipts prove everything else. With `request`,
         return only those that carry this commitment or name.
         """
-        listed, time_ms = await self.books.pending(self.account, request)
-        found: list[tuple[Interim, Instruction]] = []
-        for begin in range(0, len(listed), LOOKUPS_MAX):
+        candidates, time_ms = await self.books.fetch_pending(self.account, request)
+        pending: list[tuple[Interim, Instruction]] = []
+        for start in range(0, len(candidates), LOOKUPS_MAX):
             references = (
-                Reference(AccountId(payer), PaymentId(id_), TxDigest(digest), BodyId(b""))
-                for payer, id_, digest in listed[begin : begin + LOOKUPS_MAX]
+                Reference(AccountId(payer), PaymentId(payment_id), TxDigest(digest), BodyId(b""))
+                for payer, payment_id, digest in candidates[start : start + LOOKUPS_MAX]
             )
-            for outcome in await asyncio.gather(*map(self._latest, references)):
-                signed = instruction_in(outcome)
-                if not isinstance(outcome, Interim) or signed is None:
+            for outcome in await asyncio.gather(*map(self._fetch_latest_outcome, references)):
+                instruction = get_instruction(outcome)
+                if not isinstance(outcome, Interim) or instruction is None:
                     continue
-                if self.account in all_parties(signed) and request in (None, signed.request):
-                    found.append((outcome, signed))
+                if self.account in all_parties(instruction) and request in (
+                    None,
+                    instruction.request,
+                ):
+                    pending.append((outcome, instruction))
         now_ms = self.checker.time_ms
-        in_time = (each for each in found if each[1].settle_by_ms >= max(now_ms, time_ms))
-        return PendingInstructions(tuple(in_time), time_ms)
+        unexpired = (entry for entry in pending if entry[1].settle_by_ms >= max(now_ms, time_ms))
+        return PendingInstructions(tuple(unexpired), time_ms)
 
-    async def _require_instructions(self, what: str, level: int = build.LEVEL) -> None:
+    async def _require_instructions(self, feature: str, level: int = build.LEVEL) -> None:
         """Raise `NotSent` if every responding node reports a protocol level below `level`.
 
         One node's word for a sufficient level is enough, because validators check it again.
@@ -291,19 +301,19 @@ class InstructionsMixin(GovernanceMixin):
         self._check_open()
         levels: list[int] = []
 
-        def read(_: Endpoint, answer: HttpAnswer) -> None:
-            levels.append(read_json(answer, StatusAnswer).level)
+        def read_level(_: Endpoint, response: HttpAnswer) -> None:
+            levels.append(read_json(response, StatusAnswer).level)
             if levels[-1] < level:
                 raise NotFound("another node may already have reached the level")
 
         if self._reported_level >= level:
             return
         with suppress(NotFound, Denied, Unreachable):
-            await self.reader.first("/v1/status", read)
+            await self.reader.first("/v1/status", read_level)
             self._reported_level = max(self._reported_level, *levels)
         if levels and self._reported_level < level:
             detail = (
-                f"{what} requires protocol level {level}, but the network is at level "
+                f"{feature} requires protocol level {level}, but the network is at level "
                 f"{max(levels)}. Nothing was signed."
             )
             raise NotSent(RejectReason.NOT_AT_THIS_LEVEL, detail)

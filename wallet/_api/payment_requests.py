@@ -22,18 +22,18 @@ from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME, AuthorizationsMixin
-from tallystick.wallet.argument_checks import account_from, refusing
-from tallystick.wallet.core.approvals import Signer, verified_signature
+from tallystick.wallet.argument_checks import convert_refusals, parse_account_id
+from tallystick.wallet.core.approvals import Signer, sign_and_verify
 from tallystick.wallet.core.held_error import Held
-from tallystick.wallet.core.instruction_builder import Split, shares_of
+from tallystick.wallet.core.instruction_builder import Split, split_to_shares
 from tallystick.wallet.core.payee_credential import (
     TIME_S_MAX,
     Badge,
     RootKeys,
     badge_digest,
+    check_badge_signatures,
     check_name,
-    check_signed,
-    joined,
+    merge_badge_signatures,
 )
 from tallystick.wallet.core.payment_request import (
     CAPTURE_S_MAX,
@@ -41,7 +41,7 @@ from tallystick.wallet.core.payment_request import (
     PaymentRequest2,
     check_reference,
     check_request,
-    terms_fault,
+    find_terms_error,
 )
 from tallystick.wallet.errors import BadFile, NotSent, OutcomeUnknown
 from tallystick.wallet.verification.payee_credentials import Badges
@@ -126,34 +126,36 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 requires a signer.
         """
         now_ms = self.now_ms()
-        with refusing():
+        with convert_refusals():
             check_reference(reference)
-            minor = 0 if amount is None else self.terms.minor(amount, asset)
+            amount_minor = 0 if amount is None else self.terms.minor(amount, asset)
             self.terms.known_asset(asset)
-            until_s = _seconds(until, REQUEST_LIFETIME, now_ms)
-            worn = (
-                Badge.read(badge) if isinstance(badge, str) else badge or self._own_badge(until_s)
+            until_s = _expiry_to_epoch_s(until, REQUEST_LIFETIME, now_ms)
+            payee_badge = (
+                Badge.read(badge)
+                if isinstance(badge, str)
+                else badge or self._sign_own_badge(until_s)
             )
-            if worn.account != self.account:
+            if payee_badge.account != self.account:
                 raise Refused(
                     RejectReason.BAD_FIELD,
                     "the payee credential (badge) belongs to another account",
                 )
-            if worn.until_s < until_s:
+            if payee_badge.until_s < until_s:
                 if until is not None:
-                    ends = datetime.fromtimestamp(worn.until_s, UTC)
+                    badge_expiry = datetime.fromtimestamp(payee_badge.until_s, UTC)
                     raise Refused(
                         RejectReason.BAD_FIELD,
                         "the payee credential (badge) expires before the request would, at "
-                        f"{ends}; choose an earlier expiry for the request",
+                        f"{badge_expiry}; choose an earlier expiry for the request",
                     )
-                until_s = worn.until_s
-            made = PaymentRequest(
+                until_s = payee_badge.until_s
+            request = PaymentRequest(
                 1,
                 self.terms.chain,
-                worn,
+                payee_badge,
                 asset,
-                minor,
+                amount_minor,
                 several,
                 now_ms // 1_000,
                 until_s,
@@ -161,34 +163,38 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 reference,
             )
             if capture != "automatic" or split is not None:
-                made = self._with_terms(made, _capture_s(capture, capture_within), split)
-            return self.expect(made)
+                request = self._upgrade_request(
+                    request, _capture_window_s(capture, capture_within), split
+                )
+            return self.expect(request)
 
-    def _with_terms(
-        self, plain: PaymentRequest, capture_s: int, split: Split | None
+    def _upgrade_request(
+        self, base_request: PaymentRequest, capture_s: int, split: Split | None
     ) -> PaymentRequest2:
         """Turn a plain request into one for an authorization, or for a signed split."""
-        fields = structs.asdict(plain) | {"form": 2, "capture_s": capture_s}
-        made = PaymentRequest2(**fields, shares=(), key=b"", signature=b"")
+        fields = structs.asdict(base_request) | {"form": 2, "capture_s": capture_s}
+        request = PaymentRequest2(**fields, shares=(), key=b"", signature=b"")
         if split is None:
-            return made
-        shares = shares_of(self.terms, split, plain.asset)
-        total_minor, detail = sum(each.amount_minor for each in shares), ""
+            return request
+        shares = split_to_shares(self.terms, split, base_request.asset)
+        total_minor, detail = sum(share.amount_minor for share in shares), ""
         if capture_s:
             detail = "an authorization has one payee; capture it, then call `pay_split`"
-        elif len(shares) < 2 or plain.payee not in {each.account for each in shares}:
+        elif len(shares) < 2 or base_request.payee not in {share.account for share in shares}:
             detail = "a split must include your own account and at least one other"
-        elif total_minor != plain.amount_minor:
-            total = self.terms.text(total_minor, plain.asset)
-            detail = f"the shares add up to {total} {plain.asset}; request exactly that amount"
+        elif total_minor != base_request.amount_minor:
+            total = self.terms.text(total_minor, base_request.asset)
+            detail = (
+                f"the shares add up to {total} {base_request.asset}; request exactly that amount"
+            )
         if detail:
             raise NotSent(RejectReason.BAD_FIELD, detail)
         if self.signer is None:
             raise BadFile("a split must be signed by the payee", hint="Provide the account's key.")
-        made = structs.replace(made, shares=shares, key=self.signer.key)
-        digest = TxDigest(made.split_digest)
-        signature = verified_signature(self.signer, digest, cast("Transaction", made))
-        return structs.replace(made, signature=signature)
+        request = structs.replace(request, shares=shares, key=self.signer.key)
+        digest = TxDigest(request.split_digest)
+        signature = sign_and_verify(self.signer, digest, cast("Transaction", request))
+        return structs.replace(request, signature=signature)
 
     def expect(self, request: PaymentRequest | str) -> PaymentRequest:
         """Tell the wallet about a payment request that you created earlier, for example before a
@@ -206,9 +212,9 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         Raises:
             NotSent: The text is not a valid payment request.
         """
-        found = PaymentRequest.read(request) if isinstance(request, str) else request
-        self.books.orders.add(found)
-        return found
+        payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
+        self.books.orders.add(payment_request)
+        return payment_request
 
     def read_request(self, request: PaymentRequest | str) -> PaymentRequest:
         """Parse a payment request and verify it offline, against the bank's keys in the genesis
@@ -228,12 +234,18 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 not sign its payee credential. A split can be verified offline only if the payee is
                 a bank.
         """
-        found, bank = self._request_and_bank(request)
-        check_signed(found.badge, bank.name, RootKeys.of(bank), self.digester, "genesis")
-        if isinstance(found, PaymentRequest2) and found.split and found.key not in bank.keys:
+        payment_request, bank = self._parse_and_check_request(request)
+        check_badge_signatures(
+            payment_request.badge, bank.name, RootKeys.of(bank), self.digester, "genesis"
+        )
+        if (
+            isinstance(payment_request, PaymentRequest2)
+            and payment_request.split
+            and payment_request.key not in bank.keys
+        ):
             detail = "the payee's signature on this split cannot be verified offline"
             raise NotSent(RejectReason.BAD_SIGNATURE, detail, hint="Use `verify_request`.")
-        return found
+        return payment_request
 
     async def verify_request(
         self, request: PaymentRequest | str, *, timeout_s: float | None = None
@@ -260,24 +272,28 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             Unreachable: Too few validators responded.
         """
         self._check_open()
-        found, _ = self._request_and_bank(request)
-        await self.badges.check(found.badge, timeout_s)
-        if isinstance(found, PaymentRequest2) and found.split:
+        payment_request, _ = self._parse_and_check_request(request)
+        await self.badges.check(payment_request.badge, timeout_s)
+        if isinstance(payment_request, PaymentRequest2) and payment_request.split:
             await self._require_instructions("A split payment")
-            await check_split_signer(self.endpoints, self.checker, found, timeout_s)
-        return found
+            await check_split_signer(self.endpoints, self.checker, payment_request, timeout_s)
+        return payment_request
 
     confirm_request = verify_request  # The earlier name, kept for compatibility.
 
-    def _request_and_bank(
+    def _parse_and_check_request(
         self, request: PaymentRequest | str
     ) -> tuple[PaymentRequest, ParticipantEntry]:
-        with refusing():
-            found = PaymentRequest.read(request) if isinstance(request, str) else request
-            if isinstance(found, PaymentRequest2) and (fault := terms_fault(found)):
-                raise Refused(RejectReason.BAD_FIELD, fault)
+        with convert_refusals():
+            payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
+            if isinstance(payment_request, PaymentRequest2) and (
+                error := find_terms_error(payment_request)
+            ):
+                raise Refused(RejectReason.BAD_FIELD, error)
             genesis = self.network.genesis
-            return found, check_request(found, genesis, self.terms.chain, self.now_ms())
+            return payment_request, check_request(
+                payment_request, genesis, self.terms.chain, self.now_ms()
+            )
 
     async def pay_request(
         self,
@@ -327,12 +343,12 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         """
         from tallystick.wallet.payment_requests.request_payer import pay_request
 
-        asked = PaymentRequest.read(request) if isinstance(request, str) else request
-        may_wait = may_wait or review_until is not None or asked.capture == "manual"
+        payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
+        may_wait = may_wait or review_until is not None or payment_request.capture == "manual"
         try:
             return await pay_request(
                 cast("PayingWallet", self),
-                asked,
+                payment_request,
                 amount,
                 id,
                 timeout_s,
@@ -340,12 +356,12 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 review_until,
                 again,
             )
-        except OutcomeUnknown as unknown:
+        except OutcomeUnknown as error:
             if not may_wait:
                 raise
-            if isinstance(unknown, Held) and unknown.outcome.is_authorized:
-                return unknown.outcome
-            return await self._waiting_instead(unknown, None)
+            if isinstance(error, Held) and error.outcome.is_authorized:
+                return error.outcome
+            return await self._recover_held_outcome(error, None)
 
     async def refund(
         self,
@@ -409,9 +425,16 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         """
         from tallystick.wallet.payment_requests.refunds import refund
 
-        known = self.expect(request) if request is not None else None
+        payment_request = self.expect(request) if request is not None else None
         return await refund(
-            cast("PayingWallet", self), payment, amount, name, known, timeout_s, may_wait, leg
+            cast("PayingWallet", self),
+            payment,
+            amount,
+            name,
+            payment_request,
+            timeout_s,
+            may_wait,
+            leg,
         )
 
     async def request_status(
@@ -442,16 +465,22 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             Unreachable: The books service or too many nodes do not respond.
             Untrusted: The books service listed a payment that its receipt does not prove.
         """
-        from tallystick.wallet.payment_requests.status import Authorizations, request_status
+        from tallystick.wallet.payment_requests.status import Authorizations, fetch_request_status
 
-        found = self._own_request(request)
-        wallet, receipts = cast("PayingWallet", self), receipts or found.form > 1
-        if found.capture != "manual":
-            return await request_status(wallet, self.expect(found), receipts, timeout_s)
+        payment_request = self._parse_own_request(request)
+        wallet, receipts = cast("PayingWallet", self), receipts or payment_request.form > 1
+        if payment_request.capture != "manual":
+            return await fetch_request_status(
+                wallet, self.expect(payment_request), receipts, timeout_s
+            )
         # Authorizations come first, so that one which is captured meanwhile shows as a payment.
-        pending = await self._pending_instructions(found.commitment)
-        authorized = Authorizations(tuple(self._authorizations_in(pending, found)), pending.time_ms)
-        return await request_status(wallet, self.expect(found), receipts, timeout_s, authorized)
+        pending = await self._fetch_pending_instructions(payment_request.commitment)
+        authorized = Authorizations(
+            tuple(self._build_authorizations(pending, payment_request)), pending.time_ms
+        )
+        return await fetch_request_status(
+            wallet, self.expect(payment_request), receipts, timeout_s, authorized
+        )
 
     async def cancel_request(
         self, request: PaymentRequest | str, *, timeout_s: float | None = None
@@ -480,16 +509,23 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         """
         from tallystick.wallet.payment_requests.cancellation import record_cancellation
 
-        own = self._own_request(request)
-        receipt = await record_cancellation(cast("PayingWallet", self), own, timeout_s)
+        payment_request = self._parse_own_request(request)
+        receipt = await record_cancellation(cast("PayingWallet", self), payment_request, timeout_s)
         await self.books.catch_up(self.account, receipt.outcome.height)
-        for authorization in await self.authorizations(own) if own.capture == "manual" else ():
-            ordered = authorization.outcome.receipt.outcome
-            if (ordered.height, ordered.index) < (receipt.outcome.height, receipt.outcome.index):
+        for authorization in (
+            await self.authorizations(payment_request)
+            if payment_request.capture == "manual"
+            else ()
+        ):
+            authorization_outcome = authorization.outcome.receipt.outcome
+            if (authorization_outcome.height, authorization_outcome.index) < (
+                receipt.outcome.height,
+                receipt.outcome.index,
+            ):
                 await self.void(authorization, timeout_s=timeout_s)
-        return await self.request_status(own, timeout_s=timeout_s)
+        return await self.request_status(payment_request, timeout_s=timeout_s)
 
-    def _own_request(self, request: PaymentRequest | str) -> PaymentRequest:
+    def _parse_own_request(self, request: PaymentRequest | str) -> PaymentRequest:
         """Parse a request. Raise `NotSent` unless it belongs to this account and network."""
         self._check_open()
         parsed = PaymentRequest.read(request) if isinstance(request, str) else request
@@ -537,19 +573,25 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             BadFile: The wallet cannot sign for a bank. The wallet must use a bank's root account,
                 or a key that the genesis document lists for a bank.
         """
-        before = Badge.read(add_to) if isinstance(add_to, str) else add_to
-        with refusing():
+        existing_badge = Badge.read(add_to) if isinstance(add_to, str) else add_to
+        with convert_refusals():
             check_name(name)
             refuse_card_numbers([name], "a name")
-            until_s = before.until_s if before else _seconds(until, BADGE_LIFETIME, self.now_ms())
-            made = self._signed_badge(account_from(account), name, until_s)
-            return made if before is None else joined(before, made)
+            until_s = (
+                existing_badge.until_s
+                if existing_badge
+                else _expiry_to_epoch_s(until, BADGE_LIFETIME, self.now_ms())
+            )
+            badge = self._build_signed_badge(parse_account_id(account), name, until_s)
+            return (
+                badge if existing_badge is None else merge_badge_signatures(existing_badge, badge)
+            )
 
-    def _own_badge(self, until_s: int) -> Badge:
+    def _sign_own_badge(self, until_s: int) -> Badge:
         """Sign a payee credential that names the bank itself as the owner of its root account, so
         that the bank can request payments.
         """
-        bank = self._bank()
+        bank = self._find_signing_bank()
         if bank is None or self.account != self.terms.root_account(bank.id) or bank.threshold > 1:
             raise BadFile(
                 "this account needs a badge (a payee credential) from its bank, so that "
@@ -557,10 +599,10 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 hint="Your bank creates one with `tallystick account badge ACCOUNT NAME`. Pass its "
                 "text as `badge`.",
             )
-        return self._signed_badge(self.account, bank.name, until_s)
+        return self._build_signed_badge(self.account, bank.name, until_s)
 
-    def _signed_badge(self, account: AccountId, name: str, until_s: int) -> Badge:
-        bank = self._bank()
+    def _build_signed_badge(self, account: AccountId, name: str, until_s: int) -> Badge:
+        bank = self._find_signing_bank()
         if bank is None or self.signer is None:
             raise BadFile(
                 "only a bank can sign badges (payee credentials), and this key is not a "
@@ -568,12 +610,12 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 hint="If the bank has replaced its keys, also specify its root account (--account).",
             )
         digest = badge_digest(self.digester, account, bank.id, name, until_s)
-        bare = Badge(account, bank.id, name, until_s, (bytes(64),))
+        unsigned_badge = Badge(account, bank.id, name, until_s, (bytes(64),))
         # Pass the badge, so that a signer with a display can show what it signs.
-        signature = verified_signature(self.signer, digest, cast("Transaction", bare))
-        return structs.replace(bare, signatures=(signature,))
+        signature = sign_and_verify(self.signer, digest, cast("Transaction", unsigned_badge))
+        return structs.replace(unsigned_badge, signatures=(signature,))
 
-    def _bank(self) -> ParticipantEntry | None:
+    def _find_signing_bank(self) -> ParticipantEntry | None:
         """Return the bank that this wallet can sign for, or None.
 
         That is the bank whose root account the wallet uses. Otherwise it is the bank whose keys in
@@ -582,13 +624,16 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         if self.signer is None:
             return None
         participants = self.network.genesis.participants
-        for each in participants:
-            if self.own_account == self.terms.root_account(each.id):
-                return each
-        return next((each for each in participants if self.signer.key in each.keys), None)
+        for participant in participants:
+            if self.own_account == self.terms.root_account(participant.id):
+                return participant
+        return next(
+            (participant for participant in participants if self.signer.key in participant.keys),
+            None,
+        )
 
 
-def _capture_s(capture: str, within: object) -> int:
+def _capture_window_s(capture: str, within: object) -> int:
     """Return how long an authorization lasts, in seconds, or 0 if capture is automatic."""
     if capture not in ("automatic", "manual"):
         detail = f'capture must be "automatic" or "manual", not {capture!r}'
@@ -598,16 +643,16 @@ def _capture_s(capture: str, within: object) -> int:
     return int(within.total_seconds()) if capture == "manual" else 0
 
 
-def _seconds(until: Until, lasts: timedelta, now_ms: int) -> int:
+def _expiry_to_epoch_s(until: Until, default_lifetime: timedelta, now_ms: int) -> int:
     """Convert an expiry to seconds since the Unix epoch. Raise `NotSent` unless it is in the future
     and within range.
     """
     if until is None or isinstance(until, timedelta):
-        found_s = now_ms // 1_000 + int((until or lasts).total_seconds())
+        expiry_s = now_ms // 1_000 + int((until or default_lifetime).total_seconds())
     else:
-        found_s = int(until.timestamp())
-    if not now_ms // 1_000 < found_s <= TIME_S_MAX:
+        expiry_s = int(until.timestamp())
+    if not now_ms // 1_000 < expiry_s <= TIME_S_MAX:
         raise NotSent(
             RejectReason.BAD_FIELD, "the expiry time is in the past or too far in the future"
         )
-    return found_s
+    return expiry_s

@@ -8,28 +8,32 @@ verified against its receipt.
 from collections.abc import AsyncGenerator, Callable, Sequence
 from pathlib import Path
 
-from tallystick.network.proofs.state_records import ProvenRecord, key_of
+from tallystick.network.proofs.state_records import ProvenRecord, parse_record_name
 from tallystick.network.proofs.statement_file import ProvenStatement
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.argument_checks import account_from, refusing
+from tallystick.wallet.argument_checks import convert_refusals, parse_account_id
 from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.core.upgrade_readiness import Readiness, ReadyAnswer, readiness
+from tallystick.wallet.core.upgrade_readiness import Readiness, ReadyAnswer, verify_readiness
 from tallystick.wallet.errors import BadFile, Closed, NotSent
-from tallystick.wallet.history.client import BooksClient, When, moment_text
+from tallystick.wallet.history.client import BooksClient, When, format_time_param
 from tallystick.wallet.history.entries import Entry, Statement
 from tallystick.wallet.history.incoming import Incoming
 from tallystick.wallet.history.pending_events import PendingEvent
 from tallystick.wallet.reads.node_reader import Balance, NodeStatus, Reader
 from tallystick.wallet.reads.outdated_clients import OutdatedClients, read_outdated_clients
-from tallystick.wallet.reads.protocol_level import NetworkLevel, ask_ready, network_level
-from tallystick.wallet.reads.reserved_funds import with_reserved
+from tallystick.wallet.reads.protocol_level import (
+    NetworkLevel,
+    build_network_level,
+    collect_readiness,
+)
+from tallystick.wallet.reads.reserved_funds import add_reserved_funds
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import NetworkFile
 
-BANKS_NAMED_MAX = 8
+BANKS_LISTED_MAX = 8
 """Maximum number of bank names to list in an error message."""
 
 
@@ -62,7 +66,7 @@ class QueriesMixin:
 
     def _find_account(self, account: AccountId | str | None) -> AccountId | None:
         if account is not None:
-            return account_from(account)
+            return parse_account_id(account)
         if self.signer is None:
             return None
         for participant in self.network.genesis.participants:
@@ -99,9 +103,9 @@ class QueriesMixin:
             Unreachable: No node responded.
         """
         self._check_open()
-        wanted = self.account if account is None else account_from(account)
-        found = await self.reader.balance(wanted, confirmed, self.terms)
-        return await with_reserved(self.reader, self.terms, found)
+        account_id = self.account if account is None else parse_account_id(account)
+        balance = await self.reader.balance(account_id, confirmed, self.terms)
+        return await add_reserved_funds(self.reader, self.terms, balance)
 
     async def record(self, name: str) -> ProvenRecord:
         """Return one record of the certified state, with its verified proof.
@@ -120,8 +124,8 @@ class QueriesMixin:
             Unreachable: No node responded.
         """
         self._check_open()
-        with refusing():
-            key_of(name)
+        with convert_refusals():
+            parse_record_name(name)
         return await self.reader.record(name)
 
     async def history(
@@ -181,14 +185,14 @@ class QueriesMixin:
             "before": before,
             "after": after,
             "asset": asset,
-            "other": None if counterparty is None else self._account_or_bank(counterparty),
-            "since": moment_text(since),
-            "until": moment_text(until),
+            "other": None if counterparty is None else self._resolve_counterparty(counterparty),
+            "since": format_time_param(since),
+            "until": format_time_param(until),
             "status": status,
             "id": id.hex() if isinstance(id, bytes) else id,
         }
-        wanted = self.account if account is None else account_from(account)
-        return await self.books.history(wanted, limit, newest_first, filters, receipts)
+        account_id = self.account if account is None else parse_account_id(account)
+        return await self.books.history(account_id, limit, newest_first, filters, receipts)
 
     async def statement(
         self, period: str, account: AccountId | str | None = None, *, asset: str | None = None
@@ -212,8 +216,8 @@ class QueriesMixin:
             Unreachable: The books service did not respond.
         """
         self._check_open()
-        wanted = self.account if account is None else account_from(account)
-        return await self.books.statement(wanted, {"period": period, "asset": asset})
+        account_id = self.account if account is None else parse_account_id(account)
+        return await self.books.statement(account_id, {"period": period, "asset": asset})
 
     async def save_statement(
         self,
@@ -245,8 +249,8 @@ class QueriesMixin:
             OSError: The file cannot be written.
         """
         self._check_open()
-        wanted = self.account if account is None else account_from(account)
-        return await self.books.save(wanted, {"period": period, "asset": asset}, Path(file))
+        account_id = self.account if account is None else parse_account_id(account)
+        return await self.books.save(account_id, {"period": period, "asset": asset}, Path(file))
 
     async def proven_statement(
         self, period: str, account: AccountId | str | None = None
@@ -271,8 +275,8 @@ class QueriesMixin:
             Unreachable: The books service did not respond.
         """
         self._check_open()
-        wanted = self.account if account is None else account_from(account)
-        return await self.books.proven(wanted, {"period": period})
+        account_id = self.account if account is None else parse_account_id(account)
+        return await self.books.proven(account_id, {"period": period})
 
     async def keep_proofs(
         self, account: AccountId | str | None = None, period: str | None = None
@@ -292,8 +296,8 @@ class QueriesMixin:
             Unreachable: The books service did not respond.
         """
         self._check_open()
-        wanted = self.account if account is None else account_from(account)
-        await self.books.keep_proofs(wanted, period)
+        account_id = self.account if account is None else parse_account_id(account)
+        await self.books.keep_proofs(account_id, period)
 
     def incoming(
         self,
@@ -349,8 +353,8 @@ class QueriesMixin:
             Unreachable: The books service did not respond.
         """
         self._check_open()
-        wanted = self.account if account is None else account_from(account)
-        return self.books.incoming(wanted, after, asset, receipts, include_unknown)
+        account_id = self.account if account is None else parse_account_id(account)
+        return self.books.incoming(account_id, after, asset, receipts, include_unknown)
 
     def pending_events(
         self, account: AccountId | str | None = None, *, after: str | None = None
@@ -380,8 +384,8 @@ class QueriesMixin:
             Unreachable: The books service did not respond.
         """
         self._check_open()
-        party = self.account if account is None else account_from(account)
-        return self.books.pending_events(party, after)
+        party = self.account if account is None else parse_account_id(account)
+        return self.books.stream_pending_events(party, after)
 
     async def status(self) -> list[NodeStatus]:
         """Query every node for its status.
@@ -393,19 +397,19 @@ class QueriesMixin:
         self._check_open()
         return await self.reader.status()
 
-    def _account_or_bank(self, counterparty: AccountId | str) -> str:
+    def _resolve_counterparty(self, counterparty: AccountId | str) -> str:
         """Convert a bank name or an account id to the value of the `counterparty` history filter:
         the bank's numeric id, or the account id in hex.
         """
         banks = self.network.genesis.participants
-        named = str(counterparty).strip().casefold()
+        normalized_name = str(counterparty).strip().casefold()
         for bank in banks:
-            if bank.name.casefold() == named:
+            if bank.name.casefold() == normalized_name:
                 return str(bank.id)
         try:
-            return account_from(counterparty).hex()
+            return parse_account_id(counterparty).hex()
         except NotSent:
-            names = ", ".join(bank.name for bank in banks[:BANKS_NAMED_MAX])
+            names = ", ".join(bank.name for bank in banks[:BANKS_LISTED_MAX])
             detail = (
                 f"{counterparty!r} is neither an account id (40 hex digits) nor a bank name such "
                 f"as {names}"
@@ -425,7 +429,7 @@ class QueriesMixin:
             Unreachable: No node responded.
         """
         self._check_open()
-        return network_level(await self.status(), await self._members_now())
+        return build_network_level(await self.status(), await self._fetch_current_members())
 
     async def list_outdated_clients(self, level: int) -> OutdatedClients:
         """Return the recent clients of the nodes and books that may not understand a level.
@@ -463,13 +467,19 @@ class QueriesMixin:
             Unreachable: No node responded.
         """
         self._check_open()
-        answers, why = await ask_ready(self.endpoints, level)
-        members, terms = await self._members_now(), self.terms
-        return readiness(
-            level, (*given, *answers), members, terms.chain, terms.lane, self.now_ms(), why
+        responses, failure_reasons = await collect_readiness(self.endpoints, level)
+        members, terms = await self._fetch_current_members(), self.terms
+        return verify_readiness(
+            level,
+            (*given, *responses),
+            members,
+            terms.chain,
+            terms.lane,
+            self.now_ms(),
+            failure_reasons,
         )
 
-    async def _members_now(self) -> MemberSet:
+    async def _fetch_current_members(self) -> MemberSet:
         """Return the certified validator set of the current epoch."""
         await self.reader.record("members")
         return self.reader.members

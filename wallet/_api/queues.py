@@ -19,12 +19,20 @@ from tallystick.network.wire.transactions import Leg, Priority
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
 from tallystick.wallet._api.calendars import CalendarsMixin
-from tallystick.wallet.argument_checks import account_from, id_from, refusing
+from tallystick.wallet.argument_checks import (
+    convert_refusals,
+    parse_account_id,
+    parse_or_generate_id,
+)
 from tallystick.wallet.core import instruction_builder, queue_builder
-from tallystick.wallet.core.instruction_builder import PendingKey, deadline_ms, pending_key_of
-from tallystick.wallet.core.outcomes import Interim, Outcome, Reference, instruction_in
-from tallystick.wallet.core.payment_queue import PaymentQueue, QueuedPayment, queue_in
-from tallystick.wallet.core.queue_builder import LEVEL, QUEUED_FOR_MS, PriorityName, priority_of
+from tallystick.wallet.core.instruction_builder import (
+    PendingKey,
+    derive_pending_key,
+    to_deadline_ms,
+)
+from tallystick.wallet.core.outcomes import Interim, Outcome, Reference, get_instruction
+from tallystick.wallet.core.payment_queue import PaymentQueue, QueuedPayment, decode_queue
+from tallystick.wallet.core.queue_builder import LEVEL, QUEUED_FOR_MS, PriorityName, parse_priority
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.submission.retry import Wait
@@ -91,32 +99,34 @@ class QueuesMixin(CalendarsMixin):
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._require_instructions("A queued payment", LEVEL)
-        await self._know(asset)
-        now_ms = self._time_ms()
-        earliest_ms = 0 if earliest is None else deadline_ms(earliest, now_ms)
-        usual_ms = max(now_ms, earliest_ms) + QUEUED_FOR_MS
-        latest_ms = usual_ms if latest is None else deadline_ms(latest, now_ms)
+        await self._ensure_asset_known(asset)
+        now_ms = self._reference_time_ms()
+        earliest_ms = 0 if earliest is None else to_deadline_ms(earliest, now_ms)
+        default_latest_ms = max(now_ms, earliest_ms) + QUEUED_FOR_MS
+        latest_ms = default_latest_ms if latest is None else to_deadline_ms(latest, now_ms)
         if latest_ms < earliest_ms:
             raise NotSent(RejectReason.BAD_FIELD, "the latest time is before the earliest time")
-        with refusing():
-            leg = Leg(self.account, account_from(creditor), asset, self.terms.minor(amount, asset))
+        with convert_refusals():
+            leg = Leg(
+                self.account, parse_account_id(creditor), asset, self.terms.minor(amount, asset)
+            )
         draft = instruction_builder.instruction(
             self.terms,
             [leg],
             account=self.account,
-            id=id_from(id),
+            id=parse_or_generate_id(id),
             now_ms=now_ms,
             settle_by_ms=max(latest_ms, now_ms + 1),
             options=InstructionOption.MAY_QUEUE
             | InstructionOption.FOR_CUSTOMER * bool(for_customer)
             | InstructionOption.MAY_HOLD * bool(may_wait),
-            priority=priority_of(priority),
+            priority=parse_priority(priority),
             earliest_ms=earliest_ms,
             payload_root=payload_root,
         )
         if latest_ms <= now_ms:
             refusal = "the latest time has already passed; nothing was sent"
-            return await self._retry_after_deadline(draft, refusal, timeout_s)
+            return await self._earlier_outcome_after_deadline(draft, refusal, timeout_s)
         return await self._send_instruction(draft, id is not None, timeout_s, wait, keep)
 
     async def queue(self, asset: str, *, bank: int | None = None) -> PaymentQueue:
@@ -138,7 +148,7 @@ class QueuesMixin(CalendarsMixin):
         """
         await self._require_asset("A queue", asset)
         bank = (await self.balance()).participant if bank is None else bank
-        return queue_in(await self.record(f"queue/{bank}/{asset}"), bank, asset, self.terms)
+        return decode_queue(await self.record(f"queue/{bank}/{asset}"), bank, asset, self.terms)
 
     async def cancel_queued(
         self,
@@ -169,9 +179,9 @@ class QueuesMixin(CalendarsMixin):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The cancellation may still take effect. Repeat the call.
         """
-        pending = await self._queued_key(payment)
-        action = ResolveAction.CANCEL if pending.payer == self.account else ResolveAction.DENY
-        return await self._resolve_pending(pending, action, id, timeout_s)
+        pending_key = await self._fetch_queued_key(payment)
+        action = ResolveAction.CANCEL if pending_key.payer == self.account else ResolveAction.DENY
+        return await self._resolve_pending(pending_key, action, id, timeout_s)
 
     async def set_priority(
         self,
@@ -198,8 +208,10 @@ class QueuesMixin(CalendarsMixin):
             NotFound: The payment is unknown.
             OutcomeUnknown: The change may still take effect. Repeat the call.
         """
-        new = priority_of(priority)
-        return await self._manage_queue(payment, QueueAction.SET_PRIORITY, id, timeout_s, new)
+        new_priority = parse_priority(priority)
+        return await self._manage_queue(
+            payment, QueueAction.SET_PRIORITY, id, timeout_s, new_priority
+        )
 
     async def move_to_front(
         self,
@@ -259,25 +271,29 @@ class QueuesMixin(CalendarsMixin):
     ) -> Outcome:
         draft = queue_builder.manage_queue(
             self.terms,
-            await self._queued_key(payment),
+            await self._fetch_queued_key(payment),
             action,
             account=self.account,
-            id=id_from(id_),
-            now_ms=self._time_ms(),
+            id=parse_or_generate_id(id_),
+            now_ms=self._reference_time_ms(),
             priority=priority,
         )
         return await self._sign_and_send(draft, id_ is not None, "final", timeout_s)
 
-    async def _queued_key(self, payment: Queued) -> PendingKey:
+    async def _fetch_queued_key(self, payment: Queued) -> PendingKey:
         """Return the fields that identify a payment, read from a verified receipt."""
         self._check_open()
         if isinstance(payment, QueuedPayment):
             payment = Reference(payment.payer, payment.id, TxDigest(b""), BodyId(b""))
         elif not isinstance(payment, Interim | Reference):
-            payment = Reference(self.account, id_from(payment), TxDigest(b""), BodyId(b""))
-        found = payment if isinstance(payment, Interim) else await self._latest(payment)
-        signed = instruction_in(found)
-        if signed is None or not signed.options & InstructionOption.MAY_QUEUE:
+            payment = Reference(
+                self.account, parse_or_generate_id(payment), TxDigest(b""), BodyId(b"")
+            )
+        outcome = (
+            payment if isinstance(payment, Interim) else await self._fetch_latest_outcome(payment)
+        )
+        instruction = get_instruction(outcome)
+        if instruction is None or not instruction.options & InstructionOption.MAY_QUEUE:
             detail = "this is not a payment that can be queued; nothing was sent"
             raise NotSent(RejectReason.NOT_PENDING, detail)
-        return pending_key_of(signed, found.reference.digest)
+        return derive_pending_key(instruction, outcome.reference.digest)

@@ -15,7 +15,7 @@ from tallystick.network.wire.transactions import Instruction, Payment
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.wallet._api.instructions import LOOKUPS_MAX, InstructionsMixin
-from tallystick.wallet.argument_checks import account_from, id_from
+from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
 from tallystick.wallet.core import instruction_builder
 from tallystick.wallet.core.instruction_builder import PendingKey
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
@@ -47,9 +47,9 @@ class ReservedFundsMixin(InstructionsMixin):
             Unreachable: The books service or the nodes did not respond.
         """
         self._check_open()
-        payer = account_from(holder)
-        listed, _ = await self.books.pending(payer, None)
-        digests = {digest: id_ for account, id_, digest in listed if account == payer}
+        payer = parse_account_id(holder)
+        pending_entries, _ = await self.books.fetch_pending(payer, None)
+        digests = {digest: id_ for account, id_, digest in pending_entries if account == payer}
         for case in await self.books.cases():
             if case.payment.payer.account == payer.hex():
                 digests[bytes.fromhex(case.digest)] = bytes.fromhex(case.payment.id)
@@ -59,7 +59,7 @@ class ReservedFundsMixin(InstructionsMixin):
         ]
         reserved: list[Interim] = []
         for start in range(0, len(references), LOOKUPS_MAX):
-            lookups = map(self._latest, references[start : start + LOOKUPS_MAX])
+            lookups = map(self._fetch_latest_outcome, references[start : start + LOOKUPS_MAX])
             reserved += [
                 outcome
                 for outcome in await asyncio.gather(*lookups)
@@ -94,13 +94,13 @@ class ReservedFundsMixin(InstructionsMixin):
             OutcomeUnknown: The transaction may still settle. Pass the error to `resolve`.
         """
         await self._require_instructions("recalling a payment", RECALL_LEVEL)
-        draft = instruction_builder.resolve(
+        draft = instruction_builder.build_resolve(
             self.terms,
-            _pending_key(payment),
+            _build_pending_key(payment),
             ResolveAction.DENY,
             account=self.account,
-            id=id_from(id),
-            now_ms=self._time_ms(),
+            id=parse_or_generate_id(id),
+            now_ms=self._reference_time_ms(),
         )
         return await self._sign_and_send(draft, id is not None, "final", timeout_s)
 
@@ -109,11 +109,17 @@ def _ledger_position(payment: Interim) -> tuple[int, int]:
     return payment.receipt.outcome.height, payment.receipt.outcome.index
 
 
-def _pending_key(payment: Outcome) -> PendingKey:
+def _build_pending_key(payment: Outcome) -> PendingKey:
     if isinstance(payment, Interim):
-        signed, digest = decode(payment.receipt.transaction), payment.reference.digest
-        if isinstance(signed, Instruction):
-            return instruction_builder.pending_key_of(signed, digest)
-        if isinstance(signed, Payment):
-            return PendingKey(signed.account, signed.id, digest, signed.asset, signed.amount_minor)
+        transaction, digest = decode(payment.receipt.transaction), payment.reference.digest
+        if isinstance(transaction, Instruction):
+            return instruction_builder.derive_pending_key(transaction, digest)
+        if isinstance(transaction, Payment):
+            return PendingKey(
+                transaction.account,
+                transaction.id,
+                digest,
+                transaction.asset,
+                transaction.amount_minor,
+            )
     raise NotSent(RejectReason.NOT_PENDING, "the payment is not pending; nothing was sent")

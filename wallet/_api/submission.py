@@ -13,13 +13,13 @@ from typing import TypeVar, get_args
 from msgspec import structs
 
 from tallystick.network.wire.eip712 import Digester
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet._api.queries import QueriesMixin
-from tallystick.wallet.argument_checks import is_new, refusing
-from tallystick.wallet.core.approvals import Signer, signed_by
+from tallystick.wallet.argument_checks import consume_new_id, convert_refusals
+from tallystick.wallet.core.approvals import Signer, sign_transaction
 from tallystick.wallet.core.outcomes import (
     Expired,
     FinalOutcome,
@@ -28,10 +28,10 @@ from tallystick.wallet.core.outcomes import (
     Reference,
     Rejected,
 )
-from tallystick.wallet.core.signed_transaction import Signed, seal
-from tallystick.wallet.core.tx_builder import same_intent
+from tallystick.wallet.core.signed_transaction import Signed, encode_signed
+from tallystick.wallet.core.tx_builder import has_same_intent
 from tallystick.wallet.errors import BadFile, NotAccepted, NotSent, OutcomeUnknown, WalletError
-from tallystick.wallet.event_loop_thread import on_callers_thread
+from tallystick.wallet.event_loop_thread import run_on_caller_thread
 from tallystick.wallet.submission.idempotency import IdempotencyCheck
 from tallystick.wallet.submission.merged_requests import SubmissionMerger
 from tallystick.wallet.submission.retry import RetryingSubmission, Wait
@@ -48,7 +48,7 @@ class SubmissionMixin(QueriesMixin):
     digester: Digester
     signer: Signer | None
     used_ids: UsedIds
-    _earlier: IdempotencyCheck
+    _idempotency_check: IdempotencyCheck
     _merger: SubmissionMerger
 
     def sign(self, transaction: Transaction) -> Signed:
@@ -69,9 +69,9 @@ class SubmissionMixin(QueriesMixin):
             raise BadFile(
                 "this wallet is read-only because it has no signing key", hint="Provide a keystore."
             )
-        with refusing():
+        with convert_refusals():
             digest = self.digester.digest(transaction)
-            return seal(signed_by(transaction, digest, self.signer), self.digester)
+            return encode_signed(sign_transaction(transaction, digest, self.signer), self.digester)
 
     async def send(
         self, signed: Signed | Transaction, *, wait: Wait = "final", timeout_s: float | None = None
@@ -96,55 +96,61 @@ class SubmissionMixin(QueriesMixin):
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
-        with refusing():
-            sealed = signed if isinstance(signed, Signed) else seal(signed, self.digester)
-        height = await self._earlier.height()
-        return await self._pursue(sealed, wait, timeout_s, height)
+        with convert_refusals():
+            sealed = signed if isinstance(signed, Signed) else encode_signed(signed, self.digester)
+        height = await self._idempotency_check.height()
+        return await self._submit_with_retries(sealed, wait, timeout_s, height)
 
     async def _sign_and_send(
         self,
         transaction: Transaction,
-        named: bool,
+        has_explicit_id: bool,
         wait: Wait,
         timeout_s: float | None,
-        keep: Callable[[Signed], None] | None = None,
+        on_signed: Callable[[Signed], None] | None = None,
     ) -> Outcome:
         """Sign and submit a transaction.
 
-        `named` means that the caller chose the id. If the same payment was already sent with that
-        id, its outcome is returned.
+        `has_explicit_id` means that the caller chose the id. If the same payment was already sent
+        with that id, its outcome is returned.
         """
         self._check_open()
-        outcome = await self._first_try(transaction, named, wait, timeout_s, keep)
+        outcome = await self._attempt_submission(
+            transaction, has_explicit_id, wait, timeout_s, on_signed
+        )
         behind_ms = self.checker.time_ms - self.now_ms()
         if isinstance(outcome, Expired) and outcome.receipt is None and behind_ms > 0:
             # The local clock is behind, so the deadline had already passed on the ledger. Retry
             # with a later one; both attempts share an id, so at most one settles.
-            later = structs.replace(
+            extended_transaction = structs.replace(
                 transaction, valid_until_ms=transaction.valid_until_ms + behind_ms
             )
-            outcome = await self._first_try(later, named, wait, timeout_s, keep)
+            outcome = await self._attempt_submission(
+                extended_transaction, has_explicit_id, wait, timeout_s, on_signed
+            )
         return outcome
 
-    async def _first_try(
+    async def _attempt_submission(
         self,
         transaction: Transaction,
-        named: bool,
+        has_explicit_id: bool,
         wait: Wait,
         timeout_s: float | None,
-        keep: Callable[[Signed], None] | None,
+        on_signed: Callable[[Signed], None] | None,
     ) -> Outcome:
-        if named and not is_new(transaction.id):
-            began_s = time.monotonic()
-            first = await self._earlier.before_signing(transaction, timeout_s)
-            if first is not None:
-                return first
+        if has_explicit_id and not consume_new_id(transaction.id):
+            started_s = time.monotonic()
+            original_outcome = await self._idempotency_check.check_before_signing(
+                transaction, timeout_s
+            )
+            if original_outcome is not None:
+                return original_outcome
             if timeout_s is not None:
-                timeout_s = max(0.0, timeout_s - (time.monotonic() - began_s))
-        signed = await on_callers_thread(self._signed, transaction, keep)
-        if not named:
-            return await self._pursue(signed, wait, timeout_s)
-        return await self._once(transaction, signed, wait, timeout_s)
+                timeout_s = max(0.0, timeout_s - (time.monotonic() - started_s))
+        signed = await run_on_caller_thread(self._sign_and_notify, transaction, on_signed)
+        if not has_explicit_id:
+            return await self._submit_with_retries(signed, wait, timeout_s)
+        return await self._submit_idempotently(transaction, signed, wait, timeout_s)
 
     async def send_unless_paid(
         self, signed: Signed, timeout_s: float | None = None, *, wait: Wait = "final"
@@ -174,12 +180,14 @@ class SubmissionMixin(QueriesMixin):
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
-        transaction, began_s = decode(signed.raw), time.monotonic()
-        first = await self._earlier.before_signing(transaction, timeout_s)
-        if first is not None:
-            return first
+        transaction, started_s = decode(signed.raw), time.monotonic()
+        original_outcome = await self._idempotency_check.check_before_signing(
+            transaction, timeout_s
+        )
+        if original_outcome is not None:
+            return original_outcome
         if timeout_s is not None:
-            timeout_s = max(0.0, timeout_s - (time.monotonic() - began_s))
+            timeout_s = max(0.0, timeout_s - (time.monotonic() - started_s))
         outcome = await self.send(signed, wait=wait, timeout_s=timeout_s)
         return await self.first_outcome(transaction, outcome)
 
@@ -211,35 +219,37 @@ class SubmissionMixin(QueriesMixin):
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
-        signed = await on_callers_thread(self.sign, transaction)
-        return await self._once(transaction, signed, wait, timeout_s)
+        signed = await run_on_caller_thread(self.sign, transaction)
+        return await self._submit_idempotently(transaction, signed, wait, timeout_s)
 
-    async def _once(
+    async def _submit_idempotently(
         self, transaction: Transaction, signed: Signed, wait: Wait, timeout_s: float | None
     ) -> Outcome:
         try:
-            outcome = await self._pursue(signed, wait, timeout_s)
-        except NotAccepted as refusal:
+            outcome = await self._submit_with_retries(signed, wait, timeout_s)
+        except NotAccepted as error:
             # The nodes are overloaded or the local clock is slow, but an earlier payment with this
             # id may have settled.
-            first = await self._earlier.outcome(transaction)
-            if first is None:
-                raise refusal from None
-            return first
+            original_outcome = await self._idempotency_check.outcome(transaction)
+            if original_outcome is None:
+                raise error from None
+            return original_outcome
         if isinstance(outcome, Expired) and outcome.receipt is None:
             # This process may have been suspended while another one paid with this id. Reporting
             # "expired" would make the caller pay again.
-            first = await self._earlier.outcome(transaction)
-            return outcome if first is None else first
+            original_outcome = await self._idempotency_check.outcome(transaction)
+            return outcome if original_outcome is None else original_outcome
         return await self.first_outcome(transaction, outcome)
 
-    def _signed(self, transaction: Transaction, keep: Callable[[Signed], None] | None) -> Signed:
+    def _sign_and_notify(
+        self, transaction: Transaction, on_signed: Callable[[Signed], None] | None
+    ) -> Signed:
         signed = self.sign(transaction)
-        if keep is not None:
-            keep(signed)
+        if on_signed is not None:
+            on_signed(signed)
         return signed
 
-    async def _pursue(
+    async def _submit_with_retries(
         self,
         signed: Signed,
         wait: Wait,
@@ -257,7 +267,7 @@ class SubmissionMixin(QueriesMixin):
                 f"wait must be one of {', '.join(get_args(Wait))}, not {wait!r}; nothing was sent"
             )
             raise NotSent(RejectReason.BAD_REQUEST, detail)
-        retrying = RetryingSubmission(
+        submission = RetryingSubmission(
             self.endpoints,
             self.checker,
             signed,
@@ -268,22 +278,25 @@ class SubmissionMixin(QueriesMixin):
             fresh=height_before is None,
             merger=self._merger,
         )
-        return await retrying.run()
+        return await submission.run()
 
-    async def _waiting_instead(self, unknown: OutcomeUnknown, meant: Transaction | None) -> Interim:
+    async def _recover_held_outcome(
+        self, error: OutcomeUnknown, intended_transaction: Transaction | None
+    ) -> Interim:
         """After an `OutcomeUnknown` error, check whether the payment is held for manual review, and
         return its `Interim` outcome if so. Otherwise re-raise the error.
 
-        A node must prove the hold. If `meant` is given, the held payment must also have the same
-        details as that transaction.
+        A node must prove the hold. If `intended_transaction` is given, the held payment must also
+        have the same details as that transaction.
         """
         with suppress(WalletError):
-            found = await self.reader.resolve(unknown.reference.account, unknown.reference.id, None)
-            if isinstance(found, Interim) and (
-                meant is None or same_intent(meant, decode(found.receipt.transaction))
+            outcome = await self.reader.resolve(error.reference.account, error.reference.id, None)
+            if isinstance(outcome, Interim) and (
+                intended_transaction is None
+                or has_same_intent(intended_transaction, decode(outcome.receipt.transaction))
             ):
-                return found
-        raise unknown
+                return outcome
+        raise error
 
     async def outcome_beside(self, reference: Reference) -> Outcome:
         """Look up the outcome of a transaction that was rejected because another transaction had
@@ -309,8 +322,10 @@ class SubmissionMixin(QueriesMixin):
             Unreachable: No node responded.
         """
         rejected = await self.reader.outcome_of_bytes(reference)
-        signed = present(rejected.receipt, "a proven outcome has no receipt").transaction
-        return await self.first_outcome(decode(signed), rejected)
+        raw_transaction = require_present(
+            rejected.receipt, "a proven outcome has no receipt"
+        ).transaction
+        return await self.first_outcome(decode(raw_transaction), rejected)
 
     async def first_outcome(self, transaction: Transaction, outcome: T) -> T | FinalOutcome:
         """Return the original payment's outcome if a transaction was rejected only because it
@@ -331,6 +346,8 @@ class SubmissionMixin(QueriesMixin):
             OutcomeUnknown: The transaction that used the id is held for manual review or cannot be
                 retrieved.
         """
-        taken = isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN
-        first = await self._earlier.outcome_of_taker(transaction) if taken else None
-        return outcome if first is None else first
+        is_id_taken = isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN
+        original_outcome = (
+            await self._idempotency_check.resolve_id_taken(transaction) if is_id_taken else None
+        )
+        return outcome if original_outcome is None else original_outcome

@@ -49,7 +49,7 @@ from tallystick.wallet.cli import (
 )
 
 
-def mount(app: typer.Typer) -> None:
+def register_commands(app: typer.Typer) -> None:
     """Register the wallet commands on `app`."""
     app.add_typer(keys.app, name="keys")
     app.add_typer(accounts.app, name="account")

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import Amount, Holder, Json
 from tallystick.wallet.cli.output import (
-    moment,
-    reporting_errors,
+    format_timestamp,
+    report_errors,
     show_json,
     show_pairs,
     show_table,
@@ -45,7 +45,7 @@ Confirmed = Annotated[
 
 
 @app.command("open")
-@grouped
+@expand_option_groups
 def open_(
     key: Annotated[
         list[str] | None,
@@ -72,7 +72,9 @@ def open_(
     """Open an account at your bank. The ledger assigns the account id."""
 
     async def call(wallet: "Wallet") -> "Outcome":
-        keys = [_key(text) for text in key or []] or [wallet.signer.key if wallet.signer else b""]
+        keys = [_parse_public_key(text) for text in key or []] or [
+            wallet.signer.key if wallet.signer else b""
+        ]
         return await wallet.open_account(
             keys, threshold, tier, id=sender.id, timeout_s=sender.timeout_s
         )
@@ -81,7 +83,7 @@ def open_(
 
 
 @app.command("replace-keys")
-@grouped
+@expand_option_groups
 def replace_keys(
     key: Annotated[
         list[str], typer.Option("--key", help="New public key, in hex. Repeat for each key.")
@@ -103,7 +105,7 @@ def replace_keys(
     """Replace an account's keys. The old keys stop working immediately."""
 
     async def call(wallet: "Wallet") -> "Outcome":
-        keys = [_key(text) for text in key]
+        keys = [_parse_public_key(text) for text in key]
         return await wallet.replace_keys(
             keys, threshold, holder=holder or None, id=sender.id, timeout_s=sender.timeout_s
         )
@@ -112,7 +114,7 @@ def replace_keys(
 
 
 @app.command("replace-seed")
-@grouped
+@expand_option_groups
 def replace_seed(
     holder: Annotated[
         str,
@@ -141,7 +143,7 @@ def replace_seed(
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def show(
     which: AccountArgument = "",
     *,
@@ -153,10 +155,10 @@ def show(
 
     The data is verified against the genesis file.
     """
-    who = replace(holder, account=which or holder.account)
-    with reporting_errors(json):
-        balance, terms = _read(who, confirmed)
-        document = _document(balance, terms)
+    options = replace(holder, account=which or holder.account)
+    with report_errors(json):
+        balance, terms = _read_balance(options, confirmed)
+        document = _build_account_document(balance, terms)
         if json:
             show_json(document)
             return
@@ -168,14 +170,14 @@ def show(
                 "tier": balance.tier,
                 "keys": ", ".join(document["keys"]),
                 "threshold": balance.threshold,
-                "as of": f"block {balance.height}, {moment(balance.time_ms)}",
+                "as of": f"block {balance.height}, {format_timestamp(balance.time_ms)}",
             }
         )
         _show_balances(document)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def balance(
     which: AccountArgument = "",
     *,
@@ -184,18 +186,18 @@ def balance(
     json: Json = False,
 ) -> None:
     """Show an account's balances, verified against the genesis file."""
-    who = replace(holder, account=which or holder.account)
-    with reporting_errors(json):
-        found, terms = _read(who, confirmed)
-        document = _document(found, terms)
+    options = replace(holder, account=which or holder.account)
+    with report_errors(json):
+        account_balance, terms = _read_balance(options, confirmed)
+        document = _build_account_document(account_balance, terms)
         if json:
-            wanted = ("account", "height", "time_ms", "balances", "reserved")
-            show_json({field: document[field] for field in wanted if field in document})
+            fields = ("account", "height", "time_ms", "balances", "reserved")
+            show_json({field: document[field] for field in fields if field in document})
         else:
             _show_balances(document)
 
 
-@grouped
+@expand_option_groups
 def issue(
     creditor: Annotated[str, typer.Argument(help="Account to credit (40 hex digits).")],
     amount: Amount,
@@ -211,22 +213,24 @@ def issue(
     sender.send(call)
 
 
-def _read(who: WalletOptions, confirmed: bool) -> "tuple[Balance, Terms]":
+def _read_balance(options: WalletOptions, confirmed: bool) -> "tuple[Balance, Terms]":
     """Return the balance, with its headroom lowered to what the visible limit rows allow."""
     from tallystick.wallet.reads.controls import read_usage
 
     async def call(wallet: "Wallet") -> "tuple[Balance, Terms]":
-        found = await wallet.balance(confirmed=confirmed)
-        usage, headroom = await read_usage(wallet.reader, wallet.terms, found.account), {}
-        for code, minor in found.headroom_minor.items():
-            most_minor = usage.headroom_minor(code, wallet.terms)
-            headroom[code] = minor if most_minor is None else min(minor, most_minor)
-        return replace(found, headroom_minor=headroom), wallet.terms
+        account_balance = await wallet.balance(confirmed=confirmed)
+        usage, headroom = await read_usage(wallet.reader, wallet.terms, account_balance.account), {}
+        for code, headroom_minor in account_balance.headroom_minor.items():
+            limit_minor = usage.headroom_minor(code, wallet.terms)
+            headroom[code] = (
+                headroom_minor if limit_minor is None else min(headroom_minor, limit_minor)
+            )
+        return replace(account_balance, headroom_minor=headroom), wallet.terms
 
-    return who.run(call, key=not who.account)
+    return options.run(call, key=not options.account)
 
 
-def _key(text: str) -> bytes:
+def _parse_public_key(text: str) -> bytes:
     from tallystick.network.wire.reason_codes import RejectReason
 
     try:
@@ -235,7 +239,7 @@ def _key(text: str) -> bytes:
         raise NotSent(RejectReason.BAD_KEY, f"{text!r} is not valid hex") from None
 
 
-def _document(balance: "Balance", terms: Terms) -> dict[str, Any]:
+def _build_account_document(balance: "Balance", terms: Terms) -> dict[str, Any]:
     reserved = {code: str(amount) for code, amount in sorted(balance.reserved.items())}
     return {
         "account": balance.account.hex(),
@@ -247,11 +251,13 @@ def _document(balance: "Balance", terms: Terms) -> dict[str, Any]:
         "height": balance.height,
         "time_ms": balance.time_ms,
         "balances": {
-            code: terms.text(minor, code) for code, minor in sorted(balance.minor.items())
+            code: terms.text(amount_minor, code)
+            for code, amount_minor in sorted(balance.minor.items())
         },
         **({"reserved": reserved} if reserved else {}),
         "headroom": {
-            code: terms.text(minor, code) for code, minor in sorted(balance.headroom_minor.items())
+            code: terms.text(amount_minor, code)
+            for code, amount_minor in sorted(balance.headroom_minor.items())
         },
     }
 
@@ -263,8 +269,8 @@ def _show_balances(document: dict[str, Any]) -> None:
             (
                 code,
                 *(
-                    each.get(code, none)
-                    for each, none in zip(columns, ("0", "0", "no limit"), strict=True)
+                    column.get(code, default)
+                    for column, default in zip(columns, ("0", "0", "no limit"), strict=True)
                 ),
             )
             for code in sorted({*document["balances"], *reserved})

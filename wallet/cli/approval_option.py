@@ -15,19 +15,19 @@ from tallystick.wallet.cli.output import show_json
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
-MARGIN_MS = 60_000
+CLOCK_SKEW_MARGIN_MS = 60_000
 """Margin for clock skew, subtracted from the network's maximum validity period for approval
 requests.
 """
 
 
-def request_valid_for_ms(max_validity_ms: int) -> int:
+def approval_validity_ms(max_validity_ms: int) -> int:
     """Return how long a transaction stays valid while its signatures are being collected: the
     network's maximum validity period, minus a safety margin.
 
     If the network's maximum is under two minutes, the period is half of that maximum.
     """
-    return max_validity_ms - min(MARGIN_MS, max_validity_ms // 2)
+    return max_validity_ms - min(CLOCK_SKEW_MARGIN_MS, max_validity_ms // 2)
 
 
 class ApprovalRequired(Exception):
@@ -53,24 +53,28 @@ class DeferredSigner:
         raise ApprovalRequired(transaction, self.file)
 
 
-async def write_approval_request(wallet: "Wallet", wanted: ApprovalRequired, json: bool) -> None:
+async def write_approval_request(wallet: "Wallet", required: ApprovalRequired, json: bool) -> None:
     """Write the approval file and print a summary.
 
     The eligible keys and the threshold come from the verified state record of the sending account.
     """
     from tallystick.wallet.core import approvals
 
-    holder = await wallet.balance(wanted.transaction.account)
-    until_ms = wallet.now_ms() + request_valid_for_ms(wallet.terms.max_validity_ms)
+    account_balance = await wallet.balance(required.transaction.account)
+    until_ms = wallet.now_ms() + approval_validity_ms(wallet.terms.max_validity_ms)
     # the validators' readiness signatures expire sooner
-    if isinstance(wanted.transaction, RaiseLevel):
-        until_ms = min(until_ms, *(each.until_ms for each in wanted.transaction.ready))
-    lasting = msgspec.structs.replace(wanted.transaction, valid_until_ms=until_ms)
-    approval = approvals.request(lasting, wallet.digester, holder.keys, holder.threshold)
-    write_output(wanted.file, approvals.to_bytes(approval), private=True, replace=False)
+    if isinstance(required.transaction, RaiseLevel):
+        until_ms = min(until_ms, *(statement.until_ms for statement in required.transaction.ready))
+    transaction = msgspec.structs.replace(required.transaction, valid_until_ms=until_ms)
+    approval = approvals.create_approval(
+        transaction, wallet.digester, account_balance.keys, account_balance.threshold
+    )
+    write_output(required.file, approvals.to_bytes(approval), private=True, replace=False)
     if json:
         keys = [key.hex() for key in approval.keys]
-        show_json({"file": str(wanted.file), "threshold": approval.threshold, "keys": keys})
+        show_json({"file": str(required.file), "threshold": approval.threshold, "keys": keys})
     else:
-        many = f"{approval.threshold} of {len(approval.keys)}"
-        typer.echo(f"{wanted.file}: not sent. {many} must sign it: tallystick approval sign FILE")
+        threshold_text = f"{approval.threshold} of {len(approval.keys)}"
+        typer.echo(
+            f"{required.file}: not sent. {threshold_text} must sign it: tallystick approval sign FILE"
+        )

@@ -10,18 +10,18 @@ import typer
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.queues import BusinessDay, date_of
+from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
 from tallystick.wallet.cli.governance import confirm_signing
-from tallystick.wallet.cli.option_groups import Group, grouped
+from tallystick.wallet.cli.option_groups import Group, expand_option_groups
 from tallystick.wallet.cli.options import Json, Reader
-from tallystick.wallet.cli.output import reporting_errors, show_json
-from tallystick.wallet.cli.queue_output import day_document, day_lines
+from tallystick.wallet.cli.output import report_errors, show_json
+from tallystick.wallet.cli.queue_output import build_day_document, format_day_table
 from tallystick.wallet.cli.submission import Sender, Sending
-from tallystick.wallet.core.calendar_plan import OpeningHours, zone_named
+from tallystick.wallet.core.calendar_plan import OpeningHours, resolve_time_zone
 from tallystick.wallet.core.calendar_renewal import Renewal, plan_renewal
 from tallystick.wallet.core.holiday_file import HolidayFile, parse_holidays, read_holiday_file
 from tallystick.wallet.errors import BadFile
-from tallystick.wallet.tabular.typed_times import DateOrder, date_in, duration_in
+from tallystick.wallet.tabular.typed_times import DateOrder, parse_date, parse_duration
 
 if TYPE_CHECKING:
     from zoneinfo import ZoneInfo
@@ -41,7 +41,7 @@ DryRun = Annotated[bool, typer.Option("--dry-run", help="Show the result, and si
 Yes = Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")]
 
 
-def _hours(
+def _build_opening_hours(
     zone: Annotated[str, typer.Option(help="Time zone of the hours, such as Europe/Berlin.")],
     opens: Annotated[str, typer.Option(metavar="TIME", help="Opening, such as 07:00.")],
     closes: Annotated[str, typer.Option(metavar="TIME", help="Close, such as 18:00 or 6pm.")],
@@ -56,13 +56,15 @@ def _hours(
     ] = False,
     weekend: Annotated[str, typer.Option(help="Closed weekdays, or `none`.")] = "Sat,Sun",
 ) -> OpeningHours:
-    closed = [each for each in weekend.replace(",", " ").split() if each.casefold() != "none"]
+    closed_days = [
+        weekday for weekday in weekend.replace(",", " ").split() if weekday.casefold() != "none"
+    ]
     return OpeningHours(
-        zone, opens, closes, customer_cutoff, interbank_cutoff, opens_day_before, closed
+        zone, opens, closes, customer_cutoff, interbank_cutoff, opens_day_before, closed_days
     )
 
 
-def _holiday_reader(
+def _build_holiday_reader(
     holiday: Annotated[
         list[str] | None,
         typer.Option(metavar="DATE", help="A holiday, or a range of them. Can be repeated."),
@@ -82,8 +84,8 @@ def _holiday_reader(
     return partial(_read_holidays, holiday or (), holidays, date_order or "")
 
 
-Hours = Annotated[OpeningHours, Group(_hours)]
-Holidays = Annotated[Callable[[], HolidayFile], Group(_holiday_reader)]
+Hours = Annotated[OpeningHours, Group(_build_opening_hours)]
+Holidays = Annotated[Callable[[], HolidayFile], Group(_build_holiday_reader)]
 
 
 class _Preview(NamedTuple):
@@ -94,7 +96,7 @@ class _Preview(NamedTuple):
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def show(
     asset: Asset,
     zone: Annotated[str, typer.Option(help="Time zone to show. Defaults to this machine's.")] = "",
@@ -103,24 +105,26 @@ def show(
     json: Json = False,
 ) -> None:
     """Show the current phase and the coming business days, verified by a proof."""
-    with reporting_errors(json):
-        where = zone_named(zone) if zone else None
-        found = reader.run(lambda wallet: wallet.calendar(asset), key=False)
-        today = None if found.today is None else date_of(found.today.date).isoformat()
+    with report_errors(json):
+        time_zone = resolve_time_zone(zone) if zone else None
+        calendar = reader.run(lambda wallet: wallet.calendar(asset), key=False)
+        today = (
+            None if calendar.today is None else date_from_number(calendar.today.date).isoformat()
+        )
         if json:
-            place = {"asset": asset, "height": found.height, "time_ms": found.time_ms}
-            state = {"phase": found.phase.value, "business_date": today}
-            show_json(place | state | {"days": list(map(day_document, found.days))})
+            position = {"asset": asset, "height": calendar.height, "time_ms": calendar.time_ms}
+            state = {"phase": calendar.phase.value, "business_date": today}
+            show_json(position | state | {"days": list(map(build_day_document, calendar.days))})
             return
-        phase = found.phase.value.replace("_", " ").replace("cutoff", "cut-off")
+        phase = calendar.phase.value.replace("_", " ").replace("cutoff", "cut-off")
         state_text = f"{phase}, business date {today}" if today else "settles around the clock"
-        typer.secho(f"{asset}: {state_text}, as of block {found.height}", bold=True)
-        if found.days:
-            typer.echo("\n".join(day_lines(found.days, where)))
+        typer.secho(f"{asset}: {state_text}, as of block {calendar.height}", bold=True)
+        if calendar.days:
+            typer.echo("\n".join(format_day_table(calendar.days, time_zone)))
 
 
 @app.command("set")
-@grouped
+@expand_option_groups
 def set_(
     asset: Asset,
     hours: Hours,
@@ -147,10 +151,10 @@ def set_(
     """
 
     async def call(wallet: "Wallet") -> "Outcome":
-        closed, current = holidays(), await wallet.calendar(asset)
-        period = date_in(first) if first else None, date_in(last) if last else None
-        renewal = plan_renewal(current, hours, period, closed.dates, replace)
-        preview = _describe_renewal(asset, renewal, closed, zone_named(hours.zone))
+        holiday_file, current_calendar = holidays(), await wallet.calendar(asset)
+        period = parse_date(first) if first else None, parse_date(last) if last else None
+        renewal = plan_renewal(current_calendar, hours, period, holiday_file.dates, replace)
+        preview = _describe_renewal(asset, renewal, holiday_file, resolve_time_zone(hours.zone))
         if renewal.refusal and not dry_run:
             raise Refused(RejectReason.BAD_FIELD, f"{renewal.refusal}, or {_REPLACE_HINT}")
         return await _show_and_sign(wallet, sender, asset, renewal.days, preview, dry_run, yes)
@@ -159,7 +163,7 @@ def set_(
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def clear(asset: Asset, dry_run: DryRun = False, yes: Yes = False, *, sender: Sending) -> None:
     """Remove the business days that have not opened, so that the asset settles around the clock."""
     lines = [f"{asset} will settle around the clock after the current business day."]
@@ -168,7 +172,7 @@ def clear(asset: Asset, dry_run: DryRun = False, yes: Yes = False, *, sender: Se
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def extend(
     asset: Asset,
     by: Annotated[str, typer.Option(metavar="DURATION", help="Time to add, such as 90m or 2h.")],
@@ -192,14 +196,14 @@ def extend(
     """
     if sender.who.approvals is None:
         raise typer.BadParameter("an extension needs two operators: pass --approvals FILE")
-    if (duration := duration_in(by)) is None:
+    if (duration := parse_duration(by)) is None:
         raise typer.BadParameter(f"--by must be a duration such as 90m or 2h, not {by!r}")
 
     async def call(wallet: "Wallet") -> "Outcome":
         planned = await wallet.plan_extension(
             asset,
             duration,
-            day=date_in(day) if day else None,
+            day=parse_date(day) if day else None,
             customers=not interbank_only,
             cosigner=cosigner,
             id=sender.id,
@@ -239,8 +243,8 @@ async def _show_and_sign(
 def _describe_renewal(
     asset: str, renewal: Renewal, holidays: HolidayFile, zone: "ZoneInfo"
 ) -> _Preview:
-    first, last = renewal.period
-    closed = [day for day in sorted(holidays.dates) if first <= day <= last]
+    first_day, last_day = renewal.period
+    closed_days = [day for day in sorted(holidays.dates) if first_day <= day <= last_day]
     changes = (
         ("kept", "Other business days that stay", renewal.kept),
         ("removed", "Business days that are removed", renewal.removed),
@@ -249,19 +253,19 @@ def _describe_renewal(
     )
     lines = [
         f"{len(renewal.new)} business days for {asset}, in {zone.key} time:",
-        *day_lines(renewal.new, zone),
-        f"Holidays: {', '.join(map(str, closed)) or 'none'}.",
+        *format_day_table(renewal.new, zone),
+        f"Holidays: {', '.join(map(str, closed_days)) or 'none'}.",
         *(f"Skipped in the holiday file as a title: {title}." for title in holidays.titles),
         *(f"{label}: {_format_dates(dates)}." for _, label, dates in changes if dates),
     ]
     if renewal.refusal:
         lines.append(f"This cannot be signed: {renewal.refusal}, or {_REPLACE_HINT}.")
     else:
-        end = date_of(renewal.days[-1].date)
+        end = date_from_number(renewal.days[-1].date)
         lines.append(
             f"Unless you renew the calendar, {asset} settles around the clock after {end}."
         )
-    fields: dict[str, object] = {"days": list(map(day_document, renewal.new))}
+    fields: dict[str, object] = {"days": list(map(build_day_document, renewal.new))}
     fields |= {key: list(map(str, dates)) for key, _, dates in changes}
     return _Preview(lines, fields | {"skipped_rows": holidays.titles, "refusal": renewal.refusal})
 
@@ -273,7 +277,7 @@ def _format_dates(dates: Sequence[date]) -> str:
 
 
 def _read_holidays(texts: Sequence[str], file: Path | None, order: DateOrder) -> HolidayFile:
-    from tallystick.wallet.core.payment_table import tables_in
+    from tallystick.wallet.core.payment_table import read_tables
     from tallystick.wallet.transport.network_file import read_bounded
 
     holidays = HolidayFile()
@@ -283,12 +287,12 @@ def _read_holidays(texts: Sequence[str], file: Path | None, order: DateOrder) ->
             hint = "Pass a file with one holiday per row."
             raise BadFile(f"{file} is larger than 1 MB", hint=hint)
         try:
-            holidays = read_holiday_file(tables_in(content), order)
-        except Refused as refused:
+            holidays = read_holiday_file(read_tables(content), order)
+        except Refused as error:
             hint = "Correct the file. A row that starts with # is a comment."
-            if refused.facts.get("ambiguous"):
+            if error.facts.get("ambiguous"):
                 hint = "Or pass --date-order dmy or mdy."
-            raise BadFile(f"{file}, {refused.detail}", hint=hint) from None
+            raise BadFile(f"{file}, {error.detail}", hint=hint) from None
         if not holidays.dates:
             hint = "Write one per row, such as 2027-12-24."
             raise BadFile(f"{file} contains no dates", hint=hint)

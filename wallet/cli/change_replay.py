@@ -6,38 +6,44 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from tallystick.wallet.core.change_description import FRAUD_SCORE
-from tallystick.wallet.core.replay_report import payment_count, replay_fields, result_lines
+from tallystick.wallet.core.replay_report import (
+    build_replay_fields,
+    format_payment_count,
+    result_lines,
+)
 from tallystick.wallet.errors import WalletError
 
 if TYPE_CHECKING:
     from tallystick.wallet._api.governance import PlannedChange
     from tallystick.wallet.client import Wallet
 
-DAYS: Final = 30
+DEFAULT_REPLAY_DAYS: Final = 30
 
 Days = Annotated[int, typer.Option(min=1, max=92, help="Number of past days to replay.")]
 
 
-async def replay_document(wallet: "Wallet", planned: "PlannedChange", days: int) -> dict[str, Any]:
+async def build_replay_document(
+    wallet: "Wallet", planned: "PlannedChange", days: int
+) -> dict[str, Any]:
     """Return the replay as JSON fields. If there is none, the fields say why."""
     try:
-        found = await wallet.replay_change(planned, days=days)
+        replay = await wallet.replay_change(planned, days=days)
     except WalletError as error:
         return {"replay": None, "replay_error": error.message}
 
-    omits_r28 = any(each.rule == FRAUD_SCORE for each in planned.transaction.limits)
-    fields = {"days": days, "omits_r28": omits_r28} | replay_fields(found, wallet.terms)
+    omits_r28 = any(limit.rule == FRAUD_SCORE for limit in planned.transaction.limits)
+    fields = {"days": days, "omits_r28": omits_r28} | build_replay_fields(replay, wallet.terms)
     return {"replay": fields}
 
 
-def replay_lines(document: dict[str, Any]) -> Iterator[str]:
-    """Describe the result of `replay_document` in words."""
+def format_replay_lines(document: dict[str, Any]) -> Iterator[str]:
+    """Describe the result of `build_replay_document` in words."""
     replay = document["replay"]
     if replay is None:
         yield f"The change was not replayed on past payments: {document['replay_error']}"
         return
     period = f"{'part of ' * replay['is_partial']}the last {replay['days']} days"
-    yield f"Replay of the {payment_count(replay['payments'])} that your token may read, from {period}:"
+    yield f"Replay of the {format_payment_count(replay['payments'])} that your token may read, from {period}:"
     yield from result_lines(replay)
     if not replay["payments"]:
         yield "  a bank's token reads only its own accounts; a supervisor's token reads all"

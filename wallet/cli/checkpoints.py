@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from tallystick.wallet.cli.options import GENESIS_HERE, GenesisFile, Json
-from tallystick.wallet.cli.output import fail, reporting_errors, show_json, show_pairs
-from tallystick.wallet.cli.verification_output import check_documents, show_checks
-from tallystick.wallet.cli.wallet_factory import genesis_at
+from tallystick.wallet.cli.options import DEFAULT_GENESIS_FILE, GenesisFile, Json
+from tallystick.wallet.cli.output import exit_with_error, report_errors, show_json, show_pairs
+from tallystick.wallet.cli.verification_output import build_check_documents, show_checks
+from tallystick.wallet.cli.wallet_factory import load_genesis_file
 
 if TYPE_CHECKING:
     from tallystick.network.proofs.checkpoints import CheckpointDocument
     from tallystick.network.proofs.receipts import EpochStep
-    from tallystick.network.proofs.signed_notes import Note, NoteKey
+    from tallystick.network.proofs.signed_notes import NoteKey, SignedNote
     from tallystick.network.proofs.validator_set import MemberSet
     from tallystick.network.proofs.verification_result import Check
     from tallystick.network.wire.genesis import Genesis
@@ -28,7 +28,7 @@ app = typer.Typer(
 @app.command()
 def verify(
     file: Annotated[Path, typer.Argument(help="Checkpoint document (JSON) or signed note (text).")],
-    genesis: GenesisFile = GENESIS_HERE,
+    genesis: GenesisFile = DEFAULT_GENESIS_FILE,
     witness: Annotated[
         list[str] | None,
         typer.Option(
@@ -62,11 +62,11 @@ def verify(
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.errors import Untrusted
 
-    with reporting_errors(json):
-        trusted = genesis_at(genesis)
+    with report_errors(json):
+        trusted_genesis = load_genesis_file(genesis)
         content = read_proof(file)
         try:
-            keys = [parse_vkey(each) for each in witness or ()]
+            keys = [parse_vkey(vkey) for vkey in witness or ()]
             if content.lstrip()[:1] == b"{":
                 if keys:
                     raise Refused(
@@ -75,29 +75,40 @@ def verify(
                         "verify the note (the checkpoint's signed text form) instead",
                     )
                 document = checkpoints.document_from_bytes(content)
-                verdict = checkpoints.verify_checkpoint(document, trusted)
+                verdict = checkpoints.verify_checkpoint(document, trusted_genesis)
                 checks = list(verdict.checks)
-                about = _place(document)
+                summary = _summarize_checkpoint(document)
             else:
                 note = parse_note(content)
-                led = None if by is None else checkpoints.document_from_bytes(read_proof(by))
-                checks = _of_note(note, trusted, keys, () if led is None else led.epochs)
-                about = {"height": note.head.size - 1, "link": None, "history_root": note.head.root}
-        except Refused as refused:
+                epoch_document = (
+                    None if by is None else checkpoints.document_from_bytes(read_proof(by))
+                )
+                checks = _verify_note(
+                    note,
+                    trusted_genesis,
+                    keys,
+                    () if epoch_document is None else epoch_document.epochs,
+                )
+                summary = {
+                    "height": note.head.size - 1,
+                    "link": None,
+                    "history_root": note.head.root,
+                }
+        except Refused as refusal:
             hint = (
                 "Expected a signed note or a file written by `tallystick checkpoint show --out`. "
                 "Download it again."
             )
-            error = Untrusted(f"{file} is not a valid checkpoint: {refused.detail}", hint=hint)
-            fail(error, json, EXIT_NOT_VERIFIED)
-        _tell(checks, about, json)
+            error = Untrusted(f"{file} is not a valid checkpoint: {refusal.detail}", hint=hint)
+            exit_with_error(error, json, EXIT_NOT_VERIFIED)
+        _print_verification(checks, summary, json)
     raise typer.Exit(0 if all(check.ok for check in checks) else EXIT_NOT_VERIFIED)
 
 
 @app.command()
 def audit(
     tiles: Annotated[str, typer.Argument(help="Directory of tiles, or its http(s) URL.")],
-    genesis: GenesisFile = GENESIS_HERE,
+    genesis: GenesisFile = DEFAULT_GENESIS_FILE,
     height: Annotated[
         int | None,
         typer.Option(min=0, help="Height of the block hash to prove. Defaults to the latest."),
@@ -116,45 +127,46 @@ def audit(
     """
     from tallystick.network.proofs.checkpoints import (
         document_from_bytes,
-        origin_of,
+        log_origin,
         verify_checkpoint,
     )
-    from tallystick.network.proofs.log_tiles import prove_growth, prove_link
+    from tallystick.network.proofs.log_tiles import fetch_verified_block_hash, verify_log_growth
     from tallystick.network.proofs.signed_notes import parse_note
     from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Check
     from tallystick.network.wire.errors import Refused
     from tallystick.wallet.cli.proof_files import read_proof
-    from tallystick.wallet.cli.tile_source import fetch_from
+    from tallystick.wallet.cli.tile_source import make_tile_fetcher
     from tallystick.wallet.errors import Untrusted
 
-    with reporting_errors(json):
-        trusted, fetch = genesis_at(genesis), fetch_from(tiles)
+    with report_errors(json):
+        trusted_genesis, fetch = load_genesis_file(genesis), make_tile_fetcher(tiles)
         try:
             document = document_from_bytes(fetch("checkpoint.json"))
-            verdict = verify_checkpoint(document, trusted)
+            verdict = verify_checkpoint(document, trusted_genesis)
             checks = list(verdict.checks)
             if verdict.ok:
-                head = document.checkpoint.statement.head(trusted)
-                at = head.size - 1 if height is None else height
-                link = prove_link(fetch, head, at)
-                said = f"block hash {link.hex()} is included at height {at} of {head.size - 1}"
-                checks.append(Check("tiles", True, said))
+                head = document.checkpoint.statement.head(trusted_genesis)
+                target_height = head.size - 1 if height is None else height
+                link = fetch_verified_block_hash(fetch, head, target_height)
+                message = f"block hash {link.hex()} is included at height {target_height} of {head.size - 1}"
+                checks.append(Check("tiles", True, message))
                 if since is not None:
                     older = parse_note(read_proof(since)).head
-                    prove_growth(fetch, older, head)
-                    said = f"the earlier history of {older.size} blocks is a prefix of this one"
-                    checks.append(Check("growth", True, said))
-        except Refused as refused:
+                    verify_log_growth(fetch, older, head)
+                    message = f"the earlier history of {older.size} blocks is a prefix of this one"
+                    checks.append(Check("growth", True, message))
+        except Refused as refusal:
             hint = "Do not trust these files. Try another source for the same network."
             error = Untrusted(
-                f"{tiles} of {origin_of(trusted)} does not verify: {refused.detail}", hint=hint
+                f"{tiles} of {log_origin(trusted_genesis)} does not verify: {refusal.detail}",
+                hint=hint,
             )
-            fail(error, json, EXIT_NOT_VERIFIED)
-        _tell(checks, {}, json)
+            exit_with_error(error, json, EXIT_NOT_VERIFIED)
+        _print_verification(checks, {}, json)
     raise typer.Exit(0 if all(check.ok for check in checks) else EXIT_NOT_VERIFIED)
 
 
-def _place(document: "CheckpointDocument") -> dict[str, int | bytes | None]:
+def _summarize_checkpoint(document: "CheckpointDocument") -> dict[str, int | bytes | None]:
     """Extract a checkpoint's height, block hash and history root (the Merkle root of the block
     hashes) for display. This does not verify the checkpoint.
     """
@@ -166,53 +178,64 @@ def _place(document: "CheckpointDocument") -> dict[str, int | bytes | None]:
     }
 
 
-def _of_note(
-    note: "Note", genesis: "Genesis", witnesses: "list[NoteKey]", epochs: "tuple[EpochStep, ...]"
+def _verify_note(
+    note: "SignedNote",
+    genesis: "Genesis",
+    witnesses: "list[NoteKey]",
+    epochs: "tuple[EpochStep, ...]",
 ) -> "list[Check]":
-    from tallystick.network.proofs.checkpoints import check_note
-    from tallystick.network.proofs.signed_notes import COSIGNATURE_V1, cosigned_at_s, verify_lines
+    from tallystick.network.proofs.checkpoints import verify_signed_note
+    from tallystick.network.proofs.signed_notes import (
+        COSIGNATURE_V1,
+        find_cosignature_time_s,
+        verify_note_signatures,
+    )
     from tallystick.network.proofs.verification_result import Check
     from tallystick.network.proofs.verifier import Verifier
     from tallystick.network.wire.errors import Refused
     from tallystick.network.wire.reason_codes import RejectReason
 
-    def signed(members: "MemberSet") -> str:
-        names = ", ".join(map(str, check_note(note, genesis, members)))
+    def check_signatures(members: "MemberSet") -> str:
+        names = ", ".join(map(str, verify_signed_note(note, genesis, members)))
         return (
             f"validators {names} signed tree size {note.head.size}; {members.quorum} of "
             f"{len(members)} are needed"
         )
 
-    verdict = Verifier(genesis).signed_by_members(epochs, note.head.size - 1, signed, "note")
+    verdict = Verifier(genesis).verify_signed_statement(
+        epochs, note.head.size - 1, check_signatures, "note"
+    )
     checks = list(verdict.checks)
     if not verdict.ok:
         return checks
     for key in witnesses:
-        if key.type != COSIGNATURE_V1 or not verify_lines(note, [key]):
+        if key.type != COSIGNATURE_V1 or not verify_note_signatures(note, [key]):
             raise Refused(RejectReason.BAD_CERTIFICATE, f"{key.name} has not cosigned the note")
-        said = f"{key.name} cosigned the note at {cosigned_at_s(note, key)} s"
-        checks.append(Check("witness", True, said))
+        message = f"{key.name} cosigned the note at {find_cosignature_time_s(note, key)} s"
+        checks.append(Check("witness", True, message))
     return checks
 
 
-def _tell(checks: "list[Check]", about: dict[str, int | bytes | None], json: bool) -> None:
+def _print_verification(
+    checks: "list[Check]", summary: dict[str, int | bytes | None], json: bool
+) -> None:
     """Print whether a checkpoint passed verification. Its contents are printed only if every check
     passed.
     """
     verified = all(check.ok for check in checks)
-    said = {
+    fields = {
         name: value.hex() if isinstance(value, bytes) else value
-        for name, value in about.items()
+        for name, value in summary.items()
         if verified
     }
     if json:
-        told: dict[str, Any] = {
+        output: dict[str, Any] = {
             "verified": verified,
-            "checks": check_documents(checks),
-            **said,
+            "checks": build_check_documents(checks),
+            **fields,
         }
-        show_json(told)
+        show_json(output)
         return
     show_checks(checks)
     typer.echo("VERIFIED" if verified else "NOT VERIFIED: this checkpoint proves nothing.")
-    show_pairs({name.replace("_", " "): value for name, value in said.items()})
+    show_pairs({name.replace("_", " "): value for name, value in fields.items()})

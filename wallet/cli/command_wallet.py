@@ -10,7 +10,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import FinalOutcome, Outcome
-from tallystick.wallet.core.signed_transaction import Signed, seal
+from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 from tallystick.wallet.errors import WalletError
 
 
@@ -19,27 +19,30 @@ class CommandWallet(Wallet):
     report what may have been sent.
     """
 
-    async def send(self, signed: Signed | Transaction, **how: Any) -> Outcome:
+    async def send(self, signed: Signed | Transaction, **options: Any) -> Outcome:
         """Submit a signed transaction. If an earlier run of the command made the same payment under
         the same id, return that payment's outcome instead of a duplicate-id rejection.
         """
-        sealed = signed if isinstance(signed, Signed) else seal(signed, self.digester)
-        outcome = await super().send(sealed, **how)
+        sealed = signed if isinstance(signed, Signed) else encode_signed(signed, self.digester)
+        outcome = await super().send(sealed, **options)
         return await self.first_outcome(decode(sealed.raw), outcome)
 
-    async def _pursue(self, signed: Signed, *how: Any, **named: Any) -> Outcome:
+    async def _submit_with_retries(self, signed: Signed, *args: Any, **kwargs: Any) -> Outcome:
         """Note a transaction so that it can be reported after an interrupt, then submit it. Every
         transaction that is not sent in bulk goes through this method.
         """
         SENT_RECORD.references.append(signed.reference)
-        return await super()._pursue(signed, *how, **named)
+        return await super()._submit_with_retries(signed, *args, **kwargs)
 
     async def submit_many(
-        self, transactions: Sequence[Signed | Transaction], **how: Any
+        self, transactions: Sequence[Signed | Transaction], **options: Any
     ) -> list[FinalOutcome | WalletError]:
         """Record the transactions, then submit them like `Wallet.submit_many`."""
         sealed = [
-            each if isinstance(each, Signed) else seal(each, self.digester) for each in transactions
+            transaction
+            if isinstance(transaction, Signed)
+            else encode_signed(transaction, self.digester)
+            for transaction in transactions
         ]
-        SENT_RECORD.references += [each.reference for each in sealed]
-        return await super().submit_many(sealed, **how)
+        SENT_RECORD.references += [signed.reference for signed in sealed]
+        return await super().submit_many(sealed, **options)

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.common.atomic_files import write_output
-from tallystick.network.wire.text_checks import is_code
+from tallystick.network.wire.text_checks import is_valid_code
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.wallet.cli.control_output import grounds_text
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.control_output import format_grounds
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import Force, Json, Reader
-from tallystick.wallet.cli.output import moment, reporting_errors, show_json, show_table
-from tallystick.wallet.core.change_description import grouped_amount, row_text
+from tallystick.wallet.cli.output import format_timestamp, report_errors, show_json, show_table
+from tallystick.wallet.core.change_description import format_grouped_amount, format_limit_row
 from tallystick.wallet.errors import Denied
 
 if TYPE_CHECKING:
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from tallystick.wallet.history.control_history import RestrictionChange
     from tallystick.wallet.reads.controls import AccountControls
 
-STARTER = Path(__file__).with_name("templates") / "limits.toml"
+STARTER_TEMPLATE = Path(__file__).with_name("templates") / "limits.toml"
 
 
-@grouped
+@expand_option_groups
 def show(
     holder: Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")],
     *,
@@ -41,76 +41,87 @@ def show(
     customer.
     """
 
-    async def call(wallet: "Wallet") -> dict[str, Any]:
-        return _document(await wallet.controls(holder), wallet.terms)
+    async def fetch_controls(wallet: "Wallet") -> dict[str, Any]:
+        return _build_controls_document(await wallet.controls(holder), wallet.terms)
 
-    with reporting_errors(json):
-        found = reader.run(call, key=False)
+    with report_errors(json):
+        document = reader.run(fetch_controls, key=False)
         if json:
-            show_json(found)
+            show_json(document)
             return
-        typer.echo(f"customer: {found['customer'] or 'not linked'}")
+        typer.echo(f"customer: {document['customer'] or 'not linked'}")
         for title, lines in (
-            ("accounts of the customer", found["customer_accounts"]),
-            ("restrictions", [each["description"] for each in found["restrictions"]]),
-            ("rules for this account alone", found["rules"]),
+            ("accounts of the customer", document["customer_accounts"]),
+            (
+                "restrictions",
+                [restriction["description"] for restriction in document["restrictions"]],
+            ),
+            ("rules for this account alone", document["rules"]),
             (
                 "latest findings on incoming payments (the books service lists all)",
-                found["incoming"],
+                document["incoming"],
             ),
         ):
             typer.echo("\n  ".join([f"{title}:{'' if lines else ' none'}", *lines]))
-        typer.echo(f"as of block {found['height']}")
+        typer.echo(f"as of block {document['height']}")
 
 
-def _document(found: "AccountControls", terms: "Terms") -> dict[str, Any]:
+def _build_controls_document(controls: "AccountControls", terms: "Terms") -> dict[str, Any]:
     from tallystick.contracts.aml.explanations import explain_control
 
-    own, customer = found.own, found.customer
+    own, customer = controls.own, controls.customer
     return {
-        "account": found.account.hex(),
-        "height": found.height,
+        "account": controls.account.hex(),
+        "height": controls.height,
         "customer": own.customer.hex() or None,
-        "customer_accounts": [each.hex() for each in (customer.members if customer else ())],
+        "customer_accounts": [member.hex() for member in (customer.members if customer else ())],
         "restrictions": [
-            _restriction(each, at >= len(own.restrictions), terms)
-            for at, each in enumerate(found.restrictions)
+            _build_restriction_document(restriction, index >= len(own.restrictions), terms)
+            for index, restriction in enumerate(controls.restrictions)
         ],
         "rules": [
-            f"{asset}: {row_text(row, asset, terms)}"
+            f"{asset}: {format_limit_row(row, asset, terms)}"
             for asset, stored in own.limits
             for row in stored.rows
         ],
         "incoming": [
-            f"block {each.height}, payment {each.payment.hex()}: "
-            f"{explain_control(each, partial(grouped_amount, asset=each.asset, terms=terms))}"
-            for each in own.incoming
+            f"block {finding.height}, payment {finding.payment.hex()}: "
+            f"{explain_control(finding, partial(format_grouped_amount, asset=finding.asset, terms=terms))}"
+            for finding in own.incoming
         ],
     }
 
 
-def _restriction(found: "Restriction", on_customer: bool, terms: "Terms") -> dict[str, Any]:
-    from tallystick.contracts.aml.explanations import restrictions_text
+def _build_restriction_document(
+    restriction: "Restriction", on_customer: bool, terms: "Terms"
+) -> dict[str, Any]:
+    from tallystick.contracts.aml.explanations import format_restrictions
 
-    said = restrictions_text(found.flags)
-    if found.asset:
-        said += f" ({grouped_amount(found.amount_minor, found.asset, terms)})"
-    if found.creditor:
-        said += f" after a screening hit on a payment to {found.creditor.hex()}"
-    said += f", on the {'customer' if on_customer else 'account'}, as of block {found.height}"
+    description = format_restrictions(restriction.flags)
+    if restriction.asset:
+        description += (
+            f" ({format_grouped_amount(restriction.amount_minor, restriction.asset, terms)})"
+        )
+    if restriction.creditor:
+        description += f" after a screening hit on a payment to {restriction.creditor.hex()}"
+    description += (
+        f", on the {'customer' if on_customer else 'account'}, as of block {restriction.height}"
+    )
     flags = RestrictionFlag.__members__.items()
     return {
-        "flags": [name.lower() for name, flag in flags if found.flags & flag],
+        "flags": [name.lower() for name, flag in flags if restriction.flags & flag],
         "whole_customer": on_customer,
-        "by_authority": found.by_authority,
-        "reference": found.reference.hex(),
-        "amount": terms.text(found.amount_minor, found.asset) if found.asset else None,
-        "asset": found.asset or None,
-        "description": f"{said} ({grounds_text(found.by_authority, found.reference)})",
+        "by_authority": restriction.by_authority,
+        "reference": restriction.reference.hex(),
+        "amount": terms.text(restriction.amount_minor, restriction.asset)
+        if restriction.asset
+        else None,
+        "asset": restriction.asset or None,
+        "description": f"{description} ({format_grounds(restriction.by_authority, restriction.reference)})",
     }
 
 
-@grouped
+@expand_option_groups
 def reserved(
     holder: Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")],
     *,
@@ -122,19 +133,19 @@ def reserved(
     The books service lists them, and each is verified against its receipt.
     """
 
-    async def call(wallet: "Wallet") -> list[dict[str, Any]]:
+    async def fetch_reservations(wallet: "Wallet") -> list[dict[str, Any]]:
         return [
-            _reservation(payment, wallet.terms)
+            _build_reservation_document(payment, wallet.terms)
             for payment in await wallet.reserved_payments(holder)
         ]
 
-    with reporting_errors(json):
-        payments = reader.run(call, key=False)
+    with report_errors(json):
+        payments = reader.run(fetch_reservations, key=False)
         if json:
             show_json({"reserved": payments})
         elif payments:
             rows = [
-                (payment["digest"], payment["reason"], _amounts_text(payment["amounts"]))
+                (payment["digest"], payment["reason"], _format_amounts(payment["amounts"]))
                 for payment in payments
             ]
             show_table(("digest", "reason", "reserved"), rows)
@@ -142,7 +153,7 @@ def reserved(
             typer.echo("no reserved funds")
 
 
-def _reservation(payment: "Interim", terms: "Terms") -> dict[str, Any]:
+def _build_reservation_document(payment: "Interim", terms: "Terms") -> dict[str, Any]:
     totals: Counter[str] = Counter()
     for leg in payment.legs:
         if leg.payer == payment.reference.account:
@@ -155,11 +166,11 @@ def _reservation(payment: "Interim", terms: "Terms") -> dict[str, Any]:
     }
 
 
-def _amounts_text(amounts: dict[str, str]) -> str:
+def _format_amounts(amounts: dict[str, str]) -> str:
     return ", ".join(f"{amount} {asset}" for asset, amount in amounts.items())
 
 
-@grouped
+@expand_option_groups
 def history(
     holder: Annotated[
         str, typer.Argument(metavar="[ACCOUNT]", help="Show only changes for this account.")
@@ -172,33 +183,43 @@ def history(
     """List changes to restrictions, newest first. The data comes from the books service."""
     import msgspec
 
-    async def call(wallet: "Wallet") -> "tuple[list[RestrictionChange], Terms]":
+    async def fetch_changes(wallet: "Wallet") -> "tuple[list[RestrictionChange], Terms]":
         filters = {"account": holder} if holder else {}
-        return await wallet.books.control_history.restrictions(filters, limit), wallet.terms
+        return await wallet.books.control_history.fetch_restriction_changes(
+            filters, limit
+        ), wallet.terms
 
-    with reporting_errors(json):
-        found, terms = reader.run(call, key=False)
+    with report_errors(json):
+        changes, terms = reader.run(fetch_changes, key=False)
         if json:
-            show_json({"changes": msgspec.to_builtins(found)})
-        elif found:
+            show_json({"changes": msgspec.to_builtins(changes)})
+        elif changes:
             columns = "time (UTC)", "on", "cause", "before", "after", "grounds", "signed by"
-            show_table(columns, [_history_cells(each, terms) for each in found])
+            show_table(columns, [_format_history_row(change, terms) for change in changes])
         else:
             typer.echo("no restrictions have been set", err=True)
 
 
-def _history_cells(change: "RestrictionChange", terms: "Terms") -> tuple[str, ...]:
-    before, after = (", ".join(each) or "none" for each in (change.flags_before, change.flags))
+def _format_history_row(change: "RestrictionChange", terms: "Terms") -> tuple[str, ...]:
+    before, after = (", ".join(flags) or "none" for flags in (change.flags_before, change.flags))
     if change.asset:
-        after += f" ({grouped_amount(int(change.amount_minor), change.asset, terms)})"
+        after += f" ({format_grouped_amount(int(change.amount_minor), change.asset, terms)})"
     target = f"customer {change.customer[:12]}…" if change.customer else ", ".join(change.accounts)
     grounds = "order" if change.by_authority else "bank"
     grounds += f" {change.reference[:12]}…" if change.reference.strip("0") else ""
     signer = "" if change.signed_by is None else f"{change.signed_by.account[:12]}…"
-    return moment(change.time_ms)[:16], target, change.cause, before, after, grounds, signer
+    return (
+        format_timestamp(change.time_ms)[:16],
+        target,
+        change.cause,
+        before,
+        after,
+        grounds,
+        signer,
+    )
 
 
-@grouped
+@expand_option_groups
 def rules(*, reader: Reader, json: Json = False) -> None:
     """List the rules of each tier: the network's, and those of the banks that you may read.
 
@@ -206,44 +227,46 @@ def rules(*, reader: Reader, json: Json = False) -> None:
     24-hour limits, which also apply.
     """
 
-    async def call(wallet: "Wallet") -> list[dict[str, Any]]:
+    async def fetch_rules(wallet: "Wallet") -> list[dict[str, Any]]:
         await wallet.learn_assets()
-        found = await _rules_of(wallet, "network", "limits")
+        rows = await _fetch_policy_rules(wallet, "network", "limits")
         for bank in wallet.network.genesis.participants:
             try:
-                found += await _rules_of(wallet, bank.name, f"bank-limits/{bank.id}")
+                rows += await _fetch_policy_rules(wallet, bank.name, f"bank-limits/{bank.id}")
             except Denied:
                 continue  # A bank's rules are confidential to it and to supervisors.
-        return found
+        return rows
 
-    with reporting_errors(json):
-        found = reader.run(call, key=False)
+    with report_errors(json):
+        rule_rows = reader.run(fetch_rules, key=False)
         if json:
-            show_json({"rules": found})
-        elif found:
-            show_table(("set by", "asset", "tier", "rule"), [list(each.values()) for each in found])
+            show_json({"rules": rule_rows})
+        elif rule_rows:
+            show_table(
+                ("set by", "asset", "tier", "rule"), [list(row.values()) for row in rule_rows]
+            )
         else:
             typer.echo("no rules are set")
 
 
-async def _rules_of(wallet: "Wallet", owner: str, prefix: str) -> list[dict[str, Any]]:
+async def _fetch_policy_rules(wallet: "Wallet", owner: str, prefix: str) -> list[dict[str, Any]]:
     from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD
 
-    found: list[dict[str, Any]] = []
+    rows: list[dict[str, Any]] = []
     for asset in sorted(wallet.terms.exponents):
         value = (await wallet.record(f"{prefix}/{asset}")).value
         policy = NO_POLICY if value is None else POLICY_RECORD.decode(value)
-        found += (
+        rows += (
             {
                 "set_by": owner,
                 "asset": asset,
                 "tier": tier,
-                "rule": row_text(row, asset, wallet.terms),
+                "rule": format_limit_row(row, asset, wallet.terms),
             }
             for tier, stored in enumerate(policy.tiers)
             for row in (stored.rows if stored else ())
         )
-    return found
+    return rows
 
 
 def starter(
@@ -253,10 +276,10 @@ def starter(
     json: Json = False,
 ) -> None:
     """Write a commented starter policy: e-money tiers with caps, and a threshold report."""
-    if not is_code(asset.upper()):
+    if not is_valid_code(asset.upper()):
         raise typer.BadParameter(f"{asset!r} is not an asset code, such as EUR")
-    with reporting_errors(json):
-        text = STARTER.read_text("utf-8").replace('"EUR"', f'"{asset.upper()}"')
+    with report_errors(json):
+        text = STARTER_TEMPLATE.read_text("utf-8").replace('"EUR"', f'"{asset.upper()}"')
         write_output(file, text.encode(), replace=force)
         if json:
             show_json({"file": str(file)})
@@ -264,11 +287,11 @@ def starter(
             typer.echo(f"{file}: created. Edit it, then run: tallystick change {file} --dry-run")
 
 
-@grouped
+@expand_option_groups
 def gaps(*, reader: Reader, json: Json = False) -> None:
     """List the older rules that a plain transfer avoids, as a change file that closes the gaps."""
-    with reporting_errors(json):
-        text = reader.run(closing_change_file, key=False)
+    with report_errors(json):
+        text = reader.run(build_gap_closing_file, key=False)
         if json:
             show_json({"change_file": text or None})
         elif text:
@@ -277,11 +300,11 @@ def gaps(*, reader: Reader, json: Json = False) -> None:
             typer.echo("every rule applies to every kind of payment", err=True)
 
 
-async def closing_change_file(wallet: "Wallet") -> str:
+async def build_gap_closing_file(wallet: "Wallet") -> str:
     """Return the change file that replaces all avoidable rules, or "" if there are none."""
-    from tallystick.network.proofs.governance_records import limits_in
-    from tallystick.wallet.core.avoidable_rules import avoidable_rules, closing_file
+    from tallystick.network.proofs.governance_records import decode_limits
+    from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules
 
     record = await wallet.record("rules")
-    found = avoidable_rules(limits_in(record.value), record.block.header.height)
-    return closing_file(found) if found else ""
+    avoidable = find_avoidable_rules(decode_limits(record.value), record.block.header.height)
+    return build_replacement_file(avoidable) if avoidable else ""

@@ -14,11 +14,11 @@ import typer
 
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.wallet.argument_checks import refusing
+from tallystick.wallet.argument_checks import convert_refusals
 from tallystick.wallet.cli import control_reports
-from tallystick.wallet.cli.option_groups import Group, grouped
+from tallystick.wallet.cli.option_groups import Group, expand_option_groups
 from tallystick.wallet.cli.options import Amount, Json
-from tallystick.wallet.cli.output import reporting_errors, show_json
+from tallystick.wallet.cli.output import report_errors, show_json
 from tallystick.wallet.cli.submission import Sender, Sending
 from tallystick.wallet.cli.wallet_factory import read_secret
 from tallystick.wallet.errors import BadFile, NotFound
@@ -37,7 +37,7 @@ WholeCustomer = Annotated[
     bool, typer.Option("--customer", help="Act on the account's customer, with all its accounts.")
 ]
 
-LIFTED = {
+FLAGS_BY_COMMAND = {
     "review": RestrictionFlag.REVIEW,
     "stop-debits": RestrictionFlag.NO_DEBITS,
     "stop-credits": RestrictionFlag.NO_CREDITS,
@@ -55,7 +55,7 @@ class Grounds:
     order_file: Path | None
     order_hash: str | None
 
-    def order(self) -> bytes | str | None:
+    def read_order_hash(self) -> bytes | str | None:
         """Return the hash of the legal order, or None if the bank acts on its own."""
         if self.order_file is None:
             return self.order_hash
@@ -66,7 +66,7 @@ class Grounds:
         return digest
 
 
-def _grounds(
+def _parse_grounds(
     reference: Annotated[
         str | None,
         typer.Option(
@@ -88,15 +88,15 @@ def _grounds(
         str | None, typer.Option(metavar="HEX", help="The order's hash, instead of --order.")
     ] = None,
 ) -> Grounds:
-    if sum(each is not None for each in (reference, order_file, order_hash)) > 1:
+    if sum(option is not None for option in (reference, order_file, order_hash)) > 1:
         raise typer.BadParameter("pass only one of --reference, --order and --order-hash")
     return Grounds(reference, order_file, order_hash)
 
 
-GroundsOptions = Annotated[Grounds, Group(_grounds)]
+GroundsOptions = Annotated[Grounds, Group(_parse_grounds)]
 
 
-def _restrict(
+def _send_restriction(
     sender: Sender,
     holder: str,
     flag: RestrictionFlag,
@@ -104,7 +104,7 @@ def _restrict(
     customer: bool = False,
     blocked: tuple[str | None, str] = (None, ""),
 ) -> None:
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def restrict_account(wallet: "Wallet") -> "Outcome":
         return await wallet.restrict(
             holder,
             flag,
@@ -112,32 +112,36 @@ def _restrict(
             asset=blocked[1],
             customer=customer,
             reference=grounds.reference,
-            order=grounds.order(),
+            order=grounds.read_order_hash(),
             id=sender.id,
             timeout_s=sender.timeout_s,
         )
 
-    sender.send(call)
+    sender.send(restrict_account)
 
 
-def _add_command(name: str, summary: str) -> None:
+def _add_restriction_command(name: str, summary: str) -> None:
     @app.command(name, help=summary)
-    @grouped
+    @expand_option_groups
     def command(
         holder: Target, customer: WholeCustomer = False, *, grounds: GroundsOptions, sender: Sending
     ) -> None:
-        _restrict(sender, holder, LIFTED[name], grounds, customer)
+        _send_restriction(sender, holder, FLAGS_BY_COMMAND[name], grounds, customer)
 
 
 app.command()(control_reports.show)
-_add_command("review", "Require manual review of every outgoing payment.")
-_add_command("stop-debits", "Stop all outgoing payments, including those that are pending.")
-_add_command("stop-credits", "Stop all incoming payments.")
-_add_command("close", "Stop all outgoing and incoming payments. The balance stays in the account.")
+_add_restriction_command("review", "Require manual review of every outgoing payment.")
+_add_restriction_command(
+    "stop-debits", "Stop all outgoing payments, including those that are pending."
+)
+_add_restriction_command("stop-credits", "Stop all incoming payments.")
+_add_restriction_command(
+    "close", "Stop all outgoing and incoming payments. The balance stays in the account."
+)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def block(
     holder: Target, amount: Amount, asset: Asset, *, grounds: GroundsOptions, sender: Sending
 ) -> None:
@@ -146,16 +150,18 @@ def block(
     The amount replaces the one that the same reference or order blocks in this asset. Before
     protocol level 7, it replaces the amount in any asset.
     """
-    _restrict(sender, holder, RestrictionFlag.BLOCK_AMOUNT, grounds, blocked=(amount, asset))
+    _send_restriction(
+        sender, holder, RestrictionFlag.BLOCK_AMOUNT, grounds, blocked=(amount, asset)
+    )
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def lift(
     holder: Target,
     only: Annotated[
         list[str] | None,
-        typer.Option(metavar="NAME", help=f"Lift only this part: {', '.join(LIFTED)}."),
+        typer.Option(metavar="NAME", help=f"Lift only this part: {', '.join(FLAGS_BY_COMMAND)}."),
     ] = None,
     customer: WholeCustomer = False,
     *,
@@ -167,26 +173,28 @@ def lift(
     Lifting `block` frees the amounts in all assets. To keep one asset blocked, lower the other's
     amount with `controls block` instead.
     """
-    if unknown := set(only or ()) - LIFTED.keys():
-        raise typer.BadParameter(f"--only must be one of {', '.join(LIFTED)}, not {min(unknown)!r}")
-    flags = RestrictionFlag(sum(LIFTED[name] for name in set(only or LIFTED)))
+    if unknown := set(only or ()) - FLAGS_BY_COMMAND.keys():
+        raise typer.BadParameter(
+            f"--only must be one of {', '.join(FLAGS_BY_COMMAND)}, not {min(unknown)!r}"
+        )
+    flags = RestrictionFlag(sum(FLAGS_BY_COMMAND[name] for name in set(only or FLAGS_BY_COMMAND)))
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def lift_restriction(wallet: "Wallet") -> "Outcome":
         return await wallet.lift(
             holder,
             flags,
             customer=customer,
             reference=grounds.reference,
-            order=grounds.order(),
+            order=grounds.read_order_hash(),
             id=sender.id,
             timeout_s=sender.timeout_s,
         )
 
-    sender.send(call)
+    sender.send(lift_restriction)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def seize(
     holder: Target,
     amount: Amount,
@@ -215,14 +223,14 @@ def seize(
     if sender.who.approvals is None:
         raise typer.BadParameter("a seizure needs two signatures: pass --approvals FILE")
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def prepare_seizure(wallet: "Wallet") -> "Outcome":
         planned = await wallet.plan_seizure(
             holder,
             to,
             amount,
             asset,
             reference=grounds.reference,
-            order=grounds.order(),
+            order=grounds.read_order_hash(),
             cosigner=cosigner,
             id=sender.id,
         )
@@ -235,14 +243,14 @@ def seize(
             )
         return await wallet.send(wallet.sign(planned))
 
-    sender.send(call)
+    sender.send(prepare_seizure)
 
 
 app.command()(control_reports.reserved)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def recall(
     holder: Target,
     digest: Annotated[
@@ -255,11 +263,11 @@ def recall(
 
     An order must stop the account's debits, or block more than the account has available.
     """
-    from tallystick.wallet.core.control_builder import hash_from
+    from tallystick.wallet.core.control_builder import parse_hash
 
-    async def call(wallet: "Wallet") -> "Outcome":
-        with refusing():
-            payment_digest = hash_from(digest, "the digest")
+    async def recall_payment(wallet: "Wallet") -> "Outcome":
+        with convert_refusals():
+            payment_digest = parse_hash(digest, "the digest")
         for payment in await wallet.reserved_payments(holder):
             if payment.reference.digest == payment_digest:
                 return await wallet.recall(payment, id=sender.id, timeout_s=sender.timeout_s)
@@ -268,11 +276,11 @@ def recall(
             hint="`tallystick controls reserved ACCOUNT` lists the payments that are pending.",
         )
 
-    sender.send(call)
+    sender.send(recall_payment)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def link(
     accounts: Annotated[list[str], typer.Argument(help="Accounts to link (40 hex digits each).")],
     number: Annotated[
@@ -301,16 +309,18 @@ def link(
     if (number is None, customer_key is None) != (same_as is not None,) * 2:
         raise typer.BadParameter("pass either --number with --customer-key, or --same-as")
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def link_accounts(wallet: "Wallet") -> "Outcome":
         if customer_key is not None:
-            customer = control_builder.customer_pseudonym(_read_key(customer_key), number or "")
+            customer = control_builder.customer_pseudonym(
+                _read_customer_key(customer_key), number or ""
+            )
         elif not (customer := (await wallet.controls(same_as or "")).own.customer):
             raise NotFound(f"account {same_as} is not linked to a customer; nothing was sent")
         return await wallet.link_customer(
             customer, accounts, id=sender.id, timeout_s=sender.timeout_s
         )
 
-    sender.send(call)
+    sender.send(link_accounts)
 
 
 @app.command("new-key")
@@ -321,7 +331,7 @@ def new_key(
     """Create the bank's secret key for customer pseudonyms. Do this once, and back the key up."""
     from tallystick.wallet.core import control_builder
 
-    with reporting_errors(json):
+    with report_errors(json):
         key = secrets.token_hex(control_builder.CUSTOMER_KEY_BYTES)
         write_output(file, f"{key}\n".encode(), private=True, replace=False)
         if json:
@@ -331,7 +341,7 @@ def new_key(
             typer.echo("With another key, the same customer number gives a different customer.")
 
 
-def _read_key(file: Path) -> bytes:
+def _read_customer_key(file: Path) -> bytes:
     from tallystick.wallet.core import control_builder
 
     try:

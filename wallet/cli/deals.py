@@ -10,24 +10,24 @@ import typer
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.cli.instruction_output import leg_document, leg_text
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.instruction_output import build_leg_document, format_leg
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import TIMEOUT_S, Force, Holder, Json, Payer, Timeout
-from tallystick.wallet.cli.outcome_output import YES_NO, outcome_document
+from tallystick.wallet.cli.outcome_output import YES_NO, build_outcome_document
 from tallystick.wallet.cli.output import (
-    DONE,
-    NO,
-    NOT_FINAL,
-    USAGE,
+    EXIT_NOT_FINAL,
+    EXIT_OK,
+    EXIT_REJECTED,
+    EXIT_USAGE,
     escape_controls,
+    format_timestamp,
     is_interactive,
-    moment,
-    reporting_errors,
+    report_errors,
     show_json,
     show_pairs,
 )
-from tallystick.wallet.cli.payment_requests import text_of
-from tallystick.wallet.cli.submission import send
+from tallystick.wallet.cli.payment_requests import read_text_or_file
+from tallystick.wallet.cli.submission import send_and_report
 from tallystick.wallet.errors import NotSent, WalletError
 from tallystick.wallet.tabular.date_parser import parse_datetime
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 app = typer.Typer(no_args_is_help=True, help="Exchange assets so that all legs settle or none.")
 
-EXIT_CODES: Final = {"settled": DONE, "cancelled": NO, "expired": NO}
+EXIT_CODES: Final = {"settled": EXIT_OK, "cancelled": EXIT_REJECTED, "expired": EXIT_REJECTED}
 
 DealText = Annotated[str, typer.Argument(metavar="DEAL", help="The terms, as text or a file.")]
 
@@ -71,12 +71,12 @@ def new(
     """Write the terms of a deal as a text for both sides. Nothing is signed or sent."""
     from tallystick.wallet.core.deal import Deal
 
-    with reporting_errors(json):
-        deal = Deal(name, [_parse_leg(each) for each in leg], _parse_time(settle_by))
+    with report_errors(json):
+        deal = Deal(name, [_parse_leg(leg_spec) for leg_spec in leg], _parse_time(settle_by))
         if out is not None:
             write_output(out, f"{deal}\n".encode(), replace=force)
         if json:
-            show_json(_document(deal))
+            show_json(_build_deal_document(deal))
         else:
             typer.echo(str(deal))
 
@@ -84,12 +84,12 @@ def new(
 @app.command()
 def show(deal: DealText, json: Json = False) -> None:
     """Show the terms of a deal, without contacting the network."""
-    with reporting_errors(json):
-        terms = _read(deal)
+    with report_errors(json):
+        terms = _read_deal(deal)
         if json:
-            show_json(_document(terms))
+            show_json(_build_deal_document(terms))
         else:
-            typer.echo(_describe(terms))
+            typer.echo(_describe_deal(terms))
 
 
 @app.command()
@@ -99,17 +99,17 @@ def compare(
     json: Json = False,
 ) -> None:
     """Show why two sets of terms do not match. Exits with 1 if they differ."""
-    with reporting_errors(json):
-        differences = _read(ours).differences(_read(theirs))
+    with report_errors(json):
+        differences = _read_deal(ours).differences(_read_deal(theirs))
         if json:
             show_json({"match": not differences, "differences": differences})
         else:
             typer.echo("\n".join(map(escape_controls, differences)) or "the terms match")
-    raise typer.Exit(NO if differences else DONE)
+    raise typer.Exit(EXIT_REJECTED if differences else EXIT_OK)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def commit(
     deal: DealText,
     again: Annotated[
@@ -129,25 +129,25 @@ def commit(
     that your legs are reserved and the counterparty has yet to commit.
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
-        terms = _read(deal)
+    async def commit_deal(wallet: "Wallet") -> "Outcome":
+        terms = _read_deal(deal)
         if not (json or yes or who.approvals) and is_interactive():
-            typer.echo(_describe(terms), err=True)
+            typer.echo(_describe_deal(terms), err=True)
             if not typer.confirm(f"Commit as {wallet.account.hex()}?", err=True):
                 typer.echo("Nothing was signed or sent.", err=True)
-                raise typer.Exit(USAGE)
+                raise typer.Exit(EXIT_USAGE)
         outcome = await wallet.commit(terms, again=again, timeout_s=timeout)
         if getattr(outcome, "reason", None) is RejectReason.TERMS_DIFFER:
             with suppress(WalletError):  # The outcome's own advice names `deal status`.
-                for each in (await wallet.deal_status(terms, timeout_s=timeout)).differences:
-                    typer.echo(f"differs: {escape_controls(each)}", err=True)
+                for difference in (await wallet.deal_status(terms, timeout_s=timeout)).differences:
+                    typer.echo(f"differs: {escape_controls(difference)}", err=True)
         return outcome
 
-    send(who, call, json)
+    send_and_report(who, commit_deal, json)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def cancel(
     deal: DealText,
     *,
@@ -164,14 +164,14 @@ def cancel(
     in place unless you pass --again.
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
-        return await wallet.cancel_deal(_read(deal), again=again, timeout_s=timeout)
+    async def cancel_deal(wallet: "Wallet") -> "Outcome":
+        return await wallet.cancel_deal(_read_deal(deal), again=again, timeout_s=timeout)
 
-    send(who, call, json)
+    send_and_report(who, cancel_deal, json)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def status(
     deal: DealText, *, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False
 ) -> None:
@@ -184,27 +184,35 @@ def status(
       3 open, awaiting one side, or mismatched
     """
 
-    async def call(wallet: "Wallet") -> "tuple[DealStatus, Terms]":
-        return await wallet.deal_status(_read(deal), timeout_s=timeout), wallet.terms
+    async def fetch_status(wallet: "Wallet") -> "tuple[DealStatus, Terms]":
+        return await wallet.deal_status(_read_deal(deal), timeout_s=timeout), wallet.terms
 
-    with reporting_errors(json):
-        found, terms = holder.run(call, key=not holder.account)
+    with report_errors(json):
+        deal_status, terms = holder.run(fetch_status, key=not holder.account)
         if json:
-            own = None if found.outcome is None else outcome_document(found.outcome, terms)
-            state = {"state": found.state, "paid": found.paid, "reserved": found.reserved}
-            show_json(state | {"differences": found.differences, "outcome": own})
+            own_outcome = (
+                None
+                if deal_status.outcome is None
+                else build_outcome_document(deal_status.outcome, terms)
+            )
+            state = {
+                "state": deal_status.state,
+                "paid": deal_status.paid,
+                "reserved": deal_status.reserved,
+            }
+            show_json(state | {"differences": deal_status.differences, "outcome": own_outcome})
         else:
-            typer.secho(found.state.value, bold=True)
-            show_pairs({"paid": YES_NO[found.paid], "reserved": YES_NO[found.reserved]})
-            for each in found.differences:
-                typer.echo(escape_controls(each))
-            if found.outcome is not None:
-                typer.echo(f"your side: {found.outcome}")
-    raise typer.Exit(EXIT_CODES.get(found.state, NOT_FINAL))
+            typer.secho(deal_status.state.value, bold=True)
+            show_pairs({"paid": YES_NO[deal_status.paid], "reserved": YES_NO[deal_status.reserved]})
+            for difference in deal_status.differences:
+                typer.echo(escape_controls(difference))
+            if deal_status.outcome is not None:
+                typer.echo(f"your side: {deal_status.outcome}")
+    raise typer.Exit(EXIT_CODES.get(deal_status.state, EXIT_NOT_FINAL))
 
 
 @app.command("list")
-@grouped
+@expand_option_groups
 def list_(
     awaiting_me: Annotated[
         bool, typer.Option("--awaiting-me", help="List only deals that you have yet to commit to.")
@@ -219,30 +227,30 @@ def list_(
     terms with your own records.
     """
 
-    async def call(wallet: "Wallet") -> "list[PendingDeal]":
+    async def fetch_pending_deals(wallet: "Wallet") -> "list[PendingDeal]":
         return await wallet.pending_deals(awaiting_me=awaiting_me)
 
-    with reporting_errors(json):
-        found = holder.run(call, key=not holder.account)
+    with report_errors(json):
+        pending = holder.run(fetch_pending_deals, key=not holder.account)
         if json:
             deals = [
-                _document(it.deal)
-                | {"committed": it.committed.hex(), "awaiting": it.awaiting.hex()}
-                for it in found
+                _build_deal_document(item.deal)
+                | {"committed": item.committed.hex(), "awaiting": item.awaiting.hex()}
+                for item in pending
             ]
             show_json({"deals": deals})
             return
-        if not found:
+        if not pending:
             typer.echo("no pending deals")
-        for each in found:
-            typer.secho(f"awaiting {each.awaiting.hex()}", bold=True)
-            typer.echo(f"{_describe(each.deal)}\n{each.deal}")
+        for item in pending:
+            typer.secho(f"awaiting {item.awaiting.hex()}", bold=True)
+            typer.echo(f"{_describe_deal(item.deal)}\n{item.deal}")
 
 
-def _read(given: str) -> "Deal":
+def _read_deal(text_or_path: str) -> "Deal":
     from tallystick.wallet.core.deal import Deal
 
-    return Deal.read(text_of(given))
+    return Deal.read(read_text_or_file(text_or_path))
 
 
 def _parse_leg(text: str) -> "LegTerms":
@@ -264,15 +272,17 @@ def _parse_time(text: str) -> datetime:
     raise NotSent(RejectReason.BAD_FIELD, detail)
 
 
-def _document(deal: "Deal") -> dict[str, Any]:
+def _build_deal_document(deal: "Deal") -> dict[str, Any]:
     return {
         "deal": str(deal),
         "name": deal.name,
         "settle_by_ms": deal.settle_by_ms,
-        "legs": [leg_document(leg) for leg in deal.legs],
+        "legs": [build_leg_document(leg) for leg in deal.legs],
     }
 
 
-def _describe(deal: "Deal") -> str:
-    heading = f"deal {escape_controls(deal.name)}, to settle by {moment(deal.settle_by_ms)}"
-    return "\n".join((heading, *(f"  {leg_text(leg_document(leg))}" for leg in deal.legs)))
+def _describe_deal(deal: "Deal") -> str:
+    heading = (
+        f"deal {escape_controls(deal.name)}, to settle by {format_timestamp(deal.settle_by_ms)}"
+    )
+    return "\n".join((heading, *(f"  {format_leg(build_leg_document(leg))}" for leg in deal.legs)))

@@ -8,17 +8,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import TIMEOUT_S, Json, Payer, Timeout
-from tallystick.wallet.cli.output import reporting_errors
-from tallystick.wallet.cli.submission import send
+from tallystick.wallet.cli.output import report_errors
+from tallystick.wallet.cli.submission import send_and_report
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.core.outcomes import Outcome
 
 
-@grouped
+@expand_option_groups
 def certify(
     certificate: Annotated[
         Path, typer.Argument(help="Erasure certificate written by `people erase`.")
@@ -34,13 +34,13 @@ def certify(
     money moves. The command sends a key replacement that leaves the keys of the bank's account
     unchanged, with the certificate's hash as the transaction's `id` and `payload_root`.
     """
-    with reporting_errors(json):
+    with report_errors(json):
         digest = sha256(certificate.read_bytes()).digest()
 
-    async def call(wallet: "Wallet") -> "Outcome":
-        now = await wallet.balance()
+    async def record_digest(wallet: "Wallet") -> "Outcome":
+        current = await wallet.balance()
         return await wallet.replace_keys(
-            now.keys, now.threshold, payload_root=digest, id=digest.hex(), timeout_s=timeout
+            current.keys, current.threshold, payload_root=digest, id=digest.hex(), timeout_s=timeout
         )
 
-    send(who, call, json, digest.hex())
+    send_and_report(who, record_digest, json, digest.hex())

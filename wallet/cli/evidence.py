@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from tallystick.wallet.cli.options import GENESIS_HERE, GenesisFile, Json
-from tallystick.wallet.cli.output import escape_controls, fail, reporting_errors, show_json
-from tallystick.wallet.cli.wallet_factory import genesis_at
+from tallystick.wallet.cli.options import DEFAULT_GENESIS_FILE, GenesisFile, Json
+from tallystick.wallet.cli.output import escape_controls, exit_with_error, report_errors, show_json
+from tallystick.wallet.cli.wallet_factory import load_genesis_file
 
 app = typer.Typer(
     no_args_is_help=True, help="List and verify evidence of double-signing by validators."
@@ -24,7 +24,7 @@ def _evidence() -> None:
 @app.command()
 def verify(
     file: Annotated[Path, typer.Argument(help="Evidence file.")],
-    genesis: GenesisFile = GENESIS_HERE,
+    genesis: GenesisFile = DEFAULT_GENESIS_FILE,
     json: Json = False,
 ) -> None:
     """Verify evidence of double-signing, using only the genesis file.
@@ -37,7 +37,7 @@ def verify(
     from tallystick.network.proofs.equivocation import Kind
     from tallystick.network.proofs.equivocation_file import (
         evidence_from_bytes,
-        name_of,
+        get_signer_name,
         verify_evidence_file,
     )
     from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
@@ -45,25 +45,25 @@ def verify(
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.errors import Untrusted
 
-    with reporting_errors(json):
-        document = genesis_at(genesis)
+    with report_errors(json):
+        document = load_genesis_file(genesis)
         content = read_proof(file)
-        why = ""
+        problem = ""
         try:
-            found = evidence_from_bytes(content)
-            verdict = verify_evidence_file(found, document)
+            evidence_file = evidence_from_bytes(content)
+            verdict = verify_evidence_file(evidence_file, document)
             if verdict.failed is not None:
-                why = f"{verdict.failed.name}: {verdict.failed.sentence}"
-        except Refused as refused:
-            why = refused.detail
-        if why:
+                problem = f"{verdict.failed.name}: {verdict.failed.sentence}"
+        except Refused as error:
+            problem = error.detail
+        if problem:
             hint = "The file does not prove misbehaviour by any validator."
-            fail(
-                Untrusted(f"{file} is not valid evidence: {why}", hint=hint),
+            exit_with_error(
+                Untrusted(f"{file} is not valid evidence: {problem}", hint=hint),
                 json,
                 EXIT_NOT_VERIFIED,
             )
-        evidence, name = found.evidence, name_of(found, document)
+        evidence, name = evidence_file.evidence, get_signer_name(evidence_file, document)
         if json:
             show_json(
                 {

@@ -13,8 +13,13 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.cli.change_replay import DAYS, Days, replay_document, replay_lines
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.change_replay import (
+    DEFAULT_REPLAY_DAYS,
+    Days,
+    build_replay_document,
+    format_replay_lines,
+)
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.output import escape_controls, show_json
 from tallystick.wallet.cli.submission import Sending
 from tallystick.wallet.errors import BadFile, Denied
@@ -28,7 +33,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.tx_builder import Terms
 
 
-@grouped
+@expand_option_groups
 def change(
     file: Annotated[
         Path,
@@ -45,7 +50,7 @@ def change(
     replay: Annotated[
         bool, typer.Option("--replay", help="Also show what the rules would have done in the past.")
     ] = False,
-    days: Days = DAYS,
+    days: Days = DEFAULT_REPLAY_DAYS,
     yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
     *,
     sender: Sending,
@@ -57,14 +62,20 @@ def change(
     signer run `approval sign FILE`. A bank's rules and roles are signed by the bank.
     """
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def apply_change(wallet: "Wallet") -> "Outcome":
         planned = await wallet.plan_change(file, id=sender.id)
-        past = await replay_document(wallet, planned, days) if replay else {}
+        replay_result = await build_replay_document(wallet, planned, days) if replay else {}
         if dry_run and sender.json:
             account = planned.transaction.account.hex()
-            show_json({"dry_run": True, "account": account, "sentences": planned.sentences} | past)
+            show_json(
+                {"dry_run": True, "account": account, "sentences": planned.sentences}
+                | replay_result
+            )
             raise typer.Exit
-        for sentence in (*planned.sentences, *(replay_lines(past) if past else ())):
+        for sentence in (
+            *planned.sentences,
+            *(format_replay_lines(replay_result) if replay_result else ()),
+        ):
             typer.echo(escape_controls(sentence), err=sender.json)
         if dry_run:
             typer.echo("This was a dry run: nothing was signed or sent.")
@@ -76,7 +87,7 @@ def change(
             confirm_signing()
         return await wallet.change(planned, timeout_s=sender.timeout_s)
 
-    sender.send(call)
+    sender.send(apply_change)
 
 
 async def _check_signer(wallet: "Wallet", planned: "PlannedChange") -> None:
@@ -85,8 +96,8 @@ async def _check_signer(wallet: "Wallet", planned: "PlannedChange") -> None:
     """
     try:
         account = await wallet.balance(planned.transaction.account)
-    except Denied as denied:
-        if denied.reason is not RejectReason.FOREIGN_ACCOUNT:
+    except Denied as error:
+        if error.reason is not RejectReason.FOREIGN_ACCOUNT:
             raise
         raise BadFile(
             f"only account {planned.transaction.account.hex()} holds the role required for "
@@ -132,10 +143,10 @@ def describe_transaction_change(
     from tallystick.network.wire import transactions as kinds
     from tallystick.wallet.cli.control_output import describe_control
     from tallystick.wallet.cli.queue_output import describe_queue_change
-    from tallystick.wallet.core.change_description import Names, describe_change
+    from tallystick.wallet.core.change_description import NameFormatter, describe_change
 
     if isinstance(transaction, kinds.Change | kinds.ChangePolicy):
-        yield from describe_change(transaction, terms, Names(genesis))
+        yield from describe_change(transaction, terms, NameFormatter(genesis))
     elif isinstance(
         transaction, kinds.LinkCustomer | kinds.ReplaceSeed | kinds.Restrict | kinds.Seize
     ):

@@ -7,16 +7,21 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import Json, Reader
 from tallystick.wallet.cli.output import (
     escape_controls,
-    moment,
-    reporting_errors,
+    format_timestamp,
+    report_errors,
     show_json,
     show_table,
 )
-from tallystick.wallet.core.change_description import FRAUD_SCORE, SPAN, row_text, score_rule
+from tallystick.wallet.core.change_description import (
+    FRAUD_SCORE,
+    RULE_SCOPES,
+    format_limit_row,
+    format_score_rule,
+)
 from tallystick.wallet.errors import Denied, NotFound
 
 if TYPE_CHECKING:
@@ -29,7 +34,7 @@ COLUMNS = ("signed (UTC)", "what", "before", "after", "from block", "signed by",
 RULE_COLUMNS = ("signed (UTC)", "rules for", "", "rule", "signed by", "position")
 
 
-@grouped
+@expand_option_groups
 def changes(
     *,
     asset: Annotated[
@@ -49,87 +54,105 @@ def changes(
     comes from the books service.
     """
 
-    async def call(wallet: "Wallet") -> "tuple[list[ChangeAnswer], list[RuleChange], Terms]":
+    async def fetch_changes(
+        wallet: "Wallet",
+    ) -> "tuple[list[ChangeAnswer], list[RuleChange], Terms]":
         filters = {k: v for k, v in {"asset": asset, "account": account}.items() if v}
-        found, rules = await wallet.books.changes({**filters}, limit), []
+        change_list, rules = await wallet.books.changes({**filters}, limit), []
         with suppress(Denied, NotFound):  # a customer's token, or an older books service
-            rules = await wallet.books.control_history.rules(filters, limit)
-        return found, rules, wallet.terms
+            rules = await wallet.books.control_history.fetch_rule_changes(filters, limit)
+        return change_list, rules, wallet.terms
 
-    with reporting_errors(json):
-        found, rules, terms = reader.run(call, key=False)
+    with report_errors(json):
+        change_list, rules, terms = reader.run(fetch_changes, key=False)
         if json:
             import msgspec
 
-            show_json(msgspec.to_builtins({"changes": found, "rule_changes": rules}))
+            show_json(msgspec.to_builtins({"changes": change_list, "rule_changes": rules}))
             return
-        if found:
-            show_table(COLUMNS, [row for each in found for row in _rows(each)])
+        if change_list:
+            show_table(
+                COLUMNS, [row for change in change_list for row in _build_change_rows(change)]
+            )
             typer.echo("To verify a change, run `tallystick receipt show ACCOUNT ID`", err=True)
         if rules:
-            show_table(RULE_COLUMNS, [row for each in rules for row in _rule_rows(each, terms)])
-        if not (found or rules):
+            show_table(
+                RULE_COLUMNS,
+                [row for rule_change in rules for row in _build_rule_rows(rule_change, terms)],
+            )
+        if not (change_list or rules):
             typer.echo("no changes since genesis", err=True)
 
 
-def _rule_rows(found: "RuleChange", terms: "Terms") -> list[tuple[object, ...]]:
+def _build_rule_rows(rule_change: "RuleChange", terms: "Terms") -> list[tuple[object, ...]]:
     """Return one table row for each rule that a change added or removed."""
-    change, before = found.change, found.change.rows_before
-    scope = f"{found.source}: {found.asset}, {found.account or f'tier {found.tier}'}"
-    edits = [("new", each) for each in found.rows if each not in before]
-    edits += [("removed", each) for each in before if each not in found.rows]
-    when, signer = moment(change.time_ms)[:16], change.signed_by
-    who = f"{escape_controls(signer.bank)} ({signer.account[:12]}…)"
+    change, before = rule_change.change, rule_change.change.rows_before
+    scope = f"{rule_change.source}: {rule_change.asset}, {rule_change.account or f'tier {rule_change.tier}'}"
+    edits = [("new", rule) for rule in rule_change.rows if rule not in before]
+    edits += [("removed", rule) for rule in before if rule not in rule_change.rows]
+    signed_at, signer = format_timestamp(change.time_ms)[:16], change.signed_by
+    signed_by = f"{escape_controls(signer.bank)} ({signer.account[:12]}…)"
     return [
-        (when, scope, edit, _rule_text(row, found.asset, terms), who, change.place)
+        (
+            signed_at,
+            scope,
+            edit,
+            _format_rule(row, rule_change.asset, terms),
+            signed_by,
+            change.place,
+        )
         for edit, row in edits
     ]
 
 
-def _rule_text(row: "RowAnswer", asset: str, terms: "Terms") -> str:
+def _format_rule(row: "RowAnswer", asset: str, terms: "Terms") -> str:
     from tallystick.contracts.aml.measures import MEASURES
     from tallystick.network.proofs.aml_findings import DECISIONS
     from tallystick.network.wire.transactions.controls import LimitRow, Period
 
     try:
-        measure = {each.name: each.number for each in MEASURES.values()}[row.measure]
+        measure = {definition.name: definition.number for definition in MEASURES.values()}[
+            row.measure
+        ]
         counted = Period[row.period.upper()], row.per_customer, int(row.threshold)
         actions = DECISIONS.index(row.action), DECISIONS.index(row.if_missing)
     except (KeyError, ValueError):
         return f"a rule on {escape_controls(row.measure)}, which this release cannot read"
-    return row_text(LimitRow(measure, *counted, *actions, row.wait_ms, row.visible), asset, terms)
+    return format_limit_row(
+        LimitRow(measure, *counted, *actions, row.wait_ms, row.visible), asset, terms
+    )
 
 
-def _rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
+def _build_change_rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
     """Return one table row for each item in a change."""
-    who = f"{escape_controls(change.account.bank)} ({len(change.keys)} {'key' if len(change.keys) == 1 else 'keys'})"
-    named = f"{change.account.account} {change.id}"
+    signed_by = f"{escape_controls(change.account.bank)} ({len(change.keys)} {'key' if len(change.keys) == 1 else 'keys'})"
+    receipt_args = f"{change.account.account} {change.id}"
     return [
-        (moment(change.time_ms)[:16], _what(each), _value(each, each.before), _value(each, each.after), each.from_height, who, named)
-        for each in change.decisions
+        (format_timestamp(change.time_ms)[:16], _describe_decision(decision), _format_decision_value(decision, decision.before), _format_decision_value(decision, decision.after), decision.from_height, signed_by, receipt_args)
+        for decision in change.decisions
     ]  # fmt: skip
 
 
-def _what(each: "DecisionAnswer") -> str:
-    match each.kind:
+def _describe_decision(decision: "DecisionAnswer") -> str:
+    match decision.kind:
         case "limit":
-            rule = int((each.rule or "R0")[1:])
-            return f"{each.asset}, tier {each.tier}, {SPAN.get(rule, escape_controls(each.rule))}"
+            rule = int((decision.rule or "R0")[1:])
+            return f"{decision.asset}, tier {decision.tier}, {RULE_SCOPES.get(rule, escape_controls(decision.rule))}"
         case "tier":
-            return f"tier of {'' if each.account is None else each.account}"
+            return f"tier of {'' if decision.account is None else decision.account}"
         case "asset":
-            return f"new asset {escape_controls(each.asset)}, at most"
-    return f"{escape_controls(each.kind)} {escape_controls(each.role)}"
+            return f"new asset {escape_controls(decision.asset)}, at most"
+    return f"{escape_controls(decision.kind)} {escape_controls(decision.role)}"
 
 
-def _value(each: "DecisionAnswer", value: str | None) -> str:
+def _format_decision_value(decision: "DecisionAnswer", value: str | None) -> str:
     from tallystick.network.wire.money import format_amount
 
     if not value:
         return "none"
-    if each.rule == f"R{FRAUD_SCORE}" and value.isdecimal():
-        return score_rule(int(value))
-    if each.exponent is None or not value.isdecimal():
+    if decision.rule == f"R{FRAUD_SCORE}" and value.isdecimal():
+        return format_score_rule(int(value))
+    if decision.exponent is None or not value.isdecimal():
         return str(escape_controls(value))
-    whole, point, fraction = format_amount(int(value), each.exponent).partition(".")
+    whole, point, fraction = format_amount(int(value), decision.exponent).partition(".")
     return f"{int(whole):,}{point}{fraction}"

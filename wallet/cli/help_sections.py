@@ -31,7 +31,7 @@ class SectionedHelp(TyperGroup):
     # Typer's context and formatter classes are private, hence `Any`.
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """Write one section per audience, omitting commands that are hidden or not installed."""
-        visible = {name: each for name, each in self.commands.items() if not each.hidden}
+        visible = {name: command for name, command in self.commands.items() if not command.hidden}
         name_width = max(map(len, visible), default=0)
         help_width = formatter.width - name_width - 4
         listed = {name for names in SECTIONS.values() for name in names}

@@ -14,12 +14,12 @@ import typer
 
 from tallystick.common.atomic_files import write_output
 from tallystick.wallet.cli.accounts import AccountArgument
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import Force, Holder, Json
 from tallystick.wallet.cli.output import (
     escape_controls,
-    moment,
-    reporting_errors,
+    format_timestamp,
+    report_errors,
     show_json,
     show_table,
 )
@@ -34,15 +34,15 @@ if TYPE_CHECKING:
 Asset = Annotated[
     str | None, typer.Option("--asset", help="Asset code, such as USD. Defaults to all assets.")
 ]
-PROOFS_S = 2.0
+PROOF_POLL_S = 2.0
 """Polling interval while waiting for the books service to generate proofs."""
-LAG_S = 10
+LAG_WARNING_S = 10
 """Lag of the books service above which a warning is printed. Normal lag is at most one second."""
 
 PAGE_ENTRIES = 200
 """Number of entries requested at a time to replace the markers that were left out."""
 
-TOTALS = ("asset", "opening", "came_in", "went_out", "closing", "payments")
+TOTAL_COLUMNS = ("asset", "opening", "came_in", "went_out", "closing", "payments")
 
 Since = Annotated[
     str | None,
@@ -54,7 +54,7 @@ Until = Annotated[
 ]
 
 
-@grouped
+@expand_option_groups
 def history(
     which: AccountArgument = "",
     *,
@@ -88,7 +88,7 @@ def history(
     only with --json.
     """
 
-    async def call(wallet: "Wallet") -> "list[Entry]":
+    async def fetch_entries(wallet: "Wallet") -> "list[Entry]":
         read_page = partial(
             wallet.history,
             asset=asset,
@@ -102,19 +102,19 @@ def history(
             entries = await read_page(limit=limit)
         else:
             entries = await _read_without_markers(read_page, limit, payment_id is not None)
-        _tell_lag(wallet)
+        _warn_if_lagging(wallet)
         return entries
 
-    who = replace(holder, account=which or holder.account)
-    with reporting_errors(json):
-        entries = who.run(call, key=not who.account)
+    wallet_options = replace(holder, account=which or holder.account)
+    with report_errors(json):
+        entries = wallet_options.run(fetch_entries, key=not wallet_options.account)
         if json:
-            show_json({"entries": [document_of(each) for each in entries]})
+            show_json({"entries": [build_entry_document(entry) for entry in entries]})
         else:
-            _show(entries)
+            _print_history(entries)
 
 
-@grouped
+@expand_option_groups
 def statement(
     period: Annotated[
         str, typer.Argument(help="Day, month or year, such as 2026-12-24, 2026-12 or 2026.")
@@ -159,35 +159,35 @@ def statement(
             "--decimal requires --out FILE.csv and cannot be combined with --proven"
         )
 
-    async def call(wallet: "Wallet") -> "Statement | int":
+    async def fetch_statement(wallet: "Wallet") -> "Statement | int":
         if out is None:
-            found = await wallet.statement(period, asset=asset)
-            _tell_lag(wallet)
-            return found
+            account_statement = await wallet.statement(period, asset=asset)
+            _warn_if_lagging(wallet)
+            return account_statement
         if proven:
-            return await _save_proven(wallet, period, out)
-        wanted = {"period": period, "asset": asset, "decimal": decimal}
-        return await wallet.books.save(wallet.account, wanted, out)
+            return await _save_proven_statement(wallet, period, out)
+        query = {"period": period, "asset": asset, "decimal": decimal}
+        return await wallet.books.save(wallet.account, query, out)
 
-    who = replace(holder, account=which or holder.account)
-    with reporting_errors(json):
+    wallet_options = replace(holder, account=which or holder.account)
+    with report_errors(json):
         if out is not None and out.exists() and not force:
             raise FileExistsError(17, "File exists", str(out))
-        found = who.run(call, key=not who.account)
-        if isinstance(found, int):
+        result = wallet_options.run(fetch_statement, key=not wallet_options.account)
+        if isinstance(result, int):
             if json:
-                show_json({"file": str(out), "bytes": found})
+                show_json({"file": str(out), "bytes": result})
             else:
-                typer.echo(f"{out}: {found:,} bytes")
+                typer.echo(f"{out}: {result:,} bytes")
             return
-        has_reservations = any(asset.reserved_change for asset in found.totals)
-        columns = (*TOTALS, "reserved_change") if has_reservations else TOTALS
-        totals = [{name: str(getattr(asset, name)) for name in columns} for asset in found.totals]
+        has_reservations = any(asset.reserved_change for asset in result.totals)
+        columns = (*TOTAL_COLUMNS, "reserved_change") if has_reservations else TOTAL_COLUMNS
+        totals = [{name: str(getattr(asset, name)) for name in columns} for asset in result.totals]
         if json:
-            entries = [document_of(each) for each in found.entries]
-            show_json({"account": found.account.hex(), "totals": totals, "entries": entries})
+            entries = [build_entry_document(entry) for entry in result.entries]
+            show_json({"account": result.account.hex(), "totals": totals, "entries": entries})
         else:
-            show_table(columns, [tuple(each.values()) for each in totals])
+            show_table(columns, [tuple(row.values()) for row in totals])
 
 
 async def _read_without_markers(
@@ -203,7 +203,7 @@ async def _read_without_markers(
         entries += [
             entry
             for entry in page
-            if not entry.is_marker or (keeps_rejections and _gateway_reason(entry))
+            if not entry.is_marker or (keeps_rejections and _get_gateway_reason(entry))
         ]
         if len(entries) >= limit or not is_full:
             break
@@ -213,30 +213,30 @@ async def _read_without_markers(
     return entries[:limit] + [entry for entry in entries[limit:] if entry.place == last_place]
 
 
-def _gateway_reason(entry: "Entry") -> str | None:
+def _get_gateway_reason(entry: "Entry") -> str | None:
     """Return the ISO 20022 reason code if the entry records a rejection by the gateway."""
-    from tallystick.wallet.core.marker_transactions import rejection_code
+    from tallystick.wallet.core.marker_transactions import parse_rejection_code
 
     has_id = entry.is_marker and entry.reason == "SAME_ACCOUNT"
-    return rejection_code(entry.id, entry.request) if has_id else None
+    return parse_rejection_code(entry.id, entry.request) if has_id else None
 
 
-def _tell_lag(wallet: "Wallet") -> None:
+def _warn_if_lagging(wallet: "Wallet") -> None:
     """Warn on standard error that recent payments may be missing if the books service (the indexer)
     is behind the ledger.
     """
     behind_s = (wallet.now_ms() - wallet.books.known_ms) // 1_000
-    if behind_s > LAG_S:
-        known = moment(wallet.books.known_ms)[:19]
+    if behind_s > LAG_WARNING_S:
+        indexed_until = format_timestamp(wallet.books.known_ms)[:19]
         typer.secho(
-            f"warning: the books service has indexed payments only up to {known} UTC "
+            f"warning: the books service has indexed payments only up to {indexed_until} UTC "
             f"({behind_s:,} s ago); newer payments are missing",
             fg="yellow",
             err=True,
         )
 
 
-async def _save_proven(wallet: "Wallet", period: str, out: Path) -> int:
+async def _save_proven_statement(wallet: "Wallet", period: str, out: Path) -> int:
     """Save a statement with its proofs and return the size in bytes.
 
     If the proofs do not exist and cannot be generated, ask the books service to store proofs from
@@ -249,19 +249,19 @@ async def _save_proven(wallet: "Wallet", period: str, out: Path) -> int:
     except NotFound:
         try:
             await wallet.keep_proofs(period=period)
-        except NotAccepted as refused:
+        except NotAccepted as error:
             await wallet.keep_proofs()
             hint = (
                 "The books service will now store proofs twice a day. Try again after the "
                 "period has ended."
             )
-            raise NotFound(f"There are no proofs yet: {refused.detail}", hint=hint) from None
-        content = statement_to_bytes(await _made(wallet, period))
+            raise NotFound(f"There are no proofs yet: {error.detail}", hint=hint) from None
+        content = statement_to_bytes(await _wait_for_proven_statement(wallet, period))
     write_output(out, content, replace=True)
     return len(content)
 
 
-async def _made(wallet: "Wallet", period: str) -> "ProvenStatement":
+async def _wait_for_proven_statement(wallet: "Wallet", period: str) -> "ProvenStatement":
     """Wait until the books service has generated the proofs for an account statement, and return
     the statement.
 
@@ -275,32 +275,39 @@ async def _made(wallet: "Wallet", period: str) -> "ProvenStatement":
         err=True,
     )
     while True:
-        await asyncio.sleep(PROOFS_S)
+        await asyncio.sleep(PROOF_POLL_S)
         try:
             return await wallet.proven_statement(period)
         except NotFound:
             await wallet.keep_proofs(period=period)  # raises if the proofs cannot be generated
 
 
-def _show(entries: "Sequence[Entry]") -> None:
+def _print_history(entries: "Sequence[Entry]") -> None:
     if not entries:
         typer.echo("no payments", err=True)
         return
-    rows = list(map(_history_row, entries))
+    rows = list(map(_format_history_row, entries))
     show_table(("time (UTC)", "amount", "asset", "balance", "with", ""), rows)
-    for advice in _current_advice([entry for entry in entries if not entry.is_marker]):
+    for advice in _collect_advice([entry for entry in entries if not entry.is_marker]):
         typer.echo(f"hint:  {escape_controls(advice)}", err=True)
 
 
-def _history_row(entry: "Entry") -> tuple[object, ...]:
-    time = moment(entry.time_ms)[:16]
+def _format_history_row(entry: "Entry") -> tuple[object, ...]:
+    time = format_timestamp(entry.time_ms)[:16]
     if entry.is_marker:
-        return time, "", "", "", "", f"rejected by the gateway {_gateway_reason(entry)}"
+        return time, "", "", "", "", f"rejected by the gateway {_get_gateway_reason(entry)}"
     amount = entry.moved if entry.moved or entry.status == "settled" else f"({entry.amount})"
-    return time, amount, entry.asset, entry.balance, _whom(entry), _note(entry)
+    return (
+        time,
+        amount,
+        entry.asset,
+        entry.balance,
+        _format_counterparty(entry),
+        _format_note(entry),
+    )
 
 
-def _uetr_label(entry: "Entry") -> str:
+def _format_uetr_label(entry: "Entry") -> str:
     """Return the abbreviated UETR of a payment whose id was derived from one, or else ""."""
     from tallystick.network.proofs.uetr_ids import parse_uetr_id
 
@@ -308,52 +315,54 @@ def _uetr_label(entry: "Entry") -> str:
     return "" if parsed is None else f"UETR {parsed.uetr[:8]}…"
 
 
-def _current_advice(entries: "Sequence[Entry]") -> list[str]:
+def _collect_advice(entries: "Sequence[Entry]") -> list[str]:
     """Return the advice of the entries, which are newest first. Omit it for a pending payment whose
     end is also listed.
     """
-    from tallystick.wallet.history.entries import OPEN
+    from tallystick.wallet.history.entries import OPEN_STATUSES
 
-    said, ended = set(), set()
-    for each in entries:
-        payment = each.id, each.counterparty, each.leg
-        if each.status not in OPEN or payment not in ended:
-            said.add(each.advice)
-        if each.status == "settled" or (each.status not in OPEN and each.moved):
+    advice, ended = set(), set()
+    for entry in entries:
+        payment = entry.id, entry.counterparty, entry.leg
+        if entry.status not in OPEN_STATUSES or payment not in ended:
+            advice.add(entry.advice)
+        if entry.status == "settled" or (entry.status not in OPEN_STATUSES and entry.moved):
             ended.add(payment)
-    return sorted(said - {""})
+    return sorted(advice - {""})
 
 
-def _whom(entry: "Entry") -> str:
+def _format_counterparty(entry: "Entry") -> str:
     """Return the counterparty's bank and abbreviated account id. --json shows the full id."""
     if entry.counterparty is None:
-        alone = "redeemed" if entry.kind == "redeem" else "issued"
-        return "" if entry.status == "unknown" else alone
+        label = "redeemed" if entry.kind == "redeem" else "issued"
+        return "" if entry.status == "unknown" else label
     return f"{entry.bank[:12]} {entry.counterparty.hex()[:6]}…"
 
 
-def _note(entry: "Entry") -> str:
+def _format_note(entry: "Entry") -> str:
     """Return the text for the "note" column of the account history table: the payment's reference
     or abbreviated id, or the reason why it did not settle.
     """
     if entry.status != "settled":
-        why = f"{entry.status} {entry.reason or ''}".strip()
+        status_text = f"{entry.status} {entry.reason or ''}".strip()
         if entry.status in ("rejected", "expired") and entry.moved > 0:
-            why += ", reserved funds returned"
-        label = entry.reference or _uetr_label(entry)
-        return f"{why}: {label}" if label else why
+            status_text += ", reserved funds returned"
+        label = entry.reference or _format_uetr_label(entry)
+        return f"{status_text}: {label}" if label else status_text
     if entry.kind == "seize":
         return "seized"
     if entry.side == "payer" and entry.moved > 0:
         return f"{entry.amount} captured, the rest returned"
-    name = entry.reference or entry.order or _uetr_label(entry) or f"id {entry.id.hex()[:8]}…"
+    name = (
+        entry.reference or entry.order or _format_uetr_label(entry) or f"id {entry.id.hex()[:8]}…"
+    )
     name = f"refund of {entry.refunds}" if entry.refunds else name
     if entry.amount and not entry.moved:
         return f"{entry.amount} paid from reserved funds: {name}"
     return name
 
 
-@grouped
+@expand_option_groups
 def watch(
     which: AccountArgument = "",
     *,
@@ -379,24 +388,24 @@ def watch(
     Runs until Ctrl-C. With --json, prints one document per line.
     """
 
-    async def call(wallet: "Wallet") -> None:
+    async def print_payments(wallet: "Wallet") -> None:
         if sys.stderr.isatty():
             typer.echo(
                 f"waiting for payments of {wallet.account.hex()}; press Ctrl-C to stop", err=True
             )
-        async with aclosing(_watched_lines(wallet, after, pending, json)) as lines:
+        async with aclosing(_stream_watch_lines(wallet, after, pending, json)) as lines:
             async for line in lines:
                 typer.echo(line)
                 sys.stdout.flush()
                 if getattr(sys.stdout, "lost", None) is not None:
                     return  # standard output was closed
 
-    who = replace(holder, account=which or holder.account)
-    with reporting_errors(json):
-        who.run(call, key=not who.account)
+    wallet_options = replace(holder, account=which or holder.account)
+    with report_errors(json):
+        wallet_options.run(print_payments, key=not wallet_options.account)
 
 
-async def _watched_lines(
+async def _stream_watch_lines(
     wallet: "Wallet", after: str | None, pending: bool, json: bool
 ) -> AsyncGenerator[str]:
     if pending:
@@ -407,7 +416,7 @@ async def _watched_lines(
         async with aclosing(wallet.books.events(wallet.account, after)) as entries:
             async for entry in entries:
                 if json or not entry.is_marker:
-                    yield line_of(entry, json)
+                    yield format_entry_line(entry, json)
 
 
 def _format_pending_event(event: "PendingEvent", json: bool) -> str:
@@ -426,7 +435,7 @@ def _format_pending_event(event: "PendingEvent", json: bool) -> str:
         terms = "; ".join(
             "{amount} {asset} from {payer} to {payee}".format_map(leg) for leg in legs
         )
-        return f"{moment(event.time_ms)[:19]}  {event.type}  {terms}"
+        return f"{format_timestamp(event.time_ms)[:19]}  {event.type}  {terms}"
     document = {
         "type": event.type,
         "cursor": event.cursor,
@@ -440,16 +449,16 @@ def _format_pending_event(event: "PendingEvent", json: bool) -> str:
     return msgspec.json.encode(document).decode()
 
 
-def line_of(entry: "Entry", json: bool) -> str:
+def format_entry_line(entry: "Entry", json: bool) -> str:
     """Format one payment as a line of `watch` output."""
     import msgspec
 
     if json:
-        return msgspec.json.encode(document_of(entry)).decode()
-    return f"{moment(entry.time_ms)[:19]}  {escape_controls(entry)}"
+        return msgspec.json.encode(build_entry_document(entry)).decode()
+    return f"{format_timestamp(entry.time_ms)[:19]}  {escape_controls(entry)}"
 
 
-def document_of(entry: "Entry") -> dict[str, Any]:
+def build_entry_document(entry: "Entry") -> dict[str, Any]:
     """Convert a history entry to a JSON object, with amounts as decimal strings."""
     return {
         "place": entry.place,

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from tallystick.network.wire.text_checks import plain
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import Json, Reader
 from tallystick.wallet.cli.output import (
-    NOT_FINAL,
+    EXIT_NOT_FINAL,
     escape_controls,
-    fail,
-    moment,
-    reporting_errors,
+    exit_with_error,
+    format_timestamp,
+    report_errors,
     show_json,
     show_pairs,
     show_table,
@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.history.screening_hits import HitState, ScreeningHit
 
-ID_SHOWN: Final = 12
+ID_DISPLAY_DIGITS: Final = 12
 """Number of hex digits of a hit's id that tables show."""
-ID_TYPED_MIN: Final = 6
+ID_PREFIX_MIN: Final = 6
 """Shortest accepted prefix of an id, so that a typing error does not select another hit."""
 _CONSEQUENCES: Final = {
     "cleared": "New payments of this party proceed. An amount that is already blocked must still "
@@ -52,7 +52,7 @@ Reverse = Annotated[
 
 
 @app.command("list")
-@grouped
+@expand_option_groups
 def list_(
     *,
     decided: Annotated[
@@ -66,53 +66,55 @@ def list_(
 
     Your token needs the scopes compliance and read:own.
     """
-    with reporting_errors(json):
-        found = reader.run(
+    with report_errors(json):
+        fetched = reader.run(
             lambda wallet: wallet.books.hits.listed(decided=decided, limit=limit + 1), key=False
         )
-        hits, has_more = found[:limit], len(found) > limit
+        hits, has_more = fetched[:limit], len(fetched) > limit
         if json:
             show_json({"hits": hits, "more": has_more})
         elif not hits:
             typer.echo("no hits" if decided else "no open hits")
         else:
-            show_table(("case", "hit", "state", "deadline", "lists", "name"), [*map(_row, hits)])
+            show_table(
+                ("case", "hit", "state", "deadline", "lists", "name"), [*map(_format_hit_row, hits)]
+            )
             if has_more:
                 typer.echo(f"There are more than {limit:,} hits. Raise --limit to see them.")
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
     """Show a hit with the list entries that it matches, the reasons and earlier decisions."""
-    with reporting_errors(json):
-        found = reader.run(lambda wallet: _find(wallet, case, hit), key=False)
+    with report_errors(json):
+        screening_hit = reader.run(lambda wallet: _find_hit(wallet, case, hit), key=False)
         if json:
-            show_json(found)
+            show_json(screening_hit)
             return
         show_pairs(
             {
-                "hit": found.id,
-                "case": found.case,
-                "state": found.state,
-                "name": found.screened_name,
-                "account": found.account,
-                "raised": moment(found.raised_ms),
-                "deadline": moment(found.deadline_ms),
-                "alerts": len(found.alerts),
+                "hit": screening_hit.id,
+                "case": screening_hit.case,
+                "state": screening_hit.state,
+                "name": screening_hit.screened_name,
+                "account": screening_hit.account,
+                "raised": format_timestamp(screening_hit.raised_ms),
+                "deadline": format_timestamp(screening_hit.deadline_ms),
+                "alerts": len(screening_hit.alerts),
             }
         )
         decisions = (
-            f"{moment(each.time_ms)}  {each.state} by {each.officer}: {each.reason}"
-            for each in found.decisions
+            f"{format_timestamp(decision.time_ms)}  {decision.state} by {decision.officer}: {decision.reason}"
+            for decision in screening_hit.decisions
         )
-        facts = (f"{each.label}: {each.value}" for each in found.facts)
-        for line in ("", *found.reasons, *facts, *decisions):
+        facts = (f"{fact.label}: {fact.value}" for fact in screening_hit.facts)
+        for line in ("", *screening_hit.reasons, *facts, *decisions):
             typer.echo(escape_controls(line))
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def clear(
     case: Case,
     hit: Hit,
@@ -123,11 +125,11 @@ def clear(
     json: Json = False,
 ) -> None:
     """Clear a hit as a false positive. The party's new payments then proceed."""
-    _decide(reader, (case, hit), "cleared", reason, reverse, json)
+    _decide_hit(reader, (case, hit), "cleared", reason, reverse, json)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def confirm(
     case: Case,
     hit: Hit,
@@ -138,34 +140,34 @@ def confirm(
     json: Json = False,
 ) -> None:
     """Confirm a hit as a true match. The party's payments continue to be stopped."""
-    _decide(reader, (case, hit), "confirmed", reason, reverse, json)
+    _decide_hit(reader, (case, hit), "confirmed", reason, reverse, json)
 
 
-def _decide(
+def _decide_hit(
     reader: WalletOptions,
-    named: tuple[int, str],
+    case_and_hit: tuple[int, str],
     state: "HitState",
     reason: str,
     reverse: bool,
     json: bool,
 ) -> None:
-    async def call(wallet: "Wallet") -> "ScreeningHit":
-        found, hits = await _find(wallet, *named), wallet.books.hits
-        if found.state not in ("open", state) and not reverse:
+    async def submit_decision(wallet: "Wallet") -> "ScreeningHit":
+        target, hits = await _find_hit(wallet, *case_and_hit), wallet.books.hits
+        if target.state not in ("open", state) and not reverse:
             raise BadFile(
-                f"the hit is already {found.state}",
+                f"the hit is already {target.state}",
                 hint="Nothing was changed. Pass --reverse to reverse that decision.",
             )
-        await (hits.clear if state == "cleared" else hits.confirm)(found, reason)
-        return found
+        await (hits.clear if state == "cleared" else hits.confirm)(target, reason)
+        return target
 
-    with reporting_errors(json):
+    with report_errors(json):
         if not plain(reason).strip():
             raise BadFile("--reason is empty", hint="State the reason for your decision.")
         try:
-            hit = reader.run(call, key=False)
+            hit = reader.run(submit_decision, key=False)
         except DecisionUnknown as error:
-            fail(error, json, NOT_FINAL)
+            exit_with_error(error, json, EXIT_NOT_FINAL)
         if json:
             show_json({"case": hit.case, "hit": hit.id, "state": state})
             return
@@ -175,21 +177,28 @@ def _decide(
         )
 
 
-async def _find(wallet: "Wallet", case: int, text: str) -> "ScreeningHit":
+async def _find_hit(wallet: "Wallet", case: int, text: str) -> "ScreeningHit":
     """Return the case's only hit whose id starts with `text`."""
     prefix = text.strip().lower().removeprefix("0x")
     hint = "Copy the case's number and the hit's id from `tallystick hits list --all`."
-    if len(prefix) < ID_TYPED_MIN:
-        raise BadFile(f"a hit's id must have at least {ID_TYPED_MIN} hex digits", hint=hint)
-    found = [each for each in await wallet.books.hits.in_case(case) if each.id.startswith(prefix)]
-    if not found:
+    if len(prefix) < ID_PREFIX_MIN:
+        raise BadFile(f"a hit's id must have at least {ID_PREFIX_MIN} hex digits", hint=hint)
+    matches = [hit for hit in await wallet.books.hits.in_case(case) if hit.id.startswith(prefix)]
+    if not matches:
         raise NotFound(f"case {case} has no hit {text!r}", hint=hint)
-    if len(found) > 1:
-        several = ", ".join(each.id for each in found)
-        raise BadFile(f"{text!r} matches several hits: {several}", hint="Give the whole id.")
-    return found[0]
+    if len(matches) > 1:
+        ids = ", ".join(hit.id for hit in matches)
+        raise BadFile(f"{text!r} matches several hits: {ids}", hint="Give the whole id.")
+    return matches[0]
 
 
-def _row(hit: "ScreeningHit") -> list[object]:
-    deadline = moment(hit.deadline_ms)[:16]
-    return [hit.case, hit.id[:ID_SHOWN], hit.state, deadline, hit.lists, hit.screened_name or ""]
+def _format_hit_row(hit: "ScreeningHit") -> list[object]:
+    deadline = format_timestamp(hit.deadline_ms)[:16]
+    return [
+        hit.case,
+        hit.id[:ID_DISPLAY_DIGITS],
+        hit.state,
+        deadline,
+        hit.lists,
+        hit.screened_name or "",
+    ]

@@ -12,18 +12,24 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from tallystick.network.proofs.aml_findings import FIRST_CONTROL_RULE
-from tallystick.wallet.argument_checks import refusing
-from tallystick.wallet.cli.control_output import control_findings, control_line
-from tallystick.wallet.cli.instruction_output import leg_document
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.argument_checks import convert_refusals
+from tallystick.wallet.cli.control_output import describe_control_findings, format_control_finding
+from tallystick.wallet.cli.instruction_output import build_leg_document
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import Holder, Json
 from tallystick.wallet.cli.outcome_output import (
-    finding_document,
-    finding_line,
-    score_document,
-    score_line,
+    build_finding_document,
+    build_score_document,
+    format_finding_line,
+    format_score_line,
 )
-from tallystick.wallet.cli.output import moment, reporting_errors, show_json, show_pairs, show_table
+from tallystick.wallet.cli.output import (
+    format_timestamp,
+    report_errors,
+    show_json,
+    show_pairs,
+    show_table,
+)
 from tallystick.wallet.cli.submission import Sending
 from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
 
@@ -41,7 +47,7 @@ OUTCOME_TIMEOUT_S: Final = 2.0
 decision, so every node has it by then.
 """
 
-NOT_KNOWN: Final = (
+OUTCOME_UNKNOWN_MESSAGE: Final = (
     "The decision was recorded, but the payment's outcome is not known yet. Run `tallystick "
     "waiting list` to see whether it is still held."
 )
@@ -52,7 +58,7 @@ Digest = Annotated[str, typer.Argument(help="Digest of the payment, as shown by 
 
 
 @app.command("list")
-@grouped
+@expand_option_groups
 def list_(*, holder: Holder, json: Json = False) -> None:
     """List your bank's held payments, oldest first.
 
@@ -62,43 +68,50 @@ def list_(*, holder: Holder, json: Json = False) -> None:
     async def call(wallet: "Wallet") -> "tuple[list[WaitingPayment], Terms]":
         return await wallet.waiting(), wallet.terms
 
-    with reporting_errors(json):
-        found, terms = holder.run(call, key=not holder.account)
+    with report_errors(json):
+        held_payments, terms = holder.run(call, key=not holder.account)
         if json:
-            show_json({"waiting": [_document(each, terms) for each in found]})
+            show_json(
+                {
+                    "waiting": [
+                        _build_held_payment_document(held_payment, terms)
+                        for held_payment in held_payments
+                    ]
+                }
+            )
             return
-        if not found:
+        if not held_payments:
             typer.echo("no held payments")
-        for each in found:
-            _show(each, terms)
+        for held_payment in held_payments:
+            _show_held_payment(held_payment, terms)
 
 
 @app.command("release")
 @app.command("let-go", hidden=True)
-@grouped
+@expand_option_groups
 def release(payment: Digest, *, sender: Sending) -> None:
     """Release a held payment.
 
     Above the bank's dual approval threshold, a second reviewer must also release it.
     """
 
-    then = ""
+    release_message = ""
 
     async def call(wallet: "Wallet") -> "Outcome":
-        nonlocal then
-        case = None if sender.json else await _listed(wallet, payment)
+        nonlocal release_message
+        reference = None if sender.json else await _find_held_reference(wallet, payment)
         outcome = await wallet.release(payment, id=sender.id, timeout_s=sender.timeout_s)
-        if outcome and case is not None:
-            then = await _describe_release(wallet, case)
+        if outcome and reference is not None:
+            release_message = await _describe_release(wallet, reference)
         return outcome
 
     sender.send(call)
-    if then:
-        typer.echo(then)
+    if release_message:
+        typer.echo(release_message)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def deny(payment: Digest, *, sender: Sending) -> None:
     """Deny a held payment. The reserved funds return to the payer immediately."""
 
@@ -109,7 +122,7 @@ def deny(payment: Digest, *, sender: Sending) -> None:
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def cancel(payment: Digest, *, sender: Sending) -> None:
     """Cancel one of your own held payments, or free the funds of one that is overdue."""
 
@@ -120,7 +133,7 @@ def cancel(payment: Digest, *, sender: Sending) -> None:
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def appoint(
     decider: Annotated[
         list[str] | None,
@@ -142,8 +155,8 @@ def appoint(
 
     The bank's root account can always review.
     """
-    with reporting_errors(sender.json):
-        amounts = _amounts(two_above or [])
+    with report_errors(sender.json):
+        amounts = _parse_asset_amounts(two_above or [])
 
     async def call(wallet: "Wallet") -> "Outcome":
         return await wallet.appoint(
@@ -153,7 +166,7 @@ def appoint(
     sender.send(call)
 
 
-@grouped
+@expand_option_groups
 def limits(*, holder: Holder, json: Json = False) -> None:
     """Show how much an account can still send, and which limit applies.
 
@@ -164,42 +177,46 @@ def limits(*, holder: Holder, json: Json = False) -> None:
     async def call(wallet: "Wallet") -> "Limits":
         return await wallet.limits()
 
-    with reporting_errors(json):
-        found = holder.run(call, key=not holder.account)
+    with report_errors(json):
+        account_limits = holder.run(call, key=not holder.account)
         if json:
-            show_json(_limits_document(found))
+            show_json(_build_limits_document(account_limits))
             return
-        for each in found.assets.values():
-            typer.secho(str(each), bold=True)
+        for asset_limits in account_limits.assets.values():
+            typer.secho(str(asset_limits), bold=True)
             show_pairs(
                 {
-                    "balance": each.balance,
-                    "one payment": each.one_payment,
-                    "within 24 hours": each.in_24_hours and f"{each.sent} of {each.in_24_hours}",
-                    "more from": each.more_at_ms and moment(each.more_at_ms),
-                    "held for review up to": each.asks_up_to,
+                    "balance": asset_limits.balance,
+                    "one payment": asset_limits.one_payment,
+                    "within 24 hours": asset_limits.in_24_hours
+                    and f"{asset_limits.sent} of {asset_limits.in_24_hours}",
+                    "more from": asset_limits.more_at_ms
+                    and format_timestamp(asset_limits.more_at_ms),
+                    "held for review up to": asset_limits.asks_up_to,
                 }
             )
-        if found.rules:
-            show_table(RULE_COLUMNS, [_rule_cells(each) for each in found.rules])
-        typer.echo(f"as of block {found.height}, {moment(found.time_ms)}; tier {found.tier}")
+        if account_limits.rules:
+            show_table(RULE_COLUMNS, [_build_rule_cells(rule) for rule in account_limits.rules])
+        typer.echo(
+            f"as of block {account_limits.height}, {format_timestamp(account_limits.time_ms)}; tier {account_limits.tier}"
+        )
 
 
-async def _listed(wallet: "Wallet", digest: str) -> "Reference | None":
+async def _find_held_reference(wallet: "Wallet", digest: str) -> "Reference | None":
     """Look up a held payment's payer account and id in the books service, given its digest.
 
     Return None if the lookup fails. The payment can still be released or denied in that case.
     """
     from tallystick.network.wire.ids import AccountId, BodyId, PaymentId
-    from tallystick.wallet._api.holds import digest_from
+    from tallystick.wallet._api.holds import parse_digest
     from tallystick.wallet.core.outcomes import Reference
 
-    with refusing():
-        wanted = digest_from(digest)
+    with convert_refusals():
+        payment_digest = parse_digest(digest)
     with suppress(WalletError):
-        its = (await wallet.books.case(wanted)).payment
-        account, id_ = bytes.fromhex(its.payer.account), bytes.fromhex(its.id)
-        return Reference(AccountId(account), PaymentId(id_), wanted, BodyId(b""))
+        payment = (await wallet.books.case(payment_digest)).payment
+        account, id_ = bytes.fromhex(payment.payer.account), bytes.fromhex(payment.id)
+        return Reference(AccountId(account), PaymentId(id_), payment_digest, BodyId(b""))
     return None
 
 
@@ -212,23 +229,23 @@ async def _describe_release(wallet: "Wallet", payment: "Reference") -> str:
     from tallystick.wallet.core.outcomes import Interim
 
     try:
-        end = await wallet.wait_for_outcome(payment, timeout_s=OUTCOME_TIMEOUT_S)
+        outcome = await wallet.wait_for_outcome(payment, timeout_s=OUTCOME_TIMEOUT_S)
     except OutcomeUnknown:
         with suppress(WalletError):
             if isinstance(await wallet.resolve(payment), Interim):
                 return "The payment is still held: a second reviewer must also release it."
-        return NOT_KNOWN
+        return OUTCOME_UNKNOWN_MESSAGE
     except WalletError:
-        return NOT_KNOWN
-    return "The payment is settled." if end else f"The payment was not paid: {end}"
+        return OUTCOME_UNKNOWN_MESSAGE
+    return "The payment is settled." if outcome else f"The payment was not paid: {outcome}"
 
 
-def _amounts(given: list[str]) -> Mapping[str, str]:
+def _parse_asset_amounts(args: list[str]) -> Mapping[str, str]:
     from tallystick.network.wire.reason_codes import RejectReason
 
-    pairs = [text.partition("=") for text in given]
-    for asset, sign, amount in pairs:
-        if not (asset and sign and amount):
+    pairs = [text.partition("=") for text in args]
+    for asset, separator, amount in pairs:
+        if not (asset and separator and amount):
             detail = "--two-above must be ASSET=AMOUNT, such as USD=10000.00"
             raise NotSent(RejectReason.BAD_FIELD, detail)
     amounts = {asset.strip().upper(): amount.strip() for asset, _, amount in pairs}
@@ -240,130 +257,138 @@ def _amounts(given: list[str]) -> Mapping[str, str]:
     return amounts
 
 
-def _document(case: "WaitingPayment", terms: "Terms") -> dict[str, Any]:
-    payment, usual = case.payment, case.usual
-    asset = next((leg.asset for leg in case.outcome.legs), "")
+def _build_held_payment_document(held_payment: "WaitingPayment", terms: "Terms") -> dict[str, Any]:
+    payment, baseline = held_payment.payment, held_payment.usual
+    asset = next((leg.asset for leg in held_payment.outcome.legs), "")
     return {
-        "digest": case.digest.hex(),
-        "payer": case.outcome.reference.account.hex(),
+        "digest": held_payment.digest.hex(),
+        "payer": held_payment.outcome.reference.account.hex(),
         "payee": None if payment is None else payment.payee.hex(),
-        **({} if payment else {"legs": [leg_document(each) for each in case.outcome.legs]}),
+        **(
+            {}
+            if payment
+            else {"legs": [build_leg_document(leg) for leg in held_payment.outcome.legs]}
+        ),
         "amount": None if payment is None else str(payment.amount),
         "asset": None if payment is None else payment.asset,
-        "id": case.outcome.reference.id.hex(),
-        "reference": case.reference,
-        "since_ms": case.since_ms,
-        "until_ms": case.until_ms,
-        "let_go_by": [account.hex() for account in case.let_go_by],
+        "id": held_payment.outcome.reference.id.hex(),
+        "reference": held_payment.reference,
+        "since_ms": held_payment.since_ms,
+        "until_ms": held_payment.until_ms,
+        "let_go_by": [account.hex() for account in held_payment.let_go_by],
         "findings": [
             *(
-                {"rule": each.rule, "decision": each.decision}
-                for each in case.outcome.findings
-                if int(each.rule[1:]) < FIRST_CONTROL_RULE
+                {"rule": finding.rule, "decision": finding.decision}
+                for finding in held_payment.outcome.findings
+                if int(finding.rule[1:]) < FIRST_CONTROL_RULE
             ),
-            *control_findings(case.outcome.receipt, terms, asset),
-            *filter(None, [score_document(case.outcome.receipt)]),
+            *describe_control_findings(held_payment.outcome.receipt, terms, asset),
+            *filter(None, [build_score_document(held_payment.outcome.receipt)]),
         ],
         "usual": None
-        if usual is None
+        if baseline is None
         else {
-            "payments": usual.payments,
-            "days": usual.days,
-            "largest": str(usual.largest),
-            "typical": str(usual.typical),
-            "to_this_payee": usual.to_this_payee,
+            "payments": baseline.payments,
+            "days": baseline.days,
+            "largest": str(baseline.largest),
+            "typical": str(baseline.typical),
+            "to_this_payee": baseline.to_this_payee,
         },
-        "since_held": None if case.since_held is None else list(map(_json_fields, case.since_held)),
+        "since_held": None
+        if held_payment.since_held is None
+        else list(map(_to_json_fields, held_payment.since_held)),
     }
 
 
-def _json_fields(record: "PayerActivity | RuleUsage") -> dict[str, Any]:
+def _to_json_fields(record: "PayerActivity | RuleUsage") -> dict[str, Any]:
     fields = asdict(record).items()
     return {name: str(value) if isinstance(value, Decimal) else value for name, value in fields}
 
 
-def _activity_text(sent: "PayerActivity") -> str:
+def _format_activity(activity: "PayerActivity") -> str:
     parts = []
-    if sent.payments:
-        count = f"the newest {sent.payments}" if sent.is_partial else sent.payments
+    if activity.payments:
+        count = f"the newest {activity.payments}" if activity.is_partial else activity.payments
         parts.append(
-            f"{count} settled ({sent.total} {sent.asset}), {sent.to_this_payee} of them to this"
-            f" payee ({sent.to_this_payee_total} {sent.asset})"
+            f"{count} settled ({activity.total} {activity.asset}), {activity.to_this_payee} of them to this"
+            f" payee ({activity.to_this_payee_total} {activity.asset})"
         )
-    if sent.held:
-        parts.append(f"{sent.held} more held ({sent.held_total} {sent.asset})")
+    if activity.held:
+        parts.append(f"{activity.held} more held ({activity.held_total} {activity.asset})")
     return "; ".join(parts)
 
 
-def _show(case: "WaitingPayment", terms: "Terms") -> None:
-    payment, usual = case.payment, case.usual
+def _show_held_payment(held_payment: "WaitingPayment", terms: "Terms") -> None:
+    payment, baseline = held_payment.payment, held_payment.usual
     if payment is not None:
         typer.secho(f"{payment.amount} {payment.asset}", bold=True)
     else:
-        for leg in case.outcome.legs:
+        for leg in held_payment.outcome.legs:
             typer.secho(f"{leg.amount} {leg.asset} to {leg.payee.hex()}", bold=True)
     show_pairs(
         {
-            "digest": case.digest.hex(),
-            "payer": case.outcome.reference.account.hex(),
+            "digest": held_payment.digest.hex(),
+            "payer": held_payment.outcome.reference.account.hex(),
             "payee": None if payment is None else payment.payee.hex(),
-            "reference": case.reference or None,
-            "since": moment(case.since_ms),
-            "until": f"{moment(case.until_ms)}, then the reserved funds are returned",
-            "agreed": ", ".join(account.hex() for account in case.let_go_by) or None,
-            "usually": None if usual is None else _usually(case),
-            "sent since": "; ".join(map(_activity_text, case.since_held or ())) or None,
+            "reference": held_payment.reference or None,
+            "since": format_timestamp(held_payment.since_ms),
+            "until": f"{format_timestamp(held_payment.until_ms)}, then the reserved funds are returned",
+            "agreed": ", ".join(account.hex() for account in held_payment.let_go_by) or None,
+            "usually": None if baseline is None else _format_usual_activity(held_payment),
+            "sent since": "; ".join(map(_format_activity, held_payment.since_held or ())) or None,
         }
     )
     asset = "" if payment is None else payment.asset
-    for each in case.outcome.findings:
+    for finding in held_payment.outcome.findings:
         # the headroom of an ALLOW finding assumes that this payment settles
-        if each.decision != "ALLOW" and int(each.rule[1:]) < FIRST_CONTROL_RULE:
-            typer.echo(finding_line(finding_document(each, terms, asset), asset))
-    for control in control_findings(case.outcome.receipt, terms, asset):
+        if finding.decision != "ALLOW" and int(finding.rule[1:]) < FIRST_CONTROL_RULE:
+            typer.echo(format_finding_line(build_finding_document(finding, terms, asset), asset))
+    for control in describe_control_findings(held_payment.outcome.receipt, terms, asset):
         if control["decision"] != "ALLOW":
-            typer.echo(control_line(control))
-    if found := score_document(case.outcome.receipt):
-        typer.echo(score_line(found))
+            typer.echo(format_control_finding(control))
+    if fraud_score := build_score_document(held_payment.outcome.receipt):
+        typer.echo(format_score_line(fraud_score))
 
 
-def _usually(case: "WaitingPayment") -> str:
-    usual = case.usual
-    if usual is None or not usual.payments:
+def _format_usual_activity(held_payment: "WaitingPayment") -> str:
+    baseline = held_payment.usual
+    if baseline is None or not baseline.payments:
         return "nothing sent in the 30 days before this payment"
-    many = f"{usual.payments} payments in {usual.days} days, typically {usual.typical}"
-    return f"{many}, at most {usual.largest}; {usual.to_this_payee} to this payee"
+    summary = f"{baseline.payments} payments in {baseline.days} days, typically {baseline.typical}"
+    return f"{summary}, at most {baseline.largest}; {baseline.to_this_payee} to this payee"
 
 
-def _rule_cells(rule: "RuleUsage") -> tuple[object, ...]:
+def _build_rule_cells(rule: "RuleUsage") -> tuple[object, ...]:
     limit = f"{rule.threshold:,}{' %' * (rule.unit == '%')}"
-    used, left = ("" if each is None else f"{each:,}" for each in (rule.used, rule.headroom))
+    used, remaining = (
+        "" if amount is None else f"{amount:,}" for amount in (rule.used, rule.headroom)
+    )
     action = rule.action if rule.visible else f"{rule.action} (confidential)"
-    since = "" if rule.counted_since_ms is None else moment(rule.counted_since_ms)
-    return rule.asset, rule.subject, limit, used, left, action, since
+    since = "" if rule.counted_since_ms is None else format_timestamp(rule.counted_since_ms)
+    return rule.asset, rule.subject, limit, used, remaining, action, since
 
 
-def _limits_document(found: "Limits") -> dict[str, Any]:
-    def text(amount: object) -> str | None:
+def _build_limits_document(account_limits: "Limits") -> dict[str, Any]:
+    def format_amount(amount: object) -> str | None:
         return None if amount is None else str(amount)
 
     return {
-        "account": found.account.hex(),
-        "tier": found.tier,
-        "height": found.height,
-        "time_ms": found.time_ms,
+        "account": account_limits.account.hex(),
+        "tier": account_limits.tier,
+        "height": account_limits.height,
+        "time_ms": account_limits.time_ms,
         "assets": {
             code: {
-                "next_payment": str(each.next_payment),
-                "bound": each.bound.value,
-                "balance": str(each.balance),
-                "one_payment": text(each.one_payment),
-                "in_24_hours": text(each.in_24_hours),
-                "sent": str(each.sent),
-                "asks_up_to": text(each.asks_up_to),
-                "more_at_ms": each.more_at_ms,
+                "next_payment": str(asset_limits.next_payment),
+                "bound": asset_limits.bound.value,
+                "balance": str(asset_limits.balance),
+                "one_payment": format_amount(asset_limits.one_payment),
+                "in_24_hours": format_amount(asset_limits.in_24_hours),
+                "sent": str(asset_limits.sent),
+                "asks_up_to": format_amount(asset_limits.asks_up_to),
+                "more_at_ms": asset_limits.more_at_ms,
             }
-            for code, each in found.assets.items()
+            for code, asset_limits in account_limits.assets.items()
         },
-        "rules": [_json_fields(each) for each in found.rules],
+        "rules": [_to_json_fields(rule) for rule in account_limits.rules],
     }

@@ -6,11 +6,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
-from tallystick.wallet.cli.output import moment, reporting_errors, show_json, show_pairs
-from tallystick.wallet.cli.payment_requests import ReviewDays, parse_split, text_of
-from tallystick.wallet.cli.submission import Sending, send
+from tallystick.wallet.cli.output import format_timestamp, report_errors, show_json, show_pairs
+from tallystick.wallet.cli.payment_requests import ReviewDays, parse_split, read_text_or_file
+from tallystick.wallet.cli.submission import Sending, send_and_report
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -31,7 +31,7 @@ DerivedId = Annotated[
 ]
 
 
-@grouped
+@expand_option_groups
 def split(
     asset: Asset,
     shares: Annotated[
@@ -62,7 +62,7 @@ def split(
     sender.send(call)
 
 
-@grouped
+@expand_option_groups
 def authorize(
     creditor: Annotated[str, typer.Argument(help="Payee's account (40 hex digits).")],
     amount: Amount,
@@ -97,7 +97,7 @@ def authorize(
     sender.send(call)
 
 
-@grouped
+@expand_option_groups
 def capture(
     authorization: Which,
     amount: Amount = "",
@@ -117,13 +117,13 @@ def capture(
     """
 
     async def call(wallet: "Wallet") -> "Outcome":
-        text = text_of(authorization)
+        text = read_text_or_file(authorization)
         return await wallet.capture(text, amount or None, id=id_ or None, timeout_s=timeout)
 
-    send(who, call, json, id_)
+    send_and_report(who, call, json, id_)
 
 
-@grouped
+@expand_option_groups
 def void(
     authorization: Which,
     *,
@@ -139,12 +139,14 @@ def void(
     """
 
     async def call(wallet: "Wallet") -> "Outcome":
-        return await wallet.void(text_of(authorization), id=id_ or None, timeout_s=timeout)
+        return await wallet.void(
+            read_text_or_file(authorization), id=id_ or None, timeout_s=timeout
+        )
 
-    send(who, call, json, id_)
+    send_and_report(who, call, json, id_)
 
 
-@grouped
+@expand_option_groups
 def authorizations(*, holder: Holder, json: Json = False) -> None:
     """List the open authorizations of your account, oldest first.
 
@@ -154,20 +156,25 @@ def authorizations(*, holder: Holder, json: Json = False) -> None:
     async def call(wallet: "Wallet") -> "Sequence[Authorization]":
         return await wallet.authorizations()
 
-    with reporting_errors(json):
-        found = [authorization_document(it) for it in holder.run(call, key=not holder.account)]
+    with report_errors(json):
+        documents = [
+            build_authorization_document(authorization)
+            for authorization in holder.run(call, key=not holder.account)
+        ]
         if json:
-            show_json({"authorizations": found})
+            show_json({"authorizations": documents})
             return
-        if not found:
+        if not documents:
             typer.echo("no open authorizations")
-        for each in found:
-            typer.secho(f"{each['amount']} {each['asset']}", bold=True)
-            shown = {name: each[name] for name in ("payer", "payee", "capturer", "authorization")}
-            show_pairs({"expires": moment(each["expires_ms"])} | shown)
+        for document in documents:
+            typer.secho(f"{document['amount']} {document['asset']}", bold=True)
+            fields = {
+                name: document[name] for name in ("payer", "payee", "capturer", "authorization")
+            }
+            show_pairs({"expires": format_timestamp(document["expires_ms"])} | fields)
 
 
-@grouped
+@expand_option_groups
 def redeem(amount: Amount, asset: Asset, *, sender: Sending) -> None:
     """Destroy units of your own asset that you hold. Only the asset's issuer can redeem."""
 
@@ -177,16 +184,16 @@ def redeem(amount: Amount, asset: Asset, *, sender: Sending) -> None:
     sender.send(call)
 
 
-def authorization_document(found: "Authorization") -> dict[str, Any]:
+def build_authorization_document(authorization: "Authorization") -> dict[str, Any]:
     """Convert an open authorization to a JSON object."""
     return {
-        "authorization": str(found),
-        "payer": found.payer.hex(),
-        "payee": found.payee.hex(),
-        "capturer": found.capturer.hex(),
-        "amount": str(found.amount),
-        "asset": found.asset,
-        "expires_ms": found.expires_ms,
-        "request": found.request.hex() or None,
-        "id": found.outcome.reference.id.hex(),
+        "authorization": str(authorization),
+        "payer": authorization.payer.hex(),
+        "payee": authorization.payee.hex(),
+        "capturer": authorization.capturer.hex(),
+        "amount": str(authorization.amount),
+        "asset": authorization.asset,
+        "expires_ms": authorization.expires_ms,
+        "request": authorization.request.hex() or None,
+        "id": authorization.outcome.reference.id.hex(),
     }

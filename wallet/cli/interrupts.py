@@ -1,7 +1,7 @@
 """Handling of Ctrl-C, SIGTERM and SIGHUP, so that an interrupted command can still report the state
 of its payment.
 
-`output.reporting_errors` prints the report.
+`output.report_errors` prints the report.
 """
 
 import signal
@@ -20,19 +20,19 @@ They are handled like Ctrl-C, because a user who gets no report might pay again.
 """
 
 
-class _Process:
+class _ProcessState:
     """Process-wide flags: whether the process exits after the current command, and whether it now
     ignores termination signals.
     """
 
-    one_command = False
+    exits_after_command = False
     """Whether the process exits after the current command."""
     ignores_interrupts = False
 
 
-def one_command() -> None:
+def mark_single_command_process() -> None:
     """Declare that this process exits after the current command."""
-    _Process.one_command = True
+    _ProcessState.exits_after_command = True
 
 
 def ignore_interrupts() -> None:
@@ -41,10 +41,10 @@ def ignore_interrupts() -> None:
 
     Do nothing in a process that outlives the command, such as a test.
     """
-    if _Process.one_command and threading.current_thread() is threading.main_thread():
-        _Process.ignores_interrupts = True
-        for each in (signal.SIGINT, *TERMINATION_SIGNALS):
-            signal.signal(each, signal.SIG_IGN)
+    if _ProcessState.exits_after_command and threading.current_thread() is threading.main_thread():
+        _ProcessState.ignores_interrupts = True
+        for signum in (signal.SIGINT, *TERMINATION_SIGNALS):
+            signal.signal(signum, signal.SIG_IGN)
 
 
 @contextmanager
@@ -56,33 +56,35 @@ def like_ctrl_c() -> Iterator[None]:
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    heard = [each for each in TERMINATION_SIGNALS if signal.getsignal(each) is signal.SIG_DFL]
-    for each in heard:
-        signal.signal(each, _interrupt)
+    handled_signals = [
+        signum for signum in TERMINATION_SIGNALS if signal.getsignal(signum) is signal.SIG_DFL
+    ]
+    for signum in handled_signals:
+        signal.signal(signum, _raise_sigint)
     try:
         with (
-            _sigint_blocked()
-            if signal.getsignal(signal.SIGINT) is signal.SIG_IGN
-            else nullcontext()
+            _block_sigint() if signal.getsignal(signal.SIGINT) is signal.SIG_IGN else nullcontext()
         ):
             yield
     finally:
-        for each in heard:
-            signal.signal(each, signal.SIG_IGN if _Process.ignores_interrupts else signal.SIG_DFL)
+        for signum in handled_signals:
+            signal.signal(
+                signum, signal.SIG_IGN if _ProcessState.ignores_interrupts else signal.SIG_DFL
+            )
 
 
-def _interrupt(_number: int, _frame: FrameType | None) -> None:
+def _raise_sigint(_signum: int, _frame: FrameType | None) -> None:
     """Raise SIGINT, the only signal on which asyncio cancels its tasks cleanly."""
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
     signal.raise_signal(signal.SIGINT)
 
 
 @contextmanager
-def _sigint_blocked() -> Iterator[None]:
+def _block_sigint() -> Iterator[None]:
     """Let SIGTERM and SIGHUP interrupt the command in a process that was started with SIGINT
     ignored.
 
-    The context installs the default SIGINT handler, but blocks the signal until `_interrupt`
+    The context installs the default SIGINT handler, but blocks the signal until `_raise_sigint`
     unblocks and raises it.
     """
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
@@ -95,15 +97,17 @@ def _sigint_blocked() -> Iterator[None]:
 
 
 @contextmanager
-def uninterrupted() -> Iterator[None]:
+def suppress_sigint() -> Iterator[None]:
     """Ignore Ctrl-C within the context, so that a second Ctrl-C cannot stop an interrupted command
     from reporting the state of its payment.
     """
     if threading.current_thread() is not threading.main_thread():
         yield
         return
-    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    previous_handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         yield
     finally:
-        signal.signal(signal.SIGINT, signal.SIG_IGN if _Process.ignores_interrupts else before)
+        signal.signal(
+            signal.SIGINT, signal.SIG_IGN if _ProcessState.ignores_interrupts else previous_handler
+        )

@@ -10,11 +10,11 @@ import typer
 
 from tallystick.wallet.cli.options import Json
 from tallystick.wallet.cli.output import (
-    NO,
-    USAGE,
-    bad_path,
+    EXIT_REJECTED,
+    EXIT_USAGE,
+    convert_os_error,
     escape_controls,
-    reporting_errors,
+    report_errors,
     show_json,
 )
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from tallystick.network.iso20022.messages import Message
     from tallystick.network.iso20022.xsd_validation import Schemas
 
-PIECE_BYTES = 1024 * 1024
+CHUNK_BYTES = 1024 * 1024
 
 app = typer.Typer(no_args_is_help=True, help="Validate ISO 20022 messages and run the gateway.")
 
@@ -54,25 +54,25 @@ def check(
     Exit codes: 0 if all messages are valid, 1 if any is invalid, 2 if a file or directory is
     unreadable.
     """
-    with reporting_errors(json):
-        judges = None if schemas is None else _schemas_in(schemas)
+    with report_errors(json):
+        loaded_schemas = None if schemas is None else _load_schemas(schemas)
         documents = []
         for file in files:
-            document = _verdict(file, judges)
+            document = _validate_file(file, loaded_schemas)
             documents.append(document)
             if not json:
-                _show(document)
-        taken = all(each["taken"] for each in documents)
+                _show_validation_result(document)
+        all_accepted = all(result["taken"] for result in documents)
         if json:
-            show_json({"taken": taken, "files": documents})
-        if any(each["missing"] for each in documents):
-            raise typer.Exit(USAGE)
-        if not taken:
-            raise typer.Exit(NO)
+            show_json({"taken": all_accepted, "files": documents})
+        if any(result["missing"] for result in documents):
+            raise typer.Exit(EXIT_USAGE)
+        if not all_accepted:
+            raise typer.Exit(EXIT_REJECTED)
 
 
-def _schemas_in(folder: Path) -> "Schemas":
-    from tallystick.common.install_hint import pip_install
+def _load_schemas(folder: Path) -> "Schemas":
+    from tallystick.common.install_hint import pip_install_command
     from tallystick.network.iso20022.errors import Unreadable
     from tallystick.wallet.errors import BadFile
 
@@ -82,33 +82,34 @@ def _schemas_in(folder: Path) -> "Schemas":
         if error.name != "lxml":
             raise
         raise BadFile(
-            "schema validation requires lxml, which is not installed", hint=pip_install("iso")
+            "schema validation requires lxml, which is not installed",
+            hint=pip_install_command("iso"),
         ) from None
-    found = sorted(each for each in folder.iterdir() if each.suffix.lower() == ".xsd")
-    if not found:
+    paths = sorted(path for path in folder.iterdir() if path.suffix.lower() == ".xsd")
+    if not paths:
         raise BadFile(
             f"{folder} contains no schema (*.xsd)", hint="Download the schemas from iso20022.org."
         )
     try:
-        return Schemas((str(each), each.read_bytes()) for each in found)
+        return Schemas((str(path), path.read_bytes()) for path in paths)
     except Unreadable as error:
         raise BadFile(
             error.sentence, hint="Make sure that the directory contains only message schemas."
         ) from None
 
 
-def _pieces(file: Path) -> Iterator[bytes]:
-    with file.open("rb") as opened:
-        while piece := opened.read(PIECE_BYTES):
-            yield piece
+def _read_chunks(file: Path) -> Iterator[bytes]:
+    with file.open("rb") as stream:
+        while chunk := stream.read(CHUNK_BYTES):
+            yield chunk
 
 
-def _verdict(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
+def _validate_file(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
     """Validate one file and return the result as a JSON object."""
     from tallystick.network.iso20022.errors import Unreadable
     from tallystick.network.iso20022.messages import read
 
-    said: dict[str, Any] = {
+    result: dict[str, Any] = {
         "file": str(file),
         "taken": False,
         "missing": False,
@@ -116,16 +117,19 @@ def _verdict(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
         "messages": [],
     }
     try:
-        messages = read(_pieces(file), schemas)
+        messages = read(_read_chunks(file), schemas)
     except Unreadable as error:
-        return said | {"error": error.sentence}
+        return result | {"error": error.sentence}
     except OSError as error:
-        return said | {"missing": True, "error": f"{bad_path(error).sentence}."}
-    told = [_message_document(message, schemas) for message in messages]
-    return said | {"taken": all(each["taken"] for each in told), "messages": told}
+        return result | {"missing": True, "error": f"{convert_os_error(error).sentence}."}
+    message_documents = [_build_message_document(message, schemas) for message in messages]
+    return result | {
+        "taken": all(document["taken"] for document in message_documents),
+        "messages": message_documents,
+    }
 
 
-def _message_document(message: "Message", schemas: "Schemas | None") -> dict[str, Any]:
+def _build_message_document(message: "Message", schemas: "Schemas | None") -> dict[str, Any]:
     from tallystick.network.iso20022.messages import NAMESPACE
 
     return {
@@ -136,39 +140,39 @@ def _message_document(message: "Message", schemas: "Schemas | None") -> dict[str
         "unknown_to_schemas": schemas is not None and not schemas.knows(NAMESPACE + message.name),
         "faults": [
             {
-                "element": each.element,
-                "value": each.value,
-                "rule": each.rule,
-                "line": each.line,
-                "sentence": str(each),
+                "element": error.element,
+                "value": error.value,
+                "rule": error.rule,
+                "line": error.line,
+                "sentence": str(error),
             }
-            for each in message.faults
+            for error in message.faults
         ],
         "faults_more": message.faults_more,
     }
 
 
-def _show(document: dict[str, Any]) -> None:
+def _show_validation_result(document: dict[str, Any]) -> None:
     """Print one file's validation result as text."""
     if document["error"]:
-        mark = "cannot be read" if document["missing"] else _mark(False)
-        typer.echo(f"{escape_controls(document['file'])} {mark}")
+        status = "cannot be read" if document["missing"] else _format_acceptance(False)
+        typer.echo(f"{escape_controls(document['file'])} {status}")
         typer.echo(f"  {escape_controls(document['error'])}")
     for message in document["messages"]:
-        where = f"{document['file']}, line {message['line']}: {message['name']}"
-        typer.echo(f"{escape_controls(where)} {_mark(message['taken'])}")
+        location = f"{document['file']}, line {message['line']}: {message['name']}"
+        typer.echo(f"{escape_controls(location)} {_format_acceptance(message['taken'])}")
         if message["taken"] and message["unknown_to_schemas"]:
             typer.echo(
                 "  No schema in the directory covers this message; only the built-in checks were "
                 "applied."
             )
-        for fault in message["faults"]:
-            typer.echo(f"  {escape_controls(fault['sentence'])}")
+        for error in message["faults"]:
+            typer.echo(f"  {escape_controls(error['sentence'])}")
         if message["faults_more"]:
             typer.echo(f"  … and {message['faults_more']} more errors")
 
 
-def _mark(taken: bool) -> str:
-    if taken:
+def _format_acceptance(is_accepted: bool) -> str:
+    if is_accepted:
         return typer.style("would be accepted", fg="green")
     return typer.style("would be refused", fg="red", bold=True)

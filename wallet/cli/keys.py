@@ -8,7 +8,7 @@ import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.wallet.cli.options import Force, Json, PasswordFile
-from tallystick.wallet.cli.output import reporting_errors, show_json, show_pairs, show_table
+from tallystick.wallet.cli.output import report_errors, show_json, show_pairs, show_table
 from tallystick.wallet.cli.wallet_factory import read_password
 from tallystick.wallet.errors import BadKeystore
 from tallystick.wallet.keys import keystore
@@ -29,7 +29,7 @@ def new(
     """Generate a key and save it in an encrypted file that only its owner can read."""
     from tallystick.wallet.keys.signers import LocalSigner
 
-    with reporting_errors(json):
+    with report_errors(json):
         check_writable(path, private=True, replace=force)
         password = read_password(password_file, confirm=True)
         if not password:
@@ -38,7 +38,9 @@ def new(
         document = msgspec.json.encode(signer.to_keystore(password, fast))
         content = msgspec.json.format(document, indent=2) + b"\n"
         write_output(path, content, private=True, replace=force)
-        _show({"file": str(path), "public_key": signer.key.hex(), "address": signer.address}, json)
+        _show_key(
+            {"file": str(path), "public_key": signer.key.hex(), "address": signer.address}, json
+        )
         if not json:
             typer.echo(
                 "hint:  To open an account for this key: tallystick account open --as BANK --key "
@@ -56,7 +58,7 @@ def list_(
 
     No password is needed. Shows the Ethereum address of each key, but not its public key.
     """
-    with reporting_errors(json):
+    with report_errors(json):
         rows = []
         for path in sorted(folder.iterdir()):
             if (
@@ -64,10 +66,10 @@ def list_(
                 and path.is_file()
                 and path.stat().st_size <= keystore.FILE_BYTES_MAX
             ):
-                document = _if_keystore(path)
-                if document is not None:
-                    private = path.stat().st_mode & 0o077 == 0
-                    rows.append({"file": path.name, "address": document, "private": private})
+                address = _read_keystore_address(path)
+                if address is not None:
+                    is_private = path.stat().st_mode & 0o077 == 0
+                    rows.append({"file": path.name, "address": address, "private": is_private})
         if json:
             show_json({"keys": rows})
         else:
@@ -95,22 +97,22 @@ def export(
     """Print the public key of a key file and, with --private, the private key."""
     from tallystick.wallet.keys.signers import LocalSigner
 
-    with reporting_errors(json):
+    with report_errors(json):
         signer = LocalSigner.from_keystore(path, read_password(password_file))
         document = {"public_key": signer.key.hex(), "address": signer.address}
         if private:
             document["private_key"] = signer.reveal().hex()
-        _show(document, json)
+        _show_key(document, json)
 
 
-def _show(document: dict[str, str], json: bool) -> None:
+def _show_key(document: dict[str, str], json: bool) -> None:
     if json:
         show_json(document)
     else:
         show_pairs({name.replace("_", " "): value for name, value in document.items()})
 
 
-def _if_keystore(path: Path) -> str | None:
+def _read_keystore_address(path: Path) -> str | None:
     """Return the address in a key file ("" if it has none), or None if the file is not a
     keystore.
     """
@@ -118,5 +120,5 @@ def _if_keystore(path: Path) -> str | None:
         document = keystore.load(path)
     except BadKeystore:
         return None
-    looks = {str(name).lower() for name in document} >= {"crypto"}
-    return keystore.address_of(document) if looks else None
+    is_keystore = {str(name).lower() for name in document} >= {"crypto"}
+    return keystore.get_stored_address(document) if is_keystore else None

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.submission import Sending
 
 if TYPE_CHECKING:
@@ -18,14 +18,14 @@ if TYPE_CHECKING:
     from tallystick.network.wire.transactions import Transaction
     from tallystick.wallet.client import Wallet
 
-CARD_BYTES_MAX = 64 * 1024
+DESCRIPTOR_BYTES_MAX = 64 * 1024
 """Maximum size of a node descriptor file. A typical one is about 2,000 bytes."""
 
 app = typer.Typer(no_args_is_help=True, help="Add, remove or replace validators.")
 
 
 @app.command("activate-spare")
-@grouped
+@expand_option_groups
 def activate_spare(
     member: Annotated[int, typer.Option(help="Validator id to retire from the next epoch.")],
     spare: Annotated[int, typer.Option(help="Pre-approved spare id that replaces it.")],
@@ -53,27 +53,29 @@ def activate_spare(
     from tallystick.wallet.core import tx_builder
     from tallystick.wallet.core.tx_builder import parse_id
 
-    key, pin = _hash(vote_key), _hash(tls_key_hash)
-    proven = [_checkpoint_key(spare, *_split(checkpoint_key, 2))] if checkpoint_key else []
+    vote_key_bytes, tls_hash_bytes = _parse_hex(vote_key), _parse_hex(tls_key_hash)
+    checkpoint_keys = (
+        [_parse_checkpoint_key(spare, *_split_fields(checkpoint_key, 2))] if checkpoint_key else []
+    )
 
-    def make(wallet: "Wallet") -> "Transaction":
-        return tx_builder.activate_spare(
+    def build_transaction(wallet: "Wallet") -> "Transaction":
+        return tx_builder.build_activate_spare(
             wallet.terms,
             account=wallet.account,
             member=member,
             spare=spare,
-            vote_key=key,
-            tls_key_hash=pin,
-            checkpoint_keys=proven,
+            vote_key=vote_key_bytes,
+            tls_key_hash=tls_hash_bytes,
+            checkpoint_keys=checkpoint_keys,
             id=parse_id(sender.id),
             now_ms=wallet.now_ms(),
         )
 
-    sender.sign_and_send(make)
+    sender.sign_and_send(build_transaction)
 
 
 @app.command("change")
-@grouped
+@expand_option_groups
 def change(
     leaving: Annotated[
         list[int] | None, typer.Option(help="Id of a validator to remove. May be repeated.")
@@ -105,15 +107,20 @@ def change(
 
     entries, checkpoint_keys = [], []
     for text in joining or []:
-        id_, name, bank, vote_key, pin, *proven = _split(_on_card(text), 7)
-        place = NodeId(_number(id_)), name, ParticipantId(_number(bank))
-        entries.append(MemberEntry(*place, _hash(vote_key), _hash(pin)))
-        checkpoint_keys.append(_checkpoint_key(place[0], *proven))
-    pairs = [_split(text, 2) for text in approve or []]
-    spares = [SpareEntry(NodeId(_number(a)), ParticipantId(_number(b))) for a, b in pairs]
+        id_, name, bank, vote_key, tls_key_hash, *checkpoint_parts = _split_fields(
+            _resolve_joining_argument(text), 7
+        )
+        identity = NodeId(_parse_number(id_)), name, ParticipantId(_parse_number(bank))
+        entries.append(MemberEntry(*identity, _parse_hex(vote_key), _parse_hex(tls_key_hash)))
+        checkpoint_keys.append(_parse_checkpoint_key(identity[0], *checkpoint_parts))
+    pairs = [_split_fields(text, 2) for text in approve or []]
+    spares = [
+        SpareEntry(NodeId(_parse_number(spare_id)), ParticipantId(_parse_number(participant_id)))
+        for spare_id, participant_id in pairs
+    ]
 
-    def make(wallet: "Wallet") -> "Transaction":
-        return tx_builder.change_members(
+    def build_transaction(wallet: "Wallet") -> "Transaction":
+        return tx_builder.build_change_members(
             wallet.terms,
             account=wallet.account,
             leaving=leaving or [],
@@ -124,10 +131,10 @@ def change(
             now_ms=wallet.now_ms(),
         )
 
-    sender.sign_and_send(make)
+    sender.sign_and_send(build_transaction)
 
 
-def _on_card(text: str) -> str:
+def _resolve_joining_argument(text: str) -> str:
     """Resolve a command-line argument that describes a new validator, either directly or as the
     path of its node descriptor (a JSON file).
 
@@ -138,39 +145,41 @@ def _on_card(text: str) -> str:
         return text
     try:
         with path.open("rb") as file:
-            said = json.loads(file.read(CARD_BYTES_MAX))["joining"]
+            joining = json.loads(file.read(DESCRIPTOR_BYTES_MAX))["joining"]
     except (OSError, ValueError, KeyError, TypeError):
-        said = None
-    if not isinstance(said, str):
+        joining = None
+    if not isinstance(joining, str):
         raise typer.BadParameter(f"{text} is not the node descriptor of a joining validator")
-    return said
+    return joining
 
 
-def _number(text: str) -> int:
+def _parse_number(text: str) -> int:
     if not text.isascii() or not text.isdecimal():
         raise typer.BadParameter(f"{text!r} is not a number")
     return int(text)
 
 
-def _hash(text: str, size: int = 32) -> bytes:
+def _parse_hex(text: str, size: int = 32) -> bytes:
     try:
-        made = bytes.fromhex(text.removeprefix("0x"))
+        value = bytes.fromhex(text.removeprefix("0x"))
     except ValueError:
-        made = b""
-    if len(made) != size:
+        value = b""
+    if len(value) != size:
         raise typer.BadParameter(f"{text!r} is not {2 * size} hex digits")
-    return made
+    return value
 
 
-def _checkpoint_key(member: int, key: str, possession: str) -> "CheckpointKey":
+def _parse_checkpoint_key(member: int, key: str, possession: str) -> "CheckpointKey":
     from tallystick.network.wire.bls import KEY_BYTES, SIGNATURE_BYTES
     from tallystick.network.wire.ids import NodeId
     from tallystick.network.wire.membership import CheckpointKey
 
-    return CheckpointKey(NodeId(member), _hash(key, KEY_BYTES), _hash(possession, SIGNATURE_BYTES))
+    return CheckpointKey(
+        NodeId(member), _parse_hex(key, KEY_BYTES), _parse_hex(possession, SIGNATURE_BYTES)
+    )
 
 
-def _split(text: str, count: int) -> list[str]:
+def _split_fields(text: str, count: int) -> list[str]:
     parts = text.split(":")
     if len(parts) != count or not all(parts):
         raise typer.BadParameter(f"{text!r} must have {count} colon-separated parts")

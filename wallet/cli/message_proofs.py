@@ -8,7 +8,7 @@ from tallystick.network.iso20022.message_proof import proof_from_bytes, verify_m
 from tallystick.network.proofs.payment_details import ExpectedPayment
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.wallet.cli.output import escape_controls, show_json, show_pairs
-from tallystick.wallet.cli.verification_output import check_documents, show_checks
+from tallystick.wallet.cli.verification_output import build_check_documents, show_checks
 
 
 def verify_saved_message(
@@ -18,18 +18,18 @@ def verify_saved_message(
     proof is malformed.
     """
     proof = proof_from_bytes(content)
-    verdict = verifier.expected(verify_message(verifier, proof), expected)
+    verification = verifier.verify_expected(verify_message(verifier, proof), expected)
     document = proof.document.decode()
-    payment = verdict.payment
+    payment = verification.payment
     if json:
-        said = {"verified": verdict.ok, "checks": check_documents(verdict.checks)}
-        about = {} if payment is None else {"id": payment.id.hex(), "message": document}
-        show_json(said | about)
-        return verdict.exit_code
-    show_checks(verdict.checks)
+        result = {"verified": verification.ok, "checks": build_check_documents(verification.checks)}
+        payment_fields = {} if payment is None else {"id": payment.id.hex(), "message": document}
+        show_json(result | payment_fields)
+        return verification.exit_code
+    show_checks(verification.checks)
     if payment is None:
         typer.secho("NOT VERIFIED: this file proves nothing.", fg="red", bold=True)
-        return verdict.exit_code
+        return verification.exit_code
     typer.secho("VERIFIED: this message belongs to the payment", fg="green", bold=True)
     show_pairs(
         {
@@ -40,4 +40,4 @@ def verify_saved_message(
         }
     )
     typer.echo(escape_controls(document))
-    return verdict.exit_code
+    return verification.exit_code

@@ -27,37 +27,45 @@ class Group(Generic[T]):
     function's result. Groups can be nested.
     """
 
-    def __init__(self, make: Callable[..., T]) -> None:
-        self.make = grouped(make)
+    def __init__(self, factory: Callable[..., T]) -> None:
+        self.factory = expand_option_groups(factory)
 
 
-def grouped(command: Callable[..., T]) -> Callable[..., T]:
+def expand_option_groups(command: Callable[..., T]) -> Callable[..., T]:
     """Decorate a command so that Typer sees each option group as individual options. The result
     accepts keyword arguments only.
     """
-    own = signature(command, eval_str=True).parameters.values()
-    makers = {each.name: _maker(each) for each in own}
-    groups = {name: make for name, make in makers.items() if make is not None}
-    flat: list[Parameter] = []
-    for each in own:
-        make = groups.get(each.name)
-        flat += [each] if make is None else signature(make).parameters.values()
+    parameters = signature(command, eval_str=True).parameters.values()
+    factories = {parameter.name: _find_group_factory(parameter) for parameter in parameters}
+    groups = {name: factory for name, factory in factories.items() if factory is not None}
+    flat_parameters: list[Parameter] = []
+    for parameter in parameters:
+        factory = groups.get(parameter.name)
+        flat_parameters += (
+            [parameter] if factory is None else signature(factory).parameters.values()
+        )
 
     @wraps(command)
-    def with_options(**given: Any) -> T:
-        for name, make in groups.items():
-            given[name] = make(**{each: given.pop(each) for each in signature(make).parameters})
-        return command(**given)
+    def wrapper(**kwargs: Any) -> T:
+        for name, factory in groups.items():
+            kwargs[name] = factory(
+                **{option: kwargs.pop(option) for option in signature(factory).parameters}
+            )
+        return command(**kwargs)
 
-    by_name = [each.replace(kind=Parameter.KEYWORD_ONLY) for each in flat]
-    with_options.__signature__ = Signature(by_name)  # type: ignore[attr-defined]
-    with_options.__annotations__ = {each.name: each.annotation for each in flat}
-    return with_options
+    keyword_parameters = [
+        parameter.replace(kind=Parameter.KEYWORD_ONLY) for parameter in flat_parameters
+    ]
+    wrapper.__signature__ = Signature(keyword_parameters)  # type: ignore[attr-defined]
+    wrapper.__annotations__ = {
+        parameter.name: parameter.annotation for parameter in flat_parameters
+    }
+    return wrapper
 
 
-def _maker(parameter: Parameter) -> Callable[..., Any] | None:
+def _find_group_factory(parameter: Parameter) -> Callable[..., Any] | None:
     """Return the factory function of an option group parameter, or None for an ordinary
     parameter.
     """
-    marks = getattr(parameter.annotation, "__metadata__", ())
-    return next((each.make for each in marks if isinstance(each, Group)), None)
+    metadata = getattr(parameter.annotation, "__metadata__", ())
+    return next((marker.factory for marker in metadata if isinstance(marker, Group)), None)

@@ -13,18 +13,18 @@ from tallystick.wallet.cli.option_groups import Group
 from tallystick.wallet.cli.wallet_factory import WalletOptions
 
 
-def _plain_amount(text: str) -> str:
+def _validate_amount(text: str) -> str:
     """Return `text`, or raise a usage error if it contains a comma, apostrophe or space. The
     meaning of these separators depends on the locale.
     """
-    if any(each in text for each in ",'’ \u00a0\u202f"):
+    if any(separator in text for separator in ",'’ \u00a0\u202f"):
         raise typer.BadParameter(
             f"{text!r}: use a decimal point and no thousands separators, such as 1000.00"
         )
     return text
 
 
-Amount = Annotated[str, typer.Argument(help="Amount, such as 4.00.", callback=_plain_amount)]
+Amount = Annotated[str, typer.Argument(help="Amount, such as 4.00.", callback=_validate_amount)]
 Network = Annotated[
     Path,
     typer.Option(
@@ -109,12 +109,12 @@ TIMEOUT_S = 60.0
 the outcome again later.
 """
 
-HERE = Path("network.json")
-GENESIS_HERE = Path("genesis.json")
+DEFAULT_NETWORK_FILE = Path("network.json")
+DEFAULT_GENESIS_FILE = Path("genesis.json")
 
 
-def _payer(
-    network: Network = HERE,
+def _build_payer_options(
+    network: Network = DEFAULT_NETWORK_FILE,
     name: As = "",
     keystore: Keystore = None,
     password_file: PasswordFile = None,
@@ -125,8 +125,8 @@ def _payer(
     return WalletOptions(network, name, keystore, password_file, token_file, account, approvals)
 
 
-def _holder(
-    network: Network = HERE,
+def _build_holder_options(
+    network: Network = DEFAULT_NETWORK_FILE,
     name: As = "",
     keystore: Keystore = None,
     password_file: PasswordFile = None,
@@ -136,15 +136,17 @@ def _holder(
     return WalletOptions(network, name, keystore, password_file, token_file, account)
 
 
-def _reader(network: Network = HERE, name: As = "", token_file: TokenFile = None) -> WalletOptions:
+def _build_reader_options(
+    network: Network = DEFAULT_NETWORK_FILE, name: As = "", token_file: TokenFile = None
+) -> WalletOptions:
     return WalletOptions(network, name, token_file=token_file)
 
 
-Payer = Annotated[WalletOptions, Group(_payer)]
+Payer = Annotated[WalletOptions, Group(_build_payer_options)]
 """Option group for commands that sign and send a transaction."""
-Holder = Annotated[WalletOptions, Group(_holder)]
+Holder = Annotated[WalletOptions, Group(_build_holder_options)]
 """Option group for commands that read an account. If no account is given, it is derived from the
 key.
 """
-Reader = Annotated[WalletOptions, Group(_reader)]
+Reader = Annotated[WalletOptions, Group(_build_reader_options)]
 """Option group for read-only commands that need no key."""

@@ -7,7 +7,7 @@ import typer
 
 from tallystick.network.proofs.aml_findings import DECISIONS, FIRST_CONTROL_RULE
 from tallystick.network.proofs.governance_records import SCORE_MAX
-from tallystick.network.proofs.outcome_checks import moved_in
+from tallystick.network.proofs.outcome_checks import moved_amount
 from tallystick.network.proofs.payment_details import ACTION_RESULTS
 from tallystick.network.proofs.receipts import Receipt, Receipt2
 from tallystick.network.wire.transactions import (
@@ -27,31 +27,34 @@ from tallystick.network.wire.transactions import (
     Seize,
     SetCalendar,
 )
-from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
 from tallystick.wallet.cli.control_output import (
-    control_findings,
-    control_line,
     describe_control,
+    describe_control_findings,
+    format_control_finding,
 )
-from tallystick.wallet.cli.instruction_output import instruction_fields, instruction_lines
+from tallystick.wallet.cli.instruction_output import (
+    build_instruction_fields,
+    format_instruction_lines,
+)
 from tallystick.wallet.cli.output import (
-    DONE,
-    NO,
-    NOT_FINAL,
+    EXIT_NOT_FINAL,
+    EXIT_OK,
+    EXIT_REJECTED,
     escape_controls,
-    moment,
+    format_timestamp,
     show_json,
     show_pairs,
 )
-from tallystick.wallet.cli.queue_output import day_document, describe_queue_change
+from tallystick.wallet.cli.queue_output import build_day_document, describe_queue_change
 from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.core.account_limits import Bound
 from tallystick.wallet.core.change_description import (
     FRAUD_SCORE,
-    SPAN,
-    Names,
+    RULE_SCOPES,
+    NameFormatter,
     describe_change,
-    score,
+    format_score,
 )
 from tallystick.wallet.core.outcomes import (
     Accepted,
@@ -72,11 +75,11 @@ EARLIER_ATTEMPT_HINT: Final = (
     "once. Fix the cause, then run the command with a new --id or without one."
 )
 YES_NO: Final = {True: "yes", False: "no"}
-_DERIVED_IDS: Final = ("capture", "void")
+_DERIVED_ID_ACTIONS: Final = ("capture", "void")
 """The actions whose rejections a new id does not change."""
 
 
-def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
+def build_outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
     """Convert an outcome to a JSON object with its identifiers, block and rule findings. Amounts
     are decimal strings.
     """
@@ -93,16 +96,16 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
     match outcome:
         case Settled() | Rejected() | Expired() | Interim():
             if outcome.receipt is not None:
-                document |= payment_document(
-                    outcome.receipt.transaction, terms, moved_in(outcome.receipt.outcome)
+                document |= build_payment_document(
+                    outcome.receipt.transaction, terms, moved_amount(outcome.receipt.outcome)
                 )
-            document |= _place(outcome)
+            document |= _build_status_fields(outcome)
             if outcome.action:
                 document["action"] = outcome.action
             if outcome.was_queued:
                 document["was_queued"] = True
-            own = (leg.asset for leg in outcome.legs if leg.payer == reference.account)
-            asset = document.get("asset") or next(own, "")
+            payer_assets = (leg.asset for leg in outcome.legs if leg.payer == reference.account)
+            asset = document.get("asset") or next(payer_assets, "")
             match outcome:
                 case Settled():
                     document["settled_before"] = outcome.settled_before
@@ -111,11 +114,11 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
                 case Expired():
                     document["expired_before"] = outcome.expired_before
             document["findings"] = [
-                finding_document(each, terms, asset) for each in outcome.findings
+                build_finding_document(finding, terms, asset) for finding in outcome.findings
             ]
-            if found := score_document(outcome.receipt):
-                document["fraud_score"] = found
-            if controls := control_findings(outcome.receipt, terms, asset):
+            if fraud_score := build_score_document(outcome.receipt):
+                document["fraud_score"] = fraud_score
+            if controls := describe_control_findings(outcome.receipt, terms, asset):
                 document["controls"] = controls
         case Accepted():
             document["holders"] = list(outcome.holders)
@@ -128,85 +131,93 @@ def outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
     return document
 
 
-def payment_document(raw: bytes, terms: Terms, moved_minor: int | None = None) -> dict[str, Any]:
+def build_payment_document(
+    raw: bytes, terms: Terms, moved_minor: int | None = None
+) -> dict[str, Any]:
     """Return the details of an encoded transaction as JSON fields, such as payer, payee and amount.
 
     These are always shown, because a valid proof may concern a different payment than the user
     expects.
     """
-    if (kind := later_kind(raw)) is not None:
+    if (kind := unknown_kind_number(raw)) is not None:
         return {"unknown_kind": kind}
-    signed = decode(raw)
-    document = {"account": signed.account.hex(), "id": signed.id.hex(), "uetr": uetr_of(signed.id)}
-    if isinstance(signed, Change | ChangePolicy | LinkCustomer | ReplaceSeed | Restrict | Seize):
-        if isinstance(signed, Change | ChangePolicy):
-            said = list(describe_change(signed, terms, Names(None)))
+    transaction = decode(raw)
+    document = {
+        "account": transaction.account.hex(),
+        "id": transaction.id.hex(),
+        "uetr": uetr_of(transaction.id),
+    }
+    if isinstance(
+        transaction, Change | ChangePolicy | LinkCustomer | ReplaceSeed | Restrict | Seize
+    ):
+        if isinstance(transaction, Change | ChangePolicy):
+            changes = list(describe_change(transaction, terms, NameFormatter(None)))
         else:
-            said = describe_control(signed, terms)
-        if isinstance(signed, Seize):
+            changes = describe_control(transaction, terms)
+        if isinstance(transaction, Seize):
             document |= {
-                "debtor": signed.holder.hex(),
-                "creditor": signed.creditor.hex(),
-                "amount": terms.text(signed.amount_minor, signed.asset),
-                "asset": signed.asset,
+                "debtor": transaction.holder.hex(),
+                "creditor": transaction.creditor.hex(),
+                "amount": terms.text(transaction.amount_minor, transaction.asset),
+                "asset": transaction.asset,
             }
         return document | {
-            "changes": said,
-            "signed_by": [each.key.hex() for each in signed.witnesses],
+            "changes": changes,
+            "signed_by": [witness.key.hex() for witness in transaction.witnesses],
         }
-    if isinstance(signed, SetCalendar):
-        days = list(map(day_document, signed.days))
-        return document | {"changes": describe_queue_change(signed)[:1], "days": days}
-    if isinstance(signed, ManageQueue | ExtendDay):
-        return document | {"changes": describe_queue_change(signed)}
-    if isinstance(signed, Instruction | Resolve | Redeem):
-        return document | instruction_fields(signed, terms, moved_minor)
-    if isinstance(signed, Decide):
+    if isinstance(transaction, SetCalendar):
+        days = list(map(build_day_document, transaction.days))
+        return document | {"changes": describe_queue_change(transaction)[:1], "days": days}
+    if isinstance(transaction, ManageQueue | ExtendDay):
+        return document | {"changes": describe_queue_change(transaction)}
+    if isinstance(transaction, Instruction | Resolve | Redeem):
+        return document | build_instruction_fields(transaction, terms, moved_minor)
+    if isinstance(transaction, Decide):
         return document | {
-            "decides": Ruling(signed.verdict).name.lower().replace("_", "-"),
-            "payment": signed.payment.hex(),
-            "creditor": signed.creditor.hex(),
-            "amount": terms.text(signed.amount_minor, signed.asset),
-            "asset": signed.asset,
+            "decides": Ruling(transaction.verdict).name.lower().replace("_", "-"),
+            "payment": transaction.payment.hex(),
+            "creditor": transaction.creditor.hex(),
+            "amount": terms.text(transaction.amount_minor, transaction.asset),
+            "asset": transaction.asset,
         }
-    if not isinstance(signed, MovesMoney):
+    if not isinstance(transaction, MovesMoney):
         return document
     return document | {
-        "creditor": signed.creditor.hex(),
-        "payer": signed.account.hex(),
-        "payee": signed.creditor.hex(),
-        "amount": terms.text(signed.amount_minor, signed.asset),
-        "asset": signed.asset,
+        "creditor": transaction.creditor.hex(),
+        "payer": transaction.account.hex(),
+        "payee": transaction.creditor.hex(),
+        "amount": terms.text(transaction.amount_minor, transaction.asset),
+        "asset": transaction.asset,
     }
 
 
-def _place(outcome: ReceiptOutcome) -> dict[str, Any]:
-    place: dict[str, Any] = {}
+def _build_status_fields(outcome: ReceiptOutcome) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
     if outcome.receipt is not None:
         header = outcome.receipt.block.header
-        place = {"height": header.height, "time_ms": header.time_ms}
+        fields = {"height": header.height, "time_ms": header.time_ms}
     if isinstance(outcome, Rejected | Expired):
-        place |= {"reason": outcome.reason.code, "detail": outcome.reason.sentence}
+        fields |= {"reason": outcome.reason.code, "detail": outcome.reason.sentence}
     match outcome:
         case Interim(state=state, reason=reason):
-            place |= {"state": state, "reason": reason.code, "detail": reason.sentence}
+            fields |= {"state": state, "reason": reason.code, "detail": reason.sentence}
         case Settled() if outcome.opened is not None:
-            place["opened"] = outcome.opened.hex()
+            fields["opened"] = outcome.opened.hex()
         case Expired() if outcome.absence is not None:
             header = outcome.absence.proof.block.header
-            place |= {"absent": True, "height": header.height, "time_ms": header.time_ms}
+            fields |= {"absent": True, "height": header.height, "time_ms": header.time_ms}
         case Expired() if outcome.evidence is not None:
             evidence = outcome.evidence
-            place |= {
+            fields |= {
                 "certified_time_ms": evidence.certified_time_ms,
                 "nodes": list(evidence.nodes),
             }
         case _:
             pass
-    return place
+    return fields
 
 
-def finding_document(finding: RuleFinding, terms: Terms, asset: str) -> dict[str, Any]:
+def build_finding_document(finding: RuleFinding, terms: Terms, asset: str) -> dict[str, Any]:
     """Convert an AML rule finding to a JSON object, with amounts as decimal strings."""
     return {
         "rule": finding.rule,
@@ -219,51 +230,55 @@ def finding_document(finding: RuleFinding, terms: Terms, asset: str) -> dict[str
     }
 
 
-def exit_of(outcome: Outcome) -> int:
+def exit_code_for_outcome(outcome: Outcome) -> int:
     match outcome:
         case Settled():
-            return DONE
+            return EXIT_OK
         case Rejected() | Expired():
-            return NO
+            return EXIT_REJECTED
         case _:
-            return NOT_FINAL
+            return EXIT_NOT_FINAL
 
 
 def show_outcome(outcome: Outcome, terms: Terms, json: bool) -> None:
     """Print an outcome. Unless it is settled, exit with the corresponding code."""
-    document = outcome_document(outcome, terms)
+    document = build_outcome_document(outcome, terms)
     if json:
         show_json(document)
     else:
-        _say(document, outcome.advice)
-    if exit_of(outcome) != DONE:
-        raise typer.Exit(exit_of(outcome))
+        _show_outcome_text(document, outcome.advice)
+    if exit_code_for_outcome(outcome) != EXIT_OK:
+        raise typer.Exit(exit_code_for_outcome(outcome))
 
 
-def _say(document: dict[str, Any], advice: str) -> None:
+def _show_outcome_text(document: dict[str, Any], advice: str) -> None:
     colour = {"settled": "green", "rejected": "red", "expired": "red"}.get(
         document["outcome"], "yellow"
     )
     reason = f": {document['reason']}. {document['detail']}" if "reason" in document else ""
-    said = "queued" if document.get("state") == "queued" else document["outcome"]
-    if said == "queued" and document["reason"] == "INSUFFICIENT_FUNDS":
+    headline = "queued" if document.get("state") == "queued" else document["outcome"]
+    if headline == "queued" and document["reason"] == "INSUFFICIENT_FUNDS":
         reason = ": INSUFFICIENT_FUNDS. The payment waits for incoming funds or for netting."
-    if said == "settled" and "action" in document:
-        said = ACTION_RESULTS[document["action"]]
+    if headline == "settled" and "action" in document:
+        headline = ACTION_RESULTS[document["action"]]
     if document.get("settled_before") and SENT_RECORD.again:
-        done = "paid" if document["paid"] else "done"
-        said = f"already {done}, in block {document['height']}; nothing was {done} now"
-    old = SENT_RECORD.again and (document.get("rejected_before") or document.get("expired_before"))
-    if old:
-        said = f"already {said}, in block {document['height']}"
-    typer.secho(f"{said}{reason}", fg=colour, bold=True)
+        verb = "paid" if document["paid"] else "done"
+        headline = f"already {verb}, in block {document['height']}; nothing was {verb} now"
+    is_earlier_attempt = SENT_RECORD.again and (
+        document.get("rejected_before") or document.get("expired_before")
+    )
+    if is_earlier_attempt:
+        headline = f"already {headline}, in block {document['height']}"
+    typer.secho(f"{headline}{reason}", fg=colour, bold=True)
     show_details(document)
-    if old and document.get("type") == "deal" and document["outcome"] == "rejected":
+    if is_earlier_attempt and document.get("type") == "deal" and document["outcome"] == "rejected":
         typer.echo("hint:  Nothing was sent now. To commit again, pass --again.", err=True)
         return
-    has_derived_id = document.get("type") == "deal" or document.get("decides") in _DERIVED_IDS
+    has_derived_id = (
+        document.get("type") == "deal" or document.get("decides") in _DERIVED_ID_ACTIONS
+    )
     is_withdrawn = bool(advice) and document.get("reason") in ("VOIDED", "CANCELLED")
-    if old and not (has_derived_id or is_withdrawn):
+    if is_earlier_attempt and not (has_derived_id or is_withdrawn):
         typer.echo(f"hint:  {EARLIER_ATTEMPT_HINT}", err=True)
         return
     if advice:
@@ -282,28 +297,32 @@ def show_details(document: dict[str, Any]) -> None:
             "payer" if "payer" in document else "account": document["account"],
             "id": document["uetr"] or document["id"],
             "digest": document["digest"] if document["outcome"] == "expired" else None,
-            "block": None if height is None else f"{height} at {moment(document['time_ms'])}",
+            "block": None
+            if height is None
+            else f"{height} at {format_timestamp(document['time_ms'])}",
             "holders": ", ".join(map(str, document.get("holders", ()))),
             "held by": document.get("node"),
             "state": document.get("state"),
-            **_money_pairs(document),
+            **_build_funds_pairs(document),
             "signed by": ", ".join(document.get("signed_by", ())) or None,
         }
     )
-    for sentence in (*document.get("changes", ()), *instruction_lines(document)):
-        typer.echo(escape_controls(sentence))
-    own = (leg["asset"] for leg in document.get("legs", ()) if leg["payer"] == document["account"])
-    asset = asset or next(own, "")
+    for line in (*document.get("changes", ()), *format_instruction_lines(document)):
+        typer.echo(escape_controls(line))
+    payer_assets = (
+        leg["asset"] for leg in document.get("legs", ()) if leg["payer"] == document["account"]
+    )
+    asset = asset or next(payer_assets, "")
     for finding in document.get("findings", ()):
         if int(finding["rule"][1:]) < FIRST_CONTROL_RULE:
-            typer.echo(finding_line(finding, asset))
+            typer.echo(format_finding_line(finding, asset))
     for finding in document.get("controls", ()):
-        typer.echo(control_line(finding))
+        typer.echo(format_control_finding(finding))
     if "fraud_score" in document:
-        typer.echo(score_line(document["fraud_score"]))
+        typer.echo(format_score_line(document["fraud_score"]))
 
 
-def _money_pairs(document: Mapping[str, Any]) -> dict[str, str]:
+def _build_funds_pairs(document: Mapping[str, Any]) -> dict[str, str]:
     """Return the lines that say whether a transaction's amount was paid or is reserved.
 
     A release or a rejected action shows the amount of another payment, whose state it does not
@@ -317,39 +336,41 @@ def _money_pairs(document: Mapping[str, Any]) -> dict[str, str]:
     return {name: YES_NO[document[name]] for name in ("paid", "reserved") if is_known}
 
 
-def score_document(receipt: Receipt | None) -> dict[str, Any] | None:
+def build_score_document(receipt: Receipt | None) -> dict[str, Any] | None:
     """Return the result of the fraud score rule (R28) from a receipt, as a JSON object.
 
     Return None if the rule did not run or the receipt has no findings. Nodes omit findings from
     customers' receipts.
     """
-    shown = receipt.findings if isinstance(receipt, Receipt2) else None
-    for each in () if shown is None else shown.findings:
-        if each.rule == FRAUD_SCORE:
+    disclosed = receipt.findings if isinstance(receipt, Receipt2) else None
+    for finding in () if disclosed is None else disclosed.findings:
+        if finding.rule == FRAUD_SCORE:
             return {
                 "rule": f"R{FRAUD_SCORE}",
-                "decision": DECISIONS[each.outcome],
-                "score": None if each.observed > SCORE_MAX else score(each.observed),
-                "high_from": score(each.threshold),
+                "decision": DECISIONS[finding.outcome],
+                "score": None if finding.observed > SCORE_MAX else format_score(finding.observed),
+                "high_from": format_score(finding.threshold),
             }
     return None
 
 
-def score_line(found: Mapping[str, Any]) -> str:
+def format_score_line(document: Mapping[str, Any]) -> str:
     """Format the result of the fraud score rule as one line of text: the rule's decision, the
     payment's score and the threshold for a high score.
     """
-    saw = f"a fraud score of {found['score']}" if found["score"] else "no fraud score"
-    return f"{found['rule']} {found['decision']:6}  {saw}; {found['high_from']} or more is high"
+    score_text = f"a fraud score of {document['score']}" if document["score"] else "no fraud score"
+    return f"{document['rule']} {document['decision']:6}  {score_text}; {document['high_from']} or more is high"
 
 
-def finding_line(finding: Mapping[str, Any], asset: str) -> str:
+def format_finding_line(finding: Mapping[str, Any], asset: str) -> str:
     """Format a rule finding as one line of text, with the observed amount, the limit and any
     remaining headroom.
     """
     rule = finding["rule"]
-    about = SPAN.get(int(rule[1:]), f"under version {finding['version']} of this rule")
-    saw = f"{finding['observed']} {asset} {about}; the limit is {finding['threshold']}"
+    scope = RULE_SCOPES.get(int(rule[1:]), f"under version {finding['version']} of this rule")
+    observed_text = f"{finding['observed']} {asset} {scope}; the limit is {finding['threshold']}"
     # A per-payment limit is not used up, so it has no remaining headroom.
-    left = f", and {finding['headroom']} can still be sent" if rule == Bound.ROLLING.value else ""
-    return f"{rule} {finding['decision']:6}  {saw}{left}"
+    headroom_text = (
+        f", and {finding['headroom']} can still be sent" if rule == Bound.ROLLING.value else ""
+    )
+    return f"{rule} {finding['decision']:6}  {observed_text}{headroom_text}"

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from tallystick.wallet.cli.output import escape_controls, moment
+from tallystick.wallet.cli.output import escape_controls, format_timestamp
 
 if TYPE_CHECKING:
     from tallystick.network.wire.genesis import Genesis
@@ -27,17 +27,17 @@ def describe_clients(report: "OutdatedClients", genesis: "Genesis") -> Iterator[
         yield "no server listed its clients"
     elif not report.clients:
         servers = "not all servers could be checked; the others" if report.gaps else "the servers"
-        yield f"{servers} saw no client below level {report.level} since {moment(report.since_ms)}"
+        yield f"{servers} saw no client below level {report.level} since {format_timestamp(report.since_ms)}"
     else:
         yield (
             f"these clients may not understand level {report.level} "
-            f"(all servers have recorded since {moment(report.since_ms)}):"
+            f"(all servers have recorded since {format_timestamp(report.since_ms)}):"
         )
-    for client in clients_document(report, genesis)["clients"]:
+    for client in build_clients_document(report, genesis)["clients"]:
         level = "unknown level" if client["level"] is None else f"level {client['level']}"
         yield escape_controls(
             f"  {client['subject']} ({client['bank'] or 'no bank'}): {level}, last seen "
-            f"{moment(client['last_seen_ms'])}"
+            f"{format_timestamp(client['last_seen_ms'])}"
         )
     for gap in report.gaps:
         yield escape_controls(f"  not covered: {gap}")
@@ -48,14 +48,14 @@ def describe_clients(report: "OutdatedClients", genesis: "Genesis") -> Iterator[
         )
 
 
-def clients_document(report: "OutdatedClients", genesis: "Genesis") -> dict[str, Any]:
+def build_clients_document(report: "OutdatedClients", genesis: "Genesis") -> dict[str, Any]:
     """Return the report as a JSON document, with each client's bank by name."""
-    names: dict[int | None, str] = {bank.id: bank.name for bank in genesis.participants}
+    bank_names: dict[int | None, str] = {bank.id: bank.name for bank in genesis.participants}
     clients = [
         {
             "subject": client.subject,
             "participant": client.participant,
-            "bank": names.get(client.participant),
+            "bank": bank_names.get(client.participant),
             "level": client.level,
             "last_seen_ms": client.last_seen_ms,
         }

@@ -21,7 +21,7 @@ import typer
 from tallystick.common.terminal_output import SafeStream, safe_output
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.text_checks import INVISIBLE_CHARACTERS
-from tallystick.wallet.cli.interrupts import ignore_interrupts, like_ctrl_c, uninterrupted
+from tallystick.wallet.cli.interrupts import ignore_interrupts, like_ctrl_c, suppress_sigint
 from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.core.outcomes import (
     Reference,
@@ -41,8 +41,16 @@ from tallystick.wallet.errors import (
     from_refused,
 )
 
-DONE, NO, USAGE, NOT_FINAL, REFUSED, UNREACHABLE, UNTRUSTED = range(7)
-INTERRUPTED = 130
+(
+    EXIT_OK,
+    EXIT_REJECTED,
+    EXIT_USAGE,
+    EXIT_NOT_FINAL,
+    EXIT_REFUSED,
+    EXIT_UNREACHABLE,
+    EXIT_UNTRUSTED,
+) = range(7)
+EXIT_INTERRUPTED = 130
 """Exit codes. The package docstring describes them."""
 
 WIDTH_MAX = 10_000
@@ -65,27 +73,27 @@ def is_interactive() -> bool:
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def exit_code_of(error: WalletError) -> int:
+def exit_code_for_error(error: WalletError) -> int:
     match error:
         case BadFile() | BadKeystore():
-            return USAGE
+            return EXIT_USAGE
         case OutcomeUnknown() | NotFound() | Archived():
-            return NOT_FINAL
+            return EXIT_NOT_FINAL
         case Unreachable():
-            return UNREACHABLE
+            return EXIT_UNREACHABLE
         case Untrusted() | WrongNetwork():
-            return UNTRUSTED
+            return EXIT_UNTRUSTED
         case _:
-            return REFUSED
+            return EXIT_REFUSED
 
 
 @contextmanager
-def reporting_errors(json: bool) -> Iterator[None]:
+def report_errors(json: bool) -> Iterator[None]:
     """Convert errors in a wallet command to a message (or JSON) and an exit code.
 
     Every wallet command runs in this context, in which printing never raises. Once a transaction
-    has been sent, the exit code is that of its outcome, or `NOT_FINAL` if that is unknown, even if
-    the command itself fails.
+    has been sent, the exit code is that of its outcome, or `EXIT_NOT_FINAL` if that is unknown,
+    even if the command itself fails.
     """
     SENT_RECORD.clear()
     with safe_output() as output:
@@ -96,88 +104,94 @@ def reporting_errors(json: bool) -> Iterator[None]:
             _warn_output_lost(output)
             raise
         except (Exception, KeyboardInterrupt) as error:  # noqa: BLE001  # most are raised again
-            with uninterrupted():
+            with suppress_sigint():
                 if SENT_RECORD.references:
                     ignore_interrupts()
-                if SENT_RECORD.references and _would_mislead(error):
-                    code = NOT_FINAL if SENT_RECORD.exit_code is None else SENT_RECORD.exit_code
-                    fail(_error_after_sending(error), json, code)
-                _tell(error, json)
+                if SENT_RECORD.references and _is_exit_code_misleading(error):
+                    code = (
+                        EXIT_NOT_FINAL if SENT_RECORD.exit_code is None else SENT_RECORD.exit_code
+                    )
+                    exit_with_error(_build_error_after_sending(error), json, code)
+                _report_error(error, json)
         if SENT_RECORD.references:
             ignore_interrupts()
         output.flush()
         if _warn_output_lost(output) and not SENT_RECORD.references:
-            raise typer.Exit(USAGE)
+            raise typer.Exit(EXIT_USAGE)
 
 
-def _tell(error: BaseException, json: bool) -> NoReturn:
+def _report_error(error: BaseException, json: bool) -> NoReturn:
     """Print an expected error and exit. Any other exception is a bug and is re-raised."""
     match error:
         case Refused():
-            fail(from_refused(error), json, USAGE)
+            exit_with_error(from_refused(error), json, EXIT_USAGE)
         case WalletError():
-            fail(error, json)
+            exit_with_error(error, json)
         case FileExistsError():
-            sentence = f"{error.filename2 or error.filename} already exists"
-            fail(BadFile(sentence, hint="Choose another name, or pass --force."), json)
+            message = f"{error.filename2 or error.filename} already exists"
+            exit_with_error(BadFile(message, hint="Choose another name, or pass --force."), json)
         case OSError():
-            fail(bad_path(error), json)
+            exit_with_error(convert_os_error(error), json)
         case KeyboardInterrupt() if SENT_RECORD.again:
-            sentence = "Interrupted. Nothing was sent."
-            fail(WalletError(sentence, hint="Run the same command again."), json, INTERRUPTED)
+            message = "Interrupted. Nothing was sent."
+            exit_with_error(
+                WalletError(message, hint="Run the same command again."), json, EXIT_INTERRUPTED
+            )
         case _:
             raise error
 
 
-def bad_path(error: OSError) -> BadFile:
+def convert_os_error(error: OSError) -> BadFile:
     """Convert an `OSError` to a `BadFile` with a hint."""
-    where = f"{error.filename}: " if error.filename else ""
-    return BadFile(f"{where}{error.strerror or error}", hint=PATH_HINTS.get(error.errno or 0, ""))
+    prefix = f"{error.filename}: " if error.filename else ""
+    return BadFile(f"{prefix}{error.strerror or error}", hint=PATH_HINTS.get(error.errno or 0, ""))
 
 
-def _would_mislead(error: BaseException) -> bool:
+def _is_exit_code_misleading(error: BaseException) -> bool:
     """Return whether an error that occurs after a transaction was sent needs a different exit code.
     Its usual code would wrongly suggest that nothing was sent or accepted.
     """
     if isinstance(error, WalletError) and not isinstance(error, Refused):
-        return type(error) is WalletError or exit_code_of(error) == USAGE
+        return type(error) is WalletError or exit_code_for_error(error) == EXIT_USAGE
     return True
 
 
-def _error_after_sending(error: BaseException) -> WalletError:
+def _build_error_after_sending(error: BaseException) -> WalletError:
     """Build the error to report when a command fails after sending a transaction."""
     if isinstance(error, KeyboardInterrupt):
-        what = "Interrupted."
+        cause = "Interrupted."
     elif isinstance(error, OSError):
-        what = f"{bad_path(error).sentence}."
+        cause = f"{convert_os_error(error).sentence}."
     elif isinstance(error, WalletError):
-        what = error.sentence
+        cause = error.sentence
     else:
         frame = traceback.extract_tb(error.__traceback__)[-1]
-        place = f"{Path(frame.filename).name}, line {frame.lineno}"
-        what = f"Internal error ({type(error).__name__}: {error}; {place})."
-    ends = {DONE: "It has settled.", NO: "It will not settle."}
-    end = ends.get(-1 if SENT_RECORD.exit_code is None else SENT_RECORD.exit_code)
+        location = f"{Path(frame.filename).name}, line {frame.lineno}"
+        cause = f"Internal error ({type(error).__name__}: {error}; {location})."
+    outcome_messages = {EXIT_OK: "It has settled.", EXIT_REJECTED: "It will not settle."}
+    outcome_message = outcome_messages.get(
+        -1 if SENT_RECORD.exit_code is None else SENT_RECORD.exit_code
+    )
     reference = SENT_RECORD.one
-    ask = "Look up its outcome"
+    lookup_hint = "Look up its outcome"
     if reference is not None:
-        ask += f": tallystick receipt show {reference.account.hex()} {reference.id.hex()}"
-    hint = " ".join(each for each in (f"{ask}.", SENT_RECORD.again) if each)
-    told = WalletError(f"{what} {end or 'It may have been sent.'}", hint=hint)
-    if end is None:
-        told.code = OutcomeUnknown.code
-    told.reference = reference
-    return told
+        lookup_hint += f": tallystick receipt show {reference.account.hex()} {reference.id.hex()}"
+    hint = " ".join(part for part in (f"{lookup_hint}.", SENT_RECORD.again) if part)
+    wallet_error = WalletError(f"{cause} {outcome_message or 'It may have been sent.'}", hint=hint)
+    if outcome_message is None:
+        wallet_error.code = OutcomeUnknown.code
+    wallet_error.reference = reference
+    return wallet_error
 
 
 def _warn_output_lost(output: SafeStream) -> bool:
     """Warn if writing to standard output failed, unless the reader closed the pipe. Return whether
     a warning was printed.
     """
-    if output.lost is None or output.reader_left:
+    if output.write_error is None or output.is_broken_pipe:
         return False
-    why = getattr(output.lost, "strerror", None) or output.lost
-    typer.secho(f"warning: standard output: {why}", fg="yellow", err=True)
+    reason = getattr(output.write_error, "strerror", None) or output.write_error
+    typer.secho(f"warning: standard output: {reason}", fg="yellow", err=True)
     if reference := SENT_RECORD.one:
         typer.echo("         The exit code reflects the outcome of this transaction:", err=True)
         _print_identifiers(reference)
@@ -185,16 +199,16 @@ def _warn_output_lost(output: SafeStream) -> bool:
 
 
 def _print_identifiers(reference: Reference) -> None:
-    for name, value in names_of(reference).items():
+    for name, value in format_identifiers(reference).items():
         typer.echo(f"       {name:7} {value}", err=True)
 
 
-def names_of(reference: Reference) -> dict[str, str]:
+def format_identifiers(reference: Reference) -> dict[str, str]:
     """Return a transaction's account, id and digest as hex strings."""
     return {name: getattr(reference, name).hex() for name in ("account", "id", "digest")}
 
 
-def fail(
+def exit_with_error(
     error: WalletError,
     json: bool,
     exit_code: int | None = None,
@@ -205,14 +219,14 @@ def fail(
     `progress` describes the work that was completed before the error. Its keys are added to the top
     level of the JSON output.
     """
-    names = {} if error.reference is None else names_of(error.reference)
+    identifiers = {} if error.reference is None else format_identifiers(error.reference)
     if json:
         document: dict[str, Any] = {
             "code": error.code,
             "sentence": error.sentence,
             "hint": error.hint,
         }
-        document |= names
+        document |= identifiers
         if isinstance(error, NotAccepted):
             document["retryable"] = error.retryable
         if error.request_id:
@@ -226,13 +240,13 @@ def fail(
             typer.echo(f"       request {error.request_id}", err=True)
         if error.hint:
             typer.echo(f"hint:  {error.hint}", err=True)
-        if names and isinstance(error, NotAccepted | Denied | Untrusted):
+        if identifiers and isinstance(error, NotAccepted | Denied | Untrusted):
             typer.echo(
                 "hint:  If you retry, use the same id, so that only one of the two attempts "
                 "can settle.",
                 err=True,
             )
-    raise typer.Exit(exit_code_of(error) if exit_code is None else exit_code)
+    raise typer.Exit(exit_code_for_error(error) if exit_code is None else exit_code)
 
 
 def show_json(document: object) -> None:
@@ -278,11 +292,11 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: 
     console = Console()
     width = console.measure(table, options=console.options.update(max_width=WIDTH_MAX))
     # Rich's minimum assumes that every column wraps, and it would crop those that do not.
-    unwrapped = sum(
-        2 + max(len(escape_controls(row[at])) for row in (columns, *rows))
-        for at in range(len(columns) - 1)
+    unwrapped_width = sum(
+        2 + max(len(escape_controls(row[index])) for row in (columns, *rows))
+        for index in range(len(columns) - 1)
     )
-    if max(width.minimum, unwrapped) <= console.width:
+    if max(width.minimum, unwrapped_width) <= console.width:
         console.print(table)
     elif not console.is_terminal:  # a file or pipe has no width limit
         Console(width=width.maximum).print(table)
@@ -302,14 +316,14 @@ def escape_controls(value: object) -> str:
     if text.isprintable():
         return text
     return "".join(
-        each
-        if each.isprintable() or each in INVISIBLE_CHARACTERS or category(each) == "Zs"
-        else each.encode("unicode_escape").decode("ascii")
-        for each in text
+        char
+        if char.isprintable() or char in INVISIBLE_CHARACTERS or category(char) == "Zs"
+        else char.encode("unicode_escape").decode("ascii")
+        for char in text
     )
 
 
-def moment(time_ms: int) -> str:
+def format_timestamp(time_ms: int) -> str:
     """Format a timestamp as UTC with millisecond precision."""
     text = datetime.fromtimestamp(time_ms // 1_000, UTC).strftime("%Y-%m-%d %H:%M:%S")
     return f"{text}.{time_ms % 1_000:03}Z"

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from tallystick.network.card_numbers import refuse_card_numbers
-from tallystick.wallet.argument_checks import refusing
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.argument_checks import convert_refusals
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import TIMEOUT_S, Amount, Json, Payer, Timeout
-from tallystick.wallet.cli.output import USAGE, is_interactive
+from tallystick.wallet.cli.output import EXIT_USAGE, is_interactive
 from tallystick.wallet.cli.payment_file.options import FileJob, FileOptions
-from tallystick.wallet.cli.payment_requests import ReviewDays, text_of
+from tallystick.wallet.cli.payment_requests import ReviewDays, read_text_or_file
 from tallystick.wallet.cli.sent_record import SENT_RECORD
-from tallystick.wallet.cli.submission import Sender, id_or_random, rerun_hint, send
+from tallystick.wallet.cli.submission import Sender, id_or_random, rerun_hint, send_and_report
 from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.errors import WalletError
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.payment_request import PaymentRequest
 
 
-@grouped
+@expand_option_groups
 def pay(
     creditor: Annotated[
         str,
@@ -104,11 +104,11 @@ def pay(
       6 a node returned an invalid proof
       130 interrupted before anything was sent
     """
-    review = None if review_days is None else timedelta(days=review_days)
+    review_period = None if review_days is None else timedelta(days=review_days)
     if again and (job is not None or not _is_request(creditor, asset)):
         raise typer.BadParameter("--again applies only to a payment request; use a new --id")
     if job is not None:
-        if creditor or amount or asset or id_ or who.approvals or review:
+        if creditor or amount or asset or id_ or who.approvals or review_period:
             raise typer.BadParameter(
                 "--file cannot be combined with CREDITOR, AMOUNT, ASSET, --id, --approvals or "
                 "--review-days"
@@ -127,7 +127,9 @@ def pay(
                 "a payment request cannot be combined with ASSET, --keep, --valid-for, --wait or "
                 "--approvals"
             )
-        _pay_request(who, creditor, amount, id_, timeout, json, not yes, may_wait, review, again)
+        _pay_request(
+            who, creditor, amount, id_, timeout, json, not yes, may_wait, review_period, again
+        )
         return
     if not (creditor and amount and asset):
         raise typer.BadParameter("specify CREDITOR, AMOUNT and ASSET, or --file")
@@ -135,9 +137,9 @@ def pay(
 
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.cli.payment_file.journal import Journal
-        from tallystick.wallet.cli.reference_upload import note_references
+        from tallystick.wallet.cli.reference_upload import upload_references
 
-        with refusing():
+        with convert_refusals():
             refuse_card_numbers([id_], "a payment's id")
         journal = None if keep is None else Journal.open(keep, wallet.digester)
         outcome = await wallet.pay(
@@ -150,10 +152,10 @@ def pay(
             timeout_s=sender.timeout_s,
             keep=None if journal is None else lambda signed: journal.note([signed]),
             may_wait=may_wait,
-            review_until=review,
+            review_until=review_period,
         )
-        its = outcome.reference
-        await note_references(wallet, [(its.account, its.id, id_)] if id_ else [])
+        reference = outcome.reference
+        await upload_references(wallet, [(reference.account, reference.id, id_)] if id_ else [])
         return outcome
 
     sender.send(call)
@@ -167,15 +169,15 @@ def _is_request(creditor: str, asset: str) -> bool:
 
 
 def _pay_request(
-    who: WalletOptions,
+    options: WalletOptions,
     text: str,
     amount: str,
     id_: str,
     timeout: float | None,
     json: bool,
-    ask: bool,
+    should_confirm: bool,
     may_wait: bool,
-    review: timedelta | None,
+    review_period: timedelta | None,
     again: bool,
 ) -> None:
     """Pay a payment request.
@@ -183,37 +185,41 @@ def _pay_request(
     Rerunning the command retries after a rejection, and pays nothing if the request is already
     paid. For a reusable request, this holds only with the same `id_`.
 
-    With `ask`, prompt the user to confirm the payee, because a fraudster can have a valid payee
-    credential in their own name.
+    With `should_confirm`, prompt the user to confirm the payee, because a fraudster can have a
+    valid payee credential in their own name.
     """
 
     async def call(wallet: "Wallet") -> "Outcome":
         from tallystick.wallet.core.payment_request import PaymentRequest, amount_to_pay
-        from tallystick.wallet.payment_requests.request_payer import confirm_unless_paid
+        from tallystick.wallet.payment_requests.request_payer import verify_unless_paid
 
-        asked = PaymentRequest.read(text_of(text))
+        request = PaymentRequest.read(read_text_or_file(text))
         timeout_s = TIMEOUT_S if timeout is None else timeout
-        if (paid := await confirm_unless_paid(wallet, asked, id_ or None, timeout_s)) is not None:
-            return paid
-        chosen = id_or_random(id_) if asked.several else id_
-        SENT_RECORD.again = rerun_hint(chosen if asked.several else "")
+        if (
+            earlier_outcome := await verify_unless_paid(wallet, request, id_ or None, timeout_s)
+        ) is not None:
+            return earlier_outcome
+        payment_id = id_or_random(id_) if request.several else id_
+        SENT_RECORD.again = rerun_hint(payment_id if request.several else "")
         if not json:
-            payee = f"to {asked.name} ({_bank_of(asked, wallet)}), for {asked.reference}"
-            for line in _conditions(asked, wallet):
+            payee = f"to {request.name} ({_find_payee_bank_name(request, wallet)}), for {request.reference}"
+            for line in _describe_conditions(request, wallet):
                 typer.echo(line, err=True)
-            if ask and is_interactive():
-                minor = amount_to_pay(asked, amount or None, wallet.terms.exponents)
-                _ask(f"Pay {wallet.terms.text(minor, asked.asset)} {asked.asset} {payee}?")
+            if should_confirm and is_interactive():
+                amount_minor = amount_to_pay(request, amount or None, wallet.terms.exponents)
+                _confirm_or_exit(
+                    f"Pay {wallet.terms.text(amount_minor, request.asset)} {request.asset} {payee}?"
+                )
             else:
                 typer.echo(payee, err=True)
         try:
             return await wallet.pay_request(
-                asked,
+                request,
                 amount or None,
-                id=chosen or None,
+                id=payment_id or None,
                 timeout_s=timeout_s,
                 may_wait=may_wait,
-                review_until=review,
+                review_until=review_period,
                 again=again,
             )
         except WalletError as error:
@@ -221,33 +227,33 @@ def _pay_request(
                 error.hint = f"{error.hint} {SENT_RECORD.again}".strip()
             raise
 
-    send(who, call, json)
+    send_and_report(options, call, json)
 
 
-def _conditions(asked: "PaymentRequest", wallet: "Wallet") -> list[str]:
+def _describe_conditions(request: "PaymentRequest", wallet: "Wallet") -> list[str]:
     """Describe what a request for an authorization or a split means for the payer."""
-    if asked.capture == "manual":
-        days = f"{asked.capture_within_s / 86_400:.3g}"
+    if request.capture == "manual":
+        days = f"{request.capture_within_s / 86_400:.3g}"
         return [f"This reserves the amount for up to {days} days, and you cannot take it back."]
     return [
-        f"share: {wallet.terms.text(each.amount_minor, asked.asset)} {asked.asset} to "
-        f"{asked.name if each.account == asked.payee else each.account.hex()}"
-        for each in asked.split
+        f"share: {wallet.terms.text(share.amount_minor, request.asset)} {request.asset} to "
+        f"{request.name if share.account == request.payee else share.account.hex()}"
+        for share in request.split
     ]
 
 
-def _bank_of(asked: "PaymentRequest", wallet: "Wallet") -> str:
+def _find_payee_bank_name(request: "PaymentRequest", wallet: "Wallet") -> str:
     participants = wallet.network.genesis.participants
-    return next(each.name for each in participants if each.id == asked.badge.bank)
+    return next(bank.name for bank in participants if bank.id == request.badge.bank)
 
 
-def _ask(question: str) -> None:
+def _confirm_or_exit(question: str) -> None:
     if not typer.confirm(question, err=True):
         typer.echo("Nothing was signed or sent.", err=True)
-        raise typer.Exit(USAGE)
+        raise typer.Exit(EXIT_USAGE)
 
 
-def _pay_file(who: WalletOptions, job: FileJob, json: bool) -> None:
+def _pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     from tallystick.wallet.cli.payment_file.command import pay_file, preview_file
 
-    (preview_file if job.dry_run else pay_file)(who, job, json)
+    (preview_file if job.dry_run else pay_file)(options, job, json)

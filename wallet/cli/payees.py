@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import typer
 
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import Json, Reader
 from tallystick.wallet.cli.output import (
-    USAGE,
+    EXIT_USAGE,
     escape_controls,
-    moment,
-    reporting_errors,
+    format_timestamp,
+    report_errors,
     show_json,
     show_table,
 )
@@ -50,15 +50,15 @@ Replace = Annotated[
 ]
 
 
-def _ask(who: WalletOptions, call: "Callable[[Payees], Awaitable[T]]") -> T:
+def _call_directory(options: WalletOptions, call: "Callable[[Payees], Awaitable[T]]") -> T:
     async def with_payees(wallet: "Wallet") -> T:
         return await call(wallet.books.payees)
 
-    return who.run(with_payees, key=False)
+    return options.run(with_payees, key=False)
 
 
 @app.command("list")
-@grouped
+@expand_option_groups
 def list_(
     text: Text = "",
     *,
@@ -73,25 +73,25 @@ def list_(
 ) -> None:
     """List your bank's payees, newest first, or look one up."""
 
-    async def call(payees: "Payees") -> "Sequence[KnownPayee]":
+    async def fetch_payees(payees: "Payees") -> "Sequence[KnownPayee]":
         if text:
             return (await payees.find([text]))[text].payees
         return await payees.listed(ended=ended)
 
-    with reporting_errors(json):
-        found = _ask(reader, call)
+    with report_errors(json):
+        entries = _call_directory(reader, fetch_payees)
         if json:
-            show_json({"payees": found})
+            show_json({"payees": entries})
             return
-        if not found:
+        if not entries:
             typer.echo("no such payee" if text else "the directory is empty")
             return
-        ends = ("until", "ended by") if ended else ()
-        show_table((*_COLUMNS, *ends), [_row(each, ended) for each in found])
+        end_columns = ("until", "ended by") if ended else ()
+        show_table((*_COLUMNS, *end_columns), [_build_payee_row(entry, ended) for entry in entries])
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def add(
     payee: Annotated[
         str, typer.Argument(metavar="NAME", help="Payee's name, as used in your payment files.")
@@ -116,49 +116,51 @@ def add(
     json: Json = False,
 ) -> None:
     """Add a payee to the directory."""
-    typed = {"name": payee, "account": account, "iban": iban, "bic": bic, "number": number}
+    fields = {"name": payee, "account": account, "iban": iban, "bic": bic, "number": number}
 
-    async def call(payees: "Payees") -> "AddedPayees":
-        return await payees.add([typed], replace=replace)
+    async def add_payee(payees: "Payees") -> "AddedPayees":
+        return await payees.add([fields], replace=replace)
 
-    with reporting_errors(json):
-        done = _ask(reader, call)
-        if done.wrong:
-            said = "; ".join(f"{each.field}: {each.sentence}" for each in done.wrong)
-            raise BadFile(
-                said, hint="Nothing was changed. Use --replace to replace a conflicting entry."
+    with report_errors(json):
+        result = _call_directory(reader, add_payee)
+        if result.wrong:
+            message = "; ".join(
+                f"{conflict.field}: {conflict.sentence}" for conflict in result.wrong
             )
-        _show_added(done, json)
+            raise BadFile(
+                message, hint="Nothing was changed. Use --replace to replace a conflicting entry."
+            )
+        _show_added(result, json)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
     """Remove a payee from the directory. Past payments still show the payee's name."""
 
-    async def call(payees: "Payees") -> "KnownPayee":
-        found = (await payees.find([payee]))[payee].payees
-        if not found:
+    async def remove_payee(payees: "Payees") -> "KnownPayee":
+        matches = (await payees.find([payee]))[payee].payees
+        if not matches:
             raise NotFound(f"the directory has no payee {payee!r}", hint="tallystick payees list")
-        if len(found) > 1:
-            several = ", ".join(each.own or each.party.account for each in found)
+        if len(matches) > 1:
+            identifiers = ", ".join(match.own or match.party.account for match in matches)
             raise BadFile(
-                f"{payee!r} matches several payees: {several}",
+                f"{payee!r} matches several payees: {identifiers}",
                 hint="Specify one of the matching payees by the identifier shown.",
             )
-        await payees.remove(found[0].id)
-        return found[0]
+        await payees.remove(matches[0].id)
+        return matches[0]
 
-    with reporting_errors(json):
-        gone = _ask(reader, call)
+    with report_errors(json):
+        removed = _call_directory(reader, remove_payee)
         if json:
-            show_json({"removed": gone})
+            show_json({"removed": removed})
         else:
-            typer.echo(escape_controls(f"removed {gone.name}, {gone.party.account}"))
+            typer.echo(escape_controls(f"removed {removed.name}, {removed.party.account}"))
 
 
 @app.command("import")
-@grouped
+@expand_option_groups
 def import_(
     file: Annotated[
         Path,
@@ -190,9 +192,9 @@ def import_(
     from tallystick.wallet.core.payee_file import parse_payees
     from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 
-    with reporting_errors(json):
+    with report_errors(json):
         payees = parse_payees(read_bounded(file, FILE_BYTES_MAX), encoding)
-        _stop_at(file, payees.faults, json)
+        _exit_on_errors(file, payees.faults, json)
         for warning in payees.warnings:
             typer.secho(escape_controls(f"{file}: {warning}"), fg="yellow", err=True)
         if payees.others and not json:
@@ -205,83 +207,88 @@ def import_(
             raise BadFile(
                 f"{file}: there are no payees below the header row", hint="Nothing was changed."
             )
-        typed = [line.texts for line in payees.lines]
+        rows = [line.texts for line in payees.lines]
 
-        async def call(directory: "Payees") -> "AddedPayees":
-            return await directory.add(typed, replace=replace, check=dry_run)
+        async def add_payees(directory: "Payees") -> "AddedPayees":
+            return await directory.add(rows, replace=replace, check=dry_run)
 
-        done = _ask(reader, call)
-        _stop_at(file, _faults(payees, done), json)
-        _show_added(done, json, dry_run)
+        result = _call_directory(reader, add_payees)
+        _exit_on_errors(file, _conflicts_to_line_errors(payees, result), json)
+        _show_added(result, json, dry_run)
 
 
-def _faults(payees: "PayeeFile", done: "AddedPayees") -> "Sequence[Fault]":
+def _conflicts_to_line_errors(payees: "PayeeFile", result: "AddedPayees") -> "Sequence[Fault]":
     """Convert the errors that the books service reported for imported payees to errors that point
     to a line and column of the payee file.
     """
     return [
-        payees.fault(payees.lines[each.place].line, each.field, each.sentence)
-        for each in done.wrong
+        payees.fault(payees.lines[conflict.place].line, conflict.field, conflict.sentence)
+        for conflict in result.wrong
     ]
 
 
-def _stop_at(file: Path, faults: "Sequence[Fault]", json: bool) -> None:
-    if not faults:
+def _exit_on_errors(file: Path, errors: "Sequence[Fault]", json: bool) -> None:
+    if not errors:
         return
     if json:
-        sentence = f"{file}: {len(faults)} error{'s' * (len(faults) != 1)}; nothing was changed"
-        told = [
-            {"line": each.line, "column": each.column, "sentence": str(each)} for each in faults
+        message = f"{file}: {len(errors)} error{'s' * (len(errors) != 1)}; nothing was changed"
+        error_rows = [
+            {"line": line_error.line, "column": line_error.column, "sentence": str(line_error)}
+            for line_error in errors
         ]
         show_json(
             {
                 "error": {
                     "code": "BAD_FILE",
-                    "sentence": sentence,
+                    "sentence": message,
                     "hint": "See the `faults` list.",
                 },
-                "faults": told,
+                "faults": error_rows,
             }
         )
-        raise typer.Exit(USAGE)
-    for fault in faults[:SHOWN_MAX]:
-        typer.secho(escape_controls(f"{file}: {fault}"), fg="red", err=True)
-    if len(faults) > SHOWN_MAX:
-        typer.echo(f"… and {len(faults) - SHOWN_MAX} more; --json lists all", err=True)
+        raise typer.Exit(EXIT_USAGE)
+    for error in errors[:SHOWN_MAX]:
+        typer.secho(escape_controls(f"{file}: {error}"), fg="red", err=True)
+    if len(errors) > SHOWN_MAX:
+        typer.echo(f"… and {len(errors) - SHOWN_MAX} more; --json lists all", err=True)
     typer.echo("Nothing was changed. Correct the lines.", err=True)
-    raise typer.Exit(USAGE)
+    raise typer.Exit(EXIT_USAGE)
 
 
-def _show_added(done: "AddedPayees", json: bool, dry_run: bool = False) -> None:
+def _show_added(result: "AddedPayees", json: bool, dry_run: bool = False) -> None:
     if json:
         show_json(
             {
                 "dry_run": dry_run,
-                "added": done.added,
-                "known": done.known,
-                "replaced": done.replaced,
+                "added": result.added,
+                "known": result.known,
+                "replaced": result.replaced,
             }
         )
         return
-    typer.echo(f"{'would add' if dry_run else 'added'}: {done.added}")
-    if done.known:
-        typer.echo(f"already in the directory: {done.known}")
-    if done.replaced:
+    typer.echo(f"{'would add' if dry_run else 'added'}: {result.added}")
+    if result.known:
+        typer.echo(f"already in the directory: {result.known}")
+    if result.replaced:
         typer.echo(
             f"earlier entries {'that would be replaced' if dry_run else 'replaced'}: "
-            f"{done.replaced}"
+            f"{result.replaced}"
         )
 
 
-def _row(payee: "KnownPayee", ended: bool) -> list[str]:
-    until = payee.ended_ms
-    ends = ("" if until is None else moment(until)[:16], payee.ended_by or "") if ended else ()
+def _build_payee_row(payee: "KnownPayee", include_ended: bool) -> list[str]:
+    ended_ms = payee.ended_ms
+    end_cells = (
+        ("" if ended_ms is None else format_timestamp(ended_ms)[:16], payee.ended_by or "")
+        if include_ended
+        else ()
+    )
     return [
         payee.name,
         payee.own,
         payee.party.bank,
         payee.party.account,
-        moment(payee.added_ms)[:16],
+        format_timestamp(payee.added_ms)[:16],
         payee.author,
-        *ends,
+        *end_cells,
     ]

@@ -11,10 +11,10 @@ import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import TIMEOUT_S, Amount, Force, Holder, Json, Payer, Timeout
-from tallystick.wallet.cli.output import reporting_errors, show_json
-from tallystick.wallet.cli.submission import send
+from tallystick.wallet.cli.output import report_errors, show_json
+from tallystick.wallet.cli.submission import send_and_report
 from tallystick.wallet.errors import BadFile, NotSent
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.payee_credential import Badge
     from tallystick.wallet.core.payment_request import PaymentRequest
 
-OPEN = "any"
+ANY_AMOUNT = "any"
 """The AMOUNT argument that lets the payer choose the amount."""
 TEXT_FILE_BYTES_MAX = 16_384
 
@@ -37,7 +37,7 @@ ReviewDays = Annotated[
 ]
 
 
-@grouped
+@expand_option_groups
 def request(
     amount: Amount,
     asset: Annotated[str, typer.Argument(help="Asset code, such as USD.")],
@@ -103,39 +103,47 @@ def request(
       tallystick request any USD --for donation --several --out sticker.svg --as bank-b
     """
 
-    async def call(wallet: "Wallet") -> "PaymentRequest":
+    async def create_request(wallet: "Wallet") -> "PaymentRequest":
         shares = parse_split(split) if split else None
-        await wallet._know(asset)
+        await wallet._ensure_asset_known(asset)
         await wallet._check_payable(capture, shares)
         return wallet.request(
-            None if amount == OPEN else amount,
+            None if amount == ANY_AMOUNT else amount,
             asset,
             reference,
             until=timedelta(days=days),
             several=several,
-            badge=None if badge is None else text_of(badge),
+            badge=None if badge is None else read_text_or_file(badge),
             capture=capture,
             capture_within=timedelta(days=capture_days),
             split=shares,
         )
 
-    with reporting_errors(json):
+    with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        made = holder.run(call, key=badge is None or not holder.account or bool(split))
-        text = made.link(books) if books else str(made)
-        _keep(text, out, force)
+        payment_request = holder.run(
+            create_request, key=badge is None or not holder.account or bool(split)
+        )
+        text = payment_request.link(books) if books else str(payment_request)
+        _save_request(text, out, force)
         if json:
-            show_json({"request": str(made), "text": text, "commitment": made.commitment.hex()})
+            show_json(
+                {
+                    "request": str(payment_request),
+                    "text": text,
+                    "commitment": payment_request.commitment.hex(),
+                }
+            )
             return
         typer.echo(text)
         if qr:
-            from tallystick.wallet.core.qr_codes import terminal
+            from tallystick.wallet.core.qr_codes import render_for_terminal
 
-            typer.echo(terminal(text))
+            typer.echo(render_for_terminal(text))
 
 
-@grouped
+@expand_option_groups
 def refund(
     place: Annotated[
         str,
@@ -188,8 +196,8 @@ def refund(
             "refunds are signed with a single key and do not support --approvals"
         )
 
-    async def call(wallet: "Wallet") -> "Outcome":
-        text = None if paid is None else text_of(paid)
+    async def send_refund(wallet: "Wallet") -> "Outcome":
+        text = None if paid is None else read_text_or_file(paid)
         return await wallet.refund(
             place,
             amount or None,
@@ -200,10 +208,10 @@ def refund(
             leg=leg,
         )
 
-    send(who, call, json)
+    send_and_report(who, send_refund, json)
 
 
-@grouped
+@expand_option_groups
 def badge(
     which: Annotated[
         str, typer.Argument(metavar="ACCOUNT", help="Customer's account (40 hex digits).")
@@ -233,14 +241,14 @@ def badge(
     Verify the account holder's name before you sign, because payers rely on that name.
     """
 
-    async def call(wallet: "Wallet") -> "Badge":
-        before = None if add_to is None else text_of(add_to)
-        return wallet.sign_badge(which, shown, until=timedelta(days=days), add_to=before)
+    async def sign_credential(wallet: "Wallet") -> "Badge":
+        existing = None if add_to is None else read_text_or_file(add_to)
+        return wallet.sign_badge(which, shown, until=timedelta(days=days), add_to=existing)
 
-    with reporting_errors(json):
+    with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        text = str(holder.run(call, key=True))
+        text = str(holder.run(sign_credential, key=True))
         if out is not None:
             write_output(out, text.encode() + b"\n", replace=force)
         if json:
@@ -249,10 +257,10 @@ def badge(
             typer.echo(text)
 
 
-def parse_split(given: list[str]) -> dict[str, str]:
+def parse_split(shares: list[str]) -> dict[str, str]:
     """Parse shares written as ACCOUNT=AMOUNT. Raises `NotSent` for any other form."""
     split: dict[str, str] = {}
-    for text in given:
+    for text in shares:
         account, _, amount = (part.strip() for part in text.partition("="))
         if not (account and amount):
             detail = f"a share must be ACCOUNT=AMOUNT, without spaces, not {text!r}"
@@ -263,24 +271,24 @@ def parse_split(given: list[str]) -> dict[str, str]:
     return split
 
 
-def text_of(given: str) -> str:
-    """Return `given` if it is a request or credential text, or otherwise the contents of the file
-    at that path.
+def read_text_or_file(text_or_path: str) -> str:
+    """Return `text_or_path` if it is a request or credential text, or otherwise the contents of the
+    file at that path.
     """
-    from tallystick.wallet.tabular.text_encoding import utf8_of
+    from tallystick.wallet.tabular.text_encoding import to_utf8
     from tallystick.wallet.transport.network_file import read_bounded
 
-    if not os.path.isfile(given) and (":" in given or "%3A" in given.upper()):  # noqa: PTH113  # never raises
-        return given
-    return utf8_of(read_bounded(Path(given), TEXT_FILE_BYTES_MAX)).decode("utf-8", "replace")
+    if not os.path.isfile(text_or_path) and (":" in text_or_path or "%3A" in text_or_path.upper()):  # noqa: PTH113  # never raises
+        return text_or_path
+    return to_utf8(read_bounded(Path(text_or_path), TEXT_FILE_BYTES_MAX)).decode("utf-8", "replace")
 
 
-def _keep(text: str, out: Path | None, force: bool) -> None:
-    from tallystick.wallet.core.qr_codes import as_file
+def _save_request(text: str, out: Path | None, force: bool) -> None:
+    from tallystick.wallet.core.qr_codes import encode_for_file
 
     if out is None:
         return
-    content = as_file(text, out)
+    content = encode_for_file(text, out)
     if content is None:
         raise BadFile(
             f"{out}: a payment request can only be saved as .svg, .png or .txt",

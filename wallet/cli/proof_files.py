@@ -9,10 +9,10 @@ from typing import Final
 
 import msgspec
 
-from tallystick.network.proofs.json_format import document_of
+from tallystick.network.proofs.json_format import parse_proof_json
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
-from tallystick.wallet.tabular.text_encoding import utf8_of
+from tallystick.wallet.tabular.text_encoding import to_utf8
 from tallystick.wallet.transport.network_file import read_bounded
 
 DEPTH_MAX: Final = 32
@@ -25,24 +25,24 @@ def read_proof(path: Path, bytes_max: int = bounds.RECEIPT_BYTES_MAX) -> bytes:
     """Read a proof file and restore its canonical whitespace. Raises `BadFile` if the file is
     unreadable or too large.
     """
-    found = read_bounded(path, 2 * bytes_max + 2)  # UTF-16 doubles the size
-    content = utf8_of(found).replace(b"\r\n", b"\n")
+    raw = read_bounded(path, 2 * bytes_max + 2)  # UTF-16 doubles the size
+    content = to_utf8(raw).replace(b"\r\n", b"\n")
     if not content.lstrip().startswith(b"{"):
         return content.rstrip() + b"\n"  # a signed note
     try:
-        document = document_of(content)
+        document = parse_proof_json(content)
     except Refused:
         return content  # the verifier will report the error
-    written = msgspec.json.encode(document)
-    if msgspec.json.format(content, indent=-1) != written or not _is_shallow(document, DEPTH_MAX):
+    compact = msgspec.json.encode(document)
+    if msgspec.json.format(content, indent=-1) != compact or not _is_shallow(document, DEPTH_MAX):
         return content
-    return msgspec.json.format(written, indent=2) + b"\n"
+    return msgspec.json.format(compact, indent=2) + b"\n"
 
 
-def _is_shallow(value: object, levels: int) -> bool:
-    """Return whether `value` is nested at most `levels` deep."""
+def _is_shallow(value: object, max_depth: int) -> bool:
+    """Return whether `value` is nested at most `max_depth` deep."""
     if isinstance(value, dict):
         value = list(value.values())
     if not isinstance(value, list):
         return True
-    return levels > 0 and all(_is_shallow(each, levels - 1) for each in value)
+    return max_depth > 0 and all(_is_shallow(item, max_depth - 1) for item in value)

@@ -13,23 +13,27 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.wallet.cli.control_reports import closing_change_file
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.control_reports import build_gap_closing_file
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import Force, Json, Reader
-from tallystick.wallet.cli.outcome_output import exit_of, outcome_document, show_outcome
+from tallystick.wallet.cli.outcome_output import (
+    build_outcome_document,
+    exit_code_for_outcome,
+    show_outcome,
+)
 from tallystick.wallet.cli.outdated_clients import (
-    clients_document,
+    build_clients_document,
     describe_clients,
     warn_of_outdated_clients,
 )
 from tallystick.wallet.cli.output import (
-    DONE,
-    NO,
-    UNREACHABLE,
+    EXIT_OK,
+    EXIT_REJECTED,
+    EXIT_UNREACHABLE,
     escape_controls,
-    fail,
-    moment,
-    reporting_errors,
+    exit_with_error,
+    format_timestamp,
+    report_errors,
     show_json,
     show_table,
 )
@@ -68,7 +72,7 @@ ReadyFiles = Annotated[
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def show(reader: Reader, json: Json = False) -> None:
     """Show the protocol level and each node's release.
 
@@ -76,20 +80,22 @@ def show(reader: Reader, json: Json = False) -> None:
     Exits with 5 if no node responds.
     """
 
-    async def call(wallet: "Wallet") -> "NetworkLevel":
+    async def fetch_level(wallet: "Wallet") -> "NetworkLevel":
         return await wallet.level()
 
-    with reporting_errors(json):
-        found = reader.run(call, key=False)
+    with report_errors(json):
+        network = reader.run(fetch_level, key=False)
         if json:
-            show_json(_document(found))
+            show_json(_build_level_document(network))
         else:
-            _say(found)
-    raise typer.Exit(DONE if any(each.error is None for each in found.nodes) else UNREACHABLE)
+            _print_level(network)
+    raise typer.Exit(
+        EXIT_OK if any(node.error is None for node in network.nodes) else EXIT_UNREACHABLE
+    )
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def ready(
     level: Level,
     given: ReadyFiles = None,
@@ -110,27 +116,30 @@ def ready(
     network is not changed. Exits with 1 if too few validators are ready.
     """
 
-    async def call(wallet: "Wallet") -> "Readiness":
-        return await wallet.ready(level, _read(given))
+    async def fetch_readiness(wallet: "Wallet") -> "Readiness":
+        return await wallet.ready(level, _read_readiness_files(given))
 
-    with reporting_errors(json):
+    with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        found = reader.run(call, key=False)
+        readiness = reader.run(fetch_readiness, key=False)
         if out is not None:
-            from tallystick.wallet.core.upgrade_readiness import answers_of, to_bytes
+            from tallystick.wallet.core.upgrade_readiness import (
+                encode_readiness_file,
+                to_ready_answers,
+            )
 
-            write_output(out, to_bytes(answers_of(found)), replace=force)
-        names = _names(reader.wallet(key=False))
+            write_output(out, encode_readiness_file(to_ready_answers(readiness)), replace=force)
+        names = _get_validator_names(reader.create_wallet(key=False))
         if json:
-            show_json(_ready_document(found, names))
+            show_json(_build_readiness_document(readiness, names))
         else:
-            _say_ready(found, names)
-    raise typer.Exit(DONE if found.enough else NO)
+            _print_readiness(readiness, names)
+    raise typer.Exit(EXIT_OK if readiness.enough else EXIT_REJECTED)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def clients(
     level: Annotated[
         int | None,
@@ -148,23 +157,23 @@ def clients(
     """
     from tallystick.network.wire.client_level import CLIENT_LEVEL
 
-    async def call(wallet: "Wallet") -> "OutdatedClients":
+    async def fetch_outdated_clients(wallet: "Wallet") -> "OutdatedClients":
         return await wallet.list_outdated_clients(level or CLIENT_LEVEL)
 
-    with reporting_errors(json):
-        report = reader.run(call, key=False)
-        genesis = reader.wallet(key=False).network.genesis
+    with report_errors(json):
+        report = reader.run(fetch_outdated_clients, key=False)
+        genesis = reader.create_wallet(key=False).network.genesis
         if json:
-            show_json(clients_document(report, genesis))
+            show_json(build_clients_document(report, genesis))
         else:
             typer.echo("\n".join(describe_clients(report, genesis)))
     if report.since_ms is None:
-        raise typer.Exit(UNREACHABLE)
-    raise typer.Exit(NO if report.clients else DONE)
+        raise typer.Exit(EXIT_UNREACHABLE)
+    raise typer.Exit(EXIT_REJECTED if report.clients else EXIT_OK)
 
 
 @app.command("raise")
-@grouped
+@expand_option_groups
 def raise_(
     level: Annotated[
         int | None, typer.Argument(min=2, max=65_535, help="The next protocol level, such as 2.")
@@ -195,17 +204,17 @@ def raise_(
     if latest == (level is not None):
         raise typer.BadParameter("specify either LEVEL or --latest")
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def upgrade_network(wallet: "Wallet") -> "Outcome":
         if level is None:
-            raise typer.Exit(await _upgrade_to_latest(wallet, _read(given), sender))
-        answers = _read(given)
+            raise typer.Exit(await _upgrade_to_latest(wallet, _read_readiness_files(given), sender))
+        answers = _read_readiness_files(given)
         await warn_of_outdated_clients(wallet, level)
         try:
-            return await _upgrade(wallet, level, answers, sender.id, sender.timeout_s)
+            return await _send_upgrade(wallet, level, answers, sender.id, sender.timeout_s)
         except ValidatorsNotReady as error:
-            fail(error, sender.json, NO)
+            exit_with_error(error, sender.json, EXIT_REJECTED)
 
-    sender.send(call)
+    sender.send(upgrade_network)
 
 
 class ValidatorsNotReady(WalletError):
@@ -214,23 +223,29 @@ class ValidatorsNotReady(WalletError):
     """
 
 
-async def _upgrade(
-    wallet: "Wallet", level: int, given: "Sequence[ReadyAnswer]", id_: str, timeout_s: float | None
+async def _send_upgrade(
+    wallet: "Wallet",
+    level: int,
+    answers: "Sequence[ReadyAnswer]",
+    id_: str,
+    timeout_s: float | None,
 ) -> "Outcome":
     """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
     from tallystick.wallet.core.outcomes import is_final
 
-    found = await wallet.ready(level, given)
-    if not found.enough:
-        raise _not_ready(found, _names(wallet))
-    kept = PendingUpgradeFile(level, wallet.digester)
+    readiness = await wallet.ready(level, answers)
+    if not readiness.enough:
+        raise _not_ready_error(readiness, _get_validator_names(wallet))
+    pending_file = PendingUpgradeFile(level, wallet.digester)
     try:
-        outcome = await wallet.raise_level(found, id=id_, timeout_s=timeout_s, keep=kept.write)
+        outcome = await wallet.raise_level(
+            readiness, id=id_, timeout_s=timeout_s, keep=pending_file.write
+        )
     except NotTaken:
-        kept.drop()
+        pending_file.delete()
         raise
     if is_final(outcome):
-        kept.drop()
+        pending_file.delete()
     if outcome:
         await report_next_steps(wallet, level)
     return outcome
@@ -255,46 +270,51 @@ async def report_next_steps(wallet: "Wallet", level: int) -> None:
 async def _report_avoidable_rules(wallet: "Wallet") -> None:
     """Print the change file that closes the gaps of older rules, if there are any."""
     try:
-        text = await closing_change_file(wallet)
+        text = await build_gap_closing_file(wallet)
     except WalletError:  # The upgrade has settled, so this must not fail the command.
         text = "Run `tallystick controls gaps` to list the rules that a plain transfer avoids.\n"
     typer.echo(text, nl=False, err=True)
 
 
 async def _upgrade_to_latest(
-    wallet: "Wallet", given: "Sequence[ReadyAnswer]", sender: Sender
+    wallet: "Wallet", answers: "Sequence[ReadyAnswer]", sender: Sender
 ) -> int:
     """Upgrade the network one protocol level at a time until it reaches the latest level. Print
     each outcome and return the exit code.
 
     Stops at the first upgrade that does not settle.
     """
-    current, latest = await _current_and_latest(wallet)
+    current, latest = await _fetch_level_range(wallet)
     upgrades: list[dict[str, Any]] = []
     report = {"level": current, "latest": latest, "upgrades": upgrades}
-    exit_code = DONE
+    exit_code = EXIT_OK
     if current == latest and not sender.json:
         typer.echo(f"the network is already at the latest protocol level ({latest})")
     if current < latest:
         await warn_of_outdated_clients(wallet, latest)
     if current < latest and sender.who.approvals is not None:
         # Validators sign readiness only for the next level, so later upgrades cannot be prepared.
-        then = "; run this command again after it has settled" if current + 1 < latest else ""
-        typer.echo(f"preparing the upgrade to level {current + 1} of {latest}{then}", err=True)
+        next_step = "; run this command again after it has settled" if current + 1 < latest else ""
+        typer.echo(f"preparing the upgrade to level {current + 1} of {latest}{next_step}", err=True)
     for level in range(current + 1, latest + 1):
         # An id is valid for one transaction. Deriving it keeps reruns with --id idempotent.
         id_ = sha256(f"{sender.id}/level-{level}".encode()).hexdigest()
         try:
-            outcome = await _upgrade(wallet, level, given, id_, sender.timeout_s)
+            outcome = await _send_upgrade(wallet, level, answers, id_, sender.timeout_s)
         except WalletError as error:
-            fail(error, sender.json, NO if isinstance(error, ValidatorsNotReady) else None, report)
-        exit_code = exit_of(outcome)
-        document = outcome_document(outcome, wallet.terms)
+            exit_with_error(
+                error,
+                sender.json,
+                EXIT_REJECTED if isinstance(error, ValidatorsNotReady) else None,
+                report,
+            )
+        exit_code = exit_code_for_outcome(outcome)
+        document = build_outcome_document(outcome, wallet.terms)
         upgrades.append({"level": level} | document)
         if not sender.json:
             typer.echo(f"upgrade to level {level}: ", nl=False)
             show_outcome(outcome, wallet.terms, json=False)
-        if exit_code != DONE:
+        if exit_code != EXIT_OK:
             break
         report["level"] = level
     SENT_RECORD.end(exit_code)
@@ -305,17 +325,17 @@ async def _upgrade_to_latest(
     return exit_code
 
 
-async def _current_and_latest(wallet: "Wallet") -> tuple[int, int]:
+async def _fetch_level_range(wallet: "Wallet") -> tuple[int, int]:
     """Return the network's current protocol level and the latest one, which is the highest that
     this release or any node supports.
     """
     from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 
-    found = await wallet.level()
-    errors = [each.error for each in found.nodes if each.error is not None]
-    if len(errors) == len(found.nodes):
+    network = await wallet.level()
+    errors = [node.error for node in network.nodes if node.error is not None]
+    if len(errors) == len(network.nodes):
         raise errors[0]
-    return found.level, max(found.level, found.newest, *LEVEL_FEATURES)
+    return network.level, max(network.level, network.newest, *LEVEL_FEATURES)
 
 
 class PendingUpgradeFile:
@@ -337,7 +357,9 @@ class PendingUpgradeFile:
         from tallystick.wallet.core import approvals
 
         file = Path(f"raise-{self._level}-{signed.reference.body_id.hex()[:8]}.json")
-        content = approvals.to_bytes(approvals.of_signed(decode(signed.raw), self._digester))
+        content = approvals.to_bytes(
+            approvals.from_signed_transaction(decode(signed.raw), self._digester)
+        )
         try:
             write_output(file, content, private=True)
         except OSError as error:
@@ -347,157 +369,169 @@ class PendingUpgradeFile:
         else:
             self._file = file
 
-    def drop(self) -> None:
+    def delete(self) -> None:
         """Delete the file. Call this once the outcome is known."""
         if self._file is not None:
             self._file.unlink(missing_ok=True)
 
 
-def _read(files: list[Path] | None) -> "tuple[ReadyAnswer, ...]":
-    from tallystick.wallet.core.upgrade_readiness import FILE_BYTES_MAX, from_bytes
+def _read_readiness_files(files: list[Path] | None) -> "tuple[ReadyAnswer, ...]":
+    from tallystick.wallet.core.upgrade_readiness import FILE_BYTES_MAX, decode_readiness_file
     from tallystick.wallet.transport.network_file import read_bounded
 
     return tuple(
-        each for file in files or () for each in from_bytes(read_bounded(file, FILE_BYTES_MAX))
+        answer
+        for file in files or ()
+        for answer in decode_readiness_file(read_bounded(file, FILE_BYTES_MAX))
     )
 
 
-def _names(wallet: "Wallet") -> dict[int, str]:
+def _get_validator_names(wallet: "Wallet") -> dict[int, str]:
     """Return the validators' names by id, from the genesis document and the network file."""
     network = wallet.network
     names = {int(member.id): member.name for member in network.genesis.members}
-    return names | {each.node: each.name for each in network.endpoints if each.node is not None}
+    return names | {
+        endpoint.node: endpoint.name for endpoint in network.endpoints if endpoint.node is not None
+    }
 
 
-def _not_ready(found: "Readiness", names: dict[int, str]) -> ValidatorsNotReady:
-    sentence = (
-        f"only {len(found.ready)} of the required {found.wanted} validators are ready for "
-        f"level {found.level}, so this upgrade was not sent. Missing: "
-        f"{'; '.join(_missing(found, names))}"
+def _not_ready_error(readiness: "Readiness", names: dict[int, str]) -> ValidatorsNotReady:
+    message = (
+        f"only {len(readiness.ready)} of the required {readiness.wanted} validators are ready for "
+        f"level {readiness.level}, so this upgrade was not sent. Missing: "
+        f"{'; '.join(_describe_missing(readiness, names))}"
     )
     hint = "Run `tallystick network level show` to see each node's release."
-    return ValidatorsNotReady(sentence, hint=hint)
+    return ValidatorsNotReady(message, hint=hint)
 
 
-def _missing(found: "Readiness", names: dict[int, str]) -> list[str]:
+def _describe_missing(readiness: "Readiness", names: dict[int, str]) -> list[str]:
     return [
-        f"{names.get(member, f'member {member}')}: {why}" for member, why in found.missing.items()
+        f"{names.get(member, f'member {member}')}: {reason}"
+        for member, reason in readiness.missing.items()
     ]
 
 
-def _ready_document(found: "Readiness", names: dict[int, str]) -> dict[str, Any]:
+def _build_readiness_document(readiness: "Readiness", names: dict[int, str]) -> dict[str, Any]:
     return {
-        "level": found.level,
-        "meaning": found.meaning.hex(),
-        "ready": [names.get(each.member, str(each.member)) for each in found.ready],
-        "missing": {names.get(member, str(member)): why for member, why in found.missing.items()},
-        "wanted": found.wanted,
-        "enough": found.enough,
-        "until_ms": found.until_ms,
-        "survives": found.survives,
+        "level": readiness.level,
+        "meaning": readiness.meaning.hex(),
+        "ready": [names.get(answer.member, str(answer.member)) for answer in readiness.ready],
+        "missing": {
+            names.get(member, str(member)): reason for member, reason in readiness.missing.items()
+        },
+        "wanted": readiness.wanted,
+        "enough": readiness.enough,
+        "until_ms": readiness.until_ms,
+        "survives": readiness.survives,
     }
 
 
-def _say_ready(found: "Readiness", names: dict[int, str]) -> None:
-    ready = ", ".join(names.get(each.member, f"member {each.member}") for each in found.ready)
-    typer.echo(f"ready for level {found.level}: {ready or 'none'}")
-    for line in _missing(found, names):
+def _print_readiness(readiness: "Readiness", names: dict[int, str]) -> None:
+    ready = ", ".join(
+        names.get(answer.member, f"member {answer.member}") for answer in readiness.ready
+    )
+    typer.echo(f"ready for level {readiness.level}: {ready or 'none'}")
+    for line in _describe_missing(readiness, names):
         typer.echo(escape_controls(f"missing: {line}"))
-    if found.enough:
+    if readiness.enough:
         typer.echo(
             "enough validators are ready; their signatures are valid until "
-            f"{moment(found.until_ms)}"
+            f"{format_timestamp(readiness.until_ms)}"
         )
-        typer.echo(_failures(found.survives))
+        typer.echo(_describe_fault_tolerance(readiness.survives))
     else:
         typer.echo(
-            f"the upgrade requires {found.wanted} validators, but only {len(found.ready)} are ready"
+            f"the upgrade requires {readiness.wanted} validators, but only {len(readiness.ready)} are ready"
         )
 
 
-def _document(found: "NetworkLevel") -> dict[str, Any]:
+def _build_level_document(network: "NetworkLevel") -> dict[str, Any]:
     nodes = [
         {
-            "name": each.name,
-            "up": each.error is None,
-            "release": each.release or None,
-            "knows": each.knows,
-            "votes": each.votes,
-            "error": None if each.error is None else each.error.sentence,
+            "name": node.name,
+            "up": node.error is None,
+            "release": node.release or None,
+            "knows": node.knows,
+            "votes": node.votes,
+            "error": None if node.error is None else node.error.sentence,
         }
-        for each in found.nodes
+        for node in network.nodes
     ]
-    after = found.level + 1
+    next_level = network.level + 1
     return {
-        "level": found.level,
-        "newest": found.newest,
+        "level": network.level,
+        "newest": network.newest,
         "nodes": nodes,
-        "members": found.members,
-        "wanted": found.wanted,
-        "survives": found.survives(after),
+        "members": network.members,
+        "wanted": network.wanted,
+        "survives": network.survives(next_level),
     }
 
 
-def _say(found: "NetworkLevel") -> None:
-    typer.echo(f"the network is at level {found.level}")
-    rows = [(each.name, _release(each), each.knows or "", _part(each)) for each in found.nodes]
+def _print_level(network: "NetworkLevel") -> None:
+    typer.echo(f"the network is at level {network.level}")
+    rows = [
+        (node.name, _format_release(node), node.knows or "", _format_role(node))
+        for node in network.nodes
+    ]
     show_table(("node", "release", "max level", ""), rows)
-    for each in found.nodes:
-        if each.error is not None:
-            typer.echo(escape_controls(f"{each.name}: {each.error.sentence}"))
-    after = found.level + 1
-    if found.newest < after:
+    for node in network.nodes:
+        if node.error is not None:
+            typer.echo(escape_controls(f"{node.name}: {node.error.sentence}"))
+    next_level = network.level + 1
+    if network.newest < next_level:
         typer.echo("no node supports a higher level")
         return
-    _say_next(found, after)
+    _print_next_level(network, next_level)
 
 
-def _say_next(found: "NetworkLevel", level: int) -> None:
+def _print_next_level(network: "NetworkLevel", level: int) -> None:
     """Print the features that a protocol level adds, and whether enough validators support it for
     an upgrade.
     """
     from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES
 
     typer.echo(f"\nlevel {level} adds:")
-    for each in LEVEL_FEATURES.get(
+    for feature in LEVEL_FEATURES.get(
         level, ("unknown to this release; see the release notes of the newer one",)
     ):
-        typer.echo(f"  - {each}")
-    knowing = found.knowing(level)
-    lacking = [each.name for each in found.nodes if each.error is None and each.knows < level]
-    if lacking:
+        typer.echo(f"  - {feature}")
+    supporting = network.knowing(level)
+    outdated = [node.name for node in network.nodes if node.error is None and node.knows < level]
+    if outdated:
         typer.echo(
             "\nthese nodes would stop at the upgrade until a newer release is installed: "
-            f"{', '.join(lacking)}"
+            f"{', '.join(outdated)}"
         )
-    if len(knowing) < found.wanted:
+    if len(supporting) < network.wanted:
         typer.echo(
-            f"{len(knowing)} of {found.members} validators support level {level}; the upgrade "
-            f"requires {found.wanted}"
+            f"{len(supporting)} of {network.members} validators support level {level}; the upgrade "
+            f"requires {network.wanted}"
         )
     else:
         typer.echo(
-            f"\n{len(knowing)} of {found.members} validators support level {level}, enough to "
+            f"\n{len(supporting)} of {network.members} validators support level {level}, enough to "
             "upgrade"
         )
-        typer.echo(_failures(found.survives(level)))
+        typer.echo(_describe_fault_tolerance(network.survives(level)))
         typer.echo("next: tallystick network level raise --latest --as GOVERNOR")
 
 
-def _failures(survives: int) -> str:
-    if not survives:
+def _describe_fault_tolerance(tolerated: int) -> str:
+    if not tolerated:
         return "after the upgrade, the network stops if any of them fails"
     return (
-        f"after the upgrade, the network keeps settling if {survives} of them "
-        f"{'fails' if survives == 1 else 'fail'}"
+        f"after the upgrade, the network keeps settling if {tolerated} of them "
+        f"{'fails' if tolerated == 1 else 'fail'}"
     )
 
 
-def _release(node: "NodeLevel") -> str:
+def _format_release(node: "NodeLevel") -> str:
     if node.error is not None:
         return "no answer" if node.error.code == "UNREACHABLE" else "no access"
     return node.release or f"before {FIRST_RELEASE_WITH_VERSION}"
 
 
-def _part(node: "NodeLevel") -> str:
+def _format_role(node: "NodeLevel") -> str:
     return "" if node.error is not None else "member" if node.votes else "observer"

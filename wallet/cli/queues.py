@@ -7,17 +7,17 @@ import typer
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import BodyId, TxDigest
-from tallystick.wallet.argument_checks import account_from, id_from
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import TIMEOUT_S, Amount, Holder, Json, Payer, Timeout
 from tallystick.wallet.cli.outcome_output import show_outcome
-from tallystick.wallet.cli.output import moment, reporting_errors, show_json, show_table
-from tallystick.wallet.cli.submission import Sending, send
+from tallystick.wallet.cli.output import format_timestamp, report_errors, show_json, show_table
+from tallystick.wallet.cli.submission import Sending, send_and_report
 from tallystick.wallet.core.outcomes import Interim, Reference
 from tallystick.wallet.core.tx_builder import Terms, uetr_of
 from tallystick.wallet.errors import OutcomeUnknown
-from tallystick.wallet.tabular.clock_times import parse_zoned_time, time_of_day
-from tallystick.wallet.tabular.typed_times import DATE, date_in, duration_in
+from tallystick.wallet.tabular.clock_times import parse_time_of_day, parse_zoned_time
+from tallystick.wallet.tabular.typed_times import DATE, parse_date, parse_duration
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -31,7 +31,7 @@ app = typer.Typer(
 TIME_FORMS = "a local time (14:30), a date and time, or a duration from now (90m)"
 
 Asset = Annotated[str, typer.Argument(help="Asset code, such as USD.")]
-Which = Annotated[
+PaymentArgument = Annotated[
     str, typer.Argument(metavar="PAYMENT", help="The payment's --id, or its id in `queue show`.")
 ]
 OtherPayer = Annotated[
@@ -41,7 +41,7 @@ OtherPayer = Annotated[
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def pay(
     creditor: Annotated[str, typer.Argument(help="Payee's account (40 hex digits).")],
     amount: Amount,
@@ -72,16 +72,19 @@ def pay(
 
     The exit codes are the same as for `pay`. A queued payment exits with 3: it is not final.
     """
-    from tallystick.wallet.core.queue_builder import priority_of
+    from tallystick.wallet.core.queue_builder import parse_priority
 
-    times = _typed_time(earliest, "--earliest", time()), _typed_time(latest, "--latest", time.max)
+    times = (
+        _parse_time_option(earliest, "--earliest", time()),
+        _parse_time_option(latest, "--latest", time.max),
+    )
 
-    async def call(wallet: "Wallet") -> "Outcome":
+    async def queue_payment(wallet: "Wallet") -> "Outcome":
         outcome = await wallet.queue_payment(
             creditor,
             amount,
             asset,
-            priority=priority_of(priority),
+            priority=parse_priority(priority),
             earliest=times[0],
             latest=times[1],
             for_customer=for_customer,
@@ -90,14 +93,14 @@ def pay(
             timeout_s=sender.timeout_s,
         )
         if wait and isinstance(outcome, Interim):
-            return await _ending(wallet, outcome.reference, sender.timeout_s)
+            return await _wait_or_resolve(wallet, outcome.reference, sender.timeout_s)
         return outcome
 
-    sender.send(call)
+    sender.send(queue_payment)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def show(
     asset: Asset,
     bank: Annotated[
@@ -109,21 +112,23 @@ def show(
 ) -> None:
     """List your bank's queue, front first. A proof shows that the list is complete."""
 
-    async def call(wallet: "Wallet") -> "PaymentQueue":
-        named = {each.name: each.id for each in wallet.network.genesis.participants}
-        if bank and bank not in named and not (bank.isascii() and bank.isdigit()):
-            raise typer.BadParameter(f"--bank must be a number or one of {', '.join(named)}")
-        return await wallet.queue(asset, bank=int(named.get(bank, bank)) if bank else None)
+    async def fetch_queue(wallet: "Wallet") -> "PaymentQueue":
+        bank_ids = {
+            participant.name: participant.id for participant in wallet.network.genesis.participants
+        }
+        if bank and bank not in bank_ids and not (bank.isascii() and bank.isdigit()):
+            raise typer.BadParameter(f"--bank must be a number or one of {', '.join(bank_ids)}")
+        return await wallet.queue(asset, bank=int(bank_ids.get(bank, bank)) if bank else None)
 
-    with reporting_errors(json):
-        document = _queue_document(holder.run(call, key=not (holder.account or bank)))
+    with report_errors(json):
+        document = _build_queue_document(holder.run(fetch_queue, key=not (holder.account or bank)))
         if json:
             show_json(document)
             return
         rows = [
-            (each["priority"], each["amount"], each["payee"], moment(each["from_ms"]),
-             moment(each["latest_ms"]), each["uetr"] or each["id"])
-            for each in document["payments"]
+            (payment["priority"], payment["amount"], payment["payee"], format_timestamp(payment["from_ms"]),
+             format_timestamp(payment["latest_ms"]), payment["uetr"] or payment["id"])
+            for payment in document["payments"]
         ]  # fmt: skip
         if rows:
             show_table(("priority", "amount", "payee", "due from", "expires", "id"), rows)
@@ -134,9 +139,9 @@ def show(
 
 
 @app.command("wait")
-@grouped
+@expand_option_groups
 def wait_(
-    payment: Which,
+    payment: PaymentArgument,
     payer: OtherPayer = "",
     *,
     holder: Holder,
@@ -145,18 +150,18 @@ def wait_(
 ) -> None:
     """Wait until a queued payment ends. Exits with 3 if it is still queued after --timeout."""
 
-    async def call(wallet: "Wallet") -> "tuple[Outcome, Terms]":
-        found = await wallet.resolve(_named(wallet, payment, payer))
-        return await _ending(wallet, found.reference, timeout), wallet.terms
+    async def wait_for_payment(wallet: "Wallet") -> "tuple[Outcome, Terms]":
+        current = await wallet.resolve(_build_reference(wallet, payment, payer))
+        return await _wait_or_resolve(wallet, current.reference, timeout), wallet.terms
 
-    with reporting_errors(json):
-        show_outcome(*holder.run(call, key=not (holder.account or payer)), json)
+    with report_errors(json):
+        show_outcome(*holder.run(wait_for_payment, key=not (holder.account or payer)), json)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def cancel(
-    payment: Which,
+    payment: PaymentArgument,
     payer: OtherPayer = "",
     id_: Annotated[
         str, typer.Option("--id", help="Idempotency key. By default it is derived from PAYMENT.")
@@ -168,29 +173,29 @@ def cancel(
 ) -> None:
     """Remove a payment from the queue. Exits with 1 if the payment had already ended."""
 
-    async def call(wallet: "Wallet") -> "Outcome":
-        named = _named(wallet, payment, payer)
-        return await wallet.cancel_queued(named, id=id_ or None, timeout_s=timeout)
+    async def cancel_payment(wallet: "Wallet") -> "Outcome":
+        reference = _build_reference(wallet, payment, payer)
+        return await wallet.cancel_queued(reference, id=id_ or None, timeout_s=timeout)
 
-    send(who, call, json, id_)
+    send_and_report(who, cancel_payment, json, id_)
 
 
 @app.command("priority")
-@grouped
+@expand_option_groups
 def priority_(
-    payment: Which,
+    payment: PaymentArgument,
     priority: Annotated[str, typer.Argument(help="normal, high or urgent.")],
     payer: OtherPayer = "",
     *,
     sender: Sending,
 ) -> None:
     """Change a queued payment's priority. It goes behind the others of that priority."""
-    from tallystick.wallet.core.queue_builder import priority_of
+    from tallystick.wallet.core.queue_builder import parse_priority
 
     sender.send(
         lambda wallet: wallet.set_priority(
-            _named(wallet, payment, payer),
-            priority_of(priority),
+            _build_reference(wallet, payment, payer),
+            parse_priority(priority),
             id=sender.id,
             timeout_s=sender.timeout_s,
         )
@@ -198,33 +203,35 @@ def priority_(
 
 
 @app.command()
-@grouped
-def front(payment: Which, payer: OtherPayer = "", *, sender: Sending) -> None:
+@expand_option_groups
+def front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
     """Move a queued payment ahead of the others of its priority."""
     sender.send(
         lambda wallet: wallet.move_to_front(
-            _named(wallet, payment, payer), id=sender.id, timeout_s=sender.timeout_s
+            _build_reference(wallet, payment, payer), id=sender.id, timeout_s=sender.timeout_s
         )
     )
 
 
 @app.command()
-@grouped
-def end(payment: Which, payer: OtherPayer = "", *, sender: Sending) -> None:
+@expand_option_groups
+def end(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
     """Move a queued payment behind the others of its priority."""
     sender.send(
         lambda wallet: wallet.move_to_end(
-            _named(wallet, payment, payer), id=sender.id, timeout_s=sender.timeout_s
+            _build_reference(wallet, payment, payer), id=sender.id, timeout_s=sender.timeout_s
         )
     )
 
 
-def _named(wallet: "Wallet", payment: str, payer: str) -> Reference:
-    account = account_from(payer) if payer else wallet.account
-    return Reference(account, id_from(payment), TxDigest(b""), BodyId(b""))
+def _build_reference(wallet: "Wallet", payment: str, payer: str) -> Reference:
+    account = parse_account_id(payer) if payer else wallet.account
+    return Reference(account, parse_or_generate_id(payment), TxDigest(b""), BodyId(b""))
 
 
-async def _ending(wallet: "Wallet", payment: Reference, timeout_s: float | None) -> "Outcome":
+async def _wait_or_resolve(
+    wallet: "Wallet", payment: Reference, timeout_s: float | None
+) -> "Outcome":
     """Return a payment's final outcome, or its current state after the timeout."""
     try:
         return await wallet.wait_for_outcome(payment, timeout_s=timeout_s)
@@ -232,35 +239,35 @@ async def _ending(wallet: "Wallet", payment: Reference, timeout_s: float | None)
         return await wallet.resolve(payment)
 
 
-def _typed_time(text: str, option: str, whole_day: time) -> datetime | timedelta | None:
-    """Parse --earliest or --latest. A date without a time means `whole_day` on that date."""
-    if not text or (duration := duration_in(text)) is not None:
+def _parse_time_option(text: str, option: str, default_time: time) -> datetime | timedelta | None:
+    """Parse --earliest or --latest. A date without a time means `default_time` on that date."""
+    if not text or (duration := parse_duration(text)) is not None:
         return duration if text else None
     try:
         if (typed_date := DATE.search(text)) is None:
-            return datetime.combine(datetime.now().astimezone(), time()) + time_of_day(text)
-        day, clock = date_in(text), text[typed_date.end() :].strip(" ,Tt")
+            return datetime.combine(datetime.now().astimezone(), time()) + parse_time_of_day(text)
+        day, clock = parse_date(text), text[typed_date.end() :].strip(" ,Tt")
         if not clock:
-            return datetime.combine(day, whole_day)
+            return datetime.combine(day, default_time)
         elapsed, zone = parse_zoned_time(clock)
         return datetime.combine(day, time(), zone) + elapsed
-    except Refused as refused:
-        raise typer.BadParameter(f"{option}: {refused.detail}") from None
+    except Refused as error:
+        raise typer.BadParameter(f"{option}: {error.detail}") from None
 
 
-def _queue_document(queue: "PaymentQueue") -> dict[str, Any]:
+def _build_queue_document(queue: "PaymentQueue") -> dict[str, Any]:
     payments = [
         {
-            "id": each.id.hex(),
-            "uetr": uetr_of(each.id),
-            "payer": each.payer.hex(),
-            "payee": each.payee.hex(),
-            "amount": f"{each.amount:f}",
-            "priority": each.priority.name.lower(),
-            "from_ms": each.from_ms,
-            "latest_ms": each.latest_ms,
+            "id": payment.id.hex(),
+            "uetr": uetr_of(payment.id),
+            "payer": payment.payer.hex(),
+            "payee": payment.payee.hex(),
+            "amount": f"{payment.amount:f}",
+            "priority": payment.priority.name.lower(),
+            "from_ms": payment.from_ms,
+            "latest_ms": payment.latest_ms,
         }
-        for each in queue.payments
+        for payment in queue.payments
     ]
-    place = {"bank": queue.bank, "asset": queue.asset, "height": queue.height}
-    return place | {"time_ms": queue.time_ms, "total": f"{queue.total:f}", "payments": payments}
+    header = {"bank": queue.bank, "asset": queue.asset, "height": queue.height}
+    return header | {"time_ms": queue.time_ms, "total": f"{queue.total:f}", "payments": payments}

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import (
-    GENESIS_HERE,
+    DEFAULT_GENESIS_FILE,
     TIMEOUT_S,
     Force,
     GenesisFile,
@@ -20,10 +20,10 @@ from tallystick.wallet.cli.options import (
     Reader,
     Timeout,
 )
-from tallystick.wallet.cli.outcome_output import outcome_document, show_outcome
-from tallystick.wallet.cli.output import NO, fail, reporting_errors, show_json
-from tallystick.wallet.cli.verification_output import show_verdict
-from tallystick.wallet.cli.wallet_factory import genesis_at
+from tallystick.wallet.cli.outcome_output import build_outcome_document, show_outcome
+from tallystick.wallet.cli.output import EXIT_REJECTED, exit_with_error, report_errors, show_json
+from tallystick.wallet.cli.verification_output import show_verification_result
+from tallystick.wallet.cli.wallet_factory import load_genesis_file
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile
 
@@ -42,7 +42,7 @@ app = typer.Typer(no_args_is_help=True, help="Fetch and verify proofs of payment
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def show(
     account: Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")],
     id_: Annotated[
@@ -63,15 +63,15 @@ def show(
     """
     from tallystick.network.proofs.json_format import receipt_to_bytes
 
-    wanted = _digest(digest) if digest else None
+    digest_bytes = _parse_digest(digest) if digest else None
 
-    async def call(wallet: "Wallet") -> "tuple[Outcome, Terms]":
-        return await wallet.resolve(account, id_, wanted), wallet.terms
+    async def fetch_outcome(wallet: "Wallet") -> "tuple[Outcome, Terms]":
+        return await wallet.resolve(account, id_, digest_bytes), wallet.terms
 
-    with reporting_errors(json):
+    with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        outcome, terms = reader.run(call, key=False)
+        outcome, terms = reader.run(fetch_outcome, key=False)
         receipt = getattr(outcome, "receipt", None)
         if out is not None and receipt is not None:
             write_output(out, receipt_to_bytes(receipt), replace=force)
@@ -79,7 +79,7 @@ def show(
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def absent(
     account: Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")],
     id_: Annotated[
@@ -122,29 +122,29 @@ def absent(
       2 invalid command line or file
       3 not known yet: the window is still open, try again later
     """
-    wanted = _digest(digest) if digest else None
+    digest_bytes = _parse_digest(digest) if digest else None
 
-    async def call(wallet: "Wallet") -> "tuple[Outcome, Terms]":
-        found = find_transaction_in_file(transaction, account, id_, wanted, wallet.digester)
-        waits_s = TIMEOUT_S if timeout is None else timeout
+    async def prove_absence(wallet: "Wallet") -> "tuple[Outcome, Terms]":
+        signed = find_transaction_in_file(transaction, account, id_, digest_bytes, wallet.digester)
+        timeout_s = TIMEOUT_S if timeout is None else timeout
         return await wallet.resolve(
-            account, id_, transaction=found, timeout_s=waits_s
+            account, id_, transaction=signed, timeout_s=timeout_s
         ), wallet.terms
 
-    with reporting_errors(json):
+    with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        outcome, terms = reader.run(call, key=False)
+        outcome, terms = reader.run(prove_absence, key=False)
         absence = getattr(outcome, "absence", None)
         if absence is None:
             show_outcome(outcome, terms, json)
-            raise typer.Exit(NO)
+            raise typer.Exit(EXIT_REJECTED)
         if out is not None:
             from tallystick.network.proofs.json_format import absence_to_bytes
 
             write_output(out, absence_to_bytes(absence), replace=force)
         if json:
-            show_json(outcome_document(outcome, terms))
+            show_json(build_outcome_document(outcome, terms))
         else:
             typer.secho("PROVEN: never ordered, and never can be", fg="green", bold=True)
 
@@ -152,7 +152,7 @@ def absent(
 @app.command()
 def verify(
     file: Annotated[Path, typer.Argument(help="Receipt or other proof file.")],
-    genesis: GenesisFile = GENESIS_HERE,
+    genesis: GenesisFile = DEFAULT_GENESIS_FILE,
     payee: Annotated[str | None, typer.Option(metavar="ACCOUNT", help="Expected payee.")] = None,
     payer: Annotated[str | None, typer.Option(metavar="ACCOUNT", help="Expected payer.")] = None,
     amount: Annotated[
@@ -195,22 +195,22 @@ def verify(
     from tallystick.network.proofs.verifier import Verifier
     from tallystick.network.wire.errors import Refused
     from tallystick.wallet.cli.message_proofs import verify_saved_message
-    from tallystick.wallet.cli.payment_requests import text_of
+    from tallystick.wallet.cli.payment_requests import read_text_or_file
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.cli.statement_proofs import is_statement, verify_saved_statement
     from tallystick.wallet.errors import Untrusted
-    from tallystick.wallet.verification.proof_files import matched_to_request
+    from tallystick.wallet.verification.proof_files import add_request_check
 
-    with reporting_errors(json):
-        document = genesis_at(genesis)
+    with report_errors(json):
+        document = load_genesis_file(genesis)
         verifier, expected = (
             Verifier(document),
             ExpectedPayment(payee, payer, amount, asset, reference),
         )
         try:
             content = read_proof(file, STATEMENT_BYTES_MAX)
-        except BadFile as unreadable:
-            fail(unreadable, json, EXIT_NOT_VERIFIED)
+        except BadFile as read_error:
+            exit_with_error(read_error, json, EXIT_NOT_VERIFIED)
         try:
             if request is not None and (
                 is_statement(content) or is_message_proof(content) or is_absence(content)
@@ -224,25 +224,25 @@ def verify(
                 raise typer.Exit(verify_saved_message(content, verifier, expected, json))
             if is_absence(content):
                 absence = absence_from_bytes(content)
-                verdict = verifier.expected(verify_absence(absence, document), expected)
-                show_verdict(verdict, absence, Terms.of(document), json)
+                verdict = verifier.verify_expected(verify_absence(absence, document), expected)
+                show_verification_result(verdict, absence, Terms.of(document), json)
                 raise typer.Exit(verdict.exit_code)
             receipt = receipt_from_bytes(content)
-        except Refused as refused:
+        except Refused as refusal:
             hint = (
                 "The file is not a receipt, or was modified. Fetch it again with `tallystick "
                 "receipt show`."
             )
-            error = Untrusted(f"{file} cannot be read as a receipt: {refused.detail}", hint=hint)
-            fail(error, json, EXIT_NOT_VERIFIED)
-        verdict = verifier.expected(verifier.receipt(receipt), expected)
+            error = Untrusted(f"{file} cannot be read as a receipt: {refusal.detail}", hint=hint)
+            exit_with_error(error, json, EXIT_NOT_VERIFIED)
+        verdict = verifier.verify_expected(verifier.receipt(receipt), expected)
         if request is not None:
-            verdict = matched_to_request(verdict, receipt, text_of(request))
-        show_verdict(verdict, receipt, Terms.of(document), json)
+            verdict = add_request_check(verdict, receipt, read_text_or_file(request))
+        show_verification_result(verdict, receipt, Terms.of(document), json)
     raise typer.Exit(verdict.exit_code)
 
 
-def _digest(text: str) -> bytes:
+def _parse_digest(text: str) -> bytes:
     if not re.fullmatch("(0x)?[0-9a-fA-F]{64}", text):
         raise typer.BadParameter(f"a digest must be 64 hex digits, got {text!r}")
     return bytes.fromhex(text.removeprefix("0x"))
@@ -261,21 +261,21 @@ def find_transaction_in_file(
     from tallystick.wallet.core.tx_builder import parse_account, parse_id
     from tallystick.wallet.transport.network_file import read_bounded
 
-    names = (parse_account(account), parse_id(id_))
-    found: dict[bytes, Transaction] = {}
-    for each in _HEX.finditer(read_bounded(path, FILE_BYTES_MAX)):
+    key = (parse_account(account), parse_id(id_))
+    by_digest: dict[bytes, Transaction] = {}
+    for match in _HEX.finditer(read_bounded(path, FILE_BYTES_MAX)):
         try:
-            transaction = decode(bytes.fromhex(each[0].decode()))
+            transaction = decode(bytes.fromhex(match[0].decode()))
         except Refused:
             continue
-        if (transaction.account, transaction.id) == names:
-            found[digester.digest(transaction)] = transaction
-    if digest is not None and digest in found:
-        return found[digest]
-    if digest is None and len(found) == 1:
-        return next(iter(found.values()))
-    if digest is None and found:
-        digests = ", ".join(each.hex() for each in found)
+        if (transaction.account, transaction.id) == key:
+            by_digest[digester.digest(transaction)] = transaction
+    if digest is not None and digest in by_digest:
+        return by_digest[digest]
+    if digest is None and len(by_digest) == 1:
+        return next(iter(by_digest.values()))
+    if digest is None and by_digest:
+        digests = ", ".join(candidate.hex() for candidate in by_digest)
         raise BadFile(
             f"{path} contains several transactions with this id",
             hint=f"Specify one of these digests: {digests}",

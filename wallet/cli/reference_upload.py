@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from tallystick.network.card_numbers import card_numbers_among
+from tallystick.network.card_numbers import find_texts_with_card_numbers
 from tallystick.network.proofs.payment_details import is_reference
 from tallystick.wallet.errors import WalletError
 
@@ -19,22 +19,22 @@ NOTING_S: Final = 3.0
 """Timeout for the upload. It is short because the payments do not depend on it."""
 
 
-async def note_references(
-    wallet: "Wallet", named: "Iterable[tuple[AccountId, PaymentId, str]]"
+async def upload_references(
+    wallet: "Wallet", payments: "Iterable[tuple[AccountId, PaymentId, str]]"
 ) -> None:
     """Upload human-readable payment ids, such as invoice numbers, to the books service so that
     payment lists can show them.
 
     Do nothing if the network has no books service. Errors are ignored.
     """
-    wanted = [each for each in named if is_reference(each[2])]
-    for number in reversed(card_numbers_among([text for _, _, text in wanted])):
-        del wanted[
-            number
+    references = [payment for payment in payments if is_reference(payment[2])]
+    for index in reversed(find_texts_with_card_numbers([text for _, _, text in references])):
+        del references[
+            index
             # an older release allowed card numbers, and one would make the books service reject the
             # batch
         ]
-    if wanted and wallet.books.known:
+    if references and wallet.books.known:
         with suppress(WalletError, TimeoutError):
             async with asyncio.timeout(NOTING_S):
-                await wallet.books.note_references(wanted)
+                await wallet.books.note_references(references)

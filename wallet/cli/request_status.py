@@ -7,20 +7,20 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from tallystick.wallet.cli.history import document_of
-from tallystick.wallet.cli.instructions import authorization_document
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.history import build_entry_document
+from tallystick.wallet.cli.instructions import build_authorization_document
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import TIMEOUT_S, Holder, Json, Timeout
 from tallystick.wallet.cli.output import (
-    DONE,
-    NO,
-    NOT_FINAL,
-    reporting_errors,
+    EXIT_NOT_FINAL,
+    EXIT_OK,
+    EXIT_REJECTED,
+    report_errors,
     show_json,
     show_pairs,
     show_table,
 )
-from tallystick.wallet.cli.payment_requests import text_of
+from tallystick.wallet.cli.payment_requests import read_text_or_file
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -29,14 +29,19 @@ if TYPE_CHECKING:
 
 AMOUNTS: Final = ("processing", "paid", "refunded", "refunding", "refundable")
 COLUMNS: Final = ("place", "amount", "asset", "verdict", "refunded", "refundable")
-EXIT_CODES: Final = {"paid": DONE, "refunded": NO, "cancelled": NO, "expired": NO}
+EXIT_CODES: Final = {
+    "paid": EXIT_OK,
+    "refunded": EXIT_REJECTED,
+    "cancelled": EXIT_REJECTED,
+    "expired": EXIT_REJECTED,
+}
 
-CANCEL_EXIT_CODES: Final = {"cancelled": DONE, "processing": NOT_FINAL}
+CANCEL_EXIT_CODES: Final = {"cancelled": EXIT_OK, "processing": EXIT_NOT_FINAL}
 
 RequestText = Annotated[str, typer.Argument(help="The payment request, as text, a link or a file.")]
 
 
-@grouped
+@expand_option_groups
 def request_status(
     request: RequestText,
     *,
@@ -59,18 +64,20 @@ def request_status(
     """
     from tallystick.wallet.core.payment_request import PaymentRequest
 
-    with reporting_errors(json):
-        asked = PaymentRequest.read(text_of(request))
+    with report_errors(json):
+        parsed = PaymentRequest.read(read_text_or_file(request))
 
-        async def call(wallet: "Wallet") -> "RequestStatus":
-            return await wallet.request_status(asked, timeout_s=timeout)
+        async def fetch_status(wallet: "Wallet") -> "RequestStatus":
+            return await wallet.request_status(parsed, timeout_s=timeout)
 
-        status = replace(holder, account=holder.account or asked.payee.hex()).run(call, key=False)
-        _show_status(asked, status, json)
-    raise typer.Exit(EXIT_CODES.get(status.state, NOT_FINAL))
+        status = replace(holder, account=holder.account or parsed.payee.hex()).run(
+            fetch_status, key=False
+        )
+        _show_status(parsed, status, json)
+    raise typer.Exit(EXIT_CODES.get(status.state, EXIT_NOT_FINAL))
 
 
-@grouped
+@expand_option_groups
 def request_cancel(
     request: RequestText, *, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False
 ) -> None:
@@ -87,23 +94,25 @@ def request_cancel(
     """
     from tallystick.wallet.core.payment_request import PaymentRequest
 
-    with reporting_errors(json):
-        parsed = PaymentRequest.read(text_of(request))
+    with report_errors(json):
+        parsed = PaymentRequest.read(read_text_or_file(request))
 
-        async def call(wallet: "Wallet") -> "RequestStatus":
+        async def cancel_request(wallet: "Wallet") -> "RequestStatus":
             return await wallet.cancel_request(parsed, timeout_s=timeout)
 
-        status = replace(holder, account=holder.account or parsed.payee.hex()).run(call, key=True)
+        status = replace(holder, account=holder.account or parsed.payee.hex()).run(
+            cancel_request, key=True
+        )
         _show_status(parsed, status, json)
-    raise typer.Exit(CANCEL_EXIT_CODES.get(status.state, NO))
+    raise typer.Exit(CANCEL_EXIT_CODES.get(status.state, EXIT_REJECTED))
 
 
-def _show_status(asked: "PaymentRequest", status: "RequestStatus", json: bool) -> None:
-    summary = {"order": asked.reference, "state": status.state.value, "asset": status.asset}
+def _show_status(request: "PaymentRequest", status: "RequestStatus", json: bool) -> None:
+    summary = {"order": request.reference, "state": status.state.value, "asset": status.asset}
     summary |= {name: str(getattr(status, name)) for name in AMOUNTS}
-    if asked.capture == "manual":
+    if request.capture == "manual":
         summary["authorized"] = str(status.authorized)
-    payments = _payment_documents(status)
+    payments = _build_payment_documents(status)
     if json:
         details: dict[str, Any] = {
             "paid_by": status.paid_by,
@@ -111,23 +120,25 @@ def _show_status(asked: "PaymentRequest", status: "RequestStatus", json: bool) -
             "height": status.height,
             "payments": payments,
         }
-        if asked.capture == "manual":
-            details["authorizations"] = list(map(authorization_document, status.authorizations))
+        if request.capture == "manual":
+            details["authorizations"] = list(
+                map(build_authorization_document, status.authorizations)
+            )
         show_json(summary | details)
     else:
         show_pairs(summary)
         if payments:
-            show_table(COLUMNS, [[each[name] for name in COLUMNS] for each in payments])
+            show_table(COLUMNS, [[payment[name] for name in COLUMNS] for payment in payments])
 
 
-def _payment_documents(status: "RequestStatus") -> list[dict[str, Any]]:
+def _build_payment_documents(status: "RequestStatus") -> list[dict[str, Any]]:
     return [
-        document_of(each.entry)
+        build_entry_document(payment.entry)
         | {
-            "verdict": each.verdict.value,
-            "refunded": str(each.refunded),
-            "refunding": str(each.refunding),
-            "refundable": str(each.refundable),
+            "verdict": payment.verdict.value,
+            "refunded": str(payment.refunded),
+            "refunding": str(payment.refunding),
+            "refundable": str(payment.refundable),
         }
-        for each in status.payments
+        for payment in status.payments
     ]

@@ -1,7 +1,7 @@
 """Tracks the transactions that a command has sent, so that a later error never implies that nothing
 was sent.
 
-`command_wallet` updates the record before sending each transaction, and `output.reporting_errors`
+`command_wallet` updates the record before sending each transaction, and `output.report_errors`
 reads it when a command fails. A process runs one command, so the record is global.
 """
 

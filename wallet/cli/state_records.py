@@ -10,11 +10,18 @@ import typer
 
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.wallet.cli.governance_history import changes
-from tallystick.wallet.cli.option_groups import grouped
-from tallystick.wallet.cli.options import GENESIS_HERE, Force, GenesisFile, Json, Out, Reader
-from tallystick.wallet.cli.output import escape_controls, fail, reporting_errors, show_json
-from tallystick.wallet.cli.verification_output import check_documents, show_checks
-from tallystick.wallet.cli.wallet_factory import genesis_at
+from tallystick.wallet.cli.option_groups import expand_option_groups
+from tallystick.wallet.cli.options import (
+    DEFAULT_GENESIS_FILE,
+    Force,
+    GenesisFile,
+    Json,
+    Out,
+    Reader,
+)
+from tallystick.wallet.cli.output import escape_controls, exit_with_error, report_errors, show_json
+from tallystick.wallet.cli.verification_output import build_check_documents, show_checks
+from tallystick.wallet.cli.wallet_factory import load_genesis_file
 
 if TYPE_CHECKING:
     from tallystick.network.proofs.state_records import ProvenRecord
@@ -50,7 +57,7 @@ app.command()(changes)
 
 
 @app.command()
-@grouped
+@expand_option_groups
 def show(
     record: Annotated[
         str,
@@ -67,27 +74,27 @@ def show(
 ) -> None:
     """Fetch and verify a state record, or a proof that it does not exist."""
 
-    async def call(wallet: "Wallet") -> "tuple[ProvenRecord, Genesis]":
+    async def fetch_record(wallet: "Wallet") -> "tuple[ProvenRecord, Genesis]":
         return await wallet.record(record), wallet.network.genesis
 
-    with reporting_errors(json):
+    with report_errors(json):
         if out is not None:
             check_writable(out, replace=force)
-        found, genesis = reader.run(call, key=False)
+        proven, genesis = reader.run(fetch_record, key=False)
         if out is not None:
             from tallystick.network.proofs.state_records import record_to_bytes
 
-            write_output(out, record_to_bytes(found), replace=force)
+            write_output(out, record_to_bytes(proven), replace=force)
         if json:
-            show_json(_document(found))
+            show_json(_build_record_document(proven))
         else:
-            _say(found, genesis)
+            _print_record(proven, genesis)
 
 
 @app.command()
 def verify(
     file: Annotated[Path, typer.Argument(help="File saved by `record show --out`.")],
-    genesis: GenesisFile = GENESIS_HERE,
+    genesis: GenesisFile = DEFAULT_GENESIS_FILE,
     json: Json = False,
 ) -> None:
     """Verify a saved state record offline, using only the genesis file.
@@ -102,38 +109,38 @@ def verify(
     from tallystick.wallet.cli.proof_files import read_proof
     from tallystick.wallet.errors import Untrusted
 
-    with reporting_errors(json):
-        trusted = genesis_at(genesis)
+    with report_errors(json):
+        trusted_genesis = load_genesis_file(genesis)
         try:
             record = record_from_bytes(read_proof(file))
-        except Refused as refused:
+        except Refused as refusal:
             hint = (
                 "The file is not a record, or was modified. Fetch it again with `tallystick "
                 "record show --out`."
             )
-            error = Untrusted(f"{file} cannot be read as a record: {refused.detail}", hint=hint)
-            fail(error, json, EXIT_NOT_VERIFIED)
-        verdict = verify_record(record, trusted)
+            error = Untrusted(f"{file} cannot be read as a record: {refusal.detail}", hint=hint)
+            exit_with_error(error, json, EXIT_NOT_VERIFIED)
+        verdict = verify_record(record, trusted_genesis)
         if json:
-            checks = check_documents(verdict.checks)
-            document = _document(record) if verdict.ok else {}
+            checks = build_check_documents(verdict.checks)
+            document = _build_record_document(record) if verdict.ok else {}
             show_json({"verified": verdict.ok, "checks": checks} | document)
         else:
             show_checks(verdict.checks)
             typer.echo("VERIFIED" if verdict.ok else "NOT VERIFIED: this file proves nothing.")
             if verdict.ok:
-                _say(record, trusted)
+                _print_record(record, trusted_genesis)
     raise typer.Exit(verdict.exit_code)
 
 
-def _document(record: "ProvenRecord") -> dict[str, Any]:
+def _build_record_document(record: "ProvenRecord") -> dict[str, Any]:
     """Convert a verified record to a JSON object, with bytes as hex and fields in the order of
     docs/reference/wire-formats.md, section 5.
     """
     import msgspec
 
     header = record.block.header
-    fields = None if record.value is None else _plain(msgspec.msgpack.decode(record.value))
+    fields = None if record.value is None else _hexify_bytes(msgspec.msgpack.decode(record.value))
     return {
         "key": record.key.hex(),
         "exists": record.value is not None,
@@ -143,43 +150,43 @@ def _document(record: "ProvenRecord") -> dict[str, Any]:
     }
 
 
-def _plain(value: Any) -> Any:
+def _hexify_bytes(value: Any) -> Any:
     if isinstance(value, list):
-        return [_plain(each) for each in value]
+        return [_hexify_bytes(item) for item in value]
     return value.hex() if isinstance(value, bytes) else value
 
 
-def _say(record: "ProvenRecord", genesis: "Genesis") -> None:
-    document = _document(record)
-    place = f"after block {document['height']}"
+def _print_record(record: "ProvenRecord", genesis: "Genesis") -> None:
+    document = _build_record_document(record)
+    heading = f"after block {document['height']}"
     if not document["exists"]:
-        typer.echo(f"{place}: there is no such record")
+        typer.echo(f"{heading}: there is no such record")
         return
     if record.key == b"rules":
         from tallystick.wallet.cli.limits_table import show_limits
 
         show_limits(record, genesis)
         return
-    typer.echo(f"{place}:")
+    typer.echo(f"{heading}:")
     format_, *fields = document["fields"]
     names = FIELDS.get(bytes.fromhex(document["key"]).split(b"/")[0]) if format_ in (1, 2) else None
     if names is None:
         # a record type that this release does not know
         typer.echo(f"  {escape_controls(document['fields'])}")
         return
-    for name, field in _labelled(names, fields):
+    for name, field in _label_fields(names, fields):
         if name not in ENTRIES:
             typer.echo(f"  {name}: {escape_controls(field)}")
             continue
         typer.echo(f"  {name}:{'' if field else ' none'}")
         for entry in field:
-            said = _labelled(ENTRIES[name], entry)
+            pairs = _label_fields(ENTRIES[name], entry)
             typer.echo(
-                "    " + ", ".join(f"{part} {escape_controls(value)}" for part, value in said)
+                "    " + ", ".join(f"{part} {escape_controls(value)}" for part, value in pairs)
             )
 
 
-def _labelled(names: Sequence[str], values: Sequence[Any]) -> list[tuple[str, Any]]:
+def _label_fields(names: Sequence[str], values: Sequence[Any]) -> list[tuple[str, Any]]:
     """Pair each field of a state record with its name, for display.
 
     A record may omit trailing fields. Extra fields from a later release are labelled by position.

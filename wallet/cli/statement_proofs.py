@@ -7,10 +7,14 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from tallystick.network.proofs.statement_file import AssetTotals, statement_from_bytes, totals_of
+from tallystick.network.proofs.statement_file import (
+    AssetTotals,
+    compute_asset_totals,
+    statement_from_bytes,
+)
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.wallet.cli.output import show_json, show_table
-from tallystick.wallet.cli.verification_output import check_documents, show_checks
+from tallystick.wallet.cli.verification_output import build_check_documents, show_checks
 from tallystick.wallet.core.tx_builder import Terms
 
 if TYPE_CHECKING:
@@ -32,13 +36,13 @@ def verify_saved_statement(content: bytes, genesis: "Genesis", json: bool) -> in
     """
     statement = statement_from_bytes(content)
     verdict, terms = verify_statement(statement, genesis), Terms.of(genesis)
-    assets = totals_of(statement) if verdict.ok else ()
+    assets = compute_asset_totals(statement) if verdict.ok else ()
     has_reservations = any(asset.reserved_change_minor for asset in assets)
     columns = (*COLUMNS, "reserved_change") if has_reservations else COLUMNS
     rows = [_format_totals(asset, terms)[: len(columns)] for asset in assets]
     if json:
         totals = [dict(zip(columns, row, strict=True)) for row in rows]
-        checks = check_documents(verdict.checks)
+        checks = build_check_documents(verdict.checks)
         show_json({"verified": verdict.ok, "checks": checks, "totals": totals})
         return verdict.exit_code
     show_checks(verdict.checks)

@@ -5,14 +5,14 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from tallystick.wallet.cli.option_groups import grouped
+from tallystick.wallet.cli.option_groups import expand_option_groups
 from tallystick.wallet.cli.options import Json, Reader
 from tallystick.wallet.cli.output import (
-    DONE,
-    NO,
-    UNREACHABLE,
+    EXIT_OK,
+    EXIT_REJECTED,
+    EXIT_UNREACHABLE,
     escape_controls,
-    reporting_errors,
+    report_errors,
     show_json,
     show_table,
 )
@@ -22,28 +22,32 @@ if TYPE_CHECKING:
     from tallystick.wallet.reads.node_reader import NodeStatus
 
 
-@grouped
+@expand_option_groups
 def status(reader: Reader, json: Json = False) -> None:
     """Show each node's height, view, leader, state root and lag.
 
     Exits with 1 if the network is not settling payments, or 5 if no node responds.
     """
 
-    async def call(wallet: "Wallet") -> "list[NodeStatus]":
+    async def fetch_statuses(wallet: "Wallet") -> "list[NodeStatus]":
         return await wallet.status()
 
-    with reporting_errors(json):
-        found = reader.run(call, key=False)
-        nodes, unlisted, settles = [_row(each) for each in found], _unlisted(found), _settles(found)
+    with report_errors(json):
+        statuses = reader.run(fetch_statuses, key=False)
+        nodes, unlisted, is_settling = (
+            [_build_node_document(node) for node in statuses],
+            _find_unlisted_validators(statuses),
+            _can_settle(statuses),
+        )
         if json:
-            show_json({"nodes": nodes, "unlisted": unlisted, "settles": settles})
+            show_json({"nodes": nodes, "unlisted": unlisted, "settles": is_settling})
         else:
-            _table(nodes, unlisted)
-            if settles is False:
+            _print_status_table(nodes, unlisted)
+            if is_settling is False:
                 typer.echo(_STALLED_MESSAGE)
-    if settles is None:
-        raise typer.Exit(UNREACHABLE)
-    raise typer.Exit(DONE if settles else NO)
+    if is_settling is None:
+        raise typer.Exit(EXIT_UNREACHABLE)
+    raise typer.Exit(EXIT_OK if is_settling else EXIT_REJECTED)
 
 
 _STALLED_MESSAGE = (
@@ -52,57 +56,57 @@ _STALLED_MESSAGE = (
 )
 
 
-def _settles(nodes: "Sequence[NodeStatus]") -> bool | None:
+def _can_settle(nodes: "Sequence[NodeStatus]") -> bool | None:
     """Return whether the network can settle payments, which is assumed if any validator reports
     that it is ready. Return None if no node responded.
 
     Observers count only if no validator responded. A node is ready if its latest block is recent
     and it is connected to a quorum.
     """
-    said = [each.status for each in nodes if each.status is not None]
-    members = [each for each in said if each.role == "member"]
-    return any(each.ready for each in members or said) if said else None
+    statuses = [node.status for node in nodes if node.status is not None]
+    members = [report for report in statuses if report.role == "member"]
+    return any(report.ready for report in members or statuses) if statuses else None
 
 
-def _unlisted(nodes: "Sequence[NodeStatus]") -> list[dict[str, Any]]:
+def _find_unlisted_validators(nodes: "Sequence[NodeStatus]") -> list[dict[str, Any]]:
     """Return the validators that joined after network.json was written, according to the node with
     the highest block.
     """
-    said = [each.status for each in nodes if each.status is not None]
-    newest = max(said, key=lambda each: each.height, default=None)
-    names, ids = {each.name for each in nodes}, {each.node for each in said}
+    statuses = [node.status for node in nodes if node.status is not None]
+    newest = max(statuses, key=lambda report: report.height, default=None)
+    names, ids = {node.name for node in nodes}, {report.node for report in statuses}
     return [
-        {"id": each.id, "name": each.name, "up": each.up}
-        for each in (() if newest is None else newest.members)
-        if each.id not in ids and each.name not in names
+        {"id": member.id, "name": member.name, "up": member.up}
+        for member in (() if newest is None else newest.members)
+        if member.id not in ids and member.name not in names
     ]
 
 
-def _row(node: "NodeStatus") -> dict[str, Any]:
+def _build_node_document(node: "NodeStatus") -> dict[str, Any]:
     row: dict[str, Any] = {"name": node.name, "url": node.url, "up": node.status is not None}
     if node.status is None:
         error = node.error
         return row | {
             "error": None if error is None else {"code": error.code, "sentence": error.sentence}
         }
-    said = node.status
+    report = node.status
     return row | {
-        "role": said.role,
-        "height": said.height,
-        "view": said.view,
-        "leader": said.leader,
-        "link": said.link,
-        "state_root": said.state_root,
+        "role": report.role,
+        "height": report.height,
+        "view": report.view,
+        "leader": report.leader,
+        "link": report.link,
+        "state_root": report.state_root,
         "lag_ms": node.lag_ms,
-        "pool_size": said.pool_size,
-        "in_flight": said.in_flight,
-        "peers_up": list(said.peers_up),
-        "ready": said.ready,
-        "halted": said.halted,
+        "pool_size": report.pool_size,
+        "in_flight": report.in_flight,
+        "peers_up": list(report.peers_up),
+        "ready": report.ready,
+        "halted": report.halted,
     }
 
 
-def _state(code: str, sentence: str) -> str:
+def _format_failure_label(code: str, message: str) -> str:
     """Return the label that the status table shows for a node whose status query failed: "down",
     "no access" or "not asked".
 
@@ -110,12 +114,12 @@ def _state(code: str, sentence: str) -> str:
     """
     from tallystick.wallet.transport.endpoints import NOT_ASKED
 
-    if sentence.startswith(NOT_ASKED):
+    if message.startswith(NOT_ASKED):
         return "not asked"
     return "down" if code == "UNREACHABLE" else "no access"
 
 
-def _table(nodes: list[dict[str, Any]], unlisted: list[dict[str, Any]]) -> None:
+def _print_status_table(nodes: list[dict[str, Any]], unlisted: list[dict[str, Any]]) -> None:
     """Print one table row per node. Longer notes follow the table, so that it fits in 80
     columns.
     """
@@ -123,9 +127,9 @@ def _table(nodes: list[dict[str, Any]], unlisted: list[dict[str, Any]]) -> None:
     for node in nodes:
         if not node["up"]:
             error = node["error"] or {"code": "", "sentence": "no answer"}
-            sentence = error["sentence"].removeprefix(node["name"] + ": ")
-            rows.append((node["name"], _state(error["code"], sentence), *("",) * 7))
-            notes.append(f"{node['name']}: {sentence}")
+            message = error["sentence"].removeprefix(node["name"] + ": ")
+            rows.append((node["name"], _format_failure_label(error["code"], message), *("",) * 7))
+            notes.append(f"{node['name']}: {message}")
             continue
         state = "halted" if node["halted"] else "ready" if node["ready"] else "not ready"
         if node["halted"]:
@@ -145,13 +149,13 @@ def _table(nodes: list[dict[str, Any]], unlisted: list[dict[str, Any]]) -> None:
         )
     for member in unlisted:
         rows.append((member["name"], "not asked", *("",) * 7))
-        heard = "its peers can reach it" if member["up"] else "its peers cannot reach it"
+        reachability = "its peers can reach it" if member["up"] else "its peers cannot reach it"
         notes.append(
             f"{member['name']}: validator {member['id']} joined after network.json was "
-            f"written, so its address is unknown; {heard}"
+            f"written, so its address is unknown; {reachability}"
         )
-    names = ("node", "state", "height", "view", "leader", "root", "lag ms", "peers", "pool")
-    show_table(names, rows)
+    columns = ("node", "state", "height", "view", "leader", "root", "lag ms", "peers", "pool")
+    show_table(columns, rows)
     for note in notes:
         typer.echo(escape_controls(note))
     if any(

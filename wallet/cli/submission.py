@@ -13,8 +13,8 @@ from tallystick.common.atomic_files import check_writable
 from tallystick.wallet.argument_checks import new_id
 from tallystick.wallet.cli.option_groups import Group
 from tallystick.wallet.cli.options import TIMEOUT_S, Json, Payer, Timeout, TransactionId
-from tallystick.wallet.cli.outcome_output import exit_of, show_outcome
-from tallystick.wallet.cli.output import reporting_errors
+from tallystick.wallet.cli.outcome_output import exit_code_for_outcome, show_outcome
+from tallystick.wallet.cli.output import report_errors
 from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.errors import BadFile
@@ -34,44 +34,44 @@ def id_or_random(id_: str) -> str:
     return id_ or new_id()
 
 
-def send(
-    who: WalletOptions,
+def send_and_report(
+    options: WalletOptions,
     call: "Callable[[Wallet], Awaitable[Outcome]]",
     json: bool,
     id_: str = "",
-    key: bool = True,
+    needs_key: bool = True,
 ) -> None:
     """Run a command that sends one transaction: unlock the key, sign and send through the given
     callback, and print the outcome.
 
-    Exits with the outcome's code unless the transaction settled. If `who.approvals` is set, writes
-    an approval file and sends nothing.
+    Exits with the outcome's code unless the transaction settled. If `options.approvals` is set,
+    writes an approval file and sends nothing.
 
     Args:
         id_: The transaction id, reported if the command is interrupted.
-        key: False if `call` does not sign anything.
+        needs_key: False if `call` does not sign anything.
     """
 
     from tallystick.wallet.cli.approval_option import ApprovalRequired, write_approval_request
 
-    async def with_terms(wallet: "Wallet") -> "tuple[Outcome | None, Terms]":
+    async def send_with_terms(wallet: "Wallet") -> "tuple[Outcome | None, Terms]":
         try:
             return await call(wallet), wallet.terms
-        except ApprovalRequired as wanted:
-            await write_approval_request(wallet, wanted, json)
+        except ApprovalRequired as approval:
+            await write_approval_request(wallet, approval, json)
             return None, wallet.terms
 
-    with reporting_errors(json):
+    with report_errors(json):
         SENT_RECORD.again = rerun_hint(id_)
-        if who.approvals is not None:
-            _check_request(who.approvals)
-        outcome, terms = who.run(with_terms, key=key)
+        if options.approvals is not None:
+            _check_approval_path(options.approvals)
+        outcome, terms = options.run(send_with_terms, key=needs_key)
         if outcome is not None:
-            SENT_RECORD.end(exit_of(outcome))
+            SENT_RECORD.end(exit_code_for_outcome(outcome))
             show_outcome(outcome, terms, json)
 
 
-def _check_request(file: Path) -> None:
+def _check_approval_path(file: Path) -> None:
     """Raise `BadFile` or `OSError` if an approval file cannot be created at `file`."""
     try:
         check_writable(file, private=True, replace=False)
@@ -102,22 +102,22 @@ class Sender:
 
         The callback must use `self.id` as the transaction id.
         """
-        send(self.who, call, self.json, self.id)
+        send_and_report(self.who, call, self.json, self.id)
 
     def sign_and_send(self, build: "Callable[[Wallet], Transaction]") -> None:
         """Sign the transaction that `build` returns, send it, and wait for the final outcome."""
 
-        async def call(wallet: "Wallet") -> "Outcome":
+        async def sign_and_submit(wallet: "Wallet") -> "Outcome":
             return await wallet.send(wallet.sign(build(wallet)), timeout_s=self.timeout_s)
 
-        self.send(call)
+        self.send(sign_and_submit)
 
 
-def _sender(
+def _build_sender(
     *, id_: TransactionId = "", who: Payer, timeout: Timeout = TIMEOUT_S, json: Json = False
 ) -> Sender:
     return Sender(who, id_or_random(id_), timeout, json)
 
 
-Sending = Annotated[Sender, Group(_sender)]
+Sending = Annotated[Sender, Group(_build_sender)]
 """Option group for commands that sign and send one transaction."""

@@ -14,58 +14,64 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
-SECONDS_MAX: Final = 10.0
+HTTP_TIMEOUT_S: Final = 10.0
 FILE_BYTES_MAX: Final = bounds.RECEIPT_BYTES_MAX
 """Maximum size of a fetched file. The checkpoint document is the largest; a full entry bundle is
 8,704 bytes.
 """
 
 
-def fetch_from(where: str) -> Callable[[str], bytes]:
+def make_tile_fetcher(location: str) -> Callable[[str], bytes]:
     """Return a function that reads one file of an exported ledger history from the given directory
     or URL.
 
     The function raises `Refused` if a file is missing or too large, or if the server does not
     respond.
     """
-    return _over_http(where) if where.startswith(("http://", "https://")) else _in_folder(where)
+    return (
+        _make_http_fetcher(location)
+        if location.startswith(("http://", "https://"))
+        else _make_folder_fetcher(location)
+    )
 
 
-def _in_folder(where: str) -> Callable[[str], bytes]:
+def _make_folder_fetcher(location: str) -> Callable[[str], bytes]:
     def fetch(path: str) -> bytes:
         try:
-            with (Path(where) / path).open("rb") as file:
-                return _bounded(path, file.read(FILE_BYTES_MAX + 1))
+            with (Path(location) / path).open("rb") as file:
+                return _check_size(path, file.read(FILE_BYTES_MAX + 1))
         except OSError as error:
             raise Refused(RejectReason.BAD_PROOF, f"{path}: {error.strerror}") from None
 
     return fetch
 
 
-def _over_http(where: str) -> Callable[[str], bytes]:
-    parts = urlsplit(where)
-    kind = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
+def _make_http_fetcher(location: str) -> Callable[[str], bytes]:
+    parts = urlsplit(location)
+    connection_class = (
+        http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
+    )
 
     def fetch(path: str) -> bytes:
-        connection = kind(parts.hostname or "", parts.port, timeout=SECONDS_MAX)
+        connection = connection_class(parts.hostname or "", parts.port, timeout=HTTP_TIMEOUT_S)
         try:
             connection.request("GET", f"{parts.path.rstrip('/')}/{path}")
-            answer = connection.getresponse()
-            data = answer.read(FILE_BYTES_MAX + 1)
+            response = connection.getresponse()
+            data = response.read(FILE_BYTES_MAX + 1)
         except (OSError, http.client.HTTPException) as error:
             raise Refused(RejectReason.BAD_PROOF, f"{path}: {error}") from None
         finally:
             connection.close()
-        if answer.status != 200:
+        if response.status != 200:
             raise Refused(
-                RejectReason.BAD_PROOF, f"{path}: the server returned HTTP {answer.status}"
+                RejectReason.BAD_PROOF, f"{path}: the server returned HTTP {response.status}"
             )
-        return _bounded(path, data)
+        return _check_size(path, data)
 
     return fetch
 
 
-def _bounded(path: str, data: bytes) -> bytes:
+def _check_size(path: str, data: bytes) -> bytes:
     if len(data) > FILE_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, f"{path} is larger than {FILE_BYTES_MAX} bytes")
     return data

@@ -6,7 +6,11 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from tallystick.network.proofs.payment_details import ACTION_RESULTS
-from tallystick.wallet.cli.outcome_output import outcome_document, payment_document, show_details
+from tallystick.wallet.cli.outcome_output import (
+    build_outcome_document,
+    build_payment_document,
+    show_details,
+)
 from tallystick.wallet.cli.output import escape_controls, show_json
 
 if TYPE_CHECKING:
@@ -16,9 +20,9 @@ if TYPE_CHECKING:
     from tallystick.wallet.core.tx_builder import Terms
 
 
-def check_documents(checks: "Iterable[Check]") -> list[dict[str, Any]]:
+def build_check_documents(checks: "Iterable[Check]") -> list[dict[str, Any]]:
     """Convert verification checks to JSON objects."""
-    return [{"name": each.name, "ok": each.ok, "sentence": each.sentence} for each in checks]
+    return [{"name": check.name, "ok": check.ok, "sentence": check.sentence} for check in checks]
 
 
 def show_checks(checks: "Iterable[Check]") -> None:
@@ -32,7 +36,7 @@ def show_checks(checks: "Iterable[Check]") -> None:
         typer.echo(f"{mark} {check.name.ljust(12)} {escape_controls(check.sentence)}")
 
 
-def show_verdict(
+def show_verification_result(
     verdict: "Verdict", proof: "Receipt | Absence", terms: "Terms", json: bool
 ) -> None:
     """Print the verification result for a receipt or non-inclusion proof and, if it is valid, the
@@ -41,35 +45,35 @@ def show_verdict(
     from tallystick.network.proofs.payment_details import ExpectedPayment
     from tallystick.network.proofs.receipts import Receipt
     from tallystick.network.proofs.verification_result import EXIT_INTERIM
-    from tallystick.wallet.verification.response_checks import outcome_of
+    from tallystick.wallet.verification.response_checks import outcome_from_receipt
 
-    outcome = outcome_of(proof) if verdict.ok and isinstance(proof, Receipt) else None
-    about: dict[str, Any] = {}
+    outcome = outcome_from_receipt(proof) if verdict.ok and isinstance(proof, Receipt) else None
+    details: dict[str, Any] = {}
     if outcome is not None:
-        about = outcome_document(outcome, terms)
+        details = build_outcome_document(outcome, terms)
     elif verdict.ok:
-        about = payment_document(proof.transaction, terms)
-        about |= {"outcome": "absent", "height": verdict.height, "time_ms": verdict.time_ms}
-    about |= {"paid": verdict.paid, "reserved": verdict.reserved}
+        details = build_payment_document(proof.transaction, terms)
+        details |= {"outcome": "absent", "height": verdict.height, "time_ms": verdict.time_ms}
+    details |= {"paid": verdict.paid, "reserved": verdict.reserved}
     if json:
-        said: dict[str, Any] = {
+        result: dict[str, Any] = {
             "verified": verdict.ok,
             "exit_code": verdict.exit_code,
-            "checks": check_documents(verdict.checks),
+            "checks": build_check_documents(verdict.checks),
         }
         if verdict.ok:
-            said["assurance"] = verdict.assurance
-        show_json(said | about)
+            result["assurance"] = verdict.assurance
+        show_json(result | details)
         return
     show_checks(verdict.checks)
     if verdict.failed is not None:
-        other = verdict.failed.name in ("settled", "request", *ExpectedPayment.__slots__)
-        why = (
+        is_mismatch = verdict.failed.name in ("settled", "request", *ExpectedPayment.__slots__)
+        explanation = (
             "the proof is valid, but does not match the expected payment"
-            if other
+            if is_mismatch
             else "this file proves nothing"
         )
-        typer.secho(f"NOT VERIFIED: {why}.", fg="red", bold=True)
+        typer.secho(f"NOT VERIFIED: {explanation}.", fg="red", bold=True)
         if verdict.failed.name == "header":
             typer.echo(
                 "hint:  Use --genesis to select the genesis file of the network on which the "
@@ -77,17 +81,17 @@ def show_verdict(
                 err=True,
             )
     elif outcome is None:
-        said_of = f"VERIFIED, assurance {verdict.assurance}: never ordered, and never can be"
-        typer.secho(said_of, fg="green", bold=True)
+        headline = f"VERIFIED, assurance {verdict.assurance}: never ordered, and never can be"
+        typer.secho(headline, fg="green", bold=True)
     else:
-        waits = verdict.exit_code == EXIT_INTERIM
-        how = f"VERIFIED AS OF HEIGHT {verdict.height} ONLY" if waits else "VERIFIED"
-        what = verdict.status.name.lower() if verdict.status else ""
+        is_interim = verdict.exit_code == EXIT_INTERIM
+        prefix = f"VERIFIED AS OF HEIGHT {verdict.height} ONLY" if is_interim else "VERIFIED"
+        status_text = verdict.status.name.lower() if verdict.status else ""
         if verdict and verdict.action:
-            what = f"{ACTION_RESULTS[verdict.action]}. This receipt does not prove a payment"
+            status_text = f"{ACTION_RESULTS[verdict.action]}. This receipt does not prove a payment"
         reason = f" ({verdict.reason.code}: {verdict.reason.sentence})" if verdict.reason else ""
-        end = ". This is not the payment's final outcome" if waits else ""
-        said_of = f"{how}, assurance {verdict.assurance}: {what}{reason}{end}"
-        typer.secho(said_of, fg="yellow" if waits else "green", bold=True)
+        suffix = ". This is not the payment's final outcome" if is_interim else ""
+        headline = f"{prefix}, assurance {verdict.assurance}: {status_text}{reason}{suffix}"
+        typer.secho(headline, fg="yellow" if is_interim else "green", bold=True)
     if verdict.ok:
-        show_details(about)
+        show_details(details)

@@ -58,13 +58,16 @@ class WalletOptions:
         if keystore is None and self.name:
             keystore = self.folder / "wallets" / f"{self.name}.keystore.json"
             if not keystore.exists():
-                raise BadFile(f"no keystore for {self.name!r} at {keystore}", hint=self._names())
+                raise BadFile(
+                    f"no keystore for {self.name!r} at {keystore}",
+                    hint=self._build_participant_hint(),
+                )
             password_file = password_file or self.folder / "wallets" / f"{self.name}.password"
         if keystore is None:
             raise BadFile("no key was specified", hint="Pass --keystore FILE or --as PARTICIPANT.")
         return LocalSigner.from_keystore(keystore, read_password(password_file))
 
-    def _names(self) -> str:
+    def _build_participant_hint(self) -> str:
         """Return a hint that lists the valid values for `--as`."""
         files = sorted((self.folder / "wallets").glob("*.keystore.json"))[:20]
         names = ", ".join(file.name.removesuffix(".keystore.json") for file in files)
@@ -80,20 +83,21 @@ class WalletOptions:
         network directory.
         """
         if self.token_file is not None:
-            return token_in(self.token_file)
+            return load_token_file(self.token_file)
         if not self.name:
             return None
-        named = self.folder / "tokens" / f"{self.name}.jwt"
-        if named.exists():
-            return read_token(named)
+        token_path = self.folder / "tokens" / f"{self.name}.jwt"
+        if token_path.exists():
+            return read_token(token_path)
         keystore = self.keystore or self.folder / "wallets" / f"{self.name}.keystore.json"
         if not keystore.exists():
             raise BadFile(
-                f"no participant named {self.name!r} in {self.folder.resolve()}", hint=self._names()
+                f"no participant named {self.name!r} in {self.folder.resolve()}",
+                hint=self._build_participant_hint(),
             )
         return None
 
-    def wallet(self, *, key: bool) -> "Wallet":
+    def create_wallet(self, *, key: bool) -> "Wallet":
         """Create a wallet from the command-line options, without connecting it.
 
         The wallet gets a signer only if `key` is True.
@@ -112,10 +116,10 @@ class WalletOptions:
         signer: Signer | None = None
         if key:
             signer = self.signer() if self.approvals is None else DeferredSigner(self.approvals)
-        account = self.account or (self._root_account(network) if self.approvals else None)
+        account = self.account or (self._find_root_account(network) if self.approvals else None)
         return CommandWallet(network, signer, account, self.token())
 
-    def _root_account(self, network: "NetworkFile") -> "AccountId | None":
+    def _find_root_account(self, network: "NetworkFile") -> "AccountId | None":
         """Return the root account of the bank named by `--as`.
 
         With `--approvals`, no key is unlocked, so the account cannot be derived from the key.
@@ -131,16 +135,16 @@ class WalletOptions:
         """Open a wallet, run `call` with it, close it, and return the result."""
         import asyncio
 
-        wallet = self.wallet(key=key)
+        wallet = self.create_wallet(key=key)
 
-        async def with_wallet() -> T:
+        async def call_with_wallet() -> T:
             async with wallet:
                 return await call(wallet)
 
-        return asyncio.run(with_wallet())
+        return asyncio.run(call_with_wallet())
 
 
-def genesis_at(path: Path) -> "Genesis":
+def load_genesis_file(path: Path) -> "Genesis":
     """Load a genesis file. Raises `BadFile` with a hint about --genesis if it does not exist."""
     from tallystick.wallet.transport.network_file import load_genesis
 
@@ -158,7 +162,7 @@ def read_secret(path: Path) -> str:
     return read_secret_text(path, SECRET_BYTES_MAX)
 
 
-def token_in(path: Path) -> "str | AppToken":
+def load_token_file(path: Path) -> "str | AppToken":
     """Load a bearer token from a file, or an `AppToken` if it is a .toml file. Raises `BadFile` if
     the file is invalid.
     """

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
-from tallystick.network.proofs.governance_records import Limit, in_force, limits_in
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.governance_records import Limit, decode_limits, limits_in_force
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
     from tallystick.contracts.aml.measures.definition import Measure
 
 HOUR_MS: Final = 3_600_000
-HOURS: Final = 25
+WINDOW_HOURS: Final = 25
 """Number of hourly buckets that count towards the 24-hour limit, including the current partial
 hour.
 """
 
-CAP, PEOPLE, ROLLING = 1, 2, 4
+PER_PAYMENT_RULE, REVIEW_RULE, ROLLING_RULE = 1, 2, 4
 """Rule numbers of the per-payment, manual review and 24-hour limits."""
 
 
@@ -53,7 +53,7 @@ class Bound(StrEnum):
     """A visible limit row, from protocol level 4. See `Limits.rules`."""
 
 
-SENTENCES: Final[Mapping[Bound, str]] = {
+BOUND_DESCRIPTIONS: Final[Mapping[Bound, str]] = {
     Bound.BALANCE: "the available balance",
     Bound.CAP: "the limit for one payment",
     Bound.ROLLING: "the limit for 24 hours",
@@ -98,12 +98,12 @@ class RuleUsage:
     @property
     def subject(self) -> str:
         """What the row measures, such as "amount sent per customer in 31 days"."""
-        from tallystick.contracts.aml.explanations import subject_text
+        from tallystick.contracts.aml.explanations import format_subject
 
-        measure, period = _measure(self.measure), Period.__members__.get(self.period.upper())
+        measure, period = _find_measure(self.measure), Period.__members__.get(self.period.upper())
         if measure is None or period is None:
             return f"{self.measure} per {self.period}"
-        return subject_text(measure, period, self.per_customer)
+        return format_subject(measure, period, self.per_customer)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +139,7 @@ class AssetLimit:
     """
 
     def __str__(self) -> str:
-        return f"{self.next_payment} {self.asset}: {SENTENCES[self.bound]}"
+        return f"{self.next_payment} {self.asset}: {BOUND_DESCRIPTIONS[self.bound]}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,7 +168,7 @@ class Limits:
     ones.
     """
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     def __str__(self) -> str:
         return "\n".join(map(str, self.assets.values())) or "this account has no funds"
@@ -189,19 +189,19 @@ class ReportedUsage:
 
         Hidden rows and restrictions never change the result, so an app may show it to the customer.
         """
-        allowed = []
-        for rule in (each for each in self.rules if each.visible and each.asset == asset):
-            measure = _measure(rule.measure)
+        headrooms = []
+        for rule in (usage for usage in self.rules if usage.visible and usage.asset == asset):
+            measure = _find_measure(rule.measure)
             if measure is None or measure.incoming or rule.headroom is None:
                 continue
             if not rule.headroom:
-                allowed.append(0)
+                headrooms.append(0)
             elif rule.unit == asset:
-                allowed.append(terms.minor(rule.headroom, asset))
-        return min(allowed, default=None)
+                headrooms.append(terms.minor(rule.headroom, asset))
+        return min(headrooms, default=None)
 
 
-def limits_of(
+def compute_limits(
     account: AccountId,
     record: ProvenRecord,
     rules: ProvenRecord,
@@ -214,47 +214,65 @@ def limits_of(
     if record.value is None:
         raise Refused(RejectReason.UNKNOWN_ACCOUNT)
     header = record.block.header
-    held = account_record.read(record.value)
-    holding = in_force(limits_in(rules.value), header.height + 1)
-    mine = {(each.asset, each.rule): each for each in holding if each.tier == held.tier}
-    sent = {code: _hours(window, header.time_ms) for code, window in held.sent}
-    for code, hour, minor in usage.deferred:
-        hours = sent.setdefault(code, {})
-        hours[hour] = hours.get(hour, 0) + minor
+    account_state = account_record.read(record.value)
+    active_limits = limits_in_force(decode_limits(rules.value), header.height + 1)
+    tier_limits = {
+        (limit.asset, limit.rule): limit
+        for limit in active_limits
+        if limit.tier == account_state.tier
+    }
+    sent_by_asset = {
+        code: _decode_hourly_totals(window, header.time_ms) for code, window in account_state.sent
+    }
+    for code, hour, amount_minor in usage.deferred:
+        hours = sent_by_asset.setdefault(code, {})
+        hours[hour] = hours.get(hour, 0) + amount_minor
     assets = {
-        code: _within_rows(_of_asset(code, minor, mine, sent.get(code, {}), terms), usage, terms)
-        for code, minor in held.balances
-        if minor
+        code: _apply_row_limits(
+            _compute_asset_limit(
+                code, amount_minor, tier_limits, sent_by_asset.get(code, {}), terms
+            ),
+            usage,
+            terms,
+        )
+        for code, amount_minor in account_state.balances
+        if amount_minor
     }
     proofs = record, rules
-    return Limits(account, held.tier, header.height, header.time_ms, assets, proofs, usage.rules)
+    return Limits(
+        account, account_state.tier, header.height, header.time_ms, assets, proofs, usage.rules
+    )
 
 
-def _within_rows(found: AssetLimit, usage: ReportedUsage, terms: Terms) -> AssetLimit:
+def _apply_row_limits(asset_limit: AssetLimit, usage: ReportedUsage, terms: Terms) -> AssetLimit:
     """Lower the next payment to what the visible rows allow."""
-    most_minor = usage.headroom_minor(found.asset, terms)
-    if most_minor is None:
-        return found
-    most = Decimal(terms.text(most_minor, found.asset))
-    if most >= found.next_payment:
-        return found
-    return replace(found, next_payment=most, bound=Bound.LIMIT_ROW)
+    headroom_minor = usage.headroom_minor(asset_limit.asset, terms)
+    if headroom_minor is None:
+        return asset_limit
+    headroom = Decimal(terms.text(headroom_minor, asset_limit.asset))
+    if headroom >= asset_limit.next_payment:
+        return asset_limit
+    return replace(asset_limit, next_payment=headroom, bound=Bound.LIMIT_ROW)
 
 
-def _measure(name: str) -> "Measure | None":
+def _find_measure(name: str) -> "Measure | None":
     # Imported here, because loading the measure registry would slow down every command.
     from tallystick.contracts.aml.measures import MEASURES
 
-    return next((each for each in MEASURES.values() if each.name == name), None)
+    return next((measure for measure in MEASURES.values() if measure.name == name), None)
 
 
-def _hours(window: object, time_ms: int) -> dict[int, int]:
+def _decode_hourly_totals(window: object, time_ms: int) -> dict[int, int]:
     """Return how much the account sent in each hour that still counts towards its rolling 24-hour
     limit. Amounts are in minor units, keyed by hour number.
     """
-    hour, current_minor, _, earlier = msgspec.convert(window, _Window)
-    oldest = time_ms // HOUR_MS - HOURS + 1
-    return {at: minor for at, minor in (*earlier, (hour, current_minor)) if at >= oldest}
+    hour, current_minor, _, earlier_hours = msgspec.convert(window, _Window)
+    oldest_hour = time_ms // HOUR_MS - WINDOW_HOURS + 1
+    return {
+        hour_number: amount_minor
+        for hour_number, amount_minor in (*earlier_hours, (hour, current_minor))
+        if hour_number >= oldest_hour
+    }
 
 
 _Window: TypeAlias = tuple[int, int, int, tuple[tuple[int, int], ...]]
@@ -263,39 +281,41 @@ total of the earlier hours, and their individual amounts.
 """
 
 
-def _of_asset(
+def _compute_asset_limit(
     code: str,
     balance_minor: int,
     limits: Mapping[tuple[str, int], Limit],
     hours: Mapping[int, int],
     terms: Terms,
 ) -> AssetLimit:
-    cap, rolling, people = (limits.get((code, rule)) for rule in (CAP, ROLLING, PEOPLE))
+    cap, rolling, review = (
+        limits.get((code, rule)) for rule in (PER_PAYMENT_RULE, ROLLING_RULE, REVIEW_RULE)
+    )
     sent_minor = min(sum(hours.values()), bounds.AMOUNT_MINOR_MAX)
     bound, next_minor = Bound.NO_RULE, 0
     if cap is not None and rolling is not None:
-        left_minor = max(0, rolling.limit_minor - sent_minor)
+        remaining_minor = max(0, rolling.limit_minor - sent_minor)
         bound, next_minor = min(
             (Bound.BALANCE, balance_minor),
             (Bound.CAP, cap.limit_minor),
-            (Bound.ROLLING, left_minor),
+            (Bound.ROLLING, remaining_minor),
             key=itemgetter(1),
         )
 
-    def amount(minor: int) -> Decimal:
+    def to_decimal(minor: int) -> Decimal:
         return Decimal(terms.text(minor, code))
 
-    def limit(found: Limit | None) -> Decimal | None:
-        return None if found is None else amount(found.limit_minor)
+    def limit_amount(found: Limit | None) -> Decimal | None:
+        return None if found is None else to_decimal(found.limit_minor)
 
     return AssetLimit(
         asset=code,
-        next_payment=amount(next_minor),
+        next_payment=to_decimal(next_minor),
         bound=bound,
-        balance=amount(balance_minor),
-        one_payment=limit(cap),
-        in_24_hours=limit(rolling),
-        sent=amount(sent_minor),
-        asks_up_to=limit(people),
-        more_at_ms=(min(hours) + HOURS) * HOUR_MS if hours else None,
+        balance=to_decimal(balance_minor),
+        one_payment=limit_amount(cap),
+        in_24_hours=limit_amount(rolling),
+        sent=to_decimal(sent_minor),
+        asks_up_to=limit_amount(review),
+        more_at_ms=(min(hours) + WINDOW_HOURS) * HOUR_MS if hours else None,
     )

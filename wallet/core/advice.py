@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from tallystick.network.proofs.payment_refs import named_by, refunded
+from tallystick.network.proofs.payment_refs import decode_refund_reference, get_payment_reference
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Instruction,
@@ -16,7 +16,7 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.wallet.errors import HINTS
 
-_BY_REASON: Final[Mapping[RejectReason, str]] = {
+_ADVICE_BY_REASON: Final[Mapping[RejectReason, str]] = {
     RejectReason.AWAITING_CAPTURE: "The payee has not been paid yet. Do not pay again.",
     RejectReason.AWAITING_COUNTERPARTY: "Send the deal's terms to the counterparty. You can cancel "
     "your side until they commit.",
@@ -82,9 +82,9 @@ _OUTSIDE_BUSINESS_DAY: Final = (
     "`tallystick calendar show` and `wallet.calendar` list the business days. Pay again with a new "
     "id after the opening."
 )
-_DECLINED_ANYWAY: Final = "The id is used up. Contact your bank before you send the payment again."
+_DECLINED_FINAL: Final = "The id is used up. Contact your bank before you send the payment again."
 """For a payment that allowed manual review, or cannot allow it."""
-_REFUND: Final[Mapping[RejectReason, str]] = {
+_REFUND_ADVICE: Final[Mapping[RejectReason, str]] = {
     RejectReason.DECLINED: "Nothing was refunded. Repeat the refund to make a new attempt, with "
     "`may_wait` or --may-wait to allow manual review. If it is still declined, contact your bank.",
     RejectReason.LIMIT_EXCEEDED: "Nothing was refunded. `tallystick account limits` shows what can "
@@ -93,11 +93,15 @@ _REFUND: Final[Mapping[RejectReason, str]] = {
 }
 
 
-def advice_for(reason: RejectReason, signed: Transaction | None) -> str:
+def get_advice(reason: RejectReason, signed: Transaction | None) -> str:
     """Return the advice for an outcome, or an empty string if the reason speaks for itself."""
-    if reason in _REFUND and signed is not None and refunded(named_by(signed)):
-        return _REFUND[reason]
-    if reason in WITHDRAWN_REASONS and _pays_request(signed):
+    if (
+        reason in _REFUND_ADVICE
+        and signed is not None
+        and decode_refund_reference(get_payment_reference(signed))
+    ):
+        return _REFUND_ADVICE[reason]
+    if reason in WITHDRAWN_REASONS and _is_request_payment(signed):
         return _REQUEST_WITHDRAWN
     if reason is RejectReason.DECLINED:
         if isinstance(signed, Resolve):
@@ -108,15 +112,17 @@ def advice_for(reason: RejectReason, signed: Transaction | None) -> str:
             isinstance(signed, Instruction)
             and (signed.is_authorization or signed.options & InstructionOption.MAY_HOLD)
         ):
-            return _DECLINED_ANYWAY
+            return _DECLINED_FINAL
     if reason is RejectReason.NOT_PERMITTED and isinstance(signed, Transfer | Payment):
         return _OUTSIDE_BUSINESS_DAY
     if reason is RejectReason.NOT_ISSUER and isinstance(signed, Redeem):
         return "Only the issuer can redeem. Pay the units to the issuer's account first."
-    return _BY_REASON.get(reason) or HINTS.get(reason, "")
+    return _ADVICE_BY_REASON.get(reason) or HINTS.get(reason, "")
 
 
-def _pays_request(signed: Transaction | None) -> bool:
-    if isinstance(signed, Instruction) and signed.counterparty is not None:
+def _is_request_payment(transaction: Transaction | None) -> bool:
+    if isinstance(transaction, Instruction) and transaction.counterparty is not None:
         return False
-    return isinstance(signed, Payment | Instruction) and bool(named_by(signed))
+    return isinstance(transaction, Payment | Instruction) and bool(
+        get_payment_reference(transaction)
+    )

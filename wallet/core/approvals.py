@@ -11,18 +11,18 @@ from typing import Literal, Protocol
 
 import msgspec
 
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.wire import bounds
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.keys import low_s, verify_spend
+from tallystick.network.wire.keys import normalize_low_s, verify_spend
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Transaction, Witness
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.wallet.core.tx_builder import account_keys
+from tallystick.wallet.core.tx_builder import validate_account_keys
 from tallystick.wallet.errors import own_errors
-from tallystick.wallet.tabular.text_encoding import utf8_of
+from tallystick.wallet.tabular.text_encoding import to_utf8
 
 FILE_BYTES_MAX = 4 * bounds.TRANSACTION_BYTES_MAX
 """Maximum size of an approval file. It holds the transaction in hex, which doubles its size, and up
@@ -75,7 +75,7 @@ class Approval:
     threshold: int
     signatures: tuple[tuple[bytes, bytes], ...] = ()
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     @property
     def missing(self) -> int:
@@ -83,12 +83,12 @@ class Approval:
         return max(0, self.threshold - len(self.signatures))
 
     @property
-    def complete(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether enough signatures have been collected."""
         return self.missing == 0
 
 
-class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _ApprovalFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: Literal["tallystick/approval"]
     version: Literal[1]
     transaction: str
@@ -98,11 +98,11 @@ class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 _encoder = msgspec.json.Encoder()
-_decoder = msgspec.json.Decoder(_File)
+_decoder = msgspec.json.Decoder(_ApprovalFile)
 
 
 @own_errors
-def request(
+def create_approval(
     transaction: Transaction, digester: Digester, keys: tuple[bytes, ...], threshold: int
 ) -> Approval:
     """Start an approval that has no signatures yet.
@@ -117,20 +117,20 @@ def request(
         NotSent: The keys are invalid or not distinct, or `threshold` is not between 1 and their
             number.
     """
-    ordered = account_keys(keys, threshold)
-    bare = msgspec.structs.replace(transaction, witnesses=())
-    return Approval(bare, digester.digest(bare), ordered, threshold)
+    sorted_keys = validate_account_keys(keys, threshold)
+    unsigned = msgspec.structs.replace(transaction, witnesses=())
+    return Approval(unsigned, digester.digest(unsigned), sorted_keys, threshold)
 
 
 def sign(approval: Approval, signer: Signer) -> Approval:
     """Return the approval with `signer`'s signature added. Signing twice with the same key counts
     once.
     """
-    return add(approval, signer.key, signer.sign(approval.digest, approval.transaction))
+    return add_signature(approval, signer.key, signer.sign(approval.digest, approval.transaction))
 
 
 @own_errors
-def add(approval: Approval, key: bytes, signature: bytes) -> Approval:
+def add_signature(approval: Approval, key: bytes, signature: bytes) -> Approval:
     """Return the approval with an externally produced signature added, normalized to low s.
 
     Raises:
@@ -141,11 +141,11 @@ def add(approval: Approval, key: bytes, signature: bytes) -> Approval:
             RejectReason.WRONG_KEYS,
             f"key {key.hex()} is not one of the keys that may approve this transaction",
         )
-    signature = low_s(signature)
+    signature = normalize_low_s(signature)
     if not verify_spend(key, approval.digest, signature):
         raise Refused(RejectReason.BAD_SIGNATURE, f"the signature of key {key.hex()} is invalid")
-    others = tuple(pair for pair in approval.signatures if pair[0] != key)
-    return replace(approval, signatures=tuple(sorted((*others, (key, signature)))))
+    other_signatures = tuple(pair for pair in approval.signatures if pair[0] != key)
+    return replace(approval, signatures=tuple(sorted((*other_signatures, (key, signature)))))
 
 
 @own_errors
@@ -162,36 +162,38 @@ def merge(one: Approval, other: Approval) -> Approval:
         )
     merged = one
     for key, signature in other.signatures:
-        merged = add(merged, key, signature)
+        merged = add_signature(merged, key, signature)
     return merged
 
 
 @own_errors
-def finished(approval: Approval) -> Transaction:
+def build_signed_transaction(approval: Approval) -> Transaction:
     """Return the signed transaction, with the first `threshold` signatures in key order.
 
     Raises:
         NotSent: Signatures are missing.
     """
-    if not approval.complete:
+    if not approval.is_complete:
         raise Refused(
             RejectReason.NO_SIGNATURE,
             f"{approval.missing} of {approval.threshold} signatures are missing",
         )
-    return _with(approval.transaction, approval.signatures[: approval.threshold])
+    return _attach_signatures(approval.transaction, approval.signatures[: approval.threshold])
 
 
-def signed_by(transaction: Transaction, digest: TxDigest, signer: Signer) -> Transaction:
+def sign_transaction(transaction: Transaction, digest: TxDigest, signer: Signer) -> Transaction:
     """Return `transaction` signed by `signer` alone."""
-    return _with(transaction, ((signer.key, low_s(signer.sign(digest, transaction))),))
+    return _attach_signatures(
+        transaction, ((signer.key, normalize_low_s(signer.sign(digest, transaction))),)
+    )
 
 
 @own_errors
-def verified_signature(signer: Signer, digest: TxDigest, subject: Transaction) -> bytes:
+def sign_and_verify(signer: Signer, digest: TxDigest, subject: Transaction) -> bytes:
     """Return a signer's low-s signature on a document that no node checks before others rely on it,
     such as a payee credential. Raises `NotSent` if the signature is invalid.
     """
-    signature = low_s(signer.sign(digest, subject))
+    signature = normalize_low_s(signer.sign(digest, subject))
     if not verify_spend(signer.key, digest, signature):
         raise Refused(
             RejectReason.BAD_SIGNATURE,
@@ -201,22 +203,24 @@ def verified_signature(signer: Signer, digest: TxDigest, subject: Transaction) -
     return signature
 
 
-def of_signed(transaction: Transaction, digester: Digester) -> Approval:
+def from_signed_transaction(transaction: Transaction, digester: Digester) -> Approval:
     """Wrap an already signed transaction in a complete approval, so that it can be resubmitted from
     a file.
     """
-    signatures = tuple((each.key, each.signature) for each in transaction.witnesses)
-    bare = request(transaction, digester, tuple(key for key, _ in signatures), len(signatures))
-    return replace(bare, signatures=signatures)
+    signatures = tuple((witness.key, witness.signature) for witness in transaction.witnesses)
+    approval = create_approval(
+        transaction, digester, tuple(key for key, _ in signatures), len(signatures)
+    )
+    return replace(approval, signatures=signatures)
 
 
 def to_bytes(approval: Approval) -> bytes:
     """Encode an approval as one line of JSON."""
-    carried = _with(approval.transaction, approval.signatures)
+    signed = _attach_signatures(approval.transaction, approval.signatures)
     keys = tuple(key.hex() for key in approval.keys)
     return (
         _encoder.encode(
-            _File("tallystick/approval", 1, encode(carried).hex(), keys, approval.threshold)
+            _ApprovalFile("tallystick/approval", 1, encode(signed).hex(), keys, approval.threshold)
         )
         + b"\n"
     )
@@ -232,19 +236,21 @@ def from_bytes(content: bytes, digester: Digester) -> Approval:
     if len(content) > FILE_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(content), bytes_max=FILE_BYTES_MAX)
     try:
-        file = _decoder.decode(utf8_of(content))
+        file = _decoder.decode(to_utf8(content))
         raw = bytes.fromhex(file.transaction)
         keys = tuple(bytes.fromhex(key) for key in file.keys)
     except (msgspec.DecodeError, ValueError) as error:
         raise Refused(RejectReason.MALFORMED, f"not an approval file: {error}") from None
     transaction = decode(raw)
-    approval = request(transaction, digester, keys, file.threshold)
+    approval = create_approval(transaction, digester, keys, file.threshold)
     for witness in transaction.witnesses:
-        approval = add(approval, witness.key, witness.signature)
+        approval = add_signature(approval, witness.key, witness.signature)
     return approval
 
 
-def _with(transaction: Transaction, signatures: tuple[tuple[bytes, bytes], ...]) -> Transaction:
+def _attach_signatures(
+    transaction: Transaction, signatures: tuple[tuple[bytes, bytes], ...]
+) -> Transaction:
     witnesses = tuple(
         Witness(SUITE_SECP256K1_EIP712, key, signature) for key, signature in signatures
     )

@@ -5,15 +5,15 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Final
 
-from tallystick.network.proofs.hex_repr import readable
-from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.hex_repr import format_repr
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction
-from tallystick.wallet.core.instruction_builder import PendingKey, pending_key_of
-from tallystick.wallet.core.outcomes import Interim, Outcome, instruction_in
-from tallystick.wallet.core.payment_request import PaymentRequest, verdict_of
+from tallystick.wallet.core.instruction_builder import PendingKey, derive_pending_key
+from tallystick.wallet.core.outcomes import Interim, Outcome, get_instruction
+from tallystick.wallet.core.payment_request import PaymentRequest, match_payment
 from tallystick.wallet.core.text_token import ShortText
 from tallystick.wallet.core.tx_builder import VALID_FOR_MS, Terms
 from tallystick.wallet.errors import NotSent
@@ -50,10 +50,10 @@ class Authorization:
     request: bytes
     outcome: Interim
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     def __str__(self) -> str:
-        return AUTHORIZATION_TEXT.write(pending_key_in(self.outcome))
+        return AUTHORIZATION_TEXT.write(extract_pending_key(self.outcome))
 
     @property
     def expires(self) -> datetime:
@@ -61,39 +61,44 @@ class Authorization:
         return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=self.expires_ms)
 
 
-def authorization_of(outcome: Interim, signed: Instruction, terms: Terms) -> Authorization:
-    """Describe the authorization `signed`, which is the transaction of `outcome`."""
-    (leg,) = signed.legs
+def build_authorization(outcome: Interim, instruction: Instruction, terms: Terms) -> Authorization:
+    """Describe the authorization `instruction`, which is the transaction of `outcome`."""
+    (leg,) = instruction.legs
     amount = Decimal(terms.text(leg.amount_minor, leg.asset))
-    parties = leg.debtor, leg.creditor, signed.capturer
+    parties = leg.debtor, leg.creditor, instruction.capturer
     return Authorization(
-        *parties, amount, leg.asset, signed.settle_by_ms, named_by(signed), outcome
+        *parties,
+        amount,
+        leg.asset,
+        instruction.settle_by_ms,
+        get_payment_reference(instruction),
+        outcome,
     )
 
 
-def satisfies(request: PaymentRequest, signed: Instruction, ordered_ms: int) -> bool:
+def satisfies_request(request: PaymentRequest, instruction: Instruction, ordered_ms: int) -> bool:
     """Return whether an authorization that was ordered at `ordered_ms` meets a request's terms.
 
     The payer signs the deadline, so one that ends early would let the payer take the funds back
     after the payee has shipped. A wallet counts the lifetime from signing, which is at most
     `VALID_FOR_MS` before ordering.
     """
-    (leg,) = signed.legs
-    parties = leg.creditor, signed.capturer, leg.asset
+    (leg,) = instruction.legs
+    parties = leg.creditor, instruction.capturer, leg.asset
     return (
         parties == (request.payee, request.payee, request.asset)
         and ordered_ms <= request.until_ms
-        and signed.settle_by_ms >= ordered_ms + request.capture_within_s * 1_000 - VALID_FOR_MS
-        and bool(verdict_of(request, signed, leg.amount_minor, 0))
+        and instruction.settle_by_ms >= ordered_ms + request.capture_within_s * 1_000 - VALID_FOR_MS
+        and bool(match_payment(request, instruction, leg.amount_minor, 0))
     )
 
 
-def pending_key_in(outcome: Outcome) -> PendingKey:
+def extract_pending_key(outcome: Outcome) -> PendingKey:
     """Return the fields that identify the authorization in an outcome's receipt.
 
     Raises `NotSent` if the outcome does not belong to an authorization.
     """
-    signed = instruction_in(outcome)
-    if signed is None or not signed.is_authorization:
+    instruction = get_instruction(outcome)
+    if instruction is None or not instruction.is_authorization:
         raise NotSent(RejectReason.BAD_FIELD, "this payment is not an authorization")
-    return pending_key_of(signed, outcome.reference.digest)
+    return derive_pending_key(instruction, outcome.reference.digest)

@@ -6,22 +6,27 @@ Rule R28 scores only payments that are sent with `may_wait`. Rules R01 and R04 r
 
 from collections.abc import Sequence
 
-from tallystick.network.proofs.governance_records import Limit, ScoreRule, in_force, latest
-from tallystick.wallet.core.change_description import FRAUD_SCORE, score, score_rule
+from tallystick.network.proofs.governance_records import (
+    Limit,
+    ScoreRule,
+    latest_limits,
+    limits_in_force,
+)
+from tallystick.wallet.core.change_description import FRAUD_SCORE, format_score, format_score_rule
 
 
-def avoidable_rules(limits: Sequence[Limit], height: int) -> list[Limit]:
+def find_avoidable_rules(limits: Sequence[Limit], height: int) -> list[Limit]:
     """Return the fraud score rules that are on after block `height`, or are scheduled to be."""
-    candidates = (*latest(limits).values(), *in_force(limits, height + 1))
-    found = {
-        (each.asset, each.tier): each
-        for each in candidates
-        if each.rule == FRAUD_SCORE and ScoreRule.of(each.limit_minor) is not None
+    candidates = (*latest_limits(limits).values(), *limits_in_force(limits, height + 1))
+    rules = {
+        (limit.asset, limit.tier): limit
+        for limit in candidates
+        if limit.rule == FRAUD_SCORE and ScoreRule.of(limit.limit_minor) is not None
     }
-    return [found[key] for key in sorted(found)]
+    return [rules[key] for key in sorted(rules)]
 
 
-def closing_file(rules: Sequence[Limit]) -> str:
+def build_replacement_file(rules: Sequence[Limit]) -> str:
     """Return a change file that lists `rules` and applies their settings to every payment."""
     lines = [
         "# A payment that is sent without --may-wait still avoids these fraud score rules (R28).",
@@ -33,11 +38,11 @@ def closing_file(rules: Sequence[Limit]) -> str:
         if rule is not None:
             lines += [
                 "",
-                f"# {limit.asset}, tier {limit.tier}: {score_rule(limit.limit_minor)}",
+                f"# {limit.asset}, tier {limit.tier}: {format_score_rule(limit.limit_minor)}",
                 "[[limit]]",
                 f'asset = "{limit.asset}"',
                 f"tier = {limit.tier}",
-                f'fraud_score = "{score(rule.high_points)}"',
+                f'fraud_score = "{format_score(rule.high_points)}"',
                 f'high_score = "{"wait" if rule.high_waits else "note"}"',
                 f'no_score = "{"wait" if rule.none_waits else "pass"}"',
                 f'score_within = "{rule.within_ms} ms"',

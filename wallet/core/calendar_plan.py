@@ -15,14 +15,14 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import (
     BusinessDay,
-    calendar_fault,
-    date_number,
-    date_of,
+    date_from_number,
+    date_to_number,
+    find_calendar_error,
 )
 from tallystick.wallet.core.holiday_file import parse_holidays
 from tallystick.wallet.errors import own_errors
-from tallystick.wallet.tabular.clock_times import time_of_day
-from tallystick.wallet.tabular.typed_times import date_in
+from tallystick.wallet.tabular.clock_times import parse_time_of_day
+from tallystick.wallet.tabular.typed_times import parse_date
 
 if TYPE_CHECKING:
     from zoneinfo import ZoneInfo
@@ -81,84 +81,102 @@ def business_days(
         NotSent: A time, date or zone is invalid, the times are out of order, or the period has no
             business day or more than 128.
     """
-    zone = zone_named(hours.zone)
+    zone = resolve_time_zone(hours.zone)
     interbank = hours.interbank_cutoff or hours.closes
     texts = hours.opens, hours.customer_cutoff or interbank, interbank, hours.closes
-    offsets = [time_of_day(text) for text in texts]
+    offsets = [parse_time_of_day(text) for text in texts]
     offsets[0] -= timedelta(days=hours.opens_day_before)
-    begin, closed = _date(first), set[date]()
+    first_date, closed_dates = _to_date(first), set[date]()
     for holiday in holidays:
-        closed.update(parse_holidays(holiday) if isinstance(holiday, str) else [_date(holiday)])
-    dates = business_dates(hours, begin, date.max if last is None else _date(last), closed)
+        closed_dates.update(
+            parse_holidays(holiday) if isinstance(holiday, str) else [_to_date(holiday)]
+        )
+    dates = list_business_dates(
+        hours, first_date, date.max if last is None else _to_date(last), closed_dates
+    )
     if not dates:
-        raise _refused(f"there is no business day from {begin} to {last or 'any later date'}")
+        raise _bad_field_error(
+            f"there is no business day from {first_date} to {last or 'any later date'}"
+        )
     if last is not None and len(dates) > bounds.CALENDAR_DAYS_MAX:
-        raise _refused(
+        raise _bad_field_error(
             f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days; end this one on "
             f"{dates[bounds.CALENDAR_DAYS_MAX - 1]}, and renew it before then"
         )
     days = tuple(
-        BusinessDay(date_number(day), *(_instant_ms(day, offset, zone) for offset in offsets))
+        BusinessDay(
+            date_to_number(day), *(_local_time_to_ms(day, offset, zone) for offset in offsets)
+        )
         for day in dates[: bounds.CALENDAR_DAYS_MAX]
     )
-    if fault := calendar_fault(days):
-        raise _refused(fault)
+    if error := find_calendar_error(days):
+        raise _bad_field_error(error)
     return days
 
 
-def business_dates(
+def list_business_dates(
     hours: OpeningHours, first: date, last: date, holidays: Collection[date]
 ) -> list[date]:
     """Return a period's dates without weekends and holidays, for up to `PERIOD_DAYS_MAX` days."""
-    weekend = {_weekday(name) for name in hours.weekend}
+    weekend = {_parse_weekday(name) for name in hours.weekend}
     span = min((last - first).days + 1, PERIOD_DAYS_MAX)
     period = (first + timedelta(days=offset) for offset in range(span))
     return [day for day in period if day.weekday() not in weekend and day not in holidays]
 
 
 def merge_days(
-    coming: Sequence[BusinessDay], days: Sequence[BusinessDay], first: date, last: date
+    upcoming_days: Sequence[BusinessDay], days: Sequence[BusinessDay], first: date, last: date
 ) -> tuple[BusinessDay, ...]:
-    """Return `coming` with its days from `first` to `last` replaced by `days`.
+    """Return `upcoming_days` with its days from `first` to `last` replaced by `days`.
 
     Raises `Refused` if one of `days` is outside that period, or if the result has too many days.
     """
-    if outside := [day for day in days if not first <= date_of(day.date) <= last]:
-        raise _refused(f"business day {date_of(outside[0].date)} is not within {first} to {last}")
-    kept = [day for day in coming if not first <= date_of(day.date) <= last]
-    capacity = bounds.CALENDAR_DAYS_MAX - len(kept)
-    if len(days) > capacity:
-        remedy = f"end the new period on {date_of(days[capacity - 1].date)}" if capacity > 0 else ""
-        raise _refused(
-            f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days, and "
-            f"{len(kept)} outside the new period stay; {remedy or 'renew it nearer to its end'}"
+    if outside_days := [day for day in days if not first <= date_from_number(day.date) <= last]:
+        raise _bad_field_error(
+            f"business day {date_from_number(outside_days[0].date)} is not within {first} to {last}"
         )
-    return tuple(sorted([*kept, *days], key=lambda day: day.date))
+    retained_days = [
+        day for day in upcoming_days if not first <= date_from_number(day.date) <= last
+    ]
+    capacity = bounds.CALENDAR_DAYS_MAX - len(retained_days)
+    if len(days) > capacity:
+        remedy = (
+            f"end the new period on {date_from_number(days[capacity - 1].date)}"
+            if capacity > 0
+            else ""
+        )
+        raise _bad_field_error(
+            f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days, and "
+            f"{len(retained_days)} outside the new period stay; {remedy or 'renew it nearer to its end'}"
+        )
+    return tuple(sorted([*retained_days, *days], key=lambda day: day.date))
 
 
-def zone_named(name: str) -> "ZoneInfo":
+def resolve_time_zone(name: str) -> "ZoneInfo":
     """Return the time zone with this name or city, in any case, or raise `Refused`."""
     from zoneinfo import ZoneInfo, available_timezones
 
     letters = unicodedata.normalize("NFKD", name.casefold())
-    typed = "".join(letter for letter in letters if not unicodedata.combining(letter))
-    typed = "/".join("_".join(part.split()) for part in typed.split("/"))
+    normalized = "".join(letter for letter in letters if not unicodedata.combining(letter))
+    normalized = "/".join("_".join(part.split()) for part in normalized.split("/"))
     keys = sorted(available_timezones() - {"localtime", "Factory"})
     if not keys:
-        raise _refused("no time zone data is installed; install the tzdata package")
+        raise _bad_field_error("no time zone data is installed; install the tzdata package")
     # These would be an hour off for half of the year. Etc/GMT+1 also has the opposite sign.
-    if re.fullmatch(r"est|mst|(utc|gmt)?_?[-+−]_?0?[1-9].*", typed):
-        raise _refused(
+    if re.fullmatch(r"est|mst|(utc|gmt)?_?[-+−]_?0?[1-9].*", normalized):
+        raise _bad_field_error(
             f"{name!r} is not a known time zone but a fixed offset, which ignores daylight saving "
             "time; use an IANA name such as Europe/Berlin or America/New_York"
         )
-    matches = [key for key in keys if key.casefold() == typed] or [
-        key for key in keys if key.casefold().endswith(f"/{typed}")
+    matches = [key for key in keys if key.casefold() == normalized] or [
+        key for key in keys if key.casefold().endswith(f"/{normalized}")
     ]
     zones = [ZoneInfo(key) for key in matches]
     if len({_sample_offsets(zone) for zone in zones}) != 1:
         examples = " or ".join(matches or ("Europe/Berlin", "America/New_York"))
-        raise _refused(f"{name!r} is not a known time zone; use an IANA name such as {examples}")
+        raise _bad_field_error(
+            f"{name!r} is not a known time zone; use an IANA name such as {examples}"
+        )
     return zones[0]
 
 
@@ -167,22 +185,22 @@ def _sample_offsets(zone: "ZoneInfo") -> tuple[timedelta | None, ...]:
     return tuple(datetime(2030, month, 15, tzinfo=zone).utcoffset() for month in range(1, 13))
 
 
-def _instant_ms(day: date, offset: timedelta, zone: "ZoneInfo") -> int:
+def _local_time_to_ms(day: date, offset: timedelta, zone: "ZoneInfo") -> int:
     """Convert a wall-clock time, given as an offset from midnight, to Unix milliseconds."""
     return round((datetime.combine(day, time(), zone) + offset).timestamp()) * 1_000
 
 
-def _date(value: date | str) -> date:
-    return date_in(value) if isinstance(value, str) else date(value.year, value.month, value.day)
+def _to_date(value: date | str) -> date:
+    return parse_date(value) if isinstance(value, str) else date(value.year, value.month, value.day)
 
 
-def _weekday(name: str) -> int:
-    start = name.strip().rstrip(".").casefold()
-    found = [number for number, each in enumerate(WEEKDAYS) if each.startswith(start)]
-    if len(found) != 1:
-        raise _refused(f"{name!r} is not a weekday such as Saturday or Sun")
-    return found[0]
+def _parse_weekday(name: str) -> int:
+    prefix = name.strip().rstrip(".").casefold()
+    matches = [number for number, weekday in enumerate(WEEKDAYS) if weekday.startswith(prefix)]
+    if len(matches) != 1:
+        raise _bad_field_error(f"{name!r} is not a weekday such as Saturday or Sun")
+    return matches[0]
 
 
-def _refused(detail: str) -> Refused:
+def _bad_field_error(detail: str) -> Refused:
     return Refused(RejectReason.BAD_FIELD, detail)

@@ -9,13 +9,13 @@ from datetime import date, datetime, timedelta
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.transactions.queues import BusinessDay, date_of
+from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
 from tallystick.wallet.core.calendar_plan import (
     OpeningHours,
-    business_dates,
     business_days,
+    list_business_dates,
     merge_days,
-    zone_named,
+    resolve_time_zone,
 )
 from tallystick.wallet.core.payment_queue import Calendar
 
@@ -51,35 +51,41 @@ def plan_renewal(
     By default, the period starts on the first date that has not opened, and is as long as the
     calendar allows. Raises `NotSent` or `Refused` if the hours or the period are invalid.
     """
-    opened = [date_of(day.date) for day in current.record.days if day.open_ms <= current.time_ms]
-    coming = current.record.days[len(opened) :]
-    today = datetime.fromtimestamp(current.time_ms // 1_000, zone_named(hours.zone)).date()
-    next_date = max([today, *(day + timedelta(days=1) for day in opened)])
+    opened_dates = [
+        date_from_number(day.date) for day in current.record.days if day.open_ms <= current.time_ms
+    ]
+    upcoming_days = current.record.days[len(opened_dates) :]
+    today = datetime.fromtimestamp(current.time_ms // 1_000, resolve_time_zone(hours.zone)).date()
+    next_date = max([today, *(day + timedelta(days=1) for day in opened_dates)])
     first, last = period[0] or next_date, period[1]
-    staying = () if replace else coming
-    earlier = [date_of(day.date) for day in staying if date_of(day.date) < first]
-    new = business_days(hours, first, last, holidays)
+    retained_days = () if replace else upcoming_days
+    earlier_dates = [
+        date_from_number(day.date) for day in retained_days if date_from_number(day.date) < first
+    ]
+    new_days = business_days(hours, first, last, holidays)
     if last is None:
-        new = new[: max(1, bounds.CALENDAR_DAYS_MAX - len(earlier))]
-        last = date_of(new[-1].date)
+        new_days = new_days[: max(1, bounds.CALENDAR_DAYS_MAX - len(earlier_dates))]
+        last = date_from_number(new_days[-1].date)
     try:
-        days, refusal = merge_days(staying, new, first, last), None
-    except Refused as refused:
-        days, refusal = new, refused.detail
-    old_dates, new_dates = ({date_of(day.date) for day in group} for group in (coming, new))
-    kept = set() if replace else {day for day in old_dates if not first <= day <= last}
+        days, refusal = merge_days(retained_days, new_days, first, last), None
+    except Refused as error:
+        days, refusal = new_days, error.detail
+    old_dates, new_dates = (
+        {date_from_number(day.date) for day in group} for group in (upcoming_days, new_days)
+    )
+    kept_dates = set() if replace else {day for day in old_dates if not first <= day <= last}
     covered_from = next_date if current.today else min(old_dates, default=date.max)
     covered_until = max(old_dates, default=date.min)
     gap = []
-    if earlier or current.today:  # otherwise the asset settles around the clock until `first`
-        after = earlier[-1] + timedelta(days=1) if earlier else next_date
-        gap = business_dates(hours, after, first - timedelta(days=1), holidays)
+    if earlier_dates or current.today:  # otherwise the asset settles around the clock until `first`
+        gap_start = earlier_dates[-1] + timedelta(days=1) if earlier_dates else next_date
+        gap = list_business_dates(hours, gap_start, first - timedelta(days=1), holidays)
     return Renewal(
         period=(first, last),
-        new=new,
+        new=new_days,
         days=days,
-        kept=sorted(kept),
-        removed=sorted(old_dates - new_dates - kept),
+        kept=sorted(kept_dates),
+        removed=sorted(old_dates - new_dates - kept_dates),
         reopened=sorted(
             day for day in new_dates - old_dates if covered_from <= day <= covered_until
         ),

@@ -22,7 +22,7 @@ from typing import Any, Final, NoReturn
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.tabular.text_encoding import utf8_of
+from tallystick.wallet.tabular.text_encoding import to_utf8
 
 FILE_BYTES_MAX: Final = 256 * 1024
 """Maximum size of a change file. A change has at most about a hundred entries."""
@@ -38,7 +38,7 @@ _RULE_FIELDS: Final = (
     "wait",
     "remove",
 )
-_SWITCHES: Final = ("visible", "remove")
+_BOOLEAN_FIELDS: Final = ("visible", "remove")
 """The fields that accept true and false."""
 
 FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
@@ -63,7 +63,7 @@ FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
 }
 """The allowed fields of each table in a change file."""
 
-NEEDED: Final[Mapping[str, tuple[str, ...]]] = {
+REQUIRED_FIELDS: Final[Mapping[str, tuple[str, ...]]] = {
     "limit": ("asset", "tier"),
     "account": ("account", "tier"),
     "asset": ("code", "issuer", "supply_cap"),
@@ -87,11 +87,11 @@ _NUMBER: Final = re.compile(
 )
 """Matches a field whose value is an unquoted amount."""
 
-_HEAD: Final = re.compile(r"\s*\[\[?\s*([\w-]+)\s*\]\]?")
+_TABLE_HEADER: Final = re.compile(r"\s*\[\[?\s*([\w-]+)\s*\]\]?")
 _FIELD: Final = re.compile(r"\s*\"?([\w-]+)\"?\s*=")
-_PLACE: Final = re.compile(r"\s*\(at (?:line (\d+), column \d+|end of document)\)")
+_ERROR_POSITION: Final = re.compile(r"\s*\(at (?:line (\d+), column \d+|end of document)\)")
 
-_OTHER_FILES: Final = (
+_NON_TEXT_SIGNATURES: Final = (
     (b"PK", "a Word or Excel document"),
     (b"{\\rtf", "a document with formatting (RTF)"),
     (b"%PDF", "a PDF"),
@@ -112,12 +112,12 @@ class Entry:
 
     def fault(self, name: str, sentence: str) -> NoReturn:
         """Raise `Refused` with the line number of the field `name`."""
-        refuse(self.lines.get(name) or self.lines.get("", 0), sentence)
+        raise_line_error(self.lines.get(name) or self.lines.get("", 0), sentence)
 
 
-def refuse(line: int, sentence: str) -> NoReturn:
+def raise_line_error(line: int, message: str) -> NoReturn:
     """Raise `Refused(BAD_FIELD)`, prefixing the message with the line number unless `line` is 0."""
-    raise Refused(RejectReason.BAD_FIELD, f"line {line}: {sentence}" if line else sentence)
+    raise Refused(RejectReason.BAD_FIELD, f"line {line}: {message}" if line else message)
 
 
 def read_entries(content: bytes) -> tuple[Entry, ...]:
@@ -125,25 +125,25 @@ def read_entries(content: bytes) -> tuple[Entry, ...]:
     file is invalid.
     """
     document, text = read_toml(content)
-    return entries_of(document, tuple(table_lines(text)))
+    return parse_entries(document, tuple(iter_table_lines(text)))
 
 
 def read_toml(content: bytes) -> tuple[dict[str, Any], str]:
     """Parse a hand-written TOML file, and return the document and its normalized text. Floats are
     returned as text. Raises `Refused` with the line number and cause of a syntax error.
     """
-    text = _text_of(content)
+    text = _decode_text(content)
     try:
         return tomllib.loads(text, parse_float=str), text
     except tomllib.TOMLDecodeError:
-        text = "\n".join(map(_plain_line, text.split("\n")))
+        text = "\n".join(map(_normalize_line, text.split("\n")))
         try:
             return tomllib.loads(text, parse_float=str), text
         except tomllib.TOMLDecodeError as error:
-            _refuse_syntax(text, str(error))
+            _raise_syntax_error(text, str(error))
 
 
-def entries_of(
+def parse_entries(
     document: Mapping[str, Any], lines: Sequence[tuple[str, Mapping[str, int]]] = ()
 ) -> tuple[Entry, ...]:
     """Validate a parsed change document and return its tables.
@@ -151,112 +151,118 @@ def entries_of(
     `lines` gives each table's name and the line numbers of its fields, in file order.
     """
     entries = []
-    for table, given in document.items():
-        places = [found for name, found in lines if name == table]
+    for table, value in document.items():
+        table_positions = [field_lines for name, field_lines in lines if name == table]
         if table not in FIELDS:
-            line = places[0].get("", 0) if places else _top_line(lines, table)
-            refuse(
-                line,
-                f"unknown table {table!r}{_meant(table, FIELDS)}. Valid tables are "
-                f"{_listed('[[{}]]', FIELDS)}",
+            line = (
+                table_positions[0].get("", 0)
+                if table_positions
+                else _find_top_level_line(lines, table)
             )
-        rows = given if isinstance(given, Sequence) and not isinstance(given, str) else [given]
+            raise_line_error(
+                line,
+                f"unknown table {table!r}{_suggest_name(table, FIELDS)}. Valid tables are "
+                f"{_format_list('[[{}]]', FIELDS)}",
+            )
+        rows = value if isinstance(value, Sequence) and not isinstance(value, str) else [value]
         for number, row in enumerate(rows):
-            place = places[number] if number < len(places) else {}
-            entries.append(_entry(table, row, place))
+            row_lines = table_positions[number] if number < len(table_positions) else {}
+            entries.append(_parse_entry(table, row, row_lines))
     if not entries:
-        refuse(0, f"nothing to change: the file has none of {_listed('[[{}]]', FIELDS)}")
-    order = {id(found): at for at, (_, found) in enumerate(lines)}
-    return tuple(sorted(entries, key=lambda each: order.get(id(each.lines), 0)))
+        raise_line_error(
+            0, f"nothing to change: the file has none of {_format_list('[[{}]]', FIELDS)}"
+        )
+    order = {id(field_lines): index for index, (_, field_lines) in enumerate(lines)}
+    return tuple(sorted(entries, key=lambda entry: order.get(id(entry.lines), 0)))
 
 
-def _entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
+def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
     if not isinstance(row, Mapping):
-        refuse(
+        raise_line_error(
             lines.get("", 0),
             f"{table} must be a table: write [[{table}]] on its own line, with its fields below",
         )
-    entry = Entry(table, {name: _text(value) for name, value in row.items()}, lines)
+    entry = Entry(table, {name: _to_text(value) for name, value in row.items()}, lines)
     for name, value in row.items():
         if name not in FIELDS[table]:
-            sentence = f"{name!r} is not a field of [[{table}]]{_meant(name, FIELDS[table])}"
-            entry.fault(name, f"{sentence}. Valid fields are {_listed('{}', FIELDS[table])}")
-        is_misplaced_switch = isinstance(value, bool) and name not in _SWITCHES
+            message = f"{name!r} is not a field of [[{table}]]{_suggest_name(name, FIELDS[table])}"
+            entry.fault(name, f"{message}. Valid fields are {_format_list('{}', FIELDS[table])}")
+        is_misplaced_switch = isinstance(value, bool) and name not in _BOOLEAN_FIELDS
         if is_misplaced_switch or not isinstance(value, str | int | Decimal):
-            entry.fault(name, f"{name} must be a string or a number, not {_text(value)}")
+            entry.fault(name, f"{name} must be a string or a number, not {_to_text(value)}")
         if not entry.values[name]:
             entry.fault(name, f"{name} is empty")
-    for name in NEEDED[table]:
+    for name in REQUIRED_FIELDS[table]:
         if name not in row:
             entry.fault("", f"[[{table}]] needs {name}")
     return entry
 
 
-def _text(value: object) -> str:
+def _to_text(value: object) -> str:
     return str(value).strip()
 
 
-def _listed(form: str, names: Sequence[str] | Mapping[str, object]) -> str:
-    *most, last = (form.format(name) for name in names)
-    return f"{', '.join(most)} and {last}"
+def _format_list(template: str, names: Sequence[str] | Mapping[str, object]) -> str:
+    *leading, last = (template.format(name) for name in names)
+    return f"{', '.join(leading)} and {last}"
 
 
-def _meant(name: str, known: Sequence[str] | Mapping[str, object]) -> str:
-    near = get_close_matches(name.lower(), list(known), 1)
-    return f" (did you mean {near[0]}?)" if near else ""
+def _suggest_name(name: str, valid_names: Sequence[str] | Mapping[str, object]) -> str:
+    matches = get_close_matches(name.lower(), list(valid_names), 1)
+    return f" (did you mean {matches[0]}?)" if matches else ""
 
 
-def _text_of(content: bytes) -> str:
+def _decode_text(content: bytes) -> str:
     """Decode a change file and normalize its line endings."""
     if len(content) > FILE_BYTES_MAX:
         raise Refused(RejectReason.OVERSIZED, bytes=len(content), bytes_max=FILE_BYTES_MAX)
-    for begins, name in _OTHER_FILES:
-        if content.startswith(begins):
-            refuse(0, f"this is {name}: save it as plain text")
-    plain = utf8_of(content)
+    for magic, description in _NON_TEXT_SIGNATURES:
+        if content.startswith(magic):
+            raise_line_error(0, f"this is {description}: save it as plain text")
+    utf8_content = to_utf8(content)
     try:
-        text = plain.decode()
+        text = utf8_content.decode()
     except UnicodeDecodeError:
-        text = plain.decode("cp1252", "replace")
+        text = utf8_content.decode("cp1252", "replace")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def _plain_line(line: str) -> str:
+def _normalize_line(line: str) -> str:
     """Replace typographic quotes in a line with ASCII quotes, and quote an unquoted amount."""
-    number = _NUMBER.fullmatch(line)
-    if number is not None:
-        before, after = (each.translate(_QUOTES) for each in (number[1], number[3]))
-        return f'{before}"{number[2].strip()}"{after}'
+    match = _NUMBER.fullmatch(line)
+    if match is not None:
+        prefix, suffix = (part.translate(_QUOTES) for part in (match[1], match[3]))
+        return f'{prefix}"{match[2].strip()}"{suffix}'
     return line.translate(_QUOTES)
 
 
-def table_lines(text: str) -> Iterator[tuple[str, dict[str, int]]]:
+def iter_table_lines(text: str) -> Iterator[tuple[str, dict[str, int]]]:
     """Yield each table's name and the line numbers of its fields. Fields before the first table are
     yielded under an empty name.
     """
     name, lines = "", {"": 0}
     for number, line in enumerate(text.split("\n"), start=1):
-        if head := _HEAD.match(line):
+        if header_match := _TABLE_HEADER.match(line):
             yield name, lines
-            name, lines = head[1], {"": number}
-        elif found := _FIELD.match(line):
-            lines.setdefault(found[1], number)
+            name, lines = header_match[1], {"": number}
+        elif field_match := _FIELD.match(line):
+            lines.setdefault(field_match[1], number)
     yield name, lines
 
 
-def _top_line(lines: Sequence[tuple[str, Mapping[str, int]]], name: str) -> int:
+def _find_top_level_line(lines: Sequence[tuple[str, Mapping[str, int]]], name: str) -> int:
     return lines[0][1].get(name, 0) if lines else 0
 
 
-def _refuse_syntax(text: str, said: str) -> NoReturn:
+def _raise_syntax_error(text: str, message: str) -> NoReturn:
     """Raise `Refused` for a TOML syntax error, with a plain explanation where the cause can be
     determined.
     """
-    place = _PLACE.search(said)
-    rows = text.split("\n")
-    number = int(place[1]) if place and place[1] else len(rows)
-    line = rows[number - 1].strip() if number <= len(rows) else ""
-    cause = _PLACE.sub("", said)
+    position = _ERROR_POSITION.search(message)
+    lines = text.split("\n")
+    line_number = int(position[1]) if position and position[1] else len(lines)
+    line = lines[line_number - 1].strip() if line_number <= len(lines) else ""
+    cause = _ERROR_POSITION.sub("", message)
     if cause.startswith("Cannot overwrite"):
         cause = "this field appears twice in the same table"
     elif cause.startswith("Cannot declare"):
@@ -269,4 +275,4 @@ def _refuse_syntax(text: str, said: str) -> NoReturn:
         cause = "text values must be in quotation marks"
     elif line and "=" not in line and not line.startswith("["):
         cause = "fields must be written as name = value"
-    refuse(number, f"{cause}: {line[:80]}" if line else cause)
+    raise_line_error(line_number, f"{cause}: {line[:80]}" if line else cause)

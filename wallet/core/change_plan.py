@@ -23,8 +23,8 @@ from tallystick.network.proofs.governance_records import (
     SUCCESSOR,
     Limit,
     ScoreRule,
-    latest,
-    replaced,
+    latest_limits,
+    setting_digest,
 )
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire import bounds
@@ -32,52 +32,57 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.money import parse_amount
-from tallystick.network.wire.text_checks import is_code
+from tallystick.network.wire.text_checks import is_valid_code
 from tallystick.network.wire.transactions import NO_ACCOUNT, NewAsset, NewLimit, NewRole, NewTier
 from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.wallet.core.change_description import (
     DAY_MS,
     FRAUD_SCORE,
     GovernanceState,
-    grouped_amount,
+    format_grouped_amount,
 )
-from tallystick.wallet.core.change_file import Entry, refuse
-from tallystick.wallet.core.tx_builder import Parts, Terms
-from tallystick.wallet.tabular.amount_parser import decimal_sign, plain_amount
+from tallystick.wallet.core.change_file import Entry, raise_line_error
+from tallystick.wallet.core.tx_builder import ChangeParts, Terms
+from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, normalize_amount
 
 SCORE_FIELDS: Final = frozenset({"fraud_score", "high_score", "no_score", "score_within"})
 
 
-def score_limit(entry: Entry, standing: int | None) -> int:
+def encode_score_rule(entry: Entry, current_limit: int | None) -> int:
     """Convert the fraud score settings in a change file entry to the single integer in which the
     ledger stores them.
 
     `ScoreRule` defines the encoding of this limit (rule R28). Omitted settings keep their values
-    from `standing`, the most recently set limit.
+    from `current_limit`, the most recently set limit.
 
     Raises `Refused` with the line number and cause if a field is invalid.
     """
-    given = entry.values
-    others = sorted(SCORE_FIELDS & given.keys() - {"fraud_score"})
-    if given.get("fraud_score", "").lower() == "off":
-        if others:
-            entry.fault(others[0], f"{others[0]} cannot be set when fraud_score is off")
+    values = entry.values
+    other_fields = sorted(SCORE_FIELDS & values.keys() - {"fraud_score"})
+    if values.get("fraud_score", "").lower() == "off":
+        if other_fields:
+            entry.fault(other_fields[0], f"{other_fields[0]} cannot be set when fraud_score is off")
         return SCORES_OFF
-    before = None if standing is None else ScoreRule.of(standing)
-    if before is None and "fraud_score" not in given:
+    current = None if current_limit is None else ScoreRule.of(current_limit)
+    if current is None and "fraud_score" not in values:
         entry.fault(
-            others[0], f"fraud scoring is not enabled yet, so {others[0]} requires fraud_score"
+            other_fields[0],
+            f"fraud scoring is not enabled yet, so {other_fields[0]} requires fraud_score",
         )
-    before = before or ScoreRule(0)
+    current = current or ScoreRule(0)
     return ScoreRule(
-        basis_points(entry, "fraud_score") if "fraud_score" in given else before.high_points,
-        _waits(entry, "high_score", "note") if "high_score" in given else before.high_waits,
-        _waits(entry, "no_score", "pass") if "no_score" in given else before.none_waits,
-        _within_ms(entry) if "score_within" in given else before.within_ms,
+        parse_basis_points(entry, "fraud_score")
+        if "fraud_score" in values
+        else current.high_points,
+        _is_wait_action(entry, "high_score", "note")
+        if "high_score" in values
+        else current.high_waits,
+        _is_wait_action(entry, "no_score", "pass") if "no_score" in values else current.none_waits,
+        _parse_score_timeout_ms(entry) if "score_within" in values else current.within_ms,
     ).limit
 
 
-def basis_points(entry: Entry, name: str) -> int:
+def parse_basis_points(entry: Entry, name: str) -> int:
     """Parse a percentage such as `80 %` into basis points."""
     text = entry.values[name]
     try:
@@ -85,39 +90,44 @@ def basis_points(entry: Entry, name: str) -> int:
     except Refused:
         points = SCORE_MAX + 1
     if points > SCORE_MAX:
-        off = ", or off" if name == "fraud_score" else ""
-        wanted = f"a percentage from 0 to 100 %, such as 80 %{off}"
-        entry.fault(name, f"{name} must be {wanted}, not {text!r}")
+        off_hint = ", or off" if name == "fraud_score" else ""
+        expected = f"a percentage from 0 to 100 %, such as 80 %{off_hint}"
+        entry.fault(name, f"{name} must be {expected}, not {text!r}")
     if 0 < points <= 100 and not text.endswith("%"):
         entry.fault(name, f"{text} may mean {points} % or {text} %: write it with %")
     return points
 
 
-def _waits(entry: Entry, name: str, otherwise: str) -> bool:
+def _is_wait_action(entry: Entry, name: str, alternative: str) -> bool:
     """Parse a fraud score action from a change file, and return whether it is `wait`, which holds
     the payment for review.
 
-    `otherwise` is the only other accepted value. Any other value raises `Refused`.
+    `alternative` is the only other accepted value. Any other value raises `Refused`.
     """
     text = entry.values[name]
-    if text.lower() not in ("wait", otherwise):
-        entry.fault(name, f"{name} must be wait or {otherwise}, not {text!r}")
+    if text.lower() not in ("wait", alternative):
+        entry.fault(name, f"{name} must be wait or {alternative}, not {text!r}")
     return text.lower() == "wait"
 
 
-def _within_ms(entry: Entry) -> int:
+def _parse_score_timeout_ms(entry: Entry) -> int:
     text = entry.values["score_within"]
     number = text.lower().removesuffix("ms").strip()
     is_number = number.isascii() and number.isdecimal() and len(number) < 4
     if not is_number or int(number) > SCORE_WITHIN_MS_MAX:
-        wanted = f"0 to {SCORE_WITHIN_MS_MAX} whole milliseconds, such as 20 ms"
-        entry.fault("score_within", f"score_within must be {wanted}, not {text!r}")
+        expected = f"0 to {SCORE_WITHIN_MS_MAX} whole milliseconds, such as 20 ms"
+        entry.fault("score_within", f"score_within must be {expected}, not {text!r}")
     return int(number)
 
 
-RULES: Final = {"one_payment": 1, "people_decide": 2, "in_24_hours": 4, "fraud_score": FRAUD_SCORE}
+RULE_BY_FIELD: Final = {
+    "one_payment": 1,
+    "people_decide": 2,
+    "in_24_hours": 4,
+    "fraud_score": FRAUD_SCORE,
+}
 """AML rule number for each limit field of a change file."""
-AMOUNTS: Final = ("one_payment", "people_decide", "in_24_hours", "supply_cap", "threshold")
+AMOUNT_FIELDS: Final = ("one_payment", "people_decide", "in_24_hours", "supply_cap", "threshold")
 
 LEVEL_4_ROLES: Final = (FREEZE_AUTHORITY, LIMIT_AUTHOR)
 VACANT: Final = "none"
@@ -134,128 +144,153 @@ class ChangePlanner:
 
     def __init__(self, genesis: Genesis, terms: Terms, entries: Sequence[Entry]) -> None:
         self._genesis, self._terms, self._entries = genesis, terms, entries
-        self._sign = decimal_sign(
+        self._decimal_sign = infer_decimal_separator(
             (entry.lines.get(name, 0), entry.values[name])
             for entry in entries
-            for name in AMOUNTS
+            for name in AMOUNT_FIELDS
             if name in entry.values and not entry.values[name].endswith("%")
         )
-        self._added = {entry.values["code"] for entry in entries if entry.table == "asset"}
+        self._added_assets = {entry.values["code"] for entry in entries if entry.table == "asset"}
 
     def accounts(self) -> set[AccountId]:
         """Return the accounts to which the change file assigns a tier or role. The caller must
         fetch their current state records.
         """
-        tiers = [self._account(each, "account") for each in self._of("account")]
-        holders = map(self._holder, self._of("role") + self._of("bank_role"))
+        tiers = [
+            self._parse_account_field(entry, "account")
+            for entry in self._entries_in_table("account")
+        ]
+        holders = map(
+            self._parse_holder, self._entries_in_table("role") + self._entries_in_table("bank_role")
+        )
         return {*tiers, *holders} - {AccountId(NO_ACCOUNT)}
 
-    def parts(self, now: GovernanceState) -> Parts:
+    def parts(self, now: GovernanceState) -> ChangeParts:
         """Return the limits, tiers, assets and roles that the change file sets. Raises `Refused`
         with the line number and cause if an entry is invalid for this network.
         """
-        assets = [self._asset(entry) for entry in self._of("asset")]
-        limits = list(chain.from_iterable(self._limits(each, now) for each in self._of("limit")))
-        tiers = [(entry, self._tier(entry, now)) for entry in self._of("account")]
-        roles = [(entry, self._role(entry, now)) for entry in self._of("role")]
-        check_once(
+        assets = [self._parse_asset(entry) for entry in self._entries_in_table("asset")]
+        limits = list(
+            chain.from_iterable(
+                self._parse_limits(item, now) for item in self._entries_in_table("limit")
+            )
+        )
+        tiers = [
+            (entry, self._parse_tier(entry, now)) for entry in self._entries_in_table("account")
+        ]
+        roles = [(entry, self._parse_role(entry, now)) for entry in self._entries_in_table("role")]
+        check_no_duplicates(
             [
-                (entry, f"rule R{each.rule:02} for {each.asset}, tier {each.tier},")
-                for entry, each in limits
+                (entry, f"rule R{item.rule:02} for {item.asset}, tier {item.tier},")
+                for entry, item in limits
             ]
         )
-        self._check_reachable(limits)
-        check_once([(entry, f"account {each.holder.hex()}") for entry, each in tiers])
-        check_once([(entry, f"role {each.role}") for entry, each in roles])
-        for name, found, most in (
+        self._check_limits_consistent(limits)
+        check_no_duplicates([(entry, f"account {item.holder.hex()}") for entry, item in tiers])
+        check_no_duplicates([(entry, f"role {item.role}") for entry, item in roles])
+        for name, items, maximum in (
             ("limits", limits, bounds.LIMITS_CHANGED_MAX),
             ("accounts", tiers, bounds.TIERS_CHANGED_MAX),
             ("new assets", assets, bounds.ASSETS_ADDED_MAX),
         ):
-            if len(found) > most:
-                refuse(
+            if len(items) > maximum:
+                raise_line_error(
                     0,
-                    f"a change can have at most {most} {name}, but this one has {len(found)}: "
+                    f"a change can have at most {maximum} {name}, but this one has {len(items)}: "
                     "split the file",
                 )
-        return Parts(
+        return ChangeParts(
             tuple(
                 sorted(
-                    (each for _, each in limits),
-                    key=lambda each: (each.rule, each.asset, each.tier),
+                    (item for _, item in limits),
+                    key=lambda item: (item.rule, item.asset, item.tier),
                 )
             ),
-            tuple(sorted((each for _, each in tiers), key=lambda each: each.holder)),
-            tuple(sorted(assets, key=lambda each: each.code)),
-            tuple(sorted((each for _, each in roles), key=lambda each: each.role)),
+            tuple(sorted((item for _, item in tiers), key=lambda item: item.holder)),
+            tuple(sorted(assets, key=lambda item: item.code)),
+            tuple(sorted((item for _, item in roles), key=lambda item: item.role)),
         )
 
-    def _of(self, table: str) -> list[Entry]:
+    def _entries_in_table(self, table: str) -> list[Entry]:
         return [entry for entry in self._entries if entry.table == table]
 
-    def _limits(self, entry: Entry, now: GovernanceState) -> Iterator[tuple[Entry, NewLimit]]:
-        asset, tier = self._known_asset(entry), whole_number(entry, "tier", 3)
-        if not {*RULES, *SCORE_FIELDS} & entry.values.keys():
-            entry.fault("", f"[[limit]] needs {' or '.join(RULES)}")
+    def _parse_limits(
+        self, entry: Entry, state: GovernanceState
+    ) -> Iterator[tuple[Entry, NewLimit]]:
+        asset, tier = self._parse_known_asset(entry), parse_whole_number(entry, "tier", 3)
+        if not {*RULE_BY_FIELD, *SCORE_FIELDS} & entry.values.keys():
+            entry.fault("", f"[[limit]] needs {' or '.join(RULE_BY_FIELD)}")
         from_height = (
-            whole_number(entry, "from_block", 2**63 - 1) if "from_block" in entry.values else 0
+            parse_whole_number(entry, "from_block", 2**63 - 1)
+            if "from_block" in entry.values
+            else 0
         )
-        standing = latest(now.limits)
-        for name, rule in RULES.items():
-            before = standing.get((rule, asset, tier))
+        current_limits = latest_limits(state.limits)
+        for name, rule in RULE_BY_FIELD.items():
+            current = current_limits.get((rule, asset, tier))
             if rule == FRAUD_SCORE and SCORE_FIELDS & entry.values.keys():
-                limit_minor = self._score_limit(entry, before)
+                limit_minor = self._parse_score_limit(entry, current)
             elif name in entry.values:
-                limit_minor = self._minor(entry, name, asset, 0)
+                limit_minor = self._parse_amount_field(entry, name, asset, 0)
             else:
                 continue
             if limit_minor is not None:
-                yield entry, NewLimit(rule, asset, tier, limit_minor, from_height, replaced(before))
+                yield (
+                    entry,
+                    NewLimit(rule, asset, tier, limit_minor, from_height, setting_digest(current)),
+                )
 
-    def _score_limit(self, entry: Entry, before: Limit | None) -> int | None:
+    def _parse_score_limit(self, entry: Entry, current: Limit | None) -> int | None:
         """Return the new value of rule R28, or None to leave the rule as it is."""
-        return score_limit(entry, None if before is None else before.limit_minor)
+        return encode_score_rule(entry, None if current is None else current.limit_minor)
 
-    def _known_asset(self, entry: Entry) -> str:
+    def _parse_known_asset(self, entry: Entry) -> str:
         asset = entry.values["asset"].upper()
-        if asset not in self._added and asset not in self._terms.exponents:
-            known = ", ".join(sorted({*self._terms.exponents, *self._added}))
-            entry.fault("asset", f"{asset} is not on this network (it has {known})")
+        if asset not in self._added_assets and asset not in self._terms.exponents:
+            known_assets = ", ".join(sorted({*self._terms.exponents, *self._added_assets}))
+            entry.fault("asset", f"{asset} is not on this network (it has {known_assets})")
         return asset
 
-    def _check_reachable(self, limits: Sequence[tuple[Entry, NewLimit]]) -> None:
+    def _check_limits_consistent(self, limits: Sequence[tuple[Entry, NewLimit]]) -> None:
         """Reject a per-payment limit that exceeds the 24-hour limit. It could never be reached, so
         one of the two is probably a typo.
         """
-        of_a_day = {
-            (each.asset, each.tier): each for _, each in limits if each.rule == RULES["in_24_hours"]
+        daily_limits = {
+            (new_limit.asset, new_limit.tier): new_limit
+            for _, new_limit in limits
+            if new_limit.rule == RULE_BY_FIELD["in_24_hours"]
         }
-        for entry, each in limits:
-            day = of_a_day.get((each.asset, each.tier))
+        for entry, new_limit in limits:
+            daily = daily_limits.get((new_limit.asset, new_limit.tier))
             if (
-                each.rule != RULES["one_payment"]
-                or day is None
-                or each.limit_minor <= day.limit_minor
+                new_limit.rule != RULE_BY_FIELD["one_payment"]
+                or daily is None
+                or new_limit.limit_minor <= daily.limit_minor
             ):
                 continue
-            one, all_ = (
-                grouped_amount(limit.limit_minor, limit.asset, self._terms) for limit in (each, day)
+            payment_text, daily_text = (
+                format_grouped_amount(limit.limit_minor, limit.asset, self._terms)
+                for limit in (new_limit, daily)
             )
             entry.fault(
                 "one_payment",
-                f"the per-payment limit of {one} exceeds the 24-hour limit of {all_}: correct "
+                f"the per-payment limit of {payment_text} exceeds the 24-hour limit of {daily_text}: correct "
                 "one of them",
             )
 
-    def _tier(self, entry: Entry, now: GovernanceState) -> NewTier:
-        holder = self._account(entry, "account")
-        self._check_there(entry, "account", holder, now)
-        return NewTier(holder, whole_number(entry, "tier", 3), replaced(now.tiers.get(holder)))
+    def _parse_tier(self, entry: Entry, state: GovernanceState) -> NewTier:
+        holder = self._parse_account_field(entry, "account")
+        self._check_account_exists(entry, "account", holder, state)
+        return NewTier(
+            holder, parse_whole_number(entry, "tier", 3), setting_digest(state.tiers.get(holder))
+        )
 
-    def _asset(self, entry: Entry) -> NewAsset:
+    def _parse_asset(self, entry: Entry) -> NewAsset:
         code = entry.values["code"]
         if not (
-            is_code(code) and code[0].isalpha() and 3 <= len(code) <= bounds.ASSET_CODE_LENGTH_MAX
+            is_valid_code(code)
+            and code[0].isalpha()
+            and 3 <= len(code) <= bounds.ASSET_CODE_LENGTH_MAX
         ):
             entry.fault(
                 "code",
@@ -265,24 +300,24 @@ class ChangePlanner:
         if code in self._terms.exponents:
             entry.fault("code", f"{code} already exists on this network")
         name = entry.values["issuer"]
-        issuer = self._bank(name)
+        issuer = self._find_bank(name)
         if issuer is None:
-            entry.fault("issuer", f"{name!r} is not a participant: {self._banks()}")
-        return NewAsset(code, issuer, self._minor(entry, "supply_cap", code, 1))
+            entry.fault("issuer", f"{name!r} is not a participant: {self._describe_participants()}")
+        return NewAsset(code, issuer, self._parse_amount_field(entry, "supply_cap", code, 1))
 
-    def _role(self, entry: Entry, now: GovernanceState) -> NewRole:
+    def _parse_role(self, entry: Entry, state: GovernanceState) -> NewRole:
         role = entry.values["role"].lower()
-        known = (*ROLES, *LEVEL_4_ROLES)
-        if role not in known:
-            entry.fault("role", f"unknown role {role!r}: valid roles are {', '.join(known)}")
-        holder = self._holder(entry)
+        valid_roles = (*ROLES, *LEVEL_4_ROLES)
+        if role not in valid_roles:
+            entry.fault("role", f"unknown role {role!r}: valid roles are {', '.join(valid_roles)}")
+        holder = self._parse_holder(entry)
         if holder == NO_ACCOUNT and role in (GOVERNOR, COMPLIANCE):
             entry.fault("holder", f"the {role} role cannot be vacant: name its new holder")
-        self._check_there(entry, "holder", holder, now)
+        self._check_account_exists(entry, "holder", holder, state)
         after_ms = 0
         if role == SUCCESSOR:
             days = (
-                whole_number(entry, "after_days", 36_500)
+                parse_whole_number(entry, "after_days", 36_500)
                 if "after_days" in entry.values
                 else SUCCESSOR_AFTER_DAYS
             )
@@ -291,34 +326,34 @@ class ChangePlanner:
             after_ms = days * DAY_MS
         elif "after_days" in entry.values:
             entry.fault("after_days", "after_days applies only to the successor role")
-        return NewRole(role, holder, after_ms, replaced(now.roles.get(role)))
+        return NewRole(role, holder, after_ms, setting_digest(state.roles.get(role)))
 
-    def _holder(self, entry: Entry) -> AccountId:
-        if entry.values["holder"].lower() == VACANT and self._bank(VACANT) is None:
+    def _parse_holder(self, entry: Entry) -> AccountId:
+        if entry.values["holder"].lower() == VACANT and self._find_bank(VACANT) is None:
             return AccountId(NO_ACCOUNT)
-        return self._account(entry, "holder")
+        return self._parse_account_field(entry, "holder")
 
-    def _check_there(
-        self, entry: Entry, name: str, account: AccountId, now: GovernanceState
+    def _check_account_exists(
+        self, entry: Entry, name: str, account: AccountId, state: GovernanceState
     ) -> None:
-        if now.accounts.get(account, account) is None:
+        if state.accounts.get(account, account) is None:
             entry.fault(name, f"there is no account {account.hex()}")
 
-    def _minor(self, entry: Entry, name: str, asset: str, least_minor: int) -> int:
+    def _parse_amount_field(self, entry: Entry, name: str, asset: str, minimum_minor: int) -> int:
         text, decimals = entry.values[name], self._terms.decimals(asset)
         try:
             return parse_amount(
-                plain_amount(text, asset, decimals, self._sign), decimals, least_minor
+                normalize_amount(text, asset, decimals, self._decimal_sign), decimals, minimum_minor
             )
-        except Refused as refused:
-            entry.fault(name, refused.detail)
+        except Refused as error:
+            entry.fault(name, error.detail)
 
-    def _account(self, entry: Entry, name: str) -> AccountId:
+    def _parse_account_field(self, entry: Entry, name: str) -> AccountId:
         """Parse a field as an account id in hex, or as a participant's name that stands for its
         root account.
         """
         text = entry.values[name]
-        bank = self._bank(text)
+        bank = self._find_bank(text)
         if bank is not None:
             return self._terms.root_account(bank)
         try:
@@ -326,19 +361,19 @@ class ChangePlanner:
         except Refused:
             entry.fault(
                 name,
-                f"{text!r} is neither an account (40 hex digits) nor a participant: {self._banks()}",
+                f"{text!r} is neither an account (40 hex digits) nor a participant: {self._describe_participants()}",
             )
 
-    def _bank(self, name: str) -> ParticipantId | None:
-        found = [
-            each.id
-            for each in self._genesis.participants
-            if each.name.casefold() == name.casefold()
+    def _find_bank(self, name: str) -> ParticipantId | None:
+        matches = [
+            participant.id
+            for participant in self._genesis.participants
+            if participant.name.casefold() == name.casefold()
         ]
-        return found[0] if len(found) == 1 else None
+        return matches[0] if len(matches) == 1 else None
 
-    def _banks(self) -> str:
-        names = [each.name for each in self._genesis.participants]
+    def _describe_participants(self) -> str:
+        names = [participant.name for participant in self._genesis.participants]
         return (
             "the participants are "
             f"{', '.join(names[:12])}{' and others' if len(names) > 12 else ''}"
@@ -348,65 +383,69 @@ class ChangePlanner:
 def needs_level_4(entry: Entry) -> bool:
     """Return whether an entry of a change file has no meaning below protocol level 4."""
     if entry.table == "role":
-        given = entry.values
-        return given["role"].lower() in LEVEL_4_ROLES or given["holder"].lower() == VACANT
+        values = entry.values
+        return values["role"].lower() in LEVEL_4_ROLES or values["holder"].lower() == VACANT
     return entry.table in ("rule", "bank_rule", "bank_role")
 
 
-def sender_of(
-    parts: Parts,
+def find_required_signer(
+    parts: ChangeParts,
     genesis: Genesis,
-    now: GovernanceState,
-    own: AccountId | None = None,
+    state: GovernanceState,
+    own_account: AccountId | None = None,
     limit_sets: Sequence[LimitSet] = (),
 ) -> AccountId:
     """Return the account that must sign a change. Raises `Refused` if no single account holds all
     the required roles.
 
-    `own` is the caller's account. A successor who takes over as governor signs with their own
-    account.
+    `get_root_account` is the caller's account. A successor who takes over as governor signs with
+    their own account.
     """
-    successor = now.roles.get(SUCCESSOR)
-    given = [(each.role, each.holder) for each in parts.roles]
+    successor = state.roles.get(SUCCESSOR)
+    assignments = [(role.role, role.holder) for role in parts.roles]
     if (
-        own is not None
+        own_account is not None
         and successor is not None
-        and own == successor.holder
-        and given == [(GOVERNOR, own)]
+        and own_account == successor.holder
+        and assignments == [(GOVERNOR, own_account)]
     ):
-        return own
+        return own_account
     founder = Terms.of(genesis).root_account(genesis.governor)
-    governor = AccountId(now.roles[GOVERNOR].holder) if GOVERNOR in now.roles else founder
-    compliance = AccountId(now.roles[COMPLIANCE].holder) if COMPLIANCE in now.roles else governor
-    added = {asset.code for asset in parts.assets}
-    needed = set()
-    limited = {each.asset for each in parts.limits} | {each.asset for each in limit_sets}
-    if parts.tiers or limited - added:
-        needed.add(compliance)
-    if parts.roles or parts.assets or not needed:
-        needed.add(governor)
-    if len(needed) > 1:
-        refuse(
+    governor = AccountId(state.roles[GOVERNOR].holder) if GOVERNOR in state.roles else founder
+    compliance = (
+        AccountId(state.roles[COMPLIANCE].holder) if COMPLIANCE in state.roles else governor
+    )
+    added_assets = {asset.code for asset in parts.assets}
+    signers = set()
+    limited_assets = {limit.asset for limit in parts.limits} | {
+        limit_set.asset for limit_set in limit_sets
+    }
+    if parts.tiers or limited_assets - added_assets:
+        signers.add(compliance)
+    if parts.roles or parts.assets or not signers:
+        signers.add(governor)
+    if len(signers) > 1:
+        raise_line_error(
             0,
             "limits and tiers must be signed by the compliance role, and roles and new assets "
             "by the governor: split the file in two",
         )
-    return needed.pop()
+    return signers.pop()
 
 
-def whole_number(entry: Entry, name: str, most: int) -> int:
-    """Parse a field as a number from 0 to `most`, or raise `Refused` with its line."""
+def parse_whole_number(entry: Entry, name: str, maximum: int) -> int:
+    """Parse a field as a number from 0 to `maximum`, or raise `Refused` with its line."""
     text = entry.values[name]
-    if not (text.isascii() and text.isdecimal() and len(text) < 20 and int(text) <= most):
-        wanted = f"a whole number from 0 to {most}" if most < 2**32 else "a whole number"
-        entry.fault(name, f"{name} must be {wanted}, not {text!r}")
+    if not (text.isascii() and text.isdecimal() and len(text) < 20 and int(text) <= maximum):
+        expected = f"a whole number from 0 to {maximum}" if maximum < 2**32 else "a whole number"
+        entry.fault(name, f"{name} must be {expected}, not {text!r}")
     return int(text)
 
 
-def check_once(found: Sequence[tuple[Entry, str]]) -> None:
+def check_no_duplicates(items: Sequence[tuple[Entry, str]]) -> None:
     """Raise `Refused` if two entries change the same item."""
     seen: dict[str, Entry] = {}
-    for entry, name in found:
+    for entry, name in items:
         first = seen.setdefault(name, entry)
         if first is not entry:
             entry.fault("", f"{name} already appears in line {first.lines.get('', 0)}")

@@ -25,8 +25,12 @@ from tallystick.network.wire.transactions import (
     Seize,
 )
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.controls import LimitSet, RestrictionFlag, controls_fault
-from tallystick.wallet.core.tx_builder import Parts, Terms, check_account, envelope_of
+from tallystick.network.wire.transactions.controls import (
+    LimitSet,
+    RestrictionFlag,
+    find_controls_error,
+)
+from tallystick.wallet.core.tx_builder import ChangeParts, Terms, build_envelope, check_account
 from tallystick.wallet.errors import own_errors
 
 T = TypeVar("T", ChangePolicy, LinkCustomer, Restrict, Seize)
@@ -43,9 +47,9 @@ _SIGNATURE_BYTES: Final = 104
 
 
 @own_errors
-def change_policy(
+def build_change_policy(
     terms: Terms,
-    parts: Parts,
+    parts: ChangeParts,
     limit_sets: Sequence[LimitSet] = (),
     *,
     for_bank: bool,
@@ -58,10 +62,14 @@ def change_policy(
 
     `limit_sets` may be in any order. Raises `NotSent` if the signed change could be too large.
     """
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
-    ordered = tuple(sorted(limit_sets, key=lambda each: (each.asset, each.tier, each.holder)))
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
+    ordered = tuple(
+        sorted(
+            limit_sets, key=lambda limit_set: (limit_set.asset, limit_set.tier, limit_set.holder)
+        )
+    )
     lists = parts.limits, parts.tiers, parts.assets, parts.roles
-    draft = _checked(ChangePolicy(*envelope, for_bank, *lists, ordered))
+    draft = _validate_draft(ChangePolicy(*envelope, for_bank, *lists, ordered))
     if len(encode(draft)) + bounds.SIGNATURES_MAX * _SIGNATURE_BYTES > bounds.TRANSACTION_BYTES_MAX:
         raise Refused(
             RejectReason.OVERSIZED, "the change does not fit in one transaction: split the file"
@@ -70,7 +78,7 @@ def change_policy(
 
 
 @own_errors
-def link_customer(
+def build_link_customer(
     terms: Terms,
     *,
     account: AccountId,
@@ -87,12 +95,12 @@ def link_customer(
     if not 1 <= len(ordered) <= bounds.CUSTOMER_ACCOUNTS_MAX:
         detail = f"link 1 to {bounds.CUSTOMER_ACCOUNTS_MAX} accounts, not {len(ordered)}"
         raise Refused(RejectReason.BAD_FIELD, detail)
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
-    return _checked(LinkCustomer(*envelope, hash_from(customer, "the pseudonym"), ordered))
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
+    return _validate_draft(LinkCustomer(*envelope, parse_hash(customer, "the pseudonym"), ordered))
 
 
 @own_errors
-def restrict(
+def build_restrict(
     terms: Terms,
     *,
     account: AccountId,
@@ -112,14 +120,14 @@ def restrict(
     BLOCK_AMOUNT.
     """
     check_account("holder", holder)
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
-    target = holder, whole_customer, by_authority, hash_from(reference, "the reference")
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
+    target = holder, whole_customer, by_authority, parse_hash(reference, "the reference")
     amount_minor = 0 if amount is None else terms.minor(amount, asset)
-    return _checked(Restrict(*envelope, *target, int(add), int(lift), asset, amount_minor))
+    return _validate_draft(Restrict(*envelope, *target, int(add), int(lift), asset, amount_minor))
 
 
 @own_errors
-def seize(
+def build_seize(
     terms: Terms,
     *,
     account: AccountId,
@@ -135,16 +143,16 @@ def seize(
     valid_for_ms: int | None = None,
 ) -> Seize:
     """Build an unsigned transaction that moves restricted money from `holder` to `creditor`."""
-    for name, each in (("holder", holder), ("creditor", creditor), ("cosigner", cosigner)):
-        check_account(name, each)
+    for name, value in (("holder", holder), ("creditor", creditor), ("cosigner", cosigner)):
+        check_account(name, value)
     if holder == creditor:
         raise Refused(RejectReason.SAME_ACCOUNT)
     if cosigner == account:
         raise Refused(RejectReason.BAD_FIELD, "the cosigner must not be the sending account")
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     money = holder, creditor, asset, terms.minor(amount, asset)
-    grounds = by_authority, hash_from(reference, "the reference")
-    return _checked(Seize(*envelope, *money, *grounds, AccountId(cosigner)))
+    grounds = by_authority, parse_hash(reference, "the reference")
+    return _validate_draft(Seize(*envelope, *money, *grounds, AccountId(cosigner)))
 
 
 @own_errors
@@ -168,13 +176,13 @@ def customer_pseudonym(key: bytes, customer_number: str) -> bytes:
         detail = f"the customer key must be {CUSTOMER_KEY_BYTES} bytes, got {len(key)}"
         raise Refused(RejectReason.BAD_FIELD, detail)
     text = unicodedata.normalize("NFKC", customer_number).casefold()
-    number = "".join(each for each in text if unicodedata.category(each)[0] not in "ZC")
+    number = "".join(char for char in text if unicodedata.category(char)[0] not in "ZC")
     if not number:
         raise Refused(RejectReason.BAD_FIELD, "the customer number is empty")
     return hmac.digest(key, b"tallystick/customer\0" + number.encode(), hashlib.sha256)
 
 
-def hash_from(value: bytes | str, name: str) -> bytes:
+def parse_hash(value: bytes | str, name: str) -> bytes:
     """Parse 32 bytes or 64 hex digits, or raise `Refused` with `name` in the message."""
     if isinstance(value, str):
         try:
@@ -186,8 +194,8 @@ def hash_from(value: bytes | str, name: str) -> bytes:
     return value
 
 
-def _checked(draft: T) -> T:
-    fault = controls_fault(draft)
-    if fault is not None:
-        raise Refused(RejectReason.BAD_FIELD, fault)
+def _validate_draft(draft: T) -> T:
+    error = find_controls_error(draft)
+    if error is not None:
+        raise Refused(RejectReason.BAD_FIELD, error)
     return cast("T", decode(encode(draft)))

@@ -16,8 +16,13 @@ import msgspec
 from msgspec import Meta, Struct
 
 from tallystick.network.card_numbers import refuse_card_numbers
-from tallystick.network.proofs.hex_repr import readable
-from tallystick.network.proofs.payment_details import account_of, id_of, kind_of, minor_of
+from tallystick.network.proofs.hex_repr import format_repr
+from tallystick.network.proofs.payment_details import (
+    describe_value_type,
+    to_account_id,
+    to_minor_units,
+    to_payment_id,
+)
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
@@ -26,13 +31,13 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
 from tallystick.network.wire.transactions import AssetCode, Bytes20, Instruction, Leg
-from tallystick.wallet.core.instruction_builder import check_leg_count, deadline_ms
+from tallystick.wallet.core.instruction_builder import check_leg_count, to_deadline_ms
 from tallystick.wallet.core.text_token import ShortText
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import own_errors
 
-_ATTEMPT: Final = Tag(b"tallystick/deal-attempt")
-_CANCELLATION: Final = Tag(b"tallystick/deal-cancellation")
+_ATTEMPT_TAG: Final = Tag(b"tallystick/deal-attempt")
+_CANCELLATION_TAG: Final = Tag(b"tallystick/deal-cancellation")
 _ASSET: Final = re.compile(f"[A-Z][A-Z0-9]{{2,{bounds.ASSET_CODE_LENGTH_MAX - 1}}}")
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _DECIMALS_MAX: Final = 6
@@ -55,14 +60,14 @@ class DealLeg(NamedTuple):
         return f"{self.amount:f} {self.asset} from {self.payer.hex()} to {self.payee.hex()}"
 
 
-class _Encoded(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class _EncodedDeal(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     form: Literal[1]
     name: str
     legs: tuple[tuple[Bytes20, Bytes20, str, AssetCode], ...]
     settle_by_ms: Annotated[int, Meta(ge=0, le=_TIME_MS_MAX)]
 
 
-_TEXT: Final = ShortText(Codec(_Encoded, bytes_max=2_304), "TALLYSTICK-DEAL", "a deal")
+_TEXT: Final = ShortText(Codec(_EncodedDeal, bytes_max=2_304), "TALLYSTICK-DEAL", "a deal")
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -82,7 +87,7 @@ class Deal:
     legs: tuple[DealLeg, ...]
     settle_by_ms: int
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     @own_errors
     def __init__(self, name: str, legs: Iterable[LegTerms], settle_by: datetime) -> None:
@@ -100,21 +105,21 @@ class Deal:
             NotSent: The terms are invalid.
         """
         if not isinstance(name, str):
-            raise _invalid(f"a deal's name must be text, not {kind_of(name)}")
-        id_of(name)
+            raise _field_error(f"a deal's name must be text, not {describe_value_type(name)}")
+        to_payment_id(name)
         refuse_card_numbers([name], "a deal's name")
         if not isinstance(settle_by, datetime):
-            raise _invalid(
-                f"settle_by must be a datetime, not {kind_of(settle_by)}, because both sides must "
+            raise _field_error(
+                f"settle_by must be a datetime, not {describe_value_type(settle_by)}, because both sides must "
                 "commit to the same deadline"
             )
         object.__setattr__(self, "name", plain(name))
-        object.__setattr__(self, "legs", _sorted_legs(legs))
-        object.__setattr__(self, "settle_by_ms", min(deadline_ms(settle_by, 0), _TIME_MS_MAX))
+        object.__setattr__(self, "legs", _parse_legs(legs))
+        object.__setattr__(self, "settle_by_ms", min(to_deadline_ms(settle_by, 0), _TIME_MS_MAX))
 
     def __str__(self) -> str:
         legs = tuple((leg.payer, leg.payee, f"{leg.amount:f}", leg.asset) for leg in self.legs)
-        return _TEXT.write(_Encoded(1, self.name, legs, self.settle_by_ms))
+        return _TEXT.write(_EncodedDeal(1, self.name, legs, self.settle_by_ms))
 
     @staticmethod
     @own_errors
@@ -131,14 +136,14 @@ class Deal:
             NotSent: The text is not a deal, or is incomplete or mistyped.
         """
         if not isinstance(text, str):
-            raise _invalid(f"expected a Deal or its text, not {kind_of(text)}")
-        found = _TEXT.read(text)
-        return Deal(found.name, found.legs, _time_of(found.settle_by_ms))
+            raise _field_error(f"expected a Deal or its text, not {describe_value_type(text)}")
+        encoded = _TEXT.read(text)
+        return Deal(encoded.name, encoded.legs, _ms_to_datetime(encoded.settle_by_ms))
 
     @property
     def settle_by(self) -> datetime:
         """The deadline, in UTC."""
-        return _time_of(self.settle_by_ms)
+        return _ms_to_datetime(self.settle_by_ms)
 
     @property
     def payers(self) -> tuple[AccountId, ...]:
@@ -148,7 +153,7 @@ class Deal:
     @property
     def name_hash(self) -> bytes:
         """The 32 bytes that stand for the name on the ledger."""
-        return id_of(self.name)
+        return to_payment_id(self.name)
 
     def differences(self, theirs: "Deal") -> tuple[str, ...]:
         """Explain why these terms do not match the counterparty's.
@@ -159,13 +164,19 @@ class Deal:
         Returns:
             One message for each difference. It is empty if the terms match.
         """
-        found = list(_leg_differences(self.legs, theirs.legs))
+        differences = list(_describe_leg_differences(self.legs, theirs.legs))
         if self.name_hash != theirs.name_hash:
-            found.insert(0, f"the name is {self.name!r} in ours and {theirs.name!r} in theirs")
+            differences.insert(
+                0, f"the name is {self.name!r} in ours and {theirs.name!r} in theirs"
+            )
         if self.settle_by_ms != theirs.settle_by_ms:
-            one, other = (each.settle_by.isoformat(" ", "milliseconds") for each in (self, theirs))
-            found.append(f"the deadline is {one} in ours and {other} in theirs")
-        return tuple(found)
+            our_deadline, their_deadline = (
+                deal.settle_by.isoformat(" ", "milliseconds") for deal in (self, theirs)
+            )
+            differences.append(
+                f"the deadline is {our_deadline} in ours and {their_deadline} in theirs"
+            )
+        return tuple(differences)
 
 
 def attempt_id(deal: Deal, number: int) -> PaymentId:
@@ -174,16 +185,18 @@ def attempt_id(deal: Deal, number: int) -> PaymentId:
     It depends only on the name and the payers, so a retry finds an earlier commitment even if the
     caller has computed a new deadline in the meantime.
     """
-    return PaymentId(_ATTEMPT.hash(msgspec.msgpack.encode((deal.name_hash, deal.payers, number))))
+    return PaymentId(
+        _ATTEMPT_TAG.hash(msgspec.msgpack.encode((deal.name_hash, deal.payers, number)))
+    )
 
 
 def cancellation_id(deal: Deal, terms: Terms) -> PaymentId:
     """Derive the id of a cancellation that finds no pending side with exactly these terms."""
-    fields = deal.name_hash, wire_legs(deal, terms), deal.settle_by_ms
-    return PaymentId(_CANCELLATION.hash(msgspec.msgpack.encode(fields)))
+    fields = deal.name_hash, to_wire_legs(deal, terms), deal.settle_by_ms
+    return PaymentId(_CANCELLATION_TAG.hash(msgspec.msgpack.encode(fields)))
 
 
-def wire_legs(deal: Deal, terms: Terms) -> tuple[Leg, ...]:
+def to_wire_legs(deal: Deal, terms: Terms) -> tuple[Leg, ...]:
     """Return a deal's legs in minor units. Raises `NotSent` for an unknown asset or a fraction of a
     minor unit.
     """
@@ -193,42 +206,46 @@ def wire_legs(deal: Deal, terms: Terms) -> tuple[Leg, ...]:
     )
 
 
-def deal_of(side: Instruction, terms: Terms) -> Deal:
+def deal_from_instruction(side: Instruction, terms: Terms) -> Deal:
     """Return the terms that one side has signed. The name is its hash, in hex."""
     legs = [
         (leg.debtor, leg.creditor, terms.text(leg.amount_minor, leg.asset), leg.asset)
         for leg in side.legs
     ]
-    return Deal(side.request.hex(), legs, _time_of(side.settle_by_ms))
+    return Deal(side.request.hex(), legs, _ms_to_datetime(side.settle_by_ms))
 
 
-def _sorted_legs(given: Iterable[LegTerms]) -> tuple[DealLeg, ...]:
-    legs = sorted(map(_leg, given), key=lambda leg: (leg.payer, leg.payee, leg.asset))
+def _parse_legs(leg_terms: Iterable[LegTerms]) -> tuple[DealLeg, ...]:
+    legs = sorted(map(_parse_leg, leg_terms), key=lambda leg: (leg.payer, leg.payee, leg.asset))
     check_leg_count(len(legs))
     if (payers := len({leg.payer for leg in legs})) != 2:
-        raise _invalid(f"exactly two accounts must pay in a deal, not {payers}")
+        raise _field_error(f"exactly two accounts must pay in a deal, not {payers}")
     if len({(leg.payee, leg.asset) for leg in legs}) < len(legs):
-        raise _invalid("an account receives the same asset in two legs; combine those legs")
+        raise _field_error("an account receives the same asset in two legs; combine those legs")
     return tuple(legs)
 
 
-def _leg(given: object) -> DealLeg:
-    if not isinstance(given, tuple | list) or len(given) != 4:
-        raise _invalid("each leg must be a tuple of (payer, payee, amount, asset)")
-    payer, payee, amount, asset = given
+def _parse_leg(terms: object) -> DealLeg:
+    if not isinstance(terms, tuple | list) or len(terms) != 4:
+        raise _field_error("each leg must be a tuple of (payer, payee, amount, asset)")
+    payer, payee, amount, asset = terms
     if not (isinstance(asset, str) and _ASSET.fullmatch(asset)):
-        raise _invalid(f"{asset!r} is not an asset code; a leg is (payer, payee, amount, asset)")
+        raise _field_error(
+            f"{asset!r} is not an asset code; a leg is (payer, payee, amount, asset)"
+        )
     text = f"{amount:f}" if isinstance(amount, Decimal) else str(amount)
-    minor_of(amount, min(len(text.partition(".")[2]), _DECIMALS_MAX))
-    leg = DealLeg(account_of(payer), account_of(payee), Decimal(text), asset)
+    to_minor_units(amount, min(len(text.partition(".")[2]), _DECIMALS_MAX))
+    leg = DealLeg(to_account_id(payer), to_account_id(payee), Decimal(text), asset)
     if leg.payer == leg.payee:
         raise Refused(RejectReason.SAME_ACCOUNT)
     return leg
 
 
-def _leg_differences(ours: Iterable[DealLeg], theirs: Iterable[DealLeg]) -> Iterator[str]:
-    unmatched = {(leg.payer, leg.payee, leg.asset): leg for leg in theirs}
-    for leg in ours:
+def _describe_leg_differences(
+    our_legs: Iterable[DealLeg], their_legs: Iterable[DealLeg]
+) -> Iterator[str]:
+    unmatched = {(leg.payer, leg.payee, leg.asset): leg for leg in their_legs}
+    for leg in our_legs:
         other = unmatched.pop((leg.payer, leg.payee, leg.asset), None)
         if other is None:
             yield f"only ours has the leg {leg}"
@@ -241,9 +258,9 @@ def _leg_differences(ours: Iterable[DealLeg], theirs: Iterable[DealLeg]) -> Iter
         yield f"only theirs has the leg {leg}"
 
 
-def _time_of(time_ms: int) -> datetime:
+def _ms_to_datetime(time_ms: int) -> datetime:
     return _EPOCH + timedelta(milliseconds=time_ms)
 
 
-def _invalid(detail: str) -> Refused:
+def _field_error(detail: str) -> Refused:
     return Refused(RejectReason.BAD_FIELD, detail)

@@ -3,16 +3,16 @@
 from dataclasses import dataclass
 from enum import StrEnum
 
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.core.deal import Deal, deal_of, wire_legs
+from tallystick.wallet.core.deal import Deal, deal_from_instruction, to_wire_legs
 from tallystick.wallet.core.outcomes import (
     Interim,
     ReceiptOutcome,
     Rejected,
     Settled,
-    instruction_in,
+    get_instruction,
 )
 from tallystick.wallet.core.tx_builder import Terms
 
@@ -56,7 +56,7 @@ class PendingDeal:
     awaiting: AccountId
     outcome: Interim
 
-    __repr__ = readable
+    __repr__ = format_repr
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,15 +90,15 @@ class DealStatus:
         return "; ".join((self.state.value, *self.differences))
 
 
-def differences_from(deal: Deal, side: ReceiptOutcome, terms: Terms) -> tuple[str, ...]:
+def find_term_differences(deal: Deal, side: ReceiptOutcome, terms: Terms) -> tuple[str, ...]:
     """Return how a deal's terms differ from those that were signed in an outcome."""
-    signed = instruction_in(side)
+    signed = get_instruction(side)
     if signed is None or signed.counterparty is None:
         return ("the deal's payment id was used for another transaction",)
-    found = deal.differences(deal_of(signed, terms))
-    if not found and signed.legs != wire_legs(deal, terms):
+    differences = deal.differences(deal_from_instruction(signed, terms))
+    if not differences and signed.legs != to_wire_legs(deal, terms):
         return ("theirs lists the legs in another order; sort them by payer, payee and asset",)
-    return found
+    return differences
 
 
 def is_withdrawn(side: ReceiptOutcome | None) -> bool:
@@ -107,21 +107,27 @@ def is_withdrawn(side: ReceiptOutcome | None) -> bool:
     return isinstance(side, Rejected) and side.reason in reasons
 
 
-def status_of(
-    deal: Deal, own: ReceiptOutcome | None, theirs: Interim | None, time_ms: int, terms: Terms
+def compute_deal_status(
+    deal: Deal,
+    own_side: ReceiptOutcome | None,
+    other_side: Interim | None,
+    time_ms: int,
+    terms: Terms,
 ) -> DealStatus:
     """Combine the latest outcomes of both sides as of the ledger time `time_ms`."""
-    side = own if isinstance(own, Settled | Interim) else theirs
+    side = own_side if isinstance(own_side, Settled | Interim) else other_side
     if side is not None:
-        if found := differences_from(deal, side, terms):
-            return DealStatus(DealState.MISMATCHED, own, found)
+        if differences := find_term_differences(deal, side, terms):
+            return DealStatus(DealState.MISMATCHED, own_side, differences)
         if isinstance(side, Settled):
-            return DealStatus(DealState.SETTLED, own)
+            return DealStatus(DealState.SETTLED, own_side)
     if time_ms > deal.settle_by_ms:
-        return DealStatus(DealState.CANCELLED if is_withdrawn(own) else DealState.EXPIRED, own)
-    if side is not None:
-        is_own = side is own
         return DealStatus(
-            DealState.AWAITING_COUNTERPARTY if is_own else DealState.AWAITING_YOU, own
+            DealState.CANCELLED if is_withdrawn(own_side) else DealState.EXPIRED, own_side
         )
-    return DealStatus(DealState.CANCELLED if is_withdrawn(own) else DealState.OPEN, own)
+    if side is not None:
+        is_own = side is own_side
+        return DealStatus(
+            DealState.AWAITING_COUNTERPARTY if is_own else DealState.AWAITING_YOU, own_side
+        )
+    return DealStatus(DealState.CANCELLED if is_withdrawn(own_side) else DealState.OPEN, own_side)

@@ -11,7 +11,11 @@ from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from typing import Final
 
-from tallystick.network.proofs.governance_records import SCORE_MAX, AppointmentRecord, replaced
+from tallystick.network.proofs.governance_records import (
+    SCORE_MAX,
+    AppointmentRecord,
+    setting_digest,
+)
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
@@ -27,10 +31,15 @@ from tallystick.network.wire.transactions import (
     TwoAbove,
 )
 from tallystick.network.wire.transactions.controls import Assessment
-from tallystick.wallet.core.tx_builder import Terms, check_account, envelope_of, validated
+from tallystick.wallet.core.tx_builder import (
+    Terms,
+    build_envelope,
+    check_account,
+    validate_encoding,
+)
 from tallystick.wallet.errors import own_errors
 
-CLOCK_MS: Final = 60_000
+CLOCK_SKEW_MS: Final = 60_000
 """Margin subtracted from the maximum validity period, because the nodes' clocks may be behind the
 wallet's.
 """
@@ -39,11 +48,11 @@ _VALUE_MAX: Final = {
     Subject.SCORE: SCORE_MAX,
     Subject.ASSESSMENT: Assessment(SCORE_MAX, True, True).value,
 }
-_ZERO: Final = re.compile(r"0+(\.0+)?")
+_ZERO_AMOUNT: Final = re.compile(r"0+(\.0+)?")
 
 
 @own_errors
-def payment(
+def build_payment(
     terms: Terms,
     *,
     account: AccountId,
@@ -62,12 +71,12 @@ def payment(
     """
     if valid_for_ms is None:
         longest_ms = terms.max_validity_ms
-        valid_for_ms = max(longest_ms - CLOCK_MS, longest_ms // 2)
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
+        valid_for_ms = max(longest_ms - CLOCK_SKEW_MS, longest_ms // 2)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_account("creditor", creditor)
     if account == creditor:
         raise Refused(RejectReason.SAME_ACCOUNT)
-    return validated(
+    return validate_encoding(
         Payment(
             *envelope,
             creditor=creditor,
@@ -80,7 +89,7 @@ def payment(
 
 
 @own_errors
-def decide(
+def build_decide(
     terms: Terms,
     *,
     account: AccountId,
@@ -103,9 +112,9 @@ def decide(
         raise Refused(
             RejectReason.BAD_FIELD, f"the payment digest must be 32 bytes, got {len(payment)}"
         )
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     check_account("creditor", creditor)
-    return validated(
+    return validate_encoding(
         Decide(
             *envelope,
             payment=payment,
@@ -118,7 +127,7 @@ def decide(
 
 
 @own_errors
-def appoint(
+def build_appoint(
     terms: Terms,
     *,
     account: AccountId,
@@ -137,7 +146,7 @@ def appoint(
     for decider in deciders:
         check_account("a decider", decider)
     amounts = tuple(
-        TwoAbove(asset, 0 if _ZERO.fullmatch(str(amount)) else terms.minor(amount, asset))
+        TwoAbove(asset, 0 if _ZERO_AMOUNT.fullmatch(str(amount)) else terms.minor(amount, asset))
         for asset, amount in sorted(two_above.items())
     )
     if amounts and not set(deciders) - {account}:
@@ -147,15 +156,15 @@ def appoint(
             "otherwise payments above the threshold could not get a second approval and would "
             "expire",
         )
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
-    wanted = tuple(sorted(set(deciders)))
-    return validated(
-        Appoint(*envelope, deciders=wanted, two_above=amounts, replaces=replaced(present))
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
+    reviewers = tuple(sorted(set(deciders)))
+    return validate_encoding(
+        Appoint(*envelope, deciders=reviewers, two_above=amounts, replaces=setting_digest(present))
     )
 
 
 @own_errors
-def attest(
+def build_attest(
     terms: Terms,
     *,
     account: AccountId,
@@ -173,14 +182,14 @@ def attest(
 
     By default it stays valid for as long as a payment can be held.
     """
-    most = _VALUE_MAX.get(subject, 1)
-    if not 0 <= value <= most:
+    maximum = _VALUE_MAX.get(subject, 1)
+    if not 0 <= value <= maximum:
         raise Refused(
-            RejectReason.BAD_FIELD, f"{subject.name} must be between 0 and {most}, not {value}"
+            RejectReason.BAD_FIELD, f"{subject.name} must be between 0 and {maximum}, not {value}"
         )
     if valid_for_ms is None:
-        valid_for_ms = max(terms.max_validity_ms - CLOCK_MS, terms.max_validity_ms // 2)
+        valid_for_ms = max(terms.max_validity_ms - CLOCK_SKEW_MS, terms.max_validity_ms // 2)
     # Using the payment's digest as the id limits a service to one attestation per payment, even if
     # it is resent.
-    envelope = envelope_of(terms, account, PaymentId(payment), now_ms, valid_for_ms)
-    return validated(Attest(*envelope, subject=int(subject), value=value, basis=basis))
+    envelope = build_envelope(terms, account, PaymentId(payment), now_ms, valid_for_ms)
+    return validate_encoding(Attest(*envelope, subject=int(subject), value=value, basis=basis))

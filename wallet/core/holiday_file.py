@@ -13,13 +13,13 @@ from typing import Final
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.clock_times import normalize_typed_text
-from tallystick.wallet.tabular.rows import Row, Table, bare
+from tallystick.wallet.tabular.rows import Row, Table, strip_cell
 from tallystick.wallet.tabular.typed_times import (
     DATE,
     MONTH_NUMBERS,
     DateOrder,
-    date_in,
     infer_date_order,
+    parse_date,
 )
 
 RANGE_DAYS_MAX: Final = 31
@@ -56,15 +56,15 @@ def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
 
     Raises `Refused` if the text has no date, or has numbers that may be further days.
     """
-    plain = normalize_typed_text(text)
-    matches = list(DATE.finditer(plain))
+    normalized = normalize_typed_text(text)
+    matches = list(DATE.finditer(normalized))
     if not matches:
         raise _field_error(f"{text!r} is not a date such as 2027-03-31")
-    days = [date_in(match[0], order) for match in matches]
-    before, after, joiner = plain[: matches[0].start()], plain[matches[-1].end() :], None
+    days = [parse_date(match[0], order) for match in matches]
+    before, after, joiner = normalized[: matches[0].start()], normalized[matches[-1].end() :], None
     is_range, is_complete = False, len(days) == 1
     if len(days) == 2:
-        joiner = _JOINER.fullmatch(plain[matches[0].end() : matches[1].start()])
+        joiner = _JOINER.fullmatch(normalized[matches[0].end() : matches[1].start()])
         is_range, is_complete = bool(joiner and joiner[1]), joiner is not None
     elif is_complete and (first := _FIRST_DAY.search(before)):
         starts_with_day = re.match(rf"0?{days[0].day}\D", matches[0][0])
@@ -87,7 +87,8 @@ def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
 
 
 def read_holiday_file(tables: Sequence[Table], order: DateOrder = "") -> HolidayFile:
-    """Read the result of `tables_in`. Only comments and the rows above the first date may lack one.
+    """Read the result of `read_tables`. Only comments and the rows above the first date may lack
+    one.
 
     Raises `Refused` with the number of the first row that is not read completely.
     """
@@ -107,16 +108,20 @@ def _rank_separator(table: Table) -> tuple[int, int]:
 def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet: str) -> None:
     rows = [row for row in table.rows() if not _is_comment(row)]
     order = order or infer_date_order(cell for row in rows for cell in row.cells)
-    counters: set[int] = set()
-    has_begun = False
+    counter_columns: set[int] = set()
+    has_seen_date = False
     for row in rows:
-        cells = [bare(cell) for cell in row.cells]
+        cells = [strip_cell(cell) for cell in row.cells]
         text = " ".join(
-            cell for at, cell in enumerate(cells) if not (at in counters and cell.isdecimal())
+            cell
+            for index, cell in enumerate(cells)
+            if not (index in counter_columns and cell.isdecimal())
         ).strip()
-        if not (has_begun or row.fault) and _is_title(normalize_typed_text(text)):
+        if not (has_seen_date or row.fault) and _is_title(normalize_typed_text(text)):
             names = (cell.casefold().rstrip(".") for cell in cells)
-            counters = {at for at, name in enumerate(names) if name in _COUNTER_HEADERS}
+            counter_columns = {
+                index for index, name in enumerate(names) if name in _COUNTER_HEADERS
+            }
             holidays.titles.append(f"{sheet}row {row.number} ({text[:60]!r})")
             continue
         try:
@@ -125,10 +130,10 @@ def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet: st
                     row.fault or "it is struck through: delete it, or remove the line"
                 )
             holidays.dates.update(parse_holidays(text, order))
-        except Refused as refused:
-            detail = f"{sheet}row {row.number}: {refused.detail}"
-            raise Refused(refused.reason, detail, **refused.facts) from None
-        has_begun = True
+        except Refused as error:
+            detail = f"{sheet}row {row.number}: {error.detail}"
+            raise Refused(error.reason, detail, **error.facts) from None
+        has_seen_date = True
 
 
 def _is_comment(row: Row) -> bool:

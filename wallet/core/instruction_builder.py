@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 import msgspec
 from msgspec import Struct
 
-from tallystick.network.proofs.payment_details import account_of, kind_of
+from tallystick.network.proofs.payment_details import describe_value_type, to_account_id
 from tallystick.network.wire import bounds
 from tallystick.network.wire.digest import ZERO, Tag
 from tallystick.network.wire.errors import Refused
@@ -30,9 +30,9 @@ from tallystick.network.wire.transactions import (
     Redeem,
     Resolve,
 )
-from tallystick.network.wire.transactions.instructions import ResolveAction, instruction_fault
+from tallystick.network.wire.transactions.instructions import ResolveAction, find_instruction_error
 from tallystick.wallet.core.payment_request import Share
-from tallystick.wallet.core.tx_builder import Terms, envelope_of, validated
+from tallystick.wallet.core.tx_builder import Terms, build_envelope, validate_encoding
 from tallystick.wallet.errors import NotSent, own_errors
 
 LEVEL: Final = 5
@@ -47,8 +47,8 @@ Split: TypeAlias = (
 
 BAD_DEADLINE: Final = "the deadline must be in the future, and at most 30 days from now"
 
-_RESOLVE: Final = Tag(b"tallystick/resolve-attempt")
-_VOID: Final = Tag(b"tallystick/request-void")
+_RESOLVE_TAG: Final = Tag(b"tallystick/resolve-attempt")
+_VOID_TAG: Final = Tag(b"tallystick/request-void")
 
 
 class PendingKey(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -83,7 +83,7 @@ def instruction(
 
     `options` is a combination of `InstructionOption` values. Times are Unix milliseconds.
     """
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_leg_count(len(legs))
     if any(leg.debtor == leg.creditor for leg in legs):
         raise Refused(RejectReason.SAME_ACCOUNT)
@@ -99,13 +99,13 @@ def instruction(
         priority=int(priority),
         earliest_ms=earliest_ms,
     )
-    if fault := instruction_fault(draft):
-        raise Refused(RejectReason.BAD_FIELD, fault)
-    return validated(draft)
+    if error := find_instruction_error(draft):
+        raise Refused(RejectReason.BAD_FIELD, error)
+    return validate_encoding(draft)
 
 
 @own_errors
-def resolve(
+def build_resolve(
     terms: Terms,
     pending: PendingKey,
     action: ResolveAction,
@@ -120,14 +120,14 @@ def resolve(
     `amount_minor` is the amount to capture, and defaults to the whole authorization.
     """
     if (amount_minor or 0) > pending.amount_minor:
-        most = f"{terms.text(pending.amount_minor, pending.asset)} {pending.asset}"
+        authorized = f"{terms.text(pending.amount_minor, pending.asset)} {pending.asset}"
         raise NotSent(
             RejectReason.CAPTURE_TOO_LARGE,
-            f"only {most} is authorized; nothing was captured",
-            hint=f"Capture at most {most}, and request the difference as a separate payment.",
+            f"only {authorized} is authorized; nothing was captured",
+            hint=f"Capture at most {authorized}, and request the difference as a separate payment.",
         )
     draft = Resolve(
-        *envelope_of(terms, account, id, now_ms, None),
+        *build_envelope(terms, account, id, now_ms, None),
         payer=pending.payer,
         payment_id=pending.id,
         payment=pending.digest,
@@ -135,11 +135,11 @@ def resolve(
         asset=pending.asset,
         amount_minor=amount_minor or pending.amount_minor,
     )
-    return validated(draft)
+    return validate_encoding(draft)
 
 
 @own_errors
-def redeem(
+def build_redeem(
     terms: Terms,
     *,
     account: AccountId,
@@ -149,40 +149,44 @@ def redeem(
     now_ms: int,
 ) -> Redeem:
     """Build an unsigned transaction in which an issuer destroys units that it holds."""
-    envelope = envelope_of(terms, account, id, now_ms, None)
-    return validated(Redeem(*envelope, asset=asset, amount_minor=terms.minor(amount, asset)))
+    envelope = build_envelope(terms, account, id, now_ms, None)
+    return validate_encoding(
+        Redeem(*envelope, asset=asset, amount_minor=terms.minor(amount, asset))
+    )
 
 
-def pending_key_of(signed: Instruction, digest: bytes) -> PendingKey:
+def derive_pending_key(signed: Instruction, digest: bytes) -> PendingKey:
     """Return the fields that identify an instruction, given its digest."""
     asset = signed.own_legs[0].asset
-    return PendingKey(signed.account, signed.id, digest, asset, signed.totals()[asset])
+    return PendingKey(signed.account, signed.id, digest, asset, signed.totals_by_asset()[asset])
 
 
-def resolve_id(pending: PendingKey, action: int, amount_minor: int, attempt: int) -> PaymentId:
+def derive_resolve_id(
+    pending: PendingKey, action: int, amount_minor: int, attempt: int
+) -> PaymentId:
     """Derive the id of a resolution, so that every process that repeats it uses the same id."""
     fields = pending.digest, int(action), amount_minor, attempt
-    return PaymentId(_RESOLVE.hash(msgspec.msgpack.encode(fields)))
+    return PaymentId(_RESOLVE_TAG.hash(msgspec.msgpack.encode(fields)))
 
 
-def void_id(commitment: bytes, number: int) -> PaymentId:
+def derive_void_id(commitment: bytes, number: int) -> PaymentId:
     """Derive the id of a payment request's void. Earlier releases used the numbers after 0 for the
     request's later authorizations.
     """
-    return PaymentId(_VOID.hash(msgspec.msgpack.encode((commitment, number))))
+    return PaymentId(_VOID_TAG.hash(msgspec.msgpack.encode((commitment, number))))
 
 
 @own_errors
-def shares_of(terms: Terms, split: object, asset: str) -> tuple[Share, ...]:
+def split_to_shares(terms: Terms, split: object, asset: str) -> tuple[Share, ...]:
     """Convert a split to shares in ascending order of account, whatever order it was given in."""
     if not isinstance(split, Mapping):
-        detail = f"a split must map each payee's account to an amount, not be {kind_of(split)}"
+        detail = f"a split must map each payee's account to an amount, not be {describe_value_type(split)}"
         raise Refused(RejectReason.BAD_FIELD, detail)
     check_leg_count(len(split))
-    amounts = {account_of(payee): terms.minor(amount, asset) for payee, amount in split.items()}
+    amounts = {to_account_id(payee): terms.minor(amount, asset) for payee, amount in split.items()}
     if len(amounts) < len(split):
         raise Refused(RejectReason.BAD_FIELD, "the split lists an account twice; combine them")
-    return tuple(Share(*each) for each in sorted(amounts.items()))
+    return tuple(Share(*pair) for pair in sorted(amounts.items()))
 
 
 def check_leg_count(count: int) -> None:
@@ -192,11 +196,11 @@ def check_leg_count(count: int) -> None:
 
 
 @own_errors
-def deadline_ms(until: object, now_ms: int) -> int:
+def to_deadline_ms(until: object, now_ms: int) -> int:
     """Convert a time, or a duration from now, to Unix milliseconds. A naive time is local."""
     if isinstance(until, timedelta):
         return now_ms + until // timedelta(milliseconds=1)
     if isinstance(until, datetime):
         return max(1, round(until.timestamp() * 1_000))
-    detail = f"a deadline must be a datetime or a timedelta, not {kind_of(until)}"
+    detail = f"a deadline must be a datetime or a timedelta, not {describe_value_type(until)}"
     raise Refused(RejectReason.BAD_FIELD, detail)

@@ -12,13 +12,13 @@ from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction, Transfer
-from tallystick.wallet.core.tx_builder import Terms, envelope_of
+from tallystick.wallet.core.tx_builder import Terms, build_envelope
 
 REJECTION_PREFIX: Final = b"refused:"
 """The start of the note of a marker that records a rejection. The reason code follows."""
 
 
-def rejection_code(id_: bytes, note: bytes | None) -> str | None:
+def parse_rejection_code(id_: bytes, note: bytes | None) -> str | None:
     """Return the ISO 20022 reason code with which a marker rejects the payment that has its id, or
     None if it rejects none. The id of every gateway payment is derived from a UETR.
     """
@@ -27,7 +27,7 @@ def rejection_code(id_: bytes, note: bytes | None) -> str | None:
     return note.removeprefix(REJECTION_PREFIX)[:4].rstrip(b"\0").decode(errors="replace") or None
 
 
-def marker(
+def build_marker(
     terms: Terms,
     *,
     account: AccountId,
@@ -39,10 +39,10 @@ def marker(
     valid_for_ms: int | None = None,
 ) -> Transfer:
     """Build an unsigned marker transaction with a 32-byte note."""
-    envelope = envelope_of(terms, account, id_, now_ms, valid_for_ms, note)
+    envelope = build_envelope(terms, account, id_, now_ms, valid_for_ms, note)
     return Transfer(*envelope, creditor=account, asset=asset, amount_minor=amount_minor)
 
 
-def note_of(transaction: Transaction) -> bytes:
+def get_marker_note(transaction: Transaction) -> bytes:
     """Return the note of a marker, or empty bytes for any other transaction."""
     return transaction.payload_root if is_marker(transaction) else b""

@@ -13,27 +13,27 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Literal, TypeAlias, TypeGuard, TypeVar
 
 from tallystick.network.proofs import aml_findings as findings
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.proofs.non_inclusion import Absence
-from tallystick.network.proofs.outcome_checks import moved_in
+from tallystick.network.proofs.outcome_checks import moved_amount
 from tallystick.network.proofs.payment_details import (
     ACTION_RESULTS,
     Action,
     Payment,
     PaymentFields,
     decode_action,
-    legs_in,
-    payment_of,
-    sides_of,
+    decode_legs_by_side,
+    decode_payment,
+    extract_legs,
 )
 from tallystick.network.proofs.payment_events import decode_payment_event
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.reason_codes import RejectReason, reason_of
+from tallystick.network.wire.reason_codes import RejectReason, reason_from_number
 from tallystick.network.wire.transactions import Instruction, Transaction
-from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
 from tallystick.wallet import transaction_ref as reference
-from tallystick.wallet.core.advice import STILL_QUEUED, advice_for
+from tallystick.wallet.core.advice import STILL_QUEUED, get_advice
 
 T = TypeVar("T")
 
@@ -154,13 +154,13 @@ class Proven(Told, PaymentFields):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Proven):
             return NotImplemented
-        return self._said == other._said
+        return self._comparison_key == other._comparison_key
 
     def __hash__(self) -> int:
         return hash(self.reference)
 
     @property
-    def _said(self) -> tuple[object, ...]:
+    def _comparison_key(self) -> tuple[object, ...]:
         """The values that are compared to decide whether two outcomes are equal. The proof is
         excluded.
 
@@ -177,8 +177,8 @@ class Proven(Told, PaymentFields):
         """
         if self.exponents is None or not self._signed:
             return None
-        moved_minor = None if self.receipt is None else moved_in(self.receipt.outcome)
-        return payment_of(self._signed, self.exponents, moved_minor)
+        moved_minor = None if self.receipt is None else moved_amount(self.receipt.outcome)
+        return decode_payment(self._signed, self.exponents, moved_minor)
 
     @property
     def legs(self) -> tuple[Payment, ...]:
@@ -188,8 +188,8 @@ class Proven(Told, PaymentFields):
         signed = self._transaction
         if self.exponents is None or signed is None:
             return ()
-        moved_minor = None if self.receipt is None else moved_in(self.receipt.outcome)
-        return legs_in(signed, self.exponents, moved_minor)
+        moved_minor = None if self.receipt is None else moved_amount(self.receipt.outcome)
+        return extract_legs(signed, self.exponents, moved_minor)
 
     @property
     def was_queued(self) -> bool:
@@ -205,7 +205,7 @@ class Proven(Told, PaymentFields):
         if isinstance(self, Interim) and self.is_queued:
             return STILL_QUEUED
         reason = getattr(self, "reason", None)
-        return "" if reason is None else advice_for(reason, self._transaction)
+        return "" if reason is None else get_advice(reason, self._transaction)
 
     @property
     def action(self) -> Action | None:
@@ -217,7 +217,7 @@ class Proven(Told, PaymentFields):
     @property
     def _transaction(self) -> Transaction | None:
         raw = self._signed
-        return decode(raw) if raw and later_kind(raw) is None else None
+        return decode(raw) if raw and unknown_kind_number(raw) is None else None
 
     @property
     def height(self) -> int | None:
@@ -228,11 +228,13 @@ class Proven(Told, PaymentFields):
     def _signed(self) -> bytes:
         return b"" if self.receipt is None else self.receipt.transaction
 
-    def _line(self, said: str, about: str = "") -> str:
+    def _format_line(self, result: str, subject: str = "") -> str:
         """Format the outcome as one human-readable line."""
-        about = about or "; ".join(map(str, self.legs)) or f"account {self.reference.account.hex()}"
+        subject = (
+            subject or "; ".join(map(str, self.legs)) or f"account {self.reference.account.hex()}"
+        )
         block = "" if self.height is None else f", block {self.height}"
-        return f"{said}: {about}, id {self.reference.id.hex()}{block}"
+        return f"{result}: {subject}, id {self.reference.id.hex()}{block}"
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -264,7 +266,7 @@ class Settled(Proven, _NotInterim):
     server returned.
     """
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     def __bool__(self) -> Literal[True]:
         return True
@@ -272,14 +274,14 @@ class Settled(Proven, _NotInterim):
     @property
     def paid(self) -> bool:
         """Whether a payee received money. With `settled_before`, an earlier call paid it."""
-        return self.stands_for_payment or bool(sides_of(self._signed, {})[0])
+        return self.stands_for_payment or bool(decode_legs_by_side(self._signed, {})[0])
 
     def __str__(self) -> str:
         opened = "" if self.opened is None else f"opened account {self.opened.hex()}"
         result = ACTION_RESULTS[action] if (action := self.action) else "settled"
         if self.settled_before:
             result = f"{result} earlier" if action else "already settled"
-        return self._line(result, opened)
+        return self._format_line(result, opened)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -306,12 +308,12 @@ class Rejected(Proven, _NotSettled, _NotInterim):
     sent nothing that can be paid; retry with a new id.
     """
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     def __str__(self) -> str:
         if not self.rejected_before:
-            return self._line(f"rejected ({self.reason.code})")
-        return f"{self._line(f'already rejected ({self.reason.code})')}; {USED_UP}"
+            return self._format_line(f"rejected ({self.reason.code})")
+        return f"{self._format_line(f'already rejected ({self.reason.code})')}; {USED_UP}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -363,12 +365,12 @@ class Expired(Proven, _NotSettled, _NotInterim):
     id.
     """
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     def __str__(self) -> str:
         if not self.expired_before:
-            return self._line(f"expired ({self.reason.code})")
-        return f"{self._line(f'already expired ({self.reason.code})')}; {USED_UP}"
+            return self._format_line(f"expired ({self.reason.code})")
+        return f"{self._format_line(f'already expired ({self.reason.code})')}; {USED_UP}"
 
     @property
     def _signed(self) -> bytes:
@@ -380,8 +382,8 @@ class Expired(Proven, _NotSettled, _NotInterim):
         """Which deadline passed: the reason in the receipt, or PAST_DEADLINE if the transaction was
         never ordered.
         """
-        said = None if self.receipt is None else reason_of(self.receipt.outcome.reason)
-        return said or RejectReason.PAST_DEADLINE
+        recorded = None if self.receipt is None else reason_from_number(self.receipt.outcome.reason)
+        return recorded or RejectReason.PAST_DEADLINE
 
 
 @dataclass(frozen=True, slots=True)
@@ -454,11 +456,11 @@ class Interim(Proven, _NotSettled):
     exponents: Mapping[str, int] | None = field(default=None, repr=False)
     request_id: str = field(default="", repr=False)
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     def __str__(self) -> str:
         state = "authorized" if self.is_authorized else self.state
-        return self._line(f"{state} ({self.reason.code})")
+        return self._format_line(f"{state} ({self.reason.code})")
 
     @property
     def reserved(self) -> bool:
@@ -493,7 +495,7 @@ def is_final(outcome: Outcome) -> TypeGuard[FinalOutcome]:
     return isinstance(outcome, Settled | Rejected | Expired)
 
 
-def instruction_in(outcome: Told) -> Instruction | None:
+def get_instruction(outcome: Told) -> Instruction | None:
     """Return the split, authorization or side of a deal that an outcome's receipt contains."""
     signed = outcome._transaction if isinstance(outcome, Proven) and outcome.receipt else None
     return signed if isinstance(signed, Instruction) else None

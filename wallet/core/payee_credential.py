@@ -19,7 +19,7 @@ from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.keys import verify_spend
 from tallystick.network.wire.membership import Name
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.text_checks import is_name
+from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.network.wire.transactions import Bytes20, SignatureBytes
 from tallystick.wallet.core.text_token import ShortText
 from tallystick.wallet.errors import own_errors
@@ -94,7 +94,7 @@ def badge_digest(
     return digester.badge(account, bank, name, until_s * 1_000)
 
 
-def bank_of(genesis: Genesis, number: int) -> ParticipantEntry:
+def get_issuing_bank(genesis: Genesis, number: int) -> ParticipantEntry:
     """Return the participant with id `number`. Raises `Refused` if the genesis document has
     none.
     """
@@ -112,7 +112,11 @@ def check_name(name: object) -> str:
     """Validate and return an account holder's name. Raises `NotSent` for a wrong length, invisible
     characters or surrounding spaces.
     """
-    if not isinstance(name, str) or not 1 <= len(name) <= NAME_LENGTH_MAX or not is_name(name):
+    if (
+        not isinstance(name, str)
+        or not 1 <= len(name) <= NAME_LENGTH_MAX
+        or not is_valid_name(name)
+    ):
         detail = (
             f"the name must be 1 to {NAME_LENGTH_MAX} visible characters, without leading or "
             "trailing spaces"
@@ -127,7 +131,7 @@ def check_badge(badge: Badge, genesis: Genesis, now_ms: int) -> ParticipantEntry
 
     Raises `NotSent` if either is invalid. The signatures are not verified.
     """
-    bank = bank_of(genesis, badge.bank)
+    bank = get_issuing_bank(genesis, badge.bank)
     check_name(badge.name)
     if badge.until_s * 1_000 < now_ms:
         detail = "the payee credential has expired; ask the payee for a new request"
@@ -135,24 +139,27 @@ def check_badge(badge: Badge, genesis: Genesis, now_ms: int) -> ParticipantEntry
     return bank
 
 
-def is_signed(badge: Badge, root: RootKeys, digester: Digester) -> bool:
+def has_enough_signatures(badge: Badge, root: RootKeys, digester: Digester) -> bool:
     """Return whether at least `root.threshold` of the bank's keys have signed the credential."""
     digest = badge_digest(digester, badge.account, badge.bank, badge.name, badge.until_s)
-    signed = {
-        key for key in root.keys for each in badge.signatures if verify_spend(key, digest, each)
+    signers = {
+        key
+        for key in root.keys
+        for signature in badge.signatures
+        if verify_spend(key, digest, signature)
     }
-    return len(signed) >= root.threshold
+    return len(signers) >= root.threshold
 
 
 @own_errors
-def check_signed(
+def check_badge_signatures(
     badge: Badge, bank: str, root: RootKeys, digester: Digester, which: str = "current"
 ) -> None:
     """Raise `NotSent` unless enough of the bank's keys have signed the payee credential.
 
     `which` describes the keys in the error message, such as "current".
     """
-    if not is_signed(badge, root, digester):
+    if not has_enough_signatures(badge, root, digester):
         detail = (
             f"the payee credential is not signed by {bank}'s {which} keys, so the account "
             "could belong to anyone. Unless you have already paid, ask the payee for a "
@@ -161,13 +168,13 @@ def check_signed(
         raise Refused(RejectReason.BAD_SIGNATURE, detail)
 
 
-def joined(one: Badge, other: Badge) -> Badge:
+def merge_badge_signatures(first: Badge, second: Badge) -> Badge:
     """Merge the signatures of two copies of a payee credential. Raises `Refused` if their other
     fields differ.
     """
-    if structs.replace(one, signatures=other.signatures) != other:
+    if structs.replace(first, signatures=second.signatures) != second:
         raise Refused(
             RejectReason.BAD_FIELD,
             "cannot merge the signatures: the two payee credentials have different contents",
         )
-    return structs.replace(one, signatures=tuple(sorted({*one.signatures, *other.signatures})))
+    return structs.replace(first, signatures=tuple(sorted({*first.signatures, *second.signatures})))

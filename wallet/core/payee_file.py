@@ -14,16 +14,16 @@ from typing import Final
 
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.payment_columns import TITLE_ROWS_MAX, Fault
-from tallystick.wallet.core.payment_table import tables_in
-from tallystick.wallet.tabular.code_pages import WESTERN, is_garbled, other_readings
+from tallystick.wallet.core.payment_table import read_tables
+from tallystick.wallet.tabular.code_pages import WESTERN, describe_other_decodings, is_garbled
 from tallystick.wallet.tabular.csv_reader import TextTable
-from tallystick.wallet.tabular.rows import Kind, Row, Table, bare
+from tallystick.wallet.tabular.rows import Kind, Row, Table, strip_cell
 
 PAYEES_MAX: Final = 10_000
 """Maximum number of payees in one file. The books service imports them atomically."""
 FIELDS: Final = ("name", "account", "iban", "bic", "number")
 
-_WORDS: Final[Mapping[str, str]] = MappingProxyType(
+_HEADER_SYNONYMS: Final[Mapping[str, str]] = MappingProxyType(
     {
         "name": "name payee payeename recipient beneficiary beneficiaryname accountholder holder empfänger empfängername begünstigter"
         " kontoinhaber nom bénéficiaire titulaire nombre beneficiario titular nome intestatario naam begunstigde odbiorca",
@@ -33,10 +33,12 @@ _WORDS: Final[Mapping[str, str]] = MappingProxyType(
         "number": "number accountnumber accountno accountnr kontonummer kontonr numérodecompte númerodecuenta numerodiconto rekeningnummer",
     }
 )
-_FIELD_OF: Final = {word: name for name, words in _WORDS.items() for word in words.split()}
-_SHORTENED: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
+_FIELD_BY_HEADER: Final = {
+    word: name for name, words in _HEADER_SYNONYMS.items() for word in words.split()
+}
+_SCIENTIFIC_NOTATION: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
 _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
-_NAME_ENCODING: Final = "specify the file's encoding (--encoding), or save it as UTF-8"
+_ENCODING_HINT: Final = "specify the file's encoding (--encoding), or save it as UTF-8"
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,8 +66,8 @@ class PayeeFile:
 
     def fault(self, line: int, name: str, sentence: str) -> Fault:
         """Create an error located at the given line, in the column of the field `name`."""
-        place = self.places.get(name, -1) + 1
-        return Fault(line, name if place else "", place, sentence, self.in_sheet)
+        column = self.places.get(name, -1) + 1
+        return Fault(line, name if column else "", column, sentence, self.in_sheet)
 
 
 def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
@@ -76,27 +78,27 @@ def parse_payees(content: bytes, encoding: str = "") -> PayeeFile:
     Windows-1252 with a warning, and a name that is implausible in that encoding is an error.
     """
     try:
-        tables = tables_in(content, encoding)
-        found = [(table, header) for table in tables if (header := _header(table))]
-    except Refused as refused:
-        return PayeeFile(faults=(Fault(0, "", 0, refused.detail),))
-    if not found:
-        sentence = "no header row with the required columns name and account was found"
-        return PayeeFile(faults=(Fault(0, "", 0, sentence),))
-    if len(found) > 1 and found[0][0].is_grid:
-        names = ", ".join(repr(table.name) for table, _ in found)
-        sentence = f"{len(found)} sheets have payees, {names}: save each as a separate file"
-        return PayeeFile(faults=(Fault(0, "", 0, sentence),))
-    table, header = found[0]
+        tables = read_tables(content, encoding)
+        candidates = [(table, header) for table in tables if (header := _find_header(table))]
+    except Refused as error:
+        return PayeeFile(faults=(Fault(0, "", 0, error.detail),))
+    if not candidates:
+        message = "no header row with the required columns name and account was found"
+        return PayeeFile(faults=(Fault(0, "", 0, message),))
+    if len(candidates) > 1 and candidates[0][0].is_grid:
+        names = ", ".join(repr(table.name) for table, _ in candidates)
+        message = f"{len(candidates)} sheets have payees, {names}: save each as a separate file"
+        return PayeeFile(faults=(Fault(0, "", 0, message),))
+    table, header = candidates[0]
     try:
-        file = _read(table, header)
-    except Refused as refused:
-        return PayeeFile(faults=(Fault(0, "", 0, refused.detail),))
+        file = _read_rows(table, header)
+    except Refused as error:
+        return PayeeFile(faults=(Fault(0, "", 0, error.detail),))
     is_assumed = isinstance(table, TextTable) and table.is_encoding_assumed
-    return _with_encoding_checked(file) if is_assumed else file
+    return _check_name_encoding(file) if is_assumed else file
 
 
-def _with_encoding_checked(file: PayeeFile) -> PayeeFile:
+def _check_name_encoding(file: PayeeFile) -> PayeeFile:
     """Check the names in a payee file that is not UTF-8 and was therefore read as Windows-1252.
 
     Add an error for the first name that looks garbled. Otherwise, if any name is not ASCII, add a
@@ -107,7 +109,7 @@ def _with_encoding_checked(file: PayeeFile) -> PayeeFile:
         if is_garbled(name):
             message = (
                 f"the file is not UTF-8, and this name reads {name!r} in {WESTERN},"
-                f" {other_readings(name)}: {_NAME_ENCODING}"
+                f" {describe_other_decodings(name)}: {_ENCODING_HINT}"
             )
             return replace(file, lines=(), faults=(file.fault(line, "name", message), *file.faults))
     examples = [repr(name) for name in names.values() if not name.isascii()][:3]
@@ -115,70 +117,77 @@ def _with_encoding_checked(file: PayeeFile) -> PayeeFile:
         return file
     warning = (
         f"the file is not UTF-8 and was read as {WESTERN}, with names such as"
-        f" {', '.join(examples)}. If they are wrong, {_NAME_ENCODING}"
+        f" {', '.join(examples)}. If they are wrong, {_ENCODING_HINT}"
     )
     return replace(file, warnings=(warning,))
 
 
-def _header(table: Table) -> Row | None:
+def _find_header(table: Table) -> Row | None:
     """Return the first row that contains both required column names, or None."""
     for row in islice(table.rows(), TITLE_ROWS_MAX):
-        if {"name", "account"} <= set(_places(row)):
+        if {"name", "account"} <= set(_map_columns(row)):
             return row
     return None
 
 
-def _places(header: Row) -> dict[str, int]:
-    places: dict[str, int] = {}
-    for place, cell in enumerate(header.cells):
-        name = _FIELD_OF.get(re.sub(r"[\W_]+", "", bare(cell).lower()))
+def _map_columns(header: Row) -> dict[str, int]:
+    columns: dict[str, int] = {}
+    for column, cell in enumerate(header.cells):
+        name = _FIELD_BY_HEADER.get(re.sub(r"[\W_]+", "", strip_cell(cell).lower()))
         if name is not None:
-            places.setdefault(name, place)
-    return places
+            columns.setdefault(name, column)
+    return columns
 
 
-def _read(table: Table, header: Row) -> PayeeFile:
-    places = _places(header)
-    names = [bare(cell) for cell in header.cells]
-    others = tuple(
-        name for place, name in enumerate(names) if name and place not in places.values()
+def _read_rows(table: Table, header: Row) -> PayeeFile:
+    columns = _map_columns(header)
+    names = [strip_cell(cell) for cell in header.cells]
+    ignored = tuple(
+        name for column, name in enumerate(names) if name and column not in columns.values()
     )
-    file = PayeeFile(places=places, others=others, in_sheet=table.is_grid)
+    file = PayeeFile(places=columns, others=ignored, in_sheet=table.is_grid)
     lines: list[PayeeLine] = []
-    faults: list[Fault] = []
-    for row in table.rows(frozenset(places.values()) - {places["name"]}):
+    errors: list[Fault] = []
+    for row in table.rows(frozenset(columns.values()) - {columns["name"]}):
         if row.number <= header.number:
             continue
-        if len(lines) + len(faults) >= PAYEES_MAX:
-            faults.append(
+        if len(lines) + len(errors) >= PAYEES_MAX:
+            errors.append(
                 file.fault(row.number, "", f"more than {PAYEES_MAX} payees: split the file")
             )
             break
-        if sentence := _row_fault(row, places, len(names), is_grid=table.is_grid):
-            faults.append(file.fault(row.number, "", sentence))
+        if message := _find_row_error(row, columns, len(names), is_grid=table.is_grid):
+            errors.append(file.fault(row.number, "", message))
             continue
-        wrong = [
-            (name, said) for name, place in places.items() if (said := _cell_fault(row, place))
+        cell_errors = [
+            (name, problem)
+            for name, column in columns.items()
+            if (problem := _find_cell_error(row, column))
         ]
-        faults += [file.fault(row.number, name, said) for name, said in wrong]
-        if not wrong:
-            lines.append(PayeeLine(row.number, _texts(row, places)))
-    return PayeeFile(tuple(lines), tuple(faults), places, others, table.is_grid)
+        errors += [file.fault(row.number, name, problem) for name, problem in cell_errors]
+        if not cell_errors:
+            lines.append(PayeeLine(row.number, _read_field_texts(row, columns)))
+    return PayeeFile(tuple(lines), tuple(errors), columns, ignored, table.is_grid)
 
 
-def _texts(row: Row, places: Mapping[str, int]) -> dict[str, str]:
-    found = {name: places.get(name, len(row.cells)) for name in FIELDS}
-    cells = [" ".join(bare(cell).split()) if "\n" in cell else bare(cell) for cell in row.cells]
-    return {name: cells[place] if place < len(cells) else "" for name, place in found.items()}
+def _read_field_texts(row: Row, columns: Mapping[str, int]) -> dict[str, str]:
+    field_columns = {name: columns.get(name, len(row.cells)) for name in FIELDS}
+    cells = [
+        " ".join(strip_cell(cell).split()) if "\n" in cell else strip_cell(cell)
+        for cell in row.cells
+    ]
+    return {
+        name: cells[column] if column < len(cells) else "" for name, column in field_columns.items()
+    }
 
 
-def _row_fault(row: Row, places: Mapping[str, int], width: int, *, is_grid: bool) -> str:
+def _find_row_error(row: Row, columns: Mapping[str, int], width: int, *, is_grid: bool) -> str:
     """Return an error message if the row cannot be imported, or an empty string otherwise."""
     if row.fault:
         return row.fault
     if row.hidden:
         return "hidden or filtered out, but not empty: unhide or delete the row"
-    if not row.struck_cells.isdisjoint(places.values()):
+    if not row.struck_cells.isdisjoint(columns.values()):
         return "struck out: delete the row or remove the strikethrough"
     if not is_grid and any(cell.strip() for cell in row.cells[width:]):
         return (
@@ -188,13 +197,13 @@ def _row_fault(row: Row, places: Mapping[str, int], width: int, *, is_grid: bool
     return ""
 
 
-def _cell_fault(row: Row, place: int) -> str:
+def _find_cell_error(row: Row, column: int) -> str:
     """Return an error message if a cell's value may differ from what was typed or is displayed, or
     an empty string otherwise.
     """
-    text = bare(row.cells[place]) if place < len(row.cells) else ""
-    as_text = "format the column as text and enter it again"
-    kind = row.kinds.get(place)
+    text = strip_cell(row.cells[column]) if column < len(row.cells) else ""
+    hint = "format the column as text and enter it again"
+    kind = row.kinds.get(column)
     if kind is Kind.FORMULA:
         return (
             f"the formula {text!r} has no reliable result in the file: open the file in a "
@@ -202,8 +211,8 @@ def _cell_fault(row: Row, place: int) -> str:
         )
     if "\n" in text and _ACCOUNT.search(text):
         return "the cell spans several lines and contains an account: check for a missing quote"
-    if _SHORTENED.fullmatch(text):
-        return f"a spreadsheet has shortened this to {text!r}, and its digits are lost: {as_text}"
+    if _SCIENTIFIC_NOTATION.fullmatch(text):
+        return f"a spreadsheet has shortened this to {text!r}, and its digits are lost: {hint}"
     if kind in (Kind.DATE, Kind.FORMATTED):
-        return f"the cell contains {text!r} but displays it differently: {as_text}"
+        return f"the cell contains {text!r} but displays it differently: {hint}"
     return ""

@@ -13,7 +13,7 @@ from typing import Final
 
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.tx_builder import parse_account
-from tallystick.wallet.tabular.rows import Row, Table, bare, letters_of
+from tallystick.wallet.tabular.rows import Row, Table, column_letters, strip_cell
 
 REQUIRED: Final = ("id", "creditor", "amount", "asset")
 OPTIONAL: Final = ("account", "settle_by")
@@ -107,7 +107,7 @@ REMARKS: Final = frozenset(
 ignored.
 """
 
-_BETWEEN_WORDS: Final = re.compile(r"[\s_-]+")
+_WORD_SEPARATORS: Final = re.compile(r"[\s_-]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,17 +130,19 @@ class Fault:
     @property
     def cell(self) -> str:
         """The workbook cell's name, such as B3. Empty for a whole row or a text file."""
-        return f"{letters_of(self.position)}{self.line}" if self.in_sheet and self.position else ""
+        return (
+            f"{column_letters(self.position)}{self.line}" if self.in_sheet and self.position else ""
+        )
 
     def __str__(self) -> str:
         if not self.line:
             return self.sentence
         if self.in_sheet:
-            where = f"cell {self.cell} ({self.column})" if self.cell else f"row {self.line}"
+            location = f"cell {self.cell} ({self.column})" if self.cell else f"row {self.line}"
         else:
-            where = f"line {self.line}"
-            where += f", column {self.position} ({self.column})" if self.position else ""
-        return f"{where}: {self.sentence}"
+            location = f"line {self.line}"
+            location += f", column {self.position} ({self.column})" if self.position else ""
+        return f"{location}: {self.sentence}"
 
 
 @dataclass(frozen=True)
@@ -154,20 +156,20 @@ class Header:
     """
 
     @cached_property
-    def places(self) -> dict[str, int]:
+    def positions(self) -> dict[str, int]:
         """The 0-based position of each known column."""
         return {name: self.names.index(name) for name in KNOWN if name in self.names}
 
     @cached_property
-    def has_others(self) -> bool:
+    def has_other_columns(self) -> bool:
         return any(name and name not in KNOWN for name in self.names)
 
     @cached_property
-    def needed(self) -> int:
+    def cells_min(self) -> int:
         """Minimum number of cells in a row."""
-        return max(self.places[name] for name in REQUIRED) + 1
+        return max(self.positions[name] for name in REQUIRED) + 1
 
-    def missing(self) -> list[str]:
+    def missing_columns(self) -> list[str]:
         return [name for name in REQUIRED if name not in self.names]
 
 
@@ -178,57 +180,59 @@ def find_header(table: Table) -> Header | None:
     """
     best: Header | None = None
     for row in islice(table.rows(), TITLE_ROWS_MAX):
-        header = Header(row.number, tuple(map(_name, row.cells)))
-        if not header.missing():
+        header = Header(row.number, tuple(map(_normalize_column_name, row.cells)))
+        if not header.missing_columns():
             return header
-        if len(header.places) >= 2 and (best is None or len(header.places) > len(best.places)):
+        if len(header.positions) >= 2 and (
+            best is None or len(header.positions) > len(best.positions)
+        ):
             best = header
     return best
 
 
-def header_faults(
-    header: Header, above: Iterable[Row], ignored: Collection[str] = ()
+def find_header_errors(
+    header: Header, rows_above: Iterable[Row], ignored: Collection[str] = ()
 ) -> list[Fault]:
     """Return the errors in a header row. Any of them invalidates the whole file.
 
-    `above` holds the rows before the header. `ignored` holds the names of columns to ignore, in any
-    spelling.
+    `rows_above` holds the rows before the header. `ignored` holds the names of columns to ignore,
+    in any spelling.
     """
-    faults = [
+    errors = [
         Fault(row.number, "", 0, "this line looks like a payment, but is above the header row")
-        for row in above
-        if _looks_paid(row.cells)
+        for row in rows_above
+        if _looks_like_payment(row.cells)
     ]
-    passed_over = {_name(each) for each in ignored}
+    ignored_names = {_normalize_column_name(ignored_name) for ignored_name in ignored}
     for position, name in enumerate(header.names, start=1):
         if name in KNOWN:
-            if name in passed_over:
-                sentence = (
+            if name in ignored_names:
+                message = (
                     f"the column {name!r} cannot be ignored because it affects the payment; delete "
                     "or rename it"
                 )
-                faults.append(Fault(header.line, name, position, sentence))
+                errors.append(Fault(header.line, name, position, message))
             if header.names.index(name) != position - 1:
-                sentence = f"the column {name!r} appears twice"
-                faults.append(Fault(header.line, name, position, sentence))
-        elif name and name not in passed_over and not is_remark(name):
-            sentence = (
+                message = f"the column {name!r} appears twice"
+                errors.append(Fault(header.line, name, position, message))
+        elif name and name not in ignored_names and not is_remark_column(name):
+            message = (
                 f"unknown column {name!r}; valid columns are {', '.join(KNOWN)}. To ignore it, "
                 f'pass --ignore-column "{name}"'
             )
-            faults.append(Fault(header.line, name, position, sentence))
-    if missing := header.missing():
-        faults.append(Fault(header.line, "", 0, f"missing columns: {', '.join(missing)}"))
-    return faults
+            errors.append(Fault(header.line, name, position, message))
+    if missing := header.missing_columns():
+        errors.append(Fault(header.line, "", 0, f"missing columns: {', '.join(missing)}"))
+    return errors
 
 
-def hidden_faults(header: Header, rows: Sequence[Row]) -> list[Fault]:
+def find_hidden_cell_errors(header: Header, rows: Sequence[Row]) -> list[Fault]:
     """Return errors for a workbook's hidden rows and columns. Any of them invalidates the whole
     file.
 
     The user may assume that hidden payments are not paid, or may not know about them.
     """
-    faults: list[Fault] = []
+    errors: list[Fault] = []
     ranges: list[tuple[int, int]] = []
     for number in (row.number for row in rows if row.hidden):
         if ranges and ranges[-1][1] == number - 1:
@@ -236,26 +240,26 @@ def hidden_faults(header: Header, rows: Sequence[Row]) -> list[Fault]:
         else:
             ranges.append((number, number))
     if ranges:
-        named = ", ".join(
+        range_text = ", ".join(
             str(first) if first == last else f"{first} to {last}"
             for first, last in ranges[:HIDDEN_NAMED_MAX]
         )
-        more = ", …" if len(ranges) > HIDDEN_NAMED_MAX else ""
-        sentence = (
-            f"hidden or filtered out, but not empty: row {named}{more}. To pay these rows, "
+        ellipsis = ", …" if len(ranges) > HIDDEN_NAMED_MAX else ""
+        message = (
+            f"hidden or filtered out, but not empty: row {range_text}{ellipsis}. To pay these rows, "
             "unhide them; otherwise delete them, or copy the visible rows into a new file"
         )
-        faults.append(Fault(ranges[0][0], "", 0, sentence))
-    unseen = rows[0].hidden_cells if rows else frozenset()
-    faults += [
-        Fault(header.line, name, place + 1, f"the column {name!r} is hidden but would be used: unhide or delete it")
-        for name, place in header.places.items()
-        if place in unseen
+        errors.append(Fault(ranges[0][0], "", 0, message))
+    hidden_columns = rows[0].hidden_cells if rows else frozenset()
+    errors += [
+        Fault(header.line, name, index + 1, f"the column {name!r} is hidden but would be used: unhide or delete it")
+        for name, index in header.positions.items()
+        if index in hidden_columns
     ]  # fmt: skip
-    return faults
+    return errors
 
 
-def row_fault(header: Header, cells: Sequence[str], *, is_grid: bool = False) -> str:
+def find_row_error(header: Header, cells: Sequence[str], *, is_grid: bool = False) -> str:
     """Return an error message if a row does not match the header, or an empty string if it does.
 
     Cells in unnamed columns must be empty. Trailing optional cells may be missing, and in a
@@ -264,21 +268,23 @@ def row_fault(header: Header, cells: Sequence[str], *, is_grid: bool = False) ->
     width, count = len(header.names), len(cells)
     if count == width and all(header.names):
         return ""
-    counted = f"{count} field{'s' * (count != 1)} where the header has {width}"
-    spare = [
-        place
-        for place, cell in enumerate(cells)
-        if cell.strip() and not (place < width and header.names[place])
+    count_text = f"{count} field{'s' * (count != 1)} where the header has {width}"
+    unnamed_cells = [
+        index
+        for index, cell in enumerate(cells)
+        if cell.strip() and not (index < width and header.names[index])
     ]
     # With a free-text column, an unquoted comma in an amount could have shifted its decimals into
     # that column.
-    if count > width and (header.has_others or any(place >= width for place in spare)):
-        return f"{counted}; a comma or semicolon inside a field needs quotes around it"
-    if count < header.needed and not is_grid:
-        return counted
-    if spare:
+    if count > width and (
+        header.has_other_columns or any(index >= width for index in unnamed_cells)
+    ):
+        return f"{count_text}; a comma or semicolon inside a field needs quotes around it"
+    if count < header.cells_min and not is_grid:
+        return count_text
+    if unnamed_cells:
         return (
-            f"column {spare[0] + 1} has data but no name: name it in line {header.line}, or clear "
+            f"column {unnamed_cells[0] + 1} has data but no name: name it in line {header.line}, or clear "
             "it"
         )
     return ""
@@ -291,27 +297,27 @@ def has_payments(table: Table) -> bool:
     header, rows that look like payments.
     """
     header = find_header(table)
-    if header is not None and {"creditor", "amount"} <= header.places.keys():
+    if header is not None and {"creditor", "amount"} <= header.positions.keys():
         return any(row.number > header.line for row in table.rows())
-    return any(_looks_paid(row.cells) for row in islice(table.rows(), TITLE_ROWS_MAX))
+    return any(_looks_like_payment(row.cells) for row in islice(table.rows(), TITLE_ROWS_MAX))
 
 
-def is_remark(name: str) -> bool:
+def is_remark_column(name: str) -> bool:
     """Return whether `name` is the name of a free-text column that is ignored."""
     return name.replace(" ", "_").strip(":") in REMARKS
 
 
-def slipped_decimals(header: Header, cells: Sequence[str]) -> str:
+def find_split_decimals_error(header: Header, cells: Sequence[str]) -> str:
     """Return an error message if a CSV amount may have lost its decimals, or an empty string
     otherwise.
 
     An unquoted 4,50 is parsed as two cells, and the second can end up in a remarks column.
     """
-    place = header.places["amount"]
-    beside = header.names[place + 1] if place + 1 < len(header.names) else ""
-    if not beside or beside in KNOWN or place + 1 >= len(cells):
+    index = header.positions["amount"]
+    next_column = header.names[index + 1] if index + 1 < len(header.names) else ""
+    if not next_column or next_column in KNOWN or index + 1 >= len(cells):
         return ""
-    whole, decimals = bare(cells[place]), cells[place + 1].strip()
+    whole, decimals = strip_cell(cells[index]), cells[index + 1].strip()
     if not (whole.isdigit() and decimals.isdigit() and len(decimals) <= len("00")):
         return ""
     return (
@@ -320,17 +326,17 @@ def slipped_decimals(header: Header, cells: Sequence[str]) -> str:
     )
 
 
-def _name(cell: str) -> str:
-    text = bare(cell)
-    plain = _BETWEEN_WORDS.sub("_", text.lower())
-    return plain if plain in KNOWN else " ".join(text.split()).lower()
+def _normalize_column_name(cell: str) -> str:
+    text = strip_cell(cell)
+    canonical = _WORD_SEPARATORS.sub("_", text.lower())
+    return canonical if canonical in KNOWN else " ".join(text.split()).lower()
 
 
-def _looks_paid(cells: Sequence[str]) -> bool:
+def _looks_like_payment(cells: Sequence[str]) -> bool:
     """Return whether a row looks like a payment rather than a title: enough cells are filled, and
     one is an account id.
     """
-    filled = [bare(cell) for cell in cells if cell.strip()]
+    filled = [strip_cell(cell) for cell in cells if cell.strip()]
     return len(filled) >= len(REQUIRED) and any(map(_is_account, filled))
 
 

@@ -24,18 +24,22 @@ from tallystick.wallet.core.payment_columns import (
     Fault,
     Header,
     find_header,
-    header_faults,
-    hidden_faults,
-    row_fault,
-    slipped_decimals,
+    find_header_errors,
+    find_hidden_cell_errors,
+    find_row_error,
+    find_split_decimals_error,
 )
-from tallystick.wallet.core.payment_table import FILE_BYTES_MAX, chosen_table, tables_in
+from tallystick.wallet.core.payment_table import FILE_BYTES_MAX, read_tables, select_payment_table
 from tallystick.wallet.core.tx_builder import Terms, parse_account, parse_id
-from tallystick.wallet.tabular.amount_parser import DecimalSign, decimal_sign, plain_amount
-from tallystick.wallet.tabular.cell_amounts import amount_in_cell
-from tallystick.wallet.tabular.date_parser import Local, moment_ms
+from tallystick.wallet.tabular.amount_parser import (
+    DecimalSeparator,
+    infer_decimal_separator,
+    normalize_amount,
+)
+from tallystick.wallet.tabular.cell_amounts import read_cell_amount
+from tallystick.wallet.tabular.date_parser import Localizer, parse_timestamp_ms
 from tallystick.wallet.tabular.number_formats import DIGITS_MAX
-from tallystick.wallet.tabular.rows import Kind, Number, Row, Table, bare, letters_of
+from tallystick.wallet.tabular.rows import Kind, Number, Row, Table, column_letters, strip_cell
 
 __all__ = [
     "FILE_BYTES_MAX",
@@ -45,7 +49,7 @@ __all__ = [
     "Fault",
     "Line",
     "PaymentFile",
-    "parse",
+    "parse_payment_file",
 ]
 
 T = TypeVar("T")
@@ -54,17 +58,19 @@ LINES_MAX: Final = 200_000
 """Maximum number of payments in one file."""
 
 FIELD_LENGTH_MAX: Final = 256
-_SHORTENED: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
+_SCIENTIFIC_NOTATION: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
 _ACCOUNT: Final = re.compile("(0[xX])?[0-9a-fA-F]{40}")
-_ERRORS: Final = re.compile(
+_FORMULA_ERROR: Final = re.compile(
     r"#(NULL!|DIV/0!|VALUE!|REF!|NAME\?|NUM!|N/A|SPILL!|CALC!|WERT!|BEZUG!|NV|NOM\?|VALEUR!|#+)|Err:[0-9]+"
 )
 """Matches spreadsheet formula errors (ECMA-376 part 1, section 18.17.3), including their German and
 French forms.
 """
 
-_STRUCK: Final = "struck out: delete the row, or remove the strikethrough if it should be paid"
-_AS_TEXT: Final = "format the column as text and enter it again"
+_STRUCK_OUT_MESSAGE: Final = (
+    "struck out: delete the row, or remove the strikethrough if it should be paid"
+)
+_FORMAT_AS_TEXT_HINT: Final = "format the column as text and enter it again"
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,13 +125,13 @@ class PaymentFile:
         return self.columns.index(column) + 1 if column in self.columns else 0
 
 
-def parse(
+def parse_payment_file(
     content: bytes,
     terms: Terms,
     account: AccountId | None,
     ignored: Collection[str] = (),
     sheet: str = "",
-    local: Local | None = None,
+    local: Localizer | None = None,
     payee_of: PayeeOf | None = None,
 ) -> PaymentFile:
     """Parse a payment file in text or workbook format. Invalid content is reported in the result
@@ -140,34 +146,39 @@ def parse(
             errors.
     """
     try:
-        table, header = chosen_table(content, sheet)
-        meant = _ParseContext(terms, account, local, payee_of or parse_account)
-        file = _read(table, header, meant, ignored)
+        table, header = select_payment_table(content, sheet)
+        context = _ParseContext(terms, account, local, payee_of or parse_account)
+        parsed = _parse_table(table, header, context, ignored)
         if sheet:
-            file = replace(file, remarks=(*file.remarks, *_shared_ids(content, table, file.lines)))
-    except Refused as refused:
-        return PaymentFile((), (Fault(0, "", 0, refused.detail),))
+            parsed = replace(
+                parsed,
+                remarks=(*parsed.remarks, *_warn_about_shared_ids(content, table, parsed.lines)),
+            )
+    except Refused as error:
+        return PaymentFile((), (Fault(0, "", 0, error.detail),))
     if not table.is_grid:
-        return file
-    faults = tuple(replace(each, in_sheet=True) for each in file.faults)
-    return replace(file, faults=faults, in_sheet=True)
+        return parsed
+    errors = tuple(replace(fault, in_sheet=True) for fault in parsed.faults)
+    return replace(parsed, faults=errors, in_sheet=True)
 
 
-def _shared_ids(content: bytes, chosen: Table, lines: Sequence[Line]) -> Iterator[str]:
+def _warn_about_shared_ids(
+    content: bytes, chosen_table: Table, lines: Sequence[Line]
+) -> Iterator[str]:
     """Yield a warning for each other sheet of the workbook that uses some of the same payment ids
     as the sheet being paid.
 
     For example, December's salaries would be treated as already paid if they reused November's ids.
     """
     ids = {line.id_text for line in lines}
-    for table in tables_in(content):
-        header = None if table.name == chosen.name else find_header(table)
-        if header is None or "id" not in header.places:
+    for table in read_tables(content):
+        header = None if table.name == chosen_table.name else find_header(table)
+        if header is None or "id" not in header.positions:
             continue
-        theirs = {_texts(row, header.places).get("id") for row in table.rows()}
-        if shared := len(ids & theirs):
+        sheet_ids = {_read_cell_texts(row, header.positions).get("id") for row in table.rows()}
+        if shared_count := len(ids & sheet_ids):
             yield (
-                f"{shared} of these ids also appear in the sheet {table.name!r}. Each id is "
+                f"{shared_count} of these ids also appear in the sheet {table.name!r}. Each id is "
                 "paid only once, so payments made from that sheet count as already paid here. "
                 "If these are different payments, give them new ids"
             )
@@ -179,65 +190,71 @@ class _ParseContext:
 
     terms: Terms
     account: AccountId | None
-    local: Local | None
+    local: Localizer | None
     payee_of: PayeeOf
 
 
-def _read(
-    table: Table, header: Header, meant: _ParseContext, ignored: Collection[str]
+def _parse_table(
+    table: Table, header: Header, context: _ParseContext, ignored: Collection[str]
 ) -> PaymentFile:
     """Parse a table into payments and errors. Raises `Refused` if the file is corrupt."""
-    above: list[Row] = []
+    rows_above: list[Row] = []
     rows: list[Row] = []
-    for row in table.rows(frozenset(header.places.values())):
+    for row in table.rows(frozenset(header.positions.values())):
         if row.number != header.line:
-            (above if row.number < header.line else rows).append(row)
+            (rows_above if row.number < header.line else rows).append(row)
         if len(rows) > LINES_MAX:
-            sentence = f"more than {LINES_MAX} payments: split the file"
-            return PaymentFile((), (Fault(row.number, "", 0, sentence),), header.names)
-    if faults := header_faults(header, above, ignored) + hidden_faults(header, rows):
-        return PaymentFile((), tuple(faults), header.names)
-    lines = _lines(table, header, rows, faults, meant)
+            message = f"more than {LINES_MAX} payments: split the file"
+            return PaymentFile((), (Fault(row.number, "", 0, message),), header.names)
+    if errors := find_header_errors(header, rows_above, ignored) + find_hidden_cell_errors(
+        header, rows
+    ):
+        return PaymentFile((), tuple(errors), header.names)
+    lines = _parse_rows(table, header, rows, errors, context)
     remarks = [] if rows else ["there are no payments below the header row"]
-    return PaymentFile(tuple(lines), tuple(faults), header.names, tuple(remarks))
+    return PaymentFile(tuple(lines), tuple(errors), header.names, tuple(remarks))
 
 
-def _lines(
+def _parse_rows(
     table: Table,
     header: Header,
     rows: Sequence[Row],
-    faults: list[Fault],
-    meant: _ParseContext,
+    errors: list[Fault],
+    context: _ParseContext,
 ) -> list[Line]:
-    """Return the valid payments in `rows`, and append the errors of the other rows to `faults`."""
-    places = header.places
-    fitting: list[_Row] = []
+    """Return the valid payments in `rows`, and append the errors of the other rows to `errors`."""
+    positions = header.positions
+    valid_rows: list[_RowParser] = []
     for row in rows:
-        if sentence := row.fault or row_fault(header, row.cells, is_grid=table.is_grid):
-            faults.append(Fault(row.number, "", 0, sentence))
-        elif not row.struck_cells.isdisjoint(places.values()):
-            faults.append(Fault(row.number, "", 0, _STRUCK))
-        elif not table.is_grid and (sentence := slipped_decimals(header, row.cells)):
-            faults.append(Fault(row.number, "amount", places["amount"] + 1, sentence))
+        if message := row.fault or find_row_error(header, row.cells, is_grid=table.is_grid):
+            errors.append(Fault(row.number, "", 0, message))
+        elif not row.struck_cells.isdisjoint(positions.values()):
+            errors.append(Fault(row.number, "", 0, _STRUCK_OUT_MESSAGE))
+        elif not table.is_grid and (message := find_split_decimals_error(header, row.cells)):
+            errors.append(Fault(row.number, "amount", positions["amount"] + 1, message))
         else:
-            fitting.append(_Row(row, places, _texts(row, places), faults))
-    written = (
-        (each.row.number, each.text("amount")) for each in fitting if not each.kind("amount")
+            valid_rows.append(_RowParser(row, positions, _read_cell_texts(row, positions), errors))
+    amount_texts = (
+        (parser.row.number, parser.text("amount"))
+        for parser in valid_rows
+        if not parser.kind("amount")
     )
-    sign = decimal_sign(written)
+    sign = infer_decimal_separator(amount_texts)
     lines: list[Line] = []
-    seen: dict[tuple[bytes, bytes], int] = {}
-    for each in fitting:
-        line = _line(each, meant, sign, table.shows_points)
-        if line is not None and _is_new(line, seen, each, table.is_grid):
+    first_lines: dict[tuple[bytes, bytes], int] = {}
+    for parser in valid_rows:
+        line = _parse_line(parser, context, sign, table.prefers_point)
+        if line is not None and _register_id(line, first_lines, parser, table.is_grid):
             lines.append(line)
-    faults.sort(key=lambda fault: fault.line)
+    errors.sort(key=lambda fault: fault.line)
     return lines
 
 
-def _texts(row: Row, places: dict[str, int]) -> dict[str, str]:
+def _read_cell_texts(row: Row, positions: dict[str, int]) -> dict[str, str]:
     cells = row.cells
-    texts = {name: bare(cells[place]) for name, place in places.items() if place < len(cells)}
+    texts = {
+        name: strip_cell(cells[index]) for name, index in positions.items() if index < len(cells)
+    }
     for name, text in texts.items():
         if (
             name != "id" and not text.isascii()
@@ -247,7 +264,7 @@ def _texts(row: Row, places: dict[str, int]) -> dict[str, str]:
 
 
 @dataclass(frozen=True, slots=True)
-class _Row:
+class _RowParser:
     """One row being parsed, and the list that collects its errors."""
 
     row: Row
@@ -268,8 +285,8 @@ class _Row:
         """Return the numeric value of the workbook cell in column `name`, or None for text."""
         return self.row.numbers.get(self.places.get(name, -1)) if self.row.numbers else None
 
-    def read(self, name: str, reader: Callable[[str], T]) -> T | None:
-        """Parse the cell in column `name` with `reader`. On failure, record the error and return
+    def parse_cell(self, name: str, parser: Callable[[str], T]) -> T | None:
+        """Parse the cell in column `name` with `parser`. On failure, record the error and return
         None.
         """
         text = self.text(name)
@@ -279,14 +296,14 @@ class _Row:
             if not text and name in REQUIRED:
                 raise Refused(RejectReason.BAD_FIELD, "is empty")
             if self.kind(name) is Kind.FORMULA:
-                sentence = (
+                message = (
                     f"the formula {text!r} has no reliable result in the file: open the file in a "
                     "spreadsheet and save it"
                 )
-                raise Refused(RejectReason.BAD_FIELD, sentence)
-            return reader(text)
-        except Refused as refused:
-            self.fault(name, refused.detail)
+                raise Refused(RejectReason.BAD_FIELD, message)
+            return parser(text)
+        except Refused as error:
+            self.fault(name, error.detail)
             return None
 
     def fault(self, name: str, sentence: str) -> None:
@@ -294,53 +311,61 @@ class _Row:
         self.faults.append(Fault(self.row.number, name if position else "", position, sentence))
 
 
-def _line(row: _Row, meant: _ParseContext, sign: DecimalSign, shows_points: bool) -> Line | None:
+def _parse_line(
+    row: _RowParser, context: _ParseContext, sign: DecimalSeparator, shows_points: bool
+) -> Line | None:
     """Parse a row into a payment, or record all of its errors and return None."""
-    terms, account, local = meant.terms, meant.account, meant.local
+    terms, account, local = context.terms, context.account, context.local
     if not row.text("creditor") and not row.text("asset"):
-        sentence = (
+        message = (
             "not a payment, because creditor and asset are empty: delete the line if it is a "
             "total or a note"
         )
-        row.faults.append(Fault(row.row.number, "", 0, sentence))
+        row.faults.append(Fault(row.row.number, "", 0, message))
         return None
 
-    def account_of(text: str) -> AccountId:
-        if _SHORTENED.fullmatch(text):
-            sentence = f"a spreadsheet has shortened this account to {text!r}: {_AS_TEXT}"
-            raise Refused(RejectReason.BAD_FIELD, sentence)
+    def parse_account_cell(text: str) -> AccountId:
+        if _SCIENTIFIC_NOTATION.fullmatch(text):
+            message = (
+                f"a spreadsheet has shortened this account to {text!r}: {_FORMAT_AS_TEXT_HINT}"
+            )
+            raise Refused(RejectReason.BAD_FIELD, message)
         return parse_account(text)
 
-    def payer_of(text: str) -> AccountId:
+    def parse_payer(text: str) -> AccountId:
         if not text and account is None:
             raise Refused(
                 RejectReason.BAD_FIELD,
                 "no paying account: fill in the account column or pass --account",
             )
-        return account_of(text) if text or account is None else account
+        return parse_account_cell(text) if text or account is None else account
 
-    def creditor_of(text: str) -> AccountId:
-        return account_of(text) if _is_account(text) else meant.payee_of(text)
+    def parse_creditor(text: str) -> AccountId:
+        return parse_account_cell(text) if _looks_like_account(text) else context.payee_of(text)
 
-    id_ = row.read("id", lambda text: _id(text, row.kind("id")))
-    payer = row.read("account", payer_of)
-    creditor = row.read("creditor", creditor_of)
-    asset = row.read("asset", lambda text: _asset(text, terms))
-    amount = row.read(
+    payment_id = row.parse_cell("id", lambda text: _parse_id_cell(text, row.kind("id")))
+    payer = row.parse_cell("account", parse_payer)
+    creditor = row.parse_cell("creditor", parse_creditor)
+    asset = row.parse_cell("asset", lambda text: _parse_asset(text, terms))
+    amount = row.parse_cell(
         "amount",
-        lambda text: _amount(text, row, terms, asset, sign, shows_points) if asset else ("", 0),
+        lambda text: (
+            _parse_amount_cell(text, row, terms, asset, sign, shows_points) if asset else ("", 0)
+        ),
     )
-    settle_by_ms = row.read("settle_by", lambda text: moment_ms(text, local) if text else 0)
+    settle_by_ms = row.parse_cell(
+        "settle_by", lambda text: parse_timestamp_ms(text, local) if text else 0
+    )
     if payer is not None and payer == creditor:
         row.fault("creditor", "payer and payee are the same account")
         return None
-    if id_ is None or payer is None or creditor is None or asset is None:
+    if payment_id is None or payer is None or creditor is None or asset is None:
         return None
     if amount is None or settle_by_ms is None:
         return None
     return Line(
         number=row.row.number,
-        id=id_,
+        id=payment_id,
         id_text=row.text("id"),
         account=payer,
         creditor=creditor,
@@ -348,68 +373,74 @@ def _line(row: _Row, meant: _ParseContext, sign: DecimalSign, shows_points: bool
         amount=amount[0],
         amount_minor=amount[1],
         settle_by_ms=settle_by_ms,
-        payee="" if _is_account(row.text("creditor")) else row.text("creditor"),
+        payee="" if _looks_like_account(row.text("creditor")) else row.text("creditor"),
     )
 
 
-def _is_account(text: str) -> bool:
+def _looks_like_account(text: str) -> bool:
     """Return whether `text` looks like an account id, including one that a spreadsheet converted to
     scientific notation.
     """
-    return _ACCOUNT.fullmatch(text) is not None or _SHORTENED.fullmatch(text) is not None
+    return _ACCOUNT.fullmatch(text) is not None or _SCIENTIFIC_NOTATION.fullmatch(text) is not None
 
 
-def _id(text: str, kind: Kind | None) -> PaymentId:
+def _parse_id_cell(text: str, kind: Kind | None) -> PaymentId:
     """Parse a payment id. Raises `Refused` if a spreadsheet has altered it, because a changed id
     would be paid as a new payment.
     """
-    if _SHORTENED.fullmatch(text):
-        sentence = (
-            f"a spreadsheet has shortened this id to {text!r}, and its digits are lost: {_AS_TEXT}"
-        )
-        raise Refused(RejectReason.BAD_FIELD, sentence)
-    if _ERRORS.fullmatch(text):
+    if _SCIENTIFIC_NOTATION.fullmatch(text):
+        message = f"a spreadsheet has shortened this id to {text!r}, and its digits are lost: {_FORMAT_AS_TEXT_HINT}"
+        raise Refused(RejectReason.BAD_FIELD, message)
+    if _FORMULA_ERROR.fullmatch(text):
         raise Refused(RejectReason.BAD_FIELD, f"{text!r} is a spreadsheet error, not an id")
     if kind is Kind.DATE:
-        sentence = f"a spreadsheet has converted this id to the date {text!r}: {_AS_TEXT}"
-        raise Refused(RejectReason.BAD_FIELD, sentence)
+        message = (
+            f"a spreadsheet has converted this id to the date {text!r}: {_FORMAT_AS_TEXT_HINT}"
+        )
+        raise Refused(RejectReason.BAD_FIELD, message)
     if kind is Kind.FORMATTED:
-        sentence = (
-            f"the cell contains the number {text} but displays it differently: {_AS_TEXT} (a "
+        message = (
+            f"the cell contains the number {text} but displays it differently: {_FORMAT_AS_TEXT_HINT} (a "
             f"spreadsheet keeps {DIGITS_MAX} digits of a number)"
         )
-        raise Refused(RejectReason.BAD_FIELD, sentence)
+        raise Refused(RejectReason.BAD_FIELD, message)
     return parse_id(text)
 
 
-def _asset(text: str, terms: Terms) -> str:
+def _parse_asset(text: str, terms: Terms) -> str:
     """Return the asset code for `text`, accepting lowercase."""
-    capitals = text.upper()
-    return capitals if capitals in terms.exponents else terms.known_asset(text)
+    uppercase = text.upper()
+    return uppercase if uppercase in terms.exponents else terms.known_asset(text)
 
 
-def _amount(
-    text: str, row: _Row, terms: Terms, asset: str, sign: DecimalSign, shows_points: bool
+def _parse_amount_cell(
+    text: str, row: _RowParser, terms: Terms, asset: str, sign: DecimalSeparator, shows_points: bool
 ) -> tuple[str, int]:
     """Parse an amount, and return it as a plain decimal string and in minor units."""
     decimals = terms.exponents[asset]
     if row.kind("amount") is Kind.DATE:
-        sentence = (
+        message = (
             f"a spreadsheet has converted this amount to the date {text!r}: format the column as a "
             "number and enter it again"
         )
-        raise Refused(RejectReason.BAD_FIELD, sentence)
+        raise Refused(RejectReason.BAD_FIELD, message)
     if (number := row.number("amount")) is not None:
-        plain = amount_in_cell(number, asset, decimals)
+        decimal_text = read_cell_amount(number, asset, decimals)
     else:
-        plain = plain_amount(text, asset, decimals, sign, shows_points=shows_points)
-    return plain, terms.minor(plain, asset)
+        decimal_text = normalize_amount(text, asset, decimals, sign, prefers_point=shows_points)
+    return decimal_text, terms.minor(decimal_text, asset)
 
 
-def _is_new(line: Line, seen: dict[tuple[bytes, bytes], int], row: _Row, in_sheet: bool) -> bool:
-    first = seen.setdefault((line.account, line.id), line.number)
-    if first == line.number:
+def _register_id(
+    line: Line, first_lines: dict[tuple[bytes, bytes], int], row: _RowParser, in_sheet: bool
+) -> bool:
+    first_line = first_lines.setdefault((line.account, line.id), line.number)
+    if first_line == line.number:
         return True
-    where = f"cell {letters_of(row.places['id'] + 1)}{first}" if in_sheet else f"line {first}"
-    row.fault("id", f"the id {line.id_text!r} is already used in {where} for this account")
+    location = (
+        f"cell {column_letters(row.places['id'] + 1)}{first_line}"
+        if in_sheet
+        else f"line {first_line}"
+    )
+    row.fault("id", f"the id {line.id_text!r} is already used in {location} for this account")
     return False

@@ -9,7 +9,7 @@ from tallystick.network.proofs.business_calendar import (
     CalendarRecord,
     Phase,
 )
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.proofs.queue_records import QUEUE_RECORD
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -42,7 +42,7 @@ class QueuedPayment:
     from_ms: int
     latest_ms: int
 
-    __repr__ = readable
+    __repr__ = format_repr
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,28 +102,28 @@ class Calendar:
         return self.record.days[self.record.closed_by(self.time_ms) :]
 
 
-def queue_in(proof: ProvenRecord, bank: int, asset: str, terms: Terms) -> PaymentQueue:
+def decode_queue(proof: ProvenRecord, bank: int, asset: str, terms: Terms) -> PaymentQueue:
     """Decode a verified queue record."""
     entries = () if proof.value is None else QUEUE_RECORD.decode(proof.value).entries
     payments = tuple(
         QueuedPayment(
-            payer=AccountId(each.debtor),
-            id=PaymentId(each.id),
-            payee=AccountId(each.creditor),
-            amount=Decimal(terms.text(each.amount_minor, asset)),
+            payer=AccountId(entry.debtor),
+            id=PaymentId(entry.id),
+            payee=AccountId(entry.creditor),
+            amount=Decimal(terms.text(entry.amount_minor, asset)),
             asset=asset,
-            priority=Priority(each.priority),
-            from_ms=each.from_ms,
-            latest_ms=each.settle_by_ms,
+            priority=Priority(entry.priority),
+            from_ms=entry.from_ms,
+            latest_ms=entry.settle_by_ms,
         )
-        for each in entries
+        for entry in entries
     )
-    total = sum((each.amount for each in payments), Decimal(terms.text(0, asset)))
+    total = sum((payment.amount for payment in payments), Decimal(terms.text(0, asset)))
     header = proof.block.header
     return PaymentQueue(bank, asset, header.height, header.time_ms, payments, total, proof)
 
 
-def calendar_in(proof: ProvenRecord, asset: str) -> Calendar:
+def decode_calendar(proof: ProvenRecord, asset: str) -> Calendar:
     """Decode a verified calendar record."""
     record = NO_CALENDAR if proof.value is None else CALENDAR_RECORD.decode(proof.value)
     return Calendar(asset, proof.block.header.height, proof.block.header.time_ms, record, proof)

@@ -20,7 +20,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from tallystick.network.card_numbers import refuse_card_numbers
-from tallystick.network.proofs.payment_details import minor_of
+from tallystick.network.proofs.payment_details import to_minor_units
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire import bounds, money
 from tallystick.network.wire.codec import Codec
@@ -30,7 +30,7 @@ from tallystick.network.wire.genesis import Genesis, ParticipantEntry
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.keys import verify_spend
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.text_checks import is_name
+from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
     Amount,
@@ -54,11 +54,11 @@ _encode: Final = msgspec.msgpack.encode
 
 REFERENCE_LENGTH_MAX: Final = 140
 """Maximum length of a reference in characters, the same as for ISO 20022 remittance text."""
-CLOCK_MS: Final = 300_000
+CLOCK_SKEW_MS: Final = 300_000
 """Tolerance for a payee's clock that runs ahead."""
 CAPTURE_S_MAX: Final = bounds.PENDING_MS_MAX // 1_000
 """The longest time for which an authorization can reserve funds, in seconds."""
-ENDED: Final = "the payment request has expired; ask the payee for a new one"
+EXPIRED_MESSAGE: Final = "the payment request has expired; ask the payee for a new one"
 
 
 class PaidLine(Protocol):
@@ -180,14 +180,14 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
             NotSent: The text is not a payment request, is incomplete or mistyped, or has an invalid
                 reference.
         """
-        found = _TEXT.read(text)
-        if not is_name(found.reference):
+        request = _TEXT.read(text)
+        if not is_valid_name(request.reference):
             raise Refused(
                 RejectReason.BAD_FIELD, "the request's reference contains invisible characters"
             )
-        if isinstance(found, PaymentRequest2) and (fault := terms_fault(found)):
-            raise Refused(RejectReason.BAD_FIELD, fault)
-        return found
+        if isinstance(request, PaymentRequest2) and (error := find_terms_error(request)):
+            raise Refused(RejectReason.BAD_FIELD, error)
+        return request
 
     @property
     def capture(self) -> Literal["automatic", "manual"]:
@@ -211,7 +211,7 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         """The 32-byte hash that identifies this request on the ledger. It does not change when the
         payee credential is renewed.
         """
-        asked: tuple[object, ...] = (
+        fields: tuple[object, ...] = (
             self.form,
             self.chain,
             self.badge.account,
@@ -224,8 +224,8 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
             self.reference,
         )
         if isinstance(self, PaymentRequest2):
-            asked += (self.capture_s, self.shares)
-        return _COMMITMENT.hash(_encode(asked))
+            fields += (self.capture_s, self.shares)
+        return _COMMITMENT.hash(_encode(fields))
 
     @property
     def payee(self) -> AccountId:
@@ -268,9 +268,9 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         Returns:
             An SVG element for embedding in a web page.
         """
-        from tallystick.wallet.core.qr_codes import svg
+        from tallystick.wallet.core.qr_codes import render_svg
 
-        return svg(self.link(books) if books else str(self))
+        return render_svg(self.link(books) if books else str(self))
 
     def png(self, books: str = "") -> bytes:
         """Render the request as a QR code in PNG format, for print and email.
@@ -282,9 +282,9 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         Returns:
             The contents of the PNG file.
         """
-        from tallystick.wallet.core.qr_codes import png
+        from tallystick.wallet.core.qr_codes import render_png
 
-        return png(self.link(books) if books else str(self))
+        return render_png(self.link(books) if books else str(self))
 
     def attempt(self, payer: bytes, number: int, named: bytes = b"") -> PaymentId:
         """Derive the payment id for one of a payer's attempts to pay this request.
@@ -322,11 +322,11 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
             return RequestVerdict.PAID_TWICE
         receipt: Receipt | None = getattr(payment, "receipt", None)
         if self.form == 1:
-            return verdict_of(self, None, _minor(payment.moved), payment.time_ms)
+            return match_payment(self, None, _to_minor(payment.moved), payment.time_ms)
         if receipt is None:
             return RequestVerdict.NEEDS_RECEIPT
-        signed = decode(receipt.transaction)
-        return verdict_of(self, signed, _minor(payment.moved), payment.time_ms)
+        transaction = decode(receipt.transaction)
+        return match_payment(self, transaction, _to_minor(payment.moved), payment.time_ms)
 
 
 class PaymentRequest2(PaymentRequest, frozen=True):
@@ -347,23 +347,23 @@ class PaymentRequest2(PaymentRequest, frozen=True):
     @property
     def split_digest(self) -> bytes:
         """The 32-byte EIP-712 digest that the payee signs."""
-        shares = ((each.account, each.amount_minor) for each in self.shares)
+        shares = ((share.account, share.amount_minor) for share in self.shares)
         return split_digest(self.chain, self.asset, shares, self.commitment)
 
 
-def terms_fault(request: PaymentRequest2) -> str | None:
+def find_terms_error(request: PaymentRequest2) -> str | None:
     """Return a message for the first inconsistency in a version 2 request, or None.
 
     The caller must still check that `request.key` belongs to the payee's account.
     """
-    accounts = [each.account for each in request.shares]
+    accounts = [share.account for share in request.shares]
     if bool(request.capture_s) == bool(accounts):
         return "a version 2 request must ask for either manual capture or a split"
     if not accounts:
         return "only a split is signed" if request.key or request.signature else None
     if len(accounts) < 2 or accounts != sorted(set(accounts)) or request.payee not in accounts:
         return "a split must list the payee and other accounts, each once and in ascending order"
-    if sum(each.amount_minor for each in request.shares) != request.amount_minor:
+    if sum(share.amount_minor for share in request.shares) != request.amount_minor:
         return "the shares of the split do not add up to the requested amount"
     is_complete = (len(request.key), len(request.signature)) == (33, 64)
     if not (is_complete and verify_spend(request.key, request.split_digest, request.signature)):
@@ -371,25 +371,29 @@ def terms_fault(request: PaymentRequest2) -> str | None:
     return None
 
 
-def legs_for(request: PaymentRequest, payer: AccountId, amount_minor: int) -> tuple[Leg, ...]:
+def build_request_legs(
+    request: PaymentRequest, payer: AccountId, amount_minor: int
+) -> tuple[Leg, ...]:
     """Return the legs with which `payer` pays a request."""
     shares = request.split or (Share(request.payee, amount_minor),)
-    return tuple(Leg(payer, each.account, request.asset, each.amount_minor) for each in shares)
+    return tuple(Leg(payer, share.account, request.asset, share.amount_minor) for share in shares)
 
 
-def verdict_of(
-    request: PaymentRequest, signed: Transaction | None, received_minor: int, time_ms: int
+def match_payment(
+    request: PaymentRequest, transaction: Transaction | None, received_minor: int, time_ms: int
 ) -> RequestVerdict:
     """Compare the amounts and the time of a payment with the request that it refers to.
 
     An authorization is compared as it was signed, because the payee chooses how much to capture and
-    when. `signed` can be None for a version 1 request.
+    when. `transaction` can be None for a version 1 request.
     """
-    legs = signed.legs if isinstance(signed, Instruction) else ()
-    capturer = signed.capturer if isinstance(signed, Instruction) else NO_ACCOUNT
+    legs = transaction.legs if isinstance(transaction, Instruction) else ()
+    capturer = transaction.capturer if isinstance(transaction, Instruction) else NO_ACCOUNT
     if request.split:
-        paid = {Share(leg.creditor, leg.amount_minor) for leg in legs if leg.asset == request.asset}
-        if not paid.issuperset(request.split):
+        paid_shares = {
+            Share(leg.creditor, leg.amount_minor) for leg in legs if leg.asset == request.asset
+        }
+        if not paid_shares.issuperset(request.split):
             return RequestVerdict.WRONG_SPLIT
         received_minor = request.amount_minor
     elif request.capture_within_s and capturer == request.payee:
@@ -400,25 +404,27 @@ def verdict_of(
     return RequestVerdict.TOO_LATE if time_ms > request.until_ms else RequestVerdict.PAID
 
 
-class _AllVersions(Codec[PaymentRequest]):
+class _VersionedRequestCodec(Codec[PaymentRequest]):
     """The codec for requests, which selects the type by the version in the second byte."""
 
     __slots__ = ()
-    _SECOND: Final = Codec(PaymentRequest2, bytes_max=2_304)
+    _V2_CODEC: Final = Codec(PaymentRequest2, bytes_max=2_304)
 
     def decode(self, data: bytes) -> PaymentRequest:
         if data[1:2] == b"\x02":
-            return self._SECOND.decode(data)
+            return self._V2_CODEC.decode(data)
         if b"\x02" < data[1:2] < b"\x10":
             detail = "this payment request has a newer format; upgrade tallystick to pay it"
             raise Refused(RejectReason.NOT_AT_THIS_LEVEL, detail)
         return super().decode(data)
 
 
-_TEXT: Final = ShortText(_AllVersions(PaymentRequest, 2_048), "TALLYSTICK", "a payment request")
+_TEXT: Final = ShortText(
+    _VersionedRequestCodec(PaymentRequest, 2_048), "TALLYSTICK", "a payment request"
+)
 
 
-def _minor(amount: Decimal) -> int:
+def _to_minor(amount: Decimal) -> int:
     """Convert an amount to minor units, such as 12.50 to 1250.
 
     The amount must be written with all of its asset's decimal places, as amounts from the books
@@ -439,7 +445,7 @@ def check_request(
     if request.chain != chain:
         raise Refused(RejectReason.WRONG_CHAIN, "the request is for another network")
     # Payers use `made_s` to compute how long the ledger alone prevents a duplicate payment.
-    if request.made_s * 1_000 > now_ms + CLOCK_MS:
+    if request.made_s * 1_000 > now_ms + CLOCK_SKEW_MS:
         detail = (
             "the request's creation time is in the future; check this machine's clock and the "
             "payee's"
@@ -456,7 +462,11 @@ def check_reference(text: object) -> str:
 
     Raises `NotSent` for a wrong length, invisible characters, surrounding spaces or a card number.
     """
-    if not isinstance(text, str) or not 1 <= len(text) <= REFERENCE_LENGTH_MAX or not is_name(text):
+    if (
+        not isinstance(text, str)
+        or not 1 <= len(text) <= REFERENCE_LENGTH_MAX
+        or not is_valid_name(text)
+    ):
         detail = (
             f"the reference must be 1 to {REFERENCE_LENGTH_MAX} visible characters, without "
             "leading or trailing spaces"
@@ -475,17 +485,17 @@ def amount_to_pay(
     `amount` is required if the request has no fixed amount. Otherwise it must be omitted or equal
     the requested amount.
     """
-    exponent = exponents.get(request.asset, money.decimals_of(request.asset))
-    wish = None if amount in (None, "") else minor_of(amount, exponent)
-    if wish is None and not request.amount_minor:
+    exponent = exponents.get(request.asset, money.asset_decimals(request.asset))
+    chosen_minor = None if amount in (None, "") else to_minor_units(amount, exponent)
+    if chosen_minor is None and not request.amount_minor:
         raise Refused(
             RejectReason.BAD_FIELD, "the request has no fixed amount; specify how much to pay"
         )
-    if wish is not None and request.amount_minor not in (0, wish):
-        asked = money.format_amount(request.amount_minor, exponent)
+    if chosen_minor is not None and request.amount_minor not in (0, chosen_minor):
+        requested = money.format_amount(request.amount_minor, exponent)
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"the request asks for {asked} {request.asset}; pay exactly that amount, or omit the "
+            f"the request asks for {requested} {request.asset}; pay exactly that amount, or omit the "
             "amount",
         )
-    return wish or request.amount_minor
+    return chosen_minor or request.amount_minor

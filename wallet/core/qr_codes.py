@@ -14,40 +14,42 @@ PIXELS: Final = 6
 """Size of one QR module in PNG files, in pixels."""
 
 
-def svg(text: str) -> str:
+def render_svg(text: str) -> str:
     """Render `text` as a QR code in an inline SVG element that scales to its container."""
-    out = io.BytesIO()
-    _code(text).save(out, kind="svg", xmldecl=False, omitsize=True, nl=False, light="white")
-    return out.getvalue().decode()
+    buffer = io.BytesIO()
+    _make_qr_code(text).save(
+        buffer, kind="svg", xmldecl=False, omitsize=True, nl=False, light="white"
+    )
+    return buffer.getvalue().decode()
 
 
-def png(text: str) -> bytes:
+def render_png(text: str) -> bytes:
     """Render `text` as a QR code in PNG format."""
-    out = io.BytesIO()
-    _code(text).save(out, kind="png", scale=PIXELS)
-    return out.getvalue()
+    buffer = io.BytesIO()
+    _make_qr_code(text).save(buffer, kind="png", scale=PIXELS)
+    return buffer.getvalue()
 
 
-def terminal(text: str) -> str:
+def render_for_terminal(text: str) -> str:
     """Render `text` as a QR code of half-block characters for an 80-column terminal."""
-    out = io.StringIO()
-    _code(text).terminal(out, compact=True)
-    return out.getvalue()
+    buffer = io.StringIO()
+    _make_qr_code(text).terminal(buffer, compact=True)
+    return buffer.getvalue()
 
 
-def as_file(text: str, name: PurePath) -> bytes | None:
-    """Encode `text` according to the extension of `name`: a QR code for `.svg` and `.png`, or plain
+def encode_for_file(text: str, path: PurePath) -> bytes | None:
+    """Encode `text` according to the extension of `path`: a QR code for `.svg` and `.png`, or plain
     text for `.txt`. Return None for other extensions.
     """
-    match name.suffix.lower():
+    match path.suffix.lower():
         case ".svg":
-            return svg(text).encode()
+            return render_svg(text).encode()
         case ".png":
-            return png(text)
+            return render_png(text)
         case ".txt":
             return text.encode() + b"\n"
     return None
 
 
-def _code(text: str) -> segno.QRCode:
+def _make_qr_code(text: str) -> segno.QRCode:
     return segno.make(text, error="l", micro=False)

@@ -8,10 +8,10 @@ from typing import Final, Literal, TypeAlias
 
 from tallystick.network.proofs.business_calendar import (
     CalendarRecord,
+    apply_calendar_days,
+    apply_day_extension,
     calendar_digest,
-    is_too_long,
-    with_days,
-    with_extension,
+    is_day_too_long,
 )
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
@@ -21,12 +21,12 @@ from tallystick.network.wire.transactions import ExtendDay, ManageQueue, Priorit
 from tallystick.network.wire.transactions.queues import (
     BusinessDay,
     QueueAction,
-    calendar_fault,
-    date_of,
-    queues_fault,
+    date_from_number,
+    find_calendar_error,
+    find_queue_transaction_error,
 )
 from tallystick.wallet.core.instruction_builder import PendingKey
-from tallystick.wallet.core.tx_builder import Terms, envelope_of, validated
+from tallystick.wallet.core.tx_builder import Terms, build_envelope, validate_encoding
 from tallystick.wallet.errors import own_errors
 
 QUEUED_FOR_MS: Final = 86_400_000
@@ -38,7 +38,7 @@ PriorityName: TypeAlias = Priority | Literal["normal", "high", "urgent"]
 
 
 @own_errors
-def priority_of(value: object) -> Priority:
+def parse_priority(value: object) -> Priority:
     """Convert a priority or its name, or raise `NotSent`.
 
     Plain numbers are refused, because other systems number their priorities in the opposite order.
@@ -63,9 +63,9 @@ def manage_queue(
     priority: Priority = Priority.NORMAL,
 ) -> ManageQueue:
     """Build an unsigned transaction that changes a queued payment's priority or position."""
-    envelope = envelope_of(terms, account, id, now_ms, None)
-    named = pending.payer, pending.id, pending.digest
-    return validated(ManageQueue(*envelope, *named, int(action), int(priority)))
+    envelope = build_envelope(terms, account, id, now_ms, None)
+    payment_fields = pending.payer, pending.id, pending.digest
+    return validate_encoding(ManageQueue(*envelope, *payment_fields, int(action), int(priority)))
 
 
 @own_errors
@@ -89,28 +89,28 @@ def set_calendar(
             f"{len(days)}; set a shorter period, and renew it before it runs out"
         )
         raise Refused(RejectReason.BAD_FIELD, detail)
-    if fault := calendar_fault(days):
-        raise Refused(RejectReason.BAD_FIELD, fault)
-    envelope = envelope_of(terms, account, id, now_ms, None)
-    return validated(SetCalendar(*envelope, asset, tuple(days), calendar_digest(current)))
+    if error := find_calendar_error(days):
+        raise Refused(RejectReason.BAD_FIELD, error)
+    envelope = build_envelope(terms, account, id, now_ms, None)
+    return validate_encoding(SetCalendar(*envelope, asset, tuple(days), calendar_digest(current)))
 
 
-def calendar_conflict(
+def find_calendar_conflict(
     current: CalendarRecord, days: tuple[BusinessDay, ...], now_ms: int
 ) -> str | None:
     """Return why the ledger would reject `days` with CALENDAR_CONFLICT, or None."""
-    if with_days(current, days, now_ms) is not None:
+    if apply_calendar_days(current, days, now_ms) is not None:
         return None
     if days[-1].close_ms <= now_ms:
-        return f"every day has already closed; the last is {date_of(days[-1].date)}"
-    if long := next((day for day in days if is_too_long(day, now_ms)), None):
+        return f"every day has already closed; the last is {date_from_number(days[-1].date)}"
+    if long_day := next((day for day in days if is_day_too_long(day, now_ms)), None):
         return (
-            f"business day {date_of(long.date)} would stay open for more than "
+            f"business day {date_from_number(long_day.date)} would stay open for more than "
             f"{bounds.OPEN_DAYS_MAX} days; check its opening and its close"
         )
-    latest = [day for day in current.days if day.open_ms <= now_ms][-1]
+    latest_day = [day for day in current.days if day.open_ms <= now_ms][-1]
     return (
-        f"business day {date_of(latest.date)} has already opened, so it can only be extended; "
+        f"business day {date_from_number(latest_day.date)} has already opened, so it can only be extended; "
         "start the new calendar on a later date, after that day's close"
     )
 
@@ -138,7 +138,7 @@ def extend_day(
     if cosigner == account:
         raise Refused(RejectReason.BAD_FIELD, "the cosigner must not be the sending account")
     draft = ExtendDay(
-        *envelope_of(terms, account, id, now_ms, None),
+        *build_envelope(terms, account, id, now_ms, None),
         asset=asset,
         date=day.date,
         customer_cutoff_ms=day.customer_cutoff_ms + customer_ms,
@@ -146,12 +146,12 @@ def extend_day(
         close_ms=day.close_ms + interbank_ms,
         cosigner=cosigner,
     )
-    if fault := queues_fault(draft):
-        raise Refused(RejectReason.BAD_FIELD, fault)
-    if with_extension(current, draft, now_ms) is None:
+    if error := find_queue_transaction_error(draft):
+        raise Refused(RejectReason.BAD_FIELD, error)
+    if apply_day_extension(current, draft, now_ms) is None:
         detail = (
-            f"business day {date_of(day.date)} must close before the next day's customer cut-off; "
+            f"business day {date_from_number(day.date)} must close before the next day's customer cut-off; "
             "choose a shorter extension"
         )
         raise Refused(RejectReason.CALENDAR_CONFLICT, detail)
-    return validated(draft)
+    return validate_encoding(draft)

@@ -14,7 +14,7 @@ from typing import Final
 
 from tallystick.wallet.tabular.number_formats import DIGITS_MAX
 
-PADDED_TO_MAX: Final = 20
+PADDED_WIDTH_MAX: Final = 20
 """Maximum length in digits to which leading zeros are restored."""
 
 DAYS_MAX: Final = 31
@@ -33,10 +33,12 @@ _MONTHS: Final = (
 Swedish.
 """
 
-_MONTH: Final = {name: n for n, names in enumerate(_MONTHS, start=1) for name in names.split()}
+_MONTH_NUMBERS: Final = {
+    name: n for n, names in enumerate(_MONTHS, start=1) for name in names.split()
+}
 
 
-def is_respelled(before: str, after: str) -> bool:
+def is_reformatted(before: str, after: str) -> bool:
     """Return whether a spreadsheet, or retyping by hand, could have changed the id `before` into
     `after`.
     """
@@ -45,33 +47,35 @@ def is_respelled(before: str, after: str) -> bool:
     if before.casefold() == after.casefold():
         return True
     if before.isdigit() and after.isdigit():
-        kept = before[:DIGITS_MAX]  # spreadsheets replace later digits with zeros
-        return before.lstrip("0") == after.lstrip("0") or after == kept.ljust(len(before), "0")
+        significant = before[:DIGITS_MAX]  # spreadsheets replace later digits with zeros
+        return before.lstrip("0") == after.lstrip("0") or after == significant.ljust(
+            len(before), "0"
+        )
     if _DECIMAL.fullmatch(before):
         return after == before.strip("0").rstrip(".") or after == before.rstrip("0").rstrip(".")
     return _is_same_date(before, after)
 
 
-def marks_of(id_text: str) -> frozenset[str]:
+def lookup_forms(id_text: str) -> frozenset[str]:
     """Return normalized forms of a payment id, for use as lookup keys.
 
     An id shares at least one key with each version that a spreadsheet could turn it into, so
     matches can be found without comparing every pair.
     """
-    marks = {id_text.casefold()}
+    forms = {id_text.casefold()}
     if id_text.isdigit():
-        marks.add(id_text.lstrip("0"))
-        marks.add(id_text[:DIGITS_MAX])
+        forms.add(id_text.lstrip("0"))
+        forms.add(id_text[:DIGITS_MAX])
     if _DECIMAL.fullmatch(id_text):
-        marks |= {id_text.strip("0").rstrip("."), id_text.rstrip("0").rstrip(".")}
-    values = sorted(map(_value, _parts(id_text)))
-    for parts in (values, *(values[:n] + values[n + 1 :] for n in range(len(values)))):
+        forms |= {id_text.strip("0").rstrip("."), id_text.rstrip("0").rstrip(".")}
+    values = sorted(map(_parse_date_part, _split_date_parts(id_text)))
+    for parts in (values, *(values[:index] + values[index + 1 :] for index in range(len(values)))):
         if len(parts) >= 2:
-            marks.add("/".join(map(str, parts)))
-    return frozenset(marks)
+            forms.add("/".join(map(str, parts)))
+    return frozenset(forms)
 
 
-def former_spellings(id_text: str) -> Iterator[str]:
+def iter_former_spellings(id_text: str) -> Iterator[str]:
     """Yield the other ways in which a payment id may have been written when it was paid, such as
     0001 for 1, or 1 for 0001.
 
@@ -80,21 +84,25 @@ def former_spellings(id_text: str) -> Iterator[str]:
     spellings = [id_text.upper(), id_text.lower(), id_text.capitalize()]
     if id_text.isdigit():
         number = id_text.lstrip("0") or "0"
-        spellings += (number.zfill(width) for width in range(len(number), PADDED_TO_MAX + 1))
+        spellings += (number.zfill(width) for width in range(len(number), PADDED_WIDTH_MAX + 1))
     elif _DECIMAL.fullmatch(id_text):
         whole, _, decimals = id_text.partition(".")
-        kept = decimals.rstrip("0")
-        spellings += (f"{whole}.{kept.ljust(width, '0')}".rstrip(".") for width in range(5))
+        significant = decimals.rstrip("0")
+        spellings += (f"{whole}.{significant.ljust(width, '0')}".rstrip(".") for width in range(5))
     else:
-        spellings += (each for each in _dates(id_text) if _is_same_date(id_text, each))
-    yield from (each for each in dict.fromkeys(spellings) if each != id_text)
+        spellings += (
+            spelling
+            for spelling in _iter_date_spellings(id_text)
+            if _is_same_date(id_text, spelling)
+        )
+    yield from (spelling for spelling in dict.fromkeys(spellings) if spelling != id_text)
 
 
-def _dates(text: str) -> Iterator[str]:
+def _iter_date_spellings(text: str) -> Iterator[str]:
     """Yield every date that the parts of `text` could represent, in the formats common in programs
     and spreadsheets.
     """
-    values = list(map(_value, _parts(text)))
+    values = list(map(_parse_date_part, _split_date_parts(text)))
     if len(values) not in (2, 3):
         return
     for year, month, *days in permutations(values):
@@ -114,39 +122,49 @@ def _is_same_date(before: str, after: str) -> bool:
     """Return whether two texts are the same date in different formats. A spreadsheet may add the
     year, the first day of the month, or seconds.
     """
-    ours, theirs = _parts(before), _parts(after)
-    if min(len(ours), len(theirs)) < 2 or _shape(before) == _shape(after):
+    before_parts, after_parts = _split_date_parts(before), _split_date_parts(after)
+    if min(len(before_parts), len(after_parts)) < 2 or _date_format_pattern(
+        before
+    ) == _date_format_pattern(after):
         return False
-    one, other = Counter(map(_value, ours)), Counter(map(_value, theirs))
-    added = [*(one - other).elements(), *(other - one).elements()]
-    if not added:
+    before_counts, after_counts = (
+        Counter(map(_parse_date_part, before_parts)),
+        Counter(map(_parse_date_part, after_parts)),
+    )
+    extra_values = [
+        *(before_counts - after_counts).elements(),
+        *(after_counts - before_counts).elements(),
+    ]
+    if not extra_values:
         return True
-    longer = ours if len(ours) > len(theirs) else theirs
-    if len(added) > 1 or len(ours) == len(theirs):
+    longer = before_parts if len(before_parts) > len(after_parts) else after_parts
+    if len(extra_values) > 1 or len(before_parts) == len(after_parts):
         return False
-    years = [_value(part) for part in longer if _YEAR.fullmatch(part)]
-    names = any(part.isalpha() for part in (*ours, *theirs))
+    years = [_parse_date_part(part) for part in longer if _YEAR.fullmatch(part)]
+    has_month_name = any(part.isalpha() for part in (*before_parts, *after_parts))
     return (
-        added[0] in years
-        or (added == [1] and bool(years or names))
-        or (added == [0] and ":" in before)
+        extra_values[0] in years
+        or (extra_values == [1] and bool(years or has_month_name))
+        or (extra_values == [0] and ":" in before)
     )
 
 
-def _parts(text: str) -> list[str]:
+def _split_date_parts(text: str) -> list[str]:
     """Split a date or time into its parts. Return an empty list if `text` is neither."""
     parts = _PART.findall(text) if _DATE.fullmatch(text) else []
-    return parts if all(part.isdigit() or part[:3].lower() in _MONTH for part in parts) else []
+    return (
+        parts if all(part.isdigit() or part[:3].lower() in _MONTH_NUMBERS for part in parts) else []
+    )
 
 
-def _value(part: str) -> int:
+def _parse_date_part(part: str) -> int:
     """Convert a date part to a number, dropping the century from years and resolving month
     names.
     """
-    return int(part) % 100 if part.isdigit() else _MONTH[part[:3].lower()]
+    return int(part) % 100 if part.isdigit() else _MONTH_NUMBERS[part[:3].lower()]
 
 
-def _shape(text: str) -> str:
+def _date_format_pattern(text: str) -> str:
     """Return the format pattern of a date text. Different dates in the same format have the same
     pattern.
     """

@@ -27,7 +27,7 @@ def refund_id(height: int, index: int, number: int) -> PaymentId:
     return PaymentId(_REFUND.hash(msgspec.msgpack.encode((height, index, number))))
 
 
-def refund_label(place: str, name: str, secret: bytes) -> bytes:
+def refund_label(position: str, name: str, secret: bytes) -> bytes:
     """Hash the name that the payee gave a refund into the label that is stored on the ledger.
     Return zeros if the name is empty.
 
@@ -35,12 +35,12 @@ def refund_label(place: str, name: str, secret: bytes) -> bytes:
     """
     if not name:
         return bytes(LABEL_BYTES)
-    return hmac.digest(secret, f"{place} {name}".encode(), "sha256")[:LABEL_BYTES]
+    return hmac.digest(secret, f"{position} {name}".encode(), "sha256")[:LABEL_BYTES]
 
 
-def unkeyed_label(place: str, name: str) -> bytes:
+def unkeyed_label(position: str, name: str) -> bytes:
     """Return the label of a named refund by a payee who has no payment request to key it with."""
-    return (_UNKEYED + refund_label(place, name, b""))[:LABEL_BYTES]
+    return (_UNKEYED + refund_label(position, name, b""))[:LABEL_BYTES]
 
 
 def is_keyed(label: bytes) -> bool:

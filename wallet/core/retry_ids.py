@@ -19,59 +19,64 @@ from tallystick.wallet.core.tx_builder import id_from_reference, parse_id
 ATTEMPTS_MAX: Final = 20
 """Maximum number of retries for one line."""
 
-_MARK: Final = "/again-"
-_LATER: Final = re.compile(f"(.+){_MARK}([0-9]{{1,2}})")
+_RETRY_SUFFIX: Final = "/again-"
+_RETRY_ID_PATTERN: Final = re.compile(f"(.+){_RETRY_SUFFIX}([0-9]{{1,2}})")
 
 
-def id_text_of_attempt(id_text: str, id_: PaymentId, attempt: int) -> str:
+def retry_id_text(id_text: str, payment_id: PaymentId, attempt: int) -> str:
     """Return the id text for a retry, such as `0002/again-1` for the first retry of 0002. Attempt 0
     is the original id.
     """
     if not attempt:
         return id_text
     text = plain(id_text)
-    if not _is_reference(text, id_) or len(f"{text}{_MARK}{ATTEMPTS_MAX}") > REFERENCE_LENGTH_MAX:
-        text = id_.hex()  # canonical form, since hex may be uppercase or start with 0x
-    return f"{text}{_MARK}{attempt}"
+    if (
+        not _is_reference(text, payment_id)
+        or len(f"{text}{_RETRY_SUFFIX}{ATTEMPTS_MAX}") > REFERENCE_LENGTH_MAX
+    ):
+        text = payment_id.hex()  # canonical form, since hex may be uppercase or start with 0x
+    return f"{text}{_RETRY_SUFFIX}{attempt}"
 
 
-def attempt_of(line: Line, attempt: int) -> Line:
+def line_for_attempt(line: Line, attempt: int) -> Line:
     """Return a copy of a payment file line with the id for the given retry number. Number 0 keeps
     the original id.
     """
     if not attempt:
         return line
-    text = id_text_of_attempt(line.id_text, line.id, attempt)
+    text = retry_id_text(line.id_text, line.id, attempt)
     return replace(line, id=parse_id(text), id_text=text)
 
 
-def sent_as(line: Line, id_: PaymentId) -> Line:
+def line_as_sent(line: Line, payment_id: PaymentId) -> Line:
     """Return a payment file line as it was sent under the given id, which may be the id of a retry.
     Return the line unchanged if the id belongs to none of its retries.
     """
-    if id_ == line.id:
+    if payment_id == line.id:
         return line
-    later = (attempt_of(line, attempt) for attempt in range(1, ATTEMPTS_MAX + 1))
-    return next((each for each in later if each.id == id_), line)
+    retries = (line_for_attempt(line, attempt) for attempt in range(1, ATTEMPTS_MAX + 1))
+    return next((retry for retry in retries if retry.id == payment_id), line)
 
 
-def ids_after(id_text: str, id_: PaymentId) -> Iterator[PaymentId]:
+def iter_retry_ids(id_text: str, payment_id: PaymentId) -> Iterator[PaymentId]:
     """Yield, in order, the ids of the retries that can follow a payment. The payment may itself be
     a retry.
     """
-    done = 0
-    if (later := _LATER.fullmatch(plain(id_text))) and _is_reference(later[0], id_):
-        id_text, done = later[1].strip(), int(later[2])
+    attempts_done = 0
+    if (match := _RETRY_ID_PATTERN.fullmatch(plain(id_text))) and _is_reference(
+        match[0], payment_id
+    ):
+        id_text, attempts_done = match[1].strip(), int(match[2])
         try:
-            id_ = parse_id(id_text)
+            payment_id = parse_id(id_text)
         except Refused:
             return
-    for attempt in range(done + 1, ATTEMPTS_MAX + 1):
-        yield parse_id(id_text_of_attempt(id_text, id_, attempt))
+    for attempt in range(attempts_done + 1, ATTEMPTS_MAX + 1):
+        yield parse_id(retry_id_text(id_text, payment_id, attempt))
 
 
-def _is_reference(text: str, id_: PaymentId) -> bool:
+def _is_reference(text: str, payment_id: PaymentId) -> bool:
     try:
-        return id_from_reference(text) == id_
+        return id_from_reference(text) == payment_id
     except Refused:
         return False

@@ -19,33 +19,33 @@ from difflib import get_close_matches
 from itertools import permutations
 from typing import Final, NamedTuple, TypeVar
 
-from tallystick.contracts.aml.measures import MEASURES, row_fault
+from tallystick.contracts.aml.measures import MEASURES, find_row_error
 from tallystick.contracts.aml.measures.assessments import FRAUD_SCORE
 from tallystick.contracts.aml.measures.definition import Measure
 from tallystick.network.proofs.aml_findings import DECISIONS, Unit
-from tallystick.network.proofs.control_records import set_digest
+from tallystick.network.proofs.control_records import limit_set_digest
 from tallystick.network.proofs.governance_records import (
     SCORE_WITHIN_MS_MAX,
     SCORES_OFF,
     Limit,
     ScoreRule,
-    latest,
-    replaced,
+    latest_limits,
+    setting_digest,
 )
 from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet, Period
 from tallystick.wallet.core import change_description
-from tallystick.wallet.core.change_description import GovernanceState, SetKey, row_text
-from tallystick.wallet.core.change_file import Entry, refuse
+from tallystick.wallet.core.change_description import GovernanceState, SetKey, format_limit_row
+from tallystick.wallet.core.change_file import Entry, raise_line_error
 from tallystick.wallet.core.change_plan import (
     SCORE_FIELDS,
     ChangePlanner,
-    basis_points,
-    check_once,
-    score_limit,
-    whole_number,
+    check_no_duplicates,
+    encode_score_rule,
+    parse_basis_points,
+    parse_whole_number,
 )
 from tallystick.wallet.core.control_builder import BANK_ROLES
 
@@ -77,7 +77,7 @@ _DURATION: Final = re.compile(r"([0-9]{1,6}) ?(ms|s)")
 _BANK_TABLES: Final = ("bank_rule", "bank_role")
 
 
-class _Edit(NamedTuple):
+class _RowEdit(NamedTuple):
     entry: Entry
     row: LimitRow
     removes: bool = False
@@ -92,19 +92,19 @@ class RulePlanner(ChangePlanner):
     @property
     def for_bank(self) -> bool:
         """Whether the file is a bank's. Raises `Refused` if it also has tables of the network."""
-        first, *others = self._entries
-        for entry in others:
-            if (entry.table in _BANK_TABLES) != (first.table in _BANK_TABLES):
+        first_entry, *other_entries = self._entries
+        for entry in other_entries:
+            if (entry.table in _BANK_TABLES) != (first_entry.table in _BANK_TABLES):
                 entry.fault(
                     "",
-                    f"[[{entry.table}]] cannot be combined with [[{first.table}]], because a bank "
+                    f"[[{entry.table}]] cannot be combined with [[{first_entry.table}]], because a bank "
                     "and the network sign their own changes: split the file in two",
                 )
-        return first.table in _BANK_TABLES
+        return first_entry.table in _BANK_TABLES
 
-    def set_keys(self) -> set[SetKey]:
+    def changed_set_keys(self) -> set[SetKey]:
         """Return the limit sets that the file changes. The caller must fetch their current rows."""
-        return {key for entry in self._entries for key in self._keys(entry)}
+        return {key for entry in self._entries for key in self._iter_set_keys(entry)}
 
     def limit_sets(self, now: GovernanceState) -> tuple[LimitSet, ...]:
         """Return each changed set with all of its rows. Raises `Refused` with the line number if a
@@ -112,7 +112,7 @@ class RulePlanner(ChangePlanner):
         """
         entries: dict[SetKey, list[Entry]] = {}
         for entry in self._entries:
-            for key in self._keys(entry):
+            for key in self._iter_set_keys(entry):
                 entries.setdefault(key, []).append(entry)
                 if len(entries) > bounds.LIMIT_SETS_CHANGED_MAX:
                     entry.fault(
@@ -120,56 +120,64 @@ class RulePlanner(ChangePlanner):
                         f"a change can set the rules of at most {bounds.LIMIT_SETS_CHANGED_MAX} "
                         "tiers and accounts, counted per asset: split the file here",
                     )
-        return tuple(self._set(key, entries[key], now) for key in sorted(entries))
+        return tuple(self._build_limit_set(key, entries[key], now) for key in sorted(entries))
 
-    def bank_roles(self, now: GovernanceState) -> tuple[NewRole, ...]:
-        """Return the bank roles that the file assigns. `now.roles` must hold the bank's roles."""
-        found = []
-        for entry in self._of("bank_role"):
-            role = _choice(entry, "role", {each.replace("-", " "): each for each in BANK_ROLES})
-            holder = self._holder(entry)
-            self._check_there(entry, "holder", holder, now)
-            found.append((entry, NewRole(role, holder, 0, replaced(now.roles.get(role)))))
-        check_once([(entry, f"role {each.role}") for entry, each in found])
-        return tuple(sorted((each for _, each in found), key=lambda each: each.role))
+    def build_bank_roles(self, state: GovernanceState) -> tuple[NewRole, ...]:
+        """Return the bank roles that the file assigns. `state.roles` must hold the bank's roles."""
+        assignments = []
+        for entry in self._entries_in_table("bank_role"):
+            role = _parse_choice(
+                entry, "role", {name.replace("-", " "): name for name in BANK_ROLES}
+            )
+            holder = self._parse_holder(entry)
+            self._check_account_exists(entry, "holder", holder, state)
+            assignments.append(
+                (entry, NewRole(role, holder, 0, setting_digest(state.roles.get(role))))
+            )
+        check_no_duplicates([(entry, f"role {new_role.role}") for entry, new_role in assignments])
+        return tuple(
+            sorted((new_role for _, new_role in assignments), key=lambda new_role: new_role.role)
+        )
 
-    def _score_limit(self, entry: Entry, before: Limit | None) -> int | None:
+    def _parse_score_limit(self, entry: Entry, before: Limit | None) -> int | None:
         return None if before is None or before.limit_minor == SCORES_OFF else SCORES_OFF
 
-    def _keys(self, entry: Entry) -> Iterator[SetKey]:
-        given = entry.values
-        if "measure" not in given and not SCORE_FIELDS & given.keys():
+    def _iter_set_keys(self, entry: Entry) -> Iterator[SetKey]:
+        values = entry.values
+        if "measure" not in values and not SCORE_FIELDS & values.keys():
             return
-        asset = self._known_asset(entry)
-        if ("tier" in given) == ("account" in given):
+        asset = self._parse_known_asset(entry)
+        if ("tier" in values) == ("account" in values):
             entry.fault("", f"[[{entry.table}]] needs either tier or account")
-        if "account" in given:
-            yield asset, 0, self._account(entry, "account")
-        elif given["tier"].lower() == "all" and entry.table != "limit":
+        if "account" in values:
+            yield asset, 0, self._parse_account_field(entry, "account")
+        elif values["tier"].lower() == "all" and entry.table != "limit":
             yield from ((asset, tier, NO_ACCOUNT) for tier in range(4))
         else:
-            yield asset, whole_number(entry, "tier", 3), NO_ACCOUNT
+            yield asset, parse_whole_number(entry, "tier", 3), NO_ACCOUNT
 
-    def _set(self, key: SetKey, entries: Sequence[Entry], now: GovernanceState) -> LimitSet:
-        stored = now.limit_sets.get(key)
-        rows = {_identity(row): row for row in (() if stored is None else stored.rows)}
-        edits: list[_Edit] = []
+    def _build_limit_set(
+        self, key: SetKey, entries: Sequence[Entry], state: GovernanceState
+    ) -> LimitSet:
+        stored = state.limit_sets.get(key)
+        rows = {_row_identity(row): row for row in (() if stored is None else stored.rows)}
+        edits: list[_RowEdit] = []
         for entry in entries:
             if entry.table == "limit":
-                edits += _score_edits(entry, key, tuple(rows.values()), now)
+                edits += _build_score_edits(entry, key, tuple(rows.values()), state)
             else:
-                edits.append(self._edit(entry, key[0]))
-        added = [each for each in edits if not each.removes]
-        self._check_consistent(added, key[0])
-        for entry, row, _ in (each for each in edits if each.removes):
-            if rows.pop(_identity(row), None) is None:
+                edits.append(self._parse_edit(entry, key[0]))
+        additions = [edit for edit in edits if not edit.removes]
+        self._check_consistent(additions, key[0])
+        for entry, row, _ in (edit for edit in edits if edit.removes):
+            if rows.pop(_row_identity(row), None) is None:
                 entry.fault(
                     "remove",
                     "there is no rule with this measure, period, scope and action to remove; "
                     "`tallystick controls rules` lists the current rules",
                 )
-        for entry, row, _ in added:
-            rows[_identity(row)] = row
+        for entry, row, _ in additions:
+            rows[_row_identity(row)] = row
             if len(rows) > bounds.LIMIT_ROWS_MAX:
                 entry.fault(
                     "",
@@ -177,15 +185,17 @@ class RulePlanner(ChangePlanner):
                     "including those already on the ledger: remove one",
                 )
         asset, tier, holder = key
-        return LimitSet(asset, tier, AccountId(holder), tuple(rows.values()), set_digest(stored))
+        return LimitSet(
+            asset, tier, AccountId(holder), tuple(rows.values()), limit_set_digest(stored)
+        )
 
-    def _edit(self, entry: Entry, asset: str) -> _Edit:
-        given, measure = entry.values, _choice(entry, "measure", _MEASURES)
-        removes = _choice(entry, "remove", _SWITCH, False)
-        if len(measure.periods) > 1 and "per" not in given:
-            periods = ", ".join(each.name.lower() for each in measure.periods)
+    def _parse_edit(self, entry: Entry, asset: str) -> _RowEdit:
+        values, measure = entry.values, _parse_choice(entry, "measure", _MEASURES)
+        removes = _parse_choice(entry, "remove", _SWITCH, False)
+        if len(measure.periods) > 1 and "per" not in values:
+            periods = ", ".join(period.name.lower() for period in measure.periods)
             entry.fault("", f"a rule on the {measure.noun} needs per ({periods})")
-        if measure.attested and not removes and "if_missing" not in given:
+        if measure.attested and not removes and "if_missing" not in values:
             entry.fault(
                 "",
                 f"a rule on a {measure.noun} needs if_missing ({', '.join(_ACTIONS)}), which "
@@ -193,19 +203,23 @@ class RulePlanner(ChangePlanner):
             )
         row = LimitRow(
             measure.number,
-            int(_choice(entry, "per", _PERIODS, Period.PAYMENT)),
-            _choice(entry, "scope", _SCOPES, False),
-            0 if removes else self._threshold(entry, measure, asset),
-            _choice(entry, "action", {k: v for k, v in _ACTIONS.items() if v != _ALLOW}),
-            _choice(entry, "if_missing", _ACTIONS, _ALLOW),
-            _wait_ms(entry) if "wait" in given else WAIT_MS * measure.attested,
-            _choice(entry, "visible", _SWITCH, False),
+            int(_parse_choice(entry, "per", _PERIODS, Period.PAYMENT)),
+            _parse_choice(entry, "scope", _SCOPES, False),
+            0 if removes else self._parse_threshold(entry, measure, asset),
+            _parse_choice(
+                entry,
+                "action",
+                {name: number for name, number in _ACTIONS.items() if number != _ALLOW},
+            ),
+            _parse_choice(entry, "if_missing", _ACTIONS, _ALLOW),
+            _parse_wait_ms(entry) if "wait" in values else WAIT_MS * measure.attested,
+            _parse_choice(entry, "visible", _SWITCH, False),
         )
-        if (fault := row_fault(row)) is not None:
-            entry.fault("", fault)
-        return _Edit(entry, row, removes)
+        if (error := find_row_error(row)) is not None:
+            entry.fault("", error)
+        return _RowEdit(entry, row, removes)
 
-    def _threshold(self, entry: Entry, measure: Measure, asset: str) -> int:
+    def _parse_threshold(self, entry: Entry, measure: Measure, asset: str) -> int:
         if not measure.threshold_max:
             if "threshold" in entry.values:
                 entry.fault("threshold", f"a rule on a {measure.noun} has no threshold: remove it")
@@ -213,39 +227,41 @@ class RulePlanner(ChangePlanner):
         if "threshold" not in entry.values:
             entry.fault("", f"a rule on the {measure.noun} needs threshold")
         if measure.unit is Unit.MINOR:
-            return self._minor(entry, "threshold", asset, 0)
+            return self._parse_amount_field(entry, "threshold", asset, 0)
         if measure.unit is Unit.BASIS_POINTS:
-            return basis_points(entry, "threshold")
+            return parse_basis_points(entry, "threshold")
         text = entry.values["threshold"]
-        count = _COUNT.fullmatch(" ".join(text.lower().split()))
-        if count is None:
+        match = _COUNT.fullmatch(" ".join(text.lower().split()))
+        if match is None:
             entry.fault("threshold", f"the {measure.noun} must be a whole number, not {text!r}")
-        return int(re.sub("[^0-9]", "", count[1]))
+        return int(re.sub("[^0-9]", "", match[1]))
 
-    def _check_consistent(self, edits: Sequence[_Edit], asset: str) -> None:
+    def _check_consistent(self, edits: Sequence[_RowEdit], asset: str) -> None:
         """Refuse a row that the file repeats, or that can never decide a payment."""
-        seen: dict[object, Entry] = {}
+        first_entries: dict[object, Entry] = {}
         for entry, row, _ in edits:
-            first = seen.setdefault(_identity(row), entry)
-            if first is not entry:
-                entry.fault("", f"this rule already appears in line {first.lines.get('', 0)}")
-        for (entry, row, _), (other, stricter, _) in permutations(edits, 2):
+            first_entry = first_entries.setdefault(_row_identity(row), entry)
+            if first_entry is not entry:
+                entry.fault("", f"this rule already appears in line {first_entry.lines.get('', 0)}")
+        for (entry, row, _), (other_entry, stricter, _) in permutations(edits, 2):
             if _is_shadowed(row, stricter):
-                mine, theirs = (row_text(each, asset, self._terms) for each in (row, stricter))
-                refuse(
+                shadowed_text, stricter_text = (
+                    format_limit_row(limit_row, asset, self._terms) for limit_row in (row, stricter)
+                )
+                raise_line_error(
                     entry.lines.get("threshold", 0),
-                    f'"{mine}" can never apply, because line {other.lines.get("", 0)} says '
-                    f'"{theirs}": correct one of them',
+                    f'"{shadowed_text}" can never apply, because line {other_entry.lines.get("", 0)} says '
+                    f'"{stricter_text}": correct one of them',
                 )
 
 
-def _identity(row: LimitRow) -> tuple[int, int, bool, int]:
+def _row_identity(row: LimitRow) -> tuple[int, int, bool, int]:
     """Return what a later row must share to replace this one. A measure without a threshold has
     only one action.
     """
     measure = MEASURES.get(row.measure)
-    has_levels = measure is None or measure.threshold_max > 0
-    return row.measure, row.period, row.per_customer, row.action if has_levels else 0
+    has_threshold = measure is None or measure.threshold_max > 0
+    return row.measure, row.period, row.per_customer, row.action if has_threshold else 0
 
 
 def _is_shadowed(row: LimitRow, other: LimitRow) -> bool:
@@ -259,28 +275,37 @@ def _is_shadowed(row: LimitRow, other: LimitRow) -> bool:
     return other.threshold < row.threshold or (is_equal and other.action > row.action)
 
 
-def _score_edits(
-    entry: Entry, key: SetKey, rows: Sequence[LimitRow], now: GovernanceState
-) -> Iterator[_Edit]:
+def _build_score_edits(
+    entry: Entry, key: SetKey, rows: Sequence[LimitRow], state: GovernanceState
+) -> Iterator[_RowEdit]:
     """Yield the edits for the fraud score settings of a `[[limit]]`.
 
     Omitted settings keep their values from the current row, or else from rule R28. A row that
     rejects is kept, unless scoring is turned off.
     """
-    if "from_block" in entry.values and whole_number(entry, "from_block", 2**63) > now.height + 1:
+    if (
+        "from_block" in entry.values
+        and parse_whole_number(entry, "from_block", 2**63) > state.height + 1
+    ):
         entry.fault("from_block", "fraud score settings apply immediately: remove from_block")
-    scored = [each for each in rows if each.measure == FRAUD_SCORE.number]
-    current = max((r for r in scored if r.action != _REJECT), key=lambda r: r.action, default=None)
-    older = latest(now.limits).get((change_description.FRAUD_SCORE, key[0], key[1]))
-    standing = None if older is None else older.limit_minor
+    score_rows = [score_row for score_row in rows if score_row.measure == FRAUD_SCORE.number]
+    current = max(
+        (candidate for candidate in score_rows if candidate.action != _REJECT),
+        key=lambda candidate: candidate.action,
+        default=None,
+    )
+    legacy_limit = latest_limits(state.limits).get((change_description.FRAUD_SCORE, key[0], key[1]))
+    current_limit = None if legacy_limit is None else legacy_limit.limit_minor
     if current is not None:
         holds = current.action == _HOLD, current.if_missing == _HOLD
         wait_ms = min(current.wait_ms, SCORE_WITHIN_MS_MAX)
-        standing = ScoreRule(current.threshold, *holds, wait_ms).limit
-        yield _Edit(entry, current, removes=True)
-    rule = ScoreRule.of(score_limit(entry, standing))
+        current_limit = ScoreRule(current.threshold, *holds, wait_ms).limit
+        yield _RowEdit(entry, current, removes=True)
+    rule = ScoreRule.of(encode_score_rule(entry, current_limit))
     if rule is None:
-        yield from (_Edit(entry, each, True) for each in scored if each is not current)
+        yield from (
+            _RowEdit(entry, score_row, True) for score_row in score_rows if score_row is not current
+        )
         return
     if_missing, wait_ms = _HOLD if rule.none_waits else _ALLOW, rule.within_ms
     if current is not None:
@@ -288,29 +313,33 @@ def _score_edits(
         wait_ms = wait_ms if "score_within" in entry.values else current.wait_ms
     action = _HOLD if rule.high_waits else _REPORT
     row = LimitRow(FRAUD_SCORE.number, 0, False, rule.high_points, action, if_missing, wait_ms)
-    yield _Edit(entry, row)
+    yield _RowEdit(entry, row)
 
 
-def _choice(entry: Entry, name: str, choices: Mapping[str, T], default: T | None = None) -> T:
+def _parse_choice(entry: Entry, name: str, choices: Mapping[str, T], default: T | None = None) -> T:
     """Parse a field as one of `choices`, ignoring letter case and how words are joined."""
     if name not in entry.values and default is not None:
         return default
     text = entry.values[name]
-    words = " ".join(re.split(r"[\s_-]+", text.lower()))
-    words = _SYNONYMS.get(words, words)
-    if words not in choices:
-        near = get_close_matches(
-            words, [*choices, *(k for k in _SYNONYMS if _SYNONYMS[k] in choices)], 1
+    normalized = " ".join(re.split(r"[\s_-]+", text.lower()))
+    normalized = _SYNONYMS.get(normalized, normalized)
+    if normalized not in choices:
+        suggestions = get_close_matches(
+            normalized,
+            [*choices, *(synonym for synonym in _SYNONYMS if _SYNONYMS[synonym] in choices)],
+            1,
         )
-        meant = f" (did you mean {near[0]}?)" if near else ""
-        entry.fault(name, f"{name} must be one of {', '.join(choices)}, not {text!r}{meant}")
-    return choices[words]
+        hint = f" (did you mean {suggestions[0]}?)" if suggestions else ""
+        entry.fault(name, f"{name} must be one of {', '.join(choices)}, not {text!r}{hint}")
+    return choices[normalized]
 
 
-def _wait_ms(entry: Entry) -> int:
-    text, most = entry.values["wait"], bounds.ASSESSMENT_WAIT_MS_MAX
-    found = _DURATION.fullmatch(" ".join(text.lower().split()))
-    wait_ms = most + 1 if found is None else int(found[1]) * (1_000 if found[2] == "s" else 1)
-    if wait_ms > most:
-        entry.fault("wait", f"wait must be 0 ms to {most} ms, such as 200 ms, not {text!r}")
+def _parse_wait_ms(entry: Entry) -> int:
+    text, wait_ms_max = entry.values["wait"], bounds.ASSESSMENT_WAIT_MS_MAX
+    match = _DURATION.fullmatch(" ".join(text.lower().split()))
+    wait_ms = (
+        wait_ms_max + 1 if match is None else int(match[1]) * (1_000 if match[2] == "s" else 1)
+    )
+    if wait_ms > wait_ms_max:
+        entry.fault("wait", f"wait must be 0 ms to {wait_ms_max} ms, such as 200 ms, not {text!r}")
     return wait_ms

@@ -4,7 +4,7 @@ of times.
 
 from dataclasses import dataclass
 
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -30,23 +30,23 @@ class Signed:
     asset: str
     """The asset code, or an empty string if the transaction moves no money."""
 
-    __repr__ = readable
+    __repr__ = format_repr
 
 
 @own_errors
-def names_of(transaction: Transaction, digester: Digester) -> Reference:
+def build_reference(transaction: Transaction, digester: Digester) -> Reference:
     """Return the identifiers of a signed or unsigned transaction. Raises `NotSent` if it is invalid
     or for another network.
     """
     if transaction.chain != digester.domain.chain:
         raise Refused(RejectReason.WRONG_CHAIN)
     raw = encode(transaction)
-    sound = decode(raw)
-    return Reference(sound.account, sound.id, digester.digest(sound), body_id(raw))
+    decoded = decode(raw)
+    return Reference(decoded.account, decoded.id, digester.digest(decoded), body_id(raw))
 
 
 @own_errors
-def seal(transaction: Transaction, digester: Digester) -> Signed:
+def encode_signed(transaction: Transaction, digester: Digester) -> Signed:
     """Encode a signed transaction. Raises `NotSent` if it is unsigned, invalid or for another
     network.
     """
@@ -55,14 +55,17 @@ def seal(transaction: Transaction, digester: Digester) -> Signed:
     if transaction.chain != digester.domain.chain:
         raise Refused(RejectReason.WRONG_CHAIN)
     raw = encode(transaction)
-    sound = decode(raw)
-    names = Reference(sound.account, sound.id, digester.digest(sound), body_id(raw))
+    decoded = decode(raw)
+    reference = Reference(decoded.account, decoded.id, digester.digest(decoded), body_id(raw))
     return Signed(
-        raw, names, sound.valid_until_ms, sound.asset if isinstance(sound, MovesMoney) else ""
+        raw,
+        reference,
+        decoded.valid_until_ms,
+        decoded.asset if isinstance(decoded, MovesMoney) else "",
     )
 
 
 @own_errors
-def unseal(raw: bytes, digester: Digester) -> Signed:
+def decode_signed(raw: bytes, digester: Digester) -> Signed:
     """Build a `Signed` from an encoded transaction, with the same checks as `seal`."""
-    return seal(decode(raw), digester)
+    return encode_signed(decode(raw), digester)

@@ -23,14 +23,17 @@ def split_typed_data(
     """Return the `eth_signTypedData_v4` document of a split. Byte strings remain `bytes`."""
     return {
         "types": {
-            name: [{"name": field, "type": kind} for kind, field in fields]
+            name: [{"name": field, "type": field_type} for field_type, field in fields]
             for name, fields in _TYPES.items()
         },
         "primaryType": "SplitRequest",
         "domain": {"name": _NAME, "version": _VERSION, "chainId": chain},
         "message": {
             "asset": asset,
-            "shares": [{"account": account, "amountMinor": minor} for account, minor in shares],
+            "shares": [
+                {"account": account, "amountMinor": amount_minor}
+                for account, amount_minor in shares
+            ],
             "commitment": commitment,
         },
     }
@@ -40,9 +43,12 @@ def split_digest(
     chain: int, asset: str, shares: Iterable[tuple[bytes, int]], commitment: bytes
 ) -> bytes:
     """Return the 32-byte EIP-712 digest of the document that `split_typed_data` returns."""
-    names = keccak(_NAME.encode()), keccak(_VERSION.encode())
-    domain = _hash_struct("EIP712Domain", *names, chain.to_bytes(32))
-    hashes = (_hash_struct("Share", bytes(12), name, minor.to_bytes(32)) for name, minor in shares)
+    domain_fields = keccak(_NAME.encode()), keccak(_VERSION.encode())
+    domain = _hash_struct("EIP712Domain", *domain_fields, chain.to_bytes(32))
+    hashes = (
+        _hash_struct("Share", bytes(12), account, amount_minor.to_bytes(32))
+        for account, amount_minor in shares
+    )
     fields = keccak(asset.encode()), keccak(b"".join(hashes)), commitment
     return keccak(b"\x19\x01" + domain + _hash_struct("SplitRequest", *fields))
 

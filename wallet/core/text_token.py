@@ -24,8 +24,8 @@ TEXT_LENGTH_MAX: Final = 4_096
 """Maximum text length. A link with ten signatures and the longest reference in four-byte characters
 needs fewer than 3,000 characters.
 """
-_CHECK_BYTES: Final = 4
-_BETWEEN: Final = re.compile(r"[\s>|\u00ad\u200b-\u200f\u2060\ufeff]+")
+_CHECKSUM_BYTES: Final = 4
+_BREAK_CHARACTERS: Final = re.compile(r"[\s>|\u00ad\u200b-\u200f\u2060\ufeff]+")
 """Matches the characters that email clients, messengers and editors insert into long text,
 including quote markers.
 """
@@ -38,20 +38,20 @@ characters per line.
 class ShortText(Generic[T]):
     """Codec between values of one type and their checksummed text form."""
 
-    __slots__ = ("_codec", "_find", "_tag", "scheme", "what")
+    __slots__ = ("_codec", "_pattern", "_tag", "scheme", "what")
 
-    def __init__(self, codec: Codec[T], scheme: str, what: str) -> None:
-        """Create a codec. `what` names the value in error messages, such as "a payment request"."""
+    def __init__(self, codec: Codec[T], scheme: str, label: str) -> None:
+        """Create a codec. `label` names the value in errors, such as "a payment request"."""
         self._codec = codec
-        self._find = re.compile(rf"{scheme}:([A-Z2-7]+)")
+        self._pattern = re.compile(rf"{scheme}:([A-Z2-7]+)")
         self._tag = Tag(b"tallystick/short-text")
         self.scheme = scheme
-        self.what = what
+        self.what = label
 
     def write(self, value: T) -> str:
         """Encode `value` as uppercase text."""
         raw = self._codec.encode(value)
-        text = base64.b32encode(raw + self._tag.hash(raw)[:_CHECK_BYTES]).decode("ascii")
+        text = base64.b32encode(raw + self._tag.hash(raw)[:_CHECKSUM_BYTES]).decode("ascii")
         return f"{self.scheme}:{text.rstrip('=')}"
 
     def read(self, text: str) -> T:
@@ -64,31 +64,35 @@ class ShortText(Generic[T]):
                 RejectReason.OVERSIZED,
                 f"{self.what} must not be longer than {TEXT_LENGTH_MAX} characters",
             )
-        pieces = _BETWEEN.split(unquote(text).upper())
-        found = self._find.search("".join(pieces))
-        if found is None:
+        pieces = _BREAK_CHARACTERS.split(unquote(text).upper())
+        match = self._pattern.search("".join(pieces))
+        if match is None:
             detail = f"this is not {self.what}: it must begin with {self.scheme}:"
             raise Refused(RejectReason.BAD_FIELD, detail)
         # Any trailing words, such as an email sign-off, were joined to the text above. Try each
         # break as the end; the checksum identifies the right one.
-        begin, end = found.span(1)
-        breaks = [each for each in accumulate(map(len, pieces)) if begin < each < end]
-        for each in (end, *breaks[:BREAKS_MAX]):
-            value = self._value(found[1][: each - begin])
+        begin, end = match.span(1)
+        breaks = [offset for offset in accumulate(map(len, pieces)) if begin < offset < end]
+        for break_offset in (end, *breaks[:BREAKS_MAX]):
+            value = self._decode_body(match[1][: break_offset - begin])
             if value is not None:
                 return value
         detail = f"a part of {self.what} is missing or mistyped: copy all of it, or scan it again"
         raise Refused(RejectReason.BAD_FIELD, detail)
 
-    def _value(self, body: str) -> T | None:
+    def _decode_body(self, body: str) -> T | None:
         """Decode a base32 body, or return None if it is malformed or its checksum is wrong."""
         try:
-            joined = base64.b32decode(body + "=" * (-len(body) % 8))
-            raw, check = joined[:-_CHECK_BYTES], joined[-_CHECK_BYTES:]
-            return self._codec.decode(raw) if self._tag.hash(raw)[:_CHECK_BYTES] == check else None
+            data = base64.b32decode(body + "=" * (-len(body) % 8))
+            raw, checksum = data[:-_CHECKSUM_BYTES], data[-_CHECKSUM_BYTES:]
+            return (
+                self._codec.decode(raw)
+                if self._tag.hash(raw)[:_CHECKSUM_BYTES] == checksum
+                else None
+            )
         except binascii.Error:
             return None
-        except Refused as refused:
-            if refused.reason is RejectReason.NOT_AT_THIS_LEVEL:  # intact, but of a newer version
+        except Refused as error:
+            if error.reason is RejectReason.NOT_AT_THIS_LEVEL:  # intact, but of a newer version
                 raise
             return None

@@ -30,5 +30,8 @@ async def are_keys_trusted(
     role = (await read_record(f"role/{GOVERNOR}")).value
     if transaction.account == (founding_governor if role is None else ROLE.decode(role).holder):
         return True
-    confirmed = (await read_record("authority-keys")).value if by_authority else None
-    return confirmed is not None and len(set(KEYS.decode(confirmed).keys).intersection(keys)) >= 2
+    authority_keys = (await read_record("authority-keys")).value if by_authority else None
+    return (
+        authority_keys is not None
+        and len(set(KEYS.decode(authority_keys).keys).intersection(keys)) >= 2
+    )

@@ -19,7 +19,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, NodeId, ParticipantId, PaymentId
-from tallystick.network.wire.keys import check_spend_key
+from tallystick.network.wire.keys import is_valid_spend_key
 from tallystick.network.wire.membership import CheckpointKey, MemberEntry, SpareEntry
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
@@ -51,7 +51,7 @@ from tallystick.network.wire.transactions import (
     Transfer,
 )
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.field_checks import field_fault
+from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.wallet.core.upgrade_readiness import Readiness
 from tallystick.wallet.errors import own_errors
 
@@ -87,11 +87,11 @@ id_from_uetr = own_errors(payment_details.id_from_uetr)
 id_from_reference = own_errors(payment_details.id_from_reference)
 parse_id = own_errors(payment_details.parse_id)
 parse_account = own_errors(payment_details.parse_account)
-uetr_of = payment_details.uetr_of
+uetr_of = payment_details.uetr_from_id
 
 
 @dataclass(frozen=True, slots=True)
-class Parts:
+class ChangeParts:
     """The sorted lists of limits, tiers, assets and roles that make up a `Change`."""
 
     limits: tuple[NewLimit, ...] = ()
@@ -121,12 +121,12 @@ class Terms:
     @classmethod
     def of(cls, genesis: Genesis) -> "Terms":
         """Derive the terms from a genesis document."""
-        hash_ = genesis_hash(genesis)
+        digest = genesis_hash(genesis)
         exponents = {asset.code: asset.exponent for asset in genesis.assets}
         return cls(
-            chain_of(hash_),
+            chain_of(digest),
             genesis.lane,
-            hash_,
+            digest,
             genesis.parameters.max_validity_ms,
             MappingProxyType(exponents),
         )
@@ -139,21 +139,21 @@ class Terms:
             NotSent: The asset is unknown (UNKNOWN_ASSET).
         """
         if asset not in self.exponents:
-            known = ", ".join(sorted(self.exponents)) or "none"
+            known_codes = ", ".join(sorted(self.exponents)) or "none"
             raise Refused(
                 RejectReason.UNKNOWN_ASSET,
-                f"asset {asset!r} is not on this network (it has {known})",
+                f"asset {asset!r} is not on this network (it has {known_codes})",
             )
         return asset
 
     def with_assets(self, codes: Sequence[str]) -> "Terms":
         """Return a copy that also includes `codes`, the assets added since genesis."""
-        added = {code: money.decimals_of(code) for code in codes}
-        return replace(self, exponents=MappingProxyType(added | dict(self.exponents)))
+        added_exponents = {code: money.asset_decimals(code) for code in codes}
+        return replace(self, exponents=MappingProxyType(added_exponents | dict(self.exponents)))
 
     def decimals(self, asset: str) -> int:
         """Return the number of decimal places of `asset`, including assets added since genesis."""
-        return self.exponents.get(asset, money.decimals_of(asset))
+        return self.exponents.get(asset, money.asset_decimals(asset))
 
     @own_errors
     def minor(self, amount: Decimal | str, asset: str) -> int:
@@ -170,7 +170,7 @@ class Terms:
             NotSent: The asset is unknown, or the amount is zero, signed, a float or has too many
                 decimal places.
         """
-        return payment_details.minor_of(amount, self.exponents[self.known_asset(asset)])
+        return payment_details.to_minor_units(amount, self.exponents[self.known_asset(asset)])
 
     def text(self, minor: int, asset: str) -> str:
         """Format minor units as a decimal string with all of the asset's decimal places."""
@@ -200,7 +200,7 @@ def transfer(
     """Build an unsigned transfer. Times are Unix milliseconds. Raises `NotSent` if a field is
     invalid.
     """
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_account("creditor", creditor)
     if account == creditor:
         raise Refused(RejectReason.SAME_ACCOUNT)
@@ -217,11 +217,11 @@ def transfer(
         amount_minor=terms.minor(amount, asset),
         settle_by_ms=settle_by_ms,
     )
-    return validated(draft)
+    return validate_encoding(draft)
 
 
 @own_errors
-def issue(
+def build_issue(
     terms: Terms,
     *,
     account: AccountId,
@@ -236,7 +236,7 @@ def issue(
     """Build an unsigned transaction that issues new units of an asset to `creditor`. `account` must
     be the issuer's root account.
     """
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_account("creditor", creditor)
     draft = Issue(
         *envelope,
@@ -244,11 +244,11 @@ def issue(
         asset=asset,
         amount_minor=terms.minor(amount, asset),
     )
-    return validated(draft)
+    return validate_encoding(draft)
 
 
 @own_errors
-def open_account(
+def build_open_account(
     terms: Terms,
     *,
     account: AccountId,
@@ -265,8 +265,8 @@ def open_account(
 
     `keys` may be in any order. `seed` must be 16 secret random bytes.
     """
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
-    ordered = account_keys(keys, threshold)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms, payload_root)
+    sorted_keys = validate_account_keys(keys, threshold)
     if not 0 <= tier <= 3:
         raise Refused(
             RejectReason.BAD_FIELD,
@@ -276,16 +276,16 @@ def open_account(
         raise Refused(RejectReason.BAD_FIELD, "the seed for a new account must be 16 bytes")
     draft = OpenAccount(
         *envelope,
-        keys=ordered,
+        keys=sorted_keys,
         threshold=threshold,
         tier=tier,
         seed=seed,
     )
-    return validated(draft)
+    return validate_encoding(draft)
 
 
 @own_errors
-def replace_keys(
+def build_replace_keys(
     terms: Terms,
     *,
     account: AccountId,
@@ -301,13 +301,15 @@ def replace_keys(
 
     `account` must be `holder` or its participant's root account. `keys` may be in any order.
     """
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms, payload_root)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms, payload_root)
     check_account("holder", holder)
-    return validated(ReplaceKeys(*envelope, holder, account_keys(keys, threshold), threshold))
+    return validate_encoding(
+        ReplaceKeys(*envelope, holder, validate_account_keys(keys, threshold), threshold)
+    )
 
 
 @own_errors
-def activate_spare(
+def build_activate_spare(
     terms: Terms,
     *,
     account: AccountId,
@@ -325,14 +327,14 @@ def activate_spare(
     The new validator has new keys and uses the spare id that the genesis document reserves for the
     bank. The bank's root account sends the transaction.
     """
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
-    names = (NodeId(member), NodeId(spare), vote_key, tls_key_hash)
-    draft = ActivateSpare(*envelope, *names, tuple(checkpoint_keys))
-    return _without_fault(validated(draft))
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
+    spare_fields = (NodeId(member), NodeId(spare), vote_key, tls_key_hash)
+    draft = ActivateSpare(*envelope, *spare_fields, tuple(checkpoint_keys))
+    return _check_fields(validate_encoding(draft))
 
 
 @own_errors
-def change_members(
+def build_change_members(
     terms: Terms,
     *,
     account: AccountId,
@@ -347,21 +349,21 @@ def change_members(
     """Build an unsigned transaction in which the governor changes the validator set for the next
     epoch. The lists may be in any order.
     """
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     draft = ChangeMembers(
         *envelope,
-        tuple(NodeId(each) for each in sorted(leaving)),
+        tuple(NodeId(member_id) for member_id in sorted(leaving)),
         tuple(sorted(joining, key=lambda entry: entry.id)),
-        tuple(sorted(spares, key=lambda each: each.id)),
-        tuple(sorted(checkpoint_keys, key=lambda each: each.member)),
+        tuple(sorted(spares, key=lambda spare: spare.id)),
+        tuple(sorted(checkpoint_keys, key=lambda key: key.member)),
     )
-    return _without_fault(validated(draft))
+    return _check_fields(validate_encoding(draft))
 
 
 @own_errors
-def change(
+def build_change(
     terms: Terms,
-    parts: Parts,
+    parts: ChangeParts,
     *,
     account: AccountId,
     id: PaymentId,  # noqa: A002
@@ -373,13 +375,13 @@ def change(
     """
     if valid_for_ms is None:
         valid_for_ms = _conservative_validity_ms(terms)
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
-    lists = parts.limits, parts.tiers, parts.assets, parts.roles
-    return _without_fault(validated(Change(*envelope, *lists)))
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
+    change_lists = parts.limits, parts.tiers, parts.assets, parts.roles
+    return _check_fields(validate_encoding(Change(*envelope, *change_lists)))
 
 
 @own_errors
-def raise_level(
+def build_raise_level(
     terms: Terms,
     *,
     account: AccountId,
@@ -401,30 +403,32 @@ def raise_level(
         raise Refused(RejectReason.TOO_FEW_READY, detail)
     if valid_for_ms is None:
         valid_for_ms = _conservative_validity_ms(terms)
-    envelope = envelope_of(terms, account, id, now_ms, valid_for_ms)
+    envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     draft = RaiseLevel(*envelope, ready.level, ready.meaning, ready.ready)
     until_ms = min(draft.valid_until_ms, ready.until_ms)
-    return _without_fault(validated(msgspec.structs.replace(draft, valid_until_ms=until_ms)))
+    return _check_fields(validate_encoding(msgspec.structs.replace(draft, valid_until_ms=until_ms)))
 
 
-def _without_fault(draft: T) -> T:
-    fault = field_fault(draft)
-    if fault is not None:
-        raise Refused(RejectReason.BAD_FIELD, fault)
+def _check_fields(draft: T) -> T:
+    error = find_field_error(draft)
+    if error is not None:
+        raise Refused(RejectReason.BAD_FIELD, error)
     return draft
 
 
-def same_intent(one: Transaction, other: Transaction) -> bool:
+def has_same_intent(first: Transaction, second: Transaction) -> bool:
     """Return whether two transactions request the same operation.
 
     Deadlines, signatures, random seeds and replaced values are ignored. A holdable payment matches
     the equivalent plain transfer, because a caller who is told that the first one was rejected
     would pay again.
     """
-    return _bare(_as_transfer(one)) == _bare(_as_transfer(other))
+    return _clear_volatile_fields(_normalize_payment(first)) == _clear_volatile_fields(
+        _normalize_payment(second)
+    )
 
 
-def _as_transfer(transaction: Transaction) -> Transaction:
+def _normalize_payment(transaction: Transaction) -> Transaction:
     """Normalize the payment transaction types to one form so that their details can be compared.
 
     That form is a `Transfer` wherever one could make the same payment. How long and why a payment
@@ -440,8 +444,8 @@ def _as_transfer(transaction: Transaction) -> Transaction:
             del fields["debtor"]
             transaction = Payment(**fields, priority=0, request=transaction.request)
     if isinstance(transaction, Payment) and ZERO in (transaction.request, transaction.payload_root):
-        shared = set(Transfer.__struct_fields__) & set(Payment.__struct_fields__)
-        values = {name: getattr(transaction, name) for name in shared}
+        shared_fields = set(Transfer.__struct_fields__) & set(Payment.__struct_fields__)
+        values = {name: getattr(transaction, name) for name in shared_fields}
         if transaction.request != ZERO:
             values["payload_root"] = transaction.request
         return Transfer(**values)
@@ -450,25 +454,25 @@ def _as_transfer(transaction: Transaction) -> Transaction:
     return transaction
 
 
-def _bare(transaction: Transaction) -> Transaction:
+def _clear_volatile_fields(transaction: Transaction) -> Transaction:
     if isinstance(transaction, OpenAccount | ReplaceSeed):
         transaction = msgspec.structs.replace(transaction, seed=bytes(16))
     # after it settles, the same change replaces different values
     if isinstance(transaction, Appoint | SetCalendar):
         transaction = msgspec.structs.replace(transaction, replaces=ZERO)
     if isinstance(transaction, Change | ChangePolicy):
-        lists = {
+        cleared_lists = {
             name: tuple(
-                msgspec.structs.replace(each, replaces=ZERO) for each in getattr(transaction, name)
+                msgspec.structs.replace(row, replaces=ZERO) for row in getattr(transaction, name)
             )
             for name in ("limits", "tiers", "roles", "limit_sets")
             if hasattr(transaction, name)
         }
-        transaction = msgspec.structs.replace(transaction, **lists)
+        transaction = msgspec.structs.replace(transaction, **cleared_lists)
     return msgspec.structs.replace(transaction, valid_until_ms=0, witnesses=())
 
 
-def validated(draft: T) -> T:
+def validate_encoding(draft: T) -> T:
     """Validate a transaction by encoding and decoding it. msgspec checks field limits only when
     decoding.
     """
@@ -476,22 +480,22 @@ def validated(draft: T) -> T:
 
 
 @own_errors
-def account_keys(keys: Sequence[bytes], threshold: int) -> tuple[bytes, ...]:
+def validate_account_keys(keys: Sequence[bytes], threshold: int) -> tuple[bytes, ...]:
     """Validate an account's keys and threshold, and return the keys in ledger order. Raises
     `NotSent` if they are invalid.
     """
     _check_key_types(keys)
-    ordered = tuple(sorted(set(keys)))
-    if len(ordered) != len(keys) or not 1 <= len(ordered) <= bounds.SIGNATURES_MAX:
+    sorted_keys = tuple(sorted(set(keys)))
+    if len(sorted_keys) != len(keys) or not 1 <= len(sorted_keys) <= bounds.SIGNATURES_MAX:
         raise Refused(
             RejectReason.BAD_FIELD,
             f"an account must have 1 to {bounds.SIGNATURES_MAX} distinct keys",
         )
-    if not all(check_spend_key(key) for key in ordered):
+    if not all(is_valid_spend_key(key) for key in sorted_keys):
         raise Refused(RejectReason.BAD_KEY)
-    if not 1 <= threshold <= len(ordered):
+    if not 1 <= threshold <= len(sorted_keys):
         raise Refused(RejectReason.BAD_FIELD, "threshold must be between 1 and the number of keys")
-    return ordered
+    return sorted_keys
 
 
 def _check_key_types(keys: object) -> None:
@@ -499,28 +503,28 @@ def _check_key_types(keys: object) -> None:
     if isinstance(keys, bytes | str) or not isinstance(keys, Sequence):
         raise Refused(
             RejectReason.BAD_FIELD,
-            f"keys must be a list of public keys, not {payment_details.kind_of(keys)}",
+            f"keys must be a list of public keys, not {payment_details.describe_value_type(keys)}",
         )
     for key in keys:
         if isinstance(key, bytes):
             continue
-        advice = ""
+        hint = ""
         if isinstance(getattr(key, "key", None), bytes):
-            advice = ": pass the signer's `key` attribute"
+            hint = ": pass the signer's `key` attribute"
         elif isinstance(key, str):
-            advice = ": convert hex with bytes.fromhex(…)"
+            hint = ": convert hex with bytes.fromhex(…)"
         raise Refused(
             RejectReason.BAD_KEY,
-            f"a public key must be 33 bytes, not {payment_details.kind_of(key)}{advice}",
+            f"a public key must be 33 bytes, not {payment_details.describe_value_type(key)}{hint}",
         )
 
 
-def check_account(name: str, account: bytes) -> None:
+def check_account(field_name: str, account: bytes) -> None:
     if len(account) != 20:
-        raise Refused(RejectReason.BAD_FIELD, f"{name} must be 20 bytes, got {len(account)}")
+        raise Refused(RejectReason.BAD_FIELD, f"{field_name} must be 20 bytes, got {len(account)}")
 
 
-def envelope_of(
+def build_envelope(
     terms: Terms,
     account: AccountId,
     id_: PaymentId,
@@ -538,7 +542,7 @@ def envelope_of(
         raise Refused(
             RejectReason.BAD_FIELD, f"payload_root must be 32 bytes, got {len(payload_root)}"
         )
-    until_ms = _deadline(terms, now_ms, valid_for_ms)
+    until_ms = _compute_deadline_ms(terms, now_ms, valid_for_ms)
     return terms.chain, terms.lane, account, id_, until_ms, payload_root
 
 
@@ -551,7 +555,7 @@ def _conservative_validity_ms(terms: Terms) -> int:
     return min(VALID_FOR_MS, terms.max_validity_ms // 2)
 
 
-def _deadline(terms: Terms, now_ms: int, valid_for_ms: int | None) -> int:
+def _compute_deadline_ms(terms: Terms, now_ms: int, valid_for_ms: int | None) -> int:
     """Return the deadline for ordering a transaction. `valid_for_ms` defaults to `VALID_FOR_MS`,
     capped at the network's maximum.
     """

@@ -108,7 +108,7 @@ class ReadyAnswer(msgspec.Struct, frozen=True):
     """Signature by the validator's vote key (64 bytes, in hex)."""
 
 
-class _File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _ReadinessFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: Literal["tallystick/ready"]
     version: Literal[1]
     ready: Annotated[tuple[ReadyAnswer, ...], msgspec.Meta(max_length=64)]
@@ -151,57 +151,72 @@ class Readiness:
         """Deadline by which the upgrade must be ordered, in Unix milliseconds. 0 if no validator is
         ready.
         """
-        return min((each.until_ms for each in self.ready), default=0)
+        return min((signature.until_ms for signature in self.ready), default=0)
 
 
-def wanted_of(members: MemberSet) -> int:
+def required_ready_count(members: MemberSet) -> int:
     """Return how many validators must be ready for a protocol upgrade: one more than a quorum,
     capped at the total number of validators.
     """
     return min(len(members), members.quorum + 1)
 
 
-def readiness(
+def verify_readiness(
     level: int,
     answers: Iterable[ReadyAnswer],
     members: MemberSet,
     chain: int,
     lane: int,
     now_ms: int,
-    why: Mapping[int, str] | None = None,
+    absence_reasons: Mapping[int, str] | None = None,
 ) -> Readiness:
     """Verify the validators' readiness signatures for `level`.
 
     A validator is reported as missing, with a reason, if its signature is invalid or expired, or
-    covers a different definition of the level than most others. `why` gives the reasons for
-    validators that did not respond.
+    covers a different definition of the level than most others. `absence_reasons` gives the reasons
+    for validators that did not respond.
     """
-    missing = {int(member): "its node was not queried" for member in members.ids} | dict(why or {})
-    genuine: dict[int, ReadyAnswer] = {}
+    missing = {int(member): "its node was not queried" for member in members.ids} | dict(
+        absence_reasons or {}
+    )
+    verified: dict[int, ReadyAnswer] = {}
     for answer in answers:
-        fault = _fault(answer, level, members, chain, lane, now_ms)
-        if fault is None:
-            genuine[answer.member] = max(
-                answer, genuine.get(answer.member, answer), key=lambda each: each.until_ms
+        error = _find_signature_error(answer, level, members, chain, lane, now_ms)
+        if error is None:
+            verified[answer.member] = max(
+                answer,
+                verified.get(answer.member, answer),
+                key=lambda candidate: candidate.until_ms,
             )
-        elif answer.member in missing and answer.member not in genuine:
-            missing[answer.member] = fault
-    meanings = Counter(answer.meaning for answer in genuine.values())
-    meaning = max(sorted(meanings), key=lambda each: meanings[each], default="")
-    ready = []
-    for member, answer in sorted(genuine.items()):
+        elif answer.member in missing and answer.member not in verified:
+            missing[answer.member] = error
+    meaning_counts = Counter(answer.meaning for answer in verified.values())
+    meaning = max(
+        sorted(meaning_counts), key=lambda level_hash: meaning_counts[level_hash], default=""
+    )
+    signatures = []
+    for member, answer in sorted(verified.items()):
         if answer.meaning == meaning:
-            ready.append(Ready(NodeId(member), answer.until_ms, bytes.fromhex(answer.signature)))
+            signatures.append(
+                Ready(NodeId(member), answer.until_ms, bytes.fromhex(answer.signature))
+            )
             missing.pop(member, None)
         else:
             missing[member] = f"its release defines level {level} differently from the others"
-    kept = {member: missing[member] for member in sorted(missing) if NodeId(member) in members}
+    missing_reasons = {
+        member: missing[member] for member in sorted(missing) if NodeId(member) in members
+    }
     return Readiness(
-        level, bytes.fromhex(meaning), tuple(ready), kept, wanted_of(members), members.quorum
+        level,
+        bytes.fromhex(meaning),
+        tuple(signatures),
+        missing_reasons,
+        required_ready_count(members),
+        members.quorum,
     )
 
 
-def _fault(
+def _find_signature_error(
     answer: ReadyAnswer, level: int, members: MemberSet, chain: int, lane: int, now_ms: int
 ) -> str | None:
     """Return the reason why the ledger would not count a readiness signature, or None if it
@@ -217,33 +232,37 @@ def _fault(
     meaning, signature = bytes.fromhex(answer.meaning), bytes.fromhex(answer.signature)
     if len(meaning) != 32 or len(signature) != 64:
         return "its signature is invalid"
-    said = ready_message(chain, lane, level, meaning, answer.until_ms)
-    return None if verify_vote(key, said, signature) else "its signature is invalid"
+    message = ready_message(chain, lane, level, meaning, answer.until_ms)
+    return None if verify_vote(key, message, signature) else "its signature is invalid"
 
 
-def answers_of(found: Readiness) -> tuple[ReadyAnswer, ...]:
+def to_ready_answers(upgrade_readiness: Readiness) -> tuple[ReadyAnswer, ...]:
     """Convert verified readiness signatures back to the form that nodes return."""
     return tuple(
         ReadyAnswer(
-            each.member, found.level, found.meaning.hex(), each.until_ms, each.signature.hex()
+            entry.member,
+            upgrade_readiness.level,
+            upgrade_readiness.meaning.hex(),
+            entry.until_ms,
+            entry.signature.hex(),
         )
-        for each in found.ready
+        for entry in upgrade_readiness.ready
     )
 
 
-def to_bytes(answers: Iterable[ReadyAnswer]) -> bytes:
+def encode_readiness_file(answers: Iterable[ReadyAnswer]) -> bytes:
     """Encode readiness signatures as a JSON file."""
-    file = _File("tallystick/ready", 1, tuple(answers))
+    file = _ReadinessFile("tallystick/ready", 1, tuple(answers))
     return msgspec.json.format(msgspec.json.encode(file), indent=1) + b"\n"
 
 
 @own_errors
-def from_bytes(content: bytes) -> tuple[ReadyAnswer, ...]:
-    """Decode a readiness file without verifying its signatures; `readiness` does that. Raises
-    `NotSent` if the file is malformed.
+def decode_readiness_file(content: bytes) -> tuple[ReadyAnswer, ...]:
+    """Decode a readiness file without verifying its signatures; `verify_readiness` does that.
+    Raises `NotSent` if the file is malformed.
     """
     try:
-        return msgspec.json.decode(content, type=_File).ready
+        return msgspec.json.decode(content, type=_ReadinessFile).ready
     except (msgspec.DecodeError, ValueError) as error:
         raise Refused(
             RejectReason.MALFORMED, f"not a file written by `network level ready`: {error}"

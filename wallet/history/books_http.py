@@ -26,10 +26,10 @@ from tallystick.wallet.errors import (
     Untrusted,
     WalletError,
 )
-from tallystick.wallet.history.business_closes import early_closes
-from tallystick.wallet.history.cursors import numbered_cursor
+from tallystick.wallet.history.business_closes import fetch_early_closes
+from tallystick.wallet.history.cursors import parse_numbered_cursor
 from tallystick.wallet.history.entries import (
-    OPEN,
+    OPEN_STATUSES,
     STATUSES,
     UNKNOWN,
     ChangeAnswer,
@@ -43,15 +43,19 @@ from tallystick.wallet.history.entries import (
     Statement,
     StatementAnswer,
     StatusAnswer,
-    entry_of,
-    entry_order,
-    place_from,
-    statement_of,
+    build_statement,
+    entry_sort_key,
+    line_to_entry,
+    parse_position,
 )
 from tallystick.wallet.history.held_payments import CaseAnswer, CasesAnswer
 from tallystick.wallet.history.line_decoder import decode_line
 from tallystick.wallet.history.pending_instructions import PendingAnswer, PendingPageAnswer
-from tallystick.wallet.history.receipt_checks import check_period, proven, warn_of_unknown
+from tallystick.wallet.history.receipt_checks import (
+    check_period,
+    verify_history_line,
+    warn_of_unknown,
+)
 from tallystick.wallet.history.request_payments import RequestPayments, RequestPaymentsAnswer
 from tallystick.wallet.history.returns import ReturnedAnswer
 from tallystick.wallet.reads.node_reader import Reader
@@ -73,13 +77,13 @@ REFERENCES_MAX = 1_000
 """Maximum references per request."""
 CHANGES_MAX = 100
 """Maximum governance changes per response."""
-ANSWER_S = 8.0
+REQUEST_TIMEOUT_S = 8.0
 """Request timeout in seconds. The service may wait up to 5 s to index a requested block."""
 
-AT_ONCE = 16
+CONCURRENT_RECEIPTS_MAX = 16
 """Maximum number of receipts to fetch concurrently."""
 
-PROVING_S = 60.0
+PROOF_TIMEOUT_S = 60.0
 """Timeout in seconds for a proven statement, which can require thousands of receipts."""
 
 NO_BOOKS = "network.json lists no books service"
@@ -92,7 +96,7 @@ NO_RECEIPTS_HINT: Final = (
     "Do not pay again. This token cannot read receipts; ask your bank for the receipt."
 )
 
-TOOK_NO_ID: Final = frozenset({"UNKNOWN_ACCOUNT", "WRONG_KEYS", "ID_TAKEN"})
+ID_UNUSED_REASONS: Final = frozenset({"UNKNOWN_ACCOUNT", "WRONG_KEYS", "ID_TAKEN"})
 """Rejection reasons that do not consume the transaction's id."""
 UNKNOWN_ACCOUNT_CODES: Final = frozenset({"FOREIGN_ACCOUNT", "NOT_FOUND"})
 
@@ -134,56 +138,69 @@ class BooksQueries:
         Raises:
             Untrusted: An entry is repeated, is out of order or does not match its receipt.
         """
-        found: list[Entry] = []
-        goes_on = "before" if newest_first else "after"
-        asked = {**filters, "order": "newest" if newest_first else "oldest"}
+        entries: list[Entry] = []
+        cursor_param = "before" if newest_first else "after"
+        query = {**filters, "order": "newest" if newest_first else "oldest"}
         # Request whole positions, which is all that an earlier books service accepts.
-        after, before = (numbered_cursor(filters.get(name)) for name in ("after", "before"))
-        asked |= {"after": after.previous_place} if after else {}
-        asked |= {"before": before.next_place} if before else {}
-        while len(found) < limit:
-            asked["limit"] = min(PAGE_MAX, limit - len(found))
-            page = await self._get(f"/v1/accounts/{account.hex()}/history", asked, PageAnswer)
-            lines = [decode_line(each) for each in page.lines]
+        after, before = (parse_numbered_cursor(filters.get(name)) for name in ("after", "before"))
+        query |= {"after": after.previous_position} if after else {}
+        query |= {"before": before.next_position} if before else {}
+        while len(entries) < limit:
+            query["limit"] = min(PAGE_MAX, limit - len(entries))
+            page = await self._get_json(f"/v1/accounts/{account.hex()}/history", query, PageAnswer)
+            lines = [decode_line(raw_line) for raw_line in page.lines]
             if receipts:
-                lines = await self._with_receipts(lines)
+                lines = await self._attach_receipts(lines)
             for line in lines:
-                entry = proven(self._checker, account, line) if receipts else entry_of(line)
-                order = entry_order(entry)
+                entry = (
+                    verify_history_line(self._checker, account, line)
+                    if receipts
+                    else line_to_entry(line)
+                )
+                order = entry_sort_key(entry)
                 if (after is None or order > after) and (before is None or order < before):
-                    found.append(entry)
+                    entries.append(entry)
             self.known_ms = page.as_of.time_ms
             if page.next is None:
                 break
-            asked[goes_on] = page.next
-        places = [place_from(each.place) for each in found]
-        in_order = all(one >= two if newest_first else one <= two for one, two in pairwise(places))
-        legs = {(place, each.leg) for place, each in zip(places, found, strict=True)}
-        if not in_order or len(legs) < len(found):
+            query[cursor_param] = page.next
+        positions = [parse_position(item.place) for item in entries]
+        in_order = all(
+            earlier >= later if newest_first else earlier <= later
+            for earlier, later in pairwise(positions)
+        )
+        legs = {(position, item.leg) for position, item in zip(positions, entries, strict=True)}
+        if not in_order or len(legs) < len(entries):
             raise Untrusted("the books service returned duplicate or out-of-order payments")
-        return found
+        return entries
 
-    async def request_payments(
-        self, account: "AccountId", commitment: bytes, receipts: bool, reached: int
+    async def fetch_request_payments(
+        self, account: "AccountId", commitment: bytes, receipts: bool, ledger_height: int
     ) -> RequestPayments:
         """Return all payments that the account has received for one payment request.
 
-        The result covers the ledger at least up to block `reached`.
+        The result covers the ledger at least up to block `ledger_height`.
 
         Raises:
             Untrusted: A payment is repeated, is out of order or belongs to another request.
         """
         path = f"/v1/accounts/{account.hex()}/requests/{commitment.hex()}"
         entries: list[Entry] = []
-        last, after = (-1, -1, 0), None
+        last_position, after = (-1, -1, 0), None
         while True:
-            page = await self._get(path, {"after": after}, RequestPaymentsAnswer, reached)
-            lines = [decode_line(each) for each in page.lines]
-            for line in await self._with_receipts(lines) if receipts else lines:
-                entry = proven(self._checker, account, line) if receipts else entry_of(line)
-                if (*place_from(entry.place), entry.leg) <= last:
+            page = await self._get_json(
+                path, {"after": after}, RequestPaymentsAnswer, ledger_height
+            )
+            lines = [decode_line(raw_line) for raw_line in page.lines]
+            for line in await self._attach_receipts(lines) if receipts else lines:
+                entry = (
+                    verify_history_line(self._checker, account, line)
+                    if receipts
+                    else line_to_entry(line)
+                )
+                if (*parse_position(entry.place), entry.leg) <= last_position:
                     raise Untrusted("the books service returned duplicate or out-of-order payments")
-                last = (*place_from(entry.place), entry.leg)
+                last_position = (*parse_position(entry.place), entry.leg)
                 if entry.status not in STATUSES:
                     warn_of_unknown(entry)
                     continue
@@ -197,74 +214,81 @@ class BooksQueries:
                 return RequestPayments(tuple(entries), page.processing, page.as_of)
             after = page.next
 
-    async def pending(
+    async def fetch_pending(
         self, account: "AccountId", request: bytes | None, reached: int
     ) -> tuple[list[PendingAnswer], int]:
         """Return the unverified list of pending instructions that involve an account, and the
         ledger time as of which it is complete.
         """
-        asked = {"account": account.hex(), "request": None if request is None else request.hex()}
-        page = await self._get("/v1/pending", asked, PendingPageAnswer, reached)
-        found, last, time_ms = list(page.pending), (0, 0), page.as_of.time_ms
+        query = {"account": account.hex(), "request": None if request is None else request.hex()}
+        page = await self._get_json("/v1/pending", query, PendingPageAnswer, reached)
+        instructions, last_position, time_ms = list(page.pending), (0, 0), page.as_of.time_ms
         while page.next is not None:
-            if place_from(page.next) <= last:
+            if parse_position(page.next) <= last_position:
                 raise Untrusted("the books service returned a cursor that does not advance")
-            last = place_from(page.next)
-            page = await self._get("/v1/pending", asked | {"after": page.next}, PendingPageAnswer)
-            found += page.pending
-        return found, time_ms
+            last_position = parse_position(page.next)
+            page = await self._get_json(
+                "/v1/pending", query | {"after": page.next}, PendingPageAnswer
+            )
+            instructions += page.pending
+        return instructions, time_ms
 
-    async def returned(self, account: "AccountId", place: str, reached: int) -> ReturnedAnswer:
+    async def fetch_returned_amount(
+        self, account: "AccountId", position: str, ledger_height: int
+    ) -> ReturnedAnswer:
         """Return how much of an incoming payment the payee's bank has sent back to the payer, or is
         about to send back.
 
-        The result covers the ledger at least up to block `reached`.
+        The result covers the ledger at least up to block `ledger_height`.
         """
-        path = f"/v1/accounts/{account.hex()}/returns/{place}"
-        return await self._get(path, {}, ReturnedAnswer, reached)
+        path = f"/v1/accounts/{account.hex()}/returns/{position}"
+        return await self._get_json(path, {}, ReturnedAnswer, ledger_height)
 
-    async def _with_receipts(self, lines: Sequence[LineAnswer]) -> list[LineAnswer]:
+    async def _attach_receipts(self, lines: Sequence[LineAnswer]) -> list[LineAnswer]:
         """Fetch the receipt for each history line, and return the lines with their receipts
         attached.
         """
-        found: list[LineAnswer] = []
-        for some in range(0, len(lines), AT_ONCE):
-            asked = (self._with_receipt(line) for line in lines[some : some + AT_ONCE])
-            found += await asyncio.gather(*asked)
-        return found
+        completed_lines: list[LineAnswer] = []
+        for start in range(0, len(lines), CONCURRENT_RECEIPTS_MAX):
+            fetches = (
+                self._attach_receipt(line)
+                for line in lines[start : start + CONCURRENT_RECEIPTS_MAX]
+            )
+            completed_lines += await asyncio.gather(*fetches)
+        return completed_lines
 
-    async def _with_receipt(self, line: LineAnswer) -> LineAnswer:
-        def read(_: Endpoint, answer: HttpAnswer) -> LineAnswer:
-            return replace(line, receipt=read_json(answer, dict[str, Any]))
+    async def _attach_receipt(self, line: LineAnswer) -> LineAnswer:
+        def parse_response(_: Endpoint, response: HttpAnswer) -> LineAnswer:
+            return replace(line, receipt=read_json(response, dict[str, Any]))
 
         try:
-            return await self._reader.first(f"/v1/receipts/{line.place}", read)
+            return await self._reader.first(f"/v1/receipts/{line.place}", parse_response)
         except (Denied, NotFound) as error:
             if line.status not in STATUSES:
                 return line  # An entry from a newer release may have no receipt.
             if isinstance(error, NotFound):
                 raise
             try:
-                document = await self._receipt_from_nodes(line)
+                document = await self._fetch_receipt_from_nodes(line)
             except Archived:
-                if line.status not in OPEN and not entry_of(line).received:
+                if line.status not in OPEN_STATUSES and not line_to_entry(line).received:
                     return replace(line, status=UNKNOWN)  # no server can prove it to this token
                 document = None
-            if document is None and line.status not in OPEN:
+            if document is None and line.status not in OPEN_STATUSES:
                 raise
             return replace(line, receipt=document)
 
-    async def _receipt_from_nodes(self, line: LineAnswer) -> dict[str, Any] | None:
+    async def _fetch_receipt_from_nodes(self, line: LineAnswer) -> dict[str, Any] | None:
         """Fetch a history line's receipt from the nodes. Return None if no node has one for that
         position. Raise `Archived` if they have pruned its block.
         """
-        is_received = entry_of(line).received
+        is_received = line_to_entry(line).received
         payer = line.other.account if is_received and line.other is not None else line.account
 
-        def read(endpoint: Endpoint, answer: HttpAnswer) -> dict[str, Any]:
-            document = read_json(answer, dict[str, Any])
+        def verify_response(endpoint: Endpoint, response: HttpAnswer) -> dict[str, Any]:
+            document = read_json(response, dict[str, Any])
             receipt = self._checker.receipt_of_place(endpoint.name, document).receipt
-            if receipt is None or (receipt.outcome.height, receipt.outcome.index) != place_from(
+            if receipt is None or (receipt.outcome.height, receipt.outcome.index) != parse_position(
                 line.place
             ):
                 raise NotFound(
@@ -276,100 +300,104 @@ class BooksQueries:
         if self._nodes is None:
             return None
         try:
-            return await self._nodes.first(f"/v1/receipts/{payer}/{line.id}", read)
+            return await self._nodes.first(f"/v1/receipts/{payer}/{line.id}", verify_response)
         except Archived:
             raise
         except WalletError:
             return None
 
-    async def changes(self, filters: Filters, limit: int) -> list[ChangeAnswer]:
+    async def fetch_changes(self, filters: Filters, limit: int) -> list[ChangeAnswer]:
         """Return up to `limit` governance changes, newest first."""
-        found: list[ChangeAnswer] = []
-        asked = dict(filters)
-        while len(found) < limit:
-            asked["limit"] = min(CHANGES_MAX, limit - len(found))
-            page = await self._get("/v1/changes", asked, ChangesAnswer)
-            found += page.changes
+        changes: list[ChangeAnswer] = []
+        query = dict(filters)
+        while len(changes) < limit:
+            query["limit"] = min(CHANGES_MAX, limit - len(changes))
+            page = await self._get_json("/v1/changes", query, ChangesAnswer)
+            changes += page.changes
             if page.next is None:
                 break
-            asked["before"] = page.next
-        return found
+            query["before"] = page.next
+        return changes
 
-    async def statement(self, account: "AccountId", filters: Filters) -> Statement:
+    async def fetch_statement(self, account: "AccountId", filters: Filters) -> Statement:
         """Return an account's totals and entries for a period."""
         path = f"/v1/accounts/{account.hex()}/statement"
-        answer = await self._get(path, filters, StatementAnswer)
-        self.known_ms = answer.as_of.time_ms
-        return statement_of(answer, map(decode_line, answer.lines))
+        response = await self._get_json(path, filters, StatementAnswer)
+        self.known_ms = response.as_of.time_ms
+        return build_statement(response, map(decode_line, response.lines))
 
-    async def proven(self, account: "AccountId", filters: Filters, reached: int) -> ProvenStatement:
+    async def fetch_proven_statement(
+        self, account: "AccountId", filters: Filters, ledger_height: int
+    ) -> ProvenStatement:
         """Fetch an account statement with its proofs, and verify that it covers the requested
         period.
 
-        `reached` is a height that the ledger had before this call, or 0 if unknown. Raises
+        `ledger_height` is a height that the ledger had before this call, or 0 if unknown. Raises
         `NotFound` if the books service has no account proofs for the period.
         """
-        zone = (await self._get("/v1/status", {}, StatusAnswer)).time_zone
+        zone = (await self._get_json("/v1/status", {}, StatusAnswer)).time_zone
         period = str(filters.get("period"))
-        closes_ms = await early_closes(self._nodes, self._terms.exponents, period, zone)
+        closes_ms = await fetch_early_closes(self._nodes, self._terms.exponents, period, zone)
 
-        def read(endpoint: Endpoint, answer: HttpAnswer) -> ProvenStatement:
-            if answer.status != 200:
-                raise problem_of(answer)
-            statement = self._checker.statement(endpoint.name, answer.body, account)
+        def verify_response(endpoint: Endpoint, response: HttpAnswer) -> ProvenStatement:
+            if response.status != 200:
+                raise problem_of(response)
+            statement = self._checker.statement(endpoint.name, response.body, account)
             if "period" in filters:
-                check_period(statement, period, zone, reached, closes_ms)
+                check_period(statement, period, zone, ledger_height, closes_ms)
             return statement
 
-        query = urlencode({**filters, "min_height": reached} if reached else filters)
+        query = urlencode({**filters, "min_height": ledger_height} if ledger_height else filters)
         path = f"/v1/accounts/{account.hex()}/statement/proven?{query}"
-        return await self._reader.first(path, read, PROVING_S)
+        return await self._reader.first(path, verify_response, PROOF_TIMEOUT_S)
 
-    async def note_references(self, named: Sequence[tuple["AccountId", "PaymentId", str]]) -> None:
+    async def store_references(
+        self, references: Sequence[tuple["AccountId", "PaymentId", str]]
+    ) -> None:
         """Store a bank's own references for its payments in the books service."""
-        for begin in range(0, len(named), REFERENCES_MAX):
+        for start in range(0, len(references), REFERENCES_MAX):
             rows = [
-                {"account": account.hex(), "id": id_.hex(), "reference": text}
-                for account, id_, text in named[begin : begin + REFERENCES_MAX]
+                {"account": account.hex(), "id": id_.hex(), "reference": reference}
+                for account, id_, reference in references[start : start + REFERENCES_MAX]
             ]
             body = msgspec.json.encode({"references": rows})
             for endpoint in self._endpoints.ordered():
                 with suppress(Silent):
-                    answer = await self._endpoints.call(
-                        endpoint, "PUT", "/v1/references", body=body, timeout_s=ANSWER_S
+                    response = await self._endpoints.call(
+                        endpoint, "PUT", "/v1/references", body=body, timeout_s=REQUEST_TIMEOUT_S
                     )
-                    if answer.status != 200:
-                        raise problem_of(answer)
+                    if response.status != 200:
+                        raise problem_of(response)
                     break
             else:
                 raise Unreachable("the books service did not respond")
 
-    async def keep_proofs(self, account: "AccountId", period: str | None = None) -> None:
+    async def enable_proofs(self, account: "AccountId", period: str | None = None) -> None:
         """Ask the books service to save proofs of an account's state from now on, for use in
         verifiable statements.
 
         If `period` is given, the service also generates the proofs for that past period. Raise
         `NotFound` if it cannot.
         """
-        problem: WalletError = BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
+        error: WalletError = BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
         for endpoint in self._endpoints.ordered():
             path = f"/v1/accounts/{account.hex()}/proofs"
             if period is not None:
                 path += f"?{urlencode({'period': period})}"
             try:
-                answer = await self._endpoints.call(
-                    endpoint, "PUT", path, body=b"", timeout_s=ANSWER_S
+                response = await self._endpoints.call(
+                    endpoint, "PUT", path, body=b"", timeout_s=REQUEST_TIMEOUT_S
                 )
-            except Silent as silent:
-                problem = Unreachable(str(silent))
+            except Silent as cause:
+                error = Unreachable(str(cause))
                 continue
-            if answer.status != 200:
-                raise problem_of(answer)
-            made = read_json(answer, ProofsAnswer).made
-            if made is not None and made.why:
-                raise NotFound(made.why, hint="Contact the operator of the books service.")
+            if response.status != 200:
+                raise problem_of(response)
+            proof_result = read_json(response, ProofsAnswer).made
+            if proof_result is not None and proof_result.why:
+                raise NotFound(proof_result.why, hint="Contact the operator of the books service.")
             return
-        raise problem
+        raise error
 
     async def outcome(
         self, account: "AccountId", id_: "PaymentId", min_height: int
@@ -383,105 +411,115 @@ class BooksQueries:
             Archived: The id was used, but the token cannot read receipts.
             Denied: The token cannot look up payments either.
         """
-        names = f"{account.hex()}/{id_.hex()}?min_height={min_height}"
+        path_suffix = f"{account.hex()}/{id_.hex()}?min_height={min_height}"
 
-        def receipt(endpoint: Endpoint, answer: HttpAnswer) -> "ReceiptOutcome | None":
-            document = read_json(answer, dict[str, Any])
+        def verify_receipt(endpoint: Endpoint, response: HttpAnswer) -> "ReceiptOutcome | None":
+            document = read_json(response, dict[str, Any])
             return self._checker.taker_of_id(endpoint.name, document, account, id_)
 
-        def word(endpoint: Endpoint, answer: HttpAnswer) -> PaymentAnswer:
-            return read_json(answer, PaymentAnswer)
+        def parse_payment(endpoint: Endpoint, response: HttpAnswer) -> PaymentAnswer:
+            return read_json(response, PaymentAnswer)
 
         try:
-            return await self._reader.first(f"/v1/receipts/{names}", receipt, ANSWER_S)
+            return await self._reader.first(
+                f"/v1/receipts/{path_suffix}", verify_receipt, REQUEST_TIMEOUT_S
+            )
         except NotFound:
             return None
         except Denied:  # The token is bound to specific accounts.
             try:
-                said = await self._reader.first(f"/v1/payments/{names}", word, ANSWER_S)
+                payment = await self._reader.first(
+                    f"/v1/payments/{path_suffix}", parse_payment, REQUEST_TIMEOUT_S
+                )
             except NotFound:
                 return None
-        if said.reason in TOOK_NO_ID:
+        if payment.reason in ID_UNUSED_REASONS:
             return None
-        why = f" ({said.reason})" if said.reason else ""
-        sentence = (
-            f"The books service reports that this id was used before: {said.status}{why} at "
-            f"{said.place}."
+        reason_suffix = f" ({payment.reason})" if payment.reason else ""
+        message = (
+            f"The books service reports that this id was used before: {payment.status}{reason_suffix} at "
+            f"{payment.place}."
         )
-        raise Archived(sentence, hint=NO_RECEIPTS_HINT)
+        raise Archived(message, hint=NO_RECEIPTS_HINT)
 
-    async def cases(self, reached: int) -> tuple[CaseAnswer, ...]:
+    async def fetch_held_payments(self, reached: int) -> tuple[CaseAnswer, ...]:
         """Return the books service's list of payments that are held for manual review, without
         verifying it.
 
         `reached` is the ledger's height, or 0 if unknown.
         """
-        page = await self._cases({}, reached)
-        found, last = list(page.cases), (0, 0)
+        page = await self._fetch_held_payments_page({}, reached)
+        held_payments, last_position = list(page.cases), (0, 0)
         while page.next is not None:
-            if not page.cases or place_from(page.next) <= last:
+            if not page.cases or parse_position(page.next) <= last_position:
                 raise Untrusted(
                     "the books service returned a pagination cursor that does not advance to the "
                     "next page"
                 )
-            last = place_from(page.next)
-            page = await self._cases({"after": page.next}, reached)
-            found += page.cases
-        return tuple(found)
+            last_position = parse_position(page.next)
+            page = await self._fetch_held_payments_page({"after": page.next}, reached)
+            held_payments += page.cases
+        return tuple(held_payments)
 
-    async def case(self, digest: bytes, reached: int) -> CaseAnswer:
+    async def fetch_held_payment(self, digest: bytes, reached: int) -> CaseAnswer:
         """Return the unverified record of a payment that is or was held. Raise `NotFound` if there
         is none.
         """
-        found = (await self._cases({"digest": digest.hex()}, reached)).cases
-        if not found:
+        matches = (await self._fetch_held_payments_page({"digest": digest.hex()}, reached)).cases
+        if not matches:
             raise NotFound("The books service has no held payment with this digest.")
-        return found[0]
+        return matches[0]
 
-    async def _cases(self, filters: Filters, reached: int) -> CasesAnswer:
+    async def _fetch_held_payments_page(self, filters: Filters, ledger_height: int) -> CasesAnswer:
         """Fetch one page of the payments that are held for manual review.
 
-        The service first waits until it has indexed block `reached`, so that the page includes
-        recent payments by other clients. If it lags too far, return what it has.
+        The service first waits until it has indexed block `ledger_height`, so that the page
+        includes recent payments by other clients. If it lags too far, return what it has.
         """
-        if reached > self._checker.height:
+        if ledger_height > self._checker.height:
             try:
-                return await self._get("/v1/waiting", filters, CasesAnswer, reached)
-            except NotAccepted as refusal:
-                if refusal.reason is not RejectReason.NOT_READY:
+                return await self._get_json("/v1/waiting", filters, CasesAnswer, ledger_height)
+            except NotAccepted as error:
+                if error.reason is not RejectReason.NOT_READY:
                     raise
-        return await self._get("/v1/waiting", filters, CasesAnswer)
+        return await self._get_json("/v1/waiting", filters, CasesAnswer)
 
-    async def wait_for(self, account: "AccountId", height: int) -> None:
+    async def wait_for_height(self, account: "AccountId", height: int) -> None:
         """Wait until the books service has indexed a block. Raise `NotAccepted` (NOT_READY) if it
         lags.
         """
-        await self._get(f"/v1/accounts/{account.hex()}/history", {"limit": 1}, PageAnswer, height)
+        await self._get_json(
+            f"/v1/accounts/{account.hex()}/history", {"limit": 1}, PageAnswer, height
+        )
 
-    async def newest(self) -> str:
+    async def fetch_latest_position(self) -> str:
         """Return the latest indexed height, as a position from which to start a stream."""
-        return str((await self._get("/v1/status", {}, StatusAnswer)).height)
+        return str((await self._get_json("/v1/status", {}, StatusAnswer)).height)
 
-    async def _get(self, path: str, filters: Filters, shape: type[T], reached: int = 0) -> T:
+    async def _get_json(
+        self, path: str, filters: Filters, response_type: type[T], ledger_height: int = 0
+    ) -> T:
         if not self._endpoints.all:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
-        said = {name: value for name, value in filters.items() if value is not None}
-        least = max(reached, self._checker.height)
-        if least and path != "/v1/status":
-            said["min_height"] = least
+        query = {name: value for name, value in filters.items() if value is not None}
+        min_height = max(ledger_height, self._checker.height)
+        if min_height and path != "/v1/status":
+            query["min_height"] = min_height
         try:
             return await self._reader.first(
-                f"{path}?{urlencode(said)}", lambda _, answer: read_json(answer, shape), ANSWER_S
+                f"{path}?{urlencode(query)}",
+                lambda _, response: read_json(response, response_type),
+                REQUEST_TIMEOUT_S,
             )
         except (Denied, NotFound) as error:
-            if reached or not path.startswith("/v1/accounts/"):
+            if ledger_height or not path.startswith("/v1/accounts/"):
                 raise
-            height = await self.height_for_retry(error)
-            if height <= least:
+            height = await self.fetch_retry_height(error)
+            if height <= min_height:
                 raise
-        return await self._get(path, filters, shape, height)
+        return await self._get_json(path, filters, response_type, height)
 
-    async def height_for_retry(self, error: Denied | NotFound) -> int:
+    async def fetch_retry_height(self, error: Denied | NotFound) -> int:
         """Return the block height that the books service should reach before a failed query is
         retried. Return 0 if indexing lag cannot explain the error.
 

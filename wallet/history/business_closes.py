@@ -8,15 +8,15 @@ from collections.abc import Iterable
 from datetime import timedelta
 from zoneinfo import ZoneInfo
 
-from tallystick.network.wire.date_periods import days_of, midnight_ms
+from tallystick.network.wire.date_periods import midnight_ms, parse_period
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.transactions.queues import date_of
-from tallystick.wallet.core.payment_queue import calendar_in
+from tallystick.network.wire.transactions.queues import date_from_number
+from tallystick.wallet.core.payment_queue import decode_calendar
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.reads.node_reader import Reader
 
 
-async def early_closes(
+async def fetch_early_closes(
     nodes: Reader | None, assets: Iterable[str], period: str, zone: str
 ) -> dict[str, int]:
     """Return the proven close of the period's last date in Unix milliseconds, by asset.
@@ -27,14 +27,14 @@ async def early_closes(
     if nodes is None:
         return {}
     try:
-        _, end = days_of(period)
+        _, end = parse_period(period)
         end_ms, codes = midnight_ms(end, ZoneInfo(zone)), list(assets)
         proofs = await asyncio.gather(*(nodes.record(f"calendar/{code}") for code in codes))
     except (Refused, WalletError, LookupError, ValueError, OSError):
         return {}
     return {
         calendar.asset: day.close_ms
-        for calendar in map(calendar_in, proofs, codes)
+        for calendar in map(decode_calendar, proofs, codes)
         for day in calendar.record.days
-        if calendar.time_ms < end_ms and date_of(day.date) == end - timedelta(days=1)
+        if calendar.time_ms < end_ms and date_from_number(day.date) == end - timedelta(days=1)
     }

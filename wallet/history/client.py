@@ -14,20 +14,26 @@ from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import Denied, NotFound, Unreachable
 from tallystick.wallet.history.books_http import BooksQueries
 from tallystick.wallet.history.control_history import ControlHistory
-from tallystick.wallet.history.cursors import numbered_cursor, stream_start
-from tallystick.wallet.history.entries import Entry, Filters, Statement, entry_of, entry_order
+from tallystick.wallet.history.cursors import parse_numbered_cursor, stream_start_position
+from tallystick.wallet.history.entries import (
+    Entry,
+    Filters,
+    Statement,
+    entry_sort_key,
+    line_to_entry,
+)
 from tallystick.wallet.history.event_stream import BooksEventStream
 from tallystick.wallet.history.held_payments import CaseAnswer
-from tallystick.wallet.history.incoming import Incoming, incoming, stream_path
-from tallystick.wallet.history.limit_replay import LimitReplay, replay
+from tallystick.wallet.history.incoming import Incoming, stream_incoming, stream_path
+from tallystick.wallet.history.limit_replay import LimitReplay, request_replay
 from tallystick.wallet.history.payees import Payees
-from tallystick.wallet.history.pending_events import PendingEvent, verified_events
+from tallystick.wallet.history.pending_events import PendingEvent, stream_verified_events
 from tallystick.wallet.history.request_payments import RequestPayments
 from tallystick.wallet.history.returns import ReturnedAnswer
 from tallystick.wallet.history.screening_hits import ScreeningHits
-from tallystick.wallet.history.statement_download import save
+from tallystick.wallet.history.statement_download import download_statement
 from tallystick.wallet.reads.node_reader import Reader
-from tallystick.wallet.transport.books_shards import ShardedEndpoints, books_endpoints
+from tallystick.wallet.transport.books_shards import ShardedEndpoints, create_books_endpoints
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import EndpointEntry
 
@@ -37,7 +43,7 @@ still carry the commitment.
 """
 
 
-class Orders:
+class PaymentRequestCache:
     """A cache of the payment requests that a wallet has created, used to label each incoming
     payment with the merchant's order reference.
 
@@ -48,22 +54,22 @@ class Orders:
     """
 
     def __init__(self) -> None:
-        self._known: BoundedCache[bytes, PaymentRequest] = BoundedCache(limit=ORDERS_MAX)
+        self._requests: BoundedCache[bytes, PaymentRequest] = BoundedCache(limit=ORDERS_MAX)
 
     def add(self, request: PaymentRequest) -> None:
         """Add a payment request to the cache, and evict the oldest one if the cache is full."""
-        self._known.put(request.commitment, request)
+        self._requests.put(request.commitment, request)
 
     def find(self, commitment: bytes) -> PaymentRequest | None:
         """Return the cached payment request with this commitment, or None."""
-        return self._known.get(commitment)
+        return self._requests.get(commitment)
 
-    def named(self, entry: Entry) -> Entry:
+    def label_entry(self, entry: Entry) -> Entry:
         """Label a history entry with the order reference of the payment request that it pays.
         Return the entry unchanged if that request is not cached.
         """
-        found = self._known.get(entry.request) if entry.request else None
-        return entry if found is None else replace(entry, order=found.reference)
+        request = self._requests.get(entry.request) if entry.request else None
+        return entry if request is None else replace(entry, order=request.reference)
 
 
 if TYPE_CHECKING:
@@ -87,9 +93,9 @@ class BooksClient:
         self, books: Sequence[EndpointEntry], nodes: Endpoints, checker: "Checker", terms: "Terms"
     ) -> None:
         self._books = tuple(books)
-        self._endpoints = books_endpoints(nodes, self._books)
+        self._endpoints = create_books_endpoints(nodes, self._books)
         self._nodes = Reader(nodes, checker, terms)
-        self._asking = BooksQueries(self._endpoints, checker, terms, self._nodes)
+        self._queries = BooksQueries(self._endpoints, checker, terms, self._nodes)
         self.payees = Payees(self._endpoints)
         """The bank's payee directory, which maps names, IBANs and account numbers to ledger
         accounts.
@@ -98,7 +104,7 @@ class BooksClient:
         """The sanctions screening hits in the bank's compliance cases."""
         self.control_history = ControlHistory(self._endpoints)
         self._checker = checker
-        self.orders = Orders()
+        self.orders = PaymentRequestCache()
         """The known payment requests, used to add order references to entries."""
 
     @property
@@ -106,7 +112,7 @@ class BooksClient:
         """The timestamp of the latest indexed block as of the last response, or 0 before the
         first.
         """
-        return self._asking.known_ms
+        return self._queries.known_ms
 
     async def history(
         self,
@@ -119,21 +125,23 @@ class BooksClient:
         """Return an account's history, with each payment for a known payment request labelled with
         its order reference. See `Wallet.history`.
         """
-        found = await self._asking.history(account, limit, newest_first, filters, receipts)
-        return [self.orders.named(entry) for entry in found]
+        entries = await self._queries.history(account, limit, newest_first, filters, receipts)
+        return [self.orders.label_entry(entry) for entry in entries]
 
     async def statement(self, account: "AccountId", filters: Filters) -> Statement:
         """Return an account statement, with each payment for a known payment request labelled with
         its order reference. See `Wallet.statement`.
         """
-        found = await self._asking.statement(account, filters)
-        return replace(found, entries=tuple(map(self.orders.named, found.entries)))
+        statement = await self._queries.fetch_statement(account, filters)
+        return replace(statement, entries=tuple(map(self.orders.label_entry, statement.entries)))
 
     async def proven(self, account: "AccountId", filters: Filters) -> ProvenStatement:
         """Fetch an account statement with its proofs, and verify it. See
         `Wallet.proven_statement`.
         """
-        return await self._asking.proven(account, filters, int(await self._reached() or 0))
+        return await self._queries.fetch_proven_statement(
+            account, filters, int(await self._fetch_ledger_cursor() or 0)
+        )
 
     @property
     def known(self) -> bool:
@@ -146,7 +154,7 @@ class BooksClient:
         """Return the proven outcome for an id, or None if it is unused. See
         `BooksQueries.outcome`.
         """
-        return await self._asking.outcome(account, id_, min_height)
+        return await self._queries.outcome(account, id_, min_height)
 
     async def catch_up(self, account: "AccountId", height: int) -> None:
         """Wait until the books service has indexed the given block. If the ledger has not reached
@@ -155,45 +163,52 @@ class BooksClient:
         Raises:
             NotAccepted: With NOT_READY, if the books service is still behind after a few seconds.
         """
-        reached = await self._nodes.height(self._endpoints.patience.answer_s)
-        await self._asking.wait_for(account, min(height, reached or height))
+        ledger_height = await self._nodes.height(self._endpoints.patience.answer_s)
+        await self._queries.wait_for_height(account, min(height, ledger_height or height))
 
-    async def request_payments(
+    async def fetch_request_payments(
         self, account: "AccountId", commitment: bytes, receipts: bool
     ) -> RequestPayments:
         """Return the payments received for a payment request, after the books service has caught up
         with the nodes.
         """
-        reached = await self._nodes.height(self._endpoints.patience.answer_s)
-        found = await self._asking.request_payments(account, commitment, receipts, reached)
-        return replace(found, entries=tuple(map(self.orders.named, found.entries)))
+        ledger_height = await self._nodes.height(self._endpoints.patience.answer_s)
+        payments = await self._queries.fetch_request_payments(
+            account, commitment, receipts, ledger_height
+        )
+        return replace(payments, entries=tuple(map(self.orders.label_entry, payments.entries)))
 
-    async def pending(
+    async def fetch_pending(
         self, account: "AccountId", request: bytes | None
     ) -> tuple[list[tuple[bytes, ...]], int]:
         """Return the unverified (payer, id, digest) of each pending instruction that involves an
         account, and the ledger time as of which the list is complete.
         """
-        reached = await self._nodes.height(self._endpoints.patience.answer_s)
-        found, time_ms = await self._asking.pending(account, request, reached)
-        names = dict.fromkeys((each.payer.account, each.id, each.digest) for each in found)
-        return [tuple(map(bytes.fromhex, each)) for each in names], time_ms
+        ledger_height = await self._nodes.height(self._endpoints.patience.answer_s)
+        instructions, time_ms = await self._queries.fetch_pending(account, request, ledger_height)
+        hex_keys = dict.fromkeys(
+            (instruction.payer.account, instruction.id, instruction.digest)
+            for instruction in instructions
+        )
+        return [tuple(map(bytes.fromhex, key)) for key in hex_keys], time_ms
 
-    async def returned(self, account: "AccountId", place: str) -> ReturnedAnswer:
+    async def fetch_returned_amount(self, account: "AccountId", position: str) -> ReturnedAnswer:
         """Return how much of an incoming payment the payee's bank has sent back to the payer, after
         the books service has caught up with the nodes.
         """
-        reached = await self._nodes.height(self._endpoints.patience.answer_s)
-        return await self._asking.returned(account, place, reached)
+        ledger_height = await self._nodes.height(self._endpoints.patience.answer_s)
+        return await self._queries.fetch_returned_amount(account, position, ledger_height)
 
     async def cases(self) -> tuple[CaseAnswer, ...]:
         """Return the unverified list of held payments, as of the nodes' current height."""
-        return await self._asking.cases(await self._nodes.height(self._endpoints.patience.answer_s))
+        return await self._queries.fetch_held_payments(
+            await self._nodes.height(self._endpoints.patience.answer_s)
+        )
 
     async def case(self, digest: bytes) -> CaseAnswer:
         """Return the unverified record of one held payment. Raise `NotFound` if there is none."""
-        reached = await self._nodes.height(self._endpoints.patience.answer_s)
-        return await self._asking.case(digest, reached)
+        ledger_height = await self._nodes.height(self._endpoints.patience.answer_s)
+        return await self._queries.fetch_held_payment(digest, ledger_height)
 
     async def changes(self, filters: Filters, limit: int) -> "list[ChangeAnswer]":
         """Return the history of changes to limits, tiers, assets and roles.
@@ -210,11 +225,11 @@ class BooksClient:
             Denied: The token is invalid or may not read changes.
             Unreachable: The books service did not respond.
         """
-        return await self._asking.changes(filters, limit)
+        return await self._queries.fetch_changes(filters, limit)
 
-    async def replay(self, change: Change | ChangePolicy, days: int) -> LimitReplay:
+    async def replay_change(self, change: Change | ChangePolicy, days: int) -> LimitReplay:
         """Replay a change of limit rows on past payments. See `Wallet.replay_change`."""
-        return await replay(self._endpoints, change, days)
+        return await request_replay(self._endpoints, change, days)
 
     async def note_references(self, named: "Sequence[tuple[AccountId, PaymentId, str]]") -> None:
         """Store your bank's own references for its payments, so that lists show them and searches
@@ -229,20 +244,20 @@ class BooksClient:
             Denied: The token is invalid or may not write references.
             Unreachable: The books service did not respond.
         """
-        await self._asking.note_references(named)
+        await self._queries.store_references(named)
 
     async def keep_proofs(self, account: "AccountId", period: str | None = None) -> None:
         """Ask the books service to save proofs of an account's state, for use in verifiable
         statements. See `Wallet.keep_proofs`.
         """
-        await self._asking.keep_proofs(account, period)
+        await self._queries.enable_proofs(account, period)
 
     async def save(self, account: "AccountId", filters: Filters, file: Path) -> int:
         """Download a statement to a file and return its size. See `Wallet.save_statement`."""
         credentials, patience = self._endpoints.credentials, self._endpoints.patience
         path = f"/v1/accounts/{account.hex()}/statement"
-        return await save(
-            await self._instances(account), credentials, patience, path, filters, file
+        return await download_statement(
+            await self._find_instances(account), credentials, patience, path, filters, file
         )
 
     def incoming(
@@ -255,13 +270,15 @@ class BooksClient:
     ) -> Incoming:
         """Return a stream of an account's incoming payments. See `Wallet.incoming`."""
 
-        async def begin(place: str | None) -> AsyncGenerator[Entry]:
+        async def open_stream(place: str | None) -> AsyncGenerator[Entry]:
             credentials, patience = self._endpoints.credentials, self._endpoints.patience
-            listening = BooksEventStream(await self._instances(account), credentials, patience)
+            event_stream = BooksEventStream(
+                await self._find_instances(account), credentials, patience
+            )
             min_height = 0
             while True:
-                found = incoming(
-                    listening,
+                payment_stream = stream_incoming(
+                    event_stream,
                     self._checker,
                     account,
                     place,
@@ -271,41 +288,45 @@ class BooksClient:
                     include_unknown,
                 )
                 try:
-                    async with aclosing(found) as payments:
+                    async with aclosing(payment_stream) as payments:
                         async for payment in payments:
                             place = payment.place if payment.received else place
-                            yield self.orders.named(payment)
+                            yield self.orders.label_entry(payment)
                 except (Denied, NotFound) as error:
-                    if min_height or not (min_height := await self._asking.height_for_retry(error)):
+                    if min_height or not (
+                        min_height := await self._queries.fetch_retry_height(error)
+                    ):
                         raise
                 else:
                     return
 
-        return Incoming(begin, self._newest, after)
+        return Incoming(open_stream, self._fetch_latest_cursor, after)
 
-    async def pending_events(
+    async def stream_pending_events(
         self, account: "AccountId", after: str | None
     ) -> AsyncGenerator[PendingEvent]:
         """Stream the events of an account's authorizations and deals. See
         `Wallet.pending_events`.
         """
-        start = after or await self._newest()
+        start = after or await self._fetch_latest_cursor()
         credentials, patience = self._endpoints.credentials, self._endpoints.patience
         # The books service would report an account that it has not indexed yet as foreign.
-        await self._asking.wait_for(account, 0)
-        stream = BooksEventStream(await self._instances(account), credentials, patience)
-        async with aclosing(verified_events(stream, self._checker, account, start)) as events:
+        await self._queries.wait_for_height(account, 0)
+        stream = BooksEventStream(await self._find_instances(account), credentials, patience)
+        async with aclosing(
+            stream_verified_events(stream, self._checker, account, start)
+        ) as events:
             async for event in events:
                 yield event
 
-    async def _newest(self) -> str:
+    async def _fetch_latest_cursor(self) -> str:
         """Return the cursor for a stream that starts now."""
         try:
-            return await self._reached() or await self._asking.newest()
+            return await self._fetch_ledger_cursor() or await self._queries.fetch_latest_position()
         except Unreachable as error:
             raise Unreachable(f"The books service did not respond: {error.message}") from None
 
-    async def _reached(self) -> str | None:
+    async def _fetch_ledger_cursor(self) -> str | None:
         """Return the ledger's current block height, formatted as a stream cursor. Return None if
         the nodes do not report it in time.
 
@@ -316,17 +337,21 @@ class BooksClient:
 
     async def events(self, account: "AccountId", after: str | None) -> AsyncGenerator[Entry]:
         """Stream all of an account's entries, unverified: incoming and outgoing, settled or not."""
-        listening = BooksEventStream(
-            await self._instances(account), self._endpoints.credentials, self._endpoints.patience
+        event_stream = BooksEventStream(
+            await self._find_instances(account),
+            self._endpoints.credentials,
+            self._endpoints.patience,
         )
-        handled = numbered_cursor(after)
-        async with aclosing(listening.lines(stream_path(account), stream_start(after))) as lines:
+        start_cursor = parse_numbered_cursor(after)
+        async with aclosing(
+            event_stream.lines(stream_path(account), stream_start_position(after))
+        ) as lines:
             async for line in lines:
-                entry = entry_of(line)
-                if handled is None or entry_order(entry) > handled:
-                    yield self.orders.named(entry)
+                entry = line_to_entry(line)
+                if start_cursor is None or entry_sort_key(entry) > start_cursor:
+                    yield self.orders.label_entry(entry)
 
-    async def _instances(self, account: "AccountId") -> tuple[EndpointEntry, ...]:
+    async def _find_instances(self, account: "AccountId") -> tuple[EndpointEntry, ...]:
         """Return the instances that have an account's history."""
         if isinstance(self._endpoints, ShardedEndpoints):
             return await self._endpoints.instances_for(account)
@@ -340,6 +365,6 @@ class BooksClient:
         await self._endpoints.close()
 
 
-def moment_text(when: When | None) -> str | None:
+def format_time_param(when: When | None) -> str | None:
     """Format a date or time as a query parameter for the books service."""
     return when if when is None or isinstance(when, str) else when.isoformat()

@@ -8,7 +8,7 @@ from msgspec import Meta, Struct
 
 from tallystick.network.wire.transactions import AssetCode
 from tallystick.wallet.history.entries import PartyAnswer
-from tallystick.wallet.history.limit_replay import MinorText, ask_books
+from tallystick.wallet.history.limit_replay import MinorText, call_books
 from tallystick.wallet.transport.endpoints import Endpoints
 
 T = TypeVar("T")
@@ -80,7 +80,9 @@ class ControlHistory:
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints
 
-    async def rules(self, filters: Mapping[str, object], limit: int) -> list[RuleChange]:
+    async def fetch_rule_changes(
+        self, filters: Mapping[str, object], limit: int
+    ) -> list[RuleChange]:
         """Return changes to limit rows.
 
         Args:
@@ -90,9 +92,9 @@ class ControlHistory:
         Returns:
             The unverified changes, newest first.
         """
-        return await self._pages("/v1/limits/changes", _Page[RuleChange], filters, limit)
+        return await self._fetch_pages("/v1/limits/changes", _Page[RuleChange], filters, limit)
 
-    async def restrictions(
+    async def fetch_restriction_changes(
         self, filters: Mapping[str, object], limit: int
     ) -> list[RestrictionChange]:
         """Return changes to restrictions.
@@ -105,18 +107,18 @@ class ControlHistory:
             The unverified changes, newest first.
         """
         path = "/v1/restrictions/changes"
-        return await self._pages(path, _Page[RestrictionChange], filters, limit)
+        return await self._fetch_pages(path, _Page[RestrictionChange], filters, limit)
 
-    async def _pages(
-        self, path: str, shape: type[_Page[T]], filters: Mapping[str, object], limit: int
+    async def _fetch_pages(
+        self, path: str, page_type: type[_Page[T]], filters: Mapping[str, object], limit: int
     ) -> list[T]:
-        found: list[T] = []
+        changes: list[T] = []
         query = dict(filters)
-        while len(found) < limit:
-            query["limit"] = min(PAGE_MAX, limit - len(found))
-            page = await ask_books(self._endpoints, "GET", f"{path}?{urlencode(query)}", shape)
-            found += page.sets + page.restrictions
+        while len(changes) < limit:
+            query["limit"] = min(PAGE_MAX, limit - len(changes))
+            page = await call_books(self._endpoints, "GET", f"{path}?{urlencode(query)}", page_type)
+            changes += page.sets + page.restrictions
             if page.next is None or not (page.sets or page.restrictions):
                 break
             query["before"] = page.next
-        return found[:limit]
+        return changes[:limit]

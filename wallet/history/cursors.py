@@ -24,35 +24,35 @@ class Cursor(NamedTuple):
     number: int
 
     @property
-    def previous_place(self) -> str:
+    def previous_position(self) -> str:
         """The ledger position that precedes this cursor's."""
         if self.block_index:
             return f"{self.height}-{self.block_index - 1}"
         return f"{max(0, self.height - 1)}-{_INDEX_SENT_MAX}"
 
     @property
-    def next_place(self) -> str:
+    def next_position(self) -> str:
         """The ledger position that follows this cursor's."""
         return f"{self.height}-{self.block_index + 1}"
 
 
 def parse_cursor(text: str) -> Cursor:
     """Parse a cursor, a position or a height. The last two mean the end of what they name."""
-    place, _, number = text.partition(".")
-    height, _, index = place.partition("-")
+    position, _, number = text.partition(".")
+    height, _, index = position.partition("-")
     return Cursor(int(height), int(index or INDEX_MAX), int(number or EVENT_NUMBER_MAX))
 
 
-def numbered_cursor(text: object) -> Cursor | None:
+def parse_numbered_cursor(text: object) -> Cursor | None:
     """Parse a cursor that has a number. Return None for any other value."""
     is_numbered = isinstance(text, str) and _NUMBERED.fullmatch(text.strip())
     return parse_cursor(str(text).strip()) if is_numbered else None
 
 
-def stream_start(after: str | None) -> str | None:
+def stream_start_position(after: str | None) -> str | None:
     """Return the position to request for the entries after a cursor.
 
     An earlier books service accepts only whole positions, so the caller skips what it has handled.
     """
-    cursor = numbered_cursor(after)
-    return after if cursor is None else cursor.previous_place
+    cursor = parse_numbered_cursor(after)
+    return after if cursor is None else cursor.previous_position

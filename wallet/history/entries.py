@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta, Struct
 
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.proofs.payment_details import Payment
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire import bounds
@@ -24,9 +24,9 @@ Minor = Annotated[str, Meta(pattern="^-?[0-9]{1,38}$")]
 Place = Annotated[str, Meta(pattern="^[0-9]{1,13}-[0-9]{1,7}$")]
 Exponent = Annotated[int, Meta(ge=0, le=18)]
 
-OPEN = ("queued", "held")
+OPEN_STATUSES = ("queued", "held")
 """The statuses of a payment that is ordered but not final."""
-STATUSES = ("settled", "rejected", "expired", *OPEN)
+STATUSES = ("settled", "rejected", "expired", *OPEN_STATUSES)
 """The statuses that this release understands."""
 UNKNOWN = "unknown"
 """Status of an entry that this release cannot decode or verify, such as a later kind of payment."""
@@ -137,12 +137,12 @@ class ChangesAnswer(Struct, frozen=True):
     next: Place | None = None
 
 
-class ProofsMade(Struct, frozen=True):
+class ProofJobResult(Struct, frozen=True):
     why: Text = ""
 
 
 class ProofsAnswer(Struct, frozen=True):
-    made: ProofsMade | None = None
+    made: ProofJobResult | None = None
 
 
 class StatementAnswer(Struct, frozen=True):
@@ -225,7 +225,7 @@ class Entry:
     has_sibling_legs: bool = field(default=False, compare=False, repr=False)
     """Whether the account has further entries for other legs of this payment."""
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     def __str__(self) -> str:
         if self.status not in STATUSES:
@@ -233,19 +233,29 @@ class Entry:
         if self.is_marker:
             return f"entry {self.place}: a marker, not a payment"
         verb = "from" if self.received else "to"
-        alone = "redeemed" if self.kind == "redeem" else "issued"
-        whom = alone if self.counterparty is None else f"{verb} {self.counterparty.hex()}"
-        still = "it may still settle" if self.status in OPEN else "no money moved"
-        said = "" if self.status == "settled" else f" ({self.status}: {self.reason or still})"
-        said += ", seized" if self.kind == "seize" else ""
-        shown = self.moved or self.amount
+        no_party_label = "redeemed" if self.kind == "redeem" else "issued"
+        party_text = (
+            no_party_label if self.counterparty is None else f"{verb} {self.counterparty.hex()}"
+        )
+        fallback_reason = (
+            "it may still settle" if self.status in OPEN_STATUSES else "no money moved"
+        )
+        status_text = (
+            ""
+            if self.status == "settled"
+            else f" ({self.status}: {self.reason or fallback_reason})"
+        )
+        status_text += ", seized" if self.kind == "seize" else ""
+        amount = self.moved or self.amount
         if self.moved > 0 and not self.received:
             is_capture = self.status == "settled"
-            said += f", {self.moved} not captured" if is_capture else ", reserved funds returned"
-            shown = self.amount if is_capture else shown
-        what = f", {self.order}" if self.order else ""
-        what += f", refund of {self.refunds}" if self.refunds else ""
-        return f"{shown} {self.asset} {whom}{what}{said}, balance {self.balance}"
+            status_text += (
+                f", {self.moved} not captured" if is_capture else ", reserved funds returned"
+            )
+            amount = self.amount if is_capture else amount
+        reference_text = f", {self.order}" if self.order else ""
+        reference_text += f", refund of {self.refunds}" if self.refunds else ""
+        return f"{amount} {self.asset} {party_text}{reference_text}{status_text}, balance {self.balance}"
 
     @property
     def received(self) -> bool:
@@ -263,7 +273,7 @@ class Entry:
 
         It equals `place`, except for the legs that the account pays in one payment.
         """
-        number = entry_order(self).number
+        number = entry_sort_key(self).number
         return f"{self.payment_place}.{number}" if self.has_sibling_legs else self.place
 
     @property
@@ -300,10 +310,10 @@ class Statement:
     entries: tuple[Entry, ...]
     """The entries, in ledger order."""
 
-    __repr__ = readable
+    __repr__ = format_repr
 
 
-def entry_of(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
+def line_to_entry(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
     """Convert a history line from the books service to an `Entry`."""
     other = line.other
     entry = Entry(
@@ -313,9 +323,9 @@ def entry_of(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
         counterparty=None if other is None else AccountId(bytes.fromhex(other.account)),
         bank="" if other is None else other.bank,
         asset=line.asset,
-        amount=decimal_of(line.amount_minor, line.exponent),
-        moved=decimal_of(line.moved_minor, line.exponent),
-        balance=decimal_of(line.balance_minor, line.exponent),
+        amount=minor_to_decimal(line.amount_minor, line.exponent),
+        moved=minor_to_decimal(line.moved_minor, line.exponent),
+        balance=minor_to_decimal(line.balance_minor, line.exponent),
         status=line.status,
         reason=line.reason or "",
         advice=line.advice or "",
@@ -329,45 +339,47 @@ def entry_of(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
         side=line.side,
         is_marker=line.is_marker,
     )
-    return entry if line.cursor is None else among_sibling_legs(entry)
+    return entry if line.cursor is None else with_sibling_cursor(entry)
 
 
-def among_sibling_legs(entry: Entry) -> Entry:
+def with_sibling_cursor(entry: Entry) -> Entry:
     """Give an entry its own position among the account's entries for the same payment."""
     entry = replace(entry, has_sibling_legs=True)
     return replace(entry, place=entry.cursor) if entry.received else entry
 
 
-def entry_order(entry: Entry) -> Cursor:
+def entry_sort_key(entry: Entry) -> Cursor:
     """Return a key that sorts entries in ledger order, and that differs for each leg."""
-    return Cursor(*place_from(entry.place), 2 * entry.leg + (entry.side == "payee"))
+    return Cursor(*parse_position(entry.place), 2 * entry.leg + (entry.side == "payee"))
 
 
-def statement_of(answer: StatementAnswer, lines: Iterable[LineAnswer]) -> Statement:
+def build_statement(response: StatementAnswer, lines: Iterable[LineAnswer]) -> Statement:
     """Build the statement from a response and its decoded lines."""
     totals = tuple(
         Totals(
-            asset=each.asset,
-            opening=decimal_of(each.opening_minor, each.exponent),
-            came_in=decimal_of(each.in_minor, each.exponent),
-            went_out=decimal_of(each.out_minor, each.exponent),
-            closing=decimal_of(each.closing_minor, each.exponent),
-            payments=each.payments,
-            reserved_change=decimal_of(each.reserved_change_minor, each.exponent),
+            asset=asset_totals.asset,
+            opening=minor_to_decimal(asset_totals.opening_minor, asset_totals.exponent),
+            came_in=minor_to_decimal(asset_totals.in_minor, asset_totals.exponent),
+            went_out=minor_to_decimal(asset_totals.out_minor, asset_totals.exponent),
+            closing=minor_to_decimal(asset_totals.closing_minor, asset_totals.exponent),
+            payments=asset_totals.payments,
+            reserved_change=minor_to_decimal(
+                asset_totals.reserved_change_minor, asset_totals.exponent
+            ),
         )
-        for each in answer.totals
+        for asset_totals in response.totals
     )
-    account = AccountId(bytes.fromhex(answer.account))
-    entries = tuple(entry_of(line) for line in lines)
-    return Statement(account, answer.first_height, answer.last_height, totals, entries)
+    account = AccountId(bytes.fromhex(response.account))
+    entries = tuple(line_to_entry(line) for line in lines)
+    return Statement(account, response.first_height, response.last_height, totals, entries)
 
 
-def place_from(text: str) -> tuple[int, int]:
+def parse_position(text: str) -> tuple[int, int]:
     """Parse a position into (height, index). A height alone means the end of that block."""
     return parse_cursor(text)[:2]
 
 
-def decimal_of(minor: str, exponent: int) -> Decimal:
+def minor_to_decimal(minor: str, exponent: int) -> Decimal:
     """Convert minor units to a `Decimal` with all of the asset's decimal places."""
     return Decimal(int(minor)).scaleb(-exponent)
 

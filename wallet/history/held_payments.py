@@ -10,11 +10,11 @@ from decimal import Decimal
 
 from msgspec import Struct
 
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.proofs.payment_details import Payment
 from tallystick.network.wire.ids import TxDigest
 from tallystick.wallet.core.outcomes import Interim
-from tallystick.wallet.history.entries import Exponent, Minor, PartyAnswer, Place, decimal_of
+from tallystick.wallet.history.entries import Exponent, Minor, PartyAnswer, Place, minor_to_decimal
 from tallystick.wallet.transport.responses import HexText, Text
 
 
@@ -93,17 +93,17 @@ class PayerActivity:
     held_total: Decimal
 
 
-def activity_of(answer: ActivityAnswer) -> PayerActivity:
+def to_payer_activity(response: ActivityAnswer) -> PayerActivity:
     """Convert the books service's response to decimal amounts."""
     return PayerActivity(
-        asset=answer.asset,
-        payments=answer.payments,
-        total=decimal_of(answer.total_minor, answer.exponent),
-        to_this_payee=answer.to_this_payee,
-        to_this_payee_total=decimal_of(answer.to_this_payee_minor, answer.exponent),
-        is_partial=answer.is_partial,
-        held=answer.held,
-        held_total=decimal_of(answer.held_minor, answer.exponent),
+        asset=response.asset,
+        payments=response.payments,
+        total=minor_to_decimal(response.total_minor, response.exponent),
+        to_this_payee=response.to_this_payee,
+        to_this_payee_total=minor_to_decimal(response.to_this_payee_minor, response.exponent),
+        is_partial=response.is_partial,
+        held=response.held,
+        held_total=minor_to_decimal(response.held_minor, response.exponent),
     )
 
 
@@ -128,7 +128,7 @@ class WaitingPayment:
     since_held: tuple[PayerActivity, ...] | None = None
     """The payer's later payments, by asset; None if the books service does not report them."""
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     @property
     def digest(self) -> TxDigest:

@@ -16,9 +16,13 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Self
 from urllib.parse import urlencode
 
-from tallystick.wallet.history.cursors import Cursor, parse_cursor, stream_start
-from tallystick.wallet.history.entries import STATUSES, Entry, entry_of, entry_order
-from tallystick.wallet.history.receipt_checks import as_unknown, proven, warn_of_unknown
+from tallystick.wallet.history.cursors import Cursor, parse_cursor, stream_start_position
+from tallystick.wallet.history.entries import STATUSES, Entry, entry_sort_key, line_to_entry
+from tallystick.wallet.history.receipt_checks import (
+    as_unknown,
+    verify_history_line,
+    warn_of_unknown,
+)
 
 if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId
@@ -49,8 +53,8 @@ class Incoming:
             newest: Returns the current position.
             after: The starting position, or None to start at the current one.
         """
-        self._begin = begin
-        self._newest = newest
+        self._open_stream = begin
+        self._fetch_latest_position = newest
         self._after = after
         self._payments: AsyncGenerator[Entry] | None = None
 
@@ -66,7 +70,7 @@ class Incoming:
 
     async def __aenter__(self) -> Self:
         if self._after is None:
-            self._after = await self._newest()
+            self._after = await self._fetch_latest_position()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -78,7 +82,7 @@ class Incoming:
     async def __anext__(self) -> Entry:
         if self._payments is None:
             await self.__aenter__()
-            self._payments = self._begin(self._after)
+            self._payments = self._open_stream(self._after)
         try:
             payment = await anext(self._payments)
         except StopAsyncIteration:
@@ -98,8 +102,8 @@ class Incoming:
             await self._payments.aclose()
 
 
-async def incoming(
-    listening: "BooksEventStream",
+async def stream_incoming(
+    stream: "BooksEventStream",
     checker: "Checker",
     account: "AccountId",
     after: str | None,
@@ -120,22 +124,22 @@ async def incoming(
     path = stream_path(account) + (f"?{text}" if text else "")
     last = Cursor(-1, -1, 0) if after is None else parse_cursor(after)
     reported = None
-    async with aclosing(listening.lines(path, stream_start(after))) as lines:
+    async with aclosing(stream.lines(path, stream_start_position(after))) as lines:
         async for line in lines:
-            entry = entry_of(line)
+            entry = line_to_entry(line)
             if entry.status in STATUSES and not _is_wanted(entry, asset):
                 continue
             if receipts:
-                entry = proven(checker, account, line)
-            place = entry_order(entry)
-            if place <= last:
+                entry = verify_history_line(checker, account, line)
+            position = entry_sort_key(entry)
+            if position <= last:
                 continue
             if _is_wanted(entry, asset):
-                last = place
+                last = position
                 yield entry
-            elif entry.status not in STATUSES and place != reported:
+            elif entry.status not in STATUSES and position != reported:
                 # `last` stays, or a false position could hide the real payments before it.
-                reported = place
+                reported = position
                 warn_of_unknown(entry)
                 if include_unknown:
                     yield as_unknown(entry)

@@ -8,14 +8,14 @@ from msgspec import Meta, Struct
 from tallystick.network.wire.transactions import AssetCode, Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.wallet.errors import BadFile, Unreachable, WalletError
-from tallystick.wallet.history.books_http import ANSWER_S, NO_BOOKS, NO_BOOKS_HINT
+from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT, REQUEST_TIMEOUT_S
 from tallystick.wallet.history.entries import PartyAnswer
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import read_json
 
 T = TypeVar("T")
 
-REPLAY_S: Final = 120.0
+REPLAY_TIMEOUT_S: Final = 120.0
 """Timeout in seconds for a replay, which reads up to three months of payments."""
 
 MinorText = Annotated[str, Meta(pattern=r"\A[0-9]{1,40}\Z")]
@@ -73,27 +73,31 @@ class LimitReplay(Struct, frozen=True):
     differences: tuple[ReplayDifference, ...]
 
 
-async def replay(endpoints: Endpoints, change: Change | ChangePolicy, days: int) -> LimitReplay:
+async def request_replay(
+    endpoints: Endpoints, change: Change | ChangePolicy, days: int
+) -> LimitReplay:
     """Return the replay of a change on the payments of the last `days` days."""
     body = msgspec.json.encode({"change": encode(change).hex(), "days": days})
-    return await ask_books(endpoints, "POST", "/v1/limits/replay", LimitReplay, body, REPLAY_S)
+    return await call_books(
+        endpoints, "POST", "/v1/limits/replay", LimitReplay, body, REPLAY_TIMEOUT_S
+    )
 
 
-async def ask_books(
+async def call_books(
     endpoints: Endpoints,
     method: str,
     path: str,
-    shape: type[T],
+    response_type: type[T],
     body: bytes | None = None,
-    timeout_s: float = ANSWER_S,
+    timeout_s: float = REQUEST_TIMEOUT_S,
 ) -> T:
     """Return the decoded response of the first books service that responds."""
-    problem: WalletError = BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
+    last_error: WalletError = BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
     for endpoint in endpoints.ordered():
         try:
-            answer = await endpoints.call(endpoint, method, path, body=body, timeout_s=timeout_s)
-        except Silent as silent:
-            problem = Unreachable(f"The books service did not respond: {silent}")
+            response = await endpoints.call(endpoint, method, path, body=body, timeout_s=timeout_s)
+        except Silent as error:
+            last_error = Unreachable(f"The books service did not respond: {error}")
         else:
-            return read_json(answer, shape)
-    raise problem
+            return read_json(response, response_type)
+    raise last_error

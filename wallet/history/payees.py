@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 TEXTS_MAX: Final = 250
 """Maximum search terms per request. The response may list five payees for each."""
-ANSWER_S: Final = 30.0
+REQUEST_TIMEOUT_S: Final = 30.0
 """Request timeout in seconds, long enough for thousands of payees."""
 
 
@@ -89,16 +89,16 @@ class AddedPayees(Struct, frozen=True):
     wrong: tuple[WrongPayee, ...] = ()
 
 
-class _Listed(Struct, frozen=True):
+class _PayeePage(Struct, frozen=True):
     payees: tuple[KnownPayee, ...]
     next: HexText | None = None
 
 
-class _Found(Struct, frozen=True):
+class _FindResponse(Struct, frozen=True):
     found: tuple[Meant, ...]
 
 
-class _Removed(Struct, frozen=True):
+class _RemoveResponse(Struct, frozen=True):
     removed: bool
 
 
@@ -122,13 +122,13 @@ class Payees:
             Denied: The token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
-        found: list[KnownPayee] = []
+        payees: list[KnownPayee] = []
         path = "/v1/payees?ended=" + ("true" if ended else "false")
-        page = await self._call("GET", path, None, _Listed)
+        page = await self._request("GET", path, None, _PayeePage)
         while page.next:
-            found += page.payees
-            page = await self._call("GET", f"{path}&older_than={page.next}", None, _Listed)
-        return [*found, *page.payees]
+            payees += page.payees
+            page = await self._request("GET", f"{path}&older_than={page.next}", None, _PayeePage)
+        return [*payees, *page.payees]
 
     async def find(self, texts: Sequence[str]) -> dict[str, Meant]:
         """Search the payee directory.
@@ -145,11 +145,13 @@ class Payees:
             Denied: The token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
-        meant: dict[str, Meant] = {}
-        for some in _batched(list(dict.fromkeys(texts))):
-            answer = await self._call("POST", "/v1/payees/find", {"texts": some}, _Found)
-            meant |= dict(zip(some, answer.found, strict=True))
-        return meant
+        matches: dict[str, Meant] = {}
+        for batch in _batched(list(dict.fromkeys(texts))):
+            response = await self._request(
+                "POST", "/v1/payees/find", {"texts": batch}, _FindResponse
+            )
+            matches |= dict(zip(batch, response.found, strict=True))
+        return matches
 
     async def add(
         self, payees: Sequence[Mapping[str, str]], *, replace: bool = False, check: bool = False
@@ -171,7 +173,7 @@ class Payees:
             Unreachable: The books service did not respond.
         """
         body = {"payees": list(payees), "replace": replace, "check": check}
-        return await self._call("POST", "/v1/payees", body, AddedPayees)
+        return await self._request("POST", "/v1/payees", body, AddedPayees)
 
     async def remove(self, id_: str) -> None:
         """Remove an entry from the payee directory.
@@ -184,9 +186,9 @@ class Payees:
             Denied: The token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
-        await self._call("DELETE", f"/v1/payees/{id_}", None, _Removed)
+        await self._request("DELETE", f"/v1/payees/{id_}", None, _RemoveResponse)
 
-    async def _call(self, method: str, path: str, document: Any, shape: type[T]) -> T:
+    async def _request(self, method: str, path: str, document: Any, response_type: type[T]) -> T:
         """Send a request to each books instance in turn and return the first response. Retries are
         safe, because existing entries are not added again.
         """
@@ -195,15 +197,15 @@ class Payees:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
         for endpoint in self._books.ordered():
             with suppress(Silent):
-                answer = await self._books.call(
-                    endpoint, method, path, body=body, timeout_s=ANSWER_S
+                response = await self._books.call(
+                    endpoint, method, path, body=body, timeout_s=REQUEST_TIMEOUT_S
                 )
-                if answer.status != 200:
-                    raise problem_of(answer)
-                return read_json(answer, shape)
+                if response.status != 200:
+                    raise problem_of(response)
+                return read_json(response, response_type)
         raise Unreachable("the books service did not respond")
 
 
 def _batched(values: Sequence[T]) -> "Iterator[list[T]]":
-    for begin in range(0, len(values), TEXTS_MAX):
-        yield list(values[begin : begin + TEXTS_MAX])
+    for start in range(0, len(values), TEXTS_MAX):
+        yield list(values[start : start + TEXTS_MAX])

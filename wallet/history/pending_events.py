@@ -10,14 +10,14 @@ from typing import Any, Final
 
 import msgspec
 
-from tallystick.network.proofs.hex_repr import readable
-from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.hex_repr import format_repr
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.pending_events import PendingEventType, event_number, event_type
 from tallystick.network.proofs.receipts import Cause, Status
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import all_parties
-from tallystick.wallet.core.outcomes import ReceiptOutcome, instruction_in
+from tallystick.wallet.core.outcomes import ReceiptOutcome, get_instruction
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.history.cursors import parse_cursor
 from tallystick.wallet.history.event_stream import BooksEventStream
@@ -53,19 +53,19 @@ class PendingEvent:
     until_ms: int
     outcome: ReceiptOutcome
 
-    __repr__ = readable
+    __repr__ = format_repr
 
 
 class _EventAnswer(msgspec.Struct):
     receipt: dict[str, Any]
 
 
-async def verified_events(
+async def stream_verified_events(
     stream: BooksEventStream, checker: Checker, account: AccountId, after: str
 ) -> AsyncGenerator[PendingEvent]:
     """Yield each of an account's events after a cursor once, in ledger order."""
     path, last = f"{stream_path(account)}?{_QUERY}", parse_cursor(after)
-    async with aclosing(stream.documents(path, after, ("pending",))) as documents:
+    async with aclosing(stream.stream_documents(path, after, ("pending",))) as documents:
         async for document in documents:
             event = _verify_event(checker, account, document)
             if (cursor := parse_cursor(event.cursor)) > last:
@@ -75,11 +75,14 @@ async def verified_events(
 
 def _verify_event(checker: Checker, account: AccountId, document: dict[str, Any]) -> PendingEvent:
     try:
-        answer = msgspec.convert(document, _EventAnswer)
+        response = msgspec.convert(document, _EventAnswer)
     except msgspec.ValidationError:
         raise Untrusted("the books service returned an event without its receipt") from None
-    outcome = checker.receipt_of_place("the books service", answer.receipt)
-    receipt, signed = present(outcome.receipt, "an event has no receipt"), instruction_in(outcome)
+    outcome = checker.receipt_of_place("the books service", response.receipt)
+    receipt, signed = (
+        require_present(outcome.receipt, "an event has no receipt"),
+        get_instruction(outcome),
+    )
     result = receipt.outcome
     had_reserved = result.status == Status.HELD or result.cause != Cause.TRANSACTION
     type_ = event_type(signed, result.status) if signed is not None and had_reserved else None
@@ -93,7 +96,7 @@ def _verify_event(checker: Checker, account: AccountId, document: dict[str, Any]
         cursor=f"{result.height}-{result.index}.{event_number(signed, account)}",
         time_ms=receipt.block.header.time_ms,
         payer=signed.account,
-        request=named_by(signed),
+        request=get_payment_reference(signed),
         until_ms=signed.settle_by_ms,
         outcome=outcome,
     )

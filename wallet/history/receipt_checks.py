@@ -16,14 +16,18 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from tallystick.network.proofs.outcome_checks import ended_later
+from tallystick.network.proofs.outcome_checks import resolves_pending_payment
 from tallystick.network.proofs.payment_events import decode_payment_event
-from tallystick.network.proofs.payment_refs import is_marker, named_by, refunded
+from tallystick.network.proofs.payment_refs import (
+    decode_refund_reference,
+    get_payment_reference,
+    is_marker,
+)
 from tallystick.network.proofs.receipts import Cause, Receipt
-from tallystick.network.proofs.statement_file import totals_of
-from tallystick.network.wire.date_periods import days_of, midnight_ms
-from tallystick.network.wire.errors import present
-from tallystick.network.wire.money import decimals_of
+from tallystick.network.proofs.statement_file import compute_asset_totals
+from tallystick.network.wire.date_periods import midnight_ms, parse_period
+from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import (
     Instruction,
@@ -32,20 +36,20 @@ from tallystick.network.wire.transactions import (
     Seize,
     Transaction,
 )
-from tallystick.network.wire.transactions.codec import NUMBER_OF, decode, later_kind
-from tallystick.wallet.argument_checks import refusing
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, decode, unknown_kind_number
+from tallystick.wallet.argument_checks import convert_refusals
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.errors import BadFile, Denied, Untrusted
 from tallystick.wallet.history.entries import (
-    OPEN,
+    OPEN_STATUSES,
     STATUSES,
     UNKNOWN,
     Entry,
     LineAnswer,
-    among_sibling_legs,
-    decimal_of,
-    entry_of,
-    place_from,
+    line_to_entry,
+    minor_to_decimal,
+    parse_position,
+    with_sibling_cursor,
 )
 
 if TYPE_CHECKING:
@@ -72,7 +76,7 @@ _RECEIPT_VERSION_MAX: Final = 2
 """The latest version of receipts and outcomes that this release can verify."""
 
 
-def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
+def verify_history_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
     """Verify a line of the account's history against its receipt.
 
     Returns:
@@ -84,18 +88,20 @@ def proven(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
         Denied: The line has no receipt.
         Untrusted: The receipt is not genuine, or contradicts the line.
     """
-    if line.receipt is None and line.status in OPEN and int(line.moved_minor) <= 0:
-        return entry_of(line)
+    if line.receipt is None and line.status in OPEN_STATUSES and int(line.moved_minor) <= 0:
+        return line_to_entry(line)
     entry = _verify_line(checker, account, msgspec.structs.replace(line, cursor=None))
     # An outcome covers the legs that its sender pays.
     sender = entry.counterparty if entry.side == "payee" else account
-    own = [leg for leg in entry.legs if leg.payer == sender and account in (leg.payer, leg.payee)]
-    return among_sibling_legs(entry) if len(own) > 1 else entry
+    account_legs = [
+        leg for leg in entry.legs if leg.payer == sender and account in (leg.payer, leg.payee)
+    ]
+    return with_sibling_cursor(entry) if len(account_legs) > 1 else entry
 
 
 def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
     if line.status not in STATUSES:
-        return _from_receipt_alone(checker, account, line)
+        return _build_entry_from_receipt(checker, account, line)
     if line.receipt is None:
         raise Denied(
             "The books service returned no receipt, because this access token may not read it.",
@@ -105,55 +111,59 @@ def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> 
             "with `tallystick network level raise --latest`, or pass receipts=False.",
         )
     if _is_later_version(line.receipt):
-        return as_unknown(entry_of(line))
+        return as_unknown(line_to_entry(line))
     outcome = checker.receipt_of_place("the books service", line.receipt)
-    receipt = present(outcome.receipt, "a proven history line has no receipt")
-    told = entry_of(line, receipt)
-    is_later_kind = later_kind(receipt.transaction) is not None
-    is_elsewhere = (receipt.outcome.height, receipt.outcome.index) != place_from(line.place)
+    receipt = require_present(outcome.receipt, "a proven history line has no receipt")
+    reported = line_to_entry(line, receipt)
+    is_later_kind = unknown_kind_number(receipt.transaction) is not None
+    is_elsewhere = (receipt.outcome.height, receipt.outcome.index) != parse_position(line.place)
     if is_elsewhere and (is_later_kind or not _is_known_cause(receipt)):
         raise Untrusted("the books service returned the receipt of another ledger position")
     if is_later_kind:
-        return as_unknown(told)
-    true = _as_proven(told, outcome, account)
-    if true == told:
-        return _named(true, decode(receipt.transaction))
+        return as_unknown(reported)
+    verified = _apply_receipt(reported, outcome, account)
+    if verified == reported:
+        return _with_request_fields(verified, decode(receipt.transaction))
     if not _is_known_cause(receipt):
-        return as_unknown(told)
-    compared = (each.name for each in fields(Entry) if each.compare)
-    wrong = [name for name in compared if getattr(true, name) != getattr(told, name)]
+        return as_unknown(reported)
+    field_names = (entry_field.name for entry_field in fields(Entry) if entry_field.compare)
+    mismatched = [
+        name for name in field_names if getattr(verified, name) != getattr(reported, name)
+    ]
     raise Untrusted(
         "the books service returned a payment that does not match its receipt: "
-        f"{', '.join(wrong) or 'another one'}"
+        f"{', '.join(mismatched) or 'another one'}"
     )
 
 
-def _from_receipt_alone(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
+def _build_entry_from_receipt(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
     """Build a history entry from its receipt alone, for a history line that this release does not
     recognise. If the receipt does not prove a payment at that position, mark the entry as unknown.
     """
-    told = entry_of(line)
+    reported = line_to_entry(line)
     with suppress(Untrusted):
         outcome = checker.receipt_of_place("the books service", line.receipt)
-        receipt = present(outcome.receipt, "a proven history line has no receipt")
-        true = _as_proven(replace(told, receipt=receipt), outcome, account)
-        if true.place == told.place and _is_known_cause(receipt):
-            return _named(true, decode(receipt.transaction))
-    return as_unknown(told)
+        receipt = require_present(outcome.receipt, "a proven history line has no receipt")
+        verified = _apply_receipt(replace(reported, receipt=receipt), outcome, account)
+        if verified.place == reported.place and _is_known_cause(receipt):
+            return _with_request_fields(verified, decode(receipt.transaction))
+    return as_unknown(reported)
 
 
 def _is_known_cause(receipt: Receipt) -> bool:
     """Return whether this release knows what the receipt's outcome does to balances."""
-    is_instruction = receipt.outcome.kind == NUMBER_OF[Instruction]
+    is_instruction = receipt.outcome.kind == NUMBER_BY_KIND[Instruction]
     return receipt.outcome.cause in (tuple(Cause) if is_instruction else _CAUSES)
 
 
 def _is_later_version(receipt: dict[str, Any]) -> bool:
     """Return whether a receipt document claims a format that this release cannot verify."""
     versions = [
-        each.get("version") for each in (receipt, receipt.get("outcome")) if isinstance(each, dict)
+        document.get("version")
+        for document in (receipt, receipt.get("outcome"))
+        if isinstance(document, dict)
     ]
-    return any(isinstance(each, int) and each > _RECEIPT_VERSION_MAX for each in versions)
+    return any(isinstance(version, int) and version > _RECEIPT_VERSION_MAX for version in versions)
 
 
 def as_unknown(entry: Entry) -> Entry:
@@ -182,88 +192,97 @@ def warn_of_unknown(entry: Entry) -> None:
     )
 
 
-def _named(entry: Entry, signed: Transaction) -> Entry:
+def _with_request_fields(entry: Entry, signed: Transaction) -> Entry:
     """Fill in which payment request a history entry pays, or which payment it refunds, from the
     signed transaction.
 
     The books service is trusted on whether the refunded payment belongs to this account.
     """
-    entry, named = replace(entry, is_marker=is_marker(signed)), named_by(signed)
-    place = refunded(named)
-    if place is None:
-        return replace(entry, request=named, refunds="")
-    return replace(entry, request=b"", refunds=entry.refunds and f"{place[0]}-{place[1]}")
+    entry, commitment = replace(entry, is_marker=is_marker(signed)), get_payment_reference(signed)
+    refunded_position = decode_refund_reference(commitment)
+    if refunded_position is None:
+        return replace(entry, request=commitment, refunds="")
+    return replace(
+        entry,
+        request=b"",
+        refunds=entry.refunds and f"{refunded_position[0]}-{refunded_position[1]}",
+    )
 
 
 def check_period(
     statement: "ProvenStatement",
     period: str,
     zone: str,
-    reached: int,
+    indexed_height: int,
     closes_ms: Mapping[str, int] | None = None,
 ) -> None:
     """Raise `Untrusted` unless a verified account statement covers the whole requested period.
 
     The period is interpreted in the time zone `zone`. If it has not ended yet, the statement must
-    extend to block `reached`, or to the close in `closes_ms` of every asset that it contains.
+    extend to block `indexed_height`, or to the close in `closes_ms` of every asset that it
+    contains.
     """
-    first, last = (statement.records[at].block.header for at in (0, -1))
+    first, last = (statement.records[index].block.header for index in (0, -1))
     try:
-        where = UTC if zone == "UTC" else ZoneInfo(zone)
+        tz = UTC if zone == "UTC" else ZoneInfo(zone)
     except (LookupError, ValueError, OSError):
-        sentence = f"the books service's time zone {zone!r} is not installed on this machine"
+        message = f"the books service's time zone {zone!r} is not installed on this machine"
         raise BadFile(
-            sentence, hint="Install the time zone database: `pip install tzdata`."
+            message, hint="Install the time zone database: `pip install tzdata`."
         ) from None
-    with refusing():
-        begin_ms, end_ms = (midnight_ms(day, where) for day in days_of(period))
+    with convert_refusals():
+        begin_ms, end_ms = (midnight_ms(day, tz) for day in parse_period(period))
     # No certified state precedes block 1, so its payments are part of the opening balance.
-    begins = first.height == 1
+    starts_at_genesis = first.height == 1
     if closes_ms:
-        ends_ms = (closes_ms.get(each.asset, end_ms) for each in totals_of(statement))
+        ends_ms = (
+            closes_ms.get(totals.asset, end_ms) for totals in compute_asset_totals(statement)
+        )
         end_ms = min(end_ms, max(ends_ms, default=end_ms))
-    if (begins or first.time_ms < begin_ms) and (
-        last.time_ms >= end_ms or 0 < reached <= last.height
+    if (starts_at_genesis or first.time_ms < begin_ms) and (
+        last.time_ms >= end_ms or 0 < indexed_height <= last.height
     ):
         return
-    times = (datetime.fromtimestamp(each.time_ms // 1000, where) for each in (first, last))
-    covers = " to ".join(f"{each:%Y-%m-%d %H:%M}" for each in times)
+    times = (datetime.fromtimestamp(header.time_ms // 1000, tz) for header in (first, last))
+    covered_range = " to ".join(f"{timestamp:%Y-%m-%d %H:%M}" for timestamp in times)
     raise Untrusted(
-        f"the books service returned a statement for {covers}, which does not cover all of {period}",
+        f"the books service returned a statement for {covered_range}, which does not cover all of {period}",
         hint="If the network was stopped for over 24 hours after the period, its end cannot be "
         "proven. Otherwise, contact the operator of the books service.",
     )
 
 
-def _as_proven(told: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> Entry:
+def _apply_receipt(reported: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> Entry:
     """Return the entry with every field that the receipt proves replaced by the proven value."""
     receipt, payment = outcome.receipt, outcome.payment
-    if receipt is not None and receipt.outcome.kind in map(NUMBER_OF.get, _KINDS):
-        return _leg_as_proven(told, outcome, receipt, account)
+    if receipt is not None and receipt.outcome.kind in map(NUMBER_BY_KIND.get, _KINDS):
+        return _apply_receipt_to_leg(reported, outcome, receipt, account)
     if receipt is None or payment is None or account not in (payment.payer, payment.payee):
         raise Untrusted("the books service returned another account's payment")
     settled = isinstance(outcome, Settled)
-    came = settled and payment.payee == account
-    if not came and payment.payer != account:
+    is_incoming = settled and payment.payee == account
+    if not is_incoming and payment.payer != account:
         raise Untrusted("the books service returned another account's payment")
-    issued = isinstance(decode(receipt.transaction), Issue)
-    other = payment.payer if came else payment.payee
+    is_issuance = isinstance(decode(receipt.transaction), Issue)
+    counterparty = payment.payer if is_incoming else payment.payee
     reason = None if isinstance(outcome, Settled) else outcome.reason
     # An unknown asset has no decimal places, so the amounts cannot be compared.
-    amount = told.amount if reason is RejectReason.UNKNOWN_ASSET else payment.amount
-    place = receipt.outcome
+    amount = reported.amount if reason is RejectReason.UNKNOWN_ASSET else payment.amount
+    result = receipt.outcome
     return replace(
-        told,
-        place=f"{place.height}-{place.index}",
+        reported,
+        place=f"{result.height}-{result.index}",
         time_ms=receipt.block.header.time_ms,
         account=account,
-        counterparty=None if came and issued else other,
+        counterparty=None if is_incoming and is_issuance else counterparty,
         asset=payment.asset,
         amount=amount,
-        moved=amount if came else _payers_change(outcome, ended_later(place), amount),
-        status=_status(outcome),
-        reason=_reason(reason, told),
-        advice="" if settled else told.advice,
+        moved=amount
+        if is_incoming
+        else _payer_balance_change(outcome, resolves_pending_payment(result), amount),
+        status=_status_name(outcome),
+        reason=_select_reason_code(reason, reported),
+        advice="" if settled else reported.advice,
         id=payment.id,
         kind="",
         leg=0,
@@ -271,8 +290,8 @@ def _as_proven(told: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> 
     )
 
 
-def _leg_as_proven(
-    told: Entry, outcome: "ReceiptOutcome", receipt: Receipt, account: "AccountId"
+def _apply_receipt_to_leg(
+    reported: Entry, outcome: "ReceiptOutcome", receipt: Receipt, account: "AccountId"
 ) -> Entry:
     """Return the proven entry for one leg of an instruction, or for a seizure or redemption.
 
@@ -280,28 +299,28 @@ def _leg_as_proven(
     """
     signed, result = decode(receipt.transaction), receipt.outcome
     legs = {leg.number: leg for leg in decode_payment_event(signed, result).legs}
-    leg, settled = legs.get(told.leg), isinstance(outcome, Settled)
+    leg, settled = legs.get(reported.leg), isinstance(outcome, Settled)
     if leg is None:
         raise Untrusted("the books service returned a leg that the receipt does not cover")
     is_payee = account == leg.payee and leg.moved_minor > 0
     if not is_payee and account != leg.payer:
         raise Untrusted("the books service returned another account's payment")
-    exponent = (outcome.exponents or {}).get(leg.asset, decimals_of(leg.asset))
+    exponent = (outcome.exponents or {}).get(leg.asset, asset_decimals(leg.asset))
     reason = None if isinstance(outcome, Settled) else outcome.reason
-    amount = decimal_of(str(leg.amount_minor), exponent)
+    amount = minor_to_decimal(str(leg.amount_minor), exponent)
     return replace(
-        told,
+        reported,
         place=f"{result.height}-{result.index}",
         time_ms=receipt.block.header.time_ms,
         account=account,
         counterparty=leg.payer if is_payee else leg.payee,
         asset=leg.asset,
         # An unknown asset has no decimal places, so the amounts cannot be compared.
-        amount=told.amount if reason is RejectReason.UNKNOWN_ASSET else amount,
-        moved=amount if is_payee else decimal_of(str(-leg.debit_minor), exponent),
-        status=_status(outcome),
-        reason=_reason(reason, told),
-        advice="" if settled else told.advice,
+        amount=reported.amount if reason is RejectReason.UNKNOWN_ASSET else amount,
+        moved=amount if is_payee else minor_to_decimal(str(-leg.debit_minor), exponent),
+        status=_status_name(outcome),
+        reason=_select_reason_code(reason, reported),
+        advice="" if settled else reported.advice,
         id=signed.id,
         kind=_KINDS[type(signed)],
         side="payee" if is_payee else "payer",
@@ -309,7 +328,7 @@ def _leg_as_proven(
     )
 
 
-def _payers_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -> Decimal:
+def _payer_balance_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -> Decimal:
     """Return the change in the payer's balance for an outcome.
 
     A hold reserves the amount immediately. A release then changes nothing, and any other ending
@@ -320,7 +339,7 @@ def _payers_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -
     return amount if was_held else 0 * amount
 
 
-def _reason(reason: RejectReason | None, told: Entry) -> str:
+def _select_reason_code(reason: RejectReason | None, reported: Entry) -> str:
     """Return the reason code to show for a payment that did not settle, normally the one in its
     receipt.
 
@@ -329,8 +348,8 @@ def _reason(reason: RejectReason | None, told: Entry) -> str:
     """
     if reason is None:
         return ""
-    return reason.code if told.reason and reason.number in BY_NUMBER else told.reason
+    return reason.code if reported.reason and reason.number in BY_NUMBER else reported.reason
 
 
-def _status(outcome: "ReceiptOutcome") -> str:
+def _status_name(outcome: "ReceiptOutcome") -> str:
     return outcome.state if isinstance(outcome, Interim) else type(outcome).__name__.lower()

@@ -27,7 +27,7 @@ from tallystick.wallet.transport.responses import HexText, problem_of
 T = TypeVar("T")
 HitState = Literal["open", "cleared", "confirmed"]
 
-ANSWER_S: Final = 30.0
+REQUEST_TIMEOUT_S: Final = 30.0
 """Request timeout in seconds, long enough for a case with 1,000 alerts."""
 _DECISIONS: Final[dict[str, HitState]] = {"hit_cleared": "cleared", "hit_confirmed": "confirmed"}
 
@@ -101,12 +101,12 @@ class _Case(Struct, frozen=True):
     history: tuple[_Event, ...] = ()
 
 
-class _Cases(Struct, frozen=True):
+class _CasePage(Struct, frozen=True):
     cases: tuple[_Case, ...]
     next: str | None
 
 
-class _Changed(Struct, frozen=True):
+class _ChangeResponse(Struct, frozen=True):
     version: int
 
 
@@ -136,18 +136,18 @@ class ScreeningHits:
             Unreachable: The books service did not respond.
         """
         query = {"source": "sanctions", "state": "all" if decided else "open"}
-        found: list[ScreeningHit] = []
+        hits: list[ScreeningHit] = []
         cursors: set[str] = set()
         while True:
-            page = await self._call(f"/v1/cases?{urlencode(query)}", _Cases)
+            page = await self._request(f"/v1/cases?{urlencode(query)}", _CasePage)
             for case in page.cases:
-                found += (
-                    it for it in await self.in_case(case.number) if decided or it.state == "open"
+                hits += (
+                    hit for hit in await self.in_case(case.number) if decided or hit.state == "open"
                 )
-                if len(found) >= limit:
-                    return found[:limit]
+                if len(hits) >= limit:
+                    return hits[:limit]
             if page.next is None:
-                return found
+                return hits
             if page.next in cursors:
                 raise Untrusted("the books service returned a cursor that does not advance")
             cursors.add(page.next)
@@ -167,7 +167,7 @@ class ScreeningHits:
             NotFound: The bank has no such case.
             Unreachable: The books service did not respond.
         """
-        return _hits_in(await self._call(f"/v1/cases/{case:d}", _Case))
+        return _group_alerts_by_hit(await self._request(f"/v1/cases/{case:d}", _Case))
 
     async def clear(self, hit: ScreeningHit, reason: str) -> None:
         """Record that a hit is a false positive, so that the party's new payments proceed.
@@ -184,7 +184,7 @@ class ScreeningHits:
             DecisionUnknown: The response was lost.
             Unreachable: The books service could not be reached.
         """
-        await self._decide(hit, "clear_hit", reason)
+        await self._submit_decision(hit, "clear_hit", reason)
 
     async def confirm(self, hit: ScreeningHit, reason: str) -> None:
         """Record that a hit is a true match, so that it stops payments for as long as it is listed.
@@ -199,37 +199,41 @@ class ScreeningHits:
             DecisionUnknown: The response was lost.
             Unreachable: The books service could not be reached.
         """
-        await self._decide(hit, "confirm_hit", reason)
+        await self._submit_decision(hit, "confirm_hit", reason)
 
-    async def _decide(self, hit: ScreeningHit, action: str, reason: str) -> None:
+    async def _submit_decision(self, hit: ScreeningHit, action: str, reason: str) -> None:
         body = msgspec.json.encode({"action": action, "alert": hit.alerts[0], "text": reason})
-        await self._call(f"/v1/cases/{hit.case:d}/history", _Changed, body)
+        await self._request(f"/v1/cases/{hit.case:d}/history", _ChangeResponse, body)
 
-    async def _call(self, path: str, shape: type[T], body: bytes | None = None) -> T:
+    async def _request(self, path: str, response_type: type[T], body: bytes | None = None) -> T:
         """Return the response of the first instance that gives one. A `body` makes it a POST."""
         if not self._books.all:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
         for endpoint in self._books.ordered():
             try:
-                answer = await self._books.call(
-                    endpoint, "GET" if body is None else "POST", path, body=body, timeout_s=ANSWER_S
+                response = await self._books.call(
+                    endpoint,
+                    "GET" if body is None else "POST",
+                    path,
+                    body=body,
+                    timeout_s=REQUEST_TIMEOUT_S,
                 )
-            except Silent as silent:
-                if body is not None and silent.sent:
-                    raise DecisionUnknown(f"the decision has no response: {silent}") from None
+            except Silent as failure:
+                if body is not None and failure.sent:
+                    raise DecisionUnknown(f"the decision has no response: {failure}") from None
                 continue
-            if answer.status != 200:
-                raise _refusal(answer)
+            if response.status != 200:
+                raise _error_from_response(response)
             try:  # A large case has more brackets than `read_json` accepts.
-                return msgspec.json.decode(answer.body, type=shape)
+                return msgspec.json.decode(response.body, type=response_type)
             except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-                raise Untrusted(f"{answer.node} returned a malformed response: {error}") from None
+                raise Untrusted(f"{response.node} returned a malformed response: {error}") from None
         raise Unreachable("the books service did not respond")
 
 
-def _refusal(answer: HttpAnswer) -> WalletError:
+def _error_from_response(response: HttpAnswer) -> WalletError:
     """Return the error in a response, replacing the default hints that concern payments."""
-    error = problem_of(answer)
+    error = problem_of(response)
     if isinstance(error, NotFound):
         return NotFound(error.message, hint="Check the case's number.")
     if isinstance(error, NotAccepted) and error.reason is RejectReason.BAD_FIELD:
@@ -237,21 +241,21 @@ def _refusal(answer: HttpAnswer) -> WalletError:
     return error
 
 
-def _hits_in(case: _Case) -> list[ScreeningHit]:
+def _group_alerts_by_hit(case: _Case) -> list[ScreeningHit]:
     """Group a case's sanctions alerts by hit, omitting erased hits."""
     groups: dict[tuple[str, HitState], list[_Alert]] = {}
-    for alert in sorted(case.alerts, key=lambda each: (each.raised_ms, each.id)):
+    for alert in sorted(case.alerts, key=lambda item: (item.raised_ms, item.id)):
         if alert.hit is not None and alert.hit_state is not None:
             groups.setdefault((alert.hit, alert.hit_state), []).append(alert)
-    found = []
+    hits = []
     for (id_, state), alerts in groups.items():
-        first, ids = alerts[0], tuple(each.id for each in alerts)
+        first, ids = alerts[0], tuple(item.id for item in alerts)
         decisions = tuple(
-            HitDecision(_DECISIONS[each.kind], each.time_ms, each.author, each.text)
-            for each in case.history
-            if each.kind in _DECISIONS and each.alert in ids
+            HitDecision(_DECISIONS[event.kind], event.time_ms, event.author, event.text)
+            for event in case.history
+            if event.kind in _DECISIONS and event.alert in ids
         )
-        found.append(
+        hits.append(
             ScreeningHit(
                 id=id_,
                 case=case.number,
@@ -267,4 +271,4 @@ def _hits_in(case: _Case) -> list[ScreeningHit]:
                 decisions=decisions,
             )
         )
-    return found
+    return hits

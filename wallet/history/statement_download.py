@@ -10,19 +10,19 @@ from tallystick.common.atomic_files import sync_folder
 from tallystick.wallet.errors import BadFile, Unreachable
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.history.entries import Filters
-from tallystick.wallet.history.streaming_response import opened
+from tallystick.wallet.history.streaming_response import open_stream
 from tallystick.wallet.transport.endpoints import Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry
 from tallystick.wallet.transport.tls import Credentials
 
-KINDS: Final = {".xlsx": "xlsx", ".csv": "csv", ".json": "json", ".jsonl": "jsonl"}
+FORMAT_BY_EXTENSION: Final = {".xlsx": "xlsx", ".csv": "csv", ".json": "json", ".jsonl": "jsonl"}
 """Maps file extensions to statement formats."""
 
 
-async def save(
+async def download_statement(
     books: Sequence[EndpointEntry],
     credentials: Credentials,
-    patience: Timeouts,
+    timeouts: Timeouts,
     path: str,
     filters: Filters,
     file: Path,
@@ -30,40 +30,40 @@ async def save(
     """Download a statement from the books service to `file` and return its size in bytes. The file
     extension selects the format.
     """
-    kind = KINDS.get(file.suffix.lower())
+    kind = FORMAT_BY_EXTENSION.get(file.suffix.lower())
     if kind is None:
         raise BadFile(
-            f"{file}: a statement's file name must end in one of {', '.join(KINDS)}",
+            f"{file}: a statement's file name must end in one of {', '.join(FORMAT_BY_EXTENSION)}",
             hint=f"Use {file.with_suffix('.xlsx').name} to open it in a spreadsheet."
             if file.name
             else "Specify a file name.",
         )
     if not books:
         raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
-    said = {name: value for name, value in filters.items() if value is not None} | {"format": kind}
-    silence: Unreachable | None = None
-    for entry in books:
+    query = {name: value for name, value in filters.items() if value is not None} | {"format": kind}
+    last_error: Unreachable | None = None
+    for endpoint in books:
         try:
-            async with opened(
-                entry, f"{path}?{urlencode(said)}", credentials, patience, {}
+            async with open_stream(
+                endpoint, f"{path}?{urlencode(query)}", credentials, timeouts, {}
             ) as content:
-                return await _written(content.iter_any(), file)
+                return await _write_stream_atomically(content.iter_any(), file)
         except Unreachable as error:
-            silence = error
-    raise silence or Unreachable("no books service is configured")
+            last_error = error
+    raise last_error or Unreachable("no books service is configured")
 
 
-async def _written(pieces: AsyncIterator[bytes], file: Path) -> int:
-    part = file.with_name(f".{file.name}.{os.getpid()}.part")
+async def _write_stream_atomically(chunks: AsyncIterator[bytes], file: Path) -> int:
+    temp_file = file.with_name(f".{file.name}.{os.getpid()}.part")
     size = 0
     try:
-        with part.open("xb") as target:
-            async for piece in pieces:
-                size += target.write(piece)
+        with temp_file.open("xb") as target:
+            async for chunk in chunks:
+                size += target.write(chunk)
             target.flush()
             os.fsync(target.fileno())
-        part.replace(file)
+        temp_file.replace(file)
         sync_folder(file.parent)
     finally:
-        part.unlink(missing_ok=True)
+        temp_file.unlink(missing_ok=True)
     return size

@@ -12,12 +12,12 @@ from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.transport.endpoints import HttpAnswer, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry
 from tallystick.wallet.transport.responses import read_json
-from tallystick.wallet.transport.tls import Credentials, authorization, pinned_context
+from tallystick.wallet.transport.tls import Credentials, authorization_header, pinned_context
 
 if TYPE_CHECKING:
     import aiohttp
 
-QUIET_S: Final = 40.0
+READ_TIMEOUT_S: Final = 40.0
 """Read timeout in seconds. The books service sends data at least every 15 s, so a longer silence
 means that the connection is dead.
 """
@@ -25,11 +25,11 @@ PROBLEM_BYTES_MAX: Final = 64 * 1024
 
 
 @asynccontextmanager
-async def opened(
-    entry: EndpointEntry,
+async def open_stream(
+    endpoint: EndpointEntry,
     path: str,
     credentials: Credentials,
-    patience: Timeouts,
+    timeouts: Timeouts,
     headers: Mapping[str, str],
 ) -> "AsyncIterator[aiohttp.StreamReader]":
     """Send a GET request and yield the body of its HTTP 200 response as a stream.
@@ -40,24 +40,28 @@ async def opened(
     import aiohttp
 
     try:
-        bearer = authorization(await credentials.bearer())
+        bearer = authorization_header(await credentials.get_bearer_token())
     except OperationalError as error:
         raise Unreachable(str(error)) from None
-    timeout = aiohttp.ClientTimeout(sock_connect=patience.connect_s, sock_read=QUIET_S)
+    timeout = aiohttp.ClientTimeout(sock_connect=timeouts.connect_s, sock_read=READ_TIMEOUT_S)
     try:
         async with (
             aiohttp.ClientSession(trust_env=False, timeout=timeout) as session,
             session.get(
-                entry.url.rstrip("/") + path,
+                endpoint.url.rstrip("/") + path,
                 headers={**headers, **bearer, **LEVEL_HEADERS},
                 allow_redirects=False,
-                ssl=pinned_context(entry.pins, credentials),
+                ssl=pinned_context(endpoint.pins, credentials),
             ) as response,
         ):
             if response.status != 200:
                 body = await response.content.read(PROBLEM_BYTES_MAX)
-                answer = HttpAnswer(entry.name, response.status, response.content_type, body)
-                read_json(answer, dict[str, Any])  # Raises the error in the problem details.
+                error_response = HttpAnswer(
+                    endpoint.name, response.status, response.content_type, body
+                )
+                read_json(
+                    error_response, dict[str, Any]
+                )  # Raises the error in the problem details.
             yield response.content
     except (aiohttp.ClientError, TimeoutError, ConnectionError) as error:
-        raise Unreachable(f"{entry.name}: {str(error) or type(error).__name__}") from None
+        raise Unreachable(f"{endpoint.name}: {str(error) or type(error).__name__}") from None

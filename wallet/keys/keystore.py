@@ -19,15 +19,15 @@ from typing import Any, Final
 import msgspec
 
 from tallystick.common.atomic_files import sync_folder
-from tallystick.network.proofs.payment_details import kind_of
+from tallystick.network.proofs.payment_details import describe_value_type
 from tallystick.wallet.errors import BadKeystore, NoRights
 from tallystick.wallet.keys import keystore_v1
-from tallystick.wallet.tabular.text_encoding import utf8_of
+from tallystick.wallet.tabular.text_encoding import to_utf8
 
 FILE_BYTES_MAX: Final = 64 * 1024
 """Maximum keystore size. A typical file has about 500 bytes."""
 
-OPENINGS_MAX: Final = 64
+BRACKETS_MAX: Final = 64
 """Maximum number of opening brackets and braces; a keystore has 4. This limits nesting depth, since
 the file is decoded without a schema.
 """
@@ -52,7 +52,7 @@ SCRYPT_N_FAST: Final = 2**12
 guessing.
 """
 
-_FORMS: Final = ("NFC", "NFD", "NFKC", "NFKD")
+_UNICODE_FORMS: Final = ("NFC", "NFD", "NFKC", "NFKD")
 """Unicode normalization forms to try. An umlaut can be one code point or two, and a space can be
 non-breaking.
 """
@@ -60,7 +60,7 @@ non-breaking.
 _HEX_HINT = (
     "Convert hex with bytes.fromhex(…), or open a key file with `LocalSigner.from_keystore`."
 )
-_SENTENCE = (
+_DECRYPT_ERROR_MESSAGE = (
     "Cannot decrypt the keystore: the password is wrong, or the file is not a valid version 3 "
     "keystore."
 )
@@ -71,9 +71,9 @@ def encrypt(private_key: bytes, password: str, fast: bool = False) -> dict[str, 
     derivation and is meant for tests.
     """
     check_private_key(private_key)
-    secret = _password_bytes(password)
+    secret = _encode_password(password)
     rounds = SCRYPT_N_FAST if fast else SCRYPT_N
-    document: dict[str, Any] = _library().create_keyfile_json(
+    document: dict[str, Any] = _import_eth_keyfile().create_keyfile_json(
         private_key, secret, 3, "scrypt", rounds
     )
     return document
@@ -88,42 +88,42 @@ def decrypt(document: Mapping[str, Any], password: str) -> bytes:
     Raises:
         BadKeystore: The file or the password is wrong. The message is the same in both cases.
     """
-    forms = password_forms(password)
+    variants = password_variants(password)
     try:
-        checked = _checked(document)
+        validated = _validate_document(document)
     except (KeyError, TypeError, ValueError, AttributeError, RecursionError):
-        raise BadKeystore(_SENTENCE) from None
-    for secret in forms[: _tries(checked["crypto"]["kdfparams"])]:
+        raise BadKeystore(_DECRYPT_ERROR_MESSAGE) from None
+    for secret in variants[: _max_password_attempts(validated["crypto"]["kdfparams"])]:
         try:
-            opened = _opened(checked, secret)
+            decrypted = _decrypt_validated(validated, secret)
         except Exception:  # noqa: BLE001, S112  # eth-keyfile raises many types; each means the same here
             continue
-        private_key = opened.rjust(32, b"\0")  # In 2016, geth omitted leading zeros.
+        private_key = decrypted.rjust(32, b"\0")  # In 2016, geth omitted leading zeros.
         # The MAC does not cover the IV. A modified IV yields a different key, which only the
         # address reveals.
         with contextlib.suppress(BadKeystore):
             check_private_key(private_key)
-            if address_of(document) in ("", address_of_key(private_key)):
+            if get_stored_address(document) in ("", derive_address(private_key)):
                 return private_key
-    raise BadKeystore(_SENTENCE)
+    raise BadKeystore(_DECRYPT_ERROR_MESSAGE)
 
 
-def password_forms(password: str) -> list[bytes]:
+def password_variants(password: str) -> list[bytes]:
     """Return the password variants to try: unchanged, without a byte order mark and line ending,
     and in each Unicode normalization form.
     """
     if not isinstance(password, str):
         raise BadKeystore(
-            f"The password must be a string, not {kind_of(password)}.",
+            f"The password must be a string, not {describe_value_type(password)}.",
             hint="Decode the bytes first.",
         )
-    as_it_is = _password_bytes(password)
-    bare = password.removeprefix("\ufeff").rstrip("\r\n")
-    others = (unicodedata.normalize(form, bare).encode() for form in _FORMS)
-    return list(dict.fromkeys((as_it_is, bare.encode(), *others)))
+    unchanged = _encode_password(password)
+    stripped = password.removeprefix("\ufeff").rstrip("\r\n")
+    normalized = (unicodedata.normalize(form, stripped).encode() for form in _UNICODE_FORMS)
+    return list(dict.fromkeys((unchanged, stripped.encode(), *normalized)))
 
 
-def _tries(kdfparams: Mapping[str, Any]) -> int:
+def _max_password_attempts(kdfparams: Mapping[str, Any]) -> int:
     """Return how many password variants can be tried within the cost limit for one keystore."""
     if "c" in kdfparams:
         return PBKDF2_ROUNDS_MAX // int(kdfparams["c"])
@@ -138,7 +138,8 @@ def check_private_key(private_key: bytes) -> None:
 
     if not isinstance(private_key, bytes):
         raise BadKeystore(
-            f"The private key must be 32 bytes, not {kind_of(private_key)}.", hint=_HEX_HINT
+            f"The private key must be 32 bytes, not {describe_value_type(private_key)}.",
+            hint=_HEX_HINT,
         )
     if len(private_key) != 32:
         raise BadKeystore("The private key must be exactly 32 bytes.")
@@ -161,25 +162,25 @@ def write_private(path: Path, content: bytes, *, force: bool = False) -> None:
     False.
     """
     try:
-        _write_private(path, content, force)
+        _write_private_atomically(path, content, force)
     except PermissionError as error:
         raise NoRights(f"{path} cannot be written: {error.strerror or error}") from None
 
 
-def _write_private(path: Path, content: bytes, force: bool) -> None:
-    beside = path.with_name(f".{path.name}.{os.getpid()}.new")
-    descriptor = os.open(beside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+def _write_private_atomically(path: Path, content: bytes, force: bool) -> None:
+    temp_file = path.with_name(f".{path.name}.{os.getpid()}.new")
+    descriptor = os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
         with os.fdopen(descriptor, "wb") as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
         if force:
-            beside.replace(path)
+            temp_file.replace(path)
         else:
-            os.link(beside, path)  # Fails atomically if the path already exists.
+            os.link(temp_file, path)  # Fails atomically if the path already exists.
     finally:
-        beside.unlink(missing_ok=True)
+        temp_file.unlink(missing_ok=True)
     sync_folder(path.parent)
 
 
@@ -194,16 +195,16 @@ def load(path: Path) -> dict[str, Any]:
         raise BadKeystore(
             f"{path}: {error.strerror or error}", hint="Check the path and its permissions."
         ) from None
-    openings = content.count(b"[") + content.count(b"{")
-    if len(content) > FILE_BYTES_MAX or openings > OPENINGS_MAX:
-        raise BadKeystore(_SENTENCE)
+    bracket_count = content.count(b"[") + content.count(b"{")
+    if len(content) > FILE_BYTES_MAX or bracket_count > BRACKETS_MAX:
+        raise BadKeystore(_DECRYPT_ERROR_MESSAGE)
     try:
-        return msgspec.json.decode(utf8_of(content), type=dict[str, Any])
+        return msgspec.json.decode(to_utf8(content), type=dict[str, Any])
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError):
-        raise BadKeystore(_SENTENCE) from None
+        raise BadKeystore(_DECRYPT_ERROR_MESSAGE) from None
 
 
-def address_of_key(private_key: bytes) -> str:
+def derive_address(private_key: bytes) -> str:
     """Return a private key's Ethereum address as 40 hex digits: the last 20 bytes of the Keccak
     hash of the public key.
     """
@@ -215,7 +216,7 @@ def address_of_key(private_key: bytes) -> str:
     return digest[-20:].hex()
 
 
-def address_of(document: Mapping[str, Any]) -> str:
+def get_stored_address(document: Mapping[str, Any]) -> str:
     """Return the Ethereum address stored in a keystore, or an empty string if it has none."""
     address = document.get("address")
     return (
@@ -225,25 +226,25 @@ def address_of(document: Mapping[str, Any]) -> str:
     )
 
 
-def _opened(checked: dict[str, Any], secret: bytes) -> bytes:
+def _decrypt_validated(validated: dict[str, Any], secret: bytes) -> bytes:
     """Decrypt a validated keystore and return the private key. Raise an exception if the password
     is wrong.
 
     Some old files use scrypt with a large N and a small r, which OpenSSL rejects. eth-keyfile
     decrypts those.
     """
-    crypto = checked["crypto"]
-    if checked["version"] == 1:
-        return keystore_v1.opened(crypto, secret)
+    crypto = validated["crypto"]
+    if validated["version"] == 1:
+        return keystore_v1.decrypt_private_key(crypto, secret)
     params = crypto["kdfparams"]
     if crypto["kdf"] == "scrypt" and params["n"].bit_length() > 16 * params["r"]:
-        return bytes(_library().decode_keyfile_json(checked, secret))
+        return bytes(_import_eth_keyfile().decode_keyfile_json(validated, secret))
     from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
     from sha3 import keccak_256
 
     ciphertext, derived = (
         bytes.fromhex(crypto["ciphertext"]),
-        keystore_v1.derived(crypto, secret),
+        keystore_v1.derive_key(crypto, secret),
     )
     if keccak_256(derived[16:] + ciphertext).hexdigest() != crypto["mac"]:
         raise ValueError("mac")
@@ -252,7 +253,7 @@ def _opened(checked: dict[str, Any], secret: bytes) -> bytes:
     return decryptor.update(ciphertext) + decryptor.finalize()
 
 
-def _library() -> ModuleType:
+def _import_eth_keyfile() -> ModuleType:
     """Import eth-keyfile lazily and restore the recursion limit afterwards.
 
     Its dependency py_ecc raises Python's recursion limit to 100,000. With that limit, decoding
@@ -265,7 +266,7 @@ def _library() -> ModuleType:
     return keyfile
 
 
-def _password_bytes(password: str) -> bytes:
+def _encode_password(password: str) -> bytes:
     try:
         secret = password.encode()
     except UnicodeEncodeError:
@@ -275,7 +276,7 @@ def _password_bytes(password: str) -> bytes:
     return secret
 
 
-def _checked(document: Mapping[str, Any]) -> dict[str, Any]:
+def _validate_document(document: Mapping[str, Any]) -> dict[str, Any]:
     """Validate a keystore document against all limits and normalize it to the form that eth-keyfile
     reads.
 
@@ -287,57 +288,57 @@ def _checked(document: Mapping[str, Any]) -> dict[str, Any]:
     version = outer.get("version", crypto.get("version"))
     if isinstance(version, bool) or version not in (1, "1", 3, "3"):
         raise ValueError("version")
-    first = int(version) == 1
-    cipher = "aes-128-cbc" if first else "aes-128-ctr"
+    is_v1 = int(version) == 1
+    cipher = "aes-128-cbc" if is_v1 else "aes-128-ctr"
     if crypto["cipher"] != cipher:
         raise ValueError("cipher")
-    ciphertext = _hex(
-        crypto["ciphertext"], keystore_v1.CIPHERTEXT_BYTES if first else CIPHERTEXT_BYTES
+    ciphertext = _parse_hex(
+        crypto["ciphertext"], keystore_v1.CIPHERTEXT_BYTES if is_v1 else CIPHERTEXT_BYTES
     )
-    if not ciphertext or len(_hex(crypto["mac"], 32)) != 32:
+    if not ciphertext or len(_parse_hex(crypto["mac"], 32)) != 32:
         raise ValueError("length")
     params = {str(name).lower(): value for name, value in crypto["kdfparams"].items()}
-    iv = _hex(crypto["cipherparams"]["iv"], 16)
+    iv = _parse_hex(crypto["cipherparams"]["iv"], 16)
     return {
         "version": int(version),
         "crypto": {
             "cipher": cipher,
             "cipherparams": {"iv": iv.rjust(16, b"\0").hex()},
             "ciphertext": ciphertext.hex(),
-            "mac": _hex(crypto["mac"], 32).hex(),
+            "mac": _parse_hex(crypto["mac"], 32).hex(),
             "kdf": crypto["kdf"],
-            "kdfparams": _checked_kdf(crypto["kdf"], params),
+            "kdfparams": _validate_kdf_params(crypto["kdf"], params),
         },
     }
 
 
-def _checked_kdf(kdf: object, params: Mapping[str, Any]) -> dict[str, Any]:
-    salt = _hex(params["salt"], SALT_BYTES_MAX).hex()
-    if _integer(params["dklen"], 32, 32) != 32:
+def _validate_kdf_params(kdf: object, params: Mapping[str, Any]) -> dict[str, Any]:
+    salt = _parse_hex(params["salt"], SALT_BYTES_MAX).hex()
+    if _require_int_in_range(params["dklen"], 32, 32) != 32:
         raise ValueError("dklen")
     if kdf == "scrypt":
-        n = _integer(params["n"], 2, SCRYPT_MEMORY_BYTES_MAX)
-        r = _integer(params["r"], 1, SCRYPT_MEMORY_BYTES_MAX)
-        p = _integer(params["p"], 1, SCRYPT_WORK_MAX)
+        n = _require_int_in_range(params["n"], 2, SCRYPT_MEMORY_BYTES_MAX)
+        r = _require_int_in_range(params["r"], 1, SCRYPT_MEMORY_BYTES_MAX)
+        p = _require_int_in_range(params["p"], 1, SCRYPT_WORK_MAX)
         if n & (n - 1) or 128 * n * r > SCRYPT_MEMORY_BYTES_MAX or n * r * p > SCRYPT_WORK_MAX:
             raise ValueError("scrypt")
         return {"dklen": 32, "n": n, "r": r, "p": p, "salt": salt}
     if kdf == "pbkdf2" and params["prf"] == "hmac-sha256":
-        rounds = _integer(params["c"], 1, PBKDF2_ROUNDS_MAX)
+        rounds = _require_int_in_range(params["c"], 1, PBKDF2_ROUNDS_MAX)
         return {"dklen": 32, "c": rounds, "prf": "hmac-sha256", "salt": salt}
     raise ValueError("kdf")
 
 
-def _integer(value: object, low: int, high: int) -> int:
+def _require_int_in_range(value: object, low: int, high: int) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not low <= value <= high:
         raise ValueError("integer")
     return value
 
 
-def _hex(value: object, bytes_max: int) -> bytes:
+def _parse_hex(value: object, bytes_max: int) -> bytes:
     if not isinstance(value, str):
         raise TypeError("hex")
-    bare = value.removeprefix("0x")
-    if len(bare) > 2 * bytes_max:
+    digits = value.removeprefix("0x")
+    if len(digits) > 2 * bytes_max:
         raise ValueError("hex")
-    return bytes.fromhex("0" + bare if len(bare) % 2 else bare)
+    return bytes.fromhex("0" + digits if len(digits) % 2 else digits)

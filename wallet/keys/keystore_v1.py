@@ -12,7 +12,7 @@ CIPHERTEXT_BYTES: Final = 48
 """A 32-byte key plus one block of padding."""
 
 
-def opened(crypto: Mapping[str, Any], secret: bytes) -> bytes:
+def decrypt_private_key(crypto: Mapping[str, Any], secret: bytes) -> bytes:
     """Decrypt and return the private key. Raise `ValueError` if the password is wrong.
 
     `crypto` must already be validated, with byte fields in hex.
@@ -21,10 +21,10 @@ def opened(crypto: Mapping[str, Any], secret: bytes) -> bytes:
     from cryptography.hazmat.primitives.padding import PKCS7
     from sha3 import keccak_256
 
-    ciphertext, long_key = bytes.fromhex(crypto["ciphertext"]), derived(crypto, secret)
-    if keccak_256(long_key[16:] + ciphertext).hexdigest() != crypto["mac"]:
+    ciphertext, derived_key = bytes.fromhex(crypto["ciphertext"]), derive_key(crypto, secret)
+    if keccak_256(derived_key[16:] + ciphertext).hexdigest() != crypto["mac"]:
         raise ValueError("mac")
-    key: bytes = keccak_256(long_key[:16]).digest()[:16]
+    key: bytes = keccak_256(derived_key[:16]).digest()[:16]
     decryptor = Cipher(
         algorithms.AES(key), modes.CBC(bytes.fromhex(crypto["cipherparams"]["iv"]))
     ).decryptor()
@@ -34,7 +34,7 @@ def opened(crypto: Mapping[str, Any], secret: bytes) -> bytes:
     )
 
 
-def derived(crypto: Mapping[str, Any], secret: bytes) -> bytes:
+def derive_key(crypto: Mapping[str, Any], secret: bytes) -> bytes:
     """Derive a 32-byte key from the password with scrypt or PBKDF2, for any keystore version."""
     params = crypto["kdfparams"]
     salt = bytes.fromhex(params["salt"])

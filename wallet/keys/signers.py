@@ -80,7 +80,7 @@ class LocalSigner:
         """The key's Ethereum address as 40 hex digits, for use with Ethereum tools. It is not a
         ledger account id.
         """
-        return keystore.address_of_key(self._secret.secret)
+        return keystore.derive_address(self._secret.secret)
 
     def sign(self, digest: TxDigest, transaction: Transaction | None = None) -> bytes:
         """Sign a transaction digest.

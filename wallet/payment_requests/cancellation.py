@@ -11,13 +11,13 @@ from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.core.marker_transactions import marker
+from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Proven, Rejected
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import NotAccepted
-from tallystick.wallet.payment_requests.request_payer import TOOK_NO_ID, PayingWallet
+from tallystick.wallet.payment_requests.request_payer import ID_NOT_CONSUMED_REASONS, PayingWallet
 
-_CANCELLATION: Final = Tag(b"tallystick/request-cancellation")
+_CANCELLATION_TAG: Final = Tag(b"tallystick/request-cancellation")
 _NOTE: Final = b"request cancelled".ljust(32, b"\0")
 
 
@@ -36,7 +36,7 @@ async def record_cancellation(
     now_ms = wallet._time_ms()
     if (earlier := await find_cancellation(wallet, request, timeout_s)) is not None:
         return earlier
-    draft = marker(
+    draft = build_marker(
         wallet.terms,
         account=request.payee,
         id_=_marker_id(request),
@@ -46,11 +46,11 @@ async def record_cancellation(
         now_ms=now_ms,
     )
     outcome = await wallet.send_once(draft, timeout_s)
-    if isinstance(outcome, Rejected) and outcome.reason not in TOOK_NO_ID:
+    if isinstance(outcome, Rejected) and outcome.reason not in ID_NOT_CONSUMED_REASONS:
         return outcome.receipt
     reason = outcome.reason if isinstance(outcome, Rejected) else RejectReason.PAST_DEADLINE
     raise NotAccepted(reason, f"the request was not cancelled: {reason.sentence}")
 
 
 def _marker_id(request: PaymentRequest) -> PaymentId:
-    return PaymentId(_CANCELLATION.hash(request.commitment))
+    return PaymentId(_CANCELLATION_TAG.hash(request.commitment))

@@ -9,11 +9,11 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from tallystick.network.proofs.payment_details import payment_in
+from tallystick.network.proofs.payment_details import extract_payment
 from tallystick.network.proofs.uetr_ids import return_ids_of
 from tallystick.network.wire.ids import ParticipantId, PaymentId
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.marker_transactions import note_of
+from tallystick.wallet.core.marker_transactions import get_marker_note
 from tallystick.wallet.core.outcomes import (
     Expired,
     Interim,
@@ -28,7 +28,7 @@ from tallystick.wallet.payment_requests.request_payer import PayingWallet
 from tallystick.wallet.submission.used_ids import NoOutcome
 
 
-class Returned(NamedTuple):
+class ReturnedAmount(NamedTuple):
     """How much of a payment the ISO 20022 gateway has sent back to the payer: the settled and the
     pending amount, in minor units.
     """
@@ -38,57 +38,62 @@ class Returned(NamedTuple):
     """The amount that is reserved, held or queued, and may still settle."""
 
 
-async def returned(
-    wallet: PayingWallet, payment: Entry, used: Iterable[ReceiptOutcome], timeout_s: float | None
-) -> Returned:
+async def fetch_returned_amount(
+    wallet: PayingWallet,
+    payment: Entry,
+    refund_outcomes: Iterable[ReceiptOutcome],
+    timeout_s: float | None,
+) -> ReturnedAmount:
     """Return how much of an incoming payment the bank's ISO 20022 gateway has sent back to the
     payer, or is about to send back.
 
     Args:
-        used: The outcomes under all used refund ids of the payment.
+        refund_outcomes: The outcomes under all used refund ids of the payment.
 
     Raises:
         Unreachable: Neither the nodes nor the books service can say whether a return exists.
         NotAccepted: With NOT_READY, if only the books service can say, and it is behind.
     """
     ids = return_ids_of(payment.id)
-    markers = [outcome for outcome in used if isinstance(outcome, Rejected)]
+    markers = [outcome for outcome in refund_outcomes if isinstance(outcome, Rejected)]
     for id_ in ids:  # A return that has missed its value date is sent again under the next id.
-        own = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
-        if isinstance(own, Settled | Interim):
-            return _amount(own, payment)
-        if isinstance(own, NoOutcome):
-            reserved = [marker.amount_minor or 0 for marker in markers if _note(marker) == id_]
+        own_outcome = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
+        if isinstance(own_outcome, Settled | Interim):
+            return _to_returned_amount(own_outcome, payment)
+        if isinstance(own_outcome, NoOutcome):
+            reserved = [
+                marker.amount_minor or 0 for marker in markers if _get_marker_note(marker) == id_
+            ]
             if reserved or id_ != ids[0]:
-                return Returned(pending_minor=max(reserved, default=0))
+                return ReturnedAmount(pending_minor=max(reserved, default=0))
             return await _from_other_accounts(wallet, payment, ids)
-    return Returned()
+    return ReturnedAmount()
 
 
 async def _from_other_accounts(
     wallet: PayingWallet, payment: Entry, ids: Sequence[PaymentId]
-) -> Returned:
+) -> ReturnedAmount:
     """Return how much of a payment a gateway that pays from another account has sent back."""
-    proven = await _from_root_account(wallet, payment, ids)
+    proven = await _fetch_root_account_return(wallet, payment, ids)
     if proven is not None and any(proven):
         return proven
     if not wallet.books.known:
-        return Returned()
+        return ReturnedAmount()
     try:
-        found = await wallet.books.returned(wallet.account, payment.payment_place)
+        found = await wallet.books.fetch_returned_amount(wallet.account, payment.payment_place)
     # The token may only submit, or the books service is an older release.
     except (Denied, NotFound):
-        return Returned()
+        return ReturnedAmount()
     except (Unreachable, NotAccepted):
         if proven is None:
             raise
         return proven
-    return Returned(int(found.settled_minor), int(found.pending_minor))
+    return ReturnedAmount(int(found.settled_minor), int(found.pending_minor))
 
 
-async def _from_root_account(
+async def _fetch_root_account_return(
     wallet: PayingWallet, payment: Entry, ids: Sequence[PaymentId]
-) -> Returned | None:
+) -> ReturnedAmount | None:
     """Return how much of a payment the bank has sent back to the payer from its own root account.
     Return None if the access token may not look this up or the block was pruned.
     """
@@ -99,21 +104,24 @@ async def _from_root_account(
             for id_ in ids if root != wallet.account else ():
                 outcome = await wallet.reader.resolve(root, id_, None)
                 if not isinstance(outcome, Rejected | Expired):
-                    return _amount(outcome, payment)
-        return Returned()
+                    return _to_returned_amount(outcome, payment)
+        return ReturnedAmount()
     return None
 
 
-def _note(outcome: Rejected) -> bytes:
-    return note_of(decode(outcome.receipt.transaction))
+def _get_marker_note(outcome: Rejected) -> bytes:
+    return get_marker_note(decode(outcome.receipt.transaction))
 
 
-def _amount(outcome: Outcome, payment: Entry) -> Returned:
+def _to_returned_amount(outcome: Outcome, payment: Entry) -> ReturnedAmount:
     if not isinstance(outcome, Settled | Interim):
-        return Returned()
-    paid = payment_in(decode(outcome.receipt.transaction), {})
-    if paid is None or (paid.payee, paid.asset) != (payment.counterparty, payment.asset):
-        return Returned()
+        return ReturnedAmount()
+    transfer = extract_payment(decode(outcome.receipt.transaction), {})
+    if transfer is None or (transfer.payee, transfer.asset) != (
+        payment.counterparty,
+        payment.asset,
+    ):
+        return ReturnedAmount()
     if isinstance(outcome, Settled):
-        return Returned(settled_minor=paid.amount_minor)
-    return Returned(pending_minor=paid.amount_minor)
+        return ReturnedAmount(settled_minor=transfer.amount_minor)
+    return ReturnedAmount(pending_minor=transfer.amount_minor)

@@ -13,14 +13,14 @@ import re
 from decimal import Decimal
 from typing import Any, Final
 
-from tallystick.network.proofs.payment_details import kind_of
-from tallystick.network.proofs.payment_refs import named_by, refund_name
+from tallystick.network.proofs.payment_details import describe_value_type
+from tallystick.network.proofs.payment_refs import encode_refund_reference, get_payment_reference
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
-from tallystick.network.wire.transactions.codec import decode, later_kind
-from tallystick.wallet.argument_checks import refusing
+from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
+from tallystick.wallet.argument_checks import convert_refusals
 from tallystick.wallet.core import hold_builder, tx_builder
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Interim, Outcome, ReceiptOutcome, Rejected, Settled
@@ -42,30 +42,32 @@ from tallystick.wallet.errors import (
     Untrusted,
 )
 from tallystick.wallet.history.cursors import Cursor
-from tallystick.wallet.history.entries import Entry, place_from
-from tallystick.wallet.payment_requests.gateway_returns import returned
+from tallystick.wallet.history.entries import Entry, parse_position
+from tallystick.wallet.payment_requests.gateway_returns import fetch_returned_amount
 from tallystick.wallet.payment_requests.request_payer import (
     PayingWallet,
-    is_reserved,
-    outcome_under,
+    fetch_outcome_by_id,
+    is_id_still_reserved,
 )
-from tallystick.wallet.reads.token_rights import reads_the_ledger
+from tallystick.wallet.reads.token_rights import can_read_ledger
 
-PLACE: Final = re.compile(r"([0-9]{1,13})-([0-9]{1,7})(?:-[0-9]{1,2}|\.([0-9]{1,2}))?")
+POSITION_PATTERN: Final = re.compile(r"([0-9]{1,13})-([0-9]{1,7})(?:-[0-9]{1,2}|\.([0-9]{1,2}))?")
 """Matches a position, an entry's cursor, or a `webhook-id`, whose third number is not the leg."""
 REFUNDS_MAX: Final = 1_000
 """Maximum refund attempts per payment. Each attempt looks up all earlier ones."""
 
-NOT_OURS: Final = "only a payment that this account received can be refunded"
+NOT_RECEIVED_MESSAGE: Final = "only a payment that this account received can be refunded"
 NEW_NAME_HINT: Final = (
     "To make another partial refund, pass a new name (`name=` or `--name`). Nothing was sent."
 )
-NEEDS_REQUEST: Final = (
+REQUEST_REQUIRED_MESSAGE: Final = (
     "a named refund requires the text of the payment request that was paid "
     "(`request=` or `--request`)"
 )
 NOT_SETTLED_HINT: Final = "Test `outcome.paid` first. To end an authorization, call `void`."
-NOT_PROVEN: Final = "the books service reported a payment that no receipt proves; nothing was sent"
+NOT_PROVEN_MESSAGE: Final = (
+    "the books service reported a payment that no receipt proves; nothing was sent"
+)
 
 
 async def refund(
@@ -79,47 +81,69 @@ async def refund(
     leg: int | None = None,
 ) -> Outcome:
     """Implement `Wallet.refund`."""
-    payment = await _proven(wallet, payment, leg)
+    payment = await _fetch_proven_payment(wallet, payment, leg)
     await wallet._know(payment.asset)
-    with refusing():
-        payer, came_minor = _to_refund(wallet, payment)
-        wish_minor = None if amount is None else wallet.terms.minor(amount, payment.asset)
-        height, index = place_from(payment.place)
-        labels = _labels(wallet, payment, name, request)
-        named = refund_name(height, index, labels[0])
+    with convert_refusals():
+        payer, received_minor = _get_payer_and_amount(wallet, payment)
+        requested_minor = None if amount is None else wallet.terms.minor(amount, payment.asset)
+        height, index = parse_position(payment.place)
+        labels = _build_refund_labels(wallet, payment, name, request)
+        refund_reference = encode_refund_reference(height, index, labels[0])
     # A held refund counts as refunded, because the payee takes no further step before it is
     # released.
-    given_minor = number = 0
-    last: Settled | Interim | None = None
+    refunded_total_minor = attempt = 0
+    last_refund: Settled | Interim | None = None
     cancelled: Rejected | None = None
-    used: list[ReceiptOutcome] = []
+    earlier_outcomes: list[ReceiptOutcome] = []
 
-    async def left_minor() -> int:
-        return came_minor - given_minor - sum(await returned(wallet, payment, used, timeout_s))
+    async def fetch_refundable_minor() -> int:
+        return (
+            received_minor
+            - refunded_total_minor
+            - sum(await fetch_returned_amount(wallet, payment, earlier_outcomes, timeout_s))
+        )
 
-    while number < REFUNDS_MAX:
-        id_ = refund_id(height, index, number)
+    while attempt < REFUNDS_MAX:
+        id_ = refund_id(height, index, attempt)
         now_ms = wallet._time_ms()
-        found = await _refunded(wallet, payment, id_, now_ms, timeout_s)
-        if found is not None:
-            number += 1
-            used.append(found)
-            if isinstance(found, Settled | Interim) and _is_of_leg(found, payment):
-                given = _amount_minor(found)
-                if _has_label(found, payment, name, labels):
-                    return _repeated(_same(found, wish_minor or await left_minor(), name), may_wait)
-                given_minor += given
-                last = last if isinstance(last, Interim) else found
-            elif isinstance(found, Rejected) and _is_cancelled_refund(found, payment, named):
-                cancelled = found
+        earlier = await _fetch_refund_outcome(wallet, payment, id_, now_ms, timeout_s)
+        if earlier is not None:
+            attempt += 1
+            earlier_outcomes.append(earlier)
+            if isinstance(earlier, Settled | Interim) and _is_same_leg(earlier, payment):
+                earlier_minor = _read_refund_amount_minor(earlier)
+                if _has_label(earlier, payment, name, labels):
+                    return _replay_earlier_refund(
+                        _check_same_amount(
+                            earlier, requested_minor or await fetch_refundable_minor(), name
+                        ),
+                        may_wait,
+                    )
+                refunded_total_minor += earlier_minor
+                last_refund = last_refund if isinstance(last_refund, Interim) else earlier
+            elif isinstance(earlier, Rejected) and _is_cancelled_refund(
+                earlier, payment, refund_reference
+            ):
+                cancelled = earlier
             continue
         if cancelled is not None:
             return cancelled  # A late retry must not undo the cancellation.
-        if last is not None and given_minor >= came_minor and wish_minor is None and not name:
-            return _repeated(last, may_wait)  # Named refunds already cover the full amount.
-        part_minor = _part(wallet, payment, wish_minor, await left_minor())
-        draft = _draft(wallet, payer, part_minor, payment.asset, id_, now_ms, named, may_wait)
-        outcome = await _send(wallet, draft, timeout_s, may_wait)
+        if (
+            last_refund is not None
+            and refunded_total_minor >= received_minor
+            and requested_minor is None
+            and not name
+        ):
+            return _replay_earlier_refund(
+                last_refund, may_wait
+            )  # Named refunds already cover the full amount.
+        refund_minor = _resolve_refund_amount(
+            wallet, payment, requested_minor, await fetch_refundable_minor()
+        )
+        draft = _build_refund(
+            wallet, payer, refund_minor, payment.asset, id_, now_ms, refund_reference, may_wait
+        )
+        outcome = await _send_refund(wallet, draft, timeout_s, may_wait)
         if not (isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN):
             return outcome
         # A concurrent refund took this id: count it, then use the next one.
@@ -128,7 +152,7 @@ async def refund(
     )
 
 
-async def refunded_minor(
+async def fetch_refund_totals(
     wallet: PayingWallet, payment: Entry, timeout_s: float | None
 ) -> tuple[int, int]:
     """Return the totals of a payment's settled refunds and of its held refunds, in minor units.
@@ -138,61 +162,63 @@ async def refunded_minor(
     Raises:
         Unreachable: Neither the nodes nor the books service can say which refunds exist.
     """
-    height, index = place_from(payment.place)
+    height, index = parse_position(payment.place)
     settled_minor = held_minor = 0
-    used = []
-    for number in range(REFUNDS_MAX):
-        found = await outcome_under(wallet, refund_id(height, index, number), timeout_s)
-        if found is None:
+    earlier_outcomes = []
+    for attempt in range(REFUNDS_MAX):
+        outcome = await fetch_outcome_by_id(wallet, refund_id(height, index, attempt), timeout_s)
+        if outcome is None:
             break
-        used.append(found)
-        if not _is_of_leg(found, payment):
+        earlier_outcomes.append(outcome)
+        if not _is_same_leg(outcome, payment):
             continue
-        if isinstance(found, Settled):
-            settled_minor += _amount_minor(found)
-        elif isinstance(found, Interim):
-            held_minor += _amount_minor(found)
-    back = await returned(wallet, payment, used, timeout_s)
-    return settled_minor + back.settled_minor, held_minor + back.pending_minor
+        if isinstance(outcome, Settled):
+            settled_minor += _read_refund_amount_minor(outcome)
+        elif isinstance(outcome, Interim):
+            held_minor += _read_refund_amount_minor(outcome)
+    returns = await fetch_returned_amount(wallet, payment, earlier_outcomes, timeout_s)
+    return settled_minor + returns.settled_minor, held_minor + returns.pending_minor
 
 
-def _is_of_leg(found: ReceiptOutcome, payment: Entry) -> bool:
+def _is_same_leg(outcome: ReceiptOutcome, payment: Entry) -> bool:
     """Return False for a refund of another leg that the account received in the same payment."""
-    return found.asset in (None, payment.asset)
+    return outcome.asset in (None, payment.asset)
 
 
-def _is_cancelled_refund(outcome: Rejected, payment: Entry, named: bytes) -> bool:
+def _is_cancelled_refund(outcome: Rejected, payment: Entry, refund_reference: bytes) -> bool:
     """Return whether the refunding account cancelled this refund while it was held."""
-    if outcome.reason is not RejectReason.CANCELLED or not _is_of_leg(outcome, payment):
+    if outcome.reason is not RejectReason.CANCELLED or not _is_same_leg(outcome, payment):
         return False
     raw = outcome.receipt.transaction
-    return later_kind(raw) is None and named_by(decode(raw)) == named
+    return (
+        unknown_kind_number(raw) is None and get_payment_reference(decode(raw)) == refund_reference
+    )
 
 
-def _amount_minor(found: Settled | Interim) -> int:
+def _read_refund_amount_minor(outcome: Settled | Interim) -> int:
     """Return the amount of an earlier refund in minor units. Raise `NotSent` if this release cannot
     decode that refund, because guessing its amount could lead to refunding too much.
     """
-    if later_kind(found.receipt.transaction) is not None:
+    if unknown_kind_number(outcome.receipt.transaction) is not None:
         detail = (
             "a newer release has refunded this payment; upgrade tallystick to count that refund"
         )
         raise NotSent(RejectReason.BAD_FIELD, detail)
-    return found.amount_minor or 0
+    return outcome.amount_minor or 0
 
 
-def _draft(
+def _build_refund(
     wallet: PayingWallet,
     payer: AccountId,
     amount_minor: int,
     asset: str,
     id_: PaymentId,
     now_ms: int,
-    named: bytes,
+    refund_reference: bytes,
     may_wait: bool,
 ) -> Transaction:
     """Return the unsigned refund."""
-    common: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "account": wallet.account,
         "creditor": payer,
         "amount": wallet.terms.text(amount_minor, asset),
@@ -201,133 +227,141 @@ def _draft(
         "now_ms": now_ms,
     }
     if may_wait:
-        return hold_builder.payment(wallet.terms, request=named, **common)
-    return tx_builder.transfer(wallet.terms, payload_root=named, **common)
+        return hold_builder.build_payment(wallet.terms, request=refund_reference, **fields)
+    return tx_builder.transfer(wallet.terms, payload_root=refund_reference, **fields)
 
 
-async def _send(
+async def _send_refund(
     wallet: PayingWallet, draft: Transaction, timeout_s: float | None, may_wait: bool
 ) -> Outcome:
     if not may_wait:
         return await wallet.send_once(draft, timeout_s)
     try:
         return await wallet.send_once(draft, timeout_s, "ordered")
-    except OutcomeUnknown as unknown:  # A concurrent call may have sent the same refund.
-        return await wallet._waiting_instead(unknown, draft)
+    except OutcomeUnknown as error:  # A concurrent call may have sent the same refund.
+        return await wallet._recover_held_outcome(error, draft)
 
 
-def _repeated(found: Settled | Interim, may_wait: bool) -> Settled | Interim:
+def _replay_earlier_refund(outcome: Settled | Interim, may_wait: bool) -> Settled | Interim:
     """Return an earlier refund's outcome as the result of a repeated refund call.
 
     If that refund is held for manual review and the caller did not pass `may_wait`, raise `Held`
     instead.
     """
-    if isinstance(found, Interim) and not may_wait:
-        raise Held(found, "An earlier refund of this payment is not final")
-    return found
+    if isinstance(outcome, Interim) and not may_wait:
+        raise Held(outcome, "An earlier refund of this payment is not final")
+    return outcome
 
 
-async def _refunded(
+async def _fetch_refund_outcome(
     wallet: PayingWallet, payment: Entry, id_: PaymentId, now_ms: int, timeout_s: float | None
 ) -> ReceiptOutcome | None:
     """Return the outcome of the refund with this id, or None if the id is unused."""
     try:
-        return await outcome_under(wallet, id_, timeout_s)
+        return await fetch_outcome_by_id(wallet, id_, timeout_s)
     except Unreachable:
         # The id's history is unavailable. A refund is never older than its payment, so for a recent
         # payment the ledger still rejects a duplicate.
         receipt = payment.receipt
         paid_ms = payment.time_ms if receipt is None else receipt.block.header.time_ms
-        if is_reserved(wallet, paid_ms, now_ms):
+        if is_id_still_reserved(wallet, paid_ms, now_ms):
             return None
         raise
 
 
-async def _proven(wallet: PayingWallet, payment: Entry | Settled | str, leg: int | None) -> Entry:
+async def _fetch_proven_payment(
+    wallet: PayingWallet, payment: Entry | Settled | str, leg: int | None
+) -> Entry:
     """Return the payment as proven by its receipt, so that a dishonest books service cannot
     redirect the refund.
     """
     if isinstance(payment, Settled):
         payment = f"{payment.receipt.outcome.height}-{payment.receipt.outcome.index}"
     if isinstance(payment, str):
-        return await _entry_at(wallet, payment, leg)
+        return await _fetch_entry_at_position(wallet, payment, leg)
     if not isinstance(payment, Entry):
         detail = (
             "only a settled payment can be refunded; expected its entry, its position or a "
-            f"`Settled` outcome, not {kind_of(payment)}"
+            f"`Settled` outcome, not {describe_value_type(payment)}"
         )
         raise NotSent(RejectReason.BAD_FIELD, detail, hint=NOT_SETTLED_HINT)
     if leg not in (None, payment.leg):
-        return await _entry_at(wallet, payment.payment_place, leg)
+        return await _fetch_entry_at_position(wallet, payment.payment_place, leg)
     if payment.account != wallet.account:
-        raise NotSent(RejectReason.BAD_FIELD, NOT_OURS)
+        raise NotSent(RejectReason.BAD_FIELD, NOT_RECEIVED_MESSAGE)
     if payment.receipt is not None:
         return payment
-    true = await _entry_at(wallet, payment.place, payment.leg)
-    told = payment.counterparty, payment.moved, payment.asset
-    if told != (true.counterparty, true.moved, true.asset):
-        raise Untrusted(NOT_PROVEN)
-    return true
+    proven = await _fetch_entry_at_position(wallet, payment.place, payment.leg)
+    reported = payment.counterparty, payment.moved, payment.asset
+    if reported != (proven.counterparty, proven.moved, proven.asset):
+        raise Untrusted(NOT_PROVEN_MESSAGE)
+    return proven
 
 
-async def _entry_at(wallet: PayingWallet, place: str, leg: int | None = None) -> Entry:
+async def _fetch_entry_at_position(
+    wallet: PayingWallet, position: str, leg: int | None = None
+) -> Entry:
     """Fetch the account's history entry at a ledger position, such as 48210-17, and verify its
     receipt.
 
     Verification is skipped only if the nodes confirm that the access token cannot read receipts.
     """
-    found = PLACE.fullmatch(place.strip())
-    if found is None:
+    match = POSITION_PATTERN.fullmatch(position.strip())
+    if match is None:
         raise NotSent(
             RejectReason.BAD_FIELD,
-            f"{place!r} is not a valid position; expected a value such as 48210-17",
+            f"{position!r} is not a valid position; expected a value such as 48210-17",
         )
-    height, index = int(found[1]), int(found[2])
-    if found[3] is not None:
-        if leg not in (None, own_leg := int(found[3]) // 2):
-            raise NotSent(RejectReason.BAD_FIELD, f"{place} is leg {own_leg}, not leg {leg}")
-        leg = own_leg
-    entries = await _look_up(wallet, height, index)
+    height, index = int(match[1]), int(match[2])
+    if match[3] is not None:
+        if leg not in (None, position_leg := int(match[3]) // 2):
+            raise NotSent(
+                RejectReason.BAD_FIELD, f"{position} is leg {position_leg}, not leg {leg}"
+            )
+        leg = position_leg
+    entries = await _fetch_position_entries(wallet, height, index)
     if not entries:
         await wallet.books.catch_up(wallet.account, height)
-        entries = await _look_up(wallet, height, index)
+        entries = await _fetch_position_entries(wallet, height, index)
     if not entries:
-        raise NotFound(f"This account received no payment at position {place}.")
-    return _chosen_leg(entries, leg)
+        raise NotFound(f"This account received no payment at position {position}.")
+    return _select_leg(entries, leg)
 
 
-def _chosen_leg(entries: list[Entry], leg: int | None) -> Entry:
+def _select_leg(entries: list[Entry], leg: int | None) -> Entry:
     """Select the leg to refund among an account's entries for one payment."""
-    received = [each for each in entries if each.received]
-    chosen = [each for each in received if leg in (None, each.leg)]
-    if len(chosen) == 1 or not received:
-        return (chosen or entries)[0]
-    own = " and ".join(f"leg {each.leg} ({each.amount} {each.asset})" for each in received)
-    detail = f"this account received {own} of the payment, and can refund only what it received"
+    received = [entry for entry in entries if entry.received]
+    matching = [entry for entry in received if leg in (None, entry.leg)]
+    if len(matching) == 1 or not received:
+        return (matching or entries)[0]
+    received_text = " and ".join(
+        f"leg {entry.leg} ({entry.amount} {entry.asset})" for entry in received
+    )
+    detail = f"this account received {received_text} of the payment, and can refund only what it received"
     hint = "Name one of those legs (`leg=` or `--leg`). Each other payee refunds its own leg."
     raise NotSent(RejectReason.BAD_FIELD, detail, hint=hint)
 
 
-async def _look_up(wallet: PayingWallet, height: int, index: int) -> list[Entry]:
+async def _fetch_position_entries(wallet: PayingWallet, height: int, index: int) -> list[Entry]:
     """Return the account's entries at a position: one for each leg that involves it."""
-    before = Cursor(height, index, 0).previous_place
+    cursor = Cursor(height, index, 0).previous_position
     try:
-        lines = await wallet.history(after=before, newest_first=False, limit=1, receipts=True)
+        entries = await wallet.history(after=cursor, newest_first=False, limit=1, receipts=True)
     except Denied:
-        lines = await wallet.history(after=before, newest_first=False, limit=1, receipts=False)
-        if await reads_the_ledger(wallet.endpoints, wallet.checker):
-            raise Untrusted(NOT_PROVEN) from None
-    return [each for each in lines if each.payment_place == f"{height}-{index}"]
+        entries = await wallet.history(after=cursor, newest_first=False, limit=1, receipts=False)
+        if await can_read_ledger(wallet.endpoints, wallet.checker):
+            raise Untrusted(NOT_PROVEN_MESSAGE) from None
+    return [entry for entry in entries if entry.payment_place == f"{height}-{index}"]
 
 
-def _to_refund(wallet: PayingWallet, payment: Entry) -> tuple[AccountId, int]:
+def _get_payer_and_amount(wallet: PayingWallet, payment: Entry) -> tuple[AccountId, int]:
     """Return the account to refund and the received amount in minor units."""
     if payment.account != wallet.account or payment.counterparty is None or not payment.received:
-        raise Refused(RejectReason.BAD_FIELD, NOT_OURS)
+        raise Refused(RejectReason.BAD_FIELD, NOT_RECEIVED_MESSAGE)
     return payment.counterparty, wallet.terms.minor(payment.moved, payment.asset)
 
 
-def _labels(
+def _build_refund_labels(
     wallet: PayingWallet, payment: Entry, name: str, request: PaymentRequest | None
 ) -> list[bytes]:
     """Return the 12-byte labels that a refund with this name can have. A new one gets the first.
@@ -336,50 +370,58 @@ def _labels(
     name cannot be guessed without it. A deal has no request, and a split's other payees need not
     have it, so their labels are unkeyed.
     """
-    place = payment.payment_place
+    position = payment.payment_place
     if not (payment.request and name):
-        return [refund_label(place, name, b"")]
-    unkeyed = [unkeyed_label(place, name)] if len(payment.legs) > 1 else []
-    known = request or wallet.books.orders.find(payment.request)
-    if known is not None and known.commitment == payment.request:
-        return [refund_label(place, name, known.secret), *unkeyed]
-    if known is not None or not unkeyed:
-        raise Refused(RejectReason.BAD_FIELD, NEEDS_REQUEST)
-    return unkeyed
+        return [refund_label(position, name, b"")]
+    unkeyed_labels = [unkeyed_label(position, name)] if len(payment.legs) > 1 else []
+    payment_request = request or wallet.books.orders.find(payment.request)
+    if payment_request is not None and payment_request.commitment == payment.request:
+        return [refund_label(position, name, payment_request.secret), *unkeyed_labels]
+    if payment_request is not None or not unkeyed_labels:
+        raise Refused(RejectReason.BAD_FIELD, REQUEST_REQUIRED_MESSAGE)
+    return unkeyed_labels
 
 
 def _has_label(earlier: Settled | Interim, payment: Entry, name: str, labels: list[bytes]) -> bool:
     """Return whether an earlier refund has this name. Raise `NotSent` if only the payment request's
     secret could tell.
     """
-    named = named_by(decode(earlier.receipt.transaction))
-    if named in (refund_name(*place_from(payment.place), label) for label in labels):
+    refund_reference = get_payment_reference(decode(earlier.receipt.transaction))
+    if refund_reference in (
+        encode_refund_reference(*parse_position(payment.place), label) for label in labels
+    ):
         return True
-    if labels == [unkeyed_label(payment.payment_place, name)] and is_keyed(named[-LABEL_BYTES:]):
-        raise NotSent(RejectReason.BAD_FIELD, NEEDS_REQUEST)
+    if labels == [unkeyed_label(payment.payment_place, name)] and is_keyed(
+        refund_reference[-LABEL_BYTES:]
+    ):
+        raise NotSent(RejectReason.BAD_FIELD, REQUEST_REQUIRED_MESSAGE)
     return False
 
 
-def _part(wallet: PayingWallet, payment: Entry, wish_minor: int | None, left_minor: int) -> int:
+def _resolve_refund_amount(
+    wallet: PayingWallet, payment: Entry, requested_minor: int | None, refundable_minor: int
+) -> int:
     """Return the amount to refund in minor units. Raise `RefundTooLarge` if it exceeds the
     refundable amount.
     """
-    if left_minor <= 0 or (wish_minor or 0) > left_minor:
-        left = wallet.terms.text(max(0, left_minor), payment.asset)
-        raise RefundTooLarge(Decimal(left), payment.asset)
-    return wish_minor or left_minor
+    if refundable_minor <= 0 or (requested_minor or 0) > refundable_minor:
+        refundable = wallet.terms.text(max(0, refundable_minor), payment.asset)
+        raise RefundTooLarge(Decimal(refundable), payment.asset)
+    return requested_minor or refundable_minor
 
 
-def _same(found: Settled | Interim, wish_minor: int, name: str) -> Settled | Interim:
+def _check_same_amount(
+    outcome: Settled | Interim, requested_minor: int, name: str
+) -> Settled | Interim:
     """Check that a repeated refund has the same amount as the earlier refund with the same name,
     and return the earlier outcome.
 
     Raise `NotSent` if the amounts differ, for example if the earlier refund was partial and the
     full remainder is requested now.
     """
-    if wish_minor == found.amount_minor:
-        return found
-    how = "under this name" if name else "without a name"
-    held = " (held for manual review)" if isinstance(found, Interim) else ""
-    detail = f"{found.amount} {found.asset} was already refunded {how}{held}"
+    if requested_minor == outcome.amount_minor:
+        return outcome
+    name_text = "under this name" if name else "without a name"
+    held_note = " (held for manual review)" if isinstance(outcome, Interim) else ""
+    detail = f"{outcome.amount} {outcome.asset} was already refunded {name_text}{held_note}"
     raise NotSent(RejectReason.ID_TAKEN, detail, hint=NEW_NAME_HINT)

@@ -23,7 +23,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Transaction
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.wallet.argument_checks import id_from, refusing
+from tallystick.wallet.argument_checks import convert_refusals, parse_or_generate_id
 from tallystick.wallet.core import hold_builder, instruction_builder, tx_builder
 from tallystick.wallet.core.advice import WITHDRAWN_REASONS
 from tallystick.wallet.core.held_error import Held
@@ -37,11 +37,11 @@ from tallystick.wallet.core.outcomes import (
     before,
 )
 from tallystick.wallet.core.payment_request import (
-    CLOCK_MS,
-    ENDED,
+    CLOCK_SKEW_MS,
+    EXPIRED_MESSAGE,
     PaymentRequest,
     amount_to_pay,
-    legs_for,
+    build_request_legs,
 )
 from tallystick.wallet.errors import (
     Archived,
@@ -60,12 +60,12 @@ from tallystick.wallet.verification.response_checks import Checker
 
 ATTEMPTS_MAX: Final = 1_000
 """Maximum attempts per payer and request. Each call looks up all earlier rejected attempts."""
-LOOK_S: Final = 3.0
+LOOKUP_TIMEOUT_S: Final = 3.0
 """Timeout in seconds for the optional lookup, which only avoids an extra rejection in the
 history.
 """
 
-TOOK_NO_ID: Final = frozenset(
+ID_NOT_CONSUMED_REASONS: Final = frozenset(
     {RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN}
 )
 """Rejection reasons that do not consume the transaction's id."""
@@ -101,8 +101,8 @@ class PayingWallet(Protocol):
     async def history(
         self, *, after: str, newest_first: bool, limit: int, receipts: bool
     ) -> Sequence[Entry]: ...
-    async def _waiting_instead(
-        self, unknown: OutcomeUnknown, meant: Transaction | None
+    async def _recover_held_outcome(
+        self, error: OutcomeUnknown, intended_transaction: Transaction | None
     ) -> Interim: ...
     async def _know(self, asset: str) -> None: ...
     async def _require_instructions(self, what: str) -> None: ...
@@ -120,40 +120,49 @@ async def pay_request(
     again: bool = False,
 ) -> Outcome:
     """Implement `Wallet.pay_request`."""
-    asked = PaymentRequest.read(request) if isinstance(request, str) else request
-    if asked.form > 1 or review_until is not None:
+    payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
+    if payment_request.form > 1 or review_until is not None:
         await wallet._require_instructions("This payment")
-    if (paid := await confirm_unless_paid(wallet, asked, id_, timeout_s)) is not None:
-        return paid
-    await wallet._know(asked.asset)
-    with refusing():
-        minor = amount_to_pay(asked, amount, wallet.terms.exponents)
-        if id_ is not None and not asked.several:
+    if (
+        earlier_outcome := await verify_unless_paid(wallet, payment_request, id_, timeout_s)
+    ) is not None:
+        return earlier_outcome
+    await wallet._know(payment_request.asset)
+    with convert_refusals():
+        amount_minor = amount_to_pay(payment_request, amount, wallet.terms.exponents)
+        if id_ is not None and not payment_request.several:
             raise Refused(
                 RejectReason.BAD_FIELD,
                 "this payment request can be paid only once, so the wallet derives the "
                 "payment id from it; do not pass an id",
             )
-    drawn = token_hex(32) if asked.several and id_ is None else None
-    named = id_from(drawn or id_) if asked.several else b""
-    for number in range(ATTEMPTS_MAX):
-        attempt = asked.attempt(wallet.account, number, named)
+    random_id = token_hex(32) if payment_request.several and id_ is None else None
+    idempotency_key = parse_or_generate_id(random_id or id_) if payment_request.several else b""
+    for attempt_number in range(ATTEMPTS_MAX):
+        attempt_id = payment_request.attempt(wallet.account, attempt_number, idempotency_key)
         try:
-            outcome = await _attempt(
-                wallet, asked, minor, attempt, timeout_s, may_wait, not drawn, review_until
+            outcome = await _attempt_payment(
+                wallet,
+                payment_request,
+                amount_minor,
+                attempt_id,
+                timeout_s,
+                may_wait,
+                not random_id,
+                review_until,
             )
         except WalletError as error:
-            if drawn and error.reference is not None:
-                error.hint = (
-                    f"Each call pays this request again. To retry this payment, pass id={drawn!r}."
-                )
+            if random_id and error.reference is not None:
+                error.hint = f"Each call pays this request again. To retry this payment, pass id={random_id!r}."
                 error.add_note(f"hint: {error.hint}")
             raise
-        if not ended_before(outcome):
+        if not has_failed_earlier(outcome):
             return outcome
         if not again and isinstance(outcome, Rejected) and outcome.reason in WITHDRAWN_REASONS:
-            later = await _latest_attempt(wallet, asked, named, number + 1, timeout_s)
-            return outcome if later is None else later
+            later_outcome = await _fetch_latest_attempt(
+                wallet, payment_request, idempotency_key, attempt_number + 1, timeout_s
+            )
+            return outcome if later_outcome is None else later_outcome
     detail = (
         f"{ATTEMPTS_MAX} attempts to pay this request were rejected; ask the payee for a new "
         "request"
@@ -161,9 +170,9 @@ async def pay_request(
     raise NotSent(RejectReason.BAD_FIELD, detail)
 
 
-async def confirm_unless_paid(
+async def verify_unless_paid(
     wallet: PayingWallet,
-    asked: PaymentRequest,
+    request: PaymentRequest,
     id_: PaymentId | str | None,
     timeout_s: float | None,
 ) -> Settled | None:
@@ -173,28 +182,34 @@ async def confirm_unless_paid(
     else raise `NotSent`. A payer who was only told to get a new request would pay twice.
     """
     try:
-        await wallet.verify_request(asked, timeout_s=timeout_s)
-    except NotSent as refusal:
-        if refusal.reason is not RejectReason.BAD_SIGNATURE or (asked.several and id_ is None):
+        await wallet.verify_request(request, timeout_s=timeout_s)
+    except NotSent as error:
+        if error.reason is not RejectReason.BAD_SIGNATURE or (request.several and id_ is None):
             raise
-        named = id_from(id_) if asked.several else b""
-        latest = await _latest_attempt(wallet, asked, named, 0, timeout_s)
+        idempotency_key = parse_or_generate_id(id_) if request.several else b""
+        latest = await _fetch_latest_attempt(wallet, request, idempotency_key, 0, timeout_s)
         if isinstance(latest, Settled):
             return latest
         raise
     return None
 
 
-async def _latest_attempt(
-    wallet: PayingWallet, asked: PaymentRequest, named: bytes, first: int, timeout_s: float | None
+async def _fetch_latest_attempt(
+    wallet: PayingWallet,
+    request: PaymentRequest,
+    idempotency_key: bytes,
+    first_number: int,
+    timeout_s: float | None,
 ) -> FinalOutcome | None:
-    """Return the outcome of the payer's latest attempt with at least the number `first`, or None if
-    there is no such attempt. Raise `Held` if it is not final.
+    """Return the outcome of the payer's latest attempt with at least the number `first_number`, or
+    None if there is no such attempt. Raise `Held` if it is not final.
     """
     latest = None
     wallet.used_ids.expire_cached_height()
-    for number in range(first, ATTEMPTS_MAX):
-        outcome = await done_under(wallet, asked.attempt(wallet.account, number, named), timeout_s)
+    for number in range(first_number, ATTEMPTS_MAX):
+        outcome = await fetch_final_outcome_by_id(
+            wallet, request.attempt(wallet.account, number, idempotency_key), timeout_s
+        )
         if outcome is None:
             break
         latest = outcome
@@ -203,11 +218,11 @@ async def _latest_attempt(
     return latest
 
 
-async def _attempt(
+async def _attempt_payment(
     wallet: PayingWallet,
-    asked: PaymentRequest,
-    minor: int,
-    attempt: PaymentId,
+    request: PaymentRequest,
+    amount_minor: int,
+    attempt_id: PaymentId,
     timeout_s: float | None,
     may_wait: bool,
     may_repeat: bool,
@@ -221,87 +236,95 @@ async def _attempt(
     # The deadline starts now. If the process is suspended before it signs, the transaction expires
     # and pays nothing.
     now_ms = wallet._time_ms()
-    has_ended = now_ms >= asked.until_ms
-    is_instruction = asked.form > 1 or review_until is not None
+    has_expired = now_ms >= request.until_ms
+    is_instruction = request.form > 1 or review_until is not None
     # No attempt is older than the request. While the ledger still reserves all ids used since then,
     # it prevents a second payment by itself and the lookup is optional. This does not hold for
     # a holdable `Payment`, whose deadline is later.
     is_holdable = may_wait and not is_instruction
     if may_repeat and (
-        has_ended or is_holdable or not is_reserved(wallet, asked.made_s * 1_000, now_ms)
+        has_expired
+        or is_holdable
+        or not is_id_still_reserved(wallet, request.made_s * 1_000, now_ms)
     ):
-        found = await done_under(wallet, attempt, timeout_s)
-        if found is not None:
-            return found
+        earlier = await fetch_final_outcome_by_id(wallet, attempt_id, timeout_s)
+        if earlier is not None:
+            return earlier
     elif may_repeat and wallet.looks_before_repeating:
-        look_s = LOOK_S if timeout_s is None else min(LOOK_S, timeout_s)
+        lookup_timeout_s = (
+            LOOKUP_TIMEOUT_S if timeout_s is None else min(LOOKUP_TIMEOUT_S, timeout_s)
+        )
         with suppress(Unreachable, Archived):  # The ledger prevents a second payment anyway.
-            if (found := await done_under(wallet, attempt, look_s)) is not None:
-                return found
-    if has_ended:
-        raise NotSent(RejectReason.SETTLE_BY_PASSED, ENDED)
+            if (
+                earlier := await fetch_final_outcome_by_id(wallet, attempt_id, lookup_timeout_s)
+            ) is not None:
+                return earlier
+    if has_expired:
+        raise NotSent(RejectReason.SETTLE_BY_PASSED, EXPIRED_MESSAGE)
     payment = (
-        _instruction(wallet, asked, minor, attempt, now_ms, may_wait, review_until)
+        _build_instruction(
+            wallet, request, amount_minor, attempt_id, now_ms, may_wait, review_until
+        )
         if is_instruction
-        else _payment(wallet, asked, minor, attempt, now_ms, may_wait)
+        else _build_payment(wallet, request, amount_minor, attempt_id, now_ms, may_wait)
     )
     outcome = await wallet.send_once(payment, timeout_s, "ordered" if may_wait else "final")
     if isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN:
         # The earlier attempt had a different amount or type.
-        first = await done_under(wallet, attempt, timeout_s)
-        if first is None:
-            sentence = (
+        first_outcome = await fetch_final_outcome_by_id(wallet, attempt_id, timeout_s)
+        if first_outcome is None:
+            message = (
                 "An earlier attempt to pay this request exists, but its outcome could not be "
                 "retrieved."
             )
             raise OutcomeUnknown(
-                sentence,
+                message,
                 outcome.reference,
                 hint="Repeat the call to retrieve the outcome of the earlier attempt.",
             )
-        return first
+        return first_outcome
     return outcome
 
 
-def _payment(
+def _build_payment(
     wallet: PayingWallet,
-    asked: PaymentRequest,
-    minor: int,
+    request: PaymentRequest,
+    amount_minor: int,
     id_: PaymentId,
     now_ms: int,
     may_wait: bool,
 ) -> Transaction:
     """Build the unsigned payment for a request. It cannot settle after the request expires."""
-    terms, amount = wallet.terms, wallet.terms.text(minor, asked.asset)
+    terms, amount = wallet.terms, wallet.terms.text(amount_minor, request.asset)
     if not may_wait:
         return tx_builder.transfer(
             terms,
             account=wallet.account,
-            creditor=asked.payee,
+            creditor=request.payee,
             amount=amount,
-            asset=asked.asset,
+            asset=request.asset,
             id=id_,
             now_ms=now_ms,
-            settle_by_ms=asked.until_ms,
-            payload_root=asked.commitment,
+            settle_by_ms=request.until_ms,
+            payload_root=request.commitment,
         )
-    longest = hold_builder.payment(
+    payment = hold_builder.build_payment(
         terms,
         account=wallet.account,
-        creditor=asked.payee,
+        creditor=request.payee,
         amount=amount,
-        asset=asked.asset,
+        asset=request.asset,
         id=id_,
         now_ms=now_ms,
-        request=asked.commitment,
+        request=request.commitment,
     )
-    return structs.replace(longest, valid_until_ms=min(longest.valid_until_ms, asked.until_ms))
+    return structs.replace(payment, valid_until_ms=min(payment.valid_until_ms, request.until_ms))
 
 
-def _instruction(
+def _build_instruction(
     wallet: PayingWallet,
-    asked: PaymentRequest,
-    minor: int,
+    request: PaymentRequest,
+    amount_minor: int,
     id_: PaymentId,
     now_ms: int,
     may_wait: bool,
@@ -311,40 +334,40 @@ def _instruction(
 
     Only an authorization can settle after the request expires, and it must be ordered before then.
     """
-    is_manual = asked.capture == "manual"
-    settle_by_ms = min(asked.until_ms, now_ms + bounds.PENDING_MS_MAX)
+    is_manual = request.capture == "manual"
+    settle_by_ms = min(request.until_ms, now_ms + bounds.PENDING_MS_MAX)
     if is_manual:
-        settle_by_ms = now_ms + asked.capture_within_s * 1_000
+        settle_by_ms = now_ms + request.capture_within_s * 1_000
     elif review_until is not None:
-        settle_by_ms = min(settle_by_ms, instruction_builder.deadline_ms(review_until, now_ms))
-    longest_ms = min(tx_builder.VALID_FOR_MS, wallet.terms.max_validity_ms)
+        settle_by_ms = min(settle_by_ms, instruction_builder.to_deadline_ms(review_until, now_ms))
+    max_validity_ms = min(tx_builder.VALID_FOR_MS, wallet.terms.max_validity_ms)
     return instruction_builder.instruction(
         wallet.terms,
-        legs_for(asked, wallet.account, minor),
+        build_request_legs(request, wallet.account, amount_minor),
         account=wallet.account,
         id=id_,
         now_ms=now_ms,
-        valid_for_ms=min(longest_ms, asked.until_ms - now_ms) if is_manual else None,
+        valid_for_ms=min(max_validity_ms, request.until_ms - now_ms) if is_manual else None,
         settle_by_ms=settle_by_ms,
-        request=asked.commitment,
-        capturer=asked.payee if is_manual else NO_ACCOUNT,
+        request=request.commitment,
+        capturer=request.payee if is_manual else NO_ACCOUNT,
         options=InstructionOption.MAY_HOLD if may_wait and not is_manual else 0,
     )
 
 
-async def done_under(
+async def fetch_final_outcome_by_id(
     wallet: PayingWallet, id_: PaymentId, timeout_s: float | None
 ) -> FinalOutcome | None:
     """Return the final outcome of an earlier payment with this id, or None if the id is unused.
     Raise `Held` if that payment is still held for manual review.
     """
-    found = await outcome_under(wallet, id_, timeout_s)
-    if isinstance(found, Interim):
-        raise Held(found, "An earlier payment for this payment request is not final")
-    return found
+    outcome = await fetch_outcome_by_id(wallet, id_, timeout_s)
+    if isinstance(outcome, Interim):
+        raise Held(outcome, "An earlier payment for this payment request is not final")
+    return outcome
 
 
-async def outcome_under(
+async def fetch_outcome_by_id(
     wallet: PayingWallet, id_: PaymentId, timeout_s: float | None
 ) -> ReceiptOutcome | None:
     """Return the outcome of the account's earlier payment with this id, or None if the id is
@@ -353,17 +376,17 @@ async def outcome_under(
     Raises:
         Unreachable: Neither the nodes nor the books service can say whether the id was used.
     """
-    found = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
-    if isinstance(found, Rejected) and found.reason in TOOK_NO_ID:
+    outcome = await wallet.used_ids.outcome_ever(wallet.account, id_, timeout_s)
+    if isinstance(outcome, Rejected) and outcome.reason in ID_NOT_CONSUMED_REASONS:
         return None  # Anyone can cause such a rejection, and it leaves the id unused.
-    if isinstance(found, NoOutcome):
-        if found.ever:
+    if isinstance(outcome, NoOutcome):
+        if outcome.ever:
             return None
         raise Unreachable(HISTORY_UNAVAILABLE, hint=HISTORY_UNAVAILABLE_HINT)
-    return before(found)
+    return before(outcome)
 
 
-def is_reserved(wallet: PayingWallet, since_ms: int, now_ms: int) -> bool:
+def is_id_still_reserved(wallet: PayingWallet, since_ms: int, now_ms: int) -> bool:
     """Return whether the ledger's own duplicate check is enough to prevent paying twice.
 
     The ledger remembers a used id only for a limited time. The result is True if every id used
@@ -371,11 +394,11 @@ def is_reserved(wallet: PayingWallet, since_ms: int, now_ms: int) -> bool:
 
     The check allows for `since_ms` coming from a clock that runs ahead.
     """
-    longest_ms = wallet.terms.max_validity_ms
-    latest_ms = now_ms + min(tx_builder.VALID_FOR_MS, longest_ms)
-    return latest_ms + min(CLOCK_MS, longest_ms // 10) < since_ms + 2 * longest_ms
+    max_validity_ms = wallet.terms.max_validity_ms
+    deadline_ms = now_ms + min(tx_builder.VALID_FOR_MS, max_validity_ms)
+    return deadline_ms + min(CLOCK_SKEW_MS, max_validity_ms // 10) < since_ms + 2 * max_validity_ms
 
 
-def ended_before(outcome: Outcome) -> bool:
+def has_failed_earlier(outcome: Outcome) -> bool:
     """Return whether the outcome is a rejection or expiry from an earlier call."""
     return getattr(outcome, "rejected_before", False) or getattr(outcome, "expired_before", False)

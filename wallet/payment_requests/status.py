@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 from tallystick.network.proofs.receipts import Cause, Receipt
 from tallystick.wallet.core.authorization import Authorization
 from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict
-from tallystick.wallet.history.entries import Entry, place_from
+from tallystick.wallet.history.entries import Entry, parse_position
 from tallystick.wallet.history.request_payments import RequestPayments
 from tallystick.wallet.payment_requests.cancellation import find_cancellation
-from tallystick.wallet.payment_requests.refunds import refunded_minor
+from tallystick.wallet.payment_requests.refunds import fetch_refund_totals
 from tallystick.wallet.payment_requests.request_payer import PayingWallet
 
 LOOKUPS_MAX: Final = 16
@@ -108,10 +108,10 @@ class RequestStatus:
     @property
     def paid_by(self) -> str | None:
         """The position of the first payment that satisfies the request, or None."""
-        return next((each.entry.place for each in self.payments if each.verdict), None)
+        return next((payment.entry.place for payment in self.payments if payment.verdict), None)
 
 
-async def request_status(
+async def fetch_request_status(
     wallet: PayingWallet,
     request: PaymentRequest,
     receipts: bool,
@@ -119,90 +119,96 @@ async def request_status(
     authorized: Authorizations | None = None,
 ) -> RequestStatus:
     """Implement `Wallet.request_status`."""
-    found = await wallet.books.request_payments(request.payee, request.commitment, receipts)
+    request_payments = await wallet.books.fetch_request_payments(
+        request.payee, request.commitment, receipts
+    )
     # This lookup comes second, so that it finds a cancellation that precedes any listed payment.
     cancellation = await find_cancellation(wallet, request, timeout_s)
-    if cancellation is not None and cancellation.outcome.height > found.as_of.height:
+    if cancellation is not None and cancellation.outcome.height > request_payments.as_of.height:
         cancellation = None  # A payment may have come first that is not listed yet.
     refunds: list[tuple[int, int]] = []
-    for begin in range(0, len(found.entries), LOOKUPS_MAX):
-        entries = found.entries[begin : begin + LOOKUPS_MAX]
+    for start in range(0, len(request_payments.entries), LOOKUPS_MAX):
+        entries = request_payments.entries[start : start + LOOKUPS_MAX]
         refunds += await asyncio.gather(
-            *(refunded_minor(wallet, entry, timeout_s) for entry in entries)
+            *(fetch_refund_totals(wallet, entry, timeout_s) for entry in entries)
         )
     payments: list[RequestPayment] = []
     paid_by: str | None = None
-    for entry, (settled_minor, held_minor) in zip(found.entries, refunds, strict=True):
+    for entry, (settled_minor, held_minor) in zip(request_payments.entries, refunds, strict=True):
         verdict = request.verdict(entry, paid_by)
         if verdict and cancellation is not None and _is_too_late(entry, cancellation):
             verdict = RequestVerdict.TOO_LATE
         paid_by = paid_by or (entry.place if verdict else None)
-        refunded = _amount(wallet, settled_minor, entry.asset)
-        refunding = _amount(wallet, held_minor, entry.asset)
-        refundable = max(entry.moved - refunded - refunding, _amount(wallet, 0, entry.asset))
+        refunded = _to_decimal(wallet, settled_minor, entry.asset)
+        refunding = _to_decimal(wallet, held_minor, entry.asset)
+        refundable = max(entry.moved - refunded - refunding, _to_decimal(wallet, 0, entry.asset))
         payments.append(RequestPayment(entry, verdict, refunded, refunding, refundable))
-    authorized = authorized or Authorizations((), found.as_of.time_ms)
-    return _status(wallet, request, found, payments, authorized, cancellation is not None)
+    authorized = authorized or Authorizations((), request_payments.as_of.time_ms)
+    return _build_request_status(
+        wallet, request, request_payments, payments, authorized, cancellation is not None
+    )
 
 
 def _is_too_late(payment: Entry, cancellation: Receipt) -> bool:
     """Return whether a payment settled after the cancellation, and is not the payee's capture."""
     is_capture = payment.receipt is not None and payment.receipt.outcome.cause == Cause.POSTED
     cancelled_at = cancellation.outcome.height, cancellation.outcome.index
-    return not is_capture and place_from(payment.place) > cancelled_at
+    return not is_capture and parse_position(payment.place) > cancelled_at
 
 
-def _status(
+def _build_request_status(
     wallet: PayingWallet,
     request: PaymentRequest,
-    found: RequestPayments,
+    request_payments: RequestPayments,
     payments: Sequence[RequestPayment],
     authorized: Authorizations,
     cancelled: bool,
 ) -> RequestStatus:
-    shares = {each.account: each.amount_minor for each in request.split}
+    shares = {share.account: share.amount_minor for share in request.split}
     own_minor = shares.get(request.payee, request.amount_minor)
-    captured = {(each.entry.counterparty, each.entry.id) for each in payments}
-    still_open = tuple(
-        each for each in authorized.items if (each.payer, each.outcome.reference.id) not in captured
+    captured = {(payment.entry.counterparty, payment.entry.id) for payment in payments}
+    open_authorizations = tuple(
+        authorization
+        for authorization in authorized.items
+        if (authorization.payer, authorization.outcome.reference.id) not in captured
     )
     processing_minor = sum(
-        int(each.amount_minor)
-        for each in found.processing
-        if each.asset == request.asset and own_minor in (0, int(each.amount_minor))
+        int(pending.amount_minor)
+        for pending in request_payments.processing
+        if pending.asset == request.asset and own_minor in (0, int(pending.amount_minor))
     )
-    valid = [each for each in payments if each.verdict]
-    zero = _amount(wallet, 0, request.asset)
-    refunding = sum((each.refunding for each in valid), zero)
-    refundable = sum((each.refundable for each in valid), zero)
+    valid_payments = [payment for payment in payments if payment.verdict]
+    zero = _to_decimal(wallet, 0, request.asset)
+    refunding = sum((payment.refunding for payment in valid_payments), zero)
+    refundable = sum((payment.refundable for payment in valid_payments), zero)
     if refundable:
         state = RequestState.PAID
-    elif still_open and not cancelled and (request.several or not valid):
+    elif open_authorizations and not cancelled and (request.several or not valid_payments):
         state = RequestState.AUTHORIZED
-    elif processing_minor and (request.several or not valid):
+    elif processing_minor and (request.several or not valid_payments):
         state = RequestState.PROCESSING
-    elif valid:
+    elif valid_payments:
         state = RequestState.REFUNDING if refunding else RequestState.REFUNDED
     elif cancelled:
         state = RequestState.CANCELLED
     else:
-        has_ended = min(found.as_of.time_ms, authorized.time_ms) > request.until_ms
-        state = RequestState.EXPIRED if has_ended else RequestState.OPEN
+        has_expired = min(request_payments.as_of.time_ms, authorized.time_ms) > request.until_ms
+        state = RequestState.EXPIRED if has_expired else RequestState.OPEN
     return RequestStatus(
         state=state,
         asset=request.asset,
-        processing=_amount(wallet, processing_minor, request.asset),
-        paid=sum((each.entry.moved for each in valid), zero),
-        refunded=sum((each.refunded for each in valid), zero),
+        processing=_to_decimal(wallet, processing_minor, request.asset),
+        paid=sum((payment.entry.moved for payment in valid_payments), zero),
+        refunded=sum((payment.refunded for payment in valid_payments), zero),
         refunding=refunding,
         refundable=refundable,
         payments=tuple(payments),
-        height=found.as_of.height,
-        authorized=sum((each.amount for each in still_open), zero),
-        authorizations=still_open,
+        height=request_payments.as_of.height,
+        authorized=sum((authorization.amount for authorization in open_authorizations), zero),
+        authorizations=open_authorizations,
         cancelled=cancelled,
     )
 
 
-def _amount(wallet: PayingWallet, minor: int, asset: str) -> Decimal:
-    return Decimal(wallet.terms.text(minor, asset))
+def _to_decimal(wallet: PayingWallet, amount_minor: int, asset: str) -> Decimal:
+    return Decimal(wallet.terms.text(amount_minor, asset))

@@ -8,7 +8,7 @@ from msgspec import Meta, Struct
 
 from tallystick.network.proofs.control_proofs import ProvenControls
 from tallystick.network.proofs.control_records import ControlsRecord, Restriction
-from tallystick.network.proofs.hex_repr import readable
+from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import AssetCode
 from tallystick.network.wire.transactions.controls import Quantity
@@ -20,7 +20,7 @@ from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer
 from tallystick.wallet.transport.responses import problem_of, read_json
 from tallystick.wallet.verification.response_checks import Checker
 
-_Word = Annotated[str, Meta(pattern=r"\A[a-z_]{1,32}\Z")]
+_Identifier = Annotated[str, Meta(pattern=r"\A[a-z_]{1,32}\Z")]
 
 _DECIMALS: Final = {"count": 0, "basis_points": 2}
 
@@ -43,7 +43,7 @@ class AccountControls:
     customer: ControlsRecord | None
     proof: ProvenControls
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     @property
     def restrictions(self) -> tuple[Restriction, ...]:
@@ -51,44 +51,48 @@ class AccountControls:
         return self.own.restrictions + (self.customer.restrictions if self.customer else ())
 
 
-class _Usage(Struct, frozen=True):
+class _UsageRow(Struct, frozen=True):
     asset: AssetCode
-    source: _Word
-    measure: _Word
-    unit: _Word
-    period: _Word
+    source: _Identifier
+    measure: _Identifier
+    unit: _Identifier
+    period: _Identifier
     per_customer: bool
     threshold: Quantity
-    action: _Word
+    action: _Identifier
     visible: bool
     used: Annotated[int, Meta(ge=0)] | None = None
     headroom: Quantity | None = None
     counted_since_ms: Annotated[int, Meta(ge=0, lt=2**47)] | None = None
 
 
-class _Deferred(Struct, frozen=True):
+class _DeferredAmount(Struct, frozen=True):
     asset: AssetCode
     hour: Annotated[int, Meta(ge=0, lt=2**25)]
     amount_minor: Quantity
 
 
-class _Limits(Struct, frozen=True):
+class _LimitsResponse(Struct, frozen=True):
     height: int
-    limits: tuple[_Usage, ...]
-    deferred: tuple[_Deferred, ...] = ()
+    limits: tuple[_UsageRow, ...]
+    deferred: tuple[_DeferredAmount, ...] = ()
 
 
 async def read_controls(reader: Reader, checker: Checker, account: AccountId) -> AccountControls:
     """Return an account's verified controls. Only its bank and supervisors may read them."""
 
-    def read(endpoint: Endpoint, answer: HttpAnswer) -> AccountControls:
-        if answer.status != 200:
-            raise problem_of(answer)
-        proof, own, customer = checker.controls(endpoint.name, answer.body, account)
-        return AccountControls(account, proof.account.block.header.height, own, customer, proof)
+    def parse_response(endpoint: Endpoint, response: HttpAnswer) -> AccountControls:
+        if response.status != 200:
+            raise problem_of(response)
+        proof, own_controls, customer = checker.verify_controls(
+            endpoint.name, response.body, account
+        )
+        return AccountControls(
+            account, proof.account.block.header.height, own_controls, customer, proof
+        )
 
     path = f"/v1/accounts/{account.hex()}/controls"
-    return await reader.newest(path, read, lambda found: found.height)
+    return await reader.fetch_newest(path, parse_response, lambda controls: controls.height)
 
 
 async def read_usage(reader: Reader, terms: Terms, account: AccountId) -> ReportedUsage:
@@ -97,23 +101,25 @@ async def read_usage(reader: Reader, terms: Terms, account: AccountId) -> Report
     A proof would reveal the hidden rows. Nodes of an earlier release have no rows to report.
     """
     try:
-        found = await reader.newest(
+        limits = await reader.fetch_newest(
             f"/v1/accounts/{account.hex()}/limits",
-            lambda _, answer: read_json(answer, _Limits),
-            lambda found: found.height,
+            lambda _, response: read_json(response, _LimitsResponse),
+            lambda limits: limits.height,
         )
     except NotFound:
         return ReportedUsage()
     return ReportedUsage(
-        tuple(_usage(each, terms) for each in found.limits),
-        tuple((each.asset, each.hour, each.amount_minor) for each in found.deferred),
+        tuple(_to_rule_usage(row, terms) for row in limits.limits),
+        tuple(
+            (deferred.asset, deferred.hour, deferred.amount_minor) for deferred in limits.deferred
+        ),
     )
 
 
-def _usage(row: _Usage, terms: Terms) -> RuleUsage:
+def _to_rule_usage(row: _UsageRow, terms: Terms) -> RuleUsage:
     decimals = terms.decimals(row.asset) if row.unit == "minor" else _DECIMALS.get(row.unit, 0)
 
-    def quantity(value: int) -> Decimal:
+    def to_decimal(value: int) -> Decimal:
         return Decimal(f"{value}e-{decimals}")
 
     return RuleUsage(
@@ -123,10 +129,10 @@ def _usage(row: _Usage, terms: Terms) -> RuleUsage:
         unit={"minor": row.asset, "basis_points": "%"}.get(row.unit, ""),
         period=row.period,
         per_customer=row.per_customer,
-        threshold=quantity(row.threshold),
+        threshold=to_decimal(row.threshold),
         action=row.action,
         visible=row.visible,
-        used=None if row.used is None else quantity(row.used),
-        headroom=None if row.headroom is None else quantity(row.headroom),
+        used=None if row.used is None else to_decimal(row.used),
+        headroom=None if row.headroom is None else to_decimal(row.headroom),
         counted_since_ms=row.counted_since_ms,
     )

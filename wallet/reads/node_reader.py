@@ -14,8 +14,8 @@ from decimal import Decimal
 from typing import Any, TypeAlias, TypeVar
 
 from tallystick.common.clock import unix_ms
-from tallystick.network.proofs.hex_repr import readable
-from tallystick.network.proofs.state_records import ProvenRecord, key_of
+from tallystick.network.proofs.hex_repr import format_repr
+from tallystick.network.proofs.state_records import ProvenRecord, parse_record_name
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
@@ -33,7 +33,7 @@ from tallystick.wallet.transport.endpoints import READ, Endpoint, Endpoints, Htt
 from tallystick.wallet.transport.responses import (
     AccountAnswer,
     StatusAnswer,
-    TransactionAnswer,
+    TransactionResponse,
     problem_of,
     read_json,
 )
@@ -41,7 +41,7 @@ from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
 
-MAY_COME = (
+MAY_STILL_BE_ORDERED_HINT = (
     "Check the account and the id. A payment can still be ordered until its deadline: check "
     "again later, and retry only with the same id."
 )
@@ -51,7 +51,7 @@ CONFIRMED = "confirmed"
 separately for each request type.
 """
 
-CONFIRM_S = 7.0
+CONFIRM_TIMEOUT_S = 7.0
 """Timeout in seconds for a confirmed read. The node itself stops waiting for the quorum after 5
 s.
 """
@@ -62,8 +62,8 @@ class Holdings(dict[str, T]):
     held.
     """
 
-    def __init__(self, held: Mapping[str, T], zeros: Mapping[str, T] | None = None) -> None:
-        super().__init__(held)
+    def __init__(self, amounts: Mapping[str, T], zeros: Mapping[str, T] | None = None) -> None:
+        super().__init__(amounts)
         self._zeros = dict(zeros or {})
 
     def __missing__(self, asset: str) -> T:
@@ -110,7 +110,7 @@ class Balance:
     that were held before protocol level 4.
     """
 
-    __repr__ = readable
+    __repr__ = format_repr
 
     @property
     def available(self) -> Mapping[str, Decimal]:
@@ -118,10 +118,10 @@ class Balance:
         return self.amounts
 
     def __str__(self) -> str:
-        held = ", ".join(f"{amount} {asset}" for asset, amount in self.amounts.items())
+        holdings_text = ", ".join(f"{amount} {asset}" for asset, amount in self.amounts.items())
         if reserved := ", ".join(f"{amount} {asset}" for asset, amount in self.reserved.items()):
-            held = f"{held or 'nothing'} (and {reserved} reserved)"
-        return f"account {self.account.hex()} holds {held or 'nothing'}, as of block {self.height}"
+            holdings_text = f"{holdings_text or 'nothing'} (and {reserved} reserved)"
+        return f"account {self.account.hex()} holds {holdings_text or 'nothing'}, as of block {self.height}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +180,7 @@ class Reader:
             if isinstance(error, Denied) and error.reason is not RejectReason.FOREIGN_ACCOUNT:
                 raise
             try:
-                archived = await self.archived_outcome(account, id_, digest)
+                archived = await self.fetch_archived_outcome(account, id_, digest)
             except NotFound:
                 if isinstance(error, Archived):
                     raise
@@ -190,11 +190,13 @@ class Reader:
             return archived
         if isinstance(outcome, Pending) and outcome.state == "waiting":
             with suppress(NotFound):
-                if (archived := await self.archived_outcome(account, id_, digest)) is not None:
+                if (
+                    archived := await self.fetch_archived_outcome(account, id_, digest)
+                ) is not None:
                     return archived
         return outcome
 
-    async def archived_outcome(
+    async def fetch_archived_outcome(
         self, account: AccountId, id_: PaymentId, digest: bytes | None
     ) -> ReceiptOutcome | None:
         """Return a transaction's verified outcome from the archive, or None if it cannot tell.
@@ -204,13 +206,15 @@ class Reader:
         """
         if self._archive is None:
             return None
-        reached = await self.height(self._endpoints.patience.answer_s)
+        reached_height = await self.height(self._endpoints.patience.answer_s)
         try:
-            outcome = await self._archive(account, id_, max(reached, self._checker.height))
+            outcome = await self._archive(account, id_, max(reached_height, self._checker.height))
         except WalletError:
             return None
-        if outcome is None and reached:
-            raise NotFound("No transaction with this id has been ordered.", hint=MAY_COME)
+        if outcome is None and reached_height:
+            raise NotFound(
+                "No transaction with this id has been ordered.", hint=MAY_STILL_BE_ORDERED_HINT
+            )
         return (
             outcome if outcome is not None and digest in (None, outcome.reference.digest) else None
         )
@@ -220,36 +224,36 @@ class Reader:
     ) -> Outcome:
         path = f"{account.hex()}/{id_.hex()}"
         query = "" if digest is None else f"?digest={digest.hex()}"
-        waits: list[Interim] = []
+        interim_outcomes: list[Interim] = []
 
-        def receipt(endpoint: Endpoint, answer: HttpAnswer) -> Outcome:
-            document = read_json(answer, dict[str, Any])
-            found = self._checker.receipt_of_id(endpoint.name, document, account, id_, digest)
-            if isinstance(found, Interim):
-                waits.append(found)
-                raise NotFound(found.sentence)  # Another node may have the final outcome.
-            return found
+        def parse_receipt(endpoint: Endpoint, response: HttpAnswer) -> Outcome:
+            document = read_json(response, dict[str, Any])
+            outcome = self._checker.receipt_of_id(endpoint.name, document, account, id_, digest)
+            if isinstance(outcome, Interim):
+                interim_outcomes.append(outcome)
+                raise NotFound(outcome.sentence)  # Another node may have the final outcome.
+            return outcome
 
-        def pending(endpoint: Endpoint, answer: HttpAnswer) -> Outcome:
-            state = read_json(answer, TransactionAnswer)
-            known = TxDigest(bytes.fromhex(state.digest or "") or (digest or b""))
-            body = BodyId(bytes.fromhex(state.body_id or ""))
-            return Pending(Reference(account, id_, known, body), state.state)
+        def parse_pending(endpoint: Endpoint, response: HttpAnswer) -> Outcome:
+            state = read_json(response, TransactionResponse)
+            known_digest = TxDigest(bytes.fromhex(state.digest or "") or (digest or b""))
+            body_id = BodyId(bytes.fromhex(state.body_id or ""))
+            return Pending(Reference(account, id_, known_digest, body_id), state.state)
 
         try:
-            return await self.first(f"/v1/receipts/{path}{query}", receipt)
+            return await self.first(f"/v1/receipts/{path}{query}", parse_receipt)
         except WalletError as error:
-            if waits:
-                return waits[-1]
+            if interim_outcomes:
+                return interim_outcomes[-1]
             if not isinstance(error, NotFound | Archived):
                 raise
-            unknown = error
+            lookup_error = error
         try:
-            return await self.first(f"/v1/transactions/{path}", pending)
+            return await self.first(f"/v1/transactions/{path}", parse_pending)
         except NotFound:
-            if isinstance(unknown, Archived):
-                raise unknown from None
-            raise NotFound(unknown.message, hint=MAY_COME) from None
+            if isinstance(lookup_error, Archived):
+                raise lookup_error from None
+            raise NotFound(lookup_error.message, hint=MAY_STILL_BE_ORDERED_HINT) from None
 
     async def outcome_of_bytes(self, reference: Reference) -> ReceiptOutcome:
         """Return the verified outcome of one specific signed transaction, identified by the hash of
@@ -261,13 +265,13 @@ class Reader:
         account, id_ = reference.account, reference.id
         path = f"/v1/receipts/{account.hex()}/{id_.hex()}?body_id={reference.body_id.hex()}"
 
-        def receipt(endpoint: Endpoint, answer: HttpAnswer) -> ReceiptOutcome:
-            document = read_json(answer, dict[str, Any])
+        def parse_receipt(endpoint: Endpoint, response: HttpAnswer) -> ReceiptOutcome:
+            document = read_json(response, dict[str, Any])
             return self._checker.receipt_of_id(
                 endpoint.name, document, account, id_, reference.digest
             )
 
-        return await self.first(path, receipt)
+        return await self.first(path, parse_receipt)
 
     async def balance(
         self, account: AccountId, confirmed: bool = False, terms: Terms | None = None
@@ -279,12 +283,12 @@ class Reader:
         """
         terms = terms or self._terms
 
-        def read(endpoint: Endpoint, answer: HttpAnswer) -> Balance:
-            said = read_json(answer, AccountAnswer)
-            checked = self._checker.account(endpoint.name, said, account)
-            record, header = checked.record, checked.header
-            minor = dict(record.balances)
-            texts = {code: self._terms.text(value, code) for code, value in minor.items()}
+        def parse_response(endpoint: Endpoint, response: HttpAnswer) -> Balance:
+            account_response = read_json(response, AccountAnswer)
+            verified = self._checker.account(endpoint.name, account_response, account)
+            record, header = verified.record, verified.header
+            balances_minor = dict(record.balances)
+            texts = {code: self._terms.text(value, code) for code, value in balances_minor.items()}
             return Balance(
                 account=account,
                 height=header.height,
@@ -293,120 +297,135 @@ class Reader:
                     {code: Decimal(text) for code, text in texts.items()},
                     {code: Decimal(terms.text(0, code)) for code in terms.exponents},
                 ),
-                minor=Holdings(minor, dict.fromkeys(terms.exponents, 0)),
+                minor=Holdings(balances_minor, dict.fromkeys(terms.exponents, 0)),
                 participant=record.participant,
                 serial=record.serial,
                 tier=record.tier,
                 threshold=record.threshold,
                 keys=record.keys,
-                headroom_minor={each.asset: each.headroom_minor for each in said.headroom},
+                headroom_minor={
+                    headroom.asset: headroom.headroom_minor
+                    for headroom in account_response.headroom
+                },
                 pending=record.began - record.ended,
             )
 
         if not confirmed:
-            return await self.newest(f"/v1/accounts/{account.hex()}", read, lambda it: it.height)
-        return await self.first(f"/v1/accounts/{account.hex()}?read=quorum", read, CONFIRM_S)
+            return await self.fetch_newest(
+                f"/v1/accounts/{account.hex()}", parse_response, lambda balance: balance.height
+            )
+        return await self.first(
+            f"/v1/accounts/{account.hex()}?read=quorum", parse_response, CONFIRM_TIMEOUT_S
+        )
 
     async def record(self, name: str) -> ProvenRecord:
         """Return a proven state record, or the proof that it does not exist. `name` is parsed by
-        `key_of`.
+        `parse_record_name`.
         """
-        key = key_of(name)
+        key = parse_record_name(name)
 
-        def read(endpoint: Endpoint, answer: HttpAnswer) -> ProvenRecord:
-            if answer.status != 200:
-                raise problem_of(answer)
-            return self._checker.record(endpoint.name, answer.body, key)
+        def parse_response(endpoint: Endpoint, response: HttpAnswer) -> ProvenRecord:
+            if response.status != 200:
+                raise problem_of(response)
+            return self._checker.record(endpoint.name, response.body, key)
 
-        return await self.newest(
-            f"/v1/records?name={name}", read, lambda it: it.block.header.height
+        return await self.fetch_newest(
+            f"/v1/records?name={name}", parse_response, lambda record: record.block.header.height
         )
 
-    async def newest(
-        self, path: str, read: Callable[[Endpoint, HttpAnswer], T], height_of: Callable[[T], int]
+    async def fetch_newest(
+        self, path: str, parse: Callable[[Endpoint, HttpAnswer], T], get_height: Callable[[T], int]
     ) -> T:
         """Return the first response that is at least as recent as every block the wallet has seen,
         or else the most recent one.
         """
-        seen, older = self._checker.height, list[T]()
+        min_height, stale_results = self._checker.height, list[T]()
 
-        def new_enough(endpoint: Endpoint, answer: HttpAnswer) -> T:
-            found = read(endpoint, answer)
-            if height_of(found) < seen:
-                older.append(found)
-                raise NotFound(f"{endpoint.name} has not reached block {seen} yet")
-            return found
+        def parse_if_recent(endpoint: Endpoint, response: HttpAnswer) -> T:
+            result = parse(endpoint, response)
+            if get_height(result) < min_height:
+                stale_results.append(result)
+                raise NotFound(f"{endpoint.name} has not reached block {min_height} yet")
+            return result
 
         try:
-            return await self.first(path, new_enough)
+            return await self.first(path, parse_if_recent)
         except WalletError:
-            if not older:
+            if not stale_results:
                 raise
-        return max(older, key=height_of)
+        return max(stale_results, key=get_height)
 
     async def greet(self) -> None:
         """Query nodes until one confirms the expected genesis hash. Raise `Unreachable`, `Denied`
         or `WrongNetwork` otherwise.
         """
-        ours = self._terms.genesis_hash.hex()
+        expected_hash = self._terms.genesis_hash.hex()
 
-        def read(endpoint: Endpoint, answer: HttpAnswer) -> None:
-            theirs = read_json(answer, StatusAnswer).genesis_hash
-            if theirs != ours:
+        def check_genesis_hash(endpoint: Endpoint, response: HttpAnswer) -> None:
+            node_hash = read_json(response, StatusAnswer).genesis_hash
+            if node_hash != expected_hash:
                 raise WrongNetwork(
                     f"{endpoint.name} belongs to another network: its genesis hash is "
-                    f"{theirs[:16]}…, expected {ours[:16]}…"
+                    f"{node_hash[:16]}…, expected {expected_hash[:16]}…"
                 )
 
-        await self.first("/v1/status", read)
+        await self.first("/v1/status", check_genesis_hash)
 
     async def height(self, timeout_s: float) -> int:
         """Return a block height that at least one honest node has reached: the lowest height
         reported by f+1 nodes. Return 0 on timeout.
         """
-        needed = self._checker.members.faults + 1
+        required_count = self._checker.members.faults + 1
         # Keyed by TLS key, because two load balancer connections may reach the same node.
-        reached: dict[bytes, int] = {}
+        heights: dict[bytes, int] = {}
         try:
             async with asyncio.timeout(timeout_s):
-                await self._add_heights(reached, needed, timeout_s)
-                while len(reached) < needed and self._endpoints.balanced:
+                await self._collect_heights(heights, required_count, timeout_s)
+                while len(heights) < required_count and self._endpoints.balanced:
                     await asyncio.sleep(self._endpoints.patience.pause_s)
-                    await self._add_heights(reached, needed, timeout_s)
+                    await self._collect_heights(heights, required_count, timeout_s)
         except TimeoutError:
             return 0
-        known = frozenset[bytes]().union(*(each.entry.pins for each in self._endpoints.all))
-        return min(reached.values(), default=0) if len(reached) >= min(needed, len(known)) else 0
+        known_keys = frozenset[bytes]().union(
+            *(endpoint.entry.pins for endpoint in self._endpoints.all)
+        )
+        return (
+            min(heights.values(), default=0)
+            if len(heights) >= min(required_count, len(known_keys))
+            else 0
+        )
 
-    async def _add_heights(self, reached: dict[bytes, int], needed: int, timeout_s: float) -> None:
+    async def _collect_heights(
+        self, heights: dict[bytes, int], required_count: int, timeout_s: float
+    ) -> None:
         """Ask nodes for their block heights until enough have responded. If a node fails or is
         slow, ask the next one.
 
-        The heights are added to `reached`, by TLS key, until it has `needed` entries.
+        The heights are added to `heights`, by TLS key, until it has `required_count` entries.
         """
-        left, at_once = self._endpoints.ordered(), needed
+        remaining, concurrency = self._endpoints.ordered(), required_count
         running: set[asyncio.Task[tuple[bytes, int | None]]] = set()
         try:
-            while len(reached) < needed and (running or left):
-                while left and len(running) + len(reached) < at_once:
-                    running.add(asyncio.create_task(self._height(left.pop(0))))
+            while len(heights) < required_count and (running or remaining):
+                while remaining and len(running) + len(heights) < concurrency:
+                    running.add(asyncio.create_task(self._fetch_node_height(remaining.pop(0))))
                 done, running = await asyncio.wait(
                     running, timeout=timeout_s / 2, return_when=asyncio.FIRST_COMPLETED
                 )
-                at_once += 0 if done else len(running)
-                heights = (task.result() for task in done)
-                reached.update((key, height) for key, height in heights if height is not None)
+                concurrency += 0 if done else len(running)
+                results = (task.result() for task in done)
+                heights.update((key, height) for key, height in results if height is not None)
         finally:
             for task in running:
                 task.cancel()
 
-    async def _height(self, endpoint: Endpoint) -> tuple[bytes, int | None]:
+    async def _fetch_node_height(self, endpoint: Endpoint) -> tuple[bytes, int | None]:
         """Return the responding node's TLS key hash and its height. The height is None if it did
         not respond.
         """
-        async with self._endpoints.fresh_connection(endpoint) as way:
-            status = (await self._status(way)).status
-            key = next(iter(way.keys), endpoint.entry.pin)
+        async with self._endpoints.fresh_connection(endpoint) as connection:
+            status = (await self._fetch_node_status(connection)).status
+            key = next(iter(connection.keys), endpoint.entry.pin)
         return key, None if status is None else status.height
 
     async def status(self) -> list[NodeStatus]:
@@ -415,16 +434,16 @@ class Reader:
         """
         nodes = (*self._endpoints.nodes, *self._endpoints.watched)
         async with asyncio.TaskGroup() as group:
-            asked = [group.create_task(self._status(each)) for each in nodes]
-        return [task.result() for task in asked]
+            tasks = [group.create_task(self._fetch_node_status(endpoint)) for endpoint in nodes]
+        return [task.result() for task in tasks]
 
-    async def _status(self, endpoint: Endpoint) -> NodeStatus:
+    async def _fetch_node_status(self, endpoint: Endpoint) -> NodeStatus:
         name, url = endpoint.name, endpoint.entry.url
         try:
-            answer = await self._endpoints.call(endpoint, "GET", "/v1/status")
-            status = read_json(answer, StatusAnswer)
-        except Silent as silent:
-            return NodeStatus(name, url, None, Unreachable(str(silent)), None)
+            response = await self._endpoints.call(endpoint, "GET", "/v1/status")
+            status = read_json(response, StatusAnswer)
+        except Silent as failure:
+            return NodeStatus(name, url, None, Unreachable(str(failure)), None)
         except WalletError as error:
             return NodeStatus(name, url, None, error, None)
         return NodeStatus(name, url, status, None, self._now_ms() - status.block_time_ms)
@@ -437,28 +456,28 @@ class Reader:
 
         If none is accepted, raise an error that a node returned, or else `Unreachable`.
         """
-        problem: WalletError | None = None
-        silence = ""
-        work = READ if timeout_s is None else CONFIRMED
-        for endpoint in self._endpoints.ordered(work):
-            began_s = self._endpoints.asked(endpoint, work)
+        best_error: WalletError | None = None
+        last_failure = ""
+        request_type = READ if timeout_s is None else CONFIRMED
+        for endpoint in self._endpoints.ordered(request_type):
+            started_s = self._endpoints.asked(endpoint, request_type)
             try:
-                answer = await self._endpoints.call(endpoint, "GET", path, timeout_s=timeout_s)
-                found = read(endpoint, answer)
-            except Silent as silent:
-                self._endpoints.silent(endpoint, silent)
-                silence = str(silent)
+                response = await self._endpoints.call(endpoint, "GET", path, timeout_s=timeout_s)
+                result = read(endpoint, response)
+            except Silent as failure:
+                self._endpoints.silent(endpoint, failure)
+                last_failure = str(failure)
             except (NotFound, Denied, Archived) as error:
                 # A negative response does not make the node unhealthy.
                 self._endpoints.well(endpoint)
                 # `Archived` takes precedence: a node that does not know the transaction cannot rule
                 # out that it was ordered.
-                problem = problem if isinstance(problem, Archived) else error
+                best_error = best_error if isinstance(best_error, Archived) else error
             except WalletError as error:
                 self._endpoints.failed(endpoint, error.message)
-                problem = problem or error
+                best_error = best_error or error
             else:
                 self._endpoints.well(endpoint)
-                self._endpoints.took(endpoint, work, began_s)
-                return found
-        raise problem or Unreachable(f"No node responded: {silence}")
+                self._endpoints.took(endpoint, request_type, started_s)
+                return result
+        raise best_error or Unreachable(f"No node responded: {last_failure}")

@@ -52,7 +52,7 @@ class OutdatedClients:
     gaps: tuple[str, ...]
 
 
-class _Response(msgspec.Struct, frozen=True):
+class _ClientsResponse(msgspec.Struct, frozen=True):
     level_newest: int
     since_ms: _TimeMs
     complete: bool
@@ -72,7 +72,10 @@ async def read_outdated_clients(
     servers = nodes.like(entries)
     try:
         responses = await asyncio.gather(
-            *(_query(servers, server, server.entry in network.observers) for server in servers.all)
+            *(
+                _query_clients(servers, server, server.entry in network.observers)
+                for server in servers.all
+            )
         )
     finally:
         await servers.close()
@@ -81,7 +84,7 @@ async def read_outdated_clients(
         for server, response in zip(servers.all, responses, strict=True)
         if (gap := _describe_gap(response, level))
     ]
-    received = [response for response in responses if isinstance(response, _Response)]
+    received = [response for response in responses if isinstance(response, _ClientsResponse)]
     clients = [client for response in received for client in response.clients]
     latest = {
         (client.participant or 0, client.subject, client.level or 0): client
@@ -93,13 +96,15 @@ async def read_outdated_clients(
     return OutdatedClients(level, merged, since_ms, tuple(gaps))
 
 
-async def _query(servers: Endpoints, server: Endpoint, is_observer: bool) -> _Response | str:
+async def _query_clients(
+    servers: Endpoints, server: Endpoint, is_observer: bool
+) -> _ClientsResponse | str:
     """Return a server's response, or the reason why there is none.
 
     The reason is empty if an observer refuses, because observers serve only supervisors.
     """
     try:
-        return read_json(await servers.call(server, "GET", "/v1/clients"), _Response)
+        return read_json(await servers.call(server, "GET", "/v1/clients"), _ClientsResponse)
     except Silent:
         return "it did not respond"
     except NotFound:
@@ -108,7 +113,7 @@ async def _query(servers: Endpoints, server: Endpoint, is_observer: bool) -> _Re
         return "" if is_observer and isinstance(error, Denied) else error.message
 
 
-def _describe_gap(response: _Response | str, level: int) -> str | None:
+def _describe_gap(response: _ClientsResponse | str, level: int) -> str | None:
     if isinstance(response, str):
         return response
     if response.level_newest < level:

@@ -12,18 +12,18 @@ from dataclasses import dataclass
 
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.core.upgrade_readiness import ReadyAnswer, wanted_of
+from tallystick.wallet.core.upgrade_readiness import ReadyAnswer, required_ready_count
 from tallystick.wallet.errors import NotAccepted, NotFound, WalletError
 from tallystick.wallet.reads.node_reader import NodeStatus
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
 from tallystick.wallet.transport.responses import StatusAnswer, read_json
 
-READY = "/v1/operations/ready"
+READY_PATH = "/v1/operations/ready"
 """The route at which a validator signs its readiness for a protocol level."""
 
-CATCH_UP_S = 10.0
+CATCH_UP_TIMEOUT_S = 10.0
 """Seconds to keep polling a node that lags behind the others."""
-ASK_AGAIN_S = 0.1
+POLL_INTERVAL_S = 0.1
 """Seconds between polls of a lagging node."""
 
 
@@ -59,7 +59,7 @@ class NetworkLevel:
     @property
     def newest(self) -> int:
         """The highest protocol level that any node supports."""
-        return max((each.knows for each in self.nodes), default=0)
+        return max((node.knows for node in self.nodes), default=0)
 
     def knowing(self, level: int) -> tuple[NodeLevel, ...]:
         """Return the validators that support a protocol level.
@@ -70,7 +70,7 @@ class NetworkLevel:
         Returns:
             The entries of `nodes` that are validators and support `level`.
         """
-        return tuple(each for each in self.nodes if each.votes and each.knows >= level)
+        return tuple(node for node in self.nodes if node.votes and node.knows >= level)
 
     def survives(self, level: int) -> int:
         """Return how many validator failures the network would tolerate if it upgraded now.
@@ -85,70 +85,80 @@ class NetworkLevel:
         return max(0, len(self.knowing(level)) - self.quorum)
 
 
-def network_level(nodes: Sequence[NodeStatus], members: MemberSet) -> NetworkLevel:
+def build_network_level(nodes: Sequence[NodeStatus], members: MemberSet) -> NetworkLevel:
     """Combine node statuses into a `NetworkLevel`. The ledger's level is the highest that more than
     f nodes have reached.
     """
-    said = []
-    for each in nodes:
-        status = each.status
+    node_levels = []
+    for node in nodes:
+        status = node.status
         if status is None:
-            said.append(NodeLevel(each.name, None, "", 0, False, each.error))
+            node_levels.append(NodeLevel(node.name, None, "", 0, False, node.error))
             continue
-        votes = status.role == "member" and status.node in members
-        said.append(
-            NodeLevel(each.name, status.node, status.release, status.level_newest, votes, None)
+        is_validator = status.role == "member" and status.node in members
+        node_levels.append(
+            NodeLevel(
+                node.name, status.node, status.release, status.level_newest, is_validator, None
+            )
         )
-    reached = sorted((each.status.level for each in nodes if each.status is not None), reverse=True)
-    level = reached[min(members.faults, len(reached) - 1)] if reached else 1
-    return NetworkLevel(level, tuple(said), len(members), members.quorum, wanted_of(members))
+    levels = sorted((node.status.level for node in nodes if node.status is not None), reverse=True)
+    level = levels[min(members.faults, len(levels) - 1)] if levels else 1
+    return NetworkLevel(
+        level, tuple(node_levels), len(members), members.quorum, required_ready_count(members)
+    )
 
 
-async def ask_ready(
+async def collect_readiness(
     endpoints: Endpoints, level: int
 ) -> tuple[tuple[ReadyAnswer, ...], dict[int, str]]:
     """Request a readiness signature for `level` from every validator.
 
     Right after an upgrade, a node may be one block behind and still at the previous level. It gets
-    `CATCH_UP_S` to catch up.
+    `CATCH_UP_TIMEOUT_S` to catch up.
 
     Returns:
         The signed responses, and an error message by node id for each node that did not sign.
     """
     nodes = endpoints.nodes
-    said = await asyncio.gather(*(_ask(endpoints, each, level) for each in nodes))
-    if any(isinstance(each, ReadyAnswer) for each in said):
-        pairs = zip(nodes, said, strict=True)
-        said = await asyncio.gather(*(_caught_up(endpoints, *pair, level) for pair in pairs))
-    why = {
-        endpoint.entry.node: answer.message
-        for endpoint, answer in zip(nodes, said, strict=True)
-        if isinstance(answer, WalletError) and endpoint.entry.node is not None
+    responses = await asyncio.gather(
+        *(_request_readiness(endpoints, node, level) for node in nodes)
+    )
+    if any(isinstance(response, ReadyAnswer) for response in responses):
+        pairs = zip(nodes, responses, strict=True)
+        responses = await asyncio.gather(
+            *(_retry_until_caught_up(endpoints, *pair, level) for pair in pairs)
+        )
+    failure_reasons = {
+        endpoint.entry.node: response.message
+        for endpoint, response in zip(nodes, responses, strict=True)
+        if isinstance(response, WalletError) and endpoint.entry.node is not None
     }
-    return tuple(answer for answer in said if isinstance(answer, ReadyAnswer)), why
+    return tuple(
+        response for response in responses if isinstance(response, ReadyAnswer)
+    ), failure_reasons
 
 
-async def _caught_up(
-    endpoints: Endpoints, endpoint: Endpoint, answer: ReadyAnswer | WalletError, level: int
+async def _retry_until_caught_up(
+    endpoints: Endpoints, endpoint: Endpoint, response: ReadyAnswer | WalletError, level: int
 ) -> ReadyAnswer | WalletError:
-    """Repeat the readiness request while the node lags, for at most `CATCH_UP_S`. Return its last
-    response.
+    """Repeat the readiness request while the node lags, for at most `CATCH_UP_TIMEOUT_S`. Return
+    its last response.
     """
-    until_s = time.monotonic() + CATCH_UP_S
-    while time.monotonic() < until_s and await _is_behind(endpoints, endpoint, answer, level):
-        await asyncio.sleep(ASK_AGAIN_S)
-        answer = await _ask(endpoints, endpoint, level)
-    return answer
+    deadline_s = time.monotonic() + CATCH_UP_TIMEOUT_S
+    while time.monotonic() < deadline_s and await _is_behind(endpoints, endpoint, response, level):
+        await asyncio.sleep(POLL_INTERVAL_S)
+        response = await _request_readiness(endpoints, endpoint, level)
+    return response
 
 
 async def _is_behind(
-    endpoints: Endpoints, endpoint: Endpoint, answer: ReadyAnswer | WalletError, level: int
+    endpoints: Endpoints, endpoint: Endpoint, response: ReadyAnswer | WalletError, level: int
 ) -> bool:
     """Return whether a node that refused to confirm its readiness for a protocol level may only
     need to catch up. That is the case if its software supports the level but its ledger is still at
     a lower one.
     """
-    if not (isinstance(answer, NotAccepted) and answer.reason is RejectReason.WRONG_LEVEL):
+    if not (isinstance(response, NotAccepted) and response.reason is RejectReason.WRONG_LEVEL):
         return False
     try:
         status = read_json(await endpoints.call(endpoint, "GET", "/v1/status"), StatusAnswer)
@@ -157,12 +167,14 @@ async def _is_behind(
     return status.level < level <= status.level_newest
 
 
-async def _ask(endpoints: Endpoints, endpoint: Endpoint, level: int) -> ReadyAnswer | WalletError:
+async def _request_readiness(
+    endpoints: Endpoints, endpoint: Endpoint, level: int
+) -> ReadyAnswer | WalletError:
     try:
-        answer = await endpoints.call(endpoint, "POST", f"{READY}?level={level}")
-        return read_json(answer, ReadyAnswer)
-    except Silent as silent:
-        return WalletError(str(silent))
+        response = await endpoints.call(endpoint, "POST", f"{READY_PATH}?level={level}")
+        return read_json(response, ReadyAnswer)
+    except Silent as failure:
+        return WalletError(str(failure))
     except NotFound:
         return WalletError(
             f"its release does not support protocol level {level}; install a newer release"

@@ -18,28 +18,32 @@ from tallystick.wallet.reads.node_reader import Balance, Holdings, Reader
 from tallystick.wallet.transport.responses import read_json
 
 
-class _Reserved(Struct, frozen=True):
+class _ReservedAmount(Struct, frozen=True):
     asset: AssetCode
     amount_minor: Quantity
 
 
-class _Answer(Struct, frozen=True):
+class _ReservedResponse(Struct, frozen=True):
     height: int
-    reserved: tuple[_Reserved, ...]
+    reserved: tuple[_ReservedAmount, ...]
 
 
-async def with_reserved(reader: Reader, terms: Terms, balance: Balance) -> Balance:
+async def add_reserved_funds(reader: Reader, terms: Terms, balance: Balance) -> Balance:
     """Return `balance` with `reserved` filled in. An account without pending payments costs no
     request.
     """
-    listed: tuple[_Reserved, ...] = ()
+    reserved_amounts: tuple[_ReservedAmount, ...] = ()
     if balance.pending:
         path = f"/v1/accounts/{balance.account.hex()}/limits"
         with suppress(NotFound):  # Nodes of an earlier release do not track reserved funds.
-            found = await reader.newest(
-                path, lambda _, answer: read_json(answer, _Answer), lambda each: each.height
+            limits = await reader.fetch_newest(
+                path,
+                lambda _, response: read_json(response, _ReservedResponse),
+                lambda result: result.height,
             )
-            listed = found.reserved
-    reserved = {each.asset: Decimal(terms.text(each.amount_minor, each.asset)) for each in listed}
+            reserved_amounts = limits.reserved
+    reserved = {
+        item.asset: Decimal(terms.text(item.amount_minor, item.asset)) for item in reserved_amounts
+    }
     zeros = {code: Decimal(terms.text(0, code)) for code in (*terms.exponents, *balance.minor)}
     return replace(balance, reserved=Holdings(reserved, zeros))

@@ -7,7 +7,7 @@ giving proofs, so the wallet asks the nodes instead.
 
 from contextlib import suppress
 
-from tallystick.network.proofs.state_records import key_of
+from tallystick.network.proofs.state_records import parse_record_name
 from tallystick.wallet.errors import Denied, NotFound, Unreachable, Untrusted
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import problem_of
@@ -15,21 +15,21 @@ from tallystick.wallet.verification.quorum import ResponseQuorum
 from tallystick.wallet.verification.response_checks import Checker
 
 
-async def reads_the_ledger(endpoints: Endpoints, checker: Checker) -> bool:
+async def can_read_ledger(endpoints: Endpoints, checker: Checker) -> bool:
     """Return True if any node serves a proven record to this token, and False if none does and f+1
     validators refuse. Raise `Unreachable` otherwise.
     """
-    refused: set[bytes] = set()
+    refusing_keys: set[bytes] = set()
     for endpoint in endpoints.ordered():
         with suppress(Silent, Untrusted):
-            async with endpoints.fresh_connection(endpoint) as way:
-                answer = await endpoints.call(way, "GET", "/v1/records?name=members")
-            if answer.status == 200:
-                checker.record(answer.node, answer.body, key_of("members"))
+            async with endpoints.fresh_connection(endpoint) as connection:
+                response = await endpoints.call(connection, "GET", "/v1/records?name=members")
+            if response.status == 200:
+                checker.record(response.node, response.body, parse_record_name("members"))
                 return True
-            if isinstance(problem_of(answer), Denied | NotFound):
-                refused.add(answer.key)
-    if ResponseQuorum(checker, endpoints).suffice(refused):
+            if isinstance(problem_of(response), Denied | NotFound):
+                refusing_keys.add(response.key)
+    if ResponseQuorum(checker, endpoints).is_reached(refusing_keys):
         return False
     raise Unreachable(
         "The books service returned no receipt, and too few nodes responded to confirm "

@@ -55,7 +55,7 @@ class Batcher(Generic[ItemT, ResultT]):
         self, send: Callable[[Batch[ItemT, ResultT]], Awaitable[Sequence[ResultT]]]
     ) -> None:
         self._send = send
-        self._open: dict[Hashable, Batch[ItemT, ResultT]] = {}
+        self._open_batches: dict[Hashable, Batch[ItemT, ResultT]] = {}
 
     async def submit(self, key: Hashable, item: ItemT, items_max: int, queue_s: float) -> ResultT:
         """Add an item to the open batch for `key`, and return the item's result.
@@ -64,11 +64,11 @@ class Batcher(Generic[ItemT, ResultT]):
             QueueTimeout: The batch was not sealed within `queue_s` seconds. The item was not sent.
         """
         loop = asyncio.get_running_loop()
-        batch = self._open.get(key)
+        batch = self._open_batches.get(key)
         if batch is None or batch.sealed is not None or len(batch.waiting) >= items_max:
-            batch = self._open[key] = Batch()
-            batch.task = loop.create_task(self._run(batch))
-            batch.task.add_done_callback(partial(self._finished, key, batch))
+            batch = self._open_batches[key] = Batch()
+            batch.task = loop.create_task(self._send_batch(batch))
+            batch.task.add_done_callback(partial(self._on_batch_done, key, batch))
         future: asyncio.Future[ResultT] = loop.create_future()
         batch.waiting[future] = item
         timer = loop.call_later(queue_s, batch.expire, future)
@@ -78,25 +78,25 @@ class Batcher(Generic[ItemT, ResultT]):
             timer.cancel()
             del batch.waiting[future]
             if not batch.waiting and batch.task is not None:
-                self._close(key, batch)
+                self._close_batch(key, batch)
                 batch.task.cancel()  # No call needs the response, so free the connection.
 
-    def forget(self) -> None:
+    def reset_after_fork(self) -> None:
         """Drop the open batches after a fork. They belong to the parent's event loop."""
-        self._open = {}
+        self._open_batches = {}
 
-    async def _run(self, batch: Batch[ItemT, ResultT]) -> None:
+    async def _send_batch(self, batch: Batch[ItemT, ResultT]) -> None:
         await asyncio.sleep(LINGER_S)
         results = await self._send(batch)
         for future, result in zip(batch.sealed or (), results, strict=True):
             if not future.done():
                 future.set_result(result)
 
-    def _finished(
+    def _on_batch_done(
         self, key: Hashable, batch: Batch[ItemT, ResultT], task: asyncio.Task[None]
     ) -> None:
         """Pass the failure or cancellation of a batch's task on to the calls that wait for it."""
-        self._close(key, batch)
+        self._close_batch(key, batch)
         error = None if task.cancelled() else task.exception()
         for future in batch.waiting:
             if error is None:
@@ -104,6 +104,6 @@ class Batcher(Generic[ItemT, ResultT]):
             elif not future.done():
                 future.set_exception(error)
 
-    def _close(self, key: Hashable, batch: Batch[ItemT, ResultT]) -> None:
-        if self._open.get(key) is batch:
-            del self._open[key]
+    def _close_batch(self, key: Hashable, batch: Batch[ItemT, ResultT]) -> None:
+        if self._open_batches.get(key) is batch:
+            del self._open_batches[key]

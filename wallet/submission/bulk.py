@@ -23,11 +23,11 @@ from tallystick.wallet.submission.merged_requests import ATTEMPT_MS_MAX
 from tallystick.wallet.submission.retry import (
     RetryingSubmission,
     SubmissionTracker,
-    marked_if_earlier,
+    mark_if_earlier,
 )
 from tallystick.wallet.transport.endpoints import BULK, Endpoint, Endpoints, HttpAnswer, Silent
-from tallystick.wallet.transport.request_ids import marked, request_id
-from tallystick.wallet.transport.responses import BulkAnswer, BulkResult, read_bulk
+from tallystick.wallet.transport.request_ids import request_id, with_request_id
+from tallystick.wallet.transport.responses import BulkResponse, BulkResult, read_bulk
 from tallystick.wallet.verification.response_checks import Checker
 
 BulkWait: TypeAlias = Literal["ordered", "final"]
@@ -57,7 +57,7 @@ _FINAL, _REFUSED, _WAIT_FINAL = 3, 0, 3
 class _Chunk:
     positions: list[int]
     round: int = 0
-    fruitless: int = 0
+    rounds_without_outcome: int = 0
     """Rounds without any outcome, not counting those in which the node was only at capacity."""
 
 
@@ -70,201 +70,214 @@ class BulkSubmission:
         checker: Checker,
         signed: Sequence[Signed],
         sent_before: frozenset[int],
-        give_up_s: float | None,
+        timeout_s: float | None,
         progress: Callable[[int], None] | None,
         now_ms: Callable[[], int],
-        ended: Callable[[int, FinalOutcome | WalletError], None] | None = None,
+        on_ended: Callable[[int, FinalOutcome | WalletError], None] | None = None,
         height_before: int = 0,
         wait: BulkWait = "final",
     ) -> None:
         """Prepare the bulk submission of a list of signed transactions.
 
-        `ended` is called with each transaction's index and its outcome or error, as soon as that is
-        known.
+        `on_ended` is called with each transaction's index and its outcome or error, as soon as that
+        is known.
         """
         self._endpoints = endpoints
         self._checker = checker
         self._signed = signed
-        self._give_up_s = give_up_s
+        self._timeout_s = timeout_s
         self._progress = progress
         self._now_ms = now_ms
-        self._told = ended
+        self._on_ended = on_ended
         self._height_before = height_before
         self._wait = wait
-        self._began_s = time.monotonic()
-        self._trackers = [SubmissionTracker(checker, endpoints, each) for each in signed]
+        self._started_s = time.monotonic()
+        self._trackers = [
+            SubmissionTracker(checker, endpoints, transaction) for transaction in signed
+        ]
         for position in sent_before:
             self._trackers[position].sent = True
-        self._ends: list[FinalOutcome | WalletError | None] = [None] * len(signed)
-        self._queue = deque(_chunks(signed))
-        self._rest: list[int] = []
-        self._under_way = 0
+        self._results: list[FinalOutcome | WalletError | None] = [None] * len(signed)
+        self._queue = deque(_split_into_chunks(signed))
+        self._leftover_positions: list[int] = []
+        self._in_flight = 0
 
     async def run(self) -> list[FinalOutcome | WalletError]:
         """Submit all transactions and return one outcome or error for each, in input order."""
         with request_id():
-            return await self._run()
+            return await self._submit_all()
 
-    async def _run(self) -> list[FinalOutcome | WalletError]:
-        workers = min(len(self._queue), WORKERS_PER_NODE * len(self._endpoints.all))
+    async def _submit_all(self) -> list[FinalOutcome | WalletError]:
+        worker_count = min(len(self._queue), WORKERS_PER_NODE * len(self._endpoints.all))
         async with asyncio.TaskGroup() as group:
-            for number in range(workers):
-                group.create_task(self._work(number))
-        gate = asyncio.Semaphore(SINGLE_SUBMISSIONS_MAX)
+            for worker_index in range(worker_count):
+                group.create_task(self._run_worker(worker_index))
+        semaphore = asyncio.Semaphore(SINGLE_SUBMISSIONS_MAX)
         async with asyncio.TaskGroup() as group:
-            for position in self._rest:
-                group.create_task(self._pursue(position, gate))
+            for position in self._leftover_positions:
+                group.create_task(self._submit_individually(position, semaphore))
         return [
             OutcomeUnknown("The final outcome is unknown", self._signed[position].reference)
-            if end is None
-            else end
-            for position, end in enumerate(self._ends)
+            if result is None
+            else result
+            for position, result in enumerate(self._results)
         ]
 
-    async def _work(self, number: int) -> None:
-        while self._queue or self._under_way:
+    async def _run_worker(self, worker_index: int) -> None:
+        while self._queue or self._in_flight:
             if not self._queue:
                 await asyncio.sleep(
                     self._endpoints.patience.pause_s
                 )  # Another worker may requeue unfinished transactions.
                 continue
             chunk = self._queue.popleft()
-            endpoint = self._endpoint(number + chunk.round)
-            self._fit(chunk, endpoint)
-            self._under_way += 1
+            endpoint = self._choose_endpoint(worker_index + chunk.round)
+            self._trim_chunk(chunk, endpoint)
+            self._in_flight += 1
             try:
-                full = await self._submit(chunk, endpoint)
+                at_capacity = await self._submit_chunk(chunk, endpoint)
             finally:
-                self._under_way -= 1
-            before = len(chunk.positions)
-            chunk.positions = [each for each in chunk.positions if self._ends[each] is None]
+                self._in_flight -= 1
+            count_before = len(chunk.positions)
+            chunk.positions = [
+                position for position in chunk.positions if self._results[position] is None
+            ]
             chunk.round += 1
-            chunk.fruitless += not full and len(chunk.positions) == before
+            chunk.rounds_without_outcome += not at_capacity and len(chunk.positions) == count_before
             if self._progress is not None:
-                self._progress(sum(end is not None for end in self._ends))
+                self._progress(sum(result is not None for result in self._results))
             if not chunk.positions:
                 continue
             if (
-                chunk.fruitless >= ROUNDS_WITHOUT_OUTCOME_MAX
-                or self._over()
-                or self._past_deadline(chunk)
+                chunk.rounds_without_outcome >= ROUNDS_WITHOUT_OUTCOME_MAX
+                or self._should_stop()
+                or self._is_past_deadline(chunk)
             ):
-                self._rest.extend(chunk.positions)
+                self._leftover_positions.extend(chunk.positions)
             else:
                 self._queue.append(chunk)
-                await asyncio.sleep(self._pause_s(chunk.round))
+                await asyncio.sleep(self._backoff_s(chunk.round))
 
-    def _fit(self, chunk: _Chunk, endpoint: Endpoint) -> None:
+    def _trim_chunk(self, chunk: _Chunk, endpoint: Endpoint) -> None:
         """Trim the chunk to the node's per-request limit and requeue the remainder."""
-        most = endpoint.transactions_max
-        if most is not None and len(chunk.positions) > most:
-            self._queue.appendleft(_Chunk(chunk.positions[most:], chunk.round, chunk.fruitless))
-            chunk.positions = chunk.positions[:most]
+        limit = endpoint.transactions_max
+        if limit is not None and len(chunk.positions) > limit:
+            self._queue.appendleft(
+                _Chunk(chunk.positions[limit:], chunk.round, chunk.rounds_without_outcome)
+            )
+            chunk.positions = chunk.positions[:limit]
 
-    def _endpoint(self, number: int) -> Endpoint:
+    def _choose_endpoint(self, index: int) -> Endpoint:
         """Choose a worker's node by round robin over the fast, healthy nodes, or over all nodes if
         there are none.
         """
-        spread = self._endpoints.quick(BULK) or self._endpoints.ordered(BULK)
-        return spread[number % len(spread)]
+        candidates = self._endpoints.quick(BULK) or self._endpoints.ordered(BULK)
+        return candidates[index % len(candidates)]
 
-    async def _submit(self, chunk: _Chunk, endpoint: Endpoint) -> bool:
+    async def _submit_chunk(self, chunk: _Chunk, endpoint: Endpoint) -> bool:
         """Submit one chunk and record the outcomes. Return True if the node lacked capacity for any
         transaction.
         """
         try:
-            async with self._endpoints.connection(endpoint, self._attempt_s()):
-                began_s = self._endpoints.asked(endpoint, BULK)
-                answer = await self._exchange(chunk, endpoint)
-        except Silent as silent:
-            self._endpoints.silent(endpoint, silent)
-            self._note_sent(chunk, silent.sent)
+            async with self._endpoints.connection(endpoint, self._attempt_timeout_s()):
+                started_s = self._endpoints.asked(endpoint, BULK)
+                response = await self._post_chunk(chunk, endpoint)
+        except Silent as failure:
+            self._endpoints.silent(endpoint, failure)
+            self._mark_sent(chunk, failure.sent)
             return False
-        if answer.transactions_max is not None:
-            endpoint.transactions_max = answer.transactions_max
-        no_room = False
+        if response.transactions_max is not None:
+            endpoint.transactions_max = response.transactions_max
+        at_capacity = False
         try:
-            no_room = self._hear(chunk, endpoint, answer.key, read_bulk(answer))
-        except NotAccepted as why:
-            most = why.transactions_max
-            if most is not None and most < len(chunk.positions):
-                endpoint.transactions_max = most
-                self._note_full(chunk, why)
+            at_capacity = self._record_bulk_response(
+                chunk, endpoint, response.key, read_bulk(response)
+            )
+        except NotAccepted as refusal:
+            limit = refusal.transactions_max
+            if limit is not None and limit < len(chunk.positions):
+                endpoint.transactions_max = limit
+                self._record_at_capacity(chunk, refusal)
                 return True
-            if why.retryable:
-                self._note_full(chunk, why)
-                self._endpoints.failed(endpoint, why.message, answer.retry_after_s)
+            if refusal.retryable:
+                self._record_at_capacity(chunk, refusal)
+                self._endpoints.failed(endpoint, refusal.message, response.retry_after_s)
                 return True
-            self._note_refusal(chunk.positions, answer.key, why)
-        except Denied as denied:
-            self._note_refusal(chunk.positions, answer.key, denied)
-            self._endpoints.failed(endpoint, denied.message)
-        except WalletError as untrusted:
-            self._note_sent(chunk, True)
-            self._endpoints.failed(endpoint, untrusted.message, self._endpoints.patience.rest_s_max)
+            self._record_refusal(chunk.positions, response.key, refusal)
+        except Denied as denial:
+            self._record_refusal(chunk.positions, response.key, denial)
+            self._endpoints.failed(endpoint, denial.message)
+        except WalletError as error:
+            self._mark_sent(chunk, True)
+            self._endpoints.failed(endpoint, error.message, self._endpoints.patience.rest_s_max)
         else:
             self._endpoints.well(endpoint)
-            self._endpoints.took(endpoint, BULK, began_s)
-        return no_room
+            self._endpoints.took(endpoint, BULK, started_s)
+        return at_capacity
 
-    async def _exchange(self, chunk: _Chunk, endpoint: Endpoint) -> HttpAnswer:
-        timeout_s = self._attempt_s()
-        raws = [self._signed[position].raw for position in chunk.positions]
+    async def _post_chunk(self, chunk: _Chunk, endpoint: Endpoint) -> HttpAnswer:
+        timeout_s = self._attempt_timeout_s()
+        raw_transactions = [self._signed[position].raw for position in chunk.positions]
         wait_ms = min(ATTEMPT_MS_MAX, int(timeout_s * 1_000))
         return await self._endpoints.exchange(
             endpoint,
             "POST",
             "/v1/transactions",
-            body=msgspec.msgpack.encode((_WAIT_FINAL, wait_ms, raws)),
+            body=msgspec.msgpack.encode((_WAIT_FINAL, wait_ms, raw_transactions)),
             content_type="application/msgpack",
             timeout_s=timeout_s + self._endpoints.patience.answer_s,
         )
 
-    def _hear(self, chunk: _Chunk, endpoint: Endpoint, key: bytes, answer: BulkAnswer) -> bool:
+    def _record_bulk_response(
+        self, chunk: _Chunk, endpoint: Endpoint, key: bytes, response: BulkResponse
+    ) -> bool:
         """Record the outcome of each transaction in a bulk response. Return True if the node lacked
         capacity for any of them.
 
         Raises:
             Untrusted: A result failed verification. The valid results remain recorded.
         """
-        if len(answer.results) != len(chunk.positions):
+        if len(response.results) != len(chunk.positions):
             raise Untrusted(
-                f"{endpoint.name} returned {len(answer.results)} results for "
+                f"{endpoint.name} returned {len(response.results)} results for "
                 f"{len(chunk.positions)} transactions"
             )
-        if len(answer.bundles) > len(chunk.positions):
+        if len(response.bundles) > len(chunk.positions):
             raise Untrusted(
                 f"{endpoint.name} returned more receipt bundles (receipts grouped by block) than "
                 "there are transactions in the request"
             )
-        bundles = [self._checker.bundle(endpoint.name, raw) for raw in answer.bundles]
-        places = {
+        bundles = [self._checker.bundle(endpoint.name, raw) for raw in response.bundles]
+        items_by_position = {
             (bundle.block.header.height, item.outcome.index): (bundle, item)
             for bundle in bundles
             for item in bundle.items
         }
-        by_block = sorted(
-            zip(chunk.positions, answer.results, strict=True), key=lambda pair: pair[1].height
+        results_by_height = sorted(
+            zip(chunk.positions, response.results, strict=True), key=lambda pair: pair[1].height
         )
-        doubt: Untrusted | None = None
-        for position, result in by_block:
+        last_error: Untrusted | None = None
+        for position, result in results_by_height:
             try:
-                self._hear_one(position, endpoint, key, result, places)
-            except Untrusted as untrusted:
+                self._record_result(position, endpoint, key, result, items_by_position)
+            except Untrusted as error:
                 self._trackers[position].sent = True
-                doubt = untrusted
-        if doubt is not None:
-            raise doubt
-        full = (RejectReason.QUOTA_SPENT.number, RejectReason.OVERLOADED.number)
-        return any(each.state == _REFUSED and each.reason in full for each in answer.results)
+                last_error = error
+        if last_error is not None:
+            raise last_error
+        capacity_reasons = (RejectReason.QUOTA_SPENT.number, RejectReason.OVERLOADED.number)
+        return any(
+            result.state == _REFUSED and result.reason in capacity_reasons
+            for result in response.results
+        )
 
-    def _hear_one(
+    def _record_result(
         self,
         position: int,
         endpoint: Endpoint,
         key: bytes,
         result: BulkResult,
-        places: dict[tuple[int, int], tuple[Bundle, BundleItem]],
+        items_by_position: dict[tuple[int, int], tuple[Bundle, BundleItem]],
     ) -> None:
         tracker = self._trackers[position]
         if result.state == _REFUSED:
@@ -275,107 +288,107 @@ class BulkSubmission:
                     True
                 )
                 return
-            why = self._checker.refusal(endpoint.name, reason.code if reason else "", "")
-            if isinstance(why, NotAccepted) and why.retryable:
-                tracker.full = why
+            error = self._checker.refusal(endpoint.name, reason.code if reason else "", "")
+            if isinstance(error, NotAccepted) and error.retryable:
+                tracker.retryable_error = error
             else:
-                self._note_refusal([position], key, why)
+                self._record_refusal([position], key, error)
             return
         tracker.sent = True
         if result.state != _FINAL:
             return
-        found = places.get((result.height, result.index))
-        if found is None:
+        bundle_item = items_by_position.get((result.height, result.index))
+        if bundle_item is None:
             raise Untrusted(f"{endpoint.name} reported a final outcome without a receipt")
-        bundle, item = found
+        bundle, item = bundle_item
         outcome = self._checker.bundle_item(endpoint.name, bundle, item, self._signed[position])
         if is_final(outcome):
-            self._end(position, marked_if_earlier(outcome, self._height_before))
+            self._finish_transaction(position, mark_if_earlier(outcome, self._height_before))
         elif isinstance(outcome, Interim) and self._wait == "ordered":
-            self._end(position, Held(outcome))
+            self._finish_transaction(position, Held(outcome))
 
-    def _end(self, position: int, end: FinalOutcome | WalletError) -> None:
-        if not isinstance(end, WalletError):
-            end = marked(end)
-        self._ends[position] = end
-        if self._told is not None:
-            self._told(position, end)
+    def _finish_transaction(self, position: int, result: FinalOutcome | WalletError) -> None:
+        if not isinstance(result, WalletError):
+            result = with_request_id(result)
+        self._results[position] = result
+        if self._on_ended is not None:
+            self._on_ended(position, result)
 
-    async def _pursue(self, position: int, gate: asyncio.Semaphore) -> None:
+    async def _submit_individually(self, position: int, semaphore: asyncio.Semaphore) -> None:
         """Submit one transaction individually, with retries, and record its outcome."""
-        async with gate:
-            left_s = None
-            if self._give_up_s is not None:
-                left_s = max(0.0, self._give_up_s - (time.monotonic() - self._began_s))
+        async with semaphore:
+            remaining_s = None
+            if self._timeout_s is not None:
+                remaining_s = max(0.0, self._timeout_s - (time.monotonic() - self._started_s))
             signed, sent = self._signed[position], self._trackers[position].sent
-            retrying = RetryingSubmission(
+            submission = RetryingSubmission(
                 self._endpoints,
                 self._checker,
                 signed,
                 self._wait,
-                left_s,
+                remaining_s,
                 self._now_ms,
                 sent,
                 self._height_before,
             )
             try:
-                outcome = await retrying.run()
+                outcome = await submission.run()
             except WalletError as error:
-                self._end(position, error)
+                self._finish_transaction(position, error)
             else:
                 if is_final(outcome):
-                    self._end(position, outcome)
+                    self._finish_transaction(position, outcome)
                 elif isinstance(outcome, Interim):
-                    self._end(position, Held(outcome))
+                    self._finish_transaction(position, Held(outcome))
             if self._progress is not None:
-                self._progress(sum(end is not None for end in self._ends))
+                self._progress(sum(result is not None for result in self._results))
 
-    def _note_sent(self, chunk: _Chunk, sent: bool) -> None:
+    def _mark_sent(self, chunk: _Chunk, sent: bool) -> None:
         for position in chunk.positions:
             self._trackers[position].sent |= sent
 
-    def _note_full(self, chunk: _Chunk, why: NotAccepted) -> None:
+    def _record_at_capacity(self, chunk: _Chunk, error: NotAccepted) -> None:
         for position in chunk.positions:
-            self._trackers[position].full = why
+            self._trackers[position].retryable_error = error
 
-    def _note_refusal(
-        self, positions: Sequence[int], key: bytes, why: NotAccepted | Denied
+    def _record_refusal(
+        self, positions: Sequence[int], key: bytes, error: NotAccepted | Denied
     ) -> None:
         for position in positions:
-            confirmed_error = self._trackers[position].refused(key, why)
+            confirmed_error = self._trackers[position].record_refusal(key, error)
             if confirmed_error is not None:
-                self._end(position, confirmed_error)
+                self._finish_transaction(position, confirmed_error)
 
-    def _attempt_s(self) -> float:
+    def _attempt_timeout_s(self) -> float:
         attempt_s = self._endpoints.patience.bulk_s
-        if self._give_up_s is None:
+        if self._timeout_s is None:
             return attempt_s
-        return max(0.0, min(attempt_s, self._give_up_s - (time.monotonic() - self._began_s)))
+        return max(0.0, min(attempt_s, self._timeout_s - (time.monotonic() - self._started_s)))
 
-    def _over(self) -> bool:
+    def _should_stop(self) -> bool:
         if self._endpoints.closed:
             return True
-        return self._give_up_s is not None and time.monotonic() - self._began_s >= self._give_up_s
+        return self._timeout_s is not None and time.monotonic() - self._started_s >= self._timeout_s
 
-    def _past_deadline(self, chunk: _Chunk) -> bool:
+    def _is_past_deadline(self, chunk: _Chunk) -> bool:
         now_ms = self._now_ms()
-        return any(self._signed[each].valid_until_ms < now_ms for each in chunk.positions)
+        return any(self._signed[position].valid_until_ms < now_ms for position in chunk.positions)
 
-    def _pause_s(self, round_: int) -> float:
-        patience = self._endpoints.patience
-        doublings: int = 2 ** min(round_ - 1, 10)
-        return min(patience.pause_s_max, patience.pause_s * doublings)
+    def _backoff_s(self, round_: int) -> float:
+        timeouts = self._endpoints.patience
+        multiplier: int = 2 ** min(round_ - 1, 10)
+        return min(timeouts.pause_s_max, timeouts.pause_s * multiplier)
 
 
-def _chunks(signed: Sequence[Signed]) -> list[_Chunk]:
+def _split_into_chunks(signed: Sequence[Signed]) -> list[_Chunk]:
     """Split the transactions' indexes, in order, into chunks within the count and size limits."""
     chunks: list[_Chunk] = []
     size = 0
-    for position, each in enumerate(signed):
-        full = not chunks or len(chunks[-1].positions) >= CHUNK_TRANSACTIONS
-        if full or size + len(each.raw) > CHUNK_BYTES:
+    for position, transaction in enumerate(signed):
+        is_full = not chunks or len(chunks[-1].positions) >= CHUNK_TRANSACTIONS
+        if is_full or size + len(transaction.raw) > CHUNK_BYTES:
             chunks.append(_Chunk([]))
             size = 0
         chunks[-1].positions.append(position)
-        size += len(each.raw)
+        size += len(transaction.raw)
     return chunks

@@ -11,11 +11,11 @@ from contextlib import suppress
 from typing import Final
 
 from tallystick.network.proofs.receipts import Receipt
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
-from tallystick.network.wire.transactions.codec import decode, later_kind
+from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import (
     FinalOutcome,
@@ -25,22 +25,22 @@ from tallystick.wallet.core.outcomes import (
     Reference,
     before,
 )
-from tallystick.wallet.core.tx_builder import same_intent
+from tallystick.wallet.core.tx_builder import has_same_intent
 from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds
 from tallystick.wallet.verification.response_checks import Checker
 
-HEIGHT_KNOWN_S: Final = 5.0
+HEIGHT_CACHE_S: Final = 5.0
 """Seconds for which the ledger height is cached."""
 
 HEIGHT_WAIT_S: Final = 0.5
 """Seconds to wait for the current ledger height before continuing without it."""
 
-TAKER_WAIT_S: Final = 2.0
+ID_LOOKUP_TIMEOUT_S: Final = 2.0
 """Timeout in seconds for finding the transaction that consumed an id, after ID_TAKEN."""
 
-TAKER_HINT: Final = (
+ID_TAKEN_HINT: Final = (
     "Do not pay again with a new id: this payment may have settled under the old one. Contact "
     "your bank, or use a token that can read the account's receipts."
 )
@@ -49,24 +49,24 @@ TAKER_HINT: Final = (
 class IdempotencyCheck:
     """Looks up earlier payments with the same idempotency key, for one wallet."""
 
-    def __init__(self, reader: Reader, checker: Checker, used: UsedIds) -> None:
+    def __init__(self, reader: Reader, checker: Checker, used_ids: UsedIds) -> None:
         self._reader = reader
         self._checker = checker
-        self._used = used
+        self._used_ids = used_ids
         self._max_validity_ms = checker.genesis.parameters.max_validity_ms
         self._height = 0
-        self._asked_s = -math.inf
+        self._height_fetched_s = -math.inf
 
     async def height(self) -> int:
         """Return a height that the ledger has already reached. Anything settled up to that height
         predates the current call.
         """
-        if time.monotonic() - self._asked_s > HEIGHT_KNOWN_S:
+        if time.monotonic() - self._height_fetched_s > HEIGHT_CACHE_S:
             self._height = await self._reader.height(HEIGHT_WAIT_S)
-            self._asked_s = time.monotonic()
+            self._height_fetched_s = time.monotonic()
         return max(self._height, self._checker.height)
 
-    async def before_signing(
+    async def check_before_signing(
         self, transaction: Transaction, timeout_s: float | None
     ) -> FinalOutcome | None:
         """Check before signing whether the same payment was ever made under this id. Return its
@@ -78,16 +78,16 @@ class IdempotencyCheck:
             OutcomeUnknown: The earlier payment is held.
             WalletError: See `UsedIds.outcome_ever`.
         """
-        first = await self._used.outcome_ever(transaction.account, transaction.id, timeout_s)
-        if isinstance(first, NoOutcome):
+        earlier = await self._used_ids.outcome_ever(transaction.account, transaction.id, timeout_s)
+        if isinstance(earlier, NoOutcome):
             return None
-        if _is_of(transaction, first):
-            return _ended(first)
-        taken_ms = _receipt(first).block.header.time_ms
-        if transaction.valid_until_ms < taken_ms + 2 * self._max_validity_ms:
+        if _is_same_payment(transaction, earlier):
+            return _as_earlier_outcome(earlier)
+        used_at_ms = _require_receipt(earlier).block.header.time_ms
+        if transaction.valid_until_ms < used_at_ms + 2 * self._max_validity_ms:
             # The ledger still reserves the id and will reject this transaction with a receipt.
             return None
-        detail = f"this id was used for another payment, so nothing was sent: {first}"
+        detail = f"this id was used for another payment, so nothing was sent: {earlier}"
         raise NotSent(RejectReason.ID_TAKEN, detail)
 
     async def outcome(self, transaction: Transaction) -> FinalOutcome | None:
@@ -96,10 +96,14 @@ class IdempotencyCheck:
 
         Raise `OutcomeUnknown` while that payment is held for manual review.
         """
-        first = await self._taker(transaction.account, transaction.id)
-        return _ended(first) if first is not None and _is_of(transaction, first) else None
+        earlier = await self._fetch_outcome_by_id(transaction.account, transaction.id)
+        return (
+            _as_earlier_outcome(earlier)
+            if earlier is not None and _is_same_payment(transaction, earlier)
+            else None
+        )
 
-    async def outcome_of_taker(self, transaction: Transaction) -> FinalOutcome | None:
+    async def resolve_id_taken(self, transaction: Transaction) -> FinalOutcome | None:
         """For a transaction rejected because its id was already used (ID_TAKEN), return the outcome
         of the payment that used the id. Return None if that was a different payment.
 
@@ -109,44 +113,46 @@ class IdempotencyCheck:
         be this same payment, and a caller who is told "rejected" would pay again.
         """
         account, id_ = transaction.account, transaction.id
-        first = await self._taker(account, id_)
-        if first is None:
-            unnamed = Reference(account, id_, TxDigest(b""), BodyId(b""))
-            sentence = (
+        earlier = await self._fetch_outcome_by_id(account, id_)
+        if earlier is None:
+            reference = Reference(account, id_, TxDigest(b""), BodyId(b""))
+            message = (
                 "This id was used before, but the transaction that used it could not be retrieved."
             )
-            raise OutcomeUnknown(sentence, unnamed, hint=TAKER_HINT)
-        return _ended(first) if _is_of(transaction, first) else None
+            raise OutcomeUnknown(message, reference, hint=ID_TAKEN_HINT)
+        return _as_earlier_outcome(earlier) if _is_same_payment(transaction, earlier) else None
 
-    async def _taker(self, account: AccountId, id_: PaymentId) -> ReceiptOutcome | None:
+    async def _fetch_outcome_by_id(
+        self, account: AccountId, id_: PaymentId
+    ) -> ReceiptOutcome | None:
         """Return the verified outcome of the transaction that consumed the id, or None if it cannot
         be retrieved.
         """
         with suppress(WalletError):
-            first = await self._reader.resolve(account, id_, None)
-            return first if isinstance(first, Proven) else None
+            earlier = await self._reader.resolve(account, id_, None)
+            return earlier if isinstance(earlier, Proven) else None
         with suppress(WalletError):
-            found = await self._used.outcome_ever(account, id_, TAKER_WAIT_S)
-            return None if isinstance(found, NoOutcome) else found
+            outcome = await self._used_ids.outcome_ever(account, id_, ID_LOOKUP_TIMEOUT_S)
+            return None if isinstance(outcome, NoOutcome) else outcome
         return None
 
 
-def _receipt(outcome: ReceiptOutcome) -> Receipt:
-    return present(outcome.receipt, "a looked-up outcome has no receipt")
+def _require_receipt(outcome: ReceiptOutcome) -> Receipt:
+    return require_present(outcome.receipt, "a looked-up outcome has no receipt")
 
 
-def _is_of(transaction: Transaction, outcome: ReceiptOutcome) -> bool:
+def _is_same_payment(transaction: Transaction, outcome: ReceiptOutcome) -> bool:
     """Return whether the outcome belongs to the same payment as `transaction`, ignoring
     deadlines.
     """
-    raw = _receipt(outcome).transaction
-    return later_kind(raw) is None and same_intent(transaction, decode(raw))
+    raw = _require_receipt(outcome).transaction
+    return unknown_kind_number(raw) is None and has_same_intent(transaction, decode(raw))
 
 
-def _ended(first: ReceiptOutcome) -> FinalOutcome:
+def _as_earlier_outcome(earlier: ReceiptOutcome) -> FinalOutcome:
     """Return an earlier payment's outcome, flagged to show that the current call paid nothing.
     Raise `Held` if that payment is still held for manual review.
     """
-    if isinstance(first, Interim):
-        raise Held(first, "An earlier payment with this id is not final")
-    return before(first)
+    if isinstance(earlier, Interim):
+        raise Held(earlier, "An earlier payment with this id is not final")
+    return before(earlier)

@@ -33,7 +33,7 @@ MERGED_TRANSACTIONS_MAX: Final = 256
 MERGED_TRANSACTION_BYTES_MAX: Final = min(8_192, bounds.TRANSACTION_BYTES_MAX)
 """Larger transactions are sent alone, so that a merged request has at most 2 MiB."""
 
-_WAITS: Final = {"received": 1, "final": 3}
+_WAIT_CODES: Final = {"received": 1, "final": 3}
 """The states that a bulk request can wait for. Its response has no evidence for "accepted"."""
 _REFUSED, _RECEIVED, _FINAL = 0, 1, 3
 
@@ -71,26 +71,26 @@ class SubmissionMerger:
     def __init__(self, endpoints: Endpoints, checker: Checker) -> None:
         self._endpoints = endpoints
         self._checker = checker
-        self._batcher = Batcher(self._send)
+        self._batcher = Batcher(self._send_batch)
 
-    def forget(self) -> None:
+    def reset_after_fork(self) -> None:
         """Drop the parent process's unsent requests after a fork."""
-        self._batcher.forget()
+        self._batcher.reset_after_fork()
 
     async def submit(self, attempt: Attempt, request_id: str) -> MergedResult:
         """Make the attempt as part of a merged request, if the node is busy with other calls.
 
         Only attempts with the same `request_id` share a request. It is empty if any id will do.
         """
-        endpoint, patience = attempt.endpoint, self._endpoints.patience
+        endpoint, timeouts = attempt.endpoint, self._endpoints.patience
         if (
             endpoint.calls < UNMERGED_CALLS_MAX
-            or attempt.wait not in _WAITS
+            or attempt.wait not in _WAIT_CODES
             or len(attempt.signed.raw) > MERGED_TRANSACTION_BYTES_MAX
         ):
             return MergedResult(resend=True)
         limit_s = attempt.limit_s()
-        if limit_s < min(patience.first_s, patience.attempt_s) / 2:
+        if limit_s < min(timeouts.first_s, timeouts.attempt_s) / 2:
             return MergedResult(resend=True)  # Its timeout would cut the others' wait short.
         items_max = min(
             MERGED_TRANSACTIONS_MAX, endpoint.transactions_max or MERGED_TRANSACTIONS_MAX
@@ -104,7 +104,7 @@ class SubmissionMerger:
         finally:
             endpoint.calls -= 1
 
-    async def _send(self, batch: Batch[Attempt, MergedResult]) -> Sequence[MergedResult]:
+    async def _send_batch(self, batch: Batch[Attempt, MergedResult]) -> Sequence[MergedResult]:
         """Send a batch. It keeps collecting transactions while it waits for a connection."""
         if len(batch.waiting) < 2:
             return [MergedResult(resend=True)] * len(batch.seal())
@@ -115,51 +115,53 @@ class SubmissionMerger:
                 attempts = batch.seal()
                 if not attempts:
                     return []
-                began_s = self._endpoints.asked(endpoint, first.wait)
-                answer, timed_out = await self._exchange(attempts)
-        except Silent as silent:
-            self._endpoints.silent(endpoint, silent)
-            failed = MergedResult(request_ids.current(), silent.sent, silence=str(silent))
+                started_s = self._endpoints.asked(endpoint, first.wait)
+                http_response, timed_out = await self._post_transactions(attempts)
+        except Silent as error:
+            self._endpoints.silent(endpoint, error)
+            failed = MergedResult(request_ids.current_request_id(), error.sent, silence=str(error))
             return [failed] * len(batch.seal() if batch.sealed is None else batch.sealed)
-        if answer.transactions_max is not None:
-            endpoint.transactions_max = answer.transactions_max
-        results = self._results(attempts, answer, timed_out)
-        if not all(each.resend for each in results):
+        if http_response.transactions_max is not None:
+            endpoint.transactions_max = http_response.transactions_max
+        results = self._verify_response(attempts, http_response, timed_out)
+        if not all(result.resend for result in results):
             self._endpoints.well(endpoint)
-            done = any(each.outcome is not None for each in results)
-            self._endpoints.took(endpoint, first.wait, began_s, done=done)
+            done = any(result.outcome is not None for result in results)
+            self._endpoints.took(endpoint, first.wait, started_s, done=done)
         return results
 
-    async def _exchange(self, attempts: Sequence[Attempt]) -> tuple[HttpAnswer, bool]:
+    async def _post_transactions(self, attempts: Sequence[Attempt]) -> tuple[HttpAnswer, bool]:
         """Send the request. Return the response, and whether the node used up its time."""
-        limit_s = min(ATTEMPT_MS_MAX / 1_000, *(each.limit_s() for each in attempts))
-        raws = [each.signed.raw for each in attempts]
-        began_s = time.monotonic()
-        answer = await self._endpoints.exchange(
+        limit_s = min(ATTEMPT_MS_MAX / 1_000, *(attempt.limit_s() for attempt in attempts))
+        raw_transactions = [attempt.signed.raw for attempt in attempts]
+        started_s = time.monotonic()
+        http_response = await self._endpoints.exchange(
             attempts[0].endpoint,
             "POST",
             "/v1/transactions",
-            body=msgspec.msgpack.encode((_WAITS[attempts[0].wait], int(limit_s * 1_000), raws)),
+            body=msgspec.msgpack.encode(
+                (_WAIT_CODES[attempts[0].wait], int(limit_s * 1_000), raw_transactions)
+            ),
             content_type="application/msgpack",
             timeout_s=limit_s + self._endpoints.patience.answer_s,
         )
         # The node's timer has a resolution of one millisecond and may fire early.
-        return answer, time.monotonic() - began_s >= limit_s - 0.002
+        return http_response, time.monotonic() - started_s >= limit_s - 0.002
 
-    def _results(
-        self, attempts: Sequence[Attempt], answer: HttpAnswer, timed_out: bool
+    def _verify_response(
+        self, attempts: Sequence[Attempt], http_response: HttpAnswer, timed_out: bool
     ) -> list[MergedResult]:
         """Verify a response and return one result for each attempt."""
-        request_id, endpoint = request_ids.current(), attempts[0].endpoint
+        request_id, endpoint = request_ids.current_request_id(), attempts[0].endpoint
         unusable = [MergedResult(request_id, sent=True, resend=True)] * len(attempts)
         try:
-            response = read_bulk(answer)
+            response = read_bulk(http_response)
             if len(response.results) != len(attempts) or len(response.bundles) > len(attempts):
                 return unusable
             bundles = [self._checker.bundle(endpoint.name, raw) for raw in response.bundles]
-        except (NotAccepted, Denied) as refusal:
-            if isinstance(refusal, NotAccepted) and refusal.transactions_max is not None:
-                endpoint.transactions_max = refusal.transactions_max
+        except (NotAccepted, Denied) as error:
+            if isinstance(error, NotAccepted) and error.transactions_max is not None:
+                endpoint.transactions_max = error.transactions_max
             return [MergedResult(request_id, resend=True)] * len(attempts)
         except WalletError:
             return unusable
@@ -170,13 +172,13 @@ class SubmissionMerger:
         }
         results = []
         for attempt, row in zip(attempts, response.results, strict=True):
-            outcome = self._outcome(attempt, row, receipts)
+            outcome = self._verify_outcome(attempt, row, receipts)
             # An early response without an outcome means that the receipt did not fit in it.
             resend = outcome is None and (row.state in (_REFUSED, _FINAL) or not timed_out)
             results.append(MergedResult(request_id, row.state != _REFUSED, outcome, resend))
         return results
 
-    def _outcome(
+    def _verify_outcome(
         self,
         attempt: Attempt,
         row: BulkResult,
@@ -186,11 +188,11 @@ class SubmissionMerger:
         node = attempt.endpoint.name
         if row.state == _RECEIVED and attempt.wait == "received":
             return Received(attempt.signed.reference, node)
-        found = receipts.get((row.height, row.index)) if row.state == _FINAL else None
-        if found is None:
+        receipt = receipts.get((row.height, row.index)) if row.state == _FINAL else None
+        if receipt is None:
             return None
         try:
-            return self._checker.bundle_item(node, *found, attempt.signed)
+            return self._checker.bundle_item(node, *receipt, attempt.signed)
         except Untrusted:
             # An honest node may have a receipt for the same transaction with other signatures.
             # Only a full receipt can show that.

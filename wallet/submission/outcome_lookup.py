@@ -50,85 +50,88 @@ class OutcomePoller:
         self._transaction = transaction
         self._is_pruned = False
         self._reference = reference
-        self._give_up_s = None if timeout_s is None else time.monotonic() + timeout_s
-        self._last = "no node responded"
+        self._deadline_s = None if timeout_s is None else time.monotonic() + timeout_s
+        self._last_error = "no node responded"
 
     async def run(self) -> FinalOutcome:
         """Return the final outcome with its proof. Raise `OutcomeUnknown` on timeout."""
         pause_s = self._endpoints.patience.pause_s
         while True:
             for endpoint in self._endpoints.ordered():
-                outcome = await self._ask(endpoint)
+                outcome = await self._query_node(endpoint)
                 if outcome is not None:
                     return outcome
-            if self._is_pruned and (outcome := await self._archived_outcome()) is not None:
+            if self._is_pruned and (outcome := await self._fetch_archived_outcome()) is not None:
                 return outcome
             if self._endpoints.closed:
                 raise OutcomeUnknown(
                     "The transaction's outcome is not known yet: the wallet was closed",
                     self._reference,
                 )
-            left_s = None if self._give_up_s is None else self._give_up_s - time.monotonic()
-            if left_s is not None and left_s <= 0:
+            remaining_s = None if self._deadline_s is None else self._deadline_s - time.monotonic()
+            if remaining_s is not None and remaining_s <= 0:
                 raise OutcomeUnknown(
-                    f"The transaction's outcome is not known yet: {self._last}", self._reference
+                    f"The transaction's outcome is not known yet: {self._last_error}",
+                    self._reference,
                 )
-            await asyncio.sleep(pause_s if left_s is None else min(pause_s, left_s))
+            await asyncio.sleep(pause_s if remaining_s is None else min(pause_s, remaining_s))
             pause_s = min(2 * pause_s, self._endpoints.patience.pause_s_max)
 
-    async def _archived_outcome(self) -> FinalOutcome | None:
+    async def _fetch_archived_outcome(self) -> FinalOutcome | None:
         """Return the final outcome from the books service, or None if it has none."""
-        ours = self._reference
+        reference = self._reference
         try:
-            outcome = await self._reader.archived_outcome(ours.account, ours.id, ours.digest)
+            outcome = await self._reader.fetch_archived_outcome(
+                reference.account, reference.id, reference.digest
+            )
         except NotFound:
             return None
         return None if isinstance(outcome, Interim) else outcome
 
-    async def _ask(self, endpoint: Endpoint) -> FinalOutcome | None:
+    async def _query_node(self, endpoint: Endpoint) -> FinalOutcome | None:
         """Return the verified outcome from one node, or None if it has no proof."""
         try:
-            found = await self._receipt(endpoint, f"digest={self._reference.digest.hex()}")
-            if found is not None:
-                return found
-            return await absence_of(
+            outcome = await self._fetch_receipt(endpoint, f"digest={self._reference.digest.hex()}")
+            if outcome is not None:
+                return outcome
+            return await fetch_non_inclusion_proof(
                 self._endpoints, self._checker, endpoint, self._transaction, self._reference
             )
-        except _Ordered as ordered:
-            query = f"body_id={ordered.body_id}"
+        except _Ordered as already_ordered:
+            query = f"body_id={already_ordered.body_id}"
         except (Silent, WalletError) as error:
-            self._passed_over(endpoint, error)
+            self._record_error(endpoint, error)
             return None
         try:
-            return await self._receipt(endpoint, query)
+            return await self._fetch_receipt(endpoint, query)
         except (Silent, WalletError) as error:
-            self._passed_over(endpoint, error)
+            self._record_error(endpoint, error)
             return None
 
-    def _passed_over(self, endpoint: Endpoint, error: Exception) -> None:
-        self._last = str(error)
+    def _record_error(self, endpoint: Endpoint, error: Exception) -> None:
+        self._last_error = str(error)
         self._is_pruned |= isinstance(error, Archived)
         if isinstance(error, NotFound | Archived):
             self._endpoints.well(endpoint)  # A negative response does not make the node unhealthy.
         elif isinstance(error, Silent):
             self._endpoints.silent(endpoint, error)
         else:
-            self._endpoints.failed(endpoint, self._last)
+            self._endpoints.failed(endpoint, self._last_error)
 
-    async def _receipt(self, endpoint: Endpoint, query: str) -> FinalOutcome | None:
-        ours = self._reference
-        path = receipt_path(ours, self._transaction.valid_until_ms)
-        answer = await self._endpoints.call(endpoint, "GET", f"{path}&{query}")
+    async def _fetch_receipt(self, endpoint: Endpoint, query: str) -> FinalOutcome | None:
+        reference = self._reference
+        path = receipt_path(reference, self._transaction.valid_until_ms)
+        response = await self._endpoints.call(endpoint, "GET", f"{path}&{query}")
         try:
-            document = read_json(answer, dict)
+            document = read_json(response, dict)
         except NotFound:
             return None
-        found = self._checker.receipt_of_id(
-            endpoint.name, document, ours.account, ours.id, ours.digest
+        outcome = self._checker.receipt_of_id(
+            endpoint.name, document, reference.account, reference.id, reference.digest
         )
-        if isinstance(found, Interim):
-            raise NotFound(found.sentence)
-        return found
+        if isinstance(outcome, Interim):
+            raise NotFound(outcome.sentence)
+        return outcome
 
 
 class _Ordered(Exception):
@@ -141,7 +144,7 @@ class _Ordered(Exception):
         self.body_id = body_id
 
 
-async def absence_of(
+async def fetch_non_inclusion_proof(
     endpoints: Endpoints,
     checker: Checker,
     endpoint: Endpoint,
@@ -155,18 +158,18 @@ async def absence_of(
     """
     path = f"/v1/absences/{reference.account.hex()}/{reference.id.hex()}"
     query = f"digest={reference.digest.hex()}&valid_until_ms={transaction.valid_until_ms}"
-    answer = await endpoints.call(endpoint, "GET", f"{path}?{query}")
+    response = await endpoints.call(endpoint, "GET", f"{path}?{query}")
     try:
-        document = read_json(answer, dict)
-    except NotAccepted as refused:
-        if refused.reason is RejectReason.ALREADY_ORDERED:
-            raise _ordered(answer) from None
+        document = read_json(response, dict)
+    except NotAccepted as error:
+        if error.reason is RejectReason.ALREADY_ORDERED:
+            raise _parse_already_ordered(response) from None
         raise
     return checker.absence(endpoint.name, document, transaction, reference)
 
 
-def _ordered(answer: HttpAnswer) -> Exception:
+def _parse_already_ordered(response: HttpAnswer) -> Exception:
     try:
-        return _Ordered(msgspec.json.decode(answer.body, type=Ordered).body_id)
+        return _Ordered(msgspec.json.decode(response.body, type=Ordered).body_id)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return Untrusted(f"{answer.node} reported the transaction as ordered but gave no body id")
+        return Untrusted(f"{response.node} reported the transaction as ordered but gave no body id")

@@ -45,9 +45,9 @@ from tallystick.wallet.errors import (
 from tallystick.wallet.submission.merged_requests import ATTEMPT_MS_MAX, Attempt, SubmissionMerger
 from tallystick.wallet.transport import request_ids
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer, Silent
-from tallystick.wallet.transport.request_ids import marked, request_id
+from tallystick.wallet.transport.request_ids import request_id, with_request_id
 from tallystick.wallet.transport.responses import (
-    RANK,
+    STATE_RANK,
     AccountAnswer,
     SubmitAnswer,
     SubmitResult,
@@ -62,7 +62,7 @@ Wait: TypeAlias = Literal["received", "accepted", "ordered", "final"]
 be held for manual review.
 """
 
-CHANGES_WITH_TIME = (
+TIME_DEPENDENT_REASONS = (
     RejectReason.TOO_FAR_DEADLINE,
     RejectReason.UNKNOWN_ACCOUNT,
     RejectReason.WRONG_KEYS,
@@ -84,9 +84,9 @@ class SubmissionTracker:
         self.signed = signed
         self.sent = False
         """Whether the bytes may have reached a node that did not clearly refuse them."""
-        self.full: NotAccepted | None = None
-        self.distrust: WalletError | None = None
-        self.late = False
+        self.retryable_error: NotAccepted | None = None
+        self.untrusted_error: WalletError | None = None
+        self.reported_late = False
         """Whether a node reported that the deadline has passed. This is not proof, because a
         malicious node can keep the bytes and submit them later. See `prove_expired`.
         """
@@ -99,53 +99,55 @@ class SubmissionTracker:
         self._endpoints = endpoints
 
     @cached_property
-    def _voices(self) -> ResponseQuorum:
+    def _quorum(self) -> ResponseQuorum:
         """The quorum for refusals. It is built on first use, because most payments meet none."""
         return ResponseQuorum(self._checker, self._endpoints)
 
     @property
-    def doubted(self) -> bool:
+    def has_refusals(self) -> bool:
         """Whether any node has refused the transaction, so that other nodes must confirm the
         refusal.
         """
         return bool(self._refusals)
 
-    def refused(self, key: bytes, why: NotAccepted | Denied) -> WalletError | None:
+    def record_refusal(self, key: bytes, why: NotAccepted | Denied) -> WalletError | None:
         """Record that a node has permanently refused the transaction. Return the error to raise
         once f+1 validators have refused it, and None until then.
 
         `key` is the node's TLS key hash.
         """
         if why.reason is RejectReason.PAST_DEADLINE:
-            self.sent = self.late = True
+            self.sent = self.reported_late = True
             return None
         self._refusals[key] = why
-        if self._agree(lambda each: not self.sent or each.reason not in CHANGES_WITH_TIME):
+        if self._has_refusal_quorum(
+            lambda error: not self.sent or error.reason not in TIME_DEPENDENT_REASONS
+        ):
             return why.about(self.signed.reference)
-        if self._agree(lambda each: isinstance(each, Denied)):
-            return self.closing_error(
+        if self._has_refusal_quorum(lambda error: isinstance(error, Denied)):
+            return self.build_final_error(
                 why.message
             )  # These nodes deny access, so they cannot report the outcome.
         return None
 
-    def _agree(self, counts: Callable[[NotAccepted | Denied], bool]) -> bool:
+    def _has_refusal_quorum(self, predicate: Callable[[NotAccepted | Denied], bool]) -> bool:
         """Return whether f+1 validators, and therefore at least one honest validator, refused the
         transaction for a reason that matches the given predicate.
         """
-        told = {key for key, why in self._refusals.items() if counts(why)}
-        return self._voices.suffice(told)
+        tls_keys = {key for key, refusal in self._refusals.items() if predicate(refusal)}
+        return self._quorum.is_reached(tls_keys)
 
-    def closing_error(self, why: str) -> WalletError:
+    def build_final_error(self, detail: str) -> WalletError:
         """Return the error to raise when the submission gives up."""
         reference = self.signed.reference
         if self.waits is not None:
-            why = self.waits.sentence
+            detail = self.waits.sentence
         if self.sent:
-            return OutcomeUnknown(f"The final outcome is unknown: {why}", reference)
-        for error in (*self._refusals.values(), self.full, self.distrust):
+            return OutcomeUnknown(f"The final outcome is unknown: {detail}", reference)
+        for error in (*self._refusals.values(), self.retryable_error, self.untrusted_error):
             if error is not None:
                 return error.about(reference)
-        return Unreachable(f"No node could be reached: {why}")
+        return Unreachable(f"No node could be reached: {detail}")
 
 
 class RetryingSubmission:
@@ -179,118 +181,126 @@ class RetryingSubmission:
         self._wait = "final" if wait == "ordered" else wait
         self._until_final = wait == "final"
         self._now_ms = now_ms
-        self._began_s = time.monotonic()
+        self._started_s = time.monotonic()
         self._give_up_s = give_up_s
         self._tracker = SubmissionTracker(checker, endpoints, signed)
         self._tracker.sent = sent_before
         self._height_before = height_before
         self._fresh = fresh
         self._merger = merger
-        self._keeps_request_id = bool(request_ids.current())
-        self._asked = 0
-        self._reached_anybody = False
-        self._last_silence = ""
+        self._keeps_request_id = bool(request_ids.current_request_id())
+        self._attempts = 0
+        self._reached_any_node = False
+        self._last_failure = ""
 
     async def run(self) -> Outcome:
         """Submit the transaction and return its outcome once it reaches the state that the caller
         asked to wait for. Raise a `WalletError` on failure.
         """
         with request_id():
-            return marked(await self._run())
+            return with_request_id(await self._submit_or_recover())
 
-    async def _run(self) -> Outcome:
+    async def _submit_or_recover(self) -> Outcome:
         try:
-            outcome = await self._until_known()
+            outcome = await self._retry_until_known()
         except NotAccepted as refusal:
             if self._fresh:
                 raise
             # The nodes refuse it now, but an earlier call may have submitted it, so it may be in a
             # block.
-            found = await self._found_after_all()
-            if found is None:
+            earlier_outcome = await self._find_earlier_outcome()
+            if earlier_outcome is None:
                 raise refusal.of_this_request() from None
-            outcome = found
-        return marked_if_earlier(outcome, self._height_before)
+            outcome = earlier_outcome
+        return mark_if_earlier(outcome, self._height_before)
 
-    async def _until_known(self) -> Outcome:
-        patience = self._endpoints.patience
-        pause_s = patience.pause_s
+    async def _retry_until_known(self) -> Outcome:
+        timeouts = self._endpoints.patience
+        pause_s = timeouts.pause_s
         while True:
             for endpoint in self._endpoints.ordered(self._wait):
-                outcome = await self._ask(endpoint)
+                outcome = await self._try_node(endpoint)
                 if outcome is not None:
                     return outcome
-                self._stop_if_over()
-            past = self._now_ms() > self._signed.valid_until_ms and self._tracker.sent
-            if past or self._tracker.late:
+                self._raise_if_giving_up()
+            is_past_deadline = self._now_ms() > self._signed.valid_until_ms and self._tracker.sent
+            if is_past_deadline or self._tracker.reported_late:
                 expired = await prove_expired(self._endpoints, self._checker, self._signed)
                 if expired is not None:
                     return expired
-            self._stop_if_late()
+            self._raise_if_past_deadline()
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, patience.pause_s_max)
+            pause_s = min(2 * pause_s, timeouts.pause_s_max)
 
-    async def _found_after_all(self) -> FinalOutcome | None:
+    async def _find_earlier_outcome(self) -> FinalOutcome | None:
         """Return the transaction's final outcome if any node has its receipt, else None."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._endpoints.patience.answer_s):
                 for endpoint in self._endpoints.ordered():
                     with contextlib.suppress(Silent, WalletError):
-                        found = await find_receipt(
+                        outcome = await find_receipt(
                             self._endpoints, self._checker, endpoint, self._signed
                         )
-                        if found is not None and is_final(found):
-                            return found
+                        if outcome is not None and is_final(outcome):
+                            return outcome
         return None
 
-    async def _ask(self, endpoint: Endpoint) -> Outcome | None:
+    async def _try_node(self, endpoint: Endpoint) -> Outcome | None:
         """Make one attempt at one node, in a merged request if possible."""
-        if self._merger is None or self._tracker.doubted:
-            return await self._ask_alone(endpoint)
-        attempt = Attempt(endpoint, self._signed, self._wait, partial(self._attempt_s, endpoint))
-        keeps_id = self._keeps_request_id or self._asked > 0
-        result = await self._merger.submit(attempt, request_ids.current() if keeps_id else "")
+        if self._merger is None or self._tracker.has_refusals:
+            return await self._try_node_unmerged(endpoint)
+        attempt = Attempt(
+            endpoint, self._signed, self._wait, partial(self._attempt_timeout_s, endpoint)
+        )
+        keeps_id = self._keeps_request_id or self._attempts > 0
+        result = await self._merger.submit(
+            attempt, request_ids.current_request_id() if keeps_id else ""
+        )
         if result.request_id:
-            request_ids.adopt(result.request_id)
+            request_ids.adopt_request_id(result.request_id)
         self._tracker.sent |= result.sent
         if result.resend:
-            return await self._ask_alone(endpoint)
-        self._asked += 1
-        self._last_silence = result.silence or self._last_silence
-        self._reached_anybody |= not result.silence
-        return self._unless_held(result.outcome)
+            return await self._try_node_unmerged(endpoint)
+        self._attempts += 1
+        self._last_failure = result.silence or self._last_failure
+        self._reached_any_node |= not result.silence
+        return self._filter_interim(result.outcome)
 
-    def _unless_held(self, outcome: Outcome | None) -> Outcome | None:
+    def _filter_interim(self, outcome: Outcome | None) -> Outcome | None:
         """Return the outcome, or None if it is interim and the caller waits for the final one."""
         if isinstance(outcome, Interim) and self._until_final:
             self._tracker.waits = outcome
             return None
         return outcome
 
-    async def _ask_alone(self, endpoint: Endpoint) -> Outcome | None:
-        began_s = self._endpoints.asked(endpoint, self._wait)
+    async def _try_node_unmerged(self, endpoint: Endpoint) -> Outcome | None:
+        started_s = self._endpoints.asked(endpoint, self._wait)
         try:
-            async with self._endpoints.connection(endpoint, self._attempt_s(endpoint)):
-                began_s = self._endpoints.asked(endpoint, self._wait)
-                if self._tracker.doubted:
-                    async with self._endpoints.fresh_connection(endpoint) as way:
-                        answer = await self._submit(way, self._attempt_s(endpoint))
+            async with self._endpoints.connection(endpoint, self._attempt_timeout_s(endpoint)):
+                started_s = self._endpoints.asked(endpoint, self._wait)
+                if self._tracker.has_refusals:
+                    async with self._endpoints.fresh_connection(endpoint) as pinned_endpoint:
+                        response = await self._post_transaction(
+                            pinned_endpoint, self._attempt_timeout_s(endpoint)
+                        )
                 else:
-                    answer = await self._submit(endpoint, self._attempt_s(endpoint))
-        except Silent as silent:
-            self._endpoints.silent(endpoint, silent)
-            self._last_silence = str(silent)
-            self._tracker.sent |= silent.sent
+                    response = await self._post_transaction(
+                        endpoint, self._attempt_timeout_s(endpoint)
+                    )
+        except Silent as error:
+            self._endpoints.silent(endpoint, error)
+            self._last_failure = str(error)
+            self._tracker.sent |= error.sent
             return None
         finally:
-            self._asked += 1
-        outcome = self._heard(endpoint, answer)
+            self._attempts += 1
+        outcome = self._handle_response(endpoint, response)
         # Refusals are fast, so they do not count towards the node's latency.
         if self._tracker.sent:
-            self._endpoints.took(endpoint, self._wait, began_s, done=outcome is not None)
+            self._endpoints.took(endpoint, self._wait, started_s, done=outcome is not None)
         return outcome
 
-    async def _submit(self, endpoint: Endpoint, attempt_s: float) -> HttpAnswer:
+    async def _post_transaction(self, endpoint: Endpoint, attempt_s: float) -> HttpAnswer:
         body = msgspec.json.encode(
             {
                 "transactions": [self._signed.raw.hex()],
@@ -303,17 +313,17 @@ class RetryingSubmission:
             endpoint, "POST", "/v1/transactions", body=body, timeout_s=timeout_s
         )
 
-    def _heard(self, endpoint: Endpoint, answer: HttpAnswer) -> Outcome | None:
-        self._reached_anybody = True
+    def _handle_response(self, endpoint: Endpoint, response: HttpAnswer) -> Outcome | None:
+        self._reached_any_node = True
         try:
-            return self._hear(endpoint, answer)
-        except Untrusted as untrusted:
+            return self._parse_response(endpoint, response)
+        except Untrusted as error:
             self._tracker.sent = True  # A malicious node may have forwarded the bytes.
-            self._tracker.distrust = untrusted
-            self._endpoints.failed(endpoint, untrusted.message, self._endpoints.patience.rest_s_max)
+            self._tracker.untrusted_error = error
+            self._endpoints.failed(endpoint, error.message, self._endpoints.patience.rest_s_max)
             return None
 
-    def _hear(self, endpoint: Endpoint, answer: HttpAnswer) -> Outcome | None:
+    def _parse_response(self, endpoint: Endpoint, response: HttpAnswer) -> Outcome | None:
         """Process one node's response to a submission. Return the outcome if the response proves
         one, or None to keep trying.
 
@@ -321,9 +331,9 @@ class RetryingSubmission:
         if the response fails verification.
         """
         try:
-            results = read_json(answer, SubmitAnswer).results
-        except (NotAccepted, Denied) as why:
-            self._hear_refusal(endpoint, answer.key, why, answer.retry_after_s)
+            results = read_json(response, SubmitAnswer).results
+        except (NotAccepted, Denied) as request_refusal:
+            self._handle_refusal(endpoint, response.key, request_refusal, response.retry_after_s)
             return None
         except Archived:
             self._tracker.sent = (
@@ -337,9 +347,9 @@ class RetryingSubmission:
             WalletError
             # For example HTTP 500 or 503: the node received the transaction but cannot report its
             # state.
-        ) as trouble:
+        ) as error:
             self._tracker.sent = True
-            self._endpoints.failed(endpoint, trouble.message, answer.retry_after_s)
+            self._endpoints.failed(endpoint, error.message, response.retry_after_s)
             return None
         if len(results) != 1:
             raise Untrusted(f"{endpoint.name} returned {len(results)} results for one transaction")
@@ -347,14 +357,18 @@ class RetryingSubmission:
         if result.state == "refused":
             code = result.reason or ""
             refusal = self._checker.refusal(endpoint.name, code, result.detail)
-            self._hear_refusal(endpoint, answer.key, refusal, None)
+            self._handle_refusal(endpoint, response.key, refusal, None)
             return None
         self._tracker.sent = True
-        outcome = self._outcome(endpoint, result)
+        outcome = self._verify_outcome(endpoint, result)
         self._endpoints.well(endpoint)
-        return self._unless_held(outcome) if RANK[result.state] >= RANK[self._wait] else None
+        return (
+            self._filter_interim(outcome)
+            if STATE_RANK[result.state] >= STATE_RANK[self._wait]
+            else None
+        )
 
-    def _outcome(self, endpoint: Endpoint, result: SubmitResult) -> Outcome:
+    def _verify_outcome(self, endpoint: Endpoint, result: SubmitResult) -> Outcome:
         """Verify a node's submission result and convert it to an outcome."""
         if result.state in ("waiting", "final"):
             return self._checker.receipt_document(endpoint.name, result.receipt, self._signed)
@@ -362,53 +376,57 @@ class RetryingSubmission:
             return self._checker.accepted(endpoint.name, result, self._signed)
         return Received(self._signed.reference, endpoint.name)
 
-    def _hear_refusal(
-        self, endpoint: Endpoint, key: bytes, why: NotAccepted | Denied, retry_after_s: float | None
+    def _handle_refusal(
+        self,
+        endpoint: Endpoint,
+        tls_key: bytes,
+        refusal: NotAccepted | Denied,
+        retry_after_s: float | None,
     ) -> None:
-        if isinstance(why, NotAccepted) and why.retryable:
-            self._tracker.full = why
-            self._endpoints.failed(endpoint, why.message, retry_after_s)
+        if isinstance(refusal, NotAccepted) and refusal.retryable:
+            self._tracker.retryable_error = refusal
+            self._endpoints.failed(endpoint, refusal.message, retry_after_s)
             return
         self._endpoints.well(endpoint)
-        confirmed_error = self._tracker.refused(key, why)
+        confirmed_error = self._tracker.record_refusal(tls_key, refusal)
         if confirmed_error is not None:
             raise confirmed_error
 
-    def _attempt_s(self, endpoint: Endpoint) -> float:
-        attempt_s = self._endpoints.chance_s(endpoint, self._wait, self._asked)
+    def _attempt_timeout_s(self, endpoint: Endpoint) -> float:
+        attempt_s = self._endpoints.chance_s(endpoint, self._wait, self._attempts)
         if self._give_up_s is None:
             return attempt_s
-        left_s = self._give_up_s - (time.monotonic() - self._began_s)
-        return max(0.0, min(attempt_s, left_s))
+        remaining_s = self._give_up_s - (time.monotonic() - self._started_s)
+        return max(0.0, min(attempt_s, remaining_s))
 
-    def _stop_if_over(self) -> None:
-        patience = self._endpoints.patience
-        passed_s = time.monotonic() - self._began_s
+    def _raise_if_giving_up(self) -> None:
+        timeouts = self._endpoints.patience
+        elapsed_s = time.monotonic() - self._started_s
         if self._endpoints.closed:
-            raise self._tracker.closing_error("the wallet was closed")
-        if self._give_up_s is not None and passed_s >= self._give_up_s:
-            raise self._tracker.closing_error(f"timed out after {passed_s:.1f} s")
+            raise self._tracker.build_final_error("the wallet was closed")
+        if self._give_up_s is not None and elapsed_s >= self._give_up_s:
+            raise self._tracker.build_final_error(f"timed out after {elapsed_s:.1f} s")
         if (
-            not self._reached_anybody
+            not self._reached_any_node
             and not self._tracker.sent
-            and passed_s >= patience.unreachable_s
+            and elapsed_s >= timeouts.unreachable_s
         ):
-            raise self._tracker.closing_error(self._last_silence)
+            raise self._tracker.build_final_error(self._last_failure)
 
-    def _stop_if_late(self) -> None:
+    def _raise_if_past_deadline(self) -> None:
         """Stop retrying and raise an error if the transaction's deadline and a grace period have
         both passed. No node accepts the transaction any longer.
 
         The grace period is `Timeouts.after_deadline_s`.
         """
-        after_ms = self._endpoints.patience.after_deadline_s * 1_000
-        if self._now_ms() > self._signed.valid_until_ms + after_ms:
-            raise self._tracker.closing_error(
+        grace_ms = self._endpoints.patience.after_deadline_s * 1_000
+        if self._now_ms() > self._signed.valid_until_ms + grace_ms:
+            raise self._tracker.build_final_error(
                 "the transaction's deadline has passed, but no node has proven its outcome"
             )
 
 
-def marked_if_earlier(outcome: T, height_before: int) -> T:
+def mark_if_earlier(outcome: T, height_before: int) -> T:
     """Flag an outcome as the result of an earlier submission if its block already existed when the
     current call started.
     """
@@ -427,39 +445,39 @@ async def prove_expired(
     honest validator has the transaction if it was ever ordered.
     """
     # Keyed by TLS key, because one validator may have two addresses.
-    without: dict[bytes, tuple[str, int, int]] = {}
-    waits = False
+    no_receipt: dict[bytes, tuple[str, int, int]] = {}
+    is_held = False
     for endpoint in endpoints.ordered():
         try:
-            async with endpoints.fresh_connection(endpoint) as way:
-                answer = await endpoints.call(
-                    way, "GET", f"/v1/accounts/{signed.reference.account.hex()}"
+            async with endpoints.fresh_connection(endpoint) as pinned_endpoint:
+                response = await endpoints.call(
+                    pinned_endpoint, "GET", f"/v1/accounts/{signed.reference.account.hex()}"
                 )
                 header = checker.account(
-                    answer.node, read_json(answer, AccountAnswer), signed.reference.account
+                    response.node, read_json(response, AccountAnswer), signed.reference.account
                 ).header
                 if header.time_ms <= signed.valid_until_ms:
                     continue
-                found = await find_receipt(endpoints, checker, way, signed)
-        except Silent as silent:
-            endpoints.silent(endpoint, silent)
+                outcome = await find_receipt(endpoints, checker, pinned_endpoint, signed)
+        except Silent as no_response:
+            endpoints.silent(endpoint, no_response)
             continue
         except WalletError as error:
             endpoints.failed(endpoint, str(error))
             continue
-        if found is not None and is_final(found):
-            return found
-        waits |= found is not None
-        if checker.is_member(answer.key) and way.keys == {answer.key}:
-            without[answer.key] = (answer.node, header.time_ms, header.height)
-    if waits:
+        if outcome is not None and is_final(outcome):
+            return outcome
+        is_held |= outcome is not None
+        if checker.is_member(response.key) and pinned_endpoint.keys == {response.key}:
+            no_receipt[response.key] = (response.node, header.time_ms, header.height)
+    if is_held:
         return None  # It was ordered in time, so the deadline no longer applies.
-    if len(without) <= checker.members.faults:
+    if len(no_receipt) <= checker.members.faults:
         # `Wallet.resolve` can get a proof from any single node once the expiry window closes.
         return None
-    time_ms, height = min((time_ms, height) for _, time_ms, height in without.values())
+    time_ms, height = min((time_ms, height) for _, time_ms, height in no_receipt.values())
     evidence = DeadlineEvidence(
-        time_ms, height, tuple(sorted(name for name, _, _ in without.values()))
+        time_ms, height, tuple(sorted(name for name, _, _ in no_receipt.values()))
     )
     return Expired(signed.reference, None, evidence)
 
@@ -473,9 +491,9 @@ async def find_receipt(
     reference = signed.reference
     for query in (f"body_id={reference.body_id.hex()}", f"digest={reference.digest.hex()}"):
         path = receipt_path(reference, signed.valid_until_ms)
-        answer = await endpoints.call(endpoint, "GET", f"{path}&{query}")
+        response = await endpoints.call(endpoint, "GET", f"{path}&{query}")
         try:
-            document = read_json(answer, dict)
+            document = read_json(response, dict)
         except NotFound:
             continue
         return checker.receipt_document(endpoint.name, document, signed)

@@ -61,8 +61,8 @@ quarter of `max_validity_ms`.
 HEIGHT_WAIT_S: Final = 2.0
 """Timeout in seconds for fetching that height from the nodes."""
 
-UNKNOWN: Final = "Nothing was sent: could not check whether this id was used before"
-UNKNOWN_HINT: Final = "Retry with the same id when the servers are reachable."
+LOOKUP_FAILED: Final = "Nothing was sent: could not check whether this id was used before"
+LOOKUP_FAILED_HINT: Final = "Retry with the same id when the servers are reachable."
 
 
 class Word(StrEnum):
@@ -121,14 +121,14 @@ class UsedIds:
         self._pruned_until_s = self._denied_until_s = -math.inf
         self._height = 0
         self._height_s = -math.inf
-        self._batcher = Batcher(self._ask_merged)
+        self._batcher = Batcher(self._look_up_batch)
         self._unmerged_until_s = -math.inf
         self._lookups = 0
         """The number of lookups in progress."""
 
-    def forget(self) -> None:
+    def reset_after_fork(self) -> None:
         """Drop the parent process's unsent lookups after a fork."""
-        self._batcher.forget()
+        self._batcher.reset_after_fork()
         self._lookups = 0
 
     def expire_cached_height(self) -> None:
@@ -155,23 +155,23 @@ class UsedIds:
             Unreachable: Too few servers responded within `timeout_s` (by default
                 `Timeouts.unreachable_s`). Do not sign.
         """
-        patience = self._endpoints.patience
-        limit_s = patience.unreachable_s if timeout_s is None else timeout_s
-        until_s, pause_s = time.monotonic() + limit_s, patience.pause_s
+        timeouts = self._endpoints.patience
+        limit_s = timeouts.unreachable_s if timeout_s is None else timeout_s
+        deadline_s, pause_s = time.monotonic() + limit_s, timeouts.pause_s
         while True:
             self._lookups += 1
             try:
-                return await self._round(account, id_)
+                return await self._look_up_once(account, id_)
             except Unreachable as error:
-                if self._endpoints.closed or time.monotonic() + pause_s >= until_s:
-                    sentence = f"{UNKNOWN} ({error.message})"
-                    raise Unreachable(sentence, hint=UNKNOWN_HINT) from None
+                if self._endpoints.closed or time.monotonic() + pause_s >= deadline_s:
+                    message = f"{LOOKUP_FAILED} ({error.message})"
+                    raise Unreachable(message, hint=LOOKUP_FAILED_HINT) from None
             finally:
                 self._lookups -= 1
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, patience.pause_s_max)
+            pause_s = min(2 * pause_s, timeouts.pause_s_max)
 
-    async def _round(self, account: AccountId, id_: PaymentId) -> ReceiptOutcome | NoOutcome:
+    async def _look_up_once(self, account: AccountId, id_: PaymentId) -> ReceiptOutcome | NoOutcome:
         """Make one attempt to find out whether a payment id was used, asking the validators and, if
         necessary, the books service. Raise `Unreachable` if too few respond.
         """
@@ -179,22 +179,22 @@ class UsedIds:
             return NoOutcome(Word.LEDGER)
         if self._books.known and time.monotonic() < self._pruned_until_s:
             with suppress(Unreachable):
-                return await self._ask_books(account, id_)
-        if await self._unused_in_merged_lookup(account, id_):
+                return await self._look_up_in_books(account, id_)
+        if await self._is_unused_in_merged_lookup(account, id_):
             return NoOutcome(Word.MEMBERS)
-        members = _ValidatorLookup(self._endpoints, self._checker, account, id_)
-        found = await members.ask()
-        if found is not None:
-            return found
-        if members.agree:
+        lookup = _ValidatorLookup(self._endpoints, self._checker, account, id_)
+        outcome = await lookup.ask()
+        if outcome is not None:
+            return outcome
+        if lookup.has_unused_quorum:
             return NoOutcome(Word.MEMBERS)
-        if members.pruned:
-            return await self._after_pruning(members, account, id_)
-        if not members.deny:
-            raise Unreachable(members.silence or "too few validators responded")
+        if lookup.pruned:
+            return await self._look_up_pruned(lookup, account, id_)
+        if not lookup.deny:
+            raise Unreachable(lookup.last_failure or "too few validators responded")
         if self._books.known:  # The books service accepts tokens that are bound to accounts.
             try:
-                return await self._ask_books(account, id_)
+                return await self._look_up_in_books(account, id_)
             except _OtherShard:
                 raise
             except Unreachable:
@@ -202,19 +202,22 @@ class UsedIds:
         self._denied_until_s = time.monotonic() + SKIP_NODES_S
         return NoOutcome(Word.LEDGER)
 
-    async def _unused_in_merged_lookup(self, account: AccountId, id_: PaymentId) -> bool:
+    async def _is_unused_in_merged_lookup(self, account: AccountId, id_: PaymentId) -> bool:
         """Return True if a lookup shared with concurrent calls shows that the id is unused, and
         False if the id must be looked up individually.
         """
         if self._lookups <= UNMERGED_CALLS_MAX or time.monotonic() < self._unmerged_until_s:
             return False
-        key, queue_s = (account, request_ids.current()), self._endpoints.patience.answer_s
+        key, queue_s = (
+            (account, request_ids.current_request_id()),
+            self._endpoints.patience.answer_s,
+        )
         try:
             return await self._batcher.submit(key, (account, id_), IDS_MAX, queue_s)
         except QueueTimeout:
             return False
 
-    async def _ask_merged(self, batch: Batch[tuple[AccountId, PaymentId], bool]) -> list[bool]:
+    async def _look_up_batch(self, batch: Batch[tuple[AccountId, PaymentId], bool]) -> list[bool]:
         """Return for each id of a batch whether f+1 validators report it as unused. Raise
         `Unreachable` if too few respond.
         """
@@ -222,37 +225,39 @@ class UsedIds:
         if len(items) < 2:
             return [False] * len(items)
         ids = [id_ for _, id_ in items]
-        members = _MergedLookup(self._endpoints, self._checker, items[0][0], ids)
-        await members.ask()
-        if members.agree:
-            return [each.hex() not in members.used_ids for each in ids]
+        lookup = _MergedLookup(self._endpoints, self._checker, items[0][0], ids)
+        await lookup.ask()
+        if lookup.has_unused_quorum:
+            return [payment_id.hex() not in lookup.used_ids for payment_id in ids]
         self._unmerged_until_s = time.monotonic() + SKIP_MERGING_S
-        if members.responded:
+        if lookup.responded:
             return [False] * len(ids)
-        raise Unreachable(members.silence or "too few validators responded")
+        raise Unreachable(lookup.last_failure or "too few validators responded")
 
-    async def _after_pruning(
-        self, members: "_ValidatorLookup", account: AccountId, id_: PaymentId
+    async def _look_up_pruned(
+        self, lookup: "_ValidatorLookup", account: AccountId, id_: PaymentId
     ) -> ReceiptOutcome | NoOutcome:
         """Look up a payment id in the books service, because the nodes have pruned old blocks.
         Raise `Archived` if validators report that the id was used but no receipt is available.
         """
         if not self._books.known:
-            if members.used:
-                raise Archived(members.used)
-            if not members.answered:  # The unresponsive nodes may have the full history.
-                raise Unreachable(members.silence or "too few validators responded")
+            if lookup.used_message:
+                raise Archived(lookup.used_message)
+            if not lookup.answered:  # The unresponsive nodes may have the full history.
+                raise Unreachable(lookup.last_failure or "too few validators responded")
             return NoOutcome(Word.LEDGER)
-        if not members.used:
+        if not lookup.used_message:
             self._pruned_until_s = time.monotonic() + SKIP_NODES_S
-        found = await self._ask_books(account, id_)
-        if isinstance(found, NoOutcome) and members.remember:
-            raise Archived(members.used)
-        return found
+        outcome = await self._look_up_in_books(account, id_)
+        if isinstance(outcome, NoOutcome) and lookup.has_pruned_use_quorum:
+            raise Archived(lookup.used_message)
+        return outcome
 
-    async def _ask_books(self, account: AccountId, id_: PaymentId) -> ReceiptOutcome | NoOutcome:
+    async def _look_up_in_books(
+        self, account: AccountId, id_: PaymentId
+    ) -> ReceiptOutcome | NoOutcome:
         try:
-            found = await self._books.outcome(account, id_, await self._recent_height())
+            outcome = await self._books.outcome(account, id_, await self._fetch_recent_height())
         except Archived:
             raise
         except Denied:
@@ -264,9 +269,9 @@ class UsedIds:
                 "the nodes have pruned old blocks, and the books service lookup failed: "
                 f"{error.message}"
             ) from None
-        return NoOutcome(Word.BOOKS) if found is None else found
+        return NoOutcome(Word.BOOKS) if outcome is None else outcome
 
-    async def _recent_height(self) -> int:
+    async def _fetch_recent_height(self) -> int:
         """Return a recent block height that the books service must have indexed before its report
         that an id is unused can be trusted.
 
@@ -294,111 +299,117 @@ class _ValidatorLookup:
         self._checker = checker
         self._account = account
         self._id = id_
-        self._voices = ResponseQuorum(checker, endpoints)
-        self._never: set[bytes] = set()
+        self._quorum = ResponseQuorum(checker, endpoints)
+        self._unused_keys: set[bytes] = set()
         """TLS keys of the nodes that have the full history and report no outcome."""
-        self._denying: set[bytes] = set()
-        self._remembering: set[bytes] = set()
-        self._heard_from: set[bytes] = set()
+        self._denied_keys: set[bytes] = set()
+        self._pruned_use_keys: set[bytes] = set()
+        self._responded_keys: set[bytes] = set()
         self.pruned = self.responded = False
-        self.used = self.silence = ""
+        self.used_message = self.last_failure = ""
         """`used` describes a node's report that the id was used in a pruned block; `silence`
         describes the last failed request.
         """
 
     @property
-    def agree(self) -> bool:
+    def has_unused_quorum(self) -> bool:
         """Whether f+1 validators report that the id never had an outcome."""
-        return self._voices.suffice(self._never)
+        return self._quorum.is_reached(self._unused_keys)
 
     @property
     def deny(self) -> bool:
         """Whether f+1 validators deny this token access."""
-        return self._voices.suffice(self._denying)
+        return self._quorum.is_reached(self._denied_keys)
 
     @property
-    def remember(self) -> bool:
+    def has_pruned_use_quorum(self) -> bool:
         """Whether f+1 validators report that the payment id was used in a block that they have
         since pruned.
         """
-        return self._voices.suffice(self._remembering)
+        return self._quorum.is_reached(self._pruned_use_keys)
 
     @property
     def answered(self) -> bool:
         """Whether f+1 validators have responded."""
-        return self._voices.suffice(self._heard_from)
+        return self._quorum.is_reached(self._responded_keys)
 
     async def ask(self) -> ReceiptOutcome | None:
         """Return the first proven outcome, or None once f+1 validators report none or all nodes
         have been queried.
         """
-        left, at_once = self._endpoints.ordered(), self._voices.needed
-        under_way: set[asyncio.Task[ReceiptOutcome | None]] = set()
+        remaining, concurrency = self._endpoints.ordered(), self._quorum.needed
+        pending: set[asyncio.Task[ReceiptOutcome | None]] = set()
         try:
-            while not self.agree and (under_way or left):
-                while left and len(under_way) + self._voices.count(self._never) < at_once:
-                    under_way.add(asyncio.create_task(self._one(left.pop(0))))
-                done, under_way = await asyncio.wait(
-                    under_way,
-                    timeout=HEDGE_AFTER_S if left else None,
+            while not self.has_unused_quorum and (pending or remaining):
+                while (
+                    remaining
+                    and len(pending) + self._quorum.count_validators(self._unused_keys)
+                    < concurrency
+                ):
+                    pending.add(asyncio.create_task(self._query_node(remaining.pop(0))))
+                done, pending = await asyncio.wait(
+                    pending,
+                    timeout=HEDGE_AFTER_S if remaining else None,
                     return_when=asyncio.FIRST_COMPLETED,
                 )
-                at_once += not done
-                for found in [task.result() for task in done]:
-                    if found is not None:
-                        return found
+                concurrency += not done
+                for outcome in [task.result() for task in done]:
+                    if outcome is not None:
+                        return outcome
             return None
         finally:
-            for task in under_way:
+            for task in pending:
                 task.cancel()
 
-    async def _one(self, endpoint: Endpoint) -> ReceiptOutcome | None:
+    async def _query_node(self, endpoint: Endpoint) -> ReceiptOutcome | None:
         """Return the verified outcome from one node. If it has none, record its response and return
         None.
         """
-        began_s = self._endpoints.asked(endpoint, READ)
+        started_s = self._endpoints.asked(endpoint, READ)
         try:
-            if self._endpoints.balanced and endpoint.keys & self._heard_from:
+            if self._endpoints.balanced and endpoint.keys & self._responded_keys:
                 # This may reach a different node.
-                async with self._endpoints.fresh_connection(endpoint) as way:
-                    answer = await self._call(way)
+                async with self._endpoints.fresh_connection(endpoint) as pinned_endpoint:
+                    response = await self._send_request(pinned_endpoint)
             else:
-                answer = await self._call(endpoint)
+                response = await self._send_request(endpoint)
             self.responded = True
-            found = self._heard(answer)
-        except Silent as silent:
-            self._endpoints.silent(endpoint, silent)
-            self.silence = str(silent)
+            outcome = self._handle_response(response)
+        except Silent as no_response:
+            self._endpoints.silent(endpoint, no_response)
+            self.last_failure = str(no_response)
             return None
         except WalletError as error:
             self._endpoints.failed(endpoint, error.message)
-            self.silence = error.message
+            self.last_failure = error.message
             return None
-        self._heard_from.add(answer.key)
+        self._responded_keys.add(response.key)
         self._endpoints.well(endpoint)
-        self._endpoints.took(endpoint, READ, began_s)
-        return found
+        self._endpoints.took(endpoint, READ, started_s)
+        return outcome
 
-    async def _call(self, endpoint: Endpoint) -> HttpAnswer:
+    async def _send_request(self, endpoint: Endpoint) -> HttpAnswer:
         path = f"/v1/receipts/{self._account.hex()}/{self._id.hex()}"
         return await self._endpoints.call(endpoint, "GET", path)
 
-    def _heard(self, answer: HttpAnswer) -> ReceiptOutcome | None:
+    def _handle_response(self, response: HttpAnswer) -> ReceiptOutcome | None:
         try:
-            document = read_json(answer, dict[str, Any])
+            document = read_json(response, dict[str, Any])
         except NotFound:
-            self._never.add(answer.key)
+            self._unused_keys.add(response.key)
             return None
         except Denied:
-            self._denying.add(answer.key)
+            self._denied_keys.add(response.key)
             return None
-        except Archived as archived:
+        except Archived as error:
             self.pruned = True
-            if _names_a_block(answer):
-                self._remembering.add(answer.key)
-                self.used = f"{answer.node} reports that this id was used: {archived.message}"
+            if _has_block_height(response):
+                self._pruned_use_keys.add(response.key)
+                self.used_message = (
+                    f"{response.node} reports that this id was used: {error.message}"
+                )
             return None
-        return self._checker.receipt_of_id(answer.node, document, self._account, self._id, None)
+        return self._checker.receipt_of_id(response.node, document, self._account, self._id, None)
 
 
 class _MergedLookup(_ValidatorLookup):
@@ -410,32 +421,32 @@ class _MergedLookup(_ValidatorLookup):
         self, endpoints: Endpoints, checker: Checker, account: AccountId, ids: Sequence[PaymentId]
     ) -> None:
         super().__init__(endpoints, checker, account, ids[0])
-        self._body = msgspec.json.encode({"ids": [each.hex() for each in ids]})
+        self._body = msgspec.json.encode({"ids": [payment_id.hex() for payment_id in ids]})
         self.used_ids: set[str] = set()
 
-    async def _call(self, endpoint: Endpoint) -> HttpAnswer:
+    async def _send_request(self, endpoint: Endpoint) -> HttpAnswer:
         path = f"/v1/accounts/{self._account.hex()}/ids"
         return await self._endpoints.call(endpoint, "POST", path, body=self._body)
 
-    def _heard(self, answer: HttpAnswer) -> None:
+    def _handle_response(self, http_response: HttpAnswer) -> None:
         # An older release lacks the route, and a customer's token may not use it.
         with suppress(NotFound, Denied):
-            response = read_json(answer, UsedIdsAnswer)
+            response = read_json(http_response, UsedIdsAnswer)
             self.used_ids.update(response.used)
             if response.complete:
-                self._never.add(answer.key)
+                self._unused_keys.add(http_response.key)
 
 
-class _Pruned(msgspec.Struct, frozen=True):
+class _PrunedProblem(msgspec.Struct, frozen=True):
     height: int | None = None
     """The height of the transaction's block, if the node still knows it."""
 
 
-def _names_a_block(answer: HttpAnswer) -> bool:
+def _has_block_height(response: HttpAnswer) -> bool:
     """Return whether a node's error response about pruned blocks gives the height at which the
     payment id was used.
     """
     try:
-        return msgspec.json.decode(answer.body, type=_Pruned).height is not None
+        return msgspec.json.decode(response.body, type=_PrunedProblem).height is not None
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return False

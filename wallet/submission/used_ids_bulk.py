@@ -14,7 +14,7 @@ from msgspec import Struct
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.ids import BodyId
 from tallystick.wallet.core.outcomes import Settled
-from tallystick.wallet.core.signed_transaction import unseal
+from tallystick.wallet.core.signed_transaction import decode_signed
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import HexText, read_json
@@ -37,7 +37,7 @@ class UsedIdsAnswer(Struct, frozen=True):
     bundles: tuple[HexText, ...] = ()
 
 
-async def perhaps_used(
+async def find_possibly_used(
     endpoints: Endpoints, checker: Checker, account: bytes, ids: Sequence[bytes]
 ) -> set[bytes]:
     """Return those of the given payment ids that the account may already have used. Every other id
@@ -46,34 +46,34 @@ async def perhaps_used(
     If too few validators can answer, all unchecked ids are returned. That happens with older
     releases, pruned nodes, or a token without read access.
     """
-    found: set[bytes] = set()
-    for first in range(0, len(ids), IDS_MAX):
-        some = ids[first : first + IDS_MAX]
-        used = await _used(endpoints, checker, account, some)
+    used_ids: set[bytes] = set()
+    for start in range(0, len(ids), IDS_MAX):
+        batch = ids[start : start + IDS_MAX]
+        used = await _fetch_used_ids(endpoints, checker, account, batch)
         if used is None:
-            return found | set(ids[first:])
-        found |= used
-    return found
+            return used_ids | set(ids[start:])
+        used_ids |= used
+    return used_ids
 
 
-async def settled_among(
+async def fetch_settled_payments(
     endpoints: Endpoints, checker: Checker, digester: Digester, account: bytes, ids: Sequence[bytes]
 ) -> dict[bytes, Settled]:
     """Return the verified settled payments among `ids`, keyed by id. The result may be incomplete,
     so look up missing ids individually.
     """
-    found: dict[bytes, Settled] = {}
-    left = list(ids)
-    while left:
-        some, left = left[:IDS_MAX], left[IDS_MAX:]
-        new = await _settled(endpoints, checker, digester, account, some)
-        found |= new
-        if new:  # A response holds a limited number of receipts, so request the rest again.
-            left += [each for each in some if each not in new]
-    return found
+    settled: dict[bytes, Settled] = {}
+    remaining = list(ids)
+    while remaining:
+        batch, remaining = remaining[:IDS_MAX], remaining[IDS_MAX:]
+        fetched = await _fetch_settled_batch(endpoints, checker, digester, account, batch)
+        settled |= fetched
+        if fetched:  # A response holds a limited number of receipts, so request the rest again.
+            remaining += [id_ for id_ in batch if id_ not in fetched]
+    return settled
 
 
-async def _settled(
+async def _fetch_settled_batch(
     endpoints: Endpoints, checker: Checker, digester: Digester, account: bytes, ids: Sequence[bytes]
 ) -> dict[bytes, Settled]:
     """Ask each node in turn for the receipts of the given payment ids. Return the verified settled
@@ -81,58 +81,60 @@ async def _settled(
     """
     for endpoint in endpoints.ordered():
         with suppress(Silent, WalletError):
-            answer = await _ask(endpoints, endpoint, account, ids, "?receipts=yes")
-            said = read_json(answer, UsedIdsAnswer)
-            if found := _verified(endpoint.name, checker, digester, account, said):
-                return {id_: each for id_, each in found.items() if id_ in ids}
+            http_response = await _post_id_lookup(
+                endpoints, endpoint, account, ids, "?receipts=yes"
+            )
+            response = read_json(http_response, UsedIdsAnswer)
+            if settled := _verify_settled(endpoint.name, checker, digester, account, response):
+                return {id_: outcome for id_, outcome in settled.items() if id_ in ids}
     return {}
 
 
-def _verified(
-    node: str, checker: Checker, digester: Digester, account: bytes, said: UsedIdsAnswer
+def _verify_settled(
+    node: str, checker: Checker, digester: Digester, account: bytes, response: UsedIdsAnswer
 ) -> dict[bytes, Settled]:
-    signed = [unseal(bytes.fromhex(raw), digester) for raw in said.transactions]
-    by_body = {each.reference.body_id: each for each in signed}
-    found: dict[bytes, Settled] = {}
-    for raw in said.bundles:
+    signed = [decode_signed(bytes.fromhex(raw), digester) for raw in response.transactions]
+    by_body = {transaction.reference.body_id: transaction for transaction in signed}
+    settled: dict[bytes, Settled] = {}
+    for raw in response.bundles:
         bundle = checker.bundle(node, bytes.fromhex(raw))
         for item in bundle.items:
-            ours = by_body.get(BodyId(item.outcome.body_id))
-            if ours is None or ours.reference.account != account:
+            matching = by_body.get(BodyId(item.outcome.body_id))
+            if matching is None or matching.reference.account != account:
                 continue
-            outcome = checker.bundle_item(node, bundle, item, ours)
+            outcome = checker.bundle_item(node, bundle, item, matching)
             # Settlement proves that the transaction was authorised. A rejection needs the further
             # checks in `UsedIds`.
             if isinstance(outcome, Settled):
-                found[ours.reference.id] = outcome
-    return found
+                settled[matching.reference.id] = outcome
+    return settled
 
 
-async def _used(
+async def _fetch_used_ids(
     endpoints: Endpoints, checker: Checker, account: bytes, ids: Sequence[bytes]
 ) -> set[bytes] | None:
     """Return the union of the ids that f+1 validators report as used, or None if too few
     respond.
     """
-    voices, told, used = ResponseQuorum(checker, endpoints), set[bytes](), set[bytes]()
-    for endpoint in _ways(endpoints):
+    quorum, responded_keys, used = ResponseQuorum(checker, endpoints), set[bytes](), set[bytes]()
+    for endpoint in _iter_endpoints(endpoints):
         with suppress(Silent, WalletError):
-            answer = await _ask(endpoints, endpoint, account, ids)
-            said = read_json(answer, UsedIdsAnswer)
-            if said.complete:
-                told.add(answer.key)
-                used |= {bytes.fromhex(each) for each in said.used}
-        if voices.suffice(told):
+            http_response = await _post_id_lookup(endpoints, endpoint, account, ids)
+            response = read_json(http_response, UsedIdsAnswer)
+            if response.complete:
+                responded_keys.add(http_response.key)
+                used |= {bytes.fromhex(hex_id) for hex_id in response.used}
+        if quorum.is_reached(responded_keys):
             return used
     return None
 
 
-def _ways(endpoints: Endpoints) -> Iterator[Endpoint]:
+def _iter_endpoints(endpoints: Endpoints) -> Iterator[Endpoint]:
     for _ in range(ROUNDS_BEHIND_A_BALANCER if endpoints.balanced else 1):
         yield from endpoints.ordered()
 
 
-async def _ask(
+async def _post_id_lookup(
     endpoints: Endpoints,
     endpoint: Endpoint,
     account: bytes,
@@ -140,8 +142,8 @@ async def _ask(
     query: str = "",
 ) -> HttpAnswer:
     path = f"/v1/accounts/{account.hex()}/ids{query}"
-    body = msgspec.json.encode({"ids": [each.hex() for each in ids]})
+    body = msgspec.json.encode({"ids": [id_.hex() for id_ in ids]})
     if not endpoints.balanced:
         return await endpoints.call(endpoint, "POST", path, body=body)
-    async with endpoints.fresh_connection(endpoint) as way:
-        return await endpoints.call(way, "POST", path, body=body)
+    async with endpoints.fresh_connection(endpoint) as pinned_endpoint:
+        return await endpoints.call(pinned_endpoint, "POST", path, body=body)

@@ -13,11 +13,11 @@ from typing import Final
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 
-_BLANKS: Final = " \u00a0\u2009\u202f'’"
+_GROUP_SEPARATORS: Final = " \u00a0\u2009\u202f'’"
 """Thousands separators used in Swiss, SI and other styles."""
 
-_WRITTEN: Final = re.compile(rf"([^\d.,+()#-]*)(\d[\d.,{_BLANKS}]*?)([^\d.,]*)")
-_SHORTENED: Final = re.compile(r"\d([.,]\d+)?[Ee][+-]?\d+")
+_AMOUNT_PATTERN: Final = re.compile(rf"([^\d.,+()#-]*)(\d[\d.,{_GROUP_SEPARATORS}]*?)([^\d.,]*)")
+_SCIENTIFIC_NOTATION: Final = re.compile(r"\d([.,]\d+)?[Ee][+-]?\d+")
 _DOLLARS: Final = ("USD", "AUD", "CAD", "HKD", "MXN", "NZD", "SGD", "TWD")
 _CURRENCIES: Final = {
     "€": ("EUR",), "£": ("GBP",), "¥": ("JPY", "CNY"), "￥": ("JPY", "CNY"), "円": ("JPY",), "元": ("CNY",),
@@ -30,11 +30,11 @@ _CURRENCIES: Final = {
 """Currency symbols and names that may appear next to an amount, and the assets that they can
 denote.
 """
-_IN_ANY_CASE: Final = {unit.casefold(): assets for unit, assets in _CURRENCIES.items()}
+_CURRENCIES_CASEFOLDED: Final = {unit.casefold(): assets for unit, assets in _CURRENCIES.items()}
 
 
 @dataclass(frozen=True, slots=True)
-class DecimalSign:
+class DecimalSeparator:
     """The decimal separator inferred for a file, with the amount and line number from which it was
     inferred.
 
@@ -46,23 +46,28 @@ class DecimalSign:
     text: str = ""
 
 
-def decimal_sign(amounts: Iterable[tuple[int, str]]) -> DecimalSign:
+def infer_decimal_separator(amounts: Iterable[tuple[int, str]]) -> DecimalSeparator:
     """Infer a file's decimal separator from its amounts, given as (line number, text) pairs. If
     some amounts use a point and others a comma, choose the point, which is the documented
     separator.
     """
-    found = DecimalSign()
+    separator = DecimalSeparator()
     for line, text in amounts:
-        mark = _shown(text)
+        mark = _find_decimal_mark(text)
         if mark == ".":
-            return DecimalSign(mark, line, text)
-        if mark and not found.mark:
-            found = DecimalSign(mark, line, text)
-    return found
+            return DecimalSeparator(mark, line, text)
+        if mark and not separator.mark:
+            separator = DecimalSeparator(mark, line, text)
+    return separator
 
 
-def plain_amount(
-    text: str, asset: str, decimals: int, sign: DecimalSign, *, shows_points: bool = False
+def normalize_amount(
+    text: str,
+    asset: str,
+    decimals: int,
+    separator: DecimalSeparator,
+    *,
+    prefers_point: bool = False,
 ) -> str:
     """Normalize an amount to digits with at most one decimal point.
 
@@ -71,52 +76,50 @@ def plain_amount(
 
     Args:
         decimals: The asset's number of decimal places.
-        shows_points: Whether to assume a decimal point if there is no other evidence.
+        prefers_point: Whether to assume a decimal point if there is no other evidence.
     """
-    if _SHORTENED.fullmatch(text):
-        sentence = (
-            f"{text!r} is a number that a spreadsheet has shortened: write out all its digits"
-        )
-        raise Refused(RejectReason.BAD_FIELD, sentence)
-    written = _WRITTEN.fullmatch(text)
-    if written is None:
+    if _SCIENTIFIC_NOTATION.fullmatch(text):
+        message = f"{text!r} is a number that a spreadsheet has shortened: write out all its digits"
+        raise Refused(RejectReason.BAD_FIELD, message)
+    match = _AMOUNT_PATTERN.fullmatch(text)
+    if match is None:
         return text
-    check_unit(text, (written[1] + written[3]).strip(), asset)
-    number = written[2].strip(_BLANKS)
+    check_unit(text, (match[1] + match[3]).strip(), asset)
+    number = match[2].strip(_GROUP_SEPARATORS)
     if number.isdigit():
         return number
-    mark = sign.mark or ("." if shows_points and "," not in number else "")
+    mark = separator.mark or ("." if prefers_point and "," not in number else "")
     if not mark and "." not in number and "," not in number:
         mark = "."
     if not mark and decimals == 0:  # the asset has no decimals, so this is a thousands separator
         mark = "," if "." in number else "."
     if not mark:
         whole, _, thousandths = number.replace(",", ".").partition(".")
-        one, other = f"{whole}{thousandths}", f"{whole}.{thousandths}"
-        sentence = (
-            f"{text!r} may mean {one} or {other}, and no other amount in the file shows which"
+        as_integer, as_decimal = f"{whole}{thousandths}", f"{whole}.{thousandths}"
+        message = f"{text!r} may mean {as_integer} or {as_decimal}, and no other amount in the file shows which"
+        raise Refused(
+            RejectReason.BAD_FIELD, f"{message}: write {as_integer}.00 or {as_decimal[:-1]}"
         )
-        raise Refused(RejectReason.BAD_FIELD, f"{sentence}: write {one}.00 or {other[:-1]}")
     whole, _, fraction = number.partition(mark)
     if _is_grouped(whole, mark) and (fraction.isdigit() or mark not in number):
         digits = "".join(filter(str.isdigit, whole))
         return f"{digits}.{fraction}" if fraction else digits
-    if sign.mark:
-        names = {".": "point", ",": "comma"}
-        sentence = (
-            f"{text!r} is inconsistent with {sign.text!r} in line {sign.line}, which has a decimal "
-            f"{names[mark]}"
+    if separator.mark:
+        mark_names = {".": "point", ",": "comma"}
+        message = (
+            f"{text!r} is inconsistent with {separator.text!r} in line {separator.line}, which has a decimal "
+            f"{mark_names[mark]}"
         )
-        raise Refused(RejectReason.BAD_FIELD, f"{sentence}: use the same format for all amounts")
+        raise Refused(RejectReason.BAD_FIELD, f"{message}: use the same format for all amounts")
     return text
 
 
-def _shown(text: str) -> str:
+def _find_decimal_mark(text: str) -> str:
     """Return the decimal separator of an unambiguous amount, or an empty string if the amount is
     ambiguous or invalid.
     """
-    written = _WRITTEN.fullmatch(text)
-    number = written[2].strip(_BLANKS) if written else ""
+    match = _AMOUNT_PATTERN.fullmatch(text)
+    number = match[2].strip(_GROUP_SEPARATORS) if match else ""
     points, commas = number.count("."), number.count(",")
     if points > 1 and not commas:
         return "," if _is_grouped(number, ",") else ""
@@ -126,8 +129,8 @@ def _shown(text: str) -> str:
     whole, _, fraction = number.rpartition(mark)
     if not _is_grouped(whole, mark) or not fraction.isdigit():
         return ""
-    undecided = len(fraction) == 3 and len(whole) <= 3 and not whole.startswith("0")
-    return "" if undecided else mark
+    is_ambiguous = len(fraction) == 3 and len(whole) <= 3 and not whole.startswith("0")
+    return "" if is_ambiguous else mark
 
 
 def _is_grouped(whole: str, mark: str) -> bool:
@@ -140,16 +143,20 @@ def _is_grouped(whole: str, mark: str) -> bool:
     if len(separators) != 1 or mark in separators:
         return False
     separator = separators.pop()
-    first, *others, last = whole.split(separator)
-    widths = {len(each) for each in others}
-    thousands = widths <= {3} or (widths == {2} and separator == ",")
-    return 1 <= len(first) <= 3 and len(last) == 3 and thousands
+    first, *middle, last = whole.split(separator)
+    widths = {len(group) for group in middle}
+    has_valid_widths = widths <= {3} or (widths == {2} and separator == ",")
+    return 1 <= len(first) <= 3 and len(last) == 3 and has_valid_widths
 
 
 def check_unit(text: str, unit: str, asset: str) -> None:
     """Raise `Refused` if the currency written next to an amount does not match the line's asset."""
     unit = unit.strip("-–— ")  # Swiss notation uses a dash for zero cents
-    if unit and unit.upper() != asset and asset not in _IN_ANY_CASE.get(unit.casefold(), ()):
+    if (
+        unit
+        and unit.upper() != asset
+        and asset not in _CURRENCIES_CASEFOLDED.get(unit.casefold(), ())
+    ):
         raise Refused(
             RejectReason.BAD_FIELD,
             f"{text!r} includes the unit {unit!r}, but the asset is {asset}: write only the number",

@@ -14,45 +14,45 @@ from tallystick.wallet.tabular.amount_parser import check_unit
 from tallystick.wallet.tabular.number_formats import DIGITS_MAX
 from tallystick.wallet.tabular.rows import Number
 
-_ROUNDED: Final = Context(prec=DIGITS_MAX, rounding=ROUND_HALF_UP)
-_WIDE: Final = Context(prec=60, rounding=ROUND_HALF_UP)
+_SPREADSHEET_CONTEXT: Final = Context(prec=DIGITS_MAX, rounding=ROUND_HALF_UP)
+_WIDE_CONTEXT: Final = Context(prec=60, rounding=ROUND_HALF_UP)
 
 
-def amount_in_cell(number: Number, asset: str, decimals: int) -> str:
+def read_cell_amount(number: Number, asset: str, decimals: int) -> str:
     """Return a cell's amount as a plain decimal string. Raises `Refused` if the cell displays a
     different amount.
 
     `decimals` is the asset's number of decimal places. A computed 333.3333 that is displayed as
     333.33 is read as 333.33.
     """
-    kept = _ROUNDED.plus(number.held)
-    held, seen = _text(kept), number.shown
-    payable = _to(kept, decimals)
-    if payable != _to(number.held, decimals):
-        raise _refused(
+    stored = _SPREADSHEET_CONTEXT.plus(number.held)
+    stored_text, displayed = _format_trimmed(stored), number.displayed
+    payable = _round_to_decimals(stored, decimals)
+    if payable != _round_to_decimals(number.held, decimals):
+        raise _field_error(
             f"the cell contains {number.held:f}, but spreadsheets keep only {DIGITS_MAX} "
             "digits of a number: format the cell as text and enter the amount again"
         )
-    advice = f"format the column as a number with {decimals} decimals, and check the amounts"
-    if seen.number is None:
-        shows = f"shows {seen.text!r}" if seen.text else "shows no number"
-        raise _refused(f"the cell {shows} but contains {held}: {advice}")
-    check_unit(seen.text, seen.beside, asset)
-    if seen.number == payable:
+    hint = f"format the column as a number with {decimals} decimals, and check the amounts"
+    if displayed.number is None:
+        display_phrase = f"shows {displayed.text!r}" if displayed.text else "shows no number"
+        raise _field_error(f"the cell {display_phrase} but contains {stored_text}: {hint}")
+    check_unit(displayed.text, displayed.beside, asset)
+    if displayed.number == payable:
         return f"{payable:f}"
-    if seen.number == kept:  # the cell displays more decimals than the asset has
-        return held
-    raise _refused(f"the cell shows {seen.text} but contains {held}: {advice}")
+    if displayed.number == stored:  # the cell displays more decimals than the asset has
+        return stored_text
+    raise _field_error(f"the cell shows {displayed.text} but contains {stored_text}: {hint}")
 
 
-def _to(number: Decimal, decimals: int) -> Decimal:
-    return number.quantize(Decimal(1).scaleb(-decimals), context=_WIDE)
+def _round_to_decimals(number: Decimal, decimals: int) -> Decimal:
+    return number.quantize(Decimal(1).scaleb(-decimals), context=_WIDE_CONTEXT)
 
 
-def _text(number: Decimal) -> str:
+def _format_trimmed(number: Decimal) -> str:
     text = f"{number:f}"
     return text.rstrip("0").rstrip(".") if "." in text else text
 
 
-def _refused(sentence: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, sentence)
+def _field_error(message: str) -> Refused:
+    return Refused(RejectReason.BAD_FIELD, message)

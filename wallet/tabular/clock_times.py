@@ -24,12 +24,12 @@ _OFFSET: Final = re.compile(
 _DASHES: Final = str.maketrans(dict.fromkeys("‐‑‒–—−", "-"))
 
 
-def time_of_day(text: str) -> timedelta:
+def parse_time_of_day(text: str) -> timedelta:
     """Parse a time such as 07:00, 7.30, 17h30, 1730 or "5:30 pm", and return it as the wall-clock
     time since midnight. 24:00 is the end of the day. Raises `Refused` if the text is not a time.
     """
-    plain = normalize_typed_text(text)
-    if match := _TIME.fullmatch(_NAMED_TIMES.get(plain, plain)):
+    normalized = normalize_typed_text(text)
+    if match := _TIME.fullmatch(_NAMED_TIMES.get(normalized, normalized)):
         hours, minutes, seconds = (
             int(match[unit] or 0) for unit in ("hours", "minutes", "seconds")
         )
@@ -48,13 +48,13 @@ def parse_zoned_time(text: str) -> tuple[timedelta, timezone | None]:
     """Parse a time of day that may end in Z, UTC, +02:00 or GMT+2. Return the wall-clock time since
     midnight and the offset, if any. Raises `Refused` if the text is not a time.
     """
-    plain = normalize_typed_text(text)
-    if (match := _OFFSET.search(plain)) is None:
-        return time_of_day(text), None
+    normalized = normalize_typed_text(text)
+    if (match := _OFFSET.search(normalized)) is None:
+        return parse_time_of_day(text), None
     sign, hours, minutes = match.groups("")
     offset = timedelta(hours=int(hours or 0), minutes=int(minutes or 0))
     zone = timezone(-offset if sign == "-" else offset) if offset else UTC
-    return time_of_day(plain[: match.start()]), zone
+    return parse_time_of_day(normalized[: match.start()]), zone
 
 
 def normalize_typed_text(text: str) -> str:

@@ -35,30 +35,32 @@ def is_garbled(text: str) -> bool:
         return False
     if _OTHER_SCRIPT.search(text):
         return True
-    letters = (each if (each.isalpha() or _central(each).isalpha()) else " " for each in text)
+    letters = (
+        char if (char.isalpha() or _as_central_european(char).isalpha()) else " " for char in text
+    )
     return not all(map(_is_western, "".join(letters).split()))
 
 
-def other_readings(text: str) -> str:
+def describe_other_decodings(text: str) -> str:
     """Describe how a garbled name would read in the Central European and Cyrillic code pages, for
     use in an error message.
     """
     return ", ".join(
-        f"{_decoded_as(text, encoding)!r} in {encoding}"
+        f"{_redecode(text, encoding)!r} in {encoding}"
         for encoding in (_CENTRAL_EUROPEAN, _CYRILLIC)
     )
 
 
 def _is_western(word: str) -> bool:
-    if word == _central(word):
+    if word == _as_central_european(word):
         return True
-    letters = {each for each in word.lower() if not each.isascii()}
+    letters = {char for char in word.lower() if not char.isascii()}
     return any(letters.issubset(alphabet) for alphabet in _ALPHABETS)
 
 
-def _central(text: str) -> str:
-    return _decoded_as(text, _CENTRAL_EUROPEAN)
+def _as_central_european(text: str) -> str:
+    return _redecode(text, _CENTRAL_EUROPEAN)
 
 
-def _decoded_as(text: str, encoding: str) -> str:
+def _redecode(text: str, encoding: str) -> str:
     return text.encode(WESTERN, "replace").decode(encoding, "replace")

@@ -29,7 +29,7 @@ LINE_LENGTH_MAX: Final = 64 * 1024
 CELL_LINES_MAX: Final = 20
 """Maximum number of lines that one cell may span."""
 
-_MARKS: Final = {
+_BYTE_ORDER_MARKS: Final = {
     b"\xef\xbb\xbf": "utf-8-sig",
     b"\xff\xfe": "utf-16",
     b"\xfe\xff": "utf-16",
@@ -52,7 +52,7 @@ class TextTable:
     """
 
     @property
-    def shows_points(self) -> bool:
+    def prefers_point(self) -> bool:
         """Whether the separator is a comma, which makes a decimal comma unlikely."""
         return self.separator == ","
 
@@ -63,78 +63,80 @@ class TextTable:
         case, cells at the `one_line` positions must not contain a separator. Otherwise one missing
         quote would hide every payment up to the next quote.
         """
-        place = self.first
-        while place < len(self.lines):
-            line = self.lines[place]
-            number, place = place + 1, place + 1
+        index = self.first
+        while index < len(self.lines):
+            line = self.lines[index]
+            line_number, index = index + 1, index + 1
             if not line or line.isspace():
                 continue
             if len(line) > LINE_LENGTH_MAX:
-                yield Row(number, (), fault=f"longer than {LINE_LENGTH_MAX} characters")
+                yield Row(line_number, (), fault=f"longer than {LINE_LENGTH_MAX} characters")
                 continue
             try:
-                row = Row(number, next(self._cells([line])))
+                row = Row(line_number, next(self._parse_cells([line])))
             except csv.Error as error:
-                joined, more = self._joined(number, one_line)
+                joined, extra_lines = self._parse_multiline_row(line_number, one_line)
                 row = joined or Row(
-                    number, (), fault=f"invalid CSV: {error}; check the quotes in this line"
+                    line_number, (), fault=f"invalid CSV: {error}; check the quotes in this line"
                 )
-                place += more
+                index += extra_lines
             if not row.is_blank:
                 yield row
 
-    def _joined(self, number: int, one_line: frozenset[int]) -> tuple[Row | None, int]:
-        """Parse a multi-line row that starts at line `number`. Return it with its number of
+    def _parse_multiline_row(
+        self, line_number: int, single_line_columns: frozenset[int]
+    ) -> tuple[Row | None, int]:
+        """Parse a multi-line row that starts at line `line_number`. Return it with its number of
         additional lines, or (None, 0) on failure.
         """
-        read = 0
+        lines_read = 0
 
-        def following() -> Iterator[str]:
-            nonlocal read
-            for line in islice(self.lines, number - 1, number - 1 + CELL_LINES_MAX):
-                read += 1
+        def iter_lines() -> Iterator[str]:
+            nonlocal lines_read
+            for line in islice(self.lines, line_number - 1, line_number - 1 + CELL_LINES_MAX):
+                lines_read += 1
                 yield line + "\n"
 
         try:
-            cells = next(self._cells(following()))
+            cells = next(self._parse_cells(iter_lines()))
         except csv.Error:
             return None, 0
-        protected = (cell for place, cell in enumerate(cells) if place in one_line)
+        protected = (cell for column, cell in enumerate(cells) if column in single_line_columns)
         if any("\n" in cell and self.separator in cell for cell in protected):
             return None, 0
-        return Row(number, cells), read - 1
+        return Row(line_number, cells), lines_read - 1
 
-    def _cells(self, lines: Iterable[str]) -> Iterator[list[str]]:
+    def _parse_cells(self, lines: Iterable[str]) -> Iterator[list[str]]:
         return csv.reader(lines, delimiter=self.separator, skipinitialspace=True, strict=True)
 
 
-def text_tables(content: bytes, encoding: str = "") -> list[TextTable]:
+def read_text_tables(content: bytes, encoding: str = "") -> list[TextTable]:
     """Return one table for each candidate separator of a text file.
 
     `encoding` applies if the file is neither UTF-8 nor UTF-16, and defaults to Windows-1252. Raises
     `Refused` if the file has too many lines or is not valid in the specified encoding.
     """
-    text = _unicode_text(content)
+    text = _decode_unicode(content)
     is_assumed = text is None and not encoding
     if text is None:
-        text = _decoded(content, encoding) if encoding else content.decode(WESTERN, "replace")
+        text = _decode_text(content, encoding) if encoding else content.decode(WESTERN, "replace")
     if text.count("\n") + text.count("\r") > 2 * LINES_MAX:
-        raise _too_long()
+        raise _too_many_lines_error()
     lines = text.replace("\r\n", "\n").replace("\r", "\n").split("\n")
     if len(lines) > LINES_MAX:
-        raise _too_long()
+        raise _too_many_lines_error()
     declared = lines[0].strip().strip('"')
     if declared[:4].lower() == "sep=":  # Excel's separator directive, which it hides
         separator = lines[0].lstrip(' "')[4:5] or ","
         return [TextTable(lines, separator, first=1, is_encoding_assumed=is_assumed)]
-    return [TextTable(lines, each, is_encoding_assumed=is_assumed) for each in SEPARATORS]
+    return [TextTable(lines, candidate, is_encoding_assumed=is_assumed) for candidate in SEPARATORS]
 
 
-def _too_long() -> Refused:
+def _too_many_lines_error() -> Refused:
     return Refused(RejectReason.BAD_FIELD, f"the file has more than {LINES_MAX} lines: split it")
 
 
-def _decoded(content: bytes, encoding: str) -> str:
+def _decode_text(content: bytes, encoding: str) -> str:
     try:
         return content.decode(encoding)
     except UnicodeDecodeError as error:
@@ -145,19 +147,19 @@ def _decoded(content: bytes, encoding: str) -> str:
     raise Refused(RejectReason.BAD_FIELD, message)
 
 
-def marked_encoding(start: bytes) -> str:
+def detect_encoding(prefix: bytes) -> str:
     """Return the encoding that a file's first bytes indicate, or an empty string if they do not."""
-    for mark, encoding in _MARKS.items():
-        if start.startswith(mark):
+    for bom, encoding in _BYTE_ORDER_MARKS.items():
+        if prefix.startswith(bom):
             return encoding
-    if start[1:2] == b"\0":
+    if prefix[1:2] == b"\0":
         return "utf-16-le"
-    return "utf-16-be" if start[:1] == b"\0" else ""
+    return "utf-16-be" if prefix[:1] == b"\0" else ""
 
 
-def _unicode_text(content: bytes) -> str | None:
+def _decode_unicode(content: bytes) -> str | None:
     """Decode a UTF-8 or UTF-16 file. Return None for any other encoding."""
-    if encoding := marked_encoding(content):
+    if encoding := detect_encoding(content):
         return content.decode(encoding, errors="replace")
     try:
         return content.decode("utf-8")

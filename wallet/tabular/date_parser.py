@@ -14,21 +14,21 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.clock_times import parse_zoned_time
 
-Local: TypeAlias = Callable[[datetime], datetime]
+Localizer: TypeAlias = Callable[[datetime], datetime]
 """A function that adds the caller's local UTC offset to a naive datetime."""
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _DATE_END: Final = re.compile(r"[\s,Tt_]+")
 _DAY: Final = re.compile(r"([0-9]{1,2})([./-])([0-9]{1,2})\2([0-9]{4})")
 _YEAR_FIRST: Final = re.compile(r"([0-9]{4})([./])([0-9]{1,2})\2([0-9]{1,2})\.?")
-_MISTAKEN: Final = range(36_526, 2_600_000_000)
+_UNLIKELY_MS_RANGE: Final = range(36_526, 2_600_000_000)
 """Numbers that are probably not Unix milliseconds, but a spreadsheet serial date (from 2000 on), a
 date such as 20270331, or Unix seconds.
 """
 _END_OF_DAY: Final = time(23, 59, 59, 999_000)
 
 
-def moment_ms(text: str, local: Local | None = None) -> int:
+def parse_timestamp_ms(text: str, localize: Localizer | None = None) -> int:
     """Parse a date, a time or a Unix timestamp in milliseconds, and return Unix milliseconds.
 
     Accepts forms such as 2027-03-31, 31.03.2027 16:00 and 2027-03-31T16:00:00+01:00. Raises
@@ -36,20 +36,20 @@ def moment_ms(text: str, local: Local | None = None) -> int:
     """
     if text.isascii() and text.isdigit():
         value = int(text)
-        if value in _MISTAKEN:
-            raise _refused(
+        if value in _UNLIKELY_MS_RANGE:
+            raise _field_error(
                 f"{text!r} would be read as milliseconds, a time in January 1970: if it is a "
                 "date, write it like 2027-03-31"
             )
     else:
         moment = parse_datetime(text)
         if moment.tzinfo is None:
-            if local is None:
-                raise _refused(f"{text!r} has no UTC offset: add one, such as Z or +01:00")
-            moment = local(moment)
+            if localize is None:
+                raise _field_error(f"{text!r} has no UTC offset: add one, such as Z or +01:00")
+            moment = localize(moment)
         value = (moment - _EPOCH) // timedelta(milliseconds=1)
     if not 1 <= value <= bounds.TIME_MS_MAX:
-        raise _refused(f"{text!r} is out of range")
+        raise _field_error(f"{text!r} is out of range")
     return value
 
 
@@ -60,7 +60,7 @@ def parse_datetime(text: str, default_time: time = _END_OF_DAY) -> datetime:
     """
     # `datetime.fromisoformat` would read 16.30 as 16:00:00.3, and 2027-03-31+01:00 as one o'clock.
     day_text, *clock = _DATE_END.split(text.strip(), maxsplit=1)
-    iso = with_year_first(day_text)
+    iso = normalize_date(day_text)
     try:
         day = date.fromisoformat(iso)
         if not clock:
@@ -68,22 +68,22 @@ def parse_datetime(text: str, default_time: time = _END_OF_DAY) -> datetime:
         elapsed, zone = parse_zoned_time(clock[0])
         return datetime.combine(day, time(), zone) + elapsed
     except (ValueError, OverflowError, Refused):
-        raise _refused(f"{text!r} is not a time such as 2027-03-31T16:00:00Z") from None
+        raise _field_error(f"{text!r} is not a time such as 2027-03-31T16:00:00Z") from None
 
 
-def with_year_first(text: str) -> str:
+def normalize_date(text: str) -> str:
     """Convert a date such as 31.3.2027 to ISO format (2027-03-31), and return other text unchanged.
 
     A date written with slashes or dashes may have the month first, so it is refused if it is
     ambiguous.
     """
-    if found := _YEAR_FIRST.fullmatch(text):  # as in East Asia and Hungary
-        return f"{found[1]}-{int(found[3]):02}-{int(found[4]):02}"
-    found = _DAY.fullmatch(text)
-    if found is None:
+    if match := _YEAR_FIRST.fullmatch(text):  # as in East Asia and Hungary
+        return f"{match[1]}-{int(match[3]):02}-{int(match[4]):02}"
+    match = _DAY.fullmatch(text)
+    if match is None:
         return text
-    day, month, year = int(found[1]), int(found[3]), found[4]
-    if found[2] != ".":
+    day, month, year = int(match[1]), int(match[3]), match[4]
+    if match[2] != ".":
         if day != month and day <= 12 and month <= 12:
             readings = f"{year}-{month:02}-{day:02} or {year}-{day:02}-{month:02}"
             detail = f"{text!r} may be {readings}: write it in one of these forms"
@@ -93,5 +93,5 @@ def with_year_first(text: str) -> str:
     return f"{year}-{month:02}-{day:02}"
 
 
-def _refused(sentence: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, sentence)
+def _field_error(message: str) -> Refused:
+    return Refused(RejectReason.BAD_FIELD, message)

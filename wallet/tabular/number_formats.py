@@ -22,7 +22,7 @@ GENERAL_WIDTH: Final = 11
 shown in scientific notation.
 """
 
-BUILT_IN: Final = {
+BUILT_IN_FORMATS: Final = {
     0: GENERAL, 1: "0", 2: "0.00", 3: "#,##0", 4: "#,##0.00", 9: "0%", 10: "0.00%", 11: "0.00E+00", 12: "# ?/?", 13: "# ??/??",
     37: "#,##0;(#,##0)", 38: "#,##0;(#,##0)", 39: "#,##0.00;(#,##0.00)", 40: "#,##0.00;(#,##0.00)",
     41: "#,##0", 42: "#,##0", 43: "#,##0.00", 44: "#,##0.00", 48: "##0.0E+0", 49: "@",
@@ -31,13 +31,13 @@ BUILT_IN: Final = {
 
 Formats 5 to 8, 42 and 44 show the currency of the viewer's locale, so their symbol is omitted here.
 """
-BUILT_IN.update({5: "#,##0", 6: "#,##0", 7: "#,##0.00", 8: "#,##0.00"})
+BUILT_IN_FORMATS.update({5: "#,##0", 6: "#,##0", 7: "#,##0.00", 8: "#,##0.00"})
 
-DATES: Final = frozenset((*range(14, 23), *range(27, 37), *range(45, 48), *range(50, 59)))
+DATE_FORMAT_IDS: Final = frozenset((*range(14, 23), *range(27, 37), *range(45, 48), *range(50, 59)))
 """Ids of the built-in date and time formats."""
 
-_ROUNDED: Final = Context(prec=DIGITS_MAX, rounding=ROUND_HALF_UP)
-_WIDE: Final = Context(prec=60, rounding=ROUND_HALF_UP)
+_SPREADSHEET_CONTEXT: Final = Context(prec=DIGITS_MAX, rounding=ROUND_HALF_UP)
+_WIDE_CONTEXT: Final = Context(prec=60, rounding=ROUND_HALF_UP)
 
 _TOKEN: Final = re.compile(
     r'"([^"]*)"?|\\(.)|_.|\*.|\[\$([^\]-]*)[^\]]*\]|\[([^\]]*)\]|(General|E[+-])|(.)',
@@ -49,7 +49,7 @@ currency, a condition or colour, a keyword, or any other character.
 
 _CONDITION: Final = re.compile(r"(<=|>=|<>|<|>|=)\s*(-?[0-9.]+)")
 _ELAPSED: Final = re.compile(r"h+|m+|s+", re.IGNORECASE)
-_PLACES: Final = re.compile(r"[#0?,]*(\.[#0?,]*)?")
+_PLACEHOLDERS: Final = re.compile(r"[#0?,]*(\.[#0?,]*)?")
 _SEPARATORS: Final = " \u00a0\u202f'’"
 """Literal characters that can appear between digits without changing the number."""
 
@@ -82,82 +82,84 @@ class _Section:
     """False for fractions, scientific notation, and digits interleaved with other text."""
 
 
-def shown(value: Decimal, code: str) -> DisplayedNumber:
+def format_number(value: Decimal, code: str) -> DisplayedNumber:
     """Return how a cell with the format `code` displays `value`."""
-    value = _ROUNDED.plus(value)
-    section = _section_for(value, _sections(code))
+    value = _SPREADSHEET_CONTEXT.plus(value)
+    section = _select_section(value, _parse_sections(code))
     if section is None:
         return DisplayedNumber("", None)
     if section.is_general:
-        text, number = _general(value)
+        text, number = _format_general(value)
     elif not section.is_plain:
         return DisplayedNumber(f"{value:f} in the format {code}", None)
     elif not section.places.strip(",."):
         return DisplayedNumber(section.before + section.after, None)
     else:
-        number = _in_places(value, section)
+        number = _apply_placeholders(value, section)
         text = f"{number:f}"
-    beside = " ".join(filter(None, (section.before.strip(), section.after.strip())))
-    return DisplayedNumber(f"{section.before}{text}{section.after}".strip(), number, beside)
+    unit = " ".join(filter(None, (section.before.strip(), section.after.strip())))
+    return DisplayedNumber(f"{section.before}{text}{section.after}".strip(), number, unit)
 
 
-def is_date(code: str) -> bool:
+def is_date_format(code: str) -> bool:
     """Return whether a format code displays a date or time."""
-    for _, _, _, bracket, word, other in _TOKEN.findall(code):
-        if _ELAPSED.fullmatch(bracket) or (not word and other and other in "dmyhsDMYHS"):
+    for _, _, _, bracket, keyword, char in _TOKEN.findall(code):
+        if _ELAPSED.fullmatch(bracket) or (not keyword and char and char in "dmyhsDMYHS"):
             return True
     return False
 
 
-def _general(value: Decimal) -> tuple[str, Decimal]:
+def _format_general(value: Decimal) -> tuple[str, Decimal]:
     digits = max(value.adjusted(), 0) + 1
     if digits > GENERAL_WIDTH:
         number = Context(prec=6, rounding=ROUND_HALF_UP).plus(value)
         return f"{number:.5E}", number
     places = max(0, GENERAL_WIDTH - 1 - digits)
-    number = _rounded(value, places)
+    number = _round_to_places(value, places)
     text = f"{number:f}"
     return (text.rstrip("0").rstrip(".") if "." in text else text), number
 
 
-def _in_places(value: Decimal, section: _Section) -> Decimal:
+def _apply_placeholders(value: Decimal, section: _Section) -> Decimal:
     whole, _, fraction = section.places.partition(".")
     thousands = sum(len(part) - len(part.rstrip(",")) for part in (whole, fraction))
     percents = f"{section.before}{section.after}".count("%")
-    scaled = value.scaleb(2 * percents - 3 * thousands, _WIDE)
-    return _rounded(scaled, sum(each in "#0?" for each in fraction))
+    scaled = value.scaleb(2 * percents - 3 * thousands, _WIDE_CONTEXT)
+    return _round_to_places(scaled, sum(char in "#0?" for char in fraction))
 
 
-def _rounded(value: Decimal, places: int) -> Decimal:
-    return value.quantize(Decimal(1).scaleb(-places), context=_WIDE)
+def _round_to_places(value: Decimal, places: int) -> Decimal:
+    return value.quantize(Decimal(1).scaleb(-places), context=_WIDE_CONTEXT)
 
 
-def _section_for(value: Decimal, sections: tuple[_Section, ...]) -> _Section | None:
+def _select_section(value: Decimal, sections: tuple[_Section, ...]) -> _Section | None:
     """Return the format section that applies to `value`, or None if no condition matches (displayed
     as ####).
     """
-    if any(each.condition for each in sections):
-        holding = (each for each in sections[:3] if _holds(value, each.condition))
-        return next(holding, None)
+    if any(section.condition for section in sections):
+        matching = (
+            section for section in sections[:3] if _matches_condition(value, section.condition)
+        )
+        return next(matching, None)
     if value < 0 and len(sections) > 1:
         return sections[1]
     return sections[2] if value == 0 and len(sections) > 2 else sections[0]
 
 
-def _holds(value: Decimal, condition: tuple[str, Decimal] | None) -> bool:
+def _matches_condition(value: Decimal, condition: tuple[str, Decimal] | None) -> bool:
     if condition is None:
         return True
-    sign, limit = condition
+    comparison, limit = condition
     return {"<": value < limit, "<=": value <= limit, ">": value > limit, ">=": value >= limit,
-            "=": value == limit, "<>": value != limit}[sign]  # fmt: skip
+            "=": value == limit, "<>": value != limit}[comparison]  # fmt: skip
 
 
 @lru_cache(maxsize=1_024)
-def _sections(code: str) -> tuple[_Section, ...]:
-    return tuple(map(_section, _split(code)))
+def _parse_sections(code: str) -> tuple[_Section, ...]:
+    return tuple(map(_parse_section, _split_sections(code)))
 
 
-def _split(code: str) -> Iterator[list[tuple[str, ...]]]:
+def _split_sections(code: str) -> Iterator[list[tuple[str, ...]]]:
     """Split a spreadsheet number format into its semicolon-separated sections, and yield the tokens
     of each.
 
@@ -173,27 +175,27 @@ def _split(code: str) -> Iterator[list[tuple[str, ...]]]:
     yield tokens
 
 
-def _section(tokens: list[tuple[str, ...]]) -> _Section:
-    before = after = between = places = ""
+def _parse_section(tokens: list[tuple[str, ...]]) -> _Section:
+    prefix = suffix = between = placeholders = ""
     condition: tuple[str, Decimal] | None = None
     is_general, is_plain = False, True
-    for quoted, escaped, currency, bracket, word, other in tokens:
+    for quoted, escaped, currency, bracket, keyword, char in tokens:
         if bracket:
-            if found := _CONDITION.fullmatch(bracket):
-                condition = found[1], Decimal(found[2])
-        elif word.lower() == "general" or other == "@":
+            if match := _CONDITION.fullmatch(bracket):
+                condition = match[1], Decimal(match[2])
+        elif keyword.lower() == "general" or char == "@":
             is_general = True
-        elif word or (other == "/" and places):
+        elif keyword or (char == "/" and placeholders):
             is_plain = False
-        elif other and (other in "#0?" or (other in ".," and places) or other == "."):
+        elif char and (char in "#0?" or (char in ".," and placeholders) or char == "."):
             is_plain = is_plain and not between.strip(_SEPARATORS)
-            places, after, between = places + other, "", ""
+            placeholders, suffix, between = placeholders + char, "", ""
         else:
-            literal = quoted or escaped or currency or other
-            if places or is_general:
-                after, between = after + literal, between + literal
+            literal = quoted or escaped or currency or char
+            if placeholders or is_general:
+                suffix, between = suffix + literal, between + literal
             else:
-                before += literal
-    if not _PLACES.fullmatch(places):
+                prefix += literal
+    if not _PLACEHOLDERS.fullmatch(placeholders):
         is_plain = False
-    return _Section(before, after, places, condition, is_general, is_plain)
+    return _Section(prefix, suffix, placeholders, condition, is_general, is_plain)

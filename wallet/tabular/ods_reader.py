@@ -16,9 +16,9 @@ from zipfile import ZipFile
 from tallystick.wallet.tabular.number_formats import DisplayedNumber
 from tallystick.wallet.tabular.rows import Kind, Number, Row
 from tallystick.wallet.tabular.xlsx_reader import COLUMNS_MAX
-from tallystick.wallet.tabular.zip_parts import BROKEN, no_workbook, read
+from tallystick.wallet.tabular.zip_parts import CORRUPT_FILE_ERRORS, invalid_workbook_error, read
 
-KIND: Final = b"application/vnd.oasis.opendocument.spreadsheet"
+MIME_TYPE: Final = b"application/vnd.oasis.opendocument.spreadsheet"
 """Prefix of the `mimetype` part in spreadsheets and spreadsheet templates."""
 
 ROWS_MAX: Final = 2**20
@@ -38,7 +38,7 @@ _NON_CELL_ELEMENTS: Final = (
 )
 """Elements whose text is not cell content, such as comments and drawings."""
 
-_WRITTEN: Final = re.compile(r"([^\d]*?)(-?\d(?:[\d.,\s'’]*\d)?)([^\d]*)")
+_DISPLAYED_NUMBER: Final = re.compile(r"([^\d]*?)(-?\d(?:[\d.,\s'’]*\d)?)([^\d]*)")
 
 
 _StyleKey = tuple[str, str]
@@ -63,31 +63,33 @@ class _Cell:
     """Whether any paragraph or span in the cell is struck through."""
 
 
-class _Sheets:
+class _SheetHandler:
     """XML event handler that collects the names of all sheets and, optionally, the rows of one
     sheet.
     """
 
-    def __init__(self, wanted: int = -1, styles: dict[_StyleKey, _Style] | None = None) -> None:
+    def __init__(
+        self, sheet_index: int = -1, styles: dict[_StyleKey, _Style] | None = None
+    ) -> None:
         self.styles = {} if styles is None else styles
         self.names: list[tuple[str, str]] = []
         """Each sheet's name and style."""
         self.rows: list[Row] = []
-        self._wanted = wanted
+        self._sheet_index = sheet_index
         self._style = _Style()
-        self._aside = 0
-        self._number = 0
-        self._row: Mapping[str, str] = {}
+        self._ignored_depth = 0
+        self._row_number = 0
+        self._row_attributes: Mapping[str, str] = {}
         self._cells: list[tuple[int, _Cell]] = []
         self._cell: _Cell | None = None
         self._column = 0
-        self._hidden: set[int] = set()
+        self._hidden_columns: set[int] = set()
         self._column_styles: list[str] = []
         """The default cell style of each column that is read."""
 
     def start(self, name: str, said: Mapping[str, str]) -> None:
-        if name in _NON_CELL_ELEMENTS or self._aside:
-            self._aside += 1
+        if name in _NON_CELL_ELEMENTS or self._ignored_depth:
+            self._ignored_depth += 1
         elif name in ("style", "default-style"):
             self._style = _Style(said.get("parent-style-name", ""))
             self.styles[said.get("family", ""), said.get("name", "")] = self._style
@@ -97,46 +99,50 @@ class _Sheets:
             self._style.is_shown = False
         elif name == "table":
             self.names.append((said.get("name", ""), said.get("style-name", "")))
-        elif len(self.names) - 1 != self._wanted:
+        elif len(self.names) - 1 != self._sheet_index:
             return
         elif name == "table-column":
             first = len(self._column_styles)
-            count = min(_count(said, "number-columns-repeated"), COLUMNS_MAX - first)
+            count = min(_parse_repeat_count(said, "number-columns-repeated"), COLUMNS_MAX - first)
             if said.get("visibility") in _HIDDEN:
-                self._hidden |= set(range(first, first + count))
+                self._hidden_columns |= set(range(first, first + count))
             self._column_styles += [said.get("default-cell-style-name", "")] * count
         elif name == "table-row":
-            self._row, self._cells, self._column = said, [], 0
+            self._row_attributes, self._cells, self._column = said, [], 0
         elif name in ("table-cell", "covered-table-cell"):
             self._cell = _Cell(said)
         elif self._cell is not None:
-            self._in_cell(self._cell, name, said)
+            self._start_cell_content(self._cell, name, said)
 
-    def _in_cell(self, cell: _Cell, name: str, said: Mapping[str, str]) -> None:
+    def _start_cell_content(self, cell: _Cell, name: str, attributes: Mapping[str, str]) -> None:
         if name == "p":
             cell.texts += ["\n"] * (cell.paragraphs > 0)
             cell.paragraphs += 1
-            cell.struck = cell.struck or self._is_struck("paragraph", said.get("style-name", ""))
+            cell.struck = cell.struck or self._is_struck(
+                "paragraph", attributes.get("style-name", "")
+            )
         elif name == "s":
-            cell.texts.append(" " * min(_count(said, "c"), 1_000))
+            cell.texts.append(" " * min(_parse_repeat_count(attributes, "c"), 1_000))
         elif name in ("tab", "line-break"):
             cell.texts.append("\t" if name == "tab" else "\n")
         elif name == "span":
-            cell.struck = cell.struck or self._is_struck("text", said.get("style-name", ""))
+            cell.struck = cell.struck or self._is_struck("text", attributes.get("style-name", ""))
 
     def text(self, text: str) -> None:
-        if self._cell is not None and not self._aside and self._cell.paragraphs:
+        if self._cell is not None and not self._ignored_depth and self._cell.paragraphs:
             self._cell.texts.append(text)
 
     def end(self, name: str) -> None:
-        if self._aside:
-            self._aside -= 1
+        if self._ignored_depth:
+            self._ignored_depth -= 1
         elif name in ("style", "default-style"):
             self._style = _Style()  # number and list styles also have text properties
-        elif len(self.names) - 1 != self._wanted:
+        elif len(self.names) - 1 != self._sheet_index:
             return
         elif name in ("table-cell", "covered-table-cell") and self._cell is not None:
-            for _ in range(min(_count(self._cell.said, "number-columns-repeated"), COLUMNS_MAX)):
+            for _ in range(
+                min(_parse_repeat_count(self._cell.said, "number-columns-repeated"), COLUMNS_MAX)
+            ):
                 if self._column < COLUMNS_MAX:
                     self._cells.append((self._column, self._cell))
                 self._column += 1
@@ -145,35 +151,46 @@ class _Sheets:
             self._end_row()
 
     def _end_row(self) -> None:
-        count = _count(self._row, "number-rows-repeated")
+        count = _parse_repeat_count(self._row_attributes, "number-rows-repeated")
         texts = [""] * len(self._cells)
         kinds: dict[int, Kind] = {}
         numbers: dict[int, Number] = {}
-        for place, cell in self._cells:
-            texts[place], kind, number = _read(cell)
+        for column, cell in self._cells:
+            texts[column], kind, number = _read_cell(cell)
             if kind is not None:
-                kinds[place] = kind
+                kinds[column] = kind
             if number is not None:
-                numbers[place] = number
-        hidden, hidden_cells = self._row.get("visibility") in _HIDDEN, frozenset(self._hidden)
+                numbers[column] = number
+        hidden, hidden_cells = (
+            self._row_attributes.get("visibility") in _HIDDEN,
+            frozenset(self._hidden_columns),
+        )
         struck = frozenset(
-            place
-            for place, cell in self._cells
-            if texts[place]
-            and (cell.struck or self._is_struck(_CELL_FAMILY, self._cell_style(cell, place)))
+            column
+            for column, cell in self._cells
+            if texts[column]
+            and (
+                cell.struck or self._is_struck(_CELL_FAMILY, self._resolve_cell_style(cell, column))
+            )
         )
         if any(map(str.strip, texts)):
-            for number_ in range(self._number + 1, min(self._number + count, ROWS_MAX) + 1):
-                row = Row(number_, texts, kinds, "", hidden, hidden_cells, numbers, struck)
+            for row_number in range(
+                self._row_number + 1, min(self._row_number + count, ROWS_MAX) + 1
+            ):
+                row = Row(row_number, texts, kinds, "", hidden, hidden_cells, numbers, struck)
                 self.rows.append(row)
-        self._number += count
+        self._row_number += count
 
-    def _cell_style(self, cell: _Cell, column: int) -> str:
+    def _resolve_cell_style(self, cell: _Cell, column: int) -> str:
         """Return a cell's style name, falling back to the default of its row and then of its
         column.
         """
-        of_column = self._column_styles[column] if column < len(self._column_styles) else ""
-        return cell.said.get("style-name") or self._row.get("default-cell-style-name") or of_column
+        column_style = self._column_styles[column] if column < len(self._column_styles) else ""
+        return (
+            cell.said.get("style-name")
+            or self._row_attributes.get("default-cell-style-name")
+            or column_style
+        )
 
     def _is_struck(self, family: str, name: str) -> bool:
         for _ in range(20):  # limits the inheritance depth
@@ -185,14 +202,14 @@ class _Sheets:
 
 
 @dataclass(frozen=True, slots=True)
-class OpenSheet:
+class OdsSheet:
     """One sheet of an OpenDocument spreadsheet, as a `Table`."""
 
     packed: ZipFile
     place: int
     name: str
     styles: dict[_StyleKey, _Style]
-    shows_points: bool = False
+    prefers_point: bool = False
     is_grid: bool = True
 
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
@@ -201,97 +218,102 @@ class OpenSheet:
         `one_line` applies only to text files and is ignored, because a sheet's cells cannot span
         rows.
         """
-        sheet = _Sheets(self.place, dict(self.styles))
+        handler = _SheetHandler(self.place, dict(self.styles))
         try:
-            for _ in read(self.packed, "content.xml", sheet):
-                yield from sheet.rows
-                sheet.rows.clear()
-        except BROKEN:
-            raise no_workbook() from None
+            for _ in read(self.packed, "content.xml", handler):
+                yield from handler.rows
+                handler.rows.clear()
+        except CORRUPT_FILE_ERRORS:
+            raise invalid_workbook_error() from None
 
 
-def is_open_document(packed: ZipFile) -> bool:
+def is_open_document(archive: ZipFile) -> bool:
     """Return whether a zip file is an OpenDocument spreadsheet."""
     try:
-        return packed.read("mimetype").startswith(KIND)
-    except BROKEN:
+        return archive.read("mimetype").startswith(MIME_TYPE)
+    except CORRUPT_FILE_ERRORS:
         return False
 
 
-def open_sheets(packed: ZipFile) -> list[OpenSheet]:
+def read_ods_sheets(archive: ZipFile) -> list[OdsSheet]:
     """Return the visible sheets in order. Raises `Refused` if the file is corrupt or
     password-protected.
     """
-    said = _Sheets()
+    handler = _SheetHandler()
     try:
         for part in ("styles.xml", "content.xml"):
-            if part in packed.namelist() or part == "content.xml":
-                for _ in read(packed, part, said):
+            if part in archive.namelist() or part == "content.xml":
+                for _ in read(archive, part, handler):
                     pass
-    except BROKEN:
-        raise no_workbook() from None
+    except CORRUPT_FILE_ERRORS:
+        raise invalid_workbook_error() from None
     return [
-        OpenSheet(packed, place, name, said.styles)
-        for place, (name, style) in enumerate(said.names)
-        if said.styles.get(("table", style), _Style()).is_shown
+        OdsSheet(archive, index, name, handler.styles)
+        for index, (name, style) in enumerate(handler.names)
+        if handler.styles.get(("table", style), _Style()).is_shown
     ]
 
 
-def _count(said: Mapping[str, str], name: str) -> int:
-    return max(int(said.get(name, 1)), 1)
+def _parse_repeat_count(attributes: Mapping[str, str], name: str) -> int:
+    return max(int(attributes.get(name, 1)), 1)
 
 
-def _read(cell: _Cell) -> tuple[str, Kind | None, Number | None]:
+def _read_cell(cell: _Cell) -> tuple[str, Kind | None, Number | None]:
     """Return a cell's displayed text, its kind (None for text) and its numeric value."""
-    text, said = "".join(cell.texts), cell.said
-    match said.get("value-type", ""):
+    text, attributes = "".join(cell.texts), cell.said
+    match attributes.get("value-type", ""):
         case "float" | "currency" | "percentage":
-            return _number(said.get("value", ""), text.strip())
+            return _read_numeric_cell(attributes.get("value", ""), text.strip())
         case "date":
-            return said.get("date-value", text).removesuffix("T00:00:00"), Kind.DATE, None
+            return attributes.get("date-value", text).removesuffix("T00:00:00"), Kind.DATE, None
         case "time":
             return text, Kind.DATE, None
-        case "" if said.get("formula") and not text:
-            return f"={said['formula'].partition('=')[2]}", Kind.FORMULA, None
+        case "" if attributes.get("formula") and not text:
+            return f"={attributes['formula'].partition('=')[2]}", Kind.FORMULA, None
         case _:
-            return text or said.get("string-value", ""), None, None
+            return text or attributes.get("string-value", ""), None, None
 
 
-def _number(value: str, text: str) -> tuple[str, Kind | None, Number | None]:
+def _read_numeric_cell(value: str, text: str) -> tuple[str, Kind | None, Number | None]:
     try:
-        held = Decimal(value)
+        stored = Decimal(value)
     except InvalidOperation:
         return text, None, None
-    if not held.is_finite() or abs(held.adjusted()) > 32:
+    if not stored.is_finite() or abs(stored.adjusted()) > 32:
         return text, Kind.FORMATTED, None
-    number = Number(held, seen=_seen(held, text))
-    if text.isascii() and text.isdigit() and int(text) == held:  # includes 0001 for 1
+    number = Number(stored, seen=_parse_displayed_number(stored, text))
+    if text.isascii() and text.isdigit() and int(text) == stored:  # includes 0001 for 1
         return text, Kind.NUMBER, number
-    digits = f"{held:f}"
-    is_same = text.replace(",", ".") == digits
-    return digits, Kind.NUMBER if is_same else Kind.FORMATTED, number
+    digits = f"{stored:f}"
+    is_displayed_as_stored = text.replace(",", ".") == digits
+    return digits, Kind.NUMBER if is_displayed_as_stored else Kind.FORMATTED, number
 
 
-def _seen(held: Decimal, text: str) -> DisplayedNumber:
+def _parse_displayed_number(value: Decimal, text: str) -> DisplayedNumber:
     """Parse a cell's displayed text as a number.
 
     The stored value determines whether the last separator is a decimal or a thousands separator. If
     neither reading matches, the cell displays a different number.
     """
-    written = _WRITTEN.fullmatch(text)
-    if written is None:
+    match = _DISPLAYED_NUMBER.fullmatch(text)
+    if match is None:
         return DisplayedNumber(text, None)
-    digits = re.sub(r"[\s'’]", "", written[2])
-    mark = max(digits.rfind("."), digits.rfind(","))
+    digits = re.sub(r"[\s'’]", "", match[2])
+    separator_index = max(digits.rfind("."), digits.rfind(","))
     whole = re.sub("[.,]", "", digits)
     readings = [Decimal(whole)]
-    if mark >= 0:
-        readings.insert(0, Decimal(f"{re.sub('[.,]', '', digits[:mark])}.{digits[mark + 1 :]}"))
-    fitting = (each for each in readings if _rounded(held, each) == each)
-    beside = " ".join(filter(None, (written[1].strip(), written[3].strip())))
-    return DisplayedNumber(text, next(fitting, readings[0]), beside)
+    if separator_index >= 0:
+        readings.insert(
+            0,
+            Decimal(
+                f"{re.sub('[.,]', '', digits[:separator_index])}.{digits[separator_index + 1 :]}"
+            ),
+        )
+    consistent = (reading for reading in readings if _round_like(value, reading) == reading)
+    affixes = " ".join(filter(None, (match[1].strip(), match[3].strip())))
+    return DisplayedNumber(text, next(consistent, readings[0]), affixes)
 
 
-def _rounded(held: Decimal, like: Decimal) -> Decimal:
+def _round_like(value: Decimal, displayed: Decimal) -> Decimal:
     """Round a cell's stored value to the number of decimal places of its displayed value."""
-    return held.quantize(like, rounding=ROUND_HALF_UP)
+    return value.quantize(displayed, rounding=ROUND_HALF_UP)

@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Final, Protocol
 
 from tallystick.network.wire.text_checks import BIDI_CONTROLS, INVISIBLE_CHARACTERS
-from tallystick.wallet.tabular.number_formats import DisplayedNumber, shown
+from tallystick.wallet.tabular.number_formats import DisplayedNumber, format_number
 
 
 class Kind(Enum):
@@ -35,14 +35,14 @@ class Number:
     """The displayed form, if the file stores it."""
 
     @property
-    def shown(self) -> DisplayedNumber:
+    def displayed(self) -> DisplayedNumber:
         """The number as the spreadsheet displays it."""
-        return self.seen or shown(self.held, self.code)
+        return self.seen or format_number(self.held, self.code)
 
 
-_NOTHING: Final[Mapping[int, Kind]] = MappingProxyType({})
+_NO_KINDS: Final[Mapping[int, Kind]] = MappingProxyType({})
 _NO_NUMBERS: Final[Mapping[int, Number]] = MappingProxyType({})
-_AROUND: Final = "".join(sorted(INVISIBLE_CHARACTERS | BIDI_CONTROLS))
+_INVISIBLE_PADDING: Final = "".join(sorted(INVISIBLE_CHARACTERS | BIDI_CONTROLS))
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +51,7 @@ class Row:
 
     number: int
     cells: Sequence[str]
-    kinds: Mapping[int, Kind] = field(default_factory=lambda: _NOTHING)
+    kinds: Mapping[int, Kind] = field(default_factory=lambda: _NO_KINDS)
     """Cell types by position in `cells`. Cells that are not listed are text."""
     fault: str = ""
     """Error message if the line could not be split into cells, otherwise empty."""
@@ -78,7 +78,7 @@ class Table(Protocol):
         ...
 
     @property
-    def shows_points(self) -> bool:
+    def prefers_point(self) -> bool:
         """Whether a point in a number is assumed to be a decimal point, unless other numbers
         contradict this.
         """
@@ -100,23 +100,23 @@ class Table(Protocol):
         ...
 
 
-def bare(cell: str) -> str:
+def strip_cell(cell: str) -> str:
     """Strip a cell's text of surrounding whitespace and of the escapes that keep a spreadsheet from
     converting it (`="0001"` or a leading apostrophe).
     """
     text = cell.strip()
     if text.isalnum():
         return text
-    text = text.strip(_AROUND).strip()
+    text = text.strip(_INVISIBLE_PADDING).strip()
     if len(text) > 2 and text.startswith('="') and text.endswith('"'):
         return text[2:-1].strip()
     return text[1:].strip() if text.startswith("'") else text
 
 
-def letters_of(position: int) -> str:
+def column_letters(position: int) -> str:
     """Convert a 1-based column number to spreadsheet letters: A for 1, AB for 28."""
     letters = ""
     while position:
-        position, place = divmod(position - 1, 26)
-        letters = chr(ord("A") + place) + letters
+        position, digit = divmod(position - 1, 26)
+        letters = chr(ord("A") + digit) + letters
     return letters

@@ -17,13 +17,13 @@ from tallystick.wallet.tabular.number_formats import DIGITS_MAX
 Cell: TypeAlias = str | int | Decimal
 """A cell value. A `Decimal` is displayed with all of its decimal places."""
 
-_BEGINS: Final = r"(^|[;,|\t\r\n\"])"
+_FIELD_START: Final = r"(^|[;,|\t\r\n\"])"
 _FORMULA: Final = r"(?=[\s\"]*[=+\-@\N{FULLWIDTH EQUALS SIGN}\N{FULLWIDTH PLUS SIGN}\N{FULLWIDTH HYPHEN-MINUS}\N{FULLWIDTH COMMERCIAL AT}\t\r])"
-_RUNS: Final = re.compile(_BEGINS + _FORMULA)
+_FORMULA_START: Final = re.compile(_FIELD_START + _FORMULA)
 """Matches where a formula could start (OWASP, CSV injection): at the start of the text, or after
 any character that separates columns in some locale.
 """
-_GUARDED: Final = re.compile(f"{_BEGINS}'{_FORMULA}")
+_ESCAPED_FORMULA: Final = re.compile(f"{_FIELD_START}'{_FORMULA}")
 _SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 """Matches a lone surrogate, which UTF-8 cannot encode."""
 
@@ -37,15 +37,15 @@ def escape_formulas(text: str) -> str:
     """Escape text for CSV by inserting an apostrophe wherever a spreadsheet could start a formula,
     under any column separator.
     """
-    return _RUNS.sub(r"\1'", text)
+    return _FORMULA_START.sub(r"\1'", text)
 
 
 def unescape_formulas(text: str) -> str:
     """Remove the apostrophes that `escape_formulas` inserted."""
-    return _GUARDED.sub(r"\1", text)
+    return _ESCAPED_FORMULA.sub(r"\1", text)
 
 
-def workbook_of(name: str, widths: Sequence[int], rows: Iterable[Sequence[Cell]]) -> bytes:
+def build_workbook(name: str, widths: Sequence[int], rows: Iterable[Sequence[Cell]]) -> bytes:
     """Build an xlsx file with one sheet called `name` and a frozen header row. `widths` are the
     column widths in characters.
 
@@ -66,18 +66,20 @@ def workbook_of(name: str, widths: Sequence[int], rows: Iterable[Sequence[Cell]]
     sheet.freeze_panes(1, 0)
     for column, width in enumerate(widths):
         sheet.set_column(column, column, width)
-    for line, row in enumerate(rows):
+    for row_index, row in enumerate(rows):
         for column, cell in enumerate(row):
             if isinstance(cell, int):
-                sheet.write_number(line, column, cell)
+                sheet.write_number(row_index, column, cell)
             elif isinstance(cell, Decimal):
                 text = f"{cell:f}"
                 places = len(text.partition(".")[2])
                 if len(cell.as_tuple().digits) <= DIGITS_MAX and places <= _PLACES_MAX:
-                    sheet.write_number(line, column, cell, formats[places])
+                    sheet.write_number(row_index, column, cell, formats[places])
                 else:
-                    sheet.write_string(line, column, text)
+                    sheet.write_string(row_index, column, text)
             elif cell:
-                sheet.write_string(line, column, _SURROGATE.sub("\N{REPLACEMENT CHARACTER}", cell))
+                sheet.write_string(
+                    row_index, column, _SURROGATE.sub("\N{REPLACEMENT CHARACTER}", cell)
+                )
     book.close()
     return content.getvalue()

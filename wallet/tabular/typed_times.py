@@ -12,7 +12,7 @@ from typing import Final, Literal
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.clock_times import normalize_typed_text, parse_zoned_time
-from tallystick.wallet.tabular.date_parser import with_year_first
+from tallystick.wallet.tabular.date_parser import normalize_date
 
 DateOrder = Literal["", "dmy", "mdy"]
 """Whether 03/04/2027 has the day or the month first. Empty if that is unknown."""
@@ -55,33 +55,35 @@ _DURATION: Final = re.compile(
 _YEARS: Final = range(1970, 3000)
 
 
-def date_in(text: str, order: DateOrder = "") -> date:
+def parse_date(text: str, order: DateOrder = "") -> date:
     """Parse a date such as 2027-03-31, 31.3.2027, 3/31/2027 or "Wed, March 31, 2027". A time of day
     may follow it.
 
     Raises `Refused` if the text has no date or several, or an ambiguous one such as 03/04/2027
     without `order`. For an ambiguous date, its facts include `ambiguous`.
     """
-    before, *others = DATE.split(plain := normalize_typed_text(text))
-    if len(others) != 1 or any(map(str.isdigit, before)) or not _is_time_or_words(others[0]):
-        raise _refused(f"{text!r} is not one date such as 2027-03-31")
-    typed = plain[len(before) : len(plain) - len(others[0])]
-    numbers = re.findall(r"\d+", typed)
+    prefix, *suffixes = DATE.split(normalized := normalize_typed_text(text))
+    if len(suffixes) != 1 or any(map(str.isdigit, prefix)) or not _is_time_or_words(suffixes[0]):
+        raise _field_error(f"{text!r} is not one date such as 2027-03-31")
+    date_text = normalized[len(prefix) : len(normalized) - len(suffixes[0])]
+    numbers = re.findall(r"\d+", date_text)
     if all(len(number) < 4 for number in numbers):
-        raise _refused(f"{text!r} has a short year: write the date like 2027-03-31")
-    if months := [word for word in re.findall(r"[^\W\d]+", typed) if word in MONTH_NUMBERS]:
+        raise _field_error(f"{text!r} has a short year: write the date like 2027-03-31")
+    if months := [word for word in re.findall(r"[^\W\d]+", date_text) if word in MONTH_NUMBERS]:
         iso = f"{numbers[1]}-{MONTH_NUMBERS[months[0]]:02}-{int(numbers[0]):02}"
-    elif order and _YEAR_LAST.fullmatch(typed):
+    elif order and _YEAR_LAST.fullmatch(date_text):
         day_text, month_text = numbers[:2] if order == "dmy" else numbers[1::-1]
         iso = f"{numbers[2]}-{month_text:0>2}-{day_text:0>2}"
     else:
-        iso = with_year_first("/".join(numbers) if len(numbers[0]) == 4 else typed)
+        iso = normalize_date("/".join(numbers) if len(numbers[0]) == 4 else date_text)
     try:
         day = date.fromisoformat(iso)
     except ValueError:
         day = date.min
     if day.year not in _YEARS:
-        raise _refused(f"there is no date {text!r}" + (f" in the order {order}" if order else ""))
+        raise _field_error(
+            f"there is no date {text!r}" + (f" in the order {order}" if order else "")
+        )
     return day
 
 
@@ -103,14 +105,16 @@ def infer_date_order(texts: Iterable[str]) -> DateOrder:
     return ""
 
 
-def duration_in(text: str) -> timedelta | None:
+def parse_duration(text: str) -> timedelta | None:
     """Parse a duration such as 90m, 1.5h or "1 hour 30 minutes". Return None for other text."""
-    found = _DURATION.fullmatch(normalize_typed_text(text))
-    if found is None or not any(found.groups()):
+    match = _DURATION.fullmatch(normalize_typed_text(text))
+    if match is None or not any(match.groups()):
         return None
-    hours, minutes, seconds = (Decimal((each or "0").replace(",", ".")) for each in found.groups())
+    hours, minutes, seconds = (
+        Decimal((group or "0").replace(",", ".")) for group in match.groups()
+    )
     return timedelta(seconds=int(hours * 3_600 + minutes * 60 + seconds))
 
 
-def _refused(detail: str) -> Refused:
+def _field_error(detail: str) -> Refused:
     return Refused(RejectReason.BAD_FIELD, detail)

@@ -15,19 +15,29 @@ from posixpath import join, normpath
 from typing import Final
 from zipfile import ZipFile
 
-from tallystick.wallet.tabular.number_formats import BUILT_IN, DATES, DIGITS_MAX, GENERAL, is_date
+from tallystick.wallet.tabular.number_formats import (
+    BUILT_IN_FORMATS,
+    DATE_FORMAT_IDS,
+    DIGITS_MAX,
+    GENERAL,
+    is_date_format,
+)
 from tallystick.wallet.tabular.rows import Kind, Number, Row
-from tallystick.wallet.tabular.zip_parts import BROKEN, elements, no_workbook
+from tallystick.wallet.tabular.zip_parts import (
+    CORRUPT_FILE_ERRORS,
+    invalid_workbook_error,
+    iter_elements,
+)
 
-ZIP: Final = b"PK\x03\x04"
-OLD_OR_LOCKED: Final = b"\xd0\xcf\x11\xe0"
+ZIP_SIGNATURE: Final = b"PK\x03\x04"
+OLE_SIGNATURE: Final = b"\xd0\xcf\x11\xe0"
 """File signature of pre-2007 workbooks and of all password-protected workbooks."""
 
 COLUMNS_MAX: Final = 64
 """Maximum number of columns read. Further columns are ignored."""
 
-_ROUNDED: Final = Context(prec=DIGITS_MAX)
-_SHOWN_AS_HELD: Final = (GENERAL, "0", "@")
+_ROUNDING_CONTEXT: Final = Context(prec=DIGITS_MAX)
+_PLAIN_FORMATS: Final = (GENERAL, "0", "@")
 _PADDED: Final = re.compile(r"0{2,64}")
 _ESCAPED: Final = re.compile(r"_x([0-9A-Fa-f]{4})_")
 _DAY_ZERO: Final = datetime(1899, 12, 30)  # noqa: DTZ001  # a sheet's dates have no time zone
@@ -47,7 +57,7 @@ class _Style:
 
 
 @dataclass(frozen=True, slots=True)
-class _Book:
+class _Workbook:
     """Data shared by all sheets of a workbook."""
 
     packed: ZipFile
@@ -66,10 +76,10 @@ class _Book:
 class SheetTable:
     """One sheet of an xlsx workbook, as a `Table`."""
 
-    book: _Book
+    book: _Workbook
     part: str
     name: str
-    shows_points: bool = False
+    prefers_point: bool = False
     """Always False: numeric cells are unambiguous, and text cells can use any locale."""
     is_grid: bool = True
 
@@ -80,121 +90,123 @@ class SheetTable:
         rows.
         """
         try:
-            for row in _rows(self.book, self.part):
+            for row in _read_rows(self.book, self.part):
                 if not row.is_blank:
                     yield row
-        except BROKEN:
-            raise no_workbook() from None
+        except CORRUPT_FILE_ERRORS:
+            raise invalid_workbook_error() from None
 
 
-def sheet_tables(packed: ZipFile) -> list[SheetTable]:
+def read_xlsx_sheets(archive: ZipFile) -> list[SheetTable]:
     """Return the visible sheets in order. Raises `Refused` if the file is not a workbook."""
     try:
-        (main,) = _related(packed, "", "officeDocument").values()
+        (main,) = _read_relationships(archive, "", "officeDocument").values()
         texts = [
-            each
-            for part in _related(packed, main, "sharedStrings").values()
-            for each in _texts(packed, part)
+            shared_string
+            for part in _read_relationships(archive, main, "sharedStrings").values()
+            for shared_string in _read_shared_strings(archive, part)
         ]
-        styles = _related(packed, main, "styles").values()
-        told = {
-            name: said
-            for name, said, _ in elements(packed, main)
+        styles = _read_relationships(archive, main, "styles").values()
+        settings = {
+            name: attributes
+            for name, attributes, _ in iter_elements(archive, main)
             if name in ("workbookPr", "calcPr")
         }
-        from_1904 = told.get("workbookPr", {}).get("date1904") in _TRUE
-        book = _Book(
-            packed,
+        from_1904 = settings.get("workbookPr", {}).get("date1904") in _TRUE
+        book = _Workbook(
+            archive,
             [text for text, _ in texts],
             frozenset(number for number, (_, struck) in enumerate(texts) if struck),
-            [style for part in styles for style in _styles(packed, part)],
+            [style for part in styles for style in _read_styles(archive, part)],
             _DAY_ZERO + timedelta(days=_DAYS_TO_1904 if from_1904 else 0),
-            told.get("calcPr", {}).get("fullCalcOnLoad") in _TRUE,
+            settings.get("calcPr", {}).get("fullCalcOnLoad") in _TRUE,
         )
-        sheets = _related(packed, main, "worksheet")
+        sheets = _read_relationships(archive, main, "worksheet")
         return [
-            SheetTable(book, sheets[said["id"]], said["name"])
-            for name, said, _ in elements(packed, main)
+            SheetTable(book, sheets[attributes["id"]], attributes["name"])
+            for name, attributes, _ in iter_elements(archive, main)
             if name == "sheet"
-            and said.get("state", "visible") == "visible"
-            and said["id"] in sheets
+            and attributes.get("state", "visible") == "visible"
+            and attributes["id"] in sheets
         ]
-    except BROKEN:
-        raise no_workbook() from None
+    except CORRUPT_FILE_ERRORS:
+        raise invalid_workbook_error() from None
 
 
-def _related(packed: ZipFile, part: str, kind: str) -> dict[str, str]:
+def _read_relationships(archive: ZipFile, part: str, kind: str) -> dict[str, str]:
     """Return the paths of the files of a given type that one file in the xlsx archive links to,
     keyed by relationship id.
     """
     folder, _, name = part.rpartition("/")
     return {
-        said["Id"]: normpath(join("/", folder, said["Target"])).lstrip("/")
-        for _, said, _ in elements(packed, join(folder, "_rels", f"{name}.rels"))
-        if said.get("Type", "").endswith(f"/{kind}")
+        attributes["Id"]: normpath(join("/", folder, attributes["Target"])).lstrip("/")
+        for _, attributes, _ in iter_elements(archive, join(folder, "_rels", f"{name}.rels"))
+        if attributes.get("Type", "").endswith(f"/{kind}")
     }
 
 
-def _texts(packed: ZipFile, part: str) -> Iterator[tuple[str, bool]]:
+def _read_shared_strings(archive: ZipFile, part: str) -> Iterator[tuple[str, bool]]:
     """Yield each shared string and whether it is struck through. A string may consist of several
     differently formatted runs.
     """
     pieces: list[str] = []
     struck = False
-    for name, said, text in elements(packed, part):
+    for name, attributes, text in iter_elements(archive, part):
         if name == "t":
             pieces.append(text)
         elif name == "rPh":  # phonetic guide for Japanese text
             pieces.pop()
         elif name == "strike":
-            struck = struck or _is_on(said)
+            struck = struck or _is_flag_set(attributes)
         elif name == "si":
-            yield _unescaped("".join(pieces)), struck
+            yield _unescape_text("".join(pieces)), struck
             pieces.clear()
             struck = False
 
 
-def _is_on(said: Mapping[str, str]) -> bool:
-    return said.get("val", "1") in _TRUE
+def _is_flag_set(attributes: Mapping[str, str]) -> bool:
+    return attributes.get("val", "1") in _TRUE
 
 
-def _unescaped(text: str) -> str:
-    return _ESCAPED.sub(lambda found: chr(int(found[1], 16)), text) if "_x" in text else text
+def _unescape_text(text: str) -> str:
+    return _ESCAPED.sub(lambda match: chr(int(match[1], 16)), text) if "_x" in text else text
 
 
-def _styles(packed: ZipFile, part: str) -> list[_Style]:
+def _read_styles(archive: ZipFile, part: str) -> list[_Style]:
     """Return the cell styles in index order."""
     codes: dict[int, str] = {}
     struck_fonts: list[bool] = []
     styles: list[Mapping[str, str]] = []
     struck = False
-    for name, said, _ in elements(packed, part):
+    for name, attributes, _ in iter_elements(archive, part):
         if name == "numFmt":
-            codes[int(said["numFmtId"])] = said["formatCode"]
+            codes[int(attributes["numFmtId"])] = attributes["formatCode"]
         elif name == "strike":
-            struck = _is_on(said)
+            struck = _is_flag_set(attributes)
         elif name == "font":
             struck_fonts.append(struck)
             struck = False
         elif name == "xf":
-            styles.append(said)
+            styles.append(attributes)
         elif name == "cellStyleXfs":  # the base formats; the cells' own styles follow
             styles.clear()
         elif name == "cellXfs":
             break
-    return [_style(said, codes, struck_fonts) for said in styles]
+    return [_build_style(attributes, codes, struck_fonts) for attributes in styles]
 
 
-def _style(said: Mapping[str, str], codes: Mapping[int, str], struck: Sequence[bool]) -> _Style:
-    number, font = int(said.get("numFmtId", 0)), int(said.get("fontId", 0))
-    code = codes.get(number) or BUILT_IN.get(number, "")
-    if number in DATES or (code and is_date(code)):
+def _build_style(
+    attributes: Mapping[str, str], codes: Mapping[int, str], struck_fonts: Sequence[bool]
+) -> _Style:
+    format_id, font = int(attributes.get("numFmtId", 0)), int(attributes.get("fontId", 0))
+    code = codes.get(format_id) or BUILT_IN_FORMATS.get(format_id, "")
+    if format_id in DATE_FORMAT_IDS or (code and is_date_format(code)):
         code = _DATE
     # The display of an undefined format id is unpredictable, so treat it as not a plain number.
-    return _Style(code or ";", font < len(struck) and struck[font])
+    return _Style(code or ";", font < len(struck_fonts) and struck_fonts[font])
 
 
-def _rows(book: _Book, part: str) -> Iterator[Row]:
+def _read_rows(book: _Workbook, part: str) -> Iterator[Row]:
     cells: dict[int, str] = {}
     kinds: dict[int, Kind] = {}
     numbers: dict[int, Number] = {}
@@ -202,74 +214,76 @@ def _rows(book: _Book, part: str) -> Iterator[Row]:
     pieces: list[str] = []
     formula = ""
     is_struck = False
-    number = place = 0
+    number = column = 0
     hidden: frozenset[int] = frozenset()
     struck_columns: set[int] = set()
     unstyled: set[int] = set()
-    for name, said, text in elements(book.packed, part):
+    for name, attributes, text in iter_elements(book.packed, part):
         if name in ("v", "t"):
             pieces.append(text)
         elif name == "rPh":
             pieces.pop()
         elif name == "strike":
-            is_struck = is_struck or _is_on(said)
+            is_struck = is_struck or _is_flag_set(attributes)
         elif name == "f":
             formula = f"={text}"
         elif name == "c":
-            place = _place(said["r"]) if "r" in said else place + 1
-            cell = _cell(book, said, "".join(pieces))
+            column = _parse_column_number(attributes["r"]) if "r" in attributes else column + 1
+            cell = _parse_cell(book, attributes, "".join(pieces))
             if formula and (not pieces or book.is_stale):
                 cell = _Cell(formula, Kind.FORMULA)
-            if cell.text and place <= COLUMNS_MAX:
-                cells[place - 1] = cell.text
+            if cell.text and column <= COLUMNS_MAX:
+                cells[column - 1] = cell.text
                 if cell.kind is not None:
-                    kinds[place - 1] = cell.kind
+                    kinds[column - 1] = cell.kind
                 if cell.number is not None:
-                    numbers[place - 1] = cell.number
+                    numbers[column - 1] = cell.number
                 if cell.struck or is_struck:
-                    struck.add(place - 1)
-                if "s" not in said:
-                    unstyled.add(place - 1)
+                    struck.add(column - 1)
+                if "s" not in attributes:
+                    unstyled.add(column - 1)
             pieces.clear()
             formula, is_struck = "", False
         elif name == "row":
-            number = int(said["r"]) if "r" in said else number + 1
+            number = int(attributes["r"]) if "r" in attributes else number + 1
             width = max(cells, default=-1) + 1
-            texts = [cells.get(each, "") for each in range(width)]
-            is_hidden = said.get("hidden") in _TRUE
+            texts = [cells.get(index, "") for index in range(width)]
+            is_hidden = attributes.get("hidden") in _TRUE
             # LibreOffice applies the row or column style to an unstyled cell, but Excel does not. A
             # cell that is struck through in either program must not be paid.
-            is_row_struck = said.get("customFormat") in _TRUE and _style_at(book, said, "s").struck
+            is_row_struck = (
+                attributes.get("customFormat") in _TRUE and _get_style(book, attributes, "s").struck
+            )
             struck |= unstyled if is_row_struck else unstyled & struck_columns
             unstyled.clear()
             yield Row(number, texts, kinds, "", is_hidden, hidden, numbers, frozenset(struck))
-            cells, kinds, numbers, struck, place = {}, {}, {}, set(), 0
+            cells, kinds, numbers, struck, column = {}, {}, {}, set(), 0
         elif name == "col":  # these come before the rows
-            if said.get("hidden") in _TRUE:
-                hidden |= _columns(said)
-            if "style" in said and _style_at(book, said, "style").struck:
-                struck_columns |= _columns(said)
+            if attributes.get("hidden") in _TRUE:
+                hidden |= _parse_column_range(attributes)
+            if "style" in attributes and _get_style(book, attributes, "style").struck:
+                struck_columns |= _parse_column_range(attributes)
 
 
-def _columns(col: Mapping[str, str]) -> set[int]:
+def _parse_column_range(col: Mapping[str, str]) -> set[int]:
     """Return the 0-based column positions that a `col` element covers."""
     return set(range(max(int(col["min"]), 1) - 1, min(int(col["max"]), COLUMNS_MAX)))
 
 
-def _style_at(book: _Book, attributes: Mapping[str, str], name: str) -> _Style:
+def _get_style(book: _Workbook, attributes: Mapping[str, str], name: str) -> _Style:
     """Return the cell style whose index is stored in the given XML attribute."""
-    number = int(attributes.get(name, 0))
-    return book.styles[number] if number < len(book.styles) else _Style()
+    index = int(attributes.get(name, 0))
+    return book.styles[index] if index < len(book.styles) else _Style()
 
 
-def _place(reference: str) -> int:
+def _parse_column_number(reference: str) -> int:
     """Return the 1-based column number of a cell reference such as "AB12"."""
-    place = 0
+    column = 0
     for letter in reference:
         if not letter.isalpha():
             break
-        place = place * 26 + ord(letter.upper()) - 64
-    return place
+        column = column * 26 + ord(letter.upper()) - 64
+    return column
 
 
 @dataclass(frozen=True, slots=True)
@@ -282,43 +296,43 @@ class _Cell:
     struck: bool = False
 
 
-def _cell(book: _Book, said: Mapping[str, str], value: str) -> _Cell:
-    style = _style_at(book, said, "s")
-    match said.get("t", "n"):
+def _parse_cell(book: _Workbook, attributes: Mapping[str, str], value: str) -> _Cell:
+    style = _get_style(book, attributes, "s")
+    match attributes.get("t", "n"):
         case "s" if value:
             struck = style.struck or int(value) in book.struck_texts
             return _Cell(book.texts[int(value)], struck=struck)
         case "inlineStr":
-            return _Cell(_unescaped(value), struck=style.struck)
+            return _Cell(_unescape_text(value), struck=style.struck)
         case "b":
             return _Cell("TRUE" if value == "1" else "FALSE", struck=style.struck)
         case "d":
             return _Cell(value, Kind.DATE, struck=style.struck)
         case "n" if value:
-            return _number(book, value, style)
+            return _parse_numeric_cell(book, value, style)
         case _:
             return _Cell(value, struck=style.struck)
 
 
-def _number(book: _Book, value: str, style: _Style) -> _Cell:
+def _parse_numeric_cell(book: _Workbook, value: str, style: _Style) -> _Cell:
     """Convert a numeric cell to text, and flag it if its format displays it differently."""
     try:
-        held = Decimal(value)
+        stored = Decimal(value)
     except InvalidOperation:
         return _Cell(value, struck=style.struck)
-    if not held.is_finite() or abs(held.adjusted()) > 32:
+    if not stored.is_finite() or abs(stored.adjusted()) > 32:
         return _Cell(value, Kind.FORMATTED, struck=style.struck)
     if style.code == _DATE:
-        return _Cell(_date(held, book.day_zero), Kind.DATE, struck=style.struck)
-    text = f"{_ROUNDED.plus(held).normalize(_ROUNDED):f}"
-    number = Number(held, style.code)
+        return _Cell(_format_serial_date(stored, book.day_zero), Kind.DATE, struck=style.struck)
+    text = f"{_ROUNDING_CONTEXT.plus(stored).normalize(_ROUNDING_CONTEXT):f}"
+    number = Number(stored, style.code)
     if text.isdigit() and _PADDED.fullmatch(style.code):
         return _Cell(text.zfill(len(style.code)), Kind.NUMBER, number, style.struck)
-    is_whole = style.code in _SHOWN_AS_HELD and len(text) <= DIGITS_MAX
-    return _Cell(text, Kind.NUMBER if is_whole else Kind.FORMATTED, number, style.struck)
+    is_plain = style.code in _PLAIN_FORMATS and len(text) <= DIGITS_MAX
+    return _Cell(text, Kind.NUMBER if is_plain else Kind.FORMATTED, number, style.struck)
 
 
-def _date(days: Decimal, day_zero: datetime) -> str:
+def _format_serial_date(days: Decimal, day_zero: datetime) -> str:
     """Convert a spreadsheet serial date to an ISO 8601 date, or date and time."""
     try:
         moment = day_zero + timedelta(seconds=round(days * 86_400))

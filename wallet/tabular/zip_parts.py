@@ -31,7 +31,7 @@ DEPTH_MAX: Final = 64
 
 _CHUNK_BYTES: Final = 64 * 1024
 
-BROKEN: Final = (
+CORRUPT_FILE_ERRORS: Final = (
     BadZipFile,
     zlib.error,
     ExpatError,
@@ -67,39 +67,41 @@ class _Package(ZipFile):
         """Return the zip entry with this name, ignoring case. Raises `KeyError` if there is none,
         or `ValueError` if there are several.
         """
-        (part,) = self._parts[_normalized(name)]
+        (part,) = self._parts[_normalize_part_name(name)]
         return part
 
     @cached_property
     def _parts(self) -> dict[str, list[ZipInfo]]:
         parts: dict[str, list[ZipInfo]] = {}
         for part in self.infolist():
-            parts.setdefault(_normalized(part.filename), []).append(part)
+            parts.setdefault(_normalize_part_name(part.filename), []).append(part)
         return parts
 
 
-def _normalized(name: str) -> str:
+def _normalize_part_name(name: str) -> str:
     return unquote(name).replace("\\", "/").lstrip("/").lower()
 
 
-def opened(content: bytes) -> ZipFile:
+def open_workbook_archive(content: bytes) -> ZipFile:
     """Open a workbook as a zip file. Raises `Refused` if its uncompressed size is too large.
 
-    Content that is not a zip file raises one of the exceptions in `BROKEN`.
+    Content that is not a zip file raises one of the exceptions in `CORRUPT_FILE_ERRORS`.
     """
-    packed = _Package(BytesIO(content))
+    archive = _Package(BytesIO(content))
     # The declared sizes can be trusted, because zipfile stops decompressing at them.
-    if sum(each.file_size for each in packed.infolist()) > UNPACKED_BYTES_MAX:
-        raise refused(f"the workbook unpacks to more than {UNPACKED_BYTES_MAX} bytes: split it")
-    return packed
+    if sum(info.file_size for info in archive.infolist()) > UNPACKED_BYTES_MAX:
+        raise workbook_error(
+            f"the workbook unpacks to more than {UNPACKED_BYTES_MAX} bytes: split it"
+        )
+    return archive
 
 
-def refused(sentence: str) -> Refused:
+def workbook_error(sentence: str) -> Refused:
     return Refused(RejectReason.BAD_FIELD, sentence)
 
 
-def no_workbook() -> Refused:
-    return refused(
+def invalid_workbook_error() -> Refused:
+    return workbook_error(
         "not a workbook of Excel (.xlsx) or LibreOffice (.ods), or it is corrupt or "
         "password-protected: save the sheet as CSV"
     )
@@ -111,34 +113,34 @@ def read(packed: ZipFile, part: str, hearer: XmlHandler) -> Iterator[None]:
     """
     depth = count = 0
 
-    def start(name: str, attributes: dict[str, str]) -> None:
+    def on_start(name: str, attributes: dict[str, str]) -> None:
         nonlocal depth, count
         depth, count = depth + 1, count + 1
         if depth > DEPTH_MAX:
-            raise no_workbook()
-        if any(" " in each for each in attributes):
-            attributes = {each.rpartition(" ")[2]: text for each, text in attributes.items()}
+            raise invalid_workbook_error()
+        if any(" " in key for key in attributes):
+            attributes = {key.rpartition(" ")[2]: text for key, text in attributes.items()}
         hearer.start(name.rpartition(" ")[2], attributes)
 
-    def end(name: str) -> None:
+    def on_end(name: str) -> None:
         nonlocal depth
         depth -= 1
         hearer.end(name.rpartition(" ")[2])
 
-    def refuse(*_: object) -> None:
-        raise no_workbook()
+    def refuse_doctype(*_: object) -> None:
+        raise invalid_workbook_error()
 
     parser = ParserCreate(namespace_separator=" ")
     parser.buffer_text = True
-    parser.StartElementHandler = start
-    parser.EndElementHandler = end
+    parser.StartElementHandler = on_start
+    parser.EndElementHandler = on_end
     parser.CharacterDataHandler = hearer.text
-    parser.StartDoctypeDeclHandler = refuse
+    parser.StartDoctypeDeclHandler = refuse_doctype
     with packed.open(part) as file:
         while chunk := file.read(_CHUNK_BYTES):
             parser.Parse(chunk)
             if count > ELEMENTS_MAX:
-                raise refused(f"the sheet has more than {ELEMENTS_MAX} elements: split it")
+                raise workbook_error(f"the sheet has more than {ELEMENTS_MAX} elements: split it")
             yield
     parser.Parse(b"", True)
 
@@ -151,29 +153,29 @@ class _ElementCollector:
     """
 
     def __init__(self) -> None:
-        self._opened: list[tuple[Mapping[str, str], list[str]]] = []
-        self.ended: list[tuple[str, Mapping[str, str], str]] = []
+        self._stack: list[tuple[Mapping[str, str], list[str]]] = []
+        self.completed: list[tuple[str, Mapping[str, str], str]] = []
         self._extension_lists = 0
 
     def start(self, name: str, said: Mapping[str, str]) -> None:
         self._extension_lists += name == "extLst"
-        self._opened.append((said, []))
+        self._stack.append((said, []))
 
     def text(self, text: str) -> None:
-        self._opened[-1][1].append(text)
+        self._stack[-1][1].append(text)
 
     def end(self, name: str) -> None:
-        said, texts = self._opened.pop()
+        attributes, texts = self._stack.pop()
         if not self._extension_lists:
-            self.ended.append((name, said, "".join(texts)))
+            self.completed.append((name, attributes, "".join(texts)))
         self._extension_lists -= name == "extLst"
 
 
-def elements(packed: ZipFile, part: str) -> Iterator[tuple[str, Mapping[str, str], str]]:
+def iter_elements(archive: ZipFile, part: str) -> Iterator[tuple[str, Mapping[str, str], str]]:
     """Yield the name, attributes and direct text of each element in an XML part, in the order of
     the closing tags.
     """
-    hearer = _ElementCollector()
-    for _ in read(packed, part, hearer):
-        yield from hearer.ended
-        hearer.ended.clear()
+    handler = _ElementCollector()
+    for _ in read(archive, part, handler):
+        yield from handler.completed
+        handler.completed.clear()

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from tallystick.network.openid_client import Issuer, TokenResponse
 
 FILE_BYTES_MAX: Final = 64 * 1024
-EARLY: Final = 0.2
+RENEW_FRACTION: Final = 0.2
 """A token is renewed when this fraction of its lifetime remains."""
-AGAIN_S: Final = 5.0
+RETRY_INTERVAL_S: Final = 5.0
 """Seconds between attempts to renew a token that is still valid."""
 _FIELDS: Final = frozenset(
     {"issuer", "client", "secret", "authority", "certificate", "key", "scope"}
@@ -66,10 +66,10 @@ class AppToken:
         self.issuer, self.client, self.scope = issuer, client, scope
         self.certificate = certificate
         self._secret, self._authority, self._clock_s = secret, authority, clock_s
-        self._asked: Issuer | None = None
+        self._issuer_client: Issuer | None = None
         self._granted: TokenResponse | None = None
-        self._since_s = self._tried_s = float("-inf")
-        self._gate = asyncio.Lock()
+        self._granted_at_s = self._last_attempt_s = float("-inf")
+        self._lock = asyncio.Lock()
 
     @classmethod
     def load(cls, path: Path | str) -> "AppToken":
@@ -93,34 +93,36 @@ class AppToken:
             "The file must set `issuer`, `client`, and either `secret` or `certificate` and `key`."
         )
         try:
-            found = tomllib.loads(read_bounded(path, FILE_BYTES_MAX).decode("utf-8-sig"))
+            settings = tomllib.loads(read_bounded(path, FILE_BYTES_MAX).decode("utf-8-sig"))
         except ValueError as error:
             raise BadFile(f"{path} is not valid TOML: {error}", hint=hint) from None
-        for name, value in found.items():
+        for name, value in settings.items():
             if name not in _FIELDS or not isinstance(value, str) or not value:
                 raise BadFile(
                     f"{path}: {name} is not a known setting, or its value is not a non-empty string",
                     hint=hint,
                 )
         for name in ("issuer", "client"):
-            if name not in found:
+            if name not in settings:
                 raise BadFile(f"{path}: {name} is missing", hint=hint)
-        if ("certificate" in found) != ("key" in found) or not {"secret", "key"} & set(found):
+        if ("certificate" in settings) != ("key" in settings) or not {"secret", "key"} & set(
+            settings
+        ):
             raise BadFile(f"{path}: set either secret, or both certificate and key", hint=hint)
         files = {
-            name: path.parent / found[name]
+            name: path.parent / settings[name]
             for name in ("secret", "authority", "certificate", "key")
-            if name in found
+            if name in settings
         }
         secret = read_secret_text(files["secret"]).strip() if "secret" in files else ""
         pair = (files["certificate"], files["key"]) if "key" in files else None
         return cls(
-            found["issuer"],
-            found["client"],
+            settings["issuer"],
+            settings["client"],
             secret,
             authority=files.get("authority"),
             certificate=pair,
-            scope=found.get("scope", ""),
+            scope=settings.get("scope", ""),
         )
 
     def _settings(self) -> tuple[object, ...]:
@@ -152,22 +154,26 @@ class AppToken:
         Raises:
             OperationalError: The identity provider issued no token and no valid one is cached.
         """
-        async with self._gate:
-            age_s = self._clock_s() - self._since_s
+        async with self._lock:
+            age_s = self._clock_s() - self._granted_at_s
             granted = self._granted
-            left_s = 0.0 if granted is None else granted.lasts_s - age_s
-            if granted is not None and left_s > granted.lasts_s * EARLY:
+            remaining_s = 0.0 if granted is None else granted.lasts_s - age_s
+            if granted is not None and remaining_s > granted.lasts_s * RENEW_FRACTION:
                 return granted.token
-            if granted is not None and left_s > 0 and self._clock_s() - self._tried_s < AGAIN_S:
+            if (
+                granted is not None
+                and remaining_s > 0
+                and self._clock_s() - self._last_attempt_s < RETRY_INTERVAL_S
+            ):
                 return granted.token
-            self._tried_s = self._clock_s()
+            self._last_attempt_s = self._clock_s()
             try:
-                self._granted = await self._ask()
+                self._granted = await self._request_token()
             except OperationalError:
-                if granted is None or left_s <= 0:
+                if granted is None or remaining_s <= 0:
                     raise
                 return granted.token
-            self._since_s = self._tried_s
+            self._granted_at_s = self._last_attempt_s
             return self._granted.token
 
     def refused(self, token: str) -> None:
@@ -179,12 +185,12 @@ class AppToken:
         if self._granted is not None and self._granted.token == token:
             self._granted = None
 
-    async def _ask(self) -> "TokenResponse":
+    async def _request_token(self) -> "TokenResponse":
         from tallystick.network.openid_client import Client, Issuer
 
-        if self._asked is None:
-            self._asked = Issuer(self.issuer, self._authority, self.certificate)
+        if self._issuer_client is None:
+            self._issuer_client = Issuer(self.issuer, self._authority, self.certificate)
         form = {"grant_type": "client_credentials"}
         if self.scope:
             form["scope"] = self.scope
-        return await self._asked.grant(Client(self.client, self._secret), form)
+        return await self._issuer_client.request_token(Client(self.client, self._secret), form)

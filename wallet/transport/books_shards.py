@@ -31,9 +31,9 @@ class _Claims(msgspec.Struct, frozen=True):
     participant: int | None = None
 
 
-def books_endpoints(nodes: Endpoints, instances: Sequence[EndpointEntry]) -> Endpoints:
+def create_books_endpoints(nodes: Endpoints, instances: Sequence[EndpointEntry]) -> Endpoints:
     """Return a pool for the books service that uses the credentials and timeouts of `nodes`."""
-    if any(isinstance(each, ShardEntry) for each in instances):
+    if any(isinstance(instance, ShardEntry) for instance in instances):
         return ShardedEndpoints(instances, nodes)
     return nodes.like(instances)
 
@@ -47,11 +47,13 @@ class ShardedEndpoints(Endpoints):
 
     def __init__(self, instances: Sequence[EndpointEntry], nodes: Endpoints) -> None:
         super().__init__(instances, nodes.credentials, nodes.patience)
-        self._chosen = self.all
+        self._selected = self.all
         self._has_read_token = False
 
     def ordered(self, work: str = READ) -> list[Endpoint]:
-        return [each for each in super().ordered(work) if _is_among(each, self._chosen)]
+        return [
+            candidate for candidate in super().ordered(work) if _is_among(candidate, self._selected)
+        ]
 
     async def call(
         self,
@@ -69,21 +71,23 @@ class ShardedEndpoints(Endpoints):
         """
         send = super().call
 
-        async def first(candidates: Sequence[Endpoint]) -> HttpAnswer:
+        async def send_with_failover(candidates: Sequence[Endpoint]) -> HttpAnswer:
             *others, last = candidates
-            for each in others:
+            for candidate in others:
                 try:
-                    return await send(each, method, path, body=body, content_type=content_type, timeout_s=timeout_s)  # fmt: skip
-                except Silent as silent:
-                    self.silent(each, silent)
+                    return await send(candidate, method, path, body=body, content_type=content_type, timeout_s=timeout_s)  # fmt: skip
+                except Silent as error:
+                    self.silent(candidate, error)
             return await send(last, method, path, body=body, content_type=content_type, timeout_s=timeout_s)  # fmt: skip
 
-        await self._choose_by_token()
-        answer = await first([endpoint] if _is_among(endpoint, self._chosen) else self.ordered())
-        refusal = _refusal_in(answer)
-        if refusal is not None and self._choose(refusal.bank):
-            return await first(self.ordered())
-        return answer
+        await self._select_shard_by_token()
+        response = await send_with_failover(
+            [endpoint] if _is_among(endpoint, self._selected) else self.ordered()
+        )
+        refusal = _parse_shard_refusal(response)
+        if refusal is not None and self._select_shard(refusal.bank):
+            return await send_with_failover(self.ordered())
+        return response
 
     async def instances_for(self, account: bytes) -> tuple[EndpointEntry, ...]:
         """Return the instances that have an account, for requests that bypass this pool."""
@@ -91,40 +95,46 @@ class ShardedEndpoints(Endpoints):
             with suppress(Silent):
                 await self.call(endpoint, "GET", f"/v1/accounts/{account.hex()}/balances")
                 break
-        return tuple(dict.fromkeys(each.entry for each in self._chosen))
+        return tuple(dict.fromkeys(candidate.entry for candidate in self._selected))
 
-    async def _choose_by_token(self) -> None:
+    async def _select_shard_by_token(self) -> None:
         if self._has_read_token:
             return
         try:
-            token = await self.credentials.bearer()
+            token = await self.credentials.get_bearer_token()
         except OperationalError:
             return  # the request itself reports this
         self._has_read_token = True
-        if (bank := _bank_in(token)) is not None:
-            self._choose(bank)
+        if (bank := _parse_token_bank(token)) is not None:
+            self._select_shard(bank)
 
-    def _choose(self, bank: int | None) -> bool:
+    def _select_shard(self, bank: int | None) -> bool:
         """Use a bank's shard, or else the full books. Return False if the file lists neither."""
-        shards = [(each, each.entry) for each in self.all if isinstance(each.entry, ShardEntry)]
-        own = tuple(each for each, entry in shards if bank in entry.banks)
-        found = own or tuple(each for each in self.all if not isinstance(each.entry, ShardEntry))
-        self._chosen = found or self._chosen
-        return bool(found)
+        shards = [
+            (candidate, candidate.entry)
+            for candidate in self.all
+            if isinstance(candidate.entry, ShardEntry)
+        ]
+        bank_shards = tuple(candidate for candidate, entry in shards if bank in entry.banks)
+        selected = bank_shards or tuple(
+            candidate for candidate in self.all if not isinstance(candidate.entry, ShardEntry)
+        )
+        self._selected = selected or self._selected
+        return bool(selected)
 
 
 def _is_among(endpoint: Endpoint, endpoints: Sequence[Endpoint]) -> bool:
-    return any(each is endpoint for each in endpoints)
+    return any(candidate is endpoint for candidate in endpoints)
 
 
-def _refusal_in(answer: HttpAnswer) -> _Refusal | None:
-    if answer.status == MISDIRECTED and len(answer.body) <= _JSON_BYTES_MAX:
+def _parse_shard_refusal(response: HttpAnswer) -> _Refusal | None:
+    if response.status == MISDIRECTED and len(response.body) <= _JSON_BYTES_MAX:
         with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            return msgspec.json.decode(answer.body, type=_Refusal)
+            return msgspec.json.decode(response.body, type=_Refusal)
     return None
 
 
-def _bank_in(token: str) -> int | None:
+def _parse_token_bank(token: str) -> int | None:
     """Return the bank that a JSON Web Token claims, without verifying it."""
     with suppress(IndexError, ValueError, msgspec.DecodeError):
         claims = base64.urlsafe_b64decode(token.split(".")[1] + "==")

@@ -28,14 +28,14 @@ class Connecting(Generic[W]):
     """A pending wallet connection. Await it or use it as an asynchronous context manager."""
 
     def __init__(self, make: Callable[[], W]) -> None:
-        self._make = make
+        self._create_wallet = make
         self._wallet: W | None = None
 
     def __await__(self) -> Generator[Any, None, W]:
-        return self._connected().__await__()
+        return self._connect().__await__()
 
     async def __aenter__(self) -> W:
-        self._wallet = await self._connected()
+        self._wallet = await self._connect()
         return self._wallet
 
     async def __aexit__(
@@ -47,8 +47,8 @@ class Connecting(Generic[W]):
         if self._wallet is not None:
             await self._wallet.close()
 
-    async def _connected(self) -> W:
-        wallet = self._make()
+    async def _connect(self) -> W:
+        wallet = self._create_wallet()
         try:
             await wallet.reader.greet()
         except BaseException:

@@ -21,7 +21,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.transport import request_ids
 from tallystick.wallet.transport.network_file import Balancer, EndpointEntry
-from tallystick.wallet.transport.tls import Credentials, authorization, pinned_context
+from tallystick.wallet.transport.tls import Credentials, authorization_header, pinned_context
 
 if TYPE_CHECKING:
     import ssl
@@ -57,7 +57,7 @@ factor * fastest + seconds.
 """
 SLOW_THRESHOLD_DEFAULT = (2.0, 0.2)
 
-TRY_AGAIN_S = 60.0
+SLOW_NODE_PROBE_S = 60.0
 """Seconds after which one request probes a slow node to see whether it has recovered."""
 
 
@@ -110,7 +110,7 @@ available.
 """
 
 
-_FORGOTTEN: list[object] = []
+_INHERITED_CONNECTORS: list[object] = []
 """Connections inherited from a parent process, kept referenced so that garbage collection does not
 close them.
 """
@@ -211,10 +211,10 @@ class Endpoints:
         self.patience = patience
         self.credentials = credentials
         self._clock_s = clock_s
-        self._all = [Endpoint(entry) for entry in entries for _ in range(_ways(entry))]
+        self._all = [Endpoint(entry) for entry in entries for _ in range(_count_endpoints(entry))]
         self.closed = False
         self.watched = tuple(Endpoint(entry) for entry in watched)
-        self._behind = tuple(Endpoint(entry) for entry in behind)
+        self._direct = tuple(Endpoint(entry) for entry in behind)
 
     def like(self, entries: Sequence[EndpointEntry]) -> "Endpoints":
         """Return a pool for other servers that uses the same credentials and timeouts."""
@@ -230,12 +230,12 @@ class Endpoints:
         """The direct endpoint of each node, bypassing any load balancer. Use these for queries
         about a particular node, such as its status; other requests use `all`.
         """
-        return self._behind or self.all
+        return self._direct or self.all
 
     @property
     def balanced(self) -> bool:
         """Whether the nodes are reached through load balancers."""
-        return any(isinstance(each.entry, Balancer) for each in self._all)
+        return any(isinstance(endpoint.entry, Balancer) for endpoint in self._all)
 
     @contextlib.asynccontextmanager
     async def fresh_connection(self, endpoint: Endpoint) -> AsyncIterator[Endpoint]:
@@ -245,11 +245,11 @@ class Endpoints:
         if not isinstance(endpoint.entry, Balancer):
             yield endpoint
             return
-        way = Endpoint(endpoint.entry, context=self._context(endpoint))
+        fresh = Endpoint(endpoint.entry, context=self._get_ssl_context(endpoint))
         try:
-            yield way
+            yield fresh
         finally:
-            await _hang_up(way)
+            await _close_session(fresh)
 
     anew = fresh_connection
     """Earlier name of `fresh_connection`."""
@@ -259,31 +259,35 @@ class Endpoints:
         then failed ones by the end of their backoff.
         """
         now_s = self._clock_s()
-        well = [endpoint for endpoint in self._all if endpoint.rests_until_s <= now_s]
-        resting = [endpoint for endpoint in self._all if endpoint.rests_until_s > now_s]
-        slow_s = self._slow_s(well, work)
+        healthy = [endpoint for endpoint in self._all if endpoint.rests_until_s <= now_s]
+        backing_off = [endpoint for endpoint in self._all if endpoint.rests_until_s > now_s]
+        slow_s = self._slow_threshold_s(healthy, work)
 
         def rank(endpoint: Endpoint) -> float:
             pace = endpoint.pace(work)
-            slow = (pace.seconds or 0.0) > slow_s and now_s - pace.asked_s < TRY_AGAIN_S
+            slow = (pace.seconds or 0.0) > slow_s and now_s - pace.asked_s < SLOW_NODE_PROBE_S
             return (pace.seconds or 0.0) if slow else 0.0
 
-        return sorted(well, key=rank) + sorted(resting, key=lambda each: each.rests_until_s)
+        return sorted(healthy, key=rank) + sorted(
+            backing_off, key=lambda failed: failed.rests_until_s
+        )
 
     def quick(self, work: str) -> list[Endpoint]:
         """Return the healthy endpoints that are not slow, for spreading load. The list may be
         empty.
         """
         now_s = self._clock_s()
-        well = [
-            each for each in self.ordered(work) if each.rests_until_s <= now_s and not each.failures
+        healthy = [
+            endpoint
+            for endpoint in self.ordered(work)
+            if endpoint.rests_until_s <= now_s and not endpoint.failures
         ]
-        slow_s = self._slow_s(well, work)
+        slow_s = self._slow_threshold_s(healthy, work)
         return [
-            each
-            for each in well
-            if (each.pace(work).seconds or 0.0) <= slow_s
-            or now_s - each.pace(work).asked_s >= TRY_AGAIN_S
+            endpoint
+            for endpoint in healthy
+            if (endpoint.pace(work).seconds or 0.0) <= slow_s
+            or now_s - endpoint.pace(work).asked_s >= SLOW_NODE_PROBE_S
         ]
 
     def chance_s(self, endpoint: Endpoint, work: str, asked: int) -> float:
@@ -292,16 +296,19 @@ class Endpoints:
 
         `asked` is the number of earlier attempts.
         """
-        usual_s, slow_s = self._quickest_s(self._all, work), self._slow_s(self._all, work)
+        fastest_s, slow_s = (
+            self._fastest_latency_s(self._all, work),
+            self._slow_threshold_s(self._all, work),
+        )
         if (endpoint.pace(work).seconds or 0.0) > slow_s:
             return min(
                 self.patience.attempt_s, slow_s
             )  # Probing a slow node delays only one payment.
         # Concurrent payments take longer, and resending them all to other nodes would add load.
-        crowd = max(1.0, endpoint.calls / BASE_CONCURRENCY)
-        first_s = max(self.patience.first_s * crowd, 4 * (usual_s or 0.0))
-        doubled: float = first_s * 2 ** min(asked, 16)
-        return min(self.patience.attempt_s, doubled)
+        load_factor = max(1.0, endpoint.calls / BASE_CONCURRENCY)
+        first_s = max(self.patience.first_s * load_factor, 4 * (fastest_s or 0.0))
+        backoff_s: float = first_s * 2 ** min(asked, 16)
+        return min(self.patience.attempt_s, backoff_s)
 
     def asked(self, endpoint: Endpoint, work: str) -> float:
         """Record the start of a request to a node, and return the start time for measuring its
@@ -321,22 +328,22 @@ class Endpoints:
         node can be slow once.
         """
         pace, seconds = endpoint.pace(work), self._clock_s() - since_s
-        known = pace.seconds
-        if known is None or (done and seconds < known):
+        estimate_s = pace.seconds
+        if estimate_s is None or (done and seconds < estimate_s):
             pace.seconds = seconds
-        elif seconds > known:
-            pace.seconds = (known + seconds) / 2
+        elif seconds > estimate_s:
+            pace.seconds = (estimate_s + seconds) / 2
 
-    def _slow_s(self, endpoints: Sequence[Endpoint], work: str) -> float:
+    def _slow_threshold_s(self, endpoints: Sequence[Endpoint], request_type: str) -> float:
         """Return the latency in seconds above which a node counts as slow."""
-        quickest_s = self._quickest_s(endpoints, work)
-        times, more_s = SLOW_THRESHOLDS.get(work, SLOW_THRESHOLD_DEFAULT)
-        return math.inf if quickest_s is None else times * quickest_s + more_s
+        fastest_s = self._fastest_latency_s(endpoints, request_type)
+        factor, margin_s = SLOW_THRESHOLDS.get(request_type, SLOW_THRESHOLD_DEFAULT)
+        return math.inf if fastest_s is None else factor * fastest_s + margin_s
 
     @staticmethod
-    def _quickest_s(endpoints: Sequence[Endpoint], work: str) -> float | None:
-        known = (endpoint.pace(work).seconds for endpoint in endpoints)
-        return min((each for each in known if each is not None), default=None)
+    def _fastest_latency_s(endpoints: Sequence[Endpoint], request_type: str) -> float | None:
+        latencies = (endpoint.pace(request_type).seconds for endpoint in endpoints)
+        return min((seconds for seconds in latencies if seconds is not None), default=None)
 
     def prefer(self, index: int) -> None:
         """Rotate the endpoint order, so that the wallets of one program start with different
@@ -357,9 +364,9 @@ class Endpoints:
         """
         endpoint.failures += 1
         endpoint.last_failure = why
-        doubled = self.patience.rest_s * 2 ** min(endpoint.failures - 1, 16)
-        rest = min(self.patience.rest_s_max, doubled if rest_s is None else rest_s)
-        endpoint.rests_until_s = self._clock_s() + rest
+        backoff_s = self.patience.rest_s * 2 ** min(endpoint.failures - 1, 16)
+        delay_s = min(self.patience.rest_s_max, backoff_s if rest_s is None else rest_s)
+        endpoint.rests_until_s = self._clock_s() + delay_s
 
     def silent(self, endpoint: Endpoint, silence: Silent) -> None:
         """Record that the node did not respond. Its health is unchanged if the request was never
@@ -375,22 +382,22 @@ class Endpoints:
         """
         if endpoint.gate is None:
             endpoint.gate = asyncio.Semaphore(CONNECTIONS_PER_NODE)
-        gate = endpoint.gate
+        semaphore = endpoint.gate
         endpoint.calls += 1
         try:
             try:
                 async with asyncio.timeout(timeout_s):
-                    await gate.acquire()
+                    await semaphore.acquire()
             except TimeoutError:
-                sentence = (
+                message = (
                     f"all {CONNECTIONS_PER_NODE} connections from this wallet to the node are in "
                     "use"
                 )
-                raise Silent(endpoint.name, sentence, sent=False, asked=False) from None
+                raise Silent(endpoint.name, message, sent=False, asked=False) from None
             try:
                 yield
             finally:
-                gate.release()
+                semaphore.release()
         finally:
             endpoint.calls -= 1
 
@@ -428,26 +435,30 @@ class Endpoints:
         """
         headers = {"Content-Type": content_type} if body is not None else {}
 
-        async def ask() -> tuple[str, HttpAnswer]:
+        async def send_with_token() -> tuple[str, HttpAnswer]:
             try:
-                token = await self.credentials.bearer()
+                token = await self.credentials.get_bearer_token()
             except OperationalError as error:
                 raise Silent(endpoint.name, f"{NOT_ASKED}, {error}", sent=False) from None
-            sent = headers | request_ids.headers() | authorization(token)
-            return token, await self._once(endpoint, method, path, body, sent, timeout_s)
+            request_headers = (
+                headers | request_ids.request_id_headers() | authorization_header(token)
+            )
+            return token, await self._send_request(
+                endpoint, method, path, body, request_headers, timeout_s
+            )
 
-        token, answer = await ask()
-        if answer.status == 401 and self.credentials.refused(token):
+        token, response = await send_with_token()
+        if response.status == 401 and self.credentials.refused(token):
             try:
-                _, answer = await ask()
-            except Silent as silent:
-                if silent.sent:
+                _, response = await send_with_token()
+            except Silent as error:
+                if error.sent:
                     # If the retry was not sent, return the 401: the node did receive the first
                     # request.
                     raise
-        return answer
+        return response
 
-    async def _once(
+    async def _send_request(
         self,
         endpoint: Endpoint,
         method: str,
@@ -459,16 +470,16 @@ class Endpoints:
         import aiohttp
 
         from tallystick.wallet.transport.http import (
-            body_of,
-            count_in,
             describe_connection_error,
-            key_of,
-            seconds_in,
+            get_tls_key_hash,
+            parse_count_header,
+            parse_retry_after,
+            read_limited_body,
         )
 
         if self.closed:
             raise Silent(endpoint.name, "the wallet was closed", sent=False, asked=False)
-        session = self._session(endpoint)
+        session = self._get_session(endpoint)
         timeout = aiohttp.ClientTimeout(total=timeout_s, sock_connect=self.patience.connect_s)
         url = endpoint.entry.url.rstrip("/") + path
         try:
@@ -479,21 +490,21 @@ class Endpoints:
                 headers=headers,
                 timeout=timeout,
                 allow_redirects=False,
-                ssl=self._context(endpoint),
+                ssl=self._get_ssl_context(endpoint),
             ) as response:
-                key = key_of(response)
+                key = get_tls_key_hash(response)
                 endpoint.keys.add(key)
-                content = await body_of(response, ANSWER_BYTES_MAX)
+                content = await read_limited_body(response, ANSWER_BYTES_MAX)
                 if content is None:
-                    long = f"the response is larger than {ANSWER_BYTES_MAX} bytes"
-                    raise Silent(endpoint.name, long, sent=True)
+                    message = f"the response is larger than {ANSWER_BYTES_MAX} bytes"
+                    raise Silent(endpoint.name, message, sent=True)
                 return HttpAnswer(
                     endpoint.entry.name_of(key),
                     response.status,
                     response.content_type,
                     content,
-                    seconds_in(response.headers.get("Retry-After")),
-                    count_in(response.headers.get("Tallystick-Transactions-Max")),
+                    parse_retry_after(response.headers.get("Retry-After")),
+                    parse_count_header(response.headers.get("Tallystick-Transactions-Max")),
                     key,
                 )
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
@@ -506,24 +517,24 @@ class Endpoints:
     async def close(self) -> None:
         """Close all connections, and set `closed` so that calls in progress stop."""
         self.closed = True
-        for endpoint in (*self._all, *self.watched, *self._behind):
-            await _hang_up(endpoint)
+        for endpoint in (*self._all, *self.watched, *self._direct):
+            await _close_session(endpoint)
         await asyncio.sleep(0)  # Let the TLS connections finish closing.
 
     def forget_connections(self) -> None:
         """Drop all connections without closing them, because the parent process still uses them."""
-        for endpoint in (*self._all, *self.watched, *self._behind):
+        for endpoint in (*self._all, *self.watched, *self._direct):
             if endpoint.session is not None:
-                _FORGOTTEN.append(endpoint.session.connector)
+                _INHERITED_CONNECTORS.append(endpoint.session.connector)
                 endpoint.session.detach()
             endpoint.session, endpoint.gate, endpoint.calls = None, None, 0
 
-    def _context(self, endpoint: Endpoint) -> "ssl.SSLContext":
+    def _get_ssl_context(self, endpoint: Endpoint) -> "ssl.SSLContext":
         if endpoint.context is None:
             endpoint.context = pinned_context(endpoint.entry.pins, self.credentials)
         return endpoint.context
 
-    def _session(self, endpoint: Endpoint) -> "aiohttp.ClientSession":
+    def _get_session(self, endpoint: Endpoint) -> "aiohttp.ClientSession":
         from tallystick.wallet.transport.http import open_session
 
         if endpoint.session is None:
@@ -531,11 +542,11 @@ class Endpoints:
         return endpoint.session
 
 
-def _ways(entry: EndpointEntry) -> int:
+def _count_endpoints(entry: EndpointEntry) -> int:
     return min(ENDPOINTS_PER_BALANCER_MAX, len(entry.behind)) if isinstance(entry, Balancer) else 1
 
 
-async def _hang_up(endpoint: Endpoint) -> None:
+async def _close_session(endpoint: Endpoint) -> None:
     session, endpoint.session, endpoint.gate = endpoint.session, None, None
     if session is not None:
         # Python before 3.11.3 raises this if the TLS connection is already closed.

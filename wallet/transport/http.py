@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Self
 import aiohttp
 
 from tallystick.network.wire.client_level import LEVEL_HEADERS
-from tallystick.wallet.transport.tls import Pinned
+from tallystick.wallet.transport.tls import PinnedConnection
 
 if TYPE_CHECKING:
     from aiohttp.connector import Connection
@@ -32,7 +32,7 @@ class PinnedResponse(aiohttp.ClientResponse):
         """
         transport = connection.transport
         pinned = None if transport is None else transport.get_extra_info("ssl_object")
-        if isinstance(pinned, Pinned):
+        if isinstance(pinned, PinnedConnection):
             self.key_hash = pinned.key_hash
         await super().start(connection)
         return self
@@ -51,7 +51,7 @@ def open_session() -> aiohttp.ClientSession:
     )
 
 
-async def body_of(response: aiohttp.ClientResponse, bytes_max: int) -> bytes | None:
+async def read_limited_body(response: aiohttp.ClientResponse, bytes_max: int) -> bytes | None:
     """Read the whole response body. Return None if it exceeds `bytes_max`."""
     parts: list[bytes] = []
     size = 0
@@ -63,7 +63,7 @@ async def body_of(response: aiohttp.ClientResponse, bytes_max: int) -> bytes | N
     return b"".join(parts)
 
 
-def key_of(response: aiohttp.ClientResponse) -> bytes:
+def get_tls_key_hash(response: aiohttp.ClientResponse) -> bytes:
     """Return the hash of the server's TLS key, or empty bytes if it is unknown."""
     return response.key_hash if isinstance(response, PinnedResponse) else b""
 
@@ -80,14 +80,14 @@ def describe_connection_error(error: BaseException) -> str:
     return str(cause) or type(error).__name__
 
 
-def count_in(header: str | None) -> int | None:
+def parse_count_header(header: str | None) -> int | None:
     """Parse a header as a positive integer. Return None if it is absent or malformed."""
     if header is None or not header.isascii() or not header.isdigit() or len(header) > 9:
         return None
     return int(header) or None
 
 
-def seconds_in(header: str | None) -> float | None:
+def parse_retry_after(header: str | None) -> float | None:
     """Parse Retry-After as seconds, capped at 60. Return None if it is absent, a date or
     malformed.
     """

@@ -16,7 +16,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
 from tallystick.wallet.errors import BadFile
-from tallystick.wallet.tabular.text_encoding import utf8_of
+from tallystick.wallet.tabular.text_encoding import to_utf8
 
 FILE_BYTES_MAX = 1024 * 1024
 """Maximum size of network.json. 64 nodes and 4,096 participants need about 600 kB."""
@@ -71,10 +71,10 @@ class Balancer(EndpointEntry, frozen=True, kw_only=True):
 
     @property
     def pins(self) -> frozenset[bytes]:
-        return frozenset(each.pin for each in self.behind)
+        return frozenset(server.pin for server in self.behind)
 
     def name_of(self, key: bytes) -> str:
-        return next((each.name for each in self.behind if each.pin == key), self.name)
+        return next((server.name for server in self.behind if server.pin == key), self.name)
 
 
 class ShardEntry(EndpointEntry, frozen=True, kw_only=True):
@@ -145,7 +145,7 @@ class NetworkFile(Struct, frozen=True):
         path = Path(path)
         if os.path.isdir(path):  # noqa: PTH112  # Path.is_dir raises where a folder above may not be entered
             path = path / "network.json"
-        content = utf8_of(read_bounded(path, FILE_BYTES_MAX))
+        content = to_utf8(read_bounded(path, FILE_BYTES_MAX))
         try:
             document = msgspec.json.decode(content, type=_Document)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -154,13 +154,13 @@ class NetworkFile(Struct, frozen=True):
         if len(set(names)) != len(names):
             raise BadFile(f"{path}: two endpoints have the same name")
         genesis = load_genesis(path.parent / document.genesis)
-        books = _books(document.books)
+        books = _parse_books(document.books)
         try:
-            ways = _balancers(document.balancers)
+            balancer_urls = _parse_balancers(document.balancers)
         except msgspec.ValidationError as error:
             raise BadFile(f"{path}: balancers: {error}") from None
         try:
-            shards = _shards(document.book_shards, genesis)
+            shards = _parse_shards(document.book_shards, genesis)
         except ValueError as error:
             raise BadFile(f"{path}: book_shards: {error}") from None
         return cls(
@@ -169,24 +169,25 @@ class NetworkFile(Struct, frozen=True):
             document.endpoints,
             document.observers,
             books,
-            _in_front(ways.endpoints, document.endpoints),
-            _in_front(ways.books, books),
+            _build_balancers(balancer_urls.endpoints, document.endpoints),
+            _build_balancers(balancer_urls.books, books),
             shards,
         )
 
 
-def _shards(written: Any, genesis: Genesis) -> tuple[ShardEntry, ...]:
+def _parse_shards(raw: Any, genesis: Genesis) -> tuple[ShardEntry, ...]:
     """Parse the `book_shards` field. Raise `ValueError` for an invalid entry or an unknown bank."""
     try:
-        entries = msgspec.convert(written, tuple[ShardEntry, ...])
+        entries = msgspec.convert(raw, tuple[ShardEntry, ...])
     except msgspec.ValidationError as error:
         raise ValueError(str(error)) from None
     return tuple(
-        msgspec.structs.replace(each, banks=bank_numbers(each.banks, genesis)) for each in entries
+        msgspec.structs.replace(entry, banks=resolve_bank_numbers(entry.banks, genesis))
+        for entry in entries
     )
 
 
-def bank_numbers(banks: Iterable[int | str], genesis: Genesis) -> tuple[int, ...]:
+def resolve_bank_numbers(banks: Iterable[int | str], genesis: Genesis) -> tuple[int, ...]:
     """Resolve a list of banks.
 
     Args:
@@ -199,53 +200,59 @@ def bank_numbers(banks: Iterable[int | str], genesis: Genesis) -> tuple[int, ...
     Raises:
         ValueError: The network has no such bank.
     """
-    known = genesis.participants
-    numbers: dict[str, int] = {each.name.casefold(): each.id for each in known}
-    numbers |= {each.name: each.id for each in known} | {str(each.id): each.id for each in known}
-    found = set()
-    for text in (str(each).strip() for each in banks):
+    participants = genesis.participants
+    numbers: dict[str, int] = {bank.name.casefold(): bank.id for bank in participants}
+    numbers |= {bank.name: bank.id for bank in participants} | {
+        str(bank.id): bank.id for bank in participants
+    }
+    resolved = set()
+    for text in (str(bank).strip() for bank in banks):
         number = numbers.get(text, numbers.get(text.casefold()))
         if number is None:
-            listed = ", ".join(f"{each.name} ({each.id})" for each in known[:20])
-            more = ", …" if len(known) > 20 else ""
-            raise ValueError(f"there is no bank {text!r}; the network's banks are {listed}{more}")
-        found.add(number)
-    return tuple(sorted(found))
+            listed = ", ".join(f"{bank.name} ({bank.id})" for bank in participants[:20])
+            ellipsis = ", …" if len(participants) > 20 else ""
+            raise ValueError(
+                f"there is no bank {text!r}; the network's banks are {listed}{ellipsis}"
+            )
+        resolved.add(number)
+    return tuple(sorted(resolved))
 
 
-def _books(written: Any) -> tuple[EndpointEntry, ...]:
+def _parse_books(raw: Any) -> tuple[EndpointEntry, ...]:
     """Parse the addresses of the books service from the `books` field of network.json.
 
     A value that is not a list of endpoints is ignored, because older files may use this key for an
     operator's note.
     """
     try:
-        return msgspec.convert(written, tuple[EndpointEntry, ...])
+        return msgspec.convert(raw, tuple[EndpointEntry, ...])
     except msgspec.ValidationError:
         return ()
 
 
-def _balancers(written: Any) -> _Balancers:
+def _parse_balancers(raw: Any) -> _Balancers:
     """Parse the load balancer addresses from the `balancers` field of network.json.
 
     A value without the expected keys is ignored, because it may be an operator's note. Raise
     `ValidationError` if it has those keys but invalid values.
     """
-    if not isinstance(written, dict) or not written.keys() & {"endpoints", "books"}:
+    if not isinstance(raw, dict) or not raw.keys() & {"endpoints", "books"}:
         return _Balancers()
-    return msgspec.convert(written, _Balancers)
+    return msgspec.convert(raw, _Balancers)
 
 
-def _in_front(urls: tuple[str, ...], behind: tuple[EndpointEntry, ...]) -> tuple[Balancer, ...]:
+def _build_balancers(
+    urls: tuple[str, ...], servers: tuple[EndpointEntry, ...]
+) -> tuple[Balancer, ...]:
     return tuple(
         Balancer(
             name=url.removeprefix("https://").rstrip("/")[:64],
             url=url,
-            tls_key_hash=behind[0].tls_key_hash,
-            behind=behind,
+            tls_key_hash=servers[0].tls_key_hash,
+            behind=servers,
         )
         for url in urls
-        if behind
+        if servers
     )
 
 
@@ -263,11 +270,11 @@ def load_genesis(path: Path | str) -> Genesis:
     """
     path = Path(path)
     try:
-        genesis = genesis_from_json(utf8_of(read_bounded(path, bounds.GENESIS_FILE_BYTES_MAX)))
-    except Refused as refused:
-        raise BadFile(f"{path} is not a genesis file: {refused.detail}") from None
-    if wrong := validate_genesis(genesis):
-        raise BadFile(f"{path} is not a valid genesis file: {'; '.join(wrong[:5])}")
+        genesis = genesis_from_json(to_utf8(read_bounded(path, bounds.GENESIS_FILE_BYTES_MAX)))
+    except Refused as error:
+        raise BadFile(f"{path} is not a genesis file: {error.detail}") from None
+    if errors := validate_genesis(genesis):
+        raise BadFile(f"{path} is not a valid genesis file: {'; '.join(errors[:5])}")
     return genesis
 
 

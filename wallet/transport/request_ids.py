@@ -22,7 +22,7 @@ from tallystick.wallet.errors import WalletError
 
 HEADER: Final = "X-Request-Id"
 OutcomeT = TypeVar("OutcomeT", bound=Outcome)
-_USABLE: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
+_VALID_ID: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 _CURRENT: Final[ContextVar[str]] = ContextVar("wallet_request_id", default="")
 
 
@@ -41,14 +41,14 @@ def request_id(named: str = "") -> Iterator[str]:
         ValueError: The id is not 1 to 64 letters, digits, dots, hyphens or underscores. A node
             would discard an invalid request id and generate its own.
     """
-    if named and not _USABLE.fullmatch(named):
+    if named and not _VALID_ID.fullmatch(named):
         raise ValueError(
             f"a request id must be 1 to 64 characters from A-Z a-z 0-9 . _ -, not {named!r}"
         )
-    used = named or _CURRENT.get() or secrets.token_hex(8)
-    token = _CURRENT.set(used)
+    effective_id = named or _CURRENT.get() or secrets.token_hex(8)
+    token = _CURRENT.set(effective_id)
     try:
-        yield used
+        yield effective_id
     except WalletError as error:
         error.request_id = error.request_id or _CURRENT.get()
         raise
@@ -56,22 +56,22 @@ def request_id(named: str = "") -> Iterator[str]:
         _CURRENT.reset(token)
 
 
-def current() -> str:
+def current_request_id() -> str:
     """Return the current request id, or an empty string if none is set."""
     return _CURRENT.get()
 
 
-def adopt(shared: str) -> None:
+def adopt_request_id(shared_id: str) -> None:
     """Use the id of a merged request for the rest of the innermost `request_id` block."""
-    _CURRENT.set(shared)
+    _CURRENT.set(shared_id)
 
 
-def marked(outcome: OutcomeT) -> OutcomeT:
+def with_request_id(outcome: OutcomeT) -> OutcomeT:
     """Return a copy of the outcome with the current request id."""
     return replace(outcome, request_id=_CURRENT.get())
 
 
-def headers() -> dict[str, str]:
+def request_id_headers() -> dict[str, str]:
     """Return the request id header, or an empty dict if no request id is set."""
-    present = _CURRENT.get()
-    return {HEADER: present} if present else {}
+    current_id = _CURRENT.get()
+    return {HEADER: current_id} if current_id else {}

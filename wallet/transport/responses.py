@@ -20,7 +20,7 @@ Text = Annotated[str, Meta(max_length=4_096)]
 HexText = Annotated[str, Meta(pattern="^([0-9a-f]{2})*$")]
 State = Literal["refused", "pending", "received", "accepted", "waiting", "final"]
 
-OPENINGS_MAX: Final = 8_192
+BRACKETS_MAX: Final = 8_192
 """Maximum number of opening brackets and braces in a JSON response.
 
 The largest valid response has a few hundred, or a few thousand after many validator set changes.
@@ -28,7 +28,14 @@ This limits nesting depth: msgspec recurses up to Python's recursion limit, whic
 libraries may have raised far enough to overflow the C stack.
 """
 
-RANK: Final = {"refused": 0, "pending": 0, "received": 1, "accepted": 2, "waiting": 3, "final": 3}
+STATE_RANK: Final = {
+    "refused": 0,
+    "pending": 0,
+    "received": 1,
+    "accepted": 2,
+    "waiting": 3,
+    "final": 3,
+}
 """Orders the transaction states by progress. "pending" means that the node had not stored the
 transaction when the timeout expired. "waiting" means that it was ordered and has an interim
 receipt.
@@ -100,7 +107,7 @@ class AccountAnswer(Struct, frozen=True):
     headroom: tuple[Headroom, ...] = ()
 
 
-class TransactionAnswer(Struct, frozen=True):
+class TransactionResponse(Struct, frozen=True):
     state: State
     body_id: HexText | None = None
     """None until the transaction is ordered, as is `digest`. The node reports only ledger data."""
@@ -161,60 +168,62 @@ class BulkResult(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
     index: Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 
-class BulkAnswer(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class BulkResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     results: tuple[BulkResult, ...]
     bundles: tuple[bytes, ...]
 
 
-def read_json(answer: HttpAnswer, type_: type[T]) -> T:
+def read_json(response: HttpAnswer, type_: type[T]) -> T:
     """Decode the JSON body of an HTTP 200 response.
 
     Raises:
         Untrusted: The body is malformed.
         WalletError: The status is not 200. The subclass matches the problem code.
     """
-    if answer.status != 200:
-        raise problem_of(answer)
-    if _opens_too_much(answer):
+    if response.status != 200:
+        raise problem_of(response)
+    if _has_too_many_brackets(response):
         raise Untrusted(
-            f"{answer.node} returned JSON that is too complex to parse safely: it has more than "
-            f"{OPENINGS_MAX} brackets"
+            f"{response.node} returned JSON that is too complex to parse safely: it has more than "
+            f"{BRACKETS_MAX} brackets"
         )
     try:
-        return msgspec.json.decode(answer.body, type=type_)
+        return msgspec.json.decode(response.body, type=type_)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise Untrusted(f"{answer.node} returned a malformed response: {error}") from None
+        raise Untrusted(f"{response.node} returned a malformed response: {error}") from None
 
 
-def read_bulk(answer: HttpAnswer) -> BulkAnswer:
+def read_bulk(response: HttpAnswer) -> BulkResponse:
     """Decode the MessagePack body of a bulk submission response."""
-    if answer.status != 200:
-        raise problem_of(answer)
+    if response.status != 200:
+        raise problem_of(response)
     try:
-        return msgspec.msgpack.decode(answer.body, type=BulkAnswer)
+        return msgspec.msgpack.decode(response.body, type=BulkResponse)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise Untrusted(f"{answer.node} returned a malformed response: {error}") from None
+        raise Untrusted(f"{response.node} returned a malformed response: {error}") from None
 
 
-def problem_of(answer: HttpAnswer) -> WalletError:
+def problem_of(response: HttpAnswer) -> WalletError:
     """Convert a non-200 HTTP response to the matching `WalletError`."""
     try:
-        problem = msgspec.json.decode(b"" if _opens_too_much(answer) else answer.body, type=Problem)
+        problem = msgspec.json.decode(
+            b"" if _has_too_many_brackets(response) else response.body, type=Problem
+        )
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
         return Untrusted(
-            f"{answer.node} returned HTTP {answer.status} without a problem details body"
+            f"{response.node} returned HTTP {response.status} without a problem details body"
         )
     detail = problem.detail or problem.title
-    return from_problem(problem.code, detail, problem.transactions_max or _quota_in(detail))
+    return from_problem(problem.code, detail, problem.transactions_max or _parse_quota(detail))
 
 
-def _quota_in(detail: str) -> int | None:
+def _parse_quota(detail: str) -> int | None:
     """Parse the transaction quota from an error message, for nodes that do not return it as a
     field.
     """
-    found = re.search(r"quota is ([1-9][0-9]{0,8}) transactions per second", detail)
-    return None if found is None else int(found[1])
+    match = re.search(r"quota is ([1-9][0-9]{0,8}) transactions per second", detail)
+    return None if match is None else int(match[1])
 
 
-def _opens_too_much(answer: HttpAnswer) -> bool:
-    return answer.body.count(b"[") + answer.body.count(b"{") > OPENINGS_MAX
+def _has_too_many_brackets(response: HttpAnswer) -> bool:
+    return response.body.count(b"[") + response.body.count(b"{") > BRACKETS_MAX

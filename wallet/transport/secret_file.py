@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-from tallystick.wallet.tabular.text_encoding import secret_in
+from tallystick.wallet.tabular.text_encoding import decode_secret
 from tallystick.wallet.transport.network_file import read_bounded
 
 SECRET_BYTES_MAX: Final = 16 * 1024
@@ -14,4 +14,4 @@ def read_secret_text(path: Path | str, bytes_max: int = SECRET_BYTES_MAX) -> str
     """Return the first line of a secret file, regardless of its encoding and line ending. Raise
     `BadFile` if it cannot be read.
     """
-    return secret_in(read_bounded(Path(path), bytes_max))
+    return decode_secret(read_bounded(Path(path), bytes_max))

@@ -31,7 +31,7 @@ class Credentials:
         return f"Credentials(token=<{token}>, certificate={self.certificate})"
 
     @property
-    def presented(self) -> tuple[Path, Path | None] | None:
+    def client_certificate(self) -> tuple[Path, Path | None] | None:
         """The TLS client certificate and private key to present to nodes. If none is configured,
         use the pair with which the application authenticates to its identity provider.
         """
@@ -39,7 +39,7 @@ class Credentials:
             return self.certificate, self.private_key
         return self.token.certificate if isinstance(self.token, AppToken) else None
 
-    async def bearer(self) -> str:
+    async def get_bearer_token(self) -> str:
         """Return a valid bearer token, or an empty string if none is configured. Raise
         `OperationalError` if the identity provider fails to issue one.
         """
@@ -53,12 +53,12 @@ class Credentials:
         return False
 
 
-def authorization(token: str) -> dict[str, str]:
+def authorization_header(token: str) -> dict[str, str]:
     """Return the Authorization header for a bearer token, or an empty dict if there is no token."""
     return {"Authorization": f"Bearer {token}"} if token else {}
 
 
-class Pinned(ssl.SSLObject):
+class PinnedConnection(ssl.SSLObject):
     """A TLS connection that accepts only a server with a pinned public key. `pinned_context`
     creates it.
     """
@@ -71,14 +71,14 @@ def pinned_context(key_hash: bytes | Collection[bytes], credentials: Credentials
     """Return a TLS client context that accepts only servers whose key has one of the given 32-byte
     hashes.
     """
-    accepted = {key_hash} if isinstance(key_hash, bytes) else frozenset(key_hash)
+    accepted_hashes = {key_hash} if isinstance(key_hash, bytes) else frozenset(key_hash)
 
-    class PinnedToThese(Pinned):
+    class PinnedToKeys(PinnedConnection):
         def do_handshake(self) -> None:
             super().do_handshake()
-            presented = self.getpeercert(binary_form=True)
-            self.key_hash = b"" if presented is None else spki_hash(presented)
-            if self.key_hash not in accepted:
+            certificate = self.getpeercert(binary_form=True)
+            self.key_hash = b"" if certificate is None else spki_hash(certificate)
+            if self.key_hash not in accepted_hashes:
                 raise ssl.SSLCertVerificationError(
                     "the server's TLS key does not match the one pinned in network.json"
                 )
@@ -87,12 +87,12 @@ def pinned_context(key_hash: bytes | Collection[bytes], credentials: Credentials
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    context.sslobject_class = PinnedToThese
-    if (presented := credentials.presented) is not None:
+    context.sslobject_class = PinnedToKeys
+    if (client_certificate := credentials.client_certificate) is not None:
         try:
-            context.load_cert_chain(*presented)
+            context.load_cert_chain(*client_certificate)
         except (OSError, ssl.SSLError) as error:
-            raise BadFile(f"client certificate {presented[0]}: {error}") from None
+            raise BadFile(f"client certificate {client_certificate[0]}: {error}") from None
     return context
 
 

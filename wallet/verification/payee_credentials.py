@@ -19,9 +19,9 @@ from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.wallet.core.payee_credential import (
     Badge,
     RootKeys,
-    bank_of,
-    check_signed,
-    is_signed,
+    check_badge_signatures,
+    get_issuing_bank,
+    has_enough_signatures,
 )
 from tallystick.wallet.errors import Denied, Unreachable, WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
@@ -38,7 +38,7 @@ RootKeyCache = dict[int, tuple[int, RootKeys]]
 """Maps a bank's id to the time of the query and the keys that it returned."""
 
 
-class _Answer(Struct, frozen=True):
+class _KeysResponse(Struct, frozen=True):
     keys: Annotated[tuple[HexText, ...], Meta(max_length=bounds.SIGNATURES_MAX)]
     threshold: Annotated[int, Meta(ge=1)]
 
@@ -68,37 +68,37 @@ class Badges:
             NotSent: The current keys did not sign it.
             Unreachable: Too few validators reported the keys in time.
         """
-        bank = bank_of(self._checker.genesis, badge.bank)
-        if self._is_known(badge):
+        bank = get_issuing_bank(self._checker.genesis, badge.bank)
+        if self._is_signed_by_cached_keys(badge):
             return
         limit_s = self._endpoints.patience.unreachable_s if timeout_s is None else timeout_s
-        until_s, lock = time.monotonic() + limit_s, self._lock(bank.id)
+        deadline_s, lock = time.monotonic() + limit_s, self._get_lock(bank.id)
         try:
             async with asyncio.timeout(limit_s + self._endpoints.patience.answer_s):
                 await lock.acquire()
         except TimeoutError:
-            raise _unreachable(
+            raise _unreachable_error(
                 bank, "an earlier query for the bank's keys is still waiting for the validators"
             ) from None
         try:
-            if self._is_known(badge):
+            if self._is_signed_by_cached_keys(badge):
                 return
             now_ms = self._now_ms()
-            keys = await self._keys_of(bank, until_s)
+            keys = await self._fetch_keys(bank, deadline_s)
             self.remembered[bank.id] = now_ms, keys
         finally:
             lock.release()
-        check_signed(badge, bank.name, keys, self._digester)
+        check_badge_signatures(badge, bank.name, keys, self._digester)
 
-    def _is_known(self, badge: Badge) -> bool:
+    def _is_signed_by_cached_keys(self, badge: Badge) -> bool:
         """Return whether the payee credential is signed by its bank's cached, unexpired keys."""
         if badge.bank not in self.remembered:
             return False
-        asked_ms, keys = self.remembered[badge.bank]
-        is_recent = 0 <= self._now_ms() - asked_ms < ROOT_KEY_CACHE_MS
-        return is_recent and is_signed(badge, keys, self._digester)
+        fetched_ms, keys = self.remembered[badge.bank]
+        is_recent = 0 <= self._now_ms() - fetched_ms < ROOT_KEY_CACHE_MS
+        return is_recent and has_enough_signatures(badge, keys, self._digester)
 
-    def _lock(self, bank: int) -> asyncio.Lock:
+    def _get_lock(self, bank: int) -> asyncio.Lock:
         """Return the lock that serializes lookups of one bank's keys.
 
         The locks are recreated if the event loop has changed, as it does after a fork.
@@ -107,21 +107,21 @@ class Badges:
             self._loop, self._locks = loop, {}
         return self._locks.setdefault(bank, asyncio.Lock())
 
-    async def _keys_of(self, bank: ParticipantEntry, until_s: float) -> RootKeys:
-        """Return the bank's keys, retrying until `until_s` on the monotonic clock."""
-        patience = self._endpoints.patience
-        question, pause_s = _RootKeyQuery(self._endpoints, self._checker, bank), patience.pause_s
-        while (keys := await question.ask()) is None:
-            if self._endpoints.closed or time.monotonic() + pause_s >= until_s:
-                raise _unreachable(bank, question.silence)
+    async def _fetch_keys(self, bank: ParticipantEntry, deadline_s: float) -> RootKeys:
+        """Return the bank's keys, retrying until `deadline_s` on the monotonic clock."""
+        timeouts = self._endpoints.patience
+        query, pause_s = _RootKeyQuery(self._endpoints, self._checker, bank), timeouts.pause_s
+        while (keys := await query.ask()) is None:
+            if self._endpoints.closed or time.monotonic() + pause_s >= deadline_s:
+                raise _unreachable_error(bank, query.failure_reason)
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, patience.pause_s_max)
+            pause_s = min(2 * pause_s, timeouts.pause_s_max)
         return keys
 
 
-def _unreachable(bank: ParticipantEntry, why: str) -> Unreachable:
+def _unreachable_error(bank: ParticipantEntry, reason: str) -> Unreachable:
     return Unreachable(
-        f"Nothing was sent: too few validators confirmed the current keys of {bank.name} ({why})",
+        f"Nothing was sent: too few validators confirmed the current keys of {bank.name} ({reason})",
         hint="Repeat the call when the validators are reachable.",
     )
 
@@ -132,50 +132,59 @@ class _RootKeyQuery:
     def __init__(self, endpoints: Endpoints, checker: Checker, bank: ParticipantEntry) -> None:
         self._endpoints = endpoints
         self._bank = bank
-        self._voices = ResponseQuorum(checker, endpoints)
-        self._said: defaultdict[RootKeys, set[bytes]] = defaultdict(set)
-        self._too_old: set[bytes] = set()
+        self._quorum = ResponseQuorum(checker, endpoints)
+        self._nodes_by_keys: defaultdict[RootKeys, set[bytes]] = defaultdict(set)
+        self._outdated_nodes: set[bytes] = set()
         self._denials: dict[bytes, Denied] = {}
-        self.silence = "their responses differ"
+        self.failure_reason = "their responses differ"
 
     async def ask(self) -> RootKeys | None:
         """Return the keys that f+1 validators report, or None if they do not agree yet. Raise
         `Denied` if f+1 reject the token.
         """
-        asking = [asyncio.create_task(self._one(each)) for each in self._endpoints.ordered()]
+        tasks = [
+            asyncio.create_task(self._query_node(endpoint))
+            for endpoint in self._endpoints.ordered()
+        ]
         try:
-            for answered in asyncio.as_completed(asking):
-                await answered
-                for keys, who in self._said.items():
-                    if self._voices.suffice(who):
+            for completed in asyncio.as_completed(tasks):
+                await completed
+                for keys, nodes in self._nodes_by_keys.items():
+                    if self._quorum.is_reached(nodes):
                         return keys
         finally:
-            for task in asking:
+            for task in tasks:
                 task.cancel()
-        if self._voices.suffice(self._denials.keys()):
+        if self._quorum.is_reached(self._denials.keys()):
             raise next(iter(self._denials.values()))
         # Older releases cannot report keys. Fall back to the genesis keys, unless any node reports
         # different ones.
-        first = RootKeys.of(self._bank)
-        agreeing = self._too_old | self._said.get(first, set())
-        return first if self._said.keys() <= {first} and self._voices.suffice(agreeing) else None
+        genesis_keys = RootKeys.of(self._bank)
+        agreeing = self._outdated_nodes | self._nodes_by_keys.get(genesis_keys, set())
+        return (
+            genesis_keys
+            if self._nodes_by_keys.keys() <= {genesis_keys} and self._quorum.is_reached(agreeing)
+            else None
+        )
 
-    async def _one(self, endpoint: Endpoint) -> None:
+    async def _query_node(self, endpoint: Endpoint) -> None:
         try:
-            async with self._endpoints.fresh_connection(endpoint) as way:
-                answer = await self._endpoints.call(way, "GET", f"/v1/banks/{self._bank.id}/keys")
-        except Silent as silent:
-            self._endpoints.silent(endpoint, silent)
-            self.silence = str(silent)
+            async with self._endpoints.fresh_connection(endpoint) as connection:
+                response = await self._endpoints.call(
+                    connection, "GET", f"/v1/banks/{self._bank.id}/keys"
+                )
+        except Silent as no_response:
+            self._endpoints.silent(endpoint, no_response)
+            self.failure_reason = str(no_response)
             return
-        if answer.status == 404:
-            self._too_old.add(answer.key)
+        if response.status == 404:
+            self._outdated_nodes.add(response.key)
             return
         try:
-            told = read_json(answer, _Answer)
-            keys = RootKeys(frozenset(map(bytes.fromhex, told.keys)), told.threshold)
-            self._said[keys].add(answer.key)
+            body = read_json(response, _KeysResponse)
+            keys = RootKeys(frozenset(map(bytes.fromhex, body.keys)), body.threshold)
+            self._nodes_by_keys[keys].add(response.key)
         except Denied as denied:
-            self._denials[answer.key] = denied
+            self._denials[response.key] = denied
         except WalletError as error:
-            self.silence = f"{answer.node}: {error.message}"
+            self.failure_reason = f"{response.node}: {error.message}"

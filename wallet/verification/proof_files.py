@@ -7,17 +7,22 @@ from decimal import Decimal
 
 from tallystick.network.proofs import json_format, verifier
 from tallystick.network.proofs.non_inclusion import Absence
-from tallystick.network.proofs.outcome_checks import moved_in
-from tallystick.network.proofs.payment_details import Account, sides_of
-from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.outcome_checks import moved_amount
+from tallystick.network.proofs.payment_details import Account, decode_legs_by_side
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.receipts import Receipt
-from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED, Verdict, expect, run
+from tallystick.network.proofs.verification_result import (
+    EXIT_NOT_VERIFIED,
+    Verdict,
+    require_proof,
+    run_checks,
+)
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.codec import decode, later_kind
-from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict, verdict_of
+from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
+from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict, match_payment
 from tallystick.wallet.errors import BadProof
 
 
@@ -35,8 +40,8 @@ def receipt_from_bytes(data: bytes) -> Receipt:
     """
     try:
         return json_format.receipt_from_bytes(data)
-    except Refused as refused:
-        raise BadProof(refused.reason, refused.detail, **refused.facts) from None
+    except Refused as error:
+        raise BadProof(error.reason, error.detail, **error.facts) from None
 
 
 def absence_from_bytes(data: bytes) -> Absence:
@@ -53,8 +58,8 @@ def absence_from_bytes(data: bytes) -> Absence:
     """
     try:
         return json_format.absence_from_bytes(data)
-    except Refused as refused:
-        raise BadProof(refused.reason, refused.detail, **refused.facts) from None
+    except Refused as error:
+        raise BadProof(error.reason, error.detail, **error.facts) from None
 
 
 def verify_receipt(
@@ -93,40 +98,54 @@ def verify_receipt(
     verdict = verifier.verify_receipt(
         receipt, genesis, payee=payee, payer=payer, amount=amount, asset=asset, reference=reference
     )
-    return verdict if request is None else matched_to_request(verdict, receipt, request)
+    return verdict if request is None else add_request_check(verdict, receipt, request)
 
 
-def matched_to_request(
-    verdict: Verdict, receipt: Receipt, request: PaymentRequest | str
-) -> Verdict:
+def add_request_check(verdict: Verdict, receipt: Receipt, request: PaymentRequest | str) -> Verdict:
     """Check that a verified receipt pays the given payment request, and return the verification
     result with that check added.
     """
-    asked = PaymentRequest.read(request) if isinstance(request, str) else request
+    payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
     if not verdict.ok:
         return verdict
 
-    def check() -> str:
+    def check_request() -> str:
         raw = receipt.transaction
-        signed = decode(raw) if later_kind(raw) is None else None
+        transaction = decode(raw) if unknown_kind_number(raw) is None else None
         # Each side of a deal has a receipt. Only the one that pays the leg counts, or one payment
         # would have two proofs.
-        legs, _ = sides_of(raw, {}, moved_in(receipt.outcome))
-        if signed is None or not legs or not verdict:
+        legs, _ = decode_legs_by_side(raw, {}, moved_amount(receipt.outcome))
+        if transaction is None or not legs or not verdict:
             raise Refused(RejectReason.BAD_PROOF, "the receipt does not prove a settled payment")
-        expect(named_by(signed) == asked.commitment, "the payment does not refer to this request")
-        received = {leg.asset: leg.amount_minor for leg in legs if leg.payee == asked.payee}
-        expect(bool(received), "the payment went to another account")
-        expect(asked.asset in received, f"the payment is not in {asked.asset}")
-        found = verdict_of(asked, signed, received[asked.asset], receipt.block.header.time_ms)
-        expect(found is not RequestVerdict.WRONG_SPLIT, "the payment does not pay every share")
-        paid = f"{verdict.amount} {asked.asset}" if verdict.payment else "the payee's leg"
-        is_exact = found not in (RequestVerdict.TOO_LITTLE, RequestVerdict.TOO_MUCH)
-        expect(is_exact, f"{paid} is not the requested amount")
-        expect(bool(found), "the payment settled after the request expired")
-        return f"the payment satisfies the request for {asked.reference}"
+        require_proof(
+            get_payment_reference(transaction) == payment_request.commitment,
+            "the payment does not refer to this request",
+        )
+        received = {
+            leg.asset: leg.amount_minor for leg in legs if leg.payee == payment_request.payee
+        }
+        require_proof(bool(received), "the payment went to another account")
+        require_proof(
+            payment_request.asset in received, f"the payment is not in {payment_request.asset}"
+        )
+        match = match_payment(
+            payment_request,
+            transaction,
+            received[payment_request.asset],
+            receipt.block.header.time_ms,
+        )
+        require_proof(
+            match is not RequestVerdict.WRONG_SPLIT, "the payment does not pay every share"
+        )
+        paid_text = (
+            f"{verdict.amount} {payment_request.asset}" if verdict.payment else "the payee's leg"
+        )
+        is_exact = match not in (RequestVerdict.TOO_LITTLE, RequestVerdict.TOO_MUCH)
+        require_proof(is_exact, f"{paid_text} is not the requested amount")
+        require_proof(bool(match), "the payment settled after the request expired")
+        return f"the payment satisfies the request for {payment_request.reference}"
 
-    checks = verdict.checks + run([("request", check)])
+    checks = verdict.checks + run_checks([("request", check_request)])
     if not checks[-1].ok:
         return Verdict(False, EXIT_NOT_VERIFIED, checks)
     return replace(verdict, checks=checks)

@@ -14,19 +14,19 @@ class ResponseQuorum:
     """
 
     def __init__(self, checker: Checker, endpoints: Endpoints) -> None:
-        known = frozenset[bytes]().union(*(each.entry.pins for each in endpoints.all))
-        self._keys = frozenset(filter(checker.is_member, known)) or known
+        known_pins = frozenset[bytes]().union(*(endpoint.entry.pins for endpoint in endpoints.all))
+        self._keys = frozenset(filter(checker.is_member, known_pins)) or known_pins
         self.needed = max(1, min(checker.members.faults + 1, len(self._keys)))
         """The number of matching responses required: f+1, or fewer if fewer validators are
         known.
         """
 
-    def suffice(self, said: AbstractSet[bytes]) -> bool:
+    def is_reached(self, tls_keys: AbstractSet[bytes]) -> bool:
         """Return whether enough validators, normally f+1, are among the responding nodes. The nodes
         are identified by their TLS keys.
         """
-        return self.count(said) >= self.needed
+        return self.count_validators(tls_keys) >= self.needed
 
-    def count(self, said: AbstractSet[bytes]) -> int:
+    def count_validators(self, said: AbstractSet[bytes]) -> int:
         """Return how many of these TLS keys belong to validators. Observers do not count."""
         return len(said & self._keys)

@@ -13,28 +13,32 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from tallystick.network.proofs.aml_findings import Unit, fits, label_findings
+from tallystick.network.proofs.aml_findings import Unit, label_findings, matches_commitment
 from tallystick.network.proofs.control_proofs import (
     ProvenControls,
-    check_controls,
     controls_from_bytes,
+    verify_controls_proof,
 )
 from tallystick.network.proofs.control_records import ControlsRecord
 from tallystick.network.proofs.json_format import (
-    block_from_document,
+    block_proof_from_document,
     from_document,
     receipt_from_document,
-    state_from_document,
+    state_proof_from_document,
 )
-from tallystick.network.proofs.merkle import leaf_hash, root_of_path
+from tallystick.network.proofs.merkle import compute_root_from_path, leaf_hash
 from tallystick.network.proofs.non_inclusion import (
     ABSENCE_PROOF,
     Absence,
     AbsenceProof,
     check_absence,
 )
-from tallystick.network.proofs.outcome_checks import ended_later
-from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, receipts_in, whole
+from tallystick.network.proofs.outcome_checks import resolves_pending_payment
+from tallystick.network.proofs.receipt_batches import (
+    PAYMENT_PROOFS,
+    build_standalone_block_proof,
+    unpack_receipts,
+)
 from tallystick.network.proofs.receipts import (
     BUNDLE,
     OUTCOME,
@@ -44,7 +48,7 @@ from tallystick.network.proofs.receipts import (
     Receipt,
     Receipt2,
     Status,
-    receipt_of,
+    build_receipt,
 )
 from tallystick.network.proofs.receipts import Finding as WireFinding
 from tallystick.network.proofs.receipts import Outcome as WireOutcome
@@ -59,10 +63,10 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import AccountId, BodyId, NodeId, PaymentId, TxDigest
 from tallystick.network.wire.keys import verify_vote
-from tallystick.network.wire.reason_codes import BY_CODE, RejectReason, reason_of
+from tallystick.network.wire.reason_codes import BY_CODE, RejectReason, reason_from_number
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.network.wire.vote_signing import batch_digest, held_message
+from tallystick.network.wire.vote_signing import batch_digest, build_batch_ack_message
 from tallystick.wallet.core import account_record
 from tallystick.wallet.core.account_record import AccountRecord, account_key
 from tallystick.wallet.core.outcomes import (
@@ -112,8 +116,10 @@ class Checker:
         """Return whether a pinned TLS key belongs to a validator, according to the genesis document
         or the latest verified epoch.
         """
-        later = self._verifier.newest.members
-        return pin in self._member_pins or any(pin == member.tls_key_hash for member in later)
+        latest_members = self._verifier.newest.members
+        return pin in self._member_pins or any(
+            pin == member.tls_key_hash for member in latest_members
+        )
 
     @property
     def members(self) -> MemberSet:
@@ -128,8 +134,8 @@ class Checker:
         reason = BY_CODE.get(code)
         # Both the nodes and the ledger check the payer's keys, so these codes can also occur before
         # ordering.
-        refuses = reason is not None and (not reason.on_ledger or reason in _UNAUTHORISED)
-        error = from_problem(code, detail) if refuses else None
+        is_refusal = reason is not None and (not reason.on_ledger or reason in _UNAUTHORISED)
+        error = from_problem(code, detail) if is_refusal else None
         if not isinstance(error, NotAccepted | Denied):
             raise Untrusted(
                 f"{node} refused to accept the transaction, but its reason code {code!r} is "
@@ -143,9 +149,9 @@ class Checker:
         """
         if document is None:
             raise Untrusted(f"{node} reported a final outcome without a receipt")
-        receipt = _read(node, "receipt", lambda: receipt_from_document(document))
-        self._expect(node, self._verifier.receipt(receipt))
-        return self._answering(node, receipt, signed)
+        receipt = _parse_or_raise(node, "receipt", lambda: receipt_from_document(document))
+        self._require_verified(node, self._verifier.receipt(receipt))
+        return self._outcome_for_transaction(node, receipt, signed)
 
     def receipt_of_id(
         self, node: str, document: object, account: bytes, id_: bytes, digest: bytes | None
@@ -153,8 +159,8 @@ class Checker:
         """Verify a receipt for (account, id) and return its outcome, for callers that no longer
         have the signed bytes. `digest` is None if unknown.
         """
-        receipt = _read(node, "receipt", lambda: receipt_from_document(document))
-        self._expect(node, self._verifier.receipt(receipt))
+        receipt = _parse_or_raise(node, "receipt", lambda: receipt_from_document(document))
+        self._require_verified(node, self._verifier.receipt(receipt))
         outcome = receipt.outcome
         if (outcome.account, outcome.id) != (account, id_):
             raise Untrusted(f"{node} returned the receipt of another transaction")
@@ -162,7 +168,7 @@ class Checker:
             raise Untrusted(
                 f"{node} returned the receipt of a transaction with the same id but another digest"
             )
-        reason = reason_of(outcome.reason)
+        reason = reason_from_number(outcome.reason)
         # Anyone can submit bytes with a wrong signature, and the payer's real transaction may still
         # settle.
         if reason in _UNAUTHORISED or (digest is None and reason is RejectReason.ID_TAKEN):
@@ -171,7 +177,7 @@ class Checker:
                 "for a rejected transaction that did not consume the id (the payment's "
                 "idempotency key)"
             )
-        return outcome_of(receipt, self._exponents)
+        return outcome_from_receipt(receipt, self._exponents)
 
     def taker_of_id(
         self, node: str, document: object, account: bytes, id_: bytes
@@ -182,8 +188,8 @@ class Checker:
         Return None if the receipt's transaction did not use up the id, because it was unauthorised
         or was itself rejected as a duplicate.
         """
-        receipt = _read(node, "receipt", lambda: receipt_from_document(document))
-        if reason_of(receipt.outcome.reason) in (*_UNAUTHORISED, RejectReason.ID_TAKEN):
+        receipt = _parse_or_raise(node, "receipt", lambda: receipt_from_document(document))
+        if reason_from_number(receipt.outcome.reason) in (*_UNAUTHORISED, RejectReason.ID_TAKEN):
             return None
         return self.receipt_of_id(node, document, account, id_, None)
 
@@ -191,30 +197,30 @@ class Checker:
         """Verify a receipt and return its outcome, without checking which transaction it belongs
         to. The caller must check that.
         """
-        receipt = _read(node, "receipt", lambda: receipt_from_document(document))
-        self._expect(node, self._verifier.receipt(receipt))
-        return outcome_of(receipt, self._exponents)
+        receipt = _parse_or_raise(node, "receipt", lambda: receipt_from_document(document))
+        self._require_verified(node, self._verifier.receipt(receipt))
+        return outcome_from_receipt(receipt, self._exponents)
 
     def payments(self, node: str, data: bytes) -> list[ReceiptOutcome]:
         """Decode and verify a batch of payment proofs, and return each payment's outcome. Raise
         `Untrusted` if verification fails.
         """
-        proofs = _read(node, "proofs", lambda: PAYMENT_PROOFS.decode(data))
-        found = []
-        for receipt in receipts_in(proofs):
-            self._expect(node, self._verifier.receipt(receipt))
-            found.append(outcome_of(receipt, self._exponents))
-        return found
+        proofs = _parse_or_raise(node, "proofs", lambda: PAYMENT_PROOFS.decode(data))
+        outcomes = []
+        for receipt in unpack_receipts(proofs):
+            self._require_verified(node, self._verifier.receipt(receipt))
+            outcomes.append(outcome_from_receipt(receipt, self._exponents))
+        return outcomes
 
     def blocks(self, node: str, data: bytes) -> list[BlockProof]:
         """Decode a batch of payment proofs, verify that each block in it is final, and return the
         blocks. Raise `Untrusted` if verification fails.
         """
-        proofs = _read(node, "proofs", lambda: PAYMENT_PROOFS.decode(data))
-        found = [whole(proofs, block) for block in proofs.blocks]
-        for block in found:
-            self._expect(node, self._verifier.block(block))
-        return found
+        proofs = _parse_or_raise(node, "proofs", lambda: PAYMENT_PROOFS.decode(data))
+        block_proofs = [build_standalone_block_proof(proofs, block) for block in proofs.blocks]
+        for block in block_proofs:
+            self._require_verified(node, self._verifier.block(block))
+        return block_proofs
 
     def absence(
         self, node: str, document: object, transaction: Transaction, ours: Reference
@@ -222,23 +228,25 @@ class Checker:
         """Verify a non-inclusion proof for the transaction and return `Expired`, or raise
         `Untrusted`.
         """
-        proof = _read(node, "absence", lambda: from_document(AbsenceProof, ABSENCE_PROOF, document))
+        proof = _parse_or_raise(
+            node, "absence", lambda: from_document(AbsenceProof, ABSENCE_PROOF, document)
+        )
         absence = Absence(1, encode(replace(transaction, witnesses=())), ours.digest, proof)
-        self._expect(node, check_absence(self._verifier, absence))
+        self._require_verified(node, check_absence(self._verifier, absence))
         return Expired(ours, None, None, (), absence, self._exponents)
 
     def accepted(self, node: str, result: SubmitResult, signed: Signed) -> Accepted:
         """Verify a node's claim that f+1 validators have stored the transaction, by checking their
         signatures on a batch that contains it. Raise `Untrusted` if verification fails.
         """
-        siblings = [BodyId(bytes.fromhex(each)) for each in result.siblings]
+        siblings = [BodyId(bytes.fromhex(sibling)) for sibling in result.siblings]
         batch = bytes.fromhex(result.batch or "")
         if signed.reference.body_id not in siblings or batch_digest(siblings) != batch:
             raise Untrusted(
                 f"{node} reported the transaction as accepted, but the batch of transactions "
                 "that it returned as evidence does not contain it"
             )
-        message = held_message(self._verifier.chain, self.genesis.lane, batch)
+        message = build_batch_ack_message(self._verifier.chain, self.genesis.lane, batch)
         holders, members = set(), self.members
         for holder in result.holders:
             key = members.vote_keys.get(NodeId(holder.node))
@@ -262,47 +270,47 @@ class Checker:
         if proof.key != key.hex() or proof.value is None:
             raise Untrusted(f"{node} did not return a proof of the requested account's record")
         value, blind = bytes.fromhex(proof.value), bytes.fromhex(proof.blind)
-        state = _read(node, "state proof", lambda: state_from_document(proof.state))
-        block = _read(node, "block proof", lambda: block_from_document(proof.block))
+        state = _parse_or_raise(node, "state proof", lambda: state_proof_from_document(proof.state))
+        block = _parse_or_raise(node, "block proof", lambda: block_proof_from_document(proof.block))
         if len(blind) != 32:
             raise Untrusted(
                 f"{node} returned a malformed account proof: its blinding value (salt) has "
                 f"{len(blind)} bytes instead of 32"
             )
-        self._expect(node, self._verifier.record(key, value, blind, state, block))
-        record = _read(node, "account record", lambda: account_record.read(value))
+        self._require_verified(node, self._verifier.record(key, value, blind, state, block))
+        record = _parse_or_raise(node, "account record", lambda: account_record.read(value))
         return CheckedAccount(record, block.header)
 
     def record(self, node: str, data: bytes, key: bytes) -> ProvenRecord:
         """Verify and return the state record at `key`, or the proof that it does not exist. Raise
         `Untrusted` if verification fails.
         """
-        record = _read(node, "record", lambda: record_from_bytes(data))
+        record = _parse_or_raise(node, "record", lambda: record_from_bytes(data))
         if record.key != key:
             raise Untrusted(f"{node} returned a proof for another record than the one requested")
-        self._expect(node, check_record(self._verifier, record))
+        self._require_verified(node, check_record(self._verifier, record))
         return record
 
-    def controls(
+    def verify_controls(
         self, node: str, data: bytes, account: AccountId
     ) -> tuple[ProvenControls, ControlsRecord, ControlsRecord | None]:
         """Verify and return the controls of an account and its customer, or raise `Untrusted`."""
-        proof = _read(node, "proof of controls", lambda: controls_from_bytes(data))
-        held = _read(
+        proof = _parse_or_raise(node, "proof of controls", lambda: controls_from_bytes(data))
+        record = _parse_or_raise(
             node, "account record", lambda: account_record.read(proof.account.value or b"")
         )
-        self._expect(node, check_record(self._verifier, proof.account))
-        check = partial(check_controls, self._verifier, proof, account, held.participant)
-        return proof, *_read(node, "proof of controls", check)
+        self._require_verified(node, check_record(self._verifier, proof.account))
+        check = partial(verify_controls_proof, self._verifier, proof, account, record.participant)
+        return proof, *_parse_or_raise(node, "proof of controls", check)
 
     def statement(self, node: str, data: bytes, account: AccountId) -> ProvenStatement:
         """Decode an account statement with proofs, verify it and return it. Raise `Untrusted` if it
         is invalid or belongs to another account.
         """
-        statement = _read(node, "statement", lambda: statement_from_bytes(data))
+        statement = _parse_or_raise(node, "statement", lambda: statement_from_bytes(data))
         if statement.account != account:
             raise Untrusted(f"{node} returned the statement of another account")
-        self._expect(node, check_statement(self._verifier, statement))
+        self._require_verified(node, check_statement(self._verifier, statement))
         return statement
 
     def bundle(self, node: str, raw: bytes) -> Bundle:
@@ -311,8 +319,8 @@ class Checker:
 
         Each receipt must still be verified with `bundle_item`.
         """
-        bundle = _read(node, "bundle", lambda: BUNDLE.decode(raw))
-        self._expect(node, self._verifier.block(bundle.block))
+        bundle = _parse_or_raise(node, "bundle", lambda: BUNDLE.decode(raw))
+        self._require_verified(node, self._verifier.block(bundle.block))
         return bundle
 
     def bundle_item(
@@ -326,23 +334,25 @@ class Checker:
         quorum signed this outcome.
         """
         outcome, header, result = item.outcome, bundle.block.header, bundle.block.result
-        ours = signed.reference
+        reference = signed.reference
         if (outcome.body_id, outcome.digest, outcome.account, outcome.id) != (
-            ours.body_id,
-            ours.digest,
-            ours.account,
-            ours.id,
+            reference.body_id,
+            reference.digest,
+            reference.account,
+            reference.id,
         ):
             raise Untrusted(f"{node} returned the receipt of another transaction")
         # A held payment was ordered in an earlier block. This block refers to it only in the
         # outcome.
-        ordered: bytes | None = header.tx_root
-        if item.transaction_path or not ended_later(outcome):
-            ordered = root_of_path(ours.body_id, outcome.index, item.transaction_path)
-        executed = root_of_path(
+        transactions_root: bytes | None = header.tx_root
+        if item.transaction_path or not resolves_pending_payment(outcome):
+            transactions_root = compute_root_from_path(
+                reference.body_id, outcome.index, item.transaction_path
+            )
+        outcomes_root = compute_root_from_path(
             leaf_hash(OUTCOME.encode(outcome)), outcome.index, item.outcome_path
         )
-        if (ordered, executed) != (header.tx_root, result.receipts_root):
+        if (transactions_root, outcomes_root) != (header.tx_root, result.receipts_root):
             raise Untrusted(
                 f"{node} returned a receipt whose Merkle paths do not match the block's roots"
             )
@@ -351,31 +361,37 @@ class Checker:
                 f"{node} returned an inconsistent receipt: the transaction outcome and the "
                 "block header have different heights or lanes (consensus groups)"
             )
-        receipt = receipt_of(signed.raw, bundle.block, item)
+        receipt = build_receipt(signed.raw, bundle.block, item)
         if (
             isinstance(receipt, Receipt2)
             and receipt.findings is not None
-            and not fits(receipt.findings, receipt.outcome.findings_hash)
+            and not matches_commitment(receipt.findings, receipt.outcome.findings_hash)
         ):
             raise Untrusted(
                 f"{node} returned anti-money-laundering findings that do not match the receipt's "
                 "hash of them"
             )
-        return outcome_of(receipt, self._exponents)
+        return outcome_from_receipt(receipt, self._exponents)
 
-    def _answering(self, node: str, receipt: Receipt, signed: Signed) -> ReceiptOutcome:
-        outcome, ours = receipt.outcome, signed.reference
-        if (outcome.digest, outcome.account, outcome.id) != (ours.digest, ours.account, ours.id):
+    def _outcome_for_transaction(
+        self, node: str, receipt: Receipt, signed_transaction: Signed
+    ) -> ReceiptOutcome:
+        outcome, reference = receipt.outcome, signed_transaction.reference
+        if (outcome.digest, outcome.account, outcome.id) != (
+            reference.digest,
+            reference.account,
+            reference.id,
+        ):
             raise Untrusted(f"{node} returned the receipt of another transaction")
-        other_body = receipt.transaction != signed.raw
-        if other_body and reason_of(outcome.reason) in _UNAUTHORISED:
+        is_other_body = receipt.transaction != signed_transaction.raw
+        if is_other_body and reason_from_number(outcome.reason) in _UNAUTHORISED:
             raise Untrusted(
                 f"{node} returned a receipt that does not prove this transaction's outcome: it "
                 "is for a rejected copy that was signed with another key"
             )
-        return outcome_of(receipt, self._exponents)
+        return outcome_from_receipt(receipt, self._exponents)
 
-    def _expect(self, node: str, verdict: Verdict) -> None:
+    def _require_verified(self, node: str, verdict: Verdict) -> None:
         if verdict.failed is not None:
             check = verdict.failed
             raise Untrusted(
@@ -385,15 +401,17 @@ class Checker:
             self.height, self.time_ms = verdict.height, verdict.time_ms or self.time_ms
 
 
-def outcome_of(receipt: Receipt, exponents: Mapping[str, int] | None = None) -> ReceiptOutcome:
+def outcome_from_receipt(
+    receipt: Receipt, exponents: Mapping[str, int] | None = None
+) -> ReceiptOutcome:
     """Convert an already verified receipt to an outcome.
 
     `exponents` maps asset codes to decimal places. Without it, the outcome has no payment details.
     """
     wire = receipt.outcome
-    reference = _reference(wire)
-    findings = _findings(receipt)
-    reason = reason_of(wire.reason)
+    reference = _build_reference(wire)
+    findings = _extract_findings(receipt)
+    reason = reason_from_number(wire.reason)
     match wire.status, wire.final:
         case Status.SETTLED, True:
             opened = AccountId(wire.opened) if wire.opened else None
@@ -405,24 +423,24 @@ def outcome_of(receipt: Receipt, exponents: Mapping[str, int] | None = None) -> 
         case Status.QUEUED | Status.HELD, False if reason is not None:
             state = Status(wire.status).name.lower()
             return Interim(reference, receipt, state, reason, findings, exponents)
-    said = f"status {wire.status}, reason {wire.reason} and final {wire.final}"
-    raise Untrusted(f"this release does not support a receipt with {said}")
+    description = f"status {wire.status}, reason {wire.reason} and final {wire.final}"
+    raise Untrusted(f"this release does not support a receipt with {description}")
 
 
-def _reference(wire: WireOutcome) -> Reference:
+def _build_reference(wire: WireOutcome) -> Reference:
     return Reference(
         AccountId(wire.account), PaymentId(wire.id), TxDigest(wire.digest), BodyId(wire.body_id)
     )
 
 
-def _findings(receipt: Receipt) -> tuple[RuleFinding, ...]:
+def _extract_findings(receipt: Receipt) -> tuple[RuleFinding, ...]:
     """Return the AML rule results in a receipt that are expressed as amounts.
 
     Results that are counts or ratios are omitted, because `RuleFinding` holds only minor units.
     """
     if not isinstance(receipt, Receipt2):
-        return tuple([_finding(each) for each in receipt.outcome.findings])
-    shown = () if receipt.findings is None else receipt.findings.findings
+        return tuple([_convert_finding(wire_finding) for wire_finding in receipt.outcome.findings])
+    disclosed = () if receipt.findings is None else receipt.findings.findings
     return tuple(
         [
             RuleFinding(
@@ -434,13 +452,13 @@ def _findings(receipt: Receipt) -> tuple[RuleFinding, ...]:
                 finding.headroom,
                 label,
             )
-            for finding, label in zip(shown, label_findings(shown), strict=True)
+            for finding, label in zip(disclosed, label_findings(disclosed), strict=True)
             if finding.unit == Unit.MINOR
         ]
     )
 
 
-def _finding(finding: WireFinding) -> RuleFinding:
+def _convert_finding(finding: WireFinding) -> RuleFinding:
     return RuleFinding(
         f"R{finding.rule:02}",
         finding.version,
@@ -452,8 +470,8 @@ def _finding(finding: WireFinding) -> RuleFinding:
     )
 
 
-def _read(node: str, what: str, read: Callable[[], T]) -> T:
+def _parse_or_raise(node: str, label: str, parse: Callable[[], T]) -> T:
     try:
-        return read()
-    except Refused as refused:
-        raise Untrusted(f"{node} returned a malformed {what}: {refused.detail}") from None
+        return parse()
+    except Refused as error:
+        raise Untrusted(f"{node} returned a malformed {label}: {error.detail}") from None

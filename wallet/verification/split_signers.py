@@ -24,7 +24,7 @@ NOT_THE_PAYEES = (
 )
 
 
-class _Answer(Struct, frozen=True):
+class _KeyResponse(Struct, frozen=True):
     is_current: bool
 
 
@@ -38,46 +38,53 @@ async def check_split_signer(
         Denied: f+1 validators rejected the token.
         Unreachable: Too few validators responded in time.
     """
-    patience, quorum = endpoints.patience, ResponseQuorum(checker, endpoints)
-    until_s = time.monotonic() + (patience.unreachable_s if timeout_s is None else timeout_s)
+    timeouts, quorum = endpoints.patience, ResponseQuorum(checker, endpoints)
+    deadline_s = time.monotonic() + (timeouts.unreachable_s if timeout_s is None else timeout_s)
     path = f"/v1/accounts/{request.payee.hex()}/keys/{request.key.hex()}"
     responses: dict[bytes, bool | WalletError] = {}
-    pause_s = patience.pause_s
+    pause_s = timeouts.pause_s
     while True:
-        queries = [asyncio.create_task(_query(endpoints, it, path)) for it in endpoints.ordered()]
+        queries = [
+            asyncio.create_task(_query_node(endpoints, endpoint, path))
+            for endpoint in endpoints.ordered()
+        ]
         try:
             for query in asyncio.as_completed(queries):
                 responses |= await query
-                if quorum.suffice({node for node, it in responses.items() if it is True}):
+                if quorum.is_reached(
+                    {node for node, response in responses.items() if response is True}
+                ):
                     return
         finally:
             for task in queries:
                 task.cancel()
-        if quorum.suffice({node for node, it in responses.items() if it is False}):
+        if quorum.is_reached({node for node, response in responses.items() if response is False}):
             raise NotSent(RejectReason.BAD_SIGNATURE, NOT_THE_PAYEES)
-        denials = {node: it for node, it in responses.items() if isinstance(it, Denied)}
-        if quorum.suffice(denials.keys()):
+        denials = {
+            node: response for node, response in responses.items() if isinstance(response, Denied)
+        }
+        if quorum.is_reached(denials.keys()):
             raise next(iter(denials.values()))
-        if endpoints.closed or time.monotonic() + pause_s >= until_s:
+        if endpoints.closed or time.monotonic() + pause_s >= deadline_s:
             raise Unreachable(
                 "Nothing was sent: too few validators confirmed the payee's key",
                 hint="Repeat the call when the validators are reachable.",
             )
         await asyncio.sleep(pause_s)
-        pause_s = min(2 * pause_s, patience.pause_s_max)
+        pause_s = min(2 * pause_s, timeouts.pause_s_max)
 
 
-async def _query(
+async def _query_node(
     endpoints: Endpoints, endpoint: Endpoint, path: str
 ) -> dict[bytes, bool | WalletError]:
     """Return one node's response under its TLS key, or nothing if it does not respond."""
     try:
-        async with endpoints.fresh_connection(endpoint) as way:
-            answer = await endpoints.call(way, "GET", path)
-    except Silent as silent:
-        endpoints.silent(endpoint, silent)
+        async with endpoints.fresh_connection(endpoint) as connection:
+            response = await endpoints.call(connection, "GET", path)
+    except Silent as no_response:
+        endpoints.silent(endpoint, no_response)
         return {}
     try:
-        return {answer.key: read_json(answer, _Answer).is_current}
+        return {response.key: read_json(response, _KeyResponse).is_current}
     except WalletError as error:
-        return {answer.key: error}
+        return {response.key: error}

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from tallystick.common.bounded_cache import BoundedCache
-from tallystick.network.ethereum.addresses import Holder, address_of
+from tallystick.network.ethereum.addresses import Holder, derive_address
 from tallystick.network.ethereum.errors import NO_METHOD, RpcError
-from tallystick.network.ethereum.hex_encoding import address as written
-from tallystick.network.ethereum.hex_encoding import data
+from tallystick.network.ethereum.hex_encoding import encode_data
+from tallystick.network.ethereum.hex_encoding import format_address as written
 from tallystick.wallet.errors import Denied, NotFound, Untrusted, WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Silent
 from tallystick.wallet.transport.responses import read_json
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
     from tallystick.wallet.web3.books_rpc import EthereumBooks
 
-KNOWN_MAX: Final = 100_000
+CACHED_MAX: Final = 100_000
 """Maximum number of cached addresses. A confirmed address never changes its account."""
-AGAIN_S: Final = 2.0
+RETRY_S: Final = 2.0
 """Seconds to keep retrying, because nodes may not know a newly opened account yet."""
 
 
-class AddressAnswer(msgspec.Struct, frozen=True):
+class AddressResponse(msgspec.Struct, frozen=True):
     fits: bool
 
 
@@ -43,20 +43,22 @@ class AddressVerifier:
     def __init__(self, wallet: "Wallet", books: "EthereumBooks") -> None:
         self._wallet = wallet
         self._books = books
-        self._known: BoundedCache[tuple[bytes, bytes], None] = BoundedCache(limit=KNOWN_MAX)
-        for each in wallet.network.genesis.participants:
-            if len(each.keys) == 1:
-                self._keep(wallet.terms.root_account(each.id), address_of(each.keys[0]))
+        self._verified: BoundedCache[tuple[bytes, bytes], None] = BoundedCache(limit=CACHED_MAX)
+        for participant in wallet.network.genesis.participants:
+            if len(participant.keys) == 1:
+                self._cache_address(
+                    wallet.terms.root_account(participant.id), derive_address(participant.keys[0])
+                )
 
     async def check(self, account: bytes, address: bytes) -> None:
         """Raise `Untrusted` unless the nodes confirm that the address belongs to the account."""
-        if not await self.fits(account, address):
+        if not await self.is_owner(account, address):
             raise Untrusted(
                 f"the books service maps {written(address)} to account {account.hex()}, but "
                 "the nodes do not confirm it"
             )
 
-    async def holder(self, holder: Holder, asked: bytes | None = None) -> Holder:
+    async def verify_holder(self, holder: Holder, asked: bytes | None = None) -> Holder:
         """Verify with the nodes an account and Ethereum address pair that the books service
         reported, and return the pair.
 
@@ -67,77 +69,79 @@ class AddressVerifier:
             await self.check(holder.account, asked)
         return holder
 
-    async def fits(self, account: bytes, address: bytes) -> bool:
+    async def is_owner(self, account: bytes, address: bytes) -> bool:
         """Return whether the nodes confirm that the address belongs to the account."""
-        if account == address or (account, address) in self._known:
+        if account == address or (account, address) in self._verified:
             return True
-        said = _AddressResponses()
+        responses = _AddressResponses()
         loop = asyncio.get_running_loop()
-        until_s, opened = loop.time() + AGAIN_S, ""
+        deadline_s, opened_query = loop.time() + RETRY_S, ""
         while True:
-            if await self._confirmed(account, address, opened, said):
-                self._keep(account, address)
+            if await self._is_confirmed(account, address, opened_query, responses):
+                self._cache_address(account, address)
                 return True
-            if loop.time() > until_s:
+            if loop.time() > deadline_s:
                 return False
             # The account's key may have been replaced since it was opened.
-            opened = opened or await self._opened(account)
+            opened_query = opened_query or await self._fetch_opening_query(account)
             await asyncio.sleep(self._wallet.endpoints.patience.pause_s)
 
-    async def exists(self, account: bytes) -> bool:
+    async def account_exists(self, account: bytes) -> bool:
         """Return whether an account with this id exists."""
-        return await self._confirmed(account, account, "", _AddressResponses())
+        return await self._is_confirmed(account, account, "", _AddressResponses())
 
-    async def _confirmed(
-        self, account: bytes, address: bytes, opened: str, said: "_AddressResponses"
+    async def _is_confirmed(
+        self, account: bytes, address: bytes, opened_query: str, responses: "_AddressResponses"
     ) -> bool:
         """Ask the nodes whether an Ethereum address belongs to an account. Return True if f+1
         validators confirm it, or if f+1 report that they cannot check it.
 
         The first f+1 nodes are queried first, and the rest only if needed.
         """
-        voices = ResponseQuorum(self._wallet.checker, self._wallet.endpoints)
+        quorum = ResponseQuorum(self._wallet.checker, self._wallet.endpoints)
         path = f"/v1/accounts/{account.hex()}/addresses/{address.hex()}"
         nodes = self._wallet.endpoints.ordered()
-        for some in (nodes[: voices.needed], nodes[voices.needed :]):
-            await asyncio.gather(*(self._ask(each, path, opened, said) for each in some))
-            if voices.suffice(said.yes) or voices.suffice(said.cannot_tell):
+        for batch in (nodes[: quorum.needed], nodes[quorum.needed :]):
+            await asyncio.gather(
+                *(self._query_node(endpoint, path, opened_query, responses) for endpoint in batch)
+            )
+            if quorum.is_reached(responses.yes) or quorum.is_reached(responses.unable):
                 return True
         return False
 
-    def _keep(self, account: bytes, address: bytes) -> None:
-        self._known.put((account, address), None)
+    def _cache_address(self, account: bytes, address: bytes) -> None:
+        self._verified.put((account, address), None)
 
-    async def _opened(self, account: bytes) -> str:
+    async def _fetch_opening_query(self, account: bytes) -> str:
         """Ask the books service where in the ledger an account was opened, and return that position
         as a URL query string for the nodes.
 
         The position is only a hint, which the nodes check themselves.
         """
         try:
-            place = await self._books.ask("tallystick_opened", [data(account)])
+            position = await self._books.ask("tallystick_opened", [encode_data(account)])
         except RpcError as error:
             if error.code != NO_METHOD:
                 raise
             return ""
-        return f"?opened={place}" if isinstance(place, str) else ""
+        return f"?opened={position}" if isinstance(position, str) else ""
 
-    async def _ask(
-        self, endpoint: Endpoint, path: str, opened: str, said: "_AddressResponses"
+    async def _query_node(
+        self, endpoint: Endpoint, path: str, opened_query: str, responses: "_AddressResponses"
     ) -> None:
         """Ask one node whether an Ethereum address belongs to an account, and record its
         response.
         """
         try:
-            async with self._wallet.endpoints.fresh_connection(endpoint) as way:
-                answer = await self._wallet.endpoints.call(way, "GET", path + opened)
-            if read_json(answer, AddressAnswer).fits:
-                said.yes.add(answer.key)
-        except Silent as silent:
-            self._wallet.endpoints.silent(endpoint, silent)
+            async with self._wallet.endpoints.fresh_connection(endpoint) as connection:
+                response = await self._wallet.endpoints.call(connection, "GET", path + opened_query)
+            if read_json(response, AddressResponse).fits:
+                responses.yes.add(response.key)
+        except Silent as no_response:
+            self._wallet.endpoints.silent(endpoint, no_response)
         except (NotFound, Denied):
-            if not opened:  # With `opened`, the error means that the node lacks that block.
-                said.cannot_tell.add(answer.key)
+            if not opened_query:  # With `opened`, the error means that the node lacks that block.
+                responses.unable.add(response.key)
         except WalletError:
             return  # Ignore this node's response.
 
@@ -147,7 +151,7 @@ class _AddressResponses:
     """The nodes' responses about an address, grouped by TLS key."""
 
     yes: set[bytes] = field(default_factory=set)
-    cannot_tell: set[bytes] = field(default_factory=set)
+    unable: set[bytes] = field(default_factory=set)
     """Nodes that run an older release or deny this token. If f+1 validators are in this set, the
     books service is trusted.
     """

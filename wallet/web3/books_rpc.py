@@ -9,7 +9,7 @@ import msgspec
 
 from tallystick.network.ethereum.errors import UNAVAILABLE, RpcError
 from tallystick.wallet.errors import BadFile, Unreachable, Untrusted, WalletError
-from tallystick.wallet.history.books_http import ANSWER_S, NO_BOOKS, NO_BOOKS_HINT
+from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT, REQUEST_TIMEOUT_S
 from tallystick.wallet.transport.endpoints import HttpAnswer, Silent
 from tallystick.wallet.transport.responses import problem_of, read_json
 
@@ -24,17 +24,17 @@ class EthereumBooks:
     """Sends one wallet's Ethereum JSON-RPC requests to the books service."""
 
     def __init__(
-        self, endpoints: "Endpoints", checker: "Checker", height: Callable[[], Awaitable[int]]
+        self, endpoints: "Endpoints", checker: "Checker", fetch_height: Callable[[], Awaitable[int]]
     ) -> None:
         """Create a JSON-RPC client for the books service.
 
-        `height` fetches the ledger's height from the nodes. It is called once, so that reads
+        `fetch_height` fetches the ledger's height from the nodes. It is called once, so that reads
         include everything that was final before the first request.
         """
         self._endpoints = endpoints
         self._checker = checker
-        self._height = height
-        self._begun = -1
+        self._fetch_height = fetch_height
+        self._start_height = -1
 
     async def ask(self, method: str, params: Any, *, newest: bool = False) -> Any:
         """Call a JSON-RPC method and return its result.
@@ -46,63 +46,65 @@ class EthereumBooks:
             raise BadFile(NO_BOOKS, hint=NO_BOOKS_HINT)
         request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
         body = msgspec.json.encode(request)
-        path = f"{PATH}?min_height={await self._least() if newest else 0}"
-        until_s = time.monotonic() + self._endpoints.patience.unreachable_s
+        path = f"{PATH}?min_height={await self._min_height() if newest else 0}"
+        deadline_s = time.monotonic() + self._endpoints.patience.unreachable_s
         while True:
             try:
-                return await self._first(path, body)
+                return await self._post_to_first(path, body)
             except RpcError as error:
-                if error.code != UNAVAILABLE or time.monotonic() > until_s:
+                if error.code != UNAVAILABLE or time.monotonic() > deadline_s:
                     raise
             await asyncio.sleep(self._endpoints.patience.pause_s)
 
-    async def _least(self) -> int:
-        if self._begun < 0:
-            self._begun = await self._height()
-        return max(self._begun, self._checker.height)
+    async def _min_height(self) -> int:
+        if self._start_height < 0:
+            self._start_height = await self._fetch_height()
+        return max(self._start_height, self._checker.height)
 
-    async def _first(self, path: str, body: bytes) -> Any:
+    async def _post_to_first(self, path: str, body: bytes) -> Any:
         """Send a request to each instance in turn and return the first result."""
-        trouble: Exception | None = None
+        failure: Exception | None = None
         for endpoint in self._endpoints.ordered():
             try:
-                answer = await self._endpoints.call(
-                    endpoint, "POST", path, body=body, timeout_s=ANSWER_S
+                response = await self._endpoints.call(
+                    endpoint, "POST", path, body=body, timeout_s=REQUEST_TIMEOUT_S
                 )
-                found = _result(answer)
-            except Silent as silent:
-                self._endpoints.silent(endpoint, silent)
-                trouble = trouble or Unreachable(f"The books service did not respond: {silent}")
+                result = _parse_rpc_result(response)
+            except Silent as no_response:
+                self._endpoints.silent(endpoint, no_response)
+                failure = failure or Unreachable(
+                    f"The books service did not respond: {no_response}"
+                )
             except RpcError as error:
                 self._endpoints.well(endpoint)
                 if error.code != UNAVAILABLE:
                     raise
-                trouble = error
+                failure = error
             except WalletError as error:
                 self._endpoints.failed(endpoint, error.message)
-                trouble = trouble or error
+                failure = failure or error
             else:
                 self._endpoints.well(endpoint)
-                return found
-        raise trouble or Unreachable("The books service did not respond.")
+                return result
+        raise failure or Unreachable("The books service did not respond.")
 
     async def get(self, path: str) -> HttpAnswer:
         """Send a GET request to each instance in turn and return the first response."""
         for endpoint in self._endpoints.ordered():
             try:
                 return await self._endpoints.call(endpoint, "GET", path)
-            except Silent as silent:
-                self._endpoints.silent(endpoint, silent)
+            except Silent as no_response:
+                self._endpoints.silent(endpoint, no_response)
         raise Unreachable("The books service did not respond.")
 
 
-def _result(answer: HttpAnswer) -> Any:
-    if answer.status != 200:
-        raise problem_of(answer)
-    document = read_json(answer, dict[str, Any])
+def _parse_rpc_result(response: HttpAnswer) -> Any:
+    if response.status != 200:
+        raise problem_of(response)
+    document = read_json(response, dict[str, Any])
     error = document.get("error")
     if error is None:
         return document.get("result")
     if not isinstance(error, dict) or not isinstance(error.get("code"), int):
-        raise Untrusted(f"{answer.node} returned a JSON-RPC error without a code")
+        raise Untrusted(f"{response.node} returned a JSON-RPC error without a code")
     raise RpcError(error["code"], str(error.get("message", "")), error.get("data"))

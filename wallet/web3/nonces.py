@@ -32,7 +32,7 @@ _last = 0
 def new_nonce(now_ms: Callable[[], int] = unix_ms) -> int:
     """Return a unique nonce that is larger than any that this process has returned before."""
     global _last  # noqa: PLW0603  # all providers of a process share it
-    drawn = (now_ms() << RANDOM_BITS) + secrets.randbelow(1 << RANDOM_BITS)
+    candidate = (now_ms() << RANDOM_BITS) + secrets.randbelow(1 << RANDOM_BITS)
     with _lock:
-        _last = max(drawn, _last + NONCE_GAP)
+        _last = max(candidate, _last + NONCE_GAP)
         return _last

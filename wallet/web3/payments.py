@@ -15,12 +15,12 @@ from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.ethereum.errors import REFUSED, RpcError
 from tallystick.network.ethereum.json_objects import (
     Document,
-    receipt_document,
-    transaction_document,
+    receipt_to_json,
+    transaction_to_json,
 )
 from tallystick.network.ethereum.ledger_port import EthereumPayment
-from tallystick.network.wire.blocks import link_of
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.blocks import compute_link
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.outcomes import FinalOutcome, Outcome, Settled, is_final
@@ -30,7 +30,7 @@ from tallystick.wallet.errors import Denied, NotAccepted, OutcomeUnknown
 if TYPE_CHECKING:
     from tallystick.network.ethereum.addresses import Holder
     from tallystick.network.ethereum.contract_calls import Order
-    from tallystick.network.ethereum.erc20 import Assets
+    from tallystick.network.ethereum.erc20 import AssetRegistry
     from tallystick.wallet.client import Wallet
 
 SENT_MAX: Final = 10_000
@@ -44,7 +44,7 @@ RECEIPT_S: Final = 1.0
 
 
 @dataclass(slots=True)
-class Sent:
+class SentPayment:
     """The state of a payment that this provider has sent."""
 
     payment: EthereumPayment
@@ -58,17 +58,17 @@ class Sent:
     another hash.
     """
     outcome: FinalOutcome | None = None
-    pursuit: asyncio.Task[Outcome] | None = field(default=None, repr=False)
+    send_task: asyncio.Task[Outcome] | None = field(default=None, repr=False)
 
 
 class Payments:
     """Sends and tracks the payments of one web3 provider."""
 
-    def __init__(self, wallet: "Wallet", assets: "Assets") -> None:
+    def __init__(self, wallet: "Wallet", assets: "AssetRegistry") -> None:
         self._wallet = wallet
         self._assets = assets
-        self._sent: BoundedCache[bytes, Sent] = BoundedCache(limit=SENT_MAX)
-        self._refused: BoundedCache[object, PaymentId] = BoundedCache(limit=SENT_MAX)
+        self._sent: BoundedCache[bytes, SentPayment] = BoundedCache(limit=SENT_MAX)
+        self._refused_ids: BoundedCache[object, PaymentId] = BoundedCache(limit=SENT_MAX)
         """The ids of payments that nodes refused. A retry reuses the id, because a node may have
         kept the signed bytes.
         """
@@ -81,40 +81,46 @@ class Payments:
         With a `nonce`, the payment is idempotent across all callers, and a repeat returns the
         original hash.
         """
-        wish = payee.account, order.asset, order.amount_minor
-        named = self._refused.pop(wish, None) if nonce is None else id_of_nonce(nonce)
-        kept: list[Signed] = []
+        payment_key = payee.account, order.asset, order.amount_minor
+        payment_id = (
+            self._refused_ids.pop(payment_key, None)
+            if nonce is None
+            else nonce_to_payment_id(nonce)
+        )
+        signed_copies: list[Signed] = []
 
         try:
-            outcome = await self._hand_over(order, payee, named, kept.append)
-        except OutcomeUnknown as unknown:
-            if not kept:  # An earlier identical payment is still held.
-                raise RpcError(REFUSED, f"{unknown.message} {unknown.hint}") from None
+            outcome = await self._submit(order, payee, payment_id, signed_copies.append)
+        except OutcomeUnknown as error:
+            if not signed_copies:  # An earlier identical payment is still held.
+                raise RpcError(REFUSED, f"{error.message} {error.hint}") from None
             outcome = None  # It may still settle. Receipt requests continue the submission.
         except (NotAccepted, Denied):
-            if nonce is None and kept:
-                self._refused.put(wish, kept[-1].reference.id)
+            if nonce is None and signed_copies:
+                self._refused_ids.put(payment_key, signed_copies[-1].reference.id)
             raise
-        signed = kept[-1] if kept else None
+        signed = signed_copies[-1] if signed_copies else None
         if outcome is None:
-            digest = present(signed, "a sent payment has no signed transaction").reference.digest
+            digest = require_present(
+                signed, "a sent payment has no signed transaction"
+            ).reference.digest
         else:
             digest = outcome.reference.digest
-        payment = _ordered_later(order, payer, payee, digest)
-        sent = Sent(payment, signed, named is not None)
+        payment = _build_pending_payment(order, payer, payee, digest)
+        sent = SentPayment(payment, signed, payment_id is not None)
         if outcome is None:
-            self._pursue(sent)
+            self._ensure_send_task(sent)
         elif is_final(outcome):
             sent.outcome = outcome
         self._sent.put(payment.digest, sent)
         return payment.digest
 
-    async def _hand_over(
+    async def _submit(
         self,
         order: "Order",
         payee: "Holder",
-        named: PaymentId | None,
-        keep: Callable[[Signed], None],
+        payment_id: PaymentId | None,
+        on_signed: Callable[[Signed], None],
     ) -> Outcome | None:
         """Submit a payment and wait until validators have accepted it. If the caller chose the
         payment's id, wait for the final outcome instead.
@@ -123,10 +129,10 @@ class Payments:
             AccountId(payee.account),
             self._wallet.terms.text(order.amount_minor, order.asset),
             order.asset,
-            id=named,
-            wait="accepted" if named is None else "final",
+            id=payment_id,
+            wait="accepted" if payment_id is None else "final",
             timeout_s=ACCEPTED_S,
-            keep=keep,
+            keep=on_signed,
         )
 
     def transaction(self, digest: bytes) -> Document | None:
@@ -136,9 +142,9 @@ class Payments:
         sent = self._sent.get(digest)
         if sent is None or sent.outcome is not None:
             return None
-        return transaction_document(sent.payment, self._assets, pending=True)
+        return transaction_to_json(sent.payment, self._assets, pending=True)
 
-    def is_ours(self, digest: bytes) -> bool:
+    def is_tracked(self, digest: bytes) -> bool:
         """Return whether this provider sent the transaction and still tracks it."""
         return digest in self._sent
 
@@ -148,41 +154,41 @@ class Payments:
         """
         sent = self._sent[digest]
         if sent.outcome is None:
-            pursuit = self._pursue(sent)
-            await asyncio.wait({pursuit}, timeout=RECEIPT_S)
-            if not pursuit.done():
+            send_task = self._ensure_send_task(sent)
+            await asyncio.wait({send_task}, timeout=RECEIPT_S)
+            if not send_task.done():
                 return None
-            sent.pursuit = None  # If the task failed, the next request starts a new one.
-            outcome = pursuit.result()
+            sent.send_task = None  # If the task failed, the next request starts a new one.
+            outcome = send_task.result()
             if sent.named and sent.signed is not None:
                 outcome = await self._wallet.first_outcome(decode(sent.signed.raw), outcome)
             if not is_final(outcome):
                 return None
             sent.outcome = outcome
-        return receipt_document(_ordered(sent.payment, sent.outcome), self._assets)
+        return receipt_to_json(_with_block_fields(sent.payment, sent.outcome), self._assets)
 
-    def _pursue(self, sent: Sent) -> asyncio.Task[Outcome]:
-        if sent.pursuit is None:
-            signed = present(sent.signed, "a pending payment has no signed transaction")
-            sent.pursuit = asyncio.create_task(self._wallet.send(signed))
-        return sent.pursuit
+    def _ensure_send_task(self, sent: SentPayment) -> asyncio.Task[Outcome]:
+        if sent.send_task is None:
+            signed = require_present(sent.signed, "a pending payment has no signed transaction")
+            sent.send_task = asyncio.create_task(self._wallet.send(signed))
+        return sent.send_task
 
     async def close(self) -> None:
         """Stop tracking pending payments. Those already submitted can still settle."""
-        pursuits = [each.pursuit for each in self._sent.values() if each.pursuit is not None]
-        for each in pursuits:
-            each.cancel()
-        await asyncio.gather(*pursuits, return_exceptions=True)
+        tasks = [sent.send_task for sent in self._sent.values() if sent.send_task is not None]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def id_of_nonce(nonce: int) -> PaymentId:
+def nonce_to_payment_id(nonce: int) -> PaymentId:
     """Convert an Ethereum nonce to a payment id."""
     if not 0 <= nonce < 2**64:
         raise RpcError(REFUSED, "The nonce must be less than 2**64.")
     return PaymentId(nonce.to_bytes(32))
 
 
-def _ordered_later(
+def _build_pending_payment(
     order: "Order", payer: "Holder", payee: "Holder", digest: bytes
 ) -> EthereumPayment:
     """Build a pending payment, with placeholders for its block fields."""
@@ -200,7 +206,7 @@ def _ordered_later(
     )
 
 
-def _ordered(payment: EthereumPayment, outcome: FinalOutcome) -> EthereumPayment:
+def _with_block_fields(payment: EthereumPayment, outcome: FinalOutcome) -> EthereumPayment:
     """Fill in a payment's block fields from its outcome. Raise `RpcError` if it was never
     ordered.
     """
@@ -217,7 +223,7 @@ def _ordered(payment: EthereumPayment, outcome: FinalOutcome) -> EthereumPayment
         digest=outcome.reference.digest,
         height=receipt.outcome.height,
         index=receipt.outcome.index,
-        link=link_of(header, receipt.block.result),
+        link=compute_link(header, receipt.block.result),
         time_ms=header.time_ms,
         settled=isinstance(outcome, Settled),
         reason=receipt.outcome.reason,

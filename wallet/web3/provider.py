@@ -14,8 +14,8 @@ from web3.providers import JSONBaseProvider
 from web3.providers.async_base import AsyncJSONBaseProvider
 from web3.types import RPCEndpoint, RPCResponse
 
-from tallystick.network.ethereum.erc20 import Assets
-from tallystick.network.ethereum.hex_encoding import address
+from tallystick.network.ethereum.erc20 import AssetRegistry
+from tallystick.network.ethereum.hex_encoding import format_address
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.web3.session import Session
@@ -26,7 +26,7 @@ class Contracts(Mapping[str, str]):
     genesis.
     """
 
-    def __init__(self, assets: Assets, learn: Callable[[bool], None]) -> None:
+    def __init__(self, assets: AssetRegistry, learn: Callable[[bool], None]) -> None:
         """Create the mapping from asset codes to contract addresses.
 
         The callback `learn(needed)` refreshes the asset list from the network. If `needed` is True,
@@ -41,7 +41,7 @@ class Contracts(Mapping[str, str]):
             self._learn(True)
         if code not in self._assets.exponents:
             raise KeyError(code)
-        return address(self._assets.contract(code))
+        return format_address(self._assets.contract_address(code))
 
     def __iter__(self) -> Iterator[str]:
         self._learn(False)
@@ -92,7 +92,7 @@ class Provider(JSONBaseProvider):
         """
         self._loop: asyncio.AbstractEventLoop | None = None
         self._starting = threading.Lock()
-        atexit.register(_close, weakref.ref(self))
+        atexit.register(_close_at_exit, weakref.ref(self))
 
     def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
         """Handle one JSON-RPC request. web3.py calls this method.
@@ -108,7 +108,7 @@ class Provider(JSONBaseProvider):
             ConnectionError: No server could be reached. Nothing was sent.
         """
         body = self.encode_rpc_request(method, params)
-        return cast("RPCResponse", self._run(self._session.answer(body)))
+        return cast("RPCResponse", self._run_blocking(self._session.answer(body)))
 
     def make_batch_request(self, requests: Sequence[tuple[RPCEndpoint, Any]]) -> list[RPCResponse]:
         """Handle several JSON-RPC requests concurrently.
@@ -122,12 +122,12 @@ class Provider(JSONBaseProvider):
         Raises:
             ConnectionError: No server could be reached for one of the requests.
         """
-        bodies = [self.encode_rpc_request(*each) for each in requests]
+        bodies = [self.encode_rpc_request(*request) for request in requests]
 
-        async def answers() -> list[dict[str, Any]]:
+        async def handle_all() -> list[dict[str, Any]]:
             return list(await asyncio.gather(*map(self._session.answer, bodies)))
 
-        return cast("list[RPCResponse]", self._run(answers()))
+        return cast("list[RPCResponse]", self._run_blocking(handle_all()))
 
     def close(self) -> None:
         """Close all connections. The connections are also closed automatically when the program
@@ -144,19 +144,19 @@ class Provider(JSONBaseProvider):
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _learn_assets(self, needed: bool) -> None:
-        self._run(self._session.learn_assets(needed))
+    def _learn_assets(self, is_required: bool) -> None:
+        self._run_blocking(self._session.refresh_assets(is_required))
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run_blocking(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the provider's background thread, which starts with the first
         request.
         """
         with self._starting:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
-                threading.Thread(target=_live, args=(self._loop,), daemon=True).start()
+                threading.Thread(target=_run_loop, args=(self._loop,), daemon=True).start()
             loop = self._loop
-        return asyncio.run_coroutine_threadsafe(work, loop).result()
+        return asyncio.run_coroutine_threadsafe(coroutine, loop).result()
 
 
 class AsyncProvider(AsyncJSONBaseProvider):
@@ -199,7 +199,7 @@ class AsyncProvider(AsyncJSONBaseProvider):
         Raises:
             ConnectionError: Neither the nodes nor the books service returned the list.
         """
-        await self._session.learn_assets(needed=True)
+        await self._session.refresh_assets(required=True)
 
     async def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
         """Handle one JSON-RPC request. web3.py calls this method.
@@ -231,20 +231,20 @@ class AsyncProvider(AsyncJSONBaseProvider):
         Raises:
             ConnectionError: No server could be reached for one of the requests.
         """
-        found = await asyncio.gather(*(self.make_request(*each) for each in requests))
-        return list(found)
+        responses = await asyncio.gather(*(self.make_request(*request) for request in requests))
+        return list(responses)
 
     async def disconnect(self) -> None:
         """Close all connections."""
         await self._session.close()
 
 
-def _live(loop: asyncio.AbstractEventLoop) -> None:
+def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
     loop.run_forever()
     loop.close()
 
 
-def _close(provider: "weakref.ref[Provider]") -> None:
-    found = provider()
-    if found is not None:
-        found.close()
+def _close_at_exit(provider_ref: "weakref.ref[Provider]") -> None:
+    instance = provider_ref()
+    if instance is not None:
+        instance.close()

@@ -10,12 +10,12 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from tallystick.network.ethereum import erc20
 from tallystick.network.ethereum.errors import RpcError
-from tallystick.network.ethereum.hex_encoding import data_from, quantity_from
+from tallystick.network.ethereum.hex_encoding import parse_data, parse_quantity
 from tallystick.network.ethereum.json_objects import ZERO_ADDRESS
 from tallystick.network.ethereum.ledger_port import LEG_STRIDE, EthereumPayment
 from tallystick.network.proofs.payment_events import PaymentKind, decode_payment_event
 from tallystick.network.proofs.receipts import Receipt, Status
-from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.errors import Untrusted
@@ -57,31 +57,31 @@ class Proven:
     """Every (account, address) pair that remains to be verified."""
 
 
-def proven(told: ReportedPayment, receipt: Receipt | None) -> Proven:
+def rebuild_from_receipt(reported: ReportedPayment, receipt: Receipt | None) -> Proven:
     """Rebuild a reported payment from its verified receipt, or raise `Untrusted`."""
-    if receipt is None or receipt.outcome.digest != told.digest:
+    if receipt is None or receipt.outcome.digest != reported.digest:
         raise Untrusted(_MISMATCH)
     outcome, header = receipt.outcome, receipt.block.header
     event = decode_payment_event(decode(receipt.transaction), outcome)
     legs, settled = {leg.number: leg for leg in event.legs}, outcome.status == Status.SETTLED
-    numbers = [each.number for each in told.legs]
+    numbers = [reported_leg.number for reported_leg in reported.legs]
     if not legs or numbers != sorted(legs.keys() & numbers):
         raise Untrusted(_MISMATCH)
     # Status 0 would mean failure, but the payment may still settle.
     if not outcome.final:
         raise Untrusted("the books service reported a held payment as final")
-    if settled and not told.legs:
+    if settled and not reported.legs:
         raise Untrusted("the books service returned a settled payment without its event")
-    shown = told.legs or [ReportedLeg(min(legs), legs[min(legs)].payee or NO_ACCOUNT)]
-    first = legs[shown[0].number]
+    reported_legs = reported.legs or [ReportedLeg(min(legs), legs[min(legs)].payee or NO_ACCOUNT)]
+    first_leg = legs[reported_legs[0].number]
     payments = [
         EthereumPayment(
-            digest=told.digest,
+            digest=reported.digest,
             height=outcome.height,
             index=outcome.index,
-            link=link_of(header, receipt.block.result),
+            link=compute_link(header, receipt.block.result),
             time_ms=header.time_ms,
-            payer=told.payer or first.payer,
+            payer=reported.payer or first_leg.payer,
             payee=ZERO_ADDRESS if event.kind is PaymentKind.REDEMPTION else payee,
             asset=legs[number].asset,
             amount_minor=legs[number].amount_minor,
@@ -90,45 +90,47 @@ def proven(told: ReportedPayment, receipt: Receipt | None) -> Proven:
             leg=number,
             reason=outcome.reason,
         )
-        for number, payee in shown
+        for number, payee in reported_legs
     ]
-    owners: set[tuple[bytes, bytes]] = {(first.payer, payments[0].payer)}
-    owners |= {(account, payee) for number, payee in shown if (account := legs[number].payee)}
+    owners: set[tuple[bytes, bytes]] = {(first_leg.payer, payments[0].payer)}
+    owners |= {
+        (account, payee) for number, payee in reported_legs if (account := legs[number].payee)
+    }
     payment = replace(payments[0], further_legs=tuple(payments[1:]))
-    return Proven(payment, first.payer, first.payee or NO_ACCOUNT, frozenset(owners))
+    return Proven(payment, first_leg.payer, first_leg.payee or NO_ACCOUNT, frozenset(owners))
 
 
-def of_receipt(document: Any) -> ReportedPayment:
+def parse_receipt(document: Any) -> ReportedPayment:
     """Parse an Ethereum receipt."""
-    legs = [_leg_of(log) for log in document["logs"]]
-    digest = data_from(document["transactionHash"], "hash", 32)
-    return ReportedPayment(digest, data_from(document["from"], "from", 20), legs)
+    legs = [_parse_leg(log) for log in document["logs"]]
+    digest = parse_data(document["transactionHash"], "hash", 32)
+    return ReportedPayment(digest, parse_data(document["from"], "from", 20), legs)
 
 
-def of_transaction(document: Any) -> ReportedPayment:
+def parse_transaction(document: Any) -> ReportedPayment:
     """Parse an Ethereum transaction."""
-    (payee,) = erc20.call_from(data_from(document["input"], "input")).addresses
-    leg = ReportedLeg(quantity_from(document.get("leg", 0), "leg"), payee)
-    digest = data_from(document["hash"], "hash", 32)
-    return ReportedPayment(digest, data_from(document["from"], "from", 20), [leg])
+    (payee,) = erc20.decode_call(parse_data(document["input"], "input")).addresses
+    leg = ReportedLeg(parse_quantity(document.get("leg", 0), "leg"), payee)
+    digest = parse_data(document["hash"], "hash", 32)
+    return ReportedPayment(digest, parse_data(document["from"], "from", 20), [leg])
 
 
-def of_log(document: Any) -> ReportedPayment:
+def parse_log(document: Any) -> ReportedPayment:
     """Parse a `Transfer` event."""
-    payer = _address_in(document["topics"][PAYER])
-    digest = data_from(document["transactionHash"], "hash", 32)
-    return ReportedPayment(digest, None if payer == ZERO_ADDRESS else payer, [_leg_of(document)])
+    payer = _topic_to_address(document["topics"][PAYER])
+    digest = parse_data(document["transactionHash"], "hash", 32)
+    return ReportedPayment(digest, None if payer == ZERO_ADDRESS else payer, [_parse_leg(document)])
 
 
-def place_of(document: Any) -> Place:
+def parse_position(document: Any) -> Place:
     """Parse the position of a receipt, transaction or event."""
     return (
-        quantity_from(document["blockNumber"], "height"),
-        quantity_from(document["transactionIndex"], "index"),
+        parse_quantity(document["blockNumber"], "height"),
+        parse_quantity(document["transactionIndex"], "index"),
     )
 
 
-def parsed(parse: Callable[[Any], T], document: Any) -> T:
+def parse_or_raise(parse: Callable[[Any], T], document: Any) -> T:
     """Apply one of this module's parsers, or raise `Untrusted` if the document is malformed."""
     try:
         return parse(document)
@@ -136,10 +138,10 @@ def parsed(parse: Callable[[Any], T], document: Any) -> T:
         raise Untrusted("the books service returned a malformed payment") from None
 
 
-def _leg_of(log: Any) -> ReportedLeg:
-    number = quantity_from(log.get("logIndex", 0), "logIndex") // LEG_STRIDE
-    return ReportedLeg(number, _address_in(log["topics"][PAYEE]))
+def _parse_leg(log: Any) -> ReportedLeg:
+    number = parse_quantity(log.get("logIndex", 0), "logIndex") // LEG_STRIDE
+    return ReportedLeg(number, _topic_to_address(log["topics"][PAYEE]))
 
 
-def _address_in(topic: Any) -> bytes:
-    return data_from(topic, "topic", 32)[12:]
+def _topic_to_address(topic: Any) -> bytes:
+    return parse_data(topic, "topic", 32)[12:]

@@ -11,22 +11,30 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from tallystick.network.ethereum import contract_calls
-from tallystick.network.ethereum.addresses import Holder, address_of
-from tallystick.network.ethereum.erc20 import Assets, Function, number
+from tallystick.network.ethereum.addresses import Holder, derive_address
+from tallystick.network.ethereum.erc20 import AssetRegistry, Function, number
 from tallystick.network.ethereum.errors import REFUSED, REVERTED, UNAVAILABLE, RpcError
-from tallystick.network.ethereum.filters import Filters, Question, filter_from
+from tallystick.network.ethereum.filters import FilterQuery, FilterRegistry, parse_filter_param
 from tallystick.network.ethereum.hex_encoding import (
-    address,
-    data,
-    data_from,
-    quantity,
-    quantity_from,
+    encode_data,
+    encode_quantity,
+    format_address,
+    parse_data,
+    parse_quantity,
 )
-from tallystick.network.ethereum.json_rpc import answer_to, params_of, request_from
-from tallystick.network.ethereum.methods import NEEDS_LEDGER, Methods, not_offered
+from tallystick.network.ethereum.json_rpc import (
+    build_response,
+    get_positional_params,
+    parse_request,
+)
+from tallystick.network.ethereum.methods import (
+    NEEDS_LEDGER,
+    MethodDispatcher,
+    unsupported_method_error,
+)
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.text_checks import is_code
-from tallystick.wallet.argument_checks import account_from
+from tallystick.network.wire.text_checks import is_valid_code
+from tallystick.wallet.argument_checks import parse_account_id
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.errors import (
@@ -40,7 +48,7 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.app_token import AppToken
-from tallystick.wallet.transport.books_shards import books_endpoints
+from tallystick.wallet.transport.books_shards import create_books_endpoints
 from tallystick.wallet.transport.endpoints import PATIENCE, Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.web3.address_owners import AddressVerifier
@@ -49,54 +57,54 @@ from tallystick.wallet.web3.nonces import new_nonce
 from tallystick.wallet.web3.payments import Payments
 from tallystick.wallet.web3.verified_reads import ProvenReads
 
-_SECRET: Final = re.compile(r"(0x)?[0-9a-fA-F]{64}")
+_PRIVATE_KEY_PATTERN: Final = re.compile(r"(0x)?[0-9a-fA-F]{64}")
 
 
-def signer_from(given: object) -> Signer:
+def to_signer(value: object) -> Signer:
     """Return a `Signer` for an eth-account account, a private key (bytes or hex) or a signer.
 
     Raise `BadKeystore` for anything else, without including the value in the message.
     """
-    if isinstance(given, str):
-        if _SECRET.fullmatch(given.strip()):
-            return LocalSigner(bytes.fromhex(given.strip().removeprefix("0x")))
-    elif isinstance(given, bytes):
-        return LocalSigner(bytes(given))
-    elif isinstance(key := getattr(given, "key", None), bytes):
+    if isinstance(value, str):
+        if _PRIVATE_KEY_PATTERN.fullmatch(value.strip()):
+            return LocalSigner(bytes.fromhex(value.strip().removeprefix("0x")))
+    elif isinstance(value, bytes):
+        return LocalSigner(bytes(value))
+    elif isinstance(key := getattr(value, "key", None), bytes):
         if len(key) == 32:  # eth-account's LocalAccount exposes its private key as `key`.
             return LocalSigner(bytes(key))
-        if isinstance(getattr(given, "sign", None), _METHOD):
-            return given  # type: ignore[return-value]  # a signer of ours, or one with its interface
+        if isinstance(getattr(value, "sign", None), _METHOD_TYPE):
+            return value  # type: ignore[return-value]  # a signer of ours, or one with its interface
     raise BadKeystore(
         "the signer must be a private key, or an account that holds one",
         hint="Pass eth_account's Account.from_key(…), a tallystick.LocalSigner, or the private key as hex.",
     )
 
 
-class _Bound:
+class _MethodProbe:
     def method(self) -> None: ...
 
 
-_METHOD: Final = type(_Bound().method)
+_METHOD_TYPE: Final = type(_MethodProbe().method)
 
 
 if TYPE_CHECKING:
     pass
 
-Work = Callable[[Sequence[Any]], Awaitable[Any]]
+RpcHandler = Callable[[Sequence[Any]], Awaitable[Any]]
 
-_NEVER: Final = frozenset({"eth_accounts", "web3_clientVersion"})
-"""Methods that must bypass `Methods.at_once`, because they depend on the signer or on whether the
-books service is reachable.
+_DYNAMIC_METHODS: Final = frozenset({"eth_accounts", "web3_clientVersion"})
+"""Methods that must bypass `MethodDispatcher.dispatch_without_ledger`, because they depend on the
+signer or on whether the books service is reachable.
 """
 
-HEIGHT_S: Final = 0.5
+HEIGHT_TIMEOUT_S: Final = 0.5
 """Timeout in seconds for fetching the ledger's height from the nodes."""
-ASSETS_KNOWN_S: Final = 10.0
+ASSETS_CACHE_S: Final = 10.0
 """Seconds for which the asset list is cached, unless an unknown asset is requested."""
-MARK_BYTES: Final = 8
+FILTER_SALT_BYTES: Final = 8
 """Random bytes in a filter id, so that identical filters get different ids."""
-_NOW: Final = (None, "latest", "pending", "safe", "finalized")
+_LATEST_BLOCK_TAGS: Final = (None, "latest", "pending", "safe", "finalized")
 
 
 class Session:
@@ -111,75 +119,77 @@ class Session:
         patience: Timeouts = PATIENCE,
     ) -> None:
         """Load the network file without opening a connection."""
-        key = None if signer is None else signer_from(signer)
-        self._wallet = Wallet(network, key, token=token, patience=patience)
-        self._account = None if account is None else account_from(account)
-        self._key_address = None if key is None else address_of(key.key)
+        key_signer = None if signer is None else to_signer(signer)
+        self._wallet = Wallet(network, key_signer, token=token, patience=patience)
+        self._account = None if account is None else parse_account_id(account)
+        self._key_address = None if key_signer is None else derive_address(key_signer.key)
         self._payer: Holder | None = None
-        self.assets = Assets(self._wallet.network.genesis)
-        self._methods = Methods(self.assets, "", bytes)
-        known = self._wallet.network
-        endpoints = books_endpoints(self._wallet.endpoints, known.books_instances)
+        self.assets = AssetRegistry(self._wallet.network.genesis)
+        self._methods = MethodDispatcher(self.assets, "", bytes)
+        network_file = self._wallet.network
+        endpoints = create_books_endpoints(self._wallet.endpoints, network_file.books_instances)
         self._endpoints = endpoints
-        height = partial(self._wallet.reader.height, HEIGHT_S)
-        self._books = EthereumBooks(endpoints, self._wallet.checker, height)
-        self._owners = AddressVerifier(self._wallet, self._books)
-        self._proven = ProvenReads(self._wallet, self._books, self._owners, self.assets)
+        fetch_height = partial(self._wallet.reader.height, HEIGHT_TIMEOUT_S)
+        self._books = EthereumBooks(endpoints, self._wallet.checker, fetch_height)
+        self._address_verifier = AddressVerifier(self._wallet, self._books)
+        self._proven_reads = ProvenReads(
+            self._wallet, self._books, self._address_verifier, self.assets
+        )
         self._payments = Payments(self._wallet, self.assets)
-        self._filters = Filters()
-        self._assets_s = float("-inf")
-        self._ours: Mapping[str, Work] = {
-            "eth_accounts": self._accounts,
-            "eth_call": self._call,
-            "eth_estimateGas": self._estimate,
-            "eth_blockNumber": self._proven.number,
-            "eth_getBlockByHash": partial(self._proven.block, "eth_getBlockByHash"),
-            "eth_getBlockByNumber": partial(self._proven.block, "eth_getBlockByNumber"),
-            "eth_getBlockReceipts": self._proven.block_receipts,
-            "eth_getFilterChanges": self._changes,
-            "eth_getFilterLogs": self._filter_logs,
-            "eth_getLogs": self._proven.logs,
-            "eth_getTransactionByHash": self._transaction,
-            "eth_getTransactionCount": self._count,
-            "eth_getTransactionReceipt": self._receipt,
-            "eth_newBlockFilter": partial(self._new_filter, "eth_newBlockFilter"),
-            "eth_newFilter": partial(self._new_filter, "eth_newFilter"),
-            "eth_sendTransaction": self._send,
-            "eth_uninstallFilter": self._end_filter,
+        self._filters = FilterRegistry()
+        self._assets_fetched_s = float("-inf")
+        self._handlers: Mapping[str, RpcHandler] = {
+            "eth_accounts": self._list_accounts,
+            "eth_call": self._call_contract,
+            "eth_estimateGas": self._estimate_gas,
+            "eth_blockNumber": self._proven_reads.get_block_number,
+            "eth_getBlockByHash": partial(self._proven_reads.block, "eth_getBlockByHash"),
+            "eth_getBlockByNumber": partial(self._proven_reads.block, "eth_getBlockByNumber"),
+            "eth_getBlockReceipts": self._proven_reads.get_block_receipts,
+            "eth_getFilterChanges": self._get_filter_changes,
+            "eth_getFilterLogs": self._get_filter_logs,
+            "eth_getLogs": self._proven_reads.logs,
+            "eth_getTransactionByHash": self._get_transaction,
+            "eth_getTransactionCount": self._get_transaction_count,
+            "eth_getTransactionReceipt": self._get_receipt,
+            "eth_newBlockFilter": partial(self._create_filter, "eth_newBlockFilter"),
+            "eth_newFilter": partial(self._create_filter, "eth_newFilter"),
+            "eth_sendTransaction": self._send_transaction,
+            "eth_uninstallFilter": self._uninstall_filter,
         }
 
     async def answer(self, body: bytes) -> dict[str, Any]:
         """Handle one JSON-RPC request and return its response. Raise `ConnectionError` if no server
         could be reached; nothing was sent in that case.
         """
-        request = request_from(body)
+        request = parse_request(body)
         try:
-            result = await self._result(request.method, params_of(request))
+            result = await self._dispatch(request.method, get_positional_params(request))
         except RpcError as error:
-            return answer_to(request.id, error)
+            return build_response(request.id, error)
         except Unreachable as error:
             raise ConnectionError(error.message) from error
         except WalletError as error:
-            return answer_to(request.id, RpcError(REFUSED, error.message))
-        return answer_to(request.id, result)
+            return build_response(request.id, RpcError(REFUSED, error.message))
+        return build_response(request.id, result)
 
-    async def learn_assets(self, needed: bool) -> None:
+    async def refresh_assets(self, required: bool) -> None:
         """Refresh the list of assets added since genesis.
 
-        With `needed`, always refresh and raise `ConnectionError` on failure. Otherwise refresh only
-        if the cache has expired, and ignore failures.
+        With `required`, always refresh and raise `ConnectionError` on failure. Otherwise refresh
+        only if the cache has expired, and ignore failures.
         """
-        if not needed and time.monotonic() - self._assets_s < ASSETS_KNOWN_S:
+        if not required and time.monotonic() - self._assets_fetched_s < ASSETS_CACHE_S:
             return
         try:
-            self.assets.learn(await self._added_assets())
+            self.assets.register(await self._fetch_asset_codes())
         except (RpcError, WalletError) as error:
-            if needed:
-                sentence = f"Could not fetch the list of assets: {error.sentence}"
-                raise ConnectionError(sentence) from error
-        self._assets_s = time.monotonic()
+            if required:
+                message = f"Could not fetch the list of assets: {error.sentence}"
+                raise ConnectionError(message) from error
+        self._assets_fetched_s = time.monotonic()
 
-    async def _added_assets(self) -> Sequence[str]:
+    async def _fetch_asset_codes(self) -> Sequence[str]:
         """Fetch the network's current asset codes, verified by a node's proof. If that fails, for
         example because the access token may not read from nodes, ask the books service instead.
 
@@ -190,52 +200,56 @@ class Session:
             await self._wallet.learn_assets()
             return tuple(self._wallet.terms.exponents)
         except WalletError:
-            told = await self._books.ask("tallystick_assets", [])
-        if not isinstance(told, list) or not all(isinstance(each, str) for each in told):
+            codes = await self._books.ask("tallystick_assets", [])
+        if not isinstance(codes, list) or not all(isinstance(code, str) for code in codes):
             raise Untrusted("the books service returned a malformed list of assets")
-        return list(filter(is_code, told))
+        return list(filter(is_valid_code, codes))
 
     async def close(self) -> None:
         await self._payments.close()
         await self._endpoints.close()
         await self._wallet.close()
 
-    async def _result(self, method: str, params: Sequence[Any]) -> Any:
-        if method not in _NEVER:
-            found = self._methods.at_once(method, params)
-            if found is not NEEDS_LEDGER:
-                return found
-        work = self._ours.get(method)
-        if work is not None:
-            return await work(params)
-        if method not in self._methods.reading and method not in _NEVER:
+    async def _dispatch(self, method: str, params: Sequence[Any]) -> Any:
+        if method not in _DYNAMIC_METHODS:
+            result = self._methods.dispatch_without_ledger(method, params)
+            if result is not NEEDS_LEDGER:
+                return result
+        handler = self._handlers.get(method)
+        if handler is not None:
+            return await handler(params)
+        if method not in self._methods.ledger_handlers and method not in _DYNAMIC_METHODS:
             # The books service's response to this method could not be verified.
-            raise not_offered(method)
+            raise unsupported_method_error(method)
         return await self._books.ask(method, params)
 
     # The paying account
 
-    async def _accounts(self, _: Sequence[Any]) -> list[str]:
-        return [] if self._key_address is None else [address((await self._own()).address)]
+    async def _list_accounts(self, _: Sequence[Any]) -> list[str]:
+        return (
+            []
+            if self._key_address is None
+            else [format_address((await self._resolve_payer()).address)]
+        )
 
-    async def _own(self) -> Holder:
+    async def _resolve_payer(self) -> Holder:
         """Look up, verify and cache the account that this provider pays from."""
         if self._payer is None:
             if self._key_address is None:
                 raise RpcError(
                     REFUSED, "This provider is read-only because it has no key. Pass a signer."
                 )
-            account = None if self._account is None else data(self._account)
-            asked = [data(self._key_address), account]
+            account = None if self._account is None else encode_data(self._account)
+            params = [encode_data(self._key_address), account]
             try:
-                found = await self._books.ask("tallystick_payer", asked)
+                result = await self._books.ask("tallystick_payer", params)
             except RpcError as error:
                 if error.code != REFUSED:
                     raise
-                found = await self._asked_again("tallystick_payer", asked, error)
-            payer = await self._owners.holder(_holder(found))
+                result = await self._retry_after_catch_up("tallystick_payer", params, error)
+            payer = await self._address_verifier.verify_holder(_parse_holder(result))
             if self._account is None:
-                await self._owners.check(payer.account, self._key_address)
+                await self._address_verifier.check(payer.account, self._key_address)
             elif payer.account != self._account:
                 raise Untrusted(
                     "the books service returned a different account than the one that this web3 "
@@ -245,70 +259,75 @@ class Session:
             self._wallet.own_account = AccountId(self._payer.account)
         return self._payer
 
-    async def _as_own(self, written: Any) -> dict[str, Any]:
+    async def _set_sender(self, transaction: Any) -> dict[str, Any]:
         """Return the transaction with `from` set to the provider's account. Raise `RpcError` if it
         names another sender.
         """
-        if not isinstance(written, dict):
+        if not isinstance(transaction, dict):
             raise RpcError(REFUSED, "The transaction must be an object with `to` and `data`.")
-        named = written.get("from")
+        sender = transaction.get("from")
         if self._key_address is None:
-            return written
-        own = await self._own()
-        if named is not None and data_from(named, "from", 20) not in (
-            own.address,
+            return transaction
+        payer = await self._resolve_payer()
+        if sender is not None and parse_data(sender, "from", 20) not in (
+            payer.address,
             self._key_address,
         ):
             raise RpcError(
-                REFUSED, f"This provider signs for {address(own.address)}, not for {named}."
+                REFUSED,
+                f"This provider signs for {format_address(payer.address)}, not for {sender}.",
             )
-        return {**written, "from": data(own.address)}
+        return {**transaction, "from": encode_data(payer.address)}
 
     # Payments
 
-    async def _send(self, params: Sequence[Any]) -> str:
-        written = params[0] if params else None
-        own = await self._own()
-        to = written.get("to") if isinstance(written, dict) else None
-        if to is not None and data_from(to, "to", 20) not in self.assets.codes:
-            await self.learn_assets(needed=True)
-        order = contract_calls.order_of(self.assets, await self._as_own(written))
-        payee = await self._payee(order.payee)
-        nonce = written.get("nonce") if isinstance(written, dict) else None
-        number = None if nonce is None else quantity_from(nonce, "nonce")
-        return data(await self._payments.pay(order, own, payee, number))
+    async def _send_transaction(self, params: Sequence[Any]) -> str:
+        transaction = params[0] if params else None
+        payer = await self._resolve_payer()
+        to = transaction.get("to") if isinstance(transaction, dict) else None
+        if to is not None and parse_data(to, "to", 20) not in self.assets.codes:
+            await self.refresh_assets(required=True)
+        order = contract_calls.decode_transfer_order(
+            self.assets, await self._set_sender(transaction)
+        )
+        payee = await self._resolve_payee(order.payee)
+        nonce = transaction.get("nonce") if isinstance(transaction, dict) else None
+        nonce_value = None if nonce is None else parse_quantity(nonce, "nonce")
+        return encode_data(await self._payments.pay(order, payer, payee, nonce_value))
 
-    async def _payee(self, at: bytes) -> Holder:
+    async def _resolve_payee(self, eth_address: bytes) -> Holder:
         """Resolve an address to its account through the books service, and verify that with the
         nodes.
 
         If verification fails and the address is itself an account id, that account is used.
         """
-        told = _holder(await self._unless_behind("tallystick_payee", [data(at)]))
+        reported_holder = _parse_holder(
+            await self._call_with_catch_up("tallystick_payee", [encode_data(eth_address)])
+        )
         try:
-            return await self._owners.holder(told, at)
+            return await self._address_verifier.verify_holder(reported_holder, eth_address)
         except Untrusted:
-            if not await self._owners.exists(at):
+            if not await self._address_verifier.account_exists(eth_address):
                 raise
-        return Holder(at, at)
+        return Holder(eth_address, eth_address)
 
-    async def _count(self, params: Sequence[Any]) -> Any:
+    async def _get_transaction_count(self, params: Sequence[Any]) -> Any:
         """Handle `eth_getTransactionCount`: return a unique nonce, or the books service's count for
         an earlier block.
         """
-        if len(params) > 1 and params[1] not in _NOW:
+        if len(params) > 1 and params[1] not in _LATEST_BLOCK_TAGS:
             return await self._books.ask("eth_getTransactionCount", params)
-        data_from(params[0] if params else None, "The address", 20)
-        return quantity(new_nonce())
+        parse_data(params[0] if params else None, "The address", 20)
+        return encode_quantity(new_nonce())
 
-    async def _estimate(self, params: Sequence[Any]) -> Any:
+    async def _estimate_gas(self, params: Sequence[Any]) -> Any:
         """Handle `eth_estimateGas`, which fails with the reason if the payment would be
         rejected.
         """
-        written = await self._as_own(params[0] if params else None)
-        return await self._unless_behind("eth_estimateGas", [written])
+        transaction = await self._set_sender(params[0] if params else None)
+        return await self._call_with_catch_up("eth_estimateGas", [transaction])
 
-    async def _unless_behind(self, method: str, params: Sequence[Any]) -> Any:
+    async def _call_with_catch_up(self, method: str, params: Sequence[Any]) -> Any:
         """Call the books service and, if the call reverts, retry once the service has indexed the
         latest block.
 
@@ -319,106 +338,119 @@ class Session:
         except RpcError as error:
             if error.code != REVERTED or self._key_address is None:
                 raise
-            reverted = error
-        await self._own()
+            revert_error = error
+        await self._resolve_payer()
         await self._wallet.balance(confirmed=True)  # Updates the wallet's latest known block.
-        return await self._asked_again(method, params, reverted)
+        return await self._retry_after_catch_up(method, params, revert_error)
 
-    async def _asked_again(self, method: str, params: Sequence[Any], refusal: RpcError) -> Any:
+    async def _retry_after_catch_up(
+        self, method: str, params: Sequence[Any], original_error: RpcError
+    ) -> Any:
         """Retry a failed JSON-RPC call once the books service has indexed the latest block that the
         wallet has seen. Raise the original error if the service does not catch up.
         """
         try:
             return await self._books.ask(method, params, newest=True)
         except RpcError as error:
-            raise refusal if error.code == UNAVAILABLE else error from None
+            raise original_error if error.code == UNAVAILABLE else error from None
 
-    async def _call(self, params: Sequence[Any]) -> Any:
+    async def _call_contract(self, params: Sequence[Any]) -> Any:
         """Handle `eth_call`. A current `balanceOf` comes from a node's proof if the token may read
         that account.
         """
-        called = contract_calls.call_of(self.assets, params[0] if params else None)
-        now = len(params) < 2 or params[1] in _NOW
-        if now and called is not None and called[1].function is Function.BALANCE_OF:
-            balance_minor = await self._balance_minor(called[0], called[1].addresses[0])
+        call = contract_calls.decode_contract_call(self.assets, params[0] if params else None)
+        is_latest = len(params) < 2 or params[1] in _LATEST_BLOCK_TAGS
+        if is_latest and call is not None and call[1].function is Function.BALANCE_OF:
+            balance_minor = await self._fetch_balance_minor(call[0], call[1].addresses[0])
             if balance_minor is not None:
-                return data(number(balance_minor))
+                return encode_data(number(balance_minor))
         return await self._books.ask("eth_call", params, newest=True)
 
-    async def _balance_minor(self, asset: str, at: bytes) -> int | None:
+    async def _fetch_balance_minor(self, asset: str, eth_address: bytes) -> int | None:
         """Return the proven balance at an address, at least as recent as every block the wallet has
         seen. Return None if no node proves it.
         """
-        least = self._wallet.checker.height
+        min_height = self._wallet.checker.height
         try:
-            told = _holder(await self._books.ask("tallystick_payee", [data(at)]))
-            account = AccountId((await self._owners.holder(told, at)).account)
-            found = await self._wallet.balance(account)
-            if found.height < least:
-                found = await self._wallet.balance(account, confirmed=True)
+            reported_holder = _parse_holder(
+                await self._books.ask("tallystick_payee", [encode_data(eth_address)])
+            )
+            account = AccountId(
+                (await self._address_verifier.verify_holder(reported_holder, eth_address)).account
+            )
+            balance = await self._wallet.balance(account)
+            if balance.height < min_height:
+                balance = await self._wallet.balance(account, confirmed=True)
         except (RpcError, Denied, NotFound, NotAccepted, Unreachable):
             return None
-        return found.minor.get(asset, 0) if found.height >= least else None
+        return balance.minor.get(asset, 0) if balance.height >= min_height else None
 
     # Transactions, receipts and filters
 
-    async def _transaction(self, params: Sequence[Any]) -> Any:
-        digest = data_from(params[0] if params else None, "The hash", 32)
-        return self._payments.transaction(digest) or await self._proven.transaction(params)
+    async def _get_transaction(self, params: Sequence[Any]) -> Any:
+        digest = parse_data(params[0] if params else None, "The hash", 32)
+        return self._payments.transaction(digest) or await self._proven_reads.transaction(params)
 
-    async def _receipt(self, params: Sequence[Any]) -> Any:
-        digest = data_from(params[0] if params else None, "The hash", 32)
-        if self._payments.is_ours(digest):
+    async def _get_receipt(self, params: Sequence[Any]) -> Any:
+        digest = parse_data(params[0] if params else None, "The hash", 32)
+        if self._payments.is_tracked(digest):
             return await self._payments.receipt(digest)
-        return await self._proven.receipt(params)
+        return await self._proven_reads.receipt(params)
 
-    async def _new_filter(self, method: str, params: Sequence[Any]) -> str:
+    async def _create_filter(self, method: str, params: Sequence[Any]) -> str:
         """Create a filter and return its id, which encodes the query and its starting block. The
         books service only validates the query.
         """
         await self._books.ask(method, params)
-        height = quantity_from(await self._proven.number(()), "height")
+        height = parse_quantity(await self._proven_reads.get_block_number(()), "height")
         if method == "eth_newBlockFilter":
-            return self._filters.add(Question("blocks"), height, secrets.token_bytes(MARK_BYTES))
-        filter_ = filter_from(params[0] if params else None)
-        named = filter_.get("fromBlock")
-        if named not in _NOW:
-            first = 0 if named == "earliest" else quantity_from(named, "fromBlock")
-            height = min(first - 1, height)
-        return self._filters.add(Question("logs", filter_), height, secrets.token_bytes(MARK_BYTES))
+            return self._filters.add(
+                FilterQuery("blocks"), height, secrets.token_bytes(FILTER_SALT_BYTES)
+            )
+        filter_ = parse_filter_param(params[0] if params else None)
+        from_block = filter_.get("fromBlock")
+        if from_block not in _LATEST_BLOCK_TAGS:
+            first_height = (
+                0 if from_block == "earliest" else parse_quantity(from_block, "fromBlock")
+            )
+            height = min(first_height - 1, height)
+        return self._filters.add(
+            FilterQuery("logs", filter_), height, secrets.token_bytes(FILTER_SALT_BYTES)
+        )
 
-    async def _changes(self, params: Sequence[Any]) -> Any:
+    async def _get_filter_changes(self, params: Sequence[Any]) -> Any:
         """Handle `eth_getFilterChanges`. The cursor is stored locally, so it survives a restart or
         failover of the books service.
         """
         id_ = params[0] if params else None
-        question, after = self._filters.find(id_)
-        height, found = await self._proven.changes(question, after)
+        query, last_height = self._filters.find(id_)
+        height, changes = await self._proven_reads.poll_filter(query, last_height)
         self._filters.tell(str(id_), height)
-        return found
+        return changes
 
-    async def _filter_logs(self, params: Sequence[Any]) -> Any:
+    async def _get_filter_logs(self, params: Sequence[Any]) -> Any:
         """Handle `eth_getFilterLogs` and return all verified events since the filter's starting
         block.
         """
         id_ = params[0] if params else None
-        question, _ = self._filters.find(id_)
-        _, began = Filters().find(id_)
-        height = quantity_from(await self._proven.number(()), "height")
-        if began >= height:
+        query, _ = self._filters.find(id_)
+        _, start_height = FilterRegistry().find(id_)
+        height = parse_quantity(await self._proven_reads.get_block_number(()), "height")
+        if start_height >= height:
             return []
-        return await self._proven.logs(
-            [question.filter | {"fromBlock": hex(began + 1), "toBlock": hex(height)}]
+        return await self._proven_reads.logs(
+            [query.filter | {"fromBlock": hex(start_height + 1), "toBlock": hex(height)}]
         )
 
-    async def _end_filter(self, params: Sequence[Any]) -> bool:
-        return self._filters.end(params[0] if params else None)
+    async def _uninstall_filter(self, params: Sequence[Any]) -> bool:
+        return self._filters.uninstall(params[0] if params else None)
 
 
-def _holder(found: Any) -> Holder:
+def _parse_holder(document: Any) -> Holder:
     try:
         return Holder(
-            data_from(found["account"], "account", 20), data_from(found["address"], "address", 20)
+            parse_data(document["account"], "account", 20),
+            parse_data(document["address"], "address", 20),
         )
     except (KeyError, TypeError, RpcError):
         raise Untrusted(

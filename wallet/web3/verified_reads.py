@@ -12,23 +12,29 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from tallystick.network.ethereum.erc20 import Assets
+from tallystick.network.ethereum.erc20 import AssetRegistry
 from tallystick.network.ethereum.errors import REFUSED, RpcError
-from tallystick.network.ethereum.filters import Question
-from tallystick.network.ethereum.hex_encoding import data, data_from, quantity_from
+from tallystick.network.ethereum.filters import FilterQuery
+from tallystick.network.ethereum.hex_encoding import encode_data, parse_data, parse_quantity
 from tallystick.network.ethereum.json_objects import (
     ZERO_ADDRESS,
     Document,
-    block_document,
-    log_document,
-    receipt_document,
-    transaction_document,
+    block_to_json,
+    log_to_json,
+    receipt_to_json,
+    transaction_to_json,
 )
-from tallystick.network.wire.transactions.codec import later_kind
+from tallystick.network.wire.transactions.codec import unknown_kind_number
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.web3 import reported_payments
 from tallystick.wallet.web3.receipt_lookup import Proofs
-from tallystick.wallet.web3.reported_payments import PAYEE, PAYER, Proven, ReportedPayment, parsed
+from tallystick.wallet.web3.reported_payments import (
+    PAYEE,
+    PAYER,
+    Proven,
+    ReportedPayment,
+    parse_or_raise,
+)
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -43,71 +49,83 @@ class ProvenReads:
     """Serves JSON-RPC reads for one wallet, and verifies each result against receipts."""
 
     def __init__(
-        self, wallet: "Wallet", books: "EthereumBooks", owners: "AddressVerifier", assets: Assets
+        self,
+        wallet: "Wallet",
+        books: "EthereumBooks",
+        address_verifier: "AddressVerifier",
+        assets: AssetRegistry,
     ) -> None:
         self._wallet = wallet
         self._books = books
-        self._owners = owners
+        self._address_verifier = address_verifier
         self._assets = assets
         self._proofs = Proofs(wallet, books)
         self._height = 0
 
     async def receipt(self, params: Params) -> Document | None:
         """Handle `eth_getTransactionReceipt` and return the verified receipt, or None."""
-        found = await self._books.ask("eth_getTransactionReceipt", params, newest=True)
-        if found is None:
+        result = await self._books.ask("eth_getTransactionReceipt", params, newest=True)
+        if result is None:
             return None
-        return _about(params, _only(await self._receipts([found])), "transactionHash")
+        return _check_transaction_hash(
+            params, _require_single_result(await self._verify_receipts([result])), "transactionHash"
+        )
 
     async def transaction(self, params: Params) -> Document | None:
         """Handle `eth_getTransactionByHash` and return the verified transaction, or None."""
-        found = await self._books.ask("eth_getTransactionByHash", params, newest=True)
-        if found is None:
+        result = await self._books.ask("eth_getTransactionByHash", params, newest=True)
+        if result is None:
             return None
-        return _about(params, _only(await self._transactions([found])), "hash")
+        return _check_transaction_hash(
+            params, _require_single_result(await self._verify_transactions([result])), "hash"
+        )
 
-    async def block_receipts(self, params: Params) -> list[Document]:
+    async def get_block_receipts(self, params: Params) -> list[Document]:
         """Handle `eth_getBlockReceipts` and return the block's verified receipts."""
-        found = _list(await self._books.ask("eth_getBlockReceipts", params))
-        receipts = _in_order(await self._receipts(found), "transactionIndex")
-        asked = params[0] if params else None
-        if len({each["blockHash"] for each in receipts}) > 1 or not all(
-            _is_block(asked, each["blockHash"], each["blockNumber"]) for each in receipts
+        documents = _require_list(await self._books.ask("eth_getBlockReceipts", params))
+        receipts = _check_ledger_order(await self._verify_receipts(documents), "transactionIndex")
+        block_id = params[0] if params else None
+        if len({receipt["blockHash"] for receipt in receipts}) > 1 or not all(
+            _is_requested_block(block_id, receipt["blockHash"], receipt["blockNumber"])
+            for receipt in receipts
         ):
             raise Untrusted("the books service returned another block's receipts")
         return receipts
 
     async def logs(self, params: Params) -> list[Document]:
         """Handle `eth_getLogs` and return the verified event logs."""
-        found = _list(await self._books.ask("eth_getLogs", params, newest=True))
-        return await self._logs(found, params[0] if params else {})
+        documents = _require_list(await self._books.ask("eth_getLogs", params, newest=True))
+        return await self._verify_logs(documents, params[0] if params else {})
 
-    async def changes(self, question: Question, after: int) -> tuple[int, list[Any]]:
+    async def poll_filter(self, query: FilterQuery, after: int) -> tuple[int, list[Any]]:
         """Poll an Ethereum filter for new logs or block hashes after the given block. Return the
         last block height covered and the verified results.
         """
-        asked = [[question.kind, question.filter], hex(after)]
-        found = await self._books.ask("tallystick_changes", asked)
+        params = [[query.kind, query.filter], hex(after)]
+        result = await self._books.ask("tallystick_changes", params)
         try:
-            height, news = quantity_from(found["height"], "height"), _list(found["found"])
+            height, changes = (
+                parse_quantity(result["height"], "height"),
+                _require_list(result["found"]),
+            )
         except (KeyError, TypeError, RpcError):
             raise Untrusted(
                 "the books service returned a malformed response to a request for a filter's new "
                 "logs or blocks"
             ) from None
-        await self._reached(height)
-        if question.kind == "logs":
-            logs = await self._logs(news, question.filter)
-            if not all(after < quantity_from(each["blockNumber"], "") <= height for each in logs):
+        await self._verify_height(height)
+        if query.kind == "logs":
+            logs = await self._verify_logs(changes, query.filter)
+            if not all(after < parse_quantity(log["blockNumber"], "") <= height for log in logs):
                 raise Untrusted(
                     "the books service returned an event outside the requested block range"
                 )
             return height, logs
-        blocks = await self._proofs.blocks(range(after + 1, height + 1))
-        true = [data(blocks[each].link) for each in sorted(blocks)]
-        if blocks and true != news:
+        blocks = await self._proofs.fetch_blocks(range(after + 1, height + 1))
+        proven_hashes = [encode_data(blocks[block_height].link) for block_height in sorted(blocks)]
+        if blocks and proven_hashes != changes:
             raise Untrusted("the books service returned block hashes that do not match its proofs")
-        return height, news
+        return height, changes
 
     async def block(self, method: str, params: Params) -> Document | None:
         """Handle `eth_getBlockByNumber` and `eth_getBlockByHash`, and return the verified block or
@@ -116,81 +134,94 @@ class ProvenReads:
         If only transaction hashes are requested, they are unverified. Each transaction is verified
         when it is fetched.
         """
-        found = await self._books.ask(method, params)
-        if found is None:
+        result = await self._books.ask(method, params)
+        if result is None:
             return None
         try:
-            height, inner = quantity_from(found["number"], "number"), _list(found["transactions"])
+            height, transactions = (
+                parse_quantity(result["number"], "number"),
+                _require_list(result["transactions"]),
+            )
         except (KeyError, TypeError, RpcError):
             raise Untrusted(
                 "the books service returned a block without a valid number or transaction list"
             ) from None
-        if any(isinstance(each, dict) for each in inner):
-            inner = _in_order(await self._transactions(inner), "transactionIndex")
-        proven = await self._proofs.blocks([height])
-        if height not in proven:
+        if any(isinstance(transaction, dict) for transaction in transactions):
+            transactions = _check_ledger_order(
+                await self._verify_transactions(transactions), "transactionIndex"
+            )
+        proven_blocks = await self._proofs.fetch_blocks([height])
+        if height not in proven_blocks:
             if height and self._proofs.can_prove_blocks:
                 raise Untrusted(f"the books service returned block {height} without a proof")
             # This is genesis, or the books service is an older release.
-            return {**found, "transactions": inner}
-        true = block_document(proven[height], inner)
-        if not _is_block(params[0] if params else None, true["hash"], true["number"]):
+            return {**result, "transactions": transactions}
+        verified_block = block_to_json(proven_blocks[height], transactions)
+        if not _is_requested_block(
+            params[0] if params else None, verified_block["hash"], verified_block["number"]
+        ):
             raise Untrusted("the books service returned a different block than requested")
-        if any(each["blockHash"] != true["hash"] for each in inner if isinstance(each, dict)):
+        if any(
+            transaction["blockHash"] != verified_block["hash"]
+            for transaction in transactions
+            if isinstance(transaction, dict)
+        ):
             raise Untrusted("the books service returned another block's transactions")
-        return true
+        return verified_block
 
-    async def number(self, _: Params) -> str:
+    async def get_block_number(self, _: Params) -> str:
         """Handle `eth_blockNumber`. The height is proven to exist and never decreases."""
-        height = quantity_from(await self._books.ask("eth_blockNumber", []), "The height")
-        await self._reached(height)
+        height = parse_quantity(await self._books.ask("eth_blockNumber", []), "The height")
+        await self._verify_height(height)
         self._height = max(self._height, height)
         return hex(self._height)
 
-    async def _reached(self, height: int) -> None:
+    async def _verify_height(self, height: int) -> None:
         """Raise `Untrusted` unless the block at `height` provably exists. A client that resumed
         from a false height would miss all events up to it.
         """
         if height > self._wallet.checker.height:
-            proven = await self._proofs.blocks([height])
-            if not proven and self._proofs.can_prove_blocks:
+            proven_blocks = await self._proofs.fetch_blocks([height])
+            if not proven_blocks and self._proofs.can_prove_blocks:
                 raise Untrusted(
                     f"the books service reported height {height} without a proof of that block"
                 )
 
     # Results rebuilt from receipts
 
-    async def _receipts(self, found: Sequence[Any]) -> list[Document]:
-        payments = await self._payments(found, reported_payments.of_receipt)
+    async def _verify_receipts(self, documents: Sequence[Any]) -> list[Document]:
+        payments = await self._verify_payments(documents, reported_payments.parse_receipt)
         if payments is None:
-            return list(found)
-        return [receipt_document(each.payment, self._assets) for each in payments]
+            return list(documents)
+        return [receipt_to_json(proven.payment, self._assets) for proven in payments]
 
-    async def _transactions(self, found: Sequence[Any]) -> list[Document]:
-        payments = await self._payments(found, reported_payments.of_transaction)
+    async def _verify_transactions(self, documents: Sequence[Any]) -> list[Document]:
+        payments = await self._verify_payments(documents, reported_payments.parse_transaction)
         if payments is None:
-            return list(found)
-        return [transaction_document(each.payment, self._assets) for each in payments]
+            return list(documents)
+        return [transaction_to_json(proven.payment, self._assets) for proven in payments]
 
-    async def _logs(self, found: Sequence[Any], asked: Mapping[str, Any]) -> list[Document]:
-        payments = await self._payments(found, reported_payments.of_log)
+    async def _verify_logs(
+        self, documents: Sequence[Any], log_filter: Mapping[str, Any]
+    ) -> list[Document]:
+        payments = await self._verify_payments(documents, reported_payments.parse_log)
         if payments is None:
-            return list(found)
-        if not all(each.payment.settled for each in payments):
+            return list(documents)
+        if not all(proven.payment.settled for proven in payments):
             raise Untrusted("the books service returned an event for a payment that did not settle")
-        logs = [log_document(each.payment, self._assets) for each in payments]
+        logs = [log_to_json(proven.payment, self._assets) for proven in payments]
         for log, payment in zip(logs, payments, strict=True):
-            if not await self._fits(log, payment, asked):
+            if not await self._matches_filter(log, payment, log_filter):
                 raise Untrusted(
                     "the books service returned an event that does not match the filter"
                 )
-        for one, two in pairwise(payments):
-            if _at(one) >= _at(two):
+        for previous, current in pairwise(payments):
+            if _log_position(previous) >= _log_position(current):
                 raise Untrusted("the books service returned duplicate or out-of-order events")
         return logs
 
-    async def _payments(
-        self, documents: Sequence[Any], read: Callable[[Any], ReportedPayment]
+    async def _verify_payments(
+        self, documents: Sequence[Any], parse: Callable[[Any], ReportedPayment]
     ) -> "list[Proven] | None":
         """Verify reported payments against their receipts and return them, or None if the token
         cannot read receipts.
@@ -198,54 +229,71 @@ class ProvenReads:
         A payment is omitted if its verified receipt has a type from a newer release. Only its
         position is read, because the rest of its document may have an unknown shape.
         """
-        places = [parsed(reported_payments.place_of, each) for each in documents]
-        outcomes = await self._proofs.payments(places)
+        positions = [
+            parse_or_raise(reported_payments.parse_position, document) for document in documents
+        ]
+        outcomes = await self._proofs.payments(positions)
         if outcomes is None:
             return None
-        found = [
-            reported_payments.proven(parsed(read, document), outcomes[place].receipt)
-            for document, place in zip(documents, places, strict=True)
-            if not _is_later_kind(outcomes[place])
+        payments = [
+            reported_payments.rebuild_from_receipt(
+                parse_or_raise(parse, document), outcomes[position].receipt
+            )
+            for document, position in zip(documents, positions, strict=True)
+            if not _is_later_kind(outcomes[position])
         ]
-        named = {pair for each in found for pair in each.owners}
-        await asyncio.gather(*(self._owners.check(*each) for each in named))
-        return found
+        owners = {pair for payment in payments for pair in payment.owners}
+        await asyncio.gather(*(self._address_verifier.check(*owner) for owner in owners))
+        return payments
 
-    async def _fits(self, log: Document, proven: "Proven", asked: Mapping[str, Any]) -> bool:
+    async def _matches_filter(
+        self, log: Document, proven: "Proven", log_filter: Mapping[str, Any]
+    ) -> bool:
         """Return whether an event log matches the filter."""
-        contracts = _alternatives(asked.get("address"), 20)
-        first, last = (_number(asked.get(each)) for each in ("fromBlock", "toBlock"))
+        contracts = _parse_filter_values(log_filter.get("address"), 20)
+        from_height, to_height = (
+            _parse_block_number(log_filter.get(field)) for field in ("fromBlock", "toBlock")
+        )
         if (
-            (contracts is not None and data_from(log["address"], "address") not in contracts)
-            or (first is not None and proven.payment.height < first)
-            or (last is not None and proven.payment.height > last)
-            or asked.get("blockHash") not in (None, log["blockHash"])
+            (contracts is not None and parse_data(log["address"], "address") not in contracts)
+            or (from_height is not None and proven.payment.height < from_height)
+            or (to_height is not None and proven.payment.height > to_height)
+            or log_filter.get("blockHash") not in (None, log["blockHash"])
         ):
             return False
         accounts = {PAYER: proven.payer, PAYEE: proven.payee}
         if proven.payee == ZERO_ADDRESS:
             del accounts[PAYEE]
-        for position, topic in enumerate(asked.get("topics") or ()):
-            wanted = _alternatives(topic, 32)
-            if wanted is None or data_from(log["topics"][position], "topic") in wanted:
+        for position, topic in enumerate(log_filter.get("topics") or ()):
+            accepted = _parse_filter_values(topic, 32)
+            if accepted is None or parse_data(log["topics"][position], "topic") in accepted:
                 continue
             # Events use an account's own address, but a filter may also use its id or a newer key's
             # address.
-            others = [each[12:] for each in wanted if position in accounts and not any(each[:12])]
-            if not any([await self._owners.fits(accounts[position], each) for each in others]):
+            addresses = [
+                value[12:] for value in accepted if position in accounts and not any(value[:12])
+            ]
+            if not any(
+                [
+                    await self._address_verifier.is_owner(accounts[position], candidate)
+                    for candidate in addresses
+                ]
+            ):
                 return False
         return True
 
 
-def _at(proven: Proven) -> tuple[int, int]:
+def _log_position(proven: Proven) -> tuple[int, int]:
     return proven.payment.height, proven.payment.log_index
 
 
 def _is_later_kind(outcome: "ReceiptOutcome") -> bool:
-    return outcome.receipt is not None and later_kind(outcome.receipt.transaction) is not None
+    return (
+        outcome.receipt is not None and unknown_kind_number(outcome.receipt.transaction) is not None
+    )
 
 
-def _only(documents: Sequence[Document]) -> Document:
+def _require_single_result(documents: Sequence[Document]) -> Document:
     """Return the single JSON-RPC result for a requested transaction. Raise `RpcError` if it was
     skipped because this release cannot decode its transaction type.
     """
@@ -256,49 +304,49 @@ def _only(documents: Sequence[Document]) -> Document:
     return documents[0]
 
 
-def _list(found: Any) -> list[Any]:
-    if not isinstance(found, list):
+def _require_list(value: Any) -> list[Any]:
+    if not isinstance(value, list):
         raise Untrusted("the books service returned a result that is not a list")
-    return found
+    return value
 
 
-def _about(params: Params, document: Document, name: str) -> Document:
+def _check_transaction_hash(params: Params, document: Document, field: str) -> Document:
     """Check that a JSON-RPC result has the transaction hash that was requested, and return it.
     Raise `Untrusted` otherwise.
     """
-    if data_from(document[name], name) != data_from(params[0], "The hash", 32):
+    if parse_data(document[field], field) != parse_data(params[0], "The hash", 32):
         raise Untrusted("the books service returned a different payment than requested")
     return document
 
 
-def _is_block(asked: Any, hash_: str, number: str) -> bool:
+def _is_requested_block(block_id: Any, hash_: str, number: str) -> bool:
     """Return whether a block matches the requested hash or number. Any block matches a tag such as
     `latest`.
     """
-    if not isinstance(asked, str) or not asked.startswith("0x"):
+    if not isinstance(block_id, str) or not block_id.startswith("0x"):
         return True
-    return int(asked, 16) == int(hash_ if len(asked) == 66 else number, 16)
+    return int(block_id, 16) == int(hash_ if len(block_id) == 66 else number, 16)
 
 
-def _in_order(documents: list[Any], name: str) -> list[Any]:
+def _check_ledger_order(documents: list[Any], field: str) -> list[Any]:
     """Check that a list of JSON-RPC results is in ledger order and has no duplicates, and return
     it. Raise `Untrusted` otherwise.
     """
-    places = [quantity_from(each[name], name) for each in documents]
-    if places != sorted(set(places)):
+    positions = [parse_quantity(document[field], field) for document in documents]
+    if positions != sorted(set(positions)):
         raise Untrusted("the books service returned duplicate or out-of-order payments")
     return documents
 
 
-def _alternatives(written: Any, size: int) -> Collection[bytes] | None:
+def _parse_filter_values(field_value: Any, size: int) -> Collection[bytes] | None:
     """Return the values that one filter field accepts, or None for a wildcard."""
-    several = written if isinstance(written, list | tuple) else [written]
-    if not several or None in several:
+    values = field_value if isinstance(field_value, list | tuple) else [field_value]
+    if not values or None in values:
         return None
-    return {data_from(each, "filter", size) for each in several}
+    return {parse_data(value, "filter", size) for value in values}
 
 
-def _number(written: Any) -> int | None:
+def _parse_block_number(value: Any) -> int | None:
     """Parse a filter's block number. Return None for a tag such as `latest`."""
-    is_number = isinstance(written, int) or (isinstance(written, str) and written[:2] == "0x")
-    return quantity_from(written, "A block") if is_number else None
+    is_number = isinstance(value, int) or (isinstance(value, str) and value[:2] == "0x")
+    return parse_quantity(value, "A block") if is_number else None

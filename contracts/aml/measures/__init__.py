@@ -50,12 +50,12 @@ class RowRule(NamedTuple):
     measure: Measure
 
 
-def rule_number(source: Source, row: LimitRow) -> int:
+def encode_rule_number(source: Source, row: LimitRow) -> int:
     """Return the rule number of a row's findings: 100 × source, + 50 per customer, + measure."""
     return 100 * source + _PER_CUSTOMER * row.per_customer + row.measure
 
 
-def row_rule(number: int) -> RowRule | None:
+def decode_rule_number(number: int) -> RowRule | None:
     """Decode a finding's rule number, or return None if it is not that of a known limit row."""
     source, rest = divmod(number, 100)
     measure = MEASURES.get(rest % _PER_CUSTOMER)
@@ -64,7 +64,7 @@ def row_rule(number: int) -> RowRule | None:
     return RowRule(Source(source), rest >= _PER_CUSTOMER, measure)
 
 
-def row_fault(row: LimitRow, measures: Collection[int] = MEASURES) -> str | None:
+def find_row_error(row: LimitRow, measures: Collection[int] = MEASURES) -> str | None:
     """Return why a limit row is invalid at a level that has `measures`, or None if it is valid."""
     if row.measure not in measures:
         return f"measure {row.measure} does not exist at this protocol level"

@@ -11,11 +11,11 @@ from tallystick.network.proofs.aml_findings import Unit
 from tallystick.network.wire.transactions.controls import LimitRow
 
 
-def _balance(inputs: Inputs, row: LimitRow, _for_network: bool, attempt: Attempt) -> int:
+def _observe_balance(inputs: Inputs, row: LimitRow, _for_network: bool, attempt: Attempt) -> int:
     held_minor, is_internal = inputs.holdings(row, attempt)
     return held_minor if is_internal else held_minor + attempt.amount_minor
 
 
 BALANCE: Final = Measure(
-    5, "balance", "balance", Unit.MINOR, _balance, incoming=True, actions=NO_HOLD
+    5, "balance", "balance", Unit.MINOR, _observe_balance, incoming=True, actions=NO_HOLD
 )

@@ -15,31 +15,31 @@ from tallystick.network.proofs.control_records import Flow
 from tallystick.network.wire.transactions.controls import LimitRow, Period
 
 
-def _amount(_inputs: Inputs, _row: LimitRow, _for_network: bool, attempt: Attempt) -> int:
+def _observe_amount(_inputs: Inputs, _row: LimitRow, _for_network: bool, attempt: Attempt) -> int:
     return attempt.amount_minor
 
 
-def _count(_inputs: Inputs, _row: LimitRow, _for_network: bool, attempt: Attempt) -> int:
+def _observe_count(_inputs: Inputs, _row: LimitRow, _for_network: bool, attempt: Attempt) -> int:
     return attempt.legs
 
 
-def _total(number: int, flow: Flow, unit: Unit) -> Measure:
-    incoming, counts = flow is Flow.RECEIVED, unit is Unit.COUNT
+def _build_total_measure(number: int, flow: Flow, unit: Unit) -> Measure:
+    incoming, is_count = flow is Flow.RECEIVED, unit is Unit.COUNT
     verb = "received" if incoming else "sent"
     return Measure(
         number=number,
-        name=f"{verb}_{'count' if counts else 'amount'}",
-        noun=f"{'number of payments' if counts else 'amount'} {verb}",
+        name=f"{verb}_{'count' if is_count else 'amount'}",
+        noun=f"{'number of payments' if is_count else 'amount'} {verb}",
         unit=unit,
-        observe=_count if counts else _amount,
+        observe=_observe_count if is_count else _observe_amount,
         incoming=incoming,
         flow=flow,
-        periods=ROLLING if counts else (Period.PAYMENT, *ROLLING),
+        periods=ROLLING if is_count else (Period.PAYMENT, *ROLLING),
         actions=NO_HOLD if incoming else ANY_ACTION,
     )
 
 
-SENT_AMOUNT: Final = _total(1, Flow.SENT, Unit.MINOR)
-SENT_COUNT: Final = _total(2, Flow.SENT, Unit.COUNT)
-RECEIVED_AMOUNT: Final = _total(3, Flow.RECEIVED, Unit.MINOR)
-RECEIVED_COUNT: Final = _total(4, Flow.RECEIVED, Unit.COUNT)
+SENT_AMOUNT: Final = _build_total_measure(1, Flow.SENT, Unit.MINOR)
+SENT_COUNT: Final = _build_total_measure(2, Flow.SENT, Unit.COUNT)
+RECEIVED_AMOUNT: Final = _build_total_measure(3, Flow.RECEIVED, Unit.MINOR)
+RECEIVED_COUNT: Final = _build_total_measure(4, Flow.RECEIVED, Unit.COUNT)

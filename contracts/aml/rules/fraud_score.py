@@ -26,13 +26,13 @@ class ScoreLimit(Struct, frozen=True, gc=False):
     rule: ScoreRule
 
 
-def fraud_score(limit: ScoreLimit, score: int | None, people_decide: bool) -> Finding:
+def check_fraud_score(limit: ScoreLimit, score: int | None, has_manual_review: bool) -> Finding:
     """Compare a payment's fraud score with the configured threshold, and return whether to allow,
     report or hold the payment.
 
     This is rule R28. The finding's outcome is HOLD if the rule requires a review, REPORT if it only
     records a high score, and ALLOW otherwise. The headroom is the distance to the threshold in
-    basis points. If `people_decide` is False, the amount is not eligible for review and HOLD
+    basis points. If `has_manual_review` is False, the amount is not eligible for review and HOLD
     becomes REPORT.
     """
     rule = limit.rule
@@ -40,9 +40,9 @@ def fraud_score(limit: ScoreLimit, score: int | None, people_decide: bool) -> Fi
         observed, outcome = NO_SCORE, HOLD if rule.none_waits else ALLOW
     else:
         observed = min(score, SCORE_MAX)
-        high = HOLD if rule.high_waits else REPORT
-        outcome = high if observed >= rule.high_points else ALLOW
-    if not people_decide:
+        high_outcome = HOLD if rule.high_waits else REPORT
+        outcome = high_outcome if observed >= rule.high_points else ALLOW
+    if not has_manual_review:
         outcome = min(outcome, REPORT)
     headroom = max(0, rule.high_points - observed)
     return Finding(R28, limit.version, outcome, observed, rule.high_points, headroom)

@@ -18,7 +18,7 @@ class PaymentCap(Struct, frozen=True, gc=False):
     limit_minor: int
 
 
-def payment_cap(rule: PaymentCap | None, amount_minor: int) -> Finding:
+def check_payment_cap(rule: PaymentCap | None, amount_minor: int) -> Finding:
     """Check an amount against the per-payment cap (R01).
 
     The outcome is ALLOW up to the cap, REJECT above it, and HOLD if no cap is set. The headroom is
@@ -45,6 +45,6 @@ def check_review_limit(rule: ReviewLimit, amount_minor: int) -> Finding:
     The outcome is HOLD up to the limit and REJECT above it. The headroom is the limit minus the
     amount.
     """
-    left = rule.limit_minor - amount_minor
-    outcome = HOLD if left >= 0 else REJECT
-    return Finding(R02, rule.version, outcome, amount_minor, rule.limit_minor, max(0, left))
+    headroom = rule.limit_minor - amount_minor
+    outcome = HOLD if headroom >= 0 else REJECT
+    return Finding(R02, rule.version, outcome, amount_minor, rule.limit_minor, max(0, headroom))

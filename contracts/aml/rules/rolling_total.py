@@ -22,7 +22,7 @@ class RollingTotal(Struct, frozen=True, gc=False):
     limit_minor: int
 
 
-def rolling_total(rule: RollingTotal | None, amount_minor: int, sent_minor: int) -> Finding:
+def check_rolling_total(rule: RollingTotal | None, amount_minor: int, sent_minor: int) -> Finding:
     """Check a payment against the payer's 24-hour limit (R04).
 
     The outcome is ALLOW if the total stays within the limit, and HOLD if it does not or no limit is
@@ -36,5 +36,5 @@ def rolling_total(rule: RollingTotal | None, amount_minor: int, sent_minor: int)
     limit = rule.limit_minor
     if observed <= limit:
         return Finding(R04, rule.version, ALLOW, observed, limit, limit - observed)
-    written, headroom = min(AMOUNT_MINOR_MAX, observed), max(0, limit - sent_minor)
-    return Finding(R04, rule.version, HOLD, written, limit, headroom)
+    capped_total, headroom = min(AMOUNT_MINOR_MAX, observed), max(0, limit - sent_minor)
+    return Finding(R04, rule.version, HOLD, capped_total, limit, headroom)

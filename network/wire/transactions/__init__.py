@@ -108,7 +108,7 @@ __all__ = [
     "Witness",
     "Witnesses",
     "all_parties",
-    "parties_of",
+    "sender_and_payee",
 ]
 
 
@@ -421,7 +421,7 @@ KINDS: tuple[type[Transaction], ...] = (
 )
 
 
-def parties_of(transaction: Transaction) -> tuple[bytes, bytes]:
+def sender_and_payee(transaction: Transaction) -> tuple[bytes, bytes]:
     """Return a transaction's sender and payee. A transaction without a payee gives the sender
     twice.
 
@@ -439,10 +439,12 @@ def all_parties(transaction: Transaction) -> tuple[bytes, ...]:
     seeing the receipt would tip off its owner. Nor is the account that a `ReplaceSeed` names,
     because the receipt contains a secret.
     """
-    parties: tuple[bytes, ...] = parties_of(transaction)
+    parties: tuple[bytes, ...] = sender_and_payee(transaction)
     if isinstance(transaction, Seize):
         parties += (transaction.holder,)
     elif isinstance(transaction, Instruction):
-        parties += tuple(each for leg in transaction.legs for each in (leg.debtor, leg.creditor))
+        parties += tuple(
+            account for leg in transaction.legs for account in (leg.debtor, leg.creditor)
+        )
         parties += (transaction.capturer,) if transaction.is_authorization else ()
     return tuple(dict.fromkeys(parties))

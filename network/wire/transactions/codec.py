@@ -25,10 +25,10 @@ encode = TRANSACTION.encode
 decode = TRANSACTION.decode
 """Decodes a transaction, or raises `Refused` with OVERSIZED, MALFORMED or NON_CANONICAL."""
 
-decode_canonical = TRANSACTION.decode_own
+decode_canonical = TRANSACTION.decode_trusted
 """Like `decode`, for bytes that are known to be canonical and within the size limit."""
 
-NUMBER_OF: Final = {kind: cast("int", kind.__struct_config__.tag) for kind in KINDS}
+NUMBER_BY_KIND: Final = {kind: cast("int", kind.__struct_config__.tag) for kind in KINDS}
 """The type number of each transaction class."""
 
 KIND_NAMES: Final = dict(
@@ -70,29 +70,29 @@ ALL_KIND_NAMES: Final = KIND_NAMES | {
 }
 """The name of every transaction type that this release knows, for display and API responses."""
 
-KIND_OF: Final = {number: kind for kind, number in NUMBER_OF.items()}
+KIND_BY_NUMBER: Final = {number: kind for kind, number in NUMBER_BY_KIND.items()}
 """The transaction class for each type number."""
 
 
-def later_kind(raw: bytes) -> int | None:
+def unknown_kind_number(raw: bytes) -> int | None:
     """Return an encoded transaction's type number if this release does not know the type, else
     None.
     """
-    kind = unnamed_kind(raw)
-    return None if kind in KIND_OF else kind
+    kind = unnamed_kind_number(raw)
+    return None if kind in KIND_BY_NUMBER else kind
 
 
-def unnamed_kind(raw: bytes) -> int | None:
+def unnamed_kind_number(raw: bytes) -> int | None:
     """Return an encoded transaction's type number if proof files have no name for it, else None."""
     number = raw[3:4] if raw[:1] == b"\xdc" else raw[1:2]
     kind = int.from_bytes(number, "big")
     return kind if len(KIND_NAMES) < kind < 128 else None
 
 
-def begins_with(raw: bytes, *fields: int | bytes) -> bool:
+def starts_with_fields(raw: bytes, *fields: int | bytes) -> bool:
     """Return whether `raw` is a MessagePack array whose first elements are `fields`."""
-    head = 3 if raw[:1] == b"\xdc" else 1
-    return raw.startswith(b"".join(map(TRANSACTION.encode, fields)), head)
+    header_length = 3 if raw[:1] == b"\xdc" else 1
+    return raw.startswith(b"".join(map(TRANSACTION.encode, fields)), header_length)
 
 
 def body_id(raw: bytes) -> BodyId:
@@ -109,6 +109,6 @@ def body_ids(raws: Sequence[bytes]) -> tuple[BodyId, ...]:
     return tuple(cast("list[BodyId]", leaf_hashes(raws)))
 
 
-def kind_of(transaction: Transaction) -> int:
+def kind_number(transaction: Transaction) -> int:
     """Return a transaction's type number, which is the first element of its encoding."""
-    return NUMBER_OF[type(transaction)]
+    return NUMBER_BY_KIND[type(transaction)]

@@ -74,7 +74,9 @@ class LimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     """The account, or `NO_ACCOUNT` if the set is for a tier. Only a bank sets an account's rows."""
     rows: LimitRows
     replaces: Bytes32
-    """The digest of the current set (`control_records.set_digest`), or zeros if there is none."""
+    """The digest of the current set (`control_records.limit_set_digest`), or zeros if there is
+    none.
+    """
 
 
 class ChangePolicy(Envelope, frozen=True, tag=14):
@@ -177,7 +179,9 @@ class Assessment(NamedTuple):
         """The `Attest.value`: one 16-bit field per result, lowest first, which holds the result
         plus 1, or 0 for None.
         """
-        return sum((each + 1) << 16 * at for at, each in enumerate(self) if each is not None)
+        return sum(
+            (result + 1) << 16 * index for index, result in enumerate(self) if result is not None
+        )
 
     @classmethod
     def of(cls, value: int) -> "Assessment":
@@ -191,40 +195,40 @@ class Assessment(NamedTuple):
 NOT_ASSESSED: Final = Assessment()
 
 
-def controls_fault(transaction: ChangePolicy | LinkCustomer | Restrict | Seize) -> str | None:
+def find_controls_error(transaction: ChangePolicy | LinkCustomer | Restrict | Seize) -> str | None:
     """Return a message for the first inconsistency in the fields, or None if they are valid."""
     if isinstance(transaction, ChangePolicy):
-        return _policy_fault(transaction)
+        return _find_policy_error(transaction)
     if isinstance(transaction, LinkCustomer):
         if transaction.customer == ZERO:
             return "the customer's pseudonym must not be all zeros"
-        ascend = all(left < right for left, right in pairwise(transaction.holders))
-        return None if ascend else "holders must be unique and sorted in ascending order"
+        is_sorted = all(left < right for left, right in pairwise(transaction.holders))
+        return None if is_sorted else "holders must be unique and sorted in ascending order"
     if transaction.by_authority and transaction.reference == ZERO:
         return "the freeze authority must give the hash of its order as the reference"
-    return _restriction_fault(transaction) if isinstance(transaction, Restrict) else None
+    return _find_restriction_error(transaction) if isinstance(transaction, Restrict) else None
 
 
-def _policy_fault(change: ChangePolicy) -> str | None:
-    keys = [(each.asset, each.tier, each.holder) for each in change.limit_sets]
+def _find_policy_error(change: ChangePolicy) -> str | None:
+    keys = [(limit_set.asset, limit_set.tier, limit_set.holder) for limit_set in change.limit_sets]
     if any(left >= right for left, right in pairwise(keys)):
         return "limit_sets must be unique and sorted by asset, tier and account"
     if change.for_bank and (change.limits or change.tiers or change.assets):
         return "a bank can change only its own limit rows and roles"
     if change.for_bank and not (change.limit_sets or change.roles):
         return "the bank's change has no limit rows and no roles"
-    for each in change.limit_sets:
-        if each.holder != NO_ACCOUNT and (each.tier or not change.for_bank):
+    for limit_set in change.limit_sets:
+        if limit_set.holder != NO_ACCOUNT and (limit_set.tier or not change.for_bank):
             return "only a bank can set limit rows for an account, and their tier must be 0"
     return None
 
 
-def _restriction_fault(change: Restrict) -> str | None:
+def _find_restriction_error(change: Restrict) -> str | None:
     if change.add & change.lift or not change.add | change.lift:
         return "a restriction must add or lift at least one flag, and cannot do both to one flag"
-    blocks = bool(change.add & RestrictionFlag.BLOCK_AMOUNT)
-    if (bool(change.asset), bool(change.amount_minor)) != (blocks, blocks):
+    blocks_amount = bool(change.add & RestrictionFlag.BLOCK_AMOUNT)
+    if (bool(change.asset), bool(change.amount_minor)) != (blocks_amount, blocks_amount):
         return "give an asset and an amount if, and only if, the restriction blocks an amount"
-    if blocks and change.whole_customer:
+    if blocks_amount and change.whole_customer:
         return "an amount can be blocked on an account, but not on a customer"
     return None

@@ -1,8 +1,8 @@
 """Stateless consistency checks between the fields of a transaction.
 
 A transaction that fails is refused before ordering, with BAD_FIELD and the message from
-`field_fault`. This module does not check curve points
-(`tallystick.network.wire.keys.check_spend_key`), deadlines or anything that depends on state.
+`find_field_error`. This module does not check curve points
+(`tallystick.network.wire.keys.is_valid_spend_key`), deadlines or anything that depends on state.
 """
 
 from itertools import pairwise
@@ -11,7 +11,7 @@ from typing import TypeAlias
 from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.membership import CheckpointKey
-from tallystick.network.wire.text_checks import has_recent_unicode, is_code, is_name
+from tallystick.network.wire.text_checks import has_recent_unicode, is_valid_code, is_valid_name
 from tallystick.network.wire.transactions import (
     ActivateSpare,
     Appoint,
@@ -38,15 +38,15 @@ from tallystick.network.wire.transactions import (
     Transaction,
     Transfer,
 )
-from tallystick.network.wire.transactions.controls import controls_fault
-from tallystick.network.wire.transactions.instructions import instruction_fault
-from tallystick.network.wire.transactions.queues import queues_fault
+from tallystick.network.wire.transactions.controls import find_controls_error
+from tallystick.network.wire.transactions.instructions import find_instruction_error
+from tallystick.network.wire.transactions.queues import find_queue_transaction_error
 
-_OfAnAsset: TypeAlias = Transfer | Payment | Issue | Decide | Resolve | Redeem
+_AssetTransaction: TypeAlias = Transfer | Payment | Issue | Decide | Resolve | Redeem
 """A constant, so that `isinstance` does not rebuild the union for every payment."""
 
 
-def keys_fault(keys: tuple[bytes, ...], threshold: int) -> str | None:
+def find_keys_error(keys: tuple[bytes, ...], threshold: int) -> str | None:
     """Return an error message if an account's 33-byte keys or threshold are invalid, else None."""
     if any(left >= right for left, right in pairwise(keys)):
         return "keys must be sorted in ascending order, each key once"
@@ -55,9 +55,9 @@ def keys_fault(keys: tuple[bytes, ...], threshold: int) -> str | None:
     return None
 
 
-def members_fault(change: ChangeMembers) -> str | None:
+def find_member_change_error(change: ChangeMembers) -> str | None:
     """Return an error message if the fields of a validator set change are invalid, else None."""
-    joining, spares = [entry.id for entry in change.joining], [each.id for each in change.spares]
+    joining, spares = [entry.id for entry in change.joining], [spare.id for spare in change.spares]
     if not (change.leaving or joining or spares):
         return "nobody leaves or joins, and no spare is approved"
     for ids in (change.leaving, joining, spares):
@@ -66,15 +66,15 @@ def members_fault(change: ChangeMembers) -> str | None:
     if len({*change.leaving, *joining, *spares}) < len(change.leaving) + len(joining) + len(spares):
         return "an id stands in two lists"
     for entry in change.joining:
-        if not is_name(entry.name):
+        if not is_valid_name(entry.name):
             return f"the name of member {entry.id} has characters that do not show"
     if max([*joining, *spares], default=0) > bounds.MEMBER_ID_MAX:
         return f"a member's id is at most {bounds.MEMBER_ID_MAX}"
-    return _checkpoint_keys_fault(change.checkpoint_keys, joining)
+    return _find_checkpoint_keys_error(change.checkpoint_keys, joining)
 
 
-def _appointment_fault(appointment: Appoint) -> str | None:
-    assets = [each.asset for each in appointment.two_above]
+def _find_appointment_error(appointment: Appoint) -> str | None:
+    assets = [threshold.asset for threshold in appointment.two_above]
     if any(left >= right for left, right in pairwise(appointment.deciders)):
         return "deciders must be unique and sorted in ascending order"
     if any(left >= right for left, right in pairwise(assets)):
@@ -82,12 +82,12 @@ def _appointment_fault(appointment: Appoint) -> str | None:
     return None
 
 
-def recent_unicode_name_fault(transaction: Transaction) -> str | None:
+def find_recent_unicode_error(transaction: Transaction) -> str | None:
     """Return an error message if a joining validator's name needs Unicode newer than 14.0, else
     None.
 
     Validators on release 0.1.0 with Python 3.11 halt at a block with such a name. Nodes apply this
-    check only to client submissions; blocks are validated with `members_fault` alone.
+    check only to client submissions; blocks are validated with `find_member_change_error` alone.
     """
     if type(transaction) is not ChangeMembers:
         return None
@@ -100,20 +100,22 @@ def recent_unicode_name_fault(transaction: Transaction) -> str | None:
     return None
 
 
-def _checkpoint_keys_fault(keys: tuple[CheckpointKey, ...], joining: list[NodeId]) -> str | None:
-    if keys and [each.member for each in keys] != joining:
+def _find_checkpoint_keys_error(
+    keys: tuple[CheckpointKey, ...], joining: list[NodeId]
+) -> str | None:
+    if keys and [entry.member for entry in keys] != joining:
         return "there must be exactly one checkpoint key per joining validator, in the same order"
     return None
 
 
-def _change_fault(change: Change | ChangePolicy) -> str | None:
-    lists: tuple[tuple[str, list[tuple[int | str | bytes, ...]]], ...] = (
-        ("limits", [(each.rule, each.asset, each.tier) for each in change.limits]),
-        ("tiers", [(each.holder,) for each in change.tiers]),
-        ("assets", [(each.code,) for each in change.assets]),
-        ("roles", [(each.role,) for each in change.roles]),
+def _find_change_error(change: Change | ChangePolicy) -> str | None:
+    sort_keys: tuple[tuple[str, list[tuple[int | str | bytes, ...]]], ...] = (
+        ("limits", [(limit.rule, limit.asset, limit.tier) for limit in change.limits]),
+        ("tiers", [(tier.holder,) for tier in change.tiers]),
+        ("assets", [(asset.code,) for asset in change.assets]),
+        ("roles", [(role.role,) for role in change.roles]),
     )
-    for name, keys in lists:
+    for name, keys in sort_keys:
         if any(left >= right for left, right in pairwise(keys)):
             return f"{name} must be unique and sorted in ascending order"
     for role in change.roles:
@@ -124,41 +126,41 @@ def _change_fault(change: Change | ChangePolicy) -> str | None:
     return None
 
 
-def field_fault(transaction: Transaction) -> str | None:
+def find_field_error(transaction: Transaction) -> str | None:
     """Return a message for the first inconsistency in a transaction's fields, or None if valid."""
-    if isinstance(transaction, _OfAnAsset):
+    if isinstance(transaction, _AssetTransaction):
         # Needed only for directly constructed structs; decoding checks the full pattern.
         return (
             None
-            if is_code(transaction.asset)
+            if is_valid_code(transaction.asset)
             else "the asset code must contain only capital letters and digits"
         )
     if isinstance(transaction, OpenAccount | ReplaceKeys):
-        return keys_fault(transaction.keys, transaction.threshold)
+        return find_keys_error(transaction.keys, transaction.threshold)
     # The contract checks validator keys after it authorizes the sender. Checking them here would
     # let any sender consume 100 ms with 8 kB.
     if isinstance(transaction, ActivateSpare):
-        return _checkpoint_keys_fault(transaction.checkpoint_keys, [transaction.spare])
+        return _find_checkpoint_keys_error(transaction.checkpoint_keys, [transaction.spare])
     if isinstance(transaction, RaiseLevel):
-        members = [each.member for each in transaction.ready]
-        ascend = all(left < right for left, right in pairwise(members))
+        member_ids = [statement.member for statement in transaction.ready]
+        is_sorted = all(left < right for left, right in pairwise(member_ids))
         return (
             None
-            if ascend
+            if is_sorted
             else "readiness statements must be sorted by validator id, with no duplicates"
         )
     if isinstance(transaction, Change):
-        return _change_fault(transaction)
+        return _find_change_error(transaction)
     if isinstance(transaction, ChangePolicy):
-        return _change_fault(transaction) or controls_fault(transaction)
+        return _find_change_error(transaction) or find_controls_error(transaction)
     if isinstance(transaction, LinkCustomer | Restrict | Seize):
-        return controls_fault(transaction)
+        return find_controls_error(transaction)
     if isinstance(transaction, Instruction):
-        return instruction_fault(transaction)
+        return find_instruction_error(transaction)
     if isinstance(transaction, ManageQueue | SetCalendar | ExtendDay):
-        return queues_fault(transaction)
+        return find_queue_transaction_error(transaction)
     if isinstance(transaction, Appoint):
-        return _appointment_fault(transaction)
+        return _find_appointment_error(transaction)
     if isinstance(transaction, Attest | ReplaceSeed):
         return None
-    return members_fault(transaction)
+    return find_member_change_error(transaction)

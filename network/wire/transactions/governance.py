@@ -44,7 +44,7 @@ class NewTier(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
 
 
 class NewAsset(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """An asset to add to the ledger. `decimals_of` derives its decimal places from its code."""
+    """An asset to add to the ledger. `asset_decimals` derives its decimal places from its code."""
 
     code: AssetCode
     issuer: Annotated[int, Meta(ge=0, lt=2**32)]

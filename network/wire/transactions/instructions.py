@@ -83,7 +83,7 @@ class Instruction(Envelope, frozen=True, tag=18):
         """The amount of each leg if the sender pays it, and 0 for the counterparty's legs."""
         return tuple(leg.amount_minor if leg.debtor == self.account else 0 for leg in self.legs)
 
-    def totals(self) -> dict[str, int]:
+    def totals_by_asset(self) -> dict[str, int]:
         """Return the minor units that the sender pays, by asset code in ascending order."""
         totals: dict[str, int] = {}
         for leg in self.own_legs:
@@ -134,7 +134,7 @@ class Redeem(Envelope, frozen=True, tag=20):
     witnesses: Witnesses = ()
 
 
-def instruction_fault(instruction: Instruction) -> str | None:
+def find_instruction_error(instruction: Instruction) -> str | None:
     """Return a message for the first inconsistency in the fields, or None if they are valid."""
     legs = instruction.legs
     debtors = {leg.debtor for leg in legs}
@@ -142,7 +142,7 @@ def instruction_fault(instruction: Instruction) -> str | None:
         return "the sender must pay at least one leg, and at most one other account can pay"
     if len({(leg.creditor, leg.asset) for leg in legs}) < len(legs):
         return "a payee appears twice for one asset; combine those legs"
-    if max(instruction.totals().values()) > bounds.AMOUNT_MINOR_MAX:
+    if max(instruction.totals_by_asset().values()) > bounds.AMOUNT_MINOR_MAX:
         return "the legs of one asset add up to more than the largest amount"
     is_deal = len(debtors) == 2
     if instruction.is_authorization and len(legs) > 1:
@@ -151,19 +151,21 @@ def instruction_fault(instruction: Instruction) -> str | None:
         return "the payer cannot be the capturer of its own authorization"
     if is_deal and instruction.request == ZERO:
         return "a deal must have a name"
-    return _waiting_fault(instruction, reserves=is_deal or instruction.is_authorization)
+    return _find_pending_options_error(
+        instruction, reserves_funds=is_deal or instruction.is_authorization
+    )
 
 
-def _waiting_fault(instruction: Instruction, reserves: bool) -> str | None:
+def _find_pending_options_error(instruction: Instruction, reserves_funds: bool) -> str | None:
     options, settle_by_ms = instruction.options, instruction.settle_by_ms
-    queues = options & InstructionOption.MAY_QUEUE
-    if reserves and options:
+    may_queue = options & InstructionOption.MAY_QUEUE
+    if reserves_funds and options:
         return "an authorization or deal cannot also be held for review or queued"
-    if queues and len(instruction.legs) > 1:
+    if may_queue and len(instruction.legs) > 1:
         return "a payment that may be queued must have exactly one leg"
-    if instruction.earliest_ms and not (queues and instruction.earliest_ms <= settle_by_ms):
+    if instruction.earliest_ms and not (may_queue and instruction.earliest_ms <= settle_by_ms):
         return "earliest_ms requires a payment that may be queued, and must not exceed settle_by_ms"
-    if not settle_by_ms and (reserves or queues or options & InstructionOption.MAY_HOLD):
+    if not settle_by_ms and (reserves_funds or may_queue or options & InstructionOption.MAY_HOLD):
         return "an instruction that can be pending must have a settle_by_ms"
     if settle_by_ms > instruction.valid_until_ms + bounds.PENDING_MS_MAX:
         return "settle_by_ms must be at most 30 days after valid_until_ms"

@@ -91,55 +91,62 @@ class ExtendDay(Envelope, frozen=True, tag=23):
     witnesses: Witnesses = ()
 
 
-def date_of(number: int) -> date:
+def date_from_number(number: int) -> date:
     """Convert YYYYMMDD to a date, or raise `ValueError` if there is no such date."""
     return date(number // 10_000, number // 100 % 100, number % 100)
 
 
-def date_number(day: date) -> int:
+def date_to_number(day: date) -> int:
     """Convert a date to YYYYMMDD."""
     return day.year * 10_000 + day.month * 100 + day.day
 
 
-def queues_fault(transaction: ManageQueue | SetCalendar | ExtendDay) -> str | None:
+def find_queue_transaction_error(transaction: ManageQueue | SetCalendar | ExtendDay) -> str | None:
     """Return a message for the first inconsistency in the fields, or None if they are valid."""
     if isinstance(transaction, SetCalendar):
-        return calendar_fault(transaction.days)
+        return find_calendar_error(transaction.days)
     if isinstance(transaction, ExtendDay):
-        return _closing_fault(transaction)
+        return _find_closing_time_error(transaction)
     if transaction.priority and transaction.action != QueueAction.SET_PRIORITY:
         return "priority must be 0 unless the action sets the priority"
     return None
 
 
-def calendar_fault(days: Sequence[BusinessDay]) -> str | None:
+def find_calendar_error(days: Sequence[BusinessDay]) -> str | None:
     """Return a message that names the first impossible day, or None if the calendar is valid."""
     for day in days:
-        if fault := _closing_fault(day):
-            return fault
+        if error := _find_closing_time_error(day):
+            return error
         if day.open_ms >= day.customer_cutoff_ms:
-            return f"business day {date_of(day.date)} must open before its customer cut-off"
-    for before, after in pairwise(days):
-        first, second = date_of(before.date), date_of(after.date)
-        if first >= second:
-            return f"business day {second} follows {first}; list each date once, in ascending order"
-        if after.open_ms < before.close_ms:
-            return f"business day {second} opens before {first} has closed"
+            return (
+                f"business day {date_from_number(day.date)} must open before its customer cut-off"
+            )
+    for previous_day, next_day in pairwise(days):
+        previous_date, next_date = (
+            date_from_number(previous_day.date),
+            date_from_number(next_day.date),
+        )
+        if previous_date >= next_date:
+            return f"business day {next_date} follows {previous_date}; list each date once, in ascending order"
+        if next_day.open_ms < previous_day.close_ms:
+            return f"business day {next_date} opens before {previous_date} has closed"
     return None
 
 
-def _closing_fault(day: BusinessDay | ExtendDay) -> str | None:
+def _find_closing_time_error(day: BusinessDay | ExtendDay) -> str | None:
     try:
-        named = date_of(day.date)
+        business_date = date_from_number(day.date)
     except ValueError:
         return f"{day.date} is not a date in the form YYYYMMDD"
     if day.customer_cutoff_ms > day.interbank_cutoff_ms:
-        return f"the customer cut-off of {named} must not be later than its interbank cut-off"
-    if day.interbank_cutoff_ms > day.close_ms:
-        return f"the interbank cut-off of {named} must not be later than its close"
-    if abs(day.close_ms // _DAY_MS - (named - _EPOCH).days) > bounds.CLOSE_OFFSET_DAYS_MAX:
         return (
-            f"business day {named} must close within {bounds.CLOSE_OFFSET_DAYS_MAX} days of that "
+            f"the customer cut-off of {business_date} must not be later than its interbank cut-off"
+        )
+    if day.interbank_cutoff_ms > day.close_ms:
+        return f"the interbank cut-off of {business_date} must not be later than its close"
+    if abs(day.close_ms // _DAY_MS - (business_date - _EPOCH).days) > bounds.CLOSE_OFFSET_DAYS_MAX:
+        return (
+            f"business day {business_date} must close within {bounds.CLOSE_OFFSET_DAYS_MAX} days of that "
             "date; give instants in milliseconds since 1970 UTC"
         )
     return None

@@ -11,12 +11,12 @@ from tallystick.contracts.state import Account, account_key
 from tallystick.network.proofs.state_map import blinded_leaves
 from tallystick.node.core.ledger import schema
 
-BUSY_MAX: Final = 24_576
+HOT_ACCOUNTS_MAX: Final = 24_576
 """Maximum number of cached accounts that send or receive payments repeatedly. Each takes about 800
 bytes.
 """
 
-LATELY_MAX: Final = 4_096
+RECENT_ACCOUNTS_MAX: Final = 4_096
 """Maximum number of recently read accounts to cache, and of recently changed account ids to track.
 With a million accounts, both are evicted quickly. The limit is small so that memory is reused while
 it is still in the CPU cache: at 32,768, a payment cost 10% more.
@@ -35,30 +35,30 @@ class AccountRow(Struct, array_like=True, frozen=True):
 decode_row: Callable[[bytes], AccountRow] = msgspec.msgpack.Decoder(AccountRow).decode
 
 
-def leaves_of(rows: Iterable[tuple[bytes, AccountRow]]) -> dict[bytes, bytes]:
+def compute_account_leaves(rows: Iterable[tuple[bytes, AccountRow]]) -> dict[bytes, bytes]:
     """Return each account's leaf hash in the state Merkle tree, indexed by the hash of the
     account's key.
     """
     return blinded_leaves(
-        [(account_key(name), row.value, row.seed, row.height) for name, row in rows]
+        [(account_key(account_id), row.value, row.seed, row.height) for account_id, row in rows]
     )
 
 
-class Accounts:
+class AccountCache:
     """Cached read access to the certified accounts of one ledger."""
 
     __slots__ = ("_busy", "_changed", "_fetched", "_read", "_row", "_rows")
 
     def __init__(
         self,
-        row: Callable[[bytes], bytes | None],
+        read_row: Callable[[bytes], bytes | None],
         rows: Callable[[set[bytes]], dict[bytes, bytes]] = lambda _: {},
     ) -> None:
         """Create an empty account cache on top of the given database read functions.
 
-        `row` reads one certified row, durable or not, and `rows` reads several in bulk.
+        `read_row` reads one certified row, durable or not, and `rows` reads several in bulk.
         """
-        self._row = row
+        self._row = read_row
         self._rows = rows
         self._fetched: dict[bytes, bytes] = {}
         """Rows prefetched by `fetch`."""
@@ -73,29 +73,29 @@ class Accounts:
 
     def get(self, account: bytes) -> Account | None:
         """Return the account, or None if it does not exist. Callers must not modify it."""
-        found = self._busy.get(account) or self._read.get(account)
-        if found is None:
-            row = self.row(account)
+        cached = self._busy.get(account) or self._read.get(account)
+        if cached is None:
+            row = self.get_row(account)
             if row is None:
                 return None
-            found = self._read[account] = Account.decode_own(row.value, row.seed)
-            if len(self._read) > LATELY_MAX:
-                _trim(self._read, LATELY_MAX)
-        return found
+            cached = self._read[account] = Account.decode_own(row.value, row.seed)
+            if len(self._read) > RECENT_ACCOUNTS_MAX:
+                _evict_oldest(self._read, RECENT_ACCOUNTS_MAX)
+        return cached
 
-    def fetch(self, accounts: set[bytes]) -> None:
+    def prefetch(self, accounts: set[bytes]) -> None:
         """Prefetch the rows of accounts that are about to be used, because a bulk read is
         faster.
         """
         missing = accounts.difference(self._busy, self._read)
         self._fetched = self._rows({schema.ACCOUNT + account for account in missing})
 
-    def row(self, account: bytes) -> AccountRow | None:
+    def get_row(self, account: bytes) -> AccountRow | None:
         """Return the account's database row, or None. `account` may be arbitrary bytes."""
         if len(account) != 20:
             return None
-        name = schema.ACCOUNT + account
-        stored = self._fetched.pop(name, None) or self._row(name)
+        key = schema.ACCOUNT + account
+        stored = self._fetched.pop(key, None) or self._row(key)
         return None if stored is None else decode_row(stored)
 
     def update(self, changed: Mapping[bytes, Account]) -> None:
@@ -104,26 +104,26 @@ class Accounts:
         An account that also changed in another recent block is promoted to the cache of frequently
         used accounts.
         """
-        busy, once, read = self._busy, self._changed, self._read
+        hot, changed_once, recently_read = self._busy, self._changed, self._read
         self._fetched = {}
-        for name, account in changed.items():
-            read.pop(name, None)
-            if name in busy:
-                busy[name] = account
-            elif name in once:
-                del once[name]
-                busy[name] = account
+        for account_id, account in changed.items():
+            recently_read.pop(account_id, None)
+            if account_id in hot:
+                hot[account_id] = account
+            elif account_id in changed_once:
+                del changed_once[account_id]
+                hot[account_id] = account
             else:
-                once[name] = None
-        _trim(busy, BUSY_MAX)
-        _trim(once, LATELY_MAX)
+                changed_once[account_id] = None
+        _evict_oldest(hot, HOT_ACCOUNTS_MAX)
+        _evict_oldest(changed_once, RECENT_ACCOUNTS_MAX)
 
 
-def _trim(kept: dict[bytes, Account] | dict[bytes, None], most: int) -> None:
-    """Evict the oldest entries if there are more than `most`, with some slack so that eviction is
-    infrequent.
+def _evict_oldest(cache: dict[bytes, Account] | dict[bytes, None], size_max: int) -> None:
+    """Evict the oldest entries if there are more than `size_max`, with some slack so that eviction
+    is infrequent.
     """
-    surplus = len(kept) - most
+    surplus = len(cache) - size_max
     if surplus > 0:
-        for account in list(islice(kept, surplus + most // 8)):
-            del kept[account]
+        for account in list(islice(cache, surplus + size_max // 8)):
+            del cache[account]

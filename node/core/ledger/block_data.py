@@ -12,7 +12,7 @@ from msgspec import Meta, Struct
 
 from tallystick.consensus.engine_api import Block
 from tallystick.network.wire import bounds
-from tallystick.network.wire.blocks import NO_CHANGE, Header, Result, link_of
+from tallystick.network.wire.blocks import NO_CHANGE, Header, Result, compute_link
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import BodyId, Height, Link
@@ -31,7 +31,7 @@ class BlockData(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 BLOCK_DATA = Codec(BlockData, bytes_max=bounds.CONSENSUS_MESSAGE_BYTES_MAX)
 
 
-class ReadBlock(Block, frozen=True, kw_only=True):
+class DecodedBlock(Block, frozen=True, kw_only=True):
     """An engine `Block` with its decoded content attached, to avoid decoding it again for
     validation and for each vote.
     """
@@ -39,12 +39,12 @@ class ReadBlock(Block, frozen=True, kw_only=True):
     content: BlockData
 
 
-def block_of(data: BlockData) -> Block:
+def encode_block(data: BlockData) -> Block:
     """Encode block data as a `Block` for the consensus engine."""
-    return _block(data, BLOCK_DATA.encode(data))
+    return _build_block(data, BLOCK_DATA.encode(data))
 
 
-def describe(encoded: bytes) -> Block | None:
+def decode_block(encoded: bytes) -> Block | None:
     """Decode a block, or return None if the bytes are invalid. The block hash is always computed
     from the bytes and never taken from the sender.
     """
@@ -54,17 +54,17 @@ def describe(encoded: bytes) -> Block | None:
         return None
     if len(data.ids) % 32:
         return None
-    return _block(data, encoded)
+    return _build_block(data, encoded)
 
 
-def content_of(block: Block) -> BlockData:
+def get_block_content(block: Block) -> BlockData:
     """Return the decoded content of a block."""
-    return block.content if isinstance(block, ReadBlock) else BLOCK_DATA.decode(block.data)
+    return block.content if isinstance(block, DecodedBlock) else BLOCK_DATA.decode(block.data)
 
 
-def _block(data: BlockData, encoded: bytes) -> Block:
+def _build_block(data: BlockData, encoded: bytes) -> Block:
     header = data.header
-    link = link_of(header, data.result)
+    link = compute_link(header, data.result)
     closes = data.result.next_epoch != NO_CHANGE
     parent_link = Link(header.parent_link)
-    return ReadBlock(Height(header.height), link, parent_link, encoded, closes, content=data)
+    return DecodedBlock(Height(header.height), link, parent_link, encoded, closes, content=data)

@@ -56,12 +56,12 @@ class BlockRecord4(BlockRecord3, frozen=True):
     """The encoded `IncomingBatch`."""
 
 
-_first: Final = msgspec.msgpack.Decoder(BlockRecord).decode
-_second: Final = msgspec.msgpack.Decoder(BlockRecord2).decode
-_third: Final = msgspec.msgpack.Decoder(BlockRecord3).decode
+_decode_v1: Final = msgspec.msgpack.Decoder(BlockRecord).decode
+_decode_v2: Final = msgspec.msgpack.Decoder(BlockRecord2).decode
+_decode_v3: Final = msgspec.msgpack.Decoder(BlockRecord3).decode
 _BY_FIELD_COUNT: Final[dict[bytes, Callable[[bytes], BlockRecord]]] = {
-    b"\x96": _second,
-    b"\x97": _third,
+    b"\x96": _decode_v2,
+    b"\x97": _decode_v3,
     b"\x98": msgspec.msgpack.Decoder(BlockRecord4).decode,
 }
 
@@ -71,13 +71,13 @@ class _Decoder:
 
     def decode(self, row: bytes) -> BlockRecord:
         """Decode a stored block. Raises msgspec's `DecodeError` if the row is invalid."""
-        return _BY_FIELD_COUNT.get(row[:1], _first)(row)
+        return _BY_FIELD_COUNT.get(row[:1], _decode_v1)(row)
 
 
 BLOCK_RECORD: Final = _Decoder()
 
 
-def record_of(
+def build_block_record(
     header: Header,
     result: Result,
     certificate: Certificate,
@@ -94,50 +94,54 @@ def record_of(
     return BlockRecord2(*parts, tuple(findings)) if any(findings) else BlockRecord(*parts)
 
 
-def with_ended(record: BlockRecord, ended: Sequence[bytes]) -> BlockRecord:
+def attach_ended_payments(record: BlockRecord, ended: Sequence[bytes]) -> BlockRecord:
     """Return a block's record with the encoded payments that the block ended."""
     findings = record.findings if isinstance(record, BlockRecord2) else ()
     parts = record.header, record.result, record.certificate, record.bodies, record.outcomes
-    return with_incoming(BlockRecord3(*parts, findings, tuple(ended)), incoming_in(record))
+    return attach_incoming_findings(
+        BlockRecord3(*parts, findings, tuple(ended)), get_incoming_findings(record)
+    )
 
 
-def with_incoming(record: BlockRecord, incoming: bytes) -> BlockRecord:
+def attach_incoming_findings(record: BlockRecord, incoming: bytes) -> BlockRecord:
     """Return a block's record with its encoded findings on incoming payments, if it has any."""
     if not incoming:
         return record
     findings = record.findings if isinstance(record, BlockRecord2) else ()
     parts = record.header, record.result, record.certificate, record.bodies, record.outcomes
-    return BlockRecord4(*parts, findings, ended_in(record), incoming)
+    return BlockRecord4(*parts, findings, get_ended_payments(record), incoming)
 
 
-def incoming_in(record: BlockRecord) -> bytes:
+def get_incoming_findings(record: BlockRecord) -> bytes:
     """Return a block's encoded findings on incoming payments, or empty bytes if none are stored."""
     return record.incoming if isinstance(record, BlockRecord4) else b""
 
 
-def ended_in(record: BlockRecord) -> tuple[bytes, ...]:
+def get_ended_payments(record: BlockRecord) -> tuple[bytes, ...]:
     """Return the encoded payments that a block ended, or nothing if they are not stored."""
     return record.ended if isinstance(record, BlockRecord3) else ()
 
 
-def are_ended_by(ended: Sequence[bytes], record: BlockRecord) -> bool:
+def matches_ended_outcomes(ended: Sequence[bytes], record: BlockRecord) -> bool:
     """Return whether `ended` are exactly the payments that a block's later outcomes name.
 
     Raises `Refused` if one of these outcomes is malformed.
     """
-    later = record.outcomes[len(record.bodies) :]
-    return [body_id(raw) for raw in ended] == [OUTCOME.decode(each).body_id for each in later]
+    ended_outcomes = record.outcomes[len(record.bodies) :]
+    return [body_id(raw) for raw in ended] == [
+        OUTCOME.decode(outcome).body_id for outcome in ended_outcomes
+    ]
 
 
-def findings_on(record: BlockRecord, index: int) -> bytes:
+def get_findings(record: BlockRecord, index: int) -> bytes:
     """Return the encoded AML findings of the transaction at `index`, or empty bytes if there are
     none.
     """
-    kept = record.findings if isinstance(record, BlockRecord2) else ()
-    return kept[index] if index < len(kept) else b""
+    findings = record.findings if isinstance(record, BlockRecord2) else ()
+    return findings[index] if index < len(findings) else b""
 
 
-def own_outcomes(record: BlockRecord) -> tuple[bytes, ...]:
+def transaction_outcomes(record: BlockRecord) -> tuple[bytes, ...]:
     """Return the outcomes of the transactions in this block.
 
     A block can also record the outcomes of payments that earlier blocks held for review. Those are

@@ -18,17 +18,22 @@ from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Account
 from tallystick.network.proofs.expiry_windows import OPEN_WINDOW, WINDOWS_KEY, window_key
 from tallystick.network.proofs.state_map import StateMap, leaf_hash
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.transactions import ChangePolicy
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.accounts import AccountRow, Accounts, decode_row, leaves_of
+from tallystick.node.core.ledger.accounts import (
+    AccountCache,
+    AccountRow,
+    compute_account_leaves,
+    decode_row,
+)
 from tallystick.node.core.ledger.records import Records
 from tallystick.node.core.ledger.speculative_state import Layer
-from tallystick.node.core.ledger.state_loader import leaves_in
-from tallystick.node.core.ledger.used_ids import TakenIds
+from tallystick.node.core.ledger.state_loader import iter_state_leaves
+from tallystick.node.core.ledger.used_ids import UsedIds
 from tallystick.node.core.ledger.window_closure import Windows, window_keys_before
-from tallystick.node.core.ledger.write_buffer import Rows
+from tallystick.node.core.ledger.write_buffer import WriteBuffer
 from tallystick.node.core.ports import Pairs
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -37,26 +42,26 @@ _encode = msgspec.msgpack.Encoder().encode
 class CertifiedState:
     """The certified state of one ledger. Only `apply` modifies it."""
 
-    __slots__ = ("_rows", "_without_id", "account", "accounts", "ids", "map", "netting_totals", "record", "records", "taken", "windows")  # fmt: skip
+    __slots__ = ("_rejected_deadlines", "_rows", "account", "accounts", "find_used_ids", "ids", "map", "netting_totals", "record", "records", "windows")  # fmt: skip
 
-    def __init__(self, rows: Rows, highest: Callable[[], int], reserved_ms: int) -> None:
+    def __init__(self, rows: WriteBuffer, highest: Callable[[], int], reserved_ms: int) -> None:
         """Create an empty ledger state on top of the database.
 
-        See `TakenIds` for `highest` and `reserved_ms`.
+        See `UsedIds` for `highest` and `reserved_ms`.
         """
         self._rows = rows
         self.map = StateMap()
-        self.accounts = Accounts(rows.get, rows.found)
+        self.accounts = AccountCache(rows.get, rows.get_many)
         self.account: Callable[[bytes], Account | None] = self.accounts.get
-        self.ids = TakenIds(rows.get, rows.lacking, highest, reserved_ms)
-        self.taken = self.ids.taken
+        self.ids = UsedIds(rows.get, rows.find_missing_keys, highest, reserved_ms)
+        self.find_used_ids = self.ids.find_used_ids
         self.records = Records(rows.get, self.map)
         self.record: Callable[[bytes], bytes | None] = self.records.get
         """Returns a state record other than an account, or None."""
         self.windows = Windows(self.record, rows.get)
         self.netting_totals: Counter[tuple[str, str]] = Counter()
         """What the netting passes have done since startup, by asset and measure. For metrics."""
-        self._without_id: dict[bytes, int] = {}
+        self._rejected_deadlines: dict[bytes, int] = {}
         """Maps the body id of each transaction that was rejected without consuming its id to its
         valid_until_ms. An entry is kept until that deadline.
         """
@@ -68,56 +73,60 @@ class CertifiedState:
         """The state root."""
         return self.map.root
 
-    def place_of(self, key: bytes) -> tuple[bytes, int, int] | None:
+    def find_used_id(self, key: bytes) -> tuple[bytes, int, int] | None:
         """Return the digest, block height and index of the transaction that used an idempotency
         key, or None if the key is unused.
 
         `key` is the account followed by the transaction's id.
         """
         stored = self._rows.get(schema.TAKEN + key)
-        return None if stored is None else (stored[:32], *schema.place_in(stored, 32)[:2])
+        return None if stored is None else (stored[:32], *schema.unpack_position(stored, 32)[:2])
 
-    def place_ended(self, digest: bytes) -> tuple[int, int] | None:
+    def find_resolution_position(self, digest: bytes) -> tuple[int, int] | None:
         """Return the block height and index at which a payment held for review was resolved, or
         None if it has not been.
         """
         stored = self._rows.get(schema.ENDED + digest)
-        return None if stored is None else schema.place_in(stored, 0)[:2]
+        return None if stored is None else schema.unpack_position(stored, 0)[:2]
 
     def was_rejected_without_id(self, body_id: bytes) -> bool:
         """Return whether the transaction was rejected in a block without using up its idempotency
         key. The same transaction cannot be included again, but another one may use the key.
         """
-        return body_id in self._without_id
+        return body_id in self._rejected_deadlines
 
-    def rejected_without_id(self, body_ids: AbstractSet[bytes]) -> AbstractSet[bytes]:
+    def find_rejected_without_id(self, body_ids: AbstractSet[bytes]) -> AbstractSet[bytes]:
         """Return the given transactions that were rejected in a block without using up their
         idempotency keys.
         """
-        return self._without_id.keys() & body_ids
+        return self._rejected_deadlines.keys() & body_ids
 
-    def place_rejected_without_id(self, body_id: bytes) -> tuple[int, int] | None:
+    def find_rejection_position(self, body_id: bytes) -> tuple[int, int] | None:
         """Return the block height and index of a transaction that was rejected without using up its
         idempotency key, or None if there is no such transaction.
         """
         stored = self._rows.get(schema.REJECTED + body_id)
-        return None if stored is None else schema.place_in(stored, 0)[:2]
+        return None if stored is None else schema.unpack_position(stored, 0)[:2]
 
     # -- Updates -----------------------------------------------------------------------------------
 
-    def begin(self, first: BlockResult) -> None:
+    def initialize(self, first: BlockResult) -> None:
         """Initialize the state from the genesis document."""
-        rows, leaves = rows_and_leaves(first, 0)
+        rows, leaves = build_rows_and_leaves(first, 0)
         self._rows.unsaved.update(rows)
-        self.map.commit(self.map.layer(None, leaves))
+        self.map.commit(self.map.create_layer(None, leaves))
         self.accounts.update(first.accounts)
         self.records.update(first.records)
-        self.windows.follow()
+        self.windows.drop_closed_windows()
 
     def load_map(self) -> None:
         """Build the state Merkle tree from the accounts and other state entries in the database."""
         store = self._rows.store
-        self.map.load(leaves_in(store, lambda _, stored: decode_row(stored), self.records.loaded))
+        self.map.load(
+            iter_state_leaves(
+                store, lambda _, stored: decode_row(stored), self.records.index_loaded_record
+            )
+        )
 
     def load(self, time_ms: int) -> None:
         """Load the in-memory state other than the Merkle tree from the database at startup.
@@ -127,82 +136,92 @@ class CertifiedState:
         # Decode it now. Otherwise a record that this release cannot read would stop the network
         # later, at the next validator set change.
         MEMBERSHIP.decode(
-            present(self.record(MEMBERS_KEY), "the ledger has no validator set record")
+            require_present(self.record(MEMBERS_KEY), "the ledger has no validator set record")
         )
         for key, value in self._rows.store.scan(schema.REJECTED):
-            valid_until_ms = schema.place_in(value, 0)[2]
+            valid_until_ms = schema.unpack_position(value, 0)[2]
             if valid_until_ms >= time_ms:
-                self._without_id[key[1:]] = valid_until_ms
-        self.windows.follow()
+                self._rejected_deadlines[key[1:]] = valid_until_ms
+        self.windows.drop_closed_windows()
 
     def apply(self, layer: Layer) -> None:
         """Apply the changes of a block that has become final. Its rows are written with the next
         write batch.
         """
-        changes, pairs = layer.changes, self._rows.unsaved
+        changes, writes = layer.changes, self._rows.unsaved
         height, time_ms, taken = layer.header.height, layer.header.time_ms, changes.taken
         self.map.commit(layer.state)
-        pairs.update(layer.rows)
-        table, place = schema.TAKEN, schema.place
-        pairs.update(
+        writes.update(layer.rows)
+        table, pack_position = schema.TAKEN, schema.pack_position
+        writes.update(
             {
-                table + body.key: body.digest + place(height, index, time_ms)
+                table + body.key: body.digest + pack_position(height, index, time_ms)
                 for index, body in enumerate(layer.bodies)
                 if taken.get(body.key) == body.digest
             }
         )
-        self._remember_without_id(layer)
+        self._record_rejections_without_id(layer)
         self.ids.unwatch(taken)
         self.accounts.update(changes.accounts)
         self.records.update(changes.records)
         if ChangePolicy in {type(body.transaction) for body in layer.bodies}:
-            self.records.note_rows(changes.records.items())
+            self.records.detect_attested_limits(changes.records.items())
         for index, ended in enumerate(changes.ended, start=len(layer.bodies)):
-            pairs[schema.ENDED + ended.digest] = place(height, index, time_ms)
-        for each in changes.passes:
-            self.netting_totals[each.asset, "passes"] += 1
-            self.netting_totals[each.asset, "steps"] += each.steps
-            self.netting_totals[each.asset, "settled"] += each.settled
-            self.netting_totals[each.asset, "unsettled"] += each.unsettled
+            writes[schema.ENDED + ended.digest] = pack_position(height, index, time_ms)
+        for netting_pass in changes.passes:
+            self.netting_totals[netting_pass.asset, "passes"] += 1
+            self.netting_totals[netting_pass.asset, "steps"] += netting_pass.steps
+            self.netting_totals[netting_pass.asset, "settled"] += netting_pass.settled
+            self.netting_totals[netting_pass.asset, "unsettled"] += netting_pass.unsettled
         if WINDOWS_KEY in changes.records:
-            self.windows.follow()
+            self.windows.drop_closed_windows()
             for key in window_keys_before(self.windows.oldest_ms, changes.records):
                 del self.records.cached[key]
-        self.windows.prepare()
+        self.windows.preload_next_window()
 
-    def _remember_without_id(self, layer: Layer) -> None:
+    def _record_rejections_without_id(self, layer: Layer) -> None:
         rejected = layer.changes.rejected_without_id
-        places = {body.body_id: at for at, body in enumerate(layer.bodies)} if rejected else {}
+        indexes = (
+            {body.body_id: position for position, body in enumerate(layer.bodies)}
+            if rejected
+            else {}
+        )
         for body_id in rejected:
-            index = places[BodyId(body_id)]
+            index = indexes[BodyId(body_id)]
             valid_until_ms = layer.bodies[index].transaction.valid_until_ms
-            self._without_id[body_id] = valid_until_ms
-            row = schema.place(layer.header.height, index, valid_until_ms)
+            self._rejected_deadlines[body_id] = valid_until_ms
+            row = schema.pack_position(layer.header.height, index, valid_until_ms)
             self._rows.unsaved[schema.REJECTED + body_id] = row
         if layer.header.height % 256 == 0:
             time_ms = layer.header.time_ms
-            self._without_id = {
-                body_id: until for body_id, until in self._without_id.items() if until >= time_ms
+            self._rejected_deadlines = {
+                body_id: deadline_ms
+                for body_id, deadline_ms in self._rejected_deadlines.items()
+                if deadline_ms >= time_ms
             }
 
 
-def rows_and_leaves(changes: BlockResult, height: int) -> tuple[Pairs, dict[bytes, bytes | None]]:
+def build_rows_and_leaves(
+    changes: BlockResult, height: int
+) -> tuple[Pairs, dict[bytes, bytes | None]]:
     """Return the database writes and the Merkle tree updates for a block's state changes. A value
     of None marks a deletion.
     """
     rows: Pairs = {}
     accounts: list[tuple[bytes, AccountRow]] = []
-    for account, content in changes.accounts.items():
+    for account_id, content in changes.accounts.items():
         row = AccountRow(height, content.seed, content.encode())
-        rows[schema.ACCOUNT + account] = _encode(row)
-        accounts.append((account, row))
-    leaves: dict[bytes, bytes | None] = {**leaves_of(accounts)}
+        rows[schema.ACCOUNT + account_id] = _encode(row)
+        accounts.append((account_id, row))
+    leaves: dict[bytes, bytes | None] = {**compute_account_leaves(accounts)}
     for key, value in changes.records.items():
         rows[schema.RECORD + key] = value
         leaves[sha256(key).digest()] = None if value is None else leaf_hash(key, value, ZERO)
     for start_ms, entries in changes.consumed.items():
-        opened = OPEN_WINDOW.decode(
-            present(changes.records[window_key(start_ms)], "the expiry window has no record")
+        open_window = OPEN_WINDOW.decode(
+            require_present(
+                changes.records[window_key(start_ms)], "the expiry window has no record"
+            )
         )
-        rows[schema.consumed_row(start_ms, opened.blocks - 1)] = entries
+        rows[schema.consumed_row_key(start_ms, open_window.blocks - 1)] = entries
     return rows, leaves

@@ -8,21 +8,21 @@ Old blocks may have been pruned, or never stored if the node joined from a snaps
 from tallystick.network.proofs.merkle import Log
 from tallystick.network.proofs.merkle import leaf_hash as tree_leaf
 from tallystick.network.proofs.quorum_certificates import Certificate
-from tallystick.network.wire.blocks import Header, link_of
+from tallystick.network.wire.blocks import Header, compute_link
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import Height, Link
 from tallystick.node.core.ledger import pruning_boundary, schema
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD, BlockRecord
-from tallystick.node.core.ledger.pruning_boundary import Horizon
-from tallystick.node.core.ledger.write_buffer import Rows
+from tallystick.node.core.ledger.pruning_boundary import PruningBoundary
+from tallystick.node.core.ledger.write_buffer import WriteBuffer
 
 
 class FinalBlocks:
     """The chain of blocks up to the last final one."""
 
-    __slots__ = ("_rows", "certificate", "header", "height", "history", "horizon", "link", "time_ms", "whole_from")  # fmt: skip
+    __slots__ = ("_rows", "certificate", "complete_from_height", "header", "height", "history", "horizon", "link", "time_ms")  # fmt: skip
 
-    def __init__(self, rows: Rows, created_ms: int) -> None:
+    def __init__(self, rows: WriteBuffer, created_ms: int) -> None:
         """Create an empty chain. `created_ms` is the timestamp in the genesis document."""
         self._rows = rows
         self.height = Height(0)
@@ -35,9 +35,9 @@ class FinalBlocks:
         """The timestamp of the last final block."""
         self.history = Log()
         """The Merkle tree of all block hashes."""
-        self.horizon = pruning_boundary.horizon_of(rows.store)
+        self.horizon = pruning_boundary.load_boundary(rows.store)
         """The pruning boundary, or None if all blocks are stored."""
-        self.whole_from = pruning_boundary.whole_from(rows.store)
+        self.complete_from_height = pruning_boundary.first_complete_height(rows.store)
         """The lowest height at which blocks are stored with their transactions. It is 1 unless the
         node was pruned or joined from a snapshot.
         """
@@ -49,31 +49,31 @@ class FinalBlocks:
 
     def get(self, height: int) -> BlockRecord | None:
         """Return the final block at `height`, or None if it is not stored on this node."""
-        stored = self._rows.get(schema.at_height(schema.BLOCK, height))
+        stored = self._rows.get(schema.height_key(schema.BLOCK, height))
         return None if stored is None else BLOCK_RECORD.decode(stored)
 
-    def load(self, final: bytes) -> BlockRecord | None:
+    def load(self, final_row: bytes) -> BlockRecord | None:
         """Load the last final block from the database and return it, or return None if the chain
         has no blocks yet.
 
-        `final` is the value of the `schema.FINAL` row, which identifies that block. Raises
+        `final_row` is the value of the `schema.FINAL` row, which identifies that block. Raises
         `OperationalError` if the stored block hashes do not lead to that block.
         """
-        self.height, self.link = Height(int.from_bytes(final[:8], "big")), Link(final[8:40])
+        self.height, self.link = Height(int.from_bytes(final_row[:8], "big")), Link(final_row[8:40])
         record = self.get(self.height)
         if self.height and record is None:
             raise OperationalError(f"block {self.height} is missing from the database")
         if record is not None:
             self.header, self.certificate = record.header, record.certificate
             self.time_ms = record.header.time_ms
-        self.history = pruning_boundary.history_of(self._rows.store)
+        self.history = pruning_boundary.load_history(self._rows.store)
         if self.history.size != self.height + 1 or (
-            record is not None and link_of(record.header, record.result) != self.link
+            record is not None and compute_link(record.header, record.result) != self.link
         ):
             raise OperationalError("the stored block hashes do not match the last final block")
         return record
 
-    def begin(self, link: Link) -> None:
+    def initialize(self, link: Link) -> None:
         """Initialize a new chain at height 0."""
         self.link = link
         self.history.append(tree_leaf(link))
@@ -84,8 +84,8 @@ class FinalBlocks:
         self.height, self.link, self.header = Height(header.height), link, header
         self.certificate, self.time_ms = certificate, header.time_ms
 
-    def forget(self, moved: Horizon) -> None:
+    def advance_pruning_boundary(self, boundary: PruningBoundary) -> None:
         """Record that the blocks up to the given boundary are being pruned from the database."""
-        self.horizon = moved
-        self.history.forget(moved.first)
-        self.whole_from = max(self.whole_from, moved.first)
+        self.horizon = boundary
+        self.history.prune(boundary.first)
+        self.complete_from_height = max(self.complete_from_height, boundary.first)

@@ -10,7 +10,13 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from tallystick.contracts import BlockInput, check_block, execute_block, first_state, id_reserved_ms
+from tallystick.contracts import (
+    BlockInput,
+    build_genesis_state,
+    check_block,
+    execute_block,
+    id_reservation_ms,
+)
 from tallystick.contracts.state import Account
 from tallystick.network.proofs.control_records import CONTROLS_FROM_KEY
 from tallystick.network.proofs.merkle import Tree
@@ -23,15 +29,15 @@ from tallystick.network.wire.blocks import (
     VERSION,
     Header,
     Result,
+    compute_link,
     genesis_link,
-    link_of,
 )
 from tallystick.network.wire.errors import (
     InvariantError,
     OperationalError,
     Refused,
     invariant,
-    present,
+    require_present,
 )
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.hashing import leaf_hashes
@@ -44,15 +50,15 @@ from tallystick.node.core.ledger import pruning_boundary as horizon
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import (
     BlockRecord,
-    record_of,
-    with_ended,
-    with_incoming,
+    attach_ended_payments,
+    attach_incoming_findings,
+    build_block_record,
 )
-from tallystick.node.core.ledger.certified_state import CertifiedState, rows_and_leaves
+from tallystick.node.core.ledger.certified_state import CertifiedState, build_rows_and_leaves
 from tallystick.node.core.ledger.final_blocks import FinalBlocks
-from tallystick.node.core.ledger.speculative_state import Layer, LayeredState, descendants_of
+from tallystick.node.core.ledger.speculative_state import Layer, LayeredState, find_descendants
 from tallystick.node.core.ledger.state_loader import check_network
-from tallystick.node.core.ledger.write_buffer import Rows
+from tallystick.node.core.ledger.write_buffer import WriteBuffer
 from tallystick.node.core.ports import Pairs, Store
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -73,9 +79,11 @@ class Ledger:
         self.genesis = genesis
         self.chain = chain_of(genesis_hash(genesis))
         self.store = store
-        self.rows = Rows(store)
+        self.rows = WriteBuffer(store)
         self.blocks = FinalBlocks(self.rows, genesis.created_ms)
-        self.state = CertifiedState(self.rows, self.highest, id_reserved_ms(genesis.parameters))
+        self.state = CertifiedState(
+            self.rows, self.highest_executed_height, id_reservation_ms(genesis.parameters)
+        )
         self.account: Callable[[bytes], Account | None] = self.state.account
         """Returns a certified account, or None."""
         self.layers: dict[Link, Layer] = {}
@@ -84,13 +92,13 @@ class Ledger:
         """The validator set for the next block."""
         self.voters = genesis.members
         """The same validators, with their names, banks and TLS keys."""
-        final = store.get(schema.FINAL)
-        if final is None:
-            self._begin()
+        final_row = store.get(schema.FINAL)
+        if final_row is None:
+            self._initialize()
         else:
             check_network(store, genesis)
             try:
-                self._load(final)
+                self._load(final_row)
             except (OperationalError, InvariantError, Refused, ValueError, OverflowError) as error:
                 # ValueError covers msgspec's errors, and also invalid seeds and heights in corrupt
                 # rows.
@@ -99,28 +107,28 @@ class Ledger:
                     "find the damaged record, and `tallystick ledger repair` to rebuild the "
                     "ledger from certified blocks"
                 ) from error
-        self.state.ids.began_ms = self.time_ms
+        self.state.ids.started_ms = self.time_ms
 
-    def _begin(self) -> None:
+    def _initialize(self) -> None:
         """Write the genesis state at height 0."""
-        self.state.begin(first_state(self.genesis))
+        self.state.initialize(build_genesis_state(self.genesis))
         link = genesis_link(genesis_hash(self.genesis), self.state.root)
-        self.blocks.begin(link)
-        self.rows.unsaved[schema.at_height(schema.LINK, 0)] = link
+        self.blocks.initialize(link)
+        self.rows.unsaved[schema.height_key(schema.LINK, 0)] = link
         self.rows.unsaved[schema.FINAL] = bytes(8) + link
 
-    def _load(self, final: bytes) -> None:
+    def _load(self, final_row: bytes) -> None:
         """Rebuild the Merkle trees from the database and verify them against the last certified
         state root.
         """
-        record = self.blocks.load(final)
+        record = self.blocks.load(final_row)
         self.state.load_map()
         if record is not None and self.state.root != record.result.state_root:
             raise OperationalError("the stored state does not match the certified state root")
-        for expected, (_, value) in enumerate(self.store.scan(schema.EPOCH), start=1):
+        for expected_epoch, (_, value) in enumerate(self.store.scan(schema.EPOCH), start=1):
             self._begin_epoch(EPOCH_STEP.decode(value).members)
-            if self.members.epoch != expected:
-                raise OperationalError(f"the validator set of epoch {expected} is missing")
+            if self.members.epoch != expected_epoch:
+                raise OperationalError(f"the validator set of epoch {expected_epoch} is missing")
         self.state.load(self.time_ms)
 
     # -- The last final block ----------------------------------------------------------------------
@@ -149,7 +157,7 @@ class Ledger:
         """Return the final block at `height`, or None if it is not stored on this node."""
         return self.blocks.get(height)
 
-    def may_have_forgotten(self, valid_until_ms: int) -> bool:
+    def may_have_pruned(self, valid_until_ms: int) -> bool:
         """Return whether a transaction with this deadline could be in a block that this node has
         pruned.
         """
@@ -158,14 +166,14 @@ class Ledger:
 
     # -- Layers ------------------------------------------------------------------------------------
 
-    def highest(self) -> int:
+    def highest_executed_height(self) -> int:
         """Return the height of the highest executed block, whether or not it is final."""
         return max((layer.header.height for layer in self.layers.values()), default=self.height)
 
     def knows(self, link: Link) -> bool:
         return link == self.link or link in self.layers
 
-    def parent_of(self, link: Link) -> tuple[int, int]:
+    def height_and_time(self, link: Link) -> tuple[int, int]:
         """Return the height and timestamp of the block with the given hash. It must be the last
         final block or an executed block that is not final yet.
         """
@@ -174,37 +182,44 @@ class Ledger:
         header = self.layers[link].header
         return header.height, header.time_ms
 
-    def epoch_after(self, link: Link) -> Epoch:
+    def next_block_epoch(self, link: Link) -> Epoch:
         """Return the epoch of the block that would follow the given block. The given block must be
         the last final block or an executed block that is not final yet.
         """
         if link == self.link:
             return self.members.epoch
         layer = self.layers[link]
-        return Epoch(layer.header.epoch + layer.closes)
+        return Epoch(layer.header.epoch + layer.closes_epoch)
 
-    def step_to(self, epoch: int) -> EpochStep:
+    def get_epoch_step(self, epoch: int) -> EpochStep:
         """Return the transition into `epoch`: the last block of the previous epoch and the new
         validator set.
 
         `epoch` must be between 1 and the current epoch.
         """
-        stored = self.rows.get(schema.at_height(schema.EPOCH, epoch))
-        return EPOCH_STEP.decode(present(stored, "the transition record of an epoch is missing"))
+        stored = self.rows.get(schema.height_key(schema.EPOCH, epoch))
+        return EPOCH_STEP.decode(
+            require_present(stored, "the transition record of an epoch is missing")
+        )
 
-    def _begin_epoch(self, opens: EpochMembers) -> None:
-        self.members, self.voters = MemberSet.of(opens, self.genesis.engine), opens.members
+    def _begin_epoch(self, next_members: EpochMembers) -> None:
+        self.members, self.voters = (
+            MemberSet.of(next_members, self.genesis.engine),
+            next_members.members,
+        )
 
-    def state_at(self, link: Link) -> LayeredState:
+    def layered_state(self, link: Link) -> LayeredState:
         return LayeredState(self.state, None if link == self.link else self.layers[link])
 
     def history_root_after(self, link: Link) -> bytes:
         """Return the Merkle root of all block hashes up to and including the given block. The next
         block's header contains this root.
         """
-        return self.blocks.history.root_with([tree_leaf(each) for each in self._links_to(link)])
+        return self.blocks.history.root_after_append(
+            [tree_leaf(block_hash) for block_hash in self._pending_block_hashes(link)]
+        )
 
-    def _links_to(self, link: Link) -> list[Link]:
+    def _pending_block_hashes(self, link: Link) -> list[Link]:
         links: list[Link] = []
         while link != self.link:
             links.append(link)
@@ -217,7 +232,9 @@ class Ledger:
         """Return the reason why a block with these transactions is invalid on top of `parent`, or
         None if it is valid (`contracts.check_block`).
         """
-        return check_block(self.state_at(parent), self._input(parent, time_ms, bodies))
+        return check_block(
+            self.layered_state(parent), self._build_block_input(parent, time_ms, bodies)
+        )
 
     def execute(
         self, parent: Link, time_ms: int, proposer: NodeId, bodies: Sequence[CheckedBody]
@@ -229,13 +246,15 @@ class Ledger:
         level 7, the block has only the transactions that its budget covers (`Layer.bodies`), so a
         proposal with more of them gets a different header.
         """
-        above = None if parent == self.link else self.layers[parent]
-        block = self._input(parent, time_ms, bodies)
-        self.state.accounts.fetch(_parties_in(bodies))
-        changes = execute_block(LayeredState(self.state, above), block)
+        parent_layer = None if parent == self.link else self.layers[parent]
+        block = self._build_block_input(parent, time_ms, bodies)
+        self.state.accounts.prefetch(_collect_parties(bodies))
+        changes = execute_block(LayeredState(self.state, parent_layer), block)
         bodies = bodies[: len(changes.reasons)]
-        rows, leaves = rows_and_leaves(changes, block.height)
-        state = self.state.map.layer(above.state if above is not None else None, leaves)
+        rows, leaves = build_rows_and_leaves(changes, block.height)
+        state = self.state.map.create_layer(
+            parent_layer.state if parent_layer is not None else None, leaves
+        )
         transactions = Tree([body.body_id for body in bodies])
         outcomes = Tree(leaf_hashes(changes.outcomes))
         genesis = self.genesis
@@ -243,7 +262,7 @@ class Ledger:
             VERSION,
             self.chain,
             genesis.lane,
-            self.epoch_after(parent),
+            self.next_block_epoch(parent),
             block.height,
             parent,
             self.history_root_after(parent),
@@ -251,22 +270,24 @@ class Ledger:
             proposer,
             transactions.root,
         )
-        opens = changes.next_members
-        next_epoch = NO_CHANGE if opens is None else members_digest(opens)
+        next_members = changes.next_members
+        next_epoch = NO_CHANGE if next_members is None else members_digest(next_members)
         result = Result(state.root, outcomes.root, next_epoch)
-        link = link_of(header, result)
-        known = self.layers.get(link)
-        if known is not None:
-            return known  # other layers may be built on it
+        link = compute_link(header, result)
+        existing = self.layers.get(link)
+        if existing is not None:
+            return existing  # other layers may be built on it
         layer = Layer(
-            above, header, result, link, bodies, changes, rows, state, transactions, outcomes
+            parent_layer, header, result, link, bodies, changes, rows, state, transactions, outcomes
         )
         self.layers[link] = layer
         return layer
 
-    def _input(self, parent: Link, time_ms: int, bodies: Sequence[CheckedBody]) -> BlockInput:
+    def _build_block_input(
+        self, parent: Link, time_ms: int, bodies: Sequence[CheckedBody]
+    ) -> BlockInput:
         genesis = self.genesis
-        height = self.parent_of(parent)[0] + 1
+        height = self.height_and_time(parent)[0] + 1
         return BlockInput(
             self.chain,
             genesis.lane,
@@ -299,31 +320,33 @@ class Ledger:
             "the final block or its certificate is from a different epoch",
             epochs=epochs,
         )
-        height, pairs = layer.header.height, self.rows.unsaved
+        height, writes = layer.header.height, self.rows.unsaved
         self.state.apply(layer)
         bodies, changes = tuple([body.raw for body in layer.bodies]), layer.changes
-        layer.record = record_of(
+        layer.record = build_block_record(
             layer.header, layer.result, certificate, bodies, changes.outcomes, changes.findings
         )
         if changes.ended and self.state.record(CONTROLS_FROM_KEY) is not None:
-            layer.record = with_ended(layer.record, [each.raw for each in changes.ended])
+            layer.record = attach_ended_payments(
+                layer.record, [payment.raw for payment in changes.ended]
+            )
         if changes.incoming:
-            layer.record = with_incoming(layer.record, changes.incoming)
-        pairs[schema.at_height(schema.BLOCK, height)] = _encode(layer.record)
-        pairs[schema.at_height(schema.LINK, height)] = link
-        pairs[schema.FINAL] = height.to_bytes(8, "big") + link
-        pairs[schema.PENDING + link] = None
+            layer.record = attach_incoming_findings(layer.record, changes.incoming)
+        writes[schema.height_key(schema.BLOCK, height)] = _encode(layer.record)
+        writes[schema.height_key(schema.LINK, height)] = link
+        writes[schema.FINAL] = height.to_bytes(8, "big") + link
+        writes[schema.PENDING + link] = None
         self.blocks.append(link, layer.header, certificate)
-        self.layers = descendants_of(layer, self.layers)
-        opens = layer.changes.next_members
-        if opens is not None:
+        self.layers = find_descendants(layer, self.layers)
+        next_members = layer.changes.next_members
+        if next_members is not None:
             invariant(
                 certificate.link == link,
                 "the last block of an epoch was finalized without its own certificate",
             )
-            step = EpochStep(layer.header, layer.result, certificate, opens)
-            pairs[schema.at_height(schema.EPOCH, opens.epoch)] = EPOCH_STEP.encode(step)
-            self._begin_epoch(opens)
+            step = EpochStep(layer.header, layer.result, certificate, next_members)
+            writes[schema.height_key(schema.EPOCH, next_members.epoch)] = EPOCH_STEP.encode(step)
+            self._begin_epoch(next_members)
         return layer
 
     def apply_up_to(self, certificate: Certificate) -> list[Layer]:
@@ -337,20 +360,20 @@ class Ledger:
             layer = layer.parent
         return [self.apply(link, certificate) for link in reversed(path)]
 
-    def forget(self, pairs: Pairs, read_at: int) -> None:
+    def prune_rows(self, deletions: Pairs, read_height: int) -> None:
         """Delete pruned rows as part of the next database write batch.
 
-        `read_at` is the height at which `pairs` was computed. Rows of idempotency keys that have
-        been reused since then are kept.
+        `read_height` is the height at which `deletions` was computed. Rows of idempotency keys that
+        have been reused since then are kept.
         """
-        pairs = self.state.ids.without_retaken(pairs, read_at)
-        self.rows.unsaved.update(pairs)
-        moved = pairs.get(schema.HORIZON)
-        if moved is not None:
-            self.blocks.forget(horizon.HORIZON.decode(moved))
+        deletions = self.state.ids.exclude_reused_ids(deletions, read_height)
+        self.rows.unsaved.update(deletions)
+        boundary_row = deletions.get(schema.HORIZON)
+        if boundary_row is not None:
+            self.blocks.advance_pruning_boundary(horizon.HORIZON.decode(boundary_row))
 
 
-def _parties_in(bodies: Sequence[CheckedBody]) -> set[bytes]:
+def _collect_parties(bodies: Sequence[CheckedBody]) -> set[bytes]:
     """Return the parties of a block's transactions. Plain payments take a faster path."""
     parties: set[bytes] = set()
     for body in bodies:

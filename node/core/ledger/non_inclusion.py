@@ -17,7 +17,7 @@ from hashlib import sha256
 from tallystick.network.proofs.expiry_windows import (
     CLOSED_WINDOW,
     ENTRY_BYTES,
-    NAME_BYTES,
+    ENTRY_PREFIX_BYTES,
     WINDOWS_KEY,
     WINDOWS_MARK,
     ClosedWindow,
@@ -27,15 +27,15 @@ from tallystick.network.proofs.expiry_windows import (
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.non_inclusion import AbsenceProof, Neighbour, lowest_authorized_entry
 from tallystick.network.proofs.receipts import BlockProof
-from tallystick.network.wire.errors import Refused, invariant, present
+from tallystick.network.wire.errors import Refused, invariant, require_present
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.pruning_boundary import windows_from
+from tallystick.node.core.ledger.pruning_boundary import first_stored_window_row
 from tallystick.node.core.ledger.window_closure import WindowEntries
 
-LEAVES_AT_ONCE = 4_096
+LEAVES_PER_CHUNK = 4_096
 """Number of leaves hashed per call, which takes about 1 ms."""
 
 Finish = Callable[[], AbsenceProof]
@@ -45,7 +45,7 @@ access the ledger, so it may run on another thread, one call at a time.
 
 
 @dataclass(frozen=True, slots=True)
-class _Sorted:
+class _SortedWindow:
     """The sorted list of all ordered transactions whose deadlines fall in one past time window, and
     its Merkle tree.
     """
@@ -54,12 +54,12 @@ class _Sorted:
     tree: Tree
 
 
-class Absences:
+class AbsenceProver:
     """Builds non-inclusion proofs from one ledger."""
 
     def __init__(self, ledger: Ledger) -> None:
         self._ledger = ledger
-        self._newest: tuple[int, _Sorted] | None = None
+        self._cached_window: tuple[int, _SortedWindow] | None = None
         """Cache of the most recently requested window: its start time in ms and its tree."""
 
     def prove(
@@ -73,7 +73,7 @@ class Absences:
         `Refused(ALREADY_ORDERED)`, with the body id, if the window contains the digest.
         """
         ledger = self._ledger
-        stored = present(
+        stored = require_present(
             ledger.state.record(WINDOWS_KEY), "the expiry windows' marker record is missing"
         )
         mark = WINDOWS_MARK.decode(stored)
@@ -94,60 +94,77 @@ class Absences:
             proof = AbsenceProof(mark, mark_proof, None, window_proof, None, None, block)
             return lambda: proof
         window = CLOSED_WINDOW.decode(record)
-        place = lowest_authorized_entry(account, id_, digest)
-        known = self._newest
-        ready = known[1] if known is not None and known[0] == start_ms else None
-        rows = [] if ready is not None else self._rows(start_ms, window.count)
+        search_key = lowest_authorized_entry(account, id_, digest)
+        cached = self._cached_window
+        cached_window = cached[1] if cached is not None and cached[0] == start_ms else None
+        rows = [] if cached_window is not None else self._read_window_rows(start_ms, window.count)
 
-        def finish() -> AbsenceProof:
-            made = ready if ready is not None else self._sorted(start_ms, window, rows)
-            before, after = _neighbours(made, place)
+        def build_proof() -> AbsenceProof:
+            sorted_window = (
+                cached_window
+                if cached_window is not None
+                else self._build_sorted_window(start_ms, window, rows)
+            )
+            before, after = _find_neighbours(sorted_window, search_key)
             return AbsenceProof(mark, mark_proof, window, window_proof, before, after, block)
 
-        return finish
+        return build_proof
 
-    def _rows(self, start_ms: int, count: int) -> list[bytes]:
+    def _read_window_rows(self, start_ms: int, count: int) -> list[bytes]:
         """Return the database rows that list the ordered transactions whose deadlines fall in one
         time window.
         """
         rows: list[bytes] = []
         while count > 0:
-            row = self._ledger.rows.get(schema.consumed_row(start_ms, len(rows)))
-            if row is None and (start_ms, len(rows)) < windows_from(self._ledger.store):
+            row = self._ledger.rows.get(schema.consumed_row_key(start_ms, len(rows)))
+            if row is None and (start_ms, len(rows)) < first_stored_window_row(self._ledger.store):
                 raise Refused(
                     RejectReason.BELOW_SNAPSHOT,
                     "This node has pruned the records that it needs to prove whether a "
                     "payment with this deadline was ordered. Try another node.",
                 )
             rows.append(
-                present(row, "a row of a closed expiry window is missing", start_ms=start_ms)
+                require_present(
+                    row, "a row of a closed expiry window is missing", start_ms=start_ms
+                )
             )
             count -= len(rows[-1]) // ENTRY_BYTES
         return rows
 
-    def _sorted(self, start_ms: int, window: ClosedWindow, rows: list[bytes]) -> _Sorted:
+    def _build_sorted_window(
+        self, start_ms: int, window: ClosedWindow, rows: list[bytes]
+    ) -> _SortedWindow:
         entries = WindowEntries()
         for row in rows:
             entries.add(row)
-        ascending = entries.between(0, window.count)
+        sorted_entries = entries.sorted_slice(0, window.count)
         leaves: list[bytes] = []  # in chunks: one long C call would block the event loop
-        for start in range(0, len(ascending), LEAVES_AT_ONCE):
-            leaves += leaf_hashes(ascending[start : start + LEAVES_AT_ONCE])
-        made = _Sorted(ascending, Tree(leaves))
+        for start in range(0, len(sorted_entries), LEAVES_PER_CHUNK):
+            leaves += leaf_hashes(sorted_entries[start : start + LEAVES_PER_CHUNK])
+        sorted_window = _SortedWindow(sorted_entries, Tree(leaves))
         invariant(
-            made.tree.root == window.root and entries.count == window.count,
+            sorted_window.tree.root == window.root and entries.count == window.count,
             "the stored rows of a closed expiry window do not match its certified root",
             start_ms=start_ms,
         )
-        self._newest = start_ms, made
-        return made
+        self._cached_window = start_ms, sorted_window
+        return sorted_window
 
 
-def _neighbours(window: _Sorted, place: bytes) -> tuple[Neighbour | None, Neighbour | None]:
-    entries, at = window.entries, bisect_left(window.entries, place)
-    if at < len(entries) and entries[at][:NAME_BYTES] == place[:NAME_BYTES]:
-        body_id = entries[at][-32:]
+def _find_neighbours(
+    window: _SortedWindow, search_key: bytes
+) -> tuple[Neighbour | None, Neighbour | None]:
+    entries, index = window.entries, bisect_left(window.entries, search_key)
+    if (
+        index < len(entries)
+        and entries[index][:ENTRY_PREFIX_BYTES] == search_key[:ENTRY_PREFIX_BYTES]
+    ):
+        body_id = entries[index][-32:]
         raise Refused(RejectReason.ALREADY_ORDERED, body_id=body_id)
-    before = Neighbour(at - 1, entries[at - 1], window.tree.path(at - 1)) if at else None
-    after = Neighbour(at, entries[at], window.tree.path(at)) if at < len(entries) else None
+    before = (
+        Neighbour(index - 1, entries[index - 1], window.tree.path(index - 1)) if index else None
+    )
+    after = (
+        Neighbour(index, entries[index], window.tree.path(index)) if index < len(entries) else None
+    )
     return before, after

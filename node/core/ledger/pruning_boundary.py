@@ -1,10 +1,10 @@
 """The pruning boundary: the highest block that this node has deleted, plus the Merkle hashes needed
 to keep proving the chain's history without the deleted blocks.
 
-Pruning advances the boundary (`Horizon`), and a node that joins from a snapshot starts at another
-node's boundary. That node need not be trusted, because the next block commits to the boundary block
-in `parent_link` and to the history in `history_root`. `node.maintenance.prune.pruner` decides what
-may be deleted.
+Pruning advances the boundary (`PruningBoundary`), and a node that joins from a snapshot starts at
+another node's boundary. That node need not be trusted, because the next block commits to the
+boundary block in `parent_link` and to the history in `history_root`.
+`node.maintenance.prune.pruner` decides what may be deleted.
 """
 
 from collections.abc import Callable, Sequence
@@ -13,7 +13,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from tallystick.network.proofs.merkle import Log, Peaks, leaf_hash
-from tallystick.network.wire.blocks import NO_CHANGE, Header, Result, link_of
+from tallystick.network.wire.blocks import NO_CHANGE, Header, Result, compute_link
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import Link
@@ -21,7 +21,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ports import Pairs, Store
 
 
-class Horizon(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class PruningBoundary(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The pruning boundary, stored in the `schema.HORIZON` row. An unpruned ledger has no such
     row.
     """
@@ -43,53 +43,53 @@ class Horizon(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 
     @property
     def link(self) -> Link:
-        return link_of(self.header, self.result)
+        return compute_link(self.header, self.result)
 
-    def fault(self, child: Header) -> str | None:
+    def find_child_error(self, child: Header) -> str | None:
         """Return the reason why `child` is not the block that follows the pruning boundary, or None
         if it is.
         """
         if (child.height, child.parent_link) != (self.first, self.link):
             return "its parent is not the block at the pruning boundary"
-        whole = len(self.peaks) == 32 * self.first.bit_count()
-        if not whole or child.history_root != Peaks(self.first, self.peaks).root():
+        has_all_peaks = len(self.peaks) == 32 * self.first.bit_count()
+        if not has_all_peaks or child.history_root != Peaks(self.first, self.peaks).root():
             return "its history root does not match the history at the pruning boundary"
         return None
 
 
-HORIZON = Codec(Horizon, bytes_max=4 * 1024)
+HORIZON = Codec(PruningBoundary, bytes_max=4 * 1024)
 
 
-def horizon_of(store: Store) -> Horizon | None:
+def load_boundary(store: Store) -> PruningBoundary | None:
     """Return the ledger's pruning boundary, or None if it has not been pruned."""
     stored = store.get(schema.HORIZON)
     return None if stored is None else HORIZON.decode(stored)
 
 
-def first_of(store: Store) -> int:
+def first_stored_height(store: Store) -> int:
     """Return the height of the first block that the ledger stores, or will store."""
-    horizon = horizon_of(store)
+    horizon = load_boundary(store)
     return 1 if horizon is None else horizon.first
 
 
-def whole_from(store: Store) -> int:
+def first_complete_height(store: Store) -> int:
     """Return the lowest height from which this node stores complete blocks. Older blocks are either
     pruned or stored without most of their transactions.
     """
-    stored = store.get(schema.WHOLE_FROM)
-    return max(first_of(store), int.from_bytes(stored or b"", "big"))
+    stored = store.get(schema.COMPLETE_FROM)
+    return max(first_stored_height(store), int.from_bytes(stored or b"", "big"))
 
 
-def history_of(store: Store) -> Log:
+def load_history(store: Store) -> Log:
     """Rebuild the Merkle tree of block hashes from the database, starting after the last pruned
     block. Raises `OperationalError` if a hash is missing.
     """
-    horizon = horizon_of(store)
+    horizon = load_boundary(store)
     history = Log() if horizon is None else Log((), horizon.first, horizon.peaks)
     for key, link in store.scan(schema.LINK):
-        if schema.height_in(key) < history.begin:
+        if schema.height_from_key(key) < history.begin:
             continue  # the genesis hash is always kept
-        if schema.height_in(key) != history.size:
+        if schema.height_from_key(key) != history.size:
             raise OperationalError(
                 f"the block hash for height {history.size} is missing from the database"
             )
@@ -97,7 +97,7 @@ def history_of(store: Store) -> Log:
     return history
 
 
-def windows_from(store: Store) -> tuple[int, int]:
+def first_stored_window_row(store: Store) -> tuple[int, int]:
     """Return how far the index of transactions by deadline has been pruned, or (0, 0) if it has
     never been pruned.
 
@@ -105,12 +105,12 @@ def windows_from(store: Store) -> tuple[int, int]:
     and the row number of the oldest row that is still stored.
     """
     stored = store.get(schema.WINDOWS_FROM)
-    return (0, 0) if stored is None else schema.row_in(stored)
+    return (0, 0) if stored is None else schema.unpack_window_row(stored)
 
 
-def moved(
-    horizon: Horizon | None, header: Header, result: Result, links: Sequence[bytes]
-) -> Horizon:
+def advance_boundary(
+    horizon: PruningBoundary | None, header: Header, result: Result, links: Sequence[bytes]
+) -> PruningBoundary:
     """Return the pruning boundary advanced to the block with this header and result.
 
     `links` contains every block hash above the old boundary, or from height 0 if there was none, up
@@ -118,18 +118,20 @@ def moved(
     """
     peaks = Peaks() if horizon is None else Peaks(horizon.first, horizon.peaks)
     peaks.extend([leaf_hash(link) for link in links])
-    return Horizon(header, result, peaks.joined())
+    return PruningBoundary(header, result, peaks.to_bytes())
 
 
-def without_retaken(pairs: Pairs, read_at: int, row: Callable[[bytes], bytes | None]) -> Pairs:
+def exclude_reused_ids(
+    deletions: Pairs, read_height: int, get_row: Callable[[bytes], bytes | None]
+) -> Pairs:
     """Filter a set of pruning deletions so that it does not delete idempotency keys that were
     reused after the set was computed.
 
-    `read_at` is the block height at which `pairs` was computed.
+    `read_height` is the block height at which `deletions` was computed.
     """
 
-    def is_retaken(key: bytes) -> bool:
-        stored = row(key) if key[:1] == schema.TAKEN else None
-        return stored is not None and schema.place_in(stored, 32)[0] > read_at
+    def is_reused(key: bytes) -> bool:
+        stored = get_row(key) if key[:1] == schema.TAKEN else None
+        return stored is not None and schema.unpack_position(stored, 32)[0] > read_height
 
-    return {key: value for key, value in pairs.items() if not is_retaken(key)}
+    return {key: value for key, value in deletions.items() if not is_reused(key)}

@@ -16,7 +16,7 @@ from tallystick.network.proofs.control_records import (
     CONTROLS,
     CUSTOMER,
     NETWORK_LIMITS,
-    limit_sets_in,
+    decode_limit_sets,
 )
 from tallystick.network.proofs.governance_records import FORMER_KEYS
 from tallystick.network.proofs.hold_records import ATTESTED, WAITING
@@ -33,7 +33,7 @@ RECORD_BYTES_MAX: Final = 2_048
 ENTRY_BYTES: Final = 200
 """Memory that a cached record takes in addition to its value."""
 
-READ_MAX: Final = 256
+LOOKUPS_CACHED_MAX: Final = 256
 """Maximum number of remembered lookups of other records. Every block repeats about a dozen, most of
 them for records that do not exist.
 """
@@ -41,30 +41,30 @@ them for records that do not exist.
 _FILTERED: Final = CONTROLS, PENDING
 _COUNTED: Final = CONTROLS, CUSTOMER
 _PER_ITEM: Final = WAITING, ATTESTED, PENDING, APPROVAL, APPROVAL_SEEDS, DEAL, FORMER_KEYS
-_MANY: Final = *_PER_ITEM, DUE, TIER_KEY
+_UNCACHED: Final = *_PER_ITEM, DUE, TIER_KEY
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
 few times.
 """
 _NOT_REPEATED: Final = *_COUNTED, *_PER_ITEM
 """Key prefixes of records that belong to one account or payment."""
-_WITH_ROWS: Final = CONTROLS, NETWORK_LIMITS, BANK_LIMITS
+_WITH_LIMIT_ROWS: Final = CONTROLS, NETWORK_LIMITS, BANK_LIMITS
 
 
 class Records:
     """Cached read access to the certified state records of one ledger."""
 
-    __slots__ = ("_filter", "_map", "_read", "_recent", "_recent_bytes", "_row", "cached", "may_need_assessments")  # fmt: skip
+    __slots__ = ("_filter", "_get_row", "_lookups", "_map", "_recent", "_recent_bytes", "cached", "may_need_assessments")  # fmt: skip
 
-    def __init__(self, row: Callable[[bytes], bytes | None], state_map: StateMap) -> None:
-        """Create an empty cache. `row` reads a certified database row, durable or not."""
-        self._row = row
+    def __init__(self, get_row: Callable[[bytes], bytes | None], state_map: StateMap) -> None:
+        """Create an empty cache. `get_row` reads a certified database row, durable or not."""
+        self._get_row = get_row
         self._map = state_map
         self.cached: dict[bytes, bytes] = {}
         """The records written since startup, of the kinds whose number is bounded."""
         self._recent: dict[bytes, bytes] = {}
         """Recently written controls records, oldest first."""
         self._recent_bytes = 0
-        self._read: dict[bytes, bytes | None] = {}
+        self._lookups: dict[bytes, bytes | None] = {}
         """Results of recent lookups that no block has changed since. None means no record."""
         self._filter = KeyFilter()
         """The keys of all records under `_FILTERED`."""
@@ -73,33 +73,35 @@ class Records:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value stored under `key`, or None if there is none."""
-        found = self._recent.get(key) or self.cached.get(key)
-        if found is not None:
-            return found
+        value = self._recent.get(key) or self.cached.get(key)
+        if value is not None:
+            return value
         if key.startswith(_FILTERED) and not self._filter.may_contain(key):
             return None
-        if key in self._read:
-            return self._read[key]
-        found = self._row(schema.RECORD + key) if self._map.contains(sha256(key).digest()) else None
+        if key in self._lookups:
+            return self._lookups[key]
+        value = (
+            self._get_row(schema.RECORD + key) if self._map.contains(sha256(key).digest()) else None
+        )
         if not key.startswith(_NOT_REPEATED):
-            if len(self._read) >= READ_MAX:
-                self._read.clear()
-            self._read[key] = found
-        return found
+            if len(self._lookups) >= LOOKUPS_CACHED_MAX:
+                self._lookups.clear()
+            self._lookups[key] = value
+        return value
 
-    def loaded(self, key: bytes, value: bytes) -> None:
+    def index_loaded_record(self, key: bytes, value: bytes) -> None:
         """Index a record that was found in the database at startup."""
         if key.startswith(_FILTERED):
             self._filter.add(key)
-        self.note_rows(((key, value),))
+        self.detect_attested_limits(((key, value),))
 
-    def update(self, changed: Mapping[bytes, bytes | None]) -> None:
+    def update(self, changes: Mapping[bytes, bytes | None]) -> None:
         """Apply a final block's changes to the caches. None means that a record was deleted."""
         recent = self._recent
-        for key, value in changed.items():
-            self._read.pop(key, None)
-            if (older := recent.pop(key, None)) is not None:
-                self._recent_bytes -= ENTRY_BYTES + len(older)
+        for key, value in changes.items():
+            self._lookups.pop(key, None)
+            if (previous := recent.pop(key, None)) is not None:
+                self._recent_bytes -= ENTRY_BYTES + len(previous)
             elif key.startswith(_FILTERED):
                 self._filter.add(key)
             if key.startswith(_COUNTED):
@@ -108,7 +110,7 @@ class Records:
                     self._recent_bytes += ENTRY_BYTES + len(value)
             elif value is None:
                 self.cached.pop(key, None)
-            elif not key.startswith(_MANY):
+            elif not key.startswith(_UNCACHED):
                 self.cached[key] = value
         if self._recent_bytes > RECENT_BYTES_MAX:
             for key in list(recent):
@@ -116,13 +118,13 @@ class Records:
                 if self._recent_bytes <= RECENT_BYTES_MAX * 7 // 8:
                     break
 
-    def note_rows(self, records: Iterable[tuple[bytes, bytes | None]]) -> None:
+    def detect_attested_limits(self, records: Iterable[tuple[bytes, bytes | None]]) -> None:
         """Set `may_need_assessments` if one of the records has a row with an attested measure."""
         self.may_need_assessments = self.may_need_assessments or any(
             MEASURES[row.measure].attested
             for key, value in records
-            if value is not None and key.startswith(_WITH_ROWS)
-            for stored in limit_sets_in(key, value)
-            for row in stored.rows
+            if value is not None and key.startswith(_WITH_LIMIT_ROWS)
+            for limit_set in decode_limit_sets(key, value)
+            for row in limit_set.rows
             if row.measure in MEASURES
         )

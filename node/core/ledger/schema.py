@@ -23,7 +23,7 @@ WINDOWS_FROM = b"m/windows-from"
 """The oldest stored expiry window row: window start in ms (8 bytes) and row number (8). Absent if
 none have been pruned.
 """
-WHOLE_FROM = b"m/whole-from"
+COMPLETE_FROM = b"m/whole-from"
 """The lowest height (8 bytes) at which blocks are stored with their transactions and not as
 outlines. Absent if all stored blocks are complete.
 """
@@ -32,7 +32,7 @@ JOINING = b"m/joining"
 ledger that is in use.
 """
 
-CHECKPOINT_SAID = b"m/checkpoint-said"
+CHECKPOINT_SHARE = b"m/checkpoint-said"
 """Our latest checkpoint signature share. It is stored before it is sent, and no checkpoint below
 its height is signed.
 """
@@ -82,40 +82,40 @@ BATCH = b"q"
 
 _HEIGHT = Packing(">Q")
 _ROW = Packing(">QQ")
-_PLACE = Packing(">QIQ")
+_POSITION = Packing(">QIQ")
 
 
-def at_height(table: bytes, height: int) -> bytes:
+def height_key(table: bytes, height: int) -> bytes:
     return table + _HEIGHT.pack(height)
 
 
-def height_in(key: bytes) -> int:
+def height_from_key(key: bytes) -> int:
     return int.from_bytes(key[1:9], "big")
 
 
-def consumed_row(start_ms: int, number: int) -> bytes:
+def consumed_row_key(start_ms: int, number: int) -> bytes:
     """Return the database key of one row in the list of transactions whose deadlines fall in a
     given time window.
 
     Rows are numbered from 0 so that each can be read by key, because an encrypted store does not
     preserve key order.
     """
-    return CONSUMED + row(start_ms, number)
+    return CONSUMED + pack_window_row(start_ms, number)
 
 
-row: Callable[[int, int], bytes] = _ROW.pack
+pack_window_row: Callable[[int, int], bytes] = _ROW.pack
 """Packs (window start in ms, row number) into 16 bytes."""
 
 
-def row_in(value: bytes) -> tuple[int, int]:
+def unpack_window_row(value: bytes) -> tuple[int, int]:
     start_ms, number = _ROW.unpack(value)
     return start_ms, number
 
 
-place: Callable[[int, int, int], bytes] = _PLACE.pack
+pack_position: Callable[[int, int, int], bytes] = _POSITION.pack
 """Packs (height, index, time in ms) into 20 bytes."""
 
 
-def place_in(value: bytes, offset: int) -> tuple[int, int, int]:
-    height, index, time_ms = _PLACE.unpack_from(value, offset)
+def unpack_position(value: bytes, offset: int) -> tuple[int, int, int]:
+    height, index, time_ms = _POSITION.unpack_from(value, offset)
     return height, index, time_ms

@@ -17,7 +17,7 @@ from tallystick.network.proofs.expiry_windows import OPEN_WINDOW, window_key
 from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.state_map import Layer as MapLayer
 from tallystick.network.wire.blocks import NO_CHANGE, Header, Result
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import Link
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.node.core.events import CheckedBody
@@ -27,7 +27,7 @@ from tallystick.node.core.ledger.window_closure import Windows
 from tallystick.node.core.ports import Pairs
 
 
-class StateBelow(Protocol):
+class BaseState(Protocol):
     """The read interface to the finalized ledger state, used when executing blocks that are not
     final yet.
     """
@@ -36,9 +36,9 @@ class StateBelow(Protocol):
 
     def record(self, key: bytes) -> bytes | None: ...
 
-    def taken(self, keys: AbstractSet[bytes], since_ms: int) -> dict[bytes, bytes]: ...
+    def find_used_ids(self, keys: AbstractSet[bytes], since_ms: int) -> dict[bytes, bytes]: ...
 
-    def rejected_without_id(self, body_ids: AbstractSet[bytes]) -> AbstractSet[bytes]: ...
+    def find_rejected_without_id(self, body_ids: AbstractSet[bytes]) -> AbstractSet[bytes]: ...
 
     @property
     def windows(self) -> Windows: ...
@@ -64,11 +64,11 @@ class Layer:
     """The stored form of the block, or None until it is final."""
 
     @property
-    def closes(self) -> bool:
+    def closes_epoch(self) -> bool:
         """True if this is the last block of its epoch."""
         return self.result.next_epoch != NO_CHANGE
 
-    def tally(self) -> dict[str, object]:
+    def count_outcomes(self) -> dict[str, object]:
         """Return the block's transaction counts for tracing: total, settled, and rejected by reason
         code.
         """
@@ -77,7 +77,7 @@ class Layer:
         rejected = {BY_NUMBER[reason].code: count for reason, count in counts.items()}
         return {"transactions": len(self.bodies), "settled": settled, "rejected": rejected}
 
-    def data(self) -> BlockData:
+    def to_block_data(self) -> BlockData:
         """Return the block in the form used in proposals."""
         return BlockData(self.header, self.result, b"".join([body.body_id for body in self.bodies]))
 
@@ -91,7 +91,7 @@ class LayeredState:
 
     __slots__ = ("_base", "_changes", "_times_ms")
 
-    def __init__(self, base: StateBelow, layer: Layer | None) -> None:
+    def __init__(self, base: BaseState, layer: Layer | None) -> None:
         self._base = base
         self._changes: list[BlockResult] = []
         self._times_ms: list[int] = []
@@ -102,9 +102,9 @@ class LayeredState:
 
     def account(self, account: bytes) -> Account | None:
         for changes in self._changes:
-            found = changes.accounts.get(account)
-            if found is not None:
-                return found
+            changed_account = changes.accounts.get(account)
+            if changed_account is not None:
+                return changed_account
         return self._base.account(account)
 
     def record(self, key: bytes) -> bytes | None:
@@ -113,38 +113,42 @@ class LayeredState:
                 return changes.records[key]
         return self._base.record(key)
 
-    def taken(self, keys: AbstractSet[bytes], since_ms: int) -> dict[bytes, bytes]:
-        found = self._base.taken(keys, since_ms)
+    def find_used_ids(self, keys: AbstractSet[bytes], since_ms: int) -> dict[bytes, bytes]:
+        digests = self._base.find_used_ids(keys, since_ms)
         for changes, time_ms in zip(self._changes, self._times_ms, strict=True):
             if time_ms >= since_ms:
                 taken = changes.taken
-                found.update({key: taken[key] for key in taken.keys() & keys})
-        return found
+                digests.update({key: taken[key] for key in taken.keys() & keys})
+        return digests
 
-    def rejected_without_id(self, body_ids: AbstractSet[bytes]) -> AbstractSet[bytes]:
-        found = set(self._base.rejected_without_id(body_ids))
+    def find_rejected_without_id(self, body_ids: AbstractSet[bytes]) -> AbstractSet[bytes]:
+        rejected = set(self._base.find_rejected_without_id(body_ids))
         for changes in self._changes:
-            found.update(body_ids & set(changes.rejected_without_id))
-        return found
+            rejected.update(body_ids & set(changes.rejected_without_id))
+        return rejected
 
-    def consumed(self, start_ms: int, begin: int, end: int) -> Sequence[bytes]:
-        above = [each.consumed[start_ms] for each in self._changes if start_ms in each.consumed]
-        opened = present(
+    def read_window_entries(self, start_ms: int, begin: int, end: int) -> Sequence[bytes]:
+        pending_rows = [
+            changes.consumed[start_ms] for changes in self._changes if start_ms in changes.consumed
+        ]
+        open_window = require_present(
             decode_record(OPEN_WINDOW, self.record(window_key(start_ms))),
             "the expiry window has no record",
         )
-        return self._base.windows.consumed(start_ms, begin, end, above[::-1], opened)
+        return self._base.windows.read_window_entries(
+            start_ms, begin, end, pending_rows[::-1], open_window
+        )
 
 
-def descendants_of(final: Layer, layers: Mapping[Link, Layer]) -> dict[Link, Layer]:
+def find_descendants(final_layer: Layer, layers: Mapping[Link, Layer]) -> dict[Link, Layer]:
     """Return the executed, non-final blocks that descend from the newly final block, with parents
     before their children.
     """
-    kept: dict[Link, Layer] = {}
+    descendants: dict[Link, Layer] = {}
     for link, layer in layers.items():
-        if layer.parent is final:
+        if layer.parent is final_layer:
             layer.parent = None
-            kept[link] = layer
-        elif layer.parent is not None and layer.parent.link in kept:
-            kept[link] = layer
-    return kept
+            descendants[link] = layer
+        elif layer.parent is not None and layer.parent.link in descendants:
+            descendants[link] = layer
+    return descendants

@@ -10,33 +10,35 @@ from hashlib import sha256
 from itertools import islice
 from typing import Final
 
-from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY, NEWEST, too_new
+from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY, NEWEST, unsupported_level_message
 from tallystick.network.proofs.state_map import leaf_hash
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.accounts import AccountRow, leaves_of
+from tallystick.node.core.ledger.accounts import AccountRow, compute_account_leaves
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD
 from tallystick.node.core.ports import Store
 
-TOGETHER: Final = 256
+ACCOUNTS_PER_BATCH: Final = 256
 """Number of accounts whose leaves are hashed in one batch."""
 
 
-def leaves_in(
+def iter_state_leaves(
     store: Store,
-    take: Callable[[bytes, bytes], AccountRow],
+    decode_account: Callable[[bytes, bytes], AccountRow],
     on_record: Callable[[bytes, bytes], None] = lambda key, value: None,
 ) -> Iterator[tuple[bytes, bytes]]:
     """Yield the Merkle leaf of every account and other state entry in the database, as (key hash,
     leaf hash) in no particular order.
 
-    `take` is called with each account's id and stored row, and returns the decoded row.
+    `decode_account` is called with each account's id and stored row, and returns the decoded row.
     `on_record` is called with the key and value of every other state entry.
     """
-    rows = ((key[1:], take(key[1:], stored)) for key, stored in store.scan(schema.ACCOUNT))
-    while some := list(islice(rows, TOGETHER)):
-        yield from leaves_of(some).items()
+    rows = (
+        (key[1:], decode_account(key[1:], stored)) for key, stored in store.scan(schema.ACCOUNT)
+    )
+    while batch := list(islice(rows, ACCOUNTS_PER_BATCH)):
+        yield from compute_account_leaves(batch).items()
     for key, value in store.scan(schema.RECORD):
         on_record(key[1:], value)
         yield sha256(key[1:]).digest(), leaf_hash(key[1:], value)
@@ -51,18 +53,18 @@ def check_network(store: Store, genesis: Genesis) -> None:
     """
     chain = chain_of(genesis_hash(genesis))
     try:
-        final = store.get(schema.FINAL) or b""
-        stored = store.get(schema.at_height(schema.BLOCK, int.from_bytes(final[:8], "big")))
-        found = chain if stored is None else BLOCK_RECORD.decode(stored).header.chain
+        final_row = store.get(schema.FINAL) or b""
+        stored = store.get(schema.height_key(schema.BLOCK, int.from_bytes(final_row[:8], "big")))
+        stored_chain = chain if stored is None else BLOCK_RECORD.decode(stored).header.chain
         record = store.get(schema.RECORD + LEVEL_KEY)
         level = 1 if record is None else LEVEL.decode(record).level
     except (OperationalError, Refused, ValueError):
         return
-    if found != chain:
+    if stored_chain != chain:
         raise OperationalError(
-            f"this ledger belongs to a different network (chain {found}) than the genesis file "
+            f"this ledger belongs to a different network (chain {stored_chain}) than the genesis file "
             f"(chain {chain}). Use the genesis file that the ledger was created with; the "
             "ledger is not damaged"
         )
     if level > NEWEST:
-        raise OperationalError(too_new(level))
+        raise OperationalError(unsupported_level_message(level))

@@ -14,40 +14,41 @@ from tallystick.node.core.ledger import pruning_boundary, schema
 from tallystick.node.core.ports import Pairs
 
 
-class TakenIds:
+class UsedIds:
     """The idempotency keys that transactions in final blocks have used.
 
     Each key is the account followed by the transaction's id, 52 bytes in total.
     """
 
-    __slots__ = ("_absent", "_highest", "_lacking", "_reserved_ms", "_retaken_up_to", "_row", "began_ms")  # fmt: skip
+    __slots__ = ("_absent", "_find_missing", "_get_highest_height", "_get_row", "_reserved_ms", "_reused_up_to", "started_ms")  # fmt: skip
 
     def __init__(
         self,
-        row: Callable[[bytes], bytes | None],
-        lacking: Callable[[AbstractSet[bytes]], AbstractSet[bytes]],
-        highest: Callable[[], int],
+        get_row: Callable[[bytes], bytes | None],
+        find_missing: Callable[[AbstractSet[bytes]], AbstractSet[bytes]],
+        get_highest_height: Callable[[], int],
         reserved_ms: int,
     ) -> None:
         """Create the lookup.
 
-        `row` and `lacking` read certified rows (see `Store`). `highest` returns the height of the
-        highest executed block, final or not. `reserved_ms` is how long a used id stays reserved.
+        `get_row` and `find_missing` read certified rows (see `Store`). `get_highest_height` returns
+        the height of the highest executed block, final or not. `reserved_ms` is how long a used id
+        stays reserved.
         """
-        self._row = row
-        self._lacking = lacking
-        self._highest = highest
+        self._get_row = get_row
+        self._find_missing = find_missing
+        self._get_highest_height = get_highest_height
         self._reserved_ms = reserved_ms
-        self.began_ms = 0
+        self.started_ms = 0
         """Block time when this process started. The process has executed all later blocks
         itself.
         """
         self._absent: set[bytes] = set()
         """Keys of pending transactions that are known to be unused."""
-        self._retaken_up_to = 0
+        self._reused_up_to = 0
         """No executed block above this height has reused an id."""
 
-    def taken_by(self, key: bytes, since_ms: int = 0) -> bytes | None:
+    def find_digest(self, key: bytes, since_ms: int = 0) -> bytes | None:
         """Return the digest of the final transaction that used this idempotency key, or None if the
         key is unused.
 
@@ -55,28 +56,30 @@ class TakenIds:
         """
         if key in self._absent:
             return None
-        stored = self._row(schema.TAKEN + key)
+        stored = self._get_row(schema.TAKEN + key)
         if stored is None:
             return None
-        if schema.place_in(stored, 32)[2] < since_ms:
+        if schema.unpack_position(stored, 32)[2] < since_ms:
             # The block being executed builds on one of the layers, which may be far above the last
             # final block.
-            self._retaken_up_to = 1 + self._highest()
+            self._reused_up_to = 1 + self._get_highest_height()
             return None
         return stored[:32]
 
-    def taken(self, keys: AbstractSet[bytes], since_ms: int = 0) -> dict[bytes, bytes]:
+    def find_used_ids(self, keys: AbstractSet[bytes], since_ms: int = 0) -> dict[bytes, bytes]:
         """Look up several idempotency keys, and map each used key to the digest of the transaction
         that used it.
         """
-        asked = {schema.TAKEN + key: key for key in keys - self._absent}
-        if not asked:
+        keys_by_row = {schema.TAKEN + key: key for key in keys - self._absent}
+        if not keys_by_row:
             return {}
-        absent = self._lacking(asked.keys())
-        found = {
-            key: self.taken_by(key, since_ms) for row, key in asked.items() if row not in absent
+        absent = self._find_missing(keys_by_row.keys())
+        digests = {
+            key: self.find_digest(key, since_ms)
+            for row, key in keys_by_row.items()
+            if row not in absent
         }
-        return {key: digest for key, digest in found.items() if digest is not None}
+        return {key: digest for key, digest in digests.items() if digest is not None}
 
     def watch(self, keys: AbstractSet[bytes]) -> dict[bytes, bytes]:
         """Look up the idempotency keys of transactions that are entering the mempool, and return
@@ -84,9 +87,9 @@ class TakenIds:
 
         The unused keys are cached until `unwatch` is called.
         """
-        found = self.taken(keys)
-        self._absent |= keys - found.keys()
-        return found
+        digests = self.find_used_ids(keys)
+        self._absent |= keys - digests.keys()
+        return digests
 
     def unwatch(self, keys: Iterable[bytes]) -> None:
         """Stop caching these idempotency keys as unused, because their transactions have left the
@@ -94,21 +97,21 @@ class TakenIds:
         """
         self._absent.difference_update(keys)
 
-    def may_be_retaken(self, time_ms: int) -> bool:
+    def may_be_reused(self, time_ms: int) -> bool:
         """Return whether an idempotency key that was used at the given time may since have expired
         and been reused by another transaction.
 
         The result is False only if this process has itself executed every block that could have
         reused it. Safe to call from any thread.
         """
-        return self._retaken_up_to > 0 or time_ms + self._reserved_ms < self.began_ms
+        return self._reused_up_to > 0 or time_ms + self._reserved_ms < self.started_ms
 
-    def without_retaken(self, pairs: Pairs, read_at: int) -> Pairs:
+    def exclude_reused_ids(self, deletions: Pairs, read_height: int) -> Pairs:
         """Filter a set of pruning deletions so that it does not delete idempotency keys that were
         reused after the set was computed.
 
-        `read_at` is the block height at which `pairs` was computed.
+        `read_height` is the block height at which `deletions` was computed.
         """
-        if self._retaken_up_to <= read_at:
-            return pairs
-        return pruning_boundary.without_retaken(pairs, read_at, self._row)
+        if self._reused_up_to <= read_height:
+            return deletions
+        return pruning_boundary.exclude_reused_ids(deletions, read_height, self._get_row)

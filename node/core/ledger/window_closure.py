@@ -19,11 +19,11 @@ from tallystick.network.proofs.expiry_windows import (
     WINDOWS_KEY,
     WINDOWS_MARK,
     OpenWindow,
-    next_running,
+    extend_running_hash,
     window_key,
 )
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import invariant, present
+from tallystick.network.wire.errors import invariant, require_present
 from tallystick.node.core.ledger import schema
 
 ROWS_PREPARED_MAX: Final = 16
@@ -34,19 +34,19 @@ ROWS_PREPARED_MAX: Final = 16
 Read = Callable[[bytes], bytes | None]
 
 
-def entries_of(joined: bytes) -> Iterator[bytes]:
+def split_entries(row: bytes) -> Iterator[bytes]:
     """Split a database row into its fixed-size entries, one per transaction, and yield them in
     stored order.
     """
-    return (joined[at : at + ENTRY_BYTES] for at in range(0, len(joined), ENTRY_BYTES))
+    return (row[offset : offset + ENTRY_BYTES] for offset in range(0, len(row), ENTRY_BYTES))
 
 
 def window_keys_before(start_ms: int, keys: Iterable[bytes]) -> list[bytes]:
     """Select the ledger state keys that belong to expiry windows (groups of transactions by
     deadline) starting before the given time.
     """
-    first, end = window_key(0), window_key(start_ms)
-    return [key for key in keys if first <= key < end and len(key) == len(end)]
+    first_key, end_key = window_key(0), window_key(start_ms)
+    return [key for key in keys if first_key <= key < end_key and len(key) == len(end_key)]
 
 
 class WindowEntries:
@@ -54,12 +54,12 @@ class WindowEntries:
     database and sorted on demand.
     """
 
-    __slots__ = ("_buckets", "_unsorted", "count", "rows", "running")
+    __slots__ = ("_buckets", "_unsorted", "count", "row_count", "running_hash")
 
     def __init__(self) -> None:
-        self.rows = 0
+        self.row_count = 0
         self.count = 0
-        self.running = ZERO
+        self.running_hash = ZERO
         self._buckets: list[list[bytes]] = [[] for _ in range(256)]
         self._unsorted: set[int] = set()
 
@@ -68,39 +68,39 @@ class WindowEntries:
         long.
         """
         buckets = self._buckets
-        for entry in entries_of(row):
+        for entry in split_entries(row):
             buckets[entry[0]].append(entry)
         self._unsorted.update(row[::ENTRY_BYTES])
-        self.rows += 1
+        self.row_count += 1
         self.count += len(row) // ENTRY_BYTES
-        self.running = next_running(self.running, row)
+        self.running_hash = extend_running_hash(self.running_hash, row)
 
-    def between(self, begin: int, end: int, above: Sequence[bytes] = ()) -> list[bytes]:
+    def sorted_slice(self, begin: int, end: int, pending_rows: Sequence[bytes] = ()) -> list[bytes]:
         """Return the transaction entries from index `begin` up to, but not including, `end` in
         sorted order.
 
-        The entries in the extra rows `above`, which come from non-final blocks, are sorted in as
-        well.
+        The entries in the extra rows `pending_rows`, which come from non-final blocks, are sorted
+        in as well.
         """
-        beside: dict[int, list[bytes]] = {}
-        for row in above:
-            for entry in entries_of(row):
-                beside.setdefault(entry[0], []).append(entry)
-        found: list[bytes] = []
-        first = 0
+        pending_buckets: dict[int, list[bytes]] = {}
+        for row in pending_rows:
+            for entry in split_entries(row):
+                pending_buckets.setdefault(entry[0], []).append(entry)
+        entries: list[bytes] = []
+        offset = 0
         for number, bucket in enumerate(self._buckets):
-            more = beside.get(number)
-            size = len(bucket) + (len(more) if more else 0)
-            if first + size > begin:
+            pending_entries = pending_buckets.get(number)
+            size = len(bucket) + (len(pending_entries) if pending_entries else 0)
+            if offset + size > begin:
                 if number in self._unsorted:
                     bucket.sort()
                     self._unsorted.remove(number)
-                whole = sorted(bucket + more) if more else bucket
-                found += whole[max(0, begin - first) : end - first]
-            first += size
-            if first >= end:
+                merged = sorted(bucket + pending_entries) if pending_entries else bucket
+                entries += merged[max(0, begin - offset) : end - offset]
+            offset += size
+            if offset >= end:
                 break
-        return found
+        return entries
 
 
 class Windows:
@@ -110,19 +110,21 @@ class Windows:
     `record` and `row` read from the certified ledger.
     """
 
-    def __init__(self, record: Read, row: Read) -> None:
-        self._record = record
-        self._row = row
+    def __init__(self, get_record: Read, get_row: Read) -> None:
+        self._record = get_record
+        self._get_row = get_row
         self._entries: dict[int, WindowEntries] = {}
         self.oldest_ms = 0
 
-    def follow(self) -> None:
+    def drop_closed_windows(self) -> None:
         """Free the cached transactions of deadline windows that have closed.
 
         Call this whenever the state record that identifies the oldest open window changes in a
         final block.
         """
-        stored = present(self._record(WINDOWS_KEY), "the expiry windows' marker record is missing")
+        stored = require_present(
+            self._record(WINDOWS_KEY), "the expiry windows' marker record is missing"
+        )
         self.oldest_ms = WINDOWS_MARK.decode(stored).oldest_ms
         self._entries = {
             start_ms: entries
@@ -130,38 +132,46 @@ class Windows:
             if start_ms >= self.oldest_ms
         }
 
-    def prepare(self) -> None:
+    def preload_next_window(self) -> None:
         """Preload a few more database rows for the next deadline window to close, to spread the
         work over many blocks. Call this after each final block.
         """
         if self._record(window_key(self.oldest_ms)) is not None:
-            self._read(self.oldest_ms, ROWS_PREPARED_MAX)
+            self._load_entries(self.oldest_ms, ROWS_PREPARED_MAX)
 
-    def consumed(
-        self, start_ms: int, begin: int, end: int, above: Sequence[bytes], opened: OpenWindow
+    def read_window_entries(
+        self,
+        start_ms: int,
+        begin: int,
+        end: int,
+        pending_rows: Sequence[bytes],
+        open_window: OpenWindow,
     ) -> list[bytes]:
         """Return a slice of the sorted list of transactions whose deadlines fall in the time window
         that is being closed.
 
-        See `contracts.StateReader.consumed`. `above` contains the rows of non-final blocks, oldest
-        first. The entries are verified against `opened`, the window's record, which commits to all
-        of its rows.
+        See `contracts.StateReader.read_window_entries`. `pending_rows` contains the rows of
+        non-final blocks, oldest first. The entries are verified against `open_window`, the window's
+        record, which commits to all of its rows.
         """
-        entries = self._read(start_ms, None)
-        running, count = entries.running, entries.count
-        for row in above:
-            running, count = next_running(running, row), count + len(row) // ENTRY_BYTES
+        entries = self._load_entries(start_ms, None)
+        running_hash, count = entries.running_hash, entries.count
+        for row in pending_rows:
+            running_hash, count = (
+                extend_running_hash(running_hash, row),
+                count + len(row) // ENTRY_BYTES,
+            )
         invariant(
-            (count, entries.rows + len(above), running)
-            == (opened.count, opened.blocks, opened.running),
+            (count, entries.row_count + len(pending_rows), running_hash)
+            == (open_window.count, open_window.blocks, open_window.running),
             "the entries of a closing expiry window do not match its record",
             start_ms=start_ms,
             entries=count,
-            recorded=opened.count,
+            recorded=open_window.count,
         )
-        return entries.between(begin, end, above)
+        return entries.sorted_slice(begin, end, pending_rows)
 
-    def _read(self, start_ms: int, rows_max: int | None) -> WindowEntries:
+    def _load_entries(self, start_ms: int, rows_max: int | None) -> WindowEntries:
         """Load more of a deadline window's transactions from the database, and return all that have
         been loaded so far.
 
@@ -172,12 +182,14 @@ class Windows:
         if entries is None:
             entries = self._entries[start_ms] = WindowEntries()
         stored = self._record(window_key(start_ms))
-        rows = 0 if stored is None else OPEN_WINDOW.decode(stored).blocks
+        row_count = 0 if stored is None else OPEN_WINDOW.decode(stored).blocks
         if rows_max is not None:
-            rows = min(rows, entries.rows + rows_max)
-        while entries.rows < rows:
-            key = schema.consumed_row(start_ms, entries.rows)
+            row_count = min(row_count, entries.row_count + rows_max)
+        while entries.row_count < row_count:
+            key = schema.consumed_row_key(start_ms, entries.row_count)
             entries.add(
-                present(self._row(key), "a row of an expiry window is missing", start_ms=start_ms)
+                require_present(
+                    self._get_row(key), "a row of an expiry window is missing", start_ms=start_ms
+                )
             )
         return entries

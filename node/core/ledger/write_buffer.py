@@ -7,7 +7,7 @@ from collections.abc import Set as AbstractSet
 from tallystick.node.core.ports import Pairs, Store
 
 
-class Rows:
+class WriteBuffer:
     """Database rows overlaid with unwritten changes. The caller collects the changes with `drain`
     when it persists a step.
     """
@@ -25,7 +25,7 @@ class Rows:
         """
         return self.unsaved[key] if key in self.unsaved else self.store.get(key)
 
-    def found(self, keys: set[bytes]) -> dict[bytes, bytes]:
+    def get_many(self, keys: set[bytes]) -> dict[bytes, bytes]:
         """Prefetch rows from the database with one best-effort bulk read. A key that is missing
         from the result may still exist.
 
@@ -33,13 +33,13 @@ class Rows:
         """
         return self.store.found(keys.difference(self.unsaved))
 
-    def lacking(self, keys: AbstractSet[bytes]) -> set[bytes]:
+    def find_missing_keys(self, keys: AbstractSet[bytes]) -> set[bytes]:
         """Return the given keys that definitely do not exist, either in the database or in the
         write buffer.
 
-        All keys must be in one table. See `Store.lacking`.
+        All keys must be in one table. See `Store.find_missing_keys`.
         """
-        return self.store.lacking(keys).difference(self.unsaved)
+        return self.store.find_missing_keys(keys).difference(self.unsaved)
 
     def drain(self) -> Pairs:
         """Return the buffered changes and clear the buffer."""

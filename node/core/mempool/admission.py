@@ -16,12 +16,12 @@ from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import BodyId, TxDigest
-from tallystick.network.wire.keys import check_spend_key, is_low_s, verify_spend
+from tallystick.network.wire.keys import is_low_s, is_valid_spend_key, verify_spend
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Witness
 from tallystick.network.wire.transactions.codec import body_id as id_of
 from tallystick.network.wire.transactions.codec import decode, decode_canonical
-from tallystick.network.wire.transactions.field_checks import field_fault
+from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.node.core.events import BadBody, BodyVerdict, CheckedBody
 
 
@@ -33,10 +33,10 @@ class BodyChecker:
     __slots__ = ("_chain", "_digester", "_lane")
 
     def __init__(self, genesis: Genesis) -> None:
-        hash_ = genesis_hash(genesis)
-        self._chain = chain_of(hash_)
+        network_hash = genesis_hash(genesis)
+        self._chain = chain_of(network_hash)
         self._lane = genesis.lane
-        self._digester = Digester(Domain(self._chain, hash_))
+        self._digester = Digester(Domain(self._chain, network_hash))
 
     def check(self, raw: bytes) -> BodyVerdict:
         """Verify one raw transaction and return it decoded, or return the reason why it is
@@ -52,11 +52,11 @@ class BodyChecker:
         """
         digests = self._digester.of_transfers(raws)
         return [
-            self._verdict(raw, body_id, digest)
+            self._check_body(raw, body_id, digest)
             for raw, body_id, digest in zip(raws, ids, digests, strict=True)
         ]
 
-    def _verdict(self, raw: bytes, body_id: BodyId, digest: TxDigest | None) -> BodyVerdict:
+    def _check_body(self, raw: bytes, body_id: BodyId, digest: TxDigest | None) -> BodyVerdict:
         """Verify one transaction's encoding, fields and signatures, and return either the decoded
         transaction or the reason why it is invalid.
 
@@ -64,24 +64,24 @@ class BodyChecker:
         """
         try:
             transaction = decode(raw) if digest is None else decode_canonical(raw)
-        except Refused as refused:
-            return BadBody(body_id, refused.reason, refused.detail)
+        except Refused as error:
+            return BadBody(body_id, error.reason, error.detail)
         if transaction.chain != self._chain:
             return BadBody(body_id, RejectReason.WRONG_CHAIN)
         if transaction.lane != self._lane:
             return BadBody(body_id, RejectReason.WRONG_LANE)
-        fault = field_fault(transaction)
-        if fault is not None:
-            return BadBody(body_id, RejectReason.BAD_FIELD, fault)
+        field_error = find_field_error(transaction)
+        if field_error is not None:
+            return BadBody(body_id, RejectReason.BAD_FIELD, field_error)
         if digest is None:
             digest = self._digester.digest(transaction)
-        reason = _witness_fault(transaction.witnesses, digest)
+        reason = _find_witness_error(transaction.witnesses, digest)
         if reason is not None:
             return BadBody(body_id, reason)
         return CheckedBody(raw, transaction, body_id, digest, transaction.account + transaction.id)
 
 
-def _witness_fault(witnesses: tuple[Witness, ...], digest: TxDigest) -> RejectReason | None:
+def _find_witness_error(witnesses: tuple[Witness, ...], digest: TxDigest) -> RejectReason | None:
     """Return the first problem with a transaction's signatures, or None if all of them are
     valid.
     """
@@ -96,13 +96,13 @@ def _witness_fault(witnesses: tuple[Witness, ...], digest: TxDigest) -> RejectRe
         if witness.suite != SUITE_SECP256K1_EIP712:
             return RejectReason.UNKNOWN_SUITE
         if not verify_spend(witness.key, digest, witness.signature):
-            return _signature_fault(witness)
+            return _classify_bad_signature(witness)
     return None
 
 
-def _signature_fault(witness: Witness) -> RejectReason:
+def _classify_bad_signature(witness: Witness) -> RejectReason:
     """Return the reason why `verify_spend` rejected a signature."""
-    if not check_spend_key(witness.key):
+    if not is_valid_spend_key(witness.key):
         return RejectReason.BAD_KEY
     return (
         RejectReason.BAD_SIGNATURE if is_low_s(witness.signature) else RejectReason.HIGH_S_SIGNATURE

@@ -8,7 +8,7 @@ needed. `node.core.mempool.client_waiters` tracks the waiting clients.
 from dataclasses import dataclass
 
 from tallystick.network.wire.ids import BodyId
-from tallystick.network.wire.vote_signing import held_message
+from tallystick.network.wire.vote_signing import build_batch_ack_message
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.batch_forwarder import SentBatch
@@ -25,32 +25,36 @@ class BatchAcknowledgements:
     signer: VoteSigner
     verify: VerifyVote
 
-    def signature(self, digest: bytes) -> bytes:
+    def sign_acknowledgement(self, digest: bytes) -> bytes:
         """Sign an acknowledgement that this node has stored a batch of transactions.
 
         The batch must be durable on this node by the end of the current step.
         """
-        return self.signer.sign(self._message(digest))
+        return self.signer.sign(self._build_message(digest))
 
-    def enough(self, digest: bytes, batch: SentBatch) -> bool:
+    def has_enough_holders(self, digest: bytes, batch: SentBatch) -> bool:
         """Return whether f+1 validators have signed that they store the batch."""
         members = self.ledger.members
         if self.signer.node not in members:
             return False  # a non-voter signs nothing
-        message, holders, needed = self._message(digest), batch.holders, members.faults + 1
+        message, holders, required_count = (
+            self._build_message(digest),
+            batch.holders,
+            members.faults + 1,
+        )
         if batch.durable and self.signer.node not in holders:
             holders[self.signer.node] = self.signer.sign(message)
-        while len(holders) < needed and batch.claims:
+        while len(holders) < required_count and batch.claims:
             member, signature = batch.claims.popitem()
             if self.verify(members.vote_keys[member], message, signature):
                 holders[member] = signature
-        return len(holders) >= needed
+        return len(holders) >= required_count
 
-    def _message(self, digest: bytes) -> bytes:
-        return held_message(self.ledger.chain, self.ledger.genesis.lane, digest)
+    def _build_message(self, digest: bytes) -> bytes:
+        return build_batch_ack_message(self.ledger.chain, self.ledger.genesis.lane, digest)
 
 
-def accepted(body_id: BodyId, digest: bytes, batch: SentBatch) -> Answer:
+def build_accepted_response(body_id: BodyId, digest: bytes, batch: SentBatch) -> Answer:
     """Build the "accepted" response for a client. It includes validators' signatures as proof that
     they have stored the transaction.
     """

@@ -14,10 +14,10 @@ from tallystick.network.wire.ids import BodyId, NodeId
 FLUSH_BODIES = 64
 """A batch is flushed as soon as it has this many transactions."""
 
-SEND_ON_MS = 1_000
+RESEND_MS = 1_000
 """How often the oldest pending transactions are resent to the leader."""
 
-SEND_ON_COUNT = 4 * FLUSH_BODIES
+RESEND_COUNT = 4 * FLUSH_BODIES
 
 FLUSH_MS = 2
 """A batch is flushed at the latest when its first transaction has waited this long."""
@@ -33,8 +33,8 @@ class SentBatch:
     durable: bool = False
     """True once the batch is durable on this node."""
     claims: dict[NodeId, bytes] = field(default_factory=dict)
-    """Other validators' signatures of `held_message`, not verified yet. They are verified only when
-    a client waits for them.
+    """Other validators' signatures of `build_batch_ack_message`, not verified yet. They are
+    verified only when a client waits for them.
     """
     holders: dict[NodeId, bytes] = field(default_factory=dict)
     """Verified signatures, including our own."""
@@ -61,33 +61,33 @@ class Forwarding:
     left: dict[bytes, int] = field(default_factory=dict)
     """Number of pending transactions in each batch, by batch digest."""
 
-    def add(self, bodies: Mapping[BodyId, bytes], now_ms: int, wanted: bool) -> None:
+    def add(self, bodies: Mapping[BodyId, bytes], now_ms: int, needs_ack: bool) -> None:
         """Add transactions to the next batch that will be forwarded to the other validators.
 
-        Set `wanted` if a client is waiting for `accepted`, so that validators are asked to sign an
-        acknowledgement.
+        Set `needs_ack` if a client is waiting for `accepted`, so that validators are asked to sign
+        an acknowledgement.
         """
         if not bodies:
             return
         if not self.outgoing:
             self.since_ms = now_ms
         self.outgoing.update(bodies)
-        self.wanted |= wanted
+        self.wanted |= needs_ack
 
-    def next_batch(self) -> tuple[dict[BodyId, bytes], bool]:
+    def pop_next_batch(self) -> tuple[dict[BodyId, bytes], bool]:
         """Dequeue the next batch to forward. Return it with a flag that says whether its recipients
         should send a signed acknowledgement.
         """
         if self.alone:
             body_id = self.alone.pop()
             return {body_id: self.outgoing.pop(body_id)}, self.wanted
-        waiting, wanted = iter(self.outgoing.items()), self.wanted
-        batch = dict(islice(waiting, 4 * FLUSH_BODIES))
-        self.outgoing = dict(waiting)
-        self.wanted = wanted and bool(self.outgoing)
-        return batch, wanted
+        remaining, needs_ack = iter(self.outgoing.items()), self.wanted
+        batch = dict(islice(remaining, 4 * FLUSH_BODIES))
+        self.outgoing = dict(remaining)
+        self.wanted = needs_ack and bool(self.outgoing)
+        return batch, needs_ack
 
-    def due(self, now_ms: int) -> bool:
+    def is_due(self, now_ms: int) -> bool:
         """Return whether the next batch is full or has waited long enough."""
         return bool(self.outgoing) and (
             len(self.outgoing) >= FLUSH_BODIES or now_ms >= self.since_ms + FLUSH_MS
@@ -98,7 +98,7 @@ class Forwarding:
         """The latest time at which the next batch must be flushed, or None if it is empty."""
         return self.since_ms + FLUSH_MS if self.outgoing else None
 
-    def keep(self, digest: bytes, count: int) -> None:
+    def retain(self, digest: bytes, count: int) -> None:
         """Increase the count of pending transactions in a stored batch. The batch stays in the
         database until that count reaches zero.
         """
@@ -108,9 +108,9 @@ class Forwarding:
         """Release `count` references to a stored batch. Return True if none remain, so that its row
         can be deleted.
         """
-        left = self.left.get(digest, 0) - count
-        if left > 0:
-            self.left[digest] = left
+        remaining = self.left.get(digest, 0) - count
+        if remaining > 0:
+            self.left[digest] = remaining
             return False
         self.left.pop(digest, None)
         self.out.pop(digest, None)

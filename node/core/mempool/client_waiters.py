@@ -43,11 +43,11 @@ class Submissions:
     """
 
     @property
-    def wait_for_storage(self) -> bool:
+    def has_storage_waiters(self) -> bool:
         """True if any open submission waits for `received` or `accepted`."""
         return bool(self._receive_waiters or self.accept_waiters)
 
-    def begin(self, token: int, wait: Wait, body_ids: tuple[BodyId, ...]) -> None:
+    def open_submission(self, token: int, wait: Wait, body_ids: tuple[BodyId, ...]) -> None:
         """Open a submission. `token` identifies it until its response is sent."""
         count = len(body_ids)
         self._open[token] = Submission(wait, body_ids, [None] * count, count)
@@ -57,90 +57,90 @@ class Submissions:
             self.replies.append(Reply(token, ()))
             self._close(token)
 
-    def wait_for(self, body_id: BodyId, token: int, index: int) -> None:
+    def subscribe(self, body_id: BodyId, token: int, index: int) -> None:
         """Subscribe a submission to status updates for a transaction."""
         if token in self._open:
             self._waiters.setdefault(body_id, []).append((token, index))
 
-    def awaited(self, body_id: BodyId) -> bool:
+    def is_awaited(self, body_id: BodyId) -> bool:
         """Return whether any client is waiting for the transaction."""
         return body_id in self._waiters
 
-    def answer(self, token: int, index: int, answer: Answer) -> None:
+    def update_status(self, token: int, index: int, answer: Answer) -> None:
         """Update the status of one transaction in one submission."""
         submission = self._open.get(token)
         if submission is None:
             return
-        before, rank = submission.answers[index], _RANK[answer.state]
-        reached = 0 if before is None else _RANK[before.state]
-        if reached >= rank:
+        previous, rank = submission.answers[index], _RANK[answer.state]
+        previous_rank = 0 if previous is None else _RANK[previous.state]
+        if previous_rank >= rank:
             return
         submission.answers[index] = answer
-        if reached < submission.wait <= rank:
+        if previous_rank < submission.wait <= rank:
             submission.open -= 1
             if not submission.open:
                 self._complete(token, submission)
 
-    def tell(self, answer: Answer) -> None:
+    def notify_waiters(self, answer: Answer) -> None:
         """Update a transaction's status in every submission that is waiting for it."""
-        last = answer.state in ("final", "refused")
+        is_terminal = answer.state in ("final", "refused")
         body_id = answer.body_id
-        waiters = self._waiters.pop(body_id, ()) if last else self._waiters.get(body_id, ())
+        waiters = self._waiters.pop(body_id, ()) if is_terminal else self._waiters.get(body_id, ())
         for token, index in list(waiters):
-            self.answer(token, index, answer)
+            self.update_status(token, index, answer)
 
-    def received(self, body_ids: Collection[BodyId]) -> None:
+    def mark_received(self, body_ids: Collection[BodyId]) -> None:
         """Record that these transactions are durable on this node."""
         self._received.update(body_ids)
         if self._receive_waiters:
             for body_id in body_ids:
-                self.tell(Answer("received", body_id))
+                self.notify_waiters(Answer("received", body_id))
 
-    def final(self, height: int, places: Iterable[tuple[int, BodyId]]) -> None:
-        """Record that transactions became final at `height`. `places` gives each transaction's
+    def mark_final(self, height: int, positions: Iterable[tuple[int, BodyId]]) -> None:
+        """Record that transactions became final at `height`. `positions` gives each transaction's
         index in the block.
         """
         waiters = self._waiters
-        for index, body_id in places:
+        for index, body_id in positions:
             if body_id in waiters:
                 # Positional arguments cost half as much as keyword arguments.
                 answer = Answer("final", body_id, None, "", height, index)
-                for token, at in waiters.pop(body_id):
-                    self.answer(token, at, answer)
+                for token, submission_index in waiters.pop(body_id):
+                    self.update_status(token, submission_index, answer)
 
-    def body_ids_of(self, token: int) -> tuple[BodyId, ...]:
+    def get_body_ids(self, token: int) -> tuple[BodyId, ...]:
         """Return the body ids of an open submission's transactions."""
         submission = self._open.get(token)
         return submission.body_ids if submission is not None else ()
 
-    def waits_for_acceptance(self, token: int) -> bool:
+    def is_awaiting_acceptance(self, token: int) -> bool:
         """Return whether the client asked to wait until its transactions are "accepted", meaning
         that f+1 validators have stored them.
         """
         submission = self._open.get(token)
         return submission is not None and submission.wait is Wait.ACCEPTED
 
-    def gone(self, token: int) -> None:
+    def reply_with_current_status(self, token: int) -> None:
         """Respond with each transaction's current status, because the client has stopped waiting.
         The transactions are still processed.
         """
         submission = self._close(token)
         if submission is not None:
-            places = enumerate(zip(submission.answers, submission.body_ids, strict=True))
+            entries = enumerate(zip(submission.answers, submission.body_ids, strict=True))
             answers = [
-                answer or self._unanswered(body_id, (token, index))
-                for index, (answer, body_id) in places
+                answer or self._default_status(body_id, (token, index))
+                for index, (answer, body_id) in entries
             ]
             self.replies.append(Reply(token, tuple(answers)))
 
-    def _unanswered(self, body_id: BodyId, waiter: tuple[int, int]) -> Answer:
+    def _default_status(self, body_id: BodyId, waiter: tuple[int, int]) -> Answer:
         """Return the status of a transaction that has no answer yet.
 
         Only a client that is allowed to wait for it is told `received`, so that no client learns of
         another bank's pending payment.
         """
-        here = body_id in self._received and waiter in self._waiters.get(body_id, ())
-        return Answer("received" if here else "pending", body_id)
+        is_received = body_id in self._received and waiter in self._waiters.get(body_id, ())
+        return Answer("received" if is_received else "pending", body_id)
 
     def drain(self) -> list[Reply]:
         """Return the completed responses and clear the list."""
@@ -150,9 +150,9 @@ class Submissions:
     def sweep(self) -> None:
         """Remove the subscriptions of closed submissions."""
         self._waiters = {
-            body_id: kept
+            body_id: open_waiters
             for body_id, waiters in self._waiters.items()
-            if (kept := [waiter for waiter in waiters if waiter[0] in self._open])
+            if (open_waiters := [waiter for waiter in waiters if waiter[0] in self._open])
         }
         self._received.intersection_update(self._waiters)
 

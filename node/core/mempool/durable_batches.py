@@ -20,10 +20,13 @@ from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.mempool.availability_acks import BatchAcknowledgements, accepted
+from tallystick.node.core.mempool.availability_acks import (
+    BatchAcknowledgements,
+    build_accepted_response,
+)
 from tallystick.node.core.mempool.batch_forwarder import Forwarding, SentBatch
 from tallystick.node.core.mempool.client_waiters import Submissions
-from tallystick.node.core.mempool.pending_upgrades import readers_of
+from tallystick.node.core.mempool.pending_upgrades import allowed_recipients
 from tallystick.node.core.mempool.pool import BANK_NOT_LOOKED_UP, Mempool, PendingTransaction
 from tallystick.node.core.messages import BODY_MESSAGE, Forward
 
@@ -37,7 +40,7 @@ class Batches:
 
     ledger: Ledger
     pool: Mempool
-    holding: BatchAcknowledgements
+    acknowledgements: BatchAcknowledgements
     submissions: Submissions = field(default_factory=Submissions)
     forwarding: Forwarding = field(default_factory=Forwarding)
     arrived: list[BodyId] = field(default_factory=list)
@@ -49,31 +52,37 @@ class Batches:
         """Add transactions to the mempool. All of them must have arrived through the same
         validator.
         """
-        ripe_ms = self.ledger.time_ms + self.ledger.genesis.parameters.max_validity_ms
-        self.arrived.extend(self.pool.add(*arrivals, ripe_ms=ripe_ms))
+        latest_deadline_ms = self.ledger.time_ms + self.ledger.genesis.parameters.max_validity_ms
+        self.arrived.extend(self.pool.add(*arrivals, latest_deadline_ms=latest_deadline_ms))
 
-    def add_stored(self, bodies: list[CheckedBody], entry: NodeId, digest: bytes) -> None:
+    def add_stored(self, bodies: list[CheckedBody], entry_node: NodeId, digest: bytes) -> None:
         """Add transactions to the mempool that already belong to a stored batch.
 
-        `digest` identifies the batch row, and `entry` is the validator that received the
+        `digest` identifies the batch row, and `entry_node` is the validator that received the
         transactions from a client.
         """
-        self.forwarding.keep(digest, len(bodies))
-        self.add([PendingTransaction(body, BANK_NOT_LOOKED_UP, entry, digest) for body in bodies])
+        self.forwarding.retain(digest, len(bodies))
+        self.add(
+            [PendingTransaction(body, BANK_NOT_LOOKED_UP, entry_node, digest) for body in bodies]
+        )
 
-    def unknown(self, bodies: list[CheckedBody]) -> list[CheckedBody]:
+    def filter_orderable(self, bodies: list[CheckedBody]) -> list[CheckedBody]:
         """Return the transactions that can still be ordered: those that are not already pending,
         not already ordered and not expired.
         """
         time_ms, ids = self.ledger.time_ms, {body.body_id for body in bodies}
-        old = self.pool.waiting(ids) | self.ledger.state.rejected_without_id(ids)
-        fresh = [
+        seen_ids = self.pool.filter_pending(ids) | self.ledger.state.find_rejected_without_id(ids)
+        candidates = [
             body
             for body in bodies
-            if body.transaction.valid_until_ms >= time_ms and body.body_id not in old
+            if body.transaction.valid_until_ms >= time_ms and body.body_id not in seen_ids
         ]
-        taken = self.ledger.state.ids.watch({body.key for body in fresh})
-        return [body for body in fresh if taken.get(body.key) != body.digest] if taken else fresh
+        used_ids = self.ledger.state.ids.watch({body.key for body in candidates})
+        return (
+            [body for body in candidates if used_ids.get(body.key) != body.digest]
+            if used_ids
+            else candidates
+        )
 
     # -- Persisting and forwarding -----------------------------------------------------------------
 
@@ -82,51 +91,56 @@ class Batches:
         flush a batch that is not due yet.
         """
         forwarding = self.forwarding
-        while forwarding.due(now_ms) or (force and forwarding.outgoing):
-            leaving, wanted = forwarding.next_batch()
-            for body_id in leaving.keys() - self.pool.waiting(leaving):
-                del leaving[body_id]  # already final via another validator's batch
-            if not leaving:
+        while forwarding.is_due(now_ms) or (force and forwarding.outgoing):
+            outgoing, needs_ack = forwarding.pop_next_batch()
+            for body_id in outgoing.keys() - self.pool.filter_pending(outgoing):
+                del outgoing[body_id]  # already final via another validator's batch
+            if not outgoing:
                 continue
-            ids, raws = tuple(leaving), tuple(leaving.values())
+            ids, raw_bodies = tuple(outgoing), tuple(outgoing.values())
             digest = batch_digest(ids)
-            step.pairs[schema.BATCH + digest] = encode_bodies(raws)
-            forwarding.keep(digest, len(ids))
-            forwarding.out[digest] = SentBatch(ids, wanted)
-            self._release(self.pool.assign(ids, digest), step)
-            frame, readers = BODY_MESSAGE.encode(Forward(raws, wanted)), self._readers(ids)
-            for to in (None,) if readers is None else sorted(readers - {self.pool.own}):
-                step.send(Channel.BODIES, frame, to)
+            step.pairs[schema.BATCH + digest] = encode_bodies(raw_bodies)
+            forwarding.retain(digest, len(ids))
+            forwarding.out[digest] = SentBatch(ids, needs_ack)
+            self._release(self.pool.assign_batch(ids, digest), step)
+            frame, recipients = (
+                BODY_MESSAGE.encode(Forward(raw_bodies, needs_ack)),
+                self._allowed_recipients(ids),
+            )
+            for recipient in (
+                (None,) if recipients is None else sorted(recipients - {self.pool.own})
+            ):
+                step.send(Channel.BODIES, frame, recipient)
             step.durable.received.append(ids)
 
-    def _readers(self, ids: tuple[BodyId, ...]) -> AbstractSet[NodeId] | None:
+    def _allowed_recipients(self, ids: tuple[BodyId, ...]) -> AbstractSet[NodeId] | None:
         """Return the validators that this batch may be forwarded to, or None if it may go to all of
         them.
 
         A transaction with restricted recipients, such as a protocol upgrade, is always alone in its
         batch.
         """
-        body = self.pool.checked(ids[0])
-        return None if body is None else readers_of(body.transaction)
+        body = self.pool.get_body(ids[0])
+        return None if body is None else allowed_recipients(body.transaction)
 
     def on_received(self, ids: tuple[BodyId, ...], step: Step) -> None:
         """Notify waiting clients that one of our own batches is now durable on this node."""
         digest = batch_digest(ids)
         batch = self.forwarding.out.get(digest)
-        self.submissions.received(ids)
+        self.submissions.mark_received(ids)
         if batch is not None:
             batch.durable = True
             if self.submissions.accept_waiters:
-                self.tell_acceptance(digest, batch)
+                self.notify_if_accepted(digest, batch)
 
-    def tell_acceptance(self, digest: bytes, batch: SentBatch) -> None:
+    def notify_if_accepted(self, digest: bytes, batch: SentBatch) -> None:
         """Report `accepted` to waiting clients if f+1 validators have signed that they store the
         batch.
         """
-        if self.holding.enough(digest, batch):
+        if self.acknowledgements.has_enough_holders(digest, batch):
             for body_id in batch.ids:
-                if self.submissions.awaited(body_id):
-                    self.submissions.tell(accepted(body_id, digest, batch))
+                if self.submissions.is_awaited(body_id):
+                    self.submissions.notify_waiters(build_accepted_response(body_id, digest, batch))
 
     # -- Removing transactions ---------------------------------------------------------------------
 
@@ -136,8 +150,8 @@ class Batches:
         """
         removed = self.pool.remove(body_ids)
         if removed:
-            self.ledger.state.ids.unwatch([waiting.body.key for waiting in removed])
-            self._release([waiting.batch for waiting in removed], step)
+            self.ledger.state.ids.unwatch([pending.body.key for pending in removed])
+            self._release([pending.batch for pending in removed], step)
         return removed
 
     def _release(self, batches: list[bytes], step: Step) -> None:

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 
 import msgspec
 
-from tallystick.contracts.protocol_levels import LEVEL_KEY, level_in
-from tallystick.contracts.state_machine import kinds_of
+from tallystick.contracts.protocol_levels import LEVEL_KEY, decode_level
+from tallystick.contracts.state_machine import allowed_transaction_types
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_ids
-from tallystick.node.core.block_time import TimeOfDay
+from tallystick.node.core.block_time import WallClockTracker
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import BodyVerdict, CheckedBody
@@ -26,11 +26,16 @@ from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.mempool.availability_acks import BatchAcknowledgements
 from tallystick.node.core.mempool.client_intake import ClientIntake
 from tallystick.node.core.mempool.durable_batches import Batches
-from tallystick.node.core.mempool.peer_intake import MemberIntake
+from tallystick.node.core.mempool.peer_intake import PeerIntake
 from tallystick.node.core.mempool.pending_upgrades import PendingUpgrades
 from tallystick.node.core.mempool.pool import Mempool, PendingTransaction
 from tallystick.node.core.mempool.prechecks import explain_clock_skew, reassign_banks
-from tallystick.node.core.mempool.tx_origins import Checks, FromClient, FromDisk, FromMember
+from tallystick.node.core.mempool.tx_origins import (
+    FromClient,
+    FromDisk,
+    FromMember,
+    PendingVerifications,
+)
 from tallystick.node.core.ports import VerifyVote, VoteSigner
 
 _BODIES = msgspec.msgpack.Decoder(list[bytes])
@@ -43,14 +48,14 @@ class DiskIntake:
     """
 
     batches: Batches
-    checks: Checks
+    checks: PendingVerifications
 
-    def restart(self, step: Step) -> None:
+    def restore_batches(self, step: Step) -> None:
         """Request verification of every batch in the database."""
         for key, value in list(self.batches.ledger.store.scan(schema.BATCH)):
             origin = FromDisk(key[len(schema.BATCH) :])
-            raws = tuple(_BODIES.decode(value))
-            step.check(self.checks.begin(origin), raws, body_ids(raws))
+            raw_bodies = tuple(_BODIES.decode(value))
+            step.check(self.checks.begin(origin), raw_bodies, body_ids(raw_bodies))
 
     def on_checked(self, origin: FromDisk, verdicts: tuple[BodyVerdict, ...], step: Step) -> None:
         """Add a restored batch's orderable transactions to the mempool, and delete its row if there
@@ -64,13 +69,15 @@ class DiskIntake:
         # A client may have resubmitted one of these transactions, which needs this row until its
         # new batch is stored.
         batches.flush(0, step, force=True)
-        good = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)]
-        if len(good) < len(verdicts):
-            batches.forwarding.keep(origin.batch, len(verdicts) - len(good))
-            step.trace("unreadable-kept", batch=origin.batch, count=len(verdicts) - len(good))
-        fresh = batches.unknown(good)
-        if fresh:
-            batches.add_stored(fresh, batches.pool.own, origin.batch)
+        valid_bodies = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)]
+        if len(valid_bodies) < len(verdicts):
+            batches.forwarding.retain(origin.batch, len(verdicts) - len(valid_bodies))
+            step.trace(
+                "unreadable-kept", batch=origin.batch, count=len(verdicts) - len(valid_bodies)
+            )
+        new_bodies = batches.filter_orderable(valid_bodies)
+        if new_bodies:
+            batches.add_stored(new_bodies, batches.pool.own, origin.batch)
         elif origin.batch not in batches.forwarding.left:
             # Otherwise a validator has forwarded the same batch in the meantime, and the row is
             # still needed.
@@ -80,7 +87,7 @@ class DiskIntake:
 class Intake:
     """The mempool's three sources of transactions: clients, other validators and the disk."""
 
-    __slots__ = ("batches", "checks", "clients", "clock", "disk", "members", "raises")
+    __slots__ = ("batches", "checks", "clients", "clock", "disk", "members", "upgrades")
 
     def __init__(
         self,
@@ -88,7 +95,7 @@ class Intake:
         pool: Mempool,
         signer: VoteSigner,
         verify: VerifyVote,
-        clock: TimeOfDay,
+        clock: WallClockTracker,
         is_awaited: Callable[[BodyId], bool],
     ) -> None:
         """Set up the handlers for transactions from clients, from other validators and from disk.
@@ -96,12 +103,12 @@ class Intake:
         `is_awaited` returns whether a non-final block consists of only the given transaction.
         """
         self.clock = clock
-        self.checks = Checks()
+        self.checks = PendingVerifications()
         self.batches = Batches(ledger, pool, BatchAcknowledgements(ledger, signer, verify))
         self.clients = ClientIntake(self.batches, self.checks, clock, is_awaited)
-        self.members = MemberIntake(self.batches, self.checks, clock)
+        self.members = PeerIntake(self.batches, self.checks, clock)
         self.disk = DiskIntake(self.batches, self.checks)
-        self.raises = PendingUpgrades(ledger, pool)
+        self.upgrades = PendingUpgrades(ledger, pool)
 
     def on_checked(
         self, token: int, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
@@ -124,35 +131,50 @@ class Intake:
         body_ids = [body.body_id for body in layer.bodies]
         batches.remove(body_ids, step)
         reassign_banks(pool, ledger, layer)
-        places: Iterable[tuple[int, BodyId]] = enumerate(body_ids)
-        rivals = pool.rivals(layer.changes.taken)
-        if rivals:
+        positions: Iterable[tuple[int, BodyId]] = enumerate(body_ids)
+        duplicates = pool.find_duplicates(layer.changes.taken)
+        if duplicates:
             # Other encodings with the same digest are duplicates, so their clients get the same
             # receipt.
-            batches.remove([body_id for each in rivals.values() for body_id in each], step)
-            places = [
-                (index, each)
+            batches.remove(
+                [body_id for duplicate_ids in duplicates.values() for body_id in duplicate_ids],
+                step,
+            )
+            positions = [
+                (index, body_id)
                 for index, body in enumerate(layer.bodies)
-                for each in (body.body_id, *rivals.get(body.digest, ()))
+                for body_id in (body.body_id, *duplicates.get(body.digest, ()))
             ]
         if layer.changes.ended:  # a payment that also ended in this block gets its final outcome
-            ends = {each.digest: at for at, each in enumerate(layer.changes.ended, len(body_ids))}
-            places = [(ends.get(layer.bodies[at].digest, at), each) for at, each in places]
-        submissions.final(header.height, places)
-        for waiting in batches.remove(pool.expired(header.time_ms), step):
-            past = RejectReason.PAST_DEADLINE
-            detail = explain_clock_skew(ledger, past, self.clock, self.clock.final_ms)
-            submissions.tell(Answer("refused", waiting.body.body_id, past, detail))
+            final_index_by_digest = {
+                outcome.digest: index
+                for index, outcome in enumerate(layer.changes.ended, len(body_ids))
+            }
+            positions = [
+                (final_index_by_digest.get(layer.bodies[index].digest, index), body_id)
+                for index, body_id in positions
+            ]
+        submissions.mark_final(header.height, positions)
+        for expired in batches.remove(pool.find_expired(header.time_ms), step):
+            reason = RejectReason.PAST_DEADLINE
+            detail = explain_clock_skew(ledger, reason, self.clock, self.clock.final_ms)
+            submissions.notify_waiters(Answer("refused", expired.body.body_id, reason, detail))
         if LEVEL_KEY in layer.changes.records:
-            level = level_in(ledger.state.record(LEVEL_KEY))
-            pool.raised(kinds_of(level))
-            late = [each.body.body_id for each in pool.raises if _leads_to(each) <= level.number]
-            for each in batches.remove(late, step):
-                submissions.tell(Answer("refused", each.body.body_id, RejectReason.WRONG_LEVEL))
+            level = decode_level(ledger.state.record(LEVEL_KEY))
+            pool.on_protocol_upgrade(allowed_transaction_types(level))
+            stale_upgrade_ids = [
+                upgrade.body.body_id
+                for upgrade in pool.pending_upgrades
+                if _target_level(upgrade) <= level.number
+            ]
+            for pending in batches.remove(stale_upgrade_ids, step):
+                submissions.notify_waiters(
+                    Answer("refused", pending.body.body_id, RejectReason.WRONG_LEVEL)
+                )
             step.trace("level-raised", level=level.number, height=header.height)
-        pool.ripen(header.time_ms + ledger.genesis.parameters.max_validity_ms)
+        pool.promote_eligible(header.time_ms + ledger.genesis.parameters.max_validity_ms)
 
 
-def _leads_to(waiting: PendingTransaction) -> int:
+def _target_level(pending: PendingTransaction) -> int:
     """Return the protocol level (version) that a pending upgrade transaction would activate."""
-    return getattr(waiting.body.transaction, "level", 0)
+    return getattr(pending.body.transaction, "level", 0)

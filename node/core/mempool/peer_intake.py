@@ -20,19 +20,19 @@ from tallystick.network.wire.transactions import RaiseLevel, Transaction
 from tallystick.network.wire.transactions.codec import body_id as id_of
 from tallystick.network.wire.transactions.codec import body_ids
 from tallystick.network.wire.vote_signing import batch_digest
-from tallystick.node.core.block_time import TimeOfDay
+from tallystick.node.core.block_time import WallClockTracker
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.events import BodyVerdict, CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.mempool.batch_forwarder import FLUSH_BODIES
 from tallystick.node.core.mempool.durable_batches import Batches, encode_bodies
 from tallystick.node.core.mempool.peer_quota import PeerRateLimiter
-from tallystick.node.core.mempool.pending_upgrades import readers_of
+from tallystick.node.core.mempool.pending_upgrades import allowed_recipients
 from tallystick.node.core.mempool.pool import Mempool
-from tallystick.node.core.mempool.tx_origins import Checks, FromMember
+from tallystick.node.core.mempool.tx_origins import FromMember, PendingVerifications
 from tallystick.node.core.messages import BODY_MESSAGE, BodiesRequest, BodiesResponse, Forward, Held
 
-GIVEN_BYTES_MIN: Final = 16 * 1024
+RESPONSE_CHARGE_BYTES_MIN: Final = 16 * 1024
 """The minimum size charged for a response, which allows 1,000 requests per second. An honest
 validator retries after 150 ms.
 """
@@ -40,8 +40,8 @@ validator retries after 150 ms.
 
 def serve_transactions(
     pool: Mempool,
-    allowance: PeerRateLimiter,
-    to: NodeId,
+    rate_limiter: PeerRateLimiter,
+    peer: NodeId,
     ids: tuple[BodyId, ...],
     now_ms: int,
     step: Step,
@@ -50,35 +50,41 @@ def serve_transactions(
 
     Duplicate ids are answered once, because 512 copies of a large transaction would be 4 MB.
     """
-    if not allowance.may_have(to, now_ms):
-        return step.trace("peer-asks-too-much", peer=to)
-    have = [pool.get(body_id) for body_id in dict.fromkeys(ids)]
+    if not rate_limiter.is_within_limit(peer, now_ms):
+        return step.trace("peer-asks-too-much", peer=peer)
+    entries = [pool.get(body_id) for body_id in dict.fromkeys(ids)]
     bodies = tuple(
-        [each.body.raw for each in have if each is not None and may_read(each.body.transaction, to)]
+        [
+            pending.body.raw
+            for pending in entries
+            if pending is not None and can_send_to(pending.body.transaction, peer)
+        ]
     )
-    answer = BODY_MESSAGE.encode(BodiesResponse(bodies))
-    allowance.had(to, len(answer), now_ms)
+    response = BODY_MESSAGE.encode(BodiesResponse(bodies))
+    rate_limiter.charge(peer, len(response), now_ms)
     if bodies:
-        step.send(Channel.BODIES, answer, to)
+        step.send(Channel.BODIES, response, peer)
     return None
 
 
-def may_read(transaction: Transaction, member: NodeId) -> bool:
+def can_send_to(transaction: Transaction, member: NodeId) -> bool:
     """Return whether this transaction may be sent to the validator `member`."""
-    readers = readers_of(transaction)
+    readers = allowed_recipients(transaction)
     return readers is None or member in readers
 
 
 @dataclass(slots=True)
-class MemberIntake:
+class PeerIntake:
     """Handles transaction messages from other validators, and resends our pending transactions to
     them.
     """
 
     batches: Batches
-    checks: Checks
-    clock: TimeOfDay
-    given: PeerRateLimiter = field(default_factory=lambda: PeerRateLimiter(GIVEN_BYTES_MIN))
+    checks: PendingVerifications
+    clock: WallClockTracker
+    given: PeerRateLimiter = field(
+        default_factory=lambda: PeerRateLimiter(RESPONSE_CHARGE_BYTES_MIN)
+    )
     """Rate limit on the transactions that each validator may request from us."""
     _checking: set[BodyId] = field(default_factory=set)
     """Transactions whose signatures are being verified."""
@@ -91,22 +97,22 @@ class MemberIntake:
         self,
         sender: NodeId,
         payload: bytes,
-        wanted: Container[BodyId],
+        requested_ids: Container[BodyId],
         now_ms: int,
         step: Step,
     ) -> None:
         """Handle one transaction message from a validator. Raises `Refused` if the payload cannot
         be decoded.
 
-        `wanted` contains the transactions that we requested. Responses do not count against the
-        sender's limit, so only these are accepted from a response.
+        `requested_ids` contains the transactions that we requested. Responses do not count against
+        the sender's limit, so only these are accepted from a response.
         """
         match BODY_MESSAGE.decode(payload):
             case Forward(bodies, sign):
                 self._on_forward(sender, bodies, sign, step)
             case BodiesResponse(bodies):
-                asked = tuple([raw for raw in bodies if id_of(raw) in wanted])
-                self._begin_check(sender, asked, (), step, sign=False)
+                requested_bodies = tuple([raw for raw in bodies if id_of(raw) in requested_ids])
+                self._begin_check(sender, requested_bodies, (), step, sign=False)
             case BodiesRequest(ids):
                 serve_transactions(self.batches.pool, self.given, sender, ids, now_ms, step)
             case Held(digest, signature):
@@ -114,7 +120,7 @@ class MemberIntake:
                 if batch is not None and sender not in batch.holders:
                     batch.claims[sender] = signature
                     if self.batches.submissions.accept_waiters:
-                        self.batches.tell_acceptance(digest, batch)
+                        self.batches.notify_if_accepted(digest, batch)
 
     def on_checked(
         self, origin: FromMember, verdicts: tuple[BodyVerdict, ...], now_ms: int, step: Step
@@ -126,32 +132,38 @@ class MemberIntake:
         self._checking.difference_update(origin.checked)
         if origin.forwarded:
             self._forwarded_by[origin.sender] -= len(origin.checked)
-        good = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)]
+        valid_bodies = [verdict for verdict in verdicts if isinstance(verdict, CheckedBody)]
         until_ms = self._deadline_ms_max(now_ms)
-        timely = [body for body in good if body.transaction.valid_until_ms <= until_ms]
-        wanted = timely
-        if not self.batches.pool.kinds >= {type(body.transaction) for body in timely}:
-            wanted = [body for body in timely if self._may_wait(body, origin)]
-        fresh = self.batches.unknown(wanted)
-        if fresh:
-            digest = batch_digest([body.body_id for body in fresh])
+        timely_bodies = [
+            body for body in valid_bodies if body.transaction.valid_until_ms <= until_ms
+        ]
+        admissible_bodies = timely_bodies
+        if not self.batches.pool.kinds >= {type(body.transaction) for body in timely_bodies}:
+            admissible_bodies = [body for body in timely_bodies if self._can_admit(body, origin)]
+        new_bodies = self.batches.filter_orderable(admissible_bodies)
+        if new_bodies:
+            digest = batch_digest([body.body_id for body in new_bodies])
             rows = step.pairs if origin.sign else step.later
-            rows[schema.BATCH + digest] = encode_bodies([body.raw for body in fresh])
-            self.batches.add_stored(fresh, origin.sender, digest)
-        if len(good) != len(verdicts):
-            step.trace("bad-bodies", sender=origin.sender, bad=len(verdicts) - len(good))
+            rows[schema.BATCH + digest] = encode_bodies([body.raw for body in new_bodies])
+            self.batches.add_stored(new_bodies, origin.sender, digest)
+        if len(valid_bodies) != len(verdicts):
+            step.trace("bad-bodies", sender=origin.sender, bad=len(verdicts) - len(valid_bodies))
             # An honest validator verifies what it forwards, and an invalid transaction costs us as
             # much to verify as a valid one.
             return step.trace("peer-garbage", peer=origin.sender, reason="bad-bodies")
-        if len(timely) != len(good):
-            return step.trace("too-far-bodies", sender=origin.sender, bad=len(good) - len(timely))
+        if len(timely_bodies) != len(valid_bodies):
+            return step.trace(
+                "too-far-bodies", sender=origin.sender, bad=len(valid_bodies) - len(timely_bodies)
+            )
         if origin.sign:
-            seen = self.batches.pool.known(origin.forwarded)
-            if seen.union([body.body_id for body in wanted]).issuperset(origin.forwarded):
-                self._sign_held(origin.sender, origin.forwarded, step)
+            known_ids = self.batches.pool.filter_known(origin.forwarded)
+            if known_ids.union([body.body_id for body in admissible_bodies]).issuperset(
+                origin.forwarded
+            ):
+                self._send_acknowledgement(origin.sender, origin.forwarded, step)
         return None
 
-    def _may_wait(self, body: CheckedBody, origin: FromMember) -> bool:
+    def _can_admit(self, body: CheckedBody, origin: FromMember) -> bool:
         """Return whether a transaction of this type may enter the mempool.
 
         It may if the current protocol level supports the type, if it is a protocol upgrade that
@@ -161,32 +173,32 @@ class MemberIntake:
         if type(body.transaction) in self.batches.pool.kinds or not origin.forwarded:
             return True
         ledger = self.batches.ledger
-        raises = type(body.transaction) is RaiseLevel
-        return raises and ledger.block_fault(ledger.link, ledger.time_ms, [body]) is None
+        is_upgrade = type(body.transaction) is RaiseLevel
+        return is_upgrade and ledger.block_fault(ledger.link, ledger.time_ms, [body]) is None
 
     def is_being_checked(self, body_id: BodyId) -> bool:
         """Return whether the transaction has arrived and its signatures are being verified."""
         return body_id in self._checking
 
-    def send_oldest(self, to: NodeId, arrived_before: int, count: int, step: Step) -> int:
+    def resend_oldest(self, peer: NodeId, arrived_before: int, count: int, step: Step) -> int:
         """Resend the oldest pending transactions to a validator.
 
         Return the arrival number up to which all pending transactions have now been sent to it.
         """
-        raws, up_to = self.batches.pool.oldest(arrived_before, count)
-        for at in range(0, len(raws), 4 * FLUSH_BODIES):
-            forward = Forward(tuple(raws[at : at + 4 * FLUSH_BODIES]), sign=False)
-            step.send(Channel.BODIES, BODY_MESSAGE.encode(forward), to)
-        for waiting in self.batches.pool.raises:
-            if may_read(waiting.body.transaction, to):
-                alone = Forward((waiting.body.raw,), sign=False)
-                step.send(Channel.BODIES, BODY_MESSAGE.encode(alone), to)
-        return up_to
+        raw_bodies, last_number = self.batches.pool.oldest(arrived_before, count)
+        for start in range(0, len(raw_bodies), 4 * FLUSH_BODIES):
+            forward = Forward(tuple(raw_bodies[start : start + 4 * FLUSH_BODIES]), sign=False)
+            step.send(Channel.BODIES, BODY_MESSAGE.encode(forward), peer)
+        for upgrade in self.batches.pool.pending_upgrades:
+            if can_send_to(upgrade.body.transaction, peer):
+                upgrade_forward = Forward((upgrade.body.raw,), sign=False)
+                step.send(Channel.BODIES, BODY_MESSAGE.encode(upgrade_forward), peer)
+        return last_number
 
     def _on_forward(
         self, sender: NodeId, bodies: tuple[bytes, ...], sign: bool, step: Step
     ) -> None:
-        capacity = self.batches.pool.room_of(sender) - self._forwarded_by.get(sender, 0)
+        capacity = self.batches.pool.remaining_capacity(sender) - self._forwarded_by.get(sender, 0)
         if len(bodies) > capacity:
             return step.trace("peer-over-its-bound", sender=sender)
         return self._begin_check(sender, bodies, body_ids(bodies), step, sign)
@@ -203,17 +215,17 @@ class MemberIntake:
         verified.
         """
         pool, ids = self.batches.pool, forwarded or body_ids(bodies)
-        fresh = dict(zip(ids, bodies, strict=True))
-        for body_id in pool.known(ids) | (self._checking & fresh.keys()):
-            del fresh[body_id]
-        if fresh:
-            origin = FromMember(sender, forwarded, tuple(fresh), sign)
-            self._checking.update(fresh)
+        new_bodies = dict(zip(ids, bodies, strict=True))
+        for body_id in pool.filter_known(ids) | (self._checking & new_bodies.keys()):
+            del new_bodies[body_id]
+        if new_bodies:
+            origin = FromMember(sender, forwarded, tuple(new_bodies), sign)
+            self._checking.update(new_bodies)
             if forwarded:
-                self._forwarded_by[sender] = self._forwarded_by.get(sender, 0) + len(fresh)
-            step.check(self.checks.begin(origin), tuple(fresh.values()), origin.checked)
-        elif sign and pool.known(forwarded).issuperset(forwarded):
-            self._sign_held(sender, forwarded, step)
+                self._forwarded_by[sender] = self._forwarded_by.get(sender, 0) + len(new_bodies)
+            step.check(self.checks.begin(origin), tuple(new_bodies.values()), origin.checked)
+        elif sign and pool.filter_known(forwarded).issuperset(forwarded):
+            self._send_acknowledgement(sender, forwarded, step)
 
     def _deadline_ms_max(self, now_ms: int) -> int:
         """Return the latest deadline that an honest validator could have accepted from a client,
@@ -224,10 +236,10 @@ class MemberIntake:
         """
         ledger = self.batches.ledger
         parameters = ledger.genesis.parameters
-        latest_ms = max(ledger.time_ms, self.clock.at(now_ms))
+        latest_ms = max(ledger.time_ms, self.clock.to_wall_ms(now_ms))
         return latest_ms + parameters.max_validity_ms + parameters.late_ms
 
-    def _sign_held(self, sender: NodeId, ids: tuple[BodyId, ...], step: Step) -> None:
+    def _send_acknowledgement(self, sender: NodeId, ids: tuple[BodyId, ...], step: Step) -> None:
         """Send a signed acknowledgement that this node has stored a forwarded batch of
         transactions.
 
@@ -236,5 +248,5 @@ class MemberIntake:
         """
         self.batches.flush(0, step, force=True)
         digest = batch_digest(ids)
-        held = Held(digest, self.batches.holding.signature(digest))
-        step.send_after_sync(Channel.BODIES, BODY_MESSAGE.encode(held), sender)
+        acknowledgement = Held(digest, self.batches.acknowledgements.sign_acknowledgement(digest))
+        step.send_after_sync(Channel.BODIES, BODY_MESSAGE.encode(acknowledgement), sender)

@@ -12,7 +12,7 @@ BYTES_PER_MS: Final = 16 * 1024
 second.
 """
 
-AHEAD_MS: Final = 2_000
+BURST_MS: Final = 2_000
 """The burst allowance, expressed as time at the sustained rate. It permits eight responses of the
 maximum size.
 """
@@ -26,13 +26,13 @@ class PeerRateLimiter:
     """The minimum size that is charged for a response."""
     _paid_until_ms: dict[NodeId, int] = field(default_factory=dict)
 
-    def may_have(self, peer: NodeId, now_ms: int) -> bool:
+    def is_within_limit(self, peer: NodeId, now_ms: int) -> bool:
         """Return False while the peer is over its rate limit. An honest peer then asks another
         validator.
         """
-        return self._paid_until_ms.get(peer, 0) <= now_ms + AHEAD_MS
+        return self._paid_until_ms.get(peer, 0) <= now_ms + BURST_MS
 
-    def had(self, peer: NodeId, size: int, now_ms: int) -> None:
+    def charge(self, peer: NodeId, size: int, now_ms: int) -> None:
         """Charge a response of `size` bytes to the peer."""
         cost_ms = max(size, self.bytes_min) // BYTES_PER_MS
         self._paid_until_ms[peer] = max(now_ms, self._paid_until_ms.get(peer, 0)) + cost_ms

@@ -29,11 +29,11 @@ replaced. An honest leader proposes it immediately.
 """
 
 
-def readers_of(transaction: Transaction) -> AbstractSet[NodeId] | None:
+def allowed_recipients(transaction: Transaction) -> AbstractSet[NodeId] | None:
     """Return the validators that may receive this transaction, or None if all may."""
     if type(transaction) is not RaiseLevel:
         return None
-    return {each.member for each in transaction.ready}
+    return {statement.member for statement in transaction.ready}
 
 
 def explain_readiness_error(ledger: Ledger, transaction: Transaction) -> str:
@@ -41,8 +41,8 @@ def explain_readiness_error(ledger: Ledger, transaction: Transaction) -> str:
     have declared that they are ready for it, or because one of their declarations is invalid.
     """
     invariant(isinstance(transaction, RaiseLevel), "the transaction is not a protocol upgrade")
-    members, said = ledger.members, readers_of(transaction) or ()
-    missing = [str(each) for each in members.ids if each not in said]
+    members, ready_ids = ledger.members, allowed_recipients(transaction) or ()
+    missing = [str(member_id) for member_id in members.ids if member_id not in ready_ids]
     if len(members) - len(missing) < ready_count_required(members):
         return (
             f"{ready_count_required(members)} of {len(members)} members must be ready for the level, "
@@ -62,19 +62,19 @@ class PendingUpgrades:
 
     ledger: Ledger
     pool: Mempool
-    _tried: dict[BodyId, set[NodeId]] = field(default_factory=dict)
+    _tried_leaders: dict[BodyId, set[NodeId]] = field(default_factory=dict)
     """For each upgrade, the leaders that proposed it without success."""
-    _valid: dict[BodyId, tuple[Link, bool]] = field(default_factory=dict)
+    _validity_cache: dict[BodyId, tuple[Link, bool]] = field(default_factory=dict)
     """For each upgrade, the block hash at which it was last checked and whether it would succeed
     there.
     """
     _leader: NodeId | None = None
-    _overdue: int = 0
+    _overdue_ticks: int = 0
     """Number of times that the current leader has been sent an upgrade that it has yet to
     propose.
     """
 
-    def work(self, engine: Engine) -> tuple[int, int, int]:
+    def get_pending_counts(self, engine: Engine) -> tuple[int, int, int]:
         """Return three transaction counts for the consensus engine: those ready to be proposed,
         those still awaiting finality, and the total received so far.
 
@@ -82,36 +82,44 @@ class PendingUpgrades:
         """
         pool = self.pool
         if not pool.apart:
-            return pool.ready, pool.owed, pool.arrived
+            return pool.proposable_count, pool.orderable_count, pool.arrived
         self._leader = leader = engine.status().leader
-        owed = self._owed_by(leader)
-        mine = leader == pool.own and owed is not None and owed.body_id not in pool.proposed
-        return pool.ready + mine, pool.owed + (owed is not None), pool.arrived
+        upgrade = self._find_unproposed_upgrade(leader)
+        can_propose_upgrade = (
+            leader == pool.own and upgrade is not None and upgrade.body_id not in pool.proposed
+        )
+        return (
+            pool.proposable_count + can_propose_upgrade,
+            pool.orderable_count + (upgrade is not None),
+            pool.arrived,
+        )
 
-    def put_forward(self, parent: Link, time_ms: int) -> CheckedBody | None:
+    def claim_upgrade(self, parent: Link, time_ms: int) -> CheckedBody | None:
         """Return the protocol upgrade to propose in our next block as leader, or None. Each upgrade
         is returned only once.
         """
-        owed = self._owed_by(self.pool.own) if self.pool.apart else None
-        if owed is None or owed.body_id in self.pool.proposed:
+        upgrade = self._find_unproposed_upgrade(self.pool.own) if self.pool.apart else None
+        if upgrade is None or upgrade.body_id in self.pool.proposed:
             return None
-        self._tried.setdefault(owed.body_id, set()).add(self.pool.own)
-        if self.ledger.block_fault(parent, time_ms, [owed]) is not None:
+        self._tried_leaders.setdefault(upgrade.body_id, set()).add(self.pool.own)
+        if self.ledger.block_fault(parent, time_ms, [upgrade]) is not None:
             return None
-        self.pool.claim([owed.body_id])
-        return owed
+        self.pool.mark_proposed([upgrade.body_id])
+        return upgrade
 
-    def put_back(self) -> None:
+    def requeue_proposed(self) -> None:
         """Make transactions available for proposal again after their proposed blocks were
         discarded. A leader that has already proposed a protocol upgrade does not propose it again.
         """
         for body_id in self.pool.proposed:
             if self._leader is not None:
-                self._tried.setdefault(body_id, set()).add(self._leader)
-        self._overdue = 0
-        self.pool.put_back()
+                self._tried_leaders.setdefault(body_id, set()).add(self._leader)
+        self._overdue_ticks = 0
+        self.pool.requeue_proposed()
 
-    def overdue(self, engine: Engine, up: Collection[NodeId]) -> CensorshipDetected | None:
+    def detect_censorship(
+        self, engine: Engine, up: Collection[NodeId]
+    ) -> CensorshipDetected | None:
         """Return an event that tells the engine to replace a leader who has not proposed a pending
         upgrade, or None.
 
@@ -119,42 +127,48 @@ class PendingUpgrades:
         contains the connected validators.
         """
         if not self.pool.apart:
-            self._tried.clear()
-            self._valid.clear()
+            self._tried_leaders.clear()
+            self._validity_cache.clear()
             return None
-        now = engine.status()
-        owed = self._owed_by(now.leader)
-        if owed is None or now.leader == self.pool.own:
-            self._overdue = 0
+        status = engine.status()
+        upgrade = self._find_unproposed_upgrade(status.leader)
+        if upgrade is None or status.leader == self.pool.own:
+            self._overdue_ticks = 0
             return None
-        self._overdue += 1
-        if self._overdue < OVERDUE_TICKS:
+        self._overdue_ticks += 1
+        if self._overdue_ticks < OVERDUE_TICKS:
             return None
-        self._overdue = 0
-        readers = readers_of(owed.transaction) or ()
-        cannot = now.leader not in readers
+        self._overdue_ticks = 0
+        recipients = allowed_recipients(upgrade.transaction) or ()
+        leader_is_unable = status.leader not in recipients
         if self.ledger.genesis.engine == "raft":
-            able = [each for each in readers if each == self.pool.own or each in up]
-            if not cannot or self.pool.own != min(able, default=None):
+            candidates = [
+                member_id
+                for member_id in recipients
+                if member_id == self.pool.own or member_id in up
+            ]
+            if not leader_is_unable or self.pool.own != min(candidates, default=None):
                 return None  # only one validator campaigns, to avoid a split vote
-        return CensorshipDetected(now.view, self.pool.bank_of(owed), cannot)
+        return CensorshipDetected(status.view, self.pool.bank_of(upgrade), leader_is_unable)
 
-    def _owed_by(self, leader: NodeId) -> CheckedBody | None:
+    def _find_unproposed_upgrade(self, leader: NodeId) -> CheckedBody | None:
         """Return the protocol upgrade that `leader` has yet to propose, or None."""
-        for waiting in self.pool.raises:
-            body = waiting.body
-            tried = self._tried.get(body.body_id, set())
-            over = leader in tried or tried.issuperset(readers_of(body.transaction) or ())
-            if not over and self._settles(body):
+        for pending in self.pool.pending_upgrades:
+            body = pending.body
+            tried_leaders = self._tried_leaders.get(body.body_id, set())
+            is_exhausted = leader in tried_leaders or tried_leaders.issuperset(
+                allowed_recipients(body.transaction) or ()
+            )
+            if not is_exhausted and self._would_succeed(body):
                 return body
         return None
 
-    def _settles(self, body: CheckedBody) -> bool:
+    def _would_succeed(self, body: CheckedBody) -> bool:
         """Return whether the upgrade would succeed on the certified state. The result is cached per
         block, because verifying its signatures takes up to 8 ms.
         """
-        ledger, known = self.ledger, self._valid.get(body.body_id)
-        if known is None or known[0] != ledger.link:
-            fault = ledger.block_fault(ledger.link, ledger.time_ms, [body])
-            known = self._valid[body.body_id] = (ledger.link, fault is None)
-        return known[1]
+        ledger, cached = self.ledger, self._validity_cache.get(body.body_id)
+        if cached is None or cached[0] != ledger.link:
+            error = ledger.block_fault(ledger.link, ledger.time_ms, [body])
+            cached = self._validity_cache[body.body_id] = (ledger.link, error is None)
+        return cached[1]

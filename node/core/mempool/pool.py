@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from tallystick.contracts.execution_cost import work_of
 from tallystick.contracts.protocol_levels import LEVELS
-from tallystick.contracts.state_machine import kinds_of
+from tallystick.contracts.state_machine import allowed_transaction_types
 from tallystick.network.wire.bounds import TIME_MS_MAX
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.transactions import RaiseLevel
@@ -31,23 +31,23 @@ would only add latency.
 BANK_WAITING_MAX = OWN_WAITING_MAX * 4 // 5
 """The same limit for a single bank, set lower so that capacity always remains for other banks."""
 
-BANK_IS_FULL = (
+BANK_FULL_MESSAGE = (
     f"This bank has reached the limit of {BANK_WAITING_MAX} pending transactions on this node. "
     "Submit the rest after some have been ordered."
 )
 """The error message for a transaction that exceeds `BANK_WAITING_MAX`."""
 
-ROOM_MIN = OWN_WAITING_MAX // 8
+FREE_CAPACITY_MIN = OWN_WAITING_MAX // 8
 """With less free capacity than this, the node reports that it is full. Parsing a large request is
 not worth it for the few transactions that would fit.
 """
 
-PEER_WAITING_MAX = 2 * OWN_WAITING_MAX
+PEER_PENDING_MAX = 2 * OWN_WAITING_MAX
 """Maximum number of pending transactions from one other validator. An honest validator stays below
 half of this.
 """
 
-GONE_REMEMBERED = 65_536
+RECENTLY_REMOVED_MAX = 65_536
 """Maximum number of recently finalized body ids to remember; at least half as many are kept. Copies
 of these transactions keep arriving for a few seconds.
 """
@@ -87,7 +87,7 @@ class Mempool:
     own: NodeId
     bank_of: Callable[[CheckedBody], int] = lambda _: UNKNOWN_BANK
     """Returns the bank of a transaction according to the certified state."""
-    kinds: AbstractSet[type] = kinds_of(LEVELS[1])
+    kinds: AbstractSet[type] = allowed_transaction_types(LEVELS[1])
     """The transaction types that blocks may contain at the certified protocol level."""
     apart: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     """Transactions that are kept out of the queues: protocol upgrades (see `raises`), and types
@@ -98,27 +98,27 @@ class Mempool:
     arrived: int = 0
     """Total number of transactions received. The leader uses it to measure load."""
     _all: dict[BodyId, PendingTransaction] = field(default_factory=dict)
-    _free: dict[BodyId, PendingTransaction] = field(default_factory=dict)
+    _proposable: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     """Transactions that can be ordered and are not in a proposal on the current chain."""
-    _early: dict[BodyId, PendingTransaction] = field(default_factory=dict)
+    _too_early: dict[BodyId, PendingTransaction] = field(default_factory=dict)
     """Transactions that cannot be ordered yet, because their deadline is too far ahead of block
     time.
     """
-    _by_entry: dict[NodeId, int] = field(default_factory=dict)
-    _own_by_bank: dict[int, int] = field(default_factory=dict)
+    _count_by_entry_node: dict[NodeId, int] = field(default_factory=dict)
+    _own_count_by_bank: dict[int, int] = field(default_factory=dict)
     _keys: set[bytes] = field(default_factory=set)
     """The account ‖ id of every pending transaction. There may be fewer keys than transactions,
     because one digest can be pending in several encodings, signed twice or with the wrong keys.
     """
-    _gone: set[BodyId] = field(default_factory=set)
+    _recently_removed: set[BodyId] = field(default_factory=set)
     """Body ids of the most recently removed transactions."""
-    _gone_before: set[BodyId] = field(default_factory=set)
-    """The previous generation of `_gone`."""
+    _previously_removed: set[BodyId] = field(default_factory=set)
+    """The previous generation of `_recently_removed`."""
     _next_expiry_ms: int = 0
     """A lower bound on the deadlines of all pending transactions."""
     _turns: dict[int, int] = field(default_factory=dict)
     """While blocks run out of budget, the order in which banks were last served."""
-    _fitted: int = 0
+    _last_fitted_count: int = 0
     """The number of transactions in this node's last block if it ran out of budget, else 0."""
 
     def __len__(self) -> int:
@@ -127,16 +127,19 @@ class Mempool:
     def __contains__(self, body_id: object) -> bool:
         return body_id in self._all
 
-    def waiting(self, body_ids: Iterable[BodyId]) -> set[BodyId]:
+    def filter_pending(self, body_ids: Iterable[BodyId]) -> set[BodyId]:
         """Return the subset of `body_ids` that are pending."""
         return self._all.keys() & body_ids
 
-    def known(self, body_ids: Collection[BodyId]) -> set[BodyId]:
+    def filter_known(self, body_ids: Collection[BodyId]) -> set[BodyId]:
         """Return the subset of `body_ids` that are pending or were removed in the last few seconds.
         These need no second verification.
         """
-        gone = self._gone.intersection(body_ids), self._gone_before.intersection(body_ids)
-        return self.waiting(body_ids).union(*gone)
+        removed_ids = (
+            self._recently_removed.intersection(body_ids),
+            self._previously_removed.intersection(body_ids),
+        )
+        return self.filter_pending(body_ids).union(*removed_ids)
 
     def waits(self, key: bytes) -> bool:
         """Return whether the mempool contains a transaction with this idempotency key (the account
@@ -145,101 +148,111 @@ class Mempool:
         return key in self._keys
 
     @property
-    def ready(self) -> int:
+    def proposable_count(self) -> int:
         """Number of pending transactions that are eligible for the next block and have not been
         proposed yet.
         """
-        return len(self._free)
+        return len(self._proposable)
 
     @property
-    def owed(self) -> int:
+    def orderable_count(self) -> int:
         """Number of transactions that can be ordered now, whether or not they have been
         proposed.
         """
-        return len(self._all) - len(self._early) - len(self.apart)
+        return len(self._all) - len(self._too_early) - len(self.apart)
 
     @property
-    def raises(self) -> list[PendingTransaction]:
+    def pending_upgrades(self) -> list[PendingTransaction]:
         """The pending protocol upgrades, in order of arrival."""
-        return [each for each in self.apart.values() if type(each.body.transaction) is RaiseLevel]
+        return [
+            pending
+            for pending in self.apart.values()
+            if type(pending.body.transaction) is RaiseLevel
+        ]
 
     def get(self, body_id: BodyId) -> PendingTransaction | None:
         return self._all.get(body_id)
 
-    def checked(self, body_id: BodyId) -> CheckedBody | None:
+    def get_body(self, body_id: BodyId) -> CheckedBody | None:
         """Return the pending transaction with this body id, or None."""
-        waiting = self._all.get(body_id)
-        return waiting.body if waiting is not None else None
+        pending = self._all.get(body_id)
+        return pending.body if pending is not None else None
 
-    def bodies(self, body_ids: Iterable[BodyId]) -> list[CheckedBody]:
+    def get_bodies(self, body_ids: Iterable[BodyId]) -> list[CheckedBody]:
         """Return the pending transactions among `body_ids`, in the given order."""
-        waiting = self._all
-        return [waiting[body_id].body for body_id in body_ids if body_id in waiting]
+        pending_by_id = self._all
+        return [pending_by_id[body_id].body for body_id in body_ids if body_id in pending_by_id]
 
-    def room_of(self, entry: NodeId) -> int:
+    def remaining_capacity(self, entry_node: NodeId) -> int:
         """Return how many more transactions the mempool will accept from the given validator before
         that validator's quota is full.
         """
-        bound = OWN_WAITING_MAX if entry == self.own else PEER_WAITING_MAX
-        return max(0, bound - self._by_entry.get(entry, 0))
+        limit = OWN_WAITING_MAX if entry_node == self.own else PEER_PENDING_MAX
+        return max(0, limit - self._count_by_entry_node.get(entry_node, 0))
 
-    def room_of_bank(self, bank: int) -> int:
+    def remaining_bank_capacity(self, bank: int) -> int:
         """Return how many more pending transactions this node accepts from the clients of
         `bank`.
         """
-        return max(0, BANK_WAITING_MAX - self._own_by_bank.get(bank, 0))
+        return max(0, BANK_WAITING_MAX - self._own_count_by_bank.get(bank, 0))
 
-    def add(self, *arrivals: PendingTransaction, ripe_ms: int = TIME_MS_MAX) -> Collection[BodyId]:
+    def add(
+        self, *arrivals: PendingTransaction, latest_deadline_ms: int = TIME_MS_MAX
+    ) -> Collection[BodyId]:
         """Add transactions that arrived through one validator, and return the ids of those that
         were not already pending.
 
-        A transaction whose deadline is later than `ripe_ms` is not ordered until `ripen` releases
-        it.
+        A transaction whose deadline is later than `latest_deadline_ms` is not ordered until
+        `promote_eligible` releases it.
         """
-        fresh = {each.body.body_id: each for each in arrivals}
-        for body_id in self.waiting(fresh):
-            del fresh[body_id]
-        if not fresh:
+        new_by_id = {pending.body.body_id: pending for pending in arrivals}
+        for body_id in self.filter_pending(new_by_id):
+            del new_by_id[body_id]
+        if not new_by_id:
             return ()
-        news = fresh.values()
-        for number, each in enumerate(news, self.arrived + 1):
-            each.number = number
-        self.arrived += len(news)
-        self._all.update(fresh)
-        self._free.update(fresh)
-        self._keys.update([each.body.key for each in news])
-        deadlines = [each.body.transaction.valid_until_ms for each in news]
+        new_transactions = new_by_id.values()
+        for number, pending in enumerate(new_transactions, self.arrived + 1):
+            pending.number = number
+        self.arrived += len(new_transactions)
+        self._all.update(new_by_id)
+        self._proposable.update(new_by_id)
+        self._keys.update([pending.body.key for pending in new_transactions])
+        deadlines = [pending.body.transaction.valid_until_ms for pending in new_transactions]
         self._next_expiry_ms = min(self._next_expiry_ms, *deadlines)
-        if max(deadlines) > ripe_ms:
-            for body_id, each in fresh.items():
-                if each.body.transaction.valid_until_ms > ripe_ms:
-                    self._early[body_id] = self._free.pop(body_id)
-        if not self.kinds >= {type(each.body.transaction) for each in news}:
-            self._set_apart(fresh)
-        entry = arrivals[0].entry
-        self._by_entry[entry] = self._by_entry.get(entry, 0) + len(news)
-        if entry == self.own:
-            for bank in map(self.bank, news):
-                self._own_by_bank[bank] = self._own_by_bank.get(bank, 0) + 1
-        return fresh.keys()
+        if max(deadlines) > latest_deadline_ms:
+            for body_id, pending in new_by_id.items():
+                if pending.body.transaction.valid_until_ms > latest_deadline_ms:
+                    self._too_early[body_id] = self._proposable.pop(body_id)
+        if not self.kinds >= {type(pending.body.transaction) for pending in new_transactions}:
+            self._defer_unsupported(new_by_id)
+        entry_node = arrivals[0].entry
+        self._count_by_entry_node[entry_node] = self._count_by_entry_node.get(entry_node, 0) + len(
+            new_transactions
+        )
+        if entry_node == self.own:
+            for bank in map(self.bank, new_transactions):
+                self._own_count_by_bank[bank] = self._own_count_by_bank.get(bank, 0) + 1
+        return new_by_id.keys()
 
-    def _set_apart(self, fresh: Mapping[BodyId, PendingTransaction]) -> None:
-        for body_id, each in fresh.items():
-            if type(each.body.transaction) not in self.kinds:
-                self.apart[body_id] = each
-                self._free.pop(body_id, None)
-                self._early.pop(body_id, None)
+    def _defer_unsupported(self, new_by_id: Mapping[BodyId, PendingTransaction]) -> None:
+        for body_id, pending in new_by_id.items():
+            if type(pending.body.transaction) not in self.kinds:
+                self.apart[body_id] = pending
+                self._proposable.pop(body_id, None)
+                self._too_early.pop(body_id, None)
 
-    def raised(self, kinds: AbstractSet[type]) -> None:
+    def on_protocol_upgrade(self, kinds: AbstractSet[type]) -> None:
         """After a protocol upgrade, make pending transactions of the newly supported types eligible
         for blocks. They are treated as having just arrived.
         """
         self.kinds = kinds
         for body_id in [
-            i for i, each in self.apart.items() if type(each.body.transaction) in kinds
+            deferred_id
+            for deferred_id, pending in self.apart.items()
+            if type(pending.body.transaction) in kinds
         ]:
             del self.apart[body_id]
-            self._arrive_again(body_id)
+            self._requeue_as_new(body_id)
 
     def bank(self, waiting: PendingTransaction) -> int:
         """Return the bank under which a pending transaction is queued, looking it up if
@@ -249,97 +262,107 @@ class Mempool:
             waiting.bank = self.bank_of(waiting.body)
         return waiting.bank
 
-    def of_accounts(self, accounts: Container[bytes]) -> list[PendingTransaction]:
+    def list_for_accounts(self, accounts: Container[bytes]) -> list[PendingTransaction]:
         """Return the pending transactions of these accounts."""
-        return [each for each in self._all.values() if each.body.transaction.account in accounts]
+        return [
+            pending
+            for pending in self._all.values()
+            if pending.body.transaction.account in accounts
+        ]
 
-    def file(self, waiting: PendingTransaction, bank: int) -> None:
+    def reassign_bank(self, waiting: PendingTransaction, bank: int) -> None:
         """Move a pending transaction to another bank's queue, keeping its place in the order of
         arrival.
         """
         if waiting.entry == self.own:
-            self._own_by_bank[waiting.bank] -= 1
-            self._own_by_bank[bank] = self._own_by_bank.get(bank, 0) + 1
+            self._own_count_by_bank[waiting.bank] -= 1
+            self._own_count_by_bank[bank] = self._own_count_by_bank.get(bank, 0) + 1
         waiting.bank = bank
 
-    def assign(self, body_ids: Iterable[BodyId], batch: bytes) -> list[bytes]:
+    def assign_batch(self, body_ids: Iterable[BodyId], batch: bytes) -> list[bytes]:
         """Assign transactions to a stored batch. Return the previous batch digest of each
         transaction that had one.
         """
-        moved = [self._all[body_id] for body_id in body_ids]
-        before = [each.batch for each in moved if each.batch]
-        for each in moved:
-            each.batch = batch
-        return before
+        transactions = [self._all[body_id] for body_id in body_ids]
+        previous_batches = [pending.batch for pending in transactions if pending.batch]
+        for pending in transactions:
+            pending.batch = batch
+        return previous_batches
 
-    def take(self, transactions_max: int, work_max: int) -> list[CheckedBody]:
+    def select_for_block(self, transactions_max: int, work_max: int) -> list[CheckedBody]:
         """Select transactions for the next block, round-robin across banks and oldest first.
 
         The bank with the oldest transaction goes first. Transactions without a known bank go last,
         so that a copy of a payment signed with the wrong keys cannot displace the original.
         Selected transactions stay in the mempool until `remove`, and can be selected again after
-        `put_back`.
+        `requeue_proposed`.
         """
-        taken: list[CheckedBody] = []
+        selected: list[CheckedBody] = []
         digests: set[bytes] = set()
-        work = 0
-        queues = {bank: iter(queue) for bank, queue in self._queues().items()}
-        if self._fitted:
+        total_cost = 0
+        queues = {bank: iter(queue) for bank, queue in self._build_bank_queues().items()}
+        if self._last_fitted_count:
             queues = dict(sorted(queues.items(), key=lambda entry: self._turns.get(entry[0], 0)))
-            transactions_max = min(transactions_max, max(2 * self._fitted, len(queues)))
+            transactions_max = min(transactions_max, max(2 * self._last_fitted_count, len(queues)))
         share = 1  # one per bank first, so that expensive transactions cannot crowd out a bank
-        while queues and len(taken) < transactions_max:
-            work_share = max(1, (work_max - work) // len(queues))
+        while queues and len(selected) < transactions_max:
+            cost_share = max(1, (work_max - total_cost) // len(queues))
             for bank in list(queues):
-                served, work_before = 0, work
-                for served, waiting in enumerate(islice(queues[bank], share), start=1):  # noqa: B007  # read below
-                    body = waiting.body
+                served, cost_before = 0, total_cost
+                for served, pending in enumerate(islice(queues[bank], share), start=1):  # noqa: B007  # read below
+                    body = pending.body
                     cost = work_of(body.transaction)
-                    if len(taken) == transactions_max or (taken and work + cost > work_max):
-                        return self._claimed(taken)
+                    if len(selected) == transactions_max or (
+                        selected and total_cost + cost > work_max
+                    ):
+                        return self._mark_selected(selected)
                     if body.digest not in digests:
                         digests.add(body.digest)
-                        taken.append(body)
-                        work += cost
-                    if work - work_before >= work_share:
+                        selected.append(body)
+                        total_cost += cost
+                    if total_cost - cost_before >= cost_share:
                         break  # leave capacity for the other banks
                 else:
                     if served < share:
                         del queues[bank]
-            share = max(1, (transactions_max - len(taken)) // max(1, len(queues)))
-        return self._claimed(taken)
+            share = max(1, (transactions_max - len(selected)) // max(1, len(queues)))
+        return self._mark_selected(selected)
 
-    def end_block(self, included: Sequence[CheckedBody], left_out: Sequence[CheckedBody]) -> None:
+    def requeue_left_out(
+        self, included: Sequence[CheckedBody], left_out: Sequence[CheckedBody]
+    ) -> None:
         """Take back the selected transactions that a new block's budget did not cover.
 
         The next block then starts with the banks that have waited longest for a turn. Otherwise a
         bank whose transactions each use a whole budget would go first for as long as its are the
         oldest.
         """
-        self._fitted = len(included) if left_out else 0
+        self._last_fitted_count = len(included) if left_out else 0
         if not left_out:
             self._turns.clear()
             return
         turn = max(self._turns.values(), default=0) + 1
         self._turns |= {self.bank(self._all[body.body_id]): turn for body in included}
-        free = self._free.keys() | {body.body_id for body in left_out}
-        self._free = {body_id: waiting for body_id, waiting in self._all.items() if body_id in free}
+        proposable_ids = self._proposable.keys() | {body.body_id for body in left_out}
+        self._proposable = {
+            body_id: pending for body_id, pending in self._all.items() if body_id in proposable_ids
+        }
 
-    def _queues(self) -> dict[int, list[PendingTransaction]]:
+    def _build_bank_queues(self) -> dict[int, list[PendingTransaction]]:
         """Return each bank's unproposed transactions, oldest first. Banks are ordered by their
         oldest transaction, with `UNKNOWN_BANK` last.
         """
         queues: dict[int, list[PendingTransaction]] = {}
-        for each in self._free.values():
-            queues.setdefault(self.bank(each), []).append(each)
+        for pending in self._proposable.values():
+            queues.setdefault(self.bank(pending), []).append(pending)
         if UNKNOWN_BANK in queues:
             queues[UNKNOWN_BANK] = queues.pop(UNKNOWN_BANK)
         return queues
 
-    def heads(self) -> dict[int, tuple[BodyId, int]]:
+    def oldest_by_bank(self) -> dict[int, tuple[BodyId, int]]:
         """Return the id and arrival number of each bank's oldest unproposed transaction."""
-        oldest = {bank: queue[0] for bank, queue in self._queues().items()}
-        return {bank: (each.body.body_id, each.number) for bank, each in oldest.items()}
+        oldest = {bank: queue[0] for bank, queue in self._build_bank_queues().items()}
+        return {bank: (pending.body.body_id, pending.number) for bank, pending in oldest.items()}
 
     @property
     def oldest_number(self) -> int:
@@ -356,99 +379,116 @@ class Mempool:
         Also return the arrival number up to which the result includes every orderable transaction.
         Transactions that cannot be ordered yet come last.
         """
-        early = self._early
-        aside = self._aside
-        due = (each for each in self._all.values() if each.body.body_id not in aside)
-        oldest = [each for each in islice(due, count) if each.number <= arrived_before]
-        up_to = oldest[-1].number if oldest and len(oldest) == count else arrived_before
+        too_early = self._too_early
+        excluded_ids = self._excluded_ids
+        orderable = (
+            pending for pending in self._all.values() if pending.body.body_id not in excluded_ids
+        )
+        oldest = [
+            pending for pending in islice(orderable, count) if pending.number <= arrived_before
+        ]
+        last_number = oldest[-1].number if oldest and len(oldest) == count else arrived_before
         remaining = count - len(oldest)
-        late = islice(early.values(), remaining)
-        oldest.extend([each for each in late if each.number <= arrived_before])
-        return [each.body.raw for each in oldest], up_to
+        early_transactions = islice(too_early.values(), remaining)
+        oldest.extend(
+            [pending for pending in early_transactions if pending.number <= arrived_before]
+        )
+        return [pending.body.raw for pending in oldest], last_number
 
-    def claim(self, body_ids: Collection[BodyId]) -> None:
+    def mark_proposed(self, body_ids: Collection[BodyId]) -> None:
         """Mark transactions as included in a proposal, so that they are not proposed again."""
-        for waiting in (self._free, self._early):
-            for body_id in waiting.keys() & body_ids:
-                del waiting[body_id]
+        for queue in (self._proposable, self._too_early):
+            for body_id in queue.keys() & body_ids:
+                del queue[body_id]
         if self.apart:
             self.proposed |= self.apart.keys() & body_ids
 
-    def ripen(self, until_ms: int) -> None:
+    def promote_eligible(self, until_ms: int) -> None:
         """Make transactions eligible for blocks once their deadlines are no longer too far in the
         future.
 
         This applies to deadlines up to `until_ms`. The transactions count as newly arrived, because
         no leader could have included them earlier.
         """
-        for body_id in [each for each in self._early if self._deadline_ms(each) <= until_ms]:
-            del self._early[body_id]
-            self._arrive_again(body_id)
+        for body_id in [
+            early_id for early_id in self._too_early if self._deadline_ms(early_id) <= until_ms
+        ]:
+            del self._too_early[body_id]
+            self._requeue_as_new(body_id)
 
-    def _arrive_again(self, body_id: BodyId) -> None:
+    def _requeue_as_new(self, body_id: BodyId) -> None:
         self.arrived += 1
-        waiting = self._all[body_id] = self._free[body_id] = self._all.pop(body_id)
-        waiting.number = self.arrived
+        pending = self._all[body_id] = self._proposable[body_id] = self._all.pop(body_id)
+        pending.number = self.arrived
 
     @property
-    def _aside(self) -> Container[BodyId]:
+    def _excluded_ids(self) -> Container[BodyId]:
         """The pending transactions that are excluded from normal block building, because their
         deadlines are too far in the future, or because they perform or depend on a protocol
         upgrade.
         """
-        return self._early.keys() | self.apart.keys() if self.apart else self._early
+        return self._too_early.keys() | self.apart.keys() if self.apart else self._too_early
 
-    def put_back(self) -> None:
+    def requeue_proposed(self) -> None:
         """Make all orderable transactions available for proposal again, after proposals were
         discarded.
         """
-        aside = self._aside
-        self._free = {each: found for each, found in self._all.items() if each not in aside}
+        excluded_ids = self._excluded_ids
+        self._proposable = {
+            body_id: pending
+            for body_id, pending in self._all.items()
+            if body_id not in excluded_ids
+        }
         self.proposed.clear()
 
-    def rivals(self, taken: Mapping[bytes, bytes]) -> dict[bytes, list[BodyId]]:
+    def find_duplicates(self, used_ids: Mapping[bytes, bytes]) -> dict[bytes, list[BodyId]]:
         """Return the pending transactions that duplicate a transaction that is already final,
         grouped by transaction digest.
 
-        `taken` maps each idempotency key (account and id) to the digest of the transaction that
+        `used_ids` maps each idempotency key (account and id) to the digest of the transaction that
         used it.
         """
-        found: dict[bytes, list[BodyId]] = {}
-        if not self._keys.isdisjoint(taken):
-            for body_id, waiting in self._all.items():
-                if taken.get(waiting.body.key) == waiting.body.digest:
-                    found.setdefault(waiting.body.digest, []).append(body_id)
-        return found
+        duplicates: dict[bytes, list[BodyId]] = {}
+        if not self._keys.isdisjoint(used_ids):
+            for body_id, pending in self._all.items():
+                if used_ids.get(pending.body.key) == pending.body.digest:
+                    duplicates.setdefault(pending.body.digest, []).append(body_id)
+        return duplicates
 
     def remove(self, body_ids: Collection[BodyId]) -> list[PendingTransaction]:
         """Remove transactions that are final or can never become final, and return those that were
         pending.
         """
-        if len(self._gone) + len(body_ids) > GONE_REMEMBERED // 2:
-            self._gone_before, self._gone = self._gone, set()
-        self._gone.update(body_ids)
-        keys_differ = len(self._keys) == len(self._all)
-        waiting = self._all
-        removed = list(map(waiting.pop, [each for each in body_ids if each in waiting]))
+        if len(self._recently_removed) + len(body_ids) > RECENTLY_REMOVED_MAX // 2:
+            self._previously_removed, self._recently_removed = self._recently_removed, set()
+        self._recently_removed.update(body_ids)
+        keys_are_unique = len(self._keys) == len(self._all)
+        pending_by_id = self._all
+        removed = list(
+            map(
+                pending_by_id.pop,
+                [removed_id for removed_id in body_ids if removed_id in pending_by_id],
+            )
+        )
         if not removed:
             return removed
-        self.claim(body_ids)
+        self.mark_proposed(body_ids)
         if self.apart:
             self.proposed.difference_update(body_ids)
             for body_id in self.apart.keys() & body_ids:
                 del self.apart[body_id]
-        if keys_differ:
-            self._keys.difference_update([each.body.key for each in removed])
+        if keys_are_unique:
+            self._keys.difference_update([pending.body.key for pending in removed])
         else:
-            self._keys = {each.body.key for each in waiting.values()}
-        by_entry, own = self._by_entry, self.own
-        for each in removed:
-            by_entry[each.entry] -= 1
-            if each.entry == own:
-                self._own_by_bank[each.bank] -= 1
+            self._keys = {pending.body.key for pending in pending_by_id.values()}
+        by_entry, own_id = self._count_by_entry_node, self.own
+        for pending in removed:
+            by_entry[pending.entry] -= 1
+            if pending.entry == own_id:
+                self._own_count_by_bank[pending.bank] -= 1
         return removed
 
-    def expired(self, time_ms: int) -> list[BodyId]:
+    def find_expired(self, time_ms: int) -> list[BodyId]:
         """Return the transactions whose deadline is before the block time `time_ms`, which can
         never be ordered.
 
@@ -467,6 +507,6 @@ class Mempool:
     def _deadline_ms(self, body_id: BodyId) -> int:
         return self._all[body_id].body.transaction.valid_until_ms
 
-    def _claimed(self, taken: list[CheckedBody]) -> list[CheckedBody]:
-        self.claim([body.body_id for body in taken])
-        return taken
+    def _mark_selected(self, selected: list[CheckedBody]) -> list[CheckedBody]:
+        self.mark_proposed([body.body_id for body in selected])
+        return selected

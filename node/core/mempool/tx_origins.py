@@ -43,24 +43,24 @@ Origin: TypeAlias = FromClient | FromMember | FromDisk
 
 
 @dataclass(slots=True)
-class Checks:
+class PendingVerifications:
     """The signature verifications in progress, keyed by the token that their results will carry."""
 
     _origins: dict[int, Origin] = field(default_factory=dict)
-    _last: int = 0
+    _last_token: int = 0
 
     def begin(self, origin: Origin) -> int:
         """Register a new verification and return its token."""
-        self._last += 1
-        self._origins[self._last] = origin
-        return self._last
+        self._last_token += 1
+        self._origins[self._last_token] = origin
+        return self._last_token
 
-    def begin_elsewhere(self) -> int:
+    def allocate_token(self) -> int:
         """Allocate a request id for a signature verification without registering its source. The
         caller must match the result to the request itself.
         """
-        self._last += 1
-        return self._last
+        self._last_token += 1
+        return self._last_token
 
     def end(self, token: int) -> Origin:
         """Unregister a completed verification and return the source of its transactions."""

@@ -8,13 +8,13 @@ validates it on the other validators.
 from dataclasses import dataclass
 
 from tallystick.consensus import engine_api
-from tallystick.contracts import orderable_until, reserved_since_ms
+from tallystick.contracts import get_valid_deadline_range, id_reuse_cutoff_ms
 from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.core.block_time import TimeOfDay, stamp
+from tallystick.node.core.block_time import WallClockTracker, choose_block_timestamp
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.events import CheckedBody
-from tallystick.node.core.ledger.block_data import block_of
+from tallystick.node.core.ledger.block_data import encode_block
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import LayeredState
 from tallystick.node.core.mempool.pending_upgrades import PendingUpgrades
@@ -26,50 +26,60 @@ class BlockBuilder:
     me: NodeId
     ledger: Ledger
     pool: Mempool
-    clock: TimeOfDay
+    clock: WallClockTracker
     raises: PendingUpgrades
 
-    def make(
-        self, wish: engine_api.MakeBlock, now_ms: int, step: Step
+    def build_block(
+        self, request: engine_api.MakeBlock, now_ms: int, step: Step
     ) -> engine_api.BlockMade | None:
         """Build and execute a block on the parent that the engine specifies. Return None if this
         node cannot, in which case another leader must.
         """
-        ledger, parent, parameters = self.ledger, wish.parent_link, self.ledger.genesis.parameters
-        if not ledger.knows(parent) or ledger.epoch_after(parent) != ledger.members.epoch:
+        ledger, parent, parameters = (
+            self.ledger,
+            request.parent_link,
+            self.ledger.genesis.parameters,
+        )
+        if not ledger.knows(parent) or ledger.next_block_epoch(parent) != ledger.members.epoch:
             return None
-        time_ms = stamp(self.clock.at(now_ms), ledger.parent_of(parent)[1])
-        taken: list[CheckedBody] = []
-        raises = None if wish.empty else self.raises.put_forward(parent, time_ms)
-        if raises is not None:
-            taken = [raises]
-        elif not wish.empty:
-            taken = self.pool.take(parameters.block_transactions_max, parameters.block_work_max)
-        bodies = self._orderable(taken, ledger.state_at(parent), time_ms)
+        time_ms = choose_block_timestamp(
+            self.clock.to_wall_ms(now_ms), ledger.height_and_time(parent)[1]
+        )
+        selected: list[CheckedBody] = []
+        upgrade = None if request.empty else self.raises.claim_upgrade(parent, time_ms)
+        if upgrade is not None:
+            selected = [upgrade]
+        elif not request.empty:
+            selected = self.pool.select_for_block(
+                parameters.block_transactions_max, parameters.block_work_max
+            )
+        bodies = self._filter_orderable(selected, ledger.layered_state(parent), time_ms)
         try:
             layer = ledger.execute(parent, time_ms, self.me, bodies)
         except InvariantError as error:
-            step.trace("poison-block", height=wish.height, error=str(error))
+            step.trace("poison-block", height=request.height, error=str(error))
             return None
         left_out = bodies[len(layer.bodies) :]
-        self.pool.end_block(layer.bodies, left_out)
-        return engine_api.BlockMade(parent, block_of(layer.data()), len(taken) - len(left_out))
+        self.pool.requeue_left_out(layer.bodies, left_out)
+        return engine_api.BlockMade(
+            parent, encode_block(layer.to_block_data()), len(selected) - len(left_out)
+        )
 
-    def _orderable(
+    def _filter_orderable(
         self, bodies: list[CheckedBody], state: LayeredState, time_ms: int
     ) -> list[CheckedBody]:
         """Return the transactions that are allowed in a block with this timestamp on top of
         `state`.
         """
         parameters = self.ledger.genesis.parameters
-        earliest_ms, latest_ms = orderable_until(time_ms, parameters.max_validity_ms)
-        since_ms = reserved_since_ms(time_ms, parameters)
-        taken = state.taken({body.key for body in bodies}, since_ms)
-        rejected = state.rejected_without_id({body.body_id for body in bodies})
+        earliest_ms, latest_ms = get_valid_deadline_range(time_ms, parameters.max_validity_ms)
+        since_ms = id_reuse_cutoff_ms(time_ms, parameters)
+        used_ids = state.find_used_ids({body.key for body in bodies}, since_ms)
+        rejected = state.find_rejected_without_id({body.body_id for body in bodies})
         return [
             body
             for body in bodies
             if earliest_ms <= body.transaction.valid_until_ms <= latest_ms
-            and taken.get(body.key) != body.digest
+            and used_ids.get(body.key) != body.digest
             and body.body_id not in rejected
         ]

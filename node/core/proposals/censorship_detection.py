@@ -29,7 +29,7 @@ milliseconds under load.
 
 
 @dataclass(slots=True)
-class _Tracked:
+class _BankState:
     oldest: BodyId
     since: int
     """The mempool's arrival count when the transaction became overdue. Transactions with higher
@@ -39,7 +39,7 @@ class _Tracked:
 
 
 @dataclass(slots=True)
-class Fairness:
+class CensorshipDetector:
     """Counts, for each bank, the final blocks in which the current leader skipped an overdue
     transaction.
     """
@@ -53,74 +53,76 @@ class Fairness:
     """The block's execution cost limit. Nothing is counted unless one transaction per bank fits in
     half of it, because the leader's oldest transactions may cost more than ours.
     """
-    _marks: tuple[int, ...] = ()
+    _resend_marks: tuple[int, ...] = ()
     """The arrival numbers up to which all transactions were sent to this leader, for the last two
     resends. Later ones are not counted, so that a validator cannot unseat the leader by withholding
     a transaction from it alone.
     """
-    _banks: dict[int, _Tracked] = field(default_factory=dict)
+    _banks: dict[int, _BankState] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, pool: Mempool, parameters: Parameters) -> "Fairness":
+    def from_parameters(cls, pool: Mempool, parameters: Parameters) -> "CensorshipDetector":
         return cls(pool, parameters.block_transactions_max, parameters.block_work_max)
 
-    def view_entered(self) -> None:
+    def on_view_entered(self) -> None:
         """Reset the counts for a new leader."""
-        self._marks = ()
+        self._resend_marks = ()
         self._banks.clear()
 
-    def sent_on(self, up_to: int) -> None:
+    def record_resend(self, up_to: int) -> None:
         """Record that all orderable transactions up to arrival number `up_to` were sent to the
         leader. Called about once per second.
         """
-        self._marks = (*self._marks, up_to)[-2:]
+        self._resend_marks = (*self._resend_marks, up_to)[-2:]
 
-    def served_by(self, bodies: Sequence[CheckedBody]) -> dict[int, int] | None:
+    def latest_arrivals_by_bank(self, bodies: Sequence[CheckedBody]) -> dict[int, int] | None:
         """For each bank with transactions in a block, return the arrival sequence number of its
         most recently received one. This shows whether the leader skipped older transactions.
 
         Call this before the transactions leave the mempool. Return None if nothing is overdue, in
         which case a block costs only one comparison.
         """
-        if len(self._marks) < 2 or self.pool.oldest_number > min(self._marks):
+        if len(self._resend_marks) < 2 or self.pool.oldest_number > min(self._resend_marks):
             return None
         served: dict[int, int] = {}
         for body in bodies:
-            waiting = self.pool.get(body.body_id)
-            if waiting is not None:
-                bank = self.pool.bank(waiting)
-                served[bank] = max(served.get(bank, 0), waiting.number)
+            entry = self.pool.get(body.body_id)
+            if entry is not None:
+                bank = self.pool.bank(entry)
+                served[bank] = max(served.get(bank, 0), entry.number)
         return served
 
-    def _work(self, heads: dict[int, tuple[BodyId, int]]) -> int:
+    def _total_head_cost(self, heads: dict[int, tuple[BodyId, int]]) -> int:
         """Return the total execution cost of each bank's oldest transaction."""
-        waiting = [self.pool.get(body_id) for body_id, _ in heads.values()]
-        return sum(work_of(each.body.transaction) for each in waiting if each is not None)
+        entries = [self.pool.get(body_id) for body_id, _ in heads.values()]
+        return sum(work_of(entry.body.transaction) for entry in entries if entry is not None)
 
-    def passed_over(self, served: dict[int, int], engine: Engine) -> CensorshipDetected | None:
+    def detect_censorship(
+        self, served: dict[int, int], engine: Engine
+    ) -> CensorshipDetected | None:
         """Return a censorship event for the engine if a bank has been skipped too often, or None.
         Call this after the block's transactions have left the mempool.
         """
-        bank = self.count(served)
+        bank = self.count_unfair_block(served)
         return None if bank is None else CensorshipDetected(engine.status().view, bank)
 
-    def count(self, served: dict[int, int]) -> int | None:
+    def count_unfair_block(self, served: dict[int, int]) -> int | None:
         """Count the block against the leader for each bank whose overdue transaction it skipped.
         Return a bank that has been skipped too often, or None.
         """
-        heads = self.pool.heads()
-        if len(heads) > self.transactions_max or 2 * self._work(heads) > self.work_max:
+        heads = self.pool.oldest_by_bank()
+        if len(heads) > self.transactions_max or 2 * self._total_head_cost(heads) > self.work_max:
             return None
         for bank in [bank for bank in self._banks if bank not in heads]:
             del self._banks[bank]
-        overdue = min(self._marks)
+        overdue_up_to = min(self._resend_marks)
         for bank, (body_id, number) in sorted(heads.items()):
-            if bank == UNKNOWN_BANK or number > overdue:
+            if bank == UNKNOWN_BANK or number > overdue_up_to:
                 self._banks.pop(bank, None)
                 continue
             tracked = self._banks.get(bank)
             if tracked is None or (tracked.oldest != body_id and bank in served):
-                self._banks[bank] = _Tracked(body_id, self.pool.arrived)
+                self._banks[bank] = _BankState(body_id, self.pool.arrived)
                 continue
             # The previous oldest transaction may have expired, which does not count as serving the
             # bank.

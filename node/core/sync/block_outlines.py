@@ -17,7 +17,7 @@ from collections.abc import Sequence
 import msgspec
 
 from tallystick.contracts.replay_protection import TAKES_NO_ID
-from tallystick.network.proofs.merkle import leaf_hash, root_of
+from tallystick.network.proofs.merkle import leaf_hash, merkle_root
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome
 from tallystick.network.wire.blocks import NO_CHANGE
@@ -25,12 +25,12 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_record import BlockRecord, own_outcomes
+from tallystick.node.core.ledger.block_record import BlockRecord, transaction_outcomes
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import BelowSnapshot, BlockOutline, Outlines, OutlinesRequest
 from tallystick.node.core.ports import Pairs
 
-RUN_READ_BYTES = 256 * 1024
+RANGE_READ_BYTES_MAX = 256 * 1024
 """A range of outlines ends once this many bytes have been read for it, which takes the serving node
 2 to 4 ms.
 """
@@ -38,105 +38,108 @@ RUN_READ_BYTES = 256 * 1024
 BLOCK_BYTES = 700
 """Approximate size of a block's header, result and certificate."""
 
-RUN_BLOCKS_MAX = 64
+RANGE_BLOCKS_MAX = 64
 """A range also ends after this many blocks, as soon as the last one has its own certificate."""
 
-PART_BYTES = 3
+LENGTH_PREFIX_BYTES = 3
 """Size of the length prefix of each transaction and outcome in a response."""
 
 _encode = msgspec.msgpack.Encoder().encode
-_BLANK = b""
+_OMITTED_BODY = b""
 
 
-def is_whole(record: BlockRecord) -> bool:
+def has_all_bodies(record: BlockRecord) -> bool:
     """Return whether the stored block includes all of its transactions."""
     return all(record.bodies)
 
 
-def body_ids_of(record: BlockRecord) -> list[bytes]:
+def get_body_ids(record: BlockRecord) -> list[bytes]:
     """Return the body ids of all of a block's transactions, including those that are not stored."""
-    if is_whole(record):
+    if has_all_bodies(record):
         return [body_id(raw) for raw in record.bodies]
-    return [OUTCOME.decode(encoded).body_id for encoded in own_outcomes(record)]
+    return [OUTCOME.decode(encoded).body_id for encoded in transaction_outcomes(record)]
 
 
-def blanked(record: BlockRecord) -> BlockRecord:
+def strip_block_bodies(record: BlockRecord) -> BlockRecord:
     """Return a copy of a stored block with its AML findings and most of its transactions removed.
 
     Only the transactions that did not use up an idempotency key are kept. The others become empty
     entries.
     """
-    kept = [
-        raw if OUTCOME.decode(encoded).reason in TAKES_NO_ID else _BLANK
-        for raw, encoded in zip(record.bodies, own_outcomes(record), strict=True)
+    bodies = [
+        raw if OUTCOME.decode(encoded).reason in TAKES_NO_ID else _OMITTED_BODY
+        for raw, encoded in zip(record.bodies, transaction_outcomes(record), strict=True)
     ]
     parts = record.header, record.result, record.certificate
-    return BlockRecord(*parts, tuple(kept), record.outcomes)
+    return BlockRecord(*parts, tuple(bodies), record.outcomes)
 
 
 # -- Serving ---------------------------------------------------------------------------------------
 
 
-def outline_of(record: BlockRecord) -> BlockOutline:
+def build_outline(record: BlockRecord) -> BlockOutline:
     """Convert a stored block to its outline: the header, execution result and outcomes, without
     most of the transactions.
 
     This works whether or not all of the block's transactions are stored.
     """
-    alone = [
+    included_bodies = [
         raw
-        for raw, encoded in zip(record.bodies, own_outcomes(record), strict=True)
+        for raw, encoded in zip(record.bodies, transaction_outcomes(record), strict=True)
         if OUTCOME.decode(encoded).reason in TAKES_NO_ID
     ]
-    return BlockOutline(record.header, record.result, record.outcomes, tuple(alone))
+    return BlockOutline(record.header, record.result, record.outcomes, tuple(included_bodies))
 
 
-def size_of(outline: BlockOutline) -> int:
+def estimate_outline_size(outline: BlockOutline) -> int:
     """Return an upper estimate of the bytes that a block outline (a block without most of its
     transactions) adds to a response.
     """
-    outcomes, alone = outline.outcomes, outline.alone
-    parts = PART_BYTES * (len(outcomes) + len(alone))
-    return BLOCK_BYTES + parts + sum(map(len, alone)) + sum(map(len, outcomes))
+    outcomes, included_bodies = outline.outcomes, outline.alone
+    prefix_bytes = LENGTH_PREFIX_BYTES * (len(outcomes) + len(included_bodies))
+    return BLOCK_BYTES + prefix_bytes + sum(map(len, included_bodies)) + sum(map(len, outcomes))
 
 
-def outlines_from(
-    ledger: Ledger, asked: OutlinesRequest, run_bytes_max: int
+def build_outlines_response(
+    ledger: Ledger, request: OutlinesRequest, run_bytes_max: int
 ) -> tuple[Outlines | BelowSnapshot, int]:
     """Build the response to a peer's request for block outlines (blocks without most of their
     transactions). Return it with the number of bytes read from the database.
 
-    The range ends at a block that has its own certificate, at `asked.last`, or at the end of an
+    The range ends at a block that has its own certificate, at `request.last`, or at the end of an
     epoch.
     """
-    if asked.height < ledger.first:
-        return BelowSnapshot(asked.height, ledger.first), 0
+    if request.height < ledger.first:
+        return BelowSnapshot(request.height, ledger.first), 0
     blocks: list[BlockOutline] = []
     certificate: Certificate | None = None
-    complete = read = size = 0
-    opens = None
-    at = max(1, asked.height)
-    while at <= min(ledger.height, asked.last) and len(blocks) < 2 * RUN_BLOCKS_MAX:
-        record = ledger.block(at)
+    complete_count = bytes_read = size = 0
+    next_members = None
+    height = max(1, request.height)
+    while height <= min(ledger.height, request.last) and len(blocks) < 2 * RANGE_BLOCKS_MAX:
+        record = ledger.block(height)
         if record is None:
             break
-        outline = outline_of(record)
-        read += BLOCK_BYTES + sum(map(len, record.bodies)) + sum(map(len, record.outcomes))
-        size += size_of(outline)
+        outline = build_outline(record)
+        bytes_read += BLOCK_BYTES + sum(map(len, record.bodies)) + sum(map(len, record.outcomes))
+        size += estimate_outline_size(outline)
         if size > run_bytes_max:
             break
         blocks.append(outline)
-        own = record.certificate.height == at
-        if own or at == asked.last:
-            complete, certificate = len(blocks), record.certificate if own else None
+        has_own_certificate = record.certificate.height == height
+        if has_own_certificate or height == request.last:
+            complete_count, certificate = (
+                len(blocks),
+                record.certificate if has_own_certificate else None,
+            )
             if record.result.next_epoch != NO_CHANGE:
-                opens = ledger.step_to(record.header.epoch + 1).members
+                next_members = ledger.get_epoch_step(record.header.epoch + 1).members
                 break
-            if len(blocks) >= RUN_BLOCKS_MAX or read >= RUN_READ_BYTES:
+            if len(blocks) >= RANGE_BLOCKS_MAX or bytes_read >= RANGE_READ_BYTES_MAX:
                 break
-        at += 1
-    run = tuple(blocks[:complete])
-    return Outlines(asked.height, ledger.height, run, certificate, opens), read
+        height += 1
+    outlines = tuple(blocks[:complete_count])
+    return Outlines(request.height, ledger.height, outlines, certificate, next_members), bytes_read
 
 
 # -- Receiving -------------------------------------------------------------------------------------
@@ -150,26 +153,30 @@ def check_outline(outline: BlockOutline) -> list[Outcome]:
     """
     header, result, height = outline.header, outline.result, outline.header.height
     outcomes = [OUTCOME.decode(encoded) for encoded in outline.outcomes]
-    if root_of([leaf_hash(encoded) for encoded in outline.outcomes]) != result.receipts_root:
-        raise _false(f"the transaction outcomes of block {height} do not match its receipts root")
+    if merkle_root([leaf_hash(encoded) for encoded in outline.outcomes]) != result.receipts_root:
+        raise _bad_proof_error(
+            f"the transaction outcomes of block {height} do not match its receipts root"
+        )
     ordered = [outcome for outcome in outcomes if outcome.cause == Cause.TRANSACTION]
-    if root_of([outcome.body_id for outcome in ordered]) != header.tx_root:
-        raise _false(f"the transaction outcomes of block {height} do not match its transactions")
-    if [(each.height, each.index) for each in outcomes] != [
+    if merkle_root([outcome.body_id for outcome in ordered]) != header.tx_root:
+        raise _bad_proof_error(
+            f"the transaction outcomes of block {height} do not match its transactions"
+        )
+    if [(outcome.height, outcome.index) for outcome in outcomes] != [
         (height, index) for index in range(len(outcomes))
     ]:
-        raise _false(
+        raise _bad_proof_error(
             f"the transaction outcomes of block {height} have the wrong heights or indexes"
         )
     if ordered != outcomes[: len(ordered)]:
-        raise _false(
+        raise _bad_proof_error(
             f"the peer sent the outcomes of block {height} out of order: the outcomes of the "
             "block's own transactions must come first, followed by those of payments "
             "submitted in earlier blocks"
         )
-    wanted = [outcome.body_id for outcome in ordered if outcome.reason in TAKES_NO_ID]
-    if [body_id(raw) for raw in outline.alone] != wanted:
-        raise _false(
+    expected_ids = [outcome.body_id for outcome in ordered if outcome.reason in TAKES_NO_ID]
+    if [body_id(raw) for raw in outline.alone] != expected_ids:
+        raise _bad_proof_error(
             f"the peer sent the wrong transactions with the summary of block {height}: a "
             "summary must include only the rejected transactions whose payment ids remain "
             "unused, and all of them"
@@ -177,7 +184,9 @@ def check_outline(outline: BlockOutline) -> list[Outcome]:
     return outcomes
 
 
-def rows_of(outline: BlockOutline, outcomes: Sequence[Outcome], certificate: Certificate) -> Pairs:
+def build_outline_rows(
+    outline: BlockOutline, outcomes: Sequence[Outcome], certificate: Certificate
+) -> Pairs:
     """Return the database rows for a block that was downloaded as an outline, without most of its
     transactions.
 
@@ -186,26 +195,28 @@ def rows_of(outline: BlockOutline, outcomes: Sequence[Outcome], certificate: Cer
     """
     height, time_ms, rows = outline.header.height, outline.header.time_ms, Pairs()
     bodies: list[bytes] = []
-    alone = iter(outline.alone)
+    included_bodies = iter(outline.alone)
     for index, outcome in enumerate(outcomes):
         if outcome.cause != Cause.TRANSACTION:
-            rows[schema.ENDED + outcome.digest] = schema.place(height, index, time_ms)
+            rows[schema.ENDED + outcome.digest] = schema.pack_position(height, index, time_ms)
             continue
         if outcome.reason in TAKES_NO_ID:
-            raw = next(alone)
-            until = decode(raw).valid_until_ms
-            rows[schema.REJECTED + outcome.body_id] = schema.place(height, index, until)
+            raw = next(included_bodies)
+            valid_until_ms = decode(raw).valid_until_ms
+            rows[schema.REJECTED + outcome.body_id] = schema.pack_position(
+                height, index, valid_until_ms
+            )
         else:
-            raw = _BLANK
-            place = schema.place(height, index, time_ms)
-            rows[schema.TAKEN + outcome.account + outcome.id] = outcome.digest + place
+            raw = _OMITTED_BODY
+            position = schema.pack_position(height, index, time_ms)
+            rows[schema.TAKEN + outcome.account + outcome.id] = outcome.digest + position
         bodies.append(raw)
     record = BlockRecord(
         outline.header, outline.result, certificate, tuple(bodies), outline.outcomes
     )
-    rows[schema.at_height(schema.BLOCK, height)] = _encode(record)
+    rows[schema.height_key(schema.BLOCK, height)] = _encode(record)
     return rows
 
 
-def _false(what: str) -> Refused:
-    return Refused(RejectReason.BAD_PROOF, what)
+def _bad_proof_error(detail: str) -> Refused:
+    return Refused(RejectReason.BAD_PROOF, detail)

@@ -14,20 +14,20 @@ from msgspec import Raw, Struct
 from tallystick.network.proofs.incoming_findings import INCOMING_BATCH
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.blocks import NO_CHANGE, Header, Result
-from tallystick.network.wire.errors import Refused, present
+from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 
-RUN_BYTES: Final = 1024 * 1024
+RANGE_BYTES_MAX: Final = 1024 * 1024
 """A range ends once it reaches this size, which takes the node a few milliseconds to serve."""
-RUN_BLOCKS: Final = 64
+RANGE_BLOCKS_MAX: Final = 64
 """A range also ends after this many blocks. An empty block, as on an idle network, costs about as
 much as ten payments.
 """
 
 
-class _Stored(Struct, array_like=True, frozen=True):
+class _StoredBlock(Struct, array_like=True, frozen=True):
     """A `BlockRecord` in any format, with its transactions and outcomes left undecoded."""
 
     header: Header
@@ -40,7 +40,7 @@ class _Stored(Struct, array_like=True, frozen=True):
     incoming: bytes = b""
 
 
-_stored = msgspec.msgpack.Decoder(_Stored).decode
+_decode_stored_block = msgspec.msgpack.Decoder(_StoredBlock).decode
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -48,15 +48,15 @@ def run_from(ledger: Ledger, first: int) -> bytes:
     """Return a range of final blocks from the given height, encoded together with the data needed
     to verify them.
 
-    The result is an encoded `GivenRun`. Raises `Refused(BELOW_SNAPSHOT)` if this node no longer has
-    the blocks' transactions.
+    The result is an encoded `BlockRangeResponse`. Raises `Refused(BELOW_SNAPSHOT)` if this node no
+    longer has the blocks' transactions.
     """
-    if first < ledger.blocks.whole_from:
+    if first < ledger.blocks.complete_from_height:
         raise Refused(
             RejectReason.BELOW_SNAPSHOT,
-            f"This node has complete blocks only from height {ledger.blocks.whole_from} "
+            f"This node has complete blocks only from height {ledger.blocks.complete_from_height} "
             "onward. Try another node.",
-            whole_from=ledger.blocks.whole_from,
+            whole_from=ledger.blocks.complete_from_height,
         )
     if first > ledger.height:
         return _encode((ledger.height, None))
@@ -64,20 +64,26 @@ def run_from(ledger: Ledger, first: int) -> bytes:
     size = 0
     while True:
         height = first + len(blocks)
-        row = ledger.rows.get(schema.at_height(schema.BLOCK, height))
-        found = _stored(present(row, "a final block is missing from the database", height=height))
-        blocks.append((found.header, found.result, found.bodies, found.outcomes, found.findings))
-        size += len(found.bodies) + len(found.outcomes) + len(found.findings)
-        closes = found.result.next_epoch != NO_CHANGE
-        full = size >= RUN_BYTES or len(blocks) >= RUN_BLOCKS or height == ledger.height
-        if (full or closes) and found.certificate.height == height:
+        row = ledger.rows.get(schema.height_key(schema.BLOCK, height))
+        stored = _decode_stored_block(
+            require_present(row, "a final block is missing from the database", height=height)
+        )
+        blocks.append(
+            (stored.header, stored.result, stored.bodies, stored.outcomes, stored.findings)
+        )
+        size += len(stored.bodies) + len(stored.outcomes) + len(stored.findings)
+        closes_epoch = stored.result.next_epoch != NO_CHANGE
+        is_full = (
+            size >= RANGE_BYTES_MAX or len(blocks) >= RANGE_BLOCKS_MAX or height == ledger.height
+        )
+        if (is_full or closes_epoch) and stored.certificate.height == height:
             break
     peaks = ledger.blocks.history.peaks(first) if len(blocks) > 1 else b""
-    opens = ledger.step_to(found.header.epoch + 1).members if closes else None
-    return _encode((ledger.height, (1, blocks, found.certificate, peaks, opens)))
+    next_members = ledger.get_epoch_step(stored.header.epoch + 1).members if closes_epoch else None
+    return _encode((ledger.height, (1, blocks, stored.certificate, peaks, next_members)))
 
 
-def incoming_batches_from(ledger: Ledger, height: int, after: int) -> bytes:
+def encode_incoming_batches(ledger: Ledger, height: int, after: int) -> bytes:
     """Return an encoded list of encoded `IncomingBatch` values: that of block `height`, and its
     predecessors above block `after`.
 
@@ -86,13 +92,17 @@ def incoming_batches_from(ledger: Ledger, height: int, after: int) -> bytes:
     """
     batches: list[bytes] = []
     size = 0
-    while after < height <= ledger.height and size < RUN_BYTES and len(batches) < RUN_BLOCKS:
-        row = ledger.rows.get(schema.at_height(schema.BLOCK, height))
-        if row is None or not (batch := _stored(row).incoming):
+    while (
+        after < height <= ledger.height
+        and size < RANGE_BYTES_MAX
+        and len(batches) < RANGE_BLOCKS_MAX
+    ):
+        row = ledger.rows.get(schema.height_key(schema.BLOCK, height))
+        if row is None or not (batch := _decode_stored_block(row).incoming):
             break
         batches.append(batch)
         size += len(row)
-        height = INCOMING_BATCH.decode_own(batch).previous_height
+        height = INCOMING_BATCH.decode_trusted(batch).previous_height
     if not batches:
         raise Refused(
             RejectReason.NOT_FOUND,

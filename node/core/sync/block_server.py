@@ -32,9 +32,9 @@ from tallystick.node.core.messages import (
 )
 from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync import catch_up
-from tallystick.node.core.sync.block_outlines import is_whole
-from tallystick.node.core.sync.catch_up import size_of
-from tallystick.node.core.sync.snapshot_server import Snapshots
+from tallystick.node.core.sync.block_outlines import has_all_bodies
+from tallystick.node.core.sync.catch_up import estimate_block_size
+from tallystick.node.core.sync.snapshot_server import SnapshotServer
 
 SERVED_BYTES_MIN = 64 * 1024
 """The minimum size charged for a response, which allows 250 requests per second. A request is a few
@@ -47,74 +47,76 @@ class CatchUpServer:
     """Responds to requests on the catch-up channel."""
 
     allowance: PeerRateLimiter = field(default_factory=lambda: PeerRateLimiter(SERVED_BYTES_MIN))
-    snapshots: Snapshots = field(default_factory=Snapshots)
+    snapshots: SnapshotServer = field(default_factory=SnapshotServer)
 
-    def answer(
+    def handle_request(
         self,
-        asked: CatchUpMessage,
+        request: CatchUpMessage,
         peer: NodeId,
         ledger: Ledger,
-        judging: ProposalValidator,
+        validator: ProposalValidator,
         now_ms: int,
         step: Step,
     ) -> None:
         """Respond to one catch-up request, unless the peer is over its rate limit. Messages that
         are not requests are ignored.
         """
-        if isinstance(asked, HorizonRequest | OutlinesRequest | StateRequest):
-            found = self.snapshots.answer(asked, peer, ledger, now_ms, catch_up.RUN_BYTES_MAX)
-            if found is None:
+        if isinstance(request, HorizonRequest | OutlinesRequest | StateRequest):
+            snapshot_response = self.snapshots.handle_request(
+                request, peer, ledger, now_ms, catch_up.RANGE_BYTES_MAX
+            )
+            if snapshot_response is None:
                 return step.trace("peer-asks-too-much", peer=peer)
-            return _give(CATCH_UP_MESSAGE.encode(found), peer, step)
-        if not self.allowance.may_have(peer, now_ms):
+            return _send_response(CATCH_UP_MESSAGE.encode(snapshot_response), peer, step)
+        if not self.allowance.is_within_limit(peer, now_ms):
             return step.trace("peer-asks-too-much", peer=peer)
-        if isinstance(asked, BlocksRequest):
-            answer = CATCH_UP_MESSAGE.encode(serve(ledger, asked.height))
-        elif isinstance(asked, BlockDataRequest):
-            data = judging.uncommitted.get(Link(asked.link))
+        if isinstance(request, BlocksRequest):
+            response = CATCH_UP_MESSAGE.encode(serve(ledger, request.height))
+        elif isinstance(request, BlockDataRequest):
+            data = validator.uncommitted.get(Link(request.link))
             if data is None:
                 return None
-            answer = CATCH_UP_MESSAGE.encode(BlockDataResponse(BLOCK_DATA.encode(data)))
+            response = CATCH_UP_MESSAGE.encode(BlockDataResponse(BLOCK_DATA.encode(data)))
         else:
             return None
-        self.allowance.had(peer, len(answer), now_ms)
-        return _give(answer, peer, step)
+        self.allowance.charge(peer, len(response), now_ms)
+        return _send_response(response, peer, step)
 
 
-def _give(answer: bytes, peer: NodeId, step: Step) -> None:
+def _send_response(response: bytes, peer: NodeId, step: Step) -> None:
     """Send a response, unless it exceeds the maximum frame size."""
-    if len(answer) > payload_bytes_max(Channel.CATCH_UP):
-        return step.trace("answer-too-large", peer=peer, bytes=len(answer))
-    return step.send(Channel.CATCH_UP, answer, peer)
+    if len(response) > payload_bytes_max(Channel.CATCH_UP):
+        return step.trace("answer-too-large", peer=peer, bytes=len(response))
+    return step.send(Channel.CATCH_UP, response, peer)
 
 
 def serve(ledger: Ledger, height: int) -> Blocks | BelowSnapshot:
     """Return a range of final blocks that starts at `height` and ends with a block that has its own
     certificate.
     """
-    if ledger.blocks.whole_from > max(1, height):
-        return BelowSnapshot(height, ledger.blocks.whole_from)
+    if ledger.blocks.complete_from_height > max(1, height):
+        return BelowSnapshot(height, ledger.blocks.complete_from_height)
     blocks: list[FinalBlock] = []
     certificate: Certificate | None = None
-    complete = size = stored_size = 0
-    at = max(1, height)
-    while at <= ledger.height and len(blocks) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
-        record = ledger.block(at)
-        if record is None or not is_whole(record):
+    complete_count = size = stored_size = 0
+    next_height = max(1, height)
+    while next_height <= ledger.height and len(blocks) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
+        record = ledger.block(next_height)
+        if record is None or not has_all_bodies(record):
             break
         block = FinalBlock(record.header, record.result, record.bodies)
-        size += size_of(block)
-        if size > catch_up.RUN_BYTES_MAX:
+        size += estimate_block_size(block)
+        if size > catch_up.RANGE_BYTES_MAX:
             break
         blocks.append(block)
         # The peer stores the range under one certificate, and must serve it whole to the books.
         findings = record.findings if isinstance(record, BlockRecord2) else ()
-        stored_size += size_of(block) + sum(map(len, (*record.outcomes, *findings)))
-        if record.certificate.height == at:
-            complete, certificate = len(blocks), record.certificate
-            closes = record.result.next_epoch != NO_CHANGE
+        stored_size += estimate_block_size(block) + sum(map(len, (*record.outcomes, *findings)))
+        if record.certificate.height == next_height:
+            complete_count, certificate = len(blocks), record.certificate
+            closes_epoch = record.result.next_epoch != NO_CHANGE
             is_large = stored_size >= bounds.CATCH_UP_BYTES
-            if closes or len(blocks) >= bounds.CATCH_UP_BLOCKS_MAX or is_large:
+            if closes_epoch or len(blocks) >= bounds.CATCH_UP_BLOCKS_MAX or is_large:
                 break
-        at += 1
-    return Blocks(height, Height(ledger.height), tuple(blocks[:complete]), certificate)
+        next_height += 1
+    return Blocks(height, Height(ledger.height), tuple(blocks[:complete_count]), certificate)

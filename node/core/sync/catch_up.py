@@ -7,11 +7,11 @@ transaction is verified and executed again. If a response is unusable, the next 
 
 from dataclasses import dataclass, field
 
-from tallystick.contracts.protocol_levels import LEVELS, level_digest, too_new
-from tallystick.network.proofs.merkle import root_of
+from tallystick.contracts.protocol_levels import LEVELS, level_digest, unsupported_level_message
+from tallystick.network.proofs.merkle import merkle_root
 from tallystick.network.proofs.quorum_certificates import Certificate, check_certificate
 from tallystick.network.wire import bounds
-from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import InvariantError, Refused
 from tallystick.network.wire.ids import BodyId, Link, NodeId
 from tallystick.network.wire.keys import verify_vote
@@ -27,19 +27,19 @@ from tallystick.node.core.ports import VerifyVote
 CATCH_UP_TIMEOUT_MS = 1_000
 """How long to wait for a response before asking the next validator."""
 
-RUN_BYTES_MAX = bounds.FRAME_BYTES_MAX - 64 * 1024
+RANGE_BYTES_MAX = bounds.FRAME_BYTES_MAX - 64 * 1024
 """Maximum size of a block range that is accepted or sent. Blocks stored under one certificate must
 fit in a single frame when they are served later.
 """
 
-SETTLE_MS = 100
+REQUEST_DELAY_MS = 100
 """Delay before requesting a certified block that we have not executed, because it is usually
 already in transit.
 """
 
 
 @dataclass(slots=True)
-class Run:
+class FetchedRange:
     """A range of certified blocks whose transactions are being verified."""
 
     first: int
@@ -55,10 +55,10 @@ class CatchUp:
     verify: VerifyVote = verify_vote
     target: Certificate | None = None
     """The highest known certificate for a block that we are missing."""
-    checking: Run | None = None
-    _asked_ms: int | None = None
-    _ask_from_ms: int = 0
-    _turn: int = field(default=0)
+    checking: FetchedRange | None = None
+    _requested_ms: int | None = None
+    _request_from_ms: int = 0
+    _peer_index: int = field(default=0)
     _poll_ms: int | None = None
     """When to poll for blocks even though no certificate shows that any are missing. None if no
     poll is scheduled.
@@ -67,43 +67,47 @@ class CatchUp:
     """True if the last request was a poll, with no certificate showing missing blocks."""
     _hinted_ms: int | None = None
     _hinted_by: NodeId | None = None
-    too_late: int = 0
+    pruned_responses: int = 0
     """Number of consecutive responses saying that the peer has pruned the next block."""
-    owing: set[NodeId] = field(default_factory=set)
+    awaited_peers: set[NodeId] = field(default_factory=set)
     """Validators with an unanswered request. Blocks from any other peer are ignored."""
 
     @property
-    def behind(self) -> bool:
+    def is_behind(self) -> bool:
         return self.target is not None and self.target.height > self.ledger.height
 
-    def toward(self, certificate: Certificate, now_ms: int) -> None:
+    def set_target(self, certificate: Certificate, now_ms: int) -> None:
         """Set a verified certificate as the catch-up target."""
-        if not self.behind:
-            self._ask_from_ms = now_ms + SETTLE_MS
+        if not self.is_behind:
+            self._request_from_ms = now_ms + REQUEST_DELAY_MS
             if self._polled:
                 # The validator that sent the hint may be withholding its response, so ask others
                 # now.
-                self._asked_ms = None
+                self._requested_ms = None
         if certificate.height > max(self.ledger.height, self.target.height if self.target else 0):
             self.target = certificate
 
-    def poll(self, at_ms: int | None) -> None:
+    def schedule_poll(self, at_ms: int | None) -> None:
         """Schedule one request for blocks at `at_ms`, even if none are known to be missing. None
         cancels the poll.
         """
         self._poll_ms = at_ms
 
-    def hint(self, peer: NodeId, now_ms: int) -> None:
+    def on_peer_ahead(self, peer: NodeId, now_ms: int) -> None:
         """Record an unverifiable hint that `peer` is ahead of us, and schedule a request to it.
 
         Hints cost the sender nothing, so at most one is followed per `CATCH_UP_TIMEOUT_MS`.
         """
         if self._hinted_ms is None or now_ms >= self._hinted_ms + CATCH_UP_TIMEOUT_MS:
-            self._hinted_ms, self._hinted_by, self._poll_ms = now_ms, peer, now_ms + SETTLE_MS
+            self._hinted_ms, self._hinted_by, self._poll_ms = (
+                now_ms,
+                peer,
+                now_ms + REQUEST_DELAY_MS,
+            )
 
     @property
-    def wants(self) -> bool:
-        return self.behind or self._poll_ms is not None
+    def needs_request(self) -> bool:
+        return self.is_behind or self._poll_ms is not None
 
     # -- Requests ----------------------------------------------------------------------------------
 
@@ -111,28 +115,32 @@ class CatchUp:
         """Return the peer to ask and the block request to send now, or None if no request is
         due.
         """
-        if self.checking is not None or not peers or now_ms < self._from_ms:
+        if self.checking is not None or not peers or now_ms < self._earliest_request_ms:
             return None
-        if self._asked_ms is not None and now_ms < self._asked_ms + CATCH_UP_TIMEOUT_MS:
+        if self._requested_ms is not None and now_ms < self._requested_ms + CATCH_UP_TIMEOUT_MS:
             return None
-        if self._asked_ms is not None:
-            self._turn += 1  # the previous peer did not respond
-        self._asked_ms, self._polled = now_ms, not self.behind
-        hinted, self._hinted_by, self._poll_ms = self._hinted_by, None, None
-        peer = hinted if hinted in peers and not self.behind else peers[self._turn % len(peers)]
-        self.owing.add(peer)
+        if self._requested_ms is not None:
+            self._peer_index += 1  # the previous peer did not respond
+        self._requested_ms, self._polled = now_ms, not self.is_behind
+        hinted_peer, self._hinted_by, self._poll_ms = self._hinted_by, None, None
+        peer = (
+            hinted_peer
+            if hinted_peer in peers and not self.is_behind
+            else peers[self._peer_index % len(peers)]
+        )
+        self.awaited_peers.add(peer)
         return peer, BlocksRequest(self.ledger.height + 1)
 
-    def owes(self, peer: NodeId) -> bool:
+    def take_pending_request(self, peer: NodeId) -> bool:
         """Return whether we are expecting blocks from this peer, and mark our request to it as
         answered.
 
         A request counts however old it is. Unsolicited blocks must be ignored. They cost the sender
         nothing, but would cost us an extra request or delay the next one.
         """
-        if peer not in self.owing:
+        if peer not in self.awaited_peers:
             return False
-        self.owing.remove(peer)
+        self.awaited_peers.remove(peer)
         return True
 
     @property
@@ -142,40 +150,46 @@ class CatchUp:
         """
         if self.checking is not None:
             return None
-        if self._asked_ms is None:
-            return self._from_ms
-        return max(self._from_ms, self._asked_ms + CATCH_UP_TIMEOUT_MS)
+        if self._requested_ms is None:
+            return self._earliest_request_ms
+        return max(self._earliest_request_ms, self._requested_ms + CATCH_UP_TIMEOUT_MS)
 
     @property
-    def _from_ms(self) -> int:
+    def _earliest_request_ms(self) -> int:
         """The earliest time at which a request may be sent."""
-        return self._poll_ms if self._poll_ms is not None and not self.behind else self._ask_from_ms
+        return (
+            self._poll_ms
+            if self._poll_ms is not None and not self.is_behind
+            else self._request_from_ms
+        )
 
-    def on_blocks(self, answer: Blocks | BelowSnapshot) -> tuple[bytes, ...] | None:
+    def on_blocks(self, response: Blocks | BelowSnapshot) -> tuple[bytes, ...] | None:
         """Check a block response and return the transactions to verify next. Return None if the
         response is unusable, so that the next validator is asked.
         """
-        self._asked_ms = None
+        self._requested_ms = None
         if self.checking is not None:
             return None
-        self.too_late = self.too_late + 1 if isinstance(answer, BelowSnapshot) else 0
-        run = self._run_of(answer) if isinstance(answer, Blocks) else None
-        if run is None:
-            self._turn += 1
+        self.pruned_responses = (
+            self.pruned_responses + 1 if isinstance(response, BelowSnapshot) else 0
+        )
+        block_range = self._extract_valid_range(response) if isinstance(response, Blocks) else None
+        if block_range is None:
+            self._peer_index += 1
             return None
-        self.checking = run
-        return tuple([raw for block in run.blocks for raw in block.bodies])
+        self.checking = block_range
+        return tuple([raw for block in block_range.blocks for raw in block.bodies])
 
-    def _run_of(self, answer: Blocks) -> Run | None:
+    def _extract_valid_range(self, response: Blocks) -> FetchedRange | None:
         """Return the part of a response that is above our last final block, or None if it is not a
         valid certified chain.
         """
-        ledger, certificate = self.ledger, answer.certificate
-        skip = ledger.height + 1 - answer.height
-        if certificate is None or not 0 <= skip < len(answer.blocks):
+        ledger, certificate = self.ledger, response.certificate
+        skip = ledger.height + 1 - response.height
+        if certificate is None or not 0 <= skip < len(response.blocks):
             return None
-        blocks = answer.blocks[skip:]
-        if sum(map(size_of, blocks)) > RUN_BYTES_MAX:
+        blocks = response.blocks[skip:]
+        if sum(map(estimate_block_size, blocks)) > RANGE_BYTES_MAX:
             return None
         link, epoch = ledger.link, ledger.members.epoch
         if certificate.epoch != epoch:
@@ -185,9 +199,9 @@ class CatchUp:
                 return None  # a range must not cross into another validator set's epoch
             if block.header.height != height or block.header.parent_link != link:
                 return None
-            if block.header.tx_root != root_of(body_ids(block.bodies)):
+            if block.header.tx_root != merkle_root(body_ids(block.bodies)):
                 return None  # the transactions do not match the header
-            link = link_of(block.header, block.result)
+            link = compute_link(block.header, block.result)
         if certificate.link != link or not certificate.commits:
             return None
         try:
@@ -201,7 +215,7 @@ class CatchUp:
             )
         except Refused:
             return None
-        return Run(ledger.height + 1, blocks, certificate)
+        return FetchedRange(ledger.height + 1, blocks, certificate)
 
     # -- Execution ---------------------------------------------------------------------------------
 
@@ -212,14 +226,14 @@ class CatchUp:
         Raises `InvariantError` if the result differs from the certified one. Either this node or
         more than f validators then computed a wrong result, and the node must halt.
         """
-        run, self.checking = self.checking, None
+        block_range, self.checking = self.checking, None
         applied: list[Layer] = []
-        if run is None:
+        if block_range is None:
             return applied
-        at = 0
-        for block in run.blocks:
+        offset = 0
+        for block in block_range.blocks:
             bodies: list[CheckedBody] = []
-            for verdict in verdicts[at : at + len(block.bodies)]:
+            for verdict in verdicts[offset : offset + len(block.bodies)]:
                 if not isinstance(verdict, CheckedBody):
                     raise InvariantError(
                         "a certified block contains a transaction that this node considers "
@@ -229,55 +243,55 @@ class CatchUp:
                         reason=verdict.reason.code,
                     )
                 bodies.append(verdict)
-            at += len(block.bodies)
+            offset += len(block.bodies)
             if block.header.height <= self.ledger.height:
                 continue  # finalized by votes in the meantime
-            applied.append(self._apply(block, bodies, run.certificate))
+            applied.append(self._apply_block(block, bodies, block_range.certificate))
         return applied
 
-    def _apply(
+    def _apply_block(
         self, block: FinalBlock, bodies: list[CheckedBody], certificate: Certificate
     ) -> Layer:
         ledger, header = self.ledger, block.header
-        certified = link_of(header, block.result)
-        layer = ledger.layers.get(certified)
+        certified_link = compute_link(header, block.result)
+        layer = ledger.layers.get(certified_link)
         if layer is None:
             parent = Link(header.parent_link)
-            fault = ledger.block_fault(parent, header.time_ms, bodies)
+            error = ledger.block_fault(parent, header.time_ms, bodies)
             if bodies and isinstance(bodies[0].transaction, RaiseLevel):
-                _check_known(bodies[0].transaction)
-            if fault is not None:
+                _check_upgrade_supported(bodies[0].transaction)
+            if error is not None:
                 raise InvariantError(
                     "a certified block failed validation on this node",
                     height=header.height,
-                    reason=fault.code,
+                    reason=error.code,
                 )
             layer = ledger.execute(parent, header.time_ms, NodeId(header.proposer), bodies)
-        if layer.link != certified:
+        if layer.link != certified_link:
             raise InvariantError(
                 "this node's execution result differs from the one that a quorum certified",
                 height=header.height,
                 own_state=layer.result.state_root,
                 certified_state=block.result.state_root,
             )
-        return ledger.apply(certified, certificate)
+        return ledger.apply(certified_link, certificate)
 
 
-def _check_known(raises: RaiseLevel) -> None:
+def _check_upgrade_supported(upgrade: RaiseLevel) -> None:
     """Raise `InvariantError` if a certified protocol upgrade targets a level that this release does
     not support or defines differently.
     """
-    level = LEVELS.get(raises.level)
+    level = LEVELS.get(upgrade.level)
     if level is None:
-        raise InvariantError(too_new(raises.level))
-    if raises.meaning != level_digest(level):
+        raise InvariantError(unsupported_level_message(upgrade.level))
+    if upgrade.meaning != level_digest(level):
         raise InvariantError(
-            f"this release defines protocol level {raises.level} differently from the network. "
+            f"this release defines protocol level {upgrade.level} differently from the network. "
             "Install the release that the network's validators run. No data is damaged"
         )
 
 
-def looked_up(
+def look_up_in_mempool(
     bodies: tuple[bytes, ...], pool: Mempool
 ) -> tuple[list[CheckedBody | None], tuple[bytes, ...], tuple[BodyId, ...]]:
     """Look up raw transactions in the mempool to avoid verifying them twice.
@@ -286,11 +300,15 @@ def looked_up(
     the bytes and the ids of the unknown ones.
     """
     ids = body_ids(bodies)
-    known = [pool.checked(body_id) for body_id in ids]
-    unknown = [at for at, body in enumerate(known) if body is None]
-    return known, tuple([bodies[at] for at in unknown]), tuple([ids[at] for at in unknown])
+    known = [pool.get_body(body_id) for body_id in ids]
+    unknown = [index for index, body in enumerate(known) if body is None]
+    return (
+        known,
+        tuple([bodies[index] for index in unknown]),
+        tuple([ids[index] for index in unknown]),
+    )
 
 
-def size_of(block: FinalBlock) -> int:
+def estimate_block_size(block: FinalBlock) -> int:
     """Return an upper estimate of a block's size in a response, in bytes."""
     return 300 + sum(map(len, block.bodies)) + 3 * len(block.bodies)

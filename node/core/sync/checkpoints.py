@@ -20,13 +20,13 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 
 from tallystick.network.proofs.checkpoints import (
-    KEPT,
+    STORED_CHECKPOINT,
     Checkpoint,
     Statement,
     StoredCheckpoint,
-    bitmap_of,
     check_checkpoint,
-    is_due,
+    encode_signer_bitmap,
+    is_checkpoint_due,
 )
 from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.wire import bls, bounds
@@ -74,7 +74,7 @@ class _Round:
     done: bool = False
 
 
-class Checkpoints:
+class CheckpointCollector:
     """Signs and collects checkpoints for one replica. Inactive if the genesis document has no
     checkpoint keys.
     """
@@ -90,36 +90,42 @@ class Checkpoints:
         self._time_ms = ledger.time_ms
         self._rounds: dict[int, _Round] = {}
         """The open rounds by height, ascending."""
-        self._early: dict[NodeId, Share] = {}
+        self._early_shares: dict[NodeId, Share] = {}
         """Each validator's latest share for a height that is not final on this node yet."""
-        newest = ledger.store.get(schema.CHECKPOINT_NEWEST)
-        self._newest = -1 if newest is None else int.from_bytes(newest, "big")
-        said = ledger.store.get(schema.CHECKPOINT_SAID)
-        own = self._own = None if said is None else SHARE.decode(said)
+        latest_row = ledger.store.get(schema.CHECKPOINT_NEWEST)
+        self._latest_height = -1 if latest_row is None else int.from_bytes(latest_row, "big")
+        stored_share = ledger.store.get(schema.CHECKPOINT_SHARE)
+        own_share = self._own_share = None if stored_share is None else SHARE.decode(stored_share)
         """Our latest share, which is either durable or in the current step's write batch."""
-        if own is not None and self._is_of_our_ledger(own.statement):
-            height = own.statement.height
-            round_ = self._rounds[height] = _Round(own.statement, {voter.node: own}, {voter.node})
-            round_.done = ledger.store.get(schema.at_height(schema.CHECKPOINT, height)) is not None
+        if own_share is not None and self._matches_ledger(own_share.statement):
+            height = own_share.statement.height
+            round_ = self._rounds[height] = _Round(
+                own_share.statement, {voter.node: own_share}, {voter.node}
+            )
+            round_.done = ledger.store.get(schema.height_key(schema.CHECKPOINT, height)) is not None
 
     # -- Events ------------------------------------------------------------------------------------
 
-    def became_final(self, layers: Sequence[Layer], step: Step) -> None:
+    def on_blocks_final(self, layers: Sequence[Layer], step: Step) -> None:
         """Start a checkpoint round if one is due. Call this with the newly final blocks, in
         order.
         """
         if not self._ledger.genesis.checkpoint_keys:
             return
-        parameters, epoch, due = self._ledger.genesis.parameters, self._ledger.members.epoch, None
+        parameters, epoch, due_layer = (
+            self._ledger.genesis.parameters,
+            self._ledger.members.epoch,
+            None,
+        )
         for layer in layers:
             header = layer.header
-            if is_due(parameters, header.height, header.time_ms, self._time_ms):
-                due = layer if header.epoch == epoch else None
+            if is_checkpoint_due(parameters, header.height, header.time_ms, self._time_ms):
+                due_layer = layer if header.epoch == epoch else None
             self._time_ms = header.time_ms
-        if due is not None:
-            self._begin(due, step)
+        if due_layer is not None:
+            self._start_round(due_layer, step)
 
-    def heard(self, peer: NodeId, payload: bytes, step: Step) -> None:
+    def on_share(self, peer: NodeId, payload: bytes, step: Step) -> None:
         """Process a validator's checkpoint share, which may be late, early or invalid. Raises
         `Refused` if the payload cannot be decoded.
         """
@@ -129,22 +135,22 @@ class Checkpoints:
         if statement.epoch != members.epoch or peer not in members.checkpoint_keys:
             return
         if statement.height > self._ledger.height:
-            self._early[peer] = share
+            self._early_shares[peer] = share
             return
         round_ = self._rounds.get(statement.height)
         if round_ is not None:
-            self._take(round_, peer, share, step)
+            self._add_share(round_, peer, share, step)
 
-    def peer_up(self, peer: NodeId, step: Step) -> None:
+    def on_peer_up(self, peer: NodeId, step: Step) -> None:
         """Send our latest share to a newly connected validator, which may have missed it. The share
         is durable by the end of this step.
         """
-        if self._own is not None and peer in self._ledger.members:
-            step.send_after_sync(Channel.CHECKPOINTS, SHARE.encode(self._own), peer)
+        if self._own_share is not None and peer in self._ledger.members:
+            step.send_after_sync(Channel.CHECKPOINTS, SHARE.encode(self._own_share), peer)
 
     # -- Rounds ------------------------------------------------------------------------------------
 
-    def _begin(self, layer: Layer, step: Step) -> None:
+    def _start_round(self, layer: Layer, step: Step) -> None:
         """Start a checkpoint round for a block that has just become final."""
         ledger, height = self._ledger, layer.header.height
         root = ledger.blocks.history.root(height + 1)
@@ -154,42 +160,42 @@ class Checkpoints:
             del self._rounds[min(self._rounds)]
         keys = ledger.members.checkpoint_keys
         if self.signer is not None and keys.get(self._voter.node) == self.signer.public_key:
-            self._sign(round_, self.signer, step)
-        for peer in sorted(self._early):
-            if self._early[peer].statement.height <= height:
-                share = self._early.pop(peer)
+            self._sign_share(round_, self.signer, step)
+        for peer in sorted(self._early_shares):
+            if self._early_shares[peer].statement.height <= height:
+                share = self._early_shares.pop(peer)
                 if share.statement.height == height and peer in keys:
-                    self._take(round_, peer, share, step)
+                    self._add_share(round_, peer, share, step)
 
-    def _sign(self, round_: _Round, signer: CheckpointSigner, step: Step) -> None:
+    def _sign_share(self, round_: _Round, signer: CheckpointSigner, step: Step) -> None:
         """Sign our share for a checkpoint once, and send it only after it is durable."""
-        statement, own, ledger = round_.statement, self._own, self._ledger
-        if own is not None and statement.height <= own.statement.height:
+        statement, own_share, ledger = round_.statement, self._own_share, self._ledger
+        if own_share is not None and statement.height <= own_share.statement.height:
             # A ledger that is being rebuilt from peers' blocks passes heights that we have already
             # signed.
-            if statement.height == own.statement.height:
+            if statement.height == own_share.statement.height:
                 invariant(
-                    statement == own.statement,
+                    statement == own_share.statement,
                     "attempted to sign two different checkpoint statements at one height",
                     height=statement.height,
                 )
-                round_.shares[self._voter.node] = own
+                round_.shares[self._voter.node] = own_share
                 round_.heard.add(self._voter.node)
             return
         message = statement.message(ledger.chain, ledger.genesis.lane)
         text = statement.head(ledger.genesis).text().encode()
         share = Share(statement, signer.sign(message), self._voter.sign(text))
         encoded = SHARE.encode(share)
-        self._own = share
-        step.pairs[schema.CHECKPOINT_SAID] = encoded
+        self._own_share = share
+        step.pairs[schema.CHECKPOINT_SHARE] = encoded
         step.send_after_sync(Channel.CHECKPOINTS, encoded)
         # A certified block stays final even if our disk loses it, so our own share may count before
         # it is durable.
         round_.shares[self._voter.node] = share
         round_.heard.add(self._voter.node)
-        self._complete(round_, step)
+        self._try_complete_round(round_, step)
 
-    def _take(self, round_: _Round, peer: NodeId, share: Share, step: Step) -> None:
+    def _add_share(self, round_: _Round, peer: NodeId, share: Share, step: Step) -> None:
         if peer in round_.heard or round_.done:
             return
         round_.heard.add(peer)
@@ -202,9 +208,9 @@ class Checkpoints:
             step.trace("peer-garbage", peer=peer, reason="BAD_SIGNATURE")
             return
         round_.shares[peer] = share
-        self._complete(round_, step)
+        self._try_complete_round(round_, step)
 
-    def _complete(self, round_: _Round, step: Step) -> None:
+    def _try_complete_round(self, round_: _Round, step: Step) -> None:
         """Aggregate a quorum of shares into a checkpoint and store it.
 
         Shares are verified individually only if the aggregate is invalid, in which case the senders
@@ -215,30 +221,30 @@ class Checkpoints:
             return None
         signature = bls.aggregate([share.signature for share in round_.shares.values()])
         if signature is None:
-            return self._sort_out(round_, step)
-        bitmap = bitmap_of(members, set(round_.shares))
+            return self._discard_invalid_shares(round_, step)
+        bitmap = encode_signer_bitmap(members, set(round_.shares))
         checkpoint = Checkpoint(round_.statement, bitmap, signature)
         lane = ledger.genesis.lane
         try:
             check_checkpoint(checkpoint, ledger.chain, lane, members)
         except Refused:
-            return self._sort_out(round_, step)
-        lines = tuple(
+            return self._discard_invalid_shares(round_, step)
+        note_signatures = tuple(
             CertVote(member, round_.shares[member].note_signature)
             for member in sorted(round_.shares)
         )
         round_.done = True
         height = round_.statement.height
-        step.pairs[schema.at_height(schema.CHECKPOINT, height)] = KEPT.encode(
-            StoredCheckpoint(checkpoint, lines)
+        step.pairs[schema.height_key(schema.CHECKPOINT, height)] = STORED_CHECKPOINT.encode(
+            StoredCheckpoint(checkpoint, note_signatures)
         )
-        if height > self._newest:
-            self._newest = height
+        if height > self._latest_height:
+            self._latest_height = height
             step.pairs[schema.CHECKPOINT_NEWEST] = height.to_bytes(8, "big")
-        step.trace("checkpoint", height=height, signers=len(lines))
+        step.trace("checkpoint", height=height, signers=len(note_signatures))
         return None
 
-    def _sort_out(self, round_: _Round, step: Step) -> None:
+    def _discard_invalid_shares(self, round_: _Round, step: Step) -> None:
         """Verify each share individually and discard the invalid ones."""
         message = round_.statement.message(self._ledger.chain, self._ledger.genesis.lane)
         keys = self._ledger.members.checkpoint_keys
@@ -253,19 +259,22 @@ class Checkpoints:
 
     # -- Queries -----------------------------------------------------------------------------------
 
-    def _is_of_our_ledger(self, said: Statement) -> bool:
+    def _matches_ledger(self, statement: Statement) -> bool:
         """Return whether a checkpoint that we signed earlier is still usable: its block must be
         stored on this node and belong to the current epoch. Raises `InvariantError` if the
         checkpoint contradicts the ledger.
         """
         ledger = self._ledger
-        if not ledger.first <= said.height <= ledger.height or said.epoch != ledger.members.epoch:
+        if (
+            not ledger.first <= statement.height <= ledger.height
+            or statement.epoch != ledger.members.epoch
+        ):
             return False
-        link = ledger.store.get(schema.at_height(schema.LINK, said.height))
-        root = ledger.blocks.history.root(said.height + 1)
+        link = ledger.store.get(schema.height_key(schema.LINK, statement.height))
+        root = ledger.blocks.history.root(statement.height + 1)
         invariant(
-            (link, root) == (said.link, said.history_root),
+            (link, root) == (statement.link, statement.history_root),
             "this node signed a checkpoint that does not match its ledger",
-            height=said.height,
+            height=statement.height,
         )
         return True

@@ -30,37 +30,37 @@ class EvidenceStore:
 
     def __post_init__(self) -> None:
         self._counts = {}
-        for evidence in stored_evidence(self.store):
-            self._count(evidence)
+        for evidence in load_evidence(self.store):
+            self._increment_count(evidence)
 
-    def keep(self, encoded: bytes, step: Step) -> None:
+    def add(self, encoded: bytes, step: Step) -> None:
         """Store evidence with this step's write batch, unless it is a duplicate or a limit has been
         reached. The engine has already verified `encoded`.
         """
         evidence = EVIDENCE.decode(encoded)
-        key, who = _key(evidence), (evidence.signer, evidence.epoch)
-        full = self._counts.get(who, 0) >= PER_MEMBER_MAX
-        if who not in self._counts and len(self._counts) >= MEMBERS_MAX:
-            full = True
-        if full or key in step.pairs or self.store.get(key) is not None:
+        key, signer_epoch = _evidence_key(evidence), (evidence.signer, evidence.epoch)
+        is_full = self._counts.get(signer_epoch, 0) >= PER_MEMBER_MAX
+        if signer_epoch not in self._counts and len(self._counts) >= MEMBERS_MAX:
+            is_full = True
+        if is_full or key in step.pairs or self.store.get(key) is not None:
             return
         step.pairs[key] = encoded
-        self._count(evidence)
+        self._increment_count(evidence)
 
-    def _count(self, evidence: Evidence) -> None:
-        who = evidence.signer, evidence.epoch
-        self._counts[who] = self._counts.get(who, 0) + 1
+    def _increment_count(self, evidence: Evidence) -> None:
+        signer_epoch = evidence.signer, evidence.epoch
+        self._counts[signer_epoch] = self._counts.get(signer_epoch, 0) + 1
 
 
-def stored_evidence(store: Store) -> list[Evidence]:
+def load_evidence(store: Store) -> list[Evidence]:
     """Return all stored evidence, sorted by epoch, signer and position."""
     return [EVIDENCE.decode(value) for _, value in store.scan(schema.EVIDENCE)]
 
 
-def _key(evidence: Evidence) -> bytes:
+def _evidence_key(evidence: Evidence) -> bytes:
     """Return the database key of an evidence record: table, epoch, signer, kind, view and
     height.
     """
-    place = evidence.view.to_bytes(8, "big") + evidence.height.to_bytes(8, "big")
+    position = evidence.view.to_bytes(8, "big") + evidence.height.to_bytes(8, "big")
     signer = evidence.signer.to_bytes(2, "big") + bytes([evidence.kind])
-    return schema.EVIDENCE + evidence.epoch.to_bytes(8, "big") + signer + place
+    return schema.EVIDENCE + evidence.epoch.to_bytes(8, "big") + signer + position

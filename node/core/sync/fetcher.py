@@ -21,10 +21,10 @@ from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync.catch_up import CatchUp
 
 
-def ask_for_missing(
-    judging: ProposalValidator,
+def request_missing_data(
+    proposal_validator: ProposalValidator,
     catch_up: CatchUp,
-    is_on_its_way: Callable[[BodyId], bool],
+    is_in_flight: Callable[[BodyId], bool],
     now_ms: int,
     peers: Peers,
     step: Step,
@@ -34,14 +34,14 @@ def ask_for_missing(
     Final blocks carry their own proof, so they may also be requested from validators of other
     epochs.
     """
-    wants = judging.wants(now_ms, peers.members, is_on_its_way)
-    if wants is not None:
-        peer, ids, links = wants
+    missing = proposal_validator.next_request(now_ms, peers.members, is_in_flight)
+    if missing is not None:
+        peer, ids, links = missing
         if ids:
             step.send(Channel.BODIES, BODY_MESSAGE.encode(BodiesRequest(ids)), peer)
         for link in links:
             step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(BlockDataRequest(link)), peer)
-    if catch_up.wants:
-        asked = catch_up.ask(now_ms, peers.sources)
-        if asked is not None:
-            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(asked[1]), asked[0])
+    if catch_up.needs_request:
+        request = catch_up.ask(now_ms, peers.sources)
+        if request is not None:
+            step.send(Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(request[1]), request[0])

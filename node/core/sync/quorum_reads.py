@@ -11,7 +11,7 @@ reader's timeout.
 
 from tallystick.network.wire.ids import Height
 
-ASK_AGAIN_MS = 200
+RETRY_MS = 200
 """How long to wait for a round before starting another, in case a message was lost or the leader
 failed. Late responses still count.
 """
@@ -26,14 +26,14 @@ class QuorumReads:
     """The readers that are waiting for a quorum read on one replica."""
 
     def __init__(self, now_ms: int) -> None:
-        self._began = self._round = now_ms << ROUND_BITS
+        self._initial_round = self._round = now_ms << ROUND_BITS
         """Round numbers up to this one belong to an earlier process."""
-        self._asked_ms: int | None = None
+        self._requested_ms: int | None = None
         """When the latest round started, or None once it has been answered."""
         self._epoch: int = 0
         self._waiting: dict[int, int] = {}
         """For each reader's token, the first round that is valid for it."""
-        self._known: tuple[int, Height] = (-1, Height(0))
+        self._confirmed: tuple[int, Height] = (-1, Height(0))
         """The latest answered round and its read index."""
 
     def ask(self, token: int) -> None:
@@ -47,25 +47,25 @@ class QuorumReads:
         """True if any reader is waiting."""
         return bool(self._waiting)
 
-    def forget(self, token: int) -> None:
+    def remove_reader(self, token: int) -> None:
         """Remove a reader that has stopped waiting."""
         self._waiting.pop(token, None)
 
-    def round_due(self, now_ms: int, epoch: int) -> int | None:
+    def start_round_if_due(self, now_ms: int, epoch: int) -> int | None:
         """Return the sequence number of a new read index request if one should be sent to the
         consensus engine now. Otherwise return None.
         """
         if epoch != self._epoch:
-            self._epoch, self._asked_ms = epoch, None
+            self._epoch, self._requested_ms = epoch, None
             self._waiting = dict.fromkeys(self._waiting, self._round + 1)
-        if not self._wanting:
+        if not self._needs_read_index:
             return None
-        if self._asked_ms is not None and now_ms < self._asked_ms + ASK_AGAIN_MS:
+        if self._requested_ms is not None and now_ms < self._requested_ms + RETRY_MS:
             return None
-        self._round, self._asked_ms = self._round + 1, now_ms
+        self._round, self._requested_ms = self._round + 1, now_ms
         return self._round
 
-    def known(self, round_: int, index: Height) -> None:
+    def on_read_index(self, round_: int, index: Height) -> None:
         """Record the consensus engine's response to a read index request: the block height that the
         ledger must reach before the waiting reads may proceed.
 
@@ -73,24 +73,26 @@ class QuorumReads:
         ignored. They belong to an earlier process, possibly from before a clock change, and say
         nothing about blocks finalized since.
         """
-        if not self._began < round_ <= self._round:
+        if not self._initial_round < round_ <= self._round:
             return
-        if round_ > self._known[0]:
-            self._known = (round_, index)
+        if round_ > self._confirmed[0]:
+            self._confirmed = (round_, index)
         if round_ >= self._round:
-            self._asked_ms = None
+            self._requested_ms = None
 
-    def readable(self, height: int) -> list[int]:
+    def pop_ready_readers(self, height: int) -> list[int]:
         """Remove and return the waiting reads that may now proceed, because the ledger has reached
         the block height that a quorum confirmed for them.
         """
-        round_, index = self._known
+        round_, index = self._confirmed
         if height < index:
             return []
-        served = [token for token, first in self._waiting.items() if first <= round_]
-        for token in served:
+        ready_tokens = [
+            token for token, first_round in self._waiting.items() if first_round <= round_
+        ]
+        for token in ready_tokens:
             del self._waiting[token]
-        return served
+        return ready_tokens
 
     @property
     def deadline_ms(self) -> int | None:
@@ -98,10 +100,12 @@ class QuorumReads:
         is waiting for one.
         """
         return (
-            self._asked_ms + ASK_AGAIN_MS if self._wanting and self._asked_ms is not None else None
+            self._requested_ms + RETRY_MS
+            if self._needs_read_index and self._requested_ms is not None
+            else None
         )
 
     @property
-    def _wanting(self) -> bool:
+    def _needs_read_index(self) -> bool:
         """True if any read is still waiting for a quorum to confirm its read index."""
-        return any(first > self._known[0] for first in self._waiting.values())
+        return any(first_round > self._confirmed[0] for first_round in self._waiting.values())

@@ -29,7 +29,7 @@ from tallystick.node.core.messages import (
     StateGone,
     StateRequest,
 )
-from tallystick.node.core.sync.block_outlines import outlines_from
+from tallystick.node.core.sync.block_outlines import build_outlines_response
 
 READ_BYTES_PER_MS = 1024
 """The read budget shared by all joining nodes: 1 MB/s of accounts. Accounts are read at 34 MB/s, so
@@ -41,7 +41,7 @@ ROW_BYTES = 80
 many bytes of accounts.
 """
 
-BYTES_CHEAPER = 4
+BYTE_COST_DIVISOR = 4
 """Divisor for a row's size-dependent cost. Large rows, such as blocks and window entries, cost
 little more than the time to send them.
 """
@@ -72,7 +72,7 @@ response timeout.
 
 
 @dataclass(slots=True)
-class _State:
+class _OpenSnapshot:
     """An open state snapshot at one height, and one peer's progress through it."""
 
     height: Height
@@ -84,24 +84,24 @@ class _State:
 
 
 @dataclass(slots=True)
-class Snapshots:
+class SnapshotServer:
     """Serves state snapshots from one validator, within a shared rate limit."""
 
-    _free_ms: int = 0
+    _available_ms: int = 0
     """The time at which the shared budget allows the next response."""
-    _asked_ms: dict[NodeId, int] = field(default_factory=dict)
+    _last_request_ms: dict[NodeId, int] = field(default_factory=dict)
     """When each peer last sent a request."""
-    _turn_ms: dict[NodeId, int] = field(default_factory=dict)
+    _next_turn_ms: dict[NodeId, int] = field(default_factory=dict)
     """The time at which each peer may be served again. Concurrent peers get equal shares, however
     often they send requests.
     """
-    _early: dict[NodeId, int] = field(default_factory=dict)
+    _early_counts: dict[NodeId, int] = field(default_factory=dict)
     """Number of premature requests from each peer since it was last served."""
-    _states: dict[NodeId, _State] = field(default_factory=dict)
+    _states: dict[NodeId, _OpenSnapshot] = field(default_factory=dict)
 
-    def answer(
+    def handle_request(
         self,
-        asked: HorizonRequest | OutlinesRequest | StateRequest,
+        request: HorizonRequest | OutlinesRequest | StateRequest,
         peer: NodeId,
         ledger: Ledger,
         now_ms: int,
@@ -110,56 +110,58 @@ class Snapshots:
         """Respond to a peer's request for part of a snapshot. If the rate limit is exceeded, tell
         the peer how long to wait, or return None if it keeps retrying too early.
         """
-        self._asked_ms[peer] = now_ms
-        wait_ms = max(self._free_ms, self._turn_ms.get(peer, 0)) - now_ms
+        self._last_request_ms[peer] = now_ms
+        wait_ms = max(self._available_ms, self._next_turn_ms.get(peer, 0)) - now_ms
         if wait_ms > 0:
-            early = self._early[peer] = self._early.get(peer, 0) + 1
-            return RetryLater(min(wait_ms, 60_000)) if early <= EARLY_MAX else None
-        self._early[peer] = 0
-        if isinstance(asked, HorizonRequest):
-            return _horizon(ledger)
-        if isinstance(asked, OutlinesRequest):
-            run, read = outlines_from(ledger, asked, run_bytes_max)
-            self._spend(read // BYTES_CHEAPER, peer, now_ms)
-            return run
+            early_count = self._early_counts[peer] = self._early_counts.get(peer, 0) + 1
+            return RetryLater(min(wait_ms, 60_000)) if early_count <= EARLY_MAX else None
+        self._early_counts[peer] = 0
+        if isinstance(request, HorizonRequest):
+            return _build_horizon_response(ledger)
+        if isinstance(request, OutlinesRequest):
+            outlines, bytes_read = build_outlines_response(ledger, request, run_bytes_max)
+            self._charge_budget(bytes_read // BYTE_COST_DIVISOR, peer, now_ms)
+            return outlines
         try:
-            return self._state(asked, peer, ledger, now_ms)
+            return self._serve_state_chunk(request, peer, ledger, now_ms)
         except OperationalError:
             # Rows encrypted under a key that has since been rotated can no longer be decrypted. Any
             # other damage would show up in our own reads.
             self._states.pop(peer, None)
-            return StateGone(asked.height)
+            return StateGone(request.height)
 
-    def sweep(self, now_ms: int) -> None:
+    def close_idle_snapshots(self, now_ms: int) -> None:
         """Close the snapshots that are held open for peers that have stopped requesting chunks."""
         for peer in [
-            each for each, state in self._states.items() if now_ms > state.used_ms + IDLE_MS
+            peer_id for peer_id, state in self._states.items() if now_ms > state.used_ms + IDLE_MS
         ]:
             del self._states[peer]
 
-    def _spend(self, read: int, peer: NodeId, now_ms: int) -> None:
-        cost_ms = max(1, read // READ_BYTES_PER_MS)
-        active = sum(1 for at_ms in self._asked_ms.values() if at_ms > now_ms - ACTIVE_MS)
-        self._free_ms = now_ms + cost_ms
-        self._turn_ms[peer] = now_ms + cost_ms * active
+    def _charge_budget(self, bytes_read: int, peer: NodeId, now_ms: int) -> None:
+        cost_ms = max(1, bytes_read // READ_BYTES_PER_MS)
+        active_peers = sum(
+            1 for at_ms in self._last_request_ms.values() if at_ms > now_ms - ACTIVE_MS
+        )
+        self._available_ms = now_ms + cost_ms
+        self._next_turn_ms[peer] = now_ms + cost_ms * active_peers
 
-    def _state(
-        self, asked: StateRequest, peer: NodeId, ledger: Ledger, now_ms: int
+    def _serve_state_chunk(
+        self, request: StateRequest, peer: NodeId, ledger: Ledger, now_ms: int
     ) -> CatchUpMessage:
-        if (asked.height, asked.number) == (0, 0):
-            return self._begin(peer, ledger, now_ms)
+        if (request.height, request.number) == (0, 0):
+            return self._open_snapshot(peer, ledger, now_ms)
         state = self._states.get(peer)
-        if state is None or state.height != asked.height:
-            return StateGone(asked.height)
+        if state is None or state.height != request.height:
+            return StateGone(request.height)
         state.used_ms = now_ms
-        if asked.number == state.newest.number:
-            self._spend(bounds.STATE_CHUNK_BYTES, peer, now_ms)
+        if request.number == state.newest.number:
+            self._charge_budget(bounds.STATE_CHUNK_BYTES, peer, now_ms)
             return state.newest
-        if asked.number != state.next_number:
-            return StateGone(asked.height)
-        return self._next(state, peer, now_ms)
+        if request.number != state.next_number:
+            return StateGone(request.height)
+        return self._read_next_chunk(state, peer, now_ms)
 
-    def _begin(self, peer: NodeId, ledger: Ledger, now_ms: int) -> CatchUpMessage:
+    def _open_snapshot(self, peer: NodeId, ledger: Ledger, now_ms: int) -> CatchUpMessage:
         """Open a snapshot of the state at the last final block for `peer`, and return its first
         chunk.
 
@@ -169,19 +171,19 @@ class Snapshots:
         if certificate is None or certificate.height != ledger.height or ledger.rows.unsaved:
             return RetryLater(100)
         self._states.pop(peer, None)
-        self.sweep(now_ms)
+        self.close_idle_snapshots(now_ms)
         if len(self._states) >= STATES_MAX:
             return RetryLater(1_000)
         # Use a list so that all scans start now, at the same height.
         rows = chain.from_iterable([ledger.store.scan(table) for table in STATE_TABLES])
-        self._spend(bounds.STATE_CHUNK_BYTES, peer, now_ms)
-        gone = ledger.store.get(schema.WINDOWS_FROM)
-        windows = () if gone is None else ((schema.WINDOWS_FROM, gone),)
-        first = StateChunk(ledger.height, 0, certificate, windows, last=False)
-        self._states[peer] = _State(ledger.height, rows, 1, first, now_ms)
-        return first
+        self._charge_budget(bounds.STATE_CHUNK_BYTES, peer, now_ms)
+        windows_boundary = ledger.store.get(schema.WINDOWS_FROM)
+        windows = () if windows_boundary is None else ((schema.WINDOWS_FROM, windows_boundary),)
+        first_chunk = StateChunk(ledger.height, 0, certificate, windows, last=False)
+        self._states[peer] = _OpenSnapshot(ledger.height, rows, 1, first_chunk, now_ms)
+        return first_chunk
 
-    def _next(self, state: _State, peer: NodeId, now_ms: int) -> StateChunk:
+    def _read_next_chunk(self, state: _OpenSnapshot, peer: NodeId, now_ms: int) -> StateChunk:
         rows: list[tuple[bytes, bytes]] = []
         size = 0
         for key, value in state.rows:
@@ -189,14 +191,16 @@ class Snapshots:
             size += len(key) + len(value)
             if size >= bounds.STATE_CHUNK_BYTES or len(rows) == bounds.STATE_ROWS_MAX:
                 break
-        last = size < bounds.STATE_CHUNK_BYTES and len(rows) < bounds.STATE_ROWS_MAX
+        is_last = size < bounds.STATE_CHUNK_BYTES and len(rows) < bounds.STATE_ROWS_MAX
         number, state.next_number = state.next_number, state.next_number + 1
-        state.newest = StateChunk(state.height, number, None, tuple(rows), last)
-        self._spend(ROW_BYTES * len(rows) + size // BYTES_CHEAPER, peer, now_ms)
+        state.newest = StateChunk(state.height, number, None, tuple(rows), is_last)
+        self._charge_budget(ROW_BYTES * len(rows) + size // BYTE_COST_DIVISOR, peer, now_ms)
         return state.newest
 
 
-def _horizon(ledger: Ledger) -> HorizonResponse:
+def _build_horizon_response(ledger: Ledger) -> HorizonResponse:
     horizon = ledger.blocks.horizon
-    epochs = 0 if horizon is None else horizon.epoch
-    return HorizonResponse(horizon, tuple([ledger.step_to(epoch + 1) for epoch in range(epochs)]))
+    epoch_count = 0 if horizon is None else horizon.epoch
+    return HorizonResponse(
+        horizon, tuple([ledger.get_epoch_step(epoch + 1) for epoch in range(epoch_count)])
+    )

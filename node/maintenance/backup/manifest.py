@@ -67,13 +67,15 @@ _encoder = msgspec.json.Encoder()
 _decoder = msgspec.json.Decoder(Manifest)
 
 
-def sealed(manifest: Manifest) -> Manifest:
+def add_digest(manifest: Manifest) -> Manifest:
     """Return the manifest with its digest filled in."""
-    empty = msgspec.structs.replace(manifest, digest="")
-    return msgspec.structs.replace(manifest, digest=_DIGEST.hash(_encoder.encode(empty)).hex())
+    without_digest = msgspec.structs.replace(manifest, digest="")
+    return msgspec.structs.replace(
+        manifest, digest=_DIGEST.hash(_encoder.encode(without_digest)).hex()
+    )
 
 
-def encoded(manifest: Manifest) -> bytes:
+def encode_manifest(manifest: Manifest) -> bytes:
     """Return the bytes of `manifest.json`."""
     return msgspec.json.format(_encoder.encode(manifest), indent=2) + b"\n"
 
@@ -99,15 +101,15 @@ def read_manifest(folder: Path) -> Manifest:
         manifest = _decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise OperationalError(f"{path} is not a valid backup manifest: {error}") from None
-    if encoded(manifest) != data:
+    if encode_manifest(manifest) != data:
         raise OperationalError(f"{path} was edited: it is not in canonical form")
-    if sealed(manifest) != manifest:
+    if add_digest(manifest) != manifest:
         raise OperationalError(f"{path} was changed: its digest does not match its contents")
     _check_files(path, manifest)
     return manifest
 
 
-def certificate_of(manifest: Manifest) -> Certificate | None:
+def decode_certificate(manifest: Manifest) -> Certificate | None:
     """Return the quorum certificate of the backup's last final block, or None at height 0."""
     if not manifest.certificate:
         return None

@@ -25,22 +25,22 @@ from tallystick.node.maintenance.backup.manifest import (
     MANIFEST,
     BackupFile,
     Manifest,
-    certificate_of,
+    decode_certificate,
     read_manifest,
 )
-from tallystick.node.maintenance.backup_segments import Row, rows_of_segment
+from tallystick.node.maintenance.backup_segments import Row, decode_segment
 from tallystick.node.maintenance.data_folder import DataFolder
 from tallystick.node.maintenance.ports import WritableStore
-from tallystick.node.maintenance.segment_files import FILE_BYTES_MAX, open_segment
+from tallystick.node.maintenance.segment_files import FILE_BYTES_MAX, decrypt_segment
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block
-from tallystick.node.maintenance.verify.findings import Depth, Progress, Report, silent
+from tallystick.node.maintenance.verify.findings import Depth, Progress, Report, ignore_progress
 from tallystick.node.maintenance.verify.procedure import verify
-from tallystick.node.storage.keyring import is_sealed
+from tallystick.node.storage.keyring import has_keyring
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoreResult:
     """The result of a restore: the backup's manifest and the verification report of the restored
     ledger.
     """
@@ -49,17 +49,17 @@ class Restored:
     report: Report
 
 
-def restore(
+def restore_backup(
     backup: Path,
     folder: Path,
     genesis: Genesis,
     depth: Depth = Depth.MERKLE,
-    progress: Progress = silent,
+    progress: Progress = ignore_progress,
     *,
     keys: Keys = (),
     opens: Keys = (),
     check_vote: Verify = verify_vote,
-) -> Restored:
+) -> RestoreResult:
     """Restore a backup to `folder`/ledger and return the verification result. On
     `OperationalError`, nothing has been changed.
 
@@ -67,99 +67,103 @@ def restore(
     the backup. A folder that already has a ledger is refused, because overwriting it would lose the
     node's record of its votes.
     """
-    with DataFolder(folder, keys) as held:
-        aside = StagingFolder(held, "restore")
-        if held.has("ledger") and not aside.ready:
+    with DataFolder(folder, keys) as data_folder:
+        staging = StagingFolder(data_folder, "restore")
+        if data_folder.exists("ledger") and not staging.is_ready:
             raise OperationalError(
                 f"{folder} already has a ledger. To replace it, move it away first and keep "
                 "it, because it may be needed as evidence"
             )
-        if is_sealed(folder) and not keys:
+        if has_keyring(folder) and not keys:
             raise OperationalError(
                 f"{folder} has a keyring, but no key is set in [storage]: move the keyring "
                 "away first"
             )
         manifest = read_manifest(backup)
-        if aside.ready:  # an earlier call verified it and was interrupted during the swap
-            aside.exchange()
-            return _in_place(held, manifest, genesis, depth, progress, check_vote)
-        store = aside.open(from_scratch=True)
+        if staging.is_ready:  # an earlier call verified it and was interrupted during the swap
+            staging.swap_ledger()
+            return _verify_swapped_ledger(
+                data_folder, manifest, genesis, depth, progress, check_vote
+            )
+        store = staging.open(from_scratch=True)
         try:
-            fill(store, backup, manifest, genesis, progress, (*opens, *keys))
-            report = prove(store, manifest, genesis, depth, progress, check_vote)
+            copy_backup_rows(store, backup, manifest, genesis, progress, (*opens, *keys))
+            report = verify_restored_ledger(store, manifest, genesis, depth, progress, check_vote)
         except OperationalError:
             store.close()
-            aside.drop()
+            staging.delete()
             raise
         store.close()
-        aside.set_ready()
-        aside.exchange()
-        return Restored(manifest, report)
+        staging.mark_ready()
+        staging.swap_ledger()
+        return RestoreResult(manifest, report)
 
 
-def _in_place(
+def _verify_swapped_ledger(
     folder: DataFolder,
     manifest: Manifest,
     genesis: Genesis,
     depth: Depth,
     progress: Progress,
     check_vote: Verify,
-) -> Restored:
+) -> RestoreResult:
     store = folder.ledger()
     try:
-        return Restored(manifest, prove(store, manifest, genesis, depth, progress, check_vote))
+        return RestoreResult(
+            manifest, verify_restored_ledger(store, manifest, genesis, depth, progress, check_vote)
+        )
     finally:
         store.close()
 
 
-def fill(
+def copy_backup_rows(
     store: WritableStore,
     backup: Path,
     manifest: Manifest,
     genesis: Genesis,
-    progress: Progress = silent,
-    opens: Keys = (),
+    progress: Progress = ignore_progress,
+    backup_keys: Keys = (),
 ) -> None:
     """Copy all rows of a backup into an empty database, verifying and decrypting each file.
 
-    `opens` are the decryption keys to try.
+    `backup_keys` are the decryption keys to try.
     """
     check_genesis(backup, manifest, genesis)
-    done = 0
-    for rows in rows_of(backup, manifest, opens):
+    copied = 0
+    for rows in read_backup_rows(backup, manifest, backup_keys):
         store.write([dict(rows)])
-        done += len(rows)
-        progress("rows", done, manifest.rows)
+        copied += len(rows)
+        progress("rows", copied, manifest.rows)
 
 
 def check_genesis(backup: Path, manifest: Manifest, genesis: Genesis) -> None:
     """Raise `OperationalError` unless the backup belongs to this network."""
-    theirs = read_file(backup, manifest.files[0])
+    backup_genesis = read_backup_file(backup, manifest.files[0])
     try:
-        hash_ = genesis_hash(genesis_from_json(theirs))
-    except Refused as refused:
+        backup_hash = genesis_hash(genesis_from_json(backup_genesis))
+    except Refused as error:
         raise OperationalError(
-            f"{backup / GENESIS} is not a genesis file: {refused.detail}"
+            f"{backup / GENESIS} is not a genesis file: {error.detail}"
         ) from None
-    if not hash_.hex() == manifest.genesis_hash == genesis_hash(genesis).hex():
+    if not backup_hash.hex() == manifest.genesis_hash == genesis_hash(genesis).hex():
         raise OperationalError(
             f"{backup} is a backup of another network: its genesis hash is "
-            f"{hash_.hex()[:16]}…, but this node's is {genesis_hash(genesis).hex()[:16]}…"
+            f"{backup_hash.hex()[:16]}…, but this node's is {genesis_hash(genesis).hex()[:16]}…"
         )
 
 
-def rows_of(backup: Path, manifest: Manifest, opens: Keys = ()) -> Iterator[list[Row]]:
+def read_backup_rows(
+    backup: Path, manifest: Manifest, backup_keys: Keys = ()
+) -> Iterator[list[Row]]:
     """Yield the rows of each backup segment in order. Raises `OperationalError` if a file was
     modified, truncated or swapped.
     """
     for entry in manifest.files[1:]:
-        segment = open_segment(backup / entry.name, read_file(backup, entry), opens)
+        segment = decrypt_segment(backup / entry.name, read_backup_file(backup, entry), backup_keys)
         try:
-            rows = rows_of_segment(segment)
-        except Refused as refused:
-            raise OperationalError(
-                f"cannot decode {backup / entry.name}: {refused.detail}"
-            ) from None
+            rows = decode_segment(segment)
+        except Refused as error:
+            raise OperationalError(f"cannot decode {backup / entry.name}: {error.detail}") from None
         if len(rows) != entry.rows:
             raise OperationalError(
                 f"{backup / entry.name} contains {len(rows)} rows, expected {entry.rows}"
@@ -167,7 +171,7 @@ def rows_of(backup: Path, manifest: Manifest, opens: Keys = ()) -> Iterator[list
         yield rows
 
 
-def read_file(backup: Path, entry: BackupFile) -> bytes:
+def read_backup_file(backup: Path, entry: BackupFile) -> bytes:
     """Read a backup file. Raises `OperationalError` if its size or hash does not match the
     manifest.
     """
@@ -183,19 +187,19 @@ def read_file(backup: Path, entry: BackupFile) -> bytes:
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     if len(data) != entry.bytes:
-        size = "longer" if len(data) > entry.bytes else f"{len(data)} bytes long"
-        raise OperationalError(f"{path} is {size}, but the manifest says {entry.bytes} bytes")
+        size_text = "longer" if len(data) > entry.bytes else f"{len(data)} bytes long"
+        raise OperationalError(f"{path} is {size_text}, but the manifest says {entry.bytes} bytes")
     if sha256(data).hexdigest() != entry.sha256:
         raise OperationalError(f"{path} was changed: its SHA-256 does not match {MANIFEST}")
     return data
 
 
-def prove(
+def verify_restored_ledger(
     store: Store,
     manifest: Manifest,
     genesis: Genesis,
     depth: Depth,
-    progress: Progress = silent,
+    progress: Progress = ignore_progress,
     check_vote: Verify = verify_vote,
 ) -> Report:
     """Verify that the restored ledger is intact, certified by a quorum and consistent with the
@@ -203,17 +207,17 @@ def prove(
     """
     report = verify(store, genesis, max(depth, Depth.MERKLE), progress, check_vote=check_vote)
     if report.findings:
-        more = len(report.findings) - 1 + report.left_out
+        extra_count = len(report.findings) - 1 + report.left_out
         raise OperationalError(
             f"the backup's ledger failed verification: {report.findings[0].sentence()}"
-            + (f", and {more} more" if more else "")
+            + (f", and {extra_count} more" if extra_count else "")
         )
     if report.rows != manifest.rows:
         raise OperationalError(
             f"the backup contains {report.rows} rows, but its manifest says {manifest.rows}"
         )
-    said = (manifest.height, manifest.link, manifest.state_root)
-    if said != (report.height, report.link.hex(), report.state_root.hex()):
+    expected = (manifest.height, manifest.link, manifest.state_root)
+    if expected != (report.height, report.link.hex(), report.state_root.hex()):
         raise OperationalError(
             "the backup's ledger does not match the height, block hash or state root in its "
             "manifest"
@@ -226,7 +230,7 @@ def _check_certificate(store: Store, manifest: Manifest) -> None:
     """Raise `OperationalError` unless the manifest's certificate is that of the last block.
     `verify` has already checked its signatures.
     """
-    certificate = certificate_of(manifest)
+    certificate = decode_certificate(manifest)
     if manifest.height == 0:
         if certificate is not None:
             raise OperationalError(
@@ -235,8 +239,8 @@ def _check_certificate(store: Store, manifest: Manifest) -> None:
         return
     try:
         record = read_block(store, manifest.height)
-    except Damaged as damaged:
-        raise OperationalError(f"the backup's last block {damaged}") from None
+    except Damaged as error:
+        raise OperationalError(f"the backup's last block {error}") from None
     if certificate != record.certificate or record.certificate.height != manifest.height:
         raise OperationalError(
             "the certificate in the manifest does not match the last block's certificate"

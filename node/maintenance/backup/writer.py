@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from hashlib import sha256
 from pathlib import Path
 
-from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash, genesis_to_json
@@ -22,16 +22,20 @@ from tallystick.node.maintenance.backup.manifest import (
     MANIFEST,
     BackupFile,
     Manifest,
-    encoded,
-    sealed,
+    add_digest,
+    encode_manifest,
 )
 from tallystick.node.maintenance.backup_segments import SEGMENT, SEGMENT_BYTES, Row
 from tallystick.node.maintenance.data_folder import write_file
-from tallystick.node.maintenance.segment_files import seal
-from tallystick.node.maintenance.verify.checked_reads import Damaged, block_record, final_of
-from tallystick.node.maintenance.verify.findings import Progress, silent
-from tallystick.node.storage.folder_contents import user_entries
-from tallystick.node.storage.key_encryption_key import KeyEncryption
+from tallystick.node.maintenance.segment_files import encrypt_segment
+from tallystick.node.maintenance.verify.checked_reads import (
+    Damaged,
+    decode_block_record,
+    decode_final_row,
+)
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
+from tallystick.node.storage.folder_contents import list_user_entries
+from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 from tallystick.node.storage.memory_store import MemoryStore
 
 
@@ -42,8 +46,8 @@ class BackupWriter:
         self,
         folder: Path,
         genesis: Genesis,
-        progress: Progress = silent,
-        key: KeyEncryption | None = None,
+        progress: Progress = ignore_progress,
+        key: KeyEncryptionKey | None = None,
     ) -> None:
         """Create `folder`, which must be empty or contain only an unfinished backup. Rows are
         encrypted with `key`, or left unencrypted if it is None.
@@ -53,104 +57,104 @@ class BackupWriter:
         self._progress = progress
         self._key = key
         self._files: list[BackupFile] = []
-        self._waiting: list[Row] = []
+        self._buffered_rows: list[Row] = []
         self._size = 0
-        self._rows = 0
-        self._final: bytes | None = None
+        self._row_count = 0
+        self._final_row: bytes | None = None
         self._tip_key, self._tip = b"", None  # type: bytes, bytes | None
         _prepare_folder(folder)
-        self._write(GENESIS, genesis_to_json(genesis), 0)
+        self._write_backup_file(GENESIS, genesis_to_json(genesis), 0)
 
     def add(self, rows: Iterable[Row]) -> None:
         """Add rows, in any order."""
         for key, value in rows:
             if key == schema.FINAL:
-                self._final = value
+                self._final_row = value
             elif key[:1] == schema.BLOCK and key > self._tip_key:
                 self._tip_key, self._tip = key, value
-            self._waiting.append((key, value))
+            self._buffered_rows.append((key, value))
             self._size += len(key) + len(value) + 10
             if self._size >= SEGMENT_BYTES:
-                self._flush()
+                self._flush_segment()
 
     def finish(self) -> Manifest:
         """Write and return the manifest, completing the backup. Raises `OperationalError` if the
         last block added is not the recorded last final block.
         """
-        if self._waiting:
-            self._flush()
-        manifest = self._manifest()
-        write_file(self._folder / MANIFEST, encoded(manifest))
+        if self._buffered_rows:
+            self._flush_segment()
+        manifest = self._build_manifest()
+        write_file(self._folder / MANIFEST, encode_manifest(manifest))
         return manifest
 
-    def _flush(self) -> None:
+    def _flush_segment(self) -> None:
         name = f"rows-{len(self._files) - 1:06}.seg"
-        segment = SEGMENT.encode(self._waiting)
-        data = segment if self._key is None else seal(name, segment, self._key)
-        self._write(name, data, len(self._waiting))
-        self._rows += len(self._waiting)
-        self._waiting, self._size = [], 0
-        self._progress("rows", self._rows, 0)
+        segment = SEGMENT.encode(self._buffered_rows)
+        data = segment if self._key is None else encrypt_segment(name, segment, self._key)
+        self._write_backup_file(name, data, len(self._buffered_rows))
+        self._row_count += len(self._buffered_rows)
+        self._buffered_rows, self._size = [], 0
+        self._progress("rows", self._row_count, 0)
 
-    def _write(self, name: str, data: bytes, rows: int) -> None:
+    def _write_backup_file(self, name: str, data: bytes, row_count: int) -> None:
         write_file(self._folder / name, data)
-        self._files.append(BackupFile(name, len(data), sha256(data).hexdigest(), rows))
+        self._files.append(BackupFile(name, len(data), sha256(data).hexdigest(), row_count))
 
-    def _manifest(self) -> Manifest:
+    def _build_manifest(self) -> Manifest:
         genesis = self._genesis
-        hash_ = genesis_hash(genesis)
+        network_hash = genesis_hash(genesis)
         try:
-            height, link = final_of(self._final)
-            tip = block_record(self._tip) if self._tip is not None and height else None
-        except Damaged as damaged:
+            height, link = decode_final_row(self._final_row)
+            tip = decode_block_record(self._tip) if self._tip is not None and height else None
+        except Damaged as error:
             raise OperationalError(
-                f"the ledger's last final block {damaged}: run `tallystick ledger verify` first"
+                f"the ledger's last final block {error}: run `tallystick ledger verify` first"
             ) from None
-        if height and not _ends_with(tip, height, link):
+        if height and not _is_certified_tip(tip, height, link):
             raise OperationalError(
                 f"the ledger's last stored block is not its last final block, {height}: run "
                 "`tallystick ledger verify` first"
             )
         certificate = CERTIFICATE.encode(tip.certificate).hex() if tip is not None else ""
-        root = tip.result.state_root if tip is not None else _first_root(genesis)
-        return sealed(
+        root = tip.result.state_root if tip is not None else _genesis_state_root(genesis)
+        return add_digest(
             Manifest(
                 "tallystick-backup/1",
-                hash_.hex(),
-                chain_of(hash_),
+                network_hash.hex(),
+                chain_of(network_hash),
                 height,
                 link.hex(),
                 root.hex(),
                 tip.header.time_ms if tip is not None else genesis.created_ms,
                 certificate,
-                self._rows,
+                self._row_count,
                 tuple(self._files),
             )
         )
 
 
-def _ends_with(tip: BlockRecord | None, height: int, link: bytes) -> bool:
+def _is_certified_tip(tip: BlockRecord | None, height: int, link: bytes) -> bool:
     return (
         tip is not None
         and tip.header.height == height == tip.certificate.height
-        and link_of(tip.header, tip.result) == link
+        and compute_link(tip.header, tip.result) == link
     )
 
 
-def _first_root(genesis: Genesis) -> bytes:
+def _genesis_state_root(genesis: Genesis) -> bytes:
     return Ledger(genesis, MemoryStore()).state.root or ZERO
 
 
 def _prepare_folder(folder: Path) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        there = {path.name for path in user_entries(folder)}
+        entry_names = {path.name for path in list_user_entries(folder)}
     except OSError as error:
         raise OperationalError(f"cannot write a backup to {folder}: {error.strerror}") from None
-    if MANIFEST in there:
+    if MANIFEST in entry_names:
         raise OperationalError(f"{folder} already contains a backup; choose an empty or new folder")
-    ours = [name for name in there if name == GENESIS or name.endswith((".seg", ".new"))]
-    if len(ours) != len(there):
+    leftovers = [name for name in entry_names if name == GENESIS or name.endswith((".seg", ".new"))]
+    if len(leftovers) != len(entry_names):
         raise OperationalError(f"{folder} is not empty; choose an empty or new folder")
-    for name in ours:
+    for name in leftovers:
         (folder / name).unlink()  # left by an interrupted backup

@@ -6,16 +6,16 @@ from typing import Final
 
 import msgspec
 
-from tallystick.contracts.aml.measures import RESTRICTION_RULE, row_rule
+from tallystick.contracts.aml.measures import RESTRICTION_RULE, decode_rule_number
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.rules.per_payment import R01, R02
 from tallystick.contracts.aml.rules.rolling_total import R04
-from tallystick.contracts.protocol_levels import LEVEL_KEY, level_in
+from tallystick.contracts.protocol_levels import LEVEL_KEY, decode_level
 from tallystick.contracts.queue_book import QueueBook
 from tallystick.network.proofs.aml_findings import DAY_S, DECISIONS, SHOWN_FINDINGS
 from tallystick.network.proofs.incoming_findings import INCOMING_BATCH
 from tallystick.network.proofs.payment_events import PaymentKind, decode_payment_event
-from tallystick.network.proofs.postings import postings_of
+from tallystick.network.proofs.postings import derive_postings
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Status
 from tallystick.network.wire.blocks import HEADER, RESULT
@@ -31,7 +31,7 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.network.wire.transactions.queues import date_of
+from tallystick.network.wire.transactions.queues import date_from_number
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.maintenance.export import tables
@@ -57,7 +57,7 @@ def describe_rule(rule: int) -> tuple[str, str, bool]:
     """Return the source and the measure of a rule number, and whether it counts per customer."""
     if rule == RESTRICTION_RULE:
         return "restriction", "restriction", False
-    row = row_rule(rule)
+    row = decode_rule_number(rule)
     if row is None:
         return "network", _FIXED_MEASURES[rule], False
     return row.source.name.lower(), row.measure.name, row.per_customer
@@ -68,47 +68,47 @@ def fixed_window_s(rule: int) -> int:
     return DAY_S if rule == R04 else 0
 
 
-def block_rows(
+def build_block_rows(
     ledger: Ledger, banks: Mapping[int, str], layer: Layer, certificate: Certificate | None
 ) -> list[tuple[Table, list[Row]]]:
     """Return the rows of a block that is executed on `ledger` but not yet applied.
 
     `certificate` is the block's own, or None if only a later block is certified.
     """
-    header, result, block = layer.header, layer.result, _Block(ledger, banks, layer)
+    header, result, block = layer.header, layer.result, _BlockRowBuilder(ledger, banks, layer)
     summary = (
         *(header.height, header.time_ms, layer.link.hex(), header.epoch, header.proposer),
         *(len(layer.bodies), result.state_root.hex(), HEADER.encode(header), RESULT.encode(result)),
         None if certificate is None else CERTIFICATE.encode(certificate),
     )
-    payments, entries = block.movements()
+    payments, entries = block.build_movement_rows()
     return [
         (tables.BLOCKS, [summary]),
-        (tables.TRANSACTIONS, list(block.transactions())),
+        (tables.TRANSACTIONS, list(block.build_transaction_rows())),
         (tables.PAYMENTS, payments),
         (tables.ENTRIES, entries),
-        (tables.FINDINGS, [*block.payer_findings(), *block.payee_findings()]),
+        (tables.FINDINGS, [*block.build_payer_finding_rows(), *block.build_payee_finding_rows()]),
     ]
 
 
-class _Block:
+class _BlockRowBuilder:
     """An executed block, with the lookups that its rows share."""
 
     def __init__(self, ledger: Ledger, banks: Mapping[int, str], layer: Layer) -> None:
-        self._ledger, self._layer, self._state = ledger, layer, ledger.state_at(layer.link)
+        self._ledger, self._layer, self._state = ledger, layer, ledger.layered_state(layer.link)
         self._height, self._time_ms = layer.header.height, layer.header.time_ms
-        self._outcomes = [OUTCOME.decode_own(each) for each in layer.changes.outcomes]
+        self._outcomes = [OUTCOME.decode_trusted(encoded) for encoded in layer.changes.outcomes]
         self._parties: dict[bytes | None, tuple[str | None, str | None]] = {None: (None, None)}
         self._dates: dict[str, int] = {}
         self._banks = banks
 
-    def _party(self, name: bytes | None) -> tuple[str | None, str | None]:
+    def _describe_party(self, account_id: bytes | None) -> tuple[str | None, str | None]:
         """Return an account in hex and its bank. The bank is None if the account does not exist."""
-        if name is not None and name not in self._parties:
-            account = self._state.account(name)
+        if account_id is not None and account_id not in self._parties:
+            account = self._state.account(account_id)
             bank = None if account is None else self._banks[account.participant]
-            self._parties[name] = name.hex(), bank
-        return self._parties[name]
+            self._parties[account_id] = account_id.hex(), bank
+        return self._parties[account_id]
 
     def _business_date(self, asset: str) -> int:
         """Return the asset's business date as of the parent block, or else the UTC date."""
@@ -116,30 +116,34 @@ class _Block:
             state, parent_ms = self._ledger.state, self._ledger.time_ms
             queues = QueueBook(state.record, parent_ms)
             day = queues.calendar(asset).day_at(parent_ms)
-            if level_in(state.record(LEVEL_KEY)).binding_business_day and queues.is_closing(asset):
+            if decode_level(state.record(LEVEL_KEY)).binding_business_day and queues.is_closing(
+                asset
+            ):
                 day = queues.calendar(asset).last_closed_day(parent_ms)
-            utc = self._time_ms // DAY_MS
-            self._dates[asset] = utc if day is None else (date_of(day.date) - EPOCH).days
+            utc_day = self._time_ms // DAY_MS
+            self._dates[asset] = (
+                utc_day if day is None else (date_from_number(day.date) - EPOCH).days
+            )
         return self._dates[asset]
 
-    def transactions(self) -> Iterator[Row]:
+    def build_transaction_rows(self) -> Iterator[Row]:
         for body, outcome in zip(self._layer.bodies, self._outcomes, strict=False):
             yield (
                 *(self._height, outcome.index, self._time_ms, outcome.digest.hex()),
-                *(_KINDS[outcome.kind], *self._party(outcome.account), outcome.id.hex()),
+                *(_KINDS[outcome.kind], *self._describe_party(outcome.account), outcome.id.hex()),
                 *(_STATUSES[outcome.status], _REASONS.get(outcome.reason)),
-                *(_details(body.transaction), body.raw),
+                *(_encode_details(body.transaction), body.raw),
             )
 
-    def movements(self) -> tuple[list[Row], list[Row]]:
+    def build_movement_rows(self) -> tuple[list[Row], list[Row]]:
         """Return the rows of `payments` and of `entries`."""
-        layer, height, party = self._layer, self._height, self._party
-        about: list[Transaction] = [each.transaction for each in layer.bodies]
-        about += [each.transaction for each in layer.changes.ended]
+        layer, height, describe_party = self._layer, self._height, self._describe_party
+        transactions: list[Transaction] = [body.transaction for body in layer.bodies]
+        transactions += [ended.transaction for ended in layer.changes.ended]
         payments: list[Row] = []
         entries: list[Row] = []
         netting_step = None
-        for transaction, outcome in zip(about, self._outcomes, strict=True):
+        for transaction, outcome in zip(transactions, self._outcomes, strict=True):
             step = index = outcome.index
             event = decode_payment_event(transaction, outcome)
             queued, digest = event.was_queued, outcome.digest.hex()
@@ -148,49 +152,57 @@ class _Block:
                 step = netting_step = index if netting_step is None else netting_step
             result = (
                 *(_STATUSES[outcome.status], _REASONS.get(outcome.reason), _CAUSES[outcome.cause]),
-                *(queued, *_terms(transaction)),
+                *(queued, *_payment_terms(transaction)),
             )
             payments += [
                 (
                     height, index, leg.number, step, self._time_ms, self._business_date(leg.asset),
-                    digest, _KINDS[outcome.kind], *party(leg.payer if has_payer else None),
-                    *party(leg.payee), leg.asset, leg.signed_minor, leg.moved_minor, *result,
+                    digest, _KINDS[outcome.kind], *describe_party(leg.payer if has_payer else None),
+                    *describe_party(leg.payee), leg.asset, leg.signed_minor, leg.moved_minor, *result,
                 )
                 for leg in event.legs
             ]  # fmt: skip
-            for at, each in enumerate(postings_of(transaction, outcome)):
-                if each.in_minor or each.out_minor or each.reserved_minor:
+            for posting_index, posting in enumerate(derive_postings(transaction, outcome)):
+                if posting.in_minor or posting.out_minor or posting.reserved_minor:
                     entries.append((
-                        height, index, at, step, self._time_ms, self._business_date(each.asset),
-                        digest, *party(each.account), each.asset,
-                        each.in_minor, each.out_minor, each.reserved_minor,
+                        height, index, posting_index, step, self._time_ms, self._business_date(posting.asset),
+                        digest, *describe_party(posting.account), posting.asset,
+                        posting.in_minor, posting.out_minor, posting.reserved_minor,
                     ))  # fmt: skip
         return payments, entries
 
-    def payer_findings(self) -> Iterator[Row]:
-        shown = self._layer.changes.findings
-        for at, outcome in enumerate(self._outcomes):
-            about = outcome.digest, outcome.account, "payer"
-            for old in outcome.findings:
-                if old.outcome:
-                    values = old.outcome, old.observed_minor, old.threshold_minor
-                    yield self._finding(*about, old.rule, fixed_window_s(old.rule), values)
-            if at < len(shown) and shown[at]:
-                for new in SHOWN_FINDINGS.decode_own(shown[at]).findings:
-                    if new.outcome:
-                        values = new.outcome, new.observed, new.threshold
-                        yield self._finding(*about, new.rule, new.window_s, values)
+    def build_payer_finding_rows(self) -> Iterator[Row]:
+        disclosed = self._layer.changes.findings
+        for index, outcome in enumerate(self._outcomes):
+            subject = outcome.digest, outcome.account, "payer"
+            for legacy_finding in outcome.findings:
+                if legacy_finding.outcome:
+                    values = (
+                        legacy_finding.outcome,
+                        legacy_finding.observed_minor,
+                        legacy_finding.threshold_minor,
+                    )
+                    yield self._build_finding_row(
+                        *subject, legacy_finding.rule, fixed_window_s(legacy_finding.rule), values
+                    )
+            if index < len(disclosed) and disclosed[index]:
+                for finding in SHOWN_FINDINGS.decode_trusted(disclosed[index]).findings:
+                    if finding.outcome:
+                        values = finding.outcome, finding.observed, finding.threshold
+                        yield self._build_finding_row(
+                            *subject, finding.rule, finding.window_s, values
+                        )
 
-    def payee_findings(self) -> Iterator[Row]:
+    def build_payee_finding_rows(self) -> Iterator[Row]:
         """Yield the findings that this block appended to the log of incoming payments."""
         batch = self._layer.changes.incoming
-        for credit in INCOMING_BATCH.decode_own(batch).credits if batch else ():
-            for each in credit.results:
-                about = credit.payment, credit.account, "payee"
-                values = each.outcome, each.observed, each.threshold
-                yield self._finding(*about, each.rule, each.window_s, values)
+        for credit in INCOMING_BATCH.decode_trusted(batch).credits if batch else ():
+            for result in credit.results:
+                subject = credit.payment, credit.account, "payee"
+                values = result.outcome, result.observed, result.threshold
+                yield self._build_finding_row(*subject, result.rule, result.window_s, values)
 
-    def _finding(
+    def _build_finding_row(
         self,
         digest: bytes,
         account: bytes,
@@ -199,23 +211,23 @@ class _Block:
         window_s: int,
         values: tuple[int, int, int],
     ) -> Row:
-        (name, bank), (action, observed, threshold) = self._party(account), values
+        (account_hex, bank), (action, observed, threshold) = self._describe_party(account), values
         return (
-            *(self._height, digest.hex(), name, rule, window_s, self._time_ms, bank, side),
+            *(self._height, digest.hex(), account_hex, rule, window_s, self._time_ms, bank, side),
             *(*describe_rule(rule), DECISIONS[action].lower(), observed, threshold),
         )
 
 
-def _details(transaction: Transaction) -> str | None:
+def _encode_details(transaction: Transaction) -> str | None:
     """Return a transaction's own fields as JSON, or None if `payments` has the relevant ones."""
     if isinstance(transaction, Transfer | Payment):
         return None
     fields = to_readable(transaction)
-    own = {name: value for name, value in fields.items() if name not in _NOT_DETAILS}
-    return msgspec.json.encode(own).decode()
+    details = {name: value for name, value in fields.items() if name not in _NOT_DETAILS}
+    return msgspec.json.encode(details).decode()
 
 
-def _terms(transaction: Transaction) -> tuple[int, bool, int | None]:
+def _payment_terms(transaction: Transaction) -> tuple[int, bool, int | None]:
     """Return a payment's priority, whether it is made for a customer, and its deadline."""
     if isinstance(transaction, Transfer):
         return 0, False, transaction.settle_by_ms or None

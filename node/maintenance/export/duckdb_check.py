@@ -15,7 +15,7 @@ import duckdb
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from tallystick.node.maintenance.export.parquet_files import BATCH_ROWS, WITH_STATISTICS
+from tallystick.node.maintenance.export.parquet_files import BATCH_ROWS, STATISTICS_COLUMNS
 from tallystick.node.maintenance.export.tables import FORMAT_1, Table
 
 _PARSERS: Final[dict[str, Any]] = {
@@ -31,14 +31,14 @@ _CHUNKS: Final = """
 
 
 def open_duckdb() -> duckdb.DuckDBPyConnection:
-    """Return a connection for `duckdb_difference` that uses one thread and caches no file."""
+    """Return a connection for `find_duckdb_difference` that uses one thread and caches no file."""
     connection = duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1})
     connection.execute("SET enable_external_file_cache = false; SET enable_progress_bar = false")
     connection.execute("SET TimeZone = 'UTC'")
     return connection
 
 
-def duckdb_difference(
+def find_duckdb_difference(
     connection: duckdb.DuckDBPyConnection, path: Path, table: Table, version: str
 ) -> str | None:
     """Return how DuckDB's reading of a file differs from PyArrow's, or None if it does not.
@@ -49,20 +49,20 @@ def duckdb_difference(
     try:
         with path.open("rb") as stream:
             file = pq.ParquetFile(stream, buffer_size=1 << 20, pre_buffer=False)
-            for group, at, *claims in connection.execute(_CHUNKS, [pattern]).fetchall():
-                column = table.columns[at]
-                if column.name in WITH_STATISTICS:
-                    verified = file.metadata.row_group(group).column(at).statistics
-                    if not _agree(claims, verified, _PARSERS[column.type]):
+            for group, column_index, *claims in connection.execute(_CHUNKS, [pattern]).fetchall():
+                column = table.columns[column_index]
+                if column.name in STATISTICS_COLUMNS:
+                    verified = file.metadata.row_group(group).column(column_index).statistics
+                    if not _statistics_match(claims, verified, _PARSERS[column.type]):
                         return f"has false statistics for {column.name}"
-                elif any(each is not None for each in claims):
+                elif any(claim is not None for claim in claims):
                     return f"has statistics for {column.name}, which an export does not write"
             rows = connection.read_parquet(pattern, hive_partitioning=False)
             columns = [(name, _duckdb_type(type_, version)) for name, type_, _ in table.columns]
             if list(zip(rows.columns, map(str, rows.types), strict=True)) != columns:
                 return "has other columns in DuckDB"
-            ours = file.iter_batches(BATCH_ROWS, use_threads=False)
-            if not _same_rows(ours, iter(rows.to_arrow_reader(BATCH_ROWS))):
+            arrow_batches = file.iter_batches(BATCH_ROWS, use_threads=False)
+            if not _have_same_rows(arrow_batches, iter(rows.to_arrow_reader(BATCH_ROWS))):
                 return "has other rows in DuckDB"
     except (duckdb.Error, pa.ArrowException, IndexError, ValueError) as error:
         return f"is not readable in DuckDB: {error}"
@@ -74,26 +74,34 @@ def _duckdb_type(column_type: str, version: str) -> str:
     return "TIMESTAMP WITH TIME ZONE" if has_zone else column_type.upper()
 
 
-def _agree(claims: list[Any], verified: Any, parse: Any) -> bool:
+def _statistics_match(claims: list[Any], verified: Any, parse: Any) -> bool:
     """Return whether all that DuckDB knows about a chunk without NULLs has been verified."""
     *bounds, nulls, index = claims
-    known = verified is not None and verified.has_min_max
-    true = (verified.min, verified.min, verified.max, verified.max) if known else (None,) * 4
-    pairs = zip(bounds, true, strict=True)
-    return not nulls and index is None and all(a is None or parse(a) == b for a, b in pairs)
+    has_bounds = verified is not None and verified.has_min_max
+    expected_bounds = (
+        (verified.min, verified.min, verified.max, verified.max) if has_bounds else (None,) * 4
+    )
+    pairs = zip(bounds, expected_bounds, strict=True)
+    return (
+        not nulls
+        and index is None
+        and all(claimed is None or parse(claimed) == expected for claimed, expected in pairs)
+    )
 
 
-def _same_rows(ours: Iterator[Any], theirs: Iterator[Any]) -> bool:
+def _have_same_rows(arrow_batches: Iterator[Any], duckdb_batches: Iterator[Any]) -> bool:
     """Compare two streams of record batches, whose boundaries may differ."""
-    rest = None
-    for batch in ours:
-        done = 0
-        while done < len(batch):
-            if not rest and (rest := next(theirs, None)) is None:
+    remainder = None
+    for batch in arrow_batches:
+        offset = 0
+        while offset < len(batch):
+            if not remainder and (remainder := next(duckdb_batches, None)) is None:
                 return False
-            count = min(len(batch) - done, len(rest))
-            pairs = zip(batch.slice(done, count).columns, rest.slice(0, count).columns, strict=True)
-            if not all(a.equals(b.cast(a.type)) for a, b in pairs):
+            count = min(len(batch) - offset, len(remainder))
+            pairs = zip(
+                batch.slice(offset, count).columns, remainder.slice(0, count).columns, strict=True
+            )
+            if not all(left.equals(right.cast(left.type)) for left, right in pairs):
                 return False
-            done, rest = done + count, rest.slice(count)
-    return not rest and not any(map(len, theirs))
+            offset, remainder = offset + count, remainder.slice(count)
+    return not remainder and not any(map(len, duckdb_batches))

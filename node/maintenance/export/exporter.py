@@ -25,27 +25,27 @@ from tallystick.node.maintenance.export.manifest import (
     MANIFEST_FILE,
     Closing,
     Manifest,
-    days_in,
+    build_manifest,
     folder_name,
     has_views,
-    manifest_of,
+    list_exported_days,
     read_manifest,
 )
 from tallystick.node.maintenance.export.mismatch import Kind, Mismatch
-from tallystick.node.maintenance.export.parquet_files import TableWriter, check_files_are_whole
+from tallystick.node.maintenance.export.parquet_files import TableWriter, check_files_complete
 from tallystick.node.maintenance.export.tables import (
     FORMAT,
     TABLES,
     VIEWS_FILE,
-    day_of,
     format_1_views_sql,
+    utc_date,
     views_sql,
 )
 from tallystick.node.maintenance.export.working_ledger import WorkingLedger, temporary_store
 from tallystick.node.maintenance.replay import problems
 from tallystick.node.maintenance.replay.certified_blocks import CertifiedChain
 from tallystick.node.maintenance.replay.problems import Problem, ProblemFound
-from tallystick.node.maintenance.replay.state_snapshots import SnapshotWriter, snapshots_in
+from tallystick.node.maintenance.replay.state_snapshots import SnapshotWriter, list_snapshots
 from tallystick.node.maintenance.verify.findings import Progress
 from tallystick.node.maintenance.verify.reexecution import NotReproduced
 from tallystick.node.storage.folder_lock import FolderInUse, FolderLock
@@ -78,14 +78,14 @@ class Exporter:
     progress: Progress = lambda *_: None
     on_day: Callable[[Manifest], None] = lambda _: None
     check_vote: Verify = verify_vote
-    existing: dict[date, Manifest] = field(default_factory=dict, init=False)
+    existing_manifests: dict[date, Manifest] = field(default_factory=dict, init=False)
     """The days that earlier runs exported."""
     written: list[Manifest] = field(default_factory=list, init=False)
     resumed_at: int = field(default=0, init=False)
     """The height of the saved state at which this run started, or 0."""
 
     @property
-    def _work(self) -> Path:
+    def _work_folder(self) -> Path:
         return self.folder / WORK_FOLDER
 
     def run(self) -> None:
@@ -95,149 +95,165 @@ class Exporter:
         export is damaged, and `OperationalError` or `OSError` if the export cannot run.
         """
         with ExitStack() as stack:
-            self._lock(stack)
-            self.existing = {
-                day: read_manifest(self.folder, day, self.genesis) for day in days_in(self.folder)
+            self._lock_folder(stack)
+            self.existing_manifests = {
+                day: read_manifest(self.folder, day, self.genesis)
+                for day in list_exported_days(self.folder)
             }
-            for day in self.existing:
-                check_files_are_whole(self.folder, day)
-            views = self.folder / VIEWS_FILE
-            if not views.exists() or has_views(self.folder, format_1_views_sql()):
-                replace_file(views, views_sql().encode(), mode=0o666)
-            done = self._unbroken()
-            if not done or done[-1].decoded_closing().day <= self.through:
-                self._export(self._resume(done, stack))
+            for day in self.existing_manifests:
+                check_files_complete(self.folder, day)
+            views_path = self.folder / VIEWS_FILE
+            if not views_path.exists() or has_views(self.folder, format_1_views_sql()):
+                replace_file(views_path, views_sql().encode(), mode=0o666)
+            contiguous_days = self._list_contiguous_days()
+            if not contiguous_days or contiguous_days[-1].decode_closing().day <= self.through:
+                self._export_days(self._resume_ledger(contiguous_days, stack))
 
-    def _lock(self, stack: ExitStack) -> None:
+    def _lock_folder(self, stack: ExitStack) -> None:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        names = {each.name for each in self.folder.iterdir()} - {"lost+found"}
-        if names and not names & {WORK_FOLDER, VIEWS_FILE} and not days_in(self.folder):
+        names = {entry.name for entry in self.folder.iterdir()} - {"lost+found"}
+        if names and not names & {WORK_FOLDER, VIEWS_FILE} and not list_exported_days(self.folder):
             raise OperationalError(
                 f"{self.folder} is not empty and is not an export; choose another folder"
             )
         try:
-            stack.callback(FolderLock(self._work).release)
+            stack.callback(FolderLock(self._work_folder).release)
         except FolderInUse as error:
             raise OperationalError(
                 f"another export (process {error.holder}) is writing to {self.folder}"
             ) from None
-        scratch = self._work / "scratch"
+        scratch = self._work_folder / "scratch"
         shutil.rmtree(scratch, ignore_errors=True)
         scratch.mkdir()
         stack.callback(shutil.rmtree, scratch, ignore_errors=True)
 
-    def _unbroken(self) -> list[Manifest]:
+    def _list_contiguous_days(self) -> list[Manifest]:
         """Return the exported days from genesis up to the first gap."""
-        done: list[Manifest] = []
-        for manifest in self.existing.values():
-            if manifest.first_height != (done[-1].last_height if done else 0) + 1:
+        manifests: list[Manifest] = []
+        for manifest in self.existing_manifests.values():
+            if manifest.first_height != (manifests[-1].last_height if manifests else 0) + 1:
                 break
-            done.append(manifest)
-        return done
+            manifests.append(manifest)
+        return manifests
 
-    def _resume(self, done: Sequence[Manifest], stack: ExitStack) -> WorkingLedger:
+    def _resume_ledger(self, exported_days: Sequence[Manifest], stack: ExitStack) -> WorkingLedger:
         """Return a ledger at the saved state if that is intact, and otherwise at genesis.
 
         The next certified block commits to the state's block, which authenticates its root.
         """
-        hashes = {each.last_height: each.block_hash for each in done}
-        for snapshot in reversed(snapshots_in(self._work)):
+        hashes = {manifest.last_height: manifest.block_hash for manifest in exported_days}
+        for snapshot in reversed(list_snapshots(self._work_folder)):
             if snapshot.height not in hashes:
                 continue
             with ExitStack() as attempt:
-                store = attempt.enter_context(temporary_store(self._work / "scratch"))
+                store = attempt.enter_context(temporary_store(self._work_folder / "scratch"))
                 try:
-                    working = WorkingLedger(self.genesis, store, self.check_vote, snapshot)
+                    working_ledger = WorkingLedger(self.genesis, store, self.check_vote, snapshot)
                 except OperationalError:
                     continue
-                if working.ledger.link.hex() == hashes[snapshot.height]:
+                if working_ledger.ledger.link.hex() == hashes[snapshot.height]:
                     self.resumed_at = snapshot.height
                     stack.push(attempt.pop_all())
-                    return working
-        store = stack.enter_context(temporary_store(self._work / "scratch"))
+                    return working_ledger
+        store = stack.enter_context(temporary_store(self._work_folder / "scratch"))
         return WorkingLedger(self.genesis, store, self.check_vote, None)
 
-    def _certified(self, working: WorkingLedger) -> Iterator[tuple[list[BlockRecord], Certificate]]:
+    def _iter_certified_blocks(
+        self, working: WorkingLedger
+    ) -> Iterator[tuple[list[BlockRecord], Certificate]]:
         """Yield each next block followed by the blocks up to a certified one, with that
         certificate. Raises `ProblemFound` when the source ends.
         """
         ledger = working.ledger
-        chain, name = CertifiedChain(working.epochs, ledger.height, ledger.link), ""
-        for name, record in self.source.blocks(ledger.height + 1):
-            records = [each for _, each in chain.add(name, record)]
-            held = [each.certificate for each in records]
-            covering = [each for each in held if each.height == record.header.height]
-            for at in range(len(records)):
-                yield records[at:], covering[-1]
+        chain, source_name = CertifiedChain(working.epochs, ledger.height, ledger.link), ""
+        for source_name, record in self.source.blocks(ledger.height + 1):
+            records = [block_record for _, block_record in chain.add(source_name, record)]
+            certificates = [block_record.certificate for block_record in records]
+            covering = [
+                certificate
+                for certificate in certificates
+                if certificate.height == record.header.height
+            ]
+            for index in range(len(records)):
+                yield records[index:], covering[-1]
         height = self.source.height
         if ledger.height > self.resumed_at:
-            day = day_of(ledger.time_ms)
-            what = (
+            day = utc_date(ledger.time_ms)
+            message = (
                 f"the source ends early, at block {height}: it has no certified block after {day}, "
                 f"so that day is not closed. Add a later source, or set --through to a day before {day}"
             )
         else:
-            what = f"the source ends early, at block {height}: block {ledger.height + 1} is needed"
-        raise ProblemFound(Problem(problems.Kind.MISSING_BLOCKS, height + 1, what, name))
+            message = (
+                f"the source ends early, at block {height}: block {ledger.height + 1} is needed"
+            )
+        raise ProblemFound(
+            Problem(problems.ProblemKind.MISSING_BLOCKS, height + 1, message, source_name)
+        )
 
-    def _export(self, working: WorkingLedger) -> None:
-        blocks = self._certified(working)
-        ahead, certificate = next(blocks)
-        while (day := day_of(ahead[0].header.time_ms)) <= self.through:
-            first, draft = working.ledger.height + 1, self.folder / DRAFT_FOLDER
+    def _export_days(self, working: WorkingLedger) -> None:
+        blocks = self._iter_certified_blocks(working)
+        pending_records, certificate = next(blocks)
+        while (day := utc_date(pending_records[0].header.time_ms)) <= self.through:
+            first_height, draft = working.ledger.height + 1, self.folder / DRAFT_FOLDER
             with ExitStack() as stack:
                 writers = {}
-                if day not in self.existing:
+                if day not in self.existing_manifests:
                     draft.mkdir()
                     for table in TABLES:
                         writers[table.name] = stack.enter_context(
                             closing(TableWriter(draft, table))
                         )
-                while day_of(ahead[0].header.time_ms) == day:
-                    self._execute(working, ahead[0], certificate, writers)
+                while utc_date(pending_records[0].header.time_ms) == day:
+                    self._execute_block(working, pending_records[0], certificate, writers)
                     self.progress("blocks", working.ledger.height, self.source.height)
-                    ahead, certificate = next(blocks)
+                    pending_records, certificate = next(blocks)
                 if writers:
                     proof = Closing(
-                        tuple((each.header, each.result) for each in ahead), certificate
+                        tuple((record.header, record.result) for record in pending_records),
+                        certificate,
                     )
-                    self._publish(working, draft, writers, first, proof)
+                    self._publish_day(working, draft, writers, first_height, proof)
             if not writers:
-                self._check_existing(working, self.existing[day])
-            self._save(working)
+                self._check_existing_day(working, self.existing_manifests[day])
+            self._save_snapshot(working)
 
-    def _execute(
+    def _execute_block(
         self,
         working: WorkingLedger,
         record: BlockRecord,
-        covering: Certificate,
+        certificate: Certificate,
         writers: dict[str, TableWriter],
     ) -> None:
         height = record.header.height
         try:
-            derived = working.execute(record, covering if covering.height == height else None)
+            table_rows = working.execute(
+                record, certificate if certificate.height == height else None
+            )
         except NotReproduced as error:
-            what = f"block {height} is certified, but re-execution rejects it: {error}"
+            message = f"block {height} is certified, but re-execution rejects it: {error}"
             if self.resumed_at:
-                what += f". To rule out a damaged saved state, delete {self._work} and run again"
-            raise ProblemFound(Problem(problems.Kind.DIVERGED, height, what)) from None
-        for table, rows in derived if writers else ():
+                message += (
+                    f". To rule out a damaged saved state, delete {self._work_folder} and run again"
+                )
+            raise ProblemFound(Problem(problems.ProblemKind.DIVERGED, height, message)) from None
+        for table, rows in table_rows if writers else ():
             writers[table.name].add(rows)
 
-    def _publish(
+    def _publish_day(
         self,
         working: WorkingLedger,
         draft: Path,
         writers: dict[str, TableWriter],
-        first: int,
+        first_height: int,
         proof: Closing,
     ) -> None:
-        for table, rows in working.state_rows():
+        for table, rows in working.iter_state_rows():
             writers[table.name].add(rows)
         for writer in writers.values():
             writer.finish()
         digests = [writer.digest for writer in writers.values()]
-        manifest = manifest_of(draft, working.ledger, first, digests, proof, FORMAT)
+        manifest = build_manifest(draft, working.ledger, first_height, digests, proof, FORMAT)
         write_synced(draft / MANIFEST_FILE, manifest.to_json(), mode=0o666)
         sync_folder(draft)
         draft.rename(self.folder / folder_name(manifest.day))
@@ -245,7 +261,7 @@ class Exporter:
         self.written.append(manifest)
         self.on_day(manifest)
 
-    def _check_existing(self, working: WorkingLedger, manifest: Manifest) -> None:
+    def _check_existing_day(self, working: WorkingLedger, manifest: Manifest) -> None:
         ledger = working.ledger
         if (manifest.last_height, manifest.block_hash) != (ledger.height, ledger.link.hex()):
             message = (
@@ -254,12 +270,12 @@ class Exporter:
             )
             raise Mismatch(Kind.BAD_FILE, message, manifest.day)
 
-    def _save(self, working: WorkingLedger) -> None:
+    def _save_snapshot(self, working: WorkingLedger) -> None:
         """Save the state, and delete the one that was saved before."""
-        writer = SnapshotWriter(self._work, ())
-        for rows in working.sweep():
+        writer = SnapshotWriter(self._work_folder, ())
+        for rows in working.sweep_live_rows():
             writer.add(rows)
-        saved = writer.finish(working.head())
-        for snapshot in snapshots_in(self._work):
-            if snapshot.path != saved:
+        saved_path = writer.finish(working.build_snapshot_head())
+        for snapshot in list_snapshots(self._work_folder):
+            if snapshot.path != saved_path:
                 shutil.rmtree(snapshot.path)

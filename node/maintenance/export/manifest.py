@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from tallystick.network.proofs.quorum_certificates import Certificate
-from tallystick.network.wire.blocks import Header, Result, link_of
+from tallystick.network.wire.blocks import Header, Result, compute_link
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_hash
@@ -24,7 +24,7 @@ from tallystick.node.maintenance.export.tables import (
     VIEWS_FILE,
     Row,
     Table,
-    day_of,
+    utc_date,
 )
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
@@ -44,21 +44,21 @@ class Closing(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     @property
     def day(self) -> date:
         """The next day that has a block."""
-        return day_of(self.blocks[0][0].time_ms)
+        return utc_date(self.blocks[0][0].time_ms)
 
-    def fault(self, link: bytes, epoch: int, epochs: Epochs) -> str | None:
+    def find_error(self, link: bytes, epoch: int, epochs: Epochs) -> str | None:
         """Return why this does not certify the block with the hash `link`, or None if it does."""
         for header, result in self.blocks:
             if header.parent_link != link:
                 return f"block {header.height} does not follow the block before it"
-            link = link_of(header, result)
+            link = compute_link(header, result)
         certificate = self.certificate
         if (certificate.commits, certificate.link, certificate.epoch) != (True, link, epoch):
             return "its certificate is not for its last block"
         try:
             epochs.check(certificate)
-        except Refused as refused:
-            return refused.detail
+        except Refused as error:
+            return error.detail
         return None
 
 
@@ -101,11 +101,11 @@ class Manifest(Struct, frozen=True, forbid_unknown_fields=True):
     closing: str
     """An encoded `Closing`."""
 
-    def decoded_closing(self) -> Closing:
+    def decode_closing(self) -> Closing:
         """Raises `Mismatch` if the closing proof is malformed."""
         try:
             closing = CLOSING.decode(bytes.fromhex(self.closing))
-            day_of(closing.blocks[0][0].time_ms)
+            utc_date(closing.blocks[0][0].time_ms)
         except (ValueError, OverflowError, Refused):
             message = f"{folder_name(self.day)}/{MANIFEST_FILE} has a malformed closing proof"
             raise Mismatch(Kind.BAD_FILE, message, self.day) from None
@@ -115,7 +115,7 @@ class Manifest(Struct, frozen=True, forbid_unknown_fields=True):
         return msgspec.json.format(msgspec.json.encode(self), indent=2) + b"\n"
 
 
-class _Versioned(Struct):
+class _FormatHeader(Struct):
     format: str
 
 
@@ -124,10 +124,10 @@ def folder_name(day: date) -> str:
     return f"{_PREFIX}{day}"
 
 
-def manifest_of(
+def build_manifest(
     folder: Path,
     ledger: Ledger,
-    first: int,
+    first_height: int,
     digests: Sequence[RowDigest],
     closing: Closing,
     version: str,
@@ -144,8 +144,8 @@ def manifest_of(
     return Manifest(
         format=version,
         genesis_hash=genesis_hash(ledger.genesis).hex(),
-        day=day_of(ledger.time_ms),
-        first_height=first,
+        day=utc_date(ledger.time_ms),
+        first_height=first_height,
         last_height=ledger.height,
         block_hash=ledger.link.hex(),
         state_root=ledger.state.root.hex(),
@@ -160,7 +160,7 @@ def has_views(export: Path, sql: str) -> bool:
     return path.stat().st_size == len(expected) and path.read_bytes() == expected
 
 
-def days_in(export: Path) -> list[date]:
+def list_exported_days(export: Path) -> list[date]:
     """Return the exported days in order. Raises `Mismatch` for any other name that a query for
     all days would also read.
     """
@@ -186,8 +186,8 @@ def check_no_stray_tables(export: Path, days: Sequence[date]) -> None:
         folder = Path(parent).relative_to(export)
         for name in () if folder in allowed else sorted(files):
             if name.lower() in names:
-                what = f"{str(folder / name)!r} does not belong to the export"
-                raise Mismatch(Kind.BAD_FILE, what)
+                message = f"{str(folder / name)!r} does not belong to the export"
+                raise Mismatch(Kind.BAD_FILE, message)
 
 
 def read_manifest(export: Path, day: date, genesis: Genesis) -> Manifest:
@@ -200,7 +200,7 @@ def read_manifest(export: Path, day: date, genesis: Genesis) -> Manifest:
     try:
         with (export / name).open("rb") as file:
             data = file.read(MANIFEST_BYTES_MAX)
-        version = msgspec.json.decode(data, type=_Versioned).format
+        version = msgspec.json.decode(data, type=_FormatHeader).format
         if version not in (FORMAT_1, FORMAT):
             raise OperationalError(
                 f"{name} has the format {version!r}, but this release reads only {FORMAT_1!r} and "

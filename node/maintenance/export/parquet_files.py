@@ -41,12 +41,12 @@ _TYPES: Final = {
     "date": pa.date32(),
     "blob": pa.binary(),
 }
-_AS_NUMBER: Final = {"timestamp": pa.int64(), "date": pa.int32()}
-WITH_STATISTICS: Final = ("height", "block_time", "business_date")
-_UNIQUE: Final = ("digest", "id", "raw", "block_hash", "header", "result", "certificate")
+_NUMERIC_TYPES: Final = {"timestamp": pa.int64(), "date": pa.int32()}
+STATISTICS_COLUMNS: Final = ("height", "block_time", "business_date")
+_UNIQUE_COLUMNS: Final = ("digest", "id", "raw", "block_hash", "header", "result", "certificate")
 
 
-def _schema(table: Table, version: str) -> Any:
+def _build_schema(table: Table, version: str) -> Any:
     types = _TYPES | ({"timestamp": pa.timestamp("ms")} if version == FORMAT_1 else {})
     fields = [pa.field(name, types[type_], nullable) for name, type_, nullable in table.columns]
     return pa.schema(fields, metadata={"format": version})
@@ -56,15 +56,15 @@ class TableWriter:
     """Writes one table of one day. Methods raise `OSError` if the file cannot be written."""
 
     def __init__(self, folder: Path, table: Table) -> None:
-        self._path, self._schema = folder / table.file_name, _schema(table, FORMAT)
+        self._path, self._schema = folder / table.file_name, _build_schema(table, FORMAT)
         self.digest = RowDigest(table)
         self._file = self._path.open("wb")
         self._writer = pq.ParquetWriter(
             self._file,
             self._schema,
             compression="zstd",
-            use_dictionary=[name for name in self._schema.names if name not in _UNIQUE],
-            write_statistics=[name for name in self._schema.names if name in WITH_STATISTICS],
+            use_dictionary=[name for name in self._schema.names if name not in _UNIQUE_COLUMNS],
+            write_statistics=[name for name in self._schema.names if name in STATISTICS_COLUMNS],
             write_page_index=False,
         )
         self._pending: list[Row] = []
@@ -74,26 +74,26 @@ class TableWriter:
         self._pending += rows
         self.digest.add(rows)
         if len(self._pending) >= BATCH_ROWS:
-            self._convert()
-            if sum(each.nbytes for each in self._batches) >= ROW_GROUP_BYTES:
-                self._write()
+            self._convert_pending_rows()
+            if sum(batch.nbytes for batch in self._batches) >= ROW_GROUP_BYTES:
+                self._write_row_group()
 
-    def _convert(self) -> None:
+    def _convert_pending_rows(self) -> None:
         if self._pending:
             columns = zip(zip(*self._pending, strict=True), self._schema.types, strict=True)
             arrays = [pa.array(values, type_) for values, type_ in columns]
             self._batches.append(pa.record_batch(arrays, schema=self._schema))
             self._pending = []
 
-    def _write(self) -> None:
+    def _write_row_group(self) -> None:
         if self._batches:
             self._writer.write_table(pa.Table.from_batches(self._batches))
             self._batches = []
 
     def finish(self) -> None:
         """Write the remaining rows, and make the file durable."""
-        self._convert()
-        self._write()
+        self._convert_pending_rows()
+        self._write_row_group()
         self.close()
         sync_file(self._path)
 
@@ -102,16 +102,16 @@ class TableWriter:
             self._writer.close()
 
 
-def check_files_are_whole(export: Path, day: date) -> None:
+def check_files_complete(export: Path, day: date) -> None:
     """Raise `Mismatch` if a day's file is missing or cut short, as after an interrupted copy or
     restore. This reads only the last bytes of each file, so it does not replace verification.
     """
     for table in TABLES:
-        name, end = f"{folder_name(day)}/{table.file_name}", b""
+        name, trailer = f"{folder_name(day)}/{table.file_name}", b""
         with suppress(FileNotFoundError), (export / name).open("rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - len(_MAGIC)))
-            end = file.read()
-        if end != _MAGIC:
+            trailer = file.read()
+        if trailer != _MAGIC:
             message = (
                 f"{name} is missing or truncated. Restore it, or delete {folder_name(day)} and "
                 "export again"
@@ -124,133 +124,146 @@ class TableReader:
 
     def __init__(self, export: Path, day: date, table: Table, version: str) -> None:
         self._name, self._day, self._table = f"{folder_name(day)}/{table.file_name}", day, table
-        self._batches = self._read(export / self._name, version)
-        self._ahead: deque[Row] = deque()
-        self.rows = 0
+        self._batches = self._read_batches(export / self._name, version)
+        self._lookahead: deque[Row] = deque()
+        self.confirmed_rows = 0
         """The number of rows that have been confirmed."""
         self.digest = RowDigest(table)
 
     def close(self) -> None:
         self._batches.close()
 
-    def _read(self, path: Path, version: str) -> Generator[list[Row], None, None]:
+    def _read_batches(self, path: Path, version: str) -> Generator[list[Row], None, None]:
         try:
             with path.open("rb") as stream:
                 file = pq.ParquetFile(stream, buffer_size=1 << 20, pre_buffer=False)
-                if not file.schema_arrow.equals(_schema(self._table, version)):
-                    raise self._bad_file(f"does not have the columns of {version}")
+                if not file.schema_arrow.equals(_build_schema(self._table, version)):
+                    raise self._bad_file_error(f"does not have the columns of {version}")
                 total = 0
                 for group in range(file.num_row_groups):
                     for rows in self._read_group(file, group):
                         total += len(rows)
                         yield rows
                 if total != file.metadata.num_rows:
-                    raise self._bad_file("has a wrong row count in its footer")
+                    raise self._bad_file_error("has a wrong row count in its footer")
         except FileNotFoundError:
-            raise self._bad_file("is missing") from None
+            raise self._bad_file_error("is missing") from None
         except PermissionError:
             raise
         except (OSError, pa.ArrowException, UnicodeDecodeError) as error:
-            raise self._bad_file(f"is not a readable Parquet file: {error}") from None
+            raise self._bad_file_error(f"is not a readable Parquet file: {error}") from None
 
     def _read_group(self, file: Any, group: int) -> Iterator[list[Row]]:
         """Yield a row group's rows, and check its metadata. A query engine skips row groups by
         their statistics and Bloom filters, so false ones would hide genuine rows.
         """
         columns, metadata = self._table.columns, file.metadata.row_group(group)
-        chunks, nulls = [metadata.column(at) for at in range(len(columns))], [0] * len(columns)
-        if any(getattr(each, "bloom_filter_offset", None) for each in chunks):
-            raise self._bad_file("has a Bloom filter, which an export does not write")
+        chunks, null_counts = (
+            [metadata.column(index) for index in range(len(columns))],
+            [0] * len(columns),
+        )
+        if any(getattr(chunk, "bloom_filter_offset", None) for chunk in chunks):
+            raise self._bad_file_error("has a Bloom filter, which an export does not write")
         for batch in file.iter_batches(BATCH_ROWS, row_groups=[group], use_threads=False):
-            values = [_values(*each) for each in zip(batch.columns, columns, strict=True)]
-            for at, chunk in enumerate(chunks):
-                nulls[at] += batch.column(at).null_count
-                if not _is_within(values[at], chunk.statistics):
-                    raise self._bad_file(f"has false statistics for {columns[at].name}")
+            values = [_column_values(*pair) for pair in zip(batch.columns, columns, strict=True)]
+            for index, chunk in enumerate(chunks):
+                null_counts[index] += batch.column(index).null_count
+                if not _matches_statistics(values[index], chunk.statistics):
+                    raise self._bad_file_error(f"has false statistics for {columns[index].name}")
             yield list(zip(*values, strict=True))
-        for column, chunk, count in zip(columns, chunks, nulls, strict=True):
-            claimed = chunk.statistics
-            if claimed is not None and claimed.has_null_count and claimed.null_count != count:
-                raise self._bad_file(f"has false statistics for {column.name}")
+        for column, chunk, count in zip(columns, chunks, null_counts, strict=True):
+            statistics = chunk.statistics
+            if (
+                statistics is not None
+                and statistics.has_null_count
+                and statistics.null_count != count
+            ):
+                raise self._bad_file_error(f"has false statistics for {column.name}")
 
-    def _bad_file(self, what: str) -> Mismatch:
-        return Mismatch(Kind.BAD_FILE, f"{self._name} {what}", self._day, self._table.name)
+    def _bad_file_error(self, problem: str) -> Mismatch:
+        return Mismatch(Kind.BAD_FILE, f"{self._name} {problem}", self._day, self._table.name)
 
     def peek(self, count: int) -> list[Row]:
         """Return up to `count` of the next rows without consuming them."""
-        while len(self._ahead) < count and (batch := next(self._batches, None)) is not None:
-            self._ahead += batch
-        return list(islice(self._ahead, count))
+        while len(self._lookahead) < count and (batch := next(self._batches, None)) is not None:
+            self._lookahead += batch
+        return list(islice(self._lookahead, count))
 
     def expect(self, rows: Sequence[Row]) -> None:
         """Consume the next rows, which must equal `rows`."""
         for expected in rows:
-            if (self._ahead or self.peek(1)) and self._ahead[0] == expected:
-                self._ahead.popleft()
-                self.rows += 1
+            if (self._lookahead or self.peek(1)) and self._lookahead[0] == expected:
+                self._lookahead.popleft()
+                self.confirmed_rows += 1
             else:
-                raise self._difference(expected)
+                raise self._classify_mismatch(expected)
         self.digest.add(rows)
 
     def finish(self) -> None:
         """Check that no rows are left."""
         if self.peek(1):
-            raise self.added(0)
+            raise self.added_row_error(0)
 
-    def _difference(self, expected: Row) -> Mismatch:
-        ahead, length = self.peek(LOOKAHEAD_ROWS), self._table.key_length
-        if expected in ahead:
-            return self.added(0)
-        if not ahead or ahead[0][:length] != expected[:length]:
-            return self.dropped(0, expected)
+    def _classify_mismatch(self, expected: Row) -> Mismatch:
+        next_rows, key_length = self.peek(LOOKAHEAD_ROWS), self._table.key_length
+        if expected in next_rows:
+            return self.added_row_error(0)
+        if not next_rows or next_rows[0][:key_length] != expected[:key_length]:
+            return self.dropped_row_error(0, expected)
         changes = [
-            f"{column.name} is {_shown(found, column)}, but the certified history has "
-            f"{_shown(true, column)}"
-            for column, found, true in zip(self._table.columns, ahead[0], expected, strict=True)
-            if found != true
+            f"{column.name} is {_format_value(actual_value, column)}, but the certified history has "
+            f"{_format_value(expected_value, column)}"
+            for column, actual_value, expected_value in zip(
+                self._table.columns, next_rows[0], expected, strict=True
+            )
+            if actual_value != expected_value
         ]
-        return self.changed(0, "; ".join(changes))
+        return self.changed_row_error(0, "; ".join(changes))
 
     # In the following, `offset` counts from the next unconsumed row.
 
-    def misplaced(self, offset: int, key: Row) -> Mismatch:
+    def misplaced_row_error(self, offset: int, key: Row) -> Mismatch:
         """Return the mismatch for a position that does not have the row with this key."""
-        later = self.peek(offset + LOOKAHEAD_ROWS)[offset:]
-        follows = any(row[: len(key)] == key for row in later)
-        return self.added(offset) if follows else self.dropped(offset, key)
+        next_rows = self.peek(offset + LOOKAHEAD_ROWS)[offset:]
+        appears_later = any(row[: len(key)] == key for row in next_rows)
+        return (
+            self.added_row_error(offset) if appears_later else self.dropped_row_error(offset, key)
+        )
 
-    def changed(self, offset: int, what: str) -> Mismatch:
-        return self._at(Kind.CHANGED, offset, self.peek(offset + 1)[-1], f"was changed: {what}")
+    def changed_row_error(self, offset: int, what: str) -> Mismatch:
+        return self._row_error(
+            Kind.CHANGED, offset, self.peek(offset + 1)[-1], f"was changed: {what}"
+        )
 
-    def added(self, offset: int) -> Mismatch:
-        what = "was added: the certified history has no such row at this position"
-        return self._at(Kind.ADDED, offset, self.peek(offset + 1)[-1], what)
+    def added_row_error(self, offset: int) -> Mismatch:
+        detail = "was added: the certified history has no such row at this position"
+        return self._row_error(Kind.ADDED, offset, self.peek(offset + 1)[-1], detail)
 
-    def dropped(self, offset: int, key: Row) -> Mismatch:
-        return self._at(Kind.DROPPED, offset, key, "was dropped")
+    def dropped_row_error(self, offset: int, key: Row) -> Mismatch:
+        return self._row_error(Kind.DROPPED, offset, key, "was dropped")
 
-    def _at(self, kind: Kind, offset: int, row: Row, what: str) -> Mismatch:
-        table, number = self._table, self.rows + offset + 1
+    def _row_error(self, kind: Kind, offset: int, row: Row, detail: str) -> Mismatch:
+        table, number = self._table, self.confirmed_rows + offset + 1
         pairs = zip(table.columns[: table.key_length], row, strict=False)
-        key = ", ".join(f"{column.name} {_shown(value, column)}" for column, value in pairs)
-        message = f"{self._name}: row {number} ({key}) {what}"
+        key = ", ".join(f"{column.name} {_format_value(value, column)}" for column, value in pairs)
+        message = f"{self._name}: row {number} ({key}) {detail}"
         return Mismatch(kind, message, self._day, table.name, number)
 
 
-def _values(array: Any, column: Column) -> list[Any]:
-    number = _AS_NUMBER.get(column.type)
-    return list((array if number is None else array.cast(number)).to_pylist())
+def _column_values(array: Any, column: Column) -> list[Any]:
+    numeric_type = _NUMERIC_TYPES.get(column.type)
+    return list((array if numeric_type is None else array.cast(numeric_type)).to_pylist())
 
 
-def _is_within(values: list[Any], statistics: Any) -> bool:
+def _matches_statistics(values: list[Any], statistics: Any) -> bool:
     """Return whether all values are between the minimum and the maximum that a file claims."""
     if statistics is None or not statistics.has_min_max:
         return True
-    raw = [each.encode() if type(each) is str else each for each in values if each is not None]
+    raw = [value.encode() if type(value) is str else value for value in values if value is not None]
     return not raw or bool(statistics.min_raw <= min(raw) and max(raw) <= statistics.max_raw)
 
 
-def _shown(value: Any, column: Column) -> str:
+def _format_value(value: Any, column: Column) -> str:
     """Format a value for a message. It may be forged, so text is escaped and shortened."""
     if value is None:
         return "NULL"

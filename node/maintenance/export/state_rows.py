@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from tallystick.contracts.aml.measures import MEASURES, Source, rule_number
+from tallystick.contracts.aml.measures import MEASURES, Source, encode_rule_number
 from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.state import (
     ASSET,
@@ -33,11 +33,11 @@ from tallystick.network.proofs.governance_records import (
     ROLE,
     SETTLEMENT_ACCOUNT,
     ScoreRule,
-    in_force,
-    limits_in,
+    decode_limits,
+    limits_in_force,
 )
-from tallystick.network.proofs.hold_records import WAITING, waiting_codec
-from tallystick.network.wire.errors import present
+from tallystick.network.proofs.hold_records import WAITING, select_waiting_codec
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.genesis import ParticipantEntry, account_id
 from tallystick.network.wire.transactions import Payment
 from tallystick.network.wire.transactions.codec import decode
@@ -59,122 +59,156 @@ _FLAGS: Final = (
 _NO_CONTROLS: Final = ControlsRecord()
 
 
-def state_rows(ledger: Ledger, banks: Mapping[int, str]) -> Iterator[tuple[Table, list[Row]]]:
+def iter_state_rows(ledger: Ledger, banks: Mapping[int, str]) -> Iterator[tuple[Table, list[Row]]]:
     """Yield the rows of the ledger's last final state, which must be written to its store."""
-    state = _State(ledger, banks)
-    yield tables.ASSETS, list(state.assets())
-    yield tables.LIMITS, [*state.fixed_limits(), *state.tier_limits(None)]
+    state = _StateReader(ledger, banks)
+    yield tables.ASSETS, list(state.iter_asset_rows())
+    yield tables.LIMITS, [*state.iter_fixed_limit_rows(), *state.iter_tier_limit_rows(None)]
     for bank in ledger.genesis.participants:
-        yield tables.LIMITS, list(state.tier_limits(bank))
+        yield tables.LIMITS, list(state.iter_tier_limit_rows(bank))
         yield from state.accounts(bank)
 
 
-class _State:
+class _StateReader:
     """Reads a ledger's final state."""
 
     def __init__(self, ledger: Ledger, banks: Mapping[int, str]) -> None:
         self._ledger, self._banks, self._record = ledger, banks, ledger.state.record
-        self._codes: list[str] = []
-        self._held: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
+        self._asset_codes: list[str] = []
+        self._legacy_holds: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
         """The funds of payments that were held before level 4, which controls records omit."""
         for stored_key, _ in ledger.store.scan(schema.RECORD):
             key = stored_key.removeprefix(schema.RECORD)
             if key.startswith(asset_key("")):
-                self._codes.append(key.removeprefix(asset_key("")).decode())
+                self._asset_codes.append(key.removeprefix(asset_key("")).decode())
             elif key.startswith(WAITING):
-                value = self._required(key)
-                record = waiting_codec(value).decode_own(value)
+                value = self._require_record(key)
+                record = select_waiting_codec(value).decode_trusted(value)
                 if record.format == 1 and isinstance(payment := decode(record.payment), Payment):
-                    self._held[payment.account][payment.asset] += record.held_minor
-        self._codes.sort()
+                    self._legacy_holds[payment.account][payment.asset] += record.held_minor
+        self._asset_codes.sort()
 
-    def _required(self, key: bytes) -> bytes:
-        return present(self._record(key), "a state record is missing", key=key)
+    def _require_record(self, key: bytes) -> bytes:
+        return require_present(self._record(key), "a state record is missing", key=key)
 
-    def _controls(self, key: bytes) -> ControlsRecord:
+    def _read_controls(self, key: bytes) -> ControlsRecord:
         value = self._record(key)
-        return _NO_CONTROLS if value is None else CONTROLS_RECORD.decode_own(value)
+        return _NO_CONTROLS if value is None else CONTROLS_RECORD.decode_trusted(value)
 
-    def assets(self) -> Iterator[Row]:
-        for code in self._codes:
-            each = ASSET.decode_own(self._required(asset_key(code)))
-            issuer = self._banks[each.issuer]
-            yield code, each.exponent, issuer, each.supply_minor, each.supply_cap_minor
+    def iter_asset_rows(self) -> Iterator[Row]:
+        for code in self._asset_codes:
+            asset = ASSET.decode_trusted(self._require_record(asset_key(code)))
+            issuer = self._banks[asset.issuer]
+            yield code, asset.exponent, issuer, asset.supply_minor, asset.supply_cap_minor
 
-    def fixed_limits(self) -> Iterator[Row]:
+    def iter_fixed_limit_rows(self) -> Iterator[Row]:
         """Yield the network's rules R01, R02, R04 and R28."""
-        limits = in_force(limits_in(self._record(RULES_KEY)), self._ledger.height)
-        for each in sorted(limits, key=lambda limit: (limit.asset, limit.tier, limit.rule)):
-            threshold, action, if_missing = each.limit_minor, "reject", None
-            if each.rule == R28:
-                if (score := ScoreRule.of(each.limit_minor)) is None:
+        limits = limits_in_force(decode_limits(self._record(RULES_KEY)), self._ledger.height)
+        for limit in sorted(limits, key=lambda limit: (limit.asset, limit.tier, limit.rule)):
+            threshold, action, if_missing = limit.limit_minor, "reject", None
+            if limit.rule == R28:
+                if (score := ScoreRule.of(limit.limit_minor)) is None:
                     continue
                 threshold, action = score.high_points, "hold" if score.high_waits else "report"
                 if_missing = "hold" if score.none_waits else "allow"
             yield (
-                *(None, None, each.asset, each.tier, each.rule, fixed_window_s(each.rule)),
-                *(*describe_rule(each.rule), threshold, action, if_missing, None, each.from_height),
+                *(None, None, limit.asset, limit.tier, limit.rule, fixed_window_s(limit.rule)),
+                *(
+                    *describe_rule(limit.rule),
+                    threshold,
+                    action,
+                    if_missing,
+                    None,
+                    limit.from_height,
+                ),
             )
 
-    def tier_limits(self, bank: ParticipantEntry | None) -> Iterator[Row]:
+    def iter_tier_limit_rows(self, bank: ParticipantEntry | None) -> Iterator[Row]:
         """Yield a bank's limit rows for tiers, or the network's for None."""
-        source, name = (
+        source, bank_name = (
             (Source.NETWORK, None) if bank is None else (Source.BANK, self._banks[bank.id])
         )
-        for code in self._codes:
+        for code in self._asset_codes:
             value = self._record(policy_key(None if bank is None else bank.id, code))
-            tiers = () if value is None else POLICY_RECORD.decode_own(value).tiers
-            for tier, stored in enumerate(tiers):
-                if stored is not None:
-                    yield from _limit_rows((name, None, code, tier), source, stored)
+            tiers = () if value is None else POLICY_RECORD.decode_trusted(value).tiers
+            for tier, limit_set in enumerate(tiers):
+                if limit_set is not None:
+                    yield from _iter_limit_rows((bank_name, None, code, tier), source, limit_set)
 
     def accounts(self, bank: ParticipantEntry) -> Iterator[tuple[Table, list[Row]]]:
-        count = PARTICIPANT.decode_own(self._required(participant_key(bank.id))).next_serial
+        count = PARTICIPANT.decode_trusted(
+            self._require_record(participant_key(bank.id))
+        ).next_serial
         bank_name = self._banks[bank.id]
         role = self._record(bank_role_key(bank.id, SETTLEMENT_ACCOUNT))
-        settles = None if role is None else ROLE.decode_own(role).holder
+        settlement_account = None if role is None else ROLE.decode_trusted(role).holder
         for serial in range(count):
             id_ = account_id(self._ledger.chain, bank.id, serial)
-            account, name = present(self._ledger.account(id_), "an account is missing"), id_.hex()
-            own = self._controls(controls_key(id_, account.seed))
-            customer, is_settlement = own.customer.hex() or None, not serial or id_ == settles
+            account, account_hex = (
+                require_present(self._ledger.account(id_), "an account is missing"),
+                id_.hex(),
+            )
+            controls = self._read_controls(controls_key(id_, account.seed))
+            customer, is_settlement = (
+                controls.customer.hex() or None,
+                not serial or id_ == settlement_account,
+            )
             yield (
                 tables.ACCOUNTS,
-                [(name, bank_name, serial, account.tier, customer, is_settlement)],
+                [(account_hex, bank_name, serial, account.tier, customer, is_settlement)],
             )
-            yield tables.BALANCES, self._balances(id_, bank_name, account, own)
-            for code, stored in own.limits:
-                owner = bank_name, name, code, None
-                yield tables.LIMITS, list(_limit_rows(owner, Source.ACCOUNT, stored))
-            if own.restrictions:
-                yield tables.RESTRICTIONS, list(_restrictions(name, bank_name, own, shared=False))
-            if own.customer:
-                whole = self._controls(customer_key(bank.id, own.customer))
-                yield tables.RESTRICTIONS, list(_restrictions(name, bank_name, whole, shared=True))
+            yield tables.BALANCES, self._build_balance_rows(id_, bank_name, account, controls)
+            for code, limit_set in controls.limits:
+                owner = bank_name, account_hex, code, None
+                yield tables.LIMITS, list(_iter_limit_rows(owner, Source.ACCOUNT, limit_set))
+            if controls.restrictions:
+                yield (
+                    tables.RESTRICTIONS,
+                    list(_iter_restriction_rows(account_hex, bank_name, controls, shared=False)),
+                )
+            if controls.customer:
+                customer_controls = self._read_controls(customer_key(bank.id, controls.customer))
+                yield (
+                    tables.RESTRICTIONS,
+                    list(
+                        _iter_restriction_rows(
+                            account_hex, bank_name, customer_controls, shared=True
+                        )
+                    ),
+                )
 
-    def _balances(self, id_: bytes, bank: str, account: Account, own: ControlsRecord) -> list[Row]:
-        reserved, held = dict(own.reserved), self._held.get(id_, Counter())
+    def _build_balance_rows(
+        self, id_: bytes, bank: str, account: Account, controls: ControlsRecord
+    ) -> list[Row]:
+        reserved, held = dict(controls.reserved), self._legacy_holds.get(id_, Counter())
         return [
             (id_.hex(), code, bank, available_minor, reserved.get(code, 0) + held[code])
             for code, available_minor in account.balances
         ]
 
 
-def _limit_rows(owner: Row, source: Source, stored: StoredLimitSet) -> Iterator[Row]:
-    for row in stored.rows:
-        rule, attested = rule_number(source, row), MEASURES[row.measure].attested
+def _iter_limit_rows(owner: Row, source: Source, limit_set: StoredLimitSet) -> Iterator[Row]:
+    for row in limit_set.rows:
+        rule, attested = encode_rule_number(source, row), MEASURES[row.measure].attested
         yield (
             *(*owner, rule, _WINDOWS_S[row.period], *describe_rule(rule), row.threshold),
             DECISIONS[row.action].lower(),
             DECISIONS[row.if_missing].lower() if attested else None,
-            *(row.visible, stored.height),
+            *(row.visible, limit_set.height),
         )
 
 
-def _restrictions(account: str, bank: str, record: ControlsRecord, shared: bool) -> Iterator[Row]:
-    for each in record.restrictions:
+def _iter_restriction_rows(
+    account: str, bank: str, record: ControlsRecord, shared: bool
+) -> Iterator[Row]:
+    for restriction in record.restrictions:
         yield (
-            *(account, shared, each.by_authority, each.reference.hex(), bank),
-            *(bool(each.flags & flag) for flag in _FLAGS),
-            *(each.asset or None, each.amount_minor, each.creditor.hex() or None, each.height),
+            *(account, shared, restriction.by_authority, restriction.reference.hex(), bank),
+            *(bool(restriction.flags & flag) for flag in _FLAGS),
+            *(
+                restriction.asset or None,
+                restriction.amount_minor,
+                restriction.creditor.hex() or None,
+                restriction.height,
+            ),
         )

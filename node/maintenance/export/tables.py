@@ -47,9 +47,9 @@ class Table(NamedTuple):
         return len(self.columns) - (self.columns[-1].name == "certificate")
 
 
-def _table(name: str, key_length: int, definition: str) -> Table:
+def _define_table(name: str, key_length: int, definition: str) -> Table:
     """Build a table from "name type, …". A question mark after a type allows NULL."""
-    pairs = (each.split() for each in definition.split(","))
+    pairs = (column_spec.split() for column_spec in definition.split(","))
     columns = (
         Column(column, cast("ColumnType", kind.rstrip("?")), kind.endswith("?"))
         for column, kind in pairs
@@ -57,20 +57,20 @@ def _table(name: str, key_length: int, definition: str) -> Table:
     return Table(name, key_length, tuple(columns))
 
 
-BLOCKS: Final = _table(
+BLOCKS: Final = _define_table(
     "blocks",
     1,
     """height bigint, block_time timestamp, block_hash varchar, epoch bigint, proposer bigint,
     transactions bigint, state_root varchar, header blob, result blob, certificate blob?""",
 )
-TRANSACTIONS: Final = _table(
+TRANSACTIONS: Final = _define_table(
     "transactions",
     2,
     """height bigint, outcome_index bigint, block_time timestamp, digest varchar, kind varchar,
     sender varchar, sender_bank varchar?, id varchar, status varchar, reason varchar?,
     details varchar?, raw blob""",
 )
-PAYMENTS: Final = _table(
+PAYMENTS: Final = _define_table(
     "payments",
     3,
     """height bigint, outcome_index bigint, leg bigint, step bigint, block_time timestamp,
@@ -79,44 +79,44 @@ PAYMENTS: Final = _table(
     status varchar, reason varchar?, cause varchar, was_queued boolean, priority bigint,
     for_customer boolean, settle_by timestamp?""",
 )
-ENTRIES: Final = _table(
+ENTRIES: Final = _define_table(
     "entries",
     3,
     """height bigint, outcome_index bigint, posting bigint, step bigint, block_time timestamp,
     business_date date, digest varchar, account varchar, bank varchar?, asset varchar,
     in_minor bigint, out_minor bigint, reserved_change_minor bigint""",
 )
-FINDINGS: Final = _table(
+FINDINGS: Final = _define_table(
     "findings",
     5,
     """height bigint, digest varchar, account varchar, rule bigint, window_s bigint,
     block_time timestamp, bank varchar?, side varchar, source varchar, measure varchar,
     per_customer boolean, action varchar, observed bigint, threshold bigint""",
 )
-ACCOUNTS: Final = _table(
+ACCOUNTS: Final = _define_table(
     "accounts",
     1,
     """account varchar, bank varchar, serial bigint, tier bigint, customer varchar?,
     is_settlement_account boolean""",
 )
-BALANCES: Final = _table(
+BALANCES: Final = _define_table(
     "balances",
     2,
     "account varchar, asset varchar, bank varchar, available_minor bigint, reserved_minor bigint",
 )
-ASSETS: Final = _table(
+ASSETS: Final = _define_table(
     "assets",
     1,
     "asset varchar, exponent bigint, issuer varchar, supply_minor bigint, supply_cap_minor bigint",
 )
-LIMITS: Final = _table(
+LIMITS: Final = _define_table(
     "limits",
     6,
     """bank varchar?, account varchar?, asset varchar, tier bigint?, rule bigint, window_s bigint,
     source varchar, measure varchar, per_customer boolean, threshold bigint, action varchar,
     if_missing varchar?, visible boolean?, since_height bigint""",
 )
-RESTRICTIONS: Final = _table(
+RESTRICTIONS: Final = _define_table(
     "restrictions",
     4,
     """account varchar, whole_customer boolean, by_authority boolean, reference varchar,
@@ -132,7 +132,7 @@ TABLES: Final = (
 VIEWS_FILE: Final = "views.sql"
 
 
-def day_of(time_ms: int) -> date:
+def utc_date(time_ms: int) -> date:
     """Return the UTC date of a block time."""
     return EPOCH + timedelta(days=time_ms // DAY_MS)
 
@@ -146,22 +146,22 @@ def views_sql(prefix: str = "") -> str:
     Timestamps are of type TIMESTAMP, in UTC, in both formats. The session's time zone is set too,
     because DuckDB applies it when it combines files of both formats.
     """
-    views = (_view_sql(table, prefix, _select_list(table)) for table in TABLES)
+    views = (_build_view_sql(table, prefix, _build_select_list(table)) for table in TABLES)
     return "SET TimeZone = 'UTC';\n" + "".join(views)
 
 
 def format_1_views_sql() -> str:
     """Return the contents of `views.sql` in an export that has only had days of `FORMAT_1`."""
-    return "".join(_view_sql(table, "", "*") for table in TABLES)
+    return "".join(_build_view_sql(table, "", "*") for table in TABLES)
 
 
-def _select_list(table: Table) -> str:
+def _build_select_list(table: Table) -> str:
     names = [column.name for column in table.columns if column.type == "timestamp"]
     conversions = ", ".join(f"epoch_ms(epoch_ms({name})) AS {name}" for name in names)
     return f"* REPLACE ({conversions})" if names else "*"
 
 
-def _view_sql(table: Table, prefix: str, select_list: str) -> str:
+def _build_view_sql(table: Table, prefix: str, select_list: str) -> str:
     quoted = prefix.replace("'", "''")
     return (
         f"CREATE OR REPLACE VIEW {table.name} AS SELECT {select_list} FROM read_parquet("  # noqa: S608 - the path is quoted

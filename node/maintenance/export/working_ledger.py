@@ -7,9 +7,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from tallystick.contracts.protocol_levels import NEWEST, too_new
+from tallystick.contracts.protocol_levels import NEWEST, unsupported_level_message
 from tallystick.network.proofs.quorum_certificates import Certificate, Verify
-from tallystick.network.wire.errors import InvariantError, OperationalError, Refused, present
+from tallystick.network.wire.errors import (
+    InvariantError,
+    OperationalError,
+    Refused,
+    require_present,
+)
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.network.wire.transactions.codec import body_ids
@@ -19,20 +24,24 @@ from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance import backup_segments
-from tallystick.node.maintenance.export.block_rows import block_rows
-from tallystick.node.maintenance.export.state_rows import state_rows
+from tallystick.node.maintenance.export.block_rows import build_block_rows
+from tallystick.node.maintenance.export.state_rows import iter_state_rows
 from tallystick.node.maintenance.export.tables import Row, Table
 from tallystick.node.maintenance.ports import WritableStore
-from tallystick.node.maintenance.replay.segment import NOT_READ, head_rows, live_rows
+from tallystick.node.maintenance.replay.segment import (
+    WRITE_ONLY_TABLES,
+    build_head_rows,
+    iter_live_rows,
+)
 from tallystick.node.maintenance.replay.state_snapshots import (
     MARK_KEY,
     TABLES,
     Head,
-    LiveRows,
+    LiveRowFilter,
     Snapshot,
-    head_of,
+    build_head,
 )
-from tallystick.node.maintenance.store_factory import scratch_in
+from tallystick.node.maintenance.store_factory import create_scratch_store
 from tallystick.node.maintenance.verify.reexecution import NotReproduced, reexecute
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
@@ -46,7 +55,7 @@ WRITE_BUFFER_BYTES: Final = 4 * 1024 * 1024
 def temporary_store(parent: Path | None) -> Iterator[WritableStore]:
     """Yield an empty, encrypted database in `parent`, or in the machine's temporary directory."""
     with TemporaryDirectory(prefix="tallystick-export-", dir=parent) as folder:
-        store = scratch_in(Path(folder), WRITE_BUFFER_BYTES)
+        store = create_scratch_store(Path(folder), WRITE_BUFFER_BYTES)
         try:
             yield store
         finally:
@@ -55,10 +64,12 @@ def temporary_store(parent: Path | None) -> Iterator[WritableStore]:
 
 def bank_names(genesis: Genesis) -> dict[int, str]:
     """Return each participant's name by id. A name that several share gets "#ID" appended."""
-    uses = Counter(each.name for each in genesis.participants)
+    name_counts = Counter(participant.name for participant in genesis.participants)
     return {
-        each.id: each.name if uses[each.name] == 1 else f"{each.name}#{each.id}"
-        for each in genesis.participants
+        participant.id: participant.name
+        if name_counts[participant.name] == 1
+        else f"{participant.name}#{participant.id}"
+        for participant in genesis.participants
     }
 
 
@@ -70,75 +81,81 @@ class WorkingLedger:
     ) -> None:
         """Start at genesis or at a snapshot. Raises `OperationalError` if that is damaged."""
         self._store, self.epochs = store, Epochs(genesis, check_vote)
-        self._last: BlockRecord | None = None
+        self._last_record: BlockRecord | None = None
         self._banks = bank_names(genesis)
         self.checker = BodyChecker(genesis)
         if start is not None:
-            self._load(start)
+            self._load_snapshot(start)
         self.ledger = Ledger(genesis, store)
         if start is not None:
             oldest_ms = self.ledger.state.windows.oldest_ms
-            store.write([{schema.WINDOWS_FROM: schema.row(oldest_ms, 0)}])
+            store.write([{schema.WINDOWS_FROM: schema.pack_window_row(oldest_ms, 0)}])
 
-    def _load(self, snapshot: Snapshot) -> None:
+    def _load_snapshot(self, snapshot: Snapshot) -> None:
         head = snapshot.head()
         try:
             for step in head.epochs:
-                self.epochs.follow(step)
-        except Refused as refused:
-            raise OperationalError(f"{snapshot.name}: {refused.detail}") from None
-        self._store.write([head_rows(head)])
+                self.epochs.apply_epoch_step(step)
+        except Refused as error:
+            raise OperationalError(f"{snapshot.name}: {error.detail}") from None
+        self._store.write([build_head_rows(head)])
         for rows in snapshot.rows():
             self._store.write([{key: row for key, row in rows if key[:1] in TABLES}])
 
     def execute(
-        self, record: BlockRecord, own: Certificate | None
+        self, record: BlockRecord, certificate: Certificate | None
     ) -> Sequence[tuple[Table, list[Row]]]:
-        """Execute the next block and return its rows. `own` is its own certificate, if any.
+        """Execute the next block and return its rows. `certificate` is its own certificate, if any.
 
         Raises `NotReproduced` if the block is invalid or gives a different result, and
         `OperationalError` if it upgrades to a protocol level that this release lacks.
         """
-        ledger, raws = self.ledger, list(record.bodies)
-        bodies = self.checker.check_all(raws, body_ids(raws))
-        only = bodies[0].transaction if bodies and isinstance(bodies[0], CheckedBody) else None
-        if isinstance(only, RaiseLevel) and only.level > NEWEST:
-            raise OperationalError(too_new(only.level))
+        ledger, raw_bodies = self.ledger, list(record.bodies)
+        bodies = self.checker.check_all(raw_bodies, body_ids(raw_bodies))
+        first_transaction = (
+            bodies[0].transaction if bodies and isinstance(bodies[0], CheckedBody) else None
+        )
+        if isinstance(first_transaction, RaiseLevel) and first_transaction.level > NEWEST:
+            raise OperationalError(unsupported_level_message(first_transaction.level))
         if record.header.time_ms < ledger.time_ms:
             raise NotReproduced("its time is before its parent's", diverged=True)
         layer = reexecute(ledger, record, bodies)
-        rows = block_rows(ledger, self._banks, layer, own)
+        rows = build_block_rows(ledger, self._banks, layer, certificate)
         try:
-            ledger.apply(layer.link, own or record.certificate)
+            ledger.apply(layer.link, certificate or record.certificate)
         except InvariantError as error:
             raise NotReproduced(str(error), diverged=True) from None
-        if (opens := layer.changes.next_members) is not None:
-            self.epochs.learn(opens, layer.result.next_epoch)
-        self._last = layer.record
+        if (next_members := layer.changes.next_members) is not None:
+            self.epochs.add_validator_set(next_members, layer.result.next_epoch)
+        self._last_record = layer.record
         if len(ledger.rows.unsaved) >= UNSAVED_ROWS_MAX:
             self._flush()
         return rows
 
     def _flush(self) -> None:
         pairs = self.ledger.rows.drain()
-        self._store.write([{key: row for key, row in pairs.items() if key[:1] not in NOT_READ}])
-        self.ledger.blocks.history.forget(self.ledger.height + 1)
+        self._store.write(
+            [{key: row for key, row in pairs.items() if key[:1] not in WRITE_ONLY_TABLES}]
+        )
+        self.ledger.blocks.history.prune(self.ledger.height + 1)
 
-    def state_rows(self) -> Iterator[tuple[Table, list[Row]]]:
+    def iter_state_rows(self) -> Iterator[tuple[Table, list[Row]]]:
         """Yield the rows of the current state."""
         self._flush()
-        return state_rows(self.ledger, self._banks)
+        return iter_state_rows(self.ledger, self._banks)
 
-    def head(self) -> Head:
+    def build_snapshot_head(self) -> Head:
         """Return the head for a snapshot of the current state."""
         self._flush()
         peaks = self.ledger.blocks.history.peaks(self.ledger.height + 1)
-        return head_of(self._store, present(self._last, "no block was executed"), peaks)
+        return build_head(
+            self._store, require_present(self._last_record, "no block was executed"), peaks
+        )
 
-    def sweep(self) -> Iterator[list[backup_segments.Row]]:
+    def sweep_live_rows(self) -> Iterator[list[backup_segments.Row]]:
         """Yield the database rows that later blocks can depend on, and delete the others."""
         self._flush()
         ledger, mark = self.ledger, self._store.get(MARK_KEY)
-        return live_rows(
-            self._store, LiveRows.after(ledger.time_ms, ledger.genesis.parameters, mark)
+        return iter_live_rows(
+            self._store, LiveRowFilter.after(ledger.time_ms, ledger.genesis.parameters, mark)
         )

@@ -20,15 +20,19 @@ from tallystick.node.maintenance.data_folder import DataFolder
 from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher, SnapshotSources
 from tallystick.node.maintenance.ports import Folder, WritableStore
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks
-from tallystick.node.maintenance.prune.block_completion import LocalBlocks, fill, fill_from_members
+from tallystick.node.maintenance.prune.block_completion import (
+    LocalBlocks,
+    fill_from_validators,
+    fill_missing_transactions,
+)
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.checked_reads import Damaged
-from tallystick.node.maintenance.verify.findings import Depth, Progress, Report, silent
+from tallystick.node.maintenance.verify.findings import Depth, Progress, Report, ignore_progress
 from tallystick.node.maintenance.verify.procedure import verify
 
 
 @dataclass(frozen=True, slots=True)
-class Joined:
+class JoinResult:
     """The result of a join: the new ledger's height and state root, and the validators that sent
     invalid data.
     """
@@ -43,79 +47,83 @@ async def join(
     genesis: Genesis,
     sources: SnapshotSources,
     keys: Keys = (),
-    progress: Progress = silent,
+    progress: Progress = ignore_progress,
     *,
     signed: bool = False,
     check_vote: Verify = verify_vote,
     archive: Archive | None = None,
-) -> Joined | None:
+) -> JoinResult | None:
     """Lock a data folder and create its ledger from a snapshot downloaded from the validators.
 
-    See `join_in` for the result. `keys` encrypt the folder's databases and are empty for
+    See `join_in_folder` for the result. `keys` encrypt the folder's databases and are empty for
     unencrypted storage.
     """
-    with DataFolder(folder, keys) as held:
-        return await join_in(held, genesis, sources, progress, signed, check_vote, archive)
+    with DataFolder(folder, keys) as data_folder:
+        return await join_in_folder(
+            data_folder, genesis, sources, progress, signed, check_vote, archive
+        )
 
 
-async def join_in(
+async def join_in_folder(
     folder: Folder,
     genesis: Genesis,
     sources: SnapshotSources,
     progress: Progress,
-    signed: bool,
+    has_signed: bool,
     check_vote: Verify,
     archive: Archive | None = None,
-) -> Joined | None:
+) -> JoinResult | None:
     """Create the folder's ledger from a snapshot. Return None if it already has a ledger or the
     network has no blocks yet.
 
-    `signed` indicates that this node's double-sign guard has signed before. If the node has an
+    `has_signed` indicates that this node's double-sign guard has signed before. If the node has an
     `archive`, block transactions are also loaded from it and from validators, so that future
     archive files are contiguous with the existing ones. On `OperationalError`, the downloaded data
     is kept for the next attempt.
     """
-    aside = StagingFolder(folder, "join")
-    if folder.has("ledger") and not aside.ready:
-        if aside.exists:
+    staging = StagingFolder(folder, "join")
+    if folder.exists("ledger") and not staging.is_ready:
+        if staging.exists:
             raise OperationalError(
                 f"{folder.path} contains both a ledger and an unfinished join: remove "
                 f"{folder.path / 'join'}"
             )
         return None
-    if signed:
+    if has_signed:
         raise OperationalError(
             "this node's double-sign guard has signed before (the validator has voted), but "
             "its ledger is missing. A snapshot cannot restore those votes, so the validator "
             "could cast conflicting ones. Replace it with a new validator under the bank's "
             "spare id (`tallystick node prepare-spare`)"
         )
-    if aside.ready:
-        aside.exchange()
+    if staging.is_ready:
+        staging.swap_ledger()
         return None
-    target = aside.open()
+    target = staging.open()
     fetcher = SnapshotFetcher(genesis, target, sources, progress, check_vote)
     try:
-        height = await _filled(fetcher, aside, archive)
+        height = await _download_snapshot(fetcher, staging, archive)
         report = _verify_download(target, genesis, progress, check_vote) if height else None
     finally:
         target.close()
     if report is None:
-        aside.drop()
+        staging.delete()
         return None
     if report.findings:
-        aside.drop()
+        staging.delete()
         raise OperationalError(
             "the downloaded ledger failed verification on this disk: "
             f"{report.findings[0].sentence()}. The data was valid before it was written, so "
             "the disk or memory is faulty. The ledger was not installed"
         )
-    aside.set_ready()
-    aside.exchange()
-    return Joined(report.height, report.state_root, fetcher.dropped)
+    staging.mark_ready()
+    staging.swap_ledger()
+    return JoinResult(report.height, report.state_root, fetcher.dropped)
 
 
-async def _filled(fetcher: SnapshotFetcher, aside: StagingFolder, archive: Archive | None) -> int:
+async def _download_snapshot(
+    fetcher: SnapshotFetcher, staging: StagingFolder, archive: Archive | None
+) -> int:
     """Download the snapshot and return its height. If the node has a block archive, also fetch the
     transactions of past blocks, which the snapshot omits.
 
@@ -128,13 +136,13 @@ async def _filled(fetcher: SnapshotFetcher, aside: StagingFolder, archive: Archi
         height = await fetcher.run()
         if height and archive is not None:
             if archived is not None:
-                fill(target, archived.find, fetcher.progress)
-            await fill_from_members(target, fetcher.sources, fetcher.progress)
+                fill_missing_transactions(target, archived.find_records, fetcher.progress)
+            await fill_from_validators(target, fetcher.sources, fetcher.progress)
         return height
-    except (Refused, Damaged) as fault:
-        aside.drop()
+    except (Refused, Damaged) as error:
+        staging.delete()
         raise OperationalError(
-            f"previously downloaded data is damaged ({fault}) and has been discarded: run the "
+            f"previously downloaded data is damaged ({error}) and has been discarded: run the "
             "command again"
         ) from None
 

@@ -38,7 +38,7 @@ from tallystick.node.maintenance.join.snapshot_import import BoundaryTooRecent, 
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.block_completion import LocalBlocks
 from tallystick.node.maintenance.verify.checked_reads import Damaged
-from tallystick.node.maintenance.verify.findings import Progress, silent
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 
 FAILURES_MAX = 24
 """Consecutive failed requests after which the download gives up: six for each of four
@@ -46,7 +46,7 @@ validators.
 """
 
 
-WAITED_MS_MAX = 20_000
+RETRY_WAIT_MS_MAX = 20_000
 """Maximum total wait for a validator that responds with "retry later". An honest validator serving
 four nodes asks for less than 200 ms at a time.
 """
@@ -65,13 +65,13 @@ _log = structlog.get_logger("join")
 class SnapshotSources(Protocol):
     """The validators from which a snapshot can be requested."""
 
-    async def members(self) -> list[NodeId]:
+    async def list_validators(self) -> list[NodeId]:
         """Return the sorted ids of the connected validators, or an empty list if none connects in
         time.
         """
         ...
 
-    async def ask(self, peer: NodeId, question: CatchUpMessage) -> CatchUpMessage | None:
+    async def ask(self, peer: NodeId, request: CatchUpMessage) -> CatchUpMessage | None:
         """Send a request to `peer` and return its response, or None on timeout."""
         ...
 
@@ -83,7 +83,7 @@ class SnapshotFetcher:
     genesis: Genesis
     target: WritableStore
     sources: SnapshotSources
-    progress: Progress = silent
+    progress: Progress = ignore_progress
     verify: Verify = verify_vote
     sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
     own: LocalBlocks | None = None
@@ -92,9 +92,9 @@ class SnapshotFetcher:
     """
     dropped: dict[NodeId, str] = field(default_factory=dict)
     """Validators that sent invalid data, with the reason. They are not contacted again."""
-    _silent: set[NodeId] = field(default_factory=set)
+    _unresponsive: set[NodeId] = field(default_factory=set)
     """Validators whose last request timed out. They are retried only when no others remain."""
-    _horizon_from: NodeId | None = None
+    _horizon_source: NodeId | None = None
     """The validator that supplied the target's pruning boundary during this run, if any."""
     _turn: int = 0
     _failures: int = 0
@@ -105,74 +105,82 @@ class SnapshotFetcher:
         """
         if self.target.get(schema.FINAL) is not None:
             return int.from_bytes((self.target.get(schema.FINAL) or b"")[:8], "big")
-        made = SnapshotBuilder(self.genesis, self.target, self.verify)
+        builder = SnapshotBuilder(self.genesis, self.target, self.verify)
         while True:
-            source = await self._resumed(made)
+            source = await self._find_resumable_source(builder)
             try:
                 if source is None:
-                    source = await self._start_state_download(made)
-            except BoundaryTooRecent as late:
-                self._abandon_boundary(made, late)
+                    source = await self._start_state_download(builder)
+            except BoundaryTooRecent as error:
+                self._abandon_boundary(builder, error)
                 continue
             if source is None:
                 return 0
-            if await self._rows(made, source):
-                return made.height
+            if await self._download_state_chunks(builder, source):
+                return builder.height
 
     # Blocks
 
-    async def _begin_at_own(self, made: SnapshotBuilder, own: LocalBlocks) -> None:
+    async def _begin_from_local_blocks(
+        self, builder: SnapshotBuilder, local_blocks: LocalBlocks
+    ) -> None:
         """Start the download at the first block of this node's old ledger, or failing that, after
         its last archived block. This avoids a gap in the node's block archive.
         """
-        begins = own.beginning(made.genesis_link)
-        if begins is None:
+        starting_point = local_blocks.find_history_start(builder.genesis_link)
+        if starting_point is None:
             return
-        (horizon,) = begins
-        for steps in await self._steps_to(0 if horizon is None else horizon.epoch, own):
+        (horizon,) = starting_point
+        for steps in await self._collect_epoch_steps(
+            0 if horizon is None else horizon.epoch, local_blocks
+        ):
             with suppress(Refused):  # damaged locally, or invalid
-                made.begin(horizon, steps)
-                run = own.outlines(made.height + 1)
-                if run is not None and made.take_outlines(run):
+                builder.set_starting_point(horizon, steps)
+                outlines = local_blocks.read_outlines(builder.height + 1)
+                if outlines is not None and builder.import_outlines(outlines):
                     return
-            for peer in await self.sources.members():
+            for peer in await self.sources.list_validators():
                 with suppress(Refused):
-                    made.begin(horizon, steps)
-                    answer = await self._asked(peer, OutlinesRequest(made.height + 1, HEIGHT_MAX))
-                    if isinstance(answer, Outlines) and made.take_outlines(answer):
+                    builder.set_starting_point(horizon, steps)
+                    response = await self._request_with_retry(
+                        peer, OutlinesRequest(builder.height + 1, HEIGHT_MAX)
+                    )
+                    if isinstance(response, Outlines) and builder.import_outlines(response):
                         return
-        made.begin(None)
+        builder.set_starting_point(None)
 
-    async def _steps_to(self, epoch: int, own: LocalBlocks) -> list[Sequence[EpochStep]]:
+    async def _collect_epoch_steps(
+        self, epoch: int, local_blocks: LocalBlocks
+    ) -> list[Sequence[EpochStep]]:
         """Collect the history of validator set changes up to `epoch` from the local disk and from
         each peer. Return all versions, unverified, with the local one first.
         """
-        found: list[Sequence[EpochStep]] = []
-        if (steps := own.steps(epoch)) is not None:
-            found.append(steps)
-        for peer in await self.sources.members() if epoch else []:
-            answer = await self._asked(peer, HorizonRequest())
-            if isinstance(answer, HorizonResponse) and len(answer.epochs) >= epoch:
-                found.append(answer.epochs[:epoch])
-        return found
+        candidates: list[Sequence[EpochStep]] = []
+        if (steps := local_blocks.read_epoch_steps(epoch)) is not None:
+            candidates.append(steps)
+        for peer in await self.sources.list_validators() if epoch else []:
+            response = await self._request_with_retry(peer, HorizonRequest())
+            if isinstance(response, HorizonResponse) and len(response.epochs) >= epoch:
+                candidates.append(response.epochs[:epoch])
+        return candidates
 
-    def _take_own(self, made: SnapshotBuilder, whole_from: int) -> bool:
+    def _load_local_blocks(self, builder: SnapshotBuilder, first_available: int) -> bool:
         """Load blocks that a peer has pruned from this node's old ledger or archive instead. Return
         whether any block was loaded.
 
-        `whole_from` is the first height that the peer still has.
+        `first_available` is the first height that the peer still has.
         """
-        before = made.height
-        while self.own is not None and made.height + 1 < whole_from:
-            run = self.own.outlines(made.height + 1)
+        previous_height = builder.height
+        while self.own is not None and builder.height + 1 < first_available:
+            outlines = self.own.read_outlines(builder.height + 1)
             try:
-                if run is None or not made.take_outlines(run):
+                if outlines is None or not builder.import_outlines(outlines):
                     break
             except Refused:
                 break
-        return made.height > before
+        return builder.height > previous_height
 
-    async def _begin_at_horizon(self, made: SnapshotBuilder) -> bool:
+    async def _begin_at_horizon(self, builder: SnapshotBuilder) -> bool:
         """Start the download at the oldest block that an honest validator has not pruned. Return
         False if no validator supplies valid blocks.
 
@@ -180,91 +188,109 @@ class SnapshotFetcher:
         tolerated faults is unknown until the current validator set is known, so a boundary that
         turns out to be too high is abandoned later (`_abandon_boundary`).
         """
-        given: list[tuple[int, NodeId, HorizonResponse]] = []
-        for peer in await self.sources.members():
-            if peer not in self.dropped and peer not in self._silent:
-                answer = await self._asked(peer, HorizonRequest())
-                if isinstance(answer, HorizonResponse):
-                    first = 1 if answer.horizon is None else answer.horizon.first
-                    given.append((first, peer, answer))
-        given.sort(key=lambda each: each[:2], reverse=True)
-        liars = max(MemberSet.from_genesis(self.genesis).faults, (len(given) - 1) // 3)
-        likely = min(liars, len(given) - 1)
-        for first, peer, answer in given[likely:] + given[:likely][::-1]:
+        candidates: list[tuple[int, NodeId, HorizonResponse]] = []
+        for peer in await self.sources.list_validators():
+            if peer not in self.dropped and peer not in self._unresponsive:
+                response = await self._request_with_retry(peer, HorizonRequest())
+                if isinstance(response, HorizonResponse):
+                    first_height = 1 if response.horizon is None else response.horizon.first
+                    candidates.append((first_height, peer, response))
+        candidates.sort(key=lambda candidate: candidate[:2], reverse=True)
+        faulty_max = max(MemberSet.from_genesis(self.genesis).faults, (len(candidates) - 1) // 3)
+        start_index = min(faulty_max, len(candidates) - 1)
+        for first_height, peer, response in (
+            candidates[start_index:] + candidates[:start_index][::-1]
+        ):
             try:
-                made.begin(answer.horizon, answer.epochs)
-                run = await self._asked(peer, OutlinesRequest(first, HEIGHT_MAX))
-                if isinstance(run, Outlines) and made.take_outlines(run):
-                    self._horizon_from = None if answer.horizon is None else peer
+                builder.set_starting_point(response.horizon, response.epochs)
+                outlines = await self._request_with_retry(
+                    peer, OutlinesRequest(first_height, HEIGHT_MAX)
+                )
+                if isinstance(outlines, Outlines) and builder.import_outlines(outlines):
+                    self._horizon_source = None if response.horizon is None else peer
                     return True
-            except Refused as refused:
-                self._drop(peer, refused)
-            made.begin(None)
+            except Refused as error:
+                self._drop_source(peer, error)
+            builder.set_starting_point(None)
         return False
 
-    def _abandon_boundary(self, made: SnapshotBuilder, late: BoundaryTooRecent) -> None:
+    def _abandon_boundary(self, builder: SnapshotBuilder, error: BoundaryTooRecent) -> None:
         """Discard a download that started at too recent a block, and stop using the source that
         suggested this starting point.
         """
-        if self._horizon_from is not None:
-            self.dropped[self._horizon_from] = str(late)
-            _log.warning("source dropped", source=self._horizon_from, why=str(late))
+        if self._horizon_source is not None:
+            self.dropped[self._horizon_source] = str(error)
+            _log.warning("source dropped", source=self._horizon_source, why=str(error))
         elif self.own is not None:
-            _log.warning("begins where members do", why=str(late))
+            _log.warning("begins where members do", why=str(error))
             self.own = None
         else:
-            self._failed()
-        self._horizon_from = None
-        made.start_over()
+            self._record_failure()
+        self._horizon_source = None
+        builder.reset()
 
-    async def _outlines(self, made: SnapshotBuilder, anchor: Certificate | None) -> None:
+    async def _download_outlines(
+        self, builder: SnapshotBuilder, anchor: Certificate | None
+    ) -> None:
         """Download the block history, without transactions, up to the height of the given quorum
         certificate. If there is no certificate, continue until no validator has more blocks.
         """
-        last = HEIGHT_MAX if anchor is None else anchor.height
-        passed = set(self._silent) if made.height else set()
+        last_height = HEIGHT_MAX if anchor is None else anchor.height
+        exhausted_peers = set(self._unresponsive) if builder.height else set()
         """Validators whose last response contained no blocks."""
-        pruned: set[NodeId] = set()
+        pruned_peers: set[NodeId] = set()
         """Validators that have pruned the next blocks."""
-        if self.own is not None and not made.height:
-            await self._begin_at_own(made, self.own)
-        while made.height < last:
-            peer = await self._next_peer(passed)
+        if self.own is not None and not builder.height:
+            await self._begin_from_local_blocks(builder, self.own)
+        while builder.height < last_height:
+            peer = await self._pick_next_peer(exhausted_peers)
             if peer is not None:
-                if not await self._outlines_of(peer, made, anchor, pruned):
-                    passed.add(peer)
+                if not await self._fetch_outlines(peer, builder, anchor, pruned_peers):
+                    exhausted_peers.add(peer)
             elif anchor is not None:
-                passed.clear()
+                exhausted_peers.clear()
             else:
                 return
 
-    async def _outlines_of(
-        self, peer: NodeId, made: SnapshotBuilder, anchor: Certificate | None, pruned: set[NodeId]
+    async def _fetch_outlines(
+        self,
+        peer: NodeId,
+        builder: SnapshotBuilder,
+        anchor: Certificate | None,
+        pruned_peers: set[NodeId],
     ) -> bool:
         """Download the next blocks, without their transactions, from one validator. Return False if
         it supplied no valid blocks.
         """
-        asked = OutlinesRequest(made.height + 1, HEIGHT_MAX if anchor is None else anchor.height)
-        answer = await self._asked(peer, asked)
-        if isinstance(answer, BelowSnapshot):
-            return await self._past_pruned(peer, made, answer.whole_from, pruned)
-        if not isinstance(answer, Outlines) or answer.height != asked.height:
-            self._failed()
+        request = OutlinesRequest(
+            builder.height + 1, HEIGHT_MAX if anchor is None else anchor.height
+        )
+        response = await self._request_with_retry(peer, request)
+        if isinstance(response, BelowSnapshot):
+            return await self._handle_pruned_blocks(
+                peer, builder, response.whole_from, pruned_peers
+            )
+        if not isinstance(response, Outlines) or response.height != request.height:
+            self._record_failure()
             return False
         try:
-            count = made.take_outlines(answer, anchor)
-        except Refused as refused:
-            self._drop(peer, refused)
+            count = builder.import_outlines(response, anchor)
+        except Refused as error:
+            self._drop_source(peer, error)
             return False
         if count:
             self._failures = 0
-            self.progress("blocks", made.height, max(made.height, answer.final_height))
+            self.progress("blocks", builder.height, max(builder.height, response.final_height))
         elif anchor is not None:
-            self._failed()
+            self._record_failure()
         return count > 0
 
-    async def _past_pruned(
-        self, peer: NodeId, made: SnapshotBuilder, whole_from: int, pruned: set[NodeId]
+    async def _handle_pruned_blocks(
+        self,
+        peer: NodeId,
+        builder: SnapshotBuilder,
+        first_available: int,
+        pruned_peers: set[NodeId],
     ) -> bool:
         """Continue the download after a validator reports that it has pruned the requested blocks.
 
@@ -272,155 +298,164 @@ class SnapshotFetcher:
         starts at the validators' pruning boundary instead. Returns False if neither works. Raises
         if no validator has the next block.
         """
-        if self._take_own(made, whole_from):
+        if self._load_local_blocks(builder, first_available):
             self._failures = 0
             return True
-        if not made.height:
-            if await self._begin_at_horizon(made):
+        if not builder.height:
+            if await self._begin_at_horizon(builder):
                 return True
         else:
-            pruned.add(peer)
-            if not {*await self.sources.members()} - {*self.dropped} - pruned:
+            pruned_peers.add(peer)
+            if not {*await self.sources.list_validators()} - {*self.dropped} - pruned_peers:
                 if self.own is not None:
-                    raise BoundaryTooRecent(f"no validator has block {made.height + 1}")
-                raise Damaged(f"the validators no longer have blocks below {whole_from}")
-        self._failed()
+                    raise BoundaryTooRecent(f"no validator has block {builder.height + 1}")
+                raise Damaged(f"the validators no longer have blocks below {first_available}")
+        self._record_failure()
         return False
 
-    async def _next_peer(self, passed: set[NodeId]) -> NodeId | None:
+    async def _pick_next_peer(self, excluded_peers: set[NodeId]) -> NodeId | None:
         """Pick the next validator to download from, in rotation, or return None if all have been
         tried.
 
-        Skips the validators in `passed` and those that were dropped for sending invalid data.
+        Skips the validators in `excluded_peers` and those that were dropped for sending invalid
+        data.
         """
         while True:
-            here = [each for each in await self.sources.members() if each not in self.dropped]
-            if not here:
-                self._failed()
+            available = [
+                peer for peer in await self.sources.list_validators() if peer not in self.dropped
+            ]
+            if not available:
+                self._record_failure()
                 continue
-            left = [each for each in here if each not in passed]
-            if not left:
+            candidates = [peer for peer in available if peer not in excluded_peers]
+            if not candidates:
                 return None
             self._turn += 1
-            return left[self._turn % len(left)]
+            return candidates[self._turn % len(candidates)]
 
     # State
 
-    async def _resumed(self, made: SnapshotBuilder) -> NodeId | None:
+    async def _find_resumable_source(self, builder: SnapshotBuilder) -> NodeId | None:
         """Return the validator that was serving an interrupted state download, if it is still
         connected.
         """
-        taking = made.taking
-        if taking is None:
+        download = builder.state_progress
+        if download is None:
             return None
-        source = NodeId(taking[0])
-        if source in await self.sources.members() and source not in self.dropped:
-            _log.info("goes on", source=source, height=taking[1], chunk=taking[2])
+        source = NodeId(download[0])
+        if source in await self.sources.list_validators() and source not in self.dropped:
+            _log.info("goes on", source=source, height=download[1], chunk=download[2])
             return source
-        made.drop_state()
+        builder.discard_state()
         return None
 
-    async def _start_state_download(self, made: SnapshotBuilder) -> NodeId | None:
+    async def _start_state_download(self, builder: SnapshotBuilder) -> NodeId | None:
         """Download the block history, without transactions, and then start downloading the latest
         state. Return the validator that serves the state, or None if no validator has any block.
         """
         while True:
-            await self._outlines(made, None)
-            if made.height:
-                peer = await self._next_peer(self._silent)
+            await self._download_outlines(builder, None)
+            if builder.height:
+                peer = await self._pick_next_peer(self._unresponsive)
                 if peer is None:
-                    self._silent.clear()
-                elif await self._state_of(peer, made):
+                    self._unresponsive.clear()
+                elif await self._request_state(peer, builder):
                     return peer
-            elif not self._silent:  # an unresponsive validator may have blocks
+            elif not self._unresponsive:  # an unresponsive validator may have blocks
                 return None
 
-    async def _state_of(self, peer: NodeId, made: SnapshotBuilder) -> bool:
+    async def _request_state(self, peer: NodeId, builder: SnapshotBuilder) -> bool:
         """Start downloading the ledger state from one validator, first fetching any missing blocks
         up to that state's height. Return False if the validator offers no valid state.
         """
-        answer = await self._asked(peer, StateRequest(0, 0))
-        certificate = answer.certificate if isinstance(answer, StateChunk) else None
-        if not isinstance(answer, StateChunk) or certificate is None:
-            self._failed()
+        response = await self._request_with_retry(peer, StateRequest(0, 0))
+        certificate = response.certificate if isinstance(response, StateChunk) else None
+        if not isinstance(response, StateChunk) or certificate is None:
+            self._record_failure()
             return False
-        if certificate.height < made.height:
-            self._failed()  # it lags behind the others
+        if certificate.height < builder.height:
+            self._record_failure()  # it lags behind the others
             return False
         try:
-            if certificate.height > made.height:
-                made.check(certificate)
-                await self._outlines(made, certificate)
-            made.begin_state(certificate, peer, answer.rows)
-        except Refused as refused:
-            if certificate.epoch == made.epoch:
-                self._drop(peer, refused)
+            if certificate.height > builder.height:
+                builder.check(certificate)
+                await self._download_outlines(builder, certificate)
+            builder.begin_state_download(certificate, peer, response.rows)
+        except Refused as error:
+            if certificate.epoch == builder.epoch:
+                self._drop_source(peer, error)
             else:
-                self._failed()  # the validator set changed in the meantime
+                self._record_failure()  # the validator set changed in the meantime
             return False
-        _log.info("takes the state", source=peer, height=made.height)
+        _log.info("takes the state", source=peer, height=builder.height)
         return True
 
-    async def _rows(self, made: SnapshotBuilder, source: NodeId) -> bool:
+    async def _download_state_chunks(self, builder: SnapshotBuilder, source: NodeId) -> bool:
         """Download the state chunks from `source`. Return False if the state download must be
         restarted.
         """
-        silent_once = False
-        while (taking := made.taking) is not None:
-            _, height, number = taking
-            answer = await self._asked(source, StateRequest(height, number))
-            if not isinstance(answer, StateChunk):
-                self._failed()
-                if isinstance(answer, StateGone) or silent_once:
+        has_failed_once = False
+        while (download := builder.state_progress) is not None:
+            _, height, number = download
+            response = await self._request_with_retry(source, StateRequest(height, number))
+            if not isinstance(response, StateChunk):
+                self._record_failure()
+                if isinstance(response, StateGone) or has_failed_once:
                     _log.warning("state gone", source=source, height=height)
-                    made.drop_state()
-                silent_once = True
+                    builder.discard_state()
+                has_failed_once = True
                 continue
             try:
-                if made.take_rows(answer):
-                    made.finish()
+                if builder.import_state_chunk(response):
+                    builder.finish()
                     return True
-            except Refused as refused:
-                self._drop(source, refused)
-                made.drop_state()
+            except Refused as error:
+                self._drop_source(source, error)
+                builder.discard_state()
                 return False
-            self._failures, silent_once = 0, False
+            self._failures, has_failed_once = 0, False
             self.progress("state", number, 0)
         return False
 
     # Requests
 
-    async def _asked(self, peer: NodeId, question: CatchUpMessage) -> CatchUpMessage | None:
+    async def _request_with_retry(
+        self, peer: NodeId, request: CatchUpMessage
+    ) -> CatchUpMessage | None:
         """Send a request and return the response, or None on timeout. Waits and retries if the
         validator is rate limiting.
         """
         waited_ms = 0
-        self._silent.add(peer)
-        while waited_ms <= WAITED_MS_MAX:
-            answer = await self.sources.ask(peer, question)
-            if answer is None:
+        self._unresponsive.add(peer)
+        while waited_ms <= RETRY_WAIT_MS_MAX:
+            response = await self.sources.ask(peer, request)
+            if response is None:
                 return None
-            if not isinstance(answer, RetryLater):
-                self._silent.remove(peer)
-                return answer
-            wait_ms = min(max(PAUSE_MS_MIN, answer.wait_ms), WAITED_MS_MAX)
+            if not isinstance(response, RetryLater):
+                self._unresponsive.remove(peer)
+                return response
+            wait_ms = min(max(PAUSE_MS_MIN, response.wait_ms), RETRY_WAIT_MS_MAX)
             waited_ms += wait_ms
             await self.sleep(wait_ms / 1_000)
         return None
 
-    def _failed(self) -> None:
+    def _record_failure(self) -> None:
         self._failures += 1
         if self._failures >= FAILURES_MAX:
-            named = "; ".join(
-                f"validator {peer}: {why}" for peer, why in sorted(self.dropped.items())
+            dropped_details = "; ".join(
+                f"validator {peer}: {reason}" for peer, reason in sorted(self.dropped.items())
             )
             raise OperationalError(
                 "no validator can currently supply the rest of the snapshot. Progress has "
                 "been saved. Check that the validators are reachable and list this node as a "
                 "peer, then run the command again"
-                + (f". Dropped for sending invalid data: {named}" if named else "")
+                + (
+                    f". Dropped for sending invalid data: {dropped_details}"
+                    if dropped_details
+                    else ""
+                )
             )
 
-    def _drop(self, peer: NodeId, refused: Refused) -> None:
-        self.dropped[peer] = str(refused)
-        _log.warning("source dropped", source=peer, code=refused.reason.code, why=refused.detail)
+    def _drop_source(self, peer: NodeId, error: Refused) -> None:
+        self.dropped[peer] = str(error)
+        _log.warning("source dropped", source=peer, code=error.reason.code, why=error.detail)

@@ -18,21 +18,25 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Final
 
-from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import InvariantError, OperationalError, Refused
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
-from tallystick.node.core.ledger.pruning_boundary import HORIZON, Horizon, moved
+from tallystick.node.core.ledger.pruning_boundary import HORIZON, PruningBoundary, advance_boundary
 from tallystick.node.maintenance.backup_segments import SEGMENT, Row
 from tallystick.node.maintenance.data_folder import write_file
-from tallystick.node.maintenance.segment_files import FILE_BYTES_MAX, open_segment, seal
+from tallystick.node.maintenance.segment_files import (
+    FILE_BYTES_MAX,
+    decrypt_segment,
+    encrypt_segment,
+)
 from tallystick.node.maintenance.store_factory import Keys
-from tallystick.node.maintenance.verify.checked_reads import Damaged, block_record
+from tallystick.node.maintenance.verify.checked_reads import Damaged, decode_block_record
 
-OPEN_MAX: Final = 4
+CACHED_FILES_MAX: Final = 4
 """Number of archive files cached in memory, 4 MiB each."""
 
-_NAME: Final = re.compile(r"blocks-([0-9]{16})-([0-9]{16})(?:-[0-9]+)?\.seg")
+_FILE_NAME_PATTERN: Final = re.compile(r"blocks-([0-9]{16})-([0-9]{16})(?:-[0-9]+)?\.seg")
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,125 +60,134 @@ class Archive:
         self.folder = folder
         self._keys = keys
 
-    def keep(self, first: int, last: int, rows: Sequence[Row]) -> None:
+    def write_segment(self, first: int, last: int, rows: Sequence[Row]) -> None:
         """Durably write rows to a new archive file, unless an identical file exists. Raises
         `OperationalError` on failure.
         """
         name = f"blocks-{first:016}-{last:016}"
-        path, copies = self.folder / f"{name}.seg", 1
+        path, copy_number = self.folder / f"{name}.seg", 1
         segment, keys = SEGMENT.encode(list(rows)), self._keys
         while path.exists():
             # Skip a file that is damaged or encrypted with another key.
             with suppress(OperationalError):
-                if open_segment(path, _read(path), keys) == segment:
+                if decrypt_segment(path, _read_file(path), keys) == segment:
                     return
-            copies += 1
-            path = self.folder / f"{name}-{copies}.seg"
+            copy_number += 1
+            path = self.folder / f"{name}-{copy_number}.seg"
         try:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise OperationalError(f"cannot create the archive folder: {error}") from None
-        write_file(path, seal(path.name, segment, keys[-1]) if keys else segment)
+        write_file(path, encrypt_segment(path.name, segment, keys[-1]) if keys else segment)
 
     @property
     def has_files(self) -> bool:
         """Whether the folder exists and holds any archive file."""
-        return self.folder.is_dir() and bool(self.files())
+        return self.folder.is_dir() and bool(self.list_files())
 
-    def files(self) -> list[ArchiveFile]:
+    def list_files(self) -> list[ArchiveFile]:
         """Return the archive files in descending order of first height, then of last height."""
         try:
-            names = [(path, _NAME.fullmatch(path.name)) for path in self.folder.iterdir()]
+            matches = [
+                (path, _FILE_NAME_PATTERN.fullmatch(path.name)) for path in self.folder.iterdir()
+            ]
         except OSError as error:
             raise OperationalError(
                 f"cannot read the archive {self.folder}: {error.strerror}"
             ) from None
-        found = [ArchiveFile(path, int(told[1]), int(told[2])) for path, told in names if told]
-        return sorted(found, key=lambda file: (file.first, file.last, file.path), reverse=True)
+        files = [
+            ArchiveFile(path, int(match[1]), int(match[2])) for path, match in matches if match
+        ]
+        return sorted(files, key=lambda file: (file.first, file.last, file.path), reverse=True)
 
     def rows(self, file: ArchiveFile) -> list[Row]:
         """Return the rows of an archive file. Raises `OperationalError` if the file was modified or
         truncated, or its key is unavailable.
         """
         try:
-            return SEGMENT.decode(open_segment(file.path, _read(file.path), self._keys))
-        except Refused as refused:
-            raise OperationalError(f"cannot decode {file.path}: {refused.detail}") from None
+            return SEGMENT.decode(decrypt_segment(file.path, _read_file(file.path), self._keys))
+        except Refused as error:
+            raise OperationalError(f"cannot decode {file.path}: {error.detail}") from None
 
 
 class ArchivedBlocks:
-    """Looks up archived blocks by height. Unreadable files are skipped and recorded in `unread`."""
+    """Looks up archived blocks by height. Unreadable files are skipped and recorded in
+    `read_errors`.
+    """
 
     def __init__(self, archive: Archive) -> None:
         """Index the archive's files. Raises `OperationalError` if the folder cannot be read."""
         self._archive = archive
-        self._files = archive.files()[::-1]
-        self._firsts = [file.first for file in self._files]
-        self._lasts = list(accumulate((file.last for file in self._files), max))
+        self._files = archive.list_files()[::-1]
+        self._first_heights = [file.first for file in self._files]
+        self._max_heights = list(accumulate((file.last for file in self._files), max))
         """For each file, the highest block in that file or any earlier one."""
-        self._open: dict[Path, dict[bytes, bytes]] = {}
+        self._cache: dict[Path, dict[bytes, bytes]] = {}
         """Cache of the most recently read files. Several files may contain the same blocks."""
-        self.unread: dict[Path, str] = {}
+        self.read_errors: dict[Path, str] = {}
 
-    def reaches(self, height: int) -> bool:
+    def covers_up_to(self, height: int) -> bool:
         """Return whether the file names cover every block from 1 to `height`. File contents are not
         checked.
         """
         return all(
             first <= last + 1
-            for first, last in zip((*self._firsts, height + 1), (0, *self._lasts), strict=True)
+            for first, last in zip(
+                (*self._first_heights, height + 1), (0, *self._max_heights), strict=True
+            )
         )
 
-    def end(self, genesis_link: bytes) -> Horizon | None:
+    def find_end_horizon(self, genesis_link: bytes) -> PruningBoundary | None:
         """Return the point at which a ledger would start if it continued right after the last
         archived block, or None if no archive file is readable.
 
-        The result is a pruning boundary (`Horizon`). It is not verified.
+        The result is a pruning boundary (`PruningBoundary`). It is not verified.
         """
         for file in sorted(self._files, key=lambda file: file.last, reverse=True):
-            rows = self._rows(file)
+            rows = self._load_rows(file)
             try:
-                below = HORIZON.decode(rows[schema.HORIZON]) if schema.HORIZON in rows else None
+                horizon = HORIZON.decode(rows[schema.HORIZON]) if schema.HORIZON in rows else None
                 keys = [
-                    schema.at_height(schema.BLOCK, at) for at in range(file.first, file.last + 1)
+                    schema.height_key(schema.BLOCK, height)
+                    for height in range(file.first, file.last + 1)
                 ]
-                if len(rows) != len(keys) + (below is not None):
+                if len(rows) != len(keys) + (horizon is not None):
                     continue
-                records = [block_record(rows[key]) for key in keys]
-                links = [] if below is not None else [genesis_link]
-                links += [link_of(record.header, record.result) for record in records]
-                return moved(below, records[-1].header, records[-1].result, links)
-            except (Damaged, Refused, InvariantError, KeyError) as fault:
-                self.unread[file.path] = f"{file.path}: {fault}"
+                records = [decode_block_record(rows[key]) for key in keys]
+                links = [] if horizon is not None else [genesis_link]
+                links += [compute_link(record.header, record.result) for record in records]
+                return advance_boundary(horizon, records[-1].header, records[-1].result, links)
+            except (Damaged, Refused, InvariantError, KeyError) as error:
+                self.read_errors[file.path] = f"{file.path}: {error}"
         return None
 
-    def find(self, height: int) -> Iterator[BlockRecord]:
+    def find_records(self, height: int) -> Iterator[BlockRecord]:
         """Yield every archived record for `height`, without verifying them."""
-        key = schema.at_height(schema.BLOCK, height)
-        at = bisect_right(self._firsts, height) - 1
-        while at >= 0 and self._lasts[at] >= height:
-            file, at = self._files[at], at - 1
-            if height <= file.last and (row := self._rows(file).get(key)):
+        key = schema.height_key(schema.BLOCK, height)
+        index = bisect_right(self._first_heights, height) - 1
+        while index >= 0 and self._max_heights[index] >= height:
+            file, index = self._files[index], index - 1
+            if height <= file.last and (row := self._load_rows(file).get(key)):
                 try:
-                    yield block_record(row)
-                except Damaged as damaged:
-                    self.unread[file.path] = f"{file.path}: block {height} {damaged}"
+                    yield decode_block_record(row)
+                except Damaged as error:
+                    self.read_errors[file.path] = f"{file.path}: block {height} {error}"
 
-    def _rows(self, file: ArchiveFile) -> dict[bytes, bytes]:
-        found = self._open.pop(file.path, None)
-        if found is None:
+    def _load_rows(self, file: ArchiveFile) -> dict[bytes, bytes]:
+        rows = self._cache.pop(file.path, None)
+        if rows is None:
             try:
-                found = dict(self._archive.rows(file))
+                rows = dict(self._archive.rows(file))
             except OperationalError as error:
-                self.unread[file.path] = str(error)
-                found = {}
-        self._open[file.path] = found
-        if len(self._open) > OPEN_MAX:
-            del self._open[next(iter(self._open))]
-        return found
+                self.read_errors[file.path] = str(error)
+                rows = {}
+        self._cache[file.path] = rows
+        if len(self._cache) > CACHED_FILES_MAX:
+            del self._cache[next(iter(self._cache))]
+        return rows
 
 
-def _read(path: Path) -> bytes:
+def _read_file(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
             return file.read(FILE_BYTES_MAX + 1)

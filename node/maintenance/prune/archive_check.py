@@ -19,20 +19,24 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.keys import verify_vote
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.pruning_boundary import HORIZON, Horizon, first_of
+from tallystick.node.core.ledger.pruning_boundary import (
+    HORIZON,
+    PruningBoundary,
+    first_stored_height,
+)
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.unarchive import (
-    contents_of,
-    gaps_below,
-    rows_to_restore,
-    unreadable,
+    build_restore_rows,
+    describe_gaps,
+    find_unreadable_files,
+    parse_archive_rows,
 )
 from tallystick.node.maintenance.verify.checked_reads import Damaged
-from tallystick.node.maintenance.verify.findings import Progress, silent
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 from tallystick.node.storage.memory_store import MemoryStore
 
-ABOVE_MAX: Final = 2 * bounds.CATCH_UP_BLOCKS_MAX
+CERTIFICATE_DISTANCE_MAX: Final = 2 * bounds.CATCH_UP_BLOCKS_MAX
 """Maximum distance from a block to the later block whose certificate covers it."""
 
 
@@ -55,7 +59,7 @@ def check_archive(
     archive: Archive,
     genesis: Genesis,
     ledger: Store | None = None,
-    progress: Progress = silent,
+    progress: Progress = ignore_progress,
     check_vote: Verify = verify_vote,
 ) -> ArchiveReport:
     """Verify every archive file and return a report. `ledger` is the ledger from which the blocks
@@ -64,35 +68,37 @@ def check_archive(
     Raises `OperationalError` if the folder cannot be read, or if the validator set has changed
     since genesis and no ledger is given.
     """
-    files = archive.files()
+    files = archive.list_files()
     highest = max((file.last for file in files), default=0)
-    unread: dict[Path, str] = {}
+    read_errors: dict[Path, str] = {}
     if ledger is None:
-        unread |= unreadable(archive, highest + 1, unread)
-        above = _top_of(archive, genesis, unread)
+        read_errors |= find_unreadable_files(archive, highest + 1, read_errors)
+        anchor_store = _build_placeholder_ledger(archive, genesis, read_errors)
     else:
-        above = _bottom_of(ledger)
-    top, sound = first_of(above), set[Path]()
+        anchor_store = _copy_oldest_blocks(ledger)
+    anchor_height, verified_paths = first_stored_height(anchor_store), set[Path]()
     for file in files:
-        first = first_of(above)
-        if file.path in unread or file.first >= first or file.last < first - 1:
+        first = first_stored_height(anchor_store)
+        if file.path in read_errors or file.first >= first or file.last < first - 1:
             continue
         try:
-            pairs = rows_to_restore(above, genesis, file, archive.rows(file), check_vote)
+            pairs = build_restore_rows(anchor_store, genesis, file, archive.rows(file), check_vote)
         except OperationalError as error:
-            unread[file.path] = str(error)
+            read_errors[file.path] = str(error)
             continue
-        above.write([pairs])
-        above = _bottom_of(above)
-        sound.add(file.path)
-        progress("archive", top - file.first, top)
-    first = first_of(above)
-    unread |= unreadable(archive, highest + 1, unread.keys() | sound)
-    faults = (*unread.values(), *gaps_below(archive, first, unread))
-    return ArchiveReport(len(files), first if first < top else 0, top - 1, faults)
+        anchor_store.write([pairs])
+        anchor_store = _copy_oldest_blocks(anchor_store)
+        verified_paths.add(file.path)
+        progress("archive", anchor_height - file.first, anchor_height)
+    first = first_stored_height(anchor_store)
+    read_errors |= find_unreadable_files(archive, highest + 1, read_errors.keys() | verified_paths)
+    errors = (*read_errors.values(), *describe_gaps(archive, first, read_errors))
+    return ArchiveReport(
+        len(files), first if first < anchor_height else 0, anchor_height - 1, errors
+    )
 
 
-def _bottom_of(ledger: Store) -> MemoryStore:
+def _copy_oldest_blocks(ledger: Store) -> MemoryStore:
     """Copy the oldest part of a ledger into memory, so that the archive file just before it can be
     verified against it.
 
@@ -100,14 +106,19 @@ def _bottom_of(ledger: Store) -> MemoryStore:
     span several files, because a block range fetched from a peer shares the certificate of its last
     block.
     """
-    first = first_of(ledger)
-    keys = [schema.at_height(schema.LINK, 0), schema.HORIZON]
-    keys += [schema.at_height(schema.BLOCK, at) for at in range(first, first + ABOVE_MAX)]
+    first = first_stored_height(ledger)
+    keys = [schema.height_key(schema.LINK, 0), schema.HORIZON]
+    keys += [
+        schema.height_key(schema.BLOCK, height)
+        for height in range(first, first + CERTIFICATE_DISTANCE_MAX)
+    ]
     rows = dict(ledger.scan(schema.EPOCH))
     return MemoryStore(rows | {key: row for key in keys if (row := ledger.get(key)) is not None})
 
 
-def _top_of(archive: Archive, genesis: Genesis, unread: dict[Path, str]) -> MemoryStore:
+def _build_placeholder_ledger(
+    archive: Archive, genesis: Genesis, read_errors: dict[Path, str]
+) -> MemoryStore:
     """Build an empty placeholder ledger, so that an archive can be verified without the node's real
     ledger.
 
@@ -116,11 +127,11 @@ def _top_of(archive: Archive, genesis: Genesis, unread: dict[Path, str]) -> Memo
     """
     store = MemoryStore()
     store.write([Ledger(genesis, MemoryStore()).rows.drain()])
-    for file in archive.files():
-        if file.path in unread:
+    for file in archive.list_files():
+        if file.path in read_errors:
             continue
         try:
-            _, records = contents_of(file, archive.rows(file))
+            _, records = parse_archive_rows(file, archive.rows(file))
         except (Damaged, Refused):
             continue
         for record in reversed(records):
@@ -131,7 +142,7 @@ def _top_of(archive: Archive, genesis: Genesis, unread: dict[Path, str]) -> Memo
                     "not record the changes: add --config to read them from the node's ledger"
                 )
             if record.certificate.height == header.height:
-                horizon = Horizon(header, record.result, Peaks().joined())
+                horizon = PruningBoundary(header, record.result, Peaks().to_bytes())
                 store.write([{schema.HORIZON: HORIZON.encode(horizon)}])
                 return store
     return store

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
-from tallystick.network.proofs.merkle import root_of
+from tallystick.network.proofs.merkle import merkle_root
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import NO_CHANGE
@@ -24,21 +24,25 @@ from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import (
     BlockRecord,
-    are_ended_by,
-    ended_in,
-    incoming_in,
-    with_ended,
-    with_incoming,
+    attach_ended_payments,
+    attach_incoming_findings,
+    get_ended_payments,
+    get_incoming_findings,
+    matches_ended_outcomes,
 )
-from tallystick.node.core.ledger.pruning_boundary import Horizon, first_of, whole_from
+from tallystick.node.core.ledger.pruning_boundary import (
+    PruningBoundary,
+    first_complete_height,
+    first_stored_height,
+)
 from tallystick.node.core.messages import Blocks, BlocksRequest, CatchUpMessage, Outlines
 from tallystick.node.core.ports import Pairs, Store
-from tallystick.node.core.sync.block_outlines import is_whole, outline_of
+from tallystick.node.core.sync.block_outlines import build_outline, has_all_bodies
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.archive import ArchivedBlocks
 from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block, read_horizon
-from tallystick.node.maintenance.verify.findings import Progress, silent
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 
 STEP_BLOCKS: Final = 64
 """Blocks per request, working downwards. The range shrinks if no validator has all of it."""
@@ -50,7 +54,7 @@ attempt.
 
 _encode = msgspec.msgpack.Encoder().encode
 
-Find = Callable[[int], Iterable[BlockRecord]]
+RecordFinder = Callable[[int], Iterable[BlockRecord]]
 """Callback that returns a source's records for a height, unverified and possibly without
 transactions.
 """
@@ -76,22 +80,24 @@ class LocalBlocks:
             return False
         archived = self._archived
         return (
-            horizon is not None and archived is not None and archived.reaches(horizon.header.height)
+            horizon is not None
+            and archived is not None
+            and archived.covers_up_to(horizon.header.height)
         )
 
-    def find(self, height: int) -> Iterator[BlockRecord]:
+    def find_records(self, height: int) -> Iterator[BlockRecord]:
         """Yield every local copy of the block at `height`, first from the ledger and then from the
         archive.
 
-        Implements `Find`.
+        Implements `RecordFinder`.
         """
         if self._source is not None:
             with suppress(Damaged):
                 yield read_block(self._source, height)
         if self._archived is not None:
-            yield from self._archived.find(height)
+            yield from self._archived.find_records(height)
 
-    def beginning(self, genesis_link: bytes) -> tuple[Horizon | None] | None:
+    def find_history_start(self, genesis_link: bytes) -> tuple[PruningBoundary | None] | None:
         """Return where the local ledger's block history starts, or None if that cannot be
         determined.
 
@@ -101,24 +107,24 @@ class LocalBlocks:
         if self._source is not None:
             with suppress(Damaged):
                 return (read_horizon(self._source),)
-        horizon = None if self._archived is None else self._archived.end(genesis_link)
+        horizon = None if self._archived is None else self._archived.find_end_horizon(genesis_link)
         return None if horizon is None else (horizon,)
 
-    def steps(self, epoch: int) -> list[EpochStep] | None:
+    def read_epoch_steps(self, epoch: int) -> list[EpochStep] | None:
         """Return the validator set changes from genesis to `epoch`, or None if one is
         unreadable.
         """
         try:
-            return [self._step(at + 1) for at in range(epoch)]
+            return [self._read_epoch_step(index + 1) for index in range(epoch)]
         except Damaged:
             return None
 
-    def _step(self, epoch: int) -> EpochStep:
+    def _read_epoch_step(self, epoch: int) -> EpochStep:
         try:
             stored = (
                 None
                 if self._source is None
-                else self._source.get(schema.at_height(schema.EPOCH, epoch))
+                else self._source.get(schema.height_key(schema.EPOCH, epoch))
             )
             if stored is None:
                 raise Damaged(f"the validator set of epoch {epoch} is missing")
@@ -126,103 +132,119 @@ class LocalBlocks:
         except (OperationalError, Refused) as error:
             raise Damaged(str(error)) from None
 
-    def outlines(self, height: int) -> Outlines | None:
+    def read_outlines(self, height: int) -> Outlines | None:
         """Read a range of local blocks, without their transactions, in the format in which a
         validator would send them. Return None if a block is missing.
 
         The range runs from `height` to the next block that has its own quorum certificate.
         """
-        run: list[BlockRecord] = []
-        while len(run) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
-            record = next(iter(self.find(height + len(run))), None)
+        records: list[BlockRecord] = []
+        while len(records) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
+            record = next(iter(self.find_records(height + len(records))), None)
             if record is None:
                 return None
-            run.append(record)
+            records.append(record)
             header, certificate = record.header, record.certificate
             if certificate.height == header.height:
                 try:
-                    closes = record.result.next_epoch != NO_CHANGE
-                    opens = self._step(header.epoch + 1).members if closes else None
-                    blocks = tuple([outline_of(each) for each in run])
+                    closes_epoch = record.result.next_epoch != NO_CHANGE
+                    next_members = (
+                        self._read_epoch_step(header.epoch + 1).members if closes_epoch else None
+                    )
+                    blocks = tuple([build_outline(block_record) for block_record in records])
                 except (Damaged, Refused, ValueError):
                     return None
-                return Outlines(height, header.height, blocks, certificate, opens)
+                return Outlines(height, header.height, blocks, certificate, next_members)
         return None
 
 
-def fill(store: WritableStore, find: Find, progress: Progress = silent) -> list[int]:
+def fill_missing_transactions(
+    store: WritableStore, find_records: RecordFinder, progress: Progress = ignore_progress
+) -> list[int]:
     """Fill in the transactions of blocks that were stored without them. Return the heights of the
     blocks that are still incomplete, highest first.
 
-    `find` supplies candidate copies of each block. The ledger records that it has full blocks above
-    the highest incomplete one.
+    `find_records` supplies candidate copies of each block. The ledger records that it has full
+    blocks above the highest incomplete one.
     """
-    first, above = first_of(store), whole_from(store)
-    lacking: list[int] = []
+    first, whole_from_height = first_stored_height(store), first_complete_height(store)
+    incomplete_heights: list[int] = []
     pairs: Pairs = {}
     size = 0
-    for height in reversed(range(first, above)):
+    for height in reversed(range(first, whole_from_height)):
         record = read_block(store, height)
-        filled = _filled(record, find)
-        if not is_whole(filled):
-            lacking.append(height)
+        filled = _complete_block(record, find_records)
+        if not has_all_bodies(filled):
+            incomplete_heights.append(height)
         if filled is record:
             continue
-        value = pairs[schema.at_height(schema.BLOCK, height)] = _encode(filled)
+        value = pairs[schema.height_key(schema.BLOCK, height)] = _encode(filled)
         size += len(value)
         if size >= SEGMENT_BYTES:
             store.write([pairs])
             pairs, size = {}, 0
-            progress("whole blocks", above - height, above - first)
-    if store.get(schema.WHOLE_FROM) is not None:
-        pairs[schema.WHOLE_FROM] = (lacking[0] + 1).to_bytes(8, "big") if lacking else None
+            progress("whole blocks", whole_from_height - height, whole_from_height - first)
+    if store.get(schema.COMPLETE_FROM) is not None:
+        pairs[schema.COMPLETE_FROM] = (
+            (incomplete_heights[0] + 1).to_bytes(8, "big") if incomplete_heights else None
+        )
     if pairs:
         store.write([pairs])
-    return lacking
+    return incomplete_heights
 
 
-def _filled(record: BlockRecord, find: Find) -> BlockRecord:
+def _complete_block(record: BlockRecord, find_records: RecordFinder) -> BlockRecord:
     """Add to a block the transactions, and the payments that it ended, that a source has."""
     if _is_complete(record):
         return record
-    for copy in find(record.header.height):
-        if not is_whole(record) and _match_tx_root(copy.bodies, record):
-            record = replace(record, bodies=copy.bodies)
-        if (ended := ended_in(copy)) and not ended_in(record) and are_ended_by(ended, record):
-            record = with_ended(record, ended)
+    for candidate in find_records(record.header.height):
+        if not has_all_bodies(record) and _matches_tx_root(candidate.bodies, record):
+            record = replace(record, bodies=candidate.bodies)
+        if (
+            (ended_payments := get_ended_payments(candidate))
+            and not get_ended_payments(record)
+            and matches_ended_outcomes(ended_payments, record)
+        ):
+            record = attach_ended_payments(record, ended_payments)
         # Readers verify these findings against their hash-linked log.
-        record = record if incoming_in(record) else with_incoming(record, incoming_in(copy))
+        record = (
+            record
+            if get_incoming_findings(record)
+            else attach_incoming_findings(record, get_incoming_findings(candidate))
+        )
         if _is_complete(record):
             break
     return record
 
 
 def _is_complete(record: BlockRecord) -> bool:
-    return is_whole(record) and len(record.bodies + ended_in(record)) == len(record.outcomes)
+    return has_all_bodies(record) and len(record.bodies + get_ended_payments(record)) == len(
+        record.outcomes
+    )
 
 
-def _match_tx_root(bodies: Sequence[bytes], outline: BlockRecord) -> bool:
+def _matches_tx_root(bodies: Sequence[bytes], outline: BlockRecord) -> bool:
     """Return whether `bodies` are exactly the transactions of the certified block."""
     if len(bodies) != len(outline.bodies) or not all(bodies):
         return False
-    return root_of([body_id(raw) for raw in bodies]) == outline.header.tx_root
+    return merkle_root([body_id(raw) for raw in bodies]) == outline.header.tx_root
 
 
-def _whole_row(outline: BlockRecord, bodies: tuple[bytes, ...]) -> tuple[bytes, bytes]:
-    key = schema.at_height(schema.BLOCK, outline.header.height)
+def _build_full_block_row(outline: BlockRecord, bodies: tuple[bytes, ...]) -> tuple[bytes, bytes]:
+    key = schema.height_key(schema.BLOCK, outline.header.height)
     return key, _encode(replace(outline, bodies=bodies))
 
 
 class BlockSources(Protocol):
     """The subset of `snapshot_download.SnapshotSources` that this module uses."""
 
-    async def members(self) -> list[NodeId]: ...
+    async def list_validators(self) -> list[NodeId]: ...
 
-    async def ask(self, peer: NodeId, question: CatchUpMessage) -> CatchUpMessage | None: ...
+    async def ask(self, peer: NodeId, request: CatchUpMessage) -> CatchUpMessage | None: ...
 
 
-async def fill_from_members(
-    store: WritableStore, sources: BlockSources, progress: Progress = silent
+async def fill_from_validators(
+    store: WritableStore, sources: BlockSources, progress: Progress = ignore_progress
 ) -> list[int]:
     """Download the missing transactions of stored blocks from the validators, newest block first.
     Return the heights of the blocks that were completed.
@@ -230,69 +252,81 @@ async def fill_from_members(
     Stops at the first block that no validator has, because validators prune their oldest blocks
     first.
     """
-    first, above = first_of(store), whole_from(store)
-    came: list[int] = []
-    top, step = above - 1, STEP_BLOCKS
-    while top >= first:
-        if is_whole(read_block(store, top)):
-            top -= 1
+    first, whole_from_height = first_stored_height(store), first_complete_height(store)
+    completed_heights: list[int] = []
+    last_height, step = whole_from_height - 1, STEP_BLOCKS
+    while last_height >= first:
+        if has_all_bodies(read_block(store, last_height)):
+            last_height -= 1
             continue
-        begin = max(first, top - step + 1)
-        if not (taken := await _fill_from_one(store, sources, begin, top)):
-            if begin == top:
+        start_height = max(first, last_height - step + 1)
+        if not (
+            filled_heights := await _fill_from_any_validator(
+                store, sources, start_height, last_height
+            )
+        ):
+            if start_height == last_height:
                 break
-            step = max(1, (top - begin + 1) // 2)
+            step = max(1, (last_height - start_height + 1) // 2)
             continue
-        came += taken
-        if taken[-1] < top and not await _fill_up_to(store, sources, taken[-1] + 1, top, came):
+        completed_heights += filled_heights
+        if filled_heights[-1] < last_height and not await _fill_range(
+            store, sources, filled_heights[-1] + 1, last_height, completed_heights
+        ):
             break
-        top = begin - 1
-        progress("whole blocks", above - top, above - first)
-    fill(store, lambda _: ())
-    return sorted(came)
+        last_height = start_height - 1
+        progress("whole blocks", whole_from_height - last_height, whole_from_height - first)
+    fill_missing_transactions(store, lambda _: ())
+    return sorted(completed_heights)
 
 
-async def _fill_up_to(
-    store: WritableStore, sources: BlockSources, begin: int, top: int, came: list[int]
+async def _fill_range(
+    store: WritableStore,
+    sources: BlockSources,
+    start_height: int,
+    last_height: int,
+    completed_heights: list[int],
 ) -> bool:
     """Download the missing transactions for a range of blocks, using as many requests as needed.
     Return False if no validator has the remaining blocks.
 
-    The range is from `begin` to `top`, inclusive.
+    The range is from `start_height` to `last_height`, inclusive.
     """
-    while begin <= top:
-        taken = await _fill_from_one(store, sources, begin, top)
-        if not taken:
+    while start_height <= last_height:
+        filled_heights = await _fill_from_any_validator(store, sources, start_height, last_height)
+        if not filled_heights:
             return False
-        came += taken
-        begin = taken[-1] + 1
+        completed_heights += filled_heights
+        start_height = filled_heights[-1] + 1
     return True
 
 
-async def _fill_from_one(
-    store: WritableStore, sources: BlockSources, begin: int, top: int
+async def _fill_from_any_validator(
+    store: WritableStore, sources: BlockSources, start_height: int, last_height: int
 ) -> list[int]:
     """Download the missing transactions for consecutive blocks from the first validator that
     supplies them. Return the heights of these blocks, or an empty list if no validator has them.
 
-    The blocks start at `begin` and end no later than `top`.
+    The blocks start at `start_height` and end no later than `last_height`.
     """
-    members = await sources.members()
+    validators = await sources.list_validators()
     # Rotate through the validators, because each limits its bytes per second and ignores excess
     # requests.
-    turn = begin % len(members) if members else 0
-    for peer in (members[turn:] + members[:turn]) * ATTEMPTS_PER_VALIDATOR:
-        answer = await sources.ask(peer, BlocksRequest(Height(begin)))
-        if not isinstance(answer, Blocks):
+    rotation = start_height % len(validators) if validators else 0
+    for peer in (validators[rotation:] + validators[:rotation]) * ATTEMPTS_PER_VALIDATOR:
+        response = await sources.ask(peer, BlocksRequest(Height(start_height)))
+        if not isinstance(response, Blocks):
             continue
         pairs: Pairs = {}
         heights: list[int] = []
-        for height, block in enumerate(answer.blocks[: top - begin + 1], begin):
+        for height, block in enumerate(
+            response.blocks[: last_height - start_height + 1], start_height
+        ):
             outline = read_block(store, height)
-            if not is_whole(outline):
-                if not _match_tx_root(block.bodies, outline):
+            if not has_all_bodies(outline):
+                if not _matches_tx_root(block.bodies, outline):
                     break
-                key, value = _whole_row(outline, block.bodies)
+                key, value = _build_full_block_row(outline, block.bodies)
                 pairs[key] = value
             heights.append(height)
         if heights:

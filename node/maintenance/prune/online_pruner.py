@@ -2,8 +2,9 @@
 the same for a stopped node.
 
 A worker thread reads a range of immutable rows and archives it. The core is then notified
-(`events.Forget`) and deletes the rows with its other writes, so the node still has a single writer.
-A crash leaves each block in the ledger, the archive or both, and pruning resumes at the next start.
+(`events.PruneRows`) and deletes the rows with its other writes, so the node still has a single
+writer. A crash leaves each block in the ledger, the archive or both, and pruning resumes at the
+next start.
 
 This module throttles the work, and `pruner` decides what may be pruned.
 """
@@ -18,12 +19,12 @@ from typing import Final
 
 import structlog
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.node.core.ports import Pairs, Store
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.pruner import next_prunable_range, next_windows
+from tallystick.node.maintenance.prune.pruner import next_prunable_range, next_window_deletions
 
 PAUSE_FACTOR: Final = 4
 """Pause after each block range, as a multiple of its processing time. Pruning thus uses a fifth of
@@ -40,7 +41,7 @@ minutes for one day). Without it, every block would get its own archive file.
 ERROR_PAUSE_S: Final = 60.0
 """Pause after an error, such as a full archive disk."""
 
-STEP_S: Final = 0.02
+WRITE_PAUSE_S: Final = 0.02
 """Pause between deletion writes, to leave the disk writer free for new blocks."""
 
 _log = structlog.get_logger("pruning")
@@ -52,11 +53,11 @@ class PendingDeletions:
     write.
     """
 
-    read_at: int
+    read_at_height: int
     steps: list[Pairs]
-    is_all: bool = False
+    is_last: bool = False
     """True if nothing else can be pruned at present."""
-    came_in_s: float = math.inf
+    production_time_s: float = math.inf
     """Time that the network took to produce these blocks, in seconds."""
 
 
@@ -65,24 +66,24 @@ class Pruner:
 
     def __init__(
         self,
-        next_gone: Callable[[], PendingDeletions | None],
-        forget: Callable[[Pairs, int], None],
-        gather_s: float,
+        next_deletions: Callable[[], PendingDeletions | None],
+        delete_rows: Callable[[Pairs, int], None],
+        idle_pause_s: float,
     ) -> None:
         """Create the pruner.
 
-        `next_gone` runs on a worker thread, durably archives the next rows and returns their
-        deletions. `forget` passes deletions to the core. `gather_s` is the pause when nothing is
-        left to prune.
+        `next_deletions` runs on a worker thread, durably archives the next rows and returns their
+        deletions. `delete_rows` passes deletions to the core. `idle_pause_s` is the pause when
+        nothing is left to prune.
         """
-        self._next_gone = next_gone
-        self._forget = forget
-        self._gather_s = gather_s
+        self._next_deletions = next_deletions
+        self._delete_rows = delete_rows
+        self._idle_pause_s = idle_pause_s
         self._stopping = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        self._task = in_background(self._serve(), "pruning")
+        self._task = start_background_task(self._prune_loop(), "pruning")
 
     async def stop(self) -> None:
         """Stop after the current block range, because the database must not be closed during a
@@ -92,67 +93,72 @@ class Pruner:
         if self._task is not None:
             await self._task
 
-    async def _serve(self) -> None:
+    async def _prune_loop(self) -> None:
         pause_s = 0.0
-        while not await self._stopped_within(pause_s):
-            pause_s = await self.piece()
+        while not await self._wait_for_stop(pause_s):
+            pause_s = await self.prune_next_range()
 
-    async def piece(self) -> float:
+    async def prune_next_range(self) -> float:
         """Prune the next block range, if any, and return the seconds to wait before the next
         one.
         """
-        began_s = time.monotonic()
+        started_s = time.monotonic()
         try:
-            gone = await asyncio.to_thread(self._next_gone)
+            deletions = await asyncio.to_thread(self._next_deletions)
         except OperationalError as error:
             _log.error("not pruned", error=str(error))
             return ERROR_PAUSE_S
         except Exception:  # noqa: BLE001  # if this went unreported, the disk would fill
             _log.exception("not pruned")
             return ERROR_PAUSE_S
-        if gone is None:
-            return self._gather_s
-        took_s = time.monotonic() - began_s
-        for pairs in gone.steps:
-            self._forget(pairs, gone.read_at)
-            if await self._stopped_within(STEP_S):
+        if deletions is None:
+            return self._idle_pause_s
+        elapsed_s = time.monotonic() - started_s
+        for pairs in deletions.steps:
+            self._delete_rows(pairs, deletions.read_at_height)
+            if await self._wait_for_stop(WRITE_PAUSE_S):
                 break
-        if gone.is_all:
-            return self._gather_s
-        due_s = began_s + gone.came_in_s / PRUNE_SPEED_RATIO_MIN - time.monotonic()
-        return max(0.0, min(PAUSE_FACTOR * took_s, due_s))
+        if deletions.is_last:
+            return self._idle_pause_s
+        remaining_s = (
+            started_s + deletions.production_time_s / PRUNE_SPEED_RATIO_MIN - time.monotonic()
+        )
+        return max(0.0, min(PAUSE_FACTOR * elapsed_s, remaining_s))
 
-    async def _stopped_within(self, seconds: float) -> bool:
+    async def _wait_for_stop(self, seconds: float) -> bool:
         with suppress(TimeoutError):
             await asyncio.wait_for(self._stopping.wait(), seconds)
         return self._stopping.is_set()
 
 
-def archiving(
+def make_archiver(
     store: Store,
     genesis: Genesis,
-    archive: Callable[[], Archive],
+    get_archive: Callable[[], Archive],
     keep_ms: int,
-    may_be_retaken: Callable[[int], bool] = lambda time_ms: True,
+    can_reuse_ids: Callable[[int], bool] = lambda time_ms: True,
 ) -> Callable[[], PendingDeletions | None]:
     """Return a function that archives the next range of old blocks and returns the ledger rows to
     delete. The background pruner calls it repeatedly.
 
-    `archive` returns the archive with the current encryption key. See `next_prunable_range` for the
-    other arguments.
+    `get_archive` returns the archive with the current encryption key. See `next_prunable_range` for
+    the other arguments.
     """
 
-    def next_gone() -> PendingDeletions | None:
-        windows = next_windows(store, genesis)
-        if windows:
-            return PendingDeletions(0, windows)
-        piece = next_prunable_range(store, genesis, keep_ms, may_be_retaken)
-        if piece is None:
+    def archive_next_range() -> PendingDeletions | None:
+        window_deletions = next_window_deletions(store, genesis)
+        if window_deletions:
+            return PendingDeletions(0, window_deletions)
+        block_range = next_prunable_range(store, genesis, keep_ms, can_reuse_ids)
+        if block_range is None:
             return None
-        archive().keep(piece.first, piece.last, piece.rows)
-        _log.debug("archived", first=piece.first, last=piece.last)
+        get_archive().write_segment(block_range.first, block_range.last, block_range.rows)
+        _log.debug("archived", first=block_range.first, last=block_range.last)
         return PendingDeletions(
-            piece.read_at, piece.steps, not piece.is_full, piece.span_ms / 1_000
+            block_range.read_at_height,
+            block_range.steps,
+            not block_range.is_full,
+            block_range.span_ms / 1_000,
         )
 
-    return next_gone
+    return archive_next_range

@@ -24,33 +24,33 @@ from typing import Final
 
 import msgspec
 
-from tallystick.contracts import reserved_since_ms
+from tallystick.contracts import id_reuse_cutoff_ms
 from tallystick.contracts.replay_protection import TAKES_NO_ID
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK, window_start
-from tallystick.network.proofs.merkle import root_of
+from tallystick.network.proofs.merkle import merkle_root
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingRecord, PendingState
 from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome
-from tallystick.network.wire.errors import OperationalError, present
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import NO_ACCOUNT, Payment
-from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.pruning_boundary import (
     HORIZON,
-    Horizon,
-    first_of,
-    horizon_of,
-    moved,
-    windows_from,
+    PruningBoundary,
+    advance_boundary,
+    first_stored_height,
+    first_stored_window_row,
+    load_boundary,
 )
 from tallystick.node.core.ports import Pairs, Store
-from tallystick.node.core.sync.block_outlines import body_ids_of
+from tallystick.node.core.sync.block_outlines import get_body_ids
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.verify.checked_reads import Damaged, final_of, read_block
-from tallystick.node.maintenance.verify.findings import Progress, silent
+from tallystick.node.maintenance.verify.checked_reads import Damaged, decode_final_row, read_block
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 
 STEP_ROWS: Final = 1_024
 """Rows deleted per write, rounded up to a whole block. Takes 1 to 2 ms on the writer thread."""
@@ -60,9 +60,9 @@ WINDOW_STEPS: Final = 16
 one segment.
 """
 
-_PAYMENT: Final = NUMBER_OF[Payment]
+_PAYMENT_KIND: Final = NUMBER_BY_KIND[Payment]
 _encode = msgspec.msgpack.Encoder().encode
-_outcome = OUTCOME.decode_own
+_decode_outcome = OUTCOME.decode_trusted
 """Decodes an outcome without the canonical encoding check, which was done when the block was
 certified.
 """
@@ -72,9 +72,9 @@ certified.
 class PrunableRange:
     """A range of old blocks that can be pruned, sized to fill about one archive file."""
 
-    read_at: int
+    read_at_height: int
     """Height of the last final block when the rows were read. The core rechecks rows that later
-    blocks changed (`Ledger.forget`).
+    blocks changed (`Ledger.prune_rows`).
     """
     first: int
     last: int
@@ -91,7 +91,7 @@ class PrunableRange:
 
 
 @dataclass(frozen=True, slots=True)
-class Pruned:
+class PruneResult:
     """The result of pruning blocks or restoring them from the archive."""
 
     first: int
@@ -107,82 +107,94 @@ def next_prunable_range(
     store: Store,
     genesis: Genesis,
     keep_ms: int = 0,
-    may_be_retaken: Callable[[int], bool] = lambda time_ms: True,
+    can_reuse_ids: Callable[[int], bool] = lambda time_ms: True,
 ) -> PrunableRange | None:
     """Return the oldest range of blocks that can be pruned, or None.
 
-    Blocks younger than `keep_ms` are always kept. `may_be_retaken` reports whether ids used at a
-    given block time may have been reused since (`TakenIds.may_be_retaken`), in which case each id
+    Blocks younger than `keep_ms` are always kept. `can_reuse_ids` reports whether ids used at a
+    given block time may have been reused since (`UsedIds.may_be_reused`), in which case each id
     is looked up.
 
     Reads only immutable rows, so it is safe on any thread. Raises `OperationalError` if the ledger
     is unreadable or its transactions do not match the certified ones.
     """
-    final = _final(store)
-    until_ms = _until_ms(store, genesis, final, keep_ms)
+    final_height = _read_final_height(store)
+    cutoff_ms = _compute_cutoff_ms(store, genesis, final_height, keep_ms)
     # While blocks are being produced, a held payment is resolved within this time of being ordered.
-    ended_ms = until_ms + genesis.parameters.max_validity_ms + genesis.parameters.window_ms
-    newest = store.get(schema.CHECKPOINT_NEWEST)
-    height = final - 1 if newest is None else min(final - 1, int.from_bytes(newest, "big"))
-    horizon = horizon_of(store)
+    ended_ms = cutoff_ms + genesis.parameters.max_validity_ms + genesis.parameters.window_ms
+    newest_checkpoint = store.get(schema.CHECKPOINT_NEWEST)
+    max_height = (
+        final_height - 1
+        if newest_checkpoint is None
+        else min(final_height - 1, int.from_bytes(newest_checkpoint, "big"))
+    )
+    horizon = load_boundary(store)
     rows = [] if horizon is None else [(schema.HORIZON, HORIZON.encode(horizon))]
-    first = at = first_of(store)
-    leaving = _DeletionSteps(store, horizon, may_be_retaken, ended_ms)
+    first = next_height = first_stored_height(store)
+    deletions = _DeletionSteps(store, horizon, can_reuse_ids, ended_ms)
     times_ms: list[int] = []
     size = 0
-    while at <= height and size < SEGMENT_BYTES:
-        record = _block(store, at)
-        if record.header.time_ms >= until_ms:
+    while next_height <= max_height and size < SEGMENT_BYTES:
+        record = _require_block(store, next_height)
+        if record.header.time_ms >= cutoff_ms:
             break  # block times never decrease
-        if root_of(body_ids_of(record)) != record.header.tx_root:
+        if merkle_root(get_body_ids(record)) != record.header.tx_root:
             raise OperationalError(
-                f"the transactions of block {at} are damaged, so it was not archived. Run "
+                f"the transactions of block {next_height} are damaged, so it was not archived. Run "
                 "`tallystick ledger repair`"
             )
-        outcomes = [_outcome(encoded) for encoded in record.outcomes]
+        outcomes = [_decode_outcome(encoded) for encoded in record.outcomes]
         value = _encode(record)
-        rows.append((schema.at_height(schema.BLOCK, at), value))
-        leaving.add(record, outcomes)
+        rows.append((schema.height_key(schema.BLOCK, next_height), value))
+        deletions.add_block(record, outcomes)
         times_ms.append(record.header.time_ms)
         size += len(value)
-        at += 1
-    if at == first:
+        next_height += 1
+    if next_height == first:
         return None
     span_ms = times_ms[-1] - times_ms[0]
-    return PrunableRange(final, first, at - 1, rows, leaving.end(), span_ms, size >= SEGMENT_BYTES)
+    return PrunableRange(
+        final_height,
+        first,
+        next_height - 1,
+        rows,
+        deletions.finish(),
+        span_ms,
+        size >= SEGMENT_BYTES,
+    )
 
 
-def next_windows(store: Store, genesis: Genesis) -> list[Pairs]:
+def next_window_deletions(store: Store, genesis: Genesis) -> list[Pairs]:
     """Return the next batches of deletions for replay protection entries that are obsolete because
     their blocks have been pruned.
 
     An expiry window's entries are deleted once all of its blocks are pruned. Each batch takes one
     write. Call again for any entries that remain.
     """
-    horizon, window_ms = horizon_of(store), genesis.parameters.window_ms
+    horizon, window_ms = load_boundary(store), genesis.parameters.window_ms
     if horizon is None:
         return []
-    mark = present(
+    mark = require_present(
         store.get(schema.RECORD + WINDOWS_KEY),
         "the state record that tracks expiry windows is missing",
     )
     end_ms = min(horizon.header.time_ms, WINDOWS_MARK.decode(mark).oldest_ms)
-    start_ms, number = windows_from(store)
+    start_ms, row_number = first_stored_window_row(store)
     if not start_ms:
         start_ms = window_start(genesis.created_ms, window_ms)
     steps: list[Pairs] = []
     while start_ms + window_ms <= end_ms and len(steps) < WINDOW_STEPS:
         pairs: Pairs = {}
         for _ in range(STEP_ROWS):
-            key = schema.consumed_row(start_ms, number)
+            key = schema.consumed_row_key(start_ms, row_number)
             if store.get(key) is not None:
                 pairs[key] = None
-                number += 1
+                row_number += 1
                 continue
-            start_ms, number = start_ms + window_ms, 0
+            start_ms, row_number = start_ms + window_ms, 0
             if start_ms + window_ms > end_ms:
                 break
-        pairs[schema.WINDOWS_FROM] = schema.row(start_ms, number)
+        pairs[schema.WINDOWS_FROM] = schema.pack_window_row(start_ms, row_number)
         steps.append(pairs)
     return steps
 
@@ -191,24 +203,24 @@ def prune(
     store: WritableStore,
     genesis: Genesis,
     archive: Archive,
-    progress: Progress = silent,
+    progress: Progress = ignore_progress,
     keep_ms: int = 0,
-) -> Pruned:
+) -> PruneResult:
     """Move all prunable blocks to the archive and return the result. On `OperationalError`, the
     progress made so far is kept.
     """
-    begin, files = first_of(store), 0
-    while (piece := next_prunable_range(store, genesis, keep_ms)) is not None:
-        archive.keep(piece.first, piece.last, piece.rows)
-        files += 1
-        for pairs in piece.steps:
+    initial_first, file_count = first_stored_height(store), 0
+    while (block_range := next_prunable_range(store, genesis, keep_ms)) is not None:
+        archive.write_segment(block_range.first, block_range.last, block_range.rows)
+        file_count += 1
+        for pairs in block_range.steps:
             store.write([pairs])
-        progress("archive", piece.last, 0)
-    while steps := next_windows(store, genesis):
+        progress("archive", block_range.last, 0)
+    while steps := next_window_deletions(store, genesis):
         for pairs in steps:
             store.write([pairs])
-    first = first_of(store)
-    return Pruned(first, first - begin, files)
+    first = first_stored_height(store)
+    return PruneResult(first, first - initial_first, file_count)
 
 
 class _DeletionSteps:
@@ -219,55 +231,57 @@ class _DeletionSteps:
     def __init__(
         self,
         store: Store,
-        horizon: Horizon | None,
-        may_be_retaken: Callable[[int], bool],
+        horizon: PruningBoundary | None,
+        can_reuse_ids: Callable[[int], bool],
         ended_ms: int,
     ) -> None:
         """Start at `horizon`. Carry over the held payments that did not end before `ended_ms`."""
         self._ended_ms = ended_ms
         self._carried: Pairs = {}
         self._store = store
-        self._may_be_retaken = may_be_retaken
+        self._can_reuse_ids = can_reuse_ids
         self._horizon = horizon
         self._steps: list[Pairs] = []
         self._pairs: Pairs = {}
-        self._links = [] if horizon is not None else [_link(store, 0)]
-        self._last: BlockRecord | None = None
+        self._links = [] if horizon is not None else [_require_link(store, 0)]
+        self._last_record: BlockRecord | None = None
 
-    def add(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> None:
+    def add_block(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> None:
         """Add the rows of the next block to the current batch of deletions.
 
         `outcomes` are the block's decoded transaction outcomes.
         """
         height = record.header.height
-        self._links.append(_link(self._store, height))
-        self._pairs.update(dict.fromkeys(self._rows_of(record, outcomes)))
-        self._carry_over(record, outcomes)
-        self._last = record
+        self._links.append(_require_link(self._store, height))
+        self._pairs.update(dict.fromkeys(self._iter_block_keys(record, outcomes)))
+        self._carry_over_held_payments(record, outcomes)
+        self._last_record = record
         if len(self._pairs) >= STEP_ROWS:
-            self._end_step()
+            self._finish_step()
 
-    def end(self) -> list[Pairs]:
+    def finish(self) -> list[Pairs]:
         if self._pairs:
-            self._end_step()
+            self._finish_step()
         return self._steps
 
-    def _end_step(self) -> None:
-        last = present(self._last, "pruning step contains no block")
-        self._horizon = moved(self._horizon, last.header, last.result, self._links)
+    def _finish_step(self) -> None:
+        last_record = require_present(self._last_record, "pruning step contains no block")
+        self._horizon = advance_boundary(
+            self._horizon, last_record.header, last_record.result, self._links
+        )
         self._pairs[schema.HORIZON] = HORIZON.encode(self._horizon)
         self._steps.append(self._pairs)
         self._pairs, self._links = {}, []
 
-    def _rows_of(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> Iterator[bytes]:
+    def _iter_block_keys(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> Iterator[bytes]:
         """Yield the keys of all ledger rows that belong only to this block."""
         height = record.header.height
         for table in (schema.BLOCK, schema.LINK):
-            yield schema.at_height(table, height)
-        checkpoint = schema.at_height(schema.CHECKPOINT, height)
-        if self._store.get(checkpoint) is not None:
-            yield checkpoint  # a newer one covers the same blocks
-        ours = not self._may_be_retaken(record.header.time_ms)
+            yield schema.height_key(table, height)
+        checkpoint_key = schema.height_key(schema.CHECKPOINT, height)
+        if self._store.get(checkpoint_key) is not None:
+            yield checkpoint_key  # a newer one covers the same blocks
+        owns_all_ids = not self._can_reuse_ids(record.header.time_ms)
         for outcome in outcomes:
             if outcome.cause != Cause.TRANSACTION:
                 yield schema.ENDED + outcome.digest
@@ -276,24 +290,24 @@ class _DeletionSteps:
                 yield schema.REJECTED + outcome.body_id
                 continue
             key = schema.TAKEN + outcome.account + outcome.id
-            if ours or self._took(key, height):
+            if owns_all_ids or self._is_id_indexed_at(key, height):
                 yield key
 
-    def _carry_over(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> None:
+    def _carry_over_held_payments(self, record: BlockRecord, outcomes: Sequence[Outcome]) -> None:
         """Keep the block's held payments that their payers may still look up, and delete the rows
         of those that the block ended.
         """
-        for outcome in [each for each in outcomes if each.kind == _PAYMENT]:
+        for outcome in [candidate for candidate in outcomes if candidate.kind == _PAYMENT_KIND]:
             key = schema.CARRIED + outcome.account + outcome.id
             if outcome.cause != Cause.TRANSACTION:
                 stored = self._carried[key] if key in self._carried else self._store.get(key)
                 # A later payment can have reused the id.
-                if stored and PENDING_RECORD.decode_own(stored).digest == outcome.digest:
+                if stored and PENDING_RECORD.decode_trusted(stored).digest == outcome.digest:
                     self._pairs[key] = self._carried[key] = None
             elif not (
                 outcome.final or _has_ended_before(self._store, outcome.digest, self._ended_ms)
             ):
-                held = PendingRecord(
+                pending_record = PendingRecord(
                     format=1,
                     state=int(PendingState.REVIEW),
                     digest=outcome.digest,
@@ -305,46 +319,46 @@ class _DeletionSteps:
                     capturer=NO_ACCOUNT,
                     reason=outcome.reason,
                 )
-                self._pairs[key] = self._carried[key] = PENDING_RECORD.encode(held)
+                self._pairs[key] = self._carried[key] = PENDING_RECORD.encode(pending_record)
 
-    def _took(self, key: bytes, height: int) -> bool:
+    def _is_id_indexed_at(self, key: bytes, height: int) -> bool:
         """Return whether the index entry for a payment id still points to the block being pruned. A
         later block may have reused the id.
         """
         stored = self._store.get(key)
-        return stored is not None and schema.place_in(stored, 32)[0] == height
+        return stored is not None and schema.unpack_position(stored, 32)[0] == height
 
 
-def _final(store: Store) -> int:
+def _read_final_height(store: Store) -> int:
     try:
-        return final_of(store.get(schema.FINAL))[0]
-    except Damaged as damaged:
-        raise OperationalError(f"the database record of the last final block {damaged}") from None
+        return decode_final_row(store.get(schema.FINAL))[0]
+    except Damaged as error:
+        raise OperationalError(f"the database record of the last final block {error}") from None
 
 
-def _until_ms(store: Store, genesis: Genesis, final: int, keep_ms: int) -> int:
+def _compute_cutoff_ms(store: Store, genesis: Genesis, final_height: int, keep_ms: int) -> int:
     """Return the pruning cutoff time. Only blocks older than this may be pruned."""
-    if not final:
+    if not final_height:
         return 0
-    time_ms = _block(store, final).header.time_ms
-    return min(reserved_since_ms(time_ms, genesis.parameters), time_ms - keep_ms)
+    time_ms = _require_block(store, final_height).header.time_ms
+    return min(id_reuse_cutoff_ms(time_ms, genesis.parameters), time_ms - keep_ms)
 
 
 def _has_ended_before(store: Store, digest: bytes, time_ms: int) -> bool:
-    end = store.get(schema.ENDED + digest)
-    return end is not None and schema.place_in(end, 0)[2] < time_ms
+    stored = store.get(schema.ENDED + digest)
+    return stored is not None and schema.unpack_position(stored, 0)[2] < time_ms
 
 
-def _block(store: Store, height: int) -> BlockRecord:
+def _require_block(store: Store, height: int) -> BlockRecord:
     try:
         return read_block(store, height)
-    except Damaged as damaged:
+    except Damaged as error:
         raise OperationalError(
-            f"block {height} {damaged}: run `tallystick ledger verify` for details"
+            f"block {height} {error}: run `tallystick ledger verify` for details"
         ) from None
 
 
-def _link(store: Store, height: int) -> bytes:
-    return present(
-        store.get(schema.at_height(schema.LINK, height)), "stored block has no block hash row"
+def _require_link(store: Store, height: int) -> bytes:
+    return require_present(
+        store.get(schema.height_key(schema.LINK, height)), "stored block has no block hash row"
     )

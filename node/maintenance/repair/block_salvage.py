@@ -14,9 +14,9 @@ import msgspec
 from tallystick.network.wire.errors import InvariantError
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
-from tallystick.node.core.ledger.pruning_boundary import HORIZON, Horizon, moved
+from tallystick.node.core.ledger.pruning_boundary import HORIZON, PruningBoundary, advance_boundary
 from tallystick.node.core.ports import Store
-from tallystick.node.core.sync.block_outlines import is_whole
+from tallystick.node.core.sync.block_outlines import has_all_bodies
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES, Row
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.verify.checked_reads import Damaged, read, read_block, read_horizon
@@ -24,66 +24,73 @@ from tallystick.node.maintenance.verify.checked_reads import Damaged, read, read
 _encode = msgspec.msgpack.Encoder().encode
 
 
-def archive_rest(source: Store, archive: Archive, heights: range) -> set[int]:
+def archive_intact_blocks(source: Store, archive: Archive, heights: range) -> set[int]:
     """Copy the intact blocks in a height range from a damaged ledger to the archive, and return the
     heights that were archived.
 
     `heights` must start at the ledger's first block. Blocks stored without their transactions are
     skipped.
     """
-    kept: set[int] = set()
+    archived_heights: set[int] = set()
     try:
-        for first, last, rows in _files(source, heights):
-            archive.keep(first, last, rows)
-            kept.update(range(first, last + 1))
+        for first, last, rows in _iter_segments(source, heights):
+            archive.write_segment(first, last, rows)
+            archived_heights.update(range(first, last + 1))
     except (Damaged, InvariantError):
-        return kept  # the remaining blocks cannot be chained without their hashes
-    return kept
+        return archived_heights  # the remaining blocks cannot be chained without their hashes
+    return archived_heights
 
 
-def _files(source: Store, heights: range) -> Iterator[tuple[int, int, list[Row]]]:
-    below = read_horizon(source)
-    links = [_link(source, 0)] if below is None else []
+def _iter_segments(source: Store, heights: range) -> Iterator[tuple[int, int, list[Row]]]:
+    horizon = read_horizon(source)
+    links = [_require_link(source, 0)] if horizon is None else []
     """The block hashes above the pruning boundary `below`."""
-    rows: list[Row] = _head(below)
-    begin, size = heights.start, 0
-    last: BlockRecord | None = None
+    rows: list[Row] = _build_horizon_rows(horizon)
+    first_height, size = heights.start, 0
+    last_record: BlockRecord | None = None
     """The last block added to the current file, or None if it is empty."""
-    stands = True
+    is_contiguous = True
     for height in heights:
-        record = _whole(source, height)
-        if last is not None and (record is None or size >= SEGMENT_BYTES):
-            yield begin, height - 1, rows
-            below, links = moved(below, last.header, last.result, links), []
-            rows, begin, size, last = _head(below), height, 0, None
-        links.append(_link(source, height))
+        record = _read_full_block(source, height)
+        if last_record is not None and (record is None or size >= SEGMENT_BYTES):
+            yield first_height, height - 1, rows
+            horizon, links = (
+                advance_boundary(horizon, last_record.header, last_record.result, links),
+                [],
+            )
+            rows, first_height, size, last_record = _build_horizon_rows(horizon), height, 0, None
+        links.append(_require_link(source, height))
         if record is None:
-            stands = False
-        elif not stands:
-            below, links, stands = moved(below, record.header, record.result, links), [], True
-            rows, begin = _head(below), height + 1
+            is_contiguous = False
+        elif not is_contiguous:
+            horizon, links, is_contiguous = (
+                advance_boundary(horizon, record.header, record.result, links),
+                [],
+                True,
+            )
+            rows, first_height = _build_horizon_rows(horizon), height + 1
         else:
             row = _encode(record)
-            rows.append((schema.at_height(schema.BLOCK, height), row))
-            size, last = size + len(row), record
-    if last is not None:
-        yield begin, heights.stop - 1, rows
+            rows.append((schema.height_key(schema.BLOCK, height), row))
+            size, last_record = size + len(row), record
+    if last_record is not None:
+        yield first_height, heights.stop - 1, rows
 
 
-def _head(below: Horizon | None) -> list[Row]:
-    return [] if below is None else [(schema.HORIZON, HORIZON.encode(below))]
+def _build_horizon_rows(horizon: PruningBoundary | None) -> list[Row]:
+    return [] if horizon is None else [(schema.HORIZON, HORIZON.encode(horizon))]
 
 
-def _link(source: Store, height: int) -> bytes:
-    found = read(source, schema.at_height(schema.LINK, height))
-    if found is None:
+def _require_link(source: Store, height: int) -> bytes:
+    link = read(source, schema.height_key(schema.LINK, height))
+    if link is None:
         raise Damaged(f"the block hash for height {height} is missing")
-    return found
+    return link
 
 
-def _whole(source: Store, height: int) -> BlockRecord | None:
+def _read_full_block(source: Store, height: int) -> BlockRecord | None:
     try:
         record = read_block(source, height)
     except Damaged:
         return None
-    return record if is_whole(record) else None
+    return record if has_all_bodies(record) else None

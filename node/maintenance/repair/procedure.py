@@ -13,23 +13,27 @@ from pathlib import Path
 
 from tallystick.consensus.raft.state import RECORD as RAFT_RECORD
 from tallystick.network.proofs.quorum_certificates import Verify
-from tallystick.network.wire.errors import OperationalError, Refused, present
+from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.keys import verify_vote
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.pruning_boundary import first_of, whole_from
+from tallystick.node.core.ledger.pruning_boundary import first_complete_height, first_stored_height
 from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.core.ports import Store
-from tallystick.node.core.sync.block_outlines import is_whole
+from tallystick.node.core.sync.block_outlines import has_all_bodies
 from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.data_folder import DataFolder
 from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher, SnapshotSources
 from tallystick.node.maintenance.ports import Folder, WritableStore
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks
-from tallystick.node.maintenance.prune.block_completion import LocalBlocks, fill, fill_from_members
+from tallystick.node.maintenance.prune.block_completion import (
+    LocalBlocks,
+    fill_from_validators,
+    fill_missing_transactions,
+)
 from tallystick.node.maintenance.prune.unarchive import restore_windows
-from tallystick.node.maintenance.repair.block_salvage import archive_rest
+from tallystick.node.maintenance.repair.block_salvage import archive_intact_blocks
 from tallystick.node.maintenance.repair.rebuild import AskPeers, LedgerRebuilder
 from tallystick.node.maintenance.repair.safety_state import (
     Commitments,
@@ -39,18 +43,18 @@ from tallystick.node.maintenance.repair.safety_state import (
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.checked_reads import (
     Damaged,
-    highest,
-    lowest,
+    find_highest_height,
+    find_lowest_height,
     read,
     read_block,
     read_horizon,
 )
-from tallystick.node.maintenance.verify.findings import Depth, Finding, Progress, silent
+from tallystick.node.maintenance.verify.findings import Depth, Finding, Progress, ignore_progress
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.keyring import KeyringDamaged
 from tallystick.node.storage.leveldb import REPAIR_HINT
 
-CARRIED_PER_WRITE = 256
+COMMITMENT_ROWS_PER_WRITE = 256
 """Commitment rows copied per write. A block or batch can be up to 1 MB."""
 
 
@@ -72,7 +76,7 @@ class RepairTarget:
 
 
 @dataclass(frozen=True, slots=True)
-class Repaired:
+class RepairResult:
     """The result of a repair."""
 
     findings: tuple[Finding, ...]
@@ -89,7 +93,7 @@ class Repaired:
     """Heights of blocks stored as outlines because their transactions are unavailable both locally
     and from validators.
     """
-    only_kept: tuple[int, ...] = ()
+    unarchived_heights: tuple[int, ...] = ()
     """Heights of full blocks that exist only in the damaged ledger, because the next block is
     unavailable and they could not be archived.
     """
@@ -97,15 +101,15 @@ class Repaired:
 
 async def repair(
     node: RepairTarget,
-    ask_peers: AskPeers | None,
-    progress: Progress = silent,
+    fetch_blocks: AskPeers | None,
+    progress: Progress = ignore_progress,
     *,
     rebuild: bool = False,
     give_up_held: bool = False,
     check_vote: Verify = verify_vote,
     sources: SnapshotSources | None = None,
     snapshot: bool = False,
-) -> Repaired:
+) -> RepairResult:
     """Repair the ledger in `node.folder` and return the result. The node must be stopped.
 
     `rebuild` forces a rebuild even if no damage is found. `give_up_held` continues even if payments
@@ -116,10 +120,10 @@ async def repair(
     repair cannot be completed now.
     """
     with DataFolder(node.folder, node.keys) as folder:
-        return await repair_in(
+        return await repair_locked_folder(
             folder,
             node,
-            ask_peers,
+            fetch_blocks,
             progress,
             rebuild or snapshot,
             give_up_held,
@@ -129,80 +133,86 @@ async def repair(
         )
 
 
-async def repair_in(
+async def repair_locked_folder(
     folder: Folder,
     node: RepairTarget,
-    ask_peers: AskPeers | None,
+    fetch_blocks: AskPeers | None,
     progress: Progress,
     rebuild: bool,
     give_up_held: bool,
     check_vote: Verify,
     sources: SnapshotSources | None = None,
     snapshot: bool = False,
-) -> Repaired:
+) -> RepairResult:
     """Run `repair` in a folder that the caller has already locked."""
-    aside = StagingFolder(folder, "repair")
-    if aside.ready:
-        return _result(folder, node, aside.exchange(), check_vote)
-    source = _opened(folder, node)
+    staging = StagingFolder(folder, "repair")
+    if staging.is_ready:
+        return _verify_resumed_repair(folder, node, staging.swap_ledger(), check_vote)
+    source = _open_damaged_ledger(folder, node)
     try:
         findings: tuple[Finding, ...] = ()
-        promises, floor = Commitments({}), 0
+        commitments, min_height = Commitments({}), 0
         if source is not None:
             check_network(source, node.genesis)
             report = verify(source, node.genesis, Depth.MERKLE, progress, check_vote=check_vote)
             findings = report.findings
             if not (findings or rebuild):
-                aside.drop()
-                root, without = report.state_root, _without_transactions(source)
-                return Repaired((), report.height, report.link, root, False, (), None, (), without)
-            floor = highest(source, report.height)
-            if node.member and node.genesis.engine == "raft":
-                floor = max(floor, _final_in_record(source))
-            if node.member:
-                promises = recover_commitments(
-                    source, node.genesis.engine, floor, node.guard_record
+                staging.delete()
+                root, outline_heights = report.state_root, _find_outline_heights(source)
+                return RepairResult(
+                    (), report.height, report.link, root, False, (), None, (), outline_heights
                 )
-        if promises.lost_batches and not give_up_held:
+            min_height = find_highest_height(source, report.height)
+            if node.member and node.genesis.engine == "raft":
+                min_height = max(min_height, _read_raft_final_height(source))
+            if node.member:
+                commitments = recover_commitments(
+                    source, node.genesis.engine, min_height, node.guard_record
+                )
+        if commitments.lost_batches and not give_up_held:
             raise OperationalError(
-                f"{promises.lost_batches[0]}. Repairing the ledger would discard this node's "
+                f"{commitments.lost_batches[0]}. Repairing the ledger would discard this node's "
                 "copies of these payments, which it had promised to store. Nothing was "
                 "changed. To repair anyway, add --give-up-held: f other validators also store "
                 "each payment (f is the number of faulty validators tolerated)"
             )
-        own, came = LocalBlocks(source, _archived(node)), []
+        local_blocks, fetched_heights = LocalBlocks(source, _open_archived_blocks(node)), []
         if sources is not None and (snapshot or _lacks_blocks(source)):
-            came = await _begin_from_snapshot(aside, own, node, sources, progress, check_vote)
-        target = aside.open()
+            fetched_heights = await _initialize_from_snapshot(
+                staging, local_blocks, node, sources, progress, check_vote
+            )
+        target = staging.open()
         try:
-            rebuilding = LedgerRebuilder(node.genesis, source, target, ask_peers, check_vote, own)
-            ledger = await rebuilding.run(floor, progress)
-            _carry_over(promises, floor, ledger, target)
+            rebuilder = LedgerRebuilder(
+                node.genesis, source, target, fetch_blocks, check_vote, local_blocks
+            )
+            ledger = await rebuilder.run(min_height, progress)
+            _copy_commitments(commitments, min_height, ledger, target)
             _verify_rebuilt(target, node, progress, check_vote)
-            without = _without_transactions(target)
-            only_kept = _only_in(source, target, node.archive)
+            outline_heights = _find_outline_heights(target)
+            unarchived_heights = _salvage_old_blocks(source, target, node.archive)
         finally:
             target.close()
     finally:
         if source is not None:
             source.close()
-    aside.set_ready()
-    kept = aside.exchange()
-    return Repaired(
+    staging.mark_ready()
+    old_ledger_path = staging.swap_ledger()
+    return RepairResult(
         findings,
         ledger.height,
         ledger.link,
         ledger.state.root,
         True,
-        (*came, *rebuilding.fetched),
-        kept,
-        promises.lost_batches,
-        without,
-        only_kept,
+        (*fetched_heights, *rebuilder.fetched),
+        old_ledger_path,
+        commitments.lost_batches,
+        outline_heights,
+        unarchived_heights,
     )
 
 
-def _opened(folder: Folder, node: RepairTarget) -> WritableStore | None:
+def _open_damaged_ledger(folder: Folder, node: RepairTarget) -> WritableStore | None:
     """Open the damaged ledger. If that fails, return None for a node that has never voted, and
     raise an error for any other node, because its record of votes would be lost.
     """
@@ -218,16 +228,16 @@ def _opened(folder: Folder, node: RepairTarget) -> WritableStore | None:
         raise VoteRecordLost(str(error).removesuffix(REPAIR_HINT)) from None
 
 
-def _archived(node: RepairTarget) -> ArchivedBlocks | None:
+def _open_archived_blocks(node: RepairTarget) -> ArchivedBlocks | None:
     """Return the node's archived blocks, or None if it has no archive folder."""
     if node.archive is None or not node.archive.folder.is_dir():
         return None
     return ArchivedBlocks(node.archive)
 
 
-async def _begin_from_snapshot(
-    aside: StagingFolder,
-    own: LocalBlocks,
+async def _initialize_from_snapshot(
+    staging: StagingFolder,
+    local_blocks: LocalBlocks,
     node: RepairTarget,
     sources: SnapshotSources,
     progress: Progress,
@@ -239,46 +249,51 @@ async def _begin_from_snapshot(
     If no validator supplies a snapshot but the archive reaches back to genesis, the ledger is left
     empty for re-execution.
     """
-    target = aside.open()
+    target = staging.open()
     try:
-        return await _from_snapshot(
-            SnapshotFetcher(node.genesis, target, sources, progress, check_vote, own=own)
+        return await _download_snapshot(
+            SnapshotFetcher(node.genesis, target, sources, progress, check_vote, own=local_blocks)
         )
     except OperationalError:
-        if not own.reaches_genesis:
+        if not local_blocks.reaches_genesis:
             raise
     finally:
         target.close()
-    aside.drop()
+    staging.delete()
     return []
 
 
-async def _from_snapshot(fetcher: SnapshotFetcher) -> list[int]:
+async def _download_snapshot(fetcher: SnapshotFetcher) -> list[int]:
     """Download a snapshot and complete its blocks with transactions from local storage or
     validators. Return the heights that validators supplied.
     """
-    target, own = fetcher.target, present(fetcher.own, "repair has no local block source")
+    target, local_blocks = (
+        fetcher.target,
+        require_present(fetcher.own, "repair has no local block source"),
+    )
     try:
         if not await fetcher.run():
             return []
-        came: list[int] = []
-        if fill(target, own.find, fetcher.progress):
-            came = await fill_from_members(target, fetcher.sources, fetcher.progress)
+        fetched_heights: list[int] = []
+        if fill_missing_transactions(target, local_blocks.find_records, fetcher.progress):
+            fetched_heights = await fill_from_validators(target, fetcher.sources, fetcher.progress)
         restore_windows(target, fetcher.genesis)
-    except (Refused, Damaged) as fault:
+    except (Refused, Damaged) as error:
         raise OperationalError(
-            f"previously downloaded data is damaged ({fault}): remove the `repair` folder next "
+            f"previously downloaded data is damaged ({error}): remove the `repair` folder next "
             "to the ledger and run the command again"
         ) from None
-    return came
+    return fetched_heights
 
 
-def _without_transactions(target: Store) -> tuple[int, ...]:
-    heights = range(first_of(target), whole_from(target))
-    return tuple([height for height in heights if not is_whole(read_block(target, height))])
+def _find_outline_heights(target: Store) -> tuple[int, ...]:
+    heights = range(first_stored_height(target), first_complete_height(target))
+    return tuple([height for height in heights if not has_all_bodies(read_block(target, height))])
 
 
-def _only_in(source: Store | None, target: Store, archive: Archive | None) -> tuple[int, ...]:
+def _salvage_old_blocks(
+    source: Store | None, target: Store, archive: Archive | None
+) -> tuple[int, ...]:
     """Archive the damaged ledger's blocks that are older than the rebuilt ledger's first block.
     Return the heights of the intact blocks that could not be archived.
 
@@ -286,21 +301,23 @@ def _only_in(source: Store | None, target: Store, archive: Archive | None) -> tu
     """
     if source is None:
         return ()
-    found: list[int] = []
-    heights = range(lowest(source), first_of(target))
+    unarchived: list[int] = []
+    heights = range(find_lowest_height(source), first_stored_height(target))
     archived = (
-        set[int]() if archive is None or not heights else archive_rest(source, archive, heights)
+        set[int]()
+        if archive is None or not heights
+        else archive_intact_blocks(source, archive, heights)
     )
     for height in heights:
         if height in archived:
             continue
         with suppress(Damaged):
-            if is_whole(read_block(source, height)):
-                found.append(height)
-    return tuple(found)
+            if has_all_bodies(read_block(source, height)):
+                unarchived.append(height)
+    return tuple(unarchived)
 
 
-def _final_in_record(source: Store) -> int:
+def _read_raft_final_height(source: Store) -> int:
     """Return the last final height according to this validator's saved Raft state. The repaired
     ledger must reach that height before the node votes again.
 
@@ -320,25 +337,27 @@ def _lacks_blocks(source: Store | None) -> bool:
     try:
         if source is None or read_horizon(source) is not None:
             return source is not None
-        return (read(source, schema.WHOLE_FROM) or b"") > (1).to_bytes(8, "big")
+        return (read(source, schema.COMPLETE_FROM) or b"") > (1).to_bytes(8, "big")
     except Damaged:
         return True
 
 
-def _carry_over(promises: Commitments, floor: int, ledger: Ledger, target: WritableStore) -> None:
+def _copy_commitments(
+    commitments: Commitments, min_height: int, ledger: Ledger, target: WritableStore
+) -> None:
     """Copy the node's record of its votes, and the payments that it stores for other nodes, into
     the repaired ledger.
 
-    `floor` is the damaged ledger's last height. As in normal operation, the consensus record is
-    dropped if the epoch has changed. Peers may have supplied the block that ends the epoch, and a
-    view number has no meaning in the next validator set.
+    `min_height` is the damaged ledger's last height. As in normal operation, the consensus record
+    is dropped if the epoch has changed. Peers may have supplied the block that ends the epoch, and
+    a view number has no meaning in the next validator set.
     """
-    held, epoch = promises.rows, ledger.members.epoch
-    if epoch and ledger.step_to(epoch).header.height > floor:
-        held = {key: row for key, row in held.items() if key != schema.ENGINE}
-    rows = sorted(held.items())
-    for at in range(0, len(rows), CARRIED_PER_WRITE):
-        target.write([dict(rows[at : at + CARRIED_PER_WRITE])])
+    commitment_rows, epoch = commitments.rows, ledger.members.epoch
+    if epoch and ledger.get_epoch_step(epoch).header.height > min_height:
+        commitment_rows = {key: row for key, row in commitment_rows.items() if key != schema.ENGINE}
+    rows = sorted(commitment_rows.items())
+    for start in range(0, len(rows), COMMITMENT_ROWS_PER_WRITE):
+        target.write([dict(rows[start : start + COMMITMENT_ROWS_PER_WRITE])])
 
 
 def _verify_rebuilt(
@@ -352,7 +371,9 @@ def _verify_rebuilt(
         )
 
 
-def _result(folder: Folder, node: RepairTarget, kept: Path | None, check_vote: Verify) -> Repaired:
+def _verify_resumed_repair(
+    folder: Folder, node: RepairTarget, old_ledger_path: Path | None, check_vote: Verify
+) -> RepairResult:
     """Verify the new ledger after finishing an interrupted repair, and return the repair's
     result.
     """
@@ -361,6 +382,13 @@ def _result(folder: Folder, node: RepairTarget, kept: Path | None, check_vote: V
         report = verify(store, node.genesis, Depth.MERKLE, check_vote=check_vote)
     finally:
         store.close()
-    return Repaired(
-        report.findings, report.height, report.link, report.state_root, True, (), kept, ()
+    return RepairResult(
+        report.findings,
+        report.height,
+        report.link,
+        report.state_root,
+        True,
+        (),
+        old_ledger_path,
+        (),
     )

@@ -18,17 +18,17 @@ from tallystick.network.wire.ids import Height
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.pruning_boundary import whole_from
+from tallystick.node.core.ledger.pruning_boundary import first_complete_height
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.messages import Blocks, FinalBlock
 from tallystick.node.core.ports import Store
-from tallystick.node.core.sync.block_outlines import is_whole
-from tallystick.node.core.sync.catch_up import RUN_BYTES_MAX, CatchUp
+from tallystick.node.core.sync.block_outlines import has_all_bodies
+from tallystick.node.core.sync.catch_up import RANGE_BYTES_MAX, CatchUp
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.block_completion import LocalBlocks
-from tallystick.node.maintenance.verify.findings import Progress, silent
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 
-ANSWERS_MAX = 12
+REQUEST_ATTEMPTS_MAX = 12
 """Failed requests for one height after which the repair gives up: three for each of four
 validators.
 """
@@ -48,94 +48,94 @@ class LedgerRebuilder:
     genesis: Genesis
     source: Store | None
     target: WritableStore
-    ask_peers: AskPeers | None = None
+    request_blocks: AskPeers | None = None
     verify: Verify = verify_vote
     own: LocalBlocks | None = None
     """All local sources of blocks, or None to use only `source`."""
     fetched: list[int] = field(default_factory=list)
     """Heights of the blocks that came from peers."""
 
-    async def run(self, floor: int, progress: Progress = silent) -> Ledger:
+    async def run(self, floor: int, progress: Progress = ignore_progress) -> Ledger:
         """Rebuild the ledger to at least height `floor` and return it.
 
         Raises `OperationalError` if a block is unavailable, and `InvariantError` if executing a
         certified block gives a different result.
         """
         ledger = Ledger(self.genesis, self.target)
-        self._keep(ledger)
+        self._write_rows(ledger)
         catch_up = CatchUp(ledger, self.verify)
         check = BodyChecker(self.genesis).check
         while ledger.height < floor:
-            first = ledger.height + 1
-            bodies = self._from_disk(catch_up, first)
+            first_height = ledger.height + 1
+            bodies = self._read_local_blocks(catch_up, first_height)
             if bodies is None:
-                bodies = await self._from_peers(catch_up, first)
+                bodies = await self._fetch_peer_blocks(catch_up, first_height)
                 catch_up.on_checked(tuple([check(raw) for raw in bodies]))
-                self.fetched.extend(range(first, ledger.height + 1))
+                self.fetched.extend(range(first_height, ledger.height + 1))
             else:
                 catch_up.on_checked(tuple([check(raw) for raw in bodies]))
-            self._keep(ledger)
+            self._write_rows(ledger)
             progress("rebuild", ledger.height, floor)
         return ledger
 
-    def _keep(self, ledger: Ledger) -> None:
+    def _write_rows(self, ledger: Ledger) -> None:
         pairs = ledger.rows.drain()
         if pairs:
             self.target.write([pairs])
 
-    def _from_disk(self, catch_up: CatchUp, first: int) -> tuple[bytes, ...] | None:
-        own = self.own or LocalBlocks(self.source, None)
-        return catch_up.on_blocks(local_block_range(own, first))
+    def _read_local_blocks(self, catch_up: CatchUp, first_height: int) -> tuple[bytes, ...] | None:
+        local_blocks = self.own or LocalBlocks(self.source, None)
+        return catch_up.on_blocks(read_local_block_range(local_blocks, first_height))
 
-    async def _from_peers(self, catch_up: CatchUp, first: int) -> tuple[bytes, ...]:
-        if self.ask_peers is not None:
-            for _ in range(ANSWERS_MAX):
-                answer = await self.ask_peers(first)
-                bodies = catch_up.on_blocks(answer) if answer is not None else None
+    async def _fetch_peer_blocks(self, catch_up: CatchUp, first_height: int) -> tuple[bytes, ...]:
+        if self.request_blocks is not None:
+            for _ in range(REQUEST_ATTEMPTS_MAX):
+                response = await self.request_blocks(first_height)
+                bodies = catch_up.on_blocks(response) if response is not None else None
                 if bodies is not None:
                     return bodies
         raise OperationalError(
-            f"block {first}, or a later block needed for its certificate, is damaged or "
+            f"block {first_height}, or a later block needed for its certificate, is damaged or "
             "missing, and no peer supplied it. Progress has been saved; run the command again "
-            f"when you can reach a validator{self._below(first)}"
+            f"when you can reach a validator{self._format_snapshot_hint(first_height)}"
         )
 
-    def _below(self, height: int) -> str:
+    def _format_snapshot_hint(self, height: int) -> str:
         """Return a hint for the error message about a missing block, suggesting a repair from a
         snapshot.
 
         The hint is empty unless the block is older than the damaged ledger's first full block.
         """
         try:
-            first = 1 if self.source is None else whole_from(self.source)
+            first_height = 1 if self.source is None else first_complete_height(self.source)
         except OperationalError:
-            first = 1
-        if height >= first:
+            first_height = 1
+        if height >= first_height:
             return ""
         return (
             f" that has full blocks from {height} on ({RejectReason.BELOW_SNAPSHOT.code}: this "
-            f"ledger has none below {first}). Alternatively, use --from-snapshot"
+            f"ledger has none below {first_height}). Alternatively, use --from-snapshot"
         )
 
 
-def local_block_range(own: LocalBlocks, first: int) -> Blocks:
+def read_local_block_range(local_blocks: LocalBlocks, first_height: int) -> Blocks:
     """Read a verifiable range of blocks from the node's own ledger or archive. The range is empty
     if any of its blocks is unreadable or lacks its transactions.
 
-    It runs from `first` to the next block that has its own quorum certificate and never further, so
-    that each block keeps its original certificate.
+    It runs from `first_height` to the next block that has its own quorum certificate and never
+    further, so that each block keeps its original certificate.
     """
     blocks: list[FinalBlock] = []
     size = 0
     while len(blocks) < 2 * bounds.CATCH_UP_BLOCKS_MAX:
-        height = first + len(blocks)
-        record = next(filter(is_whole, own.find(height)), None)
+        height = first_height + len(blocks)
+        record = next(filter(has_all_bodies, local_blocks.find_records(height)), None)
         if record is None:
             break  # damaged or only an outline, so fetch it from a peer
         size += 300 + sum(map(len, record.bodies)) + 3 * len(record.bodies)
-        if size > RUN_BYTES_MAX:
+        if size > RANGE_BYTES_MAX:
             break
         blocks.append(FinalBlock(record.header, record.result, record.bodies))
         if record.certificate.height == height:
-            return Blocks(first, Height(height), tuple(blocks), record.certificate)
-    return Blocks(first, Height(0), (), None)
+            return Blocks(first_height, Height(height), tuple(blocks), record.certificate)
+    return Blocks(first_height, Height(0), (), None)

@@ -17,7 +17,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.verify.checked_reads import Damaged, read
-from tallystick.node.maintenance.verify.row_checks import row_fault
+from tallystick.node.maintenance.verify.row_checks import find_row_error
 
 SPARE_ID_ADVICE = (
     "A validator that may have lost a vote must not vote again under the same id, and no "
@@ -32,8 +32,8 @@ class VoteRecordLost(OperationalError):
     used again.
     """
 
-    def __init__(self, what: str) -> None:
-        super().__init__(f"{what}. {SPARE_ID_ADVICE}.")
+    def __init__(self, detail: str) -> None:
+        super().__init__(f"{detail}. {SPARE_ID_ADVICE}.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,59 +55,59 @@ def recover_commitments(
     """Read the node's votes and the payments that it stores for other nodes from a damaged
     database, so that a repair preserves them.
 
-    `height` is the last final height; only blocks above it are kept. `guard_record` comes from the
-    double-sign guard file, and is None if the key never signed. Raises `VoteRecordLost` if a row is
-    damaged or the guard is ahead of the database.
+    `height` is the last final height; only blocks above it are kept. `read_guard_record` comes from
+    the double-sign guard file, and is None if the key never signed. Raises `VoteRecordLost` if a
+    row is damaged or the guard is ahead of the database.
     """
     rows: dict[bytes, bytes] = {}
     for key, name in ((schema.GUARD, "guard"), (schema.ENGINE, "consensus")):
         try:
             value = read(store, key)
-        except Damaged as damaged:
-            raise VoteRecordLost(f"the database's {name} record is damaged: {damaged}") from None
+        except Damaged as error:
+            raise VoteRecordLost(f"the database's {name} record is damaged: {error}") from None
         if value is None:
             continue
-        if (fault := row_fault(key, value, engine)) is not None:
-            raise VoteRecordLost(f"the database's {name} record is damaged: it {fault}")
+        if (row_error := find_row_error(key, value, engine)) is not None:
+            raise VoteRecordLost(f"the database's {name} record is damaged: it {row_error}")
         rows[key] = value
-    if _sequence(guard_record) > _sequence(rows.get(schema.GUARD)):
+    if _read_guard_sequence(guard_record) > _read_guard_sequence(rows.get(schema.GUARD)):
         raise VoteRecordLost(
             "the double-sign guard is ahead of the database: it records votes that the database "
             "has lost"
         )
-    rows.update(_pending(store, engine, height))
-    batches, lost = _readable(store, schema.BATCH, "stored payments", engine)
-    evidence, _ = _readable(store, schema.EVIDENCE, "evidence", engine)
-    checkpoints, _ = _readable(store, schema.CHECKPOINT, "checkpoints", engine)
+    rows.update(_read_pending_blocks(store, engine, height))
+    batches, lost_batches = _read_intact_rows(store, schema.BATCH, "stored payments", engine)
+    evidence, _ = _read_intact_rows(store, schema.EVIDENCE, "evidence", engine)
+    checkpoints, _ = _read_intact_rows(store, schema.CHECKPOINT, "checkpoints", engine)
     return Commitments(
-        rows | batches | evidence | checkpoints | _checkpoint_rows(store, engine), lost
+        rows | batches | evidence | checkpoints | _read_checkpoint_rows(store, engine), lost_batches
     )
 
 
-def _checkpoint_rows(store: Store, engine: EngineName) -> dict[bytes, bytes]:
+def _read_checkpoint_rows(store: Store, engine: EngineName) -> dict[bytes, bytes]:
     """Return the node's readable checkpoint rows. Losing one is safe, because checkpoints are
     derived from the ledger and cannot conflict.
     """
     rows: dict[bytes, bytes] = {}
-    for key in (schema.CHECKPOINT_SAID, schema.CHECKPOINT_NEWEST):
+    for key in (schema.CHECKPOINT_SHARE, schema.CHECKPOINT_NEWEST):
         try:
             value = read(store, key)
         except Damaged:
             continue
-        if value is not None and row_fault(key, value, engine) is None:
+        if value is not None and find_row_error(key, value, engine) is None:
             rows[key] = value
     return rows
 
 
-def _pending(store: Store, engine: EngineName, height: int) -> dict[bytes, bytes]:
+def _read_pending_blocks(store: Store, engine: EngineName, height: int) -> dict[bytes, bytes]:
     """Return the stored blocks above the last final block for which this node has voted."""
     rows: dict[bytes, bytes] = {}
     try:
         for key, value in store.scan(schema.PENDING):
-            if (fault := row_fault(key, value, engine)) is not None:
+            if (row_error := find_row_error(key, value, engine)) is not None:
                 raise VoteRecordLost(
                     f"pending block {key[1:].hex()}, which this node saved in order to vote on "
-                    f"it, is damaged: it {fault}"
+                    f"it, is damaged: it {row_error}"
                 )
             if BLOCK_DATA.decode(value).header.height > height:
                 rows[key] = value
@@ -120,30 +120,30 @@ def _pending(store: Store, engine: EngineName, height: int) -> dict[bytes, bytes
     return rows
 
 
-def _readable(
+def _read_intact_rows(
     store: Store, table: bytes, name: str, engine: EngineName
 ) -> tuple[dict[bytes, bytes], tuple[str, ...]]:
     """Return the readable rows of a table, and a message for each unreadable row."""
     rows: dict[bytes, bytes] = {}
-    lost: list[str] = []
+    errors: list[str] = []
     try:
         for key, value in store.scan(table):
-            fault = row_fault(key, value, engine)
-            if fault is None:
+            row_error = find_row_error(key, value, engine)
+            if row_error is None:
                 rows[key] = value
             else:
-                lost.append(f"a row of {name}, {key[1:].hex()}: {fault}")
+                errors.append(f"a row of {name}, {key[1:].hex()}: {row_error}")
     except OperationalError as error:
-        lost.append(f"{name} cannot be read: {error}")
-    return rows, tuple(lost)
+        errors.append(f"{name} cannot be read: {error}")
+    return rows, tuple(errors)
 
 
-def _sequence(record: bytes | None) -> int:
+def _read_guard_sequence(record: bytes | None) -> int:
     if record is None:
         return 0
     try:
         return GUARD_RECORD.decode(record).sequence
-    except Refused as refused:
+    except Refused as error:
         raise VoteRecordLost(
-            f"cannot decode the double-sign guard record: {refused.detail}"
+            f"cannot decode the double-sign guard record: {error.detail}"
         ) from None

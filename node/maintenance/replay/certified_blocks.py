@@ -4,15 +4,15 @@ A stored block may carry the certificate of a later block, so a few blocks are h
 verifier needs no state and executes nothing.
 """
 
-from tallystick.network.proofs.merkle import root_of
+from tallystick.network.proofs.merkle import merkle_root
 from tallystick.network.proofs.quorum_certificates import Certificate
-from tallystick.network.wire.blocks import NO_CHANGE, link_of
+from tallystick.network.wire.blocks import NO_CHANGE, compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.transactions.codec import body_ids
 from tallystick.node.core.ledger.block_record import BlockRecord
-from tallystick.node.maintenance.prune.archive_check import ABOVE_MAX
-from tallystick.node.maintenance.replay.problems import Kind, Problem, ProblemFound
+from tallystick.node.maintenance.prune.archive_check import CERTIFICATE_DISTANCE_MAX
+from tallystick.node.maintenance.replay.problems import Problem, ProblemFound, ProblemKind
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 
@@ -26,8 +26,8 @@ class CertifiedChain:
     def __init__(self, epochs: Epochs, height: int, link: bytes) -> None:
         """Start after the block with this height and hash."""
         self._epochs, self._height, self._link = epochs, height, link
-        self._held: list[tuple[str, BlockRecord]] = []
-        self._verified: Certificate | None = None
+        self._uncertified: list[tuple[str, BlockRecord]] = []
+        self._last_verified_certificate: Certificate | None = None
 
     def add(self, source: str, record: BlockRecord) -> list[tuple[str, BlockRecord]]:
         """Verify the next block, and return the blocks that are now certified with their sources.
@@ -35,51 +35,57 @@ class CertifiedChain:
         Raises `ProblemFound` if the block, its contents or its certificate are not authentic.
         """
         header, height = record.header, self._height + 1
-        link, certificate = link_of(header, record.result), record.certificate
+        link, certificate = compute_link(header, record.result), record.certificate
         if header.height != height:
-            raise _bad_block(height, f"is replaced by block {header.height}", source)
+            raise _bad_block_error(height, f"is replaced by block {header.height}", source)
         self._check_certificate(height, source, record)
         is_certified = certificate.height == height
         if is_certified and certificate.link != link:
-            raise _bad_block(height, "is not the block that its certificate is for", source)
+            raise _bad_block_error(height, "is not the block that its certificate is for", source)
         if header.parent_link != self._link:
-            if self._held and is_certified:
-                what = f"is not the parent of the certified block {height}"
-                raise _bad_block(height - 1, what, self._held[-1][0])
-            raise _bad_block(height, f"does not follow the stored block {height - 1}", source)
-        if root_of(body_ids(list(record.bodies))) != header.tx_root:
-            raise _bad_block(height, "has transactions that do not match its header", source)
-        if root_of(leaf_hashes(list(record.outcomes))) != record.result.receipts_root:
-            raise _bad_block(height, "has outcomes that do not match its receipts root", source)
+            if self._uncertified and is_certified:
+                message = f"is not the parent of the certified block {height}"
+                raise _bad_block_error(height - 1, message, self._uncertified[-1][0])
+            raise _bad_block_error(height, f"does not follow the stored block {height - 1}", source)
+        if merkle_root(body_ids(list(record.bodies))) != header.tx_root:
+            raise _bad_block_error(height, "has transactions that do not match its header", source)
+        if merkle_root(leaf_hashes(list(record.outcomes))) != record.result.receipts_root:
+            raise _bad_block_error(
+                height, "has outcomes that do not match its receipts root", source
+            )
         self._height, self._link = height, link
-        self._held.append((source, record))
-        due = [each.certificate for _, each in self._held if each.certificate.height == height]
-        if any(each.link != link for each in due):
-            raise _bad_block(height, "is not the block that its certificate is for", source)
-        if not due:
+        self._uncertified.append((source, record))
+        covering_certificates = [
+            held_record.certificate
+            for _, held_record in self._uncertified
+            if held_record.certificate.height == height
+        ]
+        if any(candidate.link != link for candidate in covering_certificates):
+            raise _bad_block_error(height, "is not the block that its certificate is for", source)
+        if not covering_certificates:
             return []
-        released, self._held = self._held, []
+        released, self._uncertified = self._uncertified, []
         return released
 
     def _check_certificate(self, height: int, source: str, record: BlockRecord) -> None:
-        certificate, fault = record.certificate, None
-        ahead_max = ABOVE_MAX if record.result.next_epoch == NO_CHANGE else 0
+        certificate, reason = record.certificate, None
+        ahead_max = CERTIFICATE_DISTANCE_MAX if record.result.next_epoch == NO_CHANGE else 0
         if not certificate.commits:
-            fault = "it has prepare votes instead of commit votes"
+            reason = "it has prepare votes instead of commit votes"
         elif not height <= certificate.height <= height + ahead_max:
-            fault = f"it is for block {certificate.height}"
+            reason = f"it is for block {certificate.height}"
         elif certificate.epoch != record.header.epoch:
-            fault = f"it is for epoch {certificate.epoch}, not {record.header.epoch}"
-        elif certificate != self._verified:
+            reason = f"it is for epoch {certificate.epoch}, not {record.header.epoch}"
+        elif certificate != self._last_verified_certificate:
             try:
                 self._epochs.check(certificate)
-            except Refused as refused:
-                fault = refused.detail
-        if fault is not None:
-            what = f"block {height} has an invalid certificate: {fault}"
-            raise ProblemFound(Problem(Kind.BAD_CERTIFICATE, height, what, source))
-        self._verified = certificate
+            except Refused as error:
+                reason = error.detail
+        if reason is not None:
+            message = f"block {height} has an invalid certificate: {reason}"
+            raise ProblemFound(Problem(ProblemKind.BAD_CERTIFICATE, height, message, source))
+        self._last_verified_certificate = certificate
 
 
-def _bad_block(height: int, what: str, source: str) -> ProblemFound:
-    return ProblemFound(Problem(Kind.BAD_BLOCK, height, f"block {height} {what}", source))
+def _bad_block_error(height: int, detail: str, source: str) -> ProblemFound:
+    return ProblemFound(Problem(ProblemKind.BAD_BLOCK, height, f"block {height} {detail}", source))

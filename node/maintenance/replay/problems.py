@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 
-class Kind(StrEnum):
+class ProblemKind(StrEnum):
     """The kind of a problem. The values appear in JSON reports."""
 
     MISSING_BLOCKS = "missing_blocks"
@@ -21,7 +21,7 @@ class Kind(StrEnum):
 class Problem:
     """A problem at one block height."""
 
-    kind: Kind
+    kind: ProblemKind
     height: int
     what: str
     source: str = ""

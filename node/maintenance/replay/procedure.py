@@ -13,10 +13,10 @@ from enum import StrEnum
 from functools import partial
 from pathlib import Path
 
-from tallystick.network.wire.errors import OperationalError, present
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.node.maintenance.replay.history import History
-from tallystick.node.maintenance.replay.problems import Kind, Problem
-from tallystick.node.maintenance.replay.segment import Position
+from tallystick.node.maintenance.replay.problems import Problem, ProblemKind
+from tallystick.node.maintenance.replay.segment import ReplayPosition
 from tallystick.node.maintenance.replay.segment_feed import (
     Segment,
     SegmentFeed,
@@ -33,9 +33,9 @@ from tallystick.node.maintenance.replay.workers import (
 from tallystick.node.maintenance.verify.findings import (
     EXIT_DAMAGED,
     EXIT_DIVERGED,
-    EXIT_SOUND,
+    EXIT_OK,
     Progress,
-    silent,
+    ignore_progress,
 )
 
 
@@ -54,23 +54,23 @@ class Status(StrEnum):
 class ReplayReport:
     """The result of a replay."""
 
-    segments: tuple[tuple[Segment, Status, Position], ...]
+    segments: tuple[tuple[Segment, Status, ReplayPosition], ...]
     problems: tuple[Problem, ...]
     workers: int
     workers_lost: int
     snapshots_written: tuple[Path, ...]
 
     @property
-    def verified(self) -> Position:
+    def verified(self) -> ReplayPosition:
         """The last block up to which the history is verified without a gap."""
         failed = [position for _, status, position in self.segments if status is Status.FAILED]
         return failed[0] if failed else self.segments[-1][2]
 
     @property
     def exit_code(self) -> int:
-        if any(problem.kind is Kind.DIVERGED for problem in self.problems):
+        if any(problem.kind is ProblemKind.DIVERGED for problem in self.problems):
             return EXIT_DIVERGED
-        return EXIT_DAMAGED if self.problems else EXIT_SOUND
+        return EXIT_DAMAGED if self.problems else EXIT_OK
 
 
 @dataclass(slots=True)
@@ -85,49 +85,65 @@ class ParallelReplay:
     last: int | None = None
     """The default is the highest block that any source claims."""
     output: SnapshotOutput | None = None
-    progress: Progress = silent
+    progress: Progress = ignore_progress
     on_event: Callable[[str], None] = lambda message: None
     """Receives a message whenever a segment starts or loses its worker."""
     _results: dict[Segment, SegmentResult] = field(default_factory=dict)
-    _wrong: dict[State, list[Problem]] = field(default_factory=dict)
-    _executed: dict[Segment, int] = field(default_factory=dict)
-    _blocks: int = 0
-    _lost: int = 0
+    _wrong_states: dict[State, list[Problem]] = field(default_factory=dict)
+    _executed_blocks: dict[Segment, int] = field(default_factory=dict)
+    _total_blocks: int = 0
+    _workers_lost: int = 0
 
     async def run(self) -> ReplayReport:
         """Run the replay. Raises `OperationalError` if it cannot be completed, as opposed to
         finding problems in the sources.
         """
-        plan = self._plan()
-        size = min(self.workers, len(plan))
-        pool = WorkerPool(self.connect, size)
+        plan = self._plan_segments()
+        pool_size = min(self.workers, len(plan))
+        pool = WorkerPool(self.connect, pool_size)
         try:
             while True:
-                due = self._longest_first([each for each in plan if each not in self._results])
-                self._blocks += sum(segment.last - segment.first + 1 for segment in due)
-                await asyncio.gather(*(self._execute(pool, segment) for segment in due))
-                self._note_wrong_states(plan)
-                executed, plan = plan, self._plan()
-                if plan == executed:
+                pending_segments = self._sort_longest_first(
+                    [candidate for candidate in plan if candidate not in self._results]
+                )
+                self._total_blocks += sum(
+                    segment.last - segment.first + 1 for segment in pending_segments
+                )
+                await asyncio.gather(
+                    *(self._execute_segment(pool, segment) for segment in pending_segments)
+                )
+                self._record_wrong_states(plan)
+                previous_plan, plan = plan, self._plan_segments()
+                if plan == previous_plan:
                     break
         finally:
             pool.close()
-        segments = tuple(self._statuses(plan))
-        problems = [each for found in self._wrong.values() for each in found]
+        segments = tuple(self._iter_statuses(plan))
+        problems = [
+            state_problem
+            for state_problems in self._wrong_states.values()
+            for state_problem in state_problems
+        ]
         problems += [position.problem for _, _, position in segments if position.problem]
         problems.sort(key=lambda problem: problem.height)
-        written = {path for segment in plan for path in self._results[segment].written}
-        for path in {path for each in self._results.values() for path in each.written} - written:
+        written_paths = {path for segment in plan for path in self._results[segment].written}
+        for path in {
+            path for result in self._results.values() for path in result.written
+        } - written_paths:
             shutil.rmtree(path, ignore_errors=True)  # it may derive from a wrong state
-        return ReplayReport(segments, tuple(problems), size, self._lost, tuple(sorted(written)))
+        return ReplayReport(
+            segments, tuple(problems), pool_size, self._workers_lost, tuple(sorted(written_paths))
+        )
 
-    def _plan(self) -> list[Segment]:
+    def _plan_segments(self) -> list[Segment]:
         last = self.last or self.history.height
         if not last:
             raise OperationalError("the sources contain no blocks")
         if self.first > last:
             raise OperationalError(f"--from is {self.first}, but the last block is {last}")
-        usable = [each for each in self.history.states if each not in self._wrong]
+        usable = [
+            candidate for candidate in self.history.states if candidate not in self._wrong_states
+        ]
         starts: dict[int, State | None] = {0: None}
         for state in usable:
             if state.height < last:
@@ -135,20 +151,30 @@ class ParallelReplay:
         lowest = max(height for height in starts if height < self.first)
         heights = sorted(height for height in starts if height >= lowest)
         ends = [*heights[1:], last]
-        return [Segment(starts[at], end) for at, end in zip(heights, ends, strict=True)]
+        return [
+            Segment(starts[start_height], end)
+            for start_height, end in zip(heights, ends, strict=True)
+        ]
 
-    def _longest_first(self, segments: list[Segment]) -> list[Segment]:
+    def _sort_longest_first(self, segments: list[Segment]) -> list[Segment]:
         """Order segments so that no worker is left with a long one at the end.
 
         A segment that ends at a ledger's state comes first, because the comparison scans every id
         that the ledger has not pruned.
         """
-        sizes = self.history.estimated_bytes([(each.first, each.last) for each in segments])
-        ledgers = {each.height for each in self.history.states if isinstance(each, StoredState)}
-        ranks = {s: (s.last in ledgers, size) for s, size in zip(segments, sizes, strict=True)}
+        sizes = self.history.estimate_range_bytes(
+            [(segment.first, segment.last) for segment in segments]
+        )
+        ledger_heights = {
+            state.height for state in self.history.states if isinstance(state, StoredState)
+        }
+        ranks = {
+            candidate: (candidate.last in ledger_heights, size)
+            for candidate, size in zip(segments, sizes, strict=True)
+        }
         return sorted(segments, key=ranks.__getitem__, reverse=True)
 
-    def _note_wrong_states(self, plan: list[Segment]) -> None:
+    def _record_wrong_states(self, plan: list[Segment]) -> None:
         """Record the states that this round has shown to be wrong.
 
         A segment that started from a wrong state proves nothing about later states, which are
@@ -157,32 +183,36 @@ class ParallelReplay:
         """
         follows_wrong_state = False
         for segment in plan:
-            follows_wrong_state = follows_wrong_state or segment.start in self._wrong
+            follows_wrong_state = follows_wrong_state or segment.start in self._wrong_states
             result = self._results[segment]
             for state, problems in result.wrong_states.items():
                 if not follows_wrong_state:
-                    self._wrong.setdefault(state, problems)
+                    self._wrong_states.setdefault(state, problems)
             follows_wrong_state = follows_wrong_state or result.position is None
 
-    def _statuses(self, plan: list[Segment]) -> Iterator[tuple[Segment, Status, Position]]:
+    def _iter_statuses(
+        self, plan: list[Segment]
+    ) -> Iterator[tuple[Segment, Status, ReplayPosition]]:
         status = Status.VERIFIED
         for segment in plan:
-            position = present(self._results[segment].position, "a wrong state is in the plan")
+            position = require_present(
+                self._results[segment].position, "a wrong state is in the plan"
+            )
             yield segment, Status.FAILED if position.problem else status, position
             if position.problem:
                 status = Status.CONDITIONAL
 
-    async def _execute(self, pool: WorkerPool, segment: Segment) -> None:
-        claims = [each for each in self.history.states if each.height == segment.last]
-        on_height = partial(self._advance, segment)
+    async def _execute_segment(self, pool: WorkerPool, segment: Segment) -> None:
+        claimed_states = [state for state in self.history.states if state.height == segment.last]
+        on_height = partial(self._report_progress, segment)
         for _ in range(ATTEMPTS_MAX):
             try:
-                async with pool.lend() as worker:
+                async with pool.acquire() as worker:
                     self.on_event(f"{segment}: started by {worker.name}")
                     feed = SegmentFeed(self.history, segment, worker, self.output, on_height)
-                    self._results[segment] = await feed.run(claims)
+                    self._results[segment] = await feed.run(claimed_states)
             except WorkerLost:
-                self._lost += 1
+                self._workers_lost += 1
                 self.on_event(f"{segment}: {worker.name} was lost; starting again")
             else:
                 return
@@ -191,6 +221,6 @@ class ParallelReplay:
             "memory; try fewer --workers"
         )
 
-    def _advance(self, segment: Segment, height: int) -> None:
-        self._executed[segment] = height - segment.first + 1
-        self.progress("blocks", sum(self._executed.values()), self._blocks)
+    def _report_progress(self, segment: Segment, height: int) -> None:
+        self._executed_blocks[segment] = height - segment.first + 1
+        self.progress("blocks", sum(self._executed_blocks.values()), self._total_blocks)

@@ -20,7 +20,7 @@ _EMPTY_SETTINGS_FRAME: Final = bytes.fromhex("000000 04 00 00000000")
 
 
 @contextmanager
-def connected(address: str) -> Iterator[int]:
+def connect_to_cluster(address: str) -> Iterator[int]:
     """Connect to the cluster whose head is at HOST:PORT, and yield its number of CPUs.
 
     Raises `OperationalError` if the cluster is unreachable or refuses the connection. Ray's other
@@ -33,7 +33,7 @@ def connected(address: str) -> Iterator[int]:
         # Ray itself would retry for several minutes.
         with socket.create_connection((host.strip("[]"), int(port)), timeout=10) as connection:
             uses_tls = os.environ.get("RAY_USE_TLS", "").lower() in ("1", "true")
-            may_be_ray = uses_tls or _speaks_http2(connection)
+            may_be_ray = uses_tls or _is_http2_server(connection)
     except (OSError, UnicodeError) as error:
         raise OperationalError(f"cannot reach the Ray cluster at {address}: {error}") from None
     if not may_be_ray:
@@ -55,7 +55,7 @@ def connected(address: str) -> Iterator[int]:
         ray.shutdown()
 
 
-def _speaks_http2(connection: socket.socket) -> bool:
+def _is_http2_server(connection: socket.socket) -> bool:
     """Return whether the server opens with a SETTINGS frame, as a gRPC server such as Ray does."""
     try:
         connection.sendall(_HTTP2_PREFACE + _EMPTY_SETTINGS_FRAME)
@@ -79,25 +79,25 @@ class RayActor:
         self._actor = ray.remote(num_cpus=1)(SegmentExecutor).remote(genesis, verify_vote, None)
 
     def submit(self, method: str, *arguments: object) -> Future[Any]:
-        return _uncancellable(self._actor.call.remote(method, *arguments).future())
+        return _make_uncancellable(self._actor.call.remote(method, *arguments).future())
 
     def stop(self) -> None:
         ray.kill(self._actor)
 
 
-def _uncancellable(source: Future[Any]) -> Future[Any]:
+def _make_uncancellable(source: Future[Any]) -> Future[Any]:
     """Return a future with the outcome of `source`, which may already be complete.
 
     Ray cannot complete a future that was cancelled, so callers never get Ray's own.
     """
-    copy: Future[Any] = Future()
-    copy.set_running_or_notify_cancel()
+    result_future: Future[Any] = Future()
+    result_future.set_running_or_notify_cancel()
 
-    def complete(done: Future[Any]) -> None:
-        if (error := done.exception()) is None:
-            copy.set_result(done.result())
+    def copy_outcome(finished: Future[Any]) -> None:
+        if (error := finished.exception()) is None:
+            result_future.set_result(finished.result())
         else:
-            copy.set_exception(error)
+            result_future.set_exception(error)
 
-    source.add_done_callback(complete)
-    return copy
+    source.add_done_callback(copy_outcome)
+    return result_future

@@ -18,16 +18,21 @@ from typing import Any, Final
 
 import msgspec
 
-from tallystick.contracts.protocol_levels import NEWEST, too_new
+from tallystick.contracts.protocol_levels import NEWEST, unsupported_level_message
 from tallystick.network.proofs.quorum_certificates import Verify
 from tallystick.network.proofs.receipts import EPOCH_STEP
-from tallystick.network.wire.errors import InvariantError, OperationalError, Refused, present
+from tallystick.network.wire.errors import (
+    InvariantError,
+    OperationalError,
+    Refused,
+    require_present,
+)
 from tallystick.network.wire.genesis import GENESIS
 from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.network.wire.transactions.codec import body_ids
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_record import BlockRecord, ended_in, findings_on
+from tallystick.node.core.ledger.block_record import BlockRecord, get_ended_payments, get_findings
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.pruning_boundary import HORIZON
 from tallystick.node.core.mempool.admission import BodyChecker
@@ -35,32 +40,32 @@ from tallystick.node.core.ports import Pairs
 from tallystick.node.maintenance.backup_segments import SEGMENT, Row
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.replay.certified_blocks import CertifiedChain
-from tallystick.node.maintenance.replay.problems import Kind, Problem, ProblemFound
-from tallystick.node.maintenance.replay.state_checks import differences, verified_epochs
+from tallystick.node.maintenance.replay.problems import Problem, ProblemFound, ProblemKind
+from tallystick.node.maintenance.replay.state_checks import describe_differences, verify_head
 from tallystick.node.maintenance.replay.state_snapshots import (
     MARK_KEY,
     TABLES,
     Head,
-    LiveRows,
-    batched,
-    head_of,
+    LiveRowFilter,
+    batch_rows,
+    build_head,
 )
-from tallystick.node.maintenance.store_factory import scratch_in
-from tallystick.node.maintenance.verify.checked_reads import Damaged, block_record
+from tallystick.node.maintenance.store_factory import create_scratch_store
+from tallystick.node.maintenance.verify.checked_reads import Damaged, decode_block_record
 from tallystick.node.maintenance.verify.findings import Findings
 from tallystick.node.maintenance.verify.reexecution import NotReproduced, reexecute
-from tallystick.node.maintenance.verify.row_checks import row_fault
+from tallystick.node.maintenance.verify.row_checks import find_row_error
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 from tallystick.node.maintenance.verify.window_checks import check_windows
 
 DIFFERENCES_MAX: Final = 20
 """Maximum number of wrong rows that are named for one state."""
-NOT_READ: Final = (schema.BLOCK, schema.LINK, schema.ENDED, schema.PENDING)
+WRITE_ONLY_TABLES: Final = (schema.BLOCK, schema.LINK, schema.ENDED, schema.PENDING)
 """Tables that execution writes but never reads."""
 
 
 @dataclass(frozen=True, slots=True)
-class Position:
+class ReplayPosition:
     """How far a segment has been executed."""
 
     height: int
@@ -108,9 +113,9 @@ class SegmentExecutor:
         """Delete the temporary databases."""
         self._stack.close()
 
-    def _new_store(self) -> WritableStore:
+    def _create_scratch_store(self) -> WritableStore:
         folder = TemporaryDirectory(prefix="tallystick-replay-", dir=self._folder)
-        store = scratch_in(Path(self._stack.enter_context(folder)))
+        store = create_scratch_store(Path(self._stack.enter_context(folder)))
         self._stack.callback(store.close)
         return store
 
@@ -121,44 +126,46 @@ class SegmentExecutor:
         self.close()
         self._cpu_s, self._transactions = time.process_time(), 0
         self._problem: Problem | None = None
-        self._last: BlockRecord | None = None
-        self._store, self._head = self._new_store(), head
+        self._last_record: BlockRecord | None = None
+        self._store, self._head = self._create_scratch_store(), head
         if head is None:
             self._epochs = Epochs(self._genesis, self._check_vote)
             return None
         try:
-            self._epochs = verified_epochs(self._genesis, head, height, self._check_vote)
-        except Damaged as damaged:
-            return str(damaged)
-        self._live = LiveRows.after(head.horizon.header.time_ms, self._genesis.parameters)
-        self._store.write([head_rows(head)])
+            self._epochs = verify_head(self._genesis, head, height, self._check_vote)
+        except Damaged as error:
+            return str(error)
+        self._live_filter = LiveRowFilter.after(
+            head.horizon.header.time_ms, self._genesis.parameters
+        )
+        self._store.write([build_head_rows(head)])
         return None
 
     def load(self, chunk: bytes) -> str | None:
         """Store encoded rows of the starting state."""
-        live = self._live_in(chunk)
-        if isinstance(live, str):
-            return live
-        fault = self._malformed(live)
-        if fault is None:
-            self._store.write([dict(live)])
-        return fault
+        rows = self._decode_live_rows(chunk)
+        if isinstance(rows, str):
+            return rows
+        error_message = self._find_row_error(rows)
+        if error_message is None:
+            self._store.write([dict(rows)])
+        return error_message
 
-    def _live_in(self, chunk: bytes) -> list[Row] | str:
+    def _decode_live_rows(self, chunk: bytes) -> list[Row] | str:
         """Decode rows, or return why that failed. Loading and comparing both drop expired rows
         here, so that one cannot overwrite a live row unnoticed.
         """
         try:
-            return [row for row in SEGMENT.decode(chunk) if self._live.has(*row)]
-        except Refused as refused:
-            return f"cannot decode its rows: {refused.detail}"
+            return [row for row in SEGMENT.decode(chunk) if self._live_filter.is_live(*row)]
+        except Refused as error:
+            return f"cannot decode its rows: {error.detail}"
 
-    def _malformed(self, rows: Iterable[Row]) -> str | None:
+    def _find_row_error(self, rows: Iterable[Row]) -> str | None:
         for key, value in rows:
             if key[:1] not in TABLES:
                 return f"row {key.hex()} does not belong to a state table"
-            if (fault := row_fault(key, value, self._genesis.engine)) is not None:
-                return f"row {key.hex()} {fault}"
+            if (error_message := find_row_error(key, value, self._genesis.engine)) is not None:
+                return f"row {key.hex()} {error_message}"
         return None
 
     def open(self) -> str | None:
@@ -173,14 +180,14 @@ class SegmentExecutor:
         findings = Findings()
         if self._head is not None:
             self._store.write(
-                [{schema.WINDOWS_FROM: schema.row(ledger.state.windows.oldest_ms, 0)}]
+                [{schema.WINDOWS_FROM: schema.pack_window_row(ledger.state.windows.oldest_ms, 0)}]
             )
             check_windows(self._store, 0, findings)
         return findings.found[0].sentence() if findings.found else None
 
     # Blocks
 
-    def execute(self, blocks: Sequence[tuple[str, bytes]], last: int) -> Position:
+    def execute(self, blocks: Sequence[tuple[str, bytes]], last: int) -> ReplayPosition:
         """Verify (source, stored block) pairs, and execute those that are certified up to height
         `last`. Later blocks only serve to certify earlier ones.
         """
@@ -188,94 +195,101 @@ class SegmentExecutor:
             for source, row in blocks:
                 if self._problem is not None or self._ledger.height >= last:
                     break
-                for origin, record in self._chain.add(source, block_record(row)):
+                for origin, record in self._chain.add(source, decode_block_record(row)):
                     if record.header.height <= last:
-                        self._execute(origin, record)
-        except ProblemFound as found:
-            self._problem = found.problem
+                        self._execute_block(origin, record)
+        except ProblemFound as error:
+            self._problem = error.problem
         ledger = self._ledger
         pairs = ledger.rows.drain()
-        self._store.write([{key: row for key, row in pairs.items() if key[:1] not in NOT_READ}])
-        ledger.blocks.history.forget(ledger.height + 1)
+        self._store.write(
+            [{key: row for key, row in pairs.items() if key[:1] not in WRITE_ONLY_TABLES}]
+        )
+        ledger.blocks.history.prune(ledger.height + 1)
         cpu_s = time.process_time() - self._cpu_s
-        reached = ledger.height, ledger.link, ledger.state.root, ledger.time_ms
-        return Position(*reached, self._transactions, cpu_s, self._problem)
+        progress = ledger.height, ledger.link, ledger.state.root, ledger.time_ms
+        return ReplayPosition(*progress, self._transactions, cpu_s, self._problem)
 
-    def _execute(self, source: str, record: BlockRecord) -> None:
+    def _execute_block(self, source: str, record: BlockRecord) -> None:
         ledger, height, raws = self._ledger, record.header.height, list(record.bodies)
         bodies = self._checker.check_all(raws, body_ids(raws))
-        only = bodies[0].transaction if bodies and isinstance(bodies[0], CheckedBody) else None
-        if isinstance(only, RaiseLevel) and only.level > NEWEST:
-            raise OperationalError(too_new(only.level))
+        first_transaction = (
+            bodies[0].transaction if bodies and isinstance(bodies[0], CheckedBody) else None
+        )
+        if isinstance(first_transaction, RaiseLevel) and first_transaction.level > NEWEST:
+            raise OperationalError(unsupported_level_message(first_transaction.level))
         try:
             if record.header.time_ms < ledger.time_ms:
                 raise NotReproduced("its time is before its parent's", diverged=True)
             layer = reexecute(ledger, record, bodies)
             ledger.apply(layer.link, record.certificate)
         except (NotReproduced, InvariantError) as error:
-            what = f"block {height} is certified, but re-execution rejects it: {error}"
-            raise ProblemFound(Problem(Kind.DIVERGED, height, what, source)) from None
-        if (opens := layer.changes.next_members) is not None:
-            self._epochs.learn(opens, layer.result.next_epoch)
-        self._last = ours = present(layer.record, "a final block has no record")
+            message = f"block {height} is certified, but re-execution rejects it: {error}"
+            raise ProblemFound(Problem(ProblemKind.DIVERGED, height, message, source)) from None
+        if (next_members := layer.changes.next_members) is not None:
+            self._epochs.add_validator_set(next_members, layer.result.next_epoch)
+        self._last_record = executed = require_present(layer.record, "a final block has no record")
         self._transactions += len(raws)
         # These parts are optional in a stored block, and no root covers them directly.
-        if ended_in(record) not in ((), ended_in(ours)) or any(
-            findings_on(record, at) not in (b"", findings_on(ours, at)) for at in range(len(raws))
+        if get_ended_payments(record) not in ((), get_ended_payments(executed)) or any(
+            get_findings(record, index) not in (b"", get_findings(executed, index))
+            for index in range(len(raws))
         ):
-            what = f"block {height} has altered findings or ended payments"
-            raise ProblemFound(Problem(Kind.BAD_BLOCK, height, what, source))
+            message = f"block {height} has altered findings or ended payments"
+            raise ProblemFound(Problem(ProblemKind.BAD_BLOCK, height, message, source))
 
     # The resulting state
 
     def head(self) -> Head:
         """Return the head of the current state, and restart `next_rows` at its first row."""
-        ledger, record = self._ledger, present(self._last, "no block was executed")
+        ledger, record = self._ledger, require_present(self._last_record, "no block was executed")
         parameters, mark = self._genesis.parameters, self._store.get(MARK_KEY)
-        self._live = LiveRows.after(ledger.time_ms, parameters, mark)
-        self._rows = live_rows(self._store, self._live)
-        return head_of(self._store, record, ledger.blocks.history.peaks(ledger.height + 1))
+        self._live_filter = LiveRowFilter.after(ledger.time_ms, parameters, mark)
+        self._rows = iter_live_rows(self._store, self._live_filter)
+        return build_head(self._store, record, ledger.blocks.history.peaks(ledger.height + 1))
 
     def next_rows(self) -> list[Row]:
         """Return more rows of the current state, or none at its end."""
         return next(self._rows, [])
 
-    def begin_comparison(self, head: Head, in_detail: bool) -> str | None:
+    def begin_comparison(self, head: Head, detailed: bool) -> str | None:
         """Start comparing a claimed state with the current one. The quick comparison needs no
         storage, and the detailed one names the rows that differ.
         """
-        self._sum = 0
-        self._claimed = self._new_store() if in_detail else None
+        self._claimed_fingerprint = 0
+        self._claimed_store = self._create_scratch_store() if detailed else None
         if head.horizon != self.head().horizon:
             return "its block or history tree differs from the result of re-execution"
         try:
-            verified_epochs(self._genesis, head, self._ledger.height, self._check_vote)
-        except Damaged as damaged:
-            return str(damaged)
+            verify_head(self._genesis, head, self._ledger.height, self._check_vote)
+        except Damaged as error:
+            return str(error)
         return None
 
     def compare(self, chunk: bytes) -> str | None:
         """Add encoded rows of the claimed state."""
-        live = self._live_in(chunk)
-        if isinstance(live, str):
-            return live
-        if self._claimed is None:
-            self._sum += self._fingerprint(live)
+        rows = self._decode_live_rows(chunk)
+        if isinstance(rows, str):
+            return rows
+        if self._claimed_store is None:
+            self._claimed_fingerprint += self._compute_fingerprint(rows)
         else:
-            self._claimed.write([{key: row for key, row in live if key[:1] in TABLES}])
+            self._claimed_store.write([{key: row for key, row in rows if key[:1] in TABLES}])
         return None
 
     def end_comparison(self) -> list[str]:
         """Return descriptions of the differences, or an empty list if the states are equal."""
-        vague = ["it has duplicate rows, or rows of other tables"]
-        if self._claimed is None:
+        generic_difference = ["it has duplicate rows, or rows of other tables"]
+        if self._claimed_store is None:
             rows = chain.from_iterable(map(self._store.scan, TABLES))
-            ours = self._fingerprint(row for row in rows if self._live.has(*row))
-            return [] if self._sum == ours else vague
-        found = differences(self._claimed, self._store, self._live)
-        return list(islice(found, DIFFERENCES_MAX)) or vague
+            executed_fingerprint = self._compute_fingerprint(
+                row for row in rows if self._live_filter.is_live(*row)
+            )
+            return [] if self._claimed_fingerprint == executed_fingerprint else generic_difference
+        row_differences = describe_differences(self._claimed_store, self._store, self._live_filter)
+        return list(islice(row_differences, DIFFERENCES_MAX)) or generic_difference
 
-    def _fingerprint(self, rows: Iterable[Row]) -> int:
+    def _compute_fingerprint(self, rows: Iterable[Row]) -> int:
         """Return an order-independent hash of rows. The key is secret, because the author of a
         snapshot could otherwise search for different rows with the same sum.
         """
@@ -284,27 +298,27 @@ class SegmentExecutor:
         return sum(map(int.from_bytes, digests))
 
 
-def live_rows(store: WritableStore, live: LiveRows) -> Iterator[list[Row]]:
+def iter_live_rows(store: WritableStore, live_filter: LiveRowFilter) -> Iterator[list[Row]]:
     """Yield the live rows of a state, and delete the others so that later scans stay short."""
     for table in TABLES:
-        for rows in batched(store.scan(table)):
-            expired: Pairs = {key: None for key, row in rows if not live.has(key, row)}
+        for rows in batch_rows(store.scan(table)):
+            expired: Pairs = {key: None for key, row in rows if not live_filter.is_live(key, row)}
             if expired:
                 store.write([expired])
             if len(expired) < len(rows):
                 yield [row for row in rows if row[0] not in expired]
 
 
-def head_rows(head: Head) -> Pairs:
+def build_head_rows(head: Head) -> Pairs:
     """Return the rows from which a `Ledger` loads its last block and its validator sets."""
     horizon, height = head.horizon, head.horizon.header.height
     record = BlockRecord(horizon.header, horizon.result, head.certificate, (), ())
     return {
         schema.HORIZON: HORIZON.encode(horizon),
         schema.FINAL: height.to_bytes(8, "big") + horizon.link,
-        schema.at_height(schema.BLOCK, height): msgspec.msgpack.encode(record),
+        schema.height_key(schema.BLOCK, height): msgspec.msgpack.encode(record),
         **{
-            schema.at_height(schema.EPOCH, step.members.epoch): EPOCH_STEP.encode(step)
+            schema.height_key(schema.EPOCH, step.members.epoch): EPOCH_STEP.encode(step)
             for step in head.epochs
         },
     }

@@ -11,8 +11,8 @@ from typing import Any, Final, TypeVar
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.replay.history import History
-from tallystick.node.maintenance.replay.problems import Kind, Problem, ProblemFound
-from tallystick.node.maintenance.replay.segment import Position
+from tallystick.node.maintenance.replay.problems import Problem, ProblemFound, ProblemKind
+from tallystick.node.maintenance.replay.segment import ReplayPosition
 from tallystick.node.maintenance.replay.state_snapshots import SnapshotWriter, State
 from tallystick.node.maintenance.replay.workers import Worker
 from tallystick.node.maintenance.segment_files import KeyMissing
@@ -52,7 +52,7 @@ class SnapshotOutput:
 class SegmentResult:
     """The result of executing one segment."""
 
-    position: Position | None = None
+    position: ReplayPosition | None = None
     """None if the starting state was unusable."""
     wrong_states: dict[State, list[Problem]] = field(default_factory=dict)
     written: list[Path] = field(default_factory=list)
@@ -76,80 +76,80 @@ class SegmentFeed:
     async def run(self, claims: Sequence[State]) -> SegmentResult:
         """Execute the segment, and compare its final state with each of `claims`."""
         result = self._result
-        if await self._load():
-            result.position = position = await self._execute()
+        if await self._load_start_state():
+            result.position = position = await self._execute_blocks()
             for state in claims if position.problem is None else ():
-                if await self._differences(state, False):
-                    self._accuse(state, await self._differences(state, True))
+                if await self._compare_state(state, False):
+                    self._record_wrong_state(state, await self._compare_state(state, True))
         await self.worker.call("close")
         return result
 
-    def _accuse(self, state: State, faults: Sequence[str]) -> None:
+    def _record_wrong_state(self, state: State, errors: Sequence[str]) -> None:
         """Record that a state is unusable. One that was deleted meanwhile is not a problem."""
         prefix = f"the state after block {state.height} is wrong: "
         self._result.wrong_states[state] = [
-            Problem(Kind.WRONG_STATE, state.height, prefix + fault, state.name)
-            for fault in (faults if state.exists else ())
+            Problem(ProblemKind.WRONG_STATE, state.height, prefix + detail, state.name)
+            for detail in (errors if state.exists else ())
         ]
 
-    async def _checked(self, method: str, *arguments: object) -> None:
-        if (fault := await self.worker.call(method, *arguments)) is not None:
-            raise _WrongState(fault)
+    async def _call_and_check(self, method: str, *arguments: object) -> None:
+        if (error_message := await self.worker.call(method, *arguments)) is not None:
+            raise _WrongState(error_message)
 
-    async def _load(self) -> bool:
+    async def _load_start_state(self) -> bool:
         state = self.segment.start
         if state is None:
-            await self._checked("begin", None, 0)
-            await self._checked("open")
+            await self._call_and_check("begin", None, 0)
+            await self._call_and_check("open")
             return True
         try:
-            await self._checked("begin", _read(state.head), state.height)
-            for chunk in _chunks_of(state):
-                await self._checked("load", chunk)
-            await self._checked("open")
-        except _WrongState as wrong:
-            self._accuse(state, [str(wrong)])
+            await self._call_and_check("begin", _read_state(state.head), state.height)
+            for chunk in _iter_state_chunks(state):
+                await self._call_and_check("load", chunk)
+            await self._call_and_check("open")
+        except _WrongState as error:
+            self._record_wrong_state(state, [str(error)])
             return False
         return True
 
-    async def _differences(self, state: State, in_detail: bool) -> list[str]:
+    async def _compare_state(self, state: State, detailed: bool) -> list[str]:
         try:
-            await self._checked("begin_comparison", _read(state.head), in_detail)
-            for chunk in _chunks_of(state):
-                await self._checked("compare", chunk)
-        except _WrongState as wrong:
-            return [str(wrong)]
-        found: list[str] = await self.worker.call("end_comparison")
-        return found
+            await self._call_and_check("begin_comparison", _read_state(state.head), detailed)
+            for chunk in _iter_state_chunks(state):
+                await self._call_and_check("compare", chunk)
+        except _WrongState as error:
+            return [str(error)]
+        differences: list[str] = await self.worker.call("end_comparison")
+        return differences
 
-    async def _execute(self) -> Position:
+    async def _execute_blocks(self) -> ReplayPosition:
         """Send the blocks, keeping one message queued so that the worker never waits."""
-        last, missing = self.segment.last, None
+        last, read_problem = self.segment.last, None
         calls: deque[asyncio.Task[Any]] = deque()
         try:
-            for batch, takes_snapshot in self._batches():
+            for batch, takes_snapshot in self._iter_batches():
                 calls.append(self.worker.call("execute", batch, last))
                 while len(calls) > (0 if takes_snapshot else 1):
-                    position: Position = await calls.popleft()
+                    position: ReplayPosition = await calls.popleft()
                     self.on_height(position.height)
                     if position.problem is not None:
                         return position
                 if takes_snapshot and self.output is not None:
                     await self._write_snapshot(self.output)
-        except ProblemFound as found:
-            missing = found.problem
+        except ProblemFound as error:
+            read_problem = error.problem
         for call in calls:
             await call
         position = await self.worker.call("execute", [], last)
         self.on_height(position.height)
-        if position.problem is not None or position.height == last or missing is None:
+        if position.problem is not None or position.height == last or read_problem is None:
             return position
-        if missing.height > position.height + 1:
-            what = f"{missing.what}; blocks from {position.height + 1} need its certificate"
-            missing = replace(missing, what=what)
-        return replace(position, problem=missing)
+        if read_problem.height > position.height + 1:
+            message = f"{read_problem.what}; blocks from {position.height + 1} need its certificate"
+            read_problem = replace(read_problem, what=message)
+        return replace(position, problem=read_problem)
 
-    def _batches(self) -> Iterator[tuple[list[tuple[str, bytes]], bool]]:
+    def _iter_batches(self) -> Iterator[tuple[list[tuple[str, bytes]], bool]]:
         """Yield batches of blocks, each with whether to write a snapshot after it.
 
         The blocks continue past the segment's end until its last block is certified.
@@ -191,16 +191,16 @@ class SegmentFeed:
             writer.discard()
 
 
-def _read(read: Callable[[], T]) -> T:
+def _read_state(reader: Callable[[], T]) -> T:
     try:
-        return read()
+        return reader()
     except KeyMissing:
         raise
     except OperationalError as error:
         raise _WrongState(str(error)) from None
 
 
-def _chunks_of(state: State) -> Iterator[bytes]:
+def _iter_state_chunks(state: State) -> Iterator[bytes]:
     chunks = state.chunks()
-    while (chunk := _read(lambda: next(chunks, None))) is not None:
+    while (chunk := _read_state(lambda: next(chunks, None))) is not None:
         yield chunk

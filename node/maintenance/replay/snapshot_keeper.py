@@ -15,7 +15,7 @@ from typing import Final
 
 import structlog
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
@@ -25,14 +25,14 @@ from tallystick.node.maintenance.backup_segments import WIRE_CHUNK_BYTES, Row
 from tallystick.node.maintenance.replay.state_snapshots import (
     MARK_KEY,
     TABLES,
-    LiveRows,
+    LiveRowFilter,
     SnapshotWriter,
-    batched,
-    head_of,
-    snapshots_in,
+    batch_rows,
+    build_head,
+    list_snapshots,
 )
 from tallystick.node.maintenance.store_factory import Keys
-from tallystick.node.maintenance.verify.checked_reads import final_of, read_block
+from tallystick.node.maintenance.verify.checked_reads import decode_final_row, read_block
 from tallystick.node.storage.store_factory import NodeStore
 
 POLL_S: Final = 0.5
@@ -64,99 +64,106 @@ class SnapshotKeeper:
         """Create the service. `keys` returns the store's current key, or none if unencrypted."""
         self._ledger, self._store, self._policy, self._keys = ledger, store, policy, keys
         self._stopping = threading.Event()
-        self._woken = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        self._task = in_background(self._serve(), "snapshots")
+        self._task = start_background_task(self._run(), "snapshots")
 
     async def stop(self) -> None:
         """Abandon any snapshot in progress, and wait until the database is no longer read."""
         self._stopping.set()
-        self._woken.set()
+        self._wakeup.set()
         if self._task is not None:
             await self._task
 
-    async def _serve(self) -> None:
-        last_ms = await asyncio.to_thread(self._newest_ms)
+    async def _run(self) -> None:
+        last_ms = await asyncio.to_thread(self._read_newest_snapshot_ms)
         while not self._stopping.is_set():
             pause_s = POLL_S
             if self._ledger.time_ms >= last_ms + self._policy.interval_ms:
                 try:
-                    if (header := await self.write()) is not None:
+                    if (header := await self.write_snapshot()) is not None:
                         last_ms = header.time_ms
                         _log.info("snapshot written", height=header.height)
                 except Exception as error:  # noqa: BLE001  # the observer must keep following
                     _log.error("snapshot not written", error=str(error))
                     pause_s = ERROR_PAUSE_S
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._woken.wait(), pause_s)
+                await asyncio.wait_for(self._wakeup.wait(), pause_s)
 
-    def _newest_ms(self) -> int:
+    def _read_newest_snapshot_ms(self) -> int:
         with suppress(OperationalError, IndexError):
-            newest = snapshots_in(self._policy.folder, self._keys())[-1]
+            newest = list_snapshots(self._policy.folder, self._keys())[-1]
             return newest.head().horizon.header.time_ms
         return self._ledger.genesis.created_ms
 
-    async def write(self) -> Header | None:
+    async def write_snapshot(self) -> Header | None:
         """Write a snapshot of the last durable block and return its header. Return None if
         there is no suitable block yet, or if the service is stopping.
         """
         writer = await asyncio.to_thread(SnapshotWriter, self._policy.folder, self._keys())
         try:
-            record = await asyncio.to_thread(self._copy, writer)
+            record = await asyncio.to_thread(self._copy_state, writer)
             if record is None:
                 return None
             height = record.header.height
-            head = head_of(self._store, record, self._ledger.blocks.history.peaks(height + 1))
+            head = build_head(self._store, record, self._ledger.blocks.history.peaks(height + 1))
             await asyncio.to_thread(writer.finish, head)
         finally:
             await asyncio.to_thread(writer.discard)
-        await asyncio.to_thread(thin, self._policy.folder, self._policy.bytes_max)
+        await asyncio.to_thread(thin_snapshots, self._policy.folder, self._policy.bytes_max)
         return record.header
 
-    def _copy(self, writer: SnapshotWriter) -> BlockRecord | None:
+    def _copy_state(self, writer: SnapshotWriter) -> BlockRecord | None:
         """Copy the live rows, and return the block that they follow."""
-        found: list[BlockRecord] = []
-        for rows in batched(self._live_rows(found)):
+        records: list[BlockRecord] = []
+        for rows in batch_rows(self._iter_live_rows(records)):
             writer.add(rows)
             if writer.size_bytes > self._policy.bytes_max:
                 raise OperationalError("one snapshot exceeds storage.snapshots_mb_max; raise it")
-        if self._stopping.is_set() or not found:
+        if self._stopping.is_set() or not records:
             return None
-        return found[0] if found[0].certificate.height == found[0].header.height else None
+        return records[0] if records[0].certificate.height == records[0].header.height else None
 
-    def _live_rows(self, found: list[BlockRecord]) -> Iterator[Row]:
-        """Yield the live rows, and append the last durable block to `found`.
+    def _iter_live_rows(self, records: list[BlockRecord]) -> Iterator[Row]:
+        """Yield the live rows, and append the last durable block to `records`.
 
         Tables arrive in key order, so the block and the records precede the rows that can expire.
         """
-        live, parameters, cpu_s = LiveRows(), self._ledger.genesis.parameters, time.thread_time()
+        live_filter, parameters, cpu_s = (
+            LiveRowFilter(),
+            self._ledger.genesis.parameters,
+            time.thread_time(),
+        )
         for chunk in self._store.export((schema.FINAL, *TABLES), WIRE_CHUNK_BYTES):
             for key, value in chunk:
                 if key == schema.FINAL:
-                    if not (height := final_of(value)[0]):
+                    if not (height := decode_final_row(value)[0]):
                         return
-                    found.append(read_block(self._store, height))
+                    records.append(read_block(self._store, height))
                     continue
-                if key == MARK_KEY and found:
-                    live = LiveRows.after(found[0].header.time_ms, parameters, value)
-                if live.has(key, value):
+                if key == MARK_KEY and records:
+                    live_filter = LiveRowFilter.after(records[0].header.time_ms, parameters, value)
+                if live_filter.is_live(key, value):
                     yield key, value
             if self._stopping.wait(PAUSE_FACTOR * (time.thread_time() - cpu_s)):
                 return
             cpu_s = time.thread_time()
 
 
-def thin(folder: Path, bytes_max: int) -> None:
+def thin_snapshots(folder: Path, bytes_max: int) -> None:
     """Delete snapshots until they fit in `bytes_max`, always keeping the newest.
 
     The one with the closest neighbors goes first, so that the rest stay spread over the history.
     """
-    kept = [(snapshot, snapshot.size_bytes()) for snapshot in snapshots_in(folder)]
-    while len(kept) > 1 and sum(size for _, size in kept) > bytes_max:
-        heights = [0, *(snapshot.height for snapshot, _ in kept)]
-        _, index = min((heights[at + 2] - heights[at], at) for at in range(len(kept) - 1))
+    snapshots = [(snapshot, snapshot.size_bytes()) for snapshot in list_snapshots(folder)]
+    while len(snapshots) > 1 and sum(size for _, size in snapshots) > bytes_max:
+        heights = [0, *(snapshot.height for snapshot, _ in snapshots)]
+        _, index = min(
+            (heights[position + 2] - heights[position], position)
+            for position in range(len(snapshots) - 1)
+        )
         # Rename first, so that a crash cannot leave a partial snapshot.
         shutil.rmtree(folder / "draft", ignore_errors=True)
-        shutil.rmtree(kept.pop(index)[0].path.rename(folder / "draft"))
+        shutil.rmtree(snapshots.pop(index)[0].path.rename(folder / "draft"))

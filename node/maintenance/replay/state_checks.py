@@ -10,54 +10,56 @@ from tallystick.network.wire.errors import InvariantError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ports import Store
-from tallystick.node.maintenance.replay.state_snapshots import TABLES, Head, LiveRows
-from tallystick.node.maintenance.verify.checked_reads import Damaged, account_row
-from tallystick.node.maintenance.verify.reexecution import differing
+from tallystick.node.maintenance.replay.state_snapshots import TABLES, Head, LiveRowFilter
+from tallystick.node.maintenance.verify.checked_reads import Damaged, decode_account_row
+from tallystick.node.maintenance.verify.reexecution import iter_differing_rows
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 
-def verified_epochs(genesis: Genesis, head: Head, height: int, check_vote: Verify) -> Epochs:
+def verify_head(genesis: Genesis, head: Head, height: int, check_vote: Verify) -> Epochs:
     """Verify from genesis that `head` is a certified block at `height`, and return the validator
     sets. Raises `Damaged` otherwise.
     """
     epochs, horizon, certificate = Epochs(genesis, check_vote), head.horizon, head.certificate
     if horizon.header.height != height:
         raise Damaged(f"it contains the state of block {horizon.header.height}")
-    numbers = [step.members.epoch for step in head.epochs]
-    if len(numbers) != horizon.epoch or numbers != list(range(1, len(numbers) + 1)):
+    epoch_numbers = [step.members.epoch for step in head.epochs]
+    if len(epoch_numbers) != horizon.epoch or epoch_numbers != list(
+        range(1, len(epoch_numbers) + 1)
+    ):
         raise Damaged("its list of validator sets is incomplete")
-    claimed = certificate.commits, certificate.epoch, certificate.height, certificate.link
-    if claimed != (True, horizon.header.epoch, height, horizon.link):
+    certified_fields = certificate.commits, certificate.epoch, certificate.height, certificate.link
+    if certified_fields != (True, horizon.header.epoch, height, horizon.link):
         raise Damaged("its certificate is not for its block")
     try:
         for step in head.epochs:
-            epochs.follow(step)
+            epochs.apply_epoch_step(step)
         epochs.check(certificate)
         Peaks(horizon.first, horizon.peaks)
-    except Refused as refused:
-        raise Damaged(f"it has an invalid certificate: {refused.detail}") from None
+    except Refused as error:
+        raise Damaged(f"it has an invalid certificate: {error.detail}") from None
     except InvariantError:
         raise Damaged("its history tree does not match its height") from None
     return epochs
 
 
-def differences(claimed: Store, executed: Store, live: LiveRows) -> Iterator[str]:
+def describe_differences(claimed: Store, executed: Store, live: LiveRowFilter) -> Iterator[str]:
     """Yield a description of each live row in which a claimed state differs from the true one."""
     for table in TABLES:
-        for key, theirs, ours in differing(claimed, executed, table):
-            if ours is not None and not live.has(key, ours):
-                if theirs is None:
+        for key, claimed_value, executed_value in iter_differing_rows(claimed, executed, table):
+            if executed_value is not None and not live.is_live(key, executed_value):
+                if claimed_value is None:
                     continue
-                ours = None
-            if theirs is None:
-                yield f"{_name(key)} is missing"
-            elif ours is None:
-                yield f"{_name(key)} is stored, but re-execution does not produce it"
+                executed_value = None
+            if claimed_value is None:
+                yield f"{_describe_key(key)} is missing"
+            elif executed_value is None:
+                yield f"{_describe_key(key)} is stored, but re-execution does not produce it"
             else:
-                yield f"{_name(key)} {_difference(key, theirs, ours)}"
+                yield f"{_describe_key(key)} {_describe_difference(key, claimed_value, executed_value)}"
 
 
-def _name(key: bytes) -> str:
+def _describe_key(key: bytes) -> str:
     table, name = key[:1], key[1:]
     if table == schema.ACCOUNT:
         return f"account {name.hex()}"
@@ -66,7 +68,7 @@ def _name(key: bytes) -> str:
     if table == schema.REJECTED:
         return f"the rejected transaction {name.hex()}"
     if table == schema.CONSUMED and len(name) == 16:
-        start_ms, number = schema.row_in(name)
+        start_ms, number = schema.unpack_window_row(name)
         return f"row {number} of the expiry window at {start_ms} ms"
     kind, slash, rest = name.partition(b"/")
     if kind.replace(b"-", b"").isalpha():
@@ -74,19 +76,22 @@ def _name(key: bytes) -> str:
     return f"the record {name.hex()}"
 
 
-def _difference(key: bytes, theirs: bytes, ours: bytes) -> str:
+def _describe_difference(key: bytes, claimed_value: bytes, executed_value: bytes) -> str:
     if key[:1] == schema.ACCOUNT:
         with suppress(Damaged, Refused):
-            stored, true = _balances(theirs), _balances(ours)
-            for asset in sorted(stored.keys() | true.keys()):
-                if stored.get(asset, 0) != true.get(asset, 0):
+            claimed_balances, executed_balances = (
+                _decode_balances(claimed_value),
+                _decode_balances(executed_value),
+            )
+            for asset in sorted(claimed_balances.keys() | executed_balances.keys()):
+                if claimed_balances.get(asset, 0) != executed_balances.get(asset, 0):
                     return (
-                        f"has a balance of {stored.get(asset, 0)} minor units of {asset!r}, but "
-                        f"re-execution gives {true.get(asset, 0)}"
+                        f"has a balance of {claimed_balances.get(asset, 0)} minor units of {asset!r}, but "
+                        f"re-execution gives {executed_balances.get(asset, 0)}"
                     )
     return "differs from the result of re-execution"
 
 
-def _balances(stored: bytes) -> dict[str, int]:
-    row = account_row(stored)
+def _decode_balances(stored: bytes) -> dict[str, int]:
+    row = decode_account_row(stored)
     return dict(Account.decode(row.value, row.seed).balances)

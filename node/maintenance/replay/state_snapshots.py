@@ -16,7 +16,7 @@ from typing import Final, Literal, Protocol, TypeVar
 from msgspec import Struct
 
 from tallystick.common.atomic_files import sync_folder
-from tallystick.contracts import reserved_since_ms
+from tallystick.contracts import id_reuse_cutoff_ms
 from tallystick.network.proofs.expiry_windows import WINDOWS_KEY, WINDOWS_MARK
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
@@ -25,11 +25,15 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
-from tallystick.node.core.ledger.pruning_boundary import Horizon, history_of
+from tallystick.node.core.ledger.pruning_boundary import PruningBoundary, load_history
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.backup_segments import SEGMENT, SEGMENT_BYTES, Row
 from tallystick.node.maintenance.data_folder import write_file
-from tallystick.node.maintenance.segment_files import FILE_BYTES_MAX, open_segment, seal
+from tallystick.node.maintenance.segment_files import (
+    FILE_BYTES_MAX,
+    decrypt_segment,
+    encrypt_segment,
+)
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.checked_reads import Damaged, read_block
 
@@ -39,14 +43,14 @@ TABLES: Final = (schema.ACCOUNT, schema.RECORD, schema.TAKEN, schema.CONSUMED, s
 """The tables that execution reads. The state root covers the first two directly."""
 
 MARK_KEY: Final = schema.RECORD + WINDOWS_KEY
-_NAME: Final = re.compile(r"state-([0-9]{16})")
+_SNAPSHOT_NAME: Final = re.compile(r"state-([0-9]{16})")
 _HEAD_FILE: Final = "head.seg"
 
 
 class Head(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The block that a state follows, and the evidence that the block is final."""
 
-    horizon: Horizon
+    horizon: PruningBoundary
     certificate: Certificate
     epochs: tuple[EpochStep, ...]
     """Every change of the validator set since genesis."""
@@ -61,16 +65,16 @@ class _HeadFile(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 _HEAD_CODEC: Final = Codec(_HeadFile, bytes_max=SEGMENT.bytes_max)
 
 
-def head_of(store: Store, record: BlockRecord, peaks: bytes) -> Head:
+def build_head(store: Store, record: BlockRecord, peaks: bytes) -> Head:
     """Return the head for the state after a block, given the peaks of the history tree."""
-    horizon = Horizon(record.header, record.result, peaks)
-    keys = [schema.at_height(schema.EPOCH, epoch + 1) for epoch in range(horizon.epoch)]
+    horizon = PruningBoundary(record.header, record.result, peaks)
+    keys = [schema.height_key(schema.EPOCH, epoch + 1) for epoch in range(horizon.epoch)]
     steps = tuple(EPOCH_STEP.decode(store.get(key) or b"") for key in keys)
     return Head(horizon, record.certificate, steps)
 
 
 @dataclass(slots=True)
-class LiveRows:
+class LiveRowFilter:
     """Selects the rows that can still affect execution after a block. The defaults keep all."""
 
     time_ms: int = 0
@@ -78,24 +82,26 @@ class LiveRows:
     oldest_window_ms: int = 0
 
     @classmethod
-    def after(cls, time_ms: int, parameters: Parameters, mark: bytes | None = None) -> "LiveRows":
+    def after(
+        cls, time_ms: int, parameters: Parameters, mark: bytes | None = None
+    ) -> "LiveRowFilter":
         """Return the filter for a block time. `mark` is the row at `MARK_KEY`, if it is known."""
         oldest_ms = 0 if mark is None else WINDOWS_MARK.decode(mark).oldest_ms
-        return cls(time_ms, reserved_since_ms(time_ms, parameters), oldest_ms)
+        return cls(time_ms, id_reuse_cutoff_ms(time_ms, parameters), oldest_ms)
 
-    def has(self, key: bytes, value: bytes) -> bool:
+    def is_live(self, key: bytes, value: bytes) -> bool:
         """Return whether a row is live. A malformed row is, so that a later check reports it."""
         table = key[:1]
         if table == schema.TAKEN and len(value) == 52:
-            return schema.place_in(value, 32)[2] >= self.ids_since_ms
+            return schema.unpack_position(value, 32)[2] >= self.ids_since_ms
         if table == schema.REJECTED and len(value) == 20:
-            return schema.place_in(value, 0)[2] >= self.time_ms
+            return schema.unpack_position(value, 0)[2] >= self.time_ms
         if table == schema.CONSUMED and len(key) == 17:
-            return schema.row_in(key[1:])[0] >= self.oldest_window_ms
+            return schema.unpack_window_row(key[1:])[0] >= self.oldest_window_ms
         return True
 
 
-def batched(rows: Iterable[Row], size_bytes: int = SEGMENT_BYTES // 4) -> Iterator[list[Row]]:
+def batch_rows(rows: Iterable[Row], size_bytes: int = SEGMENT_BYTES // 4) -> Iterator[list[Row]]:
     """Group rows into lists of about `size_bytes`."""
     batch, size = [], 0
     for row in rows:
@@ -140,17 +146,17 @@ class StoredState:
 
     def head(self) -> Head:
         try:
-            history = history_of(self.store)
+            history = load_history(self.store)
             if not history.begin <= self.height + 1 <= history.size:
                 raise OperationalError(f"the stored block hashes do not reach block {self.height}")
             peaks = history.peaks(self.height + 1)
-            return head_of(self.store, read_block(self.store, self.height), peaks)
+            return build_head(self.store, read_block(self.store, self.height), peaks)
         except (Damaged, Refused) as error:
             raise OperationalError(f"its last block or a validator set: {error}") from None
 
     def chunks(self) -> Iterator[bytes]:
         for table in TABLES:
-            yield from map(SEGMENT.encode, batched(self.store.scan(table)))
+            yield from map(SEGMENT.encode, batch_rows(self.store.scan(table)))
 
 
 @dataclass(eq=False, slots=True)
@@ -177,22 +183,22 @@ class Snapshot:
             return True  # it is there, but unreadable
 
     def head(self) -> Head:
-        return self._read(_HEAD_FILE, _HEAD_CODEC.decode).head
+        return self._read_file(_HEAD_FILE, _HEAD_CODEC.decode).head
 
     def chunks(self) -> Iterator[bytes]:
-        return self._row_files(bytes)
+        return self._iter_row_files(bytes)
 
     def rows(self) -> Iterator[list[Row]]:
-        return self._row_files(SEGMENT.decode)
+        return self._iter_row_files(SEGMENT.decode)
 
-    def _row_files(self, decode: Callable[[bytes], T]) -> Iterator[T]:
-        for number in range(self._read(_HEAD_FILE, _HEAD_CODEC.decode).row_files):
-            yield self._read(f"rows-{number:06}.seg", decode)
+    def _iter_row_files(self, decode: Callable[[bytes], T]) -> Iterator[T]:
+        for number in range(self._read_file(_HEAD_FILE, _HEAD_CODEC.decode).row_files):
+            yield self._read_file(f"rows-{number:06}.seg", decode)
 
     def size_bytes(self) -> int:
         return sum(file.stat().st_size for file in self.path.iterdir())
 
-    def _read(self, name: str, decode: Callable[[bytes], T]) -> T:
+    def _read_file(self, name: str, decode: Callable[[bytes], T]) -> T:
         path = self.path / name
         try:
             with path.open("rb") as file:
@@ -200,22 +206,24 @@ class Snapshot:
             digest = sha256(data).digest()
             if self._hashes.setdefault(name, digest) != digest:
                 raise OperationalError(f"{path} changed during the replay")
-            return decode(open_segment(path, data, self.keys))
+            return decode(decrypt_segment(path, data, self.keys))
         except OSError as error:
             raise OperationalError(f"{path}: {error.strerror}") from None
-        except Refused as refused:
-            raise OperationalError(f"cannot decode {path}: {refused.detail}") from None
+        except Refused as refusal:
+            raise OperationalError(f"cannot decode {path}: {refusal.detail}") from None
 
 
-def snapshots_in(folder: Path, keys: Keys = ()) -> list[Snapshot]:
+def list_snapshots(folder: Path, keys: Keys = ()) -> list[Snapshot]:
     """Return the snapshots in a folder, lowest first. A folder that does not exist has none."""
     try:
-        names = [(path, _NAME.fullmatch(path.name)) for path in sorted(folder.iterdir())]
+        candidates = [
+            (path, _SNAPSHOT_NAME.fullmatch(path.name)) for path in sorted(folder.iterdir())
+        ]
     except FileNotFoundError:
         return []
     except OSError as error:
         raise OperationalError(f"cannot read {folder}: {error.strerror}") from None
-    return [Snapshot(path, int(match[1]), keys) for path, match in names if match]
+    return [Snapshot(path, int(match[1]), keys) for path, match in candidates if match]
 
 
 class SnapshotWriter:
@@ -236,13 +244,13 @@ class SnapshotWriter:
 
     def add(self, rows: list[Row]) -> None:
         """Write one file of rows, which must not exceed the size of a backup segment."""
-        self._write(f"rows-{self._files:06}.seg", SEGMENT.encode(rows))
+        self._write_file(f"rows-{self._files:06}.seg", SEGMENT.encode(rows))
         self._files += 1
 
     def finish(self, head: Head) -> Path:
         """Publish the snapshot, replacing any at the same height, and return its path."""
         content = _HeadFile("tallystick-state/1", head, self._files)
-        self._write(_HEAD_FILE, _HEAD_CODEC.encode(content))
+        self._write_file(_HEAD_FILE, _HEAD_CODEC.encode(content))
         path = self._draft.with_name(f"state-{head.horizon.header.height:016}")
         try:
             shutil.rmtree(path, ignore_errors=True)
@@ -256,7 +264,7 @@ class SnapshotWriter:
         """Delete the unfinished snapshot, if there is one."""
         shutil.rmtree(self._draft, ignore_errors=True)
 
-    def _write(self, name: str, data: bytes) -> None:
-        stored = seal(name, data, self._keys[-1]) if self._keys else data
+    def _write_file(self, name: str, data: bytes) -> None:
+        stored = encrypt_segment(name, data, self._keys[-1]) if self._keys else data
         write_file(self._draft / name, stored)
         self.size_bytes += len(stored)

@@ -15,12 +15,12 @@ from typing import Any, Final, Protocol
 from tallystick.common.child_processes import spawn_context
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.quorum_certificates import Verify
-from tallystick.network.wire.errors import OperationalError, present
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.node.maintenance.replay.segment import SegmentExecutor
 
 ATTEMPTS_MAX: Final = 5
 """Attempts to start a worker, or to execute a segment. More suggest a cause such as low memory."""
-START_S: Final = 120.0
+START_TIMEOUT_S: Final = 120.0
 """How long a replay waits while it has no worker at all."""
 
 
@@ -72,67 +72,71 @@ class WorkerPool:
 
     def __init__(self, connect: Callable[[], Transport], size: int) -> None:
         self._connect = connect
-        self._turns = asyncio.Semaphore(size)
+        self._slots = asyncio.Semaphore(size)
         self._idle: asyncio.Queue[Worker] = asyncio.Queue()
         self._workers: set[Worker] = set()
-        self._running = 0
-        self._failure = f"none started within {START_S:.0f} s; the cluster may have no free CPU"
-        self._starting = [asyncio.create_task(self._start()) for _ in range(size)]
+        self._running_count = 0
+        self._last_failure = (
+            f"none started within {START_TIMEOUT_S:.0f} s; the cluster may have no free CPU"
+        )
+        self._start_tasks = [asyncio.create_task(self._start_worker()) for _ in range(size)]
 
     @asynccontextmanager
-    async def lend(self) -> AsyncIterator[Worker]:
+    async def acquire(self) -> AsyncIterator[Worker]:
         """Lend a worker, and replace it if the block raises `WorkerLost`."""
-        async with self._turns:
-            worker = await self._next_idle()
+        async with self._slots:
+            worker = await self._wait_for_idle_worker()
             try:
                 yield worker
             except WorkerLost:
-                self._running -= 1
-                self._dismiss(worker)
-                self._starting.append(asyncio.create_task(self._start()))
+                self._running_count -= 1
+                self._stop_worker(worker)
+                self._start_tasks.append(asyncio.create_task(self._start_worker()))
                 raise
             self._idle.put_nowait(worker)
 
     def close(self) -> None:
         """Stop all workers."""
-        for task in self._starting:
+        for task in self._start_tasks:
             task.cancel()
         for worker in list(self._workers):
-            self._dismiss(worker)
+            self._stop_worker(worker)
 
-    async def _next_idle(self) -> Worker:
+    async def _wait_for_idle_worker(self) -> Worker:
         waited_s = 0
         while True:
             try:
                 async with asyncio.timeout(1):
                     return await self._idle.get()
             except TimeoutError:
-                waited_s = 0 if self._running else waited_s + 1
-            if waited_s and (waited_s > START_S or all(task.done() for task in self._starting)):
-                raise OperationalError(f"no worker is available: {self._failure}")
+                waited_s = 0 if self._running_count else waited_s + 1
+            if waited_s and (
+                waited_s > START_TIMEOUT_S or all(task.done() for task in self._start_tasks)
+            ):
+                raise OperationalError(f"no worker is available: {self._last_failure}")
 
-    async def _start(self) -> None:
+    async def _start_worker(self) -> None:
         for _ in range(ATTEMPTS_MAX):
             try:
                 worker = Worker(self._connect())
             except OSError as error:
-                self._failure = str(error)
+                self._last_failure = str(error)
                 return
             self._workers.add(worker)
             try:
                 host, pid, level = await worker.call("identify")
-            except WorkerLost as lost:
-                self._failure = f"{lost}. Every machine needs this release of Tallystick"
+            except WorkerLost as lost_error:
+                self._last_failure = f"{lost_error}. Every machine needs this release of Tallystick"
             else:
                 if level == NEWEST:
                     worker.name = f"process {pid} on {host}"
-                    self._running += 1
+                    self._running_count += 1
                     self._idle.put_nowait(worker)
                     return
-                self._failure = f"{host} runs another release of Tallystick; install this one"
-            self._dismiss(worker)
+                self._last_failure = f"{host} runs another release of Tallystick; install this one"
+            self._stop_worker(worker)
 
-    def _dismiss(self, worker: Worker) -> None:
+    def _stop_worker(self, worker: Worker) -> None:
         self._workers.discard(worker)
         worker.transport.stop()
 
@@ -144,10 +148,10 @@ class LocalProcess:
 
     def __init__(self, genesis: bytes, check_vote: Verify, folder: str) -> None:
         context = spawn_context()
-        self._pool = ProcessPoolExecutor(1, context, _begin, (genesis, check_vote, folder))
+        self._pool = ProcessPoolExecutor(1, context, _init_worker, (genesis, check_vote, folder))
 
     def submit(self, method: str, *arguments: object) -> Future[Any]:
-        return self._pool.submit(_call, method, *arguments)
+        return self._pool.submit(_call_executor, method, *arguments)
 
     def stop(self) -> None:
         self._pool.shutdown(cancel_futures=True)
@@ -156,7 +160,7 @@ class LocalProcess:
 _executor: list[SegmentExecutor] = []
 
 
-def _begin(genesis: bytes, check_vote: Verify, folder: str) -> None:
+def _init_worker(genesis: bytes, check_vote: Verify, folder: str) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the coordinator handles Ctrl-C
     threading.Thread(target=_exit_with_parent, daemon=True).start()
     _executor.append(SegmentExecutor(genesis, check_vote, folder))
@@ -164,9 +168,9 @@ def _begin(genesis: bytes, check_vote: Verify, folder: str) -> None:
 
 
 def _exit_with_parent() -> None:
-    present(multiprocessing.parent_process(), "a replay worker has no parent").join()
+    require_present(multiprocessing.parent_process(), "a replay worker has no parent").join()
     os._exit(1)
 
 
-def _call(method: str, *arguments: object) -> Any:
+def _call_executor(method: str, *arguments: object) -> Any:
     return _executor[0].call(method, *arguments)

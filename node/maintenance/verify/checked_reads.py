@@ -12,12 +12,12 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import AccountRow, decode_row
 from tallystick.node.core.ledger.block_record import BLOCK_RECORD, BlockRecord
-from tallystick.node.core.ledger.pruning_boundary import Horizon, horizon_of
+from tallystick.node.core.ledger.pruning_boundary import PruningBoundary, load_boundary
 from tallystick.node.core.ports import Store
 
 _encode = msgspec.msgpack.Encoder().encode
 
-Fault = str | None
+RowError = str | None
 """A description of what is wrong with a row, or None if it is valid."""
 
 
@@ -25,13 +25,13 @@ class Damaged(Exception):
     """Raised when a ledger row is damaged. The message describes the damage."""
 
 
-UNREAD_MAX: Final = 1_000
+UNREADABLE_HEIGHTS_MAX: Final = 1_000
 """Maximum consecutive unreadable heights to skip. One failed checksum hides 4 KiB of rows, about
 100 block hashes.
 """
 
 
-def block_record(value: bytes) -> BlockRecord:
+def decode_block_record(value: bytes) -> BlockRecord:
     """Decode a stored block record. Raises `Damaged` if it is malformed or not canonical."""
     try:
         record = BLOCK_RECORD.decode(value)
@@ -44,16 +44,16 @@ def block_record(value: bytes) -> BlockRecord:
 
 def read_block(store: Store, height: int) -> BlockRecord:
     """Return the block at `height`. Raises `Damaged` if its row is missing or malformed."""
-    value = read(store, schema.at_height(schema.BLOCK, height))
+    value = read(store, schema.height_key(schema.BLOCK, height))
     if value is None:
         raise Damaged("is missing")
-    record = block_record(value)
+    record = decode_block_record(value)
     if record.header.height != height:
         raise Damaged(f"contains block {record.header.height} instead")
     return record
 
 
-def account_row(value: bytes) -> AccountRow:
+def decode_account_row(value: bytes) -> AccountRow:
     """Decode a stored account row. Raises `Damaged` if it is malformed."""
     try:
         return decode_row(value)
@@ -71,7 +71,7 @@ def read(store: Store, key: bytes) -> bytes | None:
         raise Damaged(str(error)) from None
 
 
-def final_of(value: bytes | None) -> tuple[int, bytes]:
+def decode_final_row(value: bytes | None) -> tuple[int, bytes]:
     """Decode the last-final-block row into (height, block hash). Raises `Damaged` if it is missing
     or malformed.
     """
@@ -82,64 +82,64 @@ def final_of(value: bytes | None) -> tuple[int, bytes]:
     return int.from_bytes(value[:8], "big"), value[8:]
 
 
-def read_horizon(store: Store) -> Horizon | None:
+def read_horizon(store: Store) -> PruningBoundary | None:
     """Return the ledger's pruning boundary, or None if it starts at block 1. Raises `Damaged` if
     the row is damaged.
     """
     try:
-        return horizon_of(store)
+        return load_boundary(store)
     except OperationalError as error:
         raise Damaged(str(error)) from None
-    except Refused as refused:
-        raise Damaged(f"cannot be decoded: {refused.detail}") from None
+    except Refused as refusal:
+        raise Damaged(f"cannot be decoded: {refusal.detail}") from None
 
 
-def last_final(store: Store, first: int = 1) -> tuple[int, bytes, Fault]:
+def find_last_final_block(store: Store, first_height: int = 1) -> tuple[int, bytes, RowError]:
     """Find the last final block of a possibly damaged ledger. Return its height, its hash, and an
     error message if the stored pointer to it is damaged.
 
-    `first` is the lowest stored block. A recorded height with no stored block hash is not trusted,
-    because one flipped bit could turn it into 2**60. The last final block is then found by scanning
-    up to the first gap.
+    `first_height` is the lowest stored block. A recorded height with no stored block hash is not
+    trusted, because one flipped bit could turn it into 2**60. The last final block is then found by
+    scanning up to the first gap.
     """
     try:
-        height, link = final_of(read(store, schema.FINAL))
-        if _has(store, schema.at_height(schema.LINK, height)):
+        height, link = decode_final_row(read(store, schema.FINAL))
+        if _has_row(store, schema.height_key(schema.LINK, height)):
             return height, link, None
-        fault = f"refers to block {height}, which has no stored block hash"
-    except Damaged as damaged:
-        fault = str(damaged)
-    height = highest(store, first - 1)
+        problem = f"refers to block {height}, which has no stored block hash"
+    except Damaged as error:
+        problem = str(error)
+    height = find_highest_height(store, first_height - 1)
     try:
-        return height, read(store, schema.at_height(schema.LINK, height)) or b"", fault
+        return height, read(store, schema.height_key(schema.LINK, height)) or b"", problem
     except Damaged:
-        return height, b"", fault
+        return height, b"", problem
 
 
-def lowest(store: Store) -> int:
+def find_lowest_height(store: Store) -> int:
     """Return the height of the first stored block, for use when the pruning boundary is
     unreadable.
     """
     try:
-        return next((schema.height_in(key) for key, _ in store.scan(schema.BLOCK)), 1)
+        return next((schema.height_from_key(key) for key, _ in store.scan(schema.BLOCK)), 1)
     except OperationalError:
         return 1
 
 
-def highest(store: Store, height: int) -> int:
+def find_highest_height(store: Store, height: int) -> int:
     """Scan upwards from `height` and return the height of the last block before the first missing
     one. A damaged block counts as present.
 
-    After `UNREAD_MAX` unreadable heights in a row, returns the last readable one.
+    After `UNREADABLE_HEIGHTS_MAX` unreadable heights in a row, returns the last readable one.
     """
-    last_read, at = height, height
-    while (stands := _block_exists(store, at + 1)) is not False:
-        at += 1
-        if stands:
-            last_read = at
-        elif at - last_read == UNREAD_MAX:
-            return last_read
-    return at
+    last_readable, current_height = height, height
+    while (exists := _block_exists(store, current_height + 1)) is not False:
+        current_height += 1
+        if exists:
+            last_readable = current_height
+        elif current_height - last_readable == UNREADABLE_HEIGHTS_MAX:
+            return last_readable
+    return current_height
 
 
 def _block_exists(store: Store, height: int) -> bool | None:
@@ -148,17 +148,17 @@ def _block_exists(store: Store, height: int) -> bool | None:
     The block hash and the record are written together, so either is sufficient. If both are
     unreadable, the failed checksum may or may not hide a row.
     """
-    unread = 0
+    unreadable_count = 0
     for table in (schema.LINK, schema.BLOCK):
         try:
-            if read(store, schema.at_height(table, height)) is not None:
+            if read(store, schema.height_key(table, height)) is not None:
                 return True
         except Damaged:
-            unread += 1
-    return None if unread == 2 else False
+            unreadable_count += 1
+    return None if unreadable_count == 2 else False
 
 
-def _has(store: Store, key: bytes) -> bool:
+def _has_row(store: Store, key: bytes) -> bool:
     """Return whether a row exists, counting an unreadable row as present."""
     try:
         return read(store, key) is not None

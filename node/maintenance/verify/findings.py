@@ -15,7 +15,7 @@ FINDINGS_MAX: Final = 1_000
 millions, and the first ones are sufficient.
 """
 
-EXIT_SOUND: Final = 0
+EXIT_OK: Final = 0
 EXIT_DAMAGED: Final = 3
 """Exit code for a damaged or missing record. Fix it with `tallystick ledger repair`."""
 EXIT_DIVERGED: Final = 4
@@ -74,11 +74,11 @@ class Finding:
     """True if re-executing this certified block gives a different result."""
 
     def sentence(self) -> str:
-        where = f" {self.key.hex()}" if self.key else ""
-        at = f" (height {self.height})" if self.height is not None else ""
-        return f"{self.table}{where}{at}: {self.what}"
+        key_suffix = f" {self.key.hex()}" if self.key else ""
+        height_suffix = f" (height {self.height})" if self.height is not None else ""
+        return f"{self.table}{key_suffix}{height_suffix}: {self.what}"
 
-    def document(self) -> dict[str, object]:
+    def to_document(self) -> dict[str, object]:
         """Return the finding as a JSON-serializable dict."""
         return {
             "level": self.depth.name.lower(),
@@ -93,7 +93,7 @@ Progress = Callable[[str, int, int], None]
 """Progress callback that receives (stage, items done, total items or 0 if unknown)."""
 
 
-def silent(what: str, done: int, total: int) -> None:
+def ignore_progress(what: str, done: int, total: int) -> None:
     """Ignore a progress update. This is the default progress callback."""
 
 
@@ -108,7 +108,7 @@ class Findings:
         self,
         depth: Depth,
         key: bytes,
-        what: str,
+        message: str,
         height: int | None = None,
         *,
         table: str = "",
@@ -120,8 +120,8 @@ class Findings:
         if len(self.found) >= FINDINGS_MAX:
             self.left_out += 1
             return
-        name = table or TABLES.get(key[:1], "unknown")
-        self.found.append(Finding(depth, name, key, height, what, diverged))
+        table_name = table or TABLES.get(key[:1], "unknown")
+        self.found.append(Finding(depth, table_name, key, height, message, diverged))
 
     def __len__(self) -> int:
         return len(self.found)
@@ -150,4 +150,4 @@ class Report:
     def exit_code(self) -> int:
         if any(finding.diverged for finding in self.findings):
             return EXIT_DIVERGED
-        return EXIT_DAMAGED if self.findings else EXIT_SOUND
+        return EXIT_DAMAGED if self.findings else EXIT_OK

@@ -23,21 +23,25 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.pruning_boundary import whole_from
+from tallystick.node.core.ledger.pruning_boundary import first_complete_height
 from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.ports import Store
-from tallystick.node.core.sync.block_outlines import body_ids_of, is_whole
+from tallystick.node.core.sync.block_outlines import get_body_ids, has_all_bodies
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.verify.checked_reads import (
     Damaged,
-    final_of,
+    decode_final_row,
     read,
     read_block,
     read_horizon,
 )
-from tallystick.node.maintenance.verify.findings import TABLES, Findings, Progress, silent
-from tallystick.node.maintenance.verify.reexecution import DERIVED, Replay, differing
+from tallystick.node.maintenance.verify.findings import TABLES, Findings, Progress, ignore_progress
+from tallystick.node.maintenance.verify.reexecution import (
+    DERIVED_TABLES,
+    Replay,
+    iter_differing_rows,
+)
 from tallystick.node.storage.memory_store import MemoryStore
 
 STATE_TABLES = (schema.ACCOUNT, schema.RECORD)
@@ -100,11 +104,11 @@ class StoredLedger:
         self.name = name
         self.store: Store = store
         try:
-            self.height = final_of(read(store, schema.FINAL))[0]
+            self.height = decode_final_row(read(store, schema.FINAL))[0]
             self.horizon = read_horizon(store)
-        except Damaged as damaged:
+        except Damaged as error:
             raise OperationalError(
-                f"{name}: the database record of the last final block {damaged}"
+                f"{name}: the database record of the last final block {error}"
             ) from None
         self.first = 1 if self.horizon is None else self.horizon.first
 
@@ -112,22 +116,22 @@ class StoredLedger:
         if self.horizon is not None and height == self.first - 1:
             return self.horizon.link
         try:
-            found = read(self.store, schema.at_height(schema.LINK, height))
-        except Damaged as damaged:
+            block_hash = read(self.store, schema.height_key(schema.LINK, height))
+        except Damaged as error:
             raise OperationalError(
-                f"{self.name}: cannot read the block hash for height {height}: {damaged}"
+                f"{self.name}: cannot read the block hash for height {height}: {error}"
             ) from None
-        if found is None:
+        if block_hash is None:
             raise OperationalError(f"{self.name}: the block hash for height {height} is missing")
-        return found
+        return block_hash
 
     def block(self, height: int) -> ComparedBlock:
         try:
             record = read_block(self.store, height)
-        except Damaged as damaged:
-            raise OperationalError(f"{self.name}: block {height} {damaged}") from None
-        ids = tuple(body_ids_of(record))
-        bodies = record.bodies if is_whole(record) else None
+        except Damaged as error:
+            raise OperationalError(f"{self.name}: block {height} {error}") from None
+        ids = tuple(get_body_ids(record))
+        bodies = record.bodies if has_all_bodies(record) else None
         return ComparedBlock(
             record.header, record.result, record.certificate, ids, bodies, record.outcomes
         )
@@ -156,7 +160,7 @@ class Difference:
     """Index of the first transaction that differs."""
     keys: list[tuple[bytes, bytes | None, bytes | None]] = field(default_factory=list)
     """(database key, value in A, value in B) for each differing key, in key order."""
-    agrees: str = ""
+    agreeing_side: str = ""
     """The side ("A" or "B") that matches this release's own execution. Empty if neither matches or
     the block could not be executed.
     """
@@ -166,11 +170,16 @@ class Difference:
     def differs(self) -> bool:
         return self.kind != "same"
 
-    def document(self) -> dict[str, object]:
+    def to_document(self) -> dict[str, object]:
         """Return the evidence bundle as a JSON-serializable dict."""
         keys = [
-            {"table": TABLES.get(key[:1], "unknown"), "key": key.hex(), "a": _hex(a), "b": _hex(b)}
-            for key, a, b in self.keys
+            {
+                "table": TABLES.get(key[:1], "unknown"),
+                "key": key.hex(),
+                "a": _optional_hex(value_a),
+                "b": _optional_hex(value_b),
+            }
+            for key, value_a, value_b in self.keys
         ]
         return {
             "format": "tallystick-divergence/1",
@@ -180,25 +189,30 @@ class Difference:
             "fields": list(self.fields),
             "transaction": self.transaction,
             "keys": keys,
-            "own_execution_agrees_with": self.agrees or None,
+            "own_execution_agrees_with": self.agreeing_side or None,
             **self.evidence,
         }
 
 
 def compare(
-    a: ComparedLedger,
-    b: ComparedLedger,
+    ledger_a: ComparedLedger,
+    ledger_b: ComparedLedger,
     genesis: Genesis,
-    progress: Progress = silent,
+    progress: Progress = ignore_progress,
     scratch: Callable[[], WritableStore] = MemoryStore,
 ) -> Difference:
-    """Find where ledgers `a` and `b` diverge, without modifying either. `scratch` opens an empty
-    database for re-execution.
+    """Find where ledgers `ledger_a` and `ledger_b` diverge, without modifying either. `scratch`
+    opens an empty database for re-execution.
     """
-    common, low = min(a.height, b.height), max(a.first, b.first) - 1
-    if common < low:
-        raise OperationalError(f"{a.name} and {b.name} have no block in common to compare")
-    if a.link(low) != b.link(low):
+    common_height, low = (
+        min(ledger_a.height, ledger_b.height),
+        max(ledger_a.first, ledger_b.first) - 1,
+    )
+    if common_height < low:
+        raise OperationalError(
+            f"{ledger_a.name} and {ledger_b.name} have no block in common to compare"
+        )
+    if ledger_a.link(low) != ledger_b.link(low):
         if not low:
             return Difference("genesis", 0, "the ledgers belong to different networks")
         return Difference(
@@ -206,93 +220,130 @@ def compare(
             low,
             f"the ledgers diverge at or below block {low}, and at least one has pruned those blocks",
         )
-    if a.link(common) == b.link(common):
-        return _same_chain(a, b, common)
-    high = common  # equal at low, different at high
+    if ledger_a.link(common_height) == ledger_b.link(common_height):
+        return _compare_same_chain(ledger_a, ledger_b, common_height)
+    high = common_height  # equal at low, different at high
     while high - low > 1:
         middle = (low + high) // 2
-        progress("compare", common - (high - low), common)
-        if a.link(middle) == b.link(middle):
+        progress("compare", common_height - (high - low), common_height)
+        if ledger_a.link(middle) == ledger_b.link(middle):
             low = middle
         else:
             high = middle
-    return _difference_at(a, b, high, genesis, progress, scratch)
+    return _diagnose_divergence(ledger_a, ledger_b, high, genesis, progress, scratch)
 
 
-def _same_chain(a: ComparedLedger, b: ComparedLedger, common: int) -> Difference:
-    longer = "" if a.height == b.height else f"; A has {a.height} blocks and B {b.height}"
-    if a.store is not None and b.store is not None and a.height == b.height:
-        keys = _differing(a.store, b.store, DERIVED if a.first == b.first == 1 else STATE_TABLES)
+def _compare_same_chain(
+    ledger_a: ComparedLedger, ledger_b: ComparedLedger, common_height: int
+) -> Difference:
+    height_note = (
+        ""
+        if ledger_a.height == ledger_b.height
+        else f"; A has {ledger_a.height} blocks and B {ledger_b.height}"
+    )
+    if (
+        ledger_a.store is not None
+        and ledger_b.store is not None
+        and ledger_a.height == ledger_b.height
+    ):
+        keys = _find_differing_rows(
+            ledger_a.store,
+            ledger_b.store,
+            DERIVED_TABLES if ledger_a.first == ledger_b.first == 1 else STATE_TABLES,
+        )
         if keys:
-            what = (
-                f"the same chain of {common} blocks, but the stored rows differ, starting at "
-                f"{_named(keys[0][0])}"
+            message = (
+                f"the same chain of {common_height} blocks, but the stored rows differ, starting at "
+                f"{_format_key(keys[0][0])}"
             )
-            return Difference("rows", common, what, keys=keys)
-    return Difference("same", common, f"the same chain up to block {common}{longer}")
+            return Difference("rows", common_height, message, keys=keys)
+    return Difference(
+        "same", common_height, f"the same chain up to block {common_height}{height_note}"
+    )
 
 
-def _differing(
-    a: Store, b: Store, tables: Sequence[bytes] = DERIVED
+def _find_differing_rows(
+    store_a: Store, store_b: Store, tables: Sequence[bytes] = DERIVED_TABLES
 ) -> list[tuple[bytes, bytes | None, bytes | None]]:
-    found: list[tuple[bytes, bytes | None, bytes | None]] = []
+    rows: list[tuple[bytes, bytes | None, bytes | None]] = []
     for table in tables:
-        for each in differing(a, b, table):
-            found.append(each)
-            if len(found) >= KEYS_MAX:
-                return sorted(found, key=lambda row: row[0])
-    return sorted(found, key=lambda row: row[0])
+        for differing_row in iter_differing_rows(store_a, store_b, table):
+            rows.append(differing_row)
+            if len(rows) >= KEYS_MAX:
+                return sorted(rows, key=lambda row: row[0])
+    return sorted(rows, key=lambda row: row[0])
 
 
-def _difference_at(
-    a: ComparedLedger,
-    b: ComparedLedger,
+def _diagnose_divergence(
+    ledger_a: ComparedLedger,
+    ledger_b: ComparedLedger,
     height: int,
     genesis: Genesis,
     progress: Progress,
     scratch: Callable[[], WritableStore],
 ) -> Difference:
-    one, other = a.block(height), b.block(height)
-    one, other = _with_outcomes(a, one, other), _with_outcomes(b, other, one)
-    headers = _fields(one.header, other.header)
-    evidence: dict[str, object] = {"a": _shown(a.name, one), "b": _shown(b.name, other)}
-    if headers:
-        evidence["signed_both"] = _signed_both(one.certificate, other.certificate)
-        what = f"block {height} was ordered twice: the headers differ in {', '.join(headers)}"
-        at = _first(one.body_ids, other.body_ids)
-        return Difference("order", height, what, tuple(headers), at, evidence=evidence)
-    results = tuple(_fields(one.result, other.result))
-    at = _first(one.outcomes, other.outcomes)
-    found = Difference("result", height, "", results, at, evidence=evidence)
-    ours = _executed_here(a, b, height, one, other, genesis, progress, scratch)
-    if ours is not None:
-        _add_execution_result(found, ours, a, b, one, other)
-    at_it = a.height == b.height == height
-    if at_it and not found.keys and a.store is not None and b.store is not None:
-        found.keys = _differing(a.store, b.store)
-    found.sentence = _sentence(found)
-    return found
+    block_a, block_b = ledger_a.block(height), ledger_b.block(height)
+    block_a, block_b = (
+        _with_outcomes(ledger_a, block_a, block_b),
+        _with_outcomes(ledger_b, block_b, block_a),
+    )
+    header_fields = _differing_fields(block_a.header, block_b.header)
+    evidence: dict[str, object] = {
+        "a": _block_to_document(ledger_a.name, block_a),
+        "b": _block_to_document(ledger_b.name, block_b),
+    }
+    if header_fields:
+        evidence["signed_both"] = _common_signers(block_a.certificate, block_b.certificate)
+        message = (
+            f"block {height} was ordered twice: the headers differ in {', '.join(header_fields)}"
+        )
+        first_index = _first_differing_index(block_a.body_ids, block_b.body_ids)
+        return Difference(
+            "order", height, message, tuple(header_fields), first_index, evidence=evidence
+        )
+    result_fields = tuple(_differing_fields(block_a.result, block_b.result))
+    first_index = _first_differing_index(block_a.outcomes, block_b.outcomes)
+    difference = Difference("result", height, "", result_fields, first_index, evidence=evidence)
+    local_layer = _reexecute_block(
+        ledger_a, ledger_b, height, block_a, block_b, genesis, progress, scratch
+    )
+    if local_layer is not None:
+        _add_execution_result(difference, local_layer, ledger_a, ledger_b, block_a, block_b)
+    both_at_height = ledger_a.height == ledger_b.height == height
+    if (
+        both_at_height
+        and not difference.keys
+        and ledger_a.store is not None
+        and ledger_b.store is not None
+    ):
+        difference.keys = _find_differing_rows(ledger_a.store, ledger_b.store)
+    difference.sentence = _describe_difference(difference)
+    return difference
 
 
 def _with_outcomes(
-    side: ComparedLedger, shown: ComparedBlock, other: ComparedBlock
+    ledger: ComparedLedger, block: ComparedBlock, other_block: ComparedBlock
 ) -> ComparedBlock:
     """Add the transaction outcomes to a block if its ledger returned it without them.
 
     The lookup uses the transactions from the other ledger's copy of the block, and is possible only
     if both copies list the same transactions.
     """
-    if shown.outcomes is not None or other.bodies is None or shown.body_ids != other.body_ids:
-        return shown
-    return replace(shown, outcomes=side.outcomes(other.bodies))
+    if (
+        block.outcomes is not None
+        or other_block.bodies is None
+        or block.body_ids != other_block.body_ids
+    ):
+        return block
+    return replace(block, outcomes=ledger.outcomes(other_block.bodies))
 
 
-def _executed_here(
-    a: ComparedLedger,
-    b: ComparedLedger,
+def _reexecute_block(
+    ledger_a: ComparedLedger,
+    ledger_b: ComparedLedger,
     height: int,
-    one: ComparedBlock,
-    other: ComparedBlock,
+    block_a: ComparedBlock,
+    block_b: ComparedBlock,
     genesis: Genesis,
     progress: Progress,
     scratch: Callable[[], WritableStore],
@@ -300,67 +351,89 @@ def _executed_here(
     """Re-execute the block with this release. Return None if neither side has all blocks up to
     it.
     """
-    source = next((each for each in (a.store, b.store) if each and whole_from(each) == 1), None)
-    bodies = one.bodies if one.bodies is not None else other.bodies
+    source = next(
+        (
+            store
+            for store in (ledger_a.store, ledger_b.store)
+            if store and first_complete_height(store) == 1
+        ),
+        None,
+    )
+    bodies = block_a.bodies if block_a.bodies is not None else block_b.bodies
     if source is None or bodies is None:
         return None
-    made = scratch()
+    scratch_store = scratch()
     try:
-        ledger = Replay(source, genesis, made, Findings()).run(height - 1, progress)
+        ledger = Replay(source, genesis, scratch_store, Findings()).run(height - 1, progress)
         if ledger.height != height - 1:
             return None
         check = BodyChecker(genesis).check
-        checked = [body for raw in bodies if isinstance(body := check(raw), CheckedBody)]
-        header = one.header
-        return ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), checked)
+        checked_bodies = [body for raw in bodies if isinstance(body := check(raw), CheckedBody)]
+        header = block_a.header
+        return ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), checked_bodies)
     except (InvariantError, Refused):
         return None
     finally:
-        made.close()
+        scratch_store.close()
 
 
 def _add_execution_result(
-    found: Difference,
-    ours: Layer,
-    a: ComparedLedger,
-    b: ComparedLedger,
-    one: ComparedBlock,
-    other: ComparedBlock,
+    difference: Difference,
+    local_layer: Layer,
+    ledger_a: ComparedLedger,
+    ledger_b: ComparedLedger,
+    block_a: ComparedBlock,
+    block_b: ComparedBlock,
 ) -> None:
     """Record which of the two compared ledgers agrees with this process's re-execution of the
     block, and which state keys differ between them.
     """
-    found.agrees = "A" if ours.result == one.result else "B" if ours.result == other.result else ""
-    if found.transaction is None:
-        mine = tuple(ours.changes.outcomes)
-        firsts = [_first(mine, side.outcomes) for side in (one, other)]
-        found.transaction = min((at for at in firsts if at is not None), default=None)
-    for key in sorted(ours.rows):
-        left, right = _row_at(a, key, found.height), _row_at(b, key, found.height)
-        if left != right and None not in (left, right):
-            found.keys.append((key, left, right))
-    found.evidence["own"] = {
-        "result": to_document(ours.result),
-        "outcomes": [each.hex() for each in ours.changes.outcomes],
+    difference.agreeing_side = (
+        "A"
+        if local_layer.result == block_a.result
+        else "B"
+        if local_layer.result == block_b.result
+        else ""
+    )
+    if difference.transaction is None:
+        local_outcomes = tuple(local_layer.changes.outcomes)
+        first_indexes = [
+            _first_differing_index(local_outcomes, block.outcomes) for block in (block_a, block_b)
+        ]
+        difference.transaction = min(
+            (index for index in first_indexes if index is not None), default=None
+        )
+    for key in sorted(local_layer.rows):
+        value_a, value_b = (
+            _read_row_at_height(ledger_a, key, difference.height),
+            _read_row_at_height(ledger_b, key, difference.height),
+        )
+        if value_a != value_b and None not in (value_a, value_b):
+            difference.keys.append((key, value_a, value_b))
+    difference.evidence["own"] = {
+        "result": to_document(local_layer.result),
+        "outcomes": [outcome.hex() for outcome in local_layer.changes.outcomes],
     }
 
 
-def _row_at(side: ComparedLedger, key: bytes, height: int) -> bytes | None:
+def _read_row_at_height(ledger: ComparedLedger, key: bytes, height: int) -> bytes | None:
     """Read a row from one of the compared ledgers. Return None unless that ledger is exactly at
     `height` and its database is accessible.
     """
-    return side.store.get(key) if side.store is not None and side.height == height else None
+    return ledger.store.get(key) if ledger.store is not None and ledger.height == height else None
 
 
-def _sentence(found: Difference) -> str:
-    parts = [f"block {found.height}: same order, different results ({', '.join(found.fields)})"]
-    if found.transaction is not None:
-        parts.append(f"transaction {found.transaction} is the first with a different outcome")
-    if found.keys:
-        parts.append(f"{_named(found.keys[0][0])} is the first key that differs")
+def _describe_difference(difference: Difference) -> str:
+    parts = [
+        f"block {difference.height}: same order, different results ({', '.join(difference.fields)})"
+    ]
+    if difference.transaction is not None:
+        parts.append(f"transaction {difference.transaction} is the first with a different outcome")
+    if difference.keys:
+        parts.append(f"{_format_key(difference.keys[0][0])} is the first key that differs")
     parts.append(
-        f"this release's own execution agrees with {found.agrees}"
-        if found.agrees
+        f"this release's own execution agrees with {difference.agreeing_side}"
+        if difference.agreeing_side
         else "this release's own execution agrees with neither side or was not possible"
     )
     return "; ".join(parts)
@@ -369,54 +442,61 @@ def _sentence(found: Difference) -> str:
 # Helpers
 
 
-def _fields(one: Struct, other: Struct) -> list[str]:
-    return [name for name in one.__struct_fields__ if getattr(one, name) != getattr(other, name)]
+def _differing_fields(left: Struct, right: Struct) -> list[str]:
+    return [name for name in left.__struct_fields__ if getattr(left, name) != getattr(right, name)]
 
 
-def _first(one: Sequence[bytes] | None, other: Sequence[bytes] | None) -> int | None:
+def _first_differing_index(
+    items_a: Sequence[bytes] | None, items_b: Sequence[bytes] | None
+) -> int | None:
     """Return the first index at which two lists differ or one ends early. Return None if they are
     equal or either is None.
     """
-    if one is None or other is None:
+    if items_a is None or items_b is None:
         return None
-    for index, (left, right) in enumerate(zip(one, other, strict=False)):
+    for index, (left, right) in enumerate(zip(items_a, items_b, strict=False)):
         if left != right:
             return index
-    return min(len(one), len(other)) if len(one) != len(other) else None
+    return min(len(items_a), len(items_b)) if len(items_a) != len(items_b) else None
 
 
-def _signed_both(one: Certificate | None, other: Certificate | None) -> list[int]:
+def _common_signers(
+    certificate_a: Certificate | None, certificate_b: Certificate | None
+) -> list[int]:
     """Return the validators that signed both certificates. If both certificates are valid, these
     validators equivocated.
     """
-    if one is None or other is None:
+    if certificate_a is None or certificate_b is None:
         return []
-    return sorted({vote.signer for vote in one.votes} & {vote.signer for vote in other.votes})
+    return sorted(
+        {vote.signer for vote in certificate_a.votes}
+        & {vote.signer for vote in certificate_b.votes}
+    )
 
 
-def _shown(name: str, seen: ComparedBlock) -> dict[str, object]:
+def _block_to_document(name: str, block: ComparedBlock) -> dict[str, object]:
     return {
         "name": name,
-        "header": to_document(seen.header),
-        "result": to_document(seen.result),
-        "certificate": None if seen.certificate is None else to_document(seen.certificate),
-        "transactions": None if seen.bodies is None else [raw.hex() for raw in seen.bodies],
+        "header": to_document(block.header),
+        "result": to_document(block.result),
+        "certificate": None if block.certificate is None else to_document(block.certificate),
+        "transactions": None if block.bodies is None else [raw.hex() for raw in block.bodies],
         "outcomes": None
-        if seen.outcomes is None
-        else [_outcome(encoded) for encoded in seen.outcomes],
+        if block.outcomes is None
+        else [_outcome_to_document(encoded) for encoded in block.outcomes],
     }
 
 
-def _outcome(encoded: bytes) -> dict[str, object]:
+def _outcome_to_document(encoded: bytes) -> dict[str, object]:
     try:
         return {"bytes": encoded.hex(), "read": to_document(OUTCOME.decode(encoded))}
-    except Refused as refused:
-        return {"bytes": encoded.hex(), "read": None, "fault": refused.detail}
+    except Refused as error:
+        return {"bytes": encoded.hex(), "read": None, "fault": error.detail}
 
 
-def _named(key: bytes) -> str:
+def _format_key(key: bytes) -> str:
     return f"{TABLES.get(key[:1], 'unknown')} {key[1:].hex()}"
 
 
-def _hex(value: bytes | None) -> str | None:
+def _optional_hex(value: bytes | None) -> str | None:
     return None if value is None else value.hex()

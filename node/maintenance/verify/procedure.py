@@ -13,17 +13,23 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.pruning_boundary import whole_from
+from tallystick.node.core.ledger.pruning_boundary import first_complete_height
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.verify.chain_checks import ChainVerifier, check_state
 from tallystick.node.maintenance.verify.checked_reads import (
     Damaged,
-    last_final,
-    lowest,
+    find_last_final_block,
+    find_lowest_height,
     read_horizon,
 )
-from tallystick.node.maintenance.verify.findings import Depth, Findings, Progress, Report, silent
+from tallystick.node.maintenance.verify.findings import (
+    Depth,
+    Findings,
+    Progress,
+    Report,
+    ignore_progress,
+)
 from tallystick.node.maintenance.verify.reexecution import Replay, compare_rows
 from tallystick.node.maintenance.verify.row_checks import check_rows
 from tallystick.node.maintenance.verify.validator_sets import Epochs
@@ -35,7 +41,7 @@ def verify(
     store: Store,
     genesis: Genesis,
     depth: Depth,
-    progress: Progress = silent,
+    progress: Progress = ignore_progress,
     *,
     scratch: Callable[[], WritableStore] = MemoryStore,
     check_vote: Verify = verify_vote,
@@ -48,53 +54,53 @@ def verify(
     findings = Findings()
     try:
         horizon = read_horizon(store)
-        first = 1 if horizon is None else horizon.first
-    except Damaged as damaged:
-        findings.add(Depth.RECORDS, schema.HORIZON, str(damaged))
+        first_height = 1 if horizon is None else horizon.first
+    except Damaged as error:
+        findings.add(Depth.RECORDS, schema.HORIZON, str(error))
         # Without the pruning boundary, the first block's parent is unknown.
-        horizon, first, depth = None, lowest(store), Depth.RECORDS
-    height, link, fault = last_final(store, first)
-    if fault is not None:
-        findings.add(Depth.RECORDS, schema.FINAL, fault)
-    whole_from = _whole_from(store, depth, height, findings)
-    heights = range(first, height + 1)
+        horizon, first_height, depth = None, find_lowest_height(store), Depth.RECORDS
+    height, link, final_error = find_last_final_block(store, first_height)
+    if final_error is not None:
+        findings.add(Depth.RECORDS, schema.FINAL, final_error)
+    full_blocks_from = _find_first_full_height(store, depth, height, findings)
+    heights = range(first_height, height + 1)
     counts = check_rows(store, genesis.engine, heights, findings, progress)
-    walk = ChainVerifier(
+    chain_verifier = ChainVerifier(
         store, genesis, Epochs(genesis, check_vote), findings, depth >= Depth.MERKLE
     )
-    walk.whole_from, walk.horizon = whole_from, horizon
+    chain_verifier.whole_from, chain_verifier.horizon = full_blocks_from, horizon
     root = b""
     if depth >= Depth.HEADERS:
-        walk.run(heights, progress)
-        if not findings.found and walk.link != link:
+        chain_verifier.run(heights, progress)
+        if not findings.found and chain_verifier.link != link:
             findings.add(
                 Depth.HEADERS, schema.FINAL, "does not match the hash of the last block", height
             )
     if depth >= Depth.MERKLE:
         progress("state", 0, 0)
-        root = check_state(store, height, walk.state_root, findings)
-        if walk.blocks == len(heights):
-            _count(schema.TAKEN, walk.taken, counts.of, findings)
-            _count(schema.REJECTED, walk.rejected, counts.of, findings)
-            _count(schema.ENDED, walk.ended, counts.of, findings)
+        root = check_state(store, height, chain_verifier.state_root, findings)
+        if chain_verifier.blocks == len(heights):
+            _check_row_count(schema.TAKEN, chain_verifier.taken, counts.of, findings)
+            _check_row_count(schema.REJECTED, chain_verifier.rejected, counts.of, findings)
+            _check_row_count(schema.ENDED, chain_verifier.ended, counts.of, findings)
         check_windows(store, counts.of[schema.CONSUMED], findings)
     if depth >= Depth.EXECUTE:
-        _execute(store, genesis, height, findings, progress, scratch)
+        _verify_by_reexecution(store, genesis, height, findings, progress, scratch)
     return Report(
         depth,
         height,
         link,
         root,
         counts.rows,
-        walk.blocks,
-        walk.transactions,
+        chain_verifier.blocks,
+        chain_verifier.transactions,
         tuple(findings.found),
         findings.left_out,
-        whole_from,
+        full_blocks_from,
     )
 
 
-def _whole_from(store: Store, depth: Depth, height: int, findings: Findings) -> int:
+def _find_first_full_height(store: Store, depth: Depth, height: int, findings: Findings) -> int:
     """Return the lowest height from which the ledger stores blocks together with their
     transactions.
 
@@ -103,39 +109,43 @@ def _whole_from(store: Store, depth: Depth, height: int, findings: Findings) -> 
     blocks are unavailable.
     """
     try:
-        first = whole_from(store)
-        fault = (
-            f"refers to block {first}, above the last final block" if first > height + 1 else None
+        first_height = first_complete_height(store)
+        problem = (
+            f"refers to block {first_height}, above the last final block"
+            if first_height > height + 1
+            else None
         )
     except (OperationalError, Refused) as error:
-        first, fault = height + 1, str(error)
-    if fault is not None:
-        findings.add(Depth.RECORDS, schema.WHOLE_FROM, fault)
-        first = height + 1
-    if depth >= Depth.EXECUTE and first > 1:
-        why = (
-            fault
+        first_height, problem = height + 1, str(error)
+    if problem is not None:
+        findings.add(Depth.RECORDS, schema.COMPLETE_FROM, problem)
+        first_height = height + 1
+    if depth >= Depth.EXECUTE and first_height > 1:
+        reason = (
+            problem
             or "this ledger was pruned or joined from a snapshot, and has no full blocks below "
-            f"{first}"
+            f"{first_height}"
         )
         raise OperationalError(
-            f"{RejectReason.BELOW_SNAPSHOT.code}: cannot re-execute from genesis: {why}. Use "
+            f"{RejectReason.BELOW_SNAPSHOT.code}: cannot re-execute from genesis: {reason}. Use "
             "--depth merkle on this node, and --depth execute on a node that has all blocks"
         )
-    return first
+    return first_height
 
 
-def _count(table: bytes, wanted: int, have: dict[bytes, int], findings: Findings) -> None:
+def _check_row_count(
+    table: bytes, expected_count: int, row_counts: dict[bytes, int], findings: Findings
+) -> None:
     """Report an error if a transaction index has more rows than there are transactions.
 
     `ChainVerifier` has already checked that every transaction has a row.
     """
-    surplus = have[table] - wanted
+    surplus = row_counts[table] - expected_count
     if surplus > 0:
         findings.add(Depth.MERKLE, table, f"has {surplus} more rows than there are transactions")
 
 
-def _execute(
+def _verify_by_reexecution(
     store: Store,
     genesis: Genesis,
     height: int,
@@ -143,10 +153,10 @@ def _execute(
     progress: Progress,
     scratch: Callable[[], WritableStore],
 ) -> None:
-    made = scratch()
+    scratch_store = scratch()
     try:
-        ledger = Replay(store, genesis, made, findings).run(height, progress)
+        ledger = Replay(store, genesis, scratch_store, findings).run(height, progress)
         if ledger.height == height:
-            compare_rows(store, made, findings)
+            compare_rows(store, scratch_store, findings)
     finally:
-        made.close()
+        scratch_store.close()

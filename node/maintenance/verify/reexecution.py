@@ -28,7 +28,7 @@ BLOCKS_PER_WRITE = 64
 memory.
 """
 
-DERIVED = (
+DERIVED_TABLES = (
     schema.ACCOUNT,
     schema.RECORD,
     schema.TAKEN,
@@ -56,36 +56,38 @@ class Replay:
         """
         ledger = Ledger(self.genesis, self.scratch)
         check = BodyChecker(self.genesis).check
-        for at in range(1, height + 1):
+        for block_height in range(1, height + 1):
             try:
-                record = read_block(self.source, at)
+                record = read_block(self.source, block_height)
             except Damaged:
-                self._fault(at, "execution cannot continue past this block", diverged=False)
+                self._report_block_error(
+                    block_height, "execution cannot continue past this block", diverged=False
+                )
                 break
             bodies = [check(raw) for raw in record.bodies]
             try:
                 layer = reexecute(ledger, record, bodies)
             except NotReproduced as error:
-                self._fault(at, str(error), error.diverged)
+                self._report_block_error(block_height, str(error), error.diverged)
                 break
             ledger.apply(layer.link, record.certificate)
-            if at % BLOCKS_PER_WRITE == 0:
+            if block_height % BLOCKS_PER_WRITE == 0:
                 self.scratch.write([ledger.rows.drain()])
-                progress("execute", at, height)
+                progress("execute", block_height, height)
         self.scratch.write([ledger.rows.drain()])
         progress("execute", ledger.height, height)
         return ledger
 
-    def _fault(self, height: int, what: str, diverged: bool) -> None:
-        key = schema.at_height(schema.BLOCK, height)
-        self.findings.add(Depth.EXECUTE, key, what, height, diverged=diverged)
+    def _report_block_error(self, height: int, message: str, diverged: bool) -> None:
+        key = schema.height_key(schema.BLOCK, height)
+        self.findings.add(Depth.EXECUTE, key, message, height, diverged=diverged)
 
 
 class NotReproduced(Exception):
     """Raised when re-execution does not reproduce a stored block."""
 
-    def __init__(self, what: str, *, diverged: bool) -> None:
-        super().__init__(what)
+    def __init__(self, message: str, *, diverged: bool) -> None:
+        super().__init__(message)
         self.diverged = diverged
         """False if the stored block may merely be damaged."""
 
@@ -97,38 +99,38 @@ def reexecute(ledger: Ledger, record: BlockRecord, bodies: Sequence[object]) -> 
     invalid or gives a different result.
     """
     header = record.header
-    good: list[CheckedBody] = []
+    checked_bodies: list[CheckedBody] = []
     for index, body in enumerate(bodies):
         if not isinstance(body, CheckedBody):
             raise NotReproduced(f"transaction {index} is not valid", diverged=True)
-        good.append(body)
+        checked_bodies.append(body)
     if header.parent_link != ledger.link:
         raise NotReproduced("does not extend the previous block", diverged=False)
     if record.certificate.epoch != ledger.members.epoch:
         raise NotReproduced("its certificate is for another epoch", diverged=False)
     try:
-        fault = ledger.block_fault(ledger.link, header.time_ms, good)
-        if fault is not None:
-            raise NotReproduced(f"is not a valid block: {fault.code}", diverged=True)
-        layer = ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), good)
+        block_error = ledger.block_fault(ledger.link, header.time_ms, checked_bodies)
+        if block_error is not None:
+            raise NotReproduced(f"is not a valid block: {block_error.code}", diverged=True)
+        layer = ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), checked_bodies)
     except (InvariantError, Refused) as error:
         raise NotReproduced(f"failed to execute: {error}", diverged=True) from None
     if layer.header != header or layer.result != record.result:
-        raise NotReproduced(difference(layer, record), diverged=layer.header == header)
+        raise NotReproduced(describe_difference(layer, record), diverged=layer.header == header)
     return layer
 
 
-def difference(layer: Layer, record: BlockRecord) -> str:
+def describe_difference(layer: Layer, record: BlockRecord) -> str:
     """Describe, as precisely as possible, how the re-executed block differs from the stored one."""
-    ours = layer.header
+    computed_header = layer.header
     for name in ("version", "chain", "lane", "epoch", "height", "history_root", "tx_root"):
-        if getattr(ours, name) != getattr(record.header, name):
+        if getattr(computed_header, name) != getattr(record.header, name):
             return f"its header's {name} does not match its contents"
-    for index, (mine, stored) in enumerate(
+    for index, (computed, stored) in enumerate(
         zip(layer.changes.outcomes, record.outcomes, strict=False)
     ):
-        if mine != stored:
-            outcome = OUTCOME.decode(mine)
+        if computed != stored:
+            outcome = OUTCOME.decode(computed)
             return f"re-execution differs from transaction {index} on ({outcome.digest.hex()})"
     if layer.result.state_root != record.result.state_root:
         return (
@@ -138,45 +140,45 @@ def difference(layer: Layer, record: BlockRecord) -> str:
     return "re-execution gives a different result"
 
 
-def compare_rows(stored: Store, made: Store, findings: Findings) -> None:
+def compare_rows(stored: Store, recomputed: Store, findings: Findings) -> None:
     """Report every derived row that is missing, unexpected or different from the result of
     re-execution.
     """
-    for table in DERIVED:
-        for key, was, is_ in differing(stored, made, table):
-            if was is None:
-                what = "is missing"
-            elif is_ is None:
-                what = "is stored, but re-execution produces no such row"
+    for table in DERIVED_TABLES:
+        for key, stored_value, recomputed_value in iter_differing_rows(stored, recomputed, table):
+            if stored_value is None:
+                message = "is missing"
+            elif recomputed_value is None:
+                message = "is stored, but re-execution produces no such row"
             else:
-                what = "differs from the row that re-execution produces"
-            findings.add(Depth.EXECUTE, key, what)
+                message = "differs from the row that re-execution produces"
+            findings.add(Depth.EXECUTE, key, message)
 
 
-def differing(
-    one: Store, other: Store, table: bytes
+def iter_differing_rows(
+    store_a: Store, store_b: Store, table: bytes
 ) -> Iterator[tuple[bytes, bytes | None, bytes | None]]:
     """Compare a table in two databases, and yield (key, first value, second value) for every row
     that differs.
 
     The order is arbitrary. Unreadable rows are skipped, because the row checks report them.
     """
-    for key, value in _whole(one, table):
-        if (beside := _value(other, key)) != value:
-            yield key, value, beside
-    for key, value in _whole(other, table):
-        if _value(one, key) is None:
+    for key, value in _scan_readable_rows(store_a, table):
+        if (other_value := _get_if_readable(store_b, key)) != value:
+            yield key, value, other_value
+    for key, value in _scan_readable_rows(store_b, table):
+        if _get_if_readable(store_a, key) is None:
             yield key, None, value
 
 
-def _value(store: Store, key: bytes) -> bytes | None:
+def _get_if_readable(store: Store, key: bytes) -> bytes | None:
     try:
         return store.get(key)
     except OperationalError:
         return None
 
 
-def _whole(store: Store, table: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _scan_readable_rows(store: Store, table: bytes) -> Iterator[tuple[bytes, bytes]]:
     try:
         yield from store.scan(table)
     except OperationalError:

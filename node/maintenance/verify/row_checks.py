@@ -22,7 +22,7 @@ from tallystick.contracts.state import (
     Account,
 )
 from tallystick.network.proofs.business_calendar import CALENDAR, CALENDAR_RECORD
-from tallystick.network.proofs.checkpoints import KEPT
+from tallystick.network.proofs.checkpoints import STORED_CHECKPOINT
 from tallystick.network.proofs.control_records import (
     BANK_LIMITS,
     CONTROLS,
@@ -36,7 +36,7 @@ from tallystick.network.proofs.expiry_windows import (
     ENTRY_BYTES,
     WINDOWS_KEY,
     WINDOWS_MARK,
-    window_record,
+    decode_window_record,
 )
 from tallystick.network.proofs.pending_records import (
     APPROVAL_SEEDS,
@@ -54,11 +54,16 @@ from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.network.wire.vote_signing import batch_digest
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.accounts import decode_row
-from tallystick.node.core.ledger.block_data import describe
+from tallystick.node.core.ledger.block_data import decode_block
 from tallystick.node.core.ledger.pruning_boundary import HORIZON
 from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.checkpoints import SHARE
-from tallystick.node.maintenance.verify.checked_reads import Damaged, Fault, block_record, final_of
+from tallystick.node.maintenance.verify.checked_reads import (
+    Damaged,
+    RowError,
+    decode_block_record,
+    decode_final_row,
+)
 from tallystick.node.maintenance.verify.findings import Depth, Findings, Progress
 
 _PROGRESS_ROWS = 20_000
@@ -84,17 +89,17 @@ _RECORD_CODECS = (
 # Single rows
 
 
-def _meta(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def _check_meta_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     match key:
         case schema.FINAL:
-            final_of(value)
+            decode_final_row(value)
         case schema.ENGINE:
             (PBFT_RECORD if engine == "pbft" else RAFT_RECORD).decode(value)
         case schema.GUARD:
             GUARD_RECORD.decode(value)
-        case schema.CHECKPOINT_SAID:
+        case schema.CHECKPOINT_SHARE:
             SHARE.decode(value)
-        case schema.CHECKPOINT_NEWEST | schema.WHOLE_FROM:
+        case schema.CHECKPOINT_NEWEST | schema.COMPLETE_FROM:
             return None if len(value) == 8 else "is not a valid height"
         case schema.HORIZON:
             HORIZON.decode(value)
@@ -105,7 +110,7 @@ def _meta(key: bytes, value: bytes, engine: EngineName) -> Fault:
     return None
 
 
-def _account(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def _check_account_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     row = decode_row(value)
     if len(key) != 21 or len(row.seed) != 16 or row.height < 0 or _encode(row) != value:
         return "is not a well-formed account row"
@@ -114,125 +119,125 @@ def _account(key: bytes, value: bytes, engine: EngineName) -> Fault:
     return None
 
 
-def _record(key: bytes, value: bytes, engine: EngineName) -> Fault:
-    name = key[1:]
-    if name == MEMBERS_KEY:
+def _check_record_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
+    record_key = key[1:]
+    if record_key == MEMBERS_KEY:
         MEMBERSHIP.decode(value)
-    if name == LEVEL_KEY:
+    if record_key == LEVEL_KEY:
         LEVEL.decode(value)
-    if name == WINDOWS_KEY:
+    if record_key == WINDOWS_KEY:
         WINDOWS_MARK.decode(value)
-    if name.startswith(b"window/"):
-        window_record(value)
-    if name.startswith(NETTING):
+    if record_key.startswith(b"window/"):
+        decode_window_record(value)
+    if record_key.startswith(NETTING):
         netting_codec(value).decode(value)
     for prefix, codec in _RECORD_CODECS:
-        if name.startswith(prefix):
+        if record_key.startswith(prefix):
             codec.decode(value)
     return None
 
 
-def _taken(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def _check_used_id_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     return None if (len(key), len(value)) == (53, 52) else "has the wrong length for its table"
 
 
-def _place(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def _check_position_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     return None if (len(key), len(value)) == (33, 20) else "has the wrong length for its table"
 
 
-def _carried(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def _check_carried_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     raw = PENDING_RECORD.decode(value).instruction
     if len(key) != 53:
         return "has the wrong length for its table"
     payment = decode(raw) if raw else None
-    is_own = payment is None or payment.account + payment.id == key[1:]
-    return None if is_own else "contains a payment of another account or id"
+    matches_key = payment is None or payment.account + payment.id == key[1:]
+    return None if matches_key else "contains a payment of another account or id"
 
 
-def _consumed(key: bytes, value: bytes, engine: EngineName) -> Fault:
-    whole = len(key) == 17 and value and len(value) % ENTRY_BYTES == 0
-    return None if whole else "has the wrong length for its table"
+def _check_window_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
+    has_valid_length = len(key) == 17 and value and len(value) % ENTRY_BYTES == 0
+    return None if has_valid_length else "has the wrong length for its table"
 
 
-def _block(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def _check_block_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     if len(key) != 9:
         return "has a key that is not a height"
-    height = block_record(value).header.height
-    return None if height == schema.height_in(key) else f"contains block {height} instead"
+    height = decode_block_record(value).header.height
+    return None if height == schema.height_from_key(key) else f"contains block {height} instead"
 
 
-def _link(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def _check_link_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     return None if (len(key), len(value)) == (9, 32) else "has the wrong length for its table"
 
 
-def _epoch(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def _check_epoch_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     if len(key) != 9:
         return "has a key that is not an epoch number"
     epoch = EPOCH_STEP.decode(value).members.epoch
     return (
         None
-        if epoch == schema.height_in(key)
+        if epoch == schema.height_from_key(key)
         else f"contains the validator set of epoch {epoch} instead"
     )
 
 
-def _pending(key: bytes, value: bytes, engine: EngineName) -> Fault:
-    block = describe(value)
+def _check_pending_block_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
+    block = decode_block(value)
     if block is None:
         return "is not a block"
     return None if block.link == key[1:] else "is stored under the wrong block hash"
 
 
-def _batch(key: bytes, value: bytes, engine: EngineName) -> Fault:
-    raws = _BODIES.decode(value)
-    digest = batch_digest([body_id(raw) for raw in raws])
+def _check_batch_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
+    raw_bodies = _BODIES.decode(value)
+    digest = batch_digest([body_id(raw) for raw in raw_bodies])
     return None if digest == key[1:] else "has transactions that do not match the digest in its key"
 
 
-def _evidence(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def _check_evidence_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     EVIDENCE.decode(value)
     return None if len(key) == 28 else "has a key that is not a consensus position"
 
 
-def _checkpoint(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def _check_checkpoint_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     if len(key) != 9:
         return "has a key that is not a height"
-    height = KEPT.decode(value).checkpoint.statement.height
+    height = STORED_CHECKPOINT.decode(value).checkpoint.statement.height
     return (
         None
-        if height == schema.height_in(key)
+        if height == schema.height_from_key(key)
         else f"contains the checkpoint for height {height} instead"
     )
 
 
-_CHECKS: dict[bytes, Callable[[bytes, bytes, EngineName], Fault]] = {
-    schema.FINAL[:1]: _meta,
-    schema.ACCOUNT: _account,
-    schema.RECORD: _record,
-    schema.TAKEN: _taken,
-    schema.REJECTED: _place,
-    schema.ENDED: _place,
-    schema.CARRIED: _carried,
-    schema.CONSUMED: _consumed,
-    schema.BLOCK: _block,
-    schema.LINK: _link,
-    schema.EPOCH: _epoch,
-    schema.PENDING: _pending,
-    schema.BATCH: _batch,
-    schema.EVIDENCE: _evidence,
-    schema.CHECKPOINT: _checkpoint,
+_CHECKS: dict[bytes, Callable[[bytes, bytes, EngineName], RowError]] = {
+    schema.FINAL[:1]: _check_meta_row,
+    schema.ACCOUNT: _check_account_row,
+    schema.RECORD: _check_record_row,
+    schema.TAKEN: _check_used_id_row,
+    schema.REJECTED: _check_position_row,
+    schema.ENDED: _check_position_row,
+    schema.CARRIED: _check_carried_row,
+    schema.CONSUMED: _check_window_row,
+    schema.BLOCK: _check_block_row,
+    schema.LINK: _check_link_row,
+    schema.EPOCH: _check_epoch_row,
+    schema.PENDING: _check_pending_block_row,
+    schema.BATCH: _check_batch_row,
+    schema.EVIDENCE: _check_evidence_row,
+    schema.CHECKPOINT: _check_checkpoint_row,
 }
 
 
-def row_fault(key: bytes, value: bytes, engine: EngineName) -> Fault:
+def find_row_error(key: bytes, value: bytes, engine: EngineName) -> RowError:
     """Validate a single row and return a description of the problem, or None if it is valid."""
     check = _CHECKS.get(key[:1])
     if check is None:
         return "belongs to a table unknown to this release"
     try:
         return check(key, value, engine)
-    except Refused as refused:
-        return f"cannot be decoded: {refused.detail}"
+    except Refused as refusal:
+        return f"cannot be decoded: {refusal.detail}"
     except (Damaged, msgspec.DecodeError, UnicodeDecodeError) as error:
         return str(error)
 
@@ -241,7 +246,7 @@ def row_fault(key: bytes, value: bytes, engine: EngineName) -> Fault:
 
 
 @dataclass(slots=True)
-class Counts:
+class RowCounts:
     """The number of rows read at verification depth 1, in total and per table."""
 
     rows: int = 0
@@ -251,75 +256,85 @@ class Counts:
 
 def check_rows(
     store: Store, engine: EngineName, heights: range, findings: Findings, progress: Progress
-) -> Counts:
+) -> RowCounts:
     """Validate every database row, check that no block or block hash is missing, and return the row
     counts.
 
     `heights` is the expected range, from the first stored block to the last final one.
     """
-    counts = Counts()
-    for table in sorted({*_CHECKS, *_unknown_tables(store)}):
-        last, seen = table, 0
+    counts = RowCounts()
+    for table in sorted({*_CHECKS, *_iter_unknown_tables(store)}):
+        last_key, row_count = table, 0
         try:
             for key, value in store.scan(table):
-                fault = row_fault(key, value, engine)
-                if fault is not None:
-                    findings.add(Depth.RECORDS, key, fault, height_of(key))
-                last, seen = key, seen + 1
-                if seen % _PROGRESS_ROWS == 0:
-                    progress("records", counts.rows + seen, 0)
+                row_error = find_row_error(key, value, engine)
+                if row_error is not None:
+                    findings.add(Depth.RECORDS, key, row_error, parse_height_from_key(key))
+                last_key, row_count = key, row_count + 1
+                if row_count % _PROGRESS_ROWS == 0:
+                    progress("records", counts.rows + row_count, 0)
         except OperationalError as error:
             findings.add(
-                Depth.RECORDS, last, f"cannot read the row after this one: {error}", height_of(last)
+                Depth.RECORDS,
+                last_key,
+                f"cannot read the row after this one: {error}",
+                parse_height_from_key(last_key),
             )
-        counts.of[table] = seen
-        counts.rows += seen
-    for table, more in ((schema.BLOCK, 0), (schema.LINK, 1)):  # the genesis hash is never pruned
-        if counts.of[table] != len(heights) + more:
-            _check_complete(store, table, heights, findings)
+        counts.of[table] = row_count
+        counts.rows += row_count
+    for table, extra_rows in (
+        (schema.BLOCK, 0),
+        (schema.LINK, 1),
+    ):  # the genesis hash is never pruned
+        if counts.of[table] != len(heights) + extra_rows:
+            _check_heights_complete(store, table, heights, findings)
     progress("records", counts.rows, counts.rows)
     return counts
 
 
-def _unknown_tables(store: Store) -> Iterator[bytes]:
+def _iter_unknown_tables(store: Store) -> Iterator[bytes]:
     """Yield key prefixes in the store that belong to no known table. Read errors are skipped,
     because the scan of a known table reports them.
     """
-    for first in range(256):
-        letter = bytes([first])
-        if letter not in _CHECKS:
+    for byte in range(256):
+        prefix = bytes([byte])
+        if prefix not in _CHECKS:
             try:
-                if next(store.scan(letter), None) is not None:
-                    yield letter
+                if next(store.scan(prefix), None) is not None:
+                    yield prefix
             except OperationalError:
                 continue
 
 
-def _check_complete(store: Store, table: bytes, heights: range, findings: Findings) -> None:
+def _check_heights_complete(store: Store, table: bytes, heights: range, findings: Findings) -> None:
     """Report missing heights and rows outside the expected range. Rows are read individually,
     because a scan stops at the first damaged row.
     """
-    for at in heights:
-        key = schema.at_height(table, at)
+    for height in heights:
+        key = schema.height_key(table, height)
         try:
             if store.get(key) is None:
-                findings.add(Depth.RECORDS, key, "is missing", at)
+                findings.add(Depth.RECORDS, key, "is missing", height)
         except OperationalError as error:
-            findings.add(Depth.RECORDS, key, str(error), at)
+            findings.add(Depth.RECORDS, key, str(error), height)
     try:
         for key, _ in store.scan(table):
-            at = schema.height_in(key)
-            if at >= heights.stop:
-                last = heights.stop - 1
-                findings.add(Depth.RECORDS, key, f"is above the last final block {last}", at)
-            elif at and at < heights.start:
-                findings.add(Depth.RECORDS, key, "is below the ledger's first block", at)
+            height = schema.height_from_key(key)
+            if height >= heights.stop:
+                last_height = heights.stop - 1
+                findings.add(
+                    Depth.RECORDS, key, f"is above the last final block {last_height}", height
+                )
+            elif height and height < heights.start:
+                findings.add(Depth.RECORDS, key, "is below the ledger's first block", height)
     except OperationalError:
         return  # reported by the full scan
 
 
-def height_of(key: bytes) -> int | None:
+def parse_height_from_key(key: bytes) -> int | None:
     """Return the height in a block or block hash key, or None for other keys."""
     return (
-        schema.height_in(key) if key[:1] in (schema.BLOCK, schema.LINK) and len(key) == 9 else None
+        schema.height_from_key(key)
+        if key[:1] in (schema.BLOCK, schema.LINK) and len(key) == 9
+        else None
     )

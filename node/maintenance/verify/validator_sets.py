@@ -7,7 +7,7 @@ certificate from an unknown epoch is rejected.
 from tallystick.network.proofs.quorum_certificates import Certificate, Verify, check_certificate
 from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.proofs.validator_set import MemberSet
-from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import Epoch
@@ -24,7 +24,7 @@ class Epochs:
         self._verify = verify
         self._sets = {Epoch(0): MemberSet.from_genesis(genesis)}
 
-    def learn(self, members: EpochMembers, next_epoch: bytes) -> None:
+    def add_validator_set(self, members: EpochMembers, next_epoch: bytes) -> None:
         """Add the next epoch's validator set after checking it against the digest in a certified
         block. Raises `Refused` if the digest does not match.
         """
@@ -35,13 +35,14 @@ class Epochs:
             )
         self._sets[Epoch(members.epoch)] = MemberSet.of(members, self._genesis.engine)
 
-    def follow(self, step: EpochStep) -> None:
+    def apply_epoch_step(self, step: EpochStep) -> None:
         """Verify an epoch change and add the new validator set. Raises `Refused` unless the
         previous epoch's validators are known and certified the change.
         """
         header, certificate = step.header, step.certificate
         if (
-            (certificate.height, certificate.link) != (header.height, link_of(header, step.result))
+            (certificate.height, certificate.link)
+            != (header.height, compute_link(header, step.result))
             or certificate.epoch != header.epoch
             or step.members.epoch != header.epoch + 1
             or not certificate.commits
@@ -51,16 +52,16 @@ class Epochs:
                 f"the change to epoch {step.members.epoch} is not certified",
             )
         self.check(certificate)
-        self.learn(step.members, step.result.next_epoch)
+        self.add_validator_set(step.members, step.result.next_epoch)
 
-    def at(self, epoch: Epoch) -> MemberSet | None:
+    def get_validator_set(self, epoch: Epoch) -> MemberSet | None:
         return self._sets.get(epoch)
 
     def check(self, certificate: Certificate) -> None:
         """Raise `Refused(BAD_CERTIFICATE)` unless a quorum of the epoch's validators signed the
         certificate.
         """
-        members = self.at(certificate.epoch)
+        members = self.get_validator_set(certificate.epoch)
         if members is None:
             raise Refused(
                 RejectReason.BAD_CERTIFICATE,

@@ -9,14 +9,14 @@ records themselves, and depth 4 checks the entries against the blocks.
 from tallystick.network.proofs.expiry_windows import (
     ENTRY_BYTES,
     OpenWindow,
+    decode_window_record,
     window_key,
-    window_record,
 )
-from tallystick.network.proofs.merkle import root_of
+from tallystick.network.proofs.merkle import merkle_root
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.pruning_boundary import windows_from
+from tallystick.node.core.ledger.pruning_boundary import first_stored_window_row
 from tallystick.node.core.ledger.window_closure import WindowEntries
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.verify.checked_reads import Damaged, read
@@ -25,54 +25,54 @@ from tallystick.node.maintenance.verify.findings import Depth, Findings
 _RECORDS = schema.RECORD + b"window/"
 
 
-def check_windows(store: Store, rows: int, findings: Findings) -> None:
+def check_windows(store: Store, row_count: int, findings: Findings) -> None:
     """Verify all stored replay protection entries against their hashes in the ledger state.
 
     Pruned expiry windows are skipped. If none has been pruned, rows that belong to no window are
-    also reported. `rows` is the table's row count.
+    also reported. `row_count` is the table's row count.
     """
-    seen = 0
+    checked_rows = 0
     try:
-        start_ms, gone = windows_from(store)
-        oldest = window_key(start_ms + (gone > 0))
+        start_ms, pruned_count = first_stored_window_row(store)
+        oldest_key = window_key(start_ms + (pruned_count > 0))
         for key, value in store.scan(_RECORDS):
-            if len(key) == len(_RECORDS) + 8 and key[1:] >= oldest:
-                seen += _check(store, key, value, findings)
+            if len(key) == len(_RECORDS) + 8 and key[1:] >= oldest_key:
+                checked_rows += _check_window(store, key, value, findings)
     except OperationalError:
         return  # reported by the full scan
-    if rows > seen and not start_ms and not findings.found:
-        what = f"has {rows - seen} rows that belong to no expiry window"
-        findings.add(Depth.MERKLE, schema.CONSUMED, what)
+    if row_count > checked_rows and not start_ms and not findings.found:
+        message = f"has {row_count - checked_rows} rows that belong to no expiry window"
+        findings.add(Depth.MERKLE, schema.CONSUMED, message)
 
 
-def _check(store: Store, key: bytes, value: bytes, findings: Findings) -> int:
+def _check_window(store: Store, key: bytes, value: bytes, findings: Findings) -> int:
     """Check the stored replay protection entries of one time window against their hash in the
     ledger state. Return the number of rows read.
     """
     try:
-        record = window_record(value)
-        entries = _entries(store, int.from_bytes(key[-8:], "big"), record.count)
-    except (Damaged, Refused) as fault:
-        findings.add(Depth.MERKLE, key, fault.detail if isinstance(fault, Refused) else str(fault))
+        record = decode_window_record(value)
+        entries = _read_window_entries(store, int.from_bytes(key[-8:], "big"), record.count)
+    except (Damaged, Refused) as error:
+        findings.add(Depth.MERKLE, key, error.detail if isinstance(error, Refused) else str(error))
         return 0
     if isinstance(record, OpenWindow):
-        held = (entries.rows, entries.running) == (record.blocks, record.running)
+        matches = (entries.row_count, entries.running_hash) == (record.blocks, record.running)
     else:
-        leaves = leaf_hashes(entries.between(0, entries.count))
-        held = root_of(leaves) == record.root
-    if not held or entries.count != record.count:
+        leaves = leaf_hashes(entries.sorted_slice(0, entries.count))
+        matches = merkle_root(leaves) == record.root
+    if not matches or entries.count != record.count:
         findings.add(Depth.MERKLE, key, "does not match the entries of the expiry window")
-    return entries.rows
+    return entries.row_count
 
 
-def _entries(store: Store, start_ms: int, count: int) -> WindowEntries:
+def _read_window_entries(store: Store, start_ms: int, count: int) -> WindowEntries:
     entries = WindowEntries()
     while entries.count < count:
-        row = read(store, schema.consumed_row(start_ms, entries.rows))
+        row = read(store, schema.consumed_row_key(start_ms, entries.row_count))
         if not row or len(row) % ENTRY_BYTES:
             raise Damaged(
                 "the stored list of transactions that protects against replays is damaged: "
-                f"database row {entries.rows} is missing or truncated"
+                f"database row {entries.row_count} is missing or truncated"
             )
         entries.add(row)
     return entries

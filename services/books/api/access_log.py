@@ -11,12 +11,16 @@ from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import PRINCIPAL, Handler
 from tallystick.server.http.route import Route
 from tallystick.services.books.access_recorder import AccessRecorder
-from tallystick.services.books.api.case_filters import Period, access_query
-from tallystick.services.books.api.dependencies import BOOKS, viewer_in
-from tallystick.services.books.api.query_parameters import parse_time_parameter, query_of
+from tallystick.services.books.api.case_filters import Period, parse_access_query
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer
+from tallystick.services.books.api.query_parameters import parse_time_parameter, read_query_params
 from tallystick.services.books.api.schemas import Model
 from tallystick.services.books.api.table_export import EXPORTS
-from tallystick.services.books.queries.access_log import access_entries, log_of, verify_log
+from tallystick.services.books.queries.access_log import (
+    list_access_entries,
+    require_log_institution,
+    verify_log,
+)
 from tallystick.services.books.store.access_log import AccessAction
 
 RECORDER: Final = web.AppKey("access_recorder", AccessRecorder)
@@ -101,18 +105,18 @@ ACCESS_LOG_ROUTES: Final = (
 def with_logged_views(handlers: Mapping[str, Handler]) -> dict[str, Handler]:
     """Return the handlers, with those of `LOGGED_ROUTES` writing an access log entry first."""
 
-    def logged(handler: Handler) -> Handler:
+    def with_logging(handler: Handler) -> Handler:
         async def handle(request: web.Request) -> web.StreamResponse:
             now_ms = request.app[BOOKS].now_ms()
             await request.app[RECORDER].try_record(
-                viewer_in(request), AccessAction.VIEW, request.path, now_ms, request.query_string
+                get_viewer(request), AccessAction.VIEW, request.path, now_ms, request.query_string
             )
             return await handler(request)
 
         return handle
 
     return {
-        name: logged(handler) if name in LOGGED_ROUTES else handler
+        name: with_logging(handler) if name in LOGGED_ROUTES else handler
         for name, handler in handlers.items()
     }
 
@@ -122,7 +126,7 @@ def has_compliance_scope(request: web.Request) -> bool:
     return Scope.COMPLIANCE in request[PRINCIPAL].scopes
 
 
-def period_in(request: web.Request, query: Mapping[str, str]) -> Period:
+def parse_period(request: web.Request, query: Mapping[str, str]) -> Period:
     """Parse the parameters `since` and `until`."""
     zone = request.app[BOOKS].zone
     since, until = (
@@ -132,25 +136,30 @@ def period_in(request: web.Request, query: Mapping[str, str]) -> Period:
     return since, until
 
 
-async def listed(request: web.Request) -> web.Response:
+async def list_access_log(request: web.Request) -> web.Response:
     """Return one page of the caller's access log."""
-    parts, viewer = request.app[BOOKS], viewer_in(request)
-    institution = log_of(viewer, compliance=has_compliance_scope(request))
-    query = query_of(request, frozenset(dict(ACCESS_LOG_ROUTES[0].query)))
-    wanted = access_query(query, period_in(request, query))
-    await request.app[RECORDER].view(viewer, request.path, "", parts.now_ms())
-    page = await parts.books.database.read(access_entries, parts.books.keys, institution, wanted)
+    deps, viewer = request.app[BOOKS], get_viewer(request)
+    institution = require_log_institution(viewer, compliance=has_compliance_scope(request))
+    params = read_query_params(request, frozenset(dict(ACCESS_LOG_ROUTES[0].query)))
+    log_query = parse_access_query(params, parse_period(request, params))
+    await request.app[RECORDER].view(viewer, request.path, "", deps.now_ms())
+    page = await deps.books.database.read(
+        list_access_entries, deps.books.keys, institution, log_query
+    )
     return web.json_response(asdict(page), headers=NO_STORE)
 
 
-async def verify(request: web.Request) -> web.Response:
+async def verify_access_log(request: web.Request) -> web.Response:
     """Verify the caller's access log. It reads the whole log, so it counts as an export."""
-    books, viewer = request.app[BOOKS].books, viewer_in(request)
-    institution = log_of(viewer, compliance=has_compliance_scope(request))
-    head = query_of(request, frozenset({"head"})).get("head", "")
-    with request.app[EXPORTS].of(viewer.name, 1):
+    books, viewer = request.app[BOOKS].books, get_viewer(request)
+    institution = require_log_institution(viewer, compliance=has_compliance_scope(request))
+    head = read_query_params(request, frozenset({"head"})).get("head", "")
+    with request.app[EXPORTS].reserve(viewer.name, 1):
         result = await books.database.read(verify_log, books.keys, institution, head)
     return web.json_response(asdict(result), headers=NO_STORE)
 
 
-ACCESS_LOG_HANDLERS: Final[dict[str, Handler]] = {"access_log": listed, "verify_access_log": verify}
+ACCESS_LOG_HANDLERS: Final[dict[str, Handler]] = {
+    "access_log": list_access_log,
+    "verify_access_log": verify_access_log,
+}

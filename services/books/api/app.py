@@ -11,7 +11,7 @@ from aiohttp import web
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import ErrorStyle
 from tallystick.server.http.middleware import Handler, MiddlewareParts, make_application
-from tallystick.server.http.openapi import OPENAPI, encode_document, openapi_document
+from tallystick.server.http.openapi import OPENAPI, build_openapi_document, encode_document
 from tallystick.server.http.route import Route
 from tallystick.services.books.access_recorder import AccessRecorder
 from tallystick.services.books.api import (
@@ -38,38 +38,38 @@ from tallystick.services.books.api import (
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
 from tallystick.services.books.api.routes import ABOUT, ROUTES
 from tallystick.services.books.api.shard_routing import with_shard_check, with_shard_refusal
-from tallystick.services.books.api.status_handlers import GAUGES, BooksGauges, watch_disk
+from tallystick.services.books.api.status_handlers import GAUGES, BooksGauges, register_disk_gauge
 from tallystick.services.books.api.webhook_events import LedgerEvents
 from tallystick.services.books.webhooks.delivery import WebhookSender
-from tallystick.services.books.webhooks.worker import Worker
+from tallystick.services.books.webhooks.worker import WebhookWorker
 
 HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
     {
-        "accounts": history.accounts,
-        "balances": history.balances,
-        "history": history.history,
+        "accounts": history.list_accounts,
+        "balances": history.get_balances,
+        "history": history.get_history,
         "payments": history.payments,
-        "request_payments": payment_requests.request_payments,
-        "returned": returns.returned,
-        "payment_at": history.payment_at,
-        "payment": history.payment,
-        "waiting": holds.cases,
-        "pending": pending.pending_payments,
-        "changes": governance_changes.changes,
-        "statement": statement_export.statement,
-        "proven_statement": statement_proofs.proven_statement,
-        "keep_proofs": statement_proofs.keep_proofs,
-        "receipt": receipts.receipt,
-        "receipt_at": receipts.receipt_at,
-        "account_stream": event_streams.stream,
-        "stream": event_streams.stream,
+        "request_payments": payment_requests.list_request_payments,
+        "returned": returns.get_returned_amounts,
+        "payment_at": history.get_payment_at_position,
+        "payment": history.get_payment_by_id,
+        "waiting": holds.list_held_payments,
+        "pending": pending.list_pending_payments,
+        "changes": governance_changes.list_governance_changes,
+        "statement": statement_export.get_statement,
+        "proven_statement": statement_proofs.get_proven_statement,
+        "keep_proofs": statement_proofs.enable_account_proofs,
+        "receipt": receipts.get_receipt_by_id,
+        "receipt_at": receipts.get_receipt_at_position,
+        "account_stream": event_streams.stream_events,
+        "stream": event_streams.stream_events,
         "status": status_handlers.status,
         "clients": status_handlers.list_clients,
-        "genesis": status_handlers.genesis,
+        "genesis": status_handlers.get_genesis,
         "healthz": status_handlers.healthz,
         "readyz": status_handlers.readyz,
-        "metrics": status_handlers.metrics,
-        "openapi": status_handlers.openapi,
+        "metrics": status_handlers.get_metrics,
+        "openapi": status_handlers.get_openapi,
         **user_data.USER_DATA_HANDLERS,
         **fraud_alerts.FRAUD_ALERT_HANDLERS,
         **controls.CONTROL_HANDLERS,
@@ -80,15 +80,15 @@ HANDLERS: Final[Mapping[str, Handler]] = MappingProxyType(
     }
 )
 
-AGAIN: Final = "Try again in a moment."
-VOICE: Final = ErrorStyle(
+RETRY_ADVICE: Final = "Try again in a moment."
+ERROR_STYLE: Final = ErrorStyle(
     titles={
         RejectReason.OVERLOADED: "The books service is overloaded.",
         RejectReason.QUOTA_SPENT: "Rate limit exceeded.",
         RejectReason.NOT_READY: "The books service is not ready for this request yet.",
     },
-    nothing_done=AGAIN,
-    outcome_open=AGAIN,
+    no_effect_note=RETRY_ADVICE,
+    unknown_outcome_note=RETRY_ADVICE,
     failed="Internal error in the books service; see its log for the cause.",
     stopped="The books service cannot reach its database or is shutting down.",
 )
@@ -98,8 +98,8 @@ retried.
 
 
 def make_books_app(
-    parts: BooksDependencies,
-    front: MiddlewareParts,
+    deps: BooksDependencies,
+    middleware_parts: MiddlewareParts,
     routes: Sequence[Route] = ROUTES,
     handlers: Mapping[str, Handler] = HANDLERS,
 ) -> web.Application:
@@ -108,15 +108,15 @@ def make_books_app(
     """
     routes = with_shard_refusal(routes)
     handlers = with_shard_check(routes, access_log.with_logged_views(handlers))
-    app = make_application(front, routes, handlers)
-    app[access_log.RECORDER] = AccessRecorder(parts.books)
-    app[BOOKS] = parts
-    app[GAUGES] = BooksGauges(parts.registry)
-    watch_disk(parts.registry, parts.books.database)
-    app[OPENAPI] = encode_document(openapi_document(routes, parts.version, ABOUT))
-    app[statement_proofs.PROVING] = statement_proofs.new_proof_limiter()
+    app = make_application(middleware_parts, routes, handlers)
+    app[access_log.RECORDER] = AccessRecorder(deps.books)
+    app[BOOKS] = deps
+    app[GAUGES] = BooksGauges(deps.registry)
+    register_disk_gauge(deps.registry, deps.books.database)
+    app[OPENAPI] = encode_document(build_openapi_document(routes, deps.version, ABOUT))
+    app[statement_proofs.PROOF_LIMITER] = statement_proofs.new_proof_limiter()
     app[table_export.EXPORTS] = table_export.new_export_limiter()
-    app[event_streams.STREAMS] = event_streams.Streams(parts.watch, parts.quiet_s)
+    app[event_streams.STREAMS] = event_streams.StreamRegistry(deps.watch, deps.quiet_s)
     app.cleanup_ctx.append(_run_webhook_worker)
     app.on_shutdown.append(event_streams.end_streams)
     app.on_cleanup.append(event_streams.stop_block_polling)
@@ -125,14 +125,14 @@ def make_books_app(
 
 async def _run_webhook_worker(app: web.Application) -> AsyncIterator[None]:
     """Run the webhook delivery worker for the lifetime of the application."""
-    parts = app[BOOKS]
-    sending = app[user_data.SENDING] = WebhookSender(parts.webhooks)
-    if not parts.webhooks:
+    deps = app[BOOKS]
+    sender = app[user_data.WEBHOOK_SENDER] = WebhookSender(deps.webhooks)
+    if not deps.webhooks:
         yield
-        await sending.close()
+        await sender.close()
         return
-    books = parts.books
-    worker = Worker(books.database, books.keys, LedgerEvents(books), sending)
+    books = deps.books
+    worker = WebhookWorker(books.database, books.keys, LedgerEvents(books), sender)
     await worker.start()
     yield
     await worker.stop()

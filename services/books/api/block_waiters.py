@@ -14,11 +14,11 @@ from typing import Concatenate, Final, ParamSpec, TypeVar
 
 import structlog
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries import affected_accounts
+from tallystick.services.books.queries import find_affected_accounts
 from tallystick.services.books.read_snapshot import WAIT_S, Books, ReadSnapshot
 
 P = ParamSpec("P")
@@ -38,11 +38,11 @@ log = structlog.get_logger("tallystick.books")
 class Waiter:
     """A request that is waiting for new blocks."""
 
-    concerned: Callable[[frozenset[bytes]], bool]
+    is_relevant: Callable[[frozenset[bytes]], bool]
     """Returns whether a change to the given accounts is relevant to the request."""
     level: int
     """The request has seen everything up to this height."""
-    news: asyncio.Event = field(default_factory=asyncio.Event)
+    wakeup: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when there may be new events above `level`."""
 
 
@@ -51,13 +51,13 @@ class BlockWatcher:
     server.
     """
 
-    def __init__(self, books: Books, look_s: float = HEIGHT_POLL_S) -> None:
+    def __init__(self, books: Books, poll_interval_s: float = HEIGHT_POLL_S) -> None:
         self._books = books
-        self._look_s = look_s
+        self._poll_interval_s = poll_interval_s
         self.height = -1
         """The latest height polled; -1 before the first poll."""
-        self._waiting: set[Waiter] = set()
-        self._looking: asyncio.Task[None] | None = None
+        self._waiters: set[Waiter] = set()
+        self._poll_task: asyncio.Task[None] | None = None
 
     async def ask(
         self,
@@ -73,81 +73,86 @@ class BlockWatcher:
         `WAIT_S`.
         """
 
-        def run(look: ReadSnapshot) -> tuple[T] | None:
-            return (work(look, *args, **kwargs),) if look.as_of.height >= least else None
+        def run_if_indexed(snapshot: ReadSnapshot) -> tuple[T] | None:
+            return (work(snapshot, *args, **kwargs),) if snapshot.as_of.height >= least else None
 
         try:
             async with asyncio.timeout(WAIT_S):
-                while (found := await self._books.ask(run)) is None:
-                    with self.wait(lambda accounts: True, least - 1) as waiting:
-                        await waiting.news.wait()
+                while (result := await self._books.ask(run_if_indexed)) is None:
+                    with self.wait(lambda accounts: True, least - 1) as waiter:
+                        await waiter.wakeup.wait()
                     await asyncio.sleep(
-                        self._look_s
+                        self._poll_interval_s
                     )  # the next read may hit a replica that lags the one polled
         except TimeoutError:
             raise Refused(
                 RejectReason.NOT_READY,
                 f"The books service has not indexed block {least} yet. Try again in a moment.",
             ) from None
-        return found[0]
+        return result[0]
 
     @contextmanager
-    def wait(self, concerned: Callable[[frozenset[bytes]], bool], level: int) -> Iterator[Waiter]:
+    def wait(self, is_relevant: Callable[[frozenset[bytes]], bool], level: int) -> Iterator[Waiter]:
         """Register a request to be woken by new blocks, for the duration of the `with` block.
 
-        The waiter's `news` event is set when blocks above height `level` may contain events for it.
+        The waiter's `wakeup` event is set when blocks above height `level` may contain events for
+        it.
         """
-        waiting = Waiter(concerned, level)
+        waiter = Waiter(is_relevant, level)
         if self.height > level:
-            waiting.news.set()
-        self._waiting.add(waiting)
-        if self._looking is None:
-            self._looking = in_background(self._look(), "block height polling")
+            waiter.wakeup.set()
+        self._waiters.add(waiter)
+        if self._poll_task is None:
+            self._poll_task = start_background_task(self._poll_height(), "block height polling")
         try:
-            yield waiting
+            yield waiter
         finally:
-            self._waiting.discard(waiting)
+            self._waiters.discard(waiter)
 
     async def close(self) -> None:
         """Stop polling. Requests that are still waiting will not be woken."""
-        if self._looking is not None:
-            self._looking.cancel()
-            await asyncio.wait([self._looking])
+        if self._poll_task is not None:
+            self._poll_task.cancel()
+            await asyncio.wait([self._poll_task])
 
-    async def _look(self) -> None:
+    async def _poll_height(self) -> None:
         """Poll the database for newly indexed blocks for as long as any request is waiting."""
         try:
-            while self._waiting:
+            while self._waiters:
                 try:
-                    height, accounts = await self._books.ask(_since, self.height)
-                    self._tell(height, accounts)
-                    await asyncio.sleep(self._look_s)
+                    height, accounts = await self._books.ask(_find_changes_since, self.height)
+                    self._notify_waiters(height, accounts)
+                    await asyncio.sleep(self._poll_interval_s)
                 except (OperationalError, Refused) as error:
                     log.warning("cannot read the indexed height", why=str(error))
                     await asyncio.sleep(DATABASE_RETRY_S)
         finally:
-            self._looking = None
+            self._poll_task = None
 
-    def _tell(self, height: int, accounts: frozenset[bytes] | None) -> None:
+    def _notify_waiters(self, height: int, accounts: frozenset[bytes] | None) -> None:
         """Wake the waiting requests that the new blocks affect. Mark the other requests as up to
         date, without waking them.
         """
-        before, self.height = self.height, max(height, self.height)
-        if self.height == before:
+        previous_height, self.height = self.height, max(height, self.height)
+        if self.height == previous_height:
             return
-        for each in self._waiting:
-            if each.level == before and accounts is not None and not each.concerned(accounts):
-                each.level = self.height
-            elif each.level < self.height:
-                each.news.set()
+        for waiter in self._waiters:
+            if (
+                waiter.level == previous_height
+                and accounts is not None
+                and not waiter.is_relevant(accounts)
+            ):
+                waiter.level = self.height
+            elif waiter.level < self.height:
+                waiter.wakeup.set()
 
 
-def _since(look: ReadSnapshot, height: int) -> tuple[int, frozenset[bytes] | None]:
+def _find_changes_since(snapshot: ReadSnapshot, height: int) -> tuple[int, frozenset[bytes] | None]:
     """Return the latest block height and the accounts with activity since a given height.
 
     The accounts are None if they are unknown.
     """
-    now = look.as_of.height
-    if height < 0 or now <= height:
-        return now, None
-    return now, affected_accounts(look, Place(height + 1, -1))
+    current_height = snapshot.as_of.height
+    if height < 0 or current_height <= height:
+        return current_height, None
+    return current_height, find_affected_accounts(snapshot, Place(height + 1, -1))

@@ -14,7 +14,7 @@ from tallystick.services.books.case_views import (
 )
 
 
-def summary_document(case: CaseSummary) -> dict[str, Any]:
+def serialize_case_summary(case: CaseSummary) -> dict[str, Any]:
     """Serialize the current state of a case."""
     return {
         "number": case.number,
@@ -25,37 +25,37 @@ def summary_document(case: CaseSummary) -> dict[str, Any]:
         "deadline_ms": case.deadline_ms,
         "outcome": case.outcome,
         "closed_ms": case.closed_ms,
-        "counts": [asdict(each) for each in case.counts],
+        "counts": [asdict(count) for count in case.counts],
     }
 
 
-def case_file_document(case: CaseFile) -> dict[str, Any]:
+def serialize_case_file(case: CaseFile) -> dict[str, Any]:
     """Serialize a case in full."""
     flow = case.flow
-    return summary_document(case.summary) | {
-        "accounts": [each.party.account.hex() for each in case.accounts],
-        "alerts": [_alert(each) for each in case.alerts],
-        "other_cases": [summary_document(each) for each in case.other_cases],
-        "history": [_event(each) for each in case.history],
+    return serialize_case_summary(case.summary) | {
+        "accounts": [account.party.account.hex() for account in case.accounts],
+        "alerts": [_serialize_alert(alert) for alert in case.alerts],
+        "other_cases": [serialize_case_summary(other_case) for other_case in case.other_cases],
+        "history": [_serialize_event(event) for event in case.history],
         "flow": {
             "from_ms": flow.from_ms,
             "to_ms": flow.to_ms,
             "is_partial": flow.is_partial,
             "assets": [
                 {
-                    "asset": each.asset.code,
-                    "exponent": each.asset.exponent,
-                    "received": _counterparties(each.received),
-                    "sent": _counterparties(each.sent),
-                    "internal_minor": str(each.internal_minor),
+                    "asset": asset_flow.asset.code,
+                    "exponent": asset_flow.asset.exponent,
+                    "received": _serialize_counterparties(asset_flow.received),
+                    "sent": _serialize_counterparties(asset_flow.sent),
+                    "internal_minor": str(asset_flow.internal_minor),
                 }
-                for each in flow.assets
+                for asset_flow in flow.assets
             ],
         },
     }
 
 
-def _alert(alert: AlertView) -> dict[str, Any]:
+def _serialize_alert(alert: AlertView) -> dict[str, Any]:
     details = alert.details
     return {
         "id": alert.id,
@@ -74,18 +74,18 @@ def _alert(alert: AlertView) -> dict[str, Any]:
     }
 
 
-def _event(event: CaseEvent) -> dict[str, Any]:
+def _serialize_event(event: CaseEvent) -> dict[str, Any]:
     return {name: value for name, value in asdict(event).items() if name != "case_number"}
 
 
-def _counterparties(counterparties: Sequence[Counterparty]) -> list[dict[str, Any]]:
+def _serialize_counterparties(counterparties: Sequence[Counterparty]) -> list[dict[str, Any]]:
     return [
         {
-            "account": None if each.party is None else each.party.account.hex(),
-            "accounts": each.accounts,
-            "total_minor": str(each.total_minor),
-            "payments": each.payments,
-            "has_alert": each.has_alert,
+            "account": None if counterparty.party is None else counterparty.party.account.hex(),
+            "accounts": counterparty.accounts,
+            "total_minor": str(counterparty.total_minor),
+            "payments": counterparty.payments,
+            "has_alert": counterparty.has_alert,
         }
-        for each in counterparties
+        for counterparty in counterparties
     ]

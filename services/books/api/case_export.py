@@ -18,8 +18,8 @@ from sqlalchemy import select
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import Seize
-from tallystick.network.wire.transactions.codec import NUMBER_OF
-from tallystick.services.books.api.case_documents import case_file_document
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.books.api.case_documents import serialize_case_file
 from tallystick.services.books.api.serializers import payment_document
 from tallystick.services.books.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.case_views import (
@@ -33,15 +33,15 @@ from tallystick.services.books.cases.export_verification import (
     CASE_FILE,
     FORMAT,
     MANIFEST_FILE,
-    receipt_file,
+    receipt_path,
 )
 from tallystick.services.books.officer import Officer
-from tallystick.services.books.queries.cases import case_file
-from tallystick.services.books.queries.holds import payments_at
+from tallystick.services.books.queries.cases import load_case_file
+from tallystick.services.books.queries.holds import load_payments_at
 from tallystick.services.books.queries.name_lookup import bank_name
-from tallystick.services.books.queries.rejection_advice import money
+from tallystick.services.books.queries.rejection_advice import format_money
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.receipt_redaction import redacted
+from tallystick.services.books.receipt_redaction import redact_receipt
 from tallystick.services.books.store.cases import EventKind
 
 FLOW_RECEIPTS_MAX: Final = 500
@@ -60,7 +60,7 @@ class CaseExport:
         """The SHA-256 of the manifest, which identifies the whole folder."""
         return sha256(self.files[MANIFEST_FILE]).digest()
 
-    def as_zip(self) -> bytes:
+    def to_zip(self) -> bytes:
         """Return a ZIP archive that contains the folder."""
         buffer = io.BytesIO()
         with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
@@ -69,49 +69,64 @@ class CaseExport:
         return buffer.getvalue()
 
 
-def export_case(look: ReadSnapshot, officer: Officer, number: int, now_ms: int) -> CaseExport:
+def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: int) -> CaseExport:
     """Return the export of one of the bank's cases. The caller must log it before releasing it."""
-    case = case_file(look, officer, number)
-    payments = dict(payments_at(look, officer.viewer, set(case.flow.positions[:FLOW_RECEIPTS_MAX])))
+    case = load_case_file(snapshot, officer, number)
+    payments = dict(
+        load_payments_at(snapshot, officer.viewer, set(case.flow.positions[:FLOW_RECEIPTS_MAX]))
+    )
     for alert in case.alerts:
-        payments |= {of.place.position: of for of in (alert.payment, alert.ended) if of}
-    payments |= payments_at(look, officer.viewer, _seizures(look, case))
-    files, listed, builder = {}, [], ReceiptBuilder(look.connection)
+        payments |= {
+            alert_payment.place.position: alert_payment
+            for alert_payment in (alert.payment, alert.ended)
+            if alert_payment
+        }
+    payments |= load_payments_at(snapshot, officer.viewer, _find_seizure_positions(snapshot, case))
+    files, payment_documents, builder = {}, [], ReceiptBuilder(snapshot.connection)
     for _, payment in sorted(payments.items()):
-        if (receipt := redacted(look, officer.viewer, builder.at(payment.place))) is not None:
-            files[receipt_file(str(payment.place))] = receipt_to_bytes(receipt)
-            listed.append(payment_document(payment))
-    bank = bank_name(look, officer.bank)
-    files[CASE_FILE] = _json(case_file_document(case) | {"bank": bank, "payments": listed})
-    omitted = len(set(case.flow.positions) - payments.keys())
-    files["summary.txt"] = "\n".join(_summary(case, bank, len(listed), omitted)).encode() + b"\n"
-    files[MANIFEST_FILE] = _json(
+        if (
+            receipt := redact_receipt(snapshot, officer.viewer, builder.at(payment.place))
+        ) is not None:
+            files[receipt_path(str(payment.place))] = receipt_to_bytes(receipt)
+            payment_documents.append(payment_document(payment))
+    bank = bank_name(snapshot, officer.bank)
+    files[CASE_FILE] = _encode_json(
+        serialize_case_file(case) | {"bank": bank, "payments": payment_documents}
+    )
+    omitted_count = len(set(case.flow.positions) - payments.keys())
+    files["summary.txt"] = (
+        "\n".join(_iter_summary_lines(case, bank, len(payment_documents), omitted_count)).encode()
+        + b"\n"
+    )
+    files[MANIFEST_FILE] = _encode_json(
         {
             "format": FORMAT,
-            "network": genesis_hash(look.genesis).hex(),
+            "network": genesis_hash(snapshot.genesis).hex(),
             "bank": officer.bank,
             "case": number,
-            "exported_at": _moment(now_ms),
+            "exported_at": _format_timestamp(now_ms),
             "exported_by": officer.name,
-            "height": look.as_of.height,
+            "height": snapshot.as_of.height,
             "files": {path: sha256(content).hexdigest() for path, content in sorted(files.items())},
         }
     )
     return CaseExport(f"case-{number}", files)
 
 
-def _seizures(look: ReadSnapshot, case: CaseFile) -> set[int]:
+def _find_seizure_positions(snapshot: ReadSnapshot, case: CaseFile) -> set[int]:
     """Return the positions of the seizures from the customer's accounts, even after closing."""
     changes, accounts = (
-        look.tables.controls.restrictions.c,
-        [it.party.account for it in case.accounts],
+        snapshot.tables.controls.restrictions.c,
+        [account.party.account for account in case.accounts],
     )
-    seized = changes.subject.in_(accounts), changes.kind == NUMBER_OF[Seize]
-    newest = select(changes.position).where(*seized).order_by(changes.position.desc())
-    return set(look.connection.scalars(newest.limit(FLOW_RECEIPTS_MAX)))
+    conditions = changes.subject.in_(accounts), changes.kind == NUMBER_BY_KIND[Seize]
+    query = select(changes.position).where(*conditions).order_by(changes.position.desc())
+    return set(snapshot.connection.scalars(query.limit(FLOW_RECEIPTS_MAX)))
 
 
-def _summary(case: CaseFile, bank: str, receipts: int, omitted: int) -> Iterator[str]:
+def _iter_summary_lines(
+    case: CaseFile, bank: str, receipt_count: int, omitted_count: int
+) -> Iterator[str]:
     """Yield the lines of the human-readable summary."""
     summary = case.summary
     yield f"Case {summary.number} of {bank}"
@@ -119,44 +134,46 @@ def _summary(case: CaseFile, bank: str, receipts: int, omitted: int) -> Iterator
     yield ""
     yield f"Status:   {OUTCOME_NAMES[summary.outcome] if summary.outcome else 'Open'}"
     yield f"Owner:    {summary.owner or 'Unassigned'}"
-    yield f"Deadline: {_moment(summary.deadline_ms)}"
-    yield from (f"Account:  {each.party.account.hex()}" for each in case.accounts)
+    yield f"Deadline: {_format_timestamp(summary.deadline_ms)}"
+    yield from (f"Account:  {account.party.account.hex()}" for account in case.accounts)
     yield "\nAlerts"
     for alert in case.alerts:
-        yield f"  {_moment(alert.raised_ms)}  {SOURCE_NAMES[alert.source]}: {alert.title}"
+        yield f"  {_format_timestamp(alert.raised_ms)}  {SOURCE_NAMES[alert.source]}: {alert.title}"
         if name := alert.details.screened_name:
             yield f"    Screened name: {name}"
         yield from (f"    {label}: {value}" for label, value in alert.details.facts)
-        if (of := alert.payment) and of.asset and of.asked_minor is not None:
-            amount = f"{money(of.asked_minor, of.asset.exponent)} {of.asset.code}"
-            yield f"    Payment of {amount}: {receipt_file(str(of.place))}"
+        if (payment := alert.payment) and payment.asset and payment.asked_minor is not None:
+            amount = (
+                f"{format_money(payment.asked_minor, payment.asset.exponent)} {payment.asset.code}"
+            )
+            yield f"    Payment of {amount}: {receipt_path(str(payment.place))}"
         yield from (f"    - {reason}" for reason in alert.details.reasons)
     yield "\nHistory"
     for event in case.history:
         author = "" if event.author is None else f" by {event.author}"
-        yield f"  {_moment(event.time_ms)}  {EVENT_NAMES[event.kind]}{author}{_value(event)}"
+        yield f"  {_format_timestamp(event.time_ms)}  {EVENT_NAMES[event.kind]}{author}{_format_event_value(event)}"
         yield from (f"    | {line}" for line in event.text.splitlines())
-    yield f"\nReceipts: {receipts:,}"
-    if omitted or case.flow.is_partial:
+    yield f"\nReceipts: {receipt_count:,}"
+    if omitted_count or case.flow.is_partial:
         yield "The receipts of the money flow's older payments are not included."
     yield "To verify this folder: tallystick cases verify FOLDER --genesis genesis.json"
 
 
-def _value(event: CaseEvent) -> str:
+def _format_event_value(event: CaseEvent) -> str:
     match event.kind:
         case EventKind.DECIDED:
             return f": {OUTCOME_NAMES[event.value]}"
         case EventKind.ASSIGNED:
             return f": {event.value or 'Unassigned'}"
         case EventKind.DEADLINE:
-            return f": {_moment(int(event.value))}"
+            return f": {_format_timestamp(int(event.value))}"
         case _:
             return ""
 
 
-def _moment(ms: int) -> str:
-    return datetime.fromtimestamp(ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+def _format_timestamp(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def _json(document: Mapping[str, Any]) -> bytes:
+def _encode_json(document: Mapping[str, Any]) -> bytes:
     return json.dumps(document, indent=2, ensure_ascii=False).encode() + b"\n"

@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.api.query_parameters import account_from, number_from
+from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
 from tallystick.services.books.case_views import CaseOutcome
 from tallystick.services.books.queries.access_log import AccessQuery
 from tallystick.services.books.queries.cases import CaseQuery
@@ -21,52 +21,52 @@ Period = tuple[int | None, int | None]
 _CASE_NUMBER: Final = re.compile(r"[0-9]{1,9}")
 
 
-def case_query(fields: Mapping[str, str], period: Period) -> CaseQuery:
+def parse_case_query(fields: Mapping[str, str], period: Period) -> CaseQuery:
     """Parse non-empty query parameters. Raises `Refused(BAD_REQUEST)` for an invalid one."""
-    outcome = choice(CaseOutcome, fields, "outcome")
+    outcome = parse_enum_field(CaseOutcome, fields, "outcome")
     return CaseQuery(
         state=fields.get("state", "open" if outcome is None else "closed"),
-        source=choice(AlertSource, fields, "source"),
+        source=parse_enum_field(AlertSource, fields, "source"),
         outcome=outcome,
-        owner=_user(fields, "owner"),
-        account=account_from(fields["account"]) if "account" in fields else None,
+        owner=_parse_user_field(fields, "owner"),
+        account=parse_account_param(fields["account"]) if "account" in fields else None,
         from_ms=period[0],
         to_ms=period[1],
         cursor=fields.get("cursor", ""),
-        limit=number_from(fields.get("limit", "50"), "limit"),
+        limit=parse_int_param(fields.get("limit", "50"), "limit"),
     )
 
 
-def access_query(fields: Mapping[str, str], period: Period) -> AccessQuery:
+def parse_access_query(fields: Mapping[str, str], period: Period) -> AccessQuery:
     """Parse non-empty query parameters. Raises `Refused(BAD_REQUEST)` for an invalid one."""
     return AccessQuery(
-        user=_user(fields, "user"),
-        action=choice(AccessAction, fields, "action"),
+        user=_parse_user_field(fields, "user"),
+        action=parse_enum_field(AccessAction, fields, "action"),
         from_ms=period[0],
         to_ms=period[1],
-        before=number_from(fields["cursor"], "cursor") if "cursor" in fields else None,
-        limit=number_from(fields.get("limit", "50"), "limit"),
+        before=parse_int_param(fields["cursor"], "cursor") if "cursor" in fields else None,
+        limit=parse_int_param(fields.get("limit", "50"), "limit"),
     )
 
 
-def case_number(text: str) -> int:
+def parse_case_number(text: str) -> int:
     """Parse the case number in a path. Raises `Refused(NOT_FOUND)` if it is malformed."""
     if not _CASE_NUMBER.fullmatch(text):
         raise Refused(RejectReason.NOT_FOUND, "A case is identified by its number, such as 17.")
     return int(text)
 
 
-def choice(kind: type[E], fields: Mapping[str, str], name: str) -> E | None:
+def parse_enum_field(enum_type: type[E], fields: Mapping[str, str], name: str) -> E | None:
     """Return the enumeration member that a field names, or None if the field is empty."""
     try:
-        return kind(fields[name]) if fields.get(name) else None
+        return enum_type(fields[name]) if fields.get(name) else None
     except ValueError:
         raise Refused(
-            RejectReason.BAD_REQUEST, f"{name} must be one of {', '.join(kind)}."
+            RejectReason.BAD_REQUEST, f"{name} must be one of {', '.join(enum_type)}."
         ) from None
 
 
-def _user(fields: Mapping[str, str], name: str) -> str:
+def _parse_user_field(fields: Mapping[str, str], name: str) -> str:
     user = fields.get(name, "")
     if not user.isprintable():
         raise Refused(RejectReason.BAD_REQUEST, f"{name} must not contain control characters.")

@@ -11,7 +11,11 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.table_export import Table
 from tallystick.services.books.case_views import EVENT_NAMES, OUTCOME_NAMES, SOURCE_NAMES
 from tallystick.services.books.officer import Officer
-from tallystick.services.books.queries.cases import alert_views, event_views, select_events
+from tallystick.services.books.queries.cases import (
+    build_alert_views,
+    build_event_views,
+    select_events,
+)
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Row, TimestampCell
 from tallystick.services.books.store.alert_tables import ALERTS
@@ -55,7 +59,7 @@ DECISION_COLUMNS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class _Page:
+class _PageRequest:
     """The period to export, and the sort key of the last row that was read."""
 
     from_ms: int
@@ -63,14 +67,18 @@ class _Page:
     after: tuple[int, ...] | None
 
 
-def _alerts(look: ReadSnapshot, officer: Officer, page: _Page) -> tuple[list[Row], tuple[int, ...]]:
+def _read_alert_page(
+    snapshot: ReadSnapshot, officer: Officer, page: _PageRequest
+) -> tuple[list[Row], tuple[int, ...]]:
     alerts = ALERTS.c
-    filed = (CASES.c.bank == alerts.bank) & (CASES.c.number == alerts.case_number)
+    join_condition = (CASES.c.bank == alerts.bank) & (CASES.c.number == alerts.case_number)
     query = (
-        select(ALERTS, CASES.c.outcome).outerjoin(CASES, filed).where(alerts.bank == officer.bank)
+        select(ALERTS, CASES.c.outcome)
+        .outerjoin(CASES, join_condition)
+        .where(alerts.bank == officer.bank)
     )
-    rows = _read(look, query, (alerts.raised_ms, alerts.number), page)
-    lines: list[Row] = [
+    rows = _fetch_page(snapshot, query, (alerts.raised_ms, alerts.number), page)
+    sheet_rows: list[Row] = [
         (
             TimestampCell(alert.raised_ms),
             alert.id,
@@ -83,21 +91,21 @@ def _alerts(look: ReadSnapshot, officer: Officer, page: _Page) -> tuple[list[Row
             "; ".join(alert.details.reasons),
             alert.hit_state,
             OUTCOME_NAMES.get(row.outcome, "Open"),
-            *_payment_cells(alert.ended or alert.payment),
+            *_build_payment_cells(alert.ended or alert.payment),
         )
-        for row, alert in zip(rows, alert_views(look, officer, rows), strict=True)
+        for row, alert in zip(rows, build_alert_views(snapshot, officer, rows), strict=True)
     ]
-    return lines, (rows[-1].raised_ms, rows[-1].number) if rows else ()
+    return sheet_rows, (rows[-1].raised_ms, rows[-1].number) if rows else ()
 
 
-def _decisions(
-    look: ReadSnapshot, officer: Officer, page: _Page
+def _read_decision_page(
+    snapshot: ReadSnapshot, officer: Officer, page: _PageRequest
 ) -> tuple[list[Row], tuple[int, ...]]:
     events = CASE_EVENTS.c
-    own = events.bank == officer.bank, events.kind.in_([kind.value for kind in DECISIONS])
+    conditions = events.bank == officer.bank, events.kind.in_([kind.value for kind in DECISIONS])
     order = events.time_ms, events.case_number, events.number
-    rows = _read(look, select_events().where(*own), order, page)
-    lines: list[Row] = [
+    rows = _fetch_page(snapshot, select_events().where(*conditions), order, page)
+    sheet_rows: list[Row] = [
         (
             TimestampCell(event.time_ms),
             event.case_number,
@@ -108,55 +116,57 @@ def _decisions(
             event.author,
             event.text,
         )
-        for row, event in zip(rows, event_views(look, rows), strict=True)
+        for row, event in zip(rows, build_event_views(snapshot, rows), strict=True)
     ]
-    return lines, (rows[-1].time_ms, rows[-1].case_number, rows[-1].number) if rows else ()
+    return sheet_rows, (rows[-1].time_ms, rows[-1].case_number, rows[-1].number) if rows else ()
 
 
-_Reader = Callable[[ReadSnapshot, Officer, _Page], tuple[list[Row], tuple[int, ...]]]
+_Reader = Callable[[ReadSnapshot, Officer, _PageRequest], tuple[list[Row], tuple[int, ...]]]
 _SHEETS: Final[Mapping[str, tuple[tuple[Column, ...], _Reader]]] = {
-    "alerts": (ALERT_COLUMNS, _alerts),
-    "decisions": (DECISION_COLUMNS, _decisions),
+    "alerts": (ALERT_COLUMNS, _read_alert_page),
+    "decisions": (DECISION_COLUMNS, _read_decision_page),
 }
 
 
-def sheet(
+def build_sheet(
     books: Books, officer: Officer, name: str, from_ms: int | None, to_ms: int | None
 ) -> Table:
     """Return the table `alerts` or `decisions` for a period. `to_ms` is exclusive."""
     if name not in _SHEETS:
         raise Refused(RejectReason.NOT_FOUND, "The available exports are alerts and decisions.")
-    columns, read = _SHEETS[name]
+    columns, read_page = _SHEETS[name]
 
-    async def pages() -> AsyncIterator[list[Row]]:
+    async def iter_pages() -> AsyncIterator[list[Row]]:
         after = None
         while True:
-            page = _Page(from_ms or 0, _END_MS if to_ms is None else to_ms, after)
-            lines, after = await books.ask(read, officer, page)
-            if not lines:
+            page = _PageRequest(from_ms or 0, _END_MS if to_ms is None else to_ms, after)
+            sheet_rows, after = await books.ask(read_page, officer, page)
+            if not sheet_rows:
                 return
-            yield lines
+            yield sheet_rows
 
-    return Table(name.capitalize(), columns, pages())
+    return Table(name.capitalize(), columns, iter_pages())
 
 
-def _read(look: ReadSnapshot, query: Any, order: tuple[Any, ...], page: _Page) -> list[Any]:
+def _fetch_page(
+    snapshot: ReadSnapshot, query: Any, order: tuple[Any, ...], page: _PageRequest
+) -> list[Any]:
     """Return the next rows of a query whose first sort key is a time."""
     query = query.where(order[0] >= page.from_ms, order[0] < page.to_ms)
     if page.after is not None:
         query = query.where(tuple_(*order) > page.after)
-    return list(look.connection.execute(query.order_by(*order).limit(PAGE_ROWS)))
+    return list(snapshot.connection.execute(query.order_by(*order).limit(PAGE_ROWS)))
 
 
-def _payment_cells(payment: KnownPayment | None) -> tuple[Cell, ...]:
+def _build_payment_cells(payment: KnownPayment | None) -> tuple[Cell, ...]:
     if payment is None:
         return (None,) * 6
-    asset, minor = payment.asset, payment.asked_minor
+    asset, amount_minor = payment.asset, payment.asked_minor
     return (
         str(payment.place),
         payment.payer.account.hex(),
         None if payment.payee is None else payment.payee.account.hex(),
         None if asset is None else asset.code,
-        None if asset is None or minor is None else Amount(minor, asset.exponent),
+        None if asset is None or amount_minor is None else Amount(amount_minor, asset.exponent),
         STATUS_NAMES[payment.status],
     )

@@ -21,26 +21,26 @@ from tallystick.services.books.api.access_log import (
     PERIOD_QUERY,
     RECORDER,
     has_compliance_scope,
-    period_in,
+    parse_period,
 )
-from tallystick.services.books.api.case_documents import case_file_document, summary_document
+from tallystick.services.books.api.case_documents import serialize_case_file, serialize_case_summary
 from tallystick.services.books.api.case_export import export_case
-from tallystick.services.books.api.case_filters import Period, case_number, case_query
-from tallystick.services.books.api.case_sheets import sheet
-from tallystick.services.books.api.dependencies import BOOKS, viewer_in
-from tallystick.services.books.api.query_parameters import account_from, query_of
-from tallystick.services.books.api.request_bodies import body_of
-from tallystick.services.books.api.table_export import EXPORTS, WORKBOOK, send_table
+from tallystick.services.books.api.case_filters import Period, parse_case_number, parse_case_query
+from tallystick.services.books.api.case_sheets import build_sheet
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer
+from tallystick.services.books.api.query_parameters import parse_account_param, read_query_params
+from tallystick.services.books.api.request_bodies import parse_json_body
+from tallystick.services.books.api.table_export import EXPORTS, XLSX_CONTENT_TYPE, send_table
 from tallystick.services.books.cases.actions import CaseChange, change_case, open_case
 from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.officer import Officer, officer_of
-from tallystick.services.books.queries.cases import case_file, list_cases
+from tallystick.services.books.officer import Officer, require_officer
+from tallystick.services.books.queries.cases import list_cases, load_case_file
 from tallystick.services.books.store.access_log import AccessAction
 from tallystick.services.books.view_models import AsOf
 
-_OFFICERS: Final = frozenset({Scope.COMPLIANCE})
-_ALSO: Final = " Also requires read:own."
-_READ: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY, RejectReason.NOT_FOUND)
+_OFFICER_SCOPES: Final = frozenset({Scope.COMPLIANCE})
+_SCOPE_NOTE: Final = " Also requires read:own."
+_READ_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY, RejectReason.NOT_FOUND)
 _LIST_QUERY: Final = (
     ("state", "open (default), overdue, closed or all."),
     ("source", "Only cases with an alert from this source: model, rule or sanctions."),
@@ -61,123 +61,126 @@ CASE_ROUTES: Final = (
         "list_cases",
         "GET",
         "/v1/cases",
-        _OFFICERS,
-        "List your bank's compliance cases." + _ALSO,
+        _OFFICER_SCOPES,
+        "List your bank's compliance cases." + _SCOPE_NOTE,
         schemas.PageOfCaseSummaries,
         query=_LIST_QUERY,
-        refusals=_READ[:2],
+        refusals=_READ_REFUSALS[:2],
     ),
     Route(
         "open_case",
         "POST",
         "/v1/cases",
-        _OFFICERS,
-        "Open a case on an account, or add the reason to the customer's open case." + _ALSO,
+        _OFFICER_SCOPES,
+        "Open a case on an account, or add the reason to the customer's open case." + _SCOPE_NOTE,
         schemas.OpenedCase,
         request=schemas.NewCase,
-        refusals=(*_READ[:2], RejectReason.BAD_FIELD, RejectReason.FOREIGN_ACCOUNT),
+        refusals=(*_READ_REFUSALS[:2], RejectReason.BAD_FIELD, RejectReason.FOREIGN_ACCOUNT),
     ),
     Route(
         "get_case",
         "GET",
         "/v1/cases/{number}",
-        _OFFICERS,
-        "Get a case with its alerts, history and money flow." + _ALSO,
+        _OFFICER_SCOPES,
+        "Get a case with its alerts, history and money flow." + _SCOPE_NOTE,
         schemas.CaseFile,
-        refusals=_READ,
+        refusals=_READ_REFUSALS,
     ),
     Route(
         "change_case",
         "POST",
         "/v1/cases/{number}/history",
-        _OFFICERS,
-        "Append a note, an owner, a deadline or a decision to a case's history." + _ALSO,
+        _OFFICER_SCOPES,
+        "Append a note, an owner, a deadline or a decision to a case's history." + _SCOPE_NOTE,
         schemas.CaseVersion,
         request=schemas.NewCaseEvent,
-        refusals=(*_READ, RejectReason.BAD_FIELD),
+        refusals=(*_READ_REFUSALS, RejectReason.BAD_FIELD),
     ),
     Route(
         "export_case",
         "GET",
         "/v1/cases/{number}/export",
-        _OFFICERS,
-        "Download a case and its receipts as a ZIP archive that verifies offline." + _ALSO,
+        _OFFICER_SCOPES,
+        "Download a case and its receipts as a ZIP archive that verifies offline." + _SCOPE_NOTE,
         None,
         kinds=("application/zip",),
-        refusals=_READ,
+        refusals=_READ_REFUSALS,
     ),
     Route(
         "export_case_table",
         "GET",
         "/v1/case-exports/{table}",
-        _OFFICERS,
-        "Download your bank's alerts or decisions as a spreadsheet." + _ALSO,
+        _OFFICER_SCOPES,
+        "Download your bank's alerts or decisions as a spreadsheet." + _SCOPE_NOTE,
         None,
         query=_TABLE_QUERY,
-        kinds=(WORKBOOK, "text/csv"),
-        refusals=_READ,
+        kinds=(XLSX_CONTENT_TYPE, "text/csv"),
+        refusals=_READ_REFUSALS,
     ),
 )
 
 
-async def listed(request: web.Request) -> web.Response:
+async def get_cases(request: web.Request) -> web.Response:
     """Return one page of cases, including the alerts that have just been raised."""
-    parts, officer = request.app[BOOKS], _officer(request)
-    query, now_ms = query_of(request, frozenset(dict(_LIST_QUERY))), parts.now_ms()
-    wanted = case_query(query, period_in(request, query))
-    await file_alerts(parts.books, now_ms, batches_max=1)
-    page = await parts.books.ask(list_cases, officer, wanted, now_ms)
+    deps, officer = request.app[BOOKS], _require_officer(request)
+    query, now_ms = read_query_params(request, frozenset(dict(_LIST_QUERY))), deps.now_ms()
+    filters = parse_case_query(query, parse_period(request, query))
+    await file_alerts(deps.books, now_ms, batches_max=1)
+    page = await deps.books.ask(list_cases, officer, filters, now_ms)
     await request.app[RECORDER].view(officer.viewer, request.path, request.query_string, now_ms)
-    cases = [summary_document(each) for each in page.cases]
-    return _json({"cases": cases, "total": page.total, "next": page.next}, page.as_of)
+    cases = [serialize_case_summary(case) for case in page.cases]
+    return _json_response({"cases": cases, "total": page.total, "next": page.next}, page.as_of)
 
 
-async def create(request: web.Request) -> web.Response:
+async def create_case(request: web.Request) -> web.Response:
     """Open a case without an alert."""
-    parts, officer = request.app[BOOKS], _officer(request)
-    body = await body_of(request, schemas.NewCase)
-    account = account_from(body.account.strip())
-    number = await open_case(parts.books, officer, account, body.reason, parts.now_ms())
+    deps, officer = request.app[BOOKS], _require_officer(request)
+    body = await parse_json_body(request, schemas.NewCase)
+    account = parse_account_param(body.account.strip())
+    number = await open_case(deps.books, officer, account, body.reason, deps.now_ms())
     return web.json_response({"number": number})
 
 
-async def one(request: web.Request) -> web.Response:
+async def get_case(request: web.Request) -> web.Response:
     """Return a case in full."""
-    parts, officer = request.app[BOOKS], _officer(request)
-    query_of(request, frozenset())
-    number = case_number(request.match_info["number"])
-    case = await parts.books.ask(case_file, officer, number)
-    await request.app[RECORDER].view(officer.viewer, f"/v1/cases/{number}", "", parts.now_ms())
-    return _json(case_file_document(case), case.as_of)
+    deps, officer = request.app[BOOKS], _require_officer(request)
+    read_query_params(request, frozenset())
+    number = parse_case_number(request.match_info["number"])
+    case = await deps.books.ask(load_case_file, officer, number)
+    await request.app[RECORDER].view(officer.viewer, f"/v1/cases/{number}", "", deps.now_ms())
+    return _json_response(serialize_case_file(case), case.as_of)
 
 
-async def change(request: web.Request) -> web.Response:
+async def create_case_event(request: web.Request) -> web.Response:
     """Append an event to a case's history. It is durable before the response is sent."""
-    parts, officer = request.app[BOOKS], _officer(request)
-    number = case_number(request.match_info["number"])
-    wanted = CaseChange(**dict(await body_of(request, schemas.NewCaseEvent)))
-    version = await change_case(parts.books, officer, number, wanted, parts.now_ms())
+    deps, officer = request.app[BOOKS], _require_officer(request)
+    number = parse_case_number(request.match_info["number"])
+    case_change = CaseChange(**dict(await parse_json_body(request, schemas.NewCaseEvent)))
+    version = await change_case(deps.books, officer, number, case_change, deps.now_ms())
     return web.json_response({"version": version})
 
 
-async def download(request: web.Request) -> web.Response:
+async def download_case(request: web.Request) -> web.Response:
     """Return a case as a ZIP archive."""
-    return await send_export(request, _officer(request))
+    return await send_case_export(request, _require_officer(request))
 
 
-async def spreadsheet(request: web.Request) -> web.StreamResponse:
+async def download_case_table(request: web.Request) -> web.StreamResponse:
     """Stream the bank's alerts or decisions."""
-    officer, query = _officer(request), query_of(request, frozenset(dict(_TABLE_QUERY)))
-    return await send_sheet(request, officer, period_in(request, query))
+    officer, query = (
+        _require_officer(request),
+        read_query_params(request, frozenset(dict(_TABLE_QUERY))),
+    )
+    return await send_case_sheet(request, officer, parse_period(request, query))
 
 
-async def send_export(request: web.Request, officer: Officer) -> web.Response:
+async def send_case_export(request: web.Request, officer: Officer) -> web.Response:
     """Export the case in the request's path, and log the digest of the export."""
-    parts, number = request.app[BOOKS], case_number(request.match_info["number"])
-    now_ms = parts.now_ms()
-    with request.app[EXPORTS].of(officer.viewer.name, 1):
-        export = await parts.books.ask(export_case, officer, number, now_ms)
-        archive = await asyncio.to_thread(export.as_zip)
+    deps, number = request.app[BOOKS], parse_case_number(request.match_info["number"])
+    now_ms = deps.now_ms()
+    with request.app[EXPORTS].reserve(officer.viewer.name, 1):
+        export = await deps.books.ask(export_case, officer, number, now_ms)
+        archive = await asyncio.to_thread(export.to_zip)
     if request.method != hdrs.METH_HEAD:
         await request.app[RECORDER].record(
             officer.viewer, AccessAction.EXPORT, f"case {number}", now_ms, export.digest
@@ -186,30 +189,30 @@ async def send_export(request: web.Request, officer: Officer) -> web.Response:
     return web.Response(body=archive, content_type="application/zip", headers=headers)
 
 
-async def send_sheet(request: web.Request, officer: Officer, period: Period) -> web.StreamResponse:
+async def send_case_sheet(
+    request: web.Request, officer: Officer, period: Period
+) -> web.StreamResponse:
     """Log and stream the table that the request's path names."""
-    parts, name = request.app[BOOKS], request.match_info["table"]
-    table = sheet(parts.books, officer, name, *period)
+    deps, name = request.app[BOOKS], request.match_info["table"]
+    table = build_sheet(deps.books, officer, name, *period)
     if request.method != hdrs.METH_HEAD:
-        await request.app[RECORDER].record(
-            officer.viewer, AccessAction.EXPORT, name, parts.now_ms()
-        )
-    return await send_table(request, officer.viewer.name, name, table, parts.zone)
+        await request.app[RECORDER].record(officer.viewer, AccessAction.EXPORT, name, deps.now_ms())
+    return await send_table(request, officer.viewer.name, name, table, deps.zone)
 
 
 CASE_HANDLERS: Final[dict[str, Handler]] = {
-    "list_cases": listed,
-    "open_case": create,
-    "get_case": one,
-    "change_case": change,
-    "export_case": download,
-    "export_case_table": spreadsheet,
+    "list_cases": get_cases,
+    "open_case": create_case,
+    "get_case": get_case,
+    "change_case": create_case_event,
+    "export_case": download_case,
+    "export_case_table": download_case_table,
 }
 
 
-def _officer(request: web.Request) -> Officer:
-    return officer_of(viewer_in(request), compliance=has_compliance_scope(request))
+def _require_officer(request: web.Request) -> Officer:
+    return require_officer(get_viewer(request), compliance=has_compliance_scope(request))
 
 
-def _json(document: Mapping[str, Any], as_of: AsOf) -> web.Response:
+def _json_response(document: Mapping[str, Any], as_of: AsOf) -> web.Response:
     return web.json_response({**document, "as_of": asdict(as_of)}, headers=NO_STORE)

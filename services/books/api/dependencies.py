@@ -15,8 +15,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import BlockWatcher
-from tallystick.services.books.api.query_parameters import min_height
-from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.api.query_parameters import parse_min_height
+from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.queries.name_lookup import UnknownAccount
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.time_zones import UTC
@@ -49,37 +49,38 @@ class BooksDependencies:
 BOOKS: web.AppKey[BooksDependencies] = web.AppKey("books", BooksDependencies)
 
 
-def viewer_in(request: web.Request) -> Viewer:
+def get_viewer(request: web.Request) -> Viewer:
     """Return the `Viewer` that describes what the request's principal may see."""
-    return viewer_of(request[PRINCIPAL])
+    return build_viewer(request[PRINCIPAL])
 
 
-async def ask(
+async def run_query(
     request: web.Request,
-    work: Callable[Concatenate[ReadSnapshot, P], T],
+    query: Callable[Concatenate[ReadSnapshot, P], T],
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> T:
     """Run a query function on a database snapshot and return its result. If the client requires a
-    minimum block height (`min_height`), first wait until that block is indexed.
+    minimum block height (`parse_min_height`), first wait until that block is indexed.
     """
-    parts, least = request.app[BOOKS], min_height(request)
-    with unknown_while_behind(parts, least):
-        return await parts.watch.ask(least, work, *args, **kwargs)
+    deps, required_height = request.app[BOOKS], parse_min_height(request)
+    with retry_unknown_if_behind(deps, required_height):
+        return await deps.watch.ask(required_height, query, *args, **kwargs)
 
 
 @contextmanager
-def unknown_while_behind(parts: BooksDependencies, least: int) -> Iterator[None]:
+def retry_unknown_if_behind(deps: BooksDependencies, required_height: int) -> Iterator[None]:
     """Report an unknown account as a retryable error (NOT_READY) while indexing lags behind the
     ledger, because a block that is not indexed yet may have opened the account.
 
-    The service lags if it has no block yet, lacks block `least`, or exceeds `ready_lag_ms`.
+    The service lags if it has no block yet, lacks block `required_height`, or exceeds
+    `ready_lag_ms`.
     """
     try:
         yield
-    except UnknownAccount as unknown:
-        height, age_ms = unknown.as_of.height, parts.now_ms() - unknown.as_of.time_ms
-        if height >= max(1, least) and age_ms <= parts.ready_lag_ms:
+    except UnknownAccount as error:
+        height, age_ms = error.as_of.height, deps.now_ms() - error.as_of.time_ms
+        if height >= max(1, required_height) and age_ms <= deps.ready_lag_ms:
             raise
         raise Refused(
             RejectReason.NOT_READY,

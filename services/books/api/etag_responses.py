@@ -12,12 +12,12 @@ from typing import Any, Final
 from aiohttp import ETag, hdrs, web
 from pydantic import BaseModel
 
-from tallystick.services.books.api.serializers import as_of as as_of_document
 from tallystick.services.books.api.serializers import json_text
+from tallystick.services.books.api.serializers import serialize_as_of as as_of_document
 from tallystick.services.books.view_models import AsOf
 
 HEIGHT_HEADER: Final = "Tallystick-Height"
-PRIVATE: Final = "private, no-cache"
+PRIVATE_CACHE_CONTROL: Final = "private, no-cache"
 """Only the client may cache the response, and it must revalidate before reusing it."""
 
 
@@ -34,13 +34,13 @@ def etag_response(
     else:
         text = json_text(model)
     tag = ETag(sha256(text.encode()).hexdigest()[:32], is_weak=True)
-    known = request.if_none_match or ()
-    if any(each.value in (tag.value, "*") for each in known):
+    client_tags = request.if_none_match or ()
+    if any(client_tag.value in (tag.value, "*") for client_tag in client_tags):
         response = web.Response(status=304)
     else:
-        newest = as_of_document(as_of).model_dump_json()
+        as_of_json = as_of_document(as_of).model_dump_json()
         response = web.Response(
-            text=f'{text[:-1]},"as_of":{newest}}}', content_type="application/json"
+            text=f'{text[:-1]},"as_of":{as_of_json}}}', content_type="application/json"
         )
     response.etag = tag
     set_freshness_headers(response, as_of)
@@ -50,5 +50,5 @@ def etag_response(
 def set_freshness_headers(response: web.StreamResponse, as_of: AsOf) -> None:
     """Set the block height header and the private cache headers on `response`."""
     response.headers[HEIGHT_HEADER] = str(as_of.height)
-    response.headers[hdrs.CACHE_CONTROL] = PRIVATE
+    response.headers[hdrs.CACHE_CONTROL] = PRIVATE_CACHE_CONTROL
     response.headers[hdrs.VARY] = "Authorization, Accept"

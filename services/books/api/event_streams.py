@@ -23,51 +23,51 @@ from aiohttp import hdrs, web
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.http.error_responses import problem_of
+from tallystick.server.http.error_responses import problem_from_refusal
 from tallystick.server.http.middleware import PRINCIPAL, reauthorize
-from tallystick.server.http.parameters import path_bytes
+from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.server.ratelimit.quotas import ConcurrencyLimit
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import DATABASE_RETRY_S, BlockWatcher, Waiter
-from tallystick.services.books.api.dependencies import BOOKS, unknown_while_behind
+from tallystick.services.books.api.dependencies import BOOKS, retry_unknown_if_behind
 from tallystick.services.books.api.events import (
     EncodedEventPage,
     StreamSubscription,
     encode_event_page,
-    events_after,
+    read_events_after,
 )
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
-    min_height,
+    parse_min_height,
     parse_stream_position,
-    query_of,
+    read_query_params,
 )
-from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.cursor import INDEX_MAX, Cursor, Place
 from tallystick.services.books.queries.pending_events import PAYMENT, parse_event_kinds
 from tallystick.services.books.read_snapshot import ReadSnapshot
 
 LAST_EVENT_ID: Final = "Last-Event-ID"
-KIND: Final = "text/event-stream"
-_RETRY: Final = b"retry: 1000\n"
+EVENT_STREAM_TYPE: Final = "text/event-stream"
+_RETRY_FIELD: Final = b"retry: 1000\n"
 """Tells browsers how many milliseconds to wait before reconnecting."""
 
-_PIECE_BYTES: Final = 16 * 1024
+_CHUNK_BYTES: Final = 16 * 1024
 """Bytes per write. Writing a whole page of events would buffer all of it in memory."""
 
-_EXPIRED_S: Final = 0.05
+_TOKEN_CHECK_INTERVAL_MIN_S: Final = 0.05
 """Minimum seconds between token checks. Clocks may disagree slightly about when a token expires."""
 
 log = structlog.get_logger("tallystick.books")
 
 
-class Streams:
+class StreamRegistry:
     """Tracks the open event streams of one server."""
 
-    def __init__(self, watch: BlockWatcher, quiet_s: float = bounds.STREAM_QUIET_S) -> None:
-        self.watch = watch
-        self.quiet_s = quiet_s
-        self.room = ConcurrencyLimit(
+    def __init__(self, watcher: BlockWatcher, heartbeat_s: float = bounds.STREAM_QUIET_S) -> None:
+        self.watcher = watcher
+        self.heartbeat_s = heartbeat_s
+        self.limiter = ConcurrencyLimit(
             bounds.STREAMS_PER_PRINCIPAL_MAX,
             bounds.STREAMS_MAX,
             "streams are open",
@@ -82,26 +82,30 @@ class Streams:
     def close(self) -> None:
         """Signal all streams to end. Called before the server stops."""
         self.closing = True
-        for each in self.open:
-            each.news.set()
+        for waiter in self.open:
+            waiter.wakeup.set()
 
-    async def read(self, about: StreamSubscription, after: Cursor) -> EncodedEventPage:
+    async def read(self, subscription: StreamSubscription, after: Cursor) -> EncodedEventPage:
         """Return the page of events after `after`. Subscribers with the same access and position
         share one database read.
         """
-        question = replace(about, viewer=replace(about.viewer, name="")), after, self.watch.height
-        page = self._pages.get(question)
-        if page is None:
-            reading = self.watch.ask(0, encode_event_page, about, *after)
-            page = self._pages.put(question, asyncio.create_task(reading))
+        cache_key = (
+            replace(subscription, viewer=replace(subscription.viewer, name="")),
+            after,
+            self.watcher.height,
+        )
+        page_task = self._pages.get(cache_key)
+        if page_task is None:
+            query = self.watcher.ask(0, encode_event_page, subscription, *after)
+            page_task = self._pages.put(cache_key, asyncio.create_task(query))
         try:
-            return await asyncio.shield(page)
+            return await asyncio.shield(page_task)
         except Exception:
-            self._pages.pop(question, None)
+            self._pages.pop(cache_key, None)
             raise
 
 
-STREAMS: web.AppKey[Streams] = web.AppKey("streams", Streams)
+STREAMS: web.AppKey[StreamRegistry] = web.AppKey("streams", StreamRegistry)
 
 
 async def end_streams(app: web.Application) -> None:
@@ -114,107 +118,117 @@ async def stop_block_polling(app: web.Application) -> None:
     await app[BOOKS].watch.close()
 
 
-async def stream(request: web.Request) -> web.StreamResponse:
+async def stream_events(request: web.Request) -> web.StreamResponse:
     """Serve an event stream for one account, or for all accounts that the caller may read."""
     streams = request.app[STREAMS]
-    query = query_of(request, frozenset({"from", "receipts", "events", MIN_HEIGHT}))
-    account = path_bytes(request, "account", 20) if "account" in request.match_info else None
+    query = read_query_params(request, frozenset({"from", "receipts", "events", MIN_HEIGHT}))
+    account = parse_path_bytes(request, "account", 20) if "account" in request.match_info else None
     kinds = parse_event_kinds(query.get("events", PAYMENT).split(","))
-    about = StreamSubscription(
-        viewer_of(request[PRINCIPAL]), account, query.get("receipts") == "true", kinds
+    subscription = StreamSubscription(
+        build_viewer(request[PRINCIPAL]), account, query.get("receipts") == "true", kinds
     )
-    wanted = request.headers.get(LAST_EVENT_ID, "").strip() or query.get("from")
-    after = None if wanted is None else parse_stream_position(wanted)
-    least = min_height(request)
-    with unknown_while_behind(request.app[BOOKS], least):
-        after = await streams.watch.ask(0, _begin, about, after, least)
-    response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: KIND, "X-Accel-Buffering": "no"})
+    position_text = request.headers.get(LAST_EVENT_ID, "").strip() or query.get("from")
+    after = None if position_text is None else parse_stream_position(position_text)
+    required_height = parse_min_height(request)
+    with retry_unknown_if_behind(request.app[BOOKS], required_height):
+        after = await streams.watcher.ask(
+            0, _find_start_cursor, subscription, after, required_height
+        )
+    response = web.StreamResponse(
+        headers={hdrs.CONTENT_TYPE: EVENT_STREAM_TYPE, "X-Accel-Buffering": "no"}
+    )
     if request.method == hdrs.METH_HEAD:
-        return web.Response(headers={hdrs.CONTENT_TYPE: KIND})
+        return web.Response(headers={hdrs.CONTENT_TYPE: EVENT_STREAM_TYPE})
     with (
-        streams.room.of(about.viewer.name, 1),
-        streams.watch.wait(about.concerns, -1) as waiting,
+        streams.limiter.reserve(subscription.viewer.name, 1),
+        streams.watcher.wait(subscription.is_affected_by, -1) as waiter,
     ):
         await response.prepare(request)
-        bound_unsent(request.transport)
-        streams.open.add(waiting)
+        limit_unsent_bytes(request.transport)
+        streams.open.add(waiter)
         try:
-            await _Subscriber(request, response, streams, waiting, about, after).tell()
+            await _Subscriber(request, response, streams, waiter, subscription, after).send_events()
         except (ConnectionError, TimeoutError):
             log.debug("subscriber disconnected")
-            _abort(request)
+            _abort_connection(request)
         except Exception:  # abort, because a clean end would signal an orderly shutdown
             log.exception("event stream failed")
-            _abort(request)
+            _abort_connection(request)
         finally:
-            streams.open.discard(waiting)
+            streams.open.discard(waiter)
     return response
 
 
-def bound_unsent(transport: asyncio.Transport | None) -> None:
+def limit_unsent_bytes(transport: asyncio.Transport | None) -> None:
     """Limit the unsent data for a slow client, both in the process and in the kernel, which would
     otherwise buffer 4 MB per connection.
     """
     if transport is None:
         return
     transport.set_write_buffer_limits(bounds.STREAM_UNSENT_BYTES)
-    line = transport.get_extra_info("socket")
-    if line is not None:
-        line.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, bounds.STREAM_UNSENT_BYTES)
+    sock = transport.get_extra_info("socket")
+    if sock is not None:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, bounds.STREAM_UNSENT_BYTES)
 
 
-def _abort(request: web.Request) -> None:
+def _abort_connection(request: web.Request) -> None:
     if request.transport is not None:
         request.transport.abort()
 
 
-def _begin(
-    look: ReadSnapshot, about: StreamSubscription, after: Cursor | None, least: int
+def _find_start_cursor(
+    snapshot: ReadSnapshot,
+    subscription: StreamSubscription,
+    after: Cursor | None,
+    required_height: int,
 ) -> Cursor:
     """Return the ledger position after which an event stream starts. A client without a resume
     cursor gets only new events.
 
-    The position is `after` if given, and otherwise the end of the latest block or of block `least`,
-    whichever is later.
+    The position is `after` if given, and otherwise the end of the latest block or of block
+    `required_height`, whichever is later.
 
     Raise `Refused` if the client may not see the account. If this server is behind the client, it
     may not know the account yet, so the stream reports that error later.
     """
-    newest = Place(max(look.as_of.height, least), INDEX_MAX)
-    begin = after or Cursor(newest)
-    if begin.place.height <= look.as_of.height:
-        events_after(look, about.viewer, about.account, newest, 1)
-    return begin
+    newest = Place(max(snapshot.as_of.height, required_height), INDEX_MAX)
+    start = after or Cursor(newest)
+    if start.place.height <= snapshot.as_of.height:
+        read_events_after(snapshot, subscription.viewer, subscription.account, newest, 1)
+    return start
 
 
 @dataclass(slots=True)
 class _Subscriber:
     request: web.Request
     response: web.StreamResponse
-    streams: Streams
+    streams: StreamRegistry
     waiting: Waiter
     about: StreamSubscription
     cursor: Cursor
 
-    async def tell(self) -> None:
+    async def send_events(self) -> None:
         """Send all events after the subscriber's position, until its token expires or the server
         stops.
         """
-        look_s = self._next_heartbeat_s()
-        await self._write(_RETRY + self._position())
+        heartbeat_at_s = self._next_heartbeat_s()
+        await self._write(_RETRY_FIELD + self._encode_position_event())
         try:
             while not self.streams.closing:
-                self.waiting.news.clear()
+                self.waiting.wakeup.clear()
                 if await self._send_page():
-                    await self._wait(look_s)
-                if time.monotonic() >= look_s:
-                    viewer, look_s = viewer_of(reauthorize(self.request)), self._next_heartbeat_s()
+                    await self._wait_for_events(heartbeat_at_s)
+                if time.monotonic() >= heartbeat_at_s:
+                    viewer, heartbeat_at_s = (
+                        build_viewer(reauthorize(self.request)),
+                        self._next_heartbeat_s(),
+                    )
                     self.about = replace(self.about, viewer=viewer)
-                    await self._write(self._position())
-        except Refused as refused:
-            await self._end(refused)
+                    await self._write(self._encode_position_event())
+        except Refused as refusal:
+            await self._send_end_event(refusal)
             return
-        await self._end(
+        await self._send_end_event(
             Refused(RejectReason.NOT_READY, "The server is shutting down. Reconnect to continue.")
         )
 
@@ -234,11 +248,11 @@ class _Subscriber:
             self.waiting.level = max(self.waiting.level, page.level)
         return page.level is not None
 
-    async def _wait(self, until_s: float) -> None:
+    async def _wait_for_events(self, until_s: float) -> None:
         """Wait for new events or until the next heartbeat is due."""
         with suppress(TimeoutError):
             async with asyncio.timeout(until_s - time.monotonic()):
-                await self.waiting.news.wait()
+                await self.waiting.wakeup.wait()
         # Blocks that do not affect this subscriber advance its height without a database read.
         self.cursor = max(self.cursor, Cursor(Place(self.waiting.level, INDEX_MAX)))
 
@@ -246,10 +260,12 @@ class _Subscriber:
         """Return the time of the next heartbeat and authorization check, which is no later than the
         token's expiry.
         """
-        left_s = self.request[PRINCIPAL].expires_s - self.request.app[BOOKS].now_ms() / 1000
-        return time.monotonic() + max(_EXPIRED_S, min(self.streams.quiet_s, left_s))
+        remaining_s = self.request[PRINCIPAL].expires_s - self.request.app[BOOKS].now_ms() / 1000
+        return time.monotonic() + max(
+            _TOKEN_CHECK_INTERVAL_MIN_S, min(self.streams.heartbeat_s, remaining_s)
+        )
 
-    def _position(self) -> bytes:
+    def _encode_position_event(self) -> bytes:
         """Encode a server-sent event that tells the client its current ledger position, from which
         it can resume after a reconnect.
 
@@ -259,14 +275,14 @@ class _Subscriber:
         """
         return f"event: position\nid: {self.cursor}\ndata\n\n".encode()
 
-    async def _end(self, refused: Refused) -> None:
+    async def _send_end_event(self, refusal: Refused) -> None:
         """Send an `end` event with the reason, then close the stream."""
-        body = problem_of(refused).body
+        body = problem_from_refusal(refusal).body
         text = body.decode() if isinstance(body, bytes) else "{}"
         await self._write(f"event: end\ndata: {text}\n\n".encode())
         await self.response.write_eof()
 
-    async def _write(self, text: bytes) -> None:
-        for begin in range(0, len(text), _PIECE_BYTES):
+    async def _write(self, data: bytes) -> None:
+        for start in range(0, len(data), _CHUNK_BYTES):
             async with asyncio.timeout(bounds.STREAM_STALLED_S):
-                await self.response.write(text[begin : begin + _PIECE_BYTES])
+                await self.response.write(data[start : start + _CHUNK_BYTES])

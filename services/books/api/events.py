@@ -14,7 +14,7 @@ from tallystick.services.books.api import bounds
 from tallystick.services.books.api.serializers import event_document, json_text
 from tallystick.services.books.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.cursor import INDEX_MAX, Cursor, Place
-from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, entries, history
+from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, history, list_entries
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.pending import party_condition
@@ -22,18 +22,22 @@ from tallystick.services.books.queries.pending_events import (
     PAYMENT,
     PAYMENTS_ONLY,
     PendingEvent,
-    pending_events,
+    list_pending_events,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.receipt_redaction import redacted
+from tallystick.services.books.receipt_redaction import redact_receipt
 from tallystick.services.books.shard_access import require_viewer
 from tallystick.services.books.unknown_entries import UnknownStatus
 from tallystick.services.books.view_models import Line, Page
 from tallystick.services.books.visibility import Viewer
 
 
-def events_after(
-    look: ReadSnapshot, viewer: Viewer, account: bytes | None, after: Place, limit: int = LIMIT_MAX
+def read_events_after(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    account: bytes | None,
+    after: Place,
+    limit: int = LIMIT_MAX,
 ) -> Page[Line]:
     """Return the events after the position `after`, oldest first, for one account or (if `account`
     is None) for all of the viewer's accounts.
@@ -41,10 +45,10 @@ def events_after(
     `page.next` is None if there are no more events up to `page.as_of`. A page never ends between
     the two sides of a payment.
     """
-    wanted = PaymentQuery(after=after, newest_first=False, limit=limit)
+    query = PaymentQuery(after=after, newest_first=False, limit=limit)
     if account is None:
-        return entries(look, viewer, wanted)
-    return history(look, viewer, account, wanted)
+        return list_entries(snapshot, viewer, query)
+    return history(snapshot, viewer, account, query)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,21 +72,23 @@ class StreamSubscription:
     receipts: bool
     kinds: frozenset[str] = PAYMENTS_ONLY
 
-    def concerns(self, accounts: frozenset[bytes]) -> bool:
+    def is_affected_by(self, accounts: frozenset[bytes]) -> bool:
         """Return whether a change to any of `accounts` is relevant to this stream."""
-        own = self.viewer.accounts if self.account is None else {self.account}
-        return not own.isdisjoint(accounts) if own else bool(accounts)
+        subscribed_accounts = self.viewer.accounts if self.account is None else {self.account}
+        return (
+            not subscribed_accounts.isdisjoint(accounts) if subscribed_accounts else bool(accounts)
+        )
 
 
-def subscribed_events(
-    snapshot: ReadSnapshot, about: StreamSubscription, after: Place, limit: int
+def read_subscribed_events(
+    snapshot: ReadSnapshot, subscription: StreamSubscription, after: Place, limit: int
 ) -> Page[Line | PendingEvent]:
     """Return the next page of a subscription's events of all its kinds, in ledger order."""
-    viewer, account = about.viewer, about.account
-    if PAYMENT in about.kinds:
-        lines = events_after(snapshot, viewer, account, after, limit)
+    viewer, account = subscription.viewer, subscription.account
+    if PAYMENT in subscription.kinds:
+        payment_page = read_events_after(snapshot, viewer, account, after, limit)
     else:
-        lines = Page((), snapshot.as_of, None)
+        payment_page = Page((), snapshot.as_of, None)
         if account is None:
             require_viewer(snapshot, viewer)
         else:
@@ -92,45 +98,52 @@ def subscribed_events(
         if account is None
         else snapshot.tables.pending.parties.c.account == account
     )
-    until = lines.next or Place(snapshot.as_of.height, INDEX_MAX)
+    until = payment_page.next or Place(snapshot.as_of.height, INDEX_MAX)
     span = PositionSpan(after.position + 1, until.position)
-    pending = pending_events(snapshot, is_party, about.kinds, span, limit)
-    until = pending.next or until
-    events: list[Line | PendingEvent] = [line for line in lines.lines if line.place <= until]
-    if pending.lines:
-        events = sorted([*events, *pending.lines], key=attrgetter("cursor"))
-    return Page(tuple(events), snapshot.as_of, pending.next or lines.next)
+    pending_page = list_pending_events(snapshot, is_party, subscription.kinds, span, limit)
+    until = pending_page.next or until
+    events: list[Line | PendingEvent] = [line for line in payment_page.lines if line.place <= until]
+    if pending_page.lines:
+        events = sorted([*events, *pending_page.lines], key=attrgetter("cursor"))
+    return Page(tuple(events), snapshot.as_of, pending_page.next or payment_page.next)
 
 
 def encode_event_page(
-    look: ReadSnapshot, about: StreamSubscription, after: Place, number: int = EVENT_NUMBER_MAX
+    snapshot: ReadSnapshot,
+    subscription: StreamSubscription,
+    after: Place,
+    number: int = EVENT_NUMBER_MAX,
 ) -> EncodedEventPage:
     """Read and encode the page of events that follows `Cursor(after, number)`."""
     start = Cursor(after, number)
-    limit = bounds.EVENTS_WITH_RECEIPTS if about.receipts else LIMIT_MAX
-    page = subscribed_events(look, about, start.last_complete, limit)
+    limit = bounds.EVENTS_WITH_RECEIPTS if subscription.receipts else LIMIT_MAX
+    page = read_subscribed_events(snapshot, subscription, start.last_complete, limit)
     events = [event for event in page.lines if event.cursor > start]
-    receipts, parts = ReceiptBuilder(look.connection), list[str]()
-    for event, following in zip_longest(events, events[1:]):
-        place = event.cursor.place
-        is_last = following is None or following.cursor.place != place
+    receipts, parts = ReceiptBuilder(snapshot.connection), list[str]()
+    for event, next_event in zip_longest(events, events[1:]):
+        position = event.cursor.place
+        is_last = next_event is None or next_event.cursor.place != position
         if isinstance(event, PendingEvent):
-            name, text, is_known = "event: pending\n", json_text(event.document), True
+            event_field, text, is_known = "event: pending\n", json_text(event.document), True
         else:
-            name, text = "", json_text(event_document(event))
+            event_field, text = "", json_text(event_document(event))
             is_known = event.status is not UnknownStatus.UNKNOWN
-        is_wanted = about.receipts and is_known
-        receipt = redacted(look, about.viewer, receipts.at(place)) if is_wanted else None
+        include_receipt = subscription.receipts and is_known
+        receipt = (
+            redact_receipt(snapshot, subscription.viewer, receipts.at(position))
+            if include_receipt
+            else None
+        )
         if receipt is not None:
             document = receipt_to_document(receipt)
             text = f'{text[:-1]},"receipt":{msgspec.json.encode(document).decode()}}}'
-        parts.append(f"{name}{_id_field(event, is_last)}data: {text}\n\n")
+        parts.append(f"{event_field}{_format_id_line(event, is_last)}data: {text}\n\n")
     end = Cursor(page.next or Place(page.as_of.height, INDEX_MAX))
-    level = page.as_of.height if page.next is None else None
-    return EncodedEventPage("".join(parts).encode(), max(start, end), level)
+    caught_up_height = page.as_of.height if page.next is None else None
+    return EncodedEventPage("".join(parts).encode(), max(start, end), caught_up_height)
 
 
-def _id_field(event: Line | PendingEvent, is_last: bool) -> str:
+def _format_id_line(event: Line | PendingEvent, is_last: bool) -> str:
     """Return an event's `id:` line. The last event at a position has the whole position.
 
     The first side of a plain payment has none, because earlier clients expect one id for it.

@@ -16,19 +16,23 @@ from tallystick.server.http.middleware import PRINCIPAL, Handler
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books import fraud_views
-from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
-from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_search_query, query_of
-from tallystick.services.books.api.request_bodies import body_of
+from tallystick.services.books.api.query_parameters import (
+    MIN_HEIGHT,
+    parse_search_query,
+    read_query_params,
+)
+from tallystick.services.books.api.request_bodies import parse_json_body
 from tallystick.services.books.api.schemas import AsOf, Model, Payment, PlaceText
-from tallystick.services.books.api.serializers import payment_document, place_of
-from tallystick.services.books.cursor import parse_place
+from tallystick.services.books.api.serializers import format_position, payment_document
+from tallystick.services.books.cursor import parse_position
 from tallystick.services.books.fraud_dispositions import record_disposition
 from tallystick.services.books.queries.fraud_alerts import (
     FraudAlertQuery,
+    get_fraud_service_status,
     notices,
     require_fraud_alert,
-    scoring,
 )
 
 
@@ -101,9 +105,9 @@ class PageOfNotices(Model):
     as_of: AsOf
 
 
-_HOUSES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
+_INSTITUTION_SCOPES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
 _REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
-_LEAST: Final = (
+_MIN_HEIGHT_PARAM: Final = (
     MIN_HEIGHT,
     "Respond with 503 unless this block has been indexed. Its fraud scores may arrive later.",
 )
@@ -113,7 +117,7 @@ FRAUD_ALERT_ROUTES: Final = (
         "notices",
         "GET",
         "/v1/notices",
-        _HOUSES,
+        _INSTITUTION_SCOPES,
         "List payments with a high fraud score, with the reasons, newest first. A bank sees "
         "payments from its own accounts; a supervisor sees all.",
         PageOfNotices,
@@ -135,7 +139,7 @@ FRAUD_ALERT_ROUTES: Final = (
             ("until", "End of the period (exclusive), in the same formats as `since`."),
             ("before", "Cursor: the value of `next` on the previous page."),
             ("limit", "Page size, 1 to 200. Default: 50."),
-            _LEAST,
+            _MIN_HEIGHT_PARAM,
         ),
         refusals=_REFUSALS,
     ),
@@ -143,11 +147,11 @@ FRAUD_ALERT_ROUTES: Final = (
         "notice",
         "GET",
         "/v1/notices/{place}",
-        _HOUSES,
+        _INSTITUTION_SCOPES,
         "Get the fraud alert for the payment at a ledger position. A payment that is held for "
         "review has a fraud alert even if its score is low.",
         OneNotice,
-        query=(_LEAST,),
+        query=(_MIN_HEIGHT_PARAM,),
         refusals=(*_REFUSALS, RejectReason.NOT_FOUND),
     ),
     Route(
@@ -164,94 +168,101 @@ FRAUD_ALERT_ROUTES: Final = (
 )
 
 
-_QUERY: Final = frozenset({"judged", "since", "until", "before", "limit", MIN_HEIGHT})
-_JUDGED: Final = {None: None, "true": True, "false": False}
+_QUERY_PARAMS: Final = frozenset({"judged", "since", "until", "before", "limit", MIN_HEIGHT})
+_JUDGED_VALUES: Final = {None: None, "true": True, "false": False}
 
 
-async def listed(request: web.Request) -> web.Response:
+async def list_fraud_alerts(request: web.Request) -> web.Response:
     """Return one page of fraud alerts and the status of the fraud service."""
-    parts, viewer = request.app[BOOKS], viewer_in(request)
-    wanted, now_ms = _wanted(query_of(request, _QUERY), parts.zone), parts.now_ms()
-    page, service = await ask(
-        request, lambda look: (notices(look, viewer, wanted), scoring(look, viewer, now_ms))
+    parts, viewer = request.app[BOOKS], get_viewer(request)
+    alert_query, now_ms = (
+        _parse_alert_query(read_query_params(request, _QUERY_PARAMS), parts.zone),
+        parts.now_ms(),
+    )
+    page, service_status = await run_query(
+        request,
+        lambda snapshot: (
+            notices(snapshot, viewer, alert_query),
+            get_fraud_service_status(snapshot, viewer, now_ms),
+        ),
     )
     document = {
-        "notices": [_notice(each) for each in page.lines],
-        "next": place_of(page.next),
-        "scoring": None if service is None else _scoring(service),
+        "notices": [_alert_document(alert) for alert in page.lines],
+        "next": format_position(page.next),
+        "scoring": None if service_status is None else _service_status_document(service_status),
     }
     return etag_response(request, document, page.as_of)
 
 
-async def one(request: web.Request) -> web.Response:
+async def get_fraud_alert(request: web.Request) -> web.Response:
     """Return the fraud alert for the payment at a ledger position."""
-    query_of(request, frozenset({MIN_HEIGHT}))
-    place, viewer = parse_place(request.match_info["place"]), viewer_in(request)
-    found, as_of = await ask(
-        request, lambda look: (require_fraud_alert(look, viewer, place), look.as_of)
+    read_query_params(request, frozenset({MIN_HEIGHT}))
+    position, viewer = parse_position(request.match_info["place"]), get_viewer(request)
+    alert, as_of = await run_query(
+        request, lambda snapshot: (require_fraud_alert(snapshot, viewer, position), snapshot.as_of)
     )
-    return etag_response(request, _notice(found), as_of)
+    return etag_response(request, _alert_document(alert), as_of)
 
 
-async def judge(request: web.Request) -> web.Response:
+async def put_disposition(request: web.Request) -> web.Response:
     """Record a fraud alert's disposition. It is durable before the response is sent."""
-    place, parts = parse_place(request.match_info["place"]), request.app[BOOKS]
-    verdict = await record_disposition(
+    position, parts = parse_position(request.match_info["place"]), request.app[BOOKS]
+    disposition = await record_disposition(
         parts.books,
-        viewer_in(request),
-        place,
+        get_viewer(request),
+        position,
         parts.now_ms(),
-        is_fraud=(await body_of(request, NewVerdict)).is_fraud,
+        is_fraud=(await parse_json_body(request, NewVerdict)).is_fraud,
         compliance=Scope.COMPLIANCE in request[PRINCIPAL].scopes,
     )
-    return web.json_response(asdict(verdict))
+    return web.json_response(asdict(disposition))
 
 
 FRAUD_ALERT_HANDLERS: Final[dict[str, Handler]] = {
-    "notices": listed,
-    "notice": one,
-    "give_verdict": judge,
+    "notices": list_fraud_alerts,
+    "notice": get_fraud_alert,
+    "give_verdict": put_disposition,
 }
 
 
-def _wanted(query: dict[str, str], zone: ZoneInfo) -> FraudAlertQuery:
-    if query.get("judged") not in _JUDGED:
+def _parse_alert_query(query: dict[str, str], zone: ZoneInfo) -> FraudAlertQuery:
+    if query.get("judged") not in _JUDGED_VALUES:
         raise Refused(RejectReason.BAD_REQUEST, "The parameter `judged` must be true or false.")
-    page = parse_search_query(query, zone)
+    search_query = parse_search_query(query, zone)
     return FraudAlertQuery(
-        from_ms=page.from_ms,
-        to_ms=page.to_ms,
-        judged=_JUDGED[query.get("judged")],
-        before=page.before,
-        limit=page.limit,
+        from_ms=search_query.from_ms,
+        to_ms=search_query.to_ms,
+        judged=_JUDGED_VALUES[query.get("judged")],
+        before=search_query.before,
+        limit=search_query.limit,
     )
 
 
-def _notice(notice: fraud_views.FraudAlertView) -> dict[str, Any]:
+def _alert_document(alert: fraud_views.FraudAlertView) -> dict[str, Any]:
     """Serialize a fraud alert with the fields of the `FraudAlertView` schema."""
     return {
-        "payment": payment_document(notice.payment),
-        "ended": None if notice.ended is None else payment_document(notice.ended),
-        "score": notice.score,
-        "is_high": notice.is_high,
-        "model": notice.model.hex(),
-        "reasons": notice.reasons,
-        "verdict": notice.verdict,
-        "bank_verdict": notice.bank_verdict,
-        "earlier_verdicts": notice.earlier_verdicts,
-        "earlier_bank_verdicts": notice.earlier_bank_verdicts,
+        "payment": payment_document(alert.payment),
+        "ended": None if alert.ended is None else payment_document(alert.ended),
+        "score": alert.score,
+        "is_high": alert.is_high,
+        "model": alert.model.hex(),
+        "reasons": alert.reasons,
+        "verdict": alert.verdict,
+        "bank_verdict": alert.bank_verdict,
+        "earlier_verdicts": alert.earlier_verdicts,
+        "earlier_bank_verdicts": alert.earlier_bank_verdicts,
     }
 
 
-def _scoring(service: fraud_views.FraudServiceStatus) -> dict[str, Any]:
+def _service_status_document(status: fraud_views.FraudServiceStatus) -> dict[str, Any]:
     """Serialize the fraud service's status with the fields of the `FraudServiceStatus` schema."""
-    health = service.health
+    health = status.health
     return {
         "height": health.height,
         "model": health.model,
         "is_approved": health.is_approved,
-        "is_silent": service.is_silent,
-        "is_behind": service.is_behind,
+        "is_silent": status.is_silent,
+        "is_behind": status.is_behind,
         "is_score_drift": health.is_score_drift,
-        "drifted": [each.feature for each in health.drifted],
+        "drifted": [drift.feature for drift in health.drifted],
     }

@@ -8,30 +8,35 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import view_models
 from tallystick.services.books.api import serializers
-from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
-    number_from,
+    parse_int_param,
     parse_time_parameter,
-    query_of,
+    read_query_params,
 )
-from tallystick.services.books.cursor import parse_place
-from tallystick.services.books.queries import height_at
-from tallystick.services.books.queries.holds import CASES_MAX, case_of, decided, waiting
+from tallystick.services.books.cursor import parse_position
+from tallystick.services.books.queries import find_height_at
+from tallystick.services.books.queries.holds import (
+    CASES_MAX,
+    list_ended_holds,
+    require_held_payment,
+    waiting,
+)
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 
-_PERIOD = frozenset({"since", "until"})
+_PERIOD_PARAMS = frozenset({"since", "until"})
 
 
-async def cases(request: web.Request) -> web.Response:
+async def list_held_payments(request: web.Request) -> web.Response:
     """Return the payments that are currently held for manual review.
 
     With the `since` and `until` parameters, return the holds that ended in that period instead.
     With `digest`, return only the payment with that transaction digest.
     """
-    query = query_of(request, _PERIOD | {MIN_HEIGHT, "digest", "after", "limit"})
+    query = read_query_params(request, _PERIOD_PARAMS | {MIN_HEIGHT, "digest", "after", "limit"})
     zone = request.app[BOOKS].zone
     if "until" in query and "since" not in query:
         raise Refused(
@@ -43,31 +48,41 @@ async def cases(request: web.Request) -> web.Response:
             RejectReason.BAD_REQUEST,
             "Specify either `digest` (one held payment) or `since` (a period), not both.",
         )
-    digest = _digest_from(query["digest"]) if "digest" in query else None
-    after = parse_place(query["after"]) if "after" in query else None
-    limit = number_from(query["limit"], "limit") if "limit" in query else CASES_MAX
+    digest = _parse_digest(query["digest"]) if "digest" in query else None
+    after = parse_position(query["after"]) if "after" in query else None
+    limit = parse_int_param(query["limit"], "limit") if "limit" in query else CASES_MAX
 
-    def found(look: ReadSnapshot, viewer: Viewer) -> tuple[view_models.CasePage, view_models.AsOf]:
+    def read_page(
+        snapshot: ReadSnapshot, viewer: Viewer
+    ) -> tuple[view_models.CasePage, view_models.AsOf]:
         if digest is not None:
-            return view_models.CasePage((case_of(look, viewer, digest),), 1, None), look.as_of
+            return view_models.CasePage(
+                (require_held_payment(snapshot, viewer, digest),), 1, None
+            ), snapshot.as_of
         if "since" not in query:
-            return waiting(look, viewer, limit, after), look.as_of
-        first = height_at(look, parse_time_parameter(query["since"], "since", zone) - 1) + 1
-        last = look.as_of.height
+            return waiting(snapshot, viewer, limit, after), snapshot.as_of
+        first_height = (
+            find_height_at(snapshot, parse_time_parameter(query["since"], "since", zone) - 1) + 1
+        )
+        last_height = snapshot.as_of.height
         if "until" in query:
-            last = height_at(look, parse_time_parameter(query["until"], "until", zone) - 1)
-        return decided(look, viewer, first, last, limit, after), look.as_of
+            last_height = find_height_at(
+                snapshot, parse_time_parameter(query["until"], "until", zone) - 1
+            )
+        return list_ended_holds(
+            snapshot, viewer, first_height, last_height, limit, after
+        ), snapshot.as_of
 
-    page, as_of = await ask(request, found, viewer_in(request))
+    page, as_of = await run_query(request, read_page, get_viewer(request))
     document = {
-        "cases": [serializers.case_document(each) for each in page.cases],
+        "cases": [serializers.case_document(case) for case in page.cases],
         "total": page.total,
         "next": None if page.next is None else str(page.next),
     }
     return etag_response(request, document, as_of)
 
 
-def _digest_from(text: str) -> bytes:
+def _parse_digest(text: str) -> bytes:
     try:
         digest = bytes.fromhex(text)
     except ValueError:

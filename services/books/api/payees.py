@@ -15,34 +15,34 @@ from tallystick.server.http.middleware import PRINCIPAL, Handler
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books import payee_directory
-from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
-from tallystick.services.books.api.request_bodies import body_of
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
+from tallystick.services.books.api.request_bodies import parse_json_body
 from tallystick.services.books.api.schemas import Model, Party
 from tallystick.services.books.api.user_data import Removed
 from tallystick.services.books.payee_directory import DirectoryPayee
-from tallystick.services.personal_data.payee_directory import LISTED_MAX, TOGETHER_MAX
+from tallystick.services.personal_data.payee_directory import LISTED_MAX, PAYEES_PER_REQUEST_MAX
 from tallystick.services.personal_data.payee_entry import TEXT_MAX
 
-Typed = Annotated[str, StringConstraints(max_length=TEXT_MAX)]
+InputText = Annotated[str, StringConstraints(max_length=TEXT_MAX)]
 
 
 class NewPayee(Model):
     """A payee to add to the directory, as entered by a user."""
 
-    name: Typed
-    account: Typed
+    name: InputText
+    account: InputText
     """The payee's ledger account id, as 40 hex digits."""
-    iban: Typed = ""
-    bic: Typed = ""
+    iban: InputText = ""
+    bic: InputText = ""
     """The BIC of the payee's bank, or a clearing system id such as `USABA/021000021`. Without an
     IBAN or number, the payee is that bank itself.
     """
-    number: Typed = ""
+    number: InputText = ""
     """The payee's account number at that bank, if the account has no IBAN."""
 
 
 class NewPayees(Model):
-    payees: Annotated[list[NewPayee], Field(min_length=1, max_length=TOGETHER_MAX)]
+    payees: Annotated[list[NewPayee], Field(min_length=1, max_length=PAYEES_PER_REQUEST_MAX)]
     replace: bool = False
     """Replace existing entries with the same IBAN or number, or with the same name if the payee has
     neither.
@@ -94,7 +94,7 @@ class Payees(Model):
 
 
 class WantedPayees(Model):
-    texts: Annotated[list[Typed], Field(min_length=1, max_length=1_000)]
+    texts: Annotated[list[InputText], Field(min_length=1, max_length=1_000)]
     """Names, IBANs, or a bank and account number such as `DEUTDEFF 1234567`."""
 
 
@@ -111,7 +111,7 @@ class FoundPayees(Model):
     """One result per search text, in request order."""
 
 
-_OWN: Final = frozenset({Scope.READ_OWN})
+_READ_SCOPES: Final = frozenset({Scope.READ_OWN})
 _REFUSALS: Final = (
     RejectReason.BAD_REQUEST,
     RejectReason.BAD_FIELD,
@@ -124,7 +124,7 @@ PAYEES_ROUTES: Final = (
         "payees",
         "GET",
         "/v1/payees",
-        _OWN,
+        _READ_SCOPES,
         "List your bank's payee directory, newest first.",
         Payees,
         query=(
@@ -137,7 +137,7 @@ PAYEES_ROUTES: Final = (
         "find_payees",
         "POST",
         "/v1/payees/find",
-        _OWN,
+        _READ_SCOPES,
         "Look up payees in your bank's directory by name, IBAN or account number.",
         FoundPayees,
         request=WantedPayees,
@@ -147,7 +147,7 @@ PAYEES_ROUTES: Final = (
         "add_payees",
         "POST",
         "/v1/payees",
-        _OWN,
+        _READ_SCOPES,
         "Add payees to your bank's directory atomically. The token must also have the scope "
         "`submit`. If your bank runs an ISO 20022 gateway, the token needs the scope `gateway` as "
         "well.",
@@ -159,7 +159,7 @@ PAYEES_ROUTES: Final = (
         "remove_payee",
         "DELETE",
         "/v1/payees/{payee}",
-        _OWN,
+        _READ_SCOPES,
         "Remove a payee from your bank's directory. The token must also have the scope `submit`. "
         "If your bank runs an ISO 20022 gateway, the token needs the scope `gateway` as well.",
         Removed,
@@ -168,80 +168,84 @@ PAYEES_ROUTES: Final = (
 )
 
 
-CHANGES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN})
+WRITE_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN})
 """Scopes that are all required to change a directory. The caller must be allowed to pay for the
 bank and to see its payments.
 """
-_ID: Final = re.compile("[0-9a-fA-F]{32}")
+_PAYEE_ID: Final = re.compile("[0-9a-fA-F]{32}")
 
 
-async def listed(request: web.Request) -> web.Response:
+async def list_payees(request: web.Request) -> web.Response:
     """Return one page of the bank's payee directory."""
-    before, ended = request.query.get("older_than"), request.query.get("ended", "false")
+    cursor, ended = request.query.get("older_than"), request.query.get("ended", "false")
     if ended not in ("true", "false"):
         raise Refused(RejectReason.BAD_REQUEST, "The parameter `ended` must be true or false.")
-    older_than = None if before is None else _id(before)
-    viewer = viewer_in(request)
-    found = await ask(
-        request, payee_directory.listed, viewer, older_than, LISTED_MAX, ended=ended == "true"
+    older_than = None if cursor is None else _parse_payee_id(cursor)
+    viewer = get_viewer(request)
+    entries = await run_query(
+        request, payee_directory.list_payees, viewer, older_than, LISTED_MAX, ended=ended == "true"
     )
-    more = found[-1].entry.id.hex() if len(found) == LISTED_MAX else None
-    return _answer(Payees(payees=[_payee(each) for each in found], next=more))
+    next_cursor = entries[-1].entry.id.hex() if len(entries) == LISTED_MAX else None
+    return _json_response(
+        Payees(payees=[_serialize_payee(entry) for entry in entries], next=next_cursor)
+    )
 
 
-async def find(request: web.Request) -> web.Response:
+async def find_payees(request: web.Request) -> web.Response:
     """Look up payees by name, IBAN or account number."""
-    texts = (await body_of(request, WantedPayees)).texts
-    viewer = viewer_in(request)
-    found = [
-        MeantPayees(payees=[_payee(one) for one in each.payees], fault=each.fault)
-        for each in await ask(request, payee_directory.match_payees, viewer, texts)
+    texts = (await parse_json_body(request, WantedPayees)).texts
+    viewer = get_viewer(request)
+    results = [
+        MeantPayees(payees=[_serialize_payee(payee) for payee in match.payees], fault=match.fault)
+        for match in await run_query(request, payee_directory.match_payees, viewer, texts)
     ]
-    return _answer(FoundPayees(found=found))
+    return _json_response(FoundPayees(found=results))
 
 
-async def add(request: web.Request) -> web.Response:
+async def add_payees(request: web.Request) -> web.Response:
     """Add payees to the bank's directory. If any is invalid, add none."""
-    _check_may_change(request)
-    body, parts = await body_of(request, NewPayees), request.app[BOOKS]
-    typed = [each.model_dump() for each in body.payees]
-    done = await payee_directory.put(
+    _require_write_scopes(request)
+    body, parts = await parse_json_body(request, NewPayees), request.app[BOOKS]
+    new_payees = [payee.model_dump() for payee in body.payees]
+    result = await payee_directory.add_payees(
         parts.books,
-        viewer_in(request),
-        typed,
+        get_viewer(request),
+        new_payees,
         parts.now_ms(),
         replace=body.replace,
         check=body.check,
         gateway_scope=Scope.GATEWAY in request[PRINCIPAL].scopes,
     )
-    wrong = [
-        WrongPayee(place=each.place, field=each.field, sentence=each.sentence)
-        for each in done.wrong
+    errors = [
+        WrongPayee(place=error.place, field=error.field, sentence=error.sentence)
+        for error in result.wrong
     ]
-    return _answer(
-        AddedPayees(added=done.added, known=done.known, replaced=done.replaced, wrong=wrong)
+    return _json_response(
+        AddedPayees(added=result.added, known=result.known, replaced=result.replaced, wrong=errors)
     )
 
 
-async def remove(request: web.Request) -> web.Response:
+async def remove_payee(request: web.Request) -> web.Response:
     """Remove a payee from the bank's directory."""
-    _check_may_change(request)
-    parts, id_ = request.app[BOOKS], _id(request.match_info["payee"])
-    viewer, scoped = viewer_in(request), Scope.GATEWAY in request[PRINCIPAL].scopes
-    await payee_directory.remove(parts.books, viewer, id_, parts.now_ms(), gateway_scope=scoped)
-    return _answer(Removed(removed=True))
+    _require_write_scopes(request)
+    parts, payee_id = request.app[BOOKS], _parse_payee_id(request.match_info["payee"])
+    viewer, has_gateway_scope = get_viewer(request), Scope.GATEWAY in request[PRINCIPAL].scopes
+    await payee_directory.remove_payee(
+        parts.books, viewer, payee_id, parts.now_ms(), gateway_scope=has_gateway_scope
+    )
+    return _json_response(Removed(removed=True))
 
 
 PAYEES_HANDLERS: Final[dict[str, Handler]] = {
-    "payees": listed,
-    "find_payees": find,
-    "add_payees": add,
-    "remove_payee": remove,
+    "payees": list_payees,
+    "find_payees": find_payees,
+    "add_payees": add_payees,
+    "remove_payee": remove_payee,
 }
 
 
-def _check_may_change(request: web.Request) -> None:
-    if not request[PRINCIPAL].scopes >= CHANGES:
+def _require_write_scopes(request: web.Request) -> None:
+    if not request[PRINCIPAL].scopes >= WRITE_SCOPES:
         raise Refused(
             RejectReason.FORBIDDEN,
             "Changing payees requires the scopes submit and read:own, because it affects "
@@ -249,14 +253,14 @@ def _check_may_change(request: web.Request) -> None:
         )
 
 
-def _id(text: str) -> bytes:
-    if not _ID.fullmatch(text):
+def _parse_payee_id(text: str) -> bytes:
+    if not _PAYEE_ID.fullmatch(text):
         raise Refused(RejectReason.BAD_REQUEST, "A payee id must be 32 hex digits.")
     return bytes.fromhex(text)
 
 
-def _payee(known: DirectoryPayee) -> Payee:
-    entry, payee, party = known.entry, known.entry.payee, known.party
+def _serialize_payee(directory_payee: DirectoryPayee) -> Payee:
+    entry, payee, party = directory_payee.entry, directory_payee.entry.payee, directory_payee.party
     return Payee(
         id=entry.id.hex(),
         name=payee.name,
@@ -271,5 +275,5 @@ def _payee(known: DirectoryPayee) -> Payee:
     )
 
 
-def _answer(model: BaseModel) -> web.Response:
+def _json_response(model: BaseModel) -> web.Response:
     return web.Response(text=model.model_dump_json(), content_type="application/json")

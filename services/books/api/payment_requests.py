@@ -7,19 +7,26 @@ from aiohttp import web
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
-from tallystick.server.http.parameters import path_bytes
+from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.server.http.route import Route
 from tallystick.services.books import view_models
 from tallystick.services.books.api import serializers
-from tallystick.services.books.api.dependencies import ask, viewer_in
+from tallystick.services.books.api.dependencies import get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.pending import PendingPayment, pending_document
-from tallystick.services.books.api.query_parameters import MIN_HEIGHT, query_of
-from tallystick.services.books.api.schemas import AsOf, Line, Minor, Model, PlaceText, optional
-from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT, read_query_params
+from tallystick.services.books.api.schemas import (
+    AsOf,
+    Line,
+    Minor,
+    Model,
+    PlaceText,
+    optional_field,
+)
+from tallystick.services.books.cursor import Place, parse_position
 from tallystick.services.books.queries import payment_requests
 from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.pending import PendingQuery, pending_payments
+from tallystick.services.books.queries.pending import PendingQuery, list_pending_payments
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 
@@ -42,7 +49,7 @@ class RequestPayments(Model):
     next: PlaceText | None
     """Pass it as `after` to get the next page; null on the last page."""
     processing: list[ProcessingPayment]
-    authorized: list[PendingPayment] | None = optional()
+    authorized: list[PendingPayment] | None = optional_field()
     """Open authorizations for the request. Absent if there are none."""
     as_of: AsOf
 
@@ -70,38 +77,44 @@ REQUESTS_ROUTES: Final = (
 )
 
 
-async def request_payments(request: web.Request) -> web.Response:
+async def list_request_payments(request: web.Request) -> web.Response:
     """Return the settled and pending payments for one of an account's payment requests."""
-    account, commitment = path_bytes(request, "account", 20), path_bytes(request, "commitment", 32)
-    query = query_of(request, frozenset({"after", MIN_HEIGHT}))
-    after = parse_place(query["after"]) if "after" in query else None
-    viewer = viewer_in(request)
+    account, commitment = (
+        parse_path_bytes(request, "account", 20),
+        parse_path_bytes(request, "commitment", 32),
+    )
+    query = read_query_params(request, frozenset({"after", MIN_HEIGHT}))
+    after = parse_position(query["after"]) if "after" in query else None
+    viewer = get_viewer(request)
     return etag_response(
-        request, *await ask(request, _document, viewer, account, commitment, after)
+        request,
+        *await run_query(request, _read_request_payments, viewer, account, commitment, after),
     )
 
 
-def _document(
-    look: ReadSnapshot, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
+def _read_request_payments(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
 ) -> tuple[dict[str, Any], view_models.AsOf]:
-    page, processing = payment_requests.request_payments(look, viewer, account, commitment, after)
-    wanted = PendingQuery(account, PendingState.CAPTURE, commitment, limit=LIMIT_MAX)
+    page, processing = payment_requests.list_request_payments(
+        snapshot, viewer, account, commitment, after
+    )
+    pending_query = PendingQuery(account, PendingState.CAPTURE, commitment, limit=LIMIT_MAX)
     authorized = [
-        pending_document(each)
-        for each in pending_payments(look, viewer, wanted).lines
-        if each.legs[0].payee.account == account
+        pending_document(payment)
+        for payment in list_pending_payments(snapshot, viewer, pending_query).lines
+        if payment.legs[0].payee.account == account
     ]
     document = {
         "lines": [serializers.event_document(line) for line in page.lines],
-        "next": serializers.place_of(page.next),
+        "next": serializers.format_position(page.next),
         "processing": [
             {
-                "asset": each.asset.code,
-                "exponent": each.asset.exponent,
-                "amount_minor": str(each.amount_minor),
-                "until_ms": each.until_ms,
+                "asset": payment.asset.code,
+                "exponent": payment.asset.exponent,
+                "amount_minor": str(payment.amount_minor),
+                "until_ms": payment.until_ms,
             }
-            for each in processing
+            for payment in processing
         ],
     }
-    return document | ({"authorized": authorized} if authorized else {}), look.as_of
+    return document | ({"authorized": authorized} if authorized else {}), snapshot.as_of

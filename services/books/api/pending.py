@@ -4,27 +4,27 @@ from typing import Any, Final, Literal
 
 from aiohttp import web
 
-from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import Hex
-from tallystick.services.books.api.dependencies import ask, viewer_in
+from tallystick.services.books.api.dependencies import get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
-    account_from,
-    number_from,
-    query_of,
+    parse_account_param,
+    parse_int_param,
+    read_query_params,
 )
 from tallystick.services.books.api.schemas import AsOf, Minor, Model, Party, PlaceText
-from tallystick.services.books.api.serializers import party_document, place_of
-from tallystick.services.books.cursor import parse_place
+from tallystick.services.books.api.serializers import format_position, party_document
+from tallystick.services.books.cursor import parse_position
 from tallystick.services.books.queries import pending
 
-_STATES: Final = {name: state for state, name in pending.TYPES.items()}
+_STATES: Final = {name: state for state, name in pending.STATE_NAMES.items()}
 
 
 class PendingLeg(Model):
@@ -85,7 +85,7 @@ class PendingPayments(Model):
     as_of: AsOf
 
 
-_QUERY: Final = (
+_QUERY_PARAMS: Final = (
     ("account", "Return only the payments to which this account is a party."),
     ("type", "authorization, deal or queued."),
     ("request", "A payment request's commitment or the hash of a deal's name, in hex."),
@@ -101,7 +101,7 @@ PENDING_ROUTES: Final = (
         frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS}),
         "List the open authorizations, deals and queued payments to which you are a party.",
         PendingPayments,
-        query=_QUERY,
+        query=_QUERY_PARAMS,
         refusals=(
             RejectReason.BAD_REQUEST,
             RejectReason.BAD_FIELD,
@@ -113,37 +113,42 @@ PENDING_ROUTES: Final = (
 )
 
 
-async def pending_payments(request: web.Request) -> web.Response:
+async def list_pending_payments(request: web.Request) -> web.Response:
     """Return one page of the pending payments to which the caller's accounts are a party."""
-    query = query_of(request, frozenset(name for name, _ in _QUERY))
+    query = read_query_params(request, frozenset(name for name, _ in _QUERY_PARAMS))
     if "type" in query and query["type"] not in _STATES:
         raise Refused(RejectReason.BAD_REQUEST, f"type must be one of: {', '.join(_STATES)}.")
-    wanted = pending.PendingQuery(
-        account=account_from(query["account"], "account") if "account" in query else None,
+    pending_query = pending.PendingQuery(
+        account=parse_account_param(query["account"], "account") if "account" in query else None,
         state=_STATES.get(query.get("type", "")),
-        request=_hash_from(query["request"]) if "request" in query else None,
-        after=parse_place(query["after"]) if "after" in query else None,
-        limit=number_from(query.get("limit", "50"), "limit"),
+        request=_parse_request_hash(query["request"]) if "request" in query else None,
+        after=parse_position(query["after"]) if "after" in query else None,
+        limit=parse_int_param(query.get("limit", "50"), "limit"),
     )
-    page = await ask(request, pending.pending_payments, viewer_in(request), wanted)
-    document = {"pending": list(map(pending_document, page.lines)), "next": place_of(page.next)}
+    page = await run_query(
+        request, pending.list_pending_payments, get_viewer(request), pending_query
+    )
+    document = {
+        "pending": list(map(pending_document, page.lines)),
+        "next": format_position(page.next),
+    }
     return etag_response(request, document, page.as_of)
 
 
 def pending_document(payment: pending.PendingPayment) -> dict[str, Any]:
     """Serialize a pending payment with the fields of `PendingPayment`."""
-    signed, mismatch = payment.instruction, payment.mismatch
+    instruction, mismatch = payment.instruction, payment.mismatch
     return {
         "place": str(payment.place),
         "time_ms": payment.time_ms,
-        "type": pending.TYPES[payment.state],
+        "type": pending.STATE_NAMES[payment.state],
         "digest": payment.digest.hex(),
-        "id": signed.id.hex(),
+        "id": instruction.id.hex(),
         "payer": party_document(payment.payer),
         "capturer": party_document(payment.capturer),
         "counterparty": party_document(payment.counterparty),
-        "request": named_by(signed).hex() or None,
-        "until_ms": signed.settle_by_ms,
+        "request": get_payment_reference(instruction).hex() or None,
+        "until_ms": instruction.settle_by_ms,
         "legs": [
             {
                 "leg": number,
@@ -155,20 +160,20 @@ def pending_document(payment: pending.PendingPayment) -> dict[str, Any]:
             }
             for number, leg in enumerate(payment.legs)
         ],
-        "transaction": encode(signed).hex(),
+        "transaction": encode(instruction).hex(),
         "mismatch": mismatch
         and {
             "place": str(mismatch.place),
-            "differences": [each._asdict() for each in mismatch.differences],
+            "differences": [difference._asdict() for difference in mismatch.differences],
         },
     }
 
 
-def _hash_from(text: str) -> bytes:
+def _parse_request_hash(text: str) -> bytes:
     try:
-        found = bytes.fromhex(text.removeprefix("0x"))
+        digest = bytes.fromhex(text.removeprefix("0x"))
     except ValueError:
-        found = b""
-    if len(found) != 32:
+        digest = b""
+    if len(digest) != 32:
         raise Refused(RejectReason.BAD_REQUEST, "request must be 64 hex digits.")
-    return found
+    return digest

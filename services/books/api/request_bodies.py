@@ -11,13 +11,13 @@ from tallystick.network.wire.reason_codes import RejectReason
 M = TypeVar("M", bound=BaseModel)
 
 
-async def body_of(request: web.Request, shape: type[M]) -> M:
-    """Parse the request's JSON body as `shape`. Raise `Refused(BAD_REQUEST)` with the first
+async def parse_json_body(request: web.Request, model_type: type[M]) -> M:
+    """Parse the request's JSON body as `model_type`. Raise `Refused(BAD_REQUEST)` with the first
     validation error.
     """
     try:
-        return shape.model_validate_json(await request.read())
+        return model_type.model_validate_json(await request.read())
     except ValidationError as error:
-        first = error.errors(include_url=False, include_input=False)[0]
-        where = ".".join(map(str, first["loc"])) or "request body"
-        raise Refused(RejectReason.BAD_REQUEST, f"{where}: {first['msg']}") from None
+        first_error = error.errors(include_url=False, include_input=False)[0]
+        location = ".".join(map(str, first_error["loc"])) or "request body"
+        raise Refused(RejectReason.BAD_REQUEST, f"{location}: {first_error['msg']}") from None

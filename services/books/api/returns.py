@@ -8,13 +8,13 @@ from aiohttp import web
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
-from tallystick.server.http.parameters import path_bytes
+from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.server.http.route import Route
-from tallystick.services.books.api.dependencies import ask, viewer_in
+from tallystick.services.books.api.dependencies import get_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
-from tallystick.services.books.api.query_parameters import MIN_HEIGHT, query_of
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT, read_query_params
 from tallystick.services.books.api.schemas import AsOf, Minor, Model
-from tallystick.services.books.cursor import parse_place
+from tallystick.services.books.cursor import parse_position
 from tallystick.services.books.queries import returns
 
 
@@ -48,12 +48,15 @@ RETURNS_ROUTES: Final = (
 )
 
 
-async def returned(request: web.Request) -> web.Response:
+async def get_returned_amounts(request: web.Request) -> web.Response:
     """Return the settled and pending amounts that were returned for an incoming payment."""
-    account, place = path_bytes(request, "account", 20), parse_place(request.match_info["place"])
-    query_of(request, frozenset({MIN_HEIGHT}))
-    settled_minor, pending_minor, as_of = await ask(
-        request, returns.returned, viewer_in(request), account, place
+    account, position = (
+        parse_path_bytes(request, "account", 20),
+        parse_position(request.match_info["place"]),
+    )
+    read_query_params(request, frozenset({MIN_HEIGHT}))
+    settled_minor, pending_minor, as_of = await run_query(
+        request, returns.fetch_return_totals, get_viewer(request), account, position
     )
     document = {"settled_minor": str(settled_minor), "pending_minor": str(pending_minor)}
     return etag_response(request, document, as_of)

@@ -25,7 +25,7 @@ from tallystick.services.books.api.pending import PENDING_ROUTES
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, MIN_HEIGHT_HEADER
 from tallystick.services.books.api.queues import QUEUE_ROUTES
 from tallystick.services.books.api.returns import RETURNS_ROUTES
-from tallystick.services.books.api.table_export import WORKBOOK
+from tallystick.services.books.api.table_export import XLSX_CONTENT_TYPE
 from tallystick.services.books.api.user_data import USER_DATA_ROUTES
 
 READERS: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.READ_ACCOUNTS})
@@ -235,7 +235,7 @@ ROUTES: tuple[Route, ...] = (
             _DECIMAL,
             _MIN_HEIGHT_PARAMETER,
         ),
-        kinds=("application/json", "text/csv", "application/jsonl", WORKBOOK),
+        kinds=("application/json", "text/csv", "application/jsonl", XLSX_CONTENT_TYPE),
         refusals=ACCOUNT,
     ),
     Route(
@@ -291,7 +291,7 @@ ROUTES: tuple[Route, ...] = (
         query=(_FROM, _RECEIPTS, _EVENTS, _MIN_HEIGHT_PARAMETER),
         kinds=("text/event-stream",),
         refusals=ACCOUNT,
-        lasts=True,
+        is_streaming=True,
     ),
     Route(
         "stream",
@@ -303,7 +303,7 @@ ROUTES: tuple[Route, ...] = (
         query=(_FROM, _RECEIPTS, _EVENTS, _MIN_HEIGHT_PARAMETER),
         kinds=("text/event-stream",),
         refusals=SEARCH,
-        lasts=True,
+        is_streaming=True,
     ),
     Route(
         "status",

@@ -47,7 +47,7 @@ KindName: TypeAlias = Literal[
 ]
 
 
-def optional() -> Any:
+def optional_field() -> Any:
     """Declare a field that is absent from the JSON unless it has a value."""
     return Field(default=None, exclude_if=lambda value: value is None)
 
@@ -84,13 +84,13 @@ class Finding(Model):
     observed_minor: Minor
     threshold_minor: Minor
     headroom_minor: Minor
-    measure: str | None = optional()
+    measure: str | None = optional_field()
     """For a limit row, its measure; `restriction` for a restriction. The next fields need it."""
-    unit: str | None = optional()
+    unit: str | None = optional_field()
     """The unit of the three numbers: `minor`, `count` or `basis_points`."""
-    source: Literal["network", "bank", "account"] | None = optional()
-    per_customer: bool | None = optional()
-    window_s: int | None = optional()
+    source: Literal["network", "bank", "account"] | None = optional_field()
+    per_customer: bool | None = optional_field()
+    window_s: int | None = optional_field()
 
 
 class _Outcome(Model):
@@ -114,7 +114,7 @@ class _Outcome(Model):
     refund.
     """
     findings: list[Finding]
-    is_marker: Literal[True] | None = optional()
+    is_marker: Literal[True] | None = optional_field()
     """Present only for a marker of the ISO 20022 gateway, which is bookkeeping and not a payment.
     Its payee, asset and amount are placeholders.
     """
@@ -136,13 +136,13 @@ class Line(_Outcome):
     """The account's balance after the payment."""
     amount_minor: Minor
     """The amount of the payment, whether or not it settled. For a capture, the amount captured."""
-    kind: Literal["instruction", "seize", "redeem"] | None = optional()
+    kind: Literal["instruction", "seize", "redeem"] | None = optional_field()
     """Absent for a plain payment or an issuance, as are the next fields."""
-    leg: int | None = optional()
-    side: Literal["payer", "payee"] | None = optional()
-    reserved_change_minor: Minor | None = optional()
+    leg: int | None = optional_field()
+    side: Literal["payer", "payee"] | None = optional_field()
+    reserved_change_minor: Minor | None = optional_field()
     """For the payer, the change in reserved funds. Released funds are not income."""
-    cursor: CursorText | None = optional()
+    cursor: CursorText | None = optional_field()
     """The entry's own position, if the account has several entries with this `place`."""
 
 
@@ -164,7 +164,7 @@ class Payment(_Outcome):
     asset: str | None
     exponent: int | None
     amount_minor: Minor | None
-    leg: int | None = optional()
+    leg: int | None = optional_field()
     """For an instruction, the leg that this document describes."""
 
 
@@ -186,18 +186,18 @@ class PaymentMessage(Model):
 class FoundPayment(Payment):
     """A payment as returned by a search or a lookup."""
 
-    uetr: str | None = optional()
+    uetr: str | None = optional_field()
     """The UETR from which the id was derived."""
-    gateway_reason: str | None = optional()
+    gateway_reason: str | None = optional_field()
     """For a marker that records a rejection by the gateway, the ISO 20022 reason code."""
-    message: PaymentMessage | None = optional()
+    message: PaymentMessage | None = optional_field()
     """Present if your bank's gateway has the message and it has not been erased."""
 
 
 class OnePayment(FoundPayment):
     """The response to a lookup of a single payment."""
 
-    legs: list[Payment] | None = optional()
+    legs: list[Payment] | None = optional_field()
     """For an instruction, all legs that you may see."""
     as_of: AsOf
 
@@ -283,7 +283,7 @@ class Case(Model):
     """The payer's activity since the hold. Visible to the payer's bank and supervisors while the
     payment is held.
     """
-    legs: list[Payment] | None = optional()
+    legs: list[Payment] | None = optional_field()
     """For an instruction, all of its legs."""
 
 
@@ -306,7 +306,7 @@ class Balance(Model):
     balance_minor: Minor
     since: PlaceText | None
     """The position of the last payment that changed the balance."""
-    reserved_minor: Minor | None = optional()
+    reserved_minor: Minor | None = optional_field()
     """Funds reserved for pending payments, which `balance_minor` excludes. Absent if 0."""
 
 
@@ -355,11 +355,11 @@ class Totals(Model):
     payments: int
     lowest_minor: Minor
     lowest_at: PlaceText | None
-    reserved_change_minor: Minor | None = optional()
+    reserved_change_minor: Minor | None = optional_field()
     """The increase in the funds reserved for pending payments. Absent if 0."""
-    first_height: int | None = optional()
+    first_height: int | None = optional_field()
     """With `last_height`, this asset's own blocks. Absent unless a business calendar applies."""
-    last_height: int | None = optional()
+    last_height: int | None = optional_field()
 
 
 class Statement(Model):

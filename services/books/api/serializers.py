@@ -36,7 +36,7 @@ def event_document(line: view_models.Line) -> dict[str, Any]:
     """Serialize a history entry for streams, webhooks and histories, with the fields and order of
     `schemas.Line`.
     """
-    document = _outcome(line) | {
+    document = _outcome_fields(line) | {
         "account": line.account.hex(),
         "other": party_document(line.other),
         "asset": line.asset.code,
@@ -54,7 +54,7 @@ def event_document(line: view_models.Line) -> dict[str, Any]:
 def payment_document(payment: view_models.KnownPayment) -> dict[str, Any]:
     """Serialize a payment with the fields and order of `schemas.Payment`."""
     asset, amount = payment.asset, payment.asked_minor
-    document = _outcome(payment) | {
+    document = _outcome_fields(payment) | {
         "kind": ALL_KIND_NAMES.get(payment.kind, "unknown").lower(),
         "payer": party_document(payment.payer),
         "payee": party_document(payment.payee),
@@ -101,11 +101,11 @@ def case_document(case: view_models.Case) -> dict[str, Any]:
         "ended": None if case.ended is None else payment_document(case.ended),
         "decisions": [
             {
-                "place": str(each.place),
-                "time_ms": each.time_ms,
-                "officer": party_document(each.officer),
+                "place": str(decision.place),
+                "time_ms": decision.time_ms,
+                "officer": party_document(decision.officer),
             }
-            for each in case.decisions
+            for decision in case.decisions
         ],
         "usual": None
         if usual is None
@@ -116,12 +116,14 @@ def case_document(case: view_models.Case) -> dict[str, Any]:
             "typical_minor": str(usual.typical_minor),
             "to_this_payee": usual.to_this_payee,
         },
-        "since_held": None if case.since_held is None else list(map(_activity, case.since_held)),
+        "since_held": None
+        if case.since_held is None
+        else list(map(_activity_document, case.since_held)),
         **legs_field(case.legs),
     }
 
 
-def _activity(activity: view_models.PayerActivity) -> dict[str, Any]:
+def _activity_document(activity: view_models.PayerActivity) -> dict[str, Any]:
     return {
         "asset": activity.asset.code,
         "exponent": activity.asset.exponent,
@@ -135,30 +137,33 @@ def _activity(activity: view_models.PayerActivity) -> dict[str, Any]:
     }
 
 
-def _outcome(of: view_models.Line | view_models.KnownPayment) -> dict[str, Any]:
+def _outcome_fields(entry: view_models.Line | view_models.KnownPayment) -> dict[str, Any]:
     return {
-        "place": str(of.place),
-        "time_ms": of.time_ms,
-        "status": STATUS_NAMES[of.status],
-        "reason": None if of.reason is None else of.reason.code,
-        "advice": _advice(of),
-        "id": of.id.hex(),
-        "reference": of.reference,
-        "request": None if of.request is None else of.request.hex(),
-        "refunds": place_of(of.refunds),
-        "findings": [*map(_finding, of.findings), *map(finding_document, of.limit_findings)],
-        **({"is_marker": True} if of.is_marker else {}),
+        "place": str(entry.place),
+        "time_ms": entry.time_ms,
+        "status": STATUS_NAMES[entry.status],
+        "reason": None if entry.reason is None else entry.reason.code,
+        "advice": _format_advice(entry),
+        "id": entry.id.hex(),
+        "reference": entry.reference,
+        "request": None if entry.request is None else entry.request.hex(),
+        "refunds": format_position(entry.refunds),
+        "findings": [
+            *map(_aml_finding_document, entry.findings),
+            *map(finding_document, entry.limit_findings),
+        ],
+        **({"is_marker": True} if entry.is_marker else {}),
     }
 
 
-def _advice(entry: view_models.Line | view_models.KnownPayment) -> str | None:
+def _format_advice(entry: view_models.Line | view_models.KnownPayment) -> str | None:
     if entry.status is receipts.Status.SETTLED:
         return None
     advice = advice_for_entry(entry)
     return f"{advice.title}. {advice.do}"
 
 
-def _finding(finding: receipts.Finding) -> dict[str, Any]:
+def _aml_finding_document(finding: receipts.Finding) -> dict[str, Any]:
     return {
         "rule": f"R{finding.rule:02}",
         "version": finding.version,
@@ -180,39 +185,39 @@ def party_document(party: view_models.Party | None) -> dict[str, Any] | None:
     }
 
 
-def as_of(as_of: view_models.AsOf) -> schemas.AsOf:
+def serialize_as_of(as_of: view_models.AsOf) -> schemas.AsOf:
     return schemas.AsOf.model_construct(height=as_of.height, time_ms=as_of.time_ms)
 
 
-def place_of(place: Place | None) -> str | None:
-    return None if place is None else str(place)
+def format_position(position: Place | None) -> str | None:
+    return None if position is None else str(position)
 
 
-def balances_of(balances: Iterable[view_models.Balance]) -> list[schemas.Balance]:
+def serialize_balances(balances: Iterable[view_models.Balance]) -> list[schemas.Balance]:
     return [
         schemas.Balance.model_construct(
-            asset=each.asset.code,
-            exponent=each.asset.exponent,
-            balance_minor=str(each.balance_minor),
-            since=place_of(each.since),
-            reserved_minor=str(each.reserved_minor) if each.reserved_minor else None,
+            asset=balance.asset.code,
+            exponent=balance.asset.exponent,
+            balance_minor=str(balance.balance_minor),
+            since=format_position(balance.since),
+            reserved_minor=str(balance.reserved_minor) if balance.reserved_minor else None,
         )
-        for each in balances
+        for balance in balances
     ]
 
 
-def statement_totals(totals: view_models.Totals, settled: Turnover) -> schemas.Totals:
+def serialize_statement_totals(totals: view_models.Totals, turnover: Turnover) -> schemas.Totals:
     """Serialize one asset's balances and the payments that settled between them."""
-    reserved_minor = settled.newly_reserved_minor
+    reserved_minor = turnover.newly_reserved_minor
     return schemas.Totals.model_construct(
         asset=totals.asset.code,
         exponent=totals.asset.exponent,
         opening_minor=str(totals.opening_minor),
-        in_minor=str(settled.received_minor),
-        out_minor=str(settled.paid_minor),
+        in_minor=str(turnover.received_minor),
+        out_minor=str(turnover.paid_minor),
         closing_minor=str(totals.closing_minor),
         payments=totals.payments,
         lowest_minor=str(totals.lowest_minor),
-        lowest_at=place_of(totals.lowest_at),
+        lowest_at=format_position(totals.lowest_at),
         reserved_change_minor=str(reserved_minor) if reserved_minor else None,
     )

@@ -18,20 +18,24 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.middleware import Handler
 from tallystick.server.http.route import Route
-from tallystick.services.books.api.dependencies import BOOKS, viewer_in
-from tallystick.services.books.api.query_parameters import account_from, min_height, number_from
-from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer
+from tallystick.services.books.api.query_parameters import (
+    parse_account_param,
+    parse_int_param,
+    parse_min_height,
+)
+from tallystick.services.books.cursor import Place, parse_position
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.shard_access import foreign_bank, require_bank, require_viewer
+from tallystick.services.books.shard_access import find_foreign_bank, require_bank, require_viewer
 from tallystick.services.books.visibility import Viewer
 
-SAME_ON_EVERY_SHARD: Final = frozenset(
+SHARD_INDEPENDENT_PATHS: Final = frozenset(
     {"/v1/status", "/v1/clients", "/v1/genesis", "/metrics", "/v1/changes", "/v1/calendar"}
 )
 """The authenticated paths that depend on no bank's payments."""
-_INSTANCE_RECORDS: Final = ("/v1/access-log", "/access-log")
+_INSTANCE_LOCAL_PATHS: Final = ("/v1/access-log", "/access-log")
 """A supervisor's access log records their use of this instance."""
-_WHOLE_TRANSACTION: Final = frozenset({"/v1/payments/{place}", "/v1/receipts/{place}"})
+_TRANSACTION_PATHS: Final = frozenset({"/v1/payments/{place}", "/v1/receipts/{place}"})
 """A shard stores a transaction with all its legs, or not at all."""
 
 
@@ -47,10 +51,10 @@ class Subject:
 def with_shard_refusal(routes: Sequence[Route]) -> tuple[Route, ...]:
     """Add WRONG_SHARD to the documented refusals of the routes that a shard may refuse."""
     return tuple(
-        replace(each, refusals=(*each.refusals, RejectReason.WRONG_SHARD))
-        if _depends_on_bank(each)
-        else each
-        for each in routes
+        replace(route, refusals=(*route.refusals, RejectReason.WRONG_SHARD))
+        if _depends_on_bank(route)
+        else route
+        for route in routes
     )
 
 
@@ -58,67 +62,81 @@ def with_shard_check(
     routes: Sequence[Route], handlers: Mapping[str, Handler]
 ) -> Mapping[str, Handler]:
     """Wrap the API's handlers so that a shard first checks whether it can answer."""
-    checked = [each for each in routes if _depends_on_bank(each) and each.name in handlers]
-    return {**handlers, **{each.name: _checked(each, handlers[each.name]) for each in checked}}
+    guarded_routes = [
+        route for route in routes if _depends_on_bank(route) and route.name in handlers
+    ]
+    return {
+        **handlers,
+        **{
+            route.name: _wrap_with_shard_check(route, handlers[route.name])
+            for route in guarded_routes
+        },
+    }
 
 
-async def admit_page(books: Books, request: web.Request, viewer: Viewer) -> None:
+async def require_page_on_shard(books: Books, request: web.Request, viewer: Viewer) -> None:
     """Raise `Refused(WRONG_SHARD)` unless this instance has the data of a page."""
-    if books.is_full or (viewer.everything and request.path.startswith(_INSTANCE_RECORDS)):
+    if books.is_full or (viewer.everything and request.path.startswith(_INSTANCE_LOCAL_PATHS)):
         return
     account = None
     with suppress(KeyError, Refused):
         account = parse_account(request.match_info["account"])
-    await books.ask_any_format(lambda look: _admit(look, viewer, Subject(account)))
+    await books.run_query_any_format(
+        lambda snapshot: _require_on_shard(snapshot, viewer, Subject(account))
+    )
 
 
 def _depends_on_bank(route: Route) -> bool:
-    return route.scopes is not None and route.path not in SAME_ON_EVERY_SHARD
+    return route.scopes is not None and route.path not in SHARD_INDEPENDENT_PATHS
 
 
-def _checked(route: Route, handler: Handler) -> Handler:
-    async def answer(request: web.Request) -> web.StreamResponse:
-        parts = request.app[BOOKS]
-        if not parts.books.is_full:
-            viewer = viewer_in(request)
-            if not (viewer.everything and route.path.startswith(_INSTANCE_RECORDS)):
-                subject = _subject(route, request)
+def _wrap_with_shard_check(route: Route, handler: Handler) -> Handler:
+    async def handle(request: web.Request) -> web.StreamResponse:
+        deps = request.app[BOOKS]
+        if not deps.books.is_full:
+            viewer = get_viewer(request)
+            if not (viewer.everything and route.path.startswith(_INSTANCE_LOCAL_PATHS)):
+                subject = _parse_subject(route, request)
                 if subject.place is not None:
-                    await parts.watch.ask(min_height(request), _admit, viewer, subject)
+                    await deps.watch.ask(
+                        parse_min_height(request), _require_on_shard, viewer, subject
+                    )
                 else:  # routes for user data also work while an upgrade rebuilds the tables
-                    await parts.books.ask_any_format(lambda look: _admit(look, viewer, subject))
+                    await deps.books.run_query_any_format(
+                        lambda snapshot: _require_on_shard(snapshot, viewer, subject)
+                    )
         return await handler(request)
 
-    return answer
+    return handle
 
 
-def _subject(route: Route, request: web.Request) -> Subject:
+def _parse_subject(route: Route, request: web.Request) -> Subject:
     """Return what a request names. A malformed value names nothing."""
-    given = {name: request.query.get(name, "").strip() for name, _ in route.query}
+    params = {name: request.query.get(name, "").strip() for name, _ in route.query}
     with suppress(Refused):
-        if account := request.match_info.get("account") or given.get("account"):
-            return Subject(account=account_from(account))
-        if bank := given.get("bank"):
-            return Subject(bank=number_from(bank, "bank"))
-        if route.path in _WHOLE_TRANSACTION:
-            return Subject(place=parse_place(request.match_info["place"]))
+        if account := request.match_info.get("account") or params.get("account"):
+            return Subject(account=parse_account_param(account))
+        if bank := params.get("bank"):
+            return Subject(bank=parse_int_param(bank, "bank"))
+        if route.path in _TRANSACTION_PATHS:
+            return Subject(place=parse_position(request.match_info["place"]))
     return Subject()
 
 
-def _admit(look: ReadSnapshot, viewer: Viewer, subject: Subject) -> None:
+def _require_on_shard(snapshot: ReadSnapshot, viewer: Viewer, subject: Subject) -> None:
     account = subject.account
     if account is not None and (viewer.everything or account in viewer.accounts):
-        if (bank := foreign_bank(look, [account])) is not None:
-            require_bank(look, bank)
+        if (bank := find_foreign_bank(snapshot, [account])) is not None:
+            require_bank(snapshot, bank)
     elif viewer.everything and subject.bank is not None:
-        require_bank(look, subject.bank)
-    elif not (viewer.everything and _is_stored(look, subject.place)):
-        require_viewer(look, viewer)
+        require_bank(snapshot, subject.bank)
+    elif not (viewer.everything and _is_stored(snapshot, subject.place)):
+        require_viewer(snapshot, viewer)
 
 
-def _is_stored(look: ReadSnapshot, place: Place | None) -> bool:
-    if place is None:
+def _is_stored(snapshot: ReadSnapshot, location: Place | None) -> bool:
+    if location is None:
         return False
-    position = look.tables.payments.c.position
-    stored = select(position).where(position == place.position).limit(1)
-    return look.connection.scalar(stored) is not None
+    position = snapshot.tables.payments.c.position
+    query = select(position).where(position == location.position).limit(1)
+    return snapshot.connection.scalar(query) is not None

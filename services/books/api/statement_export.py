@@ -13,58 +13,58 @@ from aiohttp import hdrs, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.http.content_negotiation import preferred
-from tallystick.server.http.parameters import path_bytes
+from tallystick.server.http.content_negotiation import choose_media_type
+from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.services.books import queries
 from tallystick.services.books.api import schemas, serializers, table_export
-from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
-    PERIOD,
-    heights_from,
-    query_of,
+    PERIOD_PARAMS,
+    read_query_params,
+    resolve_period_heights,
 )
 from tallystick.services.books.api.statement_rows import (
     COLUMNS,
     WORKBOOK_COLUMNS,
-    Lines,
+    LinePages,
     StatementHead,
-    statement_rows,
-    workbook_rows,
+    iter_statement_rows,
+    iter_workbook_rows,
 )
 from tallystick.services.books.api.table_export import (
     EXPORTS,
-    Pieces,
+    Chunks,
     Table,
+    iter_table_chunks,
     stream_chunks,
-    table_chunks,
 )
-from tallystick.services.books.queries.payee_names import for_people
+from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.queries.statement_periods import (
     StatementPeriod,
-    period_lines,
-    period_totals,
-    period_turnovers,
-    statement_period,
+    fetch_period_lines,
+    fetch_period_totals,
+    fetch_period_turnovers,
+    resolve_statement_period,
 )
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.spreadsheets.csv_writer import PLAIN
 from tallystick.services.books.view_models import Line, Page
 from tallystick.services.books.visibility import Viewer
 
-KINDS: Final = {
+CONTENT_TYPES: Final = {
     "json": "application/json",
-    "csv": table_export.KINDS["csv"],
+    "csv": table_export.CONTENT_TYPES["csv"],
     "jsonl": "application/jsonl",
-    "xlsx": table_export.KINDS["xlsx"],
+    "xlsx": table_export.CONTENT_TYPES["xlsx"],
 }
 """Content type of each export format."""
 
 
-async def statement(request: web.Request) -> web.StreamResponse:
+async def get_statement(request: web.Request) -> web.StreamResponse:
     """Stream an account's statement to an API client."""
-    return await send_statement(request, viewer_in(request))
+    return await send_statement(request, get_viewer(request))
 
 
 async def send_statement(
@@ -72,106 +72,123 @@ async def send_statement(
 ) -> web.StreamResponse:
     """Stream the statement for the account in the path and the period in the query.
 
-    The web pages call this with their session's viewer and `for_people`, which formats CSV for the
-    user's spreadsheet locale.
+    The web pages call this with their session's viewer and `with_payee_names`, which formats CSV
+    for the user's spreadsheet locale.
     """
-    parts = request.app[BOOKS]
-    account = path_bytes(request, "account", 20)
-    known = PERIOD | {"asset", "format", "decimal", MIN_HEIGHT}
-    query = query_of(request, known)
-    kind = query.get("format") or _kind_accepted(request)
-    if kind not in KINDS:
-        raise Refused(RejectReason.BAD_REQUEST, f"format must be one of {', '.join(KINDS)}.")
+    deps = request.app[BOOKS]
+    account = parse_path_bytes(request, "account", 20)
+    allowed_params = PERIOD_PARAMS | {"asset", "format", "decimal", MIN_HEIGHT}
+    query = read_query_params(request, allowed_params)
+    export_format = query.get("format") or _negotiate_format(request)
+    if export_format not in CONTENT_TYPES:
+        raise Refused(
+            RejectReason.BAD_REQUEST, f"format must be one of {', '.join(CONTENT_TYPES)}."
+        )
     asset = query["asset"].upper() if "asset" in query else None
-    style = table_export.style_of(request) if for_people or "decimal" in query else PLAIN
+    style = table_export.negotiate_csv_style(request) if for_people or "decimal" in query else PLAIN
 
-    def begin(look: ReadSnapshot, viewer: Viewer) -> StatementHead:
-        blocks = StatementPeriod(*heights_from(look, query, parts.zone))
+    def read_statement_head(snapshot: ReadSnapshot, viewer: Viewer) -> StatementHead:
+        block_period = StatementPeriod(*resolve_period_heights(snapshot, query, deps.zone))
         if "period" in query:
-            blocks = statement_period(look, account, query["period"], parts.zone, asset)
-        totals = period_totals(look, viewer, account, blocks, asset)
-        heights = blocks.first_height, blocks.last_height
-        turnovers = period_turnovers(look, account, blocks, totals)
-        return StatementHead(account, *heights, totals, look.as_of, blocks.by_asset, turnovers)
+            block_period = resolve_statement_period(
+                snapshot, account, query["period"], deps.zone, asset
+            )
+        totals = fetch_period_totals(snapshot, viewer, account, block_period, asset)
+        heights = block_period.first_height, block_period.last_height
+        turnovers = fetch_period_turnovers(snapshot, account, block_period, totals)
+        return StatementHead(
+            account, *heights, totals, snapshot.as_of, block_period.by_asset, turnovers
+        )
 
-    found = await ask(request, begin, viewer)
-    response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: KINDS[kind]})
-    set_freshness_headers(response, found.as_of)
-    period = query.get("period") or f"{found.first_height}-{found.last_height}"
-    if kind != "json":
-        name = f"statement-{account.hex()[:12]}-{period}.{kind}"
-        response.headers[hdrs.CONTENT_DISPOSITION] = f'attachment; filename="{name}"'
+    head = await run_query(request, read_statement_head, viewer)
+    response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: CONTENT_TYPES[export_format]})
+    set_freshness_headers(response, head.as_of)
+    period = query.get("period") or f"{head.first_height}-{head.last_height}"
+    if export_format != "json":
+        file_name = f"statement-{account.hex()[:12]}-{period}.{export_format}"
+        response.headers[hdrs.CONTENT_DISPOSITION] = f'attachment; filename="{file_name}"'
     if request.method == hdrs.METH_HEAD:
         return web.Response(headers=response.headers)
-    lines = _lines(parts.books, viewer, found, asset)
-    pieces: Pieces
-    if kind == "xlsx":
-        sheet = f"Statement {query.get('period', '')}".strip()
-        pieces = table_chunks(
-            Table(sheet, WORKBOOK_COLUMNS, workbook_rows(found, lines)), kind, parts.zone
+    lines = _iter_line_pages(deps.books, viewer, head, asset)
+    chunks: Chunks
+    if export_format == "xlsx":
+        sheet_name = f"Statement {query.get('period', '')}".strip()
+        chunks = iter_table_chunks(
+            Table(sheet_name, WORKBOOK_COLUMNS, iter_workbook_rows(head, lines)),
+            export_format,
+            deps.zone,
         )
-    elif kind == "csv":
-        table = Table("Statement", COLUMNS, statement_rows(found, lines))
-        pieces = table_chunks(table, kind, parts.zone, style)
+    elif export_format == "csv":
+        table = Table("Statement", COLUMNS, iter_statement_rows(head, lines))
+        chunks = iter_table_chunks(table, export_format, deps.zone, style)
     else:
-        pieces = _json(found, lines) if kind == "json" else _json_lines(lines)
-    with request.app[EXPORTS].of(viewer.name, 1):
-        await stream_chunks(request, response, pieces)
+        chunks = _stream_json(head, lines) if export_format == "json" else _stream_json_lines(lines)
+    with request.app[EXPORTS].reserve(viewer.name, 1):
+        await stream_chunks(request, response, chunks)
     return response
 
 
-def _kind_accepted(request: web.Request) -> str:
-    wanted = preferred(request.headers, tuple(KINDS.values()))
-    return next(kind for kind, type_ in KINDS.items() if type_ == wanted)
+def _negotiate_format(request: web.Request) -> str:
+    preferred_type = choose_media_type(request.headers, tuple(CONTENT_TYPES.values()))
+    return next(
+        export_format
+        for export_format, content_type in CONTENT_TYPES.items()
+        if content_type == preferred_type
+    )
 
 
-async def _lines(
-    books: Books, viewer: Viewer, found: StatementHead, asset: str | None
+async def _iter_line_pages(
+    books: Books, viewer: Viewer, head: StatementHead, asset: str | None
 ) -> AsyncIterator[Sequence[Line]]:
     """Yield the statement's entries in ledger order, one page at a time."""
-    wanted: queries.PaymentQuery | None = queries.PaymentQuery(
+    payment_query: queries.PaymentQuery | None = queries.PaymentQuery(
         newest_first=False,
         limit=queries.LIMIT_MAX,
         asset=asset,
     )
-    while wanted is not None:
-        page = await books.ask(_history, viewer, found, wanted)
+    while payment_query is not None:
+        page = await books.ask(_read_line_page, viewer, head, payment_query)
         yield page.lines
-        wanted = wanted.next(page)
+        payment_query = payment_query.next(page)
 
 
-def _history(
-    look: ReadSnapshot, viewer: Viewer, found: StatementHead, wanted: queries.PaymentQuery
+def _read_line_page(
+    snapshot: ReadSnapshot, viewer: Viewer, head: StatementHead, payment_query: queries.PaymentQuery
 ) -> Page[Line]:
-    return period_lines(for_people(look), viewer, found.account, found.period, wanted)
+    return fetch_period_lines(
+        with_payee_names(snapshot), viewer, head.account, head.period, payment_query
+    )
 
 
-async def _json(found: StatementHead, lines: Lines) -> AsyncIterator[str]:
+async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[str]:
     totals = [
-        serializers.statement_totals(row, found.turnovers[row.asset.code]) for row in found.totals
+        serializers.serialize_statement_totals(row, head.turnovers[row.asset.code])
+        for row in head.totals
     ]
-    for at, each in enumerate(totals if found.by_asset else ()):
-        first, last = found.period.heights_of(each.asset)
-        totals[at] = each.model_copy(update={"first_height": first, "last_height": last})
-    head = schemas.Statement.model_construct(
-        account=found.account.hex(),
-        first_height=found.first_height,
-        last_height=found.last_height,
-        as_of=serializers.as_of(found.as_of),
+    for index, asset_totals in enumerate(totals if head.by_asset else ()):
+        first_height, last_height = head.period.asset_heights(asset_totals.asset)
+        totals[index] = asset_totals.model_copy(
+            update={"first_height": first_height, "last_height": last_height}
+        )
+    document = schemas.Statement.model_construct(
+        account=head.account.hex(),
+        first_height=head.first_height,
+        last_height=head.last_height,
+        as_of=serializers.serialize_as_of(head.as_of),
         totals=totals,
         lines=[],
     )
-    text, comma = head.model_dump_json().removesuffix("]}"), ""
+    text, separator = document.model_dump_json().removesuffix("]}"), ""
     async for page in lines:
         for line in page:
-            text += comma + serializers.json_text(serializers.event_document(line))
-            comma = ","
+            text += separator + serializers.json_text(serializers.event_document(line))
+            separator = ","
         yield text
         text = ""
     yield "]}"
 
 
-async def _json_lines(lines: Lines) -> AsyncIterator[str]:
+async def _stream_json_lines(lines: LinePages) -> AsyncIterator[str]:
     async for page in lines:
         yield "".join(
             f"{serializers.json_text(serializers.event_document(line))}\n" for line in page

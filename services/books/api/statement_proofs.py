@@ -9,24 +9,24 @@ from aiohttp import web
 from tallystick.network.proofs.statement_file import statement_to_bytes
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.server.http.parameters import path_bytes
+from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.server.ratelimit.quotas import ConcurrencyLimit
 from tallystick.services.books.account_proofs import enable_proofs
 from tallystick.services.books.api import bounds, schemas
-from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.query_parameters import (
     MIN_HEIGHT,
-    PERIOD,
-    heights_from,
-    query_of,
+    PERIOD_PARAMS,
+    read_query_params,
+    resolve_period_heights,
 )
 from tallystick.services.books.historical_proofs.jobs import add_proof_job
 from tallystick.services.books.queries.account_history import resolve_height
 from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.statement_periods import statement_period
+from tallystick.services.books.queries.statement_periods import resolve_statement_period
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.statement_proofs import past_heights, prove
+from tallystick.services.books.statement_proofs import build_proven_statement, resolve_proof_heights
 from tallystick.services.books.view_models import AsOf
 
 
@@ -34,73 +34,77 @@ def new_proof_limiter() -> ConcurrencyLimit:
     """Create the concurrency limit for generating account statements that include cryptographic
     proofs.
     """
-    again = "Try again when one has finished."
-    most = bounds.PROVEN_STATEMENTS_MAX
-    return ConcurrencyLimit(1, most, "statements with proofs are in progress", again)
+    retry_advice = "Try again when one has finished."
+    limit = bounds.PROVEN_STATEMENTS_MAX
+    return ConcurrencyLimit(1, limit, "statements with proofs are in progress", retry_advice)
 
 
-PROVING: web.AppKey[ConcurrencyLimit] = web.AppKey("proving", ConcurrencyLimit)
+PROOF_LIMITER: web.AppKey[ConcurrencyLimit] = web.AppKey("proving", ConcurrencyLimit)
 
 
-async def proven_statement(request: web.Request) -> web.Response:
+async def get_proven_statement(request: web.Request) -> web.Response:
     """Return a statement that can be verified offline. Verification detects any omitted entry."""
-    parts, viewer = request.app[BOOKS], viewer_in(request)
-    account = path_bytes(request, "account", 20)
-    query = query_of(request, PERIOD | {MIN_HEIGHT})
+    deps, viewer = request.app[BOOKS], get_viewer(request)
+    account = parse_path_bytes(request, "account", 20)
+    query = read_query_params(request, PERIOD_PARAMS | {MIN_HEIGHT})
 
-    def begin(look: ReadSnapshot) -> tuple[int, int, AsOf]:
-        first, last = heights_from(look, query, parts.zone)
+    def resolve_period(snapshot: ReadSnapshot) -> tuple[int, int, AsOf]:
+        first_height, last_height = resolve_period_heights(snapshot, query, deps.zone)
         if "period" in query:
-            require_readable_account(look, viewer, account)
-            dated = statement_period(look, account, query["period"], parts.zone)
-            first, last = dated.first_height, dated.last_height
-            if last < first or last < look.as_of.height:
-                first, last = past_heights(look, query["period"], parts.zone, account)
-        return first, last, look.as_of
+            require_readable_account(snapshot, viewer, account)
+            period = resolve_statement_period(snapshot, account, query["period"], deps.zone)
+            first_height, last_height = period.first_height, period.last_height
+            if last_height < first_height or last_height < snapshot.as_of.height:
+                first_height, last_height = resolve_proof_heights(
+                    snapshot, query["period"], deps.zone, account
+                )
+        return first_height, last_height, snapshot.as_of
 
-    first, last, as_of = await ask(request, begin)
-    with request.app[PROVING].of(viewer.name, 1):
-        found = await prove(parts.books, viewer, account, first, last)
-        body = await asyncio.to_thread(statement_to_bytes, found)
+    first_height, last_height, as_of = await run_query(request, resolve_period)
+    with request.app[PROOF_LIMITER].reserve(viewer.name, 1):
+        statement = await build_proven_statement(
+            deps.books, viewer, account, first_height, last_height
+        )
+        body = await asyncio.to_thread(statement_to_bytes, statement)
     response = web.Response(body=body, content_type="application/json")
     set_freshness_headers(response, as_of)
     return response
 
 
-def _heights(
-    look: ReadSnapshot, account: bytes, query: Mapping[str, str], zone: ZoneInfo
+def _resolve_past_heights(
+    snapshot: ReadSnapshot, account: bytes, query: Mapping[str, str], zone: ZoneInfo
 ) -> tuple[int, int]:
     """Return the first and last height of a past period. Raise `Refused` if it has not ended or
     contains no block.
     """
     if "period" in query:
-        return past_heights(look, query["period"], zone, account)
-    first, last = heights_from(look, query, zone)
-    if not 1 <= first <= resolve_height(look, last):
+        return resolve_proof_heights(snapshot, query["period"], zone, account)
+    first_height, last_height = resolve_period_heights(snapshot, query, zone)
+    if not 1 <= first_height <= resolve_height(snapshot, last_height):
         raise Refused(
             RejectReason.BAD_REQUEST,
             "The period must contain at least one block, starting at height 1 or later.",
         )
-    return first, last
+    return first_height, last_height
 
 
-async def keep_proofs(request: web.Request) -> web.Response:
+async def enable_account_proofs(request: web.Request) -> web.Response:
     """Start storing state proofs for an account, so that its statements can be verified offline.
 
     If the query specifies a past period, also queue proof generation for that period.
     """
-    parts = request.app[BOOKS]
-    account = path_bytes(request, "account", 20)
-    query = query_of(request, PERIOD | {MIN_HEIGHT})
-    await ask(request, require_readable_account, viewer_in(request), account)
-    database = parts.books.database
-    made = None
-    if PERIOD & query.keys():
-        heights = await ask(request, _heights, account, query, parts.zone)
-        wish = await database.keep(add_proof_job, account, *heights)
-        made = schemas.ProofsMade.model_construct(
-            first_height=wish.first, last_height=wish.last, reached=wish.reached, why=wish.why
+    deps = request.app[BOOKS]
+    account = parse_path_bytes(request, "account", 20)
+    query = read_query_params(request, PERIOD_PARAMS | {MIN_HEIGHT})
+    await run_query(request, require_readable_account, get_viewer(request), account)
+    database = deps.books.database
+    progress = None
+    if PERIOD_PARAMS & query.keys():
+        heights = await run_query(request, _resolve_past_heights, account, query, deps.zone)
+        job = await database.write_durably(add_proof_job, account, *heights)
+        progress = schemas.ProofsMade.model_construct(
+            first_height=job.first, last_height=job.last, reached=job.reached, why=job.why
         )
-    await database.keep(enable_proofs, account, parts.now_ms())
-    model = schemas.ProofsKept(account=account.hex(), kept=True, made=made)
+    await database.write_durably(enable_proofs, account, deps.now_ms())
+    model = schemas.ProofsKept(account=account.hex(), kept=True, made=progress)
     return web.Response(text=model.model_dump_json(), content_type="application/json")

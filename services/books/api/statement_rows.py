@@ -15,7 +15,7 @@ from tallystick.services.books.queries.turnover import Turnover
 from tallystick.services.books.spreadsheets.cells import Amount, Cell, Column, Row, TimestampCell
 from tallystick.services.books.view_models import AsOf, Line, Totals
 
-Lines: TypeAlias = AsyncIterator[Sequence[Line]]
+LinePages: TypeAlias = AsyncIterator[Sequence[Line]]
 
 COLUMNS: Final = (
     Column("entry", "Entry", 16),
@@ -45,14 +45,14 @@ COLUMNS: Final = (
 Programs depend on these names; add new columns at the end.
 """
 
-_ENTRIES: Final[dict[object, str]] = {
+_ENTRY_NAMES: Final[dict[object, str]] = {
     SEIZE: "seizure",
     REDEEM: "redemption",
     RejectReason.AWAITING_CAPTURE: "authorization",
     RejectReason.AWAITING_COUNTERPARTY: "deal commitment",
 }
 
-_READ_FIRST: Final = (
+_LEADING_COLUMNS: Final = (
     "entry",
     "time",
     "counterparty_name",
@@ -68,11 +68,11 @@ _READ_FIRST: Final = (
     "payment_amount",
     "reserved_change",
 )
-_FOR_PEOPLE: Final = sorted(
+_WORKBOOK_ORDER: Final = sorted(
     range(len(COLUMNS)),
-    key=lambda at: (*_READ_FIRST, COLUMNS[at].name).index(COLUMNS[at].name),
+    key=lambda at: (*_LEADING_COLUMNS, COLUMNS[at].name).index(COLUMNS[at].name),
 )
-WORKBOOK_COLUMNS: Final = tuple(COLUMNS[at] for at in _FOR_PEOPLE)
+WORKBOOK_COLUMNS: Final = tuple(COLUMNS[at] for at in _WORKBOOK_ORDER)
 """The columns reordered for Excel, with the counterparty, reference and amount before the long
 ids.
 """
@@ -97,50 +97,54 @@ class StatementHead:
         return StatementPeriod(self.first_height, self.last_height, by_asset=self.by_asset)
 
 
-async def statement_rows(found: StatementHead, lines: Lines) -> AsyncIterator[Sequence[Row]]:
+async def iter_statement_rows(
+    head: StatementHead, lines: LinePages
+) -> AsyncIterator[Sequence[Row]]:
     """Yield a statement's rows in ledger order, one page at a time."""
-    yield [_balance("opening balance", found, each) for each in found.totals]
+    yield [_build_balance_row("opening balance", head, totals) for totals in head.totals]
     async for page in lines:
-        yield [_payment(line) for line in page if not line.is_marker]
-    yield [_balance("closing balance", found, each) for each in found.totals]
+        yield [_build_payment_row(line) for line in page if not line.is_marker]
+    yield [_build_balance_row("closing balance", head, totals) for totals in head.totals]
 
 
-async def workbook_rows(found: StatementHead, lines: Lines) -> AsyncIterator[Sequence[Row]]:
+async def iter_workbook_rows(head: StatementHead, lines: LinePages) -> AsyncIterator[Sequence[Row]]:
     """Yield a statement's rows with the cells in the order of `WORKBOOK_COLUMNS`."""
-    async for page in statement_rows(found, lines):
-        yield [[row[at] for at in _FOR_PEOPLE] for row in page]
+    async for page in iter_statement_rows(head, lines):
+        yield [[row[index] for index in _WORKBOOK_ORDER] for row in page]
 
 
-def _balance(entry: str, found: StatementHead, totals: Totals) -> Row:
-    opening, exponent = entry.startswith("opening"), totals.asset.exponent
-    minor = totals.opening_minor if opening else totals.closing_minor
-    first_height, last_height = found.period.heights_of(totals.asset.code)
-    return _row(
+def _build_balance_row(entry: str, head: StatementHead, totals: Totals) -> Row:
+    is_opening, exponent = entry.startswith("opening"), totals.asset.exponent
+    balance_minor = totals.opening_minor if is_opening else totals.closing_minor
+    first_height, last_height = head.period.asset_heights(totals.asset.code)
+    return _build_row(
         entry=entry,
-        account=found.account.hex(),
+        account=head.account.hex(),
         asset=totals.asset.code,
-        balance=Amount(minor, exponent),
-        height=first_height - 1 if opening else last_height,
+        balance=Amount(balance_minor, exponent),
+        height=first_height - 1 if is_opening else last_height,
     )
 
 
-def _entry(line: Line) -> str:
+def _describe_entry(line: Line) -> str:
     """Name what a line records. Legs and captures are payments, like any other."""
     if line.detail is None:
         return "payment"
     if line.status is Status.QUEUED:
         return "queued payment"
-    return _ENTRIES.get(line.reason if line.status is Status.HELD else line.detail.kind, "payment")
+    return _ENTRY_NAMES.get(
+        line.reason if line.status is Status.HELD else line.detail.kind, "payment"
+    )
 
 
-def _payment(line: Line) -> Row:
-    other, exponent, refunds = line.other, line.asset.exponent, line.refunds
-    return _row(
-        entry=_entry(line),
+def _build_payment_row(line: Line) -> Row:
+    counterparty, exponent, refunds = line.other, line.asset.exponent, line.refunds
+    return _build_row(
+        entry=_describe_entry(line),
         time=TimestampCell(line.time_ms),
         account=line.account.hex(),
-        counterparty=None if other is None else other.account.hex(),
-        counterparty_bank=None if other is None else other.bank,
+        counterparty=None if counterparty is None else counterparty.account.hex(),
+        counterparty_bank=None if counterparty is None else counterparty.bank,
         asset=line.asset.code,
         amount=Amount(line.moved_minor, exponent),
         balance=Amount(line.balance_minor, exponent),
@@ -154,12 +158,12 @@ def _payment(line: Line) -> Row:
         refunded_height=None if refunds is None else refunds.height,
         refunded_index=None if refunds is None else refunds.index,
         payment_amount=Amount(line.asked_minor, exponent),
-        counterparty_name=None if other is None else other.name or None,
+        counterparty_name=None if counterparty is None else counterparty.name or None,
         received=Amount(max(0, line.paid_minor), exponent),
         paid=Amount(max(0, -line.paid_minor), exponent),
         reserved_change=Amount(line.paid_minor - line.moved_minor, exponent),
     )
 
 
-def _row(**cells: Cell) -> Row:
+def _build_row(**cells: Cell) -> Row:
     return tuple(cells.get(column.name) for column in COLUMNS)

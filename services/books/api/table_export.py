@@ -24,18 +24,18 @@ from tallystick.services.books.spreadsheets.csv_writer import (
     BYTE_ORDER_MARK,
     PLAIN,
     CsvStyle,
-    csv_text,
-    style_for,
+    choose_csv_style,
+    format_csv,
 )
 from tallystick.services.books.spreadsheets.xlsx_writer import Workbook
 
-Rows: TypeAlias = AsyncIterator[Sequence[Row]]
-Pieces: TypeAlias = AsyncIterator[str] | AsyncIterator[bytes]
+RowPages: TypeAlias = AsyncIterator[Sequence[Row]]
+Chunks: TypeAlias = AsyncIterator[str] | AsyncIterator[bytes]
 
-WORKBOOK: Final = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
-KINDS: Final = {"csv": "text/csv", "xlsx": WORKBOOK}
+XLSX_CONTENT_TYPE: Final = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
+CONTENT_TYPES: Final = {"csv": "text/csv", "xlsx": XLSX_CONTENT_TYPE}
 """Content type of each table format."""
-_PIECE_BYTES: Final = 64 * 1024
+_CHUNK_BYTES: Final = 64 * 1024
 
 
 def new_export_limiter() -> ConcurrencyLimit:
@@ -58,10 +58,10 @@ class Table:
     name: str
     """The name of the worksheet."""
     columns: Sequence[Column]
-    rows: Rows
+    rows: RowPages
 
 
-def style_of(request: web.Request) -> CsvStyle:
+def negotiate_csv_style(request: web.Request) -> CsvStyle:
     """Return the CSV style for the client's spreadsheet, from the `decimal` parameter or else the
     Accept-Language header.
     """
@@ -71,63 +71,71 @@ def style_of(request: web.Request) -> CsvStyle:
             RejectReason.BAD_REQUEST,
             "The parameter `decimal` (the decimal separator) must be `comma` or `point`.",
         )
-    return style_for(request.headers.get(hdrs.ACCEPT_LANGUAGE, ""), decimal)
+    return choose_csv_style(request.headers.get(hdrs.ACCEPT_LANGUAGE, ""), decimal)
 
 
 async def send_table(
     request: web.Request, viewer_name: str, file_name: str, table: Table, zone: ZoneInfo
 ) -> web.StreamResponse:
     """Send a table as a download. The `format` parameter selects xlsx (the default) or csv."""
-    kind = request.query.get("format", "xlsx")
-    if kind not in KINDS:
-        raise Refused(RejectReason.BAD_REQUEST, f"format must be one of {', '.join(KINDS)}.")
-    style = style_of(request)
+    export_format = request.query.get("format", "xlsx")
+    if export_format not in CONTENT_TYPES:
+        raise Refused(
+            RejectReason.BAD_REQUEST, f"format must be one of {', '.join(CONTENT_TYPES)}."
+        )
+    style = negotiate_csv_style(request)
     headers = {
-        hdrs.CONTENT_TYPE: KINDS[kind],
-        hdrs.CONTENT_DISPOSITION: f'attachment; filename="{file_name}.{kind}"',
+        hdrs.CONTENT_TYPE: CONTENT_TYPES[export_format],
+        hdrs.CONTENT_DISPOSITION: f'attachment; filename="{file_name}.{export_format}"',
     }
     if request.method == hdrs.METH_HEAD:
         return web.Response(headers=headers)
     response = web.StreamResponse(headers=headers)
-    with request.app[EXPORTS].of(viewer_name, 1):
-        await stream_chunks(request, response, table_chunks(table, kind, zone, style))
+    with request.app[EXPORTS].reserve(viewer_name, 1):
+        await stream_chunks(request, response, iter_table_chunks(table, export_format, zone, style))
     return response
 
 
-def table_chunks(table: Table, kind: str, zone: ZoneInfo, style: CsvStyle = PLAIN) -> Pieces:
-    """Return an iterator over the chunks of a table's file in the format `kind`."""
-    return _workbook(table, zone) if kind == "xlsx" else _csv(table, zone, style)
+def iter_table_chunks(
+    table: Table, export_format: str, zone: ZoneInfo, style: CsvStyle = PLAIN
+) -> Chunks:
+    """Return an iterator over the chunks of a table's file in the format `export_format`."""
+    return (
+        _stream_workbook(table, zone)
+        if export_format == "xlsx"
+        else _stream_csv(table, zone, style)
+    )
 
 
-async def _csv(table: Table, zone: ZoneInfo, style: CsvStyle) -> AsyncIterator[str]:
-    mark = BYTE_ORDER_MARK if style.for_people else ""
-    yield mark + csv_text([[column.name for column in table.columns]], zone, style)
+async def _stream_csv(table: Table, zone: ZoneInfo, style: CsvStyle) -> AsyncIterator[str]:
+    bom = BYTE_ORDER_MARK if style.is_localized else ""
+    yield bom + format_csv([[column.name for column in table.columns]], zone, style)
     async for page in table.rows:
-        yield csv_text(page, zone, style)
+        yield format_csv(page, zone, style)
 
 
-async def _workbook(table: Table, zone: ZoneInfo) -> AsyncIterator[bytes]:
+async def _stream_workbook(table: Table, zone: ZoneInfo) -> AsyncIterator[bytes]:
     """Write the rows to a temporary workbook in a worker thread, then yield the file in chunks."""
     with TemporaryDirectory(prefix="tallystick-") as folder:
-        file = Path(folder) / "table.xlsx"
-        book = await asyncio.to_thread(Workbook, file, table.name, table.columns, zone)
+        path = Path(folder) / "table.xlsx"
+        workbook = await asyncio.to_thread(Workbook, path, table.name, table.columns, zone)
         async for page in table.rows:
-            await asyncio.to_thread(book.add, page)
-        await asyncio.to_thread(book.close)
-        with file.open("rb") as written:
-            while piece := await asyncio.to_thread(written.read, _PIECE_BYTES):
-                yield piece
+            await asyncio.to_thread(workbook.add_rows, page)
+        await asyncio.to_thread(workbook.close)
+        with path.open("rb") as stream:
+            while chunk := await asyncio.to_thread(stream.read, _CHUNK_BYTES):
+                yield chunk
 
 
-async def stream_chunks(request: web.Request, response: web.StreamResponse, pieces: Pieces) -> None:
+async def stream_chunks(request: web.Request, response: web.StreamResponse, chunks: Chunks) -> None:
     """Stream the chunks to the client, writing each one when the previous one has nearly
     drained.
     """
     await response.prepare(request)
     try:
-        async for piece in pieces:
+        async for chunk in chunks:
             async with asyncio.timeout(common.ANSWER_READ_S):
-                await response.write(piece.encode() if isinstance(piece, str) else piece)
+                await response.write(chunk.encode() if isinstance(chunk, str) else chunk)
         await response.write_eof()
     except (TimeoutError, OSError, OperationalError, Refused) as error:
         if request.transport is not None:

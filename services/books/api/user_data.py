@@ -13,26 +13,26 @@ from sqlalchemy import Connection
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.card_numbers import refuse_card_numbers
-from tallystick.network.proofs.payment_details import id_of
+from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import Handler
-from tallystick.server.http.parameters import path_bytes
+from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.server.http.route import Route
 from tallystick.server.http.schemas import Hex
-from tallystick.services.books.api.dependencies import BOOKS, ask, viewer_in
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.schemas import CursorText, Model, PlaceText
 from tallystick.services.books.api.webhook_events import event_time_fields
-from tallystick.services.books.cursor import INDEX_MAX, Place, parse_cursor, place_at
+from tallystick.services.books.cursor import INDEX_MAX, Place, decode_position, parse_cursor
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.pending_events import parse_event_kinds
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import notes, payment_references
-from tallystick.services.books.store.payment_references import TOGETHER_MAX
+from tallystick.services.books.store.payment_references import BATCH_MAX
 from tallystick.services.books.store.tables import NOTE_MAX, TEXT_MAX
 from tallystick.services.books.webhooks import subscriptions
-from tallystick.services.books.webhooks.allowlist import target_of
+from tallystick.services.books.webhooks.allowlist import validate_webhook_url
 from tallystick.services.books.webhooks.delivery import WebhookSender
 from tallystick.services.personal_data.vault import Vault
 
@@ -50,7 +50,7 @@ class Reference(Model):
 
 
 class References(Model):
-    references: Annotated[list[Reference], Field(min_length=1, max_length=TOGETHER_MAX)]
+    references: Annotated[list[Reference], Field(min_length=1, max_length=BATCH_MAX)]
 
 
 class Noted(Model):
@@ -144,9 +144,9 @@ class Removed(Model):
     removed: bool
 
 
-_HOUSES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
-_READERS: Final = _HOUSES | {Scope.READ_ACCOUNTS}
-_BODY: Final = (
+_INSTITUTION_SCOPES: Final = frozenset({Scope.READ_OWN, Scope.READ_ALL})
+_READER_SCOPES: Final = _INSTITUTION_SCOPES | {Scope.READ_ACCOUNTS}
+_REFUSALS: Final = (
     RejectReason.BAD_REQUEST,
     RejectReason.BAD_FIELD,
     RejectReason.FOREIGN_ACCOUNT,
@@ -164,32 +164,32 @@ USER_DATA_ROUTES: tuple[Route, ...] = (
         "with the payment, but never written to the ledger.",
         Noted,
         request=References,
-        refusals=_BODY,
+        refusals=_REFUSALS,
     ),
     Route(
         "notes",
         "GET",
         "/v1/payments/{account}/{id}/notes",
-        _HOUSES,
+        _INSTITUTION_SCOPES,
         "List the notes that your organization has attached to a payment.",
         Notes,
-        refusals=_BODY,
+        refusals=_REFUSALS,
     ),
     Route(
         "write_note",
         "POST",
         "/v1/payments/{account}/{id}/notes",
-        _HOUSES,
+        _INSTITUTION_SCOPES,
         "Attach a note to a payment. Only your organization can see the note.",
         Note,
         request=NewNote,
-        refusals=_BODY,
+        refusals=_REFUSALS,
     ),
     Route(
         "webhooks",
         "GET",
         "/v1/webhooks",
-        _READERS,
+        _READER_SCOPES,
         "List your webhooks and the number of pending events for each.",
         Webhooks,
         refusals=(RejectReason.NOT_READY,),
@@ -198,59 +198,59 @@ USER_DATA_ROUTES: tuple[Route, ...] = (
         "add_webhook",
         "POST",
         "/v1/webhooks",
-        _READERS,
+        _READER_SCOPES,
         "Create a webhook for payment events, signed according to Standard Webhooks. The "
         "URL's host must be on the operator's allowlist.",
         WebhookSecret,
         request=NewWebhook,
-        refusals=_BODY,
+        refusals=_REFUSALS,
     ),
     Route(
         "remove_webhook",
         "DELETE",
         "/v1/webhooks/{number}",
-        _READERS,
+        _READER_SCOPES,
         "Delete a webhook and its pending events.",
         Removed,
-        refusals=_BODY,
+        refusals=_REFUSALS,
     ),
     Route(
         "change_webhook_secret",
         "POST",
         "/v1/webhooks/{number}/secret",
-        _READERS,
+        _READER_SCOPES,
         "Rotate the signing secret. Events are signed with both the new and the previous "
         "secret until the next rotation.",
         WebhookSecret,
-        refusals=_BODY,
+        refusals=_REFUSALS,
     ),
     Route(
-        "test_webhook",
+        "send_test_event",
         "POST",
         "/v1/webhooks/{number}/test",
-        _READERS,
+        _READER_SCOPES,
         "Send a test event and report whether it was delivered.",
         Tested,
-        refusals=_BODY,
+        refusals=_REFUSALS,
     ),
     Route(
         "undelivered",
         "GET",
         "/v1/webhooks/{number}/undelivered",
-        _READERS,
+        _READER_SCOPES,
         "List undelivered events and the reason for each failure, oldest first.",
         UndeliveredEvents,
         query=(("after", "Cursor: the value of `next` on the previous page."),),
-        refusals=_BODY,
+        refusals=_REFUSALS,
     ),
     Route(
         "send_again",
         "POST",
         "/v1/webhooks/{number}/undelivered",
-        _READERS,
+        _READER_SCOPES,
         "Retry all undelivered events now.",
         SentAgain,
-        refusals=_BODY,
+        refusals=_REFUSALS,
     ),
 )
 
@@ -259,74 +259,87 @@ P = ParamSpec("P")
 T = TypeVar("T")
 M = TypeVar("M", bound=BaseModel)
 
-SENDING: web.AppKey[WebhookSender] = web.AppKey("sending", WebhookSender)
+WEBHOOK_SENDER: web.AppKey[WebhookSender] = web.AppKey("sending", WebhookSender)
 
-_SHOWN_MAX: Final = 200
+_PAGE_SIZE: Final = 200
 
 
-async def note_references(request: web.Request) -> web.Response:
+async def save_references(request: web.Request) -> web.Response:
     """Save references for payments from the caller's accounts."""
-    body = await _body(request, References)
-    named = [
-        ((bytes.fromhex(each.account.removeprefix("0x")), bytes(id_of(each.id))), each.reference)
-        for each in body.references
+    body = await _parse_body(request, References)
+    references = [
+        (
+            (bytes.fromhex(entry.account.removeprefix("0x")), bytes(to_payment_id(entry.id))),
+            entry.reference,
+        )
+        for entry in body.references
     ]
-    refuse_card_numbers([text for _, text in named], "a reference")
-    viewer = viewer_in(request)
+    refuse_card_numbers([text for _, text in references], "a reference")
+    viewer = get_viewer(request)
 
-    def own(look: ReadSnapshot) -> None:
-        for account in {account for (account, _), _ in named}:
-            require_readable_account(look, viewer, account)
+    def require_readable_accounts(snapshot: ReadSnapshot) -> None:
+        for account in {account for (account, _), _ in references}:
+            require_readable_account(snapshot, viewer, account)
 
-    await ask(request, own)
-    await _keep(request, payment_references.store_references, named, request.app[BOOKS].now_ms())
-    return _answer(Noted(noted=len(named)))
+    await run_query(request, require_readable_accounts)
+    await _write_durably(
+        request, payment_references.store_references, references, request.app[BOOKS].now_ms()
+    )
+    return _json_response(Noted(noted=len(references)))
 
 
 async def list_payment_notes(request: web.Request) -> web.Response:
     """Return the notes that the caller's organization has attached to a payment."""
-    account, id_ = path_bytes(request, "account", 20), path_bytes(request, "id", 32)
-    viewer, keys = viewer_in(request), request.app[BOOKS].books.keys
-    found = await ask(
-        request, lambda look: notes.notes_for(look.connection, keys, viewer, account, id_)
+    account, id_ = parse_path_bytes(request, "account", 20), parse_path_bytes(request, "id", 32)
+    viewer, keys = get_viewer(request), request.app[BOOKS].books.keys
+    stored_notes = await run_query(
+        request, lambda snapshot: notes.list_notes(snapshot.connection, keys, viewer, account, id_)
     )
-    return _answer(Notes(notes=[_note(each) for each in found]))
+    return _json_response(Notes(notes=[_serialize_note(note) for note in stored_notes]))
 
 
-async def write_note(request: web.Request) -> web.Response:
+async def create_note(request: web.Request) -> web.Response:
     """Attach a note to a payment."""
-    account, id_ = path_bytes(request, "account", 20), path_bytes(request, "id", 32)
-    text = (await _body(request, NewNote)).text
+    account, id_ = parse_path_bytes(request, "account", 20), parse_path_bytes(request, "id", 32)
+    text = (await _parse_body(request, NewNote)).text
     refuse_card_numbers([text], "a note")
     now_ms = request.app[BOOKS].now_ms()
-    return _answer(
-        _note(await _keep(request, notes.write, viewer_in(request), account, id_, text, now_ms))
+    return _json_response(
+        _serialize_note(
+            await _write_durably(
+                request, notes.add_note, get_viewer(request), account, id_, text, now_ms
+            )
+        )
     )
 
 
 async def list_webhooks(request: web.Request) -> web.Response:
     """Return the caller's webhooks."""
-    viewer, keys = viewer_in(request), request.app[BOOKS].books.keys
-    found = await ask(request, lambda look: subscriptions.of(look.connection, keys, viewer))
-    return _answer(Webhooks(webhooks=[Webhook(**_webhook(each)) for each in found]))
+    viewer, keys = get_viewer(request), request.app[BOOKS].books.keys
+    webhooks = await run_query(
+        request, lambda snapshot: subscriptions.list_webhooks(snapshot.connection, keys, viewer)
+    )
+    return _json_response(
+        Webhooks(webhooks=[Webhook(**_serialize_webhook(webhook)) for webhook in webhooks])
+    )
 
 
-async def add_webhook(request: web.Request) -> web.Response:
+async def create_webhook(request: web.Request) -> web.Response:
     """Create a webhook and return it with its signing secret."""
-    body, viewer = await _body(request, NewWebhook), viewer_in(request)
-    target_of(body.url, request.app[BOOKS].webhooks)
+    body, viewer = await _parse_body(request, NewWebhook), get_viewer(request)
+    validate_webhook_url(body.url, request.app[BOOKS].webhooks)
     account = None if body.account is None else bytes.fromhex(body.account.removeprefix("0x"))
 
-    def begin(look: ReadSnapshot) -> Place:
+    def read_latest_position(snapshot: ReadSnapshot) -> Place:
         if account is not None:
-            require_readable_account(look, viewer, account)
-        return Place(look.as_of.height, INDEX_MAX)
+            require_readable_account(snapshot, viewer, account)
+        return Place(snapshot.as_of.height, INDEX_MAX)
 
-    newest = await ask(request, begin)
-    after = newest if body.after is None else parse_cursor(body.after).last_complete
-    made = await _keep(
+    latest_position = await run_query(request, read_latest_position)
+    after = latest_position if body.after is None else parse_cursor(body.after).last_complete
+    webhook = await _write_durably(
         request,
-        subscriptions.add,
+        subscriptions.create_webhook,
         viewer,
         body.url,
         account,
@@ -334,124 +347,145 @@ async def add_webhook(request: web.Request) -> web.Response:
         request.app[BOOKS].now_ms(),
         parse_event_kinds(body.events),
     )
-    return _answer(WebhookSecret(**_webhook(made), secret=made.secrets[0]))
+    return _json_response(WebhookSecret(**_serialize_webhook(webhook), secret=webhook.secrets[0]))
 
 
-async def remove_webhook(request: web.Request) -> web.Response:
+async def delete_webhook(request: web.Request) -> web.Response:
     """Delete one of the caller's webhooks."""
-    await _keep(request, subscriptions.remove, viewer_in(request), _number(request))
-    return _answer(Removed(removed=True))
+    await _write_durably(
+        request, subscriptions.delete_webhook, get_viewer(request), _parse_webhook_number(request)
+    )
+    return _json_response(Removed(removed=True))
 
 
-async def change_secret(request: web.Request) -> web.Response:
+async def rotate_webhook_secret(request: web.Request) -> web.Response:
     """Rotate a webhook's signing secret and return the new one."""
-    made = await _keep(request, subscriptions.rotate_secret, viewer_in(request), _number(request))
-    return _answer(WebhookSecret(**_webhook(made), secret=made.secrets[0]))
+    webhook = await _write_durably(
+        request, subscriptions.rotate_secret, get_viewer(request), _parse_webhook_number(request)
+    )
+    return _json_response(WebhookSecret(**_serialize_webhook(webhook), secret=webhook.secrets[0]))
 
 
-async def test_webhook(request: web.Request) -> web.Response:
+async def send_test_event(request: web.Request) -> web.Response:
     """Send a test event to a webhook and report whether it was delivered."""
-    viewer, number, keys = viewer_in(request), _number(request), request.app[BOOKS].books.keys
-    webhook = await ask(
-        request, lambda look: subscriptions.one(look.connection, keys, viewer, number)
+    viewer, number, keys = (
+        get_viewer(request),
+        _parse_webhook_number(request),
+        request.app[BOOKS].books.keys,
     )
-    now = event_time_fields(unix_ms())
-    body = json.dumps({"type": "test", **now, "data": {}}).encode()
-    sent = await request.app[SENDING].attempt(webhook, f"test-{time.time_ns()}", body)
-    return _answer(Tested(arrived=not sent.why, why=sent.why))
-
-
-async def undelivered(request: web.Request) -> web.Response:
-    """Return one page of a webhook's undelivered events."""
-    viewer, number, keys = viewer_in(request), _number(request), request.app[BOOKS].books.keys
-    after = (
-        subscriptions.event_from(request.query["after"]) if "after" in request.query else (-1, 0)
-    )
-    most = _SHOWN_MAX + 1
-    found = await ask(
+    webhook = await run_query(
         request,
-        lambda look: subscriptions.undelivered(look.connection, keys, viewer, number, most, after),
+        lambda snapshot: subscriptions.get_webhook(snapshot.connection, keys, viewer, number),
+    )
+    time_fields = event_time_fields(unix_ms())
+    body = json.dumps({"type": "test", **time_fields, "data": {}}).encode()
+    attempt = await request.app[WEBHOOK_SENDER].attempt(webhook, f"test-{time.time_ns()}", body)
+    return _json_response(Tested(arrived=not attempt.why, why=attempt.why))
+
+
+async def list_undelivered_events(request: web.Request) -> web.Response:
+    """Return one page of a webhook's undelivered events."""
+    viewer, number, keys = (
+        get_viewer(request),
+        _parse_webhook_number(request),
+        request.app[BOOKS].books.keys,
+    )
+    after = (
+        subscriptions.parse_event_id(request.query["after"])
+        if "after" in request.query
+        else (-1, 0)
+    )
+    limit = _PAGE_SIZE + 1
+    undelivered_events = await run_query(
+        request,
+        lambda snapshot: subscriptions.list_undelivered(
+            snapshot.connection, keys, viewer, number, limit, after
+        ),
     )
     events = [
         Undelivered(
-            id=subscriptions.event_id(each.position, each.side),
-            place=str(place_at(each.position)),
-            attempts=each.attempts,
-            next_ms=each.next_ms,
-            why=each.why,
+            id=subscriptions.format_event_id(event.position, event.side),
+            place=str(decode_position(event.position)),
+            attempts=event.attempts,
+            next_ms=event.next_ms,
+            why=event.why,
         )
-        for each in found[:_SHOWN_MAX]
+        for event in undelivered_events[:_PAGE_SIZE]
     ]
-    cursor = events[-1].id if len(found) > _SHOWN_MAX else None
-    return _answer(UndeliveredEvents(events=events, next=cursor))
+    cursor = events[-1].id if len(undelivered_events) > _PAGE_SIZE else None
+    return _json_response(UndeliveredEvents(events=events, next=cursor))
 
 
-async def send_again(request: web.Request) -> web.Response:
+async def retry_undelivered_events(request: web.Request) -> web.Response:
     """Schedule all of a webhook's undelivered events for immediate redelivery."""
     now_ms = unix_ms()
-    count = await _keep(
-        request, subscriptions.send_again, viewer_in(request), _number(request), now_ms
+    count = await _write_durably(
+        request,
+        subscriptions.restart_deliveries,
+        get_viewer(request),
+        _parse_webhook_number(request),
+        now_ms,
     )
-    return _answer(SentAgain(events=count))
+    return _json_response(SentAgain(events=count))
 
 
 USER_DATA_HANDLERS: Final[dict[str, Handler]] = {
-    "note_references": note_references,
+    "note_references": save_references,
     "notes": list_payment_notes,
-    "write_note": write_note,
+    "write_note": create_note,
     "webhooks": list_webhooks,
-    "add_webhook": add_webhook,
-    "remove_webhook": remove_webhook,
-    "change_webhook_secret": change_secret,
-    "test_webhook": test_webhook,
-    "undelivered": undelivered,
-    "send_again": send_again,
+    "add_webhook": create_webhook,
+    "remove_webhook": delete_webhook,
+    "change_webhook_secret": rotate_webhook_secret,
+    "send_test_event": send_test_event,
+    "undelivered": list_undelivered_events,
+    "send_again": retry_undelivered_events,
 }
 
 
-async def _keep(
+async def _write_durably(
     request: web.Request,
-    work: Callable[Concatenate[Connection, Vault, P], T],
+    operation: Callable[Concatenate[Connection, Vault, P], T],
     *args: P.args,
     **kwargs: P.kwargs,
 ) -> T:
     """Run a function in a database write transaction, and return once the commit is durable.
 
-    `work` receives the connection and the vault that encrypts personal data.
+    `operation` receives the connection and the vault that encrypts personal data.
     """
     books = request.app[BOOKS].books
-    return await books.database.keep(work, books.keys, *args, **kwargs)
+    return await books.database.write_durably(operation, books.keys, *args, **kwargs)
 
 
-async def _body(request: web.Request, shape: type[M]) -> M:
-    """Parse the request's JSON body as `shape`. Raise `Refused(BAD_REQUEST)` with the first
+async def _parse_body(request: web.Request, model_type: type[M]) -> M:
+    """Parse the request's JSON body as `model_type`. Raise `Refused(BAD_REQUEST)` with the first
     validation error.
     """
     try:
-        return shape.model_validate_json(await request.read())
+        return model_type.model_validate_json(await request.read())
     except ValidationError as error:
-        first = error.errors(include_url=False, include_input=False)[0]
-        where = ".".join(map(str, first["loc"])) or "request body"
-        raise Refused(RejectReason.BAD_REQUEST, f"{where}: {first['msg']}") from None
+        first_error = error.errors(include_url=False, include_input=False)[0]
+        location = ".".join(map(str, first_error["loc"])) or "request body"
+        raise Refused(RejectReason.BAD_REQUEST, f"{location}: {first_error['msg']}") from None
 
 
-def _number(request: web.Request) -> int:
+def _parse_webhook_number(request: web.Request) -> int:
     text = request.match_info["number"]
     if not (text.isascii() and text.isdecimal() and len(text) <= 9):
         raise Refused(RejectReason.NOT_FOUND, "You have no webhook with this number.")
     return int(text)
 
 
-def _note(note: notes.Note) -> Note:
+def _serialize_note(note: notes.Note) -> Note:
     return Note(text=note.text, author=note.author, written_ms=note.written_ms)
 
 
-def _webhook(webhook: subscriptions.Webhook) -> dict[str, Any]:
+def _serialize_webhook(webhook: subscriptions.Webhook) -> dict[str, Any]:
     return {
         "number": webhook.number,
         "url": webhook.url,
         "account": None if webhook.account is None else webhook.account.hex(),
-        "told_up_to": str(place_at(webhook.position)),
+        "told_up_to": str(decode_position(webhook.position)),
         "waiting": webhook.waiting,
         "given_up": webhook.given_up,
         "state": webhook.state,
@@ -459,5 +493,5 @@ def _webhook(webhook: subscriptions.Webhook) -> dict[str, Any]:
     }
 
 
-def _answer(model: BaseModel) -> web.Response:
+def _json_response(model: BaseModel) -> web.Response:
     return web.Response(text=model.model_dump_json(), content_type="application/json")

@@ -6,7 +6,7 @@ from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.services.books.visibility import Viewer
 
 
-def viewer_of(principal: Principal) -> Viewer:
+def build_viewer(principal: Principal) -> Viewer:
     """Return the most restrictive viewer for `principal`. A token bound to accounts sees only those
     accounts, regardless of its other scopes.
     """

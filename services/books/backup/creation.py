@@ -16,24 +16,26 @@ from sqlalchemy import Connection, inspect, select
 from tallystick.common.atomic_files import sync_file, sync_folder, write_output
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.backup import manifest
-from tallystick.services.books.backup.manifest import STORE_FILES, Manifest, sha256_of
-from tallystick.services.books.backup.stores import Store
+from tallystick.services.books.backup.manifest import STORE_FILES, Manifest, hash_file
+from tallystick.services.books.backup.stores import BackupStore
 from tallystick.services.books.tables import GENERATIONS
-from tallystick.services.personal_data.key_database import Keys
+from tallystick.services.personal_data.key_database import KeyDatabase
 from tallystick.services.personal_data.key_merge import open_key_backup
-from tallystick.services.personal_data.key_upgrade import missing
+from tallystick.services.personal_data.key_upgrade import missing_database_message
 from tallystick.services.personal_data.tables import KEYS_OF
 
 
 @dataclass(frozen=True, slots=True)
-class Backup:
+class BackupLocation:
     """The location of a new backup and of its key file."""
 
     folder: Path
     keys_file: Path | None
 
 
-def create_backup(store: Store, keys: Keys, parent: Path, keys_parent: Path | None) -> Backup:
+def create_backup(
+    store: BackupStore, keys: KeyDatabase, parent: Path, keys_parent: Path | None
+) -> BackupLocation:
     """Write a backup into a new folder in `parent`. Neither database is changed or migrated.
 
     Args:
@@ -45,47 +47,49 @@ def create_backup(store: Store, keys: Keys, parent: Path, keys_parent: Path | No
     Raises:
         OperationalError, OSError: The backup failed, and its files were removed.
     """
-    network, secret = store.peek(identity_of) or (None, None)
+    network, secret = store.try_read(read_database_identity) or (None, None)
     if network is None:
         raise OperationalError(
             "the books database is missing, empty or corrupt; there is nothing to back up"
         )
     if secret is not None and not keys.exists():
-        raise OperationalError(missing(keys.where))
+        raise OperationalError(missing_database_message(keys.where))
     now = datetime.now(UTC)
     name = f"{now:%Y%m%dT%H%M%SZ}-{token_hex(2)}"
-    folder, draft = parent / f"books-{name}", parent / f".books-{name}.partial"
-    keys_file = (keys_parent or draft).absolute() / f"people-keys-{name}.sqlite"
-    for each in filter(None, (parent, keys_parent, draft)):
-        each.mkdir(0o700, parents=True, exist_ok=True)
+    folder, partial_folder = parent / f"books-{name}", parent / f".books-{name}.partial"
+    keys_file = (keys_parent or partial_folder).absolute() / f"people-keys-{name}.sqlite"
+    for directory in filter(None, (parent, keys_parent, partial_folder)):
+        directory.mkdir(0o700, parents=True, exist_ok=True)
     try:
-        store_file = draft / STORE_FILES[store.engine]
+        store_file = partial_folder / STORE_FILES[store.engine]
         store_file.touch(0o600)
         store.copy_to(store_file)
         sync_file(store_file)
         if secret is not None:
             _copy_keys(keys, keys_file, secret)
-        described = Manifest(
+        backup_manifest = Manifest(
             format=manifest.FORMAT,
             created_at=now.isoformat(timespec="seconds"),
             network=network.hex(),
             engine=store.engine,
-            store_sha256=sha256_of(store_file),
+            store_sha256=hash_file(store_file),
             store_secret=secret,
             keys_file=None if secret is None else str(keys_file) if keys_parent else keys_file.name,
-            keys_sha256=None if secret is None else sha256_of(keys_file),
+            keys_sha256=None if secret is None else hash_file(keys_file),
         )
-        write_output(draft / manifest.FILE, manifest.encode(described), private=True)
-        draft.rename(folder)
+        write_output(partial_folder / manifest.FILE, manifest.encode(backup_manifest), private=True)
+        partial_folder.rename(folder)
     except BaseException:
         keys_file.unlink(missing_ok=True)
-        shutil.rmtree(draft, ignore_errors=True)
+        shutil.rmtree(partial_folder, ignore_errors=True)
         raise
     sync_folder(parent)
-    return Backup(folder, None if described.keys_file is None else folder / described.keys_file)
+    return BackupLocation(
+        folder, None if backup_manifest.keys_file is None else folder / backup_manifest.keys_file
+    )
 
 
-def identity_of(connection: Connection) -> tuple[bytes | None, bytes | None]:
+def read_database_identity(connection: Connection) -> tuple[bytes | None, bytes | None]:
     """Return the two values that identify a books database: the network's genesis hash, and the
     random secret that pairs the database with its encryption keys.
 
@@ -99,7 +103,7 @@ def identity_of(connection: Connection) -> tuple[bytes | None, bytes | None]:
     return network, secret
 
 
-def _copy_keys(keys: Keys, path: Path, secret: bytes) -> None:
+def _copy_keys(keys: KeyDatabase, path: Path, secret: bytes) -> None:
     path.touch(0o600, exist_ok=False)
     keys.copy_to(path)
     sync_file(path)

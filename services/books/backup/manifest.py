@@ -44,9 +44,11 @@ def read_manifest(folder: Path) -> Manifest:
     """Read the manifest of a backup. Raises `OperationalError` if it is missing or invalid."""
     path = folder / FILE
     if not path.is_file():
-        inside = sorted(folder.glob(f"books-*/{FILE}"))
+        nested_manifests = sorted(folder.glob(f"books-*/{FILE}"))
         hint = (
-            f"; specify one of the backups inside it, such as {inside[-1].parent}" if inside else ""
+            f"; specify one of the backups inside it, such as {nested_manifests[-1].parent}"
+            if nested_manifests
+            else ""
         )
         raise OperationalError(f"{folder} is not a books backup: it has no {FILE}{hint}")
     try:
@@ -60,13 +62,13 @@ def read_manifest(folder: Path) -> Manifest:
     return manifest
 
 
-def sha256_of(path: Path) -> str:
+def hash_file(path: Path) -> str:
     """Return a file's SHA-256 in hex."""
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def verify(path: Path, sha256: str | None) -> None:
+def verify_checksum(path: Path, expected_sha256: str | None) -> None:
     """Raise `OperationalError` if a file differs from its checksum in the manifest."""
-    if sha256_of(path) != sha256:
+    if hash_file(path) != expected_sha256:
         raise OperationalError(f"{path} does not match its checksum; use another backup")

@@ -18,9 +18,9 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from sqlalchemy import Connection, text
 
-from tallystick.network.wire.errors import OperationalError, present
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.services.books.backup.manifest import Engine
-from tallystick.services.personal_data.key_database import PostgresKeys
+from tallystick.services.personal_data.key_database import PostgresKeyDatabase
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
 
 T = TypeVar("T")
@@ -34,14 +34,14 @@ _LIBPQ_OPTION: Final = re.compile(
     r"host|port|user|dbname|passfile|service|options|connect_timeout|target_session_attrs|ssl\w+"
     r"|krbsrvname|gsslib"
 )
-_URL: Final = re.compile(r"(\w+://)(?:([^/?:]*)(?::([^/?]*))?@)?([^?]*)\??(.*)", re.DOTALL)
-_SESSIONS: Final = text(
+_URL_PATTERN: Final = re.compile(r"(\w+://)(?:([^/?:]*)(?::([^/?]*))?@)?([^?]*)\??(.*)", re.DOTALL)
+_SESSIONS_QUERY: Final = text(
     "SELECT coalesce(nullif(application_name, ''), 'a client') || ', server process ' || pid"
     " FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
     " AND (usename = session_user AND backend_type = 'client backend'"
     " OR application_name LIKE 'tallystick%')"
 )
-_DROPS: Final = text(
+_DROP_STATEMENTS_QUERY: Final = text(
     """
     SELECT 'DROP ' || word || ' IF EXISTS ' || string_agg(quote_ident(relname), ', ') || ';'
     FROM pg_class JOIN (
@@ -61,17 +61,17 @@ class PostgresStore:
 
     def __init__(self, url: str) -> None:
         self._url = url
-        self._client_url, self._environment = client_settings(url)
+        self._client_url, self._environment = build_client_settings(url)
 
-    def peek(self, work: Callable[[Connection], T]) -> T:
-        with closing(PostgresKeys(self._url, "the books' database")) as server:
-            return server.read(work)
+    def try_read(self, query: Callable[[Connection], T]) -> T:
+        with closing(PostgresKeyDatabase(self._url, "the books' database")) as server:
+            return server.read(query)
 
     def copy_to(self, path: Path) -> None:
-        schema = self.peek(_schema)
-        done = subprocess.run(  # noqa: S603
+        schema = self.try_read(_read_current_schema)
+        completed = subprocess.run(  # noqa: S603
             [
-                _program("pg_dump"),
+                _find_program("pg_dump"),
                 "--format=custom",
                 "--no-password",
                 f"--table={schema}.*",
@@ -83,15 +83,17 @@ class PostgresStore:
             capture_output=True,
             check=False,
         )
-        if done.returncode:
-            raise OperationalError(f"pg_dump failed: {_text_of(done.stderr)}")
+        if completed.returncode:
+            raise OperationalError(f"pg_dump failed: {_format_output(completed.stderr)}")
 
     @contextmanager
-    def offline(self) -> Iterator[None]:
+    def require_offline(self) -> Iterator[None]:
         for name in ("pg_restore", "psql"):
-            _program(name)
+            _find_program(name)
         deadline_s = time.monotonic() + IDLE_WAIT_S
-        while sessions := self.peek(lambda connection: connection.scalars(_SESSIONS).all()):
+        while sessions := self.try_read(
+            lambda connection: connection.scalars(_SESSIONS_QUERY).all()
+        ):
             if time.monotonic() >= deadline_s:
                 raise OperationalError(
                     f"the database is in use ({sessions[0]}). Stop the books service, the ISO 20022"
@@ -101,15 +103,27 @@ class PostgresStore:
         yield
 
     def replace(self, path: Path) -> None:
-        kept = {"kept": list(_KEY_RELATIONS)}
-        drops = self.peek(lambda connection: connection.scalars(_DROPS, kept).all())
-        script = ["BEGIN;", f"SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS};", *drops, ""]
-        psql = [_program("psql"), "-Xqw", "--set=ON_ERROR_STOP=1", f"--dbname={self._client_url}"]
-        unpack = [_program("pg_restore"), "--no-owner", "--no-privileges", "--no-tablespaces"]
+        params = {"kept": list(_KEY_RELATIONS)}
+        drop_statements = self.try_read(
+            lambda connection: connection.scalars(_DROP_STATEMENTS_QUERY, params).all()
+        )
+        script = ["BEGIN;", f"SET LOCAL lock_timeout = {LOCK_TIMEOUT_MS};", *drop_statements, ""]
+        psql_command = [
+            _find_program("psql"),
+            "-Xqw",
+            "--set=ON_ERROR_STOP=1",
+            f"--dbname={self._client_url}",
+        ]
+        restore_command = [
+            _find_program("pg_restore"),
+            "--no-owner",
+            "--no-privileges",
+            "--no-tablespaces",
+        ]
         with (
             TemporaryFile() as errors,
             subprocess.Popen(  # noqa: S603
-                psql,
+                psql_command,
                 bufsize=0,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
@@ -117,49 +131,51 @@ class PostgresStore:
                 env=self._environment,
             ) as session,
         ):
-            pipe, is_complete = present(session.stdin, "psql reads from a pipe"), False
+            pipe, is_complete = require_present(session.stdin, "psql reads from a pipe"), False
             with suppress(BrokenPipeError), pipe:
                 pipe.write("\n".join(script).encode())
-                command = [*unpack, "--file=-", str(path.resolve())]
+                command = [*restore_command, "--file=-", str(path.resolve())]
                 if not subprocess.call(command, stdout=pipe, stderr=errors):  # noqa: S603
                     pipe.write(b"\nCOMMIT;\n")
                     is_complete = True
             if session.wait() or not is_complete:
                 errors.seek(0)
                 raise OperationalError(
-                    f"the books database was not restored: {_text_of(errors.read())}"
+                    f"the books database was not restored: {_format_output(errors.read())}"
                 )
 
 
-def client_settings(url: str) -> tuple[str, dict[str, str]]:
+def build_client_settings(url: str) -> tuple[str, dict[str, str]]:
     """Return a URL and an environment for PostgreSQL's client programs.
 
     The password moves into the environment, since command lines are visible to other users.
     """
-    scheme, user, password, rest, query = present(_URL.fullmatch(url), "a URL").groups("")
-    given = dict(parse_qsl(query))
+    scheme, user, password, location, query = require_present(
+        _URL_PATTERN.fullmatch(url), "a URL"
+    ).groups("")
+    params = dict(parse_qsl(query))
     environment = dict(os.environ)
-    if secret := given.get("password", unquote(password)):
+    if secret := params.get("password", unquote(password)):
         environment["PGPASSWORD"] = secret
-    options = {name: value for name, value in given.items() if _LIBPQ_OPTION.fullmatch(name)}
+    options = {name: value for name, value in params.items() if _LIBPQ_OPTION.fullmatch(name)}
     options.setdefault("target_session_attrs", "read-write")
     user_part = f"{user}@" if user else ""
-    return f"{scheme}{user_part}{rest}?{urlencode(options, quote_via=quote)}", environment
+    return f"{scheme}{user_part}{location}?{urlencode(options, quote_via=quote)}", environment
 
 
-def _schema(connection: Connection) -> str:
+def _read_current_schema(connection: Connection) -> str:
     return str(connection.scalar(text("SELECT quote_ident(current_schema())")))
 
 
-def _program(name: str) -> str:
-    found = shutil.which(name)
-    if found is None:
+def _find_program(name: str) -> str:
+    path = shutil.which(name)
+    if path is None:
         raise OperationalError(
             f"{name} is not on the PATH. Install PostgreSQL's client programs, at least as new as"
             " the server (Debian: postgresql-client)"
         )
-    return found
+    return path
 
 
-def _text_of(output: bytes) -> str:
+def _format_output(output: bytes) -> str:
     return " ".join(output.decode(errors="replace").split())[:1_000]

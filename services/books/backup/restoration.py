@@ -21,30 +21,35 @@ from sqlalchemy import Connection, inspect, select
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.services.books import key_reconciliation
-from tallystick.services.books.backup.creation import identity_of
-from tallystick.services.books.backup.manifest import STORE_FILES, Manifest, read_manifest, verify
+from tallystick.services.books.backup.creation import read_database_identity
+from tallystick.services.books.backup.manifest import (
+    STORE_FILES,
+    Manifest,
+    read_manifest,
+    verify_checksum,
+)
 from tallystick.services.books.backup.screening_state import (
     KeptScreening,
     ScreeningState,
-    keep_screening,
+    merge_screening_state,
     read_screening,
 )
 from tallystick.services.books.backup.sqlite_store import inherit_owner
-from tallystick.services.books.backup.stores import Store, store_at
+from tallystick.services.books.backup.stores import BackupStore, open_backup_store
 from tallystick.services.books.database import open_database
 from tallystick.services.books.key_reconciliation import RepairResult
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store.tables import NOTES, REFERENCES, WEBHOOKS
-from tallystick.services.personal_data.key_database import Keys, SqliteKeys
-from tallystick.services.personal_data.key_merge import merge, open_key_backup
-from tallystick.services.personal_data.key_upgrade import belongs_to
-from tallystick.services.personal_data.record_kinds import Kind
-from tallystick.services.personal_data.tables import ERASED, LINKS, erased
+from tallystick.services.personal_data.key_database import KeyDatabase, SqliteKeyDatabase
+from tallystick.services.personal_data.key_merge import merge_backup, open_key_backup
+from tallystick.services.personal_data.key_upgrade import is_paired_with
+from tallystick.services.personal_data.record_kinds import RecordKind
+from tallystick.services.personal_data.tables import ERASED, LINKS, fetch_erased_ids
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 
 @dataclass(frozen=True, slots=True)
-class Source:
+class RestoreSource:
     """The backup to restore, and the restore options."""
 
     folder: Path
@@ -57,20 +62,20 @@ class Source:
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoreResult:
     """The result of a restore."""
 
     repaired: RepairResult
     previous_store: Path | None
     """Where the replaced SQLite file was kept."""
-    knew_erasures: bool
+    had_erasure_log: bool
     """False if the key database and the store were both lost, or were created after that loss."""
     screening: KeptScreening
 
 
 async def restore(
-    url: str, vault: Vault, genesis: Genesis, kinds: Sequence[Kind], source: Source
-) -> Restored:
+    url: str, vault: Vault, genesis: Genesis, kinds: Sequence[RecordKind], source: RestoreSource
+) -> RestoreResult:
     """Restore the books database and its encryption keys from a backup.
 
     `url` locates the books database, and `vault` holds the key database.
@@ -78,34 +83,38 @@ async def restore(
     Raises:
         OperationalError, OSError: The backup does not fit, a service is running, or a step failed.
     """
-    store, manifest = store_at(url), read_manifest(source.folder)
+    store, manifest = open_backup_store(url), read_manifest(source.folder)
     if manifest.network != genesis_hash(genesis).hex():
         raise OperationalError(f"{source.folder} is a backup from a different network")
-    replaced = await asyncio.to_thread(_screening_in, store, manifest)
-    previous, knew = await asyncio.to_thread(_restore_files, store, vault, manifest, source)
+    current_screening = await asyncio.to_thread(_read_current_screening, store, manifest)
+    previous_store, had_erasure_log = await asyncio.to_thread(
+        _restore_files, store, vault, manifest, source
+    )
     books = Books(open_database(url), genesis, vault=vault)
     try:
-        await key_reconciliation.prepare(books)
-        kept = KeptScreening()
+        await key_reconciliation.prepare_databases(books)
+        kept_screening = KeptScreening()
         if not source.keys_only:
-            kept = await books.database.keep(keep_screening, vault, replaced)
+            kept_screening = await books.database.write_durably(
+                merge_screening_state, vault, current_screening
+            )
         repaired = await key_reconciliation.repair(books, kinds, wait_s=0)
-        return Restored(repaired, previous, knew, kept)
+        return RestoreResult(repaired, previous_store, had_erasure_log, kept_screening)
     finally:
         await books.database.close()
 
 
-def _screening_in(store: Store, manifest: Manifest) -> ScreeningState:
+def _read_current_screening(store: BackupStore, manifest: Manifest) -> ScreeningState:
     """Return what the current store screens, or nothing if it is lost or of another network."""
     with suppress(OperationalError):  # damage must not prevent the restore that repairs it
-        network, _ = store.peek(identity_of) or (None, None)
+        network, _ = store.try_read(read_database_identity) or (None, None)
         if network is not None and network.hex() == manifest.network:
-            return store.peek(read_screening) or ScreeningState()
+            return store.try_read(read_screening) or ScreeningState()
     return ScreeningState()
 
 
 def _restore_files(
-    store: Store, vault: Vault, manifest: Manifest, source: Source
+    store: BackupStore, vault: Vault, manifest: Manifest, source: RestoreSource
 ) -> tuple[Path | None, bool]:
     secret, store_file = manifest.store_secret, source.folder / STORE_FILES[manifest.engine]
     if not source.keys_only:
@@ -114,21 +123,21 @@ def _restore_files(
                 f"cannot restore a {manifest.engine} backup: the `database` setting specifies "
                 f"a {store.engine} database"
             )
-        verify(store_file, manifest.store_sha256)
+        verify_checksum(store_file, manifest.store_sha256)
     with ExitStack() as stack:
-        keys_file = _keys_file(manifest, source)
-        backup = None
+        keys_file = _find_keys_file(manifest, source)
+        key_backup = None
         if secret is not None and keys_file is not None:
-            backup = stack.enter_context(open_key_backup(keys_file, secret))
-        stack.enter_context(store.offline())
+            key_backup = stack.enter_context(open_key_backup(keys_file, secret))
+        stack.enter_context(store.require_offline())
         has_keys = vault.keys.exists()
         if has_keys:
             _require_intact(vault.keys)
-        is_paired = has_keys and vault.keys.read(lambda keys: belongs_to(keys, secret))
-        logged = _erasures_in(store, secret, source)
+        is_paired = has_keys and vault.keys.read(lambda keys: is_paired_with(keys, secret))
+        logged_erasures = _read_current_erasures(store, secret, source)
         if secret is not None:
-            if backup is not None:
-                _merge_keys(vault, backup, has_keys)
+            if key_backup is not None:
+                _merge_keys(vault, key_backup, has_keys)
             elif not is_paired:
                 raise OperationalError(
                     "the keys that decrypt personal data are missing: there is no matching "
@@ -136,12 +145,12 @@ def _restore_files(
                     "found. Pass that key backup, or any later one, with --keys"
                 )
             vault.begin(secret)
-            key_reconciliation.log_erasures(vault, [*(logged or ()), *source.erased])
-        previous = None if source.keys_only else store.replace(store_file)
-        return previous, is_paired or logged is not None
+            key_reconciliation.log_erasures(vault, [*(logged_erasures or ()), *source.erased])
+        previous_store = None if source.keys_only else store.replace(store_file)
+        return previous_store, is_paired or logged_erasures is not None
 
 
-def _keys_file(manifest: Manifest, source: Source) -> Path | None:
+def _find_keys_file(manifest: Manifest, source: RestoreSource) -> Path | None:
     """Return the path of the backup's encryption key file, or None if there is none.
 
     A missing file is normal, because old key backups must be deleted.
@@ -151,23 +160,25 @@ def _keys_file(manifest: Manifest, source: Source) -> Path | None:
         return source.keys_file
     if manifest.keys_file is None or not (path := source.folder / manifest.keys_file).exists():
         return None
-    verify(path, manifest.keys_sha256)
+    verify_checksum(path, manifest.keys_sha256)
     return path
 
 
-def _erasures_in(store: Store, secret: bytes | None, source: Source) -> set[PersonId] | None:
+def _read_current_erasures(
+    store: BackupStore, secret: bytes | None, source: RestoreSource
+) -> set[PersonId] | None:
     """Return the ids of the people whose data was erased from the database that is about to be
     replaced. Return None if that database is lost.
     """
-    _, current = store.peek(identity_of) or (None, None)
-    if current is not None and current == secret:
-        return store.peek(_erasure_log)
+    _, current_secret = store.try_read(read_database_identity) or (None, None)
+    if current_secret is not None and current_secret == secret:
+        return store.try_read(_read_erasure_log)
     if source.keys_only:
         raise OperationalError(
             "--keys-only requires the books database that the backup was made from, but the "
             "configured database is missing or is a different one"
         )
-    if current is not None and store.peek(_has_records):
+    if current_secret is not None and store.try_read(_has_records):
         raise OperationalError(
             "the configured books database is not the one that the backup was made from, and "
             "restoring would overwrite its records. Check --config, or move that database "
@@ -176,8 +187,8 @@ def _erasures_in(store: Store, secret: bytes | None, source: Source) -> set[Pers
     return None
 
 
-def _erasure_log(connection: Connection) -> set[PersonId]:
-    return erased(connection) if inspect(connection).has_table(ERASED.name) else set()
+def _read_erasure_log(connection: Connection) -> set[PersonId]:
+    return fetch_erased_ids(connection) if inspect(connection).has_table(ERASED.name) else set()
 
 
 def _has_records(connection: Connection) -> bool:
@@ -185,8 +196,8 @@ def _has_records(connection: Connection) -> bool:
     return any(connection.execute(select(table).limit(1)).first() for table in tables)
 
 
-def _require_intact(keys: Keys) -> None:
-    if isinstance(keys, SqliteKeys) and not keys.is_intact():
+def _require_intact(keys: KeyDatabase) -> None:
+    if isinstance(keys, SqliteKeyDatabase) and not keys.is_intact():
         raise OperationalError(
             f"the key database {keys.where} is corrupt. Move it away, run the restore again, and"
             " then delete it"
@@ -195,8 +206,8 @@ def _require_intact(keys: Keys) -> None:
 
 def _merge_keys(vault: Vault, backup: Connection, has_keys: bool) -> None:
     keys = vault.keys
-    if isinstance(keys, SqliteKeys) and not has_keys:
+    if isinstance(keys, SqliteKeyDatabase) and not has_keys:
         keys.path.with_name(keys.path.name + "-journal").unlink(missing_ok=True)
         keys.path.touch(0o600)
         inherit_owner(keys.path, keys.path.parent)
-    merge(keys, backup)
+    merge_backup(keys, backup)

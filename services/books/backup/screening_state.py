@@ -17,8 +17,8 @@ from tallystick.services.books.store.alert_tables import ALERTS
 from tallystick.services.books.store.alerts import AlertSource
 from tallystick.services.books.store.screening_lists import (
     ListVersion,
-    content_of,
     list_versions,
+    load_list_content,
     put_list,
     require_imports,
 )
@@ -55,42 +55,51 @@ def read_screening(connection: Connection) -> ScreeningState:
     """Return a store's lists in force and its hits. An earlier release's store has none."""
     if not inspect(connection).has_table(LISTS.name):
         return ScreeningState()
-    lists = ((each, content_of(connection, each) or b"") for each in list_versions(connection))
+    lists = (
+        (version, load_list_content(connection, version) or b"")
+        for version in list_versions(connection)
+    )
 
-    def rows(query: Select[Any]) -> _Rows:
+    def fetch_rows(query: Select[Any]) -> _Rows:
         return [row._asdict() for row in connection.execute(query)]
 
-    columns = (each for each in ALERTS.c if each.name not in ("number", "case_number"))
+    columns = (column for column in ALERTS.c if column.name not in ("number", "case_number"))
     alerts = (
         select(*columns).filter_by(source=AlertSource.SANCTIONS.value).order_by(ALERTS.c.number)
     )
-    return ScreeningState(tuple(lists), rows(select(HITS)), rows(select(BLOCKED)), rows(alerts))
+    return ScreeningState(
+        tuple(lists), fetch_rows(select(HITS)), fetch_rows(select(BLOCKED)), fetch_rows(alerts)
+    )
 
 
-def keep_screening(connection: Connection, vault: Vault, replaced: ScreeningState) -> KeptScreening:
+def merge_screening_state(
+    connection: Connection, vault: Vault, replaced: ScreeningState
+) -> KeptScreening:
     """Apply to a restored store the lists, hits and confirmations that are newer than its own.
 
     A hit that the backup has as open stays open, so that its case records the decision again.
     """
     changed_ms = {
-        (each.bank, each.name): max(each.imported_ms, each.checked_ms, each.ended_ms or 0)
-        for each in list_versions(connection, ended=True)  # a list's last version comes last
+        (version_row.bank, version_row.name): max(
+            version_row.imported_ms, version_row.checked_ms, version_row.ended_ms or 0
+        )
+        for version_row in list_versions(connection, ended=True)  # a list's last version comes last
     }
-    lists = hits = 0
+    list_count = hit_count = 0
     for version, content in replaced.lists:
         latest_ms = max(version.imported_ms, version.checked_ms)
         if latest_ms > changed_ms.get((version.bank, version.name), -1):
             put_list(connection, version, content)
-            lists += 1
+            list_count += 1
     require_imports(connection)
-    for hit in (each for each in replaced.hits if each["state"] == "confirmed"):
-        cleared = update(HITS).filter_by(id=hit["id"], state="cleared")
-        earlier = cleared.where(HITS.c.decided_ms <= hit["decided_ms"])
-        hits += connection.execute(
-            earlier.values(state="confirmed", decided_ms=hit["decided_ms"])
+    for hit in (candidate for candidate in replaced.hits if candidate["state"] == "confirmed"):
+        cleared_hit = update(HITS).filter_by(id=hit["id"], state="cleared")
+        cleared_earlier = cleared_hit.where(HITS.c.decided_ms <= hit["decided_ms"])
+        hit_count += connection.execute(
+            cleared_earlier.values(state="confirmed", decided_ms=hit["decided_ms"])
         ).rowcount
-    reopened = _reopen_later_hits(connection, vault, replaced)
-    return KeptScreening(lists, hits, bool(list_versions(connection)), reopened)
+    reopened_count = _reopen_later_hits(connection, vault, replaced)
+    return KeptScreening(list_count, hit_count, bool(list_versions(connection)), reopened_count)
 
 
 def _reopen_later_hits(connection: Connection, vault: Vault, replaced: ScreeningState) -> int:
@@ -99,24 +108,30 @@ def _reopen_later_hits(connection: Connection, vault: Vault, replaced: Screening
     Rescreening cannot find them again if their directory entries are newer than the backup too.
     Rows whose encryption keys are lost or erased are left out.
     """
-    living = vault.living(each["person"] for each in (*replaced.hits, *replaced.alerts))
+    unerased_people = vault.filter_not_erased(
+        row["person"] for row in (*replaced.hits, *replaced.alerts)
+    )
     undecided = {"state": "open", "decided_ms": None}
-    hits = [{**each, **undecided} for each in replaced.hits if each["person"] in living]
-    added = _add_missing(connection, HITS, ("id",), hits)
-    ids = {each["id"] for each in hits}
-    blocked = [each for each in replaced.blocked if each["hit"] in ids]
-    _add_missing(connection, BLOCKED, ("hit", "digest"), blocked)
-    alerts = [each for each in replaced.alerts if each["person"] in living]
-    _add_missing(connection, ALERTS, ("key",), alerts)
-    return added
+    hits = [{**hit, **undecided} for hit in replaced.hits if hit["person"] in unerased_people]
+    added_count = _insert_missing_rows(connection, HITS, ("id",), hits)
+    hit_ids = {hit["id"] for hit in hits}
+    blocked = [row for row in replaced.blocked if row["hit"] in hit_ids]
+    _insert_missing_rows(connection, BLOCKED, ("hit", "digest"), blocked)
+    alerts = [alert for alert in replaced.alerts if alert["person"] in unerased_people]
+    _insert_missing_rows(connection, ALERTS, ("key",), alerts)
+    return added_count
 
 
-def _add_missing(connection: Connection, table: Table, key: Sequence[str], rows: _Rows) -> int:
-    """Insert the rows whose `key` columns are new, and return their number."""
+def _insert_missing_rows(
+    connection: Connection, table: Table, key_columns: Sequence[str], rows: _Rows
+) -> int:
+    """Insert the rows whose `key_columns` columns are new, and return their number."""
     if not rows:
         return 0
-    known = set(map(tuple, connection.execute(select(*(table.c[name] for name in key)))))
-    missing = [each for each in rows if tuple(each[name] for name in key) not in known]
+    existing_keys = set(
+        map(tuple, connection.execute(select(*(table.c[name] for name in key_columns))))
+    )
+    missing = [row for row in rows if tuple(row[name] for name in key_columns) not in existing_keys]
     if missing:
         connection.execute(insert(table), missing)
     return len(missing)

@@ -22,7 +22,7 @@ from sqlalchemy.exc import DatabaseError
 from tallystick.common.atomic_files import sync_file, sync_folder
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.backup.manifest import Engine
-from tallystick.services.books.database import BUSY_MS, restore_marker
+from tallystick.services.books.database import BUSY_MS, restore_marker_path
 from tallystick.services.db.errors import sqlite_error_message
 
 T = TypeVar("T")
@@ -39,19 +39,19 @@ class SqliteStore:
 
     def __init__(self, path: Path) -> None:
         self._path = path.resolve()
-        self._marker = restore_marker(path)
+        self._marker = restore_marker_path(path)
 
-    def peek(self, work: Callable[[Connection], T]) -> T | None:
+    def try_read(self, query: Callable[[Connection], T]) -> T | None:
         if not self._path.exists():
             return None
         engine = create_engine(URL.create("sqlite", database=str(self._path)), poolclass=NullPool)
         try:
             with engine.connect() as connection:
-                return work(connection)
+                return query(connection)
         except DatabaseError as error:
-            if _name_of(error).startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
+            if _get_sqlite_error_name(error).startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
                 return None
-            raise self._failure(error) from None
+            raise self._wrap_error(error) from None
 
     def copy_to(self, path: Path) -> None:
         if self._marker.exists():
@@ -63,7 +63,7 @@ class SqliteStore:
             raise OperationalError(f"{self._path} cannot be copied to {path}: {error}") from None
 
     @contextmanager
-    def offline(self) -> Iterator[None]:
+    def require_offline(self) -> Iterator[None]:
         with self._marker.open("a") as marker:
             try:
                 fcntl.flock(marker, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -78,27 +78,29 @@ class SqliteStore:
                     sync_folder(self._path.parent)
 
     def replace(self, path: Path) -> Path | None:
-        draft = self._sibling(".draft")
+        temp_path = self._sibling_path(".draft")
         try:
-            self._write_draft(path, draft)
+            self._write_temp_copy(path, temp_path)
             # The marker records where the previous store is moved, so a second run uses the same
             # path.
             suffix = self._marker.read_text() or f".replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}"
             self._write_marker(suffix)
-            is_kept = self._sibling(suffix).exists()
-            for each in _SUFFIXES:
+            already_moved = self._sibling_path(suffix).exists()
+            for file_suffix in _SUFFIXES:
                 with suppress(FileNotFoundError):
-                    if is_kept:
-                        self._sibling(each).unlink()
+                    if already_moved:
+                        self._sibling_path(file_suffix).unlink()
                     else:
-                        self._sibling(each).rename(self._sibling(suffix + each))
+                        self._sibling_path(file_suffix).rename(
+                            self._sibling_path(suffix + file_suffix)
+                        )
             sync_folder(self._path.parent)
-            draft.rename(self._path)
+            temp_path.rename(self._path)
         finally:
-            draft.unlink(missing_ok=True)
+            temp_path.unlink(missing_ok=True)
         sync_folder(self._path.parent)
         self._write_marker("")
-        return self._sibling(suffix) if self._sibling(suffix).exists() else None
+        return self._sibling_path(suffix) if self._sibling_path(suffix).exists() else None
 
     def _require_idle(self) -> None:
         """Raise `OperationalError` if another process has the store open.
@@ -112,22 +114,22 @@ class SqliteStore:
                 store.execute("PRAGMA locking_mode=EXCLUSIVE")
                 store.execute("BEGIN EXCLUSIVE")
         except sqlite3.Error as error:
-            if _name_of(error).startswith("SQLITE_BUSY"):
+            if _get_sqlite_error_name(error).startswith("SQLITE_BUSY"):
                 raise OperationalError(
                     f"{self._path} is in use. Stop the books service, the ISO 20022 gateway, the"
                     " fraud service and the relay, then run the restore again"
                 ) from None
-            if not _name_of(error).startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
-                raise self._failure(error) from None
+            if not _get_sqlite_error_name(error).startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
+                raise self._wrap_error(error) from None
 
-    def _write_draft(self, source: Path, draft: Path) -> None:
-        draft.unlink(missing_ok=True)
-        draft.touch(0o600)
-        shutil.copyfile(source, draft)
+    def _write_temp_copy(self, source: Path, temp_path: Path) -> None:
+        temp_path.unlink(missing_ok=True)
+        temp_path.touch(0o600)
+        shutil.copyfile(source, temp_path)
         if self._path.exists():
-            shutil.copymode(self._path, draft)
-        inherit_owner(draft, self._path if self._path.exists() else self._path.parent)
-        sync_file(draft)
+            shutil.copymode(self._path, temp_path)
+        inherit_owner(temp_path, self._path if self._path.exists() else self._path.parent)
+        sync_file(temp_path)
 
     def _write_marker(self, text: str) -> None:
         with self._marker.open("r+") as marker:
@@ -136,21 +138,21 @@ class SqliteStore:
         sync_file(self._marker)
         sync_folder(self._marker.parent)
 
-    def _sibling(self, suffix: str) -> Path:
+    def _sibling_path(self, suffix: str) -> Path:
         return self._path.with_name(self._path.name + suffix)
 
-    def _failure(self, error: Exception) -> OperationalError:
+    def _wrap_error(self, error: Exception) -> OperationalError:
         return OperationalError(f"{self._path}: {sqlite_error_message(error) or error}")
 
 
-def inherit_owner(path: Path, model: Path) -> None:
+def inherit_owner(path: Path, reference: Path) -> None:
     """When running as root, give a file the same owner as a reference file, so that the service can
     use it.
     """
     if os.geteuid() == 0:
-        owner = model.stat()
+        owner = reference.stat()
         os.chown(path, owner.st_uid, owner.st_gid)
 
 
-def _name_of(error: Exception) -> str:
+def _get_sqlite_error_name(error: Exception) -> str:
     return str(getattr(getattr(error, "orig", error), "sqlite_errorname", ""))

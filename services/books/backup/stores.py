@@ -14,7 +14,7 @@ from tallystick.services.books.backup.sqlite_store import SqliteStore
 T = TypeVar("T")
 
 
-class Store(Protocol):
+class BackupStore(Protocol):
     """Backup and restore operations on the whole books database. Every method raises
     `OperationalError` on failure.
     """
@@ -22,7 +22,7 @@ class Store(Protocol):
     @property
     def engine(self) -> Engine: ...
 
-    def peek(self, work: Callable[[Connection], T]) -> T | None:
+    def try_read(self, query: Callable[[Connection], T]) -> T | None:
         """Run a function on a database connection and return its result, or None if the database is
         missing or corrupt.
         """
@@ -34,7 +34,7 @@ class Store(Protocol):
         """
         ...
 
-    def offline(self) -> AbstractContextManager[None]:
+    def require_offline(self) -> AbstractContextManager[None]:
         """Return a context manager that checks that no service is using the database.
 
         `replace` must be called within this context.
@@ -48,7 +48,7 @@ class Store(Protocol):
         ...
 
 
-def store_at(url: str) -> Store:
+def open_backup_store(url: str) -> BackupStore:
     """Return the backup and restore implementation for a SQLite or PostgreSQL database URL."""
     if url.startswith("sqlite:///"):
         return SqliteStore(Path(url.removeprefix("sqlite:///")))

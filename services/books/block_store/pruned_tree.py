@@ -7,7 +7,7 @@ stored indexes.
 
 from collections.abc import Iterator, Mapping, Sequence
 
-from tallystick.network.proofs.merkle import MerkleProver, leaf_hash, node_hash, root_of
+from tallystick.network.proofs.merkle import MerkleProver, leaf_hash, merkle_root, node_hash
 from tallystick.network.wire.errors import invariant
 from tallystick.network.wire.hashing import leaf_hashes
 
@@ -21,38 +21,44 @@ class PrunedTree(MerkleProver):
         """Restore a tree from its stored leaves, by ascending index, and from `gap_roots`."""
         self.size = size
         self._nodes = {(0, index): leaf_hash(leaf) for index, leaf in leaves.items()}
-        for at, place in enumerate(_gaps(size, list(leaves))):
-            self._nodes[place] = roots[32 * at : 32 * at + 32]
+        for offset, coordinates in enumerate(_iter_gaps(size, list(leaves))):
+            self._nodes[coordinates] = roots[32 * offset : 32 * offset + 32]
 
-    def gap_roots(self, kept: Sequence[int]) -> bytes:
+    def gap_roots(self, kept_indexes: Sequence[int]) -> bytes:
         """Like the function `gap_roots`, for a subset of this tree's stored leaves."""
-        return b"".join(self._node(*place) for place in _gaps(self.size, kept))
+        return b"".join(
+            self._subtree_root(*coordinates) for coordinates in _iter_gaps(self.size, kept_indexes)
+        )
 
-    def _node(self, depth: int, position: int) -> bytes:
-        found = self._nodes.get((depth, position))
-        if found is None:
+    def _subtree_root(self, depth: int, position: int) -> bytes:
+        node = self._nodes.get((depth, position))
+        if node is None:
             invariant(depth > 0, "a leaf of a pruned tree is not stored", index=position)
-            children = (self._node(depth - 1, 2 * position + side) for side in (0, 1))
-            found = self._nodes[depth, position] = node_hash(*children)
-        return found
+            children = (self._subtree_root(depth - 1, 2 * position + side) for side in (0, 1))
+            node = self._nodes[depth, position] = node_hash(*children)
+        return node
 
 
-def gap_roots(leaves: Sequence[bytes], kept: Sequence[int]) -> bytes:
-    """Return the concatenated hashes that replace all leaves but those at the `kept` indexes."""
-    hashes = leaf_hashes(leaves) if kept else []
+def gap_roots(leaves: Sequence[bytes], kept_indexes: Sequence[int]) -> bytes:
+    """Return the concatenated hashes that replace all leaves but those at the `kept_indexes`
+    indexes.
+    """
+    hashes = leaf_hashes(leaves) if kept_indexes else []
     return b"".join(
-        root_of(hashes[position << depth : position + 1 << depth]) if depth else hashes[position]
-        for depth, position in _gaps(len(leaves), kept)
+        merkle_root(hashes[position << depth : position + 1 << depth])
+        if depth
+        else hashes[position]
+        for depth, position in _iter_gaps(len(leaves), kept_indexes)
     )
 
 
-def _gaps(size: int, kept: Sequence[int]) -> Iterator[tuple[int, int]]:
+def _iter_gaps(size: int, kept_indexes: Sequence[int]) -> Iterator[tuple[int, int]]:
     """Yield (depth, position) of each largest complete subtree without a kept leaf.
 
     A tree without any kept leaf has nothing to prove, and yields nothing.
     """
     start = 0
-    for end in (*kept, size) if kept else ():
+    for end in (*kept_indexes, size) if kept_indexes else ():
         while start < end:
             width = min(start & -start or end, end - start)
             depth = width.bit_length() - 1

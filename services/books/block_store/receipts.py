@@ -18,24 +18,24 @@ from tallystick.network.proofs.receipts import (
     Anchor,
     BlockProof,
     Receipt,
-    item_of,
-    receipt_of,
+    build_bundle_item,
+    build_receipt,
 )
-from tallystick.network.wire.blocks import link_of
+from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.block_store.block_ranges import epoch_steps_to, load_stored
+from tallystick.services.books.block_store.block_ranges import load_epoch_steps, load_stored_range
 from tallystick.services.books.block_store.stored_range import StoredRange
-from tallystick.services.books.cursor import Place, place_at
-from tallystick.services.books.tables import GENERATIONS, tables_of
+from tallystick.services.books.cursor import Place, decode_position
+from tallystick.services.books.tables import GENERATIONS, define_generation_tables
 
 
-def receipt_at(connection: Connection, place: Place) -> Receipt:
+def build_receipt_at(connection: Connection, position: Place) -> Receipt:
     """Return the receipt of the transaction at a position. Raises `Refused(NOT_FOUND)` if there is
     none.
     """
-    return ReceiptBuilder(connection).at(place)
+    return ReceiptBuilder(connection).at(position)
 
 
 class ReceiptBuilder:
@@ -46,66 +46,80 @@ class ReceiptBuilder:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
         self._stored: StoredRange | None = None
-        self._block: _Block | None = None
+        self._block: _ProvableBlock | None = None
 
     def at(self, place: Place) -> Receipt:
-        """Return the receipt of the transaction at a position. See `receipt_at`."""
+        """Return the receipt of the transaction at a position. See `build_receipt_at`."""
         block = self._block
         if block is None or block.proof.header.height != place.height:
-            block = self._block = self._opened(place.height)
-        ordered = block.ordered(place.index)
-        if ordered is not None:
-            return block.receipt(place.index, ordered)
-        began = self._began_at(block.digest_of(place.index))
-        return block.receipt(place.index, self._body(began))
+            block = self._block = self._load_block(place.height)
+        body = block.get_body(place.index)
+        if body is not None:
+            return block.receipt(place.index, body)
+        ordered_position = self._find_ordered_position(block.get_digest(place.index))
+        return block.receipt(place.index, self._load_body(ordered_position))
 
-    def block_proof(self, height: int) -> BlockProof:
+    def get_block_proof(self, height: int) -> BlockProof:
         """Return the proof that a block was certified, which all its receipts share."""
-        return self._opened(height).proof
+        return self._load_block(height).proof
 
-    def _began_at(self, digest: bytes) -> Place:
+    def _find_ordered_position(self, digest: bytes) -> Place:
         """Return the position at which the held payment with this digest was first ordered."""
-        current = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
-        waits = tables_of(self._connection.execute(current).scalar_one()).waits.c
-        began = select(waits.position).where(waits.digest == digest).limit(1)
-        return place_at(self._connection.execute(began).scalar_one())
+        current_generation = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
+        waits = define_generation_tables(
+            self._connection.execute(current_generation).scalar_one()
+        ).waits.c
+        query = select(waits.position).where(waits.digest == digest).limit(1)
+        return decode_position(self._connection.execute(query).scalar_one())
 
-    def _body(self, place: Place) -> bytes:
+    def _load_body(self, position: Place) -> bytes:
         """Return the signed bytes of the transaction at this position."""
-        run = load_stored(self._connection, place.height).run
-        return run.blocks[place.height - _first(run)].bodies[place.index]
+        block_range = load_stored_range(self._connection, position.height).run
+        return block_range.blocks[position.height - _first_height(block_range)].bodies[
+            position.index
+        ]
 
     def block(self, height: int) -> BlockProof:
         """Return the proof that a stored block was certified."""
-        return self._opened(height).proof
+        return self._load_block(height).proof
 
-    def _opened(self, height: int) -> "_Block":
-        stored = self._stored
-        if stored is None or not stored.first <= height <= stored.run.blocks[-1].header.height:
-            stored = self._stored = load_stored(self._connection, height)
-        run = stored.run
-        epochs = epoch_steps_to(self._connection, run.certificate.epoch)
-        found = run.blocks[height - _first(run)]
+    def _load_block(self, height: int) -> "_ProvableBlock":
+        stored_range = self._stored
+        if (
+            stored_range is None
+            or not stored_range.first <= height <= stored_range.run.blocks[-1].header.height
+        ):
+            stored_range = self._stored = load_stored_range(self._connection, height)
+        block_range = stored_range.run
+        epochs = load_epoch_steps(self._connection, block_range.certificate.epoch)
+        block = block_range.blocks[height - _first_height(block_range)]
         proof = BlockProof(
-            found.header, found.result, run.certificate, _anchor(run, height), epochs
+            block.header,
+            block.result,
+            block_range.certificate,
+            _build_anchor(block_range, height),
+            epochs,
         )
-        return _Block(stored, height - stored.first, proof)
+        return _ProvableBlock(stored_range, height - stored_range.first, proof)
 
 
-class _Block:
+class _ProvableBlock:
     """A block with the Merkle trees of its transactions and outcomes."""
 
-    def __init__(self, stored: StoredRange, offset: int, proof: BlockProof) -> None:
+    def __init__(self, stored_range: StoredRange, offset: int, proof: BlockProof) -> None:
         self.proof = proof
-        self._block = block = stored.run.blocks[offset]
+        self._block = block = stored_range.run.blocks[offset]
         paths: list[Callable[[int], tuple[bytes, ...]]]
-        if stored.gaps is None:
-            paths = [Tree(leaf_hashes(each)).path for each in (block.bodies, block.outcomes)]
+        if stored_range.gaps is None:
+            paths = [Tree(leaf_hashes(leaves)).path for leaves in (block.bodies, block.outcomes)]
         else:
-            paths = [partial(each.path, size=each.size) for each in stored.pruned_trees(offset)]
+            paths = [
+                partial(tree.path, size=tree.size)
+                for tree in stored_range.build_pruned_trees(offset)
+            ]
         self._body_path, self._outcome_path = paths
 
-    def ordered(self, index: int) -> bytes | None:
+    def get_body(self, index: int) -> bytes | None:
         """Return the signed transaction at this index of the block.
 
         Return None if the index holds only the final outcome of a transaction from an earlier
@@ -120,34 +134,36 @@ class _Block:
             raise Refused(RejectReason.WRONG_SHARD)
         return self._block.bodies[index] if index < len(self._block.bodies) else None
 
-    def digest_of(self, index: int) -> bytes:
+    def get_digest(self, index: int) -> bytes:
         """Return the digest of the transaction whose outcome is at this index of the block."""
-        return OUTCOME.decode_own(self._block.outcomes[index]).digest
+        return OUTCOME.decode_trusted(self._block.outcomes[index]).digest
 
     def receipt(self, index: int, body: bytes) -> Receipt:
         """Build the receipt for the transaction outcome at this index of the block.
 
         `body` is the signed transaction.
         """
-        block, own = self._block, index < len(self._block.bodies)
-        paths = self._body_path(index) if own else (), self._outcome_path(index)
-        findings = block.findings[index] if own and block.findings else b""
-        item = item_of(block.outcomes[index], *paths, findings)
-        return receipt_of(body, self.proof, item)
+        block, has_body = self._block, index < len(self._block.bodies)
+        paths = self._body_path(index) if has_body else (), self._outcome_path(index)
+        findings = block.findings[index] if has_body and block.findings else b""
+        item = build_bundle_item(block.outcomes[index], *paths, findings)
+        return build_receipt(body, self.proof, item)
 
 
-def _first(run: BlockRun) -> int:
-    return run.blocks[0].header.height
+def _first_height(block_range: BlockRun) -> int:
+    return block_range.blocks[0].header.height
 
 
-def _anchor(run: BlockRun, height: int) -> Anchor | None:
+def _build_anchor(block_range: BlockRun, height: int) -> Anchor | None:
     """Return a Merkle proof that a block is an ancestor of the last block in its range, which
     carries the quorum certificate. Return None for the last block itself.
     """
-    last = run.blocks[-1]
-    size = last.header.height
+    last_block = block_range.blocks[-1]
+    size = last_block.header.height
     if height == size:
         return None
-    links = [link_of(block.header, block.result) for block in run.blocks[:-1]]
-    history = Log([leaf_hash(link) for link in links], _first(run), run.peaks)
-    return Anchor(last.header, last.result, history.path(height, size))
+    links = [compute_link(block.header, block.result) for block in block_range.blocks[:-1]]
+    history = Log(
+        [leaf_hash(link) for link in links], _first_height(block_range), block_range.peaks
+    )
+    return Anchor(last_block.header, last_block.result, history.path(height, size))

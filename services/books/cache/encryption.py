@@ -27,24 +27,29 @@ class CacheCipher:
         """Derive the keys from `secret`, which must contain at least 32 random bytes, as a private
         key does.
         """
-        about = f"tallystick/books/cache/{FORMAT}/{release}/".encode() + genesis_hash
-        keys = HKDF(SHA256(), 64, None, about).derive(secret)
-        self._naming = keys[:32]
+        info = f"tallystick/books/cache/{FORMAT}/{release}/".encode() + genesis_hash
+        keys = HKDF(SHA256(), 64, None, info).derive(secret)
+        self._key_derivation_key = keys[:32]
         self._cipher = AESGCMSIV(keys[32:])
 
-    def name_of(self, question: bytes) -> bytes:
+    def derive_redis_key(self, query: bytes) -> bytes:
         """Return the Redis key for a query. It is a keyed hash, so it does not reveal the query."""
-        return PREFIX + blake2b(question, digest_size=24, key=self._naming).hexdigest().encode()
+        return (
+            PREFIX
+            + blake2b(query, digest_size=24, key=self._key_derivation_key).hexdigest().encode()
+        )
 
-    def sealed(self, name: bytes, answer: bytes) -> bytes:
+    def encrypt(self, redis_key: bytes, value: bytes) -> bytes:
         nonce = urandom(_NONCE_BYTES)
-        return nonce + self._cipher.encrypt(nonce, answer, name)
+        return nonce + self._cipher.encrypt(nonce, value, redis_key)
 
-    def opened(self, name: bytes, sealed: bytes) -> bytes | None:
+    def decrypt(self, redis_key: bytes, ciphertext: bytes) -> bytes | None:
         """Decrypt a cache entry. Return None if it is not authentic or was written for a different
         Redis key.
         """
         try:
-            return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], name)
+            return self._cipher.decrypt(
+                ciphertext[:_NONCE_BYTES], ciphertext[_NONCE_BYTES:], redis_key
+            )
         except (InvalidTag, ValueError):
             return None

@@ -5,7 +5,7 @@ from pathlib import Path
 from prometheus_client import CollectorRegistry
 
 from tallystick.network.wire.genesis import Genesis, genesis_hash
-from tallystick.server.http.version import release
+from tallystick.server.http.version import installed_version
 from tallystick.server.ratelimit.redis_address import redis_address
 from tallystick.services.books.cache.encryption import CacheCipher
 from tallystick.services.books.cache.local_cache import QueryCache
@@ -24,22 +24,24 @@ def open_query_cache(
     """Create the query cache, or return None if caching is disabled.
 
     `url` is the shared Redis (empty for none), and `megabytes` is the in-process size. File names
-    in the URL are relative to `folder`. For `secret`, see `cache_cipher_for`. Raises
+    in the URL are relative to `folder`. For `secret`, see `create_cache_cipher`. Raises
     `OperationalError` if the URL, a file or the Redis client package is unusable. Redis itself may
     be down.
     """
     if not url and not megabytes:
         return None
-    meters, bytes_max = CacheMetrics(registry), megabytes * 1024 * 1024
+    metrics, bytes_max = CacheMetrics(registry), megabytes * 1024 * 1024
     if not url:
-        return QueryCache(meters, None, bytes_max)
-    shared = RedisCache(redis_address(url, folder), cache_cipher_for(secret, genesis), meters)
-    return QueryCache(meters, shared, bytes_max)
+        return QueryCache(metrics, None, bytes_max)
+    shared_cache = RedisCache(
+        redis_address(url, folder), create_cache_cipher(secret, genesis), metrics
+    )
+    return QueryCache(metrics, shared_cache, bytes_max)
 
 
-def cache_cipher_for(secret: bytes, genesis: Genesis) -> CacheCipher:
+def create_cache_cipher(secret: bytes, genesis: Genesis) -> CacheCipher:
     """Return the cipher for this network's Redis cache entries.
 
     `secret` is the content of the `tls_key` file, which servers that share a cache must also share.
     """
-    return CacheCipher(secret, release(), genesis_hash(genesis))
+    return CacheCipher(secret, installed_version(), genesis_hash(genesis))

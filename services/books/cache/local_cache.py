@@ -32,7 +32,7 @@ class SharedCache(Protocol):
 
     def get(self, question: bytes) -> bytes | None: ...
 
-    def put(self, question: bytes, answer: bytes) -> None: ...
+    def put(self, key: bytes, value: bytes) -> None: ...
 
 
 class QueryCache:
@@ -40,73 +40,73 @@ class QueryCache:
 
     def __init__(
         self,
-        meters: CacheMetrics | None = None,
+        metrics: CacheMetrics | None = None,
         shared: SharedCache | None = None,
         bytes_max: int = BYTES_MAX,
     ) -> None:
-        self._meters = meters or CacheMetrics(CollectorRegistry())
+        self._metrics = metrics or CacheMetrics(CollectorRegistry())
         self._shared = shared
         self._bytes_max = bytes_max
-        self._bytes = 0
-        self._answers: OrderedDict[bytes, bytes] = OrderedDict()
+        self._size_bytes = 0
+        self._entries: OrderedDict[bytes, bytes] = OrderedDict()
         self._lock = Lock()
         self.openings = (0, 0, 0)
-        """State of `last_late_opening`: table generation, last height scanned, and last late
+        """State of `find_last_late_opening`: table generation, last height scanned, and last late
         opening.
         """
 
-    def recall(self, question: bytes, fits: Callable[[bytes], T | None]) -> T | None:
+    def lookup(self, key: bytes, decode_if_valid: Callable[[bytes], T | None]) -> T | None:
         """Look up a query's result in the local cache and then in the shared cache. Return None if
         neither has a valid result.
 
-        `question` is the cache key. `fits` converts a cached value to the result, or returns None
-        if the value is no longer valid.
+        `key` is the cache key. `decode_if_valid` converts a cached value to the result, or returns
+        None if the value is no longer valid.
         """
         with self._lock:
-            own = self._answers.get(question)
-            if own is not None:
-                self._answers.move_to_end(question)
-        found = None if own is None else fits(own)
+            local_value = self._entries.get(key)
+            if local_value is not None:
+                self._entries.move_to_end(key)
+        result = None if local_value is None else decode_if_valid(local_value)
         source = "memory"
-        if found is None and self._shared is not None:
-            theirs = _get_without_blocking(self._shared.get, question)
-            if theirs is not None and theirs != own:
-                found, source = fits(theirs), "redis"
-                if found is not None:
-                    self._remember(question, theirs)
-        self._meters.answers.labels("database" if found is None else source).inc()
-        return found
+        if result is None and self._shared is not None:
+            shared_value = _get_without_blocking(self._shared.get, key)
+            if shared_value is not None and shared_value != local_value:
+                result, source = decode_if_valid(shared_value), "redis"
+                if result is not None:
+                    self._store_locally(key, shared_value)
+        self._metrics.answers.labels("database" if result is None else source).inc()
+        return result
 
-    def keep(self, question: bytes, answer: bytes) -> None:
+    def store(self, key: bytes, value: bytes) -> None:
         """Cache a value locally and in the shared cache, replacing any earlier value."""
-        if len(answer) > ENTRY_BYTES_MAX:
+        if len(value) > ENTRY_BYTES_MAX:
             return
-        self._remember(question, answer)
+        self._store_locally(key, value)
         if self._shared is not None:
-            self._shared.put(question, answer)
+            self._shared.put(key, value)
 
-    def _remember(self, question: bytes, answer: bytes) -> None:
+    def _store_locally(self, key: bytes, value: bytes) -> None:
         if not self._bytes_max:
             return
         with self._lock:
-            self._forget(question)
-            self._answers[question] = answer
-            self._bytes += len(question) + len(answer)
-            while self._bytes > self._bytes_max:
-                self._forget(next(iter(self._answers)))
+            self._evict(key)
+            self._entries[key] = value
+            self._size_bytes += len(key) + len(value)
+            while self._size_bytes > self._bytes_max:
+                self._evict(next(iter(self._entries)))
 
-    def _forget(self, question: bytes) -> None:
-        answer = self._answers.pop(question, None)
-        if answer is not None:
-            self._bytes -= len(question) + len(answer)
+    def _evict(self, key: bytes) -> None:
+        value = self._entries.pop(key, None)
+        if value is not None:
+            self._size_bytes -= len(key) + len(value)
 
 
-def _get_without_blocking(get: Callable[[bytes], bytes | None], question: bytes) -> bytes | None:
+def _get_without_blocking(get: Callable[[bytes], bytes | None], key: bytes) -> bytes | None:
     """Run a blocking cache lookup without stalling the event loop.
 
     PostgreSQL queries run on the event loop, in a SQLAlchemy greenlet. SQLite queries run in
     threads.
     """
     if not in_greenlet():
-        return get(question)
-    return await_only(asyncio.get_running_loop().run_in_executor(None, get, question))
+        return get(key)
+    return await_only(asyncio.get_running_loop().run_in_executor(None, get, key))

@@ -1,7 +1,7 @@
 """A best-effort Redis cache shared by several books servers.
 
 A read takes one round trip with a short timeout. Writes happen in a background thread and never
-delay a response. After an error, Redis is skipped for `REST_S`. While it is down, slow, full or
+delay a response. After an error, Redis is skipped for `BACKOFF_S`. While it is down, slow, full or
 read-only, the service works as if it had no shared cache.
 """
 
@@ -23,12 +23,12 @@ from tallystick.services.books.cache.metrics import CacheMetrics
 if TYPE_CHECKING:
     from redis import Redis
 
-KEPT_S: Final = 3_600
+TTL_S: Final = 3_600
 """Time to live of an entry after its last write."""
-REST_S: Final = 1.0
-WAITING_MAX: Final = 256
+BACKOFF_S: Final = 1.0
+QUEUED_WRITES_MAX: Final = 256
 """Maximum number of queued writes. Further writes are dropped."""
-TOGETHER_MAX: Final = 32
+WRITE_BATCH_MAX: Final = 32
 """Maximum number of entries written per round trip."""
 
 log = structlog.get_logger("tallystick.books")
@@ -37,79 +37,79 @@ log = structlog.get_logger("tallystick.books")
 class RedisCache:
     """A second-level query cache in Redis, shared by several servers."""
 
-    def __init__(self, address: RedisAddress, seal: CacheCipher, meters: CacheMetrics) -> None:
-        self._redis: Redis = address.client()
-        self._faults = redis_error_types()
-        self._seal = seal
-        self._meters = meters
-        self._rests_until_s = 0.0
-        self._failing: set[str] = set()
+    def __init__(self, address: RedisAddress, cipher: CacheCipher, metrics: CacheMetrics) -> None:
+        self._redis: Redis = address.create_client()
+        self._error_types = redis_error_types()
+        self._cipher = cipher
+        self._metrics = metrics
+        self._backoff_until_s = 0.0
+        self._failing_operations: set[str] = set()
         """The operations that are currently failing. A full Redis, for example, still serves
         reads.
         """
-        self._waiting: Queue[tuple[bytes, bytes]] = Queue(WAITING_MAX)
-        Thread(target=self._write, name="books-cache", daemon=True).start()
+        self._write_queue: Queue[tuple[bytes, bytes]] = Queue(QUEUED_WRITES_MAX)
+        Thread(target=self._run_writer, name="books-cache", daemon=True).start()
 
     def get(self, question: bytes) -> bytes | None:
         """Return the cached value, or None if it is missing, not authentic or Redis is too slow."""
-        if time.monotonic() < self._rests_until_s:
+        if time.monotonic() < self._backoff_until_s:
             return None
-        name = self._seal.name_of(question)
+        redis_key = self._cipher.derive_redis_key(question)
         try:
-            found = self._redis.get(name)
-        except self._faults as error:
-            self._failed(error, "read")
+            ciphertext = self._redis.get(redis_key)
+        except self._error_types as error:
+            self._record_failure(error, "read")
             return None
-        self._answered("read")
-        if not isinstance(found, bytes):
+        self._record_success("read")
+        if not isinstance(ciphertext, bytes):
             return None
-        opened = self._seal.opened(name, found)
-        if opened is None:
-            self._meters.refused.inc()
-        return opened
+        plaintext = self._cipher.decrypt(redis_key, ciphertext)
+        if plaintext is None:
+            self._metrics.refused.inc()
+        return plaintext
 
-    def put(self, question: bytes, answer: bytes) -> None:
+    def put(self, key: bytes, value: bytes) -> None:
         """Queue a value to be written in the background."""
         try:
-            self._waiting.put_nowait((question, answer))
+            self._write_queue.put_nowait((key, value))
         except Full:
-            self._meters.dropped.inc()
+            self._metrics.dropped.inc()
 
-    def _write(self) -> None:
+    def _run_writer(self) -> None:
         while True:
-            entries = [self._waiting.get()]
-            while len(entries) < TOGETHER_MAX:
+            entries = [self._write_queue.get()]
+            while len(entries) < WRITE_BATCH_MAX:
                 try:
-                    entries.append(self._waiting.get_nowait())
+                    entries.append(self._write_queue.get_nowait())
                 except Empty:
                     break
-            if time.monotonic() < self._rests_until_s:
-                self._meters.dropped.inc(len(entries))
+            if time.monotonic() < self._backoff_until_s:
+                self._metrics.dropped.inc(len(entries))
                 continue
             try:
                 pipeline = self._redis.pipeline(transaction=False)
-                for question, answer in entries:
-                    name = self._seal.name_of(question)
-                    pipeline.set(name, self._seal.sealed(name, answer), ex=KEPT_S)
+                for key, value in entries:
+                    redis_key = self._cipher.derive_redis_key(key)
+                    pipeline.set(redis_key, self._cipher.encrypt(redis_key, value), ex=TTL_S)
                 pipeline.execute()
-            except self._faults as error:
-                self._meters.dropped.inc(len(entries))
-                self._failed(error, "write")
+            except self._error_types as error:
+                self._metrics.dropped.inc(len(entries))
+                self._record_failure(error, "write")
             else:
-                self._answered("write")
+                self._record_success("write")
 
-    def _failed(self, error: Exception, what: str) -> None:
-        self._meters.errors.inc()
-        self._rests_until_s = time.monotonic() + REST_S
-        if not self._failing:
+    def _record_failure(self, error: Exception, operation: str) -> None:
+        self._metrics.errors.inc()
+        self._backoff_until_s = time.monotonic() + BACKOFF_S
+        if not self._failing_operations:
             log.warning(
                 "the Redis cache is unavailable; continuing without it",
                 why=describe_redis_error(error),
             )
-        self._failing.add(what)
+        self._failing_operations.add(operation)
 
-    def _answered(self, what: str) -> None:
-        if what in self._failing:
-            self._failing.discard(what)
-            if not self._failing:
+    def _record_success(self, operation: str) -> None:
+        if operation in self._failing_operations:
+            self._failing_operations.discard(operation)
+            if not self._failing_operations:
                 log.info("the Redis cache is available again")

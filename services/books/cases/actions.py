@@ -14,19 +14,19 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
 from tallystick.services.books.case_views import CaseOutcome
-from tallystick.services.books.cases.filing import DEADLINE_MS, open_case_of
+from tallystick.services.books.cases.filing import DEADLINE_MS, find_open_case
 from tallystick.services.books.officer import Officer
 from tallystick.services.books.queries.cases import (
-    NOBODY,
-    customer_accounts,
-    hit_states,
+    UNASSIGNED,
+    list_customer_accounts,
+    load_hit_states,
     require_case,
 )
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.store.access_log import lock_head
 from tallystick.services.books.store.alert_tables import ALERTS
-from tallystick.services.books.store.alerts import AlertSource, alert_id, details_of
+from tallystick.services.books.store.alerts import AlertSource, alert_id, decrypt_alert_details
 from tallystick.services.books.store.case_tables import CASE_EVENTS
 from tallystick.services.books.store.cases import (
     CaseKey,
@@ -35,9 +35,9 @@ from tallystick.services.books.store.cases import (
     append_event,
     create_case,
 )
-from tallystick.services.books.store.encryption import holders
+from tallystick.services.books.store.encryption import lookup_account_owners
 from tallystick.services.books.store.screening_hits import HitState, clear_hit, confirm_hit
-from tallystick.services.personal_data.authors import SUBJECT_MAX, conceal
+from tallystick.services.personal_data.authors import SUBJECT_MAX, pseudonymize_subject
 from tallystick.services.personal_data.vault import Vault
 
 TEXT_MAX: Final = 4_000
@@ -84,29 +84,33 @@ async def open_case(
 
     If the customer already has an open case, the reason is added to it as a note.
     """
-    text = _required(reason, "a reason for opening the case")
+    text = _require_text(reason, "a reason for opening the case")
 
-    def customer(look: ReadSnapshot) -> tuple[bytes, ...]:
-        require_readable_account(look, officer.viewer, account)
-        return customer_accounts(look, account)
+    def read_customer_accounts(snapshot: ReadSnapshot) -> tuple[bytes, ...]:
+        require_readable_account(snapshot, officer.viewer, account)
+        return list_customer_accounts(snapshot, account)
 
-    accounts, vault = await books.ask(customer), books.keys
-    author = await asyncio.to_thread(conceal, vault, officer.name)
-    (person,) = await asyncio.to_thread(holders, vault, [account])
+    accounts, vault = await books.ask(read_customer_accounts), books.keys
+    author = await asyncio.to_thread(pseudonymize_subject, vault, officer.name)
+    (person_id,) = await asyncio.to_thread(lookup_account_owners, vault, [account])
 
-    def write(connection: Connection) -> int:
+    def write_case(connection: Connection) -> int:
         lock_head(connection, officer.bank)
-        if (case := open_case_of(connection, officer.bank, accounts)) is not None:
+        if (case := find_open_case(connection, officer.bank, accounts)) is not None:
             key = CaseKey(officer.bank, case.number)
-            _require_room(case)
+            _require_event_capacity(case)
             append_event(
                 connection, vault, key, NewEvent(EventKind.NOTE, now_ms, author, text=text)
             )
             return key.number
-        opened = NewEvent(EventKind.OPENED, now_ms, author, str(now_ms + DEADLINE_MS), text=text)
-        return create_case(connection, vault, officer.bank, (account, person), opened).number
+        opened_event = NewEvent(
+            EventKind.OPENED, now_ms, author, str(now_ms + DEADLINE_MS), text=text
+        )
+        return create_case(
+            connection, vault, officer.bank, (account, person_id), opened_event
+        ).number
 
-    return await books.database.keep(write)
+    return await books.database.write_durably(write_case)
 
 
 async def change_case(
@@ -118,87 +122,97 @@ async def change_case(
     change is incomplete or the case's state does not allow it.
     """
     key, vault = CaseKey(officer.bank, number), books.keys
-    event = await asyncio.to_thread(_event_for, vault, officer, change, now_ms)
+    event = await asyncio.to_thread(_build_event, vault, officer, change, now_ms)
 
-    def write(connection: Connection) -> int:
+    def apply_change(connection: Connection) -> int:
         lock_head(connection, key.bank)
         case = require_case(connection, key)
         if event.kind is EventKind.REOPENED:
             if case.closed_ms is None:
-                _refuse("The case is already open.")
+                _raise_bad_field("The case is already open.")
         elif case.closed_ms is not None and event.kind is not EventKind.NOTE:
-            _refuse("The case is closed. Reopen it first.")
+            _raise_bad_field("The case is closed. Reopen it first.")
         if event.kind is EventKind.DECIDED:
             _require_reviewed(connection, vault, key, change.version)
         elif event.alert:
             _decide_hit(connection, vault, key, event)
         else:
-            _require_room(case)
+            _require_event_capacity(case)
         append_event(connection, vault, key, event)
         return int(case.version) + 1
 
-    return await books.database.keep(write)
+    return await books.database.write_durably(apply_change)
 
 
-def _event_for(vault: Vault, officer: Officer, change: CaseChange, now_ms: int) -> NewEvent:
+def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int) -> NewEvent:
     """Validate the fields of a change, and return its event."""
-    event = NewEvent(EventKind.NOTE, now_ms, conceal(vault, officer.name))
+    event = NewEvent(EventKind.NOTE, now_ms, pseudonymize_subject(vault, officer.name))
     match change.action:
         case CaseAction.NOTE:
-            return replace(event, text=_required(change.text, "a note"))
+            return replace(event, text=_require_text(change.text, "a note"))
         case CaseAction.ASSIGN:
-            text, owner = _checked(change.text), change.owner.strip()
-            if len(owner) > SUBJECT_MAX or not owner.isprintable() or owner == NOBODY:
-                _refuse(f"The owner must be a user name of up to {SUBJECT_MAX} characters.")
-            value = conceal(vault, owner) if owner else ""
+            text, owner = _normalize_text(change.text), change.owner.strip()
+            if len(owner) > SUBJECT_MAX or not owner.isprintable() or owner == UNASSIGNED:
+                _raise_bad_field(
+                    f"The owner must be a user name of up to {SUBJECT_MAX} characters."
+                )
+            value = pseudonymize_subject(vault, owner) if owner else ""
             return replace(event, kind=EventKind.ASSIGNED, value=value, text=text)
         case CaseAction.SET_DEADLINE:
             deadline_ms = change.deadline_ms
             if deadline_ms is None or not now_ms < deadline_ms <= now_ms + DEADLINE_MS_MAX:
-                _refuse("The deadline must be in the future, and at most a year from now.")
-            text = _required(change.text, "a reason for changing the deadline")
+                _raise_bad_field("The deadline must be in the future, and at most a year from now.")
+            text = _require_text(change.text, "a reason for changing the deadline")
             return replace(event, kind=EventKind.DEADLINE, value=str(deadline_ms), text=text)
         case CaseAction.DECIDE:
             if change.outcome is None:
-                _refuse("Choose an outcome for the case.")
-            text = _required(change.text, "a reason for the decision")
+                _raise_bad_field("Choose an outcome for the case.")
+            text = _require_text(change.text, "a reason for the decision")
             return replace(event, kind=EventKind.DECIDED, value=change.outcome.value, text=text)
         case CaseAction.REOPEN:
-            text = _required(change.text, "a reason for reopening")
+            text = _require_text(change.text, "a reason for reopening")
             return replace(
                 event, kind=EventKind.REOPENED, value=str(now_ms + DEADLINE_MS), text=text
             )
         case CaseAction.CLEAR_HIT | CaseAction.CONFIRM_HIT:
             if not change.alert:
-                _refuse("Specify the id of the sanctions alert.")
+                _raise_bad_field("Specify the id of the sanctions alert.")
             is_cleared = change.action is CaseAction.CLEAR_HIT
             kind = EventKind.HIT_CLEARED if is_cleared else EventKind.HIT_CONFIRMED
-            text = _required(change.text, "a reason for the decision on the hit")
+            text = _require_text(change.text, "a reason for the decision on the hit")
             return replace(event, kind=kind, alert=change.alert, text=text)
         case _:
             assert_never(change.action)
 
 
-def _hits(connection: Connection, vault: Vault, key: CaseKey) -> dict[str, tuple[str, HitState]]:
+def _load_sanctions_hits(
+    connection: Connection, vault: Vault, key: CaseKey
+) -> dict[str, tuple[str, HitState]]:
     """Return the id and state of a case's sanctions hits, by alert id."""
-    filed = ALERTS.c.bank == key.bank, ALERTS.c.case_number == key.number
+    case_filter = ALERTS.c.bank == key.bank, ALERTS.c.case_number == key.number
     rows = connection.execute(
-        select(ALERTS).where(*filed, ALERTS.c.source == AlertSource.SANCTIONS.value)
+        select(ALERTS).where(*case_filter, ALERTS.c.source == AlertSource.SANCTIONS.value)
     ).all()
-    explained = zip(rows, details_of(vault, rows), strict=True)
-    alerts = {alert_id(row.key): details for row, details in explained if details is not None}
-    states = hit_states(connection, vault, key.bank, alerts.values())
-    return {id_: (each.hit, states[each.hit]) for id_, each in alerts.items() if each.hit in states}
+    rows_with_details = zip(rows, decrypt_alert_details(vault, rows), strict=True)
+    alerts = {
+        alert_id(row.key): details for row, details in rows_with_details if details is not None
+    }
+    states = load_hit_states(connection, vault, key.bank, alerts.values())
+    return {
+        alert_key: (alert.hit, states[alert.hit])
+        for alert_key, alert in alerts.items()
+        if alert.hit in states
+    }
 
 
 def _decide_hit(connection: Connection, vault: Vault, key: CaseKey, event: NewEvent) -> None:
-    found = _hits(connection, vault, key).get(event.alert)
-    if found is None:
+    hit_entry = _load_sanctions_hits(connection, vault, key).get(event.alert)
+    if hit_entry is None:
         raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
-    hit, state = found
+    hit, state = hit_entry
     is_cleared = event.kind is EventKind.HIT_CLEARED
     if state == ("cleared" if is_cleared else "confirmed"):
-        _refuse(f"The hit is already {state}.")
+        _raise_bad_field(f"The hit is already {state}.")
     (clear_hit if is_cleared else confirm_hit)(connection, key.bank, hit, event.time_ms)
 
 
@@ -207,32 +221,41 @@ def _require_reviewed(
 ) -> None:
     """Refuse to close a case that has an undecided hit, or an alert that the officer missed."""
     if version is not None:
-        added = CASE_EVENTS.c.kind == EventKind.ALERT.value, CASE_EVENTS.c.number > version
-        if connection.execute(select(CASE_EVENTS.c.number).where(key.events(), *added)).first():
-            _refuse("A new alert was added after you loaded the case. Review it, then decide.")
-    if any(state == "open" for _, state in _hits(connection, vault, key).values()):
-        _refuse("Clear or confirm every sanctions hit before you close the case.")
+        new_alert_filter = (
+            CASE_EVENTS.c.kind == EventKind.ALERT.value,
+            CASE_EVENTS.c.number > version,
+        )
+        if connection.execute(
+            select(CASE_EVENTS.c.number).where(key.events(), *new_alert_filter)
+        ).first():
+            _raise_bad_field(
+                "A new alert was added after you loaded the case. Review it, then decide."
+            )
+    if any(state == "open" for _, state in _load_sanctions_hits(connection, vault, key).values()):
+        _raise_bad_field("Clear or confirm every sanctions hit before you close the case.")
 
 
-def _require_room(case: Row[Any]) -> None:
+def _require_event_capacity(case: Row[Any]) -> None:
     if case.version >= EVENTS_MAX:
-        _refuse(f"The case has reached its limit of {EVENTS_MAX:,} events. Open a new case.")
+        _raise_bad_field(
+            f"The case has reached its limit of {EVENTS_MAX:,} events. Open a new case."
+        )
 
 
-def _checked(text: str) -> str:
+def _normalize_text(text: str) -> str:
     text = text.replace("\r\n", "\n").strip()
     if len(text) > TEXT_MAX:
-        _refuse(f"The text has {len(text):,} characters. Shorten it to {TEXT_MAX:,}.")
+        _raise_bad_field(f"The text has {len(text):,} characters. Shorten it to {TEXT_MAX:,}.")
     if "\0" in text:
-        _refuse("The text contains a NUL character. Remove it.")
+        _raise_bad_field("The text contains a NUL character. Remove it.")
     return text
 
 
-def _required(text: str, what: str) -> str:
-    if not plain(text := _checked(text)).strip():
-        _refuse(f"Enter {what}.")
+def _require_text(text: str, description: str) -> str:
+    if not plain(text := _normalize_text(text)).strip():
+        _raise_bad_field(f"Enter {description}.")
     return text
 
 
-def _refuse(message: str) -> NoReturn:
+def _raise_bad_field(message: str) -> NoReturn:
     raise Refused(RejectReason.BAD_FIELD, message)

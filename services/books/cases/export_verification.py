@@ -81,9 +81,9 @@ class ExportVerification:
         return all(check.ok for check in self.checks)
 
 
-def receipt_file(place: str) -> str:
+def receipt_path(position: str) -> str:
     """Return the path of a payment's receipt within the folder."""
-    return f"receipts/{place}.json"
+    return f"receipts/{position}.json"
 
 
 def read_export(path: Path) -> dict[str, bytes]:
@@ -92,19 +92,19 @@ def read_export(path: Path) -> dict[str, bytes]:
     Raises `OperationalError` if it is not an export or is too large, and `OSError` if unreadable.
     """
     if path.is_dir():
-        found = {}
+        paths = {}
         for file in path.rglob("*"):
             if file.is_file():
-                found[file.relative_to(path).as_posix()] = file
-                _require_small(path, len(found), 0)
-        _require_small(path, len(found), sum(file.stat().st_size for file in found.values()))
-        files = {name: file.read_bytes() for name, file in found.items()}
+                paths[file.relative_to(path).as_posix()] = file
+                _check_size_limits(path, len(paths), 0)
+        _check_size_limits(path, len(paths), sum(file.stat().st_size for file in paths.values()))
+        files = {name: file.read_bytes() for name, file in paths.items()}
     else:
         try:
             with zipfile.ZipFile(path) as archive:
-                members = [each for each in archive.infolist() if not each.is_dir()]
-                _require_small(path, len(members), sum(each.file_size for each in members))
-                files = {each.filename: archive.read(each) for each in members}
+                members = [member for member in archive.infolist() if not member.is_dir()]
+                _check_size_limits(path, len(members), sum(member.file_size for member in members))
+                files = {member.filename: archive.read(member) for member in members}
         except (zipfile.BadZipFile, zlib.error, RuntimeError, EOFError) as error:
             raise OperationalError(f"{path} is not a folder or a ZIP archive: {error}") from None
         if len(files) < len(members):
@@ -118,54 +118,65 @@ def read_export(path: Path) -> dict[str, bytes]:
     if len(manifests) != 1:
         raise OperationalError(f"{path} is not an exported case: it needs one {MANIFEST_FILE}")
     prefix = manifests[0].removesuffix(MANIFEST_FILE)
-    inside = {name: data for name, data in files.items() if name.startswith(prefix)}
-    others = {f"../{name}": data for name, data in files.items() if name not in inside}
-    return {name.removeprefix(prefix): data for name, data in inside.items()} | others
+    case_files = {name: data for name, data in files.items() if name.startswith(prefix)}
+    outside_files = {f"../{name}": data for name, data in files.items() if name not in case_files}
+    return {name.removeprefix(prefix): data for name, data in case_files.items()} | outside_files
 
 
 def verify_export(
     files: Mapping[str, bytes], genesis: Genesis, digest: str = ""
 ) -> ExportVerification:
     """Verify the files of an export. `digest` is the expected hash of its manifest, if known."""
-    actual, checks = sha256(files[MANIFEST_FILE]).hexdigest(), []
+    actual_digest, checks = sha256(files[MANIFEST_FILE]).hexdigest(), []
     try:
-        for check in _checks(files, genesis, actual, digest.strip().lower()):
+        for check in _iter_checks(files, genesis, actual_digest, digest.strip().lower()):
             checks.append(check)
             if not check.ok:
                 break
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         checks.append(Check("format", False, f"a file is not in the export format: {error}"))
-    return ExportVerification(tuple(checks), actual)
+    return ExportVerification(tuple(checks), actual_digest)
 
 
-def _checks(
-    files: Mapping[str, bytes], genesis: Genesis, actual: str, expected: str
+def _iter_checks(
+    files: Mapping[str, bytes], genesis: Genesis, actual_digest: str, expected_digest: str
 ) -> Iterator[Check]:
-    if expected:
-        yield _check("digest", None if actual == expected else f"the digest is {actual}", actual)
+    if expected_digest:
+        yield _make_check(
+            "digest",
+            None if actual_digest == expected_digest else f"the digest is {actual_digest}",
+            actual_digest,
+        )
     manifest = msgspec.json.decode(files[MANIFEST_FILE], type=_Manifest)
     if manifest.format != FORMAT:
         yield Check("format", False, f"format {manifest.format} requires a newer release")
-    is_ours = manifest.network == genesis_hash(genesis).hex()
-    yield _check(
+    is_same_network = manifest.network == genesis_hash(genesis).hex()
+    yield _make_check(
         "network",
-        None if is_ours else "the case is from another network; check --genesis",
+        None if is_same_network else "the case is from another network; check --genesis",
         f"case {manifest.case} is from {genesis.name}",
     )
-    yield _check("files", _file_error(files, manifest), f"{len(manifest.files):,} files match")
+    yield _make_check(
+        "files", _find_file_error(files, manifest), f"{len(manifest.files):,} files match"
+    )
     case = msgspec.json.decode(files[CASE_FILE], type=_Case)
-    cited = (of for alert in case.alerts for of in (alert.payment, alert.ended) if of)
-    payments, verifier = dict.fromkeys([*case.payments, *cited]), Verifier(genesis)
-    errors = (_payment_error(files, verifier, payment) for payment in payments)
-    proven = f"{len(payments):,} payments match receipts that the validators signed"
-    yield _check("receipts", next(filter(None, errors), None), proven)
+    cited_payments = (
+        cited_payment
+        for alert in case.alerts
+        for cited_payment in (alert.payment, alert.ended)
+        if cited_payment
+    )
+    payments, verifier = dict.fromkeys([*case.payments, *cited_payments]), Verifier(genesis)
+    errors = (_find_payment_error(files, verifier, payment) for payment in payments)
+    success_message = f"{len(payments):,} payments match receipts that the validators signed"
+    yield _make_check("receipts", next(filter(None, errors), None), success_message)
 
 
-def _check(name: str, error: str | None, success: str) -> Check:
+def _make_check(name: str, error: str | None, success: str) -> Check:
     return Check(name, error is None, error or success)
 
 
-def _file_error(files: Mapping[str, bytes], manifest: _Manifest) -> str | None:
+def _find_file_error(files: Mapping[str, bytes], manifest: _Manifest) -> str | None:
     for name in sorted({*files, *manifest.files, CASE_FILE} - {MANIFEST_FILE}):
         if name not in files:
             return f"{name} is missing"
@@ -176,22 +187,30 @@ def _file_error(files: Mapping[str, bytes], manifest: _Manifest) -> str | None:
     return None
 
 
-def _payment_error(files: Mapping[str, bytes], verifier: Verifier, payment: _Payment) -> str | None:
-    name = receipt_file(payment.place)
+def _find_payment_error(
+    files: Mapping[str, bytes], verifier: Verifier, payment: _Payment
+) -> str | None:
+    name = receipt_path(payment.place)
     if name not in files:
         return f"{name} is missing"
     try:
         receipt = receipt_from_bytes(files[name])
-        if (failed := verifier.receipt(receipt).failed) is not None:
-            return f"{name} is invalid: {failed.sentence}"
-        proven = list(_proven(receipt))
-    except Refused as refused:
-        return f"{name} cannot be read as a receipt: {refused.detail}"
-    field = min((_differences(each, payment) for each in proven), key=len)
-    return None if not field else f"the {field[0]} of payment {payment.place} differs from {name}"
+        if (failed_check := verifier.receipt(receipt).failed) is not None:
+            return f"{name} is invalid: {failed_check.sentence}"
+        proven_payments = list(_iter_proven_payments(receipt))
+    except Refused as error:
+        return f"{name} cannot be read as a receipt: {error.detail}"
+    differing = min(
+        (_differing_fields(proven_payment, payment) for proven_payment in proven_payments), key=len
+    )
+    return (
+        None
+        if not differing
+        else f"the {differing[0]} of payment {payment.place} differs from {name}"
+    )
 
 
-def _differences(proven: _Payment, stated: _Payment) -> list[str]:
+def _differing_fields(proven: _Payment, stated: _Payment) -> list[str]:
     """Return the fields that the case states differently. It may omit a payee or an amount."""
     return [
         name
@@ -200,10 +219,10 @@ def _differences(proven: _Payment, stated: _Payment) -> list[str]:
     ]
 
 
-def _proven(receipt: Receipt) -> Iterator[_Payment]:
+def _iter_proven_payments(receipt: Receipt) -> Iterator[_Payment]:
     """Yield each payment that a verified receipt proves. An instruction has one per leg."""
     outcome, transaction = receipt.outcome, decode(receipt.transaction)
-    bare = _Payment(
+    base_payment = _Payment(
         place=f"{outcome.height}-{outcome.index}",
         time_ms=receipt.block.header.time_ms,
         status=Status(outcome.status).name.lower(),
@@ -216,17 +235,17 @@ def _proven(receipt: Receipt) -> Iterator[_Payment]:
     for leg in decode_payment_event(transaction, outcome).legs:
         if leg.payee is not None:
             yield msgspec.structs.replace(
-                bare,
+                base_payment,
                 payer=_Party(leg.payer.hex()),
                 payee=_Party(leg.payee.hex()),
                 asset=leg.asset,
                 amount_minor=str(leg.amount_minor),
             )
-    yield bare
+    yield base_payment
 
 
-def _require_small(path: Path, files: int, size: int) -> None:
-    if files > FILES_MAX or size > BYTES_MAX:
+def _check_size_limits(path: Path, file_count: int, size_bytes: int) -> None:
+    if file_count > FILES_MAX or size_bytes > BYTES_MAX:
         raise OperationalError(
             f"{path} is not an exported case: it exceeds {FILES_MAX:,} files or "
             f"{BYTES_MAX // 2**20} MB"

@@ -23,23 +23,23 @@ from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Seize
 from tallystick.services.books.officer import Officer
-from tallystick.services.books.projection.controls import binding_orders_position
+from tallystick.services.books.projection.controls import find_binding_orders_position
 from tallystick.services.books.queries.blocked_amounts import BlockedAmount
 from tallystick.services.books.queries.cases import require_case
-from tallystick.services.books.queries.customers import customer_of
+from tallystick.services.books.queries.customers import find_customer
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.holds import payments_at
+from tallystick.services.books.queries.holds import load_payments_at
 from tallystick.services.books.queries.name_lookup import parties_by_account
-from tallystick.services.books.queries.payment_lookup import positions_of
-from tallystick.services.books.queries.rejection_advice import money
-from tallystick.services.books.queries.restrictions import restrictions_in_force
+from tallystick.services.books.queries.payment_lookup import find_positions_by_id
+from tallystick.services.books.queries.rejection_advice import format_money
+from tallystick.services.books.queries.restrictions import list_active_restrictions
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.store.access_log import lock_head
 from tallystick.services.books.store.case_tables import CASE_EVENTS
 from tallystick.services.books.store.cases import CaseKey, EventKind, NewEvent, append_event
 from tallystick.services.books.view_models import KnownPayment
-from tallystick.services.personal_data.authors import conceal
+from tallystick.services.personal_data.authors import pseudonymize_subject
 
 _REFERENCE_BYTES: Final = 16
 """How much of the restriction's reference a plan stores. An event's value has 160 characters."""
@@ -78,83 +78,99 @@ async def plan_seizure(
     until_ms = now_ms + books.genesis.parameters.max_validity_ms // 2
     fields = restriction.reference[:_REFERENCE_BYTES], *accounts, restriction.amount_minor, until_ms
     text = (
-        f"{money(restriction.amount_minor, asset.exponent)} {asset.code} from account "
+        f"{format_money(restriction.amount_minor, asset.exponent)} {asset.code} from account "
         f"{blocked.account.hex()} into account {accounts.creditor.hex()}."
     )
-    author = await asyncio.to_thread(conceal, books.keys, officer.name)
+    author = await asyncio.to_thread(pseudonymize_subject, books.keys, officer.name)
     value = b64encode(msgpack.encode((*fields, asset.code))).decode()
 
-    def write(connection: Connection) -> None:
+    def write_event(connection: Connection) -> None:
         lock_head(connection, key.bank)
         require_case(connection, key)
         event = NewEvent(EventKind.SEIZURE, now_ms, author, value, text=text)
         append_event(connection, books.keys, key, event)
 
-    await books.database.keep(write)
+    await books.database.write_durably(write_event)
 
 
-def planned_seizure(
-    look: ReadSnapshot, officer: Officer, number: int, blocked: BlockedAmount, now_ms: int
+def get_planned_seizure(
+    snapshot: ReadSnapshot, officer: Officer, number: int, blocked: BlockedAmount, now_ms: int
 ) -> PlannedSeizure | None:
     """Return a case's latest plan to seize a blocked amount, if it has one."""
-    seize = _latest_plan(look, CaseKey(officer.bank, number), blocked)
+    seize = _load_latest_plan(snapshot, CaseKey(officer.bank, number), blocked)
     if seize is None:
         return None
-    digest = Digester(Domain(seize.chain, genesis_hash(look.genesis))).digest(seize)
-    endorsements = _sent(look, officer, seize.cosigner, digest)
+    digest = Digester(Domain(seize.chain, genesis_hash(snapshot.genesis))).digest(seize)
+    endorsements = _find_sent_transactions(snapshot, officer, seize.cosigner, digest)
     failure = ""
     if seize.amount_minor != blocked.restriction.amount_minor:
         failure = "The blocked amount has changed since the seizure was prepared."
     elif seize.valid_until_ms <= now_ms:
         failure = "The prepared seizure has expired."
-    for each in (*endorsements, *_sent(look, officer, seize.account, seize.id)):
-        if each.reason is not None and each.reason is not RejectReason.ID_TAKEN:
-            failure = f"The ledger rejected a signature. {each.reason.sentence}"
-    is_endorsed = any(each.status is Status.SETTLED for each in endorsements)
+    for payment in (
+        *endorsements,
+        *_find_sent_transactions(snapshot, officer, seize.account, seize.id),
+    ):
+        if payment.reason is not None and payment.reason is not RejectReason.ID_TAKEN:
+            failure = f"The ledger rejected a signature. {payment.reason.sentence}"
+    is_endorsed = any(endorsement.status is Status.SETTLED for endorsement in endorsements)
     return PlannedSeizure(seize, digest, is_endorsed, failure)
 
 
-def _latest_plan(look: ReadSnapshot, key: CaseKey, blocked: BlockedAmount) -> Seize | None:
+def _load_latest_plan(snapshot: ReadSnapshot, key: CaseKey, blocked: BlockedAmount) -> Seize | None:
     events, reference = CASE_EVENTS.c, blocked.restriction.reference
-    plans = select(events.value).where(key.events(), events.kind == EventKind.SEIZURE.value)
-    for value in look.connection.scalars(plans.order_by(events.number.desc())).all():
-        prefix, sender, cosigner, creditor, minor, until_ms, *rest = msgpack.decode(
+    query = select(events.value).where(key.events(), events.kind == EventKind.SEIZURE.value)
+    for value in snapshot.connection.scalars(query.order_by(events.number.desc())).all():
+        prefix, sender, cosigner, creditor, amount_minor, until_ms, *rest = msgpack.decode(
             b64decode(value)
         )
         # Older plans name no asset. They date from when a reference could block only one.
         if reference.startswith(prefix) and rest in ([], [blocked.asset.code]):
-            id_, chain = sha256(value.encode()).digest(), chain_of(genesis_hash(look.genesis))
-            envelope = chain, look.genesis.lane, AccountId(sender), PaymentId(id_), until_ms, ZERO
-            moved = AccountId(blocked.account), creditor, blocked.asset.code, minor
-            return Seize(*envelope, *moved, False, reference, cosigner)
+            id_, chain = sha256(value.encode()).digest(), chain_of(genesis_hash(snapshot.genesis))
+            envelope = (
+                chain,
+                snapshot.genesis.lane,
+                AccountId(sender),
+                PaymentId(id_),
+                until_ms,
+                ZERO,
+            )
+            transfer_fields = AccountId(blocked.account), creditor, blocked.asset.code, amount_minor
+            return Seize(*envelope, *transfer_fields, False, reference, cosigner)
     return None
 
 
-def _sent(look: ReadSnapshot, officer: Officer, sender: bytes, id_: bytes) -> list[KnownPayment]:
-    positions = positions_of(look, officer.viewer, PaymentQuery(id=id_))
-    found = payments_at(look, officer.viewer, positions).values()
-    return [each for each in found if each.payer.account == sender]
+def _find_sent_transactions(
+    snapshot: ReadSnapshot, officer: Officer, sender: bytes, id_: bytes
+) -> list[KnownPayment]:
+    positions = find_positions_by_id(snapshot, officer.viewer, PaymentQuery(id=id_))
+    payments = load_payments_at(snapshot, officer.viewer, positions).values()
+    return [payment for payment in payments if payment.payer.account == sender]
 
 
 def _check_accounts(
-    look: ReadSnapshot, officer: Officer, blocked: BlockedAmount, accounts: SeizureAccounts
+    snapshot: ReadSnapshot, officer: Officer, blocked: BlockedAmount, accounts: SeizureAccounts
 ) -> None:
-    known = parties_by_account(look, accounts)
+    parties = parties_by_account(snapshot, accounts)
     for account in accounts:
-        if account not in known or known[account].participant != officer.bank:
-            _refuse(f"Your bank has no account {account.hex()}.")
+        if account not in parties or parties[account].participant != officer.bank:
+            _raise_bad_field(f"Your bank has no account {account.hex()}.")
     if accounts.sender == accounts.cosigner:
-        _refuse("A seizure needs two reviewers. Choose another account as the cosigner.")
-    wanted = ControlQuery(account=accounts.creditor, limit=LIMIT_MAX)
-    restrictions = restrictions_in_force(look, officer.viewer, wanted).lines
+        _raise_bad_field("A seizure needs two reviewers. Choose another account as the cosigner.")
+    query = ControlQuery(account=accounts.creditor, limit=LIMIT_MAX)
+    restrictions = list_active_restrictions(snapshot, officer.viewer, query).lines
     if accounts.creditor == blocked.account:
-        _refuse("The blocked account must differ from the customer's account.")
-    if not any(each.flags & STOPS_DEBITS for each in restrictions):
-        _refuse("The blocked account's debits are not stopped. Stop them on its controls page.")
-    is_binding = binding_orders_position(look.connection, look.tables) is not None
-    if is_binding and customer_of(look, officer.viewer, accounts.creditor) is not None:
-        _refuse("That account is linked to a customer. Choose one of your bank's own accounts.")
+        _raise_bad_field("The blocked account must differ from the customer's account.")
+    if not any(restriction.flags & STOPS_DEBITS for restriction in restrictions):
+        _raise_bad_field(
+            "The blocked account's debits are not stopped. Stop them on its controls page."
+        )
+    is_binding = find_binding_orders_position(snapshot.connection, snapshot.tables) is not None
+    if is_binding and find_customer(snapshot, officer.viewer, accounts.creditor) is not None:
+        _raise_bad_field(
+            "That account is linked to a customer. Choose one of your bank's own accounts."
+        )
 
 
-def _refuse(message: str) -> NoReturn:
+def _raise_bad_field(message: str) -> NoReturn:
     raise Refused(RejectReason.BAD_FIELD, message)

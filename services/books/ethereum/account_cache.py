@@ -32,19 +32,19 @@ class AccountCache:
     """A cache of account and asset lookups, shared by all reader threads of a server."""
 
     def __init__(self) -> None:
-        self._known: BoundedCache[tuple[int, bytes], CachedAccount] = BoundedCache(
+        self._accounts: BoundedCache[tuple[int, bytes], CachedAccount] = BoundedCache(
             limit=HOLDERS_MAX
         )
         self._assets: dict[tuple[int, str], int] = {}
 
-    def find(self, look: ReadSnapshot, address: bytes) -> CachedAccount | None:
+    def find(self, snapshot: ReadSnapshot, address: bytes) -> CachedAccount | None:
         """Return the account with this address or id, or None if it does not exist yet."""
-        key = look.tables.generation, address
-        known = self._known.get(key)
-        if known is not None:
-            return known
-        accounts = look.tables.accounts.c
-        row = look.connection.execute(
+        key = snapshot.tables.generation, address
+        cached = self._accounts.get(key)
+        if cached is not None:
+            return cached
+        accounts = snapshot.tables.accounts.c
+        row = snapshot.connection.execute(
             select(accounts.account, accounts.address, accounts.number, accounts.participant).where(
                 or_(accounts.address == address, accounts.account == address),
                 accounts.participant.is_not(None),
@@ -53,31 +53,31 @@ class AccountCache:
         if row is None:
             return None
         holder = Holder(row.account, row.address)
-        return self._known.put(key, CachedAccount(holder, row.number, row.participant))
+        return self._accounts.put(key, CachedAccount(holder, row.number, row.participant))
 
-    def asset(self, look: ReadSnapshot, code: str) -> int:
+    def asset(self, snapshot: ReadSnapshot, code: str) -> int:
         """Return the internal number of an existing asset."""
-        key = look.tables.generation, code
-        found = self._assets.get(key)
-        if found is None:
-            table = look.tables.assets.c
-            number = select(table.number).where(table.code == code)
-            found = self._assets[key] = int(look.connection.execute(number).scalar_one())
-        return found
+        key = snapshot.tables.generation, code
+        asset_number = self._assets.get(key)
+        if asset_number is None:
+            table = snapshot.tables.assets.c
+            query = select(table.number).where(table.code == code)
+            asset_number = self._assets[key] = int(snapshot.connection.execute(query).scalar_one())
+        return asset_number
 
 
-def balance_now(look: ReadSnapshot, account: int, asset: int) -> int | None:
+def read_latest_balance(snapshot: ReadSnapshot, account: int, asset: int) -> int | None:
     """Return the latest balance in minor units using a SQLite fast path, or None on other
     databases.
     """
-    if look.connection.dialect.name != "sqlite":
+    if snapshot.connection.dialect.name != "sqlite":
         return None
-    driver = look.connection.connection.driver_connection
+    driver = snapshot.connection.connection.driver_connection
     if driver is None:
         return None
-    found = driver.execute(
-        f"SELECT balance_minor FROM {look.tables.entries.name} WHERE account = ? AND asset = ?"  # noqa: S608  # a name of ours
+    row = driver.execute(
+        f"SELECT balance_minor FROM {snapshot.tables.entries.name} WHERE account = ? AND asset = ?"  # noqa: S608  # a name of ours
         " ORDER BY position DESC, side DESC LIMIT 1",
         (account, asset),
     ).fetchone()
-    return 0 if found is None else int(found[0])
+    return 0 if row is None else int(row[0])

@@ -7,7 +7,7 @@ from typing import Final
 from sqlalchemy import Connection
 
 from tallystick.network.proofs.receipts import OUTCOME
-from tallystick.services.books.block_store.block_ranges import load_stored
+from tallystick.services.books.block_store.block_ranges import load_stored_range
 from tallystick.services.books.cursor import Place
 
 DIGESTS_MAX: Final = 200_000
@@ -24,27 +24,28 @@ class DigestCache:
 
     def at(self, connection: Connection, place: Place) -> bytes:
         """Return the EIP-712 digest of the transaction at a position."""
-        known = self._blocks.get(place.height)
-        if known is None:
-            known = self._read(connection, place.height)
-        return known[place.index]
+        digests = self._blocks.get(place.height)
+        if digests is None:
+            digests = self._load_digests(connection, place.height)
+        return digests[place.index]
 
-    def _read(self, connection: Connection, height: int) -> tuple[bytes, ...]:
+    def _load_digests(self, connection: Connection, height: int) -> tuple[bytes, ...]:
         """Load and cache the digests of the stored range that contains a block, and return that
         block's.
         """
-        found = {
+        digests_by_height = {
             block.header.height: tuple(
-                OUTCOME.decode_own(each).digest if each else b"" for each in block.outcomes
+                OUTCOME.decode_trusted(outcome).digest if outcome else b""
+                for outcome in block.outcomes
             )
-            for block in load_stored(connection, height).run.blocks
+            for block in load_stored_range(connection, height).run.blocks
         }
         with self._lock:
-            for each, digests in found.items():
-                if each not in self._blocks:
-                    self._blocks[each] = digests
+            for block_height, digests in digests_by_height.items():
+                if block_height not in self._blocks:
+                    self._blocks[block_height] = digests
                     self._count += len(digests)
-            while self._count > DIGESTS_MAX and len(self._blocks) > len(found):
+            while self._count > DIGESTS_MAX and len(self._blocks) > len(digests_by_height):
                 _, oldest = self._blocks.popitem(last=False)
                 self._count -= len(oldest)
-        return found[height]
+        return digests_by_height[height]

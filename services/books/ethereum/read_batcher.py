@@ -8,14 +8,14 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 
 T = TypeVar("T")
 Work: TypeAlias = Callable[[ReadSnapshot], Any]
 
-TOGETHER_MAX: Final = 64
+BATCH_SIZE_MAX: Final = 64
 """Maximum number of queries per read, which limits the added latency to a few milliseconds."""
 
 
@@ -24,8 +24,8 @@ class ReadBatcher:
 
     def __init__(self, books: Books) -> None:
         self._books = books
-        self._waiting: list[tuple[Work, asyncio.Future[Any]]] = []
-        self._reading: asyncio.Task[None] | None = None
+        self._pending: list[tuple[Work, asyncio.Future[Any]]] = []
+        self._read_task: asyncio.Task[None] | None = None
 
     async def ask(self, work: Callable[[ReadSnapshot], T]) -> T:
         """Run a cheap query function as part of the next batched database read, and return its
@@ -33,40 +33,40 @@ class ReadBatcher:
 
         Raises the same errors as `Books.ask`.
         """
-        answer = asyncio.get_running_loop().create_future()
-        self._waiting.append((work, answer))
-        if self._reading is None:
-            self._reading = in_background(self._read(), "short questions")
-        return cast("T", await answer)
+        future = asyncio.get_running_loop().create_future()
+        self._pending.append((work, future))
+        if self._read_task is None:
+            self._read_task = start_background_task(self._run_batches(), "short questions")
+        return cast("T", await future)
 
-    async def _read(self) -> None:
+    async def _run_batches(self) -> None:
         try:
-            while self._waiting:
-                taken, self._waiting = (
-                    self._waiting[:TOGETHER_MAX],
-                    self._waiting[TOGETHER_MAX:],
+            while self._pending:
+                batch, self._pending = (
+                    self._pending[:BATCH_SIZE_MAX],
+                    self._pending[BATCH_SIZE_MAX:],
                 )
                 try:
-                    found = await self._books.ask(_each, [work for work, _ in taken])
+                    results = await self._books.ask(_run_queries, [work for work, _ in batch])
                 except Exception as error:  # noqa: BLE001  # for those who wait, whatever it is
-                    found = [error] * len(taken)
-                for (_, answer), result in zip(taken, found, strict=True):
-                    if answer.done():  # the caller was cancelled
+                    results = [error] * len(batch)
+                for (_, future), result in zip(batch, results, strict=True):
+                    if future.done():  # the caller was cancelled
                         continue
                     if isinstance(result, Exception):
-                        answer.set_exception(result)
+                        future.set_exception(result)
                     else:
-                        answer.set_result(result)
+                        future.set_result(result)
         finally:
-            self._reading = None
+            self._read_task = None
 
 
-def _each(look: ReadSnapshot, works: list[Work]) -> list[Any]:
+def _run_queries(snapshot: ReadSnapshot, works: list[Work]) -> list[Any]:
     """Run each query, and return its result or the `Refused` error that it raised."""
-    found: list[Any] = []
+    results: list[Any] = []
     for work in works:
         try:
-            found.append(work(look))
-        except Refused as refused:
-            found.append(refused)
-    return found
+            results.append(work(snapshot))
+        except Refused as error:
+            results.append(error)
+    return results

@@ -12,30 +12,30 @@ from typing import Any, Final
 import msgspec
 import structlog
 
-from tallystick.network.ethereum.erc20 import Assets
+from tallystick.network.ethereum.erc20 import AssetRegistry
 from tallystick.network.ethereum.errors import INTERNAL, REFUSED, UNAVAILABLE, RpcError
 from tallystick.network.ethereum.json_rpc import (
     Request,
-    answer_to,
+    build_response,
+    get_positional_params,
     is_batch,
-    params_of,
-    request_from,
-    requests_from,
+    parse_batch,
+    parse_request,
 )
-from tallystick.network.ethereum.methods import NEEDS_LEDGER, Methods
+from tallystick.network.ethereum.methods import NEEDS_LEDGER, MethodDispatcher
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.ethereum.account_cache import AccountCache
 from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.ethereum.read_batcher import ReadBatcher
-from tallystick.services.books.queries import asset_codes
+from tallystick.services.books.queries import list_asset_codes
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.shard_access import require_viewer
 from tallystick.services.books.visibility import Viewer
 
 MARK_BYTES: Final = 8
-_SHORT: Final = frozenset({"eth_blockNumber", "eth_call", "eth_getBalance", "eth_getCode"})
+_CHEAP_METHODS: Final = frozenset({"eth_blockNumber", "eth_call", "eth_getBalance", "eth_getCode"})
 """Cheap methods that need only one or two index lookups."""
 log = structlog.get_logger("tallystick.books")
 _encode: Final = msgspec.json.Encoder().encode
@@ -53,36 +53,40 @@ class RpcHandler:
     """Handles the JSON-RPC requests of one server."""
 
     def __init__(self, books: Books, watch: BlockWatcher, version: str) -> None:
-        self.assets = Assets(books.genesis)
-        self.methods = Methods(self.assets, version, lambda: secrets.token_bytes(MARK_BYTES))
+        self.assets = AssetRegistry(books.genesis)
+        self.methods = MethodDispatcher(
+            self.assets, version, lambda: secrets.token_bytes(MARK_BYTES)
+        )
         self.digests = DigestCache()
-        self._holders = AccountCache()
-        self._gathering = ReadBatcher(books)
-        self._learned = -1
+        self._accounts = AccountCache()
+        self._batcher = ReadBatcher(books)
+        self._assets_height = -1
         self.watch = watch
 
-    async def answer(self, viewer: Viewer, body: bytes, least: int = 0) -> bytes:
+    async def handle_message(self, viewer: Viewer, body: bytes, min_block_height: int = 0) -> bytes:
         """Return the response to a JSON-RPC request or batch.
 
-        Ledger reads wait until the block at height `least` is indexed.
+        Ledger reads wait until the block at height `min_block_height` is indexed.
         """
         try:
-            asked = requests_from(body) if is_batch(body) else [request_from(body)]
+            requests = parse_batch(body) if is_batch(body) else [parse_request(body)]
         except RpcError as error:
-            return _encode(answer_to(None, error))
-        answers = [self._at_once(each) for each in asked]
-        waiting = [
-            _PendingRequest(position, each)
-            for position, each in enumerate(asked)
-            if answers[position] is NEEDS_LEDGER and isinstance(each, Request)
+            return _encode(build_response(None, error))
+        results = [self._handle_without_ledger(request) for request in requests]
+        pending = [
+            _PendingRequest(position, request)
+            for position, request in enumerate(requests)
+            if results[position] is NEEDS_LEDGER and isinstance(request, Request)
         ]
-        if waiting:
-            found = await self._look(viewer, [each.request for each in waiting], least)
-            for each, result in zip(waiting, found, strict=True):
-                answers[each.position] = result
+        if pending:
+            ledger_results = await self._handle_ledger_requests(
+                viewer, [entry.request for entry in pending], min_block_height
+            )
+            for entry, result in zip(pending, ledger_results, strict=True):
+                results[entry.position] = result
         documents = [
-            answer_to(each.id if isinstance(each, Request) else None, result)
-            for each, result in zip(asked, answers, strict=True)
+            build_response(request.id if isinstance(request, Request) else None, result)
+            for request, result in zip(requests, results, strict=True)
         ]
         return _encode(documents if is_batch(body) else documents[0])
 
@@ -90,7 +94,7 @@ class RpcHandler:
         self,
         viewer: Viewer,
         work: Callable[[LedgerReads], Any],
-        least: int = 0,
+        min_block_height: int = 0,
         *,
         short: bool = False,
     ) -> Any:
@@ -100,52 +104,58 @@ class RpcHandler:
         service cannot answer now.
         """
 
-        def run(look: ReadSnapshot) -> Any:
-            require_viewer(look, viewer)
-            self._learn_assets(look)
-            return work(LedgerReads(look, viewer, self.digests, self._holders))
+        def run(snapshot: ReadSnapshot) -> Any:
+            require_viewer(snapshot, viewer)
+            self._refresh_assets(snapshot)
+            return work(LedgerReads(snapshot, viewer, self.digests, self._accounts))
 
         try:
-            if short and not least:
-                return await self._gathering.ask(run)
-            return await self.watch.ask(least, run)
+            if short and not min_block_height:
+                return await self._batcher.ask(run)
+            return await self.watch.ask(min_block_height, run)
         except (Refused, OperationalError) as error:
-            raise _error_of(error) from None
+            raise _to_rpc_error(error) from None
 
-    def _learn_assets(self, look: ReadSnapshot) -> None:
+    def _refresh_assets(self, snapshot: ReadSnapshot) -> None:
         """Update the server's list of known assets with any that were added to the ledger since the
         last update.
         """
-        if look.as_of.height > self._learned:
-            self.assets.learn(asset_codes(look))
-            self._learned = look.as_of.height
+        if snapshot.as_of.height > self._assets_height:
+            self.assets.register(list_asset_codes(snapshot))
+            self._assets_height = snapshot.as_of.height
 
-    async def _look(self, viewer: Viewer, requests: Sequence[Request], least: int) -> list[object]:
-        def answered(reads: LedgerReads) -> list[object]:
-            return [self._answer(reads, each) for each in requests]
+    async def _handle_ledger_requests(
+        self, viewer: Viewer, requests: Sequence[Request], min_block_height: int
+    ) -> list[object]:
+        def handle_all(reads: LedgerReads) -> list[object]:
+            return [self._handle_ledger_request(reads, request) for request in requests]
 
-        short = len(requests) == 1 and requests[0].method in _SHORT
+        is_cheap = len(requests) == 1 and requests[0].method in _CHEAP_METHODS
         try:
-            found: list[object] = await self.ask(viewer, answered, least, short=short)
+            results: list[object] = await self.ask(
+                viewer, handle_all, min_block_height, short=is_cheap
+            )
         except RpcError as error:
             return [error] * len(requests)
-        return found
+        return results
 
-    def _at_once(self, asked: Request | RpcError) -> object:
-        if isinstance(asked, RpcError):
-            return asked
+    def _handle_without_ledger(self, request: Request | RpcError) -> object:
+        if isinstance(request, RpcError):
+            return request
         try:
-            return self.methods.at_once(asked.method, params_of(asked))
+            return self.methods.dispatch_without_ledger(
+                request.method, get_positional_params(request)
+            )
         except RpcError as error:
             return error
 
-    def _answer(self, reads: LedgerReads, request: Request) -> object:
+    def _handle_ledger_request(self, reads: LedgerReads, request: Request) -> object:
         try:
-            return self.methods.answer(reads, request.method, params_of(request))
+            return self.methods.dispatch(reads, request.method, get_positional_params(request))
         except RpcError as error:
             return error
-        except Refused as refused:
-            return _error_of(refused)
+        except Refused as refusal:
+            return _to_rpc_error(refusal)
         except OperationalError:
             raise
         except Exception as error:
@@ -158,7 +168,7 @@ class RpcHandler:
             )
 
 
-def _error_of(error: Refused | OperationalError) -> RpcError:
+def _to_rpc_error(error: Refused | OperationalError) -> RpcError:
     if isinstance(error, Refused):
         code = UNAVAILABLE if error.reason.retryable else REFUSED
         return RpcError(code, error.detail or error.reason.sentence)

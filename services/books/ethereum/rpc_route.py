@@ -7,8 +7,8 @@ from aiohttp import web
 
 from tallystick.server.http.middleware import Handler
 from tallystick.server.http.route import Route
-from tallystick.services.books.api.dependencies import BooksDependencies, viewer_in
-from tallystick.services.books.api.query_parameters import min_height
+from tallystick.services.books.api.dependencies import BooksDependencies, get_viewer
+from tallystick.services.books.api.query_parameters import parse_min_height
 from tallystick.services.books.api.routes import READERS
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 
@@ -23,13 +23,15 @@ ETHEREUM: Final = Route(
 )
 
 
-def ethereum_handlers(parts: BooksDependencies) -> Mapping[str, Handler]:
+def build_ethereum_handlers(dependencies: BooksDependencies) -> Mapping[str, Handler]:
     """Return the handler for the `ETHEREUM` route, keyed by route name."""
-    answering = RpcHandler(parts.books, parts.watch, parts.version)
+    rpc_handler = RpcHandler(dependencies.books, dependencies.watch, dependencies.version)
 
-    async def answer(request: web.Request) -> web.Response:
+    async def handle_rpc(request: web.Request) -> web.Response:
         body = await request.read()
-        found = await answering.answer(viewer_in(request), body, min_height(request))
-        return web.Response(body=found, content_type="application/json")
+        response_body = await rpc_handler.handle_message(
+            get_viewer(request), body, parse_min_height(request)
+        )
+        return web.Response(body=response_body, content_type="application/json")
 
-    return {ETHEREUM.name: answer}
+    return {ETHEREUM.name: handle_rpc}

@@ -16,26 +16,26 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal
 from tallystick.server.http import request_ids
-from tallystick.server.http.connection import set_headers
-from tallystick.server.http.error_responses import problem, problem_of
+from tallystick.server.http.connection import set_common_headers
+from tallystick.server.http.error_responses import problem, problem_from_refusal
 from tallystick.server.http.metrics import metrics_response
-from tallystick.server.http.middleware import FRONT, MiddlewareParts
-from tallystick.services.books.api.query_parameters import min_height
+from tallystick.server.http.middleware import MIDDLEWARE, MiddlewareParts
+from tallystick.services.books.api.query_parameters import parse_min_height
 from tallystick.services.books.api.routes import ROUTES
-from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.ethereum.rpc_route import ETHEREUM
-from tallystick.services.books.ethereum.subscriptions import OpenWebSockets, listen
+from tallystick.services.books.ethereum.subscriptions import OpenWebSockets, serve_websocket
 
 log = structlog.get_logger("tallystick.books")
 
-ANSWERING: web.AppKey[RpcHandler] = web.AppKey("answering", RpcHandler)
-LISTENERS: web.AppKey[OpenWebSockets] = web.AppKey("listeners", OpenWebSockets)
+RPC_HANDLER: web.AppKey[RpcHandler] = web.AppKey("answering", RpcHandler)
+WEBSOCKETS: web.AppKey[OpenWebSockets] = web.AppKey("listeners", OpenWebSockets)
 REGISTRY: web.AppKey[CollectorRegistry] = web.AppKey("registry", CollectorRegistry)
 METRICS: Final = next(route for route in ROUTES if route.name == "metrics")
 """The metrics route, with the same access rules as in the books API."""
-_NAMED_PATH: Final = r"/{token:[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+}"
+_JWT_PATH: Final = r"/{token:[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+}"
 _CORS: Final = {
     hdrs.ACCESS_CONTROL_ALLOW_ORIGIN: "*",
     hdrs.ACCESS_CONTROL_ALLOW_METHODS: "POST",
@@ -46,7 +46,7 @@ HINT: Final = "This endpoint serves Ethereum JSON-RPC. Send a POST request or op
 
 
 def make_app(
-    front: MiddlewareParts, answering: RpcHandler, registry: CollectorRegistry
+    middleware: MiddlewareParts, rpc_handler: RpcHandler, registry: CollectorRegistry
 ) -> web.Application:
     """Create the web3 application. `/metrics` serves `registry`.
 
@@ -54,17 +54,17 @@ def make_app(
     tokens.
     """
     app = web.Application(client_max_size=bounds.BODY_BYTES_MAX)
-    app[FRONT] = front
-    app[ANSWERING] = answering
-    app[LISTENERS] = OpenWebSockets()
+    app[MIDDLEWARE] = middleware
+    app[RPC_HANDLER] = rpc_handler
+    app[WEBSOCKETS] = OpenWebSockets()
     app[REGISTRY] = registry
-    app.router.add_get("/metrics", _metrics)
-    for path in ("/", _NAMED_PATH):
-        app.router.add_post(path, _answer)
-        app.router.add_get(path, _listen, allow_head=False)
-        app.router.add_options(path, _allow)
+    app.router.add_get("/metrics", _get_metrics)
+    for path in ("/", _JWT_PATH):
+        app.router.add_post(path, _handle_rpc)
+        app.router.add_get(path, _handle_websocket, allow_head=False)
+        app.router.add_options(path, _handle_preflight)
     app.on_response_prepare.append(_set_headers)
-    app.on_shutdown.append(_end_listening)
+    app.on_shutdown.append(_close_websockets)
     return app
 
 
@@ -73,65 +73,67 @@ def authenticate_rpc_caller(request: web.Request) -> Principal:
 
     Raises `Refused` if the caller may not read.
     """
-    front, token = request.app[FRONT], request.match_info.get("token")
+    middleware, token = request.app[MIDDLEWARE], request.match_info.get("token")
     if token is None:
-        return front.gate.admit(request, ETHEREUM) or _nobody()
-    tokens = None if front.credentials is None else front.credentials.tokens
-    principal = _nobody() if tokens is None else tokens.principal(token)
+        return middleware.gate.authorize(request, ETHEREUM) or _raise_unauthenticated()
+    tokens = None if middleware.credentials is None else middleware.credentials.tokens
+    principal = _raise_unauthenticated() if tokens is None else tokens.authenticate(token)
     if not principal.scopes & (ETHEREUM.scopes or frozenset()):
         raise Refused(RejectReason.FORBIDDEN, "This token has no read scope.")
     return principal
 
 
-def _nobody() -> Principal:
+def _raise_unauthenticated() -> Principal:
     raise Refused(RejectReason.UNAUTHENTICATED)
 
 
-async def _metrics(request: web.Request) -> web.Response:
-    front = request.app[FRONT]
+async def _get_metrics(request: web.Request) -> web.Response:
+    middleware = request.app[MIDDLEWARE]
     try:
-        front.gate.admit(request, METRICS)
-    except Refused as refused:
-        return problem_of(refused, front.voice)
+        middleware.gate.authorize(request, METRICS)
+    except Refused as error:
+        return problem_from_refusal(error, middleware.error_style)
     return metrics_response(request, request.app[REGISTRY])
 
 
-async def _answer(request: web.Request) -> web.StreamResponse:
-    voice = request.app[FRONT].voice
-    request_ids.begin(request.headers)
+async def _handle_rpc(request: web.Request) -> web.StreamResponse:
+    error_style = request.app[MIDDLEWARE].error_style
+    request_ids.assign_id(request.headers)
     try:
         principal = authenticate_rpc_caller(request)
-        quotas = request.app[FRONT].quotas
+        quotas = request.app[MIDDLEWARE].quotas
         await quotas.admit_request(principal.name, principal.participant, ETHEREUM.name)
-        body, least = await request.read(), min_height(request)
-        found = await request.app[ANSWERING].answer(viewer_of(principal), body, least)
-    except Refused as refused:
-        return problem_of(refused, voice)
+        body, min_block_height = await request.read(), parse_min_height(request)
+        response_body = await request.app[RPC_HANDLER].handle_message(
+            build_viewer(principal), body, min_block_height
+        )
+    except Refused as error:
+        return problem_from_refusal(error, error_style)
     except web.HTTPRequestEntityTooLarge:
-        sentence = f"The request body exceeds the limit of {bounds.BODY_BYTES_MAX} bytes."
-        return problem(RejectReason.OVERSIZED, sentence, status=413)
+        message = f"The request body exceeds the limit of {bounds.BODY_BYTES_MAX} bytes."
+        return problem(RejectReason.OVERSIZED, message, status=413)
     except (ConnectionError, web.RequestPayloadError):
         return problem(RejectReason.BAD_REQUEST, "The request body is incomplete.")
     except Exception:
         log.exception("a JSON-RPC request failed")
-        return problem(RejectReason.NOT_READY, voice.failed, status=500)
-    return web.Response(body=found, content_type="application/json")
+        return problem(RejectReason.NOT_READY, error_style.failed, status=500)
+    return web.Response(body=response_body, content_type="application/json")
 
 
-async def _listen(request: web.Request) -> web.StreamResponse:
-    voice = request.app[FRONT].voice
-    request_ids.begin(request.headers)
+async def _handle_websocket(request: web.Request) -> web.StreamResponse:
+    error_style = request.app[MIDDLEWARE].error_style
+    request_ids.assign_id(request.headers)
     if request.headers.get(hdrs.UPGRADE, "").lower() != "websocket":
         return problem(RejectReason.BAD_REQUEST, HINT)
     try:
-        return await listen(
+        return await serve_websocket(
             request,
             lambda: authenticate_rpc_caller(request),
-            request.app[ANSWERING],
-            request.app[LISTENERS],
+            request.app[RPC_HANDLER],
+            request.app[WEBSOCKETS],
         )
-    except Refused as refused:
-        return problem_of(refused, voice)
+    except Refused as error:
+        return problem_from_refusal(error, error_style)
     except web.HTTPException:
         return problem(
             RejectReason.BAD_REQUEST,
@@ -139,15 +141,15 @@ async def _listen(request: web.Request) -> web.StreamResponse:
         )
 
 
-async def _allow(_: web.Request) -> web.Response:
+async def _handle_preflight(_: web.Request) -> web.Response:
     """Respond to a CORS preflight request."""
     return web.Response(status=204)
 
 
 async def _set_headers(_: web.Request, response: web.StreamResponse) -> None:
-    set_headers(response)
+    set_common_headers(response)
     response.headers.update(_CORS)
 
 
-async def _end_listening(app: web.Application) -> None:
-    await app[LISTENERS].close()
+async def _close_websockets(app: web.Application) -> None:
+    await app[WEBSOCKETS].close()

@@ -65,16 +65,16 @@ def add_proof_job(connection: Connection, account: bytes, first: int, last: int)
     A failed job is returned with its error and deleted, so the next call retries it. Raises
     `Refused(QUOTA_SPENT)` if too many jobs are pending.
     """
-    known = find_proof_job(connection, account, first, last)
-    if known is not None and (known.is_open or not known.why):
-        return known
-    if known is not None:
-        connection.execute(delete(PROOF_JOBS).where(*_key(known)))
-        return known
-    waiting = select(func.count()).where(
+    existing = find_proof_job(connection, account, first, last)
+    if existing is not None and (existing.is_open or not existing.why):
+        return existing
+    if existing is not None:
+        connection.execute(delete(PROOF_JOBS).where(*_job_conditions(existing)))
+        return existing
+    pending_count_query = select(func.count()).where(
         PROOF_JOBS.c.reached < PROOF_JOBS.c.last, PROOF_JOBS.c.why.is_(None)
     )
-    if (connection.scalar(waiting) or 0) >= OPEN_MAX:
+    if (connection.scalar(pending_count_query) or 0) >= OPEN_MAX:
         raise Refused(
             RejectReason.QUOTA_SPENT,
             f"Proofs for {OPEN_MAX} statements are already being generated. Try again later.",
@@ -90,7 +90,7 @@ def find_proof_job(
 ) -> ProofJob | None:
     """Return the proof job for this account and block range, or None if there is none."""
     row = connection.execute(
-        select(PROOF_JOBS).where(*_key(ProofJob(account, first, last)))
+        select(PROOF_JOBS).where(*_job_conditions(ProofJob(account, first, last)))
     ).one_or_none()
     return None if row is None else _job_from_row(row)
 
@@ -105,25 +105,29 @@ def pending_proof_jobs(connection: Connection) -> list[ProofJob]:
     return [_job_from_row(row) for row in rows]
 
 
-def record_job_progress(connection: Connection, wishes: list[ProofJob], height: int) -> None:
+def record_job_progress(connection: Connection, jobs: list[ProofJob], height: int) -> None:
     """Record the height that the replay has reached for these jobs."""
-    for wish in wishes:
-        reached = min(height, wish.last)
-        connection.execute(update(PROOF_JOBS).where(*_key(wish)).values(reached=reached))
+    for job in jobs:
+        reached_height = min(height, job.last)
+        connection.execute(
+            update(PROOF_JOBS).where(*_job_conditions(job)).values(reached=reached_height)
+        )
 
 
-def fail_proof_jobs(connection: Connection, wishes: list[ProofJob], why: str) -> None:
+def fail_proof_jobs(connection: Connection, jobs: list[ProofJob], message: str) -> None:
     """Mark these jobs as failed, with an error message."""
-    for wish in wishes:
-        connection.execute(update(PROOF_JOBS).where(*_key(wish)).values(why=why[:512]))
+    for job in jobs:
+        connection.execute(
+            update(PROOF_JOBS).where(*_job_conditions(job)).values(why=message[:512])
+        )
 
 
-def _key(wish: ProofJob) -> tuple[ColumnElement[bool], ...]:
+def _job_conditions(job: ProofJob) -> tuple[ColumnElement[bool], ...]:
     columns = PROOF_JOBS.c
     return (
-        columns.account == wish.account,
-        columns.first == wish.first,
-        columns.last == wish.last,
+        columns.account == job.account,
+        columns.first == job.first,
+        columns.last == job.last,
     )
 
 

@@ -16,7 +16,7 @@ from tallystick.services.books.historical_proofs.jobs import pending_proof_jobs
 
 POLL_INTERVAL_S: Final = 3.0
 """Polling interval for pending jobs."""
-AGAIN_S: Final = 60.0
+RETRY_S: Final = 60.0
 """Retry delay after the subprocess fails."""
 
 log = structlog.get_logger("tallystick.books")
@@ -30,16 +30,16 @@ async def run_proof_jobs(source: Path, database: Database) -> None:
         pause_s = POLL_INTERVAL_S
         try:
             if await database.read(pending_proof_jobs):
-                code = await _prove(source)
-                if code:
-                    log.warning("historical proof generation failed", code=code)
-                    pause_s = AGAIN_S
+                exit_code = await _run_prover_process(source)
+                if exit_code:
+                    log.warning("historical proof generation failed", code=exit_code)
+                    pause_s = RETRY_S
         except OperationalError as error:
             log.warning("could not read the pending proof jobs", why=str(error))
         await asyncio.sleep(pause_s)
 
 
-async def _prove(source: Path) -> int:
+async def _run_prover_process(source: Path) -> int:
     process = await asyncio.create_subprocess_exec(
         *tallystick_command("books", "prove", "--config", str(source)),
         stdin=asyncio.subprocess.DEVNULL,

@@ -25,7 +25,7 @@ INTRADAY_MS: Final = 23 * 3_600_000
 for which the gateway and the SDK queue a payment by default are an expiry, not a deadline.
 """
 
-_SUMS: Final = ("payments", "out_minor", "in_minor", "lowest_minor", "timed", "timed_minor")
+_SUM_COLUMNS: Final = ("payments", "out_minor", "in_minor", "lowest_minor", "timed", "timed_minor")
 
 
 Move: TypeAlias = tuple[int, int | None, int | None, int, int, int, bool]
@@ -34,13 +34,13 @@ Move: TypeAlias = tuple[int, int | None, int | None, int, int, int, bool]
 They are: interval, payer's bank, payee's bank, asset (0: none), amount in minor units, reason (0:
 settled), and whether it is a time-specific obligation.
 """
-Key: TypeAlias = tuple[int, int, int, int]
+FlowKey: TypeAlias = tuple[int, int, int, int]
 """Primary key of a `flows` row: (interval, bank, asset, reason)."""
-Sums: TypeAlias = dict[Key, list[int]]
-"""The value columns of each row, in the order of `_SUMS`."""
+FlowSums: TypeAlias = dict[FlowKey, list[int]]
+"""The value columns of each row, in the order of `_SUM_COLUMNS`."""
 
 
-Net: TypeAlias = dict[tuple[int, int, int], int]
+NetChanges: TypeAlias = dict[tuple[int, int, int], int]
 """Maps (interval, bank, asset) to the amount received minus the amount sent."""
 
 
@@ -53,7 +53,7 @@ class NettingPass(NamedTuple):
 
 def add_flows(
     connection: Connection, tables: Tables, moves: Sequence[Move | NettingPass], shard: Shard = None
-) -> Net:
+) -> NetChanges:
     """Add payment outcomes to each bank's sent and received totals per 15-minute interval. Return
     the net balance changes that the settled payments caused.
 
@@ -62,78 +62,82 @@ def add_flows(
     if not moves:
         return {}
     flows = tables.flows
-    known = _read(connection, tables, {move[0] for move in moves})
-    sums: Sums = defaultdict(lambda: [0] * len(_SUMS), {key: [*row] for key, row in known.items()})
+    stored_sums = _read_flows(connection, tables, {move[0] for move in moves})
+    sums: FlowSums = defaultdict(
+        lambda: [0] * len(_SUM_COLUMNS), {key: [*row] for key, row in stored_sums.items()}
+    )
     for move in moves:
         if isinstance(move, NettingPass):
-            _add_pass(sums, move)
+            _add_netting_pass(sums, move)
         else:
-            _add(sums, move)
+            _add_move(sums, move)
     if shard is not None:
         sums = {key: row for key, row in sums.items() if key[1] in shard}
-    keys = ("quarter", "bank", "asset", "reason")
-    changed = [
-        dict(zip((f"its_{name}" for name in keys), key, strict=True))
-        | dict(zip(_SUMS, row, strict=True))
+    key_columns = ("quarter", "bank", "asset", "reason")
+    updated_rows = [
+        dict(zip((f"its_{name}" for name in key_columns), key, strict=True))
+        | dict(zip(_SUM_COLUMNS, row, strict=True))
         for key, row in sums.items()
-        if key in known and row != known[key]
+        if key in stored_sums and row != stored_sums[key]
     ]
-    new = [
-        dict(zip((*keys, *_SUMS), (*key, *row), strict=True))
+    new_rows = [
+        dict(zip((*key_columns, *_SUM_COLUMNS), (*key, *row), strict=True))
         for key, row in sums.items()
-        if key not in known
+        if key not in stored_sums
     ]
-    if changed:
-        here = and_(*(flows.c[name] == bindparam(f"its_{name}") for name in keys))
-        values: dict[str, Any] = {name: bindparam(name) for name in _SUMS}
-        connection.execute(update(flows).where(here).values(values), changed)
-    if new:
-        connection.execute(insert(flows), new)
+    if updated_rows:
+        condition = and_(*(flows.c[name] == bindparam(f"its_{name}") for name in key_columns))
+        values: dict[str, Any] = {name: bindparam(name) for name in _SUM_COLUMNS}
+        connection.execute(update(flows).where(condition).values(values), updated_rows)
+    if new_rows:
+        connection.execute(insert(flows), new_rows)
     return {
-        key[:3]: row[2] - row[1] - _net(known.get(key))
+        key[:3]: row[2] - row[1] - _net_amount(stored_sums.get(key))
         for key, row in sums.items()
         if key[3] == SETTLED
     }
 
 
-def _net(row: list[int] | None) -> int:
+def _net_amount(row: list[int] | None) -> int:
     return 0 if row is None else row[2] - row[1]
 
 
-def _read(connection: Connection, tables: Tables, quarters: Iterable[int]) -> Sums:
+def _read_flows(connection: Connection, tables: Tables, quarters: Iterable[int]) -> FlowSums:
     flows = tables.flows
     rows: Iterable[Any] = connection.execute(
         select(flows).where(flows.c.quarter.in_(sorted(quarters)))
     )
     return {
-        (row.quarter, row.bank, row.asset, row.reason): [getattr(row, name) for name in _SUMS]
+        (row.quarter, row.bank, row.asset, row.reason): [
+            getattr(row, name) for name in _SUM_COLUMNS
+        ]
         for row in rows
     }
 
 
-def _add_pass(sums: Sums, netted: NettingPass) -> None:
-    keys = {(netted.quarter, move[1] or 0, move[3], SETTLED) for move in netted.moves}
-    lowest = {key: sums[key][3] for key in keys}
-    for move in netted.moves:
-        _add(sums, move)
-    for key, before in lowest.items():
-        sums[key][3] = min(before, _net(sums[key]))
+def _add_netting_pass(sums: FlowSums, netting_pass: NettingPass) -> None:
+    keys = {(netting_pass.quarter, move[1] or 0, move[3], SETTLED) for move in netting_pass.moves}
+    lowest_before = {key: sums[key][3] for key in keys}
+    for move in netting_pass.moves:
+        _add_move(sums, move)
+    for key, previous_low in lowest_before.items():
+        sums[key][3] = min(previous_low, _net_amount(sums[key]))
 
 
-def _add(sums: Sums, move: Move) -> None:
-    quarter, payer_bank, payee_bank, asset, minor, reason, timed = move
-    paid = sums[quarter, NO_BANK if payer_bank is None else payer_bank, asset, reason]
-    paid[0] += 1
-    paid[1] += minor
-    if timed:
-        paid[4] += 1
-        paid[5] += minor
+def _add_move(sums: FlowSums, move: Move) -> None:
+    quarter, payer_bank, payee_bank, asset, amount_minor, reason, has_deadline = move
+    payer_sums = sums[quarter, NO_BANK if payer_bank is None else payer_bank, asset, reason]
+    payer_sums[0] += 1
+    payer_sums[1] += amount_minor
+    if has_deadline:
+        payer_sums[4] += 1
+        payer_sums[5] += amount_minor
     if reason:
         return
-    received = sums[quarter, NO_BANK if payee_bank is None else payee_bank, asset, SETTLED]
-    received[2] += minor
+    payee_sums = sums[quarter, NO_BANK if payee_bank is None else payee_bank, asset, SETTLED]
+    payee_sums[2] += amount_minor
     # Update the low point after both sides, because a payment within one bank uses no liquidity.
-    paid[3] = min(paid[3], paid[2] - paid[1])
+    payer_sums[3] = min(payer_sums[3], payer_sums[2] - payer_sums[1])
 
 
 def has_intraday_deadline(settle_by_ms: int, due_ms: int) -> bool:

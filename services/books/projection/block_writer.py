@@ -15,15 +15,15 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.network.wire.bounds import LEGS_MAX
 from tallystick.network.wire.errors import OperationalError
-from tallystick.network.wire.money import decimals_of
+from tallystick.network.wire.money import asset_decimals
 from tallystick.services.books.certified_block import Block
-from tallystick.services.books.projection.address_index import assign_addresses, change_keys
+from tallystick.services.books.projection.address_index import assign_addresses, replace_spenders
 from tallystick.services.books.projection.bank_flows import add_flows
 from tallystick.services.books.projection.bank_holdings import add_holdings
 from tallystick.services.books.projection.bulk_insert import insert_rows
 from tallystick.services.books.projection.calendars import write_calendars
 from tallystick.services.books.projection.controls import write_controls
-from tallystick.services.books.projection.pending import write_pending
+from tallystick.services.books.projection.pending import write_pending_rows
 from tallystick.services.books.projection.queues import write_queues
 from tallystick.services.books.projection.row_batch import RowBatch
 from tallystick.services.books.projection.row_builder import build_row_batch
@@ -31,9 +31,19 @@ from tallystick.services.books.projection.shard_selection import (
     drop_foreign_rows,
     select_transactions,
 )
-from tallystick.services.books.projection.table_generations import NEWER, OLDER, generation_state
+from tallystick.services.books.projection.table_generations import (
+    NEWER_FORMAT_MESSAGE,
+    OLDER_FORMAT_MESSAGE,
+    read_generation_state,
+)
 from tallystick.services.books.projection.writer_cache import WriterCache
-from tallystick.services.books.tables import CHUNK_ENTRIES, FORMAT, GENERATIONS, Tables, tables_of
+from tallystick.services.books.tables import (
+    CHUNK_ENTRIES,
+    FORMAT,
+    GENERATIONS,
+    Tables,
+    define_generation_tables,
+)
 
 
 class ConcurrentWriter(OperationalError):
@@ -56,9 +66,9 @@ class BlockWriter:
     balances between calls, and discards the cache if it no longer matches the database.
     """
 
-    def __init__(self, number: int | None = None) -> None:
-        self._number = number
-        self._carried: WriterCache | None = None
+    def __init__(self, generation: int | None = None) -> None:
+        self._generation = generation
+        self._cache: WriterCache | None = None
 
     def write(self, connection: Connection, blocks: Sequence[Block]) -> Sequence[Block]:
         """Write consecutive blocks and return them, in a shard with `kept` set.
@@ -67,33 +77,35 @@ class BlockWriter:
         """
         if not blocks:
             return blocks
-        found = generation_state(connection, self._number)
-        if found is None:
+        state = read_generation_state(connection, self._generation)
+        if state is None:
             raise OperationalError("the books database has no tables yet")
-        if found.format != FORMAT:
-            raise OperationalError(NEWER if found.format > FORMAT else OLDER)
-        first, last = blocks[0].header, blocks[-1]
-        if first.height != found.height + 1 or first.parent_link != found.link:
-            raise ConcurrentWriter(found.height)
-        carried = self._carried
-        self._carried = None  # so that a failed write leaves no stale cache
-        if carried is None or (carried.tables.generation, carried.link) != (
-            found.number,
-            found.link,
+        if state.format != FORMAT:
+            raise OperationalError(
+                NEWER_FORMAT_MESSAGE if state.format > FORMAT else OLDER_FORMAT_MESSAGE
+            )
+        first_header, last_block = blocks[0].header, blocks[-1]
+        if first_header.height != state.height + 1 or first_header.parent_link != state.link:
+            raise ConcurrentWriter(state.height)
+        cache = self._cache
+        self._cache = None  # so that a failed write leaves no stale cache
+        if cache is None or (cache.tables.generation, cache.link) != (
+            state.number,
+            state.link,
         ):
-            carried = WriterCache(tables_of(found.number))
-            carried.begin(connection)
+            cache = WriterCache(define_generation_tables(state.number))
+            cache.begin(connection)
         with _gc_disabled():
-            if carried.shard is not None:
-                blocks = select_transactions(connection, carried, carried.shard, blocks)
-            _write(connection, carried, blocks)
+            if cache.shard is not None:
+                blocks = select_transactions(connection, cache, cache.shard, blocks)
+            _write_blocks(connection, cache, blocks)
         connection.execute(
             update(GENERATIONS)
-            .where(GENERATIONS.c.number == found.number)
-            .values(height=last.header.height, link=last.link)
+            .where(GENERATIONS.c.number == state.number)
+            .values(height=last_block.header.height, link=last_block.link)
         )
-        carried.link = last.link
-        self._carried = carried
+        cache.link = last_block.link
+        self._cache = cache
         return blocks
 
 
@@ -102,48 +114,48 @@ def _gc_disabled() -> Iterator[None]:
     """Disable garbage collection temporarily. Rows have no cycles, and collection would take 10% of
     the time.
     """
-    collecting = gc.isenabled()
+    was_enabled = gc.isenabled()
     gc.disable()
     try:
         yield
     finally:
-        if collecting:
+        if was_enabled:
             gc.enable()
 
 
-def _write(connection: Connection, carried: WriterCache, blocks: Sequence[Block]) -> None:
-    tables, sheet = carried.tables, build_row_batch(connection, carried, blocks)
-    if carried.shard is not None:
-        drop_foreign_rows(sheet, carried, carried.shard)
-    insert_rows(connection, tables.blocks, sheet.blocks)
-    _write_accounts(connection, tables, sheet)
-    insert_rows(connection, tables.assets, sheet.assets)
-    insert_rows(connection, tables.changes, sheet.changes)
-    _write_changes(connection, tables, sheet)
-    insert_rows(connection, tables.payments, sheet.payments)
-    insert_rows(connection, tables.entries, sheet.entries)
-    write_pending(connection, tables, sheet.pending)
-    write_controls(connection, tables, sheet.controls)
-    insert_rows(connection, tables.controls.attestations, sheet.attestations)
-    write_calendars(connection, tables.queues, sheet.calendars)
+def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[Block]) -> None:
+    tables, batch = cache.tables, build_row_batch(connection, cache, blocks)
+    if cache.shard is not None:
+        drop_foreign_rows(batch, cache, cache.shard)
+    insert_rows(connection, tables.blocks, batch.blocks)
+    _write_accounts(connection, tables, batch)
+    insert_rows(connection, tables.assets, batch.assets)
+    insert_rows(connection, tables.changes, batch.changes)
+    _write_tiers_and_assets(connection, tables, batch)
+    insert_rows(connection, tables.payments, batch.payments)
+    insert_rows(connection, tables.entries, batch.entries)
+    write_pending_rows(connection, tables, batch.pending)
+    write_controls(connection, tables, batch.controls)
+    insert_rows(connection, tables.controls.attestations, batch.attestations)
+    write_calendars(connection, tables.queues, batch.calendars)
     heights = range(blocks[0].header.height, blocks[-1].header.height + 1)
-    write_queues(connection, tables, sheet.queues, heights)
+    write_queues(connection, tables, batch.queues, heights)
     insert_rows(
         connection,
         tables.stretches,
-        [_stretch(connection, tables, *ends) for ends in sheet.stretches],
+        [_build_chunk_summary(connection, tables, *chunk_end) for chunk_end in batch.chunk_ends],
     )
-    net = add_flows(connection, tables, sheet.moves, carried.shard)
-    for key, issued_minor in sheet.issued.items():
+    net = add_flows(connection, tables, batch.moves, cache.shard)
+    for key, issued_minor in batch.issued.items():
         net[key] = net.get(key, 0) + issued_minor
-    add_holdings(connection, tables, carried.holdings, net)
+    add_holdings(connection, tables, cache.holdings, net)
 
 
-def _write_accounts(connection: Connection, tables: Tables, sheet: RowBatch) -> None:
-    addresses = assign_addresses(connection, tables, sheet.addresses) if sheet.addresses else {}
-    new = [(*row, addresses.get(account)) for account, row in sheet.accounts.items()]
-    insert_rows(connection, tables.accounts, new)
-    for account, (number, _, participant, serial, tier, opened) in sheet.opened.items():
+def _write_accounts(connection: Connection, tables: Tables, batch: RowBatch) -> None:
+    addresses = assign_addresses(connection, tables, batch.addresses) if batch.addresses else {}
+    new_rows = [(*row, addresses.get(account)) for account, row in batch.accounts.items()]
+    insert_rows(connection, tables.accounts, new_rows)
+    for account, (number, _, participant, serial, tier, opened) in batch.opened.items():
         connection.execute(
             update(tables.accounts)
             .where(tables.accounts.c.number == number)
@@ -155,29 +167,29 @@ def _write_accounts(connection: Connection, tables: Tables, sheet: RowBatch) -> 
                 address=addresses[account],
             )
         )
-    change_keys(connection, tables, sheet.spenders)
+    replace_spenders(connection, tables, batch.spenders)
 
 
-def _write_changes(connection: Connection, tables: Tables, sheet: RowBatch) -> None:
+def _write_tiers_and_assets(connection: Connection, tables: Tables, batch: RowBatch) -> None:
     """Write the changes to accounts' limit tiers, and the decimal places and issuer of each new
     asset.
 
     An asset's row may predate the asset, if an earlier transaction mentioned its code.
     """
     accounts, assets = tables.accounts, tables.assets
-    for position, account, tier in sheet.tiers:
-        named = accounts.c.account == account
-        number, before = connection.execute(
-            select(accounts.c.number, accounts.c.tier).where(named)
+    for position, account, tier in batch.tiers:
+        condition = accounts.c.account == account
+        number, previous_tier = connection.execute(
+            select(accounts.c.number, accounts.c.tier).where(condition)
         ).one()
-        insert_rows(connection, tables.tiers, [(number, position, before)])
-        connection.execute(update(accounts).where(named).values(tier=tier))
-    for code, asset in sheet.founded.items():
-        known = {"exponent": decimals_of(code), "issuer": asset.issuer}
-        connection.execute(update(assets).where(assets.c.code == code).values(known))
+        insert_rows(connection, tables.tiers, [(number, position, previous_tier)])
+        connection.execute(update(accounts).where(condition).values(tier=tier))
+    for code, asset in batch.new_assets.items():
+        values = {"exponent": asset_decimals(code), "issuer": asset.issuer}
+        connection.execute(update(assets).where(assets.c.code == code).values(values))
 
 
-def _stretch(
+def _build_chunk_summary(
     connection: Connection, tables: Tables, account: int, asset: int, position: int, number: int
 ) -> tuple[int, ...]:
     """Return a summary row with the lowest balance in a fixed-size chunk of an account's history.
@@ -186,7 +198,7 @@ def _stretch(
     entry `number`, and any further legs at its `position`.
     """
     entries = tables.entries
-    last = (
+    recent_entries = (
         select(entries.c.balance_minor, entries.c.position, entries.c.number)
         .where(
             entries.c.account == account, entries.c.asset == asset, entries.c.position <= position
@@ -195,9 +207,11 @@ def _stretch(
         .limit(CHUNK_ENTRIES + LEGS_MAX)
         .subquery()
     )
-    chunk = select(last.c.balance_minor, last.c.position).where(
-        last.c.number > number - CHUNK_ENTRIES
+    chunk = select(recent_entries.c.balance_minor, recent_entries.c.position).where(
+        recent_entries.c.number > number - CHUNK_ENTRIES
     )
-    lowest = chunk.order_by(last.c.balance_minor, last.c.position).limit(1)
-    lowest_minor, lowest_at = connection.execute(lowest).one()
-    return account, asset, position, lowest_minor, lowest_at
+    lowest_query = chunk.order_by(recent_entries.c.balance_minor, recent_entries.c.position).limit(
+        1
+    )
+    lowest_minor, lowest_position = connection.execute(lowest_query).one()
+    return account, asset, position, lowest_minor, lowest_position

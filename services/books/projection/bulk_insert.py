@@ -23,7 +23,7 @@ def insert_rows(connection: Connection, table: Table, rows: Rows) -> None:
     if not rows:
         return
     if connection.dialect.name == "sqlite":
-        _insert_many(connection, table, rows)
+        _insert_sqlite_rows(connection, table, rows)
         return
     pooled = connection.connection.dbapi_connection
     pooled.run_async(  # type: ignore[union-attr]  # SQLAlchemy's way to the driver itself
@@ -31,25 +31,29 @@ def insert_rows(connection: Connection, table: Table, rows: Rows) -> None:
     )
 
 
-def _insert_many(connection: Connection, table: Table, rows: Rows) -> None:
-    whole = len(rows) - len(rows) % ROWS_PER_STATEMENT
-    if whole:
-        parts = [
-            tuple(chain.from_iterable(rows[at : at + ROWS_PER_STATEMENT]))
-            for at in range(0, whole, ROWS_PER_STATEMENT)
+def _insert_sqlite_rows(connection: Connection, table: Table, rows: Rows) -> None:
+    batched_count = len(rows) - len(rows) % ROWS_PER_STATEMENT
+    if batched_count:
+        batches = [
+            tuple(chain.from_iterable(rows[start : start + ROWS_PER_STATEMENT]))
+            for start in range(0, batched_count, ROWS_PER_STATEMENT)
         ]
-        connection.exec_driver_sql(_statement(table, connection.dialect, ROWS_PER_STATEMENT), parts)
-    if whole < len(rows):
-        connection.exec_driver_sql(_statement(table, connection.dialect, 1), rows[whole:])
+        connection.exec_driver_sql(
+            _build_insert_statement(table, connection.dialect, ROWS_PER_STATEMENT), batches
+        )
+    if batched_count < len(rows):
+        connection.exec_driver_sql(
+            _build_insert_statement(table, connection.dialect, 1), rows[batched_count:]
+        )
 
 
 @lru_cache(maxsize=64)
-def _statement(table: Table, dialect: Any, rows: int) -> str:
-    """Return an INSERT statement for `rows` rows.
+def _build_insert_statement(table: Table, dialect: Any, row_count: int) -> str:
+    """Return an INSERT statement for `row_count` rows.
 
     It uses OR FAIL, because SQLite would otherwise copy every changed page to allow a statement
     rollback.
     """
-    one = str(insert(table).prefix_with("OR FAIL").compile(dialect=dialect))
-    values = one[one.index("VALUES") + len("VALUES") :]
-    return ",".join([one, *[values] * (rows - 1)])
+    single_row_sql = str(insert(table).prefix_with("OR FAIL").compile(dialect=dialect))
+    values = single_row_sql[single_row_sql.index("VALUES") + len("VALUES") :]
+    return ",".join([single_row_sql, *[values] * (row_count - 1)])

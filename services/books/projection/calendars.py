@@ -11,17 +11,17 @@ from tallystick.network.proofs.business_calendar import (
     CALENDAR_RECORD,
     NO_CALENDAR,
     CalendarRecord,
-    with_days,
-    with_extension,
+    apply_calendar_days,
+    apply_day_extension,
 )
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions.queues import (
     ExtendDay,
     SetCalendar,
-    date_number,
-    date_of,
+    date_from_number,
+    date_to_number,
 )
-from tallystick.services.books.cursor import place_at
+from tallystick.services.books.cursor import decode_position
 from tallystick.services.books.projection.bulk_insert import insert_rows
 from tallystick.services.books.queue_tables import QueueTables
 
@@ -34,7 +34,7 @@ class CalendarChange(NamedTuple):
     transaction: SetCalendar | ExtendDay
 
 
-def stored_calendar(
+def load_calendar(
     connection: Connection, tables: QueueTables, asset: str, position: int
 ) -> CalendarRecord:
     """Return an asset's calendar as the ledger had it after `position`, or `NO_CALENDAR`."""
@@ -45,7 +45,7 @@ def stored_calendar(
         .order_by(versions.position.desc())
         .limit(1)
     )
-    return NO_CALENDAR if record is None else CALENDAR_RECORD.decode_own(record)
+    return NO_CALENDAR if record is None else CALENDAR_RECORD.decode_trusted(record)
 
 
 def write_calendars(
@@ -53,14 +53,14 @@ def write_calendars(
 ) -> None:
     """Apply calendar changes, which must be in ledger order."""
     for position, time_ms, change in changes:
-        before = stored_calendar(connection, tables, change.asset, position)
+        before = load_calendar(connection, tables, change.asset, position)
         if isinstance(change, SetCalendar):
-            changed = with_days(before, change.days, time_ms)
+            changed = apply_calendar_days(before, change.days, time_ms)
         else:
-            changed = with_extension(before, change, time_ms)
+            changed = apply_day_extension(before, change, time_ms)
         after = replace(
-            present(changed, "a settled change conflicts with the indexed calendar"),
-            height=place_at(position).height,
+            require_present(changed, "a settled change conflicts with the indexed calendar"),
+            height=decode_position(position).height,
             account=change.account,
             id=change.id,
         )
@@ -76,16 +76,16 @@ def _replace_days(
 
     A change never applies retroactively, so that a statement whose period has ended stays the same.
     """
-    unclosed = table.c.asset == asset, table.c.until_ms > time_ms
-    current = select(table.c.from_ms).where(*unclosed, table.c.from_ms <= time_ms)
-    current_ms = connection.scalar(current)
-    connection.execute(delete(table).where(*unclosed))
+    open_conditions = table.c.asset == asset, table.c.until_ms > time_ms
+    current_query = select(table.c.from_ms).where(*open_conditions, table.c.from_ms <= time_ms)
+    current_ms = connection.scalar(current_query)
+    connection.execute(delete(table).where(*open_conditions))
     from_ms = max(calendar.from_ms, time_ms) if current_ms is None else current_ms
     rows: list[tuple[object, ...]] = []
     for day in calendar.days[calendar.closed_by(time_ms) :]:
         rows.append((asset, from_ms, *astuple(day)))
         from_ms = day.close_ms
     if not rows and from_ms < time_ms:
-        following = date_number(date_of(calendar.days[-1].date) + timedelta(days=1))
-        rows.append((asset, from_ms, following, None, None, None, time_ms))
+        next_date = date_to_number(date_from_number(calendar.days[-1].date) + timedelta(days=1))
+        rows.append((asset, from_ms, next_date, None, None, None, time_ms))
     insert_rows(connection, table, rows)

@@ -12,18 +12,18 @@ import msgspec
 from sqlalchemy import ColumnElement, Connection, func, insert, or_, select, update
 
 from tallystick.contracts.aml.control_state import ControlState
-from tallystick.contracts.aml.measures import MEASURES, Source, row_rule
+from tallystick.contracts.aml.measures import MEASURES, Source, decode_rule_number
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import MISSING
 from tallystick.contracts.aml.restriction_changes import (
     RestrictionChange,
-    after_restrict,
-    after_screening_hit,
-    after_seizure,
     covers_seizure,
+    plan_restriction_changes,
+    plan_screening_block,
+    plan_seizure_deduction,
 )
 from tallystick.contracts.aml.rule_outcome import REJECT
-from tallystick.contracts.attestations import assessment_in
+from tallystick.contracts.attestations import decode_assessment
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.network.proofs.control_records import Restriction
@@ -38,12 +38,12 @@ from tallystick.network.wire.transactions import (
     Seize,
     Transaction,
 )
-from tallystick.network.wire.transactions.codec import kind_of
+from tallystick.network.wire.transactions.codec import kind_number
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitRow
 from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.services.books.projection.bulk_insert import insert_rows
 from tallystick.services.books.projection.decoded_transactions import RawFinding
-from tallystick.services.books.tables import Tables, id_ends
+from tallystick.services.books.tables import Tables, id_suffixes
 
 decode_rows: Final = msgspec.msgpack.Decoder(tuple[LimitRow, ...]).decode
 """Decodes the columns `limit_rows` and `rows_before`."""
@@ -69,39 +69,52 @@ class ControlEvent(NamedTuple):
     hits: tuple[ScreeningHit, ...] = ()
 
 
-def screening_sources(findings: Iterable[RawFinding]) -> frozenset[int]:
+def find_screening_sources(findings: Iterable[RawFinding]) -> frozenset[int]:
     """Return the `Source` of each finding that blocks the payment's amount."""
-    rejecting = (f for f in findings if f.outcome == REJECT and f.observed_minor != MISSING)
-    rules = filter(None, (row_rule(each.rule) for each in rejecting))
+    rejections = (
+        finding
+        for finding in findings
+        if finding.outcome == REJECT and finding.observed_minor != MISSING
+    )
+    rules = filter(None, (decode_rule_number(finding.rule) for finding in rejections))
     return frozenset(rule.source for rule in rules if rule.measure.blocks_amount)
 
 
-def attestation_rows(at: int, attest: Attest) -> list[tuple[object, ...]]:
+def build_attestation_rows(position: int, attest: Attest) -> list[tuple[object, ...]]:
     """Return the row of a settled attestation, or no row if no limit row can read it."""
-    said = assessment_in(attest.subject, attest.value)
-    if said == NOT_ASSESSED:
+    assessment = decode_assessment(attest.subject, attest.value)
+    if assessment == NOT_ASSESSED:
         return []
-    score = None if said.score is None else min(said.score, SCORE_MAX)
-    return [(at, *id_ends([attest.id]), attest.account, attest.valid_until_ms, score, *said[1:])]
+    score = None if assessment.score is None else min(assessment.score, SCORE_MAX)
+    return [
+        (
+            position,
+            *id_suffixes([attest.id]),
+            attest.account,
+            attest.valid_until_ms,
+            score,
+            *assessment[1:],
+        )
+    ]
 
 
-def binding_orders_position(connection: Connection, tables: Tables) -> int | None:
+def find_binding_orders_position(connection: Connection, tables: Tables) -> int | None:
     """Return the position after which `Level.binding_orders` applies, if it has been reached."""
     upgrades = tables.controls.upgrades.c
     levels = [level.number for level in LEVELS.values() if level.binding_orders]
-    first = select(func.min(upgrades.position)).where(upgrades.level.in_(levels))
-    position: int | None = connection.scalar(first)
+    query = select(func.min(upgrades.position)).where(upgrades.level.in_(levels))
+    position: int | None = connection.scalar(query)
     return position
 
 
 def write_controls(connection: Connection, tables: Tables, events: Sequence[ControlEvent]) -> None:
     """Apply the events of one batch. Its accounts and tier changes must already be written."""
-    for at, transaction, hits in events:
-        writer = _ControlWriter(connection, tables, at, transaction.account)
+    for position, transaction, hits in events:
+        writer = _ControlWriter(connection, tables, position, transaction.account)
         if isinstance(transaction, ChangePolicy):
-            writer.change_policy(transaction)
+            writer.apply_policy_change(transaction)
         elif isinstance(transaction, RaiseLevel):
-            insert_rows(connection, tables.controls.upgrades, [(at, transaction.level)])
+            insert_rows(connection, tables.controls.upgrades, [(position, transaction.level)])
         elif isinstance(transaction, LinkCustomer):
             writer.link(transaction)
         elif isinstance(transaction, Restrict | Seize):
@@ -113,63 +126,96 @@ def write_controls(connection: Connection, tables: Tables, events: Sequence[Cont
 class _ControlWriter:
     """Writes the changes of the transaction that `sender` sent at position `at`."""
 
-    def __init__(self, connection: Connection, tables: Tables, at: int, sender: bytes) -> None:
-        self._connection, self._tables, self._at, self._sender = connection, tables, at, sender
+    def __init__(
+        self, connection: Connection, tables: Tables, position: int, sender: bytes
+    ) -> None:
+        self._connection, self._tables, self._position, self._sender = (
+            connection,
+            tables,
+            position,
+            sender,
+        )
         self._controls = tables.controls
 
-    def change_policy(self, change: ChangePolicy) -> None:
-        bank = self._bank_of(self._sender) if change.for_bank else None
+    def apply_policy_change(self, change: ChangePolicy) -> None:
+        bank = self._lookup_bank(self._sender) if change.for_bank else None
         table, columns = self._controls.limit_sets, self._controls.limit_sets.c
-        for step, each in enumerate(change.limit_sets):
-            account = None if each.holder == NO_ACCOUNT else each.holder
-            same = columns.bank == bank, columns.account == account, columns.asset == each.asset
-            current = update(table).where(*same, columns.tier == each.tier, columns.ended.is_(None))
-            before = self._connection.scalar(
-                current.values(ended=self._at).returning(columns.limit_rows)
+        for step, limit_set in enumerate(change.limit_sets):
+            account = None if limit_set.holder == NO_ACCOUNT else limit_set.holder
+            same_owner = (
+                columns.bank == bank,
+                columns.account == account,
+                columns.asset == limit_set.asset,
             )
-            rows = msgspec.msgpack.encode(each.rows), before or NO_ROWS
-            row = self._at, step, bank, account, each.asset, each.tier, *rows, self._sender, None
+            close_current = update(table).where(
+                *same_owner, columns.tier == limit_set.tier, columns.ended.is_(None)
+            )
+            previous_rows = self._connection.scalar(
+                close_current.values(ended=self._position).returning(columns.limit_rows)
+            )
+            rows = msgspec.msgpack.encode(limit_set.rows), previous_rows or NO_ROWS
+            row = (
+                self._position,
+                step,
+                bank,
+                account,
+                limit_set.asset,
+                limit_set.tier,
+                *rows,
+                self._sender,
+                None,
+            )
             insert_rows(self._connection, table, [row])
         roles = [
-            (bank, self._at, each.role, None if each.holder == NO_ACCOUNT else each.holder)
-            for each in change.roles
+            (bank, self._position, role.role, None if role.holder == NO_ACCOUNT else role.holder)
+            for role in change.roles
             if change.for_bank
         ]
         insert_rows(self._connection, self._controls.bank_roles, roles)
 
     def link(self, link: LinkCustomer) -> None:
-        table, bank = self._controls.customers, self._bank_of(self._sender)
-        linked = select(table.c.account).where(table.c.account.in_(link.holders))
-        joining = set(link.holders).difference(self._connection.scalars(linked))
-        rows = [(account, bank, link.customer, self._at) for account in sorted(joining)]
+        table, bank = self._controls.customers, self._lookup_bank(self._sender)
+        linked_query = select(table.c.account).where(table.c.account.in_(link.holders))
+        new_accounts = set(link.holders).difference(self._connection.scalars(linked_query))
+        rows = [(account, bank, link.customer, self._position) for account in sorted(new_accounts)]
         insert_rows(self._connection, table, rows)
 
     def restrict(self, change: Restrict | Seize) -> None:
-        bank, subject = self._bank_of(change.holder), bytes(change.holder)
+        bank, subject = self._lookup_bank(change.holder), bytes(change.holder)
         if isinstance(change, Restrict) and change.whole_customer:
             links = self._controls.customers.c
-            linked = select(links.customer).where(links.account == change.holder)
-            subject = self._connection.execute(linked).scalar_one()
-        state = self._state(bank, subject)
+            customer_query = select(links.customer).where(links.account == change.holder)
+            subject = self._connection.execute(customer_query).scalar_one()
+        state = self._load_restrictions(bank, subject)
         if isinstance(change, Restrict):
-            height = self._at >> INDEX_BITS
-            updates = after_restrict(state, change, height, per_asset=self._is_per_asset())
+            height = self._position >> INDEX_BITS
+            updates = plan_restriction_changes(
+                state, change, height, per_asset=self._supports_per_asset_blocks()
+            )
         else:
-            reduction = after_seizure(state, change) if covers_seizure(state, change) else None
+            reduction = (
+                plan_seizure_deduction(state, change) if covers_seizure(state, change) else None
+            )
             updates = [] if reduction is None else [reduction]
         for step, entry in enumerate(updates):
-            self._put((bank, subject), state, entry, kind_of(change), step)
+            self._write_restriction_version(
+                (bank, subject), state, entry, kind_number(change), step
+            )
 
     def block(self, hits: Sequence[ScreeningHit]) -> None:
-        bank = self._bank_of(self._sender)
-        state = self._state(bank, self._sender)
-        is_pooled, per_asset = self._is_banks_own(bank), self._is_per_asset()
+        bank = self._lookup_bank(self._sender)
+        state = self._load_restrictions(bank, self._sender)
+        is_pooled, per_asset = self._is_bank_owned_account(bank), self._supports_per_asset_blocks()
         for step, hit in enumerate(hits):
-            if len(hits) > 1 and not self._is_screened(bank, hit):
+            if len(hits) > 1 and not self._is_hit_caused_by_asset(bank, hit):
                 continue
-            blocked_minor = sum(r.amount_minor for r in state.restrictions if r.asset == hit.asset)
-            free_minor, height = hit.balance_minor - blocked_minor, self._at >> INDEX_BITS
-            change = after_screening_hit(
+            blocked_minor = sum(
+                restriction.amount_minor
+                for restriction in state.restrictions
+                if restriction.asset == hit.asset
+            )
+            free_minor, height = hit.balance_minor - blocked_minor, self._position >> INDEX_BITS
+            change = plan_screening_block(
                 state,
                 hit.asset,
                 hit.attempt,
@@ -179,51 +225,61 @@ class _ControlWriter:
                 per_asset=per_asset,
             )
             if change is not None:
-                self._put((bank, self._sender), state, change, hit.kind, step)
+                self._write_restriction_version((bank, self._sender), state, change, hit.kind, step)
 
-    def _is_per_asset(self) -> bool:
+    def _supports_per_asset_blocks(self) -> bool:
         """Return whether a reference can block several assets at this position."""
-        return binding_orders_position(self._connection, self._tables) is not None
+        return find_binding_orders_position(self._connection, self._tables) is not None
 
-    def _is_screened(self, bank: int, hit: ScreeningHit) -> bool:
+    def _is_hit_caused_by_asset(self, bank: int, hit: ScreeningHit) -> bool:
         """Return whether a row for this asset caused the hit. Findings do not name their asset."""
         accounts, tiers = self._tables.accounts.c, self._tables.tiers.c
         number, tier = self._connection.execute(
             select(accounts.number, accounts.tier).where(accounts.account == self._sender)
         ).one()
-        later = select(tiers.before).where(tiers.account == number, tiers.position > self._at)
-        before = self._connection.scalar(later.order_by(tiers.position).limit(1))
-        sets = self._controls.limit_sets.c
-        of_tier = sets.account.is_(None) & (sets.tier == (tier if before is None else before))
-        owners: dict[int, ColumnElement[bool]] = {
-            Source.NETWORK: of_tier & sets.bank.is_(None),
-            Source.BANK: of_tier & (sets.bank == bank),
-            Source.ACCOUNT: sets.account == self._sender,
+        later_changes = select(tiers.before).where(
+            tiers.account == number, tiers.position > self._position
+        )
+        tier_at_position = self._connection.scalar(later_changes.order_by(tiers.position).limit(1))
+        limit_sets = self._controls.limit_sets.c
+        matches_tier = limit_sets.account.is_(None) & (
+            limit_sets.tier == (tier if tier_at_position is None else tier_at_position)
+        )
+        owner_filters: dict[int, ColumnElement[bool]] = {
+            Source.NETWORK: matches_tier & limit_sets.bank.is_(None),
+            Source.BANK: matches_tier & (limit_sets.bank == bank),
+            Source.ACCOUNT: limit_sets.account == self._sender,
         }
-        found = self._connection.scalars(
-            select(sets.limit_rows).where(
-                or_(*(owners[each] for each in sorted(hit.sources))),
-                sets.asset == hit.asset,
-                sets.ended.is_(None),
+        encoded_sets = self._connection.scalars(
+            select(limit_sets.limit_rows).where(
+                or_(*(owner_filters[source] for source in sorted(hit.sources))),
+                limit_sets.asset == hit.asset,
+                limit_sets.ended.is_(None),
             )
         )
-        rows = [row for each in found for row in decode_rows(each)]
+        rows = [row for encoded in encoded_sets for row in decode_rows(encoded)]
         return any(row.action == REJECT and MEASURES[row.measure].blocks_amount for row in rows)
 
-    def _is_banks_own(self, bank: int) -> bool:
+    def _is_bank_owned_account(self, bank: int) -> bool:
         """Return whether the sender is its bank's root account or settlement account."""
         accounts, roles = self._tables.accounts.c, self._controls.bank_roles.c
-        serial = select(accounts.serial).where(accounts.account == self._sender)
-        holder = select(roles.holder).where(roles.bank == bank, roles.role == SETTLEMENT_ACCOUNT)
-        newest = self._connection.scalar(holder.order_by(roles.position.desc()).limit(1))
-        return bool(self._connection.scalar(serial) == ROOT_SERIAL or newest == self._sender)
+        serial_query = select(accounts.serial).where(accounts.account == self._sender)
+        holder_query = select(roles.holder).where(
+            roles.bank == bank, roles.role == SETTLEMENT_ACCOUNT
+        )
+        current_holder = self._connection.scalar(
+            holder_query.order_by(roles.position.desc()).limit(1)
+        )
+        return bool(
+            self._connection.scalar(serial_query) == ROOT_SERIAL or current_holder == self._sender
+        )
 
-    def _bank_of(self, account: bytes) -> int:
+    def _lookup_bank(self, account: bytes) -> int:
         accounts = self._tables.accounts.c
-        named = select(accounts.participant).where(accounts.account == account)
-        return int(self._connection.execute(named).scalar_one())
+        query = select(accounts.participant).where(accounts.account == account)
+        return int(self._connection.execute(query).scalar_one())
 
-    def _state(self, bank: int, subject: bytes) -> ControlState:
+    def _load_restrictions(self, bank: int, subject: bytes) -> ControlState:
         """Return the restrictions in force on an account or customer, in the ledger's order."""
         table, state = self._controls.restrictions, ControlState()
         columns = table.c
@@ -235,13 +291,20 @@ class _ControlWriter:
         )
         state.restrictions = tuple(
             Restriction(
-                r.by_authority, r.reference, r.flags, r.asset, r.amount_minor, 0, b"", r.creditor
+                row.by_authority,
+                row.reference,
+                row.flags,
+                row.asset,
+                row.amount_minor,
+                0,
+                b"",
+                row.creditor,
             )
-            for r in rows
+            for row in rows
         )
         return state
 
-    def _put(
+    def _write_restriction_version(
         self,
         owner: tuple[int, bytes],
         state: ControlState,
@@ -260,12 +323,12 @@ class _ControlWriter:
         is_replaced = table.c.flags == 0
         if before is not None:
             is_replaced |= table.c.asset == before.asset
-        current = update(table).filter_by(**key).where(table.c.ended.is_(None), is_replaced)
-        self._connection.execute(current.values(ended=self._at))
+        close_current = update(table).filter_by(**key).where(table.c.ended.is_(None), is_replaced)
+        self._connection.execute(close_current.values(ended=self._position))
         self._connection.execute(
             insert(table).values(
                 **key,
-                position=self._at,
+                position=self._position,
                 step=step,
                 flags=after.flags,
                 flags_before=0 if before is None else before.flags,

@@ -22,15 +22,15 @@ from tallystick.network.wire.transactions import (
     Transaction,
     Transfer,
 )
-from tallystick.network.wire.transactions.codec import NUMBER_OF, decode_canonical
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, decode_canonical
 from tallystick.services.books.certified_block import Block
 
-TRANSFER: Final = NUMBER_OF[Transfer]
-ISSUE: Final = NUMBER_OF[Issue]
-PAYMENT: Final = NUMBER_OF[Payment]
-SEIZE: Final = NUMBER_OF[Seize]
-INSTRUCTION: Final = NUMBER_OF[Instruction]
-REDEEM: Final = NUMBER_OF[Redeem]
+TRANSFER: Final = NUMBER_BY_KIND[Transfer]
+ISSUE: Final = NUMBER_BY_KIND[Issue]
+PAYMENT: Final = NUMBER_BY_KIND[Payment]
+SEIZE: Final = NUMBER_BY_KIND[Seize]
+INSTRUCTION: Final = NUMBER_BY_KIND[Instruction]
+REDEEM: Final = NUMBER_BY_KIND[Redeem]
 
 
 class RawTransfer(Struct, array_like=True, frozen=True, gc=False):
@@ -87,41 +87,48 @@ class RawOutcome(Struct, array_like=True, frozen=True, gc=False):
     opened: bytes
 
 
-Pair: TypeAlias = tuple[RawTransfer | Transaction, RawOutcome]
+TransactionWithOutcome: TypeAlias = tuple[RawTransfer | Transaction, RawOutcome]
 
 
-def _found(shown: bytes) -> tuple[RawFinding, ...]:
+def _decode_findings(encoded: bytes) -> tuple[RawFinding, ...]:
     """Decode AML rule findings that are stored apart from their transaction's outcome. Return them
     in the same form as the findings embedded in a version 1 outcome.
 
     Percentages are in basis points.
     """
-    found: list[RawFinding] = []
-    for each in SHOWN_FINDINGS.decode_own(shown).findings:
-        shared = each.rule, each.version, each.outcome, each.observed, each.threshold, each.headroom
-        if each.rule >= _FIRST_ROW_RULE:
-            found.append(RawRowFinding(*shared, each.unit, each.window_s))
-        elif each.unit in (Unit.MINOR, Unit.BASIS_POINTS):
-            found.append(RawFinding(*shared))
-    return tuple(found)
+    findings: list[RawFinding] = []
+    for finding in SHOWN_FINDINGS.decode_trusted(encoded).findings:
+        common_fields = (
+            finding.rule,
+            finding.version,
+            finding.outcome,
+            finding.observed,
+            finding.threshold,
+            finding.headroom,
+        )
+        if finding.rule >= _FIRST_ROW_RULE:
+            findings.append(RawRowFinding(*common_fields, finding.unit, finding.window_s))
+        elif finding.unit in (Unit.MINOR, Unit.BASIS_POINTS):
+            findings.append(RawFinding(*common_fields))
+    return tuple(findings)
 
 
-def notable_findings(findings: tuple[RawFinding, ...]) -> bytes | None:
+def encode_notable_findings(findings: tuple[RawFinding, ...]) -> bytes | None:
     """Encode a payment's AML findings for storage if any of them is notable, and otherwise return
     None.
 
     A finding is notable if the rule's result was not ALLOW, or if at least 80% of a limit was used.
     The 80% test does not apply to scores and other attested values.
     """
-    for each in findings:
-        is_near = 5 * each.observed_minor >= 4 * each.threshold_minor > 0
-        if each.outcome or (is_near and each.rule not in _NOT_QUANTITIES):
+    for finding in findings:
+        is_near = 5 * finding.observed_minor >= 4 * finding.threshold_minor > 0
+        if finding.outcome or (is_near and finding.rule not in _NON_QUANTITY_RULES):
             return _encode(findings)
     return None
 
 
 _FIRST_ROW_RULE: Final = 100 * Source.NETWORK
-_NOT_QUANTITIES: Final = frozenset(
+_NON_QUANTITY_RULES: Final = frozenset(
     {R28, RESTRICTION_RULE}
     | {
         100 * source + each.number
@@ -131,25 +138,27 @@ _NOT_QUANTITIES: Final = frozenset(
     }
 )
 _encode = msgspec.msgpack.Encoder().encode
-_paid = msgspec.msgpack.Decoder(RawTransfer).decode
-_ended = msgspec.msgpack.Decoder(RawOutcome).decode
+_decode_transfer = msgspec.msgpack.Decoder(RawTransfer).decode
+_decode_outcome = msgspec.msgpack.Decoder(RawOutcome).decode
 
 
-def pairs_of(block: Block) -> list[Pair]:
+def decode_with_outcomes(block: Block) -> list[TransactionWithOutcome]:
     """Return the transactions at `block.ordered_indexes`, each with its outcome and findings."""
     indexes = block.ordered_indexes
-    outcomes = [_ended(block.outcomes[index]) for index in indexes]
+    outcomes = [_decode_outcome(block.outcomes[index]) for index in indexes]
     if block.findings:
         outcomes = [
-            replace(ended, findings=_found(shown)) if (shown := block.findings[index]) else ended
-            for index, ended in zip(indexes, outcomes, strict=True)
+            replace(outcome, findings=_decode_findings(encoded_findings))
+            if (encoded_findings := block.findings[index])
+            else outcome
+            for index, outcome in zip(indexes, outcomes, strict=True)
         ]
     return [
-        (_paid(raw) if ended.kind == TRANSFER else decode_canonical(raw), ended)
-        for raw, ended in zip(map(block.bodies.__getitem__, indexes), outcomes, strict=True)
+        (_decode_transfer(raw) if outcome.kind == TRANSFER else decode_canonical(raw), outcome)
+        for raw, outcome in zip(map(block.bodies.__getitem__, indexes), outcomes, strict=True)
     ]
 
 
-def deferred_outcomes_of(block: Block) -> list[RawOutcome]:
+def decode_deferred_outcomes(block: Block) -> list[RawOutcome]:
     """Return the outcomes of the pending payments that ended in this block."""
-    return [_ended(block.outcomes[index]) for index in block.deferred_indexes]
+    return [_decode_outcome(block.outcomes[index]) for index in block.deferred_indexes]

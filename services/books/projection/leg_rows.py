@@ -16,9 +16,9 @@ from tallystick.network.proofs.payment_events import (
     decode_legs,
     decode_payment_event,
 )
-from tallystick.network.proofs.payment_refs import named_by
-from tallystick.network.proofs.receipts import INTERIM, OUTCOME, Status
-from tallystick.network.wire.errors import present
+from tallystick.network.proofs.payment_refs import get_payment_reference
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Status
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
@@ -48,8 +48,8 @@ from tallystick.services.books.projection.calendars import CalendarChange
 from tallystick.services.books.projection.controls import (
     ControlEvent,
     ScreeningHit,
-    attestation_rows,
-    screening_sources,
+    build_attestation_rows,
+    find_screening_sources,
 )
 from tallystick.services.books.projection.decoded_transactions import (
     ISSUE,
@@ -57,16 +57,16 @@ from tallystick.services.books.projection.decoded_transactions import (
     TRANSFER,
     RawOutcome,
     RawTransfer,
-    notable_findings,
+    encode_notable_findings,
 )
-from tallystick.services.books.projection.row_batch import RowBatch, enter
+from tallystick.services.books.projection.row_batch import RowBatch, append_entry
 from tallystick.services.books.projection.writer_cache import NO_ASSET, WriterCache
-from tallystick.services.books.tables import id_ends
+from tallystick.services.books.tables import id_suffixes
 
 _SETTLED: Final = int(Status.SETTLED)
 
 
-def legs_of(transaction: Any, status: int) -> Sequence[LegEffect]:
+def build_leg_rows(transaction: Any, status: int) -> Sequence[LegEffect]:
     """Return the legs that get a row, without their effects.
 
     A rejected seizure has none, because its row in the holder's history would tip off the holder.
@@ -79,7 +79,7 @@ def legs_of(transaction: Any, status: int) -> Sequence[LegEffect]:
     return decode_legs(transaction)
 
 
-class _Ending(NamedTuple):
+class _FinalOutcome(NamedTuple):
     """The final outcome of a pending payment."""
 
     at: int
@@ -92,92 +92,136 @@ class _Ending(NamedTuple):
 class BlockRows:
     """Adds the rows of one block's outcomes to a batch. Call it in ledger order."""
 
-    def __init__(self, sheet: RowBatch, carried: WriterCache, block: Block) -> None:
-        self.sheet, self.carried, self.block = sheet, carried, block
+    def __init__(self, batch: RowBatch, cache: WriterCache, block: Block) -> None:
+        self.sheet, self.cache, self.block = batch, cache, block
         self._quarter = block.header.time_ms // QUARTER_MS
-        self._advance: Counter[tuple[int, int]] = Counter()
+        self._netting_advances: Counter[tuple[int, int]] = Counter()
         """The credits of the current netting pass that have no entry yet, by account and asset."""
 
-    def write(self, at: int, transaction: Any, ended: RawOutcome) -> None:
+    def add_transaction(self, position: int, transaction: Any, outcome: RawOutcome) -> None:
         """Add the rows for a transaction of this block."""
-        legs = legs_of(transaction, ended.status)
+        legs = build_leg_rows(transaction, outcome.status)
         # A transfer gets here only if it did not settle, and then it has no effect.
-        if legs and ended.kind != TRANSFER and ended.status != Status.REJECTED:
-            legs = self._decode_event(at, transaction).legs
-        self.sheet.moves += self._write_legs(at, transaction, ended, legs)
+        if legs and outcome.kind != TRANSFER and outcome.status != Status.REJECTED:
+            legs = self._decode_event(position, transaction).legs
+        self.sheet.moves += self._add_leg_rows(position, transaction, outcome, legs)
         if not legs or isinstance(transaction, Seize):
-            self._write_sender(at, len(legs), transaction, ended)
-        if ended.status == _SETTLED:
-            self._note_settled(at, transaction)
-        elif ended.status in INTERIM:
-            self._begin(at, transaction, ended, legs)
-        elif ended.reason == RejectReason.TERMS_DIFFER.number:
-            self.sheet.pending.add_mismatch(at, transaction, self.block.bodies[at & INDEX_MAX])
-        elif sources := screening_sources(ended.findings):
-            self._note_hits(at, transaction, ended, legs, sources)
+            self._add_sender_row(position, len(legs), transaction, outcome)
+        if outcome.status == _SETTLED:
+            self._record_settled_effects(position, transaction)
+        elif outcome.status in INTERIM_STATUSES:
+            self._add_pending_rows(position, transaction, outcome, legs)
+        elif outcome.reason == RejectReason.TERMS_DIFFER.number:
+            self.sheet.pending.add_mismatch(
+                position, transaction, self.block.bodies[position & INDEX_MAX]
+            )
+        elif sources := find_screening_sources(outcome.findings):
+            self._record_screening_hits(position, transaction, outcome, legs, sources)
 
-    def write_later(self, later: Sequence[RawOutcome]) -> None:
+    def add_deferred_outcomes(self, outcomes: Sequence[RawOutcome]) -> None:
         """Add the rows for the pending payments that ended in this block.
 
         A netting pass settles as one step. The balance in each of its entries therefore includes
         all of the account's credits in the pass, and the debits up to that entry.
         """
-        first = self.block.header.height << INDEX_BITS
-        indexed = zip(self.block.deferred_indexes, later, strict=True)
-        endings = [self._ending(first + index, ended) for index, ended in indexed]
-        accounts, existing = self.carried.accounts, self.carried.existing
-        for is_netted, group in groupby(endings, key=lambda each: each.is_netted):
+        first_position = self.block.header.height << INDEX_BITS
+        indexed = zip(self.block.deferred_indexes, outcomes, strict=True)
+        final_outcomes = [
+            self._build_final_outcome(first_position + index, outcome) for index, outcome in indexed
+        ]
+        accounts, asset_numbers = self.cache.accounts, self.cache.existing_assets
+        for is_netted, group in groupby(
+            final_outcomes, key=lambda final_outcome: final_outcome.is_netted
+        ):
             step = list(group)
-            for leg in (leg for each in step for leg in each.legs if is_netted):
-                payee = accounts[present(leg.payee, "a queued payment has no payee")][0]
-                self._advance[payee, existing[leg.asset]] += leg.moved_minor
-            moves = [move for each in step for move in self._write_legs(*each[:4])]
+            for leg in (leg for final_outcome in step for leg in final_outcome.legs if is_netted):
+                payee = accounts[require_present(leg.payee, "a queued payment has no payee")][0]
+                self._netting_advances[payee, asset_numbers[leg.asset]] += leg.moved_minor
+            moves = [
+                move for final_outcome in step for move in self._add_leg_rows(*final_outcome[:4])
+            ]
             self.sheet.moves += [NettingPass(self._quarter, moves)] if is_netted else moves
-            self.sheet.pending.ends += [(each.ended.digest, each.at) for each in step]
-            self._advance.clear()
+            self.sheet.pending.ends += [
+                (final_outcome.ended.digest, final_outcome.at) for final_outcome in step
+            ]
+            self._netting_advances.clear()
 
-    def _decode_event(self, at: int, transaction: Any) -> PaymentEvent:
-        outcome = OUTCOME.decode_own(self.block.outcomes[at & INDEX_MAX])
+    def _decode_event(self, position: int, transaction: Any) -> PaymentEvent:
+        outcome = OUTCOME.decode_trusted(self.block.outcomes[position & INDEX_MAX])
         return decode_payment_event(transaction, outcome)
 
-    def _ending(self, at: int, ended: RawOutcome) -> _Ending:
-        transaction = self.sheet.pending.transactions[ended.digest]
-        event = self._decode_event(at, transaction)
+    def _build_final_outcome(self, position: int, raw_outcome: RawOutcome) -> _FinalOutcome:
+        transaction = self.sheet.pending.transactions[raw_outcome.digest]
+        event = self._decode_event(position, transaction)
         if event.was_queued:
-            self.sheet.queues.removed[ended.digest] = self.block.header.height
-        is_netted = event.was_queued and ended.status == _SETTLED
-        return _Ending(at, transaction, ended, event.legs, is_netted)
+            self.sheet.queues.removed[raw_outcome.digest] = self.block.header.height
+        is_netted = event.was_queued and raw_outcome.status == _SETTLED
+        return _FinalOutcome(position, transaction, raw_outcome, event.legs, is_netted)
 
-    def _write_legs(
-        self, at: int, transaction: Any, ended: RawOutcome, legs: Sequence[LegEffect]
+    def _add_leg_rows(
+        self, position: int, transaction: Any, raw_outcome: RawOutcome, legs: Sequence[LegEffect]
     ) -> list[Move]:
         """Add a payment row and the entries for each leg. Return what counts as interbank flow."""
         if not legs:
             return []
-        sheet, carried, kind, reason = self.sheet, self.carried, ended.kind, ended.reason
-        outcome = ended.status, reason, ended.cause, ended.id, *id_ends([ended.id, ended.digest])
-        findings, named = notable_findings(ended.findings), named_by(transaction) or None
-        settled, moves = ended.status == _SETTLED, list[Move]()
-        has_deadline = self._has_intraday_deadline(transaction, ended.digest)
+        batch, cache, kind, reason = self.sheet, self.cache, raw_outcome.kind, raw_outcome.reason
+        outcome_fields = (
+            raw_outcome.status,
+            reason,
+            raw_outcome.cause,
+            raw_outcome.id,
+            *id_suffixes([raw_outcome.id, raw_outcome.digest]),
+        )
+        findings, reference = (
+            encode_notable_findings(raw_outcome.findings),
+            get_payment_reference(transaction) or None,
+        )
+        is_settled, moves = raw_outcome.status == _SETTLED, list[Move]()
+        has_deadline = self._has_intraday_deadline(transaction, raw_outcome.digest)
         for leg in legs:
-            payer, payer_bank = carried.accounts[leg.payer]
-            payee, payee_bank = (None, None) if leg.payee is None else carried.accounts[leg.payee]
-            held, minor = carried.existing.get(leg.asset, NO_ASSET), leg.amount_minor
+            payer, payer_bank = cache.accounts[leg.payer]
+            payee, payee_bank = (None, None) if leg.payee is None else cache.accounts[leg.payee]
+            asset_number, amount_minor = (
+                cache.existing_assets.get(leg.asset, NO_ASSET),
+                leg.amount_minor,
+            )
             payer_minor = 0 if kind == ISSUE else -leg.debit_minor
-            if not (settled and kind == ISSUE):
-                self._enter((payer, held, at, 2 * leg.number), payee, payer_minor)
+            if not (is_settled and kind == ISSUE):
+                self._add_entry((payer, asset_number, position, 2 * leg.number), payee, payer_minor)
             if payee is not None and leg.moved_minor:
-                other = None if kind == ISSUE else payer
-                self._enter((payee, held, at, 2 * leg.number + 1), other, leg.moved_minor)
-            if settled and kind in (ISSUE, REDEEM):
+                counterparty = None if kind == ISSUE else payer
+                self._add_entry(
+                    (payee, asset_number, position, 2 * leg.number + 1),
+                    counterparty,
+                    leg.moved_minor,
+                )
+            if is_settled and kind in (ISSUE, REDEEM):
                 bank = payee_bank if kind == ISSUE else payer_bank
-                key = self._quarter, present(bank, "money moved in an account without a bank"), held
-                sheet.issued[key] = sheet.issued.get(key, 0) + (minor if kind == ISSUE else -minor)
-            elif ended.status not in INTERIM and not is_marker_row(kind, payer, payee, named):
-                timed = has_deadline and payee_bank not in (None, payer_bank)
-                moves.append((self._quarter, payer_bank, payee_bank, held, minor, reason, timed))
-            paid = payer, payee, carried.codes[leg.asset], minor
-            sheet.payments.append((at, leg.number, kind, *paid, *outcome, findings, named, payer_minor))  # fmt: skip
+                key = (
+                    self._quarter,
+                    require_present(bank, "money moved in an account without a bank"),
+                    asset_number,
+                )
+                batch.issued[key] = batch.issued.get(key, 0) + (
+                    amount_minor if kind == ISSUE else -amount_minor
+                )
+            elif raw_outcome.status not in INTERIM_STATUSES and not is_marker_row(
+                kind, payer, payee, reference
+            ):
+                is_time_critical = has_deadline and payee_bank not in (None, payer_bank)
+                moves.append(
+                    (
+                        self._quarter,
+                        payer_bank,
+                        payee_bank,
+                        asset_number,
+                        amount_minor,
+                        reason,
+                        is_time_critical,
+                    )
+                )
+            payment_fields = payer, payee, cache.codes[leg.asset], amount_minor
+            batch.payments.append((position, leg.number, kind, *payment_fields, *outcome_fields, findings, reference, payer_minor))  # fmt: skip
             findings = None
         return moves
 
@@ -190,78 +234,102 @@ class BlockRows:
             due_ms = max(due_ms, transaction.earliest_ms)
         return has_intraday_deadline(getattr(transaction, "settle_by_ms", 0), due_ms)
 
-    def _enter(self, place: tuple[int, int, int, int], other: int | None, minor: int) -> None:
-        advance_minor = self._advance.get(place[:2], 0)
-        if advance_minor and minor > 0:
-            advance_minor = self._advance[place[:2]] = advance_minor - minor
-        enter(self.sheet, self.carried, place, other, minor, advance_minor)
+    def _add_entry(
+        self, entry_key: tuple[int, int, int, int], counterparty: int | None, amount_minor: int
+    ) -> None:
+        advance_minor = self._netting_advances.get(entry_key[:2], 0)
+        if advance_minor and amount_minor > 0:
+            advance_minor = self._netting_advances[entry_key[:2]] = advance_minor - amount_minor
+        append_entry(self.sheet, self.cache, entry_key, counterparty, amount_minor, advance_minor)
 
-    def _write_sender(self, at: int, leg: int, transaction: Any, ended: RawOutcome) -> None:
+    def _add_sender_row(
+        self, position: int, leg: int, transaction: Any, raw_outcome: RawOutcome
+    ) -> None:
         """Add the row of a transaction that moves none of its sender's money."""
-        accounts = self.carried.accounts
-        sender, bank = accounts[ended.account]
-        named = transaction.holder if isinstance(transaction, ReplaceKeys) else ended.opened
-        subject = accounts[named][0] if named else None
-        if ended.reason:
-            self.sheet.moves.append((self._quarter, bank, None, NO_ASSET, 0, ended.reason, False))
-        outcome = (
-            ended.status,
-            ended.reason,
-            ended.cause,
-            ended.id,
-            *id_ends([ended.id, ended.digest]),
+        accounts = self.cache.accounts
+        sender, bank = accounts[raw_outcome.account]
+        subject_id = (
+            transaction.holder if isinstance(transaction, ReplaceKeys) else raw_outcome.opened
         )
-        self.sheet.payments.append((at, leg, ended.kind, sender, subject, None, None, *outcome, None, None, None))  # fmt: skip
+        subject = accounts[subject_id][0] if subject_id else None
+        if raw_outcome.reason:
+            self.sheet.moves.append(
+                (self._quarter, bank, None, NO_ASSET, 0, raw_outcome.reason, False)
+            )
+        outcome_fields = (
+            raw_outcome.status,
+            raw_outcome.reason,
+            raw_outcome.cause,
+            raw_outcome.id,
+            *id_suffixes([raw_outcome.id, raw_outcome.digest]),
+        )
+        self.sheet.payments.append((position, leg, raw_outcome.kind, sender, subject, None, None, *outcome_fields, None, None, None))  # fmt: skip
 
-    def _note_settled(self, at: int, transaction: Any) -> None:
+    def _record_settled_effects(self, position: int, transaction: Any) -> None:
         """Record what a settled transaction changes apart from balances."""
         if isinstance(transaction, Decide | Resolve):
-            self.sheet.pending.decisions.append((transaction.payment, at))
+            self.sheet.pending.decisions.append((transaction.payment, position))
         if isinstance(transaction, Change | ChangePolicy):
-            for founded in transaction.assets:
-                self.carried.existing[founded.code] = self.carried.codes[founded.code]
+            for new_asset in transaction.assets:
+                self.cache.existing_assets[new_asset.code] = self.cache.codes[new_asset.code]
         if isinstance(transaction, ChangePolicy | LinkCustomer | Restrict | Seize | RaiseLevel):
-            self.sheet.controls.append(ControlEvent(at, transaction))
+            self.sheet.controls.append(ControlEvent(position, transaction))
         if isinstance(transaction, Attest):
-            self.sheet.attestations += attestation_rows(at, transaction)
+            self.sheet.attestations += build_attestation_rows(position, transaction)
         if isinstance(transaction, ManageQueue):
-            self.sheet.queues.moves.append((at, transaction))
+            self.sheet.queues.moves.append((position, transaction))
         if isinstance(transaction, SetCalendar | ExtendDay):
-            self.sheet.calendars.append(CalendarChange(at, self.block.header.time_ms, transaction))
+            self.sheet.calendars.append(
+                CalendarChange(position, self.block.header.time_ms, transaction)
+            )
 
-    def _begin(
-        self, at: int, transaction: Any, ended: RawOutcome, legs: Sequence[LegEffect]
+    def _add_pending_rows(
+        self, position: int, transaction: Any, outcome: RawOutcome, legs: Sequence[LegEffect]
     ) -> None:
         """Add the rows for a payment that becomes pending."""
-        accounts, pending = self.carried.accounts, self.sheet.pending
-        waiting_for = self._decode_event(at, transaction).waiting_for
-        state, named = present(waiting_for, "the outcome is final"), named_by(transaction) or None
+        accounts, pending = self.cache.accounts, self.sheet.pending
+        waiting_for = self._decode_event(position, transaction).waiting_for
+        state, reference = (
+            require_present(waiting_for, "the outcome is final"),
+            get_payment_reference(transaction) or None,
+        )
         is_instruction = isinstance(transaction, Instruction)
         until_ms = transaction.settle_by_ms if is_instruction else transaction.valid_until_ms
-        pending.begin(at, ended.digest, state, transaction, self.block.bodies[at & INDEX_MAX])
-        pending.began_ms[ended.digest] = self.block.header.time_ms
-        if ended.status == Status.QUEUED:
-            bank = accounts[ended.account][1]
-            self.sheet.queues.add(at, self.block.header.time_ms, ended.digest, bank, transaction)
+        pending.begin(
+            position, outcome.digest, state, transaction, self.block.bodies[position & INDEX_MAX]
+        )
+        pending.began_ms[outcome.digest] = self.block.header.time_ms
+        if outcome.status == Status.QUEUED:
+            bank = accounts[outcome.account][1]
+            self.sheet.queues.add(
+                position, self.block.header.time_ms, outcome.digest, bank, transaction
+            )
         for leg in legs:
-            payee = accounts[present(leg.payee, "a pending payment has no payee")][0]
-            paid = accounts[leg.payer][0], payee, self.carried.existing[leg.asset], leg.amount_minor
-            pending.waits.append((ended.digest, leg.number, int(state), at, *paid, until_ms, None, named, None, None))  # fmt: skip
+            payee = accounts[require_present(leg.payee, "a pending payment has no payee")][0]
+            payment_fields = (
+                accounts[leg.payer][0],
+                payee,
+                self.cache.existing_assets[leg.asset],
+                leg.amount_minor,
+            )
+            pending.waits.append((outcome.digest, leg.number, int(state), position, *payment_fields, until_ms, None, reference, None, None))  # fmt: skip
 
-    def _note_hits(
+    def _record_screening_hits(
         self,
-        at: int,
+        position: int,
         transaction: Any,
-        ended: RawOutcome,
+        outcome: RawOutcome,
         legs: Sequence[LegEffect],
         sources: frozenset[int],
     ) -> None:
         """Record a screening hit, which blocks the payment's amount in each screened asset."""
-        payer, hits = self.carried.accounts[ended.account][0], []
+        payer, hits = self.cache.accounts[outcome.account][0], []
         for asset in sorted({leg.asset for leg in legs}):
-            own = [leg for leg in legs if leg.asset == asset]
-            total_minor = sum(leg.amount_minor for leg in own)
-            attempt = Attempt(total_minor, len(own), own[0].payee or b"", ended.digest)
-            _, balance_minor, _ = self.carried.last[payer, self.carried.existing[asset]]
-            hits.append(ScreeningHit(ended.kind, asset, attempt, balance_minor, sources))
-        self.sheet.controls.append(ControlEvent(at, transaction, tuple(hits)))
+            asset_legs = [leg for leg in legs if leg.asset == asset]
+            total_minor = sum(leg.amount_minor for leg in asset_legs)
+            attempt = Attempt(
+                total_minor, len(asset_legs), asset_legs[0].payee or b"", outcome.digest
+            )
+            _, balance_minor, _ = self.cache.last[payer, self.cache.existing_assets[asset]]
+            hits.append(ScreeningHit(outcome.kind, asset, attempt, balance_minor, sources))
+        self.sheet.controls.append(ControlEvent(position, transaction, tuple(hits)))

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from sqlalchemy import Connection, bindparam, literal_column, select, update
 
-from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.pending_records import PendingState, deal_key
 from tallystick.network.wire.transactions import Instruction, Transaction, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
@@ -46,24 +46,24 @@ class PendingRows:
         self.transactions[digest] = transaction
         self.bodies.append((digest, body))
         if state is not PendingState.REVIEW:
-            named = all_parties(transaction)[: 1 if state is PendingState.QUEUED else None]
-            request = named_by(transaction) or None
-            self.parties += [(digest, account, at, int(state), request) for account in named]
+            parties = all_parties(transaction)[: 1 if state is PendingState.QUEUED else None]
+            request = get_payment_reference(transaction) or None
+            self.parties += [(digest, account, at, int(state), request) for account in parties]
 
-    def add_mismatch(self, at: int, side: Instruction, body: bytes) -> None:
+    def add_mismatch(self, position: int, side: Instruction, body: bytes) -> None:
         """Record a side of a deal that was rejected because its terms differed."""
-        self.mismatches.append((deal_key(side), at, body))
+        self.mismatches.append((deal_key(side), position, body))
 
 
-def load_pending(
+def load_pending_payments(
     connection: Connection, tables: Tables, digests: Sequence[bytes]
 ) -> dict[bytes, Transaction]:
     """Return the stored pending payments with these digests. Unknown digests are omitted."""
     bodies = tables.pending.bodies
     return {
         digest: decode_canonical(body)
-        for some in _batches(digests)
-        for digest, body in connection.execute(select(bodies).where(bodies.c.digest.in_(some)))
+        for batch in _iter_batches(digests)
+        for digest, body in connection.execute(select(bodies).where(bodies.c.digest.in_(batch)))
     }
 
 
@@ -72,39 +72,48 @@ def load_start_times(
 ) -> dict[bytes, int]:
     """Return the block time at which each of these stored payments became pending."""
     waits, blocks = tables.waits.c, tables.blocks.c
-    its_block = blocks.height == waits.position.bitwise_rshift(literal_column(str(INDEX_BITS)))
-    times = select(waits.digest, select(blocks.time_ms).where(its_block).scalar_subquery())
+    matches_block = blocks.height == waits.position.bitwise_rshift(literal_column(str(INDEX_BITS)))
+    query = select(waits.digest, select(blocks.time_ms).where(matches_block).scalar_subquery())
     return {
         digest: time_ms
-        for batch in _batches(digests)
-        for digest, time_ms in connection.execute(times.where(waits.digest.in_(batch)))
+        for batch in _iter_batches(digests)
+        for digest, time_ms in connection.execute(query.where(waits.digest.in_(batch)))
     }
 
 
-def write_pending(connection: Connection, tables: Tables, rows: PendingRows) -> None:
+def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows) -> None:
     """Write one batch. A payment may begin, be decided and end in the same batch."""
     accounts, banks = tables.accounts.c, dict[bytes, int]()
-    for some in _batches(sorted({row[1] for row in rows.parties})):
-        named = select(accounts.account, accounts.participant).where(accounts.account.in_(some))
-        banks.update(connection.execute(named).all())
-    parties = [(digest, name, banks[name], *rest, None) for digest, name, *rest in rows.parties]
+    for batch in _iter_batches(sorted({row[1] for row in rows.parties})):
+        query = select(accounts.account, accounts.participant).where(accounts.account.in_(batch))
+        banks.update(connection.execute(query).all())
+    parties = [
+        (digest, account_id, banks[account_id], *rest, None)
+        for digest, account_id, *rest in rows.parties
+    ]
     insert_rows(connection, tables.waits, rows.waits)
     insert_rows(connection, tables.pending.bodies, rows.bodies)
     insert_rows(connection, tables.pending.parties, parties)
     insert_rows(connection, tables.pending.mismatches, rows.mismatches)
-    waits, at = tables.waits, bindparam("its_place", type_=Number)
+    waits, position_param = tables.waits, bindparam("its_place", type_=Number)
     for table, changes, values in (
-        (waits, rows.decisions, {"first_decision": waits.c.decision, "decision": at}),
-        (waits, rows.ends, {"ended": at}),
-        (tables.pending.parties, rows.ends, {"ended": at}),
+        (waits, rows.decisions, {"first_decision": waits.c.decision, "decision": position_param}),
+        (waits, rows.ends, {"ended": position_param}),
+        (tables.pending.parties, rows.ends, {"ended": position_param}),
     ):
         if changes:
             statement = (
                 update(table).where(table.c.digest == bindparam("its_digest")).values(values)
             )
-            connection.execute(statement, [{"its_digest": d, "its_place": p} for d, p in changes])
+            connection.execute(
+                statement,
+                [
+                    {"its_digest": digest, "its_place": outcome_position}
+                    for digest, outcome_position in changes
+                ],
+            )
 
 
-def _batches(values: Sequence[T]) -> Iterator[Sequence[T]]:
-    for begin in range(0, len(values), LOOKUP_BATCH):
-        yield values[begin : begin + LOOKUP_BATCH]
+def _iter_batches(values: Sequence[T]) -> Iterator[Sequence[T]]:
+    for start in range(0, len(values), LOOKUP_BATCH):
+        yield values[start : start + LOOKUP_BATCH]

@@ -24,31 +24,33 @@ class QueueRows:
     """The height at which each payment left its queue, by digest."""
 
     def add(
-        self, at: int, time_ms: int, digest: bytes, bank: int | None, payment: Instruction
+        self, position: int, time_ms: int, digest: bytes, bank: int | None, payment: Instruction
     ) -> None:
         """Put a payment behind the others of its priority."""
         (leg,) = payment.legs
-        order = leg.asset, bank, payment.priority, at
+        order = leg.asset, bank, payment.priority, position
         terms = leg.creditor, leg.amount_minor, payment.earliest_ms, payment.settle_by_ms
-        self.added.append((digest, *order, at, time_ms, payment.account, payment.id, *terms))
+        self.added.append((digest, *order, position, time_ms, payment.account, payment.id, *terms))
 
 
 def write_queues(connection: Connection, tables: Tables, rows: QueueRows, heights: range) -> None:
     """Write one batch, after its calendars. A payment may enter, move and leave in one batch."""
     queued = tables.queues.queued
     insert_rows(connection, queued, rows.added)
-    _move(connection, queued, rows.moves)
+    _apply_queue_moves(connection, queued, rows.moves)
     extend_closing_days(connection, tables, rows.removed, heights)
     if rows.removed:
         statement = delete(queued).where(queued.c.digest == bindparam("its_digest"))
-        connection.execute(statement, [{"its_digest": each} for each in rows.removed])
+        connection.execute(statement, [{"its_digest": digest} for digest in rows.removed])
 
 
-def _move(connection: Connection, queued: Table, moves: Sequence[tuple[int, ManageQueue]]) -> None:
-    for at, move in moves:
+def _apply_queue_moves(
+    connection: Connection, queued: Table, moves: Sequence[tuple[int, ManageQueue]]
+) -> None:
+    for position, move in moves:
         statement = update(queued).where(queued.c.digest == move.payment)
         if move.action == QueueAction.SET_PRIORITY:
             statement = statement.where(queued.c.priority != move.priority)
             statement = statement.values(priority=move.priority)
-        turn = -at if move.action == QueueAction.MOVE_TO_FRONT else at
+        turn = -position if move.action == QueueAction.MOVE_TO_FRONT else position
         connection.execute(statement.values(turn=turn))

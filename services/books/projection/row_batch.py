@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from tallystick.network.wire.transactions import NewAsset
-from tallystick.services.books.projection.bank_flows import Move, Net, NettingPass
+from tallystick.services.books.projection.bank_flows import Move, NetChanges, NettingPass
 from tallystick.services.books.projection.calendars import CalendarChange
 from tallystick.services.books.projection.controls import ControlEvent
 from tallystick.services.books.projection.pending import PendingRows
@@ -14,7 +14,7 @@ from tallystick.services.books.tables import CHUNK_ENTRIES
 
 Row = tuple[Any, ...]
 
-LOW: Final = 2**63 - 1
+LOW_BITS_MASK: Final = 2**63 - 1
 """Mask for the bits of a cumulative outflow stored in `out_minor`. `out_turns` stores the rest."""
 
 
@@ -38,7 +38,7 @@ class RowBatch:
     assets: list[Row] = field(default_factory=list)
     payments: list[Row] = field(default_factory=list)
     entries: list[Row] = field(default_factory=list)
-    stretches: list[tuple[int, int, int, int]] = field(default_factory=list)
+    chunk_ends: list[tuple[int, int, int, int]] = field(default_factory=list)
     """(account, asset, position, number) of each entry that completes a chunk."""
     pending: PendingRows = field(default_factory=PendingRows)
     controls: list[ControlEvent] = field(default_factory=list)
@@ -46,38 +46,40 @@ class RowBatch:
     queues: QueueRows = field(default_factory=QueueRows)
     calendars: list[CalendarChange] = field(default_factory=list)
     moves: list[Move | NettingPass] = field(default_factory=list)
-    issued: Net = field(default_factory=dict)
+    issued: NetChanges = field(default_factory=dict)
     """The amounts issued to each bank's accounts, less those redeemed."""
     changes: list[tuple[int, int, bytes]] = field(default_factory=list)
     """(position, whether only tiers changed, signed bytes) of each settled governance change."""
     tiers: list[tuple[int, bytes, int]] = field(default_factory=list)
     """(position, account, new tier) of each tier change."""
-    founded: dict[str, NewAsset] = field(default_factory=dict)
+    new_assets: dict[str, NewAsset] = field(default_factory=dict)
     """The assets added in these blocks, by code."""
 
 
-def enter(
-    sheet: RowBatch,
-    carried: WriterCache,
-    place: tuple[int, int, int, int],
-    other: int | None,
+def append_entry(
+    batch: RowBatch,
+    cache: WriterCache,
+    entry_key: tuple[int, int, int, int],
+    counterparty: int | None,
     received_minor: int,
     advance_minor: int = 0,
 ) -> None:
     """Append a credit or debit entry to an account's history, and update its running totals.
 
-    A negative `received_minor` is a debit. `place` is the entry's (account, asset, position, side).
-    `advance_minor` is the sum of the account's later credits in the same netting pass, which the
-    entry's balance already includes.
+    A negative `received_minor` is a debit. `entry_key` is the entry's (account, asset, position,
+    side). `advance_minor` is the sum of the account's later credits in the same netting pass, which
+    the entry's balance already includes.
     """
-    number, balance_minor, out_minor = carried.last[place[:2]]
+    number, balance_minor, out_minor = cache.last[entry_key[:2]]
     number += 1
     balance_minor += received_minor
     if received_minor < 0:
         out_minor -= received_minor
-    carried.last[place[:2]] = number, balance_minor, out_minor
-    out = out_minor & LOW, out_minor >> 63
-    shown_minor = min(balance_minor + advance_minor, LOW)
-    sheet.entries.append((*place, other, received_minor, shown_minor, number, *out))
+    cache.last[entry_key[:2]] = number, balance_minor, out_minor
+    outflow_parts = out_minor & LOW_BITS_MASK, out_minor >> 63
+    reported_minor = min(balance_minor + advance_minor, LOW_BITS_MASK)
+    batch.entries.append(
+        (*entry_key, counterparty, received_minor, reported_minor, number, *outflow_parts)
+    )
     if not number % CHUNK_ENTRIES:
-        sheet.stretches.append((*place[:3], number))
+        batch.chunk_ends.append((*entry_key[:3], number))

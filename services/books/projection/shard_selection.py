@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
-from tallystick.network.proofs.receipts import INTERIM, Status
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
 from tallystick.network.wire.transactions import (
     Change,
     ChangePolicy,
@@ -34,14 +34,14 @@ from tallystick.services.books.projection.controls import ControlEvent
 from tallystick.services.books.projection.decoded_transactions import (
     RawOutcome,
     RawTransfer,
-    deferred_outcomes_of,
-    pairs_of,
+    decode_deferred_outcomes,
+    decode_with_outcomes,
 )
-from tallystick.services.books.projection.pending import load_pending
+from tallystick.services.books.projection.pending import load_pending_payments
 from tallystick.services.books.projection.row_batch import RowBatch
 from tallystick.services.books.projection.writer_cache import WriterCache
 
-_SHARED: Final = (
+_SHARED_KINDS: Final = (
     OpenAccount,
     ReplaceKeys,
     Change,
@@ -51,7 +51,7 @@ _SHARED: Final = (
     Redeem,
     RaiseLevel,
 )
-_ABOUT_PENDING: Final = (Decide, Resolve, ManageQueue)
+_PENDING_ACTION_KINDS: Final = (Decide, Resolve, ManageQueue)
 
 
 def select_transactions(
@@ -61,24 +61,36 @@ def select_transactions(
 
     The blocks must follow the last indexed one. They may already be limited to a larger shard.
     """
-    decoded = [(pairs_of(block), deferred_outcomes_of(block)) for block in blocks]
-    transactions = [each for pairs, _ in decoded for each, _ in pairs]
-    named = {account for each in transactions for account in _accounts(each)}
-    cache.load_accounts(connection, named)
-    digests = [each.digest for _, later in decoded for each in later]
-    digests += [each.payment for each in transactions if isinstance(each, _ABOUT_PENDING)]
+    decoded = [(decode_with_outcomes(block), decode_deferred_outcomes(block)) for block in blocks]
+    transactions = [transaction for pairs, _ in decoded for transaction, _ in pairs]
+    mentioned = {
+        account for transaction in transactions for account in _involved_accounts(transaction)
+    }
+    cache.load_accounts(connection, mentioned)
+    digests = [outcome.digest for _, deferred in decoded for outcome in deferred]
+    digests += [
+        transaction.payment
+        for transaction in transactions
+        if isinstance(transaction, _PENDING_ACTION_KINDS)
+    ]
     selector = _Selector(
         banks,
-        {name: cache.accounts[name][1] for name in named if name in cache.accounts},
-        set(load_pending(connection, cache.tables, digests)),
+        {
+            account_id: cache.accounts[account_id][1]
+            for account_id in mentioned
+            if account_id in cache.accounts
+        },
+        set(load_pending_payments(connection, cache.tables, digests)),
     )
     selected = []
-    for block, (pairs, later) in zip(blocks, decoded, strict=True):
+    for block, (pairs, deferred) in zip(blocks, decoded, strict=True):
         ordered = zip(block.ordered_indexes, pairs, strict=True)
-        kept = [index for index, pair in ordered if selector.take(*pair)]
-        ending = zip(block.deferred_indexes, later, strict=True)
-        kept += [index for index, ended in ending if ended.digest in selector.pending]
-        selected.append(replace(block, kept=tuple(kept)))
+        kept_indexes = [index for index, pair in ordered if selector.select(*pair)]
+        deferred_pairs = zip(block.deferred_indexes, deferred, strict=True)
+        kept_indexes += [
+            index for index, outcome in deferred_pairs if outcome.digest in selector.pending
+        ]
+        selected.append(replace(block, kept=tuple(kept_indexes)))
     return selected
 
 
@@ -86,35 +98,35 @@ class _Selector:
     """Selects transactions in ledger order."""
 
     def __init__(
-        self, banks: frozenset[int], bank_of: dict[bytes, int | None], pending: set[bytes]
+        self, banks: frozenset[int], bank_by_account: dict[bytes, int | None], pending: set[bytes]
     ) -> None:
-        self._banks, self._bank_of = banks, bank_of
+        self._banks, self._bank_by_account = banks, bank_by_account
         self.pending = pending
         """The digests of the stored payments that were ever pending."""
 
-    def take(self, transaction: Any, ended: RawOutcome) -> bool:
+    def select(self, transaction: Any, outcome: RawOutcome) -> bool:
         """Return whether the shard stores a transaction, and note what later ones depend on."""
-        if ended.opened:
-            self._bank_of[ended.opened] = self._bank_of[transaction.account]
-        is_kept = self._is_needed(transaction, ended)
-        if is_kept and ended.status in INTERIM:
-            self.pending.add(ended.digest)
+        if outcome.opened:
+            self._bank_by_account[outcome.opened] = self._bank_by_account[transaction.account]
+        is_kept = self._is_needed(transaction, outcome)
+        if is_kept and outcome.status in INTERIM_STATUSES:
+            self.pending.add(outcome.digest)
         return is_kept
 
-    def _is_needed(self, transaction: Any, ended: RawOutcome) -> bool:
-        banks = [self._bank_of.get(account) for account in _accounts(transaction)]
+    def _is_needed(self, transaction: Any, outcome: RawOutcome) -> bool:
+        banks = [self._bank_by_account.get(account) for account in _involved_accounts(transaction)]
         if None in banks or not self._banks.isdisjoint(banks):  # any bank may open an account later
             return True
-        if ended.status != Status.SETTLED:
+        if outcome.status != Status.SETTLED:
             return False
-        if isinstance(transaction, _ABOUT_PENDING):
+        if isinstance(transaction, _PENDING_ACTION_KINDS):
             return transaction.payment in self.pending
         if isinstance(transaction, ChangePolicy):
             return not transaction.for_bank
-        return isinstance(transaction, _SHARED)
+        return isinstance(transaction, _SHARED_KINDS)
 
 
-def _accounts(transaction: Any) -> tuple[bytes, ...]:
+def _involved_accounts(transaction: Any) -> tuple[bytes, ...]:
     """Return the accounts whose banks store a transaction."""
     if isinstance(transaction, RawTransfer):
         return transaction.account, transaction.creditor
@@ -125,15 +137,21 @@ def _accounts(transaction: Any) -> tuple[bytes, ...]:
 
 def drop_foreign_rows(rows: RowBatch, cache: WriterCache, banks: frozenset[int]) -> None:
     """Remove the rows that a shard would compute from an incomplete history of another bank."""
-    known = (cache.accounts[account] for account in rows.named if account in cache.accounts)
-    stored = {number for number, bank in known if bank is None or bank in banks}
-    rows.entries = [row for row in rows.entries if row[0] in stored]
-    rows.stretches = [row for row in rows.stretches if row[0] in stored]
-    rows.issued = {key: minor for key, minor in rows.issued.items() if key[1] in banks}
-    rows.controls = [each for each in rows.controls if _applies(each, cache.accounts, banks)]
+    cached_accounts = (
+        cache.accounts[account] for account in rows.named if account in cache.accounts
+    )
+    stored_numbers = {number for number, bank in cached_accounts if bank is None or bank in banks}
+    rows.entries = [row for row in rows.entries if row[0] in stored_numbers]
+    rows.chunk_ends = [row for row in rows.chunk_ends if row[0] in stored_numbers]
+    rows.issued = {
+        key: amount_minor for key, amount_minor in rows.issued.items() if key[1] in banks
+    }
+    rows.controls = [
+        event for event in rows.controls if _applies_to_shard(event, cache.accounts, banks)
+    ]
 
 
-def _applies(
+def _applies_to_shard(
     event: ControlEvent, accounts: Mapping[bytes, tuple[int, int | None]], banks: frozenset[int]
 ) -> bool:
     change = event.transaction

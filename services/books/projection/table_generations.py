@@ -17,25 +17,25 @@ from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.services.books.network_check import check_network
 from tallystick.services.books.projection.address_index import (
     assign_addresses,
-    change_keys,
-    first_address,
-    spenders,
+    get_preferred_address,
+    get_spender_addresses,
+    replace_spenders,
 )
 from tallystick.services.books.projection.bulk_insert import insert_rows
-from tallystick.services.books.sql_views import grant_analyst_access, make_views
+from tallystick.services.books.sql_views import create_views, grant_analyst_access
 from tallystick.services.books.tables import (
     FORMAT,
     GENERATIONS,
     PERMANENT_METADATA,
     Tables,
-    tables_of,
+    define_generation_tables,
 )
 
-NEWER: Final = (
+NEWER_FORMAT_MESSAGE: Final = (
     "this database was written by a newer release of Tallystick. Run that release, or configure a "
     "new, empty database; it will be filled from the nodes"
 )
-OLDER: Final = (
+OLDER_FORMAT_MESSAGE: Final = (
     "these tables were written by an older release of Tallystick; run `tallystick books rebuild`"
 )
 
@@ -49,14 +49,14 @@ def initialize_books(connection: Connection, genesis: Genesis) -> None:
     if connection.dialect.name == "postgresql":  # two processes may start concurrently
         connection.execute(select(func.pg_advisory_xact_lock(_INITIALIZATION_LOCK)))
     PERMANENT_METADATA.create_all(connection)
-    known = select(GENERATIONS.c.format, GENERATIONS.c.state)
-    found = connection.execute(known.order_by(GENERATIONS.c.format.desc())).first()
-    if found is None:
-        make_views(connection, create_generation(connection, genesis, 1, "current"))
+    query = select(GENERATIONS.c.format, GENERATIONS.c.state)
+    newest = connection.execute(query.order_by(GENERATIONS.c.format.desc())).first()
+    if newest is None:
+        create_views(connection, create_generation(connection, genesis, 1, "current"))
         return
     check_network(connection, genesis)
-    if found.format > FORMAT and found.state == "current":
-        raise OperationalError(NEWER)
+    if newest.format > FORMAT and newest.state == "current":
+        raise OperationalError(NEWER_FORMAT_MESSAGE)
     grant_analyst_access(connection)
 
 
@@ -64,12 +64,12 @@ def create_generation(connection: Connection, genesis: Genesis, number: int, sta
     """Create a new set of ledger-derived tables (a generation). It starts at height 0, with each
     bank's root account and the assets from the genesis document.
     """
-    tables, hash_ = tables_of(number), genesis_hash(genesis)
+    tables, network_hash = define_generation_tables(number), genesis_hash(genesis)
     tables.metadata.create_all(connection)
     link = Ledger(genesis, MemoryStore()).link
     connection.execute(
         insert(GENERATIONS).values(
-            number=number, state=state, format=FORMAT, genesis=hash_, height=0, link=link
+            number=number, state=state, format=FORMAT, genesis=network_hash, height=0, link=link
         )
     )
     connection.execute(
@@ -77,22 +77,29 @@ def create_generation(connection: Connection, genesis: Genesis, number: int, sta
             height=0, time_ms=genesis.created_ms, link=link, transactions=0
         )
     )
-    _write_roots(connection, tables, genesis)
+    _write_root_accounts(connection, tables, genesis)
     if genesis.assets:
         assets = [
-            {"number": at, "code": asset.code, "exponent": asset.exponent, "issuer": asset.issuer}
-            for at, asset in enumerate(genesis.assets, start=1)
+            {
+                "number": asset_number,
+                "code": asset.code,
+                "exponent": asset.exponent,
+                "issuer": asset.issuer,
+            }
+            for asset_number, asset in enumerate(genesis.assets, start=1)
         ]
         connection.execute(insert(tables.assets), assets)
     return tables
 
 
-def _write_roots(connection: Connection, tables: Tables, genesis: Genesis) -> None:
+def _write_root_accounts(connection: Connection, tables: Tables, genesis: Genesis) -> None:
     """Write the banks and their root accounts, in the order of the genesis document."""
     chain = chain_of(genesis_hash(genesis))
     roots = {account_id(chain, bank.id, ROOT_SERIAL): bank for bank in genesis.participants}
     addresses = assign_addresses(
-        connection, tables, {root: first_address(root, bank.keys) for root, bank in roots.items()}
+        connection,
+        tables,
+        {root: get_preferred_address(root, bank.keys) for root, bank in roots.items()},
     )
     rows = [
         (number, root, bank.id, ROOT_SERIAL, ROOT_TIER, 0, addresses[root])
@@ -102,8 +109,10 @@ def _write_roots(connection: Connection, tables: Tables, genesis: Genesis) -> No
     names = [(bank.id, bank.name) for bank in genesis.participants]
     insert_rows(connection, tables.banks, names)
     banks = enumerate(genesis.participants, start=1)
-    change_keys(
-        connection, tables, {number: spenders(bank.keys, bank.threshold) for number, bank in banks}
+    replace_spenders(
+        connection,
+        tables,
+        {number: get_spender_addresses(bank.keys, bank.threshold) for number, bank in banks},
     )
 
 
@@ -122,14 +131,18 @@ class GenerationState(NamedTuple):
     link: bytes
 
 
-def generation_state(connection: Connection, number: int | None = None) -> GenerationState | None:
+def read_generation_state(
+    connection: Connection, number: int | None = None
+) -> GenerationState | None:
     """Return the schema version and last indexed block of a set of ledger-derived tables (a
     generation), or None if it does not exist.
 
     `number` defaults to the current generation. In a write transaction, the row stays locked until
     the transaction ends.
     """
-    chosen = GENERATIONS.c.state == "current" if number is None else GENERATIONS.c.number == number
-    columns = select(*(GENERATIONS.c[name] for name in GenerationState._fields))
-    found = connection.execute(columns.where(chosen).with_for_update()).one_or_none()
-    return None if found is None else GenerationState(*found)
+    condition = (
+        GENERATIONS.c.state == "current" if number is None else GENERATIONS.c.number == number
+    )
+    query = select(*(GENERATIONS.c[name] for name in GenerationState._fields))
+    row = connection.execute(query.where(condition).with_for_update()).one_or_none()
+    return None if row is None else GenerationState(*row)

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, Integer, bindparam, column, func, select, values
 
-from tallystick.services.books.projection.bank_holdings import last_holdings
-from tallystick.services.books.shard import Shard, shard_of
+from tallystick.services.books.projection.bank_holdings import read_latest_holdings
+from tallystick.services.books.shard import Shard, load_shard
 from tallystick.services.books.tables import Tables
 
 CACHED_MAX: Final = 100_000
@@ -20,10 +20,10 @@ NO_ASSET: Final = 0
 """The asset number used in `entries` for all invalid asset codes."""
 
 
-Last = tuple[int, int, int]
+RunningTotals = tuple[int, int, int]
 """Running totals of an account in one asset: (entry count, balance, cumulative outflow)."""
 
-NOTHING: Final[Last] = (0, 0, 0)
+ZERO_TOTALS: Final[RunningTotals] = (0, 0, 0)
 
 
 @dataclass(slots=True)
@@ -38,15 +38,15 @@ class WriterCache:
     shard: Shard = None
     accounts: dict[bytes, tuple[int, int | None]] = field(default_factory=dict)
     """Maps an account to its internal number and its bank (None if it has not been opened)."""
-    accounts_next: int = 0
-    existing: dict[str, int] = field(default_factory=dict)
+    next_account_number: int = 0
+    existing_assets: dict[str, int] = field(default_factory=dict)
     """Maps the codes of existing assets to their internal numbers."""
     codes: dict[str, int] = field(default_factory=dict)
-    """Like `existing`, but also includes invalid codes that transactions have used."""
-    codes_next: int = 0
+    """Like `existing_assets`, but also includes invalid codes that transactions have used."""
+    next_code_number: int = 0
     serials: dict[int | None, int] = field(default_factory=dict)
     """Maps a bank to the serial number of its newest account."""
-    last: dict[tuple[int, int], Last] = field(default_factory=dict)
+    last: dict[tuple[int, int], RunningTotals] = field(default_factory=dict)
     """Maps (account, asset) to its latest running totals."""
     holdings: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
     """Maps (bank, asset) to the last 15-minute interval in which its total changed, and that
@@ -58,30 +58,30 @@ class WriterCache:
         serial numbers, assets and each bank's total holdings.
         """
         accounts, assets = self.tables.accounts, self.tables.assets
-        highest = connection.execute(select(func.max(accounts.c.number))).scalar_one()
-        self.accounts_next = highest + 1
-        by_bank = select(accounts.c.participant, func.max(accounts.c.serial)).group_by(
+        highest_number = connection.execute(select(func.max(accounts.c.number))).scalar_one()
+        self.next_account_number = highest_number + 1
+        serials_query = select(accounts.c.participant, func.max(accounts.c.serial)).group_by(
             accounts.c.participant
         )
-        self.serials = {row[0]: row[1] for row in connection.execute(by_bank)}
-        self.codes_next = (connection.scalar(select(func.max(assets.c.number))) or 0) + 1
-        known = select(assets.c.code, assets.c.number).where(assets.c.exponent.is_not(None))
-        self.existing = {row[0]: row[1] for row in connection.execute(known)}
-        self.codes = dict(self.existing)
-        self.shard = shard_of(connection, self.tables.generation)
-        self.holdings = last_holdings(connection, self.tables)
+        self.serials = {row[0]: row[1] for row in connection.execute(serials_query)}
+        self.next_code_number = (connection.scalar(select(func.max(assets.c.number))) or 0) + 1
+        assets_query = select(assets.c.code, assets.c.number).where(assets.c.exponent.is_not(None))
+        self.existing_assets = {row[0]: row[1] for row in connection.execute(assets_query)}
+        self.codes = dict(self.existing_assets)
+        self.shard = load_shard(connection, self.tables.generation)
+        self.holdings = read_latest_holdings(connection, self.tables)
 
     def assign_account_number(self, account: bytes) -> int:
         """Assign an internal number to a newly seen account. Its bank is unknown until it is
         opened.
         """
-        number, self.accounts_next = self.accounts_next, self.accounts_next + 1
+        number, self.next_account_number = self.next_account_number, self.next_account_number + 1
         self.accounts[account] = number, None
         return number
 
     def assign_code_number(self, code: str) -> int:
         """Assign an internal number to a newly seen asset code."""
-        number, self.codes_next = self.codes_next, self.codes_next + 1
+        number, self.next_code_number = self.next_code_number, self.next_code_number + 1
         self.codes[code] = number
         return number
 
@@ -92,7 +92,7 @@ class WriterCache:
         self.serials[bank] += 1
         return self.serials[bank]
 
-    def load_accounts(self, connection: Connection, wanted: Iterable[bytes]) -> None:
+    def load_accounts(self, connection: Connection, account_ids: Iterable[bytes]) -> None:
         """Load the internal number and bank of each given account that is not cached yet. Accounts
         that are not in the database are skipped.
         """
@@ -102,63 +102,67 @@ class WriterCache:
         statement = select(table.c.account, table.c.number, table.c.participant).where(
             table.c.account.in_(bindparam("wanted", expanding=True))
         )
-        for some in _in_parts([each for each in wanted if each not in self.accounts]):
-            for account, number, participant in connection.execute(statement, {"wanted": some}):
+        for batch in _iter_batches(
+            [account_id for account_id in account_ids if account_id not in self.accounts]
+        ):
+            for account, number, participant in connection.execute(statement, {"wanted": batch}):
                 self.accounts[account] = number, participant
 
-    def load_codes(self, connection: Connection, wanted: Iterable[str]) -> None:
+    def load_codes(self, connection: Connection, asset_codes: Iterable[str]) -> None:
         """Load the internal number of each given asset code that is not cached yet. Codes that are
         not in the database are skipped.
         """
         if len(self.codes) > CACHED_MAX:
-            self.codes = dict(self.existing)
+            self.codes = dict(self.existing_assets)
         table = self.tables.assets
         statement = select(table.c.code, table.c.number).where(
             table.c.code.in_(bindparam("wanted", expanding=True))
         )
-        for some in _in_parts([each for each in wanted if each not in self.codes]):
-            for code, number in connection.execute(statement, {"wanted": some}):
+        for batch in _iter_batches(
+            [asset_code for asset_code in asset_codes if asset_code not in self.codes]
+        ):
+            for code, number in connection.execute(statement, {"wanted": batch}):
                 self.codes[code] = number
 
-    def load_last_entries(self, connection: Connection, wanted: Iterable[tuple[int, int]]) -> None:
+    def load_running_totals(self, connection: Connection, pairs: Iterable[tuple[int, int]]) -> None:
         """Load the latest running totals for the (account, asset) pairs that are not cached."""
         if len(self.last) > CACHED_MAX:
             self.last.clear()
-        for some in _in_parts([each for each in wanted if each not in self.last]):
-            for account, asset, number, balance_minor, *out in connection.execute(
-                _last_entries(self.tables, some)
+        for batch in _iter_batches([pair for pair in pairs if pair not in self.last]):
+            for account, asset, number, balance_minor, *outflow_parts in connection.execute(
+                _select_last_entries(self.tables, batch)
             ):
-                last = (
-                    NOTHING if number is None else (number, balance_minor, out[0] + (out[1] << 63))
+                totals = (
+                    ZERO_TOTALS
+                    if number is None
+                    else (number, balance_minor, outflow_parts[0] + (outflow_parts[1] << 63))
                 )
-                self.last[account, asset] = last
+                self.last[account, asset] = totals
 
 
-def _in_parts(wanted: list[Any]) -> Iterable[list[Any]]:
-    for begin in range(0, len(wanted), LOOKUP_BATCH):
-        yield wanted[begin : begin + LOOKUP_BATCH]
+def _iter_batches(items: list[Any]) -> Iterable[list[Any]]:
+    for start in range(0, len(items), LOOKUP_BATCH):
+        yield items[start : start + LOOKUP_BATCH]
 
 
-def _last_entries(tables: Tables, wanted: Sequence[tuple[int, int]]) -> Any:
+def _select_last_entries(tables: Tables, pairs: Sequence[tuple[int, int]]) -> Any:
     """Build the query for the latest entry of each (account, asset) pair.
 
     One subquery per column makes both databases use the index, whatever their table statistics say.
     """
-    asked = (
-        values(column("account", Integer), column("asset", Integer), name="asked")
-        .data(wanted)
-        .cte()
+    requested = (
+        values(column("account", Integer), column("asset", Integer), name="asked").data(pairs).cte()
     )
     entries = tables.entries
 
-    def last(name: str) -> Any:
+    def select_last_value(name: str) -> Any:
         return (
             select(entries.c[name])
-            .where(entries.c.account == asked.c.account, entries.c.asset == asked.c.asset)
+            .where(entries.c.account == requested.c.account, entries.c.asset == requested.c.asset)
             .order_by(entries.c.position.desc(), entries.c.side.desc())
             .limit(1)
             .scalar_subquery()
         )
 
     names = "number", "balance_minor", "out_minor", "out_turns"
-    return select(asked.c.account, asked.c.asset, *map(last, names))
+    return select(requested.c.account, requested.c.asset, *map(select_last_value, names))

@@ -6,29 +6,49 @@ Each query is a plain function whose first argument is a read snapshot (`ReadSna
 from tallystick.services.books.queries.account_balances import (
     AccountQuery,
     AccountWithBalances,
-    accounts_with_balances,
+    list_accounts_with_balances,
 )
-from tallystick.services.books.queries.account_history import balances, history
+from tallystick.services.books.queries.account_history import history, read_balances
 from tallystick.services.books.queries.account_lookup import (
-    accounts_of,
-    allowance,
-    near_limits,
-    usage,
+    find_accounts_near_limit,
+    get_allowance,
+    get_limit_usage,
+    list_accounts,
 )
-from tallystick.services.books.queries.active_limits import asset_codes, current_limits
-from tallystick.services.books.queries.bank_positions import positions, supplies
-from tallystick.services.books.queries.bank_totals import flows, rejection_counts, throughput
+from tallystick.services.books.queries.active_limits import get_current_limits, list_asset_codes
+from tallystick.services.books.queries.bank_positions import (
+    list_asset_supplies,
+    list_bank_positions,
+)
+from tallystick.services.books.queries.bank_totals import (
+    count_rejections,
+    list_bank_flows,
+    list_throughput,
+)
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.governance_changes import (
     ChangeQuery,
-    current_roles,
-    governance_changes_page,
+    get_current_roles,
+    list_governance_changes,
 )
-from tallystick.services.books.queries.network_status import alarms, members
-from tallystick.services.books.queries.payments import affected_accounts, entries, payment, payments
-from tallystick.services.books.queries.periods import Period, height_at, period_between, period_of
-from tallystick.services.books.queries.point_in_time import as_of
-from tallystick.services.books.queries.statements import curve, statement
+from tallystick.services.books.queries.network_status import (
+    list_open_alerts,
+    list_validator_statuses,
+)
+from tallystick.services.books.queries.payments import (
+    find_affected_accounts,
+    get_payment,
+    list_entries,
+    payments,
+)
+from tallystick.services.books.queries.periods import (
+    Period,
+    find_height_at,
+    period_of,
+    resolve_period,
+)
+from tallystick.services.books.queries.point_in_time import snapshot_as_of
+from tallystick.services.books.queries.statements import fetch_balance_curve, fetch_statement_totals
 
 __all__ = [
     "LIMIT_MAX",
@@ -37,32 +57,32 @@ __all__ = [
     "ChangeQuery",
     "PaymentQuery",
     "Period",
-    "accounts_of",
-    "accounts_with_balances",
-    "affected_accounts",
-    "alarms",
-    "allowance",
-    "as_of",
-    "asset_codes",
-    "balances",
-    "current_limits",
-    "current_roles",
-    "curve",
-    "entries",
-    "flows",
-    "governance_changes_page",
-    "height_at",
+    "count_rejections",
+    "fetch_balance_curve",
+    "fetch_statement_totals",
+    "find_accounts_near_limit",
+    "find_affected_accounts",
+    "find_height_at",
+    "get_allowance",
+    "get_current_limits",
+    "get_current_roles",
+    "get_limit_usage",
+    "get_payment",
     "history",
-    "members",
-    "near_limits",
-    "payment",
+    "list_accounts",
+    "list_accounts_with_balances",
+    "list_asset_codes",
+    "list_asset_supplies",
+    "list_bank_flows",
+    "list_bank_positions",
+    "list_entries",
+    "list_governance_changes",
+    "list_open_alerts",
+    "list_throughput",
+    "list_validator_statuses",
     "payments",
-    "period_between",
     "period_of",
-    "positions",
-    "rejection_counts",
-    "statement",
-    "supplies",
-    "throughput",
-    "usage",
+    "read_balances",
+    "resolve_period",
+    "snapshot_as_of",
 ]

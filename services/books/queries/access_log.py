@@ -9,7 +9,7 @@ from sqlalchemy import Connection, Row, func, select, tuple_
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.queries.cases import pseudonyms_of, select_events
+from tallystick.services.books.queries.cases import find_pseudonyms, select_events
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.store.access_log import (
     FIRST_HASH,
@@ -18,10 +18,10 @@ from tallystick.services.books.store.access_log import (
     entry_hash,
 )
 from tallystick.services.books.store.case_tables import ACCESS_LOG, CASE_EVENTS, HEADS
-from tallystick.services.books.store.cases import event_digest, salted_texts
-from tallystick.services.books.store.fraud_dispositions import institution_of
+from tallystick.services.books.store.cases import decrypt_event_texts, event_digest
+from tallystick.services.books.store.fraud_dispositions import viewer_institution
 from tallystick.services.books.visibility import ComplianceDetail, Viewer
-from tallystick.services.personal_data.authors import reveal
+from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.vault import Vault
 
 _BATCH: Final = 400
@@ -75,10 +75,10 @@ class LogVerification:
     """The first inconsistency, or None if the log is intact."""
 
 
-def log_of(viewer: Viewer, *, compliance: bool) -> int:
+def require_log_institution(viewer: Viewer, *, compliance: bool) -> int:
     """Return the institution whose log the viewer may read, or raise `Refused(FORBIDDEN)`."""
-    institution = institution_of(viewer)
-    if institution is None or not viewer.may_see(
+    institution = viewer_institution(viewer)
+    if institution is None or not viewer.can_see_compliance(
         ComplianceDetail.ACCESS_LOG, compliance=compliance
     ):
         raise Refused(
@@ -88,26 +88,26 @@ def log_of(viewer: Viewer, *, compliance: bool) -> int:
     return institution
 
 
-def access_entries(
-    connection: Connection, vault: Vault, institution: int, wanted: AccessQuery
+def list_access_entries(
+    connection: Connection, vault: Vault, institution: int, filters: AccessQuery
 ) -> AccessPage:
     """Return one page of an institution's log."""
-    if not 1 <= wanted.limit <= LIMIT_MAX:
+    if not 1 <= filters.limit <= LIMIT_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
     log = ACCESS_LOG.c
     query = select(ACCESS_LOG).where(log.institution == institution)
-    if wanted.user:
-        query = query.where(log.author.in_([wanted.user, *pseudonyms_of(vault, wanted.user)]))
-    if wanted.action is not None:
-        query = query.where(log.action == wanted.action.value)
-    if wanted.from_ms is not None:
-        query = query.where(log.time_ms >= wanted.from_ms)
-    if wanted.to_ms is not None:
-        query = query.where(log.time_ms < wanted.to_ms)
-    if wanted.before is not None:
-        query = query.where(log.number < wanted.before)
-    rows = connection.execute(query.order_by(log.number.desc()).limit(wanted.limit + 1)).all()
-    names = reveal(vault, (row.author for row in rows))
+    if filters.user:
+        query = query.where(log.author.in_([filters.user, *find_pseudonyms(vault, filters.user)]))
+    if filters.action is not None:
+        query = query.where(log.action == filters.action.value)
+    if filters.from_ms is not None:
+        query = query.where(log.time_ms >= filters.from_ms)
+    if filters.to_ms is not None:
+        query = query.where(log.time_ms < filters.to_ms)
+    if filters.before is not None:
+        query = query.where(log.number < filters.before)
+    rows = connection.execute(query.order_by(log.number.desc()).limit(filters.limit + 1)).all()
+    names = resolve_pseudonyms(vault, (row.author for row in rows))
     entries = tuple(
         AccessEntry(
             row.number,
@@ -118,10 +118,10 @@ def access_entries(
             row.digest.hex(),
             row.hash.hex(),
         )
-        for row in rows[: wanted.limit]
+        for row in rows[: filters.limit]
     )
-    more = entries[-1].number if len(rows) > len(entries) else None
-    return AccessPage(entries, more, _head(connection, institution))
+    next_cursor = entries[-1].number if len(rows) > len(entries) else None
+    return AccessPage(entries, next_cursor, _read_head(connection, institution))
 
 
 def verify_log(
@@ -132,39 +132,43 @@ def verify_log(
     An attacker who can write to the database can recompute the whole chain. Only `earlier_head`, a
     head that was stored elsewhere, detects that, or a rollback to an older copy.
     """
-    expected = _HEAD.fullmatch(earlier_head.strip().lower())
-    if earlier_head and expected is None:
+    head_match = _HEAD.fullmatch(earlier_head.strip().lower())
+    if earlier_head and head_match is None:
         raise Refused(
             RejectReason.BAD_REQUEST, "A head must be an entry number, a colon and 64 hex digits."
         )
-    head = _head(connection, institution)
+    head = _read_head(connection, institution)
     length = int(head.partition(":")[0])
-    error = _chain_error(connection, vault, institution, head)
-    if error is None and expected is not None and int(expected[1]):
+    error = _find_chain_error(connection, vault, institution, head)
+    if error is None and head_match is not None and int(head_match[1]):
         log = ACCESS_LOG.c
-        found = connection.scalar(
-            select(log.hash).where(log.institution == institution, log.number == int(expected[1]))
+        stored_hash = connection.scalar(
+            select(log.hash).where(log.institution == institution, log.number == int(head_match[1]))
         )
-        if found is None:
+        if stored_hash is None:
             error = f"the log ends at entry {length}, before the given head"
-        elif found.hex() != expected[2]:
-            error = f"entry {expected[1]} does not match the given head; the log was rewritten"
+        elif stored_hash.hex() != head_match[2]:
+            error = f"entry {head_match[1]} does not match the given head; the log was rewritten"
     return LogVerification(length, head, error)
 
 
-def _head(connection: Connection, institution: int) -> str:
+def _read_head(connection: Connection, institution: int) -> str:
     row = connection.execute(select(HEADS).where(HEADS.c.institution == institution)).first()
     return f"0:{FIRST_HASH.hex()}" if row is None else f"{row.entries}:{row.hash.hex()}"
 
 
-def _chain_error(connection: Connection, vault: Vault, institution: int, head: str) -> str | None:
+def _find_chain_error(
+    connection: Connection, vault: Vault, institution: int, head: str
+) -> str | None:
     log = ACCESS_LOG.c
-    own = select(ACCESS_LOG).where(log.institution == institution).order_by(log.number)
-    erasures = connection.execute(own.where(log.action == AccessAction.ERASURE.value))
-    erased = {int(case[1]) for row in erasures if (case := _ERASED_CASE.fullmatch(row.subject))}
-    number, previous, events = 0, FIRST_HASH, 0
-    while rows := connection.execute(own.where(log.number > number).limit(_BATCH)).all():
-        logged = {}
+    log_query = select(ACCESS_LOG).where(log.institution == institution).order_by(log.number)
+    erasures = connection.execute(log_query.where(log.action == AccessAction.ERASURE.value))
+    erased_cases = {
+        int(case[1]) for row in erasures if (case := _ERASED_CASE.fullmatch(row.subject))
+    }
+    number, running_hash, event_count = 0, FIRST_HASH, 0
+    while rows := connection.execute(log_query.where(log.number > number).limit(_BATCH)).all():
+        logged_digests = {}
         for row in rows:
             number += 1
             if row.number != number:
@@ -172,39 +176,44 @@ def _chain_error(connection: Connection, vault: Vault, institution: int, head: s
             entry = Access(
                 institution, row.time_ms, row.author, row.action, row.subject, row.digest
             )
-            if (previous := entry_hash(previous, number, entry)) != row.hash:
+            if (running_hash := entry_hash(running_hash, number, entry)) != row.hash:
                 return f"entry {number} was changed"
-            if (event := _EVENT.fullmatch(row.subject)) and int(event[1]) not in erased:
-                logged[int(event[1]), int(event[2])] = row.digest
-        events += len(logged)
-        if error := _history_error(connection, vault, institution, logged):
+            if (event := _EVENT.fullmatch(row.subject)) and int(event[1]) not in erased_cases:
+                logged_digests[int(event[1]), int(event[2])] = row.digest
+        event_count += len(logged_digests)
+        if error := _find_history_error(connection, vault, institution, logged_digests):
             return error
-    if f"{number}:{previous.hex()}" != head:
+    if f"{number}:{running_hash.hex()}" != head:
         return f"the log ends at entry {number}, which is not its recorded head"
-    stored = connection.scalar(select(func.count()).where(CASE_EVENTS.c.bank == institution))
-    return None if stored == events else "a case has an event that the log does not record"
+    stored_count = connection.scalar(select(func.count()).where(CASE_EVENTS.c.bank == institution))
+    return (
+        None if stored_count == event_count else "a case has an event that the log does not record"
+    )
 
 
-def _history_error(
-    connection: Connection, vault: Vault, bank: int, logged: dict[tuple[int, int], bytes]
+def _find_history_error(
+    connection: Connection, vault: Vault, bank: int, logged_digests: dict[tuple[int, int], bytes]
 ) -> str | None:
     """Compare case events with their logged digests, which are keyed by (case, event)."""
-    if not logged:
+    if not logged_digests:
         return None
     events = CASE_EVENTS.c
-    wanted = events.bank == bank, tuple_(events.case_number, events.number).in_(list(logged))
-    rows: Sequence[Row[Any]] = connection.execute(select_events().where(*wanted)).all()
-    stored = {(row.case_number, row.number): row for row in rows}
-    for (case, number), digest in logged.items():
-        name = f"event {number} of case {case}"
-        if (row := stored.get((case, number))) is None:
-            return f"{name} is missing"
+    conditions = (
+        events.bank == bank,
+        tuple_(events.case_number, events.number).in_(list(logged_digests)),
+    )
+    rows: Sequence[Row[Any]] = connection.execute(select_events().where(*conditions)).all()
+    stored_events = {(row.case_number, row.number): row for row in rows}
+    for (case, number), digest in logged_digests.items():
+        label = f"event {number} of case {case}"
+        if (row := stored_events.get((case, number))) is None:
+            return f"{label} is missing"
         try:
-            (salted,) = salted_texts(vault, [row])
+            (salted_text,) = decrypt_event_texts(vault, [row])
         except OperationalError as error:
-            return f"{name} cannot be read: {error}"
-        if salted is None:
-            return f"{name} cannot be read: its key is missing"
-        if event_digest(row, salted) != digest:
-            return f"{name} was changed"
+            return f"{label} cannot be read: {error}"
+        if salted_text is None:
+            return f"{label} cannot be read: its key is missing"
+        if event_digest(row, salted_text) != digest:
+            return f"{label} was changed"
     return None

@@ -9,14 +9,14 @@ from sqlalchemy import ColumnElement, Select, and_, func, or_, select
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import last_position_in
-from tallystick.services.books.queries.account_history import balances
-from tallystick.services.books.queries.account_lookup import accounts_of
+from tallystick.services.books.queries.account_history import read_balances
+from tallystick.services.books.queries.account_lookup import list_accounts
 from tallystick.services.books.queries.name_lookup import (
-    account_number,
-    asset_number,
-    assets,
+    assets_by_number,
     bank_name,
-    tier_at,
+    lookup_account_number,
+    lookup_asset_number,
+    tier_expression,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Balance, KnownAccount
@@ -33,7 +33,7 @@ class AccountQuery:
     bank: int | None = None
     asset: str | None = None
     """Match only accounts that hold this asset, and sort them by descending balance."""
-    least_minor: int = 1
+    balance_min_minor: int = 1
     """Minimum balance in `asset`, in minor units."""
     after: bytes | None = None
     """Cursor: the last account of the previous page."""
@@ -48,28 +48,35 @@ class AccountWithBalances:
     balances: tuple[Balance, ...]
 
 
-def accounts_with_balances(
-    look: ReadSnapshot, viewer: Viewer, wanted: AccountQuery
+def list_accounts_with_balances(
+    snapshot: ReadSnapshot, viewer: Viewer, query: AccountQuery
 ) -> tuple[AccountWithBalances, ...]:
     """Return one page of the accounts that the viewer may read, with their balances.
 
     Raises `Refused(OVERSIZED)` if there are too many accounts to sort by balance.
     """
-    if wanted.asset is None:
-        known = accounts_of(look, viewer, wanted.bank, wanted.after, wanted.limit)
+    if query.asset is None:
+        accounts = list_accounts(snapshot, viewer, query.bank, query.after, query.limit)
         return tuple(
             AccountWithBalances(
-                each, _nonzero(balances(look, viewer, each.account, look.as_of.height))
+                account,
+                _filter_nonzero(
+                    read_balances(snapshot, viewer, account.account, snapshot.as_of.height)
+                ),
             )
-            for each in known
+            for account in accounts
         )
-    number = asset_number(look, wanted.asset)
-    asset = assets(look, [number])[number]
-    rows = look.connection.execute(_select_by_balance(look, viewer, wanted, number)).all()
+    number = lookup_asset_number(snapshot, query.asset)
+    asset = assets_by_number(snapshot, [number])[number]
+    rows = snapshot.connection.execute(_select_by_balance(snapshot, viewer, query, number)).all()
     return tuple(
         AccountWithBalances(
             KnownAccount(
-                row.account, row.participant, bank_name(look, row.participant), row.serial, row.tier
+                row.account,
+                row.participant,
+                bank_name(snapshot, row.participant),
+                row.serial,
+                row.tier,
             ),
             (Balance(asset, row.minor, None),),
         )
@@ -77,65 +84,78 @@ def accounts_with_balances(
     )
 
 
-def _nonzero(held: Sequence[Balance]) -> tuple[Balance, ...]:
-    return tuple(each for each in held if each.balance_minor or each.reserved_minor)
+def _filter_nonzero(all_balances: Sequence[Balance]) -> tuple[Balance, ...]:
+    return tuple(
+        balance for balance in all_balances if balance.balance_minor or balance.reserved_minor
+    )
 
 
 def _select_by_balance(
-    look: ReadSnapshot, viewer: Viewer, wanted: AccountQuery, asset: int
+    snapshot: ReadSnapshot, viewer: Viewer, query: AccountQuery, asset: int
 ) -> Select[Any]:
     """Build the query for the accounts with the largest balances in an asset."""
-    accounts, entries = look.tables.accounts.c, look.tables.entries.c
-    within = _within(look, viewer, wanted.bank)
-    some = select(accounts.number).where(*within).limit(SORTED_MAX + 1).subquery()
-    if (look.connection.scalar(select(func.count()).select_from(some)) or 0) > SORTED_MAX:
+    accounts, entries = snapshot.tables.accounts.c, snapshot.tables.entries.c
+    conditions = _visibility_conditions(snapshot, viewer, query.bank)
+    capped_accounts = select(accounts.number).where(*conditions).limit(SORTED_MAX + 1).subquery()
+    if (
+        snapshot.connection.scalar(select(func.count()).select_from(capped_accounts)) or 0
+    ) > SORTED_MAX:
         raise Refused(
             RejectReason.OVERSIZED,
             f"More than {SORTED_MAX:,} accounts cannot be sorted by balance. Filter by bank, "
             "or query the SQL view v1_balances.",
         )
-    minor = (
+    balance = (
         select(entries.balance_minor)
         .where(
             entries.account == accounts.number,
             entries.asset == asset,
-            entries.position <= last_position_in(look.as_of.height),
+            entries.position <= last_position_in(snapshot.as_of.height),
         )
         .order_by(entries.position.desc(), entries.side.desc())
         .limit(1)
-        .correlate(look.tables.accounts)
+        .correlate(snapshot.tables.accounts)
         .scalar_subquery()
     )
-    held = (
+    holdings = (
         select(
             accounts.number,
             accounts.account,
             accounts.participant,
             accounts.serial,
-            tier_at(look).label("tier"),
-            minor.label("minor"),
+            tier_expression(snapshot).label("tier"),
+            balance.label("minor"),
         )
-        .where(*within)
+        .where(*conditions)
         .subquery()
     )
-    chosen = select(held).where(held.c.minor >= max(1, wanted.least_minor))
-    if wanted.after is not None:
-        last = account_number(look, wanted.after)
-        its = select(held.c.minor).where(held.c.number == last).scalar_subquery()
-        chosen = chosen.where(
-            or_(held.c.minor < its, and_(held.c.minor == its, held.c.number > last))
+    statement = select(holdings).where(holdings.c.minor >= max(1, query.balance_min_minor))
+    if query.after is not None:
+        cursor_number = lookup_account_number(snapshot, query.after)
+        cursor_balance = (
+            select(holdings.c.minor).where(holdings.c.number == cursor_number).scalar_subquery()
         )
-    return chosen.order_by(held.c.minor.desc(), held.c.number).limit(wanted.limit)
+        statement = statement.where(
+            or_(
+                holdings.c.minor < cursor_balance,
+                and_(holdings.c.minor == cursor_balance, holdings.c.number > cursor_number),
+            )
+        )
+    return statement.order_by(holdings.c.minor.desc(), holdings.c.number).limit(query.limit)
 
 
-def _within(look: ReadSnapshot, viewer: Viewer, bank: int | None) -> Sequence[ColumnElement[bool]]:
+def _visibility_conditions(
+    snapshot: ReadSnapshot, viewer: Viewer, bank: int | None
+) -> Sequence[ColumnElement[bool]]:
     """Return SQL conditions that match the accounts the viewer may read, optionally of one bank."""
-    accounts = look.tables.accounts.c
-    found: list[ColumnElement[bool]] = [accounts.opened <= last_position_in(look.as_of.height)]
+    accounts = snapshot.tables.accounts.c
+    conditions: list[ColumnElement[bool]] = [
+        accounts.opened <= last_position_in(snapshot.as_of.height)
+    ]
     if viewer.is_customer:
-        found.append(accounts.account.in_(sorted(viewer.accounts)))
+        conditions.append(accounts.account.in_(sorted(viewer.accounts)))
     elif not viewer.everything:
-        found.append(accounts.participant == (-1 if viewer.bank is None else viewer.bank))
+        conditions.append(accounts.participant == (-1 if viewer.bank is None else viewer.bank))
     if bank is not None:
-        found.append(accounts.participant == bank)
-    return found
+        conditions.append(accounts.participant == bank)
+    return conditions

@@ -6,40 +6,45 @@ from sqlalchemy import ColumnElement
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import last_position_in, place_at
-from tallystick.services.books.queries.filter_sql import filter_conditions
+from tallystick.services.books.cursor import decode_position, last_position_in
+from tallystick.services.books.queries.filter_sql import build_filter_conditions
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
     PAYER,
-    assets_held,
-    entry_ranges,
-    of_bank,
+    bank_condition,
+    iter_entry_ranges,
+    list_held_assets,
     side_range,
-    unsettled,
+    unsettled_condition,
 )
-from tallystick.services.books.queries.index_scan import FoundRows, IndexRange, search, span_of
+from tallystick.services.books.queries.index_scan import (
+    FoundRows,
+    IndexRange,
+    resolve_position_span,
+    scan_page,
+)
 from tallystick.services.books.queries.name_lookup import (
-    account_number,
-    asset_number,
-    assets,
+    assets_by_number,
+    lookup_account_number,
+    lookup_asset_number,
     require_readable_account,
 )
 from tallystick.services.books.queries.page_cache import (
     LINES,
     CachedAt,
-    cached_page,
+    get_cached_page,
     has_no_activity_since,
 )
-from tallystick.services.books.queries.reserved_funds import reserved_at
-from tallystick.services.books.queries.running_totals import running_totals_at
-from tallystick.services.books.queries.totals_cache import BALANCES, cached_sums
+from tallystick.services.books.queries.reserved_funds import load_reserved_funds
+from tallystick.services.books.queries.running_totals import fetch_running_totals
+from tallystick.services.books.queries.totals_cache import BALANCES, get_or_compute_sums
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Balance, Line, Page
 from tallystick.services.books.visibility import Viewer
 
 
-def balances(
-    look: ReadSnapshot, viewer: Viewer, account: bytes, at: int | None = None
+def read_balances(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, at: int | None = None
 ) -> tuple[Balance, ...]:
     """Return the account's balances after block `at` (default: the latest block), sorted by asset
     code.
@@ -47,97 +52,115 @@ def balances(
     Includes every asset that the account has ever used. Raises `Refused(NOT_READY)` if the block
     has not been indexed yet.
     """
-    number = require_readable_account(look, viewer, account)
-    height = resolve_height(look, at)
+    number = require_readable_account(snapshot, viewer, account)
+    height = resolve_height(snapshot, at)
 
-    def compute() -> tuple[Balance, ...]:
-        found, reserved = [], reserved_at(look, number, last_position_in(height))
-        for asset, named in assets(look, assets_held(look, number)).items():
-            then = running_totals_at(look, number, asset, last_position_in(height))
-            since = None if then.position is None else place_at(then.position)
-            found.append(Balance(named, then.balance_minor, since, reserved[asset]))
-        return tuple(sorted(found, key=lambda balance: balance.asset.code))
+    def compute_balances() -> tuple[Balance, ...]:
+        results, reserved = [], load_reserved_funds(snapshot, number, last_position_in(height))
+        for asset, asset_info in assets_by_number(
+            snapshot, list_held_assets(snapshot, number)
+        ).items():
+            totals = fetch_running_totals(snapshot, number, asset, last_position_in(height))
+            since = None if totals.position is None else decode_position(totals.position)
+            results.append(Balance(asset_info, totals.balance_minor, since, reserved[asset]))
+        return tuple(sorted(results, key=lambda balance: balance.asset.code))
 
-    return cached_sums(look, (account, number), ("balances",), height, BALANCES, compute)
+    return get_or_compute_sums(
+        snapshot, (account, number), ("balances",), height, BALANCES, compute_balances
+    )
 
 
-def history(look: ReadSnapshot, viewer: Viewer, account: bytes, wanted: PaymentQuery) -> Page[Line]:
+def history(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, wanted: PaymentQuery
+) -> Page[Line]:
     """Return one page of an account's history across all its assets, oldest or newest first.
 
     Raises `Refused(FOREIGN_ACCOUNT)` if the viewer may not read the account.
     """
-    return _lines(look, viewer, {account: require_readable_account(look, viewer, account)}, wanted)
+    return _read_entry_page(
+        snapshot, viewer, {account: require_readable_account(snapshot, viewer, account)}, wanted
+    )
 
 
-def own_entries(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[Line]:
+def read_customer_entries(
+    snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQuery
+) -> Page[Line]:
     """Return one page of the combined history of the accounts listed in a customer's token."""
-    accounts = {account: account_number(look, account) for account in sorted(viewer.accounts)}
-    return _lines(look, viewer, accounts, wanted)
+    accounts = {
+        account: lookup_account_number(snapshot, account) for account in sorted(viewer.accounts)
+    }
+    return _read_entry_page(snapshot, viewer, accounts, query)
 
 
-def _lines(
-    look: ReadSnapshot, viewer: Viewer, accounts: Mapping[bytes, int], wanted: PaymentQuery
+def _read_entry_page(
+    snapshot: ReadSnapshot, viewer: Viewer, accounts: Mapping[bytes, int], query: PaymentQuery
 ) -> Page[Line]:
     numbers = tuple(accounts.values())
 
-    def find(part: PaymentQuery) -> FoundRows:
-        ranges = ranges_of(look, viewer, numbers, part)
-        return search(look, ranges, span_of(look, viewer, part), part)
+    def find_rows(subquery: PaymentQuery) -> FoundRows:
+        ranges = build_index_ranges(snapshot, viewer, numbers, subquery)
+        return scan_page(
+            snapshot, ranges, resolve_position_span(snapshot, viewer, subquery), subquery
+        )
 
-    def holds(kept: CachedAt) -> bool | None:
-        return True if has_no_activity_since(look, numbers, kept.height) else None
+    def is_cache_valid(cached: CachedAt) -> bool | None:
+        return True if has_no_activity_since(snapshot, numbers, cached.height) else None
 
-    return cached_page(look, viewer, LINES, tuple(accounts), wanted, find, holds)
+    return get_cached_page(
+        snapshot, viewer, LINES, tuple(accounts), query, find_rows, is_cache_valid
+    )
 
 
-def ranges_of(
-    look: ReadSnapshot, viewer: Viewer, accounts: tuple[int, ...], wanted: PaymentQuery
+def build_index_ranges(
+    snapshot: ReadSnapshot, viewer: Viewer, accounts: tuple[int, ...], query: PaymentQuery
 ) -> list[IndexRange]:
     """Return the database index ranges to scan for a history query on these accounts."""
-    conditions = filter_conditions(look, viewer, wanted)
+    conditions = build_filter_conditions(snapshot, viewer, query)
     if conditions is None:
         return []
-    payments = look.tables.payments.c
-    if not wanted.is_unsettled:
-        conditions += _with(look, wanted, look.tables.entries.c.other)
+    payments = snapshot.tables.payments.c
+    if not query.is_unsettled:
+        conditions += _counterparty_conditions(snapshot, query, snapshot.tables.entries.c.other)
         return [
-            each
+            index_range
             for account in accounts
-            for each in entry_ranges(look, account, wanted.asset, conditions)
+            for index_range in iter_entry_ranges(snapshot, account, query.asset, conditions)
         ]
-    conditions += _with(look, wanted, payments.payee)
-    if wanted.asset is not None:
-        conditions.append(payments.asset == asset_number(look, wanted.asset))
+    conditions += _counterparty_conditions(snapshot, query, payments.payee)
+    if query.asset is not None:
+        conditions.append(payments.asset == lookup_asset_number(snapshot, query.asset))
     return [
-        side_range(look, PAYER, (payments.payer == account, unsettled(look)), conditions)
+        side_range(
+            snapshot, PAYER, (payments.payer == account, unsettled_condition(snapshot)), conditions
+        )
         for account in accounts
     ]
 
 
-def _with(
-    look: ReadSnapshot, wanted: PaymentQuery, other: ColumnElement[int]
+def _counterparty_conditions(
+    snapshot: ReadSnapshot, query: PaymentQuery, counterparty_column: ColumnElement[int]
 ) -> list[ColumnElement[bool]]:
     """Return the SQL conditions for the counterparty filter, or an empty list if it is not set."""
-    if wanted.other is None:
+    if query.other is None:
         return []
-    if isinstance(wanted.other, bytes):
-        return [other == account_number(look, wanted.other)]
-    return [of_bank(look, other, wanted.other)]
+    if isinstance(query.other, bytes):
+        return [counterparty_column == lookup_account_number(snapshot, query.other)]
+    return [bank_condition(snapshot, counterparty_column, query.other)]
 
 
-def resolve_height(look: ReadSnapshot, at: int | None) -> int:
+def resolve_height(snapshot: ReadSnapshot, requested_height: int | None) -> int:
     """Return the requested block height, or the latest indexed height if none was requested.
 
     Raises `Refused(NOT_READY)` if the block has not been indexed yet.
     """
-    if at is None:
-        return look.as_of.height
-    if at < 0:
+    if requested_height is None:
+        return snapshot.as_of.height
+    if requested_height < 0:
         raise Refused(RejectReason.BAD_REQUEST, "The block height must not be negative.")
-    if at > look.as_of.height:
+    if requested_height > snapshot.as_of.height:
         raise Refused(
             RejectReason.NOT_READY,
-            f"Block {at} has not been indexed yet. The latest indexed block is "
-            f"{look.as_of.height}.",
+            f"Block {requested_height} has not been indexed yet. The latest indexed block is "
+            f"{snapshot.as_of.height}.",
         )
-    return at
+    return requested_height

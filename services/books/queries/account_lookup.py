@@ -10,8 +10,8 @@ from typing import Final
 
 from sqlalchemy import select
 
-from tallystick.contracts.aml import Window, headroom
-from tallystick.contracts.aml.active_limits import rules_of
+from tallystick.contracts.aml import Window, compute_headroom
+from tallystick.contracts.aml.active_limits import group_limits
 from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS, hour_of
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.network.proofs.pending_records import PendingState
@@ -19,32 +19,37 @@ from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.cursor import first_position_in, last_position_in
-from tallystick.services.books.queries.active_limits import current_limits
-from tallystick.services.books.queries.index_ranges import assets_held, of_bank, removals, settled
-from tallystick.services.books.queries.name_lookup import (
-    assets,
-    bank_name,
-    parties,
-    require_readable_account,
-    tier_at,
+from tallystick.services.books.queries.active_limits import get_current_limits
+from tallystick.services.books.queries.index_ranges import (
+    bank_condition,
+    list_held_assets,
+    removal_condition,
+    settled_condition,
 )
-from tallystick.services.books.queries.periods import height_at
-from tallystick.services.books.queries.running_totals import running_totals_at
+from tallystick.services.books.queries.name_lookup import (
+    assets_by_number,
+    bank_name,
+    parties_by_number,
+    require_readable_account,
+    tier_expression,
+)
+from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.unknown_entries import known_findings
+from tallystick.services.books.unknown_entries import decode_known_findings
 from tallystick.services.books.view_models import KnownAccount, Usage
 from tallystick.services.books.visibility import Viewer
 
 ACCOUNTS_MAX: Final = 200
 """Maximum number of accounts per page."""
-NOTED_MAX: Final = 1_000
+FINDINGS_SCANNED_MAX: Final = 1_000
 """Maximum number of payments with findings that are scanned for accounts near a limit."""
-NEAR: Final = Fraction(4, 5)
+NEAR_LIMIT_SHARE: Final = Fraction(4, 5)
 """Fraction of its limit that an account must have used to count as near the limit."""
 
 
-def accounts_of(
-    look: ReadSnapshot,
+def list_accounts(
+    snapshot: ReadSnapshot,
     viewer: Viewer,
     participant: int | None = None,
     after: bytes | None = None,
@@ -57,185 +62,228 @@ def accounts_of(
     """
     limit = max(1, min(limit, ACCOUNTS_MAX))
     if viewer.is_customer:
-        found = _known(look, viewer.accounts)
-        return tuple(each for each in found if after is None or each.account > after)[:limit]
-    numbers = sorted(bank.id for bank in look.genesis.participants)
+        accounts = _load_accounts(snapshot, viewer.accounts)
+        return tuple(account for account in accounts if after is None or account.account > after)[
+            :limit
+        ]
+    bank_ids = sorted(bank.id for bank in snapshot.genesis.participants)
     banks = [
         bank
-        for bank in numbers
+        for bank in bank_ids
         if participant in (None, bank) and (viewer.everything or viewer.bank == bank)
     ]
     serial = 0
     if after is not None:
-        (last,) = _known(look, (after,)) or (None,)
-        if last is None:
+        (cursor_account,) = _load_accounts(snapshot, (after,)) or (None,)
+        if cursor_account is None:
             return ()
-        banks, serial = [bank for bank in banks if bank >= last.participant], last.serial + 1
-        serial = serial if banks[:1] == [last.participant] else 0
-    found = []
-    chain = chain_of(genesis_hash(look.genesis))
+        banks, serial = (
+            [bank for bank in banks if bank >= cursor_account.participant],
+            cursor_account.serial + 1,
+        )
+        serial = serial if banks[:1] == [cursor_account.participant] else 0
+    accounts = []
+    chain = chain_of(genesis_hash(snapshot.genesis))
     for bank in banks:
         # Account ids are derived from the bank and serial number, so no index by bank is needed.
-        wanted = range(serial, serial + limit - len(found))
-        ids = [account_id(chain, ParticipantId(bank), each) for each in wanted]
-        found += sorted(_known(look, ids), key=lambda each: each.serial)
+        serials = range(serial, serial + limit - len(accounts))
+        account_ids = [
+            account_id(chain, ParticipantId(bank), account_serial) for account_serial in serials
+        ]
+        accounts += sorted(
+            _load_accounts(snapshot, account_ids), key=lambda account: account.serial
+        )
         serial = 0
-        if len(found) >= limit:
+        if len(accounts) >= limit:
             break
-    return tuple(found)
+    return tuple(accounts)
 
 
-def _known(look: ReadSnapshot, ids: Iterable[bytes]) -> list[KnownAccount]:
-    """Return the accounts among `ids` that exist, sorted by id."""
-    columns = look.tables.accounts.c
-    rows = look.connection.execute(
-        select(columns.account, columns.participant, columns.serial, tier_at(look))
+def _load_accounts(snapshot: ReadSnapshot, account_ids: Iterable[bytes]) -> list[KnownAccount]:
+    """Return the accounts among `account_ids` that exist, sorted by id."""
+    columns = snapshot.tables.accounts.c
+    rows = snapshot.connection.execute(
+        select(columns.account, columns.participant, columns.serial, tier_expression(snapshot))
         .where(
-            columns.account.in_(list(ids)),
+            columns.account.in_(list(account_ids)),
             columns.participant.is_not(None),
-            columns.opened <= last_position_in(look.as_of.height),
+            columns.opened <= last_position_in(snapshot.as_of.height),
         )
         .order_by(columns.account)
     )
     return [
-        KnownAccount(account, bank, bank_name(look, bank), serial, tier)
+        KnownAccount(account, bank, bank_name(snapshot, bank), serial, tier)
         for account, bank, serial, tier in rows
     ]
 
 
-def usage(look: ReadSnapshot, viewer: Viewer, account: bytes) -> tuple[Usage, ...]:
+def get_limit_usage(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> tuple[Usage, ...]:
     """Return the account's limit usage for each asset that it has ever held.
 
     Returns an empty tuple for a customer's token, because AML data is visible only to the bank.
     """
-    number = require_readable_account(look, viewer, account)
+    account_number = require_readable_account(snapshot, viewer, account)
     if viewer.is_customer:
         return ()
-    held = assets(look, assets_held(look, number))
-    found = _usages(look, [(number, asset) for asset in held])
-    return tuple(sorted(found, key=lambda each: each.asset.code))
+    held_assets = assets_by_number(snapshot, list_held_assets(snapshot, account_number))
+    usages = _iter_usages(snapshot, [(account_number, asset) for asset in held_assets])
+    return tuple(sorted(usages, key=lambda entry: entry.asset.code))
 
 
-def allowance(look: ReadSnapshot, viewer: Viewer, account: bytes, code: str) -> Usage | None:
+def get_allowance(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, code: str
+) -> Usage | None:
     """Return how much of an asset the account may still send, or None if it has never held the
     asset.
 
     Customers may see this too: both limits are public, and the totals are their own payments.
     """
-    number = require_readable_account(look, viewer, account)
-    held = assets(look, assets_held(look, number))
-    wanted = [(number, asset) for asset, found in held.items() if found.code == code]
-    return next(_usages(look, wanted), None)
+    account_number = require_readable_account(snapshot, viewer, account)
+    held_assets = assets_by_number(snapshot, list_held_assets(snapshot, account_number))
+    pairs = [
+        (account_number, asset)
+        for asset, held_asset in held_assets.items()
+        if held_asset.code == code
+    ]
+    return next(_iter_usages(snapshot, pairs), None)
 
 
-def near_limits(look: ReadSnapshot, viewer: Viewer, limit: int = 20) -> tuple[Usage, ...]:
+def find_accounts_near_limit(
+    snapshot: ReadSnapshot, viewer: Viewer, limit: int = 20
+) -> tuple[Usage, ...]:
     """Return the accounts that have used at least 80% of their 24-hour limit, highest usage first.
 
-    Candidates come from the newest `NOTED_MAX` payments with AML findings.
+    Candidates come from the newest `FINDINGS_SCANNED_MAX` payments with AML findings.
     """
     if viewer.is_customer or viewer.sees_nothing:
         return ()
-    found = list(_usages(look, _near_limit_candidates(look, viewer, 2 * limit)))
-    near = [each for each in found if _share(each.used_minor, each.limit_minor) >= NEAR]
-    near.sort(key=lambda each: _share(each.used_minor, each.limit_minor), reverse=True)
-    return tuple(near[:limit])
+    usages = list(_iter_usages(snapshot, _find_near_limit_candidates(snapshot, viewer, 2 * limit)))
+    near_limit = [
+        entry
+        for entry in usages
+        if _used_share(entry.used_minor, entry.limit_minor) >= NEAR_LIMIT_SHARE
+    ]
+    near_limit.sort(
+        key=lambda entry: _used_share(entry.used_minor, entry.limit_minor), reverse=True
+    )
+    return tuple(near_limit[:limit])
 
 
-def _near_limit_candidates(look: ReadSnapshot, viewer: Viewer, limit: int) -> list[tuple[int, int]]:
+def _find_near_limit_candidates(
+    snapshot: ReadSnapshot, viewer: Viewer, limit: int
+) -> list[tuple[int, int]]:
     """Return (account, asset) for payers that were near a limit in the last 24 hours, nearest
     first.
     """
-    payments = look.tables.payments.c
-    newest = (
+    payments = snapshot.tables.payments.c
+    recent_payments = (
         select(payments.position, payments.payer, payments.asset, payments.findings)
         .where(
             payments.findings.is_not(None),
-            payments.position.between(_window_start(look), last_position_in(look.as_of.height)),
+            payments.position.between(
+                _find_window_start(snapshot), last_position_in(snapshot.as_of.height)
+            ),
         )
         .order_by(payments.position.desc())
-        .limit(NOTED_MAX)
+        .limit(FINDINGS_SCANNED_MAX)
         .subquery()
     )
-    statement = select(newest.c.payer, newest.c.asset, newest.c.findings)
+    statement = select(recent_payments.c.payer, recent_payments.c.asset, recent_payments.c.findings)
     if not viewer.everything:
-        statement = statement.where(of_bank(look, newest.c.payer, viewer.bank or 0))
-    nearest: dict[tuple[int, int], Fraction] = {}
-    for payer, asset, findings in look.connection.execute(statement):
-        for finding in known_findings(findings):
+        statement = statement.where(
+            bank_condition(snapshot, recent_payments.c.payer, viewer.bank or 0)
+        )
+    highest_shares: dict[tuple[int, int], Fraction] = {}
+    for payer, asset, findings in snapshot.connection.execute(statement):
+        for finding in decode_known_findings(findings):
             if finding.rule == R04:
-                share = _share(finding.observed_minor, finding.threshold_minor)
-                nearest[payer, asset] = max(share, nearest.get((payer, asset), share))
-    return sorted(nearest, key=lambda pair: nearest[pair], reverse=True)[:limit]
+                share = _used_share(finding.observed_minor, finding.threshold_minor)
+                highest_shares[payer, asset] = max(share, highest_shares.get((payer, asset), share))
+    return sorted(highest_shares, key=lambda pair: highest_shares[pair], reverse=True)[:limit]
 
 
-def _usages(look: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
+def _iter_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]]) -> Iterator[Usage]:
     """Yield the limit usage of each (account, asset) pair, as it would apply to the next
     payment.
     """
     pairs = list(pairs)
     people, codes = (
-        parties(look, {each for each, _ in pairs}),
-        assets(look, {each for _, each in pairs}),
+        parties_by_number(snapshot, {party_number for party_number, _ in pairs}),
+        assets_by_number(snapshot, {asset_number for _, asset_number in pairs}),
     )
-    rules = rules_of(current_limits(look))
-    time_ms, since = look.as_of.time_ms, _window_start(look)
-    tiers = _tiers(look, people)
+    rules = group_limits(get_current_limits(snapshot))
+    time_ms, window_start = snapshot.as_of.time_ms, _find_window_start(snapshot)
+    tiers = _load_tiers(snapshot, people)
     for account, asset in pairs:
-        now = running_totals_at(look, account, asset, last_position_in(look.as_of.height))
-        sent_minor = now.sent_since(running_totals_at(look, account, asset, since - 1))
-        sent_minor -= _uncounted_total(look, account, asset, since)
+        totals = fetch_running_totals(
+            snapshot, account, asset, last_position_in(snapshot.as_of.height)
+        )
+        sent_minor = totals.sent_since(
+            fetch_running_totals(snapshot, account, asset, window_start - 1)
+        )
+        sent_minor -= _sum_uncounted_debits(snapshot, account, asset, window_start)
         window = Window(hour_of(time_ms), min(sent_minor, AMOUNT_MINOR_MAX), 0)
-        left = headroom(rules, tiers[account], window, codes[asset].code, time_ms)
+        remaining = compute_headroom(rules, tiers[account], window, codes[asset].code, time_ms)
         yield Usage(
             people[account],
             codes[asset],
-            left.sent_minor,
-            left.limit_minor,
-            left.cap_minor,
-            left.headroom_minor,
+            remaining.sent_minor,
+            remaining.limit_minor,
+            remaining.cap_minor,
+            remaining.headroom_minor,
         )
 
 
-def _uncounted_total(look: ReadSnapshot, account: int, asset: int, since: int) -> int:
+def _sum_uncounted_debits(snapshot: ReadSnapshot, account: int, asset: int, since: int) -> int:
     """Return by how much an account's debits since position `since` exceed what rule R04 counts.
 
     Review holds, seizures and redemptions never count. A queued payment counts when it enters the
     queue, but is debited when it settles.
     """
-    waits, payments = look.tables.waits.c, look.tables.payments.c
-    end = last_position_in(look.as_of.height)
-    own = select(waits.amount_minor).where(waits.payer == account, waits.asset == asset)
-    begun, is_queued = waits.position.between(since, end), waits.state == int(PendingState.QUEUED)
-    funded = select(payments.position).where(payments.position == waits.ended, settled(look))
-    removed = select(payments.amount_minor).where(
-        removals(look),
+    waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c
+    end = last_position_in(snapshot.as_of.height)
+    pending_amounts = select(waits.amount_minor).where(waits.payer == account, waits.asset == asset)
+    began_in_window, is_queued = (
+        waits.position.between(since, end),
+        waits.state == int(PendingState.QUEUED),
+    )
+    funded_payment = select(payments.position).where(
+        payments.position == waits.ended, settled_condition(snapshot)
+    )
+    removed_amounts = select(payments.amount_minor).where(
+        removal_condition(snapshot),
         payments.position.between(since, end),
         payments.payer == account,
         payments.asset == asset,
-        settled(look),
+        settled_condition(snapshot),
     )
-    parts = (
-        (1, own.where(begun, waits.state == int(PendingState.REVIEW))),
-        (1, removed),
-        (1, own.where(is_queued, waits.ended.between(since, end), funded.exists())),
-        (-1, own.where(is_queued, begun)),
+    terms = (
+        (1, pending_amounts.where(began_in_window, waits.state == int(PendingState.REVIEW))),
+        (1, removed_amounts),
+        (
+            1,
+            pending_amounts.where(
+                is_queued, waits.ended.between(since, end), funded_payment.exists()
+            ),
+        ),
+        (-1, pending_amounts.where(is_queued, began_in_window)),
     )
-    return sum(sign * sum(look.connection.scalars(amounts)) for sign, amounts in parts)
+    return sum(sign * sum(snapshot.connection.scalars(amounts)) for sign, amounts in terms)
 
 
-def _tiers(look: ReadSnapshot, numbers: Iterable[int]) -> dict[int, int]:
-    columns = look.tables.accounts.c
-    rows = look.connection.execute(
-        select(columns.number, tier_at(look)).where(columns.number.in_(list(numbers)))
+def _load_tiers(snapshot: ReadSnapshot, numbers: Iterable[int]) -> dict[int, int]:
+    columns = snapshot.tables.accounts.c
+    rows = snapshot.connection.execute(
+        select(columns.number, tier_expression(snapshot)).where(columns.number.in_(list(numbers)))
     )
     return {number: tier or 0 for number, tier in rows}
 
 
-def _window_start(look: ReadSnapshot) -> int:
+def _find_window_start(snapshot: ReadSnapshot) -> int:
     """Return the first position in the rolling 24-hour window."""
-    begin_ms = (hour_of(look.as_of.time_ms) - BUCKETS + 1) * BUCKET_MS
-    return first_position_in(height_at(look, begin_ms - 1) + 1)
+    begin_ms = (hour_of(snapshot.as_of.time_ms) - BUCKETS + 1) * BUCKET_MS
+    return first_position_in(find_height_at(snapshot, begin_ms - 1) + 1)
 
 
-def _share(used_minor: int, limit_minor: int | None) -> Fraction:
+def _used_share(used_minor: int, limit_minor: int | None) -> Fraction:
     return Fraction(used_minor, limit_minor) if limit_minor else Fraction(0)

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import func, literal_column, select
 
-from tallystick.network.proofs.governance_records import Limit, in_force, limits_after
-from tallystick.network.wire.errors import broken
+from tallystick.network.proofs.governance_records import Limit, apply_limit_changes, limits_in_force
+from tallystick.network.wire.errors import fail_invariant
 from tallystick.network.wire.genesis import RuleEntry
 from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import decode_canonical
@@ -20,7 +20,7 @@ from tallystick.services.books.cursor import INDEX_BITS, last_position_in
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 
-_REMEMBERED: Final = 16
+_LIMITS_CACHE_SIZE: Final = 16
 
 
 class SettledChange(NamedTuple):
@@ -35,72 +35,80 @@ class SettledChange(NamedTuple):
         return self.position >> INDEX_BITS
 
 
-def current_limits(look: ReadSnapshot, viewer: Viewer | None = None) -> tuple[Limit, ...]:
+def get_current_limits(snapshot: ReadSnapshot, viewer: Viewer | None = None) -> tuple[Limit, ...]:
     """Return the AML limits that apply to the next block. Limits are public, so any viewer may see
     them.
     """
     del viewer
-    return limits_by_height(look)(look.as_of.height + 1)
+    return make_limits_lookup(snapshot)(snapshot.as_of.height + 1)
 
 
-def limits_by_height(look: ReadSnapshot) -> Callable[[int], tuple[Limit, ...]]:
+def make_limits_lookup(snapshot: ReadSnapshot) -> Callable[[int], tuple[Limit, ...]]:
     """Return a function that maps a block height to the AML limits in force in that block.
 
     The changes are read only once.
     """
-    changes = rule_changes(look)
+    changes = load_rule_changes(snapshot)
 
-    def limits_at(height: int) -> tuple[Limit, ...]:
-        before = tuple(each for each in changes if each.height < height)
-        return in_force(_limits_after_changes(look.genesis.rules, before), height)
+    def get_limits_at(height: int) -> tuple[Limit, ...]:
+        earlier_changes = tuple(change for change in changes if change.height < height)
+        return limits_in_force(
+            _apply_limit_changes(snapshot.genesis.rules, earlier_changes), height
+        )
 
-    return limits_at
+    return get_limits_at
 
 
-def limits_of_any_format(look: ReadSnapshot) -> tuple[Limit, ...]:
+def get_limits_any_format(snapshot: ReadSnapshot) -> tuple[Limit, ...]:
     """Return the AML limits that apply to the next block, even if an earlier release wrote the
     tables.
 
-    Unlike `current_limits`, this reads all governance changes, including tier changes.
+    Unlike `get_current_limits`, this reads all governance changes, including tier changes.
     """
-    changes = look.tables.changes.c
-    rows = look.connection.execute(
+    changes = snapshot.tables.changes.c
+    rows = snapshot.connection.execute(
         select(changes.position, changes.body)
-        .where(changes.position <= last_position(look))
+        .where(changes.position <= last_position(snapshot))
         .order_by(changes.position)
     )
-    settled = tuple(SettledChange(row.position, decode_change(row.body)) for row in rows)
-    return in_force(_limits_after_changes(look.genesis.rules, settled), look.as_of.height + 1)
+    settled_changes = tuple(SettledChange(row.position, decode_change(row.body)) for row in rows)
+    return limits_in_force(
+        _apply_limit_changes(snapshot.genesis.rules, settled_changes), snapshot.as_of.height + 1
+    )
 
 
-def asset_codes(look: ReadSnapshot, viewer: Viewer | None = None) -> tuple[str, ...]:
+def list_asset_codes(snapshot: ReadSnapshot, viewer: Viewer | None = None) -> tuple[str, ...]:
     """Return the codes of all assets, including those added after genesis."""
     del viewer
-    added = (
+    added_codes = (
         asset.code
-        for settled in rule_changes(look)
-        if settled.height <= look.as_of.height
-        for asset in settled.change.assets
+        for settled_change in load_rule_changes(snapshot)
+        if settled_change.height <= snapshot.as_of.height
+        for asset in settled_change.change.assets
     )
-    return tuple(sorted({*(asset.code for asset in look.genesis.assets), *added}))
+    return tuple(sorted({*(asset.code for asset in snapshot.genesis.assets), *added_codes}))
 
 
-def protocol_level(look: ReadSnapshot, viewer: Viewer | None = None) -> int:
+def get_protocol_level(snapshot: ReadSnapshot, viewer: Viewer | None = None) -> int:
     """Return the protocol level to which the network was last upgraded."""
     del viewer
-    return look.connection.scalar(select(func.max(look.tables.controls.upgrades.c.level))) or 1
+    return (
+        snapshot.connection.scalar(select(func.max(snapshot.tables.controls.upgrades.c.level))) or 1
+    )
 
 
-def rule_changes(look: ReadSnapshot) -> tuple[SettledChange, ...]:
+def load_rule_changes(snapshot: ReadSnapshot) -> tuple[SettledChange, ...]:
     """Return the governance changes in ledger order, omitting those that only move accounts between
     limit tiers.
 
     Includes changes after the snapshot's height.
     """
-    changes = look.tables.changes.c
-    few = changes.only_tiers == literal_column("0")  # must match the index predicate exactly
-    rows = look.connection.execute(
-        select(changes.position, changes.body).where(few).order_by(changes.position)
+    changes = snapshot.tables.changes.c
+    is_rule_change = changes.only_tiers == literal_column(
+        "0"
+    )  # must match the index predicate exactly
+    rows = snapshot.connection.execute(
+        select(changes.position, changes.body).where(is_rule_change).order_by(changes.position)
     )
     return tuple(SettledChange(row.position, decode_change(row.body)) for row in rows)
 
@@ -114,28 +122,30 @@ def decode_change(body: bytes) -> Change:
     return (
         change
         if isinstance(change, Change)
-        else broken("the changes table contains a transaction that is not a governance change")
+        else fail_invariant(
+            "the changes table contains a transaction that is not a governance change"
+        )
     )
 
 
-@lru_cache(maxsize=_REMEMBERED)
-def _limits_after_changes(
+@lru_cache(maxsize=_LIMITS_CACHE_SIZE)
+def _apply_limit_changes(
     rules: tuple[RuleEntry, ...], changes: tuple[SettledChange, ...]
 ) -> tuple[Limit, ...]:
-    limits = genesis_limits(rules)
-    for settled in changes:
-        if settled.change.limits:
-            limits = limits_after(limits, settled.change, settled.height)
+    limits = build_genesis_limits(rules)
+    for settled_change in changes:
+        if settled_change.change.limits:
+            limits = apply_limit_changes(limits, settled_change.change, settled_change.height)
     return limits
 
 
-def genesis_limits(rules: Iterable[RuleEntry]) -> tuple[Limit, ...]:
+def build_genesis_limits(rules: Iterable[RuleEntry]) -> tuple[Limit, ...]:
     """Return the initial limits defined in the genesis document."""
     return tuple(
         Limit(rule.rule, rule.version, 0, rule.asset, rule.tier, rule.limit_minor) for rule in rules
     )
 
 
-def last_position(look: ReadSnapshot) -> int:
+def last_position(snapshot: ReadSnapshot) -> int:
     """Return the last ledger position that the snapshot includes."""
-    return last_position_in(look.as_of.height)
+    return last_position_in(snapshot.as_of.height)

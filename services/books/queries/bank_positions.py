@@ -14,94 +14,119 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.cursor import first_position_in, last_position_in
 from tallystick.services.books.projection.bank_flows import QUARTER_MS
 from tallystick.services.books.projection.decoded_transactions import REDEEM
-from tallystick.services.books.queries.active_limits import rule_changes
-from tallystick.services.books.queries.index_ranges import issued, removals
-from tallystick.services.books.queries.name_lookup import account_number, assets, bank_name
-from tallystick.services.books.queries.periods import height_at
-from tallystick.services.books.queries.reserved_funds import reserved_at
-from tallystick.services.books.queries.running_totals import running_totals_at
+from tallystick.services.books.queries.active_limits import load_rule_changes
+from tallystick.services.books.queries.index_ranges import issuance_condition, removal_condition
+from tallystick.services.books.queries.name_lookup import (
+    assets_by_number,
+    bank_name,
+    lookup_account_number,
+)
+from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.reserved_funds import load_reserved_funds
+from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Position, Supply
 from tallystick.services.books.visibility import Viewer
 
 
-def positions(look: ReadSnapshot, viewer: Viewer, bank: int | None = None) -> tuple[Position, ...]:
+def list_bank_positions(
+    snapshot: ReadSnapshot, viewer: Viewer, bank: int | None = None
+) -> tuple[Position, ...]:
     """Return each visible bank's total balance per asset across all its accounts, optionally for
     one bank.
     """
-    seen = None if viewer.everything else viewer.bank
-    if not viewer.everything and seen is None:
+    visible_bank = None if viewer.everything else viewer.bank
+    if not viewer.everything and visible_bank is None:
         return ()
-    wanted = {each for each in (seen, bank) if each is not None}
-    held = _held(look) if len(wanted) < 2 else {}
-    codes = assets(look, {asset for _, asset in held})
-    chain = chain_of(genesis_hash(look.genesis))
-    found = []
-    for (participant, asset), balance_minor in held.items():
-        if wanted and participant not in wanted:
+    bank_filter = {bank_id for bank_id in (visible_bank, bank) if bank_id is not None}
+    holdings = _load_holdings(snapshot) if len(bank_filter) < 2 else {}
+    codes = assets_by_number(snapshot, {asset for _, asset in holdings})
+    chain = chain_of(genesis_hash(snapshot.genesis))
+    bank_positions = []
+    for (participant, asset), balance_minor in holdings.items():
+        if bank_filter and participant not in bank_filter:
             continue
-        root = account_number(look, account_id(chain, ParticipantId(participant), 0))
-        own = running_totals_at(look, root, asset, last_position_in(look.as_of.height))
-        name = bank_name(look, participant)
-        reserved_minor = reserved_at(look, root, last_position_in(look.as_of.height))[asset]
-        found.append(
+        root = lookup_account_number(snapshot, account_id(chain, ParticipantId(participant), 0))
+        root_totals = fetch_running_totals(
+            snapshot, root, asset, last_position_in(snapshot.as_of.height)
+        )
+        name = bank_name(snapshot, participant)
+        reserved_minor = load_reserved_funds(
+            snapshot, root, last_position_in(snapshot.as_of.height)
+        )[asset]
+        bank_positions.append(
             Position(
-                participant, name, codes[asset], balance_minor, own.balance_minor, reserved_minor
+                participant,
+                name,
+                codes[asset],
+                balance_minor,
+                root_totals.balance_minor,
+                reserved_minor,
             )
         )
-    return tuple(sorted(found, key=lambda each: (each.asset.code, each.participant)))
+    return tuple(
+        sorted(bank_positions, key=lambda position: (position.asset.code, position.participant))
+    )
 
 
-def supplies(look: ReadSnapshot, viewer: Viewer, since_ms: int) -> tuple[Supply, ...]:
+def list_asset_supplies(
+    snapshot: ReadSnapshot, viewer: Viewer, since_ms: int
+) -> tuple[Supply, ...]:
     """Return each asset's supply, its issuer and the amount issued since `since_ms`. Supervisors
     only.
     """
     if not viewer.everything:
         return ()
-    held, table = _held(look), look.tables.assets.c
-    caps = {asset.code: asset.supply_cap_minor for asset in look.genesis.assets}
-    for settled in rule_changes(look):
-        if settled.height <= look.as_of.height:
-            caps |= {asset.code: asset.supply_cap_minor for asset in settled.change.assets}
-    known = look.connection.execute(
+    holdings, table = _load_holdings(snapshot), snapshot.tables.assets.c
+    caps = {asset.code: asset.supply_cap_minor for asset in snapshot.genesis.assets}
+    for settled_change in load_rule_changes(snapshot):
+        if settled_change.height <= snapshot.as_of.height:
+            caps |= {asset.code: asset.supply_cap_minor for asset in settled_change.change.assets}
+    asset_rows = snapshot.connection.execute(
         select(table.number, table.code, table.issuer).where(table.exponent.is_not(None))
     ).all()
-    codes = assets(look, [row.number for row in known])
-    fresh = _settled_since(look, codes, since_ms, issued(look))
-    redemptions = removals(look) & (look.tables.payments.c.kind == REDEEM)
-    redeemed = _settled_since(look, codes, since_ms, redemptions)
-    found = [
+    codes = assets_by_number(snapshot, [row.number for row in asset_rows])
+    newly_issued = _sum_settled_since(snapshot, codes, since_ms, issuance_condition(snapshot))
+    redemptions = removal_condition(snapshot) & (snapshot.tables.payments.c.kind == REDEEM)
+    redeemed = _sum_settled_since(snapshot, codes, since_ms, redemptions)
+    asset_supplies = [
         Supply(
             asset=codes[row.number],
             participant=row.issuer,
-            bank=bank_name(look, row.issuer),
-            issued_minor=sum(minor for (_, asset), minor in held.items() if asset == row.number),
-            with_issuer_minor=held.get((row.issuer, row.number), 0),
-            fresh_minor=fresh[row.number],
+            bank=bank_name(snapshot, row.issuer),
+            issued_minor=sum(
+                amount_minor for (_, asset), amount_minor in holdings.items() if asset == row.number
+            ),
+            with_issuer_minor=holdings.get((row.issuer, row.number), 0),
+            fresh_minor=newly_issued[row.number],
             cap_minor=caps[row.code],
             redeemed_minor=redeemed[row.number],
         )
-        for row in known
+        for row in asset_rows
         if row.code in caps
     ]
-    return tuple(sorted(found, key=lambda each: each.asset.code))
+    return tuple(sorted(asset_supplies, key=lambda supply: supply.asset.code))
 
 
-def _held(look: ReadSnapshot) -> Mapping[tuple[int, int], int]:
+def _load_holdings(snapshot: ReadSnapshot) -> Mapping[tuple[int, int], int]:
     """Return the total balance for each (bank, asset), using one index seek per pair."""
-    holdings, banks, table = look.tables.holdings.c, look.tables.banks, look.tables.assets
+    holdings, banks, table = (
+        snapshot.tables.holdings.c,
+        snapshot.tables.banks,
+        snapshot.tables.assets,
+    )
     balance = (
         select(holdings.balance_minor)
         .where(
             holdings.bank == banks.c.number,
             holdings.asset == table.c.number,
-            holdings.quarter <= look.as_of.time_ms // QUARTER_MS,
+            holdings.quarter <= snapshot.as_of.time_ms // QUARTER_MS,
         )
         .order_by(holdings.quarter.desc())
         .limit(1)
         .scalar_subquery()
     )
-    rows = look.connection.execute(
+    rows = snapshot.connection.execute(
         select(banks.c.number, table.c.number.label("asset"), balance.label("minor")).join_from(
             banks, table, table.c.exponent.is_not(None)
         )
@@ -109,19 +134,22 @@ def _held(look: ReadSnapshot) -> Mapping[tuple[int, int], int]:
     return {(row.number, row.asset): row.minor for row in rows if row.minor is not None}
 
 
-def _settled_since(
-    look: ReadSnapshot, numbers: Iterable[int], since_ms: int, of_kind: ColumnElement[bool]
+def _sum_settled_since(
+    snapshot: ReadSnapshot,
+    asset_numbers: Iterable[int],
+    since_ms: int,
+    kind_condition: ColumnElement[bool],
 ) -> Mapping[int, int]:
-    payments = look.tables.payments.c
+    payments = snapshot.tables.payments.c
     first, last = (
-        first_position_in(height_at(look, since_ms - 1) + 1),
-        last_position_in(look.as_of.height),
+        first_position_in(find_height_at(snapshot, since_ms - 1) + 1),
+        last_position_in(snapshot.as_of.height),
     )
     return {
         number: int(
-            look.connection.scalar(
+            snapshot.connection.scalar(
                 select(func.sum(payments.amount_minor)).where(
-                    of_kind,
+                    kind_condition,
                     payments.asset == number,
                     payments.position.between(first, last),
                     payments.status == int(Status.SETTLED),
@@ -129,5 +157,5 @@ def _settled_since(
             )
             or 0
         )
-        for number in numbers
+        for number in asset_numbers
     }

@@ -15,7 +15,11 @@ from sqlalchemy import ColumnElement, Row, select
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.services.books.projection.bank_flows import QUARTER_MS, SETTLED
-from tallystick.services.books.queries.name_lookup import asset_number, assets, bank_name
+from tallystick.services.books.queries.name_lookup import (
+    assets_by_number,
+    bank_name,
+    lookup_asset_number,
+)
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Flow, RejectionCount, ThroughputInterval
 from tallystick.services.books.visibility import Viewer
@@ -26,7 +30,7 @@ BASELINE_DAYS: Final = 7
 """Number of preceding days that are averaged to get the baseline."""
 _DAY_MS: Final = 86_400_000
 _DAY_QUARTERS: Final = 96
-_MISSED: Final = frozenset(
+_MISSED_DEADLINE_REASONS: Final = frozenset(
     each.number
     for each in (
         RejectReason.SETTLE_BY_PASSED,
@@ -36,67 +40,73 @@ _MISSED: Final = frozenset(
 )
 
 
-def flows(look: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int) -> tuple[Flow, ...]:
+def list_bank_flows(
+    snapshot: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int
+) -> tuple[Flow, ...]:
     """Return what each bank sent and received of each asset between two times, sorted by asset and
     bank.
     """
-    table = look.tables.flows.c
-    rows = look.connection.execute(
-        select(look.tables.flows)
-        .where(*_visible_banks(look, viewer), *_within(look, from_ms, to_ms), table.asset != 0)
+    table = snapshot.tables.flows.c
+    rows = snapshot.connection.execute(
+        select(snapshot.tables.flows)
+        .where(
+            *_visible_bank_conditions(snapshot, viewer),
+            *_period_conditions(snapshot, from_ms, to_ms),
+            table.asset != 0,
+        )
         .order_by(table.asset, table.bank, table.quarter)
     ).all()
-    codes = assets(look, {row.asset for row in rows})
-    days: defaultdict[tuple[int, int], list[Row[Any]]] = defaultdict(list)
+    codes = assets_by_number(snapshot, {row.asset for row in rows})
+    rows_by_asset_bank: defaultdict[tuple[int, int], list[Row[Any]]] = defaultdict(list)
     for row in rows:
         if row.asset in codes and row.bank >= 0:
-            days[row.asset, row.bank].append(row)
-    found = []
-    for (asset, bank), quarters in days.items():
+            rows_by_asset_bank[row.asset, row.bank].append(row)
+    bank_flows = []
+    for (asset, bank), quarters in rows_by_asset_bank.items():
         settled = [row for row in quarters if row.reason == SETTLED]
-        refused = [row for row in quarters if row.reason != SETTLED]
-        found.append(
+        rejected = [row for row in quarters if row.reason != SETTLED]
+        bank_flows.append(
             Flow(
                 participant=bank,
-                bank=bank_name(look, bank),
+                bank=bank_name(snapshot, bank),
                 asset=codes[asset],
                 in_minor=sum(row.in_minor for row in settled),
                 out_minor=sum(row.out_minor for row in settled),
                 payments=sum(row.payments for row in settled),
-                refused=sum(row.payments for row in refused),
-                liquidity_max_minor=_liquidity_max(settled),
+                refused=sum(row.payments for row in rejected),
+                liquidity_max_minor=_peak_net_outflow(settled),
                 timed=sum(row.timed for row in settled),
                 timed_minor=sum(row.timed_minor for row in settled),
-                missed=sum(row.timed for row in refused if row.reason in _MISSED),
+                missed=sum(row.timed for row in rejected if row.reason in _MISSED_DEADLINE_REASONS),
             )
         )
-    return tuple(sorted(found, key=lambda flow: (flow.asset.code, flow.participant)))
+    return tuple(sorted(bank_flows, key=lambda flow: (flow.asset.code, flow.participant)))
 
 
-def _liquidity_max(quarters: Iterable[Row[Any]]) -> int:
+def _peak_net_outflow(quarters: Iterable[Row[Any]]) -> int:
     """Return a bank's peak net outflow: the most by which its payments sent exceeded those
     received.
 
     `quarters` must be in chronological order.
     """
-    net = lowest = 0
+    net_minor = lowest_minor = 0
     for row in quarters:
-        lowest = min(lowest, net + row.lowest_minor)
-        net += row.in_minor - row.out_minor
-    return -lowest
+        lowest_minor = min(lowest_minor, net_minor + row.lowest_minor)
+        net_minor += row.in_minor - row.out_minor
+    return -lowest_minor
 
 
-def throughput(
-    look: ReadSnapshot, viewer: Viewer, asset: str, from_ms: int, to_ms: int
+def list_throughput(
+    snapshot: ReadSnapshot, viewer: Viewer, asset: str, from_ms: int, to_ms: int
 ) -> tuple[ThroughputInterval, ...]:
     """Return the settled volume of an asset per 15-minute interval, omitting empty intervals."""
-    table = look.tables.flows.c
-    rows = look.connection.execute(
+    table = snapshot.tables.flows.c
+    rows = snapshot.connection.execute(
         select(table.quarter, table.out_minor, table.payments)
         .where(
-            *_visible_banks(look, viewer),
-            *_within(look, from_ms, to_ms),
-            table.asset == asset_number(look, asset),
+            *_visible_bank_conditions(snapshot, viewer),
+            *_period_conditions(snapshot, from_ms, to_ms),
+            table.asset == lookup_asset_number(snapshot, asset),
             table.reason == SETTLED,
             table.payments > 0,
         )
@@ -105,69 +115,77 @@ def throughput(
     return tuple(
         ThroughputInterval(
             quarter * QUARTER_MS,
-            sum(row.out_minor for row in its),
-            sum(row.payments for row in its),
+            sum(row.out_minor for row in quarter_rows),
+            sum(row.payments for row in quarter_rows),
         )
-        for quarter, its in ((at, list(each)) for at, each in groupby(rows, key=_quarter_of))
+        for quarter, quarter_rows in (
+            (quarter_number, list(group))
+            for quarter_number, group in groupby(rows, key=_get_quarter)
+        )
     )
 
 
-def _quarter_of(row: Row[Any, Any, Any]) -> int:
+def _get_quarter(row: Row[Any, Any, Any]) -> int:
     return int(row.quarter)
 
 
-def rejection_counts(
-    look: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int
+def count_rejections(
+    snapshot: ReadSnapshot, viewer: Viewer, from_ms: int, to_ms: int
 ) -> tuple[RejectionCount, ...]:
     """Count the payments that did not settle, by reason and asset, most frequent first.
 
     Each count comes with the baseline for the same time of day.
     """
-    table = look.tables.flows.c
-    low, high = from_ms // QUARTER_MS, -(-min(to_ms, look.as_of.time_ms + 1) // QUARTER_MS)
-    rows = look.connection.execute(
+    table = snapshot.tables.flows.c
+    first_quarter, end_quarter = (
+        from_ms // QUARTER_MS,
+        -(-min(to_ms, snapshot.as_of.time_ms + 1) // QUARTER_MS),
+    )
+    rows = snapshot.connection.execute(
         select(table.quarter, table.reason, table.asset, table.payments, table.out_minor).where(
-            *_visible_banks(look, viewer),
-            *_within(look, from_ms, to_ms, BASELINE_DAYS),
+            *_visible_bank_conditions(snapshot, viewer),
+            *_period_conditions(snapshot, from_ms, to_ms, BASELINE_DAYS),
             table.reason != SETTLED,
         )
     ).all()
-    codes = assets(look, {row.asset for row in rows})
-    now: defaultdict[tuple[int, int], list[int]] = defaultdict(lambda: [0, 0])
-    usual: defaultdict[tuple[int, int], int] = defaultdict(int)
+    codes = assets_by_number(snapshot, {row.asset for row in rows})
+    current: defaultdict[tuple[int, int], list[int]] = defaultdict(lambda: [0, 0])
+    baseline: defaultdict[tuple[int, int], int] = defaultdict(int)
     for row in rows:
         key = row.reason, row.asset
-        if row.quarter >= low:
-            now[key][0] += row.payments
-            now[key][1] += row.out_minor
-        elif (row.quarter - low) % _DAY_QUARTERS < high - low:
-            usual[key] += row.payments
-    found = [
+        if row.quarter >= first_quarter:
+            current[key][0] += row.payments
+            current[key][1] += row.out_minor
+        elif (row.quarter - first_quarter) % _DAY_QUARTERS < end_quarter - first_quarter:
+            baseline[key] += row.payments
+    counts = [
         RejectionCount(
             reason=BY_NUMBER[reason],
             asset=codes.get(asset),
-            payments=now[reason, asset][0],
-            asked_minor=now[reason, asset][1],
-            usual=usual[reason, asset] / BASELINE_DAYS,
+            payments=current[reason, asset][0],
+            asked_minor=current[reason, asset][1],
+            usual=baseline[reason, asset] / BASELINE_DAYS,
         )
-        for reason, asset in now.keys() | usual.keys()
+        for reason, asset in current.keys() | baseline.keys()
         if reason in BY_NUMBER  # skip reasons added by a later release
     ]
     return tuple(
-        sorted(found, key=lambda each: (-each.payments, each.reason.number, str(each.asset)))
+        sorted(counts, key=lambda count: (-count.payments, count.reason.number, str(count.asset)))
     )
 
 
-def _visible_banks(look: ReadSnapshot, viewer: Viewer) -> Sequence[ColumnElement[bool]]:
+def _visible_bank_conditions(
+    snapshot: ReadSnapshot, viewer: Viewer
+) -> Sequence[ColumnElement[bool]]:
     """Return SQL conditions that match only the banks whose totals the viewer may see."""
     if viewer.everything:
         return ()
     bank = -2 if viewer.bank is None else viewer.bank  # matches no bank
-    return (look.tables.flows.c.bank == bank,)
+    return (snapshot.tables.flows.c.bank == bank,)
 
 
-def _within(
-    look: ReadSnapshot, from_ms: int, to_ms: int, days_before: int = 0
+def _period_conditions(
+    snapshot: ReadSnapshot, from_ms: int, to_ms: int, days_before: int = 0
 ) -> Sequence[ColumnElement[bool]]:
     """Return SQL conditions that select the 15-minute intervals that overlap a period.
 
@@ -178,5 +196,5 @@ def _within(
             RejectReason.BAD_REQUEST,
             f"The period for bank totals must be between 0 and {DAYS_MAX} days long.",
         )
-    quarter, begin_ms = look.tables.flows.c.quarter, from_ms - days_before * _DAY_MS
+    quarter, begin_ms = snapshot.tables.flows.c.quarter, from_ms - days_before * _DAY_MS
     return quarter >= begin_ms // QUARTER_MS, quarter < -(-to_ms // QUARTER_MS)

@@ -14,7 +14,7 @@ class BasicLimitSimulation:
 
     def __init__(self, rules: ActiveRules, rows: RowSimulation) -> None:
         self._rules, self._rows = rules, rows
-        self._sent: dict[tuple[bytes, str], Window] = {}
+        self._sent_windows: dict[tuple[bytes, str], Window] = {}
 
     def apply(self, payment: PastPayment) -> RowResult:
         """Judge a payment, and count it unless it is held or rejected."""
@@ -22,15 +22,27 @@ class BasicLimitSimulation:
             return self._rows.apply(payment)
         payer, asset, hour = payment.sent[0].debtor, payment.sent[0].asset, hour_of(payment.time_ms)
         limits = self._rules.get((asset, self._rows.accounts[payer].tier), NO_LIMITS)
-        window = self._sent.get((payer, asset)) or Window(hour, 0, 0)
+        window = self._sent_windows.get((payer, asset)) or Window(hour, 0, 0)
         amount_minor = sum(leg.amount_minor for leg in payment.sent)
         findings, reason = evaluate(limits, amount_minor, window.sent_minor(hour))
         if reason is None:
             result = self._rows.apply(payment)
             if result.action < HOLD:
-                self._sent[payer, asset] = window.with_payment(hour, amount_minor)
+                self._sent_windows[payer, asset] = window.with_payment(hour, amount_minor)
             return result
         is_held = payment.may_wait and apply_review_rule(limits, findings, amount_minor)[1]
-        action, cause = HOLD if is_held else REJECT, max(findings, key=lambda each: each.outcome)
-        seen = Unit.MINOR, DAY_S * (cause.rule == R04), cause.observed_minor, cause.threshold_minor
-        return RowResult(action, payer, Finding2(cause.rule, cause.version, action, *seen, 0))
+        action, worst_finding = (
+            HOLD if is_held else REJECT,
+            max(findings, key=lambda finding: finding.outcome),
+        )
+        measurement = (
+            Unit.MINOR,
+            DAY_S * (worst_finding.rule == R04),
+            worst_finding.observed_minor,
+            worst_finding.threshold_minor,
+        )
+        return RowResult(
+            action,
+            payer,
+            Finding2(worst_finding.rule, worst_finding.version, action, *measurement, 0),
+        )

@@ -8,16 +8,19 @@ from dataclasses import dataclass, replace
 
 from sqlalchemy import select
 
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.services.books.case_views import CaseFile
 from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.holds import legs_at
-from tallystick.services.books.queries.restrictions import KnownRestriction, restrictions_in_force
+from tallystick.services.books.queries.holds import load_legs_at
+from tallystick.services.books.queries.restrictions import (
+    KnownRestriction,
+    list_active_restrictions,
+)
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.store.screening_hits import HitState, NextStep, next_step
+from tallystick.services.books.store.screening_hits import HitState, NextStep, choose_next_step
 from tallystick.services.books.store.screening_tables import BLOCKED, HITS
-from tallystick.services.books.tables import id_end
+from tallystick.services.books.tables import id_suffix
 from tallystick.services.books.view_models import Asset
 from tallystick.services.books.visibility import Viewer
 
@@ -44,73 +47,93 @@ class BlockedAmount:
     @property
     def asset(self) -> Asset:
         """The blocked asset."""
-        return present(self.restriction.asset, "a blocked amount has no asset")
+        return require_present(self.restriction.asset, "a blocked amount has no asset")
 
 
-def blocked_amounts(
-    look: ReadSnapshot, viewer: Viewer, account: bytes | None = None
+def list_blocked_amounts(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes | None = None
 ) -> list[BlockedAmount]:
     """Return the visible amounts that are still blocked, optionally those of one account."""
-    found = []
-    for each in _in_force(look, viewer, account):
-        if each.payee is not None and each.amount_minor:
-            states = _hit_states(look, viewer, each)
-            found.append(BlockedAmount(each, frozenset(states), next_step(states.values())))
+    amounts = []
+    for restriction in _iter_active_restrictions(snapshot, viewer, account):
+        if restriction.payee is not None and restriction.amount_minor:
+            states = _load_hit_states(snapshot, viewer, restriction)
+            amounts.append(
+                BlockedAmount(restriction, frozenset(states), choose_next_step(states.values()))
+            )
     # A release frees every asset under the reference, so it waits for all of them.
-    undecided = {amount.key for amount in found if amount.step != "release"}
+    undecided = {amount.key for amount in amounts if amount.step != "release"}
     return [
         replace(amount, step="review")
         if amount.step == "release" and amount.key in undecided
         else amount
-        for amount in found
+        for amount in amounts
     ]
 
 
-def blocked_in_case(look: ReadSnapshot, viewer: Viewer, case: CaseFile) -> list[BlockedAmount]:
+def list_blocked_in_case(
+    snapshot: ReadSnapshot, viewer: Viewer, case: CaseFile
+) -> list[BlockedAmount]:
     """Return the amounts that the hits of a case still block."""
-    hits = {each.details.hit for each in case.alerts if each.details.hit}
-    accounts = [each.party.account for each in case.accounts] if hits else []
-    found = (each for account in accounts for each in blocked_amounts(look, viewer, account))
-    return [each for each in found if each.hits & hits]
+    hit_ids = {alert.details.hit for alert in case.alerts if alert.details.hit}
+    accounts = (
+        [customer_account.party.account for customer_account in case.accounts] if hit_ids else []
+    )
+    amounts = (
+        amount for account in accounts for amount in list_blocked_amounts(snapshot, viewer, account)
+    )
+    return [amount for amount in amounts if amount.hits & hit_ids]
 
 
-def _in_force(
-    look: ReadSnapshot, viewer: Viewer, account: bytes | None
+def _iter_active_restrictions(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes | None
 ) -> Iterator[KnownRestriction]:
-    wanted = ControlQuery(account=account, limit=LIMIT_MAX)
+    query = ControlQuery(account=account, limit=LIMIT_MAX)
     while True:
-        page = restrictions_in_force(look, viewer, wanted)
+        page = list_active_restrictions(snapshot, viewer, query)
         yield from page.lines
         if page.next is None:
             return
-        wanted = replace(wanted, before=page.next)
+        query = replace(query, before=page.next)
 
 
-def _hit_states(
-    look: ReadSnapshot, viewer: Viewer, restriction: KnownRestriction
+def _load_hit_states(
+    snapshot: ReadSnapshot, viewer: Viewer, restriction: KnownRestriction
 ) -> dict[str, HitState]:
     """Return the hits of the payment that caused a restriction, and of those that share it."""
-    versions, payments = look.tables.controls.restrictions.c, look.tables.payments.c
-    account, payee = restriction.accounts[0], present(restriction.payee, "a hit has no payee")
-    own = select(versions.reference, versions.position).where(versions.subject == account)
-    own = own.where(versions.asset == present(restriction.asset, "a hit has no asset").code)
-    began = dict(look.connection.execute(own.order_by(versions.position.desc())).all())
-    attested = look.connection.execute(
+    versions, payments = snapshot.tables.controls.restrictions.c, snapshot.tables.payments.c
+    account, payee = (
+        restriction.accounts[0],
+        require_present(restriction.payee, "a hit has no payee"),
+    )
+    versions_query = select(versions.reference, versions.position).where(
+        versions.subject == account
+    )
+    versions_query = versions_query.where(
+        versions.asset == require_present(restriction.asset, "a hit has no asset").code
+    )
+    first_positions = dict(
+        snapshot.connection.execute(versions_query.order_by(versions.position.desc())).all()
+    )
+    hit_rows = snapshot.connection.execute(
         select(HITS.c.id, HITS.c.state, BLOCKED.c.digest)
         .join(HITS, BLOCKED.c.hit == HITS.c.id)
         .where(HITS.c.bank == restriction.participant, BLOCKED.c.payer == account)
     ).all()
 
-    def shares(digest: bytes) -> bool:
-        if digest in began:
+    def shares_restriction(digest: bytes) -> bool:
+        if digest in first_positions:
             return digest == restriction.reference
-        later = select(payments.position).where(
-            payments.digest_end == id_end(digest), payments.position > began[restriction.reference]
+        later_payments = select(payments.position).where(
+            payments.digest_end == id_suffix(digest),
+            payments.position > first_positions[restriction.reference],
         )
         return any(
             leg.payee and (leg.payee.account, leg.asset) == (payee.account, restriction.asset)
-            for legs in legs_at(look, viewer, set(look.connection.scalars(later))).values()
+            for legs in load_legs_at(
+                snapshot, viewer, set(snapshot.connection.scalars(later_payments))
+            ).values()
             for leg in legs
         )
 
-    return {row.id.hex(): row.state for row in attested if shares(row.digest)}
+    return {row.id.hex(): row.state for row in hit_rows if shares_restriction(row.digest)}

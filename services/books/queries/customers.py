@@ -22,27 +22,31 @@ class Customer:
     """In the order in which they were linked."""
 
 
-def customer_of(look: ReadSnapshot, viewer: Viewer, account: bytes) -> Customer | None:
+def find_customer(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> Customer | None:
     """Return an account's customer, or None if it has none or the viewer may not know."""
-    links = look.tables.controls.customers.c
-    found = look.connection.execute(
+    links = snapshot.tables.controls.customers.c
+    link = snapshot.connection.execute(
         select(links.bank, links.customer).where(
-            links.account == account, links.position <= last_position(look)
+            links.account == account, links.position <= last_position(snapshot)
         )
     ).one_or_none()
-    if found is None:
+    if link is None:
         return None
-    accounts = accounts_of(look, viewer, found.bank, found.customer)
-    return Customer(found.bank, found.customer, accounts) if accounts else None
+    accounts = list_linked_accounts(snapshot, viewer, link.bank, link.customer)
+    return Customer(link.bank, link.customer, accounts) if accounts else None
 
 
-def accounts_of(
-    look: ReadSnapshot, viewer: Viewer, bank: int, pseudonym: bytes
+def list_linked_accounts(
+    snapshot: ReadSnapshot, viewer: Viewer, bank: int, pseudonym: bytes
 ) -> tuple[bytes, ...]:
     """Return a customer's accounts in the order of linking, or none if the viewer may not know."""
-    if not viewer.may_see_controls(ControlDetail.CUSTOMERS, bank):
+    if not viewer.can_see_controls(ControlDetail.CUSTOMERS, bank):
         return ()
-    links = look.tables.controls.customers.c
-    own = links.bank == bank, links.customer == pseudonym, links.position <= last_position(look)
-    ordered = select(links.account).where(*own).order_by(links.position, links.account)
-    return tuple(look.connection.scalars(ordered))
+    links = snapshot.tables.controls.customers.c
+    conditions = (
+        links.bank == bank,
+        links.customer == pseudonym,
+        links.position <= last_position(snapshot),
+    )
+    query = select(links.account).where(*conditions).order_by(links.position, links.account)
+    return tuple(snapshot.connection.scalars(query))

@@ -5,15 +5,15 @@ from types import MappingProxyType
 from typing import Final
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.queries.rejection_advice import Advice, advice_for
+from tallystick.services.books.queries.rejection_advice import Advice, get_rejection_advice
 from tallystick.services.books.view_models import KnownPayment, Line
 
-DAY_CLOSED: Final = Advice(
+DAY_CLOSED_ADVICE: Final = Advice(
     "The business day is closed for interbank payments",
     "No money was moved. Queue the payment for the next opening, with a new id.",
 )
 """The only meaning that NOT_PERMITTED has for a payment."""
-_BOOKKEEPING: Final = Advice(
+_MARKER_ADVICE: Final = Advice(
     "Bookkeeping entry",
     "This is a marker, not a payment. It moved no money and needs no action. The ISO 20022 gateway "
     "creates markers, and so does cancelling a payment request.",
@@ -47,7 +47,7 @@ def advice_for_entry(entry: Line | KnownPayment) -> Advice:
             "your payment hub.",
         )
     if entry.is_marker:
-        return _BOOKKEEPING
+        return _MARKER_ADVICE
     if entry.reason is RejectReason.NOT_PERMITTED and entry.asset is not None:
-        return DAY_CLOSED
-    return advice_for(entry.reason, entry.status)
+        return DAY_CLOSED_ADVICE
+    return get_rejection_advice(entry.reason, entry.status)

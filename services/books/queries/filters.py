@@ -6,14 +6,14 @@ A filter that is None matches everything. Visibility rules and query execution a
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from tallystick.network.proofs.payment_details import id_of
+from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.markers import Markers
+from tallystick.services.books.markers import MarkerFilter
 from tallystick.services.books.view_models import Page
 
 LIMIT_MAX: Final = 200
@@ -57,22 +57,22 @@ class PaymentQuery:
     """
     payer_bank: int | None = None
     """Match only payments sent by this bank's accounts."""
-    markers: Markers = Markers.ALL
+    markers: MarkerFilter = MarkerFilter.ALL
 
     def __post_init__(self) -> None:
         if not 1 <= self.limit <= LIMIT_MAX:
-            _refuse(f"limit must be between 1 and {LIMIT_MAX}, not {self.limit}.")
+            _raise_bad_request(f"limit must be between 1 and {LIMIT_MAX}, not {self.limit}.")
         for name in ("amount_min", "amount_max"):
             amount = getattr(self, name)
             if amount is not None and not 0 <= amount <= AMOUNT_MINOR_MAX:
-                _refuse(f"{name} is negative or larger than the maximum amount.")
+                _raise_bad_request(f"{name} is negative or larger than the maximum amount.")
         if isinstance(self.other, bytes) and len(self.other) != 20:
-            _refuse("The counterparty's account id must be 20 bytes long.")
+            _raise_bad_request("The counterparty's account id must be 20 bytes long.")
 
     @property
     def id_bytes(self) -> PaymentId | None:
         """The id in its ledger form. Raises `Refused(BAD_FIELD)` if the text is not a valid id."""
-        return None if self.id is None else id_of(self.id)
+        return None if self.id is None else to_payment_id(self.id)
 
     @property
     def is_unsettled(self) -> bool:
@@ -84,11 +84,11 @@ class PaymentQuery:
 
         This also continues a search that stopped at its scan limit.
         """
-        place = page.next or page.searched_to
-        if place is None:
+        cursor = page.next or page.searched_to
+        if cursor is None:
             return None
-        return replace(self, before=place) if self.newest_first else replace(self, after=place)
+        return replace(self, before=cursor) if self.newest_first else replace(self, after=cursor)
 
 
-def _refuse(sentence: str) -> None:
-    raise Refused(RejectReason.BAD_REQUEST, sentence)
+def _raise_bad_request(message: str) -> None:
+    raise Refused(RejectReason.BAD_REQUEST, message)

@@ -10,26 +10,26 @@ from typing import Final
 
 from sqlalchemy import literal_column, select
 
-from tallystick.network.proofs.governance_records import COMPLIANCE, GOVERNOR, latest
+from tallystick.network.proofs.governance_records import COMPLIANCE, GOVERNOR, latest_limits
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.network.wire.money import decimals_of
+from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, NewLimit
-from tallystick.services.books.cursor import INDEX_BITS, Place, place_at
+from tallystick.services.books.cursor import INDEX_BITS, Place, decode_position
 from tallystick.services.books.queries.active_limits import (
+    build_genesis_limits,
     decode_change,
-    genesis_limits,
     last_position,
-    rule_changes,
+    load_rule_changes,
 )
 from tallystick.services.books.queries.name_lookup import (
     bank_name,
     parties_by_account,
     require_readable_account,
 )
-from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.queries.row_mapping import AnyRow
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import (
@@ -63,69 +63,80 @@ class ChangeQuery:
     limit: int = 50
 
 
-def governance_changes_page(
-    look: ReadSnapshot, viewer: Viewer, wanted: ChangeQuery
+def list_governance_changes(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ChangeQuery
 ) -> Page[SignedChange]:
     """Return one page of governance changes.
 
     Limits, roles and assets are public. A tier change is visible only to viewers who may read the
     account.
     """
-    if not 1 <= wanted.limit <= CHANGES_MAX:
+    if not 1 <= query.limit <= CHANGES_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {CHANGES_MAX}.")
-    if wanted.account is not None:
-        require_readable_account(look, viewer, wanted.account)
-    reading = _ChangeReader(look, viewer, wanted)
-    found: list[SignedChange] = []
+    if query.account is not None:
+        require_readable_account(snapshot, viewer, query.account)
+    reader = _ChangeReader(snapshot, viewer, query)
+    changes: list[SignedChange] = []
     end = (
-        last_position(look)
-        if wanted.before is None
-        else min(last_position(look), wanted.before.position - 1)
+        last_position(snapshot)
+        if query.before is None
+        else min(last_position(snapshot), query.before.position - 1)
     )
-    while rows := _rows(look, wanted, end):
-        for signed in reading.of(rows):
-            if len(found) == wanted.limit:
-                return Page(tuple(found), look.as_of, found[-1].place)
-            found.append(signed)
+    while rows := _fetch_change_rows(snapshot, query, end):
+        for change in reader.of(rows):
+            if len(changes) == query.limit:
+                return Page(tuple(changes), snapshot.as_of, changes[-1].place)
+            changes.append(change)
         end = rows[-1].position - 1
-    return Page(tuple(found), look.as_of, None)
+    return Page(tuple(changes), snapshot.as_of, None)
 
 
-def current_roles(look: ReadSnapshot, viewer: Viewer | None = None) -> dict[str, tuple[Party, int]]:
+def get_current_roles(
+    snapshot: ReadSnapshot, viewer: Viewer | None = None
+) -> dict[str, tuple[Party, int]]:
     """Return the current holder of each role and the block from which they have held it.
 
     The initial governor comes from the genesis document. The governor also sets limits until the
     compliance role is assigned.
     """
     del viewer
-    reading = _History.of(look)
-    held = {GOVERNOR: (reading.root(look.genesis.governor).account, 0)}
-    for settled in rule_changes(look):
-        if settled.height <= look.as_of.height:
-            for role in settled.change.roles:
-                held[role.role] = role.holder, settled.height + 1
-    held = {role: each for role, each in held.items() if each[0] != NO_ACCOUNT}
-    held.setdefault(COMPLIANCE, held[GOVERNOR])
-    people = parties_by_account(look, {account for account, _ in held.values()})
-    return {role: (people[account], since) for role, (account, since) in sorted(held.items())}
+    history = _ChangeHistory.of(snapshot)
+    holders = {GOVERNOR: (history.root(snapshot.genesis.governor).account, 0)}
+    for settled_change in load_rule_changes(snapshot):
+        if settled_change.height <= snapshot.as_of.height:
+            for role in settled_change.change.roles:
+                holders[role.role] = role.holder, settled_change.height + 1
+    holders = {role: holding for role, holding in holders.items() if holding[0] != NO_ACCOUNT}
+    holders.setdefault(COMPLIANCE, holders[GOVERNOR])
+    parties = parties_by_account(snapshot, {account for account, _ in holders.values()})
+    return {
+        role: (parties[account], since_height)
+        for role, (account, since_height) in sorted(holders.items())
+    }
 
 
-def _rows(look: ReadSnapshot, wanted: ChangeQuery, end: int) -> Sequence[AnyRow]:
+def _fetch_change_rows(snapshot: ReadSnapshot, query: ChangeQuery, end: int) -> Sequence[AnyRow]:
     """Return the next batch of change rows at or before position `end`, newest first."""
-    changes, blocks, tiers = look.tables.changes, look.tables.blocks, look.tables.tiers.c
-    time = blocks.c.height == height_in(changes.c.position)
-    asked = select(changes.c.position, changes.c.body, blocks.c.time_ms).join_from(
-        changes, blocks, time
+    changes, blocks, tiers = (
+        snapshot.tables.changes,
+        snapshot.tables.blocks,
+        snapshot.tables.tiers.c,
     )
-    if wanted.account is not None:
-        accounts = look.tables.accounts.c
-        number = select(accounts.number).where(accounts.account == wanted.account).scalar_subquery()
-        its = select(tiers.position).where(tiers.account == number, tiers.position <= end)
-        asked = asked.where(changes.c.position.in_(its))
-    elif wanted.asset is not None or wanted.kind not in (None, ChangeKind.TIER):
-        asked = asked.where(changes.c.only_tiers == literal_column("0"))
-    newest = asked.where(changes.c.position <= end).order_by(changes.c.position.desc())
-    return look.connection.execute(newest.limit(CHANGES_MAX)).all()
+    join_condition = blocks.c.height == height_expression(changes.c.position)
+    statement = select(changes.c.position, changes.c.body, blocks.c.time_ms).join_from(
+        changes, blocks, join_condition
+    )
+    if query.account is not None:
+        accounts = snapshot.tables.accounts.c
+        number = select(accounts.number).where(accounts.account == query.account).scalar_subquery()
+        tier_positions = select(tiers.position).where(
+            tiers.account == number, tiers.position <= end
+        )
+        statement = statement.where(changes.c.position.in_(tier_positions))
+    elif query.asset is not None or query.kind not in (None, ChangeKind.TIER):
+        statement = statement.where(changes.c.only_tiers == literal_column("0"))
+    newest_first = statement.where(changes.c.position <= end).order_by(changes.c.position.desc())
+    return snapshot.connection.execute(newest_first.limit(CHANGES_MAX)).all()
 
 
 @dataclass(slots=True)
@@ -135,104 +146,108 @@ class _ChangeReader:
     look: ReadSnapshot
     viewer: Viewer
     wanted: ChangeQuery
-    history: "_History" = field(init=False)
+    history: "_ChangeHistory" = field(init=False)
 
     def __post_init__(self) -> None:
-        self.history = _History.of(self.look)
+        self.history = _ChangeHistory.of(self.look)
 
     def of(self, rows: Sequence[AnyRow]) -> Iterator[SignedChange]:
         """Yield the changes that match the query, omitting details that the viewer may not see."""
         changes = [decode_change(row.body) for row in rows]
-        people = self._people(changes)
+        parties = self._load_parties(changes)
         holders = (tier.holder for change in changes for tier in change.tiers)
-        tiers = _tiers_before(self.look, [row.position for row in rows], holders)
+        tiers = _load_previous_tiers(self.look, [row.position for row in rows], holders)
         for row, change in zip(rows, changes, strict=True):
-            all_ = list(self._decisions(row.position, change, people, tiers))
-            shown = tuple(each for each in all_ if self._is_wanted(each))
-            nothing = self.wanted == ChangeQuery(before=self.wanted.before, limit=self.wanted.limit)
-            if shown or (nothing and not all_):
+            decisions = list(self._iter_decisions(row.position, change, parties, tiers))
+            visible = tuple(decision for decision in decisions if self._matches_query(decision))
+            is_unfiltered = self.wanted == ChangeQuery(
+                before=self.wanted.before, limit=self.wanted.limit
+            )
+            if visible or (is_unfiltered and not decisions):
                 yield SignedChange(
-                    place=place_at(row.position),
+                    place=decode_position(row.position),
                     time_ms=row.time_ms,
-                    account=people[change.account],
+                    account=parties[change.account],
                     keys=tuple(witness.key for witness in change.witnesses),
                     id=change.id,
-                    decisions=shown,
+                    decisions=visible,
                 )
 
-    def _people(self, changes: Iterable[Change]) -> Mapping[bytes, Party]:
+    def _load_parties(self, changes: Iterable[Change]) -> Mapping[bytes, Party]:
         """Look up every account that these changes mention, and all previous role holders."""
-        named = set(self.history.roles.values())
+        account_ids = set(self.history.roles.values())
         for change in changes:
-            named.add(change.account)
-            named.update(tier.holder for tier in change.tiers)
-            named.update(role.holder for role in change.roles)
-        return parties_by_account(self.look, named)
+            account_ids.add(change.account)
+            account_ids.update(tier.holder for tier in change.tiers)
+            account_ids.update(role.holder for role in change.roles)
+        return parties_by_account(self.look, account_ids)
 
-    def _is_wanted(self, each: Decision) -> bool:
-        wanted, account = self.wanted, each.account
+    def _matches_query(self, decision: Decision) -> bool:
+        query, account = self.wanted, decision.account
         if account is not None and not self.viewer.owns(account.account, account.participant):
             return False
-        if wanted.account is not None and (account is None or account.account != wanted.account):
+        if query.account is not None and (account is None or account.account != query.account):
             return False
-        if wanted.asset is not None and (each.asset is None or each.asset.code != wanted.asset):
+        if query.asset is not None and (
+            decision.asset is None or decision.asset.code != query.asset
+        ):
             return False
-        return wanted.kind in (None, each.kind)
+        return query.kind in (None, decision.kind)
 
-    def _decisions(
+    def _iter_decisions(
         self,
         position: int,
         change: Change,
-        people: Mapping[bytes, Party],
+        parties: Mapping[bytes, Party],
         tiers: Mapping[tuple[int, bytes], int],
     ) -> Iterator[Decision]:
-        next_ = (position >> INDEX_BITS) + 1
+        next_height = (position >> INDEX_BITS) + 1
         for limit in change.limits:
             yield Decision(
                 ChangeKind.LIMIT,
-                max(limit.from_height, next_),
+                max(limit.from_height, next_height),
                 asset=self.history.asset(limit.asset),
                 rule=limit.rule,
                 tier=limit.tier,
-                before=self.history.limits.get((position, _key(limit))),
+                before=self.history.limits.get((position, _limit_key(limit))),
                 after=limit.limit_minor,
             )
         for tier in change.tiers:
             yield Decision(
                 ChangeKind.TIER,
-                next_,
-                account=people[tier.holder],
+                next_height,
+                account=parties[tier.holder],
                 before=tiers.get((position, tier.holder)),
                 after=tier.tier,
             )
         for asset in change.assets:
             yield Decision(
                 ChangeKind.ASSET,
-                next_,
+                next_height,
                 asset=self.history.asset(asset.code),
                 after=asset.supply_cap_minor,
                 holder=self.history.root(asset.issuer),
             )
         for role in change.roles:
-            before = self.history.roles.get((position, role.role))
+            previous_holder = self.history.roles.get((position, role.role))
             yield Decision(
                 ChangeKind.ROLE,
-                next_,
+                next_height,
                 role=role.role,
                 holder_before=None
-                if before is None or before == NO_ACCOUNT
-                else people.get(before),
-                holder=None if role.holder == NO_ACCOUNT else people[role.holder],
+                if previous_holder is None or previous_holder == NO_ACCOUNT
+                else parties.get(previous_holder),
+                holder=None if role.holder == NO_ACCOUNT else parties[role.holder],
                 after_ms=role.after_ms,
             )
 
 
-def _tiers_before(
-    look: ReadSnapshot, positions: Sequence[int], holders: Iterable[bytes]
+def _load_previous_tiers(
+    snapshot: ReadSnapshot, positions: Sequence[int], holders: Iterable[bytes]
 ) -> dict[tuple[int, bytes], int]:
     """Return each account's tier before each change, keyed by (position, account)."""
-    tiers, accounts = look.tables.tiers, look.tables.accounts
-    rows = look.connection.execute(
+    tiers, accounts = snapshot.tables.tiers, snapshot.tables.accounts
+    rows = snapshot.connection.execute(
         select(tiers.c.position, accounts.c.account, tiers.c.before)
         .join_from(accounts, tiers, tiers.c.account == accounts.c.number)
         .where(accounts.c.account.in_(set(holders)), tiers.c.position.in_(positions))
@@ -241,7 +256,7 @@ def _tiers_before(
 
 
 @dataclass(slots=True)
-class _History:
+class _ChangeHistory:
     """The previous value of each limit and role at every change to it."""
 
     look: ReadSnapshot
@@ -250,27 +265,28 @@ class _History:
     roles: dict[tuple[int, str], bytes] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, look: ReadSnapshot) -> "_History":
+    def of(cls, look: ReadSnapshot) -> "_ChangeHistory":
         genesis = look.genesis
-        made = cls(look, chain_of(genesis_hash(genesis)))
+        history = cls(look, chain_of(genesis_hash(genesis)))
         limits = {
-            key: each.limit_minor for key, each in latest(genesis_limits(genesis.rules)).items()
+            key: genesis_limit.limit_minor
+            for key, genesis_limit in latest_limits(build_genesis_limits(genesis.rules)).items()
         }
-        roles = dict.fromkeys((GOVERNOR, COMPLIANCE), made.root(genesis.governor).account)
-        for position, change in rule_changes(look):
+        roles = dict.fromkeys((GOVERNOR, COMPLIANCE), history.root(genesis.governor).account)
+        for position, change in load_rule_changes(look):
             for limit in change.limits:
-                if _key(limit) in limits:
-                    made.limits[position, _key(limit)] = limits[_key(limit)]
-                limits[_key(limit)] = limit.limit_minor
+                if _limit_key(limit) in limits:
+                    history.limits[position, _limit_key(limit)] = limits[_limit_key(limit)]
+                limits[_limit_key(limit)] = limit.limit_minor
             for role in change.roles:
                 if role.role in roles:
-                    made.roles[position, role.role] = roles[role.role]
+                    history.roles[position, role.role] = roles[role.role]
                 roles[role.role] = role.holder
-        return made
+        return history
 
     def asset(self, code: str) -> Asset:
-        exponents = {each.code: each.exponent for each in self.look.genesis.assets}
-        return Asset(code, exponents.get(code, decimals_of(code)))
+        exponents = {entry.code: entry.exponent for entry in self.look.genesis.assets}
+        return Asset(code, exponents.get(code, asset_decimals(code)))
 
     def root(self, bank: int) -> Party:
         """Return a bank's root account."""
@@ -278,5 +294,5 @@ class _History:
         return Party(account, bank, bank_name(self.look, bank))
 
 
-def _key(limit: NewLimit) -> _LimitKey:
+def _limit_key(limit: NewLimit) -> _LimitKey:
     return limit.rule, limit.asset, limit.tier

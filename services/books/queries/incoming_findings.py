@@ -9,16 +9,20 @@ from typing import Any
 
 from sqlalchemy import select
 
-from tallystick.contracts.aml.measures import row_rule
+from tallystick.contracts.aml.measures import decode_rule_number
 from tallystick.contracts.aml.rule_outcome import REJECT
 from tallystick.network.proofs.aml_findings import Finding2, Unit
-from tallystick.services.books.cursor import Place, first_position_in, place_at
-from tallystick.services.books.incoming_findings import GAP_ALERT, complete_through
-from tallystick.services.books.queries.index_ranges import settled
+from tallystick.services.books.cursor import Place, decode_position, first_position_in
+from tallystick.services.books.incoming_findings import GAP_ALERT, find_complete_height
+from tallystick.services.books.queries.index_ranges import settled_condition
 from tallystick.services.books.queries.name_lookup import assets_by_code, require_readable_account
-from tallystick.services.books.queries.versions import ControlQuery, of_visible_banks, versions_page
+from tallystick.services.books.queries.versions import (
+    ControlQuery,
+    fetch_versions_page,
+    visible_banks_condition,
+)
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.tables import ALARMS, INCOMING, id_ends
+from tallystick.services.books.tables import ALARMS, INCOMING, id_suffixes
 from tallystick.services.books.view_models import AsOf, Asset
 from tallystick.services.books.visibility import ControlDetail, Viewer
 
@@ -53,58 +57,68 @@ class IncomingPage:
     """Whether some findings are known to exist, but no node provides them."""
 
 
-def incoming_findings(
-    look: ReadSnapshot, viewer: Viewer, wanted: ControlQuery, first: int = 0
+def list_incoming_findings(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery, first_height: int = 0
 ) -> IncomingPage:
-    """Return a page of the findings from block `first` on that the viewer may see.
+    """Return a page of the findings from block `first_height` on that the viewer may see.
 
     Raises:
-        Refused: The viewer may not read the account in `wanted`.
+        Refused: The viewer may not read the account in `query`.
     """
     table = INCOMING.findings
     conditions = [
-        of_visible_banks(viewer, ControlDetail.INCOMING_FINDINGS, table),
-        table.c.position >= first_position_in(first),
+        visible_banks_condition(viewer, ControlDetail.INCOMING_FINDINGS, table),
+        table.c.position >= first_position_in(first_height),
     ]
-    if wanted.account is not None:
-        require_readable_account(look, viewer, wanted.account)
-    filters = {"account": wanted.account, "bank": wanted.bank, "asset": wanted.asset}
+    if query.account is not None:
+        require_readable_account(snapshot, viewer, query.account)
+    filters = {"account": query.account, "bank": query.bank, "asset": query.asset}
     conditions += [table.c[name] == value for name, value in filters.items() if value is not None]
-    rows, cursor = versions_page(look, table, conditions, wanted)
-    assets, places = assets_by_code(look, (row.asset for row in rows)), _places(look, rows)
-    banks = {int(each.id): each.name for each in look.genesis.participants}
+    rows, cursor = fetch_versions_page(snapshot, table, conditions, query)
+    assets, positions = (
+        assets_by_code(snapshot, (row.asset for row in rows)),
+        _find_settled_positions(snapshot, rows),
+    )
+    banks = {int(participant.id): participant.name for participant in snapshot.genesis.participants}
     lines = tuple(
         KnownIncomingFinding(
-            height=place_at(row.position).height,
+            height=decode_position(row.position).height,
             time_ms=row.time_ms,
             participant=row.bank,
             bank=banks[row.bank],
             account=row.account,
             digest=row.payment,
-            place=None if row.outcome == REJECT else places.get(id_ends([row.payment])[0]),
+            place=None if row.outcome == REJECT else positions.get(id_suffixes([row.payment])[0]),
             asset=assets[row.asset],
             amount_minor=row.amount_minor,
-            finding=_finding(row),
+            finding=_build_finding(row),
         )
         for row in rows
     )
-    through = min(complete_through(look.connection, look.shard), look.as_of.height)
-    alert = select(ALARMS.c.number).where(ALARMS.c.about == GAP_ALERT, ALARMS.c.ended_ms.is_(None))
-    has_gap = look.connection.scalar(alert.limit(1)) is not None
-    return IncomingPage(lines, cursor, look.as_of, through, has_gap)
+    complete_height = min(
+        find_complete_height(snapshot.connection, snapshot.shard), snapshot.as_of.height
+    )
+    gap_alert_query = select(ALARMS.c.number).where(
+        ALARMS.c.about == GAP_ALERT, ALARMS.c.ended_ms.is_(None)
+    )
+    has_gap = snapshot.connection.scalar(gap_alert_query.limit(1)) is not None
+    return IncomingPage(lines, cursor, snapshot.as_of, complete_height, has_gap)
 
 
-def _finding(row: Any) -> Finding2:
-    rule = row_rule(row.rule)
+def _build_finding(row: Any) -> Finding2:
+    rule = decode_rule_number(row.rule)
     unit = Unit.COUNT if rule is None else rule.measure.unit
     return Finding2(row.rule, 0, row.outcome, unit, row.window_s, row.observed, row.threshold, 0)
 
 
-def _places(look: ReadSnapshot, rows: Sequence[Any]) -> dict[int, Place]:
+def _find_settled_positions(snapshot: ReadSnapshot, rows: Sequence[Any]) -> dict[int, Place]:
     """Return the positions at which the rows' payments settled, by the end of their digests."""
-    payments = look.tables.payments.c
-    ends = sorted(set(id_ends([row.payment for row in rows])))
-    found = select(payments.digest_end, payments.position).where(
-        payments.digest_end.in_(ends), settled(look)
+    payments = snapshot.tables.payments.c
+    digest_ends = sorted(set(id_suffixes([row.payment for row in rows])))
+    query = select(payments.digest_end, payments.position).where(
+        payments.digest_end.in_(digest_ends), settled_condition(snapshot)
     )
-    return {end: place_at(position) for end, position in look.connection.execute(found)}
+    return {
+        digest_end: decode_position(position)
+        for digest_end, position in snapshot.connection.execute(query)
+    }

@@ -14,21 +14,26 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, Row, Select
 
 from tallystick.network.wire.bounds import LEGS_MAX
-from tallystick.services.books.cursor import Place, first_position_in, last_position_in, place_at
+from tallystick.services.books.cursor import (
+    Place,
+    decode_position,
+    first_position_in,
+    last_position_in,
+)
 from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.payment_lookup import positions_of
-from tallystick.services.books.queries.periods import height_at
+from tallystick.services.books.queries.payment_lookup import find_positions_by_id
+from tallystick.services.books.queries.periods import find_height_at
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 
-STEPS: Final = (512, 2_048, 4_096)
+SCAN_STEP_ROWS: Final = (512, 2_048, 4_096)
 """Number of rows examined in each step. The scan stops after any step that fills the page."""
-SCANNED_ROWS_MAX: Final = sum(STEPS)
-SCATTERED: Final = 4
+SCANNED_ROWS_MAX: Final = sum(SCAN_STEP_ROWS)
+SCATTERED_ROW_COST: Final = 4
 """Cost of reading one scattered row, relative to reading one of many adjacent rows."""
-SIDES_USUAL: Final = 8
+EXTRA_ROWS_DEFAULT: Final = 8
 """Rows read beyond a page to find the end of its last position. Pages never split a position."""
-SIDES_MAX: Final = 2 * LEGS_MAX + 1
+EXTRA_ROWS_MAX: Final = 2 * LEGS_MAX + 1
 """The same for a second attempt, which covers both sides of every leg."""
 
 
@@ -48,13 +53,13 @@ class IndexRange:
 
     found: Select[Any]
     """Selects the matching rows. Must include the columns `position` (first), `leg` and `side`."""
-    looked: Select[Any]
+    scanned_positions: Select[Any]
     """Selects the `position` of every row in the range, whether or not it matches."""
     position: ColumnElement[int]
-    filtered: bool
+    is_filtered: bool
     """Whether some rows in the range may not match."""
-    scattered: bool = False
-    """Whether the rows are spread out in their table. See `SCATTERED`."""
+    is_scattered: bool = False
+    """Whether the rows are spread out in their table. See `SCATTERED_ROW_COST`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,71 +71,77 @@ class FoundRows:
     searched_to: Place | None
 
 
-def span_of(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> PositionSpan:
+def resolve_position_span(
+    snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQuery
+) -> PositionSpan:
     """Return the range of ledger positions allowed by the query's cursors and time filters."""
-    low, high = 0, last_position_in(look.as_of.height)
-    if wanted.after is not None:
-        low = max(low, wanted.after.position + 1)
-    if wanted.before is not None:
-        high = min(high, wanted.before.position - 1)
-    if wanted.from_ms is not None:
-        low = max(low, first_position_in(height_at(look, wanted.from_ms - 1) + 1))
-    if wanted.to_ms is not None:
-        high = min(high, last_position_in(height_at(look, wanted.to_ms - 1)))
-    if wanted.id is None:
+    low, high = 0, last_position_in(snapshot.as_of.height)
+    if query.after is not None:
+        low = max(low, query.after.position + 1)
+    if query.before is not None:
+        high = min(high, query.before.position - 1)
+    if query.from_ms is not None:
+        low = max(low, first_position_in(find_height_at(snapshot, query.from_ms - 1) + 1))
+    if query.to_ms is not None:
+        high = min(high, last_position_in(find_height_at(snapshot, query.to_ms - 1)))
+    if query.id is None:
         return PositionSpan(low, high)
-    named = positions_of(look, viewer, wanted)
-    return PositionSpan(low, high, tuple(sorted(each for each in named if low <= each <= high)))
+    id_positions = find_positions_by_id(snapshot, viewer, query)
+    return PositionSpan(
+        low, high, tuple(sorted(position for position in id_positions if low <= position <= high))
+    )
 
 
-def search(
-    look: ReadSnapshot, ranges: Sequence[IndexRange], span: PositionSpan, wanted: PaymentQuery
+def scan_page(
+    snapshot: ReadSnapshot, ranges: Sequence[IndexRange], span: PositionSpan, wanted: PaymentQuery
 ) -> FoundRows:
     """Return one page of matching rows from these index ranges.
 
     If any range is filtered, the scan examines about `SCANNED_ROWS_MAX` rows at most.
     """
-    found = _search(look, ranges, span, wanted, wanted.limit + SIDES_USUAL)
-    if len(found.rows) < wanted.limit + SIDES_USUAL:
-        return found
-    return _search(look, ranges, span, wanted, wanted.limit + SIDES_MAX)
+    page = _scan_ranges(snapshot, ranges, span, wanted, wanted.limit + EXTRA_ROWS_DEFAULT)
+    if len(page.rows) < wanted.limit + EXTRA_ROWS_DEFAULT:
+        return page
+    return _scan_ranges(snapshot, ranges, span, wanted, wanted.limit + EXTRA_ROWS_MAX)
 
 
-def _search(
-    look: ReadSnapshot,
+def _scan_ranges(
+    snapshot: ReadSnapshot,
     ranges: Sequence[IndexRange],
     span: PositionSpan,
-    wanted: PaymentQuery,
-    enough: int,
+    query: PaymentQuery,
+    row_limit: int,
 ) -> FoundRows:
-    newest_first = wanted.newest_first
-    if span.only is not None or not any(range_.filtered for range_ in ranges):
-        return truncate_page(_merged(look, ranges, span, newest_first, enough), wanted.limit, None)
-    rows: list[Row[Any]] = []
-    reached: int | None = None
-    for step in STEPS:
-        reached = _reached(look, ranges, span, newest_first, step)
-        if reached is None:
-            part = span
-        else:
-            part = (
-                PositionSpan(reached, span.high)
-                if newest_first
-                else PositionSpan(span.low, reached)
-            )
-        rows += _merged(look, ranges, part, newest_first, enough - len(rows))
-        if reached is None or len(rows) >= enough:
-            return truncate_page(rows, wanted.limit, None)
-        span = (
-            PositionSpan(span.low, reached - 1)
-            if newest_first
-            else PositionSpan(reached + 1, span.high)
+    newest_first = query.newest_first
+    if span.only is not None or not any(index_range.is_filtered for index_range in ranges):
+        return truncate_page(
+            _merge_ranges(snapshot, ranges, span, newest_first, row_limit), query.limit, None
         )
-    return truncate_page(rows, wanted.limit, reached)
+    rows: list[Row[Any]] = []
+    stop_position: int | None = None
+    for step in SCAN_STEP_ROWS:
+        stop_position = _find_step_end(snapshot, ranges, span, newest_first, step)
+        if stop_position is None:
+            step_span = span
+        else:
+            step_span = (
+                PositionSpan(stop_position, span.high)
+                if newest_first
+                else PositionSpan(span.low, stop_position)
+            )
+        rows += _merge_ranges(snapshot, ranges, step_span, newest_first, row_limit - len(rows))
+        if stop_position is None or len(rows) >= row_limit:
+            return truncate_page(rows, query.limit, None)
+        span = (
+            PositionSpan(span.low, stop_position - 1)
+            if newest_first
+            else PositionSpan(stop_position + 1, span.high)
+        )
+    return truncate_page(rows, query.limit, stop_position)
 
 
-def _reached(
-    look: ReadSnapshot,
+def _find_step_end(
+    snapshot: ReadSnapshot,
     ranges: Sequence[IndexRange],
     span: PositionSpan,
     newest_first: bool,
@@ -139,19 +150,31 @@ def _reached(
     """Return the ledger position at which the next step of a scan must stop, so that it examines
     about `step` rows. Return None if the step can finish the scan.
     """
-    each = max(1, step // sum(SCATTERED if range_.scattered else 1 for range_ in ranges))
+    rows_per_range = max(
+        1,
+        step
+        // sum(SCATTERED_ROW_COST if index_range.is_scattered else 1 for index_range in ranges),
+    )
     positions: list[int] = [
         row.position
-        for range_ in ranges
-        for row in _within(look, range_, range_.looked, span, newest_first, 1, each - 1)
+        for index_range in ranges
+        for row in _fetch_span_rows(
+            snapshot,
+            index_range,
+            index_range.scanned_positions,
+            span,
+            newest_first,
+            1,
+            rows_per_range - 1,
+        )
     ]
     if not positions:
         return None
     return max(positions) if newest_first else min(positions)
 
 
-def _merged(
-    look: ReadSnapshot,
+def _merge_ranges(
+    snapshot: ReadSnapshot,
     ranges: Sequence[IndexRange],
     span: PositionSpan,
     newest_first: bool,
@@ -164,19 +187,21 @@ def _merged(
     """
     rows = [
         row
-        for range_ in ranges
-        for row in _within(look, range_, range_.found, span, newest_first, limit, 0)
+        for index_range in ranges
+        for row in _fetch_span_rows(
+            snapshot, index_range, index_range.found, span, newest_first, limit, 0
+        )
     ]
     if rows and (len(ranges) > 1 or len({row[0] for row in rows}) < len(rows)):
-        order = itemgetter(*map(rows[0]._fields.index, ("position", "leg", "side")))
-        rows.sort(key=order, reverse=newest_first)
+        sort_key = itemgetter(*map(rows[0]._fields.index, ("position", "leg", "side")))
+        rows.sort(key=sort_key, reverse=newest_first)
     return rows[:limit]
 
 
-def _within(
-    look: ReadSnapshot,
-    range_: IndexRange,
-    select_: Select[Any],
+def _fetch_span_rows(
+    snapshot: ReadSnapshot,
+    index_range: IndexRange,
+    statement: Select[Any],
     span: PositionSpan,
     newest_first: bool,
     limit: int,
@@ -184,23 +209,27 @@ def _within(
 ) -> Sequence[Row[Any]]:
     if span.low > span.high or span.only == ():
         return ()
-    position = range_.position
-    inside = position.between(span.low, span.high) if span.only is None else position.in_(span.only)
-    ordered = (
-        select_.where(inside).order_by(position.desc() if newest_first else position).limit(limit)
+    position = index_range.position
+    in_span = (
+        position.between(span.low, span.high) if span.only is None else position.in_(span.only)
     )
-    return look.connection.execute(ordered.offset(offset) if offset else ordered).all()
+    ordered = (
+        statement.where(in_span)
+        .order_by(position.desc() if newest_first else position)
+        .limit(limit)
+    )
+    return snapshot.connection.execute(ordered.offset(offset) if offset else ordered).all()
 
 
-def truncate_page(rows: Sequence[Row[Any]], limit: int, reached: int | None) -> FoundRows:
+def truncate_page(rows: Sequence[Row[Any]], limit: int, stop_position: int | None) -> FoundRows:
     """Truncate `rows` to `limit`, without splitting rows that share a position.
 
-    `reached` is the position at which the scan stopped, if it stopped early.
+    `stop_position` is the position at which the scan stopped, if it stopped early.
     """
     end = min(limit, len(rows))
     while 0 < end < len(rows) and rows[end].position == rows[end - 1].position:
         end += 1
     if end < len(rows):
-        return FoundRows(rows[:end], place_at(rows[end - 1].position), None)
-    searched_to = None if reached is None else place_at(reached)
+        return FoundRows(rows[:end], decode_position(rows[end - 1].position), None)
+    searched_to = None if stop_position is None else decode_position(stop_position)
     return FoundRows(rows, searched_to, searched_to)

@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from sqlalchemy import Select, Table, and_, bindparam, exists, func, literal_column, or_, select
 
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions import OpenAccount
-from tallystick.network.wire.transactions.codec import NUMBER_OF
-from tallystick.services.books.cursor import last_position_in, place_at
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.books.cursor import decode_position, last_position_in
 from tallystick.services.books.read_snapshot import ReadSnapshot
 
 BLOCKS_MAX: Final = 100
@@ -22,39 +22,49 @@ Beyond that, a late opening is assumed. This causes cache misses but never wrong
 """
 
 
-def last_late_opening(look: ReadSnapshot) -> int:
+def find_last_late_opening(snapshot: ReadSnapshot) -> int:
     """Return the height of the latest block that may have opened an account which an earlier,
     rejected payment had mentioned. Search results cached before that block may be incomplete.
 
     Each block is scanned only once.
     """
-    memory = present(look.memory, "late openings are tracked only when the query cache is enabled")
-    height, generation = look.as_of.height, look.tables.generation
-    seen_generation, seen, late = memory.openings
-    if (seen_generation, height - seen > BLOCKS_MAX) != (generation, False):
-        late = seen = height
-    if height > seen:
-        between = {"after": last_position_in(seen), "to": last_position_in(height)}
-        found = look.connection.execute(_late(look.tables.payments), between).scalar()
-        late, seen = late if found is None else place_at(found).height, height
-    memory.openings = generation, seen, late
-    return late
+    cache = require_present(
+        snapshot.memory, "late openings are tracked only when the query cache is enabled"
+    )
+    height, generation = snapshot.as_of.height, snapshot.tables.generation
+    cached_generation, scanned_height, late_height = cache.openings
+    if (cached_generation, height - scanned_height > BLOCKS_MAX) != (generation, False):
+        late_height = scanned_height = height
+    if height > scanned_height:
+        params = {"after": last_position_in(scanned_height), "to": last_position_in(height)}
+        position = snapshot.connection.execute(
+            _select_late_opening(snapshot.tables.payments), params
+        ).scalar()
+        late_height, scanned_height = (
+            late_height if position is None else decode_position(position).height,
+            height,
+        )
+    cache.openings = generation, scanned_height, late_height
+    return late_height
 
 
 @lru_cache(maxsize=4)
-def _late(payments: Table) -> Select[Any]:
+def _select_late_opening(payments: Table) -> Select[Any]:
     """Build the query that finds accounts opened after a rejected payment had mentioned them. It
     returns the position of the latest such opening within a range of ledger positions.
     """
     opening, earlier = payments.c, payments.alias("earlier").c
     # Payer and payee each have a partial index of rejected payments. Match its predicate exactly.
-    refused = and_(earlier.reason != literal_column("0"), earlier.position < opening.position)
-    named = [
-        exists().where(side == opening.payee, refused) for side in (earlier.payer, earlier.payee)
+    is_earlier_rejection = and_(
+        earlier.reason != literal_column("0"), earlier.position < opening.position
+    )
+    was_mentioned = [
+        exists().where(side == opening.payee, is_earlier_rejection)
+        for side in (earlier.payer, earlier.payee)
     ]
     return select(func.max(opening.position)).where(
         opening.position > bindparam("after"),
         opening.position <= bindparam("to"),
-        opening.kind == NUMBER_OF[OpenAccount],
-        or_(*named),
+        opening.kind == NUMBER_BY_KIND[OpenAccount],
+        or_(*was_mentioned),
     )

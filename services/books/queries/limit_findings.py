@@ -9,19 +9,19 @@ from tallystick.contracts.aml.explanations import (
     AmountText,
     describe_row,
     explain_control,
-    quantity_text,
+    format_quantity,
 )
-from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, row_rule
+from tallystick.contracts.aml.measures import MEASURES, RESTRICTION_RULE, decode_rule_number
 from tallystick.network.proofs.aml_findings import DECISIONS, Finding2, Unit
 from tallystick.network.wire.transactions.controls import LimitRow, RestrictionFlag
-from tallystick.services.books.queries.rejection_advice import money
+from tallystick.services.books.queries.rejection_advice import format_money
 from tallystick.services.books.view_models import Asset
 
 
 def finding_document(finding: Finding2) -> dict[str, Any]:
     """Serialize a finding for the API and the Kafka relay. Its numbers are in `unit`."""
-    rule = row_rule(finding.rule)
-    basic = {
+    rule = decode_rule_number(finding.rule)
+    document = {
         "rule": f"R{finding.rule:02}",
         "version": finding.version,
         "decision": DECISIONS[finding.outcome],
@@ -30,8 +30,8 @@ def finding_document(finding: Finding2) -> dict[str, Any]:
         "headroom_minor": str(finding.headroom),
     }
     if rule is None and finding.rule != RESTRICTION_RULE:
-        return basic
-    return basic | {
+        return document
+    return document | {
         "measure": "restriction" if rule is None else rule.measure.name,
         "unit": (Unit.COUNT if rule is None else rule.measure.unit).name.lower(),
         "source": None if rule is None else rule.source.name.lower(),
@@ -45,23 +45,23 @@ def flag_names(flags: int) -> list[str]:
     return [name.lower() for name, flag in RestrictionFlag.__members__.items() if flags & flag]
 
 
-def amount_text(asset: Asset | None) -> AmountText:
+def amount_formatter(asset: Asset | None) -> AmountText:
     """Return a function that formats minor units of an asset."""
     if asset is None:
-        return lambda minor: f"{minor:,} minor units"
-    return lambda minor: f"{money(minor, asset.exponent)} {asset.code}"
+        return lambda amount_minor: f"{amount_minor:,} minor units"
+    return lambda amount_minor: f"{format_money(amount_minor, asset.exponent)} {asset.code}"
 
 
 def describe_limit_finding(finding: Finding2, asset: Asset | None) -> str:
     """Describe a finding and its result in one sentence."""
-    return explain_control(finding, amount_text(asset)) or "A rule of a later release applied."
+    return explain_control(finding, amount_formatter(asset)) or "A rule of a later release applied."
 
 
 def describe_limit_row(row: LimitRow, asset: Asset) -> str:
     """Describe a limit row, such as `reject if the balance exceeds 500.00 USD`."""
-    return describe_row(row, amount_text(asset))
+    return describe_row(row, amount_formatter(asset))
 
 
-def limit_quantity(row: LimitRow, value: int, asset: Asset) -> str:
+def format_limit_quantity(row: LimitRow, value: int, asset: Asset) -> str:
     """Format a value in the unit of a row's measure."""
-    return quantity_text(MEASURES[row.measure], value, amount_text(asset))
+    return format_quantity(MEASURES[row.measure], value, amount_formatter(asset))

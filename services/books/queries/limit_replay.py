@@ -13,20 +13,25 @@ from typing import Any, Final, NamedTuple
 
 from sqlalchemy import or_, select
 
-from tallystick.contracts.aml.active_limits import rules_of
+from tallystick.contracts.aml.active_limits import group_limits
 from tallystick.contracts.aml.controls import Credit
-from tallystick.contracts.aml.measures import MEASURES, row_fault, row_rule
+from tallystick.contracts.aml.measures import MEASURES, decode_rule_number, find_row_error
 from tallystick.contracts.aml.profile import MISSING
 from tallystick.contracts.aml.rule_outcome import HOLD
-from tallystick.contracts.aml.what_if import BY_RULE, PastPayment, RowResult, RowSimulation
-from tallystick.network.proofs.governance_records import latest, limits_after
-from tallystick.network.proofs.receipts import INTERIM, Cause, Status
+from tallystick.contracts.aml.what_if import (
+    AML_REJECT_REASONS,
+    PastPayment,
+    RowResult,
+    RowSimulation,
+)
+from tallystick.network.proofs.governance_records import apply_limit_changes, latest_limits
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy
 from tallystick.network.wire.transactions.controls import LimitSet
-from tallystick.services.books.cursor import first_position_in, place_at
+from tallystick.services.books.cursor import decode_position, first_position_in
 from tallystick.services.books.projection.controls import decode_rows
 from tallystick.services.books.projection.decoded_transactions import (
     INSTRUCTION,
@@ -36,27 +41,27 @@ from tallystick.services.books.projection.decoded_transactions import (
 )
 from tallystick.services.books.projection.writer_cache import LOOKUP_BATCH
 from tallystick.services.books.queries.active_limits import (
-    asset_codes,
-    current_limits,
+    get_current_limits,
     last_position,
+    list_asset_codes,
 )
 from tallystick.services.books.queries.basic_limit_replay import BasicLimitSimulation
-from tallystick.services.books.queries.filter_sql import visibility_conditions
-from tallystick.services.books.queries.holds import legs_at
-from tallystick.services.books.queries.index_ranges import payment_range, settled
+from tallystick.services.books.queries.filter_sql import build_visibility_conditions
+from tallystick.services.books.queries.holds import load_legs_at
+from tallystick.services.books.queries.index_ranges import payment_range, settled_condition
 from tallystick.services.books.queries.name_lookup import (
-    account_number,
-    asset_number,
-    assets,
-    participant_of,
+    assets_by_number,
+    lookup_account_number,
+    lookup_asset_number,
+    lookup_participant,
 )
 from tallystick.services.books.queries.past_assessments import PastAssessments
-from tallystick.services.books.queries.periods import height_at
-from tallystick.services.books.queries.reserved_funds import reserved_at
-from tallystick.services.books.queries.running_totals import running_totals_at
-from tallystick.services.books.queries.versions import in_force, of_visible_banks
+from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.reserved_funds import load_reserved_funds
+from tallystick.services.books.queries.running_totals import fetch_running_totals
+from tallystick.services.books.queries.versions import in_force_condition, visible_banks_condition
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.unknown_entries import is_known, limit_findings
+from tallystick.services.books.unknown_entries import decode_limit_findings, known_row_condition
 from tallystick.services.books.view_models import Asset, KnownPayment
 from tallystick.services.books.visibility import ControlDetail, Viewer
 
@@ -68,7 +73,7 @@ SCANNED_MAX: Final = 1_000_000
 LISTED_MAX: Final = 200
 """Maximum number of payments that are listed. All are counted."""
 
-_STOPPED: Final = (RejectReason.DECLINED.number, RejectReason.LIMIT_EXCEEDED.number)
+_STOP_REASONS: Final = (RejectReason.DECLINED.number, RejectReason.LIMIT_EXCEEDED.number)
 
 
 class Difference(NamedTuple):
@@ -115,87 +120,119 @@ class Replay:
 
 
 def replay_change(
-    look: ReadSnapshot, viewer: Viewer, change: ChangePolicy, days: int = 30, first: int = 0
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    change: ChangePolicy,
+    days: int = 30,
+    first_height: int = 0,
 ) -> Replay:
     """Replay the last `days` days under `change`, which need not be signed.
 
-    If `first` is not 0, the replay begins with that block instead.
+    If `first_height` is not 0, the replay begins with that block instead.
 
     Raises:
         Refused: FORBIDDEN for a customer or for another bank's change; BAD_REQUEST for an invalid
             period, row or asset.
     """
-    bank = _check(look, viewer, change, days)
-    named = {each.asset for each in change.limit_sets} | {each.asset for each in change.limits}
-    named = named.union(asset_codes(look) if change.tiers else ())
-    numbers = {asset_number(look, code) for code in named - {each.code for each in change.assets}}
-    codes = assets(look, numbers)
-    first = first or height_at(look, look.as_of.time_ms - days * 86_400_000) + 1
-    reasons = (*_STOPPED, *BY_RULE) if change.limits or change.tiers else _STOPPED
-    rows, begin = _past_rows(look, viewer, numbers, first, reasons)
-    current = list(current_sets(look, viewer, [each.code for each in codes.values()]))
-    proposed = [*current, *((bank, each) for each in change.limit_sets)]
-    is_attested = any(MEASURES[row.measure].attested for _, each in proposed for row in each.rows)
-    assessments = PastAssessments(look, rows if is_attested else ())
-    ledger = _PastLedger(look, viewer, rows, codes, bank)
-    before, after = _simulations(look, ledger, change, current, proposed)
+    bank = _validate_replay_request(snapshot, viewer, change, days)
+    affected_codes = {limit_set.asset for limit_set in change.limit_sets} | {
+        limit.asset for limit in change.limits
+    }
+    affected_codes = affected_codes.union(list_asset_codes(snapshot) if change.tiers else ())
+    asset_numbers = {
+        lookup_asset_number(snapshot, code)
+        for code in affected_codes - {new_asset.code for new_asset in change.assets}
+    }
+    replayed_assets = assets_by_number(snapshot, asset_numbers)
+    first_height = (
+        first_height or find_height_at(snapshot, snapshot.as_of.time_ms - days * 86_400_000) + 1
+    )
+    reasons = (
+        (*_STOP_REASONS, *AML_REJECT_REASONS) if change.limits or change.tiers else _STOP_REASONS
+    )
+    rows, replay_height = _load_past_legs(snapshot, viewer, asset_numbers, first_height, reasons)
+    current = list(
+        iter_current_limit_sets(
+            snapshot, viewer, [asset.code for asset in replayed_assets.values()]
+        )
+    )
+    proposed = [*current, *((bank, limit_set) for limit_set in change.limit_sets)]
+    is_attested = any(
+        MEASURES[row.measure].attested for _, limit_set in proposed for row in limit_set.rows
+    )
+    assessments = PastAssessments(snapshot, rows if is_attested else ())
+    ledger = _PastLedger(snapshot, viewer, rows, replayed_assets, bank)
+    before, after = _build_simulations(snapshot, ledger, change, current, proposed)
     counts, sums = Counter[tuple[int, int, int]](), Counter[tuple[int, int, int]]()
-    listed, replayed = list[Any](), 0
+    changed_rows, replayed_count = list[Any](), 0
     stopped, passed, skipped = Counter[int](), Counter[int](), Counter[str]()
     for row, payment in ledger.payments(assessments):
-        old, new, replayed = before.apply(payment), after.apply(payment), replayed + 1
-        skipped.update(new.skipped)
-        if old.action != new.action:
-            minor = sum(leg.amount_minor for leg in payment.sent or payment.received)
-            counts[row.asset, old.action, new.action] += 1
-            sums[row.asset, old.action, new.action] += minor
-            listed += [(row, minor, old, new)] if len(listed) < LISTED_MAX else []
-        if (old.action >= HOLD) != (new.action >= HOLD):
-            (stopped if new.action >= HOLD else passed)[row.time_ms // 60_000] += 1
+        old_result, new_result, replayed_count = (
+            before.apply(payment),
+            after.apply(payment),
+            replayed_count + 1,
+        )
+        skipped.update(new_result.skipped)
+        if old_result.action != new_result.action:
+            amount_minor = sum(leg.amount_minor for leg in payment.sent or payment.received)
+            counts[row.asset, old_result.action, new_result.action] += 1
+            sums[row.asset, old_result.action, new_result.action] += amount_minor
+            changed_rows += (
+                [(row, amount_minor, old_result, new_result)]
+                if len(changed_rows) < LISTED_MAX
+                else []
+            )
+        if (old_result.action >= HOLD) != (new_result.action >= HOLD):
+            (stopped if new_result.action >= HOLD else passed)[row.time_ms // 60_000] += 1
     return Replay(
-        first_height=begin,
-        last_height=look.as_of.height,
-        is_partial=begin > first,
-        payments=replayed,
+        first_height=replay_height,
+        last_height=snapshot.as_of.height,
+        is_partial=replay_height > first_height,
+        payments=replayed_count,
         not_replayed=tuple(sorted(skipped.items())),
         totals=tuple(
-            ReplayTotal(codes[key[0]], *key[1:], counts[key], sums[key]) for key in sorted(counts)
+            ReplayTotal(replayed_assets[key[0]], *key[1:], counts[key], sums[key])
+            for key in sorted(counts)
         ),
-        differences=tuple(_differences(look, viewer, listed)),
+        differences=tuple(_iter_differences(snapshot, viewer, changed_rows)),
         stopped=stopped,
         passed=passed,
     )
 
 
-def _simulations(
-    look: ReadSnapshot,
+def _build_simulations(
+    snapshot: ReadSnapshot,
     ledger: "_PastLedger",
     change: ChangePolicy,
     current: Sequence[tuple[int | None, LimitSet]],
     proposed: Sequence[tuple[int | None, LimitSet]],
 ) -> Sequence[RowSimulation | BasicLimitSimulation]:
     """Return the simulations without and with a change. Scheduled limits apply immediately."""
-    tiers: dict[bytes, int] = {each.holder: each.tier for each in change.tiers}
-    moved = {
-        name: replace(each, tier=tiers.get(name, each.tier))
-        for name, each in ledger.accounts.items()
+    tiers: dict[bytes, int] = {tier_change.holder: tier_change.tier for tier_change in change.tiers}
+    retiered_accounts = {
+        account_id: replace(account, tier=tiers.get(account_id, account.tier))
+        for account_id, account in ledger.accounts.items()
     }
     before = RowSimulation(current, ledger.accounts, ledger.customers)
-    after = RowSimulation(proposed, moved, ledger.customers)
+    after = RowSimulation(proposed, retiered_accounts, ledger.customers)
     if not (change.limits or change.tiers):
         return before, after
-    limits = current_limits(look)
-    changed = latest(limits_after(limits, change, look.as_of.height)).values()
+    limits = get_current_limits(snapshot)
+    proposed_limits = latest_limits(
+        apply_limit_changes(limits, change, snapshot.as_of.height)
+    ).values()
     return (
-        BasicLimitSimulation(rules_of(limits), before),
-        BasicLimitSimulation(rules_of(changed), after),
+        BasicLimitSimulation(group_limits(limits), before),
+        BasicLimitSimulation(group_limits(proposed_limits), after),
     )
 
 
-def _check(look: ReadSnapshot, viewer: Viewer, change: ChangePolicy, days: int) -> int | None:
+def _validate_replay_request(
+    snapshot: ReadSnapshot, viewer: Viewer, change: ChangePolicy, days: int
+) -> int | None:
     """Validate a request, and return the bank whose rows change, or None for the network."""
-    bank = participant_of(look, change.account) if change.for_bank else None
-    if not viewer.may_see_controls(
+    bank = lookup_participant(snapshot, change.account) if change.for_bank else None
+    if not viewer.can_see_controls(
         ControlDetail.HIDDEN_ROWS, bank if change.for_bank else viewer.bank
     ):
         raise Refused(
@@ -206,21 +243,23 @@ def _check(look: ReadSnapshot, viewer: Viewer, change: ChangePolicy, days: int) 
         raise Refused(RejectReason.BAD_REQUEST, "The account that sends the change does not exist.")
     if not 1 <= days <= DAYS_MAX:
         raise Refused(RejectReason.BAD_REQUEST, f"days must be between 1 and {DAYS_MAX}.")
-    for fault in filter(None, (row_fault(row) for each in change.limit_sets for row in each.rows)):
-        raise Refused(RejectReason.BAD_REQUEST, f"The change has an invalid limit row: {fault}.")
+    for error in filter(
+        None, (find_row_error(row) for limit_set in change.limit_sets for row in limit_set.rows)
+    ):
+        raise Refused(RejectReason.BAD_REQUEST, f"The change has an invalid limit row: {error}.")
     return bank
 
 
-def current_sets(
-    look: ReadSnapshot, viewer: Viewer, codes: Sequence[str]
+def iter_current_limit_sets(
+    snapshot: ReadSnapshot, viewer: Viewer, codes: Sequence[str]
 ) -> Iterator[tuple[int | None, LimitSet]]:
     """Yield the visible limit sets in force for some assets, each with its bank or None."""
-    table = look.tables.controls.limit_sets
+    table = snapshot.tables.controls.limit_sets
     visible = or_(
-        table.c.bank.is_(None), of_visible_banks(viewer, ControlDetail.HIDDEN_ROWS, table)
+        table.c.bank.is_(None), visible_banks_condition(viewer, ControlDetail.HIDDEN_ROWS, table)
     )
-    for row in look.connection.execute(
-        select(table).where(visible, in_force(look, table), table.c.asset.in_(codes))
+    for row in snapshot.connection.execute(
+        select(table).where(visible, in_force_condition(snapshot, table), table.c.asset.in_(codes))
     ):
         yield (
             row.bank,
@@ -230,42 +269,48 @@ def current_sets(
         )
 
 
-def _past_rows(
-    look: ReadSnapshot, viewer: Viewer, numbers: set[int], first: int, reasons: Sequence[int]
+def _load_past_legs(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    asset_numbers: set[int],
+    first_height: int,
+    reasons: Sequence[int],
 ) -> tuple[list[Any], int]:
     """Return the visible legs that reached the limit rows, oldest first, and their first block."""
-    payments, end = look.tables.payments.c, last_position(look)
-    period = select(payments.position).where(
-        payments.position.between(first_position_in(first), end)
+    payments, end = snapshot.tables.payments.c, last_position(snapshot)
+    period_query = select(payments.position).where(
+        payments.position.between(first_position_in(first_height), end)
     )
-    beyond = look.connection.scalar(
-        period.order_by(payments.position.desc()).offset(SCANNED_MAX).limit(1)
+    cutoff_position = snapshot.connection.scalar(
+        period_query.order_by(payments.position.desc()).offset(SCANNED_MAX).limit(1)
     )
-    first = first if beyond is None else place_at(beyond).height + 1
-    interim = payments.status.in_([int(each) for each in INTERIM])
-    wanted = (
-        payment_range(look, (), ())
+    first_height = (
+        first_height if cutoff_position is None else decode_position(cutoff_position).height + 1
+    )
+    is_interim = payments.status.in_([int(status) for status in INTERIM_STATUSES])
+    query = (
+        payment_range(snapshot, (), ())
         .found.add_columns(payments.digest_end)
         .where(
-            payments.position.between(first_position_in(first), end),
+            payments.position.between(first_position_in(first_height), end),
             payments.kind.in_((ISSUE, TRANSFER, PAYMENT, INSTRUCTION)),
-            payments.asset.in_(sorted(numbers)),
-            or_(settled(look), interim, payments.reason.in_(sorted(reasons))),
-            is_known(look.tables.payments),
-            *visibility_conditions(look, viewer),
+            payments.asset.in_(sorted(asset_numbers)),
+            or_(settled_condition(snapshot), is_interim, payments.reason.in_(sorted(reasons))),
+            known_row_condition(snapshot.tables.payments),
+            *build_visibility_conditions(snapshot, viewer),
         )
     )
-    rows = look.connection.execute(
-        wanted.order_by(payments.position.desc()).limit(REPLAYED_MAX + 1)
+    rows = snapshot.connection.execute(
+        query.order_by(payments.position.desc()).limit(REPLAYED_MAX + 1)
     ).all()
     if len(rows) > REPLAYED_MAX:
-        first = place_at(rows[-1].position).height + 1
-    kept = (row for row in rows if row.position >= first_position_in(first))
-    return sorted(kept, key=lambda row: (row.position, row.asset, row.leg)), first
+        first_height = decode_position(rows[-1].position).height + 1
+    replayed_rows = (row for row in rows if row.position >= first_position_in(first_height))
+    return sorted(replayed_rows, key=lambda row: (row.position, row.asset, row.leg)), first_height
 
 
 @dataclass(slots=True)
-class _Account:
+class _SimulatedAccount:
     """An account as a simulation sees it. Implements `controls.AccountFacts`."""
 
     participant: int
@@ -283,88 +328,122 @@ class _PastLedger:
 
     def __init__(
         self,
-        look: ReadSnapshot,
+        snapshot: ReadSnapshot,
         viewer: Viewer,
         rows: Sequence[Any],
-        codes: Mapping[int, Asset],
+        replayed_assets: Mapping[int, Asset],
         bank: int | None,
     ) -> None:
-        self._look, self._rows, self._codes, self._position = look, rows, codes, 0
-        self._names: dict[int, bytes] = {}
-        self.accounts: dict[bytes, _Account] = {}
+        self._snapshot, self._rows, self._assets, self._position = (
+            snapshot,
+            rows,
+            replayed_assets,
+            0,
+        )
+        self._ids_by_number: dict[int, bytes] = {}
+        self.accounts: dict[bytes, _SimulatedAccount] = {}
         self.customers: dict[bytes, bytes] = {}
-        known, links = look.tables.accounts, look.tables.controls.customers
-        linked = select(known, links.c.customer).outerjoin(
-            links, links.c.account == known.c.account
+        accounts_table, links = snapshot.tables.accounts, snapshot.tables.controls.customers
+        query = select(accounts_table, links.c.customer).outerjoin(
+            links, links.c.account == accounts_table.c.account
         )
         numbers = sorted({number for row in rows for number in (row.payer, row.payee)})
-        for begin in range(0, len(numbers), LOOKUP_BATCH):
-            some = look.connection.execute(
-                linked.where(known.c.number.in_(numbers[begin : begin + LOOKUP_BATCH]))
+        for start in range(0, len(numbers), LOOKUP_BATCH):
+            batch = snapshot.connection.execute(
+                query.where(accounts_table.c.number.in_(numbers[start : start + LOOKUP_BATCH]))
             ).all()
-            siblings = links.c.customer.in_({each.customer for each in some} - {None})
-            for each in (*some, *look.connection.execute(linked.where(siblings))):
-                self._names[each.number] = each.account
-                is_visible = viewer.may_see_controls(ControlDetail.HIDDEN_ROWS, each.participant)
-                if each.participant is not None and is_visible and bank in (None, each.participant):
-                    self.accounts[each.account] = _Account(
-                        each.participant, each.tier, each.account, self._holdings
+            same_customer = links.c.customer.in_(
+                {account_row.customer for account_row in batch} - {None}
+            )
+            for account_row in (*batch, *snapshot.connection.execute(query.where(same_customer))):
+                self._ids_by_number[account_row.number] = account_row.account
+                is_visible = viewer.can_see_controls(
+                    ControlDetail.HIDDEN_ROWS, account_row.participant
+                )
+                if (
+                    account_row.participant is not None
+                    and is_visible
+                    and bank in (None, account_row.participant)
+                ):
+                    self.accounts[account_row.account] = _SimulatedAccount(
+                        account_row.participant,
+                        account_row.tier,
+                        account_row.account,
+                        self._get_holdings,
                     )
-                    self.customers |= {each.account: each.customer} if each.customer else {}
+                    self.customers |= (
+                        {account_row.account: account_row.customer} if account_row.customer else {}
+                    )
 
     def payments(self, assessments: PastAssessments) -> Iterator[tuple[Any, PastPayment]]:
         """Yield each payment in one asset, with the row of its first leg."""
-        for position, outcome in groupby(self._rows, key=lambda row: row.position):
+        for position, position_rows in groupby(self._rows, key=lambda row: row.position):
             self._position = position
-            rows = list(outcome)
-            if rows[0].reason in _STOPPED and not any(map(_stopped_by_rows, rows)):
+            rows = list(position_rows)
+            if rows[0].reason in _STOP_REASONS and not any(map(_was_stopped_by_limit_rows, rows)):
                 continue
             for asset, group in groupby(rows, key=lambda row: row.asset):
-                own, code = list(group), self._codes[asset].code
-                first = own[0]
-                payer = b"" if first.kind == ISSUE else self._names[first.payer]
+                asset_rows, code = list(group), self._assets[asset].code
+                first_leg = asset_rows[0]
+                payer = b"" if first_leg.kind == ISSUE else self._ids_by_number[first_leg.payer]
                 legs = [
-                    Credit(payer, self._names[row.payee], code, row.amount_minor) for row in own
+                    Credit(payer, self._ids_by_number[row.payee], code, row.amount_minor)
+                    for row in asset_rows
                 ]
-                sent = legs if first.cause == Cause.TRANSACTION and payer in self.accounts else []
+                sent = (
+                    legs if first_leg.cause == Cause.TRANSACTION and payer in self.accounts else []
+                )
                 received = [
                     leg
                     for leg in legs
-                    if leg.creditor in self.accounts and first.status not in INTERIM
+                    if leg.creditor in self.accounts and first_leg.status not in INTERIM_STATUSES
                 ]
-                past = PastPayment(first.time_ms, sent, received, _may_wait(first) is not False)
+                payment = PastPayment(
+                    first_leg.time_ms, sent, received, _can_be_held(first_leg) is not False
+                )
                 if sent:
-                    assessed = assessments.of(first, self.accounts[payer].participant)
-                    past = past._replace(assessments=assessed, unanswered=_unanswered(rows))
+                    payment_assessments = assessments.of(
+                        first_leg, self.accounts[payer].participant
+                    )
+                    payment = payment._replace(
+                        assessments=payment_assessments, unanswered=_find_unattested_measures(rows)
+                    )
                 if sent or received:
-                    yield first, past
+                    yield first_leg, payment
 
-    def _holdings(self, name: bytes, code: str) -> int:
+    def _get_holdings(self, account_id: bytes, code: str) -> int:
         """Return an account's available and reserved funds before the current payment."""
-        look, before = self._look, self._position - 1
-        account = account_number(look, name)
-        asset = next(number for number, each in self._codes.items() if each.code == code)
+        snapshot, previous_position = self._snapshot, self._position - 1
+        account = lookup_account_number(snapshot, account_id)
+        asset = next(
+            number for number, known_asset in self._assets.items() if known_asset.code == code
+        )
         return (
-            running_totals_at(look, account, asset, before).balance_minor
-            + reserved_at(look, account, before)[asset]
+            fetch_running_totals(snapshot, account, asset, previous_position).balance_minor
+            + load_reserved_funds(snapshot, account, previous_position)[asset]
         )
 
 
-def _stopped_by_rows(row: Any) -> bool:
+def _was_stopped_by_limit_rows(row: Any) -> bool:
     """Return whether only the payer's limit rows stopped a payment, so it might now pass."""
-    findings = () if row.findings is None else limit_findings(row.findings)
-    rules = [row_rule(each.rule) for each in findings if each.outcome >= HOLD]
+    findings = () if row.findings is None else decode_limit_findings(row.findings)
+    rules = [decode_rule_number(finding.rule) for finding in findings if finding.outcome >= HOLD]
     return bool(rules) and all(rule is not None for rule in rules)
 
 
-def _unanswered(legs: Sequence[Any]) -> frozenset[int]:
+def _find_unattested_measures(legs: Sequence[Any]) -> frozenset[int]:
     """Return the measures that a payment's findings show were required but not attested."""
-    findings = (each for row in legs if row.findings for each in limit_findings(row.findings))
-    rules = filter(None, (row_rule(each.rule) for each in findings if each.observed == MISSING))
+    findings = (
+        finding for row in legs if row.findings for finding in decode_limit_findings(row.findings)
+    )
+    rules = filter(
+        None,
+        (decode_rule_number(finding.rule) for finding in findings if finding.observed == MISSING),
+    )
     return frozenset(rule.measure.number for rule in rules if rule.measure.attested)
 
 
-def _may_wait(row: Any) -> bool | None:
+def _can_be_held(row: Any) -> bool | None:
     if row.kind != INSTRUCTION:
         return bool(row.kind == PAYMENT)
     if row.status == Status.HELD:
@@ -372,8 +451,10 @@ def _may_wait(row: Any) -> bool | None:
     return None
 
 
-def _differences(look: ReadSnapshot, viewer: Viewer, listed: Sequence[Any]) -> Iterator[Difference]:
-    found = legs_at(look, viewer, {row.position for row, *_ in listed})
-    for row, minor, before, after in listed:
-        payment = next(each for each in found[row.position] if each.leg == row.leg)
-        yield Difference(payment, minor, before, after, _may_wait(row))
+def _iter_differences(
+    snapshot: ReadSnapshot, viewer: Viewer, changed_rows: Sequence[Any]
+) -> Iterator[Difference]:
+    legs_by_position = load_legs_at(snapshot, viewer, {row.position for row, *_ in changed_rows})
+    for row, amount_minor, before, after in changed_rows:
+        payment = next(leg for leg in legs_by_position[row.position] if leg.leg == row.leg)
+        yield Difference(payment, amount_minor, before, after, _can_be_held(row))

@@ -12,20 +12,20 @@ from sqlalchemy import ColumnElement, and_, false, or_, select
 
 from tallystick.contracts.aml.measures import Source
 from tallystick.network.wire.transactions.controls import LimitRow
-from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.cursor import Place, decode_position
 from tallystick.services.books.projection.controls import NO_ROWS, decode_rows
 from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.name_lookup import (
     assets_by_code,
     parties_by_account,
     require_readable_account,
-    tier_at,
+    tier_expression,
 )
 from tallystick.services.books.queries.versions import (
     ControlQuery,
-    in_force,
-    of_visible_banks,
-    versions_page,
+    fetch_versions_page,
+    in_force_condition,
+    visible_banks_condition,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, Page, Party
@@ -70,8 +70,8 @@ class BankRoleChange:
     is_current: bool
 
 
-def limit_sets_in_force(
-    look: ReadSnapshot, viewer: Viewer, wanted: ControlQuery
+def list_active_limit_sets(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
 ) -> Page[KnownLimitSet]:
     """Return one page of the limit sets in force that have rows, most recently changed first.
 
@@ -80,137 +80,163 @@ def limit_sets_in_force(
     Raises:
         Refused: FOREIGN_ACCOUNT if the query names an account that the viewer may not read.
     """
-    table = look.tables.controls.limit_sets
-    conditions = [*_filters(look, viewer, wanted), in_force(look, table)]
+    table = snapshot.tables.controls.limit_sets
+    conditions = [*_filter_conditions(snapshot, viewer, query), in_force_condition(snapshot, table)]
     if viewer.is_customer:
-        return Page(_customers_sets(look, viewer, conditions), look.as_of, None)
-    conditions += [_visible(look, viewer), table.c.limit_rows != NO_ROWS]
-    rows, following = versions_page(look, table, conditions, wanted)
-    return Page(_sets(look, rows), look.as_of, following)
+        return Page(_list_customer_limit_sets(snapshot, viewer, conditions), snapshot.as_of, None)
+    conditions += [_visibility_condition(snapshot, viewer), table.c.limit_rows != NO_ROWS]
+    rows, next_cursor = fetch_versions_page(snapshot, table, conditions, query)
+    return Page(_build_limit_sets(snapshot, rows), snapshot.as_of, next_cursor)
 
 
-def limit_set_history(
-    look: ReadSnapshot, viewer: Viewer, wanted: ControlQuery
+def list_limit_set_changes(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
 ) -> Page[KnownLimitSet]:
     """Return one page of the changes to limit sets, newest first. A customer sees none."""
-    conditions = [*_filters(look, viewer, wanted), _visible(look, viewer)]
-    rows, following = versions_page(look, look.tables.controls.limit_sets, conditions, wanted)
-    return Page(_sets(look, rows), look.as_of, following)
-
-
-def bank_roles(look: ReadSnapshot, viewer: Viewer, bank: int) -> dict[str, Party]:
-    """Return the current holder of each of a bank's roles, or nothing if they are hidden."""
-    if not viewer.may_see_controls(ControlDetail.HIDDEN_ROWS, bank):
-        return {}
-    roles = look.tables.controls.bank_roles.c
-    own = select(roles.role, roles.holder).where(
-        roles.bank == bank, roles.position <= last_position(look)
+    conditions = [
+        *_filter_conditions(snapshot, viewer, query),
+        _visibility_condition(snapshot, viewer),
+    ]
+    rows, next_cursor = fetch_versions_page(
+        snapshot, snapshot.tables.controls.limit_sets, conditions, query
     )
-    held = dict(look.connection.execute(own.order_by(roles.position)).all())
-    people = parties_by_account(look, filter(None, held.values()))
-    return {role: people[holder] for role, holder in sorted(held.items()) if holder is not None}
+    return Page(_build_limit_sets(snapshot, rows), snapshot.as_of, next_cursor)
 
 
-def bank_role_history(
-    look: ReadSnapshot, viewer: Viewer, wanted: ControlQuery
+def get_bank_role_holders(snapshot: ReadSnapshot, viewer: Viewer, bank: int) -> dict[str, Party]:
+    """Return the current holder of each of a bank's roles, or nothing if they are hidden."""
+    if not viewer.can_see_controls(ControlDetail.HIDDEN_ROWS, bank):
+        return {}
+    roles = snapshot.tables.controls.bank_roles.c
+    query = select(roles.role, roles.holder).where(
+        roles.bank == bank, roles.position <= last_position(snapshot)
+    )
+    holder_by_role = dict(snapshot.connection.execute(query.order_by(roles.position)).all())
+    parties = parties_by_account(snapshot, filter(None, holder_by_role.values()))
+    return {
+        role: parties[holder]
+        for role, holder in sorted(holder_by_role.items())
+        if holder is not None
+    }
+
+
+def list_bank_role_changes(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
 ) -> Page[BankRoleChange]:
     """Return one page of the changes to the visible banks' roles, newest first."""
-    table = look.tables.controls.bank_roles
-    roles, conditions = table.c, [of_visible_banks(viewer, ControlDetail.HIDDEN_ROWS, table)]
-    if wanted.bank is not None:
-        conditions.append(roles.bank == wanted.bank)
-    rows, following = versions_page(look, table, conditions, wanted)
+    table = snapshot.tables.controls.bank_roles
+    roles, conditions = table.c, [visible_banks_condition(viewer, ControlDetail.HIDDEN_ROWS, table)]
+    if query.bank is not None:
+        conditions.append(roles.bank == query.bank)
+    rows, next_cursor = fetch_versions_page(snapshot, table, conditions, query)
     changes = []
     for row in rows:
-        same = select(roles.holder).filter_by(bank=row.bank, role=row.role).limit(1)
-        earlier = same.where(roles.position < row.position).order_by(roles.position.desc())
-        later = same.where(roles.position.between(row.position + 1, last_position(look)))
-        holders = row.holder, look.connection.scalar(earlier)
-        is_current = look.connection.execute(later).first() is None
-        place = place_at(row.position)
-        changes.append(BankRoleChange(place, row.time_ms, row.bank, row.role, *holders, is_current))
-    return Page(tuple(changes), look.as_of, following)
+        same_role = select(roles.holder).filter_by(bank=row.bank, role=row.role).limit(1)
+        earlier = same_role.where(roles.position < row.position).order_by(roles.position.desc())
+        later = same_role.where(roles.position.between(row.position + 1, last_position(snapshot)))
+        holders = row.holder, snapshot.connection.scalar(earlier)
+        is_current = snapshot.connection.execute(later).first() is None
+        position = decode_position(row.position)
+        changes.append(
+            BankRoleChange(position, row.time_ms, row.bank, row.role, *holders, is_current)
+        )
+    return Page(tuple(changes), snapshot.as_of, next_cursor)
 
 
-def _visible(look: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
-    table = look.tables.controls.limit_sets
-    if not viewer.may_see_controls(ControlDetail.HIDDEN_ROWS, viewer.bank):
+def _visibility_condition(snapshot: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
+    table = snapshot.tables.controls.limit_sets
+    if not viewer.can_see_controls(ControlDetail.HIDDEN_ROWS, viewer.bank):
         return false()
-    return or_(table.c.bank.is_(None), of_visible_banks(viewer, ControlDetail.HIDDEN_ROWS, table))
+    return or_(
+        table.c.bank.is_(None), visible_banks_condition(viewer, ControlDetail.HIDDEN_ROWS, table)
+    )
 
 
-def _filters(look: ReadSnapshot, viewer: Viewer, wanted: ControlQuery) -> list[ColumnElement[bool]]:
-    sets, found = look.tables.controls.limit_sets.c, []
-    if wanted.account is not None:
-        require_readable_account(look, viewer, wanted.account)
-        found.append(_applying_to(look, [wanted.account]))
-    if wanted.bank is not None:
-        found.append(or_(sets.bank.is_(None), sets.bank == wanted.bank))
-    if wanted.asset is not None:
-        found.append(sets.asset == wanted.asset)
-    return found
+def _filter_conditions(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
+) -> list[ColumnElement[bool]]:
+    sets, conditions = snapshot.tables.controls.limit_sets.c, []
+    if query.account is not None:
+        require_readable_account(snapshot, viewer, query.account)
+        conditions.append(_applies_to_accounts(snapshot, [query.account]))
+    if query.bank is not None:
+        conditions.append(or_(sets.bank.is_(None), sets.bank == query.bank))
+    if query.asset is not None:
+        conditions.append(sets.asset == query.asset)
+    return conditions
 
 
-def _applying_to(look: ReadSnapshot, names: Sequence[bytes]) -> ColumnElement[bool]:
+def _applies_to_accounts(
+    snapshot: ReadSnapshot, account_ids: Sequence[bytes]
+) -> ColumnElement[bool]:
     """Return a SQL condition for the sets that apply to any of these accounts."""
-    sets, accounts = look.tables.controls.limit_sets.c, look.tables.accounts.c
-    known = select(accounts.participant, tier_at(look)).where(
-        accounts.account.in_(names), accounts.participant.is_not(None)
+    sets, accounts = snapshot.tables.controls.limit_sets.c, snapshot.tables.accounts.c
+    query = select(accounts.participant, tier_expression(snapshot)).where(
+        accounts.account.in_(account_ids), accounts.participant.is_not(None)
     )
-    of_tiers = (
+    tier_conditions = (
         and_(sets.account.is_(None), sets.tier == tier, or_(sets.bank.is_(None), sets.bank == bank))
-        for bank, tier in look.connection.execute(known.distinct())
+        for bank, tier in snapshot.connection.execute(query.distinct())
     )
-    return or_(sets.account.in_(names), *of_tiers)
+    return or_(sets.account.in_(account_ids), *tier_conditions)
 
 
-def _customers_sets(
-    look: ReadSnapshot, viewer: Viewer, conditions: Sequence[ColumnElement[bool]]
+def _list_customer_limit_sets(
+    snapshot: ReadSnapshot, viewer: Viewer, conditions: Sequence[ColumnElement[bool]]
 ) -> tuple[KnownLimitSet, ...]:
-    table = look.tables.controls.limit_sets
-    own = [
-        each
-        for each in sorted(viewer.accounts)
-        if viewer.may_see_controls(ControlDetail.VISIBLE_ROWS, None, each)
+    table = snapshot.tables.controls.limit_sets
+    visible_accounts = [
+        account_id
+        for account_id in sorted(viewer.accounts)
+        if viewer.can_see_controls(ControlDetail.VISIBLE_ROWS, None, account_id)
     ]
-    rows = look.connection.execute(select(table).where(*conditions, _applying_to(look, own))).all()
-    codes = assets_by_code(look, (row.asset for row in rows))
-    found = [
-        _set(row, codes[row.asset], visible, None)
+    rows = snapshot.connection.execute(
+        select(table).where(*conditions, _applies_to_accounts(snapshot, visible_accounts))
+    ).all()
+    assets = assets_by_code(snapshot, (row.asset for row in rows))
+    limit_sets = [
+        _build_limit_set(row, assets[row.asset], visible_rows, None)
         for row in rows
-        if (visible := tuple(each for each in decode_rows(row.limit_rows) if each.visible))
+        if (
+            visible_rows := tuple(
+                limit_row for limit_row in decode_rows(row.limit_rows) if limit_row.visible
+            )
+        )
     ]
     return tuple(
         sorted(
-            found,
-            key=lambda s: (
-                s.asset.code,
-                s.source,
-                s.participant or 0,
-                s.tier or 0,
-                s.account or b"",
+            limit_sets,
+            key=lambda limit_set: (
+                limit_set.asset.code,
+                limit_set.source,
+                limit_set.participant or 0,
+                limit_set.tier or 0,
+                limit_set.account or b"",
             ),
         )
     )
 
 
-def _sets(look: ReadSnapshot, rows: Sequence[Any]) -> tuple[KnownLimitSet, ...]:
-    people = parties_by_account(look, (row.actor for row in rows))
-    codes = assets_by_code(look, (row.asset for row in rows))
+def _build_limit_sets(snapshot: ReadSnapshot, rows: Sequence[Any]) -> tuple[KnownLimitSet, ...]:
+    parties = parties_by_account(snapshot, (row.actor for row in rows))
+    assets = assets_by_code(snapshot, (row.asset for row in rows))
     return tuple(
-        _set(
+        _build_limit_set(
             row,
-            codes[row.asset],
+            assets[row.asset],
             decode_rows(row.limit_rows),
             SetChange(
-                place_at(row.position), row.time_ms, people[row.actor], decode_rows(row.rows_before)
+                decode_position(row.position),
+                row.time_ms,
+                parties[row.actor],
+                decode_rows(row.rows_before),
             ),
         )
         for row in rows
     )
 
 
-def _set(
+def _build_limit_set(
     row: Any, asset: Asset, rows: tuple[LimitRow, ...], change: SetChange | None
 ) -> KnownLimitSet:
     if row.account is not None:

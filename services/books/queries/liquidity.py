@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from zoneinfo import ZoneInfo
 
-from tallystick.contracts.queues.netting import STEPS_PER_PAYMENT, Obligation, choose
+from tallystick.contracts.queues.netting import STEPS_PER_PAYMENT, Obligation, choose_payments
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
@@ -21,21 +21,21 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.queries.business_dates import (
     BusinessPeriod,
-    business_period,
-    current_date,
+    get_business_period,
+    get_current_business_date,
 )
-from tallystick.services.books.queries.limit_rows import bank_roles
-from tallystick.services.books.queries.name_lookup import account_number, parties_by_account
+from tallystick.services.books.queries.limit_rows import get_bank_role_holders
+from tallystick.services.books.queries.name_lookup import lookup_account_number, parties_by_account
 from tallystick.services.books.queries.queues import (
     Funds,
-    funds_of,
-    known_asset,
-    queue_rows,
-    queued_assets,
-    readable_bank,
+    list_queued_assets,
+    load_funds,
+    load_queue_rows,
+    require_asset,
+    require_readable_bank,
 )
-from tallystick.services.books.queries.statements import period_curve, statement
-from tallystick.services.books.queries.turnover import Turnover, turnover
+from tallystick.services.books.queries.statements import fetch_period_curve, fetch_statement_totals
+from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, Party, Point, Totals
 from tallystick.services.books.visibility import Viewer
@@ -44,7 +44,7 @@ SEARCH_STEPS: Final = 50_000
 """The steps, of about a microsecond, that one prediction may use beyond the minimum."""
 
 
-class Need(NamedTuple):
+class FundsNeeded(NamedTuple):
     """The additional funds with which some queued payments would settle."""
 
     gross_minor: int
@@ -65,8 +65,8 @@ class QueueNeeds:
     timed: int
     """The number of payments whose earliest time has not come."""
     timed_minor: int
-    next: Need
-    all: Need
+    next: FundsNeeded
+    all: FundsNeeded
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,19 +124,19 @@ class Gridlock:
 
     @property
     def payments(self) -> int:
-        return sum(each.payments for each in self.accounts)
+        return sum(shortfall.payments for shortfall in self.accounts)
 
     @property
     def amount_minor(self) -> int:
-        return sum(each.outgoing_minor for each in self.accounts)
+        return sum(shortfall.outgoing_minor for shortfall in self.accounts)
 
     @property
     def short_minor(self) -> int:
-        return sum(each.short_minor for each in self.accounts)
+        return sum(shortfall.short_minor for shortfall in self.accounts)
 
 
-def bank_liquidity(
-    look: ReadSnapshot,
+def get_bank_liquidity(
+    snapshot: ReadSnapshot,
     viewer: Viewer,
     asset: str,
     zone: ZoneInfo,
@@ -146,135 +146,174 @@ def bank_liquidity(
     """Return a bank's positions on a business date, by default the current one.
 
     Raises:
-        Refused: As `readable_bank` does; BAD_REQUEST for an unknown asset or a future date.
+        Refused: As `require_readable_bank` does; BAD_REQUEST for an unknown asset or a future date.
     """
-    bank, known = readable_bank(look, viewer, bank), known_asset(look, asset)
-    today = current_date(look, asset, zone)
+    bank, asset_info = require_readable_bank(snapshot, viewer, bank), require_asset(snapshot, asset)
+    today = get_current_business_date(snapshot, asset, zone)
     if (day := day or today) > today:
         raise Refused(
             RejectReason.BAD_REQUEST, f"{day} is after the current business date, {today}."
         )
-    period = business_period(look, asset, day, zone)
-    own = queue_rows(look, asset, bank) if day == today else ()
-    rows = queue_rows(look, asset) if own and look.shard is None else own
-    names = [account_id(chain_of(genesis_hash(look.genesis)), ParticipantId(bank), 0)]
-    holder = bank_roles(look, viewer, bank).get(SETTLEMENT_ACCOUNT)
-    others = [*([] if holder is None else [holder.account]), *(row.payer for row in own)]
-    accounts = list(dict.fromkeys([*names, *others]))
-    funds = funds_of(look, asset, {*accounts, *(row.payer for row in rows)})
-    people, found = parties_by_account(look, accounts), []
+    period = get_business_period(snapshot, asset, day, zone)
+    bank_rows = load_queue_rows(snapshot, asset, bank) if day == today else ()
+    rows = load_queue_rows(snapshot, asset) if bank_rows and snapshot.shard is None else bank_rows
+    root_accounts = [account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)]
+    holder = get_bank_role_holders(snapshot, viewer, bank).get(SETTLEMENT_ACCOUNT)
+    other_accounts = [
+        *([] if holder is None else [holder.account]),
+        *(row.payer for row in bank_rows),
+    ]
+    accounts = list(dict.fromkeys([*root_accounts, *other_accounts]))
+    funds = load_funds(snapshot, asset, {*accounts, *(row.payer for row in rows)})
+    parties, positions = parties_by_account(snapshot, accounts), []
     heights = period.first_height, period.last_height
-    for name in accounts:
-        empty = Totals(known, 0, 0, 0, 0, 0, 0, None)
-        totals = next(iter(statement(look, viewer, name, *heights, asset)), empty)
-        has_time = period.begin_ms < period.end_ms
-        found.append(
+    for account in accounts:
+        empty_totals = Totals(asset_info, 0, 0, 0, 0, 0, 0, None)
+        totals = next(
+            iter(fetch_statement_totals(snapshot, viewer, account, *heights, asset)), empty_totals
+        )
+        has_duration = period.begin_ms < period.end_ms
+        positions.append(
             AccountLiquidity(
-                people[name],
+                parties[account],
                 totals,
-                turnover(look, account_number(look, name), totals, *heights),
-                period_curve(look, viewer, name, asset, period) if has_time else (),
-                _needs(name, rows, funds, look) if day == today else None,
+                compute_turnover(
+                    snapshot, lookup_account_number(snapshot, account), totals, *heights
+                ),
+                fetch_period_curve(snapshot, viewer, account, asset, period)
+                if has_duration
+                else (),
+                _compute_queue_needs(account, rows, funds, snapshot) if day == today else None,
             )
         )
-    return BankLiquidity(bank, known, day, period, tuple(found))
+    return BankLiquidity(bank, asset_info, day, period, tuple(positions))
 
 
-def gridlocks(look: ReadSnapshot, viewer: Viewer) -> tuple[Gridlock, ...]:
+def list_gridlocks(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[Gridlock, ...]:
     """Return the gridlock of each asset that has due payments queued. Supervisors only."""
-    codes = queued_assets(look) if viewer.everything else ()
-    found = (_gridlock(look, code) for code in codes)
-    return tuple(each for each in found if each.accounts or each.settling)
+    codes = list_queued_assets(snapshot) if viewer.everything else ()
+    all_gridlocks = (_compute_gridlock(snapshot, code) for code in codes)
+    return tuple(gridlock for gridlock in all_gridlocks if gridlock.accounts or gridlock.settling)
 
 
-def _gridlock(look: ReadSnapshot, asset: str) -> Gridlock:
-    due = [row for row in queue_rows(look, asset) if row.earliest_ms <= look.as_of.time_ms]
-    funds = funds_of(look, asset, {row.payer for row in due})
-    spendable = Counter({name: each.spendable_minor for name, each in funds.items()})
-    settling = _netted(_payable(due, funds), spendable)
+def _compute_gridlock(snapshot: ReadSnapshot, asset: str) -> Gridlock:
+    due = [
+        row for row in load_queue_rows(snapshot, asset) if row.earliest_ms <= snapshot.as_of.time_ms
+    ]
+    funds = load_funds(snapshot, asset, {row.payer for row in due})
+    spendable = Counter(
+        {account: account_funds.spendable_minor for account, account_funds in funds.items()}
+    )
+    settling = _select_netted_payments(_filter_payable(due, funds), spendable)
     for row in settling:
         spendable[row.payer] -= row.amount_minor
         spendable[row.payee] += row.amount_minor
-    settled = {row.digest for row in settling}
+    settled_digests = {row.digest for row in settling}
     stuck: dict[bytes, list[Any]] = {}
     incoming = Counter[bytes]()
     for row in due:
-        if row.digest not in settled:
+        if row.digest not in settled_digests:
             stuck.setdefault(row.payer, []).append(row)
             incoming[row.payee] += 0 if funds[row.payer].is_stopped else row.amount_minor
-    people = parties_by_account(look, stuck)
+    parties = parties_by_account(snapshot, stuck)
     accounts = [
         Shortfall(
-            account=people[name],
-            funds_minor=spendable[name],
+            account=parties[account],
+            funds_minor=spendable[account],
             payments=len(rows),
-            outgoing_minor=_total(rows),
-            incoming_minor=incoming[name],
+            outgoing_minor=_sum_amounts(rows),
+            incoming_minor=incoming[account],
             oldest_ms=min(max(row.time_ms, row.earliest_ms) for row in rows),
-            is_stopped=funds[name].is_stopped,
+            is_stopped=funds[account].is_stopped,
         )
-        for name, rows in stuck.items()
+        for account, rows in stuck.items()
     ]
-    accounts.sort(key=lambda each: -each.short_minor)
-    return Gridlock(known_asset(look, asset), len(settling), _total(settling), tuple(accounts))
+    accounts.sort(key=lambda shortfall: -shortfall.short_minor)
+    return Gridlock(
+        require_asset(snapshot, asset), len(settling), _sum_amounts(settling), tuple(accounts)
+    )
 
 
-def _needs(
-    account: bytes, rows: Sequence[Any], funds: Mapping[bytes, Funds], look: ReadSnapshot
+def _compute_queue_needs(
+    account: bytes, rows: Sequence[Any], funds: Mapping[bytes, Funds], snapshot: ReadSnapshot
 ) -> QueueNeeds:
-    time_ms = look.as_of.time_ms
+    time_ms = snapshot.as_of.time_ms
     due = [row for row in rows if row.earliest_ms <= time_ms]
-    own = [row for row in due if row.payer == account]
+    own_due = [row for row in due if row.payer == account]
     timed = [row for row in rows if row.payer == account and row.earliest_ms > time_ms]
-    others = _payable((row for row in due if row.payer != account), funds)
-    first, whole = (_need(account, part, others, funds) for part in (own[:1], own))
-    if look.shard is None:  # later payments can unlock more incoming funds than they cost
-        first = first._replace(netted_minor=min(first.netted_minor or 0, whole.netted_minor or 0))
+    other_due = _filter_payable((row for row in due if row.payer != account), funds)
+    next_need, total_need = (
+        _compute_funds_needed(account, payments, other_due, funds)
+        for payments in (own_due[:1], own_due)
+    )
+    if snapshot.shard is None:  # later payments can unlock more incoming funds than they cost
+        next_need = next_need._replace(
+            netted_minor=min(next_need.netted_minor or 0, total_need.netted_minor or 0)
+        )
     else:
-        first, whole = (Need(each.gross_minor, None) for each in (first, whole))
-    sums = len(own), _total(own), len(timed), _total(timed)
-    return QueueNeeds(funds[account], *sums, first, whole)
+        next_need, total_need = (
+            FundsNeeded(need.gross_minor, None) for need in (next_need, total_need)
+        )
+    totals = len(own_due), _sum_amounts(own_due), len(timed), _sum_amounts(timed)
+    return QueueNeeds(funds[account], *totals, next_need, total_need)
 
 
-def _need(
-    account: bytes, own: Sequence[Any], others: Sequence[Any], funds: Mapping[bytes, Funds]
-) -> Need:
-    """Return what an account lacks for `own`, before and after what paying them would bring in."""
-    gross_minor = max(0, _total(own) - funds[account].spendable_minor) if own else 0
+def _compute_funds_needed(
+    account: bytes, own_rows: Sequence[Any], other_rows: Sequence[Any], funds: Mapping[bytes, Funds]
+) -> FundsNeeded:
+    """Return what an account lacks for `own_rows`, before and after what paying them would bring
+    in.
+    """
+    gross_minor = max(0, _sum_amounts(own_rows) - funds[account].spendable_minor) if own_rows else 0
     if not gross_minor:
-        return Need(0, 0)
-    spendable = {name: each.spendable_minor for name, each in funds.items()}
-    settling = _netted([*own, *others], spendable | {account: _total(own)})
-    received_minor = _total(row for row in settling if row.payee == account)
-    return Need(gross_minor, max(0, gross_minor - received_minor))
+        return FundsNeeded(0, 0)
+    spendable = {payer: payer_funds.spendable_minor for payer, payer_funds in funds.items()}
+    settling = _select_netted_payments(
+        [*own_rows, *other_rows], spendable | {account: _sum_amounts(own_rows)}
+    )
+    received_minor = _sum_amounts(row for row in settling if row.payee == account)
+    return FundsNeeded(gross_minor, max(0, gross_minor - received_minor))
 
 
-def _payable(rows: Iterable[Any], funds: Mapping[bytes, Funds]) -> list[Any]:
+def _filter_payable(rows: Iterable[Any], funds: Mapping[bytes, Funds]) -> list[Any]:
     """Leave out the payments of accounts that cannot be debited because of a restriction."""
-    stopped = {name for name, each in funds.items() if each.is_stopped or each.spendable_minor < 0}
-    return [row for row in rows if row.payer not in stopped]
+    restricted = {
+        account
+        for account, account_funds in funds.items()
+        if account_funds.is_stopped or account_funds.spendable_minor < 0
+    }
+    return [row for row in rows if row.payer not in restricted]
 
 
-def _netted(rows: Sequence[Any], spendable: Mapping[bytes, int]) -> list[Any]:
+def _select_netted_payments(rows: Sequence[Any], spendable: Mapping[bytes, int]) -> list[Any]:
     """Return the payments that can settle together. Each payer's rows must be in queue order."""
-    places = {name: at for at, name in enumerate(dict.fromkeys(row.payer for row in rows))}
+    index_by_payer = {
+        account: index for index, account in enumerate(dict.fromkeys(row.payer for row in rows))
+    }
     payments = tuple(
         Obligation(
-            places[row.payer],
-            places.get(row.payee, len(places)),
+            index_by_payer[row.payer],
+            index_by_payer.get(row.payee, len(index_by_payer)),
             row.amount_minor,
             row.priority > 0,
         )
         for row in rows
     )
-    return [rows[at] for at in _chosen((*(spendable[name] for name in places), 0), payments)]
+    return [
+        rows[index]
+        for index in _choose_cached(
+            (*(spendable[account] for account in index_by_payer), 0), payments
+        )
+    ]
 
 
 @lru_cache(maxsize=16)
-def _chosen(funds: tuple[int, ...], payments: tuple[Obligation, ...]) -> Sequence[int]:
+def _choose_cached(funds: tuple[int, ...], payments: tuple[Obligation, ...]) -> Sequence[int]:
     """Cached, because open pages ask again every few seconds while a gridlock stays the same."""
-    return choose(funds, payments, SEARCH_STEPS + STEPS_PER_PAYMENT * len(payments)).payments
+    return choose_payments(
+        funds, payments, SEARCH_STEPS + STEPS_PER_PAYMENT * len(payments)
+    ).payments
 
 
-def _total(rows: Iterable[Any]) -> int:
+def _sum_amounts(rows: Iterable[Any]) -> int:
     return sum(row.amount_minor for row in rows)

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from tallystick.network.wire.money import decimals_of
+from tallystick.network.wire.money import asset_decimals
 from tallystick.services.books.payment_messages import PaymentKey, PaymentMessage
 from tallystick.services.books.queries.name_lookup import parties_by_account
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -27,14 +27,14 @@ def read_messages(
     return dict(source.read_messages(snapshot.connection, vault, bank, payments, rejections))
 
 
-def with_messages(
+def attach_messages(
     snapshot: ReadSnapshot, viewer: Viewer, entries: Sequence[Entry]
 ) -> tuple[Entry, ...]:
     """Set `message` in each of these visible entries that has one."""
     if snapshot.messages is None or viewer.staff_bank is None:
         return tuple(entries)
     owners = parties_by_account(snapshot, _accounts_of_lines(entries))
-    keys = [_payment_key(entry, owners) for entry in entries]
+    keys = [_entry_payment_key(entry, owners) for entry in entries]
     pairs = [(entry, key) for entry, key in zip(entries, keys, strict=True) if key is not None]
     payments = [key for entry, key in pairs if not entry.is_marker]
     rejections = [key for entry, key in pairs if entry.gateway_reason]
@@ -62,20 +62,24 @@ def replace_placeholders(payment: KnownPayment) -> KnownPayment:
 
 def message_asset(message: PaymentMessage) -> Asset:
     """Return a message's currency, which need not be an asset of the network."""
-    return Asset(message.asset, decimals_of(message.asset))
+    return Asset(message.asset, asset_decimals(message.asset))
 
 
-def payment_key(id_: bytes, payer: Party, payee: Party, asset: Asset, minor: int) -> PaymentKey:
+def payment_key(
+    id_: bytes, payer: Party, payee: Party, asset: Asset, amount_minor: int
+) -> PaymentKey:
     """Return the key under which `read_messages` returns a payment's message."""
     sides = payer.account, payer.participant, payee.account, payee.participant
-    return PaymentKey(id_, *sides, asset.code, minor)
+    return PaymentKey(id_, *sides, asset.code, amount_minor)
 
 
 def _accounts_of_lines(entries: Sequence[Line | KnownPayment]) -> set[bytes]:
     return {entry.account for entry in entries if isinstance(entry, Line)}
 
 
-def _payment_key(entry: Line | KnownPayment, owners: Mapping[bytes, Party]) -> PaymentKey | None:
+def _entry_payment_key(
+    entry: Line | KnownPayment, owners: Mapping[bytes, Party]
+) -> PaymentKey | None:
     if isinstance(entry, KnownPayment):
         payer, payee = entry.payer, entry.payee
     elif entry.other is not None and entry.paid_minor > 0:

@@ -35,101 +35,105 @@ def _bank_names(participants: tuple[ParticipantEntry, ...]) -> Mapping[int, str]
     return {participant.id: participant.name for participant in participants}
 
 
-def bank_name(look: ReadSnapshot, participant: int | None) -> str:
+def bank_name(snapshot: ReadSnapshot, participant: int | None) -> str:
     """Return the bank's name from the genesis document, or an empty string if `participant` is
     None.
     """
     if participant is None:
         return ""
-    return _bank_names(look.genesis.participants).get(participant, f"participant {participant}")
+    return _bank_names(snapshot.genesis.participants).get(participant, f"participant {participant}")
 
 
-def parties(look: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, Party]:
+def parties_by_number(snapshot: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, Party]:
     """Return the account and bank for each internal account number, skipping None."""
-    accounts = look.tables.accounts.c
-    wanted = {number for number in numbers if number is not None}
-    if not wanted:
+    accounts = snapshot.tables.accounts.c
+    distinct_numbers = {number for number in numbers if number is not None}
+    if not distinct_numbers:
         return {}
-    rows = look.connection.execute(
+    rows = snapshot.connection.execute(
         select(accounts.number, accounts.account, accounts.participant).where(
-            accounts.number.in_(sorted(wanted))
+            accounts.number.in_(sorted(distinct_numbers))
         )
     )
     return {
-        number: Party(account, participant, bank_name(look, participant))
+        number: Party(account, participant, bank_name(snapshot, participant))
         for number, account, participant in rows
     }
 
 
-def parties_by_account(look: ReadSnapshot, named: Iterable[bytes]) -> Mapping[bytes, Party]:
+def parties_by_account(
+    snapshot: ReadSnapshot, account_ids: Iterable[bytes]
+) -> Mapping[bytes, Party]:
     """Return the account and bank for each account id that is in the tables."""
-    accounts = look.tables.accounts.c
-    rows = look.connection.execute(
-        select(accounts.account, accounts.participant).where(accounts.account.in_(set(named)))
+    accounts = snapshot.tables.accounts.c
+    rows = snapshot.connection.execute(
+        select(accounts.account, accounts.participant).where(accounts.account.in_(set(account_ids)))
     )
-    return {account: Party(account, bank, bank_name(look, bank)) for account, bank in rows}
+    return {account: Party(account, bank, bank_name(snapshot, bank)) for account, bank in rows}
 
 
-def assets(look: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, Asset]:
+def assets_by_number(snapshot: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, Asset]:
     """Return the asset for each internal asset number, skipping None."""
-    table = look.tables.assets.c
-    wanted = {number for number in numbers if number is not None}
-    if not wanted:
+    table = snapshot.tables.assets.c
+    distinct_numbers = {number for number in numbers if number is not None}
+    if not distinct_numbers:
         return {}
-    rows = look.connection.execute(
-        select(table.number, table.code, table.exponent).where(table.number.in_(sorted(wanted)))
+    rows = snapshot.connection.execute(
+        select(table.number, table.code, table.exponent).where(
+            table.number.in_(sorted(distinct_numbers))
+        )
     )
     return {number: Asset(code, exponent or 0) for number, code, exponent in rows}
 
 
-def assets_by_code(look: ReadSnapshot, codes: Iterable[str]) -> Mapping[str, Asset]:
+def assets_by_code(snapshot: ReadSnapshot, codes: Iterable[str]) -> Mapping[str, Asset]:
     """Return the asset for each code that is in the tables."""
-    table = look.tables.assets.c
-    rows = look.connection.execute(
+    table = snapshot.tables.assets.c
+    rows = snapshot.connection.execute(
         select(table.code, table.exponent).where(table.code.in_(set(codes)))
     )
     return {code: Asset(code, exponent or 0) for code, exponent in rows}
 
 
-def account_number(look: ReadSnapshot, account: bytes) -> int:
+def lookup_account_number(snapshot: ReadSnapshot, account: bytes) -> int:
     """Return an account's internal number, or `UNKNOWN_ACCOUNT_NUMBER` if no transaction has
     mentioned it.
     """
-    accounts = look.tables.accounts.c
-    found = look.connection.execute(
+    accounts = snapshot.tables.accounts.c
+    number = snapshot.connection.execute(
         select(accounts.number).where(accounts.account == account)
     ).scalar()
-    return UNKNOWN_ACCOUNT_NUMBER if found is None else found
+    return UNKNOWN_ACCOUNT_NUMBER if number is None else number
 
 
-def participant_of(look: ReadSnapshot, account: bytes) -> int | None:
+def lookup_participant(snapshot: ReadSnapshot, account: bytes) -> int | None:
     """Return the id of the account's bank, or None if the account does not exist."""
-    accounts = look.tables.accounts.c
-    return look.connection.execute(
+    accounts = snapshot.tables.accounts.c
+    return snapshot.connection.execute(
         select(accounts.participant).where(accounts.account == account)
     ).scalar()
 
 
-def require_readable_account(look: ReadSnapshot, viewer: Viewer, account: bytes) -> int:
+def require_readable_account(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> int:
     """Check that the viewer may read an account, and return its internal number.
 
     Raises `Refused(FOREIGN_ACCOUNT)` if not, without revealing whether the account exists.
     Otherwise raises `Refused(NOT_FOUND)` if it does not exist, or WRONG_SHARD if another shard has
     it.
     """
-    found = look.connection.execute(
-        _select_account(look.tables.accounts), {"named": account}
+    row = snapshot.connection.execute(
+        _select_account(snapshot.tables.accounts), {"named": account}
     ).one_or_none()
-    participant = None if found is None else found.participant
+    participant = None if row is None else row.participant
     if not viewer.owns(account, participant):
         if participant is None and viewer.bank is not None:
-            raise UnknownAccount(RejectReason.FOREIGN_ACCOUNT, "", look.as_of)
+            raise UnknownAccount(RejectReason.FOREIGN_ACCOUNT, "", snapshot.as_of)
         raise Refused(RejectReason.FOREIGN_ACCOUNT)
-    if found is None or participant is None:
-        missing = "The account was not found on the certified ledger."
-        raise UnknownAccount(RejectReason.NOT_FOUND, missing, look.as_of)
-    require_bank(look, participant)
-    number: int = found.number
+    if row is None or participant is None:
+        message = "The account was not found on the certified ledger."
+        raise UnknownAccount(RejectReason.NOT_FOUND, message, snapshot.as_of)
+    require_bank(snapshot, participant)
+    number: int = row.number
     return number
 
 
@@ -138,51 +142,53 @@ def _select_account(accounts: Table) -> Select[tuple[int, int | None]]:
     """Build the query for an account's number and bank. It is cached because most requests run
     it.
     """
-    named = accounts.c.account == bindparam("named")
-    return select(accounts.c.number, accounts.c.participant).where(named)
+    condition = accounts.c.account == bindparam("named")
+    return select(accounts.c.number, accounts.c.participant).where(condition)
 
 
-def asset_number(look: ReadSnapshot, code: str) -> int:
+def lookup_asset_number(snapshot: ReadSnapshot, code: str) -> int:
     """Return the internal number of an asset code.
 
     Invalid codes that a transaction has used also have numbers. For any other code, raises
     `Refused(BAD_REQUEST)` with a list of the valid assets.
     """
-    table = look.tables.assets.c
-    found: int | None = look.connection.execute(
+    table = snapshot.tables.assets.c
+    number: int | None = snapshot.connection.execute(
         select(table.number).where(table.code == code)
     ).scalar()
-    if found is None:
-        known = ", ".join(sorted(asset.code for asset in look.genesis.assets)) or "none"
+    if number is None:
+        known_codes = ", ".join(sorted(asset.code for asset in snapshot.genesis.assets)) or "none"
         raise Refused(
-            RejectReason.BAD_REQUEST, f"Unknown asset {code!r}. Assets on this network: {known}."
+            RejectReason.BAD_REQUEST,
+            f"Unknown asset {code!r}. Assets on this network: {known_codes}.",
         )
-    return found
+    return number
 
 
-def asset_exists(look: ReadSnapshot, asset: int) -> bool:
+def asset_exists(snapshot: ReadSnapshot, asset: int) -> bool:
     """Return whether this number belongs to a real asset, not to an invalid code from a
     transaction.
     """
-    table = look.tables.assets.c
-    exponent = select(table.exponent).where(table.number == asset)
-    return look.connection.execute(exponent).scalar() is not None
+    table = snapshot.tables.assets.c
+    query = select(table.exponent).where(table.number == asset)
+    return snapshot.connection.execute(query).scalar() is not None
 
 
-def tier_at(look: ReadSnapshot) -> ColumnElement[int]:
+def tier_expression(snapshot: ReadSnapshot) -> ColumnElement[int]:
     """Return a SQL expression for an account's tier at the snapshot's height.
 
     This is the value before the first later tier change, or the current tier if there is none.
     """
-    accounts, tiers = look.tables.accounts.c, look.tables.tiers.c
-    before = (
+    accounts, tiers = snapshot.tables.accounts.c, snapshot.tables.tiers.c
+    earlier_tier = (
         select(tiers.before)
         .where(
-            tiers.account == accounts.number, tiers.position > last_position_in(look.as_of.height)
+            tiers.account == accounts.number,
+            tiers.position > last_position_in(snapshot.as_of.height),
         )
         .order_by(tiers.position)
         .limit(1)
-        .correlate(look.tables.accounts)
+        .correlate(snapshot.tables.accounts)
         .scalar_subquery()
     )
-    return func.coalesce(before, accounts.tier)
+    return func.coalesce(earlier_tier, accounts.tier)

@@ -8,7 +8,7 @@ from sqlalchemy import ColumnElement, and_, or_, select
 from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.services.books.block_store.stored_range import decode_range
-from tallystick.services.books.node_status import NodeState, node_states
+from tallystick.services.books.node_status import NodeState, load_node_states
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.tables import ALARMS, EPOCHS, RECORDS
@@ -23,7 +23,7 @@ BEHIND_MS: Final = 5_000
 """A node counts as behind if its latest block is this much older than another node's."""
 
 
-def members(look: ReadSnapshot, viewer: Viewer) -> tuple[ValidatorStatus, ...]:
+def list_validator_statuses(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[ValidatorStatus, ...]:
     """Return the current validators, each with its node's status and the latest block that it
     signed.
 
@@ -31,67 +31,69 @@ def members(look: ReadSnapshot, viewer: Viewer) -> tuple[ValidatorStatus, ...]:
     """
     if viewer.is_customer or viewer.sees_nothing:
         return ()
-    entries, votes = _validator_set(look), dict[int, AsOf]()
-    rows = look.connection.scalars(
+    entries, votes = _load_validator_set(snapshot), dict[int, AsOf]()
+    rows = snapshot.connection.scalars(
         select(RECORDS.c.data)
-        .where(RECORDS.c.last > 0, RECORDS.c.last <= look.as_of.height)
+        .where(RECORDS.c.last > 0, RECORDS.c.last <= snapshot.as_of.height)
         .order_by(RECORDS.c.last.desc())
         .limit(CERTIFICATES_MAX)
     )
     for data in rows:
-        run = decode_range(data).run
-        newest = run.blocks[-1].header
-        for vote in run.certificate.votes:
-            votes.setdefault(vote.signer, AsOf(newest.height, newest.time_ms))
+        block_range = decode_range(data).run
+        last_header = block_range.blocks[-1].header
+        for vote in block_range.certificate.votes:
+            votes.setdefault(vote.signer, AsOf(last_header.height, last_header.time_ms))
         if all(entry.id in votes for entry in entries):
             break
-    states = () if look.is_past else node_states(look.connection)
-    return tuple(_member(look, entry, votes.get(entry.id), states) for entry in entries)
+    states = () if snapshot.is_past else load_node_states(snapshot.connection)
+    return tuple(
+        _build_validator_status(snapshot, entry, votes.get(entry.id), states) for entry in entries
+    )
 
 
-def _member(
-    look: ReadSnapshot, entry: MemberEntry, vote: AsOf | None, states: Sequence[NodeState]
+def _build_validator_status(
+    snapshot: ReadSnapshot, entry: MemberEntry, vote: AsOf | None, states: Sequence[NodeState]
 ) -> ValidatorStatus:
     """Build a validator's status from its latest vote and its node's last report."""
-    own = next((each for each in states if each.node == entry.id), None)
-    heights = [each.height for each in states if each.height is not None]
-    height = None if own is None else own.height
+    node_state = next((state for state in states if state.node == entry.id), None)
+    heights = [state.height for state in states if state.height is not None]
+    height = None if node_state is None else node_state.height
     return ValidatorStatus(
         id=entry.id,
         name=entry.name,
         participant=entry.participant,
-        bank=bank_name(look, entry.participant),
+        bank=bank_name(snapshot, entry.participant),
         last_vote=vote,
-        state=_member_state(own, states),
+        state=_classify_node(node_state, states),
         height=height,
         behind=0 if height is None else max(heights) - height,
-        answered_ms=None if own is None else own.answered_ms,
-        sentence="" if own is None else own.sentence,
+        answered_ms=None if node_state is None else node_state.answered_ms,
+        sentence="" if node_state is None else node_state.sentence,
     )
 
 
-def _member_state(own: NodeState | None, all_: Sequence[NodeState]) -> MemberState:
-    if own is None:
+def _classify_node(node_state: NodeState | None, states: Sequence[NodeState]) -> MemberState:
+    if node_state is None:
         return MemberState.UNKNOWN
-    if not own.answers:
+    if not node_state.answers:
         return MemberState.SILENT
-    if own.sentence:
+    if node_state.sentence:
         return MemberState.HALTED
-    newest_ms = max(each.block_time_ms or 0 for each in all_)
-    late = newest_ms - (own.block_time_ms or 0) > BEHIND_MS
-    return MemberState.BEHIND if late else MemberState.LEVEL
+    newest_ms = max(state.block_time_ms or 0 for state in states)
+    is_behind = newest_ms - (node_state.block_time_ms or 0) > BEHIND_MS
+    return MemberState.BEHIND if is_behind else MemberState.LEVEL
 
 
-def _validator_set(look: ReadSnapshot) -> tuple[MemberEntry, ...]:
+def _load_validator_set(snapshot: ReadSnapshot) -> tuple[MemberEntry, ...]:
     """Return the validator set at the snapshot's height."""
-    for data in look.connection.scalars(select(EPOCHS.c.step).order_by(EPOCHS.c.epoch.desc())):
-        step = EPOCH_STEP.decode_own(data)
-        if step.header.height <= look.as_of.height:
+    for data in snapshot.connection.scalars(select(EPOCHS.c.step).order_by(EPOCHS.c.epoch.desc())):
+        step = EPOCH_STEP.decode_trusted(data)
+        if step.header.height <= snapshot.as_of.height:
             return step.members.members
-    return look.genesis.members
+    return snapshot.genesis.members
 
 
-def alarms(look: ReadSnapshot, viewer: Viewer) -> tuple[OpenAlert, ...]:
+def list_open_alerts(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[OpenAlert, ...]:
     """Return the alerts that were open at the snapshot's time, oldest first.
 
     An alert may mention any account, so only viewers who may read everything receive them.
@@ -99,11 +101,11 @@ def alarms(look: ReadSnapshot, viewer: Viewer) -> tuple[OpenAlert, ...]:
     if not viewer.everything:
         return ()
     table = ALARMS.c
-    time_ms = look.as_of.time_ms
+    time_ms = snapshot.as_of.time_ms
     is_open: ColumnElement[bool] = table.ended_ms.is_(None)
-    if look.is_past:
+    if snapshot.is_past:
         is_open = and_(table.since_ms <= time_ms, or_(is_open, table.ended_ms > time_ms))
-    rows = look.connection.execute(
+    rows = snapshot.connection.execute(
         select(table.kind, table.since_ms, table.height, table.about, table.sentence)
         .where(is_open)
         .order_by(table.since_ms, table.number)

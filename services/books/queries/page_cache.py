@@ -14,7 +14,7 @@ import msgspec
 from sqlalchemy import Select, Table, bindparam, func, literal_column, select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.cursor import INDEX_MAX, Place, last_position_in, place_at
+from tallystick.services.books.cursor import INDEX_MAX, Place, decode_position, last_position_in
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_scan import FoundRows, truncate_page
 from tallystick.services.books.queries.row_mapping import (
@@ -22,9 +22,9 @@ from tallystick.services.books.queries.row_mapping import (
     PAYMENT_PARTIES,
     AnyRow,
     ResolvedNames,
-    lines_of,
-    names_of,
-    payments_of,
+    build_lines,
+    build_payments,
+    resolve_names,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, KnownPayment, Line, Page, Party
@@ -33,14 +33,14 @@ from tallystick.services.books.visibility import Viewer
 R = TypeVar("R")
 T = TypeVar("T", Line, KnownPayment)
 
-QUIET_ACCOUNTS_MAX: Final = 4
+ACTIVITY_CHECK_ACCOUNTS_MAX: Final = 4
 """Maximum number of accounts in a query for which it is worth checking each for new activity."""
-MOVED_AFTER: Final = 10
+ADVANCE_AFTER_BLOCKS: Final = 10
 """Number of blocks without new rows after which a cached page's height is advanced.
 
 This avoids scanning those blocks again.
 """
-RENEWED_AFTER: Final = 200
+REFRESH_AFTER_BLOCKS: Final = 200
 """Age in blocks after which a cached search is rerun, because updating it would cost as much."""
 
 
@@ -109,124 +109,159 @@ class Listing(Generic[T]):
 
 
 LINES: Final = Listing(
-    "lines", msgspec.msgpack.Decoder(CachedPage[EntryRow]), LINE_PARTIES, lines_of
+    "lines", msgspec.msgpack.Decoder(CachedPage[EntryRow]), LINE_PARTIES, build_lines
 )
 PAYMENTS: Final = Listing(
-    "payments", msgspec.msgpack.Decoder(CachedPage[PaymentRow]), PAYMENT_PARTIES, payments_of
+    "payments", msgspec.msgpack.Decoder(CachedPage[PaymentRow]), PAYMENT_PARTIES, build_payments
 )
 
 
-def cached_page(
-    look: ReadSnapshot,
+def get_cached_page(
+    snapshot: ReadSnapshot,
     viewer: Viewer,
     listing: Listing[T],
     accounts: Sequence[bytes],
-    wanted: PaymentQuery,
-    find: Callable[[PaymentQuery], FoundRows],
-    holds: Callable[[CachedAt], bool | None],
+    query: PaymentQuery,
+    find_rows: Callable[[PaymentQuery], FoundRows],
+    is_cache_valid: Callable[[CachedAt], bool | None],
 ) -> Page[T]:
     """Return one page of query results, from the cache where possible and otherwise from the
     database.
 
-    The page is the one that `find(wanted)` would produce. `holds` checks a cached result. It
-    returns True if the result is still complete, None if newer rows may exist, and False if the
+    The page is the one that `find(wanted)` would produce. `is_cache_valid` checks a cached result.
+    It returns True if the result is still complete, None if newer rows may exist, and False if the
     result must not be used.
     """
 
-    def shown(found: FoundRows, *parts: tuple[Sequence[AnyRow], ResolvedNames]) -> Page[T]:
-        lines = [line for rows, names in parts for line in listing.show(look, viewer, rows, names)]
-        return Page(tuple(lines), look.as_of, found.next, found.searched_to)
+    def build_page(found: FoundRows, *parts: tuple[Sequence[AnyRow], ResolvedNames]) -> Page[T]:
+        lines = [
+            line for rows, names in parts for line in listing.show(snapshot, viewer, rows, names)
+        ]
+        return Page(tuple(lines), snapshot.as_of, found.next, found.searched_to)
 
-    memory = look.memory
-    names_a_bank = isinstance(wanted.other, int) or wanted.payer_bank is not None
-    if memory is None or wanted.id is not None or names_a_bank:
+    cache = snapshot.memory
+    filters_by_bank = isinstance(query.other, int) or query.payer_bank is not None
+    if cache is None or query.id is not None or filters_by_bank:
         # Not cacheable: references change, and an account may be opened after it is first
         # mentioned.
-        found = find(wanted)
-        return shown(found, (found.rows, names_of(look, found.rows, listing.parties)))
-    question = _cache_key(look, viewer, listing.name, accounts, wanted)
+        result = find_rows(query)
+        return build_page(
+            result, (result.rows, resolve_names(snapshot, result.rows, listing.parties))
+        )
+    cache_key = _cache_key(snapshot, viewer, listing.name, accounts, query)
 
-    def kept_now(found: FoundRows, names: ResolvedNames) -> Page[T]:
-        now = CachedAt(look.as_of.height, look.as_of.time_ms)
-        quick = not accounts and found.searched_to is None and found.next is not None
-        if quick and not _is_complete(now, found.next, wanted):
+    def cache_and_build_page(result: FoundRows, names: ResolvedNames) -> Page[T]:
+        cached_at = CachedAt(snapshot.as_of.height, snapshot.as_of.time_ms)
+        filled_immediately = not accounts and result.searched_to is None and result.next is not None
+        if filled_immediately and not _is_page_final(cached_at, result.next, query):
             # a search that fills its page immediately costs no more than checking for new rows
             pass
-        elif _is_cacheable(look, found.rows, names):
-            memory.keep(question, _encoded(look, found, names))
-        return shown(found, (found.rows, names))
+        elif _is_cacheable(snapshot, result.rows, names):
+            cache.store(cache_key, _encode_page(snapshot, result, names))
+        return build_page(result, (result.rows, names))
 
-    def fits(answer: bytes) -> Page[T] | None:
-        kept = _decoded(listing, answer)
-        if kept is None or kept.since.height > look.as_of.height:
+    def update_cached_page(encoded: bytes) -> Page[T] | None:
+        cached = _decode_page(listing, encoded)
+        if cached is None or cached.since.height > snapshot.as_of.height:
             return None
-        ends = (None if each is None else place_at(each) for each in (kept.next, kept.searched_to))
-        old, old_names = FoundRows(kept.rows, *ends), ResolvedNames(kept.people, kept.codes)
-        height = look.as_of.height
-        over = kept.since.height == height or _is_complete(kept.since, old.next, wanted)
+        cursors = (
+            None if position is None else decode_position(position)
+            for position in (cached.next, cached.searched_to)
+        )
+        cached_rows, cached_names = (
+            FoundRows(cached.rows, *cursors),
+            ResolvedNames(cached.people, cached.codes),
+        )
+        height = snapshot.as_of.height
+        is_final = cached.since.height == height or _is_page_final(
+            cached.since, cached_rows.next, query
+        )
         # Search results can change without a new payment, but an account's history cannot.
-        held = True if over and (accounts or kept.since.height == height) else holds(kept.since)
-        if held is False:
+        is_valid = (
+            True
+            if is_final and (accounts or cached.since.height == height)
+            else is_cache_valid(cached.since)
+        )
+        if is_valid is False:
             return None
-        if held or over:
-            return shown(old, (old.rows, old_names))
-        if not accounts and height - kept.since.height > RENEWED_AFTER:
+        if is_valid or is_final:
+            return build_page(cached_rows, (cached_rows.rows, cached_names))
+        if not accounts and height - cached.since.height > REFRESH_AFTER_BLOCKS:
             return None
-        behind = Place(kept.since.height, INDEX_MAX)
-        after = behind if wanted.after is None else max(behind, wanted.after)
-        new = find(replace(wanted, after=after))
-        names = names_of(look, new.rows, listing.parties)
-        if not new.rows and new.next is None and height - kept.since.height > MOVED_AFTER:
-            kept.since = CachedAt(height, look.as_of.time_ms)
-            memory.keep(question, msgspec.msgpack.encode(kept))
-        if wanted.newest_first and new.next is not None:
-            return kept_now(new, names)  # the new rows alone fill a page
-        parts = [(new, names), (old, old_names)]
-        return shown(*_joined(parts if wanted.newest_first else parts[::-1], wanted.limit))
+        cached_end = Place(cached.since.height, INDEX_MAX)
+        after = cached_end if query.after is None else max(cached_end, query.after)
+        new_rows = find_rows(replace(query, after=after))
+        names = resolve_names(snapshot, new_rows.rows, listing.parties)
+        if (
+            not new_rows.rows
+            and new_rows.next is None
+            and height - cached.since.height > ADVANCE_AFTER_BLOCKS
+        ):
+            cached.since = CachedAt(height, snapshot.as_of.time_ms)
+            cache.store(cache_key, msgspec.msgpack.encode(cached))
+        if query.newest_first and new_rows.next is not None:
+            return cache_and_build_page(new_rows, names)  # the new rows alone fill a page
+        parts = [(new_rows, names), (cached_rows, cached_names)]
+        return build_page(*_merge_pages(parts if query.newest_first else parts[::-1], query.limit))
 
-    page = memory.recall(question, fits)
+    page = cache.lookup(cache_key, update_cached_page)
     if page is None:
-        found = find(wanted)
-        page = kept_now(found, names_of(look, found.rows, listing.parties))
+        result = find_rows(query)
+        page = cache_and_build_page(result, resolve_names(snapshot, result.rows, listing.parties))
     return page
 
 
 def _cache_key(
-    look: ReadSnapshot, viewer: Viewer, name: str, accounts: Sequence[bytes], wanted: PaymentQuery
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    name: str,
+    accounts: Sequence[bytes],
+    query: PaymentQuery,
 ) -> bytes:
     """Return the cache key: everything that the result depends on, except the height.
 
     An upper bound beyond the latest block is treated as no bound.
     """
-    before, to_ms = wanted.before, wanted.to_ms
-    if before is not None and before.height > look.as_of.height:
+    before, to_ms = query.before, query.to_ms
+    if before is not None and before.height > snapshot.as_of.height:
         before = None
-    if to_ms is not None and to_ms > look.as_of.time_ms:
+    if to_ms is not None and to_ms > snapshot.as_of.time_ms:
         to_ms = None
-    rights = viewer.everything, viewer.participant, sorted(viewer.accounts)
-    places = [None if place is None else place.position for place in (wanted.after, before)]
-    reason = None if wanted.reason is None else wanted.reason.number
-    filters = (wanted.asset, wanted.other, wanted.amount_min, wanted.amount_max, wanted.status)
-    times = wanted.from_ms, to_ms, wanted.issues, wanted.markers.value
-    page = wanted.newest_first, wanted.limit
+    permissions = viewer.everything, viewer.participant, sorted(viewer.accounts)
+    positions = [None if cursor is None else cursor.position for cursor in (query.after, before)]
+    reason = None if query.reason is None else query.reason.number
+    filters = (query.asset, query.other, query.amount_min, query.amount_max, query.status)
+    times = query.from_ms, to_ms, query.issues, query.markers.value
+    paging = query.newest_first, query.limit
     return msgspec.msgpack.encode(
-        (name, look.tables.generation, rights, accounts, places, times, filters, reason, page)
+        (
+            name,
+            snapshot.tables.generation,
+            permissions,
+            accounts,
+            positions,
+            times,
+            filters,
+            reason,
+            paging,
+        )
     )
 
 
-def _is_complete(since: CachedAt, next_: Place | None, wanted: PaymentQuery) -> bool:
+def _is_page_final(cached_at: CachedAt, next_cursor: Place | None, query: PaymentQuery) -> bool:
     """Return whether a cached page is final, meaning that later blocks cannot add rows to it.
 
-    `since` is the block at which the page was cached, and `next_` is its cursor to the next page.
+    `cached_at` is the block at which the page was cached, and `next_cursor` is its cursor to the
+    next page.
     """
-    if not wanted.newest_first and next_ is not None:
+    if not query.newest_first and next_cursor is not None:
         return True
-    if wanted.before is not None and wanted.before.height <= since.height:
+    if query.before is not None and query.before.height <= cached_at.height:
         return True
-    return wanted.to_ms is not None and wanted.to_ms <= since.time_ms
+    return query.to_ms is not None and query.to_ms <= cached_at.time_ms
 
 
-def _joined(
+def _merge_pages(
     parts: Sequence[tuple[FoundRows, ResolvedNames]], limit: int
 ) -> tuple[FoundRows, *tuple[tuple[Sequence[AnyRow], ResolvedNames], ...]]:
     """Merge two consecutive result pages into one page of limited size.
@@ -234,15 +269,15 @@ def _joined(
     Also return the rows that were kept from each page, with the accounts and assets that they refer
     to.
     """
-    (first, first_names), (then, then_names) = parts
-    page = truncate_page([*first.rows, *then.rows], limit, None)
+    (first, first_names), (second, second_names) = parts
+    page = truncate_page([*first.rows, *second.rows], limit, None)
     if page.next is None:
-        page = FoundRows(page.rows, then.next, then.searched_to)
+        page = FoundRows(page.rows, second.next, second.searched_to)
     end = len(first.rows)
-    return page, (page.rows[:end], first_names), (page.rows[end:], then_names)
+    return page, (page.rows[:end], first_names), (page.rows[end:], second_names)
 
 
-def _is_cacheable(look: ReadSnapshot, rows: Sequence[AnyRow], names: ResolvedNames) -> bool:
+def _is_cacheable(snapshot: ReadSnapshot, rows: Sequence[AnyRow], names: ResolvedNames) -> bool:
     """Return whether the rows can be cached, which requires that all their accounts and assets
     exist.
 
@@ -252,69 +287,80 @@ def _is_cacheable(look: ReadSnapshot, rows: Sequence[AnyRow], names: ResolvedNam
         return False
     if all(row.status == Status.SETTLED for row in rows):
         return True
-    table = look.tables.assets.c
-    unknown = select(func.count()).where(table.number.in_(names.codes), table.exponent.is_(None))
-    return not look.connection.scalar(unknown)
+    table = snapshot.tables.assets.c
+    unknown_assets_query = select(func.count()).where(
+        table.number.in_(names.codes), table.exponent.is_(None)
+    )
+    return not snapshot.connection.scalar(unknown_assets_query)
 
 
-def _encoded(look: ReadSnapshot, found: FoundRows, names: ResolvedNames) -> bytes:
+def _encode_page(snapshot: ReadSnapshot, result: FoundRows, names: ResolvedNames) -> bytes:
     return msgspec.msgpack.encode(
         CachedPage(
-            since=CachedAt(look.as_of.height, look.as_of.time_ms),
-            rows=[tuple(row) for row in found.rows],
+            since=CachedAt(snapshot.as_of.height, snapshot.as_of.time_ms),
+            rows=[tuple(row) for row in result.rows],
             people=dict(names.people),
             codes=dict(names.codes),
-            next=None if found.next is None else found.next.position,
-            searched_to=None if found.searched_to is None else found.searched_to.position,
+            next=None if result.next is None else result.next.position,
+            searched_to=None if result.searched_to is None else result.searched_to.position,
         )
     )
 
 
-def _decoded(listing: Listing[T], answer: bytes) -> CachedPage[AnyRow] | None:
+def _decode_page(listing: Listing[T], encoded: bytes) -> CachedPage[AnyRow] | None:
     """Decode a cached page, or return None if the bytes are invalid."""
     try:
-        return listing.decoder.decode(answer)
+        return listing.decoder.decode(encoded)
     except msgspec.MsgspecError:
         return None
 
 
-def has_no_activity_since(look: ReadSnapshot, accounts: Sequence[int], height: int) -> bool:
+def has_no_activity_since(snapshot: ReadSnapshot, accounts: Sequence[int], height: int) -> bool:
     """Return True if a quick check shows that these accounts have no entries after block
     `height`.
     """
-    if len(accounts) > QUIET_ACCOUNTS_MAX:
+    if len(accounts) > ACTIVITY_CHECK_ACCOUNTS_MAX:
         return False
-    newest = _newest_entry(look.tables.entries)
+    newest_query = _select_newest_entry(snapshot.tables.entries)
     return all(
-        (look.connection.scalar(newest, {"account": account}) or 0) <= last_position_in(height)
+        (snapshot.connection.scalar(newest_query, {"account": account}) or 0)
+        <= last_position_in(height)
         for account in accounts
     )
 
 
 @lru_cache(maxsize=4)
-def _newest_entry(entries: Table) -> Select[Any]:
+def _select_newest_entry(entries: Table) -> Select[Any]:
     """Build the query for the position of an account's newest entry, with one seek per asset."""
-    asset, own = entries.c.asset, entries.c.account == bindparam("account")
-    held = select(func.min(asset).label("asset")).where(own).cte("held", recursive=True)
-    after = select(func.min(asset)).where(own, asset > held.c.asset).scalar_subquery()
-    held = held.union_all(select(after).where(held.c.asset.is_not(None)))
-    newest = select(func.max(entries.c.position)).where(own, asset == held.c.asset)
+    asset, is_own_entry = entries.c.asset, entries.c.account == bindparam("account")
+    held_assets = (
+        select(func.min(asset).label("asset")).where(is_own_entry).cte("held", recursive=True)
+    )
+    next_asset = (
+        select(func.min(asset)).where(is_own_entry, asset > held_assets.c.asset).scalar_subquery()
+    )
+    held_assets = held_assets.union_all(select(next_asset).where(held_assets.c.asset.is_not(None)))
+    newest = select(func.max(entries.c.position)).where(is_own_entry, asset == held_assets.c.asset)
     # Without `correlate`, this would join `held` and read all of the account's entries.
-    of_each = select(newest.correlate(held).scalar_subquery().label("newest")).select_from(held)
-    return select(func.max(of_each.subquery().c.newest))
+    newest_per_asset = select(
+        newest.correlate(held_assets).scalar_subquery().label("newest")
+    ).select_from(held_assets)
+    return select(func.max(newest_per_asset.subquery().c.newest))
 
 
-def has_rejected_incoming_since(look: ReadSnapshot, account: int, height: int) -> bool:
+def has_rejected_incoming_since(snapshot: ReadSnapshot, account: int, height: int) -> bool:
     """Return whether a payment to this account was rejected after block `height`.
 
     A rejected payment has an entry only in the payer's account.
     """
-    newest = look.connection.execute(_refused_to(look.tables.payments), {"account": account})
-    return (newest.scalar() or 0) > last_position_in(height)
+    result = snapshot.connection.execute(
+        _select_newest_rejection(snapshot.tables.payments), {"account": account}
+    )
+    return (result.scalar() or 0) > last_position_in(height)
 
 
 @lru_cache(maxsize=4)
-def _refused_to(payments: Table) -> Select[Any]:
-    refused = payments.c.reason != literal_column("0")  # must match the index predicate exactly
-    own = payments.c.payee == bindparam("account")
-    return select(func.max(payments.c.position)).where(own, refused)
+def _select_newest_rejection(payments: Table) -> Select[Any]:
+    is_rejected = payments.c.reason != literal_column("0")  # must match the index predicate exactly
+    is_payee = payments.c.payee == bindparam("account")
+    return select(func.max(payments.c.position)).where(is_payee, is_rejected)

@@ -11,71 +11,84 @@ from typing import Any
 
 from sqlalchemy import select
 
-from tallystick.contracts.attestations import combined_assessment
+from tallystick.contracts.attestations import combine_assessments
 from tallystick.network.proofs.governance_records import ATTESTER
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
 from tallystick.services.books.cursor import first_position_in
-from tallystick.services.books.projection.controls import binding_orders_position
-from tallystick.services.books.queries.periods import height_at
+from tallystick.services.books.projection.controls import find_binding_orders_position
+from tallystick.services.books.queries.periods import find_height_at
 from tallystick.services.books.read_snapshot import ReadSnapshot
 
 
 class PastAssessments:
     """The attestations about a list of payments."""
 
-    def __init__(self, look: ReadSnapshot, payments: Sequence[Any]) -> None:
+    def __init__(self, snapshot: ReadSnapshot, payments: Sequence[Any]) -> None:
         """Load what was attested about rows of `payments`, which must be in ledger order."""
-        self._said: defaultdict[int, list[Any]] = defaultdict(list)
+        self._attestations: defaultdict[int, list[Any]] = defaultdict(list)
         self._holders: defaultdict[tuple[int | None, str], list[tuple[int, bytes]]] = defaultdict(
             list
         )
         """Each assignment of a bank's or the network's role, with its position."""
-        self._binding_from = binding_orders_position(look.connection, look.tables)
+        self._binding_from = find_binding_orders_position(snapshot.connection, snapshot.tables)
         if not payments:
             return
-        table, wanted = look.tables.controls.attestations, {row.digest_end for row in payments}
-        since_ms = payments[0].time_ms - look.genesis.parameters.max_validity_ms
-        span = first_position_in(height_at(look, since_ms - 1)), payments[-1].position
-        period = select(table).where(table.c.position.between(*span)).order_by(table.c.position)
-        for row in look.connection.execute(period):
-            if row.digest_end in wanted:
-                self._said[row.digest_end].append(row)
-        if self._said:
-            self._load_roles(look)
+        table, digest_ends = (
+            snapshot.tables.controls.attestations,
+            {row.digest_end for row in payments},
+        )
+        since_ms = payments[0].time_ms - snapshot.genesis.parameters.max_validity_ms
+        span = first_position_in(find_height_at(snapshot, since_ms - 1)), payments[-1].position
+        query = select(table).where(table.c.position.between(*span)).order_by(table.c.position)
+        for row in snapshot.connection.execute(query):
+            if row.digest_end in digest_ends:
+                self._attestations[row.digest_end].append(row)
+        if self._attestations:
+            self._load_roles(snapshot)
 
     def of(self, payment: Any, bank: int) -> tuple[Assessment, Assessment]:
         """Return a payment's assessment for the rows of its payer's `bank`, and of the network."""
-        said = {
+        by_service = {
             row.service: Assessment(row.score, row.screening_hit, row.monitoring_hold)
-            for row in self._said.get(payment.digest_end, ())
+            for row in self._attestations.get(payment.digest_end, ())
             if row.position < payment.position and row.until_ms >= payment.time_ms
         }
-        if not said:
+        if not by_service:
             return NOT_ASSESSED, NOT_ASSESSED
 
-        def holder(role: str, owner: int | None = None) -> bytes | None:
+        def find_role_holder(role: str, owner: int | None = None) -> bytes | None:
             history = self._holders.get((owner, role), [])
-            at = bisect_left(history, (payment.position, b""))
-            return history[at - 1][1] if at and history[at - 1][1] != NO_ACCOUNT else None
+            index = bisect_left(history, (payment.position, b""))
+            return history[index - 1][1] if index and history[index - 1][1] != NO_ACCOUNT else None
 
-        def said_by(service: bytes | None) -> Assessment:
-            return said.get(service, NOT_ASSESSED)
+        def get_service_assessment(service: bytes | None) -> Assessment:
+            return by_service.get(service, NOT_ASSESSED)
 
-        own = said_by(holder(ATTESTER, bank))
+        bank_assessment = get_service_assessment(find_role_holder(ATTESTER, bank))
         is_binding = self._binding_from is not None and self._binding_from < payment.position
         return (
-            combined_assessment(own, holder, said_by, for_network=False),
-            combined_assessment(own, holder, said_by, for_network=True, binding_orders=is_binding),
+            combine_assessments(
+                bank_assessment, find_role_holder, get_service_assessment, for_network=False
+            ),
+            combine_assessments(
+                bank_assessment,
+                find_role_holder,
+                get_service_assessment,
+                for_network=True,
+                binding_orders=is_binding,
+            ),
         )
 
-    def _load_roles(self, look: ReadSnapshot) -> None:
-        roles, changes = look.tables.controls.bank_roles, look.tables.changes
-        for row in look.connection.execute(select(roles).order_by(roles.c.position)):
+    def _load_roles(self, snapshot: ReadSnapshot) -> None:
+        roles, changes = snapshot.tables.controls.bank_roles, snapshot.tables.changes
+        for row in snapshot.connection.execute(select(roles).order_by(roles.c.position)):
             self._holders[row.bank, row.role].append((row.position, row.holder or NO_ACCOUNT))
-        governed = select(changes).where(changes.c.only_tiers == 0).order_by(changes.c.position)
-        for position, _, body in look.connection.execute(governed):
+        changes_query = (
+            select(changes).where(changes.c.only_tiers == 0).order_by(changes.c.position)
+        )
+        for position, _, body in snapshot.connection.execute(changes_query):
             change = decode_canonical(body)
-            for each in change.roles if isinstance(change, Change | ChangePolicy) else ():
-                self._holders[None, each.role].append((position, each.holder))
+            for role in change.roles if isinstance(change, Change | ChangePolicy) else ():
+                self._holders[None, role.role].append((position, role.holder))

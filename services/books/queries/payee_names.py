@@ -10,41 +10,48 @@ from dataclasses import replace
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Party
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.personal_data.payee_directory import find, names_of
+from tallystick.services.personal_data.payee_directory import find_entries, find_payee_names
 from tallystick.services.personal_data.payee_entry import parse_payee_query
 
 
-def for_people(look: ReadSnapshot) -> ReadSnapshot:
+def with_payee_names(snapshot: ReadSnapshot) -> ReadSnapshot:
     """Return a copy of the database snapshot that adds payee names to query results, for display to
     bank staff.
     """
-    return replace(look, names_payees=True)
+    return replace(snapshot, includes_payee_names=True)
 
 
-def named(look: ReadSnapshot, viewer: Viewer, people: Mapping[int, Party]) -> Mapping[int, Party]:
+def attach_payee_names(
+    snapshot: ReadSnapshot, viewer: Viewer, parties: Mapping[int, Party]
+) -> Mapping[int, Party]:
     """Add names from the caller's payee directory to a set of accounts.
 
-    The accounts are returned unchanged unless the snapshot was created with `for_people`.
+    The accounts are returned unchanged unless the snapshot was created with `with_payee_names`.
     """
-    if not look.names_payees or look.vault is None or not people or not _has_directory(viewer):
-        return people
-    accounts = {party.account for party in people.values()}
-    names = names_of(look.connection, look.vault, viewer.bank or 0, accounts)
+    if (
+        not snapshot.includes_payee_names
+        or snapshot.vault is None
+        or not parties
+        or not _has_directory(viewer)
+    ):
+        return parties
+    accounts = {party.account for party in parties.values()}
+    names = find_payee_names(snapshot.connection, snapshot.vault, viewer.bank or 0, accounts)
     if not names:
-        return people
+        return parties
     return {
         number: replace(party, name=names.get(party.account, ""))
-        for number, party in people.items()
+        for number, party in parties.items()
     }
 
 
-def find_payee_accounts(look: ReadSnapshot, viewer: Viewer, text: str) -> Mapping[bytes, str]:
+def find_payee_accounts(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Mapping[bytes, str]:
     """Return the accounts and names of the payees that match a name, IBAN or account number."""
-    if look.vault is None or not _has_directory(viewer):
+    if snapshot.vault is None or not _has_directory(viewer):
         return {}
     marks = parse_payee_query(text).marks
-    found = find(look.connection, look.vault, viewer.bank or 0, marks, ended=True)
-    payees = [each.payee for some in found.values() for each in some]
+    matches = find_entries(snapshot.connection, snapshot.vault, viewer.bank or 0, marks, ended=True)
+    payees = [entry.payee for entries in matches.values() for entry in entries]
     return {payee.account: payee.name for payee in payees}
 
 

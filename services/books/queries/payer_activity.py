@@ -13,13 +13,13 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.cursor import last_position_in
 from tallystick.services.books.projection.writer_cache import NO_ASSET
 from tallystick.services.books.queries.index_ranges import (
-    assets_held,
+    entry_join_condition,
     is_payer_entry,
-    of_entry,
-    settled,
+    list_held_assets,
+    settled_condition,
 )
-from tallystick.services.books.queries.name_lookup import assets
-from tallystick.services.books.queries.reserved_funds import is_review
+from tallystick.services.books.queries.name_lookup import assets_by_number
+from tallystick.services.books.queries.reserved_funds import review_condition
 from tallystick.services.books.queries.row_mapping import AnyRow
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, PayerActivity
@@ -28,8 +28,8 @@ SETTLED_MAX: Final = 1_000
 """Maximum number of recent settled payments counted per payer and asset."""
 
 
-def activity_since(
-    look: ReadSnapshot, holds: Sequence[AnyRow]
+def summarize_activity_since_holds(
+    snapshot: ReadSnapshot, holds: Sequence[AnyRow]
 ) -> dict[bytes, tuple[PayerActivity, ...]]:
     """For each held payment, summarize by asset what its payer has sent since the hold began.
 
@@ -38,69 +38,90 @@ def activity_since(
     by_payer: dict[int, list[AnyRow]] = defaultdict(list)
     for hold in holds:
         by_payer[hold.payer].append(hold)
-    found = {}
-    for payer, own in by_payer.items():
-        later = _later_payments(look, payer, min(hold.position for hold in own))
-        for hold in own:
-            summaries = (_summary(hold, asset, rows) for asset, rows in later.items())
-            found[hold.digest] = tuple(each for each in summaries if each.payments or each.held)
-    return found
+    activity_by_digest = {}
+    for payer, payer_holds in by_payer.items():
+        later_payments = _load_later_payments(
+            snapshot, payer, min(hold.position for hold in payer_holds)
+        )
+        for hold in payer_holds:
+            summaries = (
+                _summarize_activity(hold, asset, rows) for asset, rows in later_payments.items()
+            )
+            activity_by_digest[hold.digest] = tuple(
+                summary for summary in summaries if summary.payments or summary.held
+            )
+    return activity_by_digest
 
 
-def _later_payments(look: ReadSnapshot, payer: int, after: int) -> Mapping[Asset, Sequence[AnyRow]]:
+def _load_later_payments(
+    snapshot: ReadSnapshot, payer: int, after: int
+) -> Mapping[Asset, Sequence[AnyRow]]:
     """Return the payer's settled and still-held payments after a position, by asset, newest
     first.
     """
-    entries, payments, waits = look.tables.entries.c, look.tables.payments.c, look.tables.waits.c
-    end = last_position_in(look.as_of.height)
-    columns = select(payments.position, payments.payee, payments.amount_minor, payments.status)
-    paid = columns.join_from(look.tables.entries, look.tables.payments, of_entry(look)).where(
-        entries.account == payer,
-        is_payer_entry(look),
-        entries.position.between(after + 1, end),
-        settled(look),
+    entries, payments, waits = (
+        snapshot.tables.entries.c,
+        snapshot.tables.payments.c,
+        snapshot.tables.waits.c,
     )
-    held = columns.add_columns(waits.asset).join_from(
-        look.tables.waits,
-        look.tables.payments,
+    end = last_position_in(snapshot.as_of.height)
+    columns = select(payments.position, payments.payee, payments.amount_minor, payments.status)
+    settled_query = columns.join_from(
+        snapshot.tables.entries, snapshot.tables.payments, entry_join_condition(snapshot)
+    ).where(
+        entries.account == payer,
+        is_payer_entry(snapshot),
+        entries.position.between(after + 1, end),
+        settled_condition(snapshot),
+    )
+    held_query = columns.add_columns(waits.asset).join_from(
+        snapshot.tables.waits,
+        snapshot.tables.payments,
         (payments.position == waits.position) & (payments.leg == waits.leg),
     )
-    open_holds = look.connection.execute(
-        held.where(
+    open_holds = snapshot.connection.execute(
+        held_query.where(
             waits.payer == payer,
-            is_review(look),
+            review_condition(snapshot),
             waits.position.between(after + 1, end),
             waits.ended.is_(None) | (waits.ended > end),
         )
     ).all()
-    named = assets(look, [each for each in assets_held(look, payer) if each != NO_ASSET])
-    found = {}
-    for number, asset in sorted(named.items(), key=lambda pair: pair[1].code):
-        newest = paid.where(entries.asset == number).order_by(entries.position.desc())
-        rows = look.connection.execute(newest.limit(SETTLED_MAX + 1)).all()
-        found[asset] = [*rows, *(each for each in open_holds if each.asset == number)]
-    return found
+    held_assets = assets_by_number(
+        snapshot,
+        [
+            asset_number
+            for asset_number in list_held_assets(snapshot, payer)
+            if asset_number != NO_ASSET
+        ],
+    )
+    rows_by_asset = {}
+    for number, asset in sorted(held_assets.items(), key=lambda pair: pair[1].code):
+        query = settled_query.where(entries.asset == number).order_by(entries.position.desc())
+        rows = snapshot.connection.execute(query.limit(SETTLED_MAX + 1)).all()
+        rows_by_asset[asset] = [*rows, *(hold for hold in open_holds if hold.asset == number)]
+    return rows_by_asset
 
 
-def _summary(hold: AnyRow, asset: Asset, rows: Sequence[AnyRow]) -> PayerActivity:
-    paid, held = [], []
+def _summarize_activity(hold: AnyRow, asset: Asset, rows: Sequence[AnyRow]) -> PayerActivity:
+    settled_payments, held_amounts = [], []
     since, payee = hold.position, hold.payee
-    for position, to, minor, status, *_ in rows:
+    for position, row_payee, amount_minor, status, *_ in rows:
         if position <= since:
             continue
         if status == Status.SETTLED:
-            paid.append((to, minor))
+            settled_payments.append((row_payee, amount_minor))
         else:
-            held.append(minor)
-    counted = paid[:SETTLED_MAX]
-    to_payee = [minor for to, minor in counted if to == payee]
+            held_amounts.append(amount_minor)
+    counted = settled_payments[:SETTLED_MAX]
+    to_payee = [amount_minor for row_payee, amount_minor in counted if row_payee == payee]
     return PayerActivity(
         asset=asset,
         payments=len(counted),
-        total_minor=sum(minor for _, minor in counted),
+        total_minor=sum(amount_minor for _, amount_minor in counted),
         to_this_payee=len(to_payee),
         to_this_payee_minor=sum(to_payee),
-        is_partial=len(paid) > SETTLED_MAX,
-        held=len(held),
-        held_minor=sum(held),
+        is_partial=len(settled_payments) > SETTLED_MAX,
+        held=len(held_amounts),
+        held_minor=sum(held_amounts),
     )

@@ -9,9 +9,13 @@ from typing import Any, TypeAlias
 
 from sqlalchemy import select
 
-from tallystick.network.proofs.payment_refs import REFUND, refund_name, refunded
+from tallystick.network.proofs.payment_refs import (
+    REFUND,
+    decode_refund_reference,
+    encode_refund_reference,
+)
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.cursor import Place, decode_position
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION
 from tallystick.services.books.read_snapshot import ReadSnapshot
 
@@ -20,63 +24,79 @@ REFUNDS_SHOWN_MAX = 100
 """Maximum number of refunds listed for one payment. Each partial refund counts as one."""
 
 
-def refunds_in(look: ReadSnapshot, rows: Sequence[AnyRow]) -> Mapping[tuple[int, int], Place]:
+def find_refund_originals(
+    snapshot: ReadSnapshot, rows: Sequence[AnyRow]
+) -> Mapping[tuple[int, int], Place]:
     """Map the (position, leg) of each refund in `rows` to the position of the original payment."""
-    named = {row.position: _named(row.request) for row in rows if row.request is not None}
-    paid = _settled_legs(look, {place.position for place in named.values() if place is not None})
-    return {
-        (row.position, row.leg): place
+    originals = {
+        row.position: _decode_refund_position(row.request)
         for row in rows
-        if (place := named.get(row.position)) is not None
-        and any(_returns(row, leg) for leg in paid.get(place.position, ()))
+        if row.request is not None
+    }
+    legs_by_position = _load_settled_legs(
+        snapshot, {original.position for original in originals.values() if original is not None}
+    )
+    return {
+        (row.position, row.leg): original
+        for row in rows
+        if (original := originals.get(row.position)) is not None
+        and any(_is_refund_of_leg(row, leg) for leg in legs_by_position.get(original.position, ()))
     }
 
 
-def refunds_of(look: ReadSnapshot, place: Place, leg: int | None = None) -> tuple[Place, ...]:
+def list_refunds(
+    snapshot: ReadSnapshot, position: Place, leg: int | None = None
+) -> tuple[Place, ...]:
     """Return the positions of the settled refunds of a payment or of one leg, oldest first."""
-    payments, found = look.tables.payments.c, set[int]()
-    first, last = (refund_name(place.height, place.index, end * 12) for end in (b"\x00", b"\xff"))
-    for paid in _settled_legs(look, {place.position}).get(place.position, ()):
-        if leg not in (None, paid.leg):
+    payments, positions = snapshot.tables.payments.c, set[int]()
+    lowest_reference, highest_reference = (
+        encode_refund_reference(position.height, position.index, fill_byte * 12)
+        for fill_byte in (b"\x00", b"\xff")
+    )
+    for paid_leg in _load_settled_legs(snapshot, {position.position}).get(position.position, ()):
+        if leg not in (None, paid_leg.leg):
             continue
-        refunds = select(payments.position).where(
-            payments.request.between(first, last),
-            payments.payer == paid.payee,
-            payments.payee == paid.payer,
+        query = select(payments.position).where(
+            payments.request.between(lowest_reference, highest_reference),
+            payments.payer == paid_leg.payee,
+            payments.payee == paid_leg.payer,
             payments.status == int(Status.SETTLED),
         )
-        if paid.kind == INSTRUCTION:
-            refunds = refunds.where(payments.asset == paid.asset)
-        found.update(
-            look.connection.scalars(refunds.order_by(payments.position).limit(REFUNDS_SHOWN_MAX))
+        if paid_leg.kind == INSTRUCTION:
+            query = query.where(payments.asset == paid_leg.asset)
+        positions.update(
+            snapshot.connection.scalars(query.order_by(payments.position).limit(REFUNDS_SHOWN_MAX))
         )
-    return tuple(map(place_at, sorted(found)[:REFUNDS_SHOWN_MAX]))
+    return tuple(map(decode_position, sorted(positions)[:REFUNDS_SHOWN_MAX]))
 
 
-def _settled_legs(look: ReadSnapshot, positions: set[int]) -> dict[int, list[AnyRow]]:
-    payments, found = look.tables.payments.c, dict[int, list[AnyRow]]()
+def _load_settled_legs(snapshot: ReadSnapshot, positions: set[int]) -> dict[int, list[AnyRow]]:
+    payments, legs_by_position = snapshot.tables.payments.c, dict[int, list[AnyRow]]()
     if positions:
         columns = payments["position", "leg", "kind", "payer", "payee", "asset"]
-        there = payments.position.in_(sorted(positions)), payments.status == int(Status.SETTLED)
-        for row in look.connection.execute(select(*columns).where(*there)):
-            found.setdefault(row.position, []).append(row)
-    return found
+        conditions = (
+            payments.position.in_(sorted(positions)),
+            payments.status == int(Status.SETTLED),
+        )
+        for row in snapshot.connection.execute(select(*columns).where(*conditions)):
+            legs_by_position.setdefault(row.position, []).append(row)
+    return legs_by_position
 
 
-def _returns(row: AnyRow, paid: AnyRow) -> bool:
-    """Return whether `row` sends money back along the leg `paid`."""
-    is_reverse: bool = (row.payer, row.payee) == (paid.payee, paid.payer)
-    return is_reverse and (paid.kind != INSTRUCTION or row.asset == paid.asset)
+def _is_refund_of_leg(row: AnyRow, paid_leg: AnyRow) -> bool:
+    """Return whether `row` sends money back along the leg `paid_leg`."""
+    is_reverse: bool = (row.payer, row.payee) == (paid_leg.payee, paid_leg.payer)
+    return is_reverse and (paid_leg.kind != INSTRUCTION or row.asset == paid_leg.asset)
 
 
-def request_in(row: AnyRow) -> bytes | None:
+def get_request_hash(row: AnyRow) -> bytes | None:
     """Return the hash that identifies the payment request that this payment pays, or None if it
     pays no request.
     """
-    named: bytes | None = row.request
-    return None if named is None or named.startswith(REFUND) else named
+    reference: bytes | None = row.request
+    return None if reference is None or reference.startswith(REFUND) else reference
 
 
-def _named(request: bytes) -> Place | None:
-    place = refunded(request)
-    return None if place is None else Place(*place)
+def _decode_refund_position(request: bytes) -> Place | None:
+    position = decode_refund_reference(request)
+    return None if position is None else Place(*position)

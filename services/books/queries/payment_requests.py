@@ -14,9 +14,9 @@ from tallystick.network.proofs.pending_records import PendingState
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.index_ranges import PAYEE, side_range
-from tallystick.services.books.queries.index_scan import SIDES_MAX, truncate_page
-from tallystick.services.books.queries.name_lookup import assets, require_readable_account
-from tallystick.services.books.queries.row_mapping import lines_of
+from tallystick.services.books.queries.index_scan import EXTRA_ROWS_MAX, truncate_page
+from tallystick.services.books.queries.name_lookup import assets_by_number, require_readable_account
+from tallystick.services.books.queries.row_mapping import build_lines
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, Line, Page
 from tallystick.services.books.visibility import Viewer
@@ -34,44 +34,47 @@ class ProcessingPayment:
     until_ms: int
 
 
-def request_payments(
-    look: ReadSnapshot, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
+def list_request_payments(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, commitment: bytes, after: Place | None
 ) -> tuple[Page[Line], tuple[ProcessingPayment, ...]]:
     """Return one page of the request's settled payments, oldest first, and its held payments.
 
     Raises:
         Refused: FOREIGN_ACCOUNT if the viewer may not read the account.
     """
-    payee = require_readable_account(look, viewer, account)
-    payments = look.tables.payments.c
-    within = [payments.request == commitment, payments.payee == payee]
+    payee = require_readable_account(snapshot, viewer, account)
+    payments = snapshot.tables.payments.c
+    conditions = [payments.request == commitment, payments.payee == payee]
     if after is not None:
-        within.append(payments.position > after.position)
-    query = side_range(look, PAYEE, within, ()).found
-    rows = look.connection.execute(
-        query.order_by(payments.position, payments.leg).limit(LIMIT_MAX + SIDES_MAX)
+        conditions.append(payments.position > after.position)
+    query = side_range(snapshot, PAYEE, conditions, ()).found
+    rows = snapshot.connection.execute(
+        query.order_by(payments.position, payments.leg).limit(LIMIT_MAX + EXTRA_ROWS_MAX)
     ).all()
-    found = truncate_page(rows, LIMIT_MAX, None)
-    page = Page(lines_of(look, viewer, found.rows), look.as_of, found.next)
-    return page, _processing(look, payee, commitment)
+    result = truncate_page(rows, LIMIT_MAX, None)
+    page = Page(build_lines(snapshot, viewer, result.rows), snapshot.as_of, result.next)
+    return page, _list_processing_payments(snapshot, payee, commitment)
 
 
-def _processing(look: ReadSnapshot, payee: int, commitment: bytes) -> tuple[ProcessingPayment, ...]:
-    payments, waits = look.tables.payments.c, look.tables.waits.c
+def _list_processing_payments(
+    snapshot: ReadSnapshot, payee: int, commitment: bytes
+) -> tuple[ProcessingPayment, ...]:
+    payments, waits = snapshot.tables.payments.c, snapshot.tables.waits.c
     same_payment = and_(
         waits.payer == payments.payer,
         waits.position == payments.position,
         waits.leg == payments.leg,
     )
-    rows = look.connection.execute(
+    rows = snapshot.connection.execute(
         select(waits.asset, waits.amount_minor, waits.until_ms)
-        .join_from(look.tables.payments, look.tables.waits, same_payment)
+        .join_from(snapshot.tables.payments, snapshot.tables.waits, same_payment)
         .where(payments.request == commitment, payments.payee == payee, waits.ended.is_(None))
         .where(waits.state.in_([int(PendingState.REVIEW), int(PendingState.QUEUED)]))
         .order_by(waits.until_ms.desc(), waits.position)
         .limit(PROCESSING_MAX)
     ).all()
-    codes = assets(look, {row.asset for row in rows})
+    asset_by_number = assets_by_number(snapshot, {row.asset for row in rows})
     return tuple(
-        ProcessingPayment(codes[row.asset], row.amount_minor, row.until_ms) for row in rows
+        ProcessingPayment(asset_by_number[row.asset], row.amount_minor, row.until_ms)
+        for row in rows
     )

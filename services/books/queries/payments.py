@@ -12,54 +12,62 @@ from sqlalchemy import ColumnElement, Select, or_, select
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.cursor import Place, decode_position
 from tallystick.services.books.markers import rejection_condition
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, SEIZE
-from tallystick.services.books.queries.account_history import own_entries, ranges_of
-from tallystick.services.books.queries.active_limits import asset_codes
+from tallystick.services.books.queries.account_history import (
+    build_index_ranges,
+    read_customer_entries,
+)
+from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.filter_sql import (
-    filter_conditions,
-    shows_rejections,
-    visibility_conditions,
+    build_filter_conditions,
+    build_visibility_conditions,
+    should_show_rejections,
 )
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
+    bank_condition,
     counterparty_range,
-    distinct_reasons,
-    entry_ranges,
-    issued,
-    of_bank,
+    issuance_condition,
+    iter_entry_ranges,
+    list_distinct_reasons,
     payment_range,
-    settled,
+    settled_condition,
     side_range,
-    unsettled,
+    unsettled_condition,
 )
-from tallystick.services.books.queries.index_scan import FoundRows, IndexRange, search, span_of
-from tallystick.services.books.queries.late_opened_accounts import last_late_opening
+from tallystick.services.books.queries.index_scan import (
+    FoundRows,
+    IndexRange,
+    resolve_position_span,
+    scan_page,
+)
+from tallystick.services.books.queries.late_opened_accounts import find_last_late_opening
 from tallystick.services.books.queries.name_lookup import (
-    account_number,
-    asset_number,
+    lookup_account_number,
+    lookup_asset_number,
     require_readable_account,
 )
 from tallystick.services.books.queries.page_cache import (
     PAYMENTS,
     CachedAt,
-    cached_page,
+    get_cached_page,
     has_no_activity_since,
     has_rejected_incoming_since,
 )
-from tallystick.services.books.queries.pending_events import notified_accounts
-from tallystick.services.books.queries.row_mapping import lines_of, payments_of
+from tallystick.services.books.queries.pending_events import find_notified_accounts
+from tallystick.services.books.queries.row_mapping import build_lines, build_payments
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.shard_access import foreign_bank, require_viewer
-from tallystick.services.books.tables import id_end
+from tallystick.services.books.shard_access import find_foreign_bank, require_viewer
+from tallystick.services.books.tables import id_suffix
 from tallystick.services.books.view_models import KnownPayment, Line, Page
 from tallystick.services.books.visibility import Viewer
 
-TOUCHED_MAX: Final = 2_000
-"""Maximum number of payments for which `affected_accounts` lists the affected accounts."""
+AFFECTED_PAYMENTS_MAX: Final = 2_000
+"""Maximum number of payments for which `find_affected_accounts` lists the affected accounts."""
 _REASONS_NOT_USING_ID: Final = (
     RejectReason.UNKNOWN_ACCOUNT,
     RejectReason.WRONG_KEYS,
@@ -68,88 +76,108 @@ _REASONS_NOT_USING_ID: Final = (
 """Rejections that do not consume the idempotency key, which may belong to another payment."""
 
 
-def payments(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[KnownPayment]:
+def payments(snapshot: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[KnownPayment]:
     """Return one page of the payments that the viewer may see, oldest or newest first."""
-    require_viewer(look, viewer)
+    require_viewer(snapshot, viewer)
 
-    def find(part: PaymentQuery) -> FoundRows:
+    def find_rows(subquery: PaymentQuery) -> FoundRows:
         if viewer.is_customer:
-            numbers = (account_number(look, account) for account in sorted(viewer.accounts))
-            ranges = ranges_of(look, viewer, tuple(numbers), part)
+            numbers = (
+                lookup_account_number(snapshot, account) for account in sorted(viewer.accounts)
+            )
+            ranges = build_index_ranges(snapshot, viewer, tuple(numbers), subquery)
         else:
-            ranges = [] if viewer.sees_nothing else _ranges(look, viewer, part)
-        return search(look, ranges, span_of(look, viewer, part), part)
+            ranges = [] if viewer.sees_nothing else _build_search_ranges(snapshot, viewer, subquery)
+        return scan_page(
+            snapshot, ranges, resolve_position_span(snapshot, viewer, subquery), subquery
+        )
 
-    def holds(kept: CachedAt) -> bool | None:
-        if not viewer.everything and kept.height < last_late_opening(look):
+    def is_cache_valid(cached: CachedAt) -> bool | None:
+        if not viewer.everything and cached.height < find_last_late_opening(snapshot):
             return False
-        if not isinstance(wanted.other, bytes) or foreign_bank(look, [wanted.other]) is not None:
+        if (
+            not isinstance(wanted.other, bytes)
+            or find_foreign_bank(snapshot, [wanted.other]) is not None
+        ):
             return None
-        other = account_number(look, wanted.other)
-        quiet = has_no_activity_since(look, (other,), kept.height)
-        return True if quiet and not has_rejected_incoming_since(look, other, kept.height) else None
+        counterparty = lookup_account_number(snapshot, wanted.other)
+        is_inactive = has_no_activity_since(snapshot, (counterparty,), cached.height)
+        return (
+            True
+            if is_inactive
+            and not has_rejected_incoming_since(snapshot, counterparty, cached.height)
+            else None
+        )
 
-    page = cached_page(look, viewer, PAYMENTS, (), wanted, find, holds)
-    if wanted.asset is None or not shows_rejections(viewer, wanted):
+    page = get_cached_page(snapshot, viewer, PAYMENTS, (), wanted, find_rows, is_cache_valid)
+    if wanted.asset is None or not should_show_rejections(viewer, wanted):
         return page
     in_asset = (line for line in page.lines if line.asset and line.asset.code == wanted.asset)
     return replace(page, lines=tuple(in_asset))
 
 
-def entries(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[Line]:
+def list_entries(snapshot: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> Page[Line]:
     """Return one page of the entries of all accounts that the viewer may read.
 
     A payment between two such accounts has one line for each, and both are always on the same page.
     Only filters on the payment itself apply.
     """
-    require_viewer(look, viewer)
+    require_viewer(snapshot, viewer)
     if viewer.is_customer:
-        return own_entries(look, viewer, wanted)
-    conditions = None if viewer.sees_nothing else filter_conditions(look, viewer, wanted)
+        return read_customer_entries(snapshot, viewer, wanted)
+    conditions = None if viewer.sees_nothing else build_filter_conditions(snapshot, viewer, wanted)
     ranges = []
     if conditions is not None:
-        rows, bank = look.tables.payments.c, viewer.bank or 0
+        columns, bank = snapshot.tables.payments.c, viewer.bank or 0
         if wanted.asset is not None:
-            conditions.append(rows.asset == asset_number(look, wanted.asset))
-        everybody = viewer.everything
-        payers = [] if everybody else [of_bank(look, rows.payer, bank)]
-        payees = [settled(look)] if everybody else [settled(look), of_bank(look, rows.payee, bank)]
+            conditions.append(columns.asset == lookup_asset_number(snapshot, wanted.asset))
+        sees_all = viewer.everything
+        payer_conditions = [] if sees_all else [bank_condition(snapshot, columns.payer, bank)]
+        payee_conditions = (
+            [settled_condition(snapshot)]
+            if sees_all
+            else [settled_condition(snapshot), bank_condition(snapshot, columns.payee, bank)]
+        )
         ranges = [
-            side_range(look, PAYER, (), conditions + payers),
-            side_range(look, PAYEE, (), conditions + payees),
+            side_range(snapshot, PAYER, (), conditions + payer_conditions),
+            side_range(snapshot, PAYEE, (), conditions + payee_conditions),
         ]
-    found = search(look, ranges, span_of(look, viewer, wanted), wanted)
-    return Page(lines_of(look, viewer, found.rows), look.as_of, found.next, found.searched_to)
+    result = scan_page(snapshot, ranges, resolve_position_span(snapshot, viewer, wanted), wanted)
+    return Page(
+        build_lines(snapshot, viewer, result.rows), snapshot.as_of, result.next, result.searched_to
+    )
 
 
-def affected_accounts(look: ReadSnapshot, after: Place) -> frozenset[bytes] | None:
+def find_affected_accounts(snapshot: ReadSnapshot, after: Place) -> frozenset[bytes] | None:
     """Return the accounts affected by payments after position `after`.
 
-    Returns None if there are more than `TOUCHED_MAX` such payments.
+    Returns None if there are more than `AFFECTED_PAYMENTS_MAX` such payments.
     """
-    rows, accounts = look.tables.payments.c, look.tables.accounts.c
-    behind = look.connection.execute(
-        select(rows.payer, rows.payee, rows.status)
-        .where(rows.position > after.position)
-        .limit(TOUCHED_MAX + 1)
+    columns, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
+    later_rows = snapshot.connection.execute(
+        select(columns.payer, columns.payee, columns.status)
+        .where(columns.position > after.position)
+        .limit(AFFECTED_PAYMENTS_MAX + 1)
     ).all()
-    if len(behind) > TOUCHED_MAX:
+    if len(later_rows) > AFFECTED_PAYMENTS_MAX:
         return None
-    numbers = {row.payer for row in behind}
-    numbers |= {row.payee for row in behind if row.status == Status.SETTLED} - {None}
-    found = look.connection.execute(
+    numbers = {row.payer for row in later_rows}
+    numbers |= {row.payee for row in later_rows if row.status == Status.SETTLED} - {None}
+    result = snapshot.connection.execute(
         select(accounts.account).where(accounts.number.in_(sorted(numbers)))
     )
-    return frozenset(account for (account,) in found) | notified_accounts(look, after)
+    return frozenset(account for (account,) in result) | find_notified_accounts(snapshot, after)
 
 
-def payment(look: ReadSnapshot, viewer: Viewer, which: Place | tuple[bytes, bytes]) -> KnownPayment:
-    """Return the first leg of a payment that the viewer may see. See `payment_legs`."""
-    return payment_legs(look, viewer, which)[0]
+def get_payment(
+    snapshot: ReadSnapshot, viewer: Viewer, locator: Place | tuple[bytes, bytes]
+) -> KnownPayment:
+    """Return the first leg of a payment that the viewer may see. See `get_payment_legs`."""
+    return get_payment_legs(snapshot, viewer, locator)[0]
 
 
-def payment_legs(
-    look: ReadSnapshot, viewer: Viewer, which: Place | tuple[bytes, bytes]
+def get_payment_legs(
+    snapshot: ReadSnapshot, viewer: Viewer, locator: Place | tuple[bytes, bytes]
 ) -> tuple[KnownPayment, ...]:
     """Return the visible legs of the payment at a position, or of the newest payment with a given
     (account, id).
@@ -158,74 +186,111 @@ def payment_legs(
     guessed, so a lookup by id on an account that the viewer may not read raises FOREIGN_ACCOUNT
     whether or not the id was used.
     """
-    rows = look.connection.execute(_one(look, which)).all()
-    if rows and not isinstance(which, Place) and rows[0].kind in (INSTRUCTION, SEIZE):
-        rows = look.connection.execute(_one(look, place_at(rows[0].position))).all()
-    if seen := payments_of(look, viewer, rows):
-        return seen
-    if not isinstance(which, Place):
-        require_readable_account(look, viewer, which[0])
+    rows = snapshot.connection.execute(_select_payment(snapshot, locator)).all()
+    if rows and not isinstance(locator, Place) and rows[0].kind in (INSTRUCTION, SEIZE):
+        rows = snapshot.connection.execute(
+            _select_payment(snapshot, decode_position(rows[0].position))
+        ).all()
+    if legs := build_payments(snapshot, viewer, rows):
+        return legs
+    if not isinstance(locator, Place):
+        require_readable_account(snapshot, viewer, locator[0])
     raise Refused(RejectReason.NOT_FOUND, "The payment was not found on the certified ledger.")
 
 
-def _one(look: ReadSnapshot, which: Place | tuple[bytes, bytes]) -> Select[Any]:
-    rows, columns = payment_range(look, (), ()).found, look.tables.payments.c
-    if isinstance(which, Place):
-        return rows.where(columns.position == which.position).order_by(columns.leg)
-    account, id_ = which
-    not_its_own = columns.reason.in_([reason.number for reason in _REASONS_NOT_USING_ID])
+def _select_payment(snapshot: ReadSnapshot, locator: Place | tuple[bytes, bytes]) -> Select[Any]:
+    statement, columns = payment_range(snapshot, (), ()).found, snapshot.tables.payments.c
+    if isinstance(locator, Place):
+        return statement.where(columns.position == locator.position).order_by(columns.leg)
+    account, payment_id = locator
+    did_not_use_id = columns.reason.in_([reason.number for reason in _REASONS_NOT_USING_ID])
     return (
-        rows.where(
-            columns.id_end == id_end(id_),
-            columns.id == id_,
-            columns.payer == account_number(look, account),
+        statement.where(
+            columns.id_end == id_suffix(payment_id),
+            columns.id == payment_id,
+            columns.payer == lookup_account_number(snapshot, account),
             or_(columns.kind != SEIZE, columns.asset.is_(None)),  # the id is not the holder's
         )
-        .order_by(not_its_own, columns.position.desc())
+        .order_by(did_not_use_id, columns.position.desc())
         .limit(1)
     )
 
 
-def _issues_of(look: ReadSnapshot, wanted: PaymentQuery) -> list[tuple[ColumnElement[bool], ...]]:
+def _issuance_conditions(
+    snapshot: ReadSnapshot, query: PaymentQuery
+) -> list[tuple[ColumnElement[bool], ...]]:
     """Return the SQL conditions that select asset issuances, with one set of conditions per
     requested asset.
     """
-    codes = asset_codes(look) if wanted.asset is None else (wanted.asset,)
-    rows = look.tables.payments.c
-    return [(rows.asset == asset_number(look, code), issued(look)) for code in codes]
+    codes = list_asset_codes(snapshot) if query.asset is None else (query.asset,)
+    columns = snapshot.tables.payments.c
+    return [
+        (columns.asset == lookup_asset_number(snapshot, code), issuance_condition(snapshot))
+        for code in codes
+    ]
 
 
-def _ranges(look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery) -> list[IndexRange]:
+def _build_search_ranges(
+    snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQuery
+) -> list[IndexRange]:
     """Return the index ranges to scan for a bank's or a supervisor's query."""
-    conditions = filter_conditions(look, viewer, wanted)
+    conditions = build_filter_conditions(snapshot, viewer, query)
     if conditions is None:
         return []
-    rows, other = look.tables.payments.c, wanted.other
-    conditions += visibility_conditions(look, viewer)
-    of_asset: list[ColumnElement[bool]] = []
-    if wanted.asset is not None:
-        of_asset.append(rows.asset == asset_number(look, wanted.asset))
-        if shows_rejections(viewer, wanted):  # their real asset is checked in their messages
-            of_asset = [or_(*of_asset, rejection_condition(look.tables.payments))]
-    if isinstance(other, bytes):
-        number, failed = account_number(look, other), unsettled(look)
-        found = [payment_range(look, (rows.payee == number, failed), conditions + of_asset)]
-        if wanted.is_unsettled:
-            paid = payment_range(look, (rows.payer == number, failed), conditions + of_asset)
-            return [*found, paid]
-        if foreign_bank(look, [other]) is not None:
-            issues = [*conditions, rows.payee == number, settled(look)]  # they have no payer entry
-            found += [payment_range(look, each, issues) for each in _issues_of(look, wanted)]
-            return [*found, counterparty_range(look, number, conditions + of_asset)]
-        return [*found, *entry_ranges(look, number, wanted.asset, conditions)]
-    conditions += of_asset
-    if other is not None:
-        conditions.append(or_(of_bank(look, rows.payer, other), of_bank(look, rows.payee, other)))
-    if not wanted.is_unsettled:
-        within = _issues_of(look, wanted) if wanted.issues else [()]
-        return [payment_range(look, each, conditions) for each in within]
-    reasons = distinct_reasons(look) if wanted.reason is None else [wanted.reason.number]
+    columns, counterparty = snapshot.tables.payments.c, query.other
+    conditions += build_visibility_conditions(snapshot, viewer)
+    asset_conditions: list[ColumnElement[bool]] = []
+    if query.asset is not None:
+        asset_conditions.append(columns.asset == lookup_asset_number(snapshot, query.asset))
+        if should_show_rejections(viewer, query):  # their real asset is checked in their messages
+            asset_conditions = [
+                or_(*asset_conditions, rejection_condition(snapshot.tables.payments))
+            ]
+    if isinstance(counterparty, bytes):
+        number, is_unsettled = (
+            lookup_account_number(snapshot, counterparty),
+            unsettled_condition(snapshot),
+        )
+        ranges = [
+            payment_range(
+                snapshot, (columns.payee == number, is_unsettled), conditions + asset_conditions
+            )
+        ]
+        if query.is_unsettled:
+            payer_range = payment_range(
+                snapshot, (columns.payer == number, is_unsettled), conditions + asset_conditions
+            )
+            return [*ranges, payer_range]
+        if find_foreign_bank(snapshot, [counterparty]) is not None:
+            issue_conditions = [
+                *conditions,
+                columns.payee == number,
+                settled_condition(snapshot),
+            ]  # they have no payer entry
+            ranges += [
+                payment_range(snapshot, index_conditions, issue_conditions)
+                for index_conditions in _issuance_conditions(snapshot, query)
+            ]
+            return [*ranges, counterparty_range(snapshot, number, conditions + asset_conditions)]
+        return [*ranges, *iter_entry_ranges(snapshot, number, query.asset, conditions)]
+    conditions += asset_conditions
+    if counterparty is not None:
+        conditions.append(
+            or_(
+                bank_condition(snapshot, columns.payer, counterparty),
+                bank_condition(snapshot, columns.payee, counterparty),
+            )
+        )
+    if not query.is_unsettled:
+        index_condition_sets = _issuance_conditions(snapshot, query) if query.issues else [()]
+        return [
+            payment_range(snapshot, index_conditions, conditions)
+            for index_conditions in index_condition_sets
+        ]
+    reasons = list_distinct_reasons(snapshot) if query.reason is None else [query.reason.number]
     return [
-        payment_range(look, (rows.reason == reason, unsettled(look)), conditions)
+        payment_range(
+            snapshot, (columns.reason == reason, unsettled_condition(snapshot)), conditions
+        )
         for reason in reasons
     ]

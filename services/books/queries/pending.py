@@ -12,26 +12,26 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import ColumnElement, false, or_, select, true
 
 from tallystick.network.proofs.pending_records import PendingState, deal_key
-from tallystick.network.wire.errors import Refused, broken
+from tallystick.network.wire.errors import Refused, fail_invariant
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.cursor import Place, decode_position
 from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.name_lookup import (
-    account_number,
     assets_by_code,
+    lookup_account_number,
     parties_by_account,
     require_readable_account,
 )
-from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.tables import id_end
+from tallystick.services.books.tables import id_suffix
 from tallystick.services.books.view_models import Asset, Page, Party
 from tallystick.services.books.visibility import Viewer
 
-TYPES: Final = {
+STATE_NAMES: Final = {
     PendingState.CAPTURE: "authorization",
     PendingState.COUNTERPARTY: "deal",
     PendingState.QUEUED: "queued",
@@ -107,119 +107,138 @@ class PendingPayment:
     """Visible only to the two debtors, their banks and the supervisor."""
 
 
-def pending_payments(
-    look: ReadSnapshot, viewer: Viewer, wanted: PendingQuery
+def list_pending_payments(
+    snapshot: ReadSnapshot, viewer: Viewer, query: PendingQuery
 ) -> Page[PendingPayment]:
     """Return one page of the pending payments to which the viewer's accounts are a party.
 
     Raises:
         Refused: FOREIGN_ACCOUNT if the query names an account that the viewer may not read.
     """
-    parties, end = look.tables.pending.parties.c, last_position(look)
-    still: ColumnElement[bool] = parties.ended.is_(None)
+    parties, end = snapshot.tables.pending.parties.c, last_position(snapshot)
+    is_pending: ColumnElement[bool] = parties.ended.is_(None)
     conditions = [
-        or_(still, parties.ended > end) if look.is_past else still,
+        or_(is_pending, parties.ended > end) if snapshot.is_past else is_pending,
         parties.position <= end,
     ]
-    if wanted.account is None:
-        conditions.append(party_condition(look, viewer))
+    if query.account is None:
+        conditions.append(party_condition(snapshot, viewer))
     else:
-        require_readable_account(look, viewer, wanted.account)
-        conditions.append(parties.account == wanted.account)
-    if wanted.state is not None:
-        conditions.append(parties.state == int(wanted.state))
-    if wanted.request is not None:
-        conditions.append(parties.request == wanted.request)
-    if wanted.after is not None:
-        conditions.append(parties.position > wanted.after.position)
-    found = select(parties.position, parties.digest, parties.state).where(*conditions).distinct()
-    page = found.order_by(parties.position).limit(wanted.limit + 1).subquery()
-    bodies, blocks = look.tables.pending.bodies, look.tables.blocks
-    rows = look.connection.execute(
+        require_readable_account(snapshot, viewer, query.account)
+        conditions.append(parties.account == query.account)
+    if query.state is not None:
+        conditions.append(parties.state == int(query.state))
+    if query.request is not None:
+        conditions.append(parties.request == query.request)
+    if query.after is not None:
+        conditions.append(parties.position > query.after.position)
+    statement = (
+        select(parties.position, parties.digest, parties.state).where(*conditions).distinct()
+    )
+    page = statement.order_by(parties.position).limit(query.limit + 1).subquery()
+    bodies, blocks = snapshot.tables.pending.bodies, snapshot.tables.blocks
+    rows = snapshot.connection.execute(
         select(page, bodies.c.body, blocks.c.time_ms)
         .join_from(page, bodies, bodies.c.digest == page.c.digest)
-        .join(blocks, blocks.c.height == height_in(page.c.position))
+        .join(blocks, blocks.c.height == height_expression(page.c.position))
         .order_by(page.c.position)
     ).all()
-    following = place_at(rows[-2].position) if len(rows) > wanted.limit else None
-    return Page(tuple(_payments(look, viewer, rows[: wanted.limit])), look.as_of, following)
+    next_cursor = decode_position(rows[-2].position) if len(rows) > query.limit else None
+    return Page(
+        tuple(_build_pending_payments(snapshot, viewer, rows[: query.limit])),
+        snapshot.as_of,
+        next_cursor,
+    )
 
 
-def pending_by_digest(look: ReadSnapshot, viewer: Viewer, digest: bytes) -> PendingPayment | None:
+def find_pending_by_digest(
+    snapshot: ReadSnapshot, viewer: Viewer, digest: bytes
+) -> PendingPayment | None:
     """Return a payment that is or was pending, or None if the viewer is not a party to it."""
     parties, bodies, blocks = (
-        look.tables.pending.parties,
-        look.tables.pending.bodies,
-        look.tables.blocks,
+        snapshot.tables.pending.parties,
+        snapshot.tables.pending.bodies,
+        snapshot.tables.blocks,
     )
-    rows = look.connection.execute(
+    rows = snapshot.connection.execute(
         select(
             parties.c.position, parties.c.digest, parties.c.state, bodies.c.body, blocks.c.time_ms
         )
         .join_from(parties, bodies, bodies.c.digest == parties.c.digest)
-        .join(blocks, blocks.c.height == height_in(parties.c.position))
-        .where(parties.c.digest == digest, parties.c.position <= last_position(look))
-        .where(party_condition(look, viewer))
+        .join(blocks, blocks.c.height == height_expression(parties.c.position))
+        .where(parties.c.digest == digest, parties.c.position <= last_position(snapshot))
+        .where(party_condition(snapshot, viewer))
         .limit(1)
     ).all()
-    return next(_payments(look, viewer, rows), None)
+    return next(_build_pending_payments(snapshot, viewer, rows), None)
 
 
-def outcome_for_party(look: ReadSnapshot, viewer: Viewer, payer: bytes, id_: bytes) -> Place | None:
+def find_party_outcome_position(
+    snapshot: ReadSnapshot, viewer: Viewer, payer: bytes, payment_id: bytes
+) -> Place | None:
     """Return the position of the latest outcome of an authorization or deal with this payer and id,
     or None if there is none to which the viewer is a party.
     """
     payments, waits, parties = (
-        look.tables.payments.c,
-        look.tables.waits.c,
-        look.tables.pending.parties.c,
+        snapshot.tables.payments.c,
+        snapshot.tables.waits.c,
+        snapshot.tables.pending.parties.c,
     )
-    number = account_number(look, payer)
+    number = lookup_account_number(snapshot, payer)
     same_id = select(payments.position).where(
-        payments.id_end == id_end(id_), payments.id == id_, payments.payer == number
+        payments.id_end == id_suffix(payment_id),
+        payments.id == payment_id,
+        payments.payer == number,
     )
-    party = select(parties.digest).where(
-        parties.digest == waits.digest, party_condition(look, viewer)
+    party_query = select(parties.digest).where(
+        parties.digest == waits.digest, party_condition(snapshot, viewer)
     )
-    found = look.connection.execute(
+    row = snapshot.connection.execute(
         select(waits.position, waits.ended)
-        .where(waits.payer == number, waits.position.in_(same_id), party.exists())
+        .where(waits.payer == number, waits.position.in_(same_id), party_query.exists())
         .order_by(waits.position.desc())
         .limit(1)
     ).first()
-    return None if found is None else place_at(found.ended or found.position)
+    return None if row is None else decode_position(row.ended or row.position)
 
 
-def term_differences(committed: Instruction, offered: Instruction) -> tuple[TermDifference, ...]:
+def compare_deal_terms(committed: Instruction, offered: Instruction) -> tuple[TermDifference, ...]:
     """Compare two sides of a deal: their deadlines, and their legs in order."""
-    found = []
+    differences = []
     if committed.settle_by_ms != offered.settle_by_ms:
         deadlines = str(committed.settle_by_ms), str(offered.settle_by_ms)
-        found.append(TermDifference("settle_by_ms", None, *deadlines))
-    for number, (ours, theirs) in enumerate(zip_longest(committed.legs, offered.legs)):
-        if ours is None or theirs is None:
-            found.append(TermDifference("leg", number, _leg_text(ours), _leg_text(theirs)))
+        differences.append(TermDifference("settle_by_ms", None, *deadlines))
+    for number, (committed_leg, offered_leg) in enumerate(
+        zip_longest(committed.legs, offered.legs)
+    ):
+        if committed_leg is None or offered_leg is None:
+            differences.append(
+                TermDifference("leg", number, _format_leg(committed_leg), _format_leg(offered_leg))
+            )
             continue
         for name, field in _LEG_FIELDS.items():
-            left, right = _text(getattr(ours, field)), _text(getattr(theirs, field))
-            if left != right:
-                found.append(TermDifference(name, number, left, right))
-    return tuple(found)
+            committed_text, offered_text = (
+                _format_value(getattr(committed_leg, field)),
+                _format_value(getattr(offered_leg, field)),
+            )
+            if committed_text != offered_text:
+                differences.append(TermDifference(name, number, committed_text, offered_text))
+    return tuple(differences)
 
 
-def _text(value: object) -> str:
+def _format_value(value: object) -> str:
     return value.hex() if isinstance(value, bytes) else str(value)
 
 
-def _leg_text(leg: Leg | None) -> str | None:
+def _format_leg(leg: Leg | None) -> str | None:
     if leg is None:
         return None
     return f"{leg.amount_minor} {leg.asset} (minor units) from {leg.debtor.hex()} to {leg.creditor.hex()}"
 
 
-def party_condition(look: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
+def party_condition(snapshot: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
     """Return a SQL condition for the rows of `parties` that are the viewer's."""
-    parties = look.tables.pending.parties.c
+    parties = snapshot.tables.pending.parties.c
     if viewer.everything:
         return true()
     if viewer.accounts:
@@ -229,57 +248,67 @@ def party_condition(look: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
 
 def decode_instruction(body: bytes) -> Instruction:
     """Decode the stored bytes of an authorization, a deal or a queued payment."""
-    found = decode_canonical(body)
+    transaction = decode_canonical(body)
     return (
-        found
-        if isinstance(found, Instruction)
-        else broken("a listed payment is not an instruction")
+        transaction
+        if isinstance(transaction, Instruction)
+        else fail_invariant("a listed payment is not an instruction")
     )
 
 
-def _payments(look: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]) -> Iterator[PendingPayment]:
-    signed = [decode_instruction(row.body) for row in rows]
-    people = parties_by_account(look, (name for each in signed for name in all_parties(each)))
-    codes = assets_by_code(look, (leg.asset for each in signed for leg in each.legs))
-    for row, each in zip(rows, signed, strict=True):
-        other = each.counterparty
+def _build_pending_payments(
+    snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]
+) -> Iterator[PendingPayment]:
+    instructions = [decode_instruction(row.body) for row in rows]
+    parties = parties_by_account(
+        snapshot, (account for instruction in instructions for account in all_parties(instruction))
+    )
+    assets = assets_by_code(
+        snapshot, (leg.asset for instruction in instructions for leg in instruction.legs)
+    )
+    for row, instruction in zip(rows, instructions, strict=True):
+        counterparty = instruction.counterparty
         yield PendingPayment(
-            place=place_at(row.position),
+            place=decode_position(row.position),
             time_ms=row.time_ms,
             state=PendingState(row.state),
             digest=row.digest,
-            instruction=each,
-            payer=people[each.account],
-            capturer=people[each.capturer] if each.is_authorization else None,
-            counterparty=None if other is None else people[other],
+            instruction=instruction,
+            payer=parties[instruction.account],
+            capturer=parties[instruction.capturer] if instruction.is_authorization else None,
+            counterparty=None if counterparty is None else parties[counterparty],
             legs=tuple(
                 PendingLeg(
-                    people[leg.debtor], people[leg.creditor], codes[leg.asset], leg.amount_minor
+                    parties[leg.debtor], parties[leg.creditor], assets[leg.asset], leg.amount_minor
                 )
-                for leg in each.legs
+                for leg in instruction.legs
             ),
-            mismatch=None if other is None else _mismatch(look, viewer, people, row.position, each),
+            mismatch=None
+            if counterparty is None
+            else _find_mismatch(snapshot, viewer, parties, row.position, instruction),
         )
 
 
-def _mismatch(
-    look: ReadSnapshot,
+def _find_mismatch(
+    snapshot: ReadSnapshot,
     viewer: Viewer,
-    people: Mapping[bytes, Party],
+    parties: Mapping[bytes, Party],
     position: int,
     side: Instruction,
 ) -> Mismatch | None:
-    if not any(viewer.owns(leg.debtor, people[leg.debtor].participant) for leg in side.legs):
+    if not any(viewer.owns(leg.debtor, parties[leg.debtor].participant) for leg in side.legs):
         return None
-    table = look.tables.pending.mismatches.c
-    found = look.connection.execute(
+    table = snapshot.tables.pending.mismatches.c
+    row = snapshot.connection.execute(
         select(table.position, table.body)
-        .where(table.deal == deal_key(side), table.position.between(position, last_position(look)))
+        .where(
+            table.deal == deal_key(side), table.position.between(position, last_position(snapshot))
+        )
         .order_by(table.position.desc())
         .limit(1)
     ).first()
-    if found is None:
+    if row is None:
         return None
     return Mismatch(
-        place_at(found.position), term_differences(side, decode_instruction(found.body))
+        decode_position(row.position), compare_deal_terms(side, decode_instruction(row.body))
     )

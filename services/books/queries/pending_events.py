@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from sqlalchemy import ColumnElement, select
 
-from tallystick.network.proofs.payment_refs import named_by
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.pending_events import (
     EVENT_NUMBER_MAX,
     PendingEventType,
@@ -22,11 +22,11 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import all_parties
-from tallystick.services.books.cursor import Cursor, Place, place_at
+from tallystick.services.books.cursor import Cursor, Place, decode_position
 from tallystick.services.books.queries.index_scan import PositionSpan, truncate_page
 from tallystick.services.books.queries.name_lookup import assets_by_code, parties_by_account
 from tallystick.services.books.queries.pending import decode_instruction
-from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Page, Party
 
@@ -58,7 +58,7 @@ def parse_event_kinds(names: Sequence[str]) -> frozenset[str]:
     return kinds
 
 
-def pending_events(
+def list_pending_events(
     snapshot: ReadSnapshot,
     is_party: ColumnElement[bool],
     kinds: frozenset[str],
@@ -83,7 +83,7 @@ def pending_events(
     return Page(tuple(events), snapshot.as_of, page.next)
 
 
-def notified_accounts(snapshot: ReadSnapshot, after: Place) -> set[bytes]:
+def find_notified_accounts(snapshot: ReadSnapshot, after: Place) -> set[bytes]:
     """Return the parties to the pending payments that began or ended after a position."""
     parties = snapshot.tables.pending.parties.c
     return {
@@ -101,35 +101,47 @@ def _build_events(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Iterator[Pendi
         snapshot.tables.payments,
         snapshot.tables.blocks,
     )
-    signed = select(bodies).where(bodies.c.digest.in_({row.digest for row in rows}))
+    bodies_query = select(bodies).where(bodies.c.digest.in_({row.digest for row in rows}))
     instructions = {
-        digest: decode_instruction(body) for digest, body in snapshot.connection.execute(signed)
+        digest: decode_instruction(body)
+        for digest, body in snapshot.connection.execute(bodies_query)
     }
-    results = (
+    outcomes_query = (
         select(*payments.c["position", "status", "amount_minor"], blocks.c.time_ms)
-        .join_from(payments, blocks, blocks.c.height == height_in(payments.c.position))
+        .join_from(payments, blocks, blocks.c.height == height_expression(payments.c.position))
         .where(payments.c.position.in_({row.position for row in rows}))
     )
-    outcomes = {outcome.position: outcome for outcome in snapshot.connection.execute(results)}
-    accounts = (account for terms in instructions.values() for account in all_parties(terms))
-    people = {
+    outcomes = {
+        outcome.position: outcome for outcome in snapshot.connection.execute(outcomes_query)
+    }
+    accounts = (
+        account
+        for signed_instruction in instructions.values()
+        for account in all_parties(signed_instruction)
+    )
+    party_documents = {
         account: _party_fields(party)
         for account, party in parties_by_account(snapshot, accounts).items()
     }
     assets = assets_by_code(
-        snapshot, (leg.asset for terms in instructions.values() for leg in terms.legs)
+        snapshot,
+        (
+            leg.asset
+            for signed_instruction in instructions.values()
+            for leg in signed_instruction.legs
+        ),
     )
     for position, digest, account in rows:
         instruction, outcome = instructions[digest], outcomes[position]
         if (type_ := event_type(instruction, outcome.status)) is None:
             continue
-        cursor = Cursor(place_at(position), event_number(instruction, account))
+        cursor = Cursor(decode_position(position), event_number(instruction, account))
         is_capture = instruction.is_authorization and outcome.status == Status.SETTLED
         legs = [
             {
                 "leg": number,
-                "payer": people[leg.debtor],
-                "payee": people[leg.creditor],
+                "payer": party_documents[leg.debtor],
+                "payee": party_documents[leg.creditor],
                 "asset": leg.asset,
                 "exponent": assets[leg.asset].exponent,
                 "amount_minor": str(leg.amount_minor),
@@ -144,10 +156,12 @@ def _build_events(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Iterator[Pendi
             "account": account.hex(),
             "digest": digest.hex(),
             "id": instruction.id.hex(),
-            "payer": people[instruction.account],
-            "capturer": people[instruction.capturer] if instruction.is_authorization else None,
-            "counterparty": instruction.counterparty and people[instruction.counterparty],
-            "request": named_by(instruction).hex() or None,
+            "payer": party_documents[instruction.account],
+            "capturer": party_documents[instruction.capturer]
+            if instruction.is_authorization
+            else None,
+            "counterparty": instruction.counterparty and party_documents[instruction.counterparty],
+            "request": get_payment_reference(instruction).hex() or None,
             "until_ms": instruction.settle_by_ms,
             "legs": legs,
             "captured_minor": str(outcome.amount_minor) if is_capture else None,

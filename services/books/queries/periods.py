@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 
 from sqlalchemy import ColumnElement, literal_column, select
 
-from tallystick.network.wire.date_periods import days_of, midnight_ms
+from tallystick.network.wire.date_periods import midnight_ms, parse_period
 from tallystick.services.books.cursor import INDEX_BITS
 from tallystick.services.books.read_snapshot import ReadSnapshot
 
@@ -28,44 +28,47 @@ class Period:
     """Equal to `first_height` - 1 if the period has no blocks."""
 
 
-def height_at(look: ReadSnapshot, time_ms: int) -> int:
+def find_height_at(snapshot: ReadSnapshot, time_ms: int) -> int:
     """Return the height of the last block at or before `time_ms`, or 0 if there is none."""
-    blocks = look.tables.blocks.c
-    found = look.connection.execute(
+    blocks = snapshot.tables.blocks.c
+    height = snapshot.connection.execute(
         select(blocks.height)
         .where(blocks.time_ms <= time_ms)
         .order_by(blocks.time_ms.desc(), blocks.height.desc())
         .limit(1)
     ).scalar()
-    return found or 0
+    return height or 0
 
 
-def time_of(look: ReadSnapshot, height: int) -> int:
+def get_block_time_ms(snapshot: ReadSnapshot, height: int) -> int:
     """Return a block's timestamp in milliseconds, or 0 if the block is not indexed."""
-    blocks = look.tables.blocks.c
-    return look.connection.scalar(select(blocks.time_ms).where(blocks.height == height)) or 0
+    blocks = snapshot.tables.blocks.c
+    return snapshot.connection.scalar(select(blocks.time_ms).where(blocks.height == height)) or 0
 
 
-def height_in(position: ColumnElement[int]) -> ColumnElement[int]:
+def height_expression(position: ColumnElement[int]) -> ColumnElement[int]:
     """Return a SQL expression that extracts the block height from a position."""
     return position.op(">>")(literal_column(str(INDEX_BITS)))
 
 
-def period_of(look: ReadSnapshot, text: str, zone: ZoneInfo) -> Period:
+def period_of(snapshot: ReadSnapshot, text: str, zone: ZoneInfo) -> Period:
     """Parse a year, month or day (`2026`, `2026-12`, `2026-12-23`) into a period.
 
     Raises `Refused(BAD_REQUEST)` for any other text.
     """
-    begin, end = days_of(text)
-    return period_between(look, midnight_ms(begin, zone), midnight_ms(end, zone))
+    begin, end = parse_period(text)
+    return resolve_period(snapshot, midnight_ms(begin, zone), midnight_ms(end, zone))
 
 
-def period_between(look: ReadSnapshot, begin_ms: int, end_ms: int) -> Period:
+def resolve_period(snapshot: ReadSnapshot, begin_ms: int, end_ms: int) -> Period:
     """Return the period from `begin_ms` (inclusive) to `end_ms` (exclusive)."""
-    first, last = height_at(look, begin_ms - 1) + 1, height_at(look, end_ms - 1)
-    return Period(begin_ms, end_ms, first, last)
+    first_height, last_height = (
+        find_height_at(snapshot, begin_ms - 1) + 1,
+        find_height_at(snapshot, end_ms - 1),
+    )
+    return Period(begin_ms, end_ms, first_height, last_height)
 
 
-def day_of(time_ms: int, zone: ZoneInfo) -> date:
+def local_date(time_ms: int, zone: ZoneInfo) -> date:
     """Return the calendar date of a timestamp in the given time zone."""
     return datetime.fromtimestamp(time_ms // 1000, zone).date()

@@ -18,17 +18,17 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.cursor import Place, last_position_in, place_at
+from tallystick.services.books.cursor import Place, decode_position, last_position_in
 from tallystick.services.books.payment_messages import PaymentMessage
 from tallystick.services.books.queries.message_details import payment_key, read_messages
 from tallystick.services.books.queries.name_lookup import (
-    account_number,
-    asset_number,
     assets_by_code,
+    lookup_account_number,
+    lookup_asset_number,
     parties_by_account,
 )
-from tallystick.services.books.queries.running_totals import running_totals_at
-from tallystick.services.books.queries.versions import in_force
+from tallystick.services.books.queries.running_totals import fetch_running_totals
+from tallystick.services.books.queries.versions import in_force_condition
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import payment_references
 from tallystick.services.books.view_models import Asset, Party
@@ -89,7 +89,7 @@ class QueuedPayment:
         return self.reference or (None if self.message is None else self.message.label)
 
 
-def readable_bank(look: ReadSnapshot, viewer: Viewer, bank: int | None) -> int:
+def require_readable_bank(snapshot: ReadSnapshot, viewer: Viewer, bank: int | None) -> int:
     """Return the bank whose queue a request is about. It defaults to the viewer's own.
 
     Raises:
@@ -100,98 +100,113 @@ def readable_bank(look: ReadSnapshot, viewer: Viewer, bank: int | None) -> int:
         raise Refused(
             RejectReason.FORBIDDEN, "Only a bank's own staff and supervisors can see its queue."
         )
-    chosen = viewer.bank if bank is None else bank
-    known = [each.id for each in look.genesis.participants]
-    if chosen is None or chosen not in known:
+    bank_id = viewer.bank if bank is None else bank
+    bank_ids = [participant.id for participant in snapshot.genesis.participants]
+    if bank_id is None or bank_id not in bank_ids:
         raise Refused(
-            RejectReason.BAD_REQUEST, f"bank must be one of: {', '.join(map(str, known))}."
+            RejectReason.BAD_REQUEST, f"bank must be one of: {', '.join(map(str, bank_ids))}."
         )
-    return chosen
+    return bank_id
 
 
-def known_asset(look: ReadSnapshot, code: str) -> Asset:
+def require_asset(snapshot: ReadSnapshot, code: str) -> Asset:
     """Return an asset by its code. Raises `Refused(BAD_REQUEST)` if the code is unknown."""
-    asset_number(look, code)
-    return assets_by_code(look, [code])[code]
+    lookup_asset_number(snapshot, code)
+    return assets_by_code(snapshot, [code])[code]
 
 
-def queued_assets(look: ReadSnapshot, bank: int | None = None) -> list[str]:
+def list_queued_assets(snapshot: ReadSnapshot, bank: int | None = None) -> list[str]:
     """Return the codes of the assets in which a bank, or any bank, has queued payments."""
-    queued = look.tables.queues.queued.c
-    codes = select(queued.asset).where(true() if bank is None else queued.bank == bank)
-    return sorted(look.connection.scalars(codes.distinct()))
+    queued = snapshot.tables.queues.queued.c
+    query = select(queued.asset).where(true() if bank is None else queued.bank == bank)
+    return sorted(snapshot.connection.scalars(query.distinct()))
 
 
-def queue_rows(look: ReadSnapshot, asset: str, bank: int | None = None) -> Sequence[Any]:
+def load_queue_rows(snapshot: ReadSnapshot, asset: str, bank: int | None = None) -> Sequence[Any]:
     """Return the rows of one bank's queue, or of all queues, front first. Checks no access."""
-    queued = look.tables.queues.queued
-    return look.connection.execute(
+    queued = snapshot.tables.queues.queued
+    return snapshot.connection.execute(
         select(queued)
         .where(queued.c.asset == asset, true() if bank is None else queued.c.bank == bank)
         .order_by(queued.c.bank, queued.c.priority.desc(), queued.c.turn)
     ).all()
 
 
-def funds_of(look: ReadSnapshot, asset: str, accounts: Iterable[bytes]) -> dict[bytes, Funds]:
+def load_funds(snapshot: ReadSnapshot, asset: str, accounts: Iterable[bytes]) -> dict[bytes, Funds]:
     """Return each account's balance and the effect of its restrictions. Checks no access."""
-    code, end = asset_number(look, asset), last_position_in(look.as_of.height)
-    table, customers = look.tables.controls.restrictions, look.tables.controls.customers.c
-    found = {}
+    asset_id, end = lookup_asset_number(snapshot, asset), last_position_in(snapshot.as_of.height)
+    table, customers = snapshot.tables.controls.restrictions, snapshot.tables.controls.customers.c
+    funds_by_account = {}
     for account in accounts:
-        linked = select(customers.account).where(
+        link_query = select(customers.account).where(
             customers.account == account,
             customers.bank == table.c.bank,
             customers.customer == table.c.subject,
         )
         customer = select(customers.customer).where(customers.account == account).scalar_subquery()
-        restrictions = look.connection.execute(
+        restrictions = snapshot.connection.execute(
             select(table.c.flags, table.c.asset, table.c.amount_minor).where(
-                (table.c.subject == account) | ((table.c.subject == customer) & linked.exists()),
+                (table.c.subject == account)
+                | ((table.c.subject == customer) & link_query.exists()),
                 table.c.flags != 0,
-                in_force(look, table),
+                in_force_condition(snapshot, table),
             )
         ).all()
-        flags = reduce(or_, (each.flags for each in restrictions), 0)
-        found[account] = Funds(
-            running_totals_at(look, account_number(look, account), code, end).balance_minor,
-            sum(each.amount_minor for each in restrictions if each.asset == asset),
+        flags = reduce(or_, (restriction.flags for restriction in restrictions), 0)
+        funds_by_account[account] = Funds(
+            fetch_running_totals(
+                snapshot, lookup_account_number(snapshot, account), asset_id, end
+            ).balance_minor,
+            sum(
+                restriction.amount_minor
+                for restriction in restrictions
+                if restriction.asset == asset
+            ),
             bool(flags & (STOPS_DEBITS | RestrictionFlag.REVIEW)),
         )
-    return found
+    return funds_by_account
 
 
-def queue_of(
-    look: ReadSnapshot, viewer: Viewer, asset: str, bank: int | None = None
+def get_bank_queue(
+    snapshot: ReadSnapshot, viewer: Viewer, asset: str, bank: int | None = None
 ) -> tuple[QueuedPayment, ...]:
-    """Return a bank's whole queue in one asset, front first. Raises as `readable_bank` does."""
-    bank, known = readable_bank(look, viewer, bank), known_asset(look, asset)
-    rows = queue_rows(look, asset, bank)
-    people = parties_by_account(look, (name for row in rows for name in (row.payer, row.payee)))
-    funds = funds_of(look, asset, {row.payer for row in rows})
-    wanted = set() if viewer.everything else {(row.payer, row.id) for row in rows}
-    references = (
-        payment_references.of(look.connection, look.vault, wanted) if wanted and look.vault else {}
+    """Return a bank's whole queue in one asset, front first. Raises as `require_readable_bank`
+    does.
+    """
+    bank, asset_info = require_readable_bank(snapshot, viewer, bank), require_asset(snapshot, asset)
+    rows = load_queue_rows(snapshot, asset, bank)
+    parties = parties_by_account(
+        snapshot, (account for row in rows for account in (row.payer, row.payee))
     )
-    found, behind = [], set[bytes]()
+    funds = load_funds(snapshot, asset, {row.payer for row in rows})
+    reference_keys = set() if viewer.everything else {(row.payer, row.id) for row in rows}
+    references = (
+        payment_references.load_references(snapshot.connection, snapshot.vault, reference_keys)
+        if reference_keys and snapshot.vault
+        else {}
+    )
+    payments, blocked_payers = [], set[bytes]()
     for number, row in enumerate(rows, start=1):
-        if row.earliest_ms > look.as_of.time_ms:
+        if row.earliest_ms > snapshot.as_of.time_ms:
             waiting_for = WaitingFor.EARLIEST_TIME
         elif funds[row.payer].is_stopped:
             waiting_for = WaitingFor.RESTRICTION
         else:
-            waiting_for = WaitingFor.EARLIER_PAYMENT if row.payer in behind else WaitingFor.FUNDS
+            waiting_for = (
+                WaitingFor.EARLIER_PAYMENT if row.payer in blocked_payers else WaitingFor.FUNDS
+            )
             if row.priority:
-                behind.add(row.payer)
-        found.append(
+                blocked_payers.add(row.payer)
+        payments.append(
             QueuedPayment(
                 number=number,
-                place=place_at(row.position),
+                place=decode_position(row.position),
                 time_ms=row.time_ms,
                 digest=row.digest,
                 id=row.id,
-                payer=people[row.payer],
-                payee=people[row.payee],
-                asset=known,
+                payer=parties[row.payer],
+                payee=parties[row.payee],
+                asset=asset_info,
                 amount_minor=row.amount_minor,
                 priority=Priority(row.priority),
                 earliest_ms=row.earliest_ms or None,
@@ -200,38 +215,45 @@ def queue_of(
                 reference=references.get((row.payer, row.id)),
             )
         )
-    return tuple(found)
+    return tuple(payments)
 
 
 def with_queue_messages(
-    look: ReadSnapshot, viewer: Viewer, payments: Sequence[QueuedPayment]
+    snapshot: ReadSnapshot, viewer: Viewer, payments: Sequence[QueuedPayment]
 ) -> tuple[QueuedPayment, ...]:
     """Set `message` in each of these payments that has one."""
-    keys = [payment_key(it.id, it.payer, it.payee, it.asset, it.amount_minor) for it in payments]
-    messages = read_messages(look, viewer, keys)
+    keys = [
+        payment_key(payment.id, payment.payer, payment.payee, payment.asset, payment.amount_minor)
+        for payment in payments
+    ]
+    messages = read_messages(snapshot, viewer, keys)
     return tuple(
         replace(payment, message=messages.get(key))
         for payment, key in zip(payments, keys, strict=True)
     )
 
 
-def queued_payment(look: ReadSnapshot, viewer: Viewer, digest: bytes) -> QueuedPayment | None:
+def find_queued_payment(
+    snapshot: ReadSnapshot, viewer: Viewer, digest: bytes
+) -> QueuedPayment | None:
     """Return a payment by its digest, or None if it is not in a queue that the viewer may see."""
-    queued = look.tables.queues.queued.c
-    row = look.connection.execute(
+    queued = snapshot.tables.queues.queued.c
+    row = snapshot.connection.execute(
         select(queued.asset, queued.bank).where(queued.digest == digest)
     ).first()
     if row is None or not (viewer.everything or viewer.bank == row.bank):
         return None
-    payments = [payment for payment in queue_of(look, viewer, *row) if payment.digest == digest]
-    return with_queue_messages(look, viewer, payments)[0]
+    payments = [
+        payment for payment in get_bank_queue(snapshot, viewer, *row) if payment.digest == digest
+    ]
+    return with_queue_messages(snapshot, viewer, payments)[0]
 
 
-def queue_exit(look: ReadSnapshot, viewer: Viewer, digest: bytes) -> Place | None:
+def find_queue_exit_position(snapshot: ReadSnapshot, viewer: Viewer, digest: bytes) -> Place | None:
     """Return the position of a formerly queued payment's final outcome, if its bank is visible."""
-    parties = look.tables.pending.parties.c
-    row = look.connection.execute(
+    parties = snapshot.tables.pending.parties.c
+    row = snapshot.connection.execute(
         select(parties.ended, parties.account, parties.bank).where(parties.digest == digest)
     ).first()
     is_visible = row is not None and viewer.owns(row.account, row.bank)
-    return place_at(row.ended) if row is not None and is_visible and row.ended else None
+    return decode_position(row.ended) if row is not None and is_visible and row.ended else None

@@ -18,7 +18,7 @@ from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.unknown_entries import EntryStatus, UnknownStatus
 from tallystick.services.books.view_models import Asset
-from tallystick.wallet.core.change_description import score
+from tallystick.wallet.core.change_description import format_score
 
 MINUS: Final = "\N{MINUS SIGN}"
 PER_PAYMENT_RULE: Final = 1
@@ -39,13 +39,13 @@ class Advice:
     do: str
 
 
-_AGAIN: Final = "then send the payment again with a new id."
-_SIGN_AGAIN: Final = "then sign and submit the change again with a new id."
+_RESEND_ADVICE: Final = "then send the payment again with a new id."
+_RESIGN_ADVICE: Final = "then sign and submit the change again with a new id."
 
 _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
     {
         RejectReason.INSUFFICIENT_FUNDS: Advice(
-            "Insufficient funds", f"Add funds to the account, {_AGAIN}"
+            "Insufficient funds", f"Add funds to the account, {_RESEND_ADVICE}"
         ),
         RejectReason.CAP_PER_PAYMENT: Advice(
             "Per-payment limit exceeded",
@@ -54,7 +54,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.ROLLING_TOTAL: Advice(
             "24-hour limit exceeded",
-            f"Wait until earlier payments are more than 24 hours old, {_AGAIN}",
+            f"Wait until earlier payments are more than 24 hours old, {_RESEND_ADVICE}",
         ),
         RejectReason.MISSING_RULE: Advice(
             "No limit is set for this account",
@@ -63,9 +63,11 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.UNKNOWN_CREDITOR: Advice(
             "Payee account not found",
-            f"Confirm the account number with the payee, {_AGAIN}",
+            f"Confirm the account number with the payee, {_RESEND_ADVICE}",
         ),
-        RejectReason.UNKNOWN_ASSET: Advice("Unknown asset", f"Correct the asset code, {_AGAIN}"),
+        RejectReason.UNKNOWN_ASSET: Advice(
+            "Unknown asset", f"Correct the asset code, {_RESEND_ADVICE}"
+        ),
         RejectReason.UNKNOWN_ACCOUNT: Advice(
             "Payer account not found",
             "Check the payer's account number in the system that sent this payment.",
@@ -87,7 +89,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.SAME_ACCOUNT: Advice(
             "Payer and payee are the same account",
-            f"No money was moved. Correct the payee, {_AGAIN}",
+            f"No money was moved. Correct the payee, {_RESEND_ADVICE}",
         ),
         RejectReason.NOT_PERMITTED: Advice(
             "Not permitted for this account", "Use your bank's root account for this operation."
@@ -101,7 +103,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.UNKNOWN_MEMBER: Advice(
             "Validator not found",
-            f"Check the id against the current list of validators, {_SIGN_AGAIN}",
+            f"Check the id against the current list of validators, {_RESIGN_ADVICE}",
         ),
         RejectReason.UNKNOWN_SPARE: Advice(
             "Spare validator id not approved",
@@ -109,15 +111,15 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.MEMBER_ID_USED: Advice(
             "Validator id already used",
-            f"Choose an id that no validator has ever had, {_SIGN_AGAIN}",
+            f"Choose an id that no validator has ever had, {_RESIGN_ADVICE}",
         ),
         RejectReason.MEMBER_KEY_USED: Advice(
-            "Validator key already used", f"Generate new keys for the node, {_SIGN_AGAIN}"
+            "Validator key already used", f"Generate new keys for the node, {_RESIGN_ADVICE}"
         ),
         RejectReason.MEMBER_COUNT: Advice(
             "Too few or too many validators",
             "Adjust the change so that the number of validators stays within the allowed "
-            f"range, {_SIGN_AGAIN}",
+            f"range, {_RESIGN_ADVICE}",
         ),
         RejectReason.EPOCH_CLOSING: Advice(
             "Another validator change came first",
@@ -126,7 +128,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.UNKNOWN_PARTICIPANT: Advice(
             "Bank not found on this network",
-            f"Correct the bank's participant number, {_SIGN_AGAIN}",
+            f"Correct the bank's participant number, {_RESIGN_ADVICE}",
         ),
         RejectReason.TOO_MANY_SPARES: Advice(
             "Too many unused spare ids",
@@ -137,40 +139,42 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
             "Keep the current validators. Receipts cannot prove any further changes.",
         ),
         RejectReason.BAD_VOTE_KEY: Advice(
-            "Invalid vote key", f"Generate a new vote key for the node, {_SIGN_AGAIN}"
+            "Invalid vote key", f"Generate a new vote key for the node, {_RESIGN_ADVICE}"
         ),
         RejectReason.BAD_CHECKPOINT_KEY: Advice(
             "Invalid checkpoint key",
-            f"Generate a new checkpoint key and proof for the node, {_SIGN_AGAIN}",
+            f"Generate a new checkpoint key and proof for the node, {_RESIGN_ADVICE}",
         ),
         RejectReason.STALE: Advice(
             "Another change was applied first",
             "Review the current settings. If your change is still needed, prepare it from "
-            f"those settings, {_SIGN_AGAIN}",
+            f"those settings, {_RESIGN_ADVICE}",
         ),
         RejectReason.UNKNOWN_HOLDER: Advice(
             "Account in the change not found",
-            f"Check the account number, {_SIGN_AGAIN}",
+            f"Check the account number, {_RESIGN_ADVICE}",
         ),
-        RejectReason.UNKNOWN_ROLE: Advice("Unknown role", f"Correct the role name, {_SIGN_AGAIN}"),
+        RejectReason.UNKNOWN_ROLE: Advice(
+            "Unknown role", f"Correct the role name, {_RESIGN_ADVICE}"
+        ),
         RejectReason.UNKNOWN_RULE: Advice(
-            "Unknown AML rule", f"Correct the rule number, {_SIGN_AGAIN}"
+            "Unknown AML rule", f"Correct the rule number, {_RESIGN_ADVICE}"
         ),
         RejectReason.ASSET_EXISTS: Advice(
             "Asset already exists",
             "Choose a different asset code or change the existing asset's limits instead, "
-            f"{_SIGN_AGAIN}",
+            f"{_RESIGN_ADVICE}",
         ),
         RejectReason.MISSING_LIMITS: Advice(
             "The new asset has no limits",
-            f"Set a per-payment limit and a 24-hour limit for at least one tier, {_SIGN_AGAIN}",
+            f"Set a per-payment limit and a 24-hour limit for at least one tier, {_RESIGN_ADVICE}",
         ),
         RejectReason.TOO_MANY_ASSETS: Advice(
             "Maximum number of assets reached", "No more assets can be added to this network."
         ),
         RejectReason.TOO_MANY_LIMITS: Advice(
             "Maximum number of limits reached",
-            f"Update existing limits instead of adding new ones, {_SIGN_AGAIN}",
+            f"Update existing limits instead of adding new ones, {_RESIGN_ADVICE}",
         ),
         RejectReason.GOVERNOR_ACTIVE: Advice(
             "The governor is still active",
@@ -381,13 +385,13 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
         ),
         RejectReason.BLOCKED_BY_QUEUE: Advice(
             "A more urgent payment is queued",
-            f"Fund or cancel the queued payment, {_AGAIN}",
+            f"Fund or cancel the queued payment, {_RESEND_ADVICE}",
         ),
     }
 )
 
 
-_WAITING: Final = (
+_PENDING_REASONS: Final = (
     RejectReason.AWAITING_CAPTURE,
     RejectReason.AWAITING_COUNTERPARTY,
     RejectReason.AWAITING_EARLIEST_TIME,
@@ -396,7 +400,7 @@ _WAITING: Final = (
 """The reasons for a pending payment that is waiting for neither a review nor funds."""
 
 
-def advice_for(reason: RejectReason | None, status: EntryStatus) -> Advice:
+def get_rejection_advice(reason: RejectReason | None, status: EntryStatus) -> Advice:
     """Return the explanation and next step to show for a payment that did not settle.
 
     `reason` is None if the viewer may not see it.
@@ -407,47 +411,50 @@ def advice_for(reason: RejectReason | None, status: EntryStatus) -> Advice:
             "This entry was written by a later release. Do not send the payment again until "
             "this service has been upgraded.",
         )
-    if reason in _WAITING:
+    if reason in _PENDING_REASONS:
         return _ADVICE[reason]
     if status in {Status.QUEUED, Status.HELD}:
-        waits = "funds" if status is Status.QUEUED else "review"
+        awaited = "funds" if status is Status.QUEUED else "review"
         return Advice(
-            f"Waiting for {waits}", "The payee has not been paid yet. The payment may still settle."
+            f"Waiting for {awaited}",
+            "The payee has not been paid yet. The payment may still settle.",
         )
     if reason is None:
         return Advice(
             "The payment did not settle", "No money was moved. Contact your bank for details."
         )
     return _ADVICE.get(reason) or Advice(
-        reason.sentence.rstrip("."), f"Correct the problem, {_AGAIN}"
+        reason.sentence.rstrip("."), f"Correct the problem, {_RESEND_ADVICE}"
     )
 
 
-def describe_finding(finding: Finding, asset: Asset, asked_minor: int) -> str:
+def describe_finding(finding: Finding, asset: Asset, amount_minor: int) -> str:
     """Describe an AML finding in one sentence.
 
     Example: `9,800.00 of 10,000.00 USD used in 24 hours; this payment needs 500.00.`
     """
 
-    def written(minor: int) -> str:
-        return money(minor, asset.exponent)
+    def format_minor(value_minor: int) -> str:
+        return format_money(value_minor, asset.exponent)
 
-    limit = f"{written(finding.threshold_minor)} {asset.code}"
+    limit = f"{format_minor(finding.threshold_minor)} {asset.code}"
     if finding.version == MISSING_VERSION:
         return (
             f"No {asset.code} limit is set for this account's tier, so the payment is not allowed."
         )
     if finding.rule == PER_PAYMENT_RULE:
-        return f"The per-payment limit is {limit}; this payment is {written(asked_minor)}."
+        return f"The per-payment limit is {limit}; this payment is {format_minor(amount_minor)}."
     if finding.rule == REVIEW_RULE:
         return f"A reviewer at the payer's bank can release payments of up to {limit}."
     if finding.rule == ROLLING_TOTAL_RULE:
-        used = written(max(0, finding.observed_minor - asked_minor))
-        return f"{used} of {limit} used in 24 hours; this payment needs {written(asked_minor)}."
+        used = format_minor(max(0, finding.observed_minor - amount_minor))
+        return (
+            f"{used} of {limit} used in 24 hours; this payment needs {format_minor(amount_minor)}."
+        )
     if finding.rule == R28:
         return _describe_score(finding)
     return (
-        f"Rule R{finding.rule:02} measured {written(finding.observed_minor)} against a limit of "
+        f"Rule R{finding.rule:02} measured {format_minor(finding.observed_minor)} against a limit of "
         f"{limit}."
     )
 
@@ -458,24 +465,27 @@ def _describe_score(finding: Finding) -> str:
 
     The finding comes from the fraud score rule (R28).
     """
-    follows = {
+    consequence = {
         REPORT: " The payment was flagged but not held.",
         HOLD: " The payment requires manual review.",
     }.get(finding.outcome, "")
     if finding.observed_minor == NO_SCORE:
-        return f"No fraud score was provided.{follows}"
-    seen, high = score(finding.observed_minor), score(finding.threshold_minor)
-    return f"The fraud score is {seen}; a score of {high} or more is considered high.{follows}"
+        return f"No fraud score was provided.{consequence}"
+    observed, threshold = (
+        format_score(finding.observed_minor),
+        format_score(finding.threshold_minor),
+    )
+    return f"The fraud score is {observed}; a score of {threshold} or more is considered high.{consequence}"
 
 
 def most_severe_finding(findings: tuple[Finding, ...]) -> Finding | None:
     """Return the finding with the most severe outcome (the first in a tie), or None if there are
     none.
     """
-    return max(findings, key=lambda each: each.outcome, default=None)
+    return max(findings, key=lambda finding: finding.outcome, default=None)
 
 
-def money(minor: int, exponent: int) -> str:
+def format_money(minor: int, exponent: int) -> str:
     """Format minor units as a decimal amount such as `1,250.75`, with a minus sign if negative."""
-    whole, point, fraction = format_amount(abs(minor), exponent).partition(".")
-    return f"{MINUS if minor < 0 else ''}{int(whole):,}{point}{fraction}"
+    integer_part, point, fraction = format_amount(abs(minor), exponent).partition(".")
+    return f"{MINUS if minor < 0 else ''}{int(integer_part):,}{point}{fraction}"

@@ -8,32 +8,34 @@ from tallystick.network.proofs.pending_records import PendingState
 from tallystick.services.books.read_snapshot import ReadSnapshot
 
 
-def reserved_at(look: ReadSnapshot, account: int, position: int) -> Counter[int]:
+def load_reserved_funds(snapshot: ReadSnapshot, account: int, position: int) -> Counter[int]:
     """Return the reserved minor units after `position`, by internal asset number.
 
     The cost depends on the payments that are pending now or ended later, not on the whole history.
     """
-    waits, found = look.tables.waits.c, Counter[int]()
-    own = select(waits.asset, waits.amount_minor).where(waits.payer == account, reserves(look))
-    for still in (waits.ended.is_(None), waits.ended > position):
+    waits, reserved = snapshot.tables.waits.c, Counter[int]()
+    query = select(waits.asset, waits.amount_minor).where(
+        waits.payer == account, reserving_condition(snapshot)
+    )
+    for is_pending in (waits.ended.is_(None), waits.ended > position):
         # `+ 0` keeps the database from walking the payer's whole history by position.
-        for asset, minor in look.connection.execute(
-            own.where(still, waits.position + 0 <= position)
+        for asset, amount_minor in snapshot.connection.execute(
+            query.where(is_pending, waits.position + 0 <= position)
         ):
-            found[asset] += minor
-    return found
+            reserved[asset] += amount_minor
+    return reserved
 
 
-def reserves(look: ReadSnapshot) -> ColumnElement[bool]:
+def reserving_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     """Return a SQL condition for the rows of `waits` that reserve their amount."""
-    return look.tables.waits.c.state != int(PendingState.QUEUED)
+    return snapshot.tables.waits.c.state != int(PendingState.QUEUED)
 
 
-def is_review(look: ReadSnapshot) -> ColumnElement[bool]:
+def review_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     """Return a SQL condition for the rows of `waits` that are held for manual review."""
-    return look.tables.waits.c.state == int(PendingState.REVIEW)
+    return snapshot.tables.waits.c.state == int(PendingState.REVIEW)
 
 
-def is_review_case(look: ReadSnapshot) -> ColumnElement[bool]:
+def review_case_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     """Return a SQL condition that matches one row of `waits` per payment held for review."""
-    return and_(is_review(look), look.tables.waits.c.leg == 0)
+    return and_(review_condition(snapshot), snapshot.tables.waits.c.leg == 0)

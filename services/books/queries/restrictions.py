@@ -12,10 +12,10 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, and_, func, or_, select
 
 from tallystick.network.wire.transactions import Restrict, Seize
-from tallystick.network.wire.transactions.codec import NUMBER_OF
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.cursor import Place, place_at
-from tallystick.services.books.queries.customers import accounts_of, customer_of
+from tallystick.services.books.cursor import Place, decode_position
+from tallystick.services.books.queries.customers import find_customer, list_linked_accounts
 from tallystick.services.books.queries.name_lookup import (
     assets_by_code,
     bank_name,
@@ -24,9 +24,9 @@ from tallystick.services.books.queries.name_lookup import (
 )
 from tallystick.services.books.queries.versions import (
     ControlQuery,
-    in_force,
-    of_visible_banks,
-    versions_page,
+    fetch_versions_page,
+    in_force_condition,
+    visible_banks_condition,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Asset, Page, Party
@@ -44,8 +44,8 @@ class RestrictionCause(StrEnum):
 
 
 _CAUSES: Final = {
-    NUMBER_OF[Restrict]: RestrictionCause.RESTRICT,
-    NUMBER_OF[Seize]: RestrictionCause.SEIZURE,
+    NUMBER_BY_KIND[Restrict]: RestrictionCause.RESTRICT,
+    NUMBER_BY_KIND[Seize]: RestrictionCause.SEIZURE,
 }
 
 
@@ -75,81 +75,88 @@ class KnownRestriction:
     """For a screening hit, the payee of the rejected payment."""
 
 
-def restrictions_in_force(
-    look: ReadSnapshot, viewer: Viewer, wanted: ControlQuery
+def list_active_restrictions(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
 ) -> Page[KnownRestriction]:
     """Return one page of the restrictions in force, most recently changed first.
 
     Raises:
         Refused: FOREIGN_ACCOUNT if the query names an account that the viewer may not read.
     """
-    table = look.tables.controls.restrictions
-    return _page(look, viewer, wanted, [in_force(look, table), table.c.flags != 0])
+    table = snapshot.tables.controls.restrictions
+    return _fetch_restriction_page(
+        snapshot, viewer, query, [in_force_condition(snapshot, table), table.c.flags != 0]
+    )
 
 
-def restriction_history(
-    look: ReadSnapshot, viewer: Viewer, wanted: ControlQuery
+def list_restriction_history(
+    snapshot: ReadSnapshot, viewer: Viewer, query: ControlQuery
 ) -> Page[KnownRestriction]:
     """Return one page of the changes to restrictions, newest first."""
-    return _page(look, viewer, wanted, [])
+    return _fetch_restriction_page(snapshot, viewer, query, [])
 
 
-def restriction_counts(look: ReadSnapshot, viewer: Viewer) -> dict[int, int]:
+def count_restrictions_by_bank(snapshot: ReadSnapshot, viewer: Viewer) -> dict[int, int]:
     """Return the number of restrictions in force at each visible bank that has any."""
-    table = look.tables.controls.restrictions
-    visible = of_visible_banks(viewer, ControlDetail.RESTRICTIONS, table)
-    counted = select(table.c.bank, func.count()).group_by(table.c.bank)
-    rows = look.connection.execute(
-        counted.where(visible, in_force(look, table), table.c.flags != 0)
+    table = snapshot.tables.controls.restrictions
+    is_visible = visible_banks_condition(viewer, ControlDetail.RESTRICTIONS, table)
+    count_query = select(table.c.bank, func.count()).group_by(table.c.bank)
+    rows = snapshot.connection.execute(
+        count_query.where(is_visible, in_force_condition(snapshot, table), table.c.flags != 0)
     )
     return dict(rows.all())
 
 
-def _page(
-    look: ReadSnapshot, viewer: Viewer, wanted: ControlQuery, conditions: list[ColumnElement[bool]]
+def _fetch_restriction_page(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    query: ControlQuery,
+    conditions: list[ColumnElement[bool]],
 ) -> Page[KnownRestriction]:
-    table = look.tables.controls.restrictions
-    conditions.append(of_visible_banks(viewer, ControlDetail.RESTRICTIONS, table))
-    if wanted.bank is not None:
-        conditions.append(table.c.bank == wanted.bank)
-    if wanted.account is not None:
-        require_readable_account(look, viewer, wanted.account)
-        subjects = [table.c.subject == wanted.account]
-        if (customer := customer_of(look, viewer, wanted.account)) is not None:
+    table = snapshot.tables.controls.restrictions
+    conditions.append(visible_banks_condition(viewer, ControlDetail.RESTRICTIONS, table))
+    if query.bank is not None:
+        conditions.append(table.c.bank == query.bank)
+    if query.account is not None:
+        require_readable_account(snapshot, viewer, query.account)
+        subjects = [table.c.subject == query.account]
+        if (customer := find_customer(snapshot, viewer, query.account)) is not None:
             subjects.append(
                 and_(table.c.subject == customer.pseudonym, table.c.bank == customer.bank)
             )
         conditions.append(or_(*subjects))
-    rows, following = versions_page(look, table, conditions, wanted)
-    return Page(_restrictions(look, viewer, rows), look.as_of, following)
+    rows, next_cursor = fetch_versions_page(snapshot, table, conditions, query)
+    return Page(_build_restrictions(snapshot, viewer, rows), snapshot.as_of, next_cursor)
 
 
-def _restrictions(
-    look: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]
+def _build_restrictions(
+    snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]
 ) -> tuple[KnownRestriction, ...]:
-    people = parties_by_account(look, (each for row in rows for each in (row.actor, row.creditor)))
-    codes, found = assets_by_code(look, (row.asset for row in rows)), []
+    parties = parties_by_account(
+        snapshot, (account for row in rows for account in (row.actor, row.creditor))
+    )
+    assets, restrictions = assets_by_code(snapshot, (row.asset for row in rows)), []
     for row in rows:
         customer = None if len(row.subject) == _ACCOUNT_BYTES else row.subject
-        found.append(
+        restrictions.append(
             KnownRestriction(
-                place=place_at(row.position),
+                place=decode_position(row.position),
                 time_ms=row.time_ms,
                 cause=_CAUSES.get(row.kind, RestrictionCause.SCREENING_HIT),
-                actor=people[row.actor] if row.kind in _CAUSES else None,
+                actor=parties[row.actor] if row.kind in _CAUSES else None,
                 participant=row.bank,
-                bank=bank_name(look, row.bank),
+                bank=bank_name(snapshot, row.bank),
                 customer=customer,
-                accounts=accounts_of(look, viewer, row.bank, customer)
+                accounts=list_linked_accounts(snapshot, viewer, row.bank, customer)
                 if customer
                 else (row.subject,),
                 by_authority=row.by_authority,
                 reference=row.reference,
                 flags=RestrictionFlag(row.flags),
                 flags_before=RestrictionFlag(row.flags_before),
-                asset=codes.get(row.asset),
+                asset=assets.get(row.asset),
                 amount_minor=row.amount_minor,
-                payee=people.get(row.creditor),
+                payee=parties.get(row.creditor),
             )
         )
-    return tuple(found)
+    return tuple(restrictions)

@@ -8,22 +8,22 @@ from typing import Any, Final, TypeAlias
 from sqlalchemy import select
 
 from tallystick.network.proofs.aml_findings import Finding2
-from tallystick.network.proofs.receipts import INTERIM, Finding, Status
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Finding, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.services.books.cursor import last_position_in, place_at
+from tallystick.services.books.cursor import decode_position, last_position_in
 from tallystick.services.books.markers import is_marker_row
 from tallystick.services.books.projection.decoded_transactions import INSTRUCTION, REDEEM, SEIZE
-from tallystick.services.books.queries.message_details import replace_placeholders, with_messages
-from tallystick.services.books.queries.name_lookup import assets, parties
-from tallystick.services.books.queries.payee_names import named
-from tallystick.services.books.queries.payment_refs import refunds_in, request_in
+from tallystick.services.books.queries.message_details import attach_messages, replace_placeholders
+from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
+from tallystick.services.books.queries.payee_names import attach_payee_names
+from tallystick.services.books.queries.payment_refs import find_refund_originals, get_request_hash
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import payment_references
 from tallystick.services.books.unknown_entries import (
     UnknownStatus,
-    known_findings,
-    limit_findings,
-    status_of,
+    decode_known_findings,
+    decode_limit_findings,
+    resolve_entry_status,
 )
 from tallystick.services.books.view_models import (
     Asset,
@@ -33,34 +33,39 @@ from tallystick.services.books.view_models import (
     Line,
     Party,
 )
-from tallystick.services.books.visibility import RULED, VISIBLE_DETAILS, PaymentDetail, Viewer
+from tallystick.services.books.visibility import (
+    AML_REJECTION_REASONS,
+    VISIBLE_DETAILS,
+    PaymentDetail,
+    Viewer,
+)
 
 
-def hold_outcomes_in(look: ReadSnapshot, rows: Sequence[Any]) -> Mapping[int, HoldOutcome]:
+def fetch_hold_outcomes(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Mapping[int, HoldOutcome]:
     """Return the digest and end position of each held payment in `rows`, keyed by its position.
 
     The ledger keeps the interim "held" outcome permanently, so that row alone does not show whether
     the hold has ended.
     """
-    held = [row for row in rows if row.status in INTERIM]
-    if not held:
+    held_rows = [row for row in rows if row.status in INTERIM_STATUSES]
+    if not held_rows:
         return {}
-    waits, end = look.tables.waits.c, last_position_in(look.as_of.height)
-    found = look.connection.execute(
+    waits, end = snapshot.tables.waits.c, last_position_in(snapshot.as_of.height)
+    hold_rows = snapshot.connection.execute(
         select(waits.position, waits.digest, waits.ended).where(
-            waits.payer.in_(sorted({row.payer for row in held})),
-            waits.position.in_(sorted({row.position for row in held})),
+            waits.payer.in_(sorted({row.payer for row in held_rows})),
+            waits.position.in_(sorted({row.position for row in held_rows})),
         )
     )
     return {
         row.position: HoldOutcome(
-            row.digest, None if row.ended is None or row.ended > end else place_at(row.ended)
+            row.digest, None if row.ended is None or row.ended > end else decode_position(row.ended)
         )
-        for row in found
+        for row in hold_rows
     }
 
 
-DETAILED: Final = (SEIZE, INSTRUCTION, REDEEM)
+DETAILED_KINDS: Final = (SEIZE, INSTRUCTION, REDEEM)
 """The kinds whose lines name their kind, leg and side."""
 
 LINE_PARTIES: Final = ("account", "payer", "payee", "other")
@@ -79,61 +84,79 @@ class ResolvedNames:
     codes: Mapping[int, Asset]
 
 
-def names_of(look: ReadSnapshot, rows: Sequence[AnyRow], columns: Sequence[str]) -> ResolvedNames:
+def resolve_names(
+    snapshot: ReadSnapshot, rows: Sequence[AnyRow], columns: Sequence[str]
+) -> ResolvedNames:
     """Look up the accounts referenced in `columns` of these rows, and the rows' assets."""
     numbers = {getattr(row, column) for row in rows for column in columns}
-    return ResolvedNames(parties(look, numbers), assets(look, {row.asset for row in rows}))
+    return ResolvedNames(
+        parties_by_number(snapshot, numbers),
+        assets_by_number(snapshot, {row.asset for row in rows}),
+    )
 
 
-def lines_of(
-    look: ReadSnapshot, viewer: Viewer, rows: Sequence[AnyRow], found: ResolvedNames | None = None
+def build_lines(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    rows: Sequence[AnyRow],
+    resolved: ResolvedNames | None = None,
 ) -> tuple[Line, ...]:
     """Convert entry rows into history lines, omitting what the viewer may not see.
 
-    Pass `found` if the rows' accounts and assets have already been looked up.
+    Pass `resolved` if the rows' accounts and assets have already been looked up.
     """
-    found = found or names_of(look, rows, LINE_PARTIES)
-    people, codes = named(look, viewer, found.people), found.codes
-    names = _references(look, viewer, rows, people)
-    refunds, waited = refunds_in(look, rows), hold_outcomes_in(look, rows)
-    leg_counts = _count_legs(look, rows)
+    resolved = resolved or resolve_names(snapshot, rows, LINE_PARTIES)
+    parties_by_number, assets_by_number = (
+        attach_payee_names(snapshot, viewer, resolved.people),
+        resolved.codes,
+    )
+    references = _fetch_references(snapshot, viewer, rows, parties_by_number)
+    refunds, hold_outcomes = (
+        find_refund_originals(snapshot, rows),
+        fetch_hold_outcomes(snapshot, rows),
+    )
+    leg_counts = _count_legs(snapshot, rows)
     lines = []
     for row in rows:
-        shown = _shown(viewer, people[row.payer], people.get(row.payee))
-        if not _is_seen(row, shown):
+        visible_details = _get_visible_details(
+            viewer, parties_by_number[row.payer], parties_by_number.get(row.payee)
+        )
+        if not _is_row_visible(row, visible_details):
             continue
-        status = status_of(row.kind, row.status, row.cause)
+        status = resolve_entry_status(row.kind, row.status, row.cause)
         if status is UnknownStatus.UNKNOWN and None in (row.asset, row.balance_minor):
             continue
         lines.append(
             Line(
-                place=place_at(row.position),
+                place=decode_position(row.position),
                 time_ms=row.time_ms,
-                account=people[row.account].account,
-                other=people.get(row.other),
-                asset=codes[row.asset],
+                account=parties_by_number[row.account].account,
+                other=parties_by_number.get(row.other),
+                asset=assets_by_number[row.asset],
                 moved_minor=0 if status is UnknownStatus.UNKNOWN else row.moved_minor,
                 balance_minor=row.balance_minor,
                 asked_minor=row.amount_minor or 0,
                 status=status,
-                reason=_reason(row, shown),
+                reason=_visible_reason(row, visible_details),
                 cause=row.cause,
                 id=row.id,
-                reference=_reference(names, people[row.payer], row),
-                findings=_findings(row, shown),
-                request=request_in(row),
+                reference=_get_reference(references, parties_by_number[row.payer], row),
+                findings=_visible_findings(row, visible_details),
+                request=get_request_hash(row),
                 refunds=refunds.get((row.position, row.leg)),
-                waited=waited.get(row.position),
-                limit_findings=_limit_findings(row, shown),
+                waited=hold_outcomes.get(row.position),
+                limit_findings=_visible_limit_findings(row, visible_details),
                 detail=LegDetail(row.kind, row.leg, row.side % 2 == 0)
-                if row.kind in DETAILED
+                if row.kind in DETAILED_KINDS
                 else None,
                 is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
                 side=row.side,
                 shares_place=leg_counts[row.position, row.account] > 1,
             )
         )
-    return with_messages(look, viewer, lines) if look.names_payees else tuple(lines)
+    return (
+        attach_messages(snapshot, viewer, lines) if snapshot.includes_payee_names else tuple(lines)
+    )
 
 
 def _count_legs(snapshot: ReadSnapshot, rows: Sequence[AnyRow]) -> Counter[tuple[int, int]]:
@@ -153,103 +176,132 @@ def _count_legs(snapshot: ReadSnapshot, rows: Sequence[AnyRow]) -> Counter[tuple
     )
 
 
-def payments_of(
-    look: ReadSnapshot, viewer: Viewer, rows: Sequence[AnyRow], found: ResolvedNames | None = None
+def build_payments(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    rows: Sequence[AnyRow],
+    resolved: ResolvedNames | None = None,
 ) -> tuple[KnownPayment, ...]:
     """Convert rows into payments, one per leg, dropping duplicates and what the viewer may not see.
 
-    `found` is the same as in `lines_of`.
+    `resolved` is the same as in `build_lines`.
     """
-    found = found or names_of(look, rows, PAYMENT_PARTIES)
-    people, codes = named(look, viewer, found.people), found.codes
-    names = _references(look, viewer, rows, people)
-    refunds, waited = refunds_in(look, rows), hold_outcomes_in(look, rows)
+    resolved = resolved or resolve_names(snapshot, rows, PAYMENT_PARTIES)
+    parties_by_number, assets_by_number = (
+        attach_payee_names(snapshot, viewer, resolved.people),
+        resolved.codes,
+    )
+    references = _fetch_references(snapshot, viewer, rows, parties_by_number)
+    refunds, hold_outcomes = (
+        find_refund_originals(snapshot, rows),
+        fetch_hold_outcomes(snapshot, rows),
+    )
     payments: dict[tuple[int, int], KnownPayment] = {}
     for row in rows:
-        payer, payee = people[row.payer], people.get(row.payee)
-        shown = _shown(viewer, payer, payee)
-        if not _is_seen(row, shown):
+        payer, payee = parties_by_number[row.payer], parties_by_number.get(row.payee)
+        visible_details = _get_visible_details(viewer, payer, payee)
+        if not _is_row_visible(row, visible_details):
             continue
         payments[row.position, row.leg] = KnownPayment(
-            place=place_at(row.position),
+            place=decode_position(row.position),
             time_ms=row.time_ms,
             kind=row.kind,
             payer=payer,
             payee=payee,
-            asset=codes.get(row.asset),
+            asset=assets_by_number.get(row.asset),
             asked_minor=row.amount_minor,
-            status=status_of(row.kind, row.status, row.cause),
-            reason=_reason(row, shown),
+            status=resolve_entry_status(row.kind, row.status, row.cause),
+            reason=_visible_reason(row, visible_details),
             cause=row.cause,
             id=row.id,
-            reference=_reference(names, payer, row),
-            findings=_findings(row, shown),
-            request=request_in(row),
+            reference=_get_reference(references, payer, row),
+            findings=_visible_findings(row, visible_details),
+            request=get_request_hash(row),
             refunds=refunds.get((row.position, row.leg)),
-            waited=waited.get(row.position),
-            limit_findings=_limit_findings(row, shown),
+            waited=hold_outcomes.get(row.position),
+            limit_findings=_visible_limit_findings(row, visible_details),
             leg=row.leg,
             is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
         )
     visible = tuple(
-        each
-        for (position, leg), each in payments.items()
+        payment
+        for (position, leg), payment in payments.items()
         # A seizure's second row is only for a sender who may not see the first.
-        if not (each.kind == SEIZE and leg and (position, 0) in payments)
+        if not (payment.kind == SEIZE and leg and (position, 0) in payments)
     )
-    if not look.names_payees:
+    if not snapshot.includes_payee_names:
         return visible
-    return tuple(map(replace_placeholders, with_messages(look, viewer, visible)))
+    return tuple(map(replace_placeholders, attach_messages(snapshot, viewer, visible)))
 
 
-def _reference(
-    names: Mapping[payment_references.PaymentKey, str], payer: Party, row: AnyRow
+def _get_reference(
+    references: Mapping[payment_references.PaymentKey, str], payer: Party, row: AnyRow
 ) -> str | None:
     """Return a row's reference. A seizure has none, because its id is not the payer's."""
-    return None if row.kind == SEIZE else names.get((payer.account, row.id))
+    return None if row.kind == SEIZE else references.get((payer.account, row.id))
 
 
-def _references(
-    look: ReadSnapshot, viewer: Viewer, rows: Sequence[AnyRow], people: Mapping[int, Party]
+def _fetch_references(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    rows: Sequence[AnyRow],
+    parties_by_number: Mapping[int, Party],
 ) -> Mapping[payment_references.PaymentKey, str]:
     """Return the payment references for these rows that the viewer may read."""
-    if look.vault is None:
+    if snapshot.vault is None:
         return {}
-    wanted = {
-        (people[row.payer].account, row.id)
+    keys = {
+        (parties_by_number[row.payer].account, row.id)
         for row in rows
-        if PaymentDetail.REFERENCE in _shown(viewer, people[row.payer], people.get(row.payee))
+        if PaymentDetail.REFERENCE
+        in _get_visible_details(
+            viewer, parties_by_number[row.payer], parties_by_number.get(row.payee)
+        )
     }
-    return payment_references.of(look.connection, look.vault, wanted) if wanted else {}
+    return (
+        payment_references.load_references(snapshot.connection, snapshot.vault, keys)
+        if keys
+        else {}
+    )
 
 
-def _shown(viewer: Viewer, payer: Party, payee: Party | None) -> frozenset[PaymentDetail]:
+def _get_visible_details(
+    viewer: Viewer, payer: Party, payee: Party | None
+) -> frozenset[PaymentDetail]:
     if payee is None:
         return VISIBLE_DETAILS[viewer.side(payer.account, payer.participant, None, None)]
     side = viewer.side(payer.account, payer.participant, payee.account, payee.participant)
     return VISIBLE_DETAILS[side]
 
 
-def _is_seen(row: AnyRow, shown: frozenset[PaymentDetail]) -> bool:
+def _is_row_visible(row: AnyRow, visible_details: frozenset[PaymentDetail]) -> bool:
     if row.status == Status.HELD:
-        return PaymentDetail.WAITS in shown
+        return PaymentDetail.WAITS in visible_details
     return (
         PaymentDetail.SETTLED if row.status == Status.SETTLED else PaymentDetail.UNSETTLED
-    ) in shown
+    ) in visible_details
 
 
-def _reason(row: AnyRow, shown: frozenset[PaymentDetail]) -> RejectReason | None:
+def _visible_reason(row: AnyRow, visible_details: frozenset[PaymentDetail]) -> RejectReason | None:
     reason = BY_NUMBER.get(row.reason)
-    return None if reason in RULED and PaymentDetail.RULED not in shown else reason
+    return (
+        None
+        if reason in AML_REJECTION_REASONS and PaymentDetail.RULED not in visible_details
+        else reason
+    )
 
 
-def _findings(row: AnyRow, shown: frozenset[PaymentDetail]) -> tuple[Finding, ...]:
-    if row.findings is None or PaymentDetail.FINDINGS not in shown:
+def _visible_findings(
+    row: AnyRow, visible_details: frozenset[PaymentDetail]
+) -> tuple[Finding, ...]:
+    if row.findings is None or PaymentDetail.FINDINGS not in visible_details:
         return ()
-    return known_findings(row.findings)
+    return decode_known_findings(row.findings)
 
 
-def _limit_findings(row: AnyRow, shown: frozenset[PaymentDetail]) -> tuple[Finding2, ...]:
-    if row.findings is None or PaymentDetail.FINDINGS not in shown:
+def _visible_limit_findings(
+    row: AnyRow, visible_details: frozenset[PaymentDetail]
+) -> tuple[Finding2, ...]:
+    if row.findings is None or PaymentDetail.FINDINGS not in visible_details:
         return ()
-    return limit_findings(row.findings)
+    return decode_limit_findings(row.findings)

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import ColumnElement, Select, func, select
 
 from tallystick.services.books.queries.index_scan import PositionSpan
-from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.read_snapshot import ReadSnapshot
 
 INDIVIDUAL_ENTRIES_MAX: Final = 1_024
@@ -43,10 +43,12 @@ class BalancePoint(NamedTuple):
     time_ms: int
 
 
-def running_totals_at(look: ReadSnapshot, account: int, asset: int, position: int) -> RunningTotals:
+def fetch_running_totals(
+    snapshot: ReadSnapshot, account: int, asset: int, position: int
+) -> RunningTotals:
     """Return the account's running totals after its last entry at or before `position`."""
-    entries = look.tables.entries.c
-    last = look.connection.execute(
+    entries = snapshot.tables.entries.c
+    row = snapshot.connection.execute(
         select(
             entries.number,
             entries.balance_minor,
@@ -58,25 +60,25 @@ def running_totals_at(look: ReadSnapshot, account: int, asset: int, position: in
         .order_by(entries.position.desc(), entries.side.desc())
         .limit(1)
     ).one_or_none()
-    if last is None:
+    if row is None:
         return RunningTotals(0, 0, 0, None)
-    out_minor = last.out_minor + (last.out_turns << 63)
-    return RunningTotals(last.number, last.balance_minor, out_minor, last.position)
+    out_minor = row.out_minor + (row.out_turns << 63)
+    return RunningTotals(row.number, row.balance_minor, out_minor, row.position)
 
 
-def lowest_balance(
-    look: ReadSnapshot, account: int, asset: int, span: PositionSpan
+def find_lowest_balance(
+    snapshot: ReadSnapshot, account: int, asset: int, span: PositionSpan
 ) -> BalancePoint | None:
     """Return an account's lowest balance within a range of ledger positions, or None if it has no
     entries in that range.
 
     Ties go to the earliest entry.
     """
-    return min(_ends(look, account, asset, span), default=None)
+    return min(_iter_lowest_candidates(snapshot, account, asset, span), default=None)
 
 
-def sampled_balances(
-    look: ReadSnapshot, account: int, asset: int, span: PositionSpan
+def sample_balances(
+    snapshot: ReadSnapshot, account: int, asset: int, span: PositionSpan
 ) -> list[BalancePoint]:
     """Return a sample of an account's balances within a range of ledger positions, in ledger order.
     The sample always includes the lowest balance.
@@ -84,22 +86,29 @@ def sampled_balances(
     Returns every balance if there are at most `INDIVIDUAL_ENTRIES_MAX`, and otherwise the lowest of
     each chunk.
     """
-    few = (
-        _entries(look, account, asset, span)
-        .order_by(*_order(look))
+    query = (
+        _select_entry_balances(snapshot, account, asset, span)
+        .order_by(*_entry_order(snapshot))
         .limit(INDIVIDUAL_ENTRIES_MAX + 1)
     )
-    rows = look.connection.execute(few).all()
+    rows = snapshot.connection.execute(query).all()
     if len(rows) <= INDIVIDUAL_ENTRIES_MAX:
         return [BalancePoint(*row) for row in rows]
-    inner = look.connection.execute(_stretches(look, account, asset, span)).all()
-    found = {*_ends(look, account, asset, span), *(BalancePoint(*row) for row in inner)}
+    chunk_rows = snapshot.connection.execute(
+        _select_chunk_minimums(snapshot, account, asset, span)
+    ).all()
+    points = {
+        *_iter_lowest_candidates(snapshot, account, asset, span),
+        *(BalancePoint(*row) for row in chunk_rows),
+    }
     # The first chunk's lowest balance may precede the span.
-    return sorted((low for low in found if low.position >= span.low), key=lambda low: low.position)
+    return sorted(
+        (point for point in points if point.position >= span.low), key=lambda point: point.position
+    )
 
 
-def _ends(
-    look: ReadSnapshot, account: int, asset: int, span: PositionSpan
+def _iter_lowest_candidates(
+    snapshot: ReadSnapshot, account: int, asset: int, span: PositionSpan
 ) -> Iterator[BalancePoint]:
     """Yield up to three candidates for an account's lowest balance within a range of ledger
     positions.
@@ -107,37 +116,41 @@ def _ends(
     Minimum balances are precomputed for fixed-size chunks of entries. One candidate comes from the
     range's complete chunks, one from the entries before them and one from the entries after them.
     """
-    stretches = look.tables.stretches.c
-    ends = look.connection.execute(
+    stretches = snapshot.tables.stretches.c
+    bounds_row = snapshot.connection.execute(
         select(func.min(stretches.position), func.max(stretches.position)).where(
             stretches.account == account,
             stretches.asset == asset,
             stretches.position.between(span.low, span.high),
         )
     ).one()
-    first, last = ends
-    parts = [_entries(look, account, asset, span)]
+    first, last = bounds_row
+    queries = [_select_entry_balances(snapshot, account, asset, span)]
     if first is not None:
         # The first chunk that ends in the span may start before it, and the last chunk is
         # incomplete.
-        parts = [
-            _entries(look, account, asset, PositionSpan(span.low, first)),
-            _stretches(look, account, asset, PositionSpan(first + 1, last)),
-            _entries(look, account, asset, PositionSpan(last + 1, span.high)),
+        queries = [
+            _select_entry_balances(snapshot, account, asset, PositionSpan(span.low, first)),
+            _select_chunk_minimums(snapshot, account, asset, PositionSpan(first + 1, last)),
+            _select_entry_balances(snapshot, account, asset, PositionSpan(last + 1, span.high)),
         ]
-    for part in parts:
-        its = part.order_by(None).order_by(part.selected_columns[0], part.selected_columns[1])
-        row = look.connection.execute(its.limit(1)).one_or_none()
+    for query in queries:
+        ordered = query.order_by(None).order_by(
+            query.selected_columns[0], query.selected_columns[1]
+        )
+        row = snapshot.connection.execute(ordered.limit(1)).one_or_none()
         if row is not None:
             yield BalancePoint(*row)
 
 
-def _entries(look: ReadSnapshot, account: int, asset: int, span: PositionSpan) -> Select[Any]:
+def _select_entry_balances(
+    snapshot: ReadSnapshot, account: int, asset: int, span: PositionSpan
+) -> Select[Any]:
     """Build the query for an account's balance after each entry in a range of ledger positions,
     with the entry's position and time.
     """
-    entries = look.tables.entries.c
-    time_ms = _time_of(look, entries.position)
+    entries = snapshot.tables.entries.c
+    time_ms = _select_block_time(snapshot, entries.position)
     return select(entries.balance_minor, entries.position, time_ms).where(
         entries.account == account,
         entries.asset == asset,
@@ -145,19 +158,21 @@ def _entries(look: ReadSnapshot, account: int, asset: int, span: PositionSpan) -
     )
 
 
-def _order(look: ReadSnapshot) -> tuple[ColumnElement[int], ...]:
-    entries = look.tables.entries.c
+def _entry_order(snapshot: ReadSnapshot) -> tuple[ColumnElement[int], ...]:
+    entries = snapshot.tables.entries.c
     return entries.position, entries.side
 
 
-def _stretches(look: ReadSnapshot, account: int, asset: int, span: PositionSpan) -> Select[Any]:
+def _select_chunk_minimums(
+    snapshot: ReadSnapshot, account: int, asset: int, span: PositionSpan
+) -> Select[Any]:
     """Build the query for the precomputed lowest balance of each fixed-size chunk of an account's
     history.
 
     It selects the chunks that end within `span`, with the position and time of each lowest balance.
     """
-    stretches = look.tables.stretches.c
-    time_ms = _time_of(look, stretches.lowest_at)
+    stretches = snapshot.tables.stretches.c
+    time_ms = _select_block_time(snapshot, stretches.lowest_at)
     return (
         select(stretches.lowest_minor, stretches.lowest_at, time_ms)
         .where(
@@ -169,6 +184,8 @@ def _stretches(look: ReadSnapshot, account: int, asset: int, span: PositionSpan)
     )
 
 
-def _time_of(look: ReadSnapshot, position: ColumnElement[int]) -> ColumnElement[int]:
-    blocks = look.tables.blocks.c
-    return select(blocks.time_ms).where(blocks.height == height_in(position)).scalar_subquery()
+def _select_block_time(snapshot: ReadSnapshot, position: ColumnElement[int]) -> ColumnElement[int]:
+    blocks = snapshot.tables.blocks.c
+    return (
+        select(blocks.time_ms).where(blocks.height == height_expression(position)).scalar_subquery()
+    )

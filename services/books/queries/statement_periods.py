@@ -7,20 +7,20 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 from zoneinfo import ZoneInfo
 
-from tallystick.network.wire.date_periods import days_of
+from tallystick.network.wire.date_periods import parse_period
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries.account_history import history
 from tallystick.services.books.queries.business_dates import (
     BusinessPeriod,
-    assets_with_calendar,
-    business_period,
+    find_assets_with_calendar,
+    get_business_period,
 )
 from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.index_ranges import assets_held
-from tallystick.services.books.queries.name_lookup import account_number, assets
+from tallystick.services.books.queries.index_ranges import list_held_assets
+from tallystick.services.books.queries.name_lookup import assets_by_number, lookup_account_number
 from tallystick.services.books.queries.periods import period_of
-from tallystick.services.books.queries.statements import statement
-from tallystick.services.books.queries.turnover import Turnover, turnover
+from tallystick.services.books.queries.statements import fetch_statement_totals
+from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Line, Page, Totals
 from tallystick.services.books.visibility import Viewer
@@ -39,49 +39,53 @@ class StatementPeriod:
     by_asset: Mapping[str, BusinessPeriod] = field(default_factory=dict)
     """The period of each asset, by code. Empty if none of them follows a calendar."""
 
-    def heights_of(self, asset: str) -> tuple[int, int]:
+    def asset_heights(self, asset: str) -> tuple[int, int]:
         """Return the first and last height of one asset's part of the statement.
 
         Rejected payments in unknown assets follow the first asset, so that each is listed once.
         """
-        own = self.by_asset.get(asset) or next(iter(self.by_asset.values()), self)
-        return own.first_height, own.last_height
+        period = self.by_asset.get(asset) or next(iter(self.by_asset.values()), self)
+        return period.first_height, period.last_height
 
     def includes(self, line: Line) -> bool:
         """Return whether an entry belongs in the statement."""
-        first, last = self.heights_of(line.asset.code)
+        first, last = self.asset_heights(line.asset.code)
         return first <= line.place.height <= last
 
 
-def statement_period(
-    look: ReadSnapshot, account: bytes, text: str, zone: ZoneInfo, asset: str | None = None
+def resolve_statement_period(
+    snapshot: ReadSnapshot, account: bytes, text: str, zone: ZoneInfo, asset: str | None = None
 ) -> StatementPeriod:
     """Return the blocks of a year, month or day for one asset, or for all of the account's assets.
 
     The caller checks that the viewer may read the account.
     """
-    begin, end = days_of(text)
+    begin, end = parse_period(text)
     by_asset = {}
-    if dated := assets_with_calendar(look):
-        held = assets(look, assets_held(look, account_number(look, account))).values()
-        codes = [each.code for each in held] if asset is None else [asset]
-        if not dated.isdisjoint(codes):
-            by_asset = {code: business_period(look, code, begin, zone, end) for code in codes}
+    if calendar_assets := find_assets_with_calendar(snapshot):
+        held_assets = assets_by_number(
+            snapshot, list_held_assets(snapshot, lookup_account_number(snapshot, account))
+        ).values()
+        codes = [held_asset.code for held_asset in held_assets] if asset is None else [asset]
+        if not calendar_assets.isdisjoint(codes):
+            by_asset = {
+                code: get_business_period(snapshot, code, begin, zone, end) for code in codes
+            }
     periods = by_asset.values()
-    if not any(each.follows_calendar for each in periods):
-        days = period_of(look, text, zone)
-        has_ended = days.end_ms <= look.as_of.time_ms
+    if not any(period.follows_calendar for period in periods):
+        days = period_of(snapshot, text, zone)
+        has_ended = days.end_ms <= snapshot.as_of.time_ms
         return StatementPeriod(days.first_height, days.last_height, has_ended)
     return StatementPeriod(
-        min(each.first_height for each in periods),
-        max(each.last_height for each in periods),
-        all(each.has_ended for each in periods),
+        min(period.first_height for period in periods),
+        max(period.last_height for period in periods),
+        all(period.has_ended for period in periods),
         by_asset,
     )
 
 
-def period_totals(
-    look: ReadSnapshot,
+def fetch_period_totals(
+    snapshot: ReadSnapshot,
     viewer: Viewer,
     account: bytes,
     period: StatementPeriod,
@@ -89,45 +93,51 @@ def period_totals(
 ) -> tuple[Totals, ...]:
     """Return the account's totals over each asset's own period, sorted by asset code."""
     if not period.by_asset:
-        return statement(look, viewer, account, period.first_height, period.last_height, asset)
+        return fetch_statement_totals(
+            snapshot, viewer, account, period.first_height, period.last_height, asset
+        )
     return tuple(
         totals
         for code in sorted(period.by_asset)
-        for totals in statement(look, viewer, account, *period.heights_of(code), code)
+        for totals in fetch_statement_totals(
+            snapshot, viewer, account, *period.asset_heights(code), code
+        )
     )
 
 
-def period_turnovers(
+def fetch_period_turnovers(
     snapshot: ReadSnapshot, account: bytes, period: StatementPeriod, totals: Iterable[Totals]
 ) -> dict[str, Turnover]:
     """Return the payments that settled in each asset's own period, by asset code."""
-    number = account_number(snapshot, account)
+    number = lookup_account_number(snapshot, account)
     return {
-        row.asset.code: turnover(snapshot, number, row, *period.heights_of(row.asset.code))
+        row.asset.code: compute_turnover(
+            snapshot, number, row, *period.asset_heights(row.asset.code)
+        )
         for row in totals
     }
 
 
-def period_lines(
-    look: ReadSnapshot,
+def fetch_period_lines(
+    snapshot: ReadSnapshot,
     viewer: Viewer,
     account: bytes,
     period: StatementPeriod,
-    wanted: PaymentQuery,
+    query: PaymentQuery,
 ) -> Page[Line]:
-    """Return the next entries of a statement, oldest first. The page can exceed `wanted.limit`."""
+    """Return the next entries of a statement, oldest first. The page can exceed `query.limit`."""
     start = Place(period.first_height, -1)
-    following: PaymentQuery | None = replace(
-        wanted,
-        after=start if wanted.after is None else max(start, wanted.after),
+    next_query: PaymentQuery | None = replace(
+        query,
+        after=start if query.after is None else max(start, query.after),
         before=Place(period.last_height + 1, 0),
         newest_first=False,
     )
     lines: list[Line] = []
     for _ in range(PAGES_MAX if period.by_asset else 1):
-        if following is None or len(lines) >= wanted.limit:
+        if next_query is None or len(lines) >= query.limit:
             break
-        page = history(look, viewer, account, following)
+        page = history(snapshot, viewer, account, next_query)
         lines += filter(period.includes, page.lines)
-        following = following.next(page)
-    return Page(tuple(lines), look.as_of, None if following is None else following.after)
+        next_query = next_query.next(page)
+    return Page(tuple(lines), snapshot.as_of, None if next_query is None else next_query.after)

@@ -9,7 +9,7 @@ from typing import Final, Generic, TypeVar
 
 import msgspec
 
-from tallystick.services.books.queries.index_ranges import assets_held
+from tallystick.services.books.queries.index_ranges import list_held_assets
 from tallystick.services.books.queries.page_cache import has_no_activity_since
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Balance, Totals
@@ -32,10 +32,10 @@ BALANCES: Final = msgspec.msgpack.Decoder(CachedSums[Balance])
 TOTALS: Final = msgspec.msgpack.Decoder(CachedSums[Totals])
 
 
-def cached_sums(
-    look: ReadSnapshot,
+def get_or_compute_sums(
+    snapshot: ReadSnapshot,
     account: tuple[bytes, int],
-    about: Sequence[object],
+    key_parts: Sequence[object],
     until: int,
     decoder: msgspec.msgpack.Decoder[CachedSums[S]],
     compute: Callable[[], tuple[S, ...]],
@@ -43,30 +43,38 @@ def cached_sums(
     """Return the result of `compute()`, from the cache if it is still valid.
 
     `account` is the account's id and internal number, `until` is the last height included, and
-    `about` is the rest of the cache key.
+    `key_parts` is the rest of the cache key.
     """
-    memory = look.memory
-    if memory is None:
+    cache = snapshot.memory
+    if cache is None:
         return compute()
-    name, number = account
-    newest = look.as_of.height
-    end = None if until >= newest else until
+    account_id, number = account
+    latest_height = snapshot.as_of.height
+    end = None if until >= latest_height else until
     # An asset first used after a completed period adds a line of zeros to that period's result.
-    lines = 0 if end is None else len(assets_held(look, number))
-    question = msgspec.msgpack.encode((*about, look.tables.generation, name, end, lines))
+    asset_count = 0 if end is None else len(list_held_assets(snapshot, number))
+    cache_key = msgspec.msgpack.encode(
+        (*key_parts, snapshot.tables.generation, account_id, end, asset_count)
+    )
 
-    def fits(answer: bytes) -> tuple[S, ...] | None:
+    def decode_if_valid(data: bytes) -> tuple[S, ...] | None:
         try:
-            kept = decoder.decode(answer)
+            cached = decoder.decode(data)
         except msgspec.MsgspecError:
             return None
-        if kept.height > newest:
+        if cached.height > latest_height:
             return None
-        over = end is not None or kept.height == newest
-        return kept.sums if over or has_no_activity_since(look, (number,), kept.height) else None
+        is_complete = end is not None or cached.height == latest_height
+        return (
+            cached.sums
+            if is_complete or has_no_activity_since(snapshot, (number,), cached.height)
+            else None
+        )
 
-    sums = memory.recall(question, fits)
+    sums = cache.lookup(cache_key, decode_if_valid)
     if sums is None:
         sums = compute()
-        memory.keep(question, msgspec.msgpack.encode(CachedSums(newest, name, end, sums)))
+        cache.store(
+            cache_key, msgspec.msgpack.encode(CachedSums(latest_height, account_id, end, sums))
+        )
     return sums

@@ -11,8 +11,8 @@ from sqlalchemy import or_, select
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.cursor import first_position_in, last_position_in
-from tallystick.services.books.queries.name_lookup import asset_number
-from tallystick.services.books.queries.reserved_funds import reserves
+from tallystick.services.books.queries.name_lookup import lookup_asset_number
+from tallystick.services.books.queries.reserved_funds import reserving_condition
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Totals
 
@@ -37,32 +37,36 @@ class Turnover:
         return self.reserved_after_minor - self.reserved_before_minor
 
 
-def turnover(
-    look: ReadSnapshot, account: int, totals: Totals, first_height: int, last_height: int
+def compute_turnover(
+    snapshot: ReadSnapshot, account: int, totals: Totals, first_height: int, last_height: int
 ) -> Turnover:
     """Return the turnover of an account, given its totals for the same blocks."""
-    waits, payments = look.tables.waits.c, look.tables.payments.c
+    waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c
     low, high = first_position_in(first_height), last_position_in(last_height)
-    its_end = payments.position == waits.ended, payments.leg == waits.leg
-    settled = select(payments.amount_minor).where(*its_end, payments.status == int(Status.SETTLED))
-    holds = look.connection.execute(
-        select(waits.amount_minor, waits.position, waits.ended, settled.scalar_subquery()).where(
-            reserves(look),
+    is_hold_end = payments.position == waits.ended, payments.leg == waits.leg
+    settled_amount = select(payments.amount_minor).where(
+        *is_hold_end, payments.status == int(Status.SETTLED)
+    )
+    holds = snapshot.connection.execute(
+        select(
+            waits.amount_minor, waits.position, waits.ended, settled_amount.scalar_subquery()
+        ).where(
+            reserving_condition(snapshot),
             waits.payer == account,
             waits.position <= high,
-            waits.asset == asset_number(look, totals.asset.code),
+            waits.asset == lookup_asset_number(snapshot, totals.asset.code),
             or_(waits.ended.is_(None), waits.ended >= low),
         )
     )
-    received, paid, before, after = totals.in_minor, totals.out_minor, 0, 0
-    for minor, began, ended, paid_minor in holds:
-        if began < low:
-            before += minor
+    received, paid, reserved_before, reserved_after = totals.in_minor, totals.out_minor, 0, 0
+    for held_minor, start_position, end_position, paid_minor in holds:
+        if start_position < low:
+            reserved_before += held_minor
         else:
-            paid -= minor
-        if ended is None or ended > high:
-            after += minor
+            paid -= held_minor
+        if end_position is None or end_position > high:
+            reserved_after += held_minor
         else:
             paid += paid_minor or 0
-            received -= minor - (paid_minor or 0)
-    return Turnover(received, paid, before, after)
+            received -= held_minor - (paid_minor or 0)
+    return Turnover(received, paid, reserved_before, reserved_after)

@@ -8,10 +8,10 @@ from sqlalchemy import ColumnElement, Table, and_, false, or_, select, true
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.cursor import Place, decode_position
 from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.periods import height_in
+from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import ControlDetail, Viewer
 
@@ -33,39 +33,43 @@ class ControlQuery:
             raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
 
 
-def in_force(look: ReadSnapshot, table: Table) -> ColumnElement[bool]:
+def in_force_condition(snapshot: ReadSnapshot, table: Table) -> ColumnElement[bool]:
     """Return a SQL condition for the versions that are current at the snapshot's height."""
-    end = last_position(look)
+    end = last_position(snapshot)
     return and_(table.c.position <= end, or_(table.c.ended.is_(None), table.c.ended > end))
 
 
-def of_visible_banks(viewer: Viewer, detail: ControlDetail, table: Table) -> ColumnElement[bool]:
+def visible_banks_condition(
+    viewer: Viewer, detail: ControlDetail, table: Table
+) -> ColumnElement[bool]:
     """Return a SQL condition for the rows of the banks whose `detail` the viewer may see."""
-    if not viewer.may_see_controls(detail, viewer.bank):
+    if not viewer.can_see_controls(detail, viewer.bank):
         return false()
     return true() if viewer.everything else table.c.bank == viewer.bank
 
 
-def versions_page(
-    look: ReadSnapshot,
+def fetch_versions_page(
+    snapshot: ReadSnapshot,
     table: Table,
     conditions: Sequence[ColumnElement[bool]],
-    wanted: ControlQuery,
+    query: ControlQuery,
 ) -> tuple[Sequence[Any], Place | None]:
     """Return one page of rows with their `time_ms`, and the cursor of the next page.
 
     A page never ends between the rows of one transaction.
     """
-    blocks, position, end = look.tables.blocks, table.c.position, last_position(look)
-    end = end if wanted.before is None else min(end, wanted.before.position - 1)
-    matching = *conditions, position <= end
-    newest = select(position).where(*matching).order_by(position.desc())
-    last = look.connection.scalar(newest.offset(wanted.limit - 1).limit(1)) or 0
-    rows = look.connection.execute(
+    blocks, position, end = snapshot.tables.blocks, table.c.position, last_position(snapshot)
+    end = end if query.before is None else min(end, query.before.position - 1)
+    filters = *conditions, position <= end
+    newest_first = select(position).where(*filters).order_by(position.desc())
+    page_end = snapshot.connection.scalar(newest_first.offset(query.limit - 1).limit(1)) or 0
+    rows = snapshot.connection.execute(
         select(table, blocks.c.time_ms)
-        .join_from(table, blocks, blocks.c.height == height_in(position))
-        .where(*matching, position >= last)
+        .join_from(table, blocks, blocks.c.height == height_expression(position))
+        .where(*filters, position >= page_end)
         .order_by(position.desc(), *table.primary_key)
     ).all()
-    has_more = last and look.connection.scalar(newest.where(position < last).limit(1))
-    return rows, place_at(last) if has_more else None
+    has_more = page_end and snapshot.connection.scalar(
+        newest_first.where(position < page_end).limit(1)
+    )
+    return rows, decode_position(page_end) if has_more else None

@@ -11,7 +11,7 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.certified_block import VerifiedRange
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tallystick.services.books.sync.node_client import NodeConnections, open_network
+from tallystick.services.books.sync.node_client import NodeConnections, load_network_file
 from tallystick.services.books.sync.node_selection import NodeSelector
 
 FETCH_S: Final = 120.0
@@ -26,7 +26,7 @@ class NodeHistory:
     def __init__(self, genesis: Genesis, nodes: NodeSelector) -> None:
         self._genesis, self._nodes = genesis, nodes
 
-    async def ranges(
+    async def iter_ranges(
         self, height: int, link: bytes, steps: Sequence[EpochStep] = ()
     ) -> AsyncIterator[VerifiedRange]:
         """Yield the ranges that follow a verified block, without end.
@@ -40,28 +40,28 @@ class NodeHistory:
         while True:
             try:
                 async with asyncio.timeout(FETCH_S):
-                    found = await self._next(verifier)
+                    block_range = await self._fetch_next_range(verifier)
             except TimeoutError:
                 raise OperationalError(
                     f"no node delivered block {verifier.height + 1} within {FETCH_S:.0f} s; check "
                     "that the nodes are reachable and that `token` is valid"
                 ) from None
-            yield found
+            yield block_range
 
-    async def _next(self, verifier: BlockRangeVerifier) -> VerifiedRange:
+    async def _fetch_next_range(self, verifier: BlockRangeVerifier) -> VerifiedRange:
         while True:
-            given = await self._nodes.ask(verifier.height + 1, WAIT_MS)
+            response = await self._nodes.ask(verifier.height + 1, WAIT_MS)
             try:
-                if given.run is not None:
-                    return await asyncio.to_thread(verifier.take, given.run)
-            except Refused as invalid:
-                self._nodes.report_invalid(given.by, invalid.detail)
+                if response.run is not None:
+                    return await asyncio.to_thread(verifier.verify_next_range, response.run)
+            except Refused as error:
+                self._nodes.report_invalid(response.by, error.detail)
 
 
 @asynccontextmanager
 async def open_history(config: BooksConfig) -> AsyncIterator[NodeHistory]:
     """Connect to the nodes that the configuration follows."""
-    network = open_network(config)
+    network = load_network_file(config)
     connections = NodeConnections(config, network)
     try:
         yield NodeHistory(network.genesis, NodeSelector(connections.nodes))

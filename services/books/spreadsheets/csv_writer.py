@@ -18,9 +18,9 @@ from tallystick.wallet.tabular.spreadsheet_writer import escape_formulas
 BYTE_ORDER_MARK: Final = "\ufeff"
 """Without it, Excel reads Zürich as ZÃ¼rich."""
 
-_WITH_COMMA: Final = frozenset(["az", "be", "bg", "ca", "cs", "da", "de", "el", "es", "et", "eu", "fi", "fr", "gl", "hr", "hu", "hy", "id", "is", "it", "ka", "kk", "lt", "lv", "mk", "nb", "nl", "nn", "no", "pl", "pt", "ro", "ru", "sk", "sl", "sq", "sr", "sv", "tr", "uk", "vi"])  # fmt: skip
+_DECIMAL_COMMA_LANGUAGES: Final = frozenset(["az", "be", "bg", "ca", "cs", "da", "de", "el", "es", "et", "eu", "fi", "fr", "gl", "hr", "hu", "hy", "id", "is", "it", "ka", "kk", "lt", "lv", "mk", "nb", "nl", "nn", "no", "pl", "pt", "ro", "ru", "sk", "sl", "sq", "sr", "sv", "tr", "uk", "vi"])  # fmt: skip
 """Languages whose countries mostly use a decimal comma, as in 1.250,75."""
-_WITH_POINT: Final = frozenset(["CH", "LI", "DO", "GT", "HN", "MX", "NI", "PA", "PE", "PR", "SV", "US"])  # fmt: skip
+_DECIMAL_POINT_COUNTRIES: Final = frozenset(["CH", "LI", "DO", "GT", "HN", "MX", "NI", "PA", "PE", "PR", "SV", "US"])  # fmt: skip
 """Countries that use one of those languages but write a decimal point."""
 
 
@@ -30,7 +30,7 @@ class CsvStyle:
 
     separator: str = ","
     decimal: str = "."
-    for_people: bool = False
+    is_localized: bool = False
     """Whether to add a byte order mark and use a spreadsheet-friendly time format in the network's
     zone.
     """
@@ -40,31 +40,34 @@ PLAIN: Final = CsvStyle()
 """The machine-readable style."""
 
 
-def style_for(languages: str, decimal: str = "") -> CsvStyle:
+def choose_csv_style(languages: str, decimal: str = "") -> CsvStyle:
     """Return the CSV style that suits a user's spreadsheet application.
 
     `decimal` ("comma" or "point") sets the decimal mark. If it is empty, the first of the browser's
     `languages` decides.
     """
-    first = languages.split(",", maxsplit=1)[0].partition(";")[0].strip()
-    language, _, country = first.replace("_", "-").partition("-")
-    comma = language.lower() in _WITH_COMMA and country.upper() not in _WITH_POINT
+    locale = languages.split(",", maxsplit=1)[0].partition(";")[0].strip()
+    language, _, country = locale.replace("_", "-").partition("-")
+    uses_comma = (
+        language.lower() in _DECIMAL_COMMA_LANGUAGES
+        and country.upper() not in _DECIMAL_POINT_COUNTRIES
+    )
     if decimal:
-        comma = decimal == "comma"
+        uses_comma = decimal == "comma"
     # Excel expects semicolons wherever the decimal mark is a comma, and also in Switzerland.
-    separator = ";" if comma or country.upper() in {"CH", "LI"} else ","
-    return CsvStyle(separator, "," if comma else ".", for_people=True)
+    separator = ";" if uses_comma or country.upper() in {"CH", "LI"} else ","
+    return CsvStyle(separator, "," if uses_comma else ".", is_localized=True)
 
 
-def csv_text(rows: Sequence[Row], zone: ZoneInfo, style: CsvStyle = PLAIN) -> str:
+def format_csv(rows: Sequence[Row], zone: ZoneInfo, style: CsvStyle = PLAIN) -> str:
     """Format rows as CSV text."""
-    text = io.StringIO()
-    writer = csv.writer(text, delimiter=style.separator, lineterminator="\r\n")
-    writer.writerows([_written(cell, zone, style) for cell in row] for row in rows)
-    return text.getvalue()
+    buffer = io.StringIO()
+    writer = csv.writer(buffer, delimiter=style.separator, lineterminator="\r\n")
+    writer.writerows([_format_cell(cell, zone, style) for cell in row] for row in rows)
+    return buffer.getvalue()
 
 
-def _written(cell: Cell, zone: ZoneInfo, style: CsvStyle) -> str:
+def _format_cell(cell: Cell, zone: ZoneInfo, style: CsvStyle) -> str:
     match cell:
         case None:
             return ""
@@ -75,7 +78,7 @@ def _written(cell: Cell, zone: ZoneInfo, style: CsvStyle) -> str:
         case Amount(minor, exponent):
             return format_amount(minor, exponent).replace(".", style.decimal)
         case TimestampCell(ms):
-            moment = datetime.fromtimestamp(ms / 1000, zone)
-            if style.for_people:
-                return moment.strftime("%Y-%m-%d %H:%M:%S")
-            return moment.isoformat("T", "milliseconds")
+            timestamp = datetime.fromtimestamp(ms / 1000, zone)
+            if style.is_localized:
+                return timestamp.strftime("%Y-%m-%d %H:%M:%S")
+            return timestamp.isoformat("T", "milliseconds")

@@ -39,22 +39,22 @@ class Workbook:
         }
         self._file = File(str(file), options)
         self._name, self._columns, self._zone = name, columns, zone
-        self._head = self._file.add_format({"bold": True, "bottom": 1})
-        self._moment = self._file.add_format({"num_format": "yyyy-mm-dd hh:mm:ss"})
-        self._long = self._file.add_format({"align": "right"})
-        self._amounts: dict[int, Format] = {}
-        self._sheets = 0
+        self._header_format = self._file.add_format({"bold": True, "bottom": 1})
+        self._datetime_format = self._file.add_format({"num_format": "yyyy-mm-dd hh:mm:ss"})
+        self._long_amount_format = self._file.add_format({"align": "right"})
+        self._amount_formats: dict[int, Format] = {}
+        self._sheet_count = 0
         self._begin_sheet()
 
-    def add(self, rows: Sequence[Row]) -> None:
+    def add_rows(self, rows: Sequence[Row]) -> None:
         """Append rows to the workbook."""
         for row in rows:
-            if self._at == ROWS_MAX:
+            if self._row_index == ROWS_MAX:
                 self._end_sheet()
                 self._begin_sheet()
             for column, cell in enumerate(row):
-                self._write(column, cell)
-            self._at += 1
+                self._write_cell(column, cell)
+            self._row_index += 1
 
     def close(self) -> None:
         """Finish and close the file."""
@@ -62,41 +62,47 @@ class Workbook:
         self._file.close()
 
     def _begin_sheet(self) -> None:
-        self._sheets += 1
-        name = self._name if self._sheets == 1 else f"{self._name} {self._sheets}"
+        self._sheet_count += 1
+        name = self._name if self._sheet_count == 1 else f"{self._name} {self._sheet_count}"
         self._sheet: Worksheet = self._file.add_worksheet(name)
-        for at, column in enumerate(self._columns):
-            self._sheet.set_column(at, at, column.width)
-            self._sheet.write_string(0, at, column.title, self._head)
+        for index, column in enumerate(self._columns):
+            self._sheet.set_column(index, index, column.width)
+            self._sheet.write_string(0, index, column.title, self._header_format)
         self._sheet.freeze_panes(1, 0)
-        self._at = 1
+        self._row_index = 1
 
     def _end_sheet(self) -> None:
-        self._sheet.autofilter(0, 0, self._at - 1, len(self._columns) - 1)
+        self._sheet.autofilter(0, 0, self._row_index - 1, len(self._columns) - 1)
 
-    def _write(self, column: int, cell: Cell) -> None:
+    def _write_cell(self, column: int, cell: Cell) -> None:
         match cell:
             case None | "":
                 pass
             case str():
-                self._sheet.write_string(self._at, column, cell)
+                self._sheet.write_string(self._row_index, column, cell)
             case int():
-                self._sheet.write_number(self._at, column, cell)
+                self._sheet.write_number(self._row_index, column, cell)
             case Amount(minor, exponent) if len(str(abs(minor))) > DIGITS_MAX:
                 text = format_amount(minor, exponent)
-                self._sheet.write_string(self._at, column, text, self._long)
+                self._sheet.write_string(self._row_index, column, text, self._long_amount_format)
             case Amount(minor, exponent):
                 number = minor / 10**exponent
-                self._sheet.write_number(self._at, column, number, self._decimals(exponent))
+                self._sheet.write_number(
+                    self._row_index, column, number, self._get_amount_format(exponent)
+                )
             case TimestampCell(ms):
-                moment = datetime.fromtimestamp(ms // 1000, self._zone).replace(tzinfo=None)
-                self._sheet.write_datetime(self._at, column, moment, self._moment)
+                timestamp = datetime.fromtimestamp(ms // 1000, self._zone).replace(tzinfo=None)
+                self._sheet.write_datetime(
+                    self._row_index, column, timestamp, self._datetime_format
+                )
 
-    def _decimals(self, exponent: int) -> "Format":
+    def _get_amount_format(self, exponent: int) -> "Format":
         """Return the cell format for amounts with `exponent` decimal places. Spreadsheets localize
         the separators.
         """
-        if exponent not in self._amounts:
-            places = f".{'0' * exponent}" if exponent else ""
-            self._amounts[exponent] = self._file.add_format({"num_format": f"#,##0{places}"})
-        return self._amounts[exponent]
+        if exponent not in self._amount_formats:
+            decimals = f".{'0' * exponent}" if exponent else ""
+            self._amount_formats[exponent] = self._file.add_format(
+                {"num_format": f"#,##0{decimals}"}
+            )
+        return self._amount_formats[exponent]

@@ -50,21 +50,25 @@ class Access:
 def lock_head(connection: Connection, institution: int) -> Row[Any]:
     """Lock an institution's row of `HEADS` until the transaction ends, and return it."""
     dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
-    first = {"cases": 0, "entries": 0, "hash": FIRST_HASH, "model_position": -1}
+    initial_values = {"cases": 0, "entries": 0, "hash": FIRST_HASH, "model_position": -1}
     connection.execute(
-        dialect.insert(HEADS).values(institution=institution, **first).on_conflict_do_nothing()
+        dialect.insert(HEADS)
+        .values(institution=institution, **initial_values)
+        .on_conflict_do_nothing()
     )
-    own = select(HEADS).where(HEADS.c.institution == institution)
-    return connection.execute(own.with_for_update()).one()
+    query = select(HEADS).where(HEADS.c.institution == institution)
+    return connection.execute(query.with_for_update()).one()
 
 
 def append_access(connection: Connection, access: Access) -> int:
     """Append an entry to its institution's log, and return the entry's number."""
-    subject = "".join(each for each in access.subject[:SUBJECT_MAX] if each.isprintable())
+    subject = "".join(
+        character for character in access.subject[:SUBJECT_MAX] if character.isprintable()
+    )
     entry = replace(access, action=str(access.action), subject=subject)
     head = lock_head(connection, entry.institution)
     number: int = head.entries + 1
-    chained = entry_hash(head.hash, number, entry)
+    new_hash = entry_hash(head.hash, number, entry)
     connection.execute(
         insert(ACCESS_LOG),
         {
@@ -75,11 +79,11 @@ def append_access(connection: Connection, access: Access) -> int:
             "action": entry.action,
             "subject": entry.subject,
             "digest": entry.digest,
-            "hash": chained,
+            "hash": new_hash,
         },
     )
-    own = update(HEADS).where(HEADS.c.institution == entry.institution)
-    connection.execute(own.values(entries=number, hash=chained))
+    statement = update(HEADS).where(HEADS.c.institution == entry.institution)
+    connection.execute(statement.values(entries=number, hash=new_hash))
     return number
 
 

@@ -15,7 +15,7 @@ import msgspec
 from sqlalchemy import Connection, Row, select
 from sqlalchemy.dialects import postgresql, sqlite
 
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.services.books.store.alert_tables import ALERTS, TITLE_MAX
 from tallystick.services.personal_data.identifiers import name_mark
 from tallystick.services.personal_data.person_keys import batched
@@ -89,28 +89,36 @@ def raise_alerts(
     dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
     # A concurrent writer may insert the same key between the check and the insert.
     insert = dialect.insert(ALERTS).on_conflict_do_nothing(index_elements=["key"])
-    stored = 0
-    for some in batched(alerts):
-        new = {_stored_key(alert): alert for alert in reversed(some)}
-        known = set(connection.scalars(select(ALERTS.c.key).where(ALERTS.c.key.in_(list(new)))))
-        keys = [key for key in dict.fromkeys(map(_stored_key, some)) if key not in known]
+    stored_count = 0
+    for batch in batched(alerts):
+        alerts_by_key = {_derive_storage_key(alert): alert for alert in reversed(batch)}
+        existing_keys = set(
+            connection.scalars(select(ALERTS.c.key).where(ALERTS.c.key.in_(list(alerts_by_key))))
+        )
+        keys = [
+            key
+            for key in dict.fromkeys(map(_derive_storage_key, batch))
+            if key not in existing_keys
+        ]
         if keys:
-            rows = [_row(key, new[key], vault) for key in keys]
-            stored += len(connection.execute(insert.returning(ALERTS.c.number), rows).all())
-    return stored
+            rows = [_build_alert_row(key, alerts_by_key[key], vault) for key in keys]
+            stored_count += len(connection.execute(insert.returning(ALERTS.c.number), rows).all())
+    return stored_count
 
 
-def details_of(vault: Vault | None, rows: Sequence[Row[Any]]) -> list[AlertDetails | None]:
+def decrypt_alert_details(
+    vault: Vault | None, rows: Sequence[Row[Any]]
+) -> list[AlertDetails | None]:
     """Return the details of each alert row, or None where they cannot be decrypted any more."""
     encrypted = [row for row in rows if row.person is not None]
-    opened: dict[bytes, bytes | None] = {}
+    decrypted: dict[bytes, bytes | None] = {}
     if encrypted and vault is not None:
-        contents = vault.open_many(
+        contents = vault.decrypt_many(
             ([PersonId(row.person)], row.details, alert_purpose(row.key)) for row in encrypted
         )
-        opened = {row.key: data for row, data in zip(encrypted, contents, strict=True)}
-    plain = (row.details if row.person is None else opened.get(row.key) for row in rows)
-    return [None if data is None else _DETAILS.decode(data) for data in plain]
+        decrypted = {row.key: data for row, data in zip(encrypted, contents, strict=True)}
+    payloads = (row.details if row.person is None else decrypted.get(row.key) for row in rows)
+    return [None if data is None else _DETAILS.decode(data) for data in payloads]
 
 
 def alert_purpose(key: bytes) -> str:
@@ -123,16 +131,16 @@ def alert_id(key: bytes) -> str:
     return key[:8].hex()
 
 
-def _stored_key(alert: NewAlert) -> bytes:
+def _derive_storage_key(alert: NewAlert) -> bytes:
     return sha256(msgspec.json.encode((alert.bank, alert.source, alert.key))).digest()
 
 
-def _row(key: bytes, alert: NewAlert, vault: Vault | None) -> dict[str, object]:
+def _build_alert_row(key: bytes, alert: NewAlert, vault: Vault | None) -> dict[str, object]:
     details, person = msgspec.json.encode(alert.details), None
     if (name := alert.details.screened_name) or alert.subject_marks:
-        keys = present(vault, "an alert with a screened name requires the vault")
-        person = keys.person(*(alert.subject_marks or (name_mark(name),)))
-        details = keys.seal([person], details, alert_purpose(key))
+        required_vault = require_present(vault, "an alert with a screened name requires the vault")
+        person = required_vault.person(*(alert.subject_marks or (name_mark(name),)))
+        details = required_vault.seal([person], details, alert_purpose(key))
     return {
         "key": key,
         "bank": alert.bank,

@@ -81,9 +81,9 @@ def create_case(
     vault: Vault,
     bank: int,
     subject: tuple[bytes | None, PersonId],
-    opened: NewEvent,
+    opened_event: NewEvent,
 ) -> CaseKey:
-    """Create a case about an (account, person). The value of `opened` is its deadline."""
+    """Create a case about an (account, person). The value of `opened_event` is its deadline."""
     key = CaseKey(bank, lock_head(connection, bank).cases + 1)
     connection.execute(update(HEADS).where(HEADS.c.institution == bank).values(cases=key.number))
     connection.execute(
@@ -92,12 +92,12 @@ def create_case(
             number=key.number,
             account=subject[0],
             person=subject[1],
-            opened_ms=opened.time_ms,
+            opened_ms=opened_event.time_ms,
             version=0,
-            deadline_ms=int(opened.value),
+            deadline_ms=int(opened_event.value),
         )
     )
-    append_event(connection, vault, key, opened)
+    append_event(connection, vault, key, opened_event)
     return key
 
 
@@ -105,7 +105,7 @@ def append_event(connection: Connection, vault: Vault, key: CaseKey, event: NewE
     """Append an event to a case's history, update the case's summary and log the event."""
     case = connection.execute(select(CASES).where(key.matches())).one()
     number = case.version + 1
-    salted = (token_hex(_SALT_BYTES) + event.text).encode() if event.text else b""
+    salted_text = (token_hex(_SALT_BYTES) + event.text).encode() if event.text else b""
     purpose = event_purpose(key, number)
     row = {
         "bank": key.bank,
@@ -116,24 +116,26 @@ def append_event(connection: Connection, vault: Vault, key: CaseKey, event: NewE
         "author": event.author,
         "value": event.value,
         "alert": event.alert,
-        "sealed": vault.seal([case.person], salted, purpose) if salted else None,
+        "sealed": vault.seal([case.person], salted_text, purpose) if salted_text else None,
     }
     connection.execute(insert(CASE_EVENTS), row)
-    connection.execute(update(CASES).where(key.matches()).values(version=number, **_summary(event)))
+    connection.execute(
+        update(CASES).where(key.matches()).values(version=number, **_case_updates_for(event))
+    )
     action = AccessAction.DECISION if event.kind in DECISIONS else AccessAction.CHANGE
     subject = f"case {key.number} event {number}: {event.kind}"
-    digest = _digest((*astuple(key), number, *astuple(event)[:-1]), salted)
+    digest = _hash_event((*astuple(key), number, *astuple(event)[:-1]), salted_text)
     author = event.author or SERVICE_AUTHOR
     append_access(connection, Access(key.bank, event.time_ms, author, action, subject, digest))
 
 
-def salted_texts(vault: Vault, rows: Sequence[Row[Any]]) -> list[bytes | None]:
+def decrypt_event_texts(vault: Vault, rows: Sequence[Row[Any]]) -> list[bytes | None]:
     """Decrypt the text of event rows, which must include their case's `person`.
 
     An event without text gives empty bytes, and one whose key is missing gives None.
     """
-    opened = iter(
-        vault.open_many(
+    plaintexts = iter(
+        vault.decrypt_many(
             (
                 [row.person],
                 row.sealed,
@@ -143,18 +145,20 @@ def salted_texts(vault: Vault, rows: Sequence[Row[Any]]) -> list[bytes | None]:
             if row.sealed is not None
         )
     )
-    return [b"" if row.sealed is None else next(opened) for row in rows]
+    return [b"" if row.sealed is None else next(plaintexts) for row in rows]
 
 
-def text_in(salted: bytes | None) -> str:
+def strip_salt(salted_text: bytes | None) -> str:
     """Return the note or reason in a decrypted text."""
-    return "(erased)" if salted is None else salted[2 * _SALT_BYTES :].decode()
+    return "(erased)" if salted_text is None else salted_text[2 * _SALT_BYTES :].decode()
 
 
-def event_digest(row: Row[Any], salted: bytes) -> bytes:
+def event_digest(row: Row[Any], salted_text: bytes) -> bytes:
     """Return the digest of a stored event, which must equal the one in the access log."""
-    where = row.bank, row.case_number, row.number
-    return _digest((*where, row.kind, row.time_ms, row.author, row.value, row.alert), salted)
+    event_key = row.bank, row.case_number, row.number
+    return _hash_event(
+        (*event_key, row.kind, row.time_ms, row.author, row.value, row.alert), salted_text
+    )
 
 
 def event_purpose(key: CaseKey, number: int) -> str:
@@ -162,11 +166,11 @@ def event_purpose(key: CaseKey, number: int) -> str:
     return f"case {key.bank} {key.number} {number}"
 
 
-def _digest(fields: tuple[object, ...], salted: bytes) -> bytes:
-    return sha256(msgspec.json.encode(fields) + salted).digest()
+def _hash_event(fields: tuple[object, ...], salted_text: bytes) -> bytes:
+    return sha256(msgspec.json.encode(fields) + salted_text).digest()
 
 
-def _summary(event: NewEvent) -> dict[str, object]:
+def _case_updates_for(event: NewEvent) -> dict[str, object]:
     """Return the columns of `CASES` that an event changes."""
     match event.kind:
         case EventKind.ASSIGNED:

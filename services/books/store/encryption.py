@@ -15,9 +15,9 @@ BANK_PERSON_MARK: Final = "house:books"
 """Identifier of the pseudo-person whose key encrypts the bank's own data."""
 
 
-def holders(vault: Vault, accounts: Sequence[bytes]) -> list[PersonId]:
+def lookup_account_owners(vault: Vault, accounts: Sequence[bytes]) -> list[PersonId]:
     """Return the person who owns each account."""
-    return vault.persons([[account_mark(account)] for account in accounts])
+    return vault.get_or_create_persons([[account_mark(account)] for account in accounts])
 
 
 def encode_people(people: Iterable[PersonId]) -> bytes:
@@ -40,6 +40,6 @@ def note_purpose(account: bytes, id_: bytes | None) -> str:
     return "note " + (account + (id_ or b"")).hex()
 
 
-WEBHOOK: Final = "webhook"
-REFERENCE: Final = "reference"
+WEBHOOK_PURPOSE: Final = "webhook"
+REFERENCE_PURPOSE: Final = "reference"
 """Purpose labels for search tokens."""

@@ -30,35 +30,39 @@ def has_fraud_tables(connection: Connection) -> bool:
     return inspect(connection).has_table(VERDICTS.name)
 
 
-def institution_of(viewer: Viewer) -> int | None:
+def viewer_institution(viewer: Viewer) -> int | None:
     """Return the viewer's institution: `SUPERVISOR`, their bank's id, or None if they have neither
     role.
     """
     return SUPERVISOR if viewer.everything else viewer.bank
 
 
-def verdicts(connection: Connection) -> list[DispositionRecord]:
+def list_dispositions(connection: Connection) -> list[DispositionRecord]:
     """Return all dispositions in ledger order, with the supervisor's before the bank's."""
     if not has_fraud_tables(connection):
         return []
-    rows = VERDICTS.c
-    asked = select(rows.position, rows.house, rows.is_fraud).order_by(rows.position, rows.house)
-    return [DispositionRecord(*row) for row in connection.execute(asked)]
+    columns = VERDICTS.c
+    query = select(columns.position, columns.house, columns.is_fraud).order_by(
+        columns.position, columns.house
+    )
+    return [DispositionRecord(*row) for row in connection.execute(query)]
 
 
 def store_disposition(
-    connection: Connection, said: DispositionRecord, author: str, now_ms: int
+    connection: Connection, disposition: DispositionRecord, author: str, now_ms: int
 ) -> None:
     """Store an institution's decision on whether a payment was fraud. Move its previous decision on
     that payment, if any, to the history table.
     """
-    rows = VERDICTS.c
-    replaced = connection.execute(
+    columns = VERDICTS.c
+    previous = connection.execute(
         delete(VERDICTS)
-        .where(rows.position == said.position, rows.house == said.house)
-        .returning(*rows)
+        .where(columns.position == disposition.position, columns.house == disposition.house)
+        .returning(*columns)
     ).one_or_none()
-    if replaced is not None:
-        connection.execute(insert(VERDICT_HISTORY), replaced._asdict())
+    if previous is not None:
+        connection.execute(insert(VERDICT_HISTORY), previous._asdict())
     name = author.replace("\0", "")[:AUTHOR_MAX]
-    connection.execute(insert(VERDICTS), said._asdict() | {"author": name, "said_ms": now_ms})
+    connection.execute(
+        insert(VERDICTS), disposition._asdict() | {"author": name, "said_ms": now_ms}
+    )

@@ -11,7 +11,7 @@ from sqlalchemy import Connection
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.personal_data.vault import Vault
 
-VERSIONS: Final = "kept_version"
+VERSION_TABLE: Final = "kept_version"
 """The table in which Alembic records the applied revisions."""
 
 

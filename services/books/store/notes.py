@@ -12,17 +12,21 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.store.encryption import (
     decode_people,
     encode_people,
-    holders,
+    lookup_account_owners,
     note_purpose,
 )
 from tallystick.services.books.store.tables import NOTE_MAX, NOTES
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.personal_data.authors import conceal_principal, is_concealed, reveal
+from tallystick.services.personal_data.authors import (
+    conceal_principal,
+    is_pseudonym,
+    resolve_pseudonyms,
+)
 from tallystick.services.personal_data.vault import Vault
 
-SHOWN_MAX: Final = 200
-_SAID: Final = msgspec.json.Encoder()
-_READ: Final = msgspec.json.Decoder(tuple[str, str])
+NOTES_SHOWN_MAX: Final = 200
+_NOTE_ENCODER: Final = msgspec.json.Encoder()
+_NOTE_DECODER: Final = msgspec.json.Decoder(tuple[str, str])
 """Decodes a note's text and author."""
 
 
@@ -35,16 +39,17 @@ class Note:
     written_ms: int
 
 
-def write(
+def add_note(
     connection: Connection,
     vault: Vault,
     viewer: Viewer,
     account: bytes,
-    id_: bytes | None,
+    payment_id: bytes | None,
     text: str,
     now_ms: int,
 ) -> Note:
-    """Store a note for the viewer's institution, on a payment or (if `id_` is None) on the account.
+    """Store a note for the viewer's institution, on a payment or (if `payment_id` is None) on the
+    account.
 
     Raises `Refused(BAD_FIELD)` if the text is empty or too long.
     """
@@ -54,68 +59,72 @@ def write(
             RejectReason.BAD_FIELD,
             f"a note must have 1 to {NOTE_MAX:,} characters and no NUL characters",
         )
-    owner, people = _note_owner(viewer), holders(vault, [account])
+    owner, people = _note_owner(viewer), lookup_account_owners(vault, [account])
     author = conceal_principal(vault, viewer.name)
     row = {
         "owner": owner,
         "account": account,
-        "id": id_,
+        "id": payment_id,
         "people": encode_people(people),
-        "sealed": vault.seal(people, _SAID.encode((text, author)), note_purpose(account, id_)),
+        "sealed": vault.seal(
+            people, _NOTE_ENCODER.encode((text, author)), note_purpose(account, payment_id)
+        ),
         "written_ms": now_ms,
     }
     connection.execute(insert(NOTES), row)
     return Note(text, viewer.name, now_ms)
 
 
-def notes_for(
-    connection: Connection, vault: Vault, viewer: Viewer, account: bytes, id_: bytes | None
+def list_notes(
+    connection: Connection, vault: Vault, viewer: Viewer, account: bytes, payment_id: bytes | None
 ) -> list[Note]:
     """Return the notes of the viewer's institution on a payment or account, oldest first."""
-    about = NOTES.c.id.is_(None) if id_ is None else NOTES.c.id == id_
+    payment_condition = NOTES.c.id.is_(None) if payment_id is None else NOTES.c.id == payment_id
     rows = connection.execute(
         select(NOTES)
-        .where(NOTES.c.account == account, about, _of(_note_owner(viewer)))
+        .where(NOTES.c.account == account, payment_condition, _owner_condition(_note_owner(viewer)))
         .order_by(NOTES.c.number)
-        .limit(SHOWN_MAX)
+        .limit(NOTES_SHOWN_MAX)
     )
     return read(vault, rows)
 
 
 def read(vault: Vault, rows: Iterable[Row[Any]]) -> list[Note]:
     """Decrypt note rows, skipping those of people who have been erased."""
-    stored = [note for _, note in opened(vault, rows)]
-    name = reveal(vault, {note.author for note in stored})
-    return [Note(note.text, name[note.author], note.written_ms) for note in stored]
+    notes = [note for _, note in decrypt_note_rows(vault, rows)]
+    names = resolve_pseudonyms(vault, {note.author for note in notes})
+    return [Note(note.text, names[note.author], note.written_ms) for note in notes]
 
 
-def opened(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[Any], Note]]:
+def decrypt_note_rows(vault: Vault, rows: Iterable[Row[Any]]) -> list[tuple[Row[Any], Note]]:
     """Return each row that can be decrypted, paired with its note. The author remains a
     pseudonym.
     """
     rows = list(rows)
-    contents = vault.open_many(
+    contents = vault.decrypt_many(
         (decode_people(row.people), row.sealed, note_purpose(row.account, row.id)) for row in rows
     )
     return [
-        (row, Note(*_READ.decode(said), row.written_ms))
-        for row, said in zip(rows, contents, strict=True)
-        if said is not None
+        (row, Note(*_NOTE_DECODER.decode(plaintext), row.written_ms))
+        for row, plaintext in zip(rows, contents, strict=True)
+        if plaintext is not None
     ]
 
 
 def conceal_plain_authors(connection: Connection, vault: Vault) -> None:
     """Replace author names that earlier releases stored in plaintext with pseudonyms."""
-    in_order = select(NOTES).order_by(NOTES.c.number)
-    oldest = opened(vault, connection.execute(in_order.limit(SHOWN_MAX)))
-    if all(is_concealed(note.author) for _, note in oldest):
+    query = select(NOTES).order_by(NOTES.c.number)
+    oldest = decrypt_note_rows(vault, connection.execute(query.limit(NOTES_SHOWN_MAX)))
+    if all(is_pseudonym(note.author) for _, note in oldest):
         return
-    for row, note in opened(vault, connection.execute(in_order)):
-        if not is_concealed(note.author):
-            said = _SAID.encode((note.text, conceal_principal(vault, note.author)))
-            sealed = vault.seal(decode_people(row.people), said, note_purpose(row.account, row.id))
+    for row, note in decrypt_note_rows(vault, connection.execute(query)):
+        if not is_pseudonym(note.author):
+            plaintext = _NOTE_ENCODER.encode((note.text, conceal_principal(vault, note.author)))
+            ciphertext = vault.seal(
+                decode_people(row.people), plaintext, note_purpose(row.account, row.id)
+            )
             connection.execute(
-                update(NOTES).where(NOTES.c.number == row.number).values(sealed=sealed)
+                update(NOTES).where(NOTES.c.number == row.number).values(sealed=ciphertext)
             )
 
 
@@ -133,5 +142,5 @@ def _note_owner(viewer: Viewer) -> int | None:
     return viewer.participant
 
 
-def _of(house: int | None) -> ColumnElement[bool]:
-    return NOTES.c.owner.is_(None) if house is None else NOTES.c.owner == house
+def _owner_condition(owner: int | None) -> ColumnElement[bool]:
+    return NOTES.c.owner.is_(None) if owner is None else NOTES.c.owner == owner

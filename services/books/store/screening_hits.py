@@ -15,7 +15,7 @@ from sqlalchemy import ColumnElement, Connection, func, insert, select, update
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.store.screening_tables import BLOCKED, HITS
-from tallystick.services.personal_data.identifiers import folded, name_mark
+from tallystick.services.personal_data.identifiers import fold_text, name_mark
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
@@ -47,7 +47,7 @@ class ScreenedParty(Struct, frozen=True):
     @property
     def identity(self) -> tuple[str, str, str]:
         """What must be equal for a decision on one party to apply to another."""
-        return folded(self.name), self.mark, self.birth_date
+        return fold_text(self.name), self.mark, self.birth_date
 
 
 class ListMatch(Struct, frozen=True):
@@ -101,7 +101,7 @@ def clear_hit(connection: Connection, bank: int, hit: str, now_ms: int) -> None:
     Amounts that are already blocked stay blocked until they are released on the ledger. Raises
     `Refused` (NOT_FOUND) if the bank has no such hit.
     """
-    _decide(connection, bank, hit, "cleared", now_ms)
+    _set_hit_state(connection, bank, hit, "cleared", now_ms)
 
 
 def confirm_hit(connection: Connection, bank: int, hit: str, now_ms: int) -> None:
@@ -109,37 +109,39 @@ def confirm_hit(connection: Connection, bank: int, hit: str, now_ms: int) -> Non
 
     Raises `Refused` (NOT_FOUND) if the bank has no such hit.
     """
-    _decide(connection, bank, hit, "confirmed", now_ms)
+    _set_hit_state(connection, bank, hit, "confirmed", now_ms)
 
 
-def hits(connection: Connection, vault: Vault, bank: int, ids: Collection[bytes]) -> list[Hit]:
+def load_hits(connection: Connection, vault: Vault, bank: int, ids: Collection[bytes]) -> list[Hit]:
     """Return a bank's hits with these ids, omitting erased ones."""
-    return _read(connection, vault, (HITS.c.id.in_(some) for some in batched(ids)), bank)
+    return _read_hits(connection, vault, (HITS.c.id.in_(batch) for batch in batched(ids)), bank)
 
 
-def hits_of_people(
+def load_hits_for_people(
     connection: Connection, vault: Vault, bank: int | None, people: Collection[PersonId]
 ) -> list[Hit]:
     """Return the hits on these people, at one bank or at all."""
-    return _read(connection, vault, (HITS.c.person.in_(some) for some in batched(people)), bank)
+    return _read_hits(
+        connection, vault, (HITS.c.person.in_(batch) for batch in batched(people)), bank
+    )
 
 
-def uncleared_hits(
+def list_uncleared_hits(
     connection: Connection, vault: Vault, bank: int, accounts: Collection[bytes] | None = None
 ) -> list[Hit]:
     """Return a bank's open and confirmed hits, optionally only those on these ledger accounts."""
-    uncleared = HITS.c.state != "cleared"
+    is_uncleared = HITS.c.state != "cleared"
     if accounts is None:
-        return _read(connection, vault, [uncleared], bank)
-    conditions = (uncleared & HITS.c.account.in_(some) for some in batched(accounts))
-    return _read(connection, vault, conditions, bank)
+        return _read_hits(connection, vault, [is_uncleared], bank)
+    conditions = (is_uncleared & HITS.c.account.in_(batch) for batch in batched(accounts))
+    return _read_hits(connection, vault, conditions, bank)
 
 
 def count_hits(connection: Connection, bank: int) -> dict[str, int]:
     """Return the number of a bank's hits in each state."""
-    counts = select(HITS.c.state, func.count()).filter_by(bank=bank).group_by(HITS.c.state)
-    found = {state: count for state, count in connection.execute(counts)}  # noqa: C416  # rows are not pairs to mypy
-    return {state: found.get(state, 0) for state in ("open", "cleared", "confirmed")}
+    query = select(HITS.c.state, func.count()).filter_by(bank=bank).group_by(HITS.c.state)
+    counts_by_state = {state: count for state, count in connection.execute(query)}  # noqa: C416  # rows are not pairs to mypy
+    return {state: counts_by_state.get(state, 0) for state in ("open", "cleared", "confirmed")}
 
 
 def add_hit(
@@ -153,31 +155,31 @@ def add_hit(
     """Store a new, open hit."""
     hit = Hit(urandom(ID_BYTES), vault.person(*party.marks), "open", now_ms, party, (*matches,))
     row = {"id": hit.id, "bank": bank, "account": party.account, "found_ms": now_ms}
-    connection.execute(insert(HITS), row | {"state": hit.state} | _encrypted(vault, hit))
+    connection.execute(insert(HITS), row | {"state": hit.state} | _encrypt_hit(vault, hit))
     return hit
 
 
 def move_hit(connection: Connection, vault: Vault, hit: Hit, person: PersonId) -> None:
     """Re-encrypt a hit under another data subject's key."""
-    moved = _encrypted(vault, hit._replace(person=person))
-    connection.execute(update(HITS).filter_by(id=hit.id).values(moved))
+    values = _encrypt_hit(vault, hit._replace(person=person))
+    connection.execute(update(HITS).filter_by(id=hit.id).values(values))
 
 
 def link_account(connection: Connection, vault: Vault, hit: Hit, account: bytes) -> None:
     """Record the ledger account of a party that was first seen without one."""
-    linked = hit._replace(party=msgspec.structs.replace(hit.party, account=account))
-    values = _encrypted(vault, linked) | {"account": account}
+    linked_hit = hit._replace(party=msgspec.structs.replace(hit.party, account=account))
+    values = _encrypt_hit(vault, linked_hit) | {"account": account}
     connection.execute(update(HITS).filter_by(id=hit.id).values(values))
 
 
-def add_blocked(connection: Connection, hit: bytes, payment: BlockedPayment) -> None:
+def add_blocked_payment(connection: Connection, hit: bytes, payment: BlockedPayment) -> None:
     """Record that a hit was attested for a payment, unless that is already recorded."""
-    known = select(BLOCKED.c.hit).filter_by(hit=hit, digest=payment.digest)
-    if connection.scalar(known) is None:
+    query = select(BLOCKED.c.hit).filter_by(hit=hit, digest=payment.digest)
+    if connection.scalar(query) is None:
         connection.execute(insert(BLOCKED), payment._asdict() | {"hit": hit})
 
 
-def next_step(states: Collection[HitState]) -> NextStep:
+def choose_next_step(states: Collection[HitState]) -> NextStep:
     """Return what to do with an amount that hits in these states have blocked.
 
     One confirmed hit is a reason to seize the amount, but all hits must be cleared to release it.
@@ -187,22 +189,24 @@ def next_step(states: Collection[HitState]) -> NextStep:
     return "release" if set(states) == {"cleared"} else "review"
 
 
-def _decide(connection: Connection, bank: int, hit: str, state: HitState, now_ms: int) -> None:
+def _set_hit_state(
+    connection: Connection, bank: int, hit: str, state: HitState, now_ms: int
+) -> None:
     try:
-        id_ = bytes.fromhex(hit)
+        hit_id = bytes.fromhex(hit)
     except ValueError:
-        id_ = b""
-    own = update(HITS).filter_by(id=id_, bank=bank)
-    if not connection.execute(own.values(state=state, decided_ms=now_ms)).rowcount:
+        hit_id = b""
+    statement = update(HITS).filter_by(id=hit_id, bank=bank)
+    if not connection.execute(statement.values(state=state, decided_ms=now_ms)).rowcount:
         raise Refused(RejectReason.NOT_FOUND, "Your bank has no screening hit with this id.")
 
 
-def _encrypted(vault: Vault, hit: Hit) -> dict[str, bytes]:
+def _encrypt_hit(vault: Vault, hit: Hit) -> dict[str, bytes]:
     content = msgspec.msgpack.encode((hit.party, hit.matches))
-    return {"person": hit.person, "sealed": vault.seal([hit.person], content, _purpose(hit.id))}
+    return {"person": hit.person, "sealed": vault.seal([hit.person], content, _hit_purpose(hit.id))}
 
 
-def _read(
+def _read_hits(
     connection: Connection,
     vault: Vault,
     conditions: Iterable[ColumnElement[bool]],
@@ -210,9 +214,11 @@ def _read(
 ) -> list[Hit]:
     """Return the decrypted hits that meet any of the conditions, oldest first."""
     statement = select(HITS) if bank is None else select(HITS).filter_by(bank=bank)
-    rows = [row for each in conditions for row in connection.execute(statement.where(each))]
+    rows = [
+        row for condition in conditions for row in connection.execute(statement.where(condition))
+    ]
     rows.sort(key=lambda row: (row.found_ms, row.id))
-    contents = vault.open_many(([row.person], row.sealed, _purpose(row.id)) for row in rows)
+    contents = vault.decrypt_many(([row.person], row.sealed, _hit_purpose(row.id)) for row in rows)
     return [
         Hit(row.id, row.person, row.state, row.found_ms, *_CONTENT.decode(content))
         for row, content in zip(rows, contents, strict=True)
@@ -220,5 +226,5 @@ def _read(
     ]
 
 
-def _purpose(id_: bytes) -> str:
-    return f"screening hit {id_.hex()}"
+def _hit_purpose(hit_id: bytes) -> str:
+    return f"screening hit {hit_id.hex()}"

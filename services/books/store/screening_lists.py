@@ -59,41 +59,51 @@ def list_versions(
     return sorted(ListVersion(*row) for row in connection.execute(statement))
 
 
-def digest_of(versions: Iterable[ListVersion]) -> bytes:
+def list_set_digest(versions: Iterable[ListVersion]) -> bytes:
     """Return a digest that identifies a set of lists."""
-    return sha256(msgspec.msgpack.encode(sorted((it.name, it.digest) for it in versions))).digest()
+    return sha256(
+        msgspec.msgpack.encode(sorted((version.name, version.digest) for version in versions))
+    ).digest()
 
 
-def content_of(connection: Connection, version: ListVersion) -> bytes | None:
+def load_list_content(connection: Connection, version: ListVersion) -> bytes | None:
     """Return the content of a version, or None if it is no longer in force."""
-    found: bytes | None = connection.scalar(
+    content: bytes | None = connection.scalar(
         select(LISTS.c.content).filter_by(
             bank=version.bank, name=version.name, version=version.version
         )
     )
-    return found
+    return content
 
 
-def put_list(connection: Connection, new: ListVersion, content: bytes) -> ListVersion:
+def put_list(connection: Connection, list_version: ListVersion, content: bytes) -> ListVersion:
     """Put a list in force and return its stored version. Unchanged content keeps its version."""
-    named = LISTS.c.bank == new.bank, LISTS.c.name == new.name
+    same_list = LISTS.c.bank == list_version.bank, LISTS.c.name == list_version.name
     # The content is rewritten even if it is unchanged, which repairs a corrupt copy.
     is_unchanged = connection.execute(
         update(LISTS)
-        .where(*named, LISTS.c.ended_ms.is_(None), LISTS.c.digest == new.digest)
-        .values(checked_ms=new.checked_ms, published=new.published, content=content)
+        .where(*same_list, LISTS.c.ended_ms.is_(None), LISTS.c.digest == list_version.digest)
+        .values(
+            checked_ms=list_version.checked_ms, published=list_version.published, content=content
+        )
     ).rowcount
     if not is_unchanged:
-        end_list(connection, new.bank, new.name, new.imported_ms)
-        version = (connection.scalar(select(func.max(LISTS.c.version)).where(*named)) or 0) + 1
-        connection.execute(insert(LISTS), new._asdict() | {"version": version, "content": content})
-    return next(each for each in list_versions(connection, new.bank) if each.name == new.name)
+        end_list(connection, list_version.bank, list_version.name, list_version.imported_ms)
+        version = (connection.scalar(select(func.max(LISTS.c.version)).where(*same_list)) or 0) + 1
+        connection.execute(
+            insert(LISTS), list_version._asdict() | {"version": version, "content": content}
+        )
+    return next(
+        stored
+        for stored in list_versions(connection, list_version.bank)
+        if stored.name == list_version.name
+    )
 
 
 def end_list(connection: Connection, bank: int, name: str, now_ms: int) -> bool:
     """Take a list out of force. Return whether it was in force."""
-    current = update(LISTS).filter_by(bank=bank, name=name, ended_ms=None)
-    return bool(connection.execute(current.values(ended_ms=now_ms, content=None)).rowcount)
+    statement = update(LISTS).filter_by(bank=bank, name=name, ended_ms=None)
+    return bool(connection.execute(statement.values(ended_ms=now_ms, content=None)).rowcount)
 
 
 def require_imports(connection: Connection) -> None:
@@ -107,7 +117,7 @@ def report_progress(connection: Connection, progress: Progress) -> None:
     connection.execute(insert(PROGRESS), progress._asdict())
 
 
-def progress_of(connection: Connection, bank: int) -> Progress | None:
+def load_progress(connection: Connection, bank: int) -> Progress | None:
     """Return a bank's latest progress report, or None if no service has screened for it."""
     row = connection.execute(select(PROGRESS).filter_by(bank=bank)).first()
     return None if row is None else Progress(*row)

@@ -12,7 +12,7 @@ from sqlalchemy import Connection, Select, delete, func, insert, select, update
 from tallystick.services.books.store.screening_hits import ScreenedParty
 from tallystick.services.books.store.screening_tables import REQUESTS
 from tallystick.services.personal_data.person_keys import ID_BYTES, batched
-from tallystick.services.personal_data.tables import link, unlink
+from tallystick.services.personal_data.tables import link_records, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 KIND: Final = "screening request"
@@ -44,34 +44,54 @@ def incoming_key(position: int) -> bytes:
     return position.to_bytes(8)
 
 
-def add_requests(connection: Connection, vault: Vault, new: Sequence[ScreeningRequest]) -> None:
+def add_requests(
+    connection: Connection, vault: Vault, requests: Sequence[ScreeningRequest]
+) -> None:
     """Store requests, replacing any with the same keys. Those of erased people are dropped."""
-    living = vault.living(person for each in new for person in each.people)
-    new = list({each.key: each for each in new if living.issuperset(each.people)}.values())
-    if not new:
+    living_people = vault.filter_not_erased(
+        person for request in requests for person in request.people
+    )
+    requests = list(
+        {
+            request.key: request for request in requests if living_people.issuperset(request.people)
+        }.values()
+    )
+    if not requests:
         return
-    delete_requests(connection, [each.key for each in new])
-    sealed = vault.seal_many(
-        (each.people, msgspec.msgpack.encode(each.parties), _purpose(each.key)) for each in new
+    delete_requests(connection, [request.key for request in requests])
+    ciphertexts = vault.encrypt_many(
+        (request.people, msgspec.msgpack.encode(request.parties), _request_purpose(request.key))
+        for request in requests
     )
     rows = [
-        {name: getattr(each, name) for name in ("key", "bank", "account", "position", "until_ms")}
-        | {"people": b"".join(each.people), "sealed": data, "is_screened": False}
-        for each, data in zip(new, sealed, strict=True)
+        {
+            name: getattr(request, name)
+            for name in ("key", "bank", "account", "position", "until_ms")
+        }
+        | {"people": b"".join(request.people), "sealed": data, "is_screened": False}
+        for request, data in zip(requests, ciphertexts, strict=True)
     ]
     connection.execute(insert(REQUESTS), rows)
-    link(connection, KIND, ((person, each.key) for each in new for person in each.people))
+    link_records(
+        connection,
+        KIND,
+        ((person, request.key) for request in requests for person in request.people),
+    )
 
 
-def requests_with_keys(
+def load_requests(
     connection: Connection, vault: Vault, keys: Iterable[bytes]
 ) -> list[ScreeningRequest]:
     """Return the stored requests that have these keys."""
-    statements = (select(REQUESTS).where(REQUESTS.c.key.in_(some)) for some in batched(keys))
-    return [each for statement in statements for each in _read(connection, vault, statement)]
+    statements = (select(REQUESTS).where(REQUESTS.c.key.in_(batch)) for batch in batched(keys))
+    return [
+        request
+        for statement in statements
+        for request in _read_requests(connection, vault, statement)
+    ]
 
 
-def unscreened_requests(
+def list_unscreened_requests(
     connection: Connection,
     vault: Vault,
     banks: Collection[int],
@@ -83,22 +103,26 @@ def unscreened_requests(
     """
     statement = select(REQUESTS).filter_by(is_screened=False).where(REQUESTS.c.bank.in_(banks))
     statement = statement.where(REQUESTS.c.position.is_(None) | REQUESTS.c.bank.in_(incoming_banks))
-    return _read(connection, vault, statement.order_by(REQUESTS.c.until_ms.desc()).limit(limit))
+    return _read_requests(
+        connection, vault, statement.order_by(REQUESTS.c.until_ms.desc()).limit(limit)
+    )
 
 
 def count_unscreened(connection: Connection, keys: Iterable[bytes]) -> int:
     """Return how many of these requests still await screening."""
-    count = select(func.count()).select_from(REQUESTS).filter_by(is_screened=False)
-    return sum(connection.scalar(count.where(REQUESTS.c.key.in_(it))) or 0 for it in batched(keys))
+    query = select(func.count()).select_from(REQUESTS).filter_by(is_screened=False)
+    return sum(
+        connection.scalar(query.where(REQUESTS.c.key.in_(batch))) or 0 for batch in batched(keys)
+    )
 
 
 def mark_screened(connection: Connection, keys: Iterable[bytes]) -> None:
     """Record that these requests have been screened."""
-    for some in batched(keys):
-        connection.execute(update(REQUESTS).where(REQUESTS.c.key.in_(some)), {"is_screened": True})
+    for batch in batched(keys):
+        connection.execute(update(REQUESTS).where(REQUESTS.c.key.in_(batch)), {"is_screened": True})
 
 
-def delete_expired(connection: Connection, now_ms: int) -> None:
+def delete_expired_requests(connection: Connection, now_ms: int) -> None:
     """Delete screened requests whose payments can no longer be ordered."""
     screened = select(REQUESTS.c.key).filter_by(is_screened=True)
     expired = screened.where(REQUESTS.c.until_ms < now_ms).limit(DELETED_MAX)
@@ -107,29 +131,35 @@ def delete_expired(connection: Connection, now_ms: int) -> None:
 
 def delete_requests(connection: Connection, keys: Sequence[bytes]) -> None:
     """Delete requests and their links to data subjects."""
-    for some in batched(keys):
-        connection.execute(delete(REQUESTS).where(REQUESTS.c.key.in_(some)))
-    unlink(connection, KIND, keys)
+    for batch in batched(keys):
+        connection.execute(delete(REQUESTS).where(REQUESTS.c.key.in_(batch)))
+    unlink_records(connection, KIND, keys)
 
 
-def _read(connection: Connection, vault: Vault, statement: Select[Any]) -> list[ScreeningRequest]:
+def _read_requests(
+    connection: Connection, vault: Vault, statement: Select[Any]
+) -> list[ScreeningRequest]:
     """Decrypt requests. A request has no parties if one of its data subjects was erased."""
     rows = connection.execute(statement).all()
     people = [
         tuple(
-            PersonId(row.people[at : at + ID_BYTES]) for at in range(0, len(row.people), ID_BYTES)
+            PersonId(row.people[offset : offset + ID_BYTES])
+            for offset in range(0, len(row.people), ID_BYTES)
         )
         for row in rows
     ]
-    contents = vault.open_many(
-        (own, row.sealed, _purpose(row.key)) for row, own in zip(rows, people, strict=True)
+    contents = vault.decrypt_many(
+        (subject_ids, row.sealed, _request_purpose(row.key))
+        for row, subject_ids in zip(rows, people, strict=True)
     )
     parties = [() if content is None else _PARTIES.decode(content) for content in contents]
     return [
-        ScreeningRequest(row.key, row.bank, row.account, row.position, row.until_ms, own, named)
-        for row, own, named in zip(rows, people, parties, strict=True)
+        ScreeningRequest(
+            row.key, row.bank, row.account, row.position, row.until_ms, subject_ids, row_parties
+        )
+        for row, subject_ids, row_parties in zip(rows, people, parties, strict=True)
     ]
 
 
-def _purpose(key: bytes) -> str:
+def _request_purpose(key: bytes) -> str:
     return f"{KIND} {key.hex()}"

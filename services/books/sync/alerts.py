@@ -25,32 +25,32 @@ class BooksAlertKind(StrEnum):
 def raise_alert(
     connection: Connection,
     kind: BooksAlertKind,
-    about: str,
+    subject: str,
     height: int,
-    sentence: str,
+    message: str,
     now_ms: int,
 ) -> bool:
     """Record an alert unless it is already open. Return whether it is new."""
-    if about in open_alerts_of_kind(connection, kind):
+    if subject in list_open_alerts_of_kind(connection, kind):
         return False
     connection.execute(
         insert(ALARMS).values(
-            kind=kind.value, since_ms=now_ms, height=height, about=about, sentence=sentence[:1024]
+            kind=kind.value, since_ms=now_ms, height=height, about=subject, sentence=message[:1024]
         )
     )
     return True
 
 
-def resolve_alert(connection: Connection, kind: BooksAlertKind, about: str, now_ms: int) -> bool:
+def resolve_alert(connection: Connection, kind: BooksAlertKind, subject: str, now_ms: int) -> bool:
     """Resolve an open alert. Return whether there was one."""
     columns = ALARMS.c
-    open_one = (columns.kind == kind.value, columns.about == about, columns.ended_ms.is_(None))
+    conditions = (columns.kind == kind.value, columns.about == subject, columns.ended_ms.is_(None))
     return bool(
-        connection.execute(update(ALARMS).where(*open_one).values(ended_ms=now_ms)).rowcount
+        connection.execute(update(ALARMS).where(*conditions).values(ended_ms=now_ms)).rowcount
     )
 
 
-def open_alerts_of_kind(connection: Connection, kind: BooksAlertKind) -> dict[str, str]:
+def list_open_alerts_of_kind(connection: Connection, kind: BooksAlertKind) -> dict[str, str]:
     """Return the messages of the open alerts of one kind, keyed by subject."""
     columns = ALARMS.c
     rows = connection.execute(

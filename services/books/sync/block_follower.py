@@ -19,11 +19,11 @@ from sqlalchemy.exc import SQLAlchemyError
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import OperationalError, Refused, present
+from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.block_store.block_ranges import (
-    blocks_from,
-    epoch_steps_to,
+    load_blocks_from,
+    load_epoch_steps,
     store_conflicting_range,
     store_ranges,
 )
@@ -32,22 +32,22 @@ from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database import Database, write_when_reachable
 from tallystick.services.books.projection.block_writer import BlockWriter, ConcurrentWriter
 from tallystick.services.books.projection.table_generations import (
-    generation_state,
     initialize_books,
+    read_generation_state,
 )
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.rebuild import rebuild_if_outdated
 from tallystick.services.books.shard import adopt_shard
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
-    open_alerts_of_kind,
+    list_open_alerts_of_kind,
     raise_alert,
     resolve_alert,
 )
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, DivergentHistory
 from tallystick.services.books.sync.incoming_collector import IncomingCollector
-from tallystick.services.books.sync.node_client import NodeConnections, open_network
-from tallystick.services.books.sync.node_monitor import HttpStatuses, NodeMonitor
+from tallystick.services.books.sync.node_client import NodeConnections, load_network_file
+from tallystick.services.books.sync.node_monitor import HttpStatusSource, NodeMonitor
 from tallystick.services.books.sync.node_selection import (
     BlockResponse,
     HistoryUnavailable,
@@ -63,26 +63,27 @@ second.
 """
 BEHIND_MS: Final = 5_000
 """A node whose latest block is older than this may be lagging behind other nodes."""
-RUNS_AHEAD: Final = 8
+QUEUED_RANGES_MAX: Final = 8
 """Maximum number of verified ranges queued for writing. Each is about 1 MB or 2,500 payments."""
 BATCH_PAYMENTS: Final = 16_384
 """Payments after which a transaction is committed. Keeps SQLite readers' waits to about half a
 second.
 """
-GATHER: Final = 4
-"""After a transaction, wait this multiple of its duration for more blocks, up to `GATHER_S_MAX`.
+BATCH_WAIT_FACTOR: Final = 4
+"""After a transaction, wait this multiple of its duration for more blocks, up to
+`BATCH_WAIT_S_MAX`.
 
 Ids are random, so each transaction rewrites most pages of their indexes. 1,000 payments in a
 separate transaction cost as much as 2,500 in a large one.
 """
-GATHER_S_MAX: Final = 0.25
-AGAIN_S: Final = 1.0
-"""Initial retry delay after a failure. It doubles up to `AGAIN_S_MAX`."""
-AGAIN_S_MAX: Final = 30.0
+BATCH_WAIT_S_MAX: Final = 0.25
+RETRY_S: Final = 1.0
+"""Initial retry delay after a failure. It doubles up to `RETRY_S_MAX`."""
+RETRY_S_MAX: Final = 30.0
 PROGRESS_LOG_INTERVAL_MS: Final = 10_000
 """Interval between progress log messages during a rebuild."""
 
-_NEXT: Final = "the next block"
+_MISSING_HISTORY_SUBJECT: Final = "the next block"
 """The subject of the alert for missing history."""
 
 log = structlog.get_logger("tallystick.books")
@@ -106,38 +107,38 @@ async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -
 
     Raises `OperationalError` if the database belongs to another network or a file cannot be used.
     """
-    network = open_network(config)
-    lines, statuses = NodeConnections(config, network), HttpStatuses(config, network)
+    network = load_network_file(config)
+    connections, statuses = NodeConnections(config, network), HttpStatusSource(config, network)
     try:
-        await _until_one_ends(
+        await _run_until_first_finishes(
             stop.wait(), write_when_reachable(database, initialize_books, network.genesis)
         )
         if stop.is_set():
             return
         await database.write(adopt_shard, network.genesis, config.banks)
-        follower = BlockFollower(network.genesis, NodeSelector(lines.nodes), database)
-        comparing = BalanceReconciler(Books(database, network.genesis), lines)
-        proofs = ProofCollector(database, lines)
-        incoming = IncomingCollector(database, lines)
-        watching = NodeMonitor(database, statuses)
-        await _until_one_ends(
+        follower = BlockFollower(network.genesis, NodeSelector(connections.nodes), database)
+        reconciler = BalanceReconciler(Books(database, network.genesis), connections)
+        proof_collector = ProofCollector(database, connections)
+        incoming_collector = IncomingCollector(database, connections)
+        monitor = NodeMonitor(database, statuses)
+        await _run_until_first_finishes(
             stop.wait(),
             follower.run(),
-            comparing.run(),
-            proofs.run(),
-            incoming.run(),
-            watching.run(),
+            reconciler.run(),
+            proof_collector.run(),
+            incoming_collector.run(),
+            monitor.run(),
         )
     finally:
-        await lines.close()
+        await connections.close()
         await statuses.close()
 
 
-async def _until_one_ends(*works: Coroutine[object, object, object]) -> None:
+async def _run_until_first_finishes(*coroutines: Coroutine[object, object, object]) -> None:
     """Run coroutines until the first one finishes, then cancel the rest. Propagates its
     exception.
     """
-    tasks = [*map(asyncio.create_task, works)]
+    tasks = [*map(asyncio.create_task, coroutines)]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
@@ -163,173 +164,189 @@ class BlockFollower:
         self._database = database
         self._now_ms = now_ms
         self._writer = BlockWriter()
-        self._told_ms = 0
+        self._last_log_ms = 0
         """Time of the last log message about rebuild progress."""
         self._lacks_history = False
         """Whether an alert is open because no node had the next block."""
 
     async def run(self) -> None:
         """Index blocks until cancelled, logging and retrying after failures."""
-        pause_s = AGAIN_S
+        pause_s = RETRY_S
         while True:
-            began_s = time.monotonic()
+            start_s = time.monotonic()
             try:
-                await self._follow()
-            except ForkDetected as found:
-                log.critical("indexing has stopped", why=str(found))
+                await self._index_blocks()
+            except ForkDetected as fork:
+                log.critical("indexing has stopped", why=str(fork))
                 await asyncio.Event().wait()
-            except ConcurrentWriter as other:
-                log.warning("another process is writing to the books database", height=other.height)
+            except ConcurrentWriter as conflict:
+                log.warning(
+                    "another process is writing to the books database", height=conflict.height
+                )
             except (OperationalError, SQLAlchemyError, OSError) as error:
                 log.error("indexing failed and will be retried", why=str(error))
-            if time.monotonic() - began_s > AGAIN_S_MAX:
-                pause_s = AGAIN_S
+            if time.monotonic() - start_s > RETRY_S_MAX:
+                pause_s = RETRY_S
             await asyncio.sleep(pause_s)
-            pause_s = min(AGAIN_S_MAX, 2 * pause_s)
+            pause_s = min(RETRY_S_MAX, 2 * pause_s)
 
-    async def _follow(self) -> None:
+    async def _index_blocks(self) -> None:
         """Index from the database's current height until an error occurs.
 
         After a failover, indexing resumes within a second of the database becoming available.
         """
-        await write_when_reachable(self._database, generation_state)
+        await write_when_reachable(self._database, read_generation_state)
         await rebuild_if_outdated(self._database, self._genesis, self._log_rebuild_progress)
-        while await self._database.write(self._write_kept):
+        while await self._database.write(self._index_stored_blocks):
             pass
-        checker = await self._database.write(self._begin)
-        waiting: asyncio.Queue[FetchedRange] = asyncio.Queue(RUNS_AHEAD)
-        await _until_one_ends(self._read(checker, waiting), self._write(waiting))
+        verifier = await self._database.write(self._create_verifier)
+        queue: asyncio.Queue[FetchedRange] = asyncio.Queue(QUEUED_RANGES_MAX)
+        await _run_until_first_finishes(
+            self._fetch_ranges(verifier, queue), self._write_ranges(queue)
+        )
 
     def _log_rebuild_progress(self, height: int, goal: int) -> None:
         """Log the progress of rebuilding an older release's tables, at most once per
         `PROGRESS_LOG_INTERVAL_MS`.
         """
         now_ms = self._now_ms()
-        if now_ms - self._told_ms >= PROGRESS_LOG_INTERVAL_MS:
-            self._told_ms = now_ms
+        if now_ms - self._last_log_ms >= PROGRESS_LOG_INTERVAL_MS:
+            self._last_log_ms = now_ms
             log.info("rebuilding tables for this release", height=height, goal=goal)
 
-    def _begin(self, connection: Connection) -> BlockRangeVerifier:
+    def _create_verifier(self, connection: Connection) -> BlockRangeVerifier:
         """Return a block verifier that continues from the last indexed block. Raises `ForkDetected`
         if a fork alert is open.
         """
-        for sentence in open_alerts_of_kind(connection, BooksAlertKind.TWO_BLOCKS).values():
-            raise ForkDetected(sentence)
-        self._lacks_history = bool(open_alerts_of_kind(connection, BooksAlertKind.HISTORY_GONE))
-        found = present(
-            generation_state(connection), "the books database has no current table generation"
+        for message in list_open_alerts_of_kind(connection, BooksAlertKind.TWO_BLOCKS).values():
+            raise ForkDetected(message)
+        self._lacks_history = bool(
+            list_open_alerts_of_kind(connection, BooksAlertKind.HISTORY_GONE)
+        )
+        state = require_present(
+            read_generation_state(connection), "the books database has no current table generation"
         )
         return BlockRangeVerifier(
             self._genesis,
-            found.height,
-            found.link,
-            epoch_steps_to(connection, bounds.EPOCHS_PROVEN_MAX),
+            state.height,
+            state.link,
+            load_epoch_steps(connection, bounds.EPOCHS_PROVEN_MAX),
         )
 
-    def _write_kept(self, connection: Connection) -> bool:
+    def _index_stored_blocks(self, connection: Connection) -> bool:
         """Index the next blocks that are already stored locally but are missing from the tables, as
         happens after a rebuild. Return False if there are none.
         """
-        found = present(
-            generation_state(connection), "the books database has no current table generation"
+        state = require_present(
+            read_generation_state(connection), "the books database has no current table generation"
         )
-        blocks = blocks_from(connection, found.height + 1)
+        blocks = load_blocks_from(connection, state.height + 1)
         self._writer.write(connection, blocks)
         return bool(blocks)
 
-    async def _read(
-        self, checker: BlockRangeVerifier, waiting: asyncio.Queue[FetchedRange]
+    async def _fetch_ranges(
+        self, verifier: BlockRangeVerifier, queue: asyncio.Queue[FetchedRange]
     ) -> None:
         """Fetch and verify block ranges, and queue the valid ones for writing."""
         while True:
-            given = await self._ask(checker.height + 1)
-            said = given.by.name, given.height
-            if given.run is None:
-                await self._database.write(record_progress, *said, self._now_ms())
+            response = await self._fetch_blocks(verifier.height + 1)
+            source_info = response.by.name, response.height
+            if response.run is None:
+                await self._database.write(record_progress, *source_info, self._now_ms())
                 continue
             try:
-                run = await asyncio.to_thread(checker.take, given.run)
-            except DivergentHistory as other:
-                await waiting.join()
-                await self._compare(checker, given)
-                self._source.report_invalid(given.by, other.detail)
+                block_range = await asyncio.to_thread(verifier.verify_next_range, response.run)
+            except DivergentHistory as divergence:
+                await queue.join()
+                await self._check_for_fork(verifier, response)
+                self._source.report_invalid(response.by, divergence.detail)
                 continue
-            except Refused as lie:
-                self._source.report_invalid(given.by, lie.detail)
+            except Refused as error:
+                self._source.report_invalid(response.by, error.detail)
                 continue
-            last = run.blocks[-1].header
-            late_ms = self._now_ms() - last.time_ms
-            if last.height == given.height and late_ms > BEHIND_MS:
-                self._source.behind(given.by, f"its last block is {late_ms} ms old")
-            await waiting.put(FetchedRange(run, *said))
+            last_header = block_range.blocks[-1].header
+            age_ms = self._now_ms() - last_header.time_ms
+            if last_header.height == response.height and age_ms > BEHIND_MS:
+                self._source.behind(response.by, f"its last block is {age_ms} ms old")
+            await queue.put(FetchedRange(block_range, *source_info))
 
-    async def _ask(self, first: int) -> BlockResponse:
-        """Fetch blocks from height `first`. Raise an alert if no node has them any longer."""
+    async def _fetch_blocks(self, first_height: int) -> BlockResponse:
+        """Fetch blocks from `first_height`. Raise an alert if no node has them any longer."""
         try:
-            return await self._source.ask(first, WAIT_MS)
-        except HistoryUnavailable as gone:
-            about = BooksAlertKind.HISTORY_GONE, _NEXT, first, str(gone), self._now_ms()
-            await self._database.write(raise_alert, *about)
+            return await self._source.ask(first_height, WAIT_MS)
+        except HistoryUnavailable as error:
+            alert_args = (
+                BooksAlertKind.HISTORY_GONE,
+                _MISSING_HISTORY_SUBJECT,
+                first_height,
+                str(error),
+                self._now_ms(),
+            )
+            await self._database.write(raise_alert, *alert_args)
             raise
 
-    async def _write(self, waiting: asyncio.Queue[FetchedRange]) -> None:
+    async def _write_ranges(self, queue: asyncio.Queue[FetchedRange]) -> None:
         """Write the queued block ranges in batches."""
-        gather_s = 0.0
+        wait_s = 0.0
         while True:
-            found = await collect_batch(waiting, gather_s)
-            began_s = time.monotonic()
-            await self._database.write(self._keep, found, sum(each.run.payments for each in found))
-            gather_s = min(GATHER_S_MAX, GATHER * (time.monotonic() - began_s))
-            for _ in found:
-                waiting.task_done()
+            batch = await collect_batch(queue, wait_s)
+            start_s = time.monotonic()
+            await self._database.write(
+                self._store_batch, batch, sum(fetched.run.payments for fetched in batch)
+            )
+            wait_s = min(BATCH_WAIT_S_MAX, BATCH_WAIT_FACTOR * (time.monotonic() - start_s))
+            for _ in batch:
+                queue.task_done()
 
-    def _keep(self, connection: Connection, found: Sequence[FetchedRange], payments: int) -> None:
+    def _store_batch(
+        self, connection: Connection, batch: Sequence[FetchedRange], payments: int
+    ) -> None:
         """Write the derived rows, the raw blocks and the new height in one transaction."""
-        runs, now_ms = [each.run for each in found], self._now_ms()
-        written = self._writer.write(connection, [block for run in runs for block in run.blocks])
-        store_ranges(connection, runs, written)
-        record_progress(connection, found[-1].by, found[-1].node_height, now_ms, payments)
+        ranges, now_ms = [fetched.run for fetched in batch], self._now_ms()
+        written = self._writer.write(
+            connection, [block for block_range in ranges for block in block_range.blocks]
+        )
+        store_ranges(connection, ranges, written)
+        record_progress(connection, batch[-1].by, batch[-1].node_height, now_ms, payments)
         if self._lacks_history:
-            resolve_alert(connection, BooksAlertKind.HISTORY_GONE, _NEXT, now_ms)
+            resolve_alert(connection, BooksAlertKind.HISTORY_GONE, _MISSING_HISTORY_SUBJECT, now_ms)
             self._lacks_history = False
 
-    async def _compare(self, checker: BlockRangeVerifier, given: BlockResponse) -> None:
+    async def _check_for_fork(self, verifier: BlockRangeVerifier, response: BlockResponse) -> None:
         """Raise `ForkDetected` if the node proves that a different block was certified at the last
         indexed height.
 
         Both blocks are stored as evidence.
         """
-        data = await self._source.again(given, checker.height) if checker.height else None
-        if data is None or not checker.contradicts(data):
+        data = await self._source.again(response, verifier.height) if verifier.height else None
+        if data is None or not verifier.is_conflicting_range(data):
             return
-        height = checker.height
-        sentence = (
+        height = verifier.height
+        message = (
             f"the validators have certified two blocks at height {height}: the one in this "
-            f"database, and a different one from {given.by.name}. Both are stored here. Ask "
+            f"database, and a different one from {response.by.name}. Both are stored here. Ask "
             "the operators which ledger continues, and index it into a new database"
         )
 
-        def keep(connection: Connection) -> None:
+        def record_fork(connection: Connection) -> None:
             store_conflicting_range(connection, BLOCK_RUN.decode(data))
-            about = str(height)
+            subject = str(height)
             raise_alert(
-                connection, BooksAlertKind.TWO_BLOCKS, about, height, sentence, self._now_ms()
+                connection, BooksAlertKind.TWO_BLOCKS, subject, height, message, self._now_ms()
             )
 
-        await self._database.keep(keep)
-        raise ForkDetected(sentence)
+        await self._database.write_durably(record_fork)
+        raise ForkDetected(message)
 
 
-async def collect_batch(
-    waiting: asyncio.Queue[FetchedRange], gather_s: float
-) -> list[FetchedRange]:
-    """Collect the block ranges for one transaction, waiting up to `gather_s` for more.
+async def collect_batch(queue: asyncio.Queue[FetchedRange], wait_s: float) -> list[FetchedRange]:
+    """Collect the block ranges for one transaction, waiting up to `wait_s` for more.
 
     Returns at least one range, and stops early at `BATCH_PAYMENTS` payments.
     """
-    found = list[FetchedRange]()
+    batch = list[FetchedRange]()
     with suppress(TimeoutError):
-        async with asyncio.timeout(gather_s):
-            while sum(each.run.payments for each in found) < BATCH_PAYMENTS:
-                found.append(await waiting.get())
-    return found or [await waiting.get()]
+        async with asyncio.timeout(wait_s):
+            while sum(fetched.run.payments for fetched in batch) < BATCH_PAYMENTS:
+                batch.append(await queue.get())
+    return batch or [await queue.get()]

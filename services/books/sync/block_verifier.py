@@ -10,10 +10,10 @@ from collections.abc import Sequence
 
 from tallystick.network.proofs.aml_findings import commitments_to
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, RunBlock
-from tallystick.network.proofs.merkle import Peaks, leaf_hash, root_of
+from tallystick.network.proofs.merkle import Peaks, leaf_hash, merkle_root
 from tallystick.network.proofs.quorum_certificates import Verify
 from tallystick.network.proofs.receipts import OUTCOME, Cause, EpochStep, Outcome2
-from tallystick.network.wire.blocks import NO_CHANGE, VERSION, Header, link_of
+from tallystick.network.wire.blocks import NO_CHANGE, VERSION, Header, compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.hashing import leaf_hashes
@@ -21,17 +21,17 @@ from tallystick.network.wire.ids import Link
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.maintenance.verify.validator_sets import Epochs
-from tallystick.services.books.certified_block import VerifiedRange, blocks_of
+from tallystick.services.books.certified_block import VerifiedRange, blocks_from_range
 
 
 class WrongNetwork(Refused):
     """A node returned blocks from a different network."""
 
-    def __init__(self, chain: int, ours: int) -> None:
+    def __init__(self, chain: int, expected_chain: int) -> None:
         super().__init__(
             RejectReason.BAD_PROOF,
             f"the node's blocks are from another network (chain {chain}) than the genesis file "
-            f"(chain {ours})",
+            f"(chain {expected_chain})",
         )
 
 
@@ -68,75 +68,75 @@ class BlockRangeVerifier:
         self._chain = chain_of(genesis_hash(genesis))
         self._epochs = Epochs(genesis, verify)
         for step in steps:
-            self._epochs.follow(step)
+            self._epochs.apply_epoch_step(step)
 
-    def take(self, data: bytes) -> VerifiedRange:
+    def verify_next_range(self, data: bytes) -> VerifiedRange:
         """Verify an encoded block range that follows the last verified block, and advance to its
         end.
 
         Raises `Refused` if it is invalid, in which case the state is unchanged.
         """
-        run = BLOCK_RUN.decode(data)
-        links = self._chained(run)
-        self._check_certificate(run, links[-1])
-        _check_history(run, links)
-        for block in run.blocks:
+        block_range = BLOCK_RUN.decode(data)
+        links = self._verify_continuity(block_range)
+        self._check_certificate(block_range, links[-1])
+        _check_history(block_range, links)
+        for block in block_range.blocks:
             _check_contents(block)
-        step = self._step(run)
+        step = self._extract_epoch_step(block_range)
         if step is not None:
-            self._epochs.follow(step)
+            self._epochs.apply_epoch_step(step)
             self.epoch += 1
-        self.height, self.link = run.blocks[-1].header.height, links[-1]
-        return VerifiedRange(data, blocks_of(run, links), step)
+        self.height, self.link = block_range.blocks[-1].header.height, links[-1]
+        return VerifiedRange(data, blocks_from_range(block_range, links), step)
 
-    def contradicts(self, data: bytes) -> bool:
+    def is_conflicting_range(self, data: bytes) -> bool:
         """Return whether a range proves that a different block was certified at the last verified
         height.
         """
         try:
-            run = BLOCK_RUN.decode(data)
-            header = run.blocks[0].header
-            links = self._verify_chain(header.parent_link, self.height, run)
-            self._check_certificate(run, links[-1])
+            block_range = BLOCK_RUN.decode(data)
+            header = block_range.blocks[0].header
+            links = self._verify_chain(header.parent_link, self.height, block_range)
+            self._check_certificate(block_range, links[-1])
         except Refused:
             return False
         return links[0] != self.link
 
-    def _chained(self, run: BlockRun) -> list[Link]:
+    def _verify_continuity(self, block_range: BlockRun) -> list[Link]:
         """Check that a block range directly follows the last verified block and belongs to the
         current epoch. Return its block hashes.
         """
-        first = run.blocks[0].header
-        self._check_network(first)
-        if first.height == self.height + 1 and first.parent_link != self.link:
-            raise DivergentHistory(first.height)
-        links = self._verify_chain(self.link, self.height + 1, run)
-        if first.epoch != self.epoch:
-            raise _invalid(
-                f"block {first.height} is from epoch {first.epoch}, expected epoch {self.epoch}"
+        first_header = block_range.blocks[0].header
+        self._check_network(first_header)
+        if first_header.height == self.height + 1 and first_header.parent_link != self.link:
+            raise DivergentHistory(first_header.height)
+        links = self._verify_chain(self.link, self.height + 1, block_range)
+        if first_header.epoch != self.epoch:
+            raise _bad_proof_error(
+                f"block {first_header.height} is from epoch {first_header.epoch}, expected epoch {self.epoch}"
             )
         return links
 
-    def _verify_chain(self, link: bytes, first: int, run: BlockRun) -> list[Link]:
+    def _verify_chain(self, link: bytes, first_height: int, block_range: BlockRun) -> list[Link]:
         """Check that the blocks are consecutive, are linked by their parent hashes and all belong
         to one epoch. Return their block hashes.
 
-        The first block must have height `first` and the parent hash `link`.
+        The first block must have height `first_height` and the parent hash `link`.
         """
-        epoch = run.blocks[0].header.epoch
+        epoch = block_range.blocks[0].header.epoch
         links: list[Link] = []
-        for height, block in enumerate(run.blocks, first):
+        for height, block in enumerate(block_range.blocks, first_height):
             header = block.header
             self._check_network(header)
             if header.height != height:
-                raise _invalid(f"expected block {height}, got block {header.height}")
+                raise _bad_proof_error(f"expected block {height}, got block {header.height}")
             if header.parent_link != link:
-                raise _invalid(f"block {height} does not extend the previous block")
+                raise _bad_proof_error(f"block {height} does not extend the previous block")
             if header.epoch != epoch:
-                raise _invalid(
+                raise _bad_proof_error(
                     f"block {height} is from a different epoch than the rest of the range"
                 )
-            link = link_of(header, block.result)
+            link = compute_link(header, block.result)
             links.append(link)
         return links
 
@@ -144,38 +144,45 @@ class BlockRangeVerifier:
         if header.chain != self._chain:
             raise WrongNetwork(header.chain, self._chain)
         if (header.version, header.lane) != (VERSION, self._lane):
-            said = f"version {header.version} and lane {header.lane}"
-            raise _invalid(f"block {header.height} has unsupported {said}")
+            description = f"version {header.version} and lane {header.lane}"
+            raise _bad_proof_error(f"block {header.height} has unsupported {description}")
 
-    def _check_certificate(self, run: BlockRun, link: Link) -> None:
+    def _check_certificate(self, block_range: BlockRun, link: Link) -> None:
         """Check that a quorum of the epoch's validators voted to commit the last block of the
         range.
         """
-        certificate, header = run.certificate, run.blocks[-1].header
-        named = (certificate.epoch, certificate.height, certificate.link, certificate.parent_link)
-        wanted = (header.epoch, header.height, link, header.parent_link)
-        if named != wanted or not certificate.commits:
-            raise _invalid(f"the quorum certificate does not commit block {header.height}")
+        certificate, header = block_range.certificate, block_range.blocks[-1].header
+        certified = (
+            certificate.epoch,
+            certificate.height,
+            certificate.link,
+            certificate.parent_link,
+        )
+        expected = (header.epoch, header.height, link, header.parent_link)
+        if certified != expected or not certificate.commits:
+            raise _bad_proof_error(f"the quorum certificate does not commit block {header.height}")
         self._epochs.check(certificate)
 
-    def _step(self, run: BlockRun) -> EpochStep | None:
+    def _extract_epoch_step(self, block_range: BlockRun) -> EpochStep | None:
         """Return the validator set change if the range ends its epoch, and otherwise None."""
-        *others, last = run.blocks
-        if any(block.result.next_epoch != NO_CHANGE for block in others):
-            raise _invalid(
+        *earlier_blocks, last_block = block_range.blocks
+        if any(block.result.next_epoch != NO_CHANGE for block in earlier_blocks):
+            raise _bad_proof_error(
                 "the node sent a range of blocks that continues past a validator set change; a "
                 "range must stay within one epoch"
             )
-        if (run.opens is None) != (last.result.next_epoch == NO_CHANGE):
-            raise _invalid(
-                f"block {last.header.height}: the next validator set is missing or unexpected"
+        if (block_range.opens is None) != (last_block.result.next_epoch == NO_CHANGE):
+            raise _bad_proof_error(
+                f"block {last_block.header.height}: the next validator set is missing or unexpected"
             )
-        if run.opens is None:
+        if block_range.opens is None:
             return None
-        return EpochStep(last.header, last.result, run.certificate, run.opens)
+        return EpochStep(
+            last_block.header, last_block.result, block_range.certificate, block_range.opens
+        )
 
 
-def _check_history(run: BlockRun, links: Sequence[Link]) -> None:
+def _check_history(block_range: BlockRun, links: Sequence[Link]) -> None:
     """Check the data that proves a range's earlier blocks to be ancestors of its last block.
 
     Each header contains the root of a Merkle tree of all earlier block hashes. The subtree roots
@@ -183,25 +190,25 @@ def _check_history(run: BlockRun, links: Sequence[Link]) -> None:
     block hashes, they must produce the last header's root.
     """
     if len(links) == 1:
-        if run.peaks:
-            raise _invalid(
+        if block_range.peaks:
+            raise _bad_proof_error(
                 "the node's response contains an unexpected history proof: Merkle subtree "
                 "roots are allowed only in a response with several blocks, but this one has a "
                 "single block"
             )
         return
-    first, last = run.blocks[0].header, run.blocks[-1].header
-    if len(run.peaks) != 32 * first.height.bit_count():
-        raise _invalid(
+    first_header, last_header = block_range.blocks[0].header, block_range.blocks[-1].header
+    if len(block_range.peaks) != 32 * first_header.height.bit_count():
+        raise _bad_proof_error(
             "the node sent the wrong number of Merkle subtree roots for the history before block "
-            f"{first.height}"
+            f"{first_header.height}"
         )
-    history = Peaks(first.height, run.peaks)
-    below = history.root()
+    history = Peaks(first_header.height, block_range.peaks)
+    initial_root = history.root()
     history.extend([leaf_hash(link) for link in links[:-1]])
-    if (below, history.root()) != (first.history_root, last.history_root):
-        raise _invalid(
-            f"the hashes that the node sent for the history before block {first.height} do not "
+    if (initial_root, history.root()) != (first_header.history_root, last_header.history_root):
+        raise _bad_proof_error(
+            f"the hashes that the node sent for the history before block {first_header.height} do not "
             "match the history roots in the block headers"
         )
 
@@ -211,35 +218,43 @@ def _check_contents(block: RunBlock) -> None:
     in its header and execution result.
     """
     height = block.header.height
-    if root_of(leaf_hashes(block.bodies)) != block.header.tx_root:
-        raise _invalid(f"the transactions of block {height} do not match its transaction root")
-    if root_of(leaf_hashes(block.outcomes)) != block.result.receipts_root:
-        raise _invalid(f"the transaction outcomes of block {height} do not match its receipts root")
+    if merkle_root(leaf_hashes(block.bodies)) != block.header.tx_root:
+        raise _bad_proof_error(
+            f"the transactions of block {height} do not match its transaction root"
+        )
+    if merkle_root(leaf_hashes(block.outcomes)) != block.result.receipts_root:
+        raise _bad_proof_error(
+            f"the transaction outcomes of block {height} do not match its receipts root"
+        )
     # Outcomes beyond the block's own transactions belong to earlier payments that ended in this
     # block, so they must have a different cause.
-    later = [OUTCOME.decode_own(leaf).cause for leaf in block.outcomes[len(block.bodies) :]]
-    if len(block.bodies) > len(block.outcomes) or Cause.TRANSACTION in later:
-        raise _invalid(f"block {height} does not have exactly one outcome per transaction")
-    if block.findings and _committed(block) != commitments_to(block.findings):
-        raise _invalid(
+    deferred_causes = [
+        OUTCOME.decode_trusted(leaf).cause for leaf in block.outcomes[len(block.bodies) :]
+    ]
+    if len(block.bodies) > len(block.outcomes) or Cause.TRANSACTION in deferred_causes:
+        raise _bad_proof_error(f"block {height} does not have exactly one outcome per transaction")
+    if block.findings and _expected_findings_hashes(block) != commitments_to(block.findings):
+        raise _bad_proof_error(
             f"the anti-money-laundering findings of block {height} do not match the "
             "commitments in its outcomes (the hashes recorded in the block's transaction "
             "results)"
         )
 
 
-def _committed(block: RunBlock) -> list[bytes]:
+def _expected_findings_hashes(block: RunBlock) -> list[bytes]:
     """Return the expected hash of each transaction's AML findings, as recorded in the transaction's
     outcome.
     """
-    outcomes = map(OUTCOME.decode_own, block.outcomes[: len(block.bodies)])
-    hashes = [each.findings_hash if isinstance(each, Outcome2) else b"" for each in outcomes]
-    return [each or _NOTHING for each in hashes]
+    outcomes = map(OUTCOME.decode_trusted, block.outcomes[: len(block.bodies)])
+    hashes = [
+        outcome.findings_hash if isinstance(outcome, Outcome2) else b"" for outcome in outcomes
+    ]
+    return [findings_hash or _EMPTY_FINDINGS_COMMITMENT for findings_hash in hashes]
 
 
-(_NOTHING,) = commitments_to([b""])
+(_EMPTY_FINDINGS_COMMITMENT,) = commitments_to([b""])
 """The commitment to empty findings, for a transaction on which no rule ran."""
 
 
-def _invalid(what: str) -> Refused:
-    return Refused(RejectReason.BAD_PROOF, what)
+def _bad_proof_error(message: str) -> Refused:
+    return Refused(RejectReason.BAD_PROOF, message)

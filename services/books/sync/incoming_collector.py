@@ -35,7 +35,7 @@ class IncomingSource(Protocol):
     @property
     def names(self) -> Sequence[str]: ...
 
-    async def incoming_head(self) -> tuple[IncomingHead | None, int]:
+    async def fetch_incoming_head(self) -> tuple[IncomingHead | None, int]:
         """Return the log's verified head, or None if it does not exist, and the proof's block."""
         ...
 
@@ -53,76 +53,78 @@ class IncomingCollector:
         self._database, self._source, self._now_ms = database, source, now_ms
         self._failed_ms: dict[Gap, int] = {}
         """When each open gap last could not be filled."""
-        self._has_answered: str | None = None
+        self._preferred_node: str | None = None
         """The node that provided the last batches. It is asked first."""
 
     async def run(self) -> None:
         """Collect findings until cancelled."""
         while True:
             try:
-                await self.round()
-            except NoAnswer as silence:
-                log.debug("could not prove the findings on incoming payments", why=str(silence))
+                await self.collect_once()
+            except NoAnswer as no_answer:
+                log.debug("could not prove the findings on incoming payments", why=str(no_answer))
             except (Refused, OperationalError, SQLAlchemyError, OSError) as error:
                 log.warning("could not store the findings on incoming payments", why=str(error))
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def round(self) -> None:
+    async def collect_once(self) -> None:
         """Prove the log's head, and fetch every missing batch that a node has."""
-        gaps = await self._database.write(record_head, *await self._source.incoming_head())
+        gaps = await self._database.write(record_head, *await self._source.fetch_incoming_head())
         failed_ms, self._failed_ms = self._failed_ms, {}
         for gap in gaps:
             if gap in failed_ms and self._now_ms() - failed_ms[gap] < RETRY_MS:
                 self._failed_ms[gap] = failed_ms[gap]
-            elif (rest := await self._fill(gap)) is not None:
-                self._failed_ms[rest] = self._now_ms()
-                if rest in failed_ms:
-                    await self._database.write(self._alert, rest)
+            elif (remaining_gap := await self._fill_gap(gap)) is not None:
+                self._failed_ms[remaining_gap] = self._now_ms()
+                if remaining_gap in failed_ms:
+                    await self._database.write(self._raise_gap_alert, remaining_gap)
         if gaps and not self._failed_ms:
-            about = BooksAlertKind.HISTORY_GONE, GAP_ALERT, self._now_ms()
-            await self._database.write(resolve_alert, *about)
+            alert_args = BooksAlertKind.HISTORY_GONE, GAP_ALERT, self._now_ms()
+            await self._database.write(resolve_alert, *alert_args)
 
-    async def _fill(self, gap: Gap) -> Gap | None:
+    async def _fill_gap(self, gap: Gap) -> Gap | None:
         """Store as much of a gap as the nodes have, and return the rest."""
-        rest: Gap | None = gap
-        while rest is not None and (batches := await self._fetch(rest)):
-            rest = await self._database.write(store_batches, rest, batches)
-        return rest
+        remaining_gap: Gap | None = gap
+        while remaining_gap is not None and (batches := await self._fetch_batches(remaining_gap)):
+            remaining_gap = await self._database.write(store_batches, remaining_gap, batches)
+        return remaining_gap
 
-    async def _fetch(self, gap: Gap) -> list[IncomingBatch]:
-        for name in sorted(self._source.names, key=lambda each: each != self._has_answered):
+    async def _fetch_batches(self, gap: Gap) -> list[IncomingBatch]:
+        for name in sorted(
+            self._source.names, key=lambda node_name: node_name != self._preferred_node
+        ):
             try:
                 encoded = await self._source.incoming_batches(name, gap.height, gap.after)
-            except NoAnswer as silence:
-                log.debug("a node has no findings on incoming payments", why=str(silence))
+            except NoAnswer as no_answer:
+                log.debug("a node has no findings on incoming payments", why=str(no_answer))
                 continue
-            if batches := _verified(name, gap, encoded):
-                self._has_answered = name
+            if batches := _verify_batches(name, gap, encoded):
+                self._preferred_node = name
                 return batches
         return []
 
-    def _alert(self, connection: Connection, gap: Gap) -> None:
+    def _raise_gap_alert(self, connection: Connection, gap: Gap) -> None:
         # Banks can read alerts, so only the log names the block that has findings.
         message = (
             f"no node provides some findings on incoming payments after block {gap.proven}. "
             "Restore the pruned blocks on a node from its archive"
         )
-        about = BooksAlertKind.HISTORY_GONE, GAP_ALERT, gap.proven, message, self._now_ms()
-        if raise_alert(connection, *about):
+        alert_args = BooksAlertKind.HISTORY_GONE, GAP_ALERT, gap.proven, message, self._now_ms()
+        if raise_alert(connection, *alert_args):
             log.error("findings on incoming payments are missing", height=gap.height)
 
 
-def _verified(name: str, gap: Gap, encoded: Sequence[bytes]) -> list[IncomingBatch]:
+def _verify_batches(name: str, gap: Gap, encoded: Sequence[bytes]) -> list[IncomingBatch]:
     """Return the batches of a gap that a node sent, up to the first invalid one."""
     batches: list[IncomingBatch] = []
-    height, expected = gap.height, gap.hash
-    for each in encoded:
+    height, expected_hash = gap.height, gap.hash
+    for encoded_batch in encoded:
         if height <= gap.after:
             break
         try:
-            batches.append(verify_batch(each, expected))
-        except Refused as invalid:
-            log.warning("a node sent invalid findings", node=name, why=invalid.detail)
+            batches.append(verify_batch(encoded_batch, expected_hash))
+        except Refused as error:
+            log.warning("a node sent invalid findings", node=name, why=error.detail)
             break
-        height, expected = batches[-1].previous_height, batches[-1].previous_hash
+        height, expected_hash = batches[-1].previous_height, batches[-1].previous_hash
     return batches

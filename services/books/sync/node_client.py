@@ -12,7 +12,7 @@ from typing import Final, Protocol
 import msgspec
 from msgspec import Struct
 
-from tallystick.network.proofs.block_range import GivenRun
+from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.network.proofs.incoming_findings import (
     INCOMING_HEAD,
     INCOMING_HEAD_KEY,
@@ -32,15 +32,15 @@ from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.tls import Credentials
 from tallystick.wallet.verification.response_checks import Checker
 
-ANSWER_S: Final = 15.0
+RESPONSE_TIMEOUT_S: Final = 15.0
 """Response timeout, added to the long-poll time. Allows for the largest response over a slow
 link.
 """
 TOKEN_BYTES_MAX: Final = 16 * 1024
 
-_PATIENCE: Final = Timeouts(answer_s=ANSWER_S)
-_batches = msgspec.msgpack.Decoder(list[bytes]).decode
-_given = msgspec.msgpack.Decoder(GivenRun).decode
+_TIMEOUTS: Final = Timeouts(answer_s=RESPONSE_TIMEOUT_S)
+_decode_batches = msgspec.msgpack.Decoder(list[bytes]).decode
+_decode_blocks_response = msgspec.msgpack.Decoder(BlockRangeResponse).decode
 
 
 class NoAnswer(Exception):
@@ -62,7 +62,7 @@ class Node(Protocol):
     @property
     def name(self) -> str: ...
 
-    async def blocks(self, first: int, wait_ms: int) -> GivenRun:
+    async def blocks(self, first: int, wait_ms: int) -> BlockRangeResponse:
         """Return blocks from height `first`, or no blocks if none appear within `wait_ms`.
 
         Raises `NoAnswer`, or `Refused(BELOW_SNAPSHOT)` with the first available height in
@@ -84,11 +84,11 @@ class HttpNode:
     """A `Node` that is reached over HTTPS."""
 
     name: str
-    _lines: "NodeConnections"
+    _connections: "NodeConnections"
 
-    async def blocks(self, first: int, wait_ms: int) -> GivenRun:
+    async def blocks(self, first: int, wait_ms: int) -> BlockRangeResponse:
         """Fetch blocks from this node. See `Node.blocks`."""
-        return await self._lines.blocks(self.name, first, wait_ms)
+        return await self._connections.blocks(self.name, first, wait_ms)
 
 
 class NodeConnections:
@@ -100,17 +100,17 @@ class NodeConnections:
         """Set up the connections. Raises `OperationalError` for an unknown node name or an
         unreadable token.
         """
-        self._path = config.token
+        self._token_path = config.token
         self._genesis = network.genesis
         self._entries = select_nodes(network, config.follow)
         self._token = read_token(config.token)
-        self._endpoints = self._opened()
+        self._endpoints = self._open_endpoints()
         self.nodes: Sequence[Node] = [HttpNode(entry.name, self) for entry in self._entries]
 
-    def _opened(self) -> Endpoints:
-        made = Endpoints(self._entries, Credentials(token=self._token), _PATIENCE)
-        self._reader = Reader(made, Checker(self._genesis), Terms.of(self._genesis))
-        return made
+    def _open_endpoints(self) -> Endpoints:
+        endpoints = Endpoints(self._entries, Credentials(token=self._token), _TIMEOUTS)
+        self._reader = Reader(endpoints, Checker(self._genesis), Terms.of(self._genesis))
+        return endpoints
 
     async def close(self) -> None:
         await self._endpoints.close()
@@ -118,10 +118,10 @@ class NodeConnections:
     async def account(self, account: bytes) -> ProvenBalances:
         """Return an account's proven balances from any node. Raises `NoAnswer` if none responds."""
         try:
-            found = await self._reader.balance(AccountId(account))
+            balance = await self._reader.balance(AccountId(account))
         except WalletError as error:
             raise NoAnswer(error.sentence) from None
-        return ProvenBalances(found.height, found.minor)
+        return ProvenBalances(balance.height, balance.minor)
 
     async def record(self, account: bytes) -> ProvenRecord:
         """Return a proof of an account at a node's latest block. Raises `NoAnswer` if no node
@@ -137,60 +137,65 @@ class NodeConnections:
         """The names of the nodes, in the configured order."""
         return [entry.name for entry in self._entries]
 
-    async def incoming_head(self) -> tuple[IncomingHead | None, int]:
-        """See `IncomingSource.incoming_head`."""
+    async def fetch_incoming_head(self) -> tuple[IncomingHead | None, int]:
+        """See `IncomingSource.fetch_incoming_head`."""
         try:
-            proven = await self._reader.record(INCOMING_HEAD_KEY.decode())
+            record = await self._reader.record(INCOMING_HEAD_KEY.decode())
         except WalletError as error:
             raise NoAnswer(error.sentence) from None
-        head = None if proven.value is None else INCOMING_HEAD.decode(proven.value)
-        return head, proven.block.header.height
+        head = None if record.value is None else INCOMING_HEAD.decode(record.value)
+        return head, record.block.header.height
 
     async def incoming_batches(self, name: str, height: int, after: int) -> Sequence[bytes]:
         """See `IncomingSource.incoming_batches`."""
         path = f"/v1/incoming-findings?height={height}&after={after}"
         try:
-            answer = await self._endpoints.call(self._endpoint(name), "GET", path)
-            if answer.status != 200:
-                raise NoAnswer(f"{name}: HTTP {answer.status}")
-            return _batches(answer.body)
+            response = await self._endpoints.call(self._find_endpoint(name), "GET", path)
+            if response.status != 200:
+                raise NoAnswer(f"{name}: HTTP {response.status}")
+            return _decode_batches(response.body)
         except (Silent, msgspec.DecodeError) as error:
             raise NoAnswer(f"{name}: {error}") from None
 
-    async def blocks(self, name: str, first: int, wait_ms: int) -> GivenRun:
+    async def blocks(self, name: str, first: int, wait_ms: int) -> BlockRangeResponse:
         """Fetch blocks from the named node. See `Node.blocks`."""
-        endpoint = self._endpoint(name)
-        path, limit_s = f"/v1/blocks?from={first}&wait_ms={wait_ms}", wait_ms / 1_000 + ANSWER_S
+        endpoint = self._find_endpoint(name)
+        path, timeout_s = (
+            f"/v1/blocks?from={first}&wait_ms={wait_ms}",
+            wait_ms / 1_000 + RESPONSE_TIMEOUT_S,
+        )
         try:
-            answer = await self._endpoints.call(endpoint, "GET", path, timeout_s=limit_s)
-        except Silent as silent:
-            raise NoAnswer(str(silent)) from None
-        if answer.status == 401:
-            await self._renew()
+            response = await self._endpoints.call(endpoint, "GET", path, timeout_s=timeout_s)
+        except Silent as error:
+            raise NoAnswer(str(error)) from None
+        if response.status == 401:
+            await self._renew_token()
         try:
-            if answer.status == 200:
-                return _given(answer.body)
-            problem = msgspec.json.decode(answer.body, type=_Problem)
+            if response.status == 200:
+                return _decode_blocks_response(response.body)
+            problem = msgspec.json.decode(response.body, type=_Problem)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            raise NoAnswer(f"{name}: could not parse the response (HTTP {answer.status})") from None
+            raise NoAnswer(
+                f"{name}: could not parse the response (HTTP {response.status})"
+            ) from None
         if problem.code == RejectReason.BELOW_SNAPSHOT.code:
             reason = RejectReason.BELOW_SNAPSHOT
             raise Refused(reason, problem.detail, whole_from=problem.whole_from)
         raise NoAnswer(f"{name}: {problem.code}: {problem.detail}")
 
-    def _endpoint(self, name: str) -> Endpoint:
-        return next(each for each in self._endpoints.all if each.name == name)
+    def _find_endpoint(self, name: str) -> Endpoint:
+        return next(endpoint for endpoint in self._endpoints.all if endpoint.name == name)
 
-    async def _renew(self) -> None:
+    async def _renew_token(self) -> None:
         """Reload the token file, and reconnect if the token has changed."""
-        token = read_token(self._path)
+        token = read_token(self._token_path)
         if token != self._token:
-            self._token, old = token, self._endpoints
-            self._endpoints = self._opened()
-            await old.close()
+            self._token, old_endpoints = token, self._endpoints
+            self._endpoints = self._open_endpoints()
+            await old_endpoints.close()
 
 
-def open_network(config: BooksConfig) -> NetworkFile:
+def load_network_file(config: BooksConfig) -> NetworkFile:
     """Load network.json and its genesis document. Raises `OperationalError` on failure."""
     try:
         return NetworkFile.load(config.network)
@@ -202,13 +207,13 @@ def select_nodes(network: NetworkFile, names: Sequence[str]) -> tuple[EndpointEn
     """Return the named nodes in the given order, or all nodes (observers last) if `names` is
     empty.
     """
-    known = {entry.name: entry for entry in (*network.endpoints, *network.observers)}
-    if unknown := [name for name in names if name not in known]:
+    entries_by_name = {entry.name: entry for entry in (*network.endpoints, *network.observers)}
+    if unknown := [name for name in names if name not in entries_by_name]:
         raise OperationalError(
             f"unknown nodes in `follow`: {', '.join(unknown)}; network.json lists "
-            f"{', '.join(known)}"
+            f"{', '.join(entries_by_name)}"
         )
-    return tuple(known[name] for name in names) or tuple(known.values())
+    return tuple(entries_by_name[name] for name in names) or tuple(entries_by_name.values())
 
 
 def read_token(path: Path) -> str | AppToken:

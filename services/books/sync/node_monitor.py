@@ -24,8 +24,8 @@ from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.tls import Credentials
 from tallystick.wallet.verification.response_checks import Checker
 
-EVERY_S: Final = 5.0
-_PATIENCE: Final = Timeouts(connect_s=2.0, answer_s=3.0)
+POLL_INTERVAL_S: Final = 5.0
+_TIMEOUTS: Final = Timeouts(connect_s=2.0, answer_s=3.0)
 
 log = structlog.get_logger("tallystick.books")
 
@@ -43,11 +43,11 @@ class NodeStatusSource(Protocol):
         ...
 
 
-class HttpStatuses:
+class HttpStatusSource:
     """Fetches node statuses over HTTPS, reloading the access token when its file changes."""
 
     def __init__(self, config: BooksConfig, network: NetworkFile) -> None:
-        self._path, self._network = config.token, network
+        self._token_path, self._network = config.token, network
         self.numbers = {entry.name: entry.node for entry in select_nodes(network, ())}
         self._token: str | AppToken = ""
         self._endpoints: Endpoints | None = None
@@ -56,11 +56,11 @@ class HttpStatuses:
         """Return the status of every node. Raises `OperationalError` if the token cannot be
         read.
         """
-        token = read_token(self._path)
+        token = read_token(self._token_path)
         if self._endpoints is None or token != self._token:
             await self.close()
             entries = select_nodes(self._network, ())
-            self._token, self._endpoints = token, Endpoints(entries, Credentials(token=token), _PATIENCE)  # fmt: skip
+            self._token, self._endpoints = token, Endpoints(entries, Credentials(token=token), _TIMEOUTS)  # fmt: skip
         genesis = self._network.genesis
         return await Reader(self._endpoints, Checker(genesis), Terms.of(genesis)).status()
 
@@ -86,26 +86,28 @@ class NodeMonitor:
         """Poll until cancelled, logging and retrying after failures."""
         while True:
             try:
-                await self.round()
+                await self.poll_once()
             except OperationalError as error:
                 log.warning("could not update node statuses", why=str(error))
-            await asyncio.sleep(EVERY_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def round(self) -> None:
+    async def poll_once(self) -> None:
         """Poll every node once and store the results."""
-        found = await self._statuses.ask()
-        numbers, now_ms = self._statuses.numbers, self._now_ms()
-        states = [_state(each, numbers.get(each.name), now_ms) for each in found]
+        reports = await self._statuses.ask()
+        node_ids, now_ms = self._statuses.numbers, self._now_ms()
+        states = [
+            _build_node_state(report, node_ids.get(report.name), now_ms) for report in reports
+        ]
         await self._database.write(store_node_states, states)
 
 
-def _state(said: NodeStatus, number: int | None, now_ms: int) -> NodeState:
-    status = said.status
+def _build_node_state(report: NodeStatus, node_id: int | None, now_ms: int) -> NodeState:
+    status = report.status
     if status is None:
-        why = "" if said.error is None else said.error.sentence
-        return NodeState(said.name, number, answers=False, sentence=why)
+        reason = "" if report.error is None else report.error.sentence
+        return NodeState(report.name, node_id, answers=False, sentence=reason)
     return NodeState(
-        name=said.name,
+        name=report.name,
         node=status.node,
         answers=True,
         height=status.height,

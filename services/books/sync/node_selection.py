@@ -16,16 +16,16 @@ from typing import Final
 
 import structlog
 
-from tallystick.network.proofs.block_range import GivenRun
+from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.sync.node_client import NoAnswer, Node
 
-REST_S: Final = 0.5
+BACKOFF_S: Final = 0.5
 """Backoff after a node's first failure. It doubles with each consecutive failure."""
-REST_S_MAX: Final = 30.0
+BACKOFF_S_MAX: Final = 30.0
 INVALID_BLOCKS_BACKOFF_S: Final = 600.0
 """Backoff after a node returns invalid blocks. Such a node needs an operator's attention."""
-BEHIND_S: Final = 30.0
+LAGGING_PENALTY_S: Final = 30.0
 """How long a lagging node is ranked below the other nodes."""
 HEDGE_S: Final = 2.0
 """How long to wait for the newest block before a further node is queried in parallel. An idle
@@ -45,8 +45,8 @@ class Candidate:
     node: Node
     failures: int = 0
     """Number of consecutive failures."""
-    rests_until_s: float = 0.0
-    behind_until_s: float = 0.0
+    backoff_until_s: float = 0.0
+    lagging_until_s: float = 0.0
     whole_from: int = 1
     """The first block for which the node still has the transactions."""
 
@@ -76,125 +76,159 @@ class NodeSelector:
         hedge_s: float = HEDGE_S,
     ) -> None:
         """Create a selector for these nodes, which must be listed in order of preference."""
-        self._all = [Candidate(node) for node in nodes]
+        self._candidates = [Candidate(node) for node in nodes]
         self._clock_s = clock_s
         self._hedge_s = hedge_s
         self._tip: int | None = None
         """The height in the last response; None if the last request failed."""
 
-    async def ask(self, first: int, wait_ms: int) -> BlockResponse:
-        """Request blocks from height `first` until a node responds. Raises `HistoryUnavailable` if
-        no node has them.
+    async def ask(self, first_height: int, wait_ms: int) -> BlockResponse:
+        """Request blocks from height `first_height` until a node responds. Raises
+        `HistoryUnavailable` if no node has them.
         """
         while True:
-            chosen = await self._choose(first)
+            candidate = await self._choose_candidate(first_height)
             # Hedge only at the tip: two large responses could both time out on a slow link.
-            is_at_tip = self._tip is not None and self._tip <= first
-            found = await self._hedged(chosen, first, wait_ms, self._hedge_s if is_at_tip else None)
-            self._tip = None if found is None else found.height
-            if found is not None:
-                return found
+            is_at_tip = self._tip is not None and self._tip <= first_height
+            response = await self._fetch_hedged(
+                candidate, first_height, wait_ms, self._hedge_s if is_at_tip else None
+            )
+            self._tip = None if response is None else response.height
+            if response is not None:
+                return response
 
-    async def _hedged(
-        self, chosen: Candidate, first: int, wait_ms: int, hedge_s: float | None
+    async def _fetch_hedged(
+        self, primary: Candidate, first_height: int, wait_ms: int, hedge_s: float | None
     ) -> BlockResponse | None:
         """Send a hedged request for blocks: query the chosen node, and add another node each time
         the hedge delay passes without a response.
 
         Returns the first response with blocks, else one without blocks, else None.
         """
-        running = {asyncio.create_task(self._asked(chosen, first, wait_ms)): chosen}
-        unasked = [each for each in self._all if each is not chosen]
-        empty: BlockResponse | None = None
+        in_flight = {
+            asyncio.create_task(self._request_blocks(primary, first_height, wait_ms)): primary
+        }
+        untried = [candidate for candidate in self._candidates if candidate is not primary]
+        empty_response: BlockResponse | None = None
         try:
-            while running:
+            while in_flight:
                 done, _ = await asyncio.wait(
-                    running, timeout=hedge_s, return_when=asyncio.FIRST_COMPLETED
+                    in_flight, timeout=hedge_s, return_when=asyncio.FIRST_COMPLETED
                 )
                 for task in done:
-                    found = task.result()
-                    if found is not None and found.run is not None:
-                        for overtaken in takewhile(partial(is_not, found.by), running.values()):
-                            self.behind(overtaken, f"{found.by.name} responded sooner")
-                        return found
-                    del running[task]
-                    if found is not None:
+                    response = task.result()
+                    if response is not None and response.run is not None:
+                        for slower in takewhile(partial(is_not, response.by), in_flight.values()):
+                            self.behind(slower, f"{response.by.name} responded sooner")
+                        return response
+                    del in_flight[task]
+                    if response is not None:
                         # An idle network makes a block a second, so the others may have moved on.
-                        self.behind(found.by, f"it is still at block {found.height}")
-                        self._rest(found.by, REST_S)
-                        empty = found
-                if not done and (spare := self._best(unasked, first)) is not None:
-                    unasked = [each for each in unasked if each is not spare]
-                    running[asyncio.create_task(self._asked(spare, first, wait_ms))] = spare
-            return empty
+                        self.behind(response.by, f"it is still at block {response.height}")
+                        self._back_off(response.by, BACKOFF_S)
+                        empty_response = response
+                if (
+                    not done
+                    and (backup := self._find_best_candidate(untried, first_height)) is not None
+                ):
+                    untried = [candidate for candidate in untried if candidate is not backup]
+                    in_flight[
+                        asyncio.create_task(self._request_blocks(backup, first_height, wait_ms))
+                    ] = backup
+            return empty_response
         finally:
-            for task in running:
+            for task in in_flight:
                 task.cancel()
-            await asyncio.gather(*running, return_exceptions=True)
+            await asyncio.gather(*in_flight, return_exceptions=True)
 
-    async def again(self, given: BlockResponse, first: int) -> bytes | None:
+    async def again(self, earlier_response: BlockResponse, first: int) -> bytes | None:
         """Request more blocks from the node that sent an earlier response.
 
-        `given` is that response, and `first` is the height of the first block to request.
+        `earlier_response` is that response, and `first` is the height of the first block to
+        request.
         """
-        found = await self._asked(given.by, first, 0)
-        return None if found is None else found.run
+        response = await self._request_blocks(earlier_response.by, first, 0)
+        return None if response is None else response.run
 
-    def report_invalid(self, node: Candidate, why: str) -> None:
+    def report_invalid(self, node: Candidate, reason: str) -> None:
         """Log that a node returned invalid blocks, and skip it for `INVALID_BLOCKS_BACKOFF_S`."""
-        log.error("a node returned invalid blocks", node=node.name, why=why)
-        self._rest(node, INVALID_BLOCKS_BACKOFF_S)
+        log.error("a node returned invalid blocks", node=node.name, why=reason)
+        self._back_off(node, INVALID_BLOCKS_BACKOFF_S)
 
     def behind(self, node: Candidate, why: str) -> None:
         """Mark a node as lagging, so that other nodes are preferred for a while."""
-        if len(self._all) > 1:
+        if len(self._candidates) > 1:
             log.debug("a node is lagging", node=node.name, why=why)
-        node.behind_until_s = self._clock_s() + BEHIND_S
+        node.lagging_until_s = self._clock_s() + LAGGING_PENALTY_S
 
-    async def _choose(self, first: int) -> Candidate:
-        """Return the best node that has block `first`, waiting if all such nodes are backing
+    async def _choose_candidate(self, first_height: int) -> Candidate:
+        """Return the best node that has block `first_height`, waiting if all such nodes are backing
         off.
         """
         while True:
-            whole = [each for each in self._all if each.whole_from <= first]
-            if not whole:
-                raise HistoryUnavailable(self._gone(first))
-            if (best := self._best(whole, first)) is not None:
+            eligible = [
+                candidate for candidate in self._candidates if candidate.whole_from <= first_height
+            ]
+            if not eligible:
+                raise HistoryUnavailable(self._reset_and_describe_gap(first_height))
+            if (best := self._find_best_candidate(eligible, first_height)) is not None:
                 return best
-            await asyncio.sleep(min(each.rests_until_s for each in whole) - self._clock_s())
+            await asyncio.sleep(
+                min(candidate.backoff_until_s for candidate in eligible) - self._clock_s()
+            )
 
-    def _best(self, nodes: Sequence[Candidate], first: int) -> Candidate | None:
-        """Return the preferred node that has block `first` and is not backing off, or None."""
+    def _find_best_candidate(
+        self, nodes: Sequence[Candidate], first_height: int
+    ) -> Candidate | None:
+        """Return the preferred node that has `first_height` and is not backing off, or None."""
         now_s = self._clock_s()
-        ready = [each for each in nodes if each.whole_from <= first and each.rests_until_s <= now_s]
-        return min(ready, key=lambda each: max(0.0, each.behind_until_s - now_s), default=None)
+        available = [
+            candidate
+            for candidate in nodes
+            if candidate.whole_from <= first_height and candidate.backoff_until_s <= now_s
+        ]
+        return min(
+            available,
+            key=lambda candidate: max(0.0, candidate.lagging_until_s - now_s),
+            default=None,
+        )
 
-    async def _asked(self, chosen: Candidate, first: int, wait_ms: int) -> BlockResponse | None:
+    async def _request_blocks(
+        self, candidate: Candidate, first_height: int, wait_ms: int
+    ) -> BlockResponse | None:
         try:
-            found: GivenRun = await chosen.node.blocks(first, wait_ms)
-        except NoAnswer as silence:
-            chosen.failures += 1
-            level = log.warning if chosen.failures == 1 else log.debug
-            level("a node is not responding", node=chosen.name, why=str(silence))
-            self._rest(chosen, min(REST_S_MAX, REST_S * 2 ** min(chosen.failures - 1, 16)))
+            response: BlockRangeResponse = await candidate.node.blocks(first_height, wait_ms)
+        except NoAnswer as error:
+            candidate.failures += 1
+            log_event = log.warning if candidate.failures == 1 else log.debug
+            log_event("a node is not responding", node=candidate.name, why=str(error))
+            self._back_off(
+                candidate, min(BACKOFF_S_MAX, BACKOFF_S * 2 ** min(candidate.failures - 1, 16))
+            )
             return None
-        except Refused as refused:
-            chosen.whole_from = max(first + 1, int(str(refused.facts.get("whole_from", 0))))
+        except Refused as refusal:
+            candidate.whole_from = max(
+                first_height + 1, int(str(refusal.facts.get("whole_from", 0)))
+            )
             return None
-        chosen.failures = 0
-        run = bytes(found.run)
-        return BlockResponse(chosen, found.height, None if run == b"\xc0" else run)
+        candidate.failures = 0
+        encoded_range = bytes(response.run)
+        return BlockResponse(
+            candidate, response.height, None if encoded_range == b"\xc0" else encoded_range
+        )
 
-    def _rest(self, node: Candidate, seconds: float) -> None:
-        node.rests_until_s = self._clock_s() + seconds
+    def _back_off(self, node: Candidate, seconds: float) -> None:
+        node.backoff_until_s = self._clock_s() + seconds
 
-    def _gone(self, first: int) -> str:
-        begins = ", ".join(f"{each.name} from block {each.whole_from}" for each in self._all)
-        for each in self._all:
+    def _reset_and_describe_gap(self, first_height: int) -> str:
+        availability = ", ".join(
+            f"{candidate.name} from block {candidate.whole_from}" for candidate in self._candidates
+        )
+        for candidate in self._candidates:
             # check again next time, since blocks can be restored from an archive
-            each.whole_from = 1
+            candidate.whole_from = 1
         return (
-            f"no node still has block {first} with its transactions ({begins}). Stop a node "
+            f"no node still has block {first_height} with its transactions ({availability}). Stop a node "
             "and restore its archive (`tallystick ledger prune --put-back`), add a node with "
             "full history to `follow`, or start from a copy of another books database"
         )

@@ -8,7 +8,7 @@ from sqlalchemy import Column, Connection, Integer, String, Table, insert, inspe
 
 from tallystick.services.books.tables import PERMANENT_METADATA, Number
 
-_FOLLOWING = Table(
+_PROGRESS_TABLE = Table(
     "following",
     PERMANENT_METADATA,
     Column("number", Integer, primary_key=True, autoincrement=False),
@@ -42,29 +42,29 @@ class FollowerProgress:
     """Height of the latest successful balance reconciliation, or None if there has been none."""
 
 
-def progress(connection: Connection) -> FollowerProgress | None:
+def read_follower_progress(connection: Connection) -> FollowerProgress | None:
     """Return the follower's progress, or None if it has never run."""
-    if not inspect(connection).has_table(_FOLLOWING.name):
+    if not inspect(connection).has_table(_PROGRESS_TABLE.name):
         return None
-    columns = _FOLLOWING.c
-    wanted = columns.node, columns.node_height, columns.answered_ms, columns.payments
-    found = connection.execute(select(*wanted, columns.agreed_height)).one_or_none()
-    return None if found is None else FollowerProgress(*found)
+    columns = _PROGRESS_TABLE.c
+    fields = columns.node, columns.node_height, columns.answered_ms, columns.payments
+    row = connection.execute(select(*fields, columns.agreed_height)).one_or_none()
+    return None if row is None else FollowerProgress(*row)
 
 
 def record_progress(
     connection: Connection, node: str, node_height: int, now_ms: int, payments: int = 0
 ) -> None:
     """Record the follower's progress. `payments` is the number indexed since the last call."""
-    columns = _FOLLOWING.c
-    said = {"node": node, "node_height": node_height, "answered_ms": now_ms}
-    changed = connection.execute(
-        update(_FOLLOWING).values(**said, payments=columns.payments + payments)
+    columns = _PROGRESS_TABLE.c
+    values = {"node": node, "node_height": node_height, "answered_ms": now_ms}
+    result = connection.execute(
+        update(_PROGRESS_TABLE).values(**values, payments=columns.payments + payments)
     )
-    if not changed.rowcount:
-        connection.execute(insert(_FOLLOWING).values(**said, number=1, payments=payments))
+    if not result.rowcount:
+        connection.execute(insert(_PROGRESS_TABLE).values(**values, number=1, payments=payments))
 
 
 def record_reconciled_height(connection: Connection, height: int) -> None:
     """Record that an indexed balance matched an account proof at this height."""
-    connection.execute(update(_FOLLOWING).values(agreed_height=height))
+    connection.execute(update(_PROGRESS_TABLE).values(agreed_height=height))

@@ -13,7 +13,7 @@ import structlog
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.account_proofs import accounts_due_for_proof, store_proof
+from tallystick.services.books.account_proofs import find_accounts_due_for_proof, store_proof
 from tallystick.services.books.database import Database
 from tallystick.services.books.sync.node_client import NoAnswer
 
@@ -37,30 +37,30 @@ class ProofCollector:
     def __init__(
         self,
         database: Database,
-        records: AccountProofSource,
+        proof_source: AccountProofSource,
         now_ms: Callable[[], int] = unix_ms,
     ) -> None:
         self._database = database
-        self._records = records
+        self._proof_source = proof_source
         self._now_ms = now_ms
 
     async def run(self) -> None:
         """Collect proofs until cancelled. Failed accounts are retried in the next round."""
         while True:
             try:
-                await self.keep_due()
+                await self.collect_due_proofs()
             except OperationalError as error:
                 log.warning("could not store account proofs", why=str(error))
             await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def keep_due(self) -> None:
+    async def collect_due_proofs(self) -> None:
         """Fetch and store the proofs that are currently due."""
-        for account in await self._database.read(accounts_due_for_proof, self._now_ms()):
+        for account in await self._database.read(find_accounts_due_for_proof, self._now_ms()):
             try:
-                record = await self._records.record(account)
-            except NoAnswer as silence:
+                record = await self._proof_source.record(account)
+            except NoAnswer as error:
                 log.warning(
-                    "could not fetch an account proof", account=account.hex(), why=str(silence)
+                    "could not fetch an account proof", account=account.hex(), why=str(error)
                 )
                 continue
-            await self._database.keep(store_proof, record)
+            await self._database.write_durably(store_proof, record)

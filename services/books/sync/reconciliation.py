@@ -16,12 +16,12 @@ from sqlalchemy.exc import SQLAlchemyError
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.queries.account_history import balances
+from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.shard_access import foreign_bank
+from tallystick.services.books.shard_access import find_foreign_bank
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
-    open_alerts_of_kind,
+    list_open_alerts_of_kind,
     raise_alert,
     resolve_alert,
 )
@@ -29,14 +29,14 @@ from tallystick.services.books.sync.node_client import NoAnswer, ProvenBalances
 from tallystick.services.books.sync.progress import record_reconciled_height
 from tallystick.services.books.visibility import Viewer
 
-ACCOUNTS_AT_ONCE: Final = 8
+ACCOUNTS_PER_ROUND: Final = 8
 """Accounts per round: those with open alerts first, then recently active ones, then the next in
 order.
 """
 PAUSE_S: Final = 2.0
 """Pause between rounds. Proving four accounts a second costs a node a few milliseconds."""
 
-_EVERYTHING: Final = Viewer("the books", everything=True)
+_FULL_ACCESS_VIEWER: Final = Viewer("the books", everything=True)
 
 log = structlog.get_logger("tallystick.books")
 
@@ -49,10 +49,10 @@ class BalanceProofSource(Protocol):
         ...
 
 
-def _is_stored(look: ReadSnapshot) -> ColumnElement[bool]:
+def _stored_account_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     """Return a SQL condition for the accounts whose balances the database has."""
-    bank = look.tables.accounts.c.participant
-    return bank.is_not(None) if look.shard is None else bank.in_(sorted(look.shard))
+    bank = snapshot.tables.accounts.c.participant
+    return bank.is_not(None) if snapshot.shard is None else bank.in_(sorted(snapshot.shard))
 
 
 class BalanceReconciler:
@@ -67,85 +67,98 @@ class BalanceReconciler:
         self._books = books
         self._proofs = proofs
         self._now_ms = now_ms
-        self._passed = 0
+        self._last_account_number = 0
         """Internal number of the last account checked in sequence."""
-        self._paid = 0
+        self._last_payment_position = 0
         """Position of the last payment whose accounts were checked."""
 
     async def run(self) -> None:
         """Run reconciliation rounds until cancelled."""
         while True:
             try:
-                await self.round()
+                await self.reconcile_once()
             except (NoAnswer, Refused, OperationalError, SQLAlchemyError, OSError) as error:
                 log.debug("balance reconciliation skipped", why=str(error))
             await asyncio.sleep(PAUSE_S)
 
-    async def round(self) -> None:
+    async def reconcile_once(self) -> None:
         """Reconcile the next batch of accounts."""
-        agreed = [await self._compare(account) for account in await self._books.ask(self._next)]
-        if any(agreed):
-            await self._books.database.write(record_reconciled_height, max(agreed))
+        matched_heights = [
+            await self._reconcile_account(account)
+            for account in await self._books.ask(self._choose_accounts)
+        ]
+        if any(matched_heights):
+            await self._books.database.write(record_reconciled_height, max(matched_heights))
 
-    def _next(self, look: ReadSnapshot) -> list[bytes]:
+    def _choose_accounts(self, snapshot: ReadSnapshot) -> list[bytes]:
         """Choose the accounts for the next round."""
-        chosen = dict.fromkeys(
-            map(bytes.fromhex, open_alerts_of_kind(look.connection, BooksAlertKind.BALANCE))
+        selected = dict.fromkeys(
+            map(
+                bytes.fromhex, list_open_alerts_of_kind(snapshot.connection, BooksAlertKind.BALANCE)
+            )
         )
-        chosen = {each: None for each in chosen if foreign_bank(look, [each]) is None}
-        chosen |= dict.fromkeys(self._just_paid(look))
-        chosen = dict.fromkeys(
-            list(chosen)[: ACCOUNTS_AT_ONCE - 2]
+        selected = {
+            account: None for account in selected if find_foreign_bank(snapshot, [account]) is None
+        }
+        selected |= dict.fromkeys(self._list_recently_active_accounts(snapshot))
+        selected = dict.fromkeys(
+            list(selected)[: ACCOUNTS_PER_ROUND - 2]
         )  # reserve slots for the sequential pass
-        accounts = look.tables.accounts.c
-        in_order = look.connection.execute(
+        accounts = snapshot.tables.accounts.c
+        sequential_rows = snapshot.connection.execute(
             select(accounts.number, accounts.account)
-            .where(accounts.number > self._passed, _is_stored(look))
+            .where(accounts.number > self._last_account_number, _stored_account_condition(snapshot))
             .order_by(accounts.number)
-            .limit(ACCOUNTS_AT_ONCE - len(chosen))
+            .limit(ACCOUNTS_PER_ROUND - len(selected))
         ).all()
-        self._passed = in_order[-1].number if in_order else 0
-        return list(chosen | dict.fromkeys(row.account for row in in_order))
+        self._last_account_number = sequential_rows[-1].number if sequential_rows else 0
+        return list(selected | dict.fromkeys(row.account for row in sequential_rows))
 
-    def _just_paid(self, look: ReadSnapshot) -> list[bytes]:
+    def _list_recently_active_accounts(self, snapshot: ReadSnapshot) -> list[bytes]:
         """Return the accounts of the newest payments since the previous round."""
-        payments, accounts = look.tables.payments.c, look.tables.accounts.c
-        newest = look.connection.execute(
+        payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
+        rows = snapshot.connection.execute(
             select(payments.position, payments.payer, payments.payee)
-            .where(payments.position > self._paid)
+            .where(payments.position > self._last_payment_position)
             .order_by(payments.position.desc())
-            .limit(ACCOUNTS_AT_ONCE)
+            .limit(ACCOUNTS_PER_ROUND)
         ).all()
-        if not newest:
+        if not rows:
             return []
-        self._paid = newest[0].position
-        numbers = {number for row in newest for number in (row.payer, row.payee)} - {None}
-        known = accounts.number.in_(numbers), _is_stored(look)
-        return list(look.connection.scalars(select(accounts.account).where(*known)))
+        self._last_payment_position = rows[0].position
+        numbers = {number for row in rows for number in (row.payer, row.payee)} - {None}
+        conditions = accounts.number.in_(numbers), _stored_account_condition(snapshot)
+        return list(snapshot.connection.scalars(select(accounts.account).where(*conditions)))
 
-    async def _compare(self, account: bytes) -> int:
+    async def _reconcile_account(self, account: bytes) -> int:
         """Reconcile one account and update its alert. Return the height at which it matched, or
         0.
         """
         proven = await self._proofs.account(account)
         await self._books.wait_for(proven.height)
-        held = await self._books.ask(balances, _EVERYTHING, account, proven.height)
-        ours = {each.asset.code: each.balance_minor for each in held if each.balance_minor}
-        theirs = {code: amount for code, amount in proven.minor.items() if amount}
-        about, now_ms, database = account.hex(), self._now_ms(), self._books.database
-        if ours == theirs:
-            if about in await database.read(open_alerts_of_kind, BooksAlertKind.BALANCE):
-                await database.write(resolve_alert, BooksAlertKind.BALANCE, about, now_ms)
-                log.info("account balance matches the certified state again", account=about)
+        indexed_balances = await self._books.ask(
+            read_balances, _FULL_ACCESS_VIEWER, account, proven.height
+        )
+        indexed = {
+            balance.asset.code: balance.balance_minor
+            for balance in indexed_balances
+            if balance.balance_minor
+        }
+        certified = {code: amount for code, amount in proven.minor.items() if amount}
+        subject, now_ms, database = account.hex(), self._now_ms(), self._books.database
+        if indexed == certified:
+            if subject in await database.read(list_open_alerts_of_kind, BooksAlertKind.BALANCE):
+                await database.write(resolve_alert, BooksAlertKind.BALANCE, subject, now_ms)
+                log.info("account balance matches the certified state again", account=subject)
             return proven.height
-        code = min(code for code in ours | theirs if ours.get(code) != theirs.get(code))
-        sentence = (
-            f"account {about} has {theirs.get(code, 0)} {code} (minor units) in the certified "
-            f"state after block {proven.height}, but {ours.get(code, 0)} in the books "
+        code = min(code for code in indexed | certified if indexed.get(code) != certified.get(code))
+        message = (
+            f"account {subject} has {certified.get(code, 0)} {code} (minor units) in the certified "
+            f"state after block {proven.height}, but {indexed.get(code, 0)} in the books "
             "database. Run `tallystick books rebuild` to rebuild the tables from the stored "
             "blocks"
         )
-        alarm = BooksAlertKind.BALANCE, about, proven.height, sentence, now_ms
-        if await database.write(raise_alert, *alarm):
-            log.error("a balance differs from the certified state", account=about, why=sentence)
+        alert_args = BooksAlertKind.BALANCE, subject, proven.height, message, now_ms
+        if await database.write(raise_alert, *alert_args):
+            log.error("a balance differs from the certified state", account=subject, why=message)
         return 0

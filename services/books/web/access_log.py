@@ -5,11 +5,15 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.services.books.api.case_filters import access_query
+from tallystick.services.books.api.case_filters import parse_access_query
 from tallystick.services.books.api.table_export import EXPORTS
-from tallystick.services.books.queries.access_log import access_entries, log_of, verify_log
+from tallystick.services.books.queries.access_log import (
+    list_access_entries,
+    require_log_institution,
+    verify_log,
+)
 from tallystick.services.books.store.access_log import AccessAction
-from tallystick.services.books.web.cases import filled_fields, selected_days
+from tallystick.services.books.web.cases import get_nonempty_fields, parse_selected_period
 from tallystick.services.books.web.request_context import PageRequest
 
 ACTION_NAMES: Final[Mapping[str, str]] = {
@@ -22,24 +26,33 @@ ACTION_NAMES: Final[Mapping[str, str]] = {
 }
 
 
-async def listed(visit: PageRequest) -> web.StreamResponse:
+async def show_access_log_page(page_request: PageRequest) -> web.StreamResponse:
     """Render one page of the log. With the parameter `verify`, also verify the whole log."""
-    institution = log_of(visit.viewer, compliance=visit.identity.compliance)
-    books, fields = visit.pages.books, filled_fields(visit, "user", "action", "from", "to")
-    wanted = access_query(fields | filled_fields(visit, "cursor"), selected_days(visit))
-    await visit.pages.recorder.view(visit.viewer, "/access-log", "", visit.now_ms)
-    page = await books.database.read(access_entries, books.keys, institution, wanted)
+    institution = require_log_institution(
+        page_request.viewer, compliance=page_request.identity.compliance
+    )
+    books, fields = (
+        page_request.pages.books,
+        get_nonempty_fields(page_request, "user", "action", "from", "to"),
+    )
+    query = parse_access_query(
+        fields | get_nonempty_fields(page_request, "cursor"), parse_selected_period(page_request)
+    )
+    await page_request.pages.recorder.view(
+        page_request.viewer, "/access-log", "", page_request.now_ms
+    )
+    page = await books.database.read(list_access_entries, books.keys, institution, query)
     verification = None
-    if visit.field("verify"):
-        with visit.request.app[EXPORTS].of(visit.viewer.name, 1):
-            head = visit.field("head")
+    if page_request.field("verify"):
+        with page_request.request.app[EXPORTS].reserve(page_request.viewer.name, 1):
+            head = page_request.field("head")
             verification = await books.database.read(verify_log, books.keys, institution, head)
-    return visit.page(
+    return page_request.page(
         "access_log.html",
         page=page,
-        wanted=wanted,
+        wanted=query,
         fields=fields,
         actions=ACTION_NAMES,
         verification=verification,
-        earlier_head=visit.field("head"),
+        earlier_head=page_request.field("head"),
     )

@@ -11,30 +11,30 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.contracts.aml.explanations import restrictions_text
+from tallystick.contracts.aml.explanations import format_restrictions
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import LimitRow, Period, RestrictionFlag
-from tallystick.services.books.api.dependencies import ask
+from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.node_limits import AccountUsage, RowUsage
-from tallystick.services.books.queries.blocked_amounts import blocked_amounts
-from tallystick.services.books.queries.customers import Customer, customer_of
+from tallystick.services.books.queries.blocked_amounts import list_blocked_amounts
+from tallystick.services.books.queries.customers import Customer, find_customer
 from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.incoming_findings import IncomingPage, incoming_findings
-from tallystick.services.books.queries.limit_findings import amount_text
-from tallystick.services.books.queries.limit_rows import KnownLimitSet, limit_sets_in_force
+from tallystick.services.books.queries.incoming_findings import IncomingPage, list_incoming_findings
+from tallystick.services.books.queries.limit_findings import amount_formatter
+from tallystick.services.books.queries.limit_rows import KnownLimitSet, list_active_limit_sets
 from tallystick.services.books.queries.name_lookup import (
-    parties,
+    parties_by_number,
     require_readable_account,
 )
-from tallystick.services.books.queries.payee_names import for_people, named
+from tallystick.services.books.queries.payee_names import attach_payee_names, with_payee_names
 from tallystick.services.books.queries.restrictions import (
     KnownRestriction,
-    restriction_history,
-    restrictions_in_force,
+    list_active_restrictions,
+    list_restriction_history,
 )
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -71,53 +71,65 @@ class AccountControls:
     incoming: IncomingPage
 
 
-async def show(visit: PageRequest) -> web.StreamResponse:
+async def show_account_controls_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the controls of the account in the URL."""
-    account = parse_account(visit.request.match_info["account"])
-    found = await ask(visit.request, _load, visit.viewer, account)
-    read_usage = visit.request.app.get(USAGE)
+    account = parse_account(page_request.request.match_info["account"])
+    controls = await run_query(
+        page_request.request, _load_account_controls, page_request.viewer, account
+    )
+    read_usage = page_request.request.app.get(USAGE)
     usage = None if read_usage is None else await read_usage(account)
-    used = {
-        (each.asset, each.source, each.measure, each.period, each.per_customer): each
-        for each in (usage.limits if usage else ())
+    usage_by_row = {
+        (
+            row_usage.asset,
+            row_usage.source,
+            row_usage.measure,
+            row_usage.period,
+            row_usage.per_customer,
+        ): row_usage
+        for row_usage in (usage.limits if usage else ())
     }
 
-    def usage_of(limit_set: KnownLimitSet, row: LimitRow) -> RowUsage | None:
+    def find_row_usage(limit_set: KnownLimitSet, row: LimitRow) -> RowUsage | None:
         owner = limit_set.asset.code, limit_set.source.name.lower()
         period = Period(row.period).name.lower()
-        return used.get((*owner, MEASURES[row.measure].name, period, row.per_customer))
+        return usage_by_row.get((*owner, MEASURES[row.measure].name, period, row.per_customer))
 
-    return visit.page(
+    return page_request.page(
         "account_controls.html",
-        found.history.as_of,
-        controls=found,
-        usage_of=usage_of,
+        controls.history.as_of,
+        controls=controls,
+        usage_of=find_row_usage,
         has_usage=usage is not None,
-        signers=await control_signing.signers(visit),
+        signers=await control_signing.list_signers(page_request),
         actions=ACTIONS,
     )
 
 
-async def prepare(visit: PageRequest) -> web.StreamResponse:
+async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
     """Build the `Restrict` for the pressed button, and render the page on which it is signed."""
-    form = await control_signing.read_bank_form(visit)
-    account = parse_account(visit.request.match_info["account"])
-    found = await visit.ask(_load, account)
+    form = await control_signing.read_bank_form(page_request)
+    account = parse_account(page_request.request.match_info["account"])
+    controls = await page_request.ask(_load_account_controls, account)
     add = lift = control_builder.NO_FLAGS
     if form.get("action") in ACTIONS:
         add, title, effect = ACTIONS[form["action"]]
         whole_customer, reference = form.get("scope") == "customer", bytes(32)
     else:
-        lifted = _lifted(found, form)
-        lift = reduce(or_, (entry.flags for entry in lifted))
-        whole_customer, reference = bool(lifted[0].customer), lifted[0].reference
-        freed = [amount_text(entry.asset)(entry.amount_minor) for entry in lifted if entry.asset]
-        title, effect = "Lift restriction", f"Lifts: {restrictions_text(lift)}."
-        effect += f" Frees {' and '.join(freed)}." if freed else ""
-    if whole_customer and found.customer is None:
+        restrictions = _find_restrictions_to_lift(controls, form)
+        lift = reduce(or_, (entry.flags for entry in restrictions))
+        whole_customer, reference = bool(restrictions[0].customer), restrictions[0].reference
+        freed_amounts = [
+            amount_formatter(entry.asset)(entry.amount_minor)
+            for entry in restrictions
+            if entry.asset
+        ]
+        title, effect = "Lift restriction", f"Lifts: {format_restrictions(lift)}."
+        effect += f" Frees {' and '.join(freed_amounts)}." if freed_amounts else ""
+    if whole_customer and controls.customer is None:
         raise Refused(RejectReason.BAD_FIELD, "This account is not linked to a customer.")
-    draft = control_builder.restrict(
-        Terms.of(visit.pages.books.genesis),
+    draft = control_builder.build_restrict(
+        Terms.of(page_request.pages.books.genesis),
         account=parse_account(form.get("signer", "")),
         holder=AccountId(account),
         add=add,
@@ -125,57 +137,65 @@ async def prepare(visit: PageRequest) -> web.StreamResponse:
         whole_customer=whole_customer,
         reference=reference,
         id=PaymentId(token_bytes(32)),
-        now_ms=visit.now_ms,
+        now_ms=page_request.now_ms,
         valid_for_ms=control_signing.VALID_MS,
     )
     facts = [
-        *[("Name", found.holder.name or "")] * bool(found.holder.name),
+        *[("Name", controls.holder.name or "")] * bool(controls.holder.name),
         ("Account", account.hex()),
         ("Applies to", "All accounts of the customer" if whole_customer else "This account only"),
         ("Effect", effect),
     ]
-    back = f"/accounts/{account.hex()}/controls"
-    return control_signing.sign_page(visit, draft, title, facts, back)
+    back_url = f"/accounts/{account.hex()}/controls"
+    return control_signing.render_sign_page(page_request, draft, title, facts, back_url)
 
 
-def _lifted(controls: AccountControls, form: Mapping[str, str]) -> list[KnownRestriction]:
+def _find_restrictions_to_lift(
+    controls: AccountControls, form: Mapping[str, str]
+) -> list[KnownRestriction]:
     """Return the bank's restrictions under the reference that the form names, in all assets."""
-    lifted = [
+    restrictions = [
         entry
         for entry in controls.restrictions
         if form.get("lift")
         == f"{'customer' if entry.customer else 'account'}:{entry.reference.hex()}"
         and not entry.by_authority
     ]
-    if not lifted:
+    if not restrictions:
         raise Refused(
             RejectReason.BAD_FIELD,
             "Your bank has no such restriction in force. Only the freeze authority can lift an "
             "order.",
         )
-    if lifted[0].reference in controls.uncleared:
+    if restrictions[0].reference in controls.uncleared:
         raise Refused(RejectReason.BAD_FIELD, "Clear the screening hit in its case first.")
-    return lifted
+    return restrictions
 
 
-def _load(look: ReadSnapshot, viewer: Viewer, account: bytes) -> AccountControls:
-    number = require_readable_account(look, viewer, account)
-    holder = named(for_people(look), viewer, parties(look, [number]))[number]
-    if not viewer.may_see_controls(ControlDetail.RESTRICTIONS, holder.participant, account):
+def _load_account_controls(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes
+) -> AccountControls:
+    number = require_readable_account(snapshot, viewer, account)
+    holder = attach_payee_names(
+        with_payee_names(snapshot), viewer, parties_by_number(snapshot, [number])
+    )[number]
+    if not viewer.can_see_controls(ControlDetail.RESTRICTIONS, holder.participant, account):
         raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
-    everything = ControlQuery(account=account, limit=LIMIT_MAX)
-    latest = ControlQuery(account=account, limit=HISTORY_MAX)
-    sets = limit_sets_in_force(look, viewer, everything).lines
+    full_query = ControlQuery(account=account, limit=LIMIT_MAX)
+    history_query = ControlQuery(account=account, limit=HISTORY_MAX)
+    limit_sets = list_active_limit_sets(snapshot, viewer, full_query).lines
     return AccountControls(
         holder=holder,
-        customer=customer_of(look, viewer, account),
-        limit_sets=tuple(sorted(sets, key=lambda each: (each.asset.code, each.source))),
-        restrictions=restrictions_in_force(look, viewer, everything).lines,
-        uncleared=frozenset(
-            each.restriction.reference
-            for each in blocked_amounts(look, viewer, account)
-            if each.hits and each.step != "release"
+        customer=find_customer(snapshot, viewer, account),
+        limit_sets=tuple(
+            sorted(limit_sets, key=lambda limit_set: (limit_set.asset.code, limit_set.source))
         ),
-        history=restriction_history(look, viewer, latest),
-        incoming=incoming_findings(look, viewer, latest),
+        restrictions=list_active_restrictions(snapshot, viewer, full_query).lines,
+        uncleared=frozenset(
+            blocked.restriction.reference
+            for blocked in list_blocked_amounts(snapshot, viewer, account)
+            if blocked.hits and blocked.step != "release"
+        ),
+        history=list_restriction_history(snapshot, viewer, history_query),
+        incoming=list_incoming_findings(snapshot, viewer, history_query),
     )

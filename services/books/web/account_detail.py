@@ -9,16 +9,19 @@ from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.receipts import Cause, Status
-from tallystick.network.wire.date_periods import days_of
+from tallystick.network.wire.date_periods import parse_period
 from tallystick.services.books import queries
 from tallystick.services.books.api.statement_export import send_statement
-from tallystick.services.books.queries.name_lookup import parties, require_readable_account
+from tallystick.services.books.queries.name_lookup import (
+    parties_by_number,
+    require_readable_account,
+)
 from tallystick.services.books.queries.statement_periods import (
     StatementPeriod,
-    period_lines,
-    period_totals,
-    period_turnovers,
-    statement_period,
+    fetch_period_lines,
+    fetch_period_totals,
+    fetch_period_turnovers,
+    resolve_statement_period,
 )
 from tallystick.services.books.queries.turnover import Turnover
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -28,7 +31,7 @@ from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.list_filters import Filters, parse_list_filters
 from tallystick.services.books.web.request_context import PageRequest
 
-ROWS: Final = 100
+PAGE_SIZE: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +50,9 @@ class Statement:
         """Whether funds were reserved for held payments, or returned from them, during the period.
         The statement's list of settled payments does not show those movements.
         """
-        pairs = ((each, self.turnovers[each.asset.code]) for each in self.totals)
+        pairs = (
+            (asset_totals, self.turnovers[asset_totals.asset.code]) for asset_totals in self.totals
+        )
         return any(
             (totals.in_minor, totals.out_minor) != (settled.received_minor, settled.paid_minor)
             for totals, settled in pairs
@@ -61,19 +66,21 @@ class Statement:
     @property
     def has_netted(self) -> bool:
         """Whether several of the listed payments settled from queues in one block."""
-        heights = [each.place.height for each in self.page.lines if each.cause == Cause.FUNDED]
+        heights = [line.place.height for line in self.page.lines if line.cause == Cause.FUNDED]
         return len(set(heights)) < len(heights)
 
 
-async def history(visit: PageRequest) -> web.StreamResponse:
+async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
     """Render an account's history with the requested filters, newest first."""
-    account = parse_account(visit.request.match_info["account"])
-    genesis = visit.pages.books.genesis
-    assets = await visit.ask(queries.asset_codes)
-    filters = parse_list_filters(visit.request.query, genesis, visit.pages.zone, assets)
-    page = await visit.ask(queries.history, account, filters.wanted)
+    account = parse_account(page_request.request.match_info["account"])
+    genesis = page_request.pages.books.genesis
+    assets = await page_request.ask(queries.list_asset_codes)
+    filters = parse_list_filters(
+        page_request.request.query, genesis, page_request.pages.zone, assets
+    )
+    page = await page_request.ask(queries.history, account, filters.wanted)
     path = f"/accounts/{account.hex()}"
-    return visit.page(
+    return page_request.page(
         "history.html",
         page.as_of,
         page=page,
@@ -84,60 +91,69 @@ async def history(visit: PageRequest) -> web.StreamResponse:
     )
 
 
-async def statement_file(visit: PageRequest) -> web.StreamResponse:
+async def download_statement(page_request: PageRequest) -> web.StreamResponse:
     """Send the full statement as a download, using the same export as the API."""
-    return await send_statement(visit.request, visit.viewer, for_people=True)
+    return await send_statement(page_request.request, page_request.viewer, for_people=True)
 
 
-async def statement(visit: PageRequest) -> web.StreamResponse:
+async def show_statement_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the statement for a day, month or year, in ledger order. Defaults to yesterday."""
-    account = parse_account(visit.request.match_info["account"])
-    zone = visit.pages.zone
-    today = zone.day_of(visit.now_ms).date
-    text = visit.field("period") or (today - timedelta(days=1)).isoformat()
-    assets = await visit.ask(queries.asset_codes)
-    filters = parse_list_filters(visit.request.query, visit.pages.books.genesis, zone, assets)
-    found = await visit.ask(statement_of, account, text, zone, filters)
-    begin, end = days_of(text)
-    return visit.page(
+    account = parse_account(page_request.request.match_info["account"])
+    zone = page_request.pages.zone
+    today = zone.day_containing(page_request.now_ms).date
+    period = page_request.field("period") or (today - timedelta(days=1)).isoformat()
+    assets = await page_request.ask(queries.list_asset_codes)
+    filters = parse_list_filters(
+        page_request.request.query, page_request.pages.books.genesis, zone, assets
+    )
+    statement = await page_request.ask(load_statement, account, period, zone, filters)
+    begin, end = parse_period(period)
+    return page_request.page(
         "statement.html",
-        found.page.as_of,
-        statement=found,
+        statement.page.as_of,
+        statement=statement,
         account=account,
         path=f"/accounts/{account.hex()}",
-        text=text,
+        text=period,
         begin=begin,
         end=end - timedelta(days=1),
-        earlier=adjacent_period(text, -1),
-        later=adjacent_period(text, 1) if end <= today or found.is_over else None,
+        earlier=adjacent_period(period, -1),
+        later=adjacent_period(period, 1) if end <= today or statement.is_over else None,
         months=(f"{today:%Y-%m}", f"{today.replace(day=1) - timedelta(days=1):%Y-%m}"),
         today=today,
         filters=filters,
     )
 
 
-def statement_of(
-    look: ReadSnapshot, viewer: Viewer, account: bytes, text: str, zone: Zone, filters: Filters
+def load_statement(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    account: bytes,
+    period: str,
+    zone: Zone,
+    filters: Filters,
 ) -> Statement:
     """Load the statement for a period such as `2026-12-22`, `2026-12` or `2026`."""
-    blocks = statement_period(look, account, text, zone.info)
-    wanted = replace(filters.wanted, from_ms=None, to_ms=None, status=Status.SETTLED, limit=ROWS)
-    totals = period_totals(look, viewer, account, blocks)
-    number = require_readable_account(look, viewer, account)
-    holder = parties(look, [number])[number]
-    turnovers = period_turnovers(look, account, blocks, totals)
-    page = period_lines(look, viewer, account, blocks, wanted)
+    blocks = resolve_statement_period(snapshot, account, period, zone.info)
+    query = replace(
+        filters.wanted, from_ms=None, to_ms=None, status=Status.SETTLED, limit=PAGE_SIZE
+    )
+    totals = fetch_period_totals(snapshot, viewer, account, blocks)
+    number = require_readable_account(snapshot, viewer, account)
+    holder = parties_by_number(snapshot, [number])[number]
+    turnovers = fetch_period_turnovers(snapshot, account, blocks, totals)
+    page = fetch_period_lines(snapshot, viewer, account, blocks, query)
     return Statement(holder, blocks, totals, page, turnovers)
 
 
-def adjacent_period(text: str, way: int) -> str:
+def adjacent_period(period: str, direction: int) -> str:
     """Return the day, month or year before or after the given one.
 
-    `way` is -1 for the previous period and 1 for the next.
+    `direction` is -1 for the previous period and 1 for the next.
     """
-    begin, end = days_of(text)
-    near = end if way > 0 else begin - timedelta(days=1)
-    return _format_period(near, len(text))
+    begin, end = parse_period(period)
+    adjacent_day = end if direction > 0 else begin - timedelta(days=1)
+    return _format_period(adjacent_day, len(period))
 
 
 def _format_period(day: date, length: int) -> str:

@@ -12,13 +12,13 @@ from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.money import decimals_of, parse_amount
+from tallystick.network.wire.money import asset_decimals, parse_amount
 from tallystick.services.books.queries import (
     AccountQuery,
     AccountWithBalances,
-    accounts_with_balances,
-    asset_codes,
-    positions,
+    list_accounts_with_balances,
+    list_asset_codes,
+    list_bank_positions,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Position
@@ -26,11 +26,11 @@ from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.request_context import PageRequest
 
-ROWS: Final = 100
+PAGE_SIZE: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
-class Accounts:
+class AccountsPageData:
     """Data for the accounts page, read from one database snapshot."""
 
     codes: Sequence[str]
@@ -38,60 +38,62 @@ class Accounts:
     accounts: tuple[AccountWithBalances, ...]
 
 
-async def listed(visit: PageRequest) -> web.StreamResponse:
+async def show_accounts_page(page_request: PageRequest) -> web.StreamResponse:
     """Render one page of accounts for the selected day and filters."""
-    day, (wanted, fields, fault) = visit.day, parse_account_filters(visit)
-    newest, found = await visit.ask_of(day, accounts, wanted)
-    return visit.page(
+    day, (query, fields, error_message) = page_request.day, parse_account_filters(page_request)
+    as_of, page_data = await page_request.run_query_for_day(day, load_accounts_page, query)
+    return page_request.page(
         "accounts.html",
-        newest,
-        found=found,
+        as_of,
+        found=page_data,
         day=day,
         fields=fields,
-        fault=fault,
-        banks=visit.pages.books.genesis.participants,
-        more=len(found.accounts) == ROWS,
+        fault=error_message,
+        banks=page_request.pages.books.genesis.participants,
+        more=len(page_data.accounts) == PAGE_SIZE,
     )
 
 
-def accounts(look: ReadSnapshot, viewer: Viewer, wanted: AccountQuery) -> Accounts:
+def load_accounts_page(
+    snapshot: ReadSnapshot, viewer: Viewer, wanted: AccountQuery
+) -> AccountsPageData:
     """Load the data for the accounts page. Filtering by an asset that did not exist on that day
     matches no accounts.
     """
-    codes = asset_codes(look)
-    exists = wanted.asset is None or wanted.asset in codes
-    return Accounts(
+    codes = list_asset_codes(snapshot)
+    asset_exists = wanted.asset is None or wanted.asset in codes
+    return AccountsPageData(
         codes=codes,
-        positions=positions(look, viewer, wanted.bank),
-        accounts=accounts_with_balances(look, viewer, wanted) if exists else (),
+        positions=list_bank_positions(snapshot, viewer, wanted.bank),
+        accounts=list_accounts_with_balances(snapshot, viewer, wanted) if asset_exists else (),
     )
 
 
-def parse_account_filters(visit: PageRequest) -> tuple[AccountQuery, dict[str, str], str]:
+def parse_account_filters(page_request: PageRequest) -> tuple[AccountQuery, dict[str, str], str]:
     """Parse the account filters. Return the query, the form's field values and an error message
     (empty if the filters are valid).
     """
-    fields = {name: visit.field(name) for name in ("bank", "asset", "least")}
+    fields = {name: page_request.field(name) for name in ("bank", "asset", "least")}
     fields["asset"] = asset = fields["asset"].upper()
-    genesis = visit.pages.books.genesis
+    genesis = page_request.pages.books.genesis
     banks = {str(bank.id): int(bank.id) for bank in genesis.participants}
-    least_minor, fault, after = 1, "", visit.field("after")
+    min_balance_minor, error_message, after = 1, "", page_request.field("after")
     if fields["least"] and not asset:
-        fault = "Select an asset to filter by minimum balance."
+        error_message = "Select an asset to filter by minimum balance."
     elif fields["least"]:
-        exponents = {each.code: each.exponent for each in genesis.assets}
-        decimals = exponents.get(asset, decimals_of(asset))
+        exponents = {entry.code: entry.exponent for entry in genesis.assets}
+        decimals = exponents.get(asset, asset_decimals(asset))
         try:
-            least_minor = parse_amount(
+            min_balance_minor = parse_amount(
                 normalize_typed_amount(fields["least"], asset, decimals), decimals
             )
-        except Refused as refused:
-            fault = refused.detail
-    wanted = AccountQuery(
+        except Refused as error:
+            error_message = error.detail
+    query = AccountQuery(
         bank=banks.get(fields["bank"]),
         asset=asset or None,
-        least_minor=least_minor,
+        balance_min_minor=min_balance_minor,
         after=parse_account(after) if after else None,
-        limit=ROWS,
+        limit=PAGE_SIZE,
     )
-    return wanted, fields, fault
+    return query, fields, error_message

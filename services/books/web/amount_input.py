@@ -1,7 +1,7 @@
 """Parses amounts that users type, such as `1,250.75`, `1.250,75`, `41,10 EUR` or `1'999.–`.
 
 An ambiguous amount is an error in a payment form; in a search, both interpretations match. The
-rules are the same as for payment files (`plain_amount`).
+rules are the same as for payment files (`normalize_amount`).
 """
 
 import re
@@ -11,7 +11,7 @@ from unicodedata import decimal
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import format_amount, parse_amount
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.tabular.amount_parser import DecimalSign, plain_amount
+from tallystick.wallet.tabular.amount_parser import DecimalSeparator, normalize_amount
 
 _SIGNS: Final = "+-\N{MINUS SIGN} "
 _DASH: Final = re.compile(r"([.,])[-\N{EN DASH}\N{EM DASH}]{1,2}(?!\d)")
@@ -31,30 +31,32 @@ _SEPARATORS: Final = str.maketrans(
 _ONCE: Final = "typed"
 
 
-def possible_amounts(text: str, asset: str, decimals: int) -> tuple[int, ...]:
+def parse_possible_amounts(text: str, asset: str, decimals: int) -> tuple[int, ...]:
     """Return every amount that `text` could mean, in minor units and ascending order. The result is
     empty if the text is not an amount or names another currency.
     """
-    bare = _DASH.sub("", _in_ascii(text).strip().lstrip(_SIGNS).upper())
-    found = set()
+    digits = _DASH.sub("", _to_ascii(text).strip().lstrip(_SIGNS).upper())
+    amounts = set()
     for mark in (".", ","):
         try:
-            plain = plain_amount(bare, asset, decimals, DecimalSign(mark, 1, _ONCE))
-            found.add(_minor(plain, decimals))
+            decimal_text = normalize_amount(
+                digits, asset, decimals, DecimalSeparator(mark, 1, _ONCE)
+            )
+            amounts.add(_parse_minor(decimal_text, decimals))
         except Refused:
             continue
-    return tuple(sorted(found))
+    return tuple(sorted(amounts))
 
 
-def _in_ascii(text: str) -> str:
+def _to_ascii(text: str) -> str:
     """Convert Japanese, Arabic and other non-ASCII digits and separators to ASCII."""
-    digits = (str(decimal(each)) if each.isdecimal() else each for each in text)
+    digits = (str(decimal(char)) if char.isdecimal() else char for char in text)
     return "".join(digits).translate(_SEPARATORS)
 
 
-def _minor(plain: str, decimals: int) -> int:
+def _parse_minor(decimal_text: str, decimals: int) -> int:
     """Convert a decimal such as `1250.750` to minor units, ignoring leading and trailing zeros."""
-    whole, point, fraction = plain.partition(".")
+    whole, point, fraction = decimal_text.partition(".")
     fraction = fraction[:decimals] + fraction[decimals:].rstrip("0")
     return parse_amount(
         f"{whole.lstrip('0') or '0'}{point and fraction and '.'}{fraction}", decimals
@@ -65,19 +67,21 @@ def normalize_typed_amount(text: str, asset: str, decimals: int) -> str:
     """Normalize a typed payment amount to the format `1250.75`. Raise `Refused(BAD_FIELD)` if it is
     invalid or ambiguous.
     """
-    meant = [format_amount(minor, decimals) for minor in possible_amounts(text, asset, decimals)]
-    if not meant or text.strip().startswith(tuple(_SIGNS)):
-        sentence = (
+    candidates = [
+        format_amount(minor, decimals) for minor in parse_possible_amounts(text, asset, decimals)
+    ]
+    if not candidates or text.strip().startswith(tuple(_SIGNS)):
+        message = (
             f"{text!r} is not a valid {asset} amount. Enter an amount such as "
             f"{format_amount(125_075, decimals)}."
         )
-        raise Refused(RejectReason.BAD_FIELD, sentence)
-    undecided = _AMBIGUOUS.fullmatch(_in_ascii(text)) if decimals else None
-    if undecided is not None:
-        whole, fraction = undecided.groups()
-        sentence = (
+        raise Refused(RejectReason.BAD_FIELD, message)
+    ambiguous_match = _AMBIGUOUS.fullmatch(_to_ascii(text)) if decimals else None
+    if ambiguous_match is not None:
+        whole, fraction = ambiguous_match.groups()
+        message = (
             f"{text!r} could mean {whole}{fraction} or {whole}.{fraction}. Enter all decimal "
-            f"places, such as {meant[-1]}."
+            f"places, such as {candidates[-1]}."
         )
-        raise Refused(RejectReason.BAD_FIELD, sentence)
-    return meant[-1]
+        raise Refused(RejectReason.BAD_FIELD, message)
+    return candidates[-1]

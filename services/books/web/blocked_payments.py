@@ -10,14 +10,14 @@ from urllib.parse import urlencode
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.cursor import Place, parse_position
 from tallystick.services.books.queries import PaymentQuery, payments
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment, Page
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import Day
 
-ROWS: Final = 100
+PAGE_SIZE: Final = 100
 REASONS: Final = {
     RejectReason.CAP_PER_PAYMENT: "Per payment",
     RejectReason.ROLLING_TOTAL: "24 hours",
@@ -26,7 +26,7 @@ REASONS: Final = {
     RejectReason.DECLINED: "Declined",
 }
 """Options of the rule filter: each reason that a rule causes, with a label that fits a phone."""
-_NAMES: Final = ("reason", "bank", "after", "day", "before", "held_after", "ended_after")
+_QUERY_PARAMETERS: Final = ("reason", "bank", "after", "day", "before", "held_after", "ended_after")
 """Query parameters that the compliance page accepts."""
 
 
@@ -59,48 +59,60 @@ def parse_blocked_filters(
     """Parse the blocked payment filters. Return them with an error message for each invalid filter,
     which is ignored.
     """
-    faults = [
+    errors = [
         f"Unknown filter {name!r}. Available filters: reason, bank."
         for name in dict.fromkeys(query)
-        if name not in _NAMES
+        if name not in _QUERY_PARAMETERS
     ]
-    code, number, place = (query.get(name, "").strip() for name in ("reason", "bank", "after"))
-    reason = {each.code: each for each in REASONS}.get(code.upper())
+    code, bank_text, cursor_text = (
+        query.get(name, "").strip() for name in ("reason", "bank", "after")
+    )
+    reason = {option.code: option for option in REASONS}.get(code.upper())
     if code and reason is None:
-        faults.append(f"Unknown rule reason {code!r}.")
-    bank = {str(each.id): int(each.id) for each in genesis.participants}.get(number)
-    if number and bank is None:
-        faults.append(f"Unknown bank {number!r}.")
+        errors.append(f"Unknown rule reason {code!r}.")
+    bank = {str(participant.id): int(participant.id) for participant in genesis.participants}.get(
+        bank_text
+    )
+    if bank_text and bank is None:
+        errors.append(f"Unknown bank {bank_text!r}.")
     try:
-        after = parse_place(place) if place else None
-    except Refused as refused:
-        return BlockedPaymentFilters(reason, bank), [*faults, refused.detail]
-    return BlockedPaymentFilters(reason, bank, after), faults
+        after = parse_position(cursor_text) if cursor_text else None
+    except Refused as error:
+        return BlockedPaymentFilters(reason, bank), [*errors, error.detail]
+    return BlockedPaymentFilters(reason, bank, after), errors
 
 
-def blocked_payments_on(
-    look: ReadSnapshot, viewer: Viewer, day: Day, narrowed: BlockedPaymentFilters
+def fetch_blocked_payments(
+    snapshot: ReadSnapshot, viewer: Viewer, day: Day, filters: BlockedPaymentFilters
 ) -> Page[KnownPayment]:
     """Return one page of the day's blocked payments that the viewer may see, oldest first.
 
     Each reason is queried separately. The page ends where the first of those queries stopped, so
     that the next page skips nothing.
     """
-    wanted = PaymentQuery(
-        after=narrowed.after,
+    query = PaymentQuery(
+        after=filters.after,
         newest_first=False,
-        limit=ROWS,
+        limit=PAGE_SIZE,
         from_ms=day.from_ms,
         to_ms=day.to_ms,
-        payer_bank=narrowed.bank,
+        payer_bank=filters.bank,
     )
-    reasons = REASONS if narrowed.reason is None else (narrowed.reason,)
+    reasons = REASONS if filters.reason is None else (filters.reason,)
     # To a customer, this list would reveal that a rule is behind the neutral reason.
-    shown = () if viewer.is_customer else reasons
-    pages = [payments(look, viewer, replace(wanted, reason=each)) for each in shown]
-    found = sorted((each for page in pages for each in page.lines), key=lambda each: each.place)
-    ends = [page.next for page in pages if page.next is not None]
-    if len(found) > ROWS:
-        ends.append(found[ROWS - 1].place)
-    end = min(ends, default=None)
-    return Page(tuple(each for each in found if end is None or each.place <= end), look.as_of, end)
+    visible_reasons = () if viewer.is_customer else reasons
+    pages = [
+        payments(snapshot, viewer, replace(query, reason=reason)) for reason in visible_reasons
+    ]
+    matches = sorted(
+        (payment for page in pages for payment in page.lines), key=lambda payment: payment.place
+    )
+    page_ends = [page.next for page in pages if page.next is not None]
+    if len(matches) > PAGE_SIZE:
+        page_ends.append(matches[PAGE_SIZE - 1].place)
+    end = min(page_ends, default=None)
+    return Page(
+        tuple(payment for payment in matches if end is None or payment.place <= end),
+        snapshot.as_of,
+        end,
+    )

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.keys import low_s
+from tallystick.network.wire.keys import normalize_low_s
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     SUITE_SECP256K1_EIP712,
@@ -22,8 +22,8 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.sessions import FORM
-from tallystick.wallet.core.signed_transaction import Signed, seal
+from tallystick.services.books.web.sessions import CSRF_COOKIE
+from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 
 T = TypeVar("T", bound=Transaction)
 
@@ -35,44 +35,46 @@ _TOO_LONG: Final = (
 )
 
 
-async def read_submit_form(visit: PageRequest) -> dict[str, str]:
+async def read_submit_form(page_request: PageRequest) -> dict[str, str]:
     """Return the submitted form's fields. Raise `Refused` if the user may not submit transactions
     or the CSRF token is invalid.
     """
-    found = await visit.request.post()
-    said = {name: value for name, value in found.items() if isinstance(value, str)}
-    if visit.identity.too_long:
+    posted = await page_request.request.post()
+    form = {name: value for name, value in posted.items() if isinstance(value, str)}
+    if page_request.identity.too_long:
         raise Refused(RejectReason.FORBIDDEN, _TOO_LONG)
-    if not visit.identity.token:
+    if not page_request.identity.token:
         raise Refused(
             RejectReason.FORBIDDEN,
             "To make payments, sign in with a token that has the scope submit.",
         )
-    if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), said.get("mark", "")):
+    if not page_request.pages.sessions.is_csrf_token_valid(
+        page_request.request.cookies.get(CSRF_COOKIE, ""), form.get("mark", "")
+    ):
         raise Refused(
             RejectReason.FORBIDDEN, "This form has expired or did not come from this site."
         )
-    return said
+    return form
 
 
-def signed_by_wallet(
-    said: dict[str, str], kind: type[T] | tuple[type[T], ...], digester: Digester
+def decode_signed_transaction(
+    form: dict[str, str], expected_type: type[T] | tuple[type[T], ...], digester: Digester
 ) -> tuple[T, Signed]:
     """Decode the form's transaction and return it both without and with the wallet's signature.
 
     The public key is recovered from the signature; the ledger checks whether it is authorized.
-    Raise `Refused` if the transaction is not of type `kind`.
+    Raise `Refused` if the transaction is not of type `expected_type`.
     """
-    signature = said.get("signature", "")
+    signature = form.get("signature", "")
     _require_signature(signature)
     try:
-        draft = decode(bytes.fromhex(said.get("transaction", "")))
+        draft = decode(bytes.fromhex(form.get("transaction", "")))
     except ValueError:
         raise Refused(RejectReason.BAD_FIELD, "The form data is invalid.") from None
-    if not isinstance(draft, kind):
+    if not isinstance(draft, expected_type):
         raise Refused(RejectReason.BAD_FIELD, "The signed transaction is of the wrong type.")
     witness = Witness(SUITE_SECP256K1_EIP712, *recover_signer(signature, digester.digest(draft)))
-    return draft, seal(replace(draft, witnesses=(witness,)), digester)
+    return draft, encode_signed(replace(draft, witnesses=(witness,)), digester)
 
 
 def recover_signer(signature: str, digest: bytes) -> tuple[bytes, bytes]:
@@ -88,7 +90,7 @@ def recover_signer(signature: str, digest: bytes) -> tuple[bytes, bytes]:
         ).format()
     except Exception:  # noqa: BLE001  # coincurve raises no specific exception type
         raise Refused(RejectReason.BAD_SIGNATURE, "The signature is invalid.") from None
-    return key, low_s(raw[:64])
+    return key, normalize_low_s(raw[:64])
 
 
 def _require_signature(signature: str) -> None:
@@ -103,7 +105,7 @@ def json_safe_typed_data(value: Any) -> Any:
     if isinstance(value, bytes):
         return f"0x{value.hex()}"
     if isinstance(value, dict):
-        return {name: json_safe_typed_data(each) for name, each in value.items()}
+        return {name: json_safe_typed_data(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [json_safe_typed_data(each) for each in value]
+        return [json_safe_typed_data(item) for item in value]
     return str(value) if isinstance(value, int) and value >= 2**53 else value

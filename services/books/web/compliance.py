@@ -9,12 +9,19 @@ from typing import Final, NamedTuple
 
 from aiohttp import web
 
-from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.cursor import Place, parse_position
 from tallystick.services.books.fraud_views import FraudAlertView, FraudServiceStatus
-from tallystick.services.books.queries import height_at, near_limits, rejection_counts
-from tallystick.services.books.queries.fraud_alerts import fraud_alerts_at, scoring
-from tallystick.services.books.queries.holds import decided, waiting
-from tallystick.services.books.queries.incoming_findings import IncomingPage, incoming_findings
+from tallystick.services.books.queries import (
+    count_rejections,
+    find_accounts_near_limit,
+    find_height_at,
+)
+from tallystick.services.books.queries.fraud_alerts import (
+    get_fraud_service_status,
+    load_fraud_alerts_at,
+)
+from tallystick.services.books.queries.holds import list_ended_holds, waiting
+from tallystick.services.books.queries.incoming_findings import IncomingPage, list_incoming_findings
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import (
@@ -28,7 +35,7 @@ from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.blocked_payments import (
     REASONS,
     BlockedPaymentFilters,
-    blocked_payments_on,
+    fetch_blocked_payments,
     parse_blocked_filters,
 )
 from tallystick.services.books.web.formatting import Day
@@ -39,11 +46,11 @@ from tallystick.services.books.web.fraud_alerts import (
 )
 from tallystick.services.books.web.request_context import PageRequest
 
-CASES: Final = 100
+CASES_PAGE_SIZE: Final = 100
 """Page size of each list of cases."""
-NEAR: Final = 10
+NEAR_LIMIT_MAX: Final = 10
 """Number of accounts shown in the list of accounts near their limit."""
-INCOMING: Final = 10
+INCOMING_MAX: Final = 10
 """Number of incoming payments whose findings are shown."""
 
 
@@ -78,53 +85,61 @@ class Worklist:
     """The day's latest findings on incoming payments."""
 
 
-async def worklist(visit: PageRequest) -> web.StreamResponse:
+async def show_worklist_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the compliance worklist for the selected day (today by default)."""
-    day = visit.day
-    texts = map(visit.field, Cursors._fields)
-    cursors = Cursors(*(parse_place(text) if text else None for text in texts))
-    genesis = visit.pages.books.genesis
-    narrowed, faults = parse_blocked_filters(visit.request.query, genesis)
-    newest, work = await visit.ask_of(day, load_worklist, day, visit.now_ms, cursors, narrowed)
-    return visit.page(
+    day = page_request.day
+    texts = map(page_request.field, Cursors._fields)
+    cursors = Cursors(*(parse_position(text) if text else None for text in texts))
+    genesis = page_request.pages.books.genesis
+    filters, errors = parse_blocked_filters(page_request.request.query, genesis)
+    as_of, worklist = await page_request.run_query_for_day(
+        day, load_worklist, day, page_request.now_ms, cursors, filters
+    )
+    return page_request.page(
         "compliance.html",
-        newest,
-        work=work,
+        as_of,
+        work=worklist,
         day=day,
         before=cursors.before,
         cursors=cursors,
-        near_max=NEAR,
-        judges=can_record_disposition(visit),
-        narrowed=narrowed,
-        faults=faults,
+        near_max=NEAR_LIMIT_MAX,
+        judges=can_record_disposition(page_request),
+        narrowed=filters,
+        faults=errors,
         rules=REASONS,
-        banks=genesis.participants if visit.viewer.everything else (),
+        banks=genesis.participants if page_request.viewer.everything else (),
     )
 
 
 def load_worklist(
-    look: ReadSnapshot,
+    snapshot: ReadSnapshot,
     viewer: Viewer,
     day: Day,
     now_ms: int,
     cursors: Cursors,
-    narrowed: BlockedPaymentFilters,
+    filters: BlockedPaymentFilters,
 ) -> Worklist:
     """Load a day's worklist as of the end of that day, or as of now for today."""
-    ruled = blocked_payments_on(look, viewer, day, BlockedPaymentFilters())
-    held = waiting(look, viewer, CASES, cursors.held_after)
-    first, last = height_at(look, day.from_ms - 1) + 1, look.as_of.height
+    blocked_page = fetch_blocked_payments(snapshot, viewer, day, BlockedPaymentFilters())
+    held_page = waiting(snapshot, viewer, CASES_PAGE_SIZE, cursors.held_after)
+    first_height, last_height = find_height_at(snapshot, day.from_ms - 1) + 1, snapshot.as_of.height
     return Worklist(
-        waiting=held,
-        decided=decided(look, viewer, first, last, CASES, cursors.ended_after),
-        ruled=ruled,
-        listed=ruled
-        if narrowed == BlockedPaymentFilters()
-        else blocked_payments_on(look, viewer, day, narrowed),
-        reasons=rejection_counts(look, viewer, day.from_ms, day.to_ms),
-        near=near_limits(look, viewer, limit=NEAR),
-        noticed=load_day_fraud_alerts(look, viewer, day, cursors.before),
-        notices=fraud_alerts_at(look, viewer, (case.payment.place for case in held.cases)),
-        scoring=scoring(look, viewer, now_ms) if now_ms < day.to_ms else None,
-        incoming=incoming_findings(look, viewer, ControlQuery(limit=INCOMING), first),
+        waiting=held_page,
+        decided=list_ended_holds(
+            snapshot, viewer, first_height, last_height, CASES_PAGE_SIZE, cursors.ended_after
+        ),
+        ruled=blocked_page,
+        listed=blocked_page
+        if filters == BlockedPaymentFilters()
+        else fetch_blocked_payments(snapshot, viewer, day, filters),
+        reasons=count_rejections(snapshot, viewer, day.from_ms, day.to_ms),
+        near=find_accounts_near_limit(snapshot, viewer, limit=NEAR_LIMIT_MAX),
+        noticed=load_day_fraud_alerts(snapshot, viewer, day, cursors.before),
+        notices=load_fraud_alerts_at(
+            snapshot, viewer, (case.payment.place for case in held_page.cases)
+        ),
+        scoring=get_fraud_service_status(snapshot, viewer, now_ms) if now_ms < day.to_ms else None,
+        incoming=list_incoming_findings(
+            snapshot, viewer, ControlQuery(limit=INCOMING_MAX), first_height
+        ),
     )

@@ -18,30 +18,43 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.services.books.payee_directory import resolve_payee
-from tallystick.services.books.queries.instructions import instruction_of, legs_of
+from tallystick.services.books.queries.instructions import (
+    load_signed_instruction,
+    resolve_instruction_legs,
+)
 from tallystick.services.books.queries.pending import (
     PendingPayment,
     PendingQuery,
     TermDifference,
-    pending_payments,
-    term_differences,
+    compare_deal_terms,
+    list_pending_payments,
 )
-from tallystick.services.books.queries.rejection_advice import money
+from tallystick.services.books.queries.rejection_advice import format_money
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
-from tallystick.services.books.web.duplicate_check import next_attempt
+from tallystick.services.books.web.duplicate_check import choose_attempt_key
 from tallystick.services.books.web.payment_form import (
     ATTEMPTS_MAX,
     VALID_MS,
-    payment_form_options,
+    load_payment_form_options,
     redirect_to_duplicate,
 )
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.signed_actions import network_terms, redirect, sign_page
+from tallystick.services.books.web.signed_actions import (
+    load_network_terms,
+    redirect,
+    render_signing_page,
+)
 from tallystick.wallet.core import instruction_builder as build
-from tallystick.wallet.core.deal import Deal, LegTerms, attempt_id, deal_of, wire_legs
+from tallystick.wallet.core.deal import (
+    Deal,
+    LegTerms,
+    attempt_id,
+    deal_from_instruction,
+    to_wire_legs,
+)
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.tabular.date_parser import parse_datetime
 
@@ -57,178 +70,217 @@ class Difference(NamedTuple):
     offered: str
 
 
-async def form(visit: PageRequest) -> web.StreamResponse:
+async def show_deal_form_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the forms for pasting the text of a deal and for entering its terms."""
-    return await _render_form(visit, {})
+    return await _render_form(page_request, {})
 
 
-async def review(visit: PageRequest) -> web.StreamResponse:
+async def review_deal(page_request: PageRequest) -> web.StreamResponse:
     """Show the terms and their text, and compare them with the side that is already committed."""
-    said = await read_submit_form(visit)
-    if "add" in said:
-        return await _render_form(visit, said, more_legs=1)
-    terms = await network_terms(visit)
+    form = await read_submit_form(page_request)
+    if "add" in form:
+        return await _render_form(page_request, form, extra_legs=1)
+    terms = await load_network_terms(page_request)
     try:
-        deal = Deal.read(said["text"]) if "text" in said else await _entered(visit, terms, said)
-        draft = _draft(visit, terms, wire_legs(deal, terms), deal, deal.payers[0])
-    except Refused as refused:
-        return await _render_form(visit, said, refused.detail)
-    legs = await visit.ask(legs_of, draft)
-    committed = await visit.ask(_committed_side, deal)
-    found = () if committed is None else term_differences(committed.instruction, draft)
+        deal = (
+            Deal.read(form["text"])
+            if "text" in form
+            else await _parse_deal_form(page_request, terms, form)
+        )
+        draft = _build_draft(page_request, terms, to_wire_legs(deal, terms), deal, deal.payers[0])
+    except Refused as error:
+        return await _render_form(page_request, form, error.detail)
+    legs = await page_request.ask(resolve_instruction_legs, draft)
+    committed = await page_request.ask(_find_committed_side, deal)
+    differences = () if committed is None else compare_deal_terms(committed.instruction, draft)
     payers = {leg.payer.account: leg.payer for leg in legs}
     if committed is not None:
         del payers[committed.payer.account]
-    return visit.page(
+    return page_request.page(
         "deal.html",
         deal=deal,
         legs=legs,
         committed=committed,
-        differences=[] if committed is None else describe_differences(visit, committed, found),
-        signers=[it for it in payers.values() if visit.viewer.owns(it.account, it.participant)],
+        differences=[]
+        if committed is None
+        else describe_differences(page_request, committed, differences),
+        signers=[
+            party
+            for party in payers.values()
+            if page_request.viewer.owns(party.account, party.participant)
+        ],
     )
 
 
-async def prepare(visit: PageRequest) -> web.StreamResponse:
+async def prepare_commitment(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page for a commitment, or redirect to the one that was already made."""
-    said = await read_submit_form(visit)
+    form = await read_submit_form(page_request)
     try:
-        deal, account = Deal.read(said.get("text", "")), parse_account(said.get("account", ""))
-        legs = wire_legs(deal, await network_terms(visit))
-        return await _commit(visit, deal, legs, account, "/deals")
-    except Refused as refused:
-        return await _render_form(visit, said, refused.detail)
+        deal, account = Deal.read(form.get("text", "")), parse_account(form.get("account", ""))
+        legs = to_wire_legs(deal, await load_network_terms(page_request))
+        return await _render_commit_page(page_request, deal, legs, account, "/deals")
+    except Refused as error:
+        return await _render_form(page_request, form, error.detail)
 
 
 async def commit_to_side(
-    visit: PageRequest, side: Instruction, account: AccountId, back: str
+    page_request: PageRequest, side: Instruction, account: AccountId, back_url: str
 ) -> web.Response:
     """Render the signing page for exactly the terms that the counterparty has committed."""
-    return await _commit(visit, deal_of(side, await network_terms(visit)), side.legs, account, back)
+    return await _render_commit_page(
+        page_request,
+        deal_from_instruction(side, await load_network_terms(page_request)),
+        side.legs,
+        account,
+        back_url,
+    )
 
 
 def describe_differences(
-    visit: PageRequest, committed: PendingPayment, found: Sequence[TermDifference]
+    page_request: PageRequest, committed: PendingPayment, differences: Sequence[TermDifference]
 ) -> list[Difference]:
     """Write each difference with formatted amounts and times."""
-    terms = Terms.of(visit.pages.books.genesis)
-    offered_assets = {each.leg: each.offered for each in found if each.field == "asset"}
+    terms = Terms.of(page_request.pages.books.genesis)
+    offered_assets = {
+        difference.leg: difference.offered
+        for difference in differences
+        if difference.field == "asset"
+    }
 
-    def written(each: TermDifference, value: str | None, is_offered: bool) -> str:
+    def format_term(difference: TermDifference, value: str | None, is_offered: bool) -> str:
         if value is None:
             return "None"
-        if each.leg is None:
+        if difference.leg is None:
             milliseconds = int(value) % 1_000
-            return visit.pages.zone.when(int(value)) + (
+            return page_request.pages.zone.when(int(value)) + (
                 f".{milliseconds:03}" if milliseconds else ""
             )
-        if each.field != "amount_minor":
+        if difference.field != "amount_minor":
             return value
-        asset = (is_offered and offered_assets.get(each.leg)) or committed.legs[each.leg].asset.code
-        return f"{money(int(value), terms.decimals(asset))} {asset}"
+        asset = (is_offered and offered_assets.get(difference.leg)) or committed.legs[
+            difference.leg
+        ].asset.code
+        return f"{format_money(int(value), terms.decimals(asset))} {asset}"
 
     return [
         Difference(
             "Deadline"
-            if each.leg is None
-            else f"Leg {each.leg + 1}: {_LABELS.get(each.field, each.field)}",
-            written(each, each.committed, False),
-            written(each, each.offered, True),
+            if difference.leg is None
+            else f"Leg {difference.leg + 1}: {_LABELS.get(difference.field, difference.field)}",
+            format_term(difference, difference.committed, False),
+            format_term(difference, difference.offered, True),
         )
-        for each in found
+        for difference in differences
     ]
 
 
-async def _commit(
-    visit: PageRequest, deal: Deal, legs: Sequence[Leg], account: AccountId, back: str
+async def _render_commit_page(
+    page_request: PageRequest, deal: Deal, legs: Sequence[Leg], account: AccountId, back_url: str
 ) -> web.Response:
     ids = (attempt_id(deal, number) for number in range(ATTEMPTS_MAX))
-    id_, made = await visit.ask(next_attempt, account, ids)
-    if made is None:
-        draft = _draft(visit, await network_terms(visit), legs, deal, account, id_)
-        return sign_page(visit, draft, "commit", legs=await visit.ask(legs_of, draft), back=back)
-    earlier = await visit.ask(instruction_of, made)
-    if earlier is None or earlier.instruction.legs != tuple(legs):
+    payment_id, existing = await page_request.ask(choose_attempt_key, account, ids)
+    if existing is None:
+        draft = _build_draft(
+            page_request, await load_network_terms(page_request), legs, deal, account, payment_id
+        )
+        return render_signing_page(
+            page_request,
+            draft,
+            "commit",
+            legs=await page_request.ask(resolve_instruction_legs, draft),
+            back=back_url,
+        )
+    existing_instruction = await page_request.ask(load_signed_instruction, existing)
+    if existing_instruction is None or existing_instruction.instruction.legs != tuple(legs):
         detail = (
             f"This account has already committed other terms under this name (payment "
-            f"{made.place}). Cancel that commitment if it is pending, or use a new name."
+            f"{existing.place}). Cancel that commitment if it is pending, or use a new name."
         )
         raise Refused(RejectReason.ALREADY_COMMITTED, detail)
-    if made.waited is not None:
-        return redirect(f"/pending/{made.waited.digest.hex()}")
-    return redirect_to_duplicate(made.place)
+    if existing.waited is not None:
+        return redirect(f"/pending/{existing.waited.digest.hex()}")
+    return redirect_to_duplicate(existing.place)
 
 
-def _draft(
-    visit: PageRequest,
+def _build_draft(
+    page_request: PageRequest,
     terms: Terms,
     legs: Sequence[Leg],
     deal: Deal,
     account: AccountId,
-    id_: PaymentId | None = None,
+    payment_id: PaymentId | None = None,
 ) -> Instruction:
     return build.instruction(
         terms,
         legs,
         account=account,
-        id=id_ or attempt_id(deal, 0),
-        now_ms=visit.now_ms,
+        id=payment_id or attempt_id(deal, 0),
+        now_ms=page_request.now_ms,
         valid_for_ms=min(VALID_MS, terms.max_validity_ms),
         settle_by_ms=deal.settle_by_ms,
         request=deal.name_hash,
     )
 
 
-def _committed_side(look: ReadSnapshot, viewer: Viewer, deal: Deal) -> PendingPayment | None:
+def _find_committed_side(
+    snapshot: ReadSnapshot, viewer: Viewer, deal: Deal
+) -> PendingPayment | None:
     """Return the pending side with this deal's name and payers, if the viewer is a party to it."""
-    wanted = PendingQuery(state=PendingState.COUNTERPARTY, request=deal.name_hash)
+    query = PendingQuery(state=PendingState.COUNTERPARTY, request=deal.name_hash)
     while True:
-        page = pending_payments(look, viewer, wanted)
-        for each in page.lines:
-            if {leg.debtor for leg in each.instruction.legs} == set(deal.payers):
-                return each
+        page = list_pending_payments(snapshot, viewer, query)
+        for pending in page.lines:
+            if {leg.debtor for leg in pending.instruction.legs} == set(deal.payers):
+                return pending
         if page.next is None:
             return None
-        wanted = PendingQuery(state=wanted.state, request=wanted.request, after=page.next)
+        query = PendingQuery(state=query.state, request=query.request, after=page.next)
 
 
-async def _entered(visit: PageRequest, terms: Terms, said: Mapping[str, str]) -> Deal:
+async def _parse_deal_form(
+    page_request: PageRequest, terms: Terms, form: Mapping[str, str]
+) -> Deal:
     """Build a deal from the form's fields. A leg without accounts and amount is ignored."""
     legs: list[LegTerms] = []
-    for number in range(_leg_count(said)):
-        payer, payee, amount, asset = (said.get(f"{it}{number}", "").strip() for it in _LEG_FIELDS)
+    for index in range(_count_legs(form)):
+        payer, payee, amount, asset = (
+            form.get(f"{field}{index}", "").strip() for field in _LEG_FIELDS
+        )
         if not (payer or payee or amount):
             continue
         try:
             amount = normalize_typed_amount(amount, asset, terms.decimals(terms.known_asset(asset)))
-            debtor, creditor = [await visit.ask(resolve_payee, each) for each in (payer, payee)]
+            debtor, creditor = [
+                await page_request.ask(resolve_payee, account_text)
+                for account_text in (payer, payee)
+            ]
             legs.append((AccountId(debtor.account), AccountId(creditor.account), amount, asset))
-        except Refused as refused:
-            raise Refused(refused.reason, f"Leg {number + 1}: {refused.detail}") from None
+        except Refused as error:
+            raise Refused(error.reason, f"Leg {index + 1}: {error.detail}") from None
     try:
-        deadline = parse_datetime(said.get("settle_by", ""), default_time=time())
+        deadline = parse_datetime(form.get("settle_by", ""), default_time=time())
     except Refused:
         detail = "Enter the deadline as a date and time, such as 2026-12-23T17:00."
         raise Refused(RejectReason.BAD_FIELD, detail) from None
-    deadline = deadline.replace(tzinfo=deadline.tzinfo or visit.pages.zone.info)
-    return Deal(said.get("name", "").strip(), legs, deadline)
+    deadline = deadline.replace(tzinfo=deadline.tzinfo or page_request.pages.zone.info)
+    return Deal(form.get("name", "").strip(), legs, deadline)
 
 
-def _leg_count(said: Mapping[str, str]) -> int:
-    return max(2, sum(f"amount{number}" in said for number in range(bounds.LEGS_MAX)))
+def _count_legs(form: Mapping[str, str]) -> int:
+    return max(2, sum(f"amount{index}" in form for index in range(bounds.LEGS_MAX)))
 
 
 async def _render_form(
-    visit: PageRequest, said: Mapping[str, str], fault: str = "", more_legs: int = 0
+    page_request: PageRequest, form: Mapping[str, str], error_message: str = "", extra_legs: int = 0
 ) -> web.Response:
-    as_of, _, assets = await visit.ask(payment_form_options)
-    return visit.page(
+    as_of, _, assets = await page_request.ask(load_payment_form_options)
+    return page_request.page(
         "deal_form.html",
         as_of,
-        400 if fault else 200,
-        said=said,
+        400 if error_message else 200,
+        said=form,
         assets=assets,
-        fault=fault,
-        leg_count=min(bounds.LEGS_MAX, _leg_count(said) + more_legs),
+        fault=error_message,
+        leg_count=min(bounds.LEGS_MAX, _count_legs(form) + extra_legs),
         legs_max=bounds.LEGS_MAX,
     )

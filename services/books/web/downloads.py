@@ -9,16 +9,16 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.services.books.api.table_export import Table, send_table
-from tallystick.services.books.markers import Markers
+from tallystick.services.books.markers import MarkerFilter
 from tallystick.services.books.queries import (
     LIMIT_MAX,
     AccountQuery,
     AccountWithBalances,
     ChangeQuery,
     PaymentQuery,
-    accounts_with_balances,
-    asset_codes,
-    governance_changes_page,
+    list_accounts_with_balances,
+    list_asset_codes,
+    list_governance_changes,
     payments,
 )
 from tallystick.services.books.queries.account_lookup import ACCOUNTS_MAX
@@ -33,14 +33,14 @@ from tallystick.services.books.view_models import (
     SignedChange,
 )
 from tallystick.services.books.web.account_list import parse_account_filters
-from tallystick.services.books.web.formatting import KINDS, Day, uetr_in_id
+from tallystick.services.books.web.formatting import KINDS, Day, extract_uetr
 from tallystick.services.books.web.limits_and_roles import parse_change_filters
 from tallystick.services.books.web.list_filters import parse_list_filters
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.templating import span
-from tallystick.wallet.core.change_description import FRAUD_SCORE, score_rule
+from tallystick.services.books.web.templating import describe_limit_scope
+from tallystick.wallet.core.change_description import FRAUD_SCORE, format_score_rule
 
-PAYMENTS: Final = (
+PAYMENT_COLUMNS: Final = (
     Column("time", "Time", 19),
     Column("kind", "Kind", 16),
     Column("payer_bank", "From bank", 22),
@@ -58,7 +58,7 @@ PAYMENTS: Final = (
     Column("payer_name", "From", 28),
     Column("payee_name", "To", 28),
 )
-ACCOUNTS: Final = (
+ACCOUNT_COLUMNS: Final = (
     Column("bank", "Bank", 22),
     Column("customer", "Customer", 9),
     Column("account", "Account", 42),
@@ -66,7 +66,7 @@ ACCOUNTS: Final = (
     Column("asset", "Asset", 7),
     Column("balance", "Balance", 18),
 )
-CHANGES: Final = (
+CHANGE_COLUMNS: Final = (
     Column("time", "Signed", 19),
     Column("what", "What", 14),
     Column("asset", "Asset", 7),
@@ -83,50 +83,68 @@ CHANGES: Final = (
 )
 
 
-async def payments_file(visit: PageRequest) -> web.StreamResponse:
+async def download_payments(page_request: PageRequest) -> web.StreamResponse:
     """Export all payments that match the filters, newest first."""
     query = {
-        name: value for name, value in visit.request.query.items() if name not in _EXPORT_PARAMETERS
+        name: value
+        for name, value in page_request.request.query.items()
+        if name not in _EXPORT_PARAMETERS
     }
-    assets = await visit.ask(asset_codes)
+    assets = await page_request.ask(list_asset_codes)
     filters = parse_list_filters(
-        query, visit.pages.books.genesis, visit.pages.zone, assets, Markers.REJECTIONS
+        query,
+        page_request.pages.books.genesis,
+        page_request.pages.zone,
+        assets,
+        MarkerFilter.REJECTIONS,
     )
-    return await _send(
-        visit, "payments", Table("Payments", PAYMENTS, _payments(visit, filters.wanted))
+    return await _send_download(
+        page_request,
+        "payments",
+        Table("Payments", PAYMENT_COLUMNS, _iter_payment_rows(page_request, filters.wanted)),
     )
 
 
-async def accounts_file(visit: PageRequest) -> web.StreamResponse:
+async def download_accounts(page_request: PageRequest) -> web.StreamResponse:
     """Export all accounts that match the filters, with one row per account and asset."""
-    day, (wanted, _, _) = visit.day, parse_account_filters(visit)
-    rows = _accounts(visit, day, replace(wanted, limit=ACCOUNTS_MAX))
-    return await _send(visit, f"accounts-{day.date}", Table("Accounts", ACCOUNTS, rows))
+    day, (query, _, _) = page_request.day, parse_account_filters(page_request)
+    rows = _iter_account_rows(page_request, day, replace(query, limit=ACCOUNTS_MAX))
+    return await _send_download(
+        page_request, f"accounts-{day.date}", Table("Accounts", ACCOUNT_COLUMNS, rows)
+    )
 
 
-async def changes_file(visit: PageRequest) -> web.StreamResponse:
+async def download_changes(page_request: PageRequest) -> web.StreamResponse:
     """Export the changes to limits, tiers, assets and roles, newest first."""
-    day, wanted = visit.day, replace(parse_change_filters(visit), limit=CHANGES_MAX)
-    return await _send(visit, "changes", Table("Changes", CHANGES, _changes(visit, day, wanted)))
+    day, query = page_request.day, replace(parse_change_filters(page_request), limit=CHANGES_MAX)
+    return await _send_download(
+        page_request,
+        "changes",
+        Table("Changes", CHANGE_COLUMNS, _iter_change_rows(page_request, day, query)),
+    )
 
 
 _EXPORT_PARAMETERS: Final = ("format", "decimal")
 
 
-async def _send(visit: PageRequest, name: str, table: Table) -> web.StreamResponse:
-    return await send_table(visit.request, visit.viewer.name, name, table, visit.pages.zone.info)
+async def _send_download(page_request: PageRequest, name: str, table: Table) -> web.StreamResponse:
+    return await send_table(
+        page_request.request, page_request.viewer.name, name, table, page_request.pages.zone.info
+    )
 
 
-async def _payments(visit: PageRequest, wanted: PaymentQuery) -> AsyncIterator[Sequence[Row]]:
-    page: PaymentQuery | None = replace(wanted, limit=LIMIT_MAX)
-    while page is not None:
-        found = await visit.ask(payments, page)
-        yield [_payment(each) for each in found.lines]
-        page = page.next(found)
+async def _iter_payment_rows(
+    page_request: PageRequest, query: PaymentQuery
+) -> AsyncIterator[Sequence[Row]]:
+    next_query: PaymentQuery | None = replace(query, limit=LIMIT_MAX)
+    while next_query is not None:
+        result_page = await page_request.ask(payments, next_query)
+        yield [_build_payment_row(payment) for payment in result_page.lines]
+        next_query = next_query.next(result_page)
 
 
-def _payment(payment: KnownPayment) -> Row:
-    asset, minor, settled = payment.asset, payment.asked_minor, payment.status == 1
+def _build_payment_row(payment: KnownPayment) -> Row:
+    asset, amount_minor, is_settled = payment.asset, payment.asked_minor, payment.status == 1
     payer, payee = payment.payer, payment.payee
     return (
         TimestampCell(payment.time_ms),
@@ -135,11 +153,11 @@ def _payment(payment: KnownPayment) -> Row:
         payer.account.hex(),
         *((None, None) if payee is None else (payee.bank, payee.account.hex())),
         None if asset is None else asset.code,
-        None if asset is None or minor is None else Amount(minor, asset.exponent),
+        None if asset is None or amount_minor is None else Amount(amount_minor, asset.exponent),
         payment.status.name.lower(),
-        None if settled else advice_for_entry(payment).title,
+        None if is_settled else advice_for_entry(payment).title,
         payment.label,
-        uetr_in_id(payment.id) or payment.id.hex(),
+        extract_uetr(payment.id) or payment.id.hex(),
         payment.place.height,
         payment.place.index,
         payer.name or None,
@@ -147,60 +165,72 @@ def _payment(payment: KnownPayment) -> Row:
     )
 
 
-async def _accounts(
-    visit: PageRequest, day: Day, wanted: AccountQuery
+async def _iter_account_rows(
+    page_request: PageRequest, day: Day, query: AccountQuery
 ) -> AsyncIterator[Sequence[Row]]:
     while True:
-        _, found = await visit.ask_of(day, accounts_with_balances, wanted)
-        yield [row for each in found for row in _account(each)]
-        if len(found) < wanted.limit:
+        _, accounts = await page_request.run_query_for_day(day, list_accounts_with_balances, query)
+        yield [row for account in accounts for row in _build_account_rows(account)]
+        if len(accounts) < query.limit:
             return
-        wanted = replace(wanted, after=found[-1].known.account)
+        query = replace(query, after=accounts[-1].known.account)
 
 
-def _account(each: AccountWithBalances) -> Iterator[Row]:
-    known = each.known
-    who = known.bank, known.serial or None, known.account.hex(), known.tier
-    for held in each.balances:
-        yield *who, held.asset.code, Amount(held.balance_minor, held.asset.exponent)
-    if not each.balances:
-        yield *who, None, None
+def _build_account_rows(entry: AccountWithBalances) -> Iterator[Row]:
+    account = entry.known
+    account_cells = account.bank, account.serial or None, account.account.hex(), account.tier
+    for balance in entry.balances:
+        yield (
+            *account_cells,
+            balance.asset.code,
+            Amount(balance.balance_minor, balance.asset.exponent),
+        )
+    if not entry.balances:
+        yield *account_cells, None, None
 
 
-async def _changes(
-    visit: PageRequest, day: Day, wanted: ChangeQuery
+async def _iter_change_rows(
+    page_request: PageRequest, day: Day, query: ChangeQuery
 ) -> AsyncIterator[Sequence[Row]]:
     while True:
-        _, page = await visit.ask_of(day, governance_changes_page, wanted)
-        yield [_decision(signed, each) for signed in page.lines for each in signed.decisions]
+        _, page = await page_request.run_query_for_day(day, list_governance_changes, query)
+        yield [
+            _build_decision_row(change, decision)
+            for change in page.lines
+            for decision in change.decisions
+        ]
         if page.next is None:
             return
-        wanted = replace(wanted, before=page.next)
+        query = replace(query, before=page.next)
 
 
-def _decision(signed: SignedChange, each: Decision) -> Row:
-    asset, account = each.asset, each.account
-    limit = each.kind is ChangeKind.LIMIT
+def _build_decision_row(change: SignedChange, decision: Decision) -> Row:
+    asset, account = decision.asset, decision.account
+    is_limit = decision.kind is ChangeKind.LIMIT
     return (
-        TimestampCell(signed.time_ms),
-        span(each.rule) if limit else each.role or each.kind.value,
+        TimestampCell(change.time_ms),
+        describe_limit_scope(decision.rule) if is_limit else decision.role or decision.kind.value,
         None if asset is None else asset.code,
-        each.tier if limit else None,
+        decision.tier if is_limit else None,
         None if account is None else account.account.hex(),
-        _value(each, each.before, each.holder_before),
-        _value(each, each.after, each.holder),
-        each.since_height,
-        signed.account.bank,
-        " ".join(key.hex() for key in signed.keys),
-        signed.id.hex(),
-        signed.place.height,
-        signed.place.index,
+        _build_value_cell(decision, decision.before, decision.holder_before),
+        _build_value_cell(decision, decision.after, decision.holder),
+        decision.since_height,
+        change.account.bank,
+        " ".join(key.hex() for key in change.keys),
+        change.id.hex(),
+        change.place.height,
+        change.place.index,
     )
 
 
-def _value(each: Decision, number: int | None, holder: Party | None) -> Cell:
-    if each.kind is ChangeKind.ROLE:
+def _build_value_cell(decision: Decision, number: int | None, holder: Party | None) -> Cell:
+    if decision.kind is ChangeKind.ROLE:
         return None if holder is None else f"{holder.bank} {holder.account.hex()}"
-    if number is not None and each.rule == FRAUD_SCORE:
-        return score_rule(number)
-    return number if number is None or each.asset is None else Amount(number, each.asset.exponent)
+    if number is not None and decision.rule == FRAUD_SCORE:
+        return format_score_rule(number)
+    return (
+        number
+        if number is None or decision.asset is None
+        else Amount(number, decision.asset.exponent)
+    )

@@ -14,7 +14,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries import payment
+from tallystick.services.books.queries import get_payment
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment
 from tallystick.services.books.visibility import Viewer
@@ -30,25 +30,25 @@ paid again.
 """
 
 
-def payment_with_key(
-    look: ReadSnapshot, viewer: Viewer, payer: AccountId, id_: PaymentId
+def find_payment_by_key(
+    snapshot: ReadSnapshot, viewer: Viewer, payer: AccountId, payment_id: PaymentId
 ) -> KnownPayment | None:
-    """Return the payment that consumed the payer's idempotency key `id_`, whatever its outcome, or
-    None if the key is unused.
+    """Return the payment that consumed the payer's idempotency key `payment_id`, whatever its
+    outcome, or None if the key is unused.
     """
     try:
-        found = payment(look, viewer, (payer, id_))
-    except Refused as refused:
-        if refused.reason is not RejectReason.NOT_FOUND:
+        existing = get_payment(snapshot, viewer, (payer, payment_id))
+    except Refused as error:
+        if error.reason is not RejectReason.NOT_FOUND:
             raise
         return None
     return (
-        None if found.reason in KEY_NOT_CONSUMED_REASONS else found
+        None if existing.reason in KEY_NOT_CONSUMED_REASONS else existing
     )  # anyone can cause such a rejection
 
 
-def next_attempt(
-    look: ReadSnapshot, viewer: Viewer, payer: AccountId, ids: Iterable[PaymentId]
+def choose_attempt_key(
+    snapshot: ReadSnapshot, viewer: Viewer, payer: AccountId, ids: Iterable[PaymentId]
 ) -> tuple[PaymentId, KnownPayment | None]:
     """Choose the idempotency key for a payment attempt, skipping keys whose payments were rejected
     or expired.
@@ -56,10 +56,10 @@ def next_attempt(
     Return the first usable key in `ids`, and the settled or pending payment that already uses it,
     if any.
     """
-    for id_ in ids:
-        found = payment_with_key(look, viewer, payer, id_)
-        if found is None or found.status not in (Status.REJECTED, Status.EXPIRED):
-            return id_, found
+    for payment_id in ids:
+        existing = find_payment_by_key(snapshot, viewer, payer, payment_id)
+        if existing is None or existing.status not in (Status.REJECTED, Status.EXPIRED):
+            return payment_id, existing
     raise Refused(
         RejectReason.BAD_FIELD,
         "Too many attempts to send this payment were rejected. Start a new payment.",
@@ -71,5 +71,5 @@ def payment_page_url(place: Place, *, before: bool) -> str:
 
     Set `before` if the submission was a duplicate, so that the page says so.
     """
-    told = f"&{BEFORE}=yes" if before else ""
-    return f"/payments/{place}?{MIN_HEIGHT}={place.height}{told}"
+    suffix = f"&{BEFORE}=yes" if before else ""
+    return f"/payments/{place}?{MIN_HEIGHT}={place.height}{suffix}"

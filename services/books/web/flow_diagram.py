@@ -37,35 +37,42 @@ class FlowDiagram:
     bands: tuple[Band, ...]
 
 
-def flow_diagram(flow: AssetFlow) -> FlowDiagram:
+def build_flow_diagram(flow: AssetFlow) -> FlowDiagram:
     """Lay out one asset's flow. Both sides use the same scale."""
     sides = flow.received, flow.sent
     height = ROW_PX * max(1, *map(len, sides))
-    largest = max((each.total_minor for side in sides for each in side), default=0) or 1
+    largest = (
+        max((counterparty.total_minor for side in sides for counterparty in side), default=0) or 1
+    )
     widths = [
-        [max(BAND_PX_MIN, BAND_PX_MAX * each.total_minor / largest) for each in side]
+        [
+            max(BAND_PX_MIN, BAND_PX_MAX * counterparty.total_minor / largest)
+            for counterparty in side
+        ]
         for side in sides
     ]
     bands = (
-        *_bands(flow.received, widths[0], height, is_received=True),
-        *_bands(flow.sent, widths[1], height, is_received=False),
+        *_build_bands(flow.received, widths[0], height, is_received=True),
+        *_build_bands(flow.sent, widths[1], height, is_received=False),
     )
-    customer = max(map(sum, widths)) + 12
-    return FlowDiagram(height, round((height - customer) / 2, 1), round(customer, 1), bands)
+    customer_height = max(map(sum, widths)) + 12
+    return FlowDiagram(
+        height, round((height - customer_height) / 2, 1), round(customer_height, 1), bands
+    )
 
 
-def _bands(
+def _build_bands(
     side: Sequence[Counterparty], widths: Sequence[float], height: int, *, is_received: bool
 ) -> Iterator[Band]:
     outer, inner = (0, _CUSTOMER_EDGES[0]) if is_received else (WIDTH, _CUSTOMER_EDGES[1])
     bend = (outer + inner) // 2
     first_row, end = (height - ROW_PX * len(side)) / 2, (height - sum(widths)) / 2
-    for row, (each, width) in enumerate(zip(side, widths, strict=True)):
+    for row, (counterparty, width) in enumerate(zip(side, widths, strict=True)):
         start = first_row + ROW_PX * (row + 0.5) - width / 2
         path = (
             f"M{outer} {start:.1f}C{bend} {start:.1f} {bend} {end:.1f} {inner} {end:.1f}"
             f"v{width:.1f}C{bend} {end + width:.1f} {bend} {start + width:.1f} "
             f"{outer} {start + width:.1f}z"
         )
-        yield Band(path, is_received, each.has_alert)
+        yield Band(path, is_received, counterparty.has_alert)
         end += width

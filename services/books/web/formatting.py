@@ -12,7 +12,7 @@ from typing import Final
 from zoneinfo import ZoneInfo
 
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.services.books.queries.rejection_advice import money
+from tallystick.services.books.queries.rejection_advice import format_money
 
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
@@ -21,29 +21,29 @@ _GERMAN: Final = re.compile(r"(\d{1,2})\.\s?(\d{1,2})\.\s?(\d{4})", re.ASCII)
 """Matches a date in the day.month.year format that is common in Europe."""
 
 
-def moved(minor: int, exponent: int) -> str:
+def format_signed_amount(minor: int, exponent: int) -> str:
     """Format a balance change, with a plus sign if it is positive."""
-    return f"{'+' if minor > 0 else ''}{money(minor, exponent)}"
+    return f"{'+' if minor > 0 else ''}{format_money(minor, exponent)}"
 
 
-def grouped(amount: str) -> str:
+def group_thousands(amount: str) -> str:
     """Add thousands separators to a plain decimal amount, as in `750,000.00`."""
     whole, point, fraction = amount.partition(".")
     return f"{int(whole):,}{point}{fraction}" if whole.isdecimal() else amount
 
 
-def uetr_in_id(id_: bytes) -> str | None:
+def extract_uetr(id_: bytes) -> str | None:
     """Return the UETR from which an id was derived, for any message type and attempt."""
     parsed = parse_uetr_id(id_)
     return None if parsed is None else parsed.uetr
 
 
-def count(number: int) -> str:
+def format_count(number: int) -> str:
     """Format an integer with thousands separators, as in `48,210`."""
     return f"{number:,}"
 
 
-def short(account: bytes) -> str:
+def abbreviate_id(account: bytes) -> str:
     """Abbreviate an account or payment id to its first six and last four hex digits."""
     text = account.hex()
     return f"{text[:6]}…{text[-4:]}"
@@ -67,7 +67,7 @@ def format_elapsed(ms: int) -> str:
     return f"{hours // 24} days"
 
 
-def percent(part: int, whole: int) -> str:
+def format_percent(part: int, whole: int) -> str:
     """Format `part` as a percentage of `whole`, as in `12.5 %`. Return "" if `whole` is not
     positive.
     """
@@ -77,12 +77,12 @@ def percent(part: int, whole: int) -> str:
     return f"{tenths // 10}.{tenths % 10} %"
 
 
-def share(part: int, whole: int) -> str:
+def format_ratio(part: int, whole: int) -> str:
     """Format `part / whole` as a value from 0 to 1 for a `<meter>` element."""
     return f"{min(part, whole) / whole:.3f}" if whole > 0 else "1"
 
 
-def period_name(text: str) -> str:
+def format_period_name(text: str) -> str:
     """Format a month such as `2026-12` as `December 2026`. Return a year unchanged."""
     return f"{date.fromisoformat(text + '-01'):%B %Y}" if len(text) == 7 else text
 
@@ -135,7 +135,7 @@ def active_hours(times_ms: Iterable[int], day: Day) -> tuple[int, int]:
     """Return the range of whole hours within `day` that covers `times_ms`, or the whole day if none
     of them fall on it.
     """
-    times = [each for each in times_ms if day.from_ms <= each < day.to_ms]
+    times = [time_ms for time_ms in times_ms if day.from_ms <= time_ms < day.to_ms]
     if not times:
         return day.from_ms, day.to_ms
     begin_ms = day.from_ms + (min(times) - day.from_ms) // HOUR_MS * HOUR_MS
@@ -159,25 +159,25 @@ class Zone:
         """
         first = datetime.combine(date_, time(), self.info)
         after = datetime.combine(date_ + timedelta(days=1), time(), self.info)
-        return Day(date_, _ms(first), _ms(after))
+        return Day(date_, _to_ms(first), _to_ms(after))
 
-    def day_of(self, ms: int) -> Day:
+    def day_containing(self, ms: int) -> Day:
         """Return the day that contains the time `ms`."""
         return self.day(self.at(ms).date())
 
-    def day_from(self, text: str) -> Day | None:
+    def parse_day(self, text: str) -> Day | None:
         """Parse a date in the format `2026-12-23` or `23.12.2026`. Return None if it is invalid."""
         text = text.strip()
-        german = _GERMAN.fullmatch(text)
+        dotted_match = _GERMAN.fullmatch(text)
         try:
-            found = (
+            parsed = (
                 date.fromisoformat(text)
-                if german is None
-                else date(*map(int, german.groups()[::-1]))
+                if dotted_match is None
+                else date(*map(int, dotted_match.groups()[::-1]))
             )
         except ValueError:
             return None
-        return self.day(found) if 1970 < found.year <= _YEAR_MAX else None
+        return self.day(parsed) if 1970 < parsed.year <= _YEAR_MAX else None
 
     def clock(self, ms: int) -> str:
         """Format a time of day, as in `14:03:22`."""
@@ -185,15 +185,19 @@ class Zone:
 
     def when(self, ms: int) -> str:
         """Format a date and time, as in `23 Dec 2026, 14:03:22`."""
-        moment = self.at(ms)
-        return f"{moment.day} {moment:%b %Y, %H:%M:%S}"
+        local_time = self.at(ms)
+        return f"{local_time.day} {local_time:%b %Y, %H:%M:%S}"
 
     def name(self, ms: int) -> str:
         """Return the zone's name and its abbreviation at time `ms`, as in `Europe/Zurich (CET)`.
         Omit the abbreviation if it equals the name.
         """
-        short_ = self.at(ms).tzname() or ""
-        return self.info.key if short_ in {"", self.info.key} else f"{self.info.key} ({short_})"
+        abbreviation = self.at(ms).tzname() or ""
+        return (
+            self.info.key
+            if abbreviation in {"", self.info.key}
+            else f"{self.info.key} ({abbreviation})"
+        )
 
 
 def format_long_date(date_: date) -> str:
@@ -201,5 +205,5 @@ def format_long_date(date_: date) -> str:
     return f"{date_:%A}, {date_.day} {date_:%B %Y}"
 
 
-def _ms(moment: datetime) -> int:
-    return int(moment.timestamp()) * 1000
+def _to_ms(timestamp: datetime) -> int:
+    return int(timestamp.timestamp()) * 1000

@@ -10,12 +10,12 @@ from aiohttp import hdrs, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import Place, parse_place
+from tallystick.services.books.cursor import Place, parse_position
 from tallystick.services.books.fraud_dispositions import may_record_disposition, record_disposition
 from tallystick.services.books.fraud_views import FraudAlertView
 from tallystick.services.books.queries.fraud_alerts import (
     FraudAlertQuery,
-    alerts_reviewed_between,
+    list_alerts_reviewed_between,
     notices,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -23,14 +23,14 @@ from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import Day
 from tallystick.services.books.web.login import safe_redirect_path
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.sessions import FORM
+from tallystick.services.books.web.sessions import CSRF_COOKIE
 
 OPEN_MAX: Final = 100
-JUDGED_MAX: Final = 50
-IS_FRAUD: Final[Mapping[str, bool]] = {"yes": True, "no": False}
+REVIEWED_MAX: Final = 50
+FRAUD_CHOICES: Final[Mapping[str, bool]] = {"yes": True, "no": False}
 """Valid values of the form field `fraud`."""
 
-Payers = tuple[tuple[FraudAlertView, ...], ...]
+AlertsByPayer = tuple[tuple[FraudAlertView, ...], ...]
 """Alerts grouped by payer, oldest first within each group. The payer with the highest score comes
 first.
 """
@@ -40,13 +40,13 @@ first.
 class DayFraudAlerts:
     """The fraud alerts on one day's worklist."""
 
-    open: Payers
+    open: AlertsByPayer
     """Alerts without a disposition at the end of the day, including those from earlier days."""
     earlier: Place | None
     """Cursor for older open alerts."""
     has_more: bool
     """Whether more open alerts are known to exist."""
-    judged: Payers
+    judged: AlertsByPayer
     """Reviewed alerts that were raised on this day or reviewed on it."""
     has_more_judged: bool
 
@@ -57,56 +57,73 @@ class DayFraudAlerts:
 
 
 def load_day_fraud_alerts(
-    look: ReadSnapshot, viewer: Viewer, day: Day, before: Place | None = None
+    snapshot: ReadSnapshot, viewer: Viewer, day: Day, before: Place | None = None
 ) -> DayFraudAlerts:
     """Load the fraud alerts for a day's worklist. `before` is the cursor for the open alerts."""
-    then = FraudAlertQuery(judged_before_ms=day.to_ms)
-    open_ = notices(look, viewer, replace(then, judged=False, before=before, limit=OPEN_MAX))
-    done = notices(look, viewer, replace(then, judged=True, from_ms=day.from_ms, limit=JUDGED_MAX))
-    lately = alerts_reviewed_between(look, viewer, day.from_ms, day.to_ms, JUDGED_MAX + 1)
-    judged = {each.payment.place: each for each in (*lately, *done.lines)}
+    base_query = FraudAlertQuery(reviewed_before_ms=day.to_ms)
+    open_page = notices(
+        snapshot, viewer, replace(base_query, judged=False, before=before, limit=OPEN_MAX)
+    )
+    reviewed_page = notices(
+        snapshot, viewer, replace(base_query, judged=True, from_ms=day.from_ms, limit=REVIEWED_MAX)
+    )
+    recently_reviewed = list_alerts_reviewed_between(
+        snapshot, viewer, day.from_ms, day.to_ms, REVIEWED_MAX + 1
+    )
+    reviewed = {alert.payment.place: alert for alert in (*recently_reviewed, *reviewed_page.lines)}
     return DayFraudAlerts(
-        open=_by_payer(open_.lines),
-        earlier=open_.next,
-        has_more=open_.next is not None and open_.searched_to is None,
-        judged=_by_payer(list(judged.values())[:JUDGED_MAX]),
-        has_more_judged=len(judged) > JUDGED_MAX or done.next is not None,
+        open=_group_by_payer(open_page.lines),
+        earlier=open_page.next,
+        has_more=open_page.next is not None and open_page.searched_to is None,
+        judged=_group_by_payer(list(reviewed.values())[:REVIEWED_MAX]),
+        has_more_judged=len(reviewed) > REVIEWED_MAX or reviewed_page.next is not None,
     )
 
 
-def can_record_disposition(visit: PageRequest) -> bool:
+def can_record_disposition(page_request: PageRequest) -> bool:
     """Return whether the user may record fraud dispositions."""
-    return may_record_disposition(visit.viewer, compliance=visit.identity.compliance)
+    return may_record_disposition(page_request.viewer, compliance=page_request.identity.compliance)
 
 
-async def judge(visit: PageRequest) -> web.StreamResponse:
+async def submit_disposition(page_request: PageRequest) -> web.StreamResponse:
     """Save the submitted fraud disposition and redirect back to the form's page."""
-    place = parse_place(visit.request.match_info["place"])
-    found = await visit.request.post()
-    said = {name: value for name, value in found.items() if isinstance(value, str)}
-    if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), said.get("mark", "")):
+    position = parse_position(page_request.request.match_info["place"])
+    raw_form = await page_request.request.post()
+    form = {name: value for name, value in raw_form.items() if isinstance(value, str)}
+    if not page_request.pages.sessions.is_csrf_token_valid(
+        page_request.request.cookies.get(CSRF_COOKIE, ""), form.get("mark", "")
+    ):
         raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
-    if said.get("fraud") not in IS_FRAUD:
+    if form.get("fraud") not in FRAUD_CHOICES:
         raise Refused(RejectReason.BAD_FIELD, "Choose whether the payment was fraud.")
-    await save_user_disposition(visit, place, is_fraud=IS_FRAUD[said["fraud"]])
-    back = safe_redirect_path(said.get("back", f"/payments/{place}"))
-    return web.Response(status=303, headers={hdrs.LOCATION: f"{back}#noticed"})
+    await save_user_disposition(page_request, position, is_fraud=FRAUD_CHOICES[form["fraud"]])
+    return_path = safe_redirect_path(form.get("back", f"/payments/{position}"))
+    return web.Response(status=303, headers={hdrs.LOCATION: f"{return_path}#noticed"})
 
 
-async def save_user_disposition(visit: PageRequest, place: Place, *, is_fraud: bool) -> None:
+async def save_user_disposition(
+    page_request: PageRequest, position: Place, *, is_fraud: bool
+) -> None:
     """Save the signed-in user's decision on whether a payment was fraud.
 
-    `place` is the payment's ledger position. See `record_disposition`.
+    `position` is the payment's ledger position. See `record_disposition`.
     """
-    books, compliance = visit.pages.books, visit.identity.compliance
+    books, compliance = page_request.pages.books, page_request.identity.compliance
     await record_disposition(
-        books, visit.viewer, place, visit.now_ms, is_fraud=is_fraud, compliance=compliance
+        books,
+        page_request.viewer,
+        position,
+        page_request.now_ms,
+        is_fraud=is_fraud,
+        compliance=compliance,
     )
 
 
-def _by_payer(found: Iterable[FraudAlertView]) -> Payers:
-    payers: dict[bytes, list[FraudAlertView]] = {}
-    for each in sorted(found, key=lambda each: each.payment.place):
-        payers.setdefault(each.payment.payer.account, []).append(each)
-    ranked = sorted(payers.values(), key=lambda group: -max(each.score for each in group))
+def _group_by_payer(alerts: Iterable[FraudAlertView]) -> AlertsByPayer:
+    alerts_by_payer: dict[bytes, list[FraudAlertView]] = {}
+    for alert in sorted(alerts, key=lambda alert: alert.payment.place):
+        alerts_by_payer.setdefault(alert.payment.payer.account, []).append(alert)
+    ranked = sorted(
+        alerts_by_payer.values(), key=lambda group: -max(alert.score for alert in group)
+    )
     return tuple(map(tuple, ranked))

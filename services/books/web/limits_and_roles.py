@@ -9,29 +9,29 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.proofs.governance_records import Limit
-from tallystick.services.books.cursor import parse_place
+from tallystick.services.books.cursor import parse_position
 from tallystick.services.books.queries import (
     ChangeQuery,
-    asset_codes,
-    current_limits,
-    current_roles,
-    governance_changes_page,
+    get_current_limits,
+    get_current_roles,
+    list_asset_codes,
+    list_governance_changes,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import ChangeKind, Page, Party, SignedChange
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.request_context import PageRequest
 
-CAP: Final = 1
-ROLLING: Final = 4
+PER_PAYMENT_RULE: Final = 1
+ROLLING_TOTAL_RULE: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
 class TierLimits:
     """The AML limits of one account tier for one asset, by rule.
 
-    If the per-payment limit (`CAP`) or the 24-hour limit (`ROLLING`) is missing, all payments are
-    blocked.
+    If the per-payment limit (`PER_PAYMENT_RULE`) or the 24-hour limit (`ROLLING_TOTAL_RULE`) is
+    missing, all payments are blocked.
     """
 
     tier: int
@@ -40,11 +40,11 @@ class TierLimits:
     @property
     def from_height(self) -> int:
         """The first block in which all of these limits have their current values."""
-        return max(each.from_height for each in self.limits.values())
+        return max(limit.from_height for limit in self.limits.values())
 
 
 @dataclass(frozen=True, slots=True)
-class Rules:
+class RulesPageData:
     """Data for the rules page, read from one database snapshot."""
 
     codes: Sequence[str]
@@ -57,42 +57,42 @@ class Rules:
     changes: Page[SignedChange]
 
 
-async def in_force(visit: PageRequest) -> web.StreamResponse:
+async def show_rules_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the rules in force on the selected day, and the changes up to the end of that day."""
-    day, wanted = visit.day, parse_change_filters(visit)
-    newest, rules = await visit.ask_of(day, load_rules_page, wanted)
-    fields = {"asset": wanted.asset or "", "kind": "" if wanted.kind is None else wanted.kind.value}
-    return visit.page("rules.html", newest, rules=rules, day=day, fields=fields)
+    day, query = page_request.day, parse_change_filters(page_request)
+    as_of, rules = await page_request.run_query_for_day(day, load_rules_page, query)
+    fields = {"asset": query.asset or "", "kind": "" if query.kind is None else query.kind.value}
+    return page_request.page("rules.html", as_of, rules=rules, day=day, fields=fields)
 
 
-def parse_change_filters(visit: PageRequest) -> ChangeQuery:
+def parse_change_filters(page_request: PageRequest) -> ChangeQuery:
     """Parse the change history filters from the query string. An unknown `kind` is ignored."""
-    kind = visit.field("kind")
-    before = visit.field("before")
+    kind = page_request.field("kind")
+    before = page_request.field("before")
     return ChangeQuery(
         kind=ChangeKind(kind) if kind in set(ChangeKind) else None,
-        asset=visit.field("asset").upper() or None,
-        before=parse_place(before) if before else None,
+        asset=page_request.field("asset").upper() or None,
+        before=parse_position(before) if before else None,
     )
 
 
-def load_rules_page(look: ReadSnapshot, viewer: Viewer, wanted: ChangeQuery) -> Rules:
+def load_rules_page(snapshot: ReadSnapshot, viewer: Viewer, query: ChangeQuery) -> RulesPageData:
     """Load the rules in force as of the snapshot's block, and one page of the change history."""
-    limits = current_limits(look)
-    return Rules(
-        codes=asset_codes(look),
-        limits=_by_asset(limits),
-        numbers=sorted({CAP, ROLLING, *(each.rule for each in limits)}),
-        roles=current_roles(look),
-        changes=governance_changes_page(look, viewer, wanted),
+    limits = get_current_limits(snapshot)
+    return RulesPageData(
+        codes=list_asset_codes(snapshot),
+        limits=_group_by_asset(limits),
+        numbers=sorted({PER_PAYMENT_RULE, ROLLING_TOTAL_RULE, *(limit.rule for limit in limits)}),
+        roles=get_current_roles(snapshot),
+        changes=list_governance_changes(snapshot, viewer, query),
     )
 
 
-def _by_asset(limits: Sequence[Limit]) -> dict[str, list[TierLimits]]:
-    found: dict[tuple[str, int], dict[int, Limit]] = {}
-    for each in limits:
-        found.setdefault((each.asset, each.tier), {})[each.rule] = each
+def _group_by_asset(limits: Sequence[Limit]) -> dict[str, list[TierLimits]]:
+    by_asset_and_tier: dict[tuple[str, int], dict[int, Limit]] = {}
+    for limit in limits:
+        by_asset_and_tier.setdefault((limit.asset, limit.tier), {})[limit.rule] = limit
     tiers: dict[str, list[TierLimits]] = {}
-    for (asset, tier), its in sorted(found.items()):
-        tiers.setdefault(asset, []).append(TierLimits(tier, its))
+    for (asset, tier), limits_by_rule in sorted(by_asset_and_tier.items()):
+        tiers.setdefault(asset, []).append(TierLimits(tier, limits_by_rule))
     return tiers

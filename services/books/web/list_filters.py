@@ -13,19 +13,19 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import BY_CODE
-from tallystick.services.books.cursor import Place, parse_place
-from tallystick.services.books.markers import Markers
+from tallystick.services.books.cursor import Place, parse_position
+from tallystick.services.books.markers import MarkerFilter
 from tallystick.services.books.queries import PaymentQuery
 from tallystick.services.books.web.formatting import Zone
 
-ROWS: Final = 50
+PAGE_SIZE: Final = 50
 STATES: Final = {
     "settled": Status.SETTLED,
     "rejected": Status.REJECTED,
     "expired": Status.EXPIRED,
 }
 _FILTERS: Final = ("state", "reason", "asset", "bank", "from", "to")
-_NO_FILTERS: Final = ("before", "after", "period", "day")
+_NON_FILTER_PARAMS: Final = ("before", "after", "period", "day")
 """Accepted query parameters that are not filters."""
 
 
@@ -49,8 +49,8 @@ class Filters:
 
         `place` is the paging cursor: the page starts after that ledger position.
         """
-        way = "before" if newest_first else "after"
-        fields = self.chosen | ({} if place is None else {way: str(place)})
+        cursor_param = "before" if newest_first else "after"
+        fields = self.chosen | ({} if place is None else {cursor_param: str(place)})
         return f"{path}?{urlencode(fields)}" if fields else path
 
 
@@ -59,75 +59,82 @@ def parse_list_filters(
     genesis: Genesis,
     zone: Zone,
     assets: Sequence[str],
-    markers: Markers = Markers.NONE,
+    markers: MarkerFilter = MarkerFilter.NONE,
 ) -> Filters:
     """Parse the filters in a query string. `assets` lists the network's current asset codes."""
-    chosen = {name: query.get(name, "").strip() for name in _FILTERS}
-    chosen["to"] = (
-        chosen["to"] or query.get("day", "").strip()
+    values = {name: query.get(name, "").strip() for name in _FILTERS}
+    values["to"] = (
+        values["to"] or query.get("day", "").strip()
     )  # `day` shows the list as of the end of that day
-    chosen = {name: text for name, text in chosen.items() if text}
+    values = {name: text for name, text in values.items() if text}
     # Report misspelled filters. Otherwise the list would look filtered but show everything.
-    faults = [
+    errors = [
         f"Unknown filter {name!r}. Available filters: {', '.join(_FILTERS)}."
         for name in dict.fromkeys(query)
-        if name not in _FILTERS + _NO_FILTERS
+        if name not in _FILTERS + _NON_FILTER_PARAMS
     ]
-    wanted = PaymentQuery(limit=ROWS, markers=markers)
-    for name, text in chosen.items():
-        found = _apply_filter(wanted, name, text, genesis, zone, assets)
-        if isinstance(found, str):
-            faults.append(found)
+    payment_query = PaymentQuery(limit=PAGE_SIZE, markers=markers)
+    for name, text in values.items():
+        result = _apply_filter(payment_query, name, text, genesis, zone, assets)
+        if isinstance(result, str):
+            errors.append(result)
         else:
-            wanted = found
-            if name in ("from", "to") and (day := zone.day_from(text)):
-                chosen[name] = day.date.isoformat()  # date inputs accept only ISO format
+            payment_query = result
+            if name in ("from", "to") and (day := zone.parse_day(text)):
+                values[name] = day.date.isoformat()  # date inputs accept only ISO format
     for name in ("before", "after"):
         if text := query.get(name, "").strip():
             try:
-                place = parse_place(text)
-            except Refused as refused:
-                faults.append(refused.detail)
+                position = parse_position(text)
+            except Refused as error:
+                errors.append(error.detail)
             else:
-                wanted = (
-                    replace(wanted, before=place)
+                payment_query = (
+                    replace(payment_query, before=position)
                     if name == "before"
-                    else replace(wanted, after=place, newest_first=False)
+                    else replace(payment_query, after=position, newest_first=False)
                 )
-    return Filters(wanted, chosen, tuple(faults), assets)
+    return Filters(payment_query, values, tuple(errors), assets)
 
 
 def _apply_filter(
-    wanted: PaymentQuery, name: str, text: str, genesis: Genesis, zone: Zone, assets: Sequence[str]
+    payment_query: PaymentQuery,
+    name: str,
+    text: str,
+    genesis: Genesis,
+    zone: Zone,
+    assets: Sequence[str],
 ) -> PaymentQuery | str:
     """Add one filter from the form to a payment query. Return the new query, or an error message if
     the filter's value is invalid.
     """
     match name:
         case "state" if text == "issued":
-            return replace(wanted, issues=True, status=Status.SETTLED)
+            return replace(payment_query, issues=True, status=Status.SETTLED)
         case "state":
             status = STATES.get(text)
-            return replace(wanted, status=status) if status else f"Unknown status {text!r}."
+            return replace(payment_query, status=status) if status else f"Unknown status {text!r}."
         case "reason":
             reason = BY_CODE.get(text.upper())
             if reason is None:
                 return f"Unknown reason {text!r}."
-            return replace(wanted, reason=reason, markers=Markers.NONE)
+            return replace(payment_query, reason=reason, markers=MarkerFilter.NONE)
         case "asset":
             if text.upper() in assets:
-                return replace(wanted, asset=text.upper())
+                return replace(payment_query, asset=text.upper())
             return f"Unknown asset {text!r}."
         case "bank":
             banks = {str(bank.id): bank.id for bank in genesis.participants}
             return (
-                replace(wanted, other=int(banks[text]))
+                replace(payment_query, other=int(banks[text]))
                 if text in banks
                 else f"Unknown bank {text!r}."
             )
-    day = zone.day_from(text)
+    day = zone.parse_day(text)
     if day is None:
         return f"{text!r} is not a valid date. Use the format 2026-12-23."
     return (
-        replace(wanted, from_ms=day.from_ms) if name == "from" else replace(wanted, to_ms=day.to_ms)
+        replace(payment_query, from_ms=day.from_ms)
+        if name == "from"
+        else replace(payment_query, to_ms=day.to_ms)
     )

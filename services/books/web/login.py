@@ -8,16 +8,16 @@ from aiohttp import BodyPartReader, hdrs, web
 from tallystick.network.wire.errors import Refused
 from tallystick.server.bounds import TOKEN_BYTES_MAX
 from tallystick.services.books.store.access_log import AccessAction
-from tallystick.services.books.web.request_context import SHARED, WebDependencies
+from tallystick.services.books.web.request_context import WEB_DEPENDENCIES, WebDependencies
 from tallystick.services.books.web.sessions import (
-    FORM,
+    CSRF_COOKIE,
     OIDC_HINT_COOKIE,
-    SESSION,
+    SESSION_COOKIE,
     Identity,
-    drop_cookie,
-    set_session,
+    delete_cookie,
+    set_session_cookie,
 )
-from tallystick.wallet.tabular.text_encoding import secret_in
+from tallystick.wallet.tabular.text_encoding import decode_secret
 
 FIELD_BYTES_MAX: Final = 2 * TOKEN_BYTES_MAX
 """Size limit of a form field. Allows for whitespace and line breaks that email adds to a token."""
@@ -25,57 +25,59 @@ _FIELDS_MAX: Final = 8
 _FORM_EXPIRED: Final = "This form has expired or did not come from this site. Submit it again."
 
 
-async def sign_in_page(request: web.Request) -> web.Response:
+async def show_sign_in_page(request: web.Request) -> web.Response:
     """Render the sign-in form, or redirect to the requested page if the user is already signed
     in.
     """
-    pages = request.app[SHARED]
+    pages = request.app[WEB_DEPENDENCIES]
     now_ms = pages.now_ms()
-    next_ = safe_redirect_path(request.query.get("next", "/"))
+    next_path = safe_redirect_path(request.query.get("next", "/"))
     if pages.sessions.of(request, now_ms) is not None:
-        return web.Response(status=303, headers={hdrs.LOCATION: next_})
-    return sign_in_form(request, next_)
+        return web.Response(status=303, headers={hdrs.LOCATION: next_path})
+    return render_sign_in_form(request, next_path)
 
 
 async def sign_in(request: web.Request) -> web.Response:
     """Handle the sign-in form. Start a session and redirect, or show the form again with an
     error.
     """
-    pages = request.app[SHARED]
-    fields = await _fields(request)
-    next_ = safe_redirect_path(fields.get("next", "/"))
+    pages = request.app[WEB_DEPENDENCIES]
+    fields = await _read_sign_in_fields(request)
+    next_path = safe_redirect_path(fields.get("next", "/"))
     try:
-        fault = _FORM_EXPIRED
-        if pages.sessions.is_ours(request.cookies.get(FORM, ""), fields.get("mark", "")):
+        error_message = _FORM_EXPIRED
+        if pages.sessions.is_csrf_token_valid(
+            request.cookies.get(CSRF_COOKIE, ""), fields.get("mark", "")
+        ):
             identity = pages.sign_in.identify(fields.get("token") or fields.get("file", ""))
-            response = web.Response(status=303, headers={hdrs.LOCATION: next_})
+            response = web.Response(status=303, headers={hdrs.LOCATION: next_path})
             await begin_session(response, pages, identity)
             return response
-    except Refused as refused:
-        fault = refused.detail
-    return sign_in_form(request, next_, fault, by_token_first=True)
+    except Refused as error:
+        error_message = error.detail
+    return render_sign_in_form(request, next_path, error_message, by_token_first=True)
 
 
-def sign_in_form(
-    request: web.Request, next_: str, fault: str = "", by_token_first: bool = False
+def render_sign_in_form(
+    request: web.Request, next_path: str, error_message: str = "", by_token_first: bool = False
 ) -> web.Response:
     """Render the sign-in page with all sign-in methods and an optional error message.
 
     If `by_token_first` is set, the form for entering an access token is expanded.
     """
-    pages = request.app[SHARED]
-    ways = () if pages.issuers is None else pages.issuers.names()
+    pages = request.app[WEB_DEPENDENCIES]
+    provider_names = () if pages.issuers is None else pages.issuers.provider_names()
     return pages.rendering.page(
         request,
         "sign_in.html",
         pages.now_ms(),
-        status=400 if fault else 200,
-        next=next_,
-        fault=fault,
+        status=400 if error_message else 200,
+        next=next_path,
+        fault=error_message,
         by_token_first=by_token_first,
         ways=[
-            (name, f"/sign-in/with/{quote(name, safe='')}?{urlencode({'next': next_})}")
-            for name in ways
+            (name, f"/sign-in/with/{quote(name, safe='')}?{urlencode({'next': next_path})}")
+            for name in provider_names
         ],
     )
 
@@ -84,12 +86,12 @@ async def begin_session(response: web.Response, pages: WebDependencies, identity
     """Log the sign-in and set the session cookie, which expires with the user's token. Return the
     cookie's length in characters.
     """
-    lasts_s = max(1, (identity.ends_ms - pages.now_ms()) // 1000)
-    text = pages.sessions.sealed(identity)
+    lifetime_s = max(1, (identity.ends_ms - pages.now_ms()) // 1000)
+    cookie = pages.sessions.encrypt_session(identity)
     method = identity.issuer or "access token"
     await pages.recorder.try_record(identity.viewer, AccessAction.SIGN_IN, method, pages.now_ms())
-    set_session(response, text, lasts_s)
-    return len(text)
+    set_session_cookie(response, cookie, lifetime_s)
+    return len(cookie)
 
 
 async def sign_out(request: web.Request) -> web.Response:
@@ -99,23 +101,27 @@ async def sign_out(request: web.Request) -> web.Response:
     an intermediate page, because the content security policy forbids forms that lead to another
     site.
     """
-    pages = request.app[SHARED]
-    fields = await _fields(request)
-    if not pages.sessions.is_ours(request.cookies.get(FORM, ""), fields.get("mark", "")):
+    pages = request.app[WEB_DEPENDENCIES]
+    fields = await _read_sign_in_fields(request)
+    if not pages.sessions.is_csrf_token_valid(
+        request.cookies.get(CSRF_COOKIE, ""), fields.get("mark", "")
+    ):
         return web.Response(status=303, headers={hdrs.LOCATION: "/"})
-    address = _provider_logout_url(request)
-    if address:
-        response = pages.rendering.page(request, "arriving.html", pages.now_ms(), address=address)
+    logout_url = _provider_logout_url(request)
+    if logout_url:
+        response = pages.rendering.page(
+            request, "arriving.html", pages.now_ms(), address=logout_url
+        )
     else:
         response = web.Response(status=303, headers={hdrs.LOCATION: "/sign-in"})
-    drop_cookie(response, SESSION)
-    drop_cookie(response, OIDC_HINT_COOKIE)
+    delete_cookie(response, SESSION_COOKIE)
+    delete_cookie(response, OIDC_HINT_COOKIE)
     return response
 
 
 def _provider_logout_url(request: web.Request) -> str:
     """Return the identity provider's sign-out URL, or "" if the user signed in with a token."""
-    pages = request.app[SHARED]
+    pages = request.app[WEB_DEPENDENCIES]
     identity = pages.sessions.of(request, pages.now_ms())
     if pages.issuers is None or identity is None or not identity.issuer:
         return ""
@@ -130,29 +136,29 @@ def _provider_logout_url(request: web.Request) -> str:
 
 def safe_redirect_path(path: str) -> str:
     """Return `path` if it is a safe local redirect target, otherwise `/`."""
-    ours = path.startswith("/") and not path.startswith(("//", "/\\", "/sign-"))
-    return path if ours and path.isprintable() and "\\" not in path else "/"
+    is_local = path.startswith("/") and not path.startswith(("//", "/\\", "/sign-"))
+    return path if is_local and path.isprintable() and "\\" not in path else "/"
 
 
-async def _fields(request: web.Request) -> dict[str, str]:
+async def _read_sign_in_fields(request: web.Request) -> dict[str, str]:
     """Read the sign-in form's fields, limiting their size. If the user uploaded an access token
     file, use its first line.
     """
     if not request.content_type.startswith("multipart/"):
         form = await request.post()
         return {name: value for name, value in form.items() if isinstance(value, str)}
-    found: dict[str, str] = {}
+    fields: dict[str, str] = {}
     reader = await request.multipart()
     for _ in range(_FIELDS_MAX):
         part = await reader.next()
         if not isinstance(part, BodyPartReader):
             break
         data = bytearray()
-        while len(data) <= FIELD_BYTES_MAX and (piece := await part.read_chunk()):
-            data += piece
+        while len(data) <= FIELD_BYTES_MAX and (chunk := await part.read_chunk()):
+            data += chunk
         if len(data) > FIELD_BYTES_MAX:
             await part.release()
-        found[part.name or ""] = (
-            secret_in(bytes(data)) if part.name == "file" else data.decode("utf-8", "replace")
+        fields[part.name or ""] = (
+            decode_secret(bytes(data)) if part.name == "file" else data.decode("utf-8", "replace")
         )
-    return found
+    return fields

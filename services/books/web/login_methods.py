@@ -25,7 +25,7 @@ class SignIn(Protocol):
         """
         ...
 
-    def trusts(self, identity: Identity) -> bool:
+    def is_trusted(self, identity: Identity) -> bool:
         """Return whether the signing key that vouched for a user's sign-in is still trusted. This
         is checked on every page request.
         """
@@ -38,10 +38,10 @@ class TokenSignIn:
     def __init__(
         self,
         tokens: TokenVerifier | None,
-        viewer_of: Callable[[Principal], Viewer],
+        to_viewer: Callable[[Principal], Viewer],
     ) -> None:
         """Set up sign-in with access tokens. Without a token verifier, every sign-in fails."""
-        self._tokens, self._viewer_of = tokens, viewer_of
+        self._tokens, self._to_viewer = tokens, to_viewer
 
     def identify(self, credential: str) -> Identity:
         token = "".join(
@@ -51,33 +51,33 @@ class TokenSignIn:
             token = token[6:]
         if not token or self._tokens is None:
             raise Refused(RejectReason.UNAUTHENTICATED, "Paste a token or choose a token file.")
-        principal = self._tokens.principal(token)
-        return identity_of(token, principal, self._viewer_of)
+        principal = self._tokens.authenticate(token)
+        return build_identity(token, principal, self._to_viewer)
 
-    def trusts(self, identity: Identity) -> bool:
-        known = identity.key, identity.issuer, identity.powers
-        return self._tokens is not None and self._tokens.knows(*known)
+    def is_trusted(self, identity: Identity) -> bool:
+        key_info = identity.key, identity.issuer, identity.powers
+        return self._tokens is not None and self._tokens.is_key_trusted(*key_info)
 
 
-def identity_of(
-    token: str, principal: Principal, viewer_of: Callable[[Principal], Viewer]
+def build_identity(
+    token: str, principal: Principal, to_viewer: Callable[[Principal], Viewer]
 ) -> Identity:
     """Build the identity for a verified token. It expires when the token does."""
     return Identity(
         principal.name.partition(":")[2],
-        viewer_of(principal),
+        to_viewer(principal),
         int(principal.expires_s * 1000),
-        str(_header_of(token).get("kid", "")),
+        str(_decode_jwt_header(token).get("kid", "")),
         token if Scope.SUBMIT in principal.scopes else "",
         principal.issuer,
-        principal.powers,
+        principal.provider_permissions,
         compliance=Scope.COMPLIANCE in principal.scopes,
         gateway=Scope.GATEWAY in principal.scopes,
     )
 
 
-def _header_of(token: str) -> dict[str, object]:
+def _decode_jwt_header(token: str) -> dict[str, object]:
     """Decode the JWT header of a token that has already been verified."""
     part = token.partition(".")[0]
-    found: dict[str, object] = json.loads(urlsafe_b64decode(part + "=" * (-len(part) % 4)))
-    return found
+    header: dict[str, object] = json.loads(urlsafe_b64decode(part + "=" * (-len(part) % 4)))
+    return header

@@ -29,11 +29,16 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.identity_providers import LoginSettings
 from tallystick.server.auth.oidc_discovery import ProviderKeyCache
-from tallystick.server.auth.tokens import Principal, TokenVerifier, UnknownKey, claims_in
+from tallystick.server.auth.tokens import (
+    Principal,
+    TokenVerifier,
+    UnknownKey,
+    verify_and_decode_claims,
+)
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.login_methods import identity_of
+from tallystick.services.books.web.login_methods import build_identity
 from tallystick.services.books.web.sessions import Identity
-from tallystick.wallet.tabular.text_encoding import secret_in
+from tallystick.wallet.tabular.text_encoding import decode_secret
 
 SIGN_IN_TIMEOUT_MS: Final = 15 * 60_000
 """Time allowed for signing in at the provider. Long enough to find a phone or reset a password."""
@@ -75,159 +80,191 @@ class IssuerSignIn:
         self,
         issuers: Mapping[str, ProviderKeyCache],
         tokens: TokenVerifier,
-        viewer_of: Callable[[Principal], Viewer],
+        to_viewer: Callable[[Principal], Viewer],
         now_ms: Callable[[], int],
     ) -> None:
         self._issuers, self._tokens = issuers, tokens
-        self._viewer_of, self._now_ms = viewer_of, now_ms
+        self._to_viewer, self._now_ms = to_viewer, now_ms
         self._exchanges = asyncio.Semaphore(EXCHANGES_MAX)
 
-    def names(self) -> list[str]:
+    def provider_names(self) -> list[str]:
         """Return the names of the identity providers that offer interactive sign-in."""
-        return [known.name for known in self._issuers.values() if known.entry.people is not None]
+        return [
+            provider.name
+            for provider in self._issuers.values()
+            if provider.entry.people is not None
+        ]
 
-    async def begin(self, name: str, back: str, next_: str) -> tuple[str, PendingSignIn]:
+    async def begin(self, name: str, back: str, next_path: str) -> tuple[str, PendingSignIn]:
         """Return the provider's authorization URL and the state to store in the browser. Raise
         `Refused` if the provider is unknown or unavailable.
         """
-        known, people = self._named(name)
-        if known.offer is None:
-            await known.refresh_and_wait()  # concurrent requests share this refresh
-        offer = known.offer
-        if offer is None:  # discovery is incomplete; do not redirect to a provider that may hang
+        provider, login = self._find_provider(name)
+        if provider.endpoints is None:
+            await provider.refresh_and_wait()  # concurrent requests share this refresh
+        endpoints = provider.endpoints
+        if (
+            endpoints is None
+        ):  # discovery is incomplete; do not redirect to a provider that may hang
             raise _provider_unavailable(name)
-        if not offer.sign_in:
+        if not endpoints.sign_in:
             raise Refused(RejectReason.NOT_FOUND, f"{name} does not support browser sign-in.")
         state, nonce, verifier = (secrets.token_urlsafe(32) for _ in range(3))
         ends_ms = self._now_ms() + SIGN_IN_TIMEOUT_MS
-        way = PendingSignIn(known.entry.url, state, nonce, verifier, next_, back, ends_ms)
-        challenge = urlsafe_b64encode(sha256(way.verifier.encode()).digest()).rstrip(b"=").decode()
-        asked = {
+        pending = PendingSignIn(
+            provider.entry.url, state, nonce, verifier, next_path, back, ends_ms
+        )
+        challenge = (
+            urlsafe_b64encode(sha256(pending.verifier.encode()).digest()).rstrip(b"=").decode()
+        )
+        params = {
             "response_type": "code",
-            "client_id": people.client,
+            "client_id": login.client,
             "redirect_uri": back,
-            "scope": people.scope,
-            "state": way.state,
-            "nonce": way.nonce,
+            "scope": login.scope,
+            "state": pending.state,
+            "nonce": pending.nonce,
             "code_challenge": challenge,
             "code_challenge_method": "S256",
         }
-        if people.acr:
-            asked["acr_values"] = " ".join(sorted(people.acr))
-        return _with_query(offer.sign_in, asked), way
+        if login.acr:
+            params["acr_values"] = " ".join(sorted(login.acr))
+        return _append_query(endpoints.sign_in, params), pending
 
-    async def end(self, way: PendingSignIn | None, answer: Mapping[str, str]) -> CompletedSignIn:
+    async def end(
+        self, pending: PendingSignIn | None, params: Mapping[str, str]
+    ) -> CompletedSignIn:
         """Complete the sign-in from the provider's callback parameters. Raise `Refused` with a
         message for the user on failure.
         """
-        if way is None or not hmac.compare_digest(
-            way.state.encode(), answer.get("state", "").encode()
+        if pending is None or not hmac.compare_digest(
+            pending.state.encode(), params.get("state", "").encode()
         ):
-            raise _refused(
+            raise _unauthenticated_error(
                 "This sign-in has expired or was started in another browser. Sign in again."
             )
-        known = self._issuers.get(way.issuer)
+        provider = self._issuers.get(pending.issuer)
         if (
-            known is None
-            or known.entry.people is None
-            or answer.get("iss", way.issuer) != way.issuer
+            provider is None
+            or provider.entry.people is None
+            or params.get("iss", pending.issuer) != pending.issuer
         ):
-            raise _refused(
+            raise _unauthenticated_error(
                 "This sign-in was started with a different identity provider. Sign in again."
             )
-        if "code" not in answer:
-            why = "".join(each for each in answer.get("error", "") if each.isprintable())[:100]
-            raise _refused(f"{known.name} did not sign you in{f' ({why})' if why else ''}.")
-        granted = await self._exchange(known, known.entry.people, way, answer["code"])
-        claims = await self._claims(known, known.entry.people, granted.id_token, way.nonce)
-        principal = await self._principal(known, granted.token)
+        if "code" not in params:
+            error_code = "".join(
+                character for character in params.get("error", "") if character.isprintable()
+            )[:100]
+            raise _unauthenticated_error(
+                f"{provider.name} did not sign you in{f' ({error_code})' if error_code else ''}."
+            )
+        tokens = await self._exchange_code(provider, provider.entry.people, pending, params["code"])
+        claims = await self._verify_id_token(
+            provider, provider.entry.people, tokens.id_token, pending.nonce
+        )
+        principal = await self._authenticate_token(provider, tokens.token)
         name = claims.get("preferred_username")
-        identity = identity_of(granted.token, principal, self._viewer_of)
-        shown = str(name)[:64] if name else identity.name
-        return CompletedSignIn(replace(identity, name=shown), granted.id_token, way.next)
+        identity = build_identity(tokens.token, principal, self._to_viewer)
+        display_name = str(name)[:64] if name else identity.name
+        return CompletedSignIn(replace(identity, name=display_name), tokens.id_token, pending.next)
 
-    def logout_url(self, identity: Identity, id_token: str, back: str) -> str:
+    def logout_url(self, identity: Identity, id_token: str, redirect_uri: str) -> str:
         """Return the provider's sign-out URL for this user, or "" if there is none."""
-        known = self._issuers.get(identity.issuer)
-        offer = None if known is None else known.offer
-        if known is None or known.entry.people is None or offer is None or not offer.sign_out:
+        provider = self._issuers.get(identity.issuer)
+        endpoints = None if provider is None else provider.endpoints
+        if (
+            provider is None
+            or provider.entry.people is None
+            or endpoints is None
+            or not endpoints.sign_out
+        ):
             return ""  # do not redirect to a provider that is unreachable
-        asked = {"client_id": known.entry.people.client, "post_logout_redirect_uri": back}
-        return _with_query(
-            offer.sign_out, asked | ({"id_token_hint": id_token} if id_token else {})
+        params = {
+            "client_id": provider.entry.people.client,
+            "post_logout_redirect_uri": redirect_uri,
+        }
+        return _append_query(
+            endpoints.sign_out, params | ({"id_token_hint": id_token} if id_token else {})
         )
 
-    def _named(self, name: str) -> tuple[ProviderKeyCache, LoginSettings]:
-        for known in self._issuers.values():
-            if known.name == name and known.entry.people is not None:
-                return known, known.entry.people
+    def _find_provider(self, name: str) -> tuple[ProviderKeyCache, LoginSettings]:
+        for provider in self._issuers.values():
+            if provider.name == name and provider.entry.people is not None:
+                return provider, provider.entry.people
         raise Refused(
             RejectReason.NOT_FOUND, "Unknown identity provider. Choose one of the options below."
         )
 
-    async def _exchange(
-        self, known: ProviderKeyCache, people: LoginSettings, way: PendingSignIn, code: str
+    async def _exchange_code(
+        self, provider: ProviderKeyCache, login: LoginSettings, pending: PendingSignIn, code: str
     ) -> TokenResponse:
         form = {
             "grant_type": "authorization_code",
             "code": code,
-            "redirect_uri": way.back,
-            "code_verifier": way.verifier,
+            "redirect_uri": pending.back,
+            "code_verifier": pending.verifier,
         }
         try:
-            secret = secret_in(
-                (await asyncio.to_thread(people.secret.read_bytes))[:SECRET_BYTES_MAX]
+            secret = decode_secret(
+                (await asyncio.to_thread(login.secret.read_bytes))[:SECRET_BYTES_MAX]
             )
             async with self._exchanges:
-                return await known.issuer.grant(Client(people.client, secret.strip()), form)
+                return await provider.issuer.request_token(
+                    Client(login.client, secret.strip()), form
+                )
         except (OperationalError, OSError) as error:
-            log.warning("sign-in failed", issuer=known.name, why=str(error))
-            raise _provider_unavailable(known.name) from None
+            log.warning("sign-in failed", issuer=provider.name, why=str(error))
+            raise _provider_unavailable(provider.name) from None
 
-    async def _claims(
-        self, known: ProviderKeyCache, people: LoginSettings, id_token: str, nonce: str
+    async def _verify_id_token(
+        self, provider: ProviderKeyCache, login: LoginSettings, id_token: str, nonce: str
     ) -> dict[str, object]:
         """Validate the ID token as OpenID Connect Core 3.1.3.7 requires, and return its claims."""
         try:
-            claims = claims_in(id_token, known.keys)
+            claims = verify_and_decode_claims(id_token, provider.keys)
         except UnknownKey:
-            await known.refresh_and_wait()
-            claims = claims_in(id_token, known.keys)
+            await provider.refresh_and_wait()
+            claims = verify_and_decode_claims(id_token, provider.keys)
         audience, expires_s = claims.get("aud"), claims.get("exp")
-        ours = (audience if isinstance(audience, list) else [audience]) == [people.client]
-        lasts = isinstance(expires_s, int | float) and self._now_ms() < expires_s * 1000
-        said = str(claims.get("nonce", "")).encode()
-        if claims.get("iss") != known.entry.url or not ours or not lasts:
-            raise _refused(
-                f"The ID token from {known.name} has the wrong issuer or audience, or has "
+        audience_matches = (audience if isinstance(audience, list) else [audience]) == [
+            login.client
+        ]
+        is_unexpired = isinstance(expires_s, int | float) and self._now_ms() < expires_s * 1000
+        token_nonce = str(claims.get("nonce", "")).encode()
+        if claims.get("iss") != provider.entry.url or not audience_matches or not is_unexpired:
+            raise _unauthenticated_error(
+                f"The ID token from {provider.name} has the wrong issuer or audience, or has "
                 "expired. Ask its administrator to check the configuration and clock."
             )
-        if not hmac.compare_digest(said, nonce.encode()):
-            raise _refused("This response belongs to a different sign-in attempt. Sign in again.")
+        if not hmac.compare_digest(token_nonce, nonce.encode()):
+            raise _unauthenticated_error(
+                "This response belongs to a different sign-in attempt. Sign in again."
+            )
         methods = claims.get("amr")
-        if claims.get("acr") not in people.acr and not people.amr & set(
+        if claims.get("acr") not in login.acr and not login.amr & set(
             methods if isinstance(methods, list) else ()
         ):
-            raise _refused(
-                f"A second factor is required, but {known.name} did not ask you for one. Ask "
+            raise _unauthenticated_error(
+                f"A second factor is required, but {provider.name} did not ask you for one. Ask "
                 "its administrator to enable two-factor authentication."
             )
         return claims
 
-    async def _principal(self, known: ProviderKeyCache, token: str) -> Principal:
+    async def _authenticate_token(self, provider: ProviderKeyCache, token: str) -> Principal:
         try:
-            return self._tokens.principal(token)
+            return self._tokens.authenticate(token)
         except UnknownKey:
-            await known.refresh_and_wait()
-            return self._tokens.principal(token)
+            await provider.refresh_and_wait()
+            return self._tokens.authenticate(token)
 
 
-def _with_query(address: str, asked: Mapping[str, str]) -> str:
-    return f"{address}{'&' if '?' in address else '?'}{urlencode(asked)}"
+def _append_query(url: str, params: Mapping[str, str]) -> str:
+    return f"{url}{'&' if '?' in url else '?'}{urlencode(params)}"
 
 
-def _refused(sentence: str) -> Refused:
-    return Refused(RejectReason.UNAUTHENTICATED, sentence)
+def _unauthenticated_error(message: str) -> Refused:
+    return Refused(RejectReason.UNAUTHENTICATED, message)
 
 
 def _provider_unavailable(name: str) -> Refused:

@@ -9,64 +9,72 @@ so that the next request is same-site and includes the session cookie.
 from aiohttp import hdrs, web
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.web.login import begin_session, safe_redirect_path, sign_in_form
+from tallystick.services.books.web.login import (
+    begin_session,
+    render_sign_in_form,
+    safe_redirect_path,
+)
 from tallystick.services.books.web.oidc_login import SIGN_IN_TIMEOUT_MS, PendingSignIn
-from tallystick.services.books.web.request_context import SHARED
+from tallystick.services.books.web.request_context import WEB_DEPENDENCIES
 from tallystick.services.books.web.sessions import (
     ALL_CHARACTERS_MAX,
     COOKIE_CHARACTERS_MAX,
     OIDC_HINT_COOKIE,
     SIGN_IN_STATE_COOKIE,
-    drop_cookie,
+    delete_cookie,
     set_cookie,
 )
 
 
-async def begin(request: web.Request) -> web.Response:
+async def start_oidc_sign_in(request: web.Request) -> web.Response:
     """Redirect to the chosen identity provider, or show the sign-in form with an error."""
-    pages = request.app[SHARED]
-    next_ = safe_redirect_path(request.query.get("next", "/"))
+    pages = request.app[WEB_DEPENDENCIES]
+    next_path = safe_redirect_path(request.query.get("next", "/"))
     if pages.issuers is None:
         raise web.HTTPNotFound
-    back = f"https://{request.host}/sign-in/back"
+    redirect_uri = f"https://{request.host}/sign-in/back"
     try:
-        address, way = await pages.issuers.begin(request.match_info["name"], back, next_)
-    except Refused as refused:
-        return sign_in_form(request, next_, refused.detail)
-    response = web.Response(status=303, headers={hdrs.LOCATION: address})
-    sealed = pages.sessions.encrypt_cookie(SIGN_IN_STATE_COOKIE, way)
+        authorization_url, pending = await pages.issuers.begin(
+            request.match_info["name"], redirect_uri, next_path
+        )
+    except Refused as error:
+        return render_sign_in_form(request, next_path, error.detail)
+    response = web.Response(status=303, headers={hdrs.LOCATION: authorization_url})
+    cookie = pages.sessions.encrypt_cookie(SIGN_IN_STATE_COOKIE, pending)
     set_cookie(
-        response, SIGN_IN_STATE_COOKIE, sealed, SIGN_IN_TIMEOUT_MS // 1000, follows_links=True
+        response, SIGN_IN_STATE_COOKIE, cookie, SIGN_IN_TIMEOUT_MS // 1000, follows_links=True
     )
     return response
 
 
-async def oidc_callback(request: web.Request) -> web.Response:
+async def handle_oidc_callback(request: web.Request) -> web.Response:
     """Handle the identity provider's callback. Start a session and continue to the requested page,
     or show the sign-in form with an error.
     """
-    pages = request.app[SHARED]
+    pages = request.app[WEB_DEPENDENCIES]
     if pages.issuers is None:
         raise web.HTTPNotFound
-    way = pages.sessions.decrypt_cookie(
+    pending = pages.sessions.decrypt_cookie(
         SIGN_IN_STATE_COOKIE, request.cookies.get(SIGN_IN_STATE_COOKIE, ""), PendingSignIn
     )
-    if way is not None and pages.now_ms() >= way.ends_ms:
-        way = None
+    if pending is not None and pages.now_ms() >= pending.ends_ms:
+        pending = None
     try:
-        arrived = await pages.issuers.end(way, request.query)
+        completed = await pages.issuers.end(pending, request.query)
         response = pages.rendering.page(
-            request, "arriving.html", pages.now_ms(), address=arrived.next
+            request, "arriving.html", pages.now_ms(), address=completed.next
         )
-        taken = await begin_session(response, pages, arrived.identity)
-    except Refused as refused:
-        response = sign_in_form(request, "/" if way is None else way.next, refused.detail)
-        drop_cookie(response, SIGN_IN_STATE_COOKIE)
+        session_length = await begin_session(response, pages, completed.identity)
+    except Refused as error:
+        response = render_sign_in_form(
+            request, "/" if pending is None else pending.next, error.detail
+        )
+        delete_cookie(response, SIGN_IN_STATE_COOKIE)
         return response
-    drop_cookie(response, SIGN_IN_STATE_COOKIE)
-    out = pages.sessions.encrypt_cookie(OIDC_HINT_COOKIE, arrived.id_token)
-    if len(out) <= min(COOKIE_CHARACTERS_MAX, ALL_CHARACTERS_MAX - taken):
-        set_cookie(response, OIDC_HINT_COOKIE, out)
+    delete_cookie(response, SIGN_IN_STATE_COOKIE)
+    hint_cookie = pages.sessions.encrypt_cookie(OIDC_HINT_COOKIE, completed.id_token)
+    if len(hint_cookie) <= min(COOKIE_CHARACTERS_MAX, ALL_CHARACTERS_MAX - session_length):
+        set_cookie(response, OIDC_HINT_COOKIE, hint_cookie)
     else:  # without the ID token, the provider asks the user to confirm sign-out
-        drop_cookie(response, OIDC_HINT_COOKIE)
+        delete_cookie(response, OIDC_HINT_COOKIE)
     return response

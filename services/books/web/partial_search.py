@@ -10,63 +10,70 @@ from collections.abc import Callable
 from typing import Final
 
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.markers import Markers
+from tallystick.services.books.markers import MarkerFilter
 from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, payments
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.formatting import uetr_in_id
-from tallystick.services.personal_data.identifiers import folded
+from tallystick.services.books.web.formatting import extract_uetr
+from tallystick.services.personal_data.identifiers import fold_text
 
-PAGES: Final = 10
+PAGES_SCANNED_MAX: Final = 10
 """Pages scanned per request, for a total of up to 2,000 payments."""
 BYTES_MIN: Final = 3
 """Minimum length of the search text in UTF-8: three Latin letters or one Chinese character. Shorter
 text would match almost everything.
 """
 
-_ENDS: Final = re.compile(r"(?:0x)?([0-9a-f]{6,})(?:\.\.\.([0-9a-f]*))?")
+_ABBREVIATED_ID: Final = re.compile(r"(?:0x)?([0-9a-f]{6,})(?:\.\.\.([0-9a-f]*))?")
 """Matches an abbreviated id such as `c24cb4…65b5` after normalization, or just its prefix."""
 
 
 def search_partial_matches(
-    look: ReadSnapshot, viewer: Viewer, text: str, before: Place | None, most: int
+    snapshot: ReadSnapshot, viewer: Viewer, text: str, before: Place | None, limit: int
 ) -> tuple[tuple[KnownPayment, ...], Place | None]:
-    """Return up to `most` payments that contain `text`, and the position at which the scan stopped
+    """Return up to `limit` payments that contain `text`, and the position at which the scan stopped
     (None if it covered all payments).
     """
-    sought = folded(text)
-    if len(sought.encode()) < BYTES_MIN:
+    search_text = fold_text(text)
+    if len(search_text.encode()) < BYTES_MIN:
         return (), None
-    fits, found = _matcher(sought), list[KnownPayment]()
-    for _ in range(PAGES):
-        query = PaymentQuery(before=before, limit=LIMIT_MAX, markers=Markers.REJECTIONS)
-        page = payments(look, viewer, query)
-        found += filter(fits, page.lines)
-        if len(found) > most:
-            return tuple(found[:most]), found[most - 1].place
+    is_match, matches = _build_matcher(search_text), list[KnownPayment]()
+    for _ in range(PAGES_SCANNED_MAX):
+        query = PaymentQuery(before=before, limit=LIMIT_MAX, markers=MarkerFilter.REJECTIONS)
+        page = payments(snapshot, viewer, query)
+        matches += filter(is_match, page.lines)
+        if len(matches) > limit:
+            return tuple(matches[:limit]), matches[limit - 1].place
         before = page.next or page.searched_to
         if before is None:
             break
-    return tuple(found), before
+    return tuple(matches), before
 
 
-def _matcher(sought: str) -> Callable[[KnownPayment], bool]:
-    words, ends = sought.split(), _ENDS.fullmatch(sought)
+def _build_matcher(search_text: str) -> Callable[[KnownPayment], bool]:
+    terms, id_match = search_text.split(), _ABBREVIATED_ID.fullmatch(search_text)
 
-    def fits(payment: KnownPayment) -> bool:
-        parties = [each for each in (payment.payer, payment.payee) if each is not None]
-        if ends is not None:
-            ids = (each.hex() for each in (payment.id, *(party.account for party in parties)))
-            if any(each.startswith(ends[1]) and each.endswith(ends[2] or "") for each in ids):
+    def is_match(payment: KnownPayment) -> bool:
+        parties = [
+            party_or_none
+            for party_or_none in (payment.payer, payment.payee)
+            if party_or_none is not None
+        ]
+        if id_match is not None:
+            ids = (raw_id.hex() for raw_id in (payment.id, *(party.account for party in parties)))
+            if any(
+                id_hex.startswith(id_match[1]) and id_hex.endswith(id_match[2] or "")
+                for id_hex in ids
+            ):
                 return True
-            if (uetr_in_id(payment.id) or "").startswith(ends[1]):
+            if (extract_uetr(payment.id) or "").startswith(id_match[1]):
                 return True
-        texts = [payment.reference, *(each.name for each in parties)]
+        texts = [payment.reference, *(named_party.name for named_party in parties)]
         if (message := payment.message) is not None:
             texts += [message.end_to_end_id, message.reference]
             texts += [message.debtor.name, message.creditor.name]
-        said = " ".join(map(folded, filter(None, texts)))
-        return all(word in said for word in words)
+        searchable_text = " ".join(map(fold_text, filter(None, texts)))
+        return all(word in searchable_text for word in terms)
 
-    return fits
+    return is_match

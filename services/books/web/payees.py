@@ -17,78 +17,90 @@ from tallystick.services.books import payee_directory
 from tallystick.services.books.payee_directory import DirectoryPayee
 from tallystick.services.books.web.browser_signatures import read_submit_form
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.sessions import FORM
+from tallystick.services.books.web.sessions import CSRF_COOKIE
 from tallystick.services.personal_data.payee_directory import AddPayeesResult
 from tallystick.wallet.core.payee_file import FIELDS, parse_payees
 
-ROWS: Final = 100
-FAULTS_SHOWN: Final = 20
+PAGE_SIZE: Final = 100
+ERRORS_SHOWN_MAX: Final = 20
 
 
-async def listed(visit: PageRequest) -> web.StreamResponse:
+async def show_payees_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the payee directory, newest first.
 
     The query parameter `ended=yes` also includes replaced and removed entries.
     """
-    return await _page(visit)
+    return await _render_payees_page(page_request)
 
 
-async def find(visit: PageRequest) -> web.StreamResponse:
+async def search_payees(page_request: PageRequest) -> web.StreamResponse:
     """Search the payee directory by name, IBAN or account number."""
-    found = await visit.request.post()
-    mark, text = str(found.get("mark", "")), str(found.get("text", "")).strip()
-    if not visit.pages.sessions.is_ours(visit.request.cookies.get(FORM, ""), mark):
+    form = await page_request.request.post()
+    csrf_token, text = str(form.get("mark", "")), str(form.get("text", "")).strip()
+    if not page_request.pages.sessions.is_csrf_token_valid(
+        page_request.request.cookies.get(CSRF_COOKIE, ""), csrf_token
+    ):
         raise Refused(RejectReason.FORBIDDEN, "This form did not come from this site.")
     if not text:
-        return await _page(visit)
-    (meant,) = await visit.ask(payee_directory.match_payees, [text])
-    said = f"{text} {meant.fault}." if meant.fault and not meant.payees else ""
-    return await _page(visit, text=text, found=meant.payees, faults=[said] if said else [])
-
-
-async def add(visit: PageRequest) -> web.StreamResponse:
-    """Add the payee entered in the form."""
-    said = await read_submit_form(visit)
-    typed = {name: said.get(name, "") for name in FIELDS}
-    done = await _put(visit, [typed], said)
-    faults = [f"{_LABELS[each.field]}: {each.sentence}." for each in done.wrong]
-    return await _page(visit, typed=typed if faults else {}, faults=faults, done=done)
-
-
-async def import_payee_file(visit: PageRequest) -> web.StreamResponse:
-    """Import the payees from an uploaded file. If any row is invalid, import none."""
-    said = await read_submit_form(visit)
-    file = (await visit.request.post()).get("file")
-    content = file.file.read() if isinstance(file, web.FileField) else b""
-    payees = parse_payees(content, said.get("encoding", ""))
-    faults = [str(fault) for fault in payees.faults]
-    done = AddPayeesResult()
-    if not faults and payees.lines:
-        done = await _put(visit, [line.texts for line in payees.lines], said)
-        lines = payees.lines
-        faults = [
-            str(payees.fault(lines[each.place].line, each.field, each.sentence))
-            for each in done.wrong
-        ]
-    elif not faults:
-        faults = ["the file has no payees below the header row"]
-    return await _page(visit, faults=faults, done=done, warnings=payees.warnings)
-
-
-async def remove(visit: PageRequest) -> web.StreamResponse:
-    """Remove a payee from the directory. Past payments still show the payee's name."""
-    said = await read_submit_form(visit)
-    id_ = said.get("id", "")
-    if len(id_) != 32 or not set(id_) <= set("0123456789abcdef"):
-        raise Refused(RejectReason.BAD_REQUEST, "The payee ID is invalid.")
-    await payee_directory.remove(
-        visit.pages.books,
-        visit.viewer,
-        bytes.fromhex(id_),
-        visit.now_ms,
-        gateway_scope=visit.identity.gateway,
+        return await _render_payees_page(page_request)
+    (match,) = await page_request.ask(payee_directory.match_payees, [text])
+    error = f"{text} {match.fault}." if match.fault and not match.payees else ""
+    return await _render_payees_page(
+        page_request, text=text, found=match.payees, faults=[error] if error else []
     )
-    return await _page(visit, removed=True)
+
+
+async def add_payee(page_request: PageRequest) -> web.StreamResponse:
+    """Add the payee entered in the form."""
+    form = await read_submit_form(page_request)
+    values = {name: form.get(name, "") for name in FIELDS}
+    result = await _store_payees(page_request, [values], form)
+    errors = [f"{_LABELS[error.field]}: {error.sentence}." for error in result.wrong]
+    return await _render_payees_page(
+        page_request, typed=values if errors else {}, faults=errors, done=result
+    )
+
+
+async def import_payee_file(page_request: PageRequest) -> web.StreamResponse:
+    """Import the payees from an uploaded file. If any row is invalid, import none."""
+    form = await read_submit_form(page_request)
+    file = (await page_request.request.post()).get("file")
+    content = file.file.read() if isinstance(file, web.FileField) else b""
+    payees = parse_payees(content, form.get("encoding", ""))
+    errors = [str(error) for error in payees.faults]
+    result = AddPayeesResult()
+    if not errors and payees.lines:
+        result = await _store_payees(page_request, [line.texts for line in payees.lines], form)
+        lines = payees.lines
+        errors = [
+            str(
+                payees.fault(
+                    lines[invalid_payee.place].line, invalid_payee.field, invalid_payee.sentence
+                )
+            )
+            for invalid_payee in result.wrong
+        ]
+    elif not errors:
+        errors = ["the file has no payees below the header row"]
+    return await _render_payees_page(
+        page_request, faults=errors, done=result, warnings=payees.warnings
+    )
+
+
+async def remove_payee(page_request: PageRequest) -> web.StreamResponse:
+    """Remove a payee from the directory. Past payments still show the payee's name."""
+    form = await read_submit_form(page_request)
+    payee_id = form.get("id", "")
+    if len(payee_id) != 32 or not set(payee_id) <= set("0123456789abcdef"):
+        raise Refused(RejectReason.BAD_REQUEST, "The payee ID is invalid.")
+    await payee_directory.remove_payee(
+        page_request.pages.books,
+        page_request.viewer,
+        bytes.fromhex(payee_id),
+        page_request.now_ms,
+        gateway_scope=page_request.identity.gateway,
+    )
+    return await _render_payees_page(page_request, removed=True)
 
 
 _LABELS: Final = {
@@ -101,22 +113,22 @@ _LABELS: Final = {
 }
 
 
-async def _put(
-    visit: PageRequest, typed: Sequence[Mapping[str, str]], said: dict[str, str]
+async def _store_payees(
+    page_request: PageRequest, entries: Sequence[Mapping[str, str]], form: dict[str, str]
 ) -> AddPayeesResult:
-    books, viewer = visit.pages.books, visit.viewer
-    return await payee_directory.put(
+    books, viewer = page_request.pages.books, page_request.viewer
+    return await payee_directory.add_payees(
         books,
         viewer,
-        typed,
-        visit.now_ms,
-        replace="replace" in said,
-        gateway_scope=visit.identity.gateway,
+        entries,
+        page_request.now_ms,
+        replace="replace" in form,
+        gateway_scope=page_request.identity.gateway,
     )
 
 
-async def _page(
-    visit: PageRequest,
+async def _render_payees_page(
+    page_request: PageRequest,
     *,
     text: str = "",
     found: Sequence[DirectoryPayee] | None = None,
@@ -130,25 +142,29 @@ async def _page(
 
     If `found` is given, it contains the results of the search for `text`.
     """
-    ended, before = visit.field("ended") == "yes", visit.field("before")
-    more = False
+    ended, before = page_request.field("ended") == "yes", page_request.field("before")
+    has_more = False
     if found is None:
-        at = bytes.fromhex(before) if re.fullmatch("[0-9a-fA-F]{32}", before) else None
-        found = await visit.ask(payee_directory.listed, at, ROWS + 1, ended=ended)
-        more, found = len(found) > ROWS, found[:ROWS]
-    lacks_scope = not visit.identity.gateway and await visit.ask(payee_directory.has_gateway)
-    return visit.page(
+        cursor = bytes.fromhex(before) if re.fullmatch("[0-9a-fA-F]{32}", before) else None
+        found = await page_request.ask(
+            payee_directory.list_payees, cursor, PAGE_SIZE + 1, ended=ended
+        )
+        has_more, found = len(found) > PAGE_SIZE, found[:PAGE_SIZE]
+    lacks_scope = not page_request.identity.gateway and await page_request.ask(
+        payee_directory.has_gateway
+    )
+    return page_request.page(
         "payees.html",
         status=400 if faults else 200,
         text=text,
         payees=found,
-        next=found[-1].entry.id.hex() if more else "",
+        next=found[-1].entry.id.hex() if has_more else "",
         ended=ended,
         typed=dict.fromkeys(FIELDS, "") | (typed or {}),
-        faults=faults[:FAULTS_SHOWN],
-        faults_more=max(0, len(faults) - FAULTS_SHOWN),
+        faults=faults[:ERRORS_SHOWN_MAX],
+        faults_more=max(0, len(faults) - ERRORS_SHOWN_MAX),
         done=done,
         removed=removed,
         warnings=warnings,
-        may_change=bool(visit.identity.token) and not lacks_scope,
+        may_change=bool(page_request.identity.token) and not lacks_scope,
     )

@@ -15,10 +15,10 @@ import structlog
 from aiohttp import hdrs, web
 from msgspec import json, msgpack, structs
 
-from tallystick.network.card_numbers import fault_of, holds_card_number
-from tallystick.network.proofs.payment_details import id_of, is_reference, parse_account
+from tallystick.network.card_numbers import card_number_error_message, holds_card_number
+from tallystick.network.proofs.payment_details import is_reference, parse_account, to_payment_id
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.eip712 import Digester, Domain, typed_data
+from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -28,8 +28,8 @@ from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.payee_directory import resolve_payee
-from tallystick.services.books.queries import accounts_of, asset_codes
-from tallystick.services.books.queries.instructions import issued_assets
+from tallystick.services.books.queries import list_accounts, list_asset_codes
+from tallystick.services.books.queries.instructions import list_issued_assets
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.store import payment_references
@@ -37,14 +37,14 @@ from tallystick.services.books.view_models import AsOf, KnownAccount, KnownPayme
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (
+    decode_signed_transaction,
     json_safe_typed_data,
     read_submit_form,
-    signed_by_wallet,
 )
 from tallystick.services.books.web.duplicate_check import (
-    next_attempt,
+    choose_attempt_key,
+    find_payment_by_key,
     payment_page_url,
-    payment_with_key,
 )
 from tallystick.services.books.web.queue_option import build_queued_payment
 from tallystick.services.books.web.request_context import PageRequest
@@ -56,7 +56,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import OutcomeUnknown, WalletError
 
-OFFERED_MAX: Final = 50
+PAYER_OPTIONS_MAX: Final = 50
 """Maximum number of accounts in the payer drop-down. With more accounts, the user types the id."""
 VALID_MS: Final = 600_000
 """Validity period of a payment. Long enough to review it and find a hardware wallet."""
@@ -64,7 +64,7 @@ ATTEMPTS_MAX: Final = 1_000
 """Maximum attempts at one payment from one form. Each attempt looks up all earlier rejected
 ones.
 """
-_FORM: Final = Tag(b"tallystick/payment-form")
+_FORM_TAG: Final = Tag(b"tallystick/payment-form")
 _KINDS: Final[tuple[type[Transfer | Instruction], ...]] = Transfer, Instruction
 
 log = structlog.get_logger("tallystick.books.pages")
@@ -79,14 +79,16 @@ class TransactionSubmitter(Protocol):
         """
         ...
 
-    async def check_badge(self, badge: Badge, token: str) -> None:
+    async def verify_payee_credential(self, badge: Badge, token: str) -> None:
         """Verify a payee credential against its bank's current keys. Raises `NotSent` if it is
         invalid, or another `WalletError` if the keys cannot be fetched.
         """
         ...
 
-    async def check_split(self, request: PaymentRequest2, token: str) -> None:
-        """Verify that a current key of the payee signed a split. Raises as `check_badge` does."""
+    async def verify_split(self, request: PaymentRequest2, token: str) -> None:
+        """Verify that a current key of the payee signed a split. Raises as
+        `verify_payee_credential` does.
+        """
         ...
 
     async def reviewers(self, bank: int, token: str) -> Sequence[bytes]:
@@ -94,7 +96,7 @@ class TransactionSubmitter(Protocol):
         ...
 
 
-PAYING: Final[web.AppKey[TransactionSubmitter]] = web.AppKey("paying", TransactionSubmitter)
+SUBMITTER: Final[web.AppKey[TransactionSubmitter]] = web.AppKey("paying", TransactionSubmitter)
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,47 +130,55 @@ cannot pay twice.
 """
 
 
-async def form(visit: PageRequest) -> web.StreamResponse:
+async def show_payment_form(page_request: PageRequest) -> web.StreamResponse:
     """Render the payment form, filled in from the query string."""
     names = ("payer", "payee", "amount", "asset", "priority")
-    values = PaymentFormInput(**{name: visit.field(name) for name in names})
-    return await _form(visit, values, occasion=visit.field("occasion"))
+    values = PaymentFormInput(**{name: page_request.field(name) for name in names})
+    return await _render_payment_form(page_request, values, occasion=page_request.field("occasion"))
 
 
-async def prepare(visit: PageRequest) -> web.StreamResponse:
+async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
     """Validate the payment form and render the signing page.
 
     Redirect to the existing payment if this is a duplicate. Show the form again if a field is
     invalid.
     """
-    said = await read_submit_form(visit)
-    wish = PaymentFormInput(*(said.get(name, "").strip() for name in PaymentFormInput.__slots__))
-    genesis = visit.pages.books.genesis
-    terms = Terms.of(genesis).with_assets(await visit.ask(asset_codes))
+    form_data = await read_submit_form(page_request)
+    form_input = PaymentFormInput(
+        *(form_data.get(name, "").strip() for name in PaymentFormInput.__slots__)
+    )
+    genesis = page_request.pages.books.genesis
+    terms = Terms.of(genesis).with_assets(await page_request.ask(list_asset_codes))
     try:
-        payee = await visit.ask(resolve_payee, wish.payee) if wish.payee else None
+        payee = (
+            await page_request.ask(resolve_payee, form_input.payee) if form_input.payee else None
+        )
         if payee is not None:
-            wish = replace(wish, payee=payee.account.hex())
-        transfer = _transfer(terms, wish, visit.now_ms)
-        id_, made = await visit.ask(_find_duplicate, transfer, wish)
-        draft: Transfer | Instruction = structs.replace(transfer, id=id_)
-        if wish.priority and made is None:
-            draft = await visit.ask(
+            form_input = replace(form_input, payee=payee.account.hex())
+        transfer = _build_transfer(terms, form_input, page_request.now_ms)
+        payment_id, existing = await page_request.ask(_find_duplicate, transfer, form_input)
+        draft: Transfer | Instruction = structs.replace(transfer, id=payment_id)
+        if form_input.priority and existing is None:
+            draft = await page_request.ask(
                 build_queued_payment,
                 terms,
-                structs.replace(transfer, id=id_),
-                wish.priority,
-                visit.now_ms,
+                structs.replace(transfer, id=payment_id),
+                form_input.priority,
+                page_request.now_ms,
             )
-    except Refused as refused:
-        fault = FormError(NOT_PAID_TITLE, refused.detail)
-        return await _form(visit, wish, fault, 400, wish.occasion)
-    if made is not None:
-        return redirect_to_duplicate(made.place)
-    if holds_card_number(wish.id):
-        sentence = fault_of(wish.id, "a reference")
-        return await _form(visit, replace(wish, id=""), FormError(NOT_PAID_TITLE, sentence), 400)
-    return sign_page(visit, terms, wish, draft, payee=payee)
+    except Refused as refusal:
+        form_error = FormError(NOT_PAID_TITLE, refusal.detail)
+        return await _render_payment_form(
+            page_request, form_input, form_error, 400, form_input.occasion
+        )
+    if existing is not None:
+        return redirect_to_duplicate(existing.place)
+    if holds_card_number(form_input.id):
+        message = card_number_error_message(form_input.id, "a reference")
+        return await _render_payment_form(
+            page_request, replace(form_input, id=""), FormError(NOT_PAID_TITLE, message), 400
+        )
+    return render_signing_page(page_request, terms, form_input, draft, payee=payee)
 
 
 def redirect_to_duplicate(place: Place) -> web.Response:
@@ -176,115 +186,130 @@ def redirect_to_duplicate(place: Place) -> web.Response:
     return web.Response(status=303, headers={hdrs.LOCATION: payment_page_url(place, before=True)})
 
 
-def sign_page(
-    visit: PageRequest,
+def render_signing_page(
+    page_request: PageRequest,
     terms: Terms,
-    wish: PaymentFormInput,
+    form_input: PaymentFormInput,
     transfer: Transfer | Instruction,
-    asked: object | None = None,
+    payment_request: object | None = None,
     payee: Party | None = None,
 ) -> web.Response:
     """Render the page on which the user reviews and signs a payment.
 
-    `asked` is the payment request being paid, if any. `payee` holds what the user's bank knows
-    about the payee.
+    `payment_request` is the payment request being paid, if any. `payee` holds what the user's bank
+    knows about the payee.
     """
-    hash_ = genesis_hash(visit.pages.books.genesis)
-    domain = Domain(chain_of(hash_), hash_)
-    signed_values = _input_of(terms, transfer)
-    return visit.page(
+    network_hash = genesis_hash(page_request.pages.books.genesis)
+    domain = Domain(chain_of(network_hash), network_hash)
+    signed_values = _to_form_input(terms, transfer)
+    return page_request.page(
         "sign.html",
-        wish=wish,
-        asked=asked,
+        wish=form_input,
+        asked=payment_request,
         payee=payee,
         amount=signed_values.amount,
         priority=signed_values.priority,
         queued=transfer if signed_values.priority else None,
         transaction=encode(transfer).hex(),
-        typed=json.encode(json_safe_typed_data(typed_data(domain, transfer))).decode(),
+        typed=json.encode(json_safe_typed_data(build_typed_data(domain, transfer))).decode(),
         chain=hex(domain.chain),
         until_ms=transfer.valid_until_ms,
         id=transfer.id.hex(),
     )
 
 
-async def send(visit: PageRequest) -> web.StreamResponse:
+async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
     """Submit the signed payment and redirect to its page once it has a receipt.
 
     If the outcome is unknown, render a page from which the user can resubmit the same transaction.
     """
-    said = await read_submit_form(visit)
-    genesis = visit.pages.books.genesis
+    form_data = await read_submit_form(page_request)
+    genesis = page_request.pages.books.genesis
     domain = Domain(chain_of(genesis_hash(genesis)), genesis_hash(genesis))
     try:
-        transfer, signed = signed_by_wallet(said, _KINDS, Digester(domain))
-    except Refused as refused:
+        transfer, signed = decode_signed_transaction(form_data, _KINDS, Digester(domain))
+    except Refused as refusal:
         return await _render_retry(
-            visit, PaymentFormInput(), said, FormError(NOT_PAID_TITLE, refused.detail)
+            page_request, PaymentFormInput(), form_data, FormError(NOT_PAID_TITLE, refusal.detail)
         )
-    wish = _input_of(Terms.of(genesis), transfer)
-    await _note_reference(visit, transfer, said.get("reference", ""))
+    form_input = _to_form_input(Terms.of(genesis), transfer)
+    await _save_reference(page_request, transfer, form_data.get("reference", ""))
     try:
-        outcome = await visit.request.app[PAYING].send(signed, visit.identity.token)
-    except OutcomeUnknown as unknown:
-        return _render_outcome_unknown(visit, wish, transfer, said, unknown.sentence)
+        outcome = await page_request.request.app[SUBMITTER].send(
+            signed, page_request.identity.token
+        )
+    except OutcomeUnknown as unknown_error:
+        return _render_outcome_unknown(
+            page_request, form_input, transfer, form_data, unknown_error.sentence
+        )
     except WalletError as error:
-        if "again" in said:  # the first submission may have been accepted
-            return _render_outcome_unknown(visit, wish, transfer, said, error.sentence)
+        if "again" in form_data:  # the first submission may have been accepted
+            return _render_outcome_unknown(
+                page_request, form_input, transfer, form_data, error.sentence
+            )
         hint = "" if error.reference is None else error.hint
         return await _render_retry(
-            visit, wish, said, FormError(NOT_ACCEPTED_TITLE, f"{error.sentence} {hint}".strip())
+            page_request,
+            form_input,
+            form_data,
+            FormError(NOT_ACCEPTED_TITLE, f"{error.sentence} {hint}".strip()),
         )
     except Exception:  # the payment may have been sent despite the error
         log.exception("unexpected error while submitting a payment")
         return _render_outcome_unknown(
-            visit, wish, transfer, said, "An internal error occurred; see the books service's log."
+            page_request,
+            form_input,
+            transfer,
+            form_data,
+            "An internal error occurred; see the books service's log.",
         )
     receipt = getattr(outcome, "receipt", None)
     if receipt is None:
         if isinstance(outcome, Expired):
-            return await _render_retry(visit, wish, said, FormError(NOT_PAID_TITLE, _EXPIRED))
-        return _render_outcome_unknown(visit, wish, transfer, said, str(outcome))
-    place = Place(receipt.outcome.height, receipt.outcome.index)
-    repeated = getattr(outcome, "settled_before", False) or getattr(
+            return await _render_retry(
+                page_request, form_input, form_data, FormError(NOT_PAID_TITLE, _EXPIRED_MESSAGE)
+            )
+        return _render_outcome_unknown(page_request, form_input, transfer, form_data, str(outcome))
+    position = Place(receipt.outcome.height, receipt.outcome.index)
+    is_repeat = getattr(outcome, "settled_before", False) or getattr(
         outcome, "rejected_before", False
     )
     # "Check again" is not a duplicate payment
-    page = payment_page_url(place, before=repeated and "again" not in said)
-    return web.Response(status=303, headers={hdrs.LOCATION: page})
+    page_url = payment_page_url(position, before=is_repeat and "again" not in form_data)
+    return web.Response(status=303, headers={hdrs.LOCATION: page_url})
 
 
-def _input_of(terms: Terms, payment: Transfer | Instruction) -> PaymentFormInput:
+def _to_form_input(terms: Terms, payment: Transfer | Instruction) -> PaymentFormInput:
     """Return the form values that describe a payment. A split has its total and no payee."""
     priority = ""
     if isinstance(payment, Transfer):
-        payee, asset, minor = payment.creditor.hex(), payment.asset, payment.amount_minor
+        payee, asset, amount_minor = payment.creditor.hex(), payment.asset, payment.amount_minor
     else:
-        first = payment.legs[0]
-        payee = first.creditor.hex() if len(payment.legs) == 1 else ""
-        asset, minor = first.asset, payment.totals().get(first.asset, 0)
+        first_leg = payment.legs[0]
+        payee = first_leg.creditor.hex() if len(payment.legs) == 1 else ""
+        asset, amount_minor = first_leg.asset, payment.totals_by_asset().get(first_leg.asset, 0)
         if payment.options & InstructionOption.MAY_QUEUE:
             priority = Priority(payment.priority).name.lower()
-    amount = terms.text(minor, asset)
+    amount = terms.text(amount_minor, asset)
     return PaymentFormInput(
         payment.account.hex(), payee, amount, asset, payment.id.hex(), priority=priority
     )
 
 
-async def _note_reference(
-    visit: PageRequest, transfer: Transfer | Instruction, reference: str
+async def _save_reference(
+    page_request: PageRequest, transfer: Transfer | Instruction, reference: str
 ) -> None:
     """Save the payment's reference so that lists can show it; the ledger stores only its hash. A
     failure does not block the payment.
     """
-    if not is_reference(reference) or id_of(reference) != transfer.id:
+    if not is_reference(reference) or to_payment_id(reference) != transfer.id:
         return
     try:
-        await visit.ask(require_readable_account, transfer.account)
-        named = [((bytes(transfer.account), bytes(transfer.id)), reference)]
-        books = visit.pages.books
-        await books.database.keep(
-            payment_references.store_references, books.keys, named, visit.now_ms
+        await page_request.ask(require_readable_account, transfer.account)
+        references = [((bytes(transfer.account), bytes(transfer.id)), reference)]
+        books = page_request.pages.books
+        await books.database.write_durably(
+            payment_references.store_references, books.keys, references, page_request.now_ms
         )
     except (Refused, OperationalError) as error:
         log.warning("could not save the payment reference", why=str(error))
@@ -293,130 +318,143 @@ async def _note_reference(
 _REFERENCE_IN_USE: Final = (
     "This reference is already used by payment {}. Enter a different reference."
 )
-_EXPIRED: Final = (
+_EXPIRED_MESSAGE: Final = (
     "The payment expired before the network accepted it and can no longer settle. You can safely "
     "pay again."
 )
 
 
 def _render_outcome_unknown(
-    visit: PageRequest,
-    wish: PaymentFormInput,
+    page_request: PageRequest,
+    form_input: PaymentFormInput,
     transfer: Transfer | Instruction,
-    said: dict[str, str],
-    why: str,
+    form_data: dict[str, str],
+    reason: str,
 ) -> web.Response:
     """Render the page for a payment whose outcome is unknown, with a button to check again."""
-    return visit.page(
+    return page_request.page(
         "pay_open.html",
         status=202,
-        wish=wish,
-        why=why,
+        wish=form_input,
+        why=reason,
         until_ms=transfer.valid_until_ms,
-        transaction=said["transaction"],
-        signature=said["signature"],
-        request_text=said.get("request", ""),
-        occasion=said.get("occasion", ""),
+        transaction=form_data["transaction"],
+        signature=form_data["signature"],
+        request_text=form_data.get("request", ""),
+        occasion=form_data.get("occasion", ""),
     )
 
 
 async def _render_retry(
-    visit: PageRequest, wish: PaymentFormInput, said: dict[str, str], fault: FormError
+    page_request: PageRequest,
+    form_input: PaymentFormInput,
+    form_data: dict[str, str],
+    form_error: FormError,
 ) -> web.Response:
     """Render the page on which the user can retry a failed payment.
 
     A payment for a payment request is retried with that request attached, because a plain payment
     would not identify the payee's order.
     """
-    if not said.get("request"):
-        return await _form(visit, wish, fault, 400)
-    return visit.page(
+    if not form_data.get("request"):
+        return await _render_payment_form(page_request, form_input, form_error, 400)
+    return page_request.page(
         "asked_again.html",
         status=400,
-        wish=wish,
-        fault=fault,
-        request_text=said["request"],
-        occasion=said.get("occasion", ""),
+        wish=form_input,
+        fault=form_error,
+        request_text=form_data["request"],
+        occasion=form_data.get("occasion", ""),
     )
 
 
-async def _form(
-    visit: PageRequest,
-    wish: PaymentFormInput,
-    fault: FormError | None = None,
+async def _render_payment_form(
+    page_request: PageRequest,
+    form_input: PaymentFormInput,
+    form_error: FormError | None = None,
     status: int = 200,
     occasion: str = "",
 ) -> web.Response:
-    as_of, accounts, assets = await visit.ask(payment_form_options)
-    return visit.page(
+    as_of, accounts, assets = await page_request.ask(load_payment_form_options)
+    return page_request.page(
         "pay.html",
         as_of,
         status,
-        wish=wish,
+        wish=form_input,
         accounts=accounts,
         assets=assets,
-        is_issuer=bool(await visit.ask(issued_assets)),
-        fault=fault,
+        is_issuer=bool(await page_request.ask(list_issued_assets)),
+        fault=form_error,
         occasion=occasion or token_bytes(32).hex(),
-        can_queue=visit.viewer.staff_bank is not None,
+        can_queue=page_request.viewer.staff_bank is not None,
     )
 
 
-def payment_form_options(
-    look: ReadSnapshot, viewer: Viewer
+def load_payment_form_options(
+    snapshot: ReadSnapshot, viewer: Viewer
 ) -> tuple[AsOf, tuple[KnownAccount, ...], tuple[str, ...]]:
     """Return the accounts and assets to offer in the payment form.
 
-    If the user has more than `OFFERED_MAX` accounts, return only the first, as the default for a
-    text field.
+    If the user has more than `PAYER_OPTIONS_MAX` accounts, return only the first, as the default
+    for a text field.
     """
-    accounts = accounts_of(look, viewer, limit=OFFERED_MAX + 1)
-    return look.as_of, accounts[:1] if len(accounts) > OFFERED_MAX else accounts, asset_codes(look)
+    accounts = list_accounts(snapshot, viewer, limit=PAYER_OPTIONS_MAX + 1)
+    return (
+        snapshot.as_of,
+        accounts[:1] if len(accounts) > PAYER_OPTIONS_MAX else accounts,
+        list_asset_codes(snapshot),
+    )
 
 
-def _transfer(terms: Terms, wish: PaymentFormInput, now_ms: int) -> Transfer:
+def _build_transfer(terms: Terms, form_input: PaymentFormInput, now_ms: int) -> Transfer:
     """Build the unsigned transfer from the form. Raise `Refused` if a field is invalid."""
-    if not wish.payer or not wish.payee:
+    if not form_input.payer or not form_input.payee:
         raise Refused(RejectReason.BAD_FIELD, "Enter both the payer and the payee.")
-    asset = wish.asset.upper()
+    asset = form_input.asset.upper()
     return tx_builder.transfer(
         terms,
-        account=parse_account(wish.payer),
-        creditor=parse_account(wish.payee),
-        amount=normalize_typed_amount(wish.amount, asset, terms.decimals(asset)),
+        account=parse_account(form_input.payer),
+        creditor=parse_account(form_input.payee),
+        amount=normalize_typed_amount(form_input.amount, asset, terms.decimals(asset)),
         asset=asset,
-        id=id_of(wish.id) if wish.id else PaymentId(token_bytes(32)),
+        id=to_payment_id(form_input.id) if form_input.id else PaymentId(token_bytes(32)),
         now_ms=now_ms,
         valid_for_ms=min(VALID_MS, terms.max_validity_ms),
     )
 
 
 def _find_duplicate(
-    look: ReadSnapshot, viewer: Viewer, transfer: Transfer, wish: PaymentFormInput
+    snapshot: ReadSnapshot, viewer: Viewer, transfer: Transfer, form_input: PaymentFormInput
 ) -> tuple[PaymentId, KnownPayment | None]:
     """Return the idempotency key to use, and the existing payment if this is a duplicate. Raise
     `Refused` if a different payment has used the reference.
     """
     payer = AccountId(transfer.account)
-    if not wish.id:
-        return next_attempt(look, viewer, payer, _ids_of_form(transfer, wish.occasion))
-    made = payment_with_key(look, viewer, payer, transfer.id)
-    if made is not None and not _is_same(made, transfer):
-        raise Refused(RejectReason.ID_TAKEN, _REFERENCE_IN_USE.format(made.place))
-    return transfer.id, made
+    if not form_input.id:
+        return choose_attempt_key(
+            snapshot, viewer, payer, _iter_attempt_ids(transfer, form_input.occasion)
+        )
+    existing = find_payment_by_key(snapshot, viewer, payer, transfer.id)
+    if existing is not None and not _is_same_payment(existing, transfer):
+        raise Refused(RejectReason.ID_TAKEN, _REFERENCE_IN_USE.format(existing.place))
+    return transfer.id, existing
 
 
-def _ids_of_form(transfer: Transfer, occasion: str) -> Iterator[PaymentId]:
+def _iter_attempt_ids(transfer: Transfer, occasion: str) -> Iterator[PaymentId]:
     """Yield the idempotency keys for successive attempts at a payment. They stay the same after a
     reload and change when the payment details do.
     """
-    said = transfer.account, transfer.creditor, transfer.asset, transfer.amount_minor
-    form = occasion or token_bytes(32).hex()
+    details = transfer.account, transfer.creditor, transfer.asset, transfer.amount_minor
+    form_id = occasion or token_bytes(32).hex()
     for number in range(ATTEMPTS_MAX):
-        yield PaymentId(_FORM.hash(msgpack.encode((form, *said, number))))
+        yield PaymentId(_FORM_TAG.hash(msgpack.encode((form_id, *details, number))))
 
 
-def _is_same(made: KnownPayment, transfer: Transfer) -> bool:
+def _is_same_payment(existing: KnownPayment, transfer: Transfer) -> bool:
     """Return whether an existing payment has the same payee, asset and amount as a new transfer."""
-    asked = made.payee and made.payee.account, made.asset and made.asset.code, made.asked_minor
-    return asked == (transfer.creditor, transfer.asset, transfer.amount_minor)
+    existing_details = (
+        existing.payee and existing.payee.account,
+        existing.asset and existing.asset.code,
+        existing.asked_minor,
+    )
+    return existing_details == (transfer.creditor, transfer.asset, transfer.amount_minor)

@@ -19,30 +19,30 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Transfer
-from tallystick.services.books.queries import asset_codes
+from tallystick.services.books.queries import list_asset_codes
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
-from tallystick.services.books.web.duplicate_check import next_attempt
+from tallystick.services.books.web.duplicate_check import choose_attempt_key
 from tallystick.services.books.web.payment_form import (
     ATTEMPTS_MAX,
     NOT_PAID_TITLE,
-    PAYING,
+    SUBMITTER,
     VALID_MS,
     FormError,
     PaymentFormInput,
-    payment_form_options,
+    load_payment_form_options,
     redirect_to_duplicate,
-    sign_page,
+    render_signing_page,
 )
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import instruction_builder, tx_builder
 from tallystick.wallet.core.payment_request import (
-    ENDED,
+    EXPIRED_MESSAGE,
     PaymentRequest,
     PaymentRequest2,
     amount_to_pay,
+    build_request_legs,
     check_request,
-    legs_for,
 )
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied, Unreachable
@@ -58,49 +58,57 @@ class DisplayedRequest:
     """The formatted amount, or "" if the payer chooses it."""
 
 
-async def show(visit: PageRequest) -> web.StreamResponse:
+async def show_payment_request(page_request: PageRequest) -> web.StreamResponse:
     """Render a payment request, with a form for choosing the account to pay from."""
-    said = await read_submit_form(visit)
-    return await _shown(visit, said.get("request", ""))
+    form = await read_submit_form(page_request)
+    return await _render_request_page(page_request, form.get("request", ""))
 
 
-async def prepare(visit: PageRequest) -> web.StreamResponse:
+async def prepare_request_payment(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page for a payment request, or redirect to the payment if it was already
     made.
     """
-    said = await read_submit_form(visit)
-    text, payer = said.get("request", ""), said.get("payer", "").strip()
+    form = await read_submit_form(page_request)
+    text, payer = form.get("request", ""), form.get("payer", "").strip()
     try:
-        terms = Terms.of(visit.pages.books.genesis).with_assets(await visit.ask(asset_codes))
-        asked = _read(visit, terms, text)
-        request, account = asked.request, parse_account(payer)
-        minor = amount_to_pay(request, _amount(terms, said, request.asset), terms.exponents)
+        terms = Terms.of(page_request.pages.books.genesis).with_assets(
+            await page_request.ask(list_asset_codes)
+        )
+        displayed = _parse_request(page_request, terms, text)
+        request, account = displayed.request, parse_account(payer)
+        amount_minor = amount_to_pay(
+            request, _parse_amount(terms, form, request.asset), terms.exponents
+        )
         # If the request allows multiple payments, the form's id identifies this one, so a double
         # click pays once.
-        named = bytes.fromhex(said.get("occasion", "")) if request.several else b""
-        ids = (request.attempt(account, number, named) for number in range(ATTEMPTS_MAX))
-        id_, made = await visit.ask(next_attempt, account, ids)
-        if made is not None:
-            return redirect_to_duplicate(made.place)
-        await _confirm(visit, request)
-        if visit.now_ms >= request.until_ms:
-            raise Refused(RejectReason.SETTLE_BY_PASSED, ENDED)
-        amount = terms.text(minor, request.asset)
-        transfer = _payment(terms, request, account, minor, id_, visit.now_ms)
-    except (Refused, ValueError) as refused:
-        return await _shown(
-            visit, text, getattr(refused, "detail", "The form data is invalid."), payer
+        occasion = bytes.fromhex(form.get("occasion", "")) if request.several else b""
+        ids = (request.attempt(account, number, occasion) for number in range(ATTEMPTS_MAX))
+        payment_id, existing = await page_request.ask(choose_attempt_key, account, ids)
+        if existing is not None:
+            return redirect_to_duplicate(existing.place)
+        await _verify_payee(page_request, request)
+        if page_request.now_ms >= request.until_ms:
+            raise Refused(RejectReason.SETTLE_BY_PASSED, EXPIRED_MESSAGE)
+        amount = terms.text(amount_minor, request.asset)
+        transfer = _build_payment(
+            terms, request, account, amount_minor, payment_id, page_request.now_ms
         )
-    wish = PaymentFormInput(payer, request.payee.hex(), amount, request.asset, occasion=named.hex())
-    return sign_page(visit, terms, wish, transfer, asked)
+    except (Refused, ValueError) as error:
+        return await _render_request_page(
+            page_request, text, getattr(error, "detail", "The form data is invalid."), payer
+        )
+    form_input = PaymentFormInput(
+        payer, request.payee.hex(), amount, request.asset, occasion=occasion.hex()
+    )
+    return render_signing_page(page_request, terms, form_input, transfer, displayed)
 
 
-def _payment(
+def _build_payment(
     terms: Terms,
     request: PaymentRequest,
     account: AccountId,
-    minor: int,
-    id_: PaymentId,
+    amount_minor: int,
+    payment_id: PaymentId,
     now_ms: int,
 ) -> Transfer | Instruction:
     """Build the unsigned payment. Only an authorization can settle after the request expires."""
@@ -110,79 +118,87 @@ def _payment(
             terms,
             account=account,
             creditor=request.payee,
-            amount=terms.text(minor, request.asset),
+            amount=terms.text(amount_minor, request.asset),
             asset=request.asset,
-            id=id_,
+            id=payment_id,
             now_ms=now_ms,
             valid_for_ms=valid_for_ms,
             settle_by_ms=request.until_ms,
             payload_root=request.commitment,
         )
     is_manual = request.capture == "manual"
-    lasts_ms = min(request.until_ms - now_ms, bounds.PENDING_MS_MAX)
+    remaining_ms = min(request.until_ms - now_ms, bounds.PENDING_MS_MAX)
     return instruction_builder.instruction(
         terms,
-        legs_for(request, account, minor),
+        build_request_legs(request, account, amount_minor),
         account=account,
-        id=id_,
+        id=payment_id,
         now_ms=now_ms,
-        valid_for_ms=min(valid_for_ms, lasts_ms),
-        settle_by_ms=now_ms + (request.capture_within_s * 1_000 if is_manual else lasts_ms),
+        valid_for_ms=min(valid_for_ms, remaining_ms),
+        settle_by_ms=now_ms + (request.capture_within_s * 1_000 if is_manual else remaining_ms),
         request=request.commitment,
         capturer=request.payee if is_manual else NO_ACCOUNT,
     )
 
 
-def _amount(terms: Terms, said: dict[str, str], asset: str) -> str | None:
+def _parse_amount(terms: Terms, form: dict[str, str], asset: str) -> str | None:
     """Return the form's amount normalized to the format `1250.75`, or None if it is blank."""
-    typed = said.get("amount", "").strip()
-    return normalize_typed_amount(typed, asset, terms.decimals(asset)) if typed else None
-
-
-async def _shown(visit: PageRequest, text: str, fault: str = "", payer: str = "") -> web.Response:
-    as_of, accounts, assets = await visit.ask(payment_form_options)
-    asked = None
-    if text:
-        try:
-            read = _read(visit, Terms.of(visit.pages.books.genesis).with_assets(assets), text)
-            await _confirm(visit, read.request)
-            asked = read
-        except Refused as refused:
-            fault = refused.detail
-    return visit.page(
-        "asked.html",
-        as_of,
-        400 if fault else 200,
-        asked=asked,
-        accounts=accounts,
-        payer=payer,
-        occasion=token_bytes(32).hex(),
-        fault=FormError(NOT_PAID_TITLE, fault) if fault else None,
+    amount_text = form.get("amount", "").strip()
+    return (
+        normalize_typed_amount(amount_text, asset, terms.decimals(asset)) if amount_text else None
     )
 
 
-def _read(visit: PageRequest, terms: Terms, text: str) -> DisplayedRequest:
+async def _render_request_page(
+    page_request: PageRequest, text: str, error_message: str = "", payer: str = ""
+) -> web.Response:
+    as_of, accounts, assets = await page_request.ask(load_payment_form_options)
+    displayed = None
+    if text:
+        try:
+            parsed = _parse_request(
+                page_request, Terms.of(page_request.pages.books.genesis).with_assets(assets), text
+            )
+            await _verify_payee(page_request, parsed.request)
+            displayed = parsed
+        except Refused as error:
+            error_message = error.detail
+    return page_request.page(
+        "asked.html",
+        as_of,
+        400 if error_message else 200,
+        asked=displayed,
+        accounts=accounts,
+        payer=payer,
+        occasion=token_bytes(32).hex(),
+        fault=FormError(NOT_PAID_TITLE, error_message) if error_message else None,
+    )
+
+
+def _parse_request(page_request: PageRequest, terms: Terms, text: str) -> DisplayedRequest:
     """Parse a payment request for display. Raise `Refused` if it is invalid.
 
-    This does not verify the payee credential. Call `_confirm` before showing or signing any of the
-    request.
+    This does not verify the payee credential. Call `_verify_payee` before showing or signing any of
+    the request.
     """
-    genesis = visit.pages.books.genesis
+    genesis = page_request.pages.books.genesis
     request = PaymentRequest.read(text)
-    bank = check_request(request, genesis, terms.chain, visit.now_ms).name
-    minor = request.amount_minor
-    return DisplayedRequest(request, bank, terms.text(minor, request.asset) if minor else "")
+    bank = check_request(request, genesis, terms.chain, page_request.now_ms).name
+    amount_minor = request.amount_minor
+    return DisplayedRequest(
+        request, bank, terms.text(amount_minor, request.asset) if amount_minor else ""
+    )
 
 
-async def _confirm(visit: PageRequest, request: PaymentRequest) -> None:
+async def _verify_payee(page_request: PageRequest, request: PaymentRequest) -> None:
     """Raise `Refused` unless the payee credential is signed with the current keys of the payee's
     bank, and a split with a current key of the payee.
     """
     try:
-        nodes, token = visit.request.app[PAYING], visit.identity.token
-        await nodes.check_badge(request.badge, token)
+        submitter, token = page_request.request.app[SUBMITTER], page_request.identity.token
+        await submitter.verify_payee_credential(request.badge, token)
         if isinstance(request, PaymentRequest2) and request.split:
-            await nodes.check_split(request, token)
+            await submitter.verify_split(request, token)
     except (Unreachable, Denied) as error:
         detail = f"The payee cannot be verified right now. {error.sentence}"
         raise Refused(RejectReason.NOT_READY, detail) from None

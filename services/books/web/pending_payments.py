@@ -13,11 +13,19 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.services.books.api.dependencies import ask
-from tallystick.services.books.cursor import parse_place
-from tallystick.services.books.queries.instructions import Ending, authorization_or_deal, legs_of
-from tallystick.services.books.queries.payee_names import for_people
-from tallystick.services.books.queries.pending import PendingPayment, PendingQuery, pending_payments
+from tallystick.services.books.api.dependencies import run_query
+from tallystick.services.books.cursor import parse_position
+from tallystick.services.books.queries.instructions import (
+    FinalOutcome,
+    get_authorization_or_deal,
+    resolve_instruction_legs,
+)
+from tallystick.services.books.queries.payee_names import with_payee_names
+from tallystick.services.books.queries.pending import (
+    PendingPayment,
+    PendingQuery,
+    list_pending_payments,
+)
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import AsOf, Page, Party
 from tallystick.services.books.visibility import Viewer
@@ -26,13 +34,13 @@ from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.signed_actions import (
-    may_sign,
-    network_terms,
+    build_resolution,
+    can_submit_transactions,
+    load_network_terms,
     redirect,
-    resolution,
-    sign_page,
+    render_signing_page,
 )
-from tallystick.wallet.core.instruction_builder import pending_key_of
+from tallystick.wallet.core.instruction_builder import derive_pending_key
 
 _RESOLVE_ACTIONS: Final = {
     "capture": ResolveAction.CAPTURE,
@@ -41,80 +49,94 @@ _RESOLVE_ACTIONS: Final = {
 }
 
 
-class _Details(NamedTuple):
+class _PendingDetails(NamedTuple):
     """An authorization or deal, read from one database snapshot."""
 
     as_of: AsOf
     payment: PendingPayment
-    ending: Ending | None
+    ending: FinalOutcome | None
 
 
-async def listed(visit: PageRequest) -> web.StreamResponse:
+async def show_pending_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the open deals and authorizations of the user's accounts, oldest first."""
 
-    def page_of(state: PendingState, cursor: str) -> PendingQuery:
-        after = visit.field(cursor)
-        return PendingQuery(state=state, after=parse_place(after) if after else None)
+    def build_query(state: PendingState, cursor: str) -> PendingQuery:
+        after = page_request.field(cursor)
+        return PendingQuery(state=state, after=parse_position(after) if after else None)
 
-    wanted = page_of(PendingState.COUNTERPARTY, "deals"), page_of(PendingState.CAPTURE, "after")
+    queries = (
+        build_query(PendingState.COUNTERPARTY, "deals"),
+        build_query(PendingState.CAPTURE, "after"),
+    )
 
-    def load(look: ReadSnapshot, viewer: Viewer) -> list[Page[PendingPayment]]:
-        pages = (pending_payments(look, viewer, each) for each in wanted)
+    def load_pages(snapshot: ReadSnapshot, viewer: Viewer) -> list[Page[PendingPayment]]:
+        pages = (list_pending_payments(snapshot, viewer, query) for query in queries)
         return [
-            replace(page, lines=tuple(_with_names(look, viewer, each) for each in page.lines))
+            replace(
+                page,
+                lines=tuple(_with_party_names(snapshot, viewer, payment) for payment in page.lines),
+            )
             for page in pages
         ]
 
-    open_deals, authorizations = await visit.ask(load)
-    return visit.page(
+    open_deals, authorizations = await page_request.ask(load_pages)
+    return page_request.page(
         "pending.html",
         open_deals.as_of,
         deals=open_deals,
         authorizations=authorizations,
-        signs=may_sign(visit),
-        is_later_page=any(each.after for each in wanted),
+        signs=can_submit_transactions(page_request),
+        is_later_page=any(query.after for query in queries),
     )
 
 
-async def one(visit: PageRequest) -> web.StreamResponse:
+async def show_pending_payment_page(page_request: PageRequest) -> web.StreamResponse:
     """Render an authorization or deal, with the actions that the user may take."""
-    return _render(visit, await _load(visit))
+    return _render_pending_payment(page_request, await _load_pending_details(page_request))
 
 
-async def prepare(visit: PageRequest) -> web.StreamResponse:
+async def prepare_pending_action(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page for the chosen action, or show the outcome if there is one."""
-    said = await read_submit_form(visit)
-    details = await _load(visit)
-    payment, action = details.payment, said.get("action", "")
-    here = f"/pending/{payment.digest.hex()}"
+    form = await read_submit_form(page_request)
+    details = await _load_pending_details(page_request)
+    payment, action = details.payment, form.get("action", "")
+    page_url = f"/pending/{payment.digest.hex()}"
     if details.ending is not None:
-        return redirect(here)
+        return redirect(page_url)
     try:
-        signer = _actions(visit, details).get(action)
+        signer = _available_actions(page_request, details).get(action)
         if signer is None:
             raise Refused(RejectReason.BAD_FIELD, "Choose one of the actions on this page.")
         account = AccountId(signer.account)
         if action == "commit":
-            return await deals.commit_to_side(visit, payment.instruction, account, here)
-        pending = pending_key_of(payment.instruction, payment.digest)
-        minor = await _captured_minor(visit, said, pending.asset) if action == "capture" else None
-        draft, made = await resolution(visit, pending, _RESOLVE_ACTIONS[action], account, minor)
-    except Refused as refused:
-        return _render(visit, details, refused.detail, said.get("amount"))
-    if made is not None:
-        return redirect(here)
-    return sign_page(visit, draft, action, legs=payment.legs, back=here)
+            return await deals.commit_to_side(page_request, payment.instruction, account, page_url)
+        pending = derive_pending_key(payment.instruction, payment.digest)
+        amount_minor = (
+            await _parse_captured_amount(page_request, form, pending.asset)
+            if action == "capture"
+            else None
+        )
+        draft, existing = await build_resolution(
+            page_request, pending, _RESOLVE_ACTIONS[action], account, amount_minor
+        )
+    except Refused as error:
+        return _render_pending_payment(page_request, details, error.detail, form.get("amount"))
+    if existing is not None:
+        return redirect(page_url)
+    return render_signing_page(page_request, draft, action, legs=payment.legs, back=page_url)
 
 
-async def _captured_minor(visit: PageRequest, said: dict[str, str], asset: str) -> int:
-    terms, typed = await network_terms(visit), said.get("amount", "").strip()
-    return terms.minor(normalize_typed_amount(typed, asset, terms.decimals(asset)), asset)
+async def _parse_captured_amount(
+    page_request: PageRequest, form: dict[str, str], asset: str
+) -> int:
+    terms, amount_text = await load_network_terms(page_request), form.get("amount", "").strip()
+    return terms.minor(normalize_typed_amount(amount_text, asset, terms.decimals(asset)), asset)
 
 
-def _actions(visit: PageRequest, details: _Details) -> dict[str, Party]:
+def _available_actions(page_request: PageRequest, details: _PendingDetails) -> dict[str, Party]:
     """Return the actions that the user may take, each with the account that must sign it."""
     payment = details.payment
-    if details.ending is not None or not may_sign(visit):
+    if details.ending is not None or not can_submit_transactions(page_request):
         return {}
     is_overdue = payment.instruction.settle_by_ms < details.as_of.time_ms
     signers = {
@@ -124,45 +146,54 @@ def _actions(visit: PageRequest, details: _Details) -> dict[str, Party]:
         "cancel": payment.payer if is_overdue or payment.capturer is None else None,
     }
     return {
-        action: each
-        for action, each in signers.items()
-        if each is not None and visit.viewer.owns(each.account, each.participant)
+        action: signer
+        for action, signer in signers.items()
+        if signer is not None and page_request.viewer.owns(signer.account, signer.participant)
     }
 
 
-def _render(
-    visit: PageRequest, details: _Details, fault: str = "", typed: str | None = None
+def _render_pending_payment(
+    page_request: PageRequest,
+    details: _PendingDetails,
+    error_message: str = "",
+    amount_text: str | None = None,
 ) -> web.Response:
     payment = details.payment
     mismatch = None if details.ending else payment.mismatch
-    found = () if mismatch is None else mismatch.differences
-    return visit.page(
+    differences = () if mismatch is None else mismatch.differences
+    return page_request.page(
         "pending_payment.html",
         details.as_of,
-        400 if fault else 200,
+        400 if error_message else 200,
         payment=payment,
         ending=details.ending,
-        actions=_actions(visit, details),
-        differences=deals.describe_differences(visit, payment, found),
-        fault=fault,
-        typed_amount=typed,
+        actions=_available_actions(page_request, details),
+        differences=deals.describe_differences(page_request, payment, differences),
+        fault=error_message,
+        typed_amount=amount_text,
         poll=None if details.ending else f"/pending/{payment.digest.hex()}",
     )
 
 
-async def _load(visit: PageRequest) -> _Details:
+async def _load_pending_details(page_request: PageRequest) -> _PendingDetails:
     """Load the payment in the URL, after waiting for the block in the `min_height` parameter."""
     try:
-        digest = bytes.fromhex(visit.request.match_info["digest"])
+        digest = bytes.fromhex(page_request.request.match_info["digest"])
     except ValueError:
         digest = b""
 
-    def work(look: ReadSnapshot) -> _Details:
-        payment, ending = authorization_or_deal(look, visit.viewer, digest)
-        return _Details(look.as_of, _with_names(for_people(look), visit.viewer, payment), ending)
+    def read_details(snapshot: ReadSnapshot) -> _PendingDetails:
+        payment, ending = get_authorization_or_deal(snapshot, page_request.viewer, digest)
+        return _PendingDetails(
+            snapshot.as_of,
+            _with_party_names(with_payee_names(snapshot), page_request.viewer, payment),
+            ending,
+        )
 
-    return await ask(visit.request, work)
+    return await run_query(page_request.request, read_details)
 
 
-def _with_names(look: ReadSnapshot, viewer: Viewer, payment: PendingPayment) -> PendingPayment:
-    return replace(payment, legs=legs_of(look, viewer, payment.instruction))
+def _with_party_names(
+    snapshot: ReadSnapshot, viewer: Viewer, payment: PendingPayment
+) -> PendingPayment:
+    return replace(payment, legs=resolve_instruction_legs(snapshot, viewer, payment.instruction))

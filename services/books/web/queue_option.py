@@ -15,20 +15,20 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.books.projection.decoded_transactions import PAYMENT, TRANSFER
-from tallystick.services.books.queries.business_dates import calendar_of
-from tallystick.services.books.queries.limit_rows import bank_roles
-from tallystick.services.books.queries.name_lookup import account_number, asset_number
+from tallystick.services.books.queries.business_dates import load_current_calendar
+from tallystick.services.books.queries.limit_rows import get_bank_role_holders
+from tallystick.services.books.queries.name_lookup import lookup_account_number, lookup_asset_number
 from tallystick.services.books.queries.rejection_advice import Advice
-from tallystick.services.books.queries.running_totals import running_totals_at
+from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import KnownPayment
 from tallystick.services.books.visibility import Viewer
 from tallystick.wallet.core import instruction_builder
-from tallystick.wallet.core.queue_builder import QUEUED_FOR_MS, priority_of
+from tallystick.wallet.core.queue_builder import QUEUED_FOR_MS, parse_priority
 from tallystick.wallet.core.tx_builder import Terms
 
 _QUEUE_WOULD_HELP: Final = (RejectReason.INSUFFICIENT_FUNDS, RejectReason.NOT_PERMITTED)
-_BEHIND_QUEUE: Final = Advice(
+_BEHIND_QUEUE_ADVICE: Final = Advice(
     "A more urgent payment is queued",
     "No money was moved. The account had enough funds, but an urgent or high payment in its queue "
     "must settle first. Queue this payment, or fund or cancel the other one.",
@@ -49,7 +49,7 @@ def can_queue(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> bool:
     bank = viewer.staff_bank
     if bank is None:
         return False
-    holder = bank_roles(snapshot, viewer, bank).get(SETTLEMENT_ACCOUNT)
+    holder = get_bank_role_holders(snapshot, viewer, bank).get(SETTLEMENT_ACCOUNT)
     is_root = account == Terms.of(snapshot.genesis).root_account(ParticipantId(bank))
     return is_root or (holder is not None and holder.account == account)
 
@@ -73,7 +73,7 @@ def build_queued_payment(
             "Only the bank's own account and its settlement account can queue payments. Choose "
             "one of them, or choose to reject the payment if it cannot settle immediately.",
         )
-    earliest_ms = _next_opening_ms(calendar_of(snapshot, transfer.asset), now_ms)
+    earliest_ms = _next_opening_ms(load_current_calendar(snapshot, transfer.asset), now_ms)
     return instruction_builder.instruction(
         terms,
         [Leg(transfer.account, transfer.creditor, transfer.asset, transfer.amount_minor)],
@@ -83,7 +83,7 @@ def build_queued_payment(
         valid_for_ms=transfer.valid_until_ms - now_ms,
         settle_by_ms=max(now_ms, earliest_ms) + QUEUED_FOR_MS,
         options=InstructionOption.MAY_QUEUE,
-        priority=priority_of(priority),
+        priority=parse_priority(priority),
         earliest_ms=earliest_ms,
     )
 
@@ -99,7 +99,7 @@ def _next_opening_ms(calendar: CalendarRecord, now_ms: int) -> int:
     return day.close_ms if next_day is None else next_day.open_ms
 
 
-def offer_to_queue(
+def build_queue_offer(
     snapshot: ReadSnapshot, viewer: Viewer, payment: KnownPayment
 ) -> QueueOffer | None:
     """Return the offer to queue a rejected payment, or None if a queue would not help.
@@ -125,22 +125,25 @@ def offer_to_queue(
     }
     is_short = payment.reason is RejectReason.INSUFFICIENT_FUNDS
     was_blocked = is_short and _was_behind_queue(snapshot, payment, asset.code, amount_minor)
-    return QueueOffer(f"/pay?{urlencode(fields)}", _BEHIND_QUEUE if was_blocked else None)
+    return QueueOffer(f"/pay?{urlencode(fields)}", _BEHIND_QUEUE_ADVICE if was_blocked else None)
 
 
 def _was_behind_queue(
     snapshot: ReadSnapshot, payment: KnownPayment, code: str, amount_minor: int
 ) -> bool:
     """Return whether the payer had the funds for a payment while another one was queued."""
-    payer, asset = account_number(snapshot, payment.payer.account), asset_number(snapshot, code)
+    payer, asset = (
+        lookup_account_number(snapshot, payment.payer.account),
+        lookup_asset_number(snapshot, code),
+    )
     position, waits = payment.place.position, snapshot.tables.waits.c
-    if running_totals_at(snapshot, payer, asset, position).balance_minor < amount_minor:
+    if fetch_running_totals(snapshot, payer, asset, position).balance_minor < amount_minor:
         return False
-    queued = select(waits.position).where(
+    query = select(waits.position).where(
         waits.payer == payer,
         or_(waits.ended.is_(None), waits.ended > position),
         waits.position < position,
         waits.asset == asset,
         waits.state == int(PendingState.QUEUED),
     )
-    return snapshot.connection.scalar(queued.limit(1)) is not None
+    return snapshot.connection.scalar(query.limit(1)) is not None

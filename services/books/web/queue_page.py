@@ -13,18 +13,21 @@ from aiohttp import web
 from tallystick.network.proofs.business_calendar import Phase
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.queues import BusinessDay, date_of
-from tallystick.services.books.api.query_parameters import number_from
-from tallystick.services.books.queries import asset_codes, positions
-from tallystick.services.books.queries.business_dates import assets_with_calendar, calendar_of
-from tallystick.services.books.queries.liquidity import BankLiquidity, bank_liquidity
+from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
+from tallystick.services.books.api.query_parameters import parse_int_param
+from tallystick.services.books.queries import list_asset_codes, list_bank_positions
+from tallystick.services.books.queries.business_dates import (
+    find_assets_with_calendar,
+    load_current_calendar,
+)
+from tallystick.services.books.queries.liquidity import BankLiquidity, get_bank_liquidity
 from tallystick.services.books.queries.queues import (
     QueuedPayment,
-    known_asset,
-    queue_of,
-    queue_rows,
-    queued_assets,
-    readable_bank,
+    get_bank_queue,
+    list_queued_assets,
+    load_queue_rows,
+    require_asset,
+    require_readable_bank,
     with_queue_messages,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
@@ -34,7 +37,7 @@ from tallystick.services.books.web.control_signing import can_sign
 from tallystick.services.books.web.formatting import HOUR_MS
 from tallystick.services.books.web.request_context import PageRequest
 
-ROWS: Final = 100
+PAGE_SIZE: Final = 100
 """The number of queued payments on one page."""
 
 
@@ -57,7 +60,7 @@ class QueueTotal(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class QueueScreen:
+class QueuePageData:
     """Data for the queue page, read from one database snapshot."""
 
     as_of: AsOf
@@ -68,70 +71,90 @@ class QueueScreen:
     status: DayStatus | None
 
 
-async def overview(visit: PageRequest) -> web.StreamResponse:
+async def show_queue_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the queue page for the user's bank, or for the bank that a supervisor names."""
-    bank = number_from(visit.field("bank"), "bank") if visit.field("bank") else None
-    asset, zone = visit.field("asset").upper(), visit.pages.zone.info
-    screen = await visit.ask(_screen, bank, asset, zone)
-    last_page = max(0, len(screen.payments) - 1) // ROWS + 1
-    page = min(max(1, number_from(visit.field("page") or "1", "page")), last_page)
-    shown = screen.payments[(page - 1) * ROWS : page * ROWS]
-    return visit.page(
+    bank = (
+        parse_int_param(page_request.field("bank"), "bank") if page_request.field("bank") else None
+    )
+    asset, zone = page_request.field("asset").upper(), page_request.pages.zone.info
+    data = await page_request.ask(_load_page_data, bank, asset, zone)
+    last_page = max(0, len(data.payments) - 1) // PAGE_SIZE + 1
+    page = min(max(1, parse_int_param(page_request.field("page") or "1", "page")), last_page)
+    page_payments = data.payments[(page - 1) * PAGE_SIZE : page * PAGE_SIZE]
+    return page_request.page(
         "queue.html",
-        screen.as_of,
-        screen=screen,
-        payments=await visit.ask(with_queue_messages, shown),
+        data.as_of,
+        screen=data,
+        payments=await page_request.ask(with_queue_messages, page_payments),
         page=page,
         last_page=last_page,
-        bank_field={"bank": screen.liquidity.bank} if visit.viewer.everything else {},
-        manages=can_sign(visit),
-        hours=_hours(screen),
+        bank_field={"bank": data.liquidity.bank} if page_request.viewer.everything else {},
+        manages=can_sign(page_request),
+        hours=_chart_time_range(data),
     )
 
 
-def day_status(look: ReadSnapshot, asset: str) -> DayStatus | None:
+def get_day_status(snapshot: ReadSnapshot, asset: str) -> DayStatus | None:
     """Return an asset's business day, or None if it settles around the clock."""
-    calendar, time_ms = calendar_of(look, asset), look.as_of.time_ms
+    calendar, time_ms = load_current_calendar(snapshot, asset), snapshot.as_of.time_ms
     day = calendar.day_at(time_ms)
     if day is None:
         return None
-    return DayStatus(calendar.phase_at(time_ms), day, date_of(day.date), day == calendar.days[-1])
+    return DayStatus(
+        calendar.phase_at(time_ms), day, date_from_number(day.date), day == calendar.days[-1]
+    )
 
 
-def queue_totals(look: ReadSnapshot, viewer: Viewer, bank: int | None) -> tuple[QueueTotal, ...]:
+def load_queue_totals(
+    snapshot: ReadSnapshot, viewer: Viewer, bank: int | None
+) -> tuple[QueueTotal, ...]:
     """Return the size of each of a bank's current queues, or nothing if they are not visible."""
-    if look.is_past or bank is None or not (viewer.everything or viewer.bank == bank):
+    if snapshot.is_past or bank is None or not (viewer.everything or viewer.bank == bank):
         return ()
-    queues = {code: queue_rows(look, code, bank) for code in queued_assets(look, bank)}
+    queues = {
+        code: load_queue_rows(snapshot, code, bank) for code in list_queued_assets(snapshot, bank)
+    }
     return tuple(
-        QueueTotal(known_asset(look, code), len(rows), sum(row.amount_minor for row in rows))
+        QueueTotal(require_asset(snapshot, code), len(rows), sum(row.amount_minor for row in rows))
         for code, rows in queues.items()
     )
 
 
-def _screen(
-    look: ReadSnapshot, viewer: Viewer, bank: int | None, asset: str, zone: ZoneInfo
-) -> QueueScreen:
+def _load_page_data(
+    snapshot: ReadSnapshot, viewer: Viewer, bank: int | None, asset: str, zone: ZoneInfo
+) -> QueuePageData:
     if bank is None and viewer.everything:
-        bank = look.genesis.participants[0].id
-    bank = readable_bank(look, viewer, bank)
-    codes, queued = asset_codes(look), queued_assets(look, bank)
+        bank = snapshot.genesis.participants[0].id
+    bank = require_readable_bank(snapshot, viewer, bank)
+    codes, queued_codes = list_asset_codes(snapshot), list_queued_assets(snapshot, bank)
     if not codes:
         raise Refused(RejectReason.NOT_FOUND, "This network has no assets yet.")
     if not asset:
-        held = Counter(
-            {each.asset.code: each.balance_minor for each in positions(look, viewer, bank)}
+        balances_by_asset = Counter(
+            {
+                position.asset.code: position.balance_minor
+                for position in list_bank_positions(snapshot, viewer, bank)
+            }
         )
-        dated = assets_with_calendar(look)
-        asset = max(codes, key=lambda code: (code in queued, code in dated, held[code]))
-    liquidity = bank_liquidity(look, viewer, asset, zone, bank)
-    payments = queue_of(look, viewer, asset, bank)
-    return QueueScreen(look.as_of, codes, queued, liquidity, payments, day_status(look, asset))
+        calendar_assets = find_assets_with_calendar(snapshot)
+        asset = max(
+            codes,
+            key=lambda code: (
+                code in queued_codes,
+                code in calendar_assets,
+                balances_by_asset[code],
+            ),
+        )
+    liquidity = get_bank_liquidity(snapshot, viewer, asset, zone, bank)
+    payments = get_bank_queue(snapshot, viewer, asset, bank)
+    return QueuePageData(
+        snapshot.as_of, codes, queued_codes, liquidity, payments, get_day_status(snapshot, asset)
+    )
 
 
-def _hours(screen: QueueScreen) -> tuple[int, int]:
+def _chart_time_range(data: QueuePageData) -> tuple[int, int]:
     """Return the charts' time range: the business hours once open, or else the date so far."""
-    first_ms, last_ms = screen.liquidity.period.begin_ms, screen.as_of.time_ms
-    if screen.status is not None and screen.status.phase is not Phase.CLOSED:
-        first_ms, last_ms = screen.status.day.open_ms, screen.status.day.close_ms - 1
+    first_ms, last_ms = data.liquidity.period.begin_ms, data.as_of.time_ms
+    if data.status is not None and data.status.phase is not Phase.CLOSED:
+        first_ms, last_ms = data.status.day.open_ms, data.status.day.close_ms - 1
     return first_ms // HOUR_MS * HOUR_MS, (last_ms // HOUR_MS + 1) * HOUR_MS

@@ -15,11 +15,11 @@ from aiohttp import hdrs, web
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import RETRY_AFTER_S
-from tallystick.server.http.middleware import FRONT
+from tallystick.server.http.middleware import MIDDLEWARE
 from tallystick.services.books.access_recorder import AccessRecorder
-from tallystick.services.books.api.shard_routing import admit_page
-from tallystick.services.books.queries import as_of
-from tallystick.services.books.queries.payee_names import for_people
+from tallystick.services.books.api.shard_routing import require_page_on_shard
+from tallystick.services.books.queries import snapshot_as_of
+from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.store.access_log import AccessAction
 from tallystick.services.books.view_models import AsOf
@@ -27,7 +27,7 @@ from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import Day, Zone
 from tallystick.services.books.web.login_methods import SignIn
 from tallystick.services.books.web.oidc_login import IssuerSignIn
-from tallystick.services.books.web.sessions import SESSION, Identity, Sessions, drop_cookie
+from tallystick.services.books.web.sessions import SESSION_COOKIE, Identity, Sessions, delete_cookie
 from tallystick.services.books.web.templating import PageRenderer
 
 P = ParamSpec("P")
@@ -50,7 +50,9 @@ class WebDependencies:
     """Identity providers offered in addition to token sign-in."""
 
 
-SHARED: Final[web.AppKey[WebDependencies]] = web.AppKey("shared_by_pages", WebDependencies)
+WEB_DEPENDENCIES: Final[web.AppKey[WebDependencies]] = web.AppKey(
+    "shared_by_pages", WebDependencies
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +77,7 @@ class PageRequest:
     @property
     def today(self) -> Day:
         """The current day in the network's time zone."""
-        return self.pages.zone.day_of(self.now_ms)
+        return self.pages.zone.day_containing(self.now_ms)
 
     @property
     def day(self) -> Day:
@@ -83,49 +85,50 @@ class PageRequest:
         invalid or future date.
         """
         text = self.field("day")
-        found = self.pages.zone.day_from(text) if text else self.today
-        if found is None:
+        day = self.pages.zone.parse_day(text) if text else self.today
+        if day is None:
             raise Refused(
                 RejectReason.BAD_REQUEST,
                 f"{text!r} is not a valid date. Use the format 2026-12-23.",
             )
-        if found.from_ms > self.now_ms:
+        if day.from_ms > self.now_ms:
             raise Refused(RejectReason.BAD_REQUEST, f"{text} is in the future.")
-        return found
+        return day
 
-    async def ask_of(
+    async def run_query_for_day(
         self,
         day: Day,
-        work: Callable[Concatenate[ReadSnapshot, Viewer, P], T],
+        query: Callable[Concatenate[ReadSnapshot, Viewer, P], T],
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> tuple[AsOf, T]:
         """Run a query function for the signed-in user on the state at the end of a given day, or on
         the latest state for today.
 
-        `work` receives the snapshot and the viewer. Return the latest indexed block and the result.
+        `query` receives the snapshot and the viewer. Return the latest indexed block and the
+        result.
         """
 
-        def run(look: ReadSnapshot) -> tuple[AsOf, T]:
-            then = as_of(for_people(look), day.to_ms)
-            return look.as_of, work(then, self.viewer, *args, **kwargs)
+        def run(snapshot: ReadSnapshot) -> tuple[AsOf, T]:
+            day_snapshot = snapshot_as_of(with_payee_names(snapshot), day.to_ms)
+            return snapshot.as_of, query(day_snapshot, self.viewer, *args, **kwargs)
 
         return await self.pages.books.ask(run)
 
     async def ask(
         self,
-        work: Callable[Concatenate[ReadSnapshot, Viewer, P], T],
+        query: Callable[Concatenate[ReadSnapshot, Viewer, P], T],
         *args: P.args,
         **kwargs: P.kwargs,
     ) -> T:
         """Run a query function for the signed-in user on one database snapshot, and return its
         result.
 
-        `work` receives the snapshot and the viewer.
+        `query` receives the snapshot and the viewer.
         """
 
-        def run(look: ReadSnapshot) -> T:
-            return work(for_people(look), self.viewer, *args, **kwargs)
+        def run(snapshot: ReadSnapshot) -> T:
+            return query(with_payee_names(snapshot), self.viewer, *args, **kwargs)
 
         return await self.pages.books.ask(run)
 
@@ -152,73 +155,82 @@ def require_sign_in(handler: PageHandler) -> Handler:
     pages.
     """
 
-    async def answer(request: web.Request) -> web.StreamResponse:
-        pages = request.app[SHARED]
+    async def handle_request(request: web.Request) -> web.StreamResponse:
+        pages = request.app[WEB_DEPENDENCIES]
         now_ms = pages.now_ms()
         identity = pages.sessions.of(request, now_ms)
-        if identity is None or not pages.sign_in.trusts(identity):
-            return _to_sign_in(request, pages, now_ms)
-        visit = PageRequest(request, pages, identity, now_ms)
+        if identity is None or not pages.sign_in.is_trusted(identity):
+            return _redirect_to_sign_in(request, pages, now_ms)
+        page_request = PageRequest(request, pages, identity, now_ms)
         try:
-            if (front := request.app.get(FRONT)) is not None:
+            if (middleware := request.app.get(MIDDLEWARE)) is not None:
                 viewer = identity.viewer
-                await front.quotas.admit_request(f"page:{viewer.name}", viewer.participant, "page")
-            await admit_page(pages.books, request, identity.viewer)
-            await _log_view(visit)
-            return await handler(visit)
-        except Refused as refused:
-            return problem(request, refused.reason, refused.detail, identity)
+                await middleware.quotas.admit_request(
+                    f"page:{viewer.name}", viewer.participant, "page"
+                )
+            await require_page_on_shard(pages.books, request, identity.viewer)
+            await _log_view(page_request)
+            return await handler(page_request)
+        except Refused as refusal:
+            return problem(request, refusal.reason, refusal.detail, identity)
         except ConnectionError:
             raise  # the client has disconnected
         except OperationalError as error:
             log.warning("database unavailable", path=request.path, error=str(error))
-            return _failed(request, identity, "unavailable.html", 503)
+            return _render_failure(request, identity, "unavailable.html", 503)
         except Exception:  # last resort: show an error page and log the cause
             log.exception("page failed", path=request.path)
-            return _failed(request, identity, "failed.html", 500)
+            return _render_failure(request, identity, "failed.html", 500)
 
-    return answer
+    return handle_request
 
 
 _PERSONAL_SECTIONS: Final = frozenset(
     {"", "accounts", "compliance", "payees", "payments", "pending", "queue", "search", "waiting"}
 )
 """The first path segments of the pages that can show personal data. Case pages log themselves."""
-_FILES: Final = ("/file", "/receipt", "/proven")
+_DOWNLOAD_SUFFIXES: Final = ("/file", "/receipt", "/proven")
 
 
-async def _log_view(visit: PageRequest) -> None:
+async def _log_view(page_request: PageRequest) -> None:
     """Record in the access log that a bank's or supervisor's user requested personal data."""
-    request, viewer = visit.request, visit.viewer
+    request, viewer = page_request.request, page_request.viewer
     is_staff = viewer.everything or viewer.bank is not None
     if not is_staff or request.path.split("/")[1] not in _PERSONAL_SECTIONS:
         return
     is_get = request.method == hdrs.METH_GET
-    action = AccessAction.EXPORT if is_get and request.path.endswith(_FILES) else AccessAction.VIEW
+    action = (
+        AccessAction.EXPORT
+        if is_get and request.path.endswith(_DOWNLOAD_SUFFIXES)
+        else AccessAction.VIEW
+    )
     if is_get or request.path.startswith("/payees"):
-        await visit.pages.recorder.try_record(
-            viewer, action, request.path, visit.now_ms, request.query_string
+        await page_request.pages.recorder.try_record(
+            viewer, action, request.path, page_request.now_ms, request.query_string
         )
 
 
-def _to_sign_in(request: web.Request, pages: WebDependencies, now_ms: int) -> web.Response:
+def _redirect_to_sign_in(request: web.Request, pages: WebDependencies, now_ms: int) -> web.Response:
     """Redirect to the sign-in page, which then returns to this URL. For an htmx request, redirect
     the whole page.
     """
-    address = f"/sign-in?{urlencode({'next': request.path_qs})}"
+    url = f"/sign-in?{urlencode({'next': request.path_qs})}"
     if "HX-Request" in request.headers:
-        return web.Response(status=401, headers={"HX-Redirect": address})
-    if SESSION not in request.cookies and request.headers.get("Sec-Fetch-Site") == "cross-site":
+        return web.Response(status=401, headers={"HX-Redirect": url})
+    if (
+        SESSION_COOKIE not in request.cookies
+        and request.headers.get("Sec-Fetch-Site") == "cross-site"
+    ):
         # The user followed a cross-site link, as in an email. Browsers withhold the session cookie
         # until one of our own pages navigates.
         return pages.rendering.page(request, "arriving.html", now_ms, address=request.path_qs)
-    response = web.Response(status=303, headers={hdrs.LOCATION: address})
-    if SESSION in request.cookies:
-        drop_cookie(response, SESSION)
+    response = web.Response(status=303, headers={hdrs.LOCATION: url})
+    if SESSION_COOKIE in request.cookies:
+        delete_cookie(response, SESSION_COOKIE)
     return response
 
 
-_STATUS: Final = {
+_STATUS_BY_REASON: Final = {
     RejectReason.NOT_FOUND: 404,
     RejectReason.FOREIGN_ACCOUNT: 403,
     RejectReason.FORBIDDEN: 403,
@@ -232,8 +244,8 @@ def problem(
     request: web.Request, reason: RejectReason, detail: str, identity: Identity | None
 ) -> web.Response:
     """Render the error page for a refused request, with the HTTP status that matches `reason`."""
-    pages = request.app[SHARED]
-    status = _STATUS.get(reason, 400)
+    pages = request.app[WEB_DEPENDENCIES]
+    status = _STATUS_BY_REASON.get(reason, 400)
     page = pages.rendering.page(
         request,
         "problem.html",
@@ -249,6 +261,8 @@ def problem(
     return page
 
 
-def _failed(request: web.Request, identity: Identity, template: str, status: int) -> web.Response:
-    pages = request.app[SHARED]
+def _render_failure(
+    request: web.Request, identity: Identity, template: str, status: int
+) -> web.Response:
+    pages = request.app[WEB_DEPENDENCIES]
     return pages.rendering.page(request, template, pages.now_ms(), identity, status=status)

@@ -16,24 +16,24 @@ from aiohttp import hdrs, web
 
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.money import decimals_of
-from tallystick.services.books.cursor import Place, parse_place
-from tallystick.services.books.markers import Markers
-from tallystick.services.books.queries import PaymentQuery, asset_codes, payments
+from tallystick.network.wire.money import asset_decimals
+from tallystick.services.books.cursor import Place, parse_position
+from tallystick.services.books.markers import MarkerFilter
+from tallystick.services.books.queries import PaymentQuery, list_asset_codes, payments
 from tallystick.services.books.queries.payee_names import find_payee_accounts
-from tallystick.services.books.queries.periods import time_of
+from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import AsOf, KnownPayment
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.web.amount_input import possible_amounts
+from tallystick.services.books.web.amount_input import parse_possible_amounts
 from tallystick.services.books.web.formatting import Day, format_long_date
 from tallystick.services.books.web.partial_search import search_partial_matches
 from tallystick.services.books.web.request_context import PageRequest
-from tallystick.wallet.core.reformatted_ids import former_spellings
+from tallystick.wallet.core.reformatted_ids import iter_former_spellings
 
-ROWS: Final = 20
+GROUP_SIZE_MAX: Final = 20
 """Maximum number of results per group."""
-ROUNDS: Final = 20
+SCAN_ROUNDS_MAX: Final = 20
 """How many times a search continues automatically while it lacks results. Covers about 130,000
 payments.
 """
@@ -67,38 +67,38 @@ class SearchResults:
     fragments_ms: int = 0
 
 
-async def search(visit: PageRequest) -> web.StreamResponse:
+async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
     """Redirect to the only match for the search text, or render all matches."""
-    text = " ".join(visit.field("q").split())
+    text = " ".join(page_request.field("q").split())
     text = quoted[1] if (quoted := _QUOTED.fullmatch(text)) else text
     if not text:
         return _redirect("/payments")
-    if (path := _place_or_account(text)) is not None:
+    if (path := _find_direct_link(text)) is not None:
         return _redirect(path)
     before, parts_before = (
-        parse_place(said) if (said := visit.field(name)) else None
+        parse_position(cursor_text) if (cursor_text := page_request.field(name)) else None
         for name in ("before", "parts_before")
     )
-    day = visit.pages.zone.day_from(text) if not text.isalnum() else None
-    found = await visit.ask(find, text, before, day)
-    if not found.finds:
-        found = await visit.ask(_with_fragments, found, text, parts_before)
-    finds = found.finds
-    if len(finds) == 1 and len(finds[0].payments) == 1 and found.searched_to is None:
-        return _redirect(f"/payments/{finds[0].payments[0].place}")
-    return visit.page("search.html", found.as_of, sought=text, found=found)
+    day = page_request.pages.zone.parse_day(text) if not text.isalnum() else None
+    results = await page_request.ask(search_payments, text, before, day)
+    if not results.finds:
+        results = await page_request.ask(_add_partial_matches, results, text, parts_before)
+    groups = results.finds
+    if len(groups) == 1 and len(groups[0].payments) == 1 and results.searched_to is None:
+        return _redirect(f"/payments/{groups[0].payments[0].place}")
+    return page_request.page("search.html", results.as_of, sought=text, found=results)
 
 
 def _redirect(path: str) -> web.Response:
     return web.Response(status=303, headers={hdrs.LOCATION: path})
 
 
-def _place_or_account(text: str) -> str | None:
+def _find_direct_link(text: str) -> str | None:
     """Return the page URL if `text` is a position such as 48210-17 or an account id, otherwise
     None.
     """
     try:
-        return f"/payments/{parse_place(text)}"
+        return f"/payments/{parse_position(text)}"
     except Refused:
         pass
     try:
@@ -107,113 +107,144 @@ def _place_or_account(text: str) -> str | None:
         return None
 
 
-def find(
-    look: ReadSnapshot, viewer: Viewer, text: str, before: Place | None, day: Day | None
+def search_payments(
+    snapshot: ReadSnapshot, viewer: Viewer, text: str, before: Place | None, day: Day | None
 ) -> SearchResults:
     """Return the payments that match a search text, grouped by how the text was interpreted, such
     as an id, an amount or a date.
 
     `before` is an optional paging cursor. `day` is the text parsed as a date, if it is one.
     """
-    finds: dict[str, SearchResultGroup] = {}
-    reached: list[Place] = []
-    for title, wanted, exponent in (
-        *_payees(look, viewer, text),
-        *_interpretations(look, text, day),
+    groups: dict[str, SearchResultGroup] = {}
+    stop_positions: list[Place] = []
+    for title, query, exponent in (
+        *_iter_payee_queries(snapshot, viewer, text),
+        *_iter_interpretations(snapshot, text, day),
     ):
         try:
-            its, more, searched_to = _searched(
-                look, viewer, replace(wanted, before=before, markers=Markers.REJECTIONS), exponent
+            matches, has_more, searched_to = _run_search_query(
+                snapshot,
+                viewer,
+                replace(query, before=before, markers=MarkerFilter.REJECTIONS),
+                exponent,
             )
         except Refused:
             continue  # the text is not valid in this interpretation
-        earlier = finds.get(title, SearchResultGroup(title, (), more=False))
-        finds[title] = SearchResultGroup(title, earlier.payments + its, earlier.more or more)
-        reached += [] if searched_to is None else [searched_to]
-    place = max(reached, default=None)
-    time_ms = 0 if place is None else time_of(look, place.height)
+        group = groups.get(title, SearchResultGroup(title, (), more=False))
+        groups[title] = SearchResultGroup(title, group.payments + matches, group.more or has_more)
+        stop_positions += [] if searched_to is None else [searched_to]
+    position = max(stop_positions, default=None)
+    time_ms = 0 if position is None else get_block_time_ms(snapshot, position.height)
     return SearchResults(
-        look.as_of, tuple(each for each in finds.values() if each.payments), place, time_ms
+        snapshot.as_of,
+        tuple(result_group for result_group in groups.values() if result_group.payments),
+        position,
+        time_ms,
     )
 
 
-def _with_fragments(
-    look: ReadSnapshot, viewer: Viewer, found: SearchResults, text: str, before: Place | None
+def _add_partial_matches(
+    snapshot: ReadSnapshot, viewer: Viewer, results: SearchResults, text: str, before: Place | None
 ) -> SearchResults:
     """Extend the search results with payments that match the search text only partially."""
-    its, place = search_partial_matches(look, viewer, text, before, ROWS)
-    time_ms = 0 if place is None else time_of(look, place.height)
-    return replace(found, fragments=its, fragments_to=place, fragments_ms=time_ms)
+    matches, position = search_partial_matches(snapshot, viewer, text, before, GROUP_SIZE_MAX)
+    time_ms = 0 if position is None else get_block_time_ms(snapshot, position.height)
+    return replace(results, fragments=matches, fragments_to=position, fragments_ms=time_ms)
 
 
-def _searched(
-    look: ReadSnapshot, viewer: Viewer, wanted: PaymentQuery, exponent: int | None
+def _run_search_query(
+    snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQuery, exponent: int | None
 ) -> tuple[tuple[KnownPayment, ...], bool, Place | None]:
     """Run one query. Return its matches, whether there are more, and the position at which it
     stopped if it was incomplete.
     """
-    found: list[KnownPayment] = []
-    for _ in range(ROUNDS):
-        page = payments(look, viewer, wanted)
-        found += [each for each in page.lines if _fits(each, exponent)]
-        if page.searched_to is None or len(found) >= ROWS:
-            return tuple(found[:ROWS]), page.next is not None, None
-        wanted = replace(wanted, before=page.searched_to)
-    return tuple(found), False, wanted.before
+    matches: list[KnownPayment] = []
+    for _ in range(SCAN_ROUNDS_MAX):
+        page = payments(snapshot, viewer, query)
+        matches += [
+            known_payment for known_payment in page.lines if _has_exponent(known_payment, exponent)
+        ]
+        if page.searched_to is None or len(matches) >= GROUP_SIZE_MAX:
+            return tuple(matches[:GROUP_SIZE_MAX]), page.next is not None, None
+        query = replace(query, before=page.searched_to)
+    return tuple(matches), False, query.before
 
 
-def _fits(payment: KnownPayment, exponent: int | None) -> bool:
+def _has_exponent(payment: KnownPayment, exponent: int | None) -> bool:
     return exponent is None or (payment.asset is not None and payment.asset.exponent == exponent)
 
 
-def _payees(
-    look: ReadSnapshot, viewer: Viewer, text: str
+def _iter_payee_queries(
+    snapshot: ReadSnapshot, viewer: Viewer, text: str
 ) -> Iterator[tuple[str, PaymentQuery, None]]:
     """Yield a query for each payee in the bank's directory that has this name, IBAN or account
     number.
     """
-    for account, name in find_payee_accounts(look, viewer, text).items():
-        yield f"To or from {name}", PaymentQuery(other=account, limit=ROWS), None
+    for account, name in find_payee_accounts(snapshot, viewer, text).items():
+        yield f"To or from {name}", PaymentQuery(other=account, limit=GROUP_SIZE_MAX), None
 
 
-def _interpretations(
-    look: ReadSnapshot, text: str, day: Day | None
+def _iter_interpretations(
+    snapshot: ReadSnapshot, text: str, day: Day | None
 ) -> Iterator[tuple[str, PaymentQuery, int | None]]:
     """Yield a payment query for each possible meaning of the search text: an id or reference, a
     date, an amount or a bank name.
 
     Each item is (title, query, decimal places of the amount).
     """
-    yield "Matching ID or reference", PaymentQuery(id=text, limit=ROWS), None
+    yield "Matching ID or reference", PaymentQuery(id=text, limit=GROUP_SIZE_MAX), None
     if text.isdigit():  # spreadsheets display 0001 as 1
-        for other in former_spellings(text):
+        for spelling in iter_former_spellings(text):
             yield (
                 "Matching number, ignoring leading zeros",
-                PaymentQuery(id=other, limit=ROWS),
+                PaymentQuery(id=spelling, limit=GROUP_SIZE_MAX),
                 None,
             )
     if day is not None:
-        wanted = PaymentQuery(from_ms=day.from_ms, to_ms=day.to_ms, limit=ROWS)
-        yield f"On {format_long_date(day.date)}", wanted, None
-    known = {asset.code: asset.exponent for asset in look.genesis.assets}
-    exponents = {code: known.get(code, decimals_of(code)) for code in asset_codes(look)}
-    meant = {code: possible_amounts(text, code, places) for code, places in exponents.items()}
-    if any(each.isalpha() or each in "€£$¥" for each in text):  # the text includes a currency
-        for code, amounts in meant.items():
-            for minor in amounts:
-                wanted = PaymentQuery(amount_min=minor, amount_max=minor, asset=code, limit=ROWS)
-                yield f"Matching amount in {code}", wanted, exponents[code]
+        query = PaymentQuery(from_ms=day.from_ms, to_ms=day.to_ms, limit=GROUP_SIZE_MAX)
+        yield f"On {format_long_date(day.date)}", query, None
+    genesis_exponents = {asset.code: asset.exponent for asset in snapshot.genesis.assets}
+    exponents = {
+        code: genesis_exponents.get(code, asset_decimals(code))
+        for code in list_asset_codes(snapshot)
+    }
+    amounts_by_asset = {
+        code: parse_possible_amounts(text, code, decimals) for code, decimals in exponents.items()
+    }
+    if any(
+        character.isalpha() or character in "€£$¥" for character in text
+    ):  # the text includes a currency
+        for code, amounts in amounts_by_asset.items():
+            for amount_minor in amounts:
+                query = PaymentQuery(
+                    amount_min=amount_minor,
+                    amount_max=amount_minor,
+                    asset=code,
+                    limit=GROUP_SIZE_MAX,
+                )
+                yield f"Matching amount in {code}", query, exponents[code]
     else:
-        for exponent, minor in sorted(
-            {(exponents[code], minor) for code, its in meant.items() for minor in its}, reverse=True
+        for exponent, amount_minor in sorted(
+            {
+                (exponents[code], amount_minor)
+                for code, asset_amounts in amounts_by_asset.items()
+                for amount_minor in asset_amounts
+            },
+            reverse=True,
         ):
-            wanted = PaymentQuery(amount_min=minor, amount_max=minor, limit=ROWS)
-            yield "Matching amount", wanted, exponent
-    for bank in look.genesis.participants:
-        if len(_letters(text)) > 2 and _letters(text) in _letters(bank.name):
-            yield f"To or from {bank.name}", PaymentQuery(other=int(bank.id), limit=ROWS), None
+            query = PaymentQuery(
+                amount_min=amount_minor, amount_max=amount_minor, limit=GROUP_SIZE_MAX
+            )
+            yield "Matching amount", query, exponent
+    for bank in snapshot.genesis.participants:
+        if len(_normalize_name(text)) > 2 and _normalize_name(text) in _normalize_name(bank.name):
+            yield (
+                f"To or from {bank.name}",
+                PaymentQuery(other=int(bank.id), limit=GROUP_SIZE_MAX),
+                None,
+            )
 
 
-def _letters(text: str) -> str:
+def _normalize_name(text: str) -> str:
     """Reduce `text` to lowercase letters and digits, so that `Bank B` matches `bank-b`."""
     return "".join(filter(str.isalnum, text.casefold()))

@@ -22,10 +22,10 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.visibility import Viewer
 
-SESSION: Final = "__Host-books"
+SESSION_COOKIE: Final = "__Host-books"
 SESSION_OVERFLOW_COOKIE: Final = "__Host-books-more"
 """Overflow cookie for a session that does not fit in one cookie."""
-FORM: Final = "__Host-books-form"
+CSRF_COOKIE: Final = "__Host-books-form"
 COOKIE_CHARACTERS_MAX: Final = 3_800
 """Browsers drop cookies larger than 4,096 bytes, including the name and attributes."""
 _FIRST_CHARACTERS: Final = COOKIE_CHARACTERS_MAX - 1
@@ -41,7 +41,7 @@ SIGN_IN_STATE_COOKIE: Final = "__Host-books-way"
 OIDC_HINT_COOKIE: Final = "__Host-books-out"
 """Cookie with the ID token that the identity provider needs for sign-out."""
 _NONCE_BYTES: Final = 12
-_SEAL_BYTES: Final = _NONCE_BYTES + 16
+_ENCRYPTION_OVERHEAD_BYTES: Final = _NONCE_BYTES + 16
 _COMPRESSED: Final = b"\x78"
 """First byte of a zlib stream. A msgpack-encoded identity never starts with it."""
 T = TypeVar("T")
@@ -82,53 +82,55 @@ class Sessions:
     """
 
     def __init__(self, secret: bytes) -> None:
-        def derived(use: bytes) -> bytes:
-            return HKDF(SHA256(), 32, None, b"tallystick/books/" + use).derive(secret)
+        def derive_key(purpose: bytes) -> bytes:
+            return HKDF(SHA256(), 32, None, b"tallystick/books/" + purpose).derive(secret)
 
-        self._seal = AESGCM(derived(b"session"))
-        self._form = derived(b"form")
+        self._cipher = AESGCM(derive_key(b"session"))
+        self._csrf_key = derive_key(b"form")
 
-    def sealed(self, identity: Identity) -> str:
+    def encrypt_session(self, identity: Identity) -> str:
         """Encrypt a signed-in user's identity as the value of the session cookie. Raise
         `Refused(OVERSIZED)` if the result is too large for browser cookies.
         """
         nonce = secrets.token_bytes(_NONCE_BYTES)
-        text = nonce + self._seal.encrypt(nonce, _packed(identity), None)
-        if len(text) * 4 > ALL_CHARACTERS_MAX * 3 and identity.token:
+        ciphertext = nonce + self._cipher.encrypt(nonce, _serialize_identity(identity), None)
+        if len(ciphertext) * 4 > ALL_CHARACTERS_MAX * 3 and identity.token:
             # Drop the token. The user can still view pages but cannot pay here.
-            return self.sealed(replace(identity, token="", too_long=True))
-        if len(text) * 4 > ALL_CHARACTERS_MAX * 3:
+            return self.encrypt_session(replace(identity, token="", too_long=True))
+        if len(ciphertext) * 4 > ALL_CHARACTERS_MAX * 3:
             raise Refused(
                 RejectReason.OVERSIZED,
                 "This token lists too many accounts for a browser session. Use a token for "
                 "your whole bank, or one with fewer accounts.",
             )
-        return urlsafe_b64encode(text).decode()
+        return urlsafe_b64encode(ciphertext).decode()
 
-    def opened(self, text: str, now_ms: int) -> Identity | None:
+    def decrypt_session(self, cookie: str, now_ms: int) -> Identity | None:
         """Decrypt a session cookie. Return None if it is invalid or has expired."""
         try:
-            data = urlsafe_b64decode(text.encode())
-            plain = self._seal.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], None)
-            identity = _unpacked(plain)
+            data = urlsafe_b64decode(cookie.encode())
+            plaintext = self._cipher.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], None)
+            identity = _deserialize_identity(plaintext)
         except (ValueError, InvalidTag, msgspec.MsgspecError, zlib.error):
             return None
         return identity if now_ms < identity.ends_ms else None
 
-    def encrypt_cookie(self, use: str, value: object) -> str:
-        """Encrypt `value` as a cookie that is valid only for the purpose `use`."""
+    def encrypt_cookie(self, purpose: str, value: object) -> str:
+        """Encrypt `value` as a cookie that is valid only for the purpose `purpose`."""
         nonce = secrets.token_bytes(_NONCE_BYTES)
-        data = self._seal.encrypt(nonce, msgspec.msgpack.encode(value), use.encode())
+        data = self._cipher.encrypt(nonce, msgspec.msgpack.encode(value), purpose.encode())
         return urlsafe_b64encode(nonce + data).decode()
 
-    def decrypt_cookie(self, use: str, text: str, kind: type[T]) -> T | None:
-        """Decrypt a cookie that `encrypt_cookie` created for the purpose `use`. Return None if it
-        is invalid.
+    def decrypt_cookie(self, purpose: str, cookie: str, value_type: type[T]) -> T | None:
+        """Decrypt a cookie that `encrypt_cookie` created for the purpose `purpose`. Return None if
+        it is invalid.
         """
         try:
-            data = urlsafe_b64decode(text.encode())
-            plain = self._seal.decrypt(data[:_NONCE_BYTES], data[_NONCE_BYTES:], use.encode())
-            return msgspec.msgpack.decode(plain, type=kind)
+            data = urlsafe_b64decode(cookie.encode())
+            plaintext = self._cipher.decrypt(
+                data[:_NONCE_BYTES], data[_NONCE_BYTES:], purpose.encode()
+            )
+            return msgspec.msgpack.decode(plaintext, type=value_type)
         except (ValueError, InvalidTag, msgspec.MsgspecError):
             return None
 
@@ -136,78 +138,78 @@ class Sessions:
         """Return the identity in the request's session cookie, or None if there is no valid
         session.
         """
-        text = request.cookies.get(SESSION)
-        if text is None:
+        cookie = request.cookies.get(SESSION_COOKIE)
+        if cookie is None:
             return None
-        if len(text) == _FIRST_CHARACTERS:
-            text += request.cookies.get(SESSION_OVERFLOW_COOKIE, "")
-        return self.opened(text, now_ms)
+        if len(cookie) == _FIRST_CHARACTERS:
+            cookie += request.cookies.get(SESSION_OVERFLOW_COOKIE, "")
+        return self.decrypt_session(cookie, now_ms)
 
     def csrf_token(self, browser: str) -> str:
         """Derive a browser's CSRF token from the random id in its cookie. Other sites know neither
         the id nor the token.
         """
-        return hmac.digest(self._form, browser.encode(), "sha256").hex()
+        return hmac.digest(self._csrf_key, browser.encode(), "sha256").hex()
 
-    def is_ours(self, browser: str, mark: str) -> bool:
+    def is_csrf_token_valid(self, browser: str, token: str) -> bool:
         """Return whether a submitted CSRF token is valid for this browser."""
         return browser != "" and hmac.compare_digest(
-            self.csrf_token(browser).encode(), mark.encode()
+            self.csrf_token(browser).encode(), token.encode()
         )
 
 
-def _packed(identity: Identity) -> bytes:
+def _serialize_identity(identity: Identity) -> bytes:
     """Serialize an identity for encryption.
 
     If the result is too long for one cookie, base64-decode the token's parts and compress
     everything. Long tokens usually list many similar group names, which compress well.
     """
-    whole = msgspec.msgpack.encode(identity)
-    if len(whole) * 4 <= COOKIE_CHARACTERS_MAX * 3 - 4 * _SEAL_BYTES:
-        return whole
+    encoded = msgspec.msgpack.encode(identity)
+    if len(encoded) * 4 <= COOKIE_CHARACTERS_MAX * 3 - 4 * _ENCRYPTION_OVERHEAD_BYTES:
+        return encoded
     parts = [urlsafe_b64decode(part + "=" * (-len(part) % 4)) for part in identity.token.split(".")]
     return zlib.compress(msgspec.msgpack.encode((replace(identity, token=""), parts)), 9)
 
 
-def _unpacked(plain: bytes) -> Identity:
-    if plain[:1] != _COMPRESSED:
-        return msgspec.msgpack.decode(plain, type=Identity)
-    found = msgspec.msgpack.decode(zlib.decompress(plain), type=tuple[Identity, list[bytes]])
-    parts = (urlsafe_b64encode(part).decode().rstrip("=") for part in found[1])
-    return replace(found[0], token=".".join(parts))
+def _deserialize_identity(plaintext: bytes) -> Identity:
+    if plaintext[:1] != _COMPRESSED:
+        return msgspec.msgpack.decode(plaintext, type=Identity)
+    decoded = msgspec.msgpack.decode(zlib.decompress(plaintext), type=tuple[Identity, list[bytes]])
+    parts = (urlsafe_b64encode(part).decode().rstrip("=") for part in decoded[1])
+    return replace(decoded[0], token=".".join(parts))
 
 
-def browser_id(request: web.Request) -> str:
-    """Return the browser's random id from its `FORM` cookie, or a new id if it has none."""
-    return request.cookies.get(FORM) or secrets.token_urlsafe(16)
+def get_browser_id(request: web.Request) -> str:
+    """Return the browser's random id from its `CSRF_COOKIE` cookie, or a new id if it has none."""
+    return request.cookies.get(CSRF_COOKIE) or secrets.token_urlsafe(16)
 
 
 def set_cookie(
     response: web.Response,
     name: str,
     value: str,
-    lasts_s: int | None = None,
+    max_age_s: int | None = None,
     follows_links: bool = False,
 ) -> None:
     """Set a host-only, Secure, HttpOnly, SameSite=Strict cookie. With `follows_links`, use
     SameSite=Lax so that links from other sites include it.
     """
-    rule = "Lax" if follows_links else "Strict"
+    same_site = "Lax" if follows_links else "Strict"
     response.set_cookie(
-        name, value, max_age=lasts_s, path="/", secure=True, httponly=True, samesite=rule
+        name, value, max_age=max_age_s, path="/", secure=True, httponly=True, samesite=same_site
     )
 
 
-def set_session(response: web.Response, text: str, lasts_s: int) -> None:
+def set_session_cookie(response: web.Response, cookie: str, max_age_s: int) -> None:
     """Set the session cookie, splitting it in two if it is too long for one."""
-    if len(text) <= COOKIE_CHARACTERS_MAX:
-        set_cookie(response, SESSION, text, lasts_s)
+    if len(cookie) <= COOKIE_CHARACTERS_MAX:
+        set_cookie(response, SESSION_COOKIE, cookie, max_age_s)
         return
-    set_cookie(response, SESSION, text[:_FIRST_CHARACTERS], lasts_s)
-    set_cookie(response, SESSION_OVERFLOW_COOKIE, text[_FIRST_CHARACTERS:], lasts_s)
+    set_cookie(response, SESSION_COOKIE, cookie[:_FIRST_CHARACTERS], max_age_s)
+    set_cookie(response, SESSION_OVERFLOW_COOKIE, cookie[_FIRST_CHARACTERS:], max_age_s)
 
 
-def drop_cookie(response: web.Response, name: str) -> None:
+def delete_cookie(response: web.Response, name: str) -> None:
     """Delete a cookie. Browsers ignore the deletion of a `__Host-` cookie unless it repeats the
     attributes.
     """

@@ -11,7 +11,7 @@ import structlog
 from aiohttp import hdrs, web
 from msgspec import json, structs
 
-from tallystick.network.wire.eip712 import Digester, Domain, typed_data
+from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Redeem, Resolve
@@ -19,15 +19,15 @@ from tallystick.network.wire.transactions.codec import encode
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries import asset_codes
+from tallystick.services.books.queries import list_asset_codes
 from tallystick.services.books.view_models import KnownPayment
 from tallystick.services.books.web.browser_signatures import (
+    decode_signed_transaction,
     json_safe_typed_data,
     read_submit_form,
-    signed_by_wallet,
 )
-from tallystick.services.books.web.duplicate_check import next_attempt, payment_page_url
-from tallystick.services.books.web.payment_form import ATTEMPTS_MAX, PAYING, VALID_MS
+from tallystick.services.books.web.duplicate_check import choose_attempt_key, payment_page_url
+from tallystick.services.books.web.payment_form import ATTEMPTS_MAX, SUBMITTER, VALID_MS
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected, Settled
@@ -35,28 +35,30 @@ from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import OutcomeUnknown, WalletError
 
 _KINDS: Final[tuple[type[Instruction | Resolve | Redeem], ...]] = Instruction, Resolve, Redeem
-_EXPIRED: Final = "The transaction expired before the network accepted it. Start again."
+_EXPIRED_MESSAGE: Final = "The transaction expired before the network accepted it. Start again."
 
 log = structlog.get_logger("tallystick.books.pages")
 
 
-async def network_terms(visit: PageRequest) -> Terms:
+async def load_network_terms(page_request: PageRequest) -> Terms:
     """Return the network's terms, including the assets that were added after genesis."""
-    return Terms.of(visit.pages.books.genesis).with_assets(await visit.ask(asset_codes))
+    return Terms.of(page_request.pages.books.genesis).with_assets(
+        await page_request.ask(list_asset_codes)
+    )
 
 
-def may_sign(visit: PageRequest) -> bool:
+def can_submit_transactions(page_request: PageRequest) -> bool:
     """Return whether the user can submit transactions. Supervisors have read-only access."""
-    can_submit = bool(visit.identity.token) and PAYING in visit.request.app
-    return can_submit and not visit.viewer.everything
+    can_submit = bool(page_request.identity.token) and SUBMITTER in page_request.request.app
+    return can_submit and not page_request.viewer.everything
 
 
 def redirect(path: str) -> web.Response:
     return web.Response(status=303, headers={hdrs.LOCATION: path})
 
 
-async def resolution(
-    visit: PageRequest,
+async def build_resolution(
+    page_request: PageRequest,
     pending: build.PendingKey,
     action: ResolveAction,
     account: AccountId,
@@ -69,62 +71,86 @@ async def resolution(
     Raises:
         Refused: The amount exceeds the authorization, or the user may not read `account`.
     """
-    terms, minor = await network_terms(visit), amount_minor or pending.amount_minor
-    ids = (build.resolve_id(pending, action, minor, number) for number in range(ATTEMPTS_MAX))
-    id_, made = await visit.ask(next_attempt, account, ids)
-    draft = build.resolve(
-        terms, pending, action, account=account, id=id_, now_ms=visit.now_ms, amount_minor=minor
+    terms, resolved_minor = (
+        await load_network_terms(page_request),
+        amount_minor or pending.amount_minor,
     )
-    until_ms = min(draft.valid_until_ms, visit.now_ms + VALID_MS)
-    return structs.replace(draft, valid_until_ms=until_ms), made
+    ids = (
+        build.derive_resolve_id(pending, action, resolved_minor, number)
+        for number in range(ATTEMPTS_MAX)
+    )
+    payment_id, existing = await page_request.ask(choose_attempt_key, account, ids)
+    draft = build.build_resolve(
+        terms,
+        pending,
+        action,
+        account=account,
+        id=payment_id,
+        now_ms=page_request.now_ms,
+        amount_minor=resolved_minor,
+    )
+    until_ms = min(draft.valid_until_ms, page_request.now_ms + VALID_MS)
+    return structs.replace(draft, valid_until_ms=until_ms), existing
 
 
-def sign_page(
-    visit: PageRequest, draft: Instruction | Resolve | Redeem, action: str, **shown: object
+def render_signing_page(
+    page_request: PageRequest,
+    draft: Instruction | Resolve | Redeem,
+    action: str,
+    **template_values: object,
 ) -> web.Response:
     """Render the page on which the user reviews and signs `draft`.
 
-    `action` selects the wording in the template, and `shown` has the values that it displays.
+    `action` selects the wording in the template, and `template_values` has the values that it
+    displays.
     """
-    domain = _domain(visit)
-    return visit.page(
+    domain = _signing_domain(page_request)
+    return page_request.page(
         "action_sign.html",
         None,
         200,
         action=action,
         draft=draft,
         transaction=encode(draft).hex(),
-        typed=json.encode(json_safe_typed_data(typed_data(domain, draft))).decode(),
+        typed=json.encode(json_safe_typed_data(build_typed_data(domain, draft))).decode(),
         chain=hex(domain.chain),
-        **shown,
+        **template_values,
     )
 
 
-async def send(visit: PageRequest) -> web.StreamResponse:
+async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
     """Submit the signed transaction, and redirect to the page that shows its effect.
 
     If the outcome is unknown, render a page from which the user can resubmit the same transaction.
     """
-    said = await read_submit_form(visit)
-    draft, signed = signed_by_wallet(said, _KINDS, Digester(_domain(visit)))
+    form = await read_submit_form(page_request)
+    draft, signed = decode_signed_transaction(form, _KINDS, Digester(_signing_domain(page_request)))
     try:
-        outcome = await visit.request.app[PAYING].send(signed, visit.identity.token)
-    except OutcomeUnknown as unknown:
-        return _unconfirmed(visit, draft.id, said, unknown.sentence)
+        outcome = await page_request.request.app[SUBMITTER].send(
+            signed, page_request.identity.token
+        )
+    except OutcomeUnknown as unknown_error:
+        return _render_unconfirmed(page_request, draft.id, form, unknown_error.sentence)
     except WalletError as error:
         # After "Check again", the first submission may have been accepted.
-        return _unconfirmed(visit, draft.id, said, error.sentence, is_refused="again" not in said)
+        return _render_unconfirmed(
+            page_request, draft.id, form, error.sentence, is_refused="again" not in form
+        )
     except Exception:  # the transaction may have been sent despite the error
         log.exception("unexpected error while submitting a transaction")
-        why = "An internal error occurred; see the books service's log."
-        return _unconfirmed(visit, draft.id, said, why)
+        reason = "An internal error occurred; see the books service's log."
+        return _render_unconfirmed(page_request, draft.id, form, reason)
     if isinstance(outcome, Expired) and outcome.receipt is None:
-        return _unconfirmed(visit, draft.id, said, _EXPIRED, is_refused=True)
-    path = _page_of(draft, outcome, is_check="again" in said)
-    return redirect(path) if path else _unconfirmed(visit, draft.id, said, str(outcome))
+        return _render_unconfirmed(page_request, draft.id, form, _EXPIRED_MESSAGE, is_refused=True)
+    path = _outcome_page_path(draft, outcome, is_check="again" in form)
+    return (
+        redirect(path) if path else _render_unconfirmed(page_request, draft.id, form, str(outcome))
+    )
 
 
-def _page_of(draft: Instruction | Resolve | Redeem, outcome: Outcome, is_check: bool) -> str:
+def _outcome_page_path(
+    draft: Instruction | Resolve | Redeem, outcome: Outcome, is_check: bool
+) -> str:
     """Return the path of the page that shows an outcome, or "" if it has no receipt."""
     if not isinstance(outcome, Settled | Rejected | Expired | Interim) or outcome.receipt is None:
         return ""
@@ -137,20 +163,24 @@ def _page_of(draft: Instruction | Resolve | Redeem, outcome: Outcome, is_check: 
     return payment_page_url(Place(recorded.height, recorded.index), before=is_repeated)
 
 
-def _unconfirmed(
-    visit: PageRequest, id_: bytes, said: Mapping[str, str], why: str, is_refused: bool = False
+def _render_unconfirmed(
+    page_request: PageRequest,
+    payment_id: bytes,
+    form: Mapping[str, str],
+    reason: str,
+    is_refused: bool = False,
 ) -> web.Response:
-    return visit.page(
+    return page_request.page(
         "action_open.html",
         status=400 if is_refused else 202,
-        id=id_.hex(),
-        why=why,
+        id=payment_id.hex(),
+        why=reason,
         is_refused=is_refused,
-        transaction=said["transaction"],
-        signature=said["signature"],
+        transaction=form["transaction"],
+        signature=form["signature"],
     )
 
 
-def _domain(visit: PageRequest) -> Domain:
-    terms = Terms.of(visit.pages.books.genesis)
+def _signing_domain(page_request: PageRequest) -> Domain:
+    terms = Terms.of(page_request.pages.books.genesis)
     return Domain(terms.chain, terms.genesis_hash)

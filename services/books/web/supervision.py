@@ -8,22 +8,22 @@ from dataclasses import dataclass
 from aiohttp import web
 
 from tallystick.services.books.queries import (
-    alarms,
-    asset_codes,
-    flows,
-    members,
-    positions,
-    supplies,
-    throughput,
+    list_asset_codes,
+    list_asset_supplies,
+    list_bank_flows,
+    list_bank_positions,
+    list_open_alerts,
+    list_throughput,
+    list_validator_statuses,
 )
-from tallystick.services.books.queries.liquidity import Gridlock, gridlocks
+from tallystick.services.books.queries.liquidity import Gridlock, list_gridlocks
 from tallystick.services.books.queries.review_statistics import (
     WINDOW_DAYS,
     BankReviews,
-    review_statistics,
+    compute_review_statistics,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tallystick.services.books.sync.progress import progress
+from tallystick.services.books.sync.progress import read_follower_progress
 from tallystick.services.books.view_models import (
     Asset,
     Flow,
@@ -40,7 +40,7 @@ from tallystick.services.books.web.request_context import PageRequest
 
 
 @dataclass(frozen=True, slots=True)
-class Supervision:
+class SupervisionPageData:
     """Data for the supervision page, read from one database snapshot."""
 
     members: tuple[ValidatorStatus, ...]
@@ -75,39 +75,48 @@ class Supervision:
         return sum(flow.out_minor for flow in self.flows if flow.asset == asset)
 
 
-async def overview(visit: PageRequest) -> web.StreamResponse:
+async def show_supervision_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the supervision page for the selected day (today by default)."""
-    day = visit.day
-    asset = visit.field("asset").upper()
-    newest, screen = await visit.ask_of(day, supervision, day, asset, visit.now_ms)
-    return visit.page("supervision.html", newest, screen=screen, day=day, window_days=WINDOW_DAYS)
+    day = page_request.day
+    asset = page_request.field("asset").upper()
+    as_of, data = await page_request.run_query_for_day(
+        day, load_supervision_data, day, asset, page_request.now_ms
+    )
+    return page_request.page(
+        "supervision.html", as_of, screen=data, day=day, window_days=WINDOW_DAYS
+    )
 
 
-def supervision(
-    look: ReadSnapshot, viewer: Viewer, day: Day, asset: str, now_ms: int
-) -> Supervision:
+def load_supervision_data(
+    snapshot: ReadSnapshot, viewer: Viewer, day: Day, asset: str, now_ms: int
+) -> SupervisionPageData:
     """Load the data for the supervision page. `asset` selects the chart; if it is empty or unknown,
     use the asset with the day's most payments.
     """
-    found, following = flows(look, viewer, day.from_ms, day.to_ms), progress(look.connection)
-    codes = asset_codes(look)
+    bank_flows, follower_progress = (
+        list_bank_flows(snapshot, viewer, day.from_ms, day.to_ms),
+        read_follower_progress(snapshot.connection),
+    )
+    codes = list_asset_codes(snapshot)
     if asset not in codes:
-        asset = max(found, key=lambda flow: flow.payments).asset.code if found else ""
-    quarters = throughput(look, viewer, asset, day.from_ms, day.to_ms) if asset else ()
-    held = positions(look, viewer)
-    return Supervision(
+        asset = max(bank_flows, key=lambda flow: flow.payments).asset.code if bank_flows else ""
+    quarters = list_throughput(snapshot, viewer, asset, day.from_ms, day.to_ms) if asset else ()
+    bank_positions = list_bank_positions(snapshot, viewer)
+    return SupervisionPageData(
         codes=codes,
-        members=tuple(sorted(members(look, viewer), key=_health_sort_key)),
-        alarms=alarms(look, viewer),
-        agreed_height=None if following is None else following.agreed_height,
+        members=tuple(sorted(list_validator_statuses(snapshot, viewer), key=_health_sort_key)),
+        alarms=list_open_alerts(snapshot, viewer),
+        agreed_height=None if follower_progress is None else follower_progress.agreed_height,
         asset=asset,
         quarters=quarters,
-        hours=active_hours((each.time_ms for each in quarters), day),
-        flows=found,
-        positions={(each.participant, each.asset.code): each for each in held},
-        supplies=supplies(look, viewer, day.from_ms),
-        reviews=review_statistics(look, viewer, min(now_ms, day.to_ms - 1)),
-        gridlocks=gridlocks(look, viewer) if now_ms < day.to_ms else (),
+        hours=active_hours((interval.time_ms for interval in quarters), day),
+        flows=bank_flows,
+        positions={
+            (position.participant, position.asset.code): position for position in bank_positions
+        },
+        supplies=list_asset_supplies(snapshot, viewer, day.from_ms),
+        reviews=compute_review_statistics(snapshot, viewer, min(now_ms, day.to_ms - 1)),
+        gridlocks=list_gridlocks(snapshot, viewer) if now_ms < day.to_ms else (),
     )
 
 

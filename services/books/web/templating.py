@@ -15,33 +15,39 @@ from aiohttp import hdrs, web
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup
 
-from tallystick.contracts.aml.explanations import restrictions_text
+from tallystick.contracts.aml.explanations import format_restrictions
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.money import decimals_of, format_amount
+from tallystick.network.wire.money import asset_decimals, format_amount
 from tallystick.services.books.queries import limit_findings, rejection_advice
-from tallystick.services.books.queries.entry_advice import DAY_CLOSED, advice_for_entry
+from tallystick.services.books.queries.entry_advice import DAY_CLOSED_ADVICE, advice_for_entry
 from tallystick.services.books.view_models import AsOf
 from tallystick.services.books.visibility import ComplianceDetail
 from tallystick.services.books.web import formatting
 from tallystick.services.books.web.formatting import Zone
-from tallystick.services.books.web.sessions import FORM, Identity, Sessions, browser_id, set_cookie
-from tallystick.wallet.core.change_description import SPAN, score, score_rule
+from tallystick.services.books.web.sessions import (
+    CSRF_COOKIE,
+    Identity,
+    Sessions,
+    get_browser_id,
+    set_cookie,
+)
+from tallystick.wallet.core.change_description import RULE_SCOPES, format_score, format_score_rule
 
-HERE: Final = Path(__file__).parent
+WEB_FOLDER: Final = Path(__file__).parent
 LATE_MS: Final = 10_000
 """Lag above which pages show a warning. Even an idle network produces a block every second."""
-SEEN: Final = "Books-Seen"
+SEEN_HEADER: Final = "Books-Seen"
 """Request header with a hash of the content that the page already shows, or `busy` while the user
 is interacting with it.
 """
 BUSY: Final = "busy"
 
-POLICY: Final = (
+CONTENT_SECURITY_POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; font-src 'self'; img-src 'self'; connect-src 'self'; "
     "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 )
-HEADERS: Final[Mapping[str, str]] = {
-    "Content-Security-Policy": POLICY,
+SECURITY_HEADERS: Final[Mapping[str, str]] = {
+    "Content-Security-Policy": CONTENT_SECURITY_POLICY,
     "Cross-Origin-Opener-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
     "Permissions-Policy": "camera=(), geolocation=(), microphone=(), payment=()",
@@ -49,8 +55,8 @@ HEADERS: Final[Mapping[str, str]] = {
     "Strict-Transport-Security": "max-age=31536000",
     "X-Content-Type-Options": "nosniff",
 }
-STYLE: Final = "books.css"
-KINDS: Final[Mapping[str, str]] = {
+STYLESHEET: Final = "books.css"
+CONTENT_TYPES: Final[Mapping[str, str]] = {
     ".css": "text/css",
     ".js": "text/javascript",
     ".svg": "image/svg+xml",
@@ -67,37 +73,43 @@ class Tab:
     name: str
 
 
-def span(rule: int) -> str:
+def describe_limit_scope(rule: int) -> str:
     """Return a short label for the scope of an AML limit, such as `within 24 hours`."""
-    return SPAN.get(rule, f"by rule R{rule:02}")
+    return RULE_SCOPES.get(rule, f"by rule R{rule:02}")
 
 
 class _Decimals(dict[str, int]):
     """Decimal places by asset code, including assets added after genesis."""
 
     def __missing__(self, code: str) -> int:
-        return decimals_of(code)
+        return asset_decimals(code)
 
 
 class StaticFiles:
     """Serves static files from memory, at URLs that include a hash of their content."""
 
     def __init__(self) -> None:
-        files = sorted((HERE / "static").iterdir())
-        self._files = {path.name: path.read_bytes() for path in files if path.suffix in KINDS}
-        self._marks = {name: sha256(data).hexdigest()[:12] for name, data in self._files.items()}
-        self._files[STYLE] = self._with_marks(self._files[STYLE])
-        self._packed = {name: gzip.compress(data, mtime=0) for name, data in self._files.items()}
+        files = sorted((WEB_FOLDER / "static").iterdir())
+        self._files = {
+            path.name: path.read_bytes() for path in files if path.suffix in CONTENT_TYPES
+        }
+        self._content_hashes = {
+            name: sha256(data).hexdigest()[:12] for name, data in self._files.items()
+        }
+        self._files[STYLESHEET] = self._add_font_hashes(self._files[STYLESHEET])
+        self._gzipped = {name: gzip.compress(data, mtime=0) for name, data in self._files.items()}
 
-    def _with_marks(self, style: bytes) -> bytes:
+    def _add_font_hashes(self, stylesheet: bytes) -> bytes:
         """Add content hashes to the font URLs in the stylesheet."""
         for name in self._files:
             if name.endswith(".woff2"):
-                style = style.replace(name.encode(), f"{name}?{self._marks[name]}".encode())
-        return style
+                stylesheet = stylesheet.replace(
+                    name.encode(), f"{name}?{self._content_hashes[name]}".encode()
+                )
+        return stylesheet
 
     def address(self, name: str) -> str:
-        return f"/static/{name}?{self._marks[name]}"
+        return f"/static/{name}?{self._content_hashes[name]}"
 
     async def answer(self, request: web.Request) -> web.Response:
         """Serve a static file. It may be cached indefinitely if the URL has the current content
@@ -106,17 +118,19 @@ class StaticFiles:
         name = request.match_info["name"]
         if name not in self._files:
             raise web.HTTPNotFound
-        kept = request.query_string == self._marks[name]
+        is_current = request.query_string == self._content_hashes[name]
         headers = {
-            hdrs.CACHE_CONTROL: "public, max-age=31536000, immutable" if kept else "no-cache",
+            hdrs.CACHE_CONTROL: "public, max-age=31536000, immutable" if is_current else "no-cache",
             hdrs.VARY: hdrs.ACCEPT_ENCODING,
         }
-        body, kind = self._files[name], Path(name).suffix
-        if kind != ".woff2" and "gzip" in request.headers.get(hdrs.ACCEPT_ENCODING, ""):
-            body = self._packed[name]
+        body, suffix = self._files[name], Path(name).suffix
+        if suffix != ".woff2" and "gzip" in request.headers.get(hdrs.ACCEPT_ENCODING, ""):
+            body = self._gzipped[name]
             headers[hdrs.CONTENT_ENCODING] = "gzip"
-        charset = None if kind == ".woff2" else "utf-8"
-        return web.Response(body=body, content_type=KINDS[kind], charset=charset, headers=headers)
+        charset = None if suffix == ".woff2" else "utf-8"
+        return web.Response(
+            body=body, content_type=CONTENT_TYPES[suffix], charset=charset, headers=headers
+        )
 
 
 class PageRenderer:
@@ -126,7 +140,7 @@ class PageRenderer:
         self.statics = StaticFiles()
         self.sessions = sessions
         self._environment = Environment(
-            loader=FileSystemLoader(HERE / "templates"),
+            loader=FileSystemLoader(WEB_FOLDER / "templates"),
             autoescape=True,
             undefined=StrictUndefined,
             trim_blocks=True,
@@ -143,29 +157,29 @@ class PageRenderer:
             "clock": zone.clock,
             "iso": lambda ms: zone.at(ms).isoformat(timespec="milliseconds"),
             "plain": format_amount,
-            "money": rejection_advice.money,
-            "percent": formatting.percent,
-            "share": formatting.share,
-            "period_name": formatting.period_name,
+            "money": rejection_advice.format_money,
+            "percent": formatting.format_percent,
+            "share": formatting.format_ratio,
+            "period_name": formatting.format_period_name,
             "kinds": formatting.KINDS,
-            "moved": formatting.moved,
-            "count": formatting.count,
-            "short": formatting.short,
+            "moved": formatting.format_signed_amount,
+            "count": formatting.format_count,
+            "short": formatting.abbreviate_id,
             "lasted": formatting.format_elapsed,
             "on_day": formatting.format_long_date,
-            "advice_for": rejection_advice.advice_for,
+            "advice_for": rejection_advice.get_rejection_advice,
             "advice_for_entry": advice_for_entry,
-            "day_closed_advice": DAY_CLOSED,
-            "grouped": formatting.grouped,
-            "uetr_in_id": formatting.uetr_in_id,
-            "score": score,
-            "score_rule": score_rule,
-            "span": span,
+            "day_closed_advice": DAY_CLOSED_ADVICE,
+            "grouped": formatting.group_thousands,
+            "uetr_in_id": formatting.extract_uetr,
+            "score": format_score,
+            "score_rule": format_score_rule,
+            "span": describe_limit_scope,
             "finding_says": rejection_advice.describe_finding,
             "limit_finding_says": limit_findings.describe_limit_finding,
             "limit_row_says": limit_findings.describe_limit_row,
-            "limit_quantity": limit_findings.limit_quantity,
-            "restriction_says": restrictions_text,
+            "limit_quantity": limit_findings.format_limit_quantity,
+            "restriction_says": format_restrictions,
             "strongest": rejection_advice.most_severe_finding,
         }
 
@@ -185,10 +199,10 @@ class PageRenderer:
         if it has changed, that block.
         """
         template = self._environment.get_template(name)
-        browser = browser_id(request)
-        today = self._zone.day_of(now_ms)
-        has_news = as_of is not None and "live" in template.blocks
-        known = {
+        browser = get_browser_id(request)
+        today = self._zone.day_containing(now_ms)
+        is_live = as_of is not None and "live" in template.blocks
+        context = {
             "identity": identity,
             "tabs": () if identity is None else navigation_tabs(identity),
             "here": "/" + request.path.split("/")[1],
@@ -196,71 +210,86 @@ class PageRenderer:
             "sought": "",
             "mark": self.sessions.csrf_token(browser),
             "zone_name": self._zone.name(now_ms),
-            "clock_or_day": self._clock_or_day(today.from_ms, today.to_ms),
+            "clock_or_day": self._make_time_formatter(today.from_ms, today.to_ms),
             "as_of": as_of,
             "age_ms": 0 if as_of is None else max(0, now_ms - as_of.time_ms),
             "late": as_of is not None and now_ms - as_of.time_ms > LATE_MS,
-            "poll": request.path_qs if has_news else None,
+            "poll": request.path_qs if is_live else None,
             "seen": "",
         } | values
         if "live" in template.blocks:
-            live = "".join(template.blocks["live"](template.new_context(known)))
-            known |= {"live": Markup(live), "seen": sha256(live.encode()).hexdigest()[:16]}  # noqa: S704  # a template made it
+            live_html = "".join(template.blocks["live"](template.new_context(context)))
+            context |= {
+                "live": Markup(live_html),  # noqa: S704  # rendered by a template
+                "seen": sha256(live_html.encode()).hexdigest()[:16],
+            }
             if "HX-Request" in request.headers:
-                return _html(self._news(request, live, known), status)
-        response = _html(template.render(known), status)
-        if FORM not in request.cookies:
-            set_cookie(response, FORM, browser)
+                return _html_response(self._render_live_update(request, live_html, context), status)
+        response = _html_response(template.render(context), status)
+        if CSRF_COOKIE not in request.cookies:
+            set_cookie(response, CSRF_COOKIE, browser)
         return response
 
-    def _news(self, request: web.Request, live: str, known: dict[str, object]) -> str:
+    def _render_live_update(
+        self, request: web.Request, live_html: str, context: dict[str, object]
+    ) -> str:
         """Render the update for a page that refreshes itself by polling.
 
-        The update always contains the status line. It also contains the page's `live` block, unless
-        that block is unchanged or the user is interacting with it.
+        The update always contains the status line. It also contains the page's `live_html` block,
+        unless that block is unchanged or the user is interacting with it.
         """
-        shown = request.headers.get(SEEN, "")
-        if shown == BUSY:
-            known["seen"] = ""
-        line = self._environment.get_template("as_of.html").render(known)
-        if shown in {BUSY, known["seen"]}:
-            return line
-        return f'{line}<div id="live" class="stack" hx-swap-oob="innerHTML">{live}</div>'
+        seen_hash = request.headers.get(SEEN_HEADER, "")
+        if seen_hash == BUSY:
+            context["seen"] = ""
+        status_line = self._environment.get_template("as_of.html").render(context)
+        if seen_hash in {BUSY, context["seen"]}:
+            return status_line
+        return (
+            f'{status_line}<div id="live" class="stack" hx-swap-oob="innerHTML">{live_html}</div>'
+        )
 
-    def _clock_or_day(self, from_ms: int, to_ms: int) -> object:
-        def written(ms: int) -> str:
+    def _make_time_formatter(self, from_ms: int, to_ms: int) -> object:
+        def format_time(ms: int) -> str:
             if from_ms <= ms < to_ms:
                 return self._zone.clock(ms)
             moment = self._zone.at(ms)
             return f"{moment.day} {moment:%b, %H:%M}"
 
-        return written
+        return format_time
 
 
 def navigation_tabs(identity: Identity) -> tuple[Tab, ...]:
     """Return the navigation tabs that the user has access to. The first is the home page."""
     viewer = identity.viewer
-    first: tuple[Tab, ...]
+    leading_tabs: tuple[Tab, ...]
     if viewer.everything:
-        first = (Tab("/", "Supervision"), Tab("/compliance", "Compliance"), Tab("/rules", "Rules"))
+        leading_tabs = (
+            Tab("/", "Supervision"),
+            Tab("/compliance", "Compliance"),
+            Tab("/rules", "Rules"),
+        )
     elif viewer.bank is not None:
-        first = (Tab("/", "Treasury"), Tab("/compliance", "Compliance"), Tab("/rules", "Rules"))
+        leading_tabs = (
+            Tab("/", "Treasury"),
+            Tab("/compliance", "Compliance"),
+            Tab("/rules", "Rules"),
+        )
     else:
-        first = (Tab("/", "Account"),)
-    pays = (Tab("/pay", "Pay"),) if identity.token else ()
+        leading_tabs = (Tab("/", "Account"),)
+    pay_tabs = (Tab("/pay", "Pay"),) if identity.token else ()
     has_directory = viewer.bank is not None and not viewer.everything
-    payees = (Tab("/payees", "Payees"),) if has_directory else ()
-    if viewer.may_see(ComplianceDetail.CASES, compliance=identity.compliance):
-        first = (*first[:2], Tab("/cases", "Cases"), *first[2:])
+    payee_tabs = (Tab("/payees", "Payees"),) if has_directory else ()
+    if viewer.can_see_compliance(ComplianceDetail.CASES, compliance=identity.compliance):
+        leading_tabs = (*leading_tabs[:2], Tab("/cases", "Cases"), *leading_tabs[2:])
     return (
-        *first,
+        *leading_tabs,
         Tab("/payments", "Payments"),
         Tab("/pending", "Pending"),
         Tab("/accounts", "Accounts"),
-        *payees,
-        *pays,
+        *payee_tabs,
+        *pay_tabs,
     )
 
 
-def _html(text: str | Markup, status: int) -> web.Response:
+def _html_response(text: str | Markup, status: int) -> web.Response:
     return web.Response(text=text, status=status, content_type="text/html")

@@ -18,35 +18,35 @@ from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genes
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import last_position_in
-from tallystick.services.books.markers import Markers
+from tallystick.services.books.markers import MarkerFilter
 from tallystick.services.books.queries import (
     PaymentQuery,
-    as_of,
-    curve,
+    fetch_balance_curve,
+    fetch_statement_totals,
+    get_limit_usage,
+    get_payment,
     history,
-    payment,
+    list_bank_positions,
     payments,
-    period_between,
-    positions,
-    statement,
-    usage,
+    resolve_period,
+    snapshot_as_of,
 )
 from tallystick.services.books.queries.business_dates import (
     BusinessPeriod,
-    assets_with_calendar,
-    business_period,
-    current_date,
+    find_assets_with_calendar,
+    get_business_period,
+    get_current_business_date,
 )
 from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.name_lookup import (
-    asset_number,
-    parties,
+    lookup_asset_number,
+    parties_by_number,
     require_readable_account,
 )
 from tallystick.services.books.queries.rejection_advice import Advice
-from tallystick.services.books.queries.running_totals import running_totals_at
-from tallystick.services.books.queries.statements import period_curve
-from tallystick.services.books.queries.turnover import Turnover, turnover
+from tallystick.services.books.queries.running_totals import fetch_running_totals
+from tallystick.services.books.queries.statements import fetch_period_curve
+from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.unknown_entries import EntryStatus
 from tallystick.services.books.view_models import (
@@ -63,13 +63,13 @@ from tallystick.services.books.view_models import (
 )
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.formatting import DAY_MS, Day, active_hours
-from tallystick.services.books.web.queue_page import QueueTotal, queue_totals
+from tallystick.services.books.web.queue_page import QueueTotal, load_queue_totals
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.resubmissions import find_resubmission
 
-LINES: Final = 20
-CAUSES: Final = 6
-LINES_OF_CAUSE: Final = 3
+RECENT_LINES_MAX: Final = 20
+REJECTION_GROUPS_MAX: Final = 6
+LINES_PER_GROUP_MAX: Final = 3
 SCANS_MAX: Final = 50
 """How many bounded scans may fill one list. They skip at least 40,000 markers."""
 
@@ -103,8 +103,10 @@ class AssetDay:
         """The largest payment that would settle now: the lesser of the balance and the remaining
         limit.
         """
-        held = self.totals.closing_minor
-        return held if self.usage is None else min(held, self.usage.headroom_minor)
+        balance_minor = self.totals.closing_minor
+        return (
+            balance_minor if self.usage is None else min(balance_minor, self.usage.headroom_minor)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +126,7 @@ class RejectionGroup:
 
 
 @dataclass(frozen=True, slots=True)
-class Treasury:
+class TreasuryPageData:
     """Data for the treasury page, read from one database snapshot."""
 
     as_of: AsOf
@@ -143,154 +145,195 @@ class Treasury:
     """The bank's current queues; empty for a customer account."""
 
 
-async def overview(visit: PageRequest) -> web.StreamResponse:
+async def show_treasury_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the treasury page for the bank's root account, or for the first account in the user's
     token.
     """
-    viewer = visit.viewer
+    viewer = page_request.viewer
     if viewer.bank is None:
         if not viewer.accounts:
-            return visit.page("nothing.html")
-        return await _shown(visit, min(viewer.accounts))
-    return await _shown(visit, _own_account(visit.pages.books.genesis, viewer.bank))
+            return page_request.page("nothing.html")
+        return await _render_treasury_page(page_request, min(viewer.accounts))
+    return await _render_treasury_page(
+        page_request, _bank_root_account(page_request.pages.books.genesis, viewer.bank)
+    )
 
 
-def _own_account(genesis: Genesis, bank: int | None) -> bytes:
+def _bank_root_account(genesis: Genesis, bank: int | None) -> bytes:
     """Return the bank's root account, or empty bytes if `bank` is None."""
-    return b"" if bank is None else account_id(_chain(genesis), ParticipantId(bank), 0)
+    return b"" if bank is None else account_id(_chain_id(genesis), ParticipantId(bank), 0)
 
 
 @lru_cache(maxsize=2)
-def _chain(genesis: Genesis) -> int:
+def _chain_id(genesis: Genesis) -> int:
     return chain_of(genesis_hash(genesis))
 
 
-async def account(visit: PageRequest) -> web.StreamResponse:
+async def account(page_request: PageRequest) -> web.StreamResponse:
     """Render the treasury page for the account in the URL, if the user may see it."""
-    return await _shown(visit, parse_account(visit.request.match_info["account"]))
+    return await _render_treasury_page(
+        page_request, parse_account(page_request.request.match_info["account"])
+    )
 
 
-async def _shown(visit: PageRequest, account_: bytes) -> web.StreamResponse:
-    day = visit.day
-    asset, zone = visit.field("asset").upper(), visit.pages.zone.info
-    screen = await visit.ask(treasury, account_, asset, day, zone)
-    owns = not visit.viewer.everything
-    return visit.page("treasury.html", screen.as_of, screen=screen, day=day, owns=owns)
+async def _render_treasury_page(
+    page_request: PageRequest, account_bytes: bytes
+) -> web.StreamResponse:
+    day = page_request.day
+    asset, zone = page_request.field("asset").upper(), page_request.pages.zone.info
+    data = await page_request.ask(load_treasury_data, account_bytes, asset, day, zone)
+    is_owner = not page_request.viewer.everything
+    return page_request.page("treasury.html", data.as_of, screen=data, day=day, owns=is_owner)
 
 
-def treasury(
-    latest: ReadSnapshot, viewer: Viewer, account_: bytes, asset: str, day: Day, zone: ZoneInfo
-) -> Treasury:
+def load_treasury_data(
+    latest_snapshot: ReadSnapshot,
+    viewer: Viewer,
+    account_bytes: bytes,
+    asset: str,
+    day: Day,
+    zone: ZoneInfo,
+) -> TreasuryPageData:
     """Load the treasury page's data for an account and day. `asset` selects the chart; if it is
     empty or unknown, use the asset with the most payments.
     """
-    look = as_of(latest, day.to_ms)
-    party = _party(look, viewer, account_)
-    days = _asset_days(latest, viewer, account_, day, zone)
-    charted = _charted(days, asset)
-    is_banks_own = account_ == _own_account(look.genesis, party.participant)
-    whole = positions(look, viewer, party.participant) if is_banks_own else ()
-    listed = {each.asset.code for each in days}
-    customers_alone = (
-        AssetDay(Totals(each.asset, 0, 0, 0, 0, 0, 0, None), None, None, Turnover())
-        for each in whole
-        if each.asset.code not in listed and each.balance_minor
+    snapshot = snapshot_as_of(latest_snapshot, day.to_ms)
+    party = _load_party(snapshot, viewer, account_bytes)
+    days = _load_asset_days(latest_snapshot, viewer, account_bytes, day, zone)
+    charted = _choose_charted_asset(days, asset)
+    is_banks_own = account_bytes == _bank_root_account(snapshot.genesis, party.participant)
+    bank_positions = (
+        list_bank_positions(snapshot, viewer, party.participant) if is_banks_own else ()
+    )
+    listed_codes = {asset_day.asset.code for asset_day in days}
+    customer_only_days = (
+        AssetDay(Totals(position.asset, 0, 0, 0, 0, 0, 0, None), None, None, Turnover())
+        for position in bank_positions
+        if position.asset.code not in listed_codes and position.balance_minor
     )
     points: tuple[Point, ...] = ()
     chart_day = day
     if charted is not None and charted.business_day is None:
-        points = curve(look, viewer, account_, charted.asset.code, day.from_ms, day.to_ms)
+        points = fetch_balance_curve(
+            snapshot, viewer, account_bytes, charted.asset.code, day.from_ms, day.to_ms
+        )
     elif charted is not None and charted.business_day is not None:
         business_date, period = charted.business_day
         if period.begin_ms < period.end_ms:
             chart_day = Day(business_date, period.begin_ms, period.end_ms)
-            points = period_curve(latest, viewer, account_, charted.asset.code, period)
-    recent = PaymentQuery(limit=LINES, markers=Markers.NONE)
-    return Treasury(
-        as_of=latest.as_of,
+            points = fetch_period_curve(
+                latest_snapshot, viewer, account_bytes, charted.asset.code, period
+            )
+    recent_query = PaymentQuery(limit=RECENT_LINES_MAX, markers=MarkerFilter.NONE)
+    return TreasuryPageData(
+        as_of=latest_snapshot.as_of,
         account=party,
         is_banks_own=is_banks_own,
-        assets=tuple(sorted((*days, *customers_alone), key=lambda each: each.asset.code)),
-        positions={each.asset.code: each for each in whole},
+        assets=tuple(
+            sorted((*days, *customer_only_days), key=lambda asset_day: asset_day.asset.code)
+        ),
+        positions={position.asset.code: position for position in bank_positions},
         charted=None if charted is None else charted.asset,
         curve=points,
-        hours=active_hours((each.time_ms for each in points[1:-1]), chart_day),
-        lines=tuple(_fill_page(partial(history, look, viewer, account_), recent)[0][:LINES]),
-        rejected=_rejected(look, viewer, party, day.from_ms - DAY_MS),
-        queues=queue_totals(look, viewer, party.participant) if is_banks_own else (),
+        hours=active_hours((point.time_ms for point in points[1:-1]), chart_day),
+        lines=tuple(
+            _fill_page(partial(history, snapshot, viewer, account_bytes), recent_query)[0][
+                :RECENT_LINES_MAX
+            ]
+        ),
+        rejected=_load_rejection_groups(snapshot, viewer, party, day.from_ms - DAY_MS),
+        queues=load_queue_totals(snapshot, viewer, party.participant) if is_banks_own else (),
     )
 
 
-def _asset_days(
-    latest: ReadSnapshot, viewer: Viewer, account_: bytes, day: Day, zone: ZoneInfo
+def _load_asset_days(
+    latest_snapshot: ReadSnapshot, viewer: Viewer, account_bytes: bytes, day: Day, zone: ZoneInfo
 ) -> tuple[AssetDay, ...]:
     """Return the account's totals in each asset.
 
     An asset with a calendar has those of its business date, as on the queue page and in statements.
     That date can end after midnight, so its totals are read from the latest snapshot.
     """
-    look = as_of(latest, day.to_ms)
-    number = require_readable_account(look, viewer, account_)
-    first_height = period_between(look, day.from_ms, day.to_ms).first_height
-    day_heights = first_height, max(look.as_of.height, first_height - 1)
-    used = {each.asset.code: each for each in usage(look, viewer, account_)}
-    dated_assets, days = assets_with_calendar(latest), []
-    for day_totals in statement(look, viewer, account_, *day_heights):
+    snapshot = snapshot_as_of(latest_snapshot, day.to_ms)
+    number = require_readable_account(snapshot, viewer, account_bytes)
+    first_height = resolve_period(snapshot, day.from_ms, day.to_ms).first_height
+    day_heights = first_height, max(snapshot.as_of.height, first_height - 1)
+    usage_by_asset = {
+        asset_usage.asset.code: asset_usage
+        for asset_usage in get_limit_usage(snapshot, viewer, account_bytes)
+    }
+    dated_assets, days = find_assets_with_calendar(latest_snapshot), []
+    for day_totals in fetch_statement_totals(snapshot, viewer, account_bytes, *day_heights):
         code, totals, heights, business_day = day_totals.asset.code, day_totals, day_heights, None
         if code in dated_assets:
-            business_date = day.date if look.is_past else current_date(latest, code, zone)
-            period = business_period(latest, code, business_date, zone)
+            business_date = (
+                day.date
+                if snapshot.is_past
+                else get_current_business_date(latest_snapshot, code, zone)
+            )
+            period = get_business_period(latest_snapshot, code, business_date, zone)
             if period.follows_calendar:
                 business_day = BusinessDate(business_date, period)
                 heights = period.first_height, period.last_height
-                (totals,) = statement(latest, viewer, account_, *heights, code)
-        settled = turnover(latest, number, totals, *heights)
+                (totals,) = fetch_statement_totals(
+                    latest_snapshot, viewer, account_bytes, *heights, code
+                )
+        day_turnover = compute_turnover(latest_snapshot, number, totals, *heights)
         # Omit an asset that the account only received later, or that only its markers name.
-        has_funds = totals.closing_minor or settled.reserved_after_minor
-        if totals.payments or has_funds or (not look.is_past and _has_spent(look, number, code)):
-            lowest_ms = _time_of_lowest(latest, viewer, totals)
-            days.append(AssetDay(totals, lowest_ms, used.get(code), settled, business_day))
+        has_funds = totals.closing_minor or day_turnover.reserved_after_minor
+        if (
+            totals.payments
+            or has_funds
+            or (not snapshot.is_past and _has_spent(snapshot, number, code))
+        ):
+            lowest_ms = _lowest_balance_time_ms(latest_snapshot, viewer, totals)
+            days.append(
+                AssetDay(totals, lowest_ms, usage_by_asset.get(code), day_turnover, business_day)
+            )
     return tuple(days)
 
 
-def _has_spent(look: ReadSnapshot, account: int, code: str) -> bool:
+def _has_spent(snapshot: ReadSnapshot, account: int, code: str) -> bool:
     """Return whether any amount of an asset has ever left the account."""
-    end = last_position_in(look.as_of.height)
-    return running_totals_at(look, account, asset_number(look, code), end).out_minor > 0
+    end = last_position_in(snapshot.as_of.height)
+    return (
+        fetch_running_totals(snapshot, account, lookup_asset_number(snapshot, code), end).out_minor
+        > 0
+    )
 
 
-def _party(look: ReadSnapshot, viewer: Viewer, account_: bytes) -> Party:
+def _load_party(snapshot: ReadSnapshot, viewer: Viewer, account_bytes: bytes) -> Party:
     """Return the account and its bank. Raise `Refused` if the viewer may not see it."""
-    number = require_readable_account(look, viewer, account_)
-    return parties(look, [number])[number]
+    number = require_readable_account(snapshot, viewer, account_bytes)
+    return parties_by_number(snapshot, [number])[number]
 
 
-def _charted(days: tuple[AssetDay, ...], asset: str) -> AssetDay | None:
+def _choose_charted_asset(days: tuple[AssetDay, ...], asset: str) -> AssetDay | None:
     """Return the asset to chart: the requested one, or else the one with the day's most
     payments.
     """
-    named = [each for each in days if each.asset.code == asset]
-    busiest = max(days, key=lambda each: each.totals.payments, default=None)
-    return named[0] if named else busiest
+    requested = [asset_day for asset_day in days if asset_day.asset.code == asset]
+    busiest = max(days, key=lambda asset_day: asset_day.totals.payments, default=None)
+    return requested[0] if requested else busiest
 
 
-def _time_of_lowest(look: ReadSnapshot, viewer: Viewer, totals: Totals) -> int | None:
+def _lowest_balance_time_ms(snapshot: ReadSnapshot, viewer: Viewer, totals: Totals) -> int | None:
     """Return the time of the day's lowest balance, or None if that was the opening balance."""
     if totals.lowest_at is None:
         return None
-    return payment(look, viewer, totals.lowest_at).time_ms
+    return get_payment(snapshot, viewer, totals.lowest_at).time_ms
 
 
-def _rejected(
-    look: ReadSnapshot, viewer: Viewer, payer: Party, since_ms: int
+def _load_rejection_groups(
+    snapshot: ReadSnapshot, viewer: Viewer, payer: Party, since_ms: int
 ) -> tuple[RejectionGroup, ...]:
     """Return the account's rejected and expired payments since `since_ms`, grouped by reason,
     newest first. They include those that the ISO 20022 gateway rejected.
     """
-    read_history = partial(history, look, viewer, payer.account)
+    read_history = partial(history, snapshot, viewer, payer.account)
     results: list[tuple[Sequence[Line | KnownPayment], bool]] = []
     for status in (Status.REJECTED, Status.EXPIRED):
-        query = PaymentQuery(status=status, from_ms=since_ms, markers=Markers.NONE)
+        query = PaymentQuery(status=status, from_ms=since_ms, markers=MarkerFilter.NONE)
         lines, has_more = _fill_page(read_history, query)
         results.append((lines, has_more))
     if viewer.staff_bank is not None:
@@ -298,9 +341,9 @@ def _rejected(
             other=payer.account,
             reason=RejectReason.SAME_ACCOUNT,
             from_ms=since_ms,
-            markers=Markers.REJECTIONS,
+            markers=MarkerFilter.REJECTIONS,
         )
-        self_transfers, has_more = _fill_page(partial(payments, look, viewer), query)
+        self_transfers, has_more = _fill_page(partial(payments, snapshot, viewer), query)
         results.append(([entry for entry in self_transfers if entry.is_marker], has_more))
     failures = [(entry, has_more) for entries, has_more in results for entry in entries]
     failures.sort(key=lambda failure: failure[0].place, reverse=True)
@@ -317,13 +360,13 @@ def _rejected(
             status=entries[0].status,
             advice=advice_for_entry(entries[0]),
             shown=tuple(
-                (entry, find_resubmission(look, viewer, payer.account, entry))
-                for entry in entries[:LINES_OF_CAUSE]
+                (entry, find_resubmission(snapshot, viewer, payer.account, entry))
+                for entry in entries[:LINES_PER_GROUP_MAX]
             ),
-            more=max(0, len(entries) - LINES_OF_CAUSE),
+            more=max(0, len(entries) - LINES_PER_GROUP_MAX),
             is_partial=cause in partial_causes,
         )
-        for cause, entries in [*causes.items()][:CAUSES]
+        for cause, entries in [*causes.items()][:REJECTION_GROUPS_MAX]
     )
 
 

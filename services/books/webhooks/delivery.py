@@ -23,23 +23,23 @@ from tallystick.network.wire.errors import Refused
 from tallystick.services.books.webhooks.allowlist import (
     Resolve,
     Target,
-    addresses_of,
+    resolve_allowed_addresses,
     system_resolve,
-    target_of,
+    validate_webhook_url,
 )
-from tallystick.services.books.webhooks.signatures import headers
+from tallystick.services.books.webhooks.signatures import build_signature_headers
 from tallystick.services.books.webhooks.subscriptions import Webhook
 
-TRUST: ssl.SSLContext | bool = True
+DEFAULT_TLS_VERIFICATION: ssl.SSLContext | bool = True
 """Default TLS verification setting. True uses the system's certificate authorities."""
-ATTEMPT_S: Final = 15.0
-ANSWER_BYTES_MAX: Final = 16 * 1024
+ATTEMPT_TIMEOUT_S: Final = 15.0
+RESPONSE_BYTES_MAX: Final = 16 * 1024
 RETRY_AFTER_S_MAX: Final = 86_400
 """Longest pause that a receiver can request, so that a wrong date cannot stop delivery."""
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
+class DeliveryAttempt:
     """The result of sending one event once."""
 
     why: str = ""
@@ -50,7 +50,7 @@ class Attempt:
     """The pause that the receiver requested with `Retry-After`."""
 
 
-def retry_after_s(header: str, now_s: float) -> int:
+def parse_retry_after(header: str, now_s: float) -> int:
     """Parse `Retry-After` (RFC 9110, 10.2.3): seconds or a date. Return 0 if it is neither."""
     text = header.strip()
     try:
@@ -69,14 +69,16 @@ class _AllowlistResolver(AbstractResolver):
     addresses.
     """
 
-    def __init__(self, allowed: Sequence[str], resolve: Resolve) -> None:
-        self._allowed = allowed
+    def __init__(self, allowlist: Sequence[str], resolve: Resolve) -> None:
+        self._allowlist = allowlist
         self._resolve = resolve
 
     async def resolve(
         self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
     ) -> list[ResolveResult]:
-        found = await addresses_of(Target(host, port), self._allowed, self._resolve)
+        addresses = await resolve_allowed_addresses(
+            Target(host, port), self._allowlist, self._resolve
+        )
         return [
             ResolveResult(
                 hostname=host,
@@ -86,7 +88,7 @@ class _AllowlistResolver(AbstractResolver):
                 proto=0,
                 flags=socket.AI_NUMERICHOST,
             )
-            for address in found
+            for address in addresses
         ]
 
     async def close(self) -> None: ...
@@ -97,55 +99,59 @@ class WebhookSender:
 
     def __init__(
         self,
-        allowed: Sequence[str],
+        allowlist: Sequence[str],
         resolve: Resolve = system_resolve,
-        trust: ssl.SSLContext | None = None,
+        tls_context: ssl.SSLContext | None = None,
     ) -> None:
-        """Create the client. `trust` verifies receivers' TLS certificates, and defaults to
-        `TRUST`.
+        """Create the client. `tls_context` verifies receivers' TLS certificates, and defaults to
+        `DEFAULT_TLS_VERIFICATION`.
         """
-        self._allowed = allowed
+        self._allowlist = allowlist
         connector = aiohttp.TCPConnector(
-            resolver=_AllowlistResolver(allowed, resolve),
+            resolver=_AllowlistResolver(allowlist, resolve),
             use_dns_cache=False,
             limit_per_host=8,
-            ssl=trust or TRUST,
+            ssl=tls_context or DEFAULT_TLS_VERIFICATION,
         )
         self._session = aiohttp.ClientSession(
             connector=connector,
             trust_env=False,
             cookie_jar=aiohttp.DummyCookieJar(),
-            timeout=aiohttp.ClientTimeout(total=ATTEMPT_S),
+            timeout=aiohttp.ClientTimeout(total=ATTEMPT_TIMEOUT_S),
         )
 
-    async def attempt(self, webhook: Webhook, event_id: str, body: bytes) -> Attempt:
-        """Send the event once. It is delivered if the receiver answers 2xx within `ATTEMPT_S`."""
+    async def attempt(self, webhook: Webhook, event_id: str, body: bytes) -> DeliveryAttempt:
+        """Send the event once. It is delivered if the receiver answers 2xx within
+        `ATTEMPT_TIMEOUT_S`.
+        """
         try:
-            target = target_of(webhook.url, self._allowed)
+            target = validate_webhook_url(webhook.url, self._allowlist)
             if ":" in target.host or target.host.replace(".", "").isdigit():
                 # IP literals bypass the resolver, so check them here
-                await addresses_of(target, self._allowed, system_resolve)
-            made = headers(event_id, int(time.time()), body, webhook.secrets)
+                await resolve_allowed_addresses(target, self._allowlist, system_resolve)
+            signature_headers = build_signature_headers(
+                event_id, int(time.time()), body, webhook.secrets
+            )
             async with self._session.post(
                 webhook.url,
                 data=body,
-                headers={"Content-Type": "application/json", **made},
+                headers={"Content-Type": "application/json", **signature_headers},
                 allow_redirects=False,
             ) as response:
-                await response.content.read(ANSWER_BYTES_MAX)
+                await response.content.read(RESPONSE_BYTES_MAX)
                 if 200 <= response.status < 300:
-                    return Attempt()
-                return Attempt(
+                    return DeliveryAttempt()
+                return DeliveryAttempt(
                     f"the receiver returned HTTP {response.status}",
                     response.status == HTTPStatus.GONE,
-                    retry_after_s(response.headers.get("Retry-After", ""), time.time()),
+                    parse_retry_after(response.headers.get("Retry-After", ""), time.time()),
                 )
-        except Refused as refused:
-            return Attempt(refused.detail)
+        except Refused as refusal:
+            return DeliveryAttempt(refusal.detail)
         except TimeoutError:
-            return Attempt(f"no response within {ATTEMPT_S:.0f} seconds")
+            return DeliveryAttempt(f"no response within {ATTEMPT_TIMEOUT_S:.0f} seconds")
         except (aiohttp.ClientError, OSError) as error:
-            return Attempt(f"{type(error).__name__}: {error}")
+            return DeliveryAttempt(f"{type(error).__name__}: {error}")
 
     async def close(self) -> None:
         await self._session.close()

@@ -15,18 +15,21 @@ from typing import Final
 PREFIX: Final = "whsec_"
 
 
-def new_secret() -> str:
+def generate_secret() -> str:
     """Generate a 32-byte signing secret in the Standard Webhooks format."""
     return PREFIX + b64encode(secrets.token_bytes(32)).decode()
 
 
-def headers(event_id: str, now_s: int, body: bytes, keys: Iterable[str]) -> dict[str, str]:
+def build_signature_headers(
+    event_id: str, now_s: int, body: bytes, keys: Iterable[str]
+) -> dict[str, str]:
     """Return the id, timestamp and signature headers for one delivery, signed with each secret in
     `keys`.
     """
-    signed = f"{event_id}.{now_s}.".encode() + body
+    signed_content = f"{event_id}.{now_s}.".encode() + body
     signatures = [
-        "v1," + b64encode(digest(b64decode(key.removeprefix(PREFIX)), signed, sha256)).decode()
+        "v1,"
+        + b64encode(digest(b64decode(key.removeprefix(PREFIX)), signed_content, sha256)).decode()
         for key in keys
     ]
     return {

@@ -13,36 +13,36 @@ from sqlalchemy import ColumnElement, Connection, Row, and_, delete, func, inser
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.cursor import parse_place, place_at
+from tallystick.services.books.cursor import decode_position, parse_position
 from tallystick.services.books.queries.pending_events import PAYMENTS_ONLY
 from tallystick.services.books.store.encryption import (
     BANK_PERSON_MARK,
-    WEBHOOK,
+    WEBHOOK_PURPOSE,
     decode_people,
     encode_people,
-    holders,
+    lookup_account_owners,
 )
 from tallystick.services.books.store.tables import DELIVERIES, WEBHOOKS
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.books.webhooks.signatures import new_secret
+from tallystick.services.books.webhooks.signatures import generate_secret
 from tallystick.services.personal_data.vault import Vault
 
 PER_PRINCIPAL_MAX: Final = 16
 """Maximum number of webhooks per principal."""
-WAITING_MAX: Final = 1_000
+RETRY_QUEUE_MAX: Final = 1_000
 """Maximum number of events awaiting retry per webhook. New events are held back at this limit."""
 RETRY_DELAYS_S: Final = (5, 60, 300, *(1_800,) * 144)
 """Delay before each retry, three days in total. After that, the owner must request a resend.
 
 No delay exceeds 30 minutes, because a receiver that recovers from a long outage gets nothing until
-the next retry once `WAITING_MAX` events are queued.
+the next retry once `RETRY_QUEUE_MAX` events are queued.
 """
 
 ACTIVE: Final = "active"
 PAUSED: Final = "paused"
 """The receiver sent `Retry-After`. The column `held_ms` contains the end of the pause."""
 DISABLED: Final = "disabled"
-"""The receiver answered 410 Gone. Nothing is sent until the owner calls `send_again`."""
+"""The receiver answered 410 Gone. Nothing is sent until the owner calls `restart_deliveries`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class Delivery:
     why: str
 
 
-def add(
+def create_webhook(
     connection: Connection,
     vault: Vault,
     viewer: Viewer,
@@ -88,17 +88,19 @@ def add(
 
     Raises `Refused(QUOTA_SPENT)` if the viewer already has the maximum number of webhooks.
     """
-    own = connection.execute(select(func.count()).where(_made_by(vault, viewer))).scalar_one()
-    if own >= PER_PRINCIPAL_MAX:
+    webhook_count = connection.execute(
+        select(func.count()).where(_owner_condition(vault, viewer))
+    ).scalar_one()
+    if webhook_count >= PER_PRINCIPAL_MAX:
         raise Refused(
             RejectReason.QUOTA_SPENT,
             f"you already have the maximum of {PER_PRINCIPAL_MAX} webhooks; remove one first",
         )
-    secret = new_secret()
+    secret = generate_secret()
     row = {
         "url": url,
-        **sealed_columns(vault, serialize_viewer(viewer), (secret,)),
-        "maker": vault.tokens(serialize_viewer(viewer), WEBHOOK)[0],
+        **encrypt_webhook_columns(vault, serialize_viewer(viewer), (secret,)),
+        "maker": vault.search_tokens(serialize_viewer(viewer), WEBHOOK_PURPOSE)[0],
         "account": account,
         "state": ACTIVE,
         "position": position,
@@ -110,37 +112,37 @@ def add(
     return Webhook(number, url, (secret,), viewer, account, position, kinds=kinds)
 
 
-def of(connection: Connection, vault: Vault, viewer: Viewer) -> list[Webhook]:
+def list_webhooks(connection: Connection, vault: Vault, viewer: Viewer) -> list[Webhook]:
     """Return the viewer's webhooks, each with its counts of pending and abandoned events."""
     rows = connection.execute(
-        select(WEBHOOKS).where(_made_by(vault, viewer)).order_by(WEBHOOKS.c.number)
+        select(WEBHOOKS).where(_owner_condition(vault, viewer)).order_by(WEBHOOKS.c.number)
     ).all()
     counts = connection.execute(
         select(DELIVERIES.c.webhook, func.count(), func.count(DELIVERIES.c.next_ms))
         .where(DELIVERIES.c.webhook.in_([row.number for row in rows]))
         .group_by(DELIVERIES.c.webhook)
     ).all()
-    waits = {number: (waiting, every - waiting) for number, every, waiting in counts}
-    found = []
+    counts_by_webhook = {number: (waiting, total - waiting) for number, total, waiting in counts}
+    webhooks = []
     for webhook in read(vault, rows):
-        waiting, given_up = waits.get(webhook.number, (0, 0))
-        found.append(replace(webhook, waiting=waiting, given_up=given_up))
-    return found
+        waiting, abandoned = counts_by_webhook.get(webhook.number, (0, 0))
+        webhooks.append(replace(webhook, waiting=waiting, given_up=abandoned))
+    return webhooks
 
 
-def one(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> Webhook:
+def get_webhook(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> Webhook:
     """Return one of the viewer's webhooks. Raises `Refused(NOT_FOUND)` if there is no such
     webhook.
     """
-    for webhook in of(connection, vault, viewer):
+    for webhook in list_webhooks(connection, vault, viewer):
         if webhook.number == number:
             return webhook
     raise Refused(RejectReason.NOT_FOUND, "You have no webhook with this number.")
 
 
-def remove(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> None:
+def delete_webhook(connection: Connection, vault: Vault, viewer: Viewer, number: int) -> None:
     """Delete one of the viewer's webhooks and its undelivered events."""
-    one(connection, vault, viewer, number)
+    get_webhook(connection, vault, viewer, number)
     connection.execute(delete(DELIVERIES).where(DELIVERIES.c.webhook == number))
     connection.execute(delete(WEBHOOKS).where(WEBHOOKS.c.number == number))
 
@@ -149,26 +151,26 @@ def rotate_secret(connection: Connection, vault: Vault, viewer: Viewer, number: 
     """Rotate a webhook's signing secret. Until the next rotation, deliveries are signed with both
     the new and the previous secret.
     """
-    present = one(connection, vault, viewer, number)
-    secrets = new_secret(), present.secrets[0]
-    values = sealed_columns(vault, serialize_viewer(viewer), secrets)
+    webhook = get_webhook(connection, vault, viewer, number)
+    secrets = generate_secret(), webhook.secrets[0]
+    values = encrypt_webhook_columns(vault, serialize_viewer(viewer), secrets)
     connection.execute(update(WEBHOOKS).where(WEBHOOKS.c.number == number).values(values))
-    return replace(present, secrets=secrets)
+    return replace(webhook, secrets=secrets)
 
 
-def undelivered(
+def list_undelivered(
     connection: Connection,
     vault: Vault,
     viewer: Viewer,
     number: int,
-    most: int,
+    limit: int,
     after: tuple[int, int] = (-1, 0),
 ) -> list[Delivery]:
     """Return one page of a webhook's undelivered events, oldest first.
 
     `after` is the paging cursor: the ledger position and payment side of the last event seen.
     """
-    one(connection, vault, viewer, number)
+    get_webhook(connection, vault, viewer, number)
     rows = connection.execute(
         select(DELIVERIES)
         .where(
@@ -177,19 +179,21 @@ def undelivered(
             (DELIVERIES.c.position > after[0]) | (DELIVERIES.c.side > after[1]),
         )
         .order_by(DELIVERIES.c.position, DELIVERIES.c.side)
-        .limit(most)
+        .limit(limit)
     )
-    return [_delivery(row) for row in rows]
+    return [_build_delivery(row) for row in rows]
 
 
-def send_again(
+def restart_deliveries(
     connection: Connection, vault: Vault, viewer: Viewer, number: int, now_ms: int
 ) -> int:
     """Restart the retries of all undelivered events, and return their number. A paused or disabled
     webhook becomes active."""
-    one(connection, vault, viewer, number)
-    stopped = update(WEBHOOKS).where(WEBHOOKS.c.number == number, WEBHOOKS.c.state != ACTIVE)
-    connection.execute(stopped.values(state=ACTIVE, held_ms=0))
+    get_webhook(connection, vault, viewer, number)
+    inactive_update = update(WEBHOOKS).where(
+        WEBHOOKS.c.number == number, WEBHOOKS.c.state != ACTIVE
+    )
+    connection.execute(inactive_update.values(state=ACTIVE, held_ms=0))
     statement = update(DELIVERIES).where(DELIVERIES.c.webhook == number)
     return connection.execute(statement.values(next_ms=now_ms, attempts=0)).rowcount
 
@@ -201,66 +205,71 @@ def lease_webhooks(
     connection: Connection, vault: Vault, now_ms: int, until_ms: int
 ) -> list[Webhook]:
     """Lease all webhooks that no server currently holds until `until_ms`, and return them."""
-    free = and_(WEBHOOKS.c.held_ms < now_ms, WEBHOOKS.c.state.in_((ACTIVE, PAUSED)))
-    taken = connection.execute(
-        update(WEBHOOKS).where(free).values(state=ACTIVE, held_ms=until_ms).returning(*WEBHOOKS.c)
+    is_unleased = and_(WEBHOOKS.c.held_ms < now_ms, WEBHOOKS.c.state.in_((ACTIVE, PAUSED)))
+    leased = connection.execute(
+        update(WEBHOOKS)
+        .where(is_unleased)
+        .values(state=ACTIVE, held_ms=until_ms)
+        .returning(*WEBHOOKS.c)
     )
-    return read(vault, taken.all())
+    return read(vault, leased.all())
 
 
 def release_lease(connection: Connection, number: int) -> None:
     """Release the lease on a webhook, so that another server can take it immediately."""
-    active = update(WEBHOOKS).where(WEBHOOKS.c.number == number, WEBHOOKS.c.state == ACTIVE)
-    connection.execute(active.values(held_ms=0))
+    statement = update(WEBHOOKS).where(WEBHOOKS.c.number == number, WEBHOOKS.c.state == ACTIVE)
+    connection.execute(statement.values(held_ms=0))
 
 
-def pause(connection: Connection, number: int, until_ms: int) -> None:
+def pause_webhook(connection: Connection, number: int, until_ms: int) -> None:
     """Pause a webhook, so that neither retries nor new events are sent before `until_ms`."""
-    webhook = update(WEBHOOKS).where(WEBHOOKS.c.number == number)
-    connection.execute(webhook.values(state=PAUSED, held_ms=until_ms))
-    early = update(DELIVERIES).where(
+    webhook_update = update(WEBHOOKS).where(WEBHOOKS.c.number == number)
+    connection.execute(webhook_update.values(state=PAUSED, held_ms=until_ms))
+    retry_update = update(DELIVERIES).where(
         DELIVERIES.c.webhook == number, DELIVERIES.c.next_ms < until_ms
     )
-    connection.execute(early.values(next_ms=until_ms))
+    connection.execute(retry_update.values(next_ms=until_ms))
 
 
-def disable(connection: Connection, number: int) -> None:
-    """Stop all delivery. The position and the undelivered events are kept for `send_again`."""
+def disable_webhook(connection: Connection, number: int) -> None:
+    """Stop all delivery. The position and undelivered events remain for `restart_deliveries`."""
     connection.execute(update(WEBHOOKS).where(WEBHOOKS.c.number == number).values(state=DISABLED))
-    pending = update(DELIVERIES).where(DELIVERIES.c.webhook == number)
-    connection.execute(pending.values(next_ms=None))
+    statement = update(DELIVERIES).where(DELIVERIES.c.webhook == number)
+    connection.execute(statement.values(next_ms=None))
 
 
-def due(connection: Connection, number: int, now_ms: int, most: int) -> list[Delivery]:
-    """Return up to `most` of a webhook's events that are due for a retry."""
+def list_due_deliveries(
+    connection: Connection, number: int, now_ms: int, limit: int
+) -> list[Delivery]:
+    """Return up to `limit` of a webhook's events that are due for a retry."""
     rows = connection.execute(
         select(DELIVERIES)
         .where(DELIVERIES.c.webhook == number, DELIVERIES.c.next_ms <= now_ms)
         .order_by(DELIVERIES.c.next_ms)
-        .limit(most)
+        .limit(limit)
     )
-    return [_delivery(row) for row in rows]
+    return [_build_delivery(row) for row in rows]
 
 
-def given_up(connection: Connection) -> int:
+def count_abandoned_deliveries(connection: Connection) -> int:
     """Return the number of events, across all webhooks, whose retries have stopped."""
-    lost = select(func.count()).where(DELIVERIES.c.next_ms.is_(None))
-    return connection.execute(lost).scalar_one()
+    query = select(func.count()).where(DELIVERIES.c.next_ms.is_(None))
+    return connection.execute(query).scalar_one()
 
 
 def has_queue_capacity(connection: Connection, number: int) -> bool:
     """Return whether a webhook's retry queue is short enough for new events to be sent."""
-    waiting = select(func.count()).where(
+    query = select(func.count()).where(
         DELIVERIES.c.webhook == number, DELIVERIES.c.next_ms.is_not(None)
     )
-    return connection.execute(waiting).scalar_one() < WAITING_MAX
+    return connection.execute(query).scalar_one() < RETRY_QUEUE_MAX
 
 
 def record_results(
     connection: Connection,
     number: int,
     position: int | None,
-    arrived: Sequence[Delivery],
+    delivered: Sequence[Delivery],
     failed: Sequence[Delivery],
     now_ms: int,
 ) -> None:
@@ -268,27 +277,27 @@ def record_results(
 
     `position` is the webhook's new cursor, or None for a batch of retries.
     """
-    for each in (*arrived, *failed):
+    for delivery in (*delivered, *failed):
         connection.execute(
             delete(DELIVERIES).where(
                 DELIVERIES.c.webhook == number,
-                DELIVERIES.c.position == each.position,
-                DELIVERIES.c.side == each.side,
+                DELIVERIES.c.position == delivery.position,
+                DELIVERIES.c.side == delivery.side,
             )
         )
-    exists = select(WEBHOOKS.c.number).where(WEBHOOKS.c.number == number)
-    if connection.execute(exists).first() is None:
+    webhook_query = select(WEBHOOKS.c.number).where(WEBHOOKS.c.number == number)
+    if connection.execute(webhook_query).first() is None:
         return  # the webhook was deleted in the meantime
     rows = [
         {
             "webhook": number,
-            "position": each.position,
-            "side": each.side,
-            "attempts": each.attempts + 1,
-            "next_ms": _next_ms(each.attempts, now_ms),
-            "why": each.why[:256],
+            "position": delivery.position,
+            "side": delivery.side,
+            "attempts": delivery.attempts + 1,
+            "next_ms": _next_retry_ms(delivery.attempts, now_ms),
+            "why": delivery.why[:256],
         }
-        for each in failed
+        for delivery in failed
     ]
     if rows:
         connection.execute(insert(DELIVERIES), rows)
@@ -298,44 +307,44 @@ def record_results(
         )
 
 
-def event_id(position: int, side: int) -> str:
+def format_event_id(position: int, side: int) -> str:
     """Return the `webhook-id` of an event, such as `48210-17-0`. Receivers deduplicate on it."""
-    return f"{place_at(position)}-{side}"
+    return f"{decode_position(position)}-{side}"
 
 
-def event_from(text: str) -> tuple[int, int]:
+def parse_event_id(text: str) -> tuple[int, int]:
     """Parse a webhook event id, such as `48210-17-0`, into the payment's ledger position and the
     event's number at that position.
 
     Raises `Refused(BAD_REQUEST)` if the id is malformed.
     """
-    place, _, side = text.rpartition("-")
-    if side not in map(str, range(EVENT_NUMBER_MAX)) or "-" not in place:
+    position_text, _, side = text.rpartition("-")
+    if side not in map(str, range(EVENT_NUMBER_MAX)) or "-" not in position_text:
         raise Refused(
             RejectReason.BAD_REQUEST,
             "The parameter `after` must be an event id, such as 48210-17-0.",
         )
-    return parse_place(place).position, int(side)
+    return parse_position(position_text).position, int(side)
 
 
-def _next_ms(attempts: int, now_ms: int) -> int | None:
+def _next_retry_ms(attempts: int, now_ms: int) -> int | None:
     return now_ms + 1_000 * RETRY_DELAYS_S[attempts] if attempts < len(RETRY_DELAYS_S) else None
 
 
-def sealed_columns(vault: Vault, viewer: str, secrets: Sequence[str]) -> dict[str, bytes]:
+def encrypt_webhook_columns(vault: Vault, viewer: str, secrets: Sequence[str]) -> dict[str, bytes]:
     """Encrypt a webhook's owner and signing secrets, and return the column values to store.
 
     The columns are `people` and `sealed`. `viewer` is serialized by `serialize_viewer`. A
     customer's webhooks use that customer's key, so they are erased with the customer.
     """
     accounts = [bytes.fromhex(account) for account in json.loads(viewer)[3]]
-    people = holders(vault, accounts) or [vault.person(BANK_PERSON_MARK)]
-    sealed = vault.seal(people, json.dumps([viewer, *secrets]).encode(), WEBHOOK)
-    return {"people": encode_people(people), "sealed": sealed}
+    people = lookup_account_owners(vault, accounts) or [vault.person(BANK_PERSON_MARK)]
+    ciphertext = vault.seal(people, json.dumps([viewer, *secrets]).encode(), WEBHOOK_PURPOSE)
+    return {"people": encode_people(people), "sealed": ciphertext}
 
 
-def _made_by(vault: Vault, viewer: Viewer) -> ColumnElement[bool]:
-    return WEBHOOKS.c.maker.in_(vault.tokens(serialize_viewer(viewer), WEBHOOK))
+def _owner_condition(vault: Vault, viewer: Viewer) -> ColumnElement[bool]:
+    return WEBHOOKS.c.maker.in_(vault.search_tokens(serialize_viewer(viewer), WEBHOOK_PURPOSE))
 
 
 def serialize_viewer(viewer: Viewer) -> str:
@@ -345,26 +354,32 @@ def serialize_viewer(viewer: Viewer) -> str:
             viewer.name,
             viewer.everything,
             viewer.participant,
-            sorted(each.hex() for each in viewer.accounts),
+            sorted(account.hex() for account in viewer.accounts),
         ]
     )
 
 
 def read(vault: Vault, rows: Sequence[Row[Any]]) -> list[Webhook]:
     """Decrypt webhook rows, skipping those whose owners have been erased."""
-    opened = vault.open_many((decode_people(row.people), row.sealed, WEBHOOK) for row in rows)
-    return [_webhook(row, said) for row, said in zip(rows, opened, strict=True) if said is not None]
+    plaintexts = vault.decrypt_many(
+        (decode_people(row.people), row.sealed, WEBHOOK_PURPOSE) for row in rows
+    )
+    return [
+        _build_webhook(row, plaintext)
+        for row, plaintext in zip(rows, plaintexts, strict=True)
+        if plaintext is not None
+    ]
 
 
-def _webhook(row: Row[Any], said: bytes) -> Webhook:
-    viewer, *secrets = json.loads(said)
+def _build_webhook(row: Row[Any], plaintext: bytes) -> Webhook:
+    viewer, *secrets = json.loads(plaintext)
     name, everything, participant, accounts = json.loads(viewer)
-    maker = Viewer(name, everything, participant, frozenset(map(bytes.fromhex, accounts)))
+    owner = Viewer(name, everything, participant, frozenset(map(bytes.fromhex, accounts)))
     return Webhook(
         row.number,
         row.url,
         tuple(secrets),
-        maker,
+        owner,
         row.account,
         row.position,
         state=row.state,
@@ -372,5 +387,5 @@ def _webhook(row: Row[Any], said: bytes) -> Webhook:
     )
 
 
-def _delivery(row: Row[tuple[object, ...]]) -> Delivery:
+def _build_delivery(row: Row[tuple[object, ...]]) -> Delivery:
     return Delivery(row.position, row.side, row.attempts, row.next_ms, row.why)

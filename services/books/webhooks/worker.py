@@ -14,12 +14,12 @@ from typing import Final, Protocol
 import structlog
 from sqlalchemy import Connection
 
-from tallystick.common.background_tasks import in_background
+from tallystick.common.background_tasks import start_background_task
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database import Database
 from tallystick.services.books.webhooks import subscriptions
-from tallystick.services.books.webhooks.delivery import Attempt, WebhookSender
+from tallystick.services.books.webhooks.delivery import DeliveryAttempt, WebhookSender
 from tallystick.services.books.webhooks.subscriptions import Delivery, Webhook
 from tallystick.services.personal_data.vault import Vault
 
@@ -27,7 +27,7 @@ LEASE_S: Final = 60.0
 """Duration of a webhook lease. A running server releases it after half of this time."""
 POLL_INTERVAL_S: Final = 0.5
 """Polling interval when there is nothing to send."""
-REST_S: Final = 5.0
+READ_RETRY_S: Final = 5.0
 """Retry delay when events cannot be read, for example during a rebuild or while a replica lags."""
 CONCURRENT_DELIVERIES: Final = 32
 """Maximum number of concurrent deliveries per webhook."""
@@ -44,7 +44,7 @@ class Event:
     body: bytes
 
 
-class Events(Protocol):
+class EventSource(Protocol):
     """A source of webhook events."""
 
     async def after(self, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
@@ -66,41 +66,41 @@ class _Suspended(Exception):
     """The receiver has paused or disabled its webhook, which ends this server's lease on it."""
 
 
-class Worker:
+class WebhookWorker:
     """Delivers webhook events in the background while the server runs."""
 
     def __init__(
         self,
         database: Database,
         vault: Vault,
-        events: Events,
-        sending: WebhookSender,
+        events: EventSource,
+        sender: WebhookSender,
         now_ms: Callable[[], int] = unix_ms,
-        rest_s: float = REST_S,
+        retry_s: float = READ_RETRY_S,
     ) -> None:
         self._database = database
         self._vault = vault
-        self._rest_s = rest_s
+        self._retry_s = retry_s
         self._events = events
-        self._sending = sending
+        self._sender = sender
         self._now_ms = now_ms
-        self._caring: dict[int, asyncio.Task[None]] = {}
-        self._looking: asyncio.Task[None] | None = None
+        self._delivery_tasks: dict[int, asyncio.Task[None]] = {}
+        self._lease_task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        self._looking = in_background(self._look(), "webhooks")
+        self._lease_task = start_background_task(self._poll_leases(), "webhooks")
 
     async def stop(self) -> None:
         """Stop sending and release all leases, so that another server can take over immediately."""
-        tasks = [*self._caring.values(), *([self._looking] if self._looking else [])]
+        tasks = [*self._delivery_tasks.values(), *([self._lease_task] if self._lease_task else [])]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
-        for number in self._caring:
+        for number in self._delivery_tasks:
             await self._database.write(subscriptions.release_lease, number)
-        await self._sending.close()
+        await self._sender.close()
 
-    async def _look(self) -> None:
+    async def _poll_leases(self) -> None:
         while True:
             try:
                 now_ms = self._now_ms()
@@ -108,7 +108,7 @@ class Worker:
                 for webhook in await self._database.write(
                     subscriptions.lease_webhooks, self._vault, now_ms, until_ms
                 ):
-                    self._caring[webhook.number] = in_background(
+                    self._delivery_tasks[webhook.number] = start_background_task(
                         self._deliver_leased(webhook), f"webhook {webhook.number}"
                     )
             except OperationalError as error:
@@ -119,19 +119,19 @@ class Worker:
         """Deliver a webhook's events while this server holds its lease. Stop and release the lease
         after half of the lease time.
         """
-        end = time.monotonic() + LEASE_S / 2
+        deadline = time.monotonic() + LEASE_S / 2
         try:
-            while time.monotonic() < end:
+            while time.monotonic() < deadline:
                 try:
-                    again = await self._send_retries(webhook)
-                    position = await self._send_new(webhook)
-                except Refused as refused:
+                    had_retries = await self._send_retries(webhook)
+                    position = await self._send_new_events(webhook)
+                except Refused as refusal:
                     log.warning(
-                        "webhook delivery delayed", webhook=webhook.number, why=refused.detail
+                        "webhook delivery delayed", webhook=webhook.number, why=refusal.detail
                     )
-                    await asyncio.sleep(self._rest_s)
+                    await asyncio.sleep(self._retry_s)
                     continue
-                if not again and position == webhook.position:
+                if not had_retries and position == webhook.position:
                     await asyncio.sleep(POLL_INTERVAL_S)
                 webhook = replace(webhook, position=position)
             await self._database.write(subscriptions.release_lease, webhook.number)
@@ -140,10 +140,10 @@ class Worker:
         except OperationalError as error:
             log.warning("webhook delivery delayed", webhook=webhook.number, why=str(error))
         # unless it has been leased again
-        if self._caring.get(webhook.number) is asyncio.current_task():
-            del self._caring[webhook.number]
+        if self._delivery_tasks.get(webhook.number) is asyncio.current_task():
+            del self._delivery_tasks[webhook.number]
 
-    async def _send_new(self, webhook: Webhook) -> int:
+    async def _send_new_events(self, webhook: Webhook) -> int:
         """Send the next batch of new events. Return the position up to which all were sent or
         queued for retry.
         """
@@ -151,16 +151,19 @@ class Worker:
             return webhook.position
         events, position = await self._events.after(webhook, CONCURRENT_DELIVERIES)
         if position != webhook.position:
-            first = [Delivery(each.position, each.side, 0, None, "") for each in events]
-            await self._send_batch(webhook, list(zip(first, events, strict=True)), position)
+            deliveries = [Delivery(event.position, event.side, 0, None, "") for event in events]
+            await self._send_batch(webhook, list(zip(deliveries, events, strict=True)), position)
         return position
 
     async def _send_retries(self, webhook: Webhook) -> bool:
         """Retry the deliveries that are due. Return False if there were none."""
         due = await self._database.read(
-            subscriptions.due, webhook.number, self._now_ms(), CONCURRENT_DELIVERIES
+            subscriptions.list_due_deliveries, webhook.number, self._now_ms(), CONCURRENT_DELIVERIES
         )
-        pairs = [(each, await self._events.at(webhook, each.position, each.side)) for each in due]
+        pairs = [
+            (delivery, await self._events.at(webhook, delivery.position, delivery.side))
+            for delivery in due
+        ]
         if pairs:
             await self._send_batch(webhook, pairs, None)
         return bool(pairs)
@@ -170,15 +173,20 @@ class Worker:
     ) -> None:
         """Send events and store the results. Raises `_Suspended` if the receiver asks to stop."""
 
-        async def attempt(event: Event | None) -> Attempt:
+        async def deliver_event(event: Event | None) -> DeliveryAttempt:
             if event is None:
-                return Attempt()
-            name = subscriptions.event_id(event.position, event.side)
-            return await self._sending.attempt(webhook, name, event.body)
+                return DeliveryAttempt()
+            event_id = subscriptions.format_event_id(event.position, event.side)
+            return await self._sender.attempt(webhook, event_id, event.body)
 
-        attempts = await asyncio.gather(*(attempt(event) for _, event in pairs))
-        done = [replace(pair[0], why=each.why) for pair, each in zip(pairs, attempts, strict=True)]
-        arrived, failed = [x for x in done if not x.why], [x for x in done if x.why]
+        attempts = await asyncio.gather(*(deliver_event(event) for _, event in pairs))
+        results = [
+            replace(pair[0], why=result.why) for pair, result in zip(pairs, attempts, strict=True)
+        ]
+        delivered, failed = (
+            [delivery for delivery in results if not delivery.why],
+            [delivery for delivery in results if delivery.why],
+        )
         if failed:
             log.info(
                 "webhook delivery failed",
@@ -186,19 +194,19 @@ class Worker:
                 events=len(failed),
                 why=failed[0].why,
             )
-        is_gone = any(each.is_gone for each in attempts)
-        pause_s = max((each.retry_after_s for each in attempts), default=0)
+        is_gone = any(result.is_gone for result in attempts)
+        pause_s = max((result.retry_after_s for result in attempts), default=0)
         now_ms = self._now_ms()
 
-        def store(connection: Connection) -> None:
+        def store_results(connection: Connection) -> None:
             subscriptions.record_results(
-                connection, webhook.number, position, arrived, failed, now_ms
+                connection, webhook.number, position, delivered, failed, now_ms
             )
             if is_gone:
-                subscriptions.disable(connection, webhook.number)
+                subscriptions.disable_webhook(connection, webhook.number)
             elif pause_s:
-                subscriptions.pause(connection, webhook.number, now_ms + 1_000 * pause_s)
+                subscriptions.pause_webhook(connection, webhook.number, now_ms + 1_000 * pause_s)
 
-        await self._database.write(store)
+        await self._database.write(store_results)
         if is_gone or pause_s:
             raise _Suspended("410 Gone" if is_gone else f"Retry-After: {pause_s}")

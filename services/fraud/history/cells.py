@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 from zlib import crc32
 
 from tallystick.network.iso20022.identifier_codes import normalize_bic
-from tallystick.services.fraud.history.columns import word_of
+from tallystick.services.fraud.history.columns import normalize_word
 from tallystick.services.fraud.payment_record import UNSPECIFIED, CustomerKind, PaymentResult
 
 T = TypeVar("T")
@@ -26,11 +26,11 @@ _SHORTENED: Final = re.compile(r"\d([.,]\d+)?E\+\d+")
 _NULLS: Final = frozenset(("", "-", "null", "none", "nan", "n/a", "na", "#n/a", "\\n"))
 
 
-def _spellings(by_value: Mapping[T, str]) -> dict[str, T]:
-    return {word: value for value, words in by_value.items() for word in words.split()}
+def _index_spellings(spellings_by_value: Mapping[T, str]) -> dict[str, T]:
+    return {word: value for value, words in spellings_by_value.items() for word in words.split()}
 
 
-_LABELS: Final = _spellings(
+_LABELS: Final = _index_spellings(
     {
         True: "1 true t yes y x fraud fraudulent confirmed confirmedfraud scam sar laundering "
         "positive truepositive ja j wahr betrug oui vrai fraude si",
@@ -39,7 +39,7 @@ _LABELS: Final = _spellings(
         None: "unknown suspected suspicious pending open unlabelled unlabeled underreview",
     }
 )
-_KINDS: Final = _spellings(
+_KINDS: Final = _index_spellings(
     {
         CustomerKind.PERSON: "person personal individual private retail consumer natural "
         "naturalperson privat privatkunde particulier",
@@ -49,7 +49,7 @@ _KINDS: Final = _spellings(
         CustomerKind.UNKNOWN: "unknown other",
     }
 )
-_RESULTS: Final = _spellings(
+_RESULTS: Final = _index_spellings(
     {
         PaymentResult.SETTLED: "settled booked book completed complete executed posted processed "
         "paid success successful ok accepted approved acsc accc final gebucht",
@@ -58,7 +58,7 @@ _RESULTS: Final = _spellings(
         "returned reversed expired revoked canc rjct abgelehnt",
     }
 )
-_IS_CREDIT: Final = _spellings(
+_IS_CREDIT: Final = _index_spellings(
     {
         True: "c cr crdt credit in incoming inbound h haben",
         False: "d dr dbit debit out outgoing outbound s soll",
@@ -72,7 +72,7 @@ def is_null(text: str) -> bool:
 
 
 @lru_cache(maxsize=65_536)
-def account_of(text: str) -> bytes:
+def parse_account(text: str) -> bytes:
     """Return the 20-byte id of an account: a ledger id itself, or a hash of any other identifier,
     such as an IBAN. Case, spaces, NUL padding and Unicode normalization are ignored.
     """
@@ -89,7 +89,7 @@ def account_of(text: str) -> bytes:
 
 
 @lru_cache(maxsize=256)
-def label_of(text: str) -> bool | None:
+def parse_label(text: str) -> bool | None:
     """Return whether a label means fraud, or None if the case is undecided. An empty label means
     that no fraud was reported.
     """
@@ -98,55 +98,63 @@ def label_of(text: str) -> bool | None:
     if text in ("-1", "?"):
         return None
     advice = "use 1 or 0, or specify --column pattern=HEADER if the column names types of fraud"
-    return _look_up(_LABELS, re.sub(r"[.,]0+$", "", text), "label", advice)
+    return _look_up_spelling(_LABELS, re.sub(r"[.,]0+$", "", text), "label", advice)
 
 
 @lru_cache(maxsize=256)
-def pattern_of(text: str) -> str:
+def parse_pattern(text: str) -> str:
     """Return the type of fraud that a cell names, or "" if it says that there is none."""
-    return "" if is_null(text) or _LABELS.get(word_of(text)) is False else " ".join(text.split())
+    return (
+        ""
+        if is_null(text) or _LABELS.get(normalize_word(text)) is False
+        else " ".join(text.split())
+    )
 
 
 @lru_cache(maxsize=256)
-def kind_of(text: str) -> CustomerKind:
+def parse_customer_kind(text: str) -> CustomerKind:
     """Return the kind of customer that a cell names."""
     if is_null(text):
         return CustomerKind.UNKNOWN
-    return _look_up(_KINDS, text, "kind of customer", "use person or business, or leave it empty")
+    return _look_up_spelling(
+        _KINDS, text, "kind of customer", "use person or business, or leave it empty"
+    )
 
 
 @lru_cache(maxsize=256)
-def result_of(text: str) -> PaymentResult:
+def parse_result(text: str) -> PaymentResult:
     """Return the outcome that a status names. A payment without a status has settled."""
     if is_null(text):
         return PaymentResult.SETTLED
-    return _look_up(_RESULTS, text, "status", "use settled, pending or rejected")
+    return _look_up_spelling(_RESULTS, text, "status", "use settled, pending or rejected")
 
 
 def is_credit(text: str) -> bool:
     """Return whether a statement's direction cell means an incoming payment."""
-    return _look_up(_IS_CREDIT, text, "direction", "use debit or credit")
+    return _look_up_spelling(_IS_CREDIT, text, "direction", "use debit or credit")
 
 
 @lru_cache(maxsize=4_096)
-def bank_of(text: str, default: int = UNSPECIFIED) -> int:
+def parse_bank(text: str, default: int = UNSPECIFIED) -> int:
     """Return a bank's number, or a stable number derived from its BIC or name."""
     if is_null(text):
         return default
     if text.isdecimal() and len(text) < 10:
         return int(text)
-    return crc32(word_of(normalize_bic(text) or text).encode())
+    return crc32(normalize_word(normalize_bic(text) or text).encode())
 
 
-def tier_of(text: str) -> int:
+def parse_tier(text: str) -> int:
     """Return an account's tier, or `UNSPECIFIED` if the cell is empty."""
     if is_null(text):
         return UNSPECIFIED
-    return _look_up({str(each): each for each in range(4)}, text, "tier", "use 0, 1, 2 or 3")
+    return _look_up_spelling(
+        {str(tier): tier for tier in range(4)}, text, "tier", "use 0, 1, 2 or 3"
+    )
 
 
-def _look_up(spellings: Mapping[str, T], text: str, what: str, advice: str) -> T:
+def _look_up_spelling(spellings: Mapping[str, T], text: str, field_name: str, advice: str) -> T:
     try:
-        return spellings[word_of(text)]
+        return spellings[normalize_word(text)]
     except KeyError:
-        raise ValueError(f"unknown {what} {text[:60]!r}: {advice}") from None
+        raise ValueError(f"unknown {field_name} {text[:60]!r}: {advice}") from None

@@ -6,10 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.wallet.tabular.rows import bare
+from tallystick.wallet.tabular.rows import strip_cell
 
 Headers = Mapping[str, Sequence[str]]
-"""The usual headers of each field, normalized by `word_of`, with the most specific first."""
+"""The usual headers of each field, normalized by `normalize_word`, with the most specific first."""
 
 _PAYER: Final = "payer debtor dbtr sender originator from source orig auftraggeber zahler"
 _PAYEE: Final = (
@@ -18,89 +18,103 @@ _PAYEE: Final = (
 )
 
 
-def _words(text: str) -> list[str]:
+def _split_words(text: str) -> list[str]:
     return text.split()
 
 
-def _of(parties: str, endings: str) -> list[str]:
-    return [party + end.strip("-") for end in endings.split() for party in parties.split()]
+def _combine_headers(parties: str, endings: str) -> list[str]:
+    return [party + ending.strip("-") for ending in endings.split() for party in parties.split()]
 
 
 _ACCOUNT: Final = "iban account accountid accountnumber accountno acct konto id -"
 _KIND: Final = "kind type customertype segment"
 
 PAYMENT_HEADERS: Final[Headers] = {
-    "time": _words(
+    "time": _split_words(
         "timestamp datetime timems time transactiontime bookingtime executiontime createdat "
         "bookedat settledat blocktime credttm zeitstempel zeitpunkt uhrzeit zeit heure"
     ),
-    "date": _words(
+    "date": _split_words(
         "date transactiondate bookingdate executiondate paymentdate postingdate buchungstag "
         "buchungsdatum datum fecha valuedate valuta"
     ),
-    "payer": [*_of(_PAYER, _ACCOUNT), "nameorig"],
-    "payee": [*_of(_PAYEE, _ACCOUNT), "namedest"],
-    "account": _words("iban account accountid accountnumber auftragskonto konto kontonummer"),
-    "counterparty": [*_of("counterparty", _ACCOUNT), "gegenkonto"],
-    "direction": _words("direction debitcredit creditdebit cdtdbtind drcr dc sollhaben"),
-    "amount": _words(
+    "payer": [*_combine_headers(_PAYER, _ACCOUNT), "nameorig"],
+    "payee": [*_combine_headers(_PAYEE, _ACCOUNT), "namedest"],
+    "account": _split_words("iban account accountid accountnumber auftragskonto konto kontonummer"),
+    "counterparty": [*_combine_headers("counterparty", _ACCOUNT), "gegenkonto"],
+    "direction": _split_words("direction debitcredit creditdebit cdtdbtind drcr dc sollhaben"),
+    "amount": _split_words(
         "amount transactionamount paymentamount amountpaid instdamt amt betrag umsatz montant "
         "importe importo bedrag value"
     ),
     "amount_minor": ["amountminor", "amountcents"],
-    "asset": _words("asset currency currencycode paymentcurrency ccy wahrung waehrung devise"),
-    "label": _words("isfraud fraud fraudflag fraudlabel label islaundering issar betrug fraude"),
-    "pattern": _words("pattern typology fraudtype fraudpattern scamtype"),
+    "asset": _split_words(
+        "asset currency currencycode paymentcurrency ccy wahrung waehrung devise"
+    ),
+    "label": _split_words(
+        "isfraud fraud fraudflag fraudlabel label islaundering issar betrug fraude"
+    ),
+    "pattern": _split_words("pattern typology fraudtype fraudpattern scamtype"),
     "status": ["status", "outcome"],
-    "payer_kind": _of(_PAYER, _KIND),
-    "payee_kind": _of(_PAYEE, _KIND),
-    "payer_bank": _of(_PAYER, "bank bic"),
-    "payee_bank": _of(_PAYEE, "bank bic"),
+    "payer_kind": _combine_headers(_PAYER, _KIND),
+    "payee_kind": _combine_headers(_PAYEE, _KIND),
+    "payer_bank": _combine_headers(_PAYER, "bank bic"),
+    "payee_bank": _combine_headers(_PAYEE, "bank bic"),
     "payer_tier": ["payertier", "tier"],
     "payee_tier": ["payeetier"],
     "limit": ["limit", "payerlimit", "paymentlimit"],
-    "id": _words("id paymentid transactionid txid uetr"),
+    "id": _split_words("id paymentid transactionid txid uetr"),
 }
 CUSTOMER_HEADERS: Final[Headers] = {
     "account": [*PAYMENT_HEADERS["account"][1:], "iban"],
-    "kind": _words("kind customerkind customertype type segment kundenart"),
+    "kind": _split_words("kind customerkind customertype type segment kundenart"),
 }
 
 _NOTE: Final = re.compile(r"[(\[].*[)\]]")
 
 
-def word_of(text: str) -> str:
+def normalize_word(text: str) -> str:
     """Reduce a header or a label to lowercase letters and digits without accents."""
     return "".join(filter(str.isalnum, unicodedata.normalize("NFKD", text.casefold())))
 
 
-def unused_headers(header: Sequence[str], columns: Mapping[str, int]) -> str:
+def format_unused_headers(header: Sequence[str], columns: Mapping[str, int]) -> str:
     """Return the quoted headers that `find_columns` assigned to no field, or "" if it used all."""
-    unused = [name for at, name in enumerate(header) if name.strip() and at not in columns.values()]
+    unused = [
+        name for index, name in enumerate(header) if name.strip() and index not in columns.values()
+    ]
     return ", ".join(repr(name[:40]) for name in unused[:40])
 
 
 def find_columns(
-    header: Sequence[str], known: Headers, chosen: Mapping[str, str]
+    header: Sequence[str], known_headers: Headers, overrides: Mapping[str, str]
 ) -> dict[str, int]:
     """Return the position of each field that a header row contains.
 
-    `chosen` maps fields to the headers that the user named; an empty header omits the field.
+    `overrides` maps fields to the headers that the user named; an empty header omits the field.
 
     Raises:
         OperationalError: Two columns have the header of a field.
     """
-    exact = [word_of(bare(each)) for each in header]
-    words = [word_of(_NOTE.sub("", bare(each))) for each in header]
-    named = {field: word_of(name) for field, name in chosen.items() if name}
-    found = {field: exact.index(word) for field, word in named.items() if word in exact}
-    free = ["" if at in found.values() else word for at, word in enumerate(words)]
-    for field, names in known.items():
-        name = next((each for each in names if each in free), None)
-        if field in chosen or name is None:
+    exact_words = [normalize_word(strip_cell(cell)) for cell in header]
+    words = [normalize_word(_NOTE.sub("", strip_cell(cell))) for cell in header]
+    override_words = {field: normalize_word(name) for field, name in overrides.items() if name}
+    positions = {
+        field: exact_words.index(word)
+        for field, word in override_words.items()
+        if word in exact_words
+    }
+    unassigned = ["" if index in positions.values() else word for index, word in enumerate(words)]
+    for field, names in known_headers.items():
+        name = next((candidate for candidate in names if candidate in unassigned), None)
+        if field in overrides or name is None:
             continue
-        if free.count(name) > 1:
-            twins = " and ".join(repr(header[at]) for at, each in enumerate(free) if each == name)
-            raise OperationalError(f"the columns {twins} could both be `{field}`: rename one")
-        found[field] = free.index(name)
-    return found
+        if unassigned.count(name) > 1:
+            duplicates = " and ".join(
+                repr(header[index])
+                for index, candidate in enumerate(unassigned)
+                if candidate == name
+            )
+            raise OperationalError(f"the columns {duplicates} could both be `{field}`: rename one")
+        positions[field] = unassigned.index(name)
+    return positions

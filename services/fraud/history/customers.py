@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.history.cells import account_of, kind_of
+from tallystick.services.fraud.history.cells import parse_account, parse_customer_kind
 from tallystick.services.fraud.history.columns import CUSTOMER_HEADERS
 from tallystick.services.fraud.history.tables import open_table
 from tallystick.services.fraud.payment_record import CustomerKind
@@ -19,12 +19,18 @@ def read_customer_kinds(path: Path) -> dict[bytes, CustomerKind]:
     kinds: dict[bytes, CustomerKind] = {}
     try:
         table = open_table(
-            path, CUSTOMER_HEADERS, {}, lambda found: sorted(CUSTOMER_HEADERS.keys() - found.keys())
+            path,
+            CUSTOMER_HEADERS,
+            {},
+            lambda columns: sorted(CUSTOMER_HEADERS.keys() - columns.keys()),
         )
         for row in table.rows():
             try:
                 fields = table.fields(row)
-                account, kind = account_of(fields["account"]), kind_of(fields["kind"])
+                account, kind = (
+                    parse_account(fields["account"]),
+                    parse_customer_kind(fields["kind"]),
+                )
             except ValueError as error:
                 raise OperationalError(f"{table.unit} {row.number}: {error}") from None
             if kinds.setdefault(account, kind) is not kind:

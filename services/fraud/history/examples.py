@@ -11,7 +11,7 @@ from tallystick.services.fraud.payment_record import LabelledPayment
 from tallystick.services.fraud.training_examples import Example
 
 
-def history_examples(
+def build_history_examples(
     payments: Iterable[LabelledPayment], before_ms: int | None = None
 ) -> list[Example]:
     """Return the newest `EXAMPLES_MAX` examples before `before_ms`, in chronological order.
@@ -22,17 +22,19 @@ def history_examples(
     Raises:
         OperationalError: No payment precedes `before_ms`.
     """
-    memory, has_labels = PaymentHistory(), False
+    history, has_labels = PaymentHistory(), False
     examples: deque[Example] = deque(maxlen=EXAMPLES_MAX)
-    for each in takewhile(lambda one: not before_ms or one.payment.time_ms < before_ms, payments):
-        payment = each.payment
-        if each.is_labelled and not has_labels:
+    for labelled in takewhile(
+        lambda candidate: not before_ms or candidate.payment.time_ms < before_ms, payments
+    ):
+        payment = labelled.payment
+        if labelled.is_labelled and not has_labels:
             has_labels = True
             examples.clear()
-        if each.is_labelled or not has_labels:
-            features = memory.features(payment)
-            examples.append(Example(payment.time_ms, payment.payer, features, each.pattern))
-        memory.take(payment)
+        if labelled.is_labelled or not has_labels:
+            features = history.compute_features(payment)
+            examples.append(Example(payment.time_ms, payment.payer, features, labelled.pattern))
+        history.record_payment(payment)
     if not examples:
         raise OperationalError("the history file has no payments before the time in --before")
     return list(examples)

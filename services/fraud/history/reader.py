@@ -24,7 +24,11 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.money import parse_amount
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.history import audit_export, cells
-from tallystick.services.fraud.history.columns import PAYMENT_HEADERS, unused_headers, word_of
+from tallystick.services.fraud.history.columns import (
+    PAYMENT_HEADERS,
+    format_unused_headers,
+    normalize_word,
+)
 from tallystick.services.fraud.history.tables import ExportedTable, MissingColumns, open_table
 from tallystick.services.fraud.history.times import TimeParser
 from tallystick.services.fraud.payment_record import (
@@ -34,8 +38,12 @@ from tallystick.services.fraud.payment_record import (
     ObservedPayment,
     PaymentResult,
 )
-from tallystick.wallet.core.calendar_plan import zone_named
-from tallystick.wallet.tabular.amount_parser import DecimalSign, decimal_sign, plain_amount
+from tallystick.wallet.core.calendar_plan import resolve_time_zone
+from tallystick.wallet.tabular.amount_parser import (
+    DecimalSeparator,
+    infer_decimal_separator,
+    normalize_amount,
+)
 from tallystick.wallet.tabular.typed_times import DateOrder, infer_date_order
 
 FRAUD: Final = "fraud"
@@ -91,14 +99,16 @@ def read_history(
     """
     options, settings = options or HistoryOptions(), settings or FeatureSettings()
     try:
-        if unknown := sorted(options.columns.keys() - PAYMENT_HEADERS.keys()):
+        if unknown_fields := sorted(options.columns.keys() - PAYMENT_HEADERS.keys()):
             raise OperationalError(
-                f"unknown field {unknown[0]!r} in --column; use one of {', '.join(PAYMENT_HEADERS)}"
+                f"unknown field {unknown_fields[0]!r} in --column; use one of {', '.join(PAYMENT_HEADERS)}"
             )
         table = _open_history(path, options)
         parsed = _RowParser(table, options, settings, names).payments()
-        for position, each in enumerate(_without_duplicates(_sorted(parsed))):
-            yield replace(each, payment=settings.apply(replace(each.payment, position=position)))
+        for position, labelled in enumerate(_drop_duplicates(_sort_by_time(parsed))):
+            yield replace(
+                labelled, payment=settings.apply(replace(labelled.payment, position=position))
+            )
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     except MissingColumns as error:
@@ -108,12 +118,16 @@ def read_history(
 
 
 def _open_history(path: Path, options: HistoryOptions) -> ExportedTable:
-    table = open_table(path, PAYMENT_HEADERS, options.columns, _missing, options.encoding)
+    table = open_table(
+        path, PAYMENT_HEADERS, options.columns, _find_missing_fields, options.encoding
+    )
     if audit_export.is_audit_export(table.header):
-        known = audit_export.EXPORT_HEADERS
-        table = open_table(path, known, options.columns, _missing, options.encoding)
+        export_headers = audit_export.EXPORT_HEADERS
+        table = open_table(
+            path, export_headers, options.columns, _find_missing_fields, options.encoding
+        )
     has_labels = {"label", "pattern"} & table.columns.keys() or "label" in options.columns
-    if not has_labels and (unused := unused_headers(table.header, table.columns)):
+    if not has_labels and (unused := format_unused_headers(table.header, table.columns)):
         options.on_warning(
             f"{path} has no label column, so no payment counts as fraud. The unused columns are "
             f"{unused}. Specify --column label=HEADER, or --column label= if there are no labels"
@@ -121,28 +135,34 @@ def _open_history(path: Path, options: HistoryOptions) -> ExportedTable:
     return table
 
 
-def start_of(text: str, options: HistoryOptions) -> int:
+def parse_start_time(text: str, options: HistoryOptions) -> int:
     """Return the Unix milliseconds of a time that an option names. A date means its start.
 
     Raises:
         OperationalError: The text is not a time.
     """
-    times = TimeParser(options.date_order or infer_date_order([text]), _zone(options.time_zone))
+    parser = TimeParser(
+        options.date_order or infer_date_order([text]), _load_zone(options.time_zone)
+    )
     try:
-        return times.parse(text if ":" in text or text.isdecimal() else f"{text} 00:00")
+        return parser.parse(text if ":" in text or text.isdecimal() else f"{text} 00:00")
     except (ValueError, Refused):
         raise OperationalError(f"{text!r} is not a date such as 2027-03-31") from None
 
 
-def _missing(found: Mapping[str, int]) -> list[str]:
-    is_statement = "account" in found and "counterparty" in found
+def _find_missing_fields(columns: Mapping[str, int]) -> list[str]:
+    is_statement = "account" in columns and "counterparty" in columns
     required = {
-        "time": "date" in found,
+        "time": "date" in columns,
         "payer": is_statement,
         "payee": is_statement,
-        "amount": "amount_minor" in found,
+        "amount": "amount_minor" in columns,
     }
-    return [name for name, has_other in required.items() if name not in found and not has_other]
+    return [
+        name
+        for name, has_alternative in required.items()
+        if name not in columns and not has_alternative
+    ]
 
 
 class _RowParser:
@@ -158,14 +178,16 @@ class _RowParser:
         self._table, self._options, self._settings, self._names = table, options, settings, names
         columns = table.columns
         self._is_statement = not ("payer" in columns and "payee" in columns)
-        self._amount = "amount" if "amount" in columns else "amount_minor"
-        in_header = _HEADER_ASSET.search(table.header[columns[self._amount]])
-        self._asset = options.asset.upper() or (in_header[1] if in_header else "")
+        self._amount_field = "amount" if "amount" in columns else "amount_minor"
+        asset_match = _HEADER_ASSET.search(table.header[columns[self._amount_field]])
+        self._asset = options.asset.upper() or (asset_match[1] if asset_match else "")
         if not self._asset and "asset" not in columns:
             raise OperationalError("the file has no currency column: specify --asset")
-        self._sign = DecimalSign()
+        self._decimal_sign = DecimalSeparator()
         is_utc = audit_export.is_audit_export(table.header)  # even if its times are not marked
-        self._times = TimeParser(options.date_order, UTC if is_utc else _zone(options.time_zone))
+        self._time_parser = TimeParser(
+            options.date_order, UTC if is_utc else _load_zone(options.time_zone)
+        )
         self._has_positive = self._has_negative = False
         self._infer_formats()
         if self._is_statement and "direction" not in columns and not self._has_negative:
@@ -175,22 +197,26 @@ class _RowParser:
             )
 
     def _infer_formats(self) -> None:
-        whole, has_fractions = 0, False
+        whole_count, has_fractions = 0, False
         for row in self._table.rows():
             try:
                 fields = self._table.fields(row)
             except ValueError:
                 continue  # reported by the second pass
-            amount, is_negative = _unsigned(fields[self._amount])
+            amount, is_negative = _split_sign(fields[self._amount_field])
             self._has_negative |= is_negative
             self._has_positive |= not is_negative and any(map(str.isdigit, amount))
-            if not self._sign.mark:
-                self._sign = decimal_sign([(row.number, amount)])
-            self._times.order = self._times.order or infer_date_order([_time_text(fields)])
+            if not self._decimal_sign.mark:
+                self._decimal_sign = infer_decimal_separator([(row.number, amount)])
+            self._time_parser.order = self._time_parser.order or infer_date_order(
+                [_join_date_and_time(fields)]
+            )
             has_fractions |= "." in amount or "," in amount
-            whole += self._settings.exponent(fields.get("asset", "").upper() or self._asset) > 0
-        is_stated = self._amount == "amount_minor" or "amount" in self._options.columns
-        if whole > WHOLE_AMOUNTS_MAX and not has_fractions and not is_stated:
+            whole_count += (
+                self._settings.exponent(fields.get("asset", "").upper() or self._asset) > 0
+            )
+        is_explicit = self._amount_field == "amount_minor" or "amount" in self._options.columns
+        if whole_count > WHOLE_AMOUNTS_MAX and not has_fractions and not is_explicit:
             header = self._table.header[self._table.columns["amount"]]
             raise OperationalError(
                 f"no amount has decimal places: specify --column amount_minor={header!r} if they "
@@ -199,76 +225,83 @@ class _RowParser:
 
     def payments(self) -> Iterator[LabelledPayment]:
         """Yield the payments in file order, then raise `OperationalError` if rows were invalid."""
-        table, errors, bad, good = self._table, list[str](), 0, 0
+        table, errors, invalid_count, valid_count = self._table, list[str](), 0, 0
         for row in table.rows():
             try:
                 if audit_export.is_bookkeeping(fields := table.fields(row)):
                     continue
-                payment = self._parse(fields, row.number)
+                payment = self._parse_row(fields, row.number)
             except (ValueError, Refused) as error:
-                filled = [word_of(each) for each in row.cells if each.strip()]
-                if row.cells == table.header or (filled and filled[0] in _TOTALS):
+                words = [normalize_word(cell) for cell in row.cells if cell.strip()]
+                if row.cells == table.header or (words and words[0] in _TOTALS):
                     continue
-                why = error.detail if isinstance(error, Refused) else str(error)
-                message, bad = f"{table.unit} {row.number}: {why[:300]}", bad + 1
+                reason = error.detail if isinstance(error, Refused) else str(error)
+                message, invalid_count = (
+                    f"{table.unit} {row.number}: {reason[:300]}",
+                    invalid_count + 1,
+                )
                 if self._options.on_bad_row is not None:
                     self._options.on_bad_row(message)
-                elif bad <= ERRORS_SHOWN:
+                elif invalid_count <= ERRORS_SHOWN:
                     errors.append(message)
                 continue
-            if (good := good + 1) > ROWS_MAX:
+            if (valid_count := valid_count + 1) > ROWS_MAX:
                 raise OperationalError(f"the file has more than {ROWS_MAX:,} payments: split it")
             yield payment
         if errors:
-            head = f"{bad:,} of {bad + good:,} rows are invalid; fix them or use --skip-bad-rows"
-            raise OperationalError("\n  ".join((head, *errors)))
-        if not good:
+            summary = f"{invalid_count:,} of {invalid_count + valid_count:,} rows are invalid; fix them or use --skip-bad-rows"
+            raise OperationalError("\n  ".join((summary, *errors)))
+        if not valid_count:
             raise OperationalError("the file contains no valid payments")
 
-    def _parse(self, fields: Mapping[str, str], number: int) -> LabelledPayment:
+    def _parse_row(self, fields: Mapping[str, str], row_number: int) -> LabelledPayment:
         asset = fields.get("asset", "").upper() or self._asset
         if not _ASSET.fullmatch(asset):
             raise ValueError(f"{asset!r} is not a currency code such as EUR")
         is_release = audit_export.is_release(fields)
-        amount, is_negative = _unsigned(fields["moved_minor" if is_release else self._amount])
-        payer, payee = self._parties(fields, is_negative=is_negative)
+        amount, is_negative = _split_sign(
+            fields["moved_minor" if is_release else self._amount_field]
+        )
+        payer, payee = self._parse_parties(fields, is_negative=is_negative)
         limit = fields.get("limit", "")
         payment = ObservedPayment(
-            number,
-            self._times.parse(_time_text(fields)),
-            self._account(payer),
-            self._account(payee),
+            row_number,
+            self._time_parser.parse(_join_date_and_time(fields)),
+            self._parse_account(payer),
+            self._parse_account(payee),
             asset,
-            self._minor(amount, asset, is_minor=self._amount == "amount_minor"),
-            PaymentResult.LET_GO if is_release else cells.result_of(fields.get("status", "")),
-            NO_LIMIT if cells.is_null(limit) else self._minor(limit, asset, minimum_minor=0),
-            bank=cells.bank_of(fields.get("payer_bank", ""), self._default_bank(fields, payer)),
-            payer_kind=cells.kind_of(fields.get("payer_kind", "")),
-            payee_kind=cells.kind_of(fields.get("payee_kind", "")),
-            payee_bank=cells.bank_of(
+            self._parse_minor(amount, asset, is_minor=self._amount_field == "amount_minor"),
+            PaymentResult.LET_GO if is_release else cells.parse_result(fields.get("status", "")),
+            NO_LIMIT if cells.is_null(limit) else self._parse_minor(limit, asset, minimum_minor=0),
+            bank=cells.parse_bank(fields.get("payer_bank", ""), self._default_bank(fields, payer)),
+            payer_kind=cells.parse_customer_kind(fields.get("payer_kind", "")),
+            payee_kind=cells.parse_customer_kind(fields.get("payee_kind", "")),
+            payee_bank=cells.parse_bank(
                 fields.get("payee_bank", ""), self._default_bank(fields, payee)
             ),
-            tier=cells.tier_of(fields.get("payer_tier", "")),
-            payee_tier=cells.tier_of(fields.get("payee_tier", "")),
+            tier=cells.parse_tier(fields.get("payer_tier", "")),
+            payee_tier=cells.parse_tier(fields.get("payee_tier", "")),
         )
-        pattern = cells.pattern_of(fields.get("pattern", ""))
+        pattern = cells.parse_pattern(fields.get("pattern", ""))
         if "label" in fields:
-            is_fraud = cells.label_of(fields["label"])
+            is_fraud = cells.parse_label(fields["label"])
         else:
             is_fraud = bool(pattern) if "pattern" in fields else None
         pattern = (pattern or FRAUD) if is_fraud else ""
-        return LabelledPayment(payment, pattern, is_fraud is not None, number, fields.get("id", ""))
+        return LabelledPayment(
+            payment, pattern, is_fraud is not None, row_number, fields.get("id", "")
+        )
 
-    def _parties(self, fields: Mapping[str, str], *, is_negative: bool) -> tuple[str, str]:
+    def _parse_parties(self, fields: Mapping[str, str], *, is_negative: bool) -> tuple[str, str]:
         """Return the payer and the payee."""
         if self._is_statement:
             direction = fields.get("direction")
             is_credit = not is_negative if direction is None else cells.is_credit(direction)
-            own, other = fields["account"], fields["counterparty"]
-            return (other, own) if is_credit else (own, other)
+            account, counterparty = fields["account"], fields["counterparty"]
+            return (counterparty, account) if is_credit else (account, counterparty)
         if is_negative and self._has_positive:
             raise ValueError(
-                f"the amount {fields[self._amount]!r} is negative, but others are positive: write "
+                f"the amount {fields[self._amount_field]!r} is negative, but others are positive: write "
                 "a refund as a payment in the other direction"
             )
         return fields["payer"], fields["payee"]
@@ -277,34 +310,36 @@ class _RowParser:
         is_other = self._is_statement and account != fields["account"]
         return cells.OTHER_BANK if is_other else UNSPECIFIED
 
-    def _account(self, text: str) -> bytes:
-        account = cells.account_of(text)
+    def _parse_account(self, text: str) -> bytes:
+        account = cells.parse_account(text)
         if self._names is not None:
             self._names.setdefault(account, text)
         return account
 
-    def _minor(
+    def _parse_minor(
         self, text: str, asset: str, *, is_minor: bool = False, minimum_minor: int = 1
     ) -> int:
         exponent = 0 if is_minor else self._settings.exponent(asset)
-        points = self._table.shows_points
-        plain = plain_amount(text, asset, exponent, self._sign, shows_points=points)
-        whole, _, fraction = plain.partition(".")  # databases pad both ends with zeros
+        shows_points = self._table.shows_points
+        decimal_text = normalize_amount(
+            text, asset, exponent, self._decimal_sign, prefers_point=shows_points
+        )
+        whole, _, fraction = decimal_text.partition(".")  # databases pad both ends with zeros
         whole, fraction = whole.lstrip("0") or "0", fraction.rstrip("0")
         return parse_amount(
-            plain and whole + f".{fraction}" * bool(fraction), exponent, minimum_minor
+            decimal_text and whole + f".{fraction}" * bool(fraction), exponent, minimum_minor
         )
 
 
-def _unsigned(text: str) -> tuple[str, bool]:
+def _split_sign(text: str) -> tuple[str, bool]:
     """Return an amount without its sign, and whether it is negative."""
-    found = _NEGATIVE.fullmatch(text)
-    if found is None:
+    match = _NEGATIVE.fullmatch(text)
+    if match is None:
         return text.removeprefix("+"), False
-    return "".join(filter(None, found.groups())).strip(), True
+    return "".join(filter(None, match.groups())).strip(), True
 
 
-def _time_text(fields: Mapping[str, str]) -> str:
+def _join_date_and_time(fields: Mapping[str, str]) -> str:
     """Return a row's time, joined with its date if the time column holds only a time of day."""
     time, date = fields.get("time", ""), fields.get("date", "")
     if date and time.isdecimal() and len(time) <= 6:
@@ -312,50 +347,52 @@ def _time_text(fields: Mapping[str, str]) -> str:
     return f"{date} {time}".strip() if not time or (date and ":" in time[:3]) else time
 
 
-def _zone(name: str) -> ZoneInfo | None:
+def _load_zone(name: str) -> ZoneInfo | None:
     try:
         with suppress(ZoneInfoNotFoundError, ValueError, OSError):
             return ZoneInfo(name) if name else None
-        return zone_named(name)
+        return resolve_time_zone(name)
     except Refused:
         raise OperationalError(
             f"unknown time zone {name!r}: use a name such as Europe/Berlin"
         ) from None
 
 
-def _order(each: LabelledPayment) -> tuple[int, int]:
-    return each.payment.time_ms, each.row
+def _sort_key(labelled: LabelledPayment) -> tuple[int, int]:
+    return labelled.payment.time_ms, labelled.row
 
 
-def _sorted(payments: Iterator[LabelledPayment]) -> Iterator[LabelledPayment]:
+def _sort_by_time(payments: Iterator[LabelledPayment]) -> Iterator[LabelledPayment]:
     """Sort by time with an external merge sort. Payments with equal times keep the file's order."""
     with ExitStack() as stack:
         files: list[IO[bytes]] = []
-        while len(run := sorted(islice(payments, RUN_ROWS), key=_order)) == RUN_ROWS:
+        while len(chunk := sorted(islice(payments, RUN_ROWS), key=_sort_key)) == RUN_ROWS:
             files.append(stack.enter_context(TemporaryFile()))
-            files[-1].writelines(msgspec.json.encode(each) + b"\n" for each in run)
+            files[-1].writelines(msgspec.json.encode(labelled) + b"\n" for labelled in chunk)
             files[-1].seek(0)
-            run.clear()
-        yield from heapq.merge(*(map(_DECODER.decode, each) for each in files), run, key=_order)
+            chunk.clear()
+        yield from heapq.merge(
+            *(map(_DECODER.decode, file) for file in files), chunk, key=_sort_key
+        )
 
 
-def _without_duplicates(payments: Iterable[LabelledPayment]) -> Iterator[LabelledPayment]:
+def _drop_duplicates(payments: Iterable[LabelledPayment]) -> Iterator[LabelledPayment]:
     """Drop rows that repeat an earlier row's id, time, accounts, amount and status, as overlapping
     exports and the two sides of an internal transfer do.
     """
     time_ms, seen = 0, set[tuple[object, ...]]()
-    for each in payments:
-        payment = each.payment
+    for labelled in payments:
+        payment = labelled.payment
         if payment.time_ms != time_ms or len(seen) >= RUN_ROWS:
             time_ms, seen = payment.time_ms, set()
         key = (
-            each.id,
+            labelled.id,
             payment.payer,
             payment.payee,
             payment.asset,
             payment.amount_minor,
             payment.went,
         )
-        if cells.is_null(each.id) or key not in seen:
+        if cells.is_null(labelled.id) or key not in seen:
             seen.add(key)
-            yield each
+            yield labelled

@@ -13,7 +13,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Final
 
-from tallystick.common.install_hint import pip_install
+from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.history.columns import Headers, find_columns
 from tallystick.wallet.tabular.code_pages import WESTERN
@@ -21,10 +21,10 @@ from tallystick.wallet.tabular.csv_reader import (
     CELL_LINES_MAX,
     LINE_LENGTH_MAX,
     TextTable,
-    marked_encoding,
-    text_tables,
+    detect_encoding,
+    read_text_tables,
 )
-from tallystick.wallet.tabular.rows import Row, bare
+from tallystick.wallet.tabular.rows import Row, strip_cell
 
 HEADER_LINES_MAX: Final = 50
 """The header must be among this many first lines."""
@@ -64,11 +64,15 @@ class ExportedTable:
                 f"found {len(cells)} cells, but the header has {len(self.header)}; check the "
                 "separators and quotes"
             )
-        return {field: bare(cells[at]) for field, at in self.columns.items()}
+        return {field: strip_cell(cells[index]) for field, index in self.columns.items()}
 
 
 def open_table(
-    path: Path, known: Headers, chosen: Mapping[str, str], missing: Missing, encoding: str = ""
+    path: Path,
+    known_headers: Headers,
+    overrides: Mapping[str, str],
+    find_missing: Missing,
+    encoding: str = "",
 ) -> ExportedTable:
     """Find the header of a CSV or Parquet file. The content decides the format, not the name.
 
@@ -79,24 +83,35 @@ def open_table(
     if path.exists() and not path.is_file():
         raise OperationalError("not a regular file; save the export as one CSV or Parquet file")
     with path.open("rb") as file:
-        start = file.read(4)
-    for mark, name in _OTHER_FORMATS.items():
-        if start.startswith(mark):
+        prefix = file.read(4)
+    for magic, name in _OTHER_FORMATS.items():
+        if prefix.startswith(magic):
             raise OperationalError(f"the file is {name}; save it as CSV or Parquet")
-    if start == b"PAR1":
-        tables = [_parquet_table(path, known, chosen)]
+    if prefix == b"PAR1":
+        tables = [_open_parquet_table(path, known_headers, overrides)]
     else:
-        tables = list(_csv_tables(path, marked_encoding(start), encoding, known, chosen))
+        tables = list(
+            _iter_csv_tables(path, detect_encoding(prefix), encoding, known_headers, overrides)
+        )
     if not tables:
         raise OperationalError("the file is empty")
 
-    def absent(table: ExportedTable) -> list[str]:
-        named = (field for field, name in chosen.items() if name and field not in table.columns)
-        return list(dict.fromkeys((*named, *missing(table.columns))))
+    def list_missing_fields(table: ExportedTable) -> list[str]:
+        overridden = (
+            field for field, name in overrides.items() if name and field not in table.columns
+        )
+        return list(dict.fromkeys((*overridden, *find_missing(table.columns))))
 
-    best = min(tables, key=lambda each: (len(absent(each)), -len(each.columns), -len(each.header)))
-    if fields := absent(best):
-        headers = ", ".join(repr(each[:40]) for each in best.header[:40])
+    best = min(
+        tables,
+        key=lambda candidate: (
+            len(list_missing_fields(candidate)),
+            -len(candidate.columns),
+            -len(candidate.header),
+        ),
+    )
+    if fields := list_missing_fields(best):
+        headers = ", ".join(repr(name[:40]) for name in best.header[:40])
         raise MissingColumns(f"no column found for {', '.join(fields)}; the headers are {headers}")
     return best
 
@@ -105,8 +120,12 @@ class MissingColumns(OperationalError):
     """Raised when no row of a file has the headers of all required fields."""
 
 
-def _csv_tables(
-    path: Path, marked: str, encoding: str, known: Headers, chosen: Mapping[str, str]
+def _iter_csv_tables(
+    path: Path,
+    bom_encoding: str,
+    encoding: str,
+    known_headers: Headers,
+    overrides: Mapping[str, str],
 ) -> Iterator[ExportedTable]:
     """Yield one table for each separator and each row that could be the header."""
     try:
@@ -116,102 +135,110 @@ def _csv_tables(
             f"unknown encoding {encoding!r}: use a name such as windows-1250"
         ) from None
 
-    def lines() -> Iterator[str]:
-        return _lines(path, marked, encoding or WESTERN)
+    def read_lines() -> Iterator[str]:
+        return _read_lines(path, bom_encoding, encoding or WESTERN)
 
-    def below(separator: str, number: int) -> Callable[[], Iterator[Row]]:
-        return lambda: _csv_rows(islice(lines(), number, None), separator, number)
+    def make_row_reader(separator: str, header_line: int) -> Callable[[], Iterator[Row]]:
+        return lambda: _iter_csv_rows(
+            islice(read_lines(), header_line, None), separator, header_line
+        )
 
-    head = "\n".join(islice(lines(), HEADER_LINES_MAX))
-    for table in text_tables(codecs.BOM_UTF8 + head.encode()):
+    head = "\n".join(islice(read_lines(), HEADER_LINES_MAX))
+    for table in read_text_tables(codecs.BOM_UTF8 + head.encode()):
         for row in table.rows():
-            columns = find_columns(row.cells, known, chosen)
-            rows = below(table.separator, row.number)
-            yield ExportedTable(row.cells, columns, rows, "line", table.shows_points)
+            columns = find_columns(row.cells, known_headers, overrides)
+            rows = make_row_reader(table.separator, row.number)
+            yield ExportedTable(row.cells, columns, rows, "line", table.prefers_point)
 
 
-def _lines(path: Path, marked: str, legacy: str) -> Iterator[str]:
+def _read_lines(path: Path, bom_encoding: str, fallback_encoding: str) -> Iterator[str]:
     """Yield the decoded lines. Without a byte order mark, a line that is not valid UTF-8 is decoded
-    as `legacy`. An overlong line is truncated to a length that the CSV reader rejects.
+    as `fallback_encoding`. An overlong line is truncated to a length that the CSV reader rejects.
     """
-    with path.open(encoding=marked or "latin-1", errors="replace") as file:
+    with path.open(encoding=bom_encoding or "latin-1", errors="replace") as file:
         while line := file.readline(4 * LINE_LENGTH_MAX + 4):
             rest = line
             while rest and not rest.endswith("\n"):
                 rest = file.readline(LINE_LENGTH_MAX)
-            if not marked and not line.isascii():
+            if not bom_encoding and not line.isascii():
                 raw = line.encode("latin-1")
                 try:
                     line = raw.decode()
                 except UnicodeDecodeError:
-                    line = raw.decode(legacy, "replace")
+                    line = raw.decode(fallback_encoding, "replace")
             yield line.rstrip("\n\x1a").lstrip("\ufeff")
 
 
-def _csv_rows(lines: Iterator[str], separator: str, before: int) -> Iterator[Row]:
-    """Yield the rows of `lines`, which follow line number `before`. A row that starts near the end
-    of a part is left for the next part, because it may span several lines.
+def _iter_csv_rows(lines: Iterator[str], separator: str, line_offset: int) -> Iterator[Row]:
+    """Yield the rows of `lines`, which follow line number `line_offset`. A row that starts near the
+    end of a part is left for the next part, because it may span several lines.
     """
-    part: list[str] = []
+    chunk: list[str] = []
     while True:
-        more = list(islice(lines, PART_ROWS))
-        part += more
-        done = len(part)
-        for row in TextTable(part, separator).rows():
-            if more and row.number > len(part) - CELL_LINES_MAX:
-                done = row.number - 1
+        new_lines = list(islice(lines, PART_ROWS))
+        chunk += new_lines
+        consumed = len(chunk)
+        for row in TextTable(chunk, separator).rows():
+            if new_lines and row.number > len(chunk) - CELL_LINES_MAX:
+                consumed = row.number - 1
                 break
-            yield replace(row, number=before + row.number)
-        if not more:
+            yield replace(row, number=line_offset + row.number)
+        if not new_lines:
             return
-        part, before = part[done:], before + done
+        chunk, line_offset = chunk[consumed:], line_offset + consumed
 
 
-def _parquet_table(path: Path, known: Headers, chosen: Mapping[str, str]) -> ExportedTable:
+def _open_parquet_table(
+    path: Path, known_headers: Headers, overrides: Mapping[str, str]
+) -> ExportedTable:
     try:
         arrow, parquet = import_module("pyarrow"), import_module("pyarrow.parquet")
     except ImportError:
         raise OperationalError(
             "reading Parquet requires pyarrow. Export the file as CSV, or install it with: "
-            + pip_install("parquet")
+            + pip_install_command("parquet")
         ) from None
     try:
-        names, stored = parquet.read_schema(path).names, parquet.read_metadata(path).schema
+        names, stored_schema = parquet.read_schema(path).names, parquet.read_metadata(path).schema
     except (arrow.ArrowException, OSError) as error:
         raise OperationalError(f"the Parquet file is damaged: {error}") from None
-    columns = find_columns(names, known, chosen)
-    wanted = [names[at] for at in columns.values()]
+    columns = find_columns(names, known_headers, overrides)
+    selected_names = [names[index] for index in columns.values()]
 
     # Spark and Hive store instants as INT96, which has no flag to say that they are in UTC.
-    instants = {column.path for column in stored if column.physical_type == "INT96"}
+    utc_columns = {column.path for column in stored_schema if column.physical_type == "INT96"}
 
-    def texts(batch: Any, name: str) -> list[str]:
+    def column_to_text(batch: Any, name: str) -> list[str]:
         column = batch[name]
         if arrow.types.is_timestamp(column.type):
-            zone = "UTC" if name in instants else column.type.tz
+            zone = "UTC" if name in utc_columns else column.type.tz
             column = column.cast(arrow.timestamp("ms", zone), safe=False)
         elif arrow.types.is_float32(column.type):  # widening would add digits
             column = column.cast(arrow.string())
-        return [_text(each) for each in column.to_pylist()]
+        return [_value_to_text(value) for value in column.to_pylist()]
 
-    def rows() -> Iterator[Row]:
+    def read_rows() -> Iterator[Row]:
         number = 0
         try:
             with parquet.ParquetFile(path) as file:
-                for batch in file.iter_batches(PART_ROWS, columns=wanted, use_threads=False):
-                    for values in zip(*(texts(batch, name) for name in wanted), strict=True):
+                for batch in file.iter_batches(
+                    PART_ROWS, columns=selected_names, use_threads=False
+                ):
+                    for values in zip(
+                        *(column_to_text(batch, name) for name in selected_names), strict=True
+                    ):
                         number += 1
-                        by_name = dict(zip(wanted, values, strict=True))
+                        by_name = dict(zip(selected_names, values, strict=True))
                         yield Row(number, [by_name.get(name, "") for name in names])
         except (arrow.ArrowException, OSError, OverflowError) as error:
             raise OperationalError(
                 f"the Parquet file is damaged after row {number}: {error}"
             ) from None
 
-    return ExportedTable(names, columns, rows, "row", shows_points=True)
+    return ExportedTable(names, columns, read_rows, "row", shows_points=True)
 
 
-def _text(value: object) -> str:
+def _value_to_text(value: object) -> str:
     if isinstance(value, float):  # 15 digits remove the error of binary fractions
         value = Decimal(f"{value:.15g}")
     if isinstance(value, Decimal):

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final
 
-from tallystick.wallet.tabular.date_parser import moment_ms
+from tallystick.wallet.tabular.date_parser import parse_timestamp_ms
 from tallystick.wallet.tabular.typed_times import MONTH_NUMBERS, DateOrder
 
 _NUMERIC: Final = re.compile(r"(\d{1,2})([./-])(\d{1,2})\2(\d{4}|\d{2})(?![\d])(.*)")
@@ -39,10 +39,10 @@ class TimeParser:
         if not text:
             raise ValueError("the time is empty")
         if _NUMBER.fullmatch(text):
-            time_ms = self._from_number(text)
+            time_ms = self._parse_numeric(text)
         else:
             self._was_local = False
-            time_ms = moment_ms(self._iso(" ".join(text.split())), self._localize)
+            time_ms = parse_timestamp_ms(self._to_iso(" ".join(text.split())), self._localize)
             if self._has_offsets is None:
                 self._has_offsets = not self._was_local
             if self.zone is None and self._has_offsets == self._was_local:
@@ -53,41 +53,41 @@ class TimeParser:
             raise ValueError(f"{text!r} is not a time between 1980 and 2099")
         return time_ms
 
-    def _localize(self, moment: datetime) -> datetime:
+    def _localize(self, local_time: datetime) -> datetime:
         self._was_local = True
-        return moment.replace(tzinfo=self.zone or UTC)
+        return local_time.replace(tzinfo=self.zone or UTC)
 
-    def _from_number(self, text: str) -> int:
+    def _parse_numeric(self, text: str) -> int:
         """Read 20270331, 20270331160000, a spreadsheet serial date, or a Unix time."""
         if text.isdigit() and len(text) in (8, 14):
-            return moment_ms(
+            return parse_timestamp_ms(
                 f"{text[:4]}-{text[4:6]}-{text[6:8]}T{text[8:] or '00'}", self._localize
             )
         whole, _, fraction = text.replace(",", ".").partition(".")
         if int(whole) in _SERIAL_DAYS:
             seconds = round(float(f"{whole}.{fraction}0") * 86_400)
-            moment = self._localize(_SPREADSHEET_EPOCH + timedelta(seconds=seconds))
-            return int(moment.timestamp()) * 1_000
+            local_time = self._localize(_SPREADSHEET_EPOCH + timedelta(seconds=seconds))
+            return int(local_time.timestamp()) * 1_000
         if len(whole) <= 10:
             return int(whole + fraction[:3].ljust(3, "0"))
         return int(whole[:13] if len(whole) in (16, 19) else whole)
 
-    def _iso(self, text: str) -> str:
+    def _to_iso(self, text: str) -> str:
         """Rewrite a time in ISO 8601 format. Unknown formats are returned unchanged."""
-        if found := _YEAR_FIRST.fullmatch(text):
-            year, month, day, rest = found.groups()
-        elif found := _NUMERIC.fullmatch(text):
-            day, mark, month, year, rest = found.groups()
-            if not self.order and mark != "." and int(day) != int(month):
+        if match := _YEAR_FIRST.fullmatch(text):
+            year, month, day, rest = match.groups()
+        elif match := _NUMERIC.fullmatch(text):
+            day, separator, month, year, rest = match.groups()
+            if not self.order and separator != "." and int(day) != int(month):
                 raise ValueError(
                     f"{text!r} may have the day or the month first: specify --date-order"
                 )
             if self.order == "mdy":
                 day, month = month, day
-        elif found := _DAY_NAMED.fullmatch(text):
-            day, month, year, rest = found.groups()
-        elif found := _NAMED_DAY.fullmatch(text):
-            month, day, year, rest = found.groups()
+        elif match := _DAY_NAMED.fullmatch(text):
+            day, month, year, rest = match.groups()
+        elif match := _NAMED_DAY.fullmatch(text):
+            month, day, year, rest = match.groups()
         else:
             return text
         month = str(MONTH_NUMBERS.get(month.casefold(), month))

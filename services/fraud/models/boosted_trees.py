@@ -14,7 +14,7 @@ from tallystick.services.fraud.drift import FeatureDistributions
 from tallystick.services.fraud.features import NAMES, NAMES_BY_VERSION, Features
 from tallystick.services.fraud.models.score_scale import Scale
 
-_RAW: Final = 1_000
+_RAW_SCALE: Final = 1_000
 """Raw outputs are rounded to thousandths, because the last bits can differ between processors."""
 
 INPUTS: Final = {
@@ -41,33 +41,33 @@ class TrainedTrees:
         self.spread = spread or {}
         """The feature distributions of the training data."""
         self.scale = scale
-        self._booster = booster_of(text)
+        self._booster = load_booster(text)
         self._inputs = tuple(self._booster.feature_name())
         self.feature_version = next(key for key, names in INPUTS.items() if names == self._inputs)
 
     def score(self, features: Features) -> int:
         """Return the payment's score in basis points."""
-        return self.scores([features])[0]
+        return self.score_batch([features])[0]
 
-    def scores(self, rows: Rows) -> list[int]:
+    def score_batch(self, rows: Rows) -> list[int]:
         """Return the score of each row, in basis points."""
         return [self.scale.score(raw) for raw in self.raw_scores(rows)]
 
     def raw_scores(self, rows: Rows) -> list[int]:
         """Return the uncalibrated output for each row, which has fewer ties than the score."""
-        return raw_scores(self._booster, rows, self._inputs)
+        return predict_raw_scores(self._booster, rows, self._inputs)
 
-    def weights(self, features: Features) -> Sequence[float]:
+    def feature_contributions(self, features: Features) -> Sequence[float]:
         """Return each feature's contribution to the raw output (TreeSHAP, Lundberg and Lee
         2017).
         """
-        row = table([features], self._inputs)
-        parts = np.asarray(self._booster.predict(row, pred_contrib=True, num_threads=1))[0]
-        by_name = dict(zip(self._inputs, parts[:-1], strict=True))
+        row = build_feature_matrix([features], self._inputs)
+        contributions = np.asarray(self._booster.predict(row, pred_contrib=True, num_threads=1))[0]
+        by_name = dict(zip(self._inputs, contributions[:-1], strict=True))
         return [float(by_name.get(name, 0)) for name in NAMES]
 
 
-def booster_of(text: str) -> lightgbm.Booster:
+def load_booster(text: str) -> lightgbm.Booster:
     """Parse a model in LightGBM's text format into a `lightgbm.Booster`."""
     try:
         booster = lightgbm.Booster(model_str=text)
@@ -80,16 +80,18 @@ def booster_of(text: str) -> lightgbm.Booster:
     return booster
 
 
-def raw_scores(booster: lightgbm.Booster, rows: Rows, inputs: Sequence[str]) -> list[int]:
+def predict_raw_scores(booster: lightgbm.Booster, rows: Rows, inputs: Sequence[str]) -> list[int]:
     """Return the raw model output for each payment, in thousandths. Higher values are more
     anomalous.
     """
     if not rows:
         return []
-    found = booster.predict(table(rows, inputs), raw_score=True, num_threads=1)
-    return [round(float(each) * _RAW) for each in np.asarray(found)]
+    predictions = booster.predict(build_feature_matrix(rows, inputs), raw_score=True, num_threads=1)
+    return [round(float(prediction) * _RAW_SCALE) for prediction in np.asarray(predictions)]
 
 
-def table(rows: Rows, inputs: Sequence[str]) -> "np.ndarray[tuple[int, int], np.dtype[np.float64]]":
+def build_feature_matrix(
+    rows: Rows, inputs: Sequence[str]
+) -> "np.ndarray[tuple[int, int], np.dtype[np.float64]]":
     """Return the named features as a matrix for LightGBM, with one row per payment."""
     return np.array(list(map(attrgetter(*inputs), rows)), dtype=np.float64)

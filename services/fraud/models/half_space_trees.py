@@ -19,9 +19,9 @@ from river.anomaly import HalfSpaceTrees
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.features import NAMES, PERCENT_MAX, Features
-from tallystick.services.fraud.models.score_scale import Scale, scale_of
+from tallystick.services.fraud.models.score_scale import Scale, calibrate_scale
 
-READS: Final = ("amount_of_limit", "new_payees_day", "just_below_day", "same_amount_day")
+INPUT_FEATURES: Final = ("amount_of_limit", "new_payees_day", "just_below_day", "same_amount_day")
 """The features that the trees use. They flag anything rare, so they get only features whose rare
 values suggest fraud.
 """
@@ -40,13 +40,13 @@ erase what they have learned, and uses little CPU.
 """
 SEED: Final = 20_111
 FEATURE_VERSION: Final = 1
-_SETTINGS: Final = (FEATURE_VERSION, READS, TREES, HEIGHT, WINDOW, SCALE_FIRST, SCALE_MAX, LEARNED_PER_S, SEED)  # fmt: skip
+_SETTINGS: Final = (FEATURE_VERSION, INPUT_FEATURES, TREES, HEIGHT, WINDOW, SCALE_FIRST, SCALE_MAX, LEARNED_PER_S, SEED)  # fmt: skip
 DIGEST: Final = sha256(msgspec.msgpack.encode(("half-space trees", *_SETTINGS))).digest()
 
-_RAW: Final = 1_000_000
-_RAWS_MAX: Final = 20_000
-_REACH: Final = log1p(PERCENT_MAX + 1)
-_read: Final = attrgetter(*READS)
+_RAW_SCALE: Final = 1_000_000
+_RAW_CACHE_MAX: Final = 20_000
+_LOG_RANGE: Final = log1p(PERCENT_MAX + 1)
+_get_inputs: Final = attrgetter(*INPUT_FEATURES)
 
 
 class OnlineTrees:
@@ -59,106 +59,114 @@ class OnlineTrees:
         self._trees: Any = HalfSpaceTrees(
             n_trees=TREES, height=HEIGHT, window_size=WINDOW, seed=SEED
         )
-        self._seen: list[int] = []
+        self._calibration_scores: list[int] = []
         self._scale: Scale | None = None
-        self._second = self._in_second = 0
-        self._raws: dict[tuple[int, ...], int] = {}
+        self._current_second = self._learned_this_second = 0
+        self._raw_cache: dict[tuple[int, ...], int] = {}
         """Cache of raw scores, which do not change within a window."""
 
-    def wants(self, time_ms: int) -> bool:
+    def should_learn(self, time_ms: int) -> bool:
         """Return whether the model would learn from a payment at this time. It learns from a
         limited number of payments per second.
         """
-        is_full = time_ms // 1_000 == self._second and self._in_second >= LEARNED_PER_S
+        is_full = (
+            time_ms // 1_000 == self._current_second and self._learned_this_second >= LEARNED_PER_S
+        )
         return self._scale is None or not is_full
 
     def learn(self, features: Features, time_ms: int) -> None:
         """Update the trees with a payment, assuming that it is legitimate, as most are."""
-        if not self.wants(time_ms):
+        if not self.should_learn(time_ms):
             return
-        self._in_second = self._in_second + 1 if time_ms // 1_000 == self._second else 1
-        self._second = time_ms // 1_000
-        raw = self._raw(features)
-        self._trees.learn_one(_point(features))
+        self._learned_this_second = (
+            self._learned_this_second + 1 if time_ms // 1_000 == self._current_second else 1
+        )
+        self._current_second = time_ms // 1_000
+        raw = self._compute_raw_score(features)
+        self._trees.learn_one(_normalize_features(features))
         if self._trees.counter == 0:
-            self._raws.clear()
+            self._raw_cache.clear()
         if raw is None:
             return
-        self._seen.append(raw)
-        if len(self._seen) == (SCALE_FIRST if self._scale is None else SCALE_MAX):
-            self._scale, self._seen = scale_of(self._seen), []
+        self._calibration_scores.append(raw)
+        if len(self._calibration_scores) == (SCALE_FIRST if self._scale is None else SCALE_MAX):
+            self._scale, self._calibration_scores = calibrate_scale(self._calibration_scores), []
 
     def score(self, features: Features) -> int | None:
         """Return the payment's score in basis points, or None until the trees have seen enough
         payments.
         """
-        raw = self._raw(features)
+        raw = self._compute_raw_score(features)
         return None if self._scale is None or raw is None else self._scale.score(raw)
 
-    def weights(self, features: Features) -> Sequence[float]:
+    def feature_contributions(self, features: Features) -> Sequence[float]:
         """Estimate each feature's contribution as the drop in the raw score when that feature is
         set to 0. The trees offer no exact attribution.
         """
-        point = _point(features)
-        whole = self._trees.score_one(point)
-        usual = log1p(1) / _REACH
+        point = _normalize_features(features)
+        full_score = self._trees.score_one(point)
+        baseline = log1p(1) / _LOG_RANGE
         return [
-            whole - self._trees.score_one({**point, name: usual}) if name in point else 0.0
+            full_score - self._trees.score_one({**point, name: baseline}) if name in point else 0.0
             for name in NAMES
         ]
 
     def dump(self) -> bytes:
         """Serialize what the model has learned, so that it can be loaded after a restart."""
-        masses = [(node.l_mass, node.r_mass) for node in self._nodes()]
-        known = _Learned(
-            DIGEST, self._trees.counter, self._trees._first_window, masses, self._seen, self._scale,
-            self._second, self._in_second,
+        masses = [(node.l_mass, node.r_mass) for node in self._iter_nodes()]
+        state = _SavedState(
+            DIGEST, self._trees.counter, self._trees._first_window, masses, self._calibration_scores, self._scale,
+            self._current_second, self._learned_this_second,
         )  # fmt: skip
-        return msgspec.msgpack.encode(known)
+        return msgspec.msgpack.encode(state)
 
     @classmethod
-    def restored(cls, dumped: bytes) -> "OnlineTrees":
+    def from_bytes(cls, data: bytes) -> "OnlineTrees":
         """Load a model that `dump` serialized.
 
         Raises:
             OperationalError: The data is invalid or was saved with different settings.
         """
-        found = cls()
+        model = cls()
         try:
-            known = msgspec.msgpack.decode(dumped, type=_Learned)
+            state = msgspec.msgpack.decode(data, type=_SavedState)
         except msgspec.DecodeError as error:
             raise OperationalError(f"cannot decode the saved half-space trees ({error})") from None
-        if known.digest != DIGEST:
+        if state.digest != DIGEST:
             raise OperationalError(
                 "the saved anomaly detection model (half-space trees) was built with different "
                 "settings than this release uses"
             )
-        if known.masses:
-            found._trees.learn_one(dict.fromkeys(READS, 0.0))  # builds the trees from the seed
-            for node, (newer, older) in zip(found._nodes(), known.masses, strict=True):
-                node.l_mass, node.r_mass = newer, older
-        found._trees.counter, found._trees._first_window = known.counter, known.is_first
-        found._seen, found._scale = known.seen, known.scale
-        found._second, found._in_second = known.second, known.in_second
-        return found
+        if state.masses:
+            model._trees.learn_one(
+                dict.fromkeys(INPUT_FEATURES, 0.0)
+            )  # builds the trees from the seed
+            for node, (left_mass, right_mass) in zip(
+                model._iter_nodes(), state.masses, strict=True
+            ):
+                node.l_mass, node.r_mass = left_mass, right_mass
+        model._trees.counter, model._trees._first_window = state.counter, state.is_first
+        model._calibration_scores, model._scale = state.seen, state.scale
+        model._current_second, model._learned_this_second = state.second, state.in_second
+        return model
 
-    def _raw(self, features: Features) -> int | None:
+    def _compute_raw_score(self, features: Features) -> int | None:
         if self._trees._first_window:
             return None
-        values = _read(features)
-        raw = self._raws.get(values)
+        values = _get_inputs(features)
+        raw = self._raw_cache.get(values)
         if raw is None:
-            raw = round(self._trees.score_one(_point(features)) * _RAW)
-            if len(self._raws) < _RAWS_MAX:
-                self._raws[values] = raw
+            raw = round(self._trees.score_one(_normalize_features(features)) * _RAW_SCALE)
+            if len(self._raw_cache) < _RAW_CACHE_MAX:
+                self._raw_cache[values] = raw
         return raw
 
-    def _nodes(self) -> Iterator[Any]:
+    def _iter_nodes(self) -> Iterator[Any]:
         for tree in self._trees.trees:
             yield from tree.iter_dfs()
 
 
-class _Learned(Struct, array_like=True):
+class _SavedState(Struct, array_like=True):
     digest: bytes
     counter: int
     is_first: bool
@@ -169,6 +177,8 @@ class _Learned(Struct, array_like=True):
     in_second: int
 
 
-def _point(features: Features) -> dict[str, float]:
+def _normalize_features(features: Features) -> dict[str, float]:
     """Map each feature to the range 0 to 1 on a logarithmic scale."""
-    return {name: log1p(max(0, getattr(features, name) + 1)) / _REACH for name in READS}
+    return {
+        name: log1p(max(0, getattr(features, name) + 1)) / _LOG_RANGE for name in INPUT_FEATURES
+    }

@@ -22,11 +22,11 @@ from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.score_scale import Scale
 from tallystick.services.fraud.models.training import TrainingResult
 
-TREES: Final = "trees.txt"
-ABOUT: Final = "about.json"
-FIGURES: Final = "figures.json"
-CARD: Final = "card.md"
-_FILES: Final = (ABOUT, CARD, FIGURES, TREES)
+TREES_FILE: Final = "trees.txt"
+METADATA_FILE: Final = "about.json"
+FIGURES_FILE: Final = "figures.json"
+CARD_FILE: Final = "card.md"
+_FILES: Final = (METADATA_FILE, CARD_FILE, FIGURES_FILE, TREES_FILE)
 BYTES_MAX: Final = 64 * 2**20
 """Maximum size of one model file. A model with 300 small trees takes 0.2 MB."""
 _TAG: Final = Tag(b"tallystick/fraud-model-files")
@@ -48,10 +48,10 @@ class ModelMetadata(Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def save_model(
-    models: Path, trained: TrainingResult, source: str, figures: bytes, card: str
+    models_dir: Path, trained: TrainingResult, source: str, figures: bytes, card: str
 ) -> str:
     """Write a model's directory and return its name. Identical models get the same directory."""
-    about = ModelMetadata(
+    metadata = ModelMetadata(
         trained.feature_version,
         trained.scale,
         trained.data,
@@ -61,51 +61,52 @@ def save_model(
         trained.spread,
     )
     files = {
-        ABOUT: msgspec.json.format(msgspec.json.encode(about)),
-        CARD: card.encode(),
-        FIGURES: figures,
-        TREES: trained.text.encode(),
+        METADATA_FILE: msgspec.json.format(msgspec.json.encode(metadata)),
+        CARD_FILE: card.encode(),
+        FIGURES_FILE: figures,
+        TREES_FILE: trained.text.encode(),
     }
-    name = name_of(files)
-    folder = models / name
+    name = compute_model_name(files)
+    folder = models_dir / name
     folder.mkdir(parents=True, exist_ok=True)
-    for file, content in files.items():
-        write_output(folder / file, content)
+    for filename, content in files.items():
+        write_output(folder / filename, content)
     return name
 
 
-def load_model(models: Path, name: str) -> TrainedTrees:
+def load_model(models_dir: Path, name: str) -> TrainedTrees:
     """Load the model called `name`. Raise `OperationalError` if files are missing or do not match
     the digest in its name.
     """
-    files = {file: _read(models / name / file) for file in _FILES}
-    if name_of(files) != name:
+    files = {filename: _read_model_file(models_dir / name / filename) for filename in _FILES}
+    if compute_model_name(files) != name:
         raise OperationalError(
-            f"{models / name}: the model has been modified; its files do not match the digest "
+            f"{models_dir / name}: the model has been modified; its files do not match the digest "
             "in its name"
         )
     try:
-        about = msgspec.json.decode(files[ABOUT], type=ModelMetadata)
-        text = files[TREES].decode()
+        metadata = msgspec.json.decode(files[METADATA_FILE], type=ModelMetadata)
+        text = files[TREES_FILE].decode()
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise OperationalError(f"{models / name}: {error}") from None
-    if about.features not in NAMES_BY_VERSION:
+        raise OperationalError(f"{models_dir / name}: {error}") from None
+    if metadata.features not in NAMES_BY_VERSION:
         raise OperationalError(
-            f"{models / name} was trained on feature version {about.features}, but this "
+            f"{models_dir / name} was trained on feature version {metadata.features}, but this "
             f"release supports versions 1 to {VERSION}; upgrade Tallystick or retrain the model"
         )
-    return TrainedTrees(text, about.scale, bytes.fromhex(name), about.spread)
+    return TrainedTrees(text, metadata.scale, bytes.fromhex(name), metadata.spread)
 
 
-def name_of(files: Mapping[str, bytes]) -> str:
+def compute_model_name(files: Mapping[str, bytes]) -> str:
     """Return a model's name: the hex digest of all its files."""
-    parts = b"".join(
-        sha256(each.encode()).digest() + sha256(files[each]).digest() for each in sorted(files)
+    file_digests = b"".join(
+        sha256(filename.encode()).digest() + sha256(files[filename]).digest()
+        for filename in sorted(files)
     )
-    return _TAG.hash(parts).hex()
+    return _TAG.hash(file_digests).hex()
 
 
-def _read(path: Path) -> bytes:
+def _read_model_file(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
             content = file.read(BYTES_MAX + 1)

@@ -34,13 +34,13 @@ class Scale(Struct, frozen=True):
         return bisect_left(self.steps, raw) * (SCORE_MAX // STEPS)
 
 
-def scale_of(ordinary: Sequence[int]) -> Scale:
-    """Calibrate a scale from the raw outputs for legitimate payments. `ordinary` must not be
-    empty.
+def calibrate_scale(legitimate_scores: Sequence[int]) -> Scale:
+    """Calibrate a scale from the raw outputs for legitimate payments. `legitimate_scores` must not
+    be empty.
     """
-    ranked = sorted(ordinary)
-    above = (int(len(ranked) / 10 ** (step / DECADE)) for step in range(1, STEPS + 1))
-    return Scale(tuple(ranked[len(ranked) - 1 - each] for each in above))
+    ranked = sorted(legitimate_scores)
+    tail_counts = (int(len(ranked) / 10 ** (step / DECADE)) for step in range(1, STEPS + 1))
+    return Scale(tuple(ranked[len(ranked) - 1 - count] for count in tail_counts))
 
 
 class Model(Protocol):
@@ -59,7 +59,7 @@ class Model(Protocol):
     def score(self, features: Features) -> int | None:
         """Return the score in basis points, or None if the model has not seen enough data yet."""
 
-    def weights(self, features: Features) -> Sequence[float]:
+    def feature_contributions(self, features: Features) -> Sequence[float]:
         """Return each feature's contribution to the score, in the order of `features.NAMES`.
         Negative values are evidence against fraud.
         """

@@ -16,13 +16,17 @@ import numpy as np
 from msgspec import Struct
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.drift import FeatureDistributions, feature_distributions
-from tallystick.services.fraud.features import VERSION, values_in
-from tallystick.services.fraud.models.boosted_trees import INPUTS, raw_scores, table
-from tallystick.services.fraud.models.score_scale import Scale, scale_of
+from tallystick.services.fraud.drift import FeatureDistributions, compute_feature_distributions
+from tallystick.services.fraud.features import VERSION, feature_values
+from tallystick.services.fraud.models.boosted_trees import (
+    INPUTS,
+    build_feature_matrix,
+    predict_raw_scores,
+)
+from tallystick.services.fraud.models.score_scale import Scale, calibrate_scale
 from tallystick.services.fraud.training_examples import Example
 
-LEARN_PERCENT: Final = 75
+TRAIN_PERCENT: Final = 75
 """The earliest percentage of the examples that is used for training."""
 EXAMPLES_MIN: Final = 1_000
 FRAUD_MIN: Final = 20
@@ -45,19 +49,21 @@ training patterns and miss all others.
 """
 ROUNDS: Final = 300
 
-_RISING: Final = frozenset(
+_MONOTONE_INCREASING: Final = frozenset(
     ("amount_of_usual", "amount_of_greatest", "amount_of_threshold", "near_threshold_day",
      "near_threshold_week", "payee_near_threshold_week", "pair_week_of_threshold",
      "pair_month_of_threshold", "pair_share_month", "just_below_day", "new_payees_hour",
      "dormant_days", "payee_dormant_days")
 )  # fmt: skip
-_FALLING: Final = frozenset(("pair_age_hours", "pair_returned_month"))
+_MONOTONE_DECREASING: Final = frozenset(("pair_age_hours", "pair_returned_month"))
 SETTINGS_BY_VERSION: Final = {
     1: SETTINGS,
     2: SETTINGS
     | {
         "learning_rate": 0.08,
-        "monotone_constraints": [(name in _RISING) - (name in _FALLING) for name in INPUTS[2]],
+        "monotone_constraints": [
+            (name in _MONOTONE_INCREASING) - (name in _MONOTONE_DECREASING) for name in INPUTS[2]
+        ],
     },
 }
 """In version 2, a larger amount or a younger pair can never lower the score. This finds more fraud
@@ -78,58 +84,62 @@ class TrainingResult(Struct, frozen=True):
     feature_version: int
 
 
-def train(examples: Sequence[Example], feature_version: int = VERSION) -> TrainingResult:
+def train_model(examples: Sequence[Example], feature_version: int = VERSION) -> TrainingResult:
     """Train a model on examples in ledger order. Raise `OperationalError` if there is not enough
     data.
     """
-    fraud = sum(each.is_fraud for each in examples)
-    if len(examples) < EXAMPLES_MIN or fraud < FRAUD_MIN:
+    fraud_count = sum(example.is_fraud for example in examples)
+    if len(examples) < EXAMPLES_MIN or fraud_count < FRAUD_MIN:
         raise OperationalError(
-            f"not enough training data: found {len(examples)} payments, {fraud} of them "
+            f"not enough training data: found {len(examples)} payments, {fraud_count} of them "
             f"fraudulent; at least {EXAMPLES_MIN} payments and {FRAUD_MIN} fraudulent ones are "
             "required"
         )
-    times = sorted(each.time_ms for each in examples)
-    until_ms = times[len(times) * LEARN_PERCENT // 100]
-    learn = [
-        each
-        for each in examples
-        if each.is_judged or (each.time_ms < until_ms and not _is_held_out(each))
+    times = sorted(example.time_ms for example in examples)
+    split_ms = times[len(times) * TRAIN_PERCENT // 100]
+    training_set = [
+        example
+        for example in examples
+        if example.is_judged or (example.time_ms < split_ms and not _is_held_out(example))
     ]
-    check = [
-        each
-        for each in examples
-        if not each.is_judged and each.time_ms >= until_ms and _is_held_out(each)
+    calibration_set = [
+        example
+        for example in examples
+        if not example.is_judged and example.time_ms >= split_ms and _is_held_out(example)
     ]
-    if not any(each.is_fraud for each in learn):
+    if not any(example.is_fraud for example in training_set):
         raise OperationalError(
             "cannot train: the first three quarters of the payments contain no fraud"
         )
     inputs, settings = INPUTS[feature_version], SETTINGS_BY_VERSION[feature_version]
-    text = lightgbm.train(settings, _dataset(learn, feature_version), ROUNDS).model_to_string()
-    ordinary = [each.features for each in check if not each.is_fraud]
-    if not ordinary:
+    model_text = lightgbm.train(
+        settings, _build_dataset(training_set, feature_version), ROUNDS
+    ).model_to_string()
+    legitimate_features = [example.features for example in calibration_set if not example.is_fraud]
+    if not legitimate_features:
         raise OperationalError(
             "cannot calibrate scores: the last quarter of the payments contains no legitimate ones"
         )
-    scale = scale_of(raw_scores(lightgbm.Booster(model_str=text), ordinary, inputs))
+    scale = calibrate_scale(
+        predict_raw_scores(lightgbm.Booster(model_str=model_text), legitimate_features, inputs)
+    )
     return TrainingResult(
-        text,
+        model_text,
         scale,
-        digest_of(examples, feature_version),
+        hash_examples(examples, feature_version),
         len(examples),
-        fraud,
-        feature_distributions(ordinary),
+        fraud_count,
+        compute_feature_distributions(legitimate_features),
         feature_version,
     )
 
 
-def digest_of(examples: Sequence[Example], feature_version: int = VERSION) -> str:
+def hash_examples(examples: Sequence[Example], feature_version: int = VERSION) -> str:
     """Return the SHA-256 of the examples, which identifies a model's training data."""
     digest = sha256()
-    for each in examples:
-        values = values_in(each.features, feature_version)
-        row = each.time_ms, each.payer, values, each.pattern, each.is_judged
+    for example in examples:
+        values = feature_values(example.features, feature_version)
+        row = example.time_ms, example.payer, values, example.pattern, example.is_judged
         digest.update(msgspec.msgpack.encode(row))
     return digest.hexdigest()
 
@@ -141,11 +151,11 @@ def _is_held_out(example: Example) -> bool:
     return bool(sha256(example.payer).digest()[0] & 1)
 
 
-def _dataset(examples: Sequence[Example], feature_version: int) -> lightgbm.Dataset:
+def _build_dataset(examples: Sequence[Example], feature_version: int) -> lightgbm.Dataset:
     inputs = INPUTS[feature_version]
     return lightgbm.Dataset(
-        table([each.features for each in examples], inputs),
-        np.array([each.is_fraud for each in examples], dtype=np.float64),
+        build_feature_matrix([example.features for example in examples], inputs),
+        np.array([example.is_fraud for example in examples], dtype=np.float64),
         feature_name=list(inputs),
         params=SETTINGS_BY_VERSION[feature_version],
     )

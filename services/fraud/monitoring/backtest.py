@@ -11,15 +11,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.cursor import place_at
+from tallystick.services.books.cursor import decode_position
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.store.fraud_dispositions import verdicts
+from tallystick.services.books.store.fraud_dispositions import list_dispositions
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.history.cells import OTHER_BANK
-from tallystick.services.fraud.monitoring.rules import Hit, RuleSet, observations
+from tallystick.services.fraud.monitoring.rules import Hit, RuleSet, iter_observations
 from tallystick.services.fraud.payment_record import UNSPECIFIED, LabelledPayment
-from tallystick.services.fraud.payment_source import all_payments
+from tallystick.services.fraud.payment_source import iter_payment_batches
 
 EXAMPLES_MAX: Final = 3
 """Number of recent matches that a report shows."""
@@ -79,7 +79,7 @@ class Backtest:
     ) -> None:
         """Payments before `since_ms` only build up the accounts' history."""
         self.draft, self.active = draft, active
-        self.rules = {each.name: RuleResult() for each in draft.rules}
+        self.rules = {rule.name: RuleResult() for rule in draft.rules}
         self.total, self.flagged, self.held = Tally(), Tally(), Tally()
         self.flagged_by_active, self.added, self.removed = Tally(), Tally(), Tally()
         self.patterns: defaultdict[str, list[int]] = defaultdict(lambda: [0, 0])
@@ -94,41 +94,46 @@ class Backtest:
     def add(self, labelled: LabelledPayment) -> None:
         """Evaluate one payment outcome, then add it to the history."""
         payment = labelled.payment
-        views = list(observations(self.draft.bank, self._history, payment))
-        if views and payment.time_ms >= self._since_ms:
+        observed = list(iter_observations(self.draft.bank, self._history, payment))
+        if observed and payment.time_ms >= self._since_ms:
             self.first_ms, self.last_ms = self.first_ms or payment.time_ms, payment.time_ms
             for rule in self.draft.rules:
-                self.rules[rule.name].in_scope += any(map(rule.scope.covers, views))
-            draft = [hit for seen in views for hit in self.draft.hits(seen)]
-            active = [hit for seen in views if self.active for hit in self.active.hits(seen)]
-            self._count(Finding(labelled, draft, active))
-        self._history.take(payment)
+                self.rules[rule.name].in_scope += any(map(rule.scope.includes, observed))
+            draft_hits = [hit for observation in observed for hit in self.draft.hits(observation)]
+            active_hits = [
+                hit
+                for observation in observed
+                if self.active
+                for hit in self.active.hits(observation)
+            ]
+            self._record_finding(Finding(labelled, draft_hits, active_hits))
+        self._history.record_payment(payment)
 
-    def _count(self, found: Finding) -> None:
-        labelled = found.payment
+    def _record_finding(self, finding: Finding) -> None:
+        labelled = finding.payment
         for tally, applies in (
             (self.total, True),
-            (self.flagged, found.draft),
-            (self.held, any(each.rule.action == "hold" for each in found.draft)),
-            (self.flagged_by_active, found.active),
-            (self.added, found.draft and not found.active),
-            (self.removed, found.active and not found.draft),
+            (self.flagged, finding.draft),
+            (self.held, any(draft_hit.rule.action == "hold" for draft_hit in finding.draft)),
+            (self.flagged_by_active, finding.active),
+            (self.added, finding.draft and not finding.active),
+            (self.removed, finding.active and not finding.draft),
         ):
             if applies:
                 tally.add(labelled)
-        for hit in found.draft:
+        for hit in finding.draft:
             self.rules[hit.rule.name].flagged.add(labelled)
             self.rules[hit.rule.name].customers.add(hit.customer)
-        for hit in found.active:
+        for hit in finding.active:
             if hit.rule.name in self.rules:
                 self.rules[hit.rule.name].flagged_by_active += 1
         if labelled.is_fraud:
-            self.patterns[labelled.pattern][0] += bool(found.draft)
+            self.patterns[labelled.pattern][0] += bool(finding.draft)
             self.patterns[labelled.pattern][1] += 1
-        if found.draft:
-            self.examples.append(found)
-        if self._on_finding is not None and (found.draft or found.active):
-            self._on_finding(found)
+        if finding.draft:
+            self.examples.append(finding)
+        if self._on_finding is not None and (finding.draft or finding.active):
+            self._on_finding(finding)
 
     def recall(self, flagged: Tally) -> float | None:
         """Return the share of all labelled fraud that is among `flagged`, or None without any."""
@@ -138,15 +143,15 @@ class Backtest:
 async def replay_ledger(backtest: Backtest, books: Books, settings: FeatureSettings) -> None:
     """Add every payment in the books database, labelled with the bank's own dispositions."""
     labels = {
-        each.position: each.is_fraud
-        for each in await books.database.read(verdicts)
-        if each.house == backtest.draft.bank
+        verdict.position: verdict.is_fraud
+        for verdict in await books.database.read(list_dispositions)
+        if verdict.house == backtest.draft.bank
     }
-    async for payments in all_payments(books, _BATCH_SIZE, settings):
-        for each in payments:
-            label, place = labels.get(each.position), str(place_at(each.position))
+    async for payments in iter_payment_batches(books, _BATCH_SIZE, settings):
+        for payment in payments:
+            label, payment_id = labels.get(payment.position), str(decode_position(payment.position))
             backtest.add(
-                LabelledPayment(each, "fraud" if label else "", label is not None, id=place)
+                LabelledPayment(payment, "fraud" if label else "", label is not None, id=payment_id)
             )
     if labels:
         backtest.notes.append(
@@ -158,22 +163,22 @@ async def replay_ledger(backtest: Backtest, books: Books, settings: FeatureSetti
 def replay_history(backtest: Backtest, payments: Iterable[LabelledPayment], own_bank: int) -> None:
     """Add the payments of a history file.
 
-    `own_bank` is the number by which the file identifies the bank. An account without a bank counts
-    as the bank's own.
+    `bank_view` is the number by which the file identifies the bank. An account without a bank
+    counts as the bank's own.
 
     Raises:
         OperationalError: The file names only other banks.
     """
-    numbers = dict.fromkeys((own_bank, UNSPECIFIED), backtest.draft.bank)
-    has_own = lacks_banks = False
-    for each in payments:
-        banks = each.payment.bank, each.payment.payee_bank
-        has_own |= any(bank in numbers for bank in banks)
+    bank_mapping = dict.fromkeys((own_bank, UNSPECIFIED), backtest.draft.bank)
+    has_own_bank = lacks_banks = False
+    for labelled in payments:
+        banks = labelled.payment.bank, labelled.payment.payee_bank
+        has_own_bank |= any(bank in bank_mapping for bank in banks)
         lacks_banks |= banks == (UNSPECIFIED, UNSPECIFIED)
-        payer_bank, payee_bank = (numbers.get(bank, OTHER_BANK) for bank in banks)
-        payment = replace(each.payment, bank=payer_bank, payee_bank=payee_bank)
-        backtest.add(replace(each, payment=payment))
-    if not has_own:
+        payer_bank, payee_bank = (bank_mapping.get(bank, OTHER_BANK) for bank in banks)
+        payment = replace(labelled.payment, bank=payer_bank, payee_bank=payee_bank)
+        backtest.add(replace(labelled, payment=payment))
+    if not has_own_bank:
         raise OperationalError(
             "no payment in the file belongs to your bank; specify --own-bank with your bank's "
             "name or BIC as the file spells it"

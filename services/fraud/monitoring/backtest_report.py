@@ -27,156 +27,184 @@ class FindingsCsv:
         self._writer = csv.writer(self._text)
         self._writer.writerow(_CSV_HEADER)
 
-    def add(self, found: Finding) -> None:
+    def add(self, finding: Finding) -> None:
         """Append one row."""
-        labelled, payment = found.payment, found.payment.payment
+        labelled, payment = finding.payment, finding.payment.payment
         row = (
-            _payment_name(found),
-            _time(payment.time_ms).isoformat(timespec="seconds"),
-            *(self._names.get(each) or each.hex() for each in (payment.payer, payment.payee)),
+            _format_payment_name(finding),
+            _ms_to_datetime(payment.time_ms).isoformat(timespec="seconds"),
+            *(
+                self._names.get(account) or account.hex()
+                for account in (payment.payer, payment.payee)
+            ),
             format_amount(payment.amount_minor, self._settings.exponent(payment.asset)),
             payment.asset,
             labelled.pattern or ("legitimate" if labelled.is_labelled else ""),
-            *(" | ".join(each.rule.name for each in hits) for hits in (found.draft, found.active)),
-            " | ".join(text for each in found.draft or found.active for text in each.reasons()),
+            *(
+                " | ".join(hit.rule.name for hit in hits)
+                for hits in (finding.draft, finding.active)
+            ),
+            " | ".join(
+                reason for hit in finding.draft or finding.active for reason in hit.reasons()
+            ),
         )
         self._writer.writerow(map(escape_formulas, row))
 
-    def content(self) -> bytes:
+    def to_bytes(self) -> bytes:
         """Return the file, with the byte order mark that spreadsheets need to detect UTF-8."""
         return self._text.getvalue().encode("utf-8-sig")
 
 
-def rule_changes(test: Backtest) -> dict[str, str]:
+def diff_rules(backtest: Backtest) -> dict[str, str]:
     """Map each rule's name to "new", "changed", "unchanged" or "removed"."""
-    before = {each.name: each for each in test.active.rules} if test.active else {}
+    active_rules = (
+        {active_rule.name: active_rule for active_rule in backtest.active.rules}
+        if backtest.active
+        else {}
+    )
 
-    def change(rule: Rule) -> str:
-        if rule.name not in before:
+    def classify_change(rule: Rule) -> str:
+        if rule.name not in active_rules:
             return "new"
-        return "unchanged" if before[rule.name] == rule else "changed"
+        return "unchanged" if active_rules[rule.name] == rule else "changed"
 
-    changes = {each.name: change(each) for each in test.draft.rules}
-    return changes | {name: "removed" for name in before if name not in changes}
+    changes = {draft_rule.name: classify_change(draft_rule) for draft_rule in backtest.draft.rules}
+    return changes | {name: "removed" for name in active_rules if name not in changes}
 
 
-def report_warnings(test: Backtest) -> list[str]:
+def collect_warnings(backtest: Backtest) -> list[str]:
     """Return the limits of the input, and a warning for each rule that no payment could match."""
-    return test.notes + [
+    return backtest.notes + [
         f"No payment was in the scope of {name}. Check its asset and tier, and that the kind of "
         "each customer is known."
-        for name, result in test.rules.items()
+        for name, result in backtest.rules.items()
         if not result.in_scope
     ]
 
 
-def report_document(test: Backtest) -> dict[str, object]:
+def build_json_report(backtest: Backtest) -> dict[str, object]:
     """Return the results for `--json`. Precision and recall are null without labels."""
 
-    def figures(tally: Tally) -> dict[str, object]:
+    def summarize_tally(tally: Tally) -> dict[str, object]:
         return {
             "flagged": tally.payments,
             "fraud": tally.fraud,
             "precision": tally.precision,
-            "recall": test.recall(tally),
+            "recall": backtest.recall(tally),
         }
 
     rules = {
-        name: figures(each.flagged) | {"in_scope": each.in_scope, "customers": len(each.customers)}
-        for name, each in test.rules.items()
+        name: summarize_tally(result.flagged)
+        | {"in_scope": result.in_scope, "customers": len(result.customers)}
+        for name, result in backtest.rules.items()
     }
     return {
-        "bank": test.draft.bank,
-        "payments": test.total.payments,
-        "fraud": test.total.fraud,
-        "draft": figures(test.flagged) | {"held": test.held.payments},
-        "active": test.active
-        and figures(test.flagged_by_active) | {"version": test.active.version},
-        "added": figures(test.added),
-        "removed": figures(test.removed),
+        "bank": backtest.draft.bank,
+        "payments": backtest.total.payments,
+        "fraud": backtest.total.fraud,
+        "draft": summarize_tally(backtest.flagged) | {"held": backtest.held.payments},
+        "active": backtest.active
+        and summarize_tally(backtest.flagged_by_active) | {"version": backtest.active.version},
+        "added": summarize_tally(backtest.added),
+        "removed": summarize_tally(backtest.removed),
         "rules": rules,
-        "changes": rule_changes(test),
+        "changes": diff_rules(backtest),
         "patterns": {
             name: {"flagged": flagged, "payments": payments}
-            for name, (flagged, payments) in sorted(test.patterns.items())
+            for name, (flagged, payments) in sorted(backtest.patterns.items())
         },
-        "warnings": report_warnings(test),
+        "warnings": collect_warnings(backtest),
     }
 
 
-def report_lines(test: Backtest) -> list[str]:
+def format_text_report(backtest: Backtest) -> list[str]:
     """Return the results for a terminal."""
-    total = test.total
+    total = backtest.total
     labelled = total.fraud + total.legitimate
     lines = [
-        f"Bank {test.draft.bank}: {total.payments:,} payments from {_time(test.first_ms):%Y-%m-%d} "
-        f"to {_time(test.last_ms):%Y-%m-%d}; "
+        f"Bank {backtest.draft.bank}: {total.payments:,} payments from {_ms_to_datetime(backtest.first_ms):%Y-%m-%d} "
+        f"to {_ms_to_datetime(backtest.last_ms):%Y-%m-%d}; "
         + (f"{labelled:,} labelled, {total.fraud:,} as fraud." if labelled else "none labelled."),
         "",
-        *_rule_table(test),
+        *_format_rule_table(backtest),
         "",
         (
-            f"The draft flags {test.flagged.payments:,} payments "
-            f"({_percent(test.flagged.payments / total.payments, 2)}) and would hold up to "
-            f"{test.held.payments:,}."
+            f"The draft flags {backtest.flagged.payments:,} payments "
+            f"({_format_percent(backtest.flagged.payments / total.payments, 2)}) and would hold up to "
+            f"{backtest.held.payments:,}."
         ),
-        *_comparison(test),
+        *_format_comparison(backtest),
     ]
-    if len(test.patterns) > 1:
-        rows = [(name, f"{a:,}", f"{b:,}") for name, (a, b) in sorted(test.patterns.items())]
-        lines += ["", *_table([("Fraud pattern", "Flagged", "Payments"), *rows])]
-    lines += ["", "Latest matches:"] if test.examples else []
-    for found in test.examples:
-        for hit in found.draft:
-            lines.append(f"  {_payment_name(found)}: {hit.rule.name}")
-            lines += [f"    {each}" for each in hit.reasons()]
-    warnings = [f"Note: {each}" for each in report_warnings(test)]
-    return [_printable(each) for each in (*lines, *[""] * bool(warnings), *warnings)]
+    if len(backtest.patterns) > 1:
+        rows = [
+            (name, f"{flagged:,}", f"{payments:,}")
+            for name, (flagged, payments) in sorted(backtest.patterns.items())
+        ]
+        lines += ["", *_align_columns([("Fraud pattern", "Flagged", "Payments"), *rows])]
+    lines += ["", "Latest matches:"] if backtest.examples else []
+    for finding in backtest.examples:
+        for hit in finding.draft:
+            lines.append(f"  {_format_payment_name(finding)}: {hit.rule.name}")
+            lines += [f"    {reason}" for reason in hit.reasons()]
+    warnings = [f"Note: {warning}" for warning in collect_warnings(backtest)]
+    return [_replace_unprintable(line) for line in (*lines, *[""] * bool(warnings), *warnings)]
 
 
-def _rule_table(test: Backtest) -> list[str]:
-    def row(name: str, scope: int, flagged: Tally, customers: int, active: int) -> list[str]:
-        counts = (f"{each:,}" for each in (scope, flagged.payments, customers))
-        rates = _percent(flagged.precision), _percent(test.recall(flagged))
-        return [name, *counts, *rates, f"{active:,}" if test.active else "-"]
+def _format_rule_table(backtest: Backtest) -> list[str]:
+    def format_row(
+        name: str, in_scope: int, flagged: Tally, customers: int, active: int
+    ) -> list[str]:
+        counts = (f"{count:,}" for count in (in_scope, flagged.payments, customers))
+        rates = _format_percent(flagged.precision), _format_percent(backtest.recall(flagged))
+        return [name, *counts, *rates, f"{active:,}" if backtest.active else "-"]
 
-    customers = {account for each in test.rules.values() for account in each.customers}
-    return _table(
+    customers = {account for result in backtest.rules.values() for account in result.customers}
+    return _align_columns(
         [
             ["Rule", "In scope", "Flagged", "Customers", "Precision", "Recall", "Active rules"],
             *(
-                row(name, each.in_scope, each.flagged, len(each.customers), each.flagged_by_active)
-                for name, each in test.rules.items()
+                format_row(
+                    name,
+                    result.in_scope,
+                    result.flagged,
+                    len(result.customers),
+                    result.flagged_by_active,
+                )
+                for name, result in backtest.rules.items()
             ),
-            row(
+            format_row(
                 "All rules",
-                test.total.payments,
-                test.flagged,
+                backtest.total.payments,
+                backtest.flagged,
                 len(customers),
-                test.flagged_by_active.payments,
+                backtest.flagged_by_active.payments,
             ),
         ]
     )
 
 
-def _comparison(test: Backtest) -> list[str]:
-    if test.active is None:
+def _format_comparison(backtest: Backtest) -> list[str]:
+    if backtest.active is None:
         return ["No rules are active, so there is nothing to compare with."]
 
-    def count(tally: Tally) -> str:
-        return f"{tally.payments:,}" + (f" ({tally.fraud:,} fraud)" if test.total.fraud else "")
+    def format_count(tally: Tally) -> str:
+        return f"{tally.payments:,}" + (f" ({tally.fraud:,} fraud)" if backtest.total.fraud else "")
 
-    changes = [f"{name} ({how})" for name, how in rule_changes(test).items() if how != "unchanged"]
+    changes = [
+        f"{name} ({change})"
+        for name, change in diff_rules(backtest).items()
+        if change != "unchanged"
+    ]
     return [
         (
-            f"Compared with active version {test.active.version[:12]}: {count(test.added)} newly "
-            f"flagged, {count(test.removed)} no longer flagged."
+            f"Compared with active version {backtest.active.version[:12]}: {format_count(backtest.added)} newly "
+            f"flagged, {format_count(backtest.removed)} no longer flagged."
         ),
         f"Rules that differ: {', '.join(changes) or 'none'}.",
     ]
 
 
-def _table(rows: Sequence[Sequence[str]]) -> list[str]:
+def _align_columns(rows: Sequence[Sequence[str]]) -> list[str]:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     return [
         "  ".join((first.ljust(widths[0]), *map(str.rjust, others, widths[1:])))
@@ -184,18 +212,18 @@ def _table(rows: Sequence[Sequence[str]]) -> list[str]:
     ]
 
 
-def _percent(share: float | None, decimals: int = 0) -> str:
+def _format_percent(share: float | None, decimals: int = 0) -> str:
     return "-" if share is None else f"{share * 100:.{decimals}f} %"
 
 
-def _payment_name(found: Finding) -> str:
-    return found.payment.id or f"row {found.payment.row}"
+def _format_payment_name(finding: Finding) -> str:
+    return finding.payment.id or f"row {finding.payment.row}"
 
 
-def _printable(line: str) -> str:
+def _replace_unprintable(line: str) -> str:
     """Replace control characters, which ids and labels in a history file can contain."""
-    return "".join(each if each.isprintable() else "?" for each in line)
+    return "".join(char if char.isprintable() else "?" for char in line)
 
 
-def _time(time_ms: int) -> datetime:
+def _ms_to_datetime(time_ms: int) -> datetime:
     return datetime.fromtimestamp(time_ms // 1_000, UTC)

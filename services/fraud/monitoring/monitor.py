@@ -1,7 +1,7 @@
 """Applies every bank's active rules to live payments, before and after they are ordered.
 
-Before ordering, `assess` decides whether the payer's bank holds a payment. After ordering,
-`inspect` queues the alerts, which `score_recorder` writes together with the stream's position.
+Before ordering, `assess_payment` decides whether the payer's bank holds a payment. After ordering,
+`queue_alerts` queues the alerts, which `score_recorder` writes together with the stream's position.
 Nothing here logs a rule's name or thresholds, because one service can serve several banks.
 """
 
@@ -18,8 +18,12 @@ from tallystick.services.books.store.alerts import AlertDetails, AlertSide, Aler
 from tallystick.services.fraud.account_profile import HOUR_MS
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.features import Features, PaymentHistory
-from tallystick.services.fraud.monitoring.rule_store import RuleStore, check_bank, genesis_decimals
-from tallystick.services.fraud.monitoring.rules import Hit, RuleSet, observations
+from tallystick.services.fraud.monitoring.rule_store import (
+    RuleStore,
+    check_bank_exists,
+    genesis_decimals,
+)
+from tallystick.services.fraud.monitoring.rules import Hit, RuleSet, iter_observations
 from tallystick.services.fraud.monitoring.variables import Observation
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.prescored_payments import InFlightPayments
@@ -44,9 +48,9 @@ class RuleMonitor:
         """Why a bank's latest decision could not be applied, by bank."""
         self._stores = stores
         self._alerts: list[NewAlert] = []
-        self._held: BoundedCache[tuple[bytes, int], list[Hit]] = BoundedCache(limit=HELD_MAX)
+        self._hold_hits: BoundedCache[tuple[bytes, int], list[Hit]] = BoundedCache(limit=HELD_MAX)
         self._hour = 0
-        self._in_hour = Counter[tuple[bytes, str]]()
+        self._hourly_alert_counts = Counter[tuple[bytes, str]]()
 
     def reload(self) -> None:
         """Apply new activations and rollbacks. A bank whose log or file fails verification keeps
@@ -54,7 +58,7 @@ class RuleMonitor:
         """
         for store in self._stores:
             try:
-                version, current = store.state().running, self.active.get(store.bank)
+                version, current = store.state().active, self.active.get(store.bank)
                 if version is not None and (current is None or current.version != version):
                     self.active[store.bank] = store.load(version)
                     log.info("monitoring rules activated", bank=store.bank, version=version[:12])
@@ -64,7 +68,7 @@ class RuleMonitor:
                     log.error("cannot load monitoring rules", bank=store.bank, why=str(error))
                 self.errors[store.bank] = str(error)
 
-    def assess(
+    def assess_payment(
         self, payment: ObservedPayment, in_flight: InFlightPayments
     ) -> tuple[Features, bool]:
         """Return the features of a payment that is not ordered yet, and whether the rules of the
@@ -74,43 +78,43 @@ class RuleMonitor:
         as settled, so simultaneous payments cannot evade a rule.
         """
         rules, hits = self.active.get(payment.bank), list[Hit]()
-        if rules is None or not any(each.action == "hold" for each in rules.rules):
-            return in_flight.features(payment), False
+        if rules is None or not any(rule.action == "hold" for rule in rules.rules):
+            return in_flight.compute_features(payment), False
 
-        def evaluate(history: PaymentHistory, timed: ObservedPayment) -> None:
-            seen = Observation(history, timed, "outgoing")
-            hits.extend(each for each in rules.hits(seen) if each.rule.action == "hold")
+        def collect_hold_hits(history: PaymentHistory, timed_payment: ObservedPayment) -> None:
+            observation = Observation(history, timed_payment, "outgoing")
+            hits.extend(hit for hit in rules.hits(observation) if hit.rule.action == "hold")
 
-        features = in_flight.features(payment, evaluate)
+        features = in_flight.compute_features(payment, collect_hold_hits)
         if hits:
-            self._held.put((payment.payer, payment.digest_end), hits)
+            self._hold_hits.put((payment.payer, payment.digest_end), hits)
         return features, bool(hits)
 
-    def inspect(self, history: PaymentHistory, payment: ObservedPayment) -> None:
+    def queue_alerts(self, history: PaymentHistory, payment: ObservedPayment) -> None:
         """Queue the alerts for an ordered payment. `history` must not contain the payment yet."""
         hits: dict[tuple[int, str], Hit] = {}
         for bank in dict.fromkeys((payment.bank, payment.payee_bank)):
             if (rules := self.active.get(bank)) is not None:
-                for seen in observations(bank, history, payment):
-                    hits |= {(bank, each.rule.name): each for each in rules.hits(seen)}
+                for observation in iter_observations(bank, history, payment):
+                    hits |= {(bank, hit.rule.name): hit for hit in rules.hits(observation)}
         if payment.went.is_new:
             # The reviewer needs the values that caused the hold, even if they have changed since.
-            earlier = self._held.get((payment.payer, payment.digest_end)) or ()
-            hits |= {(each.bank, each.rule.name): each for each in earlier}
-        for each in hits.values():
-            if payment.went is PaymentResult.WAITS or self._is_within_limit(each, payment):
-                self._alerts.append(_alert(each, payment))
+            hold_hits = self._hold_hits.get((payment.payer, payment.digest_end)) or ()
+            hits |= {(hit.bank, hit.rule.name): hit for hit in hold_hits}
+        for hit in hits.values():
+            if payment.went is PaymentResult.WAITS or self._consume_hourly_quota(hit, payment):
+                self._alerts.append(_build_alert(hit, payment))
 
-    def collect(self) -> list[NewAlert]:
+    def drain_alerts(self) -> list[NewAlert]:
         """Return the queued alerts and empty the queue."""
-        found, self._alerts = self._alerts, []
-        return found
+        alerts, self._alerts = self._alerts, []
+        return alerts
 
-    def _is_within_limit(self, hit: Hit, payment: ObservedPayment) -> bool:
+    def _consume_hourly_quota(self, hit: Hit, payment: ObservedPayment) -> bool:
         if payment.time_ms // HOUR_MS != self._hour:
-            self._hour, self._in_hour = payment.time_ms // HOUR_MS, Counter()
-        self._in_hour[hit.customer, hit.rule.name] += 1
-        return self._in_hour[hit.customer, hit.rule.name] <= HOURLY_MAX
+            self._hour, self._hourly_alert_counts = payment.time_ms // HOUR_MS, Counter()
+        self._hourly_alert_counts[hit.customer, hit.rule.name] += 1
+        return self._hourly_alert_counts[hit.customer, hit.rule.name] <= HOURLY_MAX
 
 
 def start_monitor(config: FraudConfig, genesis: Genesis) -> RuleMonitor:
@@ -120,17 +124,19 @@ def start_monitor(config: FraudConfig, genesis: Genesis) -> RuleMonitor:
         OperationalError: A bank is unknown, or its rules fail verification. Starting without them
             would leave payments unmonitored permanently, whereas a later start catches up.
     """
-    for each in config.monitoring:
-        check_bank(each.bank, genesis)
+    for bank_config in config.monitoring:
+        check_bank_exists(bank_config.bank, genesis)
     decimals = genesis_decimals(genesis)
-    monitor = RuleMonitor([RuleStore(config.rules, each, decimals) for each in config.monitoring])
+    monitor = RuleMonitor(
+        [RuleStore(config.rules, bank_config, decimals) for bank_config in config.monitoring]
+    )
     monitor.reload()
     if monitor.errors:
         raise OperationalError("; ".join(monitor.errors.values()))
     return monitor
 
 
-def _alert(hit: Hit, payment: ObservedPayment) -> NewAlert:
+def _build_alert(hit: Hit, payment: ObservedPayment) -> NewAlert:
     rule = hit.rule
     facts = (
         ("Rule", rule.description or rule.name),

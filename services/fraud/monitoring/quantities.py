@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import format_amount, parse_amount
 from tallystick.services.fraud.account_profile import DAY_MS, HOUR_MS
-from tallystick.wallet.tabular.amount_parser import decimal_sign, plain_amount
+from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, normalize_amount
 
 _MINUTE_MS: Final = 60_000
 _DURATION_UNITS: Final = {
@@ -26,9 +26,9 @@ _DURATION_UNITS: Final = {
     for name in names.split()
 }
 _DURATION: Final = re.compile(r"([0-9]{1,9}(?:[.,][0-9]{1,2})?)\s*([a-z]+)")
-_WHOLE: Final = r"([0-9]{1,9}|[0-9]{1,3}(?:,[0-9]{3}){1,2})"
-_PERCENT: Final = re.compile(_WHOLE + r"\s*(?:%|percent)")
-_COUNT: Final = re.compile(_WHOLE)
+_WHOLE_NUMBER: Final = r"([0-9]{1,9}|[0-9]{1,3}(?:,[0-9]{3}){1,2})"
+_PERCENT: Final = re.compile(_WHOLE_NUMBER + r"\s*(?:%|percent)")
+_COUNT: Final = re.compile(_WHOLE_NUMBER)
 
 
 class Unit(Enum):
@@ -55,22 +55,24 @@ def parse_quantity(text: str, unit: Unit, asset: Asset) -> int:
     """
     if unit is Unit.AMOUNT:
         try:
-            plain = plain_amount(text, asset.code, asset.decimals, decimal_sign([(0, text)]))
+            plain = normalize_amount(
+                text, asset.code, asset.decimals, infer_decimal_separator([(0, text)])
+            )
             return parse_amount(plain, asset.decimals, minimum_minor=0)
-        except Refused as refused:
+        except Refused as error:
             # Each threshold is read on its own, unlike the amounts of a payment file.
             unrelated = ", and no other amount in the file shows which"
-            raise ValueError(refused.detail.replace(unrelated, "")) from None
+            raise ValueError(error.detail.replace(unrelated, "")) from None
     if unit is Unit.DURATION:
-        found = _DURATION.fullmatch(text.lower())
-        if found and found[2] in _DURATION_UNITS:
-            return int(Decimal(found[1].replace(",", ".")) * _DURATION_UNITS[found[2]])
+        match = _DURATION.fullmatch(text.lower())
+        if match and match[2] in _DURATION_UNITS:
+            return int(Decimal(match[1].replace(",", ".")) * _DURATION_UNITS[match[2]])
         raise ValueError(
             f"{text!r} is not a duration; write a number with minutes, hours, days or weeks, "
             f"such as {unit.value}"
         )
-    if found := (_PERCENT if unit is Unit.PERCENT else _COUNT).fullmatch(text.lower()):
-        return int(found[1].replace(",", ""))
+    if match := (_PERCENT if unit is Unit.PERCENT else _COUNT).fullmatch(text.lower()):
+        return int(match[1].replace(",", ""))
     expected = "a whole percentage" if unit is Unit.PERCENT else "a whole number"
     raise ValueError(f"{text!r} is not {expected}; write a value such as {unit.value}")
 
@@ -88,6 +90,6 @@ def format_quantity(value: int, unit: Unit, asset: Asset) -> str:
         (value % HOUR_MS // _MINUTE_MS, "minute"),
         (value % _MINUTE_MS // 1_000, "second"),
     ]
-    first = next((at for at, (count, _) in enumerate(parts) if count), 0)
-    shown = [f"{n} {name}{'s' * (n != 1)}" for n, name in parts[first : first + 2] if n]
-    return " ".join(shown) or "0 seconds"
+    first = next((index for index, (count, _) in enumerate(parts) if count), 0)
+    largest_parts = [f"{n} {name}{'s' * (n != 1)}" for n, name in parts[first : first + 2] if n]
+    return " ".join(largest_parts) or "0 seconds"

@@ -16,7 +16,7 @@ from difflib import get_close_matches
 from typing import Any, Final, get_args
 
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.money import decimals_of
+from tallystick.network.wire.money import asset_decimals
 from tallystick.services.fraud.monitoring.quantities import (
     Asset,
     Unit,
@@ -34,7 +34,7 @@ from tallystick.services.fraud.monitoring.rules import (
 )
 from tallystick.services.fraud.monitoring.variables import VARIABLES, Direction
 from tallystick.services.fraud.payment_record import CustomerKind
-from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml, table_lines
+from tallystick.wallet.core.change_file import FILE_BYTES_MAX, iter_table_lines, read_toml
 
 RULES_MAX: Final = 100
 """Maximum number of rules per bank. Each is evaluated for every payment of that bank."""
@@ -57,7 +57,7 @@ class RuleFileError(OperationalError):
     """Raised when a rule file is invalid. `errors` has one message per problem."""
 
     def __init__(self, source: str, errors: list[str]) -> None:
-        self.errors = [f"{source}: {each}" for each in errors]
+        self.errors = [f"{source}: {error}" for error in errors]
         super().__init__("\n".join(self.errors))
 
 
@@ -76,17 +76,21 @@ def parse_rules(content: bytes, source: str, decimals: Mapping[str, int]) -> Rul
         raise RuleFileError(source, [f"the file is larger than {FILE_BYTES_MAX:,} bytes"])
     try:
         document, text = read_toml(content)
-    except Refused as refused:
-        raise RuleFileError(source, [refused.detail + _syntax_hint(refused.detail)]) from None
+    except Refused as error:
+        raise RuleFileError(source, [error.detail + _syntax_hint(error.detail)]) from None
     errors: list[tuple[int, str]] = []
-    tables, lines = list(table_lines(text)), text.split("\n")
-    top = {name: found[""] for name, found in reversed(tables)} | tables[0][1]
-    rows = _rule_tables(document, top, errors)
-    places = [found for name, found in tables if name == "rule"]
+    tables, lines = list(iter_table_lines(text)), text.split("\n")
+    top_level_lines = {name: key_lines[""] for name, key_lines in reversed(tables)} | tables[0][1]
+    rows = _extract_rule_tables(document, top_level_lines, errors)
+    rule_key_lines = [key_lines for name, key_lines in tables if name == "rule"]
     rules, names = [], set[str]()
-    for at, row in enumerate(rows):
-        place = places[at] if at < len(places) else {"": top.get("rule", 0)}
-        reader = _RuleReader(row, place, lines, errors)
+    for index, row in enumerate(rows):
+        field_lines = (
+            rule_key_lines[index]
+            if index < len(rule_key_lines)
+            else {"": top_level_lines.get("rule", 0)}
+        )
+        reader = _RuleReader(row, field_lines, lines, errors)
         rule = reader.rule(decimals)
         if rule.name and rule.name.casefold() in names:
             reader.error("name", f"another rule is already named {rule.name!r}; rename one")
@@ -94,27 +98,37 @@ def parse_rules(content: bytes, source: str, decimals: Mapping[str, int]) -> Rul
         if row.get("enabled", True):
             rules.append(rule)
     if errors:
-        errors.sort(key=lambda each: each[0])
-        raise RuleFileError(source, [f"line {n}: {why}" if n else why for n, why in errors])
+        errors.sort(key=lambda error: error[0])
+        raise RuleFileError(
+            source,
+            [
+                f"line {line_number}: {message}" if line_number else message
+                for line_number, message in errors
+            ],
+        )
     return RuleSet(int(document["bank"]), tuple(rules))
 
 
-def _rule_tables(
-    document: Mapping[str, Any], top: Mapping[str, int], errors: list[tuple[int, str]]
+def _extract_rule_tables(
+    document: Mapping[str, Any], top_level_lines: Mapping[str, int], errors: list[tuple[int, str]]
 ) -> list[dict[str, Any]]:
     """Check the top level of the file, and return its `[[rule]]` tables."""
     for name in document:
         if name in _FIELDS:
-            errors.append((top.get(name, 0), f"{name} belongs below a [[rule]] header"))
+            errors.append((top_level_lines.get(name, 0), f"{name} belongs below a [[rule]] header"))
         elif name not in ("bank", "rule"):
-            hint = _suggestion(name, ("bank", "rule"))
-            errors.append((top.get(name, 0), f"unknown setting or table {name!r}{hint}"))
+            hint = _format_suggestion(name, ("bank", "rule"))
+            errors.append(
+                (top_level_lines.get(name, 0), f"unknown setting or table {name!r}{hint}")
+            )
     if not re.fullmatch(r"[0-9]{1,10}", str(document.get("bank"))):
-        why = "the file must start with your bank's number, such as bank = 2"
-        errors.append((top.get("bank", 0), why))
+        message = "the file must start with your bank's number, such as bank = 2"
+        errors.append((top_level_lines.get("bank", 0), message))
     rows = document.get("rule", [])
-    if not isinstance(rows, list) or not all(isinstance(each, dict) for each in rows):
-        errors.append((top.get("rule", 0), "start each rule with [[rule]], in double brackets"))
+    if not isinstance(rows, list) or not all(isinstance(row, dict) for row in rows):
+        errors.append(
+            (top_level_lines.get("rule", 0), "start each rule with [[rule]], in double brackets")
+        )
         return []
     if len(rows) > RULES_MAX:
         errors.append((0, f"the file has {len(rows)} rules, but the limit is {RULES_MAX}"))
@@ -128,21 +142,23 @@ class _RuleReader:
     def __init__(
         self,
         row: Mapping[str, Any],
-        place: Mapping[str, int],
+        field_lines: Mapping[str, int],
         lines: list[str],
         errors: list[tuple[int, str]],
     ) -> None:
-        self._row, self._place, self._lines, self._errors = row, place, lines, errors
+        self._row, self._field_lines, self._lines, self._errors = row, field_lines, lines, errors
 
     def error(self, field: str, message: str, quoted: str = "") -> None:
         """Record an error at the field's line, or at the later line that contains `quoted`."""
-        first = self._place.get(field) or self._place[""]
-        later = (
+        first_line = self._field_lines.get(field) or self._field_lines[""]
+        matching_lines = (
             number
-            for number, line in enumerate(self._lines[first - 1 :], first)
+            for number, line in enumerate(self._lines[first_line - 1 :], first_line)
             if quoted in line and not line.lstrip().startswith("#")
         )
-        self._errors.append((next(later, first) if quoted and first else first, message))
+        self._errors.append(
+            (next(matching_lines, first_line) if quoted and first_line else first_line, message)
+        )
 
     def rule(self, decimals: Mapping[str, int]) -> Rule:
         """Return the rule, which is usable only if no error was recorded."""
@@ -150,11 +166,11 @@ class _RuleReader:
             if field == "bank":
                 self.error(field, "bank applies to the whole file; move it above the first rule")
             elif field not in _FIELDS:
-                self.error(field, f"unknown field {field!r}{_suggestion(field, _FIELDS)}")
+                self.error(field, f"unknown field {field!r}{_format_suggestion(field, _FIELDS)}")
         name, description = self._row.get("name"), self._row.get("description", "")
         if not isinstance(name, str) or not _NAME.fullmatch(name):
-            why = 'of up to 64 letters, digits, spaces and hyphens, such as name = "fan-in"'
-            self.error("name", f"the rule needs a name {why}")
+            hint = 'of up to 64 letters, digits, spaces and hyphens, such as name = "fan-in"'
+            self.error("name", f"the rule needs a name {hint}")
             name = ""
         if not isinstance(description, str) or len(description) > DESCRIPTION_MAX:
             self.error(
@@ -162,98 +178,102 @@ class _RuleReader:
             )
         if not isinstance(self._row.get("enabled", True), bool):
             self.error("enabled", "enabled must be true or false, without quotation marks")
-        scope = self._scope()
-        action: Action = self._choice("action", get_args(Action))
+        scope = self._parse_scope()
+        action: Action = self._read_choice("action", get_args(Action))
         if action == "hold" and scope.direction == "incoming":
-            why = 'only the payer\'s bank can hold a payment; use action = "alert"'
-            self.error("action", f"an incoming payment cannot be held: {why}")
+            hint = 'only the payer\'s bank can hold a payment; use action = "alert"'
+            self.error("action", f"an incoming payment cannot be held: {hint}")
         code = min(scope.assets) if len(scope.assets) == 1 else ""
-        asset = Asset(code, decimals.get(code, decimals_of(code)))
-        conditions = self._conditions(scope.direction, asset)
+        asset = Asset(code, decimals.get(code, asset_decimals(code)))
+        conditions = self._parse_conditions(scope.direction, asset)
         return Rule(name, scope, conditions, action, " ".join(str(description).split()), asset)
 
-    def _scope(self) -> Scope:
-        assets = [each.upper() for each in self._texts("asset")]
-        for each in assets:
-            if not _ASSET.fullmatch(each):
-                self.error("asset", f'{each!r} is not an asset code; write a code such as "USD"')
+    def _parse_scope(self) -> Scope:
+        assets = [code.upper() for code in self._read_strings("asset")]
+        for code in assets:
+            if not _ASSET.fullmatch(code):
+                self.error("asset", f'{code!r} is not an asset code; write a code such as "USD"')
         exempt = set()
-        for each in self._texts("exempt"):
-            if found := _ACCOUNT.fullmatch(each.lower()):
-                exempt.add(bytes.fromhex(found[1]))
+        for account in self._read_strings("exempt"):
+            if match := _ACCOUNT.fullmatch(account.lower()):
+                exempt.add(bytes.fromhex(match[1]))
             else:
-                self.error("exempt", f"{each!r} is not an account id of 40 hex digits", each)
+                self.error("exempt", f"{account!r} is not an account id of 40 hex digits", account)
         return Scope(
-            direction=self._choice("direction", get_args(Direction)),
+            direction=self._read_choice("direction", get_args(Direction)),
             assets=frozenset(assets),
-            customers=frozenset(_KINDS[each] for each in self._choices("customer", _KINDS)),
+            customers=frozenset(_KINDS[kind] for kind in self._read_choices("customer", _KINDS)),
             counterparties=frozenset(
-                _KINDS[each] for each in self._choices("counterparty", _KINDS)
+                _KINDS[kind] for kind in self._read_choices("counterparty", _KINDS)
             ),
-            tiers=frozenset(map(int, self._choices("tier", ("0", "1", "2", "3")))),
+            tiers=frozenset(map(int, self._read_choices("tier", ("0", "1", "2", "3")))),
             exempt=frozenset(exempt),
         )
 
-    def _texts(self, field: str) -> list[str]:
+    def _read_strings(self, field: str) -> list[str]:
         """Return a field's values as text. A single value counts as a list of one."""
-        given = self._row.get(field, [])
-        values = given if isinstance(given, list) else [given]
-        if not all(type(each) in (str, int) for each in values):
+        raw = self._row.get(field, [])
+        values = raw if isinstance(raw, list) else [raw]
+        if not all(type(value) in (str, int) for value in values):
             self.error(field, f"{field} must be quoted text, or a list of quoted texts")
             return []
         if field in self._row and not values and field != "exempt":
             self.error(field, f"{field} is an empty list; add a value")
-        return [str(each).strip() for each in values]
+        return [str(value).strip() for value in values]
 
-    def _choices(self, field: str, allowed: Collection[str]) -> list[str]:
-        values = [each.lower() for each in self._texts(field)]
-        for each in values:
-            if each not in allowed:
-                self.error(field, f"{field} cannot be {each!r}{_suggestion(each, allowed)}")
-        return [each for each in values if each in allowed]
+    def _read_choices(self, field: str, allowed: Collection[str]) -> list[str]:
+        values = [value.lower() for value in self._read_strings(field)]
+        for value in values:
+            if value not in allowed:
+                self.error(
+                    field, f"{field} cannot be {value!r}{_format_suggestion(value, allowed)}"
+                )
+        return [value for value in values if value in allowed]
 
-    def _choice(self, field: str, allowed: tuple[str, ...]) -> Any:
+    def _read_choice(self, field: str, allowed: tuple[str, ...]) -> Any:
         """Return the field's only value. The default is the first allowed value."""
-        values = self._choices(field, allowed)
+        values = self._read_choices(field, allowed)
         if len(values) > 1:
             self.error(field, f"a rule has only one {field}; write a separate rule for each")
         return values[0] if values else allowed[0]
 
-    def _conditions(self, direction: Direction, asset: Asset) -> tuple[Condition, ...]:
+    def _parse_conditions(self, direction: Direction, asset: Asset) -> tuple[Condition, ...]:
         if "when" not in self._row:
             self.error("", 'the rule needs conditions, such as when = ["amount >= 2,500.00"]')
-        texts = self._texts("when")
+        texts = self._read_strings("when")
         if len(texts) > CONDITIONS_MAX:
             self.error("when", f"a rule can have at most {CONDITIONS_MAX} conditions")
             return ()
-        found: list[Condition] = []
+        conditions: list[Condition] = []
         for text in texts:
             try:
-                found.append(_condition(text, direction, asset))
-                _check_satisfiable(found, asset)
+                conditions.append(_parse_condition(text, direction, asset))
+                _check_satisfiable(conditions, asset)
             except ValueError as error:
                 self.error("when", str(error), text)
-        used = {each.variable for each in found}
-        bands = sorted(name for name in used if name.startswith("in_band_"))
-        if bands and "amount" not in used and len(found) == len(texts):
-            why = "counts payments that meet the rule's conditions on amount; add such a condition"
-            self.error("when", f"{bands[0]} {why}", bands[0])
-        return tuple(found)
+        variables = {condition.variable for condition in conditions}
+        band_variables = sorted(name for name in variables if name.startswith("in_band_"))
+        if band_variables and "amount" not in variables and len(conditions) == len(texts):
+            reason = (
+                "counts payments that meet the rule's conditions on amount; add such a condition"
+            )
+            self.error("when", f"{band_variables[0]} {reason}", band_variables[0])
+        return tuple(conditions)
 
 
-def _condition(text: str, direction: Direction, asset: Asset) -> Condition:
+def _parse_condition(text: str, direction: Direction, asset: Asset) -> Condition:
     """Parse one condition. Raise `ValueError` with advice if it is invalid."""
     if re.search(r"\s(and|or)\s|&&|\|\|", text, re.IGNORECASE):
         raise ValueError(
             f"{text!r} combines conditions; list each one separately in `when`, and write a "
             "separate rule for an alternative"
         )
-    parts = _CONDITION.fullmatch(" ".join(text.split()))
-    if parts is None:
+    match = _CONDITION.fullmatch(" ".join(text.split()))
+    if match is None:
         raise ValueError(
             f'{text!r} is not a condition; write a variable, an operator and a value, such as "pair_age < 3 days"'
         )
-    name = parts[1].lower()
+    name = match[1].lower()
     if (variable := VARIABLES.get(name)) is None:
         similar = " or ".join(get_close_matches(name, VARIABLES, 2))
         raise ValueError(
@@ -262,24 +282,29 @@ def _condition(text: str, direction: Direction, asset: Asset) -> Condition:
         )
     if variable.is_outgoing_only and direction == "incoming":
         raise ValueError(f'{name} is available only in rules with direction = "outgoing"')
-    if parts[2]:
+    if match[2]:
         return Condition(name, IS_UNKNOWN)
-    if (operator := _SPELLINGS.get(parts[3], parts[3])) not in COMPARISONS:
+    if (operator := _SPELLINGS.get(match[3], match[3])) not in COMPARISONS:
         raise ValueError(f"unknown operator {operator!r}; use one of {', '.join(COMPARISONS)}")
     if variable.unit is Unit.AMOUNT and not asset.code:
         raise ValueError(
             f'{name} is an amount, so the rule needs exactly one asset, such as asset = "USD"'
         )
-    return Condition(name, operator, parse_quantity(parts[4], variable.unit, asset))
+    return Condition(name, operator, parse_quantity(match[4], variable.unit, asset))
 
 
 def _check_satisfiable(conditions: list[Condition], asset: Asset) -> None:
     """Raise `ValueError` if no value meets all conditions on the last condition's variable."""
     name = conditions[-1].variable
-    variable, related = VARIABLES[name], [each for each in conditions if each.variable == name]
+    variable, related = (
+        VARIABLES[name],
+        [condition for condition in conditions if condition.variable == name],
+    )
     # The conditions define an interval, so one of its end points meets them if any value does.
-    candidates = {each.threshold + step for each in related for step in (-1, 0, 1)}
-    possible = [value for value in candidates if all(each.accepts(value) for each in related)]
+    candidates = {condition.threshold + step for condition in related for step in (-1, 0, 1)}
+    possible = [
+        value for value in candidates if all(condition.matches(value) for condition in related)
+    ]
     if not possible:
         raise ValueError(f"no value of {name} meets its conditions, so the rule can never match")
     if variable.maximum is not None and min(possible) > variable.maximum:
@@ -287,8 +312,8 @@ def _check_satisfiable(conditions: list[Condition], asset: Asset) -> None:
         raise ValueError(f"{name} is measured only up to {largest}; lower the threshold")
 
 
-def _suggestion(given: str, allowed: Collection[str]) -> str:
-    similar = get_close_matches(given.lower(), allowed, 1)
+def _format_suggestion(value: str, allowed: Collection[str]) -> str:
+    similar = get_close_matches(value.lower(), allowed, 1)
     return f" (did you mean {similar[0]}?)" if similar else f"; use one of {', '.join(allowed)}"
 
 

@@ -21,10 +21,10 @@ from tallystick.services.fraud.model_approval import (
     ApprovalState,
     DecisionKind,
     DecisionLogReader,
-    Key,
     LogPolicy,
+    SigningKey,
     check_signer,
-    decide,
+    record_decision,
 )
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.rules import RuleSet
@@ -41,23 +41,27 @@ def read_rule_file(path: Path) -> bytes:
 
 def genesis_decimals(genesis: Genesis) -> dict[str, int]:
     """Return the decimal places of the assets in the genesis document."""
-    return {each.code: each.exponent for each in genesis.assets}
+    return {asset.code: asset.exponent for asset in genesis.assets}
 
 
-def check_bank(bank: int, genesis: Genesis) -> None:
+def check_bank_exists(bank: int, genesis: Genesis) -> None:
     """Raise `OperationalError` unless the network has a bank with this number."""
-    if all(each.id != bank for each in genesis.participants):
-        known = ", ".join(f"{each.id} ({each.name})" for each in genesis.participants)
-        raise OperationalError(f"the network has no bank {bank}; its banks are {known}")
+    if all(participant.id != bank for participant in genesis.participants):
+        known_banks = ", ".join(
+            f"{participant.id} ({participant.name})" for participant in genesis.participants
+        )
+        raise OperationalError(f"the network has no bank {bank}; its banks are {known_banks}")
 
 
 class RuleStore:
     """One bank's rule versions and decision log. Every method may raise `OperationalError`."""
 
-    def __init__(self, rules: Path, settings: MonitoredBank, decimals: Mapping[str, int]) -> None:
-        """`rules` is the directory of all banks. `decimals` is as in `parse_rules`."""
+    def __init__(
+        self, rules_dir: Path, settings: MonitoredBank, decimals: Mapping[str, int]
+    ) -> None:
+        """`rules_dir` is the directory of all banks. `decimals` is as in `parse_rules`."""
         self.bank = settings.bank
-        self.folder = rules / str(settings.bank)
+        self.folder = rules_dir / str(settings.bank)
         self._settings, self._decimals = settings, decimals
         self._log = DecisionLogReader(self.folder, settings.keys, settings.trusted_until, _POLICY)
 
@@ -83,66 +87,75 @@ class RuleStore:
                 f"{path} was modified after it was proposed; restore it, and propose changes "
                 "with `tallystick fraud rules propose`"
             )
-        return replace(self._parse(content, str(path)), version=version)
+        return replace(self._parse_for_bank(content, str(path)), version=version)
 
-    def resolve(self, prefix: str) -> str:
+    def resolve_version(self, prefix: str) -> str:
         """Return the only proposed version that starts with `prefix`."""
         versions = self.state().authors
-        found = [each for each in versions if prefix and each.startswith(prefix.lower())]
-        if len(found) != 1:
-            known = ", ".join(each[:12] for each in list(versions)[-5:]) or "none"
+        matches = [version for version in versions if prefix and version.startswith(prefix.lower())]
+        if len(matches) != 1:
+            latest_versions = ", ".join(version[:12] for version in list(versions)[-5:]) or "none"
             raise OperationalError(
-                f"{prefix!r} matches {len(found)} versions of bank {self.bank}'s rules; latest "
-                f"versions: {known}"
+                f"{prefix!r} matches {len(matches)} versions of bank {self.bank}'s rules; latest "
+                f"versions: {latest_versions}"
             )
-        return found[0]
+        return matches[0]
 
-    def propose(self, content: bytes, source: str, name: str, signer: Key) -> str:
+    def propose(self, content: bytes, source: str, signer_name: str, signer: SigningKey) -> str:
         """Store a rule file, sign it as its author and return its version. It replaces any earlier
         proposal that has not been activated.
         """
-        self._parse(content, source)
-        check_signer(self._settings.keys, name, signer)
+        self._parse_for_bank(content, source)
+        check_signer(self._settings.keys, signer_name, signer)
         # The random value makes each proposal a new version with its own author. Otherwise one
         # officer could propose and activate a colleague's old draft. It also prevents guessing
         # thresholds from the hash.
         stored = (
             f"{read_toml(content)[1].rstrip()}\n\n# Proposal {secrets.token_hex(16)}\n".encode()
         )
-        self._parse(stored, source)
+        self._parse_for_bank(stored, source)
         version = sha256(stored).hexdigest()
         self.folder.mkdir(mode=0o770, parents=True, exist_ok=True)
         write_output(self.path(version), stored)
-        self._decide("made", version, name, signer)
+        self._record_decision("made", version, signer_name, signer)
         return version
 
-    def activate(self, version: str, name: str, signer: Key) -> None:
+    def activate(self, version: str, signer_name: str, signer: SigningKey) -> None:
         """Activate the proposed version. The signer must not be its author."""
-        now = self.state()
-        if version not in (now.shadow, now.running):
+        state = self.state()
+        if version not in (state.shadow, state.active):
             raise OperationalError(
                 f"version {version[:12]} is not the current proposal; to use it, propose "
                 f"{self.path(version)} again"
             )
         self.load(version)
-        self._decide("approved", version, name, signer)
+        self._record_decision("approved", version, signer_name, signer)
 
-    def roll_back(self, name: str, signer: Key) -> None:
+    def roll_back(self, signer_name: str, signer: SigningKey) -> None:
         """Reactivate the version that was active before the current one."""
         for previous in self.state().approved[-2:-1]:
             self.load(previous)
-        self._decide("back", "", name, signer)
+        self._record_decision("back", "", signer_name, signer)
 
-    def _decide(self, what: DecisionKind, version: str, name: str, signer: Key) -> None:
+    def _record_decision(
+        self, kind: DecisionKind, version: str, signer_name: str, signer: SigningKey
+    ) -> None:
         settings = self._settings
-        decide(
-            self.folder, settings.keys, what, version, name, signer, settings.trusted_until, _POLICY
+        record_decision(
+            self.folder,
+            settings.keys,
+            kind,
+            version,
+            signer_name,
+            signer,
+            settings.trusted_until,
+            _POLICY,
         )
 
-    def _parse(self, content: bytes, source: str) -> RuleSet:
-        found = parse_rules(content, source, self._decimals)
-        if found.bank != self.bank:
+    def _parse_for_bank(self, content: bytes, source: str) -> RuleSet:
+        rule_set = parse_rules(content, source, self._decimals)
+        if rule_set.bank != self.bank:
             raise OperationalError(
-                f"{source} has rules for bank {found.bank}, not bank {self.bank}"
+                f"{source} has rules for bank {rule_set.bank}, not bank {self.bank}"
             )
-        return found
+        return rule_set

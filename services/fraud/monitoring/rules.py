@@ -1,7 +1,7 @@
 """Evaluates monitoring rules. A rule matches a payment in its scope if all its conditions are true.
 
 Evaluation is pure, so the stream, the check before ordering and a backtest agree on the same
-history. `rule_file` builds the rules.
+history. `build_rule_file` builds the rules.
 """
 
 import operator
@@ -36,7 +36,7 @@ class Condition:
     """A key of `COMPARISONS`, or `IS_UNKNOWN`."""
     threshold: int = 0
 
-    def accepts(self, value: int) -> bool:
+    def matches(self, value: int) -> bool:
         """Return whether the condition is true. An unknown value fails every comparison."""
         if self.operator == IS_UNKNOWN:
             return value == UNKNOWN
@@ -55,18 +55,26 @@ class Scope:
     exempt: frozenset[bytes] = frozenset()
     """Accounts whose payments the rule skips, whether they are the payer or the payee."""
 
-    def covers(self, seen: Observation) -> bool:
+    def includes(self, observation: Observation) -> bool:
         """Return whether the payment is in this scope."""
-        payment = seen.payment
-        if seen.is_outgoing:
-            own, other, tier = payment.payer_kind, payment.payee_kind, payment.tier
+        payment = observation.payment
+        if observation.is_outgoing:
+            customer_kind, counterparty_kind, tier = (
+                payment.payer_kind,
+                payment.payee_kind,
+                payment.tier,
+            )
         else:
-            own, other, tier = payment.payee_kind, payment.payer_kind, payment.payee_tier
+            customer_kind, counterparty_kind, tier = (
+                payment.payee_kind,
+                payment.payer_kind,
+                payment.payee_tier,
+            )
         return (
-            seen.direction == self.direction
+            observation.direction == self.direction
             and (not self.assets or payment.asset in self.assets)
-            and (not self.customers or own in self.customers)
-            and (not self.counterparties or other in self.counterparties)
+            and (not self.customers or customer_kind in self.customers)
+            and (not self.counterparties or counterparty_kind in self.counterparties)
             and (not self.tiers or tier in self.tiers)
             and self.exempt.isdisjoint((payment.payer, payment.payee))
         )
@@ -84,19 +92,21 @@ class Rule:
     asset: Asset = Asset("", 0)  # noqa: RUF009  # a named tuple is immutable
     """The asset of the rule's amounts, if it has any."""
 
-    def observe(self, seen: Observation) -> tuple[int, ...] | None:
+    def evaluate(self, observation: Observation) -> tuple[int, ...] | None:
         """Return the observed value for each condition, or None if a condition is false."""
         values = []
-        for each in self.conditions:
-            value = VARIABLES[each.variable].read(seen, self._in_band)
-            if not each.accepts(value):
+        for condition in self.conditions:
+            value = VARIABLES[condition.variable].read(observation, self._is_in_band)
+            if not condition.matches(value):
                 return None
             values.append(value)
         return tuple(values)
 
-    def _in_band(self, amount_minor: int) -> bool:
+    def _is_in_band(self, amount_minor: int) -> bool:
         return all(
-            each.accepts(amount_minor) for each in self.conditions if each.variable == "amount"
+            condition.matches(amount_minor)
+            for condition in self.conditions
+            if condition.variable == "amount"
         )
 
 
@@ -113,7 +123,7 @@ class RuleSet:
     def hits(self, seen: Observation) -> Iterator["Hit"]:
         """Yield a hit for each rule that matches."""
         for rule in self.rules:
-            if rule.scope.covers(seen) and (values := rule.observe(seen)) is not None:
+            if rule.scope.includes(seen) and (values := rule.evaluate(seen)) is not None:
                 yield Hit(self.bank, self.version, rule, seen.customer, values)
 
 
@@ -130,23 +140,23 @@ class Hit:
     def reasons(self) -> tuple[str, ...]:
         """Return one sentence per variable, with its observed value and the rule's thresholds."""
         asset, observed, required = self.rule.asset, {}, dict[str, list[str]]()
-        for each, value in zip(self.rule.conditions, self.values, strict=True):
-            variable = VARIABLES[each.variable]
-            if each.operator == IS_UNKNOWN:
-                shown = wanted = "unknown"
+        for condition, value in zip(self.rule.conditions, self.values, strict=True):
+            variable = VARIABLES[condition.variable]
+            if condition.operator == IS_UNKNOWN:
+                value_text = requirement = "unknown"
             else:
-                shown = format_quantity(value, variable.unit, asset)
-                threshold = format_quantity(each.threshold, variable.unit, asset)
-                wanted = f"{COMPARISONS[each.operator][1]} {threshold}"
-            observed[variable.label] = shown
-            required.setdefault(variable.label, []).append(wanted)
+                value_text = format_quantity(value, variable.unit, asset)
+                threshold = format_quantity(condition.threshold, variable.unit, asset)
+                requirement = f"{COMPARISONS[condition.operator][1]} {threshold}"
+            observed[variable.label] = value_text
+            required.setdefault(variable.label, []).append(requirement)
         return tuple(
-            f"{label}: {shown} (rule: {' and '.join(required[label])})"
-            for label, shown in observed.items()
+            f"{label}: {value_text} (rule: {' and '.join(required[label])})"
+            for label, value_text in observed.items()
         )
 
 
-def observations(
+def iter_observations(
     bank: int, history: PaymentHistory, payment: ObservedPayment
 ) -> Iterator[Observation]:
     """Yield the views that a bank has of a payment outcome: none, one, or both.

@@ -90,9 +90,9 @@ when = [
 """
 
 
-def starter_rules(bank: int, asset: Asset, threshold_minor: int) -> str:
+def render_starter_rules(bank: int, asset: Asset, threshold_minor: int) -> str:
     """Return the five starter rules for a bank, scaled to the asset's legal threshold."""
-    percent = [
+    amounts_by_percent = [
         format_quantity(threshold_minor * share // 100, Unit.AMOUNT, asset) for share in range(101)
     ]
-    return _TEMPLATE.format(bank=bank, asset=asset.code, percent=percent)
+    return _TEMPLATE.format(bank=bank, asset=asset.code, percent=amounts_by_percent)

@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from tallystick.services.fraud.account_profile import (
+    COUNTERPARTIES_MAX,
     DAY_MS,
     DAYS,
-    KNOWN_MAX,
-    LAST_MAX,
+    RECENT_PAYMENTS_MAX,
     AccountActivity,
     Bucket,
     Counterparties,
@@ -69,7 +69,7 @@ class Observation:
     def features(self) -> Features:
         """The model's features, computed on first use."""
         if self._features is None:
-            self._features = self.history.features(self.payment)
+            self._features = self.history.compute_features(self.payment)
         return self._features
 
 
@@ -92,148 +92,187 @@ class Variable:
     """The largest value that the bounded history can report."""
 
 
-def _buckets(seen: Observation, days: int) -> list[Bucket]:
-    now_ms = seen.payment.time_ms
+def _recent_buckets(observation: Observation, days: int) -> list[Bucket]:
+    now_ms = observation.payment.time_ms
     if days == 1:
-        return [seen.activity.day_before(now_ms)]
-    return [each for day, each in seen.activity.days.items() if day >= now_ms // DAY_MS - days]
+        return [observation.activity.last_day_totals(now_ms)]
+    return [
+        bucket
+        for day, bucket in observation.activity.days.items()
+        if day >= now_ms // DAY_MS - days
+    ]
 
 
-def _sent(days: int) -> Reader:
-    return lambda seen, _: (
-        sum(each.out_minor for each in _buckets(seen, days))
-        + seen.payment.amount_minor * seen.is_outgoing
+def _make_sent_reader(days: int) -> Reader:
+    return lambda observation, _: (
+        sum(bucket.out_minor for bucket in _recent_buckets(observation, days))
+        + observation.payment.amount_minor * observation.is_outgoing
     )
 
 
-def _received(days: int) -> Reader:
-    return lambda seen, _: (
-        sum(each.in_minor for each in _buckets(seen, days))
-        + seen.payment.amount_minor * (not seen.is_outgoing)
+def _make_received_reader(days: int) -> Reader:
+    return lambda observation, _: (
+        sum(bucket.in_minor for bucket in _recent_buckets(observation, days))
+        + observation.payment.amount_minor * (not observation.is_outgoing)
     )
 
 
-def _passed_on(days: int) -> Reader:
-    sent, received = _sent(days), _received(days)
+def _make_passed_on_reader(days: int) -> Reader:
+    read_sent, read_received = _make_sent_reader(days), _make_received_reader(days)
 
-    def read(seen: Observation, in_band: InBand) -> int:
-        inflow = received(seen, in_band)
-        return min(sent(seen, in_band) * 100 // inflow, PERCENT_MAX) if inflow else UNKNOWN
+    def read(observation: Observation, in_band: InBand) -> int:
+        inflow = read_received(observation, in_band)
+        return (
+            min(read_sent(observation, in_band) * 100 // inflow, PERCENT_MAX) if inflow else UNKNOWN
+        )
 
     return read
 
 
-def _known(seen: Observation, direction: Direction) -> Counterparties:
-    return seen.activity.payees if direction == "outgoing" else seen.activity.payers
+def _get_counterparties(observation: Observation, direction: Direction) -> Counterparties:
+    return observation.activity.payees if direction == "outgoing" else observation.activity.payers
 
 
-def _counterparties(direction: Direction, days: int, *, only_new: bool) -> Reader:
-    def read(seen: Observation, _: InBand) -> int:
-        now_ms, known = seen.payment.time_ms, _known(seen, direction)
-        if direction == seen.direction:
-            first_ms = known.get(seen.counterparty, (now_ms,))[0]
-            known = known | {seen.counterparty: (first_ms, now_ms)}
+def _make_counterparty_reader(direction: Direction, days: int, *, only_new: bool) -> Reader:
+    def read(observation: Observation, _: InBand) -> int:
+        now_ms, counterparties = (
+            observation.payment.time_ms,
+            _get_counterparties(observation, direction),
+        )
+        if direction == observation.direction:
+            first_ms = counterparties.get(observation.counterparty, (now_ms,))[0]
+            counterparties = counterparties | {observation.counterparty: (first_ms, now_ms)}
         since_ms = now_ms - days * DAY_MS
-        return sum((first if only_new else last) > since_ms for first, last in known.values())
+        return sum(
+            (first_seen_ms if only_new else last_seen_ms) > since_ms
+            for first_seen_ms, last_seen_ms in counterparties.values()
+        )
 
     return read
 
 
-def _pair_age(seen: Observation, _: InBand) -> int:
-    pair = _known(seen, seen.direction).get(seen.counterparty)
-    return 0 if pair is None else seen.payment.time_ms - pair[0]
+def _read_pair_age(observation: Observation, _: InBand) -> int:
+    pair = _get_counterparties(observation, observation.direction).get(observation.counterparty)
+    return 0 if pair is None else observation.payment.time_ms - pair[0]
 
 
-def _in_band(days: int) -> Reader:
-    def read(seen: Observation, in_band: InBand) -> int:
-        since_ms = seen.payment.time_ms - days * DAY_MS
-        recent = seen.activity.received
-        if seen.is_outgoing:
-            recent = [(each.time_ms, each.amount_minor) for each in seen.activity.sent]
-        earlier = (amount_minor for time_ms, amount_minor in recent if time_ms > since_ms)
-        return sum(map(in_band, (*earlier, seen.payment.amount_minor)))
+def _make_in_band_reader(days: int) -> Reader:
+    def read(observation: Observation, in_band: InBand) -> int:
+        since_ms = observation.payment.time_ms - days * DAY_MS
+        recent = observation.activity.received
+        if observation.is_outgoing:
+            recent = [(sent.time_ms, sent.amount_minor) for sent in observation.activity.sent]
+        earlier_amounts = (amount_minor for time_ms, amount_minor in recent if time_ms > since_ms)
+        return sum(map(in_band, (*earlier_amounts, observation.payment.amount_minor)))
 
     return read
 
 
-def _since(seen: Observation, then_ms: int) -> int:
-    return max(0, seen.payment.time_ms - then_ms) if then_ms else UNKNOWN
+def _elapsed_ms(observation: Observation, event_ms: int) -> int:
+    return max(0, observation.payment.time_ms - event_ms) if event_ms else UNKNOWN
 
 
-def _dormancy(seen: Observation, _: InBand) -> int:
-    features, own, started_ms = seen.features, seen.activity, seen.history.started_ms
-    days = features.dormant_days if seen.is_outgoing else features.payee_dormant_days
-    is_recent = seen.payment.time_ms - own.first_ms < WEEK_MS and days * DAY_MS < HISTORY_EXPIRY_MS
-    if seen.is_outgoing and is_recent and started_ms and not own.last_got_ms:
+def _read_dormancy(observation: Observation, _: InBand) -> int:
+    features, activity, started_ms = (
+        observation.features,
+        observation.activity,
+        observation.history.started_ms,
+    )
+    days = features.dormant_days if observation.is_outgoing else features.payee_dormant_days
+    is_recent = (
+        observation.payment.time_ms - activity.first_ms < WEEK_MS
+        and days * DAY_MS < HISTORY_EXPIRY_MS
+    )
+    if observation.is_outgoing and is_recent and started_ms and not activity.last_got_ms:
         # An account that pays without ever having received is spending an older balance. It has
         # been inactive at least since the history began.
-        days = max(days, (own.first_ms - started_ms) // DAY_MS)
+        days = max(days, (activity.first_ms - started_ms) // DAY_MS)
     return days * DAY_MS
 
 
-def _pair_total(days: int) -> Reader:
-    def read(seen: Observation, _: InBand) -> int:
-        payment = seen.payment
-        payer = seen.history.activity(payment.payer, payment)
-        earlier = payer.paid_to(payment.payee, payment.time_ms, days + 1).sum_minor if payer else 0
-        return earlier + payment.amount_minor
+def _make_pair_total_reader(days: int) -> Reader:
+    def read(observation: Observation, _: InBand) -> int:
+        payment = observation.payment
+        payer = observation.history.activity(payment.payer, payment)
+        earlier_minor = (
+            payer.totals_paid_to(payment.payee, payment.time_ms, days + 1).sum_minor if payer else 0
+        )
+        return earlier_minor + payment.amount_minor
 
     return read
 
 
-def _near_threshold(seen: Observation, _: InBand) -> int:
-    if seen.payment.threshold_minor == NO_THRESHOLD:
+def _read_near_threshold(observation: Observation, _: InBand) -> int:
+    if observation.payment.threshold_minor == NO_THRESHOLD:
         return UNKNOWN
-    features = seen.features
-    return features.near_threshold_week if seen.is_outgoing else features.payee_near_threshold_week
+    features = observation.features
+    return (
+        features.near_threshold_week
+        if observation.is_outgoing
+        else features.payee_near_threshold_week
+    )
 
 
-def _feature(
-    label: str, unit: Unit, name: str, plus: int = 0, maximum: int | None = None
+def _feature_variable(
+    label: str, unit: Unit, name: str, offset: int = 0, maximum: int | None = None
 ) -> Variable:
-    """Expose a model feature of the payer. `plus` adds the current payment to a count."""
-    return Variable(label, unit, lambda seen, _: getattr(seen.features, name) + plus, True, maximum)
+    """Expose a model feature of the payer. `offset` adds the current payment to a count."""
+    return Variable(
+        label,
+        unit,
+        lambda observation, _: getattr(observation.features, name) + offset,
+        True,
+        maximum,
+    )
 
 
 _WINDOWS: Final = (("24h", 1, "24 hours"), ("7d", 7, "7 days"), ("30d", DAYS - 1, "30 days"))
 
 
-def _windowed(suffix: str, days: int, words: str) -> dict[str, Variable]:
-    found = {
-        f"sent_{suffix}": Variable(f"Sent in {words}", Unit.AMOUNT, _sent(days)),
-        f"received_{suffix}": Variable(f"Received in {words}", Unit.AMOUNT, _received(days)),
+def _build_window_variables(suffix: str, days: int, window_label: str) -> dict[str, Variable]:
+    variables = {
+        f"sent_{suffix}": Variable(f"Sent in {window_label}", Unit.AMOUNT, _make_sent_reader(days)),
+        f"received_{suffix}": Variable(
+            f"Received in {window_label}", Unit.AMOUNT, _make_received_reader(days)
+        ),
         f"passed_on_{suffix}": Variable(
-            f"Sent as a share of received in {words}",
+            f"Sent as a share of received in {window_label}",
             Unit.PERCENT,
-            _passed_on(days),
+            _make_passed_on_reader(days),
             False,
             PERCENT_MAX,
         ),
         f"in_band_{suffix}": Variable(
-            f"Payments in the rule's amount range in {words}",
+            f"Payments in the rule's amount range in {window_label}",
             Unit.COUNT,
-            _in_band(days),
+            _make_in_band_reader(days),
             False,
-            LAST_MAX + 1,
+            RECENT_PAYMENTS_MAX + 1,
         ),
     }
     sides: tuple[tuple[str, Direction], ...] = (("payees", "outgoing"), ("payers", "incoming"))
     for noun, direction in sides:
         for prefix, adjective in (("", "Distinct"), ("new_", "New")):
-            read = _counterparties(direction, days, only_new=bool(prefix))
-            found[f"{prefix}{noun}_{suffix}"] = Variable(
-                f"{adjective} {noun} in {words}", Unit.COUNT, read, False, KNOWN_MAX
+            read = _make_counterparty_reader(direction, days, only_new=bool(prefix))
+            variables[f"{prefix}{noun}_{suffix}"] = Variable(
+                f"{adjective} {noun} in {window_label}", Unit.COUNT, read, False, COUNTERPARTIES_MAX
             )
-    return found
+    return variables
 
 
 VARIABLES: Final[dict[str, Variable]] = {
     "amount": Variable("Amount", Unit.AMOUNT, lambda seen, _: seen.payment.amount_minor),
-    "pair_age": Variable("Time since the payer first paid this payee", Unit.DURATION, _pair_age),
-    "pair_total_7d": Variable("Paid to this payee in 7 days", Unit.AMOUNT, _pair_total(7)),
-    "pair_total_30d": Variable("Paid to this payee in 30 days", Unit.AMOUNT, _pair_total(30)),
+    "pair_age": Variable(
+        "Time since the payer first paid this payee", Unit.DURATION, _read_pair_age
+    ),
+    "pair_total_7d": Variable(
+        "Paid to this payee in 7 days", Unit.AMOUNT, _make_pair_total_reader(7)
+    ),
+    "pair_total_30d": Variable(
+        "Paid to this payee in 30 days", Unit.AMOUNT, _make_pair_total_reader(30)
+    ),
     "dormancy": Variable(
-        "Longest inactivity that ended in the last 7 days", Unit.DURATION, _dormancy
+        "Longest inactivity that ended in the last 7 days", Unit.DURATION, _read_dormancy
     ),
     "amount_of_threshold": Variable(
         "Amount as a share of the legal threshold",
@@ -244,8 +283,8 @@ VARIABLES: Final[dict[str, Variable]] = {
     "near_threshold_7d": Variable(
         "Payments just below the legal threshold in 7 days",
         Unit.COUNT,
-        _near_threshold,
-        maximum=LAST_MAX + 1,
+        _read_near_threshold,
+        maximum=RECENT_PAYMENTS_MAX + 1,
     ),
     "history_length": Variable(
         "Length of the account's history",
@@ -255,31 +294,39 @@ VARIABLES: Final[dict[str, Variable]] = {
     "since_received": Variable(
         "Time since the account last received",
         Unit.DURATION,
-        lambda seen, _: _since(seen, seen.activity.last_got_ms),
+        lambda seen, _: _elapsed_ms(seen, seen.activity.last_got_ms),
     ),
     "since_sent": Variable(
         "Time since the account last sent",
         Unit.DURATION,
-        lambda seen, _: _since(seen, seen.activity.last_sent_ms),
+        lambda seen, _: _elapsed_ms(seen, seen.activity.last_sent_ms),
     ),
-    **{name: each for window in _WINDOWS for name, each in _windowed(*window).items()},
-    "payments_1h": _feature("Payments in 1 hour", Unit.COUNT, "sent_hour", 1, LAST_MAX + 1),
-    "payments_24h": _feature("Payments in 24 hours", Unit.COUNT, "sent_day", 1),
-    "rejected_24h": _feature("Rejected payments in 24 hours", Unit.COUNT, "refused_day"),
-    "same_amount_24h": _feature(
-        "Payments of this amount in 24 hours", Unit.COUNT, "same_amount_day", 1, LAST_MAX + 1
+    **{
+        name: each for window in _WINDOWS for name, each in _build_window_variables(*window).items()
+    },
+    "payments_1h": _feature_variable(
+        "Payments in 1 hour", Unit.COUNT, "sent_hour", 1, RECENT_PAYMENTS_MAX + 1
     ),
-    "amount_of_average": _feature(
+    "payments_24h": _feature_variable("Payments in 24 hours", Unit.COUNT, "sent_day", 1),
+    "rejected_24h": _feature_variable("Rejected payments in 24 hours", Unit.COUNT, "refused_day"),
+    "same_amount_24h": _feature_variable(
+        "Payments of this amount in 24 hours",
+        Unit.COUNT,
+        "same_amount_day",
+        1,
+        RECENT_PAYMENTS_MAX + 1,
+    ),
+    "amount_of_average": _feature_variable(
         "Amount as a share of the 30-day average", Unit.PERCENT, "amount_of_usual", 0, PERCENT_MAX
     ),
-    "amount_of_largest": _feature(
+    "amount_of_largest": _feature_variable(
         "Amount as a share of the 30-day maximum",
         Unit.PERCENT,
         "amount_of_greatest",
         0,
         PERCENT_MAX,
     ),
-    "amount_of_limit": _feature(
+    "amount_of_limit": _feature_variable(
         "Amount as a share of the per-payment limit",
         Unit.PERCENT,
         "amount_of_limit",

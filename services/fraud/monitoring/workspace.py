@@ -10,23 +10,23 @@ from sqlalchemy import select
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
-from tallystick.network.wire.money import decimals_of
+from tallystick.network.wire.money import asset_decimals
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.fraud.config import FraudConfig, feature_settings, open_ledger
+from tallystick.services.fraud.config import FraudConfig, load_feature_settings, open_books_database
 from tallystick.services.fraud.feature_settings import FeatureSettings
-from tallystick.services.fraud.history.cells import bank_of
+from tallystick.services.fraud.history.cells import parse_bank
 from tallystick.services.fraud.history.reader import HistoryOptions, read_history
 from tallystick.services.fraud.monitoring.backtest import Backtest, replay_history, replay_ledger
 from tallystick.services.fraud.monitoring.quantities import Asset, Unit, parse_quantity
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.rule_store import (
     RuleStore,
-    check_bank,
+    check_bank_exists,
     genesis_decimals,
     read_rule_file,
 )
 from tallystick.services.fraud.monitoring.rules import RuleSet
-from tallystick.services.fraud.monitoring.starter_rules import starter_rules
+from tallystick.services.fraud.monitoring.starter_rules import render_starter_rules
 
 T = TypeVar("T")
 
@@ -38,7 +38,7 @@ class Workspace:
         self.account_names: dict[bytes, str] = {}
         """Each account's identifier as the replayed history file spells it."""
         self._config = config
-        self._genesis = None if config.books is None else self._query(_genesis_of)
+        self._genesis = None if config.books is None else self._run_query(_get_genesis)
         self._decimals = {} if self._genesis is None else genesis_decimals(self._genesis)
 
     @cached_property
@@ -46,21 +46,23 @@ class Workspace:
         """The legal thresholds and kinds of customer that the live service uses."""
 
         async def read(books: Books) -> FeatureSettings:
-            return feature_settings(self._config, books)
+            return load_feature_settings(self._config, books)
 
-        return feature_settings(self._config) if self._genesis is None else self._query(read)
+        return (
+            load_feature_settings(self._config) if self._genesis is None else self._run_query(read)
+        )
 
-    def starter_file(self, bank: int, code: str, legal_threshold: str) -> bytes:
+    def build_starter_file(self, bank: int, code: str, legal_threshold: str) -> bytes:
         """Return a valid starter file for a bank and asset."""
         code = code.strip().upper()
-        asset = Asset(code, self._decimals.get(code, decimals_of(code)))
+        asset = Asset(code, self._decimals.get(code, asset_decimals(code)))
         try:
             threshold_minor = parse_quantity(legal_threshold.strip(), Unit.AMOUNT, asset)
         except ValueError as error:
             raise OperationalError(f"--legal-threshold: {error}") from None
         if threshold_minor < 100:
             raise OperationalError("--legal-threshold is too small; give an amount such as 10000")
-        content = starter_rules(bank, asset, threshold_minor).encode()
+        content = render_starter_rules(bank, asset, threshold_minor).encode()
         self._check_against_network(parse_rules(content, "the starter file", self._decimals))
         return content
 
@@ -78,34 +80,34 @@ class Workspace:
             if bank not in (None, draft.bank):
                 raise OperationalError(f"{name} has rules for bank {draft.bank}, not bank {bank}")
             return draft
-        store = self.store(bank)
-        return store.load(store.resolve(name))
+        store = self.open_store(bank)
+        return store.load(store.resolve_version(name))
 
-    def store(self, bank: int | None, officer: str = "") -> RuleStore:
+    def open_store(self, bank: int | None, officer: str = "") -> RuleStore:
         """Return a bank's store. `bank` can be None if fraud.toml lists only one bank, or if
         `officer` works for only one.
         """
-        listed = self._config.monitoring
-        found = [each for each in listed if bank in (None, each.bank)]
-        if len(found) > 1:
-            found = [each for each in found if officer in each.officers]
-            if len(found) != 1:
-                numbers = ", ".join(str(each.bank) for each in listed)
+        banks = self._config.monitoring
+        matches = [entry for entry in banks if bank in (None, entry.bank)]
+        if len(matches) > 1:
+            matches = [entry for entry in matches if officer in entry.officers]
+            if len(matches) != 1:
+                numbers = ", ".join(str(entry.bank) for entry in banks)
                 raise OperationalError(f"specify --bank; fraud.toml lists the banks {numbers}")
-        if not found:
-            which = "your bank" if bank is None else f"bank {bank}"
+        if not matches:
+            bank_label = "your bank" if bank is None else f"bank {bank}"
             raise OperationalError(
-                f"fraud.toml has no [[monitoring]] table for {which}; add one with the bank's "
+                f"fraud.toml has no [[monitoring]] table for {bank_label}; add one with the bank's "
                 "number and its officers' keys"
             )
-        return RuleStore(self._config.rules, found[0], self._decimals)
+        return RuleStore(self._config.rules, matches[0], self._decimals)
 
-    def active(self, bank: int) -> RuleSet | None:
+    def load_active_rules(self, bank: int) -> RuleSet | None:
         """Return a bank's active rules, if it has any."""
-        if all(each.bank != bank for each in self._config.monitoring):
+        if all(entry.bank != bank for entry in self._config.monitoring):
             return None
-        store = self.store(bank)
-        version = store.state().running
+        store = self.open_store(bank)
+        version = store.state().active
         return None if version is None else store.load(version)
 
     def replay_ledger(self, backtest: Backtest) -> None:
@@ -113,49 +115,49 @@ class Workspace:
         if self._genesis is None:
             raise OperationalError("specify --history FILE, or set `books` in fraud.toml")
         settings = self.settings
-        self._query(lambda books: replay_ledger(backtest, books, settings))
+        self._run_query(lambda books: replay_ledger(backtest, books, settings))
 
     def replay_file(
         self, backtest: Backtest, path: Path, options: HistoryOptions, own_bank: str
     ) -> None:
-        """Run a backtest on a history file. `own_bank` is the bank's name in the file, or empty if
+        """Run a backtest on a history file. `bank_view` is the bank's name in the file, or empty if
         the file uses the bank's number.
         """
         payments = read_history(path, options, self.settings, self.account_names)
-        replay_history(backtest, payments, bank_of(own_bank.strip() or str(backtest.draft.bank)))
+        replay_history(backtest, payments, parse_bank(own_bank.strip() or str(backtest.draft.bank)))
 
     def _check_against_network(self, draft: RuleSet) -> None:
         """Refuse a bank or an asset that the network does not have, if the network is known."""
         if self._genesis is None:
             return
-        check_bank(draft.bank, self._genesis)
-        known = set(self._decimals)
-        if any(each.scope.assets - known for each in draft.rules):
-            known |= self._query(lambda books: books.ask(_asset_codes))
+        check_bank_exists(draft.bank, self._genesis)
+        known_assets = set(self._decimals)
+        if any(draft_rule.scope.assets - known_assets for draft_rule in draft.rules):
+            known_assets |= self._run_query(lambda books: books.ask(_fetch_asset_codes))
         for rule in draft.rules:
-            if unknown := rule.scope.assets - known:
+            if unknown_assets := rule.scope.assets - known_assets:
                 raise OperationalError(
-                    f"rule {rule.name}: the network has no asset {min(unknown)}; its assets are "
-                    f"{', '.join(sorted(known))}"
+                    f"rule {rule.name}: the network has no asset {min(unknown_assets)}; its assets are "
+                    f"{', '.join(sorted(known_assets))}"
                 )
 
-    def _query(self, query: Callable[[Books], Awaitable[T]]) -> T:
+    def _run_query(self, query: Callable[[Books], Awaitable[T]]) -> T:
         async def run() -> T:
-            books = open_ledger(self._config)
+            books = open_books_database(self._config)
             try:
                 return await query(books)
-            except Refused as refused:
-                raise OperationalError(refused.detail) from None
+            except Refused as error:
+                raise OperationalError(error.detail) from None
             finally:
                 await books.database.close()
 
         return asyncio.run(run())
 
 
-async def _genesis_of(books: Books) -> Genesis:
+async def _get_genesis(books: Books) -> Genesis:
     return books.genesis
 
 
-def _asset_codes(look: ReadSnapshot) -> set[str]:
-    assets = look.tables.assets.c
-    return set(look.connection.scalars(select(assets.code).where(assets.exponent.is_not(None))))
+def _fetch_asset_codes(snapshot: ReadSnapshot) -> set[str]:
+    assets = snapshot.tables.assets.c
+    return set(snapshot.connection.scalars(select(assets.code).where(assets.exponent.is_not(None))))

@@ -20,7 +20,7 @@ data set, because a change here makes earlier results incomparable.
 """
 
 from tallystick.services.fraud.reference_month.csv_export import write_csv
-from tallystick.services.fraud.reference_month.generator import DEFAULT_SEED, generate
+from tallystick.services.fraud.reference_month.generator import DEFAULT_SEED, generate_month
 from tallystick.services.fraud.reference_month.records import Account, Month, Payment
 
-__all__ = ["DEFAULT_SEED", "Account", "Month", "Payment", "generate", "write_csv"]
+__all__ = ["DEFAULT_SEED", "Account", "Month", "Payment", "generate_month", "write_csv"]

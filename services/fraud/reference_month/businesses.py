@@ -4,106 +4,119 @@ from tallystick.services.fraud.reference_month.timeline import (
     BATCH,
     OFFICE,
     TOTAL_DAYS,
-    business_day,
-    day_of,
-    later,
-    moment,
-    monthly,
+    day_index,
+    monthly_days,
+    nearest_business_day,
+    random_time,
+    random_time_after,
 )
-from tallystick.services.fraud.reference_month.town import Town
+from tallystick.services.fraud.reference_month.town import SimulatedTown
 
 
-def add_payroll(town: Town) -> dict[int, float]:
+def add_payroll(town: SimulatedTown) -> dict[int, float]:
     """Pay salaries in batches, and return each individual's monthly income in dollars."""
-    draws = town.draws
-    incomes = {person: draws.skewed(3700, 0.55) for person in town.residents + town.newcomers}
+    rng = town.rng
+    incomes = {person: rng.log_normal(3700, 0.55) for person in town.residents + town.newcomers}
     employers = town.employers + town.utilities + town.dealers + town.shops
     staff: dict[int, list[int]] = {}
     for person in incomes:
-        if draws.chance(0.92):
-            staff.setdefault(draws.popular(employers), []).append(person)
+        if rng.chance(0.92):
+            staff.setdefault(rng.choose_popular(employers), []).append(person)
     for employer, employees in staff.items():
-        if draws.chance(0.65):
-            days, share = list(range(draws.choice((0, 7)), TOTAL_DAYS, 14)), 12 / 26
+        if rng.chance(0.65):
+            days, share = list(range(rng.choice((0, 7)), TOTAL_DAYS, 14)), 12 / 26
         else:
-            days, share = monthly(draws.choice((1, 15, 25, 28))), 1.0
-        hours, spread = draws.choice((BATCH, OFFICE)), draws.choice((0.0, 0.0, 0.12))
+            days, share = monthly_days(rng.choice((1, 15, 25, 28))), 1.0
+        hours, spread = rng.choice((BATCH, OFFICE)), rng.choice((0.0, 0.0, 0.12))
         for day in days:
-            time = moment(draws, business_day(day), hours)
+            time = random_time(rng, nearest_business_day(day), hours)
             for person in employees:
-                time += draws.integer(20, 2000)
-                bonus = draws.uniform(1.3, 3.0) if draws.chance(0.02) else 1.0
-                amount = int(draws.skewed(incomes[person] * share * bonus, spread) * 100)
+                time += rng.integer(20, 2000)
+                bonus = rng.uniform(1.3, 3.0) if rng.chance(0.02) else 1.0
+                amount = int(rng.log_normal(incomes[person] * share * bonus, spread) * 100)
                 town.pay(time, employer, person, amount, "salary")
     return incomes
 
 
-def add_trade(town: Town) -> None:
+def add_trade(town: SimulatedTown) -> None:
     """Add business payments. Call this last, because it spends the receipts recorded so far."""
-    draws = town.draws
+    rng = town.rng
     for merchant in town.new_merchants:
-        _launch(town, merchant)
+        _add_merchant_launch(town, merchant)
     for agency in town.agencies:
-        _agency(town, agency)
+        _add_agency_payments(town, agency)
     for business in town.employers + town.suppliers + town.dealers + town.utilities:
-        _invoices(town, business)
+        _add_invoices(town, business)
     merchants = town.shops + town.online_merchants + town.new_merchants
     receipts = {merchant: [0] * TOTAL_DAYS for merchant in merchants}
     for time, payer, payee, amount, _, _ in tuple(town.transfers):
         if payee in receipts:
-            receipts[payee][day_of(time)] += amount
-            if draws.chance(0.012):
-                refunded = moment(draws, day_of(time) + draws.integer(1, 12), OFFICE)
-                town.pay(refunded, payee, payer, amount, "refund")
-    for merchant, daily in receipts.items():
-        _forward_receipts(town, merchant, daily)
+            receipts[payee][day_index(time)] += amount
+            if rng.chance(0.012):
+                refund_ms = random_time(rng, day_index(time) + rng.integer(1, 12), OFFICE)
+                town.pay(refund_ms, payee, payer, amount, "refund")
+    for merchant, daily_minor in receipts.items():
+        _forward_receipts(town, merchant, daily_minor)
 
 
-def _launch(town: Town, merchant: int) -> None:
+def _add_merchant_launch(town: SimulatedTown, merchant: int) -> None:
     """A new merchant attracts many first-time customers."""
-    draws = town.draws
-    median = draws.skewed(80, 0.8)
-    for day in draws.days(draws.skewed(1.5, 0.7), town.first_day(merchant), TOTAL_DAYS):
-        amount = draws.price(draws.skewed(median, 0.6))
-        town.pay(moment(draws, day), draws.choice(town.residents), merchant, amount, "new_merchant")
+    rng = town.rng
+    median = rng.log_normal(80, 0.8)
+    for day in rng.days(rng.log_normal(1.5, 0.7), town.first_day(merchant), TOTAL_DAYS):
+        amount = rng.billed_amount(rng.log_normal(median, 0.6))
+        town.pay(
+            random_time(rng, day), rng.choice(town.residents), merchant, amount, "new_merchant"
+        )
 
 
-def _agency(town: Town, agency: int) -> None:
+def _add_agency_payments(town: SimulatedTown, agency: int) -> None:
     """An agency passes each receipt to a supplier within hours, less its commission."""
-    draws = town.draws
-    suppliers, commission = draws.sample(town.suppliers, 5), draws.uniform(0.02, 0.12)
-    for day in draws.days(draws.skewed(0.7, 0.4), 0, TOTAL_DAYS):
-        time, amount = moment(draws, day), draws.price(draws.skewed(750, 1.0))
-        town.pay(time, draws.choice(town.residents), agency, amount, "agency")
-        net = int(amount * (1 - commission))
-        town.pay(later(draws, time, 150), agency, draws.popular(suppliers), net, "agency")
+    rng = town.rng
+    suppliers, commission = rng.sample(town.suppliers, 5), rng.uniform(0.02, 0.12)
+    for day in rng.days(rng.log_normal(0.7, 0.4), 0, TOTAL_DAYS):
+        time, amount = random_time(rng, day), rng.billed_amount(rng.log_normal(750, 1.0))
+        town.pay(time, rng.choice(town.residents), agency, amount, "agency")
+        net_minor = int(amount * (1 - commission))
+        town.pay(
+            random_time_after(rng, time, 150),
+            agency,
+            rng.choose_popular(suppliers),
+            net_minor,
+            "agency",
+        )
 
 
-def _invoices(town: Town, business: int) -> None:
-    draws = town.draws
-    regular, median = draws.sample(town.suppliers, draws.integer(3, 8)), draws.skewed(2600, 0.6)
-    for day in draws.days(draws.skewed(0.5, 0.5), town.first_day(business), TOTAL_DAYS):
-        if draws.chance(0.86):
-            payee = draws.popular(regular)
+def _add_invoices(town: SimulatedTown, business: int) -> None:
+    rng = town.rng
+    regular_suppliers, median = (
+        rng.sample(town.suppliers, rng.integer(3, 8)),
+        rng.log_normal(2600, 0.6),
+    )
+    for day in rng.days(rng.log_normal(0.5, 0.5), town.first_day(business), TOTAL_DAYS):
+        if rng.chance(0.86):
+            payee = rng.choose_popular(regular_suppliers)
         else:  # a new supplier or a self-employed contractor
-            payee = draws.choice(draws.choice((town.suppliers, town.dealers, town.residents)))
-        dollars = draws.skewed(median, 1.1)
-        if dollars > 10_000 and draws.chance(0.3):  # two instalments within an approval limit
-            dollars = draws.uniform(8000, 9990)
-            time = moment(draws, business_day(day + draws.integer(2, 14)), OFFICE)
-            town.pay(time, business, payee, draws.typed(dollars), "invoice")
-        amount = draws.typed(dollars) if draws.chance(0.45) else draws.price(dollars)
-        town.pay(moment(draws, business_day(day), OFFICE), business, payee, amount, "invoice")
+            payee = rng.choice(rng.choice((town.suppliers, town.dealers, town.residents)))
+        dollars = rng.log_normal(median, 1.1)
+        if dollars > 10_000 and rng.chance(0.3):  # two instalments within an approval limit
+            dollars = rng.uniform(8000, 9990)
+            time = random_time(rng, nearest_business_day(day + rng.integer(2, 14)), OFFICE)
+            town.pay(time, business, payee, rng.typed(dollars), "invoice")
+        amount = rng.typed(dollars) if rng.chance(0.45) else rng.billed_amount(dollars)
+        town.pay(
+            random_time(rng, nearest_business_day(day), OFFICE), business, payee, amount, "invoice"
+        )
 
 
-def _forward_receipts(town: Town, merchant: int, daily_minor: list[int]) -> None:
+def _forward_receipts(town: SimulatedTown, merchant: int, daily_minor: list[int]) -> None:
     """A merchant pays most of its takings to suppliers and its owner at a fixed interval."""
-    draws = town.draws
-    payees = [*draws.sample(town.suppliers, 3), draws.choice(town.residents)]
-    interval, share = draws.choice((1, 2, 3, 7, 7, 14)), draws.uniform(0.55, 0.95)
-    hours = draws.choice((BATCH, OFFICE))
-    for day in range(draws.integer(1, interval), TOTAL_DAYS, interval):
+    rng = town.rng
+    payees = [*rng.sample(town.suppliers, 3), rng.choice(town.residents)]
+    interval, share = rng.choice((1, 2, 3, 7, 7, 14)), rng.uniform(0.55, 0.95)
+    hours = rng.choice((BATCH, OFFICE))
+    for day in range(rng.integer(1, interval), TOTAL_DAYS, interval):
         dollars = sum(daily_minor[max(0, day - interval) : day]) * share / 100
         if dollars >= 40:
-            time, payee = moment(draws, day, hours), draws.popular(payees)
-            town.pay(time, merchant, payee, draws.price(dollars), "forwarded_receipts")
+            time, payee = random_time(rng, day, hours), rng.choose_popular(payees)
+            town.pay(time, merchant, payee, rng.billed_amount(dollars), "forwarded_receipts")

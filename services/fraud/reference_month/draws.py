@@ -12,7 +12,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-class Draws:
+class RandomSource:
     """A seeded source of the distributions that the scenarios use."""
 
     def __init__(self, seed: int) -> None:
@@ -31,7 +31,7 @@ class Draws:
     def choice(self, items: Sequence[T]) -> T:
         return items[int(len(items) * self.unit())]
 
-    def popular(self, items: Sequence[T]) -> T:
+    def choose_popular(self, items: Sequence[T]) -> T:
         """Choose an item, favouring the first: the first quarter receives half of the draws."""
         position = self.unit()
         return items[int(len(items) * position * position)]
@@ -41,7 +41,7 @@ class Draws:
         pool = list(items)
         return [pool.pop(int(len(pool) * self.unit())) for _ in range(min(count, len(pool)))]
 
-    def skewed(self, median: float, sigma: float) -> float:
+    def log_normal(self, median: float, sigma: float) -> float:
         """Return an approximately log-normal value."""
         unit = self.unit
         normal = (unit() + unit() + unit() + unit() - 2.0) * 1.7320508
@@ -57,13 +57,13 @@ class Draws:
         for _ in range(int(expected * self.uniform(0.7, 1.3) + self.unit())):
             yield first + int((end - first) * self.unit())
 
-    def price(self, dollars: float) -> int:
+    def billed_amount(self, dollars: float) -> int:
         """Return cents as on a bill: mostly arbitrary, sometimes whole dollars or ending in 99."""
         style = self.unit()
         if style < 0.65:
             return max(50, int(dollars * 100))
-        whole = max(1, int(dollars)) * 100
-        return whole if style < 0.85 else whole - 1
+        whole_dollars_minor = max(1, int(dollars)) * 100
+        return whole_dollars_minor if style < 0.85 else whole_dollars_minor - 1
 
     def typed(self, dollars: float) -> int:
         """Return cents as a payer would enter them: mostly a round number."""

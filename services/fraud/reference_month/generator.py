@@ -4,18 +4,18 @@ from bisect import bisect_left
 
 from tallystick.services.fraud.reference_month.businesses import add_payroll, add_trade
 from tallystick.services.fraud.reference_month.cases import add_fraud
-from tallystick.services.fraud.reference_month.draws import Draws
+from tallystick.services.fraud.reference_month.draws import RandomSource
 from tallystick.services.fraud.reference_month.households import add_households
 from tallystick.services.fraud.reference_month.records import Account, Month, Payment
 from tallystick.services.fraud.reference_month.timeline import END_MS, START_MS, TEST_START_MS
-from tallystick.services.fraud.reference_month.town import Town
+from tallystick.services.fraud.reference_month.town import SimulatedTown
 
 DEFAULT_SEED = 1
 SCALE_MIN = 0.05  # a smaller town has too few accounts to fill every role
 SCALE_MAX = 1.0
 
 
-def generate(*, seed: int = DEFAULT_SEED, scale: float = 1.0) -> Month:
+def generate_month(*, seed: int = DEFAULT_SEED, scale: float = 1.0) -> Month:
     """Generate the warm-up history and the test month. Equal arguments give equal results.
 
     Args:
@@ -31,13 +31,13 @@ def generate(*, seed: int = DEFAULT_SEED, scale: float = 1.0) -> Month:
     """
     if not SCALE_MIN <= scale <= SCALE_MAX:
         raise ValueError(f"scale must be between {SCALE_MIN} and {SCALE_MAX}, got {scale}")
-    town = Town(Draws(seed), scale)
+    town = SimulatedTown(RandomSource(seed), scale)
     add_households(town, add_payroll(town))
     add_trade(town)
     add_fraud(town)
     town.transfers.sort(key=lambda transfer: transfer.time_ms)
-    accounts = _accounts(town)
-    payments = _payments(town, accounts)
+    accounts = _build_accounts(town)
+    payments = _build_payments(town, accounts)
     split = bisect_left(payments, TEST_START_MS, key=lambda payment: payment.time_ms)
     return Month(
         accounts=tuple(sorted(accounts, key=lambda account: account.id)),
@@ -49,7 +49,7 @@ def generate(*, seed: int = DEFAULT_SEED, scale: float = 1.0) -> Month:
     )
 
 
-def _accounts(town: Town) -> list[Account]:
+def _build_accounts(town: SimulatedTown) -> list[Account]:
     """Fund each account's deepest shortfall plus a reserve. Shuffled ids conceal the roles."""
     count = len(town.holders)
     balances, lowest = [0] * count, [0] * count
@@ -57,17 +57,19 @@ def _accounts(town: Town) -> list[Account]:
         balances[payer] -= amount
         balances[payee] += amount
         lowest[payer] = min(lowest[payer], balances[payer])
-    numbers = town.draws.sample(range(1, count + 1), count)
+    numbers = town.rng.sample(range(1, count + 1), count)
     accounts = []
-    for (bank, kind, name, opened_ms), number, low in zip(
+    for (bank, kind, name, opened_ms), number, lowest_minor in zip(
         town.holders, numbers, lowest, strict=True
     ):
-        reserve = int(town.draws.skewed(150_000 if kind == "person" else 2_000_000, 1.0))
-        accounts.append(Account(f"a{number:04}", bank, kind, name, opened_ms, reserve - low))
+        reserve = int(town.rng.log_normal(150_000 if kind == "person" else 2_000_000, 1.0))
+        accounts.append(
+            Account(f"a{number:04}", bank, kind, name, opened_ms, reserve - lowest_minor)
+        )
     return accounts
 
 
-def _payments(town: Town, accounts: list[Account]) -> tuple[Payment, ...]:
+def _build_payments(town: SimulatedTown, accounts: list[Account]) -> tuple[Payment, ...]:
     """Number the payments in time order, so that an id reveals nothing about the label."""
     payments = []
     for number, (time_ms, source, target, amount, pattern, case) in enumerate(town.transfers, 1):

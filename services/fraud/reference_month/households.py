@@ -6,208 +6,228 @@ from tallystick.services.fraud.reference_month.timeline import (
     OFFICE,
     TOTAL_DAYS,
     WAKING,
-    business_day,
-    later,
-    moment,
-    monthly,
+    monthly_days,
+    nearest_business_day,
+    random_time,
+    random_time_after,
 )
-from tallystick.services.fraud.reference_month.town import Town
+from tallystick.services.fraud.reference_month.town import SimulatedTown
 
 
-def add_households(town: Town, incomes: dict[int, float]) -> None:
+def add_households(town: SimulatedTown, incomes: dict[int, float]) -> None:
     """Add the spending of every individual, given their monthly incomes in dollars."""
-    draws = town.draws
+    rng = town.rng
     people = list(incomes)
     for position, (person, income) in enumerate(incomes.items()):
         # Neighbours in the list share friends, so that social circles overlap.
-        friends = [people[(position + draws.integer(-9, 9)) % len(people)] for _ in range(5)]
-        friends.append(draws.choice(people))
-        _bills(town, person, income)
-        _shopping(town, person, income)
-        _services(town, person)
-        _friends(town, person, friends)
-        _large_purchases(town, person, _savings(town, person, income))
-        if draws.chance(0.14):
-            _family_support(town, person, income)
-        if draws.chance(0.13):
-            _investments(town, person, income)
+        friends = [people[(position + rng.integer(-9, 9)) % len(people)] for _ in range(5)]
+        friends.append(rng.choice(people))
+        _add_bills(town, person, income)
+        _add_shopping(town, person, income)
+        _add_services(town, person)
+        _add_friend_payments(town, person, friends)
+        _add_large_purchases(town, person, _add_savings(town, person, income))
+        if rng.chance(0.14):
+            _add_family_support(town, person, income)
+        if rng.chance(0.13):
+            _add_investments(town, person, income)
     for _ in range(town.count(60)):
-        _collection(town)
+        _add_group_collection(town)
     for _ in range(town.count(24)):
-        _private_sales(town)
+        _add_private_sales(town)
     for account in town.rarely_used:
-        _rare_use(town, account)
+        _add_rare_use(town, account)
     for account in town.newcomers:
-        time = moment(draws, town.first_day(account))
-        amount = draws.typed(draws.skewed(900, 1.3))
-        town.pay(time, draws.choice(town.residents), account, amount, "first_deposit")
+        time = random_time(rng, town.first_day(account))
+        amount = rng.typed(rng.log_normal(900, 1.3))
+        town.pay(time, rng.choice(town.residents), account, amount, "first_deposit")
 
 
-def _bills(town: Town, person: int, income: float) -> None:
-    draws = town.draws
-    if draws.chance(0.6):
-        landlord, rent = draws.choice(town.landlords), draws.typed(income * draws.uniform(0.2, 0.4))
-        hours = draws.choice((BATCH, WAKING))
-        for day in monthly(draws.choice((1, 1, 1, 2, 3, 15))):
-            if draws.chance(0.025):  # a move: a new landlord and a security deposit
-                landlord, rent = draws.choice(town.landlords), draws.typed(income * 0.33)
-                town.pay(moment(draws, day - draws.integer(3, 12)), person, landlord, rent, "rent")
-            delay = draws.integer(1, 5) if draws.chance(0.12) else 0
-            town.pay(moment(draws, day + delay, hours), person, landlord, rent, "rent")
-    for utility in draws.sample(town.utilities, draws.integer(1, 4)):
-        usual, is_fixed = draws.price(draws.skewed(80, 0.6)), draws.chance(0.4)
-        hours = draws.choice((BATCH, WAKING))
-        for day in monthly(draws.integer(1, 28)):
-            amount = usual if is_fixed else int(draws.skewed(usual, 0.2))
-            town.pay(moment(draws, business_day(day), hours), person, utility, amount, "utility")
+def _add_bills(town: SimulatedTown, person: int, income: float) -> None:
+    rng = town.rng
+    if rng.chance(0.6):
+        landlord, rent = rng.choice(town.landlords), rng.typed(income * rng.uniform(0.2, 0.4))
+        hours = rng.choice((BATCH, WAKING))
+        for day in monthly_days(rng.choice((1, 1, 1, 2, 3, 15))):
+            if rng.chance(0.025):  # a move: a new landlord and a security deposit
+                landlord, rent = rng.choice(town.landlords), rng.typed(income * 0.33)
+                town.pay(random_time(rng, day - rng.integer(3, 12)), person, landlord, rent, "rent")
+            delay = rng.integer(1, 5) if rng.chance(0.12) else 0
+            town.pay(random_time(rng, day + delay, hours), person, landlord, rent, "rent")
+    for utility in rng.sample(town.utilities, rng.integer(1, 4)):
+        usual_minor, is_fixed = rng.billed_amount(rng.log_normal(80, 0.6)), rng.chance(0.4)
+        hours = rng.choice((BATCH, WAKING))
+        for day in monthly_days(rng.integer(1, 28)):
+            amount = usual_minor if is_fixed else int(rng.log_normal(usual_minor, 0.2))
+            town.pay(
+                random_time(rng, nearest_business_day(day), hours),
+                person,
+                utility,
+                amount,
+                "utility",
+            )
 
 
-def _shopping(town: Town, person: int, income: float) -> None:
-    draws = town.draws
-    first, activity = town.first_day(person), draws.skewed(1.0, 0.55)
-    hours = LATE if draws.chance(0.1) else WAKING
+def _add_shopping(town: SimulatedTown, person: int, income: float) -> None:
+    rng = town.rng
+    first_day, activity = town.first_day(person), rng.log_normal(1.0, 0.55)
+    hours = LATE if rng.chance(0.1) else WAKING
     basket = 18 + income / 300
-    favourites = [draws.popular(town.shops) for _ in range(draws.integer(3, 8))]
-    for day in draws.days(0.39 * activity, first, TOTAL_DAYS):
-        shop = draws.popular(favourites) if draws.chance(0.85) else draws.choice(town.shops)
-        time = moment(draws, day, hours)
-        town.pay(time, person, shop, draws.price(draws.skewed(basket, 0.9)), "shop")
-        if draws.chance(0.1):  # another stop on the same trip
-            amount = draws.price(draws.skewed(basket, 0.9))
-            town.pay(later(draws, time, 15), person, draws.popular(town.shops), amount, "shop")
-    for day in draws.days(0.12 * activity, first, TOTAL_DAYS):
-        merchant = draws.popular(town.online_merchants)
-        amount = draws.price(draws.skewed(basket * 1.8, 1.15))
-        town.pay(moment(draws, day, hours), person, merchant, amount, "online_purchase")
-    for day in draws.days(0.012, first, TOTAL_DAYS):
-        amount = draws.typed(draws.skewed(130, 1.1))
-        seller = draws.choice(town.residents)
-        town.pay(moment(draws, day, hours), person, seller, amount, "private_sale")
+    favourites = [rng.choose_popular(town.shops) for _ in range(rng.integer(3, 8))]
+    for day in rng.days(0.39 * activity, first_day, TOTAL_DAYS):
+        shop = rng.choose_popular(favourites) if rng.chance(0.85) else rng.choice(town.shops)
+        time = random_time(rng, day, hours)
+        town.pay(time, person, shop, rng.billed_amount(rng.log_normal(basket, 0.9)), "shop")
+        if rng.chance(0.1):  # another stop on the same trip
+            amount = rng.billed_amount(rng.log_normal(basket, 0.9))
+            town.pay(
+                random_time_after(rng, time, 15),
+                person,
+                rng.choose_popular(town.shops),
+                amount,
+                "shop",
+            )
+    for day in rng.days(0.12 * activity, first_day, TOTAL_DAYS):
+        merchant = rng.choose_popular(town.online_merchants)
+        amount = rng.billed_amount(rng.log_normal(basket * 1.8, 1.15))
+        town.pay(random_time(rng, day, hours), person, merchant, amount, "online_purchase")
+    for day in rng.days(0.012, first_day, TOTAL_DAYS):
+        amount = rng.typed(rng.log_normal(130, 1.1))
+        seller = rng.choice(town.residents)
+        town.pay(random_time(rng, day, hours), person, seller, amount, "private_sale")
 
 
-def _services(town: Town, person: int) -> None:
+def _add_services(town: SimulatedTown, person: int) -> None:
     """Childcare, lessons and repairs, bought from firms and from self-employed individuals."""
-    draws = town.draws
+    rng = town.rng
     providers = town.dealers + town.suppliers + town.residents[-town.count(90) :]
-    regular = draws.sample(providers, 2)
-    for day in draws.days(draws.skewed(0.085, 0.6), town.first_day(person), TOTAL_DAYS):
-        provider = draws.popular(regular) if draws.chance(0.75) else draws.choice(providers)
-        amount = draws.typed(draws.skewed(230, 0.9))
-        town.pay(moment(draws, day), person, provider, amount, "services")
+    regular_providers = rng.sample(providers, 2)
+    for day in rng.days(rng.log_normal(0.085, 0.6), town.first_day(person), TOTAL_DAYS):
+        provider = (
+            rng.choose_popular(regular_providers) if rng.chance(0.75) else rng.choice(providers)
+        )
+        amount = rng.typed(rng.log_normal(230, 0.9))
+        town.pay(random_time(rng, day), person, provider, amount, "services")
 
 
-def _friends(town: Town, person: int, friends: list[int]) -> None:
-    draws = town.draws
-    first, activity = town.first_day(person), draws.skewed(1.0, 0.7)
-    for day in draws.days(0.045 * activity, first, TOTAL_DAYS):
-        amount = draws.typed(draws.skewed(40, 1.1))
-        town.pay(moment(draws, day), person, draws.popular(friends), amount, "friends")
-    for day in draws.days(0.015 * activity, first, TOTAL_DAYS):
-        time, share = moment(draws, day, LATE), draws.skewed(30, 0.7)
-        guests = draws.sample(friends, draws.integer(1, 5))
-        bill = draws.price(share * (len(guests) + 1))
-        town.pay(time, person, draws.choice(town.shops), bill, "shop")
+def _add_friend_payments(town: SimulatedTown, person: int, friends: list[int]) -> None:
+    rng = town.rng
+    first_day, activity = town.first_day(person), rng.log_normal(1.0, 0.7)
+    for day in rng.days(0.045 * activity, first_day, TOTAL_DAYS):
+        amount = rng.typed(rng.log_normal(40, 1.1))
+        town.pay(random_time(rng, day), person, rng.choose_popular(friends), amount, "friends")
+    for day in rng.days(0.015 * activity, first_day, TOTAL_DAYS):
+        time, share = random_time(rng, day, LATE), rng.log_normal(30, 0.7)
+        guests = rng.sample(friends, rng.integer(1, 5))
+        bill = rng.billed_amount(share * (len(guests) + 1))
+        town.pay(time, person, rng.choice(town.shops), bill, "shop")
         for guest in dict.fromkeys(guests):
-            town.pay(later(draws, time, 90), guest, person, draws.typed(share), "split_bill")
-    for day in draws.days(0.006, first, TOTAL_DAYS):  # a coffee, or a share of a parking fee
-        amount = draws.typed(draws.skewed(3, 0.8))
-        town.pay(moment(draws, day), person, draws.choice(friends), amount, "friends")
-    for day in draws.days(0.0012, first, TOTAL_DAYS):
-        friend, amount = draws.choice(friends), draws.typed(draws.skewed(700, 1.0))
-        if town.pay(moment(draws, day), person, friend, amount, "loan"):
-            town.pay(moment(draws, day + draws.integer(3, 50)), friend, person, amount, "loan")
+            town.pay(
+                random_time_after(rng, time, 90), guest, person, rng.typed(share), "split_bill"
+            )
+    for day in rng.days(0.006, first_day, TOTAL_DAYS):  # a coffee, or a share of a parking fee
+        amount = rng.typed(rng.log_normal(3, 0.8))
+        town.pay(random_time(rng, day), person, rng.choice(friends), amount, "friends")
+    for day in rng.days(0.0012, first_day, TOTAL_DAYS):
+        friend, amount = rng.choice(friends), rng.typed(rng.log_normal(700, 1.0))
+        if town.pay(random_time(rng, day), person, friend, amount, "loan"):
+            town.pay(random_time(rng, day + rng.integer(3, 50)), friend, person, amount, "loan")
 
 
-def _savings(town: Town, person: int, income: float) -> int | None:
+def _add_savings(town: SimulatedTown, person: int, income: float) -> int | None:
     """Give some individuals a savings account with regular transfers, and return it."""
-    draws = town.draws
-    if not draws.chance(0.09):
+    rng = town.rng
+    if not rng.chance(0.09):
         return None
-    is_new = draws.chance(0.15)
-    account = town.open("person", moment(draws, draws.integer(0, 85)) if is_new else None)
+    is_new = rng.chance(0.15)
+    account = town.open("person", random_time(rng, rng.integer(0, 85)) if is_new else None)
     town.holders[account] = town.holders[account]._replace(name=town.holders[person].name)
-    regular = draws.typed(income * draws.uniform(0.04, 0.25))
-    for day in monthly(draws.integer(1, 28)):
-        town.pay(moment(draws, day, BATCH), person, account, regular, "savings")
-    for day in draws.days(0.025, 0, TOTAL_DAYS):
-        payer, payee = draws.sample((person, account), 2)
-        town.pay(moment(draws, day), payer, payee, draws.typed(draws.skewed(1200, 1.2)), "savings")
-    if is_new or draws.chance(0.12):  # a lump sum, moved in parts because of a daily limit
-        start = max(town.first_day(account), 0 if is_new else draws.integer(0, 87))
-        part = draws.typed(draws.choice((2500, 5000, 5000, 9000, 9500, 9900, 10_000)))
-        for day in range(start, start + draws.integer(1, 3)):
-            town.pay(moment(draws, day), person, account, part, "savings")
+    monthly_minor = rng.typed(income * rng.uniform(0.04, 0.25))
+    for day in monthly_days(rng.integer(1, 28)):
+        town.pay(random_time(rng, day, BATCH), person, account, monthly_minor, "savings")
+    for day in rng.days(0.025, 0, TOTAL_DAYS):
+        payer, payee = rng.sample((person, account), 2)
+        town.pay(
+            random_time(rng, day), payer, payee, rng.typed(rng.log_normal(1200, 1.2)), "savings"
+        )
+    if is_new or rng.chance(0.12):  # a lump sum, moved in parts because of a daily limit
+        start = max(town.first_day(account), 0 if is_new else rng.integer(0, 87))
+        instalment_minor = rng.typed(rng.choice((2500, 5000, 5000, 9000, 9500, 9900, 10_000)))
+        for day in range(start, start + rng.integer(1, 3)):
+            town.pay(random_time(rng, day), person, account, instalment_minor, "savings")
     return account
 
 
-def _large_purchases(town: Town, person: int, savings: int | None) -> None:
-    draws = town.draws
-    for day in draws.days(0.005, town.first_day(person), TOTAL_DAYS):
-        seller = draws.choice(town.dealers if draws.chance(0.7) else town.residents)
-        time, dollars = moment(draws, day), draws.skewed(3200, 1.1)
+def _add_large_purchases(town: SimulatedTown, person: int, savings: int | None) -> None:
+    rng = town.rng
+    for day in rng.days(0.005, town.first_day(person), TOTAL_DAYS):
+        seller = rng.choice(town.dealers if rng.chance(0.7) else town.residents)
+        time, dollars = random_time(rng, day), rng.log_normal(3200, 1.1)
         if savings is not None:
-            town.pay(time, savings, person, draws.typed(dollars), "savings")
-        elif draws.chance(0.15):
-            town.pay(time, draws.choice(town.residents), person, draws.typed(dollars), "family")
-        if draws.chance(0.15):  # a small payment first, to check the account details
-            town.pay(time, person, seller, draws.typed(draws.skewed(3, 1.0)), "large_purchase")
-        town.pay(later(draws, time, 40), person, seller, draws.typed(dollars), "large_purchase")
+            town.pay(time, savings, person, rng.typed(dollars), "savings")
+        elif rng.chance(0.15):
+            town.pay(time, rng.choice(town.residents), person, rng.typed(dollars), "family")
+        if rng.chance(0.15):  # a small payment first, to check the account details
+            town.pay(time, person, seller, rng.typed(rng.log_normal(3, 1.0)), "large_purchase")
+        town.pay(
+            random_time_after(rng, time, 40), person, seller, rng.typed(dollars), "large_purchase"
+        )
 
 
-def _family_support(town: Town, person: int, income: float) -> None:
-    draws = town.draws
-    relative = draws.choice(draws.choice((town.residents, town.residents, town.newcomers)))
-    dollars, growth = income * draws.uniform(0.02, 0.12), draws.choice((1.0, 1.0, 1.0, 1.12))
-    first = draws.integer(0, 80) if draws.chance(0.3) else draws.integer(0, 6)
-    for day in range(first, TOTAL_DAYS, draws.choice((7, 14, 30))):
-        amount = draws.typed(dollars * (draws.uniform(2, 6) if draws.chance(0.08) else 1))
-        town.pay(moment(draws, day + draws.integer(0, 2)), person, relative, amount, "family")
+def _add_family_support(town: SimulatedTown, person: int, income: float) -> None:
+    rng = town.rng
+    relative = rng.choice(rng.choice((town.residents, town.residents, town.newcomers)))
+    dollars, growth = income * rng.uniform(0.02, 0.12), rng.choice((1.0, 1.0, 1.0, 1.12))
+    first_day = rng.integer(0, 80) if rng.chance(0.3) else rng.integer(0, 6)
+    for day in range(first_day, TOTAL_DAYS, rng.choice((7, 14, 30))):
+        amount = rng.typed(dollars * (rng.uniform(2, 6) if rng.chance(0.08) else 1))
+        town.pay(random_time(rng, day + rng.integer(0, 2)), person, relative, amount, "family")
         dollars *= growth
 
 
-def _investments(town: Town, person: int, income: float) -> None:
-    draws = town.draws
-    exchange = draws.choice(town.exchanges)
-    for day in draws.days(draws.skewed(0.06, 0.6), 0, TOTAL_DAYS):
-        payer, payee = (person, exchange) if draws.chance(0.8) else (exchange, person)
-        amount = draws.typed(draws.skewed(income * 0.16, 1.3))
-        town.pay(moment(draws, day), payer, payee, amount, "investment_or_remittance")
+def _add_investments(town: SimulatedTown, person: int, income: float) -> None:
+    rng = town.rng
+    exchange = rng.choice(town.exchanges)
+    for day in rng.days(rng.log_normal(0.06, 0.6), 0, TOTAL_DAYS):
+        payer, payee = (person, exchange) if rng.chance(0.8) else (exchange, person)
+        amount = rng.typed(rng.log_normal(income * 0.16, 1.3))
+        town.pay(random_time(rng, day), payer, payee, amount, "investment_or_remittance")
 
 
-def _collection(town: Town) -> None:
+def _add_group_collection(town: SimulatedTown) -> None:
     """An organiser collects for a gift or a group trip, then spends the total."""
-    draws = town.draws
-    organiser, start = draws.choice(town.residents), draws.integer(-4, TOTAL_DAYS - 1)
-    share, total = draws.skewed(25 if draws.chance(0.75) else 260, 0.5), 0
-    for giver in draws.sample(town.residents, draws.integer(5, 24)):
-        amount = draws.typed(draws.skewed(share, 0.3))
-        time = moment(draws, start + draws.popular(range(5)))
+    rng = town.rng
+    organiser, start = rng.choice(town.residents), rng.integer(-4, TOTAL_DAYS - 1)
+    share, total = rng.log_normal(25 if rng.chance(0.75) else 260, 0.5), 0
+    for giver in rng.sample(town.residents, rng.integer(5, 24)):
+        amount = rng.typed(rng.log_normal(share, 0.3))
+        time = random_time(rng, start + rng.choose_popular(range(5)))
         if town.pay(time, giver, organiser, amount, "collection"):
             total += amount
     if total:
-        merchant = draws.choice(town.online_merchants + town.dealers)
-        town.pay(moment(draws, start + 5), organiser, merchant, total, "collection")
+        merchant = rng.choice(town.online_merchants + town.dealers)
+        town.pay(random_time(rng, start + 5), organiser, merchant, total, "collection")
 
 
-def _private_sales(town: Town) -> None:
+def _add_private_sales(town: SimulatedTown) -> None:
     """An individual sells furniture or tickets to several strangers within days."""
-    draws = town.draws
-    seller = draws.choice(town.newcomers if draws.chance(0.3) else town.residents)
-    start, median = draws.integer(town.first_day(seller), TOTAL_DAYS - 1), draws.skewed(120, 0.7)
-    for buyer in draws.sample(town.residents, draws.integer(3, 14)):
-        time = moment(draws, start + draws.integer(0, 8))
-        town.pay(time, buyer, seller, draws.typed(draws.skewed(median, 0.6)), "private_sale")
+    rng = town.rng
+    seller = rng.choice(town.newcomers if rng.chance(0.3) else town.residents)
+    start, median = rng.integer(town.first_day(seller), TOTAL_DAYS - 1), rng.log_normal(120, 0.7)
+    for buyer in rng.sample(town.residents, rng.integer(3, 14)):
+        time = random_time(rng, start + rng.integer(0, 8))
+        town.pay(time, buyer, seller, rng.typed(rng.log_normal(median, 0.6)), "private_sale")
 
 
-def _rare_use(town: Town, account: int) -> None:
-    draws = town.draws
-    relative = draws.choice(town.residents)
-    for day in draws.days(draws.choice((0.0, 0.006, 0.015, 0.04)), 0, TOTAL_DAYS):
-        time = moment(draws, day, draws.choice((WAKING, OFFICE)))
-        if draws.chance(0.3):
-            town.pay(time, relative, account, draws.typed(draws.skewed(300, 1.2)), "rare_use")
+def _add_rare_use(town: SimulatedTown, account: int) -> None:
+    rng = town.rng
+    relative = rng.choice(town.residents)
+    for day in rng.days(rng.choice((0.0, 0.006, 0.015, 0.04)), 0, TOTAL_DAYS):
+        time = random_time(rng, day, rng.choice((WAKING, OFFICE)))
+        if rng.chance(0.3):
+            town.pay(time, relative, account, rng.typed(rng.log_normal(300, 1.2)), "rare_use")
             continue
-        for _ in range(draws.popular((1, 2, 3))):
-            payee = draws.choice((relative, draws.choice(town.shops), draws.choice(town.dealers)))
-            town.pay(time, account, payee, draws.typed(draws.skewed(350, 1.5)), "rare_use")
-            time = later(draws, time, 20)
+        for _ in range(rng.choose_popular((1, 2, 3))):
+            payee = rng.choice((relative, rng.choice(town.shops), rng.choice(town.dealers)))
+            town.pay(time, account, payee, rng.typed(rng.log_normal(350, 1.5)), "rare_use")
+            time = random_time_after(rng, time, 20)

@@ -1,6 +1,6 @@
 """The town's calendar and daily rhythms. Day 0 starts at local midnight; the town is at UTC-5."""
 
-from tallystick.services.fraud.reference_month.draws import Draws
+from tallystick.services.fraud.reference_month.draws import RandomSource
 
 MINUTE_MS = 60_000
 HOUR_MS = 60 * MINUTE_MS
@@ -13,38 +13,40 @@ END_MS = START_MS + TOTAL_DAYS * DAY_MS
 MONTH_STARTS = (-30, 1, 29, 60)  # the first days of January to April
 
 
-def _hours(*weights: int) -> tuple[int, ...]:
+def _weighted_hours(*weights: int) -> tuple[int, ...]:
     """Repeat each local hour by its weight, so that a uniform choice follows the weights."""
     return tuple(hour for hour, weight in enumerate(weights) for _ in range(weight))
 
 
-WAKING = _hours(
+WAKING = _weighted_hours(
     3, 2, 1, 1, 1, 2, 4, 7, 10, 12, 13, 15, 18, 16, 14, 14, 15, 18, 19, 18, 15, 12, 8, 5
 )
-OFFICE = _hours(0, 0, 0, 0, 0, 0, 1, 2, 6, 10, 12, 11, 7, 9, 11, 11, 9, 5, 2, 1, 0, 0, 0, 0)
-LATE = _hours(8, 7, 6, 5, 4, 3, 2, 2, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6, 7, 8, 9, 9, 9, 9)
-BATCH = _hours(1, 2, 3, 3, 3, 3, 4, 3, 3, 2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
+OFFICE = _weighted_hours(
+    0, 0, 0, 0, 0, 0, 1, 2, 6, 10, 12, 11, 7, 9, 11, 11, 9, 5, 2, 1, 0, 0, 0, 0
+)
+LATE = _weighted_hours(8, 7, 6, 5, 4, 3, 2, 2, 2, 2, 3, 3, 4, 4, 5, 5, 6, 6, 7, 8, 9, 9, 9, 9)
+BATCH = _weighted_hours(1, 2, 3, 3, 3, 3, 4, 3, 3, 2, 1, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
 
 
-def moment(draws: Draws, day: int, hours: tuple[int, ...] = WAKING) -> int:
+def random_time(rng: RandomSource, day: int, hours: tuple[int, ...] = WAKING) -> int:
     """Return a time on `day` that follows the given daily rhythm."""
-    return START_MS + day * DAY_MS + draws.choice(hours) * HOUR_MS + int(draws.unit() * HOUR_MS)
+    return START_MS + day * DAY_MS + rng.choice(hours) * HOUR_MS + int(rng.unit() * HOUR_MS)
 
 
-def later(draws: Draws, time_ms: int, median_minutes: float) -> int:
+def random_time_after(rng: RandomSource, time_ms: int, median_minutes: float) -> int:
     """Return a time after `time_ms`, with a long-tailed delay."""
-    return time_ms + 1 + int(draws.skewed(median_minutes, 1.0) * MINUTE_MS)
+    return time_ms + 1 + int(rng.log_normal(median_minutes, 1.0) * MINUTE_MS)
 
 
-def day_of(time_ms: int) -> int:
+def day_index(time_ms: int) -> int:
     return (time_ms - START_MS) // DAY_MS
 
 
-def business_day(day: int) -> int:
+def nearest_business_day(day: int) -> int:
     """Move a Saturday to the preceding Friday and a Sunday to the following Monday."""
     return day + {1: -1, 2: 1}.get(day % 7, 0)
 
 
-def monthly(day_of_month: int) -> list[int]:
+def monthly_days(day_of_month: int) -> list[int]:
     """Return the given day of each month; some fall outside the generated period."""
     return [start + day_of_month - 1 for start in MONTH_STARTS]

@@ -13,13 +13,13 @@ from tallystick.services.books.store.screening_lists import (
     SILENT_MS,
     ListVersion,
     Progress,
-    digest_of,
+    list_set_digest,
     list_versions,
-    progress_of,
+    load_progress,
 )
 from tallystick.services.books.store.screening_tables import LISTS
 from tallystick.services.fraud.screening.loaded_lists import load_lists
-from tallystick.services.personal_data.payee_entry import compact
+from tallystick.services.personal_data.payee_entry import compact_iban
 
 
 class BankStatus(NamedTuple):
@@ -29,18 +29,18 @@ class BankStatus(NamedTuple):
     progress: Progress | None
     hits: dict[str, int]
 
-    def problem(self, now_ms: int) -> str:
+    def describe_problem(self, now_ms: int) -> str:
         """Return why the directory is not known to be screened against the lists, or ""."""
         if not self.lists:
             return "No list is in force. Import one with `tallystick fraud screening import`."
-        if restored := [each.name for each in self.lists if each.needs_import]:
+        if restored := [version.name for version in self.lists if version.needs_import]:
             return (
                 "The database was restored from a backup. No payment is attested as clear until "
                 f"you import these lists again: {', '.join(restored)}."
             )
         if self.progress is None or now_ms - self.progress.reported_ms > SILENT_MS:
             return "The fraud service is not screening. Start it with `tallystick fraud run`."
-        if self.progress.lists != digest_of(self.lists):
+        if self.progress.lists != list_set_digest(self.lists):
             return (
                 "The fraud service has not loaded these lists yet. If this persists, see its log."
             )
@@ -62,20 +62,24 @@ def resolve_bank(genesis: Genesis, text: str) -> int:
     """Return the number of the bank with this number or name. Raise `OperationalError` if there
     is none.
     """
-    for each in genesis.participants:
-        if text.strip().casefold() in (str(each.id), each.name.casefold()):
-            return int(each.id)
-    known = ", ".join(f"{each.id} ({each.name})" for each in genesis.participants)
-    raise OperationalError(f"--bank {text!r} is not a bank of this network; its banks are {known}")
+    for participant in genesis.participants:
+        if text.strip().casefold() in (str(participant.id), participant.name.casefold()):
+            return int(participant.id)
+    known_banks = ", ".join(
+        f"{participant.id} ({participant.name})" for participant in genesis.participants
+    )
+    raise OperationalError(
+        f"--bank {text!r} is not a bank of this network; its banks are {known_banks}"
+    )
 
 
-def bank_status(connection: Connection, bank: int) -> BankStatus:
+def read_bank_status(connection: Connection, bank: int) -> BankStatus:
     """Read the state of a bank's screening."""
-    lists, progress = list_versions(connection, bank), progress_of(connection, bank)
+    lists, progress = list_versions(connection, bank), load_progress(connection, bank)
     return BankStatus(lists, progress, count_hits(connection, bank))
 
 
-async def search(books: Books, bank: int, text: str, threshold: int) -> tuple[ListMatch, ...]:
+async def search_lists(books: Books, bank: int, text: str, threshold: int) -> tuple[ListMatch, ...]:
     """Match a name, BIC, LEI or IBAN against a bank's lists, without storing anything.
 
     Raises:
@@ -87,5 +91,5 @@ async def search(books: Books, bank: int, text: str, threshold: int) -> tuple[Li
         raise OperationalError(f"bank {bank} has no sanctions list; import one first")
     lists = await load_lists(books.database, versions, threshold)
     return lists.matches(
-        ScreenedParty(text, "", identifiers=(parse_typed_bic(text) or compact(text),))
+        ScreenedParty(text, "", identifiers=(parse_typed_bic(text) or compact_iban(text),))
     )

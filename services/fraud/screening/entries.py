@@ -49,21 +49,21 @@ class SanctionsList(Struct, frozen=True):
     @property
     def names(self) -> int:
         """The number of names, including aliases."""
-        return sum(1 + len(each.aliases) + len(each.weak_aliases) for each in self.entries)
+        return sum(1 + len(entry.aliases) + len(entry.weak_aliases) for entry in self.entries)
 
 
 def encode_entries(entries: tuple[ListEntry, ...]) -> tuple[bytes, bytes]:
     """Return the stored form of a list and its digest. Neither depends on the order of entries."""
-    plain = msgspec.msgpack.encode(sorted(entries, key=lambda each: each.id))
-    return zlib.compress(plain, 1), sha256(plain).digest()
+    encoded = msgspec.msgpack.encode(sorted(entries, key=lambda entry: entry.id))
+    return zlib.compress(encoded, 1), sha256(encoded).digest()
 
 
 def decode_entries(name: str, content: bytes, digest: bytes) -> tuple[ListEntry, ...]:
     """Decode the stored list `name`. Raise `OperationalError` unless it has this digest."""
     try:
-        plain = zlib.decompress(content)
+        encoded = zlib.decompress(content)
     except zlib.error:
-        plain = b""
-    if sha256(plain).digest() != digest:
+        encoded = b""
+    if sha256(encoded).digest() != digest:
         raise OperationalError(f"the stored sanctions list {name} is corrupt; import it again")
-    return msgspec.msgpack.decode(plain, type=tuple[ListEntry, ...])
+    return msgspec.msgpack.decode(encoded, type=tuple[ListEntry, ...])

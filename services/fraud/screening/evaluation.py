@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from tallystick.services.fraud.screening.entries import ListEntry
-from tallystick.services.fraud.screening.list_files import DamagedList, csv_rows
+from tallystick.services.fraud.screening.list_files import DamagedList, iter_csv_rows
 from tallystick.services.fraud.screening.name_index import NameIndex
 
 FOLDS: Final = 5
@@ -60,8 +60,8 @@ def read_pairs(path: Path) -> list[Pair]:
     """Read a CSV file with the columns name1, name2 and is_match. Raise `DamagedList` if a row is
     malformed, or if there are too few pairs to cross-validate.
     """
-    rows = csv_rows(path)
-    header = [each.strip().lower() for each in next(rows, (1, list[str]()))[1]]
+    rows = iter_csv_rows(path)
+    header = [column.strip().lower() for column in next(rows, (1, list[str]()))[1]]
     if not set(header).issuperset(_COLUMNS):
         raise DamagedList(path, 1, f"the header must have the columns {', '.join(_COLUMNS)}")
     pairs = []
@@ -72,7 +72,7 @@ def read_pairs(path: Path) -> list[Pair]:
         if (label := _LABELS.get(fields["is_match"].strip().lower())) is None:
             raise DamagedList(path, line, "is_match must be true or false")
         pairs.append(Pair(fields["name1"], fields["name2"], label, line, fields.get("quality", "")))
-    if len(set(folds_of(pairs))) < FOLDS:
+    if len(set(assign_folds(pairs))) < FOLDS:
         raise DamagedList(path, None, f"at least {FOLDS} pairs of unrelated names are required")
     return pairs
 
@@ -83,59 +83,79 @@ def score_pair(screened: str, listed: str) -> float:
     return matches[0].score if matches else 0
 
 
-def folds_of(pairs: Sequence[Pair]) -> list[int]:
+def assign_folds(pairs: Sequence[Pair]) -> list[int]:
     """Return each pair's fold. Pairs that are connected by a shared name are in the same fold."""
     parents: dict[str, str] = {}
 
-    def root(name: str) -> str:
+    def find_root(name: str) -> str:
         while (parent := parents.setdefault(name, name)) != name:
             name = parent
         return name
 
     for pair in pairs:
-        first, second = sorted((root(pair.screened.casefold()), root(pair.listed.casefold())))
+        first, second = sorted(
+            (find_root(pair.screened.casefold()), find_root(pair.listed.casefold()))
+        )
         parents[second] = first
-    roots = [root(pair.screened.casefold()) for pair in pairs]
+    roots = [find_root(pair.screened.casefold()) for pair in pairs]
     folds = {name: number % FOLDS for number, name in enumerate(sorted(set(roots)))}
     return [folds[name] for name in roots]
 
 
-def evaluate(
+def evaluate_matcher(
     pairs: Sequence[Pair], threshold: float, score: Callable[[str, str], float] = score_pair
 ) -> Evaluation:
     """Score all pairs, and return the results at `threshold` and under cross-validation."""
-    scored = [(score(each.screened, each.listed), each.is_match) for each in pairs]
-    folds = folds_of(pairs)
+    scored = [(score(pair.screened, pair.listed), pair.is_match) for pair in pairs]
+    folds = assign_folds(pairs)
 
-    def cross_validated(choose: Callable[[_Scored], float]) -> Rates:
-        chosen = {
-            fold: choose([each for each, own in zip(scored, folds, strict=True) if own != fold])
+    def cross_validate(choose_threshold: Callable[[_Scored], float]) -> Rates:
+        thresholds = {
+            fold: choose_threshold(
+                [item for item, pair_fold in zip(scored, folds, strict=True) if pair_fold != fold]
+            )
             for fold in set(folds)
         }
-        margins = [(s - chosen[own], label) for (s, label), own in zip(scored, folds, strict=True)]
-        return rates(margins, 0)
+        margins = [
+            (pair_score - thresholds[pair_fold], label)
+            for (pair_score, label), pair_fold in zip(scored, folds, strict=True)
+        ]
+        return compute_rates(margins, 0)
 
     missed = tuple(
-        (pair, found)
-        for pair, (found, _) in zip(pairs, scored, strict=True)
-        if pair.is_match and found < threshold
+        (pair, pair_score)
+        for pair, (pair_score, _) in zip(pairs, scored, strict=True)
+        if pair.is_match and pair_score < threshold
     )
-    best, sensitive = cross_validated(_best_f1), cross_validated(threshold_for_recall)
-    return Evaluation(rates(scored, threshold), best, sensitive, missed)
+    best_f1_rates, high_recall_rates = (
+        cross_validate(_find_best_f1_threshold),
+        cross_validate(find_recall_threshold),
+    )
+    return Evaluation(compute_rates(scored, threshold), best_f1_rates, high_recall_rates, missed)
 
 
-def rates(scored: _Scored, threshold: float) -> Rates:
+def compute_rates(scored: _Scored, threshold: float) -> Rates:
     """Return the precision and recall if every score from `threshold` up is a hit."""
     hits = [label for score, label in scored if score >= threshold]
     matches = sum(label for _, label in scored)
     return Rates(sum(hits) / max(1, len(hits)), sum(hits) / max(1, matches))
 
 
-def threshold_for_recall(scored: _Scored) -> float:
+def find_recall_threshold(scored: _Scored) -> float:
     """Return the highest threshold whose recall is at least `RECALL_TARGET`."""
     thresholds = sorted({score for score, _ in scored}, reverse=True)
-    return next((each for each in thresholds if rates(scored, each).recall >= RECALL_TARGET), 0)
+    return next(
+        (
+            threshold
+            for threshold in thresholds
+            if compute_rates(scored, threshold).recall >= RECALL_TARGET
+        ),
+        0,
+    )
 
 
-def _best_f1(scored: _Scored) -> float:
-    return max(sorted({score for score, _ in scored}), key=lambda each: rates(scored, each).f1)
+def _find_best_f1_threshold(scored: _Scored) -> float:
+    return max(
+        sorted({score for score, _ in scored}),
+        key=lambda threshold: compute_rates(scored, threshold).f1,
+    )

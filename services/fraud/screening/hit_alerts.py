@@ -17,10 +17,10 @@ from tallystick.services.books.store.screening_hits import (
     Hit,
     ListMatch,
     ScreenedParty,
-    add_blocked,
+    add_blocked_payment,
     add_hit,
-    hits_of_people,
     link_account,
+    load_hits_for_people,
 )
 from tallystick.services.personal_data.vault import Vault
 
@@ -42,7 +42,7 @@ class Finding(NamedTuple):
 
 def is_cleared(connection: Connection, vault: Vault, finding: Finding) -> bool:
     """Return whether a reviewer has cleared every one of a finding's matches."""
-    uncleared, unreviewed = _review_state(connection, vault, finding)
+    uncleared, unreviewed = _read_review_state(connection, vault, finding)
     return not uncleared and not unreviewed
 
 
@@ -56,7 +56,7 @@ def record_findings(
     """
     added = 0
     for finding in findings:
-        uncleared, unreviewed = _review_state(connection, vault, finding)
+        uncleared, unreviewed = _read_review_state(connection, vault, finding)
         for hit in uncleared:
             if hit.party.account is None and finding.party.account is not None:
                 link_account(connection, vault, hit, finding.party.account)
@@ -68,49 +68,49 @@ def record_findings(
             added += 1
         if finding.outgoing is not None:
             for hit in alerted:
-                add_blocked(connection, hit.id, finding.outgoing)
-        raise_alerts(connection, [_alert(finding, hit, now_ms) for hit in alerted], vault)
+                add_blocked_payment(connection, hit.id, finding.outgoing)
+        raise_alerts(connection, [_build_alert(finding, hit, now_ms) for hit in alerted], vault)
     return added
 
 
-def _review_state(
+def _read_review_state(
     connection: Connection, vault: Vault, finding: Finding
 ) -> tuple[list[Hit], list[ListMatch]]:
     """Return the open or confirmed hits that cover the matches, and the matches without a hit."""
-    person, keys = vault.person(*finding.party.marks), {each.key for each in finding.matches}
-    earlier = [
+    person, keys = vault.person(*finding.party.marks), {match.key for match in finding.matches}
+    earlier_hits = [
         hit
-        for hit in hits_of_people(connection, vault, finding.bank, [person])
+        for hit in load_hits_for_people(connection, vault, finding.bank, [person])
         if hit.party.identity == finding.party.identity
-        and not keys.isdisjoint(each.key for each in hit.matches)
+        and not keys.isdisjoint(match.key for match in hit.matches)
     ]
-    covered = {each.key for hit in earlier for each in hit.matches}
-    uncleared = [hit for hit in earlier if hit.state != "cleared"]
-    return uncleared, [each for each in finding.matches if each.key not in covered]
+    covered = {match.key for hit in earlier_hits for match in hit.matches}
+    uncleared = [hit for hit in earlier_hits if hit.state != "cleared"]
+    return uncleared, [match for match in finding.matches if match.key not in covered]
 
 
-def _alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
+def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
     party, payment, position = finding.party, finding.outgoing, finding.incoming_position
     described = hit.matches[:DESCRIBED_MAX]
     reasons = [
-        f'{each.list_name} entry {each.entry_id}, "{each.listed_name}", scores {each.score}: '
-        f"{'; '.join(each.reasons)}."
-        for each in described
+        f'{match.list_name} entry {match.entry_id}, "{match.listed_name}", scores {match.score}: '
+        f"{'; '.join(match.reasons)}."
+        for match in described
     ]
-    if more := len(hit.matches) - len(described):
-        reasons.append(f"{more} more entries match with lower scores.")
+    if omitted_count := len(hit.matches) - len(described):
+        reasons.append(f"{omitted_count} more entries match with lower scores.")
     facts = [("Role", party.role), ("Identifiers", ", ".join(party.identifiers))]
     facts.append(("Date of birth", party.birth_date))
-    for each in described:
+    for match in described:
         facts += [
-            (f"{each.list_name} {each.entry_id}: {label}", text) for label, text in each.details
+            (f"{match.list_name} {match.entry_id}: {label}", text) for label, text in match.details
         ]
     side = AlertSide.OUTGOING if payment else None if position is None else AlertSide.INCOMING
     return NewAlert(
         AlertSource.SANCTIONS,
         finding.bank,
         key=f"{hit.id.hex()} {payment.digest.hex() if payment else position}",
-        title=", ".join(dict.fromkeys(each.list_name for each in hit.matches)),
+        title=", ".join(dict.fromkeys(match.list_name for match in hit.matches)),
         raised_ms=now_ms,
         account=finding.account,
         side=side,
@@ -118,7 +118,7 @@ def _alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
         digest=payment.digest if payment else None,
         details=AlertDetails(
             tuple(reasons),
-            tuple(each for each in facts if each[1]),
+            tuple(fact for fact in facts if fact[1]),
             party.name or party.identifiers[0],
             hit.id.hex(),
         ),

@@ -32,7 +32,7 @@ class DamagedList(OperationalError):
         self.line = line
 
 
-def read_bytes(path: Path) -> bytes:
+def read_list_file(path: Path) -> bytes:
     """Return a file's content. Raise `DamagedList` if it is too large or is an archive."""
     with path.open("rb") as file:
         data = file.read(min(path.stat().st_size or FILE_BYTES_MAX, FILE_BYTES_MAX) + 1)
@@ -44,18 +44,22 @@ def read_bytes(path: Path) -> bytes:
     return data
 
 
-def csv_rows(path: Path, fallback_encoding: str | None = None) -> Iterator[tuple[int, list[str]]]:
+def iter_csv_rows(
+    path: Path, fallback_encoding: str | None = None
+) -> Iterator[tuple[int, list[str]]]:
     """Yield each row of a CSV file with the line on which it starts, skipping empty rows.
 
     `fallback_encoding` is tried if the file is not UTF-8.
     """
-    text = _decode(path, read_bytes(path), fallback_encoding).rstrip(f"\r\n{_DOS_END_OF_FILE}")
+    text = _decode_text(path, read_list_file(path), fallback_encoding).rstrip(
+        f"\r\n{_DOS_END_OF_FILE}"
+    )
     if text.lstrip().startswith("<"):
         raise DamagedList(path, 1, "the file is a web page or XML, not CSV; download it again")
     if _OTHER_SEPARATOR.match(text):
         raise DamagedList(path, 1, f"the columns are not separated by commas; {_AS_PUBLISHED}")
-    if (at := text.find("\0")) >= 0:
-        raise DamagedList(path, text.count("\n", 0, at) + 1, "the line contains a NUL byte")
+    if (offset := text.find("\0")) >= 0:
+        raise DamagedList(path, text.count("\n", 0, offset) + 1, "the line contains a NUL byte")
     csv.field_size_limit(max(csv.field_size_limit(), FIELD_CHARACTERS_MAX))
     reader, line = csv.reader(io.StringIO(text, newline=""), strict=True), 1
     try:
@@ -67,7 +71,7 @@ def csv_rows(path: Path, fallback_encoding: str | None = None) -> Iterator[tuple
         raise DamagedList(path, line, f"the row is not valid CSV ({error})") from None
 
 
-def publication_date(path: Path, line: int, field: str, text: str) -> str:
+def parse_publication_date(path: Path, line: int, field: str, text: str) -> str:
     """Return the date of an ISO 8601 timestamp, or "" if the text is empty.
 
     Any other format raises `DamagedList`, because dates are compared to refuse an older list.
@@ -79,12 +83,12 @@ def publication_date(path: Path, line: int, field: str, text: str) -> str:
         raise DamagedList(path, line, problem) from None
 
 
-def distinct(values: Iterable[str], without: Iterable[str] = ()) -> tuple[str, ...]:
+def sorted_unique(values: Iterable[str], exclude: Iterable[str] = ()) -> tuple[str, ...]:
     """Return the non-empty values, sorted, with whitespace collapsed and duplicates removed."""
-    return tuple(sorted({" ".join(each.split()) for each in values} - {"", *without}))
+    return tuple(sorted({" ".join(value.split()) for value in values} - {"", *exclude}))
 
 
-def _decode(path: Path, data: bytes, fallback_encoding: str | None) -> str:
+def _decode_text(path: Path, data: bytes, fallback_encoding: str | None) -> str:
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
         return data.decode("utf-16" if is_utf16 else "utf-8-sig")

@@ -37,13 +37,13 @@ SHRINK_TOLERATED: Final = 10
 _NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,{LIST_NAME_MAX - 1}}}")
 
 
-def _ofac_reader(files: ofac.OfacFiles) -> Callable[[Path], SanctionsList]:
+def _make_ofac_reader(files: ofac.OfacFiles) -> Callable[[Path], SanctionsList]:
     return lambda path: ofac.read_ofac(path.parent if path.is_file() else path, files)
 
 
 READERS: Final[Mapping[str, Callable[[Path], SanctionsList]]] = {
-    "ofac-sdn": _ofac_reader(ofac.SDN),
-    "ofac-consolidated": _ofac_reader(ofac.CONSOLIDATED),
+    "ofac-sdn": _make_ofac_reader(ofac.SDN),
+    "ofac-consolidated": _make_ofac_reader(ofac.CONSOLIDATED),
     "un": read_united_nations,
     "opensanctions": read_opensanctions,
 }
@@ -54,7 +54,7 @@ def import_list(
     connection: Connection,
     bank: int,
     name: str,
-    read: SanctionsList,
+    sanctions_list: SanctionsList,
     now_ms: int,
     *,
     force: bool = False,
@@ -70,13 +70,20 @@ def import_list(
             f"a list's name must be 1 to {LIST_NAME_MAX} lowercase letters, digits, - or _, "
             "such as eu"
         )
-    content, digest = encode_entries(read.entries)
-    sizes = len(read.entries), read.names
-    new = ListVersion(bank, name, 0, digest, *sizes, read.published, now_ms, now_ms)
-    current = next((each for each in list_versions(connection, bank) if each.name == name), None)
-    if current is not None and not force and (problem := _regression(current, new)):
+    content, digest = encode_entries(sanctions_list.entries)
+    sizes = len(sanctions_list.entries), sanctions_list.names
+    new_version = ListVersion(
+        bank, name, 0, digest, *sizes, sanctions_list.published, now_ms, now_ms
+    )
+    current = next(
+        (version for version in list_versions(connection, bank) if version.name == name), None
+    )
+    if current is not None and not force and (problem := _find_regression(current, new_version)):
         raise OperationalError(f"{problem}. Download it again, or pass --force if this is intended")
-    stored, is_new = put_list(connection, new, content), current is None or current.digest != digest
+    stored, is_new = (
+        put_list(connection, new_version, content),
+        current is None or current.digest != digest,
+    )
     if is_new:
         _log_change(connection, bank, now_ms, f"{name}: version {stored.version} imported", digest)
     return stored, is_new
@@ -98,13 +105,13 @@ def _log_change(
     )
 
 
-def _regression(current: ListVersion, new: ListVersion) -> str:
+def _find_regression(current: ListVersion, new: ListVersion) -> str:
     if new.published and new.published < current.published:
         return f"this list is dated {new.published}, but the one in force {current.published}"
-    for what, before, after in (
+    for label, before, after in (
         ("entries", current.entries, new.entries),
         ("names", current.names, new.names),
     ):
         if before - after > max(SHRINK_TOLERATED, before * SHRINK_PERCENT_MAX // 100):
-            return f"this list has {after:,} {what}, but the one in force has {before:,}"
+            return f"this list has {after:,} {label}, but the one in force has {before:,}"
     return ""

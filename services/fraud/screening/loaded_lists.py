@@ -12,7 +12,11 @@ from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database import Database
 from tallystick.services.books.store.screening_hits import ListMatch, ScreenedParty
-from tallystick.services.books.store.screening_lists import ListVersion, content_of, digest_of
+from tallystick.services.books.store.screening_lists import (
+    ListVersion,
+    list_set_digest,
+    load_list_content,
+)
 from tallystick.services.fraud.screening.entries import decode_entries
 from tallystick.services.fraud.screening.name_index import Match, NameIndex
 
@@ -37,29 +41,35 @@ class LoadedLists:
         """Return whether these are the bank's lists in force, and none may be outdated. Otherwise
         a name without a match may still be listed.
         """
-        return self.digest == digest_of(in_force) and not any(it.needs_import for it in in_force)
+        return self.digest == list_set_digest(in_force) and not any(
+            version.needs_import for version in in_force
+        )
 
     def matches(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
         """Return the entries that match a party's identifiers or name, best first."""
-        key = self._key(party.name)
+        key = self._cache_key(party.name)
         if (by_name := self._results.get(key)) is None:
-            by_name = self._search(party.name)
+            by_name = self._search_name(party.name)
         self._results.put(key, by_name, refresh=True)
-        found = [_stored(each) for one in party.identifiers for each in self._index.lookup(one)]
+        by_identifier = [
+            _to_list_match(match)
+            for identifier in party.identifiers
+            for match in self._index.lookup_identifier(identifier)
+        ]
         unique: dict[tuple[str, bytes], ListMatch] = {}
-        for each in (*found, *by_name):
-            unique.setdefault(each.key, each)
+        for match in (*by_identifier, *by_name):
+            unique.setdefault(match.key, match)
         return tuple(unique.values())
 
-    async def prepare(self, party: ScreenedParty) -> None:
+    async def prefetch_matches(self, party: ScreenedParty) -> None:
         """Cache the result for a party's name without blocking the event loop."""
-        if (key := self._key(party.name)) not in self._results:
-            self._results.put(key, await asyncio.to_thread(self._search, party.name))
+        if (key := self._cache_key(party.name)) not in self._results:
+            self._results.put(key, await asyncio.to_thread(self._search_name, party.name))
 
-    def _search(self, name: str) -> tuple[ListMatch, ...]:
-        return tuple(map(_stored, self._index.search(name, self._threshold)))
+    def _search_name(self, name: str) -> tuple[ListMatch, ...]:
+        return tuple(map(_to_list_match, self._index.search(name, self._threshold)))
 
-    def _key(self, name: str) -> bytes:
+    def _cache_key(self, name: str) -> bytes:
         return blake2b(name.encode(errors="replace"), digest_size=16, key=self._secret).digest()
 
 
@@ -68,22 +78,22 @@ async def load_lists(
 ) -> LoadedLists:
     """Read and index these lists. Raise `OperationalError` if one is corrupt or was replaced."""
 
-    def read(connection: Connection) -> list[bytes | None]:
-        return [content_of(connection, each) for each in versions]
+    def read_contents(connection: Connection) -> list[bytes | None]:
+        return [load_list_content(connection, version) for version in versions]
 
-    def index(contents: list[bytes | None]) -> NameIndex:
+    def build_index(contents: list[bytes | None]) -> NameIndex:
         lists = {}
-        for each, content in zip(versions, contents, strict=True):
+        for version, content in zip(versions, contents, strict=True):
             if content is None:
-                raise OperationalError(f"the list {each.name} was replaced while it was loading")
-            lists[each.name] = decode_entries(each.name, content, each.digest)
+                raise OperationalError(f"the list {version.name} was replaced while it was loading")
+            lists[version.name] = decode_entries(version.name, content, version.digest)
         return NameIndex(lists)
 
-    built = await asyncio.to_thread(index, await database.read(read))
-    return LoadedLists(built, digest_of(versions), threshold)
+    name_index = await asyncio.to_thread(build_index, await database.read(read_contents))
+    return LoadedLists(name_index, list_set_digest(versions), threshold)
 
 
-def _stored(match: Match) -> ListMatch:
+def _to_list_match(match: Match) -> ListMatch:
     entry = match.entry
     details = (
         ("Primary name", entry.name),
@@ -101,9 +111,9 @@ def _stored(match: Match) -> ListMatch:
         match.listed_name,
         match.score,
         match.reasons,
-        tuple((label, _shortened(text)) for label, text in details if text),
+        tuple((label, _truncate_detail(text)) for label, text in details if text),
     )
 
 
-def _shortened(text: str) -> str:
+def _truncate_detail(text: str) -> str:
     return text if len(text) <= DETAIL_CHARACTERS_MAX else text[: DETAIL_CHARACTERS_MAX - 1] + "…"

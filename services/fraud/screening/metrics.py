@@ -33,9 +33,11 @@ class ScreeningStatus:
             "Entries of a sanctions list in force.",
             labels=["bank", "list"],
         )
-        for each in self.lists:
-            age.add_metric([str(each.bank), each.name], max(0, unix_ms() - each.checked_ms) / 1_000)
-            entries.add_metric([str(each.bank), each.name], each.entries)
+        for version in self.lists:
+            age.add_metric(
+                [str(version.bank), version.name], max(0, unix_ms() - version.checked_ms) / 1_000
+            )
+            entries.add_metric([str(version.bank), version.name], version.entries)
         payments = CounterMetricFamily(
             "tallystick_fraud_screened_payments",
             "Payments to screen before ordering, by whether screening completed in time.",

@@ -31,32 +31,37 @@ class Name(Struct, frozen=True, gc=False):
     words: tuple[str, ...]
     """The words in their written order, without titles and legal forms."""
     sounds: tuple[str, ...]
-    """The `sound_of` each word."""
+    """The `phonetic_key` each word."""
     ignored: tuple[str, ...]
     """The titles and legal forms."""
 
 
-def normalize(text: str) -> Name:
+def normalize_name(text: str) -> Name:
     """Return the normalized form of a name. It has no words if the text has no letter or digit."""
     folded = unicodedata.normalize("NFKD", text[:CHARACTERS_MAX]).casefold()
-    kept = "".join(map(_kept, folded))
-    if not kept.isascii():
-        kept = " ".join(map(_romanized, kept.split()))
-    kept = " ".join(_DOTTED.sub(_undotted, kept).replace(".", " ").split())
-    written = kept.split()
-    rest = _LEGAL_PHRASE.sub(" ", kept).split()
-    words = _with_digits([each for each in rest if each not in _IGNORED] or written)
-    ignored = [*_LEGAL_PHRASE.findall(kept), *(each for each in rest if each in _IGNORED)]
-    return Name(tuple(words), tuple(map(sound_of, words)), tuple(ignored))
+    cleaned = "".join(map(_clean_character, folded))
+    if not cleaned.isascii():
+        cleaned = " ".join(map(_romanize_word, cleaned.split()))
+    cleaned = " ".join(_DOTTED.sub(_join_dotted_legal_form, cleaned).replace(".", " ").split())
+    all_words = cleaned.split()
+    remaining_words = _LEGAL_PHRASE.sub(" ", cleaned).split()
+    words = _convert_number_words(
+        [word for word in remaining_words if word not in _IGNORED] or all_words
+    )
+    ignored = [
+        *_LEGAL_PHRASE.findall(cleaned),
+        *(word for word in remaining_words if word in _IGNORED),
+    ]
+    return Name(tuple(words), tuple(map(phonetic_key, words)), tuple(ignored))
 
 
-def sound_of(word: str) -> str:
+def phonetic_key(word: str) -> str:
     """Return a spelling that is the same for common romanizations, such as Yusuf and Youssuf."""
-    return _REPEATED.sub(r"\1", _SOUND.sub(lambda found: vocabulary.SOUNDS[found[0]], word))
+    return _REPEATED.sub(r"\1", _SOUND.sub(lambda match: vocabulary.SOUNDS[match[0]], word))
 
 
 @cache
-def _kept(character: str) -> str:
+def _clean_character(character: str) -> str:
     """Return the character, a space if it separates words, or nothing if it is insignificant."""
     category = unicodedata.category(character)
     is_accent = category[0] == "M" and character < _FIRST_INDIC
@@ -65,26 +70,26 @@ def _kept(character: str) -> str:
     return character if category[0] in "LNM" or character == "." else " "
 
 
-def _romanized(word: str) -> str:
+def _romanize_word(word: str) -> str:
     """Romanize a word. Within a Latin word, a foreign letter stands for the one it resembles."""
     return (word.translate(_LOOKALIKES) if _LATIN.search(word) else word).translate(_ROMANIZATION)
 
 
-def _undotted(found: re.Match[str]) -> str:
+def _join_dotted_legal_form(match: re.Match[str]) -> str:
     """Join the letters of a dotted legal form, such as `s.a.`, but leave initials separate."""
-    joined = found[0].replace(".", "")
-    return joined if joined in vocabulary.LEGAL_FORMS or joined in ("oo", "rl") else found[0]
+    joined = match[0].replace(".", "")
+    return joined if joined in vocabulary.LEGAL_FORMS or joined in ("oo", "rl") else match[0]
 
 
-def _with_digits(words: list[str]) -> list[str]:
+def _convert_number_words(words: list[str]) -> list[str]:
     """Replace English numbers below 100 with digits."""
-    found: list[str] = []
+    converted: list[str] = []
     follows_tens = False
     for word in words:
         digits = vocabulary.NUMBERS.get(word, word)
         if follows_tens and len(digits) == 1 and digits.isdigit():
-            found[-1] = found[-1][0] + digits
+            converted[-1] = converted[-1][0] + digits
         else:
-            found.append(digits)
+            converted.append(digits)
         follows_tens = digits != word and digits.endswith("0") and digits != "10"
-    return found
+    return converted

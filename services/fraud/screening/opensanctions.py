@@ -13,9 +13,9 @@ from typing import Final
 from tallystick.services.fraud.screening.entries import BIC8, EntryKind, ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_files import (
     DamagedList,
-    csv_rows,
-    distinct,
-    publication_date,
+    iter_csv_rows,
+    parse_publication_date,
+    sorted_unique,
 )
 
 REQUIRED_COLUMNS: Final = ("id", "schema", "name", "aliases")
@@ -38,10 +38,10 @@ def read_opensanctions(path: Path) -> SanctionsList:
     Raises:
         DamagedList: The header lacks a required column, or a row is malformed.
     """
-    rows = csv_rows(path)
+    rows = iter_csv_rows(path)
     line, header = next(rows, (1, list[str]()))
-    header = ["_".join(each.lower().split()) for each in header]
-    if missing := [each for each in REQUIRED_COLUMNS if each not in header]:
+    header = ["_".join(column.lower().split()) for column in header]
+    if missing := [column for column in REQUIRED_COLUMNS if column not in header]:
         problem = (
             f"the header lacks the columns {', '.join(missing)}; expected the comma-separated "
             "file targets.simple.csv"
@@ -53,35 +53,39 @@ def read_opensanctions(path: Path) -> SanctionsList:
         if len(row) != len(header):
             raise DamagedList(path, line, f"expected {len(header)} columns, found {len(row)}")
         fields = dict(zip(header, row, strict=True))
-        entry = _entry(fields)
+        entry = _build_entry(fields)
         if not entry.id or not entry.name:
             raise DamagedList(path, line, f"the entry has no {'name' if entry.id else 'id'}")
         if entries.setdefault(entry.id, entry) is not entry:
             raise DamagedList(path, line, "the entry's id appears twice")
-        last_seen = publication_date(path, line, "last_seen", fields.get("last_seen", ""))
+        last_seen = parse_publication_date(path, line, "last_seen", fields.get("last_seen", ""))
         published = max(published, last_seen)
     if not entries:
         raise DamagedList(path, None, "the list has no entries; download it again")
     return SanctionsList(tuple(entries.values()), published)
 
 
-def _entry(fields: Mapping[str, str]) -> ListEntry:
-    def values(column: str) -> tuple[str, ...]:
+def _build_entry(fields: Mapping[str, str]) -> ListEntry:
+    def split_column(column: str) -> tuple[str, ...]:
         text = " ".join(fields.get(column, "").split())
-        return distinct(next(csv.reader([text], delimiter=";"), []))
+        return sorted_unique(next(csv.reader([text], delimiter=";"), []))
 
-    name, identifiers = " ".join(fields["name"].split()), values("identifiers")
+    name, identifiers = " ".join(fields["name"].split()), split_column("identifiers")
     kind = _KINDS.get(fields["schema"].strip(), "other")
-    bics = [each[:BIC8] for each in identifiers if kind == "organization" and _BIC.fullmatch(each)]
+    bics = [
+        identifier[:BIC8]
+        for identifier in identifiers
+        if kind == "organization" and _BIC.fullmatch(identifier)
+    ]
     return ListEntry(
         id=fields["id"].strip(),
         kind=kind,
         name=name,
-        aliases=distinct(values("aliases"), without=[name]),
-        identifiers=distinct([*bics, *filter(_LEI_OR_IBAN.fullmatch, identifiers)]),
-        birth_dates=values("birth_date"),
-        countries=values("countries"),
-        addresses=values("addresses"),
-        programs=values("program_ids") or values("dataset"),
-        remarks="; ".join(values("sanctions")),
+        aliases=sorted_unique(split_column("aliases"), exclude=[name]),
+        identifiers=sorted_unique([*bics, *filter(_LEI_OR_IBAN.fullmatch, identifiers)]),
+        birth_dates=split_column("birth_date"),
+        countries=split_column("countries"),
+        addresses=split_column("addresses"),
+        programs=split_column("program_ids") or split_column("dataset"),
+        remarks="; ".join(split_column("sanctions")),
     )

@@ -28,7 +28,7 @@ from tallystick.services.fraud.screening.hit_alerts import Finding, record_findi
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.screener import Screener
 
-PAGE: Final = 50
+PAGE_SIZE: Final = 50
 """Number of directory entries or requests that are screened in one step."""
 REQUEST_POLL_S: Final = 0.1
 DIRECTORY_POLL_S: Final = 1.0
@@ -43,7 +43,7 @@ log = structlog.get_logger("fraud")
 
 
 @dataclass(slots=True)
-class _Pass:
+class _DirectoryScan:
     """The state of screening one bank's directory against one set of lists."""
 
     lists: LoadedLists
@@ -63,14 +63,20 @@ class BackgroundScreening:
     def __init__(self, screener: Screener, clock_ms: Callable[[], int] = unix_ms) -> None:
         self._screener, self._clock_ms = screener, clock_ms
         self._books, self._vault = screener.books, screener.vault
-        self._passes: dict[int, _Pass] = {}
+        self._scans: dict[int, _DirectoryScan] = {}
 
     async def run(self) -> None:
         """Screen until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._repeat("reading lists", self._reload, DIRECTORY_POLL_S))
-            tasks.create_task(self._repeat("screening messages", self.requests, REQUEST_POLL_S))
-            tasks.create_task(self._repeat("rescreening", self.directories, DIRECTORY_POLL_S))
+            tasks.create_task(
+                self._run_repeatedly("reading lists", self._reload_lists, DIRECTORY_POLL_S)
+            )
+            tasks.create_task(
+                self._run_repeatedly("screening messages", self.requests, REQUEST_POLL_S)
+            )
+            tasks.create_task(
+                self._run_repeatedly("rescreening", self.screen_directories, DIRECTORY_POLL_S)
+            )
 
     async def requests(self) -> bool:
         """Screen some of the gateway's requests, and return whether more are waiting."""
@@ -78,99 +84,107 @@ class BackgroundScreening:
             return False
         database, findings = self._books.database, []
 
-        def read(connection: Connection) -> list[screening_requests.ScreeningRequest]:
+        def read_pending_requests(
+            connection: Connection,
+        ) -> list[screening_requests.ScreeningRequest]:
             # An incoming payment is screened only here, so it must wait for the current lists.
             versions = list_versions(connection)
             current = [
                 bank
                 for bank, loaded in lists.items()
-                if loaded.is_current([each for each in versions if each.bank == bank])
+                if loaded.is_current([version for version in versions if version.bank == bank])
             ]
-            return screening_requests.unscreened_requests(
-                connection, self._vault, list(lists), current, PAGE
+            return screening_requests.list_unscreened_requests(
+                connection, self._vault, list(lists), current, PAGE_SIZE
             )
 
-        waiting = await database.read(read)
-        for each in waiting:
+        pending = await database.read(read_pending_requests)
+        for request in pending:
             findings += [
-                found._replace(account=each.account, incoming_position=each.position)
-                for found in await _findings(each.bank, lists[each.bank], each.parties)
+                finding._replace(account=request.account, incoming_position=request.position)
+                for finding in await _match_parties(
+                    request.bank, lists[request.bank], request.parties
+                )
             ]
 
-        def write(connection: Connection) -> None:
+        def write_findings(connection: Connection) -> None:
             record_findings(connection, self._vault, findings, self._clock_ms())
-            screening_requests.mark_screened(connection, [each.key for each in waiting])
+            screening_requests.mark_screened(connection, [request.key for request in pending])
 
-        if waiting:
-            await (database.keep if findings else database.write)(write)
-        return len(waiting) == PAGE
+        if pending:
+            await (database.write_durably if findings else database.write)(write_findings)
+        return len(pending) == PAGE_SIZE
 
-    async def directories(self) -> bool:
+    async def screen_directories(self) -> bool:
         """Screen one page of each bank's directory, and return whether more are waiting."""
-        began_s, lists = time.monotonic(), dict(self._screener.lists)
-        self._passes = {
-            bank: it for bank, it in self._passes.items() if it.lists is lists.get(bank)
+        started_s, lists = time.monotonic(), dict(self._screener.lists)
+        self._scans = {
+            bank: scan for bank, scan in self._scans.items() if scan.lists is lists.get(bank)
         }
         for bank, loaded in lists.items():
-            await self._advance(bank, loaded)
-        passes = self._passes.values()
-        self._screener.status.rescreening = sum(each.completed_ms is None for each in passes)
-        if has_more := any(each.added or each.cursor is not None for each in passes):
-            await asyncio.sleep(time.monotonic() - began_s)  # leaves half of a core to the others
+            await self._advance_scan(bank, loaded)
+        scans = self._scans.values()
+        self._screener.status.rescreening = sum(scan.completed_ms is None for scan in scans)
+        if has_more := any(scan.added or scan.cursor is not None for scan in scans):
+            await asyncio.sleep(time.monotonic() - started_s)  # leaves half of a core to the others
         return has_more
 
-    async def _advance(self, bank: int, lists: LoadedLists) -> None:
-        state, read = self._passes.get(bank), self._books.database.read
-        known = set() if state is None else state.recent
-        recent = await read(bank_parties.recent_entry_ids, bank, LATE_ENTRY_MS, known)
+    async def _advance_scan(self, bank: int, lists: LoadedLists) -> None:
+        state, read = self._scans.get(bank), self._books.database.read
+        known_ids = set() if state is None else state.recent
+        recent = await read(bank_parties.read_recent_entry_ids, bank, LATE_ENTRY_MS, known_ids)
         if state is None:
-            state = self._passes[bank] = _Pass(lists, recent or set())
+            state = self._scans[bank] = _DirectoryScan(lists, recent or set())
         elif recent is not None:
-            state.added += sorted(recent - known)
+            state.added += sorted(recent - known_ids)
             state.recent = recent
-        if ids := state.added[:PAGE]:
-            parties = await self._books.ask(bank_parties.directory_entries, self._vault, bank, ids)
-            await self._screen(bank, lists, parties)
-            del state.added[:PAGE]
+        if ids := state.added[:PAGE_SIZE]:
+            parties = await self._books.ask(
+                bank_parties.read_directory_parties, self._vault, bank, ids
+            )
+            await self._screen_parties(bank, lists, parties)
+            del state.added[:PAGE_SIZE]
         if state.cursor is None and self._clock_ms() - (state.completed_ms or 0) >= RESCREEN_MS:
             state.cursor, state.screened = b"", 0
         if state.cursor is not None:
             parties, cursor = await self._books.ask(
-                bank_parties.directory_page, self._vault, bank, state.cursor, PAGE
+                bank_parties.read_directory_page, self._vault, bank, state.cursor, PAGE_SIZE
             )
-            await self._screen(bank, lists, parties)
+            await self._screen_parties(bank, lists, parties)
             state.cursor, state.screened = cursor, state.screened + len(parties)
             if cursor is None:
                 state.completed_ms, state.reported_ms = self._clock_ms(), 0
                 log.info("directory screened", bank=bank, entries=state.screened)
-        await self._report(bank, state)
+        await self._report_progress(bank, state)
 
-    async def _screen(self, bank: int, lists: LoadedLists, parties: list[ScreenedParty]) -> None:
-        if findings := await _findings(bank, lists, parties):
-            await self._books.database.keep(
+    async def _screen_parties(
+        self, bank: int, lists: LoadedLists, parties: list[ScreenedParty]
+    ) -> None:
+        if findings := await _match_parties(bank, lists, parties):
+            await self._books.database.write_durably(
                 record_findings, self._vault, findings, self._clock_ms()
             )
 
-    async def _report(self, bank: int, state: _Pass) -> None:
+    async def _report_progress(self, bank: int, state: _DirectoryScan) -> None:
         if abs((now_ms := self._clock_ms()) - state.reported_ms) < REPORT_INTERVAL_MS:
             return
 
-        def write(connection: Connection) -> None:
+        def write_progress(connection: Connection) -> None:
             progress = Progress(
                 bank, now_ms, state.lists.digest, state.screened, state.completed_ms
             )
             report_progress(connection, progress)
-            screening_requests.delete_expired(connection, now_ms - REQUEST_MARGIN_MS)
+            screening_requests.delete_expired_requests(connection, now_ms - REQUEST_MARGIN_MS)
 
-        await self._books.database.write(write)
+        await self._books.database.write(write_progress)
         state.reported_ms = now_ms
 
-    async def _reload(self) -> bool:
-        await self._screener.reload()
+    async def _reload_lists(self) -> bool:
+        await self._screener.reload_lists()
         await self._screener.record()
         return False
 
-    async def _repeat(
+    async def _run_repeatedly(
         self, activity: str, step: Callable[[], Awaitable[bool]], idle_s: float
     ) -> None:
         while True:
@@ -183,13 +197,13 @@ class BackgroundScreening:
             await asyncio.sleep(delay_s)
 
 
-async def _findings(
+async def _match_parties(
     bank: int, lists: LoadedLists, parties: Iterable[ScreenedParty]
 ) -> list[Finding]:
-    found = []
+    findings = []
     for party in parties:
-        await lists.prepare(party)
+        await lists.prefetch_matches(party)
         if matches := lists.matches(party):
             account = party.account if party.role == bank_parties.CUSTOMER else None
-            found.append(Finding(bank, party, matches, account))
-    return found
+            findings.append(Finding(bank, party, matches, account))
+    return findings

@@ -16,8 +16,12 @@ from sqlalchemy import Connection
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.store.screening_hits import BlockedPayment, ScreenedParty
-from tallystick.services.books.store.screening_lists import ListVersion, digest_of, list_versions
-from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, parties_of_payments
+from tallystick.services.books.store.screening_lists import (
+    ListVersion,
+    list_set_digest,
+    list_versions,
+)
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.fraud.screening.hit_alerts import Finding, is_cleared, record_findings
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists, load_lists
 from tallystick.services.fraud.screening.metrics import ScreeningStatus
@@ -49,30 +53,37 @@ class Screener:
         self._recording = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def reload(self) -> None:
+    async def reload_lists(self) -> None:
         """Load the lists that have changed. A bank whose lists fail to load keeps its old ones,
         which still find hits but clear no payment.
         """
         self.status.lists = await self.books.database.read(list_versions)
         by_bank: dict[int, list[ListVersion]] = defaultdict(list)
-        for each in self.status.lists:
-            by_bank[each.bank].append(each)
-        self.lists = {bank: each for bank, each in self.lists.items() if bank in by_bank}
+        for version in self.status.lists:
+            by_bank[version.bank].append(version)
+        self.lists = {
+            bank: bank_lists for bank, bank_lists in self.lists.items() if bank in by_bank
+        }
         errors = []
         for bank, versions in by_bank.items():
-            if restored := [each.name for each in versions if each.needs_import]:
+            if restored := [version.name for version in versions if version.needs_import]:
                 errors.append(f"bank {bank}: import {', '.join(restored)} again after the restore")
-            digest = digest_of(versions)
+            digest = list_set_digest(versions)
             if bank in self.lists and self.lists[bank].digest == digest:
                 continue
-            shared = next((each for each in self.lists.values() if each.digest == digest), None)
+            shared = next(
+                (bank_lists for bank_lists in self.lists.values() if bank_lists.digest == digest),
+                None,
+            )
             try:
                 loaded = shared or await load_lists(self.books.database, versions, self._threshold)
             except OperationalError as error:
                 errors.append(f"bank {bank}: {error}")
                 continue
             self.lists[bank] = loaded
-            log.info("sanctions lists loaded", bank=bank, lists=[each.name for each in versions])
+            log.info(
+                "sanctions lists loaded", bank=bank, lists=[version.name for version in versions]
+            )
         self.set_error("loading lists", "; ".join(errors))
 
     async def screen(
@@ -85,20 +96,22 @@ class Screener:
         lists that are in force now.
         """
         results: dict[bytes, ScreeningResult] = {}
-        for bank in {each.bank for each in payments} & self.lists.keys():
-            own = [each for each in payments if each.bank == bank]
+        for bank in {payment.bank for payment in payments} & self.lists.keys():
+            bank_payments = [payment for payment in payments if payment.bank == bank]
             try:
-                found = await self._screen_for_bank(bank, own, now_ms, deadline_s)
+                bank_results = await self._screen_for_bank(bank, bank_payments, now_ms, deadline_s)
                 self.set_error("screening payments", "")
             except (OperationalError, Refused) as error:
-                found = {}
+                bank_results = {}
                 self.set_error("screening payments", str(error))
-            self.status.payments.update(completed=len(found), incomplete=len(own) - len(found))
-            results |= found
-        if any(each.is_hit for each in results.values()):
+            self.status.payments.update(
+                completed=len(bank_results), incomplete=len(bank_payments) - len(bank_results)
+            )
+            results |= bank_results
+        if any(result.is_hit for result in results.values()):
             # A late answer counts as none and could let the payment pass, so a slow write finishes
             # in the background.
-            task = asyncio.create_task(self.record_or_report())
+            task = asyncio.create_task(self.flush_findings_or_log())
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
             await asyncio.wait([task], timeout=max(0, deadline_s - time.monotonic()))
@@ -109,11 +122,11 @@ class Screener:
         async with self._recording:
             if pending := list(self._unrecorded):
 
-                def write(connection: Connection) -> None:
+                def write_findings(connection: Connection) -> None:
                     for finding, now_ms in pending:
                         record_findings(connection, self.vault, [finding], now_ms)
 
-                await self.books.database.keep(write)
+                await self.books.database.write_durably(write_findings)
                 del self._unrecorded[: len(pending)]
             self.set_error("recording hits", "")
 
@@ -125,7 +138,7 @@ class Screener:
             self.status.errors[activity] = error
             log.error("sanctions screening failed", activity=activity, why=error)
 
-    async def record_or_report(self) -> None:
+    async def flush_findings_or_log(self) -> None:
         """Call `record`, and log its error instead of raising it."""
         try:
             await self.record()
@@ -138,35 +151,42 @@ class Screener:
         if (lists := self.lists.get(bank)) is None:
             return {}
 
-        def read(look: ReadSnapshot) -> tuple[list[list[ScreenedParty]], list[ListVersion]]:
-            parties = parties_of_payments(look, self.vault, bank, payments)
-            return parties, list_versions(look.connection, bank)
+        def read_parties_and_lists(
+            snapshot: ReadSnapshot,
+        ) -> tuple[list[list[ScreenedParty]], list[ListVersion]]:
+            parties = read_payment_parties(snapshot, self.vault, bank, payments)
+            return parties, list_versions(snapshot.connection, bank)
 
-        parties, in_force = await self.books.ask(read)
+        parties, in_force = await self.books.ask(read_parties_and_lists)
         findings: list[Finding] = []
         screened = []
-        for each, own in zip(payments, parties, strict=True):
+        for payment, payment_parties in zip(payments, parties, strict=True):
             blocked = BlockedPayment(
-                each.digest, each.payer, each.id, each.asset, each.amount_minor, now_ms
+                payment.digest,
+                payment.payer,
+                payment.id,
+                payment.asset,
+                payment.amount_minor,
+                now_ms,
             )
             findings += [
-                Finding(bank, party, matches, each.payer, blocked)
-                for party in own
+                Finding(bank, party, matches, payment.payer, blocked)
+                for party in payment_parties
                 if (matches := lists.matches(party))
             ]
-            screened.append(each.digest)
+            screened.append(payment.digest)
             if time.monotonic() > deadline_s:
                 break
         if findings:
-            findings = await self.books.database.read(self._uncleared, findings)
-        stopped = {each.outgoing.digest for each in findings if each.outgoing}
+            findings = await self.books.database.read(self._filter_uncleared, findings)
+        hit_digests = {finding.outgoing.digest for finding in findings if finding.outgoing}
         if len(self._unrecorded) < UNRECORDED_MAX:
-            self._unrecorded += [(each, now_ms) for each in findings]
+            self._unrecorded += [(finding, now_ms) for finding in findings]
         else:
-            screened = [each for each in screened if each not in stopped]
+            screened = [digest for digest in screened if digest not in hit_digests]
         if not lists.is_current(in_force):
-            screened = [each for each in screened if each in stopped]
-        return {each: ScreeningResult(each in stopped, lists.digest) for each in screened}
+            screened = [digest for digest in screened if digest in hit_digests]
+        return {digest: ScreeningResult(digest in hit_digests, lists.digest) for digest in screened}
 
-    def _uncleared(self, connection: Connection, findings: list[Finding]) -> list[Finding]:
-        return [each for each in findings if not is_cleared(connection, self.vault, each)]
+    def _filter_uncleared(self, connection: Connection, findings: list[Finding]) -> list[Finding]:
+        return [finding for finding in findings if not is_cleared(connection, self.vault, finding)]

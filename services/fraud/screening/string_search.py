@@ -22,28 +22,30 @@ class StringSearch:
 
     def __init__(self, strings: Sequence[str]) -> None:
         self._strings = np.array(strings, object)
-        self._lengths = np.array([len(each) for each in strings], np.int32)
+        self._lengths = np.array([len(text) for text in strings], np.int32)
         self._counts = np.zeros((_BUCKETS, len(strings)), np.int16)
         owners = np.repeat(np.arange(len(strings)), self._lengths)
-        np.add.at(self._counts, (_buckets("".join(strings)), owners), 1)
+        np.add.at(self._counts, (_letter_buckets("".join(strings)), owners), 1)
 
-    def similar(self, query: str, minimum: float) -> tuple[NDArray[np.intp], NDArray[np.float32]]:
+    def find_similar(
+        self, query: str, minimum: float
+    ) -> tuple[NDArray[np.intp], NDArray[np.float32]]:
         """Return the indexes of the strings whose normalized Indel similarity to the query is at
         least `minimum`, and their similarities.
         """
         common = np.zeros(len(self._strings), np.int16)
-        for bucket, count in enumerate(np.bincount(_buckets(query)).tolist()):
+        for bucket, count in enumerate(np.bincount(_letter_buckets(query)).tolist()):
             if count:
                 common += np.minimum(self._counts[bucket], count)
         percent = int(minimum * 100)
-        possible = np.flatnonzero(
+        candidates = np.flatnonzero(
             common.astype(np.int32) * 200 >= (self._lengths + len(query)) * percent
         )
-        choices, scorer = self._strings[possible].tolist(), Indel.normalized_similarity
+        choices, scorer = self._strings[candidates].tolist(), Indel.normalized_similarity
         scores = np.asarray(process.cdist([query], choices, scorer=scorer))[0]
-        kept = scores >= minimum
-        return possible[kept], scores[kept]
+        is_similar = scores >= minimum
+        return candidates[is_similar], scores[is_similar]
 
 
-def _buckets(text: str) -> NDArray[np.intp]:
+def _letter_buckets(text: str) -> NDArray[np.intp]:
     return np.frombuffer(text.encode("utf-32-le"), np.uint32).astype(np.intp) % _BUCKETS

@@ -17,13 +17,13 @@ from tallystick.services.fraud.payment_record import (
     PaymentResult,
 )
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS, Pattern
-from tallystick.services.fraud.synthetic.normal_activity import ordinary
+from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
     DAY_MS,
     THRESHOLD_MINOR,
     PaymentAttempt,
-    Town,
-    generate_town,
+    Population,
+    generate_population,
 )
 
 BEGIN_MS: Final = 1_798_761_600_000
@@ -45,55 +45,63 @@ def generate_payments(
 
     `cases_a_day` is the average number of fraud incidents per day.
     """
-    dice = Random(seed)
-    town = generate_town(dice, f"practice {seed}", people, days)
-    return days_in(dice, town, days, patterns, cases_a_day)
+    rng = Random(seed)
+    population = generate_population(rng, f"practice {seed}", people, days)
+    return simulate_days(rng, population, days, patterns, cases_a_day)
 
 
-def days_in(
-    dice: Random, town: Town, days: int, patterns: Mapping[str, Pattern], cases_a_day: float
+def simulate_days(
+    rng: Random,
+    population: Population,
+    days: int,
+    patterns: Mapping[str, Pattern],
+    cases_per_day: float,
 ) -> list[LabelledPayment]:
     """Simulate a population's payments for a number of days, and return them in ledger order. Fraud
     is included only if fraud patterns are given.
     """
-    moves: list[tuple[PaymentAttempt, str]] = []
+    attempts: list[tuple[PaymentAttempt, str]] = []
     for day in range(days):
         midnight_ms = BEGIN_MS + day * DAY_MS
-        moves += ((move, "") for move in ordinary(dice, town, day, midnight_ms))
-        for _ in range(int(cases_a_day + dice.random()) if patterns else 0):
-            name, begin_ms = dice.choice(list(patterns)), midnight_ms + dice.randrange(DAY_MS)
-            moves += ((move, name) for move in patterns[name](dice, town, begin_ms))
+        attempts += (
+            (attempt, "") for attempt in generate_legitimate_day(rng, population, day, midnight_ms)
+        )
+        for _ in range(int(cases_per_day + rng.random()) if patterns else 0):
+            name, begin_ms = rng.choice(list(patterns)), midnight_ms + rng.randrange(DAY_MS)
+            attempts += ((attempt, name) for attempt in patterns[name](rng, population, begin_ms))
     end_ms = BEGIN_MS + days * DAY_MS
-    return ordered(dice, town, (each for each in moves if each[0].time_ms < end_ms))
+    return build_ledger_payments(
+        rng, population, (pair for pair in attempts if pair[0].time_ms < end_ms)
+    )
 
 
-def ordered(
-    dice: Random, town: Town, moves: Iterable[tuple[PaymentAttempt, str]]
+def build_ledger_payments(
+    rng: Random, population: Population, attempts: Iterable[tuple[PaymentAttempt, str]]
 ) -> list[LabelledPayment]:
     """Convert simulated payment attempts into labelled payments in ledger order, assigning each a
     ledger position and an outcome.
     """
-    made = (
-        each for each in moves if each[0].payer != each[0].payee and each[0].time_ms >= BEGIN_MS
+    valid_attempts = (
+        pair for pair in attempts if pair[0].payer != pair[0].payee and pair[0].time_ms >= BEGIN_MS
     )
-    found: list[LabelledPayment] = []
-    for move, pattern in sorted(made, key=lambda each: each[0].time_ms):
-        limit = town.limit(move.payer)
-        is_refused = move.amount_minor > limit or dice.random() < INSUFFICIENT_FUNDS_RATE
-        time_ms = move.time_ms // BLOCK_MS * BLOCK_MS
-        first = first_position_in((time_ms - BEGIN_MS) // BLOCK_MS + 1)
+    payments: list[LabelledPayment] = []
+    for attempt, pattern in sorted(valid_attempts, key=lambda pair: pair[0].time_ms):
+        limit = population.limit(attempt.payer)
+        is_refused = attempt.amount_minor > limit or rng.random() < INSUFFICIENT_FUNDS_RATE
+        time_ms = attempt.time_ms // BLOCK_MS * BLOCK_MS
+        first_position = first_position_in((time_ms - BEGIN_MS) // BLOCK_MS + 1)
         payment = ObservedPayment(
-            max(first, found[-1].payment.position + 1) if found else first,
+            max(first_position, payments[-1].payment.position + 1) if payments else first_position,
             time_ms,
-            move.payer,
-            move.payee,
+            attempt.payer,
+            attempt.payee,
             "USD",
-            move.amount_minor,
+            attempt.amount_minor,
             PaymentResult.REFUSED if is_refused else PaymentResult.SETTLED,
             limit,
             threshold_minor=THRESHOLD_MINOR,
-            payer_kind=town.kinds.get(move.payer, CustomerKind.UNKNOWN),
-            payee_kind=town.kinds.get(move.payee, CustomerKind.UNKNOWN),
+            payer_kind=population.kinds.get(attempt.payer, CustomerKind.UNKNOWN),
+            payee_kind=population.kinds.get(attempt.payee, CustomerKind.UNKNOWN),
         )
-        found.append(LabelledPayment(payment, pattern))
-    return found
+        payments.append(LabelledPayment(payment, pattern))
+    return payments

@@ -2,11 +2,11 @@
 the payments of one simulated incident (a case).
 
 The labels are model-labelled: they reflect the generator's intent, and no person has reviewed them.
-Patterns in `HELD_BACK` are never used in training, so they show whether a model generalizes.
-Training settings may be tuned on them, but never on the patterns in
+Patterns in `HELD_OUT_PATTERNS` are never used in training, so they show whether a model
+generalizes. Training settings may be tuned on them, but never on the patterns in
 `services.fraud.synthetic.held_out_patterns`.
 
-To add a pattern, list it in `TRAINING_PATTERNS` or `HELD_BACK`.
+To add a pattern, list it in `TRAINING_PATTERNS` or `HELD_OUT_PATTERNS`.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,146 +19,181 @@ from tallystick.services.fraud.synthetic.population import (
     MINUTE_MS,
     PERSON_LIMIT_MINOR,
     PaymentAttempt,
-    Town,
+    Population,
 )
 
-Pattern = Callable[[Random, Town, int], Iterator[PaymentAttempt]]
+Pattern = Callable[[Random, Population, int], Iterator[PaymentAttempt]]
 """A function of `(dice, town, begin_ms)` that yields the payments of one fraud case, in order."""
 
 
-def mule_ring(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
+def generate_mule_ring(
+    rng: Random, population: Population, begin_ms: int
+) -> Iterator[PaymentAttempt]:
     """Generate a mule ring: victims pay a few mules, who forward almost everything within the
     hour.
     """
-    case = dice.getrandbits(48)
-    boss, size = _thief(dice, town, f"boss {case}"), _size(dice)
-    for number in range(dice.randint(2, 4)):
-        mule = _thief(dice, town, f"{case}/{number}")
-        when, got = begin_ms + dice.randrange(2 * HOUR_MS), 0
-        for _ in range(dice.randint(3, 9)):
-            amount = dice.randint(300_00, 2_500_00) // size
-            yield PaymentAttempt(when, _random_resident(dice, town, mule), mule, amount)
-            when, got = when + dice.randrange(20 * MINUTE_MS), got + amount
-        kept = got * dice.randint(3, 10) // 100
-        for part in _parts(got - kept):
-            when += dice.randint(2 * MINUTE_MS, 30 * MINUTE_MS)
-            yield PaymentAttempt(when, mule, boss, part)
+    case_id = rng.getrandbits(48)
+    boss, divisor = (
+        _pick_fraudster_account(rng, population, f"boss {case_id}"),
+        _random_amount_divisor(rng),
+    )
+    for number in range(rng.randint(2, 4)):
+        mule = _pick_fraudster_account(rng, population, f"{case_id}/{number}")
+        time_ms, received = begin_ms + rng.randrange(2 * HOUR_MS), 0
+        for _ in range(rng.randint(3, 9)):
+            amount = rng.randint(300_00, 2_500_00) // divisor
+            yield PaymentAttempt(time_ms, _random_resident(rng, population, mule), mule, amount)
+            time_ms, received = time_ms + rng.randrange(20 * MINUTE_MS), received + amount
+        fee = received * rng.randint(3, 10) // 100
+        for part in _split_within_limit(received - fee):
+            time_ms += rng.randint(2 * MINUTE_MS, 30 * MINUTE_MS)
+            yield PaymentAttempt(time_ms, mule, boss, part)
 
 
-def account_takeover(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
+def generate_account_takeover(
+    rng: Random, population: Population, begin_ms: int
+) -> Iterator[PaymentAttempt]:
     """Generate an account takeover: an attacker with the customer's keys drains the account to new
     payees within minutes.
     """
-    victim, case, when = _random_resident(dice, town), dice.getrandbits(48), begin_ms
-    size = _size(dice)
-    for number in range(dice.randint(4, 14)):
-        amount = dice.randint(400_00, PERSON_LIMIT_MINOR) // size
-        yield PaymentAttempt(when, victim, _thief(dice, town, f"{case}/{number}"), amount)
-        when += dice.randint(5_000, 4 * MINUTE_MS)
+    victim, case_id, time_ms = _random_resident(rng, population), rng.getrandbits(48), begin_ms
+    divisor = _random_amount_divisor(rng)
+    for number in range(rng.randint(4, 14)):
+        amount = rng.randint(400_00, PERSON_LIMIT_MINOR) // divisor
+        yield PaymentAttempt(
+            time_ms, victim, _pick_fraudster_account(rng, population, f"{case_id}/{number}"), amount
+        )
+        time_ms += rng.randint(5_000, 4 * MINUTE_MS)
 
 
-def below_the_limit(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
+def generate_structuring(
+    rng: Random, population: Population, begin_ms: int
+) -> Iterator[PaymentAttempt]:
     """Generate structuring: a large sum is sent to one payee in parts that each stay within the
     limit.
     """
-    person, when = dice.choice(town.people), begin_ms
-    payer, receiver = person.account, _thief(dice, town, f"receiver {dice.getrandbits(48)}")
-    if (
-        dice.random() < 0.5
-    ):  # a long-standing payee, or one made familiar by a small earlier payment
-        receiver = dice.choice((receiver, person.shops[0], person.landlord))
+    person, time_ms = rng.choice(population.people), begin_ms
+    payer, receiver = (
+        person.account,
+        _pick_fraudster_account(rng, population, f"receiver {rng.getrandbits(48)}"),
+    )
+    if rng.random() < 0.5:  # a long-standing payee, or one made familiar by a small earlier payment
+        receiver = rng.choice((receiver, person.shops[0], person.landlord))
         yield PaymentAttempt(
-            when - dice.randint(HOUR_MS, 20 * DAY_MS), payer, receiver, dice.randint(1_00, 40_00)
+            time_ms - rng.randint(HOUR_MS, 20 * DAY_MS), payer, receiver, rng.randint(1_00, 40_00)
         )
-    share = PERSON_LIMIT_MINOR - dice.choice((0, 0, 1_00, 50_00, 100_00, 250_00))
-    for _ in range(dice.randint(4, 10)):
-        yield PaymentAttempt(when, payer, receiver, share)
-        when += dice.choice((3_000, 5 * MINUTE_MS, HOUR_MS))
+    share = PERSON_LIMIT_MINOR - rng.choice((0, 0, 1_00, 50_00, 100_00, 250_00))
+    for _ in range(rng.randint(4, 10)):
+        yield PaymentAttempt(time_ms, payer, receiver, share)
+        time_ms += rng.choice((3_000, 5 * MINUTE_MS, HOUR_MS))
 
 
-def phone_scam(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
+def generate_phone_scam(
+    rng: Random, population: Population, begin_ms: int
+) -> Iterator[PaymentAttempt]:
     """Generate a phone scam: several victims send large payments to one account, which is emptied
     in between.
     """
-    case = dice.getrandbits(48)
-    thief, when, got = _thief(dice, town, f"caller {case}"), begin_ms, 0
-    size = _size(dice)
-    for number in range(dice.randint(3, 8)):
-        amount = dice.randint(1_500_00, PERSON_LIMIT_MINOR) // size
-        yield PaymentAttempt(when, _random_resident(dice, town, thief), thief, amount)
-        when, got = when + dice.randint(10 * MINUTE_MS, 5 * HOUR_MS), got + amount
+    case_id = rng.getrandbits(48)
+    scammer, time_ms, received = (
+        _pick_fraudster_account(rng, population, f"caller {case_id}"),
+        begin_ms,
+        0,
+    )
+    divisor = _random_amount_divisor(rng)
+    for number in range(rng.randint(3, 8)):
+        amount = rng.randint(1_500_00, PERSON_LIMIT_MINOR) // divisor
+        yield PaymentAttempt(time_ms, _random_resident(rng, population, scammer), scammer, amount)
+        time_ms, received = time_ms + rng.randint(10 * MINUTE_MS, 5 * HOUR_MS), received + amount
         if number % 2:
-            for part in _parts(got):
-                yield PaymentAttempt(when, thief, _thief(dice, town, f"abroad {case}"), part)
-                when += MINUTE_MS
-            got = 0
+            for part in _split_within_limit(received):
+                yield PaymentAttempt(
+                    time_ms,
+                    scammer,
+                    _pick_fraudster_account(rng, population, f"abroad {case_id}"),
+                    part,
+                )
+                time_ms += MINUTE_MS
+            received = 0
 
 
-def sleeper(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
+def generate_dormant_account_case(
+    rng: Random, population: Population, begin_ms: int
+) -> Iterator[PaymentAttempt]:
     """Generate a dormant-account case: an old, rarely used account receives large sums and
     immediately disperses them.
     """
-    case = dice.getrandbits(48)
-    account, when = town.account(f"sleeper {case}"), begin_ms
-    yield PaymentAttempt(when - 12 * DAY_MS, account, dice.choice(town.shops), 3_00)
-    sums = [dice.randint(2_000_00, PERSON_LIMIT_MINOR) for _ in range(dice.randint(2, 4))]
-    for amount in sums:
-        yield PaymentAttempt(when, _random_resident(dice, town), account, amount)
-        when += 7 * MINUTE_MS
+    case_id = rng.getrandbits(48)
+    account, time_ms = population.account(f"sleeper {case_id}"), begin_ms
+    yield PaymentAttempt(time_ms - 12 * DAY_MS, account, rng.choice(population.shops), 3_00)
+    amounts = [rng.randint(2_000_00, PERSON_LIMIT_MINOR) for _ in range(rng.randint(2, 4))]
+    for amount in amounts:
+        yield PaymentAttempt(time_ms, _random_resident(rng, population), account, amount)
+        time_ms += 7 * MINUTE_MS
     for number in range(6):
-        yield PaymentAttempt(when, account, _thief(dice, town, f"{case}/{number}"), sum(sums) // 6)
-        when += 2 * MINUTE_MS
+        yield PaymentAttempt(
+            time_ms,
+            account,
+            _pick_fraudster_account(rng, population, f"{case_id}/{number}"),
+            sum(amounts) // 6,
+        )
+        time_ms += 2 * MINUTE_MS
 
 
-def round_trip(dice: Random, town: Town, begin_ms: int) -> Iterator[PaymentAttempt]:
+def generate_round_trip(
+    rng: Random, population: Population, begin_ms: int
+) -> Iterator[PaymentAttempt]:
     """Generate round-tripping: funds pass through a chain of accounts back to the first, shrinking
     slightly at each step.
     """
-    case, when = dice.getrandbits(48), begin_ms
-    chain = [town.account(f"link {case}/{number}") for number in range(dice.randint(4, 7))]
-    amount = dice.randint(2_000_00, PERSON_LIMIT_MINOR)
+    case_id, time_ms = rng.getrandbits(48), begin_ms
+    chain = [population.account(f"link {case_id}/{number}") for number in range(rng.randint(4, 7))]
+    amount = rng.randint(2_000_00, PERSON_LIMIT_MINOR)
     for _ in range(2):
         for payer, payee in zip(chain, [*chain[1:], chain[0]], strict=True):
-            yield PaymentAttempt(when, payer, payee, amount)
-            amount, when = amount * 98 // 100, when + dice.randint(MINUTE_MS, 40 * MINUTE_MS)
+            yield PaymentAttempt(time_ms, payer, payee, amount)
+            amount, time_ms = amount * 98 // 100, time_ms + rng.randint(MINUTE_MS, 40 * MINUTE_MS)
 
 
 TRAINING_PATTERNS: Final[dict[str, Pattern]] = {
-    "mule ring": mule_ring,
-    "account taken over": account_takeover,
-    "parts below the limit": below_the_limit,
-    "victims who believe a caller": phone_scam,
+    "mule ring": generate_mule_ring,
+    "account taken over": generate_account_takeover,
+    "parts below the limit": generate_structuring,
+    "victims who believe a caller": generate_phone_scam,
 }
 """The patterns used for training."""
 
-HELD_BACK: Final[dict[str, Pattern]] = {"sleeper": sleeper, "round trip": round_trip}
+HELD_OUT_PATTERNS: Final[dict[str, Pattern]] = {
+    "sleeper": generate_dormant_account_case,
+    "round trip": generate_round_trip,
+}
 """Patterns used only for evaluation."""
 
 
-def _size(dice: Random) -> int:
+def _random_amount_divisor(rng: Random) -> int:
     """Return a random divisor that scales down the amounts of a simulated fraud, because most fraud
     involves amounts similar to legitimate payments.
     """
-    return dice.choice((1, 2, 5, 10, 20))
+    return rng.choice((1, 2, 5, 10, 20))
 
 
-def _thief(dice: Random, town: Town, name: str) -> bytes:
+def _pick_fraudster_account(rng: Random, population: Population, name: str) -> bytes:
     """Return a fraudster's account: either one rented from a resident or one opened for this
     case.
     """
-    return _random_resident(dice, town) if dice.random() < 0.5 else town.account(name)
+    return _random_resident(rng, population) if rng.random() < 0.5 else population.account(name)
 
 
-def _random_resident(dice: Random, town: Town, other: bytes = b"") -> bytes:
-    found = other
-    while found == other:
-        found = dice.choice(town.people).account
-    return found
+def _random_resident(rng: Random, population: Population, exclude: bytes = b"") -> bytes:
+    account = exclude
+    while account == exclude:
+        account = rng.choice(population.people).account
+    return account
 
 
-def _parts(minor: int) -> Iterator[int]:
+def _split_within_limit(amount_minor: int) -> Iterator[int]:
     """Split an amount into payments that are within the limit."""
-    while minor > 0:
-        part = min(minor, PERSON_LIMIT_MINOR)
+    while amount_minor > 0:
+        part = min(amount_minor, PERSON_LIMIT_MINOR)
         yield part
-        minor -= part
+        amount_minor -= part

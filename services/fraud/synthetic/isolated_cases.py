@@ -13,15 +13,19 @@ from typing import Final
 from msgspec.structs import replace
 
 from tallystick.services.fraud.payment_record import LabelledPayment
-from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, days_in, ordered
+from tallystick.services.fraud.synthetic.dataset import (
+    BEGIN_MS,
+    build_ledger_payments,
+    simulate_days,
+)
 from tallystick.services.fraud.synthetic.fraud_patterns import Pattern
-from tallystick.services.fraud.synthetic.population import DAY_MS, generate_town
+from tallystick.services.fraud.synthetic.population import DAY_MS, generate_population
 
 CASE_DAYS: Final = 5
 """Duration of the longest cases. No case starts within this many days of the end."""
 
 
-class EvaluationTown:
+class EvaluationPopulation:
     """A simulated customer population for evaluating fraud models. The first half of the simulated
     period builds up account history, and the second half is evaluated.
 
@@ -30,40 +34,56 @@ class EvaluationTown:
 
     def __init__(self, name: str, days: int, people: int) -> None:
         self._name = name
-        dice = Random(name)
-        self._town = generate_town(dice, name, people, 2 * days)
-        self.life = days_in(dice, self._town, 2 * days, {}, 0)
+        rng = Random(name)
+        self._population = generate_population(rng, name, people, 2 * days)
+        self.legitimate_payments = simulate_days(rng, self._population, 2 * days, {}, 0)
         """All legitimate payments, in ledger order."""
-        self.judged_from_ms = BEGIN_MS + days * DAY_MS
-        self._open_ms = max(1, days - CASE_DAYS) * DAY_MS
-        self._places: defaultdict[bytes, list[int]] = defaultdict(list)
-        for at, each in enumerate(self.life):
-            self._places[each.payment.payer].append(at)
-            self._places[each.payment.payee].append(at)
+        self.evaluation_start_ms = BEGIN_MS + days * DAY_MS
+        self._case_window_ms = max(1, days - CASE_DAYS) * DAY_MS
+        self._indexes_by_account: defaultdict[bytes, list[int]] = defaultdict(list)
+        for index, labelled in enumerate(self.legitimate_payments):
+            self._indexes_by_account[labelled.payment.payer].append(index)
+            self._indexes_by_account[labelled.payment.payee].append(index)
 
     def case(self, name: str, pattern: Pattern, number: int) -> list[LabelledPayment]:
         """Generate the payments of one fraud incident in the evaluation period. The same pattern
         name and number always give the same payments.
         """
-        dice = Random(f"{self._name}/{name}/{number}")
-        moves = pattern(dice, self._town, self.judged_from_ms + dice.randrange(self._open_ms))
-        return ordered(dice, self._town, [(move, name) for move in moves])
+        rng = Random(f"{self._name}/{name}/{number}")
+        attempts = pattern(
+            rng, self._population, self.evaluation_start_ms + rng.randrange(self._case_window_ms)
+        )
+        return build_ledger_payments(
+            rng, self._population, [(attempt, name) for attempt in attempts]
+        )
 
-    def around(self, case: list[LabelledPayment]) -> list[LabelledPayment]:
+    def merge_with_history(self, case: list[LabelledPayment]) -> list[LabelledPayment]:
         """Merge a fraud incident's payments with the legitimate payments that its accounts made or
         received until the incident ended, in ledger order.
         """
-        accounts = {one for each in case for one in (each.payment.payer, each.payment.payee)}
-        places = sorted({at for account in accounts for at in self._places.get(account, ())})
+        accounts = {
+            account
+            for labelled in case
+            for account in (labelled.payment.payer, labelled.payment.payee)
+        }
+        indexes = sorted(
+            {index for account in accounts for index in self._indexes_by_account.get(account, ())}
+        )
         end_ms = case[-1].payment.time_ms
-        life = [self.life[at] for at in places if self.life[at].payment.time_ms <= end_ms]
-        return merged(life, case)
+        legitimate = [
+            self.legitimate_payments[index]
+            for index in indexes
+            if self.legitimate_payments[index].payment.time_ms <= end_ms
+        ]
+        return merge_payments(legitimate, case)
 
 
-def merged(life: list[LabelledPayment], case: list[LabelledPayment]) -> list[LabelledPayment]:
+def merge_payments(
+    legitimate: list[LabelledPayment], case: list[LabelledPayment]
+) -> list[LabelledPayment]:
     """Merge two lists of payments by time and renumber their positions."""
-    both = sorted((*life, *case), key=lambda each: each.payment.time_ms)
+    combined = sorted((*legitimate, *case), key=lambda labelled: labelled.payment.time_ms)
     return [
-        LabelledPayment(replace(each.payment, position=at), each.pattern)
-        for at, each in enumerate(both)
+        LabelledPayment(replace(labelled.payment, position=index), labelled.pattern)
+        for index, labelled in enumerate(combined)
     ]

@@ -38,14 +38,14 @@ class Person:
     shops: tuple[bytes, ...]
     """The shops that the resident usually buys from, favourite first."""
     friends: tuple[bytes, ...]
-    purchases: float
+    purchases_per_day: float
     """Average number of purchases per day."""
-    moves_in: int
+    opened_day: int
     """The day on which the account is opened; 0 for most residents."""
 
 
 @dataclass(frozen=True, slots=True)
-class Town:
+class Population:
     """A simulated population: the accounts of residents, shops and employers, and the residents'
     spending habits.
     """
@@ -62,40 +62,46 @@ class Town:
         """Derive an account id for someone outside the simulated population, such as a
         fraudster.
         """
-        return account_of(self.name, name)
+        return derive_account_id(self.name, name)
 
     def limit(self, account: bytes) -> int:
         return self.limits.get(account, PERSON_LIMIT_MINOR)
 
 
-def account_of(town: str, name: str) -> bytes:
-    return sha256(f"{town}/{name}".encode()).digest()[:20]
+def derive_account_id(population_name: str, name: str) -> bytes:
+    return sha256(f"{population_name}/{name}".encode()).digest()[:20]
 
 
-def generate_town(dice: Random, name: str, people: int, days: int) -> Town:
+def generate_population(rng: Random, name: str, people: int, days: int) -> Population:
     """Generate a simulated population of residents, shops and employers. Some residents arrive
     partway through the simulated period.
     """
-    shops = tuple(account_of(name, f"shop {number}") for number in range(max(6, people // 12)))
-    employers = tuple(account_of(name, f"firm {number}") for number in range(max(3, people // 40)))
-    accounts = [account_of(name, f"person {number}") for number in range(people)]
+    shops = tuple(
+        derive_account_id(name, f"shop {number}") for number in range(max(6, people // 12))
+    )
+    employers = tuple(
+        derive_account_id(name, f"firm {number}") for number in range(max(3, people // 40))
+    )
+    accounts = [derive_account_id(name, f"person {number}") for number in range(people)]
     landlords = [*accounts[: max(2, people // 30)], *employers[:2]]
-    lived = []
+    residents = []
     for account in accounts:
-        others = [each for each in dice.sample(accounts, 6) if each != account]
-        lived.append(
+        others = [other for other in rng.sample(accounts, 6) if other != account]
+        residents.append(
             Person(
                 account,
-                wage_minor=int(dice.lognormvariate(12.4, 0.4)),
-                employer=dice.choice(employers),
-                landlord=next(each for each in dice.sample(landlords, 2) if each != account),
-                shops=tuple(dice.sample(shops, dice.randint(3, 6))),
-                friends=tuple(others[: dice.randint(1, 5)]),
-                purchases=min(dice.lognormvariate(-0.3, 0.6), 5.0),
-                moves_in=dice.randrange(days) if dice.random() < 0.12 else 0,
+                wage_minor=int(rng.lognormvariate(12.4, 0.4)),
+                employer=rng.choice(employers),
+                landlord=next(
+                    candidate for candidate in rng.sample(landlords, 2) if candidate != account
+                ),
+                shops=tuple(rng.sample(shops, rng.randint(3, 6))),
+                friends=tuple(others[: rng.randint(1, 5)]),
+                purchases_per_day=min(rng.lognormvariate(-0.3, 0.6), 5.0),
+                opened_day=rng.randrange(days) if rng.random() < 0.12 else 0,
             )
         )
     limits = dict.fromkeys((*shops, *employers), FIRM_LIMIT_MINOR)
     kinds = dict.fromkeys(accounts, CustomerKind.PERSON)
     kinds |= dict.fromkeys(limits, CustomerKind.BUSINESS)
-    return Town(name, tuple(lived), shops, employers, limits, kinds)
+    return Population(name, tuple(residents), shops, employers, limits, kinds)

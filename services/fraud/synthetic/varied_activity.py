@@ -14,185 +14,248 @@ from tallystick.services.fraud.synthetic.population import (
     HOUR_MS,
     MINUTE_MS,
     PaymentAttempt,
-    Town,
+    Population,
 )
 
 Payments = Iterator[PaymentAttempt]
 
 
-def amount_near(dice: Random, median: float, spread: float = 0.7) -> int:
+def random_amount_near(rng: Random, median: float, spread: float = 0.7) -> int:
     """Return a log-normal amount in minor units, often rounded as a customer would type it."""
-    amount = int(median * dice.lognormvariate(0, spread)) + 1_00
-    step = dice.choice((1, 1, 1_00, 10_00, 50_00))
+    amount = int(median * rng.lognormvariate(0, spread)) + 1_00
+    step = rng.choice((1, 1, 1_00, 10_00, 50_00))
     return amount // step * step if amount >= 4 * step else amount
 
 
-def delay(dice: Random, least_ms: int, most_ms: int) -> int:
+def random_delay_ms(rng: Random, min_ms: int, max_ms: int) -> int:
     """Return a log-uniform delay, so that short delays are more likely than long ones."""
-    return int(least_ms * (most_ms / least_ms) ** dice.random())
+    return int(min_ms * (max_ms / min_ms) ** rng.random())
 
 
-def resident(dice: Random, town: Town) -> bytes:
+def random_resident(rng: Random, population: Population) -> bytes:
     """Return the account of a random resident."""
-    return dice.choice(town.people).account
+    return rng.choice(population.people).account
 
 
-def outsider(dice: Random, town: Town, role: str) -> bytes:
+def random_external_account(rng: Random, population: Population, role: str) -> bytes:
     """Return an unused account. `role` is "person" or "business"."""
-    return town.account(f"{role} {dice.getrandbits(48)}")
+    return population.account(f"{role} {rng.getrandbits(48)}")
 
 
-def firm(dice: Random, town: Town) -> bytes:
+def random_business(rng: Random, population: Population) -> bytes:
     """Return the account of a random shop or employer."""
-    return dice.choice((*town.shops, *town.employers))
+    return rng.choice((*population.shops, *population.employers))
 
 
-def standing_payments(dice: Random, town: Town, begin_ms: int, days: int) -> Payments:
+def generate_recurring_payments(
+    rng: Random, population: Population, begin_ms: int, days: int
+) -> Payments:
     """Yield the recurring payments of a whole period: bills, second incomes, savings, family
     support, suppliers' invoices and owners' drawings.
     """
 
-    def every(period: int, payer: bytes, payee: bytes, usual: int, spread: float) -> Payments:
-        for day in range(dice.randrange(period), days, period):
-            when = begin_ms + day * DAY_MS + dice.randint(6 * HOUR_MS, 21 * HOUR_MS)
+    def repeat_every(
+        period_days: int, payer: bytes, payee: bytes, median: int, spread: float
+    ) -> Payments:
+        for day in range(rng.randrange(period_days), days, period_days):
+            time_ms = begin_ms + day * DAY_MS + rng.randint(6 * HOUR_MS, 21 * HOUR_MS)
             yield PaymentAttempt(
-                when, payer, payee, amount_near(dice, usual, spread) if spread else usual
+                time_ms, payer, payee, random_amount_near(rng, median, spread) if spread else median
             )
 
-    billers = [outsider(dice, town, "business") for _ in range(6)]
-    for person in (each for each in town.people if not each.moves_in):
-        own = person.account
-        for biller in dice.sample(billers, dice.randint(0, 3)):
-            yield from every(30, own, biller, amount_near(dice, 90_00), dice.choice((0, 0.2)))
-        if dice.random() < 0.4:
-            wage = amount_near(dice, 1_500_00, 0.5)
-            yield from every(dice.choice((7, 14, 14)), firm(dice, town), own, wage, 0.05)
-        if dice.random() < 0.2:
-            savings = outsider(dice, town, "person")
-            yield from every(dice.choice((14, 30)), own, savings, amount_near(dice, 400_00), 0.4)
-            yield from every(90, savings, own, amount_near(dice, 1_500_00), 0.6)
-        if dice.random() < 0.15:
-            usual, spread = amount_near(dice, 200_00), dice.choice((0, 0.5))
-            yield from every(dice.choice((7, 14, 30)), own, resident(dice, town), usual, spread)
-    for business in (*town.shops, *town.employers):
-        for _ in range(dice.randint(1, 4)):
-            supplier = dice.choice((firm(dice, town), outsider(dice, town, "business")))
-            usual = amount_near(dice, 3_500_00, 1.0)
-            yield from every(dice.choice((7, 14, 30)), business, supplier, usual, 0.4)
-        if dice.random() < 0.5:
-            usual = amount_near(dice, 3_000_00)
-            yield from every(dice.choice((14, 30)), business, resident(dice, town), usual, 0.3)
+    billers = [random_external_account(rng, population, "business") for _ in range(6)]
+    for person in (resident for resident in population.people if not resident.opened_day):
+        account = person.account
+        for biller in rng.sample(billers, rng.randint(0, 3)):
+            yield from repeat_every(
+                30, account, biller, random_amount_near(rng, 90_00), rng.choice((0, 0.2))
+            )
+        if rng.random() < 0.4:
+            wage = random_amount_near(rng, 1_500_00, 0.5)
+            yield from repeat_every(
+                rng.choice((7, 14, 14)), random_business(rng, population), account, wage, 0.05
+            )
+        if rng.random() < 0.2:
+            savings = random_external_account(rng, population, "person")
+            yield from repeat_every(
+                rng.choice((14, 30)), account, savings, random_amount_near(rng, 400_00), 0.4
+            )
+            yield from repeat_every(90, savings, account, random_amount_near(rng, 1_500_00), 0.6)
+        if rng.random() < 0.15:
+            median, spread = random_amount_near(rng, 200_00), rng.choice((0, 0.5))
+            yield from repeat_every(
+                rng.choice((7, 14, 30)), account, random_resident(rng, population), median, spread
+            )
+    for business in (*population.shops, *population.employers):
+        for _ in range(rng.randint(1, 4)):
+            supplier = rng.choice(
+                (
+                    random_business(rng, population),
+                    random_external_account(rng, population, "business"),
+                )
+            )
+            median = random_amount_near(rng, 3_500_00, 1.0)
+            yield from repeat_every(rng.choice((7, 14, 30)), business, supplier, median, 0.4)
+        if rng.random() < 0.5:
+            median = random_amount_near(rng, 3_000_00)
+            yield from repeat_every(
+                rng.choice((14, 30)), business, random_resident(rng, population), median, 0.3
+            )
 
 
-def _private_sale(dice: Random, town: Town, when: int) -> Payments:
-    amount = amount_near(dice, dice.choice((40_00, 80_00, 150_00, 400_00)), 1.0)
-    yield PaymentAttempt(when, resident(dice, town), resident(dice, town), amount)
+def _generate_private_sale(rng: Random, population: Population, time_ms: int) -> Payments:
+    amount = random_amount_near(rng, rng.choice((40_00, 80_00, 150_00, 400_00)), 1.0)
+    yield PaymentAttempt(
+        time_ms, random_resident(rng, population), random_resident(rng, population), amount
+    )
 
 
-def _used_car(dice: Random, town: Town, when: int) -> Payments:
-    buyer, seller = resident(dice, town), dice.choice((resident(dice, town), firm(dice, town)))
-    price = amount_near(dice, 7_000_00, 0.6)
-    if dice.random() < 0.4:
-        yield PaymentAttempt(when - delay(dice, HOUR_MS, 5 * DAY_MS), buyer, seller, price // 10)
-    yield PaymentAttempt(when, buyer, seller, price)
-
-
-def _renovation(dice: Random, town: Town, when: int) -> Payments:
-    customer, builder = resident(dice, town), firm(dice, town)
-    for _ in range(dice.randint(1, 4)):
-        yield PaymentAttempt(when, customer, builder, amount_near(dice, 2_000_00))
-        when += delay(dice, 4 * DAY_MS, 20 * DAY_MS)
-
-
-def _windfall(dice: Random, town: Town, when: int) -> Payments:
-    """Yield a loan or an insurance payout that is soon spent or saved."""
-    person, amount = dice.choice(town.people), amount_near(dice, 6_000_00, 0.9)
-    yield PaymentAttempt(when, firm(dice, town), person.account, amount)
-    payee = dice.choice((firm(dice, town), firm(dice, town), *person.friends[:1]))
-    when += delay(dice, 2 * HOUR_MS, 10 * DAY_MS)
-    yield PaymentAttempt(when, person.account, payee, amount * dice.randint(40, 100) // 100)
-
-
-def _collection(dice: Random, town: Town, when: int) -> Payments:
-    """Yield a collection for a gift, a trip or a charity, which the organizer then spends."""
-    organizer, usual, total = resident(dice, town), amount_near(dice, 45_00, 0.9), 0
-    span_ms = delay(dice, 6 * HOUR_MS, 7 * DAY_MS)
-    for _ in range(dice.randint(4, 20)):
-        total += (amount := amount_near(dice, usual, 0.4))
+def _generate_used_car_sale(rng: Random, population: Population, time_ms: int) -> Payments:
+    buyer, seller = (
+        random_resident(rng, population),
+        rng.choice((random_resident(rng, population), random_business(rng, population))),
+    )
+    price = random_amount_near(rng, 7_000_00, 0.6)
+    if rng.random() < 0.4:
         yield PaymentAttempt(
-            when + dice.randrange(span_ms), resident(dice, town), organizer, amount
+            time_ms - random_delay_ms(rng, HOUR_MS, 5 * DAY_MS), buyer, seller, price // 10
         )
-    when += span_ms + delay(dice, HOUR_MS, 4 * DAY_MS)
-    yield PaymentAttempt(when, organizer, firm(dice, town), total)
+    yield PaymentAttempt(time_ms, buyer, seller, price)
 
 
-def _new_partner(dice: Random, town: Town, when: int) -> Payments:
+def _generate_renovation(rng: Random, population: Population, time_ms: int) -> Payments:
+    customer, builder = random_resident(rng, population), random_business(rng, population)
+    for _ in range(rng.randint(1, 4)):
+        yield PaymentAttempt(time_ms, customer, builder, random_amount_near(rng, 2_000_00))
+        time_ms += random_delay_ms(rng, 4 * DAY_MS, 20 * DAY_MS)
+
+
+def _generate_windfall(rng: Random, population: Population, time_ms: int) -> Payments:
+    """Yield a loan or an insurance payout that is soon spent or saved."""
+    person, amount = rng.choice(population.people), random_amount_near(rng, 6_000_00, 0.9)
+    yield PaymentAttempt(time_ms, random_business(rng, population), person.account, amount)
+    payee = rng.choice(
+        (random_business(rng, population), random_business(rng, population), *person.friends[:1])
+    )
+    time_ms += random_delay_ms(rng, 2 * HOUR_MS, 10 * DAY_MS)
+    yield PaymentAttempt(time_ms, person.account, payee, amount * rng.randint(40, 100) // 100)
+
+
+def _generate_collection(rng: Random, population: Population, time_ms: int) -> Payments:
+    """Yield a collection for a gift, a trip or a charity, which the organizer then spends."""
+    organizer, median, total = (
+        random_resident(rng, population),
+        random_amount_near(rng, 45_00, 0.9),
+        0,
+    )
+    span_ms = random_delay_ms(rng, 6 * HOUR_MS, 7 * DAY_MS)
+    for _ in range(rng.randint(4, 20)):
+        total += (amount := random_amount_near(rng, median, 0.4))
+        yield PaymentAttempt(
+            time_ms + rng.randrange(span_ms), random_resident(rng, population), organizer, amount
+        )
+    time_ms += span_ms + random_delay_ms(rng, HOUR_MS, 4 * DAY_MS)
+    yield PaymentAttempt(time_ms, organizer, random_business(rng, population), total)
+
+
+def _generate_shared_costs(rng: Random, population: Population, time_ms: int) -> Payments:
     """Yield the shared costs of a new couple or flatmates, which flow in both directions."""
-    one, other, usual = resident(dice, town), resident(dice, town), amount_near(dice, 70_00)
-    for _ in range(dice.randint(3, 10)):
-        payer, payee = (one, other) if dice.random() < 0.7 else (other, one)
-        yield PaymentAttempt(when, payer, payee, amount_near(dice, usual))
-        when += delay(dice, DAY_MS, 10 * DAY_MS)
+    first, second, median = (
+        random_resident(rng, population),
+        random_resident(rng, population),
+        random_amount_near(rng, 70_00),
+    )
+    for _ in range(rng.randint(3, 10)):
+        payer, payee = (first, second) if rng.random() < 0.7 else (second, first)
+        yield PaymentAttempt(time_ms, payer, payee, random_amount_near(rng, median))
+        time_ms += random_delay_ms(rng, DAY_MS, 10 * DAY_MS)
 
 
-def _family_loan(dice: Random, town: Town, when: int) -> Payments:
-    person, amount = dice.choice(town.people), amount_near(dice, 1_200_00, 1.0)
-    relative = dice.choice(person.friends)
-    yield PaymentAttempt(when, person.account, relative, amount)
+def _generate_family_loan(rng: Random, population: Population, time_ms: int) -> Payments:
+    person, amount = rng.choice(population.people), random_amount_near(rng, 1_200_00, 1.0)
+    relative = rng.choice(person.friends)
+    yield PaymentAttempt(time_ms, person.account, relative, amount)
     yield PaymentAttempt(
-        when + delay(dice, 5 * DAY_MS, 40 * DAY_MS), relative, person.account, amount // 2
+        time_ms + random_delay_ms(rng, 5 * DAY_MS, 40 * DAY_MS),
+        relative,
+        person.account,
+        amount // 2,
     )
 
 
-def _new_supplier(dice: Random, town: Town, when: int) -> Payments:
-    payee = dice.choice((firm(dice, town), firm(dice, town), outsider(dice, town, "business")))
-    yield PaymentAttempt(when, firm(dice, town), payee, amount_near(dice, 2_500_00, 1.1))
-
-
-def _refund_or_fee(dice: Random, town: Town, when: int) -> Payments:
+def _generate_new_supplier(rng: Random, population: Population, time_ms: int) -> Payments:
+    payee = rng.choice(
+        (
+            random_business(rng, population),
+            random_business(rng, population),
+            random_external_account(rng, population, "business"),
+        )
+    )
     yield PaymentAttempt(
-        when, firm(dice, town), resident(dice, town), amount_near(dice, 150_00, 1.3)
+        time_ms, random_business(rng, population), payee, random_amount_near(rng, 2_500_00, 1.1)
     )
 
 
-def _new_business(dice: Random, town: Town, when: int) -> Payments:
-    business, usual = outsider(dice, town, "business"), amount_near(dice, 80_00, 1.0)
-    for _ in range(dice.randint(5, 30)):
-        yield PaymentAttempt(when, resident(dice, town), business, amount_near(dice, usual))
-        if dice.random() < 0.15:
+def _generate_refund_or_fee(rng: Random, population: Population, time_ms: int) -> Payments:
+    yield PaymentAttempt(
+        time_ms,
+        random_business(rng, population),
+        random_resident(rng, population),
+        random_amount_near(rng, 150_00, 1.3),
+    )
+
+
+def _generate_new_business(rng: Random, population: Population, time_ms: int) -> Payments:
+    business, median = (
+        random_external_account(rng, population, "business"),
+        random_amount_near(rng, 80_00, 1.0),
+    )
+    for _ in range(rng.randint(5, 30)):
+        yield PaymentAttempt(
+            time_ms, random_resident(rng, population), business, random_amount_near(rng, median)
+        )
+        if rng.random() < 0.15:
             yield PaymentAttempt(
-                when + DAY_MS, business, firm(dice, town), amount_near(dice, 4 * usual)
+                time_ms + DAY_MS,
+                business,
+                random_business(rng, population),
+                random_amount_near(rng, 4 * median),
             )
-        when += delay(dice, 20 * MINUTE_MS, 3 * DAY_MS)
+        time_ms += random_delay_ms(rng, 20 * MINUTE_MS, 3 * DAY_MS)
 
 
-def _rarely_used(dice: Random, town: Town, when: int) -> Payments:
+def _generate_account_reactivation(rng: Random, population: Population, time_ms: int) -> Payments:
     """Yield the payments of a second account that its owner uses again after several weeks."""
-    owner, account = resident(dice, town), outsider(dice, town, "person")
-    before = when - dice.randint(15, 55) * DAY_MS
-    yield PaymentAttempt(before, owner, account, amount_near(dice, 300_00))
-    payee = dice.choice((owner, firm(dice, town)))
-    yield PaymentAttempt(when, account, payee, amount_near(dice, 600_00, 1.2))
+    owner, account = (
+        random_resident(rng, population),
+        random_external_account(rng, population, "person"),
+    )
+    funded_ms = time_ms - rng.randint(15, 55) * DAY_MS
+    yield PaymentAttempt(funded_ms, owner, account, random_amount_near(rng, 300_00))
+    payee = rng.choice((owner, random_business(rng, population)))
+    yield PaymentAttempt(time_ms, account, payee, random_amount_near(rng, 600_00, 1.2))
 
 
-_EVENTS: Final[tuple[tuple[Callable[[Random, Town, int], Payments], float], ...]] = (
-    (_private_sale, 0.012),
-    (_used_car, 0.0004),
-    (_renovation, 0.001),
-    (_windfall, 0.0006),
-    (_collection, 0.0005),
-    (_new_partner, 0.0008),
-    (_family_loan, 0.0008),
-    (_new_supplier, 0.004),
-    (_refund_or_fee, 0.006),
-    (_new_business, 0.0002),
-    (_rarely_used, 0.001),
+_EVENTS: Final[tuple[tuple[Callable[[Random, Population, int], Payments], float], ...]] = (
+    (_generate_private_sale, 0.012),
+    (_generate_used_car_sale, 0.0004),
+    (_generate_renovation, 0.001),
+    (_generate_windfall, 0.0006),
+    (_generate_collection, 0.0005),
+    (_generate_shared_costs, 0.0008),
+    (_generate_family_loan, 0.0008),
+    (_generate_new_supplier, 0.004),
+    (_generate_refund_or_fee, 0.006),
+    (_generate_new_business, 0.0002),
+    (_generate_account_reactivation, 0.001),
 )
 """Occasional legitimate events, each with its probability per person per day."""
 
 
-def occasional_payments(dice: Random, town: Town, begin_ms: int, days: int) -> Payments:
+def generate_occasional_payments(
+    rng: Random, population: Population, begin_ms: int, days: int
+) -> Payments:
     """Yield the payments of all occasional events in a period, in no particular order."""
-    for event, chance in _EVENTS:
-        for _ in range(int(chance * days * len(town.people) + dice.random())):
-            yield from event(dice, town, begin_ms + dice.randrange(days * DAY_MS))
+    for event, probability in _EVENTS:
+        for _ in range(int(probability * days * len(population.people) + rng.random())):
+            yield from event(rng, population, begin_ms + rng.randrange(days * DAY_MS))

@@ -14,150 +14,191 @@ from tallystick.services.fraud.synthetic.population import (
     MINUTE_MS,
     THRESHOLD_MINOR,
     PaymentAttempt,
-    Town,
+    Population,
 )
 from tallystick.services.fraud.synthetic.varied_activity import (
     Payments,
-    amount_near,
-    delay,
-    firm,
-    outsider,
-    resident,
+    random_amount_near,
+    random_business,
+    random_delay_ms,
+    random_external_account,
+    random_resident,
 )
 
 
-def romance_scam(dice: Random, town: Town, when: int) -> Payments:
+def generate_romance_scam(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a victim's payments to one account over weeks, in amounts that tend to grow."""
-    victim, scammer, onward = resident(dice, town), _mule(dice, town), _exits(dice, town)
-    usual, growth = float(amount_near(dice, 250_00)), dice.uniform(1.05, 1.7)
-    for _ in range(dice.randint(4, 10)):
-        amount = amount_near(dice, min(usual, 8_000_00), 0.3)
-        yield PaymentAttempt(when, victim, scammer, amount)
-        yield from _forward(dice, when, scammer, onward, amount)
-        when, usual = when + delay(dice, DAY_MS, 7 * DAY_MS), usual * growth
+    victim, scammer, exit_accounts = (
+        random_resident(rng, town),
+        _pick_mule(rng, town),
+        _pick_exit_accounts(rng, town),
+    )
+    typical_amount, growth = float(random_amount_near(rng, 250_00)), rng.uniform(1.05, 1.7)
+    for _ in range(rng.randint(4, 10)):
+        amount = random_amount_near(rng, min(typical_amount, 8_000_00), 0.3)
+        yield PaymentAttempt(time_ms, victim, scammer, amount)
+        yield from _forward_proceeds(rng, time_ms, scammer, exit_accounts, amount)
+        time_ms, typical_amount = (
+            time_ms + random_delay_ms(rng, DAY_MS, 7 * DAY_MS),
+            typical_amount * growth,
+        )
 
 
-def investment_scam(dice: Random, town: Town, begin_ms: int) -> Payments:
+def generate_investment_scam(rng: Random, town: Population, begin_ms: int) -> Payments:
     """Generate growing deposits by a few victims, some of whom are paid a small "profit"."""
-    platform = outsider(dice, town, "business") if dice.random() < 0.6 else _mule(dice, town)
-    onward = _exits(dice, town)
-    for _ in range(dice.randint(1, 4)):
-        victim, when = resident(dice, town), begin_ms + dice.randrange(10 * DAY_MS)
-        amount = amount_near(dice, 500_00)
-        for number in range(dice.randint(2, 5)):
-            yield PaymentAttempt(when, victim, platform, amount)
-            yield from _forward(dice, when, platform, onward, amount)
-            if number == 0 and dice.random() < 0.4:
-                yield PaymentAttempt(when + DAY_MS, platform, victim, amount // 8)
-            when += delay(dice, DAY_MS, 8 * DAY_MS)
-            amount = amount_near(dice, min(2 * amount, 15_000_00), 0.4)
+    platform = (
+        random_external_account(rng, town, "business")
+        if rng.random() < 0.6
+        else _pick_mule(rng, town)
+    )
+    exit_accounts = _pick_exit_accounts(rng, town)
+    for _ in range(rng.randint(1, 4)):
+        victim, time_ms = random_resident(rng, town), begin_ms + rng.randrange(10 * DAY_MS)
+        amount = random_amount_near(rng, 500_00)
+        for deposit_index in range(rng.randint(2, 5)):
+            yield PaymentAttempt(time_ms, victim, platform, amount)
+            yield from _forward_proceeds(rng, time_ms, platform, exit_accounts, amount)
+            if deposit_index == 0 and rng.random() < 0.4:
+                yield PaymentAttempt(time_ms + DAY_MS, platform, victim, amount // 8)
+            time_ms += random_delay_ms(rng, DAY_MS, 8 * DAY_MS)
+            amount = random_amount_near(rng, min(2 * amount, 15_000_00), 0.4)
 
 
-def structuring(dice: Random, town: Town, when: int) -> Payments:
+def generate_structuring(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a large sum that moves in parts below the legal threshold, over hours or days."""
-    payers = [_mule(dice, town) for _ in range(dice.choice((1, 1, 1, 3)))]
-    payees = [_exit(dice, town) for _ in range(dice.choice((1, 1, 2, 4)))]
-    if dice.random() < 0.2:
-        payers = [firm(dice, town)]
-    lowest, gap_ms = dice.choice((70, 80, 90, 95)), dice.choice((4 * HOUR_MS, DAY_MS, 4 * DAY_MS))
-    for _ in range(dice.randint(3, 9)):
-        amount = dice.randrange(THRESHOLD_MINOR * lowest // 100, THRESHOLD_MINOR, 10_00)
-        yield PaymentAttempt(when, dice.choice(payers), dice.choice(payees), amount)
-        when += delay(dice, gap_ms // 8, gap_ms)
+    payers = [_pick_mule(rng, town) for _ in range(rng.choice((1, 1, 1, 3)))]
+    payees = [_pick_exit_account(rng, town) for _ in range(rng.choice((1, 1, 2, 4)))]
+    if rng.random() < 0.2:
+        payers = [random_business(rng, town)]
+    lowest_percent, gap_ms = (
+        rng.choice((70, 80, 90, 95)),
+        rng.choice((4 * HOUR_MS, DAY_MS, 4 * DAY_MS)),
+    )
+    for _ in range(rng.randint(3, 9)):
+        amount = rng.randrange(THRESHOLD_MINOR * lowest_percent // 100, THRESHOLD_MINOR, 10_00)
+        yield PaymentAttempt(time_ms, rng.choice(payers), rng.choice(payees), amount)
+        time_ms += random_delay_ms(rng, gap_ms // 8, gap_ms)
 
 
-def slow_mule(dice: Random, town: Town, when: int) -> Payments:
+def generate_slow_mule(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a mule that collects from strangers over days and forwards the money in batches."""
-    mule, onward, held = _mule(dice, town), _exits(dice, town), 0
-    usual, gap_ms = amount_near(dice, 500_00, 1.0), dice.choice((3 * HOUR_MS, DAY_MS, 2 * DAY_MS))
-    for left in reversed(range(dice.randint(3, 12))):
-        held += (amount := amount_near(dice, usual, 0.5))
-        yield PaymentAttempt(when, resident(dice, town), mule, amount)
-        if not left or dice.random() < 0.3:
-            yield from _forward(dice, when, mule, onward, held)
-            held = 0
-        when += delay(dice, gap_ms // 10, gap_ms)
+    mule, exit_accounts, collected = _pick_mule(rng, town), _pick_exit_accounts(rng, town), 0
+    typical_amount, gap_ms = (
+        random_amount_near(rng, 500_00, 1.0),
+        rng.choice((3 * HOUR_MS, DAY_MS, 2 * DAY_MS)),
+    )
+    for remaining in reversed(range(rng.randint(3, 12))):
+        collected += (amount := random_amount_near(rng, typical_amount, 0.5))
+        yield PaymentAttempt(time_ms, random_resident(rng, town), mule, amount)
+        if not remaining or rng.random() < 0.3:
+            yield from _forward_proceeds(rng, time_ms, mule, exit_accounts, collected)
+            collected = 0
+        time_ms += random_delay_ms(rng, gap_ms // 10, gap_ms)
 
 
-def layering(dice: Random, town: Town, when: int) -> Payments:
+def generate_layering(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a large sum that passes through a chain of accounts, each of which keeps a fee."""
-    holder = dice.choice((resident(dice, town), firm(dice, town), _mule(dice, town)))
-    amount = amount_near(dice, 6_000_00, 0.8)
-    for _ in range(dice.randint(3, 6)):
-        payee = _exit(dice, town)
-        yield PaymentAttempt(when, holder, payee, amount)
-        holder, amount = payee, amount * dice.randint(88, 99) // 100
-        when += delay(dice, 10 * MINUTE_MS, DAY_MS)
+    holder = rng.choice(
+        (random_resident(rng, town), random_business(rng, town), _pick_mule(rng, town))
+    )
+    amount = random_amount_near(rng, 6_000_00, 0.8)
+    for _ in range(rng.randint(3, 6)):
+        payee = _pick_exit_account(rng, town)
+        yield PaymentAttempt(time_ms, holder, payee, amount)
+        holder, amount = payee, amount * rng.randint(88, 99) // 100
+        time_ms += random_delay_ms(rng, 10 * MINUTE_MS, DAY_MS)
 
 
-def drained_account(dice: Random, town: Town, when: int) -> Payments:
+def generate_drained_account(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a few large payments to one or two mules, by an intruder or a deceived customer."""
-    victim = firm(dice, town) if dice.random() < 0.1 else resident(dice, town)
-    mules, onward = [_mule(dice, town) for _ in range(dice.randint(1, 2))], _exits(dice, town)
-    usual = amount_near(dice, 2_000_00)
-    if dice.random() < 0.3:
-        yield PaymentAttempt(when, victim, mules[0], amount_near(dice, 3_00))
-    for _ in range(dice.randint(1, 4)):
-        when += delay(dice, 2 * MINUTE_MS, 5 * HOUR_MS)
-        mule, amount = dice.choice(mules), amount_near(dice, usual, 0.4)
-        yield PaymentAttempt(when, victim, mule, amount)
-        yield from _forward(dice, when, mule, onward, amount)
+    victim = random_business(rng, town) if rng.random() < 0.1 else random_resident(rng, town)
+    mules, exit_accounts = (
+        [_pick_mule(rng, town) for _ in range(rng.randint(1, 2))],
+        _pick_exit_accounts(rng, town),
+    )
+    typical_amount = random_amount_near(rng, 2_000_00)
+    if rng.random() < 0.3:
+        yield PaymentAttempt(time_ms, victim, mules[0], random_amount_near(rng, 3_00))
+    for _ in range(rng.randint(1, 4)):
+        time_ms += random_delay_ms(rng, 2 * MINUTE_MS, 5 * HOUR_MS)
+        mule, amount = rng.choice(mules), random_amount_near(rng, typical_amount, 0.4)
+        yield PaymentAttempt(time_ms, victim, mule, amount)
+        yield from _forward_proceeds(rng, time_ms, mule, exit_accounts, amount)
 
 
-def false_invoice(dice: Random, town: Town, when: int) -> Payments:
+def generate_false_invoice(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate a business's payments to an impostor, who disperses them."""
-    victim, onward = firm(dice, town), _exits(dice, town)
-    impostor = outsider(dice, town, "business") if dice.random() < 0.5 else _mule(dice, town)
-    for _ in range(dice.randint(1, 2)):
-        amount = amount_near(dice, 9_000_00, 0.8)
-        yield PaymentAttempt(when, victim, impostor, amount)
-        yield from _forward(dice, when, impostor, onward, amount)
-        when += delay(dice, 2 * DAY_MS, 14 * DAY_MS)
+    victim, exit_accounts = random_business(rng, town), _pick_exit_accounts(rng, town)
+    impostor = (
+        random_external_account(rng, town, "business")
+        if rng.random() < 0.5
+        else _pick_mule(rng, town)
+    )
+    for _ in range(rng.randint(1, 2)):
+        amount = random_amount_near(rng, 9_000_00, 0.8)
+        yield PaymentAttempt(time_ms, victim, impostor, amount)
+        yield from _forward_proceeds(rng, time_ms, impostor, exit_accounts, amount)
+        time_ms += random_delay_ms(rng, 2 * DAY_MS, 14 * DAY_MS)
 
 
-def reactivated_account(dice: Random, town: Town, when: int) -> Payments:
+def generate_reactivated_account(rng: Random, town: Population, time_ms: int) -> Payments:
     """Generate an account that was unused for weeks and is then emptied or used as a mule."""
-    account, onward = outsider(dice, town, "person"), _exits(dice, town)
-    before = when - dice.randint(20, 55) * DAY_MS
-    yield PaymentAttempt(before, account, firm(dice, town), amount_near(dice, 30_00))
-    is_mule = dice.random() < 0.6
-    for _ in range(dice.randint(2, 4)):
-        amount = amount_near(dice, 3_000_00)
+    account, exit_accounts = (
+        random_external_account(rng, town, "person"),
+        _pick_exit_accounts(rng, town),
+    )
+    last_used_ms = time_ms - rng.randint(20, 55) * DAY_MS
+    yield PaymentAttempt(
+        last_used_ms, account, random_business(rng, town), random_amount_near(rng, 30_00)
+    )
+    is_mule = rng.random() < 0.6
+    for _ in range(rng.randint(2, 4)):
+        amount = random_amount_near(rng, 3_000_00)
         if is_mule:
-            yield PaymentAttempt(when, resident(dice, town), account, amount)
-        yield from _forward(dice, when, account, onward or [_exit(dice, town)], amount)
-        when += delay(dice, HOUR_MS, 2 * DAY_MS)
+            yield PaymentAttempt(time_ms, random_resident(rng, town), account, amount)
+        yield from _forward_proceeds(
+            rng, time_ms, account, exit_accounts or [_pick_exit_account(rng, town)], amount
+        )
+        time_ms += random_delay_ms(rng, HOUR_MS, 2 * DAY_MS)
 
 
-def _mule(dice: Random, town: Town) -> bytes:
-    return resident(dice, town) if dice.random() < 0.5 else outsider(dice, town, "person")
+def _pick_mule(rng: Random, town: Population) -> bytes:
+    return (
+        random_resident(rng, town)
+        if rng.random() < 0.5
+        else random_external_account(rng, town, "person")
+    )
 
 
-def _exit(dice: Random, town: Town) -> bytes:
-    if dice.random() < 0.6:
-        return _mule(dice, town)
-    return dice.choice((firm(dice, town), outsider(dice, town, "business")))
+def _pick_exit_account(rng: Random, town: Population) -> bytes:
+    if rng.random() < 0.6:
+        return _pick_mule(rng, town)
+    return rng.choice((random_business(rng, town), random_external_account(rng, town, "business")))
 
 
-def _exits(dice: Random, town: Town) -> list[bytes]:
+def _pick_exit_accounts(rng: Random, town: Population) -> list[bytes]:
     """Return the accounts that receive the proceeds; none if they are withdrawn as cash."""
-    return [_exit(dice, town) for _ in range(dice.choice((0, 1, 1, 2, 3)))]
+    return [_pick_exit_account(rng, town) for _ in range(rng.choice((0, 1, 1, 2, 3)))]
 
 
-def _forward(dice: Random, when: int, mule: bytes, exits: list[bytes], amount: int) -> Payments:
-    parts = dice.randint(1, len(exits)) if exits else 0
-    for payee in dice.sample(exits, parts):
-        share = amount * dice.randint(80, 99) // (100 * parts)
-        yield PaymentAttempt(when + delay(dice, 5 * MINUTE_MS, 2 * DAY_MS), mule, payee, share + 1)
+def _forward_proceeds(
+    rng: Random, time_ms: int, mule: bytes, exits: list[bytes], amount: int
+) -> Payments:
+    part_count = rng.randint(1, len(exits)) if exits else 0
+    for payee in rng.sample(exits, part_count):
+        share = amount * rng.randint(80, 99) // (100 * part_count)
+        yield PaymentAttempt(
+            time_ms + random_delay_ms(rng, 5 * MINUTE_MS, 2 * DAY_MS), mule, payee, share + 1
+        )
 
 
 VARIED_PATTERNS: Final[dict[str, Pattern]] = TRAINING_PATTERNS | {
-    "romance scam": romance_scam,
-    "investment scam": investment_scam,
-    "structuring": structuring,
-    "slow mule": slow_mule,
-    "layering": layering,
-    "drained account": drained_account,
-    "false invoice": false_invoice,
-    "reactivated account": reactivated_account,
+    "romance scam": generate_romance_scam,
+    "investment scam": generate_investment_scam,
+    "structuring": generate_structuring,
+    "slow mule": generate_slow_mule,
+    "layering": generate_layering,
+    "drained account": generate_drained_account,
+    "false invoice": generate_false_invoice,
+    "reactivated account": generate_reactivated_account,
 }

@@ -13,21 +13,21 @@ from typing import Final
 from msgspec import structs
 
 from tallystick.services.fraud.payment_record import NO_THRESHOLD, CustomerKind, LabelledPayment
-from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, ordered
+from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, build_ledger_payments
 from tallystick.services.fraud.synthetic.fraud_patterns import Pattern
-from tallystick.services.fraud.synthetic.normal_activity import ordinary
+from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
     DAY_MS,
     FIRM_LIMIT_MINOR,
     PERSON_LIMIT_MINOR,
     PaymentAttempt,
-    Town,
-    account_of,
-    generate_town,
+    Population,
+    derive_account_id,
+    generate_population,
 )
 from tallystick.services.fraud.synthetic.varied_activity import (
-    occasional_payments,
-    standing_payments,
+    generate_occasional_payments,
+    generate_recurring_payments,
 )
 from tallystick.services.fraud.synthetic.varied_patterns import VARIED_PATTERNS
 
@@ -36,10 +36,10 @@ _PERSON_LIMITS: Final = (PERSON_LIMIT_MINOR, 25_000_00, 50_000_00, 50_000_00)
 
 
 @dataclass(frozen=True, slots=True)
-class _VariedTown(Town):
+class _VariedTown(Population):
     def account(self, name: str) -> bytes:
         """Derive an outsider's account id, and record its kind and limit."""
-        account = account_of(self.name, name)
+        account = derive_account_id(self.name, name)
         is_business = name.startswith("business") or (
             name.startswith(("stranger", "abroad")) and account[0] < 230
         )
@@ -56,44 +56,59 @@ def generate_varied_payments(
     cases_a_day: float = CASES_A_DAY,
 ) -> list[LabelledPayment]:
     """Simulate a varied town, and return its labelled payments in ledger order."""
-    dice = Random(f"varied {seed}")
-    basic = generate_town(dice, f"varied {seed}", people, days)
-    limits = {each.account: dice.choice(_PERSON_LIMITS) for each in basic.people} | basic.limits
-    town = _VariedTown(basic.name, basic.people, basic.shops, basic.employers, limits, basic.kinds)
-    moves: list[tuple[PaymentAttempt, str]] = []
+    rng = Random(f"varied {seed}")
+    base_town = generate_population(rng, f"varied {seed}", people, days)
+    limits = {
+        person.account: rng.choice(_PERSON_LIMITS) for person in base_town.people
+    } | base_town.limits
+    town = _VariedTown(
+        base_town.name,
+        base_town.people,
+        base_town.shops,
+        base_town.employers,
+        limits,
+        base_town.kinds,
+    )
+    attempts: list[tuple[PaymentAttempt, str]] = []
     for day in range(days):
-        moves += ((move, "") for move in ordinary(dice, town, day, BEGIN_MS + day * DAY_MS))
-    for source in (standing_payments, occasional_payments):
-        moves += ((move, "") for move in source(dice, town, BEGIN_MS, days))
+        attempts += (
+            (attempt, "")
+            for attempt in generate_legitimate_day(rng, town, day, BEGIN_MS + day * DAY_MS)
+        )
+    for source in (generate_recurring_payments, generate_occasional_payments):
+        attempts += ((attempt, "") for attempt in source(rng, town, BEGIN_MS, days))
     names = list(patterns)
     for number in range(round(days * cases_a_day) if names else 0):
-        name, begin_ms = names[number % len(names)], BEGIN_MS + dice.randrange(days * DAY_MS)
-        moves += (  # what precedes a case only prepares an account's history
-            (move, name if move.time_ms >= begin_ms else "")
-            for move in patterns[name](dice, town, begin_ms)
+        name, begin_ms = names[number % len(names)], BEGIN_MS + rng.randrange(days * DAY_MS)
+        attempts += (  # what precedes a case only prepares an account's history
+            (attempt, name if attempt.time_ms >= begin_ms else "")
+            for attempt in patterns[name](rng, town, begin_ms)
         )
     within_limits = (
-        (_capped(dice, town, move), name)
-        for move, name in moves
-        if move.time_ms < BEGIN_MS + days * DAY_MS
+        (_cap_to_limit(rng, town, attempt), name)
+        for attempt, name in attempts
+        if attempt.time_ms < BEGIN_MS + days * DAY_MS
     )
-    return [_with_gaps(dice, each) for each in ordered(dice, town, within_limits)]
+    return [
+        _drop_random_fields(rng, labelled)
+        for labelled in build_ledger_payments(rng, town, within_limits)
+    ]
 
 
-def _capped(dice: Random, town: Town, move: PaymentAttempt) -> PaymentAttempt:
+def _cap_to_limit(rng: Random, town: Population, attempt: PaymentAttempt) -> PaymentAttempt:
     """Reduce most payments above the payer's limit to the limit. The others are rejected."""
-    limit = town.limit(move.payer)
-    is_reduced = move.amount_minor > limit and dice.random() < 0.9
-    return replace(move, amount_minor=limit) if is_reduced else move
+    limit = town.limit(attempt.payer)
+    is_reduced = attempt.amount_minor > limit and rng.random() < 0.9
+    return replace(attempt, amount_minor=limit) if is_reduced else attempt
 
 
-def _with_gaps(dice: Random, labelled: LabelledPayment) -> LabelledPayment:
+def _drop_random_fields(rng: Random, labelled: LabelledPayment) -> LabelledPayment:
     """Randomly remove what a bank may not know: the threshold, the payee's kind, or both kinds."""
-    payment, gap = labelled.payment, dice.random()
-    if gap < 0.35:
+    payment, roll = labelled.payment, rng.random()
+    if roll < 0.35:
         payment = structs.replace(payment, payee_kind=CustomerKind.UNKNOWN)
-    if gap < 0.2:
+    if roll < 0.2:
         payment = structs.replace(payment, payer_kind=CustomerKind.UNKNOWN)
-    if 0.05 < gap < 0.25 or gap > 0.97:
+    if 0.05 < roll < 0.25 or roll > 0.97:
         payment = structs.replace(payment, threshold_minor=NO_THRESHOLD)
     return LabelledPayment(payment, labelled.pattern)

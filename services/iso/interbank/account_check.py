@@ -10,8 +10,8 @@ from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.queries.name_lookup import parties_by_account
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, RejectedMessage
-from tallystick.services.iso.interbank.message_validation import refusal
-from tallystick.services.personal_data.payee_directory import mark_for
+from tallystick.services.iso.interbank.message_validation import build_rejection
+from tallystick.services.personal_data.payee_directory import build_lookup_mark
 
 Directory = Callable[[ReadSnapshot, Collection[str]], Mapping[str, AccountId]]
 """Maps account identifiers to the ledger accounts in this bank's payee directory."""
@@ -19,10 +19,10 @@ Directory = Callable[[ReadSnapshot, Collection[str]], Mapping[str, AccountId]]
 ACCOUNTS_PER_QUERY: Final = 500
 
 
-def account_mismatches(
-    look: ReadSnapshot,
+def find_account_mismatches(
+    snapshot: ReadSnapshot,
     sender: int,
-    own: int,
+    own_bank: int,
     payments: Iterable[tuple[AnnouncedPayment, Message]],
     directory: Directory,
 ) -> dict[bytes, RejectedMessage]:
@@ -32,44 +32,59 @@ def account_mismatches(
     message names.
     """
     payments = list(payments)
-    marks = [_payee_of(message) for _, message in payments]
-    known, root = directory(look, {mark for mark in marks if mark}), _root(look, own)
-    paid = {each for passed, _ in payments for each in (passed.payer, passed.payee)}
-    banks = _banks(look, paid | set(known.values()))
+    marks = [_get_payee_identifier(message) for _, message in payments]
+    directory_accounts, root = (
+        directory(snapshot, {mark for mark in marks if mark}),
+        _root_account_id(snapshot, own_bank),
+    )
+    payment_accounts = {
+        party_account
+        for announced, _ in payments
+        for party_account in (announced.payer, announced.payee)
+    }
+    banks = _read_account_banks(snapshot, payment_accounts | set(directory_accounts.values()))
     # If the payee is at another bank, this bank is an intermediary and is paid at its root account.
-    known = {mark: account for mark, account in known.items() if banks.get(account, own) == own}
-    wrong = {}
-    for (passed, _), mark in zip(payments, marks, strict=True):
-        fault = _bank_fault(sender, own, passed, banks)
-        if fault is None and mark is not None:
-            fault = _payee_fault(passed.payee, known.get(mark), root)
-        if fault is not None:
-            wrong[bytes(passed.payment)] = refusal(passed.payment, *fault)
-    return wrong
+    directory_accounts = {
+        mark: account
+        for mark, account in directory_accounts.items()
+        if banks.get(account, own_bank) == own_bank
+    }
+    rejections = {}
+    for (announced, _), mark in zip(payments, marks, strict=True):
+        error = _find_bank_error(sender, own_bank, announced, banks)
+        if error is None and mark is not None:
+            error = _find_payee_error(announced.payee, directory_accounts.get(mark), root)
+        if error is not None:
+            rejections[bytes(announced.payment)] = build_rejection(announced.payment, *error)
+    return rejections
 
 
-def _banks(look: ReadSnapshot, accounts: set[AccountId]) -> dict[bytes, int | None]:
-    named = sorted(accounts)
+def _read_account_banks(
+    snapshot: ReadSnapshot, accounts: set[AccountId]
+) -> dict[bytes, int | None]:
+    sorted_accounts = sorted(accounts)
     return {
         account: party.participant
-        for at in range(0, len(named), ACCOUNTS_PER_QUERY)
-        for account, party in parties_by_account(look, named[at : at + ACCOUNTS_PER_QUERY]).items()
+        for start in range(0, len(sorted_accounts), ACCOUNTS_PER_QUERY)
+        for account, party in parties_by_account(
+            snapshot, sorted_accounts[start : start + ACCOUNTS_PER_QUERY]
+        ).items()
     }
 
 
-def _bank_fault(
-    sender: int, own: int, passed: AnnouncedPayment, banks: Mapping[bytes, int | None]
+def _find_bank_error(
+    sender: int, own_bank: int, announced: AnnouncedPayment, banks: Mapping[bytes, int | None]
 ) -> tuple[str, str] | None:
     """Return a reason code and message unless the payment goes from the sending bank to this
     one.
     """
-    if passed.payer not in banks:
+    if announced.payer not in banks:
         return "", "the receiving bank has not indexed the payer's account yet"
-    if banks[passed.payer] != sender:
+    if banks[announced.payer] != sender:
         return "AC02", f"the debited account does not belong to bank {sender}"
-    if passed.payee not in banks:
+    if announced.payee not in banks:
         return "", "the receiving bank has not indexed the payee's account yet"
-    if banks[passed.payee] != own:
+    if banks[announced.payee] != own_bank:
         return (
             "AC03",
             "the credited account does not belong to the bank that received the message",
@@ -77,29 +92,31 @@ def _bank_fault(
     return None
 
 
-def _payee_fault(paid: bytes, meant: AccountId | None, root: AccountId) -> tuple[str, str] | None:
+def _find_payee_error(
+    credited: bytes, expected: AccountId | None, root: AccountId
+) -> tuple[str, str] | None:
     """Return a reason code and message if the payment credits the wrong account.
 
     The right account is the one in the payee directory, or the bank's root account if there is
     none.
     """
-    if paid == (root if meant is None else meant):
+    if credited == (root if expected is None else expected):
         return None
-    if meant is None:
-        sentence = (
+    if expected is None:
+        message = (
             "the payee's bank cannot match the credited account to the payee; pay its root "
             "account instead"
         )
-        return "AC03", sentence
+        return "AC03", message
     return "AC03", "the credited account does not belong to the payee named in the message"
 
 
-def _root(look: ReadSnapshot, bank: int) -> AccountId:
+def _root_account_id(snapshot: ReadSnapshot, bank: int) -> AccountId:
     """Return a bank's root account, which receives payments on behalf of its customers."""
-    return account_id(chain_of(genesis_hash(look.genesis)), ParticipantId(bank), 0)
+    return account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)
 
 
-def _payee_of(message: Message) -> str | None:
+def _get_payee_identifier(message: Message) -> str | None:
     """Return the identifier of the payee's account in a customer payment.
 
     The result is empty if no identifier can be derived, and None if the message names no account.
@@ -111,4 +128,4 @@ def _payee_of(message: Message) -> str | None:
     if payment.creditor_account is None:
         return None
     account = payment.creditor_account
-    return mark_for(account.iban, payment.creditor_agent.bic, account.number) or ""
+    return build_lookup_mark(account.iban, payment.creditor_agent.bic, account.number) or ""

@@ -1,23 +1,25 @@
 """Converts a business application header to and from the form that is sent between gateways."""
 
 from tallystick.network.iso20022.values import Agent, Header
-from tallystick.services.iso.interbank.envelope import Head
+from tallystick.services.iso.interbank.envelope import WireHeader
 
 
-def head_of(header: Header | None) -> Head | None:
+def header_to_wire(header: Header | None) -> WireHeader | None:
     """Return the fields of a header that are sent to the other bank."""
     if header is None:
         return None
     sender = header.sender
-    named = (
+    sender_fields = (
         (None,) * 5
         if sender is None
         else (sender.bic, sender.lei, sender.clearing_system, sender.member_id, sender.name)
     )
-    return Head(header.version, header.message_id, header.service, header.created, named)
+    return WireHeader(
+        header.version, header.message_id, header.service, header.created, sender_fields
+    )
 
 
-def header_from(head: Head | None, definition: str) -> Header | None:
+def header_from_wire(head: WireHeader | None, definition: str) -> Header | None:
     """Rebuild a header from the received fields. The receiving bank fills in the recipient
     itself.
     """

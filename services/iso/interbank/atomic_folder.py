@@ -15,12 +15,12 @@ from typing import Final
 
 from tallystick.common.atomic_files import sync_folder
 
-STAGED: Final = ".staged"
-SYNCS: Final = 16
+STAGING_DIR: Final = ".staged"
+SYNC_WORKERS: Final = 16
 """Number of concurrent fsync calls. A journaling file system commits them together, which is about
 twenty times as fast as syncing one file at a time.
 """
-OPEN_MAX: Final = 100
+OPEN_FILES_MAX: Final = 100
 """Maximum number of files that one call keeps open. Many systems allow 1,024 per process."""
 
 
@@ -32,85 +32,87 @@ class AtomicFolder:
     def __init__(self, path: Path) -> None:
         """Create the folder if it does not exist."""
         self._path = path
-        self._staged = path / STAGED
-        self._create()
-        self._syncing = ThreadPoolExecutor(SYNCS, "files")
+        self._staging_dir = path / STAGING_DIR
+        self._ensure_directories()
+        self._sync_pool = ThreadPoolExecutor(SYNC_WORKERS, "files")
 
-    def _create(self) -> None:
+    def _ensure_directories(self) -> None:
         """Create the directories if they are missing: a consumer may remove empty ones."""
-        if not self._staged.is_dir():
-            self._staged.mkdir(parents=True, exist_ok=True)
+        if not self._staging_dir.is_dir():
+            self._staging_dir.mkdir(parents=True, exist_ok=True)
             sync_folder(self._path)
 
     def stage(self, files: Mapping[str, bytes]) -> None:
         """Write files durably to the staging folder, replacing any with the same names."""
-        self._create()
-        all_ = list(files.items())
-        for at in range(0, len(all_), OPEN_MAX):
-            self._write(all_[at : at + OPEN_MAX])
-        sync_folder(self._staged)
+        self._ensure_directories()
+        items = list(files.items())
+        for start in range(0, len(items), OPEN_FILES_MAX):
+            self._write_and_sync(items[start : start + OPEN_FILES_MAX])
+        sync_folder(self._staging_dir)
 
-    def _write(self, files: Iterable[tuple[str, bytes]]) -> None:
+    def _write_and_sync(self, files: Iterable[tuple[str, bytes]]) -> None:
         handles = []
         try:
             for name, content in files:
                 handle = os.open(
-                    self._staged / name, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o640
+                    self._staging_dir / name,
+                    os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC,
+                    0o640,
                 )
                 handles.append(handle)
-                left = memoryview(content)
-                while left:
-                    left = left[os.write(handle, left) :]
-            shares = [
-                self._syncing.submit(_sync, handles[at::SYNCS])
-                for at in range(min(SYNCS, len(handles)))
+                remaining = memoryview(content)
+                while remaining:
+                    remaining = remaining[os.write(handle, remaining) :]
+            futures = [
+                self._sync_pool.submit(_fsync_all, handles[worker::SYNC_WORKERS])
+                for worker in range(min(SYNC_WORKERS, len(handles)))
             ]
-            wait(shares)  # wait for all, even if one fails, before closing the files
-            for share in shares:
-                share.result()
+            wait(futures)  # wait for all, even if one fails, before closing the files
+            for future in futures:
+                future.result()
         finally:
             for handle in handles:
                 os.close(handle)
 
-    def put(self, files: Mapping[str, bytes]) -> None:
+    def write_and_publish(self, files: Mapping[str, bytes]) -> None:
         """Publish files atomically in one step, for files that may safely appear twice.
 
         Staged files with the same names are left untouched.
         """
-        own = token_hex(8)
+        suffix = token_hex(8)
         try:
-            self.stage({f"{name}.{own}": content for name, content in files.items()})
+            self.stage({f"{name}.{suffix}": content for name, content in files.items()})
             for name in files:
-                (self._staged / f"{name}.{own}").rename(self._path / name)
+                (self._staging_dir / f"{name}.{suffix}").rename(self._path / name)
         except OSError:
-            self.discard([f"{name}.{own}" for name in files])
+            self.discard([f"{name}.{suffix}" for name in files])
             raise
         sync_folder(self._path)
 
     def discard(self, names: Iterable[str]) -> None:
         """Delete staged files that will never be published."""
         for name in names:
-            (self._staged / name).unlink(missing_ok=True)
+            (self._staging_dir / name).unlink(missing_ok=True)
 
     def discard_all_but(self, names: Collection[str]) -> None:
         """Delete all staged files except `names`, such as those that a crashed process never
         recorded.
         """
-        self._create()
-        self.discard([each.name for each in self._staged.iterdir() if each.name not in names])
+        self._ensure_directories()
+        self.discard([path.name for path in self._staging_dir.iterdir() if path.name not in names])
 
     def publish(self, names: Sequence[str]) -> None:
         """Move staged files into the output folder, skipping any that were already moved."""
         for name in names:
             try:
-                (self._staged / name).rename(self._path / name)
+                (self._staging_dir / name).rename(self._path / name)
             except FileNotFoundError:
                 continue
-        self._create()
+        self._ensure_directories()
         sync_folder(self._path)
-        sync_folder(self._staged)
+        sync_folder(self._staging_dir)
 
 
-def _sync(handles: Iterable[int]) -> None:
+def _fsync_all(handles: Iterable[int]) -> None:
     for handle in handles:
         os.fsync(handle)

@@ -23,19 +23,19 @@ from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.processes import open_books
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.iso.interbank.composition import open_cards
+from tallystick.services.iso.interbank.composition import open_descriptor_store
 from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.gateway_descriptor import (
     CARD,
-    Card,
-    card_digest,
-    card_from_bytes,
-    card_to_bytes,
+    GatewayDescriptor,
     check_url,
+    decode_descriptor,
+    descriptor_digest,
+    encode_descriptor,
+    find_descriptor_signers,
     merge_descriptor_signatures,
-    signers_of,
 )
-from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, make_keys
+from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
 from tallystick.services.iso.interbank.message_proofs import prove
 from tallystick.services.iso.interbank.tables import HUB_CARDS
 from tallystick.services.iso.store_setup import prepare_store
@@ -73,9 +73,9 @@ class GatewayAdmin:
     books: Books
     cards: DescriptorStore
 
-    async def make_card(
+    async def create_descriptor(
         self, address: str, *, new_keys: bool, add_to: Path | None
-    ) -> tuple[Card, Path, int]:
+    ) -> tuple[GatewayDescriptor, Path, int]:
         """Create or co-sign the gateway descriptor and write it to a file.
 
         The gateway keeps using its current descriptor until the new one has enough signatures.
@@ -84,94 +84,108 @@ class GatewayAdmin:
             The descriptor, the path of its file, and the number of signatures that are still
             missing.
         """
-        signer = self._signer()
-        bank = await self._bank_of(signer.key)
+        signer = self._load_signer()
+        bank = await self._find_bank_by_key(signer.key)
         if add_to is None:
-            card = self._new_card(bank, address, new_keys=new_keys)
+            card = self._build_descriptor(bank, address, new_keys=new_keys)
         else:
-            card = card_from_bytes(_content(add_to))
+            card = decode_descriptor(_read_descriptor_file(add_to))
             if card.bank != bank:
                 raise Refused(
                     RejectReason.BAD_FIELD,
                     f"{add_to} is the gateway descriptor of bank {card.bank}, but this key "
                     f"belongs to bank {bank}",
                 )
-        digest = card_digest(self.cards.digester, card)
+        digest = descriptor_digest(self.cards.digester, card)
         signed = structs.replace(card, signatures=(signer.sign(digest),))
         card = merge_descriptor_signatures(card, signed)
         keys, threshold = await self.cards.roots.of(bank)
-        missing = max(0, threshold - len(signers_of(card, self.cards.digester, keys)))
+        missing_signatures = max(
+            0, threshold - len(find_descriptor_signers(card, self.cards.digester, keys))
+        )
         file = self.settings.card
-        begun = file.with_name(f"{file.stem}-unfinished{file.suffix}")
-        write_output(begun if missing else file, card_to_bytes(card))
-        if not missing:
-            begun.unlink(missing_ok=True)
-        return card, begun if missing else file, missing
+        unfinished_file = file.with_name(f"{file.stem}-unfinished{file.suffix}")
+        write_output(unfinished_file if missing_signatures else file, encode_descriptor(card))
+        if not missing_signatures:
+            unfinished_file.unlink(missing_ok=True)
+        return card, unfinished_file if missing_signatures else file, missing_signatures
 
-    async def know(self, file: Path) -> tuple[Card, str]:
+    async def trust_descriptor(self, file: Path) -> tuple[GatewayDescriptor, str]:
         """Trust another bank's gateway descriptor and its address, and return it with the bank's
         name.
         """
-        card = card_from_bytes(_content(file))
+        card = decode_descriptor(_read_descriptor_file(file))
         await self._prepare_store()
-        await self.cards.know(card)
-        return card, _name(self.books.genesis, card.bank)
+        await self.cards.trust(card)
+        return card, _get_bank_name(self.books.genesis, card.bank)
 
-    async def known(self) -> list[tuple[Card, str]]:
+    async def known(self) -> list[tuple[GatewayDescriptor, str]]:
         """Return the stored gateway descriptors of other banks, each with the bank's name."""
         await self._prepare_store()
-        found = await self.books.database.read(_all_cards)
-        return [(card, _name(self.books.genesis, card.bank)) for card in found]
+        cards = await self.books.database.read(_read_all_descriptors)
+        return [(card, _get_bank_name(self.books.genesis, card.bank)) for card in cards]
 
-    async def prove(self, payment: str, out: Path) -> None:
+    async def write_message_proof(self, payment: str, output_path: Path) -> None:
         """Write a file with which a third party can verify which ISO 20022 message a settled
         payment was for.
         """
         await self._prepare_store()
         vault = open_vault(self.config, self.settings.books)
         try:
-            proof = await self.books.ask(prove, vault, _ids(payment))
+            proof = await self.books.ask(prove, vault, _parse_payment_ids(payment))
         finally:
             vault.close()
-        write_output(out, proof_to_bytes(proof), private=True)
+        write_output(output_path, proof_to_bytes(proof), private=True)
 
     async def _prepare_store(self) -> None:
         """Create the tables if neither the gateway nor the books service has run yet."""
-        if await self.books.database.write(lambda it: inspect(it).has_table(HUB_CARDS.name)):
+        if await self.books.database.write(
+            lambda connection: inspect(connection).has_table(HUB_CARDS.name)
+        ):
             return
         vault = open_vault(self.config, self.settings.books)
         try:
-            await self.books.database.keep(prepare_store, vault, self.books.genesis)
+            await self.books.database.write_durably(prepare_store, vault, self.books.genesis)
         finally:
             vault.close()
 
-    def _new_card(self, bank: int, address: str, *, new_keys: bool) -> Card:
+    def _build_descriptor(self, bank: int, address: str, *, new_keys: bool) -> GatewayDescriptor:
         """Return a new, unsigned gateway descriptor."""
-        files, at_ms = self.settings, unix_ms()
+        settings, now_ms = self.settings, unix_ms()
         if not address:
-            if not files.card.exists():
-                sentence = (
+            if not settings.card.exists():
+                message = (
                     "--address is required: the URL at which other banks reach this gateway, such "
                     "as https://iso.bank.example:7691"
                 )
-                raise Refused(RejectReason.BAD_FIELD, sentence)
-            address = card_from_bytes(_content(files.card)).url
+                raise Refused(RejectReason.BAD_FIELD, message)
+            address = decode_descriptor(_read_descriptor_file(settings.card)).url
         check_url(address)
-        if new_keys or not files.card_keys.exists():
-            make_keys(files.card_keys, at_ms)
-        sealing, signing = GatewayKeys.load(files.card_keys).newest
-        tls = spki_hash(self.config.tls_certificate.read_bytes())
+        if new_keys or not settings.card_keys.exists():
+            add_key_pair(settings.card_keys, now_ms)
+        sealing_key, signing_key = GatewayKeys.load(settings.card_keys).newest
+        tls_key_hash = spki_hash(self.config.tls_certificate.read_bytes())
         chain = self.cards.digester.domain.chain
-        return Card("tallystick/hub-card", 1, chain, bank, at_ms, address, tls, sealing, signing)
+        return GatewayDescriptor(
+            "tallystick/hub-card",
+            1,
+            chain,
+            bank,
+            now_ms,
+            address,
+            tls_key_hash,
+            sealing_key,
+            signing_key,
+        )
 
-    def _signer(self) -> LocalSigner:
+    def _load_signer(self) -> LocalSigner:
         try:
             password = read_secret_text(self.settings.password)
             return LocalSigner.from_keystore(self.settings.keystore, password)
         except WalletError as error:
             raise OperationalError(str(error)) from None
 
-    async def _bank_of(self, key: bytes) -> int:
+    async def _find_bank_by_key(self, key: bytes) -> int:
         """Return the bank whose root account currently has this key."""
         banks = sorted(self.books.genesis.participants, key=lambda bank: key not in bank.keys)
         for bank in banks:
@@ -197,13 +211,13 @@ async def open_gateway_admin(settings: Settings) -> AsyncIterator[GatewayAdmin]:
     database = open_books(config, settings.books)
     try:
         books = Books(database, genesis)
-        async with open_cards(config, books) as cards:
+        async with open_descriptor_store(config, books) as cards:
             yield GatewayAdmin(settings, config, books, cards)
     finally:
         await database.close()
 
 
-def _ids(payment: str) -> list[bytes]:
+def _parse_payment_ids(payment: str) -> list[bytes]:
     """Convert a command-line argument, either a payment id or a UETR, to the ledger ids that it may
     refer to. Several payments can share a UETR.
     """
@@ -211,15 +225,17 @@ def _ids(payment: str) -> list[bytes]:
     return [*ids_for_uetr(payment)] if _UETR.fullmatch(payment) else [id_]
 
 
-def _content(file: Path) -> bytes:
-    with file.open("rb") as opened:
-        return opened.read(FILE_BYTES_MAX)
+def _read_descriptor_file(file: Path) -> bytes:
+    with file.open("rb") as stream:
+        return stream.read(FILE_BYTES_MAX)
 
 
-def _name(genesis: Genesis, bank: int) -> str:
-    return next((each.name for each in genesis.participants if each.id == bank), "")
+def _get_bank_name(genesis: Genesis, bank: int) -> str:
+    return next(
+        (participant.name for participant in genesis.participants if participant.id == bank), ""
+    )
 
 
-def _all_cards(connection: Connection) -> list[Card]:
+def _read_all_descriptors(connection: Connection) -> list[GatewayDescriptor]:
     rows = connection.scalars(select(HUB_CARDS.c.card).order_by(HUB_CARDS.c.bank))
     return [CARD.decode(card) for card in rows]

@@ -13,14 +13,14 @@ from pathlib import Path
 
 import structlog
 
-from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.iso.interbank.account_check import Directory
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
 from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
-from tallystick.services.iso.interbank.handovers import Handovers
+from tallystick.services.iso.interbank.handovers import TimeLimitedSender
 from tallystick.services.iso.interbank.inbound_delivery import (
     InboundDelivery,
     SettledInboundPayment,
@@ -28,7 +28,7 @@ from tallystick.services.iso.interbank.inbound_delivery import (
 from tallystick.services.iso.interbank.local_identity import LocalGateway
 from tallystick.services.iso.interbank.lost_messages import LostMessages
 from tallystick.services.iso.interbank.receiver import EnvelopeReceiver
-from tallystick.services.iso.interbank.root_keys import LedgerRoots
+from tallystick.services.iso.interbank.root_keys import LedgerRootKeys
 from tallystick.services.iso.interbank.sender import InterbankSender
 from tallystick.services.iso.screening import MessageScreening
 from tallystick.services.iso.token_file import TokenFile
@@ -57,14 +57,16 @@ class InterbankComponents:
     theirs.
     """
 
-    passing: Handovers
-    taking: EnvelopeReceiver
-    arriving: InboundDelivery
+    sender: TimeLimitedSender
+    receiver: EnvelopeReceiver
+    delivery: InboundDelivery
     lost_messages: LostMessages
 
 
 @asynccontextmanager
-async def open_cards(config: BooksConfig, books: Books) -> AsyncIterator[DescriptorStore]:
+async def open_descriptor_store(
+    config: BooksConfig, books: Books
+) -> AsyncIterator[DescriptorStore]:
     """Open the store of other banks' gateway descriptors.
 
     Root keys are read from the ledger with the books service's token, which may read every account.
@@ -74,8 +76,8 @@ async def open_cards(config: BooksConfig, books: Books) -> AsyncIterator[Descrip
     except WalletError as error:
         raise OperationalError(str(error)) from None
     async with wallet:
-        banks = frozenset(int(each.id) for each in books.genesis.participants)
-        yield DescriptorStore(books.database, wallet.digester, LedgerRoots(wallet, banks))
+        banks = frozenset(int(participant.id) for participant in books.genesis.participants)
+        yield DescriptorStore(books.database, wallet.digester, LedgerRootKeys(wallet, banks))
 
 
 @asynccontextmanager
@@ -84,34 +86,42 @@ async def open_interbank(
     config: BooksConfig,
     books: Books,
     vault: Vault,
-    by: Writer,
+    writer: RespondingBank,
     directory: Directory,
     screening: MessageScreening | None = None,
 ) -> AsyncIterator[InterbankComponents]:
     """Create the components that exchange messages with other banks' gateways, and close them on
     exit.
 
-    `by` identifies this bank in the messages.
+    `writer` identifies this bank in the messages.
 
     Raises:
         OperationalError: The gateway descriptor or its keys are missing.
     """
-    own = LocalGateway(files.card, files.keys)
-    async with open_cards(config, books) as cards:
-        passing = InterbankSender(own, cards, books.database, vault)
-        taking = EnvelopeReceiver(own, cards, books, vault, directory, passing)
-        arriving = InboundDelivery(
-            books, vault, AtomicFolder(files.received), by, _report, screening=screening
+    local_gateway = LocalGateway(files.card, files.keys)
+    async with open_descriptor_store(config, books) as descriptors:
+        sender = InterbankSender(local_gateway, descriptors, books.database, vault)
+        receiver = EnvelopeReceiver(local_gateway, descriptors, books, vault, directory, sender)
+        delivery = InboundDelivery(
+            books,
+            vault,
+            AtomicFolder(files.received),
+            writer,
+            _log_disputed_payment,
+            screening=screening,
         )
-        handovers, lost_messages = Handovers(passing), LostMessages(books, passing, own.card.bank)
+        handovers, lost_messages = (
+            TimeLimitedSender(sender),
+            LostMessages(books, sender, local_gateway.card.bank),
+        )
         try:
-            yield InterbankComponents(handovers, taking, arriving, lost_messages)
+            yield InterbankComponents(handovers, receiver, delivery, lost_messages)
         finally:
             await handovers.close()
-            await passing.close()
+            await sender.close()
 
 
-def _report(settled: SettledInboundPayment) -> None:
+def _log_disputed_payment(settled: SettledInboundPayment) -> None:
     """Log a settled payment that differs from its message. An operator must contact the other
     bank.
     """

@@ -15,7 +15,11 @@ from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database import Database
-from tallystick.services.iso.interbank.gateway_descriptor import CARD, Card, check_card
+from tallystick.services.iso.interbank.gateway_descriptor import (
+    CARD,
+    GatewayDescriptor,
+    verify_descriptor,
+)
 from tallystick.services.iso.interbank.root_keys import RootKeySource
 from tallystick.services.iso.interbank.tables import HUB_CARDS
 
@@ -37,23 +41,23 @@ class DescriptorStore:
         self._newest: dict[int, int] = {}
         """Creation time of the newest descriptor that this process has seen, by bank."""
 
-    async def check(self, card: Card) -> None:
+    async def check(self, card: GatewayDescriptor) -> None:
         """Raise `Refused` unless a descriptor is signed by the current keys of its bank's root
         account.
         """
         keys, threshold = await self.roots.of(card.bank)
-        check_card(card, self.digester, keys, threshold, self._clock_ms())
+        verify_descriptor(card, self.digester, keys, threshold, self._clock_ms())
 
-    async def know(self, card: Card) -> None:
+    async def trust(self, card: GatewayDescriptor) -> None:
         """Store a descriptor that an operator has supplied, and approve its address.
 
         Raises:
             Refused: The descriptor is invalid or older than the stored one.
         """
         await self.check(card)
-        await self._database.keep(_keep, card, True)
+        await self._database.write_durably(_store_descriptor, card, True)
 
-    async def store_received(self, card: Card) -> None:
+    async def store_received(self, card: GatewayDescriptor) -> None:
         """Store a descriptor that was received from another gateway, without approving its address.
 
         Raises:
@@ -61,24 +65,24 @@ class DescriptorStore:
         """
         await self.check(card)
         if self._newest.get(card.bank) != card.made_ms:
-            await self._database.keep(_keep, card, False)
+            await self._database.write_durably(_store_descriptor, card, False)
             self._newest[card.bank] = card.made_ms
 
-    async def approved_descriptor(self, bank: int) -> Card:
+    async def get_approved_descriptor(self, bank: int) -> GatewayDescriptor:
         """Return the descriptor to use for connecting to a bank's gateway.
 
         Raises:
             Refused: NOT_FOUND if there is no descriptor or its address has not been approved.
         """
-        found = await self._database.read(_known, bank)
-        if found is None:
+        stored = await self._database.read(_read_descriptor, bank)
+        if stored is None:
             raise Refused(
                 RejectReason.NOT_FOUND,
                 f"the gateway of bank {bank} is unknown; get its descriptor and run "
                 "`tallystick iso trust FILE`",
             )
-        card, agreed = found
-        if card.url != agreed:
+        card, approved_url = stored
+        if card.url != approved_url:
             raise Refused(
                 RejectReason.NOT_FOUND,
                 f"the gateway of bank {bank} announced the unapproved address {card.url}; "
@@ -88,35 +92,37 @@ class DescriptorStore:
         return card
 
 
-def _known(connection: Connection, bank: int) -> tuple[Card, str] | None:
+def _read_descriptor(connection: Connection, bank: int) -> tuple[GatewayDescriptor, str] | None:
     row = connection.execute(
         select(HUB_CARDS.c.card, HUB_CARDS.c.url).where(HUB_CARDS.c.bank == bank)
     ).one_or_none()
     return None if row is None else (CARD.decode(row.card), row.url)
 
 
-def _keep(connection: Connection, card: Card, agreed: bool) -> None:
+def _store_descriptor(connection: Connection, card: GatewayDescriptor, approve_url: bool) -> None:
     """Store a descriptor, replacing the bank's older one."""
-    before = _known(connection, card.bank)
-    url = card.url if agreed else ""
-    if before is not None:
-        known, known_url = before
-        if known.made_ms > card.made_ms:
-            made = datetime.fromtimestamp(known.made_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%SZ")
+    existing = _read_descriptor(connection, card.bank)
+    url = card.url if approve_url else ""
+    if existing is not None:
+        stored, stored_url = existing
+        if stored.made_ms > card.made_ms:
+            created = datetime.fromtimestamp(stored.made_ms / 1000, UTC).strftime(
+                "%Y-%m-%d %H:%M:%SZ"
+            )
             raise Refused(
                 RejectReason.BAD_KEY,
                 f"this gateway descriptor is outdated: bank {card.bank} created a newer one at "
-                f"{made}",
+                f"{created}",
             )
-        if known.made_ms == card.made_ms and known.fingerprint != card.fingerprint:
+        if stored.made_ms == card.made_ms and stored.fingerprint != card.fingerprint:
             raise Refused(
                 RejectReason.BAD_KEY,
                 f"bank {card.bank} has a different gateway descriptor with the same creation "
                 "time; ask it for a new one",
             )
-        if known == card and (not agreed or known_url == url):
+        if stored == card and (not approve_url or stored_url == url):
             return
-        url = url or known_url
+        url = url or stored_url
     connection.execute(delete(HUB_CARDS).where(HUB_CARDS.c.bank == card.bank))
     row = {"bank": card.bank, "made_ms": card.made_ms, "card": CARD.encode(card), "url": url}
     connection.execute(insert(HUB_CARDS), row)

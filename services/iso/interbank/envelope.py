@@ -30,7 +30,7 @@ from tallystick.network.wire.transactions import (
     TimeMs,
 )
 from tallystick.services.iso.interbank import bounds
-from tallystick.services.iso.interbank.gateway_descriptor import BankNumber, Card
+from tallystick.services.iso.interbank.gateway_descriptor import BankNumber, GatewayDescriptor
 
 _Text = Annotated[str, Meta(max_length=140)]
 MessageName = Annotated[str, Meta(pattern=r"\A[a-z]{4}(\.[0-9]{2,3}){3}\Z")]
@@ -39,7 +39,7 @@ Document = Annotated[bytes, Meta(min_length=1, max_length=bounds.DOCUMENT_BYTES_
 """A message in its canonical form."""
 
 
-class Head(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class WireHeader(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The fields of a business application header that the receiving gateway needs."""
 
     version: Annotated[str, Meta(max_length=20)]
@@ -66,7 +66,7 @@ class AnnouncedPayment(Struct, array_like=True, frozen=True, forbid_unknown_fiel
     salt: Bytes32
     name: MessageName
     document: Document
-    head: Head | None
+    head: WireHeader | None
 
 
 class Notice(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -78,7 +78,7 @@ class Notice(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The id of the payment that it refers to."""
     name: MessageName
     document: Document
-    head: Head | None
+    head: WireHeader | None
 
 
 RESEND_REQUEST: Final = "rsnd.001.001.01"
@@ -99,7 +99,7 @@ class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True)
     """A request from one gateway to another: an encrypted, signed batch of messages."""
 
     version: Literal[1]
-    card: Card
+    card: GatewayDescriptor
     """The sender's descriptor, included so that the receiver always has its newest keys."""
     to: BankNumber
     sealing_key: Bytes32
@@ -137,40 +137,50 @@ class RejectedMessage(Struct, array_like=True, frozen=True, forbid_unknown_field
     sentence: Annotated[str, Meta(max_length=bounds.SENTENCE_LENGTH_MAX)]
 
 
-class Answer(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class EnvelopeResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The receiver's response to an envelope. Each message appears in one of the two lists."""
 
     version: Literal[1]
     taken: Annotated[tuple[AcceptedMessage, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
     not_taken: Annotated[tuple[RejectedMessage, ...], Meta(max_length=bounds.PAYMENTS_MAX)]
-    card: Card | None
+    card: GatewayDescriptor | None
     """The receiver's newest descriptor, if the envelope was encrypted to an earlier key."""
 
 
 _BATCH: Final = Codec(Batch, bounds.ENVELOPE_BYTES_MAX)
 ENVELOPE: Final = Codec(Envelope, bounds.ENVELOPE_BYTES_MAX)
-ANSWER: Final = Codec(Answer, bounds.ANSWER_BYTES_MAX)
+ANSWER: Final = Codec(EnvelopeResponse, bounds.ANSWER_BYTES_MAX)
 
 _SUITE: Final = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.AES_256_GCM)
-_SEALED: Final = Tag(b"tallystick/passed-sealed")
-_SIGNED: Final = Tag(b"tallystick/passed-envelope")
-_TAKEN: Final = Tag(b"tallystick/passed-taken")
+_ENCRYPTION_TAG: Final = Tag(b"tallystick/passed-sealed")
+_SIGNATURE_TAG: Final = Tag(b"tallystick/passed-envelope")
+_ACKNOWLEDGEMENT_TAG: Final = Tag(b"tallystick/passed-taken")
 _UNSIGNED: Final = bytes(64)
 _encode: Final = msgspec.msgpack.encode
 
 
-def seal(batch: Batch, own: Card, signing: Ed25519PrivateKey, to: Card) -> bytes:
+def seal_envelope(
+    batch: Batch,
+    sender: GatewayDescriptor,
+    signing_key: Ed25519PrivateKey,
+    receiver: GatewayDescriptor,
+) -> bytes:
     """Encrypt and sign a batch, and return the encoded envelope.
 
     Args:
-        own: The sender's gateway descriptor.
-        signing: The sender's private signing key.
-        to: The receiver's gateway descriptor.
+        sender: The sender's gateway descriptor.
+        signing_key: The sender's private signing key.
+        receiver: The receiver's gateway descriptor.
     """
-    bare = Envelope(1, own, to.bank, to.sealing_key, b"", _UNSIGNED)
-    key = X25519PublicKey.from_public_bytes(to.sealing_key)
-    sealed = structs.replace(bare, sealed=_SUITE.encrypt(_BATCH.encode(batch), key, _info(bare)))
-    return ENVELOPE.encode(structs.replace(sealed, signature=signing.sign(_signed(sealed))))
+    empty_envelope = Envelope(1, sender, receiver.bank, receiver.sealing_key, b"", _UNSIGNED)
+    key = X25519PublicKey.from_public_bytes(receiver.sealing_key)
+    sealed = structs.replace(
+        empty_envelope,
+        sealed=_SUITE.encrypt(_BATCH.encode(batch), key, _envelope_hpke_info(empty_envelope)),
+    )
+    return ENVELOPE.encode(
+        structs.replace(sealed, signature=signing_key.sign(_envelope_digest(sealed)))
+    )
 
 
 def open_envelope(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) -> Batch:
@@ -180,27 +190,29 @@ def open_envelope(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) ->
         Refused: The envelope was not signed and encrypted to one of `keys` by the gateway whose
             descriptor it contains.
     """
-    signed = _signed(structs.replace(envelope, signature=_UNSIGNED))
-    if not verify_vote(envelope.card.signing_key, signed, envelope.signature):
+    digest = _envelope_digest(structs.replace(envelope, signature=_UNSIGNED))
+    if not verify_vote(envelope.card.signing_key, digest, envelope.signature):
         detail = "the envelope's signature does not match the gateway descriptor that it contains"
         raise Refused(RejectReason.BAD_SIGNATURE, detail)
-    private = keys.get(envelope.sealing_key)
-    if private is None:
+    private_key = keys.get(envelope.sealing_key)
+    if private_key is None:
         detail = (
             "the envelope is encrypted to a key that the receiving gateway does not have; ask its "
             "bank for the current gateway descriptor"
         )
         raise Refused(RejectReason.BAD_KEY, detail)
     try:
-        plain = _SUITE.decrypt(envelope.sealed, private, _info(envelope))
+        plaintext = _SUITE.decrypt(envelope.sealed, private_key, _envelope_hpke_info(envelope))
     except (InvalidTag, ValueError):
         detail = (
             "cannot decrypt the envelope: it is corrupt or was encrypted for a different pair of "
             "banks"
         )
         raise Refused(RejectReason.MALFORMED, detail) from None
-    batch = _BATCH.decode(plain)
-    ids = [each.payment for each in batch.payments] + [each.notice for each in batch.notices]
+    batch = _BATCH.decode(plaintext)
+    ids = [payment.payment for payment in batch.payments] + [
+        notice.notice for notice in batch.notices
+    ]
     if not ids or len({*ids}) != len(ids):
         raise Refused(
             RejectReason.BAD_FIELD,
@@ -211,32 +223,42 @@ def open_envelope(envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]) ->
 
 
 def sign_acknowledgement(
-    sender: Card, receiver: Card, id_: bytes, root: bytes, now_ms: int, signing: Ed25519PrivateKey
+    sender: GatewayDescriptor,
+    receiver: GatewayDescriptor,
+    id_: bytes,
+    root: bytes,
+    now_ms: int,
+    signing_key: Ed25519PrivateKey,
 ) -> MessageAcknowledgement:
     """Sign the receiver's acknowledgement that it has stored a message."""
-    said = acknowledgement_digest(sender.chain, sender.bank, receiver.bank, id_, root, now_ms)
-    return MessageAcknowledgement(now_ms, receiver.signing_key, signing.sign(said))
+    digest = acknowledgement_digest(sender.chain, sender.bank, receiver.bank, id_, root, now_ms)
+    return MessageAcknowledgement(now_ms, receiver.signing_key, signing_key.sign(digest))
 
 
 def is_valid_acknowledgement(
-    word: MessageAcknowledgement, chain: int, sender: int, receiver: int, id_: bytes, root: bytes
+    acknowledgement: MessageAcknowledgement,
+    chain: int,
+    sender: int,
+    receiver: int,
+    id_: bytes,
+    root: bytes,
 ) -> bool:
     """Return whether an acknowledgement's signature is valid for the key that it names.
 
     The caller must check that key against the receiver's gateway descriptor.
     """
-    said = acknowledgement_digest(chain, sender, receiver, id_, root, word.taken_ms)
-    return verify_vote(word.signing_key, said, word.signature)
+    digest = acknowledgement_digest(chain, sender, receiver, id_, root, acknowledgement.taken_ms)
+    return verify_vote(acknowledgement.signing_key, digest, acknowledgement.signature)
 
 
 def acknowledgement_digest(
     chain: int, sender: int, receiver: int, id_: bytes, root: bytes, taken_ms: int
 ) -> bytes:
     """Return the 32-byte digest that a gateway signs to acknowledge a message."""
-    return _TAKEN.hash(_encode((chain, sender, receiver, id_, root, taken_ms)))
+    return _ACKNOWLEDGEMENT_TAG.hash(_encode((chain, sender, receiver, id_, root, taken_ms)))
 
 
-def _info(envelope: Envelope) -> bytes:
+def _envelope_hpke_info(envelope: Envelope) -> bytes:
     card = envelope.card
     return hpke_info(card.chain, card.bank, envelope.to, envelope.sealing_key)
 
@@ -245,8 +267,8 @@ def hpke_info(chain: int, sender: int, receiver: int, sealing_key: bytes) -> byt
     """Return the HPKE `info` value, which binds an envelope to the network, both banks and the
     key.
     """
-    return _SEALED.hash(_encode((chain, sender, receiver, sealing_key)))
+    return _ENCRYPTION_TAG.hash(_encode((chain, sender, receiver, sealing_key)))
 
 
-def _signed(envelope: Envelope) -> bytes:
-    return _SIGNED.hash(ENVELOPE.encode(envelope))
+def _envelope_digest(envelope: Envelope) -> bytes:
+    return _SIGNATURE_TAG.hash(ENVELOPE.encode(envelope))

@@ -1,4 +1,5 @@
-"""The gateway descriptor (`Card`): a gateway's address and public keys, signed by its bank.
+"""The gateway descriptor (`GatewayDescriptor`): a gateway's address and public keys, signed by its
+bank.
 
 The signatures cover an EIP-712 digest in the network's domain (`network.wire.eip712.HUB_CARD`) and
 must meet the threshold of the bank's root account. The account's current keys are read from the
@@ -27,7 +28,7 @@ BankNumber = Annotated[int, Meta(ge=0, lt=2**32)]
 """A participant's number in the genesis document."""
 
 
-class Card(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class GatewayDescriptor(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """A gateway descriptor: the address and public keys that other banks need to reach a
     gateway.
     """
@@ -56,33 +57,37 @@ class Card(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
         return _FINGERPRINT.hash(CARD.encode(structs.replace(self, signatures=())))
 
 
-CARD: Final = Codec(Card, bounds.CARD_BYTES_MAX)
+CARD: Final = Codec(GatewayDescriptor, bounds.CARD_BYTES_MAX)
 _FINGERPRINT: Final = Tag(b"tallystick/hub-card")
 _URL: Final = re.compile(r"https://(\[[0-9a-fA-F:.]+\]|[a-zA-Z0-9.-]+):(?P<port>[0-9]{1,5})")
 
 
-def card_digest(digester: Digester, card: Card) -> TxDigest:
+def descriptor_digest(digester: Digester, card: GatewayDescriptor) -> TxDigest:
     """Return the EIP-712 digest of a descriptor, which the bank's root keys sign."""
     return digester.hub_card(
         card.bank, card.made_ms, card.url, card.tls_key_hash, card.sealing_key, card.signing_key
     )
 
 
-def card_to_bytes(card: Card) -> bytes:
+def encode_descriptor(card: GatewayDescriptor) -> bytes:
     """Encode a descriptor as a JSON file, with bytes in lowercase hex."""
     return json_codec.to_json(card)
 
 
-def card_from_bytes(data: bytes) -> Card:
+def decode_descriptor(data: bytes) -> GatewayDescriptor:
     """Decode a descriptor from its JSON file, raising `Refused` if it is malformed."""
     try:
-        return json_codec.from_json(data, Card, 3 * bounds.CARD_BYTES_MAX)
-    except Refused as refused:
-        raise Refused(refused.reason, f"not a valid gateway descriptor: {refused.detail}") from None
+        return json_codec.from_json(data, GatewayDescriptor, 3 * bounds.CARD_BYTES_MAX)
+    except Refused as error:
+        raise Refused(error.reason, f"not a valid gateway descriptor: {error.detail}") from None
 
 
-def check_card(
-    card: Card, digester: Digester, keys: Collection[bytes], threshold: int, now_ms: int
+def verify_descriptor(
+    card: GatewayDescriptor,
+    digester: Digester,
+    keys: Collection[bytes],
+    threshold: int,
+    now_ms: int,
 ) -> None:
     """Raise `Refused` unless a gateway descriptor is for this network and has enough valid
     signatures from its bank.
@@ -97,39 +102,45 @@ def check_card(
             RejectReason.BAD_FIELD,
             "the gateway descriptor's creation time is in the future; check both banks' clocks",
         )
-    signed = signers_of(card, digester, keys)
-    if len(signed) < threshold:
+    signers = find_descriptor_signers(card, digester, keys)
+    if len(signers) < threshold:
         detail = (
-            f"the gateway descriptor has {len(signed)} of the {threshold} required signatures "
+            f"the gateway descriptor has {len(signers)} of the {threshold} required signatures "
             f"by current keys of bank {card.bank}'s root account; ask that bank for a new "
             "descriptor"
         )
         raise Refused(RejectReason.BAD_SIGNATURE, detail)
 
 
-def signers_of(card: Card, digester: Digester, keys: Collection[bytes]) -> set[bytes]:
+def find_descriptor_signers(
+    card: GatewayDescriptor, digester: Digester, keys: Collection[bytes]
+) -> set[bytes]:
     """Return which of the given public keys have signed the gateway descriptor."""
-    digest = card_digest(digester, card)
-    return {key for key in keys for each in card.signatures if verify_spend(key, digest, each)}
+    digest = descriptor_digest(digester, card)
+    return {
+        key for key in keys for signature in card.signatures if verify_spend(key, digest, signature)
+    }
 
 
-def merge_descriptor_signatures(one: Card, other: Card) -> Card:
+def merge_descriptor_signatures(
+    first: GatewayDescriptor, second: GatewayDescriptor
+) -> GatewayDescriptor:
     """Merge the signatures of two copies of a descriptor, raising `Refused` if their contents
     differ.
     """
-    if one.fingerprint != other.fingerprint:
+    if first.fingerprint != second.fingerprint:
         raise Refused(
             RejectReason.BAD_FIELD,
             "cannot merge the signatures: the two gateway descriptors have different contents",
         )
-    signatures = tuple(sorted({*one.signatures, *other.signatures}))
-    return structs.replace(one, signatures=signatures)
+    signatures = tuple(sorted({*first.signatures, *second.signatures}))
+    return structs.replace(first, signatures=signatures)
 
 
 def check_url(url: str) -> str:
     """Return `url`, or raise `Refused` (BAD_FIELD) if it is not of the form `https://HOST:PORT`."""
-    found = _URL.fullmatch(url)
-    if found is None or not 0 < int(found["port"]) < 65_536 or len(url) > bounds.URL_LENGTH_MAX:
+    match = _URL.fullmatch(url)
+    if match is None or not 0 < int(match["port"]) < 65_536 or len(url) > bounds.URL_LENGTH_MAX:
         raise Refused(
             RejectReason.BAD_FIELD,
             f"{url!r} is not a valid gateway address; expected https://HOST:PORT, such as "

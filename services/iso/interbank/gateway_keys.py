@@ -27,16 +27,16 @@ their next request.
 FILE_BYTES_MAX: Final = 16 * 1024
 
 
-class _Pair(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class _KeyPair(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     made_ms: TimeMs
     sealing: Bytes32
     signing: Bytes32
 
 
-class _File(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+class _KeyFile(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     format: Literal["tallystick/hub-keys"]
     version: Literal[1]
-    pairs: Annotated[tuple[_Pair, ...], Meta(min_length=1, max_length=bounds.HUB_KEYS_MAX)]
+    pairs: Annotated[tuple[_KeyPair, ...], Meta(min_length=1, max_length=bounds.HUB_KEYS_MAX)]
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -56,41 +56,41 @@ class GatewayKeys:
         """Load the key file, raising `OperationalError` if it is invalid or accessible to other
         users.
         """
-        pairs = _read(path).pairs
-        opening = [X25519PrivateKey.from_private_bytes(each.sealing) for each in pairs]
-        signing = [Ed25519PrivateKey.from_private_bytes(each.signing) for each in pairs]
+        pairs = _read_key_file(path).pairs
+        decryption_keys = [X25519PrivateKey.from_private_bytes(pair.sealing) for pair in pairs]
+        signing_keys = [Ed25519PrivateKey.from_private_bytes(pair.signing) for pair in pairs]
         return cls(
-            {each.public_key().public_bytes_raw(): each for each in opening},
-            {each.public_key().public_bytes_raw(): each for each in signing},
+            {key.public_key().public_bytes_raw(): key for key in decryption_keys},
+            {key.public_key().public_bytes_raw(): key for key in signing_keys},
         )
 
 
-def make_keys(path: Path, now_ms: int) -> None:
+def add_key_pair(path: Path, now_ms: int) -> None:
     """Generate a key pair and add it to the key file, creating the file with mode 0600 if needed.
 
     Pairs that were replaced more than `OVERLAP_MS` ago are removed.
     """
-    before = _read(path).pairs if path.exists() else ()
+    existing = _read_key_file(path).pairs if path.exists() else ()
     replaced_ms = now_ms
-    kept = []
-    for pair in before:
+    retained = []
+    for pair in existing:
         if replaced_ms > now_ms - OVERLAP_MS:
-            kept.append(pair)
+            retained.append(pair)
         replaced_ms = pair.made_ms
-    new = _Pair(now_ms, secrets.token_bytes(32), secrets.token_bytes(32))
-    pairs = (new, *kept)[: bounds.HUB_KEYS_MAX]
-    content = json_codec.to_json(_File("tallystick/hub-keys", 1, pairs))
+    new_pair = _KeyPair(now_ms, secrets.token_bytes(32), secrets.token_bytes(32))
+    pairs = (new_pair, *retained)[: bounds.HUB_KEYS_MAX]
+    content = json_codec.to_json(_KeyFile("tallystick/hub-keys", 1, pairs))
     write_output(path, content, replace=True, private=True)
 
 
-def _read(path: Path) -> _File:
+def _read_key_file(path: Path) -> _KeyFile:
     try:
         with path.open("rb") as file:
             mode = os.fstat(file.fileno()).st_mode
             content = file.read(FILE_BYTES_MAX + 1)
         if mode & 0o077:
             raise OperationalError(f"{path} is accessible to other users; run: chmod 600 {path}")
-        return json_codec.from_json(content, _File, FILE_BYTES_MAX)
+        return json_codec.from_json(content, _KeyFile, FILE_BYTES_MAX)
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None
     except Refused:

@@ -15,17 +15,17 @@ import structlog
 from sqlalchemy import Connection, select
 
 from tallystick.common.clock import unix_ms
-from tallystick.network.iso20022.status_writer import Writer, forwarded_file
+from tallystick.network.iso20022.status_writer import RespondingBank, build_forwarded_file
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.cursor import Place, place_at
+from tallystick.services.books.cursor import Place, decode_position
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.store.screening_requests import incoming_key
 from tallystick.services.iso.interbank import store
-from tallystick.services.iso.interbank.app_header import header_from
+from tallystick.services.iso.interbank.app_header import header_from_wire
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
-from tallystick.services.iso.interbank.store import Key, Row, State, row_of
+from tallystick.services.iso.interbank.store import Key, Row, State, decode_row
 from tallystick.services.iso.interbank.tables import PASSED
 from tallystick.services.iso.message_ids import response_message_id
 from tallystick.services.iso.screening import MessageScreening, MessageToScreen
@@ -33,12 +33,12 @@ from tallystick.services.personal_data.vault import Vault
 
 DELIVERY_BATCH_MAX: Final = 500
 """Maximum number of messages delivered in one pass."""
-EVERY_S: Final = 0.5
+POLL_INTERVAL_S: Final = 0.5
 """Interval between two polls for settled payments."""
-AFTER_FAULT_S: Final = 5.0
-MARGIN_MS: Final = 3_600_000
+RETRY_DELAY_S: Final = 5.0
+RETENTION_MARGIN_MS: Final = 3_600_000
 """How long a message is kept after its payment's deadline, measured in ledger time."""
-FORGET_EVERY_MS: Final = 60_000
+CLEANUP_INTERVAL_MS: Final = 60_000
 
 log = structlog.get_logger("iso")
 
@@ -79,123 +79,135 @@ class InboundDelivery:
         books: Books,
         vault: Vault,
         folder: DeliveryFolder,
-        by: Writer,
-        dispute: Dispute,
+        writer: RespondingBank,
+        on_dispute: Dispute,
         clock_ms: Callable[[], int] = unix_ms,
         screening: MessageScreening | None = None,
     ) -> None:
         """Set up the delivery of incoming messages to the bank's payment hub.
 
-        `by` identifies this bank in the headers of delivered messages.
+        `writer` identifies this bank in the headers of delivered messages.
         """
         self._books = books
         self._vault = vault
         self._folder = folder
-        self._by = by
-        self._dispute = dispute
+        self._writer = writer
+        self._on_dispute = on_dispute
         self._clock_ms = clock_ms
         self._screening = screening
         self.delivered = 0
         """The number of messages delivered since startup."""
-        self._is_sure = False
+        self._is_all_published = False
         """True if no recorded file can be left in the staging folder."""
-        self._is_first = True
+        self._needs_staging_cleanup = True
         """True until this process has cleared the staging folder."""
-        self._forgotten_ms = 0
+        self._last_cleanup_ms = 0
         """The ledger time at which expired messages were last deleted."""
 
     async def run(self) -> None:
         """Poll and deliver until cancelled."""
         while True:
-            began_s = time.monotonic()
+            started_s = time.monotonic()
             try:
-                if await self.look() == DELIVERY_BATCH_MAX:
+                if await self.deliver_settled() == DELIVERY_BATCH_MAX:
                     continue
-                pause_s = max(EVERY_S, time.monotonic() - began_s)
+                pause_s = max(POLL_INTERVAL_S, time.monotonic() - started_s)
             except (OperationalError, Refused, OSError) as error:
-                pause_s = AFTER_FAULT_S
+                pause_s = RETRY_DELAY_S
                 log.warning(
                     "cannot deliver the messages of settled payments; will retry", why=str(error)
                 )
             await asyncio.sleep(pause_s)
 
-    async def look(self) -> int:
+    async def deliver_settled(self) -> int:
         """Deliver the messages of up to `DELIVERY_BATCH_MAX` settled payments, and return their
         count.
 
         Also delivers pending notices, and deletes messages whose payments can no longer settle.
         """
         database = self._books.database
-        if not self._is_sure:
-            await self._publish(await database.read(_ready))
-            self._is_sure = True
-        if self._is_first:
+        if not self._is_all_published:
+            await self._publish_files(await database.read(_read_staged_keys))
+            self._is_all_published = True
+        if self._needs_staging_cleanup:
             # Unrecorded files of a previous process are regenerated, unless a data subject was
             # erased.
             await asyncio.to_thread(self._folder.discard_all_but, ())
-            self._is_first = False
-        settled, ledger_ms, overdue = await self._books.ask(self._ledger_state)
-        notices = [*await database.read(_notices)]
+            self._needs_staging_cleanup = False
+        settled, ledger_ms, overdue = await self._books.ask(self._read_ledger_state)
+        notices = [*await database.read(_read_undelivered_notices)]
         messages = await asyncio.to_thread(
-            store.unsealed, self._vault, [*(each.row for each in settled), *notices]
+            store.decrypt_messages, self._vault, [*(payment.row for payment in settled), *notices]
         )
         files: dict[Key, bytes] = {}
-        others: list[Key] = []
+        disputed: list[Key] = []
         to_screen = []
-        for each, message in zip(settled, messages, strict=False):
-            if isinstance(message, AnnouncedPayment) and _matches_announcement(each, message):
-                files[each.row.key] = self._file(each.row.key, message)
-                to_screen.append(_to_screen(each, message))
-            elif each.row.state != State.DISPUTED:
-                others.append(each.row.key)
-                self._dispute(each)
+        for payment, message in zip(settled, messages, strict=False):
+            if isinstance(message, AnnouncedPayment) and _matches_announcement(payment, message):
+                files[payment.row.key] = self._build_file(payment.row.key, message)
+                to_screen.append(_to_screening_request(payment, message))
+            elif payment.row.state != State.DISPUTED:
+                disputed.append(payment.row.key)
+                self._on_dispute(payment)
         for row, notice in zip(notices, messages[len(settled) :], strict=True):
             if notice is not None:
-                files[row.key] = self._file(row.key, notice)
-        if others:
-            await database.keep(store.dispute, [key for key in others if key not in files])
+                files[row.key] = self._build_file(row.key, notice)
+        if disputed:
+            await database.write_durably(
+                store.mark_disputed, [key for key in disputed if key not in files]
+            )
         if self._screening is not None:
             await self._screening.request(to_screen)
         if files:
-            named = {_name(key): content for key, content in files.items()}
-            await asyncio.to_thread(self._folder.stage, named)
-            self._is_sure = False
-            await database.keep(store.ready, list(files))
-            await self._publish(list(files))
-            self._is_sure = True
+            files_by_name = {_file_name(key): content for key, content in files.items()}
+            await asyncio.to_thread(self._folder.stage, files_by_name)
+            self._is_all_published = False
+            await database.write_durably(store.mark_ready, list(files))
+            await self._publish_files(list(files))
+            self._is_all_published = True
         if overdue is not None:
-            await database.keep(store.prolong, overdue, ledger_ms)
-            while await database.keep(store.forget, ledger_ms - MARGIN_MS) == store.TOGETHER_MAX:
+            await database.write_durably(store.extend_deadlines_to, overdue, ledger_ms)
+            while (
+                await database.write_durably(store.delete_expired, ledger_ms - RETENTION_MARGIN_MS)
+                == store.KEYS_PER_QUERY_MAX
+            ):
                 pass
-            self._forgotten_ms = ledger_ms
+            self._last_cleanup_ms = ledger_ms
         return len(files)
 
-    def _ledger_state(
-        self, look: ReadSnapshot
+    def _read_ledger_state(
+        self, snapshot: ReadSnapshot
     ) -> tuple[list[SettledInboundPayment], int, list[Key] | None]:
         """Return the payments to deliver, the ledger time, and the overdue messages to keep.
 
         The last is None if no message may be deleted now. That includes the time during which a
         backlog is delivered, because its messages can be past their deadlines.
         """
-        settled, ledger_ms = _settled(look)
-        undelivered = sum(each.row.state is State.WAITS for each in settled)
-        if undelivered == DELIVERY_BATCH_MAX or ledger_ms - self._forgotten_ms <= FORGET_EVERY_MS:
+        settled, ledger_ms = _read_settled_payments(snapshot)
+        undelivered = sum(payment.row.state is State.WAITS for payment in settled)
+        if (
+            undelivered == DELIVERY_BATCH_MAX
+            or ledger_ms - self._last_cleanup_ms <= CLEANUP_INTERVAL_MS
+        ):
             return settled, ledger_ms, None
-        return settled, ledger_ms, _still_pending(look, ledger_ms - MARGIN_MS)
-
-    def _file(self, key: Key, message: AnnouncedPayment | Notice) -> bytes:
-        """Return the file content that the bank's payment hub receives for a message."""
-        header = header_from(message.head, message.name)
-        now = datetime.fromtimestamp(self._clock_ms() / 1000, UTC)
-        return forwarded_file(
-            self._by, message.document, header, now, response_message_id(key.raw, "got")
+        return (
+            settled,
+            ledger_ms,
+            _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS),
         )
 
-    async def _publish(self, keys: Sequence[Key]) -> None:
+    def _build_file(self, key: Key, message: AnnouncedPayment | Notice) -> bytes:
+        """Return the file content that the bank's payment hub receives for a message."""
+        header = header_from_wire(message.head, message.name)
+        now = datetime.fromtimestamp(self._clock_ms() / 1000, UTC)
+        return build_forwarded_file(
+            self._writer, message.document, header, now, response_message_id(key.raw, "got")
+        )
+
+    async def _publish_files(self, keys: Sequence[Key]) -> None:
         if keys:
-            await asyncio.to_thread(self._folder.publish, [_name(key) for key in keys])
-            await self._books.database.keep(store.end, keys)
+            await asyncio.to_thread(self._folder.publish, [_file_name(key) for key in keys])
+            await self._books.database.write_durably(store.mark_delivered, keys)
             self.delivered += len(keys)
 
 
@@ -210,29 +222,35 @@ def _matches_announcement(settled: SettledInboundPayment, message: AnnouncedPaym
     return announced == paid
 
 
-def _to_screen(settled: SettledInboundPayment, message: AnnouncedPayment) -> MessageToScreen:
+def _to_screening_request(
+    settled: SettledInboundPayment, message: AnnouncedPayment
+) -> MessageToScreen:
     position = settled.place.position
     key = incoming_key(position)
     return MessageToScreen(message.document, settled.row.people, key, settled.payee, position)
 
 
-def _name(key: Key) -> str:
+def _file_name(key: Key) -> str:
     """Return a message's file name, made of the payment id and the sending bank's number."""
     return f"{key.id.hex()}-{key.bank}.xml"
 
 
-def _settled(look: ReadSnapshot) -> tuple[list[SettledInboundPayment], int]:
+def _read_settled_payments(snapshot: ReadSnapshot) -> tuple[list[SettledInboundPayment], int]:
     """Return settled payments whose messages await delivery, and the latest indexed block's
     time.
     """
-    payments, accounts, assets = look.tables.payments.c, look.tables.accounts, look.tables.assets.c
+    payments, accounts, assets = (
+        snapshot.tables.payments.c,
+        snapshot.tables.accounts,
+        snapshot.tables.assets.c,
+    )
     payer, payee = accounts.alias("payer"), accounts.alias("payee")
-    waits = (
+    conditions = (
         PASSED.c.until_ms.is_not(None),
         PASSED.c.state != int(State.READY),
         PASSED.c.root != ZERO,
     )
-    found = look.connection.execute(
+    rows = snapshot.connection.execute(
         select(
             PASSED,
             payments.position,
@@ -242,47 +260,49 @@ def _settled(look: ReadSnapshot) -> tuple[list[SettledInboundPayment], int]:
             payee.c.account.label("payee"),
             assets.code,
         )
-        .join(look.tables.payments, payments.request == PASSED.c.root)
+        .join(snapshot.tables.payments, payments.request == PASSED.c.root)
         .join(payer, payer.c.number == payments.payer)
         .join(payee, payee.c.number == payments.payee)
-        .join(look.tables.assets, assets.number == payments.asset)
-        .where(*waits, payments.status == int(Status.SETTLED))
+        .join(snapshot.tables.assets, assets.number == payments.asset)
+        .where(*conditions, payments.status == int(Status.SETTLED))
         .order_by(PASSED.c.state)
         .limit(DELIVERY_BATCH_MAX)
     )
     settled = [
-        SettledInboundPayment(row_of(row), place_at(row.position), row.payer, row.payee, row.code, row.amount_minor, row.id)
-        for row in found
+        SettledInboundPayment(decode_row(row), decode_position(row.position), row.payer, row.payee, row.code, row.amount_minor, row.id)
+        for row in rows
     ]  # fmt: skip
-    return settled, look.as_of.time_ms
+    return settled, snapshot.as_of.time_ms
 
 
-def _still_pending(look: ReadSnapshot, before_ms: int) -> list[Key]:
+def _read_overdue_pending_keys(snapshot: ReadSnapshot, before_ms: int) -> list[Key]:
     """Return the messages whose announced deadline has passed, but whose payment is still held or
     queued. A payment that was signed after a protocol upgrade can outlast its announcement.
     """
-    waits = look.tables.waits.c
+    waits = snapshot.tables.waits.c
     pending = select(waits.request).where(waits.ended.is_(None), waits.request.is_not(None))
-    late = select(PASSED.c.key).where(PASSED.c.until_ms < before_ms, PASSED.c.root.in_(pending))
-    return [store.key_from(key) for key in look.connection.scalars(late)]
+    overdue = select(PASSED.c.key).where(PASSED.c.until_ms < before_ms, PASSED.c.root.in_(pending))
+    return [store.decode_key(key) for key in snapshot.connection.scalars(overdue)]
 
 
-def _ready(connection: Connection) -> list[Key]:
+def _read_staged_keys(connection: Connection) -> list[Key]:
     """Return the keys of messages whose files were written to the staging folder but may not have
     been moved to the output folder yet.
     """
     staged = PASSED.c.until_ms.is_not(None), PASSED.c.state == int(State.READY)
-    return [store.key_from(key) for key in connection.scalars(select(PASSED.c.key).where(*staged))]
+    return [
+        store.decode_key(key) for key in connection.scalars(select(PASSED.c.key).where(*staged))
+    ]
 
 
-def _notices(connection: Connection) -> list[Row]:
+def _read_undelivered_notices(connection: Connection) -> list[Row]:
     """Return the undelivered non-payment messages, such as recalls. These can be delivered without
     waiting for a payment to settle.
     """
-    waits = (
+    conditions = (
         PASSED.c.until_ms.is_not(None),
         PASSED.c.state == int(State.WAITS),
         PASSED.c.root == ZERO,
     )
-    found = connection.execute(select(PASSED).where(*waits).limit(DELIVERY_BATCH_MAX))
-    return [row_of(row) for row in found]
+    rows = connection.execute(select(PASSED).where(*conditions).limit(DELIVERY_BATCH_MAX))
+    return [decode_row(row) for row in rows]

@@ -6,30 +6,34 @@ from collections.abc import Iterable, Mapping, Sequence
 from sqlalchemy import Connection, select
 
 from tallystick.network.iso20022.values import Content
-from tallystick.network.proofs.uetr_ids import attempt_id, ids_for_uetr
+from tallystick.network.proofs.uetr_ids import derive_attempt_id, ids_for_uetr
 from tallystick.services.books.database import Database
 from tallystick.services.iso import store
 from tallystick.services.iso.data_subjects import Originals, referenced_uetrs
 from tallystick.services.iso.interbank import store as passed
 from tallystick.services.iso.interbank.tables import HUB_CARDS
-from tallystick.services.iso.stored_messages import people_of
+from tallystick.services.iso.stored_messages import split_subject_ids
 from tallystick.services.personal_data.vault import PersonId
 
 
-async def originals_of(database: Database, contents: Iterable[Content | None]) -> Originals:
+async def read_original_subjects(
+    database: Database, contents: Iterable[Content | None]
+) -> Originals:
     """Return the data subjects of the payments that these messages refer to, by UETR.
 
     Payments that are not in the store are omitted.
     """
-    uetrs = {uetr for each in contents if each is not None for uetr in referenced_uetrs(each)}
-    return await database.read(_people, uetrs) if uetrs else {}
+    uetrs = {
+        uetr for content in contents if content is not None for uetr in referenced_uetrs(content)
+    }
+    return await database.read(_read_data_subjects, uetrs) if uetrs else {}
 
 
-def _people(connection: Connection, uetrs: set[str]) -> Originals:
+def _read_data_subjects(connection: Connection, uetrs: set[str]) -> Originals:
     ids: dict[bytes, str] = {id_: uetr for uetr in uetrs for id_ in ids_for_uetr(uetr)}
     people: dict[str, list[PersonId]] = defaultdict(list)
-    for id_, row in store.found(connection, ids).items():
-        people[ids[id_]] += people_of(row.people)
+    for id_, row in store.find_messages(connection, ids).items():
+        people[ids[id_]] += split_subject_ids(row.people)
     banks = connection.scalars(select(HUB_CARDS.c.bank)).all()
     for key, received in _received_messages(connection, banks, ids).items():
         people[ids[key.id]] += received.people
@@ -43,9 +47,9 @@ def _received_messages(
 
     If a UETR has a first attempt, only its senders are searched for later attempts.
     """
-    first_ids = {attempt_id(id_, 1) for id_ in uetrs_by_id}
+    first_ids = {derive_attempt_id(id_, 1) for id_ in uetrs_by_id}
     keys = [passed.Key(passed.Side.GOT, bank, id_) for bank in banks for id_ in first_ids]
-    rows = passed.found(connection, keys)
+    rows = passed.fetch_rows(connection, keys)
     senders: dict[str, set[int]] = defaultdict(set)
     for key in rows:
         senders[uetrs_by_id[key.id]].add(key.bank)
@@ -55,4 +59,4 @@ def _received_messages(
         if id_ not in first_ids
         for bank in senders.get(uetr, banks)
     ]
-    return rows | passed.found(connection, later_keys)
+    return rows | passed.fetch_rows(connection, later_keys)

@@ -11,15 +11,15 @@ from typing import Final
 import aiohttp
 
 from tallystick.services.iso.interbank import bounds
-from tallystick.services.iso.interbank.gateway_descriptor import Card
-from tallystick.wallet.transport.http import body_of, describe_connection_error
+from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.wallet.transport.http import describe_connection_error, read_limited_body
 from tallystick.wallet.transport.tls import Credentials, pinned_context
 
 PATH: Final = "/v1/iso20022/passed"
 """The URL path at which a gateway receives envelopes."""
 CONTENT_TYPE: Final = "application/octet-stream"
-CONNECT_S: Final = 10.0
-ANSWER_S: Final = 30.0
+CONNECT_TIMEOUT_S: Final = 10.0
+REQUEST_TIMEOUT_S: Final = 30.0
 """Timeout for a whole request, in which the receiver parses, encrypts and stores 500 messages."""
 PROBLEM_LENGTH_MAX: Final = 300
 
@@ -35,30 +35,32 @@ class GatewayClient:
         self._session: aiohttp.ClientSession | None = None
         self._contexts: dict[bytes, ssl.SSLContext] = {}
 
-    async def hand(self, card: Card, envelope: bytes) -> bytes:
+    async def post_envelope(self, descriptor: GatewayDescriptor, envelope: bytes) -> bytes:
         """Post an envelope and return the response body, raising `GatewayUnavailable` on any
         failure.
         """
         try:
-            async with self._opened().post(
-                card.url + PATH,
+            async with self._get_session().post(
+                descriptor.url + PATH,
                 data=envelope,
                 headers={"Content-Type": CONTENT_TYPE},
-                ssl=self._context(card.tls_key_hash),
+                ssl=self._get_tls_context(descriptor.tls_key_hash),
                 allow_redirects=False,
             ) as response:
-                body = await body_of(response, bounds.ANSWER_BYTES_MAX)
+                body = await read_limited_body(response, bounds.ANSWER_BYTES_MAX)
                 status = response.status
         except (aiohttp.ClientError, OSError, TimeoutError, ssl.SSLError) as error:
             raise GatewayUnavailable(
-                f"cannot reach {card.url}: {describe_connection_error(error)}"
+                f"cannot reach {descriptor.url}: {describe_connection_error(error)}"
             ) from None
         if body is None:
             raise GatewayUnavailable(
-                f"the response from {card.url} exceeds {bounds.ANSWER_BYTES_MAX} bytes"
+                f"the response from {descriptor.url} exceeds {bounds.ANSWER_BYTES_MAX} bytes"
             )
         if status != 200:
-            raise GatewayUnavailable(f"{card.url} returned HTTP {status}{_error_detail(body)}")
+            raise GatewayUnavailable(
+                f"{descriptor.url} returned HTTP {status}{_error_detail(body)}"
+            )
         return body
 
     async def close(self) -> None:
@@ -66,17 +68,19 @@ class GatewayClient:
             await self._session.close()
             await asyncio.sleep(0)
 
-    def _opened(self) -> aiohttp.ClientSession:
+    def _get_session(self) -> aiohttp.ClientSession:
         if self._session is None:
             self._session = aiohttp.ClientSession(
                 connector=aiohttp.TCPConnector(limit_per_host=4),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 trust_env=False,
-                timeout=aiohttp.ClientTimeout(total=ANSWER_S, sock_connect=CONNECT_S),
+                timeout=aiohttp.ClientTimeout(
+                    total=REQUEST_TIMEOUT_S, sock_connect=CONNECT_TIMEOUT_S
+                ),
             )
         return self._session
 
-    def _context(self, key_hash: bytes) -> ssl.SSLContext:
+    def _get_tls_context(self, key_hash: bytes) -> ssl.SSLContext:
         """Return the TLS context pinned to a key. Contexts are cached so that connections are
         reused.
         """

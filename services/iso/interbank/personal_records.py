@@ -11,53 +11,64 @@ from tallystick.services.iso.interbank import store
 from tallystick.services.iso.interbank.envelope import Notice
 from tallystick.services.iso.interbank.store import KIND, PURPOSE, Side
 from tallystick.services.iso.interbank.tables import PASSED
-from tallystick.services.iso.subject_reassignment import new_people
-from tallystick.services.personal_data.record_kinds import DataSubject, Kind, Record, Separation
-from tallystick.services.personal_data.tables import linked, relink
+from tallystick.services.iso.subject_reassignment import find_new_subjects
+from tallystick.services.personal_data.record_kinds import (
+    DataSubject,
+    Record,
+    RecordKind,
+    Separation,
+)
+from tallystick.services.personal_data.tables import find_linked_records, relink_record
 from tallystick.services.personal_data.vault import Vault
 
 
-def _about(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Record]:
-    keys = [store.key_from(raw) for raw in sorted(linked(connection, KIND, subject.ids))]
-    rows = sorted(store.found(connection, keys).values(), key=lambda row: row.word.taken_ms)
-    for row, message in zip(rows, store.unsealed(vault, rows), strict=True):
+def _list_records(connection: Connection, vault: Vault, subject: DataSubject) -> Iterator[Record]:
+    keys = [
+        store.decode_key(raw) for raw in sorted(find_linked_records(connection, KIND, subject.ids))
+    ]
+    rows = sorted(store.fetch_rows(connection, keys).values(), key=lambda row: row.word.taken_ms)
+    for row, message in zip(rows, store.decrypt_messages(vault, rows), strict=True):
         if message is None:
             continue
-        given = row.key.side is Side.GIVEN
-        says = {
+        is_sent = row.key.side is Side.GIVEN
+        fields = {
             "message": message.name,
-            "given to bank" if given else "got from bank": str(row.key.bank),
+            "given to bank" if is_sent else "got from bank": str(row.key.bank),
             "about payment" if isinstance(message, Notice) else "payment": (
                 message.about if isinstance(message, Notice) else message.payment
             ).hex(),
             "document": message.document.decode(),
         }
-        yield Record(row.word.taken_ms, says)
+        yield Record(row.word.taken_ms, fields)
 
 
-def _erase(connection: Connection, subject: DataSubject) -> int:
-    keys = linked(connection, KIND, subject.ids)
+def _erase_records(connection: Connection, subject: DataSubject) -> int:
+    keys = find_linked_records(connection, KIND, subject.ids)
     store.delete_rows(connection, keys)
     return len(keys)
 
 
-def _reassign(connection: Connection, vault: Vault, separation: Separation) -> None:
-    keys = [store.key_from(raw) for raw in linked(connection, KIND, list(separation.ids))]
-    rows = store.found(connection, keys)
-    messages = store.unsealed(vault, list(rows.values()))
+def _reassign_records(connection: Connection, vault: Vault, separation: Separation) -> None:
+    keys = [
+        store.decode_key(raw) for raw in find_linked_records(connection, KIND, list(separation.ids))
+    ]
+    rows = store.fetch_rows(connection, keys)
+    messages = store.decrypt_messages(vault, list(rows.values()))
     documents = {
         key: (row.people, message.document)
         for (key, row), message in zip(rows.items(), messages, strict=True)
         if message is not None
     }
-    for key, new in new_people(separation, documents).items():
-        sealed = vault.reseal(rows[key].people, new, rows[key].sealed, PURPOSE)
+    for key, subject_ids in find_new_subjects(separation, documents).items():
+        sealed = vault.reencrypt(rows[key].people, subject_ids, rows[key].sealed, PURPOSE)
         connection.execute(
             update(PASSED)
             .where(PASSED.c.key == key.raw)
-            .values(people=b"".join(new), sealed=sealed)
+            .values(people=b"".join(subject_ids), sealed=sealed)
         )
-        relink(connection, KIND, key.raw, new)
+        relink_record(connection, KIND, key.raw, subject_ids)
 
 
-PASSED_RECORDS: Final = Kind("messages between banks", _about, _erase, reassign=_reassign)
+PASSED_RECORDS: Final = RecordKind(
+    "messages between banks", _list_records, _erase_records, reassign=_reassign_records
+)

@@ -45,7 +45,7 @@ class AccountReader(Protocol):
     async def balance(self, account: AccountId) -> Balance: ...
 
 
-class LedgerRoots:
+class LedgerRootKeys:
     """Reads the keys of root accounts from the ledger, with proofs, and caches them."""
 
     def __init__(
@@ -58,21 +58,21 @@ class LedgerRoots:
         self._wallet = wallet
         self._banks = banks
         self._clock_s = clock_s
-        self._known: dict[int, tuple[float, RootKeys]] = {}
+        self._cache: dict[int, tuple[float, RootKeys]] = {}
 
     async def of(self, bank: int) -> RootKeys:
         if bank not in self._banks:
             raise Refused(RejectReason.BAD_FIELD, f"the network has no bank {bank}")
-        read_s, keys = self._known.get(bank, (float("-inf"), None))
+        read_s, keys = self._cache.get(bank, (float("-inf"), None))
         if keys is not None and self._clock_s() - read_s < ROOT_KEYS_CACHE_S:
             return keys
         root = self._wallet.terms.root_account(ParticipantId(bank))
         try:
-            found = await self._wallet.balance(root)
+            balance = await self._wallet.balance(root)
         except WalletError as error:
             raise OperationalError(
                 f"cannot read the keys of bank {bank} from the ledger: {error.sentence}"
             ) from None
-        keys = RootKeys(found.keys, found.threshold)
-        self._known[bank] = self._clock_s(), keys
+        keys = RootKeys(balance.keys, balance.threshold)
+        self._cache[bank] = self._clock_s(), keys
         return keys

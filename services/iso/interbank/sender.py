@@ -22,29 +22,29 @@ from tallystick.network.iso20022.message_commitment import SALT_BYTES, message_r
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import OperationalError, Refused, broken
+from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database import Database
 from tallystick.services.iso.interbank import bounds, store
-from tallystick.services.iso.interbank.app_header import head_of
+from tallystick.services.iso.interbank.app_header import header_to_wire
 from tallystick.services.iso.interbank.descriptor_store import DescriptorStore
 from tallystick.services.iso.interbank.envelope import (
     ANSWER,
     RESEND_REQUEST,
     AcceptedMessage,
     AnnouncedPayment,
-    Answer,
     Batch,
+    EnvelopeResponse,
     Notice,
     is_valid_acknowledgement,
-    seal,
+    seal_envelope,
 )
-from tallystick.services.iso.interbank.gateway_descriptor import Card
+from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.services.iso.interbank.local_identity import LocalGateway
-from tallystick.services.iso.interbank.original_payments import originals_of
+from tallystick.services.iso.interbank.original_payments import read_original_subjects
 from tallystick.services.iso.interbank.peer_client import GatewayClient, GatewayUnavailable
-from tallystick.services.iso.interbank.store import Key, New, Side, State
-from tallystick.services.iso.interbank.travel_rule import missing_in
+from tallystick.services.iso.interbank.store import Key, NewMessage, Side, State
+from tallystick.services.iso.interbank.travel_rule import find_missing_fields
 from tallystick.services.personal_data.vault import Vault
 
 T = TypeVar("T", AnnouncedPayment, Notice)
@@ -96,23 +96,23 @@ class DeliveryFailure:
         return self.code != ""
 
 
-AGAIN: Final = ""
+RETRYABLE: Final = ""
 """The reason code of a temporary failure."""
 _NOT_STORED: Final = DeliveryFailure("NOOR", "the payer's gateway does not have the message")
-_RESENT: Final = DeliveryFailure(AGAIN, "the message was sent again")
+_RESENT: Final = DeliveryFailure(RETRYABLE, "the message was sent again")
 
 
 class InterbankSender:
     """Sends messages to other banks' gateways. Use one per process, and call `close` when done."""
 
     def __init__(
-        self, own: LocalGateway, cards: DescriptorStore, database: Database, vault: Vault
+        self, local: LocalGateway, descriptors: DescriptorStore, database: Database, vault: Vault
     ) -> None:
-        self._own = own
-        self._cards = cards
+        self._own = local
+        self._descriptors = descriptors
         self._database = database
         self._vault = vault
-        self.calls = GatewayClient()
+        self.client = GatewayClient()
 
     async def hand_over(
         self, bank: int, payments: Sequence[OutboundPayment]
@@ -122,43 +122,56 @@ class InterbankSender:
 
         The commitment goes into the transaction's `payload_root` (`request` in a Payment).
         """
-        given = {each.payment: _precheck(each) or _passed(each) for each in payments}
-        ready = [each for each in given.values() if isinstance(each, AnnouncedPayment)]
-        ends: dict[bytes, bytes | DeliveryFailure] = {
-            id_: each for id_, each in given.items() if isinstance(each, DeliveryFailure)
+        prepared = {
+            payment.payment: _find_precheck_failure(payment) or _to_announced_payment(payment)
+            for payment in payments
         }
-        said = {each.payment: _content(each.message) for each in payments}
-        for some in _batches(ready):
-            ends |= await self._hand(bank, Batch(1, some, ()), said)
-        return [ends[each.payment] for each in payments]
+        sendable = [
+            payment for payment in prepared.values() if isinstance(payment, AnnouncedPayment)
+        ]
+        results: dict[bytes, bytes | DeliveryFailure] = {
+            message_id: payment
+            for message_id, payment in prepared.items()
+            if isinstance(payment, DeliveryFailure)
+        }
+        contents = {payment.payment: _require_content(payment.message) for payment in payments}
+        for batch in _split_into_batches(sendable):
+            results |= await self._send_batch(bank, Batch(1, batch, ()), contents)
+        return [results[payment.payment] for payment in payments]
 
     async def tell(
         self, bank: int, notices: Sequence[OutboundNotice]
     ) -> list[DeliveryFailure | None]:
         """Send notices about settled payments to a bank, and return None or a failure for each."""
-        large = {each.notice: _TOO_LARGE for each in notices if _is_large(each.message)}
-        made = [
-            Notice(each.notice, each.about, each.message.name, each.message.canonical, head_of(each.message.header))  # type: ignore[arg-type]
-            for each in notices
-            if each.notice not in large
+        oversized = {
+            notice.notice: _TOO_LARGE for notice in notices if _is_too_large(notice.message)
+        }
+        wire_notices = [
+            Notice(notice.notice, notice.about, notice.message.name, notice.message.canonical, header_to_wire(notice.message.header))  # type: ignore[arg-type]
+            for notice in notices
+            if notice.notice not in oversized
         ]  # fmt: skip
-        said = {each.notice: _content(each.message) for each in notices}
-        ends: dict[bytes, bytes | DeliveryFailure] = {**large}
-        for some in _batches(made):
-            ends |= await self._hand(bank, Batch(1, (), some), said)
-        found = [ends[each.notice] for each in notices]
-        return [each if isinstance(each, DeliveryFailure) else None for each in found]
+        contents = {notice.notice: _require_content(notice.message) for notice in notices}
+        results: dict[bytes, bytes | DeliveryFailure] = {**oversized}
+        for batch in _split_into_batches(wire_notices):
+            results |= await self._send_batch(bank, Batch(1, (), batch), contents)
+        ordered_results = [results[notice.notice] for notice in notices]
+        return [
+            result if isinstance(result, DeliveryFailure) else None for result in ordered_results
+        ]
 
     async def request_resend(self, bank: int, payments: Sequence[bytes]) -> list[DeliveryFailure]:
         """Ask a bank's gateway to send the messages of these payments again.
 
         A request is never acknowledged. The reply is final if the message cannot be expected.
         """
-        requests = [Notice(id_, id_, RESEND_REQUEST, b"-", None) for id_ in payments]  # type: ignore[arg-type]
+        requests = [
+            Notice(message_id, message_id, RESEND_REQUEST, b"-", None) for message_id in payments
+        ]  # type: ignore[arg-type]
         replies: dict[bytes, bytes | DeliveryFailure] = {}
-        for batch in _batches(requests):
-            replies |= await self._hand(bank, Batch(1, (), batch), {})
-        return [_resend_result(replies[id_]) for id_ in payments]
+        for batch in _split_into_batches(requests):
+            replies |= await self._send_batch(bank, Batch(1, (), batch), {})
+        return [_resend_result(replies[message_id]) for message_id in payments]
 
     async def resend(
         self, bank: int, payments: Sequence[bytes], now_ms: int
@@ -168,62 +181,85 @@ class InterbankSender:
 
         Each keeps its salt, so it has the commitment that the payment carries on the ledger.
         """
-        keys = [Key(Side.GIVEN, bank, id_) for id_ in payments]
-        rows = list((await self._database.read(store.found, keys)).values())
-        stored = list(filter(None, await asyncio.to_thread(store.payments_in, self._vault, rows)))
+        keys = [Key(Side.GIVEN, bank, message_id) for message_id in payments]
+        rows = list((await self._database.read(store.fetch_rows, keys)).values())
+        stored = list(
+            filter(None, await asyncio.to_thread(store.decrypt_payments, self._vault, rows))
+        )
         contents: dict[bytes, Content] = {
-            payment.payment: _content(message) for payment, message in stored
+            payment.payment: _require_content(message) for payment, message in stored
         }
         until_ms = now_ms + 2 * bounds.CLOCK_MS
         announced = [structs.replace(payment, until_ms=until_ms) for payment, _ in stored]
         results: dict[bytes, bytes | DeliveryFailure] = {}
-        for batch in _batches(announced):
-            results |= await self._hand(bank, Batch(1, batch, ()), contents)
-        return [_resend_result(results.get(id_, _NOT_STORED)) for id_ in payments]
+        for batch in _split_into_batches(announced):
+            results |= await self._send_batch(bank, Batch(1, batch, ()), contents)
+        return [_resend_result(results.get(message_id, _NOT_STORED)) for message_id in payments]
 
     async def close(self) -> None:
         """Close the connections."""
-        await self.calls.close()
+        await self.client.close()
 
-    async def _hand(
-        self, bank: int, batch: Batch, said: dict[bytes, Content]
+    async def _send_batch(
+        self, bank: int, batch: Batch, contents: dict[bytes, Content]
     ) -> dict[bytes, bytes | DeliveryFailure]:
         """Send one batch of messages to another bank and store its acknowledgements. For each
         message, return its hash commitment or why delivery failed.
         """
-        ids = [*_sent(batch)]
+        ids = [*_index_messages(batch)]
         try:
-            card, own = await self._cards.approved_descriptor(bank), self._own.card
-            sealed = await asyncio.to_thread(seal, batch, own, self._own.signing, card)
-            answer = ANSWER.decode(await self.calls.hand(card, sealed))
-            if answer.card is not None and answer.card.bank == bank:
-                await self._cards.store_received(answer.card)
-                card = answer.card
-            ends = await asyncio.to_thread(_checked, batch, answer, own, card)
-            await self._keep(bank, batch, answer, said)
+            descriptor, own_descriptor = (
+                await self._descriptors.get_approved_descriptor(bank),
+                self._own.card,
+            )
+            envelope = await asyncio.to_thread(
+                seal_envelope, batch, own_descriptor, self._own.signing_key, descriptor
+            )
+            response = ANSWER.decode(await self.client.post_envelope(descriptor, envelope))
+            if response.card is not None and response.card.bank == bank:
+                await self._descriptors.store_received(response.card)
+                descriptor = response.card
+            results = await asyncio.to_thread(
+                _verify_response, batch, response, own_descriptor, descriptor
+            )
+            await self._store_acknowledged(bank, batch, response, contents)
         except (Refused, GatewayUnavailable, OperationalError) as error:
-            why = error.detail if isinstance(error, Refused) else str(error)
-            return dict.fromkeys(ids, DeliveryFailure(AGAIN, why))
-        return ends
+            reason = error.detail if isinstance(error, Refused) else str(error)
+            return dict.fromkeys(ids, DeliveryFailure(RETRYABLE, reason))
+        return results
 
-    async def _keep(
-        self, bank: int, batch: Batch, answer: Answer, said: dict[bytes, Content]
+    async def _store_acknowledged(
+        self, bank: int, batch: Batch, response: EnvelopeResponse, contents: dict[bytes, Content]
     ) -> None:
         """Store the messages with the other bank's acknowledgements, as evidence."""
-        sent = _sent(batch)
-        new = []
-        for each in answer.taken:
-            if each.id not in said:  # a request for a lost message is not evidence
+        sent = _index_messages(batch)
+        new_messages = []
+        for accepted in response.taken:
+            if accepted.id not in contents:  # a request for a lost message is not evidence
                 continue
-            message = sent[each.id]
+            message = sent[accepted.id]
             if isinstance(message, AnnouncedPayment):
-                message = structs.replace(message, salt=each.salt)
-            key = Key(Side.GIVEN, bank, each.id)
-            new.append(New(key, each.root, said[each.id], message, each.word, None, State.ENDED))
-        if new:
-            originals = await originals_of(self._database, (each.content for each in new))
-            rows = await asyncio.to_thread(store.rows_for, self._vault, new, originals)
-            await self._database.keep(store.renew, rows)
+                message = structs.replace(message, salt=accepted.salt)
+            key = Key(Side.GIVEN, bank, accepted.id)
+            new_messages.append(
+                NewMessage(
+                    key,
+                    accepted.root,
+                    contents[accepted.id],
+                    message,
+                    accepted.word,
+                    None,
+                    State.ENDED,
+                )
+            )
+        if new_messages:
+            originals = await read_original_subjects(
+                self._database, (accepted.content for accepted in new_messages)
+            )
+            rows = await asyncio.to_thread(
+                store.encrypt_messages, self._vault, new_messages, originals
+            )
+            await self._database.write_durably(store.upsert_rows, rows)
 
 
 _TOO_LARGE: Final = DeliveryFailure(
@@ -236,21 +272,21 @@ def _resend_result(result: bytes | DeliveryFailure) -> DeliveryFailure:
     return result if isinstance(result, DeliveryFailure) else _RESENT
 
 
-def _is_large(message: Message) -> bool:
+def _is_too_large(message: Message) -> bool:
     return len(message.canonical) > bounds.DOCUMENT_BYTES_MAX
 
 
-def _precheck(payment: OutboundPayment) -> DeliveryFailure | None:
+def _find_precheck_failure(payment: OutboundPayment) -> DeliveryFailure | None:
     """Return a failure if the message is too large or lacks data that the travel rule requires."""
-    if _is_large(payment.message):
+    if _is_too_large(payment.message):
         return _TOO_LARGE
-    missing = missing_in(_content(payment.message))
+    missing = find_missing_fields(_require_content(payment.message))
     if not missing:
         return None
-    return DeliveryFailure(missing[0].code, "; ".join(each.sentence for each in missing))
+    return DeliveryFailure(missing[0].code, "; ".join(field.sentence for field in missing))
 
 
-def _passed(payment: OutboundPayment) -> AnnouncedPayment:
+def _to_announced_payment(payment: OutboundPayment) -> AnnouncedPayment:
     """Convert an outgoing payment to its wire format, with a fresh salt."""
     message = payment.message
     return AnnouncedPayment(
@@ -263,40 +299,45 @@ def _passed(payment: OutboundPayment) -> AnnouncedPayment:
         token_bytes(SALT_BYTES),
         message.name,
         message.canonical,
-        head_of(message.header),
+        header_to_wire(message.header),
     )
 
 
-def _content(message: Message) -> Content:
+def _require_content(message: Message) -> Content:
     if message.content is None:
-        broken("tried to send an invalid message to another bank", name=message.name)
+        fail_invariant("tried to send an invalid message to another bank", name=message.name)
     return message.content
 
 
-def _batches(messages: Sequence[T]) -> Iterator[tuple[T, ...]]:
+def _split_into_batches(messages: Sequence[T]) -> Iterator[tuple[T, ...]]:
     """Split messages into batches that fit in one request. Oversized messages were rejected
     earlier.
     """
-    some: list[T] = []
+    batch: list[T] = []
     size = 0
-    for each in messages:
-        size += len(each.document)
-        if some and (size > bounds.BATCH_BYTES_MAX or len(some) == bounds.PAYMENTS_MAX):
-            yield tuple(some)
-            some, size = [], len(each.document)
-        some.append(each)
-    if some:
-        yield tuple(some)
+    for message in messages:
+        size += len(message.document)
+        if batch and (size > bounds.BATCH_BYTES_MAX or len(batch) == bounds.PAYMENTS_MAX):
+            yield tuple(batch)
+            batch, size = [], len(message.document)
+        batch.append(message)
+    if batch:
+        yield tuple(batch)
 
 
-def _sent(batch: Batch) -> dict[bytes, AnnouncedPayment | Notice]:
+def _index_messages(batch: Batch) -> dict[bytes, AnnouncedPayment | Notice]:
     """Return the messages of a batch, by id."""
-    sent: dict[bytes, AnnouncedPayment | Notice] = {each.payment: each for each in batch.payments}
-    return sent | {each.notice: each for each in batch.notices}
+    messages: dict[bytes, AnnouncedPayment | Notice] = {
+        payment.payment: payment for payment in batch.payments
+    }
+    return messages | {notice.notice: notice for notice in batch.notices}
 
 
-def _checked(
-    batch: Batch, answer: Answer, own: Card, card: Card
+def _verify_response(
+    batch: Batch,
+    response: EnvelopeResponse,
+    own_descriptor: GatewayDescriptor,
+    descriptor: GatewayDescriptor,
 ) -> dict[bytes, bytes | DeliveryFailure]:
     """Verify the other gateway's response, and return each message's hash commitment or why
     delivery failed.
@@ -304,36 +345,46 @@ def _checked(
     Raises:
         Refused: An acknowledgement is invalid.
     """
-    sent, ends = _sent(batch), dict[bytes, bytes | DeliveryFailure]()
-    for refused in answer.not_taken:
-        ends[refused.id] = DeliveryFailure(refused.code, refused.sentence)
-    for taken in answer.taken:
-        message = sent.get(taken.id)
-        if message is None or not _is_acknowledged(taken, message, own, card):
+    messages, results = _index_messages(batch), dict[bytes, bytes | DeliveryFailure]()
+    for rejected in response.not_taken:
+        results[rejected.id] = DeliveryFailure(rejected.code, rejected.sentence)
+    for accepted in response.taken:
+        message = messages.get(accepted.id)
+        if message is None or not _is_acknowledged(accepted, message, own_descriptor, descriptor):
             detail = (
-                f"the gateway of bank {card.bank} returned an acknowledgement that does not match "
+                f"the gateway of bank {descriptor.bank} returned an acknowledgement that does not match "
                 "the message"
             )
             raise Refused(RejectReason.BAD_SIGNATURE, detail)
-        ends[taken.id] = taken.root
-    silence = DeliveryFailure(
-        AGAIN, f"the gateway of bank {card.bank} omitted this message from its response"
+        results[accepted.id] = accepted.root
+    omitted = DeliveryFailure(
+        RETRYABLE, f"the gateway of bank {descriptor.bank} omitted this message from its response"
     )
-    return {id_: ends.get(id_, silence) for id_ in sent}
+    return {message_id: results.get(message_id, omitted) for message_id in messages}
 
 
 def _is_acknowledged(
-    taken: AcceptedMessage, message: AnnouncedPayment | Notice, own: Card, card: Card
+    accepted: AcceptedMessage,
+    message: AnnouncedPayment | Notice,
+    own_descriptor: GatewayDescriptor,
+    descriptor: GatewayDescriptor,
 ) -> bool:
     """Return whether the receiving gateway has signed an acknowledgement of exactly this
     message.
     """
     root = ZERO
     if isinstance(message, AnnouncedPayment):
-        root = message_root(taken.salt, content_hash(message.document))
-    word = taken.word
+        root = message_root(accepted.salt, content_hash(message.document))
+    acknowledgement = accepted.word
     return (
-        taken.root == root
-        and word.signing_key == card.signing_key
-        and is_valid_acknowledgement(word, own.chain, own.bank, card.bank, taken.id, root)
+        accepted.root == root
+        and acknowledgement.signing_key == descriptor.signing_key
+        and is_valid_acknowledgement(
+            acknowledgement,
+            own_descriptor.chain,
+            own_descriptor.bank,
+            descriptor.bank,
+            accepted.id,
+            root,
+        )
     )

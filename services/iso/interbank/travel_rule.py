@@ -28,7 +28,7 @@ _EEA: Final = frozenset(
 """The European Economic Area, and the parts of the EU that have their own country codes."""
 
 
-class Missing(NamedTuple):
+class MissingField(NamedTuple):
     """A required piece of information that a payment message lacks."""
 
     code: str
@@ -36,49 +36,51 @@ class Missing(NamedTuple):
     sentence: str
 
 
-_PAYER: Final = Missing("RR02", "the payer's name is missing (Dbtr/Nm)")
-_PAYER_ACCOUNT: Final = Missing("RR01", "the payer's account is missing (DbtrAcct)")
-_PAYER_PLACE: Final = Missing(
+_PAYER: Final = MissingField("RR02", "the payer's name is missing (Dbtr/Nm)")
+_PAYER_ACCOUNT: Final = MissingField("RR01", "the payer's account is missing (DbtrAcct)")
+_PAYER_ADDRESS: Final = MissingField(
     "RR02",
     "the payer's address is missing (Dbtr/PstlAdr with TwnNm and Ctry, or an identifier or "
     "the date and place of birth in Dbtr/Id); it is optional only for domestic and intra-EEA "
     "payments",
 )
-_PAYEE: Final = Missing("RR03", "the payee's name is missing (Cdtr/Nm)")
-_PAYEE_ACCOUNT: Final = Missing("AC03", "the payee's account is missing (CdtrAcct)")
+_PAYEE: Final = MissingField("RR03", "the payee's name is missing (Cdtr/Nm)")
+_PAYEE_ACCOUNT: Final = MissingField("AC03", "the payee's account is missing (CdtrAcct)")
 
 
-def missing_in(content: Content) -> tuple[Missing, ...]:
+def find_missing_fields(content: Content) -> tuple[MissingField, ...]:
     """Return the travel rule data that a message lacks. Only customer payments are checked."""
     match content:
         case CustomerTransfer():
-            return _missing(content, content.instructing, content.instructed)
-        case BankTransfer(covers=Underlying() as covered):
-            return _missing(covered, content.instructing, content.instructed)
+            return _check_required_fields(content, content.instructing, content.instructed)
+        case BankTransfer(covers=Underlying() as underlying):
+            return _check_required_fields(underlying, content.instructing, content.instructed)
         case _:
             return ()
 
 
-def _missing(payment: CustomerTransfer | Underlying, *settling: Agent) -> tuple[Missing, ...]:
+def _check_required_fields(
+    payment: CustomerTransfer | Underlying, *settling_agents: Agent
+) -> tuple[MissingField, ...]:
     payer, payee = payment.debtor, payment.creditor
     countries = {
-        _country(payment.debtor_agent, payment.debtor_account),
-        _country(payment.creditor_agent, payment.creditor_account),
+        _bank_country(payment.debtor_agent, payment.debtor_account),
+        _bank_country(payment.creditor_agent, payment.creditor_account),
     }
     is_domestic = len(countries) == 1 and None not in countries
-    in_eea = countries | {each.bic[4:6] for each in settling if each.bic} <= _EEA
-    placed = (payer.town and payer.country) or payer.bic or payer.lei or payer.other_ids
-    wanted = (
+    in_eea = countries | {agent.bic[4:6] for agent in settling_agents if agent.bic} <= _EEA
+    is_identified = (payer.town and payer.country) or payer.bic or payer.lei or payer.other_ids
+    requirements = (
         (_PAYER, payer.name or payer.bic or payer.lei),
         (_PAYER_ACCOUNT, payment.debtor_account),
-        (_PAYER_PLACE, placed or payer.birth or is_domestic or in_eea),
+        (_PAYER_ADDRESS, is_identified or payer.birth or is_domestic or in_eea),
         (_PAYEE, payee.name or payee.bic or payee.lei),
         (_PAYEE_ACCOUNT, payment.creditor_account),
     )
-    return tuple(lack for lack, there in wanted if not there)
+    return tuple(missing for missing, is_present in requirements if not is_present)
 
 
-def _country(agent: Agent, account: Account | None) -> str | None:
+def _bank_country(agent: Agent, account: Account | None) -> str | None:
     """Return a bank's country, from its BIC or else from its customer's IBAN."""
     if agent.bic is not None:
         return agent.bic[4:6]

@@ -8,13 +8,13 @@ certified ledgers, and recompute everything else.
 class Violation(Exception):
     """An invariant violation. `invariant` is the short name shown in the table of failures."""
 
-    def __init__(self, invariant: str, sentence: str) -> None:
+    def __init__(self, invariant: str, message: str) -> None:
         self.invariant = invariant
-        self.sentence = sentence
-        super().__init__(f"{invariant}: {sentence}")
+        self.message = message
+        super().__init__(f"{invariant}: {message}")
 
 
-def hold(condition: bool, invariant: str, sentence: str) -> None:
+def require(condition: bool, invariant: str, sentence: str) -> None:
     """Raise `Violation` unless `condition` holds."""
     if not condition:
         raise Violation(invariant, sentence)

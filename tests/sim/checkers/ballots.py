@@ -19,7 +19,7 @@ from tallystick.consensus.accountability.double_sign_guard import (
     GuardRecord,
     Slot,
 )
-from tallystick.consensus.raft.elections import vote_statement
+from tallystick.consensus.raft.elections import vote_digest
 from tallystick.consensus.raft.messages import (
     MESSAGE,
     AppendAck,
@@ -30,14 +30,14 @@ from tallystick.consensus.raft.messages import (
 )
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import NodeId
-from tests.sim.checkers import Violation, hold
+from tests.sim.checkers import Violation, require
 
-Entry = tuple[int, int, bytes]
+LogEntry = tuple[int, int, bytes]
 """A log entry: the term in which it was first proposed, its height and its block hash."""
 
 
 @dataclass(slots=True)
-class Ballots:
+class RaftMessageChecker:
     """The votes and acknowledgements that Raft validators have sent so far."""
 
     members: int
@@ -46,17 +46,17 @@ class Ballots:
     """Maps (term, voter) to the candidate."""
     leaders: dict[int, int] = field(default_factory=dict)
     """Maps each term to its leader."""
-    announced: dict[int, int] = field(default_factory=dict)
+    announced_commits: dict[int, int] = field(default_factory=dict)
     """Maps each term to the highest height that its leader announced as committed."""
-    promised: dict[int, int] = field(default_factory=dict)
+    highest_terms: dict[int, int] = field(default_factory=dict)
     """Maps each validator to the highest term of its votes and acknowledgements."""
-    holders: dict[Entry, set[int]] = field(default_factory=dict)
+    holders: dict[LogEntry, set[int]] = field(default_factory=dict)
     """The validators that persisted each entry in the entry's own term. The sets are only counted,
     never iterated.
     """
     countersigned: dict[int, bytes] = field(default_factory=dict)
     """Maps each height to the block hash that was countersigned."""
-    _kept: dict[int, dict[int, Slot]] = field(default_factory=dict)
+    _durable_slots: dict[int, dict[int, Slot]] = field(default_factory=dict)
     """The entries in each validator's last durable record, by height."""
     view_changes: int = 0
     """The number of terms that had a candidate."""
@@ -67,95 +67,111 @@ class Ballots:
 
     # -- disks -------------------------------------------------------------------------------------
 
-    def written(self, signer: int, record: bytes) -> None:
+    def on_guard_written(self, signer: int, record: bytes) -> None:
         """Register a double-sign guard record that has become durable."""
-        kept = self._kept.setdefault(signer, {})
+        slots = self._durable_slots.setdefault(signer, {})
         for slot in GUARD_RECORD.decode(record).slots:
-            if slot.kind == PREPARE and kept.get(slot.height) != slot:
-                kept[slot.height] = slot
+            if slot.kind == PREPARE and slots.get(slot.height) != slot:
+                slots[slot.height] = slot
                 entry = (slot.view, slot.height, slot.link)
                 self.holders.setdefault(entry, set()).add(signer)
 
-    def restarted(self, signer: int, durable: bytes | None) -> None:
+    def on_restart(self, signer: int, durable_record: bytes | None) -> None:
         """Count the entries of a restarted validator's durable record, even if it crashed before
         announcing them.
         """
-        if durable is not None:
-            self.written(signer, durable)
+        if durable_record is not None:
+            self.on_guard_written(signer, durable_record)
 
     # -- outgoing messages -------------------------------------------------------------------------
 
-    def leaves(
+    def check_sent_frame(
         self,
         signer: int,
         to: int | None,
         frame: bytes,
-        durable: bytes | None,
+        durable_record: bytes | None,
         final_links: dict[int, bytes],
     ) -> None:
-        """Check a frame that a validator sends. `durable` is its current durable guard record."""
+        """Check a frame that a validator sends. `durable_record` is its current durable guard
+        record.
+        """
         if frame[0] != Channel.CONSENSUS:
             return
         message = MESSAGE.decode(frame[1:])
         match message:
             case RequestVote(pre_vote=False):
-                self._votes(signer, message.term, signer, durable)
+                self._check_vote(signer, message.term, signer, durable_record)
             case RequestVoteReply(pre_vote=False, granted=True):
                 if to is None:
                     raise Violation("I1", f"member {signer} gives its vote to everybody")
-                self._votes(signer, message.term, to, durable)
+                self._check_vote(signer, message.term, to, durable_record)
             case AppendAck():
-                self._is_no_older(signer, message.term, "acknowledges")
+                self._check_term_monotonic(signer, message.term, "acknowledges")
             case AppendEntries():
-                self._leads(signer, message, final_links)
+                self._check_append_entries(signer, message, final_links)
             case Countersignature():
-                self._countersigns(signer, message, durable, final_links)
+                self._check_countersignature(signer, message, durable_record, final_links)
             case _:
                 pass
 
-    def _votes(self, voter: int, term: int, candidate: int, durable: bytes | None) -> None:
-        name = f"vote of member {voter} for {candidate} in term {term}"
-        known = self.voted.setdefault((term, voter), candidate)
-        hold(known == candidate, "I5", f"second {name}, after one for {known}")
-        self._is_no_older(voter, term, "votes")
+    def _check_vote(
+        self, voter: int, term: int, candidate: int, durable_record: bytes | None
+    ) -> None:
+        description = f"vote of member {voter} for {candidate} in term {term}"
+        previous = self.voted.setdefault((term, voter), candidate)
+        require(previous == candidate, "I5", f"second {description}, after one for {previous}")
+        self._check_term_monotonic(voter, term, "votes")
         if voter == candidate:
             self.view_changes = max(self.view_changes, term)
-        record = _record(name, durable)
+        record = _decode_guard_record(description, durable_record)
         if record.epoch > self.epoch:
             return None
         for slot in record.slots:
             if slot.kind == VIEW_CHANGE:
-                same = slot.view == term and slot.link == vote_statement(NodeId(candidate))
-                return hold(slot.view > term or same, "I5", f"{name} is not what the guard says")
-        raise Violation("I5", f"{name} left before its guard record was durable")
+                matches = slot.view == term and slot.link == vote_digest(NodeId(candidate))
+                return require(
+                    slot.view > term or matches, "I5", f"{description} is not what the guard says"
+                )
+        raise Violation("I5", f"{description} left before its guard record was durable")
 
-    def _is_no_older(self, member: int, term: int, what: str) -> None:
-        known = self.promised.get(member, 0)
-        hold(term >= known, "I5", f"member {member} {what} in term {term}, after term {known}")
-        self.promised[member] = term
+    def _check_term_monotonic(self, member: int, term: int, action: str) -> None:
+        previous = self.highest_terms.get(member, 0)
+        require(
+            term >= previous,
+            "I5",
+            f"member {member} {action} in term {term}, after term {previous}",
+        )
+        self.highest_terms[member] = term
 
-    def _leads(self, leader: int, append: AppendEntries, final: dict[int, bytes]) -> None:
+    def _check_append_entries(
+        self, leader: int, append: AppendEntries, final_links: dict[int, bytes]
+    ) -> None:
         term = append.term
-        known = self.leaders.setdefault(term, leader)
-        hold(known == leader, "I1", f"members {known} and {leader} both lead term {term}")
-        voters = [v for v in range(self.members) if self.voted.get((term, v)) == leader]
-        hold(
+        previous = self.leaders.setdefault(term, leader)
+        require(previous == leader, "I1", f"members {previous} and {leader} both lead term {term}")
+        voters = [voter for voter in range(self.members) if self.voted.get((term, voter)) == leader]
+        require(
             len(voters) >= self.majority, "I1", f"member {leader} leads {term} by votes of {voters}"
         )
-        before = self.announced.get(term, 0)
-        hold(
-            append.commit >= before,
+        previous_commit = self.announced_commits.get(term, 0)
+        require(
+            append.commit >= previous_commit,
             "I4",
-            f"term {term}: commit went from {before} to {append.commit}",
+            f"term {term}: commit went from {previous_commit} to {append.commit}",
         )
-        if append.commit > before:
-            self.announced[term] = append.commit
-            held = append.commit in final or self._is_held(append.commit, term)
-            hold(
-                held, "I4", f"{append.commit} is called committed in term {term}, on too few disks"
+        if append.commit > previous_commit:
+            self.announced_commits[term] = append.commit
+            is_replicated = append.commit in final_links or self._is_on_majority(
+                append.commit, term
+            )
+            require(
+                is_replicated,
+                "I4",
+                f"{append.commit} is called committed in term {term}, on too few disks",
             )
 
-    def _is_held(self, height: int, term: int) -> bool:
+    def _is_on_majority(self, height: int, term: int) -> bool:
         """Return whether a majority persisted an entry at `height` in the entry's own term, which
         is `term` or earlier.
         """
@@ -165,51 +181,65 @@ class Ballots:
             if entry_height == height and entry_term <= term
         )
 
-    def _countersigns(
+    def _check_countersignature(
         self,
         signer: int,
-        said: Countersignature,
-        durable: bytes | None,
-        final: dict[int, bytes],
+        message: Countersignature,
+        durable_record: bytes | None,
+        final_links: dict[int, bytes],
     ) -> None:
-        name = f"countersignature of member {signer} in term {said.term} at height {said.height}"
-        holders = self.holders.get((said.term, said.height, said.link), set())
-        committed = len(holders) >= self.majority or self._taken_again(said)
-        hold(committed, "I4", f"{name}: only {sorted(holders)} have the entry")
-        known = self.countersigned.setdefault(said.height, said.link)
-        hold(known == said.link, "I2", f"{name} is for another block than one before")
-        ordered = final.get(said.height, said.link)
-        hold(ordered == said.link, "I2", f"{name} is for another block than the final one")
-        record = _record(name, durable)
-        if said.height < record.low or record.epoch > self.epoch:
+        description = (
+            f"countersignature of member {signer} in term {message.term} at height {message.height}"
+        )
+        holders = self.holders.get((message.term, message.height, message.link), set())
+        committed = len(holders) >= self.majority or self._was_adopted_later(message)
+        require(committed, "I4", f"{description}: only {sorted(holders)} have the entry")
+        previous = self.countersigned.setdefault(message.height, message.link)
+        require(
+            previous == message.link, "I2", f"{description} is for another block than one before"
+        )
+        final_link = final_links.get(message.height, message.link)
+        require(
+            final_link == message.link,
+            "I2",
+            f"{description} is for another block than the final one",
+        )
+        record = _decode_guard_record(description, durable_record)
+        if message.height < record.low or record.epoch > self.epoch:
             return None
         for slot in record.slots:
-            if (slot.kind, slot.height) == (COMMIT, said.height):
-                same = slot.view == said.term and slot.link == said.link
-                return hold(
-                    slot.view > said.term or same, "I5", f"{name} is not what the guard says"
+            if (slot.kind, slot.height) == (COMMIT, message.height):
+                matches = slot.view == message.term and slot.link == message.link
+                return require(
+                    slot.view > message.term or matches,
+                    "I5",
+                    f"{description} is not what the guard says",
                 )
-        raise Violation("I5", f"{name} left before its guard record was durable")
+        raise Violation("I5", f"{description} left before its guard record was durable")
 
-    def _taken_again(self, said: Countersignature) -> bool:
+    def _was_adopted_later(self, message: Countersignature) -> bool:
         """Return whether a later leader adopted this closing block. Such a block may be committed
         in one term and countersigned in a later one.
         """
         return any(
             len(signers) >= self.majority
             for (term, height, link), signers in self.holders.items()
-            if term < said.term and (height, link) == (said.height, said.link)
+            if term < message.term and (height, link) == (message.height, message.link)
         )
 
     # -- final checks ------------------------------------------------------------------------------
 
-    def nothing_lost(self, final: dict[int, bytes]) -> None:
+    def check_no_commit_lost(self, final_links: dict[int, bytes]) -> None:
         """Check that no countersigned block differs from the final block at its height."""
         for height, link in self.countersigned.items():
-            hold(final.get(height, link) == link, "I3", f"a committed block at {height} was lost")
+            require(
+                final_links.get(height, link) == link,
+                "I3",
+                f"a committed block at {height} was lost",
+            )
 
 
-def _record(name: str, durable: bytes | None) -> GuardRecord:
-    if durable is None:
-        raise Violation("I5", f"{name} left before any guard record was durable")
-    return GUARD_RECORD.decode(durable)
+def _decode_guard_record(description: str, durable_record: bytes | None) -> GuardRecord:
+    if durable_record is None:
+        raise Violation("I5", f"{description} left before any guard record was durable")
+    return GUARD_RECORD.decode(durable_record)

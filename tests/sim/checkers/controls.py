@@ -25,22 +25,22 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.controls import LimitSet
-from tests.sim.checkers import hold
-from tests.sim.checkers.legs import movements_of
+from tests.sim.checkers import require
+from tests.sim.checkers.legs import list_movements
 
 STOPS_DEBITS, STOPS_CREDITS = 2 | 8, 4 | 8
 SENT_AMOUNT, DAY, REJECT = 1, 2, 3
 
 
 @dataclass(slots=True)
-class Controls:
+class ControlsChecker:
     banks: dict[bytes, bytes] = field(default_factory=dict)
     """Maps each customer account, all of which are in one tier, to its bank's root account."""
     customers: dict[bytes, bytes] = field(default_factory=dict)
     """Maps each linked account to its bank's root account and its pseudonym."""
     flags: dict[tuple[bytes, bool, bytes], int] = field(default_factory=dict)
     """The restrictions, by (account or customer, whether by the authority, reference)."""
-    sets: dict[tuple[bytes, bytes, str], tuple[LimitSet, Counter[bytes]]] = field(
+    limit_sets: dict[tuple[bytes, bytes, str], tuple[LimitSet, Counter[bytes]]] = field(
         default_factory=dict
     )
     """Maps (bank or empty, holder, asset) to a limit set and what each account sent under it."""
@@ -54,99 +54,132 @@ class Controls:
     """The assets and totals that count each payment which became pending at level 7 or later."""
     held_earlier: set[bytes] = field(default_factory=set)
     """The digests of payments that were held before level 4, which no balance cap counts."""
-    seen: Counter[str] = field(default_factory=Counter)
+    case_counts: Counter[str] = field(default_factory=Counter)
     """How often each kind of transaction had each outcome."""
 
-    def played(self, outcomes: Sequence[tuple[Transaction, Outcome]]) -> None:
+    def check_block(self, outcomes: Sequence[tuple[Transaction, Outcome]]) -> None:
         """Check a block's outcomes, including those without a transaction."""
-        before, sides = (dict(self.flags), dict(self.customers)), Counter[tuple[bytes, int]]()
+        state_before, deal_sides = (
+            (dict(self.flags), dict(self.customers)),
+            Counter[tuple[bytes, int]](),
+        )
         unreleased = [ending for ending in outcomes if ending[1].cause != Cause.TRANSACTION]
-        for sent, outcome in outcomes:
+        for transaction, outcome in outcomes:
             # A payment can end before later transactions, although its outcome follows them.
-            unreleased = [ending for ending in unreleased if not self._release(*ending)]
-            settled, later = outcome.status == Status.SETTLED, outcome.cause != Cause.TRANSACTION
+            unreleased = [ending for ending in unreleased if not self._release_totals(*ending)]
+            is_settled, is_later_outcome = (
+                outcome.status == Status.SETTLED,
+                outcome.cause != Cause.TRANSACTION,
+            )
             code = BY_NUMBER[outcome.reason].code if outcome.reason else "SETTLED"
-            self.seen[f"{type(sent).__name__} {'ends ' * later}{code}"] += 1
+            self.case_counts[
+                f"{type(transaction).__name__} {'ends ' * is_later_outcome}{code}"
+            ] += 1
             if self.level < 4 and not outcome.final:
                 self.held_earlier.add(outcome.digest)
-            if not later and (settled or not outcome.final):
-                totals = self._within_limits(sent)
+            if not is_later_outcome and (is_settled or not outcome.final):
+                totals = self._count_and_check_limits(transaction)
                 if self.level >= 7 and not outcome.final:
                     self.releasable[outcome.digest] = totals
             if not outcome.final:
                 self.pending[outcome.digest] = code
-            elif later:
+            elif is_later_outcome:
                 self.pending.pop(outcome.digest, None)
             # A later outcome was decided at some point of the block, so its position says nothing.
-            if settled and not (later and before != (self.flags, self.customers)):
-                self._unrestricted(sent)
-            if settled:
-                self._apply(sent, outcome)
-            if (
-                settled
-                and isinstance(sent, Instruction)
-                and len(movements_of(sent)) < len(sent.legs)
+            if is_settled and not (
+                is_later_outcome and state_before != (self.flags, self.customers)
             ):
-                sides[sent.request, sent.settle_by_ms] += 1
-        hold(set(sides.values()) <= {2}, "I7", "one side of a deal settled without the other")
-        hold(self.deals.isdisjoint(sides), "I8", "a deal settled twice")
-        self.deals.update(sides)
-        self.seen.update(["Deal: both sides settled"] * len(sides))
+                self._check_unrestricted(transaction)
+            if is_settled:
+                self._apply_settled(transaction, outcome)
+            if (
+                is_settled
+                and isinstance(transaction, Instruction)
+                and len(list_movements(transaction)) < len(transaction.legs)
+            ):
+                deal_sides[transaction.request, transaction.settle_by_ms] += 1
+        require(
+            set(deal_sides.values()) <= {2}, "I7", "one side of a deal settled without the other"
+        )
+        require(self.deals.isdisjoint(deal_sides), "I8", "a deal settled twice")
+        self.deals.update(deal_sides)
+        self.case_counts.update(["Deal: both sides settled"] * len(deal_sides))
 
-    def is_restricted(self, name: bytes, mask: int) -> bool:
-        targets = name, self.customers.get(name)
+    def is_restricted(self, account_id: bytes, mask: int) -> bool:
+        targets = account_id, self.customers.get(account_id)
         return any(flags & mask for key, flags in self.flags.items() if key[0] in targets)
 
-    def _unrestricted(self, sent: Transaction) -> None:
-        for each in () if isinstance(sent, Seize) else movements_of(sent):
-            hold(not self.is_restricted(each.debtor, STOPS_DEBITS), "I10", "a frozen account paid")
-            hold(not self.is_restricted(each.creditor, STOPS_CREDITS), "I10", "a closed account was paid")  # fmt: skip
+    def _check_unrestricted(self, transaction: Transaction) -> None:
+        for movement in () if isinstance(transaction, Seize) else list_movements(transaction):
+            require(
+                not self.is_restricted(movement.debtor, STOPS_DEBITS),
+                "I10",
+                "a frozen account paid",
+            )
+            require(not self.is_restricted(movement.creditor, STOPS_CREDITS), "I10", "a closed account was paid")  # fmt: skip
 
-    def _release(self, sent: Transaction, outcome: Outcome) -> bool:
+    def _release_totals(self, transaction: Transaction, outcome: Outcome) -> bool:
         """Subtract what an ended payment did not move. Return whether it was counted."""
         totals = self.releasable.pop(outcome.digest, None)
-        is_capture = isinstance(sent, Instruction) and sent.is_authorization
+        is_capture = isinstance(transaction, Instruction) and transaction.is_authorization
         for asset, by_account in totals or ():
-            amount = sum(leg.amount_minor for leg in movements_of(sent) if leg.asset == asset)
+            amount = sum(
+                leg.amount_minor for leg in list_movements(transaction) if leg.asset == asset
+            )
             if outcome.status != Status.SETTLED:
-                by_account[sent.account] -= amount
+                by_account[transaction.account] -= amount
             elif is_capture and amount and isinstance(outcome, Outcome2):
-                by_account[sent.account] -= amount - outcome.moved_minor[0]
+                by_account[transaction.account] -= amount - outcome.moved_minor[0]
         return totals is not None
 
-    def _within_limits(self, sent: Transaction) -> list[tuple[str, Counter[bytes]]]:
+    def _count_and_check_limits(self, transaction: Transaction) -> list[tuple[str, Counter[bytes]]]:
         """Count an accepted payment, check its daily limits, and return the totals it is in."""
-        payer = sent.account
-        if isinstance(sent, Issue | Seize | Redeem) or payer not in self.banks:
+        payer = transaction.account
+        if isinstance(transaction, Issue | Seize | Redeem) or payer not in self.banks:
             return []
         bank, customer = self.banks[payer], self.customers.get(payer)
-        group = [name for name, each in self.customers.items() if each == customer] or [payer]
+        linked_accounts = [
+            account_id for account_id, owner in self.customers.items() if owner == customer
+        ] or [payer]
         scopes = {(b"", NO_ACCOUNT), (bank, NO_ACCOUNT), (bank, payer)}
-        limit_sets = [counted for key, counted in self.sets.items() if key[:2] in scopes]
+        limit_sets = [entry for key, entry in self.limit_sets.items() if key[:2] in scopes]
         for limits, totals in limit_sets:
-            amount = sum(e.amount_minor for e in movements_of(sent) if e.asset == limits.asset)
+            amount = sum(
+                movement.amount_minor
+                for movement in list_movements(transaction)
+                if movement.asset == limits.asset
+            )
             totals[payer] += amount
             for row in limits.rows if amount else ():
                 if (row.measure, row.period, row.action) == (SENT_AMOUNT, DAY, REJECT):
-                    total = sum(totals[name] for name in (group if row.per_customer else [payer]))
-                    hold(total <= row.threshold, "I10", "a payment was accepted beyond a limit")
+                    total = sum(
+                        totals[account_id]
+                        for account_id in (linked_accounts if row.per_customer else [payer])
+                    )
+                    require(total <= row.threshold, "I10", "a payment was accepted beyond a limit")
         return [(limits.asset, totals) for limits, totals in limit_sets]
 
-    def _apply(self, sent: Transaction, outcome: Outcome) -> None:
-        bank = self.banks.get(sent.account, sent.account)
-        if isinstance(sent, OpenAccount):
+    def _apply_settled(self, transaction: Transaction, outcome: Outcome) -> None:
+        bank = self.banks.get(transaction.account, transaction.account)
+        if isinstance(transaction, OpenAccount):
             self.banks[outcome.opened] = bank
-        elif isinstance(sent, RaiseLevel):
-            self.level = sent.level
-            self.seen.update(
-                {f"Upgrade to {sent.level} with {code}" for code in self.pending.values()}
+        elif isinstance(transaction, RaiseLevel):
+            self.level = transaction.level
+            self.case_counts.update(
+                {f"Upgrade to {transaction.level} with {code}" for code in self.pending.values()}
             )
-        elif isinstance(sent, LinkCustomer):
-            self.customers |= dict.fromkeys(sent.holders, bank + sent.customer)
-        elif isinstance(sent, Restrict):
-            target = self.customers[sent.holder] if sent.whole_customer else sent.holder
-            key = target, sent.by_authority, sent.reference
-            self.flags[key] = (self.flags.get(key, 0) | sent.add) & ~sent.lift
-        elif isinstance(sent, ChangePolicy):
-            for each in sent.limit_sets:
-                self.sets[bank if sent.for_bank else b"", each.holder, each.asset] = each, Counter()
+        elif isinstance(transaction, LinkCustomer):
+            self.customers |= dict.fromkeys(transaction.holders, bank + transaction.customer)
+        elif isinstance(transaction, Restrict):
+            target = (
+                self.customers[transaction.holder]
+                if transaction.whole_customer
+                else transaction.holder
+            )
+            key = target, transaction.by_authority, transaction.reference
+            self.flags[key] = (self.flags.get(key, 0) | transaction.add) & ~transaction.lift
+        elif isinstance(transaction, ChangePolicy):
+            for limit_set in transaction.limit_sets:
+                self.limit_sets[
+                    bank if transaction.for_bank else b"", limit_set.holder, limit_set.asset
+                ] = limit_set, Counter()

@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 
 from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD
 from tallystick.consensus.pbft.messages import MESSAGE as PBFT_MESSAGE
-from tallystick.consensus.pbft.messages import epoch_of as pbft_epoch_of
+from tallystick.consensus.pbft.messages import get_message_epoch as pbft_epoch_of
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
 from tallystick.consensus.raft.messages import (
     AppendAck,
@@ -24,13 +24,13 @@ from tallystick.consensus.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from tallystick.consensus.raft.messages import epoch_of as raft_epoch_of
+from tallystick.consensus.raft.messages import get_message_epoch as raft_epoch_of
 from tallystick.network.proofs.quorum_certificates import (
     Certificate,
-    crashes_of,
-    faults_of,
-    majority_of,
-    quorum_of,
+    max_byzantine_faults,
+    max_crash_faults,
+    pbft_quorum_size,
+    raft_quorum_size,
 )
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.blocks import NO_CHANGE
@@ -41,24 +41,24 @@ from tallystick.network.wire.membership import EpochMembers, MemberEntry, member
 from tallystick.network.wire.transactions import ActivateSpare, ChangeMembers, Transaction
 from tallystick.network.wire.vote_signing import Phase, vote_message
 from tallystick.node.core.ledger.block_record import BlockRecord
-from tests.sim.checkers import hold
-from tests.sim.checkers.ballots import Ballots
-from tests.sim.checkers.votes import Votes, statement_of
+from tests.sim.checkers import require
+from tests.sim.checkers.ballots import RaftMessageChecker
+from tests.sim.checkers.votes import PbftVoteChecker, extract_statement
 from tests.sim.crypto import VoteKeys
 
 Entries = dict[int, MemberEntry]
 
 
-class Epochs:
+class EpochChecker:
     """The validator sets of one run, by epoch."""
 
     def __init__(self, genesis: Genesis, keys: VoteKeys) -> None:
         self._chain, self._lane = chain_of(genesis_hash(genesis)), genesis.lane
         self._keys = keys
         self._byzantine = genesis.engine == "pbft"
-        self.sets: list[Entries] = [{entry.id: entry for entry in genesis.members}]
-        self.spares = {each.id: each.participant for each in genesis.spares}
-        self.closed_at: list[int] = []
+        self.validator_sets: list[Entries] = [{entry.id: entry for entry in genesis.members}]
+        self.spares = {spare.id: spare.participant for spare in genesis.spares}
+        self.closing_heights: list[int] = []
         """The height of the last block of each closed epoch."""
         self.answered: dict[bytes, Status] = {}
         """The outcome of each validator set change, by transaction id."""
@@ -70,190 +70,198 @@ class Epochs:
 
     @property
     def epoch(self) -> int:
-        return len(self.sets) - 1
+        return len(self.validator_sets) - 1
 
     @property
     def members(self) -> Entries:
-        return self.sets[-1]
+        return self.validator_sets[-1]
 
-    def ids(self, epoch: int) -> tuple[int, ...]:
+    def get_validator_ids(self, epoch: int) -> tuple[int, ...]:
         """Return the epoch's validator ids in ascending order. Raise `Violation` if the epoch has
         not begun.
         """
-        hold(epoch <= self.epoch, "P27", f"somebody speaks in epoch {epoch}, and {self.epoch} is the last")  # fmt: skip
-        return tuple(sorted(self.sets[epoch]))
+        require(epoch <= self.epoch, "P27", f"somebody speaks in epoch {epoch}, and {self.epoch} is the last")  # fmt: skip
+        return tuple(sorted(self.validator_sets[epoch]))
 
-    def quorum(self, epoch: int) -> int:
-        count = len(self.sets[epoch])
-        return quorum_of(count) if self._byzantine else majority_of(count)
+    def quorum_size(self, epoch: int) -> int:
+        count = len(self.validator_sets[epoch])
+        return pbft_quorum_size(count) if self._byzantine else raft_quorum_size(count)
 
-    def faults(self, epoch: int) -> int:
-        count = len(self.sets[epoch])
-        return faults_of(count) if self._byzantine else crashes_of(count)
+    def max_faults(self, epoch: int) -> int:
+        count = len(self.validator_sets[epoch])
+        return max_byzantine_faults(count) if self._byzantine else max_crash_faults(count)
 
-    def bind(self, holders: AbstractSet[int]) -> bool:
+    def exceeds_fault_limit(self, holders: AbstractSet[int]) -> bool:
         """Return whether `holders` includes more than f validators of some epoch, so that at least
         one is not faulty.
         """
         return any(
-            len(holders & self.sets[epoch].keys()) > self.faults(epoch)
-            for epoch in range(len(self.sets))
+            len(holders & self.validator_sets[epoch].keys()) > self.max_faults(epoch)
+            for epoch in range(len(self.validator_sets))
         )
 
     # -- blocks, in order --------------------------------------------------------------------------
 
-    def certified(self, name: str, height: int, record: BlockRecord) -> None:
+    def check_certificate(self, name: str, height: int, record: BlockRecord) -> None:
         """Verify the quorum certificate of the first honest node to have this block."""
         epoch, certificate = self.epoch, record.certificate
-        hold(
+        require(
             record.header.epoch == certificate.epoch == epoch,
             "I2",
             f"{name}: block {height} is of epoch {record.header.epoch}, certified in {certificate.epoch}, due in {epoch}",
         )
         signers = {vote.signer for vote in certificate.votes}
-        strangers = sorted(signers - self.members.keys())
-        hold(not strangers, "P27", f"{name}: {strangers} vote for {height} in epoch {epoch}, which does not name them")  # fmt: skip
-        hold(len(signers) >= self.quorum(epoch), "I2", f"{name} has no quorum for {height}")
+        unknown_signers = sorted(signers - self.members.keys())
+        require(not unknown_signers, "P27", f"{name}: {unknown_signers} vote for {height} in epoch {epoch}, which does not name them")  # fmt: skip
+        require(len(signers) >= self.quorum_size(epoch), "I2", f"{name} has no quorum for {height}")
         if certificate.height == height:
-            self._genuine(name, certificate)
+            self._verify_votes(name, certificate)
 
-    def _genuine(self, name: str, certificate: Certificate) -> None:
+    def _verify_votes(self, name: str, certificate: Certificate) -> None:
         message = vote_message(
             self._chain, self._lane, certificate.epoch, certificate.view, certificate.height,
             Phase.COMMIT, certificate.link, certificate.parent_link,
         )  # fmt: skip
         for vote in certificate.votes:
             key = self.members[vote.signer].vote_key
-            good = self._keys.verify(key, message, vote.signature)
-            hold(good, "I2", f"{name} counts a forged vote of {vote.signer} for {certificate.height}")  # fmt: skip
+            is_valid = self._keys.verify(key, message, vote.signature)
+            require(is_valid, "I2", f"{name} counts a forged vote of {vote.signer} for {certificate.height}")  # fmt: skip
 
-    def played(
-        self, height: int, record: BlockRecord, played: list[tuple[Transaction, Outcome]]
+    def apply_block(
+        self, height: int, record: BlockRecord, outcomes: list[tuple[Transaction, Outcome]]
     ) -> None:
         """Apply a block's validator set changes."""
         settled = []
-        for transaction, outcome in played:
+        for transaction, outcome in outcomes:
             if isinstance(transaction, ActivateSpare | ChangeMembers):
                 status = Status(outcome.status)
                 self.answered[transaction.id] = status
                 if status == Status.SETTLED:
                     settled.append(transaction)
-        closes = record.result.next_epoch != NO_CHANGE
-        hold(closes == bool(settled), "I2", f"block {height} closes its epoch: {closes}, for {len(settled)} changes")  # fmt: skip
+        closes_epoch = record.result.next_epoch != NO_CHANGE
+        require(closes_epoch == bool(settled), "I2", f"block {height} closes its epoch: {closes_epoch}, for {len(settled)} changes")  # fmt: skip
         if not settled:
             return
-        hold(len(settled) == 1, "I2", f"{len(settled)} changes settle in block {height}")
-        self._change(settled[0])
-        self.closed_at.append(height)
+        require(len(settled) == 1, "I2", f"{len(settled)} changes settle in block {height}")
+        self._apply_change(settled[0])
+        self.closing_heights.append(height)
         entries = tuple(self.members[node] for node in sorted(self.members))
-        due = members_digest(EpochMembers(Epoch(self.epoch), entries))
-        hold(record.result.next_epoch == due, "I2", f"block {height} names another set than {sorted(self.members)}")  # fmt: skip
+        expected_digest = members_digest(EpochMembers(Epoch(self.epoch), entries))
+        require(record.result.next_epoch == expected_digest, "I2", f"block {height} names another set than {sorted(self.members)}")  # fmt: skip
 
-    def _change(self, change: ActivateSpare | ChangeMembers) -> None:
+    def _apply_change(self, change: ActivateSpare | ChangeMembers) -> None:
         entries = dict(self.members)
         if isinstance(change, ActivateSpare):
-            old = entries.pop(change.member)
-            entries[change.spare] = MemberEntry(change.spare, old.name, old.participant, change.vote_key, change.tls_key_hash)  # fmt: skip
+            replaced = entries.pop(change.member)
+            entries[change.spare] = MemberEntry(change.spare, replaced.name, replaced.participant, change.vote_key, change.tls_key_hash)  # fmt: skip
             del self.spares[change.spare]
         else:
             for node in change.leaving:
                 del entries[node]
             entries |= {entry.id: entry for entry in change.joining}
-            self.spares |= {each.id: each.participant for each in change.spares}
-        self.sets.append(entries)
+            self.spares |= {spare.id: spare.participant for spare in change.spares}
+        self.validator_sets.append(entries)
 
 
-T = TypeVar("T", Votes, Ballots)
+T = TypeVar("T", PbftVoteChecker, RaftMessageChecker)
 
 
 @dataclass(slots=True)
-class ByEpoch(Generic[T]):
-    """Keeps one `Votes` or `Ballots` checker for each epoch of a run."""
+class PerEpochChecker(Generic[T]):
+    """Keeps one `PbftVoteChecker` or `RaftMessageChecker` checker for each epoch of a run."""
 
-    epochs: Epochs
-    make: Callable[[int], T]
-    seen: dict[int, T] = field(default_factory=dict)
+    epochs: EpochChecker
+    create_checker: Callable[[int], T]
+    checkers: dict[int, T] = field(default_factory=dict)
     latest: dict[int, int] = field(default_factory=dict)
     """The highest epoch in which each validator has made a binding statement."""
 
     def of(self, epoch: int) -> T:
-        if epoch not in self.seen:
-            self.seen[epoch] = self.make(epoch)
-        return self.seen[epoch]
+        if epoch not in self.checkers:
+            self.checkers[epoch] = self.create_tables(epoch)
+        return self.checkers[epoch]
 
-    def leaves(self, signer: int, to: int | None, frame: bytes, durable: bytes | None, final: dict[int, bytes]) -> None:  # fmt: skip
+    def check_sent_frame(self, signer: int, to: int | None, frame: bytes, durable: bytes | None, final: dict[int, bytes]) -> None:  # fmt: skip
         if frame[0] != Channel.CONSENSUS:
             return
-        epoch, speaks, promises = self._said(signer, frame[1:])
-        if speaks:
-            ids, before = self.epochs.ids(epoch), self.latest.get(signer, 0)
-            hold(signer in ids, "P27", f"{signer} speaks in epoch {epoch} of {ids}")
-            if promises:
-                hold(
-                    epoch >= before, "P27", f"{signer} signs in epoch {epoch} after one of {before}"
+        epoch, is_validator_message, is_binding = self._classify_message(signer, frame[1:])
+        if is_validator_message:
+            ids, previous_epoch = self.epochs.get_validator_ids(epoch), self.latest.get(signer, 0)
+            require(signer in ids, "P27", f"{signer} speaks in epoch {epoch} of {ids}")
+            if is_binding:
+                require(
+                    epoch >= previous_epoch,
+                    "P27",
+                    f"{signer} signs in epoch {epoch} after one of {previous_epoch}",
                 )
                 self.latest[signer] = epoch
-        self.of(epoch).leaves(signer, to, frame, durable, final)
+        self.of(epoch).check_sent_frame(signer, to, frame, durable, final)
 
-    def _said(self, signer: int, payload: bytes) -> tuple[int, bool, bool]:
+    def _classify_message(self, signer: int, payload: bytes) -> tuple[int, bool, bool]:
         """Return the message's epoch, whether it was sent as a validator of that epoch, and whether
         it binds its sender.
         """
         raise NotImplementedError
 
-    def written(self, signer: int, record: bytes) -> None:
-        self.of(GUARD_RECORD.decode(record).epoch).written(signer, record)
+    def on_guard_written(self, signer: int, record: bytes) -> None:
+        self.of(GUARD_RECORD.decode(record).epoch).on_guard_written(signer, record)
 
-    def restarted(self, signer: int, durable: bytes | None) -> None:
+    def on_restart(self, signer: int, durable: bytes | None) -> None:
         if durable is not None:
-            self.of(GUARD_RECORD.decode(durable).epoch).restarted(signer, durable)
+            self.of(GUARD_RECORD.decode(durable).epoch).on_restart(signer, durable)
 
     @property
     def view_changes(self) -> int:
-        return sum(each.view_changes for each in self.seen.values())
+        return sum(checker.view_changes for checker in self.checkers.values())
 
 
-class VotesByEpoch(ByEpoch[Votes]):
+class VotesByEpoch(PerEpochChecker[PbftVoteChecker]):
     """Checks PBFT votes, epoch by epoch."""
 
-    def __init__(self, epochs: Epochs) -> None:
-        super().__init__(epochs, self._one)
+    def __init__(self, epochs: EpochChecker) -> None:
+        super().__init__(epochs, self._create_checker)
 
-    def _one(self, epoch: int) -> Votes:
-        ids = self.epochs.ids(epoch)
-        return Votes(len(ids), ids=ids, epoch=epoch)
+    def _create_checker(self, epoch: int) -> PbftVoteChecker:
+        ids = self.epochs.get_validator_ids(epoch)
+        return PbftVoteChecker(len(ids), ids=ids, epoch=epoch)
 
-    def _said(self, signer: int, payload: bytes) -> tuple[int, bool, bool]:
+    def _classify_message(self, signer: int, payload: bytes) -> tuple[int, bool, bool]:
         epoch = pbft_epoch_of(PBFT_MESSAGE.decode(payload)) or 0
-        signs = statement_of(signer, payload, self.epochs.ids(epoch)) is not None
-        return epoch, signs, signs
+        is_signed = (
+            extract_statement(signer, payload, self.epochs.get_validator_ids(epoch)) is not None
+        )
+        return epoch, is_signed, is_signed
 
 
-class BallotsByEpoch(ByEpoch[Ballots]):
+class BallotsByEpoch(PerEpochChecker[RaftMessageChecker]):
     """Checks Raft votes, epoch by epoch."""
 
-    def __init__(self, epochs: Epochs) -> None:
-        super().__init__(epochs, self._one)
-        self.again = 0
+    def __init__(self, epochs: EpochChecker) -> None:
+        super().__init__(epochs, self._create_checker)
+        self.adopted_count = 0
         """The number of closing blocks that a later leader adopted."""
 
-    def _one(self, epoch: int) -> Ballots:
-        ids = self.epochs.ids(epoch)
-        return Ballots(max(ids) + 1, self.epochs.quorum(epoch), epoch=epoch)
+    def _create_checker(self, epoch: int) -> RaftMessageChecker:
+        ids = self.epochs.get_validator_ids(epoch)
+        return RaftMessageChecker(max(ids) + 1, self.epochs.quorum_size(epoch), epoch=epoch)
 
-    def _said(self, signer: int, payload: bytes) -> tuple[int, bool, bool]:
+    def _classify_message(self, signer: int, payload: bytes) -> tuple[int, bool, bool]:
         message = RAFT_MESSAGE.decode(payload)
         if isinstance(message, AppendEntries):
-            self.again += sum(entry.carried for entry in message.entries)
-        speaks = isinstance(
+            self.adopted_count += sum(entry.carried for entry in message.entries)
+        is_validator_message = isinstance(
             message, RequestVote | RequestVoteReply | AppendEntries | AppendAck | Countersignature
         )
         # A pre-vote is not binding. It may be sent before the epoch change is durable, and a crash
         # undoes both.
-        pre_vote = isinstance(message, RequestVote | RequestVoteReply) and message.pre_vote
-        refused = isinstance(message, RequestVoteReply) and not message.granted
-        return raft_epoch_of(message), speaks, speaks and not pre_vote and not refused
+        is_pre_vote = isinstance(message, RequestVote | RequestVoteReply) and message.pre_vote
+        is_refusal = isinstance(message, RequestVoteReply) and not message.granted
+        return (
+            raft_epoch_of(message),
+            is_validator_message,
+            is_validator_message and not is_pre_vote and not is_refusal,
+        )
 
-    def nothing_lost(self, final: dict[int, bytes]) -> None:
-        for each in self.seen.values():
-            each.nothing_lost(final)
+    def check_no_commit_lost(self, final_links: dict[int, bytes]) -> None:
+        for checker in self.checkers.values():
+            checker.check_no_commit_lost(final_links)

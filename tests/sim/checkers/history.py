@@ -17,9 +17,9 @@ from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.network.wire.transactions import Issue, Payment, Transaction, Transfer
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.ledger.ledger import Ledger
-from tests.sim.checkers import hold
-from tests.sim.checkers.chain import Model
-from tests.sim.checkers.legs import balances_named
+from tests.sim.checkers import require
+from tests.sim.checkers.chain import BalanceModel
+from tests.sim.checkers.legs import list_affected_balances
 from tests.sim.histories import REFUSED, Operation
 
 Place = tuple[int, int]
@@ -27,8 +27,8 @@ Place = tuple[int, int]
 
 
 @dataclass(slots=True)
-class History:
-    model: Model
+class HistoryChecker:
+    model: BalanceModel
     asked: dict[BodyId, int] = field(default_factory=dict)
     """When a client first sent each transaction, measured by the run's event counter."""
     answered: dict[BodyId, int] = field(default_factory=dict)
@@ -44,65 +44,71 @@ class History:
     reads: int = 0
     confirmed: int = 0
     """The number of reads confirmed by a quorum."""
-    greatest: int = 0
+    max_reported_height: int = 0
     """The highest height that any honest host has reported to a client."""
-    _shown: dict[tuple[bytes, str], list[tuple[int, int]]] = field(default_factory=dict)
+    _balance_history: dict[tuple[bytes, str], list[tuple[int, int]]] = field(default_factory=dict)
     """Maps (account, asset) to its balance after each height that changed it."""
 
     # -- during the run ----------------------------------------------------------------------------
 
-    def sent(self, bodies: tuple[BodyId, ...], moment: int) -> None:
+    def on_sent(self, bodies: tuple[BodyId, ...], moment: int) -> None:
         for body in bodies:
             self.asked.setdefault(body, moment)
 
-    def heard(self, host: str, answers: tuple[Answer, ...], moment: int) -> None:
+    def on_answers(self, host: str, answers: tuple[Answer, ...], moment: int) -> None:
         """Record an honest host's responses."""
         for answer in answers:
             if answer.state == "final":
                 self.answered.setdefault(answer.body_id, moment)
                 self.told[host] = max(self.told.get(host, 0), answer.height)
-                self.greatest = max(self.greatest, answer.height)
+                self.max_reported_height = max(self.max_reported_height, answer.height)
 
     def on_outcome(
         self, height: int, transaction: Transaction, outcome: Outcome, moment: int
     ) -> None:
         """Record a transaction that the model has just applied."""
         self.final_at[height, outcome.index] = moment
-        self.calls[height, outcome.index] = (_call(transaction), _answer(outcome))
-        for place in balances_named(transaction):
-            line = self._shown.setdefault(place, [])
-            if line and line[-1][0] == height:
-                line.pop()
-            line.append((height, self.model.balances.get(place, 0)))
+        self.calls[height, outcome.index] = (_to_operation(transaction), _to_result(outcome))
+        for key in list_affected_balances(transaction):
+            timeline = self._balance_history.setdefault(key, [])
+            if timeline and timeline[-1][0] == height:
+                timeline.pop()
+            timeline.append((height, self.model.balances.get(key, 0)))
 
     @property
-    def known(self) -> list[tuple[bytes, str]]:
+    def known_balances(self) -> list[tuple[bytes, str]]:
         """Return the (account, asset) pairs whose balance has ever changed."""
-        return list(self._shown)
+        return list(self._balance_history)
 
     def read(self, host: str, ledger: Ledger, account: bytes, asset: str) -> None:
         """Read a balance from a node as a client would, and check it against the height that the
         node reports.
         """
         self.reads += 1
-        content = ledger.account(account)
-        amount = 0 if content is None else content.balance(asset)
-        line = self._shown.get((account, asset), ())
-        due = next((balance for height, balance in reversed(line) if height <= ledger.height), 0)
-        hold(
-            amount == due,
-            "I9",
-            f"{host} shows {amount} at {ledger.height}, the payments make {due}",
+        record = ledger.account(account)
+        amount = 0 if record is None else record.balance(asset)
+        timeline = self._balance_history.get((account, asset), ())
+        expected = next(
+            (balance for height, balance in reversed(timeline) if height <= ledger.height), 0
         )
-        least = self.told.get(host, 0)
-        hold(ledger.height >= least, "I9", f"{host} shows {ledger.height}, having told of {least}")
+        require(
+            amount == expected,
+            "I9",
+            f"{host} shows {amount} at {ledger.height}, the payments make {expected}",
+        )
+        min_height = self.told.get(host, 0)
+        require(
+            ledger.height >= min_height,
+            "I9",
+            f"{host} shows {ledger.height}, having told of {min_height}",
+        )
 
-    def readable(self, host: str, height: int, began_at: int) -> None:
-        """Check that a quorum read is not stale. `began_at` is the value of `greatest` when the
-        read was requested.
+    def check_quorum_read(self, host: str, height: int, min_height: int) -> None:
+        """Check that a quorum read is not stale. `min_height` is the value of `max_reported_height`
+        when the read was requested.
         """
         self.confirmed += 1
-        hold(height >= began_at, "I9", f"{host} serves a confirmed read at {height}, after clients knew of {began_at}")  # fmt: skip
+        require(height >= min_height, "I9", f"{host} serves a confirmed read at {height}, after clients knew of {min_height}")  # fmt: skip
 
     # -- final checks ------------------------------------------------------------------------------
 
@@ -110,36 +116,36 @@ class History:
         """Check in one pass that no transaction is ordered after another that was sent only after
         it had finished.
         """
-        latest, by = -1, (0, 0)
-        for place, body in self._ordered():
-            ended = self.answered.get(body)
-            hold(
-                ended is None or ended >= latest,
+        latest_sent_at, latest_position = -1, (0, 0)
+        for position, body in self._list_in_ledger_order():
+            answered_at = self.answered.get(body)
+            require(
+                answered_at is None or answered_at >= latest_sent_at,
                 "I9",
-                f"{place} was final for its client before {by} was sent, and stands behind it",
+                f"{position} was final for its client before {latest_position} was sent, and stands behind it",
             )
-            if self.asked[body] > latest:
-                latest, by = self.asked[body], place
+            if self.asked[body] > latest_sent_at:
+                latest_sent_at, latest_position = self.asked[body], position
 
-    def _ordered(self) -> list[tuple[Place, BodyId]]:
+    def _list_in_ledger_order(self) -> list[tuple[Place, BodyId]]:
         """Return the clients' transactions in ledger order."""
         bodies = self.model.bodies
         return sorted((bodies[body], body) for body in self.asked if body in bodies)
 
-    def operations(self, asset: str) -> list[Operation]:
+    def list_operations(self, asset: str) -> list[Operation]:
         """Return one asset's operations as input for the general search, which does not know their
         order.
 
         An operation ends when the first honest node could have reported it.
         """
         return [
-            Operation(self.asked[body], self.final_at[place], *self.calls[place])
-            for place, body in self._ordered()
-            if asset in self.calls[place][0]
+            Operation(self.asked[body], self.final_at[position], *self.calls[position])
+            for position, body in self._list_in_ledger_order()
+            if asset in self.calls[position][0]
         ]
 
 
-def _call(transaction: Transaction) -> tuple[object, ...]:
+def _to_operation(transaction: Transaction) -> tuple[object, ...]:
     match transaction:
         case Issue():
             return ("issue", transaction.creditor, transaction.asset, transaction.amount_minor)
@@ -150,7 +156,7 @@ def _call(transaction: Transaction) -> tuple[object, ...]:
             return ("other",)
 
 
-def _answer(outcome: Outcome) -> str:
+def _to_result(outcome: Outcome) -> str:
     if outcome.status == Status.SETTLED:
         return "settled"
     code = BY_NUMBER[outcome.reason].code if outcome.reason else ""

@@ -22,25 +22,32 @@ class Movement(NamedTuple):
     amount_minor: int
 
 
-def movements_of(sent: Transaction) -> list[Movement]:
+def list_movements(transaction: Transaction) -> list[Movement]:
     """Return what a transaction moves if it settles in full. A deal side moves its own legs."""
-    if isinstance(sent, Instruction):
-        own = [leg for leg in sent.legs if leg.debtor == sent.account]
-        return [Movement(leg.debtor, leg.creditor, leg.asset, leg.amount_minor) for leg in own]
-    if isinstance(sent, Redeem):
-        return [Movement(sent.account, b"", sent.asset, sent.amount_minor)]
-    if isinstance(sent, Seize):
-        return [Movement(sent.holder, sent.creditor, sent.asset, sent.amount_minor)]
-    if isinstance(sent, Issue | Transfer | Payment):
-        debtor = b"" if isinstance(sent, Issue) else sent.account
-        return [Movement(debtor, sent.creditor, sent.asset, sent.amount_minor)]
+    if isinstance(transaction, Instruction):
+        own_legs = [leg for leg in transaction.legs if leg.debtor == transaction.account]
+        return [Movement(leg.debtor, leg.creditor, leg.asset, leg.amount_minor) for leg in own_legs]
+    if isinstance(transaction, Redeem):
+        return [Movement(transaction.account, b"", transaction.asset, transaction.amount_minor)]
+    if isinstance(transaction, Seize):
+        return [
+            Movement(
+                transaction.holder,
+                transaction.creditor,
+                transaction.asset,
+                transaction.amount_minor,
+            )
+        ]
+    if isinstance(transaction, Issue | Transfer | Payment):
+        debtor = b"" if isinstance(transaction, Issue) else transaction.account
+        return [Movement(debtor, transaction.creditor, transaction.asset, transaction.amount_minor)]
     return []
 
 
-def balances_named(sent: Transaction) -> list[tuple[bytes, str]]:
+def list_affected_balances(transaction: Transaction) -> list[tuple[bytes, str]]:
     """Return each (account, asset) whose balance an outcome of the transaction can change."""
     return [
-        (bytes(name or sent.account), each.asset)
-        for each in movements_of(sent)
-        for name in (each.debtor, each.creditor)
+        (bytes(account_id or transaction.account), movement.asset)
+        for movement in list_movements(transaction)
+        for account_id in (movement.debtor, movement.creditor)
     ]

@@ -32,11 +32,11 @@ from tallystick.network.wire.transactions import (
     Transfer,
 )
 from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction
-from tests.sim.checkers import hold
-from tests.sim.checkers.controls import Controls
+from tests.sim.checkers import require
+from tests.sim.checkers.controls import ControlsChecker
 
 MAY_QUEUE, FOR_CUSTOMER, ANY_RESTRICTION = 2, 4, -1
-LATE = frozenset({"AFTER_CUSTOMER_CUTOFF", "AFTER_INTERBANK_CUTOFF"})
+CUTOFF_REASONS = frozenset({"AFTER_CUSTOMER_CUTOFF", "AFTER_INTERBANK_CUTOFF"})
 
 WAIT_MS_MAX = 3_000
 """How long a payment that the ledger can end may stay queued. A pass pauses for at most 2 s."""
@@ -47,7 +47,7 @@ Balances = Mapping[tuple[bytes, str], int]
 
 
 @dataclass(slots=True)
-class Queued:
+class QueuedPayment:
     leg: Leg
     priority: int
     position: int
@@ -65,10 +65,10 @@ class Queued:
 
 
 @dataclass(slots=True)
-class Queues:
-    controls: Controls
+class QueueChecker:
+    controls: ControlsChecker
     """Knows the accounts and their restrictions, and counts the cases that occurred."""
-    queued: dict[bytes, Queued] = field(default_factory=dict)
+    queued: dict[bytes, QueuedPayment] = field(default_factory=dict)
     """The queued payments, by digest."""
     days: dict[str, list[BusinessDay]] = field(default_factory=dict)
     settlement_accounts: dict[bytes, bytes] = field(default_factory=dict)
@@ -92,131 +92,144 @@ class Queues:
     def _is_binding(self) -> bool:
         return self.controls.level >= 7
 
-    def played(
+    def check_block(
         self, time_ms: int, outcomes: Sequence[tuple[Transaction, Outcome]], balances: Balances
     ) -> None:
         """Check a block's outcomes, given the balances after it."""
         elapsed_ms, self._time_ms = min(BLOCK_MS_MAX, time_ms - self._time_ms), time_ms
-        netted: list[Queued] = []
-        funded = {each.digest for _, each in outcomes if each.cause == Cause.FUNDED}
+        netted: list[QueuedPayment] = []
+        funded = {ended.digest for _, ended in outcomes if ended.cause == Cause.FUNDED}
         left_over = list(filter(self._is_left_over, self.queued.values()))
         self._closing = {entry.leg.asset for entry in left_over if not self._is_spared(entry)}
         self._carrying = {entry.leg.asset for entry in left_over}
-        for sent, outcome in outcomes:
+        for transaction, outcome in outcomes:
             self._height = outcome.height
-            if self._is_binding and isinstance(sent, Transfer | Payment | Instruction):
-                self._check_interbank(sent, outcome)
+            if self._is_binding and isinstance(transaction, Transfer | Payment | Instruction):
+                self._check_interbank(transaction, outcome)
             if outcome.cause != Cause.TRANSACTION:
-                netted += self._leaves(outcome, funded)
-            elif isinstance(sent, Instruction):
-                self._enters(sent, outcome)
+                netted += self._check_dequeued(outcome, funded)
+            elif isinstance(transaction, Instruction):
+                self._check_new_instruction(transaction, outcome)
             elif outcome.status == Status.SETTLED:
-                self._apply(sent)
-        if _is_gridlock([each.leg for each in netted], balances):
-            self.count("gridlock resolved")
-        for each in self.queued.values():
-            each.waited_ms = each.waited_ms + elapsed_ms if self._can_end(each, balances) else 0
-            hold(each.waited_ms <= WAIT_MS_MAX, "I14", "a payment that can end stays queued")
+                self._apply_settled(transaction)
+        if _is_gridlock([payment.leg for payment in netted], balances):
+            self.count_case("gridlock resolved")
+        for entry in self.queued.values():
+            entry.waited_ms = entry.waited_ms + elapsed_ms if self._can_end(entry, balances) else 0
+            require(entry.waited_ms <= WAIT_MS_MAX, "I14", "a payment that can end stays queued")
 
-    def count(self, case: str) -> None:
-        self.controls.seen[f"Queue: {case}"] += 1
+    def count_case(self, case: str) -> None:
+        self.controls.case_counts[f"Queue: {case}"] += 1
 
     def _is_banks_own(self, account: bytes) -> bool:
         return account not in self.controls.banks or account in self.settlement_accounts.values()
 
-    def _interbank_legs(self, sent: Transaction) -> list[Leg]:
+    def _interbank_legs(self, transaction: Transaction) -> list[Leg]:
         banks = self.controls.banks
         return [
             leg
-            for leg in own_legs(sent)
+            for leg in own_legs(transaction)
             if self._is_banks_own(leg.debtor)
             and banks.get(leg.debtor, leg.debtor) != banks.get(leg.creditor, leg.creditor)
         ]
 
-    def _check_interbank(self, sent: Transfer | Payment | Instruction, outcome: Outcome) -> None:
+    def _check_interbank(
+        self, transaction: Transfer | Payment | Instruction, outcome: Outcome
+    ) -> None:
         """Check the first outcome of a payment that cannot be queued."""
         if outcome.cause != Cause.TRANSACTION:
             return
-        if isinstance(sent, Instruction) and sent.options & MAY_QUEUE:
+        if isinstance(transaction, Instruction) and transaction.options & MAY_QUEUE:
             return
-        legs, now_ms = self._interbank_legs(sent), self._time_ms
-        priority = max(1, 0 if isinstance(sent, Transfer) else sent.priority)
+        legs, now_ms = self._interbank_legs(transaction), self._time_ms
+        priority = max(1, 0 if isinstance(transaction, Transfer) else transaction.priority)
         is_behind = any(
-            entry.priority >= priority for leg in legs for entry in self._due(leg, now_ms).values()
+            entry.priority >= priority
+            for leg in legs
+            for entry in self._find_due_payments(leg, now_ms).values()
         )
         assets = {leg.asset for leg in legs}
         is_late = any(map(self._is_after_interbank_cutoff, assets)) or any(
             map(self._is_closed, assets)
         )
         if outcome.status in (Status.SETTLED, Status.HELD):
-            hold(not is_behind, "I10", "a payment overtook an urgent or high one")
-            hold(not is_late, "I10", "a payment was accepted after its cut-off")
-        elif _code(outcome) == "NOT_PERMITTED":
+            require(not is_behind, "I10", "a payment overtook an urgent or high one")
+            require(not is_late, "I10", "a payment was accepted after its cut-off")
+        elif _reason_code(outcome) == "NOT_PERMITTED":
             may_be_late = is_late or not self._carrying.isdisjoint(assets)
-            hold(may_be_late, "I10", "a payment was rejected before its cut-off")
-            self.count("plain payment rejected after the cut-off")
+            require(may_be_late, "I10", "a payment was rejected before its cut-off")
+            self.count_case("plain payment rejected after the cut-off")
         elif is_behind:
-            self.count("payment rejected behind the queue")
+            self.count_case("payment rejected behind the queue")
 
     def _is_after_interbank_cutoff(self, asset: str) -> bool:
-        day = self._day_at(asset, self._time_ms)
+        day = self._find_day(asset, self._time_ms)
         return day is not None and day.interbank_cutoff_ms <= self._time_ms
 
     def _is_closed(self, asset: str) -> bool:
-        is_between_days = self._is_in_force(asset) and not self._day_at(asset, self._time_ms)
+        is_between_days = self._is_in_force(asset) and not self._find_day(asset, self._time_ms)
         return is_between_days or asset in self._closing
 
     def _is_in_force(self, asset: str) -> bool:
         days = self.days.get(asset)
         return bool(days and self.in_force_from[asset] <= self._time_ms < days[-1].close_ms)
 
-    def _is_left_over(self, entry: Queued) -> bool:
+    def _is_left_over(self, entry: QueuedPayment) -> bool:
         return entry.from_ms < self._last_close_ms(entry.leg.asset)
 
-    def _is_spared(self, entry: Queued) -> bool:
+    def _is_spared(self, entry: QueuedPayment) -> bool:
         """Return whether a payment was queued before the day that closed last was set."""
         asset, close_ms = entry.leg.asset, self._last_close_ms(entry.leg.asset)
         dates = [day.date for day in self.days.get(asset, ()) if day.close_ms == close_ms]
         return any(entry.height <= self.shortened.get((asset, date), 0) for date in dates)
 
-    def _enters(self, sent: Instruction, outcome: Outcome) -> None:
-        code = _code(outcome)
-        applies = self._is_banks_own(sent.account) and bool(
-            sent.options & (MAY_QUEUE | FOR_CUSTOMER)
+    def _check_new_instruction(self, transaction: Instruction, outcome: Outcome) -> None:
+        code = _reason_code(outcome)
+        applies = self._is_banks_own(transaction.account) and bool(
+            transaction.options & (MAY_QUEUE | FOR_CUSTOMER)
         )
-        is_late = applies and self._is_late(sent)
-        if self._is_binding and not sent.options & MAY_QUEUE:
-            assets = {leg.asset for leg in self._interbank_legs(sent)}
+        is_late = applies and self._is_late(transaction)
+        if self._is_binding and not transaction.options & MAY_QUEUE:
+            assets = {leg.asset for leg in self._interbank_legs(transaction)}
             is_late |= any(map(self._is_after_interbank_cutoff, assets))
-        hold(is_late or code not in LATE, "I10", "a payment was rejected before its cut-off")
+        require(
+            is_late or code not in CUTOFF_REASONS,
+            "I10",
+            "a payment was rejected before its cut-off",
+        )
         if outcome.final and outcome.status != Status.SETTLED:
             return
-        hold(not is_late, "I10", "a payment was accepted after its cut-off")
+        require(not is_late, "I10", "a payment was accepted after its cut-off")
         self._position += 1
-        from_ms = max(self._time_ms, sent.earliest_ms)
-        entry = Queued(
-            sent.legs[0], sent.priority, self._position, from_ms, sent.settle_by_ms, outcome.height
+        from_ms = max(self._time_ms, transaction.earliest_ms)
+        entry = QueuedPayment(
+            transaction.legs[0],
+            transaction.priority,
+            self._position,
+            from_ms,
+            transaction.settle_by_ms,
+            outcome.height,
         )
         if outcome.status == Status.QUEUED:
-            hold(applies, "I10", "a customer's payment was queued")
+            require(applies, "I10", "a customer's payment was queued")
             self.queued[outcome.digest] = entry
-            self.count(f"entered {code}")
-        elif outcome.final and applies and sent.options & MAY_QUEUE:
-            hold(from_ms <= self._time_ms, "I8", "a payment settled before its earliest time")
-            self._keeps_order(entry, self._time_ms, set())
+            self.count_case(f"entered {code}")
+        elif outcome.final and applies and transaction.options & MAY_QUEUE:
+            require(from_ms <= self._time_ms, "I8", "a payment settled before its earliest time")
+            self._check_priority_order(entry, self._time_ms, set())
 
-    def _leaves(self, outcome: Outcome, funded: set[bytes]) -> list[Queued]:
+    def _check_dequeued(self, outcome: Outcome, funded: set[bytes]) -> list[QueuedPayment]:
         """Check the end of a pending payment. Return it if it settled from its queue."""
         entry = self.queued.pop(outcome.digest, None)
         if entry is None:
             return []
-        self.count(f"left {_code(outcome)}")
+        self.count_case(f"left {_reason_code(outcome)}")
         asset = entry.leg.asset
         close_ms = self._last_close_ms(asset)
         is_left_over = entry.from_ms < close_ms
-        hold(is_left_over or outcome.cause != Cause.DAY_CLOSED, "I10", "a close rejected a payment of a later day")  # fmt: skip
+        require(is_left_over or outcome.cause != Cause.DAY_CLOSED, "I10", "a close rejected a payment of a later day")  # fmt: skip
         is_spared = self._is_spared(entry)
-        hold(
+        require(
             not is_spared or outcome.cause != Cause.DAY_CLOSED,
             "I10",
             "a close rejected a payment that preceded its day",
@@ -227,72 +240,96 @@ class Queues:
             return []
         if is_left_over and self._is_binding:
             is_over = (asset, close_ms) in self.rejected_at
-            hold(is_spared or not is_over, "I10", "a payment settled after its day's last netting")
-            self.count("settled in the last netting")
+            require(
+                is_spared or not is_over, "I10", "a payment settled after its day's last netting"
+            )
+            self.count_case("settled in the last netting")
         elif is_left_over:
-            first = self.last_nettings.setdefault((asset, close_ms), outcome.height)
-            hold(first == outcome.height, "I10", "a payment settled after its day's last netting")
-            self.count("settled in the last netting")
-        self._keeps_order(entry, close_ms - 1 if is_left_over else self._time_ms, funded)
+            netting_height = self.last_nettings.setdefault((asset, close_ms), outcome.height)
+            require(
+                netting_height == outcome.height,
+                "I10",
+                "a payment settled after its day's last netting",
+            )
+            self.count_case("settled in the last netting")
+        self._check_priority_order(entry, close_ms - 1 if is_left_over else self._time_ms, funded)
         return [entry]
 
-    def _keeps_order(self, settled: Queued, due_ms: int, together: set[bytes]) -> None:
-        for digest, each in self._due(settled.leg, due_ms).items():
-            overtaken = each.priority and each.rank < settled.rank and digest not in together
-            hold(not overtaken, "I10", "a payment overtook an urgent or high one")
+    def _check_priority_order(
+        self, settled: QueuedPayment, due_ms: int, netted_digests: set[bytes]
+    ) -> None:
+        for digest, entry in self._find_due_payments(settled.leg, due_ms).items():
+            is_overtaken = (
+                entry.priority and entry.rank < settled.rank and digest not in netted_digests
+            )
+            require(not is_overtaken, "I10", "a payment overtook an urgent or high one")
 
-    def _due(self, leg: Leg, due_ms: int) -> dict[bytes, Queued]:
+    def _find_due_payments(self, leg: Leg, due_ms: int) -> dict[bytes, QueuedPayment]:
         """Return the queued payments of a leg's debtor and asset that can settle."""
         return {
-            digest: each
-            for digest, each in self.queued.items()
-            if (each.leg.debtor, each.leg.asset) == (leg.debtor, leg.asset)
-            and each.from_ms <= due_ms
-            and self._time_ms <= each.settle_by_ms
+            digest: entry
+            for digest, entry in self.queued.items()
+            if (entry.leg.debtor, entry.leg.asset) == (leg.debtor, leg.asset)
+            and entry.from_ms <= due_ms
+            and self._time_ms <= entry.settle_by_ms
         }
 
-    def _can_end(self, entry: Queued, balances: Balances) -> bool:
+    def _can_end(self, entry: QueuedPayment, balances: Balances) -> bool:
         leg, now_ms = entry.leg, self._time_ms
         if self._is_left_over(entry) and not self._is_spared(entry):
             return True
         days = self.days.get(leg.asset)
-        if days and now_ms < days[-1].close_ms and self._day_at(leg.asset, now_ms) is None:
+        if days and now_ms < days[-1].close_ms and self._find_day(leg.asset, now_ms) is None:
             return False
         if leg.amount_minor > balances.get((leg.debtor, leg.asset), 0):
             return False
-        front = min(self._due(leg, now_ms).values(), key=lambda each: each.rank, default=None)
+        front = min(
+            self._find_due_payments(leg, now_ms).values(),
+            key=lambda payment: payment.rank,
+            default=None,
+        )
         return front is entry and not self.controls.is_restricted(leg.debtor, ANY_RESTRICTION)
 
-    def _apply(self, sent: Transaction) -> None:
-        if isinstance(sent, ManageQueue):
-            self._reorder(sent)
-        elif isinstance(sent, Resolve) and sent.payment in self.queued:
-            del self.queued[sent.payment]
-            self.count("left by a Resolve")
-        elif isinstance(sent, SetCalendar):
-            kept = [day for day in self.days.get(sent.asset, ()) if day.open_ms <= self._time_ms]
-            new = [day for day in sent.days if day.close_ms > self._time_ms and day not in kept]
-            if new and not self._is_in_force(sent.asset):
-                self.in_force_from[sent.asset] = new[0].open_ms
-            self._set_days(sent.asset, kept + new)
-        elif isinstance(sent, ExtendDay):
-            self._extend(sent)
-        elif isinstance(sent, ChangePolicy):
-            for each in sent.roles:
-                if each.role == "settlement-account":
-                    self.settlement_accounts[sent.account] = each.holder
-        elif isinstance(sent, RaiseLevel) and self.queued:
-            self.count("upgrade with queued payments")
+    def _apply_settled(self, transaction: Transaction) -> None:
+        if isinstance(transaction, ManageQueue):
+            self._reorder(transaction)
+        elif isinstance(transaction, Resolve) and transaction.payment in self.queued:
+            del self.queued[transaction.payment]
+            self.count_case("left by a Resolve")
+        elif isinstance(transaction, SetCalendar):
+            opened_days = [
+                day for day in self.days.get(transaction.asset, ()) if day.open_ms <= self._time_ms
+            ]
+            new_days = [
+                day
+                for day in transaction.days
+                if day.close_ms > self._time_ms and day not in opened_days
+            ]
+            if new_days and not self._is_in_force(transaction.asset):
+                self.in_force_from[transaction.asset] = new_days[0].open_ms
+            self._set_days(transaction.asset, opened_days + new_days)
+        elif isinstance(transaction, ExtendDay):
+            self._extend_day(transaction)
+        elif isinstance(transaction, ChangePolicy):
+            for role in transaction.roles:
+                if role.role == "settlement-account":
+                    self.settlement_accounts[transaction.account] = role.holder
+        elif isinstance(transaction, RaiseLevel) and self.queued:
+            self.count_case("upgrade with queued payments")
 
-    def _reorder(self, sent: ManageQueue) -> None:
-        hold(sent.payment in self.queued, "I8", "a payment that is not queued was reordered")
-        entry = self.queued[sent.payment]
-        if sent.action == QueueAction.SET_PRIORITY:
-            if sent.priority == entry.priority:
+    def _reorder(self, transaction: ManageQueue) -> None:
+        require(
+            transaction.payment in self.queued, "I8", "a payment that is not queued was reordered"
+        )
+        entry = self.queued[transaction.payment]
+        if transaction.action == QueueAction.SET_PRIORITY:
+            if transaction.priority == entry.priority:
                 return
-            entry.priority = sent.priority
+            entry.priority = transaction.priority
         self._position += 1
-        entry.position = self._position * (-1 if sent.action == QueueAction.MOVE_TO_FRONT else 1)
+        entry.position = self._position * (
+            -1 if transaction.action == QueueAction.MOVE_TO_FRONT else 1
+        )
 
     def _set_days(self, asset: str, days: list[BusinessDay]) -> None:
         previous = {day.date: day for day in self.days.get(asset, ())}
@@ -302,43 +339,56 @@ class Queues:
                 self.shortened[asset, day.date] = self._height
         self.days[asset] = days
 
-    def _extend(self, sent: ExtendDay) -> None:
-        days = list(self.days[sent.asset])
-        at = max(at for at, day in enumerate(days) if day.date == sent.date)
-        hold(self._time_ms < days[at].close_ms <= sent.close_ms, "I10", "a closed day was extended, or an open one shortened")  # fmt: skip
-        instants = sent.customer_cutoff_ms, sent.interbank_cutoff_ms, sent.close_ms
-        days[at] = BusinessDay(sent.date, days[at].open_ms, *instants)
-        days[at + 1 :] = [replace(day, open_ms=max(day.open_ms, sent.close_ms)) for day in days[at + 1 :]]  # fmt: skip
-        self._set_days(sent.asset, days)
+    def _extend_day(self, transaction: ExtendDay) -> None:
+        days = list(self.days[transaction.asset])
+        index = max(index for index, day in enumerate(days) if day.date == transaction.date)
+        require(self._time_ms < days[index].close_ms <= transaction.close_ms, "I10", "a closed day was extended, or an open one shortened")  # fmt: skip
+        instants = (
+            transaction.customer_cutoff_ms,
+            transaction.interbank_cutoff_ms,
+            transaction.close_ms,
+        )
+        days[index] = BusinessDay(transaction.date, days[index].open_ms, *instants)
+        days[index + 1 :] = [replace(day, open_ms=max(day.open_ms, transaction.close_ms)) for day in days[index + 1 :]]  # fmt: skip
+        self._set_days(transaction.asset, days)
 
-    def _is_late(self, sent: Instruction) -> bool:
-        at_ms = max(self._time_ms, sent.earliest_ms)
-        days = filter(None, (self._day_at(leg.asset, at_ms) for leg in sent.legs))
-        if sent.options & FOR_CUSTOMER:
+    def _is_late(self, transaction: Instruction) -> bool:
+        at_ms = max(self._time_ms, transaction.earliest_ms)
+        days = filter(None, (self._find_day(leg.asset, at_ms) for leg in transaction.legs))
+        if transaction.options & FOR_CUSTOMER:
             return any(day.customer_cutoff_ms <= at_ms for day in days)
         return any(day.interbank_cutoff_ms <= at_ms for day in days)
 
-    def _day_at(self, asset: str, at_ms: int) -> BusinessDay | None:
+    def _find_day(self, asset: str, at_ms: int) -> BusinessDay | None:
         days = self.days.get(asset, ())
         return next((day for day in days if day.open_ms <= at_ms < day.close_ms), None)
 
     def _last_close_ms(self, asset: str) -> int:
         closes = (day.close_ms for day in self.days.get(asset, ()))
-        return max((each for each in closes if each <= self._time_ms), default=0)
+        return max((close_ms for close_ms in closes if close_ms <= self._time_ms), default=0)
 
 
-def _code(outcome: Outcome) -> str:
+def _reason_code(outcome: Outcome) -> str:
     return BY_NUMBER[outcome.reason].code if outcome.reason else "SETTLED"
 
 
-def _is_gridlock(legs: list[Leg], after: Balances) -> bool:
+def _is_gridlock(legs: list[Leg], balances_after: Balances) -> bool:
     """Return whether payments that settled together get stuck if they are paid one by one."""
-    funds = Counter({(leg.debtor, leg.asset): after[leg.debtor, leg.asset] for leg in legs})
+    funds = Counter(
+        {(leg.debtor, leg.asset): balances_after[leg.debtor, leg.asset] for leg in legs}
+    )
     for leg in legs:
         funds[leg.debtor, leg.asset] += leg.amount_minor
         funds[leg.creditor, leg.asset] -= leg.amount_minor
-    while paid := next((e for e in legs if e.amount_minor <= funds[e.debtor, e.asset]), None):
-        legs.remove(paid)
-        funds[paid.debtor, paid.asset] -= paid.amount_minor
-        funds[paid.creditor, paid.asset] += paid.amount_minor
+    while payable := next(
+        (
+            candidate
+            for candidate in legs
+            if candidate.amount_minor <= funds[candidate.debtor, candidate.asset]
+        ),
+        None,
+    ):
+        legs.remove(payable)
+        funds[payable.debtor, payable.asset] -= payable.amount_minor
+        funds[payable.creditor, payable.asset] += payable.amount_minor
     return bool(legs)

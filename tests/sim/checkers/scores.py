@@ -16,19 +16,19 @@ from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, Change, Payment, Subject, Transaction
-from tallystick.node.core.ledger.block_record import BlockRecord, findings_on
+from tallystick.node.core.ledger.block_record import BlockRecord, get_findings
 from tallystick.node.core.ledger.ledger import Ledger
-from tests.sim.checkers import hold
+from tests.sim.checkers import require
 
 R28 = 28
-NOT_JUDGED = frozenset(
+UNSCORED_REASONS = frozenset(
     each.number
     for each in (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN)
 )
 
 
 @dataclass(slots=True)
-class Scores:
+class ScoreChecker:
     """A model of the approved scoring service, its attestations, and the score rule, which is the
     same for every tier.
     """
@@ -36,85 +36,96 @@ class Scores:
     service: AccountId
     rule: ScoreRule | None
     """The score rule, or None if scoring is disabled."""
-    people_minor: int
+    review_limit_minor: int
     """The largest amount that a reviewer may decide on."""
     said: dict[tuple[bytes, bytes], Attest] = field(default_factory=dict)
     """Maps (service, payment digest) to the attestation."""
-    seen: Counter[str] = field(default_factory=Counter)
+    case_counts: Counter[str] = field(default_factory=Counter)
     """How often each case has occurred."""
     _stored: set[tuple[bytes, bytes]] = field(default_factory=set)
     """The keys of `said` that may still be in the state."""
 
-    def played(self, record: BlockRecord, played: Sequence[tuple[Transaction, Outcome]]) -> None:
+    def check_block(
+        self, record: BlockRecord, outcomes: Sequence[tuple[Transaction, Outcome]]
+    ) -> None:
         """Check the outcomes of the transactions in the next block."""
         rule = self.rule
-        for transaction, outcome in played:
-            if outcome.reason in NOT_JUDGED:
+        for transaction, outcome in outcomes:
+            if outcome.reason in UNSCORED_REASONS:
                 continue
             if isinstance(transaction, Attest):
-                self._attested(transaction, outcome)
+                self._check_attestation(transaction, outcome)
             elif isinstance(transaction, Payment):
-                self._judged(rule, transaction, outcome, record)
+                self._check_payment(rule, transaction, outcome, record)
             elif isinstance(transaction, Change) and outcome.status == Status.SETTLED:
-                self._changed(transaction)
+                self._apply_change(transaction)
 
-    def stored(self, name: str, ledger: Ledger) -> None:
+    def check_stored_attestations(self, name: str, ledger: Ledger) -> None:
         """Check the attestations stored in a ledger that is at the last checked block."""
         for key in sorted(self._stored):
-            until_ms, kept = self.said[key].valid_until_ms, ledger.state.record(attested_key(*key))
+            until_ms, record = (
+                self.said[key].valid_until_ms,
+                ledger.state.record(attested_key(*key)),
+            )
             if until_ms >= ledger.time_ms:
-                hold(kept is not None, "I10", f"{name} has lost a statement that counts")
+                require(record is not None, "I10", f"{name} has lost a statement that counts")
             elif until_ms < ledger.state.windows.oldest_ms:
-                hold(kept is None, "I10", f"{name} keeps a statement of a closed window")
+                require(record is None, "I10", f"{name} keeps a statement of a closed window")
                 self._stored.remove(key)
-                self.seen["dropped"] += 1
+                self.case_counts["dropped"] += 1
 
-    def _attested(self, statement: Attest, outcome: Outcome) -> None:
-        approved = statement.account == self.service and statement.subject == Subject.SCORE
-        wanted = 0 if approved else RejectReason.NOT_APPROVED.number
-        hold(outcome.reason == wanted, "I10", f"a statement has reason {outcome.reason}, not {wanted}")  # fmt: skip
-        self.seen["said" if approved else "not approved"] += 1
-        if approved:
+    def _check_attestation(self, statement: Attest, outcome: Outcome) -> None:
+        is_approved = statement.account == self.service and statement.subject == Subject.SCORE
+        expected_reason = 0 if is_approved else RejectReason.NOT_APPROVED.number
+        require(outcome.reason == expected_reason, "I10", f"a statement has reason {outcome.reason}, not {expected_reason}")  # fmt: skip
+        self.case_counts["said" if is_approved else "not approved"] += 1
+        if is_approved:
             self.said[statement.account, statement.id] = statement
             self._stored.add((statement.account, statement.id))
 
-    def _changed(self, change: Change) -> None:
+    def _apply_change(self, change: Change) -> None:
         for role in change.roles:
             self.service = role.holder
-            self.seen["another service"] += 1
+            self.case_counts["another service"] += 1
         if change.limits:
             self.rule = ScoreRule.of(change.limits[0].limit_minor)
-            self.seen["another rule"] += 1
+            self.case_counts["another rule"] += 1
 
-    def _judged(
+    def _check_payment(
         self, rule: ScoreRule | None, payment: Payment, outcome: Outcome, record: BlockRecord
     ) -> None:
-        place = f"{outcome.height}/{outcome.index}"
-        asks = outcome.reason == RejectReason.A_PERSON_DECIDES.number
-        hold(asks == (outcome.status == Status.HELD), "I10", f"a score rejected {place}")
-        score = self._score(outcome.digest, record.header.time_ms)
-        wants = rule is not None and (
+        position = f"{outcome.height}/{outcome.index}"
+        needs_review = outcome.reason == RejectReason.A_PERSON_DECIDES.number
+        require(
+            needs_review == (outcome.status == Status.HELD), "I10", f"a score rejected {position}"
+        )
+        score = self._find_valid_score(outcome.digest, record.header.time_ms)
+        score_requires_review = rule is not None and (
             rule.none_waits if score is None else rule.high_waits and score >= rule.high_points
         )
-        waits = wants and payment.amount_minor <= self.people_minor
-        hold(not (waits and outcome.status == Status.SETTLED), "I10", f"{place} passed against its score")  # fmt: skip
-        kept = findings_on(record, outcome.index)
-        if not kept:
+        should_hold = score_requires_review and payment.amount_minor <= self.review_limit_minor
+        require(not (should_hold and outcome.status == Status.SETTLED), "I10", f"{position} passed against its score")  # fmt: skip
+        encoded_findings = get_findings(record, outcome.index)
+        if not encoded_findings:
             return  # the block was first seen as an outline
-        found = SHOWN_FINDINGS.decode(kept).findings
-        observed = [each.observed for each in found if each.rule == R28]
-        wanted = [] if rule is None else [SCORE_MAX + 1 if score is None else score]
-        hold(observed == wanted, "I10", f"{place} was judged by {observed}, not {wanted}")
-        within = all(each.observed <= each.threshold for each in found if each.rule != R28)
-        if asks and within:
-            hold(waits, "I10", f"{place} waits, and no rule objects")
-            self.seen["waits without a score" if score is None else "waits for its score"] += 1
+        findings = SHOWN_FINDINGS.decode(encoded_findings).findings
+        observed = [finding.observed for finding in findings if finding.rule == R28]
+        expected = [] if rule is None else [SCORE_MAX + 1 if score is None else score]
+        require(observed == expected, "I10", f"{position} was judged by {observed}, not {expected}")
+        is_within_limits = all(
+            finding.observed <= finding.threshold for finding in findings if finding.rule != R28
+        )
+        if needs_review and is_within_limits:
+            require(should_hold, "I10", f"{position} waits, and no rule objects")
+            self.case_counts[
+                "waits without a score" if score is None else "waits for its score"
+            ] += 1
 
-    def _score(self, digest: bytes, time_ms: int) -> int | None:
+    def _find_valid_score(self, digest: bytes, time_ms: int) -> int | None:
         """Return the payment's currently valid score, or None."""
         statement = self.said.get((self.service, digest))
         if statement is None:
             return None
-        counts = statement.valid_until_ms >= time_ms
-        self.seen["read" if counts else "expired"] += 1
-        return min(statement.value, SCORE_MAX) if counts else None
+        is_valid = statement.valid_until_ms >= time_ms
+        self.case_counts["read" if is_valid else "expired"] += 1
+        return min(statement.value, SCORE_MAX) if is_valid else None

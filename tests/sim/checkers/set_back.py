@@ -10,24 +10,24 @@ those peers keep running, the machine must send no new signature.
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD, Guard
+from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD, DoubleSignGuard
 from tallystick.consensus.accountability.rollback_detection import (
     SignedStatementsReply,
     SignedStatementsRequest,
     Statement,
-    knows,
+    is_statement_known,
 )
 from tallystick.consensus.pbft import Pbft, signed_votes
-from tallystick.consensus.pbft.messages import MESSAGE, NewView, epoch_of
+from tallystick.consensus.pbft.messages import MESSAGE, NewView, get_message_epoch
 from tallystick.consensus.raft import Raft, countersignatures
 from tallystick.consensus.raft.messages import MESSAGE as RAFT_MESSAGE
-from tallystick.consensus.raft.messages import epoch_of as raft_epoch_of
+from tallystick.consensus.raft.messages import get_message_epoch as raft_epoch_of
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import Height, NodeId, View
 from tallystick.node.core.replica import Replica
-from tests.sim.checkers import hold
-from tests.sim.checkers.epochs import Epochs
-from tests.sim.checkers.votes import NAMES, statement_of
+from tests.sim.checkers import require
+from tests.sim.checkers.epochs import EpochChecker
+from tests.sim.checkers.votes import STATEMENT_NAMES, extract_statement
 from tests.sim.hosts import Host
 
 
@@ -45,70 +45,80 @@ class Restore:
 
 
 @dataclass(slots=True)
-class SetBack:
-    epochs: Epochs
+class RollbackChecker:
+    epochs: EpochChecker
     restores: dict[str, Restore] = field(default_factory=dict)
-    binding: int = 0
+    binding_count: int = 0
     """The number of restores at which enough peers held newer statements."""
 
-    def enough(self, epoch: int) -> int:
+    def min_holders(self, epoch: int) -> int:
         """Return how many peers must hold a statement for any q − 1 peers to include one of
         them.
         """
-        return len(self.epochs.ids(epoch)) - self.epochs.quorum(epoch) + 1
+        return len(self.epochs.get_validator_ids(epoch)) - self.epochs.quorum_size(epoch) + 1
 
-    def binds(self, host: Host, guard: bytes | None, hosts: list[Host]) -> bool:
+    def has_enough_holders(self, host: Host, guard: bytes | None, hosts: list[Host]) -> bool:
         """Return whether enough peers would hold newer statements if `host` started with this guard
         now.
         """
-        return len(_holders(host, guard, hosts)) >= self.enough(self.epochs.epoch)
+        return len(_find_newer_holders(host, guard, hosts)) >= self.min_holders(self.epochs.epoch)
 
-    def restored(self, host: Host, guard: bytes | None, hosts: list[Host]) -> None:
+    def on_restored(self, host: Host, guard: bytes | None, hosts: list[Host]) -> None:
         """Record that `host` has restarted with an older guard. `hosts` lists all hosts in the
         simulation.
         """
-        self.binding += self.binds(host, guard, hosts)
-        signed = {each.said.signature for other in hosts for each in _held(other, host.node)[1]}
-        self.restores[host.name] = Restore(guard, _holders(host, guard, hosts), frozenset(signed))
+        self.binding_count += self.has_enough_holders(host, guard, hosts)
+        signatures = {
+            statement.said.signature
+            for other in hosts
+            for statement in _get_held_statements(other, host.node)[1]
+        }
+        self.restores[host.name] = Restore(
+            guard, _find_newer_holders(host, guard, hosts), frozenset(signatures)
+        )
 
-    def leaves(self, host: Host, frame: bytes, lives: Mapping[str, int]) -> bool:
+    def check_frame(self, host: Host, frame: bytes, incarnations: Mapping[str, int]) -> bool:
         """Check a frame sent by a rolled-back host, even if the host crashed again before its peers
         responded.
 
-        `lives` gives each host's current incarnation. Return False if the run has left Raft's
-        guarantees because the peers that held newer statements have restarted.
+        `incarnations` gives each host's current incarnation. Return False if the run has left
+        Raft's guarantees because the peers that held newer statements have restarted.
         """
         restore = self.restores.get(host.name)
         if restore is None or frame[0] != Channel.CONSENSUS:
             return True
-        binding = self._raft(frame[1:]) if self.epochs.crashes_only else self._pbft(host, frame[1:], restore)  # fmt: skip
+        binding = self._find_binding_raft_message(frame[1:]) if self.epochs.crashes_only else self._find_new_pbft_signature(host, frame[1:], restore)  # fmt: skip
         if binding is None:
             return True
-        epoch, what = binding
-        alive = [name for name, (life, of) in restore.holders.items() if lives[name] == life and of == epoch]  # fmt: skip
-        what = f"{host.name} was set back and signs {what}, though {alive} know better"
-        hold(len(alive) < self.enough(epoch), "I5", what)
+        epoch, description = binding
+        alive = [name for name, (incarnation, holder_epoch) in restore.holders.items() if incarnations[name] == incarnation and holder_epoch == epoch]  # fmt: skip
+        description = (
+            f"{host.name} was set back and signs {description}, though {alive} know better"
+        )
+        require(len(alive) < self.min_holders(epoch), "I5", description)
         return not self.epochs.crashes_only
 
-    def _pbft(self, host: Host, payload: bytes, restore: Restore) -> tuple[int, str] | None:
+    def _find_new_pbft_signature(
+        self, host: Host, payload: bytes, restore: Restore
+    ) -> tuple[int, str] | None:
         """Return the epoch and a description of the message's new signature, or None if it has
         none.
         """
         message = MESSAGE.decode(payload)
-        epoch = epoch_of(message)
+        epoch = get_message_epoch(message)
         if epoch is None or epoch > self.epochs.epoch:
             return None
         if isinstance(message, NewView) and message.signature in restore.signed:
             return None
-        said = statement_of(host.node, payload, self.epochs.ids(epoch))
-        if said is None or Guard(epoch, restore.guard).remembers(
-            said.kind, View(said.view), Height(said.height), said.link
+        statement = extract_statement(host.node, payload, self.epochs.get_validator_ids(epoch))
+        if statement is None or DoubleSignGuard(epoch, restore.guard).may_have_signed(
+            statement.kind, View(statement.view), Height(statement.height), statement.link
         ):
             return None  # a retransmission
-        return epoch, f"{NAMES[said.kind]} in view {said.view}"
+        return epoch, f"{STATEMENT_NAMES[statement.kind]} in view {statement.view}"
 
     @staticmethod
-    def _raft(payload: bytes) -> tuple[int, str] | None:
+    def _find_binding_raft_message(payload: bytes) -> tuple[int, str] | None:
         """Return the epoch and a description of any Raft message other than the rollback check,
         which is all that a node may send until its peers respond.
         """
@@ -118,33 +128,41 @@ class SetBack:
         return raft_epoch_of(message), type(message).__name__
 
 
-def _holders(host: Host, guard: bytes | None, hosts: list[Host]) -> dict[str, tuple[int, int]]:
+def _find_newer_holders(
+    host: Host, guard: bytes | None, hosts: list[Host]
+) -> dict[str, tuple[int, int]]:
     return {
-        other.name: (other.life, epoch)
-        for other in hosts
-        if other.honest and other.node != host.node
-        for epoch in _knows_better(other, host.node, guard)
+        peer.name: (peer.incarnation, epoch)
+        for peer in hosts
+        if peer.honest and peer.node != host.node
+        for epoch in _find_unremembered_epoch(peer, host.node, guard)
     }
 
 
-def _knows_better(other: Host, signer: NodeId, guard: bytes | None) -> list[int]:
-    """Return a list with the epoch in which `other` holds a statement by `signer` that `guard`
+def _find_unremembered_epoch(peer: Host, signer: NodeId, guard: bytes | None) -> list[int]:
+    """Return a list with the epoch in which `peer` holds a statement by `signer` that `guard`
     lacks, or an empty list.
     """
-    epoch, shown = _held(other, signer)
+    epoch, statements = _get_held_statements(peer, signer)
     if guard is not None and GUARD_RECORD.decode(guard).epoch > epoch:
         return []  # the peer has not reached that epoch
-    remembered = Guard(epoch, guard)
-    return [epoch] if any(not knows(remembered, epoch, each) for each in shown) else []
+    restored_guard = DoubleSignGuard(epoch, guard)
+    return (
+        [epoch]
+        if any(not is_statement_known(restored_guard, epoch, statement) for statement in statements)
+        else []
+    )
 
 
-def _held(other: Host, signer: NodeId) -> tuple[int, tuple[Statement, ...]]:
+def _get_held_statements(peer: Host, signer: NodeId) -> tuple[int, tuple[Statement, ...]]:
     """Return the host's current epoch and the statements by `signer` that it holds for that
     epoch.
     """
-    engine = other.core._engine if isinstance(other.core, Replica) else None
+    engine = peer.core._engine if isinstance(peer.core, Replica) else None
     if isinstance(engine, Pbft):
-        return engine._state.setup.epoch, signed_votes.held(engine._state, signer)
+        return engine._state.setup.epoch, signed_votes.get_latest_statements(engine._state, signer)
     if isinstance(engine, Raft):
-        return engine._state.setup.epoch, countersignatures.held(engine._state, signer)
+        return engine._state.setup.epoch, countersignatures.get_latest_statements(
+            engine._state, signer
+        )
     return 0, ()

@@ -24,16 +24,16 @@ from tallystick.consensus.pbft.messages import (
     Vote,
     certificate_digest,
     changes_digest,
-    epoch_of,
+    get_message_epoch,
 )
-from tallystick.network.proofs.quorum_certificates import faults_of
+from tallystick.network.proofs.quorum_certificates import max_byzantine_faults
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.vote_signing import Phase
-from tallystick.node.core.ledger.block_data import describe
-from tests.sim.checkers import Violation, hold
-from tests.spec.pbft_witness import NotAllowed, Witness
+from tallystick.node.core.ledger.block_data import decode_block
+from tests.sim.checkers import Violation, require
+from tests.spec.pbft_witness import PbftChecker, SpecViolation
 
-NAMES = {
+STATEMENT_NAMES = {
     PROPOSE: "PROPOSE",
     PREPARE: "PREPARE",
     COMMIT: "COMMIT",
@@ -52,7 +52,7 @@ class Statement:
 
 
 @dataclass(slots=True)
-class Votes:
+class PbftVoteChecker:
     """All statements that honest validators have signed so far."""
 
     members: int
@@ -64,19 +64,21 @@ class Votes:
     """
     said: dict[tuple[int, int, int, int], bytes] = field(default_factory=dict)
     """Maps (signer, kind, view, height) to the block hash."""
-    left: dict[int, int] = field(default_factory=dict)
+    view_change_views: dict[int, int] = field(default_factory=dict)
     """The highest view in each signer's VIEW-CHANGE messages."""
     chain: dict[tuple[int, int], tuple[int, bytes]] = field(default_factory=dict)
     """Maps (signer, view) to the height and block hash of the last PREPARE."""
     view_changes: int = 0
-    witness: Witness = field(init=False)
+    witness: PbftChecker = field(init=False)
     """Checks the first epoch's statements against the specification."""
 
     def __post_init__(self) -> None:
         self.ids = self.ids or tuple(range(self.members))
-        self.witness = Witness(self.members, None, describe, unseen=faults_of(self.members))
+        self.witness = PbftChecker(
+            self.members, None, decode_block, unknown_byzantine=max_byzantine_faults(self.members)
+        )
 
-    def leaves(
+    def check_sent_frame(
         self,
         signer: int,
         _to: int | None,
@@ -89,84 +91,100 @@ class Votes:
         """
         if frame[0] != Channel.CONSENSUS:
             return
-        statement = self._statement(signer, frame[1:])
+        statement = self._extract_statement(signer, frame[1:])
         if statement is None:
             return
-        self._never_conflicts(signer, statement)
-        self._is_durable(signer, statement, durable)
+        self._check_no_conflict(signer, statement)
+        self._check_durable(signer, statement, durable)
         if statement.kind == PREPARE:
-            self._stands_on_the_last(signer, statement, final_links)
-        if self.epoch == 0 and epoch_of(MESSAGE.decode(frame[1:])) == 0:
+            self._check_extends_last_prepare(signer, statement, final_links)
+        if self.epoch == 0 and get_message_epoch(MESSAGE.decode(frame[1:])) == 0:
             try:
                 self.witness.said(signer, frame[1:])
-            except NotAllowed as error:
+            except SpecViolation as error:
                 raise Violation("spec", str(error)) from error
 
-    def written(self, signer: int, record: bytes) -> None:
+    def on_guard_written(self, signer: int, record: bytes) -> None:
         """Ignore a newly durable guard record. `leaves` receives it when a message depends on
         it.
         """
 
-    def restarted(self, signer: int, durable: bytes | None) -> None:
+    def on_restart(self, signer: int, durable: bytes | None) -> None:
         """Count a restarted validator's durable PREPARE, even if the crash prevented it from being
         sent.
         """
         record = None if durable is None else GUARD_RECORD.decode(durable)
-        last = None if record is None else record.prepared
-        if record is not None and last is not None:
-            known = self.chain.get((signer, last.view), (-1, b""))
-            self.chain[signer, last.view] = max(known, (last.height, last.link))
+        last_prepare = None if record is None else record.prepared
+        if record is not None and last_prepare is not None:
+            previous = self.chain.get((signer, last_prepare.view), (-1, b""))
+            self.chain[signer, last_prepare.view] = max(
+                previous, (last_prepare.height, last_prepare.link)
+            )
             if record.epoch == 0:
-                self.witness.prepared_before(signer, last.view, last.height, last.link)
+                self.witness.record_unsent_prepare(
+                    signer, last_prepare.view, last_prepare.height, last_prepare.link
+                )
 
-    def _statement(self, signer: int, payload: bytes) -> Statement | None:
-        return statement_of(signer, payload, self.ids)
+    def _extract_statement(self, signer: int, payload: bytes) -> Statement | None:
+        return extract_statement(signer, payload, self.ids)
 
-    def _never_conflicts(self, signer: int, said: Statement) -> None:
-        place = (signer, said.kind, said.view, said.height)
-        known = self.said.setdefault(place, said.link)
-        name = f"{NAMES[said.kind]} of member {signer} in view {said.view} at height {said.height}"
-        hold(known == said.link, "I5", f"two different statements: {name}")
-        left = self.left.get(signer, 0)
-        if said.kind == VIEW_CHANGE:
-            if said.view > left:
-                self.left[signer] = said.view
+    def _check_no_conflict(self, signer: int, statement: Statement) -> None:
+        key = (signer, statement.kind, statement.view, statement.height)
+        known_link = self.said.setdefault(key, statement.link)
+        description = f"{STATEMENT_NAMES[statement.kind]} of member {signer} in view {statement.view} at height {statement.height}"
+        require(known_link == statement.link, "I5", f"two different statements: {description}")
+        last_view_change = self.view_change_views.get(signer, 0)
+        if statement.kind == VIEW_CHANGE:
+            if statement.view > last_view_change:
+                self.view_change_views[signer] = statement.view
                 self.view_changes += 1
-        elif said.kind != NEW_VIEW:
-            hold(said.view >= left, "I5", f"{name} after it had left for view {left}")
+        elif statement.kind != NEW_VIEW:
+            require(
+                statement.view >= last_view_change,
+                "I5",
+                f"{description} after it had left for view {last_view_change}",
+            )
 
-    def _is_durable(self, signer: int, said: Statement, durable: bytes | None) -> None:
-        name = f"{NAMES[said.kind]} of member {signer} in view {said.view} at height {said.height}"
+    def _check_durable(self, signer: int, statement: Statement, durable: bytes | None) -> None:
+        description = f"{STATEMENT_NAMES[statement.kind]} of member {signer} in view {statement.view} at height {statement.height}"
         if durable is None:
-            raise Violation("I5", f"{name} left before any guard record was durable")
+            raise Violation("I5", f"{description} left before any guard record was durable")
         record: GuardRecord = GUARD_RECORD.decode(durable)
-        if record.epoch > self.epoch or 0 < said.height < record.low:
+        if record.epoch > self.epoch or 0 < statement.height < record.low:
             return None
-        last = record.prepared
-        if said.kind == PROPOSE and last is not None and last.view >= said.view:
+        last_prepare = record.prepared
+        if (
+            statement.kind == PROPOSE
+            and last_prepare is not None
+            and last_prepare.view >= statement.view
+        ):
             return None  # after a restart, it does not lead this view again
         for slot in record.slots:
-            if slot.kind == said.kind and slot.height == said.height:
-                newer = slot.view > said.view
-                same = slot.view == said.view and slot.link == said.link
-                return hold(newer or same, "I5", f"{name} is not what the guard remembers")
-        raise Violation("I5", f"{name} left before its guard record was durable")
+            if slot.kind == statement.kind and slot.height == statement.height:
+                is_newer = slot.view > statement.view
+                is_same = slot.view == statement.view and slot.link == statement.link
+                return require(
+                    is_newer or is_same, "I5", f"{description} is not what the guard remembers"
+                )
+        raise Violation("I5", f"{description} left before its guard record was durable")
 
-    def _stands_on_the_last(self, signer: int, said: Statement, final: dict[int, bytes]) -> None:
-        last = self.chain.get((signer, said.view))
-        if last is not None and last[0] >= said.height:
+    def _check_extends_last_prepare(
+        self, signer: int, statement: Statement, final_links: dict[int, bytes]
+    ) -> None:
+        last_prepare = self.chain.get((signer, statement.view))
+        if last_prepare is not None and last_prepare[0] >= statement.height:
             return  # a repeat, or a tip that is already final
-        if last is not None:
-            on_final = final.get(said.height - 1) == said.parent
-            hold(
-                said.parent == last[1] or on_final,
+        if last_prepare is not None:
+            extends_final = final_links.get(statement.height - 1) == statement.parent
+            require(
+                statement.parent == last_prepare[1] or extends_final,
                 "I1",
-                f"member {signer} PREPAREd a child of another parent in view {said.view}",
+                f"member {signer} PREPAREd a child of another parent in view {statement.view}",
             )
-        self.chain[signer, said.view] = (said.height, said.link)
+        self.chain[signer, statement.view] = (statement.height, statement.link)
 
 
-def statement_of(signer: int, payload: bytes, ids: tuple[int, ...]) -> Statement | None:
+def extract_statement(signer: int, payload: bytes, ids: tuple[int, ...]) -> Statement | None:
     """Return the statement that the sender signed in this message, or None. `ids` are the epoch's
     validators in ascending order.
     """
@@ -175,7 +193,7 @@ def statement_of(signer: int, payload: bytes, ids: tuple[int, ...]) -> Statement
         kind = PREPARE if message.phase == Phase.PREPARE else COMMIT
         return Statement(kind, message.view, message.height, message.link, message.parent_link)
     if isinstance(message, Proposal):
-        block = describe(message.block)
+        block = decode_block(message.block)
         if block is None:
             raise Violation("I1", f"member {signer} proposed what is no block")
         return Statement(PROPOSE, message.view, block.height, block.link)

@@ -10,7 +10,7 @@ import structlog
 
 
 @pytest.fixture(autouse=True)
-def _logging_as_before() -> Iterator[None]:
+def _restore_logging() -> Iterator[None]:
     """Restore logging after each test. A command that runs a node redirects all logs to its own
     stderr, which is closed when it exits.
     """

@@ -12,30 +12,30 @@ import typer
 from typer.testing import CliRunner
 
 from tallystick.cli.alert_commands import write_alarms
-from tallystick.cli.bootstrap.network_init import NetworkPlan, found
-from tallystick.network.transport.tls import make_identity
+from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
+from tallystick.network.transport.tls import create_identity
 
 NOW_MS = 1_700_000_000_000
-AWKWARD = "Zürich 'A' \"B\" {{ $labels }} #1: x"
+SPECIAL_NAME = "Zürich 'A' \"B\" {{ $labels }} #1: x"
 """A name that needs escaping. Any printable text is a valid network name."""
 
 
 @pytest.fixture
 def network(tmp_path: Path) -> Path:
-    found(NetworkPlan(tmp_path / "network", members=2, banks=2, name=AWKWARD), NOW_MS)
+    create_network(NetworkPlan(tmp_path / "network", members=2, banks=2, name=SPECIAL_NAME), NOW_MS)
     return tmp_path / "network"
 
 
-def run(*words: object) -> tuple[int, str]:
+def run_alarms_command(*args: object) -> tuple[int, str]:
     command = typer.Typer()
     command.command()(write_alarms)
-    done = CliRunner().invoke(command, [*map(str, words)])
-    return done.exit_code, done.output
+    result = CliRunner().invoke(command, [*map(str, args)])
+    return result.exit_code, result.output
 
 
 @pytest.mark.skipif(shutil.which("promtool") is None, reason="prometheus is not installed")
-def test_both_servers_take_the_files(network: Path) -> None:
-    code, said = run(
+def test_prometheus_and_alertmanager_accept_files(network: Path) -> None:
+    exit_code, output = run_alarms_command(
         network,
         "--webhook",
         "http://127.0.0.1:9099/a?b=c",
@@ -46,75 +46,77 @@ def test_both_servers_take_the_files(network: Path) -> None:
         "--web3",
         "127.0.0.1:8545",
     )
-    assert code == 0, said
-    alarms = network / "alarms"
+    assert exit_code == 0, output
+    alerts_folder = network / "alarms"
     for command in (
-        ["promtool", "check", "config", alarms / "prometheus.yml"],
-        ["amtool", "check-config", alarms / "alertmanager.yml"],
+        ["promtool", "check", "config", alerts_folder / "prometheus.yml"],
+        ["amtool", "check-config", alerts_folder / "alertmanager.yml"],
     ):
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stdout + done.stderr
+        completed = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert completed.returncode == 0, completed.stdout + completed.stderr
 
 
-def test_everybody_is_watched_unless_some_are_named(network: Path) -> None:
-    _, said = run(network, "--json")
-    assert json.loads(said)["watched"] == ["bank-a", "bank-b", "regulator", "books"]
-    _, said = run(network, "--json", "--only", "bank-b", "--only", "books")
-    assert json.loads(said)["watched"] == ["bank-b", "books"]
-    code, said = run(network, "--only", "bank-x")
-    assert code == 1
-    assert "has no server named bank-x; it lists bank-a, bank-b, books, regulator" in said
+def test_all_servers_are_monitored_unless_selected(network: Path) -> None:
+    _, output = run_alarms_command(network, "--json")
+    assert json.loads(output)["watched"] == ["bank-a", "bank-b", "regulator", "books"]
+    _, output = run_alarms_command(network, "--json", "--only", "bank-b", "--only", "books")
+    assert json.loads(output)["watched"] == ["bank-b", "books"]
+    exit_code, output = run_alarms_command(network, "--only", "bank-x")
+    assert exit_code == 1
+    assert "has no server named bank-x; it lists bank-a, bank-b, books, regulator" in output
 
 
 @pytest.mark.parametrize("kind", ["web3", "hub"])
-def test_a_server_beside_the_books_is_believed_by_their_certificate(
-    network: Path, kind: str
-) -> None:
-    _, said = run(network, "--json", f"--{kind}", "127.0.0.1:8545")
-    assert json.loads(said)["watched"][-1] == kind
+def test_colocated_server_uses_books_certificate(network: Path, kind: str) -> None:
+    _, output = run_alarms_command(network, "--json", f"--{kind}", "127.0.0.1:8545")
+    assert json.loads(output)["watched"][-1] == kind
     jobs = (network / "alarms" / "prometheus.yml").read_text().split("job_name")
     assert "certificates/books.crt" in jobs[-1]
     assert "127.0.0.1:8545" in jobs[-1]
-    code, said = run(network, "--only", "bank-a", f"--{kind}", "127.0.0.1:8545")
-    assert code == 1
-    assert "no books service is being monitored" in said
+    exit_code, output = run_alarms_command(
+        network, "--only", "bank-a", f"--{kind}", "127.0.0.1:8545"
+    )
+    assert exit_code == 1
+    assert "no books service is being monitored" in output
 
 
-def test_who_is_called_stays_as_people_have_written_it(network: Path) -> None:
-    run(network)
+def test_rerun_keeps_receivers_and_rewrites_rules(network: Path) -> None:
+    run_alarms_command(network)
     receivers, rules = network / "alarms" / "alertmanager.yml", network / "alarms" / "rules.yml"
     receivers.write_text("ours")
     rules.write_text("old")
-    run(network)
+    run_alarms_command(network)
     assert receivers.read_text() == "ours"
     assert "NodeDown" in rules.read_text()
 
 
-def test_the_token_is_for_its_owner_alone(network: Path) -> None:
-    run(network)
+def test_token_file_is_private(network: Path) -> None:
+    run_alarms_command(network)
     token = network / "alarms" / "token"
     assert token.stat().st_mode & 0o777 == 0o600
     assert token.read_text() == (network / "tokens" / "prometheus.jwt").read_text().strip()
 
 
-def test_a_network_of_an_earlier_release_has_the_regulators_token_for_it(network: Path) -> None:
+def test_missing_prometheus_token_falls_back_to_regulator(network: Path) -> None:
     (network / "tokens" / "prometheus.jwt").unlink()
-    run(network)
+    run_alarms_command(network)
     token = (network / "alarms" / "token").read_text()
     assert token == (network / "tokens" / "regulator.jwt").read_text().strip()
 
 
-def test_without_a_token_metrics_are_asked_for_openly(network: Path) -> None:
+def test_without_token_scrape_has_no_authorization(network: Path) -> None:
     shutil.rmtree(network / "tokens")
-    run(network)
+    run_alarms_command(network)
     assert not (network / "alarms" / "token").exists()
     assert "authorization" not in (network / "alarms" / "prometheus.yml").read_text()
 
 
-def test_each_fraud_service_is_watched_under_a_name_of_its_own(network: Path) -> None:
-    code, said = run(network, "--fraud", "127.0.0.1:7690", "--fraud", "127.0.0.1:7691")
-    assert code == 0, said
-    assert "fraud, fraud-2" in said
+def test_each_fraud_service_gets_unique_name(network: Path) -> None:
+    exit_code, output = run_alarms_command(
+        network, "--fraud", "127.0.0.1:7690", "--fraud", "127.0.0.1:7691"
+    )
+    assert exit_code == 0, output
+    assert "fraud, fraud-2" in output
     assert "127.0.0.1:7691" in (network / "alarms" / "prometheus.yml").read_text()
 
 
@@ -129,22 +131,22 @@ def test_each_fraud_service_is_watched_under_a_name_of_its_own(network: Path) ->
         (["--token-file", "{network}/nothing"], "No such file"),
     ],
 )
-def test_a_slip_is_a_sentence(network: Path, words: list[str], sentence: str) -> None:
-    code, said = run(network, *(word.format(network=network) for word in words))
-    assert code == 1
-    assert sentence in said
+def test_invalid_option_gives_clear_error(network: Path, words: list[str], sentence: str) -> None:
+    exit_code, output = run_alarms_command(network, *(arg.format(network=network) for arg in words))
+    assert exit_code == 1
+    assert sentence in output
     assert not (network / "alarms").exists()
 
 
-def test_a_certificate_of_somebody_else_is_not_believed(network: Path) -> None:
+def test_certificate_with_wrong_key_is_refused(network: Path) -> None:
     path = network / "nodes" / "bank-a" / "keys" / "tls.crt"
-    make_identity("other", network / "other.key", path)
-    code, said = run(network)
-    assert code == 1
-    assert "does not match the key pinned for bank-a" in said
+    create_identity("other", network / "other.key", path)
+    exit_code, output = run_alarms_command(network)
+    assert exit_code == 1
+    assert "does not match the key pinned for bank-a" in output
 
 
-def test_a_folder_that_is_no_network_is_named(tmp_path: Path) -> None:
-    code, said = run(tmp_path)
-    assert code == 1
-    assert str(tmp_path / "network.json") in said
+def test_missing_network_file_is_named_in_error(tmp_path: Path) -> None:
+    exit_code, output = run_alarms_command(tmp_path)
+    assert exit_code == 1
+    assert str(tmp_path / "network.json") in output

@@ -12,35 +12,45 @@ from typer.testing import CliRunner
 
 from tallystick.cli.audit import extra, query
 from tallystick.cli.audit.commands import audit_app
-from tallystick.common.install_hint import pip_install
+from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.export import parquet_files
 from tallystick.node.maintenance.prune.archive import Archive
-from tests.unit.node.maintenance.export.histories import FIRST, THIRD, Story, certified, forge
+from tests.unit.node.maintenance.export.histories import (
+    FIRST,
+    THIRD,
+    ThreeDayHistory,
+    certify_blocks,
+    forge_table,
+)
 from tests.vectors.levels.play import genesis
 
 EXPORT = f"export --genesis genesis.json --through {THIRD}"
 
 
-def audit(folder: Path, words: str) -> tuple[int, str]:
+def run_audit(folder: Path, command_line: str) -> tuple[int, str]:
     with chdir(folder):
-        result = CliRunner().invoke(audit_app, shlex.split(words), catch_exceptions=False)
+        result = CliRunner().invoke(audit_app, shlex.split(command_line), catch_exceptions=False)
     return result.exit_code, result.output
 
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder, records = tmp_path_factory.mktemp("audit"), certified(Story().play)
-    rows = [(schema.at_height(schema.BLOCK, each.header.height), msgspec.msgpack.encode(each)) for each in records]  # fmt: skip
+    folder, records = tmp_path_factory.mktemp("audit"), certify_blocks(ThreeDayHistory().builder)
+    rows = [(schema.height_key(schema.BLOCK, record.header.height), msgspec.msgpack.encode(record)) for record in records]  # fmt: skip
     for name, first, last in (("archive", 1, len(rows)), ("short", 1, 12), ("late", 13, len(rows))):
-        Archive(folder / name, ()).keep(first, last, rows[first - 1 : last])
-    other = msgspec.structs.replace(genesis(), name="other")
+        Archive(folder / name, ()).write_segment(first, last, rows[first - 1 : last])
+    other_genesis = msgspec.structs.replace(genesis(), name="other")
     (folder / "genesis.json").write_bytes(genesis_to_json(genesis()))
-    (folder / "other.json").write_bytes(genesis_to_json(other))
+    (folder / "other.json").write_bytes(genesis_to_json(other_genesis))
     (folder / "query.sql").write_text("SELECT 'é' AS word\r\n", encoding="utf-16")
-    code, output = audit(folder, f"{EXPORT} archive --to out")
-    assert (code, f"{THIRD}: blocks " in output, "days written: 3" in output) == (0, True, True)
+    exit_code, output = run_audit(folder, f"{EXPORT} archive --to out")
+    assert (exit_code, f"{THIRD}: blocks " in output, "days written: 3" in output) == (
+        0,
+        True,
+        True,
+    )
     return folder
 
 
@@ -67,37 +77,39 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("query archive 'SELECT 1'", 1, "does not contain an exported day"),
     ],
 )  # fmt: skip
-def test_a_command_succeeds_or_gives_the_reason(
+def test_command_gives_expected_exit_code_and_message(
     folder: Path, monkeypatch: pytest.MonkeyPatch, words: str, code: int, message: str
 ) -> None:
     monkeypatch.setattr(query, "ROWS_MAX", 3)
-    found, output = audit(folder, words)
-    assert (found, message in output) == (code, True), output
+    exit_code, output = run_audit(folder, words)
+    assert (exit_code, message in output) == (code, True), output
 
 
-def test_json_has_null_for_numbers_that_it_cannot_express(folder: Path) -> None:
-    _, output = audit(folder, "query out 'SELECT 0 / 0, 1 / 0, 1 / 2' --json")
+def test_json_output_uses_null_for_nan_and_infinity(folder: Path) -> None:
+    _, output = run_audit(folder, "query out 'SELECT 0 / 0, 1 / 0, 1 / 2' --json")
     assert json.loads(output)["rows"] == [[None, None, 0.5]]
 
 
 def test_full_disk_error_names_the_export(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(parquet_files, "sync_file", lambda _: Path("/dev/full").write_text("x"))
-    code, output = audit(folder, f"{EXPORT} archive --to full")
-    assert (code, output.strip()) == (1, "error: full: No space left on device")
+    exit_code, output = run_audit(folder, f"{EXPORT} archive --to full")
+    assert (exit_code, output.strip()) == (1, "error: full: No space left on device")
 
 
-def test_a_folder_name_cannot_replace_a_column(folder: Path) -> None:
+def test_folder_name_cannot_override_column(folder: Path) -> None:
     shutil.copytree(folder / "out", folder / "status=rejected")
-    code, output = audit(folder, "query status=rejected 'SELECT DISTINCT status FROM payments'")
-    assert (code, "Rename or move the folder" in output) == (1, True), output
+    exit_code, output = run_audit(
+        folder, "query status=rejected 'SELECT DISTINCT status FROM payments'"
+    )
+    assert (exit_code, "Rename or move the folder" in output) == (1, True), output
 
 
-def test_the_json_report_locates_an_edited_row(folder: Path) -> None:
+def test_json_report_locates_edited_row(folder: Path) -> None:
     forged = shutil.copytree(folder / "out", folder / "forged")
-    forge(forged, FIRST, "payments", lambda rows: rows[1].update(moved_minor=1))
-    code, output = audit(folder, "verify forged --genesis genesis.json --json")
+    forge_table(forged, FIRST, "payments", lambda rows: rows[1].update(moved_minor=1))
+    exit_code, output = run_audit(folder, "verify forged --genesis genesis.json --json")
     problem = json.loads(output)["problem"]
-    assert (code, problem["kind"], problem["table"], problem["row"]) == (
+    assert (exit_code, problem["kind"], problem["table"], problem["row"]) == (
         3,
         "changed",
         "payments",
@@ -107,9 +119,9 @@ def test_the_json_report_locates_an_edited_row(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("words", ["export --to x", "verify x --genesis y", "query x y"])
-def test_a_missing_extra_is_named(
+def test_missing_extra_gives_install_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: str
 ) -> None:
     monkeypatch.setattr(extra, "find_spec", lambda _: None)
-    code, output = audit(tmp_path, words)
-    assert (code, pip_install("audit") in output) == (1, True)
+    exit_code, output = run_audit(tmp_path, words)
+    assert (exit_code, pip_install_command("audit") in output) == (1, True)

@@ -7,17 +7,17 @@ from typer.testing import CliRunner
 
 from tallystick.cli.audit.commands import audit_app
 from tallystick.network.wire.genesis import genesis_to_json
-from tests.unit.node.core.lab import Lab
-from tests.unit.node.maintenance.backup.test_backup import made
-from tests.unit.node.maintenance.stage import grown, stored
+from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.maintenance.backup.test_backup import write_backup
+from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows
 
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    folder, lab = tmp_path_factory.mktemp("audit"), grown()
-    made(lab, folder / "backup", stored(lab))
+    folder, lab = tmp_path_factory.mktemp("audit"), build_populated_cluster()
+    write_backup(lab, folder / "backup", read_stored_rows(lab))
     (folder / "genesis.json").write_bytes(genesis_to_json(lab.genesis))
-    (folder / "other.json").write_bytes(genesis_to_json(Lab(1).genesis))
+    (folder / "other.json").write_bytes(genesis_to_json(ReplicaNetwork(1).genesis))
     (folder / "empty").mkdir()
     return folder
 
@@ -33,7 +33,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("backup --genesis genesis.json --from 999", "--from is 999, but the last block is"),
     ],
 )
-def test_unusable_input_is_refused_with_the_reason(
+def test_unusable_input_is_refused_with_reason(
     folder: Path, monkeypatch: pytest.MonkeyPatch, words: str, message: str
 ) -> None:
     monkeypatch.chdir(folder)

@@ -11,34 +11,34 @@ from typer.testing import CliRunner
 from tallystick.cli.books import books_app
 
 
-def init(made, folder, **files):
-    named = {
+def run_books_init(made, folder, **files):
+    options = {
         "--network": made / "network.json",
         "--token-file": made / "tokens" / "regulator.jwt",
         "--jwks": made / "tokens" / "jwks.json",
     } | {f"--{name.replace('_', '-')}": path for name, path in files.items()}
-    words = [str(each) for pair in named.items() for each in pair]
-    return CliRunner().invoke(books_app, ["init", str(folder), *words, "--port", "7999"])
+    args = [str(arg) for pair in options.items() for arg in pair]
+    return CliRunner().invoke(books_app, ["init", str(folder), *args, "--port", "7999"])
 
 
 @pytest.fixture
-def made(tmp_path):
-    from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+def network_folder(tmp_path):
+    from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 
-    found(NetworkPlan(tmp_path / "net", members=1, banks=1), 1_767_600_000_000)
+    create_network(NetworkPlan(tmp_path / "net", members=1, banks=1), 1_767_600_000_000)
     shutil.rmtree(tmp_path / "net" / "books")
     return tmp_path / "net"
 
 
-def test_it_makes_a_folder_that_the_books_can_read(made):
+def test_init_creates_loadable_config(network_folder):
     from tallystick.services.books.config import load_config
 
-    said = init(made, made / "books")
-    assert said.exit_code == 0, said.output
-    config = load_config(made / "books" / "books.toml")
+    result = run_books_init(network_folder, network_folder / "books")
+    assert result.exit_code == 0, result.output
+    config = load_config(network_folder / "books" / "books.toml")
     assert config.api_port == 7999
-    assert config.network.resolve() == made / "network.json"
-    entry = json.loads(said.output[said.output.index("{") :])["books"][0]
+    assert config.network.resolve() == network_folder / "network.json"
+    entry = json.loads(result.output[result.output.index("{") :])["books"][0]
     assert entry["url"] == "https://127.0.0.1:7999"
 
 
@@ -51,8 +51,10 @@ def test_it_makes_a_folder_that_the_books_can_read(made):
         ("jwks", "tokens/none.json", "no such file"),
     ],
 )
-def test_a_file_that_is_something_else_is_named(made, option, file, why):
-    said = init(made, made / "books", **{option: made / file})
-    assert said.exit_code == 1
-    assert why in said.output
-    assert not (made / "books").exists()
+def test_init_refuses_wrong_input_file(network_folder, option, file, why):
+    result = run_books_init(
+        network_folder, network_folder / "books", **{option: network_folder / file}
+    )
+    assert result.exit_code == 1
+    assert why in result.output
+    assert not (network_folder / "books").exists()

@@ -14,34 +14,34 @@ from tallystick.__main__ import app
 from tallystick.network.proofs.merkle import verify_consistency
 from tallystick.network.wire.genesis import Parameters
 from tests.security.real_node import RealNetwork
-from tests.unit.cli.whole_command import have_whole_command
+from tests.unit.cli.whole_command import mount_all_commands
 
 RUNNER = CliRunner()
 
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNetwork]:
-    have_whole_command()
+    mount_all_commands()
     folder = tmp_path_factory.mktemp("checkpoints")
     # Checkpoints by time would fall on arbitrary heights.
     parameters = Parameters(idle_block_ms=50, checkpoint_blocks=10, checkpoint_ms=86_400_000)
     with RealNetwork(folder, parameters) as running:
         deadline = time.monotonic() + 120
-        while newest(running) < 20 and time.monotonic() < deadline:
+        while fetch_latest_checkpoint_height(running) < 20 and time.monotonic() < deadline:
             time.sleep(0.05)
         yield running
 
 
-def token(network: RealNetwork) -> str:
+def read_token(network: RealNetwork) -> str:
     return (network.folder / "tokens" / "regulator.jwt").read_text()
 
 
-def newest(network: RealNetwork) -> int:
-    reply = network.edge.call("GET", "/v1/checkpoints/latest", token=token(network))
+def fetch_latest_checkpoint_height(network: RealNetwork) -> int:
+    reply = network.edge.call("GET", "/v1/checkpoints/latest", token=read_token(network))
     return json.loads(reply.body)["checkpoint"]["statement"]["height"] if reply.status == 200 else 0
 
 
-def config_of(network: RealNetwork) -> Path:
+def write_client_config(network: RealNetwork) -> Path:
     """Return the node's configuration file, updated with the ports that the OS assigned."""
     source = network.folder / "nodes" / "bank-a" / "node.toml"
     lines = [
@@ -53,51 +53,72 @@ def config_of(network: RealNetwork) -> Path:
     return copy
 
 
-def run(*words: object) -> tuple[int, str]:
-    done = RUNNER.invoke(app, [str(word) for word in words])
-    return done.exit_code, done.output
+def run_cli(*args: object) -> tuple[int, str]:
+    result = RUNNER.invoke(app, [str(arg) for arg in args])
+    return result.exit_code, result.output
 
 
-def test_what_show_keeps_verify_proves_as_document_and_as_note(network: RealNetwork) -> None:
+def test_saved_checkpoint_verifies_as_document_and_note(network: RealNetwork) -> None:
     genesis = network.folder / "genesis.json"
-    asked = ("--config", config_of(network), "--token", network.folder / "tokens" / "regulator.jwt")
-    for name, more in (("c.json", ()), ("c.note", ("--note",))):
+    common_args = (
+        "--config",
+        write_client_config(network),
+        "--token",
+        network.folder / "tokens" / "regulator.jwt",
+    )
+    for name, extra_args in (("c.json", ()), ("c.note", ("--note",))):
         file = network.folder / name
-        assert run("checkpoint", "show", *asked, "--height", 10, "--out", file, *more)[0] == 0
-        code, said = run("checkpoint", "verify", file, "--genesis", genesis)
-        assert (code, "VERIFIED" in said) == (0, True), said
+        assert (
+            run_cli("checkpoint", "show", *common_args, "--height", 10, "--out", file, *extra_args)[
+                0
+            ]
+            == 0
+        )
+        exit_code, output = run_cli("checkpoint", "verify", file, "--genesis", genesis)
+        assert (exit_code, "VERIFIED" in output) == (0, True), output
         # Change the first character of the block hash, or of the history root in a note.
-        before, found, rest = file.read_text().partition("\n11\n" if more else '"link": "')
-        file.write_text(before + found + ("1" if rest[0] == "0" else "0") + rest[1:])
-        code, said = run("checkpoint", "verify", file, "--genesis", genesis)
-        assert code == 1, said
-    code, said = run("checkpoint", "show", *asked, "--height", 11)
-    assert code == 1
-    assert "no checkpoint at height 11" in said
+        prefix, marker, suffix = file.read_text().partition("\n11\n" if extra_args else '"link": "')
+        file.write_text(prefix + marker + ("1" if suffix[0] == "0" else "0") + suffix[1:])
+        exit_code, output = run_cli("checkpoint", "verify", file, "--genesis", genesis)
+        assert exit_code == 1, output
+    exit_code, output = run_cli("checkpoint", "show", *common_args, "--height", 11)
+    assert exit_code == 1
+    assert "no checkpoint at height 11" in output
 
 
-def test_two_certified_heights_are_proven_consistent_and_others_are_refused(
+def test_consistency_proof_verifies_and_bad_ranges_are_refused(
     network: RealNetwork,
 ) -> None:
-    def ask(query: str) -> tuple[int, dict[str, object]]:
-        reply = network.edge.call("GET", f"/v1/history/consistency?{query}", token=token(network))
+    def fetch_consistency(query: str) -> tuple[int, dict[str, object]]:
+        reply = network.edge.call(
+            "GET", f"/v1/history/consistency?{query}", token=read_token(network)
+        )
         return reply.status, json.loads(reply.body)
 
     for first, second in ((0, 0), (0, 9), (5, 10), (10, 10), (3, 4)):
-        status, said = ask(f"from={first}&to={second}")
+        status, document = fetch_consistency(f"from={first}&to={second}")
         assert status == 200
-        sizes, roots, proof = said["sizes"], said["roots"], said["proof"]
+        sizes, roots, proof = document["sizes"], document["roots"], document["proof"]
         assert sizes == [first + 1, second + 1]
         assert isinstance(roots, list)
         assert isinstance(proof, list)
-        parts = [bytes.fromhex(each) for each in proof]
-        ends = bytes.fromhex(roots[0]), bytes.fromhex(roots[1])
-        assert verify_consistency(first + 1, second + 1, *ends, parts)
-    assert ask("from=5")[0] == ask("from=5&to=x")[0] == ask("from=6&to=5")[0] == 400
-    assert ask("from=5&to=999999")[0] == 404
-    assert ask("from=5&to=-1")[0] == ask("from=5&to=99999999999999999999")[0] == 400
+        proof_hashes = [bytes.fromhex(node_hash) for node_hash in proof]
+        root_hashes = bytes.fromhex(roots[0]), bytes.fromhex(roots[1])
+        assert verify_consistency(first + 1, second + 1, *root_hashes, proof_hashes)
+    assert (
+        fetch_consistency("from=5")[0]
+        == fetch_consistency("from=5&to=x")[0]
+        == fetch_consistency("from=6&to=5")[0]
+        == 400
+    )
+    assert fetch_consistency("from=5&to=999999")[0] == 404
+    assert (
+        fetch_consistency("from=5&to=-1")[0]
+        == fetch_consistency("from=5&to=99999999999999999999")[0]
+        == 400
+    )
 
 
-def test_a_form_that_does_not_exist_is_refused(network: RealNetwork) -> None:
-    reply = network.edge.call("GET", "/v1/checkpoints/latest?form=x", token=token(network))
+def test_unknown_checkpoint_form_is_refused(network: RealNetwork) -> None:
+    reply = network.edge.call("GET", "/v1/checkpoints/latest?form=x", token=read_token(network))
     assert reply.status == 400

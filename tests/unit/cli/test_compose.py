@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Membership, RetiredValidator
-from tallystick.network.transport.tls import make_identity
+from tallystick.network.transport.tls import create_identity
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.node.composition import compose_node
 from tallystick.node.config import NodeConfig, load_config
-from tallystick.node.preflight import check_not_removed, genesis_of
+from tallystick.node.preflight import check_not_removed, load_genesis
 from tallystick.node.runtime.checkpoint_key import write_checkpoint_key
 from tallystick.node.runtime.vote_signer import write_vote_key
 from tallystick.node.storage.leveldb import LevelStore
@@ -29,11 +29,11 @@ NOW_MS = 1_700_000_000_000
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("network")
-    found(NetworkPlan(folder, members=2, banks=2), NOW_MS)
+    create_network(NetworkPlan(folder, members=2, banks=2), NOW_MS)
     return folder
 
 
-def config_of(network: Path) -> NodeConfig:
+def load_node_config(network: Path) -> NodeConfig:
     return load_config(network / "nodes" / "bank-a" / "node.toml")
 
 
@@ -48,7 +48,7 @@ def with_other_checkpoint_key(config: NodeConfig, folder: Path) -> NodeConfig:
 
 
 def with_other_tls_key(config: NodeConfig, folder: Path) -> NodeConfig:
-    make_identity("other", folder / "tls.key", folder / "tls.crt")
+    create_identity("other", folder / "tls.key", folder / "tls.crt")
     return replace(config, tls_key=folder / "tls.key", tls_certificate=folder / "tls.crt")
 
 
@@ -73,9 +73,9 @@ def with_other_peer(config: NodeConfig, folder: Path) -> NodeConfig:
     """Return a configuration whose peer has a matching certificate and pin, but for the wrong
     identity.
     """
-    pin = make_identity("peer", folder / "peer.key", folder / "peer.crt").hex()
-    other = replace(config.peers[0], tls_key_hash=pin, certificate=folder / "peer.crt")
-    return replace(config, peers=(other,))
+    pin = create_identity("peer", folder / "peer.key", folder / "peer.crt").hex()
+    peer = replace(config.peers[0], tls_key_hash=pin, certificate=folder / "peer.crt")
+    return replace(config, peers=(peer,))
 
 
 @pytest.mark.parametrize(
@@ -97,57 +97,55 @@ def with_other_peer(config: NodeConfig, folder: Path) -> NodeConfig:
         (lambda config, _: replace(config, id=7), "genesis lists no validator 7"),
     ],
 )
-def test_a_wrong_file_is_a_sentence(
+def test_invalid_file_gives_clear_startup_error(
     network: Path,
     tmp_path: Path,
     spoil: Callable[[NodeConfig, Path], NodeConfig],
     sentence: str,
 ) -> None:
-    config = spoil(replace(config_of(network), data=tmp_path / "data"), tmp_path)
+    config = spoil(replace(load_node_config(network), data=tmp_path / "data"), tmp_path)
     for _ in range(2):  # the first attempt must not leave anything locked
         with pytest.raises(OperationalError, match=sentence):
             compose_node(config)
 
 
 @pytest.mark.parametrize("spoil", [with_other_pin, with_other_peer])
-async def test_a_wrong_key_of_a_peer_does_not_stop_the_start(
+async def test_wrong_peer_key_does_not_prevent_startup(
     network: Path, tmp_path: Path, spoil: Callable[[NodeConfig, Path], NodeConfig]
 ) -> None:
-    config = spoil(replace(config_of(network), data=tmp_path / "data"), tmp_path)
+    config = spoil(replace(load_node_config(network), data=tmp_path / "data"), tmp_path)
     node = compose_node(config)
     await node.parts[0].stop()
-    assert list(node.links.faults) == ([1] if spoil is with_other_pin else [])
+    assert list(node.links.peer_errors) == ([1] if spoil is with_other_pin else [])
 
 
-def test_a_member_that_was_put_out_is_told_so_when_it_is_started_again(network: Path) -> None:
-    config = config_of(network)
-    genesis = genesis_of(config)
+def test_removed_validator_refuses_to_start(network: Path) -> None:
+    config = load_node_config(network)
+    genesis = load_genesis(config)
     first, second = genesis.members
 
-    def ledger_without(left: MemberEntry) -> Any:
-        gone = (RetiredValidator(left.id, left.vote_key, left.tls_key_hash),)
-        now = Membership(1, 1, genesis.governor, (second,), (), gone, ())
-        state = SimpleNamespace(record={MEMBERS_KEY: MEMBERSHIP.encode(now)}.get)
+    def make_ledger_without(removed: MemberEntry) -> Any:
+        retired = (RetiredValidator(removed.id, removed.vote_key, removed.tls_key_hash),)
+        membership = Membership(1, 1, genesis.governor, (second,), (), retired, ())
+        state = SimpleNamespace(record={MEMBERS_KEY: MEMBERSHIP.encode(membership)}.get)
         return SimpleNamespace(state=state)
 
     with pytest.raises(OperationalError, match=r"bank-a \(0\) was removed from the validator set"):
-        check_not_removed(config, ledger_without(first))
-    check_not_removed(config, ledger_without(structs.replace(first, id=9)))
+        check_not_removed(config, make_ledger_without(first))
+    check_not_removed(config, make_ledger_without(structs.replace(first, id=9)))
 
 
-def test_a_guard_without_its_file_and_a_database_in_use_are_told_and_unlocked(
-    network: Path, tmp_path: Path
-) -> None:
-    config = replace(config_of(network), data=tmp_path / "data")
-    holder = LevelStore(_made(tmp_path / "data"))
+def test_locked_database_or_missing_guard_fails_and_unlocks(network: Path, tmp_path: Path) -> None:
+    config = replace(load_node_config(network), data=tmp_path / "data")
+    open_store = LevelStore(_make_folder(tmp_path / "data"))
     with pytest.raises(OperationalError):
         compose_node(config)
-    holder.close()
+    open_store.close()
     with pytest.raises(OperationalError, match=r"double-sign guard file .* is missing"):
         compose_node(replace(config, guard=tmp_path / "guard"))
     LevelStore(tmp_path / "data").close()
 
 
-def _made(folder: Path) -> Path:
+def _make_folder(folder: Path) -> Path:
     folder.mkdir()
     return folder

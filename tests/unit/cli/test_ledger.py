@@ -18,8 +18,8 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tallystick.cli import ledger_app
-from tallystick.cli.bootstrap.tokens import issue, load_issuer
-from tallystick.cli.ledger.ledger_source import keys_of
+from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
+from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.composition import compose_node
@@ -35,21 +35,21 @@ RUNNER = CliRunner()
 PAYMENTS = 5
 
 
-def run(*words: object) -> Result:
-    result = RUNNER.invoke(ledger_app, [str(word) for word in words])
+def run_ledger(*args: object) -> Result:
+    result = RUNNER.invoke(ledger_app, [str(arg) for arg in args])
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
     return result
 
 
-def document(*words: object, code: int = 0) -> dict[str, Any]:
-    result = run(*words, "--json")
+def run_ledger_json(*args: object, code: int = 0) -> dict[str, Any]:
+    result = run_ledger(*args, "--json")
     assert result.exit_code == code, result.output
     # The node runs in this process, so its logs are mixed into the command's output.
-    found: dict[str, Any] = json.loads(result.stdout[result.stdout.index("{\n") :])
-    return found
+    report: dict[str, Any] = json.loads(result.stdout[result.stdout.index("{\n") :])
+    return report
 
 
-class Grounds:
+class StoppedNetwork:
     """A stopped network with some settled payments, and an observer that followed it."""
 
     def __init__(self, folder: Path) -> None:
@@ -60,32 +60,32 @@ class Grounds:
         self.backup = folder / "backup"
         self.key = ("--key", f"file:{self.member.parent / 'keys' / 'storage.key'}")
         """The command-line arguments for the key that decrypts the backup."""
-        self.online: dict[str, Any] = {}
+        self.online_backup: dict[str, Any] = {}
         self.refused: list[Result] = []
-        self.compared: dict[str, Any] = {}
+        self.comparison: dict[str, Any] = {}
 
-    def grow(self) -> None:
+    def populate(self) -> None:
         # Pruning stops at the latest checkpoint, and by default a timer would add one among these
         # few blocks every ten seconds.
         with RealNetwork(self.folder, Parameters(checkpoint_ms=86_400_000)) as network:
-            _listens_at(self.member, "api_port", network.member.api.port)
+            _set_port(self.member, "api_port", network.member.api.port)
             for number in range(1, 1 + PAYMENTS):
-                raw = network.issue(1_000 + number, number)
+                raw = network.build_issue(1_000 + number, number)
                 assert (
                     network.edge.submit(network.token("central-bank"), raw, wait="final").status
                     == 200
                 )
             network.start_observer()
-            operator = self._token(network, Scope.OPERATE)
+            operator = self._write_token(network, Scope.OPERATE)
             self.refused = [
-                run("verify", "--config", self.member),
-                run("backup", "--config", self.member, "--to", self.folder / "b"),
-                run("repair", "--config", self.member),
-                run("backup", "--config", self.member, "--to", self.folder / "c", "--token", self.folder / "tokens" / "regulator.jwt"),
+                run_ledger("verify", "--config", self.member),
+                run_ledger("backup", "--config", self.member, "--to", self.folder / "b"),
+                run_ledger("repair", "--config", self.member),
+                run_ledger("backup", "--config", self.member, "--to", self.folder / "c", "--token", self.folder / "tokens" / "regulator.jwt"),
             ]  # fmt: skip
-            to = ("--to", self.backup, "--token", operator)
-            self.online = document("backup", "--config", self.member, *to)
-            self.compared = document(
+            backup_args = ("--to", self.backup, "--token", operator)
+            self.online_backup = run_ledger_json("backup", "--config", self.member, *backup_args)
+            self.comparison = run_ledger_json(
                 "compare",
                 f"https://127.0.0.1:{network.member.api.port}",
                 self.backup,
@@ -97,37 +97,39 @@ class Grounds:
                 self.folder / "tokens" / "regulator.jwt",
                 *self.key,
             )
-            self._wait_for_the_observer(network, self.online["height"])
+            self._wait_for_observer(network, self.online_backup["height"])
 
-    def _token(self, network: RealNetwork, scope: Scope) -> Path:
+    def _write_token(self, network: RealNetwork, scope: Scope) -> Path:
         path = self.folder / f"{scope.name.lower()}.jwt"
         expires_s = int(time.time()) + 3_600
         issuer = load_issuer(self.folder / "tokens")
-        path.write_text(issue(issuer, network.network.chain, "operator", [scope], None, expires_s))
+        path.write_text(
+            issue_token(issuer, network.network.chain, "operator", [scope], None, expires_s)
+        )
         return path
 
     @staticmethod
-    def _wait_for_the_observer(network: RealNetwork, height: int) -> None:
+    def _wait_for_observer(network: RealNetwork, height: int) -> None:
         observer = network._running[-1].driver
-        end = time.monotonic() + 120
+        deadline_s = time.monotonic() + 120
         while observer.status().height < height:
-            assert time.monotonic() < end
+            assert time.monotonic() < deadline_s
             time.sleep(0.05)
 
 
-def _listens_at(toml: Path, setting: str, port: int) -> None:
+def _set_port(toml: Path, setting: str, port: int) -> None:
     toml.write_text(re.sub(rf"{setting} = \d+", f"{setting} = {port}", toml.read_text()))
 
 
 @pytest.fixture(scope="module")
-def grounds(tmp_path_factory: pytest.TempPathFactory) -> Grounds:
-    grounds = Grounds(tmp_path_factory.mktemp("ledger"))
-    grounds.grow()
-    return grounds
+def grounds(tmp_path_factory: pytest.TempPathFactory) -> StoppedNetwork:
+    stopped = StoppedNetwork(tmp_path_factory.mktemp("ledger"))
+    stopped.populate()
+    return stopped
 
 
 @pytest.fixture
-def data(grounds: Grounds) -> Iterator[Path]:
+def data(grounds: StoppedNetwork) -> Iterator[Path]:
     """Yield the validator's data directory, and restore it after the test."""
     folder = grounds.member.parent / "data"
     copy = folder.with_name("data-before")
@@ -138,228 +140,231 @@ def data(grounds: Grounds) -> Iterator[Path]:
 
 
 @contextmanager
-def opened(toml: Path) -> Iterator[NodeStore]:
+def open_ledger_store(toml: Path) -> Iterator[NodeStore]:
     """Open the ledger of a stopped node."""
     settings = load_config(toml)
-    store = open_store(settings.data, keys_of(settings))
+    store = open_store(settings.data, load_node_keys(settings))
     try:
         yield store
     finally:
         store.close()
 
 
-def damage(toml: Path, key: bytes, value: bytes) -> None:
+def corrupt_row(toml: Path, key: bytes, value: bytes) -> None:
     """Write a correctly encrypted row with wrong contents, simulating tampering or corruption that
     LevelDB's checksums miss.
     """
-    with opened(toml) as store:
+    with open_ledger_store(toml) as store:
         store.write([{key: value}])
 
 
-def first_row(toml: Path, table: bytes) -> tuple[bytes, bytes]:
-    with opened(toml) as store:
+def read_first_row(toml: Path, table: bytes) -> tuple[bytes, bytes]:
+    with open_ledger_store(toml) as store:
         return min(store.scan(table))
 
 
-def state_root(toml: Path, height: int) -> str:
+def read_state_root(toml: Path, height: int) -> str:
     """Return the state root after the block at `height`."""
-    with opened(toml) as store:
+    with open_ledger_store(toml) as store:
         return read_block(store, height).result.state_root.hex()
 
 
-def test_a_running_node_is_backed_up_and_nothing_else_touches_its_folder(grounds: Grounds) -> None:
+def test_running_node_allows_only_online_backup(grounds: StoppedNetwork) -> None:
     verify, offline, repair, reader = grounds.refused
     for result in (verify, offline, repair):
         assert result.exit_code == 1
         assert "the node is running" in result.stderr
     assert reader.exit_code == 1
     assert "FORBIDDEN" in reader.stderr
-    assert grounds.online["height"] >= PAYMENTS
-    assert grounds.compared["kind"] == "same"
+    assert grounds.online_backup["height"] >= PAYMENTS
+    assert grounds.comparison["kind"] == "same"
 
 
-def test_the_backup_and_the_stopped_node_are_sound_to_the_last_level(grounds: Grounds) -> None:
-    unopened = run("verify", grounds.backup)
-    assert unopened.exit_code == 1
-    assert f"with the key with the id {grounds.online['key']}: specify that key with --key" in unopened.stderr  # fmt: skip
-    online = grounds.online
-    for words in (
+def test_backup_and_stopped_nodes_pass_full_verification(grounds: StoppedNetwork) -> None:
+    without_key = run_ledger("verify", grounds.backup)
+    assert without_key.exit_code == 1
+    assert f"with the key with the id {grounds.online_backup['key']}: specify that key with --key" in without_key.stderr  # fmt: skip
+    online = grounds.online_backup
+    for args in (
         (grounds.backup, *grounds.key),
         ("--config", grounds.member),
         ("--config", grounds.observer),
     ):
-        found = document("verify", *words, "--level", "execute")
-        assert found["sound"]
-        assert found["transactions"] == PAYMENTS
-        if grounds.backup in words:
-            assert (found["height"], found["state_root"]) == (online["height"], online["state_root"])  # fmt: skip
+        report = run_ledger_json("verify", *args, "--level", "execute")
+        assert report["sound"]
+        assert report["transactions"] == PAYMENTS
+        if grounds.backup in args:
+            assert (report["height"], report["state_root"]) == (online["height"], online["state_root"])  # fmt: skip
     # The nodes kept running after the backup, and the first block of each minute changes the state
     # by closing a window.
     for toml in (grounds.member, grounds.observer):
-        assert state_root(toml, online["height"]) == online["state_root"]
-    shown = run("verify", "--config", grounds.member)
-    assert "sound" in shown.stdout
-    assert "blocks/s" in shown.stdout
+        assert read_state_root(toml, online["height"]) == online["state_root"]
+    result = run_ledger("verify", "--config", grounds.member)
+    assert "sound" in result.stdout
+    assert "blocks/s" in result.stdout
 
 
-def test_pruning_leaves_what_a_payment_may_still_wait_for(grounds: Grounds) -> None:
+def test_prune_keeps_blocks_of_recent_payments(grounds: StoppedNetwork) -> None:
     archive = grounds.folder / "archive"
-    said = document("prune", "--config", grounds.member, "--archive", archive)
-    assert said == {"blocks": 0, "files": 0, "first": 1}
-    nothing = run("prune", "--config", grounds.member, "--archive", archive, "--put-back")
-    assert nothing.exit_code == 1
-    assert "cannot read the archive" in nothing.stderr
-    said = document("verify", "--config", grounds.member)
-    assert (said["sound"], said["whole_from"]) == (True, 1)
+    report = run_ledger_json("prune", "--config", grounds.member, "--archive", archive)
+    assert report == {"blocks": 0, "files": 0, "first": 1}
+    put_back = run_ledger("prune", "--config", grounds.member, "--archive", archive, "--put-back")
+    assert put_back.exit_code == 1
+    assert "cannot read the archive" in put_back.stderr
+    report = run_ledger_json("verify", "--config", grounds.member)
+    assert (report["sound"], report["whole_from"]) == (True, 1)
 
 
 @pytest.fixture
-def archive(grounds: Grounds, data: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def archive(grounds: StoppedNetwork, data: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """Prune the validator as if its payments were days old, and yield the archive directory named
     in its configuration.
     """
     folder = data.with_name("archive")
-    before = grounds.member.read_text()
-    said = f'[storage]\narchive = "{folder}"\nkeep_days = 0\n'
-    grounds.member.write_text(before.replace("[storage]\n", said))
-    monkeypatch.setattr(pruner, "reserved_since_ms", lambda time_ms, _: time_ms)
+    original_config = grounds.member.read_text()
+    storage_section = f'[storage]\narchive = "{folder}"\nkeep_days = 0\n'
+    grounds.member.write_text(original_config.replace("[storage]\n", storage_section))
+    monkeypatch.setattr(pruner, "id_reuse_cutoff_ms", lambda time_ms, _: time_ms)
     monkeypatch.setattr(pruner, "SEGMENT_BYTES", 1)  # one file per block, even for a short chain
     try:
-        assert document("prune", "--config", grounds.member, "--archive", folder)["files"] > 2
+        assert (
+            run_ledger_json("prune", "--config", grounds.member, "--archive", folder)["files"] > 2
+        )
         yield folder
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-        grounds.member.write_text(before)
+        grounds.member.write_text(original_config)
 
 
 @pytest.mark.control(
     "PCI 10.5.1", "archives retain every payment, and a missing archive file is reported"
 )
-def test_an_archive_is_verified_alone_and_with_its_ledger(grounds: Grounds, archive: Path) -> None:
-    both = document("verify", "--config", grounds.member)
-    assert both["sound"]
-    assert (both["archive"]["first"], both["archive"]["last"]) == (1, both["whole_from"] - 1)
-    for words in (("--config", grounds.member), ("--genesis", grounds.genesis, *grounds.key)):
-        said = document("verify", archive, *words)
-        assert (said["sound"], said["first"], said["faults"]) == (True, 1, [])
-    assert "specify its node with --config" in run("verify", archive).stderr
+def test_archive_verifies_alone_and_with_ledger(grounds: StoppedNetwork, archive: Path) -> None:
+    combined = run_ledger_json("verify", "--config", grounds.member)
+    assert combined["sound"]
+    assert (combined["archive"]["first"], combined["archive"]["last"]) == (
+        1,
+        combined["whole_from"] - 1,
+    )
+    for args in (("--config", grounds.member), ("--genesis", grounds.genesis, *grounds.key)):
+        report = run_ledger_json("verify", archive, *args)
+        assert (report["sound"], report["first"], report["faults"]) == (True, 1, [])
+    assert "specify its node with --config" in run_ledger("verify", archive).stderr
     (archive / sorted(path.name for path in archive.iterdir())[1]).unlink()
-    for words in (("--config", grounds.member), (archive, "--config", grounds.member)):
-        shown = run("verify", *words)
-        assert shown.exit_code == 3
-        assert re.search(r"blocks? \d.* not in any (readable )?file", shown.stdout)
+    for args in (("--config", grounds.member), (archive, "--config", grounds.member)):
+        result = run_ledger("verify", *args)
+        assert result.exit_code == 3
+        assert re.search(r"blocks? \d.* not in any (readable )?file", result.stdout)
 
 
-def test_what_does_not_come_back_is_named_and_is_no_success(
-    grounds: Grounds, archive: Path
-) -> None:
-    words = ("prune", "--config", grounds.member, "--archive", archive, "--put-back")
+def test_put_back_reports_missing_and_damaged_files(grounds: StoppedNetwork, archive: Path) -> None:
+    args = ("prune", "--config", grounds.member, "--archive", archive, "--put-back")
     missing = archive / sorted(path.name for path in archive.iterdir())[1]
-    kept = missing.read_bytes()
+    content = missing.read_bytes()
     missing.unlink()
-    shown = run(*words)
-    assert shown.exit_code == 1
-    assert re.search(r"not restored: blocks? \d.* not in any (readable )?file", shown.stdout)
-    missing.write_bytes(kept[:-1])
-    [damaged, *_] = document(*words, code=1)["lacking"]
+    result = run_ledger(*args)
+    assert result.exit_code == 1
+    assert re.search(r"not restored: blocks? \d.* not in any (readable )?file", result.stdout)
+    missing.write_bytes(content[:-1])
+    [damaged, *_] = run_ledger_json(*args, code=1)["lacking"]
     assert f"{missing} was changed, truncated or renamed" in damaged
-    missing.write_bytes(kept)
-    assert document(*words)["lacking"] == []
-    assert document("verify", "--config", grounds.member, "--level", "execute")["sound"]
+    missing.write_bytes(content)
+    assert run_ledger_json(*args)["lacking"] == []
+    assert run_ledger_json("verify", "--config", grounds.member, "--level", "execute")["sound"]
 
 
 @pytest.mark.control("PCI 10.3.4", "`tallystick ledger verify` identifies a modified record")
-def test_a_damaged_block_is_named_and_mended_by_a_peer_over_the_nodes_own_links(
-    grounds: Grounds,
+def test_damaged_block_is_reported_and_repaired_from_peer(
+    grounds: StoppedNetwork,
 ) -> None:
     """Repair the observer's ledger while the validator is running."""
-    damage(grounds.observer, schema.at_height(schema.BLOCK, 3), b"rot")
-    found = document("verify", "--config", grounds.observer, "--level", "records", code=3)
-    assert [(each["table"], each["height"]) for each in found["findings"]] == [("blocks", 3)]
+    corrupt_row(grounds.observer, schema.height_key(schema.BLOCK, 3), b"rot")
+    report = run_ledger_json("verify", "--config", grounds.observer, "--level", "records", code=3)
+    assert [(finding["table"], finding["height"]) for finding in report["findings"]] == [
+        ("blocks", 3)
+    ]
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr("tallystick.node.maintenance.peer_client.PEER_TIMEOUT_SECONDS", 0.05)
-        alone = run("repair", "--config", grounds.observer)
-    assert alone.exit_code == 1
-    assert "is damaged or missing, and no peer supplied it" in alone.stderr
-    with RunningMember(grounds):
-        done = document("repair", "--config", grounds.observer)
-    assert done["repaired"]
-    assert 3 in done["fetched"]
-    assert done["height"] >= PAYMENTS
-    assert document("verify", "--config", grounds.observer, "--level", "execute")["sound"]
+        without_peer = run_ledger("repair", "--config", grounds.observer)
+    assert without_peer.exit_code == 1
+    assert "is damaged or missing, and no peer supplied it" in without_peer.stderr
+    with RestartedValidator(grounds):
+        repair = run_ledger_json("repair", "--config", grounds.observer)
+    assert repair["repaired"]
+    assert 3 in repair["fetched"]
+    assert repair["height"] >= PAYMENTS
+    assert run_ledger_json("verify", "--config", grounds.observer, "--level", "execute")["sound"]
 
 
-class RunningMember:
+class RestartedValidator:
     """Restarts the validator on the port that the observer expects."""
 
-    def __init__(self, grounds: Grounds) -> None:
-        self.grounds = grounds
+    def __init__(self, network: StoppedNetwork) -> None:
+        self.network = network
 
     def __enter__(self) -> None:
         self.loop = asyncio.new_event_loop()
         self.thread = threading.Thread(target=self.loop.run_forever)
         self.thread.start()
 
-        async def begin() -> None:
-            config = replace(load_config(self.grounds.member), api_port=0, peer_port=0)
+        async def start_node() -> None:
+            config = replace(load_config(self.network.member), api_port=0, peer_port=0)
             self.node = compose_node(config)
             for part in self.node.parts:
                 await part.start()
 
-        asyncio.run_coroutine_threadsafe(begin(), self.loop).result(120)
-        _listens_at(self.grounds.observer, "\nport", self.node.links.port)
+        asyncio.run_coroutine_threadsafe(start_node(), self.loop).result(120)
+        _set_port(self.network.observer, "\nport", self.node.links.port)
 
     def __exit__(self, *_: object) -> None:
-        async def end() -> None:
+        async def stop_node() -> None:
             for part in reversed(self.node.parts):
                 await part.stop()
 
-        asyncio.run_coroutine_threadsafe(end(), self.loop).result(120)
+        asyncio.run_coroutine_threadsafe(stop_node(), self.loop).result(120)
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()
         self.loop.close()
 
 
-def test_a_member_with_a_damaged_promise_is_refused_with_the_way_out(
-    grounds: Grounds, data: Path
+def test_repair_refuses_damaged_guard_and_suggests_spare(
+    grounds: StoppedNetwork, data: Path
 ) -> None:
-    damage(grounds.member, schema.GUARD, b"rot")
-    found = document("verify", "--config", grounds.member, "--level", "records", code=3)
-    assert found["findings"][0]["table"] == "meta"
-    refused = run("repair", "--config", grounds.member)
-    assert refused.exit_code == 1
-    assert "Activate the bank's spare id" in refused.stderr
+    corrupt_row(grounds.member, schema.GUARD, b"rot")
+    report = run_ledger_json("verify", "--config", grounds.member, "--level", "records", code=3)
+    assert report["findings"][0]["table"] == "meta"
+    result = run_ledger("repair", "--config", grounds.member)
+    assert result.exit_code == 1
+    assert "Activate the bank's spare id" in result.stderr
 
 
-def test_a_start_on_a_damaged_ledger_ends_with_the_sentence_that_leads_on(
-    grounds: Grounds, data: Path
-) -> None:
-    damage(grounds.member, schema.FINAL, (2).to_bytes(8, "big") + bytes(32))
+def test_start_on_damaged_ledger_suggests_verify(grounds: StoppedNetwork, data: Path) -> None:
+    corrupt_row(grounds.member, schema.FINAL, (2).to_bytes(8, "big") + bytes(32))
     with pytest.raises(OperationalError, match="`tallystick ledger verify` to find"):
         compose_node(load_config(grounds.member))
-    assert document("repair", "--config", grounds.member)["repaired"]
-    assert document("verify", "--config", grounds.member)["sound"]
+    assert run_ledger_json("repair", "--config", grounds.member)["repaired"]
+    assert run_ledger_json("verify", "--config", grounds.member)["sound"]
 
 
 @pytest.mark.control("GDPR 32(1)(c)", "a node's backup can be restored completely")
-def test_an_offline_backup_is_restored_and_the_member_may_not_vote(
-    grounds: Grounds, data: Path, tmp_path: Path
+def test_restored_offline_backup_may_not_vote(
+    grounds: StoppedNetwork, data: Path, tmp_path: Path
 ) -> None:
-    made = document("backup", "--config", grounds.member, "--to", tmp_path / "b")
-    taken = run("restore", tmp_path / "b", "--config", grounds.member)
-    assert taken.exit_code == 1
-    assert "has a ledger" in taken.stderr
+    backup = run_ledger_json("backup", "--config", grounds.member, "--to", tmp_path / "b")
+    over_existing = run_ledger("restore", tmp_path / "b", "--config", grounds.member)
+    assert over_existing.exit_code == 1
+    assert "has a ledger" in over_existing.stderr
     shutil.rmtree(data)
-    done = document("restore", tmp_path / "b", "--config", grounds.member)
-    assert done["state_root"] == made["state_root"]
-    assert done["may_vote"] is False
-    assert document("verify", "--config", grounds.member, "--level", "execute")["sound"]
+    restored = run_ledger_json("restore", tmp_path / "b", "--config", grounds.member)
+    assert restored["state_root"] == backup["state_root"]
+    assert restored["may_vote"] is False
+    assert run_ledger_json("verify", "--config", grounds.member, "--level", "execute")["sound"]
     with pytest.raises(OperationalError, match="guard is ahead of the database"):
         compose_node(load_config(grounds.member))
 
 
-def test_a_changed_backup_is_refused_and_the_folder_stays_empty(
-    grounds: Grounds, data: Path, tmp_path: Path
+def test_restore_rejects_modified_backup_and_writes_nothing(
+    grounds: StoppedNetwork, data: Path, tmp_path: Path
 ) -> None:
     shutil.copytree(grounds.backup, tmp_path / "b")
     path = tmp_path / "b" / "rows-000000.seg"
@@ -367,26 +372,26 @@ def test_a_changed_backup_is_refused_and_the_folder_stays_empty(
     content[len(content) // 2] ^= 1
     path.write_bytes(content)
     shutil.rmtree(data)
-    refused = run("restore", tmp_path / "b", "--config", grounds.member)
-    assert refused.exit_code == 1
-    assert "rows-000000.seg was changed" in refused.stderr
+    result = run_ledger("restore", tmp_path / "b", "--config", grounds.member)
+    assert result.exit_code == 1
+    assert "rows-000000.seg was changed" in result.stderr
     assert not (data / "ledger").exists()
 
 
-def test_two_ledgers_that_differ_leave_evidence(
-    grounds: Grounds, data: Path, tmp_path: Path
+def test_compare_writes_evidence_for_differing_ledgers(
+    grounds: StoppedNetwork, data: Path, tmp_path: Path
 ) -> None:
-    key, value = first_row(grounds.member, schema.TAKEN)
-    damage(grounds.member, key, bytes(len(value)))
+    key, value = read_first_row(grounds.member, schema.TAKEN)
+    corrupt_row(grounds.member, key, bytes(len(value)))
     backup = tmp_path / "b"
-    assert run("backup", "--config", grounds.member, "--to", backup).exit_code == 0
+    assert run_ledger("backup", "--config", grounds.member, "--to", backup).exit_code == 0
     evidence = tmp_path / "evidence.json"
-    words = (backup, grounds.member, "--genesis", grounds.genesis, "--evidence", evidence)
-    assert run("compare", *words).exit_code == 0  # both ledgers have the same wrong row
-    damage(grounds.member, key, value)
-    shown = run("compare", *words)
-    assert shown.exit_code == 3
-    assert f"starting at taken {key[1:].hex()}" in shown.stdout
+    args = (backup, grounds.member, "--genesis", grounds.genesis, "--evidence", evidence)
+    assert run_ledger("compare", *args).exit_code == 0  # both ledgers have the same wrong row
+    corrupt_row(grounds.member, key, value)
+    result = run_ledger("compare", *args)
+    assert result.exit_code == 3
+    assert f"starting at taken {key[1:].hex()}" in result.stdout
     assert json.loads(evidence.read_text())["kind"] == "rows"
 
 
@@ -410,14 +415,14 @@ def test_two_ledgers_that_differ_leave_evidence(
         ),
     ],
 )
-def test_a_wrong_command_line_is_explained(
-    grounds: Grounds, words: tuple[str, ...], sentence: str
+def test_invalid_arguments_give_clear_error(
+    grounds: StoppedNetwork, words: tuple[str, ...], sentence: str
 ) -> None:
-    places = {
+    placeholders = {
         "DATA": str(grounds.member.parent / "data"),
         "GENESIS": str(grounds.genesis),
         "CONFIG": str(grounds.member),
     }
-    result = run(*(places.get(word, word) for word in words))
+    result = run_ledger(*(placeholders.get(arg, arg) for arg in words))
     assert result.exit_code == 1
     assert sentence in result.stderr

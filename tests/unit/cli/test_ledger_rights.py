@@ -8,16 +8,20 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tallystick.cli.ledger.ledger_source import LedgerLocation, lock_data_folder, opened
+from tallystick.cli.ledger.ledger_source import (
+    LedgerLocation,
+    lock_data_folder,
+    open_ledger_location,
+)
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.core.ledger import schema
-from tallystick.node.maintenance.atomic_swap import unfinished
+from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.folder_lock import FolderNotWritable
 from tallystick.node.storage.leveldb import LevelStore
-from tests.unit.node.maintenance.disk import on_disk
-from tests.unit.node.maintenance.stage import grown, stored
+from tests.unit.node.maintenance.disk import write_database
+from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows
 from tests.unit.node.storage.test_temporary_copy import read_only
 
 
@@ -31,53 +35,63 @@ def folder() -> Iterator[Path]:
         yield Path(name) / "data"
 
 
-def test_a_stopped_nodes_ledger_is_verified_by_somebody_who_may_only_read(folder: Path) -> None:
-    lab = grown()
-    on_disk(folder, stored(lab))
+def test_verify_works_with_read_only_access(folder: Path) -> None:
+    cluster = build_populated_cluster()
+    write_database(folder, read_stored_rows(cluster))
     with read_only(folder):
         with pytest.raises(FolderNotWritable, match=f"cannot write to {folder}"):
             lock_data_folder(folder)
-        with opened(LedgerLocation(folder, lab.genesis, False, ())) as (store, scratch):
+        with open_ledger_location(LedgerLocation(folder, cluster.genesis, False, ())) as (
+            store,
+            scratch,
+        ):
             report = verify(
-                store, lab.genesis, Depth.EXECUTE, scratch=scratch, check_vote=lab.keys.verify
+                store,
+                cluster.genesis,
+                Depth.EXECUTE,
+                scratch=scratch,
+                check_vote=cluster.keys.verify,
             )
     assert report.findings == ()
-    assert report.height == lab.core(0).ledger.height
+    assert report.height == cluster.get_replica(0).ledger.height
     assert not (folder / "scratch").exists()
 
 
-def test_errors_name_the_folder_and_not_the_copy_that_was_read(folder: Path) -> None:
-    lab = grown()
-    on_disk(folder, stored(lab))
+def test_errors_name_original_folder_not_copy(folder: Path) -> None:
+    cluster = build_populated_cluster()
+    write_database(folder, read_stored_rows(cluster))
     (folder / "ledger" / "CURRENT").write_text("MANIFEST-none\n")
     with (
         read_only(folder),
         pytest.raises(OperationalError, match=f"cannot open the database in {folder}"),
-        opened(LedgerLocation(folder, lab.genesis, False, ())),
+        open_ledger_location(LedgerLocation(folder, cluster.genesis, False, ())),
     ):
         pytest.fail("it was opened")
 
 
-def test_a_folder_that_a_node_uses_is_named_so_whoever_asks(folder: Path) -> None:
-    lab = grown()
+def test_folder_in_use_is_reported_with_or_without_write_access(folder: Path) -> None:
+    cluster = build_populated_cluster()
     store = LevelStore(folder)
     store.write([{schema.FINAL: bytes(40)}])
-    place = LedgerLocation(folder, lab.genesis, False, ())
-    with pytest.raises(OperationalError, match="the node is running"), opened(place):
+    location = LedgerLocation(folder, cluster.genesis, False, ())
+    with (
+        pytest.raises(OperationalError, match="the node is running"),
+        open_ledger_location(location),
+    ):
         pytest.fail("it was opened")
     with (
         read_only(folder),
         pytest.raises(OperationalError, match="the node is running"),
-        opened(place),
+        open_ledger_location(location),
     ):
         pytest.fail("it was opened")
     store.close()
 
 
-def test_a_folder_that_may_not_even_be_read_is_a_sentence(folder: Path) -> None:
+def test_unreadable_folder_gives_clear_error(folder: Path) -> None:
     (folder / "repair").mkdir(parents=True)
     with (
-        read_only(folder, folders=0),
+        read_only(folder, folder_mode=0),
         pytest.raises(OperationalError, match=f"cannot read {folder}: Permission denied"),
     ):
-        unfinished(folder)
+        find_unfinished_operation(folder)

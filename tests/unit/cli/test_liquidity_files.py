@@ -12,51 +12,51 @@ from typer.testing import CliRunner
 
 from tallystick.cli import liquidity_app
 from tallystick.cli.liquidity import chart
-from tallystick.cli.liquidity.payment_day import DayOptions, PaymentDay, read_day
+from tallystick.cli.liquidity.payment_day import DayOptions, PaymentDay, read_payment_day
 from tallystick.network.wire.errors import Refused
 
 DATED = "value date,time,payer,payee,amount\n"
 EVENING = ["2027-03-24,21:30,B,A,1\n", "2027-03-24,09:00,A,B,2\n", "2027-03-24,16:00,A,B,3\n"]
 
 
-def read(text: str, day: date | None = None, **options: object) -> PaymentDay:
-    return read_day(text.encode(), day=day, options=DayOptions(**options))
+def parse_day(text: str, day: date | None = None, **options: object) -> PaymentDay:
+    return read_payment_day(text.encode(), day=day, options=DayOptions(**options))
 
 
-def timeline(day: PaymentDay) -> list[tuple[float, int]]:
+def to_timeline(day: PaymentDay) -> list[tuple[float, int]]:
     """Return each payment's hours after the first one, and its amount in whole units."""
     start_ms = day.payments[0].time_ms
     return [((row.time_ms - start_ms) / 3_600_000, row.amount_minor // 100) for row in day.payments]
 
 
 @pytest.mark.parametrize("rows", [EVENING, EVENING[::-1]])
-def test_rows_that_pass_midnight_start_on_the_evening_before(rows: list[str]) -> None:
-    day = read(DATED + "".join(rows))
-    assert timeline(day) == [(0, 1), (11.5, 2), (18.5, 3)]
+def test_rows_crossing_midnight_start_previous_evening(rows: list[str]) -> None:
+    day = parse_day(DATED + "".join(rows))
+    assert to_timeline(day) == [(0, 1), (11.5, 2), (18.5, 3)]
     assert "from 21:30:00 on count as the evening before" in day.warnings[0]
 
 
-def test_unordered_rows_need_the_opening_time() -> None:
+def test_unordered_rows_need_opening_time() -> None:
     text = DATED + EVENING[1] + EVENING[0] + EVENING[2] + "2027-03-24,10:00,A,B,4\n"
-    assert "pass --opens TIME" in read(text).warnings[0]
-    day = read(text, opens=timedelta(hours=21))
-    assert (timeline(day), day.warnings) == ([(0, 1), (11.5, 2), (12.5, 4), (18.5, 3)], [])
-    assert timeline(read(text, opens=timedelta()))[-1] == (12.5, 1)
+    assert "pass --opens TIME" in parse_day(text).warnings[0]
+    day = parse_day(text, opens=timedelta(hours=21))
+    assert (to_timeline(day), day.warnings) == ([(0, 1), (11.5, 2), (12.5, 4), (18.5, 3)], [])
+    assert to_timeline(parse_day(text, opens=timedelta()))[-1] == (12.5, 1)
 
 
 def test_date_option_selects_by_value_date() -> None:
     rows = (
         "2027-03-24,2027-03-23 21:30,B,A,1\n" + EVENING[1] + "2027-03-25,2027-03-24 21:30,B,A,9\n"
     )
-    assert timeline(read(DATED + rows, date(2027, 3, 24))) == [(0, 1), (11.5, 2)]
+    assert to_timeline(parse_day(DATED + rows, date(2027, 3, 24))) == [(0, 1), (11.5, 2)]
 
 
-def test_date_order_is_inferred_or_offered() -> None:
+def test_date_order_is_inferred_or_requested() -> None:
     text = DATED + "3/4/2027,09:00,A,B,1\n"
     with pytest.raises(Refused, match=r"row 2: .* pass --date-order dmy or mdy"):
-        read(text)
-    assert timeline(read(text, date(2027, 4, 3), date_order="dmy")) == [(0, 1)]
-    assert timeline(read(text + "3/24/2027,09:00,A,B,2\n", date(2027, 3, 4))) == [(0, 1)]
+        parse_day(text)
+    assert to_timeline(parse_day(text, date(2027, 4, 3), date_order="dmy")) == [(0, 1)]
+    assert to_timeline(parse_day(text + "3/24/2027,09:00,A,B,2\n", date(2027, 3, 4))) == [(0, 1)]
 
 
 @pytest.mark.parametrize("is_1904", [False, True])
@@ -70,38 +70,40 @@ def test_workbook_times_are_read_in_both_date_systems(is_1904: bool, has_dates: 
             cell = datetime.combine(date(2027, 3, 24), clock) if has_dates else clock
             sheet.write_datetime(row, 0, cell, style)
             sheet.write_row(row, 1, ["A", "B", row])
-    assert timeline(read_day(content.getvalue())) == [(0, 1), (9.5, 2)]
+    assert to_timeline(read_payment_day(content.getvalue())) == [(0, 1), (9.5, 2)]
 
 
-def test_spellings_of_one_bic_are_one_bank() -> None:
+def test_bic_spellings_map_to_one_bank() -> None:
     payers = "DEUTDEFF", "deutdeffxxx", "DEUT DE FF", "BIC: DEUT-DE-FF-XXX", "DEUTDEFF500"
     rows = "".join(f"09:00,{payer},BNPAFRPP,1\n" for payer in payers)
-    day = read("time,sender_account,receiver_account,amount\n" + rows)
+    day = parse_day("time,sender_account,receiver_account,amount\n" + rows)
     assert day.banks == ["DEUTDEFF", "BNPAFRPP", "DEUTDEFF500"]
 
 
 def test_rejected_payments_and_unused_columns_are_reported() -> None:
     text = "time,from,to,amount,status,fee\n9:00,A,B,1,settled,0\n9:00,A,B,2,Cancelled,0\n"
-    day = read(text + "10:00,A,B,3,queued,0\n")
-    assert timeline(day) == [(0, 1), (1, 3)]
+    day = parse_day(text + "10:00,A,B,3,queued,0\n")
+    assert to_timeline(day) == [(0, 1), (1, 3)]
     assert day.warnings == [
         "these columns are ignored: 'fee'",
         "rejected or cancelled payments that are left out: 1",
     ]
     with pytest.raises(Refused, match=r"row 4: unknown status 'lost'.*--column status="):
-        read(text + "10:00,A,B,3,lost,0\n")
-    assert len(read(text, columns={"status": ""}).payments) == 2
+        parse_day(text + "10:00,A,B,3,lost,0\n")
+    assert len(parse_day(text, columns={"status": ""}).payments) == 2
 
 
 def test_day_column_keeps_days_apart() -> None:
     text = "day,time,from,to,amount\n{},9:00,A,B,1\n{},10:00,A,B,2\n"
-    assert timeline(read(text.format("2027-03-24", "2027-03-25"), date(2027, 3, 25))) == [(0, 2)]
-    assert timeline(read(text.format(1, 1))) == [(0, 1), (1, 2)]
+    assert to_timeline(parse_day(text.format("2027-03-24", "2027-03-25"), date(2027, 3, 25))) == [
+        (0, 2)
+    ]
+    assert to_timeline(parse_day(text.format(1, 1))) == [(0, 1), (1, 2)]
     with pytest.raises(Refused, match=r"several days \('1', '2'\)"):
-        read(text.format(1, 2))
+        parse_day(text.format(1, 2))
 
 
-def test_command_takes_the_file_options_and_fills_the_chart(tmp_path: Path) -> None:
+def test_simulate_applies_file_options_and_scales_chart(tmp_path: Path) -> None:
     file, image = tmp_path / "day.csv", tmp_path / "day.svg"
     file.write_text("date,time,Von,to,amount,x\n3/4/2027,9:00,A,B,1000,\n3/4/2027,9:05,B,A,100,\n")
     options = (

@@ -14,14 +14,19 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from tallystick.network.proofs.signed_notes import (
     COSIGNATURE_V1,
-    Note,
     NoteKey,
-    cosignature_line,
+    SignedNote,
+    build_cosignature_line,
     cosignature_message,
     parse_note,
 )
 from tests.security.real_node import RealNetwork
-from tests.unit.cli.test_checkpoints import config_of, network, newest, run
+from tests.unit.cli.test_checkpoints import (
+    fetch_latest_checkpoint_height,
+    network,
+    run_cli,
+    write_client_config,
+)
 
 __all__ = ["network"]  # re-export the fixture, so that this module gets its own node
 
@@ -29,17 +34,17 @@ WITNESS = Ed25519PrivateKey.from_private_bytes(b"\x07" * 32)
 WITNESS_KEY = NoteKey("w.example/7", WITNESS.public_key().public_bytes_raw(), COSIGNATURE_V1)
 
 
-class Quiet(SimpleHTTPRequestHandler):
+class QuietFileHandler(SimpleHTTPRequestHandler):
     def log_message(self, *_: object) -> None:
         pass
 
 
 @contextmanager
-def served(folder: Path) -> Iterator[str]:
+def serve_folder(folder: Path) -> Iterator[str]:
     """Serve `folder` with the standard library's static file server. Any file server works;
     tests/e2e covers nginx.
     """
-    server = ThreadingHTTPServer(("127.0.0.1", 0), partial(Quiet, directory=str(folder)))
+    server = ThreadingHTTPServer(("127.0.0.1", 0), partial(QuietFileHandler, directory=str(folder)))
     thread = threading.Thread(target=server.serve_forever)
     thread.start()
     try:
@@ -50,91 +55,99 @@ def served(folder: Path) -> Iterator[str]:
         server.server_close()
 
 
-def export(running: RealNetwork, folder: Path, *more: object) -> tuple[int, str]:
-    token = running.folder / "tokens" / "regulator.jwt"
-    return run("ledger", "export", "--config", config_of(running), "--token", token, "--tiles", folder, *more)  # fmt: skip
+def run_export(node: RealNetwork, folder: Path, *extra_args: object) -> tuple[int, str]:
+    token = node.folder / "tokens" / "regulator.jwt"
+    return run_cli("ledger", "export", "--config", write_client_config(node), "--token", token, "--tiles", folder, *extra_args)  # fmt: skip
 
 
-def audit(running: RealNetwork, where: object, *more: object) -> tuple[int, str]:
-    return run("checkpoint", "audit", where, "--genesis", running.folder / "genesis.json", *more)
+def run_audit(node: RealNetwork, source: object, *extra_args: object) -> tuple[int, str]:
+    return run_cli(
+        "checkpoint", "audit", source, "--genesis", node.folder / "genesis.json", *extra_args
+    )
 
 
-def wait_for(running: RealNetwork, height: int) -> None:
+def wait_for_height(node: RealNetwork, height: int) -> None:
     import time
 
     deadline = time.monotonic() + 120
-    while newest(running) < height:
+    while fetch_latest_checkpoint_height(node) < height:
         assert time.monotonic() < deadline
         time.sleep(0.05)
 
 
-def first_tile(level: Path) -> Path:
+def find_first_tile(level: Path) -> Path:
     """Return the first tile of a tree level. It is a partial tile until the node has produced 256
     blocks, which takes 13 seconds.
     """
-    (found,) = [*level.glob("000"), *level.glob("000.p/*")]
-    return found
+    (tile,) = [*level.glob("000"), *level.glob("000.p/*")]
+    return tile
 
 
-def test_two_exports_are_one_history_that_a_stranger_audits(network: RealNetwork, tmp_path: Path) -> None:  # fmt: skip
+def test_successive_exports_pass_third_party_audit(network: RealNetwork, tmp_path: Path) -> None:  # fmt: skip
     folder, older = tmp_path / "tiles", tmp_path / "older.note"
-    code, said = export(network, folder)
-    assert code == 0, said
+    code, output = run_export(network, folder)
+    assert code == 0, output
     older.write_bytes((folder / "checkpoint").read_bytes())
     size = parse_note(older.read_bytes()).head.size
-    wait_for(network, size + 5)
-    assert export(network, folder)[0] == 0
+    wait_for_height(network, size + 5)
+    assert run_export(network, folder)[0] == 0
     assert parse_note((folder / "checkpoint").read_bytes()).head.size > size
-    with served(folder) as address:
-        code, said = audit(network, address, "--height", 3, "--since", older)
-        assert (code, "VERIFIED" in said) == (0, True), said
-    assert audit(network, folder)[0] == 0
-    code, said = run("checkpoint", "verify", folder / "checkpoint", "-g", network.folder / "genesis.json")  # fmt: skip
-    assert code == 0, said
+    with serve_folder(folder) as address:
+        code, output = run_audit(network, address, "--height", 3, "--since", older)
+        assert (code, "VERIFIED" in output) == (0, True), output
+    assert run_audit(network, folder)[0] == 0
+    code, output = run_cli("checkpoint", "verify", folder / "checkpoint", "-g", network.folder / "genesis.json")  # fmt: skip
+    assert code == 0, output
 
 
-def test_a_changed_tile_is_refused_by_the_auditor_and_by_the_next_export(
-    network: RealNetwork, tmp_path: Path
-) -> None:
+def test_corrupt_tile_fails_audit_and_next_export(network: RealNetwork, tmp_path: Path) -> None:
     folder = tmp_path / "tiles"
-    assert export(network, folder)[0] == 0
-    tile = first_tile(folder / "tile" / "0")
-    good = tile.read_bytes()
-    tile.write_bytes(bytes([good[0] ^ 1]) + good[1:])
-    assert audit(network, folder, "--height", 1)[0] == 1
-    bundle = first_tile(folder / "tile" / "entries")
+    assert run_export(network, folder)[0] == 0
+    tile = find_first_tile(folder / "tile" / "0")
+    original = tile.read_bytes()
+    tile.write_bytes(bytes([original[0] ^ 1]) + original[1:])
+    assert run_audit(network, folder, "--height", 1)[0] == 1
+    bundle = find_first_tile(folder / "tile" / "entries")
     content = bundle.read_bytes()
     bundle.write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
-    code, said = export(network, folder)
+    code, output = run_export(network, folder)
     assert code == 1
-    assert "damaged" in said
+    assert "damaged" in output
     tile.unlink()
-    assert audit(network, folder, "--height", 1)[0] == 1
+    assert run_audit(network, folder, "--height", 1)[0] == 1
 
 
-def test_a_witness_cosigns_and_its_line_is_kept_and_verified(network: RealNetwork, tmp_path: Path) -> None:  # fmt: skip
+def test_witness_cosignature_is_stored_and_verified(network: RealNetwork, tmp_path: Path) -> None:  # fmt: skip
     folder, cosigned = tmp_path / "tiles", tmp_path / "cosigned.note"
-    assert export(network, folder)[0] == 0
+    assert run_export(network, folder)[0] == 0
     note = parse_note((folder / "checkpoint").read_bytes())
-    line = cosignature_line(WITNESS_KEY, 1_700_000_000, WITNESS.sign(cosignature_message(note.head, 1_700_000_000)))  # fmt: skip
-    cosigned.write_text(Note(note.head, (*note.lines, line)).text())
-    assert export(network, folder, "--cosigned", cosigned)[0] == 0
-    verify = ("checkpoint", "verify", folder / "checkpoint", "-g", network.folder / "genesis.json")
-    code, said = run(*verify, "--witness", WITNESS_KEY.vkey())
-    assert code == 0, said
-    assert "w.example/7 cosigned the note at 1700000000 s" in said
-    stranger = NoteKey("w.example/8", WITNESS_KEY.key, COSIGNATURE_V1)
-    code, said = run(*verify, "--witness", stranger.vkey())
+    line = build_cosignature_line(WITNESS_KEY, 1_700_000_000, WITNESS.sign(cosignature_message(note.head, 1_700_000_000)))  # fmt: skip
+    cosigned.write_text(SignedNote(note.head, (*note.lines, line)).text())
+    assert run_export(network, folder, "--cosigned", cosigned)[0] == 0
+    verify_args = (
+        "checkpoint",
+        "verify",
+        folder / "checkpoint",
+        "-g",
+        network.folder / "genesis.json",
+    )
+    code, output = run_cli(*verify_args, "--witness", WITNESS_KEY.to_vkey())
+    assert code == 0, output
+    assert "w.example/7 cosigned the note at 1700000000 s" in output
+    unknown_witness = NoteKey("w.example/8", WITNESS_KEY.key, COSIGNATURE_V1)
+    code, output = run_cli(*verify_args, "--witness", unknown_witness.to_vkey())
     assert code == 1
-    assert "has not cosigned" in said
-    forged = cosignature_line(WITNESS_KEY, 1_700_000_001, line.signature[8:])
-    (folder / "checkpoint").write_text(Note(note.head, (*note.lines, forged)).text())
-    assert run(*verify, "--witness", WITNESS_KEY.vkey())[0] == 1
-    other = Note(note.head.__class__(note.head.origin, note.head.size + 1, note.head.root), (line,))
-    cosigned.write_text(other.text())
-    assert export(network, folder, "--cosigned", cosigned)[0] == 1
+    assert "has not cosigned" in output
+    forged = build_cosignature_line(WITNESS_KEY, 1_700_000_001, line.signature[8:])
+    (folder / "checkpoint").write_text(SignedNote(note.head, (*note.lines, forged)).text())
+    assert run_cli(*verify_args, "--witness", WITNESS_KEY.to_vkey())[0] == 1
+    mismatched_note = SignedNote(
+        note.head.__class__(note.head.origin, note.head.size + 1, note.head.root), (line,)
+    )
+    cosigned.write_text(mismatched_note.text())
+    assert run_export(network, folder, "--cosigned", cosigned)[0] == 1
 
 
 @pytest.mark.parametrize("where", ["http://127.0.0.1:1", "/nowhere"])
-def test_silence_and_an_empty_folder_prove_nothing(network: RealNetwork, where: str) -> None:
-    assert audit(network, where)[0] == 1
+def test_audit_fails_for_unreachable_or_missing_source(network: RealNetwork, where: str) -> None:
+    assert run_audit(network, where)[0] == 1

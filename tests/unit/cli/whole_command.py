@@ -1,11 +1,11 @@
 """Assembles the complete `tallystick` command for tests that invoke it in-process."""
 
-from tallystick.__main__ import _mount_node, app
-from tallystick.wallet.cli import mount
+from tallystick.__main__ import _register_node_commands, app
+from tallystick.wallet.cli import register_commands
 
 
-def have_whole_command() -> None:
+def mount_all_commands() -> None:
     """Register the wallet and node commands, unless an earlier test in this process already did."""
     if not app.registered_groups:
-        mount(app)
-        _mount_node()
+        register_commands(app)
+        _register_node_commands()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallystick.common.address import HostPort, address_errors
+from tallystick.common.address import HostPort, find_address_errors
 
 
 @pytest.mark.parametrize(
@@ -14,13 +14,13 @@ from tallystick.common.address import HostPort, address_errors
         ("[fe80::1%eth0]:80", "fe80::1%eth0", 80),
     ],
 )
-def test_an_address_is_formatted_as_it_was_written(text: str, host: str, port: int) -> None:
+def test_address_round_trips(text: str, host: str, port: int) -> None:
     assert HostPort.parse(text) == HostPort(host, port)
     assert str(HostPort(host, port)) == text
-    assert address_errors("listen", text) == []
+    assert find_address_errors("listen", text) == []
 
 
-def test_an_ipv6_host_without_brackets_is_accepted() -> None:
+def test_ipv6_host_without_brackets_is_accepted() -> None:
     assert str(HostPort.parse("::1:7689")) == "[::1]:7689"
 
 
@@ -28,6 +28,6 @@ def test_an_ipv6_host_without_brackets_is_accepted() -> None:
     "text",
     ["", "here", ":80", "a:", "a:65536", "a:-1", "[::1]", "http://a:80", "a b:80", "a..b:80"],
 )
-def test_a_malformed_address_is_reported_with_its_setting(text: str) -> None:
-    (error,) = address_errors("listen", text)
+def test_malformed_address_error_names_setting(text: str) -> None:
+    (error,) = find_address_errors("listen", text)
     assert error.startswith(f"listen: {text!r} is not HOST:PORT")

@@ -28,17 +28,17 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
-from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction, date_number
+from tallystick.network.wire.transactions.queues import BusinessDay, QueueAction, date_to_number
 from tests.unit.contracts.ledger import (
     CENTRAL_BANK,
     HOUR_MS,
     PARAMETERS,
     START_MS,
-    Ledger,
-    checked,
-    genesis_of,
-    h,
-    key_of,
+    FakeLedger,
+    fake_hash,
+    fake_public_key,
+    make_checked,
+    make_genesis,
 )
 
 DAY_MS = 24 * HOUR_MS
@@ -50,26 +50,32 @@ FIRST_BANK = 2
 def business_day(number: int) -> BusinessDay:
     """Return day `number` after the start: open at 7, cut-offs at 16 and 17, close at 18."""
     midnight_ms = START_MS + number * DAY_MS
-    date = date_number(datetime.fromtimestamp(midnight_ms // 1_000, UTC).date())
+    date = date_to_number(datetime.fromtimestamp(midnight_ms // 1_000, UTC).date())
     return BusinessDay(date, *(midnight_ms + hour * HOUR_MS for hour in (7, 16, 17, 18)))
 
 
-class _Ledger(Ledger):
+class _Ledger(FakeLedger):
     def until(self) -> int:
         """Return a late deadline, so that a test can jump to another time of day."""
         return self.time_ms + 3 * DAY_MS
 
 
-class Banks:
+class BanksLedger:
     """Banks are numbered from 0, and bank n signs with the key named `bank n`."""
 
     def __init__(self, opening: Sequence[int], level: int = 6, **parameters: int) -> None:
-        founders = ["cb", *(f"bank {each}" for each in range(len(opening)))]
+        participant_names = ["cb", *(f"bank {index}" for index in range(len(opening)))]
         genesis = replace(
-            genesis_of(parameters=replace(PARAMETERS, **parameters)),
+            make_genesis(parameters=replace(PARAMETERS, **parameters)),
             participants=tuple(
-                ParticipantEntry(ParticipantId(at), name, (key_of(name),), 1, h("seed", at)[:16])
-                for at, name in enumerate(founders, start=1)
+                ParticipantEntry(
+                    ParticipantId(number),
+                    name,
+                    (fake_public_key(name),),
+                    1,
+                    fake_hash("seed", number)[:16],
+                )
+                for number, name in enumerate(participant_names, start=1)
             ),
             assets=tuple(AssetEntry(code, 2, CENTRAL_BANK, 10**15) for code in ASSETS),
             rules=tuple(
@@ -80,16 +86,22 @@ class Banks:
             ),
         )
         self.ledger = _Ledger(genesis)
-        self.ledger.raise_to(level)
+        self.ledger.upgrade_to(level)
         self.central = self.ledger.root(CENTRAL_BANK)
         self.roots = [
-            self.ledger.root(ParticipantId(FIRST_BANK + each)) for each in range(len(opening))
+            self.ledger.root(ParticipantId(FIRST_BANK + index)) for index in range(len(opening))
         ]
         self.passes: Sequence[PassReport] = ()
         """The passes of the latest block."""
-        self.play(*(self.funds(bank, each) for bank, each in enumerate(opening) if each))
+        self.execute(
+            *(
+                self.build_funding(bank, amount_minor)
+                for bank, amount_minor in enumerate(opening)
+                if amount_minor
+            )
+        )
 
-    def play(
+    def execute(
         self, *transactions: Transaction, after_ms: int = 1_000, at_ms: int | None = None
     ) -> list[Outcome]:
         """Execute a block. By default, it comes late enough for a pass."""
@@ -98,43 +110,53 @@ class Banks:
         result = execute_block(ledger, block)
         ledger.height, ledger.time_ms, self.passes = block.height, block.time_ms, result.passes
         ledger.keep(result)
-        return [OUTCOME.decode_own(leaf) for leaf in result.outcomes]
+        return [OUTCOME.decode_trusted(leaf) for leaf in result.outcomes]
 
-    def settled_by(self, *transactions: Transaction, **when: int) -> list[bytes]:
+    def execute_for_settled_ids(self, *transactions: Transaction, **timing: int) -> list[bytes]:
         """Execute a block, and return the ids of the instructions that settled in it."""
-        found = self.play(*transactions, **when)
-        return [each.id for each in found if (each.kind, each.status) == (18, Status.SETTLED)]
+        outcomes = self.execute(*transactions, **timing)
+        return [
+            outcome.id
+            for outcome in outcomes
+            if (outcome.kind, outcome.status) == (18, Status.SETTLED)
+        ]
 
     def says(self, kind: Any, bank: int, **fields: object) -> Any:
         return self.ledger.says(kind, self.roots[bank], f"bank {bank}", **fields)
 
-    def funds(self, bank: int, amount_minor: int, asset: str = "USD") -> Transaction:
-        return self.ledger.issues(self.roots[bank], amount_minor, asset)
+    def build_funding(self, bank: int, amount_minor: int, asset: str = "USD") -> Transaction:
+        return self.ledger.build_issue(self.roots[bank], amount_minor, asset)
 
     def pays(
         self, debtor: int, creditor: int, amount_minor: int, asset: str = "USD", **fields: int
     ) -> Instruction:
         """Build a payment that may be queued."""
         leg = Leg(self.roots[debtor], self.roots[creditor], asset, amount_minor)
-        usual = {
+        defaults = {
             "options": InstructionOption.MAY_QUEUE.value,
             "settle_by_ms": self.ledger.time_ms + 5 * DAY_MS,
         }
-        return self.says(Instruction, debtor, legs=(leg,), **(usual | fields))
+        return self.says(Instruction, debtor, legs=(leg,), **(defaults | fields))
 
-    def cancels(self, payment: Instruction) -> Resolve:
+    def build_cancellation(self, payment: Instruction) -> Resolve:
         (leg,) = payment.legs
         money = {"asset": leg.asset, "amount_minor": leg.amount_minor}
         bank, action = self.roots.index(payment.account), ResolveAction.CANCEL.value
-        return self.says(Resolve, bank, action=action, **naming(payment), **money)
+        return self.says(Resolve, bank, action=action, **pending_reference_fields(payment), **money)
 
-    def manages(self, payment: Instruction, action: QueueAction, priority: int = 0) -> ManageQueue:
+    def build_queue_action(
+        self, payment: Instruction, action: QueueAction, priority: int = 0
+    ) -> ManageQueue:
         bank = self.roots.index(payment.account)
         return self.says(
-            ManageQueue, bank, action=int(action), priority=priority, **naming(payment)
+            ManageQueue,
+            bank,
+            action=int(action),
+            priority=priority,
+            **pending_reference_fields(payment),
         )
 
-    def sets_calendar(self, *days: BusinessDay, asset: str = "USD") -> SetCalendar:
+    def build_set_calendar(self, *days: BusinessDay, asset: str = "USD") -> SetCalendar:
         fields = {"asset": asset, "days": days, "replaces": calendar_digest(self.calendar(asset))}
         return self.ledger.says(SetCalendar, self.central, "cb", **fields)
 
@@ -146,10 +168,14 @@ class Banks:
         value = self.ledger.record(queue_key(FIRST_BANK + bank, asset))
         return () if value is None else QUEUE_RECORD.decode(value).entries
 
-    def balances(self) -> list[int]:
-        return [self.ledger.balance(each) for each in self.roots]
+    def read_balances(self) -> list[int]:
+        return [self.ledger.balance(root) for root in self.roots]
 
 
-def naming(payment: Instruction) -> dict[str, AccountId | bytes]:
+def pending_reference_fields(payment: Instruction) -> dict[str, AccountId | bytes]:
     """Return the fields with which another transaction refers to a pending payment."""
-    return {"payer": payment.account, "payment_id": payment.id, "payment": checked(payment).digest}
+    return {
+        "payer": payment.account,
+        "payment_id": payment.id,
+        "payment": make_checked(payment).digest,
+    }

@@ -19,71 +19,73 @@ from tests.unit.contracts.ledger import (
     BANK_B,
     CENTRAL_BANK,
     HOUR_MS,
-    Ledger,
-    h,
-    signed_by,
+    FakeLedger,
+    fake_hash,
+    make_witnesses,
 )
 
 
-def history() -> dict[str, list[dict[str, object]]]:
+def build_history() -> dict[str, list[dict[str, object]]]:
     """Return each block's outcomes and writes as hex, in execution order."""
-    ledger = Ledger()
-    opened = _play(ledger, *_opening(ledger))
-    alice, bob = (name for name, account in ledger.accounts.items() if account.serial == 1)
-    blocks = [opened, _play(ledger, *_issuing(ledger, alice))]
+    ledger = FakeLedger()
+    opening_block = _execute_and_dump(ledger, *_opening_transactions(ledger))
+    alice, bob = (
+        account_id for account_id, account in ledger.accounts.items() if account.serial == 1
+    )
+    blocks = [opening_block, _execute_and_dump(ledger, *_issue_transactions(ledger, alice))]
     for hour in (0, 1, 25):
         ledger.time_ms += hour * HOUR_MS
-        blocks.append(_play(ledger, *_paying(ledger, alice, bob)))
+        blocks.append(_execute_and_dump(ledger, *_payment_transactions(ledger, alice, bob)))
     return {"blocks": blocks}
 
 
-def _opening(ledger: Ledger) -> list[Transaction]:
+def _opening_transactions(ledger: FakeLedger) -> list[Transaction]:
     return [
         ledger.opens(BANK_A, "a", ["alice", "alice-2"], threshold=2),
         ledger.opens(BANK_B, "b", ["bob"]),
         ledger.opens(BANK_B, "mallory", ["bob"]),
-        replace(ledger.opens(BANK_B, "b", ["bob"], tier=0), id=h("id", 2)),
+        replace(ledger.opens(BANK_B, "b", ["bob"], tier=0), id=fake_hash("id", 2)),
     ]
 
 
-def _issuing(ledger: Ledger, alice: bytes) -> list[Transaction]:
+def _issue_transactions(ledger: FakeLedger, alice: bytes) -> list[Transaction]:
     return [
-        ledger.issues(alice, 5_000),
-        ledger.issues(alice, 7_000, "EUR"),
-        ledger.issues(ledger.root(CENTRAL_BANK), 999_999),
-        ledger.issues(alice, 1, "GBP"),
-        ledger.issues(alice, 1, issuer=BANK_A, signer="a"),
-        ledger.issues(h("nobody")[:20], 1),
+        ledger.build_issue(alice, 5_000),
+        ledger.build_issue(alice, 7_000, "EUR"),
+        ledger.build_issue(ledger.root(CENTRAL_BANK), 999_999),
+        ledger.build_issue(alice, 1, "GBP"),
+        ledger.build_issue(alice, 1, issuer=BANK_A, signer="a"),
+        ledger.build_issue(fake_hash("nobody")[:20], 1),
     ]
 
 
-def _paying(ledger: Ledger, alice: bytes, bob: bytes) -> list[Transaction]:
-    both = ("alice", "alice-2")
-    first = ledger.pays(alice, bob, 500, *both)
+def _payment_transactions(ledger: FakeLedger, alice: bytes, bob: bytes) -> list[Transaction]:
+    both_keys = ("alice", "alice-2")
+    first = ledger.pays(alice, bob, 500, *both_keys)
     return [
         first,
-        ledger.pays(alice, bob, 501, *both),
-        ledger.pays(alice, bob, 450, *both),
-        ledger.pays(alice, bob, 51, *both),
-        ledger.pays(alice, bob, 4_000, *both, asset="EUR"),
-        ledger.pays(alice, bob, 5_001, *both, asset="EUR"),
+        ledger.pays(alice, bob, 501, *both_keys),
+        ledger.pays(alice, bob, 450, *both_keys),
+        ledger.pays(alice, bob, 51, *both_keys),
+        ledger.pays(alice, bob, 4_000, *both_keys, asset="EUR"),
+        ledger.pays(alice, bob, 5_001, *both_keys, asset="EUR"),
         ledger.pays(bob, ledger.root(BANK_B), 20, "bob"),
         ledger.pays(bob, alice, 1, "bob", asset="GBP"),
         ledger.pays(bob, bob, 1, "bob"),
-        ledger.pays(bob, h("nobody")[:20], 1, "bob"),
-        ledger.pays(h("nobody")[:20], bob, 1, "bob"),
-        replace(ledger.pays(bob, alice, 1, "bob"), witnesses=signed_by("mallory")),
-        ledger.pays(alice, bob, 2, *both, payment_id=first.id),
-        ledger.pays(alice, bob, 2, *both, settle_by_ms=ledger.time_ms - 1),
+        ledger.pays(bob, fake_hash("nobody")[:20], 1, "bob"),
+        ledger.pays(fake_hash("nobody")[:20], bob, 1, "bob"),
+        replace(ledger.pays(bob, alice, 1, "bob"), witnesses=make_witnesses("mallory")),
+        ledger.pays(alice, bob, 2, *both_keys, payment_id=first.id),
+        ledger.pays(alice, bob, 2, *both_keys, settle_by_ms=ledger.time_ms - 1),
         ledger.pays(ledger.root(BANK_B), bob, 400_000, "b", asset="EUR"),
     ]
 
 
-def _play(ledger: Ledger, *transactions: Transaction) -> dict[str, object]:
+def _execute_and_dump(ledger: FakeLedger, *transactions: Transaction) -> dict[str, object]:
     block = ledger.block(*transactions)
-    fault = check_block(ledger, block)
-    if fault is not None:
-        raise AssertionError(fault)
+    error = check_block(ledger, block)
+    if error is not None:
+        raise AssertionError(error)
     result = execute_block(ledger, block)
     ledger.keep(result)
     outcomes = [OUTCOME.decode(leaf) for leaf in result.outcomes]
@@ -92,7 +94,8 @@ def _play(ledger: Ledger, *transactions: Transaction) -> dict[str, object]:
         "outcomes": [leaf.hex() for leaf in result.outcomes],
         "decisions": [[outcome.status, outcome.reason] for outcome in outcomes],
         "accounts": {
-            name.hex(): account.encode().hex() for name, account in result.accounts.items()
+            account_id.hex(): account.encode().hex()
+            for account_id, account in result.accounts.items()
         },
         "records": {key.hex(): value.hex() for key, value in result.records.items()},
         "taken": {key.hex(): value.hex() for key, value in result.taken.items()},
@@ -102,4 +105,4 @@ def _play(ledger: Ledger, *transactions: Transaction) -> dict[str, object]:
 
 
 if __name__ == "__main__":
-    json.dump(history(), sys.stdout, indent=1)
+    json.dump(build_history(), sys.stdout, indent=1)

@@ -11,10 +11,10 @@ from hashlib import sha256
 from typing import TypeVar
 
 from tallystick.contracts import Account, BlockInput, BlockResult, check_block, execute_block
-from tallystick.contracts.genesis_state import first_state
+from tallystick.contracts.genesis_state import build_genesis_state
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.contracts.upgrade import records_of
+from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.proofs.expiry_windows import ENTRY_BYTES
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
 from tallystick.network.wire.genesis import (
@@ -49,7 +49,7 @@ from tallystick.network.wire.transactions import (
     Transfer,
     Witness,
 )
-from tests.deciding import money_of
+from tests.deciding import payment_fields
 
 T = TypeVar("T", bound=Transaction)
 HOUR_MS = 3_600_000
@@ -63,16 +63,16 @@ higher.
 """
 
 
-def h(*parts: object) -> bytes:
+def fake_hash(*parts: object) -> bytes:
     return sha256(repr(parts).encode()).digest()
 
 
-def key_of(name: str) -> bytes:
+def fake_public_key(name: str) -> bytes:
     """Return 33 bytes in the format of a compressed public key."""
-    return b"\x02" + h("key", name)
+    return b"\x02" + fake_hash("key", name)
 
 
-def rules() -> tuple[RuleEntry, ...]:
+def default_rules() -> tuple[RuleEntry, ...]:
     return tuple(
         RuleEntry(rule, 1, asset, tier, limit * scale * factor)
         for rule, limit in ((1, CAP), (4, LIMIT))
@@ -96,7 +96,7 @@ PARAMETERS = Parameters(
 """Explicit parameters, so that a changed default does not alter the golden history's genesis."""
 
 
-def genesis_of(
+def make_genesis(
     rule_entries: tuple[RuleEntry, ...] | None = None, parameters: Parameters | None = None
 ) -> Genesis:
     return Genesis(
@@ -108,20 +108,26 @@ def genesis_of(
         parameters=parameters or PARAMETERS,
         members=(MemberEntry(NodeId(0), "n0", BANK_A, bytes(32), bytes(32)),),
         participants=(
-            ParticipantEntry(CENTRAL_BANK, "central bank", (key_of("cb"),), 1, h("seed", 1)[:16]),
-            ParticipantEntry(BANK_A, "bank a", (key_of("a"),), 1, h("seed", 2)[:16]),
-            ParticipantEntry(BANK_B, "bank b", (key_of("b"),), 1, h("seed", 3)[:16]),
+            ParticipantEntry(
+                CENTRAL_BANK, "central bank", (fake_public_key("cb"),), 1, fake_hash("seed", 1)[:16]
+            ),
+            ParticipantEntry(
+                BANK_A, "bank a", (fake_public_key("a"),), 1, fake_hash("seed", 2)[:16]
+            ),
+            ParticipantEntry(
+                BANK_B, "bank b", (fake_public_key("b"),), 1, fake_hash("seed", 3)[:16]
+            ),
         ),
         assets=(
             AssetEntry("EUR", 2, CENTRAL_BANK, 10_000_000),
             AssetEntry("USD", 2, CENTRAL_BANK, 1_000_000),
         ),
-        rules=rules() if rule_entries is None else rule_entries,
+        rules=default_rules() if rule_entries is None else rule_entries,
     )
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class CheckedTransaction:
     """A transaction that has passed admission checks."""
 
     transaction: Transaction
@@ -133,27 +139,31 @@ class Checked:
         return self.transaction.account + self.transaction.id
 
 
-def checked(transaction: Transaction) -> Checked:
+def make_checked(transaction: Transaction) -> CheckedTransaction:
     """Attach a fake digest and body id. As with the real ones, only the body id covers the
     signatures.
     """
     fields = transaction.__struct_fields__
-    signed = [getattr(transaction, name) for name in fields if name != "witnesses"]
-    digest = h("digest", type(transaction).__name__, *signed)
-    return Checked(transaction, BodyId(h("body", digest, transaction.witnesses)), TxDigest(digest))
+    signed_values = [getattr(transaction, name) for name in fields if name != "witnesses"]
+    digest = fake_hash("digest", type(transaction).__name__, *signed_values)
+    return CheckedTransaction(
+        transaction, BodyId(fake_hash("body", digest, transaction.witnesses)), TxDigest(digest)
+    )
 
 
-def signed_by(*names: str) -> tuple[Witness, ...]:
-    return tuple(Witness(0, key, bytes(64)) for key in sorted(key_of(name) for name in names))
+def make_witnesses(*names: str) -> tuple[Witness, ...]:
+    return tuple(
+        Witness(0, key, bytes(64)) for key in sorted(fake_public_key(name) for name in names)
+    )
 
 
 @dataclass
-class Ledger:
-    """A `StateReader` backed by dicts. `play` builds, validates and executes a block, then applies
-    its writes.
+class FakeLedger:
+    """A `StateReader` backed by dicts. `execute` builds, validates and executes a block, then
+    applies its writes.
     """
 
-    genesis: Genesis = field(default_factory=genesis_of)
+    genesis: Genesis = field(default_factory=make_genesis)
     accounts: dict[bytes, Account] = field(default_factory=dict)
     records: dict[bytes, bytes] = field(default_factory=dict)
     ids: dict[bytes, tuple[int, bytes]] = field(default_factory=dict)
@@ -167,7 +177,7 @@ class Ledger:
 
     def __post_init__(self) -> None:
         self.chain = chain_of(genesis_hash(self.genesis))
-        self.keep(first_state(self.genesis))
+        self.keep(build_genesis_state(self.genesis))
 
     def account(self, account: bytes, /) -> Account | None:
         return self.accounts.get(account)
@@ -175,14 +185,14 @@ class Ledger:
     def record(self, key: bytes, /) -> bytes | None:
         return self.records.get(key)
 
-    def taken(self, keys: AbstractSet[bytes], since_ms: int, /) -> dict[bytes, bytes]:
-        found = {key: self.ids[key] for key in keys & self.ids.keys()}
-        return {key: digest for key, (time_ms, digest) in found.items() if time_ms >= since_ms}
+    def find_used_ids(self, keys: AbstractSet[bytes], since_ms: int, /) -> dict[bytes, bytes]:
+        entries = {key: self.ids[key] for key in keys & self.ids.keys()}
+        return {key: digest for key, (time_ms, digest) in entries.items() if time_ms >= since_ms}
 
-    def rejected_without_id(self, body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
+    def find_rejected_without_id(self, body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
         return body_ids & self.bodies
 
-    def consumed(self, start_ms: int, begin: int, end: int, /) -> list[bytes]:
+    def read_window_entries(self, start_ms: int, begin: int, end: int, /) -> list[bytes]:
         return sorted(self.windows[start_ms])[begin:end]
 
     def keep(self, result: BlockResult) -> None:
@@ -196,7 +206,8 @@ class Ledger:
         self.bodies.update(result.rejected_without_id)
         for start_ms, entries in result.consumed.items():
             self.windows.setdefault(start_ms, []).extend(
-                entries[at : at + ENTRY_BYTES] for at in range(0, len(entries), ENTRY_BYTES)
+                entries[offset : offset + ENTRY_BYTES]
+                for offset in range(0, len(entries), ENTRY_BYTES)
             )
 
     def block(self, *transactions: Transaction, at_ms: int | None = None) -> BlockInput:
@@ -207,33 +218,33 @@ class Ledger:
             self.time_ms if at_ms is None else at_ms,
             self.genesis.engine,
             self.genesis.parameters,
-            [checked(transaction) for transaction in transactions],
+            [make_checked(transaction) for transaction in transactions],
             len(self.genesis.assets),
         )
 
-    def play(self, *transactions: Transaction, at_ms: int | None = None) -> list[Outcome]:
+    def execute(self, *transactions: Transaction, at_ms: int | None = None) -> list[Outcome]:
         block = self.block(*transactions, at_ms=at_ms)
-        fault = check_block(self, block)
-        if fault is not None:
-            raise AssertionError(f"an invalid block: {fault}")
+        error = check_block(self, block)
+        if error is not None:
+            raise AssertionError(f"an invalid block: {error}")
         result = execute_block(self, block)
         self.height, self.time_ms = block.height, block.time_ms
         self.keep(result)
         return [OUTCOME.decode(leaf) for leaf in result.outcomes]
 
-    def raise_to(self, level: int) -> None:
+    def upgrade_to(self, level: int) -> None:
         """Switch to protocol level `level` as if the upgrade had settled."""
-        now = MEMBERSHIP.decode(self.records[MEMBERS_KEY])
-        self.records.update(records_of(LEVELS[level], now))
+        membership = MEMBERSHIP.decode(self.records[MEMBERS_KEY])
+        self.records.update(build_upgrade_records(LEVELS[level], membership))
 
     # -- transaction builders --
 
     def root(self, participant: ParticipantId) -> AccountId:
         return account_id(self.chain, participant, 0)
 
-    def fresh_id(self) -> PaymentId:
+    def new_id(self) -> PaymentId:
         self.counter += 1
-        return PaymentId(h("id", self.counter))
+        return PaymentId(fake_hash("id", self.counter))
 
     def until(self) -> int:
         return self.time_ms + 30_000
@@ -250,17 +261,17 @@ class Ledger:
             chain=self.chain,
             lane=0,
             account=self.root(participant),
-            id=self.fresh_id(),
+            id=self.new_id(),
             valid_until_ms=self.until(),
             payload_root=bytes(32),
-            keys=tuple(sorted(key_of(name) for name in keys)),
+            keys=tuple(sorted(fake_public_key(name) for name in keys)),
             threshold=threshold,
             tier=tier,
-            seed=h("seed", self.counter)[:16],
-            witnesses=signed_by(signer),
+            seed=fake_hash("seed", self.counter)[:16],
+            witnesses=make_witnesses(signer),
         )
 
-    def issues(
+    def build_issue(
         self,
         creditor: bytes,
         amount_minor: int,
@@ -272,13 +283,13 @@ class Ledger:
             chain=self.chain,
             lane=0,
             account=self.root(issuer),
-            id=self.fresh_id(),
+            id=self.new_id(),
             valid_until_ms=self.until(),
             payload_root=bytes(32),
             creditor=AccountId(creditor),
             asset=asset,
             amount_minor=amount_minor,
-            witnesses=signed_by(signer),
+            witnesses=make_witnesses(signer),
         )
 
     def pays(
@@ -296,14 +307,14 @@ class Ledger:
             chain=self.chain,
             lane=0,
             account=AccountId(debtor),
-            id=self.fresh_id() if payment_id is None else PaymentId(payment_id),
+            id=self.new_id() if payment_id is None else PaymentId(payment_id),
             valid_until_ms=self.until() if until_ms is None else until_ms,
             payload_root=bytes(32),
             creditor=AccountId(creditor),
             asset=asset,
             amount_minor=amount_minor,
             settle_by_ms=settle_by_ms,
-            witnesses=signed_by(*signers),
+            witnesses=make_witnesses(*signers),
         )
 
     def asks(
@@ -320,7 +331,7 @@ class Ledger:
             chain=self.chain,
             lane=0,
             account=AccountId(debtor),
-            id=self.fresh_id(),
+            id=self.new_id(),
             valid_until_ms=self.until() if until_ms is None else until_ms,
             payload_root=bytes(32),
             creditor=AccountId(creditor),
@@ -328,66 +339,68 @@ class Ledger:
             amount_minor=amount_minor,
             priority=0,
             request=bytes(32),
-            witnesses=signed_by(*signers),
+            witnesses=make_witnesses(*signers),
         )
 
-    def says(self, kind: type[T], account: bytes, *signers: str, **own: object) -> T:
+    def says(self, kind: type[T], account: bytes, *signers: str, **fields: object) -> T:
         """Build a transaction of type `kind` with a fresh envelope."""
         envelope: dict[str, object] = {
             "chain": self.chain,
             "lane": 0,
             "account": account,
-            "id": self.fresh_id(),
+            "id": self.new_id(),
             "valid_until_ms": self.until(),
             "payload_root": bytes(32),
         }
-        return kind(**(envelope | own), witnesses=signed_by(*signers))
+        return kind(**(envelope | fields), witnesses=make_witnesses(*signers))
 
-    def decides(self, payment: Payment, verdict: Ruling, account: bytes, *signers: str) -> Decide:
-        digest = checked(payment).digest
+    def build_decision(
+        self, payment: Payment, verdict: Ruling, account: bytes, *signers: str
+    ) -> Decide:
+        digest = make_checked(payment).digest
         return self.says(
-            Decide, account, *signers, payment=digest, verdict=verdict, **money_of(payment)
+            Decide, account, *signers, payment=digest, verdict=verdict, **payment_fields(payment)
         )
 
-    def lets_people_decide(self, up_to_minor: int, asset: str = "USD", tier: int = 2) -> None:
+    def set_review_limit(self, up_to_minor: int, asset: str = "USD", tier: int = 2) -> None:
         """Set the limit of rule R02, signed by the governor."""
         limit = NewLimit(2, asset, tier, up_to_minor, 0, bytes(32))
         change = {"limits": (limit,), "tiers": (), "assets": (), "roles": ()}
-        (outcome,) = self.play(self.says(Change, self.root(CENTRAL_BANK), "cb", **change))
+        (outcome,) = self.execute(self.says(Change, self.root(CENTRAL_BANK), "cb", **change))
         assert outcome.status == 1, outcome
 
     def balance(self, account: bytes, asset: str = "USD") -> int:
         return self.accounts[account].balance(asset)
 
 
-def reason_of(outcome: Outcome) -> RejectReason | None:
+def rejection_reason(outcome: Outcome) -> RejectReason | None:
     return BY_NUMBER.get(outcome.reason)
 
 
 @dataclass
-class Town:
+class FundedLedger:
     """A test ledger with tier 2 accounts for Alice at bank a and Bob at bank b. Alice has funds in
     both currencies.
     """
 
-    ledger: Ledger
+    ledger: FakeLedger
     alice: bytes
     bob: bytes
 
 
-def town(
+def make_funded_ledger(
     genesis: Genesis | None = None, usd: int = 100_000, eur: int = 100_000, tier: int = 2
-) -> Town:
-    ledger = Ledger(genesis or genesis_of())
-    opened = ledger.play(
+) -> FundedLedger:
+    ledger = FakeLedger(genesis or make_genesis())
+    opened = ledger.execute(
         ledger.opens(BANK_A, "a", ["alice"], tier=tier), ledger.opens(BANK_B, "b", ["bob"])
     )
     alice, bob = (outcome.opened for outcome in opened)
     issues = [
-        ledger.issues(alice, amount, asset)
+        ledger.build_issue(alice, amount, asset)
         for asset, amount in (("USD", usd), ("EUR", eur))
         if amount
     ]
-    for outcome in ledger.play(*issues):
+    for outcome in ledger.execute(*issues):
         assert outcome.status == 1
-    return Town(ledger, alice, bob)
+    return FundedLedger(ledger, alice, bob)

@@ -7,88 +7,96 @@ from tallystick.contracts.state_machine import check_block
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ReplaceKeys
-from tests.unit.contracts.ledger import BANK_A, BANK_B, Ledger, h, reason_of, signed_by, town
+from tests.unit.contracts.ledger import (
+    BANK_A,
+    BANK_B,
+    FakeLedger,
+    fake_hash,
+    make_funded_ledger,
+    make_witnesses,
+    rejection_reason,
+)
 
 
-def replaces(ledger: Ledger, signer: str, account: bytes, holder: bytes, *names: str) -> ReplaceKeys:  # fmt: skip
+def build_replace_keys(ledger: FakeLedger, signer: str, account: bytes, holder: bytes, *names: str) -> ReplaceKeys:  # fmt: skip
     """Build a transaction from `account`, signed by `signer`, that gives `holder` the keys of
     `names`. All of the new keys are then required to sign.
     """
-    keys = tuple(sorted(witness.key for witness in signed_by(*names)))
+    keys = tuple(sorted(witness.key for witness in make_witnesses(*names)))
     return ReplaceKeys(
         chain=ledger.chain,
         lane=0,
         account=AccountId(account),
-        id=ledger.fresh_id(),
+        id=ledger.new_id(),
         valid_until_ms=ledger.until(),
         payload_root=bytes(32),
         holder=AccountId(holder),
         keys=keys,
         threshold=len(keys),
-        witnesses=signed_by(signer),
+        witnesses=make_witnesses(signer),
     )
 
 
-def test_new_keys_count_from_the_next_transaction_on_even_in_one_block() -> None:
-    place = town()
-    ledger = place.ledger
-    outcomes = ledger.play(
-        ledger.pays(place.alice, place.bob, 1, "alice"),
-        replaces(ledger, "alice", place.alice, place.alice, "alice", "her phone"),
-        ledger.pays(place.alice, place.bob, 2, "alice"),
-        ledger.pays(place.alice, place.bob, 3, "alice", "her phone"),
+def test_new_keys_apply_from_next_transaction_in_same_block() -> None:
+    funded = make_funded_ledger()
+    ledger = funded.ledger
+    outcomes = ledger.execute(
+        ledger.pays(funded.alice, funded.bob, 1, "alice"),
+        build_replace_keys(ledger, "alice", funded.alice, funded.alice, "alice", "her phone"),
+        ledger.pays(funded.alice, funded.bob, 2, "alice"),
+        ledger.pays(funded.alice, funded.bob, 3, "alice", "her phone"),
     )
-    assert [reason_of(outcome) for outcome in outcomes] == [None, None, RejectReason.WRONG_KEYS, None]  # fmt: skip
-    assert ledger.balance(place.bob) == 4
-    after = ledger.accounts[place.alice]
-    assert (after.threshold, len(after.keys), after.tier) == (2, 2, 2)
+    assert [rejection_reason(outcome) for outcome in outcomes] == [None, None, RejectReason.WRONG_KEYS, None]  # fmt: skip
+    assert ledger.balance(funded.bob) == 4
+    account = ledger.accounts[funded.alice]
+    assert (account.threshold, len(account.keys), account.tier) == (2, 2, 2)
 
 
-def test_a_bank_gives_its_customer_new_keys_and_nobody_elses() -> None:
-    place = town()
-    ledger = place.ledger
-    root, other = ledger.root(BANK_A), ledger.root(BANK_B)
-    (opened,) = ledger.play(ledger.opens(BANK_A, "a", ["carol"]))
+def test_bank_can_replace_only_its_own_customers_keys() -> None:
+    funded = make_funded_ledger()
+    ledger = funded.ledger
+    root, other_root = ledger.root(BANK_A), ledger.root(BANK_B)
+    (opened,) = ledger.execute(ledger.opens(BANK_A, "a", ["carol"]))
     reasons = [
-        reason_of(outcome)
-        for outcome in ledger.play(
-            replaces(ledger, "b", other, place.alice, "thief"),
-            replaces(ledger, "carol", opened.opened, place.alice, "thief"),
-            replaces(ledger, "alice", place.alice, root, "thief"),
-            replaces(ledger, "a", root, h("nobody")[:20], "thief"),
-            replaces(ledger, "a", root, place.alice, "new"),
-            replaces(ledger, "a", root, root, "a2"),
+        rejection_reason(outcome)
+        for outcome in ledger.execute(
+            build_replace_keys(ledger, "b", other_root, funded.alice, "thief"),
+            build_replace_keys(ledger, "carol", opened.opened, funded.alice, "thief"),
+            build_replace_keys(ledger, "alice", funded.alice, root, "thief"),
+            build_replace_keys(ledger, "a", root, fake_hash("nobody")[:20], "thief"),
+            build_replace_keys(ledger, "a", root, funded.alice, "new"),
+            build_replace_keys(ledger, "a", root, root, "a2"),
         )
     ]
     assert reasons == [RejectReason.NOT_PERMITTED] * 4 + [None] * 2
-    paid = ledger.play(
-        ledger.pays(place.alice, place.bob, 1, "new"),
-        ledger.pays(root, place.bob, 1, "a"),
-        ledger.pays(root, place.bob, 1, "a2"),
+    outcomes = ledger.execute(
+        ledger.pays(funded.alice, funded.bob, 1, "new"),
+        ledger.pays(root, funded.bob, 1, "a"),
+        ledger.pays(root, funded.bob, 1, "a2"),
     )
-    assert [reason_of(outcome) for outcome in paid] == [
+    assert [rejection_reason(outcome) for outcome in outcomes] == [
         None,
         RejectReason.WRONG_KEYS,
         RejectReason.INSUFFICIENT_FUNDS,
     ]
 
 
-def test_replacing_keys_costs_work_by_their_number_and_leaves_the_parent_state_alone() -> None:
-    place = town()
-    ledger = place.ledger
-    one = replaces(ledger, "alice", place.alice, place.alice, "x")
-    two = replaces(ledger, "alice", place.alice, place.alice, "x", "y")
-    assert work_of(two) > work_of(one)
-    before = ledger.accounts[place.alice]
-    assert check_block(ledger, ledger.block(one)) is None
-    ledger.play(one)
-    assert before.keys != ledger.accounts[place.alice].keys
+def test_key_replacement_costs_per_key_and_keeps_parent_state() -> None:
+    funded = make_funded_ledger()
+    ledger = funded.ledger
+    one_key = build_replace_keys(ledger, "alice", funded.alice, funded.alice, "x")
+    two_keys = build_replace_keys(ledger, "alice", funded.alice, funded.alice, "x", "y")
+    assert work_of(two_keys) > work_of(one_key)
+    old_account = ledger.accounts[funded.alice]
+    assert check_block(ledger, ledger.block(one_key)) is None
+    ledger.execute(one_key)
+    assert old_account.keys != ledger.accounts[funded.alice].keys
 
 
-def test_an_account_of_another_bank_with_the_same_serial_is_a_strangers() -> None:
-    place = town()
-    ledger = place.ledger
-    assert ledger.accounts[place.alice].serial == ledger.accounts[place.bob].serial
-    wish = replaces(ledger, "alice", place.alice, place.bob, "thief")
-    assert reason_of(ledger.play(wish)[0]) is RejectReason.NOT_PERMITTED
-    assert ParticipantId(ledger.accounts[place.bob].participant) == BANK_B
+def test_same_serial_at_other_bank_cannot_replace_keys() -> None:
+    funded = make_funded_ledger()
+    ledger = funded.ledger
+    assert ledger.accounts[funded.alice].serial == ledger.accounts[funded.bob].serial
+    transaction = build_replace_keys(ledger, "alice", funded.alice, funded.bob, "thief")
+    assert rejection_reason(ledger.execute(transaction)[0]) is RejectReason.NOT_PERMITTED
+    assert ParticipantId(ledger.accounts[funded.bob].participant) == BANK_B

@@ -5,12 +5,12 @@ from random import Random
 
 import pytest
 
-from tallystick.contracts.state import level_of
+from tallystick.contracts.state import read_level
 from tallystick.network.proofs.governance_records import AUTHOR_NOTICE_MS
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import NO_ACCOUNT, Appoint, Ruling
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tests.ledger_actions import row
+from tests.ledger_actions import limit_row
 from tests.vectors.levels import authority
 from tests.vectors.levels.authority import (
     BLOCK,
@@ -23,23 +23,23 @@ from tests.vectors.levels.authority import (
     run_cosigned,
     set_keys,
 )
-from tests.vectors.levels.play import HOUR_MS, Play
-from tests.vectors.levels.queues import Queueing
+from tests.vectors.levels.play import HOUR_MS, HistoryBuilder
+from tests.vectors.levels.queues import QueueScenario
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Scenario
 
 
 def upgrade_to_level_7(s: Scenario) -> None:
-    while level_of(s.play.ledger).number < 7:
+    while read_level(s.builder.ledger).number < 7:
         s.upgrade()
 
 
 @pytest.mark.parametrize("scene", authority.NEW_SCENES)
-def test_golden_scene_holds_on_a_new_ledger(scene: Callable[[Play], None]) -> None:
-    scene(Play(7))
+def test_golden_scenario_passes_on_new_ledger(scene: Callable[[HistoryBuilder], None]) -> None:
+    scene(HistoryBuilder(7))
 
 
 @pytest.mark.control("AML four eyes", "a reviewer cannot become its own second signer")
-def test_reviewers_second_key_from_before_the_upgrade_stops_counting() -> None:
+def test_reviewer_second_key_stops_counting_after_upgrade() -> None:
     s = Scenario(6)
     s.expect(
         *(s.restrict(s.reviewer, account, NO_DEBITS) for account in (s.alice, s.blocked)),
@@ -54,33 +54,33 @@ def test_reviewers_second_key_from_before_the_upgrade_stops_counting() -> None:
     )
 
 
-def test_authoritys_keys_from_before_the_upgrade_need_confirmation() -> None:
+def test_pre_upgrade_authority_keys_need_confirmation() -> None:
     s = Scenario(6)
     s.expect(s.restrict(s.authority, s.alice, NO_DEBITS, order=1), set_keys(s, s.authority, 70, 71))
     s.upgrade()
     s.expect(
         (s.seize(s.authority, s.alice, s.carol, 1, order=1), MISSING),
-        s.assign(s.governor, "freeze-authority", s.authority),
+        s.assign_role(s.governor, "freeze-authority", s.authority),
         s.seize(s.authority, s.alice, s.carol, 1, order=1),
     )
 
 
-def test_one_holder_of_the_authoritys_keys_cannot_replace_the_others() -> None:
+def test_one_authority_key_holder_cannot_replace_others() -> None:
     s = Scenario(7)
     s.expect(
         s.restrict(s.authority, s.alice, NO_DEBITS, order=1),
         set_keys(s, s.authority, 70, 71, threshold=1),
-        s.assign(s.governor, "freeze-authority", s.authority),
+        s.assign_role(s.governor, "freeze-authority", s.authority),
     )
     for keys, code in (((70, 72), MISSING), ((72, 73), MISSING), ((70, 71), "SETTLED")):
         s.expect(set_keys(s, s.authority, *keys))
         s.expect((s.seize(s.authority, s.alice, s.carol, 1, order=1), code))
 
 
-def test_authority_with_its_banks_root_key_cannot_appoint_a_cosigner() -> None:
+def test_authority_with_bank_root_key_cannot_appoint_cosigner() -> None:
     s = Scenario(7)
     s.expect(
-        s.assign(s.governor, "freeze-authority", s.savings),
+        s.assign_role(s.governor, "freeze-authority", s.savings),
         s.restrict(s.savings, s.bob, NO_DEBITS, order=1),
     )
     assert (
@@ -88,7 +88,8 @@ def test_authority_with_its_banks_root_key_cannot_appoint_a_cosigner() -> None:
         == "SETTLED"
     )
     s.expect(
-        s.rekey(s.attester, 2, by=s.alder), s.assign(s.governor, "freeze-authority", s.attester)
+        s.rekey(s.attester, 2, by=s.alder),
+        s.assign_role(s.governor, "freeze-authority", s.attester),
     )
     s.expect(s.rekey(s.attester, 72))
     assert (
@@ -126,54 +127,54 @@ def test_first_approver_cannot_approve_again_under_new_keys(is_instruction: bool
         "SECOND_PERSON",
         "SECOND_PERSON",
     ]
-    assert s.end_of(payment) is None
-    assert (release(s.alder), s.end_of(payment)) == ("SETTLED", "SETTLED")
+    assert s.final_label(payment) is None
+    assert (release(s.alder), s.final_label(payment)) == ("SETTLED", "SETTLED")
 
 
-def test_endorsement_from_before_the_upgrade_still_counts() -> None:
+def test_pre_upgrade_endorsement_still_counts() -> None:
     s = Scenario(6)
-    s.expect(s.assign_in_bank(s.alder, "limit-author", s.deputy))
-    change = s.limits(s.reviewer, row("sent_amount", 5), for_bank=True)
+    s.expect(s.assign_bank_role(s.alder, "limit-author", s.deputy))
+    change = s.set_limits(s.reviewer, limit_row("sent_amount", 5), for_bank=True)
     s.expect(s.endorse(s.deputy, change))
     s.upgrade()
     s.expect(change)
 
 
-def test_author_that_shared_a_key_with_the_approver_stays_the_same_person() -> None:
+def test_author_who_shared_key_is_not_second_person() -> None:
     s = Scenario(7)
     s.expect(
         set_keys(s, s.deputy, 53, 70, by=s.alder, threshold=1),
-        s.assign_in_bank(s.alder, "limit-author", s.deputy),
+        s.assign_bank_role(s.alder, "limit-author", s.deputy),
     )
     s.expect(s.rekey(s.deputy, 71))
-    change = s.limits(s.reviewer, row("sent_amount", 5), for_bank=True)
+    change = s.set_limits(s.reviewer, limit_row("sent_amount", 5), for_bank=True)
     s.expect(s.endorse(s.deputy, change), (change, MISSING))
 
 
 @pytest.mark.parametrize(("level", "days"), [(6, 14), (7, 7)])
 @pytest.mark.parametrize("is_governors_bank", [False, True])
-def test_rekeying_the_outgoing_author_does_not_extend_the_lock(
+def test_rekeying_outgoing_author_does_not_extend_lock(
     level: int, days: int, is_governors_bank: bool
 ) -> None:
     s = Scenario(level)
     host, author = (s.central, s.authority) if is_governors_bank else (s.alder, s.alice)
     s.expect(
-        s.assign(s.governor, "freeze-authority", NO_ACCOUNT),
-        s.assign(s.governor, "limit-author", author),
+        s.assign_role(s.governor, "freeze-authority", NO_ACCOUNT),
+        s.assign_role(s.governor, "limit-author", author),
     )
     start_ms = s.now_ms
-    s.expect(s.assign(s.governor, "limit-author", NO_ACCOUNT))
+    s.expect(s.assign_role(s.governor, "limit-author", NO_ACCOUNT))
     s.skip_to(start_ms + AUTHOR_NOTICE_MS - HOUR_MS)
     s.expect(s.rekey(author, by=host))
     for day in (7, 14):
         s.skip_to(start_ms + day * DAY_MS)
-        s.expect((s.limits(s.compliance), "SETTLED" if day >= days else MISSING))
+        s.expect((s.set_limits(s.compliance), "SETTLED" if day >= days else MISSING))
 
 
 @pytest.mark.parametrize("role", ["compliance", "limit-author", "score", "screening", "successor"])
-def test_hosting_bank_cannot_take_over_a_network_role(role: str) -> None:
+def test_hosting_bank_cannot_take_over_network_role(role: str) -> None:
     s = Scenario(6)
-    s.expect(s.assign(s.governor, role, s.alice))
+    s.expect(s.assign_role(s.governor, role, s.alice))
     s.upgrade()
     s.expect(
         (s.rekey(s.alice, by=s.alder), "NOT_PERMITTED"),
@@ -182,36 +183,37 @@ def test_hosting_bank_cannot_take_over_a_network_role(role: str) -> None:
     )
 
 
-def test_author_that_its_bank_rekeyed_before_the_upgrade_needs_a_new_assignment() -> None:
+def test_author_rekeyed_before_upgrade_needs_reassignment() -> None:
     s = Scenario(6)
 
     def change_limits() -> str:
-        change = s.limits(s.alder, row("sent_amount", 5))
+        change = s.set_limits(s.alder, limit_row("sent_amount", 5))
         return s.run(s.endorse(s.alice, change), change)[1]
 
     s.expect(
-        s.assign(s.governor, "compliance", s.alder),
-        s.assign(s.governor, "limit-author", s.alice),
+        s.assign_role(s.governor, "compliance", s.alder),
+        s.assign_role(s.governor, "limit-author", s.alice),
         s.rekey(s.alice, by=s.alder),
     )
     s.skip_to(s.now_ms + AUTHOR_NOTICE_MS)
     assert change_limits() == "SETTLED"
     s.upgrade()
     assert change_limits() == MISSING
-    s.expect(s.assign(s.governor, "limit-author", s.alice))
+    s.expect(s.assign_role(s.governor, "limit-author", s.alice))
     assert change_limits() == "SETTLED"
 
 
-def test_hosting_bank_recovers_the_governors_keys_only_without_a_successor() -> None:
+def test_bank_recovers_governor_keys_only_without_successor() -> None:
     s = Scenario(7)
-    s.expect(s.assign(s.central, "governor", s.alice), s.rekey(s.alice, 70, by=s.alder))
+    s.expect(s.assign_role(s.central, "governor", s.alice), s.rekey(s.alice, 70, by=s.alder))
     s.expect(
-        s.assign(s.alice, "successor", s.birch), (s.rekey(s.alice, by=s.alder), "NOT_PERMITTED")
+        s.assign_role(s.alice, "successor", s.birch),
+        (s.rekey(s.alice, by=s.alder), "NOT_PERMITTED"),
     )
 
 
-def test_reviewer_cannot_extend_a_day_with_two_keys() -> None:
-    s = Queueing(6)
+def test_reviewer_cannot_extend_day_with_two_keys() -> None:
+    s = QueueScenario(6)
     day, operator = s.day(1), s.authority
     appointment = s.sign(Appoint, s.central, deciders=(operator,), two_above=(), replaces=bytes(32))
     s.expect(s.calendar(s.central, day), appointment, set_keys(s, operator, 70, 71))
@@ -227,9 +229,9 @@ def test_reviewer_cannot_extend_a_day_with_two_keys() -> None:
     s.expect(s.extend(s.central, day, 3_000))
 
 
-def test_authority_recalls_payments_that_began_at_earlier_levels() -> None:
+def test_authority_recalls_payments_from_earlier_levels() -> None:
     s = Scenario(3)
-    s.expect(s.rules({(1, "EUR"): 3_000, (2, "EUR"): 9_000}))
+    s.expect(s.change_rules({(1, "EUR"): 3_000, (2, "EUR"): 9_000}))
     s.expect((held := s.payment(s.alice, s.bob, 4_000), HELD))
     s.upgrade()
     s.upgrade()
@@ -256,21 +258,27 @@ def test_authority_recalls_payments_that_began_at_earlier_levels() -> None:
     assert run_cosigned(s, seizure) == "SETTLED"
 
 
-def test_authority_cannot_recall_its_own_authorization_or_use_a_banks_freeze() -> None:
+def test_recall_rejects_own_authorization_and_bank_freeze() -> None:
     s = Scenario(7)
     s.expect(s.issue(s.authority, 10))
-    own, other = s.authorize(s.authority, s.bob, 10), s.authorize(s.alice, s.bob, 10)
+    own_authorization, other_authorization = (
+        s.authorize(s.authority, s.bob, 10),
+        s.authorize(s.alice, s.bob, 10),
+    )
     s.run(
-        own,
-        other,
+        own_authorization,
+        other_authorization,
         s.restrict(s.authority, s.authority, NO_DEBITS, order=1),
         s.restrict(s.alder, s.alice, NO_DEBITS),
     )
-    denials = [s.resolve(s.authority, payment, ResolveAction.DENY) for payment in (own, other)]
+    denials = [
+        s.resolve(s.authority, payment, ResolveAction.DENY)
+        for payment in (own_authorization, other_authorization)
+    ]
     assert s.run(*denials) == ["NOT_PENDING"] * 2
 
 
-def test_random_restrictions_match_a_model_with_one_amount_per_asset() -> None:
+def test_random_restrictions_match_model() -> None:
     s, rng = Scenario(7), Random(48)
     flags, amounts = dict.fromkeys((1, 2), 0), dict[tuple[int, str], int]()
     for _ in range(150):
@@ -290,19 +298,25 @@ def test_random_restrictions_match_a_model_with_one_amount_per_asset() -> None:
         }
         if money:
             amounts[order, asset] = money["amount_minor"]
-        entries = s.controls(s.bob).restrictions
-        assert {(r.reference[0], r.asset): r.amount_minor for r in entries if r.asset} == amounts
+        entries = s.read_controls(s.bob).restrictions
+        assert {
+            (restriction.reference[0], restriction.asset): restriction.amount_minor
+            for restriction in entries
+            if restriction.asset
+        } == amounts
         for number, expected in flags.items():
-            under_order = [r.flags for r in entries if r.reference[0] == number]
+            under_order = [
+                restriction.flags for restriction in entries if restriction.reference[0] == number
+            ]
             assert sum(entry & ~BLOCK.value for entry in under_order) == expected & ~BLOCK.value
             assert len(under_order) <= 2
 
 
-def test_hit_stops_debits_once_an_account_has_no_room() -> None:
+def test_screening_hit_stops_debits_when_restrictions_are_full() -> None:
     s = Scenario(7)
     references = [bytes([number]) * 32 for number in range(1, bounds.RESTRICTIONS_MAX + 1)]
     s.expect(
-        s.limits(s.alder, row("screening", 0), holder=s.alice),
+        s.set_limits(s.alder, limit_row("screening", 0), holder=s.alice),
         *(
             s.restrict(s.alder, s.alice, NO_CREDITS, reference=reference)
             for reference in references
@@ -318,7 +332,7 @@ def test_hit_stops_debits_once_an_account_has_no_room() -> None:
 
 def test_hosting_bank_cannot_prevent_a_recall_by_linking_the_authority() -> None:
     s = Scenario(7)
-    s.expect(s.assign(s.governor, "freeze-authority", s.savings))
+    s.expect(s.assign_role(s.governor, "freeze-authority", s.savings))
     authorized = s.authorize(s.alice, s.bob, FUNDS_MINOR)
     s.run(authorized, s.link(s.alder, 1, s.alice, s.savings))
     s.expect(s.restrict(s.savings, s.alice, NO_DEBITS, order=1))

@@ -5,17 +5,17 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.business_calendar import NO_CALENDAR, Phase, with_extension
+from tallystick.network.proofs.business_calendar import NO_CALENDAR, Phase, apply_day_extension
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.wire import bounds
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ExtendDay, ReplaceKeys
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.field_checks import field_fault
+from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.network.wire.transactions.queues import BusinessDay
-from tallystick.wallet.core.queue_builder import calendar_conflict
-from tests.unit.contracts.banks import Banks, business_day
-from tests.unit.contracts.ledger import HOUR_MS, key_of, reason_of, signed_by
+from tallystick.wallet.core.queue_builder import find_calendar_conflict
+from tests.unit.contracts.banks import BanksLedger, business_day
+from tests.unit.contracts.ledger import HOUR_MS, fake_public_key, make_witnesses, rejection_reason
 
 FIRST, SECOND, THIRD = map(business_day, range(3))
 
@@ -33,98 +33,116 @@ FIRST, SECOND, THIRD = map(business_day, range(3))
         ([FIRST, replace(SECOND, open_ms=FIRST.close_ms - 1)], "opens before"),
     ],
 )
-def test_an_impossible_calendar_is_refused_with_its_cause(
-    days: list[BusinessDay], message: str
-) -> None:
-    assert message in (field_fault(Banks([]).sets_calendar(*days)) or "")
+def test_invalid_calendar_is_refused_with_reason(days: list[BusinessDay], message: str) -> None:
+    assert message in (find_field_error(BanksLedger([]).build_set_calendar(*days)) or "")
 
 
-def test_the_longest_calendar_fits_into_a_transaction_and_a_record() -> None:
-    banks = Banks([])
-    banks.play(banks.sets_calendar(FIRST, SECOND))
-    longest = banks.sets_calendar(*map(business_day, range(2, 2 + bounds.CALENDAR_DAYS_MAX)))
-    assert field_fault(decode(encode(replace(longest, witnesses=signed_by(*"0123456789"))))) is None
-    banks.play(longest, at_ms=SECOND.open_ms)
+def test_longest_calendar_fits_transaction_and_record() -> None:
+    banks = BanksLedger([])
+    banks.execute(banks.build_set_calendar(FIRST, SECOND))
+    longest = banks.build_set_calendar(*map(business_day, range(2, 2 + bounds.CALENDAR_DAYS_MAX)))
+    assert (
+        find_field_error(decode(encode(replace(longest, witnesses=make_witnesses(*"0123456789")))))
+        is None
+    )
+    banks.execute(longest, at_ms=SECOND.open_ms)
     assert len(banks.calendar().days) == 2 + bounds.CALENDAR_DAYS_MAX
 
 
-def test_a_calendar_is_in_force_only_from_its_first_opening_to_its_last_close() -> None:
-    banks = Banks([])
-    banks.play(banks.sets_calendar(FIRST, SECOND))
+def test_calendar_applies_from_first_open_to_last_close() -> None:
+    banks = BanksLedger([])
+    banks.execute(banks.build_set_calendar(FIRST, SECOND))
     instants = FIRST.open_ms, FIRST.customer_cutoff_ms, FIRST.interbank_cutoff_ms, FIRST.close_ms
-    phases = [banks.calendar().phase_at(each) for each in (FIRST.open_ms - 1, *instants)]
+    phases = [banks.calendar().phase_at(time_ms) for time_ms in (FIRST.open_ms - 1, *instants)]
     assert phases == list(Phase)
     assert banks.calendar().phase_at(SECOND.close_ms) is Phase.CONTINUOUS
-    banks.play(banks.sets_calendar(THIRD), at_ms=SECOND.close_ms)
+    banks.execute(banks.build_set_calendar(THIRD), at_ms=SECOND.close_ms)
     assert banks.calendar().phase_at(THIRD.open_ms - 1) is Phase.CONTINUOUS
 
 
-def test_a_change_keeps_the_open_day_and_cannot_reopen_a_closed_one() -> None:
-    banks = Banks([])
-    banks.play(banks.sets_calendar(FIRST, SECOND))
-    banks.play(banks.sets_calendar(THIRD), at_ms=FIRST.open_ms)
+def test_change_keeps_open_day_and_cannot_reopen_closed_day() -> None:
+    banks = BanksLedger([])
+    banks.execute(banks.build_set_calendar(FIRST, SECOND))
+    banks.execute(banks.build_set_calendar(THIRD), at_ms=FIRST.open_ms)
     assert banks.calendar().days == (FIRST, THIRD)
-    again = banks.sets_calendar(replace(SECOND, date=FIRST.date))
-    assert reason_of(banks.play(again, at_ms=FIRST.close_ms)[0]) is RejectReason.CALENDAR_CONFLICT
-    banks.play(banks.sets_calendar(SECOND))
+    reopening = banks.build_set_calendar(replace(SECOND, date=FIRST.date))
+    assert (
+        rejection_reason(banks.execute(reopening, at_ms=FIRST.close_ms)[0])
+        is RejectReason.CALENDAR_CONFLICT
+    )
+    banks.execute(banks.build_set_calendar(SECOND))
     assert banks.calendar().phase_at(banks.ledger.time_ms) is Phase.CLOSED
-    banks.play(banks.sets_calendar())
+    banks.execute(banks.build_set_calendar())
     assert banks.calendar().phase_at(banks.ledger.time_ms) is Phase.CONTINUOUS
 
 
-def test_one_key_cannot_open_a_day_that_would_take_months_to_close() -> None:
+def test_business_day_cannot_exceed_14_days() -> None:
     """An open day cannot be shortened, and no later day can be set until it has closed."""
-    banks, far = Banks([]), business_day(400)
-    endless = replace(far, open_ms=1)
-    assert reason_of(banks.play(banks.sets_calendar(endless))[0]) is RejectReason.CALENDAR_CONFLICT
-    assert "14 days" in (calendar_conflict(NO_CALENDAR, (endless,), banks.ledger.time_ms) or "")
-    longest = replace(far, open_ms=far.close_ms - 14 * 24 * HOUR_MS)
+    banks, distant_day = BanksLedger([]), business_day(400)
+    endless = replace(distant_day, open_ms=1)
+    assert (
+        rejection_reason(banks.execute(banks.build_set_calendar(endless))[0])
+        is RejectReason.CALENDAR_CONFLICT
+    )
+    assert "14 days" in (
+        find_calendar_conflict(NO_CALENDAR, (endless,), banks.ledger.time_ms) or ""
+    )
+    longest = replace(distant_day, open_ms=distant_day.close_ms - 14 * 24 * HOUR_MS)
     for day, is_set in ((replace(longest, open_ms=longest.open_ms - 1), False), (longest, True)):
-        banks.play(banks.sets_calendar(day))
+        banks.execute(banks.build_set_calendar(day))
         assert (day in banks.calendar().days) is is_set
 
 
-def extension(banks: Banks, day: BusinessDay, *signers: str, **later: int) -> ExtendDay:
+def build_extension(
+    banks: BanksLedger, day: BusinessDay, *signers: str, **overrides: int
+) -> ExtendDay:
     names = "date", "customer_cutoff_ms", "interbank_cutoff_ms", "close_ms"
-    fields: dict[str, Any] = {name: getattr(day, name) for name in names} | later
+    fields: dict[str, Any] = {name: getattr(day, name) for name in names} | overrides
     return banks.ledger.says(ExtendDay, banks.central, *signers, asset="USD", **fields)
 
 
-def test_two_keys_extend_a_day_and_the_next_one_opens_later() -> None:
-    banks, close_ms = Banks([]), SECOND.open_ms + HOUR_MS
-    keys = tuple(sorted(map(key_of, "xy")))
+def test_two_keys_extend_day_and_delay_next_opening() -> None:
+    banks, close_ms = BanksLedger([]), SECOND.open_ms + HOUR_MS
+    keys = tuple(sorted(map(fake_public_key, "xy")))
     rekey = banks.ledger.says(ReplaceKeys, banks.central, "cb", holder=banks.central, keys=keys, threshold=2)  # fmt: skip
-    banks.play(banks.sets_calendar(FIRST, SECOND), rekey)
-    before = banks.calendar()
-    banks.play(extension(banks, FIRST, "x", "y", close_ms=close_ms), at_ms=FIRST.close_ms - 1)
+    banks.execute(banks.build_set_calendar(FIRST, SECOND), rekey)
+    old_calendar = banks.calendar()
+    banks.execute(
+        build_extension(banks, FIRST, "x", "y", close_ms=close_ms), at_ms=FIRST.close_ms - 1
+    )
     extended = replace(FIRST, close_ms=close_ms), replace(SECOND, open_ms=close_ms)
     assert banks.calendar().days == extended
-    for wish, time_ms in (
-        (extension(banks, FIRST, close_ms=close_ms), FIRST.close_ms),
-        (extension(banks, FIRST, close_ms=FIRST.close_ms - 1), FIRST.open_ms),
-        (extension(banks, FIRST, close_ms=SECOND.customer_cutoff_ms), FIRST.open_ms),
-        (extension(banks, THIRD), FIRST.open_ms),
+    for transaction, time_ms in (
+        (build_extension(banks, FIRST, close_ms=close_ms), FIRST.close_ms),
+        (build_extension(banks, FIRST, close_ms=FIRST.close_ms - 1), FIRST.open_ms),
+        (build_extension(banks, FIRST, close_ms=SECOND.customer_cutoff_ms), FIRST.open_ms),
+        (build_extension(banks, THIRD), FIRST.open_ms),
     ):
-        assert with_extension(before, wish, time_ms) is None
+        assert apply_day_extension(old_calendar, transaction, time_ms) is None
 
 
-def test_every_closing_asset_gets_its_last_netting_in_the_same_block_despite_a_pause() -> None:
-    banks, day = Banks([0, 0]), replace(FIRST, interbank_cutoff_ms=FIRST.close_ms)
-    banks.play(banks.sets_calendar(day), banks.sets_calendar(day, asset="EUR"))
-    banks.play(banks.pays(0, 1, 9), banks.pays(0, 1, 9, "EUR"), at_ms=day.close_ms - 3)
-    banks.play(after_ms=1)
-    assert not banks.settled_by(banks.pays(1, 0, 9), banks.pays(1, 0, 9, "EUR"), after_ms=1)
-    assert len(banks.settled_by(after_ms=1)) == 4
+def test_closing_assets_get_final_netting_in_same_block() -> None:
+    banks, day = BanksLedger([0, 0]), replace(FIRST, interbank_cutoff_ms=FIRST.close_ms)
+    banks.execute(banks.build_set_calendar(day), banks.build_set_calendar(day, asset="EUR"))
+    banks.execute(banks.pays(0, 1, 9), banks.pays(0, 1, 9, "EUR"), at_ms=day.close_ms - 3)
+    banks.execute(after_ms=1)
+    assert not banks.execute_for_settled_ids(
+        banks.pays(1, 0, 9), banks.pays(1, 0, 9, "EUR"), after_ms=1
+    )
+    assert len(banks.execute_for_settled_ids(after_ms=1)) == 4
 
 
-def test_leftovers_are_rejected_over_several_blocks_while_the_next_day_runs() -> None:
-    banks = Banks([0, 0], block_transactions_max=4)
-    banks.play(banks.sets_calendar(FIRST, replace(SECOND, open_ms=FIRST.close_ms)))
+def test_leftovers_are_rejected_across_blocks_after_close() -> None:
+    banks = BanksLedger([0, 0], block_transactions_max=4)
+    banks.execute(banks.build_set_calendar(FIRST, replace(SECOND, open_ms=FIRST.close_ms)))
     for _ in range(3):
-        banks.play(*(banks.pays(0, 1, 5) for _ in range(3)))
-    new = banks.pays(0, 1, 7)
-    blocks = [banks.play(new, at_ms=FIRST.close_ms)[1:], banks.play(banks.funds(0, 50))[1:]]
-    blocks.append(banks.play(after_ms=1))
-    causes = [[each.cause for each in block] for block in blocks]
+        banks.execute(*(banks.pays(0, 1, 5) for _ in range(3)))
+    new_payment = banks.pays(0, 1, 7)
+    blocks = [
+        banks.execute(new_payment, at_ms=FIRST.close_ms)[1:],
+        banks.execute(banks.build_funding(0, 50))[1:],
+    ]
+    blocks.append(banks.execute(after_ms=1))
+    causes = [[outcome.cause for outcome in block] for block in blocks]
     assert causes == [[Cause.DAY_CLOSED] * count for count in (4, 4, 1)]
-    assert banks.settled_by() == [new.id]
+    assert banks.execute_for_settled_ids() == [new_payment.id]

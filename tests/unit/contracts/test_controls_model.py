@@ -9,8 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tallystick.network.wire.transactions import Payment, Ruling, Transaction
-from tests.ledger_actions import row
-from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Scenario, label
+from tests.ledger_actions import limit_row
+from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Scenario, outcome_label
 
 REPORT, HOLD, REJECT = 1, 2, 3
 REVIEW, NO_DEBITS, NO_CREDITS, CLOSED = 1, 2, 4, 8
@@ -52,104 +52,124 @@ class Model:
     """By account, and under the empty key for the customer."""
     blocked: Counter[bytes] = field(default_factory=Counter)
 
-    def restricted(self, name: bytes, flags: int) -> bool:
+    def is_restricted(self, name: bytes, flags: int) -> bool:
         shared = self.flags.get(b"", 0) if name in self.linked else 0
         return bool((self.flags.get(name, 0) | shared) & flags)
 
-    def observed(self, limit: Limit, name: bytes, other: bytes, amount: int) -> int:
-        group = self.linked if limit.per_customer and name in self.linked else {name}
+    def observed_value(
+        self, limit: Limit, account_id: bytes, counterparty: bytes, amount: int
+    ) -> int:
+        group = self.linked if limit.per_customer and account_id in self.linked else {account_id}
         if limit.measure == "balance":
-            funds = sum(self.available[each] + self.reserved[each] for each in group)
-            return funds + amount * (other not in group)
+            funds = sum(self.available[member] + self.reserved[member] for member in group)
+            return funds + amount * (counterparty not in group)
         flow, unit = limit.measure.split("_")
         flows = {flow, "held"} if flow == "sent" and limit.action != HOLD else {flow}
         amounts = [amount]
         if limit.period:
             bucket_ms, buckets = PERIODS[limit.period]
             since_ms = (self.time_ms // bucket_ms - buckets) * bucket_ms
-            recent = (each for each in self.events if each.time_ms >= since_ms)
-            amounts += [e.amount for e in recent if e.account in group and e.flow in flows]
+            recent = (event for event in self.events if event.time_ms >= since_ms)
+            amounts += [
+                event.amount for event in recent if event.account in group and event.flow in flows
+            ]
         return sum(amounts) if unit == "amount" else len(amounts)
 
-    def action(self, name: bytes, other: bytes, amount: int, outgoing: bool) -> int:
-        side = [each for each in self.limits[name] if each.measure.startswith("sent") == outgoing]
-        over = [each for each in side if self.observed(each, name, other, amount) > each.threshold]
-        return max((each.action for each in over), default=0)
+    def strictest_action(self, name: bytes, other: bytes, amount: int, outgoing: bool) -> int:
+        applicable = [
+            rule for rule in self.limits[name] if rule.measure.startswith("sent") == outgoing
+        ]
+        exceeded = [
+            rule
+            for rule in applicable
+            if self.observed_value(rule, name, other, amount) > rule.threshold
+        ]
+        return max((rule.action for rule in exceeded), default=0)
 
-    def receive(self, payer: bytes, payee: bytes, amount: int) -> bool:
-        if self.restricted(payee, NO_CREDITS | CLOSED):
+    def try_receive(self, payer: bytes, payee: bytes, amount: int) -> bool:
+        if self.is_restricted(payee, NO_CREDITS | CLOSED):
             return False
-        if self.action(payee, payer, amount, outgoing=False) == REJECT:
+        if self.strictest_action(payee, payer, amount, outgoing=False) == REJECT:
             return False
         self.available[payee] += amount
         self.events.append(Event(self.time_ms, payee, "received", amount))
         return True
 
-    def is_stopped(self, payer: bytes, amount: int) -> bool:
-        short = self.available[payer] - amount < self.blocked[payer]
-        return short or self.restricted(payer, NO_DEBITS | CLOSED)
+    def is_debit_blocked(self, payer: bytes, amount: int) -> bool:
+        is_short = self.available[payer] - amount < self.blocked[payer]
+        return is_short or self.is_restricted(payer, NO_DEBITS | CLOSED)
 
     def pay(self, payer: bytes, payee: bytes, amount: int, may_wait: bool) -> str:
         if amount > self.available[payer]:
             return "INSUFFICIENT_FUNDS"
-        action = self.action(payer, payee, amount, outgoing=True)
-        waits = action == HOLD or self.restricted(payer, REVIEW)
-        if action == REJECT or self.is_stopped(payer, amount) or (waits and not may_wait):
+        action = self.strictest_action(payer, payee, amount, outgoing=True)
+        is_held = action == HOLD or self.is_restricted(payer, REVIEW)
+        if action == REJECT or self.is_debit_blocked(payer, amount) or (is_held and not may_wait):
             return "DECLINED"
-        if not waits and not self.receive(payer, payee, amount):
+        if not is_held and not self.try_receive(payer, payee, amount):
             return "DECLINED"
         self.available[payer] -= amount
-        self.reserved[payer] += amount * waits
-        self.events.append(Event(self.time_ms, payer, "held" if waits else "sent", amount))
-        return "A_PERSON_DECIDES" if waits else "SETTLED"
+        self.reserved[payer] += amount * is_held
+        self.events.append(Event(self.time_ms, payer, "held" if is_held else "sent", amount))
+        return "A_PERSON_DECIDES" if is_held else "SETTLED"
 
-    def end(self, payment: Payment, how: str) -> str:
+    def end_payment(self, payment: Payment, result: str) -> str:
         payer, amount = payment.account, payment.amount_minor
-        if how == "SETTLED" and (
-            self.is_stopped(payer, 0) or not self.receive(payer, payment.creditor, amount)
+        if result == "SETTLED" and (
+            self.is_debit_blocked(payer, 0) or not self.try_receive(payer, payment.creditor, amount)
         ):
-            how = "DECLINED"
+            result = "DECLINED"
         self.reserved[payer] -= amount
-        self.available[payer] += amount * (how != "SETTLED")
-        return how
+        self.available[payer] += amount * (result != "SETTLED")
+        return result
 
 
-class Run:
+class ModelRunner:
     """Applies each operation to the model, and builds the transaction that does the same."""
 
-    def __init__(self, network: list[Limit], bank: list[Limit], own: list[Limit]) -> None:
+    def __init__(
+        self, network: list[Limit], bank: list[Limit], account_limits: list[Limit]
+    ) -> None:
         self.s = s = Scenario(4)
         self.names = (s.alice, s.savings, s.blocked, s.bob)
-        limits = {name: [*network, *bank] for name in self.names} | {s.bob: list(network)}
-        limits[s.alice] += [each._replace(per_customer=False) for each in own]
-        self.model = Model(limits, Counter({name: s.balance(name) for name in self.names}))
+        limits = {account_id: [*network, *bank] for account_id in self.names} | {
+            s.bob: list(network)
+        }
+        limits[s.alice] += [rule._replace(per_customer=False) for rule in account_limits]
+        self.model = Model(
+            limits, Counter({account_id: s.balance(account_id) for account_id in self.names})
+        )
         self.network, self.held = network, list[Payment]()
         self.ends: list[tuple[Payment, str]] = []
         s.expect(
-            s.limits(s.compliance, *rows_of(network)),
-            s.limits(s.reviewer, *rows_of(bank), for_bank=True),
-            s.limits(s.reviewer, *rows_of(limits[s.alice][len(network + bank) :]), holder=s.alice),
+            s.set_limits(s.compliance, *build_limit_rows(network)),
+            s.set_limits(s.reviewer, *build_limit_rows(bank), for_bank=True),
+            s.set_limits(
+                s.reviewer,
+                *build_limit_rows(limits[s.alice][len(network + bank) :]),
+                holder=s.alice,
+            ),
         )
 
     def block(self, wait_ms: int, operations: list[tuple[Any, ...]]) -> None:
         s, model, self.ends = self.s, self.model, []
         s.skip_to(s.now_ms + wait_ms)
-        model.time_ms, self.changed, self.began = s.now_ms, False, list[Payment]()
-        steps = [getattr(self, name)(*arguments) for name, *arguments in operations]
+        model.time_ms, self.changed, self.newly_held = s.now_ms, False, list[Payment]()
+        steps = [getattr(self, account_id)(*arguments) for account_id, *arguments in operations]
         s.expect(*filter(None, steps))
-        later = s.outcomes[len(s.play.result.reasons) :]
-        for payment, _ in later[len(self.ends) :]:
+        final_outcomes = s.outcomes[len(s.builder.result.reasons) :]
+        for payment, _ in final_outcomes[len(self.ends) :]:
             assert isinstance(payment, Payment)
             assert payment.valid_until_ms < model.time_ms
             self.held.remove(payment)
             self.ends.append((payment, "NOBODY_DECIDED"))
-        ends = [(payment, model.end(payment, how)) for payment, how in self.ends]
-        assert [(payment, label(outcome)) for payment, outcome in later] == ends
-        self.held += self.began
-        for name in self.names:
-            assert (s.balance(name), s.reserved(name)) == (
-                model.available[name],
-                model.reserved[name],
+        ends = [(payment, model.end_payment(payment, how)) for payment, how in self.ends]
+        assert [(payment, outcome_label(outcome)) for payment, outcome in final_outcomes] == ends
+        self.held += self.newly_held
+        for account_id in self.names:
+            assert (s.balance(account_id), s.reserved(account_id)) == (
+                model.available[account_id],
+                model.reserved[account_id],
             )
 
     def pay(self, at: int, step: int, amount: int, may_wait: bool) -> tuple[Transaction, str]:
@@ -158,53 +178,58 @@ class Run:
         if not may_wait:
             return self.s.transfer(payer, payee, amount), code
         payment = self.s.payment(payer, payee, amount, valid_until_ms=self.s.now_ms + 3_000_000)
-        self.began += [payment] if code == "A_PERSON_DECIDES" else []
+        self.newly_held += [payment] if code == "A_PERSON_DECIDES" else []
         return payment, code
 
     def issue(self, at: int, amount: int) -> tuple[Transaction, str]:
-        received = self.model.receive(b"", self.names[at], amount)
+        received = self.model.try_receive(b"", self.names[at], amount)
         return self.s.issue(self.names[at], amount), "SETTLED" if received else "DECLINED"
 
-    def decide(self, releases: bool) -> Transaction | None:
+    def decide(self, release: bool) -> Transaction | None:
         if not self.held or self.held[-1].valid_until_ms < self.model.time_ms:
             return None
         payment = self.held.pop()
-        self.ends.append((payment, "SETTLED" if releases else "DENIED"))
-        bank = self.s.birch if payment.account == self.s.bob else self.s.reviewer
-        return self.s.decide(bank, payment, Ruling.LET_GO if releases else Ruling.DENY)
+        self.ends.append((payment, "SETTLED" if release else "DENIED"))
+        reviewer = self.s.birch if payment.account == self.s.bob else self.s.reviewer
+        return self.s.decide(reviewer, payment, Ruling.LET_GO if release else Ruling.DENY)
 
     def link(self, at: int) -> Transaction:
         self.model.linked.add(self.names[at])
         return self.s.link(self.s.reviewer, 1, self.names[at])
 
-    def toggle(self, at: int, flag: int, whole_customer: bool) -> Transaction:
-        name = self.names[at]
-        whole_customer &= name in self.model.linked
-        key = b"" if whole_customer else name
+    def toggle(self, index: int, flag: int, whole_customer: bool) -> Transaction:
+        account_id = self.names[index]
+        whole_customer &= account_id in self.model.linked
+        key = b"" if whole_customer else account_id
         flags = self.model.flags[key] = self.model.flags.get(key, 0) ^ flag
         change: dict[str, Any] = {"add": flag & flags, "lift": flag & ~flags}
-        return self.s.restrict(self.s.reviewer, name, whole_customer=whole_customer, **change)
+        return self.s.restrict(self.s.reviewer, account_id, whole_customer=whole_customer, **change)
 
-    def block_amount(self, at: int, amount: int) -> Transaction:
-        self.model.blocked[self.names[at]] = amount
-        return self.s.restrict(self.s.authority, self.names[at], 16, order=1, amount_minor=amount)
+    def block_amount(self, index: int, amount: int) -> Transaction:
+        self.model.blocked[self.names[index]] = amount
+        return self.s.restrict(
+            self.s.authority, self.names[index], 16, order=1, amount_minor=amount
+        )
 
     def move_thresholds(self, steps: int) -> Transaction | None:
         if self.changed:  # a second change in the block would be stale
             return None
-        self.changed, moved = True, [each._replace(steps=steps) for each in self.network]
+        self.changed, moved_limits = True, [rule._replace(steps=steps) for rule in self.network]
         for limits in self.model.limits.values():
-            limits[: len(moved)] = moved
-        return self.s.limits(self.s.compliance, *rows_of(moved))
+            limits[: len(moved_limits)] = moved_limits
+        return self.s.set_limits(self.s.compliance, *build_limit_rows(moved_limits))
 
 
-def rows_of(limits: list[Limit]) -> list[Any]:
+def build_limit_rows(limits: list[Limit]) -> list[Any]:
     return [
-        row(e.measure, e.threshold, e.period, e.action, per_customer=e.per_customer) for e in limits
+        limit_row(
+            rule.measure, rule.threshold, rule.period, rule.action, per_customer=rule.per_customer
+        )
+        for rule in limits
     ]
 
 
-def limit(
+def limit_strategy(
     measure: str, first_period: int, last_period: int, *actions: int
 ) -> st.SearchStrategy[Limit]:
     periods, steps = st.integers(first_period, last_period), st.integers(1, 6)
@@ -214,11 +239,11 @@ def limit(
 
 
 LIMITS = st.lists(
-    limit("sent_amount", 0, 4, HOLD, REJECT, REPORT)
-    | limit("sent_count", 1, 4, REJECT, HOLD)
-    | limit("received_amount", 0, 4, REJECT, REPORT)
-    | limit("received_count", 1, 4, REJECT)
-    | limit("balance", 0, 0, REJECT),
+    limit_strategy("sent_amount", 0, 4, HOLD, REJECT, REPORT)
+    | limit_strategy("sent_count", 1, 4, REJECT, HOLD)
+    | limit_strategy("received_amount", 0, 4, REJECT, REPORT)
+    | limit_strategy("received_count", 1, 4, REJECT)
+    | limit_strategy("balance", 0, 0, REJECT),
     max_size=3,
 )
 AT_ALDER, AMOUNTS = st.integers(0, 2), st.sampled_from((1_000, 1, 500, 999, 2_000, 9_000))
@@ -239,14 +264,14 @@ BLOCKS = st.lists(st.tuples(WAITS_MS, st.lists(OPERATIONS, min_size=1, max_size=
 
 
 @pytest.mark.parametrize("examples", [20, pytest.param(250, marks=pytest.mark.slow)])
-def test_the_ledger_decides_as_the_model_does(examples: int) -> None:
+def test_ledger_matches_controls_model(examples: int) -> None:
     @settings(max_examples=examples, deadline=None)
     @given(LIMITS, LIMITS, LIMITS, BLOCKS)
-    def agrees(
+    def check_agreement(
         network: list[Limit], bank: list[Limit], own: list[Limit], blocks: list[Any]
     ) -> None:
-        run = Run(network, bank, own)
+        runner = ModelRunner(network, bank, own)
         for wait_ms, operations in blocks:
-            run.block(wait_ms, operations)
+            runner.block(wait_ms, operations)
 
-    agrees()
+    check_agreement()

@@ -7,15 +7,15 @@ from msgspec.structs import replace
 
 from benches.block_budget import SHAPES
 from benches.costly_blocks import BUILDERS, add_backlog, build_transfers
-from benches.crafted_ledger import CraftedLedger, Shape
+from benches.crafted_ledger import AccountProfile, CraftedLedger
 from tallystick.contracts.execution_cost import BYTES_PER_UNIT_MAX
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST
-from tallystick.contracts.state_machine import kinds_of
+from tallystick.contracts.state_machine import allowed_transaction_types
 from tallystick.network.wire import bounds
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ChangePolicy, LinkCustomer, Resolve
-from tallystick.node.core.sync.block_ranges import incoming_batches_from, run_from
+from tallystick.node.core.sync.block_ranges import encode_incoming_batches, run_from
 from tallystick.node.core.sync.block_server import serve
 
 SMALL = Parameters(block_transactions_max=50, block_work_max=700)
@@ -23,42 +23,51 @@ PAYEE_ROWS = SHAPES["24 payee rules"].rows
 
 
 def test_benchmark_has_a_builder_for_every_transaction_type():
-    assert BUILDERS.keys() == kinds_of(LEVELS[NEWEST])
+    assert BUILDERS.keys() == allowed_transaction_types(LEVELS[NEWEST])
 
 
 def test_full_block_of_plain_transfers_fits_its_budget():
-    crafted = CraftedLedger(7, Shape(100), SMALL)
-    assert len(crafted.cut_block(build_transfers(crafted)).bodies) == 50
+    crafted = CraftedLedger(7, AccountProfile(100), SMALL)
+    assert len(crafted.build_longest_block(build_transfers(crafted)).bodies) == 50
 
 
 @pytest.mark.parametrize(
     ("shape", "fitting"),
-    [(Shape(100, rows=PAYEE_ROWS), 5), (Shape(100, assets=64, history_hours=1), 3)],
+    [
+        (AccountProfile(100, rows=PAYEE_ROWS), 5),
+        (AccountProfile(100, assets=64, history_hours=1), 3),
+    ],
     ids=["rules", "assets"],
 )
-def test_rules_and_large_records_end_a_block_early_from_level_7(shape, fitting):
+def test_costly_transactions_end_block_early_from_level_7(shape, fitting):
     ledgers = [CraftedLedger(level, shape, SMALL) for level in (6, 7)]
-    counts = [len(crafted.cut_block(build_transfers(crafted)).bodies) for crafted in ledgers]
+    counts = [
+        len(crafted.build_longest_block(build_transfers(crafted)).bodies) for crafted in ledgers
+    ]
     assert counts == [50, fitting]
 
 
-def test_block_that_was_cut_equals_the_block_of_its_transactions():
-    crafted = CraftedLedger(7, Shape(100, rows=PAYEE_ROWS), SMALL)
+def test_truncated_block_equals_block_of_its_transactions():
+    crafted = CraftedLedger(7, AccountProfile(100, rows=PAYEE_ROWS), SMALL)
     ledger, bodies = crafted.ledger, crafted.fill_block(build_transfers(crafted))
-    cut = ledger.execute(ledger.link, ledger.time_ms, 0, bodies)
-    assert ledger.execute(ledger.link, ledger.time_ms, 0, bodies[: len(cut.bodies)]) is cut
+    truncated = ledger.execute(ledger.link, ledger.time_ms, 0, bodies)
+    assert (
+        ledger.execute(ledger.link, ledger.time_ms, 0, bodies[: len(truncated.bodies)]) is truncated
+    )
 
 
-def test_transaction_above_the_whole_budget_is_ordered_alone():
-    crafted = CraftedLedger(7, Shape(100, rows=PAYEE_ROWS), replace(SMALL, block_work_max=30))
-    assert len(crafted.cut_block(build_transfers(crafted)).bodies) == 1
+def test_transaction_above_block_budget_is_ordered_alone():
+    crafted = CraftedLedger(
+        7, AccountProfile(100, rows=PAYEE_ROWS), replace(SMALL, block_work_max=30)
+    )
+    assert len(crafted.build_longest_block(build_transfers(crafted)).bodies) == 1
 
 
 @pytest.mark.parametrize(
     ("holders", "reason"), [(2, 0), (3, RejectReason.TOO_MANY_COUNTERS.number)]
 )
-def test_link_is_limited_by_the_counters_that_it_merges(holders, reason):
-    crafted = CraftedLedger(7, Shape(3, assets=64, counter_days=0), SMALL)
+def test_link_customer_limits_merged_counters(holders, reason):
+    crafted = CraftedLedger(7, AccountProfile(3, assets=64, counter_days=0), SMALL)
     fields = {"customer": b"c" * 32, "holders": tuple(sorted(crafted.accounts[:holders]))}
     ledger, link = crafted.ledger, crafted.sign(LinkCustomer, crafted.root, **fields)
     assert ledger.execute(ledger.link, ledger.time_ms, 0, [link]).changes.reasons == [reason]
@@ -66,26 +75,26 @@ def test_link_is_limited_by_the_counters_that_it_merges(holders, reason):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shape", ["24 payee rules", "24 payer rules"])
-def test_no_transaction_type_adds_more_bytes_than_it_is_charged_for(shape):
-    crafted = CraftedLedger(7, Shape(40, rows=SHAPES[shape].rows), SMALL)
+def test_transaction_size_is_bounded_by_its_cost(shape):
+    crafted = CraftedLedger(7, AccountProfile(40, rows=SHAPES[shape].rows), SMALL)
     add_backlog(crafted)
     prepared = crafted.snapshot()
     for kind, builders in BUILDERS.items():
         for build in builders:
             crafted.restore(prepared)
-            cost = crafted.cut_block(build(crafted)).measure()
+            cost = crafted.build_longest_block(build(crafted)).measure()
             assert cost.size_bytes <= BYTES_PER_UNIT_MAX * cost.work, kind
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", [ChangePolicy, Resolve])
-def test_block_under_the_largest_parameters_can_be_served(kind):
+def test_block_at_largest_parameters_can_be_served(kind):
     largest = Parameters(block_transactions_max=4_096, block_work_max=1_000_000)
-    crafted = CraftedLedger(7, Shape(600, rows=PAYEE_ROWS), largest)
-    block = crafted.cut_block(islice(BUILDERS[kind][0](crafted), 120))
-    crafted.append(block.bodies)
+    crafted = CraftedLedger(7, AccountProfile(600, rows=PAYEE_ROWS), largest)
+    block = crafted.build_longest_block(islice(BUILDERS[kind][0](crafted), 120))
+    crafted.append_blocks(block.bodies)
     ledger, limit_bytes = crafted.ledger, bounds.FRAME_BYTES_MAX // 3
     assert 10 < len(serve(ledger, ledger.height).blocks[0].bodies) == len(block.bodies) < 120
     assert len(run_from(ledger, ledger.height)) < limit_bytes
     if kind is Resolve:
-        assert 100_000 < len(incoming_batches_from(ledger, ledger.height, 0)) < limit_bytes
+        assert 100_000 < len(encode_incoming_batches(ledger, ledger.height, 0)) < limit_bytes

@@ -11,29 +11,29 @@ def open_authorizations(s, payer, count, deadline_ms):
     authorizations = [
         s.authorize(payer, s.carol, 1, settle_by_ms=deadline_ms) for _ in range(count)
     ]
-    for first in range(0, count, 60):
-        s.expect(*((authorization, AUTHORIZED) for authorization in authorizations[first:][:60]))
+    for offset in range(0, count, 60):
+        s.expect(*((authorization, AUTHORIZED) for authorization in authorizations[offset:][:60]))
     return authorizations
 
 
-def index_keys(s):
-    return [key for key in s.play.ledger.records if key.startswith((b"due", b"pending/"))]
+def list_index_keys(s):
+    return [key for key in s.builder.ledger.records if key.startswith((b"due", b"pending/"))]
 
 
 @pytest.mark.parametrize(("level", "blocks"), [(6, 8), (7, 1)])
-def test_backlog_of_one_bank_does_not_delay_another_banks_expiry(level, blocks):
+def test_bank_backlog_does_not_delay_other_banks_expiry(level, blocks):
     s = Scenario(level)
     deadline_ms = s.now_ms + HOUR_MS
     open_authorizations(s, s.alice, 120, deadline_ms)
     (other,) = open_authorizations(s, s.bob, 1, deadline_ms + 600_000)
     s.skip_to(deadline_ms + HOUR_MS)
-    first_height = s.play.ledger.height
-    while s.end_of(other) is None:
+    first_height = s.builder.ledger.height
+    while s.final_label(other) is None:
         s.run()
-    assert s.play.ledger.height - first_height == blocks
+    assert s.builder.ledger.height - first_height == blocks
 
 
-def test_index_empties_with_entries_from_before_and_after_the_upgrade():
+def test_expiry_index_empties_across_upgrade():
     s = Scenario(6)
     deadline_ms = s.now_ms + HOUR_MS
     authorizations = open_authorizations(s, s.alice, 20, deadline_ms)
@@ -43,7 +43,7 @@ def test_index_empties_with_entries_from_before_and_after_the_upgrade():
     s.expect(*(s.resolve(s.carol, authorization, VOID) for authorization in authorizations[::7]))
     s.skip_to(deadline_ms + HOUR_MS)
     s.sweep()
-    assert set(map(s.end_of, authorizations)) == {"VOIDED", "AUTHORIZATION_EXPIRED"}
+    assert set(map(s.final_label, authorizations)) == {"VOIDED", "AUTHORIZATION_EXPIRED"}
     s.skip_to(s.now_ms + DAY_MS)
     s.sweep()
-    assert index_keys(s) == []
+    assert list_index_keys(s) == []

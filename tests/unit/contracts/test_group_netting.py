@@ -7,18 +7,18 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from benches.netting import bound_optimum, generate_case, settle_case
-from tallystick.contracts.queues.cycles import CycleSearch, debtor_steps_max
+from benches.netting import generate_case, settle_case, solve_optimum
+from tallystick.contracts.queues.cycles import CycleSearch, estimate_debtor_steps
 from tallystick.contracts.queues.groups import drop_unfundable, split_into_groups
 from tallystick.contracts.queues.netting import Obligation
 from tallystick.contracts.queues.pass_budget import PassBudget
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, ReplaceKeys
-from tallystick.wallet.core.advice import advice_for
-from tests.unit.contracts.banks import Banks, business_day
-from tests.unit.contracts.ledger import key_of, reason_of
-from tests.unit.contracts.test_netting import is_valid
+from tallystick.wallet.core.advice import get_advice
+from tests.unit.contracts.banks import BanksLedger, business_day
+from tests.unit.contracts.ledger import fake_public_key, rejection_reason
+from tests.unit.contracts.test_netting import is_valid_selection
 
 slow = pytest.mark.slow
 DAY = replace(business_day(0), interbank_cutoff_ms=business_day(0).close_ms)
@@ -28,30 +28,30 @@ STUCK_MINOR = 10**6
 Payments = Sequence[tuple[int, int, int]]
 
 
-def queue_together(banks: Banks, payments: Payments, due_ms: int = 0) -> list[Instruction]:
+def queue_together(banks: BanksLedger, payments: Payments, due_ms: int = 0) -> list[Instruction]:
     """Queue payments that become due at `due_ms`, or else a second after the latest block."""
     due_ms = due_ms or banks.ledger.time_ms + 1_000
     instructions = [banks.pays(*payment, earliest_ms=due_ms) for payment in payments]
     unsent = instructions
     while unsent:
-        outcomes = banks.play(*unsent[:500], after_ms=0)
+        outcomes = banks.execute(*unsent[:500], after_ms=0)
         assert {outcome.status for outcome in outcomes} == {Status.QUEUED}
         unsent = unsent[len(outcomes) :]
     return instructions
 
 
-def run_until_quiet(banks: Banks) -> dict[bytes, int]:
+def run_until_idle(banks: BanksLedger) -> dict[bytes, int]:
     """Run a block every second until no pass is due. Return each settled id with its block."""
     budget, settled = PassBudget.from_parameters(banks.ledger.genesis.parameters), {}
     for block in range(1, 1_000):
-        settled |= dict.fromkeys(banks.settled_by(), block)
+        settled |= dict.fromkeys(banks.execute_for_settled_ids(), block)
         assert sum(report.steps for report in banks.passes) <= budget.steps
         if not banks.passes:
             return settled
     raise AssertionError("the passes never end")
 
 
-def stuck_ring(rng: Random, members: Sequence[int], count: int) -> Payments:
+def build_stuck_ring(rng: Random, members: Sequence[int], count: int) -> Payments:
     """Return payments among banks without funds, none of which can settle.
 
     Every bank receives enough for any single payment. But the first bank pays one cent more than
@@ -59,9 +59,9 @@ def stuck_ring(rng: Random, members: Sequence[int], count: int) -> Payments:
     """
     payments = []
     for number in range(count):
-        place = number % len(members)
-        amount_minor = STUCK_MINOR * rng.randint(2, 9) + (place == 0)
-        payments.append((members[place], members[(place + 1) % len(members)], amount_minor))
+        index = number % len(members)
+        amount_minor = STUCK_MINOR * rng.randint(2, 9) + (index == 0)
+        payments.append((members[index], members[(index + 1) % len(members)], amount_minor))
     return payments
 
 
@@ -74,13 +74,15 @@ def random_obligations(rng: Random, banks: int, count: int) -> list[Obligation]:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_no_valid_set_contains_a_dropped_payment(seed: int) -> None:
+def test_dropped_payments_are_in_no_valid_set(seed: int) -> None:
     rng = Random(seed)
     funds, payments = [rng.randrange(8) for _ in range(4)], random_obligations(rng, 4, 9)
-    kept = {position for queue in drop_unfundable(funds, payments).values() for position in queue}
+    remaining = {
+        position for queue in drop_unfundable(funds, payments).values() for position in queue
+    }
     for size in range(1, len(payments) + 1):
         for subset in combinations(range(len(payments)), size):
-            assert kept.issuperset(subset) or not is_valid(funds, payments, subset)
+            assert remaining.issuperset(subset) or not is_valid_selection(funds, payments, subset)
 
 
 def test_one_way_payments_do_not_join_large_groups() -> None:
@@ -105,17 +107,19 @@ def test_cycle_search_agrees_with_exhaustive_search(seed: int) -> None:
         debtors = [payments[position].debtor for position in positions]
         creditors = [payments[position].creditor for position in positions]
         is_cycle = len(set(debtors)) == len(debtors) and creditors == [*debtors[1:], debtors[0]]
-        return (is_cycle or len(positions) == 1) and is_valid(funds, payments, positions)
+        return (is_cycle or len(positions) == 1) and is_valid_selection(funds, payments, positions)
 
     for debtor, queue in queues.items():
-        later = [position for position, payment in enumerate(payments) if payment.debtor > debtor]
-        options = (product(queue, *[later] * others) for others in range(3))
+        later_positions = [
+            position for position, payment in enumerate(payments) if payment.debtor > debtor
+        ]
+        options = (product(queue, *[later_positions] * others) for others in range(3))
         exists = any(is_covered_cycle(option) for size in options for option in size)
         search = CycleSearch(funds, payments, queues)
         index_steps, cycles = search.steps, list(search.find_cycles(debtor))
         assert bool(cycles) == exists
-        assert all(is_valid(funds, payments, cycle) for cycle in cycles)
-        assert search.steps - index_steps <= debtor_steps_max(payments, queues)
+        assert all(is_valid_selection(funds, payments, cycle) for cycle in cycles)
+        assert search.steps - index_steps <= estimate_debtor_steps(payments, queues)
 
 
 @pytest.mark.parametrize(
@@ -123,29 +127,33 @@ def test_cycle_search_agrees_with_exhaustive_search(seed: int) -> None:
     [(0, 40, 34), (1, 40, 300), (2, 100, 32), (3, 200, 100)]
     + [pytest.param(seed, 1_000, 2_000, marks=slow) for seed in (4, 5)],
 )
-def test_stuck_payments_do_not_change_what_other_banks_settle(
-    seed: int, count: int, stuck: int
-) -> None:
+def test_stuck_payments_do_not_affect_other_banks(seed: int, count: int, stuck: int) -> None:
     """Banks 0 to 3 have no funds. They pay each other, and bank 4 pays every other bank."""
     rng, case = Random(seed), generate_case(seed, 6, count, 10)
     honest = [(debtor + 5, creditor + 5, amount) for debtor, creditor, amount in case.payments]
-    unrelated = [*stuck_ring(rng, (0, 1), stuck), *stuck_ring(rng, (2, 3), stuck)]
+    unrelated = [*build_stuck_ring(rng, (0, 1), stuck), *build_stuck_ring(rng, (2, 3), stuck)]
     unrelated += [(4, creditor, 1) for creditor in range(5, 11)]
     results = []
     for others in ([], unrelated):
-        banks = Banks([0] * 5 + case.opening_minor, 7)
+        banks = BanksLedger([0] * 5 + case.opening_minor, 7)
         instructions = queue_together(banks, [*honest, *others])
-        settled = run_until_quiet(banks)
-        results.append([index for index, sent in enumerate(instructions) if sent.id in settled])
+        settled = run_until_idle(banks)
+        results.append(
+            [index for index, instruction in enumerate(instructions) if instruction.id in settled]
+        )
     assert results[0] == results[1] != []
 
 
 @slow
 def settled_value(opening_minor: Sequence[int], payments: Payments, level: int = 7) -> int:
-    banks = Banks(opening_minor, level)
+    banks = BanksLedger(opening_minor, level)
     instructions = queue_together(banks, payments)
-    settled = {id_ for _ in range(8) for id_ in banks.settled_by()}
-    return sum(sent.legs[0].amount_minor for sent in instructions if sent.id in settled)
+    settled = {id_ for _ in range(8) for id_ in banks.execute_for_settled_ids()}
+    return sum(
+        instruction.legs[0].amount_minor
+        for instruction in instructions
+        if instruction.id in settled
+    )
 
 
 @pytest.mark.parametrize(("seed", "count"), [(8, 12), (9, 20), (83, 20)])
@@ -167,24 +175,28 @@ def test_circular_debts_do_not_let_banks_without_funds_disturb_their_payees(
     honest = [(debtor + 2, creditor + 2, amount) for debtor, creditor, amount in case.payments]
     largest_minor = max(amount for _, _, amount in honest)
     unfunded = [(0, rng.randrange(2, 8), rng.randint(2, largest_minor)) for _ in range(stuck // 2)]
-    others = [*stuck_ring(rng, (0, 1), stuck // 2), *unfunded]
+    others = [*build_stuck_ring(rng, (0, 1), stuck // 2), *unfunded]
     opening_minor = [0, 0, *case.opening_minor]
     assert settled_value(opening_minor, [*honest, *others]) == settled_value(opening_minor, honest)
 
 
-def test_queues_too_long_to_read_do_not_split_an_unrelated_gridlock() -> None:
-    rng, banks = Random(0), Banks([0] * 12, 7, **SMALLEST_BUDGET)
+def test_oversized_queues_do_not_split_unrelated_gridlock() -> None:
+    rng, banks = Random(0), BanksLedger([0] * 12, 7, **SMALLEST_BUDGET)
     ring = [(debtor, (debtor + 2) % 12, 50) for debtor in range(0, 12, 2)]
-    stuck = [payment for low in (1, 5, 9) for payment in stuck_ring(rng, (low, low + 2), 2_000)]
+    stuck = [
+        payment for low in (1, 5, 9) for payment in build_stuck_ring(rng, (low, low + 2), 2_000)
+    ]
     instructions = queue_together(banks, [*ring, *stuck])
-    assert run_until_quiet(banks).keys() == {sent.id for sent in instructions[:6]}
+    assert run_until_idle(banks).keys() == {instruction.id for instruction in instructions[:6]}
 
 
-def hide_cycle(rng: Random, debtors: int, count: int, length: int) -> tuple[Payments, list[int]]:
+def build_hidden_cycle(
+    rng: Random, debtors: int, count: int, length: int
+) -> tuple[Payments, list[int]]:
     """Return one connected set of stuck payments with a cycle inside, and the cycle's positions."""
-    payments = list(stuck_ring(rng, range(debtors), count - length))
+    payments = list(build_stuck_ring(rng, range(debtors), count - length))
     members = rng.sample(range(debtors), length)
-    cycle = [(debtor, members[place - 1], 77) for place, debtor in enumerate(members)]
+    cycle = [(debtor, members[index - 1], 77) for index, debtor in enumerate(members)]
     for payment in cycle:
         payments.insert(rng.randint(len(payments) // 2, len(payments)), payment)
     return payments, [payments.index(payment) for payment in cycle]
@@ -204,38 +216,38 @@ def hide_cycle(rng: Random, debtors: int, count: int, length: int) -> tuple[Paym
 def test_covered_cycle_settles_within_one_block_per_debtor(
     seed: int, debtors: int, count: int, length: int
 ) -> None:
-    payments, positions = hide_cycle(Random(seed), debtors, count, length)
-    banks = Banks([0] * debtors, 7)
+    payments, positions = build_hidden_cycle(Random(seed), debtors, count, length)
+    banks = BanksLedger([0] * debtors, 7)
     instructions = queue_together(banks, payments)
-    settled = run_until_quiet(banks)
+    settled = run_until_idle(banks)
     assert max(settled[instructions[position].id] for position in positions) <= debtors
 
 
 @slow
-def test_covered_cycle_settles_if_no_pass_can_read_all_connected_queues() -> None:
-    payments, positions = hide_cycle(Random(0), 6, 5_900, 3)
-    banks = Banks([0] * 6, 7, **SMALLEST_BUDGET)
+def test_covered_cycle_settles_despite_oversized_queues() -> None:
+    payments, positions = build_hidden_cycle(Random(0), 6, 5_900, 3)
+    banks = BanksLedger([0] * 6, 7, **SMALLEST_BUDGET)
     instructions = queue_together(banks, payments)
-    assert run_until_quiet(banks).keys() == {instructions[position].id for position in positions}
+    assert run_until_idle(banks).keys() == {instructions[position].id for position in positions}
 
 
 def test_covered_pair_settles_while_other_payments_keep_arriving() -> None:
-    payments, positions = hide_cycle(Random(0), 4, 1_000, 2)
-    banks, settled = Banks([0] * 4, 7), set[bytes]()
+    payments, positions = build_hidden_cycle(Random(0), 4, 1_000, 2)
+    banks, settled = BanksLedger([0] * 4, 7), set[bytes]()
     instructions = queue_together(banks, payments)
     for _ in range(4):
-        settled.update(banks.settled_by(banks.pays(0, 1, 3), banks.pays(1, 0, 3)))
+        settled.update(banks.execute_for_settled_ids(banks.pays(0, 1, 3), banks.pays(1, 0, 3)))
     assert {instructions[position].id for position in positions} <= settled
 
 
-def test_covered_pair_waits_behind_an_urgent_payment() -> None:
-    banks = Banks([0] * 3, 7)
-    queue_together(banks, stuck_ring(Random(0), (0, 1), 60))
+def test_covered_pair_waits_behind_urgent_payment() -> None:
+    banks = BanksLedger([0] * 3, 7)
+    queue_together(banks, build_stuck_ring(Random(0), (0, 1), 60))
     urgent, pair = banks.pays(0, 2, 5, priority=2), [banks.pays(0, 1, 7), banks.pays(1, 0, 7)]
-    assert not banks.settled_by(urgent, *pair)
-    assert not run_until_quiet(banks)
-    settled = {*banks.settled_by(banks.funds(0, 5)), *run_until_quiet(banks)}
-    assert settled == {sent.id for sent in (urgent, *pair)}
+    assert not banks.execute_for_settled_ids(urgent, *pair)
+    assert not run_until_idle(banks)
+    settled = {*banks.execute_for_settled_ids(banks.build_funding(0, 5)), *run_until_idle(banks)}
+    assert settled == {instruction.id for instruction in (urgent, *pair)}
 
 
 @pytest.mark.parametrize(
@@ -246,86 +258,96 @@ def test_covered_pair_waits_behind_an_urgent_payment() -> None:
         pytest.param(20, 1_000, 0.85, marks=slow),
     ],
 )
-def test_netting_settles_most_of_the_optimum(banks: int, count: int, share_min: float) -> None:
+def test_netting_settles_most_of_optimum(banks: int, count: int, share_min: float) -> None:
     case = generate_case(0, banks, count, 50)
-    _, bound_minor = bound_optimum(case, nodes_max=1)
+    _, bound_minor = solve_optimum(case, nodes_max=1)
     assert share_min * bound_minor <= settle_case(case)[0] <= bound_minor
 
 
-def close_day(banks: Banks) -> dict[bytes, RejectReason | None]:
+def close_day(banks: BanksLedger) -> dict[bytes, RejectReason | None]:
     """Run blocks from the close until no payment is queued. Return each payment's reason."""
-    budget, ends = PassBudget.from_parameters(banks.ledger.genesis.parameters), {}
+    budget, reasons = PassBudget.from_parameters(banks.ledger.genesis.parameters), {}
     for block in range(500):
-        outcomes = banks.play(at_ms=DAY.close_ms + block)
+        outcomes = banks.execute(at_ms=DAY.close_ms + block)
         assert sum(report.steps for report in banks.passes) <= budget.steps
-        ends |= {outcome.id: reason_of(outcome) for outcome in outcomes}
+        reasons |= {outcome.id: rejection_reason(outcome) for outcome in outcomes}
         if banks.ledger.record(b"queues") is None:
-            return ends
+            return reasons
     raise AssertionError("the last netting never ends")
 
 
 @pytest.mark.parametrize(
     ("seed", "count"), [(0, 40), (1, 150), *(pytest.param(n, 1_000, marks=slow) for n in (2, 3))]
 )
-def test_close_settles_what_unlimited_passes_would(seed: int, count: int) -> None:
+def test_close_settles_same_payments_as_unlimited_passes(seed: int, count: int) -> None:
     case = generate_case(seed, 8, count, 20)
-    open_banks, closing = Banks(case.opening_minor, 7), Banks(case.opening_minor, 7)
-    sent = queue_together(open_banks, case.payments)
-    settled = run_until_quiet(open_banks)
-    expected = [None if one.id in settled else RejectReason.UNSETTLED_AT_CLOSE for one in sent]
-    closing.play(closing.sets_calendar(DAY))
-    sent = queue_together(closing, case.payments, DAY.close_ms - 1)
-    ends = close_day(closing)
-    assert [ends[one.id] for one in sent] == expected
+    open_banks, closing = BanksLedger(case.opening_minor, 7), BanksLedger(case.opening_minor, 7)
+    instructions = queue_together(open_banks, case.payments)
+    settled = run_until_idle(open_banks)
+    expected = [
+        None if instruction.id in settled else RejectReason.UNSETTLED_AT_CLOSE
+        for instruction in instructions
+    ]
+    closing.execute(closing.build_set_calendar(DAY))
+    instructions = queue_together(closing, case.payments, DAY.close_ms - 1)
+    reasons = close_day(closing)
+    assert [reasons[instruction.id] for instruction in instructions] == expected
 
 
-def test_last_netting_ends_although_a_bank_keeps_changing_its_keys_and_balance() -> None:
-    banks = Banks([0] * 3, 7)
-    banks.play(banks.sets_calendar(DAY))
-    queue_together(banks, stuck_ring(Random(0), (0, 1), 60), DAY.close_ms - 1)
+def test_final_netting_ends_despite_key_and_balance_changes() -> None:
+    banks = BanksLedger([0] * 3, 7)
+    banks.execute(banks.build_set_calendar(DAY))
+    queue_together(banks, build_stuck_ring(Random(0), (0, 1), 60), DAY.close_ms - 1)
     for block in range(30):
-        keys = tuple(sorted((key_of("bank 0"), key_of(f"spare {block}"))))
+        keys = tuple(sorted((fake_public_key("bank 0"), fake_public_key(f"spare {block}"))))
         rekey = banks.says(ReplaceKeys, 0, holder=banks.roots[0], keys=keys, threshold=1)
-        banks.play(rekey, banks.funds(2, 1), at_ms=DAY.close_ms + block)
+        banks.execute(rekey, banks.build_funding(2, 1), at_ms=DAY.close_ms + block)
     assert not banks.queue(0)
 
 
-def test_next_day_admits_nothing_until_the_last_netting_has_ended() -> None:
-    banks = Banks([0, 0, 9], 7, block_transactions_max=4)
-    banks.play(banks.sets_calendar(DAY, replace(business_day(1), open_ms=DAY.close_ms)))
+def test_next_day_waits_for_final_netting() -> None:
+    banks = BanksLedger([0, 0, 9], 7, block_transactions_max=4)
+    banks.execute(banks.build_set_calendar(DAY, replace(business_day(1), open_ms=DAY.close_ms)))
     funded = [banks.pays(0, 1, 5) for _ in range(8)]
-    banks.play(*funded[:4])
-    banks.play(*funded[4:])
-    new = banks.pays(2, 1, 1)
-    outcomes = banks.play(banks.funds(0, 40), new, at_ms=DAY.close_ms)
-    assert reason_of(outcomes[1]) is RejectReason.AWAITING_EARLIEST_TIME
-    outcomes = banks.play(plain := banks.ledger.pays(banks.roots[2], banks.roots[1], 1, "bank 2"))
-    assert reason_of(outcomes[0]) is RejectReason.NOT_PERMITTED
-    assert "business day is closed" in advice_for(RejectReason.NOT_PERMITTED, plain)
-    assert banks.balances() == [0, 40, 9]
-    assert banks.settled_by() == [new.id]
+    banks.execute(*funded[:4])
+    banks.execute(*funded[4:])
+    new_payment = banks.pays(2, 1, 1)
+    outcomes = banks.execute(banks.build_funding(0, 40), new_payment, at_ms=DAY.close_ms)
+    assert rejection_reason(outcomes[1]) is RejectReason.AWAITING_EARLIEST_TIME
+    outcomes = banks.execute(
+        plain := banks.ledger.pays(banks.roots[2], banks.roots[1], 1, "bank 2")
+    )
+    assert rejection_reason(outcomes[0]) is RejectReason.NOT_PERMITTED
+    assert "business day is closed" in get_advice(RejectReason.NOT_PERMITTED, plain)
+    assert banks.read_balances() == [0, 40, 9]
+    assert banks.execute_for_settled_ids() == [new_payment.id]
 
 
 @pytest.mark.parametrize("is_open", [True, False])
-def test_close_leaves_payments_queued_before_its_day_was_set(is_open: bool) -> None:
-    banks, following = Banks([0, 0], 7), business_day(1)
-    banks.play(banks.sets_calendar(*[following] if is_open else (DAY, following)))
+def test_close_keeps_payments_queued_before_calendar_change(is_open: bool) -> None:
+    banks, next_day = BanksLedger([0, 0], 7), business_day(1)
+    banks.execute(banks.build_set_calendar(*[next_day] if is_open else (DAY, next_day)))
     earlier = [banks.pays(0, 1, 5), banks.pays(0, 1, 5, earliest_ms=DAY.open_ms)]
-    banks.play(*earlier)
+    banks.execute(*earlier)
     close_ms = DAY.open_ms + 2
     instants = dict.fromkeys(("customer_cutoff_ms", "interbank_cutoff_ms", "close_ms"), close_ms)
-    brief = replace(DAY, open_ms=1 if is_open else DAY.open_ms, **instants)
-    banks.play(banks.sets_calendar(brief, following))
-    banks.play(later := banks.pays(0, 1, 5), at_ms=DAY.open_ms)
-    assert [outcome.id for outcome in banks.play(at_ms=close_ms)] == [later.id]
-    ends = banks.play(at_ms=following.close_ms)
-    assert [reason_of(outcome) for outcome in ends] == [RejectReason.UNSETTLED_AT_CLOSE] * 2
+    short_day = replace(DAY, open_ms=1 if is_open else DAY.open_ms, **instants)
+    banks.execute(banks.build_set_calendar(short_day, next_day))
+    banks.execute(later := banks.pays(0, 1, 5), at_ms=DAY.open_ms)
+    assert [outcome.id for outcome in banks.execute(at_ms=close_ms)] == [later.id]
+    outcomes = banks.execute(at_ms=next_day.close_ms)
+    assert [rejection_reason(outcome) for outcome in outcomes] == [
+        RejectReason.UNSETTLED_AT_CLOSE
+    ] * 2
 
 
-def test_queues_of_level_6_are_netted_after_the_upgrade() -> None:
-    banks = Banks([0, 1], 6)
-    banks.play(urgent := banks.pays(1, 0, 5, priority=2))
-    banks.ledger.raise_to(7)
+def test_level_6_queues_are_netted_after_upgrade() -> None:
+    banks = BanksLedger([0, 1], 6)
+    banks.execute(urgent := banks.pays(1, 0, 5, priority=2))
+    banks.ledger.upgrade_to(7)
     transfer = banks.ledger.pays(banks.roots[1], banks.roots[0], 1, "bank 1")
-    assert reason_of(banks.play(transfer)[0]) is RejectReason.INSUFFICIENT_FUNDS
-    assert set(banks.settled_by(back := banks.pays(0, 1, 5))) == {urgent.id, back.id}
+    assert rejection_reason(banks.execute(transfer)[0]) is RejectReason.INSUFFICIENT_FUNDS
+    assert set(banks.execute_for_settled_ids(reverse := banks.pays(0, 1, 5))) == {
+        urgent.id,
+        reverse.id,
+    }

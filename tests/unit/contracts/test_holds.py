@@ -7,11 +7,15 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.contracts import execute_block, state_machine, upgrade
-from tallystick.contracts.invariants import check_waiting
+from tallystick.contracts.invariants import check_pending_outcomes
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS
 from tallystick.network.proofs.expiry_windows import CLOSED_WINDOW, window_key
-from tallystick.network.proofs.governance_records import APPOINTMENT, appointment_key, replaced
+from tallystick.network.proofs.governance_records import (
+    APPOINTMENT,
+    appointment_key,
+    setting_digest,
+)
 from tallystick.network.proofs.receipts import Cause, Outcome, Status
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import InvariantError
@@ -25,7 +29,7 @@ from tallystick.network.wire.transactions import (
     Ruling,
     TwoAbove,
 )
-from tests.deciding import money_of
+from tests.deciding import payment_fields
 from tests.unit.contracts.ledger import (
     BANK_A,
     BANK_B,
@@ -33,13 +37,13 @@ from tests.unit.contracts.ledger import (
     CENTRAL_BANK,
     HOUR_MS,
     PARAMETERS,
-    Ledger,
-    Town,
-    checked,
-    genesis_of,
-    key_of,
-    reason_of,
-    town,
+    FakeLedger,
+    FundedLedger,
+    fake_public_key,
+    make_checked,
+    make_funded_ledger,
+    make_genesis,
+    rejection_reason,
 )
 
 LARGE = 900
@@ -47,385 +51,430 @@ LET_GO, DENY, CANCEL = Ruling.LET_GO, Ruling.DENY, Ruling.CANCEL
 
 
 @pytest.fixture
-def place() -> Town:
+def world() -> FundedLedger:
     """Return a ledger in which Alice has 100,000 cents. Payments above 500 are held, and those
     above 50,000 are rejected.
     """
-    return at_level_3(town())
+    return enable_manual_review(make_funded_ledger())
 
 
-def at_level_3(place: Town) -> Town:
-    place.ledger.raise_to(3)
-    place.ledger.lets_people_decide(50_000)
-    return place
+def enable_manual_review(world: FundedLedger) -> FundedLedger:
+    world.ledger.upgrade_to(3)
+    world.ledger.set_review_limit(50_000)
+    return world
 
 
-def waits(place: Town, amount: int = LARGE, hours: int = 1) -> Payment:
+def submit_held_payment(world: FundedLedger, amount: int = LARGE, hours: int = 1) -> Payment:
     """Submit a payment from Alice to Bob that is large enough to be held for review."""
-    until_ms = place.ledger.time_ms + hours * HOUR_MS
-    payment = place.ledger.asks(place.alice, place.bob, amount, "alice", until_ms=until_ms)
-    (outcome,) = place.ledger.play(payment)
+    until_ms = world.ledger.time_ms + hours * HOUR_MS
+    payment = world.ledger.asks(world.alice, world.bob, amount, "alice", until_ms=until_ms)
+    (outcome,) = world.ledger.execute(payment)
     assert outcome.status == Status.HELD
     return payment
 
 
-def end_of(outcomes: list[Outcome]) -> tuple[Cause, str]:
+def final_result(outcomes: list[Outcome]) -> tuple[Cause, str]:
     """Return the cause and result of the last outcome, which must be final."""
     assert outcomes, "nothing ended"
     last = outcomes[-1]
     assert last.final
-    reason = reason_of(last)
+    reason = rejection_reason(last)
     return Cause(last.cause), reason.code if reason else "SETTLED"
 
 
-def opens(place: Town, *names: str) -> list[bytes]:
+def open_accounts(place: FundedLedger, *names: str) -> list[bytes]:
     """Open one account at Alice's bank for each name, using that name's key."""
-    made = [place.ledger.opens(BANK_A, "a", [name]) for name in names]
-    return [outcome.opened for outcome in place.ledger.play(*made)]
+    transactions = [place.ledger.opens(BANK_A, "a", [name]) for name in names]
+    return [outcome.opened for outcome in place.ledger.execute(*transactions)]
 
 
-def appoints(ledger: Ledger, *names: bytes, above: int | None = None) -> Outcome:
-    before = ledger.records.get(appointment_key(BANK_A))
-    two = () if above is None else (TwoAbove("USD", above),)
-    replaces = replaced(None if before is None else APPOINTMENT.decode(before))
-    own = {"deciders": tuple(sorted(names)), "two_above": two, "replaces": replaces}
-    (outcome,) = ledger.play(ledger.says(Appoint, ledger.root(BANK_A), "a", **own))
+def appoint_reviewers(
+    ledger: FakeLedger, *reviewers: bytes, dual_approval_above: int | None = None
+) -> Outcome:
+    previous = ledger.records.get(appointment_key(BANK_A))
+    thresholds = () if dual_approval_above is None else (TwoAbove("USD", dual_approval_above),)
+    replaces = setting_digest(None if previous is None else APPOINTMENT.decode(previous))
+    fields = {"deciders": tuple(sorted(reviewers)), "two_above": thresholds, "replaces": replaces}
+    (outcome,) = ledger.execute(ledger.says(Appoint, ledger.root(BANK_A), "a", **fields))
     return outcome
 
 
-def test_the_money_lies_aside_until_the_payers_bank_lets_it_go(place: Town) -> None:
-    ledger, payment = place.ledger, waits(place)
-    assert (ledger.balance(place.alice), ledger.balance(place.bob)) == (99_100, 0)
-    decision, end = ledger.play(ledger.decides(payment, LET_GO, ledger.root(BANK_A), "a"))
-    assert (decision.status, end.digest) == (Status.SETTLED, checked(payment).digest)
-    assert end_of([end]) == (Cause.RELEASED, "SETTLED")
-    assert (ledger.balance(place.alice), ledger.balance(place.bob)) == (99_100, 900)
+def test_funds_are_reserved_until_payer_bank_releases(world: FundedLedger) -> None:
+    ledger, payment = world.ledger, submit_held_payment(world)
+    assert (ledger.balance(world.alice), ledger.balance(world.bob)) == (99_100, 0)
+    decision, final_outcome = ledger.execute(
+        ledger.build_decision(payment, LET_GO, ledger.root(BANK_A), "a")
+    )
+    assert (decision.status, final_outcome.digest) == (Status.SETTLED, make_checked(payment).digest)
+    assert final_result([final_outcome]) == (Cause.RELEASED, "SETTLED")
+    assert (ledger.balance(world.alice), ledger.balance(world.bob)) == (99_100, 900)
 
 
-def test_what_is_not_let_go_comes_back_whole(place: Town) -> None:
-    ledger, root = place.ledger, place.ledger.root(BANK_A)
-    denied, taken_back, forgotten = waits(place), waits(place), waits(place)
-    assert end_of(ledger.play(ledger.decides(denied, DENY, root, "a"))) == (Cause.DENIED, "DENIED")
-    cancels = ledger.decides(taken_back, CANCEL, place.alice, "alice")
-    assert end_of(ledger.play(cancels)) == (Cause.CANCELLED, "CANCELLED")
-    ledger.play(at_ms=forgotten.valid_until_ms + 60_000)
-    ends = [ledger.play() for _ in range(3)]
-    assert end_of([each for every in ends for each in every]) == (Cause.LAPSED, "NOBODY_DECIDED")
-    assert ledger.balance(place.alice) == 100_000
+def test_denied_cancelled_and_expired_payments_are_refunded(world: FundedLedger) -> None:
+    ledger, root = world.ledger, world.ledger.root(BANK_A)
+    denied, cancelled, expired = (
+        submit_held_payment(world),
+        submit_held_payment(world),
+        submit_held_payment(world),
+    )
+    assert final_result(ledger.execute(ledger.build_decision(denied, DENY, root, "a"))) == (
+        Cause.DENIED,
+        "DENIED",
+    )
+    cancellation = ledger.build_decision(cancelled, CANCEL, world.alice, "alice")
+    assert final_result(ledger.execute(cancellation)) == (Cause.CANCELLED, "CANCELLED")
+    ledger.execute(at_ms=expired.valid_until_ms + 60_000)
+    blocks = [ledger.execute() for _ in range(3)]
+    assert final_result([outcome for outcomes in blocks for outcome in outcomes]) == (
+        Cause.LAPSED,
+        "NOBODY_DECIDED",
+    )
+    assert ledger.balance(world.alice) == 100_000
 
 
-def test_without_a_limit_for_people_a_rule_refuses_as_before() -> None:
-    place = town()
-    place.ledger.raise_to(3)
-    (outcome,) = place.ledger.play(place.ledger.asks(place.alice, place.bob, LARGE, "alice"))
-    assert reason_of(outcome) is RejectReason.CAP_PER_PAYMENT
+def test_payment_is_rejected_without_review_limit() -> None:
+    world = make_funded_ledger()
+    world.ledger.upgrade_to(3)
+    (outcome,) = world.ledger.execute(world.ledger.asks(world.alice, world.bob, LARGE, "alice"))
+    assert rejection_reason(outcome) is RejectReason.CAP_PER_PAYMENT
     assert outcome.status == Status.REJECTED
 
 
-def test_people_decide_up_to_their_limit_and_a_transfer_never_waits(place: Town) -> None:
-    ledger = place.ledger
-    most, more = (ledger.asks(place.alice, place.bob, 50_000 + at, "alice") for at in (0, 1))
-    transfer = ledger.pays(place.alice, place.bob, LARGE, "alice")
-    assert [each.status for each in ledger.play(most, more, transfer)] == [5, 2, 2]
+def test_only_payments_within_review_limit_are_held(world: FundedLedger) -> None:
+    ledger = world.ledger
+    at_limit, over_limit = (
+        ledger.asks(world.alice, world.bob, 50_000 + excess, "alice") for excess in (0, 1)
+    )
+    transfer = ledger.pays(world.alice, world.bob, LARGE, "alice")
+    assert [outcome.status for outcome in ledger.execute(at_limit, over_limit, transfer)] == [
+        5,
+        2,
+        2,
+    ]
 
 
-def test_the_findings_say_that_people_are_asked(place: Town) -> None:
-    ledger = place.ledger
-    block = ledger.block(ledger.asks(place.alice, place.bob, 1_001, "alice"))
-    (shown,) = map(SHOWN_FINDINGS.decode, execute_block(ledger, block).findings)
-    said = [(each.rule, each.outcome, each.threshold) for each in shown.findings]
-    assert said == [(1, 2, CAP), (2, 2, 50_000), (4, 2, 1_000)]
+def test_findings_report_hold_for_each_rule(world: FundedLedger) -> None:
+    ledger = world.ledger
+    block = ledger.block(ledger.asks(world.alice, world.bob, 1_001, "alice"))
+    (disclosed,) = map(SHOWN_FINDINGS.decode, execute_block(ledger, block).findings)
+    results = [(finding.rule, finding.outcome, finding.threshold) for finding in disclosed.findings]
+    assert results == [(1, 2, CAP), (2, 2, 50_000), (4, 2, 1_000)]
 
 
-def test_many_small_payments_pass_beside_a_large_one_that_waits(place: Town) -> None:
+def test_held_payment_does_not_count_toward_limits(world: FundedLedger) -> None:
     """Held and released payments do not count toward any limit. Otherwise every small payment would
     be held for the next day.
     """
-    ledger = place.ledger
-    payment = waits(place, 40_000)
-    small = [ledger.asks(place.alice, place.bob, 100, "alice") for _ in range(10)]
-    assert {each.status for each in ledger.play(*small[:5])} == {Status.SETTLED}
-    ledger.play(ledger.decides(payment, LET_GO, ledger.root(BANK_A), "a"))
-    assert {each.status for each in ledger.play(*small[5:])} == {Status.SETTLED}
-    one_more = ledger.asks(place.alice, place.bob, 1, "alice")
-    assert ledger.play(one_more)[0].status == Status.HELD, "the small ones are counted"
+    ledger = world.ledger
+    payment = submit_held_payment(world, 40_000)
+    small = [ledger.asks(world.alice, world.bob, 100, "alice") for _ in range(10)]
+    assert {outcome.status for outcome in ledger.execute(*small[:5])} == {Status.SETTLED}
+    ledger.execute(ledger.build_decision(payment, LET_GO, ledger.root(BANK_A), "a"))
+    assert {outcome.status for outcome in ledger.execute(*small[5:])} == {Status.SETTLED}
+    one_more = ledger.asks(world.alice, world.bob, 1, "alice")
+    assert ledger.execute(one_more)[0].status == Status.HELD, "the small ones are counted"
 
 
-def test_a_payment_does_not_outlive_the_key_that_signed_it(place: Town) -> None:
+def test_release_fails_after_payer_keys_are_replaced(world: FundedLedger) -> None:
     """A thief pays with a stolen key. The bank replaces Alice's key, and a reviewer then releases
     the payment.
     """
-    ledger, payment = place.ledger, waits(place)
-    fields = {"holder": place.alice, "keys": (key_of("alice's new key"),), "threshold": 1}
-    ledger.play(ledger.says(ReplaceKeys, ledger.root(BANK_A), "a", **fields))
-    outcomes = ledger.play(ledger.decides(payment, LET_GO, ledger.root(BANK_A), "a"))
+    ledger, payment = world.ledger, submit_held_payment(world)
+    fields = {"holder": world.alice, "keys": (fake_public_key("alice's new key"),), "threshold": 1}
+    ledger.execute(ledger.says(ReplaceKeys, ledger.root(BANK_A), "a", **fields))
+    outcomes = ledger.execute(ledger.build_decision(payment, LET_GO, ledger.root(BANK_A), "a"))
     assert outcomes[0].status == Status.SETTLED, "the decision itself was in order"
-    assert end_of(outcomes) == (Cause.RELEASED, "KEYS_REPLACED")
-    assert ledger.balance(place.alice) == 100_000
+    assert final_result(outcomes) == (Cause.RELEASED, "KEYS_REPLACED")
+    assert ledger.balance(world.alice) == 100_000
 
 
-def test_who_was_shown_another_payment_decides_nothing(place: Town) -> None:
+def test_decision_with_mismatched_details_is_rejected(world: FundedLedger) -> None:
     """The reviewer sees "9.00 to Bob", but the digest belongs to a payment with a larger amount or
     a different payee.
     """
-    ledger, root = place.ledger, place.ledger.root(BANK_A)
-    shown, payment = waits(place), waits(place, 40_000)
-    wrong = {"amount_minor": shown.amount_minor}, {"creditor": root}, {"asset": "EUR"}
-    for verdict, who, key in ((LET_GO, root, "a"), (DENY, root, "a"), (CANCEL, place.alice, "alice")):  # fmt: skip
-        decision = ledger.decides(payment, verdict, who, key)
-        for other in wrong:
+    ledger, root = world.ledger, world.ledger.root(BANK_A)
+    displayed, payment = submit_held_payment(world), submit_held_payment(world, 40_000)
+    mismatches = {"amount_minor": displayed.amount_minor}, {"creditor": root}, {"asset": "EUR"}
+    for verdict, account, key in ((LET_GO, root, "a"), (DENY, root, "a"), (CANCEL, world.alice, "alice")):  # fmt: skip
+        decision = ledger.build_decision(payment, verdict, account, key)
+        for mismatch in mismatches:
             fields = {name: getattr(decision, name) for name in ("payment", "verdict")}
-            lied = ledger.says(Decide, who, key, **(fields | money_of(payment) | other))
-            (outcome,) = ledger.play(lied)
-            assert reason_of(outcome) is RejectReason.PAYMENT_DIFFERS
-    assert end_of(ledger.play(ledger.decides(payment, LET_GO, root, "a"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
+            mismatched_decision = ledger.says(
+                Decide, account, key, **(fields | payment_fields(payment) | mismatch)
+            )
+            (outcome,) = ledger.execute(mismatched_decision)
+            assert rejection_reason(outcome) is RejectReason.PAYMENT_DIFFERS
+    assert final_result(ledger.execute(ledger.build_decision(payment, LET_GO, root, "a"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
 
 
-def test_a_decision_counts_once_and_in_time(place: Town) -> None:
-    ledger, root = place.ledger, place.ledger.root(BANK_A)
-    payment, late = waits(place), waits(place)
-    twice = [ledger.decides(payment, verdict, root, "a") for verdict in (LET_GO, DENY)]
-    first, second, end = ledger.play(*twice)
-    assert (first.status, reason_of(second)) == (Status.SETTLED, RejectReason.NOT_WAITING)
-    assert end_of([end]) == (Cause.RELEASED, "SETTLED")
+def test_decision_applies_once_and_before_deadline(world: FundedLedger) -> None:
+    ledger, root = world.ledger, world.ledger.root(BANK_A)
+    payment, late = submit_held_payment(world), submit_held_payment(world)
+    decisions = [ledger.build_decision(payment, verdict, root, "a") for verdict in (LET_GO, DENY)]
+    first, second, final_outcome = ledger.execute(*decisions)
+    assert (first.status, rejection_reason(second)) == (Status.SETTLED, RejectReason.NOT_WAITING)
+    assert final_result([final_outcome]) == (Cause.RELEASED, "SETTLED")
     ledger.time_ms = late.valid_until_ms
-    in_time = execute_block(ledger, ledger.block(ledger.decides(late, LET_GO, root, "a")))
+    in_time = execute_block(ledger, ledger.block(ledger.build_decision(late, LET_GO, root, "a")))
     assert len(in_time.ended) == 1
     ledger.time_ms += 1
-    (refused,) = ledger.play(ledger.decides(late, LET_GO, root, "a"))
-    assert reason_of(refused) is RejectReason.NOT_WAITING
+    (rejected,) = ledger.execute(ledger.build_decision(late, LET_GO, root, "a"))
+    assert rejection_reason(rejected) is RejectReason.NOT_WAITING
 
 
-def test_nobody_decides_about_a_payment_of_the_same_block(place: Town) -> None:
-    ledger = place.ledger
-    payment = ledger.asks(place.alice, place.bob, LARGE, "alice")
-    outcomes = ledger.play(payment, ledger.decides(payment, LET_GO, ledger.root(BANK_A), "a"))
-    assert [reason_of(each) for each in outcomes] == [RejectReason.A_PERSON_DECIDES, RejectReason.NOT_WAITING]  # fmt: skip
+def test_decision_in_same_block_as_payment_is_rejected(world: FundedLedger) -> None:
+    ledger = world.ledger
+    payment = ledger.asks(world.alice, world.bob, LARGE, "alice")
+    outcomes = ledger.execute(
+        payment, ledger.build_decision(payment, LET_GO, ledger.root(BANK_A), "a")
+    )
+    assert [rejection_reason(outcome) for outcome in outcomes] == [RejectReason.A_PERSON_DECIDES, RejectReason.NOT_WAITING]  # fmt: skip
 
 
-def test_only_the_payers_bank_decides(place: Town) -> None:
+def test_only_payer_bank_can_decide(world: FundedLedger) -> None:
     """The payee's bank, the supervisor and customers cannot decide. Other banks cannot even learn
     that a payment is held.
     """
-    ledger, payment = place.ledger, waits(place)
-    (clerk,) = opens(place, "clerk")
-    tries = {
+    ledger, payment = world.ledger, submit_held_payment(world)
+    (clerk,) = open_accounts(world, "clerk")
+    attempts = {
         (ledger.root(BANK_B), "b"): RejectReason.NOT_WAITING,
         (ledger.root(CENTRAL_BANK), "cb"): RejectReason.NOT_WAITING,
-        (place.bob, "bob"): RejectReason.NOT_PERMITTED,
+        (world.bob, "bob"): RejectReason.NOT_PERMITTED,
         (clerk, "clerk"): RejectReason.NOT_PERMITTED,
-        (place.alice, "alice"): RejectReason.NOT_PERMITTED,
+        (world.alice, "alice"): RejectReason.NOT_PERMITTED,
     }
-    for (account, key), reason in tries.items():
-        (outcome,) = ledger.play(ledger.decides(payment, LET_GO, account, key))
-        assert reason_of(outcome) is reason, key
-    (outcome,) = ledger.play(ledger.decides(payment, CANCEL, ledger.root(BANK_A), "a"))
-    assert reason_of(outcome) is RejectReason.NOT_PERMITTED, "only the payer takes it back"
-    assert appoints(ledger, clerk).status == Status.SETTLED
-    outcomes = ledger.play(ledger.decides(payment, LET_GO, clerk, "clerk"))
-    assert end_of(outcomes) == (Cause.RELEASED, "SETTLED")
+    for (account, key), reason in attempts.items():
+        (outcome,) = ledger.execute(ledger.build_decision(payment, LET_GO, account, key))
+        assert rejection_reason(outcome) is reason, key
+    (outcome,) = ledger.execute(ledger.build_decision(payment, CANCEL, ledger.root(BANK_A), "a"))
+    assert rejection_reason(outcome) is RejectReason.NOT_PERMITTED, "only the payer takes it back"
+    assert appoint_reviewers(ledger, clerk).status == Status.SETTLED
+    outcomes = ledger.execute(ledger.build_decision(payment, LET_GO, clerk, "clerk"))
+    assert final_result(outcomes) == (Cause.RELEASED, "SETTLED")
 
 
 @pytest.mark.parametrize("verdict", list(Ruling))
-def test_who_may_not_decide_does_not_learn_that_a_payment_waits(
-    place: Town, verdict: Ruling
-) -> None:
+def test_unauthorized_decision_does_not_reveal_hold(world: FundedLedger, verdict: Ruling) -> None:
     """The payee may be a customer of the same bank and may know the payment's digest."""
-    ledger = place.ledger
-    (payee,) = opens(place, "payee")
-    payment = ledger.asks(place.alice, payee, LARGE, "alice")
-    said = []
+    ledger = world.ledger
+    (payee,) = open_accounts(world, "payee")
+    payment = ledger.asks(world.alice, payee, LARGE, "alice")
+    reasons = []
     for _ in ("before", "while it waits", "afterwards"):
-        (outcome,) = ledger.play(ledger.decides(payment, verdict, payee, "payee"))
-        said.append(reason_of(outcome))
-        if len(said) == 1:
-            ledger.play(payment)
+        (outcome,) = ledger.execute(ledger.build_decision(payment, verdict, payee, "payee"))
+        reasons.append(rejection_reason(outcome))
+        if len(reasons) == 1:
+            ledger.execute(payment)
         else:
-            ledger.play(ledger.decides(payment, DENY, ledger.root(BANK_A), "a"))
-    assert len(set(said)) == 1
+            ledger.execute(ledger.build_decision(payment, DENY, ledger.root(BANK_A), "a"))
+    assert len(set(reasons)) == 1
 
 
 @pytest.mark.control("AML R02", "a reviewer cannot release their own payment")
-def test_nobody_lets_his_own_payment_go(place: Town) -> None:
-    ledger, root = place.ledger, place.ledger.root(BANK_A)
-    (twin,) = opens(place, "a")
-    assert appoints(ledger, place.alice, twin).status == Status.SETTLED
-    payment = waits(place)
-    (outcome,) = ledger.play(ledger.decides(payment, LET_GO, place.alice, "alice"))
-    assert reason_of(outcome) is RejectReason.OWN_PAYMENT
-    ledger.play(ledger.issues(twin, 10_000))
-    other = ledger.asks(twin, place.bob, LARGE, "a")
-    ledger.play(other)
-    (outcome,) = ledger.play(ledger.decides(other, LET_GO, root, "a"))
-    assert reason_of(outcome) is RejectReason.OWN_PAYMENT, "another account with the same key"
-    assert end_of(ledger.play(ledger.decides(other, DENY, root, "a"))) == (Cause.DENIED, "DENIED")
+def test_reviewer_cannot_release_own_payment(world: FundedLedger) -> None:
+    ledger, root = world.ledger, world.ledger.root(BANK_A)
+    (twin,) = open_accounts(world, "a")
+    assert appoint_reviewers(ledger, world.alice, twin).status == Status.SETTLED
+    payment = submit_held_payment(world)
+    (outcome,) = ledger.execute(ledger.build_decision(payment, LET_GO, world.alice, "alice"))
+    assert rejection_reason(outcome) is RejectReason.OWN_PAYMENT
+    ledger.execute(ledger.build_issue(twin, 10_000))
+    other = ledger.asks(twin, world.bob, LARGE, "a")
+    ledger.execute(other)
+    (outcome,) = ledger.execute(ledger.build_decision(other, LET_GO, root, "a"))
+    assert rejection_reason(outcome) is RejectReason.OWN_PAYMENT, (
+        "another account with the same key"
+    )
+    assert final_result(ledger.execute(ledger.build_decision(other, DENY, root, "a"))) == (
+        Cause.DENIED,
+        "DENIED",
+    )
 
 
 @pytest.mark.control("AML R02", "payments above the bank's threshold require dual approval")
-def test_two_people_let_go_what_is_larger_than_the_bank_says(place: Town) -> None:
-    ledger, root = place.ledger, place.ledger.root(BANK_A)
-    one, two, twin = opens(place, "one", "two", "one")
-    assert appoints(ledger, one, two, twin, above=1_000).status == Status.SETTLED
-    small, large = waits(place, 1_000), waits(place, 1_001)
-    assert end_of(ledger.play(ledger.decides(small, LET_GO, one, "one"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
-    first, again, same_key = ledger.play(
-        ledger.decides(large, LET_GO, one, "one"),
-        ledger.decides(large, LET_GO, one, "one"),
-        ledger.decides(large, LET_GO, twin, "one"),
+def test_large_payment_requires_dual_approval(world: FundedLedger) -> None:
+    ledger, root = world.ledger, world.ledger.root(BANK_A)
+    reviewer_1, reviewer_2, twin = open_accounts(world, "one", "two", "one")
+    assert (
+        appoint_reviewers(ledger, reviewer_1, reviewer_2, twin, dual_approval_above=1_000).status
+        == Status.SETTLED
+    )
+    small, large = submit_held_payment(world, 1_000), submit_held_payment(world, 1_001)
+    assert final_result(ledger.execute(ledger.build_decision(small, LET_GO, reviewer_1, "one"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
+    first, repeated, same_key = ledger.execute(
+        ledger.build_decision(large, LET_GO, reviewer_1, "one"),
+        ledger.build_decision(large, LET_GO, reviewer_1, "one"),
+        ledger.build_decision(large, LET_GO, twin, "one"),
     )
     assert first.status == Status.SETTLED
-    assert {reason_of(again), reason_of(same_key)} == {RejectReason.SECOND_PERSON}
-    assert end_of(ledger.play(ledger.decides(large, LET_GO, root, "a"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
+    assert {rejection_reason(repeated), rejection_reason(same_key)} == {RejectReason.SECOND_PERSON}
+    assert final_result(ledger.execute(ledger.build_decision(large, LET_GO, root, "a"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
 
 
-def test_one_person_is_enough_to_deny(place: Town) -> None:
-    ledger = place.ledger
-    (one,) = opens(place, "one")
-    appoints(ledger, one, above=0)
-    payment = waits(place)
-    assert end_of(ledger.play(ledger.decides(payment, DENY, one, "one"))) == (Cause.DENIED, "DENIED")  # fmt: skip
+def test_single_reviewer_can_deny(world: FundedLedger) -> None:
+    ledger = world.ledger
+    (reviewer,) = open_accounts(world, "one")
+    appoint_reviewers(ledger, reviewer, dual_approval_above=0)
+    payment = submit_held_payment(world)
+    assert final_result(ledger.execute(ledger.build_decision(payment, DENY, reviewer, "one"))) == (Cause.DENIED, "DENIED")  # fmt: skip
 
 
-def test_who_was_dismissed_was_never_the_first_of_two(place: Town) -> None:
-    ledger = place.ledger
-    one, two, three = opens(place, "one", "two", "three")
-    appoints(ledger, one, two, above=0)
-    payment = waits(place)
-    ledger.play(ledger.decides(payment, LET_GO, one, "one"))
-    appoints(ledger, two, three, above=0)
-    assert len(ledger.play(ledger.decides(payment, LET_GO, two, "two"))) == 1, "now he is the first"
-    assert end_of(ledger.play(ledger.decides(payment, LET_GO, three, "three"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
+def test_removed_reviewer_approval_does_not_count(world: FundedLedger) -> None:
+    ledger = world.ledger
+    reviewer_1, reviewer_2, reviewer_3 = open_accounts(world, "one", "two", "three")
+    appoint_reviewers(ledger, reviewer_1, reviewer_2, dual_approval_above=0)
+    payment = submit_held_payment(world)
+    ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_1, "one"))
+    appoint_reviewers(ledger, reviewer_2, reviewer_3, dual_approval_above=0)
+    assert len(ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_2, "two"))) == 1, (
+        "now he is the first"
+    )
+    assert final_result(ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_3, "three"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
 
 
-def test_the_first_of_two_counts_no_more_once_his_account_takes_more_keys(place: Town) -> None:
+def test_first_approval_is_void_after_threshold_increase(world: FundedLedger) -> None:
     """The bank suspects that a reviewer's key is compromised and changes that account to require
     two signatures.
     """
-    ledger, root = place.ledger, place.ledger.root(BANK_A)
-    one, two = opens(place, "one", "two")
-    appoints(ledger, one, two, above=0)
-    payment = waits(place)
-    ledger.play(ledger.decides(payment, LET_GO, one, "one"))
-    keys = tuple(sorted((key_of("one"), key_of("another"))))
-    ledger.play(ledger.says(ReplaceKeys, root, "a", holder=one, keys=keys, threshold=2))
-    assert len(ledger.play(ledger.decides(payment, LET_GO, two, "two"))) == 1, "now he is the first"
-    assert end_of(ledger.play(ledger.decides(payment, LET_GO, root, "a"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
+    ledger, root = world.ledger, world.ledger.root(BANK_A)
+    reviewer_1, reviewer_2 = open_accounts(world, "one", "two")
+    appoint_reviewers(ledger, reviewer_1, reviewer_2, dual_approval_above=0)
+    payment = submit_held_payment(world)
+    ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_1, "one"))
+    keys = tuple(sorted((fake_public_key("one"), fake_public_key("another"))))
+    ledger.execute(ledger.says(ReplaceKeys, root, "a", holder=reviewer_1, keys=keys, threshold=2))
+    assert len(ledger.execute(ledger.build_decision(payment, LET_GO, reviewer_2, "two"))) == 1, (
+        "now he is the first"
+    )
+    assert final_result(ledger.execute(ledger.build_decision(payment, LET_GO, root, "a"))) == (Cause.RELEASED, "SETTLED")  # fmt: skip
 
 
-def test_an_asset_that_the_bank_forgot_needs_two_once_any_does(place: Town) -> None:
-    ledger = place.ledger
-    (one,) = opens(place, "one")
-    appoints(ledger, one, above=40_000)
-    ledger.lets_people_decide(50_000, asset="EUR")
-    payment = ledger.asks(place.alice, place.bob, 5_001, "alice", asset="EUR")
-    ledger.play(payment)
-    assert len(ledger.play(ledger.decides(payment, LET_GO, one, "one"))) == 1
-    assert len(ledger.play(ledger.decides(payment, LET_GO, ledger.root(BANK_A), "a"))) == 2
+def test_unlisted_asset_defaults_to_dual_approval(world: FundedLedger) -> None:
+    ledger = world.ledger
+    (reviewer,) = open_accounts(world, "one")
+    appoint_reviewers(ledger, reviewer, dual_approval_above=40_000)
+    ledger.set_review_limit(50_000, asset="EUR")
+    payment = ledger.asks(world.alice, world.bob, 5_001, "alice", asset="EUR")
+    ledger.execute(payment)
+    assert len(ledger.execute(ledger.build_decision(payment, LET_GO, reviewer, "one"))) == 1
+    assert (
+        len(ledger.execute(ledger.build_decision(payment, LET_GO, ledger.root(BANK_A), "a"))) == 2
+    )
 
 
-def test_an_account_has_so_many_payments_waiting_and_no_more(place: Town) -> None:
+def test_held_payments_are_limited_per_account(world: FundedLedger) -> None:
     with patch.object(bounds, "WAITING_MAX", 3):
-        payments = [waits(place) for _ in range(3)]
-        ledger = place.ledger
-        (outcome,) = ledger.play(ledger.asks(place.alice, place.bob, LARGE, "alice"))
-        assert reason_of(outcome) is RejectReason.TOO_MANY_WAITING
-        ledger.play(ledger.decides(payments[0], DENY, ledger.root(BANK_A), "a"))
-        assert waits(place)
+        payments = [submit_held_payment(world) for _ in range(3)]
+        ledger = world.ledger
+        (outcome,) = ledger.execute(ledger.asks(world.alice, world.bob, LARGE, "alice"))
+        assert rejection_reason(outcome) is RejectReason.TOO_MANY_WAITING
+        ledger.execute(ledger.build_decision(payments[0], DENY, ledger.root(BANK_A), "a"))
+        assert submit_held_payment(world)
 
 
-def test_a_bank_that_lacks_the_money_does_not_wait_for_two_things(place: Town) -> None:
-    ledger = place.ledger
-    (outcome,) = ledger.play(ledger.asks(place.bob, place.alice, LARGE, "bob"))
-    assert reason_of(outcome) is RejectReason.INSUFFICIENT_FUNDS
+def test_unfunded_payment_is_rejected_not_held(world: FundedLedger) -> None:
+    ledger = world.ledger
+    (outcome,) = ledger.execute(ledger.asks(world.bob, world.alice, LARGE, "bob"))
+    assert rejection_reason(outcome) is RejectReason.INSUFFICIENT_FUNDS
 
 
 @pytest.mark.parametrize("in_the_raise", [False, True])
-def test_what_waits_lapses_though_the_level_is_raised_meanwhile(place: Town, in_the_raise: bool) -> None:  # fmt: skip
+def test_held_payment_expires_across_upgrade(world: FundedLedger, in_the_raise: bool) -> None:  # fmt: skip
     """The upgrade block runs none of its level's logic. If it closed a held payment's window, that
     payment would never expire.
     """
-    ledger, payment = place.ledger, waits(place)
-    following = replace(LEVELS[3], number=4)
+    ledger, payment = world.ledger, submit_held_payment(world)
+    next_level = replace(LEVELS[3], number=4)
     with (
-        patch.dict(LEVELS, {4: following}),
-        patch.dict(state_machine._EXECUTED_BY, {4: state_machine._EXECUTED_BY[3]}),
-        patch.object(upgrade, "_enough_ready", lambda *_: True),
+        patch.dict(LEVELS, {4: next_level}),
+        patch.dict(state_machine._CONTRACTS_BY_LEVEL, {4: state_machine._CONTRACTS_BY_LEVEL[3]}),
+        patch.object(upgrade, "_has_enough_ready", lambda *_: True),
     ):
-        ledger.play(at_ms=payment.valid_until_ms + 60_000)
+        ledger.execute(at_ms=payment.valid_until_ms + 60_000)
         if in_the_raise:
-            wish = {"level": 4, "meaning": level_digest(following), "ready": ()}
-            ledger.play(ledger.says(RaiseLevel, ledger.root(CENTRAL_BANK), "cb", **wish))
-        outcomes = [each for _ in range(4) for each in ledger.play()]
-    assert end_of(outcomes) == (Cause.LAPSED, "NOBODY_DECIDED")
+            fields = {"level": 4, "meaning": level_digest(next_level), "ready": ()}
+            ledger.execute(ledger.says(RaiseLevel, ledger.root(CENTRAL_BANK), "cb", **fields))
+        outcomes = [outcome for _ in range(4) for outcome in ledger.execute()]
+    assert final_result(outcomes) == (Cause.LAPSED, "NOBODY_DECIDED")
 
 
-def test_a_block_has_at_most_twice_as_many_outcomes_as_it_may_hold_transactions() -> None:
+def test_block_outcomes_are_limited_to_twice_transaction_limit() -> None:
     parameters = replace(PARAMETERS, block_transactions_max=4)
-    place = at_level_3(town(genesis_of(parameters=parameters)))
-    ledger = place.ledger
-    payments = [waits(place, hours=hours) for hours in (1, 1, 1, 1, 1, 1, 20, 20, 20, 20)]
-    ledger.play(at_ms=payments[0].valid_until_ms + 60_000)
-    decided = [ledger.decides(each, DENY, ledger.root(BANK_A), "a") for each in payments[6:9]]
-    sizes = [len(ledger.play(*decided)), *(len(ledger.play()) for _ in range(30))]
+    world = enable_manual_review(make_funded_ledger(make_genesis(parameters=parameters)))
+    ledger = world.ledger
+    payments = [
+        submit_held_payment(world, hours=hours) for hours in (1, 1, 1, 1, 1, 1, 20, 20, 20, 20)
+    ]
+    ledger.execute(at_ms=payments[0].valid_until_ms + 60_000)
+    decisions = [
+        ledger.build_decision(payment, DENY, ledger.root(BANK_A), "a") for payment in payments[6:9]
+    ]
+    sizes = [len(ledger.execute(*decisions)), *(len(ledger.execute()) for _ in range(30))]
     assert max(sizes) <= 8
     assert sum(sizes) == 3 + 9
-    assert ledger.balance(place.alice) == 100_000 - LARGE
+    assert ledger.balance(world.alice) == 100_000 - LARGE
 
 
-def test_many_payments_lapse_over_several_blocks_each_once() -> None:
+def test_expiry_is_spread_over_blocks_without_duplicates() -> None:
     """Expiring a held payment costs as much as executing a payment, and the block also has its own
     payments to execute.
     """
     parameters = replace(PARAMETERS, block_transactions_max=20)
-    place = at_level_3(town(genesis_of(parameters=parameters)))
-    ledger = place.ledger
-    payments = [waits(place, hours=hours) for hours in (*[1] * 5, *[2] * 18)]
-    ledger.play(at_ms=payments[-1].valid_until_ms + 60_000)
-    lapsed = [each.digest for each in ledger.play()]
-    sizes = [len(lapsed)]
+    world = enable_manual_review(make_funded_ledger(make_genesis(parameters=parameters)))
+    ledger = world.ledger
+    payments = [submit_held_payment(world, hours=hours) for hours in (*[1] * 5, *[2] * 18)]
+    ledger.execute(at_ms=payments[-1].valid_until_ms + 60_000)
+    expired = [outcome.digest for outcome in ledger.execute()]
+    sizes = [len(expired)]
     for _ in range(10):
-        outcomes = ledger.play()
+        outcomes = ledger.execute()
         sizes.append(len(outcomes))
-        lapsed += [each.digest for each in outcomes]
+        expired += [outcome.digest for outcome in outcomes]
     assert max(sizes) == 5
-    assert sorted(lapsed) == sorted(checked(each).digest for each in payments)
-    assert ledger.balance(place.alice) == 100_000
+    assert sorted(expired) == sorted(make_checked(payment).digest for payment in payments)
+    assert ledger.balance(world.alice) == 100_000
 
 
-def test_closing_keeps_pace_with_payments_that_people_have_decided() -> None:
+def test_decided_payments_do_not_use_expiry_budget() -> None:
     """Only payments that actually expire count against a block's budget. Otherwise non-inclusion
     proofs and expiry would lag on a busy day.
     """
     parameters = replace(PARAMETERS, block_transactions_max=20)
-    place = at_level_3(town(genesis_of(parameters=parameters)))
-    ledger = place.ledger
+    world = enable_manual_review(make_funded_ledger(make_genesis(parameters=parameters)))
+    ledger = world.ledger
     until_ms = ledger.time_ms + HOUR_MS
     payments = [
-        ledger.asks(place.alice, place.bob, LARGE, "alice", until_ms=until_ms) for _ in range(20)
+        ledger.asks(world.alice, world.bob, LARGE, "alice", until_ms=until_ms) for _ in range(20)
     ]
-    ledger.play(*payments)
-    ledger.play(*(ledger.decides(each, DENY, ledger.root(BANK_A), "a") for each in payments[2:]))
-    ledger.play(at_ms=until_ms)
+    ledger.execute(*payments)
+    ledger.execute(
+        *(
+            ledger.build_decision(payment, DENY, ledger.root(BANK_A), "a")
+            for payment in payments[2:]
+        )
+    )
+    ledger.execute(at_ms=until_ms)
     for _ in range(10):  # close the earlier windows first
-        ledger.play()
-    ledger.play(at_ms=until_ms + 60_000)
-    assert [Cause(each.cause) for each in ledger.play()] == [Cause.LAPSED] * 2
+        ledger.execute()
+    ledger.execute(at_ms=until_ms + 60_000)
+    assert [Cause(outcome.cause) for outcome in ledger.execute()] == [Cause.LAPSED] * 2
     window = ledger.records[window_key(until_ms - until_ms % parameters.window_ms)]
     assert CLOSED_WINDOW.decode(window).count == 20
 
 
-def test_a_block_that_loses_a_payment_halts_the_node(place: Town) -> None:
+def test_inconsistent_held_records_violate_invariant(world: FundedLedger) -> None:
     """The invariant check uses only the records. It detects a record that disappeared and one that
     appeared without an outcome.
     """
-    ledger, payment = place.ledger, waits(place)
-    decision = ledger.decides(payment, DENY, ledger.root(BANK_A), "a")
+    ledger, payment = world.ledger, submit_held_payment(world)
+    decision = ledger.build_decision(payment, DENY, ledger.root(BANK_A), "a")
     result = execute_block(ledger, ledger.block(decision))
     key = next(key for key in result.records if key.startswith(b"waiting/"))
-    assert check_waiting(ledger, result, ()) == {"USD": -LARGE}
+    assert check_pending_outcomes(ledger, result, ()) == {"USD": -LARGE}
     with pytest.raises(InvariantError, match="resolved twice or without an outcome"):
-        check_waiting(ledger, with_fields(result, ended=()), ())
+        check_pending_outcomes(ledger, with_fields(result, ended=()), ())
     with pytest.raises(InvariantError, match="has no record"):
-        check_waiting(
+        check_pending_outcomes(
             ledger, with_fields(result, records={key[:-1] + b"?": ledger.records[key]}), ()
         )

@@ -6,14 +6,14 @@ Each rejection reason is covered by the scenes in `tests/vectors/levels/instruct
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import id_reserved_ms
+from tallystick.contracts import id_reservation_ms
 from tallystick.contracts.aml.rule_outcome import REJECT, REPORT
 from tallystick.contracts.state import ASSET, asset_key
 from tallystick.network.proofs.pending_records import pending_key
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import Change, Instruction, NewAsset, NewLimit, Redeem
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tests.ledger_actions import NO_CHANGE, row
+from tests.ledger_actions import NO_CHANGE, limit_row
 from tests.vectors.levels.controls import HELD, REVIEW
 from tests.vectors.levels.instructions import (
     AUTHORIZED,
@@ -27,47 +27,47 @@ from tests.vectors.levels.play import ALDER, GOVERNOR, HOUR_MS
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Scenario
 
 
-def assert_retries_are_refused(s: Scenario, first: Instruction) -> None:
+def assert_retries_are_refused(s: Scenario, original: Instruction) -> None:
     """Send the instruction's id again, with a new deadline and as every other kind of payment."""
     terms = {
-        name: getattr(first, name) for name in ("id", "legs", "request", "capturer", "options")
+        name: getattr(original, name) for name in ("id", "legs", "request", "capturer", "options")
     }
     s.expect(
         (s.sign(Instruction, s.alice, settle_by_ms=s.now_ms + DAY_MS, **terms), "ID_TAKEN"),
-        (s.transfer(s.alice, s.bob, 100, id=first.id), "ID_TAKEN"),
-        (s.payment(s.alice, s.bob, 100, id=first.id), "ID_TAKEN"),
+        (s.transfer(s.alice, s.bob, 100, id=original.id), "ID_TAKEN"),
+        (s.payment(s.alice, s.bob, 100, id=original.id), "ID_TAKEN"),
     )
 
 
 @pytest.mark.parametrize("days", [0, 3, 29])
 @pytest.mark.parametrize("waits", [AUTHORIZED, COMMITTED, HELD])
-def test_a_retry_at_any_step_pays_once(waits: str, days: int) -> None:
+def test_retry_at_any_step_pays_once(waits: str, days: int) -> None:
     s = Scenario(5)
     s.pending_ms = 30 * DAY_MS
     terms = 1, [s.leg(s.alice, s.bob, 100), s.leg(s.bob, s.alice, 1, "JPY")], s.now_ms + 30 * DAY_MS
-    first = {
+    original = {
         AUTHORIZED: s.authorize(s.alice, s.bob, 100),
         COMMITTED: s.commit(s.alice, *terms),
         HELD: s.split(s.alice, (s.bob, 100), options=MAY_HOLD),
     }[waits]
-    complete, repeated = {
-        AUTHORIZED: (lambda: s.resolve(s.bob, first, CAPTURE), "ALREADY_CAPTURED"),
+    complete, repeat_code = {
+        AUTHORIZED: (lambda: s.resolve(s.bob, original, CAPTURE), "ALREADY_CAPTURED"),
         COMMITTED: (lambda: s.commit(s.bob, *terms), "DEAL_SETTLED"),
-        HELD: (lambda: s.resolve(s.reviewer, first, RELEASE), "NOT_PENDING"),
+        HELD: (lambda: s.resolve(s.reviewer, original, RELEASE), "NOT_PENDING"),
     }[waits]
-    s.expect(*[s.restrict(s.alder, s.alice, REVIEW)][: waits == HELD], (first, waits))
+    s.expect(*[s.restrict(s.alder, s.alice, REVIEW)][: waits == HELD], (original, waits))
     s.skip_to(s.now_ms + days * DAY_MS)
-    assert_retries_are_refused(s, first)
+    assert_retries_are_refused(s, original)
     ended_ms = s.now_ms
-    s.expect(complete(), (complete(), repeated))
-    assert_retries_are_refused(s, first)
-    s.skip_to(ended_ms + id_reserved_ms(s.play.ledger.genesis.parameters))
-    assert_retries_are_refused(s, first)
-    assert s.run(complete()) in ([repeated], ["NOT_PENDING"])
+    s.expect(complete(), (complete(), repeat_code))
+    assert_retries_are_refused(s, original)
+    s.skip_to(ended_ms + id_reservation_ms(s.builder.ledger.genesis.parameters))
+    assert_retries_are_refused(s, original)
+    assert s.run(complete()) in ([repeat_code], ["NOT_PENDING"])
     assert (s.balance(s.bob), s.reserved(s.alice)) == (FUNDS_MINOR + 100, 0)
 
 
-def test_a_settled_deal_cannot_match_again_before_its_deadline() -> None:
+def test_settled_deal_cannot_match_again_before_deadline() -> None:
     s = Scenario(5)
     terms = 1, [s.leg(s.alice, s.bob, 100), s.leg(s.bob, s.alice, 1, "JPY")], s.now_ms + 9 * DAY_MS
     sides = s.commit(s.alice, *terms), s.commit(s.bob, *terms)
@@ -75,10 +75,10 @@ def test_a_settled_deal_cannot_match_again_before_its_deadline() -> None:
     s.skip_to(terms[2] - 60_000)
     s.sweep()
     s.skip_to(terms[2])
-    s.expect(*((s.commit(each.account, *terms, id=each.id), "DEAL_SETTLED") for each in sides))
+    s.expect(*((s.commit(side.account, *terms, id=side.id), "DEAL_SETTLED") for side in sides))
 
 
-def test_an_authorization_can_be_captured_at_its_deadline_and_not_after() -> None:
+def test_authorization_is_capturable_until_deadline() -> None:
     s = Scenario(5)
     in_time, late = s.authorize(s.alice, s.bob, 5), s.authorize(s.alice, s.bob, 6)
     s.expect((in_time, AUTHORIZED), (late, AUTHORIZED))
@@ -88,37 +88,47 @@ def test_an_authorization_can_be_captured_at_its_deadline_and_not_after() -> Non
     s.expect((s.resolve(s.bob, late, CAPTURE), "AUTHORIZATION_EXPIRED"))
 
 
-def test_an_instruction_does_not_end_at_its_ordering_deadline() -> None:
+def test_instruction_outlives_ordering_deadline() -> None:
     s = Scenario(5)
     s.expect((authorized := s.authorize(s.alice, s.bob, 5), AUTHORIZED))
     s.skip_to(authorized.valid_until_ms + HOUR_MS)
     for _ in range(4):
         s.expect()
-    assert s.end_of(authorized) is None
+    assert s.final_label(authorized) is None
 
 
 @pytest.mark.parametrize("voids", [0, 30, 64])
-def test_expiry_stays_within_the_blocks_bound_and_leaves_nothing_behind(voids: int) -> None:
+def test_expiry_respects_block_limit_and_removes_records(voids: int) -> None:
     s = Scenario(5)
-    limit, by_ms = s.play.ledger.genesis.parameters.block_transactions_max, s.now_ms + 60_000
-    made = [s.authorize(s.alice, s.bob, 1, settle_by_ms=by_ms) for _ in range(2 * limit)]
-    for at in (0, limit):
-        s.expect(*((each, AUTHORIZED) for each in made[at : at + limit]))
-    s.skip_to(by_ms + 60_000)
-    s.expect(*(s.resolve(s.bob, each, VOID) for each in made[:voids]))
-    assert len(s.play.result.ended) == voids + -(-(limit - voids) // 4) <= limit
-    while len(s.ended) < len(made):
+    limit, deadline_ms = (
+        s.builder.ledger.genesis.parameters.block_transactions_max,
+        s.now_ms + 60_000,
+    )
+    authorizations = [
+        s.authorize(s.alice, s.bob, 1, settle_by_ms=deadline_ms) for _ in range(2 * limit)
+    ]
+    for offset in (0, limit):
+        s.expect(
+            *(
+                (authorization, AUTHORIZED)
+                for authorization in authorizations[offset : offset + limit]
+            )
+        )
+    s.skip_to(deadline_ms + 60_000)
+    s.expect(*(s.resolve(s.bob, authorization, VOID) for authorization in authorizations[:voids]))
+    assert len(s.builder.result.ended) == voids + -(-(limit - voids) // 4) <= limit
+    while len(s.ended) < len(authorizations):
         s.expect()
         assert 0 < len(s.outcomes) <= limit // 4
     s.skip_to(s.now_ms + 2 * DAY_MS)
     s.sweep()
     s.expect(s.transfer(s.alice, s.bob, FUNDS_MINOR))
     assert not [
-        key for key in s.play.ledger.records if key.startswith((b"due", b"pend", b"controls/"))
+        key for key in s.builder.ledger.records if key.startswith((b"due", b"pend", b"controls/"))
     ]
 
 
-def test_an_account_has_a_bounded_number_of_pending_payments(
+def test_pending_payments_are_limited_per_account(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(bounds, "WAITING_MAX", 2)
@@ -127,38 +137,40 @@ def test_an_account_has_a_bounded_number_of_pending_payments(
     assert codes == [AUTHORIZED, AUTHORIZED, "TOO_MANY_WAITING"]
 
 
-def test_the_strongest_of_more_than_64_findings_are_kept() -> None:
-    s, codes = Scenario(5), [f"AS{at:02}" for at in range(bounds.LEGS_MAX)]
-    for some in (codes[at : at + 4] for at in range(0, len(codes), 4)):
-        assets = tuple(NewAsset(code, GOVERNOR, 100) for code in some)
-        limits = tuple(NewLimit(rule, code, 2, 9, 0, bytes(32)) for rule in (1, 4) for code in some)
+def test_strongest_64_findings_are_kept() -> None:
+    s, codes = Scenario(5), [f"AS{index:02}" for index in range(bounds.LEGS_MAX)]
+    for code_batch in (codes[index : index + 4] for index in range(0, len(codes), 4)):
+        assets = tuple(NewAsset(code, GOVERNOR, 100) for code in code_batch)
+        limits = tuple(
+            NewLimit(rule, code, 2, 9, 0, bytes(32)) for rule in (1, 4) for code in code_batch
+        )
         s.expect(s.sign(Change, s.governor, **(NO_CHANGE | {"assets": assets, "limits": limits})))
-    rows = [row("sent_amount", 0, action=REPORT)] * bounds.LIMIT_ROWS_MAX
+    rows = [limit_row("sent_amount", 0, action=REPORT)] * bounds.LIMIT_ROWS_MAX
     s.expect(
         *(s.issue(s.alice, 5, code) for code in codes),
-        *(s.limits(s.compliance, *rows, asset=code) for code in codes),
-        s.limits(s.alder, replace(rows[0], action=REJECT), for_bank=True, asset=codes[-1]),
+        *(s.set_limits(s.compliance, *rows, asset=code) for code in codes),
+        s.set_limits(s.alder, replace(rows[0], action=REJECT), for_bank=True, asset=codes[-1]),
     )
     s.expect((s.split(s.alice, *((s.bob, 1, code) for code in codes)), "DECLINED"))
-    assert (len(s.findings()), max(each.outcome for each in s.findings())) == (64, REJECT)
+    assert (len(s.findings()), max(finding.outcome for finding in s.findings())) == (64, REJECT)
 
 
-def test_the_record_that_the_payer_can_read_does_not_show_a_first_approval() -> None:
+def test_pending_record_hides_first_approval() -> None:
     s = Scenario(5)
     held = s.split(s.alice, (s.bob, 500), options=1)
     s.expect(s.appoint(two_above=100), s.restrict(s.alder, s.alice, REVIEW), (held, HELD))
     key = pending_key(ALDER, s.alice, held.id)
-    before = s.record(key)
+    record_before = s.record(key)
     s.expect(s.resolve(s.reviewer, held, ResolveAction.RELEASE))
-    assert before is not None
-    assert (s.record(key), s.end_of(held)) == (before, None)
+    assert record_before is not None
+    assert (s.record(key), s.final_label(held)) == (record_before, None)
     s.expect(s.resolve(s.deputy, held, ResolveAction.RELEASE))
-    assert s.end_of(held) == "SETTLED"
+    assert s.final_label(held) == "SETTLED"
 
 
-def test_redemption_lowers_the_supply() -> None:
+def test_redemption_lowers_supply() -> None:
     s = Scenario(5)
     s.expect(s.issue(s.central, 70), s.sign(Redeem, s.central, asset="EUR", amount_minor=50))
-    asset = s.read(ASSET, asset_key("EUR"))
+    asset = s.read_record(ASSET, asset_key("EUR"))
     assert asset is not None
     assert (asset.supply_minor, s.balance(s.central)) == (3 * FUNDS_MINOR + 20, 20)

@@ -15,13 +15,13 @@ from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, COMMITTED
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 
 
-def halts(s: Scenario, message: str, *transactions: Transaction) -> None:
+def assert_halts(s: Scenario, message: str, *transactions: Transaction) -> None:
     with pytest.raises(InvariantError, match=message):
         s.run(*transactions)
 
 
 @pytest.mark.parametrize("step", ["hold", "authorize", "capture", "both in one block"])
-def test_a_wrong_reserved_total_halts(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
+def test_wrong_reserved_total_halts(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     s, reserve = Scenario(5), ControlState.reserve
     earlier, later = s.authorize(s.alice, s.bob, 5), s.authorize(s.alice, s.bob, 6)
     s.expect((earlier, AUTHORIZED), s.restrict(s.alder, s.savings, REVIEW))
@@ -32,49 +32,51 @@ def test_a_wrong_reserved_total_halts(monkeypatch: pytest.MonkeyPatch, step: str
         "capture": [s.resolve(s.bob, earlier, CAPTURE)],
         "both in one block": [later, s.resolve(s.bob, later, CAPTURE)],
     }
-    halts(s, "reserved total", *blocks[step])
+    assert_halts(s, "reserved total", *blocks[step])
 
 
-def test_a_leg_that_is_lost_or_paid_to_another_payee_halts(monkeypatch: pytest.MonkeyPatch) -> None:
-    s, deliver = Scenario(5), pending.deliver
+def test_lost_or_misdirected_leg_halts(monkeypatch: pytest.MonkeyPatch) -> None:
+    s, deliver = Scenario(5), pending.deliver_credit
 
-    def lose(working: WorkingSet, credit: Any) -> None:
+    def deliver_only_to_bob(working: WorkingSet, credit: Any) -> None:
         if credit.creditor == s.bob:
             deliver(working, credit)
 
-    monkeypatch.setattr(instructions, "deliver", lose)
-    halts(s, "supply is not conserved", s.split(s.alice, (s.bob, 9), (s.carol, 1)))
-    monkeypatch.setattr(instructions, "deliver", lambda working, credit: deliver(working, Credit(s.alice, s.bob, "EUR", credit.amount_minor)))  # fmt: skip
-    halts(s, "does not follow from the legs", s.split(s.alice, (s.bob, 9), (s.carol, 1)))
+    monkeypatch.setattr(instructions, "deliver_credit", deliver_only_to_bob)
+    assert_halts(s, "supply is not conserved", s.split(s.alice, (s.bob, 9), (s.carol, 1)))
+    monkeypatch.setattr(instructions, "deliver_credit", lambda working, credit: deliver(working, Credit(s.alice, s.bob, "EUR", credit.amount_minor)))  # fmt: skip
+    assert_halts(s, "does not follow from the legs", s.split(s.alice, (s.bob, 9), (s.carol, 1)))
 
 
-def test_one_side_of_a_deal_settling_alone_halts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deal_side_settling_alone_halts(monkeypatch: pytest.MonkeyPatch) -> None:
     s = Scenario(5)
     terms = 1, [s.leg(s.alice, s.bob, 100), s.leg(s.bob, s.alice, 1, "JPY")], s.now_ms + DAY_MS
     s.expect((s.commit(s.alice, *terms), COMMITTED))
     monkeypatch.setattr(deals, "settle_first_side", lambda *_: None)
-    halts(s, "one side of a deal", s.commit(s.bob, *terms))
+    assert_halts(s, "one side of a deal", s.commit(s.bob, *terms))
 
 
 @pytest.mark.parametrize("times", [0, 2])
-def test_an_instruction_without_exactly_one_final_outcome_halts(
+def test_missing_or_duplicate_final_outcome_halts(
     monkeypatch: pytest.MonkeyPatch, times: int
 ) -> None:
     s, settle = Scenario(5), pending.settle
-    made = [s.authorize(s.alice, s.bob, 5) for _ in range(2)]
-    s.expect(*((each, AUTHORIZED) for each in made))
+    authorizations = [s.authorize(s.alice, s.bob, 5) for _ in range(2)]
+    s.expect(*((authorization, AUTHORIZED) for authorization in authorizations))
 
     def miscount(working: WorkingSet, *arguments: Any) -> None:
         settle(working, *arguments)
-        working.ending *= times
+        working.ended_payments *= times
 
     monkeypatch.setattr(pending, "settle", miscount)
-    halts(s, "resolved twice or without an outcome", s.resolve(s.bob, made[0], CAPTURE))
+    assert_halts(
+        s, "resolved twice or without an outcome", s.resolve(s.bob, authorizations[0], CAPTURE)
+    )
 
 
-def test_a_debit_that_is_covered_only_later_in_the_block_halts(
+def test_debit_covered_only_later_in_block_halts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     s = Scenario(5)
-    monkeypatch.setattr(instructions.Clearance, "reason", lambda *_: None)
-    halts(s, "overdraws", s.split(s.carol, (s.alice, 5)), s.transfer(s.bob, s.carol, 5))
+    monkeypatch.setattr(instructions.Clearance, "get_reject_reason", lambda *_: None)
+    assert_halts(s, "overdraws", s.split(s.carol, (s.alice, 5)), s.transfer(s.bob, s.carol, 5))

@@ -5,12 +5,12 @@ from random import Random
 import pytest
 
 from tallystick.contracts.aml.control_state import SENT, ControlState, start_rings
-from tallystick.contracts.aml.counters import column_of
+from tallystick.contracts.aml.counters import get_column_index
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.transactions import Ruling
 from tallystick.network.wire.transactions.controls import Period
-from tests.ledger_actions import row
+from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.instructions import AUTHORIZED, CANCEL, CAPTURE, COMMITTED, VOID
 from tests.vectors.levels.play import HOUR_MS
@@ -18,7 +18,9 @@ from tests.vectors.levels.scenario import DAY_MS, Scenario
 
 
 def limit_alice(s, period=Period.DAY, threshold=1_000):
-    return s.limits(s.alder, row("sent_amount", threshold, period, visible=True), holder=s.alice)
+    return s.set_limits(
+        s.alder, limit_row("sent_amount", threshold, period, visible=True), holder=s.alice
+    )
 
 
 def expect_headroom(s, amount, reason="LIMIT_EXCEEDED"):
@@ -26,18 +28,18 @@ def expect_headroom(s, amount, reason="LIMIT_EXCEEDED"):
 
 
 @pytest.mark.parametrize(("level", "headroom"), [(6, 100), (7, 700)])
-def test_partial_capture_releases_the_rest_from_rule_r04(level, headroom):
+def test_partial_capture_releases_remainder_from_rule_r04(level, headroom):
     s = Scenario(level)
     authorization = s.authorize(s.alice, s.bob, 900)
-    s.expect(s.rules({(4, "EUR"): 1_000}))
+    s.expect(s.change_rules({(4, "EUR"): 1_000}))
     s.expect((authorization, AUTHORIZED), s.resolve(s.bob, authorization, CAPTURE, 300))
     expect_headroom(s, headroom, "ROLLING_TOTAL")
 
 
-def test_void_frees_rule_r04_for_the_next_transaction_of_the_block():
+def test_void_frees_rule_r04_within_same_block():
     s = Scenario(7)
     authorization = s.authorize(s.alice, s.bob, 900)
-    s.expect(s.rules({(4, "EUR"): 1_000}))
+    s.expect(s.change_rules({(4, "EUR"): 1_000}))
     s.expect((authorization, AUTHORIZED))
     s.expect(
         (s.transfer(s.alice, s.bob, 101), "ROLLING_TOTAL"),
@@ -46,7 +48,7 @@ def test_void_frees_rule_r04_for_the_next_transaction_of_the_block():
     )
 
 
-def test_withdrawn_deal_releases_only_the_senders_legs():
+def test_withdrawn_deal_releases_only_sender_legs():
     s = Scenario(7)
     legs = s.leg(s.alice, s.bob, 900), s.leg(s.bob, s.alice, 50)
     side = s.commit(s.alice, 1, legs, s.now_ms + HOUR_MS)
@@ -55,7 +57,7 @@ def test_withdrawn_deal_releases_only_the_senders_legs():
     expect_headroom(s, 900)
 
 
-def test_void_after_its_bucket_expired_leaves_newer_payments_counted():
+def test_void_after_bucket_expiry_keeps_newer_payments_counted():
     s = Scenario(7)
     authorization = s.authorize(s.alice, s.bob, 900)
     s.expect(limit_alice(s), (authorization, AUTHORIZED))
@@ -64,7 +66,7 @@ def test_void_after_its_bucket_expired_leaves_newer_payments_counted():
     expect_headroom(s, 200)
 
 
-def test_void_does_not_reduce_a_ring_that_started_after_the_authorization():
+def test_void_does_not_reduce_ring_started_later():
     s = Scenario(7)
     authorization = s.authorize(s.alice, s.bob, 900)
     s.expect(
@@ -76,27 +78,32 @@ def test_void_does_not_reduce_a_ring_that_started_after_the_authorization():
     expect_headroom(s, 200)
 
 
-def test_void_does_not_reduce_the_number_of_payments():
+def test_void_does_not_reduce_payment_count():
     s = Scenario(7)
     authorization = s.authorize(s.alice, s.bob, 900)
-    once = s.limits(s.alder, row("sent_count", 1, Period.DAY, visible=True), holder=s.alice)
-    s.expect(once, (authorization, AUTHORIZED), s.resolve(s.bob, authorization, VOID))
+    count_limit = s.set_limits(
+        s.alder, limit_row("sent_count", 1, Period.DAY, visible=True), holder=s.alice
+    )
+    s.expect(count_limit, (authorization, AUTHORIZED), s.resolve(s.bob, authorization, VOID))
     s.expect((s.transfer(s.alice, s.bob, 1), "LIMIT_EXCEEDED"))
 
 
 @pytest.mark.parametrize(("ruling", "headroom"), [(Ruling.DENY, 500), (Ruling.LET_GO, 100)])
-def test_held_payment_stops_counting_unless_it_is_released(ruling, headroom):
+def test_held_payment_stops_counting_unless_released(ruling, headroom):
     s = Scenario(7)
-    rows = row("sent_amount", 1_000, Period.DAY, visible=True), row("sent_amount", 600, action=HOLD)
+    rows = (
+        limit_row("sent_amount", 1_000, Period.DAY, visible=True),
+        limit_row("sent_amount", 600, action=HOLD),
+    )
     held = s.payment(s.alice, s.bob, 900 if ruling == Ruling.LET_GO else 700)
-    s.expect(s.limits(s.alder, *rows, holder=s.alice), (held, HELD))
+    s.expect(s.set_limits(s.alder, *rows, holder=s.alice), (held, HELD))
     s.expect(s.decide(s.reviewer, held, ruling))
     if ruling == Ruling.DENY:
         s.expect(s.transfer(s.alice, s.bob, 500))
     expect_headroom(s, headroom)
 
 
-def test_authorization_from_before_the_upgrade_stays_counted():
+def test_pre_upgrade_authorization_stays_counted():
     s = Scenario(6)
     authorization = s.authorize(s.alice, s.bob, 900)
     s.expect(limit_alice(s), (authorization, AUTHORIZED))
@@ -109,11 +116,11 @@ def test_saturated_bucket_is_never_reduced():
     tally = start_rings(ControlState().flows("EUR"), SENT, 0b111, HOUR_MS)
     tally.amount_minor, tally.payments = AMOUNT_MINOR_MAX + 5, 2
     tally.subtract(AMOUNT_MINOR_MAX, HOUR_MS, 0b111, HOUR_MS)
-    assert tally.earlier[column_of(Period.DAY, False)] == AMOUNT_MINOR_MAX
+    assert tally.earlier[get_column_index(Period.DAY, False)] == AMOUNT_MINOR_MAX
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_daily_total_equals_what_was_paid_or_is_still_reserved(seed):
+def test_daily_total_equals_paid_plus_reserved(seed):
     rng, s = Random(seed), Scenario(7)
     counted, open_authorizations = {}, []
     s.expect(limit_alice(s, threshold=5_000))

@@ -5,26 +5,26 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from tallystick.contracts.aml.measures import MEASURES, Source, row_rule
+from tallystick.contracts.aml.measures import MEASURES, Source, decode_rule_number
 from tallystick.contracts.aml.profile import MISSING
 from tallystick.contracts.aml.rule_outcome import ALLOW, HOLD, REJECT, REPORT
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST
 from tallystick.network.proofs.control_records import Ring
 from tallystick.network.wire.transactions import Subject, Transaction
 from tallystick.network.wire.transactions.controls import Period
-from tests.ledger_actions import row
+from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.play import HOUR_MS
 from tests.vectors.levels.scenario import DAY_MS, Scenario
 
-Drive = Callable[[Scenario, int], list[Transaction]]
+BuildTransactions = Callable[[Scenario, int], list[Transaction]]
 """Returns transactions whose last one, a `Payment` from alice to carol, observes the value."""
 
 
-class Table(NamedTuple):
+class MeasureCase(NamedTuple):
     """How to test one measure."""
 
-    drive: Drive
+    drive: BuildTransactions
     threshold: int
     highest_allowed: int
     period: Period = Period.PAYMENT
@@ -42,30 +42,36 @@ def many_payments(s: Scenario, value: int) -> list[Transaction]:
     return [s.payment(s.alice, s.carol, 7) for _ in range(value)]
 
 
-def assessed(field: str) -> Drive:
-    def drive(s: Scenario, value: int) -> list[Transaction]:
+def make_assessed_builder(field: str) -> BuildTransactions:
+    def build_transactions(s: Scenario, value: int) -> list[Transaction]:
         payment = s.payment(s.alice, s.carol, 7)
         return [s.assess(s.attester, payment, **{field: value}), payment]
 
-    return drive
+    return build_transactions
 
 
-TABLES = {
-    "sent_amount": [Table(one_payment, 100, 100), Table(two_payments, 100, 100, Period.WEEK)],
-    "sent_count": [Table(many_payments, 3, 3, Period.HOUR)],
-    "received_amount": [Table(one_payment, 100, 100), Table(two_payments, 100, 100, Period.MONTH)],
-    "received_count": [Table(many_payments, 3, 3, Period.DAY)],
-    "balance": [Table(two_payments, 100, 100)],
-    "fraud_score": [Table(assessed("score"), 7_000, 6_999)],
-    "screening": [Table(assessed("screening_hit"), 0, 0)],
-    "monitoring": [Table(assessed("monitoring_hold"), 0, 0)],
+CASES = {
+    "sent_amount": [
+        MeasureCase(one_payment, 100, 100),
+        MeasureCase(two_payments, 100, 100, Period.WEEK),
+    ],
+    "sent_count": [MeasureCase(many_payments, 3, 3, Period.HOUR)],
+    "received_amount": [
+        MeasureCase(one_payment, 100, 100),
+        MeasureCase(two_payments, 100, 100, Period.MONTH),
+    ],
+    "received_count": [MeasureCase(many_payments, 3, 3, Period.DAY)],
+    "balance": [MeasureCase(two_payments, 100, 100)],
+    "fraud_score": [MeasureCase(make_assessed_builder("score"), 7_000, 6_999)],
+    "screening": [MeasureCase(make_assessed_builder("screening_hit"), 0, 0)],
+    "monitoring": [MeasureCase(make_assessed_builder("monitoring_hold"), 0, 0)],
 }
-BY_NAME = {each.name: each for each in MEASURES.values()}
+MEASURES_BY_NAME = {each.name: each for each in MEASURES.values()}
 RESULTS = {ALLOW: "SETTLED", REPORT: "SETTLED", HOLD: HELD, REJECT: "DECLINED"}
 
 
-def test_every_measure_has_a_table_and_a_level() -> None:
-    assert {name for name, tables in TABLES.items() if tables} == BY_NAME.keys()
+def test_every_measure_has_test_case_and_level() -> None:
+    assert {name for name, cases in CASES.items() if cases} == MEASURES_BY_NAME.keys()
     assert set(LEVELS[NEWEST].measures) == MEASURES.keys()
 
 
@@ -74,25 +80,28 @@ def test_every_measure_has_a_table_and_a_level() -> None:
     ("name", "table", "action"),
     [
         pytest.param(name, table, action, id=f"{name}-{table.period.name}-{action}")
-        for name, tables in TABLES.items()
+        for name, tables in CASES.items()
         for table in tables
-        for action in BY_NAME[name].actions
+        for action in MEASURES_BY_NAME[name].actions
     ],
 )
-def test_a_row_acts_only_above_its_threshold(
-    name: str, table: Table, action: int, above: bool
+def test_row_acts_only_above_threshold(
+    name: str, table: MeasureCase, action: int, above: bool
 ) -> None:
-    s, measure, value = Scenario(4), BY_NAME[name], table.highest_allowed + above
-    s.expect(s.limits(s.compliance, row(name, table.threshold, table.period, action)))
+    s, measure, value = Scenario(4), MEASURES_BY_NAME[name], table.highest_allowed + above
+    s.expect(s.set_limits(s.compliance, limit_row(name, table.threshold, table.period, action)))
     *earlier, last = s.run(*table.drive(s, value))
     assert (set(earlier) <= {"SETTLED"}, last) == (True, RESULTS[action if above else ALLOW])
-    found: list[Any] = [each for each in s.findings() if row_rule(each.rule)]
+    findings: list[Any] = [finding for finding in s.findings() if decode_rule_number(finding.rule)]
     if measure.incoming:
-        assert not found, "the payer's bank must not see the payee's rows"
-        found = list(s.controls(s.carol).incoming)
+        assert not findings, "the payer's bank must not see the payee's rows"
+        findings = list(s.read_controls(s.carol).incoming)
     expected = [((Source.NETWORK, False, measure), action * above, value, table.threshold)]
-    shown = [(row_rule(each.rule), each.outcome, each.observed, each.threshold) for each in found]
-    assert shown == (expected if above or not measure.incoming else [])
+    actual = [
+        (decode_rule_number(finding.rule), finding.outcome, finding.observed, finding.threshold)
+        for finding in findings
+    ]
+    assert actual == (expected if above or not measure.incoming else [])
 
 
 @pytest.mark.parametrize("late_in_bucket", [False, True])
@@ -105,14 +114,18 @@ def test_a_row_acts_only_above_its_threshold(
         (Period.MONTH, 31 * DAY_MS, DAY_MS),
     ],
 )
-@pytest.mark.parametrize("name", [name for name, each in BY_NAME.items() if each.flow is not None])
-def test_a_payment_counts_for_its_period_and_less_than_one_bucket_more(
+@pytest.mark.parametrize(
+    "name", [name for name, each in MEASURES_BY_NAME.items() if each.flow is not None]
+)
+def test_payment_counts_for_period_plus_under_one_bucket(
     name: str, period: Period, length_ms: int, bucket_ms: int, late_in_bucket: bool
 ) -> None:
     s = Scenario(4)
     start_ms = (s.now_ms // DAY_MS + 1) * DAY_MS
     s.skip_to(start_ms + late_in_bucket * (bucket_ms - 1))
-    s.expect(s.limits(s.compliance, row(name, 1, period)), s.transfer(s.alice, s.carol, 1))
+    s.expect(
+        s.set_limits(s.compliance, limit_row(name, 1, period)), s.transfer(s.alice, s.carol, 1)
+    )
     s.skip_to(start_ms + length_ms + bucket_ms - 1)
     s.expect((s.transfer(s.alice, s.carol, 1), "DECLINED"))
     s.skip_to(start_ms + length_ms + bucket_ms)
@@ -120,68 +133,80 @@ def test_a_payment_counts_for_its_period_and_less_than_one_bucket_more(
 
 
 @pytest.mark.parametrize("if_missing", RESULTS)
-@pytest.mark.parametrize("name", [name for name, each in BY_NAME.items() if each.attested])
-def test_a_row_says_what_a_missing_attestation_means(name: str, if_missing: int) -> None:
+@pytest.mark.parametrize("name", [name for name, each in MEASURES_BY_NAME.items() if each.attested])
+def test_missing_attestation_applies_if_missing_action(name: str, if_missing: int) -> None:
     s = Scenario(4)
-    s.expect(s.limits(s.compliance, row(name, TABLES[name][0].threshold, if_missing=if_missing)))
+    s.expect(
+        s.set_limits(s.compliance, limit_row(name, CASES[name][0].threshold, if_missing=if_missing))
+    )
     absent, empty, expired, foreign = (s.payment(s.alice, s.bob, 1) for _ in range(4))
     s.expect(
         s.assess(s.attester, empty),
         s.attest(s.attester, expired, Subject.ASSESSMENT, 0x1_0001_0001, valid_until_ms=s.now_ms),
-        s.assign_in_bank(s.birch, "attester", s.carol),
+        s.assign_bank_role(s.birch, "attester", s.carol),
         s.assess(s.carol, foreign, score=0, screening_hit=False, monitoring_hold=False),
     )
     assert set(s.run(absent, empty, expired, foreign)) == {RESULTS[if_missing]}
-    assert {s.findings(at)[-1].observed for at in range(4)} == {MISSING}
-    assert s.controls(s.alice).restrictions == ()
+    assert {s.findings(index)[-1].observed for index in range(4)} == {MISSING}
+    assert s.read_controls(s.alice).restrictions == ()
     s.expect((s.transfer(s.alice, s.bob, 1), "DECLINED" if if_missing >= HOLD else "SETTLED"))
 
 
-def test_a_threshold_changed_in_mid_window_keeps_the_total() -> None:
+def test_threshold_change_keeps_running_total() -> None:
     s = Scenario(4)
-    s.expect(s.limits(s.compliance, row("sent_amount", 100, Period.DAY)), s.transfer(s.alice, s.bob, 80))  # fmt: skip
+    s.expect(s.set_limits(s.compliance, limit_row("sent_amount", 100, Period.DAY)), s.transfer(s.alice, s.bob, 80))  # fmt: skip
     s.expect(
         s.transfer(s.alice, s.bob, 5),
-        s.limits(s.compliance, row("sent_amount", 90, Period.DAY)),
+        s.set_limits(s.compliance, limit_row("sent_amount", 90, Period.DAY)),
         (s.transfer(s.alice, s.bob, 6), "DECLINED"),
         s.transfer(s.alice, s.bob, 5),
     )
 
 
-def rings_of(s: Scenario, name: bytes) -> list[Ring]:
-    counters = [each for _, flows in s.controls(name).counters for each in flows if each]
-    return [ring for each in counters for ring in each.rings if ring]
+def list_rings(s: Scenario, account: bytes) -> list[Ring]:
+    counters = [
+        counter for _, flows in s.read_controls(account).counters for counter in flows if counter
+    ]
+    return [ring for counter in counters for ring in counter.rings if ring]
 
 
-def test_a_new_period_starts_empty_and_says_since_when() -> None:
+def test_new_period_starts_empty_and_records_start() -> None:
     s = Scenario(4)
     s.expect(s.transfer(s.alice, s.bob, 80))
     since_ms = s.now_ms
-    s.expect(s.limits(s.compliance, row("sent_amount", 100, Period.MONTH)), s.transfer(s.alice, s.bob, 100))  # fmt: skip
-    assert [ring.since_ms for ring in rings_of(s, s.alice)] == [since_ms]
+    s.expect(s.set_limits(s.compliance, limit_row("sent_amount", 100, Period.MONTH)), s.transfer(s.alice, s.bob, 100))  # fmt: skip
+    assert [ring.since_ms for ring in list_rings(s, s.alice)] == [since_ms]
 
 
-def test_a_total_keeps_counting_while_its_row_is_away() -> None:
-    s, weekly = Scenario(4), row("sent_amount", 100, Period.WEEK)
-    s.expect(s.limits(s.compliance, weekly), s.transfer(s.alice, s.bob, 60))
+def test_total_keeps_counting_while_row_is_inactive() -> None:
+    s, weekly = Scenario(4), limit_row("sent_amount", 100, Period.WEEK)
+    s.expect(s.set_limits(s.compliance, weekly), s.transfer(s.alice, s.bob, 60))
     s.expect(s.set_tier(s.alice, 3), s.transfer(s.alice, s.bob, 40))
     s.expect(s.set_tier(s.alice, 2), (s.transfer(s.alice, s.bob, 1), "DECLINED"))
 
 
 def test_totals_saturate_instead_of_overflowing() -> None:
     s, largest = Scenario(4), 2**63 - 1
-    rows = row("sent_amount", largest, Period.DAY), row("sent_amount", 0, Period.HOUR, REPORT)
-    s.expect(s.rules({(1, "EUR"): largest, (4, "EUR"): largest}), s.limits(s.compliance, *rows))
+    rows = (
+        limit_row("sent_amount", largest, Period.DAY),
+        limit_row("sent_amount", 0, Period.HOUR, REPORT),
+    )
+    s.expect(
+        s.change_rules({(1, "EUR"): largest, (4, "EUR"): largest}),
+        s.set_limits(s.compliance, *rows),
+    )
     s.expect(s.transfer(s.alice, s.bob, 5), (s.transfer(s.alice, s.bob, largest), "ROLLING_TOTAL"))
-    assert [each.observed for each in s.findings()[-3:]] == [largest] * 3
+    assert [finding.observed for finding in s.findings()[-3:]] == [largest] * 3
 
 
-def test_an_accounts_record_stops_growing() -> None:
+def test_account_record_size_is_bounded() -> None:
     s, sizes = Scenario(4), []
-    rows = [row("sent_count", 99, period) for period in (Period.HOUR, Period.DAY, Period.MONTH)]
-    s.expect(s.limits(s.compliance, *rows))
+    rows = [
+        limit_row("sent_count", 99, period) for period in (Period.HOUR, Period.DAY, Period.MONTH)
+    ]
+    s.expect(s.set_limits(s.compliance, *rows))
     for _ in range(40):
         s.skip_to(s.now_ms + DAY_MS)
         s.expect(s.transfer(s.alice, s.bob, 1))
-        sizes.append(sum(len(ring.indexes) for ring in rings_of(s, s.alice)))
+        sizes.append(sum(len(ring.indexes) for ring in list_rings(s, s.alice)))
     assert sizes[31:] == [0 + 1 + 31] * 9  # the last payment is not in the rings yet

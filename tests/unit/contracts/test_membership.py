@@ -20,45 +20,53 @@ from tests.unit.contracts.ledger import (
     BANK_A,
     BANK_B,
     CENTRAL_BANK,
-    Ledger,
-    genesis_of,
-    h,
-    reason_of,
-    signed_by,
+    FakeLedger,
+    fake_hash,
+    make_genesis,
+    make_witnesses,
+    rejection_reason,
 )
 from tests.unit.network.wire.examples import checkpoint_key
 
-NAMES = {CENTRAL_BANK: "cb", BANK_A: "a", BANK_B: "b"}
+SIGNER_NAMES = {CENTRAL_BANK: "cb", BANK_A: "a", BANK_B: "b"}
 
 
-def member(number: int, participant: ParticipantId = BANK_A, key: object = None) -> MemberEntry:
+def make_member(
+    number: int, participant: ParticipantId = BANK_A, key: object = None
+) -> MemberEntry:
     name = number if key is None else key
-    return MemberEntry(NodeId(number), f"n{number}", participant, vote_key_of(name), h("tls", name))
+    return MemberEntry(
+        NodeId(number), f"n{number}", participant, derive_vote_key(name), fake_hash("tls", name)
+    )
 
 
 @cache
-def vote_key_of(name: object) -> bytes:
-    return Ed25519PrivateKey.from_private_bytes(h("vote", name)).public_key().public_bytes_raw()
+def derive_vote_key(name: object) -> bytes:
+    return (
+        Ed25519PrivateKey.from_private_bytes(fake_hash("vote", name))
+        .public_key()
+        .public_bytes_raw()
+    )
 
 
 def five(count: int = 5, spares: tuple[SpareEntry, ...] | None = None) -> Genesis:
     """Return a genesis document whose validators 0 to count-1 alternate between banks a and b.
     Spare ids 100+n belong to bank a, and 200+n to bank b.
     """
-    usual = tuple(
+    default_spares = tuple(
         SpareEntry(NodeId(base + number), bank)
         for base, bank in ((100, BANK_A), (200, BANK_B))
         for number in range(2)
     )
     return replace(
-        genesis_of(),
-        members=tuple(member(n, (BANK_A, BANK_B)[n % 2]) for n in range(count)),
-        spares=usual if spares is None else spares,
+        make_genesis(),
+        members=tuple(make_member(n, (BANK_A, BANK_B)[n % 2]) for n in range(count)),
+        spares=default_spares if spares is None else spares,
     )
 
 
-def change(
-    ledger: Ledger,
+def make_change(
+    ledger: FakeLedger,
     leaving: tuple[int, ...] = (),
     joining: tuple[MemberEntry, ...] = (),
     spares: tuple[SpareEntry, ...] = (),
@@ -68,304 +76,340 @@ def change(
         ledger.chain,
         0,
         ledger.root(by),
-        ledger.fresh_id(),
+        ledger.new_id(),
         ledger.until(),
         bytes(32),
         tuple(map(NodeId, leaving)),
         joining,
         spares,
         (),
-        signed_by(NAMES[by]),
+        make_witnesses(SIGNER_NAMES[by]),
     )
 
 
-def activation(
-    ledger: Ledger, old: int, spare: int, by: ParticipantId = BANK_A, key: object = None
+def make_activation(
+    ledger: FakeLedger, replaced_id: int, spare: int, by: ParticipantId = BANK_A, key: object = None
 ) -> ActivateSpare:
-    new = member(spare, key=key)
+    entry = make_member(spare, key=key)
     return ActivateSpare(
         ledger.chain,
         0,
         ledger.root(by),
-        ledger.fresh_id(),
+        ledger.new_id(),
         ledger.until(),
         bytes(32),
-        NodeId(old),
+        NodeId(replaced_id),
         NodeId(spare),
-        new.vote_key,
-        new.tls_key_hash,
+        entry.vote_key,
+        entry.tls_key_hash,
         (),
-        signed_by(NAMES[by]),
+        make_witnesses(SIGNER_NAMES[by]),
     )
 
 
-def membership(ledger: Ledger) -> Membership:
+def read_membership(ledger: FakeLedger) -> Membership:
     return MEMBERSHIP.decode(ledger.records[MEMBERS_KEY])
 
 
-def ids(ledger: Ledger) -> list[int]:
-    return [entry.id for entry in membership(ledger).members]
+def member_ids(ledger: FakeLedger) -> list[int]:
+    return [entry.id for entry in read_membership(ledger).members]
 
 
-def refusal(ledger: Ledger, wish: ChangeMembers | ActivateSpare) -> RejectReason | None:
+def try_change(
+    ledger: FakeLedger, transaction: ChangeMembers | ActivateSpare
+) -> RejectReason | None:
     """Execute the change and return its rejection reason, or None. Assert that only an accepted
     change modifies the membership record.
     """
-    before = ledger.records[MEMBERS_KEY]
-    (outcome,) = ledger.play(wish)
-    assert (outcome.reason == 0) == (ledger.records[MEMBERS_KEY] != before)
-    return reason_of(outcome)
+    record_before = ledger.records[MEMBERS_KEY]
+    (outcome,) = ledger.execute(transaction)
+    assert (outcome.reason == 0) == (ledger.records[MEMBERS_KEY] != record_before)
+    return rejection_reason(outcome)
 
 
-def test_a_change_names_the_next_epochs_members_and_retires_those_that_left() -> None:
-    ledger = Ledger(five())
-    fresh = SpareEntry(NodeId(300), BANK_B)
-    block = ledger.block(change(ledger, (1, 3), (member(7), member(9)), (fresh,)))
+def test_change_sets_next_members_and_retires_leavers() -> None:
+    ledger = FakeLedger(five())
+    new_spare = SpareEntry(NodeId(300), BANK_B)
+    block = ledger.block(
+        make_change(ledger, (1, 3), (make_member(7), make_member(9)), (new_spare,))
+    )
     result = execute_block(ledger, block)
     ledger.keep(result)
-    now = membership(ledger)
-    assert result.next_members == now.voting()
-    assert (now.epoch, ids(ledger)) == (1, [0, 2, 4, 7, 9])
-    assert [each.id for each in now.retired] == [1, 3]
-    assert now.spares[-1] == fresh
+    current = read_membership(ledger)
+    assert result.next_members == current.to_epoch_members()
+    assert (current.epoch, member_ids(ledger)) == (1, [0, 2, 4, 7, 9])
+    assert [entry.id for entry in current.retired] == [1, 3]
+    assert current.spares[-1] == new_spare
 
 
-def test_a_block_of_payments_changes_no_members() -> None:
-    ledger = Ledger(five())
-    result = execute_block(ledger, ledger.block(ledger.issues(ledger.root(BANK_A), 1)))
+def test_payment_block_leaves_members_unchanged() -> None:
+    ledger = FakeLedger(five())
+    result = execute_block(ledger, ledger.block(ledger.build_issue(ledger.root(BANK_A), 1)))
     assert result.next_members is None
     assert MEMBERS_KEY not in result.records
 
 
-def test_a_spare_takes_the_place_of_its_banks_member_with_new_keys_and_one_signature() -> None:
-    ledger = Ledger(five())
-    assert refusal(ledger, activation(ledger, 0, 100)) is None
-    now = membership(ledger)
-    assert ids(ledger) == [1, 2, 3, 4, 100]
-    assert now.members[-1] == replace(member(100), name="n0")
-    assert [each.id for each in now.spares] == [101, 200, 201]
-    assert [each.id for each in now.retired] == [0]
+def test_spare_replaces_own_banks_validator() -> None:
+    ledger = FakeLedger(five())
+    assert try_change(ledger, make_activation(ledger, 0, 100)) is None
+    current = read_membership(ledger)
+    assert member_ids(ledger) == [1, 2, 3, 4, 100]
+    assert current.members[-1] == replace(make_member(100), name="n0")
+    assert [entry.id for entry in current.spares] == [101, 200, 201]
+    assert [entry.id for entry in current.retired] == [0]
 
 
-def test_only_the_governor_changes_members_and_only_the_owner_activates_a_spare() -> None:
-    ledger = Ledger(five())
-    assert refusal(ledger, change(ledger, (1,), by=BANK_A)) is RejectReason.NOT_PERMITTED
-    for by in (BANK_B, CENTRAL_BANK):
-        wish = activation(ledger, 0, 100, by)
-        assert refusal(ledger, wish) is RejectReason.NOT_PERMITTED
-    (opened,) = ledger.play(ledger.opens(CENTRAL_BANK, "cb", ["cb"]))
-    own = replace(change(ledger, (1,)), account=opened.opened)
-    assert refusal(ledger, own) is RejectReason.NOT_PERMITTED  # not the root account
-    forged = replace(change(ledger, (1,)), witnesses=signed_by("mallory"))
-    assert refusal(ledger, forged) is RejectReason.WRONG_KEYS
+def test_changes_require_governor_or_spare_owner() -> None:
+    ledger = FakeLedger(five())
+    assert try_change(ledger, make_change(ledger, (1,), by=BANK_A)) is RejectReason.NOT_PERMITTED
+    for sender in (BANK_B, CENTRAL_BANK):
+        transaction = make_activation(ledger, 0, 100, sender)
+        assert try_change(ledger, transaction) is RejectReason.NOT_PERMITTED
+    (opened,) = ledger.execute(ledger.opens(CENTRAL_BANK, "cb", ["cb"]))
+    from_customer = replace(make_change(ledger, (1,)), account=opened.opened)
+    assert try_change(ledger, from_customer) is RejectReason.NOT_PERMITTED  # not the root account
+    forged = replace(make_change(ledger, (1,)), witnesses=make_witnesses("mallory"))
+    assert try_change(ledger, forged) is RejectReason.WRONG_KEYS
 
 
-def test_the_governors_threshold_is_four_eyes() -> None:
+def test_governor_change_requires_threshold_signatures() -> None:
     genesis = five()
-    both = replace(genesis.participants[0], keys=tuple(sorted(signer.key for signer in signed_by("cb", "cb-2"))), threshold=2)  # fmt: skip
-    ledger = Ledger(replace(genesis, participants=(both, *genesis.participants[1:])))
-    alone = change(ledger, (1,))
-    assert refusal(ledger, alone) is RejectReason.WRONG_KEYS
-    assert refusal(ledger, replace(alone, witnesses=signed_by("cb", "cb-2"))) is None
+    governor = replace(genesis.participants[0], keys=tuple(sorted(signer.key for signer in make_witnesses("cb", "cb-2"))), threshold=2)  # fmt: skip
+    ledger = FakeLedger(replace(genesis, participants=(governor, *genesis.participants[1:])))
+    single_signed = make_change(ledger, (1,))
+    assert try_change(ledger, single_signed) is RejectReason.WRONG_KEYS
+    assert (
+        try_change(ledger, replace(single_signed, witnesses=make_witnesses("cb", "cb-2"))) is None
+    )
 
 
-def test_an_unknown_member_or_spare_is_refused() -> None:
-    ledger = Ledger(five())
-    assert refusal(ledger, change(ledger, (1, 77))) is RejectReason.UNKNOWN_MEMBER
-    assert refusal(ledger, activation(ledger, 77, 100)) is RejectReason.UNKNOWN_MEMBER
-    assert refusal(ledger, activation(ledger, 0, 77)) is RejectReason.UNKNOWN_SPARE
+def test_unknown_member_or_spare_is_refused() -> None:
+    ledger = FakeLedger(five())
+    assert try_change(ledger, make_change(ledger, (1, 77))) is RejectReason.UNKNOWN_MEMBER
+    assert try_change(ledger, make_activation(ledger, 77, 100)) is RejectReason.UNKNOWN_MEMBER
+    assert try_change(ledger, make_activation(ledger, 0, 77)) is RejectReason.UNKNOWN_SPARE
     # belongs to bank b
-    assert refusal(ledger, activation(ledger, 0, 200)) is RejectReason.UNKNOWN_SPARE
-    joins = (member(7, ParticipantId(99)),)
-    assert refusal(ledger, change(ledger, (), joins)) is RejectReason.UNKNOWN_PARTICIPANT
+    assert try_change(ledger, make_activation(ledger, 0, 200)) is RejectReason.UNKNOWN_SPARE
+    joining = (make_member(7, ParticipantId(99)),)
+    assert try_change(ledger, make_change(ledger, (), joining)) is RejectReason.UNKNOWN_PARTICIPANT
     spare = (SpareEntry(NodeId(300), ParticipantId(99)),)
-    assert refusal(ledger, change(ledger, (), (), spare)) is RejectReason.UNKNOWN_PARTICIPANT
+    assert (
+        try_change(ledger, make_change(ledger, (), (), spare)) is RejectReason.UNKNOWN_PARTICIPANT
+    )
 
 
-def test_no_id_is_used_twice() -> None:
-    ledger = Ledger(five())
-    assert refusal(ledger, activation(ledger, 0, 100)) is None
-    for used in (0, 1, 101):  # retired, active, approved as a spare
-        again = change(ledger, (), (member(used, key="fresh"),))
-        assert refusal(ledger, again) is RejectReason.MEMBER_ID_USED
-        approved = change(ledger, (), (), (SpareEntry(NodeId(used), BANK_A),))
-        assert refusal(ledger, approved) is RejectReason.MEMBER_ID_USED
-    assert refusal(ledger, activation(ledger, 100, 100)) is RejectReason.UNKNOWN_SPARE
+def test_member_id_cannot_be_reused() -> None:
+    ledger = FakeLedger(five())
+    assert try_change(ledger, make_activation(ledger, 0, 100)) is None
+    for used_id in (0, 1, 101):  # retired, active, approved as a spare
+        rejoin = make_change(ledger, (), (make_member(used_id, key="fresh"),))
+        assert try_change(ledger, rejoin) is RejectReason.MEMBER_ID_USED
+        add_spare = make_change(ledger, (), (), (SpareEntry(NodeId(used_id), BANK_A),))
+        assert try_change(ledger, add_spare) is RejectReason.MEMBER_ID_USED
+    assert try_change(ledger, make_activation(ledger, 100, 100)) is RejectReason.UNKNOWN_SPARE
 
 
-def test_no_key_is_used_twice() -> None:
-    ledger = Ledger(five())
-    assert refusal(ledger, activation(ledger, 0, 100, key=0)) is RejectReason.MEMBER_KEY_USED
-    assert refusal(ledger, activation(ledger, 0, 100)) is None
-    for used in (0, 1):  # retired, active
-        new = member(9, key="fresh")
-        for twin in (
-            replace(new, vote_key=member(used).vote_key),
-            replace(new, tls_key_hash=member(used).tls_key_hash),
+def test_member_key_cannot_be_reused() -> None:
+    ledger = FakeLedger(five())
+    assert (
+        try_change(ledger, make_activation(ledger, 0, 100, key=0)) is RejectReason.MEMBER_KEY_USED
+    )
+    assert try_change(ledger, make_activation(ledger, 0, 100)) is None
+    for used_id in (0, 1):  # retired, active
+        entry = make_member(9, key="fresh")
+        for duplicate in (
+            replace(entry, vote_key=make_member(used_id).vote_key),
+            replace(entry, tls_key_hash=make_member(used_id).tls_key_hash),
         ):
-            wish = change(ledger, (), (twin,))
-            assert refusal(ledger, wish) is RejectReason.MEMBER_KEY_USED
-    twins = (member(8, key="same"), member(9, key="same"))
-    assert refusal(ledger, change(ledger, (), twins)) is RejectReason.MEMBER_KEY_USED
+            transaction = make_change(ledger, (), (duplicate,))
+            assert try_change(ledger, transaction) is RejectReason.MEMBER_KEY_USED
+    duplicates = (make_member(8, key="same"), make_member(9, key="same"))
+    assert try_change(ledger, make_change(ledger, (), duplicates)) is RejectReason.MEMBER_KEY_USED
 
 
-def test_a_vote_key_that_is_none_is_found_once_authority_is_shown() -> None:
-    ledger = Ledger(five())
-    bad = replace(member(9), vote_key=b"\xff" * 32)
-    assert refusal(ledger, change(ledger, (), (bad,))) is RejectReason.BAD_VOTE_KEY
-    assert refusal(ledger, change(ledger, (), (bad,), by=BANK_A)) is RejectReason.NOT_PERMITTED
-    wish = replace(activation(ledger, 0, 100), vote_key=b"\x01" + bytes(31))
-    assert refusal(ledger, wish) is RejectReason.BAD_VOTE_KEY
+def test_invalid_vote_key_is_checked_after_authority() -> None:
+    ledger = FakeLedger(five())
+    bad_member = replace(make_member(9), vote_key=b"\xff" * 32)
+    assert try_change(ledger, make_change(ledger, (), (bad_member,))) is RejectReason.BAD_VOTE_KEY
+    assert (
+        try_change(ledger, make_change(ledger, (), (bad_member,), by=BANK_A))
+        is RejectReason.NOT_PERMITTED
+    )
+    transaction = replace(make_activation(ledger, 0, 100), vote_key=b"\x01" + bytes(31))
+    assert try_change(ledger, transaction) is RejectReason.BAD_VOTE_KEY
 
 
-def keyed(count: int = 5) -> Genesis:
+def genesis_with_checkpoint_keys(count: int = 5) -> Genesis:
     """Return the genesis document of `five` with checkpoint keys added."""
     return replace(five(count), checkpoint_keys=tuple(map(checkpoint_key, range(count))))
 
 
-def keys_of(ledger: Ledger) -> list[bytes]:
-    return list(membership(ledger).checkpoint_keys)
+def read_checkpoint_keys(ledger: FakeLedger) -> list[bytes]:
+    return list(read_membership(ledger).checkpoint_keys)
 
 
-def test_whoever_joins_brings_a_checkpoint_key_and_the_next_epoch_names_it() -> None:
-    ledger = Ledger(keyed())
-    assert keys_of(ledger) == [checkpoint_key(number).key for number in range(5)]
-    joins = change(ledger, (3,), (member(7), member(9)))
-    joins = replace(joins, checkpoint_keys=(checkpoint_key(7), checkpoint_key(9)))
-    assert refusal(ledger, joins) is None
-    spare = replace(activation(ledger, 0, 100), checkpoint_keys=(checkpoint_key(100),))
-    assert refusal(ledger, spare) is None
-    assert ids(ledger) == [1, 2, 4, 7, 9, 100]
-    assert keys_of(ledger) == [checkpoint_key(number).key for number in ids(ledger)]
-    assert membership(ledger).voting().checkpoint_keys == membership(ledger).checkpoint_keys
-
-
-def test_a_checkpoint_key_that_is_missing_unproven_or_anothers_is_refused() -> None:
-    ledger = Ledger(keyed())
-    good, other = checkpoint_key(100), checkpoint_key(101)
-    spoilt: tuple[tuple[CheckpointKey, ...], ...] = (
-        (),
-        (replace(good, possession=other.possession),),
-        (replace(good, key=bytes(48)),),
-        # another validator's key with its public proof of possession
-        (replace(checkpoint_key(1), member=good.member),),
-        # the key of the validator being replaced
-        (replace(checkpoint_key(0), member=good.member),),
+def test_joining_validator_adds_checkpoint_key() -> None:
+    ledger = FakeLedger(genesis_with_checkpoint_keys())
+    assert read_checkpoint_keys(ledger) == [checkpoint_key(number).key for number in range(5)]
+    join_change = make_change(ledger, (3,), (make_member(7), make_member(9)))
+    join_change = replace(join_change, checkpoint_keys=(checkpoint_key(7), checkpoint_key(9)))
+    assert try_change(ledger, join_change) is None
+    spare = replace(make_activation(ledger, 0, 100), checkpoint_keys=(checkpoint_key(100),))
+    assert try_change(ledger, spare) is None
+    assert member_ids(ledger) == [1, 2, 4, 7, 9, 100]
+    assert read_checkpoint_keys(ledger) == [
+        checkpoint_key(number).key for number in member_ids(ledger)
+    ]
+    assert (
+        read_membership(ledger).to_epoch_members().checkpoint_keys
+        == read_membership(ledger).checkpoint_keys
     )
-    for keys in spoilt:
-        wish = replace(activation(ledger, 0, 100), checkpoint_keys=keys)
-        assert refusal(ledger, wish) is RejectReason.BAD_CHECKPOINT_KEY
-    twins = (checkpoint_key(7), replace(checkpoint_key(7), member=NodeId(9)))
-    both = replace(change(ledger, (), (member(7), member(9))), checkpoint_keys=twins)
-    assert refusal(ledger, both) is RejectReason.BAD_CHECKPOINT_KEY
 
 
-def test_a_proof_of_possession_is_looked_at_last(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_checkpoint_key_is_refused() -> None:
+    ledger = FakeLedger(genesis_with_checkpoint_keys())
+    valid_key, other_key = checkpoint_key(100), checkpoint_key(101)
+    invalid_keys: tuple[tuple[CheckpointKey, ...], ...] = (
+        (),
+        (replace(valid_key, possession=other_key.possession),),
+        (replace(valid_key, key=bytes(48)),),
+        # another validator's key with its public proof of possession
+        (replace(checkpoint_key(1), member=valid_key.member),),
+        # the key of the validator being replaced
+        (replace(checkpoint_key(0), member=valid_key.member),),
+    )
+    for keys in invalid_keys:
+        transaction = replace(make_activation(ledger, 0, 100), checkpoint_keys=keys)
+        assert try_change(ledger, transaction) is RejectReason.BAD_CHECKPOINT_KEY
+    duplicates = (checkpoint_key(7), replace(checkpoint_key(7), member=NodeId(9)))
+    join_change = replace(
+        make_change(ledger, (), (make_member(7), make_member(9))), checkpoint_keys=duplicates
+    )
+    assert try_change(ledger, join_change) is RejectReason.BAD_CHECKPOINT_KEY
+
+
+def test_proof_of_possession_is_verified_last(monkeypatch: pytest.MonkeyPatch) -> None:
     """Verifying the proof takes 3 ms, so it runs last. An unauthorized or otherwise invalid 8 kB
     transaction must not trigger it.
     """
-    looked: list[bytes] = []
+    verified_keys: list[bytes] = []
 
     def refuse(key: bytes, _: bytes) -> bool:
-        looked.append(key)
+        verified_keys.append(key)
         return False
 
     monkeypatch.setattr(bls, "verify_possession", refuse)
-    ledger = Ledger(keyed())
+    ledger = FakeLedger(genesis_with_checkpoint_keys())
     keys = (checkpoint_key(100),)
-    for wish, reason in (
-        (activation(ledger, 0, 100, BANK_B), RejectReason.NOT_PERMITTED),
-        (activation(ledger, 0, 200), RejectReason.UNKNOWN_SPARE),
-        (activation(ledger, 0, 100, key=0), RejectReason.MEMBER_KEY_USED),
-        (change(ledger, (), (member(9),), by=BANK_A), RejectReason.NOT_PERMITTED),
-        (change(ledger, (0, 1), (), ()), RejectReason.MEMBER_COUNT),
+    for transaction, reason in (
+        (make_activation(ledger, 0, 100, BANK_B), RejectReason.NOT_PERMITTED),
+        (make_activation(ledger, 0, 200), RejectReason.UNKNOWN_SPARE),
+        (make_activation(ledger, 0, 100, key=0), RejectReason.MEMBER_KEY_USED),
+        (make_change(ledger, (), (make_member(9),), by=BANK_A), RejectReason.NOT_PERMITTED),
+        (make_change(ledger, (0, 1), (), ()), RejectReason.MEMBER_COUNT),
     ):
-        assert refusal(ledger, replace(wish, checkpoint_keys=keys)) is reason
-    assert looked == []
-    wish = replace(activation(ledger, 0, 100), checkpoint_keys=keys)
-    assert refusal(ledger, wish) is RejectReason.BAD_CHECKPOINT_KEY
-    assert looked == [keys[0].key]
+        assert try_change(ledger, replace(transaction, checkpoint_keys=keys)) is reason
+    assert verified_keys == []
+    transaction = replace(make_activation(ledger, 0, 100), checkpoint_keys=keys)
+    assert try_change(ledger, transaction) is RejectReason.BAD_CHECKPOINT_KEY
+    assert verified_keys == [keys[0].key]
 
 
-def test_a_network_without_checkpoints_keeps_none_of_the_keys_that_are_brought() -> None:
-    ledger = Ledger(five())
-    wish = replace(activation(ledger, 0, 100), checkpoint_keys=(checkpoint_key(100),))
-    assert refusal(ledger, wish) is None
-    assert keys_of(ledger) == []
+def test_network_without_checkpoints_ignores_checkpoint_keys() -> None:
+    ledger = FakeLedger(five())
+    transaction = replace(make_activation(ledger, 0, 100), checkpoint_keys=(checkpoint_key(100),))
+    assert try_change(ledger, transaction) is None
+    assert read_checkpoint_keys(ledger) == []
 
 
-def test_four_members_are_the_fewest_but_one() -> None:
-    ledger = Ledger(five())
-    assert refusal(ledger, change(ledger, (0, 1))) is RejectReason.MEMBER_COUNT
-    assert refusal(ledger, change(ledger, (0, 1, 2, 3, 4))) is RejectReason.MEMBER_COUNT
-    assert refusal(ledger, change(ledger, (4,))) is None
-    assert refusal(ledger, change(ledger, (3,))) is RejectReason.MEMBER_COUNT
-    assert refusal(ledger, change(ledger, (1, 2, 3))) is None
-    assert ids(ledger) == [0]
+def test_pbft_needs_one_or_at_least_four_members() -> None:
+    ledger = FakeLedger(five())
+    assert try_change(ledger, make_change(ledger, (0, 1))) is RejectReason.MEMBER_COUNT
+    assert try_change(ledger, make_change(ledger, (0, 1, 2, 3, 4))) is RejectReason.MEMBER_COUNT
+    assert try_change(ledger, make_change(ledger, (4,))) is None
+    assert try_change(ledger, make_change(ledger, (3,))) is RejectReason.MEMBER_COUNT
+    assert try_change(ledger, make_change(ledger, (1, 2, 3))) is None
+    assert member_ids(ledger) == [0]
 
 
-def test_sixty_four_members_are_the_most() -> None:
-    ledger = Ledger(five(bounds.MEMBERS_MAX - 1))
-    two = (member(98), member(99))
-    assert refusal(ledger, change(ledger, (), two)) is RejectReason.MEMBER_COUNT
-    assert refusal(ledger, change(ledger, (), two[:1])) is None
-    assert len(ids(ledger)) == bounds.MEMBERS_MAX
+def test_member_count_is_limited_to_64() -> None:
+    ledger = FakeLedger(five(bounds.MEMBERS_MAX - 1))
+    joining = (make_member(98), make_member(99))
+    assert try_change(ledger, make_change(ledger, (), joining)) is RejectReason.MEMBER_COUNT
+    assert try_change(ledger, make_change(ledger, (), joining[:1])) is None
+    assert len(member_ids(ledger)) == bounds.MEMBERS_MAX
 
 
-def test_so_many_spares_wait_and_no_more() -> None:
-    waiting = tuple(SpareEntry(NodeId(100 + n), BANK_A) for n in range(bounds.SPARES_MAX - 1))
-    ledger = Ledger(five(spares=waiting))
-    two = (SpareEntry(NodeId(800), BANK_A), SpareEntry(NodeId(801), BANK_A))
-    assert refusal(ledger, change(ledger, (), (), two)) is RejectReason.TOO_MANY_SPARES
-    assert refusal(ledger, change(ledger, (), (), two[:1])) is None
+def test_spare_count_is_limited() -> None:
+    existing_spares = tuple(
+        SpareEntry(NodeId(100 + n), BANK_A) for n in range(bounds.SPARES_MAX - 1)
+    )
+    ledger = FakeLedger(five(spares=existing_spares))
+    new_spares = (SpareEntry(NodeId(800), BANK_A), SpareEntry(NodeId(801), BANK_A))
+    assert (
+        try_change(ledger, make_change(ledger, (), (), new_spares)) is RejectReason.TOO_MANY_SPARES
+    )
+    assert try_change(ledger, make_change(ledger, (), (), new_spares[:1])) is None
 
 
-def test_one_change_closes_the_epoch_and_a_second_in_its_block_is_refused() -> None:
-    ledger = Ledger(five())
-    wishes = (change(ledger, (1,)), activation(ledger, 0, 100), change(ledger, (2,)))
-    outcomes = ledger.play(*wishes, ledger.issues(ledger.root(BANK_A), 5))
+def test_second_change_in_block_is_refused() -> None:
+    ledger = FakeLedger(five())
+    changes = (
+        make_change(ledger, (1,)),
+        make_activation(ledger, 0, 100),
+        make_change(ledger, (2,)),
+    )
+    outcomes = ledger.execute(*changes, ledger.build_issue(ledger.root(BANK_A), 5))
     closing = RejectReason.EPOCH_CLOSING
-    assert [reason_of(outcome) for outcome in outcomes] == [None, closing, closing, None]
-    assert (membership(ledger).epoch, ids(ledger)) == (1, [0, 2, 3, 4])
+    assert [rejection_reason(outcome) for outcome in outcomes] == [None, closing, closing, None]
+    assert (read_membership(ledger).epoch, member_ids(ledger)) == (1, [0, 2, 3, 4])
 
 
-def test_a_refused_change_leaves_the_epoch_open_for_the_next_one() -> None:
-    ledger = Ledger(five())
-    outcomes = ledger.play(change(ledger, (77,)), change(ledger, (1,)))
-    assert [reason_of(outcome) for outcome in outcomes] == [RejectReason.UNKNOWN_MEMBER, None]
+def test_refused_change_leaves_epoch_open() -> None:
+    ledger = FakeLedger(five())
+    outcomes = ledger.execute(make_change(ledger, (77,)), make_change(ledger, (1,)))
+    assert [rejection_reason(outcome) for outcome in outcomes] == [
+        RejectReason.UNKNOWN_MEMBER,
+        None,
+    ]
 
 
-def test_so_many_changes_as_a_receipt_can_prove_and_no_more() -> None:
-    ledger = Ledger(five())
-    late = replace(membership(ledger), epoch=bounds.EPOCHS_PROVEN_MAX - 1)
-    ledger.records[MEMBERS_KEY] = MEMBERSHIP.encode(late)
-    assert refusal(ledger, activation(ledger, 0, 100)) is None
-    assert membership(ledger).epoch == bounds.EPOCHS_PROVEN_MAX
-    assert refusal(ledger, activation(ledger, 1, 200, BANK_B)) is RejectReason.TOO_MANY_EPOCHS
-    assert refusal(ledger, change(ledger, (4,))) is RejectReason.TOO_MANY_EPOCHS
+def test_epoch_count_is_limited() -> None:
+    ledger = FakeLedger(five())
+    near_limit = replace(read_membership(ledger), epoch=bounds.EPOCHS_PROVEN_MAX - 1)
+    ledger.records[MEMBERS_KEY] = MEMBERSHIP.encode(near_limit)
+    assert try_change(ledger, make_activation(ledger, 0, 100)) is None
+    assert read_membership(ledger).epoch == bounds.EPOCHS_PROVEN_MAX
+    assert (
+        try_change(ledger, make_activation(ledger, 1, 200, BANK_B)) is RejectReason.TOO_MANY_EPOCHS
+    )
+    assert try_change(ledger, make_change(ledger, (4,))) is RejectReason.TOO_MANY_EPOCHS
 
 
-def test_a_raft_network_changes_its_members_too_and_may_have_any_number_of_them() -> None:
-    ledger = Ledger(replace(five(), engine="raft"))
-    everybody = change(ledger, (0, 1, 2, 3, 4))
-    assert refusal(ledger, everybody) is RejectReason.MEMBER_COUNT
-    assert refusal(ledger, change(ledger, (1, 2))) is None
-    assert refusal(ledger, activation(ledger, 0, 100)) is None
-    assert ids(ledger) == [3, 4, 100]
-    assert refusal(ledger, change(ledger, (3,))) is None
-    assert refusal(ledger, change(ledger, (4,))) is None
-    assert (membership(ledger).epoch, ids(ledger)) == (4, [100])
-    fresh = tuple(member(300 + number) for number in range(bounds.MEMBERS_MAX))
-    assert refusal(ledger, change(ledger, (), fresh)) is RejectReason.MEMBER_COUNT
-    assert refusal(ledger, change(ledger, (), fresh[1:])) is None
-    assert len(ids(ledger)) == bounds.MEMBERS_MAX
+def test_raft_network_allows_any_member_count_up_to_limit() -> None:
+    ledger = FakeLedger(replace(five(), engine="raft"))
+    remove_all = make_change(ledger, (0, 1, 2, 3, 4))
+    assert try_change(ledger, remove_all) is RejectReason.MEMBER_COUNT
+    assert try_change(ledger, make_change(ledger, (1, 2))) is None
+    assert try_change(ledger, make_activation(ledger, 0, 100)) is None
+    assert member_ids(ledger) == [3, 4, 100]
+    assert try_change(ledger, make_change(ledger, (3,))) is None
+    assert try_change(ledger, make_change(ledger, (4,))) is None
+    assert (read_membership(ledger).epoch, member_ids(ledger)) == (4, [100])
+    joining = tuple(make_member(300 + number) for number in range(bounds.MEMBERS_MAX))
+    assert try_change(ledger, make_change(ledger, (), joining)) is RejectReason.MEMBER_COUNT
+    assert try_change(ledger, make_change(ledger, (), joining[1:])) is None
+    assert len(member_ids(ledger)) == bounds.MEMBERS_MAX
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 @pytest.mark.parametrize("count", [1, 2, 3, 4])
-def test_every_network_that_starts_has_a_record_of_its_members(
-    count: int, engine: EngineName
-) -> None:
-    ledger = Ledger(replace(five(count), engine=engine))
-    now = membership(ledger)
-    assert (now.epoch, now.governor, ids(ledger), now.retired) == (0, 1, list(range(count)), ())
+def test_genesis_creates_membership_record(count: int, engine: EngineName) -> None:
+    ledger = FakeLedger(replace(five(count), engine=engine))
+    current = read_membership(ledger)
+    assert (current.epoch, current.governor, member_ids(ledger), current.retired) == (
+        0,
+        1,
+        list(range(count)),
+        (),
+    )

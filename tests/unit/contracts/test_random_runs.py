@@ -14,19 +14,19 @@ from tallystick.network.wire.transactions import Instruction, Payment, Redeem, T
 from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
-from tests.ledger_actions import row
+from tests.ledger_actions import limit_row
 from tests.vectors.levels.authority import recall
 from tests.vectors.levels.play import HOUR_MS
-from tests.vectors.levels.queues import Queueing
-from tests.vectors.levels.scenario import DAY_MS, label
+from tests.vectors.levels.queues import QueueScenario
+from tests.vectors.levels.scenario import DAY_MS, outcome_label
 
 
-class RandomRun(Queueing):
+class RandomRun(QueueScenario):
     """Each move returns a few transactions, many of which the ledger rejects."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(6)
-        self.draw = Random(seed)
+        self.rng = Random(seed)
         self.customers = [self.alice, self.savings, self.blocked, self.bob, self.carol]
         self.banks = [self.alice, self.savings, self.bob, self.alder, self.birch]
         self.instructions: list[Instruction] = [self.queue(self.alice, self.bob, 1)]
@@ -34,135 +34,151 @@ class RandomRun(Queueing):
         self.seen: Counter[str] = Counter()
 
     def block(self) -> None:
-        draw = self.draw
-        moves = draw.choices(list(self.MOVES), list(self.MOVES.values()), k=draw.randrange(14))
-        sent = [each for move in moves for each in getattr(self, move)()]
+        rng = self.rng
+        moves = rng.choices(list(self.MOVES), list(self.MOVES.values()), k=rng.randrange(14))
+        sent = [transaction for move in moves for transaction in getattr(self, move)()]
         self.run(*sent)
-        self.seen.update(f"{each.cause} {label(each)}" for _, each in self.outcomes)
-        waiting = [each for each, outcome in self.outcomes if not outcome.final]
-        known = [each for each in self.instructions if each in waiting or each not in sent]
-        still = [each for each in known if self.end_of(each) is None]
-        self.instructions = still[-12:] or self.instructions
-        self.skip_to(self.now_ms + draw.choice((0,) * 12 + (-999, 70_000, 70_000, 9 * HOUR_MS)))
+        self.seen.update(f"{result.cause} {outcome_label(result)}" for _, result in self.outcomes)
+        pending = [transaction for transaction, outcome in self.outcomes if not outcome.final]
+        known = [
+            instruction
+            for instruction in self.instructions
+            if instruction in pending or instruction not in sent
+        ]
+        still_pending = [
+            instruction for instruction in known if self.final_label(instruction) is None
+        ]
+        self.instructions = still_pending[-12:] or self.instructions
+        self.skip_to(self.now_ms + rng.choice((0,) * 12 + (-999, 70_000, 70_000, 9 * HOUR_MS)))
 
-    def root_of(self, name: bytes) -> bytes:
-        return self.birch if name in (self.bob, self.carol, self.birch) else self.alder
+    def bank_root_for(self, account: bytes) -> bytes:
+        return self.birch if account in (self.bob, self.carol, self.birch) else self.alder
 
-    def amount(self) -> int:
-        return self.draw.randint(1, self.draw.choice((50, 3_000, 30_000)))
+    def random_amount(self) -> int:
+        return self.rng.randint(1, self.rng.choice((50, 3_000, 30_000)))
 
-    def deadline(self) -> int:
-        return self.now_ms + self.draw.choice((0, 3_000, 100_000, 2 * DAY_MS))
+    def random_deadline(self) -> int:
+        return self.now_ms + self.rng.choice((0, 3_000, 100_000, 2 * DAY_MS))
 
-    def remember(self, *made: Instruction) -> list[Transaction]:
-        self.instructions += made
-        return [*made]
+    def track(self, *instructions: Instruction) -> list[Transaction]:
+        self.instructions += instructions
+        return [*instructions]
 
     def pay(self) -> list[Transaction]:
-        build = self.draw.choice((self.transfer, self.payment))
-        payer, payee = self.draw.sample(self.customers, 2)
-        made = build(payer, payee, self.amount())
-        self.payments += [made] if isinstance(made, Payment) else []
-        if self.draw.random() < 0.8:
-            return [made]
-        return [self.assess(self.attester, made, screening_hit=self.draw.random() < 0.3), made]
+        build = self.rng.choice((self.transfer, self.payment))
+        payer, payee = self.rng.sample(self.customers, 2)
+        transaction = build(payer, payee, self.random_amount())
+        self.payments += [transaction] if isinstance(transaction, Payment) else []
+        if self.rng.random() < 0.8:
+            return [transaction]
+        return [
+            self.assess(self.attester, transaction, screening_hit=self.rng.random() < 0.3),
+            transaction,
+        ]
 
     def queues(self) -> list[Transaction]:
-        draw, by_ms = self.draw, self.deadline()
+        rng, deadline_ms = self.rng, self.random_deadline()
         terms = {
-            "settle_by_ms": by_ms,
-            "earliest_ms": draw.choice((0, 0, 0, min(by_ms, self.deadline()))),
-            "priority": draw.choice((0, 0, 0, 1, 2)),
-            "options": draw.choice((2, 2, 3, 6)),
+            "settle_by_ms": deadline_ms,
+            "earliest_ms": rng.choice((0, 0, 0, min(deadline_ms, self.random_deadline()))),
+            "priority": rng.choice((0, 0, 0, 1, 2)),
+            "options": rng.choice((2, 2, 3, 6)),
         }
-        payer, payee = draw.sample(self.banks, 2)
-        return self.remember(self.queue(payer, payee, self.amount(), **terms))
+        payer, payee = rng.sample(self.banks, 2)
+        return self.track(self.queue(payer, payee, self.random_amount(), **terms))
 
     def reserves(self) -> list[Transaction]:
-        (payer, first, second), by_ms = self.draw.sample(self.customers, 3), self.deadline()
+        (payer, first, second), deadline_ms = (
+            self.rng.sample(self.customers, 3),
+            self.random_deadline(),
+        )
         payer = self.alice if self.alice not in (first, second) else payer
-        if self.draw.random() < 0.5:
-            return self.remember(self.authorize(payer, first, self.amount(), settle_by_ms=by_ms))
-        shares = (first, self.amount()), (second, 1, "JPY" if payer == self.bob else "EUR")
-        return self.remember(self.split(payer, *shares, options=1, settle_by_ms=by_ms))
+        if self.rng.random() < 0.5:
+            return self.track(
+                self.authorize(payer, first, self.random_amount(), settle_by_ms=deadline_ms)
+            )
+        shares = (first, self.random_amount()), (second, 1, "JPY" if payer == self.bob else "EUR")
+        return self.track(self.split(payer, *shares, options=1, settle_by_ms=deadline_ms))
 
     def deals(self) -> list[Transaction]:
-        draw, buyer = self.draw, self.draw.choice((self.alice, self.savings))
+        rng, buyer = self.rng, self.rng.choice((self.alice, self.savings))
         legs = self.leg(buyer, self.bob, 700), self.leg(self.bob, buyer, 3, "JPY")
-        by_ms, name = (self.now_ms // 100_000 + 1) * 100_000, draw.randint(1, 4)
-        return self.remember(self.commit(draw.choice((buyer, self.bob)), name, legs, by_ms))
+        deadline_ms, deal_id = (self.now_ms // 100_000 + 1) * 100_000, rng.randint(1, 4)
+        return self.track(self.commit(rng.choice((buyer, self.bob)), deal_id, legs, deadline_ms))
 
     def resolves(self) -> list[Transaction]:
-        target, action = self.draw.choice(self.instructions), self.draw.choice(list(ResolveAction))
+        target, action = self.rng.choice(self.instructions), self.rng.choice(list(ResolveAction))
         if action >= ResolveAction.CAPTURE and target.is_authorization:
-            part = self.draw.choice((0, self.amount()))
+            part = self.rng.choice((0, self.random_amount()))
             return [self.resolve(target.capturer, target, action, part)]
         if action >= ResolveAction.CAPTURE:
             action = ResolveAction.RELEASE
-        reviewer = self.draw.choice((self.root_of(target.account), self.reviewer))
+        reviewer = self.rng.choice((self.bank_root_for(target.account), self.reviewer))
         sender = target.account if action is ResolveAction.CANCEL else reviewer
         return [self.resolve(sender, target, action)]
 
     def decides(self) -> list[Transaction]:
-        target, verdict = self.draw.choice(self.payments[-4:]), self.draw.randint(1, 3)
-        sender = self.draw.choice((target.account, self.root_of(target.account), self.reviewer))
+        target, verdict = self.rng.choice(self.payments[-4:]), self.rng.randint(1, 3)
+        sender = self.rng.choice(
+            (target.account, self.bank_root_for(target.account), self.reviewer)
+        )
         return [self.decide(sender, target, verdict)]
 
     def reorders(self) -> list[Transaction]:
-        target, action = self.draw.choice(self.instructions), self.draw.choice(list(QueueAction))
-        priority = self.draw.randrange(3) if action is QueueAction.SET_PRIORITY else 0
+        target, action = self.rng.choice(self.instructions), self.rng.choice(list(QueueAction))
+        priority = self.rng.randrange(3) if action is QueueAction.SET_PRIORITY else 0
         return [self.manage(target.account, target, action, priority)]
 
     def sets_rows(self) -> list[Transaction]:
-        draw, holder = self.draw, self.draw.choice(self.customers)
-        scope, action = {"per_customer": draw.random() < 0.7}, draw.choice((REPORT, HOLD, REJECT))
+        rng, holder = self.rng, self.rng.choice(self.customers)
+        scope, action = {"per_customer": rng.random() < 0.7}, rng.choice((REPORT, HOLD, REJECT))
         rows = (
-            row("sent_amount", 20_000, Period.HOUR, action, **scope),
-            row("sent_amount", 500, action=HOLD),
-            row("received_amount", 15_000, Period.HOUR, **scope),
-            row("received_count", 5, Period.HOUR, **scope),
-            row("balance", 40_000, **scope),
-            row("screening", 0),
+            limit_row("sent_amount", 20_000, Period.HOUR, action, **scope),
+            limit_row("sent_amount", 500, action=HOLD),
+            limit_row("received_amount", 15_000, Period.HOUR, **scope),
+            limit_row("received_count", 5, Period.HOUR, **scope),
+            limit_row("balance", 40_000, **scope),
+            limit_row("screening", 0),
         )
-        chosen = draw.sample(rows, draw.randrange(3))
-        if draw.random() < 0.3:
-            return [self.limits(self.compliance, *chosen)]
-        return [self.limits(self.root_of(holder), *chosen, holder=holder)]
+        chosen_rows = rng.sample(rows, rng.randrange(3))
+        if rng.random() < 0.3:
+            return [self.set_limits(self.compliance, *chosen_rows)]
+        return [self.set_limits(self.bank_root_for(holder), *chosen_rows, holder=holder)]
 
     def restricts(self) -> list[Transaction]:
-        draw, holder = self.draw, self.draw.choice(self.customers)
-        flag, order = draw.choice(list(RestrictionFlag)), draw.randrange(2)
-        sender = self.authority if order else self.root_of(holder)
-        if draw.random() < 0.8:
+        rng, holder = self.rng, self.rng.choice(self.customers)
+        flag, order = rng.choice(list(RestrictionFlag)), rng.randrange(2)
+        sender = self.authority if order else self.bank_root_for(holder)
+        if rng.random() < 0.8:
             return [self.restrict(sender, holder, lift=31, order=order)]
-        minor = self.amount() if flag is RestrictionFlag.BLOCK_AMOUNT else 0
+        minor = self.random_amount() if flag is RestrictionFlag.BLOCK_AMOUNT else 0
         added = self.restrict(sender, holder, flag, order=order, amount_minor=minor)
         stop = self.restrict(self.alder, self.blocked, RestrictionFlag.NO_DEBITS)
-        return [added, stop, self.seize(self.alder, holder, self.blocked, self.amount())]
+        return [added, stop, self.seize(self.alder, holder, self.blocked, self.random_amount())]
 
     def administers(self) -> list[Transaction]:
-        draw, holder = self.draw, self.draw.choice(self.customers)
-        root, settlement = self.root_of(holder), draw.choice((self.alice, self.savings))
-        made = (
-            self.issue(draw.choice([*self.banks, self.central]), self.amount()),
+        rng, holder = self.rng, self.rng.choice(self.customers)
+        root, settlement = self.bank_root_for(holder), rng.choice((self.alice, self.savings))
+        candidates = (
+            self.issue(rng.choice([*self.banks, self.central]), self.random_amount()),
             self.issue(holder, 30_000),
-            self.sign(Redeem, self.central, asset="EUR", amount_minor=self.amount()),
+            self.sign(Redeem, self.central, asset="EUR", amount_minor=self.random_amount()),
             self.link(root, 1, holder),
-            self.rekey(holder, draw.randint(80, 99)),
-            self.appoint(draw.choice((None, 600))),
-            self.assign_in_bank(self.alder, "settlement-account", settlement),
-            self.calendar(self.central, *map(self.day, range(draw.randrange(4)))),
-            self.rules({(2, "EUR"): 10**6, (1, "EUR"): draw.choice((20_000, 10**8))}),
+            self.rekey(holder, rng.randint(80, 99)),
+            self.appoint(rng.choice((None, 600))),
+            self.assign_bank_role(self.alder, "settlement-account", settlement),
+            self.calendar(self.central, *map(self.day, range(rng.randrange(4)))),
+            self.change_rules({(2, "EUR"): 10**6, (1, "EUR"): rng.choice((20_000, 10**8))}),
         )
-        return [draw.choice(made)]
+        return [rng.choice(candidates)]
 
     def replaces_seed(self) -> list[Transaction]:
-        holder = self.draw.choice([*self.customers, self.alder])
-        return [self.replace_seed(holder, self.draw.choice((holder, self.root_of(holder))))]
+        holder = self.rng.choice([*self.customers, self.alder])
+        return [self.replace_seed(holder, self.rng.choice((holder, self.bank_root_for(holder))))]
 
     def recalls(self) -> list[Transaction]:
-        payment = self.draw.choice(self.payments[-4:])
-        instruction = self.draw.choice(self.instructions)
+        payment = self.rng.choice(self.payments[-4:])
+        instruction = self.rng.choice(self.instructions)
         denial = self.resolve(self.authority, instruction, ResolveAction.DENY)
         return [recall(self, self.authority, payment), denial]
 
@@ -180,7 +196,7 @@ class RandomRun(Queueing):
     }
 
 
-def played(seed: int, blocks: int, upgrade_at: int | None = None) -> Counter[str]:
+def run_random_blocks(seed: int, blocks: int, upgrade_at: int | None = None) -> Counter[str]:
     """Return how often each cause and label occurred."""
     run = RandomRun(seed)
     for number in range(blocks):
@@ -192,18 +208,26 @@ def played(seed: int, blocks: int, upgrade_at: int | None = None) -> Counter[str
         run.skip_to(run.now_ms + 3 * DAY_MS)
         run.run()
         run.sweep()
-    left = (b"pending/", b"approval/", b"deal/", b"due", b"queue", b"netting/", b"waiting/")
-    assert not [key for key in run.play.ledger.records if key.startswith(left)]
-    assert all(each.began == each.ended for each in run.play.ledger.accounts.values())
+    pending_prefixes = (
+        b"pending/",
+        b"approval/",
+        b"deal/",
+        b"due",
+        b"queue",
+        b"netting/",
+        b"waiting/",
+    )
+    assert not [key for key in run.builder.ledger.records if key.startswith(pending_prefixes)]
+    assert all(account.began == account.ended for account in run.builder.ledger.accounts.values())
     return run.seen
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in (1, 2, 3))])
 def test_every_outcome_verifies_and_nothing_is_left_pending(seed: int) -> None:
-    assert len(played(seed, 100)) > 20
+    assert len(run_random_blocks(seed, 100)) > 20
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [4, 5])
 def test_payments_pending_at_level_6_end_after_the_upgrade(seed: int) -> None:
-    assert len(played(seed, 120, upgrade_at=30)) > 20
+    assert len(run_random_blocks(seed, 120, upgrade_at=30)) > 20

@@ -11,17 +11,17 @@ from pathlib import Path
 import pytest
 
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tests.unit.contracts.golden import history
+from tests.unit.contracts.golden import build_history
 
 ROOT = Path(__file__).resolve().parents[3]
 GOLDEN = Path(__file__).with_name("golden_v1.json")
 
 
-def in_another_process(hash_seed: str) -> object:
+def replay_in_subprocess(hash_seed: str) -> object:
     """Replay the golden history in a subprocess with the given hash seed, preserving dict order in
     the output.
     """
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-m", "tests.unit.contracts.golden"],
         cwd=ROOT,
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
@@ -29,28 +29,30 @@ def in_another_process(hash_seed: str) -> object:
         check=True,
         timeout=60,
     )
-    return json.loads(done.stdout)
+    return json.loads(result.stdout)
 
 
 @pytest.mark.control(
     "AML same decision", "replaying the same payments produces byte-identical decisions"
 )
-def test_the_golden_history_replays_to_the_same_bytes() -> None:
-    assert history() == json.loads(GOLDEN.read_text())
+def test_golden_history_replays_to_same_bytes() -> None:
+    assert build_history() == json.loads(GOLDEN.read_text())
 
 
-def test_two_processes_with_different_hash_seeds_agree_even_on_order() -> None:
-    one, two = in_another_process("1"), in_another_process("2")
-    assert json.dumps(one) == json.dumps(two) == json.dumps(json.loads(GOLDEN.read_text()))
+def test_replay_is_independent_of_hash_seed() -> None:
+    first, second = replay_in_subprocess("1"), replay_in_subprocess("2")
+    assert json.dumps(first) == json.dumps(second) == json.dumps(json.loads(GOLDEN.read_text()))
 
 
-def test_the_golden_history_shows_every_reason_that_this_release_gives() -> None:
+def test_golden_history_covers_every_reason() -> None:
     blocks = json.loads(GOLDEN.read_text())["blocks"]
-    shown = {number for block in blocks for _, number in block["decisions"]}
+    covered = {number for block in blocks for _, number in block["decisions"]}
     missing = {reason.code for number, reason in BY_NUMBER.items() if reason.on_ledger} - {
-        BY_NUMBER[number].code for number in shown if number
+        BY_NUMBER[number].code for number in covered if number
     }
     # Two reasons require a different kind of account. The rest concern validator changes,
     # governance and held payments, which have their own tests.
-    of_members = {each.code for each in RejectReason if each.number >= 130}
-    assert missing == {RejectReason.NOT_PERMITTED.code, RejectReason.MISSING_RULE.code} | of_members
+    later_codes = {later_reason.code for later_reason in RejectReason if later_reason.number >= 130}
+    assert (
+        missing == {RejectReason.NOT_PERMITTED.code, RejectReason.MISSING_RULE.code} | later_codes
+    )

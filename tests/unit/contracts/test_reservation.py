@@ -6,56 +6,58 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from tallystick.contracts import check_block, execute_block, id_reserved_ms, reserved_since_ms
+from tallystick.contracts import check_block, execute_block, id_reservation_ms, id_reuse_cutoff_ms
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Transfer
-from tests.unit.contracts.ledger import Ledger, Town, genesis_of, town
+from tests.unit.contracts.ledger import FakeLedger, FundedLedger, make_funded_ledger, make_genesis
 
 SHORT = Parameters(max_validity_ms=30_000, window_ms=1_000)
 RESERVED_MS = 61_000
 
 
-def short_town() -> Town:
-    return town(genesis_of(parameters=SHORT))
+def make_short_lived_ledger() -> FundedLedger:
+    return make_funded_ledger(make_genesis(parameters=SHORT))
 
 
-def status_of(place: Town, payment: Transfer, at_ms: int) -> tuple[Status, RejectReason | None]:
-    (outcome,) = place.ledger.play(payment, at_ms=at_ms)
+def execute_payment(
+    fixture: FundedLedger, payment: Transfer, at_ms: int
+) -> tuple[Status, RejectReason | None]:
+    (outcome,) = fixture.ledger.execute(payment, at_ms=at_ms)
     reason = BY_NUMBER[outcome.reason] if outcome.reason else None
     return Status(outcome.status), reason
 
 
-def test_an_id_stays_taken_to_the_millisecond_and_is_free_after_it() -> None:
-    assert id_reserved_ms(SHORT) == RESERVED_MS
-    for late_ms, wanted in (
+def test_id_is_reserved_to_exact_millisecond() -> None:
+    assert id_reservation_ms(SHORT) == RESERVED_MS
+    for elapsed_ms, expected in (
         (RESERVED_MS, (Status.REJECTED, RejectReason.ID_TAKEN)),
         (RESERVED_MS + 1, (Status.SETTLED, None)),
     ):
-        place = short_town()
-        ledger, began_ms = place.ledger, place.ledger.time_ms
-        first = ledger.pays(place.alice, place.bob, 1, "alice", until_ms=began_ms + 30_000)
-        assert status_of(place, first, began_ms) == (Status.SETTLED, None)
-        again = replace(first, valid_until_ms=began_ms + late_ms + 30_000)
-        assert status_of(place, again, began_ms + late_ms) == wanted
+        fixture = make_short_lived_ledger()
+        ledger, start_ms = fixture.ledger, fixture.ledger.time_ms
+        first = ledger.pays(fixture.alice, fixture.bob, 1, "alice", until_ms=start_ms + 30_000)
+        assert execute_payment(fixture, first, start_ms) == (Status.SETTLED, None)
+        repeated = replace(first, valid_until_ms=start_ms + elapsed_ms + 30_000)
+        assert execute_payment(fixture, repeated, start_ms + elapsed_ms) == expected
 
 
-def test_a_digest_is_past_its_deadline_long_before_its_id_is_free() -> None:
+def test_digest_expires_before_id_is_free() -> None:
     """The row that marks a digest as ordered can be pruned with the reservation, because the
     transaction can never be ordered again.
     """
-    place = short_town()
-    ledger, began_ms = place.ledger, place.ledger.time_ms
-    latest = ledger.pays(place.alice, place.bob, 1, "alice", until_ms=began_ms + 30_000)
-    ledger.play(latest)
+    fixture = make_short_lived_ledger()
+    ledger, start_ms = fixture.ledger, fixture.ledger.time_ms
+    latest = ledger.pays(fixture.alice, fixture.bob, 1, "alice", until_ms=start_ms + 30_000)
+    ledger.execute(latest)
     ledger.ids.clear()
-    for at_ms in (began_ms + 30_001, began_ms + RESERVED_MS, began_ms + RESERVED_MS + 1, began_ms + 10**9):  # fmt: skip
+    for at_ms in (start_ms + 30_001, start_ms + RESERVED_MS, start_ms + RESERVED_MS + 1, start_ms + 10**9):  # fmt: skip
         assert check_block(ledger, ledger.block(latest, at_ms=at_ms)) is RejectReason.PAST_DEADLINE
 
 
-PLAYS = st.lists(
+STEPS = st.lists(
     st.tuples(
         st.integers(0, 2),  # idempotency key
         st.integers(0, 30_000),  # deadline, relative to the block time
@@ -68,46 +70,46 @@ PLAYS = st.lists(
 
 
 @settings(deadline=None)
-@given(PLAYS)
-def test_whoever_has_forgotten_free_ids_decides_like_everybody_else(
+@given(STEPS)
+def test_pruning_free_ids_does_not_change_execution(
     plays: list[tuple[int, int, int, bool]],
 ) -> None:
-    whole, pruned = short_town(), short_town()
-    at_ms = whole.ledger.time_ms
+    unpruned, pruned = make_short_lived_ledger(), make_short_lived_ledger()
+    at_ms = unpruned.ledger.time_ms
     settled: dict[bytes, int] = {}
-    for number, valid_ms, later_ms, forgets in plays:
-        at_ms += later_ms
-        payment = whole.ledger.pays(
-            whole.alice,
-            whole.bob,
+    for number, valid_ms, elapsed_ms, prunes in plays:
+        at_ms += elapsed_ms
+        payment = unpruned.ledger.pays(
+            unpruned.alice,
+            unpruned.bob,
             1,
             "alice",
             until_ms=at_ms + valid_ms,
             payment_id=PaymentId(bytes([number]) * 32),
         )
-        if forgets:
-            forget(pruned.ledger)
-        blocks = [place.ledger.block(payment, at_ms=at_ms) for place in (whole, pruned)]
-        faults = [
-            check_block(place.ledger, block)
-            for place, block in zip((whole, pruned), blocks, strict=True)
+        if prunes:
+            prune_free_ids(pruned.ledger)
+        blocks = [fixture.ledger.block(payment, at_ms=at_ms) for fixture in (unpruned, pruned)]
+        errors = [
+            check_block(fixture.ledger, block)
+            for fixture, block in zip((unpruned, pruned), blocks, strict=True)
         ]
-        assert faults[0] == faults[1]
-        if faults[0] is not None:
+        assert errors[0] == errors[1]
+        if errors[0] is not None:
             continue
         results = [
-            execute_block(place.ledger, block)
-            for place, block in zip((whole, pruned), blocks, strict=True)
+            execute_block(fixture.ledger, block)
+            for fixture, block in zip((unpruned, pruned), blocks, strict=True)
         ]
         assert results[0] == results[1]
-        for place in (whole, pruned):
-            place.ledger.play(payment, at_ms=at_ms)
+        for fixture in (unpruned, pruned):
+            fixture.ledger.execute(payment, at_ms=at_ms)
         if results[0].taken:
             assert at_ms > settled.get(payment.id, -(10**9)) + RESERVED_MS
             settled[payment.id] = at_ms
 
 
-def forget(ledger: Ledger) -> None:
+def prune_free_ids(ledger: FakeLedger) -> None:
     """Remove the ids that may be pruned at the ledger's current time."""
-    since_ms = reserved_since_ms(ledger.time_ms, SHORT)
+    since_ms = id_reuse_cutoff_ms(ledger.time_ms, SHORT)
     ledger.ids = {key: row for key, row in ledger.ids.items() if row[0] >= since_ms}

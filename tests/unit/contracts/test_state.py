@@ -9,7 +9,7 @@ from tallystick.contracts import (
     Account,
     account_key,
     asset_key,
-    first_state,
+    build_genesis_state,
     participant_key,
 )
 from tallystick.contracts.aml.rolling_window import BUCKETS, Window
@@ -38,55 +38,63 @@ from tallystick.network.wire.genesis import (
 )
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.field_checks import field_fault, keys_fault
-from tests.unit.contracts.ledger import BANK_A, Ledger, genesis_of, key_of, town
+from tallystick.network.wire.transactions.field_checks import find_field_error, find_keys_error
+from tests.unit.contracts.ledger import (
+    BANK_A,
+    FakeLedger,
+    fake_public_key,
+    make_funded_ledger,
+    make_genesis,
+)
 
 SEED = bytes(range(16))
 
 
-def account(
+def make_account(
     balances: dict[str, int] | None = None,
     sent: dict[str, Window] | None = None,
-    keys: tuple[bytes, ...] = (key_of("x"),),
+    keys: tuple[bytes, ...] = (fake_public_key("x"),),
 ) -> Account:
-    made = Account(2, 7, 2, 1, keys, seed=SEED)
+    result = Account(2, 7, 2, 1, keys, seed=SEED)
     for code, amount in ({"USD": 5} if balances is None else balances).items():
-        made.set_balance(code, amount)
+        result.set_balance(code, amount)
     for code, window in ({"USD": Window(40, 3, 0)} if sent is None else sent).items():
-        made.set_window(code, window)
-    return made
+        result.set_window(code, window)
+    return result
 
 
-def test_the_key_schema_is_what_the_formats_say() -> None:
+def test_key_schema_matches_specification() -> None:
     assert account_key(b"\1" * 20) == b"account/" + b"\1" * 20
     assert asset_key("USD") == b"asset/USD"
     assert participant_key(258) == b"participant/\x00\x00\x01\x02"
     assert RULES_KEY == b"rules"
 
 
-def test_an_account_comes_back_equal_and_its_seed_is_not_in_the_record() -> None:
-    one = account(balances={"USD": 1, "EUR": 0}, sent={"USD": Window(9, 1, 5, ((7, 2), (8, 3)))})
-    assert Account.decode(one.encode(), SEED) == one
-    assert SEED not in one.encode()
+def test_account_round_trips_without_storing_seed() -> None:
+    original = make_account(
+        balances={"USD": 1, "EUR": 0}, sent={"USD": Window(9, 1, 5, ((7, 2), (8, 3)))}
+    )
+    assert Account.decode(original.encode(), SEED) == original
+    assert SEED not in original.encode()
 
 
-def test_the_encoding_does_not_depend_on_the_order_in_which_assets_came() -> None:
+def test_encoding_is_independent_of_asset_order() -> None:
     windows = {"USD": Window(1, 1, 0), "EUR": Window(2, 2, 0)}
-    one = account(balances={"USD": 1, "EUR": 2}, sent=windows)
-    two = account(balances={"EUR": 2, "USD": 1}, sent=dict(reversed(windows.items())))
-    assert one.encode() == two.encode()
+    first = make_account(balances={"USD": 1, "EUR": 2}, sent=windows)
+    second = make_account(balances={"EUR": 2, "USD": 1}, sent=dict(reversed(windows.items())))
+    assert first.encode() == second.encode()
 
 
-def test_a_copy_changes_alone() -> None:
-    one = account()
-    two = one.copy()
-    two.set_balance("USD", 0)
-    two.set_window("EUR", Window(1, 1, 0))
-    assert one == account()
-    assert two == account({"USD": 0}, {"USD": Window(40, 3, 0), "EUR": Window(1, 1, 0)})
+def test_copy_is_independent_of_original() -> None:
+    original = make_account()
+    copy = original.copy()
+    copy.set_balance("USD", 0)
+    copy.set_window("EUR", Window(1, 1, 0))
+    assert original == make_account()
+    assert copy == make_account({"USD": 0}, {"USD": Window(40, 3, 0), "EUR": Window(1, 1, 0)})
 
 
-def test_the_largest_account_fits_its_bound() -> None:
+def test_largest_account_fits_size_limit() -> None:
     codes = [f"ASSET{n:07d}" for n in range(ASSETS_MAX)]
     window = Window(
         2**52,
@@ -94,8 +102,8 @@ def test_the_largest_account_fits_its_bound() -> None:
         AMOUNT_MINOR_MAX,
         tuple((2**52 - k, 2**62) for k in range(24, 0, -1)),
     )
-    largest = account(
-        keys=tuple(sorted(key_of(str(n)) for n in range(10))),
+    largest = make_account(
+        keys=tuple(sorted(fake_public_key(str(n)) for n in range(10))),
         balances=dict.fromkeys(codes, AMOUNT_MINOR_MAX),
         sent=dict.fromkeys(codes, window),
     )
@@ -115,32 +123,34 @@ def test_the_largest_account_fits_its_bound() -> None:
     ],
     ids=["unsorted", "twice", "not earlier", "too old", "wrong sum"],
 )
-def test_a_window_that_no_payment_could_have_made_is_refused(window: Window) -> None:
-    with pytest.raises(Refused) as refused:
-        Account.decode(account(sent={"USD": window}).encode(), SEED)
-    assert refused.value.reason is RejectReason.NON_CANONICAL
+def test_inconsistent_window_is_rejected(window: Window) -> None:
+    with pytest.raises(Refused) as raised:
+        Account.decode(make_account(sent={"USD": window}).encode(), SEED)
+    assert raised.value.reason is RejectReason.NON_CANONICAL
 
 
-def test_the_oldest_bucket_of_the_ring_is_accepted() -> None:
+def test_oldest_ring_bucket_is_accepted() -> None:
     window = Window(40, 1, 2, ((40 - BUCKETS + 1, 2),))
-    assert Account.decode(account(sent={"USD": window}).encode(), SEED).window("USD") == window
+    assert Account.decode(make_account(sent={"USD": window}).encode(), SEED).window("USD") == window
 
 
-def test_unsorted_or_repeated_assets_are_refused() -> None:
+def test_unsorted_or_repeated_assets_are_rejected() -> None:
     for codes in (["USD", "EUR"], ["EUR", "EUR"]):
-        value = ACCOUNT.encode((1, 2, 7, 2, 1, (key_of("x"),), [(c, 1) for c in codes], []))
+        value = ACCOUNT.encode(
+            (1, 2, 7, 2, 1, (fake_public_key("x"),), [(c, 1) for c in codes], [])
+        )
         with pytest.raises(Refused):
             Account.decode(value, SEED)
 
 
-def test_truncated_and_trailing_bytes_are_refused() -> None:
-    value = account().encode()
+def test_truncated_or_trailing_bytes_are_rejected() -> None:
+    value = make_account().encode()
     for bad in (value[:-1], value + b"\0", b""):
         with pytest.raises(Refused):
             Account.decode(bad, SEED)
 
 
-def test_a_bucket_and_a_sum_saturate() -> None:
+def test_bucket_and_sum_saturate() -> None:
     window = Window(40, AMOUNT_MINOR_MAX - 1, 0)
     full = window.with_payment(40, 2)
     assert full.current_minor == AMOUNT_MINOR_MAX
@@ -149,7 +159,7 @@ def test_a_bucket_and_a_sum_saturate() -> None:
     assert full.with_payment(41, 2).sent_minor(65) == 2
 
 
-def test_a_block_time_that_ran_back_would_count_into_the_latest_hour() -> None:
+def test_earlier_block_time_counts_into_latest_hour() -> None:
     window = Window(40, 5, 0).with_payment(39, 1)
     assert window == Window(40, 6, 0)
     assert window.sent_minor(39) == 6
@@ -158,10 +168,10 @@ def test_a_block_time_that_ran_back_would_count_into_the_latest_hour() -> None:
 # -- genesis state --
 
 
-def test_the_first_state_has_root_accounts_assets_and_rules() -> None:
-    genesis = genesis_of()
+def test_genesis_state_has_root_accounts_assets_and_rules() -> None:
+    genesis = make_genesis()
     chain = chain_of(genesis_hash(genesis))
-    result = first_state(genesis)
+    result = build_genesis_state(genesis)
     roots = {account_id(chain, entry.id, 0): entry for entry in genesis.participants}
     assert set(result.accounts) == set(roots)
     for name, entry in roots.items():
@@ -181,9 +191,9 @@ def test_the_first_state_has_root_accounts_assets_and_rules() -> None:
     assert result == BlockResult(result.accounts, result.records, [], [], {}, [], {})
 
 
-def _faulty(genesis: Genesis) -> list[tuple[str, Genesis]]:
+def _invalid_genesis_cases(genesis: Genesis) -> list[tuple[str, Genesis]]:
     bank, asset, rule = genesis.participants[1], genesis.assets[1], genesis.rules[0]
-    keys = (key_of("p"), key_of("q"))
+    keys = (fake_public_key("p"), fake_public_key("q"))
     unsorted = tuple(sorted(keys, reverse=True))
     others = genesis.participants[:1]
     return [
@@ -205,85 +215,85 @@ def _faulty(genesis: Genesis) -> list[tuple[str, Genesis]]:
 
 
 @pytest.mark.parametrize("case", range(11))
-def test_a_genesis_document_that_contradicts_itself_is_refused_in_words(case: int) -> None:
-    words, genesis = _faulty(genesis_of())[case]
-    with pytest.raises(Refused, match=words) as refused:
-        first_state(genesis)
-    assert refused.value.reason is RejectReason.BAD_FIELD
+def test_inconsistent_genesis_gives_clear_error(case: int) -> None:
+    expected_error, genesis = _invalid_genesis_cases(make_genesis())[case]
+    with pytest.raises(Refused, match=expected_error) as raised:
+        build_genesis_state(genesis)
+    assert raised.value.reason is RejectReason.BAD_FIELD
 
 
 # -- fields --
 
 
-def test_new_keys_must_be_sorted_distinct_and_as_many_as_the_threshold() -> None:
-    one, two = sorted((key_of("p"), key_of("q")))
-    assert keys_fault((one, two), 2) is None
-    assert keys_fault((two, one), 1) is not None
-    assert keys_fault((one, one), 1) is not None
-    assert keys_fault((one, two), 3) is not None
+def test_new_keys_must_be_sorted_distinct_and_meet_threshold() -> None:
+    first, second = sorted((fake_public_key("p"), fake_public_key("q")))
+    assert find_keys_error((first, second), 2) is None
+    assert find_keys_error((second, first), 1) is not None
+    assert find_keys_error((first, first), 1) is not None
+    assert find_keys_error((first, second), 3) is not None
 
 
-def test_a_fault_between_fields_is_named_in_a_sentence() -> None:
-    ledger = Ledger()
-    good = ledger.opens(BANK_A, "a", ["p", "q"], threshold=2)
-    assert field_fault(good) is None
-    assert "threshold 3" in str(field_fault(replace(good, threshold=3)))
+def test_inconsistent_fields_give_clear_error() -> None:
+    ledger = FakeLedger()
+    valid = ledger.opens(BANK_A, "a", ["p", "q"], threshold=2)
+    assert find_field_error(valid) is None
+    assert "threshold 3" in str(find_field_error(replace(valid, threshold=3)))
     payment = ledger.pays(bytes(20), bytes(20), 1, "p")
-    assert field_fault(payment) is None
-    assert field_fault(replace(payment, asset="USD\n")) is not None
+    assert find_field_error(payment) is None
+    assert find_field_error(replace(payment, asset="USD\n")) is not None
 
 
 # -- invariants --
 
 
-def test_money_from_nowhere_halts() -> None:
-    before = account()
-    richer = account(balances={"USD": 6})
-    with pytest.raises(InvariantError, match="not conserved") as broken:
+def test_unconserved_supply_halts() -> None:
+    before = make_account()
+    richer = make_account(balances={"USD": 6})
+    with pytest.raises(InvariantError, match="not conserved") as raised:
         check_supply([(before, richer)], {})
-    assert broken.value.facts == {"asset": "USD", "drift": 1}
+    assert raised.value.facts == {"asset": "USD", "drift": 1}
     check_supply([(before, richer)], {"USD": 1})
     with pytest.raises(InvariantError, match="not conserved"):
-        check_supply([(before, account())], {"USD": 1})
+        check_supply([(before, make_account())], {"USD": 1})
     with pytest.raises(InvariantError, match="not conserved"):
-        check_supply([(None, account())], {})
+        check_supply([(None, make_account())], {})
 
 
-def test_one_currency_does_not_pay_for_another() -> None:
-    before = account(balances={"USD": 5, "EUR": 5})
-    after = account(balances={"USD": 6, "EUR": 4})
+def test_supply_is_conserved_per_asset() -> None:
+    before = make_account(balances={"USD": 5, "EUR": 5})
+    after = make_account(balances={"USD": 6, "EUR": 4})
     with pytest.raises(InvariantError, match="not conserved"):
         check_supply([(before, after)], {})
 
 
-def test_a_negative_or_a_forgotten_balance_halts_and_the_diagnosis_hides_the_seed() -> None:
-    with pytest.raises(InvariantError, match="negative") as broken:
-        check_supply([(account(), account(balances={"USD": -1}))], {"USD": -6})
-    assert SEED.hex() not in str(broken.value)
-    assert repr(SEED) not in str(broken.value)
+def test_negative_or_missing_balance_halts_without_leaking_seed() -> None:
+    with pytest.raises(InvariantError, match="negative") as raised:
+        check_supply([(make_account(), make_account(balances={"USD": -1}))], {"USD": -6})
+    assert SEED.hex() not in str(raised.value)
+    assert repr(SEED) not in str(raised.value)
     with pytest.raises(InvariantError, match="disappeared"):
-        check_supply([(account(), account(balances={}))], {"USD": -5})
+        check_supply([(make_account(), make_account(balances={}))], {"USD": -5})
 
 
-def test_what_is_not_consumed_exactly_once_halts() -> None:
-    two, one = {0: bytes(2 * ENTRY_BYTES)}, {0: bytes(ENTRY_BYTES)}
-    good = BlockResult({}, {}, [b"", b""], [0, 100], {b"k": b"d"}, [b"b"], two)
-    check_consumed_once(good, 2)
+def test_transaction_not_consumed_exactly_once_halts() -> None:
+    two_entries, one_entry = {0: bytes(2 * ENTRY_BYTES)}, {0: bytes(ENTRY_BYTES)}
+    valid = BlockResult({}, {}, [b"", b""], [0, 100], {b"k": b"d"}, [b"b"], two_entries)
+    check_consumed_once(valid, 2)
     with pytest.raises(InvariantError, match="consumed"):
-        check_consumed_once(BlockResult({}, {}, [b""], [0], {b"k": b"d"}, [b"b"], one), 1)
+        check_consumed_once(BlockResult({}, {}, [b""], [0], {b"k": b"d"}, [b"b"], one_entry), 1)
     with pytest.raises(InvariantError, match="consumed"):
-        check_consumed_once(BlockResult({}, {}, [b""], [0], {}, [], one), 1)
+        check_consumed_once(BlockResult({}, {}, [b""], [0], {}, [], one_entry), 1)
     with pytest.raises(InvariantError, match="outcome"):
-        check_consumed_once(BlockResult({}, {}, [], [], {b"k": b"d"}, [], one), 1)
-    for entries in ({}, two):
+        check_consumed_once(BlockResult({}, {}, [], [], {b"k": b"d"}, [], one_entry), 1)
+    for entries in ({}, two_entries):
         with pytest.raises(InvariantError, match="window entries"):
             check_consumed_once(BlockResult({}, {}, [b""], [0], {b"k": b"d"}, [], entries), 1)
 
 
-def test_a_record_of_ours_that_does_not_decode_is_our_fault() -> None:
+def test_undecodable_own_record_raises_invariant_error() -> None:
     with pytest.raises(InvariantError):
         decode_record(ASSET, b"\x00")
-    place = town()
-    place.ledger.records[asset_key("USD")] = b"\x00"
+    scenario = make_funded_ledger()
+    scenario.ledger.records[asset_key("USD")] = b"\x00"
     with pytest.raises(InvariantError):
-        place.ledger.play(place.ledger.pays(place.alice, place.bob, 1, "alice"))
+        scenario.ledger.execute(scenario.ledger.pays(scenario.alice, scenario.bob, 1, "alice"))

@@ -10,112 +10,137 @@ from msgspec.structs import replace
 from tallystick.contracts import check_block
 from tallystick.contracts.deadlines import READY_MS_MAX
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, BlockInput, level_of
+from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, BlockInput, read_level
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import RaiseLevel, Ready
 from tallystick.network.wire.vote_signing import ready_message
-from tests.vectors.levels.play import ALDER, GOVERNOR, Play, vote_key
+from tests.vectors.levels.play import ALDER, GOVERNOR, HistoryBuilder, vote_key
 
 MEANING = level_digest(LEVELS[2])
 
 
-def ready(play: Play, *members: int, until_ms: int | None = None, level: int = 2, meaning: bytes = MEANING) -> tuple[Ready, ...]:  # fmt: skip
+def sign_readiness(harness: HistoryBuilder, *members: int, until_ms: int | None = None, level: int = 2, meaning: bytes = MEANING) -> tuple[Ready, ...]:  # fmt: skip
     """Return readiness statements for `members`, signed with their genesis vote keys."""
-    until = play.time_ms + 600_000 if until_ms is None else until_ms
-    said = ready_message(play.ledger.chain, 0, level, meaning, until)
-    return tuple(Ready(NodeId(each), until, vote_key(0x10 + each).sign(said)) for each in members)
+    valid_until_ms = harness.time_ms + 600_000 if until_ms is None else until_ms
+    message = ready_message(harness.ledger.chain, 0, level, meaning, valid_until_ms)
+    return tuple(
+        Ready(NodeId(member), valid_until_ms, vote_key(0x10 + member).sign(message))
+        for member in members
+    )
 
 
-def raises(play: Play, *secrets: int, bank: ParticipantId = GOVERNOR, **own: Any) -> bytes:
-    """Build the governor's upgrade to protocol level 2 with all four validators ready. `own`
+def build_upgrade(
+    harness: HistoryBuilder, *secrets: int, bank: ParticipantId = GOVERNOR, **overrides: Any
+) -> bytes:
+    """Build the governor's upgrade to protocol level 2 with all four validators ready. `overrides`
     overrides fields.
     """
-    fields = {"level": 2, "meaning": MEANING, "ready": ready(play, 0, 1, 2, 3)} | own
-    return play.say(RaiseLevel, play.root(bank), secrets or (1,), **fields)
+    fields = {
+        "level": 2,
+        "meaning": MEANING,
+        "ready": sign_readiness(harness, 0, 1, 2, 3),
+    } | overrides
+    return harness.sign_transaction(RaiseLevel, harness.root(bank), secrets or (1,), **fields)
 
 
-def fault(play: Play, *raws: bytes, after_ms: int = 1_000) -> RejectReason | None:
+def block_error(
+    harness: HistoryBuilder, *raws: bytes, after_ms: int = 1_000
+) -> RejectReason | None:
     """Return the reason why a block with these transactions is invalid, or None."""
-    ledger = play.ledger
-    time_ms, bodies = play.time_ms + after_ms, [ledger.body(raw) for raw in raws]
+    ledger = harness.ledger
+    time_ms, bodies = harness.time_ms + after_ms, [ledger.decode_body(raw) for raw in raws]
     parameters = ledger.genesis.parameters
     block = BlockInput(ledger.chain, 0, ledger.height + 1, time_ms, "pbft", parameters, bodies)
     return check_block(ledger, block)
 
 
-def test_the_next_block_stands_on_the_new_level_and_the_raise_has_a_receipt_of_the_first_form() -> (
-    None
-):
-    play = Play(1)
-    before = MEMBERSHIP.decode(play.ledger.records[MEMBERS_KEY])
-    play.time_ms += 1_000
-    result = play.ledger.play(play.time_ms, [raises(play)])
-    assert level_of(play.ledger).number == 2
-    assert MEMBERSHIP.decode(play.ledger.records[MEMBERS_KEY]) == replace(before, format=2)
+def test_upgrade_applies_from_next_block_with_v1_receipt() -> None:
+    harness = HistoryBuilder(1)
+    before = MEMBERSHIP.decode(harness.ledger.records[MEMBERS_KEY])
+    harness.time_ms += 1_000
+    result = harness.ledger.execute(harness.time_ms, [build_upgrade(harness)])
+    assert read_level(harness.ledger).number == 2
+    assert MEMBERSHIP.decode(harness.ledger.records[MEMBERS_KEY]) == replace(before, format=2)
     outcome = OUTCOME.decode(result.outcomes[0])
     assert (outcome.version, outcome.kind, outcome.status) == (1, 7, Status.SETTLED)
     assert result.next_members is None
 
 
-def test_every_later_change_of_members_keeps_the_new_format() -> None:
-    play = Play(1)
-    play.block(raises(play))
-    assert play.block(play.activates(ALDER, (2, 9), 1, 101)) == [0]
-    assert MEMBERSHIP.decode(play.ledger.records[MEMBERS_KEY]).format == 2
+def test_later_member_changes_keep_new_format() -> None:
+    harness = HistoryBuilder(1)
+    harness.block(build_upgrade(harness))
+    assert harness.block(harness.activate_spare(ALDER, (2, 9), 1, 101)) == [0]
+    assert MEMBERSHIP.decode(harness.ledger.records[MEMBERS_KEY]).format == 2
 
 
 @pytest.mark.parametrize(
     ("members", "expected"),
     [((0, 1, 2, 3), None), ((0, 1, 2), RejectReason.TOO_FEW_READY), ((), RejectReason.TOO_FEW_READY)],
 )  # fmt: skip
-def test_of_four_members_all_must_be_ready(members: tuple[int, ...], expected: RejectReason | None) -> None:  # fmt: skip
-    play = Play(1)
-    assert fault(play, raises(play, ready=ready(play, *members))) is expected
-
-
-def test_a_word_counts_until_its_time_and_never_for_longer_than_an_hour() -> None:
-    play = Play(1)
-    now_ms = play.time_ms
-    raw = raises(play, ready=ready(play, 0, 1, 2, 3, until_ms=now_ms + 10_000))
-    assert fault(play, raw, after_ms=10_000) is None
-    assert fault(play, raw, after_ms=10_001) is RejectReason.TOO_FEW_READY
-    far = raises(play, ready=ready(play, 0, 1, 2, 3, until_ms=now_ms + READY_MS_MAX + 1))
-    assert fault(play, far, after_ms=0) is RejectReason.TOO_FEW_READY
-    assert fault(play, far, after_ms=1) is None
-
-
-def test_a_word_about_something_else_or_by_somebody_else_does_not_count() -> None:
-    play = Play(1)
-    good = ready(play, 0, 1, 2, 3)
-    others = (
-        ready(play, 3, meaning=bytes(32)),
-        ready(play, 3, level=3),
-        (replace(good[3], until_ms=good[3].until_ms + 1),),
-        (replace(good[2], member=NodeId(3)),),
-        (replace(good[3], member=NodeId(9)),),
+def test_upgrade_needs_all_four_validators_ready(members: tuple[int, ...], expected: RejectReason | None) -> None:  # fmt: skip
+    harness = HistoryBuilder(1)
+    assert (
+        block_error(harness, build_upgrade(harness, ready=sign_readiness(harness, *members)))
+        is expected
     )
-    for other in others:
-        assert fault(play, raises(play, ready=(*good[:3], *other))) is RejectReason.TOO_FEW_READY
 
 
-def test_only_the_governor_raises_by_one_to_what_this_release_means() -> None:
-    play = Play(1)
-    assert fault(play, raises(play, 5)) is RejectReason.WRONG_KEYS
-    stranger = raises(play, 2, 9, bank=ALDER)
-    assert fault(play, stranger) is RejectReason.NOT_PERMITTED
-    assert fault(play, raises(play, level=3)) is RejectReason.WRONG_LEVEL
-    assert fault(play, raises(play, meaning=bytes(32))) is RejectReason.OTHER_MEANING
-    play.block(raises(play))
-    assert fault(play, raises(play)) is RejectReason.WRONG_LEVEL
+def test_readiness_is_valid_until_expiry_and_at_most_one_hour() -> None:
+    harness = HistoryBuilder(1)
+    now_ms = harness.time_ms
+    raw = build_upgrade(
+        harness, ready=sign_readiness(harness, 0, 1, 2, 3, until_ms=now_ms + 10_000)
+    )
+    assert block_error(harness, raw, after_ms=10_000) is None
+    assert block_error(harness, raw, after_ms=10_001) is RejectReason.TOO_FEW_READY
+    too_far = build_upgrade(
+        harness, ready=sign_readiness(harness, 0, 1, 2, 3, until_ms=now_ms + READY_MS_MAX + 1)
+    )
+    assert block_error(harness, too_far, after_ms=0) is RejectReason.TOO_FEW_READY
+    assert block_error(harness, too_far, after_ms=1) is None
 
 
-def test_a_raise_stands_alone() -> None:
-    play = Play(1)
-    pays = play.issues(play.root(ALDER), 5)
-    assert fault(play, raises(play), pays) is RejectReason.RAISE_NOT_ALONE
-    assert fault(play, raises(play), raises(play)) is RejectReason.RAISE_NOT_ALONE
-    raw = raises(play)
-    play.block(raw)
-    assert fault(play, raw) is RejectReason.ALREADY_ORDERED
+def test_readiness_with_wrong_content_or_signer_does_not_count() -> None:
+    harness = HistoryBuilder(1)
+    valid = sign_readiness(harness, 0, 1, 2, 3)
+    invalid_variants = (
+        sign_readiness(harness, 3, meaning=bytes(32)),
+        sign_readiness(harness, 3, level=3),
+        (replace(valid[3], until_ms=valid[3].until_ms + 1),),
+        (replace(valid[2], member=NodeId(3)),),
+        (replace(valid[3], member=NodeId(9)),),
+    )
+    for invalid in invalid_variants:
+        assert (
+            block_error(harness, build_upgrade(harness, ready=(*valid[:3], *invalid)))
+            is RejectReason.TOO_FEW_READY
+        )
+
+
+def test_upgrade_needs_governor_next_level_and_matching_digest() -> None:
+    harness = HistoryBuilder(1)
+    assert block_error(harness, build_upgrade(harness, 5)) is RejectReason.WRONG_KEYS
+    from_other_bank = build_upgrade(harness, 2, 9, bank=ALDER)
+    assert block_error(harness, from_other_bank) is RejectReason.NOT_PERMITTED
+    assert block_error(harness, build_upgrade(harness, level=3)) is RejectReason.WRONG_LEVEL
+    assert (
+        block_error(harness, build_upgrade(harness, meaning=bytes(32)))
+        is RejectReason.OTHER_MEANING
+    )
+    harness.block(build_upgrade(harness))
+    assert block_error(harness, build_upgrade(harness)) is RejectReason.WRONG_LEVEL
+
+
+def test_upgrade_must_be_alone_in_block() -> None:
+    harness = HistoryBuilder(1)
+    issuance = harness.issue(harness.root(ALDER), 5)
+    assert block_error(harness, build_upgrade(harness), issuance) is RejectReason.RAISE_NOT_ALONE
+    assert (
+        block_error(harness, build_upgrade(harness), build_upgrade(harness))
+        is RejectReason.RAISE_NOT_ALONE
+    )
+    raw = build_upgrade(harness)
+    harness.block(raw)
+    assert block_error(harness, raw) is RejectReason.ALREADY_ORDERED

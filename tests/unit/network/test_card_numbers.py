@@ -8,10 +8,10 @@ import uuid
 import pytest
 
 from tallystick.network.card_numbers import (
-    card_numbers_among,
+    find_texts_with_card_numbers,
     holds_card_number,
+    mask_card_numbers,
     refuse_card_numbers,
-    without_card_numbers,
 )
 from tallystick.network.wire.errors import Refused
 
@@ -21,21 +21,21 @@ CARDS = (
 )  # fmt: skip
 """Test card numbers that payment providers publish, for each issuer."""
 
-SURROUNDED = (
+CONTEXT_TEMPLATES = (
     "{}", "card {} please", "card:{}.", "{}, 12/28", "2026 {} 123", "<b>{}</b>", "DE89 3704 0044 0532 0130 00 {}",
 )  # fmt: skip
 
 
 @pytest.mark.control("PCI 3.2.1", "card numbers from every issuer are detected anywhere in a text")
 @pytest.mark.parametrize("card", CARDS)
-def test_a_card_number_is_found_wherever_it_stands(card: str) -> None:
-    for words in SURROUNDED:
-        text = words.format(card)
+def test_card_number_is_detected_and_masked_in_context(card: str) -> None:
+    for template in CONTEXT_TEMPLATES:
+        text = template.format(card)
         assert holds_card_number(text), text
-        assert without_card_numbers(text) == words.format("…" + card[-4:])
+        assert mask_card_numbers(text) == template.format("…" + card[-4:])
 
 
-def test_a_card_number_is_found_in_other_scripts_and_with_marks_that_nobody_sees() -> None:
+def test_card_number_is_detected_with_unicode_characters() -> None:
     digits = "4111111111111111"
     for zero in "０", "۰", "٠", "०":
         assert holds_card_number("".join(chr(ord(zero) + int(digit)) for digit in digits))
@@ -55,12 +55,12 @@ def test_a_card_number_is_found_in_other_scripts_and_with_marks_that_nobody_sees
         "21 00000 00003 13947 14300 09017",
     ],
 )
-def test_other_numbers_are_left_alone(text: str) -> None:
+def test_non_card_numbers_are_not_masked(text: str) -> None:
     assert not holds_card_number(text)
-    assert without_card_numbers(text) == text
+    assert mask_card_numbers(text) == text
 
 
-def test_generated_ids_hashes_and_accounts_are_never_taken_for_cards() -> None:
+def test_generated_ids_and_ibans_are_not_flagged() -> None:
     """False positives are likely here: UETRs and hashes contain long runs of digits, and one in ten
     passes the Luhn check.
     """
@@ -68,9 +68,9 @@ def test_generated_ids_hashes_and_accounts_are_never_taken_for_cards() -> None:
     for _ in range(3_000):
         uetr = str(uuid.UUID(int=rng.getrandbits(128), version=4))
         number = f"{rng.randrange(10**18):018}"
-        check = 98 - int(f"{number}131400") % 97
-        iban = f"DE{check:02}{number}"
-        grouped = " ".join(iban[place : place + 4] for place in range(0, 22, 4))
+        check_digits = 98 - int(f"{number}131400") % 97
+        iban = f"DE{check_digits:02}{number}"
+        grouped = " ".join(iban[offset : offset + 4] for offset in range(0, 22, 4))
         for text in (
             uetr,
             rng.randbytes(32).hex(),
@@ -82,23 +82,23 @@ def test_generated_ids_hashes_and_accounts_are_never_taken_for_cards() -> None:
             assert not holds_card_number(text), text
 
 
-def test_a_series_of_long_invoice_numbers_is_no_list_of_cards() -> None:
+def test_invoice_number_series_is_not_flagged() -> None:
     series = [str(4_000_123_412_340_000 + number) for number in range(40)]
     assert sum(map(holds_card_number, series)) == 4
-    assert card_numbers_among(series) == []
-    assert card_numbers_among(["Rent", *CARDS[:2], "0117"]) == [1, 2]
-    assert card_numbers_among([]) == []
+    assert find_texts_with_card_numbers(series) == []
+    assert find_texts_with_card_numbers(["Rent", *CARDS[:2], "0117"]) == [1, 2]
+    assert find_texts_with_card_numbers([]) == []
 
 
-def test_a_refusal_shows_the_last_four_digits_and_the_way_out() -> None:
+def test_refusal_shows_only_last_four_digits() -> None:
     refuse_card_numbers(["Rent for May", "INV4111111111111111"], "a note")
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(Refused) as exc_info:
         refuse_card_numbers(["Rent for May", "my card is 4111 1111 1111 1111"], "a note")
-    assert refused.value.detail.startswith("a note must not contain a payment card number (…1111)")
-    assert "4111" not in refused.value.detail
+    assert exc_info.value.detail.startswith("a note must not contain a payment card number (…1111)")
+    assert "4111" not in exc_info.value.detail
 
 
-def test_a_french_siret_is_not_a_diners_club_card() -> None:
+def test_french_siret_is_not_diners_club_card() -> None:
     for text in ("38012345500012", "30212345000017", "SIRET : 36012345900016"):
         assert not holds_card_number(text)
     for card in ("38520000023237", "30569309025904", "36012345900016"):

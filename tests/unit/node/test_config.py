@@ -14,12 +14,12 @@ from tallystick.node.config import (
     NodeConfig,
     PeerConfig,
     StorageConfig,
-    changes,
+    diff_configs,
     load_config,
 )
 from tallystick.server.config import CONFIG_BYTES_MAX, ConfigError
 
-MEMBER = """
+MEMBER_TOML = """
 id = 0
 name = "bank-a"
 genesis = "genesis.json"
@@ -29,7 +29,7 @@ vote_key = "vote.key"
 guard = "guard"
 data = "data"
 """
-PEER = """
+PEER_TOML = """
 [[peers]]
 id = 1
 name = "bank-b"
@@ -47,26 +47,26 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def load(folder: Path, text: str) -> NodeConfig:
+def load_text(folder: Path, text: str) -> NodeConfig:
     path = folder / "node.toml"
     path.write_text(text)
     return load_config(path)
 
 
-def faults(folder: Path, text: str) -> list[str]:
-    with pytest.raises(ConfigError) as error:
-        load(folder, text)
-    return error.value.errors
+def load_errors(folder: Path, text: str) -> list[str]:
+    with pytest.raises(ConfigError) as exc_info:
+        load_text(folder, text)
+    return exc_info.value.errors
 
 
-def good(folder: Path) -> NodeConfig:
-    return load(folder, MEMBER + PEER.format(hash="ab" * 32))
+def load_valid_config(folder: Path) -> NodeConfig:
+    return load_text(folder, MEMBER_TOML + PEER_TOML.format(hash="ab" * 32))
 
 
-def test_the_settings_reference_lists_every_setting() -> None:
+def test_settings_reference_lists_every_setting() -> None:
     page = (Path(__file__).resolve().parents[3] / "docs/reference/settings.md").read_text("utf-8")
     section = page.split("\n## `node.toml`")[1].split("\n## ")[0]
-    settings = [each.name for kind in (NodeConfig, StorageConfig, PeerConfig) for each in fields(kind)]  # fmt: skip
+    settings = [setting.name for config_class in (NodeConfig, StorageConfig, PeerConfig) for setting in fields(config_class)]  # fmt: skip
     missing = {name for name in settings if f"| `{name}` |" not in section}
     assert missing == {"source", "storage", "peers"}  # the file's own path and two TOML tables
 
@@ -84,39 +84,41 @@ def test_the_settings_reference_lists_every_setting() -> None:
         (2, 'verifiers = "processes"', ("processes", 1)),
     ],
 )
-def test_workers_are_chosen_on_four_cores_unless_the_file_sets_verifiers(
+def test_default_verifiers_depend_on_core_count(
     folder: Path, monkeypatch: pytest.MonkeyPatch, cores: int, text: str, expected: tuple[str, int]
 ) -> None:
-    monkeypatch.setattr(verifier_defaults, "usable_cores", lambda: cores)
-    config = load(folder, MEMBER + text)
+    monkeypatch.setattr(verifier_defaults, "count_usable_cores", lambda: cores)
+    config = load_text(folder, MEMBER_TOML + text)
     assert (config.verifiers, config.verifier_count) == expected
-    assert {each.name: each.default for each in fields(NodeConfig)}["verifiers"] == "inline"
+    assert {setting.name: setting.default for setting in fields(NodeConfig)}[
+        "verifiers"
+    ] == "inline"
 
 
-def test_a_small_file_is_enough_and_paths_are_relative_to_it(folder: Path) -> None:
-    config = good(folder)
+def test_minimal_config_loads_with_relative_paths(folder: Path) -> None:
+    config = load_valid_config(folder)
     assert config.data == folder / "data"
     assert config.peers[0].certificate == folder / "peer.crt"
     assert config.api_host == "127.0.0.1"
     assert config.source == folder / "node.toml"
 
 
-def test_the_archive_is_a_path_like_the_others(folder: Path) -> None:
-    text = MEMBER + PEER.format(hash="ab" * 32) + "[storage]\narchive = {}\n"
-    assert load(folder, text.format('"old"')).storage.archive == folder / "old"
-    assert good(folder).storage.archive is None
-    assert faults(folder, text.format("7")) == ["storage.archive: expected a quoted path"]
+def test_archive_path_is_relative_to_config(folder: Path) -> None:
+    text = MEMBER_TOML + PEER_TOML.format(hash="ab" * 32) + "[storage]\narchive = {}\n"
+    assert load_text(folder, text.format('"old"')).storage.archive == folder / "old"
+    assert load_valid_config(folder).storage.archive is None
+    assert load_errors(folder, text.format("7")) == ["storage.archive: expected a quoted path"]
 
 
-def test_an_absolute_path_stays(folder: Path) -> None:
-    config = load(folder, MEMBER.replace('"data"', '"/var/lib/tallystick"'))
+def test_absolute_path_is_unchanged(folder: Path) -> None:
+    config = load_text(folder, MEMBER_TOML.replace('"data"', '"/var/lib/tallystick"'))
     assert config.data == Path("/var/lib/tallystick")
 
 
-def test_all_faults_are_named_at_once(folder: Path) -> None:
-    text = MEMBER.replace("id = 0", 'id = "zero"').replace('name = "bank-a"\n', "")
-    found = faults(folder, text + 'colour = "red"\nverifiers = "magic"\nlog_level = 3\n')
-    assert found == [
+def test_all_errors_are_reported_at_once(folder: Path) -> None:
+    text = MEMBER_TOML.replace("id = 0", 'id = "zero"').replace('name = "bank-a"\n', "")
+    errors = load_errors(folder, text + 'colour = "red"\nverifiers = "magic"\nlog_level = 3\n')
+    assert errors == [
         "colour: unknown setting",
         "id: is 'zero', expected an integer",
         "name: is missing",
@@ -135,17 +137,23 @@ def test_all_faults_are_named_at_once(folder: Path) -> None:
         ("peers = 3", "peers: expected [[peers]] tables"),
     ],
 )
-def test_a_wrong_type_is_named(folder: Path, line: str, sentence: str) -> None:
+def test_wrong_type_is_reported(folder: Path, line: str, sentence: str) -> None:
     name = line.split(" ", maxsplit=1)[0]
-    kept = "\n".join(each for each in MEMBER.splitlines() if not each.startswith(f"{name} "))
-    assert faults(folder, f"{kept}\n{line}\n") == [sentence]
-
-
-def test_a_fault_inside_a_peer_says_which_peer(folder: Path) -> None:
-    text = (
-        MEMBER + PEER.format(hash="ab" * 32) + PEER.format(hash="cd" * 32).replace("id = 1\n", "")
+    other_lines = "\n".join(
+        config_line
+        for config_line in MEMBER_TOML.splitlines()
+        if not config_line.startswith(f"{name} ")
     )
-    assert faults(folder, text) == ["peers[1].id: is missing"]
+    assert load_errors(folder, f"{other_lines}\n{line}\n") == [sentence]
+
+
+def test_peer_error_includes_peer_index(folder: Path) -> None:
+    text = (
+        MEMBER_TOML
+        + PEER_TOML.format(hash="ab" * 32)
+        + PEER_TOML.format(hash="cd" * 32).replace("id = 1\n", "")
+    )
+    assert load_errors(folder, text) == ["peers[1].id: is missing"]
 
 
 @pytest.mark.parametrize(
@@ -161,19 +169,17 @@ def test_a_fault_inside_a_peer_says_which_peer(folder: Path) -> None:
         ("observer_lag_alarm_ms", 100, 3_600_000),
     ],
 )
-def test_numbers_are_taken_at_their_bounds_and_refused_beyond(
-    folder: Path, name: str, low: int, high: int
-) -> None:
-    config = good(folder)
+def test_numeric_settings_are_range_checked(folder: Path, name: str, low: int, high: int) -> None:
+    config = load_valid_config(folder)
     for value in (low, high):
-        assert replace(config, **changed(name, value)).validate() == []
+        assert replace(config, **as_kwargs(name, value)).validate() == []
     for value in (low - 1, high + 1):
-        (fault,) = replace(config, **changed(name, value)).validate()
-        assert fault == f"{name} is {value}; it must be between {low} and {high}"
+        (error,) = replace(config, **as_kwargs(name, value)).validate()
+        assert error == f"{name} is {value}; it must be between {low} and {high}"
 
 
-def test_a_member_votes_and_an_observer_holds_no_key_that_does(folder: Path) -> None:
-    config = good(folder)
+def test_vote_key_is_required_for_validators_only(folder: Path) -> None:
+    config = load_valid_config(folder)
     assert replace(config, vote_key=None, guard=None).validate() == [
         "vote_key is missing; it is required for a validator (role member)",
         "guard is missing; it is required for a validator (role member)",
@@ -194,113 +200,115 @@ def test_a_member_votes_and_an_observer_holds_no_key_that_does(folder: Path) -> 
 
 
 @pytest.mark.parametrize(("role", "id_"), [("member", 1_000), ("observer", 999)])
-def test_the_id_says_the_role(folder: Path, role: str, id_: int) -> None:
-    config = replace(good(folder), role=role, id=id_)  # type: ignore[arg-type]
+def test_id_range_must_match_role(folder: Path, role: str, id_: int) -> None:
+    config = replace(load_valid_config(folder), role=role, id=id_)  # type: ignore[arg-type]
     assert any(
-        each.startswith(f"id {id_} is not valid for role {role}") for each in config.validate()
+        error.startswith(f"id {id_} is not valid for role {role}") for error in config.validate()
     )
 
 
-def changed(name: str, value: object) -> Any:
+def as_kwargs(name: str, value: object) -> Any:
     return {name: value}
 
 
-def peer(number: int, **changes: object) -> PeerConfig:
-    usual = PeerConfig(number, f"n{number}", "ab" * 32, Path("/dev/null"), "127.0.0.1", 1)
-    return replace(usual, certificate=Path(__file__), **changes)  # type: ignore[arg-type]
+def make_peer(number: int, **changes: object) -> PeerConfig:
+    default = PeerConfig(number, f"n{number}", "ab" * 32, Path("/dev/null"), "127.0.0.1", 1)
+    return replace(default, certificate=Path(__file__), **changes)  # type: ignore[arg-type]
 
 
-def test_peers_are_checked_one_by_one(folder: Path) -> None:
-    config = good(folder)
-    assert replace(config, peers=(peer(0),)).validate() == ["peer 0 (n0): has this node's own id"]
-    assert replace(config, peers=(peer(1), peer(1))).validate() == [
+def test_invalid_peers_are_reported(folder: Path) -> None:
+    config = load_valid_config(folder)
+    assert replace(config, peers=(make_peer(0),)).validate() == [
+        "peer 0 (n0): has this node's own id"
+    ]
+    assert replace(config, peers=(make_peer(1), make_peer(1))).validate() == [
         "peers: an id is listed more than once"
     ]
-    for change, sentence in (
+    for change, message in (
         ({"tls_key_hash": "ab" * 31}, "tls_key_hash must be 64 hex digits"),
         ({"tls_key_hash": "xy" * 32}, "tls_key_hash must be 64 hex digits"),
         ({"port": 0}, "set both host and a valid port, or neither"),
         ({"host": ""}, "set both host and a valid port, or neither"),
         ({"port": 65_536}, "set both host and a valid port, or neither"),
     ):
-        (fault,) = replace(config, peers=(peer(1, **change),)).validate()
-        assert fault == f"peer 1 (n1): {sentence}"
+        (error,) = replace(config, peers=(make_peer(1, **change),)).validate()
+        assert error == f"peer 1 (n1): {message}"
 
 
-def test_the_number_of_peers_has_a_bound(folder: Path) -> None:
-    config = good(folder)
-    at = tuple(peer(number) for number in range(1, PEERS_MAX + 1))
-    assert replace(config, peers=at).validate() == []
-    over = replace(config, peers=(*at, peer(60_000))).validate()
-    assert over == [f"peers: {PEERS_MAX + 1} are listed, but the limit is {PEERS_MAX}"]
+def test_peer_count_is_limited(folder: Path) -> None:
+    config = load_valid_config(folder)
+    at_limit = tuple(make_peer(number) for number in range(1, PEERS_MAX + 1))
+    assert replace(config, peers=at_limit).validate() == []
+    errors = replace(config, peers=(*at_limit, make_peer(60_000))).validate()
+    assert errors == [f"peers: {PEERS_MAX + 1} are listed, but the limit is {PEERS_MAX}"]
 
 
-def test_missing_files_are_named(folder: Path) -> None:
+def test_missing_files_are_reported(folder: Path) -> None:
     (folder / "vote.key").unlink()
-    text = MEMBER + PEER.format(hash="ab" * 32)
-    assert faults(folder, text) == [f"vote_key: file not found: {folder / 'vote.key'}"]
+    text = MEMBER_TOML + PEER_TOML.format(hash="ab" * 32)
+    assert load_errors(folder, text) == [f"vote_key: file not found: {folder / 'vote.key'}"]
     assert load_config(folder / "node.toml", files=False).name == "bank-a"
 
 
-def test_a_missing_certificate_of_a_peer_stops_no_start(folder: Path) -> None:
+def test_missing_peer_certificate_does_not_fail_loading(folder: Path) -> None:
     (folder / "peer.crt").unlink()
-    assert good(folder).peers[0].certificate == folder / "peer.crt"
+    assert load_valid_config(folder).peers[0].certificate == folder / "peer.crt"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("ends", ["\n", "\r\n"])
-def test_a_file_is_read_as_editors_save_it(folder: Path, encoding: str, ends: str) -> None:
-    text = MEMBER.replace("bank-a", "Zürich") + PEER.format(hash="ab" * 32)
+def test_common_encodings_and_line_endings_load(folder: Path, encoding: str, ends: str) -> None:
+    text = MEMBER_TOML.replace("bank-a", "Zürich") + PEER_TOML.format(hash="ab" * 32)
     (folder / "node.toml").write_bytes(text.replace("\n", ends).encode(encoding))
     assert load_config(folder / "node.toml").name == "Zürich"
 
 
-def test_a_setting_below_the_last_table_is_told_where_it_belongs(folder: Path) -> None:
-    text = MEMBER + PEER.format(hash="ab" * 32)
-    sentence = (
+def test_misplaced_setting_error_names_correct_table(folder: Path) -> None:
+    text = MEMBER_TOML + PEER_TOML.format(hash="ab" * 32)
+    message = (
         "{}: is a top-level setting, but it appears inside {}: move it above the first table header"
     )
     for added, name, table in (
         ('log_level = "debug"', "peers[0].log_level", "[[peers]]"),
         ("[storage]\nready_lag_ms = 5_000", "storage.ready_lag_ms", "[storage]"),
     ):
-        assert faults(folder, f"{text}{added}\n") == [sentence.format(name, table)]
-    for at_end in (MEMBER, text):
-        (fault,) = faults(folder, at_end + "keep_days = 3\n")
-        assert fault.endswith("keep_days: belongs in the [storage] table")
+        assert load_errors(folder, f"{text}{added}\n") == [message.format(name, table)]
+    for prefix in (MEMBER_TOML, text):
+        (error,) = load_errors(folder, prefix + "keep_days = 3\n")
+        assert error.endswith("keep_days: belongs in the [storage] table")
 
 
-def test_what_a_running_node_takes_over_is_told_from_what_waits_for_a_restart(folder: Path) -> None:
-    before = good(folder)
-    assert changes(before, before) == ([], [])
-    moved = replace(before.peers[0], host="10.0.0.2")
-    now = replace(
-        before,
+def test_changes_separates_reloadable_from_restart_settings(folder: Path) -> None:
+    old = load_valid_config(folder)
+    assert diff_configs(old, old) == ([], [])
+    moved = replace(old.peers[0], host="10.0.0.2")
+    new = replace(
+        old,
         api_port=7_700,
         tls_certificate=folder / "new.crt",
-        peers=(moved, peer(2)),
+        peers=(moved, make_peer(2)),
         storage=StorageConfig(key="env:KEY", keep_days=3),
     )
-    assert changes(before, now) == (
+    assert diff_configs(old, new) == (
         ["peer 2 (n2) was added", "peer 1 (bank-b): host", "tls_certificate"],
         ["api_port", "storage.keep_days"],
     )
-    assert changes(now, before)[0][0] == "peer 2 (n2) was removed"
+    assert diff_configs(new, old)[0][0] == "peer 2 (n2) was removed"
 
 
-def test_one_port_is_not_used_twice_and_an_address_is_an_address(folder: Path) -> None:
-    config = replace(good(folder), peer_port=7_600, api_port=7_600)
+def test_duplicate_port_and_invalid_host_are_reported(folder: Path) -> None:
+    config = replace(load_valid_config(folder), peer_port=7_600, api_port=7_600)
     assert config.validate() == ["peer_port and api_port are both 7600"]
-    (fault,) = replace(good(folder), api_host="my.bank").validate()
-    assert fault.startswith("api_host is 'my.bank'")
+    (error,) = replace(load_valid_config(folder), api_host="my.bank").validate()
+    assert error.startswith("api_host is 'my.bank'")
 
 
-def test_a_file_that_is_none_says_so(folder: Path) -> None:
-    assert faults(folder, "id = ")[0].startswith("is not valid TOML")
-    assert faults(folder, "#" * (CONFIG_BYTES_MAX + 1)) == [
+def test_unreadable_config_file_gives_clear_error(folder: Path) -> None:
+    assert load_errors(folder, "id = ")[0].startswith("is not valid TOML")
+    assert load_errors(folder, "#" * (CONFIG_BYTES_MAX + 1)) == [
         f"is larger than {CONFIG_BYTES_MAX} bytes"
     ]
-    load(folder, MEMBER + "#" * (CONFIG_BYTES_MAX - len(MEMBER)))
+    load_text(folder, MEMBER_TOML + "#" * (CONFIG_BYTES_MAX - len(MEMBER_TOML)))
     with pytest.raises(ConfigError, match="cannot be read"):
         load_config(folder / "absent.toml")
     (folder / "node.toml").write_bytes(b"\xff")
@@ -308,14 +316,14 @@ def test_a_file_that_is_none_says_so(folder: Path) -> None:
         load_config(folder / "node.toml")
 
 
-def test_a_line_pasted_below_one_that_sets_the_same_is_said_to_stand_there_twice(
+def test_duplicate_setting_is_reported_with_position(
     folder: Path,
 ) -> None:
-    (fault,) = faults(folder, MEMBER + 'data = "elsewhere"\n')
-    assert fault == "is not valid TOML: a setting is defined twice (at line 10, column 19)"
+    (error,) = load_errors(folder, MEMBER_TOML + 'data = "elsewhere"\n')
+    assert error == "is not valid TOML: a setting is defined twice (at line 10, column 19)"
 
 
-def test_every_setting_says_what_it_is() -> None:
+def test_every_setting_has_docstring() -> None:
     """Each field's docstring gives its unit, default and rationale. Only self-explanatory fields
     are exempt.
     """

@@ -18,38 +18,38 @@ main()
 """
 
 
-def run_without_plyvel(*words: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-c", WITHOUT_PLYVEL, *words]
+def run_without_plyvel(*args: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-c", WITHOUT_PLYVEL, *args]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-def test_the_version_is_that_of_the_installed_package() -> None:
+def test_version_matches_installed_package() -> None:
     assert metadata("tallystick")["Version"] == tallystick.__version__
     assert "__version__" in dir(tallystick)
-    told = run_without_plyvel("--version")
-    assert (told.returncode, told.stdout) == (0, f"tallystick {tallystick.__version__}\n")
+    result = run_without_plyvel("--version")
+    assert (result.returncode, result.stdout) == (0, f"tallystick {tallystick.__version__}\n")
 
 
-def test_without_its_database_a_node_names_the_packages_to_install(tmp_path: Path) -> None:
+def test_missing_plyvel_error_names_packages_to_install(tmp_path: Path) -> None:
     assert run_without_plyvel("network", "init", str(tmp_path / "net")).returncode == 0
     folder = tmp_path / "net" / "nodes" / "bank-a"
-    for words in (
+    for args in (
         ("node", "run", "--config", str(folder / "node.toml")),
         ("ledger", "verify", str(folder)),
     ):
-        told = run_without_plyvel(*words)
-        assert told.returncode == 1
-        assert "libleveldb-dev" in told.stderr
-        assert 'pip install "plyvel<2"' in told.stderr
-        assert "Traceback" not in told.stderr
+        result = run_without_plyvel(*args)
+        assert result.returncode == 1
+        assert "libleveldb-dev" in result.stderr
+        assert 'pip install "plyvel<2"' in result.stderr
+        assert "Traceback" not in result.stderr
 
 
-def test_a_wallet_alone_has_its_commands() -> None:
-    told = run_without_plyvel("keys", "--help")
-    assert (told.returncode, told.stderr) == (0, "")
+def test_wallet_commands_work_without_plyvel() -> None:
+    result = run_without_plyvel("keys", "--help")
+    assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_ctrl_c_while_the_command_is_being_loaded_ends_it_without_a_traceback() -> None:
+def test_ctrl_c_during_import_exits_without_traceback() -> None:
     """The signal is raised at the first import of a project module, so the test does not depend on
     timing.
     """
@@ -63,5 +63,7 @@ class Impatient:
 sys.meta_path.insert(0, Impatient())
 import tallystick.__main__
 """
-    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-    assert (done.returncode, done.stderr) == (-signal.SIGINT, "")
+    result = subprocess.run(
+        [sys.executable, "-c", code], capture_output=True, text=True, check=False
+    )
+    assert (result.returncode, result.stderr) == (-signal.SIGINT, "")

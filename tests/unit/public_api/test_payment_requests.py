@@ -20,7 +20,7 @@ from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.outcomes import Interim
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.history.incoming import Incoming
-from tests.unit.wallet.desk import command
+from tests.unit.wallet.desk import make_wallet_app
 
 LIMIT = {"asset": "USD", "tier": 1, "one_payment": "100.00", "in_24_hours": "250.00", "people_decide": "500.00"}  # fmt: skip
 """Customers' payments above 100.00 need a manual review."""
@@ -39,7 +39,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
 
 
 @dataclass
-class Till:
+class Checkout:
     """The wallets of a shop (bank-b) and its customer (bank-a), and the shop's incoming
     payments.
     """
@@ -54,258 +54,272 @@ class Till:
 
 
 @asynccontextmanager
-async def opened(network: RunningNetwork) -> AsyncIterator[Till]:
-    """Yield a `Till` whose payment stream starts after all earlier tests' payments, even if a node
-    or the books service lags.
+async def open_checkout(network: RunningNetwork) -> AsyncIterator[Checkout]:
+    """Yield a `Checkout` whose payment stream starts after all earlier tests' payments, even if a
+    node or the books service lags.
     """
     async with network.wallet("bank-b") as shop, network.wallet("bank-a") as customer:
         height = (await shop.balance(confirmed=True)).height
         async with shop.incoming(after=str(height)) as payments:
-            yield Till(shop, customer, payments)
+            yield Checkout(shop, customer, payments)
 
 
-async def test_the_shop_knows_which_order_was_paid_and_nothing_is_paid_again(
+async def test_request_is_paid_once_and_matched_to_order(
     network: RunningNetwork,
 ) -> None:
-    async with opened(network) as till:
-        request = till.shop.request("12.50", "USD", "order-1001")
-        together = await asyncio.gather(
-            *(till.customer.pay_request(str(request)) for _ in range(3))
+    async with open_checkout(network) as checkout:
+        request = checkout.shop.request("12.50", "USD", "order-1001")
+        outcomes = await asyncio.gather(
+            *(checkout.customer.pay_request(str(request)) for _ in range(3))
         )
-        assert all(isinstance(each, Settled) for each in together)
-        assert len({each.reference.digest for each in together}) == 1
-        async with network.wallet("bank-a") as another_machine:
-            again = await another_machine.pay_request(str(request))
-        assert isinstance(again, Settled)
-        assert again.settled_before
+        assert all(isinstance(outcome, Settled) for outcome in outcomes)
+        assert len({outcome.reference.digest for outcome in outcomes}) == 1
+        async with network.wallet("bank-a") as second_wallet:
+            repeated = await second_wallet.pay_request(str(request))
+        assert isinstance(repeated, Settled)
+        assert repeated.settled_before
 
-        payment = await till.next()
+        payment = await checkout.next()
         assert (payment.order, request.verdict(payment)) == ("order-1001", "paid")
-        lines = await till.customer.history(counterparty="bank-b", status="settled")
-        assert [line.request for line in lines].count(request.commitment) == 1
+        entries = await checkout.customer.history(counterparty="bank-b", status="settled")
+        assert [entry.request for entry in entries].count(request.commitment) == 1
 
-        async with network.wallet("bank-c") as subject:
-            await subject.pay_request(request)
-        second = await till.next()
+        async with network.wallet("bank-c") as other_payer:
+            await other_payer.pay_request(request)
+        second = await checkout.next()
         assert request.verdict(second, paid_by=payment.place) == "paid twice"
-        assert isinstance(await till.shop.refund(second), Settled)
+        assert isinstance(await checkout.shop.refund(second), Settled)
 
 
-async def test_after_a_rejection_the_same_call_tries_again(network: RunningNetwork) -> None:
+async def test_rejected_request_can_be_paid_again(network: RunningNetwork) -> None:
     key = LocalSigner.generate()
     anna = network.open_account("bank-a", key)
-    async with opened(network) as till, network.wallet("bank-a", anna, key) as poor:
-        request = str(till.shop.request("5.00", "USD", "order-1002"))
+    async with open_checkout(network) as checkout, network.wallet("bank-a", anna, key) as payer:
+        request = str(checkout.shop.request("5.00", "USD", "order-1002"))
         for _ in range(2):
-            outcome = await poor.pay_request(request)
+            outcome = await payer.pay_request(request)
             assert isinstance(outcome, Rejected)
             assert outcome.reason.code == "INSUFFICIENT_FUNDS"
             assert not outcome.rejected_before
-        await till.customer.pay(anna, "5.00", "USD")
-        assert isinstance(await poor.pay_request(request), Settled)
-        assert (await poor.pay_request(request)).settled_before  # type: ignore[union-attr]
-        assert (await till.next()).order == "order-1002"
+        await checkout.customer.pay(anna, "5.00", "USD")
+        assert isinstance(await payer.pay_request(request), Settled)
+        assert (await payer.pay_request(request)).settled_before  # type: ignore[union-attr]
+        assert (await checkout.next()).order == "order-1002"
 
 
-async def test_a_payment_is_given_back_in_parts_and_never_above_it(network: RunningNetwork) -> None:
-    async with opened(network) as till:
-        text = str(till.shop.request("12.50", "USD", "order-1003"))
-        await till.customer.pay_request(text)
-        payment = await till.next()
+async def test_partial_refunds_never_exceed_payment(network: RunningNetwork) -> None:
+    async with open_checkout(network) as checkout:
+        text = str(checkout.shop.request("12.50", "USD", "order-1003"))
+        await checkout.customer.pay_request(text)
+        payment = await checkout.next()
         with pytest.raises(NotSent, match=r"only 12\.50 USD of this payment"):
-            await till.shop.refund(payment, "12.51")
+            await checkout.shop.refund(payment, "12.51")
 
-        first = await till.shop.refund(payment, "5.00", name="line-1")
+        first = await checkout.shop.refund(payment, "5.00", name="line-1")
         assert isinstance(first, Settled)
-        again = await till.shop.refund(payment, "5.00", name="line-1")
-        assert isinstance(again, Settled)
-        assert again.settled_before
+        repeated = await checkout.shop.refund(payment, "5.00", name="line-1")
+        assert isinstance(repeated, Settled)
+        assert repeated.settled_before
         with pytest.raises(NotSent, match="under this name"):
-            await till.shop.refund(payment, "6.00", name="line-1")
+            await checkout.shop.refund(payment, "6.00", name="line-1")
 
         async with network.wallet("bank-b") as colleague:
             with pytest.raises(NotSent, match="requires the text of the payment request"):
                 await colleague.refund(payment, "4.00", name="line-2")
-            both = await asyncio.gather(
-                till.shop.refund(payment, "4.00", name="line-2"),
+            results = await asyncio.gather(
+                checkout.shop.refund(payment, "4.00", name="line-2"),
                 colleague.refund(payment, "4.00", name="line-3", request=text),
                 return_exceptions=True,
             )
-        assert sorted(type(each).__name__ for each in both) == ["RefundTooLarge", "Settled"]
-        rest = await till.shop.refund(payment.place)
-        assert isinstance(rest, Settled)
-        assert str(rest.amount) == "3.50"
-        assert (await till.shop.refund(payment)).settled_before  # type: ignore[union-attr]
+        assert sorted(type(result).__name__ for result in results) == ["RefundTooLarge", "Settled"]
+        remainder = await checkout.shop.refund(payment.place)
+        assert isinstance(remainder, Settled)
+        assert str(remainder.amount) == "3.50"
+        assert (await checkout.shop.refund(payment)).settled_before  # type: ignore[union-attr]
 
         # Query the shop first. It knows the last refund's block, so it waits until the books
         # service has indexed that block.
-        for wallet in (till.shop, till.customer):
-            lines = await wallet.history(limit=5, status="settled")
-            assert [line.refunds for line in lines].count(payment.place) == 3
+        for wallet in (checkout.shop, checkout.customer):
+            entries = await wallet.history(limit=5, status="settled")
+            assert [entry.refunds for entry in entries].count(payment.place) == 3
 
 
-async def test_a_payment_that_colleagues_gave_back_in_parts_is_refunded_already(
+async def test_refund_after_full_partial_refunds_is_settled_before(
     network: RunningNetwork,
 ) -> None:
     """A shop refunds a duplicate payment and waits for completion, so an error here would block it
     permanently.
     """
-    async with opened(network) as till:
-        await till.customer.pay_request(str(till.shop.request("3.00", "USD", "order-1004")))
-        payment = await till.next()
+    async with open_checkout(network) as checkout:
+        await checkout.customer.pay_request(str(checkout.shop.request("3.00", "USD", "order-1004")))
+        payment = await checkout.next()
         for name in ("line-1", "line-2"):
-            last = await till.shop.refund(payment, "1.50", name=name)
-        rest = await till.shop.refund(payment)
+            last = await checkout.shop.refund(payment, "1.50", name=name)
+        remainder = await checkout.shop.refund(payment)
         assert isinstance(last, Settled)
-        assert isinstance(rest, Settled)
-        assert (rest.settled_before, rest.height) == (True, last.height)
+        assert isinstance(remainder, Settled)
+        assert (remainder.settled_before, remainder.height) == (True, last.height)
         with pytest.raises(NotSent, match=r"only 0\.00 USD of this payment"):
-            await till.shop.refund(payment, name="line-3")
+            await checkout.shop.refund(payment, name="line-3")
 
 
-async def test_a_part_that_was_given_back_does_not_pass_for_the_whole(
+async def test_unnamed_partial_refund_is_not_taken_as_full(
     network: RunningNetwork,
 ) -> None:
-    async with opened(network) as till:
-        await till.customer.pay_request(str(till.shop.request("3.00", "USD", "order-1006")))
-        payment = await till.next()
-        assert await till.shop.refund(payment, "1.00")
+    async with open_checkout(network) as checkout:
+        await checkout.customer.pay_request(str(checkout.shop.request("3.00", "USD", "order-1006")))
+        payment = await checkout.next()
+        assert await checkout.shop.refund(payment, "1.00")
         with pytest.raises(
             NotSent, match=r"1\.00 USD was already refunded without a name"
-        ) as refused:
-            await till.shop.refund(payment)
-        assert "name=" in refused.value.hint
-        rest = await till.shop.refund(payment, name="rest")
-        assert isinstance(rest, Settled)
-        assert str(rest.amount) == "2.00"
+        ) as exc_info:
+            await checkout.shop.refund(payment)
+        assert "name=" in exc_info.value.hint
+        remainder = await checkout.shop.refund(payment, name="rest")
+        assert isinstance(remainder, Settled)
+        assert str(remainder.amount) == "2.00"
 
 
-async def test_books_that_show_no_receipt_are_believed_only_by_a_token_that_sees_none(
+async def test_refund_of_unproven_payment_is_untrusted(
     network: RunningNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The books service reports a fake payment from an account that this bank cannot look up on the
     nodes.
     """
-    async with opened(network) as till:
-        await till.customer.pay(till.shop.account, "1.00", "USD")
-        invented = replace(await till.next(), counterparty=network.account("bank-c"), receipt=None)
+    async with open_checkout(network) as checkout:
+        await checkout.customer.pay(checkout.shop.account, "1.00", "USD")
+        forged_entry = replace(
+            await checkout.next(), counterparty=network.account("bank-c"), receipt=None
+        )
 
         async def history(*, receipts: bool, **_: object) -> list[Entry]:
             if receipts:
                 raise Denied("This token sees no receipts.", RejectReason.FORBIDDEN)
-            return [invented]
+            return [forged_entry]
 
-        monkeypatch.setattr(till.shop, "history", history)
+        monkeypatch.setattr(checkout.shop, "history", history)
         with pytest.raises(Untrusted, match="no receipt proves"):
-            await till.shop.refund(invented)
+            await checkout.shop.refund(forged_entry)
 
 
-async def test_a_smaller_amount_is_paid_after_a_larger_one_was_rejected(
+async def test_smaller_amount_settles_after_rejection(
     network: RunningNetwork,
 ) -> None:
     key = LocalSigner.generate()
     anna = network.open_account("bank-a", key)
-    async with opened(network) as till, network.wallet("bank-a", anna, key) as poor:
-        await till.customer.pay(anna, "5.00", "USD")
-        text = str(till.shop.request(None, "USD", "a tip"))
-        assert isinstance(await poor.pay_request(text, "50.00"), Rejected)
-        paid = await poor.pay_request(text, "5.00")
+    async with open_checkout(network) as checkout, network.wallet("bank-a", anna, key) as payer:
+        await checkout.customer.pay(anna, "5.00", "USD")
+        text = str(checkout.shop.request(None, "USD", "a tip"))
+        assert isinstance(await payer.pay_request(text, "50.00"), Rejected)
+        paid = await payer.pay_request(text, "5.00")
         assert isinstance(paid, Settled)
         assert (str(paid.amount), paid.settled_before) == ("5.00", False)
 
 
-async def test_a_request_may_wait_for_a_person_and_is_not_paid_again_meanwhile(
+async def test_held_request_is_not_paid_again(
     network: RunningNetwork,
 ) -> None:
     key = LocalSigner.generate()
     anna = network.open_account("bank-a", key)
-    async with opened(network) as till, network.wallet("bank-a", anna, key) as customer:
-        await till.customer.pay(anna, "200.00", "USD")
-        request = till.shop.request("200.00", "USD", "order-1007", until=timedelta(hours=1))
+    async with open_checkout(network) as checkout, network.wallet("bank-a", anna, key) as customer:
+        await checkout.customer.pay(anna, "200.00", "USD")
+        request = checkout.shop.request("200.00", "USD", "order-1007", until=timedelta(hours=1))
         assert isinstance(await customer.pay_request(request), Rejected)
-        waits, again = [await customer.pay_request(request, may_wait=True) for _ in range(2)]
-        assert isinstance(waits, Interim)
-        assert again.reference == waits.reference
-        assert decode(waits.receipt.transaction).valid_until_ms == request.until_ms
+        held, repeated = [await customer.pay_request(request, may_wait=True) for _ in range(2)]
+        assert isinstance(held, Interim)
+        assert repeated.reference == held.reference
+        assert decode(held.receipt.transaction).valid_until_ms == request.until_ms
         with pytest.raises(OutcomeUnknown, match=r"is not final: .* it is held"):
             await customer.pay_request(request)
-        assert await till.customer.let_go(waits)
-        payment = await till.next()
+        assert await checkout.customer.let_go(held)
+        payment = await checkout.next()
         assert (payment.order, request.verdict(payment)) == ("order-1007", "paid")
         assert (await customer.pay_request(request)).settled_before  # type: ignore[union-attr]
-        assert await till.shop.refund(payment.place)
+        assert await checkout.shop.refund(payment.place)
 
 
-def test_a_command_gives_a_payment_back_once(network: RunningNetwork) -> None:
+def test_refund_command_is_idempotent(network: RunningNetwork) -> None:
     with network.blocking_wallet("bank-a") as customer:
         paid = customer.pay(network.account("bank-b"), "2.00", "USD")
-        place = customer.history(limit=1)[0].place
-    words = ["refund", place, "1.50", "--name", "line-1", "--json"]
+        position = customer.history(limit=1)[0].place
+    args = ["refund", position, "1.50", "--name", "line-1", "--json"]
     env = {"TALLYSTICK_NETWORK": str(network.folder), "TALLYSTICK_AS": "bank-b"}
-    told = [json.loads(CliRunner().invoke(command(), words, env=env).stdout) for _ in range(2)]
-    assert [(each["payee"], each["amount"], each["settled_before"]) for each in told] == [
-        (paid.reference.account.hex(), "1.50", before) for before in (False, True)
+    outputs = [
+        json.loads(CliRunner().invoke(make_wallet_app(), args, env=env).stdout) for _ in range(2)
+    ]
+    assert [
+        (output["payee"], output["amount"], output["settled_before"]) for output in outputs
+    ] == [
+        (paid.reference.account.hex(), "1.50", settled_before) for settled_before in (False, True)
     ]
 
 
-async def test_a_donation_is_paid_as_often_as_somebody_likes(network: RunningNetwork) -> None:
-    async with opened(network) as till:
-        sticker = str(till.shop.request(None, "USD", "new-roof", several=True))
+async def test_reusable_request_can_be_paid_repeatedly(network: RunningNetwork) -> None:
+    async with open_checkout(network) as checkout:
+        request = str(checkout.shop.request(None, "USD", "new-roof", several=True))
         with pytest.raises(NotSent, match="specify how much"):
-            await till.customer.pay_request(sticker)
+            await checkout.customer.pay_request(request)
         for _ in range(2):
-            given = await till.customer.pay_request(sticker, "2.00")
-            assert isinstance(given, Settled)
-            assert not given.settled_before
-        named = [await till.customer.pay_request(sticker, "3.00", id="sunday") for _ in range(2)]
-        assert [each.settled_before for each in named if isinstance(each, Settled)] == [False, True]
-        other = await till.customer.pay_request(sticker, "4.00", id="sunday")
-        assert isinstance(other, Settled)
-        assert (other.settled_before, str(other.amount)) == (True, "3.00")
+            donation = await checkout.customer.pay_request(request, "2.00")
+            assert isinstance(donation, Settled)
+            assert not donation.settled_before
+        with_same_id = [
+            await checkout.customer.pay_request(request, "3.00", id="sunday") for _ in range(2)
+        ]
+        assert [
+            outcome.settled_before for outcome in with_same_id if isinstance(outcome, Settled)
+        ] == [False, True]
+        changed_amount = await checkout.customer.pay_request(request, "4.00", id="sunday")
+        assert isinstance(changed_amount, Settled)
+        assert (changed_amount.settled_before, str(changed_amount.amount)) == (True, "3.00")
 
 
-async def test_a_request_that_has_ended_is_not_paid_but_known_if_it_was(
+async def test_expired_request_is_refused_unless_already_paid(
     network: RunningNetwork,
 ) -> None:
-    async with opened(network) as till:
-        paid, missed = (
-            str(till.shop.request("1.00", "USD", name, until=timedelta(days=1))) for name in "ab"
+    async with open_checkout(network) as checkout:
+        paid_request, unpaid_request = (
+            str(checkout.shop.request("1.00", "USD", name, until=timedelta(days=1)))
+            for name in "ab"
         )
-        await till.customer.pay_request(paid)
-        now_ms = till.customer.now_ms
-        till.customer.now_ms = lambda: now_ms() + 2 * 86_400_000
-        assert (await till.customer.pay_request(paid)).settled_before  # type: ignore[union-attr]
+        await checkout.customer.pay_request(paid_request)
+        now_ms = checkout.customer.now_ms
+        checkout.customer.now_ms = lambda: now_ms() + 2 * 86_400_000
+        assert (await checkout.customer.pay_request(paid_request)).settled_before  # type: ignore[union-attr]
         with pytest.raises(NotSent, match="has expired"):
-            await till.customer.pay_request(missed)
+            await checkout.customer.pay_request(unpaid_request)
 
 
-async def test_a_shop_after_a_restart_names_its_orders_again(network: RunningNetwork) -> None:
-    async with opened(network) as till:
-        kept = str(till.shop.request("1.00", "USD", "order-1005"))
-        await till.customer.pay_request(PaymentRequest.read(kept))
-        before = await till.next()
+async def test_expect_restores_order_reference_after_restart(network: RunningNetwork) -> None:
+    async with open_checkout(network) as checkout:
+        request_text = str(checkout.shop.request("1.00", "USD", "order-1005"))
+        await checkout.customer.pay_request(PaymentRequest.read(request_text))
+        payment = await checkout.next()
     async with network.wallet("bank-b") as shop:
         assert (await shop.history(limit=1))[0].order == ""
-        shop.expect(kept)
-        line = (await shop.history(limit=1))[0]
-        assert (line.order, line.place) == ("order-1005", before.place)
+        shop.expect(request_text)
+        entry = (await shop.history(limit=1))[0]
+        assert (entry.order, entry.place) == ("order-1005", payment.place)
 
 
-async def test_a_bank_that_replaces_its_keys_ends_the_badges_of_the_old_ones(
+async def test_key_replacement_revokes_old_payee_credentials(
     network: RunningNetwork,
 ) -> None:
     new_key, root = LocalSigner.generate(), network.account("bank-d")
-    async with network.wallet("bank-d") as old, network.wallet("bank-d", root, new_key) as new:
-        paid, stolen = (old.request("1.00", "USD", name) for name in "ab")
+    async with (
+        network.wallet("bank-d") as old_wallet,
+        network.wallet("bank-d", root, new_key) as new_wallet,
+    ):
+        paid_request, stolen_request = (old_wallet.request("1.00", "USD", name) for name in "ab")
         async with network.wallet("bank-a") as customer:
-            assert await customer.pay_request(paid)
-            assert await old.replace_keys([new_key.key])
+            assert await customer.pay_request(paid_request)
+            assert await old_wallet.replace_keys([new_key.key])
             for _ in range(600):  # retry until f+1 validators have the block
                 with suppress(NotSent):
-                    await customer.confirm_request(new.request("1.00", "USD", "c"))
+                    await customer.confirm_request(new_wallet.request("1.00", "USD", "c"))
                     break
                 await asyncio.sleep(0.1)
-            assert await customer.pay_request(new.request("1.00", "USD", "c"))
+            assert await customer.pay_request(new_wallet.request("1.00", "USD", "c"))
             with pytest.raises(NotSent, match="'s current keys"):
-                await customer.pay_request(stolen)
-            assert (await customer.pay_request(paid)).settled_before  # type: ignore[union-attr]
+                await customer.pay_request(stolen_request)
+            assert (await customer.pay_request(paid_request)).settled_before  # type: ignore[union-attr]

@@ -5,14 +5,14 @@ returns the outcome of the first.
 import time
 
 from tallystick.testing import RunningNetwork
-from tallystick.wallet.argument_checks import id_from
+from tallystick.wallet.argument_checks import parse_or_generate_id
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.core.signed_transaction import Signed
 
 
-def tried(wallet: Wallet, payee: bytes, amount: str, later_ms: int) -> Signed:
+def sign_attempt(wallet: Wallet, payee: bytes, amount: str, offset_ms: int) -> Signed:
     """Sign a payment with the idempotency key "invoice-78". Each attempt has a different
     deadline.
     """
@@ -22,25 +22,25 @@ def tried(wallet: Wallet, payee: bytes, amount: str, later_ms: int) -> Signed:
         creditor=payee,
         amount=amount,
         asset="USD",
-        id=id_from("invoice-78"),
-        now_ms=time.time_ns() // 1_000_000 + later_ms,
+        id=parse_or_generate_id("invoice-78"),
+        now_ms=time.time_ns() // 1_000_000 + offset_ms,
     )
     return wallet.sign(transfer)
 
 
-async def test_the_outcome_of_a_second_try_is_that_of_the_first(
+async def test_second_attempt_resolves_to_first_outcome(
     tallystick_network: RunningNetwork,
 ) -> None:
     network, payee = tallystick_network, tallystick_network.account("bank-b")
     network.fund(network.account("bank-a"), "5.00")
     async with network.wallet("bank-a") as payer:
-        first, second = (tried(payer, payee, "1.00", later) for later in (0, 1))
-        other = tried(payer, payee, "2.00", 2)
+        first, second = (sign_attempt(payer, payee, "1.00", offset_ms) for offset_ms in (0, 1))
+        different = sign_attempt(payer, payee, "2.00", 2)
         paid = await payer.send(first)
         assert isinstance(paid, Settled)
-        for each in (second, other):
-            assert isinstance(await payer.send(each), Rejected)
-        found = await payer.resolve(second.reference)
-        assert isinstance(found, Settled)
-        assert (found.settled_before, found.height) == (True, paid.height)
-        assert isinstance(await payer.resolve(other.reference), Rejected)
+        for attempt in (second, different):
+            assert isinstance(await payer.send(attempt), Rejected)
+        resolved = await payer.resolve(second.reference)
+        assert isinstance(resolved, Settled)
+        assert (resolved.settled_before, resolved.height) == (True, paid.height)
+        assert isinstance(await payer.resolve(different.reference), Rejected)

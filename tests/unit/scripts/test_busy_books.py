@@ -7,9 +7,11 @@ import pytest
 from benches import busy_books
 
 
-def test_a_small_one_is_filled_and_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_database_is_filled_and_queried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(busy_books, "CUSTOMERS", 100)
-    found = busy_books.busy(10_050, tmp_path)
-    assert found.pop("payments") == 10_000
-    assert found.keys() == {"first_page_ms", "months_statement_ms", "finds_nothing_ms", "memory_mb", "disk_mb_per_million"}  # fmt: skip
-    assert all(each > 0 for each in found.values())
+    metrics = busy_books.measure_busy_account(10_050, tmp_path)
+    assert metrics.pop("payments") == 10_000
+    assert metrics.keys() == {"first_page_ms", "months_statement_ms", "finds_nothing_ms", "memory_mb", "disk_mb_per_million"}  # fmt: skip
+    assert all(value > 0 for value in metrics.values())

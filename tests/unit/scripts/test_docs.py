@@ -15,7 +15,7 @@ import pytest
 
 import tallystick
 from reference.docstrings import to_markdown
-from reference.formatting import table, wrap
+from reference.formatting import render_table, wrap
 
 ROOT = Path(__file__).resolve().parents[3]
 REFERENCE = ROOT / "docs/reference"
@@ -25,32 +25,36 @@ needs_mkdocs = pytest.mark.skipif(
 )
 
 
-def run(*arguments: str | Path, cwd: Path = ROOT) -> tuple[int, str]:
+def run_python(*arguments: str | Path, cwd: Path = ROOT) -> tuple[int, str]:
     command = [sys.executable, *map(str, arguments)]
-    ran = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
-    return ran.returncode, ran.stdout + ran.stderr
+    result = subprocess.run(command, cwd=cwd, capture_output=True, text=True, check=False)
+    return result.returncode, result.stdout + result.stderr
 
 
-def test_the_generated_pages_are_up_to_date() -> None:
-    code, output = run("scripts/docs.py", "check")
+def test_generated_pages_are_up_to_date() -> None:
+    code, output = run_python("scripts/docs.py", "check")
     assert code == 0, output
 
 
 @pytest.mark.campaign
-def test_a_stale_page_is_reported_with_the_command_that_fixes_it(tmp_path: Path) -> None:
+def test_stale_page_is_reported_with_fix_command(tmp_path: Path) -> None:
     shutil.copytree(REFERENCE, tmp_path, dirs_exist_ok=True)
     (tmp_path / "reason-codes.md").write_text("stale")
-    code, output = run("scripts/docs.py", "check", "--out", tmp_path)
+    code, output = run_python("scripts/docs.py", "check", "--out", tmp_path)
     assert code == 1
     assert "reason-codes.md" in output
     assert "./scripts/docs generate" in output
 
 
-def test_the_sdk_reference_has_every_public_name_and_wallet_method() -> None:
+def test_sdk_reference_lists_every_public_name() -> None:
     page = (REFERENCE / "python-sdk.md").read_text("utf-8")
     for suffix in ("", ".errors", ".outcomes", ".web3"):
         module = import_module(f"tallystick{suffix}")
-        names = [n for n in module.__all__ if not isinstance(getattr(module, n), ModuleType)]
+        names = [
+            export
+            for export in module.__all__
+            if not isinstance(getattr(module, export), ModuleType)
+        ]
         assert [name for name in names if f"| [`{name}`]" not in page] == []
     methods = [
         name
@@ -60,12 +64,12 @@ def test_the_sdk_reference_has_every_public_name_and_wallet_method() -> None:
     assert [name for name in methods if not re.search(rf"`(Wallet\.)?{name}`", page)] == []
 
 
-def test_every_setting_has_a_description() -> None:
+def test_every_setting_has_description() -> None:
     lines = (REFERENCE / "settings.md").read_text("utf-8").splitlines()
     assert [line for line in lines if line.endswith("|  |")] == [], "add a docstring to the field"
 
 
-def test_docstring_sections_become_lists_and_examples_become_code() -> None:
+def test_docstring_converts_to_markdown() -> None:
     docstring = (
         "Pay <now>.\n\n    pay(1)\n\nArgs:\n    amount: In minor\n        units.\n    id: A key.\n\n"
         "Returns:\n    The outcome.\n\nRaises:\n    Denied: The token has expired."
@@ -82,23 +86,23 @@ def test_docstring_sections_become_lists_and_examples_become_code() -> None:
     ]
 
 
-def test_a_bar_in_a_cell_does_not_start_a_column() -> None:
-    assert table(("Type", "Empty"), [("`int | None`", "")]).splitlines() == [
+def test_pipe_in_table_cell_is_escaped() -> None:
+    assert render_table(("Type", "Empty"), [("`int | None`", "")]).splitlines() == [
         "| Type |",
         "|---|",
         "| <code>int &#124; None</code> |",
     ]
 
 
-def test_wrapping_does_not_start_a_list() -> None:
+def test_wrapping_does_not_start_list() -> None:
     assert wrap("x" * 96 + " f - 1").splitlines()[-1] == "1"
     assert wrap("x" * 98 + " f - 1").splitlines()[-1] == "f - 1"
 
 
 @pytest.mark.campaign
 @needs_mkdocs
-def test_the_site_builds_and_loads_nothing_from_other_hosts(tmp_path: Path) -> None:
-    code, output = run("scripts/docs.py", "--out", tmp_path)
+def test_site_builds_without_external_resources(tmp_path: Path) -> None:
+    code, output = run_python("scripts/docs.py", "--out", tmp_path)
     assert code == 0, output
     assert "idempotency" in (tmp_path / "search/search_index.json").read_text("utf-8")
     assert (tmp_path / "repository/GLOSSARY.html").is_file()
@@ -119,7 +123,7 @@ def test_the_site_builds_and_loads_nothing_from_other_hosts(tmp_path: Path) -> N
         ("#missing", False),
     ],
 )
-def test_a_broken_link_or_anchor_fails_the_build(tmp_path: Path, target: str, builds: bool) -> None:
+def test_broken_link_or_anchor_fails_build(tmp_path: Path, target: str, builds: bool) -> None:
     hook = "scripts/reference/site_hook.py"
     for name, text in {
         "mkdocs.yml": (ROOT / "mkdocs.yml").read_text("utf-8").partition("\nnav:")[0],
@@ -129,6 +133,6 @@ def test_a_broken_link_or_anchor_fails_the_build(tmp_path: Path, target: str, bu
     }.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text, "utf-8")
-    code, output = run("-m", "mkdocs", "build", cwd=tmp_path)
+    code, output = run_python("-m", "mkdocs", "build", cwd=tmp_path)
     assert (code == 0) == builds, output
     assert builds or "strict mode" in output

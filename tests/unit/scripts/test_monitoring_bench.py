@@ -3,15 +3,15 @@
 import pytest
 
 from benches.monitoring import backtest_starter_rules
-from tallystick.services.fraud.reference_month import generate
+from tallystick.services.fraud.reference_month import generate_month
 
 
 @pytest.mark.slow
-def test_each_starter_rule_detects_its_pattern_and_together_they_flag_at_most_one_percent():
-    month = generate()
-    test, detected = backtest_starter_rules(month)
-    assert test.total.payments == len(month.test)
-    assert test.flagged.payments * 100 <= test.total.payments
+def test_starter_rules_detect_patterns_within_alert_budget():
+    month = generate_month()
+    backtest, detected = backtest_starter_rules(month)
+    assert backtest.total.payments == len(month.test)
+    assert backtest.flagged.payments * 100 <= backtest.total.payments
     for rule, pattern in (
         ("large-payment-to-new-payee", "impersonation"),
         ("fan-in", "mule"),
@@ -19,4 +19,4 @@ def test_each_starter_rule_detects_its_pattern_and_together_they_flag_at_most_on
         ("structuring", "structuring"),
         ("dormant-account", "dormant_takeover"),
     ):
-        assert any(each.case in detected[rule] for each in month.test if each.is_fraud and each.pattern == pattern), rule  # fmt: skip
+        assert any(payment.case in detected[rule] for payment in month.test if payment.is_fraud and payment.pattern == pattern), rule  # fmt: skip

@@ -10,16 +10,20 @@ ROOT = Path(__file__).resolve().parents[3]
 SCRIPT = runpy.run_path(str(ROOT / "scripts" / "test.py"))
 
 
-def files_below(paths):
-    for path in (ROOT / each for each in paths):
+def iter_test_files(paths):
+    for path in (ROOT / name for name in paths):
         assert path.exists()
         yield from path.rglob("test_*.py") if path.is_dir() else [path]
 
 
-def files_of(stage):
-    named = [each for each in stage.arguments if each.startswith("tests")]
-    ignored = [each.partition("=")[2] for each in stage.arguments if each.startswith("--ignore=")]
-    return set(files_below(named)) - set(files_below(ignored))
+def list_stage_files(stage):
+    included = [argument for argument in stage.arguments if argument.startswith("tests")]
+    ignored = [
+        argument.partition("=")[2]
+        for argument in stage.arguments
+        if argument.startswith("--ignore=")
+    ]
+    return set(iter_test_files(included)) - set(iter_test_files(ignored))
 
 
 @pytest.mark.parametrize(
@@ -30,27 +34,29 @@ def files_of(stage):
         (["--fast"], ["tests/services", "tests/e2e", "tests/lifecycle"]),
     ],
 )
-def test_each_file_is_in_one_stage(words, left_out):
-    stages = [SCRIPT["BACKGROUND"], *SCRIPT["stages"](SCRIPT["_parser"]().parse_args(words))]
-    wanted = set(files_below(["tests"])) - set(files_below(left_out))
-    assert Counter(file for stage in stages for file in files_of(stage)) == Counter(wanted)
+def test_each_file_is_in_exactly_one_stage(words, left_out):
+    stages = [SCRIPT["BACKGROUND"], *SCRIPT["stages"](SCRIPT["_build_parser"]().parse_args(words))]
+    expected = set(iter_test_files(["tests"])) - set(iter_test_files(left_out))
+    assert Counter(file for stage in stages for file in list_stage_files(stage)) == Counter(
+        expected
+    )
 
 
-def test_every_slow_entry_names_an_existing_test():
+def test_every_slow_entry_names_existing_test():
     entries = [line for line in (ROOT / "tests/slow.txt").read_text().splitlines() if line]
-    named = [line.partition("::") for line in entries if not line.startswith("#")]
+    parsed = [line.partition("::") for line in entries if not line.startswith("#")]
     missing = [
         (file, function)
-        for file, _, function in named
+        for file, _, function in parsed
         if not (ROOT / file).is_file()
         or (function and f"def {function}(" not in (ROOT / file).read_text())
     ]
-    assert named
+    assert parsed
     assert missing == []
 
 
 @pytest.mark.parametrize("option", ["--all", "--long"])
-def test_complete_runs_include_the_slow_tests(option):
-    options = SCRIPT["_parser"]().parse_args([option])
+def test_complete_runs_include_slow_tests(option):
+    options = SCRIPT["_build_parser"]().parse_args([option])
     for stage in [SCRIPT["BACKGROUND"], *SCRIPT["stages"](options)]:
         assert "slow" not in " ".join(SCRIPT["chosen"](stage, options))

@@ -11,7 +11,7 @@ from aiohttp.test_utils import TestServer
 from prometheus_client import CollectorRegistry
 
 from tallystick.server.http.access_control import AccessControl
-from tallystick.server.http.metrics import RequestMeters
+from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.middleware import MiddlewareParts, make_application
 from tallystick.server.http.plain_response import PlainResponse
 from tallystick.server.http.route import Route
@@ -21,11 +21,11 @@ Received = tuple[bytes, list[bytes], bytes]
 
 
 async def echo(request: web.Request) -> web.Response:
-    body, kind = await request.read(), request.headers["Content-Type"]
+    body, content_type = await request.read(), request.headers["Content-Type"]
     response = (
-        PlainResponse(body, kind)
+        PlainResponse(body, content_type)
         if "plain" in request.query
-        else web.Response(body=body, headers={"Content-Type": kind})
+        else web.Response(body=body, headers={"Content-Type": content_type})
     )
     if "X-Extra" in request.headers:
         response.headers["X-Extra"] = "1"
@@ -34,7 +34,7 @@ async def echo(request: web.Request) -> web.Response:
 
 @pytest.fixture
 async def port() -> AsyncIterator[int]:
-    quotas, meters = Quotas(1, 1, 1, time.monotonic), RequestMeters(CollectorRegistry())
+    quotas, meters = Quotas(1, 1, 1, time.monotonic), RequestMetrics(CollectorRegistry())
     routes = [Route("echo", "POST", path, None, "", None) for path in ("/v1/echo", "/echo")]
     parts = MiddlewareParts(AccessControl(None, {}), quotas, meters)
     async with TestServer(make_application(parts, routes, {"echo": echo})) as server:
@@ -44,9 +44,12 @@ async def port() -> AsyncIterator[int]:
 async def exchange(port: int, start: str, headers: str, body: bytes) -> list[Received]:
     """Pipeline a request twice on one connection, and return the responses without their dates."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    for request_id, kind in (("first", "application/msgpack"), ("second", "a/b; charset=utf-8")):
+    for request_id, content_type in (
+        ("first", "application/msgpack"),
+        ("second", "a/b; charset=utf-8"),
+    ):
         head = f"POST {start}\r\nHost: x\r\n{headers}X-Request-Id: {request_id}\r\n"
-        head += f"Content-Type: {kind}\r\nContent-Length: {len(body)}\r\n\r\n"
+        head += f"Content-Type: {content_type}\r\nContent-Length: {len(body)}\r\n\r\n"
         writer.write(head.encode() + body)
         if "close" in headers or ("1.0" in start and not headers):
             break
@@ -56,7 +59,7 @@ async def exchange(port: int, start: str, headers: str, body: bytes) -> list[Rec
             await reader.readline()
             continue
         lines = sorted((await reader.readuntil(b"\r\n\r\n")).splitlines())
-        (date,) = [each for each in lines if each.startswith(b"Date: ")]
+        (date,) = [line for line in lines if line.startswith(b"Date: ")]
         assert parsedate_to_datetime(date[6:].decode()).timestamp() <= time.time()
         lines.remove(date)
         responses.append((status, lines, await reader.readexactly(len(body))))
@@ -78,10 +81,10 @@ async def exchange(port: int, start: str, headers: str, body: bytes) -> list[Rec
         ("1.0", "Connection: keep-alive\r\n", 100, 2),
     ],
 )
-async def test_status_headers_body_and_connection_reuse_equal_those_of_aiohttp(
+async def test_plain_response_matches_aiohttp_response(
     port: int, path: str, version: str, headers: str, size: int, count: int
 ) -> None:
     body = b"%b\r\n" * (size // 4)
-    usual = await exchange(port, f"{path} HTTP/{version}", headers, body)
-    assert len(usual) == count
-    assert await exchange(port, f"{path}?plain HTTP/{version}", headers, body) == usual
+    expected = await exchange(port, f"{path} HTTP/{version}", headers, body)
+    assert len(expected) == count
+    assert await exchange(port, f"{path}?plain HTTP/{version}", headers, body) == expected

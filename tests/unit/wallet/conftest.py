@@ -10,32 +10,32 @@ from pathlib import Path
 
 import pytest
 
-from tests.pauses import without_pauses
-from tests.unit.wallet.desk import Desk
+from tests.pauses import ignore_process_pauses
+from tests.unit.wallet.desk import CliHarness
 
-WITH_SERVERS = {"desk", "world", "stage"}
+SERVER_FIXTURES = {"desk", "world", "stage"}
 """Fixtures that run fake nodes or a books service in this process. Async tests also start
 servers.
 """
 
 
 @pytest.fixture(autouse=True)
-def pauses_do_not_count(request: pytest.FixtureRequest) -> Iterator[None]:
+def ignore_machine_pauses(request: pytest.FixtureRequest) -> Iterator[None]:
     """Ignore machine pauses, which a wallet with a 0.2 s timeout would mistake for an unresponsive
     node.
     """
-    asks = iscoroutinefunction(request.function) or not WITH_SERVERS.isdisjoint(
+    uses_servers = iscoroutinefunction(request.function) or not SERVER_FIXTURES.isdisjoint(
         request.fixturenames
     )
-    with without_pauses() if asks else nullcontext():
+    with ignore_process_pauses() if uses_servers else nullcontext():
         yield
 
 
 @pytest.fixture
-def desk(tmp_path: Path) -> Iterator[Desk]:
-    made = Desk(tmp_path)
-    yield made
-    made.close()
+def desk(tmp_path: Path) -> Iterator[CliHarness]:
+    harness = CliHarness(tmp_path)
+    yield harness
+    harness.close()
 
 
 @pytest.fixture
@@ -43,6 +43,6 @@ def ctrl_c_is_heard() -> Iterator[None]:
     """Restore the default SIGINT handler. The tests may run as a background job, which ignores
     SIGINT.
     """
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
-    signal.signal(signal.SIGINT, before)
+    signal.signal(signal.SIGINT, previous)

@@ -13,12 +13,12 @@ import typer
 from typer.testing import CliRunner, Result
 
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.wallet.cli import mount
+from tallystick.wallet.cli import register_commands
 from tallystick.wallet.keys import keystore
-from tests.unit.wallet.fake_node import FakeNode, Ledger, settling
+from tests.unit.wallet.fake_node import FakeLedger, FakeNode, settle_all
 from tests.unit.wallet.networks import small_network
 
-PATIENT = """
+LONG_TIMEOUT_SCRIPT = """
 from runpy import run_module
 from tallystick.wallet.cli import reference_upload
 from tallystick.wallet.transport.endpoints import PATIENCE
@@ -32,14 +32,14 @@ make the node or the books service look unresponsive.
 """
 
 
-def command() -> typer.Typer:
+def make_wallet_app() -> typer.Typer:
     """Return a Typer app with only the wallet commands of `tallystick`."""
     app = typer.Typer()
-    mount(app)
+    register_commands(app)
     return app
 
 
-class Desk:
+class CliHarness:
     """A network directory as `tallystick network init` creates it, one fake node, and a
     terminal.
     """
@@ -47,12 +47,12 @@ class Desk:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.network = small_network()
-        self.ledger = Ledger(self.network, time_ms=time.time_ns() // 1_000_000)
-        self.node = FakeNode("node-0", self.ledger, settling, 0)
+        self.ledger = FakeLedger(self.network, time_ms=time.time_ns() // 1_000_000)
+        self.node = FakeNode("node-0", self.ledger, settle_all, 0)
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
-        entry = self._do(self.node.start(folder))
+        entry = self._run_on_loop(self.node.start(folder))
         (folder / "genesis.json").write_bytes(genesis_to_json(self.network.genesis))
         endpoint = {"node": 0, "name": entry.name, "url": entry.url, "tls_key_hash": entry.tls_key_hash, "certificate": "x.crt"}  # fmt: skip
         document = {
@@ -71,20 +71,20 @@ class Desk:
         (folder / "wallets" / "bank-a.password").write_text("pässwörd\n", "utf-8")
         (folder / "tokens" / "bank-a.jwt").write_text("t0ken\n", "utf-8")
 
-    def _do(self, coroutine: Any) -> Any:
+    def _run_on_loop(self, coroutine: Any) -> Any:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(120)
 
     def stop_node(self) -> None:
-        self._do(self.node.stop())
+        self._run_on_loop(self.node.stop())
 
     def close(self) -> None:
         self.stop_node()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join(5)
 
-    def run(self, *words: str, input: str | None = None) -> Result:  # noqa: A002
+    def run(self, *args: str, input: str | None = None) -> Result:  # noqa: A002
         env = {"TALLYSTICK_NETWORK": str(self.folder), "TALLYSTICK_AS": "bank-a", "COLUMNS": "200"}
-        return CliRunner().invoke(command(), words, input=input, env=env)
+        return CliRunner().invoke(make_wallet_app(), args, input=input, env=env)
 
     @property
     def creditor(self) -> str:

@@ -50,18 +50,18 @@ from tallystick.network.proofs.receipts import (
     Outcome,
     Receipt,
     Status,
-    receipt_of,
+    build_receipt,
 )
 from tallystick.network.proofs.state_map import StateMap
 from tallystick.network.proofs.state_proof import leaf_hash as state_leaf
-from tallystick.network.wire.blocks import Header, Result, link_of
+from tallystick.network.wire.blocks import Header, Result, compute_link
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import OpenAccount
-from tallystick.network.wire.transactions.codec import body_id, decode, kind_of
-from tallystick.network.wire.vote_signing import Phase, held_message, vote_message
+from tallystick.network.wire.transactions.codec import body_id, decode, kind_number
+from tallystick.network.wire.vote_signing import Phase, build_batch_ack_message, vote_message
 from tallystick.wallet.transport.network_file import EndpointEntry
 from tests.unit.wallet.networks import NOW_MS, SmallNetwork
 
@@ -70,7 +70,7 @@ RECORD = msgspec.msgpack.encode((1, 2, 0, 1, 1, (bytes([2]) * 33,), (("USD", 12_
 
 
 @dataclass
-class Ledger:
+class FakeLedger:
     """A fake ledger of certified blocks, each with one or more transactions."""
 
     network: SmallNetwork
@@ -79,27 +79,30 @@ class Ledger:
     receipts: dict[bytes, Receipt] = field(default_factory=dict)
     """Receipts by body id."""
 
-    def order(
+    def add_block(
         self,
-        raws: list[bytes],
+        raw_transactions: list[bytes],
         reason: RejectReason | None = None,
         signers: int = 3,
-        **said: Any,
+        **outcome_fields: Any,
     ) -> None:
         """Add a block with these transactions. All settle, are rejected for `reason`, or get the
         given outcome fields.
         """
         self.height += 1
-        ids = [body_id(raw) for raw in raws]
+        ids = [body_id(raw) for raw in raw_transactions]
         outcomes = [
-            replace(self._outcome(raw, index, reason), **said) for index, raw in enumerate(raws)
+            replace(self._build_outcome(raw, index, reason), **outcome_fields)
+            for index, raw in enumerate(raw_transactions)
         ]
-        transactions = Tree(ids)
-        results = Tree([leaf_hash(OUTCOME.encode(outcome)) for outcome in outcomes])
-        proof = self.block(transactions.root, results.root, bytes(32), signers)
-        for index, raw in enumerate(raws):
-            item = BundleItem(outcomes[index], transactions.path(index), results.path(index))
-            self.receipts[ids[index]] = receipt_of(raw, proof, item)
+        transaction_tree = Tree(ids)
+        outcome_tree = Tree([leaf_hash(OUTCOME.encode(outcome)) for outcome in outcomes])
+        proof = self.block(transaction_tree.root, outcome_tree.root, bytes(32), signers)
+        for index, raw in enumerate(raw_transactions):
+            item = BundleItem(
+                outcomes[index], transaction_tree.path(index), outcome_tree.path(index)
+            )
+            self.receipts[ids[index]] = build_receipt(raw, proof, item)
 
     def block(
         self, tx_root: bytes, receipts_root: bytes, state_root: bytes, signers: int = 3
@@ -110,7 +113,7 @@ class Ledger:
             1, chain, 0, 0, self.height, bytes([1]) * 32, bytes([2]) * 32, self.time_ms, 0, tx_root
         )
         result = Result(state_root, receipts_root)
-        link = link_of(header, result)
+        link = compute_link(header, result)
         message = vote_message(
             chain,
             0,
@@ -136,18 +139,20 @@ class Ledger:
         )
         return BlockProof(header, result, certificate)
 
-    def bundles(self, ids: list[bytes]) -> list[bytes]:
+    def encode_bundles(self, ids: list[bytes]) -> list[bytes]:
         by_block: dict[int, list[Receipt]] = {}
-        for each in ids:
-            if (receipt := self.receipts.get(each)) is not None:
+        for transaction_id in ids:
+            if (receipt := self.receipts.get(transaction_id)) is not None:
                 by_block.setdefault(receipt.outcome.height, []).append(receipt)
         return [
             BUNDLE.encode(
                 Bundle(
                     receipts[0].block,
                     tuple(
-                        BundleItem(each.outcome, each.transaction_path, each.outcome_path)
-                        for each in receipts
+                        BundleItem(
+                            included.outcome, included.transaction_path, included.outcome_path
+                        )
+                        for included in receipts
                     ),
                 )
             )
@@ -174,29 +179,32 @@ class Ledger:
             },
         }
 
-    def absence(
+    def prove_absence(
         self, account: bytes, id_: bytes, digest: bytes, until_ms: int
     ) -> AbsenceProof | bytes | None:
         """Return the non-inclusion proof, the body id if the transaction was ordered, or None while
         its window is open.
         """
-        width = self.network.genesis.parameters.window_ms
-        start_ms, oldest_ms = window_start(until_ms, width), window_start(self.time_ms, width)
+        window_ms = self.network.genesis.parameters.window_ms
+        start_ms, oldest_ms = (
+            window_start(until_ms, window_ms),
+            window_start(self.time_ms, window_ms),
+        )
         if start_ms >= oldest_ms:
             return None
         entries = sorted(
-            each.outcome.account
-            + each.outcome.id
-            + each.outcome.digest
-            + (BYTES_ONLY if each.outcome.reason == RejectReason.WRONG_KEYS.number else TOOK_ID)
-            + each.outcome.body_id
-            for each in self.receipts.values()
-            if window_start(decode(each.transaction).valid_until_ms, width) == start_ms
+            receipt.outcome.account
+            + receipt.outcome.id
+            + receipt.outcome.digest
+            + (BYTES_ONLY if receipt.outcome.reason == RejectReason.WRONG_KEYS.number else TOOK_ID)
+            + receipt.outcome.body_id
+            for receipt in self.receipts.values()
+            if window_start(decode(receipt.transaction).valid_until_ms, window_ms) == start_ms
         )
-        place = lowest_authorized_entry(account, id_, digest)
-        at = bisect_left(entries, place)
-        if at < len(entries) and entries[at][:84] == place[:84]:
-            return entries[at][-32:]
+        lower_bound = lowest_authorized_entry(account, id_, digest)
+        position = bisect_left(entries, lower_bound)
+        if position < len(entries) and entries[position][:84] == lower_bound[:84]:
+            return entries[position][-32:]
         tree = Tree(leaf_hashes(entries))
         window = ClosedWindow(tree.size, tree.root) if entries else None
         mark = WindowsMark(1, oldest_ms, oldest_ms, 0, 0, b"")
@@ -212,12 +220,12 @@ class Ledger:
             Neighbour(index, entries[index], tree.path(index))
             if 0 <= index < len(entries)
             else None
-            for index in (at - 1, at)
+            for index in (position - 1, position)
         )
         proofs = [state.prove(key) for key in keys.values()]
         return AbsenceProof(mark, proofs[0], window, proofs[1], before, after, block)
 
-    def _outcome(self, raw: bytes, index: int, reason: RejectReason | None) -> Outcome:
+    def _build_outcome(self, raw: bytes, index: int, reason: RejectReason | None) -> Outcome:
         transaction = decode(raw)
         return Outcome(
             version=1,
@@ -227,7 +235,7 @@ class Ledger:
             cause=0,
             body_id=body_id(raw),
             digest=self.network.digester.digest(transaction),
-            kind=kind_of(transaction),
+            kind=kind_number(transaction),
             account=transaction.account,
             id=transaction.id,
             status=Status.REJECTED if reason else Status.SETTLED,
@@ -237,7 +245,7 @@ class Ledger:
         )
 
 
-Manner = Callable[["FakeNode", list[bytes]], Any]
+NodeBehavior = Callable[["FakeNode", list[bytes]], Any]
 """A fake node's behaviour. Maps (node, raws) to JSON submission results, a `web.Response` or a
 `RejectReason`.
 """
@@ -250,15 +258,15 @@ class FakeNode:
     """
 
     name: str
-    ledger: Ledger
-    manner: Manner
+    ledger: FakeLedger
+    manner: NodeBehavior
     member: int | None
     asked: list[bytes] = field(default_factory=list)
     """Every raw transaction submitted, including duplicates."""
     tokens: list[str] = field(default_factory=list)
     request_ids: list[str] = field(default_factory=list)
     genesis_hash: bytes | None = None
-    conceals: bool = False
+    hides_absences: bool = False
     """If true, the node denies having any non-inclusion proof."""
     pruned: bool = False
     """If true, the node knows what was ordered but no longer has the transactions."""
@@ -270,11 +278,11 @@ class FakeNode:
     """If true, the node denies the caller's token access to receipts."""
     says: dict[str, Any] = field(default_factory=dict)
     """Overrides for fields of the status response."""
-    looked_up: int = 0
+    receipt_requests: int = 0
     """The number of receipt requests received."""
     id_lookups: list[int] = field(default_factory=list)
     """The number of ids in each bulk lookup received."""
-    knows_id_lookups: bool = False
+    supports_id_lookups: bool = False
     """If false, the node simulates a release without the route for bulk lookups."""
     root_keys: tuple[bytes, ...] | None = None
     """The root keys reported for every bank, with a threshold of one. None simulates a release
@@ -285,21 +293,23 @@ class FakeNode:
     _runner: web.AppRunner | None = None
 
     async def start(self, folder: Path) -> EndpointEntry:
-        certificate, key, self.key_hash = tls_files(folder, self.name)
+        certificate, key, self.key_hash = write_tls_files(folder, self.name)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.load_cert_chain(certificate, key)
         app = web.Application(client_max_size=8 * 1024 * 1024)
-        app.router.add_post("/v1/transactions", self._submit)
-        app.router.add_get("/v1/receipts/{account}/{id}", self._receipt)
-        app.router.add_get("/v1/absences/{account}/{id}", self._absence)
-        app.router.add_get("/v1/transactions/{account}/{id}", self._missing)
-        app.router.add_get("/v1/accounts/{account}", self._account)
-        app.router.add_get("/v1/accounts/{account}/limits", self._missing)  # as an earlier release
-        if self.knows_id_lookups:
-            app.router.add_post("/v1/accounts/{account}/ids", self._used_ids)
-        app.router.add_get("/v1/banks/{bank}/keys", self._root_keys)
-        app.router.add_get("/v1/status", self._status)
+        app.router.add_post("/v1/transactions", self._handle_submit)
+        app.router.add_get("/v1/receipts/{account}/{id}", self._handle_receipt)
+        app.router.add_get("/v1/absences/{account}/{id}", self._handle_absence)
+        app.router.add_get("/v1/transactions/{account}/{id}", self._handle_not_found)
+        app.router.add_get("/v1/accounts/{account}", self._handle_account)
+        app.router.add_get(
+            "/v1/accounts/{account}/limits", self._handle_not_found
+        )  # as an earlier release
+        if self.supports_id_lookups:
+            app.router.add_post("/v1/accounts/{account}/ids", self._handle_used_ids)
+        app.router.add_get("/v1/banks/{bank}/keys", self._handle_root_keys)
+        app.router.add_get("/v1/status", self._handle_status)
         self._runner = web.AppRunner(app, shutdown_timeout=0.1)
         await self._runner.setup()
         site = web.TCPSite(self._runner, "127.0.0.1", 0, ssl_context=context)
@@ -312,100 +322,108 @@ class FakeNode:
         if self._runner is not None:
             await self._runner.cleanup()
 
-    async def _submit(self, request: web.Request) -> web.Response:
+    async def _handle_submit(self, request: web.Request) -> web.Response:
         self.tokens.append(request.headers.get("Authorization", ""))
         self.request_ids.append(request.headers.get("X-Request-Id", ""))
-        binary = request.content_type == "application/msgpack"
+        is_msgpack = request.content_type == "application/msgpack"
         body = await request.read()
-        if binary:
-            raws = msgspec.msgpack.decode(body)[2]
+        if is_msgpack:
+            transactions = msgspec.msgpack.decode(body)[2]
         else:
-            raws = [bytes.fromhex(text) for text in msgspec.json.decode(body)["transactions"]]
-        self.asked += raws
-        results = self.manner(self, raws)
+            transactions = [
+                bytes.fromhex(text) for text in msgspec.json.decode(body)["transactions"]
+            ]
+        self.asked += transactions
+        results = self.manner(self, transactions)
         if asyncio.iscoroutine(results):
             results = await results
         if isinstance(results, web.Response):
             return results
         if isinstance(results, RejectReason):
-            return problem(results)
-        if binary:
-            return self._binary(raws, results)
+            return problem_response(results)
+        if is_msgpack:
+            return self._build_msgpack_response(transactions, results)
         return web.json_response({"results": results})
 
-    def _binary(self, raws: list[bytes], results: list[dict[str, Any]]) -> web.Response:
+    def _build_msgpack_response(
+        self, transactions: list[bytes], results: list[dict[str, Any]]
+    ) -> web.Response:
         rows = []
-        for raw, result in zip(raws, results, strict=True):
+        for raw, result in zip(transactions, results, strict=True):
             state = ("refused", "received", "accepted", "final").index(result["state"])
             reason = RejectReason[result["reason"]].number if result.get("reason") else 0
             receipt = self.ledger.receipts.get(body_id(raw))
-            place = (receipt.outcome.height, receipt.outcome.index) if receipt else (0, 0)
-            rows.append((state, body_id(raw), reason, *place))
-        bundles = self.ledger.bundles([body_id(raw) for raw in raws])
+            position = (receipt.outcome.height, receipt.outcome.index) if receipt else (0, 0)
+            rows.append((state, body_id(raw), reason, *position))
+        bundles = self.ledger.encode_bundles([body_id(raw) for raw in transactions])
         body = msgspec.msgpack.encode((rows, bundles))
         return web.Response(body=body, content_type="application/msgpack")
 
-    async def _receipt(self, request: web.Request) -> web.Response:
-        self.looked_up += 1
+    async def _handle_receipt(self, request: web.Request) -> web.Response:
+        self.receipt_requests += 1
         if self.denies:
-            return problem(RejectReason.FORBIDDEN, 403)
+            return problem_response(RejectReason.FORBIDDEN, 403)
         if self.pruned:
-            facts = {} if self.pruned_at is None else {"height": self.pruned_at}
-            return problem(RejectReason.BELOW_SNAPSHOT, **facts)
+            details = {} if self.pruned_at is None else {"height": self.pruned_at}
+            return problem_response(RejectReason.BELOW_SNAPSHOT, **details)
         if self.lags:
-            return problem(RejectReason.NOT_FOUND)
+            return problem_response(RejectReason.NOT_FOUND)
         for receipt in self.ledger.receipts.values():
             outcome = receipt.outcome
-            names = {"account": outcome.account, "id": outcome.id}
-            wanted = {**request.match_info, **request.query}
-            for each in ("valid_until_ms", "min_height"):
-                wanted.pop(each, None)
-            wanted_bytes = {name: bytes.fromhex(text) for name, text in wanted.items()}
-            names |= {"digest": outcome.digest, "body_id": outcome.body_id}
-            if all(names[name] == value for name, value in wanted_bytes.items()):
+            fields = {"account": outcome.account, "id": outcome.id}
+            filters = {**request.match_info, **request.query}
+            for parameter in ("valid_until_ms", "min_height"):
+                filters.pop(parameter, None)
+            filter_bytes = {name: bytes.fromhex(text) for name, text in filters.items()}
+            fields |= {"digest": outcome.digest, "body_id": outcome.body_id}
+            if all(fields[name] == value for name, value in filter_bytes.items()):
                 return web.json_response(receipt_to_document(receipt))
-        return problem(RejectReason.NOT_FOUND)
+        return problem_response(RejectReason.NOT_FOUND)
 
-    async def _used_ids(self, request: web.Request) -> web.Response:
+    async def _handle_used_ids(self, request: web.Request) -> web.Response:
         ids = (await request.json())["ids"]
         self.id_lookups.append(len(ids))
         if self.denies:
-            return problem(RejectReason.FORBIDDEN, 403)
-        known = {each.outcome.id.hex() for each in self.ledger.receipts.values()}
-        used = [] if self.lags or self.pruned else [each for each in ids if each in known]
+            return problem_response(RejectReason.FORBIDDEN, 403)
+        known_ids = {receipt.outcome.id.hex() for receipt in self.ledger.receipts.values()}
+        used = (
+            []
+            if self.lags or self.pruned
+            else [payment_id for payment_id in ids if payment_id in known_ids]
+        )
         return web.json_response({"used": used, "complete": not self.pruned})
 
-    async def _absence(self, request: web.Request) -> web.Response:
+    async def _handle_absence(self, request: web.Request) -> web.Response:
         account, id_ = (bytes.fromhex(request.match_info[name]) for name in ("account", "id"))
         digest, until_ms = (
             bytes.fromhex(request.query["digest"]),
             int(request.query["valid_until_ms"]),
         )
-        if self.conceals:
-            return problem(RejectReason.NOT_FOUND)
-        found = self.ledger.absence(account, id_, digest, until_ms)
-        if found is None:
-            return problem(RejectReason.NOT_FOUND)
-        if isinstance(found, bytes):
+        if self.hides_absences:
+            return problem_response(RejectReason.NOT_FOUND)
+        result = self.ledger.prove_absence(account, id_, digest, until_ms)
+        if result is None:
+            return problem_response(RejectReason.NOT_FOUND)
+        if isinstance(result, bytes):
             return web.json_response(
-                {"code": RejectReason.ALREADY_ORDERED.code, "body_id": found.hex()},
+                {"code": RejectReason.ALREADY_ORDERED.code, "body_id": result.hex()},
                 status=400,
                 content_type="application/problem+json",
             )
-        return web.json_response(to_document(found))
+        return web.json_response(to_document(result))
 
-    async def _missing(self, request: web.Request) -> web.Response:
-        return problem(RejectReason.NOT_FOUND)
+    async def _handle_not_found(self, request: web.Request) -> web.Response:
+        return problem_response(RejectReason.NOT_FOUND)
 
-    async def _account(self, request: web.Request) -> web.Response:
+    async def _handle_account(self, request: web.Request) -> web.Response:
         return web.json_response(self.ledger.account(bytes.fromhex(request.match_info["account"])))
 
-    async def _root_keys(self, request: web.Request) -> web.Response:
+    async def _handle_root_keys(self, request: web.Request) -> web.Response:
         if self.root_keys is None:
-            return problem(RejectReason.NOT_FOUND)
+            return problem_response(RejectReason.NOT_FOUND)
         return web.json_response({"keys": [key.hex() for key in self.root_keys], "threshold": 1})
 
-    async def _status(self, request: web.Request) -> web.Response:
+    async def _handle_status(self, request: web.Request) -> web.Response:
         zeros = bytes(32).hex()
         genesis = self.genesis_hash or self.ledger.network.terms.genesis_hash
         return web.json_response(
@@ -419,7 +437,9 @@ class FakeNode:
         )  # fmt: skip
 
 
-def problem(reason: RejectReason, status: int | None = None, **facts: object) -> web.Response:
+def problem_response(
+    reason: RejectReason, status: int | None = None, **details: object
+) -> web.Response:
     statuses = {RejectReason.OVERLOADED: 429, RejectReason.NOT_FOUND: 404, RejectReason.UNAUTHENTICATED: 401,
                 RejectReason.NOT_READY: 503, RejectReason.BELOW_SNAPSHOT: 410}  # fmt: skip
     return web.json_response(
@@ -428,7 +448,7 @@ def problem(reason: RejectReason, status: int | None = None, **facts: object) ->
             "detail": reason.sentence,
             "title": "",
             "retryable": reason.retryable,
-            **facts,
+            **details,
         },
         status=status or statuses.get(reason, 400),
         content_type="application/problem+json",
@@ -436,93 +456,97 @@ def problem(reason: RejectReason, status: int | None = None, **facts: object) ->
     )
 
 
-def settling(node: FakeNode, raws: list[bytes]) -> list[dict[str, Any]]:
+def settle_all(node: FakeNode, transactions: list[bytes]) -> list[dict[str, Any]]:
     """Behave like an honest node: order new transactions and return the known results."""
-    new = [raw for raw in raws if body_id(raw) not in node.ledger.receipts]
-    if new:
-        node.ledger.order(new)
+    unordered = [raw for raw in transactions if body_id(raw) not in node.ledger.receipts]
+    if unordered:
+        node.ledger.add_block(unordered)
     return [
         {"state": "final", "receipt": receipt_to_document(node.ledger.receipts[body_id(raw)])}
-        for raw in raws
+        for raw in transactions
     ]
 
 
-def queueing(node: FakeNode, raws: list[bytes]) -> list[dict[str, Any]]:
+def queue_all(node: FakeNode, transactions: list[bytes]) -> list[dict[str, Any]]:
     """Order new transactions as queued for insufficient funds."""
-    new = [raw for raw in raws if body_id(raw) not in node.ledger.receipts]
-    if new:
-        node.ledger.order(new, RejectReason.INSUFFICIENT_FUNDS, status=Status.QUEUED, final=False)
-    return settling(node, raws)
+    unordered = [raw for raw in transactions if body_id(raw) not in node.ledger.receipts]
+    if unordered:
+        node.ledger.add_block(
+            unordered, RejectReason.INSUFFICIENT_FUNDS, status=Status.QUEUED, final=False
+        )
+    return settle_all(node, transactions)
 
 
-def rejecting(reason: RejectReason) -> Manner:
-    def manner(node: FakeNode, raws: list[bytes]) -> list[dict[str, Any]]:
-        node.ledger.order(raws, reason)
-        return settling(node, raws)
+def reject_with(reason: RejectReason) -> NodeBehavior:
+    def behavior(node: FakeNode, transactions: list[bytes]) -> list[dict[str, Any]]:
+        node.ledger.add_block(transactions, reason)
+        return settle_all(node, transactions)
 
-    return manner
+    return behavior
 
 
-def refusing(reason: RejectReason) -> Manner:
+def refuse_with(reason: RejectReason) -> NodeBehavior:
     """Return a behaviour that refuses each transaction of a batch, or the whole request if it has
     only one or the reason is retryable.
     """
 
-    def manner(node: FakeNode, raws: list[bytes]) -> Any:
-        if len(raws) == 1 or reason.retryable:
+    def behavior(node: FakeNode, transactions: list[bytes]) -> Any:
+        if len(transactions) == 1 or reason.retryable:
             return reason
-        return [{"state": "refused", "reason": reason.code} for _ in raws]
+        return [{"state": "refused", "reason": reason.code} for _ in transactions]
 
-    return manner
+    return behavior
 
 
-async def _never() -> None:
+async def _hang_forever() -> None:
     await asyncio.sleep(3_600)
 
 
-def silent(node: FakeNode, raws: list[bytes]) -> Any:
-    return _never()
+def never_respond(node: FakeNode, transactions: list[bytes]) -> Any:
+    return _hang_forever()
 
 
-def received(node: FakeNode, raws: list[bytes]) -> list[dict[str, Any]]:
-    return [{"state": "received"} for _ in raws]
+def reply_received(node: FakeNode, transactions: list[bytes]) -> list[dict[str, Any]]:
+    return [{"state": "received"} for _ in transactions]
 
 
-def accepted(node: FakeNode, raws: list[bytes], holders: int = 2) -> list[dict[str, Any]]:
-    siblings = [body_id(raw) for raw in raws] + [bytes([9]) * 32]
+def reply_accepted(
+    node: FakeNode, transactions: list[bytes], holders: int = 2
+) -> list[dict[str, Any]]:
+    siblings = [body_id(raw) for raw in transactions] + [bytes([9]) * 32]
     batch = Tag(b"tallystick/batch").hash(b"".join(siblings))
     network = node.ledger.network
-    message = held_message(network.terms.chain, 0, batch)
-    signed = [
+    message = build_batch_ack_message(network.terms.chain, 0, batch)
+    signatures = [
         {"node": index, "signature": key.sign(message).hex()}
         for index, key in enumerate(network.vote_keys[:holders])
     ]
     return [
         {
             "state": "accepted",
-            "holders": signed,
+            "holders": signatures,
             "batch": batch.hex(),
-            "siblings": [each.hex() for each in siblings],
+            "siblings": [sibling.hex() for sibling in siblings],
         }
-        for _ in raws
+        for _ in transactions
     ]
 
 
-def tls_files(folder: Path, name: str) -> tuple[Path, Path, bytes]:
+def write_tls_files(folder: Path, name: str) -> tuple[Path, Path, bytes]:
     """Create a long-expired self-signed certificate. Nodes are identified by key, so dates do not
     matter.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
-    begin = datetime.datetime(2001, 1, 1, tzinfo=datetime.UTC)
+    not_before = datetime.datetime(2001, 1, 1, tzinfo=datetime.UTC)
     certificate = (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
         .public_key(key.public_key())
         .serial_number(1)
-        .not_valid_before(begin)
-        .not_valid_after(begin + datetime.timedelta(days=1))
+        .not_valid_before(not_before)
+        .not_valid_after(not_before + datetime.timedelta(days=1))
         .sign(key, hashes.SHA256())
     )
     paths = folder / f"{name}.crt", folder / f"{name}.key"

@@ -20,12 +20,12 @@ from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.cli import output, submission
 from tallystick.wallet.core import approvals, tx_builder
-from tests.unit.wallet.desk import PATIENT, Desk
-from tests.unit.wallet.fake_node import FakeNode, silent
-from tests.unit.wallet.test_client import one_id_once
+from tests.unit.wallet.desk import LONG_TIMEOUT_SCRIPT, CliHarness
+from tests.unit.wallet.fake_node import FakeNode, never_respond
+from tests.unit.wallet.test_client import reject_reused_ids
 
-TALLYSTICK = shlex.join([sys.executable, "-c", PATIENT])
-BEGUN_WITH = """
+TALLYSTICK = shlex.join([sys.executable, "-c", LONG_TIMEOUT_SCRIPT])
+SIGINT_PREAMBLE = """
 import signal
 signal.signal(signal.SIGINT, signal.{ctrl_c})
 """
@@ -35,12 +35,12 @@ ignored.
 
 
 @pytest.fixture
-def desk(desk: Desk) -> Desk:
-    desk.node.manner = one_id_once
+def desk(desk: CliHarness) -> CliHarness:
+    desk.node.manner = reject_reused_ids
     return desk
 
 
-def signed_by_all(desk: Desk) -> Path:
+def write_signed_approval(desk: CliHarness) -> Path:
     """Write a fully signed approval file and return its path."""
     network = desk.network
     payment = tx_builder.transfer(
@@ -48,22 +48,22 @@ def signed_by_all(desk: Desk) -> Path:
         id=PaymentId(bytes(32)), now_ms=time.time_ns() // 1_000_000,
     )  # fmt: skip
     signer = network.signers[1]
-    asked = approvals.request(payment, network.digester, (signer.key,), 1)
+    approval = approvals.create_approval(payment, network.digester, (signer.key,), 1)
     path = desk.folder / "approval.json"
-    path.write_bytes(approvals.to_bytes(approvals.sign(asked, signer)))
+    path.write_bytes(approvals.to_bytes(approvals.sign(approval, signer)))
     return path
 
 
-def shell(desk: Desk, line: str) -> tuple[int, str]:
+def run_shell(desk: CliHarness, line: str) -> tuple[int, str]:
     """Run a bash command line and return the exit code of `tallystick` and the standard error
     output.
     """
     env = os.environ | {"TALLYSTICK_NETWORK": str(desk.folder), "TALLYSTICK_AS": "bank-a"}
-    words = ["bash", "-c", f"{line}; exit ${{PIPESTATUS[0]}}"]
-    done = subprocess.run(words, env=env, capture_output=True, text=True, check=False)
-    assert "Traceback" not in done.stderr, done.stderr
-    assert "Exception ignored" not in done.stderr, done.stderr
-    return done.returncode, done.stderr
+    args = ["bash", "-c", f"{line}; exit ${{PIPESTATUS[0]}}"]
+    process = subprocess.run(args, env=env, capture_output=True, text=True, check=False)
+    assert "Traceback" not in process.stderr, process.stderr
+    assert "Exception ignored" not in process.stderr, process.stderr
+    return process.returncode, process.stderr
 
 
 @pytest.mark.parametrize(
@@ -77,170 +77,173 @@ def shell(desk: Desk, line: str) -> tuple[int, str]:
         ("> /dev/full 2> /dev/full", False),
     ],
 )
-def test_a_payment_that_settled_ends_with_0_wherever_its_words_went(
-    desk: Desk, where: str, warns: bool
+def test_settled_payment_exits_0_despite_output_failure(
+    desk: CliHarness, where: str, warns: bool
 ) -> None:
-    code, said = shell(desk, f"{TALLYSTICK} pay {desk.creditor} 4.00 USD --id INV-1 {where}")
-    assert code == 0, said
+    code, stderr = run_shell(desk, f"{TALLYSTICK} pay {desk.creditor} 4.00 USD --id INV-1 {where}")
+    assert code == 0, stderr
     (raw,) = desk.node.asked
-    assert ("No space left on device" in said) == warns
-    assert (decode(raw).id.hex() in said) == warns
+    assert ("No space left on device" in stderr) == warns
+    assert (decode(raw).id.hex() in stderr) == warns
 
 
-def test_every_command_that_sends_keeps_the_exit_code_of_its_outcome(desk: Desk) -> None:
-    approval = signed_by_all(desk)
-    for words in (
+def test_sending_commands_keep_exit_code_on_output_failure(desk: CliHarness) -> None:
+    approval = write_signed_approval(desk)
+    for args in (
         f"issue {desk.creditor} 4.00 USD",
         "members change --leaving 3",
         f"approval send {approval}",
     ):
-        before = len(desk.node.asked)
-        code, said = shell(desk, f"{TALLYSTICK} {words} > /dev/full")
-        assert (code, len(desk.node.asked)) == (0, before + 1), (words, said)
-        assert decode(desk.node.asked[-1]).id.hex() in said
+        submitted_before = len(desk.node.asked)
+        code, stderr = run_shell(desk, f"{TALLYSTICK} {args} > /dev/full")
+        assert (code, len(desk.node.asked)) == (0, submitted_before + 1), (args, stderr)
+        assert decode(desk.node.asked[-1]).id.hex() in stderr
 
 
-def test_a_command_that_only_reads_says_that_its_words_were_lost(desk: Desk) -> None:
-    code, said = shell(desk, f"{TALLYSTICK} status > /dev/full")
-    assert (code, "No space left on device" in said) == (2, True)
-    assert shell(desk, f"{TALLYSTICK} status | true") == (0, "")
+def test_read_command_reports_output_failure(desk: CliHarness) -> None:
+    code, stderr = run_shell(desk, f"{TALLYSTICK} status > /dev/full")
+    assert (code, "No space left on device" in stderr) == (2, True)
+    assert run_shell(desk, f"{TALLYSTICK} status | true") == (0, "")
 
 
-def test_a_fault_of_ours_after_sending_is_not_known_yet_and_no_traceback(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+def test_internal_error_after_sending_exits_as_unknown(
+    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def faulty(node: FakeNode, raws: list[bytes]) -> Any:
+    def break_wallet_and_hang(node: FakeNode, raws: list[bytes]) -> Any:
         monkeypatch.setattr("tallystick.wallet.submission.retry.RetryingSubmission._hear", None)
-        return silent(node, raws)
+        return never_respond(node, raws)
 
-    desk.node.manner = faulty
-    done = desk.run("pay", desk.creditor, "4.00", "USD", "--id", "INV-1", "--timeout", "0.2")
-    assert done.exit_code == 3, done.output
+    desk.node.manner = break_wallet_and_hang
+    result = desk.run("pay", desk.creditor, "4.00", "USD", "--id", "INV-1", "--timeout", "0.2")
+    assert result.exit_code == 3, result.output
     for raw in desk.node.asked:
-        assert decode(raw).id.hex() in done.stderr
+        assert decode(raw).id.hex() in result.stderr
 
 
-def test_a_fault_of_ours_in_showing_a_settled_payment_ends_with_0(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+def test_internal_error_showing_settled_payment_exits_0(
+    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(submission, "show_outcome", lambda *_: {}["nothing"])
-    done = desk.run("pay", desk.creditor, "4.00", "USD", "--json")
-    assert done.exit_code == 0, done.output
-    error = json.loads(done.stdout)["error"]
+    result = desk.run("pay", desk.creditor, "4.00", "USD", "--json")
+    assert result.exit_code == 0, result.output
+    error = json.loads(result.stdout)["error"]
     assert "It has settled" in error["sentence"]
     assert error["id"] == decode(desk.node.asked[0]).id.hex()
 
 
-def test_a_fault_of_ours_before_sending_stays_a_traceback(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+def test_internal_error_before_sending_propagates(
+    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.wallet.client.Wallet.sign", lambda *_: {}["nothing"])
-    done = desk.run("pay", desk.creditor, "4.00", "USD")
-    assert isinstance(done.exception, KeyError)
+    result = desk.run("pay", desk.creditor, "4.00", "USD")
+    assert isinstance(result.exception, KeyError)
     assert desk.node.asked == []
 
 
 @pytest.mark.usefixtures("ctrl_c_is_heard")
-def test_whoever_interrupts_any_sending_command_is_told_what_stands_and_how_to_ask(
-    desk: Desk,
+def test_interrupted_send_prints_id_and_next_steps(
+    desk: CliHarness,
 ) -> None:
-    def interrupted(node: FakeNode, raws: list[bytes]) -> Any:
+    def interrupt_and_hang(node: FakeNode, raws: list[bytes]) -> Any:
         os.kill(os.getpid(), signal.SIGINT)
-        return silent(node, raws)
+        return never_respond(node, raws)
 
-    approval = signed_by_all(desk)
-    desk.node.manner = interrupted
-    for words in (
+    approval = write_signed_approval(desk)
+    desk.node.manner = interrupt_and_hang
+    for args in (
         ("issue", desk.creditor, "4.00", "USD"),
         ("account", "open"),
         ("members", "change", "--leaving", "3"),
         ("approval", "send", str(approval)),
     ):
-        done = desk.run(*words)
-        assert (done.exit_code, "may have been sent" in done.stderr) == (3, True), done.output
-        sent = decode(desk.node.asked[-1])
-        assert sent.id.hex() in done.stderr
-        assert "receipt show" in done.stderr
-        assert "run the same command again" in done.stderr
+        result = desk.run(*args)
+        assert (result.exit_code, "may have been sent" in result.stderr) == (3, True), result.output
+        transaction = decode(desk.node.asked[-1])
+        assert transaction.id.hex() in result.stderr
+        assert "receipt show" in result.stderr
+        assert "run the same command again" in result.stderr
 
 
 @pytest.mark.usefixtures("ctrl_c_is_heard")
-def test_an_interruption_before_anything_was_sent_says_so(
-    desk: Desk, monkeypatch: pytest.MonkeyPatch
+def test_interrupt_before_sending_reports_nothing_sent(
+    desk: CliHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def interrupted(*_: Any) -> None:
+    def raise_interrupt(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("tallystick.wallet.cli.wallet_factory.read_secret", interrupted)
-    done = desk.run("pay", desk.creditor, "4.00", "USD")
-    assert (done.exit_code, "Nothing was sent" in done.stderr) == (output.INTERRUPTED, True)
+    monkeypatch.setattr("tallystick.wallet.cli.wallet_factory.read_secret", raise_interrupt)
+    result = desk.run("pay", desk.creditor, "4.00", "USD")
+    assert (result.exit_code, "Nothing was sent" in result.stderr) == (
+        output.EXIT_INTERRUPTED,
+        True,
+    )
     assert desk.node.asked == []
 
 
-def test_what_a_terminal_cannot_show_is_written_out_and_is_no_accident(desk: Desk) -> None:
+def test_non_utf8_terminal_is_not_an_output_failure(desk: CliHarness) -> None:
     line = f"PYTHONIOENCODING=latin-1 {TALLYSTICK} account show --json"
-    assert shell(desk, line)[0] == 0
-    with output.safe_output() as printed:
-        printed.write("")
-    assert printed.lost is None
+    assert run_shell(desk, line)[0] == 0
+    with output.safe_output() as stream:
+        stream.write("")
+    assert stream.write_error is None
 
 
-def test_the_same_id_again_pays_nothing_twice_after_an_accident(desk: Desk) -> None:
+def test_retry_with_same_id_after_output_failure_pays_once(desk: CliHarness) -> None:
     line = f"{TALLYSTICK} pay {desk.creditor} 4.00 USD --id INV-1"
-    assert shell(desk, f"{line} > /dev/full")[0] == 0
-    assert shell(desk, line)[0] == 0
-    settled = [each for each in desk.ledger.receipts.values() if not each.outcome.reason]
+    assert run_shell(desk, f"{line} > /dev/full")[0] == 0
+    assert run_shell(desk, line)[0] == 0
+    settled = [receipt for receipt in desk.ledger.receipts.values() if not receipt.outcome.reason]
     assert len(settled) == 1
     assert re.fullmatch("[0-9a-f]{64}", settled[0].outcome.id.hex())
 
 
-def test_an_issue_run_again_under_its_id_tells_the_first_outcome(desk: Desk) -> None:
-    line = ("issue", desk.creditor, "4.00", "USD", "--id", "INV-1", "--json")
-    first, again = (json.loads(desk.run(*line).stdout) for _ in range(2))
-    assert (first["outcome"], again["outcome"]) == ("settled", "settled")
-    assert again["height"] == first["height"]
-    other = desk.run("issue", desk.creditor, "5.00", "USD", "--id", "INV-1")
-    assert (other.exit_code, "ID_TAKEN" in other.output) == (1, True)
+def test_repeated_issue_returns_first_outcome(desk: CliHarness) -> None:
+    args = ("issue", desk.creditor, "4.00", "USD", "--id", "INV-1", "--json")
+    first, second = (json.loads(desk.run(*args).stdout) for _ in range(2))
+    assert (first["outcome"], second["outcome"]) == ("settled", "settled")
+    assert second["height"] == first["height"]
+    conflicting = desk.run("issue", desk.creditor, "5.00", "USD", "--id", "INV-1")
+    assert (conflicting.exit_code, "ID_TAKEN" in conflicting.output) == (1, True)
 
 
 @pytest.mark.parametrize(
     ("request_", "ctrl_c"), [(signal.SIGINT, "default_int_handler"), (signal.SIGTERM, "SIG_IGN")]
 )
-def test_a_command_that_timeout_or_kill_ends_says_what_it_has_sent(
-    desk: Desk, request_: signal.Signals, ctrl_c: str
+def test_signal_during_send_reports_transaction_id(
+    desk: CliHarness, request_: signal.Signals, ctrl_c: str
 ) -> None:
-    handed = threading.Event()
+    submitted = threading.Event()
 
-    def waiting(node: FakeNode, raws: list[bytes]) -> Any:
-        handed.set()
-        return silent(node, raws)
+    def notify_and_hang(node: FakeNode, raws: list[bytes]) -> Any:
+        submitted.set()
+        return never_respond(node, raws)
 
-    desk.node.manner = waiting
+    desk.node.manner = notify_and_hang
     env = os.environ | {"TALLYSTICK_NETWORK": str(desk.folder), "TALLYSTICK_AS": "bank-a"}
-    begin = BEGUN_WITH.format(ctrl_c=ctrl_c) + PATIENT
-    words = [sys.executable, "-c", begin, "pay", desk.creditor, "4.00", "USD"]
-    with subprocess.Popen(words, env=env, stderr=subprocess.PIPE, text=True) as command:
-        assert handed.wait(60)
-        command.send_signal(request_)
-        said = command.communicate()[1]
-    assert command.returncode == 3, said
-    assert decode(desk.node.asked[0]).id.hex() in said
-    assert "Traceback" not in said
+    program = SIGINT_PREAMBLE.format(ctrl_c=ctrl_c) + LONG_TIMEOUT_SCRIPT
+    args = [sys.executable, "-c", program, "pay", desk.creditor, "4.00", "USD"]
+    with subprocess.Popen(args, env=env, stderr=subprocess.PIPE, text=True) as process:
+        assert submitted.wait(60)
+        process.send_signal(request_)
+        stderr = process.communicate()[1]
+    assert process.returncode == 3, stderr
+    assert decode(desk.node.asked[0]).id.hex() in stderr
+    assert "Traceback" not in stderr
 
 
 @pytest.mark.usefixtures("ctrl_c_is_heard")
-def test_ctrl_c_after_the_outcome_was_shown_changes_no_exit_code(desk):
+def test_ctrl_c_after_outcome_keeps_exit_code(desk):
     """The user presses Ctrl-C repeatedly until the process exits."""
     env = os.environ | {"TALLYSTICK_NETWORK": str(desk.folder), "TALLYSTICK_AS": "bank-a"}
-    words = [sys.executable, "-c", PATIENT, "pay", desk.creditor, "4.00", "USD"]
-    with subprocess.Popen(words, env=env, stdout=subprocess.PIPE, text=True) as command:
-        assert "settled" in command.stdout.readline()
-        while command.poll() is None:
-            command.send_signal(signal.SIGINT)
-    assert command.returncode == 0
+    args = [sys.executable, "-c", LONG_TIMEOUT_SCRIPT, "pay", desk.creditor, "4.00", "USD"]
+    with subprocess.Popen(args, env=env, stdout=subprocess.PIPE, text=True) as process:
+        assert "settled" in process.stdout.readline()
+        while process.poll() is None:
+            process.send_signal(signal.SIGINT)
+    assert process.returncode == 0
 
 
-def test_a_background_job_stays_deaf_to_ctrl_c_and_hears_kill() -> None:
+def test_background_job_ignores_sigint_but_handles_sigterm() -> None:
     program = """
 import os, signal
 from tallystick.wallet.cli.interrupts import like_ctrl_c
@@ -256,7 +259,7 @@ with like_ctrl_c():
 os.kill(os.getpid(), signal.SIGINT)
 print(signal.getsignal(signal.SIGINT).name)
 """
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, check=False
     )
-    assert done.stdout.split() == ["deaf", "heard", "SIG_IGN"], done.stderr
+    assert result.stdout.split() == ["deaf", "heard", "SIG_IGN"], result.stderr

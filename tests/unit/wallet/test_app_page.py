@@ -15,9 +15,9 @@ BLOCK = re.compile(r"```python\n# (?P<name>\w+\.py)[^\n]*\n(?P<code>.*?)```", re
 GUIDES = ("accept-payments.md", "send-payments.md", "test-your-app.md")
 
 
-def test_the_shop_of_the_page_gets_paid(tmp_path: Path) -> None:
+def test_guide_examples_pass_their_tests(tmp_path: Path) -> None:
     page = "".join((ROOT / "docs/guides" / name).read_text("utf-8") for name in GUIDES)
-    files = {found["name"]: found["code"] for found in BLOCK.finditer(page)}
+    files = {match["name"]: match["code"] for match in BLOCK.finditer(page)}
     assert len(files) == page.count("```python"), "every example names its file"
     for name, code in files.items():
         (tmp_path / name).write_text(code, "utf-8")
@@ -27,7 +27,7 @@ def test_the_shop_of_the_page_gets_paid(tmp_path: Path) -> None:
     (tmp_path / "test_workers.py").write_text(WORKERS_TEST, "utf-8")
     ports = f"import tallystick.testing as t; t.PORTS = range({testing.PORTS.start}, {testing.PORTS.stop})\n"
     (tmp_path / "ports.py").write_text(ports, "utf-8")
-    done = subprocess.run(
+    process = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "ports", "-p", "no:cacheprovider", "-c", os.devnull, "--rootdir", str(tmp_path), str(tmp_path)],
         cwd=tmp_path,
         env=os.environ | {"PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"},
@@ -36,7 +36,7 @@ def test_the_shop_of_the_page_gets_paid(tmp_path: Path) -> None:
         check=False,
     )  # fmt: skip
     assert len(files["shop.py"].splitlines()) < 100
-    assert "6 passed" in done.stdout, done.stdout + done.stderr
+    assert "6 passed" in process.stdout, process.stdout + process.stderr
 
 
 RECEIPT_TEST = """
@@ -224,5 +224,5 @@ async def sell(network, home):
         "start_books",
     ],
 )
-def test_what_the_page_says_of_a_test_network_is_there(name: str) -> None:
+def test_documented_test_network_methods_exist(name: str) -> None:
     assert callable(getattr(testing.RunningNetwork, name))

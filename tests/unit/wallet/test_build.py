@@ -19,21 +19,21 @@ PAYER, CREDITOR = NETWORK.accounts[1], NETWORK.accounts[2]
 ID = PaymentId(bytes(range(32)))
 
 
-def transfer(**changes: Any) -> Transfer:
+def build_transfer(**changes: Any) -> Transfer:
     fields: dict[str, Any] = {
         "account": PAYER, "creditor": CREDITOR, "amount": "4.00", "asset": "USD", "id": ID, "now_ms": NOW_MS,
     }  # fmt: skip
     return tx_builder.transfer(NETWORK.terms, **(fields | changes))
 
 
-def refused(**changes: Any) -> RejectReason:
-    with pytest.raises(Refused) as caught:
-        transfer(**changes)
-    return caught.value.reason
+def get_refusal_reason(**changes: Any) -> RejectReason:
+    with pytest.raises(Refused) as exc_info:
+        build_transfer(**changes)
+    return exc_info.value.reason
 
 
-def test_a_payment_of_four_dollars_is_400_minor_units_valid_for_ten_minutes() -> None:
-    payment = transfer()
+def test_transfer_has_minor_units_and_default_validity() -> None:
+    payment = build_transfer()
     assert payment.amount_minor == 400
     assert payment.valid_until_ms == NOW_MS + 600_000
     assert payment.chain == NETWORK.terms.chain
@@ -46,8 +46,8 @@ def test_a_payment_of_four_dollars_is_400_minor_units_valid_for_ten_minutes() ->
     [("4", "USD", 400), (Decimal("4.5"), "USD", 450), (Decimal("1E+2"), "USD", 10_000), ("7", "JPY", 7),
      ("92233720368547758.07", "USD", 2**63 - 1)],
 )  # fmt: skip
-def test_amounts_are_read_exactly(amount: str | Decimal, asset: str, minor: int) -> None:
-    assert transfer(amount=amount, asset=asset).amount_minor == minor
+def test_amounts_are_parsed_exactly(amount: str | Decimal, asset: str, minor: int) -> None:
+    assert build_transfer(amount=amount, asset=asset).amount_minor == minor
 
 
 @pytest.mark.parametrize(
@@ -55,34 +55,34 @@ def test_amounts_are_read_exactly(amount: str | Decimal, asset: str, minor: int)
     ["0", "0.00", "-1", "+1", "1e3", "1,000", " 1", "0.001", "", "NaN", "Infinity", "٤", "92233720368547758.08",
      Decimal("NaN"), Decimal(-1), Decimal("0.001"), Decimal("Infinity"), 4.0, 4, True, None],
 )  # fmt: skip
-def test_what_is_not_plainly_an_amount_is_refused(amount: object) -> None:
-    assert refused(amount=amount) is RejectReason.BAD_FIELD
+def test_invalid_amount_is_refused(amount: object) -> None:
+    assert get_refusal_reason(amount=amount) is RejectReason.BAD_FIELD
 
 
-def test_an_asset_that_the_network_lacks_is_refused_with_those_that_it_has() -> None:
+def test_unknown_asset_error_lists_known_assets() -> None:
     with pytest.raises(Refused, match="it has JPY, USD"):
-        transfer(asset="EUR")
+        build_transfer(asset="EUR")
 
 
-def test_the_longest_validity_is_allowed_and_one_more_is_not() -> None:
-    longest = NETWORK.genesis.parameters.max_validity_ms
-    assert transfer(valid_for_ms=longest).valid_until_ms == NOW_MS + longest
-    assert refused(valid_for_ms=longest + 1) is RejectReason.TOO_FAR_DEADLINE
-    assert refused(valid_for_ms=0) is RejectReason.TOO_FAR_DEADLINE
+def test_validity_limit_is_inclusive() -> None:
+    validity_ms = NETWORK.genesis.parameters.max_validity_ms
+    assert build_transfer(valid_for_ms=validity_ms).valid_until_ms == NOW_MS + validity_ms
+    assert get_refusal_reason(valid_for_ms=validity_ms + 1) is RejectReason.TOO_FAR_DEADLINE
+    assert get_refusal_reason(valid_for_ms=0) is RejectReason.TOO_FAR_DEADLINE
 
 
-def test_bad_fields_are_refused_each_with_its_reason() -> None:
-    assert refused(creditor=PAYER) is RejectReason.SAME_ACCOUNT
-    assert refused(creditor=AccountId(b"short")) is RejectReason.BAD_FIELD
-    assert refused(account=AccountId(bytes(21))) is RejectReason.BAD_FIELD
-    assert refused(id=PaymentId(bytes(31))) is RejectReason.BAD_FIELD
-    assert refused(payload_root=bytes(33)) is RejectReason.BAD_FIELD
-    assert refused(settle_by_ms=NOW_MS - 1) is RejectReason.BAD_FIELD
-    assert transfer(settle_by_ms=NOW_MS).settle_by_ms == NOW_MS
+def test_invalid_fields_are_refused_with_reason() -> None:
+    assert get_refusal_reason(creditor=PAYER) is RejectReason.SAME_ACCOUNT
+    assert get_refusal_reason(creditor=AccountId(b"short")) is RejectReason.BAD_FIELD
+    assert get_refusal_reason(account=AccountId(bytes(21))) is RejectReason.BAD_FIELD
+    assert get_refusal_reason(id=PaymentId(bytes(31))) is RejectReason.BAD_FIELD
+    assert get_refusal_reason(payload_root=bytes(33)) is RejectReason.BAD_FIELD
+    assert get_refusal_reason(settle_by_ms=NOW_MS - 1) is RejectReason.BAD_FIELD
+    assert build_transfer(settle_by_ms=NOW_MS).settle_by_ms == NOW_MS
 
 
-def test_an_issue_names_the_same_amounts() -> None:
-    issued = tx_builder.issue(
+def test_issue_amount_is_converted_to_minor_units() -> None:
+    transaction = tx_builder.build_issue(
         NETWORK.terms,
         account=NETWORK.accounts[0],
         creditor=PAYER,
@@ -91,21 +91,23 @@ def test_an_issue_names_the_same_amounts() -> None:
         id=ID,
         now_ms=NOW_MS,
     )
-    assert issued.amount_minor == 100_000_000
+    assert transaction.amount_minor == 100_000_000
 
 
-def opened(**changes: Any) -> Any:
+def build_open_account(**changes: Any) -> Any:
     fields: dict[str, Any] = {
         "account": PAYER, "keys": [NETWORK.signers[1].key], "threshold": 1, "tier": 1, "seed": bytes(16), "id": ID, "now_ms": NOW_MS,
     }  # fmt: skip
-    return tx_builder.open_account(NETWORK.terms, **(fields | changes))
+    return tx_builder.build_open_account(NETWORK.terms, **(fields | changes))
 
 
-def test_keys_of_a_new_account_are_sorted_and_distinct() -> None:
+def test_new_account_keys_are_sorted_and_distinct() -> None:
     keys = [signer.key for signer in NETWORK.signers]
-    assert opened(keys=sorted(keys, reverse=True), threshold=2).keys == tuple(sorted(keys))
+    assert build_open_account(keys=sorted(keys, reverse=True), threshold=2).keys == tuple(
+        sorted(keys)
+    )
     with pytest.raises(Refused):
-        opened(keys=[keys[0], keys[0]])
+        build_open_account(keys=[keys[0], keys[0]])
 
 
 @pytest.mark.parametrize(
@@ -113,35 +115,35 @@ def test_keys_of_a_new_account_are_sorted_and_distinct() -> None:
     [{"threshold": 0}, {"threshold": 2}, {"tier": 4}, {"tier": -1}, {"seed": bytes(15)}, {"keys": []},
      {"keys": [bytes(33)]}, {"keys": [b"\x02" + bytes([index]) * 32 for index in range(11)]}],
 )  # fmt: skip
-def test_an_account_that_could_never_pay_is_refused(changes: dict[str, Any]) -> None:
+def test_invalid_open_account_fields_are_refused(changes: dict[str, Any]) -> None:
     with pytest.raises(Refused):
-        opened(**changes)
+        build_open_account(**changes)
 
 
-def test_new_keys_are_held_to_the_same_bounds() -> None:
+def test_replace_keys_validates_keys_and_threshold() -> None:
     keys = sorted(signer.key for signer in NETWORK.signers)
     fields: dict[str, Any] = {
         "account": PAYER, "holder": PAYER, "keys": keys[::-1], "threshold": 2, "id": ID, "now_ms": NOW_MS,
     }  # fmt: skip
-    made = tx_builder.replace_keys(NETWORK.terms, **fields)
-    assert (made.holder, made.keys, made.threshold) == (PAYER, tuple(keys), 2)
+    transaction = tx_builder.build_replace_keys(NETWORK.terms, **fields)
+    assert (transaction.holder, transaction.keys, transaction.threshold) == (PAYER, tuple(keys), 2)
     changes: dict[str, Any]
     for changes in ({"threshold": 0}, {"threshold": len(keys) + 1}, {"keys": []}, {"holder": b""}):
         with pytest.raises(Refused):
-            tx_builder.replace_keys(NETWORK.terms, **(fields | changes))
+            tx_builder.build_replace_keys(NETWORK.terms, **(fields | changes))
 
 
-def test_as_many_keys_as_the_bound_allows() -> None:
+def test_maximum_key_count_is_accepted() -> None:
     from tallystick.wallet.keys.signers import LocalSigner
 
     keys = [LocalSigner(bytes([index + 1]) * 32).key for index in range(bounds.SIGNATURES_MAX)]
-    assert len(opened(keys=keys, threshold=len(keys)).keys) == bounds.SIGNATURES_MAX
+    assert len(build_open_account(keys=keys, threshold=len(keys)).keys) == bounds.SIGNATURES_MAX
 
 
 UETR = "eb6305c9-1f7f-49de-aed0-16487c27b42d"
 
 
-def test_a_uetr_maps_into_an_id_and_back() -> None:
+def test_uetr_round_trips_through_id() -> None:
     id_ = tx_builder.id_from_uetr(UETR)
     assert id_ == bytes(16) + bytes.fromhex(UETR.replace("-", ""))
     assert tx_builder.uetr_of(id_) == UETR
@@ -152,12 +154,12 @@ def test_a_uetr_maps_into_an_id_and_back() -> None:
 @pytest.mark.parametrize(
     "text", ["", UETR[:-1], UETR.replace("-49", "-19"), UETR.replace("-ae", "-ce"), "x" * 36]
 )
-def test_what_is_not_a_version_4_uuid_is_no_uetr(text: str) -> None:
+def test_uetr_must_be_version_4_uuid(text: str) -> None:
     with pytest.raises(Refused):
         tx_builder.id_from_uetr(text)
 
 
-def test_ids_are_hex_or_uetr_or_a_reference() -> None:
+def test_parse_id_accepts_hex_and_references() -> None:
     assert tx_builder.parse_id(ID.hex()) == ID
     assert tx_builder.parse_id("0x" + ID.hex().upper()) == ID
     assert tx_builder.parse_id("INV-2025/118") == tx_builder.id_from_reference("INV-2025/118")
@@ -176,12 +178,12 @@ def test_ids_are_hex_or_uetr_or_a_reference() -> None:
         ("Rent (flat #7) & heating", "Rent (flat #7) & heating"),
     ],
 )
-def test_a_reference_in_any_script_is_one_id_however_it_was_typed(written: str, again: str) -> None:
+def test_equivalent_unicode_references_give_same_id(written: str, again: str) -> None:
     assert tx_builder.parse_id(written) == tx_builder.parse_id(again)
     assert tx_builder.parse_id(written) != tx_builder.parse_id(written + "x")
 
 
-def test_ids_of_references_never_change() -> None:
+def test_reference_ids_are_stable() -> None:
     """A retry with the same reference must get the same id."""
     assert (
         tx_builder.parse_id("INV-2025/118").hex()
@@ -206,16 +208,16 @@ def test_ids_of_references_never_change() -> None:
         "\U0001fae9",
     ],
 )
-def test_a_mistyped_id_does_not_become_a_reference(text: str) -> None:
+def test_mistyped_id_is_not_treated_as_reference(text: str) -> None:
     with pytest.raises(Refused):
         tx_builder.parse_id(text)
 
 
-def test_two_people_cannot_be_asked_for_where_only_the_bank_itself_decides() -> None:
+def test_dual_approval_requires_second_reviewer() -> None:
     """Payments above the threshold would wait for a second reviewer until they expire."""
     fields: dict[str, Any] = {"account": PAYER, "present": None, "id": ID, "now_ms": NOW_MS}
     fields["two_above"] = {"USD": "5000.00"}
-    for deciders in ([], [PAYER]):
+    for reviewers in ([], [PAYER]):
         with pytest.raises(Refused, match="at least one reviewer besides"):
-            hold_builder.appoint(NETWORK.terms, deciders=deciders, **fields)
-    assert hold_builder.appoint(NETWORK.terms, deciders=[CREDITOR], **fields).two_above
+            hold_builder.build_appoint(NETWORK.terms, deciders=reviewers, **fields)
+    assert hold_builder.build_appoint(NETWORK.terms, deciders=[CREDITOR], **fields).two_above

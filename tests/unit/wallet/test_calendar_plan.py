@@ -7,30 +7,33 @@ import pytest
 
 from tallystick import OpeningHours, business_days
 from tallystick.network.wire.errors import Refused
-from tallystick.wallet.core.calendar_plan import zone_named
-from tallystick.wallet.tabular.clock_times import parse_zoned_time, time_of_day
+from tallystick.wallet.core.calendar_plan import resolve_time_zone
+from tallystick.wallet.tabular.clock_times import parse_time_of_day, parse_zoned_time
 from tallystick.wallet.tabular.date_parser import parse_datetime
-from tallystick.wallet.tabular.typed_times import date_in, duration_in
+from tallystick.wallet.tabular.typed_times import parse_date, parse_duration
 
 BERLIN = OpeningHours("Europe/Berlin", "7:00", "6 pm", customer_cutoff="17h")
 
 
-def utc(time_ms: int) -> str:
+def format_utc(time_ms: int) -> str:
     return f"{datetime.fromtimestamp(time_ms / 1_000, UTC):%d %H:%M}"
 
 
-def test_hours_follow_daylight_saving_and_skip_weekends_and_holidays() -> None:
+def test_business_days_follow_dst_and_skip_days_off() -> None:
     days = business_days(BERLIN, "25.3.2027", "March 30, 2027", ["26 Mar 2027", date(2027, 3, 29)])
-    assert [(utc(it.open_ms), utc(it.customer_cutoff_ms), utc(it.close_ms)) for it in days] == [
+    assert [
+        (format_utc(day.open_ms), format_utc(day.customer_cutoff_ms), format_utc(day.close_ms))
+        for day in days
+    ] == [
         ("25 06:00", "25 16:00", "25 17:00"),
         ("30 05:00", "30 15:00", "30 16:00"),
     ]
 
 
-def test_a_day_can_open_the_evening_before_a_clock_change_and_close_at_midnight() -> None:
+def test_day_can_open_previous_evening_or_close_at_midnight() -> None:
     hours = OpeningHours("new york", "9pm", "19:00", opens_day_before=True, weekend=())
     (day,) = business_days(hours, "2027-03-14", "2027-03-14")
-    assert (utc(day.open_ms), utc(day.close_ms)) == ("14 02:00", "14 23:00")
+    assert (format_utc(day.open_ms), format_utc(day.close_ms)) == ("14 02:00", "14 23:00")
     days = business_days(OpeningHours("UTC", "0:00", "24:00", weekend=()), "2027-01-01")
     assert (len(days), days[0].close_ms) == (128, days[1].open_ms)
 
@@ -49,31 +52,35 @@ def test_a_day_can_open_the_evening_before_a_clock_change_and_close_at_midnight(
         ({}, "1.3.27", "short year"),
     ],
 )
-def test_an_impossible_calendar_names_its_cause(changes: dict, last: str, message: str) -> None:
+def test_impossible_calendar_gives_clear_error(changes: dict, last: str, message: str) -> None:
     with pytest.raises(Refused, match=message):
         business_days(replace(BERLIN, **changes), "2027-01-04", last)
 
 
-def test_dates_times_and_durations_are_read_as_typed() -> None:
+def test_dates_times_and_durations_accept_common_formats() -> None:
     dates = "2027-3-31", "20270331", "3/31/2027", "31-Mar-2027", "Wed, March 31st, 2027"
-    assert {date_in(each) for each in dates} == {date(2027, 3, 31)}
+    assert {parse_date(text) for text in dates} == {date(2027, 3, 31)}
     times = "17:30", "17.30", "17h30", "1730", "5:30\u202fPM", "5.30 p.m.", "17:30:00", "17:30 Uhr"
-    assert {time_of_day(each) for each in times} == {timedelta(hours=17.5)}
-    assert [time_of_day(each).seconds // 60 for each in ("12am", "12pm", "730")] == [0, 720, 450]
-    assert {duration_in(each) for each in ("90m", "1,5h", "1 hour 30 min")} == {
+    assert {parse_time_of_day(text) for text in times} == {timedelta(hours=17.5)}
+    assert [parse_time_of_day(text).seconds // 60 for text in ("12am", "12pm", "730")] == [
+        0,
+        720,
+        450,
+    ]
+    assert {parse_duration(text) for text in ("90m", "1,5h", "1 hour 30 min")} == {
         timedelta(hours=1.5)
     }
-    for wrong in ("25:00", "13pm", "7:5", "17:60", ""):
+    for invalid in ("25:00", "13pm", "7:5", "17:60", ""):
         with pytest.raises(Refused, match="not a time of day"):
-            time_of_day(wrong)
+            parse_time_of_day(invalid)
 
 
 @pytest.mark.parametrize(
     ("name", "summer_hours"),
     [(" europe / zürich", 2), ("São Paulo", -3), ("Istanbul", 3), ("utc", 0), ("Etc/GMT+1", -1)],
 )
-def test_time_zone_is_read_as_typed(name: str, summer_hours: int) -> None:
-    assert datetime(2027, 7, 1, tzinfo=zone_named(name)).utcoffset() == timedelta(
+def test_time_zone_accepts_informal_names(name: str, summer_hours: int) -> None:
+    assert datetime(2027, 7, 1, tzinfo=resolve_time_zone(name)).utcoffset() == timedelta(
         hours=summer_hours
     )
 
@@ -81,11 +88,11 @@ def test_time_zone_is_read_as_typed(name: str, summer_hours: int) -> None:
 @pytest.mark.parametrize("name", ["GMT+1", "gmt-5", "UTC +2", "+01:00", "localtime", "West", "IST"])
 def test_offset_or_ambiguous_name_is_not_a_time_zone(name: str) -> None:
     with pytest.raises(Refused, match="use an IANA name"):
-        zone_named(name)
+        resolve_time_zone(name)
 
 
 @pytest.mark.parametrize("text", ["0.3750", "17:30-18:00", "17:30 CET", "17:30+15:00", "13:00 am"])
-def test_time_of_day_is_never_read_in_part(text: str) -> None:
+def test_time_of_day_rejects_partial_matches(text: str) -> None:
     with pytest.raises(Refused, match="not a time of day"):
         parse_zoned_time(text)
 
@@ -94,13 +101,13 @@ def test_time_of_day_is_never_read_in_part(text: str) -> None:
     "text",
     ["31.03.2027 16.30Z", "2027/3/31 4:30 pm UTC", "2027-03-31t18h30 GMT+2", "20270331T1130−05"],
 )
-def test_date_and_time_are_read_as_typed(text: str) -> None:
+def test_datetime_accepts_common_formats(text: str) -> None:
     assert parse_datetime(text) == datetime(2027, 3, 31, 16, 30, tzinfo=UTC)
 
 
-def test_date_is_never_read_in_part() -> None:
+def test_date_rejects_partial_matches() -> None:
     with pytest.raises(Refused, match="is not a time"):
         parse_datetime("2027-03-31+01:00")
     for text in ("24-26 March 2027", "24./25.03.2027", "2027-03-24/25", "2027-03-24 & 25"):
         with pytest.raises(Refused, match="is not one date"):
-            date_in(text)
+            parse_date(text)

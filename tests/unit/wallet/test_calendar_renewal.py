@@ -8,9 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick import OpeningHours, business_days
-from tallystick.network.proofs.business_calendar import NO_CALENDAR, with_days
+from tallystick.network.proofs.business_calendar import NO_CALENDAR, apply_calendar_days
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.transactions.queues import date_of
+from tallystick.network.wire.transactions.queues import date_from_number
 from tallystick.wallet.core.calendar_plan import merge_days
 from tallystick.wallet.core.calendar_renewal import Renewal, plan_renewal
 from tallystick.wallet.core.payment_queue import Calendar
@@ -21,7 +21,7 @@ NOW_MS = int(datetime(2027, 3, 1, 12, tzinfo=UTC).timestamp()) * 1_000
 RECORD = replace(NO_CALENDAR, days=business_days(HOURS, "2027-03-01", "2027-03-12", ["2027-03-10"]))
 
 
-def march(*days: int) -> list[date]:
+def march_dates(*days: int) -> list[date]:
     return [date(2027, 3, day) for day in days]
 
 
@@ -32,42 +32,45 @@ def renew(first: int | None, last: int | None, **options: Any) -> Renewal:
 
 
 def resulting_dates(renewal: Renewal) -> list[date]:
-    return [date_of(day.date) for day in with_days(RECORD, tuple(renewal.days), NOW_MS).days]
+    return [
+        date_from_number(day.date)
+        for day in apply_calendar_days(RECORD, tuple(renewal.days), NOW_MS).days
+    ]
 
 
-def test_days_before_the_period_stay() -> None:
+def test_days_before_period_are_kept() -> None:
     renewal = renew(13, 16)
-    assert resulting_dates(renewal) == march(1, 2, 3, 4, 5, 8, 9, 11, 12, 15, 16)
+    assert resulting_dates(renewal) == march_dates(1, 2, 3, 4, 5, 8, 9, 11, 12, 15, 16)
     assert (renewal.removed, renewal.reopened, renewal.gap) == ([], [], [])
 
 
-def test_days_after_the_period_stay() -> None:
-    renewal = renew(None, 3, holidays=march(2))
-    assert resulting_dates(renewal) == march(1, 3, 4, 5, 8, 9, 11, 12)
-    assert renewal.removed == march(2)
+def test_days_after_period_are_kept() -> None:
+    renewal = renew(None, 3, holidays=march_dates(2))
+    assert resulting_dates(renewal) == march_dates(1, 3, 4, 5, 8, 9, 11, 12)
+    assert renewal.removed == march_dates(2)
 
 
-def test_replace_removes_the_other_days_and_names_them() -> None:
+def test_replace_removes_and_reports_other_days() -> None:
     renewal = renew(5, 8, replace=True)
-    assert resulting_dates(renewal) == march(1, 5, 8)
-    assert (renewal.kept, renewal.removed) == ([], march(2, 3, 4, 9, 11, 12))
+    assert resulting_dates(renewal) == march_dates(1, 5, 8)
+    assert (renewal.kept, renewal.removed) == ([], march_dates(2, 3, 4, 9, 11, 12))
 
 
-def test_holiday_that_is_not_repeated_is_named() -> None:
-    assert renew(None, 19).reopened == march(10)
+def test_omitted_holiday_is_reported_as_reopened() -> None:
+    assert renew(None, 19).reopened == march_dates(10)
 
 
-def test_days_between_the_calendar_and_the_period_are_named() -> None:
-    assert renew(18, 19, holidays=march(16)).gap == march(15, 17)
+def test_gap_before_period_is_reported() -> None:
+    assert renew(18, 19, holidays=march_dates(16)).gap == march_dates(15, 17)
     assert renew(18, 19, record=NO_CALENDAR).gap == []
 
 
-def test_default_period_fills_the_calendar() -> None:
+def test_default_period_fills_calendar() -> None:
     renewal = renew(13, None)
     assert (len(renewal.kept), len(renewal.days), renewal.refusal) == (8, 128, None)
 
 
-def test_period_that_does_not_fit_is_refused_with_the_last_possible_date() -> None:
+def test_oversized_period_error_names_last_possible_date() -> None:
     days = business_days(HOURS, "2027-03-15")
     with pytest.raises(
         Refused, match="8 outside the new period stay; end the new period on 2027-08-27"

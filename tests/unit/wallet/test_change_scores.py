@@ -5,48 +5,50 @@ import pytest
 from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.errors import NotSent
-from tests.unit.wallet.test_changes import TownWallet
+from tests.unit.wallet.test_changes import InMemoryWallet
 
 
-async def planned(town: TownWallet, **fields: str) -> PlannedChange:
+async def plan_limit_change(town: InMemoryWallet, **fields: str) -> PlannedChange:
     return await town.plan_change({"limit": [{"asset": "EUR", "tier": 1, **fields}]})
 
 
-async def decided(town: TownWallet, **fields: str) -> ScoreRule | None:
-    plan = await planned(town, **fields)
-    assert town.settle(plan) == [0]
+async def apply_score_rule(wallet: InMemoryWallet, **fields: str) -> ScoreRule | None:
+    plan = await plan_limit_change(wallet, **fields)
+    assert wallet.settle(plan) == [0]
     return ScoreRule.of(plan.transaction.limits[-1].limit_minor)
 
 
-async def test_what_a_file_leaves_out_stays_as_it_was_decided() -> None:
-    town = TownWallet(3)
-    assert await decided(town, fraud_score="80 %") == ScoreRule(8_000, True, False, 50)
-    strict = await decided(town, no_score="Wait", score_within="20ms")
+async def test_omitted_score_settings_keep_current_values() -> None:
+    wallet = InMemoryWallet(3)
+    assert await apply_score_rule(wallet, fraud_score="80 %") == ScoreRule(8_000, True, False, 50)
+    strict = await apply_score_rule(wallet, no_score="Wait", score_within="20ms")
     assert strict == ScoreRule(8_000, True, True, 20)
-    noting = await decided(town, fraud_score="72,5%", high_score="note")
-    assert noting == ScoreRule(7_250, False, True, 20)
-    assert await decided(town, fraud_score="OFF") is None
-    assert await decided(town, fraud_score="100") == ScoreRule(10_000, True, False, 50)
+    record_only = await apply_score_rule(wallet, fraud_score="72,5%", high_score="note")
+    assert record_only == ScoreRule(7_250, False, True, 20)
+    assert await apply_score_rule(wallet, fraud_score="OFF") is None
+    assert await apply_score_rule(wallet, fraud_score="100") == ScoreRule(10_000, True, False, 50)
 
 
-async def test_who_signs_reads_all_that_the_rule_says_and_whether_anybody_can_look() -> None:
-    town = TownWallet(3)
-    first = await planned(town, fraud_score="80 %")
+async def test_summary_describes_score_rule_and_review_limit() -> None:
+    wallet = InMemoryWallet(3)
+    first = await plan_limit_change(wallet, fraud_score="80 %")
     assert " ".join(first.sentences) == (
         "Holdable payments of EUR from accounts of tier 1 get a fraud score, for which nodes wait 50 ms. "
         "A score of 80 % or more holds the payment for review; without a score the payment passes, from the next block on. "
         "Currently no score is requested. No payment is held because of its score until people_decide is set."
     )
-    town.settle(first)
-    said = str(await planned(town, high_score="note", no_score="wait", people_decide="900.00"))
+    wallet.settle(first)
+    summary = str(
+        await plan_limit_change(wallet, high_score="note", no_score="wait", people_decide="900.00")
+    )
     assert (
         "A score of 80 % or more is only recorded; without a score the payment is held for review"
-        in said
+        in summary
     )
-    assert "Now: from 80 %: wait; no score within 50 ms: pass, since block 2." in said
+    assert "Now: from 80 %: wait; no score within 50 ms: pass, since block 2." in summary
     assert (
         "Payments up to 900.00 EUR can be held for review; a larger payment is not held because of its score."
-        in said
+        in summary
     )
 
 
@@ -63,6 +65,6 @@ async def test_who_signs_reads_all_that_the_rule_says_and_whether_anybody_can_lo
         ({"no_score": "wait"}, "no_score requires fraud_score"),
     ],
 )
-async def test_what_cannot_be_meant_is_named(fields: dict[str, str], cause: str) -> None:
+async def test_invalid_score_settings_give_clear_error(fields: dict[str, str], cause: str) -> None:
     with pytest.raises(NotSent, match=cause):
-        await planned(TownWallet(3), **fields)
+        await plan_limit_change(InMemoryWallet(3), **fields)

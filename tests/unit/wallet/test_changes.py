@@ -11,25 +11,25 @@ import pytest
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.proofs.receipts import BlockProof
 from tallystick.network.proofs.state_proof import StateProof
-from tallystick.network.proofs.state_records import ProvenRecord, key_of
+from tallystick.network.proofs.state_records import ProvenRecord, parse_record_name
 from tallystick.network.wire.blocks import Header, Result
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import NodeId, PaymentId
 from tallystick.network.wire.transactions import Change
 from tallystick.wallet._api.governance import ChangeSource, PlannedChange
-from tallystick.wallet.cli.approval_option import request_valid_for_ms
+from tallystick.wallet.cli.approval_option import approval_validity_ms
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.change_description import Names, describe_change
+from tallystick.wallet.core.change_description import NameFormatter, describe_change
 from tallystick.wallet.core.change_file import read_entries
-from tallystick.wallet.core.tx_builder import same_intent
+from tallystick.wallet.core.tx_builder import has_same_intent
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.reads.protocol_level import NetworkLevel
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
-from tests.vectors.levels.play import ALDER, BIRCH, GOVERNOR, Play
+from tests.vectors.levels.play import ALDER, BIRCH, GOVERNOR, HistoryBuilder
 
-FILE = """\
+CHANGE_FILE = """\
 # More for customers that we know well
 [[limit]]
 asset = "EUR"
@@ -39,20 +39,20 @@ in_24_hours = "1,250.00"
 """
 
 
-class TownWallet(Wallet):
+class InMemoryWallet(Wallet):
     """A governor's wallet that reads from an in-memory ledger and submits to its next block."""
 
     def __init__(self, level: int = 2) -> None:
-        self.play, self._level = Play(level), level
-        nowhere = EndpointEntry("nowhere", "https://127.0.0.1:1", "00" * 32)
-        network = NetworkFile("town", self.play.ledger.genesis, (nowhere,))
+        self.play, self._level = HistoryBuilder(level), level
+        dummy_endpoint = EndpointEntry("nowhere", "https://127.0.0.1:1", "00" * 32)
+        network = NetworkFile("town", self.play.ledger.genesis, (dummy_endpoint,))
         super().__init__(network, LocalSigner(bytes([1]) * 32), now_ms=lambda: self.play.time_ms)
 
     async def record(self, name: str) -> ProvenRecord:
-        ledger, key = self.play.ledger, key_of(name)
+        ledger, key = self.play.ledger, parse_record_name(name)
         account = ledger.accounts.get(key.removeprefix(b"account/"))
         value = account.encode() if account is not None else ledger.records.get(key)
-        place = (
+        header_fields = (
             1,
             ledger.chain,
             0,
@@ -65,7 +65,7 @@ class TownWallet(Wallet):
             ZERO,
         )
         certificate = Certificate(2, 0, 0, ledger.height, ZERO, ZERO, ())
-        block = BlockProof(Header(*place), Result(ZERO, ZERO, ZERO), certificate, None, ())
+        block = BlockProof(Header(*header_fields), Result(ZERO, ZERO, ZERO), certificate, None, ())
         return ProvenRecord("tallystick/record", 1, key, value, ZERO, StateProof(b"", ()), block)
 
     async def level(self) -> NetworkLevel:
@@ -73,12 +73,12 @@ class TownWallet(Wallet):
 
     def settle(self, *planned: PlannedChange) -> list[int]:
         """Sign and execute changes in one block. The result has 0 for each change that settled."""
-        return self.play.block(*(self.sign(each.transaction).raw for each in planned))
+        return self.play.block(*(self.sign(plan.transaction).raw for plan in planned))
 
 
 @pytest.fixture
-def town() -> TownWallet:
-    return TownWallet()
+def town() -> InMemoryWallet:
+    return InMemoryWallet()
 
 
 def as_mapping(text: str) -> ChangeSource:
@@ -89,9 +89,9 @@ def as_mapping(text: str) -> ChangeSource:
     return tables
 
 
-async def test_a_file_says_what_it_does_and_then_does_it(town: TownWallet, tmp_path: Path) -> None:
+async def test_change_file_is_described_and_settles(town: InMemoryWallet, tmp_path: Path) -> None:
     file = tmp_path / "limits.toml"
-    file.write_text(FILE)
+    file.write_text(CHANGE_FILE)
     plan = await town.plan_change(file)
     assert plan.sentences == (
         "Accounts of tier 1 may send at most 7.50 EUR in one payment, from the next block on. Now: 5.00 EUR, since block 0.",
@@ -99,11 +99,11 @@ async def test_a_file_says_what_it_does_and_then_does_it(town: TownWallet, tmp_p
     )
     assert plan.transaction.account == town.play.root(GOVERNOR)
     assert town.settle(plan) == [0]
-    again = await town.plan_change(file)
-    assert "Now: 7.50 EUR, since block 2." in str(again)
+    second_plan = await town.plan_change(file)
+    assert "Now: 7.50 EUR, since block 2." in str(second_plan)
 
 
-async def test_a_payment_limit_above_the_limit_of_a_day_is_asked_back(town: TownWallet) -> None:
+async def test_payment_limit_above_daily_limit_is_refused(town: InMemoryWallet) -> None:
     """No payment could reach that limit, so one of the two is a typo, such as 1,000 for
     1,000,000.
     """
@@ -115,49 +115,51 @@ async def test_a_payment_limit_above_the_limit_of_a_day_is_asked_back(town: Town
         await town.plan_change({"limit": [limit]})
     )
     del limit["one_payment"]
-    alone = {"limit": [limit | {"in_24_hours": "4.00"}]}
-    assert "still rejects any payment above 4.00 EUR" in str(await town.plan_change(alone))
+    daily_limit_only = {"limit": [limit | {"in_24_hours": "4.00"}]}
+    assert "still rejects any payment above 4.00 EUR" in str(
+        await town.plan_change(daily_limit_only)
+    )
 
 
-async def test_who_signs_reads_what_holds_now_beside_what_is_only_planned(
-    town: TownWallet,
+async def test_description_shows_current_and_planned_limits(
+    town: InMemoryWallet,
 ) -> None:
-    def wish(amount: str, **more: int) -> ChangeSource:
-        return {"limit": [{"asset": "EUR", "tier": 1, "one_payment": amount, **more}]}
+    def make_change(amount: str, **extra: int) -> ChangeSource:
+        return {"limit": [{"asset": "EUR", "tier": 1, "one_payment": amount, **extra}]}
 
-    assert town.settle(await town.plan_change(wish("900", from_block=1_000))) == [0]
-    at_once = str(await town.plan_change(wish("7.50")))
-    assert "Now: 5.00 EUR, since block 0. Planned: 900.00 EUR from block 1000 on; this change cancels that." in at_once  # fmt: skip
-    later = str(await town.plan_change(wish("7.50", from_block=2_000)))
-    assert "Now: 5.00 EUR, since block 0. Planned: 900.00 EUR from block 1000 on; until then." in later  # fmt: skip
+    assert town.settle(await town.plan_change(make_change("900", from_block=1_000))) == [0]
+    immediate_text = str(await town.plan_change(make_change("7.50")))
+    assert "Now: 5.00 EUR, since block 0. Planned: 900.00 EUR from block 1000 on; this change cancels that." in immediate_text  # fmt: skip
+    scheduled_text = str(await town.plan_change(make_change("7.50", from_block=2_000)))
+    assert "Now: 5.00 EUR, since block 0. Planned: 900.00 EUR from block 1000 on; until then." in scheduled_text  # fmt: skip
 
 
-async def test_where_the_network_allows_little_time_a_change_asks_for_less(
-    town: TownWallet,
+async def test_change_validity_fits_short_network_maximum(
+    town: InMemoryWallet,
 ) -> None:
     """The latest block may be a few seconds old, and 0.2.0 nodes validate a change against its
     time.
     """
     town.terms = replace(town.terms, max_validity_ms=60_000)
-    plan = await town.plan_change(as_mapping(FILE))
+    plan = await town.plan_change(as_mapping(CHANGE_FILE))
     assert plan.transaction.valid_until_ms == town.play.time_ms + 30_000
-    assert request_valid_for_ms(60_000) == 30_000
-    assert request_valid_for_ms(86_400_000) == 86_340_000
+    assert approval_validity_ms(60_000) == 30_000
+    assert approval_validity_ms(86_400_000) == 86_340_000
 
 
-async def test_the_same_wish_is_the_same_intent_after_it_has_settled(town: TownWallet) -> None:
+async def test_replanned_change_has_same_intent(town: InMemoryWallet) -> None:
     """A command that is rerun with the same id therefore gets the first outcome."""
     id_ = PaymentId(b"\x07" * 32)
-    first = await town.plan_change(as_mapping(FILE), id=id_)
+    first = await town.plan_change(as_mapping(CHANGE_FILE), id=id_)
     town.settle(first)
-    second = await town.plan_change(as_mapping(FILE), id=id_)
+    second = await town.plan_change(as_mapping(CHANGE_FILE), id=id_)
     assert first.transaction.limits != second.transaction.limits
-    assert same_intent(first.transaction, second.transaction)
+    assert has_same_intent(first.transaction, second.transaction)
 
 
-async def test_tiers_assets_and_roles_change_by_the_names_of_banks(town: TownWallet) -> None:
+async def test_tiers_assets_and_roles_accept_bank_names(town: InMemoryWallet) -> None:
     ledger = town.play.ledger
-    town.play.block(town.play.opens(BIRCH, (3,), (6,)))
+    town.play.block(town.play.open_account(BIRCH, (3,), (6,)))
     bob = account_id(ledger.chain, BIRCH, 1)
     text = f"""
         [[account]]
@@ -192,60 +194,64 @@ async def test_tiers_assets_and_roles_change_by_the_names_of_banks(town: TownWal
     )
     assert town.settle(plan) == [0]
     assert ledger.accounts[bob].tier == 3
-    assert (await town.plan_change(as_mapping(FILE))).transaction.account == town.play.root(ALDER)
-    pounds = as_mapping('[[limit]]\nasset = "KWD"\ntier = 3\none_payment = "7.50"')
-    assert "7.500 KWD" in str(await town.plan_change(pounds))
+    assert (await town.plan_change(as_mapping(CHANGE_FILE))).transaction.account == town.play.root(
+        ALDER
+    )
+    kwd_change = as_mapping('[[limit]]\nasset = "KWD"\ntier = 3\none_payment = "7.50"')
+    assert "7.500 KWD" in str(await town.plan_change(kwd_change))
 
 
-async def test_two_changes_made_on_the_same_day_do_not_overwrite_each_other(
-    town: TownWallet,
+async def test_concurrent_changes_do_not_overwrite_each_other(
+    town: InMemoryWallet,
 ) -> None:
-    one, other = [await town.plan_change(as_mapping(FILE.replace("7.50", each))) for each in ("8.00", "9.00")]  # fmt: skip
-    assert town.settle(one, other) == [0, 150]
+    first, second = [await town.plan_change(as_mapping(CHANGE_FILE.replace("7.50", amount))) for amount in ("8.00", "9.00")]  # fmt: skip
+    assert town.settle(first, second) == [0, 150]
 
 
-async def test_whoever_signs_reads_the_same_words_without_a_network(town: TownWallet) -> None:
-    plan = await town.plan_change(as_mapping(FILE))
-    words = list(describe_change(plan.transaction, town.terms, Names(town.network.genesis)))
-    assert words[0] == "Accounts of tier 1 may send at most 7.50 EUR in one payment, from the next block on."  # fmt: skip
-    empty = Change(*list(plan.transaction.__reduce__()[1])[:6], (), (), (), ())
-    assert list(describe_change(empty, town.terms, Names(town.network.genesis))) == [
+async def test_change_is_described_without_network_state(town: InMemoryWallet) -> None:
+    plan = await town.plan_change(as_mapping(CHANGE_FILE))
+    lines = list(describe_change(plan.transaction, town.terms, NameFormatter(town.network.genesis)))
+    assert lines[0] == "Accounts of tier 1 may send at most 7.50 EUR in one payment, from the next block on."  # fmt: skip
+    empty_change = Change(*list(plan.transaction.__reduce__()[1])[:6], (), (), (), ())
+    assert list(describe_change(empty_change, town.terms, NameFormatter(town.network.genesis))) == [
         "Nothing changes: this only shows that the governor is active."
     ]
 
 
-async def test_a_network_at_level_1_says_that_it_cannot_do_this_yet() -> None:
+async def test_change_is_refused_at_level_1() -> None:
     with pytest.raises(NotSent, match="does not support this transaction type yet"):
-        await TownWallet(1).plan_change(as_mapping(FILE))
+        await InMemoryWallet(1).plan_change(as_mapping(CHANGE_FILE))
 
 
-SAVED = {
-    "by Windows' Notepad": b"\xef\xbb\xbf" + FILE.replace("\n", "\r\n").encode(),
-    "as Unicode": FILE.replace("\n", "\r\n").encode("utf-16"),
-    "with the line ends of an old Mac": FILE.replace("\n", "\r").encode(),
-    "with a word processor's quotation marks": FILE.replace('"EUR"', "“EUR”").encode(),
-    "with those in Windows' code page": FILE.replace('"EUR"', "“EUR”").encode("cp1252"),
-    "with an amount that has none": FILE.replace('"1,250.00"', "1,250.00").encode(),
-    "with Swiss thousands": FILE.replace('"1,250.00"', "1’250.00 # a day").encode(),
-    "with blanks between thousands": FILE.replace("1,250.00", "1\u202f250.00").encode(),
-    "with the currency beside the amount": FILE.replace("7.50", "€ 7.50").encode(),
-    "with one bracket": FILE.replace("[[limit]]", "[limit]").encode(),
-    "in small letters": FILE.replace("EUR", "eur").encode(),
-    "with German signs": FILE.replace("1,250.00", "1.250,00").replace("7.50", "7,50").encode(),
+SAVED_VARIANTS = {
+    "by Windows' Notepad": b"\xef\xbb\xbf" + CHANGE_FILE.replace("\n", "\r\n").encode(),
+    "as Unicode": CHANGE_FILE.replace("\n", "\r\n").encode("utf-16"),
+    "with the line ends of an old Mac": CHANGE_FILE.replace("\n", "\r").encode(),
+    "with a word processor's quotation marks": CHANGE_FILE.replace('"EUR"', "“EUR”").encode(),
+    "with those in Windows' code page": CHANGE_FILE.replace('"EUR"', "“EUR”").encode("cp1252"),
+    "with an amount that has none": CHANGE_FILE.replace('"1,250.00"', "1,250.00").encode(),
+    "with Swiss thousands": CHANGE_FILE.replace('"1,250.00"', "1’250.00 # a day").encode(),
+    "with blanks between thousands": CHANGE_FILE.replace("1,250.00", "1\u202f250.00").encode(),
+    "with the currency beside the amount": CHANGE_FILE.replace("7.50", "€ 7.50").encode(),
+    "with one bracket": CHANGE_FILE.replace("[[limit]]", "[limit]").encode(),
+    "in small letters": CHANGE_FILE.replace("EUR", "eur").encode(),
+    "with German signs": CHANGE_FILE.replace("1,250.00", "1.250,00")
+    .replace("7.50", "7,50")
+    .encode(),
 }
 
 
-@pytest.mark.parametrize("saved", SAVED.values(), ids=SAVED)
-async def test_a_file_means_the_same_however_it_was_saved(
-    town: TownWallet, tmp_path: Path, saved: bytes
+@pytest.mark.parametrize("saved", SAVED_VARIANTS.values(), ids=SAVED_VARIANTS)
+async def test_change_file_tolerates_editor_variants(
+    town: InMemoryWallet, tmp_path: Path, saved: bytes
 ) -> None:
     file = tmp_path / "limits.toml"
     file.write_bytes(saved)
     limits = (await town.plan_change(file)).transaction.limits
-    assert [each.limit_minor for each in limits] == [750, 125_000]
+    assert [limit.limit_minor for limit in limits] == [750, 125_000]
 
 
-WRONG = {
+INVALID_LINES = {
     'asset = "USD"': "line 3: USD is not on this network (it has EUR, JPY)",
     'asset = "EUR': "line 3: a quotation mark is missing",
     "asset = EUR": "line 3: text values must be in quotation marks",
@@ -257,18 +263,18 @@ WRONG = {
 }
 
 
-@pytest.mark.parametrize(("line", "said"), WRONG.items())
-async def test_a_fault_names_its_line_and_its_cause(
-    town: TownWallet, tmp_path: Path, line: str, said: str
+@pytest.mark.parametrize(("line", "said"), INVALID_LINES.items())
+async def test_error_names_line_and_cause(
+    town: InMemoryWallet, tmp_path: Path, line: str, said: str
 ) -> None:
     file = tmp_path / "limits.toml"
-    file.write_text(FILE.replace('asset = "EUR"', line))
+    file.write_text(CHANGE_FILE.replace('asset = "EUR"', line))
     with pytest.raises(NotSent) as caught:
         await town.plan_change(file)
     assert said in str(caught.value)
 
 
-OTHER = {
+INVALID_VALUES = {
     "tier = 4": "line 2: tier must be a whole number from 0 to 3, not '4'",
     'one_payment = "1.250"': "line 3: '1.250' may mean 1250 or 1.250, and no other amount in the file shows which",
     'one_payment = "-5"': "line 3: '-5' is not an amount",
@@ -276,9 +282,9 @@ OTHER = {
 }
 
 
-@pytest.mark.parametrize(("line", "said"), OTHER.items())
-async def test_what_may_mean_two_things_is_asked_back(
-    town: TownWallet, tmp_path: Path, line: str, said: str
+@pytest.mark.parametrize(("line", "said"), INVALID_VALUES.items())
+async def test_ambiguous_or_invalid_value_is_refused(
+    town: InMemoryWallet, tmp_path: Path, line: str, said: str
 ) -> None:
     tier = "tier = 1\n" if not line.startswith("tier") else ""
     file = tmp_path / "limits.toml"
@@ -288,16 +294,16 @@ async def test_what_may_mean_two_things_is_asked_back(
     assert said in str(caught.value)
 
 
-async def test_a_word_document_is_named_as_one(town: TownWallet, tmp_path: Path) -> None:
+async def test_word_document_gives_clear_error(town: InMemoryWallet, tmp_path: Path) -> None:
     file = tmp_path / "limits.docx"
     file.write_bytes(b"PK\x03\x04 and the rest")
     with pytest.raises(NotSent, match="a Word or Excel document: save it as plain text"):
         await town.plan_change(file)
 
 
-async def test_what_two_roles_decide_wants_two_files(town: TownWallet) -> None:
-    given = '[[role]]\nrole = "compliance"\nholder = "Alder"'
-    assert town.settle(await town.plan_change(as_mapping(given))) == [0]
-    both = as_mapping(FILE + given)
+async def test_changes_for_two_roles_require_two_files(town: InMemoryWallet) -> None:
+    role_change = '[[role]]\nrole = "compliance"\nholder = "Alder"'
+    assert town.settle(await town.plan_change(as_mapping(role_change))) == [0]
+    combined = as_mapping(CHANGE_FILE + role_change)
     with pytest.raises(NotSent, match="split the file"):
-        await town.plan_change(both)
+        await town.plan_change(combined)

@@ -10,12 +10,16 @@ import pytest
 import typer
 from typer.testing import CliRunner, Result
 
-from tallystick.network.proofs.checkpoints import StoredCheckpoint, document_from_bytes, note_of
+from tallystick.network.proofs.checkpoints import (
+    StoredCheckpoint,
+    document_from_bytes,
+    to_signed_note,
+)
 from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import NodeId
 from tallystick.wallet.cli import checkpoints
-from vectors.examples import Network, vote_key
+from vectors.examples import ExampleNetwork, make_vote_key
 
 VECTORS = json.loads((Path(__file__).parents[2] / "vectors" / "formats.json").read_text())
 PUBLISHED = VECTORS["checkpoint"]
@@ -30,17 +34,17 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def run(folder: Path, file: str, *more: str) -> Result:
+def run_verify(folder: Path, file: str, *extra_args: str) -> Result:
     app = typer.Typer()
     app.add_typer(checkpoints.app, name="checkpoint")
-    words = ["checkpoint", "verify", str(folder / file), "--genesis", str(folder / "genesis.json")]
-    return CliRunner().invoke(app, [*words, *more])
+    args = ["checkpoint", "verify", str(folder / file), "--genesis", str(folder / "genesis.json")]
+    return CliRunner().invoke(app, [*args, *extra_args])
 
 
-def test_a_document_that_verifies_says_its_height_its_link_and_its_history(folder: Path) -> None:
-    done = run(folder, "c.json")
-    assert done.exit_code == 0, done.output
-    assert done.output.splitlines()[-4:] == [
+def test_valid_checkpoint_prints_height_hash_and_history_root(folder: Path) -> None:
+    result = run_verify(folder, "c.json")
+    assert result.exit_code == 0, result.output
+    assert result.output.splitlines()[-4:] == [
         "VERIFIED",
         f"height        {STATEMENT['height']}",
         f"link          {STATEMENT['link']}",
@@ -48,59 +52,64 @@ def test_a_document_that_verifies_says_its_height_its_link_and_its_history(folde
     ]
 
 
-def test_machines_get_height_and_link_as_fields(folder: Path) -> None:
-    done = run(folder, "c.json", "--json")
-    assert done.exit_code == 0
-    told = json.loads(done.output)
-    assert [told.pop("verified"), len(told.pop("checks"))] == [True, 2]
-    assert told == {name: STATEMENT[name] for name in ("height", "link", "history_root")}
+def test_json_output_has_height_and_hash_fields(folder: Path) -> None:
+    result = run_verify(folder, "c.json", "--json")
+    assert result.exit_code == 0
+    report = json.loads(result.output)
+    assert [report.pop("verified"), len(report.pop("checks"))] == [True, 2]
+    assert report == {name: STATEMENT[name] for name in ("height", "link", "history_root")}
 
 
-def test_a_note_says_its_height_and_has_no_link_to_say(folder: Path) -> None:
-    done = run(folder, "c.note", "--witness", PUBLISHED["witness_key"])
-    assert done.exit_code == 0, done.output
+def test_note_prints_height_without_block_hash(folder: Path) -> None:
+    result = run_verify(folder, "c.note", "--witness", PUBLISHED["witness_key"])
+    assert result.exit_code == 0, result.output
     size = int(PUBLISHED["note"].splitlines()[1])
-    assert f"height        {size - 1}\n" in done.output
-    assert "history root" in done.output
-    assert "link " not in done.output
-    told: dict[str, Any] = json.loads(run(folder, "c.note", "--json").output)
-    assert (told["height"], told["link"]) == (size - 1, None)
-    assert told["history_root"] == STATEMENT["history_root"]
+    assert f"height        {size - 1}\n" in result.output
+    assert "history root" in result.output
+    assert "link " not in result.output
+    report: dict[str, Any] = json.loads(run_verify(folder, "c.note", "--json").output)
+    assert (report["height"], report["link"]) == (size - 1, None)
+    assert report["history_root"] == STATEMENT["history_root"]
 
 
-def test_a_note_of_a_later_epoch_needs_the_document_that_leads_to_its_members(folder: Path) -> None:
+def test_later_epoch_note_needs_checkpoint_document(folder: Path) -> None:
     """Two founding validators and a spare signed the note, which is not a quorum of the genesis
     validator set.
     """
-    network = Network()
+    network = ExampleNetwork()
     document = document_from_bytes(PUBLISHED["file_epoch_1"].encode())
     members = MemberSet.of(document.epochs[-1].members, "pbft")
     text = document.checkpoint.statement.head(network.genesis).text().encode()
-    lines = tuple(CertVote(NodeId(each), vote_key(0x10 + each).sign(text)) for each in (0, 2, 101))
-    note = note_of(StoredCheckpoint(document.checkpoint, lines), network.genesis, members)
+    lines = tuple(
+        CertVote(NodeId(node), make_vote_key(0x10 + node).sign(text)) for node in (0, 2, 101)
+    )
+    note = to_signed_note(StoredCheckpoint(document.checkpoint, lines), network.genesis, members)
     (folder / "later.note").write_text(note.text())
     (folder / "later.json").write_text(PUBLISHED["file_epoch_1"])
-    alone = run(folder, "later.note")
-    assert (alone.exit_code, "only 2 validators signed the note" in alone.output) == (1, True)
-    assert run(folder, "later.json").exit_code == 0
-    done = run(folder, "later.note", "--by", str(folder / "later.json"))
-    assert done.exit_code == 0, done.output
-    assert "validators 0, 2, 101 signed tree size 300" in done.output
-    assert run(folder, "c.note", "--by", str(folder / "later.json")).exit_code == 1
+    without_document = run_verify(folder, "later.note")
+    assert (
+        without_document.exit_code,
+        "only 2 validators signed the note" in without_document.output,
+    ) == (1, True)
+    assert run_verify(folder, "later.json").exit_code == 0
+    result = run_verify(folder, "later.note", "--by", str(folder / "later.json"))
+    assert result.exit_code == 0, result.output
+    assert "validators 0, 2, 101 signed tree size 300" in result.output
+    assert run_verify(folder, "c.note", "--by", str(folder / "later.json")).exit_code == 1
 
 
 @pytest.mark.parametrize("field", ["height", "link", "history_root", "epoch"])
-def test_a_checkpoint_that_nobody_signed_so_is_not_repeated(folder: Path, field: str) -> None:
+def test_tampered_checkpoint_details_are_not_printed(folder: Path, field: str) -> None:
     path = folder / "c.json"
     document = json.loads(path.read_text())
     statement = document["checkpoint"]["statement"]
     value = statement[field]
     statement[field] = value + 1 if isinstance(value, int) else "00" * 32
     path.write_text(json.dumps(document, indent=2) + "\n")
-    done = run(folder, "c.json")
-    assert done.exit_code == 1
-    assert "NOT VERIFIED: this checkpoint proves nothing." in done.output
-    assert not {"height", "link", "history"} & {line.split()[0] for line in done.output.splitlines()}  # fmt: skip
-    told = json.loads(run(folder, "c.json", "--json").output)
-    assert set(told) == {"verified", "checks"}
-    assert told["verified"] is False
+    result = run_verify(folder, "c.json")
+    assert result.exit_code == 1
+    assert "NOT VERIFIED: this checkpoint proves nothing." in result.output
+    assert not {"height", "link", "history"} & {line.split()[0] for line in result.output.splitlines()}  # fmt: skip
+    report = json.loads(run_verify(folder, "c.json", "--json").output)
+    assert set(report) == {"verified", "checks"}
+    assert report["verified"] is False

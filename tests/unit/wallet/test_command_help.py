@@ -11,7 +11,7 @@ from tallystick.wallet.cli import holds
 from tallystick.wallet.cli.help_sections import FALLBACK_SECTION, SECTIONS, SectionedHelp
 
 
-def sections_in(text: str) -> dict[str, tuple[str, ...]]:
+def parse_help_sections(text: str) -> dict[str, tuple[str, ...]]:
     """Return the command names under each heading of a help text."""
     blocks = re.findall(r"^(\w[\w ]+):\n((?:  .*\n)+)", text, re.MULTILINE)
     return {
@@ -23,25 +23,25 @@ def sections_in(text: str) -> dict[str, tuple[str, ...]]:
 
 def test_every_top_level_command_is_in_exactly_one_section() -> None:
     command = [sys.executable, "-m", "tallystick", "--help"]
-    shown = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    assert sections_in(shown) == SECTIONS
+    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
+    assert parse_help_sections(output) == SECTIONS
     names = [name for section in SECTIONS.values() for name in section]
     assert len(names) == len(set(names))
 
 
-def test_the_help_omits_empty_sections_and_lists_commands_without_one() -> None:
+def test_help_omits_empty_sections_and_lists_unsectioned() -> None:
     app = typer.Typer(cls=SectionedHelp, rich_markup_mode=None)
     app.command("pay")(lambda: None)
     app.command("new")(lambda: None)
     app.command("old", hidden=True)(lambda: None)
-    shown = CliRunner().invoke(app, ["--help"]).output
-    assert sections_in(shown) == {"Payers and apps": ("pay",), FALLBACK_SECTION: ("new",)}
+    output = CliRunner().invoke(app, ["--help"]).output
+    assert parse_help_sections(output) == {"Payers and apps": ("pay",), FALLBACK_SECTION: ("new",)}
 
 
-def test_let_go_is_a_hidden_alias_of_waiting_release() -> None:
-    commands = {each.name: each for each in holds.app.registered_commands}
+def test_let_go_is_hidden_alias_of_release() -> None:
+    commands = {command.name: command for command in holds.app.registered_commands}
     assert commands["let-go"].callback is commands["release"].callback
     assert not commands["let-go"].deprecated
-    shown = CliRunner().invoke(holds.app, ["--help"]).output
-    assert "release" in shown
-    assert "let-go" not in shown
+    output = CliRunner().invoke(holds.app, ["--help"]).output
+    assert "release" in output
+    assert "let-go" not in output

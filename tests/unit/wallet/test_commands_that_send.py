@@ -8,28 +8,28 @@ from typer.testing import CliRunner
 
 from tallystick.network.wire.transactions import ChangeMembers
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.cli.option_groups import Group, grouped
+from tallystick.wallet.cli.option_groups import Group, expand_option_groups
 from tallystick.wallet.core.tx_builder import parse_id
-from tests.unit.wallet.desk import Desk
+from tests.unit.wallet.desk import CliHarness
 
 Name = Annotated[str, typer.Option("--name")]
 Loud = Annotated[bool, typer.Option("--loud")]
 
 
-def test_a_change_of_members_has_the_id_that_was_asked_for(desk: Desk) -> None:
+def test_members_change_uses_given_id(desk: CliHarness) -> None:
     joining = f"7:bank-h:2:{'02' * 32}:{'03' * 32}:{'04' * 48}:{'05' * 96}"
     desk.run("members", "change", "--joining", joining, "--id", "JOIN-H", "--timeout", "0.2")
     sent = decode(desk.node.asked[0])
     assert isinstance(sent, ChangeMembers)
-    assert [each.name for each in sent.joining] == ["bank-h"]
+    assert [member.name for member in sent.joining] == ["bank-h"]
     assert sent.id == parse_id("JOIN-H")
 
 
-def _greeting(name: Name = "you") -> str:
+def _build_greeting(name: Name = "you") -> str:
     return f"hello {name}"
 
 
-def _told(greeting: Annotated[str, Group(_greeting)], loud: Loud = False) -> str:
+def _build_message(greeting: Annotated[str, Group(_build_greeting)], loud: Loud = False) -> str:
     return greeting.upper() if loud else greeting
 
 
@@ -37,15 +37,15 @@ def _told(greeting: Annotated[str, Group(_greeting)], loud: Loud = False) -> str
     ("words", "said"),
     [([], "hello you 1"), (["--name", "bank-a", "--loud", "--count", "2"], "HELLO BANK-A 2")],
 )
-def test_a_group_within_a_group_becomes_plain_options(words: list[str], said: str) -> None:
+def test_nested_option_group_becomes_plain_options(words: list[str], said: str) -> None:
     app = typer.Typer()
 
     @app.command()
-    @grouped
-    def greet(told: Annotated[str, Group(_told)], count: int = 1) -> None:
+    @expand_option_groups
+    def greet(told: Annotated[str, Group(_build_message)], count: int = 1) -> None:
         """Say hello."""
         typer.echo(f"{told} {count}")
 
-    done = CliRunner().invoke(app, words)
-    assert done.output == f"{said}\n"
+    result = CliRunner().invoke(app, words)
+    assert result.output == f"{said}\n"
     assert "Say hello." in CliRunner().invoke(app, ["--help"]).output

@@ -29,11 +29,11 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def run(folder: Path, epoch: int, *more: str) -> Result:
-    words = ["evidence", "verify", str(folder / f"evidence-{epoch}.json"), "--genesis", str(folder / "genesis.json")]  # fmt: skip
+def run_verify(folder: Path, epoch: int, *extra_args: str) -> Result:
+    args = ["evidence", "verify", str(folder / f"evidence-{epoch}.json"), "--genesis", str(folder / "genesis.json")]  # fmt: skip
     app = typer.Typer()
     app.add_typer(evidence.app, name="evidence")
-    return CliRunner().invoke(app, [*words, *more])
+    return CliRunner().invoke(app, [*args, *extra_args])
 
 
 @pytest.mark.parametrize(
@@ -43,19 +43,19 @@ def run(folder: Path, epoch: int, *more: str) -> Result:
         (1, "CONVICTED: node-1: validator 101 signed two different PREPARE statements in view 0 at height 4 of epoch 1\n"),
     ],
 )  # fmt: skip
-def test_published_evidence_convicts_by_name_in_any_epoch(
-    folder: Path, epoch: int, said: str
-) -> None:
-    done = run(folder, epoch)
-    assert (done.exit_code, done.output) == (0, said)
+def test_published_evidence_verifies_in_any_epoch(folder: Path, epoch: int, said: str) -> None:
+    result = run_verify(folder, epoch)
+    assert (result.exit_code, result.output) == (0, said)
 
 
-def test_machines_get_every_part_of_it(folder: Path) -> None:
-    done = run(folder, 1, "--json")
-    assert done.exit_code == 0
-    told = json.loads(done.output)
-    assert told.pop("sentence").startswith("validator 101 signed two different PREPARE statements")
-    assert told == {
+def test_json_output_has_all_evidence_fields(folder: Path) -> None:
+    result = run_verify(folder, 1, "--json")
+    assert result.exit_code == 0
+    document = json.loads(result.output)
+    assert document.pop("sentence").startswith(
+        "validator 101 signed two different PREPARE statements"
+    )
+    assert document == {
         "verified": True,
         "member": 101,
         "name": "node-1",
@@ -79,45 +79,45 @@ def test_machines_get_every_part_of_it(folder: Path) -> None:
         ('"lane"', '"lame"', "Evidence: missing or unknown fields: lame, lane"),
     ],
 )
-def test_a_changed_file_proves_nothing_and_says_why(
+def test_tampered_evidence_is_refused_with_reason(
     folder: Path, old: str, new: str, why: str
 ) -> None:
     path = folder / "evidence-1.json"
     path.write_text(path.read_text().replace(old, new, 1))
-    done = run(folder, 1)
-    assert done.exit_code == 1
-    assert f"is not valid evidence: {why}" in done.stderr
-    assert "The file does not prove misbehaviour by any validator." in done.stderr
-    assert "CONVICTED" not in done.stdout
-    told = run(folder, 1, "--json")
-    assert told.exit_code == 1
-    assert why in json.loads(told.stdout)["error"]["sentence"]
+    result = run_verify(folder, 1)
+    assert result.exit_code == 1
+    assert f"is not valid evidence: {why}" in result.stderr
+    assert "The file does not prove misbehaviour by any validator." in result.stderr
+    assert "CONVICTED" not in result.stdout
+    json_result = run_verify(folder, 1, "--json")
+    assert json_result.exit_code == 1
+    assert why in json.loads(json_result.stdout)["error"]["sentence"]
 
 
-def test_every_changed_character_of_the_members_chain_proves_nothing(folder: Path) -> None:
+def test_tampered_epoch_chain_is_refused(folder: Path) -> None:
     """Changes every 97th character to keep the test fast. The file parser's tests change random
     bytes.
     """
     text = TEXTS[1]
     assert text == (folder / "evidence-1.json").read_text()
-    for at in range(text.index('"epochs"'), len(text), 97):
-        changed = "0" if text[at] != "0" else "1"
-        (folder / "evidence-1.json").write_text(text[:at] + changed + text[at + 1 :])
-        assert run(folder, 1).exit_code == 1, at
+    for offset in range(text.index('"epochs"'), len(text), 97):
+        replacement = "0" if text[offset] != "0" else "1"
+        (folder / "evidence-1.json").write_text(text[:offset] + replacement + text[offset + 1 :])
+        assert run_verify(folder, 1).exit_code == 1, offset
 
 
-def test_another_networks_genesis_file_convicts_nobody(folder: Path) -> None:
+def test_evidence_is_refused_with_other_genesis(folder: Path) -> None:
     genesis = folder / "genesis.json"
     document = json.loads(genesis.read_text())
     document["created_ms"] += 1
     genesis.write_text(json.dumps(document, indent=2) + "\n")
-    assert "different network" in run(folder, 0).stderr
-    assert "another network" in run(folder, 1).stderr
+    assert "different network" in run_verify(folder, 0).stderr
+    assert "another network" in run_verify(folder, 1).stderr
 
 
-def test_a_path_that_is_wrong_is_a_wrong_command_line_and_no_verdict(folder: Path) -> None:
+def test_missing_file_exits_with_usage_error(folder: Path) -> None:
     (folder / "evidence-1.json").unlink()
-    done = run(folder, 1)
-    assert (done.exit_code, "No such file" in done.stderr) == (2, True)
+    result = run_verify(folder, 1)
+    assert (result.exit_code, "No such file" in result.stderr) == (2, True)
     (folder / "genesis.json").unlink()
-    assert run(folder, 0).exit_code == 2
+    assert run_verify(folder, 0).exit_code == 2

@@ -15,81 +15,85 @@ from tallystick.wallet.cli import hits
 from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
-from tallystick.wallet.transport.responses import OPENINGS_MAX
-from tests.books.investigated import LISTED_NAME, mule_town
+from tallystick.wallet.transport.responses import BRACKETS_MAX
+from tests.books.investigated import LISTED_NAME, build_mule_scenario
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.stage import BooksStage
-from tests.unit.wallet.test_history import network_of
+from tests.books.stage import BooksHarness
+from tests.unit.wallet.test_history import build_network_file
 
-STORY = mule_town()
+STORY = build_mule_scenario()
 
 
 @pytest.fixture
 def stage(tmp_path, monkeypatch):
     """Case 1 has a rule's alert, and one hit with two alerts. Case 2 has another hit."""
-    with BooksStage(tmp_path, STORY.town) as it:
-        keep, account = it.database.keep, STORY.mule.account
-        it.run(keep(raise_alerts, [STORY.fan_in()]))
-        it.hit = it.run(keep(STORY.raise_hit, it.vault, account)).hex()
-        details = AlertDetails((), (("Entry", "1"),) * OPENINGS_MAX, LISTED_NAME, it.hit)
+    with BooksHarness(tmp_path, STORY.town) as harness:
+        write_durably, account = harness.database.write_durably, STORY.mule.account
+        harness.run(write_durably(raise_alerts, [STORY.make_fan_in_alert()]))
+        harness.hit = harness.run(
+            write_durably(STORY.store_sanctions_hit, harness.vault, account)
+        ).hex()
+        details = AlertDetails((), (("Entry", "1"),) * BRACKETS_MAX, LISTED_NAME, harness.hit)
         later_ms = STORY.town.now_ms + 1
-        again = NewAlert(
+        second_alert = NewAlert(
             AlertSource.SANCTIONS, ALDER, "2", "eu", later_ms, account, details=details
         )
-        it.run(keep(raise_alerts, [again], it.vault))
-        it.other = it.run(keep(STORY.raise_hit, it.vault, None)).hex()
-        it.officer = it.token("read:own compliance", ALDER, sub="anna.keller")
+        harness.run(write_durably(raise_alerts, [second_alert], harness.vault))
+        harness.other = harness.run(
+            write_durably(STORY.store_sanctions_hit, harness.vault, None)
+        ).hex()
+        harness.officer = harness.token("read:own compliance", ALDER, sub="anna.keller")
 
-        def wallet(options, *, key):
-            return Wallet(network_of(it), None, None, options.token())
+        def build_wallet(options, *, key):
+            return Wallet(build_network_file(harness), None, None, options.token())
 
-        def command(*words, token=it.officer):
+        def run_command(*args, token=harness.officer):
             (tmp_path / "token").write_text(token)
             result = CliRunner().invoke(
-                hits.app, [*words, "--token-file", str(tmp_path / "token")], catch_exceptions=False
+                hits.app, [*args, "--token-file", str(tmp_path / "token")], catch_exceptions=False
             )
             return result.exit_code, result.output
 
-        monkeypatch.setattr(WalletOptions, "wallet", wallet)
-        it.command = command
-        yield it
+        monkeypatch.setattr(WalletOptions, "create_wallet", build_wallet)
+        harness.command = run_command
+        yield harness
 
 
-def states(stage, *options):
-    listed = json.loads(stage.command("list", "--json", *options)[1])["hits"]
-    return [(each["case"], each["state"], len(each["alerts"])) for each in listed]
+def list_hit_states(harness, *options):
+    hit_rows = json.loads(harness.command("list", "--json", *options)[1])["hits"]
+    return [(hit["case"], hit["state"], len(hit["alerts"])) for hit in hit_rows]
 
 
-def test_an_officer_reviews_and_decides_hits(stage):
+def test_officer_can_list_confirm_and_clear_hits(stage):
     run, hit = stage.command, stage.hit[:12]
-    assert states(stage) == [(1, "open", 2), (2, "open", 1)]
+    assert list_hit_states(stage) == [(1, "open", 2), (2, "open", 1)]
     code, table = run("list", "--limit", "1")
     assert (code, hit in table, stage.other[:12] in table) == (0, True, False)
     assert "more than 1 hits" in table
     assert run("confirm", "1", hit.upper(), "--reason", "Same birth date.\x1b[2J")[0] == 0
-    assert states(stage) == [(2, "open", 1)]
+    assert list_hit_states(stage) == [(2, "open", 1)]
     code, refusal = run("clear", "1", hit, "--reason", "A namesake.")
     assert (code, "already confirmed" in refusal) == (2, True)
     assert run("confirm", "1", hit, "--reason", "Again.")[0] == 4
     assert run("clear", "1", hit, "--reason", "A namesake.", "--reverse")[0] == 0
-    assert states(stage, "--all") == [(2, "open", 1), (1, "cleared", 2)]
-    shown = run("show", "1", hit)[1]
+    assert list_hit_states(stage, "--all") == [(2, "open", 1), (1, "cleared", 2)]
+    output = run("show", "1", hit)[1]
     for text in (
         LISTED_NAME,
         "Born: 1971",
         r"confirmed by anna.keller: Same birth date.\x1b[2J",
         "cleared by anna.keller: A namesake.",
     ):
-        assert text in shown
+        assert text in output
     log = stage.get("/v1/access-log?user=anna.keller", stage.officer).document["entries"]
-    decisions = [each["subject"].split()[-1] for each in log if each["action"] == "decision"]
+    decisions = [entry["subject"].split()[-1] for entry in log if entry["action"] == "decision"]
     assert decisions == ["hit_cleared", "hit_confirmed"]
-    assert "/v1/cases/1" in [each["subject"] for each in log if each["action"] == "view"]
+    assert "/v1/cases/1" in [entry["subject"] for entry in log if entry["action"] == "view"]
 
 
-def test_a_decision_needs_a_reason_and_an_officer_of_the_bank(stage):
+def test_decision_requires_reason_and_bank_officer(stage):
     run, hit, reason = stage.command, stage.hit, ("--reason", "A namesake.")
-    assert states(stage) == [(1, "open", 2), (2, "open", 1)]
+    assert list_hit_states(stage) == [(1, "open", 2), (2, "open", 1)]
     assert run("clear", "1", hit)[0] == run("clear", "1", hit, "--reason", " \u200b")[0] == 2
     assert "at least 6 hex digits" in run("clear", "1", hit[:2], *reason)[1]
     assert "case 2 has no hit" in run("clear", "2", hit, *reason)[1]
@@ -101,23 +105,23 @@ def test_a_decision_needs_a_reason_and_an_officer_of_the_bank(stage):
         stage.token("read:all compliance"),
         stage.token("read:accounts compliance", accounts=[STORY.mule.account.hex()]),
     ):
-        for words in (("list",), ("show", "1", hit), ("clear", "1", hit, *reason)):
-            code, output = run(*words, token=token)
+        for args in (("list",), ("show", "1", hit), ("clear", "1", hit, *reason)):
+            code, output = run(*args, token=token)
             assert (code, LISTED_NAME in output) == (4, False)
-    assert states(stage) == [(1, "open", 2), (2, "open", 1)]
+    assert list_hit_states(stage) == [(1, "open", 2), (2, "open", 1)]
 
 
-def test_a_decision_whose_response_is_lost_is_reported_as_unknown(stage, monkeypatch):
-    call = Endpoints.call
+def test_lost_decision_response_is_reported_as_unknown(stage, monkeypatch):
+    real_call = Endpoints.call
 
     async def lose_response(self, endpoint, method, path, **options):
-        answer = await call(self, endpoint, method, path, **options)
+        response = await real_call(self, endpoint, method, path, **options)
         if method == "POST":
             raise Silent(endpoint.name, "the connection was closed", sent=True)
-        return answer
+        return response
 
-    assert len(states(stage)) == 2
+    assert len(list_hit_states(stage)) == 2
     monkeypatch.setattr(Endpoints, "call", lose_response)
     code, output = stage.command("clear", "2", stage.other, "--reason", "A namesake.", "--json")
     assert (code, json.loads(output)["error"]["code"]) == (3, "DECISION_UNKNOWN")
-    assert states(stage) == [(1, "open", 2)]
+    assert list_hit_states(stage) == [(1, "open", 2)]

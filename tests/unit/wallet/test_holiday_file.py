@@ -9,12 +9,12 @@ import xlsxwriter
 from tallystick import OpeningHours, business_days
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.holiday_file import HolidayFile, read_holiday_file
-from tallystick.wallet.core.payment_table import tables_in
+from tallystick.wallet.core.payment_table import read_tables
 from tallystick.wallet.tabular.typed_times import DateOrder
 
 
-def read(text: str, order: DateOrder = "") -> HolidayFile:
-    return read_holiday_file(tables_in(text.encode()), order)
+def read_holidays(text: str, order: DateOrder = "") -> HolidayFile:
+    return read_holiday_file(read_tables(text.encode()), order)
 
 
 @pytest.mark.parametrize(
@@ -38,8 +38,8 @@ def read(text: str, order: DateOrder = "") -> HolidayFile:
         ("03/04/2027\n03/26/2027", "03-04 03-26"),
     ],
 )
-def test_every_holiday_is_read(text: str, days: str) -> None:
-    assert sorted(map(str, read(text).dates)) == [f"2027-{day}" for day in days.split()]
+def test_holiday_formats_are_parsed(text: str, days: str) -> None:
+    assert sorted(map(str, read_holidays(text).dates)) == [f"2027-{day}" for day in days.split()]
 
 
 @pytest.mark.parametrize(
@@ -67,33 +67,35 @@ def test_every_holiday_is_read(text: str, days: str) -> None:
         "03/04/2027",
     ],
 )
-def test_partly_understood_row_is_refused_in_any_position(row: str) -> None:
+def test_ambiguous_row_is_refused_in_any_position(row: str) -> None:
     with pytest.raises(Refused, match="row 1: "):
-        read(f"{row}\n2027-12-25")
+        read_holidays(f"{row}\n2027-12-25")
     with pytest.raises(Refused, match="row 2: "):
-        read(f"2027-12-25\n{row}")
+        read_holidays(f"2027-12-25\n{row}")
 
 
 def test_skipped_titles_are_reported() -> None:
-    assert read("Good Friday\n2027-12-25").titles == ["row 1 ('Good Friday')"]
+    assert read_holidays("Good Friday\n2027-12-25").titles == ["row 1 ('Good Friday')"]
 
 
-def test_date_order_applies_to_the_whole_file() -> None:
-    assert read("03/04/2027", "mdy").dates == {date(2027, 3, 4)}
+def test_date_order_applies_to_whole_file() -> None:
+    assert read_holidays("03/04/2027", "mdy").dates == {date(2027, 3, 4)}
     with pytest.raises(Refused, match="row 2: there is no date '03/26/2027' in the order dmy"):
-        read("25/03/2027\n03/26/2027")
+        read_holidays("25/03/2027\n03/26/2027")
 
 
-def test_struck_through_holiday_is_refused_with_its_sheet() -> None:
+def test_struck_through_holiday_error_names_sheet() -> None:
     content = BytesIO()
-    with xlsxwriter.Workbook(content) as book:
-        book.add_worksheet("2027").write(0, 0, "2027-03-26")
-        book.add_worksheet("2028").write(0, 0, "2028-04-14", book.add_format({"font_strikeout": 1}))
+    with xlsxwriter.Workbook(content) as workbook:
+        workbook.add_worksheet("2027").write(0, 0, "2027-03-26")
+        workbook.add_worksheet("2028").write(
+            0, 0, "2028-04-14", workbook.add_format({"font_strikeout": 1})
+        )
     with pytest.raises(Refused, match="sheet '2028', row 1: it is struck through"):
-        read_holiday_file(tables_in(content.getvalue()))
+        read_holiday_file(read_tables(content.getvalue()))
 
 
-def test_business_days_accepts_a_range_of_holidays() -> None:
+def test_business_days_accepts_holiday_range() -> None:
     hours = OpeningHours("UTC", "07:00", "18:00")
     days = business_days(hours, "2027-03-22", "2027-03-26", ["23-25 March 2027"])
     assert [day.date for day in days] == [20270322, 20270326]

@@ -8,105 +8,124 @@ from msgspec import structs
 
 from tallystick import Badge, Deal, LocalSigner, PaymentRequest
 from tallystick.errors import NotSent
-from tallystick.network.proofs.payment_refs import refund_name, refunded
+from tallystick.network.proofs.payment_refs import decode_refund_reference, encode_refund_reference
 from tallystick.network.wire.bounds import BLOCK_OUTCOMES_MAX
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.wallet.core import instruction_builder, tx_builder
-from tallystick.wallet.core.authorization import satisfies
+from tallystick.wallet.core.authorization import satisfies_request
 from tallystick.wallet.core.deal import attempt_id
 from tallystick.wallet.core.payment_request import PaymentRequest2, Share
 from tallystick.wallet.core.text_token import ShortText
-from tallystick.wallet.core.tx_builder import Terms, same_intent
+from tallystick.wallet.core.tx_builder import Terms, has_same_intent
 
 A, B, C = (bytes([each]) * 20 for each in (1, 2, 3))
 NOON = datetime(2027, 1, 4, 12, tzinfo=UTC)
 LEGS = [(A, B, "1000", "BOND27"), (B, A, "998500.00", "USD")]
 TERMS = Terms(7, 0, bytes(32), 86_400_000, {"USD": 2})
 KEY = LocalSigner.generate()
-PLAIN = 7, Badge(A, 1, "Market", 9, (bytes(64),)), "USD", 100, False, 1, 9, bytes(16), "order-7"
+REQUEST_FIELDS = (
+    7,
+    Badge(A, 1, "Market", 9, (bytes(64),)),
+    "USD",
+    100,
+    False,
+    1,
+    9,
+    bytes(16),
+    "order-7",
+)
 
 
-def signed_split(*shares: Share) -> PaymentRequest2:
-    bare = PaymentRequest2(2, *PLAIN, 0, shares, KEY.key, b"")
-    return structs.replace(bare, signature=KEY.sign(bare.split_digest, None))
+def build_split_request(*shares: Share) -> PaymentRequest2:
+    unsigned = PaymentRequest2(2, *REQUEST_FIELDS, 0, shares, KEY.key, b"")
+    return structs.replace(unsigned, signature=KEY.sign(unsigned.split_digest, None))
 
 
-class ReleasedRequest(PaymentRequest, frozen=True):
+class Version1Request(PaymentRequest, frozen=True):
     form: Literal[1]
 
 
 @pytest.mark.parametrize(
     "asked",
-    [PaymentRequest2(2, *PLAIN, 60, (), b"", b""), signed_split(Share(A, 10), Share(B, 90))],
+    [
+        PaymentRequest2(2, *REQUEST_FIELDS, 60, (), b"", b""),
+        build_split_request(Share(A, 10), Share(B, 90)),
+    ],
 )
-def test_a_wallet_that_knows_only_version_1_refuses_version_2(asked: PaymentRequest2) -> None:
+def test_version_1_wallet_refuses_version_2_request(asked: PaymentRequest2) -> None:
     assert PaymentRequest.read(str(asked)) == asked
-    assert asked.commitment != PaymentRequest(1, *PLAIN).commitment
+    assert asked.commitment != PaymentRequest(1, *REQUEST_FIELDS).commitment
     with pytest.raises(Refused):
-        ShortText(Codec(ReleasedRequest, 2_048), "TALLYSTICK", "a request").read(str(asked))
+        ShortText(Codec(Version1Request, 2_048), "TALLYSTICK", "a request").read(str(asked))
 
 
 @pytest.mark.parametrize(
     ("asked", "message"),
     [
-        (PaymentRequest(2, *PLAIN), "missing or mistyped"),
-        (PaymentRequest(3, *PLAIN), "newer format"),
-        (PaymentRequest2(2, *PLAIN, 0, (), b"", b""), "either manual capture or a split"),
-        (signed_split(Share(A, 10), Share(B, 91)), "do not add up"),
-        (signed_split(Share(B, 10), Share(C, 90)), "must list the payee"),
+        (PaymentRequest(2, *REQUEST_FIELDS), "missing or mistyped"),
+        (PaymentRequest(3, *REQUEST_FIELDS), "newer format"),
+        (PaymentRequest2(2, *REQUEST_FIELDS, 0, (), b"", b""), "either manual capture or a split"),
+        (build_split_request(Share(A, 10), Share(B, 91)), "do not add up"),
+        (build_split_request(Share(B, 10), Share(C, 90)), "must list the payee"),
         (
-            structs.replace(signed_split(Share(A, 10), Share(B, 90)), shares=(Share(A, 10), Share(C, 90))),
+            structs.replace(build_split_request(Share(A, 10), Share(B, 90)), shares=(Share(A, 10), Share(C, 90))),
             "changed after the payee signed",
         ),
     ],
 )  # fmt: skip
-def test_an_inconsistent_request_is_refused(asked: PaymentRequest, message: str) -> None:
+def test_inconsistent_request_is_refused(asked: PaymentRequest, message: str) -> None:
     with pytest.raises(NotSent, match=message):
         PaymentRequest.read(str(asked))
 
 
 @pytest.mark.parametrize(("lasts_ms", "is_enough"), [(3_000_000, True), (2_999_999, False)])
-def test_an_authorization_must_last_as_long_as_requested(lasts_ms: int, is_enough: bool) -> None:
-    asked = PaymentRequest2(2, *PLAIN, 3_600, (), b"", b"")
+def test_authorization_must_last_as_long_as_requested(lasts_ms: int, is_enough: bool) -> None:
+    request = PaymentRequest2(2, *REQUEST_FIELDS, 3_600, (), b"", b"")
     fields: Any = {"account": B, "id": bytes(32), "now_ms": 1, "capturer": A}
     signed = instruction_builder.instruction(
         TERMS, [Leg(B, A, "USD", 100)], settle_by_ms=2_000 + lasts_ms, **fields
     )
-    assert satisfies(asked, signed, 2_000) is is_enough
+    assert satisfies_request(request, signed, 2_000) is is_enough
 
 
-def test_a_refund_can_name_the_last_outcome_of_a_block() -> None:
-    last = BLOCK_OUTCOMES_MAX - 1
-    found = [refunded(refund_name(7, index, bytes(12))) for index in (last, last + 1)]
-    assert found == [(7, last), None]
+def test_refund_can_reference_last_outcome_in_block() -> None:
+    last_index = BLOCK_OUTCOMES_MAX - 1
+    positions = [
+        decode_refund_reference(encode_refund_reference(7, index, bytes(12)))
+        for index in (last_index, last_index + 1)
+    ]
+    assert positions == [(7, last_index), None]
 
 
-def test_terms_written_independently_match() -> None:
-    ours = Deal("trade-42", LEGS, NOON)
+def test_equivalent_deal_terms_are_equal() -> None:
+    our_deal = Deal("trade-42", LEGS, NOON)
     legs = [(B.hex(), A.hex(), "998500", "USD"), (A, B, "1000.00", "BOND27")]
-    theirs = Deal(" trade-42 ", legs, NOON.astimezone(timezone(timedelta(hours=9))))
-    assert (ours, ours.differences(theirs)) == (theirs, ())
-    assert Deal.read(f"Hello,\n> {str(ours).lower()}\nRegards") == ours
+    their_deal = Deal(" trade-42 ", legs, NOON.astimezone(timezone(timedelta(hours=9))))
+    assert (our_deal, our_deal.differences(their_deal)) == (their_deal, ())
+    assert Deal.read(f"Hello,\n> {str(our_deal).lower()}\nRegards") == our_deal
 
 
-def test_the_largest_deal_fits_in_its_text() -> None:
-    amount, payees = "9223372036854.775807", [bytes([each]) * 20 for each in range(10, 26)]
-    legs = [((A, B)[each[0] % 2], each, amount, "ABCDEFGHIJKL") for each in payees]
+def test_largest_deal_round_trips_as_text() -> None:
+    amount, payees = "9223372036854.775807", [bytes([number]) * 20 for number in range(10, 26)]
+    legs = [((A, B)[payee[0] % 2], payee, amount, "ABCDEFGHIJKL") for payee in payees]
     deal = Deal("\U00020000" * 140, legs, NOON)
     assert Deal.read(str(deal)) == deal
 
 
-def test_every_difference_is_named() -> None:
+def test_deal_differences_are_all_reported() -> None:
     legs = [LEGS[0], (B, A, "998500.01", "USD"), (B, C, "5.00", "USD")]
-    ours, theirs = Deal("trade-42", LEGS, NOON), Deal("trade-42", legs, NOON + timedelta(seconds=1))
-    amount, leg, deadline = ours.differences(theirs)
+    our_deal, their_deal = (
+        Deal("trade-42", LEGS, NOON),
+        Deal("trade-42", legs, NOON + timedelta(seconds=1)),
+    )
+    amount, leg, deadline = our_deal.differences(their_deal)
     assert "998500.00 in ours and 998500.01 in theirs" in amount
     assert leg.startswith("only theirs has the leg 5.00 USD")
     assert "12:00:01" in deadline
-    assert attempt_id(ours, 0) == attempt_id(theirs, 0) != attempt_id(ours, 1)
+    assert attempt_id(our_deal, 0) == attempt_id(their_deal, 0) != attempt_id(our_deal, 1)
 
 
 @pytest.mark.parametrize(
@@ -122,25 +141,27 @@ def test_every_difference_is_named() -> None:
         (LEGS, timedelta(hours=1), "same deadline"),
     ],
 )
-def test_invalid_terms_name_their_fault(legs: Any, settle_by: Any, message: str) -> None:
+def test_invalid_deal_terms_give_clear_error(legs: Any, settle_by: Any, message: str) -> None:
     with pytest.raises(NotSent, match=message):
         Deal("trade-42", legs, settle_by)
 
 
-def test_a_retry_has_the_same_intent_whatever_its_deadlines() -> None:
+def test_same_intent_ignores_deadlines() -> None:
     common: Any = {"account": A, "id": bytes(32), "now_ms": 1}
 
-    def build(minor: int = 500, **fields: Any) -> Any:
-        return instruction_builder.instruction(TERMS, [Leg(A, B, "USD", minor)], **common, **fields)
+    def build_instruction(amount_minor: int = 500, **fields: Any) -> Any:
+        return instruction_builder.instruction(
+            TERMS, [Leg(A, B, "USD", amount_minor)], **common, **fields
+        )
 
-    authorization = build(capturer=B, settle_by_ms=10)
-    held = build(settle_by_ms=10, options=InstructionOption.MAY_HOLD)
+    authorization = build_instruction(capturer=B, settle_by_ms=10)
+    held = build_instruction(settle_by_ms=10, options=InstructionOption.MAY_HOLD)
     transfer = tx_builder.transfer(TERMS, creditor=B, amount="5.00", asset="USD", **common)
-    assert same_intent(authorization, build(capturer=B, settle_by_ms=99))
-    assert same_intent(held, transfer)
-    assert same_intent(transfer, structs.replace(transfer, settle_by_ms=99))
-    assert not same_intent(authorization, transfer)
-    assert not same_intent(authorization, build(capturer=C, settle_by_ms=10))
-    assert not same_intent(held, build(501))
+    assert has_same_intent(authorization, build_instruction(capturer=B, settle_by_ms=99))
+    assert has_same_intent(held, transfer)
+    assert has_same_intent(transfer, structs.replace(transfer, settle_by_ms=99))
+    assert not has_same_intent(authorization, transfer)
+    assert not has_same_intent(authorization, build_instruction(capturer=C, settle_by_ms=10))
+    assert not has_same_intent(held, build_instruction(501))
     with pytest.raises(NotSent, match="at most 30 days"):
-        build(capturer=B, settle_by_ms=31 * 86_400_000)
+        build_instruction(capturer=B, settle_by_ms=31 * 86_400_000)

@@ -26,44 +26,44 @@ def document() -> dict[str, Any]:
     return keystore.encrypt(SECRET, "correct horse", fast=True)
 
 
-def changed(document: dict[str, Any], path: str, value: object) -> dict[str, Any]:
+def with_field(document: dict[str, Any], path: str, value: object) -> dict[str, Any]:
     copy: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(document))
-    *outer, last = path.split(".")
+    *parents, field_name = path.split(".")
     target = copy
-    for name in outer:
+    for name in parents:
         target = target[name]
     if value is None:
-        del target[last]
+        del target[field_name]
     else:
-        target[last] = value
+        target[field_name] = value
     return copy
 
 
-def test_what_was_encrypted_decrypts(document: dict[str, Any]) -> None:
+def test_encrypt_decrypt_round_trips(document: dict[str, Any]) -> None:
     assert keystore.decrypt(document, "correct horse") == SECRET
 
 
-def test_eth_account_opens_our_files_and_we_open_its(document: dict[str, Any]) -> None:
+def test_keystores_are_compatible_with_eth_account(document: dict[str, Any]) -> None:
     from eth_account import Account
 
     assert bytes(Account.decrypt(document, "correct horse")) == SECRET
-    for theirs in (
+    for eth_document in (
         Account.encrypt(SECRET, "pässwörd", kdf="scrypt", iterations=1_024),
         Account.encrypt(SECRET, "pässwörd", kdf="pbkdf2", iterations=1_000),
     ):
-        assert keystore.decrypt(theirs, "pässwörd") == SECRET
-    assert keystore.address_of(document) == Account.from_key(SECRET).address[2:].lower()
+        assert keystore.decrypt(eth_document, "pässwörd") == SECRET
+    assert keystore.get_stored_address(document) == Account.from_key(SECRET).address[2:].lower()
     assert LocalSigner(SECRET).address == Account.from_key(SECRET).address[2:].lower()
 
 
 @pytest.mark.control("PCI 8.3.2", "a payer's key cannot be decrypted with a wrong password")
 @pytest.mark.parametrize("wrong", ["", "Correct horse", "correct horse "])
-def test_a_wrong_password_does_not_open(document: dict[str, Any], wrong: str) -> None:
+def test_wrong_password_is_refused(document: dict[str, Any], wrong: str) -> None:
     with pytest.raises(BadKeystore):
         keystore.decrypt(document, wrong)
 
 
-BAD = [
+INVALID_FIELDS = [
     ("version", 4), ("version", True), ("version", None), ("version", "three"),
     ("crypto", None), ("crypto", []), ("crypto", "x"),
     ("crypto.cipher", "aes-256-gcm"), ("crypto.cipher", None),
@@ -80,65 +80,70 @@ BAD = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("path", "value"), BAD)
-def test_every_bad_file_gives_the_same_sentence(
+@pytest.mark.parametrize(("path", "value"), INVALID_FIELDS)
+def test_invalid_keystore_error_matches_wrong_password(
     document: dict[str, Any], path: str, value: object
 ) -> None:
-    with pytest.raises(BadKeystore) as caught:
-        keystore.decrypt(changed(document, path, value), "correct horse")
+    with pytest.raises(BadKeystore) as exc_info:
+        keystore.decrypt(with_field(document, path, value), "correct horse")
     with pytest.raises(BadKeystore) as wrong_password:
         keystore.decrypt(document, "wrong")
-    assert str(caught.value) == str(wrong_password.value)
+    assert str(exc_info.value) == str(wrong_password.value)
 
 
-def test_a_file_that_asks_for_too_much_is_refused_before_memory_is_spent(
+def test_excessive_scrypt_cost_is_refused_before_allocation(
     document: dict[str, Any],
 ) -> None:
-    greedy = changed(document, "crypto.kdfparams.n", 2**20)  # 1 GiB
+    expensive = with_field(document, "crypto.kdfparams.n", 2**20)  # 1 GiB
     tracemalloc.start()
     try:
         with pytest.raises(BadKeystore):
-            keystore.decrypt(greedy, "correct horse")
+            keystore.decrypt(expensive, "correct horse")
         assert tracemalloc.get_traced_memory()[1] < 1_000_000
     finally:
         tracemalloc.stop()
 
 
-def test_the_bounds_of_scrypt_and_pbkdf2() -> None:
-    check = keystore._checked_kdf  # check only: deriving at the limit takes seconds
-    at = {"salt": "00", "dklen": 32, "n": 2**18, "r": 16, "p": 4}
-    assert 128 * at["n"] * at["r"] == keystore.SCRYPT_MEMORY_BYTES_MAX  # type: ignore[operator]
-    assert check("scrypt", at)["p"] == 4
-    for over in ({"n": 2**19}, {"r": 17}, {"p": 5}):
+def test_kdf_parameter_limits_are_enforced() -> None:
+    check = keystore._validate_kdf_params  # check only: deriving at the limit takes seconds
+    at_limit = {"salt": "00", "dklen": 32, "n": 2**18, "r": 16, "p": 4}
+    assert 128 * at_limit["n"] * at_limit["r"] == keystore.SCRYPT_MEMORY_BYTES_MAX  # type: ignore[operator]
+    assert check("scrypt", at_limit)["p"] == 4
+    for excess in ({"n": 2**19}, {"r": 17}, {"p": 5}):
         with pytest.raises(ValueError, match="scrypt"):
-            check("scrypt", at | over)
-    rounds = {"salt": "00", "dklen": 32, "c": keystore.PBKDF2_ROUNDS_MAX, "prf": "hmac-sha256"}
-    assert check("pbkdf2", rounds)["c"] == keystore.PBKDF2_ROUNDS_MAX
-    for over_ in ({"c": keystore.PBKDF2_ROUNDS_MAX + 1}, {"c": 0}, {"prf": "hmac-sha1"}):
+            check("scrypt", at_limit | excess)
+    pbkdf2_params = {
+        "salt": "00",
+        "dklen": 32,
+        "c": keystore.PBKDF2_ROUNDS_MAX,
+        "prf": "hmac-sha256",
+    }
+    assert check("pbkdf2", pbkdf2_params)["c"] == keystore.PBKDF2_ROUNDS_MAX
+    for invalid in ({"c": keystore.PBKDF2_ROUNDS_MAX + 1}, {"c": 0}, {"prf": "hmac-sha1"}):
         with pytest.raises(ValueError, match=r"integer|kdf"):
-            check("pbkdf2", rounds | over_)
+            check("pbkdf2", pbkdf2_params | invalid)
 
 
-def test_old_spellings_are_read(document: dict[str, Any]) -> None:
-    old = {"Crypto": {**document["crypto"], "version": "3"}}
-    assert keystore.decrypt(old, "correct horse") == SECRET
+def test_legacy_field_names_are_accepted(document: dict[str, Any]) -> None:
+    legacy = {"Crypto": {**document["crypto"], "version": "3"}}
+    assert keystore.decrypt(legacy, "correct horse") == SECRET
 
 
 @pytest.mark.parametrize("secret", [bytes(32), b"\xff" * 32, bytes(31), bytes(33), b""])
-def test_what_is_no_private_key_is_not_kept(secret: bytes) -> None:
+def test_invalid_private_key_is_refused(secret: bytes) -> None:
     with pytest.raises(BadKeystore):
         keystore.encrypt(secret, "x", fast=True)
     with pytest.raises(BadKeystore):
         LocalSigner(secret)
 
 
-def test_a_password_has_a_bound(document: dict[str, Any]) -> None:
+def test_password_length_is_limited(document: dict[str, Any]) -> None:
     keystore.encrypt(SECRET, "x" * keystore.PASSWORD_BYTES_MAX, fast=True)
     with pytest.raises(BadKeystore, match="must not exceed"):
         keystore.encrypt(SECRET, "x" * (keystore.PASSWORD_BYTES_MAX + 1), fast=True)
 
 
-def test_files_are_private_and_not_overwritten_unless_forced(
+def test_saved_file_is_private_and_not_overwritten(
     tmp_path: Path, document: dict[str, Any]
 ) -> None:
     path = tmp_path / "bank.keystore.json"
@@ -150,60 +155,58 @@ def test_files_are_private_and_not_overwritten_unless_forced(
     keystore.save(path, keystore.encrypt(SECRET, "other", fast=True), force=True)
     assert keystore.decrypt(keystore.load(path), "other") == SECRET
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
-    assert [each.name for each in tmp_path.iterdir()] == [path.name]
+    assert [entry.name for entry in tmp_path.iterdir()] == [path.name]
 
 
 @pytest.mark.parametrize(
     "content",
     [b"", b"[]", b"null", b"{", b"\xff\xfe", b"[" * 50_000, b" " * (keystore.FILE_BYTES_MAX + 1)],
 )
-def test_files_that_are_no_keystore_are_refused(tmp_path: Path, content: bytes) -> None:
+def test_malformed_keystore_file_is_refused(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "bad.json"
     path.write_bytes(content)
     with pytest.raises(BadKeystore):
         LocalSigner.from_keystore(path, "x")
 
 
-def test_a_missing_file_says_so(tmp_path: Path) -> None:
+def test_missing_keystore_gives_clear_error(tmp_path: Path) -> None:
     with pytest.raises(BadKeystore, match="No such file"):
         LocalSigner.from_keystore(tmp_path / "absent.json", "x")
 
 
-def test_a_file_that_opens_to_another_key_than_its_address_says_is_refused(
-    tmp_path: Path, document: dict[str, Any]
-) -> None:
+def test_address_mismatch_is_refused(tmp_path: Path, document: dict[str, Any]) -> None:
     path = tmp_path / "swapped.json"
     keystore.save(path, document | {"address": "00" * 20})
     with pytest.raises(BadKeystore):
         LocalSigner.from_keystore(path, "correct horse")
 
 
-def as_geth_wrote_it_in_2016(key: bytes, password: str) -> dict[str, Any]:
+def build_2016_geth_keystore(key: bytes, password: str) -> dict[str, Any]:
     """Return a keystore as geth wrote it in 2016, with the key's leading zeros stripped before
     encryption.
     """
     from eth_hash.auto import keccak
 
-    whole = keystore.encrypt(key, password, fast=True)
-    short = len(key.lstrip(b"\0"))
-    assert short < 32
+    standard = keystore.encrypt(key, password, fast=True)
+    stripped_length = len(key.lstrip(b"\0"))
+    assert stripped_length < 32
     # CTR is a stream cipher: apply the same key stream to the shorter text, then recompute the MAC.
-    ciphertext = bytes.fromhex(whole["crypto"]["ciphertext"])
-    stream = bytes(a ^ b for a, b in zip(ciphertext, key, strict=True))
-    cut = bytes(a ^ b for a, b in zip(key.lstrip(b"\0"), stream, strict=False))
-    params = whole["crypto"]["kdfparams"]
+    ciphertext = bytes.fromhex(standard["crypto"]["ciphertext"])
+    key_stream = bytes(a ^ b for a, b in zip(ciphertext, key, strict=True))
+    short_ciphertext = bytes(a ^ b for a, b in zip(key.lstrip(b"\0"), key_stream, strict=False))
+    params = standard["crypto"]["kdfparams"]
     derived = hashlib.scrypt(
         password.encode(), salt=bytes.fromhex(params["salt"]), n=params["n"], r=params["r"], p=params["p"], dklen=32
     )  # fmt: skip
-    mac = keccak(derived[16:] + cut)
-    changes = {"ciphertext": cut.hex(), "mac": mac.hex()}
-    return whole | {"crypto": whole["crypto"] | changes}
+    mac = keccak(derived[16:] + short_ciphertext)
+    changes = {"ciphertext": short_ciphertext.hex(), "mac": mac.hex()}
+    return standard | {"crypto": standard["crypto"] | changes}
 
 
 @pytest.mark.parametrize("zeros", [1, 2])
-def test_keys_that_old_wallets_wrote_without_leading_zeros_are_opened(zeros: int) -> None:
+def test_legacy_key_without_leading_zeros_is_decrypted(zeros: int) -> None:
     key = bytes(zeros) + SECRET[zeros:]
-    assert keystore.decrypt(as_geth_wrote_it_in_2016(key, "pass"), "pass") == key
+    assert keystore.decrypt(build_2016_geth_keystore(key, "pass"), "pass") == key
 
 
 NFC, NFD = "Zürich-2026", "Zu\u0308rich-2026"
@@ -214,38 +217,38 @@ NFC, NFD = "Zürich-2026", "Zu\u0308rich-2026"
     [(NFC, NFD), (NFD, NFC), ("a b", "a\u00a0b"), ("pass", "\ufeffpass"), ("pass", "pass\r\n"), ("pass\n", "pass\n"),
      (NFC, f"\ufeff{NFD}\n")],
 )  # fmt: skip
-def test_a_password_opens_however_a_system_types_or_saves_it(chosen: str, typed: str) -> None:
+def test_password_tolerates_normalization_bom_and_newline(chosen: str, typed: str) -> None:
     assert keystore.decrypt(keystore.encrypt(SECRET, chosen, fast=True), typed) == SECRET
 
 
-def test_forms_of_a_password_cost_no_more_than_one_keystore_may() -> None:
-    dear = {"n": 2**18, "r": 8, "p": 1}
-    assert keystore._tries(dear) * 2**21 == keystore.SCRYPT_WORK_MAX
-    assert keystore._tries(dear | {"p": 8}) == 1
-    assert keystore._tries({"c": keystore.PBKDF2_ROUNDS_MAX}) == 1
-    assert keystore.password_forms("correct horse") == [b"correct horse"], "most have one form"
-    long = "ü" * (keystore.PASSWORD_BYTES_MAX // 2)
-    assert keystore.password_forms(long)[0] == long.encode()
+def test_password_variants_stay_within_kdf_budget() -> None:
+    expensive = {"n": 2**18, "r": 8, "p": 1}
+    assert keystore._max_password_attempts(expensive) * 2**21 == keystore.SCRYPT_WORK_MAX
+    assert keystore._max_password_attempts(expensive | {"p": 8}) == 1
+    assert keystore._max_password_attempts({"c": keystore.PBKDF2_ROUNDS_MAX}) == 1
+    assert keystore.password_variants("correct horse") == [b"correct horse"], "most have one form"
+    long_password = "ü" * (keystore.PASSWORD_BYTES_MAX // 2)
+    assert keystore.password_variants(long_password)[0] == long_password.encode()
 
 
 @pytest.mark.parametrize("password", [b"pass", None, 5])
-def test_a_password_of_another_type_is_named(document: dict[str, Any], password: Any) -> None:
+def test_non_string_password_gives_clear_error(document: dict[str, Any], password: Any) -> None:
     with pytest.raises(BadKeystore, match="The password must be a string, not"):
         keystore.decrypt(document, password)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-8"])
-def test_files_are_read_as_other_systems_save_them(
+def test_keystore_and_password_files_accept_bom_encodings(
     tmp_path: Path, document: dict[str, Any], encoding: str
 ) -> None:
-    path, secret = tmp_path / "k.json", tmp_path / "password.txt"
+    path, password_file = tmp_path / "k.json", tmp_path / "password.txt"
     path.write_text(msgspec.json.encode(document).decode(), encoding=encoding)
-    secret.write_text("correct horse\r\n", encoding=encoding, newline="")
-    signer = LocalSigner.from_keystore(str(path), read_secret_text(secret))
+    password_file.write_text("correct horse\r\n", encoding=encoding, newline="")
+    signer = LocalSigner.from_keystore(str(path), read_secret_text(password_file))
     assert signer.reveal() == SECRET
 
 
-def test_a_secret_in_an_old_code_page_is_read(tmp_path: Path) -> None:
+def test_cp1252_secret_file_is_read(tmp_path: Path) -> None:
     path = tmp_path / "password.txt"
     path.write_bytes("Zürich\n".encode("cp1252"))
     assert read_secret_text(path) == "Zürich"
@@ -253,18 +256,18 @@ def test_a_secret_in_an_old_code_page_is_read(tmp_path: Path) -> None:
         read_secret_text(tmp_path / "absent")
 
 
-def test_a_folder_without_rights_is_a_sentence_and_an_error_of_ours(tmp_path: Path) -> None:
+def test_unwritable_folder_raises_no_rights(tmp_path: Path) -> None:
     if os.geteuid() == 0:
         pytest.skip("root may write everywhere")
     tmp_path.chmod(0o500)
-    with pytest.raises(NoRights, match="cannot be written") as caught:
+    with pytest.raises(NoRights, match="cannot be written") as exc_info:
         keystore.save(tmp_path / "k.json", {})
-    assert isinstance(caught.value, PermissionError | BadFile)
+    assert isinstance(exc_info.value, PermissionError | BadFile)
     with pytest.raises(BadFile):
         NetworkFile.load(tmp_path)
 
 
-def test_a_keystore_of_version_1_is_opened() -> None:
+def test_version_1_keystore_is_decrypted() -> None:
     """Uses the format that geth wrote until 2015, with fewer rounds."""
     from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
     from eth_hash.auto import keccak

@@ -4,23 +4,23 @@ import msgspec
 import pytest
 
 from tallystick.network.wire.genesis import genesis_from_json
-from tallystick.network.wire.reason_codes import FIRST_BY_NUMBER, RejectReason, reason_of
+from tallystick.network.wire.reason_codes import FIRST_BY_NUMBER, RejectReason, reason_from_number
 from tallystick.wallet.core.outcomes import Interim, Rejected, Settled
 from tallystick.wallet.verification.response_checks import Checker
-from tests.verifier.published import PUBLISHED, file_of, genesis_of
+from tests.verifier.published import PUBLISHED, case_file_bytes, case_genesis_bytes
 
 
-def receipt(name: str) -> tuple[bytes, Checker]:
-    (case,) = [each for each in PUBLISHED["receipts"] if each["name"] == f"version 2: {name}"]
-    return file_of(case), Checker(genesis_from_json(genesis_of(case)))
+def load_receipt_vector(name: str) -> tuple[bytes, Checker]:
+    (case,) = [vector for vector in PUBLISHED["receipts"] if vector["name"] == f"version 2: {name}"]
+    return case_file_bytes(case), Checker(genesis_from_json(case_genesis_bytes(case)))
 
 
-def test_a_reason_that_nobody_knows_yet_is_one_and_has_its_number_for_a_name() -> None:
-    later = reason_of(FIRST_BY_NUMBER)
-    assert isinstance(later, RejectReason)
-    assert (later.code, later.number, later.on_ledger) == ("REASON_200", 200, True)
-    assert reason_of(FIRST_BY_NUMBER) is later
-    assert (reason_of(0), reason_of(FIRST_BY_NUMBER - 1)) == (None, None)
+def test_unknown_reason_gets_numbered_code() -> None:
+    reason = reason_from_number(FIRST_BY_NUMBER)
+    assert isinstance(reason, RejectReason)
+    assert (reason.code, reason.number, reason.on_ledger) == ("REASON_200", 200, True)
+    assert reason_from_number(FIRST_BY_NUMBER) is reason
+    assert (reason_from_number(0), reason_from_number(FIRST_BY_NUMBER - 1)) == (None, None)
 
 
 @pytest.mark.parametrize(
@@ -32,8 +32,8 @@ def test_a_reason_that_nobody_knows_yet_is_one_and_has_its_number_for_a_name() -
         ("a kind of a later release", Settled, "settled"),
     ],
 )
-def test_an_app_goes_on_with_what_it_can_judge(name: str, outcome: type, says: str) -> None:
-    file, checker = receipt(name)
-    found = checker.receipt_of_place("node", msgspec.json.decode(file))
-    assert isinstance(found, outcome)
-    assert says in str(found)
+def test_receipts_from_later_releases_are_accepted(name: str, outcome: type, says: str) -> None:
+    content, checker = load_receipt_vector(name)
+    result = checker.receipt_of_place("node", msgspec.json.decode(content))
+    assert isinstance(result, outcome)
+    assert says in str(result)

@@ -18,22 +18,22 @@ from tallystick.wallet.errors import Denied, Unreachable, Untrusted
 from tallystick.wallet.history import entries
 from tallystick.wallet.history.entries import Entry, LineAnswer, PartyAnswer
 from tallystick.wallet.transport.endpoints import Patience
-from tests.books.ledgers import Everyday, everyday
-from tests.books.liar import Liar, changed, truth
-from tests.books.stage import BooksStage
-from tests.unit.wallet.test_history import network_of
+from tests.books.ledgers import EverydayScenario, build_everyday_scenario
+from tests.books.liar import TamperingProxy, falsify_at_path, leave_unchanged
+from tests.books.stage import BooksHarness
+from tests.unit.wallet.test_history import build_network_file
 
-QUICK = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.3)
-WORDS = {
+SHORT_TIMEOUTS = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.3)
+UNVERIFIED_FIELDS = {
     "balance_minor": "balance",  # not in a receipt; `Wallet.balance` is proven
     "reference": "reference",  # recorded off-ledger by the payer's bank
     "advice": "advice",  # explains why a payment did not settle
     "other.bank": "bank",  # the account itself is proven
 }
 """Maps each unverified response field to the `Entry` attribute that it fills."""
-UNREAD = {"other.participant"}
+IGNORED_FIELDS = {"other.participant"}
 """Fields that the SDK ignores."""
-ANSWERS = {
+TRUSTED_FIELDS = {
     "PageAnswer": {"lines", "as_of", "next"},  # the lines, their order, and indexing lag
     "AsOfAnswer": {"height", "time_ms"},
     # fallback height if no node reports one; day boundaries
@@ -52,26 +52,26 @@ ANSWERS = {
 """Other fields that the SDK trusts. Statements are proven by `proven_statement`."""
 
 
-def read_fields() -> list[str]:
+def history_line_fields() -> list[str]:
     """Return the field names of a history line, with the counterparty's fields in dotted form."""
-    party = [f"other.{each.name}" for each in fields(PartyAnswer)]
-    return [each.name for each in fields(LineAnswer) if each.name != "other"] + party
+    party = [f"other.{field.name}" for field in fields(PartyAnswer)]
+    return [field.name for field in fields(LineAnswer) if field.name != "other"] + party
 
 
-def test_every_answer_of_the_books_is_known_here() -> None:
-    ours = [
-        each
-        for _, each in inspect.getmembers(entries, inspect.isclass)
-        if issubclass(each, msgspec.Struct) and each.__module__ == entries.__name__
+def test_every_books_response_field_is_classified() -> None:
+    struct_types = [
+        struct
+        for _, struct in inspect.getmembers(entries, inspect.isclass)
+        if issubclass(struct, msgspec.Struct) and struct.__module__ == entries.__name__
     ]
-    structs = {each.__name__: {field.name for field in fields(each)} for each in ours}
-    del structs["LineAnswer"], structs["PartyAnswer"]  # see `read_fields`
-    assert structs == ANSWERS
+    structs = {struct.__name__: {field.name for field in fields(struct)} for struct in struct_types}
+    del structs["LineAnswer"], structs["PartyAnswer"]  # see `history_line_fields`
+    assert structs == TRUSTED_FIELDS
 
 
 @pytest.fixture(scope="module")
-def day() -> Everyday:
-    return everyday()
+def day() -> EverydayScenario:
+    return build_everyday_scenario()
 
 
 @pytest.fixture(scope="module")
@@ -80,38 +80,42 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def stage(day: Everyday, folder: Path) -> Iterator[BooksStage]:
-    with BooksStage(folder, day.town) as running:
-        yield running
+def stage(day: EverydayScenario, folder: Path) -> Iterator[BooksHarness]:
+    with BooksHarness(folder, day.town) as books:
+        yield books
 
 
 @pytest.fixture(scope="module")
-def liar(stage: BooksStage, folder: Path) -> Iterator[Liar]:
+def liar(stage: BooksHarness, folder: Path) -> Iterator[TamperingProxy]:
     url = f"https://127.0.0.1:{stage.edge.port}"
-    with Liar(url, folder / "books.crt", folder / "books.key") as running:
-        yield running
+    with TamperingProxy(url, folder / "books.crt", folder / "books.key") as proxy:
+        yield proxy
 
 
 @pytest.fixture
-async def alice(stage: BooksStage, liar: Liar, day: Everyday) -> AsyncIterator[Wallet]:
-    liar.lie = truth
-    network, token = network_of(stage, liar.port), stage.bank(day.alice)
-    async with Wallet(network, None, day.alice.account, token, patience=QUICK) as wallet:
+async def alice(
+    stage: BooksHarness, liar: TamperingProxy, day: EverydayScenario
+) -> AsyncIterator[Wallet]:
+    liar.tamper = leave_unchanged
+    network, token = build_network_file(stage, liar.port), stage.bank(day.alice)
+    async with Wallet(network, None, day.alice.account, token, patience=SHORT_TIMEOUTS) as wallet:
         yield wallet
 
 
-async def before_bobs_payment(wallet: Wallet) -> str:
+async def cursor_before_first_payment(wallet: Wallet) -> str:
     """Return the cursor just before the first payment to Alice."""
     lines = await wallet.history(limit=200, newest_first=False)
-    places = [each.place for each in lines]
-    (first, *_) = [at for at, each in enumerate(lines) if each.moved > 0 and each.counterparty]
-    return places[first - 1]
+    positions = [line.place for line in lines]
+    (first, *_) = [
+        index for index, line in enumerate(lines) if line.moved > 0 and line.counterparty
+    ]
+    return positions[first - 1]
 
 
-async def heard(wallet: Wallet, how: str, after: str) -> Entry | None:
+async def read_next_payment(wallet: Wallet, source: str, after: str) -> Entry | None:
     """Return the next payment as an app receives it, or None on error."""
     try:
-        if how == "history":
+        if source == "history":
             (entry,) = await wallet.history(limit=1, newest_first=False, after=after, receipts=True)
         else:
             async with wallet.incoming(after=after) as payments:
@@ -121,58 +125,63 @@ async def heard(wallet: Wallet, how: str, after: str) -> Entry | None:
     return entry
 
 
-async def test_whoever_asks_again_after_an_error_hears_the_payment(
-    alice: Wallet, liar: Liar
+async def test_stream_retries_payment_after_untrusted_error(
+    alice: Wallet, liar: TamperingProxy
 ) -> None:
-    after = await before_bobs_payment(alice)
-    true = await heard(alice, "incoming", after)
-    liar.lie = lambda _, __, told: changed(told, ("id",)) if "balance_minor" in told else told
+    after = await cursor_before_first_payment(alice)
+    genuine = await read_next_payment(alice, "incoming", after)
+    liar.tamper = lambda _, __, document: (
+        falsify_at_path(document, ("id",)) if "balance_minor" in document else document
+    )
     async with alice.incoming(after=after) as payments:
         with pytest.raises(Untrusted):
             await anext(payments)
-        liar.lie = truth
-        assert await anext(payments) == true
+        liar.tamper = leave_unchanged
+        assert await anext(payments) == genuine
 
 
 @pytest.mark.parametrize("by", ["entry", "place"])
 @pytest.mark.parametrize("field", ["other.account", "moved_minor"])
-async def test_no_refund_is_signed_on_the_books_word(
-    alice: Wallet, liar: Liar, field: str, by: str
+async def test_refund_is_not_signed_from_unverified_entry(
+    alice: Wallet, liar: TamperingProxy, field: str, by: str
 ) -> None:
-    after = await before_bobs_payment(alice)
-    liar.lie = lambda _, __, told: (
-        told | {"lines": [changed(each, tuple(field.split("."))) for each in told["lines"]]}
-        if "lines" in told
-        else told
+    after = await cursor_before_first_payment(alice)
+    liar.tamper = lambda _, __, entry: (
+        entry
+        | {"lines": [falsify_at_path(line, tuple(field.split("."))) for line in entry["lines"]]}
+        if "lines" in entry
+        else entry
     )
-    (told,) = await alice.history(limit=1, newest_first=False, after=after)
+    (document,) = await alice.history(limit=1, newest_first=False, after=after)
     with pytest.raises(Untrusted):
-        await alice.refund(told if by == "entry" else told.place)
+        await alice.refund(document if by == "entry" else document.place)
 
 
 @pytest.mark.parametrize("how", ["history", "incoming"])
-@pytest.mark.parametrize("field", read_fields())
-async def test_a_lie_about_a_payment_is_an_error_or_changes_nothing(
-    alice: Wallet, liar: Liar, how: str, field: str
+@pytest.mark.parametrize("field", history_line_fields())
+async def test_falsified_field_is_detected_or_unverified(
+    alice: Wallet, liar: TamperingProxy, how: str, field: str
 ) -> None:
-    after = await before_bobs_payment(alice)
-    true = await heard(alice, how, after)
-    assert true is not None
-    assert true.receipt is not None
-    told: list[Any] = []
+    after = await cursor_before_first_payment(alice)
+    genuine = await read_next_payment(alice, how, after)
+    assert genuine is not None
+    assert genuine.receipt is not None
+    tampered: list[Any] = []
 
-    def lie(path: str, _: Any, document: Any) -> Any:
+    def tamper(path: str, _: Any, document: Any) -> Any:
         if "lines" in document:
-            return document | {"lines": [lie(path, None, each) for each in document["lines"]]}
+            return document | {"lines": [tamper(path, None, line) for line in document["lines"]]}
         if "balance_minor" in document:
-            told.append(document)
+            tampered.append(document)
             if field in document or ("." in field and document["other"] is not None):
-                return changed(document, tuple(field.split(".")))
+                return falsify_at_path(document, tuple(field.split(".")))
         return document
 
-    liar.lie = lie
-    found = await heard(alice, how, after)
-    assert told
-    if found is not None and found != true:
-        differs = {each for each in Entry.__slots__ if getattr(found, each) != getattr(true, each)}
-        assert differs == {WORDS[field]}
+    liar.tamper = tamper
+    entry = await read_next_payment(alice, how, after)
+    assert tampered
+    if entry is not None and entry != genuine:
+        changed_fields = {
+            slot for slot in Entry.__slots__ if getattr(entry, slot) != getattr(genuine, slot)
+        }
+        assert changed_fields == {UNVERIFIED_FIELDS[field]}

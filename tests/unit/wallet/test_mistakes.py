@@ -26,19 +26,21 @@ CREDITOR = NETWORK.accounts[2]
      ({"creditor": "bank-b"}, "not an account"), ({"id": 5}, "not the int 5"), ({"id": b"INV-7"}, "your own reference as a string"),
      ({"wait": "done"}, "received, accepted, ordered, final"), ({"asset": "usd"}, "it has JPY, USD")],
 )  # fmt: skip
-async def test_a_payment_of_wrong_types_says_which(changes: dict[str, Any], said: str) -> None:
+async def test_wrong_payment_argument_types_give_clear_errors(
+    changes: dict[str, Any], said: str
+) -> None:
     fields = {"creditor": CREDITOR, "amount": "4.00", "asset": "USD"} | changes
     async with Wallet(FILE, NETWORK.signers[1]) as wallet:
         with pytest.raises(NotSent, match=said):
             await wallet.pay(**fields)
 
 
-async def test_an_asset_of_which_nobody_can_tell_is_not_called_unknown() -> None:
+async def test_unverifiable_asset_raises_unreachable() -> None:
     """The asset may have been added after genesis. In that case the payment is valid and the nodes
     are just unreachable.
     """
-    quick = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.1)
-    async with Wallet(FILE, NETWORK.signers[1], patience=quick) as wallet:
+    timeouts = Patience(pause_s=0.01, pause_s_max=0.02, unreachable_s=0.1)
+    async with Wallet(FILE, NETWORK.signers[1], patience=timeouts) as wallet:
         with pytest.raises(Unreachable):
             await wallet.pay(CREDITOR, "4.00", "GBP")
 
@@ -48,13 +50,13 @@ async def test_an_asset_of_which_nobody_can_tell_is_not_called_unknown() -> None
     [([NETWORK.signers[2]], "pass the signer's `key`"), (NETWORK.signers[2].key, "not bytes"),
      ([NETWORK.signers[2].key.hex()], "fromhex"), (NETWORK.signers[2], "not a LocalSigner")],
 )  # fmt: skip
-async def test_keys_of_wrong_types_say_what_is_wanted(keys: Any, said: str) -> None:
+async def test_wrong_key_types_give_clear_errors(keys: Any, said: str) -> None:
     async with Wallet(FILE, NETWORK.signers[0]) as wallet:
         with pytest.raises(NotSent, match=said):
             await wallet.open_account(keys)
 
 
-def test_a_token_is_text_and_not_its_file(tmp_path: Path) -> None:
+def test_token_must_be_text_not_path(tmp_path: Path) -> None:
     path = tmp_path / "bank-a.jwt"
     path.write_text("a.b.c\n")
     for token in (path, str(path), b"a.b.c"):
@@ -63,6 +65,6 @@ def test_a_token_is_text_and_not_its_file(tmp_path: Path) -> None:
     Wallet(FILE, token=path.read_text())
 
 
-def test_a_private_key_is_bytes() -> None:
+def test_private_key_must_be_bytes() -> None:
     with pytest.raises(BadKeystore, match="not text"):
         LocalSigner("00" * 32)  # type: ignore[arg-type]

@@ -8,23 +8,23 @@ import time
 from pathlib import Path
 
 from tallystick.testing import running_network
-from tests.unit.wallet.desk import PATIENT
+from tests.unit.wallet.desk import LONG_TIMEOUT_SCRIPT
 
 
-def test_payments_are_listed_under_the_references_that_they_were_made_with(tmp_path: Path) -> None:
+def test_history_shows_payer_references(tmp_path: Path) -> None:
     with running_network(tmp_path / "net") as network:
         network.start_books()
         network.fund(network.account("bank-a"), "100.00", "USD")
         shop = network.account("bank-b").hex()
         salaries = tmp_path / "salaries.csv"
         salaries.write_text(f"id,creditor,amount,asset\nMiete März 7,{shop},3.00,USD\n0002,{shop},4.00,USD\n")  # fmt: skip
-        for words in (("--file", str(salaries)), (shop, "5.00", "USD", "--id", "Invoice 77")):
-            command = [sys.executable, "-c", PATIENT, "pay", *words, "--as", "bank-a", "--network", str(network.folder)]  # fmt: skip
-            done = subprocess.run(command, capture_output=True, text=True, check=False)
-            assert done.returncode == 0, done.stdout + done.stderr
+        for args in (("--file", str(salaries)), (shop, "5.00", "USD", "--id", "Invoice 77")):
+            command = [sys.executable, "-c", LONG_TIMEOUT_SCRIPT, "pay", *args, "--as", "bank-a", "--network", str(network.folder)]  # fmt: skip
+            result = subprocess.run(command, capture_output=True, text=True, check=False)
+            assert result.returncode == 0, result.stdout + result.stderr
         with network.blocking_wallet("bank-a") as bank:
             deadline = time.monotonic() + 120
-            while len(listed := bank.history()) < 4 and time.monotonic() < deadline:
+            while len(entries := bank.history()) < 4 and time.monotonic() < deadline:
                 time.sleep(0.1)  # the books service lags slightly
-            *paid, _funded = listed
-            assert {each.reference for each in paid} == {"Miete März 7", "0002", "Invoice 77"}
+            *payments, _funded = entries
+            assert {entry.reference for entry in payments} == {"Miete März 7", "0002", "Invoice 77"}

@@ -6,9 +6,9 @@ from decimal import Decimal
 
 import pytest
 
-from tallystick.wallet.tabular.number_formats import is_date, shown
+from tallystick.wallet.tabular.number_formats import format_number, is_date_format
 
-ACCOUNTING = '_-* #,##0.00\\ "€"_-;\\-* #,##0.00\\ "€"_-;_-* "-"??\\ "€"_-;_-@_-'
+ACCOUNTING_FORMAT = '_-* #,##0.00\\ "€"_-;\\-* #,##0.00\\ "€"_-;_-* "-"??\\ "€"_-;_-@_-'
 
 
 @pytest.mark.parametrize(
@@ -25,7 +25,7 @@ ACCOUNTING = '_-* #,##0.00\\ "€"_-;\\-* #,##0.00\\ "€"_-;_-* "-"??\\ "€"_-
         ("1250000", '0.0,,"M"', "1.3M", "1.3", "M"),
         ("1250.75", "#,##0.00\\ [$€-407]", "1250.75 €", "1250.75", "€"),
         ("1250.75", "[$CHF] #,##0.00", "CHF 1250.75", "1250.75", "CHF"),
-        ("1250.75", ACCOUNTING, "1250.75 €", "1250.75", "€"),
+        ("1250.75", ACCOUNTING_FORMAT, "1250.75 €", "1250.75", "€"),
         ("1250", "#,##0.--", "1250--", "1250", "--"),
         ("1250.5", "#\\ ##0.00", "1250.50", "1250.50", ""),
         ("0.125", "0.0%", "12.5%", "12.5", "%"),
@@ -35,18 +35,18 @@ ACCOUNTING = '_-* #,##0.00\\ "€"_-;\\-* #,##0.00\\ "€"_-;_-* "-"??\\ "€"_-
         ("7", '"No. "0', "No. 7", "7", "No."),
     ],
 )
-def test_a_number_is_shown_as_its_format_says(
+def test_number_is_displayed_per_format_code(
     held: str, code: str, text: str, number: str, beside: str
 ) -> None:
-    seen = shown(Decimal(held), code)
-    assert (seen.text, seen.number, seen.beside) == (text, Decimal(number), beside)
+    displayed = format_number(Decimal(held), code)
+    assert (displayed.text, displayed.number, displayed.beside) == (text, Decimal(number), beside)
 
 
 @pytest.mark.parametrize(
     "code", ["# ?/?", "0.00E+00", ";;;", '"paid"', "00\\-000", ";", "[<0]0.00", "0.0.0"]
 )
-def test_what_shows_no_plain_number_says_so(code: str) -> None:
-    assert shown(Decimal("1250.5"), code).number is None
+def test_non_numeric_display_has_no_number(code: str) -> None:
+    assert format_number(Decimal("1250.5"), code).number is None
 
 
 @pytest.mark.parametrize(
@@ -56,5 +56,5 @@ def test_what_shows_no_plain_number_says_so(code: str) -> None:
         ('#,##0.00 "USD"', False), ("[Red]0.00", False), ("[Magenta]0", False), ("0\\d", False), ("0.00E+00", False),
     ],
 )  # fmt: skip
-def test_dates_are_known_by_their_letters(code: str, yes: bool) -> None:
-    assert is_date(code) is yes
+def test_date_formats_are_recognized(code: str, yes: bool) -> None:
+    assert is_date_format(code) is yes

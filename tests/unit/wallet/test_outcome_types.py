@@ -76,11 +76,11 @@ def test_mypy_narrows_outcomes(tmp_path: Path) -> None:
 
 
 def test_typescript_narrows_outcomes(tmp_path: Path) -> None:
-    if (reason := verifier.missing()) is not None:
+    if (reason := verifier.find_missing_requirement()) is not None:
         pytest.skip(reason)
     try:
         with verifier.build_lock():
-            verifier.install()
+            verifier.install_packages()
     except verifier.NotInstalled as error:
         pytest.skip(str(error))
     declarations = verifier.SOURCE / "package" / "index.d.ts"

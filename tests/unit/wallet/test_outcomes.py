@@ -19,11 +19,11 @@ from tallystick.wallet.core.outcomes import (
     Settled,
     before,
 )
-from tallystick.wallet.core.signed_transaction import Signed, seal
+from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 from tallystick.wallet.errors import BadProof, NotSent, NotTaken, WalletError
 from tallystick.wallet.verification import proof_files
-from tallystick.wallet.verification.response_checks import Checker, outcome_of
-from tests.unit.wallet.fake_node import Ledger
+from tallystick.wallet.verification.response_checks import Checker, outcome_from_receipt
+from tests.unit.wallet.fake_node import FakeLedger
 from tests.unit.wallet.networks import NOW_MS, small_network
 
 NETWORK = small_network()
@@ -31,19 +31,21 @@ PAYER, PAYEE = NETWORK.accounts[1:]
 EXPONENTS = {"USD": 2}
 
 
-def sealed() -> Signed:
+def make_signed_transfer() -> Signed:
     transaction = tx_builder.transfer(
         NETWORK.terms, account=PAYER, creditor=PAYEE, amount="4.00", asset="USD", id=PaymentId(bytes(32)), now_ms=NOW_MS
     )  # fmt: skip
     digest = NETWORK.digester.digest(transaction)
-    return seal(approvals.signed_by(transaction, digest, NETWORK.signers[1]), NETWORK.digester)
+    return encode_signed(
+        approvals.sign_transaction(transaction, digest, NETWORK.signers[1]), NETWORK.digester
+    )
 
 
 @pytest.mark.parametrize("reason", [None, RejectReason.INSUFFICIENT_FUNDS])
-def test_an_outcome_says_what_is_paid_by_whom_to_whom(reason: RejectReason | None) -> None:
-    ledger, ours = Ledger(NETWORK), sealed()
-    ledger.order([ours.raw], reason)
-    outcome = outcome_of(ledger.receipts[ours.reference.body_id], EXPONENTS)
+def test_outcome_reports_payer_payee_and_amount(reason: RejectReason | None) -> None:
+    ledger, signed = FakeLedger(NETWORK), make_signed_transfer()
+    ledger.add_block([signed.raw], reason)
+    outcome = outcome_from_receipt(ledger.receipts[signed.reference.body_id], EXPONENTS)
     assert isinstance(outcome, Rejected if reason else Settled)
     assert (outcome.payer, outcome.payee, outcome.amount, outcome.amount_minor, outcome.asset) == (
         PAYER, PAYEE, Decimal("4.00"), 400, "USD",
@@ -56,11 +58,11 @@ def test_an_outcome_says_what_is_paid_by_whom_to_whom(reason: RejectReason | Non
     assert bytes(32).hex() in repr(outcome.reference)
 
 
-def proven(reason=None, signers=3, height=0, **said):
-    ledger, ours = Ledger(NETWORK), sealed()
+def make_proven_outcome(reason=None, signers=3, height=0, **fields):
+    ledger, signed = FakeLedger(NETWORK), make_signed_transfer()
     ledger.height = height
-    ledger.order([ours.raw], reason, signers, **said)
-    return outcome_of(ledger.receipts[ours.reference.body_id], EXPONENTS)
+    ledger.add_block([signed.raw], reason, signers, **fields)
+    return outcome_from_receipt(ledger.receipts[signed.reference.body_id], EXPONENTS)
 
 
 @pytest.mark.parametrize(
@@ -70,42 +72,42 @@ def proven(reason=None, signers=3, height=0, **said):
      (Expired, RejectReason.NOBODY_DECIDED, {"status": Status.EXPIRED}),
      (Interim, RejectReason.INSUFFICIENT_FUNDS, {"status": Status.QUEUED, "final": False})],
 )  # fmt: skip
-def test_an_outcome_is_the_same_whichever_certificate_proves_it(kind, reason, said) -> None:
-    first, second = (proven(reason, signers, **said) for signers in (3, 4))
+def test_outcome_equality_ignores_certificate(kind, reason, said) -> None:
+    first, second = (make_proven_outcome(reason, signers, **said) for signers in (3, 4))
     assert isinstance(first, kind)
     assert first.receipt != second.receipt
     assert first == second == before(second)
     assert len({first, second}) == 1
-    assert first != proven(reason, height=1, **said)
-    assert first != proven(RejectReason.DENIED)
+    assert first != make_proven_outcome(reason, height=1, **said)
+    assert first != make_proven_outcome(RejectReason.DENIED)
     assert first != first.reference
 
 
-def test_an_expiry_is_the_same_whichever_nodes_tell_of_it() -> None:
-    ours = sealed().reference
+def test_expired_equality_ignores_reporting_nodes() -> None:
+    reference = make_signed_transfer().reference
     first, second = (
-        Expired(ours, None, DeadlineEvidence(NOW_MS, 7, nodes)) for nodes in ("ab", "cd")
+        Expired(reference, None, DeadlineEvidence(NOW_MS, 7, nodes)) for nodes in ("ab", "cd")
     )
     assert first == second
-    assert first != replace(first, reference=replace(ours, id=bytes([1]) * 32))
+    assert first != replace(first, reference=replace(reference, id=bytes([1]) * 32))
 
 
-def test_the_checker_knows_the_networks_decimals() -> None:
-    ledger, ours = Ledger(NETWORK), sealed()
-    ledger.order([ours.raw])
-    raw = ledger.bundles([ours.reference.body_id])[0]
+def test_checker_uses_network_decimals() -> None:
+    ledger, signed = FakeLedger(NETWORK), make_signed_transfer()
+    ledger.add_block([signed.raw])
+    raw = ledger.encode_bundles([signed.reference.body_id])[0]
     checker = Checker(NETWORK.genesis)
     bundle = checker.bundle("n", raw)
-    outcome = checker.bundle_item("n", bundle, bundle.items[0], ours)
+    outcome = checker.bundle_item("n", bundle, bundle.items[0], signed)
     assert outcome.amount == Decimal("4.00")
 
 
 @pytest.mark.parametrize(
     "wrong",
     [lambda: tx_builder.parse_account("x"), lambda: tx_builder.parse_id(" "), lambda: NETWORK.terms.minor("1", "XYZ"),
-     lambda: approvals.from_bytes(b"{}", NETWORK.digester), lambda: tx_builder.account_keys((), 1)],
+     lambda: approvals.from_bytes(b"{}", NETWORK.digester), lambda: tx_builder.validate_account_keys((), 1)],
 )  # fmt: skip
-def test_refusals_of_the_core_are_the_sdks_own_errors_and_refused_too(wrong) -> None:
+def test_core_refusals_are_both_sdk_errors_and_refused(wrong) -> None:
     with pytest.raises(NotSent) as caught:
         wrong()
     assert isinstance(caught.value, Refused)
@@ -117,7 +119,7 @@ def test_refusals_of_the_core_are_the_sdks_own_errors_and_refused_too(wrong) -> 
 
 @pytest.mark.parametrize("read", [proof_files.receipt_from_bytes, proof_files.absence_from_bytes])
 @pytest.mark.parametrize("data", [b"", b"{}", b"[1, 2", b"\xff\xfe", b"[" * 10_000])
-def test_a_file_that_is_no_proof_is_an_error_of_the_sdk_and_refused_too(read, data: bytes) -> None:
+def test_invalid_proof_file_raises_bad_proof(read, data: bytes) -> None:
     with pytest.raises(BadProof) as caught:
         read(data)
     assert isinstance(caught.value, Refused)
@@ -125,8 +127,8 @@ def test_a_file_that_is_no_proof_is_an_error_of_the_sdk_and_refused_too(read, da
     assert caught.value.code in str(caught.value)
 
 
-def test_a_receipts_file_is_read() -> None:
-    ledger, ours = Ledger(NETWORK), sealed()
-    ledger.order([ours.raw])
-    receipt = ledger.receipts[ours.reference.body_id]
+def test_receipt_file_round_trips() -> None:
+    ledger, signed = FakeLedger(NETWORK), make_signed_transfer()
+    ledger.add_block([signed.raw])
+    receipt = ledger.receipts[signed.reference.body_id]
     assert proof_files.receipt_from_bytes(receipt_to_bytes(receipt)) == receipt

@@ -5,40 +5,49 @@ cause.
 import pytest
 
 from tallystick.wallet.core.payee_file import PAYEES_MAX, parse_payees
-from tests.unit.wallet.workbooks import cell, open_document, workbook
+from tests.unit.wallet.workbooks import build_ods, build_xlsx, xlsx_cell
 
-ONE, OTHER = "ab" * 20, "0x" + "CD" * 20
+ACCOUNT_A, ACCOUNT_B = "ab" * 20, "0x" + "CD" * 20
 IBAN = "DE89 3704 0044 0532 0130 00"
-CLEAN = [
-    {"name": "Müller & Söhne", "account": ONE, "iban": IBAN, "bic": "", "number": ""},
-    {"name": "Acme, Inc.", "account": OTHER, "iban": "", "bic": "DEUTDEFF", "number": "0012345"},
+EXPECTED_PAYEES = [
+    {"name": "Müller & Söhne", "account": ACCOUNT_A, "iban": IBAN, "bic": "", "number": ""},
+    {
+        "name": "Acme, Inc.",
+        "account": ACCOUNT_B,
+        "iban": "",
+        "bic": "DEUTDEFF",
+        "number": "0012345",
+    },
 ]
 GRID = [
     ["name", "account", "iban", "bic", "number"],
-    *([each[name] for name in ("name", "account", "iban", "bic", "number")] for each in CLEAN),
+    *(
+        [each[name] for name in ("name", "account", "iban", "bic", "number")]
+        for each in EXPECTED_PAYEES
+    ),
 ]
 
 TEXTS = {
-    "commas": f'name,account,iban,bic,number\nMüller & Söhne,{ONE},{IBAN},,\n"Acme, Inc.",{OTHER},,DEUTDEFF,0012345\n',
-    "German": f"Empfänger;IBAN;SWIFT/BIC;Kontonummer;Ledger account\nMüller & Söhne;{IBAN};;;{ONE}\nAcme, Inc.;;DEUTDEFF;0012345;{OTHER}\n",
-    "titles and guarded numbers": f'Our payees\n\n\nNAME\tAccount\tIBAN\tBIC\tAccount no.\nMüller & Söhne\t{ONE}\t{IBAN}\t\t\nAcme, Inc.\t{OTHER}\t\tDEUTDEFF\t="0012345"\n',
+    "commas": f'name,account,iban,bic,number\nMüller & Söhne,{ACCOUNT_A},{IBAN},,\n"Acme, Inc.",{ACCOUNT_B},,DEUTDEFF,0012345\n',
+    "German": f"Empfänger;IBAN;SWIFT/BIC;Kontonummer;Ledger account\nMüller & Söhne;{IBAN};;;{ACCOUNT_A}\nAcme, Inc.;;DEUTDEFF;0012345;{ACCOUNT_B}\n",
+    "titles and guarded numbers": f'Our payees\n\n\nNAME\tAccount\tIBAN\tBIC\tAccount no.\nMüller & Söhne\t{ACCOUNT_A}\t{IBAN}\t\t\nAcme, Inc.\t{ACCOUNT_B}\t\tDEUTDEFF\t="0012345"\n',
 }
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
 @pytest.mark.parametrize("text", TEXTS.values(), ids=TEXTS)
-def test_text_files_are_read_as_they_are_saved(text, encoding):
+def test_text_files_parse_in_common_encodings(text, encoding):
     file = parse_payees(text.replace("\n", "\r\n").encode(encoding))
-    assert (file.faults, [line.texts for line in file.lines]) == ((), CLEAN)
+    assert (file.faults, [line.texts for line in file.lines]) == ((), EXPECTED_PAYEES)
 
 
-@pytest.mark.parametrize("content", [workbook(GRID), open_document(GRID)], ids=["xlsx", "ods"])
-def test_workbooks_are_read_as_they_are_shown(content):
-    assert [line.texts for line in parse_payees(content).lines] == CLEAN
+@pytest.mark.parametrize("content", [build_xlsx(GRID), build_ods(GRID)], ids=["xlsx", "ods"])
+def test_workbooks_parse_as_displayed(content):
+    assert [line.texts for line in parse_payees(content).lines] == EXPECTED_PAYEES
 
 
-def test_other_columns_are_passed_over_and_named():
-    file = parse_payees(f"name,account,Phone\nAcme,{ONE},0800 1\n".encode())
+def test_unknown_columns_are_skipped_and_listed():
+    file = parse_payees(f"name,account,Phone\nAcme,{ACCOUNT_A},0800 1\n".encode())
     assert (file.others, len(file.lines)) == (("Phone",), 1)
 
 
@@ -47,31 +56,31 @@ def test_other_columns_are_passed_over_and_named():
     [
         (b"", "no header row with the"),
         (b"name,iban\nAcme,x\n", "no header row with the"),
-        (f"name,account\nAcme, Inc.,{ONE}\n".encode(), "line 2: 3 fields where the header has 2"),
-        (f"name,account,bic,number\nAcme,{ONE},DEUTDEFF,1.2E+11\n".encode(), "line 2, column 4 (number): a spreadsheet has shortened this"),
-        (workbook(GRID, hidden_rows=[2]), "row 2: hidden or filtered out"),
-        (workbook([GRID[0], ["Acme", ONE, "", "DEUTDEFF", cell(12, 2)]]), "cell E2 (number): the cell contains '12' but displays it"),
-        (workbook([GRID[0], ["Acme", ONE, "", "DEUTDEFF", cell(None, 0, "A1")]]), "cell E2 (number): the formula"),
-        (workbook(GRID, GRID), "2 sheets have payees"),
+        (f"name,account\nAcme, Inc.,{ACCOUNT_A}\n".encode(), "line 2: 3 fields where the header has 2"),
+        (f"name,account,bic,number\nAcme,{ACCOUNT_A},DEUTDEFF,1.2E+11\n".encode(), "line 2, column 4 (number): a spreadsheet has shortened this"),
+        (build_xlsx(GRID, hidden_rows=[2]), "row 2: hidden or filtered out"),
+        (build_xlsx([GRID[0], ["Acme", ACCOUNT_A, "", "DEUTDEFF", xlsx_cell(12, 2)]]), "cell E2 (number): the cell contains '12' but displays it"),
+        (build_xlsx([GRID[0], ["Acme", ACCOUNT_A, "", "DEUTDEFF", xlsx_cell(None, 0, "A1")]]), "cell E2 (number): the formula"),
+        (build_xlsx(GRID, GRID), "2 sheets have payees"),
         (b"\xd0\xcf\x11\xe0old", "the old .xls format"),
     ],
 )  # fmt: skip
-def test_what_may_not_be_what_people_see_is_named(content, said):
+def test_ambiguous_or_invalid_file_gives_clear_error(content, said):
     assert said in str(parse_payees(content).faults[0])
 
 
-def test_a_file_has_so_many_payees():
-    rows = f"Acme,{ONE}\n" * PAYEES_MAX
+def test_payee_count_is_limited():
+    rows = f"Acme,{ACCOUNT_A}\n" * PAYEES_MAX
     assert parse_payees(f"name,account\n{rows}".encode()).faults == ()
-    (fault,) = parse_payees(f"name,account\n{rows}Acme,{ONE}\n".encode()).faults
-    assert "more than 10000 payees" in str(fault)
+    (error,) = parse_payees(f"name,account\n{rows}Acme,{ACCOUNT_A}\n".encode()).faults
+    assert "more than 10000 payees" in str(error)
 
 
-def file_of(name: str, encoding: str = "utf-8") -> bytes:
-    return f'name,account\r\n"{name}",{ONE}\r\nAcme,{OTHER}\r\n'.encode(encoding)
+def make_payee_file(name: str, encoding: str = "utf-8") -> bytes:
+    return f'name,account\r\n"{name}",{ACCOUNT_A}\r\nAcme,{ACCOUNT_B}\r\n'.encode(encoding)
 
 
-def names_in(content: bytes, encoding: str = "") -> list[str]:
+def parse_names(content: bytes, encoding: str = "") -> list[str]:
     file = parse_payees(content, encoding)
     assert file.faults == ()
     return [line.texts["name"] for line in file.lines]
@@ -90,13 +99,13 @@ def names_in(content: bytes, encoding: str = "") -> list[str]:
         ("山田商店", "shift_jis"),
     ],
 )
-def test_another_code_page_is_refused_until_it_is_named(name, encoding):
-    content = file_of(name, encoding)
+def test_other_code_page_requires_encoding_option(name, encoding):
+    content = make_payee_file(name, encoding)
     file = parse_payees(content)
-    (fault,) = file.faults
-    assert (file.lines, fault.line, fault.column) == ((), 2, "name")
-    assert "--encoding" in str(fault)
-    assert names_in(content, encoding) == [name, "Acme"]
+    (error,) = file.faults
+    assert (file.lines, error.line, error.column) == ((), 2, "name")
+    assert "--encoding" in str(error)
+    assert parse_names(content, encoding) == [name, "Acme"]
     assert parse_payees(content, encoding).warnings == ()
 
 
@@ -112,17 +121,17 @@ def test_another_code_page_is_refused_until_it_is_named(name, encoding):
         "Größe à la Åsa",
     ],
 )
-def test_windows_1252_is_assumed_with_a_warning(name):
-    content = file_of(name, "cp1252")
-    assert names_in(content) == [name, "Acme"]
+def test_windows_1252_is_assumed_with_warning(name):
+    content = make_payee_file(name, "cp1252")
+    assert parse_names(content) == [name, "Acme"]
     (warning,) = parse_payees(content).warnings
     assert "read as windows-1252" in warning
     assert repr(name) in warning
 
 
-def test_a_unicode_file_needs_no_encoding_and_ignores_one():
-    assert parse_payees(file_of("Dvořák")).warnings == ()
-    assert names_in(file_of("Dvořák"), "windows-1251") == ["Dvořák", "Acme"]
+def test_unicode_file_ignores_encoding_option():
+    assert parse_payees(make_payee_file("Dvořák")).warnings == ()
+    assert parse_names(make_payee_file("Dvořák"), "windows-1251") == ["Dvořák", "Acme"]
 
 
 @pytest.mark.parametrize(
@@ -133,23 +142,23 @@ def test_a_unicode_file_needs_no_encoding_and_ignores_one():
         ("utf-8", "line 2 is not valid"),
     ],
 )
-def test_a_wrong_encoding_is_named(encoding, message):
-    (fault,) = parse_payees(file_of("Dvořák", "cp1250"), encoding).faults
-    assert message in str(fault)
+def test_wrong_encoding_gives_clear_error(encoding, message):
+    (error,) = parse_payees(make_payee_file("Dvořák", "cp1250"), encoding).faults
+    assert message in str(error)
 
 
 @pytest.mark.parametrize("name", ["Acme, Inc.\r\nBerlin", "Acme, Inc. \nBerlin\n"])
-def test_a_quoted_line_break_in_a_name_is_a_space(name):
-    assert names_in(file_of(name)) == ["Acme, Inc. Berlin", "Acme"]
+def test_quoted_line_break_in_name_becomes_space(name):
+    assert parse_names(make_payee_file(name)) == ["Acme, Inc. Berlin", "Acme"]
 
 
-def test_a_header_and_an_iban_may_contain_a_quoted_line_break():
-    content = f'name,"Ledger\naccount",iban\nAcme,{ONE},"{IBAN}\n"\n'.encode()
+def test_header_and_iban_may_contain_quoted_line_break():
+    content = f'name,"Ledger\naccount",iban\nAcme,{ACCOUNT_A},"{IBAN}\n"\n'.encode()
     file = parse_payees(content)
     assert (file.faults, [line.texts["iban"] for line in file.lines]) == ((), [IBAN])
 
 
 def test_stray_quotes_do_not_merge_two_payees():
-    file = parse_payees(f'name,account\n"Acme,{ONE}\nBolt",{OTHER}\n'.encode())
+    file = parse_payees(f'name,account\n"Acme,{ACCOUNT_A}\nBolt",{ACCOUNT_B}\n'.encode())
     assert file.lines == ()
     assert "missing quote" in str(file.faults[0])

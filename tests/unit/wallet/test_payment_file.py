@@ -3,7 +3,7 @@
 import pytest
 
 from tallystick.wallet.core import payment_file, payment_table, tx_builder
-from tallystick.wallet.core.payment_file import PaymentFile, parse
+from tallystick.wallet.core.payment_file import PaymentFile, parse_payment_file
 from tests.unit.wallet.networks import small_network
 
 NETWORK = small_network()
@@ -11,21 +11,21 @@ PAYER, CREDITOR = NETWORK.accounts[1], NETWORK.accounts[2]
 HEADER = "id,creditor,amount,asset"
 
 
-def read(*lines: str, header: str = HEADER) -> PaymentFile:
-    return parse("\n".join((header, *lines)).encode(), NETWORK.terms, PAYER)
+def parse_lines(*lines: str, header: str = HEADER) -> PaymentFile:
+    return parse_payment_file("\n".join((header, *lines)).encode(), NETWORK.terms, PAYER)
 
 
-def faults(*lines: str, header: str = HEADER) -> list[str]:
-    return [str(fault) for fault in read(*lines, header=header).faults]
+def parse_errors(*lines: str, header: str = HEADER) -> list[str]:
+    return [str(error) for error in parse_lines(*lines, header=header).faults]
 
 
-GOOD = f"INV-1,{CREDITOR.hex()},4.00,USD"
+VALID_LINE = f"INV-1,{CREDITOR.hex()},4.00,USD"
 
 
-def test_a_good_file() -> None:
+def test_valid_file_is_parsed() -> None:
     uetr = "eb6305c9-1f7f-49de-aed0-16487c27b42d"
-    file = read(
-        GOOD,
+    file = parse_lines(
+        VALID_LINE,
         "",
         f"{uetr}, 0x{CREDITOR.hex().upper()} ,7,JPY\r",
         f'"{"ab" * 32}",{CREDITOR.hex()},0.01,USD',
@@ -38,18 +38,18 @@ def test_a_good_file() -> None:
     assert {line.account for line in file.lines} == {PAYER}
 
 
-def test_payer_and_settle_by_may_stand_in_the_file() -> None:
+def test_account_and_settle_by_columns_are_optional() -> None:
     header = "asset,amount,creditor,settle_by,account,id"
-    other = NETWORK.accounts[0]
-    file = read(
-        f"USD,4.00,{CREDITOR.hex()},2025-03-31T18:00:00.250+02:00,{other.hex()},a",
+    other_payer = NETWORK.accounts[0]
+    file = parse_lines(
+        f"USD,4.00,{CREDITOR.hex()},2025-03-31T18:00:00.250+02:00,{other_payer.hex()},a",
         f"USD,4.00,{CREDITOR.hex()},1743436800000,,b",
         f"USD,4.00,{CREDITOR.hex()},,,c",
         header=header,
     )
     assert file.faults == ()
     assert [line.settle_by_ms for line in file.lines] == [1_743_436_800_250, 1_743_436_800_000, 0]
-    assert [line.account for line in file.lines] == [other, PAYER, PAYER]
+    assert [line.account for line in file.lines] == [other_payer, PAYER, PAYER]
 
 
 @pytest.mark.parametrize(
@@ -89,37 +89,37 @@ def test_payer_and_settle_by_may_stand_in_the_file() -> None:
         (f"{'x' * 257},{CREDITOR.hex()},4.00,USD", "line 2, column 1 (id): longer than 256"),
     ],
 )
-def test_a_bad_line_names_line_and_column(line: str, fault: str) -> None:
-    (found,) = faults(line)
-    assert found.startswith(fault)
+def test_invalid_line_error_has_line_and_column(line: str, fault: str) -> None:
+    (error,) = parse_errors(line)
+    assert error.startswith(fault)
 
 
-def test_a_line_tells_all_its_faults_and_the_file_all_its_lines() -> None:
-    found = faults("#N/A,nobody,4,USD", GOOD, "c,nobody,4,EUR")
-    assert [text.split(":")[0] for text in found] == [
+def test_all_errors_of_all_lines_are_reported() -> None:
+    errors = parse_errors("#N/A,nobody,4,USD", VALID_LINE, "c,nobody,4,EUR")
+    assert [text.split(":")[0] for text in errors] == [
         "line 2, column 1 (id)", "line 2, column 2 (creditor)", "line 4, column 2 (creditor)", "line 4, column 4 (asset)",
     ]  # fmt: skip
 
 
-def test_an_id_twice_is_a_fault_of_the_second_line() -> None:
-    assert faults(GOOD, GOOD) == [
+def test_duplicate_id_is_reported_on_second_line() -> None:
+    assert parse_errors(VALID_LINE, VALID_LINE) == [
         "line 3, column 1 (id): the id 'INV-1' is already used in line 2 for this account"
     ]
 
 
-def test_a_quoted_cell_may_end_with_a_line_break() -> None:
-    file = read('"INV-1\n"' + GOOD.removeprefix("INV-1"))
+def test_quoted_cell_may_end_with_line_break() -> None:
+    file = parse_lines('"INV-1\n"' + VALID_LINE.removeprefix("INV-1"))
     assert (file.faults, [line.id_text for line in file.lines]) == ((), ["INV-1"])
 
 
 def test_two_stray_quotes_do_not_merge_two_payments() -> None:
-    file = read(f'"{GOOD}', 'INV-2"' + GOOD.removeprefix("INV-1"))
+    file = parse_lines(f'"{VALID_LINE}', 'INV-2"' + VALID_LINE.removeprefix("INV-1"))
     assert file.faults[0].line == 2
     assert not any("\n" in line.id_text for line in file.lines)
 
 
-def test_an_open_quote_spoils_its_own_line_only() -> None:
-    file = read('"a,b', GOOD)
+def test_unclosed_quote_affects_only_its_line() -> None:
+    file = parse_lines('"a,b', VALID_LINE)
     assert len(file.lines) == 1
     assert len(file.faults) == 1
 
@@ -133,8 +133,8 @@ def test_an_open_quote_spoils_its_own_line_only() -> None:
         ("", "no header row with the columns id, creditor, amount, asset"),
     ],
 )
-def test_a_bad_header_stops_everything(header: str, fault: str) -> None:
-    file = read(GOOD, header=header)
+def test_invalid_header_rejects_whole_file(header: str, fault: str) -> None:
+    file = parse_lines(VALID_LINE, header=header)
     assert file.lines == ()
     assert str(file.faults[0]).startswith(fault)
 
@@ -148,26 +148,28 @@ def test_a_bad_header_stops_everything(header: str, fault: str) -> None:
         ("9" * 17, "out of range"),
     ],
 )
-def test_a_bad_time_is_a_fault(settle_by: str, fault: str) -> None:
-    (found,) = faults(f"{GOOD},{settle_by}", header=HEADER + ",settle_by")
-    assert fault in found
-    assert "column 5 (settle_by)" in found
+def test_invalid_settle_by_is_reported(settle_by: str, fault: str) -> None:
+    (error,) = parse_errors(f"{VALID_LINE},{settle_by}", header=HEADER + ",settle_by")
+    assert fault in error
+    assert "column 5 (settle_by)" in error
 
 
-def test_without_a_payer_the_column_is_wanted() -> None:
-    file = parse(f"{HEADER}\n{GOOD}".encode(), NETWORK.terms, None)
+def test_account_column_is_required_without_default_payer() -> None:
+    file = parse_payment_file(f"{HEADER}\n{VALID_LINE}".encode(), NETWORK.terms, None)
     assert "no paying account" in str(file.faults[0])
 
 
-def test_an_empty_file_is_named() -> None:
-    assert "empty" in str(parse(b"", NETWORK.terms, PAYER).faults[0])
-    assert "empty" in str(parse(b"\n  \r\n", NETWORK.terms, PAYER).faults[0])
+def test_empty_file_is_reported() -> None:
+    assert "empty" in str(parse_payment_file(b"", NETWORK.terms, PAYER).faults[0])
+    assert "empty" in str(parse_payment_file(b"\n  \r\n", NETWORK.terms, PAYER).faults[0])
 
 
-def test_a_file_has_its_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_size_and_line_count_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(payment_file, "LINES_MAX", 3)
     lines = [f"a{number},{CREDITOR.hex()},1,USD" for number in range(4)]
-    assert read(*lines[:3]).faults == ()
-    assert "more than 3 payments" in faults(*lines)[0]
+    assert parse_lines(*lines[:3]).faults == ()
+    assert "more than 3 payments" in parse_errors(*lines)[0]
     monkeypatch.setattr(payment_table, "FILE_BYTES_MAX", 10)
-    assert "larger than 10 bytes" in str(parse(b"x" * 11, NETWORK.terms, PAYER).faults[0])
+    assert "larger than 10 bytes" in str(
+        parse_payment_file(b"x" * 11, NETWORK.terms, PAYER).faults[0]
+    )

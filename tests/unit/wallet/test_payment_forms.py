@@ -7,11 +7,11 @@ from collections.abc import Sequence
 import pytest
 
 from tallystick.wallet.core import payment_columns, tx_builder
-from tallystick.wallet.core.payment_file import PaymentFile, parse
+from tallystick.wallet.core.payment_file import PaymentFile, parse_payment_file
 from tallystick.wallet.tabular import csv_reader, xlsx_reader, zip_parts
 from tests.unit.wallet import workbooks
 from tests.unit.wallet.networks import small_network
-from tests.unit.wallet.workbooks import cell
+from tests.unit.wallet.workbooks import xlsx_cell
 
 NETWORK = small_network()
 PAYER, CREDITOR = NETWORK.accounts[1], NETWORK.accounts[2].hex()
@@ -20,33 +20,33 @@ PAYMENTS = (("0001", 125_075, "USD"), ("salary/2026-12", 98_050, "USD"), ("7", 7
 CSV = f"id,creditor,amount,asset\n0001,{CREDITOR},1250.75,USD\nsalary/2026-12,{CREDITOR},980.50,USD\n7,{CREDITOR},7,JPY\n"
 
 
-def read(content: str | bytes, ignored: Sequence[str] = ()) -> PaymentFile:
+def parse_content(content: str | bytes, ignored: Sequence[str] = ()) -> PaymentFile:
     raw = content.encode() if isinstance(content, str) else content
-    return parse(raw, NETWORK.terms, PAYER, ignored)
+    return parse_payment_file(raw, NETWORK.terms, PAYER, ignored)
 
 
-def paid(file: PaymentFile) -> tuple[tuple[str, int, str], ...]:
+def summarize_payments(file: PaymentFile) -> tuple[tuple[str, int, str], ...]:
     assert file.faults == ()
     assert {line.creditor.hex() for line in file.lines} <= {CREDITOR}
     assert all(line.id == tx_builder.parse_id(line.id_text) for line in file.lines)
     return tuple((line.id_text, line.amount_minor, line.asset) for line in file.lines)
 
 
-def fault(content: str | bytes) -> str:
-    (found,) = read(content).faults
-    return str(found)
+def single_error(content: str | bytes) -> str:
+    (error,) = parse_content(content).faults
+    return str(error)
 
 
-def amounts(*written: str, separator: str = ";") -> PaymentFile:
+def parse_amounts(*texts: str, separator: str = ";") -> PaymentFile:
     """Parse a payment file with these USD amounts."""
-    head = separator.join(("id", "creditor", "amount", "asset"))
-    lines = (separator.join((f"a{n}", CREDITOR, text, "USD")) for n, text in enumerate(written))
-    return read("\n".join((head, *lines)))
+    header = separator.join(("id", "creditor", "amount", "asset"))
+    lines = (separator.join((f"a{n}", CREDITOR, text, "USD")) for n, text in enumerate(texts))
+    return parse_content("\n".join((header, *lines)))
 
 
 SEMICOLONS = CSV.replace(",", ";")
 DECIMAL_COMMAS = SEMICOLONS.replace(".", ",")
-FORMS = {
+FILE_VARIANTS = {
     "as documented": CSV,
     "semicolons": SEMICOLONS,
     "semicolons and decimal commas": DECIMAL_COMMAS,
@@ -81,9 +81,9 @@ FORMS = {
 }  # fmt: skip
 
 
-@pytest.mark.parametrize("form", FORMS)
-def test_an_ordinary_form_is_read_as_the_same_payments(form: str) -> None:
-    assert paid(read(FORMS[form])) == PAYMENTS
+@pytest.mark.parametrize("form", FILE_VARIANTS)
+def test_common_file_variants_parse_identically(form: str) -> None:
+    assert summarize_payments(parse_content(FILE_VARIANTS[form])) == PAYMENTS
 
 
 @pytest.mark.parametrize(
@@ -97,10 +97,10 @@ def test_an_ordinary_form_is_read_as_the_same_payments(form: str) -> None:
         (("1250", "7"), (125_000, 700)),
     ],
 )
-def test_one_amount_shows_how_the_others_are_written(
+def test_decimal_style_is_inferred_from_other_amounts(
     written: tuple[str, ...], minor: tuple[int, ...]
 ) -> None:
-    assert tuple(line.amount_minor for line in amounts(*written).lines) == minor
+    assert tuple(line.amount_minor for line in parse_amounts(*written).lines) == minor
 
 
 @pytest.mark.parametrize(
@@ -117,160 +117,168 @@ def test_one_amount_shows_how_the_others_are_written(
         (("1.25.000", "0,5"), "is inconsistent with '0,5'"),
     ],
 )
-def test_an_amount_that_may_mean_two_things_is_refused_with_its_cause(
-    written: tuple[str, ...], cause: str
-) -> None:
-    file = amounts(*written)
+def test_ambiguous_amount_is_refused_with_cause(written: tuple[str, ...], cause: str) -> None:
+    file = parse_amounts(*written)
     assert len(file.faults) == 1
     assert file.faults[0].column == "amount"
     assert cause in file.faults[0].sentence
 
 
-def test_an_asset_without_decimals_has_only_thousands() -> None:
-    assert paid(read(f"id;creditor;amount;asset\na;{CREDITOR};1.250;JPY\n")) == (("a", 1250, "JPY"),)  # fmt: skip
+def test_separator_in_zero_decimal_asset_means_thousands() -> None:
+    assert summarize_payments(parse_content(f"id;creditor;amount;asset\na;{CREDITOR};1.250;JPY\n")) == (("a", 1250, "JPY"),)  # fmt: skip
 
 
-def test_a_column_more_is_refused_by_name_until_it_is_named_as_ignored() -> None:
-    noted = CSV.replace("\n", ",December\n").replace("December", "Cost  Centre", 1)
-    assert '--ignore-column "cost centre"' in fault(noted)
-    assert paid(read(noted, ["Cost Centre"])) == PAYMENTS
-    assert "missing columns: id" in str(read(CSV.replace("id,", "nr,"), ["nr"]).faults[0])
-    assert "cannot be ignored" in str(read(CSV, ["Amount"]).faults[0])
+def test_extra_column_is_refused_unless_ignored() -> None:
+    with_notes = CSV.replace("\n", ",December\n").replace("December", "Cost  Centre", 1)
+    assert '--ignore-column "cost centre"' in single_error(with_notes)
+    assert summarize_payments(parse_content(with_notes, ["Cost Centre"])) == PAYMENTS
+    assert "missing columns: id" in str(parse_content(CSV.replace("id,", "nr,"), ["nr"]).faults[0])
+    assert "cannot be ignored" in str(parse_content(CSV, ["Amount"]).faults[0])
 
 
 @pytest.mark.parametrize("name", ["Note", "Bemerkung", "備考", "Payee name"])
-def test_a_column_of_remarks_is_passed_over(name: str) -> None:
-    noted = CSV.replace("asset\n", f"asset,{name}\n").replace("USD\n", "USD,for Ann\n")
-    assert paid(read(noted.replace("JPY\n", "JPY,\n"))) == PAYMENTS
+def test_remark_columns_are_ignored(name: str) -> None:
+    with_notes = CSV.replace("asset\n", f"asset,{name}\n").replace("USD\n", "USD,for Ann\n")
+    assert summarize_payments(parse_content(with_notes.replace("JPY\n", "JPY,\n"))) == PAYMENTS
 
 
-def test_decimals_that_came_to_stand_under_remarks_are_asked_back() -> None:
+def test_decimals_split_into_note_column_are_refused() -> None:
     """An unquoted 4,50 is parsed as two cells, so 4 would be paid."""
-    said = fault(f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4,50\n")
-    assert said.startswith("line 2, column 4 (amount): 4 followed by 50 may mean 4,50: write 4.50")
-    assert len(read(f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4.00,50\n").lines) == 1
+    message = single_error(f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4,50\n")
+    assert message.startswith(
+        "line 2, column 4 (amount): 4 followed by 50 may mean 4,50: write 4.50"
+    )
+    assert (
+        len(parse_content(f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4.00,50\n").lines) == 1
+    )
 
 
-def test_a_note_may_run_over_several_lines_and_hides_no_payment() -> None:
-    noted = CSV.replace("asset\n", "asset,note\n").replace("USD\n", 'USD,"first\nsecond, third"\n')
-    file = read(noted.replace("JPY\n", "JPY,\n"), ["note"])
-    assert paid(file) == PAYMENTS
+def test_multiline_note_hides_no_payment() -> None:
+    with_notes = CSV.replace("asset\n", "asset,note\n").replace(
+        "USD\n", 'USD,"first\nsecond, third"\n'
+    )
+    file = parse_content(with_notes.replace("JPY\n", "JPY,\n"), ["note"])
+    assert summarize_payments(file) == PAYMENTS
     assert [line.number for line in file.lines] == [2, 4, 6]
-    forgotten = CSV.replace("0001", '"0001').replace("7,JPY", '"7,JPY')
-    assert [each.number for each in read(forgotten).lines] == [3]
+    unclosed_quotes = CSV.replace("0001", '"0001').replace("7,JPY", '"7,JPY')
+    assert [line.number for line in parse_content(unclosed_quotes).lines] == [3]
 
 
-def test_a_note_has_as_many_lines_as_a_cell_may_have(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lines_per_cell_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(csv_reader, "CELL_LINES_MAX", 3)
-    head = f"id,creditor,amount,asset,note\na,{CREDITOR},4,USD,"
-    assert paid(read(head + '"1\n2\n3"\n', ["note"])) == (("a", 400, "USD"),)
-    assert "line 2: invalid CSV" in str(read(head + '"1\n2\n3\n4"\n', ["note"]).faults[0])
+    header = f"id,creditor,amount,asset,note\na,{CREDITOR},4,USD,"
+    assert summarize_payments(parse_content(header + '"1\n2\n3"\n', ["note"])) == (
+        ("a", 400, "USD"),
+    )
+    assert "line 2: invalid CSV" in str(
+        parse_content(header + '"1\n2\n3\n4"\n', ["note"]).faults[0]
+    )
 
 
-def test_decimals_that_slipped_into_the_next_column_are_no_smaller_amount() -> None:
-    slipped = f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4,50,\n"
-    assert "needs quotes around it" in str(read(slipped, ["note"]).faults[0])
+def test_unquoted_decimal_comma_is_refused() -> None:
+    content = f"id,creditor,asset,amount,note\na,{CREDITOR},USD,4,50,\n"
+    assert "needs quotes around it" in str(parse_content(content, ["note"]).faults[0])
 
 
-def test_a_cell_in_a_column_without_a_name_is_not_passed_over() -> None:
-    assert "column 5 has data but no name" in fault(
+def test_data_in_unnamed_column_is_refused() -> None:
+    assert "column 5 has data but no name" in single_error(
         f"id,creditor,amount,asset,\na,{CREDITOR},4,USD,urgent\n"
     )
 
 
-def test_a_payment_above_the_header_is_not_taken_for_a_title() -> None:
+def test_payment_above_header_is_refused() -> None:
     first, second, *others = CSV.splitlines()
-    assert fault("\n".join((second, first, *others))).startswith(
+    assert single_error("\n".join((second, first, *others))).startswith(
         "line 1: this line looks like a payment"
     )
 
 
-def test_totals_and_ids_that_a_spreadsheet_shortened_are_named() -> None:
-    assert "if it is a total" in fault(CSV + "Total,,2238.25,\n")
-    assert "shortened this id to '2.02612E+11'" in fault(CSV.replace("0001", "2.02612E+11"))
+def test_total_rows_and_shortened_ids_are_refused() -> None:
+    assert "if it is a total" in single_error(CSV + "Total,,2238.25,\n")
+    assert "shortened this id to '2.02612E+11'" in single_error(CSV.replace("0001", "2.02612E+11"))
     all_digits = CSV.replace(f"0001,{CREDITOR}", "0001,6.16161616161616E+039")
-    assert "shortened this account to '6.16161616161616E+039'" in fault(all_digits)
+    assert "shortened this account to '6.16161616161616E+039'" in single_error(all_digits)
 
 
-def test_files_of_another_kind_are_named() -> None:
-    assert "no header row with the" in fault(b"\x89PNG\r\n\x1a\n" + bytes(range(256)))
-    assert "save it as .xlsx" in fault(xlsx_reader.OLD_OR_LOCKED + bytes(100))
-    assert "not a workbook" in fault(xlsx_reader.ZIP + bytes(100))
-    assert "not a workbook" in fault(workbooks.packed({"mimetype": "application/vnd.oasis"}))
+def test_unsupported_file_types_give_clear_errors() -> None:
+    assert "no header row with the" in single_error(b"\x89PNG\r\n\x1a\n" + bytes(range(256)))
+    assert "save it as .xlsx" in single_error(xlsx_reader.OLE_SIGNATURE + bytes(100))
+    assert "not a workbook" in single_error(xlsx_reader.ZIP_SIGNATURE + bytes(100))
+    assert "not a workbook" in single_error(
+        workbooks.build_zip({"mimetype": "application/vnd.oasis"})
+    )
 
 
-def test_a_text_has_as_many_lines_as_a_spreadsheet(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_line_count_and_length_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(csv_reader, "LINES_MAX", 6)
-    assert paid(read(CSV + "\n")) == PAYMENTS
-    assert "more than 6 lines" in fault(CSV + "\n\n")
+    assert summarize_payments(parse_content(CSV + "\n")) == PAYMENTS
+    assert "more than 6 lines" in single_error(CSV + "\n\n")
     monkeypatch.setattr(csv_reader, "LINE_LENGTH_MAX", 70)
-    assert paid(read(CSV)) == PAYMENTS
-    assert "line 2: longer than 70 characters" in fault(CSV.replace("0001", "0" * 27))
+    assert summarize_payments(parse_content(CSV)) == PAYMENTS
+    assert "line 2: longer than 70 characters" in single_error(CSV.replace("0001", "0" * 27))
 
 
-def test_the_header_is_looked_for_below_titles(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_title_rows_before_header_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(payment_columns, "TITLE_ROWS_MAX", 2)
-    assert paid(read("title\n" + CSV)) == PAYMENTS
-    assert "no header row with the" in fault("title\ntitle\n" + CSV)
+    assert summarize_payments(parse_content("title\n" + CSV)) == PAYMENTS
+    assert "no header row with the" in single_error("title\ntitle\n" + CSV)
 
 
-HEAD = ("id", "creditor", "amount", "asset")
+HEADER = ("id", "creditor", "amount", "asset")
 
 
-def test_a_workbook_is_read_as_people_see_it() -> None:
+def test_workbook_is_read_as_displayed() -> None:
     sheet = [
         ["Salaries"],
         [],
-        HEAD,
-        [cell(1, style=1), CREDITOR, cell(1250.75, style=2), "USD"],
-        ["salary/2026-12", CREDITOR, cell(980.5, formula="C4-270.25"), "USD"],
+        HEADER,
+        [xlsx_cell(1, style=1), CREDITOR, xlsx_cell(1250.75, style=2), "USD"],
+        ["salary/2026-12", CREDITOR, xlsx_cell(980.5, formula="C4-270.25"), "USD"],
         [],
-        [7, CREDITOR, cell(7.000000000000001), "JPY"],
+        [7, CREDITOR, xlsx_cell(7.000000000000001), "JPY"],
     ]
-    file = read(workbooks.workbook([["a note"]], sheet))
-    assert paid(file) == PAYMENTS
+    file = parse_content(workbooks.build_xlsx([["a note"]], sheet))
+    assert summarize_payments(file) == PAYMENTS
     assert [line.number for line in file.lines] == [4, 5, 7]
 
 
 @pytest.mark.parametrize(
     ("id_", "amount", "cause"),
     [
-        (cell(46357, style=3), 4, "cell A2 (id): a spreadsheet has converted this id to the date '2026-12-01'"),
-        (cell(7, style=5), 4, "cell A2 (id): the cell contains the number 7"),
+        (xlsx_cell(46357, style=3), 4, "cell A2 (id): a spreadsheet has converted this id to the date '2026-12-01'"),
+        (xlsx_cell(7, style=5), 4, "cell A2 (id): the cell contains the number 7"),
         (20261224000123456, 4, "a spreadsheet keeps 15 digits"),
-        ("a", cell(46357, style=3), "cell C2 (amount): a spreadsheet has converted this amount to the date"),
-        ("a", cell(4, style=4), "'4.00 €' includes the unit '€', but the asset is USD"),
-        ("a", cell(0.04, style=6), "'4%' includes the unit '%'"),
-        ("a", cell(None, formula="B2*2"), "the formula '=B2*2' has no reliable result in the file"),
+        ("a", xlsx_cell(46357, style=3), "cell C2 (amount): a spreadsheet has converted this amount to the date"),
+        ("a", xlsx_cell(4, style=4), "'4.00 €' includes the unit '€', but the asset is USD"),
+        ("a", xlsx_cell(0.04, style=6), "'4%' includes the unit '%'"),
+        ("a", xlsx_cell(None, formula="B2*2"), "the formula '=B2*2' has no reliable result in the file"),
         ("a", 4.005, "has more than 2 decimals"),
     ],
 )  # fmt: skip
-def test_a_cell_that_shows_something_else_than_it_holds_is_refused(
-    id_: object, amount: object, cause: str
-) -> None:
-    assert cause in fault(workbooks.workbook([HEAD, [id_, CREDITOR, amount, "USD"]]))
+def test_misleading_cell_is_refused(id_: object, amount: object, cause: str) -> None:
+    assert cause in single_error(workbooks.build_xlsx([HEADER, [id_, CREDITOR, amount, "USD"]]))
 
 
-def test_a_sheet_is_read_up_to_its_last_column(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sheet_columns_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(xlsx_reader, "COLUMNS_MAX", 4)
-    sheet = workbooks.workbook([(*HEAD, "note"), ["a", CREDITOR, 4, "USD", "far away"]])
-    assert paid(read(sheet)) == (("a", 400, "USD"),)
+    sheet = workbooks.build_xlsx([(*HEADER, "note"), ["a", CREDITOR, 4, "USD", "far away"]])
+    assert summarize_payments(parse_content(sheet)) == (("a", 400, "USD"),)
     monkeypatch.setattr(xlsx_reader, "COLUMNS_MAX", 3)
-    assert "missing columns: asset" in fault(sheet)
+    assert "missing columns: asset" in single_error(sheet)
 
 
-def test_of_several_sheets_with_payments_one_is_named_and_none_is_left_out_unasked() -> None:
-    sheets = [[HEAD, [f"a{n}", CREDITOR, 4, "USD"]] for n in range(3)]
-    content = workbooks.workbook(*sheets, [["Notes"]], hidden=0)
-    assert fault(content) == (
+def test_several_payment_sheets_require_sheet_option() -> None:
+    sheets = [[HEADER, [f"a{n}", CREDITOR, 4, "USD"]] for n in range(3)]
+    content = workbooks.build_xlsx(*sheets, [["Notes"]], hidden=0)
+    assert single_error(content) == (
         "2 sheets have payments, 'Sheet 2', 'Sheet 3': choose one, such as --sheet 'Sheet 3'"
     )
-    for named, id_ in (("Sheet 2", "a1"), (" sheet 3 ", "a2")):
-        file = parse(content, NETWORK.terms, PAYER, sheet=named)
-        assert paid(file) == ((id_, 400, "USD"),)
-    (found,) = parse(content, NETWORK.terms, PAYER, sheet="Sheet 1").faults
-    assert "there is no sheet 'Sheet 1': the visible sheets are 'Sheet 2', " in found.sentence
-    assert "text files have no sheets" in str(parse(CSV.encode(), NETWORK.terms, PAYER, sheet="x").faults[0])  # fmt: skip
+    for sheet_name, id_ in (("Sheet 2", "a1"), (" sheet 3 ", "a2")):
+        file = parse_payment_file(content, NETWORK.terms, PAYER, sheet=sheet_name)
+        assert summarize_payments(file) == ((id_, 400, "USD"),)
+    (error,) = parse_payment_file(content, NETWORK.terms, PAYER, sheet="Sheet 1").faults
+    assert "there is no sheet 'Sheet 1': the visible sheets are 'Sheet 2', " in error.sentence
+    assert "text files have no sheets" in str(parse_payment_file(CSV.encode(), NETWORK.terms, PAYER, sheet="x").faults[0])  # fmt: skip
 
 
 @pytest.mark.parametrize(
@@ -280,57 +288,57 @@ def test_of_several_sheets_with_payments_one_is_named_and_none_is_left_out_unask
         [["b", CREDITOR, 4, "USD"]],
     ],
 )
-def test_a_sheet_whose_header_is_wrong_is_not_left_out_either(other: Sequence[object]) -> None:
-    sheet = [HEAD, ["a", CREDITOR, 4, "USD"]]
-    assert "2 sheets have payments" in fault(workbooks.workbook(sheet, other))  # type: ignore[arg-type]
-    assert len(read(workbooks.workbook(sheet, [HEAD], [["Total", 4]])).lines) == 1
+def test_sheet_with_bad_header_still_counts_as_payments(other: Sequence[object]) -> None:
+    sheet = [HEADER, ["a", CREDITOR, 4, "USD"]]
+    assert "2 sheets have payments" in single_error(workbooks.build_xlsx(sheet, other))  # type: ignore[arg-type]
+    assert len(parse_content(workbooks.build_xlsx(sheet, [HEADER], [["Total", 4]])).lines) == 1
 
 
-def test_rows_that_nobody_sees_stop_the_file_by_their_numbers(
+def test_hidden_rows_are_refused_by_number(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A user who filtered the rows out expects them not to be paid."""
-    sheet = [["Salaries"], HEAD, *([f"a{n}", CREDITOR, 4, "USD"] for n in range(6)), [], []]
-    file = read(workbooks.workbook(sheet, hidden_rows=(4, 6, 7, 9)))
+    sheet = [["Salaries"], HEADER, *([f"a{n}", CREDITOR, 4, "USD"] for n in range(6)), [], []]
+    file = parse_content(workbooks.build_xlsx(sheet, hidden_rows=(4, 6, 7, 9)))
     assert (file.lines, len(file.faults)) == ((), 1)
-    said = str(file.faults[0])
-    assert said.startswith("row 4: hidden or filtered out, but not empty: row 4, 6 to 7. To pay")
-    assert "copy the visible rows into a new file" in said
+    message = str(file.faults[0])
+    assert message.startswith("row 4: hidden or filtered out, but not empty: row 4, 6 to 7. To pay")
+    assert "copy the visible rows into a new file" in message
     monkeypatch.setattr(payment_columns, "HIDDEN_NAMED_MAX", 1)
-    assert "row 4, …. To pay" in fault(workbooks.workbook(sheet, hidden_rows=(4, 6)))
-    assert len(read(workbooks.workbook(sheet, hidden_rows=(1, 9, 10))).lines) == 6
+    assert "row 4, …. To pay" in single_error(workbooks.build_xlsx(sheet, hidden_rows=(4, 6)))
+    assert len(parse_content(workbooks.build_xlsx(sheet, hidden_rows=(1, 9, 10))).lines) == 6
 
 
-def test_a_hidden_column_that_would_be_read_stops_the_file() -> None:
-    sheet = [(*HEAD, "note"), ["a", CREDITOR, 4, "USD", "x"]]
+def test_hidden_required_column_is_refused() -> None:
+    sheet = [(*HEADER, "note"), ["a", CREDITOR, 4, "USD", "x"]]
     for hidden, position in (("1", 4), ("true", 4)):
         cols = f'<cols><col min="{position}" max="16384" hidden="{hidden}"/></cols>'
-        (found,) = read(workbooks.workbook(sheet, cols=cols), ["note"]).faults
-        assert str(found).startswith("cell D1 (asset): the column 'asset' is hidden")
+        (error,) = parse_content(workbooks.build_xlsx(sheet, cols=cols), ["note"]).faults
+        assert str(error).startswith("cell D1 (asset): the column 'asset' is hidden")
     cols = '<cols><col min="1" max="4" hidden="0"/><col min="5" max="5" hidden="1"/></cols>'
-    assert len(read(workbooks.workbook(sheet, cols=cols), ["note"]).lines) == 1
+    assert len(parse_content(workbooks.build_xlsx(sheet, cols=cols), ["note"]).lines) == 1
 
 
-def test_a_workbook_that_unpacks_to_far_more_than_its_size_is_refused(
+def test_zip_and_xml_bombs_are_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    bomb = workbooks.packed({"xl/workbook.xml": bytes(zip_parts.UNPACKED_BYTES_MAX + 1)})
+    bomb = workbooks.build_zip({"xl/workbook.xml": bytes(zip_parts.UNPACKED_BYTES_MAX + 1)})
     assert len(bomb) < 200_000
-    assert "unpacks to more than" in fault(bomb)
-    small = workbooks.workbook([HEAD, ["a", CREDITOR, 4, "USD"]])
-    grown = '<!DOCTYPE w [<!ENTITY a "aaaaaaaaaa"><!ENTITY b "&a;&a;&a;">]>'
-    assert "not a workbook" in fault(workbooks.workbook([HEAD], extra=grown))
+    assert "unpacks to more than" in single_error(bomb)
+    small = workbooks.build_xlsx([HEADER, ["a", CREDITOR, 4, "USD"]])
+    entity_expansion = '<!DOCTYPE w [<!ENTITY a "aaaaaaaaaa"><!ENTITY b "&a;&a;&a;">]>'
+    assert "not a workbook" in single_error(workbooks.build_xlsx([HEADER], extra=entity_expansion))
     monkeypatch.setattr(zip_parts, "ELEMENTS_MAX", 10)
-    assert "more than 10 elements" in fault(small)
+    assert "more than 10 elements" in single_error(small)
     monkeypatch.setattr(zip_parts, "DEPTH_MAX", 2)
-    assert "not a workbook" in fault(small)
+    assert "not a workbook" in single_error(small)
 
 
-def test_a_sheet_that_has_the_ids_of_another_one_is_warned_of() -> None:
-    sheets = [[HEAD, [id_, CREDITOR, 4, "USD"]] for id_ in ("a", "b", "a")]
-    content = workbooks.workbook(*sheets)
-    (remark,) = parse(content, NETWORK.terms, PAYER, sheet="Sheet 3").remarks
+def test_ids_repeated_in_other_sheet_give_warning() -> None:
+    sheets = [[HEADER, [id_, CREDITOR, 4, "USD"]] for id_ in ("a", "b", "a")]
+    content = workbooks.build_xlsx(*sheets)
+    (remark,) = parse_payment_file(content, NETWORK.terms, PAYER, sheet="Sheet 3").remarks
     assert remark.startswith(
         "1 of these ids also appear in the sheet 'Sheet 1'. Each id is paid only once"
     )
-    assert parse(content, NETWORK.terms, PAYER, sheet="Sheet 2").remarks == ()
+    assert parse_payment_file(content, NETWORK.terms, PAYER, sheet="Sheet 2").remarks == ()

@@ -26,15 +26,15 @@ CENTRAL_BANK, BANK_A, BANK_B = range(3)
 SHOP = bytes([7]) * 20
 
 
-def wallet_of(bank: int, account: bytes | None = None, now_ms: int = NOW_MS) -> Wallet:
+def build_wallet(bank: int, account: bytes | None = None, now_ms: int = NOW_MS) -> Wallet:
     endpoint = EndpointEntry("node-0", "https://127.0.0.1:1", "00" * 32)
-    file = NetworkFile("small", NETWORK.genesis, (endpoint,))
-    return Wallet(file, NETWORK.signers[bank], account, now_ms=lambda: now_ms)
+    network_file = NetworkFile("small", NETWORK.genesis, (endpoint,))
+    return Wallet(network_file, NETWORK.signers[bank], account, now_ms=lambda: now_ms)
 
 
-def payment(asked: PaymentRequest, amount: str, **other: Any) -> Entry:
+def build_entry(asked: PaymentRequest, amount: str, **overrides: Any) -> Entry:
     """Return an incoming payment that refers to this request."""
-    told = {
+    fields = {
         "place": "20-1",
         "time_ms": NOW_MS + 1,
         "account": asked.payee,
@@ -51,20 +51,20 @@ def payment(asked: PaymentRequest, amount: str, **other: Any) -> Entry:
         "reference": "",
         "request": asked.commitment,
     }
-    return Entry(**(told | other))
+    return Entry(**(fields | overrides))
 
 
-def test_a_request_is_one_short_text_that_says_who_asks_for_what() -> None:
-    asked = wallet_of(BANK_B).request("12.50", "USD", "order-1001")
-    text = str(asked)
+def test_request_round_trips_as_short_text() -> None:
+    request = build_wallet(BANK_B).request("12.50", "USD", "order-1001")
+    text = str(request)
     assert text.startswith("TALLYSTICK:")
     assert len(text) < 320
-    read = wallet_of(BANK_A).read_request(text)
-    assert (read.name, read.reference, read.amount_minor, read.asset) == ("bank-b", "order-1001", 1250, "USD")  # fmt: skip
-    assert read.payee == NETWORK.accounts[BANK_B]
+    parsed = build_wallet(BANK_A).read_request(text)
+    assert (parsed.name, parsed.reference, parsed.amount_minor, parsed.asset) == ("bank-b", "order-1001", 1250, "USD")  # fmt: skip
+    assert parsed.payee == NETWORK.accounts[BANK_B]
 
 
-WAYS: dict[str, Callable[[str], str]] = {
+TRANSMISSION_FORMS: dict[str, Callable[[str], str]] = {
     "small letters": str.lower,
     "a link": "https://books.example/pay#{}".format,
     "a link that was written out": lambda text: "https://b.example/pay#" + text.replace(":", "%3A"),
@@ -74,111 +74,118 @@ WAYS: dict[str, Callable[[str], str]] = {
 }
 
 
-@pytest.mark.parametrize("way", WAYS)
-def test_it_is_read_however_it_arrives(way: str) -> None:
-    asked = wallet_of(BANK_B).request("12.50", "USD", "Bestellung Nr. 5 für Müller")
-    assert PaymentRequest.read(WAYS[way](str(asked))) == asked
+@pytest.mark.parametrize("way", TRANSMISSION_FORMS)
+def test_request_is_parsed_from_links_and_messages(way: str) -> None:
+    request = build_wallet(BANK_B).request("12.50", "USD", "Bestellung Nr. 5 für Müller")
+    assert PaymentRequest.read(TRANSMISSION_FORMS[way](str(request))) == request
 
 
-def test_a_mistyped_or_shortened_text_is_refused_whole() -> None:
-    text = str(wallet_of(BANK_B).request("12.50", "USD", "order-1001"))
-    for at in range(len("TALLYSTICK:"), len(text)):
-        other = "B" if text[at] == "A" else "A"
+def test_mistyped_or_truncated_request_is_refused() -> None:
+    text = str(build_wallet(BANK_B).request("12.50", "USD", "order-1001"))
+    for offset in range(len("TALLYSTICK:"), len(text)):
+        replacement = "B" if text[offset] == "A" else "A"
         with pytest.raises(NotSent, match=r"missing or mistyped"):
-            PaymentRequest.read(text[:at] + other + text[at + 1 :])
+            PaymentRequest.read(text[:offset] + replacement + text[offset + 1 :])
     for end in range(len("TALLYSTICK:") + 1, len(text)):
         with pytest.raises(NotSent):
             PaymentRequest.read(text[:end])
-    for nonsense in ("", "12.50 USD", "TALLYSTICK:", "A" * 5_000):
+    for garbage in ("", "12.50 USD", "TALLYSTICK:", "A" * 5_000):
         with pytest.raises(NotSent):
-            PaymentRequest.read(nonsense)
+            PaymentRequest.read(garbage)
 
 
-def test_a_thief_who_puts_his_account_into_the_shops_request_is_paid_nothing() -> None:
-    bank, payer = wallet_of(BANK_B), wallet_of(BANK_A)
+def test_request_with_forged_credential_is_refused() -> None:
+    bank, payer = build_wallet(BANK_B), build_wallet(BANK_A)
     badge = bank.sign_badge(SHOP, "Corner Shop")
-    asked = wallet_of(BANK_B, SHOP).request("12.50", "USD", "order-1001", badge=str(badge))
-    assert payer.read_request(str(asked)).name == "Corner Shop"
+    request = build_wallet(BANK_B, SHOP).request("12.50", "USD", "order-1001", badge=str(badge))
+    assert payer.read_request(str(request)).name == "Corner Shop"
 
-    own_key = LocalSigner.generate()
-    renamed = structs.replace(badge, account=NETWORK.accounts[CENTRAL_BANK])
-    forged = structs.replace(renamed, signatures=(own_key.sign(bytes(32)),))  # type: ignore[arg-type]
-    of_another_bank = structs.replace(badge, bank=2)
-    for fake in (renamed, forged, of_another_bank, structs.replace(badge, name="Corner Shop ")):
+    attacker_key = LocalSigner.generate()
+    redirected = structs.replace(badge, account=NETWORK.accounts[CENTRAL_BANK])
+    forged = structs.replace(redirected, signatures=(attacker_key.sign(bytes(32)),))  # type: ignore[arg-type]
+    wrong_bank = structs.replace(badge, bank=2)
+    for forged_badge in (
+        redirected,
+        forged,
+        wrong_bank,
+        structs.replace(badge, name="Corner Shop "),
+    ):
         with pytest.raises(NotSent):
-            payer.read_request(structs.replace(asked, badge=fake))
+            payer.read_request(structs.replace(request, badge=forged_badge))
 
 
-def test_a_customer_of_a_bank_asks_with_its_badge_and_not_without() -> None:
-    shop = wallet_of(BANK_B, SHOP)
+def test_customer_request_requires_valid_credential() -> None:
+    shop = build_wallet(BANK_B, SHOP)
     shop.signer = LocalSigner.generate()
     with pytest.raises(BadFile, match="needs a badge"):
         shop.request("12.50", "USD", "order-1001")
-    badge = wallet_of(BANK_B).sign_badge(SHOP, "Corner Shop", until=timedelta(days=10))
+    badge = build_wallet(BANK_B).sign_badge(SHOP, "Corner Shop", until=timedelta(days=10))
     assert shop.request("1.00", "USD", "x", badge=badge).until_s == badge.until_s
     with pytest.raises(NotSent, match="expires before the request"):
         shop.request("1.00", "USD", "x", badge=badge, until=timedelta(days=11))
     with pytest.raises(NotSent, match="belongs to another account"):
-        wallet_of(BANK_B).request("1.00", "USD", "x", badge=badge)
+        build_wallet(BANK_B).request("1.00", "USD", "x", badge=badge)
     with pytest.raises(BadFile, match="only a bank"):
         shop.sign_badge(SHOP, "Somebody")
 
 
-def test_who_repeats_a_payment_long_after_the_badge_has_ended_still_reads_the_request() -> None:
-    asked = wallet_of(BANK_B).request("12.50", "USD", "order-1001")
+def test_request_is_readable_after_credential_expires() -> None:
+    request = build_wallet(BANK_B).request("12.50", "USD", "order-1001")
     later_ms = NOW_MS + 400 * 86_400_000
-    assert wallet_of(BANK_A, now_ms=later_ms).read_request(str(asked)) == asked
+    assert build_wallet(BANK_A, now_ms=later_ms).read_request(str(request)) == request
 
 
 @pytest.mark.control(
     "GDPR 5(1)(c)",
     "a payment's purpose stays off the ledger, which stores only a pseudorandom reference",
 )
-def test_two_requests_for_the_same_order_have_nothing_in_common_on_the_ledger() -> None:
-    shop = wallet_of(BANK_B)
-    one, two = (shop.request("12.50", "USD", "order-1001") for _ in range(2))
-    assert one.commitment != two.commitment
-    assert b"order" not in one.commitment
-    renewed = structs.replace(one, badge=structs.replace(one.badge, name="other words"))
-    assert renewed.commitment == one.commitment
+def test_commitment_is_random_and_hides_reference() -> None:
+    shop = build_wallet(BANK_B)
+    first, second = (shop.request("12.50", "USD", "order-1001") for _ in range(2))
+    assert first.commitment != second.commitment
+    assert b"order" not in first.commitment
+    renewed = structs.replace(first, badge=structs.replace(first.badge, name="other words"))
+    assert renewed.commitment == first.commitment
 
 
-def test_every_process_of_a_payer_makes_the_same_attempts() -> None:
-    asked = wallet_of(BANK_B).request("12.50", "USD", "order-1001")
-    again = PaymentRequest.read(str(asked))
+def test_attempt_ids_are_deterministic_and_distinct() -> None:
+    request = build_wallet(BANK_B).request("12.50", "USD", "order-1001")
+    parsed = PaymentRequest.read(str(request))
     anna, ben = bytes([1]) * 20, bytes([2]) * 20
-    assert asked.attempt(anna, 0) == again.attempt(anna, 0)
-    ids = {asked.attempt(who, number) for who in (anna, ben) for number in range(3)}
+    assert request.attempt(anna, 0) == parsed.attempt(anna, 0)
+    ids = {request.attempt(payer, number) for payer in (anna, ben) for number in range(3)}
     assert len(ids) == 6
 
 
-def test_the_payee_hears_what_a_payment_means() -> None:
-    asked = wallet_of(BANK_B).request("12.50", "USD", "order-1001")
-    assert asked.verdict(payment(asked, "12.50")) == "paid"
-    assert asked.verdict(payment(asked, "12.50"), paid_by="20-1") == "paid"
-    assert asked.verdict(payment(asked, "12.50"), paid_by="19-0") == "paid twice"
-    assert asked.verdict(payment(asked, "12.49")) == "too little"
-    assert asked.verdict(payment(asked, "12.51")) == "too much"
-    assert asked.verdict(payment(asked, "12.50", time_ms=asked.until_ms + 1)) == "too late"
-    assert asked.verdict(payment(asked, "12.50", asset="EUR")) == "wrong asset"
-    assert asked.verdict(payment(asked, "12.50", request=b"")) == "another request"
+def test_verdict_classifies_incoming_payment() -> None:
+    request = build_wallet(BANK_B).request("12.50", "USD", "order-1001")
+    assert request.verdict(build_entry(request, "12.50")) == "paid"
+    assert request.verdict(build_entry(request, "12.50"), paid_by="20-1") == "paid"
+    assert request.verdict(build_entry(request, "12.50"), paid_by="19-0") == "paid twice"
+    assert request.verdict(build_entry(request, "12.49")) == "too little"
+    assert request.verdict(build_entry(request, "12.51")) == "too much"
+    assert (
+        request.verdict(build_entry(request, "12.50", time_ms=request.until_ms + 1)) == "too late"
+    )
+    assert request.verdict(build_entry(request, "12.50", asset="EUR")) == "wrong asset"
+    assert request.verdict(build_entry(request, "12.50", request=b"")) == "another request"
 
 
-def test_a_donation_takes_any_amount_as_often_as_somebody_gives() -> None:
-    asked = wallet_of(BANK_B).request(None, "USD", "new-roof", several=True)
-    assert asked.verdict(payment(asked, "5.00"), paid_by="19-0") == "paid"
-    assert amount_to_pay(asked, "5.00", {"USD": 2}) == 500
+def test_donation_accepts_any_amount_repeatedly() -> None:
+    request = build_wallet(BANK_B).request(None, "USD", "new-roof", several=True)
+    assert request.verdict(build_entry(request, "5.00"), paid_by="19-0") == "paid"
+    assert amount_to_pay(request, "5.00", {"USD": 2}) == 500
     with pytest.raises(NotSent, match="specify how much"):
-        amount_to_pay(asked, None, {"USD": 2})
-    fixed = wallet_of(BANK_B).request("12.50", "USD", "order-1001")
+        amount_to_pay(request, None, {"USD": 2})
+    fixed = build_wallet(BANK_B).request("12.50", "USD", "order-1001")
     assert amount_to_pay(fixed, "12.50", {"USD": 2}) == amount_to_pay(fixed, None, {"USD": 2})
     with pytest.raises(NotSent, match=r"asks for 12\.50 USD"):
         amount_to_pay(fixed, "12.00", {"USD": 2})
 
 
 @pytest.mark.control("PCI 3.2.1", "payment requests that contain a card number cannot be created")
-def test_a_request_with_a_card_number_is_not_made_but_an_earlier_one_is_read() -> None:
-    shop = wallet_of(BANK_B)
+def test_card_number_blocks_creation_but_not_reading() -> None:
+    shop = build_wallet(BANK_B)
     with pytest.raises(NotSent, match="payment card number"):
         shop.request("12.50", "USD", "card 4111111111111111")
     with pytest.raises(NotSent, match="payment card number"):
@@ -188,21 +195,21 @@ def test_a_request_with_a_card_number_is_not_made_but_an_earlier_one_is_read() -
 
 
 @pytest.mark.parametrize("reference", ["", " order", "a\nb", "a\u202eb", "x" * 141, 7])
-def test_a_reference_that_nobody_could_read_is_refused(reference: Any) -> None:
+def test_invalid_reference_is_refused(reference: Any) -> None:
     with pytest.raises(NotSent):
-        wallet_of(BANK_B).request("12.50", "USD", reference)
+        build_wallet(BANK_B).request("12.50", "USD", reference)
 
 
-def test_the_longest_request_still_fits_its_text_and_a_qr_code() -> None:
-    asked = wallet_of(BANK_B).request("92233720368547758.07", "USD", "ü" * 140)
-    assert PaymentRequest.read(asked.link("https://books.example")) == asked
-    assert asked.svg().startswith("<svg")
-    assert asked.png("https://books.example").startswith(b"\x89PNG")
+def test_longest_request_fits_link_and_qr_code() -> None:
+    request = build_wallet(BANK_B).request("92233720368547758.07", "USD", "ü" * 140)
+    assert PaymentRequest.read(request.link("https://books.example")) == request
+    assert request.svg().startswith("<svg")
+    assert request.png("https://books.example").startswith(b"\x89PNG")
 
 
-def test_a_bank_with_two_keys_signs_a_badge_twice() -> None:
+def test_adding_credential_signature_requires_same_contents() -> None:
     now = datetime.fromtimestamp(NOW_MS / 1_000, UTC)
-    bank = wallet_of(BANK_B)
+    bank = build_wallet(BANK_B)
     first = bank.sign_badge(SHOP, "Corner Shop", until=now + timedelta(days=1))
     assert bank.sign_badge(SHOP, "Corner Shop", add_to=str(first)) == first
     with pytest.raises(NotSent, match="have different contents"):
@@ -210,53 +217,56 @@ def test_a_bank_with_two_keys_signs_a_badge_twice() -> None:
     assert Badge.read(str(first)) == first
 
 
-def test_what_is_signed_is_the_same_for_any_wallet_of_ethereums() -> None:
+def test_credential_digest_matches_eip712() -> None:
     """The payee credential uses an EIP-712 digest, so hardware and browser wallets can sign it."""
     from eth_account.messages import encode_typed_data
     from sha3 import keccak_256
 
     hash_ = NETWORK.terms.genesis_hash
-    names = (("account", "address"), ("bank", "uint32"), ("name", "string"), ("untilMs", "uint64"))
+    badge_fields = (
+        ("account", "address"),
+        ("bank", "uint32"),
+        ("name", "string"),
+        ("untilMs", "uint64"),
+    )
     domain = (
         ("name", "string"),
         ("version", "string"),
         ("chainId", "uint256"),
         ("salt", "bytes32"),
     )
-    made = encode_typed_data(
+    signable = encode_typed_data(
         full_message={
             "types": {
                 "EIP712Domain": [{"name": name, "type": kind} for name, kind in domain],
-                "Badge": [{"name": name, "type": kind} for name, kind in names],
+                "Badge": [{"name": name, "type": kind} for name, kind in badge_fields],
             },
             "primaryType": "Badge",
             "domain": {"name": "Tallystick", "version": "1", "chainId": NETWORK.terms.chain, "salt": hash_},
             "message": {"account": SHOP, "bank": 3, "name": "Café", "untilMs": 5_000},
         }
     )  # fmt: skip
-    digest = keccak_256(b"\x19" + made.version + made.header + made.body).digest()
+    digest = keccak_256(b"\x19" + signable.version + signable.header + signable.body).digest()
     assert NETWORK.digester.badge(SHOP, 3, "Café", 5_000) == digest
 
 
 @pytest.mark.parametrize("width", [7, 40, 72, 1_000])
 @pytest.mark.parametrize("marker", ["", "> ", ">> ", "> > ", "| "])
 @pytest.mark.parametrize("after", ["", " Thanks", "\n\nBest regards\nAnna", "\nBye 2"])
-def test_a_request_is_read_from_a_wrapped_or_quoted_mail(
-    width: int, marker: str, after: str
-) -> None:
-    asked = wallet_of(BANK_B).request("12.50", "USD", "order-1001")
-    lines = ["Please pay", *textwrap.wrap(str(asked), width)]
+def test_request_is_parsed_from_wrapped_or_quoted_mail(width: int, marker: str, after: str) -> None:
+    request = build_wallet(BANK_B).request("12.50", "USD", "order-1001")
+    lines = ["Please pay", *textwrap.wrap(str(request), width)]
     mail = textwrap.indent("\r\n".join(lines) + after, marker)
-    assert PaymentRequest.read(mail) == asked
+    assert PaymentRequest.read(mail) == request
     with pytest.raises(NotSent, match="missing or mistyped"):
         PaymentRequest.read(textwrap.indent("\n".join(lines)[:-3] + after, marker))
 
 
-def test_only_the_verdict_paid_is_true() -> None:
-    assert [each for each in RequestVerdict if each] == [RequestVerdict.PAID]
+def test_only_paid_verdict_is_truthy() -> None:
+    assert [verdict for verdict in RequestVerdict if verdict] == [RequestVerdict.PAID]
 
 
 @pytest.mark.parametrize("status", ["rejected", "expired", "held", "unknown", "reversed"])
-def test_an_entry_that_is_not_settled_pays_no_request(status: str) -> None:
-    asked = wallet_of(BANK_B).request("12.50", "USD", "order-1001")
-    assert asked.verdict(payment(asked, "12.50", status=status)) == "not settled"
+def test_unsettled_entry_does_not_pay_request(status: str) -> None:
+    request = build_wallet(BANK_B).request("12.50", "USD", "order-1001")
+    assert request.verdict(build_entry(request, "12.50", status=status)) == "not settled"

@@ -11,39 +11,41 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.errors import Archived, Denied, NotFound
 from tallystick.wallet.submission.outcome_lookup import OutcomePoller
-from tests.books.ledgers import Holder, everyday
-from tests.books.settlement import settlement_town
-from tests.books.stage import BooksStage
-from tests.unit.wallet.test_history import network_of
+from tests.books.ledgers import AccountHolder, build_everyday_scenario
+from tests.books.settlement import shared_settlement_scenario
+from tests.books.stage import BooksHarness
+from tests.unit.wallet.test_history import build_network_file
 
 FOREIGN = Denied("foreign", RejectReason.FOREIGN_ACCOUNT)
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksStage]:
-    with BooksStage(tmp_path_factory.mktemp("books"), settlement_town().town) as stage:
-        yield stage
+def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksHarness]:
+    with BooksHarness(
+        tmp_path_factory.mktemp("books"), shared_settlement_scenario().town
+    ) as harness:
+        yield harness
 
 
-def pruned_wallet(stage: BooksStage, holder: Holder, refusal: Exception) -> Wallet:
+def pruned_wallet(harness: BooksHarness, holder: AccountHolder, refusal: Exception) -> Wallet:
     """Return a wallet with a bound token, whose nodes answer every lookup with `refusal`."""
 
     async def refuse(*_: object) -> None:
         raise refusal
 
-    async def height(_: float) -> int:
-        return stage.town.ledger.height
+    async def get_height(_: float) -> int:
+        return harness.town.ledger.height
 
-    network = network_of(stage)
+    network = build_network_file(harness)
     network = replace(network, endpoints=network.books)
-    wallet = Wallet(network, None, holder.account, stage.customer(holder))
+    wallet = Wallet(network, None, holder.account, harness.customer(holder))
     wallet.reader.first = refuse
-    wallet.reader.height = wallet.books._nodes.height = height
+    wallet.reader.height = wallet.books._nodes.height = get_height
     return wallet
 
 
 def payment_id(name: str) -> bytes:
-    ledger = settlement_town()
+    ledger = shared_settlement_scenario()
     place = ledger.places[name]
     (block,) = (block for block in ledger.town.blocks if block.header.height == place.height)
     return decode(block.bodies[place.index]).id
@@ -51,7 +53,7 @@ def payment_id(name: str) -> bytes:
 
 @pytest.mark.parametrize("refusal", [FOREIGN, Archived("pruned")])
 async def test_other_parties_list_authorizations_and_deals(stage, refusal):
-    ledger = settlement_town()
+    ledger = shared_settlement_scenario()
     async with pruned_wallet(stage, ledger.shop, refusal) as shop:
         assert [str(item.amount) for item in await shop.authorizations()] == ["33.00"]
         assert isinstance(await shop.resolve(ledger.alice.account, payment_id("open")), Interim)
@@ -63,7 +65,7 @@ async def test_other_parties_list_authorizations_and_deals(stage, refusal):
 
 @pytest.mark.parametrize("name", ["held", "declined"])
 async def test_payee_cannot_resolve_confidential_outcomes(stage, name):
-    ledger = settlement_town()
+    ledger = shared_settlement_scenario()
     async with pruned_wallet(stage, ledger.shop, FOREIGN) as shop:
         with pytest.raises(Denied):
             await shop.resolve(ledger.alice.account, payment_id(name))
@@ -73,8 +75,8 @@ async def test_payer_resolves_pruned_and_unused_ids(stage, monkeypatch):
     async def refuse(*_: object) -> None:
         raise Archived("pruned")
 
-    monkeypatch.setattr(OutcomePoller, "_receipt", refuse)
-    alice = settlement_town().alice
+    monkeypatch.setattr(OutcomePoller, "_fetch_receipt", refuse)
+    alice = shared_settlement_scenario().alice
     async with pruned_wallet(stage, alice, Archived("pruned")) as wallet:
         outcome = await wallet.resolve(alice.account, payment_id("split"))
         assert isinstance(outcome, Settled)
@@ -87,10 +89,10 @@ async def test_payer_resolves_pruned_and_unused_ids(stage, monkeypatch):
             await wallet.resolve(alice.account, payment_id("split"), digest=b"d" * 32)
 
 
-async def test_history_lists_withheld_receipt_of_pruned_payment_as_unknown(tmp_path):
-    day = everyday()
-    with BooksStage(tmp_path, day.town) as stage:
-        async with pruned_wallet(stage, day.alice, Archived("pruned")) as wallet:
+async def test_withheld_pruned_receipt_is_listed_as_unknown(tmp_path):
+    day = build_everyday_scenario()
+    with BooksHarness(tmp_path, day.town) as harness:
+        async with pruned_wallet(harness, day.alice, Archived("pruned")) as wallet:
             wallet.books._nodes.first = wallet.reader.first
             (entry,) = await wallet.history(limit=1, status="rejected", receipts=True)
     assert (entry.status, entry.receipt, entry.moved) == ("unknown", None, 0)

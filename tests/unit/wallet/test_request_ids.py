@@ -8,50 +8,50 @@ from tallystick import request_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.errors import NotTaken
-from tests.unit.wallet.fake_node import refusing, settling, silent
-from tests.unit.wallet.test_client import World, decode_unsigned, world
+from tests.unit.wallet.fake_node import never_respond, refuse_with, settle_all
+from tests.unit.wallet.test_client import FakeCluster, make_transfer, world
 
 __all__ = ["world"]  # pytest fixture
 
 
-async def test_a_payment_has_one_id_at_every_node_and_in_its_outcome(world: World) -> None:
-    wallet = await world.start(silent, settling)
+async def test_request_id_is_shared_by_all_nodes_and_outcome(world: FakeCluster) -> None:
+    wallet = await world.start(never_respond, settle_all)
     outcome = await wallet.pay(world.creditor, "4.00", "USD")
     assert isinstance(outcome, Settled)
-    assert {each for node in world.nodes for each in node.request_ids} == {outcome.request_id}
+    assert {sent_id for node in world.nodes for sent_id in node.request_ids} == {outcome.request_id}
     assert all(node.request_ids for node in world.nodes)
     assert (await wallet.pay(world.creditor, "5.00", "USD")).request_id != outcome.request_id
 
 
-async def test_the_caller_may_name_it(world: World) -> None:
-    wallet = await world.start(settling)
+async def test_caller_can_set_request_id(world: FakeCluster) -> None:
+    wallet = await world.start(settle_all)
     with request_id("order-4711"):
         outcome = await wallet.pay(world.creditor, "4.00", "USD")
     assert (outcome.request_id, set(world.nodes[0].request_ids)) == ("order-4711", {"order-4711"})
 
 
-async def test_an_error_names_it_too(world: World) -> None:
-    wallet = await world.start(refusing(RejectReason.OVERLOADED))
-    with pytest.raises(NotTaken) as caught, request_id("order-4712"):
+async def test_error_carries_request_id(world: FakeCluster) -> None:
+    wallet = await world.start(refuse_with(RejectReason.OVERLOADED))
+    with pytest.raises(NotTaken) as exc_info, request_id("order-4712"):
         await wallet.pay(world.creditor, "4.00", "USD", timeout_s=0.1)
-    assert caught.value.request_id == "order-4712"
+    assert exc_info.value.request_id == "order-4712"
 
 
-async def test_many_payments_of_one_call_share_it(world: World) -> None:
-    wallet = await world.start(settling)
-    signed = [wallet.sign(decode_unsigned(wallet, world, number)) for number in (1, 2)]
-    ends = await wallet.submit_many(signed)
-    assert len({each.request_id for each in ends}) == 1
-    assert ends[0].request_id
+async def test_bulk_payments_share_request_id(world: FakeCluster) -> None:
+    wallet = await world.start(settle_all)
+    signed = [wallet.sign(make_transfer(wallet, world, number)) for number in (1, 2)]
+    outcomes = await wallet.submit_many(signed)
+    assert len({outcome.request_id for outcome in outcomes}) == 1
+    assert outcomes[0].request_id
 
 
 @pytest.mark.parametrize("named", ["a b", "a\nb", "é", "a" * 65])
-def test_an_id_that_nodes_would_replace_is_refused(named: str) -> None:
+def test_invalid_request_id_is_refused(named: str) -> None:
     with pytest.raises(ValueError, match="1 to 64"), request_id(named):
         pass
 
 
-def test_an_inner_block_has_the_id_of_the_outer_one_unless_it_is_named() -> None:
+def test_nested_block_inherits_request_id_by_default() -> None:
     with request_id("outer"):
         with request_id() as inner:
             assert inner == "outer"

@@ -2,7 +2,11 @@
 
 import pytest
 
-from tallystick.wallet.core.reformatted_ids import former_spellings, is_respelled, marks_of
+from tallystick.wallet.core.reformatted_ids import (
+    is_reformatted,
+    iter_former_spellings,
+    lookup_forms,
+)
 
 
 @pytest.mark.parametrize(
@@ -24,9 +28,9 @@ from tallystick.wallet.core.reformatted_ids import former_spellings, is_respelle
         ("10:30", "10:30:00"),
     ],
 )
-def test_what_a_spreadsheet_makes_of_an_id(before: str, after: str) -> None:
-    assert is_respelled(before, after)
-    assert marks_of(before) & marks_of(after)
+def test_spreadsheet_reformatting_is_detected(before: str, after: str) -> None:
+    assert is_reformatted(before, after)
+    assert lookup_forms(before) & lookup_forms(after)
 
 
 @pytest.mark.parametrize(
@@ -49,11 +53,11 @@ def test_what_a_spreadsheet_makes_of_an_id(before: str, after: str) -> None:
         ("20261224000123456", "20261224000123457"),
     ],
 )
-def test_ids_that_a_program_makes_one_after_another(before: str, after: str) -> None:
-    assert not is_respelled(before, after)
+def test_sequential_ids_are_not_treated_as_reformatted(before: str, after: str) -> None:
+    assert not is_reformatted(before, after)
 
 
-def test_former_spellings_are_few() -> None:
-    spellings = list(former_spellings("7"))
+def test_former_spellings_are_bounded() -> None:
+    spellings = list(iter_former_spellings("7"))
     assert (spellings[0], spellings[-1], len(spellings)) == ("07", "0" * 19 + "7", 19)
-    assert set(former_spellings("Sal-7")) == {"SAL-7", "sal-7"}
+    assert set(iter_former_spellings("Sal-7")) == {"SAL-7", "sal-7"}

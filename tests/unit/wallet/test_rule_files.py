@@ -4,19 +4,19 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.contracts.aml.explanations import describe_row, explain_control
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.contracts.aml.profile import MISSING
 from tallystick.network.proofs.aml_findings import Finding2
-from tallystick.network.proofs.control_records import StoredLimitSet, set_digest
+from tallystick.network.proofs.control_records import StoredLimitSet, limit_set_digest
 from tallystick.network.proofs.governance_records import SCORES_OFF, Limit, ScoreRule
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import LimitRow, Period
-from tallystick.wallet.cli.control_reports import STARTER
-from tallystick.wallet.core.avoidable_rules import avoidable_rules, closing_file
+from tallystick.wallet.cli.control_reports import STARTER_TEMPLATE
+from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules
 from tallystick.wallet.core.change_description import GovernanceState
 from tallystick.wallet.core.change_file import read_entries
 from tallystick.wallet.core.control_builder import customer_pseudonym
@@ -33,29 +33,31 @@ EMPTY = GovernanceState()
 @pytest.fixture(scope="module")
 def genesis(tmp_path_factory: pytest.TempPathFactory) -> Genesis:
     folder: Path = tmp_path_factory.mktemp("rules") / "net"
-    found(NetworkPlan(folder, members=1), 1_700_000_000_000)
+    create_network(NetworkPlan(folder, members=1), 1_700_000_000_000)
     return load_genesis(folder / "genesis.json")
 
 
-def rule(table: str = "rule", **fields: str | None) -> str:
+def rule_toml(table: str = "rule", **fields: str | None) -> str:
     """Return a table of seven lines, with the threshold in line 6."""
-    usual = {"asset": "USD", "tier": "1", "measure": "amount sent", "per": "month"}
-    given = usual | {"threshold": "2,500.00", "action": "reject"} | fields
-    return f"[[{table}]]\n" + "".join(f'{k} = "{v}"\n' for k, v in given.items() if v is not None)
+    defaults = {"asset": "USD", "tier": "1", "measure": "amount sent", "per": "month"}
+    values = defaults | {"threshold": "2,500.00", "action": "reject"} | fields
+    return f"[[{table}]]\n" + "".join(
+        f'{key} = "{value}"\n' for key, value in values.items() if value is not None
+    )
 
 
-def planner(genesis: Genesis, text: str) -> RulePlanner:
+def build_planner(genesis: Genesis, text: str) -> RulePlanner:
     return RulePlanner(genesis, Terms.of(genesis), read_entries(text.encode()))
 
 
-def rows(genesis: Genesis, text: str, now: GovernanceState = EMPTY) -> tuple[LimitRow, ...]:
-    (only,) = planner(genesis, text).limit_sets(now)
-    assert only.replaces == set_digest(now.limit_sets.get(KEY))
-    return only.rows
+def plan_rows(genesis: Genesis, text: str, now: GovernanceState = EMPTY) -> tuple[LimitRow, ...]:
+    (limit_set,) = build_planner(genesis, text).limit_sets(now)
+    assert limit_set.replaces == limit_set_digest(now.limit_sets.get(KEY))
+    return limit_set.rows
 
 
-def having(*standing: LimitRow) -> GovernanceState:
-    return GovernanceState(limit_sets={KEY: StoredLimitSet(standing, 5, 0, b"", b"")})
+def state_with_rows(*limit_rows: LimitRow) -> GovernanceState:
+    return GovernanceState(limit_sets={KEY: StoredLimitSet(limit_rows, 5, 0, b"", b"")})
 
 
 @pytest.mark.parametrize(
@@ -81,20 +83,22 @@ def having(*standing: LimitRow) -> GovernanceState:
         ),
     ],
 )  # fmt: skip
-def test_a_rule_is_read_in_its_measures_unit(
+def test_threshold_is_parsed_in_measure_unit(
     genesis: Genesis, fields: dict[str, str | None], row: LimitRow
 ) -> None:
-    assert rows(genesis, rule(**fields)) == (row,)
+    assert plan_rows(genesis, rule_toml(**fields)) == (row,)
 
 
-def test_a_rule_replaces_only_its_own_row(genesis: Genesis) -> None:
+def test_rule_replaces_only_its_own_row(genesis: Genesis) -> None:
     cap, higher = LimitRow(5, 0, False, 9, REJECT), LimitRow(1, Period.MONTH, False, 10**9, REJECT)
-    assert rows(genesis, rule(), having(higher, cap)) == (MONTHLY, cap)
-    assert rows(genesis, rule() + "remove = true\n", having(higher, cap)) == (cap,)
+    assert plan_rows(genesis, rule_toml(), state_with_rows(higher, cap)) == (MONTHLY, cap)
+    assert plan_rows(genesis, rule_toml() + "remove = true\n", state_with_rows(higher, cap)) == (
+        cap,
+    )
 
 
-NINE = "".join(
-    rule(measure=measure, per=per, threshold="5")
+NINE_RULES = "".join(
+    rule_toml(measure=measure, per=per, threshold="5")
     for measure in ("amount sent", "sent count", "received count")
     for per in ("hour", "day", "week")
 )
@@ -103,56 +107,65 @@ NINE = "".join(
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        (rule(measure="amount snet"), "line 4: .*did you mean"),
-        (rule(per=None), "line 1: .*needs per"),
-        (rule(per="year"), "line 5: per must be one of"),
-        (rule(threshold="1.250"), "line 6: "),
-        (rule(measure="sent count", threshold="2.5"), "line 6: .*whole number"),
-        (rule(measure="amount received", action="hold"), "line 1: .*cannot hold"),
-        (rule(action="hold", visible="yes"), "line 1: only a limit that rejects"),
-        (rule(measure="screening", per=None, threshold=None), "line 1: .*needs if_missing"),
-        (rule() + rule(), "line 8: this rule already appears in line 1"),
-        (rule() + rule(per="day", threshold="3,000.00"), "line 13: .*can never apply.*line 1"),
-        (rule() + rule(action="hold"), "line 13: .*can never apply"),
-        (rule(remove="yes"), "line 8: there is no rule"),
-        (NINE, "line 57: .*at most 8 rules"),
-        (rule("bank_rule", account="11" * 20), "line 1: .*either tier or account"),
-        (rule() + rule("bank_rule"), "line 8: .*split the file"),
+        (rule_toml(measure="amount snet"), "line 4: .*did you mean"),
+        (rule_toml(per=None), "line 1: .*needs per"),
+        (rule_toml(per="year"), "line 5: per must be one of"),
+        (rule_toml(threshold="1.250"), "line 6: "),
+        (rule_toml(measure="sent count", threshold="2.5"), "line 6: .*whole number"),
+        (rule_toml(measure="amount received", action="hold"), "line 1: .*cannot hold"),
+        (rule_toml(action="hold", visible="yes"), "line 1: only a limit that rejects"),
+        (rule_toml(measure="screening", per=None, threshold=None), "line 1: .*needs if_missing"),
+        (rule_toml() + rule_toml(), "line 8: this rule already appears in line 1"),
         (
-            "".join(rule("bank_rule", tier=None, account=f"{n:040x}") for n in range(1, 34)),
+            rule_toml() + rule_toml(per="day", threshold="3,000.00"),
+            "line 13: .*can never apply.*line 1",
+        ),
+        (rule_toml() + rule_toml(action="hold"), "line 13: .*can never apply"),
+        (rule_toml(remove="yes"), "line 8: there is no rule"),
+        (NINE_RULES, "line 57: .*at most 8 rules"),
+        (rule_toml("bank_rule", account="11" * 20), "line 1: .*either tier or account"),
+        (rule_toml() + rule_toml("bank_rule"), "line 8: .*split the file"),
+        (
+            "".join(rule_toml("bank_rule", tier=None, account=f"{n:040x}") for n in range(1, 34)),
             "line 225: .*at most 32",
         ),
     ],
     ids=lambda each: each[:20],
 )
-def test_an_invalid_file_is_refused_with_its_line(
-    genesis: Genesis, text: str, message: str
-) -> None:
-    planned = planner(genesis, text)
+def test_invalid_rule_file_error_names_line(genesis: Genesis, text: str, message: str) -> None:
+    rule_planner = build_planner(genesis, text)
     with pytest.raises(Refused, match=message):
-        _ = planned.for_bank, planned.limit_sets(EMPTY)
+        _ = rule_planner.for_bank, rule_planner.limit_sets(EMPTY)
 
 
-def test_the_printed_file_turns_an_avoidable_rule_into_a_row(genesis: Genesis) -> None:
-    older = Limit(28, 1, 0, "USD", 1, ScoreRule(50, True, True, 20).limit)
-    off = Limit(28, 1, 0, "USD", 2, SCORES_OFF)
-    now = GovernanceState(9, (older, off), limit_sets=having(MONTHLY).limit_sets)
-    text = closing_file(avoidable_rules(now.limits, now.height))
-    assert rows(genesis, text, now) == (MONTHLY, LimitRow(6, 0, False, 50, HOLD, HOLD, 20))
-    assert [each.limit_minor for each in planner(genesis, text).parts(now).limits] == [SCORES_OFF]
+def test_generated_file_converts_avoidable_rule_to_row(genesis: Genesis) -> None:
+    legacy_limit = Limit(28, 1, 0, "USD", 1, ScoreRule(50, True, True, 20).limit)
+    disabled_limit = Limit(28, 1, 0, "USD", 2, SCORES_OFF)
+    state = GovernanceState(
+        9, (legacy_limit, disabled_limit), limit_sets=state_with_rows(MONTHLY).limit_sets
+    )
+    text = build_replacement_file(find_avoidable_rules(state.limits, state.height))
+    assert plan_rows(genesis, text, state) == (MONTHLY, LimitRow(6, 0, False, 50, HOLD, HOLD, 20))
+    assert [limit.limit_minor for limit in build_planner(genesis, text).parts(state).limits] == [
+        SCORES_OFF
+    ]
 
 
 def test_omitted_score_settings_keep_their_values(genesis: Genesis) -> None:
-    now = having(LimitRow(6, 0, False, 8_000, HOLD, REJECT, 900), MONTHLY)
+    state = state_with_rows(LimitRow(6, 0, False, 8_000, HOLD, REJECT, 900), MONTHLY)
     limit = '[[limit]]\nasset = "USD"\ntier = 1\n'
-    noted = LimitRow(6, 0, False, 8_000, REPORT, REJECT, 900)
-    assert rows(genesis, limit + 'high_score = "note"', now) == (MONTHLY, noted)
-    assert rows(genesis, limit + 'fraud_score = "off"', now) == (MONTHLY,)
+    report_row = LimitRow(6, 0, False, 8_000, REPORT, REJECT, 900)
+    assert plan_rows(genesis, limit + 'high_score = "note"', state) == (MONTHLY, report_row)
+    assert plan_rows(genesis, limit + 'fraud_score = "off"', state) == (MONTHLY,)
 
 
-def test_the_starter_policy_is_valid(genesis: Genesis) -> None:
-    sets = planner(genesis, STARTER.read_text("utf-8")).limit_sets(EMPTY)
-    assert [(each.tier, len(each.rows)) for each in sets] == [(0, 2), (1, 2), (2, 3)]
+def test_starter_policy_is_valid(genesis: Genesis) -> None:
+    limit_sets = build_planner(genesis, STARTER_TEMPLATE.read_text("utf-8")).limit_sets(EMPTY)
+    assert [(limit_set.tier, len(limit_set.rows)) for limit_set in limit_sets] == [
+        (0, 2),
+        (1, 2),
+        (2, 3),
+    ]
 
 
 def test_every_measure_can_be_described() -> None:
@@ -167,7 +180,7 @@ def test_every_measure_can_be_described() -> None:
     assert "no result" in str(explain_control(Finding2(106, 1, HOLD, 2, 0, MISSING, 1, 0), str))
 
 
-def test_a_pseudonym_depends_on_the_key_but_not_on_typing() -> None:
+def test_pseudonym_depends_on_key_but_not_formatting() -> None:
     key = bytes(range(32))
     assert customer_pseudonym(key, " c-10\u00a042\u200b") == customer_pseudonym(key, "C-1042")
     assert customer_pseudonym(key, "042") != customer_pseudonym(key, "42")

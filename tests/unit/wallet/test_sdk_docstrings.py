@@ -39,35 +39,41 @@ METHODS = {
 CALLABLES = METHODS | {each.__name__: each for each in FUNCTIONS}
 WITHOUT_ERRORS = {"close", "forget_connections", "status"}
 """Wallet methods that raise nothing beyond what the class docstring describes."""
-FAILING = [
+RAISING_METHODS = [
     name
     for name in METHODS
     if name.startswith(("Wallet.", "BlockingWallet.")) and name.split(".")[1] not in WITHOUT_ERRORS
 ]
 
 
-def section(function: Callable[..., Any], title: str) -> str:
+def docstring_section(function: Callable[..., Any], title: str) -> str:
     """Return the body of a Google-style docstring section, or an empty string."""
-    found = re.search(rf"^{title}:\n((?:    .*\n?)+)", inspect.getdoc(function) or "", re.MULTILINE)
-    return found[1] if found else ""
+    match = re.search(rf"^{title}:\n((?:    .*\n?)+)", inspect.getdoc(function) or "", re.MULTILINE)
+    return match[1] if match else ""
 
 
-def entries(function: Callable[..., Any], title: str) -> list[str]:
-    return re.findall(r"^    (\w+): \S", section(function, title), re.MULTILINE)
+def section_entries(function: Callable[..., Any], title: str) -> list[str]:
+    return re.findall(r"^    (\w+): \S", docstring_section(function, title), re.MULTILINE)
 
 
 @pytest.mark.parametrize("name", CALLABLES)
-def test_a_public_function_documents_its_arguments_and_result(name: str) -> None:
+def test_public_function_documents_args_and_result(name: str) -> None:
     function = CALLABLES[name]
     signature = inspect.signature(function)
     assert inspect.getdoc(function)
-    assert entries(function, "Args") == [each for each in signature.parameters if each != "self"]
-    assert bool(section(function, "Returns")) == (signature.return_annotation is not None)
+    assert section_entries(function, "Args") == [
+        parameter for parameter in signature.parameters if parameter != "self"
+    ]
+    assert bool(docstring_section(function, "Returns")) == (signature.return_annotation is not None)
 
 
-@pytest.mark.parametrize("name", FAILING)
-def test_a_wallet_method_documents_errors_that_exist(name: str) -> None:
+@pytest.mark.parametrize("name", RAISING_METHODS)
+def test_wallet_method_documents_existing_errors(name: str) -> None:
     errors = import_module("tallystick.errors")
-    raised = entries(METHODS[name], "Raises")
+    raised = section_entries(METHODS[name], "Raises")
     assert raised
-    assert [each for each in raised if not (hasattr(errors, each) or hasattr(builtins, each))] == []
+    assert [
+        error_name
+        for error_name in raised
+        if not (hasattr(errors, error_name) or hasattr(builtins, error_name))
+    ] == []

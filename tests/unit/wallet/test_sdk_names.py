@@ -15,25 +15,25 @@ RENAMED = {"let_go": "release", "end_of": "wait_for_outcome", "confirm_request":
 
 @pytest.mark.parametrize("kind", [Wallet, BlockingWallet])
 @pytest.mark.parametrize(("old", "new"), RENAMED.items())
-def test_a_renamed_method_keeps_its_earlier_name(kind: type, old: str, new: str) -> None:
+def test_renamed_method_keeps_old_alias(kind: type, old: str, new: str) -> None:
     assert getattr(kind, old) is getattr(kind, new)
     assert getattr(kind, new).__name__ == new
 
 
-def test_a_renamed_class_keeps_its_earlier_name() -> None:
+def test_renamed_class_keeps_old_alias() -> None:
     assert NotTaken is NotAccepted is tallystick.NotAccepted is tallystick.NotTaken
     assert issubclass(NotSent, NotTaken)
     assert Patience is tallystick.Timeouts
 
 
-def test_message_and_sentence_are_one_attribute() -> None:
+def test_sentence_is_alias_of_message() -> None:
     error = WalletError(sentence="first")
     assert (error.message, error.sentence, str(error)) == ("first", "first", "first")
     error.sentence = "second"
     assert error.message == "second"
 
 
-def test_blocking_methods_are_synchronous_and_keep_their_signatures() -> None:
+def test_blocking_methods_are_sync_with_same_signatures() -> None:
     for name, method in inspect.getmembers(BlockingWallet, inspect.isfunction):
         if name.startswith("_"):
             continue
@@ -42,8 +42,8 @@ def test_blocking_methods_are_synchronous_and_keep_their_signatures() -> None:
         assert inspect.signature(method).parameters == original.parameters, name
 
 
-def test_a_blocking_wallet_calls_the_overrides_of_a_wallet_subclass() -> None:
-    class Offline(Wallet):
+def test_blocking_wallet_calls_subclass_overrides() -> None:
+    class OfflineWallet(Wallet):
         def __init__(self) -> None:
             pass
 
@@ -53,6 +53,6 @@ def test_a_blocking_wallet_calls_the_overrides_of_a_wallet_subclass() -> None:
         async def close(self) -> None:
             pass
 
-    with BlockingWallet(Offline()) as wallet:
+    with BlockingWallet(OfflineWallet()) as wallet:
         result: Any = wallet.let_go("digest", timeout_s=3)
     assert result == ("digest", {"timeout_s": 3})

@@ -6,15 +6,15 @@ from zipfile import ZipFile
 
 import pytest
 
-from tallystick.wallet.core.payment_file import PaymentFile, parse
+from tallystick.wallet.core.payment_file import PaymentFile, parse_payment_file
 from tallystick.wallet.tabular import ods_reader
 from tests.unit.wallet import workbooks
 from tests.unit.wallet.networks import small_network
-from tests.unit.wallet.workbooks import cell, shown
+from tests.unit.wallet.workbooks import ods_cell, xlsx_cell
 
 NETWORK = small_network()
 PAYER, CREDITOR = NETWORK.accounts[1], NETWORK.accounts[2].hex()
-HEAD = ("id", "creditor", "amount", "asset")
+HEADER = ("id", "creditor", "amount", "asset")
 BERLIN = timezone(timedelta(hours=1))
 X15 = (
     '<extLst><ext xmlns:x15="http://schemas.microsoft.com/office/spreadsheetml/2010/11/main">'
@@ -22,21 +22,23 @@ X15 = (
 )
 
 
-def read(content: bytes) -> PaymentFile:
-    return parse(content, NETWORK.terms, PAYER, local=lambda time: time.replace(tzinfo=BERLIN))
+def parse_workbook(content: bytes) -> PaymentFile:
+    return parse_payment_file(
+        content, NETWORK.terms, PAYER, local=lambda time: time.replace(tzinfo=BERLIN)
+    )
 
 
-def one(content: bytes) -> int | str:
+def amount_or_error(content: bytes) -> int | str:
     """Return the amount of the file's only payment in minor units, or the error message."""
-    file = read(content)
-    (found,) = file.lines or file.faults
-    return found.amount_minor if file.lines else str(found)  # type: ignore[union-attr]
+    file = parse_workbook(content)
+    (result,) = file.lines or file.faults
+    return result.amount_minor if file.lines else str(result)  # type: ignore[union-attr]
 
 
-def amount(held: object, code: str, asset: str = "USD") -> int | str:
+def parse_formatted_amount(held: object, code: str, asset: str = "USD") -> int | str:
     """Return the result of `one` for an amount cell with the number format `code`."""
-    row = ["a", CREDITOR, cell(held, style=1), asset]
-    return one(workbooks.workbook([HEAD, row], formats=("General", code)))
+    row = ["a", CREDITOR, xlsx_cell(held, style=1), asset]
+    return amount_or_error(workbooks.build_xlsx([HEADER, row], formats=("General", code)))
 
 
 @pytest.mark.parametrize(
@@ -54,8 +56,8 @@ def amount(held: object, code: str, asset: str = "USD") -> int | str:
         (1234567890123.25, "#,##0.00", "USD", 123_456_789_012_325),
     ],
 )
-def test_an_amount_is_what_its_cell_shows(held: float, code: str, asset: str, minor: int) -> None:
-    assert amount(held, code, asset) == minor
+def test_amount_matches_displayed_value(held: float, code: str, asset: str, minor: int) -> None:
+    assert parse_formatted_amount(held, code, asset) == minor
 
 
 @pytest.mark.parametrize(
@@ -72,47 +74,49 @@ def test_an_amount_is_what_its_cell_shows(held: float, code: str, asset: str, mi
         (12.505, "0.000", "'12.505' has more than 2 decimals"),
     ],
 )  # fmt: skip
-def test_a_cell_that_shows_another_amount_than_it_holds_is_asked_back(
-    held: float, code: str, cause: str
-) -> None:
-    assert cause in str(amount(held, code))
+def test_misleadingly_formatted_amount_is_refused(held: float, code: str, cause: str) -> None:
+    assert cause in str(parse_formatted_amount(held, code))
 
 
-def test_an_amount_of_sixteen_digits_is_not_rounded_in_silence() -> None:
+def test_sixteen_digit_amount_is_not_silently_rounded() -> None:
     exact = '<c s="1"><v>12345678901234.56</v></c>'
-    said = str(one(workbooks.workbook([HEAD, ["a", CREDITOR, exact, "USD"]])))
-    assert "the cell contains 12345678901234.56, but spreadsheets keep only 15 digits" in said
-    assert one(workbooks.workbook([HEAD, ["a", CREDITOR, "12345678901234.56", "USD"]])) == 1_234_567_890_123_456  # fmt: skip
+    message = str(amount_or_error(workbooks.build_xlsx([HEADER, ["a", CREDITOR, exact, "USD"]])))
+    assert "the cell contains 12345678901234.56, but spreadsheets keep only 15 digits" in message
+    assert amount_or_error(workbooks.build_xlsx([HEADER, ["a", CREDITOR, "12345678901234.56", "USD"]])) == 1_234_567_890_123_456  # fmt: skip
 
 
-def test_a_formula_counts_by_its_result_unless_that_may_be_old() -> None:
-    sheet = [HEAD, ["a", CREDITOR, cell(12.5, formula="B7*2"), "USD"]]
-    assert one(workbooks.workbook(sheet)) == 1_250
-    stale = workbooks.workbook(sheet, settings='<calcPr fullCalcOnLoad="1"/>')
-    assert "the formula '=B7*2' has no reliable result in the file" in str(one(stale))
+def test_formula_result_is_used_unless_stale() -> None:
+    sheet = [HEADER, ["a", CREDITOR, xlsx_cell(12.5, formula="B7*2"), "USD"]]
+    assert amount_or_error(workbooks.build_xlsx(sheet)) == 1_250
+    stale = workbooks.build_xlsx(sheet, settings='<calcPr fullCalcOnLoad="1"/>')
+    assert "the formula '=B7*2' has no reliable result in the file" in str(amount_or_error(stale))
 
 
 @pytest.mark.parametrize("place", range(4))
-def test_a_line_that_is_struck_out_is_asked_back(place: int) -> None:
+def test_struck_out_row_is_refused(place: int) -> None:
     """A user who struck the line out expects it not to be paid."""
     row: list[object] = ["a", CREDITOR, 4, "USD"]
-    row[place] = cell(row[place], style=2)
-    file = read(workbooks.workbook([HEAD, row, ["b", CREDITOR, 5, "USD"]], struck=[2]))
+    row[place] = xlsx_cell(row[place], style=2)
+    file = parse_workbook(
+        workbooks.build_xlsx([HEADER, row, ["b", CREDITOR, 5, "USD"]], strikethrough_styles=[2])
+    )
     assert [line.id_text for line in file.lines] == ["b"]
-    assert [str(each) for each in file.faults] == [
+    assert [str(error) for error in file.faults] == [
         "row 2: struck out: delete the row, or remove the strikethrough if it should be paid"
     ]
 
 
-def test_a_part_that_is_struck_out_counts_and_a_struck_remark_does_not() -> None:
-    pieces = '<c t="inlineStr"><is><r><rPr><strike/></rPr><t>4</t></r><r><t>5</t></r></is></c>'
-    assert "struck out" in str(one(workbooks.workbook([HEAD, ["a", CREDITOR, pieces, "USD"]])))
-    remark = [(*HEAD, "remark"), ["a", CREDITOR, 4, "USD", cell("old", style=1)]]
-    assert one(workbooks.workbook(remark, struck=[1])) == 400
+def test_partial_strikeout_counts_but_struck_remark_does_not() -> None:
+    rich_text = '<c t="inlineStr"><is><r><rPr><strike/></rPr><t>4</t></r><r><t>5</t></r></is></c>'
+    assert "struck out" in str(
+        amount_or_error(workbooks.build_xlsx([HEADER, ["a", CREDITOR, rich_text, "USD"]]))
+    )
+    remark = [(*HEADER, "remark"), ["a", CREDITOR, 4, "USD", xlsx_cell("old", style=1)]]
+    assert amount_or_error(workbooks.build_xlsx(remark, strikethrough_styles=[1])) == 400
 
 
-def settle_by(content: bytes) -> datetime:
-    (line,) = read(content).lines
+def read_settle_by(content: bytes) -> datetime:
+    (line,) = parse_workbook(content).lines
     return datetime.fromtimestamp(line.settle_by_ms / 1_000, UTC)
 
 
@@ -125,25 +129,23 @@ def settle_by(content: bytes) -> datetime:
         (44925, f'<workbookPr date1904="1"/>{X15}', "2026-12-31T22:59:59.999+00:00"),
     ],
 )
-def test_a_date_cell_is_a_day_or_a_time_of_this_computer(
-    held: float, settings: str, moment: str
-) -> None:
-    sheet = [(*HEAD, "settle_by"), ["a", CREDITOR, 4, "USD", cell(held, style=3)]]
-    found = settle_by(workbooks.workbook(sheet, settings=settings))
-    assert found == datetime.fromisoformat(moment)
+def test_date_cell_uses_local_time(held: float, settings: str, moment: str) -> None:
+    sheet = [(*HEADER, "settle_by"), ["a", CREDITOR, 4, "USD", xlsx_cell(held, style=3)]]
+    actual = read_settle_by(workbooks.build_xlsx(sheet, settings=settings))
+    assert actual == datetime.fromisoformat(moment)
 
 
-OPEN = (*HEAD, "settle_by", "note")
+ODS_HEADER = (*HEADER, "settle_by", "note")
 
 
-def test_a_sheet_of_libreoffice_is_read_as_people_see_it() -> None:
+def test_ods_sheet_is_read_as_displayed() -> None:
     rows: list[list[object]] = [
-        [shown(1, "0001"), CREDITOR, shown("1250.75", "1.250,75 $", "currency"), "usd"],
-        ["Miete März", CREDITOR, shown("333.333333333333", "333,33"), "USD", shown("2026-12-31", "31.12.26", "date"), "x"],
-        ["b", CREDITOR, shown("1250", "1.250"), "USD"],
+        [ods_cell(1, "0001"), CREDITOR, ods_cell("1250.75", "1.250,75 $", "currency"), "usd"],
+        ["Miete März", CREDITOR, ods_cell("333.333333333333", "333,33"), "USD", ods_cell("2026-12-31", "31.12.26", "date"), "x"],
+        ["b", CREDITOR, ods_cell("1250", "1.250"), "USD"],
         ["c", CREDITOR, "1.250,50", "USD"],
     ]  # fmt: skip
-    file = read(workbooks.open_document([["Salaries"], OPEN, *rows]))
+    file = parse_workbook(workbooks.build_ods([["Salaries"], ODS_HEADER, *rows]))
     assert file.faults == ()
     assert [(line.number, line.id_text, line.amount_minor) for line in file.lines] == [
         (3, "0001", 125_075), (4, "Miete März", 33_333), (5, "b", 125_000), (6, "c", 125_050),
@@ -154,53 +156,55 @@ def test_a_sheet_of_libreoffice_is_read_as_people_see_it() -> None:
 @pytest.mark.parametrize(
     ("written", "cause"),
     [
-        (shown("12.5", "13"), "cell C2 (amount): the cell shows 13 but contains 12.5"),
-        (shown("1250", "1,25"), "shows 1,25 but contains 1250"),
-        (shown("0.125", "12,5%", "percentage"), "includes the unit '%'"),
-        (shown("4", "4", more='table:style-name="heir"'), "row 2: struck out"),
-        (shown("2026-12-01", "Dez 26", "date"), "has converted this amount to the date '2026-12-01'"),
+        (ods_cell("12.5", "13"), "cell C2 (amount): the cell shows 13 but contains 12.5"),
+        (ods_cell("1250", "1,25"), "shows 1,25 but contains 1250"),
+        (ods_cell("0.125", "12,5%", "percentage"), "includes the unit '%'"),
+        (ods_cell("4", "4", more='table:style-name="heir"'), "row 2: struck out"),
+        (ods_cell("2026-12-01", "Dez 26", "date"), "has converted this amount to the date '2026-12-01'"),
         ('<table:table-cell table:formula="of:=[.A1]*2"/>', "the formula '=[.A1]*2' has no reliable result"),
         ("#REF!", "is not an amount"),
     ],
 )  # fmt: skip
-def test_what_is_doubtful_in_a_sheet_of_libreoffice_is_asked_back(written: str, cause: str) -> None:
-    content = workbooks.open_document([HEAD, ["a", CREDITOR, written, "USD"]])
-    assert cause in str(one(content))
+def test_ambiguous_ods_cell_is_refused(written: str, cause: str) -> None:
+    content = workbooks.build_ods([HEADER, ["a", CREDITOR, written, "USD"]])
+    assert cause in str(amount_or_error(content))
 
 
-def test_comments_repeated_cells_and_hidden_parts_of_such_a_sheet(
+def test_ods_comments_are_ignored_and_hidden_parts_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     comment = '<table:table-cell office:value-type="string"><office:annotation><text:p>ask Ann</text:p></office:annotation><text:p>U<text:span>S</text:span>D</text:p></table:table-cell>'
-    row = ["a", CREDITOR, shown(4, "4"), comment]
-    assert one(workbooks.open_document([HEAD, row])) == 400
-    assert "hidden or filtered out" in str(one(workbooks.open_document([HEAD, row], rows='table:visibility="filter"')))  # fmt: skip
+    row = ["a", CREDITOR, ods_cell(4, "4"), comment]
+    assert amount_or_error(workbooks.build_ods([HEADER, row])) == 400
+    assert "hidden or filtered out" in str(amount_or_error(workbooks.build_ods([HEADER, row], rows='table:visibility="filter"')))  # fmt: skip
     column = '<table:table-column table:number-columns-repeated="3"/><table:table-column table:visibility="collapse"/>'
-    assert "the column 'asset' is hidden" in str(one(workbooks.open_document([HEAD, row], columns=column)))  # fmt: skip
-    assert "2 sheets have payments" in str(one(workbooks.open_document([HEAD, row], [HEAD, row])))
+    assert "the column 'asset' is hidden" in str(amount_or_error(workbooks.build_ods([HEADER, row], columns=column)))  # fmt: skip
+    assert "2 sheets have payments" in str(
+        amount_or_error(workbooks.build_ods([HEADER, row], [HEADER, row]))
+    )
     monkeypatch.setattr(ods_reader, "ROWS_MAX", 1)
-    assert read(workbooks.open_document([HEAD, row])).lines == ()
+    assert parse_workbook(workbooks.build_ods([HEADER, row])).lines == ()
 
 
-def parts_of(content: bytes) -> dict[str, str]:
+def unzip_parts(content: bytes) -> dict[str, str]:
     with ZipFile(BytesIO(content)) as archive:
         return {name: archive.read(name).decode() for name in archive.namelist()}
 
 
-def edited(content: bytes, old: str, new: str) -> bytes:
-    parts = parts_of(content)
+def replace_in_parts(content: bytes, old: str, new: str) -> bytes:
+    parts = unzip_parts(content)
     assert any(old in text for text in parts.values())
-    return workbooks.packed({name: text.replace(old, new) for name, text in parts.items()})
+    return workbooks.build_zip({name: text.replace(old, new) for name, text in parts.items()})
 
 
-def paid_and_struck(content: bytes) -> tuple[list[str], list[int]]:
-    file = read(content)
-    assert all("struck out" in str(fault) for fault in file.faults)
-    return [line.id_text for line in file.lines], [fault.line for fault in file.faults]
+def list_paid_and_struck(content: bytes) -> tuple[list[str], list[int]]:
+    file = parse_workbook(content)
+    assert all("struck out" in str(error) for error in file.faults)
+    return [line.id_text for line in file.lines], [error.line for error in file.faults]
 
 
-def styled(row: tuple[str, ...], style: str) -> list[str]:
-    return [shown("", text, "string", f'table:style-name="{style}"') for text in row]
+def apply_style(row: tuple[str, ...], style: str) -> list[str]:
+    return [ods_cell("", text, "string", f'table:style-name="{style}"') for text in row]
 
 
 WITHDRAWN, DUE = ("a", CREDITOR, "4", "USD"), ("b", CREDITOR, "5", "USD")
@@ -216,29 +220,31 @@ WITHDRAWN, DUE = ("a", CREDITOR, "4", "USD"), ("b", CREDITOR, "5", "USD")
         ('<table:table-column table:default-cell-style-name="struck"/>', 'table:default-cell-style-name="Default"', False),
     ],
 )  # fmt: skip
-def test_an_ods_cell_inherits_the_style_of_its_row_or_else_its_column(
-    columns: str, rows: str, is_struck: bool
-) -> None:
-    sheet = [styled(HEAD, "Default"), WITHDRAWN, styled(DUE, "Default")]
-    found = paid_and_struck(workbooks.open_document(sheet, rows=rows, columns=columns))
-    assert found == ((["b"], [2]) if is_struck else (["a", "b"], []))
+def test_ods_cell_inherits_row_or_column_style(columns: str, rows: str, is_struck: bool) -> None:
+    sheet = [apply_style(HEADER, "Default"), WITHDRAWN, apply_style(DUE, "Default")]
+    result = list_paid_and_struck(workbooks.build_ods(sheet, rows=rows, columns=columns))
+    assert result == ((["b"], [2]) if is_struck else (["a", "b"], []))
 
 
-def test_an_ods_style_is_not_confused_with_one_of_another_family() -> None:
-    content = workbooks.open_document([HEAD, styled(WITHDRAWN, "struck"), DUE])
-    end = "</office:automatic-styles>"
-    other = '<style:style style:name="struck" style:family="graphic"/>'
-    assert paid_and_struck(edited(content, end, other + end)) == (["b"], [2])
+def test_ods_style_families_are_not_confused() -> None:
+    content = workbooks.build_ods([HEADER, apply_style(WITHDRAWN, "struck"), DUE])
+    closing_tag = "</office:automatic-styles>"
+    graphic_style = '<style:style style:name="struck" style:family="graphic"/>'
+    assert list_paid_and_struck(
+        replace_in_parts(content, closing_tag, graphic_style + closing_tag)
+    ) == (["b"], [2])
 
 
-def test_the_default_cell_style_of_an_ods_is_inherited() -> None:
-    end = "</office:automatic-styles>"
+def test_ods_default_cell_style_is_inherited() -> None:
+    closing_tag = "</office:automatic-styles>"
     default = (
         '<style:default-style style:family="table-cell">'
         '<style:text-properties style:text-line-through-style="solid"/></style:default-style>'
     )
-    content = edited(workbooks.open_document([HEAD, WITHDRAWN]), end, default + end)
-    assert paid_and_struck(content) == ([], [2])
+    content = replace_in_parts(
+        workbooks.build_ods([HEADER, WITHDRAWN]), closing_tag, default + closing_tag
+    )
+    assert list_paid_and_struck(content) == ([], [2])
 
 
 @pytest.mark.parametrize(
@@ -250,22 +256,29 @@ def test_the_default_cell_style_of_an_ods_is_inherited() -> None:
         ("", 's="1"', False),
     ],
 )
-def test_an_xlsx_cell_without_a_style_inherits_that_of_its_row_or_column(
+def test_unstyled_xlsx_cell_inherits_row_or_column_style(
     cols: str, row: str, is_struck: bool
 ) -> None:
-    unstyled = [cell(text).replace(' s="0"', "") for text in WITHDRAWN]
-    content = workbooks.workbook([HEAD, unstyled, DUE], cols=cols, struck=[1])
-    found = paid_and_struck(edited(content, "<row ", f"<row {row} "))
-    assert found == ((["b"], [2]) if is_struck else (["a", "b"], []))
+    unstyled = [xlsx_cell(text).replace(' s="0"', "") for text in WITHDRAWN]
+    content = workbooks.build_xlsx([HEADER, unstyled, DUE], cols=cols, strikethrough_styles=[1])
+    result = list_paid_and_struck(replace_in_parts(content, "<row ", f"<row {row} "))
+    assert result == ((["b"], [2]) if is_struck else (["a", "b"], []))
 
 
 @pytest.mark.parametrize("rename", [str.upper, str.title, lambda name: name.replace("/", "\\")])
-def test_xlsx_part_names_are_matched_in_any_spelling(rename) -> None:
-    parts = parts_of(workbooks.workbook([HEAD, DUE]))
-    assert one(workbooks.packed({rename(name): text for name, text in parts.items()})) == 500
+def test_xlsx_part_names_ignore_case_and_slashes(rename) -> None:
+    parts = unzip_parts(workbooks.build_xlsx([HEADER, DUE]))
+    assert (
+        amount_or_error(workbooks.build_zip({rename(name): text for name, text in parts.items()}))
+        == 500
+    )
 
 
-def test_two_xlsx_parts_with_equivalent_names_are_refused() -> None:
-    parts = parts_of(workbooks.workbook([HEAD, DUE]))
-    other = parts_of(workbooks.workbook([HEAD, WITHDRAWN]))["xl/worksheets/sheet1.xml"]
-    assert "corrupt" in str(one(workbooks.packed(parts | {"xl/worksheets/Sheet1.xml": other})))
+def test_duplicate_xlsx_part_names_are_refused() -> None:
+    parts = unzip_parts(workbooks.build_xlsx([HEADER, DUE]))
+    duplicate_sheet = unzip_parts(workbooks.build_xlsx([HEADER, WITHDRAWN]))[
+        "xl/worksheets/sheet1.xml"
+    ]
+    assert "corrupt" in str(
+        amount_or_error(workbooks.build_zip(parts | {"xl/worksheets/Sheet1.xml": duplicate_sheet}))
+    )

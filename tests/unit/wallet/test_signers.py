@@ -7,7 +7,7 @@ import pytest
 
 from tallystick import NetworkFile, Wallet
 from tallystick.errors import NotSent
-from tallystick.network.wire.eip712 import typed_data
+from tallystick.network.wire.eip712 import build_typed_data
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.keys import SECP256K1_ORDER, is_low_s, verify_spend
 from tallystick.network.wire.transactions import Issue, OpenAccount, Transaction, Transfer
@@ -22,42 +22,42 @@ SIGNER = LocalSigner(SECRET)
 ID = PaymentId(bytes(range(32)))
 
 
-def one_of_each() -> tuple[Transfer, Issue, OpenAccount]:
+def sample_transactions() -> tuple[Transfer, Issue, OpenAccount]:
     terms, (issuer, payer, creditor) = NETWORK.terms, NETWORK.accounts
     return (
         tx_builder.transfer(terms, account=payer, creditor=creditor, amount="4.00", asset="USD", id=ID, now_ms=NOW_MS, settle_by_ms=NOW_MS + 1),
-        tx_builder.issue(terms, account=issuer, creditor=payer, amount="7", asset="JPY", id=ID, now_ms=NOW_MS),
-        tx_builder.open_account(terms, account=payer, keys=[SIGNER.key], threshold=1, tier=2, seed=bytes(range(16)), id=ID, now_ms=NOW_MS),
+        tx_builder.build_issue(terms, account=issuer, creditor=payer, amount="7", asset="JPY", id=ID, now_ms=NOW_MS),
+        tx_builder.build_open_account(terms, account=payer, keys=[SIGNER.key], threshold=1, tier=2, seed=bytes(range(16)), id=ID, now_ms=NOW_MS),
     )  # fmt: skip
 
 
-@pytest.mark.parametrize("transaction", one_of_each(), ids=lambda each: type(each).__name__)
-def test_a_signature_by_eth_account_is_good_for_us_and_ours_for_it(
+@pytest.mark.parametrize("transaction", sample_transactions(), ids=lambda each: type(each).__name__)
+def test_signatures_are_compatible_with_eth_account(
     transaction: Transaction,
 ) -> None:
     from eth_account import Account
     from eth_account.messages import encode_typed_data
 
-    document = typed_data(NETWORK.digester.domain, transaction)
-    theirs = Account.sign_typed_data(SECRET, full_message=document)
+    document = build_typed_data(NETWORK.digester.domain, transaction)
+    eth_signed = Account.sign_typed_data(SECRET, full_message=document)
     digest = NETWORK.digester.digest(transaction)
-    assert theirs.message_hash == digest
-    assert verify_spend(SIGNER.key, digest, bytes(theirs.signature)[:64])
+    assert eth_signed.message_hash == digest
+    assert verify_spend(SIGNER.key, digest, bytes(eth_signed.signature)[:64])
 
-    ours = SIGNER.sign(digest, transaction)
-    assert ours == bytes(theirs.signature)[:64]  # RFC 6979: the same nonce
+    signature = SIGNER.sign(digest, transaction)
+    assert signature == bytes(eth_signed.signature)[:64]  # RFC 6979: the same nonce
     message = encode_typed_data(full_message=document)
     recovered = {
-        Account.recover_message(message, signature=ours + bytes([v])).lower() for v in (27, 28)
+        Account.recover_message(message, signature=signature + bytes([v])).lower() for v in (27, 28)
     }
     assert "0x" + SIGNER.address in recovered
 
 
 def test_signatures_are_low_s_and_64_bytes() -> None:
-    payment = one_of_each()[0]
+    payment = sample_transactions()[0]
     for number in range(1, 40):
         signer = LocalSigner(bytes([number]) * 32)
-        signed = approvals.signed_by(payment, NETWORK.digester.digest(payment), signer)
+        signed = approvals.sign_transaction(payment, NETWORK.digester.digest(payment), signer)
         (witness,) = signed.witnesses
         assert is_low_s(witness.signature)
         assert verify_spend(signer.key, NETWORK.digester.digest(signed), witness.signature)
@@ -89,28 +89,28 @@ def test_high_s_signer_makes_valid_credentials_splits_and_payments() -> None:
         bank.request("4.00", "USD", "order-2", split=shares),
     ):
         assert bank.read_request(str(request)) == request
-    (witness,) = decode(bank.sign(one_of_each()[0]).raw).witnesses
+    (witness,) = decode(bank.sign(sample_transactions()[0]).raw).witnesses
     assert is_low_s(witness.signature)
 
 
-def test_credential_with_an_invalid_signature_is_not_issued() -> None:
+def test_credential_with_invalid_signature_is_not_issued() -> None:
     bank = bank_wallet(HighSSigner(LocalSigner.generate(), NETWORK.signers[1].key))
     with pytest.raises(NotSent, match="the signer returned an invalid signature"):
         bank.sign_badge(bank.account, "Harbour Bakery")
 
 
-def test_the_secret_is_not_shown() -> None:
-    shown = repr(SIGNER) + str(SIGNER) + f"{SIGNER!r}"
-    assert SECRET.hex() not in shown
-    assert "redacted" in shown
-    assert SIGNER.key.hex() in shown
+def test_repr_hides_secret() -> None:
+    text = repr(SIGNER) + str(SIGNER) + f"{SIGNER!r}"
+    assert SECRET.hex() not in text
+    assert "redacted" in text
+    assert SIGNER.key.hex() in text
 
 
-def test_a_signer_does_not_leave_the_process_by_accident() -> None:
+def test_signer_cannot_be_copied_or_pickled() -> None:
     with pytest.raises(TypeError, match="cannot be pickled"):
         copy.copy(SIGNER)
     assert not hasattr(SIGNER, "__dict__")
 
 
-def test_new_keys_differ() -> None:
+def test_generated_keys_differ() -> None:
     assert LocalSigner.generate().key != LocalSigner.generate().key

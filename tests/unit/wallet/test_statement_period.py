@@ -7,15 +7,15 @@ next afternoon. In Hawaii's time zone, that covers all of 5 January.
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.statement_file import totals_of
+from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.wallet.errors import BadFile, NotSent, Untrusted
 from tallystick.wallet.history.receipt_checks import check_period
-from tests.unit.network.proofs.test_statement_verifier import kept, statement
+from tests.unit.network.proofs.test_statement_verifier import get_fixture, statement
 
 HAWAII = "Pacific/Honolulu"
 
 
-def test_a_whole_day_is_covered_where_it_begins_and_ends_within_the_statement() -> None:
+def test_statement_must_cover_whole_period() -> None:
     check_period(statement(), "2026-01-05", HAWAII, 0)
     begins_late = replace(statement(), records=statement().records[1:])
     with pytest.raises(Untrusted, match=r"2026-01-05 15:.* which does not cover all of 2026-01-05"):
@@ -29,23 +29,23 @@ def test_a_whole_day_is_covered_where_it_begins_and_ends_within_the_statement() 
             check_period(statement(), period, zone, 0)
 
 
-def test_of_a_day_that_is_not_over_it_is_all_that_there_was() -> None:
-    height = kept().records[-1].block.header.height
+def test_open_day_must_be_covered_to_current_height() -> None:
+    height = get_fixture().records[-1].block.header.height
     check_period(statement(), "2026-01-06", HAWAII, height)
     with pytest.raises(Untrusted):
         check_period(statement(), "2026-01-06", HAWAII, height + 1)
 
 
-def test_a_business_date_is_covered_once_each_of_its_assets_has_closed() -> None:
+def test_business_date_is_covered_once_all_assets_close() -> None:
     last_ms = statement().records[-1].block.header.time_ms
-    closes_ms = dict.fromkeys((each.asset for each in totals_of(statement())), last_ms)
+    closes_ms = dict.fromkeys((total.asset for total in compute_asset_totals(statement())), last_ms)
     check_period(statement(), "2026-01-06", HAWAII, 0, closes_ms)
-    for wrong in (closes_ms | {min(closes_ms): last_ms + 1}, {"OTHER": last_ms}):
+    for invalid_closes in (closes_ms | {min(closes_ms): last_ms + 1}, {"OTHER": last_ms}):
         with pytest.raises(Untrusted):
-            check_period(statement(), "2026-01-06", HAWAII, 0, wrong)
+            check_period(statement(), "2026-01-06", HAWAII, 0, invalid_closes)
 
 
-def test_what_is_no_period_and_no_time_zone_is_named() -> None:
+def test_invalid_period_or_zone_gives_clear_error() -> None:
     with pytest.raises(BadFile, match="'Europe/Atlantis'"):
         check_period(statement(), "2026", "Europe/Atlantis", 0)
     with pytest.raises(NotSent, match="a year, a month or a day"):

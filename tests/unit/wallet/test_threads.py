@@ -29,110 +29,118 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
         yield running
 
 
-def paid_to(network: RunningNetwork, key: LocalSigner) -> tuple[str, BlockingWallet]:
+def open_shop_account(network: RunningNetwork, key: LocalSigner) -> tuple[str, BlockingWallet]:
     """Open an account and return its id and a wallet that can read its incoming payments."""
     account = network.open_account("bank-b", key)
     return account.hex(), network.blocking_wallet("bank-b", account, key)
 
 
-def test_each_thread_pays_its_own_order_once(network: RunningNetwork) -> None:
-    shop, till = paid_to(network, LocalSigner.generate())
-    with till, network.blocking_wallet("bank-a") as bank, ThreadPoolExecutor(8) as threads:
+def test_threads_pay_each_order_once(network: RunningNetwork) -> None:
+    shop, shop_wallet = open_shop_account(network, LocalSigner.generate())
+    with shop_wallet, network.blocking_wallet("bank-a") as bank, ThreadPoolExecutor(8) as pool:
         ids = [f"order-{number}" for number in range(ORDERS)]
-        ends = list(threads.map(lambda id_: bank.pay(shop, "1.00", "USD", id=id_), ids * 2))
-        assert {each.reference.id for each in ends[:ORDERS]} == {each.reference.id for each in ends}
-        assert len({each.reference.id for each in ends}) == ORDERS
-        assert till.balance(confirmed=True).amounts["USD"] == Decimal(ORDERS)
+        outcomes = list(pool.map(lambda id_: bank.pay(shop, "1.00", "USD", id=id_), ids * 2))
+        assert {outcome.reference.id for outcome in outcomes[:ORDERS]} == {
+            outcome.reference.id for outcome in outcomes
+        }
+        assert len({outcome.reference.id for outcome in outcomes}) == ORDERS
+        assert shop_wallet.balance(confirmed=True).amounts["USD"] == Decimal(ORDERS)
 
 
-def test_what_a_call_is_to_call_runs_on_the_thread_that_called(network: RunningNetwork) -> None:
+def test_callbacks_run_on_calling_thread(network: RunningNetwork) -> None:
     """Database connections, and some key store sessions, are bound to one thread."""
 
-    class Here(threading.local):
+    class ThreadState(threading.local):
         name = ""
 
-    here, key, seen = Here(), network.signer("bank-a"), []
+    thread_state, key, signing_threads = ThreadState(), network.signer("bank-a"), []
 
-    class Keys:
+    class RecordingSigner:
         def __init__(self) -> None:
             self.key = key.key
 
         def sign(self, digest: bytes, transaction: object = None) -> bytes:
-            seen.append(here.name)
+            signing_threads.append(thread_state.name)
             return key.sign(digest)
 
-    with network.blocking_wallet("bank-a", signer=Keys()) as bank, ThreadPoolExecutor(3) as threads:
+    with (
+        network.blocking_wallet("bank-a", signer=RecordingSigner()) as bank,
+        ThreadPoolExecutor(3) as pool,
+    ):
 
         def pay(name: str) -> None:
-            here.name = name
-            kept: list[str] = []
+            thread_state.name = name
+            callback_threads: list[str] = []
             bank.pay(
-                network.account("bank-b"), "1.00", "USD", keep=lambda _: kept.append(here.name)
+                network.account("bank-b"),
+                "1.00",
+                "USD",
+                keep=lambda _: callback_threads.append(thread_state.name),
             )
-            assert kept == [name]
+            assert callback_threads == [name]
 
-        list(threads.map(pay, ["anna", "bert", "cleo"]))
-    assert sorted(seen) == ["anna", "bert", "cleo"]
+        list(pool.map(pay, ["anna", "bert", "cleo"]))
+    assert sorted(signing_threads) == ["anna", "bert", "cleo"]
 
 
-def test_what_cannot_be_kept_is_not_sent(network: RunningNetwork) -> None:
-    def disk_is_full(_: object) -> None:
+def test_payment_is_not_sent_if_keep_callback_fails(network: RunningNetwork) -> None:
+    def raise_disk_full(_: object) -> None:
         raise OSError("no space left")
 
-    shop, till = paid_to(network, LocalSigner.generate())
-    with till, network.blocking_wallet("bank-a") as bank:
+    shop, shop_wallet = open_shop_account(network, LocalSigner.generate())
+    with shop_wallet, network.blocking_wallet("bank-a") as bank:
         with pytest.raises(OSError, match="no space left"):
-            bank.pay(shop, "1.00", "USD", keep=disk_is_full)
+            bank.pay(shop, "1.00", "USD", keep=raise_disk_full)
         assert isinstance(bank.pay(shop, "2.00", "USD"), Settled)
-        assert till.balance(confirmed=True).amounts["USD"] == 2
+        assert shop_wallet.balance(confirmed=True).amounts["USD"] == 2
 
 
-def test_a_time_out_in_one_thread_is_that_threads_alone(network: RunningNetwork) -> None:
-    with network.blocking_wallet("bank-a") as bank, ThreadPoolExecutor(4) as threads:
+def test_timeout_in_one_thread_does_not_affect_others(network: RunningNetwork) -> None:
+    with network.blocking_wallet("bank-a") as bank, ThreadPoolExecutor(4) as pool:
         shop = network.account("bank-b")
-        hasty = threads.submit(bank.pay, shop, "1.00", "USD", id="hasty", timeout_s=0.0)
-        calm = [threads.submit(bank.pay, shop, "1.00", "USD") for _ in range(3)]
-        assert all(isinstance(each.result(), Settled) for each in calm)
+        short_timeout_call = pool.submit(bank.pay, shop, "1.00", "USD", id="hasty", timeout_s=0.0)
+        other_calls = [pool.submit(bank.pay, shop, "1.00", "USD") for _ in range(3)]
+        assert all(isinstance(future.result(), Settled) for future in other_calls)
         try:
-            assert hasty.result()
+            assert short_timeout_call.result()
         except OutcomeUnknown:
             assert bank.pay(shop, "1.00", "USD", id="hasty")
 
 
-def test_closing_lets_others_know_how_their_payment_stands(network: RunningNetwork) -> None:
-    shop, till = paid_to(network, LocalSigner.generate())
+def test_closing_wallet_gives_other_threads_safe_results(network: RunningNetwork) -> None:
+    shop, shop_wallet = open_shop_account(network, LocalSigner.generate())
     bank = network.blocking_wallet("bank-a")
-    begun = threading.Barrier(9)
+    barrier = threading.Barrier(9)
 
     def pay(id_: str) -> str:
-        begun.wait()
+        barrier.wait()
         try:
             return str(bool(bank.pay(shop, "1.00", "USD", id=id_)))
         except WalletError as error:
             return error.code
 
     ids = [f"last-{number}" for number in range(8)]
-    with ThreadPoolExecutor(8) as threads:
-        ends = threads.map(pay, ids)
-        begun.wait()
+    with ThreadPoolExecutor(8) as pool:
+        results = pool.map(pay, ids)
+        barrier.wait()
         bank.close()
-        told = dict(zip(ids, ends, strict=True))
-    assert set(told.values()) <= {"True", "OUTCOME_UNKNOWN", "CLOSED", "UNREACHABLE"}
-    with till, network.blocking_wallet("bank-a") as again:
-        assert all(again.pay(shop, "1.00", "USD", id=id_) for id_ in ids)
-        assert till.balance(confirmed=True).amounts["USD"] == 8
+        results_by_id = dict(zip(ids, results, strict=True))
+    assert set(results_by_id.values()) <= {"True", "OUTCOME_UNKNOWN", "CLOSED", "UNREACHABLE"}
+    with shop_wallet, network.blocking_wallet("bank-a") as reopened:
+        assert all(reopened.pay(shop, "1.00", "USD", id=id_) for id_ in ids)
+        assert shop_wallet.balance(confirmed=True).amounts["USD"] == 8
     with pytest.raises(Closed):
         bank.balance()
 
 
-def program_says(script: str, *words: object) -> str:
+def run_script(script: str, *args: object) -> str:
     """Run a script, assert that it succeeds with nothing on standard error, and return its
     output.
     """
-    command = [sys.executable, "-c", script, *map(str, words)]
-    told = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
-    assert (told.returncode, told.stderr) == (0, "")
-    return told.stdout.strip()
+    command = [sys.executable, "-c", script, *map(str, args)]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
+    assert (result.returncode, result.stderr) == (0, "")
+    return result.stdout.strip()
 
 
 FORKING_SERVER = """
@@ -165,38 +173,38 @@ with BlockingWallet.connect(folder, key, None, token) as bank, ThreadPoolExecuto
 """
 
 
-def test_forked_processes_pay_by_connections_of_their_own(network: RunningNetwork) -> None:
+def test_forked_processes_use_own_connections(network: RunningNetwork) -> None:
     """Simulates a pre-fork server that forks workers while its own threads keep paying.
 
     The server is a separate program. The nodes run in the test process, so a child forked from it
     could deadlock on an OpenSSL lock that they held at the fork.
     """
-    shop, till = paid_to(network, LocalSigner.generate())
-    with till:
-        ends = program_says(FORKING_SERVER, network.folder, network.token("bank-a"), shop)
-        assert ends == "[0, 0, 0]"
-        assert till.balance(confirmed=True).amounts["USD"] == 9
+    shop, shop_wallet = open_shop_account(network, LocalSigner.generate())
+    with shop_wallet:
+        exit_codes = run_script(FORKING_SERVER, network.folder, network.token("bank-a"), shop)
+        assert exit_codes == "[0, 0, 0]"
+        assert shop_wallet.balance(confirmed=True).amounts["USD"] == 9
 
 
-def test_a_loop_that_was_too_busy_to_rest_for_a_fork_goes_on(
+def test_busy_loop_continues_after_fork(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(event_loop_thread, "REST_S_MAX", 0.0)
+    monkeypatch.setattr(event_loop_thread, "PAUSE_WAIT_S_MAX", 0.0)
     loop, busy, forked = LoopThread(lambda: None), threading.Event(), threading.Event()
     loop._loop.call_soon_threadsafe(lambda: (busy.set(), forked.wait()))
     busy.wait()
     loop.before_fork()
-    loop.after_fork(child=False)
+    loop.after_fork(in_child=False)
     forked.set()
     assert loop.run(asyncio.sleep(0, "answered")) == "answered"
     loop.close(lambda: asyncio.sleep(0))
 
 
-def test_a_wallet_that_nobody_closes_ends_with_its_program(network: RunningNetwork) -> None:
+def test_unclosed_wallet_does_not_block_exit(network: RunningNetwork) -> None:
     script = (
         "import sys; from tallystick.wallet.blocking import BlockingWallet\n"
         "wallet = BlockingWallet.connect(sys.argv[1], None, sys.argv[2], sys.argv[3])\n"
         "print(wallet.balance().account.hex())"
     )
     account = network.account("bank-a").hex()
-    assert program_says(script, network.folder, account, network.token("bank-a")) == account
+    assert run_script(script, network.folder, account, network.token("bank-a")) == account

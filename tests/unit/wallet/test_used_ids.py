@@ -17,11 +17,11 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Archived, NotSent, Unreachable
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
 from tallystick.wallet.transport.network_file import NetworkFile
-from tests.unit.wallet.fake_node import FakeNode, rejecting, settling
+from tests.unit.wallet.fake_node import FakeNode, reject_with, settle_all
 from tests.unit.wallet.networks import NOW_MS, small_network
-from tests.unit.wallet.test_client import HASTE, World
+from tests.unit.wallet.test_client import SHORT_TIMEOUTS, FakeCluster
 
-CALM = dataclasses.replace(HASTE, answer_s=30.0)
+LONG_TIMEOUTS = dataclasses.replace(SHORT_TIMEOUTS, answer_s=30.0)
 """Timeouts long enough that no response is missed on a busy machine."""
 
 LATER_MS = 3 * 24 * 3_600_000
@@ -29,207 +29,217 @@ LATER_MS = 3 * 24 * 3_600_000
 
 
 @pytest.fixture
-async def world(tmp_path: Path) -> AsyncIterator[World]:
-    made = World(small_network(), tmp_path)
-    yield made
-    await made.stop()
+async def cluster(tmp_path: Path) -> AsyncIterator[FakeCluster]:
+    fake_cluster = FakeCluster(small_network(), tmp_path)
+    yield fake_cluster
+    await fake_cluster.stop()
 
 
-async def with_books(world: World) -> tuple[Wallet, FakeNode]:
+async def make_wallet_with_books(world: FakeCluster) -> tuple[Wallet, FakeNode]:
     """Return a wallet whose nodes have pruned old blocks, and a books service that has all
     blocks.
     """
-    first = await world.start(*[settling] * 4, patience=CALM)
-    books = FakeNode("books", world.ledger, settling, None)
+    node_wallet = await world.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    books = FakeNode("books", world.ledger, settle_all, None)
     entry = await books.start(world.folder)
     world.nodes.append(books)
-    file = NetworkFile("small", world.network.genesis, first.network.endpoints, books=(entry,))
-    wallet = Wallet(
-        file, world.network.signers[1], token="t0ken", patience=CALM, now_ms=lambda: world.now_ms
+    file = NetworkFile(
+        "small", world.network.genesis, node_wallet.network.endpoints, books=(entry,)
     )
-    wallet.checker._member_pins = first.checker._member_pins
+    wallet = Wallet(
+        file,
+        world.network.signers[1],
+        token="t0ken",
+        patience=LONG_TIMEOUTS,
+        now_ms=lambda: world.now_ms,
+    )
+    wallet.checker._member_pins = node_wallet.checker._member_pins
     world.wallets.append(wallet)
     return wallet, books
 
 
-async def test_what_was_paid_on_friday_is_not_paid_again_on_monday(world: World) -> None:
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    first = await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
+async def test_payment_is_not_repeated_after_id_reservation_ends(cluster: FakeCluster) -> None:
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    first = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     assert isinstance(first, Settled)
-    world.now_ms += LATER_MS
-    again = await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    assert (again, again.settled_before, len(world.asked)) == (first, True, 1)
+    cluster.now_ms += LATER_MS
+    repeated = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    assert (repeated, repeated.settled_before, len(cluster.submitted)) == (first, True, 1)
 
 
-async def test_another_payment_under_an_old_id_is_refused_and_not_sent(world: World) -> None:
+async def test_different_payment_with_old_id_is_refused_unsent(cluster: FakeCluster) -> None:
     """The ledger would accept the id again, so there can be no ID_TAKEN receipt."""
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    world.now_ms += LATER_MS
-    with pytest.raises(NotSent, match="used for another payment, so nothing was sent") as refusal:
-        await wallet.pay(world.creditor, "5.00", "USD", id="refund-7")
-    assert (refusal.value.reason, len(world.asked)) == (RejectReason.ID_TAKEN, 1)
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    cluster.now_ms += LATER_MS
+    with pytest.raises(NotSent, match="used for another payment, so nothing was sent") as caught:
+        await wallet.pay(cluster.creditor, "5.00", "USD", id="refund-7")
+    assert (caught.value.reason, len(cluster.submitted)) == (RejectReason.ID_TAKEN, 1)
 
 
-async def test_an_old_rejection_says_that_it_is_old_and_what_helps(world: World) -> None:
-    wallet = await world.start(*[rejecting(RejectReason.INSUFFICIENT_FUNDS)] * 4, patience=CALM)
-    first = await wallet.pay(world.creditor, "4.00", "USD", id="order-1001")
-    again = await wallet.pay(world.creditor, "4.00", "USD", id="order-1001")
+async def test_earlier_rejection_is_flagged_with_advice(cluster: FakeCluster) -> None:
+    wallet = await cluster.start(
+        *[reject_with(RejectReason.INSUFFICIENT_FUNDS)] * 4, patience=LONG_TIMEOUTS
+    )
+    first = await wallet.pay(cluster.creditor, "4.00", "USD", id="order-1001")
+    repeated = await wallet.pay(cluster.creditor, "4.00", "USD", id="order-1001")
     assert isinstance(first, Rejected)
-    assert isinstance(again, Rejected)
-    assert (first.rejected_before, again.rejected_before) == (False, True)
-    assert str(again).startswith("already rejected (INSUFFICIENT_FUNDS)")
-    assert str(again).endswith("its id cannot be reused, so retry with a new one")
+    assert isinstance(repeated, Rejected)
+    assert (first.rejected_before, repeated.rejected_before) == (False, True)
+    assert str(repeated).startswith("already rejected (INSUFFICIENT_FUNDS)")
+    assert str(repeated).endswith("its id cannot be reused, so retry with a new one")
 
 
-async def test_two_members_have_to_say_that_an_id_was_never_used(world: World) -> None:
+async def test_unused_id_needs_confirmation_by_two_validators(cluster: FakeCluster) -> None:
     """One validator is malicious or has been offline for days."""
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    first = await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    world.nodes[0].lags = True
-    found = await wallet.used_ids.outcome_ever(first.reference.account, first.reference.id)
-    assert found == first
-    never = await wallet.used_ids.outcome_ever(first.reference.account, bytes(32))
-    assert (never, never.ever) == (NoOutcome(Word.MEMBERS), True)
-    assert sum(each.looked_up for each in world.nodes) <= 6
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    first = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    cluster.nodes[0].lags = True
+    outcome = await wallet.used_ids.outcome_ever(first.reference.account, first.reference.id)
+    assert outcome == first
+    unused = await wallet.used_ids.outcome_ever(first.reference.account, bytes(32))
+    assert (unused, unused.ever) == (NoOutcome(Word.MEMBERS), True)
+    assert sum(node.receipt_requests for node in cluster.nodes) <= 6
 
 
-async def test_observers_are_asked_and_do_not_count(world: World) -> None:
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    first = await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
+async def test_observers_do_not_count_toward_unused_id_quorum(cluster: FakeCluster) -> None:
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    first = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     observers = wallet.endpoints.ordered()[:2]
-    pins = frozenset[bytes]().union(*(each.entry.pins for each in observers))
+    pins = frozenset[bytes]().union(*(observer.entry.pins for observer in observers))
     wallet.checker._member_pins = wallet.checker._member_pins - pins
-    never = await wallet.used_ids.outcome_ever(first.reference.account, bytes(32))
-    assert (never, never.ever) == (NoOutcome(Word.MEMBERS), True)
+    unused = await wallet.used_ids.outcome_ever(first.reference.account, bytes(32))
+    assert (unused, unused.ever) == (NoOutcome(Word.MEMBERS), True)
 
 
-async def test_nobody_is_asked_about_an_id_that_was_made_for_the_call(world: World) -> None:
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    await wallet.pay(world.creditor, "4.00", "USD")
-    assert [each.looked_up for each in world.nodes] == [0] * 4
+async def test_generated_id_is_not_looked_up(cluster: FakeCluster) -> None:
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    await wallet.pay(cluster.creditor, "4.00", "USD")
+    assert [node.receipt_requests for node in cluster.nodes] == [0] * 4
 
 
-async def test_where_nodes_have_pruned_the_books_remember(world: World) -> None:
-    wallet, _ = await with_books(world)
-    first = await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    for node in world.nodes[:4]:
+async def test_books_service_finds_ids_pruned_by_nodes(cluster: FakeCluster) -> None:
+    wallet, _ = await make_wallet_with_books(cluster)
+    first = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    for node in cluster.nodes[:4]:
         node.pruned = True
-    again = await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    assert (again, again.settled_before, len(world.asked)) == (first, True, 1)
+    repeated = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    assert (repeated, repeated.settled_before, len(cluster.submitted)) == (first, True, 1)
     account = first.reference.account
     assert await wallet.used_ids.outcome_ever(account, bytes(32)) == NoOutcome(Word.BOOKS)
-    assert isinstance(await wallet.pay(world.creditor, "4.00", "USD", id="refund-8"), Settled)
+    assert isinstance(await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-8"), Settled)
 
 
-async def test_while_those_who_remember_are_silent_nothing_is_sent(world: World) -> None:
-    wallet, books = await with_books(world)
-    await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    for node in world.nodes[:4]:
+async def test_nothing_is_sent_if_id_history_is_unreachable(cluster: FakeCluster) -> None:
+    wallet, books = await make_wallet_with_books(cluster)
+    await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    for node in cluster.nodes[:4]:
         node.pruned = True
     await books.stop()
     with pytest.raises(Unreachable, match="Nothing was sent: could not check whether this id"):
-        await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    assert len(world.asked) == 1
+        await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    assert len(cluster.submitted) == 1
 
 
-async def test_without_books_the_ledgers_own_reservation_protects(world: World) -> None:
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    for node in world.nodes:
+async def test_without_books_payment_relies_on_ledger_reservation(cluster: FakeCluster) -> None:
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    for node in cluster.nodes:
         node.pruned = True
-    word = await wallet.used_ids.outcome_ever(wallet.account, bytes(32))
-    assert (word, word.ever) == (NoOutcome(Word.LEDGER), False)
-    assert isinstance(await wallet.pay(world.creditor, "4.00", "USD", id="refund-7"), Settled)
+    result = await wallet.used_ids.outcome_ever(wallet.account, bytes(32))
+    assert (result, result.ever) == (NoOutcome(Word.LEDGER), False)
+    assert isinstance(await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7"), Settled)
 
 
 @pytest.mark.parametrize("says", ["pruned", "denies"])
-async def test_one_member_that_cannot_tell_is_not_enough_while_the_others_are_silent(
-    world: World, says: str
+async def test_one_inconclusive_validator_does_not_allow_payment(
+    cluster: FakeCluster, says: str
 ) -> None:
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    setattr(world.nodes[0], says, True)
-    for node in world.nodes[1:]:
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    setattr(cluster.nodes[0], says, True)
+    for node in cluster.nodes[1:]:
         await node.stop()
-    world.now_ms += LATER_MS
+    cluster.now_ms += LATER_MS
     with pytest.raises(Unreachable, match="Nothing was sent"):
-        await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    assert len(world.asked) == 1
+        await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    assert len(cluster.submitted) == 1
 
 
-async def test_books_that_deny_what_members_remember_get_nothing_paid_again(world: World) -> None:
-    wallet, books = await with_books(world)
-    await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    for node in world.nodes[:4]:
+async def test_books_denial_of_used_id_does_not_repeat_payment(cluster: FakeCluster) -> None:
+    wallet, books = await make_wallet_with_books(cluster)
+    await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    for node in cluster.nodes[:4]:
         node.pruned, node.pruned_at = True, 1
     books.lags = True
-    world.now_ms += LATER_MS
+    cluster.now_ms += LATER_MS
     for _ in range(2):
         with pytest.raises(Archived, match="reports that this id was used"):
-            await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    assert len(world.asked) == 1
+            await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    assert len(cluster.submitted) == 1
 
 
-async def test_what_somebody_else_has_signed_is_not_sent_if_it_was_paid_long_ago(
-    world: World,
+async def test_send_unless_paid_skips_payment_made_long_ago(
+    cluster: FakeCluster,
 ) -> None:
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    first = await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    old = decode(world.asked[0])
-    signed = wallet.sign(replace(old, valid_until_ms=old.valid_until_ms + LATER_MS, witnesses=()))
-    again = await wallet.send_unless_paid(signed)
-    assert (again, again.settled_before, len(world.asked)) == (first, True, 1)
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    first = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    original = decode(cluster.submitted[0])
+    signed = wallet.sign(
+        replace(original, valid_until_ms=original.valid_until_ms + LATER_MS, witnesses=())
+    )
+    repeated = await wallet.send_unless_paid(signed)
+    assert (repeated, repeated.settled_before, len(cluster.submitted)) == (first, True, 1)
 
 
-async def test_a_token_that_may_not_ask_pays_as_ever(world: World) -> None:
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    for node in world.nodes:
+async def test_token_without_lookup_rights_can_still_pay(cluster: FakeCluster) -> None:
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    for node in cluster.nodes:
         node.denies = True
-    assert isinstance(await wallet.pay(world.creditor, "4.00", "USD", id="refund-7"), Settled)
+    assert isinstance(await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7"), Settled)
 
 
-async def test_the_deadline_counts_from_before_the_question(world: World) -> None:
+async def test_deadline_is_set_before_id_lookup(cluster: FakeCluster) -> None:
     """If the process is suspended between the check and signing, the transaction is already
     expired, so it cannot duplicate a payment made meanwhile.
     """
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    ask = wallet.used_ids.outcome_ever
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    original_lookup = wallet.used_ids.outcome_ever
 
-    async def ask_and_sleep(*names: object) -> object:
-        found = await ask(*names)
-        world.now_ms += LATER_MS
-        return found
+    async def look_up_then_suspend(*args: object) -> object:
+        outcome = await original_lookup(*args)
+        cluster.now_ms += LATER_MS
+        return outcome
 
-    wallet.used_ids.outcome_ever = ask_and_sleep
-    await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    assert decode(world.asked[0]).valid_until_ms == NOW_MS + 600_000
+    wallet.used_ids.outcome_ever = look_up_then_suspend
+    await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    assert decode(cluster.submitted[0]).valid_until_ms == NOW_MS + 600_000
 
 
-async def test_who_slept_hears_that_somebody_else_has_paid_and_not_that_it_expired(
-    world: World, monkeypatch: pytest.MonkeyPatch
+async def test_expired_attempt_returns_concurrent_payment(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    pursue = wallet._pursue
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    original_submit = wallet._submit_with_retries
 
-    async def too_late(signed: Signed, *how: object) -> Expired:
+    async def pay_then_expire(signed: Signed, *args: object) -> Expired:
         """Simulate another process paying with the id after the check."""
-        paid = await pursue(signed, *how)
+        paid = await original_submit(signed, *args)
         assert isinstance(paid, Settled)
         return Expired(signed.reference, None, None)
 
-    monkeypatch.setattr(wallet, "_pursue", too_late)
-    outcome = await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
+    monkeypatch.setattr(wallet, "_submit_with_retries", pay_then_expire)
+    outcome = await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     assert isinstance(outcome, Settled)
     assert outcome.settled_before
 
 
-async def test_a_member_that_still_knows_the_block_is_believed_to_know(world: World) -> None:
+async def test_used_id_in_pruned_block_raises_archived(cluster: FakeCluster) -> None:
     """The node joined from a snapshot and has the transaction's position but not its body. Only a
     books service could supply the receipt.
     """
-    wallet = await world.start(*[settling] * 4, patience=CALM)
-    for node in world.nodes:
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    for node in cluster.nodes:
         node.pruned, node.pruned_at = True, 7
     with pytest.raises(Archived, match="reports that this id was used"):
-        await wallet.pay(world.creditor, "4.00", "USD", id="refund-7")
-    assert not world.asked
+        await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
+    assert not cluster.submitted

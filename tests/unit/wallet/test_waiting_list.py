@@ -11,38 +11,42 @@ from tallystick.services.books.api import block_waiters
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.history import books_http
 from tests.books.ledgers import CAP_MINOR
-from tests.books.stage import BooksStage
-from tests.books.waiting import waiting_town
-from tests.unit.wallet.test_history import network_of
+from tests.books.stage import BooksHarness
+from tests.books.waiting import build_held_payment_scenario
+from tests.unit.wallet.test_history import build_network_file
 
 
-async def test_books_get_time_for_the_newest_block_and_then_tell_what_they_have(
+async def test_case_list_waits_for_books_to_catch_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    day = waiting_town()
-    town, old = day.town, day.began["waits"].digest.hex()
+    scenario = build_held_payment_scenario()
+    ledger, old_digest = scenario.town, scenario.began["waits"].digest.hex()
 
-    async def height_of_nodes(_: float) -> int:
-        return town.ledger.height
+    async def get_node_height(_: float) -> int:
+        return ledger.ledger.height
 
-    def time_is_over(*_: object) -> None:
+    def raise_timeout(*_: object) -> None:
         raise TimeoutError
 
     monkeypatch.setattr(block_waiters, "WAIT_S", 120)
-    monkeypatch.setattr(books_http, "ANSWER_S", 120)
-    with BooksStage(tmp_path, town) as stage:
-        async with Wallet(network_of(stage), None, None, stage.bank(day.officer)) as officer:
+    monkeypatch.setattr(books_http, "REQUEST_TIMEOUT_S", 120)
+    with BooksHarness(tmp_path, ledger) as harness:
+        async with Wallet(
+            build_network_file(harness), None, None, harness.bank(scenario.officer)
+        ) as officer:
             books = officer.books
-            monkeypatch.setattr(books._nodes, "height", height_of_nodes)
-            (new,) = town.seal(town.may_wait(day.alice, day.bob, CAP_MINOR + 9))
-            with monkeypatch.context() as behind:
-                behind.setattr(block_waiters.BlockWatcher, "wait", time_is_over)
-                assert [each.digest for each in await books.cases()] == [old]
+            monkeypatch.setattr(books._nodes, "height", get_node_height)
+            (new_payment,) = ledger.seal(
+                ledger.make_holdable_payment(scenario.alice, scenario.bob, CAP_MINOR + 9)
+            )
+            with monkeypatch.context() as patch:
+                patch.setattr(block_waiters.BlockWatcher, "wait", raise_timeout)
+                assert [entry.digest for entry in await books.cases()] == [old_digest]
 
-            asked = asyncio.gather(books.cases(), books.case(new.digest))
-            done, _ = await asyncio.wait([asked], timeout=0.1)
+            queries = asyncio.gather(books.cases(), books.case(new_payment.digest))
+            done, _ = await asyncio.wait([queries], timeout=0.1)
             assert not done
-            stage.take()
-            listed, case = await asked
-    assert [each.digest for each in listed] == [old, new.digest.hex()]
-    assert case.digest == new.digest.hex()
+            harness.index_new_blocks()
+            listed, case = await queries
+    assert [entry.digest for entry in listed] == [old_digest, new_payment.digest.hex()]
+    assert case.digest == new_payment.digest.hex()

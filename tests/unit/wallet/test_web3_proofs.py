@@ -6,60 +6,63 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.ethereum.erc20 import Assets
-from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, proofs_of
+from tallystick.network.ethereum.erc20 import AssetRegistry
+from tallystick.network.proofs.receipt_batches import PAYMENT_PROOFS, pack_proofs
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Unreachable, Untrusted
 from tallystick.wallet.web3.address_owners import AddressVerifier
 from tallystick.wallet.web3.verified_reads import ProvenReads
-from tests.unit.wallet.fake_node import queueing, settling
-from tests.unit.wallet.test_client import World, world
-from tests.unit.wallet.test_used_ids import CALM
+from tests.unit.wallet.fake_node import queue_all, settle_all
+from tests.unit.wallet.test_client import FakeCluster, world
+from tests.unit.wallet.test_used_ids import LONG_TIMEOUTS
 
 __all__ = ["world"]  # pytest fixture
 
 
-class Books:
+class FakeBooks:
     """A fake books service that reports a payment as final, with or without proof."""
 
-    def __init__(self, receipt: Receipt, payee: bytes, proves: bool) -> None:
+    def __init__(self, receipt: Receipt, payee: bytes, has_proof: bool) -> None:
         outcome = receipt.outcome
         self.hash = "0x" + outcome.digest.hex()
-        told = {
+        document = {
             "transactionHash": self.hash,
             "blockNumber": hex(outcome.height),
             "transactionIndex": hex(outcome.index),
             "from": "0x" + outcome.account.hex(),
             "logs": [{"topics": [None, None, "0x" + payee.rjust(32, b"\0").hex()]}],
         }
-        proofs = PAYMENT_PROOFS.encode(proofs_of([receipt] if proves else []))
-        self.says = {"eth_getTransactionReceipt": told, "tallystick_proofs": "0x" + proofs.hex()}
+        proofs = PAYMENT_PROOFS.encode(pack_proofs([receipt] if has_proof else []))
+        self.says = {
+            "eth_getTransactionReceipt": document,
+            "tallystick_proofs": "0x" + proofs.hex(),
+        }
 
     async def ask(self, method: str, params: Any, **_: Any) -> Any:
         return self.says[method]
 
 
-async def receipt_told(world: World, wallet: Wallet, proves: bool) -> Any:
+async def fetch_receipt(world: FakeCluster, wallet: Wallet, has_proof: bool) -> Any:
     (receipt,) = world.ledger.receipts.values()
-    books: Any = Books(receipt, world.creditor, proves)
+    books: Any = FakeBooks(receipt, world.creditor, has_proof)
     reads = ProvenReads(
-        wallet, books, AddressVerifier(wallet, books), Assets(world.network.genesis)
+        wallet, books, AddressVerifier(wallet, books), AssetRegistry(world.network.genesis)
     )
     return await reads.receipt([books.hash])
 
 
-async def test_while_nodes_are_away_only_a_proven_payment_is_told(world: World) -> None:
-    wallet = await world.start(settling, patience=CALM)
+async def test_only_proven_receipt_is_returned_while_nodes_are_down(world: FakeCluster) -> None:
+    wallet = await world.start(settle_all, patience=LONG_TIMEOUTS)
     await wallet.pay(world.creditor, "4.00", "USD")
     await world.nodes[0].stop()
-    assert (await receipt_told(world, wallet, proves=True))["status"] == "0x1"
+    assert (await fetch_receipt(world, wallet, has_proof=True))["status"] == "0x1"
     with pytest.raises(Unreachable):
-        await receipt_told(world, wallet, proves=False)
+        await fetch_receipt(world, wallet, has_proof=False)
 
 
-async def test_a_payment_that_waits_is_not_told_as_failed(world: World) -> None:
-    wallet = await world.start(queueing, patience=CALM)
+async def test_held_payment_is_not_reported_as_failed(world: FakeCluster) -> None:
+    wallet = await world.start(queue_all, patience=LONG_TIMEOUTS)
     await wallet.pay(world.creditor, "4.00", "USD", wait="accepted")
     with pytest.raises(Untrusted, match="held payment as final"):
-        await receipt_told(world, wallet, proves=True)
+        await fetch_receipt(world, wallet, has_proof=True)

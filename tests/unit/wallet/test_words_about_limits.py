@@ -2,7 +2,7 @@
 limits.
 """
 
-from tallystick.wallet.cli.outcome_output import finding_document, finding_line
+from tallystick.wallet.cli.outcome_output import build_finding_document, format_finding_line
 from tallystick.wallet.cli.payment_file.results import describe_limit
 from tallystick.wallet.core.outcomes import RuleFinding
 from tallystick.wallet.core.tx_builder import Terms
@@ -13,7 +13,7 @@ CAP = RuleFinding("R01", 2, "REJECT", 800_000, 100_000, 0)
 DAY = RuleFinding("R04", 2, "HOLD", 800_000, 500_000, 500_000)
 
 
-def test_above_the_limit_for_one_payment_smaller_ones_may_still_leave() -> None:
+def test_headroom_is_mentioned_only_for_rolling_limit() -> None:
     """The ledger reports a headroom of 0 for this rule because it blocks this payment."""
     assert describe_limit(CAP, TERMS, "USD") == "The limit is 1000.00 USD."
     assert (
@@ -22,8 +22,11 @@ def test_above_the_limit_for_one_payment_smaller_ones_may_still_leave() -> None:
     )
 
 
-def test_a_rule_is_told_in_words_and_in_whole_money() -> None:
-    assert [finding_line(finding_document(each, TERMS, "USD"), "USD") for each in (CAP, DAY)] == [
+def test_finding_line_uses_words_and_major_units() -> None:
+    assert [
+        format_finding_line(build_finding_document(finding, TERMS, "USD"), "USD")
+        for finding in (CAP, DAY)
+    ] == [
         "R01 REJECT  8000.00 USD in one payment; the limit is 1000.00",
         "R04 HOLD    8000.00 USD within 24 hours; the limit is 5000.00, and 5000.00 can still be sent",
     ]

@@ -5,10 +5,10 @@ from datetime import UTC, datetime, timedelta, timezone
 import pytest
 
 from tallystick.network.wire.errors import Refused
-from tallystick.wallet.tabular.date_parser import moment_ms
+from tallystick.wallet.tabular.date_parser import parse_timestamp_ms
 
 
-def in_berlin(time: datetime) -> datetime:
+def localize_to_berlin(time: datetime) -> datetime:
     return time.replace(tzinfo=timezone(timedelta(hours=1)))
 
 
@@ -27,9 +27,9 @@ def in_berlin(time: datetime) -> datetime:
         ("1798732800000", "2026-12-31T16:00:00"),
     ],
 )
-def test_a_time_is_read(written: str, moment: str) -> None:
-    found = datetime.fromtimestamp(moment_ms(written, in_berlin) / 1_000, UTC)
-    assert found == datetime.fromisoformat(moment).replace(tzinfo=UTC)
+def test_supported_time_formats_are_parsed(written: str, moment: str) -> None:
+    parsed = datetime.fromtimestamp(parse_timestamp_ms(written, localize_to_berlin) / 1_000, UTC)
+    assert parsed == datetime.fromisoformat(moment).replace(tzinfo=UTC)
 
 
 @pytest.mark.parametrize(
@@ -41,17 +41,17 @@ def test_a_time_is_read(written: str, moment: str) -> None:
         ("0", "out of range"),
     ],
 )
-def test_what_is_no_clear_time_is_refused(written: str, cause: str) -> None:
+def test_ambiguous_or_invalid_time_is_refused(written: str, cause: str) -> None:
     with pytest.raises(Refused, match=cause):
-        moment_ms(written, in_berlin)
+        parse_timestamp_ms(written, localize_to_berlin)
 
 
-def test_without_a_place_a_time_needs_its_offset() -> None:
+def test_time_without_zone_requires_utc_offset() -> None:
     with pytest.raises(Refused, match="has no UTC offset"):
-        moment_ms("2026-12-31T16:00:00")
+        parse_timestamp_ms("2026-12-31T16:00:00")
 
 
 @pytest.mark.parametrize("text", ["46477", "20270331", "1806537599"])
-def test_a_date_that_is_written_as_a_number_is_not_taken_for_milliseconds(text: str) -> None:
+def test_numeric_date_is_not_parsed_as_milliseconds(text: str) -> None:
     with pytest.raises(Refused, match="a time in January 1970"):
-        moment_ms(text)
+        parse_timestamp_ms(text)

@@ -5,22 +5,22 @@ These scenes are frozen with their level. Put new tests in `tests/unit/contracts
 
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.network.wire.transactions.controls import Period
-from tests.ledger_actions import row
+from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, DENY, MAY_HOLD, VOID
-from tests.vectors.levels.play import HOUR_MS, Play
+from tests.vectors.levels.play import HOUR_MS, HistoryBuilder
 from tests.vectors.levels.scenario import Scenario
 
 
-def release_limits(play: Play) -> None:
+def release_limits(play: HistoryBuilder) -> None:
     """Cover a void, a partial capture, a denial and an expiry under a customer's daily limit."""
     s = Scenario(play)
-    daily = row("sent_amount", 1_000, Period.DAY, per_customer=True, visible=True)
+    daily = limit_row("sent_amount", 1_000, Period.DAY, per_customer=True, visible=True)
     voided, captured = s.authorize(s.alice, s.bob, 400), s.authorize(s.savings, s.bob, 300)
     expiring = s.authorize(s.alice, s.bob, 300, settle_by_ms=s.now_ms + HOUR_MS)
     s.expect(
         s.link(s.alder, 0x71, s.alice),
-        s.limits(s.alder, daily, row("sent_amount", 500, action=HOLD), for_bank=True),
+        s.set_limits(s.alder, daily, limit_row("sent_amount", 500, action=HOLD), for_bank=True),
         *((authorization, AUTHORIZED) for authorization in (voided, captured, expiring)),
         s.link(s.alder, 0x71, s.savings),
         (s.transfer(s.alice, s.bob, 1), "LIMIT_EXCEEDED"),
@@ -39,11 +39,11 @@ def release_limits(play: Play) -> None:
         s.transfer(s.alice, s.bob, 500),
         s.transfer(s.savings, s.bob, 400),
         (s.transfer(s.alice, s.bob, 1), "LIMIT_EXCEEDED"),
-        s.limits(s.alder, for_bank=True),
+        s.set_limits(s.alder, for_bank=True),
     )
 
 
-def expire_in_turns(play: Play) -> None:
+def expire_in_turns(play: HistoryBuilder) -> None:
     """Cover one bank's expiry behind more of another bank's than a block can end."""
     s = Scenario(play)
     deadline = {"settle_by_ms": s.now_ms + HOUR_MS}
@@ -52,7 +52,7 @@ def expire_in_turns(play: Play) -> None:
     s.expect(*((authorization, AUTHORIZED) for authorization in authorizations))
     s.skip_to(s.now_ms + 2 * HOUR_MS)
     s.sweep()
-    assert {s.end_of(authorization) for authorization in authorizations} == {
+    assert {s.final_label(authorization) for authorization in authorizations} == {
         "AUTHORIZATION_EXPIRED"
     }
 

@@ -33,7 +33,7 @@ from tallystick.network.wire.transactions import (
     Witness,
 )
 from tallystick.network.wire.transactions.codec import encode
-from tests.vectors.levels.replaying import History, Replay
+from tests.vectors.levels.replaying import History, ReplayLedger
 
 HOUR_MS = 3_600_000
 START_MS = 480_000 * HOUR_MS
@@ -45,20 +45,24 @@ def spend_key(byte: int) -> PrivateKey:
     return PrivateKey(bytes([byte]) * 32)
 
 
-def public(*secrets: int) -> tuple[bytes, ...]:
-    return tuple(sorted(spend_key(each).public_key.format() for each in secrets))
+def public_keys(*secrets: int) -> tuple[bytes, ...]:
+    return tuple(sorted(spend_key(secret).public_key.format() for secret in secrets))
 
 
 def vote_key(byte: int) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(bytes([byte]) * 32)
 
 
-def member(number: int, bank: ParticipantId, key: int | None = None) -> MemberEntry:
+def make_member(number: int, bank: ParticipantId, key: int | None = None) -> MemberEntry:
     """Return validator `number`. Its vote key is derived from the byte 0x10 + `number`, or from
     `key` if given.
     """
-    voting = vote_key(0x10 + number % 64 if key is None else key).public_key().public_bytes_raw()
-    return MemberEntry(NodeId(number), f"node-{number}", bank, voting, sha256(voting).digest())
+    public_vote_key = (
+        vote_key(0x10 + number % 64 if key is None else key).public_key().public_bytes_raw()
+    )
+    return MemberEntry(
+        NodeId(number), f"node-{number}", bank, public_vote_key, sha256(public_vote_key).digest()
+    )
 
 
 def checkpoint_key(number: int, byte: int | None = None) -> CheckpointKey:
@@ -80,11 +84,11 @@ def genesis() -> Genesis:
         "pbft",
         START_MS,
         Parameters(max_validity_ms=HOUR_MS, window_ms=60_000, block_transactions_max=64),
-        tuple(member(number, ParticipantId(1 + number % 3)) for number in range(4)),
+        tuple(make_member(number, ParticipantId(1 + number % 3)) for number in range(4)),
         (
-            ParticipantEntry(GOVERNOR, "Central bank", public(1), 1, bytes([1]) * 16),
-            ParticipantEntry(ALDER, "Alder", public(2, 9), 2, bytes([2]) * 16),
-            ParticipantEntry(BIRCH, "Birch", public(3), 1, bytes([3]) * 16),
+            ParticipantEntry(GOVERNOR, "Central bank", public_keys(1), 1, bytes([1]) * 16),
+            ParticipantEntry(ALDER, "Alder", public_keys(2, 9), 2, bytes([2]) * 16),
+            ParticipantEntry(BIRCH, "Birch", public_keys(3), 1, bytes([3]) * 16),
         ),
         (AssetEntry("EUR", 2, GOVERNOR, 10**9), AssetEntry("JPY", 0, BIRCH, 10**6)),
         tuple(
@@ -98,11 +102,11 @@ def genesis() -> Genesis:
     )
 
 
-class Play:
+class HistoryBuilder:
     """Signs transactions, executes them in blocks and records the result in `history`."""
 
     def __init__(self, level: int) -> None:
-        self.ledger = Replay(genesis(), level)
+        self.ledger = ReplayLedger(genesis(), level)
         self.time_ms = START_MS
         self.history = History(level, GENESIS.encode(self.ledger.genesis).hex(), [])
         self.result: BlockResult
@@ -112,11 +116,15 @@ class Play:
     def root(self, bank: ParticipantId) -> AccountId:
         return account_id(self.ledger.chain, bank, 0)
 
-    def say(
-        self, kind: Callable[..., Transaction], account: bytes, secrets: tuple[int, ...], **own: Any
+    def sign_transaction(
+        self,
+        kind: Callable[..., Transaction],
+        account: bytes,
+        secrets: tuple[int, ...],
+        **overrides: Any,
     ) -> bytes:
-        """Return a signed transaction with a fresh id that is valid for 30 seconds. `own` overrides
-        fields.
+        """Return a signed transaction with a fresh id that is valid for 30 seconds. `overrides`
+        overrides fields.
         """
         self._count += 1
         envelope = {
@@ -127,63 +135,76 @@ class Play:
             "valid_until_ms": self.time_ms + 30_000,
             "payload_root": bytes(32),
         }
-        draft = kind(**(envelope | own))
+        draft = kind(**(envelope | overrides))
         digest = self.ledger.digester.digest(draft)
         witnesses = [
             Witness(0, key.public_key.format(), key.sign_recoverable(digest, hasher=None)[:64])
             for key in map(spend_key, secrets)
         ]
-        return encode(replace(draft, witnesses=tuple(sorted(witnesses, key=lambda each: each.key))))
+        return encode(
+            replace(draft, witnesses=tuple(sorted(witnesses, key=lambda witness: witness.key)))
+        )
 
-    def wait(self, for_ms: int) -> None:
+    def advance_time(self, for_ms: int) -> None:
         """Advance the time without producing a block."""
         self.time_ms += for_ms
 
-    def block(self, *raws: bytes) -> list[int]:
+    def block(self, *transactions: bytes) -> list[int]:
         """Execute a block one second later and return each transaction's reason number, or 0 if it
         settled.
         """
         self.time_ms += 1_000
-        self.result = self.ledger.play(self.time_ms, raws)
-        said = [raw.hex() for raw in raws]
-        self.history.blocks.append((self.time_ms, said, self.ledger.digest.hex()))
+        self.result = self.ledger.execute(self.time_ms, transactions)
+        hex_transactions = [raw.hex() for raw in transactions]
+        self.history.blocks.append((self.time_ms, hex_transactions, self.ledger.digest.hex()))
         return list(self.result.reasons)
 
     # -- transaction builders --
 
-    def pays(self, payer: bytes, payee: bytes, amount: int, *secrets: int, **own: Any) -> bytes:
-        fields = {"creditor": AccountId(payee), "asset": "EUR", "amount_minor": amount} | own
-        return self.say(Transfer, payer, secrets, **fields)
+    def transfer(
+        self, payer: bytes, payee: bytes, amount: int, *secrets: int, **overrides: Any
+    ) -> bytes:
+        fields = {"creditor": AccountId(payee), "asset": "EUR", "amount_minor": amount} | overrides
+        return self.sign_transaction(Transfer, payer, secrets, **fields)
 
-    def issues(self, payee: bytes, amount: int, secret: int = 1, **own: Any) -> bytes:
-        fields = {"creditor": AccountId(payee), "asset": "EUR", "amount_minor": amount} | own
-        return self.say(Issue, self.root(ParticipantId(secret)), (secret,), **fields)
+    def issue(self, payee: bytes, amount: int, secret: int = 1, **overrides: Any) -> bytes:
+        fields = {"creditor": AccountId(payee), "asset": "EUR", "amount_minor": amount} | overrides
+        return self.sign_transaction(Issue, self.root(ParticipantId(secret)), (secret,), **fields)
 
-    def opens(self, bank: ParticipantId, secrets: tuple[int, ...], keys: tuple[int, ...], **own: Any) -> bytes:  # fmt: skip
-        fields = {"keys": public(*keys), "threshold": 1, "tier": 1, "seed": bytes(keys[:1]) * 16}
-        return self.say(OpenAccount, self.root(bank), secrets, **(fields | own))
-
-    def changes_members(self, *secrets: int, bank: ParticipantId = GOVERNOR, **own: Any) -> bytes:
-        """Return a `ChangeMembers` from the governor or from `bank`. It is empty except for the
-        fields in `own`.
-        """
-        fields = {"leaving": (), "joining": (), "spares": ()} | own
-        return self.say(ChangeMembers, self.root(bank), secrets, **fields)
-
-    def changes(self, *secrets: int, bank: ParticipantId = GOVERNOR, **own: Any) -> bytes:
-        """Return a `Change` from the governor or from `bank`. Without fields in `own`, it only
-        shows that the governor is active.
-        """
-        fields = {"limits": (), "tiers": (), "assets": (), "roles": ()} | own
-        return self.say(Change, self.root(bank), secrets, **fields)
-
-    def activates(self, bank: ParticipantId, secrets: tuple[int, ...], old: int, spare: int, **own: Any) -> bytes:  # fmt: skip
-        new = member(spare, bank)
+    def open_account(self, bank: ParticipantId, secrets: tuple[int, ...], keys: tuple[int, ...], **overrides: Any) -> bytes:  # fmt: skip
         fields = {
-            "member": NodeId(old),
+            "keys": public_keys(*keys),
+            "threshold": 1,
+            "tier": 1,
+            "seed": bytes(keys[:1]) * 16,
+        }
+        return self.sign_transaction(OpenAccount, self.root(bank), secrets, **(fields | overrides))
+
+    def change_members(
+        self, *secrets: int, bank: ParticipantId = GOVERNOR, **overrides: Any
+    ) -> bytes:
+        """Return a `ChangeMembers` from the governor or from `bank`. It is empty except for the
+        fields in `overrides`.
+        """
+        fields = {"leaving": (), "joining": (), "spares": ()} | overrides
+        return self.sign_transaction(ChangeMembers, self.root(bank), secrets, **fields)
+
+    def change(self, *secrets: int, bank: ParticipantId = GOVERNOR, **overrides: Any) -> bytes:
+        """Return a `Change` from the governor or from `bank`. Without fields in `overrides`, it
+        only shows that the governor is active.
+        """
+        fields = {"limits": (), "tiers": (), "assets": (), "roles": ()} | overrides
+        return self.sign_transaction(Change, self.root(bank), secrets, **fields)
+
+    def activate_spare(self, bank: ParticipantId, secrets: tuple[int, ...], old_id: int, spare: int, **overrides: Any) -> bytes:  # fmt: skip
+        entry = make_member(spare, bank)
+        fields = {
+            "member": NodeId(old_id),
             "spare": NodeId(spare),
-            "vote_key": new.vote_key,
-            "tls_key_hash": new.tls_key_hash,
+            "vote_key": entry.vote_key,
+            "tls_key_hash": entry.tls_key_hash,
             "checkpoint_keys": (checkpoint_key(spare),),
         }
-        return self.say(ActivateSpare, self.root(bank), secrets, **(fields | own))
+        return self.sign_transaction(
+            ActivateSpare, self.root(bank), secrets, **(fields | overrides)
+        )

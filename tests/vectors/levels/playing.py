@@ -21,10 +21,10 @@ from tallystick.network.proofs.governance_records import (
     ROLE,
     RULES_KEY,
     SCORES_OFF,
-    latest,
-    limits_in,
-    replaced,
+    decode_limits,
+    latest_limits,
     role_key,
+    setting_digest,
 )
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import (
@@ -47,7 +47,7 @@ from tallystick.network.wire.transactions import (
     Subject,
     TwoAbove,
 )
-from tests.deciding import money_of
+from tests.deciding import payment_fields
 from tests.vectors.levels import (
     authority,
     budgets,
@@ -62,333 +62,406 @@ from tests.vectors.levels.play import (
     BIRCH,
     GOVERNOR,
     HOUR_MS,
-    Play,
+    HistoryBuilder,
     checkpoint_key,
-    member,
-    public,
+    make_member,
+    public_keys,
 )
 
 
-def payments(play: Play) -> None:
+def cover_payments(builder: HistoryBuilder) -> None:
     """Cover accounts, issuance, limits, balances, used and reusable ids, and key replacement."""
-    nobody = AccountId(b"\xee" * 20)
-    alder, birch, governor = map(play.root, (ALDER, BIRCH, GOVERNOR))
-    play.block(
-        play.opens(ALDER, (2, 9), (4, 5), threshold=2),
-        play.opens(BIRCH, (3,), (6,)),
-        play.opens(BIRCH, (3,), (7,), tier=2),
-        play.opens(ALDER, (2,), (6,)),
+    unknown_account = AccountId(b"\xee" * 20)
+    alder, birch, governor = map(builder.root, (ALDER, BIRCH, GOVERNOR))
+    builder.block(
+        builder.open_account(ALDER, (2, 9), (4, 5), threshold=2),
+        builder.open_account(BIRCH, (3,), (6,)),
+        builder.open_account(BIRCH, (3,), (7,), tier=2),
+        builder.open_account(ALDER, (2,), (6,)),
     )
     alice, bob, carol = (
-        account_id(play.ledger.chain, bank, serial)
+        account_id(builder.ledger.chain, bank, serial)
         for bank, serial in ((ALDER, 1), (BIRCH, 1), (BIRCH, 2))
     )
-    play.block(
-        play.issues(alice, 5_000),
-        play.issues(carol, 50),
-        play.issues(birch, 2_000_000),
-        play.issues(alice, 10**9),
-        play.issues(nobody, 1),
-        play.issues(alice, 1, asset="USD"),
-        play.issues(alice, 1, 3),
-        play.issues(bob, 900, 3, asset="JPY"),
+    builder.block(
+        builder.issue(alice, 5_000),
+        builder.issue(carol, 50),
+        builder.issue(birch, 2_000_000),
+        builder.issue(alice, 10**9),
+        builder.issue(unknown_account, 1),
+        builder.issue(alice, 1, asset="USD"),
+        builder.issue(alice, 1, 3),
+        builder.issue(bob, 900, 3, asset="JPY"),
     )
-    play.block(
-        play.pays(alice, bob, 450, 4, 5),
-        play.pays(alice, bob, 501, 4, 5),
-        play.pays(alice, bob, 300, 4, 5),
-        play.pays(alice, bob, 251, 4, 5),
-        play.pays(bob, alice, 451, 6),
-        play.pays(carol, bob, 1, 7),
-        play.pays(bob, alice, 1, 6, asset="USD"),
-        play.pays(bob, bob, 1, 6),
-        play.pays(bob, nobody, 1, 6),
-        play.pays(nobody, bob, 1, 6),
-        play.pays(bob, alice, 1, 7),
-        play.pays(bob, alice, 1, 6, settle_by_ms=play.time_ms),
-        play.pays(bob, alice, 1, 6, settle_by_ms=play.time_ms + 5_000),
-        play.pays(birch, governor, 400_000, 3, payload_root=b"\x5a" * 32),
-        play.pays(alder, birch, 1, 2, 9),
-        play.say(OpenAccount, bob, (6,), keys=public(8), threshold=1, tier=1, seed=bytes(16)),
+    builder.block(
+        builder.transfer(alice, bob, 450, 4, 5),
+        builder.transfer(alice, bob, 501, 4, 5),
+        builder.transfer(alice, bob, 300, 4, 5),
+        builder.transfer(alice, bob, 251, 4, 5),
+        builder.transfer(bob, alice, 451, 6),
+        builder.transfer(carol, bob, 1, 7),
+        builder.transfer(bob, alice, 1, 6, asset="USD"),
+        builder.transfer(bob, bob, 1, 6),
+        builder.transfer(bob, unknown_account, 1, 6),
+        builder.transfer(unknown_account, bob, 1, 6),
+        builder.transfer(bob, alice, 1, 7),
+        builder.transfer(bob, alice, 1, 6, settle_by_ms=builder.time_ms),
+        builder.transfer(bob, alice, 1, 6, settle_by_ms=builder.time_ms + 5_000),
+        builder.transfer(birch, governor, 400_000, 3, payload_root=b"\x5a" * 32),
+        builder.transfer(alder, birch, 1, 2, 9),
+        builder.sign_transaction(
+            OpenAccount, bob, (6,), keys=public_keys(8), threshold=1, tier=1, seed=bytes(16)
+        ),
     )
-    once = {"id": PaymentId(b"\x77" * 32)}
-    play.block(play.pays(bob, alice, 7, 6, **once), play.pays(bob, alice, 8, 6, **once))
+    fixed_id = {"id": PaymentId(b"\x77" * 32)}
+    builder.block(
+        builder.transfer(bob, alice, 7, 6, **fixed_id),
+        builder.transfer(bob, alice, 8, 6, **fixed_id),
+    )
     for hours in (1, 2):
-        play.wait(hours * HOUR_MS)
-        play.block(play.pays(bob, alice, 9, 6, **once))
-    play.block(
-        play.say(ReplaceKeys, bob, (6,), holder=bob, keys=public(10, 11), threshold=2),
-        play.pays(bob, alice, 2, 6),
-        play.pays(bob, alice, 2, 10, 11),
-        play.say(ReplaceKeys, birch, (3,), holder=carol, keys=public(12), threshold=1),
-        play.say(ReplaceKeys, birch, (3,), holder=alice, keys=public(12), threshold=1),
-        play.pays(alice, bob, 100, 4, 5),
+        builder.advance_time(hours * HOUR_MS)
+        builder.block(builder.transfer(bob, alice, 9, 6, **fixed_id))
+    builder.block(
+        builder.sign_transaction(
+            ReplaceKeys, bob, (6,), holder=bob, keys=public_keys(10, 11), threshold=2
+        ),
+        builder.transfer(bob, alice, 2, 6),
+        builder.transfer(bob, alice, 2, 10, 11),
+        builder.sign_transaction(
+            ReplaceKeys, birch, (3,), holder=carol, keys=public_keys(12), threshold=1
+        ),
+        builder.sign_transaction(
+            ReplaceKeys, birch, (3,), holder=alice, keys=public_keys(12), threshold=1
+        ),
+        builder.transfer(alice, bob, 100, 4, 5),
     )
     for after_ms in (60_000, 0, 25 * HOUR_MS, 0):
-        play.wait(after_ms)
-        play.block(play.pays(alice, bob, 60, 4, 5))
-        play.block()
+        builder.advance_time(after_ms)
+        builder.block(builder.transfer(alice, bob, 60, 4, 5))
+        builder.block()
 
 
-def members(play: Play) -> None:
+def cover_membership(builder: HistoryBuilder) -> None:
     """Cover validator set changes and spare activation, with every rejection reason."""
-    joins = {"joining": (member(4, BIRCH),), "checkpoint_keys": (checkpoint_key(4),)}
-    play.block(
-        play.changes_members(3, bank=BIRCH, leaving=(NodeId(1),)),
-        play.changes_members(1, leaving=(NodeId(9),)),
-        play.changes_members(1, spares=(SpareEntry(NodeId(101), ALDER),)),
-        play.changes_members(1, spares=(SpareEntry(NodeId(105), ParticipantId(77)),)),
-        play.changes_members(1, joining=(member(4, BIRCH, 0x10),)),
-        play.changes_members(1, joining=(replace(member(4, BIRCH), vote_key=bytes(32)),)),
-        play.changes_members(1, leaving=(NodeId(1),)),
-        play.changes_members(1, joining=joins["joining"]),
-        play.activates(ALDER, (2, 9), 8, 101),
-        play.activates(BIRCH, (3,), 1, 101),
-        play.activates(ALDER, (2, 9), 1, 102),
+    join_fields = {"joining": (make_member(4, BIRCH),), "checkpoint_keys": (checkpoint_key(4),)}
+    builder.block(
+        builder.change_members(3, bank=BIRCH, leaving=(NodeId(1),)),
+        builder.change_members(1, leaving=(NodeId(9),)),
+        builder.change_members(1, spares=(SpareEntry(NodeId(101), ALDER),)),
+        builder.change_members(1, spares=(SpareEntry(NodeId(105), ParticipantId(77)),)),
+        builder.change_members(1, joining=(make_member(4, BIRCH, 0x10),)),
+        builder.change_members(1, joining=(replace(make_member(4, BIRCH), vote_key=bytes(32)),)),
+        builder.change_members(1, leaving=(NodeId(1),)),
+        builder.change_members(1, joining=join_fields["joining"]),
+        builder.activate_spare(ALDER, (2, 9), 8, 101),
+        builder.activate_spare(BIRCH, (3,), 1, 101),
+        builder.activate_spare(ALDER, (2, 9), 1, 102),
     )
-    some = tuple(SpareEntry(NodeId(200 + at), BIRCH) for at in range(20))
-    play.block(play.changes_members(1, spares=some), play.changes_members(1, **joins))
-    play.block(play.changes_members(1, **joins))
-    play.block(play.activates(ALDER, (2, 9), 1, 101))
-    play.block(play.changes_members(1, leaving=(NodeId(0),)))
-    play.block(
-        play.changes_members(1, joining=(member(0, BIRCH),)), play.issues(play.root(ALDER), 5)
+    many_spares = tuple(SpareEntry(NodeId(200 + offset), BIRCH) for offset in range(20))
+    builder.block(
+        builder.change_members(1, spares=many_spares), builder.change_members(1, **join_fields)
+    )
+    builder.block(builder.change_members(1, **join_fields))
+    builder.block(builder.activate_spare(ALDER, (2, 9), 1, 101))
+    builder.block(builder.change_members(1, leaving=(NodeId(0),)))
+    builder.block(
+        builder.change_members(1, joining=(make_member(0, BIRCH),)),
+        builder.issue(builder.root(ALDER), 5),
     )
 
 
-def changes(play: Play) -> None:
+def cover_governance_changes(builder: HistoryBuilder) -> None:
     """Cover changes to limits, tiers, assets and roles, with every rejection reason, and a takeover
     by the governor's successor.
     """
-    alder, birch, governor = map(play.root, (ALDER, BIRCH, GOVERNOR))
-    nobody, bob = AccountId(b"\xee" * 20), account_id(play.ledger.chain, BIRCH, 1)
+    alder, birch, governor = map(builder.root, (ALDER, BIRCH, GOVERNOR))
+    unknown_account, bob = AccountId(b"\xee" * 20), account_id(builder.ledger.chain, BIRCH, 1)
 
-    def limit(minor: int, rule: int = 1, asset: str = "EUR", at: int = 0) -> NewLimit:
-        now = latest(limits_in(play.ledger.records[RULES_KEY])).get((rule, asset, 1))
-        return NewLimit(rule, asset, 1, minor, at, replaced(now))
+    def new_limit(minor: int, rule: int = 1, asset: str = "EUR", at: int = 0) -> NewLimit:
+        current = latest_limits(decode_limits(builder.ledger.records[RULES_KEY])).get(
+            (rule, asset, 1)
+        )
+        return NewLimit(rule, asset, 1, minor, at, setting_digest(current))
 
-    pounds = {"assets": (NewAsset("GBP", BIRCH, 9_000),), "limits": (limit(50, 1, "GBP"), limit(70, 4, "GBP"))}  # fmt: skip
-    play.block(
-        play.changes(1, limits=(limit(600), limit(2_000, at=play.ledger.height + 3, rule=4))),
-        play.changes(1, limits=(limit(700),)),
-        play.changes(3, bank=BIRCH, limits=(limit(700),)),
-        play.changes(1, limits=(limit(1, rule=5),)),
-        play.changes(1, limits=(limit(1, asset="USD"),)),
-        play.changes(1, **pounds),
-        play.changes(1, **pounds),
-        play.changes(1, **(pounds | {"assets": (NewAsset("CHF", ALDER, 9),)})),
-        play.changes(1, assets=(NewAsset("CHF", ParticipantId(77), 9),)),
-        play.changes(1, tiers=(NewTier(bob, 3, ZERO),)),
-        play.changes(1, tiers=(NewTier(nobody, 3, ZERO),)),
-        play.changes(1, roles=(NewRole("compliance", nobody, 0, ZERO),)),
-        play.changes(1, roles=(NewRole("treasurer", alder, 0, ZERO),)),
-        play.changes(1, roles=(NewRole("compliance", alder, 0, ZERO), NewRole("successor", birch, 24 * HOUR_MS, ZERO))),
+    gbp_fields = {"assets": (NewAsset("GBP", BIRCH, 9_000),), "limits": (new_limit(50, 1, "GBP"), new_limit(70, 4, "GBP"))}  # fmt: skip
+    builder.block(
+        builder.change(1, limits=(new_limit(600), new_limit(2_000, at=builder.ledger.height + 3, rule=4))),
+        builder.change(1, limits=(new_limit(700),)),
+        builder.change(3, bank=BIRCH, limits=(new_limit(700),)),
+        builder.change(1, limits=(new_limit(1, rule=5),)),
+        builder.change(1, limits=(new_limit(1, asset="USD"),)),
+        builder.change(1, **gbp_fields),
+        builder.change(1, **gbp_fields),
+        builder.change(1, **(gbp_fields | {"assets": (NewAsset("CHF", ALDER, 9),)})),
+        builder.change(1, assets=(NewAsset("CHF", ParticipantId(77), 9),)),
+        builder.change(1, tiers=(NewTier(bob, 3, ZERO),)),
+        builder.change(1, tiers=(NewTier(unknown_account, 3, ZERO),)),
+        builder.change(1, roles=(NewRole("compliance", unknown_account, 0, ZERO),)),
+        builder.change(1, roles=(NewRole("treasurer", alder, 0, ZERO),)),
+        builder.change(1, roles=(NewRole("compliance", alder, 0, ZERO), NewRole("successor", birch, 24 * HOUR_MS, ZERO))),
     )  # fmt: skip
-    play.block(
-        play.changes(1, limits=(limit(800),)),
-        play.changes(2, 9, bank=ALDER, limits=(limit(800),)),
-        play.changes(3, bank=BIRCH, roles=(NewRole("governor", birch, 0, ZERO),)),
-        play.issues(alder, 60, 3, asset="GBP"),
+    builder.block(
+        builder.change(1, limits=(new_limit(800),)),
+        builder.change(2, 9, bank=ALDER, limits=(new_limit(800),)),
+        builder.change(3, bank=BIRCH, roles=(NewRole("governor", birch, 0, ZERO),)),
+        builder.issue(alder, 60, 3, asset="GBP"),
     )
-    play.wait(25 * HOUR_MS)
-    play.block(
-        play.changes(3, bank=BIRCH, roles=(NewRole("governor", birch, 0, ZERO),)),
-        play.changes_members(1, leaving=(NodeId(4),)),
-        play.changes(1),
-        play.changes(3, bank=BIRCH),
+    builder.advance_time(25 * HOUR_MS)
+    builder.block(
+        builder.change(3, bank=BIRCH, roles=(NewRole("governor", birch, 0, ZERO),)),
+        builder.change_members(1, leaving=(NodeId(4),)),
+        builder.change(1),
+        builder.change(3, bank=BIRCH),
     )
-    play.block(play.pays(governor, birch, 1, 1))
+    builder.block(builder.transfer(governor, birch, 1, 1))
 
 
-def waiting(play: Play) -> None:
+def cover_held_payments(builder: HistoryBuilder) -> None:
     """Cover held payments that are released, denied, withdrawn or expired, and attestations, with
     every rejection reason.
     """
-    birch, governor = play.root(BIRCH), play.root(GOVERNOR)
-    record = PARTICIPANT.decode(play.ledger.records[participant_key(BIRCH)])
-    dora, officer, other, poor = (
-        account_id(play.ledger.chain, BIRCH, record.next_serial + at) for at in range(4)
+    birch, governor = builder.root(BIRCH), builder.root(GOVERNOR)
+    record = PARTICIPANT.decode(builder.ledger.records[participant_key(BIRCH)])
+    dora, officer, second_officer, unfunded = (
+        account_id(builder.ledger.chain, BIRCH, record.next_serial + offset) for offset in range(4)
     )
-    play.block(*(play.opens(BIRCH, (3,), (key,)) for key in (30, 31, 32, 33)))
+    builder.block(*(builder.open_account(BIRCH, (3,), (key,)) for key in (30, 31, 32, 33)))
 
-    def asks(amount: int, payer: bytes = dora, *secrets: int, **own: Any) -> bytes:
+    def make_payment(amount: int, payer: bytes = dora, *secrets: int, **overrides: Any) -> bytes:
         fields = {"creditor": governor, "asset": "EUR", "amount_minor": amount}
-        fields |= {"priority": 0, "request": bytes(32), "valid_until_ms": play.time_ms + 300_000}
-        return play.say(Payment, payer, secrets or (30,), **(fields | own))
+        fields |= {"priority": 0, "request": bytes(32), "valid_until_ms": builder.time_ms + 300_000}
+        return builder.sign_transaction(Payment, payer, secrets or (30,), **(fields | overrides))
 
-    def decides(raw: bytes, verdict: Ruling, account: bytes, *secrets: int, **other: Any) -> bytes:
-        body = play.ledger.body(raw)
-        shown = money_of(cast("Payment", body.transaction)) | other
-        return play.say(Decide, account, secrets, payment=body.digest, verdict=verdict, **shown)
+    def make_decision(
+        raw: bytes, verdict: Ruling, account: bytes, *secrets: int, **overrides: Any
+    ) -> bytes:
+        body = builder.ledger.decode_body(raw)
+        fields = payment_fields(cast("Payment", body.transaction)) | overrides
+        return builder.sign_transaction(
+            Decide, account, secrets, payment=body.digest, verdict=verdict, **fields
+        )
 
-    def appoints(*names: bytes, above: int | None = None, replaces: bytes = ZERO, **own: Any) -> bytes:  # fmt: skip
-        two = () if above is None else (TwoAbove("EUR", above),)
-        fields = {"deciders": tuple(sorted(names)), "two_above": two, "replaces": replaces}
-        return play.say(Appoint, own.pop("by", birch), own.pop("keys", (3,)), **(fields | own))
+    def make_appointment(*reviewers: bytes, above: int | None = None, replaces: bytes = ZERO, **overrides: Any) -> bytes:  # fmt: skip
+        dual_approval = () if above is None else (TwoAbove("EUR", above),)
+        fields = {
+            "deciders": tuple(sorted(reviewers)),
+            "two_above": dual_approval,
+            "replaces": replaces,
+        }
+        return builder.sign_transaction(
+            Appoint, overrides.pop("by", birch), overrides.pop("keys", (3,)), **(fields | overrides)
+        )
 
-    refused = asks(900)
-    play.block(play.issues(dora, 20_000), refused, asks(900, poor, 33))
-    play.block(
-        play.changes(2, 9, bank=ALDER, limits=(NewLimit(2, "EUR", 1, 5_000, 0, ZERO),)),
-        play.changes(3, bank=BIRCH, roles=(NewRole("score", officer, 0, ZERO),)),
+    refused = make_payment(900)
+    builder.block(builder.issue(dora, 20_000), refused, make_payment(900, unfunded, 33))
+    builder.block(
+        builder.change(2, 9, bank=ALDER, limits=(NewLimit(2, "EUR", 1, 5_000, 0, ZERO),)),
+        builder.change(3, bank=BIRCH, roles=(NewRole("score", officer, 0, ZERO),)),
     )
-    held = [asks(amount) for amount in (801, 802, 803, 804, 805, 4_000, 4_001, 4_002)]
-    play.block(asks(5), *held, asks(5_001), asks(900, poor, 33), asks(801, birch, 3))
-    let_go, denied, taken_back, lapses, rekeyed, large, larger, never = held
-    play.block(
-        decides(let_go, Ruling.LET_GO, officer, 31),
-        decides(let_go, Ruling.LET_GO, governor, 1),
-        decides(let_go, Ruling.CANCEL, birch, 3),
-        decides(let_go, Ruling.CANCEL, officer, 31),
-        decides(let_go, Ruling.LET_GO, birch, 3, amount_minor=8),
-        decides(let_go, Ruling.DENY, birch, 3, creditor=birch),
-        decides(taken_back, Ruling.CANCEL, dora, 30, asset="USD"),
-        decides(let_go, Ruling.LET_GO, birch, 3),
-        decides(let_go, Ruling.DENY, birch, 3),
-        decides(denied, Ruling.DENY, birch, 3),
-        decides(taken_back, Ruling.CANCEL, dora, 30),
+    held = [make_payment(amount) for amount in (801, 802, 803, 804, 805, 4_000, 4_001, 4_002)]
+    builder.block(
+        make_payment(5),
+        *held,
+        make_payment(5_001),
+        make_payment(900, unfunded, 33),
+        make_payment(801, birch, 3),
     )
-    play.block(
-        appoints(officer, by=officer, keys=(31,)),
-        appoints(governor),
-        appoints(officer, two_above=(TwoAbove("USD", 1),)),
-        appoints(officer, other, dora, above=1_000),
-        appoints(officer),
+    released, denied, cancelled, expiring, rekeyed, large, larger, unfinished = held
+    builder.block(
+        make_decision(released, Ruling.LET_GO, officer, 31),
+        make_decision(released, Ruling.LET_GO, governor, 1),
+        make_decision(released, Ruling.CANCEL, birch, 3),
+        make_decision(released, Ruling.CANCEL, officer, 31),
+        make_decision(released, Ruling.LET_GO, birch, 3, amount_minor=8),
+        make_decision(released, Ruling.DENY, birch, 3, creditor=birch),
+        make_decision(cancelled, Ruling.CANCEL, dora, 30, asset="USD"),
+        make_decision(released, Ruling.LET_GO, birch, 3),
+        make_decision(released, Ruling.DENY, birch, 3),
+        make_decision(denied, Ruling.DENY, birch, 3),
+        make_decision(cancelled, Ruling.CANCEL, dora, 30),
     )
-    play.block(
-        decides(large, Ruling.LET_GO, dora, 30),
-        decides(large, Ruling.LET_GO, officer, 31),
-        decides(large, Ruling.LET_GO, officer, 31),
-        decides(larger, Ruling.LET_GO, officer, 31),
+    builder.block(
+        make_appointment(officer, by=officer, keys=(31,)),
+        make_appointment(governor),
+        make_appointment(officer, two_above=(TwoAbove("USD", 1),)),
+        make_appointment(officer, second_officer, dora, above=1_000),
+        make_appointment(officer),
     )
-    play.block(
-        decides(large, Ruling.LET_GO, other, 32),
-        play.say(ReplaceKeys, birch, (3,), holder=officer, keys=public(34), threshold=1),
-        decides(larger, Ruling.LET_GO, other, 32),
-        decides(never, Ruling.LET_GO, birch, 3),
+    builder.block(
+        make_decision(large, Ruling.LET_GO, dora, 30),
+        make_decision(large, Ruling.LET_GO, officer, 31),
+        make_decision(large, Ruling.LET_GO, officer, 31),
+        make_decision(larger, Ruling.LET_GO, officer, 31),
+    )
+    builder.block(
+        make_decision(large, Ruling.LET_GO, second_officer, 32),
+        builder.sign_transaction(
+            ReplaceKeys, birch, (3,), holder=officer, keys=public_keys(34), threshold=1
+        ),
+        make_decision(larger, Ruling.LET_GO, second_officer, 32),
+        make_decision(unfinished, Ruling.LET_GO, birch, 3),
     )
     score = {"id": PaymentId(b"\x99" * 32), "subject": Subject.SCORE, "value": 7, "basis": ZERO}
-    play.block(
-        asks(850, valid_until_ms=play.time_ms + 70_000),
-        play.say(ReplaceKeys, birch, (3,), holder=dora, keys=public(35), threshold=1),
-        decides(rekeyed, Ruling.LET_GO, birch, 3),
-        play.say(Attest, officer, (34,), **score),
-        play.say(Attest, other, (32,), **score),
-        play.say(Attest, officer, (34,), **(score | {"subject": 99, "id": PaymentId(ZERO)})),
-        play.say(ReplaceKeys, birch, (3,), holder=other, keys=public(32, 36), threshold=2),
-        decides(larger, Ruling.LET_GO, birch, 3),
+    builder.block(
+        make_payment(850, valid_until_ms=builder.time_ms + 70_000),
+        builder.sign_transaction(
+            ReplaceKeys, birch, (3,), holder=dora, keys=public_keys(35), threshold=1
+        ),
+        make_decision(rekeyed, Ruling.LET_GO, birch, 3),
+        builder.sign_transaction(Attest, officer, (34,), **score),
+        builder.sign_transaction(Attest, second_officer, (32,), **score),
+        builder.sign_transaction(
+            Attest, officer, (34,), **(score | {"subject": 99, "id": PaymentId(ZERO)})
+        ),
+        builder.sign_transaction(
+            ReplaceKeys, birch, (3,), holder=second_officer, keys=public_keys(32, 36), threshold=2
+        ),
+        make_decision(larger, Ruling.LET_GO, birch, 3),
     )
-    play.wait(290_000)
-    play.block(decides(lapses, Ruling.LET_GO, birch, 3))
-    play.wait(20_000)
-    play.block(decides(never, Ruling.CANCEL, dora, 35))
-    play.wait(60_000)
+    builder.advance_time(290_000)
+    builder.block(make_decision(expiring, Ruling.LET_GO, birch, 3))
+    builder.advance_time(20_000)
+    builder.block(make_decision(unfinished, Ruling.CANCEL, dora, 35))
+    builder.advance_time(60_000)
     for _ in range(30):  # close the windows of the earlier hours first
-        play.block()
-    play.block(play.pays(dora, birch, 1, 35))
+        builder.block()
+    builder.block(builder.transfer(dora, birch, 1, 35))
 
 
-def lapsing(play: Play) -> None:
+def cover_mass_expiry(builder: HistoryBuilder) -> None:
     """Expire more held payments together than one block can process. Withdrawn payments do not
     count.
     """
-    record = PARTICIPANT.decode(play.ledger.records[participant_key(BIRCH)])
-    eve = account_id(play.ledger.chain, BIRCH, record.next_serial)
-    play.block(play.opens(BIRCH, (3,), (40,)))
-    play.block(play.issues(eve, 20_000))
-    fields = {"creditor": play.root(GOVERNOR), "asset": "EUR", "amount_minor": 801, "priority": 0, "request": ZERO}  # fmt: skip
-    fields["valid_until_ms"] = play.time_ms + 60_000
-    held = [play.say(Payment, eve, (40,), **fields) for _ in range(20)]
+    record = PARTICIPANT.decode(builder.ledger.records[participant_key(BIRCH)])
+    eve = account_id(builder.ledger.chain, BIRCH, record.next_serial)
+    builder.block(builder.open_account(BIRCH, (3,), (40,)))
+    builder.block(builder.issue(eve, 20_000))
+    fields = {"creditor": builder.root(GOVERNOR), "asset": "EUR", "amount_minor": 801, "priority": 0, "request": ZERO}  # fmt: skip
+    fields["valid_until_ms"] = builder.time_ms + 60_000
+    held = [builder.sign_transaction(Payment, eve, (40,), **fields) for _ in range(20)]
     held.append(
-        play.say(Payment, eve, (40,), **(fields | {"valid_until_ms": play.time_ms + 600_000}))
+        builder.sign_transaction(
+            Payment, eve, (40,), **(fields | {"valid_until_ms": builder.time_ms + 600_000})
+        )
     )
-    play.block(*held)
+    builder.block(*held)
 
-    def cancels(raw: bytes) -> bytes:
-        body = play.ledger.body(raw)
-        shown = money_of(cast("Payment", body.transaction))
-        return play.say(Decide, eve, (40,), payment=body.digest, verdict=Ruling.CANCEL, **shown)
+    def make_cancellation(raw: bytes) -> bytes:
+        body = builder.ledger.decode_body(raw)
+        payment_details = payment_fields(cast("Payment", body.transaction))
+        return builder.sign_transaction(
+            Decide, eve, (40,), payment=body.digest, verdict=Ruling.CANCEL, **payment_details
+        )
 
-    play.block(*map(cancels, held[:2]))
-    play.wait(180_000)
-    play.block()
-    play.block(cancels(held[-1]))
+    builder.block(*map(make_cancellation, held[:2]))
+    builder.advance_time(180_000)
+    builder.block()
+    builder.block(make_cancellation(held[-1]))
     for _ in range(3):
-        play.block()
+        builder.block()
 
 
-def scoring(play: Play) -> None:
+def cover_fraud_scores(builder: HistoryBuilder) -> None:
     """Cover each mode of rule R28 with low, high and missing scores, and with attestations that are
     ignored.
     """
-    record = PARTICIPANT.decode(play.ledger.records[participant_key(BIRCH)])
-    fay, service = (account_id(play.ledger.chain, BIRCH, record.next_serial + at) for at in (0, 1))
-    play.block(play.opens(BIRCH, (3,), (41,)), play.opens(BIRCH, (3,), (42,)))
-    role = NewRole(
-        "score", service, 0, replaced(ROLE.decode(play.ledger.records[role_key("score")]))
+    record = PARTICIPANT.decode(builder.ledger.records[participant_key(BIRCH)])
+    fay, service = (
+        account_id(builder.ledger.chain, BIRCH, record.next_serial + offset) for offset in (0, 1)
     )
-    play.block(play.issues(fay, 20_000), play.changes(3, bank=BIRCH, roles=(role,)))
+    builder.block(
+        builder.open_account(BIRCH, (3,), (41,)), builder.open_account(BIRCH, (3,), (42,))
+    )
+    role = NewRole(
+        "score", service, 0, setting_digest(ROLE.decode(builder.ledger.records[role_key("score")]))
+    )
+    builder.block(builder.issue(fay, 20_000), builder.change(3, bank=BIRCH, roles=(role,)))
 
-    def rules(rule: int, limit: int) -> None:
-        before = latest(limits_in(play.ledger.records[RULES_KEY])).get((rule, "EUR", 1))
-        new = NewLimit(rule, "EUR", 1, limit, 0, replaced(before))
-        play.block(play.changes(2, 9, bank=ALDER, limits=(new,)))
+    def set_rule(rule: int, limit: int) -> None:
+        current = latest_limits(decode_limits(builder.ledger.records[RULES_KEY])).get(
+            (rule, "EUR", 1)
+        )
+        new_limit = NewLimit(rule, "EUR", 1, limit, 0, setting_digest(current))
+        builder.block(builder.change(2, 9, bank=ALDER, limits=(new_limit,)))
 
-    def asks(amount: int = 6) -> bytes:
-        fields = {"creditor": play.root(GOVERNOR), "asset": "EUR", "amount_minor": amount}
-        return play.say(Payment, fay, (41,), **fields, priority=0, request=ZERO)
+    def make_payment(amount: int = 6) -> bytes:
+        fields = {"creditor": builder.root(GOVERNOR), "asset": "EUR", "amount_minor": amount}
+        return builder.sign_transaction(Payment, fay, (41,), **fields, priority=0, request=ZERO)
 
-    def scored(raw: bytes, value: int, **own: Any) -> tuple[bytes, bytes]:
-        said = {"id": play.ledger.body(raw).digest, "subject": Subject.SCORE, "value": value}
-        return play.say(Attest, service, (42,), **said, basis=ZERO, **own), raw
+    def with_score(raw: bytes, value: int, **overrides: Any) -> tuple[bytes, bytes]:
+        fields = {
+            "id": builder.ledger.decode_body(raw).digest,
+            "subject": Subject.SCORE,
+            "value": value,
+        }
+        return builder.sign_transaction(
+            Attest, service, (42,), **fields, basis=ZERO, **overrides
+        ), raw
 
     for limit in (7_000, 501_007_000, 200_107_000, SCORES_OFF, 501_107_000):
-        rules(28, limit)
-        play.block(*scored(asks(), 6_999), *scored(asks(), 7_000), asks())
+        set_rule(28, limit)
+        builder.block(
+            *with_score(make_payment(), 6_999), *with_score(make_payment(), 7_000), make_payment()
+        )
     for limit in (10_002, 207_000, 2_007_000, 510_007_000):
-        rules(28, limit)
-    statement, too_old = scored(asks(), 0, valid_until_ms=play.time_ms + 1_000)
-    play.block(
-        statement, *scored(asks(), 10_001), *reversed(scored(asks(), 0)), *scored(asks(801), 0)
+        set_rule(28, limit)
+    attestation, too_old = with_score(make_payment(), 0, valid_until_ms=builder.time_ms + 1_000)
+    builder.block(
+        attestation,
+        *with_score(make_payment(), 10_001),
+        *reversed(with_score(make_payment(), 0)),
+        *with_score(make_payment(801), 0),
     )
-    play.block(too_old, *scored(play.pays(fay, play.root(BIRCH), 9, 41), 10_000), play.pays(fay, play.root(BIRCH), 9, 41))  # fmt: skip
-    rules(2, 6)
-    play.block(*scored(asks(6), 7_000), *scored(asks(7), 7_000), asks(7), *scored(asks(801), 7_000))
-    play.wait(120_000)
+    builder.block(too_old, *with_score(builder.transfer(fay, builder.root(BIRCH), 9, 41), 10_000), builder.transfer(fay, builder.root(BIRCH), 9, 41))  # fmt: skip
+    set_rule(2, 6)
+    builder.block(
+        *with_score(make_payment(6), 7_000),
+        *with_score(make_payment(7), 7_000),
+        make_payment(7),
+        *with_score(make_payment(801), 7_000),
+    )
+    builder.advance_time(120_000)
     for _ in range(2):
-        play.block()
+        builder.block()
 
 
-_LEVEL_3 = (payments, members, changes, waiting, lapsing, scoring)
+_LEVEL_3 = (
+    cover_payments,
+    cover_membership,
+    cover_governance_changes,
+    cover_held_payments,
+    cover_mass_expiry,
+    cover_fraud_scores,
+)
 
-PLAYS = {
-    1: (payments, members),
-    2: (payments, members, changes),
+SCENARIOS = {
+    1: (cover_payments, cover_membership),
+    2: (cover_payments, cover_membership, cover_governance_changes),
     3: _LEVEL_3,
     4: (*_LEVEL_3, *controls.SCENES),
     5: (*_LEVEL_3, *controls.SCENES, *instructions.SCENES, instructions.queue_options),
-    6: (*_LEVEL_3, *controls.SCENES, *instructions.SCENES, *queues.SCENES),
+    6: (*_LEVEL_3, *controls.SCENES, *instructions.SCENES, *queues.SCENARIOS),
     7: (
         *_LEVEL_3,
         *authority.SCENES,
         *instructions.SCENES,
-        *queues.SCENES,
-        *settlement.SCENES,
-        *seeds.SCENES,
+        *queues.SCENARIOS,
+        *settlement.SCENARIOS,
+        *seeds.SCENARIOS,
         *budgets.SCENES,
     ),
 }
 """Maps each protocol level to the scenarios in its golden history."""
 
 
-def played(level: int) -> Play:
+def build_history(level: int) -> HistoryBuilder:
     """Run the scenarios of a protocol level's golden history."""
-    play = Play(level)
-    for part in PLAYS[level]:
-        part(play)
-    return play
+    builder = HistoryBuilder(level)
+    for scenario in SCENARIOS[level]:
+        scenario(builder)
+    return builder
 
 
 if __name__ == "__main__":
-    encoded = msgspec.json.encode(played(int(sys.argv[1])).history)
+    encoded = msgspec.json.encode(build_history(int(sys.argv[1])).history)
     sys.stdout.buffer.write(msgspec.json.format(encoded, indent=1) + b"\n")

@@ -17,10 +17,10 @@ from pathlib import Path
 import msgspec
 
 from tallystick.contracts import Account, BlockInput, BlockResult, check_block, execute_block
-from tallystick.contracts.genesis_state import first_state
+from tallystick.contracts.genesis_state import build_genesis_state
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.contracts.upgrade import records_of
+from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.proofs.expiry_windows import ENTRY_BYTES
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import GENESIS, Genesis, chain_of, genesis_hash
@@ -44,7 +44,7 @@ class History(msgspec.Struct):
     """
 
 
-def history_of(level: int) -> History:
+def load_history(level: int) -> History:
     """Load the golden history for `level` from this directory."""
     return msgspec.json.decode((FOLDER / f"{level}.json").read_bytes(), type=History)
 
@@ -63,9 +63,9 @@ class Body:
 
 
 @dataclass
-class Replay:
-    """An in-memory ledger that implements the contracts' state interface. `play` executes a block
-    and updates the cumulative digest.
+class ReplayLedger:
+    """An in-memory ledger that implements the contracts' state interface. `execute` executes a
+    block and updates the cumulative digest.
     """
 
     genesis: Genesis
@@ -80,36 +80,36 @@ class Replay:
     digest: bytes = bytes(32)
 
     def __post_init__(self) -> None:
-        hash_ = genesis_hash(self.genesis)
-        self.chain = chain_of(hash_)
-        self.digester = Digester(Domain(self.chain, hash_))
-        self.keep(first_state(self.genesis), self.genesis.created_ms, hash_)
+        network_hash = genesis_hash(self.genesis)
+        self.chain = chain_of(network_hash)
+        self.digester = Digester(Domain(self.chain, network_hash))
+        self.apply_result(build_genesis_state(self.genesis), self.genesis.created_ms, network_hash)
         if self.level > 1:
-            now = MEMBERSHIP.decode(self.records[MEMBERS_KEY])
-            self.records.update(records_of(LEVELS[self.level], now))
-            raised = msgspec.msgpack.encode(sorted(self.records.items()))
-            self.digest = sha256(self.digest + raised).digest()
+            membership = MEMBERSHIP.decode(self.records[MEMBERS_KEY])
+            self.records.update(build_upgrade_records(LEVELS[self.level], membership))
+            upgraded_records = msgspec.msgpack.encode(sorted(self.records.items()))
+            self.digest = sha256(self.digest + upgraded_records).digest()
 
-    def play(self, time_ms: int, raws: Sequence[bytes]) -> BlockResult:
+    def execute(self, time_ms: int, transactions: Sequence[bytes]) -> BlockResult:
         """Validate and execute a block of these transactions, and apply its changes."""
-        bodies = [self.body(raw) for raw in raws]
-        place = self.chain, self.genesis.lane, self.height + 1, time_ms
-        founded = self.genesis.engine, self.genesis.parameters
-        block = BlockInput(*place, *founded, bodies, len(self.genesis.assets))
-        fault = check_block(self, block)
-        if fault is not None:
-            raise AssertionError(f"block {block.height} is not valid: {fault}")
+        bodies = [self.decode_body(raw) for raw in transactions]
+        position = self.chain, self.genesis.lane, self.height + 1, time_ms
+        settings = self.genesis.engine, self.genesis.parameters
+        block = BlockInput(*position, *settings, bodies, len(self.genesis.assets))
+        error = check_block(self, block)
+        if error is not None:
+            raise AssertionError(f"block {block.height} is not valid: {error}")
         result = execute_block(self, block)
-        assert len(result.reasons) == len(raws), f"block {block.height} exceeds its budget"
+        assert len(result.reasons) == len(transactions), f"block {block.height} exceeds its budget"
         self.height = block.height
-        self.keep(result, time_ms, *raws)
+        self.apply_result(result, time_ms, *transactions)
         return result
 
-    def body(self, raw: bytes) -> Body:
+    def decode_body(self, raw: bytes) -> Body:
         transaction = decode(raw)
         return Body(transaction, body_id(raw), self.digester.digest(transaction))
 
-    def keep(self, result: BlockResult, time_ms: int, *said: bytes) -> None:
+    def apply_result(self, result: BlockResult, time_ms: int, *transactions: bytes) -> None:
         """Apply a block's changes and add all of them to the digest, sorting those whose order is
         not significant.
         """
@@ -122,14 +122,20 @@ class Replay:
         self.ids.update({key: (time_ms, digest) for key, digest in result.taken.items()})
         self.without_id.update(result.rejected_without_id)
         for start_ms, entries in result.consumed.items():
-            rows = [entries[at : at + ENTRY_BYTES] for at in range(0, len(entries), ENTRY_BYTES)]
+            rows = [
+                entries[offset : offset + ENTRY_BYTES]
+                for offset in range(0, len(entries), ENTRY_BYTES)
+            ]
             self.windows.setdefault(start_ms, []).extend(rows)
-        accounts = [(name, each.encode(), each.seed) for name, each in result.accounts.items()]
-        opens = result.next_members
-        everything = (
+        accounts = [
+            (account_id, account.encode(), account.seed)
+            for account_id, account in result.accounts.items()
+        ]
+        next_members = result.next_members
+        digest_input = (
             self.digest,
             time_ms,
-            said,
+            transactions,
             sorted(accounts),
             sorted(result.records.items()),
             result.outcomes,
@@ -137,11 +143,11 @@ class Replay:
             sorted(result.taken.items()),
             result.rejected_without_id,
             sorted(result.consumed.items()),
-            None if opens is None else EPOCH_MEMBERS.encode(opens),
+            None if next_members is None else EPOCH_MEMBERS.encode(next_members),
             result.rekeyed,
             *filter(None, [result.work]),
         )
-        self.digest = sha256(msgspec.msgpack.encode(everything)).digest()
+        self.digest = sha256(msgspec.msgpack.encode(digest_input)).digest()
 
     # -- state interface for the contracts --
 
@@ -151,20 +157,20 @@ class Replay:
     def record(self, key: bytes, /) -> bytes | None:
         return self.records.get(key)
 
-    def taken(self, keys: AbstractSet[bytes], since_ms: int, /) -> dict[bytes, bytes]:
-        found = {key: self.ids[key] for key in keys & self.ids.keys()}
-        return {key: digest for key, (time_ms, digest) in found.items() if time_ms >= since_ms}
+    def find_used_ids(self, keys: AbstractSet[bytes], since_ms: int, /) -> dict[bytes, bytes]:
+        rows = {key: self.ids[key] for key in keys & self.ids.keys()}
+        return {key: digest for key, (time_ms, digest) in rows.items() if time_ms >= since_ms}
 
-    def rejected_without_id(self, body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
+    def find_rejected_without_id(self, body_ids: AbstractSet[bytes], /) -> AbstractSet[bytes]:
         return body_ids & self.without_id
 
-    def consumed(self, start_ms: int, begin: int, end: int, /) -> list[bytes]:
+    def read_window_entries(self, start_ms: int, begin: int, end: int, /) -> list[bytes]:
         return sorted(self.windows[start_ms])[begin:end]
 
 
-def replayed(history: History) -> Iterator[str]:
+def replay_digests(history: History) -> Iterator[str]:
     """Yield the hex-encoded cumulative digest after each block."""
-    ledger = Replay(GENESIS.decode(bytes.fromhex(history.genesis)), history.level)
-    for time_ms, raws, _ in history.blocks:
-        ledger.play(time_ms, [bytes.fromhex(raw) for raw in raws])
+    ledger = ReplayLedger(GENESIS.decode(bytes.fromhex(history.genesis)), history.level)
+    for time_ms, hex_transactions, _ in history.blocks:
+        ledger.execute(time_ms, [bytes.fromhex(raw) for raw in hex_transactions])
         yield ledger.digest.hex()

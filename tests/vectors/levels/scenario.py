@@ -1,7 +1,7 @@
 """A cast of accounts on an in-memory ledger, for the tests and golden histories of levels 4 and up.
 
-After every block, a scenario checks that `postings_of` explains each changed account, and that the
-receipt verifier accepts each outcome.
+After every block, a scenario checks that `derive_postings` explains each changed account, and that
+the receipt verifier accepts each outcome.
 """
 
 from collections import Counter, defaultdict
@@ -12,7 +12,7 @@ from typing import Any, TypeAlias, cast
 from tallystick.contracts import Account
 from tallystick.contracts.aml.rolling_window import hour_of
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
-from tallystick.contracts.state import level_of
+from tallystick.contracts.state import read_level
 from tallystick.network.proofs.aml_findings import SHOWN_FINDINGS, Finding2
 from tallystick.network.proofs.control_records import CONTROLS_RECORD, CUSTOMER
 from tallystick.network.proofs.governance_records import (
@@ -21,14 +21,14 @@ from tallystick.network.proofs.governance_records import (
     RULES_KEY,
     TIER,
     appointment_key,
-    latest,
-    limits_in,
-    replaced,
+    decode_limits,
+    latest_limits,
     role_key,
+    setting_digest,
     tier_key,
 )
 from tallystick.network.proofs.outcome_checks import check_outcome
-from tallystick.network.proofs.postings import Posting, postings_of
+from tallystick.network.proofs.postings import Posting, derive_postings
 from tallystick.network.proofs.receipts import OUTCOME, Outcome, Receipt2, Status
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.reason_codes import BY_NUMBER
@@ -46,10 +46,18 @@ from tallystick.network.wire.transactions import (
     TwoAbove,
 )
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.field_checks import field_fault
+from tallystick.network.wire.transactions.field_checks import find_field_error
 from tallystick.network.wire.vote_signing import ready_message
-from tests.ledger_actions import NO_CHANGE, Actions, T
-from tests.vectors.levels.play import ALDER, BIRCH, GOVERNOR, HOUR_MS, Play, public, vote_key
+from tests.ledger_actions import NO_CHANGE, T, TransactionBuilders
+from tests.vectors.levels.play import (
+    ALDER,
+    BIRCH,
+    GOVERNOR,
+    HOUR_MS,
+    HistoryBuilder,
+    public_keys,
+    vote_key,
+)
 
 DAY_MS = 24 * HOUR_MS
 FUNDS_MINOR = 10_000
@@ -60,16 +68,16 @@ Step: TypeAlias = Transaction | tuple[Transaction, str]
 
 
 @cache
-def _secrets() -> dict[bytes, int]:
-    return {public(byte)[0]: byte for byte in range(1, 100)}
+def _secrets_by_key() -> dict[bytes, int]:
+    return {public_keys(byte)[0]: byte for byte in range(1, 100)}
 
 
-def label(outcome: Outcome) -> str:
+def outcome_label(outcome: Outcome) -> str:
     """Return "SETTLED" or the outcome's reason code."""
     return "SETTLED" if outcome.status == Status.SETTLED else BY_NUMBER[outcome.reason].code
 
 
-class Scenario(Actions):
+class Scenario(TransactionBuilders):
     """Opens and funds accounts in tier 2, where rules R01 and R04 are out of reach.
 
     Alder has the customer accounts alice, savings and blocked, the reviewers reviewer and deputy,
@@ -79,103 +87,113 @@ class Scenario(Actions):
     asset = "EUR"
     pending_ms = 7 * DAY_MS
 
-    def __init__(self, play: Play | int) -> None:
+    def __init__(self, builder: HistoryBuilder | int) -> None:
         """Set up on an existing ledger, or on a new one at the given protocol level."""
-        self.play = Play(play) if isinstance(play, int) else play
+        self.builder = HistoryBuilder(builder) if isinstance(builder, int) else builder
         self.outcomes: list[tuple[Transaction, Outcome]] = []
         """The latest block's outcomes, including those without a transaction."""
         self.ended: dict[bytes, Outcome] = {}
         """The final outcome of each payment that was pending, by digest."""
-        self.central, self.alder, self.birch = map(self.play.root, (GOVERNOR, ALDER, BIRCH))
-        self.governor = self._holder("governor", self.central)
-        self.compliance = self._holder("compliance", self.governor)
+        self.central, self.alder, self.birch = map(self.builder.root, (GOVERNOR, ALDER, BIRCH))
+        self.governor = self._role_holder("governor", self.central)
+        self.compliance = self._role_holder("compliance", self.governor)
         opened = self.open(*[self.alder] * 6, self.birch, self.birch, self.central)
         self.alice, self.savings, self.blocked, self.reviewer, self.deputy = opened[:5]
         self.attester, self.bob, self.carol, self.authority = opened[5:]
         self.expect(
-            self.rules({(rule, code): 10**8 for rule in (1, 4) for code in ("EUR", "JPY")}),
-            *(self.issue(each, FUNDS_MINOR) for each in (self.alice, self.savings, self.bob)),
+            self.change_rules({(rule, code): 10**8 for rule in (1, 4) for code in ("EUR", "JPY")}),
+            *(self.issue(account, FUNDS_MINOR) for account in (self.alice, self.savings, self.bob)),
             self.issue(self.bob, FUNDS_MINOR, "JPY"),
             self.appoint(),
         )
-        if level_of(self.play.ledger).controls:
+        if read_level(self.builder.ledger).controls:
             self.assign_roles()
 
-    def _holder(self, role: str, default: bytes) -> bytes:
-        record = self.read(ROLE, role_key(role))
+    def _role_holder(self, role: str, default: bytes) -> bytes:
+        record = self.read_record(ROLE, role_key(role))
         return default if record is None else record.holder
 
     def assign_roles(self) -> None:
         self.expect(
-            self.assign(self.governor, "freeze-authority", self.authority),
-            self.assign_in_bank(self.alder, "attester", self.attester),
+            self.assign_role(self.governor, "freeze-authority", self.authority),
+            self.assign_bank_role(self.alder, "attester", self.attester),
         )
 
     # -- the ledger --
 
     def sign(self, kind: type[T], account: bytes, /, **fields: Any) -> T:
-        signer = self.play.ledger.accounts[account]
-        secrets = tuple(_secrets()[key] for key in signer.keys[: signer.threshold])
-        transaction = decode(self.play.say(kind, account, secrets, **fields))
-        assert field_fault(transaction) is None, field_fault(transaction)
+        signer = self.builder.ledger.accounts[account]
+        secrets = tuple(_secrets_by_key()[key] for key in signer.keys[: signer.threshold])
+        transaction = decode(self.builder.sign_transaction(kind, account, secrets, **fields))
+        assert find_field_error(transaction) is None, find_field_error(transaction)
         return cast("T", transaction)
 
     def digest(self, transaction: Transaction) -> bytes:
-        return self.play.ledger.digester.digest(transaction)
+        return self.builder.ledger.digester.digest(transaction)
 
     def record(self, key: bytes) -> bytes | None:
-        return self.play.ledger.record(key)
+        return self.builder.ledger.record(key)
 
     def account(self, name: bytes) -> Account | None:
-        return self.play.ledger.account(name)
+        return self.builder.ledger.account(name)
 
     @property
     def now_ms(self) -> int:
         """The time of the next block."""
-        return self.play.time_ms + 1_000
+        return self.builder.time_ms + 1_000
 
     def skip_to(self, time_ms: int) -> None:
         """Set the time of the next block."""
-        assert time_ms >= self.play.history.blocks[-1][0]
-        self.play.time_ms = time_ms - 1_000
+        assert time_ms >= self.builder.history.blocks[-1][0]
+        self.builder.time_ms = time_ms - 1_000
 
     def balance(self, name: bytes, asset: str = "EUR") -> int:
-        return self.play.ledger.accounts[name].balance(asset)
+        return self.builder.ledger.accounts[name].balance(asset)
 
     def reserved(self, name: bytes, asset: str = "EUR") -> int:
-        return dict(self.controls(name).reserved).get(asset, 0)
+        return dict(self.read_controls(name).reserved).get(asset, 0)
 
     def findings(self, index: int = -1) -> tuple[Finding2, ...]:
         """Return the findings of a transaction of the latest block."""
-        return SHOWN_FINDINGS.decode(self.play.result.findings[index]).findings
+        return SHOWN_FINDINGS.decode(self.builder.result.findings[index]).findings
 
-    def end_of(self, payment: Transaction) -> str | None:
+    def final_label(self, payment: Transaction) -> str | None:
         """Return the label of a pending payment's final outcome, or None if it has not ended."""
         outcome = self.ended.get(self.digest(payment))
-        return None if outcome is None else label(outcome)
+        return None if outcome is None else outcome_label(outcome)
 
     # -- blocks --
 
     def run(self, *transactions: Transaction) -> list[str]:
         """Execute a block and return the label of each transaction's outcome."""
-        before = dict(self.play.ledger.accounts)
-        self.play.block(*map(encode, transactions))
-        result = self.play.result
-        about = [*transactions, *(each.transaction for each in result.ended)]
-        self.outcomes = list(zip(about, map(OUTCOME.decode, result.outcomes), strict=True))
-        self.ended |= {each.digest: each for _, each in self.outcomes[len(transactions) :]}
-        self._check_postings(before)
+        accounts_before = dict(self.builder.ledger.accounts)
+        self.builder.block(*map(encode, transactions))
+        result = self.builder.result
+        subjects = [*transactions, *(ended.transaction for ended in result.ended)]
+        self.outcomes = list(zip(subjects, map(OUTCOME.decode, result.outcomes), strict=True))
+        self.ended |= {
+            later_outcome.digest: later_outcome
+            for _, later_outcome in self.outcomes[len(transactions) :]
+        }
+        self._check_postings(accounts_before)
         self._check_customers()
-        if not any(isinstance(each, RaiseLevel) for each in transactions):
+        if not any(isinstance(transaction, RaiseLevel) for transaction in transactions):
             self._check_receipts()
-        return [label(outcome) for _, outcome in self.outcomes[: len(transactions)]]
+        return [outcome_label(outcome) for _, outcome in self.outcomes[: len(transactions)]]
 
     def expect(self, *steps: Step) -> None:
         """Execute a block and check each transaction's outcome."""
-        pairs = [each if isinstance(each, tuple) else (each, "SETTLED") for each in steps]
-        found, wanted = self.run(*(each for each, _ in pairs)), [code for _, code in pairs]
-        wrong = [(at, *each) for at, each in enumerate(zip(found, wanted, strict=True))]
-        assert found == wanted, [each for each in wrong if each[1] != each[2]]
+        pairs = [step if isinstance(step, tuple) else (step, "SETTLED") for step in steps]
+        actual, expected = (
+            self.run(*(transaction for transaction, _ in pairs)),
+            [code for _, code in pairs],
+        )
+        comparisons = [
+            (index, *pair) for index, pair in enumerate(zip(actual, expected, strict=True))
+        ]
+        assert actual == expected, [
+            mismatch for mismatch in comparisons if mismatch[1] != mismatch[2]
+        ]
 
     def sweep(self) -> None:
         """Run empty blocks until the expiry index has caught up."""
@@ -185,40 +203,46 @@ class Scenario(Actions):
 
     def _check_customers(self) -> None:
         """Check each customer's running totals against its accounts."""
-        for key, value in self.play.ledger.records.items():
+        for key, value in self.builder.ledger.records.items():
             if key.startswith(CUSTOMER):
                 customer, funds = CONTROLS_RECORD.decode(value), Counter[str]()
-                for name in customer.members:
-                    funds.update(dict(self.play.ledger.accounts[name].balances))
-                    funds.update(dict(self.controls(name).reserved))
+                for member_id in customer.members:
+                    funds.update(dict(self.builder.ledger.accounts[member_id].balances))
+                    funds.update(dict(self.read_controls(member_id).reserved))
                 assert customer.holdings == tuple(sorted((+funds).items()))
 
-    def _check_postings(self, before: dict[bytes, Account]) -> None:
-        posted: defaultdict[bytes, list[Posting]] = defaultdict(list)
+    def _check_postings(self, accounts_before: dict[bytes, Account]) -> None:
+        postings: defaultdict[bytes, list[Posting]] = defaultdict(list)
         for transaction, outcome in self.outcomes:
-            for posting in postings_of(transaction, outcome):
-                posted[posting.account].append(posting)
-        hour = hour_of(self.play.time_ms)
-        for name in posted.keys() | self.play.result.accounts.keys():
-            new = self.play.ledger.accounts[name]
-            old = before.get(name) or Account(0, 0, 0, 1, ())
+            for posting in derive_postings(transaction, outcome):
+                postings[posting.account].append(posting)
+        hour = hour_of(self.builder.time_ms)
+        for holder in postings.keys() | self.builder.result.accounts.keys():
+            new = self.builder.ledger.accounts[holder]
+            old = accounts_before.get(holder) or Account(0, 0, 0, 1, ())
             balances = Counter(dict(old.balances))
             sent = Counter({code: window.sent_minor(hour) for code, window in old.sent})
-            for each in posted[name]:
-                balances[each.asset] += each.in_minor - each.out_minor
-                sent[each.asset] += each.sent_minor
+            for entry in postings[holder]:
+                balances[entry.asset] += entry.in_minor - entry.out_minor
+                sent[entry.asset] += entry.sent_minor
             assert balances == Counter(dict(new.balances))
             assert sent == Counter({code: window.sent_minor(hour) for code, window in new.sent})
-            assert new.began - old.began == sum(each.began for each in posted[name])
-            assert new.ended - old.ended == sum(each.ended for each in posted[name])
+            assert new.began - old.began == sum(entry.began for entry in postings[holder])
+            assert new.ended - old.ended == sum(entry.ended for entry in postings[holder])
 
     def _check_receipts(self) -> None:
         """Check the outcomes as the verifier does once a receipt's proofs have been verified."""
-        header = SimpleNamespace(lane=0, height=self.play.ledger.height, time_ms=self.play.time_ms)
+        header = SimpleNamespace(
+            lane=0, height=self.builder.ledger.height, time_ms=self.builder.time_ms
+        )
         empty: dict[str, Any] = dict.fromkeys(Receipt2.__struct_fields__)
-        shown = dict(enumerate(self.play.result.findings))
-        for at, (transaction, outcome) in enumerate(self.outcomes):
-            findings = SHOWN_FINDINGS.decode(shown[at]) if shown.get(at) else None
+        encoded_findings = dict(enumerate(self.builder.result.findings))
+        for index, (transaction, outcome) in enumerate(self.outcomes):
+            findings = (
+                SHOWN_FINDINGS.decode(encoded_findings[index])
+                if encoded_findings.get(index)
+                else None
+            )
             fields = {"version": 2, "outcome": outcome, "findings": findings}
             fields["block"] = SimpleNamespace(header=header)
             check_outcome(transaction, Receipt2(**(empty | fields)))
@@ -229,7 +253,7 @@ class Scenario(Actions):
         """Open one account per bank in `roots`, each with a key of its own."""
         self.expect(
             *(
-                self.sign(OpenAccount, root, keys=public(key), threshold=1, tier=2, seed=bytes([key]) * 16)
+                self.sign(OpenAccount, root, keys=public_keys(key), threshold=1, tier=2, seed=bytes([key]) * 16)
                 for key, root in enumerate(roots, start=first_key)
             )
         )  # fmt: skip
@@ -239,18 +263,18 @@ class Scenario(Actions):
         issuer = self.birch if asset == "JPY" else self.central
         return self.sign(Issue, issuer, creditor=payee, asset=asset, amount_minor=amount)
 
-    def rules(self, limits: dict[tuple[int, str], int], tier: int = 2) -> Change:
+    def change_rules(self, limits: dict[tuple[int, str], int], tier: int = 2) -> Change:
         """Return a change of the limits with the given (rule, asset)."""
-        now = latest(limits_in(self.record(RULES_KEY)))
-        new = tuple(
-            NewLimit(*key, tier, minor, 0, replaced(now.get((*key, tier))))
+        current = latest_limits(decode_limits(self.record(RULES_KEY)))
+        new_limits = tuple(
+            NewLimit(*key, tier, minor, 0, setting_digest(current.get((*key, tier))))
             for key, minor in sorted(limits.items())
         )
-        return self.sign(Change, self.compliance, **(NO_CHANGE | {"limits": new}))
+        return self.sign(Change, self.compliance, **(NO_CHANGE | {"limits": new_limits}))
 
     def set_tier(self, holder: Any, tier: int) -> Change:
-        new = NewTier(holder, tier, replaced(self.read(TIER, tier_key(holder))))
-        return self.sign(Change, self.compliance, **(NO_CHANGE | {"tiers": (new,)}))
+        new_tier = NewTier(holder, tier, setting_digest(self.read_record(TIER, tier_key(holder))))
+        return self.sign(Change, self.compliance, **(NO_CHANGE | {"tiers": (new_tier,)}))
 
     def appoint(self, two_above: int | None = None) -> Appoint:
         """Return the appointment of Alder's two reviewers."""
@@ -259,19 +283,22 @@ class Scenario(Actions):
             self.alder,
             deciders=tuple(sorted((self.reviewer, self.deputy))),
             two_above=() if two_above is None else (TwoAbove("EUR", two_above),),
-            replaces=replaced(self.read(APPOINTMENT, appointment_key(ALDER))),
+            replaces=setting_digest(self.read_record(APPOINTMENT, appointment_key(ALDER))),
         )
 
     def rekey(self, holder: bytes, key: int = 99, by: bytes = b"") -> ReplaceKeys:
-        return self.sign(ReplaceKeys, by or holder, holder=holder, keys=public(key), threshold=1)
+        return self.sign(
+            ReplaceKeys, by or holder, holder=holder, keys=public_keys(key), threshold=1
+        )
 
     def upgrade(self) -> None:
         """Upgrade a ledger that still has its genesis validators by one protocol level."""
-        level, until_ms = LEVELS[level_of(self.play.ledger).number + 1], self.now_ms + 60_000
+        level, until_ms = LEVELS[read_level(self.builder.ledger).number + 1], self.now_ms + 60_000
         meaning = level_digest(level)
-        said = ready_message(self.play.ledger.chain, 0, level.number, meaning, until_ms)
+        message = ready_message(self.builder.ledger.chain, 0, level.number, meaning, until_ms)
         ready = tuple(
-            Ready(NodeId(at), until_ms, vote_key(0x10 + at).sign(said)) for at in range(4)
+            Ready(NodeId(node_id), until_ms, vote_key(0x10 + node_id).sign(message))
+            for node_id in range(4)
         )
         self.expect(
             self.sign(RaiseLevel, self.governor, level=level.number, meaning=meaning, ready=ready)

@@ -6,17 +6,17 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, Redeem, Ruling
 from tallystick.network.wire.transactions.controls import Period
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.network.wire.transactions.queues import BusinessDay
-from tests.ledger_actions import row
+from tests.ledger_actions import limit_row
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.instructions import AUTHORIZED, COMMITTED, MAY_HOLD
-from tests.vectors.levels.play import Play
-from tests.vectors.levels.queues import LARGE, TIMED, UNFUNDED, Queueing
+from tests.vectors.levels.play import HistoryBuilder
+from tests.vectors.levels.queues import LARGE, TIMED, UNFUNDED, QueueScenario
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Step
 
 BLOCKED, CLOSED = "BLOCKED_BY_QUEUE", "BUSINESS_DAY_CLOSED"
 
 
-def short_day(s: Queueing, open_ms: int, later: int = 0) -> BusinessDay:
+def make_short_day(s: QueueScenario, open_ms: int, later: int = 0) -> BusinessDay:
     """Return a day of 40 seconds, dated `later` days after tomorrow."""
     instants = (open_ms + after_ms for after_ms in (0, 20_000, 30_000, 40_000))
     return BusinessDay(s.day(1 + later).date, *instants)
@@ -25,7 +25,7 @@ def short_day(s: Queueing, open_ms: int, later: int = 0) -> BusinessDay:
 class PendingPayments:
     """One pending interbank payment of each form, all from Alder's settlement account."""
 
-    def __init__(self, s: Queueing) -> None:
+    def __init__(self, s: QueueScenario) -> None:
         self._scenario = s
         self._terms = [s.leg(s.alice, s.bob, 7), s.leg(s.bob, s.alice, 7, "JPY")], s.now_ms + DAY_MS
         self.payments = (
@@ -35,12 +35,12 @@ class PendingPayments:
             s.commit(s.alice, 1, *self._terms),
         )
         s.expect(
-            s.limits(s.alder, row("sent_amount", 100, action=HOLD), holder=s.alice),
+            s.set_limits(s.alder, limit_row("sent_amount", 100, action=HOLD), holder=s.alice),
             *zip(self.payments, (HELD, HELD, AUTHORIZED, COMMITTED), strict=True),
         )
-        s.expect(s.limits(s.alder, holder=s.alice))
+        s.expect(s.set_limits(s.alder, holder=s.alice))
 
-    def complete(self, expected: str) -> list[Step]:
+    def completion_steps(self, expected: str) -> list[Step]:
         """Return the transactions that would settle the payments."""
         s, (payment, split, authorization, _) = self._scenario, self.payments
         return [
@@ -51,9 +51,9 @@ class PendingPayments:
         ]
 
 
-def urgent_queue(play: Play) -> None:
+def cover_urgent_queue(builder: HistoryBuilder) -> None:
     """Cover every kind of interbank payment behind a queued payment of high priority."""
-    s = Queueing(play)
+    s = QueueScenario(builder)
     pending = PendingPayments(s)
     s.expect(
         s.transfer(s.alice, s.bob, 1),
@@ -65,7 +65,7 @@ def urgent_queue(play: Play) -> None:
         (s.payment(s.alice, s.bob, 1, priority=1), UNFUNDED),
         (s.split(s.alice, (s.savings, 1), (s.bob, 1)), BLOCKED),
         (s.authorize(s.alice, s.bob, 1), BLOCKED),
-        *pending.complete(BLOCKED),
+        *pending.completion_steps(BLOCKED),
         (s.transfer(s.alice, s.alice, 1), "SAME_ACCOUNT"),
         s.payment(s.alice, s.bob, 1, priority=2),
         s.transfer(s.alice, s.savings, 1),
@@ -75,16 +75,16 @@ def urgent_queue(play: Play) -> None:
         (s.transfer(s.alice, s.bob, 1), UNFUNDED),
         s.resolve(s.alice, high, ResolveAction.CANCEL),
         s.transfer(s.alice, s.bob, 1),
-        *pending.complete("SETTLED"),
+        *pending.completion_steps("SETTLED"),
     )
-    assert [s.end_of(payment) for payment in pending.payments] == ["SETTLED"] * 4
+    assert [s.final_label(payment) for payment in pending.payments] == ["SETTLED"] * 4
 
 
-def closed_day(play: Play) -> None:
+def cover_closed_day(builder: HistoryBuilder) -> None:
     """Cover every kind of interbank payment after the cut-offs and after the close."""
-    s = Queueing(play)
+    s = QueueScenario(builder)
     start_ms = s.now_ms
-    first, second = short_day(s, start_ms), short_day(s, start_ms + 60_000, later=1)
+    first, second = make_short_day(s, start_ms), make_short_day(s, start_ms + 60_000, later=1)
     s.expect(s.calendar(s.central, first, second), s.issue(s.alder, 5), s.issue(s.central, 5))
     pending = PendingPayments(s)
     s.expect((authorization := s.authorize(s.alice, s.bob, 3), AUTHORIZED))
@@ -105,7 +105,7 @@ def closed_day(play: Play) -> None:
         (s.transfer(s.alder, s.birch, 1), "NOT_PERMITTED"),
         (s.payment(s.alice, s.bob, 1, priority=2), "NOT_PERMITTED"),
         (s.authorize(s.alice, s.bob, 1), CLOSED),
-        *pending.complete(CLOSED),
+        *pending.completion_steps(CLOSED),
         (s.transfer(s.alice, s.alice, 1), "SAME_ACCOUNT"),
         s.transfer(s.alder, s.alice, 1),
         s.transfer(s.savings, s.bob, 1),
@@ -115,65 +115,72 @@ def closed_day(play: Play) -> None:
     )
     s.expect(
         (s.transfer(s.alice, s.bob, 1), "NOT_PERMITTED"),
-        s.assign_in_bank(s.alder, "settlement-account", NO_ACCOUNT),
+        s.assign_bank_role(s.alder, "settlement-account", NO_ACCOUNT),
         s.transfer(s.alice, s.bob, 1),
-        s.assign_in_bank(s.birch, "settlement-account", s.carol),
+        s.assign_bank_role(s.birch, "settlement-account", s.carol),
         (s.transfer(s.carol, s.alice, 1), "NOT_PERMITTED"),
     )
-    s.expect(s.assign_in_bank(s.alder, "settlement-account", s.alice))
+    s.expect(s.assign_bank_role(s.alder, "settlement-account", s.alice))
     s.skip_to(second.open_ms)
-    s.expect(s.transfer(s.alice, s.bob, 1), *pending.complete("SETTLED"))
+    s.expect(s.transfer(s.alice, s.bob, 1), *pending.completion_steps("SETTLED"))
     s.skip_to(second.close_ms)
 
 
-def separate_groups(play: Play) -> None:
+def cover_separate_groups(builder: HistoryBuilder) -> None:
     """Cover a pair beside stuck payments, a payee's limit, and a cycle that only a search finds."""
-    s = Queueing(play)
+    s = QueueScenario(builder)
     due_ms = s.now_ms + 10_000
-    times = {"earliest_ms": due_ms, "settle_by_ms": due_ms + 20_000}
+    timing = {"earliest_ms": due_ms, "settle_by_ms": due_ms + 20_000}
     # Alice always pays one cent more than Bob, and neither has any funds.
     s.expect(s.transfer(s.alice, s.savings, FUNDS_MINOR), s.transfer(s.bob, s.carol, FUNDS_MINOR))
     stuck = [
-        s.queue(payer, payee, LARGE * (2 + number % 5) + (payer == s.alice), **times)
+        s.queue(payer, payee, LARGE * (2 + number % 5) + (payer == s.alice), **timing)
         for number in range(17)
         for payer, payee in ((s.alice, s.bob), (s.bob, s.alice))
     ]
-    hidden = s.queue(s.alice, s.bob, 77, **times), s.queue(s.bob, s.alice, 77, **times)
+    hidden = s.queue(s.alice, s.bob, 77, **timing), s.queue(s.bob, s.alice, 77, **timing)
     amount_minor = 1 + max(s.balance(s.alder), s.balance(s.central))
     pair = [
-        s.queue(payer, payee, amount_minor, **times)
+        s.queue(payer, payee, amount_minor, **timing)
         for payer, payee in ((s.alder, s.central), (s.central, s.alder))
     ]
-    unfunded = s.queue(s.bob, s.alder, amount_minor, **times)
-    limit = s.limits(s.alder, row("received_amount", amount_minor, Period.DAY), holder=s.alder)
+    unfunded = s.queue(s.bob, s.alder, amount_minor, **timing)
+    limit = s.set_limits(
+        s.alder, limit_row("received_amount", amount_minor, Period.DAY), holder=s.alder
+    )
     s.run(limit, *stuck, *hidden, unfunded, *pair)
     s.skip_to(due_ms)
     s.run()
-    assert s.ends(*pair, *hidden, unfunded, stuck[0]) == [*["SETTLED"] * 4, None, None]
+    assert s.final_labels(*pair, *hidden, unfunded, stuck[0]) == [*["SETTLED"] * 4, None, None]
     s.skip_to(due_ms + 20_001)
-    s.expect(s.limits(s.alder, holder=s.alder))
+    s.expect(s.set_limits(s.alder, holder=s.alder))
     assert s.record(QUEUED_ASSETS_KEY) is None
 
 
-def long_close(play: Play) -> None:
+def cover_long_close(builder: HistoryBuilder) -> None:
     """Cover a last netting of several blocks, which leaves a payment that preceded its day."""
-    s = Queueing(play)
+    s = QueueScenario(builder)
     s.expect((earlier := s.queue(s.bob, s.carol, 99 * LARGE), UNFUNDED))
-    day = short_day(s, s.now_ms, later=2)
+    day = make_short_day(s, s.now_ms, later=2)
     s.expect(s.calendar(s.central, day))
     chain = [s.queue(s.alice, s.bob, LARGE) for _ in range(33)]
-    onward, left = s.queue(s.bob, s.carol, 30 * LARGE), s.queue(s.bob, s.carol, 8 * LARGE)
-    s.run(*chain, onward, left)
+    onward, unsettled = s.queue(s.bob, s.carol, 30 * LARGE), s.queue(s.bob, s.carol, 8 * LARGE)
+    s.run(*chain, onward, unsettled)
     s.skip_to(day.close_ms)
     s.expect(s.issue(s.alice, 33 * LARGE))
-    assert s.ends(chain[-1], onward) == ["SETTLED", None]
+    assert s.final_labels(chain[-1], onward) == ["SETTLED", None]
     s.expect(
         (s.transfer(s.alice, s.bob, 1), "NOT_PERMITTED"),
         (tomorrow := s.queue(s.alice, s.bob, 1), TIMED),
     )
-    assert s.ends(onward, left, earlier, tomorrow) == ["SETTLED", "UNSETTLED_AT_CLOSE", None, None]
+    assert s.final_labels(onward, unsettled, earlier, tomorrow) == [
+        "SETTLED",
+        "UNSETTLED_AT_CLOSE",
+        None,
+        None,
+    ]
     s.expect(s.resolve(s.bob, earlier, ResolveAction.CANCEL))
-    assert s.end_of(tomorrow) == "SETTLED"
+    assert s.final_label(tomorrow) == "SETTLED"
 
 
-SCENES = (urgent_queue, closed_day, separate_groups, long_close)
+SCENARIOS = (cover_urgent_queue, cover_closed_day, cover_separate_groups, cover_long_close)

@@ -19,40 +19,44 @@ from typing import TYPE_CHECKING
 import typer
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.cli.outcome_output import exit_of
+from tallystick.wallet.cli.outcome_output import exit_code_for_outcome
 from tallystick.wallet.cli.output import (
-    DONE,
-    NO,
-    NOT_FINAL,
-    REFUSED,
-    UNREACHABLE,
-    UNTRUSTED,
-    USAGE,
+    EXIT_NOT_FINAL,
+    EXIT_OK,
+    EXIT_REFUSED,
+    EXIT_REJECTED,
+    EXIT_UNREACHABLE,
+    EXIT_UNTRUSTED,
+    EXIT_USAGE,
     escape_controls,
-    exit_code_of,
+    exit_code_for_error,
     is_interactive,
-    reporting_errors,
+    report_errors,
     show_json,
 )
 from tallystick.wallet.cli.payment_file.duplicate_detection import register_journal
 from tallystick.wallet.cli.payment_file.journal import Journal
-from tallystick.wallet.cli.payment_file.lines import holdable_payment_of, key_of, transfer_of
-from tallystick.wallet.cli.payment_file.loader import PaymentFileLoader, with_faults
+from tallystick.wallet.cli.payment_file.lines import (
+    build_holdable_payment,
+    build_transfer,
+    line_key,
+)
+from tallystick.wallet.cli.payment_file.loader import PaymentFileLoader, add_line_errors
 from tallystick.wallet.cli.payment_file.options import FileJob
 from tallystick.wallet.cli.payment_file.results import (
     SHOWN_MAX,
     PaymentResult,
-    result_row,
+    build_result_row,
     show_summary,
     write_receipts,
     write_results,
 )
-from tallystick.wallet.cli.reference_upload import note_references
+from tallystick.wallet.cli.reference_upload import upload_references
 from tallystick.wallet.cli.sent_record import SENT_RECORD
 from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.core.payment_file import FILE_BYTES_MAX, Line, PaymentFile
-from tallystick.wallet.core.retry_ids import sent_as
+from tallystick.wallet.core.retry_ids import line_as_sent
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotAccepted, OutcomeUnknown, WalletError
 from tallystick.wallet.transport.network_file import read_bounded
@@ -61,73 +65,75 @@ if TYPE_CHECKING:
     from tallystick.network.wire.ids import AccountId, PaymentId
     from tallystick.wallet.client import Wallet
 
-AGAIN = "Run the same command again to resume. Nothing is paid twice."
+RESUME_HINT = "Run the same command again to resume. Nothing is paid twice."
 
-LOOKUPS = 16
+CONCURRENT_LOOKUPS_MAX = 16
 """Maximum number of concurrent receipt lookups."""
 
 
-def pay_file(who: WalletOptions, job: FileJob, json: bool) -> None:
+def pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     """Run `pay --file` and exit with the code for the most severe outcome."""
-    with reporting_errors(json):
-        SENT_RECORD.again = AGAIN
+    with report_errors(json):
+        SENT_RECORD.again = RESUME_HINT
         content = read_bounded(job.file, FILE_BYTES_MAX)
-        wallet = who.wallet(key=True)
-        desk = PaymentFileLoader(who, job, wallet, Journal.open(job.journal, wallet.digester))
-        payments = desk.read(content, wallet.own_account)
-        _stop_at_faults(job, payments, json)
-        payments = desk.only_rejected(payments) if job.pay_rejected else desk.ask(payments)
-        _stop_at_faults(job, payments, json)
-        payments = with_faults(payments, desk.others)
-        desk.directory.require_confirmation(job.payees, json)
-        if desk.repeats and not json and is_interactive():
-            _ask_whether_new()
+        wallet = options.create_wallet(key=True)
+        loader = PaymentFileLoader(options, job, wallet, Journal.open(job.journal, wallet.digester))
+        payments = loader.load(content, wallet.own_account)
+        _exit_on_errors(job, payments, json)
+        payments = loader.prepare_retry(payments) if job.pay_rejected else loader.ask(payments)
+        _exit_on_errors(job, payments, json)
+        payments = add_line_errors(payments, loader.others)
+        loader.directory.require_confirmation(job.payees, json)
+        if loader.repeats and not json and is_interactive():
+            _confirm_new_payments()
         job.check_paths()
-        course = _run(desk, payments.lines, json)
-        ends = course.ends(payments.lines)
-        exit_code = NOT_FINAL if course.interrupted else _exit_code(ends)
+        run_progress = _send_payments(loader, payments.lines, json)
+        results = run_progress.list_results(payments.lines)
+        exit_code = EXIT_NOT_FINAL if run_progress.interrupted else _worst_exit_code(results)
         SENT_RECORD.end(exit_code)
-        desk.note_settled(ends)
+        loader.record_settled(results)
         rows = [
-            result_row(line, end, wallet.terms)
-            for line, end in zip(payments.lines, ends, strict=True)
+            build_result_row(line, result, wallet.terms)
+            for line, result in zip(payments.lines, results, strict=True)
         ]
-        written = write_results(job, payments, rows)
+        results_written = write_results(job, payments, rows)
         if job.receipts is not None:
-            write_receipts(job.receipts, ends)
-        show_summary(job, payments, rows, json, written)
-        if course.interrupted:
+            write_receipts(job.receipts, results)
+        show_summary(job, payments, rows, json, results_written)
+        if run_progress.interrupted:
             _print_interrupted_summary(rows)
     raise typer.Exit(exit_code)
 
 
-def preview_file(who: WalletOptions, job: FileJob, json: bool) -> None:
+def preview_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     """Run `pay --file --dry-run`: perform the same checks and print what would be paid, without
     signing, sending or writing anything.
     """
-    from tallystick.wallet.cli.payment_file.dry_run import payer_without_key, show_preview
+    from tallystick.wallet.cli.payment_file.dry_run import find_payer_without_key, show_preview
 
-    with reporting_errors(json):
+    with report_errors(json):
         content = read_bounded(job.file, FILE_BYTES_MAX)
-        wallet = who.wallet(key=False)
-        desk = PaymentFileLoader(who, job, wallet, Journal.open(job.journal, wallet.digester))
-        payments = desk.read(content, payer_without_key(who, wallet))
-        _stop_at_faults(job, payments, json)
+        wallet = options.create_wallet(key=False)
+        loader = PaymentFileLoader(options, job, wallet, Journal.open(job.journal, wallet.digester))
+        payments = loader.load(content, find_payer_without_key(options, wallet))
+        _exit_on_errors(job, payments, json)
         try:
-            payments = desk.only_rejected(payments) if job.pay_rejected else desk.ask(payments)
-        except WalletError as nobody:
+            payments = loader.prepare_retry(payments) if job.pay_rejected else loader.ask(payments)
+        except WalletError as error:
             if job.pay_rejected:
                 raise
-            told = (
+            warning = (
                 "could not check whether any of these payments were made from another computer: "
-                f"{nobody.sentence}"
+                f"{error.sentence}"
             )
-            payments = replace(payments, remarks=(*payments.remarks, told))
-        _stop_at_faults(job, payments, json)
-        payments = with_faults(payments, desk.others)
-        signed = [desk.earlier(line) for line in payments.lines]
-        ends = [desk.ends.get(key_of(line)) for line in payments.lines]
-        show_preview(payments, signed, desk.settled, ends, wallet.terms, json, desk.directory)
+            payments = replace(payments, remarks=(*payments.remarks, warning))
+        _exit_on_errors(job, payments, json)
+        payments = add_line_errors(payments, loader.others)
+        signed = [loader.earlier(line) for line in payments.lines]
+        results = [loader.ends.get(line_key(line)) for line in payments.lines]
+        show_preview(
+            payments, signed, loader.settled, results, wallet.terms, json, loader.directory
+        )
 
 
 @dataclass(slots=True)
@@ -139,68 +145,72 @@ class _RunProgress:
     ended: dict[int, PaymentResult] = field(default_factory=dict)
     interrupted: bool = False
 
-    def ends(self, lines: Sequence[Line]) -> list[PaymentResult]:
+    def list_results(self, lines: Sequence[Line]) -> list[PaymentResult]:
         """Return the outcome or error of each payment in the file, in file order.
 
         After an interrupt, ID_TAKEN is reported as unknown, because the same payment may have used
         the id.
         """
-        return [self._end(position) for position in range(len(lines))]
+        return [self._get_result(position) for position in range(len(lines))]
 
-    def named(self, lines: Sequence[Line]) -> "list[tuple[AccountId, PaymentId, str]]":
+    def list_sent_references(
+        self, lines: Sequence[Line]
+    ) -> "list[tuple[AccountId, PaymentId, str]]":
         """Return the account, payment id and text reference of every payment in the file that has
         been sent, in this run or an earlier one.
 
         Lines from earlier runs are included, because those runs may have stopped before uploading
         their references to the books service.
         """
-        found = []
+        references = []
         for position, line in enumerate(lines):
-            its = getattr(self.ended.get(position), "reference", None)
-            if its is None and position in self.sent:
-                its = self.sent[position].reference
-            if its is not None:
-                found.append((its.account, its.id, sent_as(line, its.id).id_text))
-        return found
+            reference = getattr(self.ended.get(position), "reference", None)
+            if reference is None and position in self.sent:
+                reference = self.sent[position].reference
+            if reference is not None:
+                references.append(
+                    (reference.account, reference.id, line_as_sent(line, reference.id).id_text)
+                )
+        return references
 
-    def _end(self, position: int) -> PaymentResult:
-        end = self.ended.get(position)
-        if end is not None and not (self.interrupted and _is_taken(end)):
-            return end
+    def _get_result(self, position: int) -> PaymentResult:
+        result = self.ended.get(position)
+        if result is not None and not (self.interrupted and _is_id_taken(result)):
+            return result
         if position not in self.sent:
             return WalletError("Interrupted: not sent", hint="Run the same command again.")
         return OutcomeUnknown("Interrupted: outcome not known yet", self.sent[position].reference)
 
 
-def _run(desk: PaymentFileLoader, lines: Sequence[Line], json: bool) -> _RunProgress:
+def _send_payments(loader: PaymentFileLoader, lines: Sequence[Line], json: bool) -> _RunProgress:
     """Send the payments and return the run's progress.
 
     Ctrl-C raises `KeyboardInterrupt` if nothing has been sent yet. Otherwise it ends the run early.
     """
     import asyncio
 
-    course = _RunProgress()
+    run_progress = _RunProgress()
 
     async def submit() -> None:
-        async with desk.wallet as wallet:
+        async with loader.wallet as wallet:
             await wallet.reader.greet()  # before anything is signed
-            with _progress(len(lines), json) as advance:
-                await _submit(desk, lines, course, advance)
-            await note_references(wallet, course.named(lines))
+            with _show_progress(len(lines), json) as advance:
+                await _submit_lines(loader, lines, run_progress, advance)
+            await upload_references(wallet, run_progress.list_sent_references(lines))
 
     try:
         asyncio.run(submit())
     except KeyboardInterrupt:
-        if not course.sent:
+        if not run_progress.sent:
             raise
-        course.interrupted = True
-    return course
+        run_progress.interrupted = True
+    return run_progress
 
 
-async def _submit(
-    desk: PaymentFileLoader,
+async def _submit_lines(
+    loader: PaymentFileLoader,
     lines: Sequence[Line],
-    course: _RunProgress,
+    run_progress: _RunProgress,
     advance: Callable[[int], None],
 ) -> None:
     """Sign, journal and submit the lines.
@@ -208,88 +218,112 @@ async def _submit(
     Previously signed transactions are resent unchanged, starting with those past their deadline.
     Any that provably can never settle are signed again together with the new lines.
     """
-    wallet, now_ms = desk.wallet, desk.asked_ms or desk.wallet.now_ms()
-    course.ended |= {
-        n: end for n, line in enumerate(lines) if (end := desk.ends.get(key_of(line))) is not None
+    wallet, now_ms = loader.wallet, loader.queried_ms or loader.wallet.now_ms()
+    run_progress.ended |= {
+        index: result
+        for index, line in enumerate(lines)
+        if (result := loader.ends.get(line_key(line))) is not None
     }
-    before = {n: signed for n, line in enumerate(lines) if (signed := desk.earlier(line))}
-    overdue = {n: signed for n, signed in before.items() if signed.valid_until_ms < now_ms}
+    signed_earlier = {
+        index: signed for index, line in enumerate(lines) if (signed := loader.earlier(line))
+    }
+    overdue = {
+        index: signed for index, signed in signed_earlier.items() if signed.valid_until_ms < now_ms
+    }
 
-    async def hand_over(many: Mapping[int, Signed], done: int) -> None:
-        places = list(many)
-        course.sent |= many
+    async def submit_batch(batch: Mapping[int, Signed], done_count: int) -> None:
+        line_indexes = list(batch)
+        run_progress.sent |= batch
 
-        def ended(position: int, end: PaymentResult) -> None:
-            if isinstance(end, Settled) and end.reference.digest in desk.settled:
+        def record_result(position: int, end: PaymentResult) -> None:
+            if isinstance(end, Settled) and end.reference.digest in loader.settled:
                 end = replace(end, settled_before=True)
-            course.ended[places[position]] = end
+            run_progress.ended[line_indexes[position]] = end
 
-        found = await wallet.submit_many(
-            list(many.values()),
-            sent_before=frozenset(place for place, n in enumerate(places) if n in before),
-            timeout_s=desk.job.timeout_s,
-            progress=lambda count: advance(done + count),
-            ended=ended,
+        batch_results = await wallet.submit_many(
+            list(batch.values()),
+            sent_before=frozenset(
+                offset for offset, index in enumerate(line_indexes) if index in signed_earlier
+            ),
+            timeout_s=loader.job.timeout_s,
+            progress=lambda count: advance(done_count + count),
+            ended=record_result,
             wait="ordered",
         )
-        for position, end in enumerate(found):  # includes transactions without a final outcome
-            ended(position, end)
+        for position, result in enumerate(
+            batch_results
+        ):  # includes transactions without a final outcome
+            record_result(position, result)
 
     if overdue:
-        await hand_over(overdue, 0)
-        for n in overdue:
-            if _never_settles(course.ended[n]):
-                del course.ended[n], before[n]
-    for n, line in enumerate(lines):
-        if n not in before and 0 < line.settle_by_ms < now_ms:
+        await submit_batch(overdue, 0)
+        for index in overdue:
+            if _can_never_settle(run_progress.ended[index]):
+                del run_progress.ended[index], signed_earlier[index]
+    for index, line in enumerate(lines):
+        if index not in signed_earlier and 0 < line.settle_by_ms < now_ms:
             sentence = "not sent: settle_by has passed"
-            course.ended[n] = NotAccepted(RejectReason.SETTLE_BY_PASSED, sentence)
-    valid_for_ms = None if desk.job.valid_for_s is None else desk.job.valid_for_s * 1_000
-    left = [n for n in range(len(lines)) if n not in course.ended]
-    draft = holdable_payment_of if desk.job.may_wait else transfer_of
-    due = {
-        n: before.get(n) or wallet.sign(draft(wallet, lines[n], now_ms, valid_for_ms)) for n in left
+            run_progress.ended[index] = NotAccepted(RejectReason.SETTLE_BY_PASSED, sentence)
+    valid_for_ms = None if loader.job.valid_for_s is None else loader.job.valid_for_s * 1_000
+    remaining = [index for index in range(len(lines)) if index not in run_progress.ended]
+    build_draft = build_holdable_payment if loader.job.may_wait else build_transfer
+    to_send = {
+        index: signed_earlier.get(index)
+        or wallet.sign(build_draft(wallet, lines[index], now_ms, valid_for_ms))
+        for index in remaining
     }
-    new = [n for n in left if desk.journal.signed.get(key_of(lines[n])) is not due[n]]
-    names = {key_of(lines[n]): lines[n].id_text for n in new}
-    desk.journal.note([due[n] for n in new], names)
-    register_journal(desk.journal.path, desk.who.folder)
-    await hand_over(due, len(lines) - len(left))
-    taken = [n for n, end in course.ended.items() if _is_taken(end)]
-    firsts = await _first_outcomes(
-        wallet, [lines[n] for n in taken], [course.ended[n] for n in taken]
+    newly_signed = [
+        index
+        for index in remaining
+        if loader.journal.signed.get(line_key(lines[index])) is not to_send[index]
+    ]
+    id_texts = {line_key(lines[index]): lines[index].id_text for index in newly_signed}
+    loader.journal.note([to_send[index] for index in newly_signed], id_texts)
+    register_journal(loader.journal.path, loader.who.folder)
+    await submit_batch(to_send, len(lines) - len(remaining))
+    id_taken = [index for index, result in run_progress.ended.items() if _is_id_taken(result)]
+    original_results = await _resolve_duplicate_ids(
+        wallet,
+        [lines[index] for index in id_taken],
+        [run_progress.ended[index] for index in id_taken],
     )
-    course.ended |= dict(zip(taken, firsts, strict=True))
-    course.ended |= await _paid_again(wallet, lines, course.ended)
+    run_progress.ended |= dict(zip(id_taken, original_results, strict=True))
+    run_progress.ended |= await _find_paid_retries(wallet, lines, run_progress.ended)
 
 
-async def _paid_again(
-    wallet: "Wallet", lines: Sequence[Line], ends: Mapping[int, PaymentResult]
+async def _find_paid_retries(
+    wallet: "Wallet", lines: Sequence[Line], results: Mapping[int, PaymentResult]
 ) -> dict[int, PaymentResult]:
     """Find the payments that were rejected in an earlier run and have since been paid under a new
     id. Return their outcomes, keyed by position in the payment file.
     """
-    from tallystick.wallet.cli.payment_file.retry_rejected import rejected_lines
+    from tallystick.wallet.cli.payment_file.retry_rejected import plan_retries
 
-    places = {lines[n].number: n for n, end in ends.items() if _was_rejected_before(end)}
-    if not places:
+    index_by_line = {
+        lines[index].number: index
+        for index, result in results.items()
+        if _was_rejected_before(result)
+    }
+    if not index_by_line:
         return {}
-    again = await rejected_lines(wallet, [lines[n] for n in places.values()])
-    known = {places[line.number]: again.ends.get(key_of(line)) for line in again.lines}
-    return {n: end for n, end in known.items() if end is not None}
+    retry_plan = await plan_retries(wallet, [lines[index] for index in index_by_line.values()])
+    retry_results = {
+        index_by_line[line.number]: retry_plan.ends.get(line_key(line)) for line in retry_plan.lines
+    }
+    return {index: result for index, result in retry_results.items() if result is not None}
 
 
-def _was_rejected_before(end: PaymentResult) -> bool:
+def _was_rejected_before(result: PaymentResult) -> bool:
     """Return whether the payment was rejected or expired on the ledger in an earlier run, so that
     its id cannot be used again.
     """
-    if isinstance(end, Rejected):
-        return end.rejected_before and end.reason is not RejectReason.ID_TAKEN
-    return isinstance(end, Expired) and end.expired_before
+    if isinstance(result, Rejected):
+        return result.rejected_before and result.reason is not RejectReason.ID_TAKEN
+    return isinstance(result, Expired) and result.expired_before
 
 
-async def _first_outcomes(
-    wallet: "Wallet", lines: Sequence[Line], ends: Sequence[PaymentResult]
+async def _resolve_duplicate_ids(
+    wallet: "Wallet", lines: Sequence[Line], results: Sequence[PaymentResult]
 ) -> list[PaymentResult]:
     """Replace each duplicate-id rejection (ID_TAKEN) with the original payment's outcome if the
     rejected transaction merely repeated that payment.
@@ -298,62 +332,62 @@ async def _first_outcomes(
     """
     import asyncio
 
-    gate = asyncio.Semaphore(LOOKUPS)
+    semaphore = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
 
-    async def first(line: Line, end: PaymentResult) -> PaymentResult:
-        async with gate:
+    async def resolve_duplicate(line: Line, end: PaymentResult) -> PaymentResult:
+        async with semaphore:
             try:
-                return await wallet.first_outcome(transfer_of(wallet, line), end)
-            except OutcomeUnknown as waits:
-                return waits
+                return await wallet.first_outcome(build_transfer(wallet, line), end)
+            except OutcomeUnknown as error:
+                return error
 
-    return await asyncio.gather(*map(first, lines, ends))
+    return await asyncio.gather(*map(resolve_duplicate, lines, results))
 
 
-def _is_taken(end: PaymentResult | None) -> bool:
+def _is_id_taken(result: PaymentResult | None) -> bool:
     """Return whether a payment was rejected because its id was already used (ID_TAKEN), possibly by
     an earlier attempt at the same payment.
     """
-    return isinstance(end, Rejected) and end.reason is RejectReason.ID_TAKEN
+    return isinstance(result, Rejected) and result.reason is RejectReason.ID_TAKEN
 
 
-def _never_settles(end: PaymentResult) -> bool:
+def _can_never_settle(result: PaymentResult) -> bool:
     """Return whether the transaction was never ordered and provably never will be, so that it is
     safe to sign again under the same id.
     """
-    return isinstance(end, Expired) and end.receipt is None
+    return isinstance(result, Expired) and result.receipt is None
 
 
-def _stop_at_faults(job: FileJob, payments: PaymentFile, json: bool) -> None:
+def _exit_on_errors(job: FileJob, payments: PaymentFile, json: bool) -> None:
     """If the payment file has errors, print them and exit without sending anything. With
     --skip-bad, continue instead as long as some lines are valid.
     """
-    faults = payments.faults
-    if not faults or (job.skip_bad and payments.lines):
+    errors = payments.faults
+    if not errors or (job.skip_bad and payments.lines):
         return
-    others = ", or pass --skip-bad to pay the others" if payments.lines else ""
-    advice = f"Correct the lines{others}." if faults[0].line else ""
+    skip_hint = ", or pass --skip-bad to pay the others" if payments.lines else ""
+    advice = f"Correct the lines{skip_hint}." if errors[0].line else ""
     if json:
-        shown = [
-            {"line": each.line, "column": each.column or None, "position": each.position or None, "sentence": each.sentence} | ({"cell": each.cell} if each.cell else {})
-            for each in faults
+        error_rows = [
+            {"line": line_error.line, "column": line_error.column or None, "position": line_error.position or None, "sentence": line_error.sentence} | ({"cell": line_error.cell} if line_error.cell else {})
+            for line_error in errors
         ]  # fmt: skip
         error = {
             "code": "BAD_FILE",
-            "sentence": f"{job.file}: {len(faults)} error{'s' * (len(faults) != 1)}; nothing was sent",
+            "sentence": f"{job.file}: {len(errors)} error{'s' * (len(errors) != 1)}; nothing was sent",
             "hint": advice or "See the `faults` list.",
         }
-        show_json({"error": error, "faults": shown})
-        raise typer.Exit(USAGE)
-    for fault in faults[:SHOWN_MAX]:
-        typer.secho(escape_controls(f"{job.file}: {fault}"), fg="red", err=True)
-    if len(faults) > SHOWN_MAX:
-        typer.echo(f"… and {len(faults) - SHOWN_MAX} more; --json lists all", err=True)
+        show_json({"error": error, "faults": error_rows})
+        raise typer.Exit(EXIT_USAGE)
+    for line_error in errors[:SHOWN_MAX]:
+        typer.secho(escape_controls(f"{job.file}: {line_error}"), fg="red", err=True)
+    if len(errors) > SHOWN_MAX:
+        typer.echo(f"… and {len(errors) - SHOWN_MAX} more; --json lists all", err=True)
     typer.echo(f"Nothing was sent. {advice}".strip(), err=True)
-    raise typer.Exit(USAGE)
+    raise typer.Exit(EXIT_USAGE)
 
 
-def _ask_whether_new() -> None:
+def _confirm_new_payments() -> None:
     """Ask the user to confirm that payments whose ids were used before are really new, and exit if
     the user declines.
 
@@ -361,32 +395,44 @@ def _ask_whether_new() -> None:
     """
     if not typer.confirm("Are these new payments?", err=True):
         typer.echo("Nothing was sent. Remove the lines that are already paid.", err=True)
-        raise typer.Exit(USAGE)
+        raise typer.Exit(EXIT_USAGE)
 
 
 def _print_interrupted_summary(rows: Sequence[Mapping[str, object]]) -> None:
     counts = Counter(
         "not known yet" if row["outcome"] == "unknown" else row["outcome"] for row in rows
     )
-    stands = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
-    typer.secho(f"Interrupted. Of {len(rows)} payments: {stands}.", fg="yellow", err=True)
-    typer.echo(AGAIN, err=True)
+    summary = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())
+    typer.secho(f"Interrupted. Of {len(rows)} payments: {summary}.", fg="yellow", err=True)
+    typer.echo(RESUME_HINT, err=True)
 
 
-def _exit_code(ends: Sequence[PaymentResult]) -> int:
+def _worst_exit_code(results: Sequence[PaymentResult]) -> int:
     """Return the command's exit code, which is that of the most severe result among the file's
     payments.
 
     From most to least severe: outcome unknown, response untrusted, network unreachable, refused
     before ordering, usage error, rejected.
     """
-    codes = {exit_code_of(end) if isinstance(end, WalletError) else exit_of(end) for end in ends}
-    order = (NOT_FINAL, UNTRUSTED, UNREACHABLE, REFUSED, USAGE, NO)
-    return next((code for code in order if code in codes), DONE)
+    codes = {
+        exit_code_for_error(result)
+        if isinstance(result, WalletError)
+        else exit_code_for_outcome(result)
+        for result in results
+    }
+    severity_order = (
+        EXIT_NOT_FINAL,
+        EXIT_UNTRUSTED,
+        EXIT_UNREACHABLE,
+        EXIT_REFUSED,
+        EXIT_USAGE,
+        EXIT_REJECTED,
+    )
+    return next((code for code in severity_order if code in codes), EXIT_OK)
 
 
 @contextmanager
-def _progress(total: int, json: bool) -> Iterator[Callable[[int], None]]:
+def _show_progress(total: int, json: bool) -> Iterator[Callable[[int], None]]:
     """Show a progress bar on standard error if it is a terminal, and yield a function that updates
     it.
     """
@@ -394,11 +440,11 @@ def _progress(total: int, json: bool) -> Iterator[Callable[[int], None]]:
 
     console = Console(stderr=True)
     if json or not console.is_terminal:
-        yield lambda done: None
+        yield lambda completed: None
         return
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
     columns = (TextColumn("paying"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
     with Progress(*columns, console=console) as progress:
         task = progress.add_task("pay", total=total)
-        yield lambda done: progress.update(task, completed=done)
+        yield lambda completed: progress.update(task, completed=completed)

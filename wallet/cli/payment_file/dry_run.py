@@ -10,7 +10,7 @@ import typer
 
 from tallystick.wallet.cli.output import escape_controls, show_json, show_table
 from tallystick.wallet.cli.payment_file.payee_lookup import Directory
-from tallystick.wallet.cli.payment_file.results import SHOWN_MAX, PaymentResult, payment_row
+from tallystick.wallet.cli.payment_file.results import SHOWN_MAX, PaymentResult, build_payment_row
 from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.payment_file import Line, PaymentFile
@@ -28,7 +28,7 @@ to be paid, so they are never paid twice.
 """
 
 
-def payer_without_key(who: WalletOptions, wallet: "Wallet") -> "AccountId | None":
+def find_payer_without_key(options: WalletOptions, wallet: "Wallet") -> "AccountId | None":
     """Determine the paying account without unlocking the keystore, from the keystore's address or
     the --as name. Return None if that is not possible.
     """
@@ -37,23 +37,25 @@ def payer_without_key(who: WalletOptions, wallet: "Wallet") -> "AccountId | None
 
     if wallet.own_account is not None:
         return wallet.own_account
-    path = who.keystore
-    if path is None and who.name:
-        path = who.folder / "wallets" / f"{who.name}.keystore.json"
+    path = options.keystore
+    if path is None and options.name:
+        path = options.folder / "wallets" / f"{options.name}.keystore.json"
     try:
-        address = keystore.address_of(keystore.load(path)) if path else ""
+        address = keystore.get_stored_address(keystore.load(path)) if path else ""
     except BadKeystore:
         address = ""
     for participant in wallet.network.genesis.participants:
-        fits = (
-            address in map(_address, participant.keys) if address else participant.name == who.name
+        is_match = (
+            address in map(_ethereum_address, participant.keys)
+            if address
+            else participant.name == options.name
         )
-        if fits:
+        if is_match:
             return wallet.terms.root_account(participant.id)
     return None
 
 
-def _address(key: bytes) -> str:
+def _ethereum_address(key: bytes) -> str:
     """Return the Ethereum address of a public key. A keystore reveals this address without a
     password.
     """
@@ -67,7 +69,7 @@ def show_preview(
     payments: PaymentFile,
     signed: Sequence[Signed | None],
     settled: Mapping[bytes, int],
-    ends: Sequence[PaymentResult | None],
+    results: Sequence[PaymentResult | None],
     terms: Terms,
     json: bool,
     directory: Directory,
@@ -77,28 +79,34 @@ def show_preview(
     Args:
         signed: For each line, the transaction signed by an earlier run, if any.
         settled: Known settlement heights, by digest.
-        ends: For each line, the outcome reported by the network, if any.
+        results: For each line, the outcome reported by the network, if any.
         directory: The payees resolved through the bank's directory.
     """
     rows = [
-        payment_row(line, terms)
-        | _named(line)
-        | (_state(before, settled) if end is None else _state_of(end))
-        for line, before, end in zip(payments.lines, signed, ends, strict=True)
+        build_payment_row(line, terms)
+        | _payee_name_field(line)
+        | (
+            _state_from_journal(earlier_signed, settled)
+            if result is None
+            else _state_from_result(result)
+        )
+        for line, earlier_signed, result in zip(payments.lines, signed, results, strict=True)
     ]
-    due = [line for line, row in zip(payments.lines, rows, strict=True) if row["state"] == NEW]
-    totals = _totals(due, terms)
+    new_lines = [
+        line for line, row in zip(payments.lines, rows, strict=True) if row["state"] == NEW
+    ]
+    totals = _compute_totals(new_lines, terms)
     counts = {
         state: sum(row["state"] == state for row in rows) for state in (NEW, PAID, SENT, REJECTED)
     }
-    payees = len({line.creditor for line in due})
+    payee_count = len({line.creditor for line in new_lines})
     if json:
-        skipped = [{"line": each.line, "sentence": str(each)} for each in payments.faults]
+        skipped = [{"line": error.line, "sentence": str(error)} for error in payments.faults]
         show_json(
             {
                 "dry_run": True,
                 "payments": counts[NEW],
-                "payees": payees,
+                "payees": payee_count,
                 "totals": totals,
                 "already_paid": counts[PAID],
                 "sent_before": counts[SENT],
@@ -112,15 +120,17 @@ def show_preview(
         )
         return
     _show_rows([row for row in rows if row["state"] == NEW], ("line", "id", "payee", "amount"))
-    typer.echo(f"To pay: {_number(counts[NEW], 'payment')} to {_number(payees, 'payee')}")
+    typer.echo(
+        f"To pay: {_pluralize(counts[NEW], 'payment')} to {_pluralize(payee_count, 'payee')}"
+    )
     for total in totals:
         typer.echo(
-            f"  {total['amount']} {total['asset']} in {_number(total['payments'], 'payment')}"
+            f"  {total['amount']} {total['asset']} in {_pluralize(total['payments'], 'payment')}"
         )
     typer.echo()
-    if len(due) < len(rows):
-        earlier = [row for row in rows if row["state"] != NEW]
-        _show_rows(earlier, ("line", "id", "amount", "state"))
+    if len(new_lines) < len(rows):
+        earlier_rows = [row for row in rows if row["state"] != NEW]
+        _show_rows(earlier_rows, ("line", "id", "amount", "state"))
     if directory.rows:
         typer.echo("Payees from your bank's directory:")
         directory.show()
@@ -131,67 +141,67 @@ def show_preview(
         )
     if counts[REJECTED]:
         typer.echo("Use --pay-rejected to retry the rejected payments under new ids.")
-    for fault in payments.faults[:SHOWN_MAX]:
-        typer.secho(f"would be skipped: {escape_controls(fault)}", fg="yellow", err=True)
+    for error in payments.faults[:SHOWN_MAX]:
+        typer.secho(f"would be skipped: {escape_controls(error)}", fg="yellow", err=True)
     typer.echo("This was a dry run: nothing was signed or sent.")
 
 
 def _show_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str]) -> None:
     if not rows:
         return
-    said = [
+    display_rows = [
         row
         | {
             "amount": f"{row['amount']} {row['asset']}",
-            "state": _said(row),
+            "state": _format_state(row),
             "payee": row.get("payee_name", row["payee"]),
         }
         for row in rows
     ]
-    show_table(columns, [[row[name] for name in columns] for row in said[:SHOWN_MAX]])
+    show_table(columns, [[row[name] for name in columns] for row in display_rows[:SHOWN_MAX]])
     if len(rows) > SHOWN_MAX:
         typer.echo(f"… and {len(rows) - SHOWN_MAX} more; --json lists all")
     typer.echo()
 
 
-def _named(line: Line) -> dict[str, str]:
+def _payee_name_field(line: Line) -> dict[str, str]:
     """Return the `payee_name` JSON field for a payment whose payee was given by name or bank
     details. Return an empty dict if the payee was given as an account id.
     """
     return {"payee_name": line.payee} if line.payee else {}
 
 
-def _state(signed: Signed | None, settled: Mapping[bytes, int]) -> dict[str, Any]:
+def _state_from_journal(signed: Signed | None, settled: Mapping[bytes, int]) -> dict[str, Any]:
     if signed is None:
         return {"state": NEW}
     height = settled.get(signed.reference.digest)
     return {"state": SENT} if height is None else {"state": PAID, "height": height}
 
 
-def _state_of(end: PaymentResult) -> dict[str, Any]:
-    if isinstance(end, Settled):
-        return {"state": PAID, "height": end.height}
-    return {"state": SENT if isinstance(end, WalletError) else REJECTED}
+def _state_from_result(result: PaymentResult) -> dict[str, Any]:
+    if isinstance(result, Settled):
+        return {"state": PAID, "height": result.height}
+    return {"state": SENT if isinstance(result, WalletError) else REJECTED}
 
 
-def _said(row: dict[str, Any]) -> str:
+def _format_state(row: dict[str, Any]) -> str:
     return f"{row['state']}, in block {row['height']}" if "height" in row else row["state"]
 
 
-def _totals(lines: Sequence[Line], terms: Terms) -> list[dict[str, Any]]:
+def _compute_totals(lines: Sequence[Line], terms: Terms) -> list[dict[str, Any]]:
     by_asset: dict[str, list[Line]] = defaultdict(list)
     for line in lines:
         by_asset[line.asset].append(line)
     return [
         {
             "asset": asset,
-            "amount": terms.text(sum(each.amount_minor for each in many), asset),
-            "payments": len(many),
-            "payees": len({each.creditor for each in many}),
+            "amount": terms.text(sum(asset_line.amount_minor for asset_line in asset_lines), asset),
+            "payments": len(asset_lines),
+            "payees": len({asset_line.creditor for asset_line in asset_lines}),
         }
-        for asset, many in sorted(by_asset.items())
+        for asset, asset_lines in sorted(by_asset.items())
     ]
 
 
-def _number(count: int, of_what: str) -> str:
-    return f"{count} {of_what}{'s' * (count != 1)}"
+def _pluralize(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"

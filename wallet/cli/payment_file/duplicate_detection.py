@@ -24,10 +24,14 @@ from tallystick.wallet.cli.payment_file.journal import (
     read_unverified_journal,
 )
 from tallystick.wallet.cli.payment_file.options import JOURNAL, RESULTS
-from tallystick.wallet.cli.payment_file.results import rows_in
+from tallystick.wallet.cli.payment_file.results import read_result_rows
 from tallystick.wallet.core.payment_file import Line
-from tallystick.wallet.core.reformatted_ids import former_spellings, is_respelled, marks_of
-from tallystick.wallet.core.signed_transaction import Signed, unseal
+from tallystick.wallet.core.reformatted_ids import (
+    is_reformatted,
+    iter_former_spellings,
+    lookup_forms,
+)
+from tallystick.wallet.core.signed_transaction import Signed, decode_signed
 from tallystick.wallet.core.tx_builder import parse_id
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import read_bounded
@@ -40,7 +44,7 @@ in the network directory. The most recent are used.
 LINES_NAMED_MAX: Final = 10
 """Maximum number of line numbers listed in a warning."""
 
-LIST: Final = "payment-journals.txt"
+JOURNAL_LIST: Final = "payment-journals.txt"
 """File in the network directory that lists every journal started for that network, one path per
 line.
 """
@@ -74,7 +78,7 @@ class JournalMatches:
     """Settlement heights of the `moved` payments by digest, where the other journal records
     them.
     """
-    doubts: dict[int, str] = field(default_factory=dict)
+    suspected_duplicates: dict[int, str] = field(default_factory=dict)
     """Error messages by line number, for suspected duplicates whose id has changed."""
     taken: dict[Key, UsedIdPayment] = field(default_factory=dict)
     """Different payments that another file sent under the same id. The ledger still reserves the id
@@ -96,8 +100,8 @@ class JournalMatches:
             return ""
         journals = ", ".join(dict.fromkeys(str(path) for path in self.repeated.values()))
         lines = ", ".join(map(str, list(self.repeated)[:LINES_NAMED_MAX]))
-        more = ", …" if len(self.repeated) > LINES_NAMED_MAX else ""
-        return f"{len(self.repeated)} of these payments were sent before under the same ids, from another file (see {journals}): line {lines}{more}"
+        ellipsis = ", …" if len(self.repeated) > LINES_NAMED_MAX else ""
+        return f"{len(self.repeated)} of these payments were sent before under the same ids, from another file (see {journals}): line {lines}{ellipsis}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,9 +120,9 @@ class _EarlierPayment:
 
     @property
     def intent(self) -> Intent:
-        said = self.payment
-        settle_by_ms = said.settle_by_ms if isinstance(said, Transfer) else ANY_TIME
-        return said.account, said.creditor, said.asset, said.amount_minor, settle_by_ms
+        payment = self.payment
+        settle_by_ms = payment.settle_by_ms if isinstance(payment, Transfer) else ANY_TIME
+        return payment.account, payment.creditor, payment.asset, payment.amount_minor, settle_by_ms
 
 
 class _EarlierPaymentIndex:
@@ -131,13 +135,13 @@ class _EarlierPaymentIndex:
     def __init__(self) -> None:
         self._by_mark: dict[tuple[Intent, str], list[_EarlierPayment]] = defaultdict(list)
         self._nameless: dict[Key, _EarlierPayment] = {}
-        self._found: set[Key] = set()
+        self._matched: set[Key] = set()
 
-    def add(self, each: _EarlierPayment) -> None:
-        if not each.name:
-            self._nameless[each.key] = each
-        for mark in marks_of(each.name) if each.name else ():
-            self._by_mark[each.intent, mark].append(each)
+    def add(self, payment: _EarlierPayment) -> None:
+        if not payment.name:
+            self._nameless[payment.key] = payment
+        for mark in lookup_forms(payment.name) if payment.name else ():
+            self._by_mark[payment.intent, mark].append(payment)
 
     def find(self, line: Line) -> tuple[_EarlierPayment, str] | None:
         """Find an earlier payment with the same details as this line and a similar id. Return the
@@ -145,27 +149,27 @@ class _EarlierPaymentIndex:
 
         Each earlier payment is returned at most once.
         """
-        for each, name in self._alike(line):
-            if each.key not in self._found:
-                self._found.add(each.key)
-                return each, name
+        for payment, id_text in self._iter_similar(line):
+            if payment.key not in self._matched:
+                self._matched.add(payment.key)
+                return payment, id_text
         return None
 
-    def _alike(self, line: Line) -> Iterator[tuple[_EarlierPayment, str]]:
-        intents = _intents(line)
-        for intent, mark in product(intents, sorted(marks_of(line.id_text))):
-            for each in self._by_mark.get((intent, mark), ()):
-                if is_respelled(each.name, line.id_text):
-                    yield each, each.name
-        for name in former_spellings(line.id_text) if self._nameless else ():
-            former = self._nameless.get((line.account, parse_id(name)))
+    def _iter_similar(self, line: Line) -> Iterator[tuple[_EarlierPayment, str]]:
+        intents = _possible_intents(line)
+        for intent, mark in product(intents, sorted(lookup_forms(line.id_text))):
+            for payment in self._by_mark.get((intent, mark), ()):
+                if is_reformatted(payment.name, line.id_text):
+                    yield payment, payment.name
+        for id_text in iter_former_spellings(line.id_text) if self._nameless else ():
+            former = self._nameless.get((line.account, parse_id(id_text)))
             if former is not None and former.intent in intents:
-                yield former, name
+                yield former, id_text
 
 
 def find_journal_matches(
     lines: Sequence[Line],
-    own: Journal,
+    own_journal: Journal,
     folder: Path,
     digester: Digester,
     reserved_ms: int,
@@ -177,48 +181,53 @@ def find_journal_matches(
     `folder` is the network directory. `reserved_ms` is how long the ledger reserves an id after the
     transaction's deadline.
     """
-    found = JournalMatches()
-    new = [line for line in lines if _key(line) not in own.signed]
-    if not new:
-        return found
-    here = {_key(line) for line in lines}
+    matches = JournalMatches()
+    new_lines = [line for line in lines if _line_key(line) not in own_journal.signed]
+    if not new_lines:
+        return matches
+    file_keys = {_line_key(line) for line in lines}
     same_id: dict[tuple[Key, Intent], _EarlierPayment] = {}
     by_id: dict[Key, list[_EarlierPayment]] = defaultdict(list)
-    other_id = _EarlierPaymentIndex()
-    for each in _earlier(own.path, folder, digester.domain.chain):
-        if each.key not in here:
-            other_id.add(each)
-        elif each.journal != own.path:
-            same_id[each.key, each.intent] = each
-            if now_ms <= each.payment.valid_until_ms + reserved_ms:
-                by_id[each.key].append(each)
-    for line in new:
-        candidates = (same_id.get((_key(line), intent)) for intent in _intents(line))
+    other_id_index = _EarlierPaymentIndex()
+    for payment in _iter_earlier_payments(own_journal.path, folder, digester.domain.chain):
+        if payment.key not in file_keys:
+            other_id_index.add(payment)
+        elif payment.journal != own_journal.path:
+            same_id[payment.key, payment.intent] = payment
+            if now_ms <= payment.payment.valid_until_ms + reserved_ms:
+                by_id[payment.key].append(payment)
+    for line in new_lines:
+        candidates = (same_id.get((_line_key(line), intent)) for intent in _possible_intents(line))
         if earlier := next(filter(None, candidates), None):
             digest = digester.digest(earlier.payment)
             # The digest is in the file's own journal if an earlier run of this file saw the payment
             # settle while another run was sending it.
-            if digest in own.settled or now_ms <= earlier.payment.valid_until_ms + reserved_ms:
-                found.moved[_key(line)] = unseal(earlier.raw, digester)
-                if height := own.settled.get(digest) or earlier.settled.get(digest):
-                    found.settled[digest] = height
+            if (
+                digest in own_journal.settled
+                or now_ms <= earlier.payment.valid_until_ms + reserved_ms
+            ):
+                matches.moved[_line_key(line)] = decode_signed(earlier.raw, digester)
+                if height := own_journal.settled.get(digest) or earlier.settled.get(digest):
+                    matches.settled[digest] = height
             else:
-                found.repeated[line.number] = earlier.journal
+                matches.repeated[line.number] = earlier.journal
             continue
-        if holders := by_id.get(_key(line)):
-            taken = [
-                UsedIdPayment(each.payment, each.settled.get(digester.digest(each.payment)))
-                for each in holders
+        if same_key_payments := by_id.get(_line_key(line)):
+            used_ids = [
+                UsedIdPayment(
+                    payment.payment, payment.settled.get(digester.digest(payment.payment))
+                )
+                for payment in same_key_payments
             ]
-            paid = (each for each in taken if each.height is not None)
-            found.taken[_key(line)] = next(paid, taken[-1])
+            settled_ones = (used for used in used_ids if used.height is not None)
+            matches.taken[_line_key(line)] = next(settled_ones, used_ids[-1])
             continue
-        if former := other_id.find(line):
-            earlier, name = former
-            found.doubts[line.number] = (
-                f"the id is {line.id_text!r}, and was {name!r} when this payment was sent before (see {earlier.journal}): {_CHANGED_ID_HINT}"
+        if similar := other_id_index.find(line):
+            earlier, former_id = similar
+            matches.suspected_duplicates[line.number] = (
+                f"the id is {line.id_text!r}, and was {former_id!r} when this payment was sent before (see {earlier.journal}): {_CHANGED_ID_HINT}"
             )
-    return found
+    return matches
 
 
 def register_journal(journal: Path, folder: Path) -> None:
@@ -229,79 +238,83 @@ def register_journal(journal: Path, folder: Path) -> None:
     """
     path = journal.resolve()
     with suppress(OSError, ValueError):
-        if path not in _listed(folder):
-            with (folder / LIST).open("a", encoding="utf-8") as file:
+        if path not in _read_journal_list(folder):
+            with (folder / JOURNAL_LIST).open("a", encoding="utf-8") as file:
                 file.write(f"{path}\n")
 
 
-def _listed(folder: Path) -> list[Path]:
+def _read_journal_list(folder: Path) -> list[Path]:
     """Return the paths of the payment journals that were most recently registered in the network's
     configuration directory.
     """
     try:
-        lines = read_bounded(folder / LIST, FILE_BYTES_MAX).decode("utf-8").splitlines()
+        lines = read_bounded(folder / JOURNAL_LIST, FILE_BYTES_MAX).decode("utf-8").splitlines()
     except (BadFile, ValueError):
         return []
     return [Path(line) for line in lines[-JOURNALS_MAX:]]
 
 
-def _earlier(own: Path, folder: Path, chain: int) -> Iterator[_EarlierPayment]:
+def _iter_earlier_payments(own_path: Path, folder: Path, chain: int) -> Iterator[_EarlierPayment]:
     """Yield the payments previously signed for this network, from every payment journal found on
     this computer. The current payment file's journal is read first.
     """
-    others = sorted(own.resolve().parent.glob(f"*{JOURNAL}"), key=_age)[-JOURNALS_MAX:]
-    paths = dict.fromkeys((own.resolve(), *reversed(_listed(folder)), *reversed(others)))
-    left_bytes = FILE_BYTES_MAX
+    sibling_journals = sorted(own_path.resolve().parent.glob(f"*{JOURNAL}"), key=_modified_time)[
+        -JOURNALS_MAX:
+    ]
+    paths = dict.fromkeys(
+        (own_path.resolve(), *reversed(_read_journal_list(folder)), *reversed(sibling_journals))
+    )
+    remaining_bytes = FILE_BYTES_MAX
     for path in paths:
         try:
-            left_bytes -= path.stat().st_size
+            remaining_bytes -= path.stat().st_size
         except OSError:  # moved or deleted
             continue
-        if left_bytes < 0:
+        if remaining_bytes < 0:
             return
-        names: dict[bytes, str] | None = None
+        id_texts: dict[bytes, str] | None = None
         signed, settled = read_unverified_journal(path)
-        for raw, name in signed:
+        for raw, id_text in signed:
             with suppress(Refused):
-                said = decode(raw)
-                if not isinstance(said, Transfer | Payment) or said.chain != chain:
+                payment = decode(raw)
+                if not isinstance(payment, Transfer | Payment) or payment.chain != chain:
                     continue
-                if not name:
-                    names = _names_in_results(path) if names is None else names
-                    name = names.get(said.id, "")
+                if not id_text:
+                    id_texts = _read_ids_from_results(path) if id_texts is None else id_texts
+                    id_text = id_texts.get(payment.id, "")
                 yield _EarlierPayment(
-                    raw, said, name, own if path == own.resolve() else path, settled
+                    raw, payment, id_text, own_path if path == own_path.resolve() else path, settled
                 )
 
 
-def _age(path: Path) -> float:
+def _modified_time(path: Path) -> float:
     try:
         return path.stat().st_mtime
     except OSError:
         return 0.0
 
 
-def _names_in_results(journal: Path) -> dict[bytes, str]:
+def _read_ids_from_results(journal: Path) -> dict[bytes, str]:
     """Read an earlier run's results file and map each payment id to the text that the user wrote
     for it. This is the fallback for journals that do not store that text.
     """
     results = journal.with_name(journal.name.removesuffix(JOURNAL) + RESULTS)
-    names: dict[bytes, str] = {}
-    for row in rows_in(results):
+    id_texts: dict[bytes, str] = {}
+    for row in read_result_rows(results):
         with suppress(Refused):
-            names[parse_id(row["id"])] = row["id"]
-    return names
+            id_texts[parse_id(row["id"])] = row["id"]
+    return id_texts
 
 
-def _key(line: Line) -> Key:
+def _line_key(line: Line) -> Key:
     return line.account, line.id
 
 
-def _intents(line: Line) -> tuple[Intent, Intent]:
+def _possible_intents(line: Line) -> tuple[Intent, Intent]:
     """Return the two tuples of payment details under which a line may have been sent earlier.
 
     The first includes the line's settlement deadline. The second omits it, as a payment sent with
     `--may-wait` does.
     """
-    money = line.account, line.creditor, line.asset, line.amount_minor
-    return (*money, line.settle_by_ms), (*money, ANY_TIME)
+    details = line.account, line.creditor, line.asset, line.amount_minor
+    return (*details, line.settle_by_ms), (*details, ANY_TIME)

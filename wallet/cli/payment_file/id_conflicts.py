@@ -12,38 +12,38 @@ from tallystick.wallet.core.tx_builder import Terms
 
 
 def id_conflict_message(
-    line: Line, first: Transaction, height: int | None, terms: Terms, now_ms: int
+    line: Line, earlier: Transaction, height: int | None, terms: Terms, now_ms: int
 ) -> str:
     """Return the error message for a payment file line whose id was already used by a different
     transaction.
 
-    `first` is that earlier transaction.
+    `earlier` is that earlier transaction.
 
-    `height` is the block in which `first` settled, or None if that is not known locally.
+    `height` is the block in which `earlier` settled, or None if that is not known locally.
     """
-    name = line.id_text
-    if not isinstance(first, Transfer | Payment):
+    id_text = line.id_text
+    if not isinstance(earlier, Transfer | Payment):
         return (
-            f"{name} was already used for a transaction that is not a payment; give this line a "
+            f"{id_text} was already used for a transaction that is not a payment; give this line a "
             "new id"
         )
-    was = f"{terms.text(first.amount_minor, first.asset)} {first.asset} to {first.creditor.hex()}"
-    now = f"{terms.text(line.amount_minor, line.asset)} {line.asset}"
-    if first.creditor != line.creditor:
-        now += f" to {line.creditor.hex()}"
-    beside = f"a new id would pay {now} in addition"
+    earlier_text = f"{terms.text(earlier.amount_minor, earlier.asset)} {earlier.asset} to {earlier.creditor.hex()}"
+    current_text = f"{terms.text(line.amount_minor, line.asset)} {line.asset}"
+    if earlier.creditor != line.creditor:
+        current_text += f" to {line.creditor.hex()}"
+    warning = f"a new id would pay {current_text} in addition"
     if height is not None:
-        where = f" in block {height}" if height else ""
-        return f"{name} already paid {was}{where}; {beside}"
-    may = (
+        block_text = f" in block {height}" if height else ""
+        return f"{id_text} already paid {earlier_text}{block_text}; {warning}"
+    uncertainty = (
         "it may have been paid, or may still settle"
-        if now_ms <= first.valid_until_ms
+        if now_ms <= earlier.valid_until_ms
         else "it may have been paid"
     )
-    ask = f"tallystick receipt show {line.account.hex()} {quote(name)}"
+    check_command = f"tallystick receipt show {line.account.hex()} {quote(id_text)}"
     return (
-        f"{name} was already signed for {was}, and the outcome is not known locally: {may} (check "
-        f"with: {ask}); {beside}"
+        f"{id_text} was already signed for {earlier_text}, and the outcome is not known locally: {uncertainty} (check "
+        f"with: {check_command}); {warning}"
     )
 
 

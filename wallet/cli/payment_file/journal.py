@@ -21,7 +21,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.core.payment_file import FIELD_LENGTH_MAX, LINES_MAX
-from tallystick.wallet.core.signed_transaction import Signed, unseal
+from tallystick.wallet.core.signed_transaction import Signed, decode_signed
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import read_bounded
 
@@ -80,14 +80,16 @@ class Journal:
         journal = cls(path)
         if not path.exists():
             return journal
-        lines, journal._torn_bytes = _whole_lines(path)
+        lines, journal._torn_bytes = _read_complete_lines(path)
         for number, line in enumerate(lines, start=1):
             try:
                 entry = _decoder.decode(line)
                 if entry.settled:
                     journal.settled[bytes.fromhex(entry.settled)] = entry.height
                 else:
-                    journal._keep(unseal(bytes.fromhex(entry.raw), digester), entry.id)
+                    journal._index_signed(
+                        decode_signed(bytes.fromhex(entry.raw), digester), entry.id
+                    )
             except (msgspec.DecodeError, Refused) as error:
                 raise BadFile(
                     f"{path}, line {number}: the file is damaged or is not a journal of this "
@@ -102,33 +104,38 @@ class Journal:
 
         `names` gives their ids as written in the payment file.
         """
-        entries = [(each, names.get(_key(each), "")) for each in many]
-        self._append(_Entry(raw=each.raw.hex(), id=name) for each, name in entries)
-        for each, name in entries:
-            self._keep(each, name)
+        entries = [(signed, names.get(_payment_key(signed), "")) for signed in many]
+        self._append_entries(_Entry(raw=signed.raw.hex(), id=name) for signed, name in entries)
+        for signed, name in entries:
+            self._index_signed(signed, name)
 
-    def note_settled(self, heights: Mapping[bytes, int]) -> None:
+    def record_settled(self, heights: Mapping[bytes, int]) -> None:
         """Record in the journal the block height at which each transaction settled, skipping those
         already recorded.
 
         `heights` is keyed by transaction digest.
         """
-        new = {digest: height for digest, height in heights.items() if digest not in self.settled}
-        if new:
-            self._append(_Entry(settled=each.hex(), height=height) for each, height in new.items())
-            self.settled |= new
+        new_heights = {
+            digest: height for digest, height in heights.items() if digest not in self.settled
+        }
+        if new_heights:
+            self._append_entries(
+                _Entry(settled=settled_digest.hex(), height=height)
+                for settled_digest, height in new_heights.items()
+            )
+            self.settled |= new_heights
 
-    def _keep(self, signed: Signed, name: str) -> None:
-        self.signed[_key(signed)] = signed
-        if name:
-            self.names[_key(signed)] = name
+    def _index_signed(self, signed: Signed, id_text: str) -> None:
+        self.signed[_payment_key(signed)] = signed
+        if id_text:
+            self.names[_payment_key(signed)] = id_text
 
-    def _append(self, entries: Iterable[_Entry]) -> None:
-        content = b"".join(_encoder.encode(each) + b"\n" for each in entries)
-        descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-        with os.fdopen(descriptor, "ab") as file:
+    def _append_entries(self, entries: Iterable[_Entry]) -> None:
+        content = b"".join(_encoder.encode(entry) + b"\n" for entry in entries)
+        fd = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        with os.fdopen(fd, "ab") as file:
             if self._torn_bytes:
-                file.truncate(os.fstat(descriptor).st_size - self._torn_bytes)
+                file.truncate(os.fstat(fd).st_size - self._torn_bytes)
                 self._torn_bytes = 0
             file.write(content)
             file.flush()
@@ -136,7 +143,7 @@ class Journal:
         sync_folder(self.path.parent)
 
 
-def _key(signed: Signed) -> Key:
+def _payment_key(signed: Signed) -> Key:
     return signed.reference.account, signed.reference.id
 
 
@@ -150,7 +157,7 @@ def read_unverified_journal(path: Path) -> tuple[list[tuple[bytes, str]], dict[b
     signed: list[tuple[bytes, str]] = []
     settled: dict[bytes, int] = {}
     try:
-        for line in _whole_lines(path)[0]:
+        for line in _read_complete_lines(path)[0]:
             entry = _decoder.decode(line)
             if entry.settled:
                 settled[bytes.fromhex(entry.settled)] = entry.height
@@ -161,7 +168,7 @@ def read_unverified_journal(path: Path) -> tuple[list[tuple[bytes, str]], dict[b
     return signed, settled
 
 
-def _whole_lines(path: Path) -> tuple[list[bytes], int]:
+def _read_complete_lines(path: Path) -> tuple[list[bytes], int]:
     """Return the file's complete lines, and the length in bytes of an incomplete last line."""
     lines = read_bounded(path, FILE_BYTES_MAX).split(b"\n")
     return lines, len(lines.pop())

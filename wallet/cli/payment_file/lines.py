@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
 
 
-def key_of(line: Line) -> Key:
+def line_key(line: Line) -> Key:
     return line.account, line.id
 
 
-def transfer_of(
+def build_transfer(
     wallet: "Wallet", line: Line, now_ms: int = 0, valid_for_ms: int | None = 1
 ) -> "Transfer":
     """Build the unsigned transfer for one line of a payment file.
@@ -42,13 +42,13 @@ def transfer_of(
     )
 
 
-def holdable_payment_of(
+def build_holdable_payment(
     wallet: "Wallet", line: Line, now_ms: int, valid_for_ms: int | None
 ) -> "Payment":
     """Build an unsigned payment that can be held for manual review, from one line of a payment
     file. It expires no later than the line's settlement deadline.
     """
-    payment = hold_builder.payment(
+    payment = hold_builder.build_payment(
         wallet.terms,
         account=line.account,
         creditor=line.creditor,
@@ -63,7 +63,7 @@ def holdable_payment_of(
     return payment
 
 
-def local_time(time: datetime) -> datetime:
+def to_local_time(time: datetime) -> datetime:
     """Convert a time to this computer's time zone, using the UTC offset that applies on that
     date.
     """

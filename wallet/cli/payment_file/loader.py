@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from tallystick.network.card_numbers import card_numbers_among, fault_of
+from tallystick.network.card_numbers import card_number_error_message, find_texts_with_card_numbers
 from tallystick.wallet.cli.output import escape_controls
 from tallystick.wallet.cli.payment_file.duplicate_detection import (
     UsedIdPayment,
@@ -19,16 +19,20 @@ from tallystick.wallet.cli.payment_file.duplicate_detection import (
 )
 from tallystick.wallet.cli.payment_file.id_conflicts import id_conflict_message, rejected_id_message
 from tallystick.wallet.cli.payment_file.journal import Journal, Key
-from tallystick.wallet.cli.payment_file.lines import key_of, local_time, transfer_of
+from tallystick.wallet.cli.payment_file.lines import build_transfer, line_key, to_local_time
 from tallystick.wallet.cli.payment_file.options import FileJob
 from tallystick.wallet.cli.payment_file.payee_lookup import Directory
-from tallystick.wallet.cli.payment_file.results import PaymentResult, rejections, warn_not_written
+from tallystick.wallet.cli.payment_file.results import (
+    PaymentResult,
+    read_rejections,
+    warn_not_written,
+)
 from tallystick.wallet.cli.wallet_factory import WalletOptions
 from tallystick.wallet.core.outcomes import Settled
-from tallystick.wallet.core.payment_file import Line, PayeeOf, PaymentFile, parse
-from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, attempt_of
+from tallystick.wallet.core.payment_file import Line, PayeeOf, PaymentFile, parse_payment_file
+from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.core.tx_builder import parse_account, same_intent
+from tallystick.wallet.core.tx_builder import has_same_intent, parse_account
 from tallystick.wallet.errors import WalletError
 
 if TYPE_CHECKING:
@@ -59,7 +63,7 @@ class PaymentFileLoader:
     """Messages by line number, for lines that `--pay-rejected` skips because they were not
     rejected.
     """
-    asked_ms: int = 0
+    queried_ms: int = 0
     """Time at which the network was queried.
 
     Deadlines are computed from this time, so the ledger rejects a duplicate of any payment that was
@@ -70,16 +74,18 @@ class PaymentFileLoader:
     directory: Directory = field(default_factory=Directory)
     """Directory entries for the payees that the file does not identify by account id."""
 
-    def read(self, content: bytes, account: "AccountId | None") -> PaymentFile:
+    def load(self, content: bytes, account: "AccountId | None") -> PaymentFile:
         """Parse the payment file, and report as errors the lines that conflict with payments
         recorded by earlier runs.
         """
         self.settled = dict(self.journal.settled)
-        payments = self._parsed(content, account)
+        payments = self._parse_file(content, account)
         if not self.job.pay_rejected:
-            payments = replace(payments, lines=tuple(map(self._as_corrected, payments.lines)))
+            payments = replace(
+                payments, lines=tuple(map(self._apply_earlier_correction, payments.lines))
+            )
         remarks = list(payments.remarks)
-        found = find_journal_matches(
+        matches = find_journal_matches(
             payments.lines,
             self.journal,
             self.who.folder,
@@ -87,31 +93,31 @@ class PaymentFileLoader:
             self.wallet.terms.max_validity_ms,
             self.wallet.now_ms(),
         )
-        faults = {
-            line.number: sentence
+        errors = {
+            line.number: message
             for line in payments.lines
-            if (sentence := self._conflict(line, found.taken))
+            if (message := self._find_id_conflict(line, matches.taken))
         }
         if self.job.pay_rejected:
             # corrected lines are paid under new ids, and every id is looked up on the ledger
-            faults = {}
+            errors = {}
         elif not self.job.new_payments:
-            self.moved, self.repeats = found.moved, frozenset(found.repeated)
-            self.settled |= found.settled
-            faults |= found.doubts
-            remarks += filter(None, [found.warning])
+            self.moved, self.repeats = matches.moved, frozenset(matches.repeated)
+            self.settled |= matches.settled
+            errors |= matches.suspected_duplicates
+            remarks += filter(None, [matches.warning])
         for remark in remarks:
             typer.secho(f"warning: {escape_controls(remark)}", fg="yellow", err=True)
-        return with_faults(replace(payments, remarks=tuple(remarks)), faults)
+        return add_line_errors(replace(payments, remarks=tuple(remarks)), errors)
 
-    def _as_corrected(self, line: Line) -> Line:
+    def _apply_earlier_correction(self, line: Line) -> Line:
         """Switch a payment file line to the id under which it was last sent, if an earlier run
         corrected it and resent it after a rejection. Return any other line unchanged.
         """
-        if key_of(line) not in self.journal.signed or self._was_signed(line):
+        if line_key(line) not in self.journal.signed or self._was_signed(line):
             return line
-        later = (attempt_of(line, attempt) for attempt in range(ATTEMPTS_MAX, 0, -1))
-        return next(filter(self._was_signed, later), line)
+        retries = (line_for_attempt(line, attempt) for attempt in range(ATTEMPTS_MAX, 0, -1))
+        return next(filter(self._was_signed, retries), line)
 
     def _was_signed(self, line: Line) -> bool:
         """Return whether an earlier run signed a payment with the same id and details as this line,
@@ -119,51 +125,51 @@ class PaymentFileLoader:
         """
         from tallystick.network.wire.transactions.codec import decode
 
-        earlier = self.journal.signed.get(key_of(line))
-        return earlier is not None and same_intent(
-            decode(earlier.raw), transfer_of(self.wallet, line)
+        earlier = self.journal.signed.get(line_key(line))
+        return earlier is not None and has_same_intent(
+            decode(earlier.raw), build_transfer(self.wallet, line)
         )
 
-    def _parsed(self, content: bytes, account: "AccountId | None") -> PaymentFile:
+    def _parse_file(self, content: bytes, account: "AccountId | None") -> PaymentFile:
         """Parse the payment file, querying the network where necessary.
 
         Unknown assets are looked up among those added since genesis. Payees that are not given as
         account ids are looked up in the bank's payee directory.
         """
-        named: set[str] = set()
+        payee_names: set[str] = set()
 
-        def no_account(text: str) -> "AccountId":
-            named.add(text)
+        def collect_payee_name(text: str) -> "AccountId":
+            payee_names.add(text)
             return parse_account(text)  # raises an error that explains the problem
 
-        payee_of: PayeeOf = no_account
-        options = account, self.job.ignored, self.job.sheet, local_time
-        payments = parse(content, self.wallet.terms, *options, payee_of)
-        if named and self.wallet.books.known:
+        resolve_payee: PayeeOf = collect_payee_name
+        parse_args = account, self.job.ignored, self.job.sheet, to_local_time
+        payments = parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
+        if payee_names and self.wallet.books.known:
             try:
-                self.directory = Directory(self._meant(sorted(named)))
+                self.directory = Directory(self._look_up_payees(sorted(payee_names)))
             except WalletError as error:
-                unsure = f"could not query your bank's payee directory: {error.sentence}"
-                return replace(payments, remarks=(*payments.remarks, unsure))
-            payee_of = self.directory.account_of
-            payments = parse(content, self.wallet.terms, *options, payee_of)
-        if not any(fault.column == "asset" for fault in payments.faults):
+                warning = f"could not query your bank's payee directory: {error.sentence}"
+                return replace(payments, remarks=(*payments.remarks, warning))
+            resolve_payee = self.directory.resolve_account
+            payments = parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
+        if not any(line_error.column == "asset" for line_error in payments.faults):
             return payments
 
-        async def added(wallet: "Wallet") -> "Terms":
+        async def fetch_terms(wallet: "Wallet") -> "Terms":
             await wallet.learn_assets()
             return wallet.terms
 
         try:
-            self.wallet.terms = self.who.run(added, key=False)
+            self.wallet.terms = self.who.run(fetch_terms, key=False)
         except WalletError as error:
-            unsure = f"could not look up the assets added since genesis: {error.sentence}"
-            return replace(payments, remarks=(*payments.remarks, unsure))
-        return parse(content, self.wallet.terms, *options, payee_of)
+            warning = f"could not look up the assets added since genesis: {error.sentence}"
+            return replace(payments, remarks=(*payments.remarks, warning))
+        return parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
 
-    def _meant(self, named: Sequence[str]) -> "Mapping[str, Meant]":
+    def _look_up_payees(self, payee_names: Sequence[str]) -> "Mapping[str, Meant]":
         async def find(wallet: "Wallet") -> "Mapping[str, Meant]":
-            return await wallet.books.payees.find(named)
+            return await wallet.books.payees.find(payee_names)
 
         return self.who.run(find, key=False)
 
@@ -173,107 +179,119 @@ class PaymentFileLoader:
 
         Raises `Unreachable` if no node responds.
         """
-        from tallystick.wallet.cli.payment_file.network_lookup import look_up
+        from tallystick.wallet.cli.payment_file.network_lookup import look_up_lines
 
-        unknown = [
+        unsent_lines = [
             line
             for line in payments.lines
             if self.earlier(line) is None and line.number not in self.repeats
         ]
-        if self.job.new_payments or not unknown:
-            return with_faults(payments, _card_faults(unknown))
+        if self.job.new_payments or not unsent_lines:
+            return add_line_errors(payments, _find_card_number_errors(unsent_lines))
 
-        async def look(wallet: "Wallet") -> "NetworkLookup":
+        async def run_lookup(wallet: "Wallet") -> "NetworkLookup":
             wallet.terms = self.wallet.terms
             await wallet.reader.greet()
-            return await look_up(wallet, unknown, {key_of(line) for line in payments.lines})
+            return await look_up_lines(
+                wallet, unsent_lines, {line_key(line) for line in payments.lines}
+            )
 
-        self.asked_ms = self.wallet.now_ms()
-        known = self.who.run(look, key=False)
-        self.ends |= known.ends
-        fresh = [line for line in unknown if key_of(line) not in known.ends]
-        return with_faults(payments, _card_faults(fresh) | known.faults)
+        self.queried_ms = self.wallet.now_ms()
+        lookup = self.who.run(run_lookup, key=False)
+        self.ends |= lookup.ends
+        new_lines = [line for line in unsent_lines if line_key(line) not in lookup.ends]
+        return add_line_errors(payments, _find_card_number_errors(new_lines) | lookup.faults)
 
-    def only_rejected(self, payments: PaymentFile) -> PaymentFile:
+    def prepare_retry(self, payments: PaymentFile) -> PaymentFile:
         """Prepare a payment file for `--pay-rejected`: give each rejected line a new id, keep the
         lines that are already paid, and skip the rest.
 
         The skipped lines are recorded in `others`. Raises `Unreachable` if no node responds.
         """
-        from tallystick.wallet.cli.payment_file.retry_rejected import RetryPlan, rejected_lines
+        from tallystick.wallet.cli.payment_file.retry_rejected import RetryPlan, plan_retries
 
-        async def look(wallet: "Wallet") -> RetryPlan:
+        async def build_plan(wallet: "Wallet") -> RetryPlan:
             wallet.terms = self.wallet.terms
             await wallet.reader.greet()
-            return await rejected_lines(wallet, payments.lines)
+            return await plan_retries(wallet, payments.lines)
 
-        self.asked_ms = self.wallet.now_ms()
-        again = self.who.run(look, key=False)
-        self.ends |= again.ends
-        self.others = again.others
-        return with_faults(replace(payments, lines=tuple(again.lines)), again.faults)
+        self.queried_ms = self.wallet.now_ms()
+        plan = self.who.run(build_plan, key=False)
+        self.ends |= plan.ends
+        self.others = plan.others
+        return add_line_errors(replace(payments, lines=tuple(plan.lines)), plan.faults)
 
-    def _conflict(self, line: Line, taken: Mapping[Key, UsedIdPayment]) -> str:
+    def _find_id_conflict(self, line: Line, conflicts: Mapping[Key, UsedIdPayment]) -> str:
         """Return an error message if the line's id was already used for a different payment, or an
         empty string otherwise.
         """
         from tallystick.network.wire.transactions.codec import decode
 
-        if (earlier := self.journal.signed.get(key_of(line))) is not None:
-            first, height = decode(earlier.raw), self.settled.get(earlier.reference.digest)
-            if same_intent(first, transfer_of(self.wallet, line)):
+        if (earlier := self.journal.signed.get(line_key(line))) is not None:
+            earlier_payment, height = (
+                decode(earlier.raw),
+                self.settled.get(earlier.reference.digest),
+            )
+            if has_same_intent(earlier_payment, build_transfer(self.wallet, line)):
                 return ""
-            if height is None and (reason := self._rejection(line)):
+            if height is None and (reason := self._earlier_reject_reason(line)):
                 return rejected_id_message(line.id_text, reason)
-        elif (other := taken.get(key_of(line))) is not None:
-            first, height = other.payment, other.height
+        elif (conflict := conflicts.get(line_key(line))) is not None:
+            earlier_payment, height = conflict.payment, conflict.height
         else:
             return ""
-        return id_conflict_message(line, first, height, self.wallet.terms, self.wallet.now_ms())
+        return id_conflict_message(
+            line, earlier_payment, height, self.wallet.terms, self.wallet.now_ms()
+        )
 
-    def _rejection(self, line: Line) -> str:
+    def _earlier_reject_reason(self, line: Line) -> str:
         if self.rejected is None:
-            self.rejected = rejections(self.job.results_file)
+            self.rejected = read_rejections(self.job.results_file)
         return self.rejected.get((line.account.hex(), line.id_text), "")
 
     def earlier(self, line: Line) -> Signed | None:
         """Return the transaction that an earlier run signed for `line`, or None."""
-        return self.journal.signed.get(key_of(line)) or self.moved.get(key_of(line))
+        return self.journal.signed.get(line_key(line)) or self.moved.get(line_key(line))
 
-    def note_settled(self, ends: Sequence[PaymentResult]) -> None:
+    def record_settled(self, results: Sequence[PaymentResult]) -> None:
         """Record in the journal which payments have settled, so that a later dry run can show them
         as paid.
 
         A write failure only causes a warning, because payments do not depend on these records.
         """
         heights: dict[bytes, int] = {
-            end.reference.digest: end.height or 0 for end in ends if isinstance(end, Settled)
+            result.reference.digest: result.height or 0
+            for result in results
+            if isinstance(result, Settled)
         }
         try:
-            self.journal.note_settled(heights)
+            self.journal.record_settled(heights)
         except OSError as error:
             warn_not_written(error)
 
 
-def _card_faults(lines: Sequence[Line]) -> dict[int, str]:
+def _find_card_number_errors(lines: Sequence[Line]) -> dict[int, str]:
     """Return an error, keyed by line number, for each new payment whose id contains a payment card
     number. Such payments are not sent, because banks would store the card number.
     """
-    numbers = card_numbers_among([line.id_text for line in lines])
-    return {lines[each].number: fault_of(lines[each].id_text, "an id") for each in numbers}
+    indexes = find_texts_with_card_numbers([line.id_text for line in lines])
+    return {
+        lines[index].number: card_number_error_message(lines[index].id_text, "an id")
+        for index in indexes
+    }
 
 
-def with_faults(payments: PaymentFile, faults: Mapping[int, str]) -> PaymentFile:
+def add_line_errors(payments: PaymentFile, errors: Mapping[int, str]) -> PaymentFile:
     """Return a copy of the payment file in which the given lines are reported as errors instead of
     being paid.
 
-    `faults` maps line numbers to error messages. Each error is attributed to the id column.
+    `errors` maps line numbers to error messages. Each error is attributed to the id column.
     """
-    if not faults:
+    if not errors:
         return payments
-    found = [payments.fault(number, "id", said) for number, said in faults.items()]
+    line_errors = [payments.fault(number, "id", message) for number, message in errors.items()]
     return replace(
         payments,
-        lines=tuple(line for line in payments.lines if line.number not in faults),
-        faults=tuple(sorted((*found, *payments.faults), key=lambda fault: fault.line)),
+        lines=tuple(line for line in payments.lines if line.number not in errors),
+        faults=tuple(sorted((*line_errors, *payments.faults), key=lambda error: error.line)),
     )

@@ -17,22 +17,22 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from tallystick.network.proofs.receipts import Receipt
-from tallystick.network.wire.errors import Refused, present
+from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.cli.payment_file.id_conflicts import id_conflict_message, rejected_id_message
 from tallystick.wallet.cli.payment_file.journal import Key
-from tallystick.wallet.cli.payment_file.lines import key_of, transfer_of
+from tallystick.wallet.cli.payment_file.lines import build_transfer, line_key
 from tallystick.wallet.cli.payment_file.results import PaymentResult
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Interim, ReceiptOutcome, Settled, before
 from tallystick.wallet.core.payment_file import Line
-from tallystick.wallet.core.reformatted_ids import former_spellings
-from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, attempt_of, sent_as
-from tallystick.wallet.core.tx_builder import parse_id, same_intent
+from tallystick.wallet.core.reformatted_ids import iter_former_spellings
+from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_as_sent, line_for_attempt
+from tallystick.wallet.core.tx_builder import has_same_intent, parse_id
 from tallystick.wallet.submission.used_ids import NoOutcome
-from tallystick.wallet.submission.used_ids_bulk import perhaps_used, settled_among
+from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments, find_possibly_used
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -59,94 +59,100 @@ class NetworkLookup:
     """Error messages by line number, for lines that cannot be paid now."""
 
 
-async def look_up(wallet: "Wallet", lines: Sequence[Line], here: Collection[Key]) -> NetworkLookup:
+async def look_up_lines(
+    wallet: "Wallet", lines: Sequence[Line], file_keys: Collection[Key]
+) -> NetworkLookup:
     """Ask the network whether these payment file lines were already sent, under their own ids or
     under ids that a spreadsheet has since reformatted.
 
-    `lines` are the lines that are in no local journal. `here` holds the (account, id) pairs of all
-    lines in the file.
+    `lines` are the lines that are in no local journal. `file_keys` holds the (account, id) pairs of
+    all lines in the file.
     """
-    known = NetworkLookup()
-    found = await outcomes_of(wallet, map(key_of, lines))
-    fresh = [line for line in lines if key_of(line) not in found]
-    again = await _paid_again(wallet, lines, found)
+    lookup = NetworkLookup()
+    outcomes = await fetch_outcomes(wallet, map(line_key, lines))
+    new_lines = [line for line in lines if line_key(line) not in outcomes]
+    retries = await _find_paid_retries(wallet, lines, outcomes)
     for line in lines:
-        if (first := found.get(key_of(line))) is not None:
+        if (earlier := outcomes.get(line_key(line))) is not None:
             _classify_line(
                 wallet,
                 line,
-                _applicable_outcome(wallet, line, first, again.get(key_of(line))),
-                known,
+                _choose_outcome(wallet, line, earlier, retries.get(line_key(line))),
+                lookup,
             )
-    await _look_for_former_ids(wallet, fresh, here, known)
-    return known
+    await _flag_reformatted_ids(wallet, new_lines, file_keys, lookup)
+    return lookup
 
 
-async def outcomes_of(wallet: "Wallet", keys: Iterable[Key]) -> dict[Key, ReceiptOutcome]:
+async def fetch_outcomes(wallet: "Wallet", keys: Iterable[Key]) -> dict[Key, ReceiptOutcome]:
     """Return the verified outcome of each (account, id) pair that has ever been used.
 
     Unused pairs are omitted. Raises `Unreachable` if no node can answer.
     """
-    found: dict[Key, ReceiptOutcome] = {}
-    left = iter(await _look_up_together(wallet, list(keys), found))
+    outcomes: dict[Key, ReceiptOutcome] = {}
+    remaining = iter(await _look_up_in_bulk(wallet, list(keys), outcomes))
 
-    async def ask() -> None:
-        for account, id_ in left:
-            outcome = await wallet.used_ids.outcome_ever(AccountId(account), PaymentId(id_))
+    async def look_up_remaining() -> None:
+        for account, payment_id in remaining:
+            outcome = await wallet.used_ids.outcome_ever(AccountId(account), PaymentId(payment_id))
             if not isinstance(outcome, NoOutcome):
-                found[account, id_] = outcome
+                outcomes[account, payment_id] = outcome
 
     try:
         async with asyncio.TaskGroup() as group:
             for _ in range(CONCURRENT_LOOKUPS_MAX):
-                group.create_task(ask())
-    except BaseExceptionGroup as several:
-        raise several.exceptions[0] from None
-    return found
+                group.create_task(look_up_remaining())
+    except BaseExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+    return outcomes
 
 
-async def _look_up_together(
-    wallet: "Wallet", keys: Sequence[Key], found: dict[Key, ReceiptOutcome]
+async def _look_up_in_bulk(
+    wallet: "Wallet", keys: Sequence[Key], outcomes: dict[Key, ReceiptOutcome]
 ) -> Sequence[Key]:
     """Look up many payments with bulk requests, and return the (account, id) pairs that still need
     an individual lookup.
 
-    The outcomes of settled payments are added to `found`.
+    The outcomes of settled payments are added to `outcomes`.
     """
     if len(keys) < BULK_LOOKUP_MIN:
         return keys
     by_account: dict[bytes, list[bytes]] = defaultdict(list)
-    for account, id_ in keys:
-        by_account[account].append(id_)
-    left: list[Key] = []
+    for account, payment_id in keys:
+        by_account[account].append(payment_id)
+    remaining: list[Key] = []
     for account, ids in by_account.items():
-        used = await perhaps_used(wallet.endpoints, wallet.checker, account, ids)
-        settled = await settled_among(
+        used = await find_possibly_used(wallet.endpoints, wallet.checker, account, ids)
+        settled = await fetch_settled_payments(
             wallet.endpoints, wallet.checker, wallet.digester, account, [*used]
         )
-        found |= {(account, id_): outcome for id_, outcome in settled.items()}
-        left += [(account, id_) for id_ in used if id_ not in settled]
-    return left
+        outcomes |= {(account, payment_id): outcome for payment_id, outcome in settled.items()}
+        remaining += [(account, payment_id) for payment_id in used if payment_id not in settled]
+    return remaining
 
 
-async def _paid_again(
-    wallet: "Wallet", lines: Iterable[Line], found: Mapping[Key, ReceiptOutcome]
+async def _find_paid_retries(
+    wallet: "Wallet", lines: Iterable[Line], outcomes: Mapping[Key, ReceiptOutcome]
 ) -> dict[Key, ReceiptOutcome]:
     """For each payment whose first attempt failed, find a retry under a new id that has settled or
     is held for review, and return its outcome.
 
-    `found` holds the outcomes of the first attempts.
+    `outcomes` holds the outcomes of the first attempts.
     """
     paid: dict[Key, ReceiptOutcome] = {}
-    left = [line for line in lines if _has_failed(found.get(key_of(line)))]
+    remaining = [line for line in lines if _has_failed(outcomes.get(line_key(line)))]
     for attempt in range(1, ATTEMPTS_MAX + 1):
-        if not left:
+        if not remaining:
             break
-        keys = [key_of(attempt_of(line, attempt)) for line in left]
-        later = await outcomes_of(wallet, keys)
-        tried = [(line, later[key]) for line, key in zip(left, keys, strict=True) if key in later]
-        paid |= {key_of(line): outcome for line, outcome in tried if not _has_failed(outcome)}
-        left = [line for line, outcome in tried if _has_failed(outcome)]
+        keys = [line_key(line_for_attempt(line, attempt)) for line in remaining]
+        retry_outcomes = await fetch_outcomes(wallet, keys)
+        retried = [
+            (line, retry_outcomes[key])
+            for line, key in zip(remaining, keys, strict=True)
+            if key in retry_outcomes
+        ]
+        paid |= {line_key(line): outcome for line, outcome in retried if not _has_failed(outcome)}
+        remaining = [line for line, outcome in retried if _has_failed(outcome)]
     return paid
 
 
@@ -158,74 +164,74 @@ def _matches_line(wallet: "Wallet", line: Line, outcome: ReceiptOutcome) -> bool
     """Return whether `outcome` belongs to a payment with the same details as `line`, ignoring the
     id.
     """
-    signed = payment_of(outcome)
-    return same_intent(signed, transfer_of(wallet, replace(line, id=PaymentId(signed.id))))
+    signed = decode_transaction(outcome)
+    return has_same_intent(signed, build_transfer(wallet, replace(line, id=PaymentId(signed.id))))
 
 
-def _applicable_outcome(
-    wallet: "Wallet", line: Line, first: ReceiptOutcome, later: ReceiptOutcome | None
+def _choose_outcome(
+    wallet: "Wallet", line: Line, earlier: ReceiptOutcome, retry: ReceiptOutcome | None
 ) -> ReceiptOutcome:
     """Choose which outcome to report for a payment file line that may have been sent twice.
 
     The retry's outcome is used, unless there is no retry or the line's details match only the first
     attempt.
     """
-    if later is None or (
-        _matches_line(wallet, line, first) and not _matches_line(wallet, line, later)
+    if retry is None or (
+        _matches_line(wallet, line, earlier) and not _matches_line(wallet, line, retry)
     ):
-        return first
-    return later
+        return earlier
+    return retry
 
 
 def _classify_line(
-    wallet: "Wallet", line: Line, first: ReceiptOutcome, known: NetworkLookup
+    wallet: "Wallet", line: Line, earlier: ReceiptOutcome, lookup: NetworkLookup
 ) -> None:
-    signed, height = payment_of(first), first.height
-    sent = sent_as(line, PaymentId(signed.id))
+    signed, height = decode_transaction(earlier), earlier.height
+    sent = line_as_sent(line, PaymentId(signed.id))
     is_recent = wallet.now_ms() <= signed.valid_until_ms + wallet.terms.max_validity_ms
-    if not _matches_line(wallet, line, first):
+    if not _matches_line(wallet, line, earlier):
         if is_recent:  # after that, a recurring file may reuse the id
-            known.faults[line.number] = conflict(wallet, sent, first)
-    elif isinstance(first, Settled) and not is_recent:
-        known.faults[line.number] = (
-            f"{sent.id_text} was already paid from another computer on {day_of(first)}, in "
+            lookup.faults[line.number] = describe_id_conflict(wallet, sent, earlier)
+    elif isinstance(earlier, Settled) and not is_recent:
+        lookup.faults[line.number] = (
+            f"{sent.id_text} was already paid from another computer on {format_outcome_date(earlier)}, in "
             f"block {height}: remove the line, or pass --new-payments to pay it again"
         )
     else:
-        known.ends[key_of(line)] = end_of(first)
+        lookup.ends[line_key(line)] = to_line_result(earlier)
 
 
-async def _look_for_former_ids(
-    wallet: "Wallet", lines: Sequence[Line], here: Collection[Key], known: NetworkLookup
+async def _flag_reformatted_ids(
+    wallet: "Wallet", lines: Sequence[Line], file_keys: Collection[Key], lookup: NetworkLookup
 ) -> None:
     """Flag lines that were already sent under an id that a spreadsheet has since reformatted, such
     as 0001 to 1.
 
     Rejected payments are flagged too, because they may still be retried under the original id.
     """
-    formers = _respelled(_spread(lines, RESPELLED_MAX), here)
-    found = await outcomes_of(wallet, {key_of(former) for _, former in formers})
+    candidates = _list_former_ids(_sample_lines(lines, RESPELLED_MAX), file_keys)
+    outcomes = await fetch_outcomes(wallet, {line_key(former) for _, former in candidates})
     # the sample matched, so check every line for the same reformatting
-    if len(lines) > RESPELLED_MAX and found:
-        widths = {len(former.id_text) for _, former in formers if key_of(former) in found}
-        formers = _respelled(lines, here, widths)
-        found = await outcomes_of(wallet, {key_of(former) for _, former in formers})
-    again = await _paid_again(wallet, (former for _, former in formers), found)
-    for line, former in formers:
-        if (first := found.get(key_of(former))) is None:
+    if len(lines) > RESPELLED_MAX and outcomes:
+        widths = {len(former.id_text) for _, former in candidates if line_key(former) in outcomes}
+        candidates = _list_former_ids(lines, file_keys, widths)
+        outcomes = await fetch_outcomes(wallet, {line_key(former) for _, former in candidates})
+    retries = await _find_paid_retries(wallet, (former for _, former in candidates), outcomes)
+    for line, former in candidates:
+        if (earlier := outcomes.get(line_key(former))) is None:
             continue
-        outcome = _applicable_outcome(wallet, line, first, again.get(key_of(former)))
+        outcome = _choose_outcome(wallet, line, earlier, retries.get(line_key(former)))
         if _matches_line(wallet, line, outcome):
-            ended = "rejected" if _has_failed(outcome) else "made"
-            known.faults[line.number] = (
+            verb = "rejected" if _has_failed(outcome) else "made"
+            lookup.faults[line.number] = (
                 f"the id is {line.id_text!r}, and was {former.id_text!r} when this payment was "
-                f"{ended} on {day_of(outcome)}, in block {outcome.height}: restore the "
+                f"{verb} on {format_outcome_date(outcome)}, in block {outcome.height}: restore the "
                 "original id, or pass --new-payments if this is a new payment"
             )
 
 
-def _respelled(
-    lines: Iterable[Line], here: Collection[Key], widths: Collection[int] = ()
+def _list_former_ids(
+    lines: Iterable[Line], file_keys: Collection[Key], widths: Collection[int] = ()
 ) -> list[tuple[Line, Line]]:
     """List the ids that each line may have had before a spreadsheet reformatted it, as pairs of the
     line and a copy with the former id.
@@ -236,47 +242,49 @@ def _respelled(
     """
     pairs = []
     for line in lines:
-        for name in former_spellings(line.id_text):
-            if not widths or len(name) in widths:
+        for id_text in iter_former_spellings(line.id_text):
+            if not widths or len(id_text) in widths:
                 with suppress(Refused):  # the uppercase form may be too long for an id
-                    pairs.append((line, replace(line, id=parse_id(name), id_text=name)))
-    return [(line, former) for line, former in pairs if key_of(former) not in here]
+                    pairs.append((line, replace(line, id=parse_id(id_text), id_text=id_text)))
+    return [(line, former) for line, former in pairs if line_key(former) not in file_keys]
 
 
-def _spread(lines: Sequence[Line], count: int) -> Iterable[Line]:
+def _sample_lines(lines: Sequence[Line], count: int) -> Iterable[Line]:
     """Sample up to `count` lines: half from the start of the file, and the rest evenly spaced."""
     if len(lines) <= count:
         return lines
-    first = list(islice(lines, count // 2))
-    return first + list(lines[len(first) :: len(lines) // (count - len(first)) + 1])
+    head = list(islice(lines, count // 2))
+    return head + list(lines[len(head) :: len(lines) // (count - len(head)) + 1])
 
 
-def payment_of(outcome: ReceiptOutcome) -> Transaction:
+def decode_transaction(outcome: ReceiptOutcome) -> Transaction:
     """Decode the signed transaction from an outcome's receipt."""
-    return decode(_receipt(outcome).transaction)
+    return decode(_require_receipt(outcome).transaction)
 
 
-def _receipt(outcome: ReceiptOutcome) -> Receipt:
-    return present(outcome.receipt, "a looked-up outcome has no receipt")
+def _require_receipt(outcome: ReceiptOutcome) -> Receipt:
+    return require_present(outcome.receipt, "a looked-up outcome has no receipt")
 
 
-def end_of(first: ReceiptOutcome) -> PaymentResult:
+def to_line_result(earlier: ReceiptOutcome) -> PaymentResult:
     """Convert the outcome of a previously sent payment to the result that is reported for its line
     in the payment file. A payment that is still held for review becomes a `Held` error.
     """
-    if isinstance(first, Interim):
-        return Held(first, "Sent before under this id")
-    return before(first)
+    if isinstance(earlier, Interim):
+        return Held(earlier, "Sent before under this id")
+    return before(earlier)
 
 
-def conflict(wallet: "Wallet", line: Line, first: ReceiptOutcome) -> str:
+def describe_id_conflict(wallet: "Wallet", line: Line, earlier: ReceiptOutcome) -> str:
     """Return the error message for a line whose id was already used by a different payment."""
-    if not isinstance(first, Settled | Interim):
-        return rejected_id_message(line.id_text, first.reason.code)
-    height = first.height if isinstance(first, Settled) else None
-    return id_conflict_message(line, payment_of(first), height, wallet.terms, wallet.now_ms())
+    if not isinstance(earlier, Settled | Interim):
+        return rejected_id_message(line.id_text, earlier.reason.code)
+    height = earlier.height if isinstance(earlier, Settled) else None
+    return id_conflict_message(
+        line, decode_transaction(earlier), height, wallet.terms, wallet.now_ms()
+    )
 
 
-def day_of(outcome: ReceiptOutcome) -> str:
-    time_ms = _receipt(outcome).block.header.time_ms
+def format_outcome_date(outcome: ReceiptOutcome) -> str:
+    time_ms = _require_receipt(outcome).block.header.time_ms
     return datetime.fromtimestamp(time_ms / 1_000, UTC).date().isoformat()

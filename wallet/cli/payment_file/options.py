@@ -67,12 +67,12 @@ class FileJob:
             try:
                 self.receipts.mkdir(parents=True, exist_ok=True)
             except FileExistsError:
-                sentence = f"{self.receipts} is a file, but receipts need a directory"
-                raise BadFile(sentence, hint="Pass a directory to --receipts.") from None
+                message = f"{self.receipts} is a file, but receipts need a directory"
+                raise BadFile(message, hint="Pass a directory to --receipts.") from None
             check_writable(self.receipts / "receipt.json")
 
 
-def _job(
+def _build_file_job(
     file: Annotated[
         Path | None,
         typer.Option(
@@ -160,7 +160,7 @@ def _job(
     )
 
 
-FileOptions = Annotated[FileJob | None, Group(_job)]
+FileOptions = Annotated[FileJob | None, Group(_build_file_job)]
 """The options of `pay` that apply to payment files. The validity period and timeout are shared with
 single payments.
 """

@@ -15,7 +15,13 @@ import typer
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.cli.output import USAGE, escape_controls, is_interactive, moment, show_table
+from tallystick.wallet.cli.output import (
+    EXIT_USAGE,
+    escape_controls,
+    format_timestamp,
+    is_interactive,
+    show_table,
+)
 from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
@@ -36,19 +42,21 @@ class Directory:
 
     meant: "Mapping[str, Meant]" = field(default_factory=dict)
 
-    def account_of(self, text: str) -> "AccountId":
+    def resolve_account(self, text: str) -> "AccountId":
         """Return the account of the payee named `text`. Raises `Refused` if no payee or more than
         one matches.
         """
-        meant = self.meant.get(text)
-        if meant is None or not meant.payees:
-            why = f"{text!r} {meant.fault}" if meant and meant.fault else _NO_ACCOUNT.format(text)
-            raise Refused(RejectReason.BAD_FIELD, why)
-        if meant.account is None:
-            several = " or ".join(each.own or each.party.account for each in meant.payees)
-            sentence = f"{text!r} is ambiguous; specify one of {several}"
-            raise Refused(RejectReason.BAD_FIELD, sentence)
-        return meant.account
+        match = self.meant.get(text)
+        if match is None or not match.payees:
+            reason = (
+                f"{text!r} {match.fault}" if match and match.fault else _NO_ACCOUNT.format(text)
+            )
+            raise Refused(RejectReason.BAD_FIELD, reason)
+        if match.account is None:
+            candidates = " or ".join(payee.own or payee.party.account for payee in match.payees)
+            message = f"{text!r} is ambiguous; specify one of {candidates}"
+            raise Refused(RejectReason.BAD_FIELD, message)
+        return match.account
 
     @property
     def rows(self) -> list[dict[str, Any]]:
@@ -56,14 +64,14 @@ class Directory:
         return [
             {
                 "named": text,
-                "payee": meant.payees[0].name,
-                "bank": meant.payees[0].party.bank,
-                "account": meant.account.hex(),
-                "since_ms": meant.payees[0].added_ms,
-                "by": meant.payees[0].author,
+                "payee": match.payees[0].name,
+                "bank": match.payees[0].party.bank,
+                "account": match.account.hex(),
+                "since_ms": match.payees[0].added_ms,
+                "by": match.payees[0].author,
             }
-            for text, meant in sorted(self.meant.items())
-            if meant.account is not None
+            for text, match in sorted(self.meant.items())
+            if match.account is not None
         ]
 
     @property
@@ -71,13 +79,13 @@ class Directory:
         """Confirmation code derived from the payee names and their resolved accounts. Empty if
         there are none.
         """
-        said = "\n".join(f"{row['account']} {row['named']}" for row in self.rows)
-        return sha256(said.encode()).hexdigest()[:CODE_DIGITS] if said else ""
+        text = "\n".join(f"{row['account']} {row['named']}" for row in self.rows)
+        return sha256(text.encode()).hexdigest()[:CODE_DIGITS] if text else ""
 
     def show(self) -> None:
         """Print the resolved payees as a table."""
         columns = ("named", "payee", "bank", "account", "since", "by")
-        rows = [row | {"since": moment(row["since_ms"])[:16]} for row in self.rows]
+        rows = [row | {"since": format_timestamp(row["since_ms"])[:16]} for row in self.rows]
         show_table(columns, [[row[name] for name in columns] for row in rows[:SHOWN_MAX]])
         if len(rows) > SHOWN_MAX:
             typer.echo(f"… and {len(rows) - SHOWN_MAX} more; --json lists all")
@@ -88,21 +96,23 @@ class Directory:
         """
         if not self.rows or code.strip().lower() == self.code:
             return
-        changed = "The confirmation code does not match these payees. " if code else ""
+        mismatch_note = "The confirmation code does not match these payees. " if code else ""
         if json or len(self.rows) > SHOWN_MAX or not is_interactive():
             raise BadFile(
-                f"{changed}The file uses payees from your bank's directory, and they have not "
+                f"{mismatch_note}The file uses payees from your bank's directory, and they have not "
                 "been confirmed",
                 hint="Review them with --dry-run, then pass the code that it prints as --payees "
                 "CODE. Nothing was sent.",
             )
         for row in self.rows:
-            since = f"in the directory since {moment(row['since_ms'])[:16]}, by {row['by']}"
-            said = f"{row['named']}: {row['payee']}, {row['account']} at {row['bank']} ({since})"
-            typer.echo(escape_controls(said), err=True)
-        if not typer.confirm(f"{changed}Are these the correct payees?", err=True):
+            since = (
+                f"in the directory since {format_timestamp(row['since_ms'])[:16]}, by {row['by']}"
+            )
+            line = f"{row['named']}: {row['payee']}, {row['account']} at {row['bank']} ({since})"
+            typer.echo(escape_controls(line), err=True)
+        if not typer.confirm(f"{mismatch_note}Are these the correct payees?", err=True):
             typer.echo(
                 "Nothing was sent. Correct the file or the payee directory (tallystick payees).",
                 err=True,
             )
-            raise typer.Exit(USAGE)
+            raise typer.Exit(EXIT_USAGE)

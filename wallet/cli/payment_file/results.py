@@ -22,26 +22,26 @@ import typer
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet.cli.outcome_output import outcome_document
-from tallystick.wallet.cli.output import bad_path, escape_controls, show_json, show_table
+from tallystick.wallet.cli.outcome_output import build_outcome_document
+from tallystick.wallet.cli.output import convert_os_error, escape_controls, show_json, show_table
 from tallystick.wallet.cli.payment_file.journal import FILE_BYTES_MAX
 from tallystick.wallet.cli.payment_file.options import FileJob
 from tallystick.wallet.core.account_limits import Bound
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import FinalOutcome, Rejected, RuleFinding, Settled
 from tallystick.wallet.core.payment_file import Line, PaymentFile
-from tallystick.wallet.core.payment_table import tables_in
-from tallystick.wallet.core.retry_ids import sent_as
+from tallystick.wallet.core.payment_table import read_tables
+from tallystick.wallet.core.retry_ids import line_as_sent
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile, NotAccepted, OutcomeUnknown, WalletError
-from tallystick.wallet.tabular.rows import bare
+from tallystick.wallet.tabular.rows import strip_cell
 from tallystick.wallet.tabular.spreadsheet_writer import (
     Cell,
+    build_workbook,
     escape_formulas,
     unescape_formulas,
-    workbook_of,
 )
-from tallystick.wallet.tabular.xlsx_reader import ZIP
+from tallystick.wallet.tabular.xlsx_reader import ZIP_SIGNATURE
 from tallystick.wallet.transport.network_file import read_bounded
 
 PaymentResult = FinalOutcome | WalletError
@@ -53,15 +53,15 @@ COLUMNS: Final = (
     "line", "id", "account", "outcome", "reason", "height", "detail", "payer", "payee", "amount", "asset",
 )  # fmt: skip
 
-WIDTHS: Final = {
+COLUMN_WIDTHS: Final = {
     "line": 6, "id": 24, "amount": 16, "asset": 6, "outcome": 10, "reason": 22, "detail": 60, "height": 9, "payee": 42, "account": 42,
 }  # fmt: skip
 """Columns of an .xlsx results file, with their widths in characters."""
 
-_SIGNED: Final = re.compile(r"[+-][0-9]+(\.[0-9]+)?")
+_SIGNED_NUMBER: Final = re.compile(r"[+-][0-9]+(\.[0-9]+)?")
 
 
-def payment_row(line: Line, terms: Terms) -> dict[str, Any]:
+def build_payment_row(line: Line, terms: Terms) -> dict[str, Any]:
     """Return the result columns that come from the payment file: line, id, payer, payee, amount and
     asset.
     """
@@ -76,14 +76,14 @@ def payment_row(line: Line, terms: Terms) -> dict[str, Any]:
     }
 
 
-def result_row(line: Line, end: PaymentResult, terms: Terms) -> dict[str, Any]:
+def build_result_row(line: Line, result: PaymentResult, terms: Terms) -> dict[str, Any]:
     """Return the results row for one payment.
 
     Its `outcome` is settled, rejected, expired, held, unknown, refused or error.
     """
-    row = payment_row(line, terms)
-    if isinstance(end, Held):
-        held = end.outcome
+    row = build_payment_row(line, terms)
+    if isinstance(result, Held):
+        held = result.outcome
         return row | {
             "outcome": held.state,
             "reason": held.reason.code,
@@ -91,17 +91,17 @@ def result_row(line: Line, end: PaymentResult, terms: Terms) -> dict[str, Any]:
             "height": held.height,
             "digest": held.reference.digest.hex(),
         }
-    if isinstance(end, WalletError):
+    if isinstance(result, WalletError):
         outcome = (
             "unknown"
-            if isinstance(end, OutcomeUnknown)
+            if isinstance(result, OutcomeUnknown)
             else "refused"
-            if isinstance(end, NotAccepted)
+            if isinstance(result, NotAccepted)
             else "error"
         )
-        return row | {"outcome": outcome, "reason": end.code, "detail": end.sentence}
-    document = outcome_document(end, terms)
-    wanted = (
+        return row | {"outcome": outcome, "reason": result.code, "detail": result.sentence}
+    document = build_outcome_document(result, terms)
+    copied_fields = (
         "outcome",
         "reason",
         "detail",
@@ -111,18 +111,22 @@ def result_row(line: Line, end: PaymentResult, terms: Terms) -> dict[str, Any]:
         "findings",
         "settled_before",
     )
-    row |= {name: document[name] for name in wanted if name in document}
-    if isinstance(end, Settled) and end.settled_before:
-        paid = sent_as(line, end.reference.id)
-        under = "" if paid is line else f" as {paid.id_text}"
-        row["detail"] = f"already paid{under}, in block {end.height}"
-    elif isinstance(end, Rejected):
-        passed = [each for each in end.findings if each.observed_minor > each.threshold_minor]
-        said = [
-            row.get("detail", ""),
-            *(describe_limit(each, terms, line.asset) for each in passed[:1]),
+    row |= {name: document[name] for name in copied_fields if name in document}
+    if isinstance(result, Settled) and result.settled_before:
+        paid_line = line_as_sent(line, result.reference.id)
+        id_note = "" if paid_line is line else f" as {paid_line.id_text}"
+        row["detail"] = f"already paid{id_note}, in block {result.height}"
+    elif isinstance(result, Rejected):
+        exceeded = [
+            finding
+            for finding in result.findings
+            if finding.observed_minor > finding.threshold_minor
         ]
-        row["detail"] = " ".join(said)
+        parts = [
+            row.get("detail", ""),
+            *(describe_limit(finding, terms, line.asset) for finding in exceeded[:1]),
+        ]
+        row["detail"] = " ".join(parts)
     return row
 
 
@@ -133,8 +137,8 @@ def describe_limit(finding: RuleFinding, terms: Terms, asset: str) -> str:
     limit = f"The limit is {terms.text(finding.threshold_minor, asset)} {asset}"
     if finding.rule != Bound.ROLLING.value:
         return f"{limit}."
-    left = terms.text(max(0, finding.headroom_minor), asset)
-    return f"{limit}, and the account can still send {left}."
+    headroom = terms.text(max(0, finding.headroom_minor), asset)
+    return f"{limit}, and the account can still send {headroom}."
 
 
 def write_results(job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, Any]]) -> bool:
@@ -143,11 +147,15 @@ def write_results(job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, 
     Every run rewrites the file in full, so it always covers every line.
     """
     skipped = [
-        {"line": fault.line, "outcome": "skipped", "detail": fault.sentence}
-        for fault in payments.faults
+        {"line": line_error.line, "outcome": "skipped", "detail": line_error.sentence}
+        for line_error in payments.faults
     ]
     ordered = sorted((*rows, *skipped), key=itemgetter("line"))
-    content = _workbook(ordered) if job.results_file.suffix.lower() == ".xlsx" else _csv(ordered)
+    content = (
+        _encode_workbook(ordered)
+        if job.results_file.suffix.lower() == ".xlsx"
+        else _encode_csv(ordered)
+    )
     try:
         write_output(job.results_file, content, private=True)
     except OSError as error:
@@ -156,7 +164,7 @@ def write_results(job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, 
     return True
 
 
-def rejections(results: Path) -> dict[tuple[str, str], str]:
+def read_rejections(results_file: Path) -> dict[tuple[str, str], str]:
     """Return the rejection reasons in a results file, by (account, id).
 
     Nothing was or will be paid under these ids. ID_TAKEN rejections are omitted, because another
@@ -164,39 +172,39 @@ def rejections(results: Path) -> dict[tuple[str, str], str]:
     """
     return {
         (row.get("account") or "", row["id"]): row.get("reason") or ""
-        for row in rows_in(results)
+        for row in read_result_rows(results_file)
         if row.get("outcome") == "rejected" and row.get("reason") != RejectReason.ID_TAKEN.code
     }
 
 
-def rows_in(results: Path) -> list[dict[str, str]]:
+def read_result_rows(results_file: Path) -> list[dict[str, str]]:
     """Read the results file of an earlier `pay --file` run, and remove the spreadsheet escaping
     from its payment ids. Return an empty list if the file is unreadable.
     """
     try:
-        content = read_bounded(results, FILE_BYTES_MAX)
-        if content.startswith(ZIP):
-            names, *cells = (row.cells for table in tables_in(content) for row in table.rows())
-            rows = [dict(zip(names, each, strict=False)) for each in cells]
+        content = read_bounded(results_file, FILE_BYTES_MAX)
+        if content.startswith(ZIP_SIGNATURE):
+            names, *cells = (row.cells for table in read_tables(content) for row in table.rows())
+            rows = [dict(zip(names, values, strict=False)) for values in cells]
         else:
             rows = list(csv.DictReader(io.StringIO(content.decode("utf-8-sig"))))
     except (BadFile, Refused, ValueError, csv.Error):
         return []
-    return [row | {"id": bare(unescape_formulas(row.get("id") or ""))} for row in rows]
+    return [row | {"id": strip_cell(unescape_formulas(row.get("id") or ""))} for row in rows]
 
 
-def write_receipts(folder: Path, ends: Sequence[PaymentResult]) -> None:
+def write_receipts(folder: Path, results: Sequence[PaymentResult]) -> None:
     """Write each receipt to `folder`, in a file named after the payment id."""
     from tallystick.network.proofs.json_format import receipt_to_bytes
 
     path = folder
     try:
-        for end in ends:
-            if not isinstance(end, WalletError) and end.receipt is not None:
+        for result in results:
+            if not isinstance(result, WalletError) and result.receipt is not None:
                 # No fsync per file, because there can be many. Rerunning the command restores lost
                 # receipts.
-                path = folder / f"{end.reference.id.hex()}.json"
-                path.write_bytes(receipt_to_bytes(end.receipt))
+                path = folder / f"{result.reference.id.hex()}.json"
+                path.write_bytes(receipt_to_bytes(result.receipt))
     except OSError as error:
         warn_not_written(error)
         with suppress(OSError):
@@ -204,31 +212,35 @@ def write_receipts(folder: Path, ends: Sequence[PaymentResult]) -> None:
 
 
 def show_summary(
-    job: FileJob, payments: PaymentFile, rows: Sequence[dict[str, Any]], json: bool, written: bool
+    job: FileJob,
+    payments: PaymentFile,
+    rows: Sequence[dict[str, Any]],
+    json: bool,
+    was_written: bool,
 ) -> None:
     """Print the number of payments with each outcome, and the next steps."""
     if json:
-        skipped = [{"line": each.line, "sentence": str(each)} for each in payments.faults]
+        skipped = [{"line": error.line, "sentence": str(error)} for error in payments.faults]
         show_json(
             {
                 "payments": len(rows),
                 "summary": [
                     {"outcome": outcome, "reason": reason or None, "payments": count}
-                    for outcome, reason, count in _counted(rows)
+                    for outcome, reason, count in _count_outcomes(rows)
                 ],
                 "settled_before": sum(bool(row.get("settled_before")) for row in rows),
-                "results_file": str(job.results_file) if written else None,
+                "results_file": str(job.results_file) if was_written else None,
                 "skipped": skipped,
                 "warnings": payments.remarks,
                 "results": rows,
             }
         )
         return
-    show_table(("outcome", "reason", "payments"), _in_words(rows))
-    for fault in payments.faults[:SHOWN_MAX]:
-        typer.secho(f"skipped: {escape_controls(fault)}", fg="yellow", err=True)
-    where = f"Results for each line: {job.results_file}. " if written else ""
-    typer.echo(f"{where}Run the same command again to resume or refresh the results.")
+    show_table(("outcome", "reason", "payments"), _build_summary_rows(rows))
+    for error in payments.faults[:SHOWN_MAX]:
+        typer.secho(f"skipped: {escape_controls(error)}", fg="yellow", err=True)
+    results_note = f"Results for each line: {job.results_file}. " if was_written else ""
+    typer.echo(f"{results_note}Run the same command again to resume or refresh the results.")
     if any(row["outcome"] == "held" for row in rows):
         typer.echo(
             "Held payments await manual review, with their funds reserved. Do not pay them again."
@@ -240,57 +252,63 @@ def show_summary(
         )
 
 
-def _counted(rows: Sequence[dict[str, Any]]) -> list[tuple[str, str, int]]:
+def _count_outcomes(rows: Sequence[dict[str, Any]]) -> list[tuple[str, str, int]]:
     counts = Counter((row["outcome"], row.get("reason") or "") for row in rows)
     return [(outcome, reason, count) for (outcome, reason), count in sorted(counts.items())]
 
 
-def _in_words(rows: Sequence[dict[str, Any]]) -> list[tuple[str, str, int]]:
+def _build_summary_rows(rows: Sequence[dict[str, Any]]) -> list[tuple[str, str, int]]:
     """Count the outcomes for the summary table, listing previously paid lines separately from those
     paid in this run.
     """
     heights = [row["height"] for row in rows if row.get("settled_before")]
-    counted = _counted([row for row in rows if not row.get("settled_before")])
+    counts = _count_outcomes([row for row in rows if not row.get("settled_before")])
     if not heights:
-        return counted
+        return counts
     first, last = min(heights), max(heights)
-    where = f"in block {first}" if first == last else f"in blocks {first} to {last}"
-    return [("already paid", where, len(heights)), *counted]
+    block_range = f"in block {first}" if first == last else f"in blocks {first} to {last}"
+    return [("already paid", block_range, len(heights)), *counts]
 
 
 def warn_not_written(error: OSError) -> None:
     """Warn that an output file could not be written. The exit code still reflects the payments'
     outcomes.
     """
-    sentence = escape_controls(bad_path(error).sentence)
-    typer.secho(f"warning: not written: {sentence}", fg="yellow", err=True)
+    message = escape_controls(convert_os_error(error).sentence)
+    typer.secho(f"warning: not written: {message}", fg="yellow", err=True)
     typer.echo("         The outcomes of the payments are not affected.", err=True)
 
 
-def _csv(rows: Sequence[dict[str, Any]]) -> bytes:
+def _encode_csv(rows: Sequence[dict[str, Any]]) -> bytes:
     text = io.StringIO()
     writer = csv.DictWriter(text, COLUMNS, lineterminator="\n", extrasaction="ignore")
     writer.writeheader()
-    writer.writerows({name: _as_text(value) for name, value in row.items()} for row in rows)
+    writer.writerows({name: _escape_cell(value) for name, value in row.items()} for row in rows)
     content = text.getvalue().encode()
     # Without a byte order mark, Excel shows März as MÃ¤rz.
     return content if content.isascii() else codecs.BOM_UTF8 + content
 
 
-def _as_text(value: object) -> object:
+def _escape_cell(value: object) -> object:
     """Prefix a value with an apostrophe if a spreadsheet would evaluate it as a formula. Signed
     numbers are left unchanged.
     """
     return (
-        escape_formulas(value) if isinstance(value, str) and not _SIGNED.fullmatch(value) else value
+        escape_formulas(value)
+        if isinstance(value, str) and not _SIGNED_NUMBER.fullmatch(value)
+        else value
     )
 
 
-def _workbook(rows: Sequence[dict[str, Any]]) -> bytes:
-    amounts = (row | {"amount": Decimal(row["amount"])} if "amount" in row else row for row in rows)
-    cells = ([_or_empty(row.get(name)) for name in WIDTHS] for row in amounts)
-    return workbook_of("Results", list(WIDTHS.values()), chain([list(WIDTHS)], cells))
+def _encode_workbook(rows: Sequence[dict[str, Any]]) -> bytes:
+    typed_rows = (
+        row | {"amount": Decimal(row["amount"])} if "amount" in row else row for row in rows
+    )
+    cells = ([_cell_or_empty(row.get(name)) for name in COLUMN_WIDTHS] for row in typed_rows)
+    return build_workbook(
+        "Results", list(COLUMN_WIDTHS.values()), chain([list(COLUMN_WIDTHS)], cells)
+    )
 
 
-def _or_empty(cell: Cell | None) -> Cell:
+def _cell_or_empty(cell: Cell | None) -> Cell:
     return "" if cell is None else cell

@@ -10,18 +10,18 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from tallystick.wallet.cli.payment_file.journal import Key
-from tallystick.wallet.cli.payment_file.lines import key_of, transfer_of
+from tallystick.wallet.cli.payment_file.lines import build_transfer, line_key
 from tallystick.wallet.cli.payment_file.network_lookup import (
-    conflict,
-    end_of,
-    outcomes_of,
-    payment_of,
+    decode_transaction,
+    describe_id_conflict,
+    fetch_outcomes,
+    to_line_result,
 )
 from tallystick.wallet.cli.payment_file.results import PaymentResult
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.core.payment_file import Line
-from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, attempt_of
-from tallystick.wallet.core.tx_builder import same_intent
+from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt
+from tallystick.wallet.core.tx_builder import has_same_intent
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -43,34 +43,34 @@ class RetryPlan:
     """Messages by line number, for lines that have never been sent."""
 
 
-async def rejected_lines(wallet: "Wallet", lines: Sequence[Line]) -> RetryPlan:
+async def plan_retries(wallet: "Wallet", lines: Sequence[Line]) -> RetryPlan:
     """Find the rejected lines and give each the first retry id that has not been used on the
     ledger.
     """
-    again = RetryPlan()
-    left = list(lines)
+    plan = RetryPlan()
+    remaining = list(lines)
     for attempt in range(ATTEMPTS_MAX + 1):
-        tried = [(line, attempt_of(line, attempt)) for line in left]
-        found = await outcomes_of(wallet, (key_of(each) for _, each in tried))
-        left = []
-        for line, each in tried:
-            first = found.get(key_of(each))
-            if first is not None and not isinstance(first, Settled | Interim):
-                left.append(line)  # rejected or expired, which consumes the id
-            elif first is None and not attempt:
-                again.others[line.number] = f"{line.id_text} {NOT_SENT}"
-            elif first is None:
-                again.lines.append(each)
-            elif same_intent(payment_of(first), transfer_of(wallet, each)):
-                again.lines.append(each)
-                again.ends[key_of(each)] = end_of(first)
+        attempts = [(line, line_for_attempt(line, attempt)) for line in remaining]
+        outcomes = await fetch_outcomes(wallet, (line_key(attempted) for _, attempted in attempts))
+        remaining = []
+        for line, attempted in attempts:
+            outcome = outcomes.get(line_key(attempted))
+            if outcome is not None and not isinstance(outcome, Settled | Interim):
+                remaining.append(line)  # rejected or expired, which consumes the id
+            elif outcome is None and not attempt:
+                plan.others[line.number] = f"{line.id_text} {NOT_SENT}"
+            elif outcome is None:
+                plan.lines.append(attempted)
+            elif has_same_intent(decode_transaction(outcome), build_transfer(wallet, attempted)):
+                plan.lines.append(attempted)
+                plan.ends[line_key(attempted)] = to_line_result(outcome)
             else:
-                again.faults[line.number] = conflict(wallet, each, first)
-        if not left:
+                plan.faults[line.number] = describe_id_conflict(wallet, attempted, outcome)
+        if not remaining:
             break
-    for line in left:
-        again.faults[line.number] = (
+    for line in remaining:
+        plan.faults[line.number] = (
             f"{line.id_text} was rejected {ATTEMPTS_MAX + 1} times; give it a new id"
         )
-    again.lines.sort(key=lambda line: line.number)
-    return again
+    plan.lines.sort(key=lambda line: line.number)
+    return plan

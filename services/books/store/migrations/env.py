@@ -4,13 +4,13 @@
 
 from alembic import context
 
-from tallystick.services.books.store.migration_runner import VERSIONS
+from tallystick.services.books.store.migration_runner import VERSION_TABLE
 from tallystick.services.books.store.tables import STORE_METADATA
 
 context.configure(
     connection=context.config.attributes["connection"],
     target_metadata=STORE_METADATA,
-    version_table=VERSIONS,
+    version_table=VERSION_TABLE,
     transactional_ddl=True,
 )
 context.run_migrations()

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from tallystick.cli.alerts.alert_rule import Alarm
-from tallystick.cli.alerts.prometheus_config import ALARMS
-from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+from tallystick.cli.alerts.alert_rule import AlertRule
+from tallystick.cli.alerts.prometheus_config import ALERTS
+from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.node.api.app import HANDLERS
 from tallystick.node.api.dependencies import PARTS
-from tallystick.node.api.metrics import Meters
+from tallystick.node.api.metrics import NodeRequestMetrics
 from tallystick.node.api.routes import ROUTES
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
@@ -25,7 +25,7 @@ from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.middleware import MiddlewareParts, make_application
 from tallystick.server.process.credential_expiry import CredentialKind, Expiry, ExpiryMonitor
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.server.ratelimit.redis_quotas import sharing_gauge
+from tallystick.server.ratelimit.redis_quotas import create_sharing_gauge
 from tallystick.services.books.api.status_handlers import BooksGauges
 from tallystick.services.books.cache.metrics import CacheMetrics
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
@@ -33,7 +33,7 @@ from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.relay.health import RelayCollector as RelayMeters
 from tallystick.services.relay.publisher import RelayStatus
 
-BY_PROMETHEUS = {"network", "node", "tallystick", "instance", "job"}
+PROMETHEUS_LABELS = {"network", "node", "tallystick", "instance", "job"}
 """Labels that prometheus.yml adds to every scraped series."""
 
 
@@ -41,49 +41,51 @@ BY_PROMETHEUS = {"network", "node", "tallystick", "instance", "job"}
 def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
     """Map each metric name to its labels, using the servers' real registries."""
     folder = tmp_path_factory.mktemp("network")
-    found(NetworkPlan(folder, members=2, banks=2), 1_700_000_000_000)
-    others = CollectorRegistry()
-    others.register(RelayMeters(RelayStatus()))
-    others.register(FraudProgress())
-    expiring = ExpiryMonitor(lambda: [Expiry(CredentialKind.TOKEN, "books", 1)])
-    expiring.look()
-    others.register(expiring)
-    BooksGauges(others)
-    GatewayMetrics(others, None, lambda: 0)
-    CacheMetrics(others)
-    sharing_gauge(others)
-    IdentityProviders(folder, lambda: None, others)
+    create_network(NetworkPlan(folder, members=2, banks=2), 1_700_000_000_000)
+    registry = CollectorRegistry()
+    registry.register(RelayMeters(RelayStatus()))
+    registry.register(FraudProgress())
+    expiry_monitor = ExpiryMonitor(lambda: [Expiry(CredentialKind.TOKEN, "books", 1)])
+    expiry_monitor.check()
+    registry.register(expiry_monitor)
+    BooksGauges(registry)
+    GatewayMetrics(registry, None, lambda: 0)
+    CacheMetrics(registry)
+    create_sharing_gauge(registry)
+    IdentityProviders(folder, lambda: None, registry)
 
-    async def node() -> dict[str, set[str]]:
+    async def collect_node_metrics() -> dict[str, set[str]]:
         config = load_config(folder / "nodes" / "bank-a" / "node.toml")
-        made = compose_node(replace(config, score_service="http://127.0.0.1:1"))
+        composed = compose_node(replace(config, score_service="http://127.0.0.1:1"))
         try:
-            return labels_in(made.api.server._runner.app[PARTS].registry)
+            return collect_metric_labels(composed.api.server._runner.app[PARTS].registry)
         finally:
-            await made.parts[0].stop()
+            await composed.parts[0].stop()
 
-    known = {"up": set[str]()}
-    for found_there in (labels_in(others), asyncio.run(node())):
-        for name, labels in found_there.items():
-            known.setdefault(name, set()).update(labels)
-    return known
+    labels_by_metric = {"up": set[str]()}
+    for exported in (collect_metric_labels(registry), asyncio.run(collect_node_metrics())):
+        for name, labels in exported.items():
+            labels_by_metric.setdefault(name, set()).update(labels)
+    return labels_by_metric
 
 
-def test_counters_that_alarms_watch_are_there_before_the_first_error() -> None:
+def test_alerted_counters_start_at_zero() -> None:
     """`increase` returns 0 for a counter that first appears with the errors already counted."""
-    meters = Meters(registry := CollectorRegistry())
-    front = MiddlewareParts(AccessControl(None, {}), Quotas(1, 1, 1, time.monotonic), meters)
-    make_application(front, ROUTES, HANDLERS)
-    shown = generate_latest(registry).decode()
+    meters = NodeRequestMetrics(registry := CollectorRegistry())
+    middleware_parts = MiddlewareParts(
+        AccessControl(None, {}), Quotas(1, 1, 1, time.monotonic), meters
+    )
+    make_application(middleware_parts, ROUTES, HANDLERS)
+    exposition = generate_latest(registry).decode()
     for series in (
         'tallystick_http_requests_total{route="submit",status="500"}',
         'tallystick_http_requests_total{route="none",status="500"}',
         'tallystick_submitted_transactions_total{reason="OVERLOADED",state="refused"}',
     ):
-        assert f"{series} 0.0" in shown
+        assert f"{series} 0.0" in exposition
 
 
-def test_the_reference_lists_every_metric_with_its_labels(metrics: dict[str, set[str]]) -> None:
+def test_reference_lists_every_metric_and_label(metrics: dict[str, set[str]]) -> None:
     page = (Path(__file__).resolve().parents[4] / "docs/reference/metrics.md").read_text("utf-8")
     rows = dict(re.findall(r"^\| `(\w+)` (.*)", page, re.MULTILINE))
     for series, labels in metrics.items():
@@ -93,26 +95,28 @@ def test_the_reference_lists_every_metric_with_its_labels(metrics: dict[str, set
         assert [label for label in labels - {"le"} if f"`{label}`" not in row] == []
 
 
-def labels_in(registry: CollectorRegistry) -> dict[str, set[str]]:
-    known: dict[str, set[str]] = {}
+def collect_metric_labels(registry: CollectorRegistry) -> dict[str, set[str]]:
+    labels_by_metric: dict[str, set[str]] = {}
     for collector, names in registry._collector_to_names.items():
         for name in names:  # declared metrics, which may have no samples yet
-            known[name] = set(getattr(collector, "_labelnames", ()))
+            labels_by_metric[name] = set(getattr(collector, "_labelnames", ()))
     for family in registry.collect():  # metrics computed at scrape time
         for sample in family.samples:
-            known.setdefault(sample.name, set()).update(sample.labels)
+            labels_by_metric.setdefault(sample.name, set()).update(sample.labels)
         if not family.samples:
-            known.setdefault(family.name + "_total" * (family.type == "counter"), set())
-    return known
+            labels_by_metric.setdefault(family.name + "_total" * (family.type == "counter"), set())
+    return labels_by_metric
 
 
-@pytest.mark.parametrize("alarm", ALARMS, ids=lambda alarm: alarm.name)
-def test_what_an_alarm_asks_for_is_there(alarm: Alarm, metrics: dict[str, set[str]]) -> None:
-    named = re.findall(r"\b(up|tallystick_\w+|process_\w+)(?:\{([^}]*)\})?", alarm.expression)
-    assert named
-    for name, selected in named:
+@pytest.mark.parametrize("alarm", ALERTS, ids=lambda alarm: alarm.name)
+def test_alert_uses_only_exported_metrics_and_labels(
+    alarm: AlertRule, metrics: dict[str, set[str]]
+) -> None:
+    selectors = re.findall(r"\b(up|tallystick_\w+|process_\w+)(?:\{([^}]*)\})?", alarm.expression)
+    assert selectors
+    for name, matchers in selectors:
         assert name in metrics
-        labels = set(re.findall(r"(\w+)\s*[=!]", selected))
+        labels = set(re.findall(r"(\w+)\s*[=!]", matchers))
         if name.startswith("tallystick_"):
-            labels |= {each for by in re.findall(r"by \(([^)]*)\)", alarm.expression) for each in by.split(", ")}  # fmt: skip
-        assert labels <= metrics[name] | BY_PROMETHEUS
+            labels |= {label for group_by in re.findall(r"by \(([^)]*)\)", alarm.expression) for label in group_by.split(", ")}  # fmt: skip
+        assert labels <= metrics[name] | PROMETHEUS_LABELS

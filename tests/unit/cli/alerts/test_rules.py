@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.alerts.alert_rule import MANUAL, Alarm
+from tallystick.cli.alerts.alert_rule import MANUAL, AlertRule
 from tallystick.cli.alerts.prometheus_config import (
-    ALARMS,
+    ALERTS,
     INHIBIT_RULES,
     MonitoredNetwork,
-    rules_file,
+    render_rules_file,
 )
 from tallystick.cli.alerts.yaml_writer import to_yaml
 
@@ -24,7 +24,7 @@ NEEDS_PROMTOOL = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="promtool is not installed: apt-get install prometheus"
 )
 
-HEALTHY = {
+HEALTHY_SERIES = {
     'up{tallystick="member"}': "1",
     'up{tallystick="observer"}': "1",
     'up{tallystick="books"}': "1",
@@ -82,9 +82,9 @@ HEALTHY = {
 away.
 """
 
-WATCHED = MonitoredNetwork("n", (), "token", token_end_s=300_000_000)
-DAY = 86_400
-WRONG = {
+NETWORK = MonitoredNetwork("n", (), "token", token_expiry_s=300_000_000)
+DAY_S = 86_400
+TRIGGERS = {
     "NodeDown": ('up{tallystick="member"}', "0"),
     "ObserverDown": ('up{tallystick="observer"}', "0"),
     "NothingSettles": ('tallystick_block_age_seconds{tallystick="member"}', "11"),
@@ -139,130 +139,136 @@ WRONG = {
     "ScoresMissing": ('tallystick_scores_total{result="missing"}', "0+11x30"),
     "HubDown": ('up{tallystick="hub"}', "0"),
     "MessagesWait": ("tallystick_iso_oldest_seconds{}", "3601"),
-    "ExpiresIn90Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(89 * DAY)),
-    "ExpiresIn30Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(29 * DAY)),
-    "ExpiresIn7Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(6 * DAY)),
+    "ExpiresIn90Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(89 * DAY_S)),
+    "ExpiresIn30Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(29 * DAY_S)),
+    "ExpiresIn7Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(6 * DAY_S)),
     "Expired": ('tallystick_expires_seconds{kind="token",name="books"}', "100"),
 }
 """Maps each alert to the series values that trigger it."""
 
 
-def test_every_alarm_has_a_name_of_its_own_and_a_case_here() -> None:
-    assert sorted(each.name for each in ALARMS) == sorted(WRONG)
+def test_every_alert_has_unique_name_and_trigger() -> None:
+    assert sorted(alert.name for alert in ALERTS) == sorted(TRIGGERS)
 
 
-def test_every_alarm_has_a_section_in_the_manual_and_every_section_an_alarm() -> None:
+def test_alerts_and_manual_sections_match() -> None:
     text = (ROOT / MANUAL).read_text()
     sections = {heading.lower() for heading in re.findall(r"^### (\w+)$|^## (Expires)$", text, re.MULTILINE) for heading in heading if heading}  # fmt: skip
-    assert {each.anchor for each in ALARMS} == sections
+    assert {alert.anchor for alert in ALERTS} == sections
 
 
-def test_the_manual_says_how_urgent_each_alarm_is() -> None:
+def test_manual_states_severity_of_each_alert() -> None:
     text = (ROOT / MANUAL).read_text()
-    for each in ALARMS:
-        if not each.section:
-            section = text.split(f"### {each.name}\n")[1]
-            assert section.strip().startswith(f"**{each.severity.value.capitalize()}.**"), each.name
+    for alert in ALERTS:
+        if not alert.section:
+            section = text.split(f"### {alert.name}\n")[1]
+            assert section.strip().startswith(f"**{alert.severity.value.capitalize()}.**"), (
+                alert.name
+            )
 
 
-def test_what_holds_an_alarm_back_is_an_alarm_itself() -> None:
-    names = {each.name for each in ALARMS}
-    for cause, held_back, _ in INHIBIT_RULES:
+def test_inhibit_rules_name_existing_alerts() -> None:
+    names = {alert.name for alert in ALERTS}
+    for cause, inhibited, _ in INHIBIT_RULES:
         assert set(cause.split("|")) <= names
-        assert held_back == ".+" or set(held_back.split("|")) <= names
+        assert inhibited == ".+" or set(inhibited.split("|")) <= names
 
 
-def test_texts_name_only_labels_that_their_alarm_has() -> None:
+def test_alert_texts_use_only_available_labels() -> None:
     """Prometheus renders a missing label as an empty string."""
-    for each in ALARMS:
-        by = re.search(r"by \(([^)]*)\)", each.expression)
-        if by is None:
-            labels = {"network", "node", "instance", *_labels_of(each)}
+    for alert in ALERTS:
+        group_by = re.search(r"by \(([^)]*)\)", alert.expression)
+        if group_by is None:
+            labels = {"network", "node", "instance", *_iter_trigger_labels(alert)}
         else:
-            labels = {name.strip() for name in by.group(1).split(",")}
-        said = set(re.findall(r"\$labels\.(\w+)", each.summary + each.description))
-        assert said <= labels, each.name
+            labels = {name.strip() for name in group_by.group(1).split(",")}
+        used_labels = set(re.findall(r"\$labels\.(\w+)", alert.summary + alert.description))
+        assert used_labels <= labels, alert.name
 
 
-def _labels_of(alarm: Alarm) -> Iterator[str]:
-    series, _ = WRONG[alarm.name]
+def _iter_trigger_labels(alert: AlertRule) -> Iterator[str]:
+    series, _ = TRIGGERS[alert.name]
     yield from re.findall(r'(\w+)="', series)
 
 
 @NEEDS_PROMTOOL
-def test_promtool_finds_no_fault_in_the_rules(tmp_path: Path) -> None:
+def test_promtool_accepts_rules(tmp_path: Path) -> None:
     path = tmp_path / "rules.yml"
-    path.write_text(rules_file(WATCHED))
-    run = subprocess.run(
+    path.write_text(render_rules_file(NETWORK))
+    completed = subprocess.run(
         ["promtool", "check", "rules", path], capture_output=True, text=True, check=False
     )
-    assert run.returncode == 0, run.stderr
-    assert f"{len(ALARMS) + 1} rules found" in run.stdout
+    assert completed.returncode == 0, completed.stderr
+    assert f"{len(ALERTS) + 1} rules found" in completed.stdout
 
 
 @pytest.mark.control("PCI 10.7.2", "each alert fires when the component that it monitors fails")
 @NEEDS_PROMTOOL
-def test_each_alarm_fires_on_its_own_trouble_alone_and_none_on_a_healthy_network(
+def test_each_alert_fires_only_on_its_trigger(
     tmp_path: Path,
 ) -> None:
-    (tmp_path / "rules.yml").write_text(rules_file(WATCHED))
-    tests = [_case("", {})]
-    tests += [_case(alarm, {series: values}) for alarm, (series, values) in WRONG.items()]
+    (tmp_path / "rules.yml").write_text(render_rules_file(NETWORK))
+    tests = [_build_promtool_case("", {})]
+    tests += [
+        _build_promtool_case(alert_name, {series: values})
+        for alert_name, (series, values) in TRIGGERS.items()
+    ]
     path = tmp_path / "test.yml"
     path.write_text(to_yaml({"rule_files": ["rules.yml"], "tests": tests}))
-    run = subprocess.run(
+    completed = subprocess.run(
         ["promtool", "test", "rules", path], capture_output=True, text=True, check=False
     )
-    assert run.returncode == 0, run.stdout + run.stderr
+    assert completed.returncode == 0, completed.stdout + completed.stderr
 
 
 @NEEDS_PROMTOOL
-def test_errors_in_a_burst_right_after_a_start_call_somebody(tmp_path: Path) -> None:
+def test_error_burst_right_after_start_fires_alert(tmp_path: Path) -> None:
     """The counter is already 40 when Prometheus first scrapes it. For a long-running server, that
     would not indicate new errors.
     """
-    (tmp_path / "rules.yml").write_text(rules_file(WATCHED))
+    (tmp_path / "rules.yml").write_text(render_rules_file(NETWORK))
     labels = '{network="n",node="bank-a"'
-    errors = f'tallystick_http_requests_total{labels},route="submit",status="500"}}'
+    error_series = f'tallystick_http_requests_total{labels},route="submit",status="500"}}'
     tests = [
         {
             "interval": "15s",
             "input_series": [
-                {"series": errors, "values": "_x20 40x60"},
+                {"series": error_series, "values": "_x20 40x60"},
                 {"series": f"process_start_time_seconds{labels}}}", "values": f"{start_s}x80"},
             ],
             "promql_expr_test": [
                 {
                     "expr": 'count by (alertname) (ALERTS{alertname="AnswersFail",alertstate="firing"})',
                     "eval_time": "6m",
-                    "exp_samples": [{"labels": '{alertname="AnswersFail"}', "value": 1}] * told,
+                    "exp_samples": [{"labels": '{alertname="AnswersFail"}', "value": 1}]
+                    * firing_count,
                 }
             ],
         }
-        for start_s, told in ((290, 1), (-10_000, 0))
+        for start_s, firing_count in ((290, 1), (-10_000, 0))
     ]
     path = tmp_path / "test.yml"
     path.write_text(to_yaml({"rule_files": ["rules.yml"], "tests": tests}))
-    run = subprocess.run(
+    completed = subprocess.run(
         ["promtool", "test", "rules", path], capture_output=True, text=True, check=False
     )
-    assert run.returncode == 0, run.stdout + run.stderr
+    assert completed.returncode == 0, completed.stdout + completed.stderr
 
 
-def _case(alarm: str, wrong: dict[str, str]) -> dict[str, object]:
-    """Build a test case in which only `alarm` fires, with one sample per minute.
+def _build_promtool_case(alert_name: str, overrides: dict[str, str]) -> dict[str, object]:
+    """Build a test case in which only `alert_name` fires, with one sample per minute.
 
     The case is evaluated after 20 minutes, or after 40 if the alert takes longer or no alert is
     expected.
     """
-    is_quick = any(each.name == alarm and each.lasts_s < 1_200 for each in ALARMS)
+    is_quick = any(alert.name == alert_name and alert.duration_s < 1_200 for alert in ALERTS)
     series = {
-        _placed(name): values if "x" in values else f"{values}+0x40"
-        for name, values in {**HEALTHY, **wrong}.items()
+        _add_target_labels(name): values if "x" in values else f"{values}+0x40"
+        for name, values in {**HEALTHY_SERIES, **overrides}.items()
     }
-    firing = [{"labels": f'{{alertname="{alarm}"}}', "value": 1}] if alarm else []
+    firing = [{"labels": f'{{alertname="{alert_name}"}}', "value": 1}] if alert_name else []
     return {
-        "name": alarm or "healthy",
+        "name": alert_name or "healthy",
         "interval": "1m",
         "input_series": [{"series": name, "values": values} for name, values in series.items()],
         "promql_expr_test": [
@@ -275,7 +281,7 @@ def _case(alarm: str, wrong: dict[str, str]) -> dict[str, object]:
     }
 
 
-def _placed(series: str) -> str:
+def _add_target_labels(series: str) -> str:
     """Return `series` with the labels that Prometheus adds."""
     name, _, labels = series.partition("{")
     return f'{name}{{network="n",node="{name}",{labels}'.replace(",}", "}")

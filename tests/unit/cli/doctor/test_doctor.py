@@ -14,103 +14,105 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tallystick.__main__ import app
-from tallystick.cli.bootstrap.network_init import NetworkPlan, found
+from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.cli.doctor.findings import Verdict
 from tallystick.cli.doctor.node_files import diagnose_node
 from tallystick.node.config import load_config
 from tallystick.testing import free_base_port
-from tests.unit.cli.whole_command import have_whole_command
+from tests.unit.cli.whole_command import mount_all_commands
 
 NOW_MS = 1_700_000_000_000
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _whole_command() -> None:
-    have_whole_command()
+def _load_all_commands() -> None:
+    mount_all_commands()
 
 
 @contextmanager
-def held_ports(count: int) -> Iterator[int]:
+def reserve_ports(count: int) -> Iterator[int]:
     """Reserve `count` consecutive ports without listening on them, and yield the first."""
-    base = free_base_port(count)
-    with ExitStack() as held:
-        for port in range(base, base + count):
-            holder = held.enter_context(socket.socket())
-            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            holder.bind(("127.0.0.1", port))
-        yield base
+    base_port = free_base_port(count)
+    with ExitStack() as stack:
+        for port in range(base_port, base_port + count):
+            sock = stack.enter_context(socket.socket())
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            sock.bind(("127.0.0.1", port))
+        yield base_port
 
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Path]:
     """Yield a network directory with two validators, on ports that this test has reserved."""
-    with held_ports(8) as base:
-        found(NetworkPlan(tmp_path / "net", members=2, banks=2, base_port=base), NOW_MS)
+    with reserve_ports(8) as base:
+        create_network(NetworkPlan(tmp_path / "net", members=2, banks=2, base_port=base), NOW_MS)
         yield tmp_path / "net"
 
 
-def doctor(network: Path) -> tuple[Result, dict[str, dict[str, str]]]:
+def run_doctor(network: Path) -> tuple[Result, dict[str, dict[str, str]]]:
     config = network / "nodes" / "bank-a" / "node.toml"
-    done = CliRunner().invoke(app, ["doctor", "--json", "--config", str(config)])
-    said = json.loads(done.stdout)["findings"]
-    return done, {each["about"]: each for each in said}
+    result = CliRunner().invoke(app, ["doctor", "--json", "--config", str(config)])
+    findings = json.loads(result.stdout)["findings"]
+    return result, {finding["about"]: finding for finding in findings}
 
 
-def test_a_peer_that_is_down_is_named_with_its_address(network: Path) -> None:
-    _, said = doctor(network)
+def test_unreachable_peer_is_reported_with_address(network: Path) -> None:
+    _, findings = run_doctor(network)
     port = load_config(network / "nodes" / "bank-a" / "node.toml").peers[0].port
-    assert said["peer bank-b"]["verdict"] == "look"
-    assert f"127.0.0.1:{port} does not respond" in said["peer bank-b"]["says"]
+    assert findings["peer bank-b"]["verdict"] == "look"
+    assert f"127.0.0.1:{port} does not respond" in findings["peer bank-b"]["says"]
 
 
-def test_a_damaged_file_is_one_line_and_the_exit_code_says_so(network: Path) -> None:
+def test_damaged_certificate_is_reported_with_exit_code_1(network: Path) -> None:
     (network / "nodes" / "bank-a" / "keys" / "tls.crt").write_text("no certificate")
-    done, said = doctor(network)
-    assert done.exit_code == 1
-    assert said["configuration"]["verdict"] == "mend"
-    assert said["certificate"]["says"].startswith("could not be checked")
+    result, findings = run_doctor(network)
+    assert result.exit_code == 1
+    assert findings["configuration"]["verdict"] == "mend"
+    assert findings["certificate"]["says"].startswith("could not be checked")
 
 
-def test_who_may_not_see_a_nodes_files_hears_that_and_no_all_clear() -> None:
+def test_unreadable_node_files_give_warning() -> None:
     if os.geteuid() != 0:
         pytest.skip("only root can become somebody else")
-    with TemporaryDirectory() as name, held_ports(8) as base:
-        folder = Path(name)
+    with TemporaryDirectory() as temp_dir, reserve_ports(8) as base:
+        folder = Path(temp_dir)
         folder.chmod(0o755)
-        found(NetworkPlan(folder / "net", members=2, banks=2, base_port=base), NOW_MS)
+        create_network(NetworkPlan(folder / "net", members=2, banks=2, base_port=base), NOW_MS)
         config = folder / "net" / "nodes" / "bank-a" / "node.toml"
-        nobody, settings = 65_534, load_config(config)
-        process = os.fork()
-        if process == 0:
-            os.setresuid(nobody, nobody, nobody)
-            said = [each for each in diagnose_node(settings) if each.about == "node's files"]
-            os._exit(0 if said and said[0].verdict is Verdict.LOOK else 1)
-        assert os.waitpid(process, 0)[1] == 0
+        nobody_uid, settings = 65_534, load_config(config)
+        pid = os.fork()
+        if pid == 0:
+            os.setresuid(nobody_uid, nobody_uid, nobody_uid)
+            findings = [
+                finding for finding in diagnose_node(settings) if finding.about == "node's files"
+            ]
+            os._exit(0 if findings and findings[0].verdict is Verdict.LOOK else 1)
+        assert os.waitpid(pid, 0)[1] == 0
 
 
-def test_a_configuration_that_cannot_be_read_is_said_at_once(tmp_path: Path) -> None:
+def test_invalid_config_is_reported_immediately(tmp_path: Path) -> None:
     (tmp_path / "node.toml").write_text("id = ")
-    done = CliRunner().invoke(app, ["doctor", "--config", str(tmp_path / "node.toml")])
-    assert done.exit_code == 1
-    assert "is not valid TOML" in done.output
+    result = CliRunner().invoke(app, ["doctor", "--config", str(tmp_path / "node.toml")])
+    assert result.exit_code == 1
+    assert "is not valid TOML" in result.output
 
 
-def test_a_machine_without_a_configuration_is_looked_at_alone() -> None:
-    done = CliRunner().invoke(app, ["doctor"])
-    assert done.exit_code in (0, 1, 3)
-    assert "clock: " in done.output
-    assert "peer" not in done.output
+def test_doctor_without_config_checks_only_machine() -> None:
+    result = CliRunner().invoke(app, ["doctor"])
+    assert result.exit_code in (0, 1, 3)
+    assert "clock: " in result.output
+    assert "peer" not in result.output
 
 
-def test_files_that_root_has_left_in_a_services_data_are_found(network: Path) -> None:
+def test_root_owned_files_in_data_folder_are_reported(network: Path) -> None:
     """For example, after a repair run as root, the node could no longer write to its ledger."""
     if os.geteuid() != 0:
         pytest.skip("only root can give files away")
-    node = network / "nodes" / "bank-a"
-    for path in (node, *node.rglob("*")):
+    node_folder = network / "nodes" / "bank-a"
+    for path in (node_folder, *node_folder.rglob("*")):
         os.chown(path, 4_711, 4_711)
-    (node / "data" / "ledger").mkdir()
-    _, said = doctor(network)
-    assert said["owner"]["verdict"] == "mend"
-    assert "data/ledger belongs to root" in said["owner"]["says"]
-    assert said["owner"]["do"].startswith("tallystick node install --config ")
+    (node_folder / "data" / "ledger").mkdir()
+    _, findings = run_doctor(network)
+    assert findings["owner"]["verdict"] == "mend"
+    assert "data/ledger belongs to root" in findings["owner"]["says"]
+    assert findings["owner"]["do"].startswith("tallystick node install --config ")

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from tallystick.cli.doctor.clock import diagnose_clock
-from tallystick.cli.doctor.disk import WRITES, diagnose_disk
+from tallystick.cli.doctor.disk import WRITE_COUNT, diagnose_disk
 from tallystick.cli.doctor.findings import Finding, Verdict
-from tallystick.cli.doctor.node_files import listener
+from tallystick.cli.doctor.node_files import find_listening_process
 from tallystick.cli.doctor.system_resources import diagnose_machine
 
-SOUND = {
+HEALTHY_FILES = {
     "proc/meminfo": "MemTotal: 8000000 kB\nMemAvailable: 7000000 kB\n",
     "proc/swaps": "Filename Type Size Used Priority\n/dev/zram0 partition 100 0 100\n",
     "proc/sys/vm/overcommit_memory": "0\n",
@@ -22,18 +22,22 @@ SOUND = {
 }
 
 
-def machine(root: Path, **changed: str) -> dict[str, Finding]:
-    """Return the findings for a healthy machine with the files in `changed` overridden."""
-    for name, text in {**SOUND, **changed}.items():
+def diagnose_fake_machine(root: Path, **overrides: str) -> dict[str, Finding]:
+    """Return the findings for a healthy machine with the files in `overrides` overridden."""
+    for name, text in {**HEALTHY_FILES, **overrides}.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
     return {finding.about: finding for finding in diagnose_machine(root)}
 
 
-def test_a_sound_machine_needs_nothing(tmp_path: Path) -> None:
-    found = machine(tmp_path)
-    del found["system"], found["processors"], found["open files"]  # these describe the real machine
-    assert {finding.verdict for finding in found.values()} == {Verdict.OK}
+def test_healthy_machine_has_no_findings(tmp_path: Path) -> None:
+    findings = diagnose_fake_machine(tmp_path)
+    del (
+        findings["system"],
+        findings["processors"],
+        findings["open files"],
+    )  # these describe the real machine
+    assert {finding.verdict for finding in findings.values()} == {Verdict.OK}
 
 
 @pytest.mark.parametrize(
@@ -47,13 +51,13 @@ def test_a_sound_machine_needs_nothing(tmp_path: Path) -> None:
         ("sys/fs/cgroup/system.slice/cpu.max", "50000 100000\n", "processors", Verdict.LOOK),
     ],
 )
-def test_what_a_node_would_suffer_from_is_named(
+def test_resource_problem_is_reported_with_severity(
     tmp_path: Path, file: str, text: str, about: str, verdict: Verdict
 ) -> None:
-    assert machine(tmp_path, **{file: text})[about].verdict is verdict
+    assert diagnose_fake_machine(tmp_path, **{file: text})[about].verdict is verdict
 
 
-def test_what_cannot_be_read_is_never_called_well(tmp_path: Path) -> None:
+def test_unreadable_kernel_files_give_warning(tmp_path: Path) -> None:
     for finding in diagnose_machine(tmp_path):
         if finding.about in ("memory", "swap", "overcommit"):
             assert finding.verdict is Verdict.LOOK
@@ -61,41 +65,45 @@ def test_what_cannot_be_read_is_never_called_well(tmp_path: Path) -> None:
 
 
 @pytest.mark.control("PCI 10.6.1", "`tallystick doctor` reports a clock that is not synchronised")
-def test_a_clock_that_nobody_keeps_is_to_be_mended() -> None:
+def test_unsynchronised_clock_is_an_error() -> None:
     assert diagnose_clock(lambda: (False, 16_000_000)).verdict is Verdict.MEND
     assert diagnose_clock(lambda: (True, 700_000)).verdict is Verdict.MEND
     assert diagnose_clock(lambda: (True, 700_000), precision_ms=1_000).verdict is Verdict.OK
 
 
-def test_a_clock_that_cannot_be_asked_is_not_called_well() -> None:
-    def forbidden() -> tuple[bool, int]:
+def test_unreadable_clock_status_gives_warning() -> None:
+    def raise_permission_error() -> tuple[bool, int]:
         raise PermissionError(1, "Operation not permitted")
 
-    found = diagnose_clock(forbidden)
-    assert found.verdict is Verdict.LOOK
-    assert "Operation not permitted" in found.says
+    finding = diagnose_clock(raise_permission_error)
+    assert finding.verdict is Verdict.LOOK
+    assert "Operation not permitted" in finding.says
 
 
 @pytest.mark.parametrize(
     ("seconds", "verdict"),
     [(0.000_001, Verdict.LOOK), (0.002, Verdict.OK), (0.05, Verdict.LOOK), (0.5, Verdict.MEND)],
 )
-def test_a_disk_is_judged_by_what_a_synced_write_takes(
+def test_disk_verdict_depends_on_sync_latency(
     tmp_path: Path, seconds: float, verdict: Verdict
 ) -> None:
-    found = {each.about: each for each in diagnose_disk(tmp_path, lambda _: [seconds] * WRITES)}
-    assert found["synced writes"].verdict is verdict
+    findings = {
+        finding.about: finding
+        for finding in diagnose_disk(tmp_path, lambda _: [seconds] * WRITE_COUNT)
+    }
+    assert findings["synced writes"].verdict is verdict
 
 
-def test_the_measure_leaves_nothing_behind_and_needs_no_folder_yet(tmp_path: Path) -> None:
-    found = {each.about: each for each in diagnose_disk(tmp_path / "not" / "yet")}
+def test_disk_check_handles_missing_folder_and_cleans_up(tmp_path: Path) -> None:
+    findings = {finding.about: finding for finding in diagnose_disk(tmp_path / "not" / "yet")}
     assert (
-        "of 32" in found["synced writes"].says or "implausibly fast" in found["synced writes"].says
+        "of 32" in findings["synced writes"].says
+        or "implausibly fast" in findings["synced writes"].says
     )
     assert list(tmp_path.iterdir()) == []
 
 
-def test_who_holds_a_port_is_named(tmp_path: Path) -> None:
+def test_listener_names_process_that_holds_port(tmp_path: Path) -> None:
     """nginx listens on port 7600 (0x1DB0). The connection to it from port 7601 is not a
     listener.
     """
@@ -106,8 +114,8 @@ def test_who_holds_a_port_is_named(tmp_path: Path) -> None:
         "   1: 0100007F:1DB1 0100007F:1DB0 01 00000000:00000000 00:00000000 00000000     0        0 78 1\n"
     )
     (tmp_path / "12" / "fd").mkdir(parents=True)
-    assert listener(7600, tmp_path) == "another user's process"
+    assert find_listening_process(7600, tmp_path) == "another user's process"
     (tmp_path / "12" / "fd" / "3").symlink_to("socket:[77]")
     (tmp_path / "12" / "comm").write_text("nginx\n")
-    assert listener(7600, tmp_path) == "nginx (PID 12)"
-    assert listener(7601, tmp_path) == ""
+    assert find_listening_process(7600, tmp_path) == "nginx (PID 12)"
+    assert find_listening_process(7601, tmp_path) == ""

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.bootstrap.network_init import NetworkPlan, found
-from tallystick.cli.systemd.installer import check_paths_visible, place
-from tallystick.cli.systemd.service_requirements import node_service
+from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
+from tallystick.cli.systemd.installer import check_paths_visible, install_service
+from tallystick.cli.systemd.service_requirements import build_node_service
 from tallystick.cli.systemd.unit_files import Service
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import load_config
@@ -47,77 +47,73 @@ def service(tmp_path: Path) -> Service:
     )  # fmt: skip
 
 
-def owners(folder: Path) -> dict[str, int]:
+def read_owners(folder: Path) -> dict[str, int]:
     return {path.name: path.lstat().st_uid for path in folder.rglob("*")}
 
 
-def test_the_user_gets_its_keys_and_its_data_and_nobody_else_may_read_the_keys(
-    root: Path, service: Service
-) -> None:
-    place(service, root)
-    assert owners(service.config.parent) == {"keys": UID, "vote.key": UID, "tls.crt": 0, "data": UID}  # fmt: skip
+def test_install_gives_keys_and_data_to_service_user(root: Path, service: Service) -> None:
+    install_service(service, root)
+    assert read_owners(service.config.parent) == {"keys": UID, "vote.key": UID, "tls.crt": 0, "data": UID}  # fmt: skip
     assert service.private[0].stat().st_mode & 0o777 == 0o600
     unit = root / "etc/systemd/system/tallystick-bank-a.service"
     assert unit.read_text() == service.text
 
 
-def test_a_second_run_changes_only_what_is_new(root: Path, service: Service) -> None:
-    place(service, root)
-    _, done = place(replace(service, ports=(443,)), root)
-    assert len(done) == 1
+def test_reinstall_applies_only_changes(root: Path, service: Service) -> None:
+    install_service(service, root)
+    _, changes = install_service(replace(service, ports=(443,)), root)
+    assert len(changes) == 1
     assert "CAP_NET_BIND_SERVICE" in (root / "etc/systemd/system/tallystick-bank-a.service").read_text()  # fmt: skip
 
 
-def test_a_unit_that_runs_something_else_stays(root: Path, service: Service) -> None:
-    place(service, root)
+def test_install_refuses_to_overwrite_unrelated_unit(root: Path, service: Service) -> None:
+    install_service(service, root)
     other = replace(service, config=Path("/etc/other/node.toml"), command=("/bin/other",))
     with pytest.raises(OperationalError, match="--name"):
-        place(other, root)
+        install_service(other, root)
 
 
-def test_no_folder_with_others_secrets_is_given_away(root: Path, service: Service) -> None:
+def test_install_refuses_folder_with_other_private_files(root: Path, service: Service) -> None:
     (service.private[0].parent / "issuer.key").touch(mode=0o600)
     with pytest.raises(OperationalError, match=r"also contains the private file issuer\.key"):
-        place(service, root)
-    assert set(owners(service.config.parent).values()) == {0}
+        install_service(service, root)
+    assert set(read_owners(service.config.parent).values()) == {0}
 
 
-def test_what_a_link_points_at_is_not_given_away(root: Path, service: Service) -> None:
-    treasure = service.config.parent.parent / "treasure"
-    treasure.write_text("root's")
+def test_install_does_not_chown_symlink_target(root: Path, service: Service) -> None:
+    target = service.config.parent.parent / "treasure"
+    target.write_text("root's")
     service.writable[0].mkdir()
-    (service.writable[0] / "link").symlink_to(treasure)
-    place(service, root)
-    assert treasure.stat().st_uid == 0
+    (service.writable[0] / "link").symlink_to(target)
+    install_service(service, root)
+    assert target.stat().st_uid == 0
 
 
-def test_a_link_that_the_service_itself_has_made_leads_to_nobody_s_file(
-    root: Path, tmp_path: Path
-) -> None:
+def test_install_refuses_symlink_owned_by_service(root: Path, tmp_path: Path) -> None:
     """Root reinstalls the service after an attacker has compromised it."""
-    found(NetworkPlan(tmp_path / "net", members=1, banks=2), 1_700_000_000_000)
+    create_network(NetworkPlan(tmp_path / "net", members=1, banks=2), 1_700_000_000_000)
     config = load_config(tmp_path / "net" / "nodes" / "bank-a" / "node.toml")
-    treasure = tmp_path / "treasure"
-    config.vote_key.rename(treasure)
+    target = tmp_path / "treasure"
+    config.vote_key.rename(target)
     config.vote_key.symlink_to("../../../../treasure")
-    assert treasure in node_service(config, "bank-a", None).private, "root's own links count"
+    assert target in build_node_service(config, "bank-a", None).private, "root's own links count"
     os.lchown(config.vote_key, UID, GID)
     with pytest.raises(OperationalError, match=r"vote\.key is a symlink that is not owned by root"):
-        place(node_service(config, "bank-a", None), root)
-    assert treasure.stat().st_uid == 0
+        install_service(build_node_service(config, "bank-a", None), root)
+    assert target.stat().st_uid == 0
 
 
-def test_a_configuration_that_services_do_not_see_is_refused_before_anything_changes(
+def test_config_hidden_from_services_is_refused(
     service: Service,
 ) -> None:
     with pytest.raises(OperationalError, match="/root, which is hidden from services"):
         check_paths_visible(replace(service, config=Path("/root") / "node.toml"))
 
 
-def test_a_user_that_is_missing_is_made(root: Path, service: Service) -> None:
+def test_install_creates_missing_user(root: Path, service: Service) -> None:
     if shutil.which("systemd-sysusers") is None:
         pytest.skip("there is no systemd-sysusers here")
     (root / "etc" / "passwd").write_text("")
-    account, _ = place(service, root)
+    account, _ = install_service(service, root)
     assert account.uid > 0
     assert "/var/lib/tallystick" in (root / "etc" / "passwd").read_text()

@@ -5,16 +5,16 @@ event.
 from tallystick.consensus.pbft.state import PbftState
 
 
-def broken_in(state: PbftState) -> list[str]:
+def find_violations(state: PbftState) -> list[str]:
     """Return a description of each violated invariant, or an empty list if all hold."""
     view, final, high = state.view, state.final_certificate, state.high
     tip, head, last = state.tip, state.head, state.last
     proposals, prepares = state.proposals, state.own_prepares
-    holds = {
+    invariants = {
         "the final certificate is of the final height": final is None
         or final.height == state.final_height,
         "no certificate is above the highest": all(
-            each is None or (high is not None and each.rank <= high.rank) for each in (final, tip)
+            certificate is None or (high is not None and certificate.rank <= high.rank) for certificate in (final, tip)
         ),
         "the tip is of an earlier view": tip is None or tip.view < view,
         "no view change of ours is ahead": state.change is None or state.change.view <= view,
@@ -22,15 +22,15 @@ def broken_in(state: PbftState) -> list[str]:
         or view == 0
         or (state.new_view is not None and state.new_view.view == view),
         "only later view changes are kept in an open view": not state.active
-        or all(each.view > view for each in state.changes.values()),
-        "no proposal is final or above the head": all(each >= state.final_height for each in proposals)
+        or all(change.view > view for change in state.changes.values()),
+        "no proposal is final or above the head": all(height >= state.final_height for height in proposals)
         and (head is None or max(proposals, default=0) <= head[0]),
         "we prepare what was proposed": prepares.items() <= proposals.items()
         and state.prepared <= proposals.keys(),
         "the last prepare is the highest": not prepares
         or (last is not None and last[0] == max(prepares)),
         "the head is not below our last prepare": None in (last, head) or last[0] <= head[0],
-        "only a leader makes blocks": state.making is None or state.leads,
+        "only a leader makes blocks": state.building_on is None or state.leads,
         "a proposal is judged": state.validating is None or state.validating in proposals.values(),
     }  # fmt: skip
-    return [name for name, well in holds.items() if not well]
+    return [name for name, satisfied in invariants.items() if not satisfied]

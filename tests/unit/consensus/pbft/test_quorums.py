@@ -4,24 +4,28 @@ validators alone form a quorum.
 
 import pytest
 
-from tallystick.network.proofs.quorum_certificates import faults_of, quorum_of
+from tallystick.network.proofs.quorum_certificates import max_byzantine_faults, pbft_quorum_size
 
 
 @pytest.mark.parametrize("members", range(4, 200))
-def test_two_quorums_share_an_honest_member_and_the_honest_are_a_quorum(members: int) -> None:
-    quorum, faults = quorum_of(members), faults_of(members)
+def test_quorums_intersect_in_honest_validator(members: int) -> None:
+    quorum, faults = pbft_quorum_size(members), max_byzantine_faults(members)
     assert 3 * faults < members <= 3 * faults + 3
-    shared = 2 * quorum - members
-    assert shared > faults, "two quorums may share none but arbitrary members"
+    overlap = 2 * quorum - members
+    assert overlap > faults, "two quorums may share none but arbitrary members"
     assert quorum <= members - faults, "the arbitrary ones could stop the network by silence"
     assert 2 * (quorum - 1) - members <= faults, "a smaller quorum would do"
 
 
-def test_with_five_members_2f_plus_1_is_wrong() -> None:
+def test_five_validators_need_more_than_2f_plus_1() -> None:
     """{a,b,c} and {c,d,e} overlap only in c, which may be the Byzantine validator."""
-    assert 2 * faults_of(5) + 1 == 3
-    assert quorum_of(5) == 4
+    assert 2 * max_byzantine_faults(5) + 1 == 3
+    assert pbft_quorum_size(5) == 4
 
 
-def test_small_networks_tolerate_nobody_and_need_everybody_or_two_of_three() -> None:
-    assert [(quorum_of(n), faults_of(n)) for n in (1, 2, 3)] == [(1, 0), (2, 0), (2, 0)]
+def test_fewer_than_four_validators_tolerate_no_faults() -> None:
+    assert [(pbft_quorum_size(n), max_byzantine_faults(n)) for n in (1, 2, 3)] == [
+        (1, 0),
+        (2, 0),
+        (2, 0),
+    ]

@@ -8,67 +8,67 @@ import pytest
 
 from tallystick.consensus.engine_api import Tick
 from tallystick.consensus.pbft.messages import ViewChange
-from tallystick.consensus.pbft.view_change import signed_change
+from tallystick.consensus.pbft.view_change import sign_view_change
 from tallystick.network.wire.ids import Link, View
 from tallystick.network.wire.vote_signing import Phase
-from tests.unit.consensus.pbft.table import Keys, Table, heard, signed_vote
+from tests.unit.consensus.pbft.table import Keys, PbftCluster, build_signed_vote, message_event
 
 HOSTILE = 3
 
 
-def settled() -> Table:
-    table = Table()
-    table.work()
-    table.run(100)
-    assert min(table.heights()) > 0
-    return table
+def cluster_with_final_block() -> PbftCluster:
+    cluster = PbftCluster()
+    cluster.announce_work()
+    cluster.run(100)
+    assert min(cluster.heights()) > 0
+    return cluster
 
 
-def changes_of_the_hostile_member(table: Table, views: range) -> list[ViewChange]:
-    state = table.engine(HOSTILE)._state
-    return [signed_change(state, View(view), state.high) for view in views]
+def build_hostile_view_changes(cluster: PbftCluster, views: range) -> list[ViewChange]:
+    state = cluster.engine(HOSTILE)._state
+    return [sign_view_change(state, View(view), state.high) for view in views]
 
 
-def counted(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
-    checked: list[bytes] = []
+def record_verifications(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
+    verified_keys: list[bytes] = []
     verify: Callable[[Keys, bytes, bytes, bytes], bool] = Keys.verify
 
-    def count(self: Keys, key: bytes, message: bytes, signature: bytes) -> bool:
-        checked.append(key)
+    def recording_verify(self: Keys, key: bytes, message: bytes, signature: bytes) -> bool:
+        verified_keys.append(key)
         return verify(self, key, message, signature)
 
-    monkeypatch.setattr(Keys, "verify", count)
-    return checked
+    monkeypatch.setattr(Keys, "verify", recording_verify)
+    return verified_keys
 
 
-def test_view_changes_without_end_are_looked_at_now_and_then(
+def test_view_change_flood_verification_is_rate_limited(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    table = settled()
-    changes = changes_of_the_hostile_member(table, range(2, 1_002))
-    checked = counted(monkeypatch)
+    cluster = cluster_with_final_block()
+    changes = build_hostile_view_changes(cluster, range(2, 1_002))
+    verified_keys = record_verifications(monkeypatch)
     for change in changes:
-        table.hear(0, heard(HOSTILE, change))
-    assert 0 < len(checked) < 150
-    table.now_ms += 1_000
-    late = changes_of_the_hostile_member(table, range(2_000, 2_001))[0]
-    table.hear(0, heard(HOSTILE, late))
-    assert table.engine(0)._state.changes[late.signer] == late
+        cluster.handle_event(0, message_event(HOSTILE, change))
+    assert 0 < len(verified_keys) < 150
+    cluster.now_ms += 1_000
+    late_change = build_hostile_view_changes(cluster, range(2_000, 2_001))[0]
+    cluster.handle_event(0, message_event(HOSTILE, late_change))
+    assert cluster.engine(0)._state.changes[late_change.signer] == late_change
 
 
-def test_boxes_that_one_member_began_are_not_counted_after_every_event(
+def test_vote_flood_does_not_cause_repeated_quorum_checks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    table = settled()
-    state = table.engine(0)._state
+    cluster = cluster_with_final_block()
+    state = cluster.engine(0)._state
     final = state.final_height
     for view in (0, 1, 2):
         for height in range(final + 1, final + 60):
             link = Link(bytes(32))
-            vote = signed_vote(HOSTILE, Phase.COMMIT, view, height, link, link)
-            table.hear(0, heard(HOSTILE, vote))
+            vote = build_signed_vote(HOSTILE, Phase.COMMIT, view, height, link, link)
+            cluster.handle_event(0, message_event(HOSTILE, vote))
     assert len(state.ballots) > 100
-    asked: list[object] = []
-    monkeypatch.setattr(type(state), "quorum_certificate", lambda *facts: asked.append(facts))
-    table.hear(0, Tick())
-    assert len(asked) < 10
+    calls: list[object] = []
+    monkeypatch.setattr(type(state), "build_quorum_certificate", lambda *args: calls.append(args))
+    cluster.handle_event(0, Tick())
+    assert len(calls) < 10

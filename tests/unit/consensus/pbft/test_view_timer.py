@@ -1,124 +1,124 @@
 """Tests for the PBFT view timeout."""
 
-from tallystick.consensus.pbft.view_timer import LATE_TICK_MS, Synchronizer
+from tallystick.consensus.pbft.view_timer import LATE_TICK_MS, ViewTimer
 from tests.unit.consensus.pbft.table import TIMING
 
 TIMEOUT = TIMING.view_timeout_ms
 IDLE = TIMING.idle_block_ms
 
 
-def entered(now_ms: int = 0) -> Synchronizer:
-    synchronizer = Synchronizer(TIMING)
-    synchronizer.entered(now_ms)
+def make_synchronizer(now_ms: int = 0) -> ViewTimer:
+    synchronizer = ViewTimer(TIMING)
+    synchronizer.on_view_entered(now_ms)
     return synchronizer
 
 
-def test_a_view_without_a_final_block_ends_at_its_timeout_and_not_before() -> None:
-    synchronizer = entered(1_000)
-    assert not synchronizer.expired(1_000 + TIMEOUT - 1)
-    assert synchronizer.expired(1_000 + TIMEOUT)
+def test_view_expires_exactly_at_timeout() -> None:
+    synchronizer = make_synchronizer(1_000)
+    assert not synchronizer.check_timeout(1_000 + TIMEOUT - 1)
+    assert synchronizer.check_timeout(1_000 + TIMEOUT)
 
 
-def test_the_wait_doubles_with_each_failed_view_up_to_its_cap() -> None:
-    synchronizer = entered()
-    waits = []
+def test_timeout_doubles_per_failed_view_up_to_cap() -> None:
+    synchronizer = make_synchronizer()
+    timeouts = []
     for failed in range(40):
         synchronizer.failed = failed
-        waits.append(synchronizer.timeout_ms)
-    assert waits[:4] == [TIMEOUT, 2 * TIMEOUT, 4 * TIMEOUT, 8 * TIMEOUT]
-    assert set(waits[3:]) == {TIMING.view_timeout_ms_max}
+        timeouts.append(synchronizer.timeout_ms)
+    assert timeouts[:4] == [TIMEOUT, 2 * TIMEOUT, 4 * TIMEOUT, 8 * TIMEOUT]
+    assert set(timeouts[3:]) == {TIMING.view_timeout_ms_max}
 
 
-def test_a_final_block_starts_the_wait_anew() -> None:
-    synchronizer = entered()
+def test_final_block_resets_timeout() -> None:
+    synchronizer = make_synchronizer()
     synchronizer.failed = 3
-    synchronizer.progress(90, work=True)
+    synchronizer.on_block_final(90, has_work=True)
     assert synchronizer.failed == 0
     assert synchronizer.deadline_ms == 90 + synchronizer.timeout_ms
 
 
-def test_an_idle_network_is_owed_a_block_only_after_the_idle_time() -> None:
-    synchronizer = entered()
-    synchronizer.progress(10, work=False)
+def test_idle_network_deadline_includes_idle_time() -> None:
+    synchronizer = make_synchronizer()
+    synchronizer.on_block_final(10, has_work=False)
     assert synchronizer.deadline_ms == 10 + IDLE + synchronizer.timeout_ms
-    synchronizer.owes(work=True, now_ms=20)
+    synchronizer.on_work_changed(has_work=True, now_ms=20)
     assert synchronizer.deadline_ms == 20 + synchronizer.timeout_ms
-    synchronizer.owes(work=True, now_ms=30)
+    synchronizer.on_work_changed(has_work=True, now_ms=30)
     assert synchronizer.deadline_ms == 20 + synchronizer.timeout_ms, "more work does not put it off"
 
 
-def test_alone_between_views_nobody_hurries_until_a_quorum_has_left() -> None:
-    synchronizer = entered()
-    synchronizer.left(50)
+def test_timer_starts_only_after_quorum_leaves_view() -> None:
+    synchronizer = make_synchronizer()
+    synchronizer.on_view_left(50)
     assert synchronizer.deadline_ms is None
-    assert not synchronizer.expired(10**9)
+    assert not synchronizer.check_timeout(10**9)
     deadlines: list[int | None] = []
     for now_ms in (60, 90):
-        synchronizer.quorum_left(now_ms)
+        synchronizer.on_quorum_left(now_ms)
         deadlines.append(synchronizer.deadline_ms)
     assert deadlines == [60 + TIMEOUT, 60 + TIMEOUT], "said once"
 
 
-def test_a_late_tick_forgives_once() -> None:
+def test_late_tick_extends_timeout_once() -> None:
     """A late tick means that this node was paused, not the leader. The timeout is extended by half,
     once.
     """
-    synchronizer = entered()
+    synchronizer = make_synchronizer()
     late_ms = TIMEOUT + LATE_TICK_MS + 1
-    assert not synchronizer.expired(late_ms)
+    assert not synchronizer.check_timeout(late_ms)
     assert synchronizer.deadline_ms == late_ms + TIMEOUT - TIMEOUT // 2
-    assert synchronizer.expired(late_ms + TIMEOUT)
-    assert synchronizer.expired(late_ms + 10 * TIMEOUT), "forgiven already"
+    assert synchronizer.check_timeout(late_ms + TIMEOUT)
+    assert synchronizer.check_timeout(late_ms + 10 * TIMEOUT), "forgiven already"
 
 
-def test_a_tick_that_is_just_not_late_does_not_forgive() -> None:
-    assert entered().expired(TIMEOUT + LATE_TICK_MS)
+def test_tick_at_lateness_limit_does_not_extend() -> None:
+    assert make_synchronizer().check_timeout(TIMEOUT + LATE_TICK_MS)
 
 
-def test_a_leader_whose_connection_broke_is_waited_for_a_third() -> None:
-    synchronizer = entered()
-    synchronizer.suspect(10)
+def test_suspected_leader_gets_third_of_timeout() -> None:
+    synchronizer = make_synchronizer()
+    synchronizer.on_leader_disconnected(10)
     assert synchronizer.deadline_ms == 10 + TIMEOUT // 3
 
 
-def test_a_block_that_was_on_its_way_does_not_clear_a_leader_who_is_gone() -> None:
+def test_in_flight_block_does_not_clear_suspicion() -> None:
     """The other validators' votes finalize the dead leader's last proposal. Restarting the full
     timeout at that point would prolong the outage.
     """
-    synchronizer = entered()
-    synchronizer.suspect(10)
-    synchronizer.progress(20, work=True)
+    synchronizer = make_synchronizer()
+    synchronizer.on_leader_disconnected(10)
+    synchronizer.on_block_final(20, has_work=True)
     assert synchronizer.deadline_ms == 20 + TIMEOUT // 3
-    synchronizer.progress(30, work=False)
+    synchronizer.on_block_final(30, has_work=False)
     assert synchronizer.deadline_ms == 30 + TIMING.idle_block_ms + TIMEOUT // 3, (
         "nothing is owed yet"
     )
-    synchronizer.leader_back()
-    synchronizer.progress(40, work=True)
+    synchronizer.on_leader_reconnected()
+    synchronizer.on_block_final(40, has_work=True)
     assert synchronizer.deadline_ms == 40 + synchronizer.timeout_ms
 
 
-def test_the_next_leader_is_not_suspected_for_the_last_one() -> None:
-    synchronizer = entered()
-    synchronizer.suspect(10)
-    synchronizer.entered(400)
+def test_new_view_clears_suspicion() -> None:
+    synchronizer = make_synchronizer()
+    synchronizer.on_leader_disconnected(10)
+    synchronizer.on_view_entered(400)
     assert synchronizer.deadline_ms == 400 + TIMEOUT
 
 
-def test_after_a_failed_view_a_broken_connection_shortens_nothing() -> None:
-    synchronizer = entered()
+def test_suspicion_after_failed_view_keeps_timeout() -> None:
+    synchronizer = make_synchronizer()
     synchronizer.failed = 1
-    synchronizer.suspect(10)
+    synchronizer.on_leader_disconnected(10)
     assert synchronizer.deadline_ms == 2 * TIMEOUT
 
 
-def test_a_slow_machine_gets_a_longer_wait_and_a_fast_one_the_least() -> None:
-    synchronizer = entered()
+def test_timeout_adapts_to_block_interval() -> None:
+    synchronizer = make_synchronizer()
     for now_ms in range(80, 80 * 60, 80):
-        synchronizer.progress(now_ms, work=True)
+        synchronizer.on_block_final(now_ms, has_work=True)
     assert synchronizer.timeout_ms > 2 * TIMEOUT
     assert synchronizer.timeout_ms <= TIMING.view_timeout_ms_max
-    fast = entered()
+    fast = make_synchronizer()
     for now_ms in range(5, 500, 5):
-        fast.progress(now_ms, work=True)
+        fast.on_block_final(now_ms, has_work=True)
     assert fast.timeout_ms == TIMEOUT

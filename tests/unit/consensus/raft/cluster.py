@@ -45,7 +45,7 @@ from tallystick.consensus.engine_api import (
     ViewEntered,
     WorkWaiting,
 )
-from tallystick.consensus.raft.election_timer import jitter_of
+from tallystick.consensus.raft.election_timer import generate_jitter
 from tallystick.consensus.raft.engine import Raft
 from tallystick.consensus.raft.messages import MESSAGE
 from tallystick.consensus.raft.state import Tuning
@@ -57,18 +57,18 @@ from tests.unit.consensus.raft.owner import (
     GENESIS,
     KEYS,
     TIMING,
-    Broken,
     Disk,
     FakeCrypto,
-    Judging,
+    InFlightMessage,
+    InvariantViolation,
     Member,
     Step,
-    Wire,
-    describe,
+    ValidateCallback,
+    describe_block,
     epoch_after,
-    hold,
-    make,
-    run_of,
+    first_epoch_blocks,
+    make_block,
+    require,
 )
 
 _TRACE_NAMES = {
@@ -103,19 +103,19 @@ class Cluster:
         self.seed, self.pipeline, self.timing = seed, pipeline, timing
         self.tuning = tuning or Tuning()
         self.now_ms = 0
-        self.wires: list[Wire] = []
-        self.asks_at_once = True
+        self.wires: list[InFlightMessage] = []
+        self.instant_rollback_check = True
         """If True, a starting validator's query for its past signatures is answered immediately.
         Tests of that query set this to False to route it through `wires`.
         """
-        self.asked: list[Wire] = []
-        self.cut: set[tuple[NodeId, NodeId]] = set()
-        self.judgement: Judging = lambda node, judge: ValidationResult.AGREE
+        self.instant_wires: list[InFlightMessage] = []
+        self.cut_links: set[tuple[NodeId, NodeId]] = set()
+        self.validate: ValidateCallback = lambda node, judge: ValidationResult.AGREE
         self.nonces = count(1)
         self.members: dict[NodeId, Member] = {}
         self.checks = Checks(self.members)
         self.trace = blake2b(digest_size=16)
-        self.lives: Iterator[int] = count()
+        self.start_counter: Iterator[int] = count()
         for node in self.ids:
             self.members[node] = self._start(node, Disk())
         for node in self.ids:
@@ -143,21 +143,21 @@ class Cluster:
             self.pipeline,
             10,
             self.timing,
-            describe,
+            describe_block,
         )
-        seed = b"%d %d %d" % (self.seed, node, next(self.lives))
+        seed = b"%d %d %d" % (self.seed, node, next(self.start_counter))
         return Raft(
             setup,
             FakeCrypto(node),
             restored,
-            jitter_of(seed),
+            generate_jitter(seed),
             self.now_ms,
             self.tuning,
         )
 
     def _connect(self, node: NodeId) -> None:
         for other in self.ids:
-            if other != node and self.members[other].up and (node, other) not in self.cut:
+            if other != node and self.members[other].up and (node, other) not in self.cut_links:
                 self.feed(node, PeerUp(other))
 
     def crash(self, node: int, synced: int = 0) -> None:
@@ -166,7 +166,7 @@ class Cluster:
         """
         member = self.members[NodeId(node)]
         for step in member.steps[:synced]:
-            self._write(member.disk, step)
+            self._write_step(member.disk, step)
         member.steps.clear()
         member.up = False
         self.wires = [wire for wire in self.wires if wire.to != node]
@@ -176,81 +176,89 @@ class Cluster:
 
     def restart(self, node: int) -> None:
         dead = self.members[NodeId(node)]
-        hold(not dead.up, "only who is down can restart")
+        require(not dead.up, "only who is down can restart")
         self.members[dead.node] = self._start(dead.node, dead.disk)
         self._connect(dead.node)
         for other in self.ids:
-            if other != dead.node and self.members[other].up and (other, dead.node) not in self.cut:
+            if (
+                other != dead.node
+                and self.members[other].up
+                and (other, dead.node) not in self.cut_links
+            ):
                 self.feed(other, PeerUp(dead.node))
 
     # -- event handling --
 
     def feed(self, node: int, event: Event) -> None:
         """Pass one event to a node's engine and ledger, then run all invariant checks."""
-        self._feed(node, event)
-        while self.asked:
-            wire = self.asked.pop(0)
-            self._feed(wire.to, MessageReceived(wire.sender, wire.data))
+        self._feed_once(node, event)
+        while self.instant_wires:
+            wire = self.instant_wires.pop(0)
+            self._feed_once(wire.to, MessageReceived(wire.sender, wire.data))
 
-    def _feed(self, node: int, event: Event) -> None:
+    def _feed_once(self, node: int, event: Event) -> None:
         member = self.members[NodeId(node)]
         name = _TRACE_NAMES.get(type(event).__name__, type(event).__name__)
         self.trace.update(b"%d %d %s;" % (self.now_ms, node, name.encode()))
         step = Step()
-        self._carry_out(member, member.engine.handle(event, self.now_ms), step)
-        self._finish(member, step)
+        self._apply_effects(member, member.engine.handle(event, self.now_ms), step)
+        self._finish_step(member, step)
 
     def read(self, node: int) -> int:
         """Request the read index from `node` and return the round number. The result is checked
         when it arrives.
         """
-        round_ = self.checks.read_asked()
+        round_ = self.checks.start_read()
         self.feed(node, ReadIndex(round_))
         return round_
 
-    def _finish(self, member: Member, step: Step) -> None:
-        self._try_locally(member, step)
-        turns = member.epoch != epoch_after(member.final)
-        if turns:
-            self._turn_epoch(member, step)
-        if not step.empty:
+    def _finish_step(self, member: Member, step: Step) -> None:
+        self._catch_up_locally(member, step)
+        epoch_ended = member.epoch != epoch_after(member.final)
+        if epoch_ended:
+            self._start_next_epoch(member, step)
+        if not step.is_empty:
             member.steps.append(step)
-        self.checks.step(member)
-        if turns:
+        self.checks.check_step(member)
+        if epoch_ended:
             self._connect(member.node)
             self.feed(member.node, Tick())
 
-    def _turn_epoch(self, member: Member, step: Step) -> None:
+    def _start_next_epoch(self, member: Member, step: Step) -> None:
         """Start the next epoch's engine after the closing block is final. Only the double-sign
         guard carries over.
         """
-        step.record, step.turns = None, True
-        guards = [member.disk.guard, *(each.guard for each in member.steps), step.guard]
-        guard = next((each for each in reversed(guards) if each is not None), None)
-        told = Restored(None, guard, member.certificate, Height(member.height), member.link, ())
-        member.engine = self._engine(member.node, member.final, told)
+        step.record, step.ends_epoch = None, True
+        guards = [
+            member.disk.guard,
+            *(pending_step.guard for pending_step in member.steps),
+            step.guard,
+        ]
+        guard = next((candidate for candidate in reversed(guards) if candidate is not None), None)
+        restored = Restored(None, guard, member.certificate, Height(member.height), member.link, ())
+        member.engine = self._engine(member.node, member.final, restored)
         member.epoch, member.behind, member.hint = epoch_after(member.final), None, None
         member.executed.clear()
-        member.parked.clear()
+        member.pending_validations.clear()
         if member.pool:
-            self._carry_out(member, member.engine.handle(WorkWaiting(member.pool, member.pool, member.pool), self.now_ms), step)  # fmt: skip
+            self._apply_effects(member, member.engine.handle(WorkWaiting(member.pool, member.pool, member.pool), self.now_ms), step)  # fmt: skip
 
-    def _carry_out(self, member: Member, effects: list[Effect], step: Step) -> None:
+    def _apply_effects(self, member: Member, effects: list[Effect], step: Step) -> None:
         events: list[Event] = []
         for effect in effects:
-            answer = self._one(member, effect, step)
-            if answer is not None:
-                events.append(answer)
+            result = self._apply_effect(member, effect, step)
+            if result is not None:
+                events.append(result)
         for event in events:
-            self._carry_out(member, member.engine.handle(event, self.now_ms), step)
+            self._apply_effects(member, member.engine.handle(event, self.now_ms), step)
 
-    def _one(self, member: Member, effect: Effect, step: Step) -> Event | None:
+    def _apply_effect(self, member: Member, effect: Effect, step: Step) -> Event | None:
         match effect:
-            case SendMessage(message, to, promise):
-                if promise:
-                    step.promises.append(effect)
+            case SendMessage(message, to, after_sync):
+                if after_sync:
+                    step.messages.append(effect)
                 else:
-                    self._post(member.node, to, message)
+                    self._send(member.node, to, message)
             case PersistRecord(record):
                 step.record = record
             case PersistGuard(record):
@@ -261,67 +269,81 @@ class Cluster:
             case CacheBlock(block):
                 member.held[block.link] = block
             case MakeBlock(height, parent_link, empty):
-                hold(
-                    member.stands_on(parent_link), f"{member.node} extends what it did not execute"
+                require(
+                    member.execute_up_to(parent_link),
+                    f"{member.node} extends what it did not execute",
                 )
                 parent = member.executed.get(parent_link)
-                hold(parent is None or not parent.closes, "a block above the end of its epoch")
-                hold(not empty or not member.state.opened, "only a term's first block is empty")
+                require(parent is None or not parent.closes, "a block above the end of its epoch")
+                require(not empty or not member.state.opened, "only a term's first block is empty")
                 closes = not empty and height >= [*self.closes, 2**62][min(member.epoch, len(self.closes))]  # fmt: skip
-                hold(epoch_after(member.final) == member.epoch, "an old engine makes a block")
-                block = make(height, parent_link, member.node, next(self.nonces) | CLOSING * closes)
+                require(epoch_after(member.final) == member.epoch, "an old engine makes a block")
+                block = make_block(
+                    height, parent_link, member.node, next(self.nonces) | CLOSING * closes
+                )
                 member.executed[block.link] = block
                 taken = 0 if empty else member.pool
                 member.pool -= taken
                 return BlockMade(parent_link, block, taken)
             case ValidateBlock(_, block):
                 member.held[block.link] = block
-                verdict = self.judgement(member.node, effect)
+                verdict = self.validate(member.node, effect)
                 if verdict is None:
-                    member.parked[block.link] = effect
+                    member.pending_validations[block.link] = effect
                     return None
-                return self._judged(member, effect, verdict)
+                return self._validation_event(member, effect, verdict)
             case Final(block, certificate):
-                self._final(member, block, certificate, step)
+                self._finalize_block(member, block, certificate, step)
             case Behind(certificate):
                 member.behind = certificate
             case EpochAhead(sender):
                 member.hint = sender
             case IndexKnown(round_, index):
                 member.known[round_] = index
-                self.checks.read_answered(round_, index)
-            case Anomaly(sentence):
-                member.alarms.append(sentence)
+                self.checks.check_read_index(round_, index)
+            case Anomaly(description):
+                member.alarms.append(description)
             case ViewEntered():
-                member.parked.clear()
+                member.pending_validations.clear()
             case Trace():
-                member.notes.append(effect)
-                self.checks.noted(member, effect)
+                member.traces.append(effect)
+                self.checks.on_trace(member, effect)
         return None
 
-    def _judged(
-        self, member: Member, judge: ValidateBlock, verdict: ValidationResult
+    def _validation_event(
+        self, member: Member, request: ValidateBlock, verdict: ValidationResult
     ) -> BlockValidated:
-        block = judge.block
+        block = request.block
         if verdict is ValidationResult.AGREE:
-            hold(member.stands_on(block.link), f"{member.node} is asked to judge before the parent")
-            return BlockValidated(judge.view, block.link, verdict, block.link)
-        own = Link(sha256(b"other" + block.link).digest())
-        return BlockValidated(judge.view, block.link, verdict, own)
+            require(
+                member.execute_up_to(block.link),
+                f"{member.node} is asked to judge before the parent",
+            )
+            return BlockValidated(request.view, block.link, verdict, block.link)
+        own_link = Link(sha256(b"other" + block.link).digest())
+        return BlockValidated(request.view, block.link, verdict, own_link)
 
-    def judge_now(self, node: int, verdict: ValidationResult = ValidationResult.AGREE) -> None:
+    def complete_validations(
+        self, node: int, verdict: ValidationResult = ValidationResult.AGREE
+    ) -> None:
         """Complete the node's pending block validations with `verdict`."""
         member = self.members[NodeId(node)]
-        for link in list(member.parked):
-            judge = member.parked.pop(link)
-            if verdict is not ValidationResult.AGREE or member.stands_on(judge.block.parent_link):
-                self.feed(node, self._judged(member, judge, verdict))
+        for link in list(member.pending_validations):
+            request = member.pending_validations.pop(link)
+            if verdict is not ValidationResult.AGREE or member.execute_up_to(
+                request.block.parent_link
+            ):
+                self.feed(node, self._validation_event(member, request, verdict))
 
-    def _final(self, member: Member, block: Block, certificate: Certificate, step: Step) -> None:
-        hold(block.link in member.executed, f"final at {member.node} before it was executed")
-        hold(block.parent_link == member.link, f"final at {member.node} before its parent")
-        hold(len(certificate.votes) > len(self.ids) // 2, "a certificate of less than a majority")
-        self.checks.settled(block.height, block.link)
+    def _finalize_block(
+        self, member: Member, block: Block, certificate: Certificate, step: Step
+    ) -> None:
+        require(block.link in member.executed, f"final at {member.node} before it was executed")
+        require(block.parent_link == member.link, f"final at {member.node} before its parent")
+        require(
+            len(certificate.votes) > len(self.ids) // 2, "a certificate of less than a majority"
+        )
+        self.checks.record_committed(block.height, block.link)
         if block.link == certificate.link:
             self.certificates[block.link] = certificate
         member.final.append(block)
@@ -329,50 +351,50 @@ class Cluster:
         member.executed.pop(block.link)
         step.final.append(block)
 
-    def _try_locally(self, member: Member, step: Step) -> None:
+    def _catch_up_locally(self, member: Member, step: Step) -> None:
         """If the node already holds the certified blocks, execute and finalize them outside the
         engine.
         """
         target = member.behind
         if target is None or target.height <= member.height:
             member.behind = None
-        elif member.stands_on(target.link):
+        elif member.execute_up_to(target.link):
             path: list[Block] = []
             link = target.link
             while link != member.link:
                 path.append(member.executed[link])
                 link = member.executed[link].parent_link
-            self._apply(member, path[::-1], target, step)
+            self._apply_blocks(member, path[::-1], target, step)
 
-    def _apply(
+    def _apply_blocks(
         self, member: Member, blocks: list[Block], certificate: Certificate, step: Step
     ) -> None:
         for block in blocks:
             member.executed[block.link] = block
-            self._final(member, block, certificate, step)
+            self._finalize_block(member, block, certificate, step)
         member.behind = None
-        self._carry_out(member, member.engine.handle(CaughtUp(certificate), self.now_ms), step)
+        self._apply_effects(member, member.engine.handle(CaughtUp(certificate), self.now_ms), step)
 
     def catch_up(self, node: int, peer: int) -> bool:
         """Fetch final blocks from a peer, as the replica does when the engine emits `Behind`."""
-        member, other = self.members[NodeId(node)], self.members[NodeId(peer)]
-        wanted = member.behind is not None or member.hint == peer
-        if not wanted or not other.up or other.height <= member.height:
+        member, source = self.members[NodeId(node)], self.members[NodeId(peer)]
+        needs_blocks = member.behind is not None or member.hint == peer
+        if not needs_blocks or not source.up or source.height <= member.height:
             return False
-        run, member.hint = run_of(other.final[member.height :]), None
-        certificate = self.certificates.get(run[-1].link)
+        blocks, member.hint = first_epoch_blocks(source.final[member.height :]), None
+        certificate = self.certificates.get(blocks[-1].link)
         if certificate is None:
             return False
         step = Step()
-        self._apply(member, run, certificate, step)
-        self._finish(member, step)
+        self._apply_blocks(member, blocks, certificate, step)
+        self._finish_step(member, step)
         return True
 
     # -- disk and network --
 
     @staticmethod
-    def _write(disk: Disk, step: Step) -> None:
-        disk.record = step.record or (None if step.turns else disk.record)
+    def _write_step(disk: Disk, step: Step) -> None:
+        disk.record = step.record or (None if step.ends_epoch else disk.record)
         disk.guard = step.guard or disk.guard
         disk.kept.update((block.link, block) for block in step.kept)
         disk.final.extend(step.final)
@@ -387,30 +409,32 @@ class Cluster:
             if not member.steps or not member.up:
                 return
             step = member.steps.pop(0)
-            self._write(member.disk, step)
-            for say in step.promises:
-                self.checks.promised(member, say.message)
-                self._post(member.node, say.to, say.message)
-            for say in step.promises:
-                self.feed(node, MessageReceived(member.node, say.message))
+            self._write_step(member.disk, step)
+            for send in step.messages:
+                self.checks.on_durable_message(member, send.message)
+                self._send(member.node, send.to, send.message)
+            for send in step.messages:
+                self.feed(node, MessageReceived(member.node, send.message))
 
-    def _post(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
-        at_once = self.asks_at_once and isinstance(
+    def _send(self, sender: NodeId, to: NodeId | None, data: bytes) -> None:
+        is_instant = self.instant_rollback_check and isinstance(
             MESSAGE.decode(data), SignedStatementsRequest | SignedStatementsReply
         )
         for peer in self.ids if to is None else (to,):
-            if peer != sender and self.members[peer].up and (sender, peer) not in self.cut:
-                (self.asked if at_once else self.wires).append(Wire(sender, peer, data))
+            if peer != sender and self.members[peer].up and (sender, peer) not in self.cut_links:
+                (self.instant_wires if is_instant else self.wires).append(
+                    InFlightMessage(sender, peer, data)
+                )
 
-    def deliver(self, wire: Wire, keep: bool = False) -> None:
+    def deliver(self, wire: InFlightMessage, keep: bool = False) -> None:
         if not keep:
             self.wires.remove(wire)
-        if self.members[wire.to].up and (wire.sender, wire.to) not in self.cut:
+        if self.members[wire.to].up and (wire.sender, wire.to) not in self.cut_links:
             self.trace.update(wire.data)
-            self.checks.carried(wire)
+            self.checks.on_delivery(wire)
             self.feed(wire.to, MessageReceived(wire.sender, wire.data))
 
-    def lose(self, to: int | None = None, sender: int | None = None) -> None:
+    def drop_messages(self, to: int | None = None, sender: int | None = None) -> None:
         """Drop the messages in flight, optionally filtered by receiver or sender."""
         self.wires = [
             wire
@@ -420,33 +444,35 @@ class Cluster:
 
     def partition(self, *sides: Collection[int]) -> None:
         """Partition the network into `sides`. With no arguments, heal the partition."""
-        before = set(self.cut)
-        self.cut = {
+        previous_cuts = set(self.cut_links)
+        self.cut_links = {
             (a, b)
             for a in self.ids
             for b in self.ids
             if a != b and sides and not any(a in side and b in side for side in sides)
         }
-        self._tell_links(before)
+        self._notify_link_changes(previous_cuts)
 
     def cut_link(self, a: int, b: int, both: bool = True) -> None:
-        before = set(self.cut)
-        self.cut = before | {(NodeId(a), NodeId(b))} | ({(NodeId(b), NodeId(a))} if both else set())
-        self._tell_links(before)
+        previous_cuts = set(self.cut_links)
+        self.cut_links = (
+            previous_cuts | {(NodeId(a), NodeId(b))} | ({(NodeId(b), NodeId(a))} if both else set())
+        )
+        self._notify_link_changes(previous_cuts)
 
-    def _tell_links(self, before: set[tuple[NodeId, NodeId]]) -> None:
-        self.wires = [wire for wire in self.wires if (wire.sender, wire.to) not in self.cut]
+    def _notify_link_changes(self, previous_cuts: set[tuple[NodeId, NodeId]]) -> None:
+        self.wires = [wire for wire in self.wires if (wire.sender, wire.to) not in self.cut_links]
         for a in self.ids:
             for b in self.ids:
                 if a == b or not self.members[a].up or not self.members[b].up:
                     continue
-                was, now = (
-                    (a, b) in before or (b, a) in before,
-                    (a, b) in self.cut or (b, a) in self.cut,
+                was_cut, is_cut = (
+                    (a, b) in previous_cuts or (b, a) in previous_cuts,
+                    (a, b) in self.cut_links or (b, a) in self.cut_links,
                 )
-                if now and not was:
+                if is_cut and not was_cut:
                     self.feed(a, PeerDown(b))
-                elif was and not now:
+                elif was_cut and not is_cut:
                     self.feed(a, PeerUp(b))
 
     # -- time --
@@ -459,7 +485,7 @@ class Cluster:
             if member.up and member.engine.deadline_ms <= self.now_ms:
                 self.feed(node, Tick())
 
-    def settle(self, for_ms: int, step_ms: int = 5) -> None:
+    def run_for(self, for_ms: int, step_ms: int = 5) -> None:
         """Run for `for_ms` without new faults, delivering, syncing and fetching everything in
         order.
         """
@@ -479,8 +505,8 @@ class Cluster:
                     self.sync(node)
                 if member.up and (member.behind is not None or member.hint is not None):
                     for peer in self.ids:
-                        reached = peer != node and (peer, node) not in self.cut
-                        if reached and self.catch_up(node, peer):
+                        is_reachable = peer != node and (peer, node) not in self.cut_links
+                        if is_reachable and self.catch_up(node, peer):
                             busy = True
                             break
             for wire in list(self.wires):
@@ -489,9 +515,9 @@ class Cluster:
                     self.deliver(wire)
             if not busy:
                 return
-        raise Broken("messages never end")
+        raise InvariantViolation("messages never end")
 
-    def work(self, node: int, transactions: int = 1) -> None:
+    def add_work(self, node: int, transactions: int = 1) -> None:
         """Add pending transactions to a node's mempool."""
         member = self.members[NodeId(node)]
         member.pool += transactions
@@ -502,21 +528,21 @@ class Cluster:
     @property
     def leader(self) -> NodeId | None:
         """The running leader with the highest term, or None."""
-        leading = [m for m in self.members.values() if m.up and m.state.leads]
-        return max(leading, key=lambda m: m.state.term).node if leading else None
+        leaders = [member for member in self.members.values() if member.up and member.state.leads]
+        return max(leaders, key=lambda member: member.state.term).node if leaders else None
 
     def elect(self, node: int) -> None:
         """Make `node` time out first and win the election."""
         member = self.members[NodeId(node)]
         for other in self.members.values():
-            other.state.clock.forget_leader()
-        member.state.clock.barred_until_ms = 0
+            other.state.clock.clear_leader_contact()
+        member.state.clock.no_campaign_until_ms = 0
         for _ in range(3):  # the first pre-vote may only reveal the other nodes' term
             if not member.state.leads:
                 member.state.clock.deadline_ms = self.now_ms
                 self.feed(node, Tick())
                 self.quiesce()
-        hold(member.state.leads, f"{node} did not win: {member.notes[-3:]}")
+        require(member.state.leads, f"{node} did not win: {member.traces[-3:]}")
 
     def heights(self) -> list[int]:
         return [self.members[node].height for node in self.ids]

@@ -26,20 +26,20 @@ GENESIS = Link(sha256(b"genesis").digest())
 TIMING = Timing(view_timeout_ms=400, view_timeout_ms_max=1_600, idle_block_ms=2_000)
 
 
-class Broken(AssertionError):
+class InvariantViolation(AssertionError):
     """Raised when an invariant is violated."""
 
 
-def hold(condition: bool, sentence: str) -> None:
+def require(condition: bool, sentence: str) -> None:
     if not condition:
-        raise Broken(sentence)
+        raise InvariantViolation(sentence)
 
 
 CLOSING = 1 << 56
 """The nonce bit that marks a block as the last of its epoch."""
 
 
-def make(height: int, parent: bytes, proposer: int, nonce: int) -> Block:
+def make_block(height: int, parent: bytes, proposer: int, nonce: int) -> Block:
     data = b"".join(
         [height.to_bytes(8, "big"), parent, proposer.to_bytes(2, "big"), nonce.to_bytes(8, "big")]
     )
@@ -47,7 +47,7 @@ def make(height: int, parent: bytes, proposer: int, nonce: int) -> Block:
     return Block(Height(height), Link(sha256(data).digest()), Link(parent), data, closes)
 
 
-def describe(data: bytes) -> Block | None:
+def describe_block(data: bytes) -> Block | None:
     if len(data) != 50:
         return None
     height = Height(int.from_bytes(data[:8], "big"))
@@ -59,18 +59,18 @@ def epoch_after(final: list[Block]) -> int:
     return sum(block.closes for block in final)
 
 
-def run_of(blocks: list[Block]) -> list[Block]:
+def first_epoch_blocks(blocks: list[Block]) -> list[Block]:
     """Return the longest prefix of `blocks` that belongs to a single epoch."""
     ends = [index for index, block in enumerate(blocks, 1) if block.closes]
     return blocks[: ends[0]] if ends else blocks
 
 
-def secret(node: int) -> bytes:
+def secret_key(node: int) -> bytes:
     return sha256(b"secret %d" % node).digest()
 
 
-KEYS = {NodeId(node): sha256(secret(node)).digest() for node in range(9)}
-_OWNER = {KEYS[NodeId(node)]: secret(node) for node in range(9)}
+KEYS = {NodeId(node): sha256(secret_key(node)).digest() for node in range(9)}
+_SECRETS_BY_KEY = {KEYS[NodeId(node)]: secret_key(node) for node in range(9)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,10 +78,10 @@ class FakeCrypto:
     node: int
 
     def sign(self, message: bytes) -> bytes:
-        return blake2b(message, key=secret(self.node)).digest()
+        return blake2b(message, key=secret_key(self.node)).digest()
 
     def verify(self, key: bytes, message: bytes, signature: bytes) -> bool:
-        return blake2b(message, key=_OWNER[key]).digest() == signature
+        return blake2b(message, key=_SECRETS_BY_KEY[key]).digest() == signature
 
 
 @dataclass(slots=True)
@@ -102,17 +102,17 @@ class Step:
     kept: list[Block] = field(default_factory=list)
     final: list[Block] = field(default_factory=list)
     certificate: Certificate | None = None
-    promises: list[SendMessage] = field(default_factory=list)
-    turns: bool = False
+    messages: list[SendMessage] = field(default_factory=list)
+    ends_epoch: bool = False
     """True if an epoch ended in this step, which deletes the engine's record."""
 
     @property
-    def empty(self) -> bool:
-        return not (self.record or self.guard or self.kept or self.final or self.promises)
+    def is_empty(self) -> bool:
+        return not (self.record or self.guard or self.kept or self.final or self.messages)
 
 
 @dataclass(frozen=True, slots=True)
-class Wire:
+class InFlightMessage:
     sender: NodeId
     to: NodeId
     data: bytes
@@ -122,7 +122,7 @@ class Wire:
         return MESSAGE.decode(self.data)
 
 
-Judging = Callable[[NodeId, ValidateBlock], ValidationResult | None]
+ValidateCallback = Callable[[NodeId, ValidateBlock], ValidationResult | None]
 
 
 @dataclass(slots=True)
@@ -136,11 +136,11 @@ class Member:
     certificate: Certificate | None
     executed: dict[Link, Block] = field(default_factory=dict)
     held: dict[Link, Block] = field(default_factory=dict)
-    parked: dict[Link, ValidateBlock] = field(default_factory=dict)
+    pending_validations: dict[Link, ValidateBlock] = field(default_factory=dict)
     behind: Certificate | None = None
     steps: list[Step] = field(default_factory=list)
     alarms: list[str] = field(default_factory=list)
-    notes: list[Trace] = field(default_factory=list)
+    traces: list[Trace] = field(default_factory=list)
     known: dict[int, int] = field(default_factory=dict)
     """The read indexes that the engine returned, by round."""
     pool: int = 0
@@ -161,12 +161,16 @@ class Member:
     def link(self) -> Link:
         return self.final[-1].link if self.final else GENESIS
 
-    def stands_on(self, link: Link) -> bool:
+    def execute_up_to(self, link: Link) -> bool:
         """Execute the block `link` and its ancestors. Return False if any of them is missing."""
         if link == self.link or link in self.executed:
             return True
         block = self.held.get(link)
-        if block is None or block.height <= self.height or not self.stands_on(block.parent_link):
+        if (
+            block is None
+            or block.height <= self.height
+            or not self.execute_up_to(block.parent_link)
+        ):
             return False
         self.executed[link] = block
         return True

@@ -5,14 +5,14 @@ from collections.abc import Callable
 from tallystick.consensus.engine_api import MessageReceived
 from tallystick.consensus.raft.messages import MESSAGE, AppendEntries, Message
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.owner import Wire
+from tests.unit.consensus.raft.owner import InFlightMessage
 
 Kind = type[Message] | tuple[type[Message], ...]
 
 
-def wires(
+def find_messages(
     cluster: Cluster, kind: Kind, sender: int | None = None, to: int | None = None
-) -> list[Wire]:
+) -> list[InFlightMessage]:
     """Return the in-flight messages of type `kind`."""
     return [
         wire
@@ -23,27 +23,29 @@ def wires(
     ]
 
 
-def pass_on(cluster: Cluster, kind: Kind, sender: int | None = None, to: int | None = None) -> int:
+def deliver_messages(
+    cluster: Cluster, kind: Kind, sender: int | None = None, to: int | None = None
+) -> int:
     """Deliver the in-flight messages of type `kind`, sync the receivers and return the number
     delivered.
     """
-    found = wires(cluster, kind, sender, to)
-    for wire in found:
+    matching = find_messages(cluster, kind, sender, to)
+    for wire in matching:
         cluster.deliver(wire)
         cluster.sync(wire.to)
-    return len(found)
+    return len(matching)
 
 
-def drop(cluster: Cluster, wanted: Callable[[Wire], bool]) -> None:
-    cluster.wires = [wire for wire in cluster.wires if not wanted(wire)]
+def drop_matching(cluster: Cluster, should_drop: Callable[[InFlightMessage], bool]) -> None:
+    cluster.wires = [wire for wire in cluster.wires if not should_drop(wire)]
 
 
-def tell(cluster: Cluster, to: int, sender: int, message: Message) -> None:
+def inject_message(cluster: Cluster, to: int, sender: int, message: Message) -> None:
     """Inject a message, to simulate a late, duplicate or forged delivery."""
     cluster.feed(to, MessageReceived(cluster.ids[sender], MESSAGE.encode(message)))
 
 
-def led_by(node: int, members: int = 3, **options: object) -> Cluster:
+def cluster_led_by(node: int, members: int = 3, **options: object) -> Cluster:
     """Return a cluster in which `node` is the leader and its first block is final on every
     validator.
     """
@@ -55,7 +57,7 @@ def led_by(node: int, members: int = 3, **options: object) -> Cluster:
 
 def last_append(cluster: Cluster, sender: int, to: int) -> AppendEntries:
     """Return the latest in-flight `AppendEntries` from `sender` to `to`."""
-    message = wires(cluster, AppendEntries, sender, to)[-1].message
+    message = find_messages(cluster, AppendEntries, sender, to)[-1].message
     assert isinstance(message, AppendEntries)
     return message
 

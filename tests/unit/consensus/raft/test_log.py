@@ -5,39 +5,42 @@ import itertools
 import pytest
 
 from tallystick.consensus.engine_api import Timing
-from tallystick.consensus.raft.election_timer import LATE_TICK_MS, ElectionClock, jitter_of
-from tallystick.consensus.raft.log import Entry, Log
+from tallystick.consensus.raft.election_timer import LATE_TICK_MS, ElectionTimer, generate_jitter
+from tallystick.consensus.raft.log import Entry, RaftLog
 from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.ids import Height, Link, View
-from tests.unit.consensus.raft.owner import GENESIS, make
+from tests.unit.consensus.raft.owner import GENESIS, make_block
 
 
-def grown(*terms: int) -> Log:
-    log = Log(Height(0), View(0), GENESIS)
+def make_log(*terms: int) -> RaftLog:
+    log = RaftLog(Height(0), View(0), GENESIS)
     for nonce, term in enumerate(terms):
-        log.append(Entry(View(term), make(log.last_height + 1, log.last_link, 0, nonce)))
+        log.append(Entry(View(term), make_block(log.last_height + 1, log.last_link, 0, nonce)))
     return log
 
 
-def test_a_log_knows_its_terms_and_its_end() -> None:
-    log = grown(1, 1, 3)
+def test_log_reports_terms_and_last_entry() -> None:
+    log = make_log(1, 1, 3)
     assert [log.term_at(height) for height in range(5)] == [0, 1, 1, 3, None]
     assert (log.last_height, log.last_term, log.last_link) == (3, 3, log.link_at(3))
-    assert (log.last_at_most(View(2), 9), log.last_at_most(View(0), 3)) == (2, 0)
+    assert (log.find_last_height_by_term(View(2), 9), log.find_last_height_by_term(View(0), 3)) == (
+        2,
+        0,
+    )
 
 
-def test_only_what_follows_is_appended() -> None:
-    log = grown(2)
+def test_append_rejects_wrong_height_parent_or_term() -> None:
+    log = make_log(2)
     with pytest.raises(InvariantError, match="does not follow"):
-        log.append(Entry(View(2), make(3, log.last_link, 0, 9)))
+        log.append(Entry(View(2), make_block(3, log.last_link, 0, 9)))
     with pytest.raises(InvariantError, match="does not follow"):
-        log.append(Entry(View(2), make(2, GENESIS, 0, 9)))
+        log.append(Entry(View(2), make_block(2, GENESIS, 0, 9)))
     with pytest.raises(InvariantError, match="term is lower"):
-        log.append(Entry(View(1), make(2, log.last_link, 0, 9)))
+        log.append(Entry(View(1), make_block(2, log.last_link, 0, 9)))
 
 
-def test_a_compacted_log_keeps_what_follows_and_truncates_nothing_below() -> None:
-    log = grown(1, 1, 2, 2)
+def test_compaction_keeps_later_entries_and_limits_truncation() -> None:
+    log = make_log(1, 1, 2, 2)
     links = [log.link_at(height) for height in range(5)]
     log.compact_to(2)
     assert (log.base_height, log.base_term, log.base_link) == (2, 1, links[2])
@@ -50,13 +53,13 @@ def test_a_compacted_log_keeps_what_follows_and_truncates_nothing_below() -> Non
     assert log.base_height == 2
 
 
-def test_a_log_that_begins_anew_keeps_a_tail_that_fits_and_no_other() -> None:
-    log = grown(1, 1, 2)
-    fits = log.link_at(2)
-    assert fits is not None
-    log.begin_at(Height(2), View(1), fits)
+def test_rebased_log_keeps_only_matching_tail() -> None:
+    log = make_log(1, 1, 2)
+    matching_link = log.link_at(2)
+    assert matching_link is not None
+    log.reset_to(Height(2), View(1), matching_link)
     assert log.last_height == 3
-    log.begin_at(Height(2), View(5), Link(bytes(32)))
+    log.reset_to(Height(2), View(5), Link(bytes(32)))
     assert (log.last_height, log.last_term, log.last_link) == (2, 5, bytes(32))
 
 
@@ -64,53 +67,57 @@ def test_a_log_that_begins_anew_keeps_a_tail_that_fits_and_no_other() -> None:
     ("count", "bytes_max", "length"),
     [(9, 10**6, 4), (2, 10**6, 2), (9, 100, 2), (9, 99, 1), (9, 1, 1)],
 )
-def test_a_run_is_bounded_in_entries_and_bytes(count: int, bytes_max: int, length: int) -> None:
-    assert len(grown(1, 1, 1, 1).run(1, count, bytes_max)) == length  # each block is 50 bytes
+def test_entry_batch_is_limited_by_count_and_bytes(count: int, bytes_max: int, length: int) -> None:
+    assert (
+        len(make_log(1, 1, 1, 1).get_entries(1, count, bytes_max)) == length
+    )  # each block is 50 bytes
 
 
-def clock(jitter: int = 0) -> ElectionClock:
-    return ElectionClock(Timing(400, 1_000, 2_000), itertools.repeat(jitter))
+def make_clock(jitter: int = 0) -> ElectionTimer:
+    return ElectionTimer(Timing(400, 1_000, 2_000), itertools.repeat(jitter))
 
 
-def test_waits_are_drawn_between_half_a_span_and_a_span() -> None:
+def test_election_timeout_is_between_half_and_full_span() -> None:
     for jitter, wait_ms in ((0, 200), (200, 400), (201, 200)):
-        waiting = clock(jitter)
-        waiting.restart(1_000)
-        assert waiting.deadline_ms == 1_000 + wait_ms
+        election_clock = make_clock(jitter)
+        election_clock.restart(1_000)
+        assert election_clock.deadline_ms == 1_000 + wait_ms
 
 
-def test_spans_double_up_to_their_cap_and_start_anew_with_progress() -> None:
-    waiting = clock()
+def test_timeout_doubles_up_to_cap_and_resets_on_progress() -> None:
+    election_clock = make_clock()
     spans = []
-    for failed in range(4):
-        waiting.failed = failed
-        spans.append(waiting.span_ms)
+    for failure_count in range(4):
+        election_clock.failed = failure_count
+        spans.append(election_clock.timeout_max_ms)
     assert spans == [400, 400, 800, 1_000]
-    waiting.progress()
-    assert waiting.span_ms == 400
+    election_clock.reset_backoff()
+    assert election_clock.timeout_max_ms == 400
 
 
-def test_loyalty_lasts_the_least_wait_and_ends_with_the_connection() -> None:
-    waiting = clock()
-    waiting.restart(0)
-    waiting.heard_leader(100)
-    assert waiting.sticks_to_leader(299)
-    assert not waiting.sticks_to_leader(300)
-    waiting.lost_leader(150)
-    assert not waiting.sticks_to_leader(151)
-    assert waiting.deadline_ms == 150 + 200 // 3
+def test_leader_stickiness_ends_on_timeout_or_disconnect() -> None:
+    election_clock = make_clock()
+    election_clock.restart(0)
+    election_clock.on_leader_contact(100)
+    assert election_clock.has_recent_leader_contact(299)
+    assert not election_clock.has_recent_leader_contact(300)
+    election_clock.on_leader_disconnected(150)
+    assert not election_clock.has_recent_leader_contact(151)
+    assert election_clock.deadline_ms == 150 + 200 // 3
 
 
-def test_a_tick_that_comes_late_forgives_once() -> None:
-    waiting = clock()
-    waiting.restart(0)
-    assert not waiting.expired(199)
-    assert waiting.expired(200 + LATE_TICK_MS)
-    assert not waiting.expired(201 + LATE_TICK_MS)
-    assert waiting.expired(waiting.deadline_ms + LATE_TICK_MS + 1)
+def test_late_tick_postpones_expiry_once() -> None:
+    election_clock = make_clock()
+    election_clock.restart(0)
+    assert not election_clock.check_timeout(199)
+    assert election_clock.check_timeout(200 + LATE_TICK_MS)
+    assert not election_clock.check_timeout(201 + LATE_TICK_MS)
+    assert election_clock.check_timeout(election_clock.deadline_ms + LATE_TICK_MS + 1)
 
 
-def test_the_jitter_is_the_seeds_alone() -> None:
-    one, same, other = (list(itertools.islice(jitter_of(seed), 5)) for seed in (b"a", b"a", b"b"))
-    assert one == same != other
-    assert len(set(one)) == 5
+def test_jitter_depends_only_on_seed() -> None:
+    first, repeated, other = (
+        list(itertools.islice(generate_jitter(seed), 5)) for seed in (b"a", b"a", b"b")
+    )
+    assert first == repeated != other
+    assert len(set(first)) == 5

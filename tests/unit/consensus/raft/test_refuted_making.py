@@ -5,24 +5,26 @@ import pytest
 from tallystick.consensus.engine_api import Effect, Event, MakeBlock
 from tests.unit.consensus.raft.cluster import Cluster
 from tests.unit.consensus.raft.owner import Member, Step
-from tests.unit.consensus.raft.plays import led_by
+from tests.unit.consensus.raft.plays import cluster_led_by
 
 
-def test_a_leader_whose_owner_makes_no_block_gives_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_unable_to_build_blocks_steps_down(monkeypatch: pytest.MonkeyPatch) -> None:
     """Executing the pending transactions fails on the leader. Its heartbeats must not prevent an
     election indefinitely.
     """
-    plain = Cluster._one
+    original = Cluster._apply_effect
 
-    def unable(self: Cluster, member: Member, effect: Effect, step: Step) -> Event | None:
-        if member.node == 0 and isinstance(effect, MakeBlock):
+    def skip_block_building(
+        self: Cluster, validator: Member, effect: Effect, step: Step
+    ) -> Event | None:
+        if validator.node == 0 and isinstance(effect, MakeBlock):
             return None
-        return plain(self, member, effect, step)
+        return original(self, validator, effect, step)
 
-    cluster = led_by(0)
-    monkeypatch.setattr(Cluster, "_one", unable)
+    cluster = cluster_led_by(0)
+    monkeypatch.setattr(Cluster, "_apply_effect", skip_block_building)
     for node in cluster.ids:
-        cluster.work(node)
-    cluster.settle(10 * cluster.timing.view_timeout_ms_max)
+        cluster.add_work(node)
+    cluster.run_for(10 * cluster.timing.view_timeout_ms_max)
     assert cluster.leader in (1, 2)
     assert min(cluster.heights()) > 2

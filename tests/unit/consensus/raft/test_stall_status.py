@@ -10,130 +10,130 @@ from tallystick.consensus.raft.messages import (
     RequestVote,
     RequestVoteReply,
 )
-from tallystick.consensus.stall_status import Phase, Waiting
+from tallystick.consensus.stall_status import Phase, WaitStatus
 from tallystick.network.wire.ids import Height, View
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.plays import led_by, tell, wires
+from tests.unit.consensus.raft.plays import cluster_led_by, find_messages, inject_message
 
 
-def waiting(cluster: Cluster, node: int) -> Waiting:
+def get_waiting_status(cluster: Cluster, node: int) -> WaitStatus:
     return cluster.members[cluster.ids[node]].engine.status().waiting
 
 
-def pump(cluster: Cluster, *kinds: type, rounds: int = 20) -> None:
+def deliver_only(cluster: Cluster, *message_types: type, rounds: int = 20) -> None:
     """Repeatedly deliver only messages of the given types, syncing every disk immediately."""
     for _ in range(rounds):
         for node in cluster.ids:
             cluster.sync(node)
-        for wire in list(cluster.wires):
-            if wire in cluster.wires and isinstance(wire.message, kinds):
-                cluster.deliver(wire)
+        for envelope in list(cluster.wires):
+            if envelope in cluster.wires and isinstance(envelope.message, message_types):
+                cluster.deliver(envelope)
 
 
-def test_a_leader_names_whose_acknowledgement_of_the_append_is_missing() -> None:
-    cluster = led_by(0)
-    cluster.work(0)
+def test_leader_reports_missing_append_acks() -> None:
+    cluster = cluster_led_by(0)
+    cluster.add_work(0)
     cluster.sync(0)
-    told = waiting(cluster, 0)
-    assert (told.phase, told.awaited, told.needed) == (Phase.APPEND_ACKS, (1, 2), 1)
-    assert "one of members 1, 2" in told.unblocks
+    status = get_waiting_status(cluster, 0)
+    assert (status.phase, status.awaited, status.needed) == (Phase.APPEND_ACKS, (1, 2), 1)
+    assert "one of members 1, 2" in status.unblocks
 
 
-def test_a_leader_whose_own_disk_is_late_is_among_the_awaited() -> None:
-    cluster = led_by(0)
-    cluster.work(0)
-    told = waiting(cluster, 0)
-    assert (told.phase, told.awaited) == (Phase.APPEND_ACKS, (0, 1, 2))
+def test_leader_awaits_itself_until_disk_syncs() -> None:
+    cluster = cluster_led_by(0)
+    cluster.add_work(0)
+    status = get_waiting_status(cluster, 0)
+    assert (status.phase, status.awaited) == (Phase.APPEND_ACKS, (0, 1, 2))
 
 
-def test_a_leader_names_whose_countersignature_is_missing() -> None:
-    cluster = led_by(0)
-    cluster.work(0)
-    pump(cluster, AppendEntries, AppendAck)
-    told = waiting(cluster, 0)
-    assert (told.phase, told.awaited, told.needed) == (Phase.COUNTERSIGNATURES, (1, 2), 1)
-    pump(cluster, Countersignature)
-    assert waiting(cluster, 0).phase is not Phase.COUNTERSIGNATURES
+def test_leader_reports_missing_countersignatures() -> None:
+    cluster = cluster_led_by(0)
+    cluster.add_work(0)
+    deliver_only(cluster, AppendEntries, AppendAck)
+    status = get_waiting_status(cluster, 0)
+    assert (status.phase, status.awaited, status.needed) == (Phase.COUNTERSIGNATURES, (1, 2), 1)
+    deliver_only(cluster, Countersignature)
+    assert get_waiting_status(cluster, 0).phase is not Phase.COUNTERSIGNATURES
 
 
-def test_a_follower_names_its_leader_until_it_hears_what_is_committed() -> None:
-    cluster = led_by(0)
-    told = waiting(cluster, 1)
-    assert (told.phase, told.awaited, told.needed) == (Phase.PROPOSAL, (0,), 1)
-    cluster.work(0)
-    pump(cluster, AppendEntries)
-    told = waiting(cluster, 1)
-    assert (told.phase, told.awaited) == (Phase.APPEND_ACKS, (0,))
+def test_follower_awaits_leader_until_commit() -> None:
+    cluster = cluster_led_by(0)
+    status = get_waiting_status(cluster, 1)
+    assert (status.phase, status.awaited, status.needed) == (Phase.PROPOSAL, (0,), 1)
+    cluster.add_work(0)
+    deliver_only(cluster, AppendEntries)
+    status = get_waiting_status(cluster, 1)
+    assert (status.phase, status.awaited) == (Phase.APPEND_ACKS, (0,))
 
 
-def test_a_follower_that_has_not_judged_the_block_names_itself() -> None:
-    cluster = led_by(0)
-    cluster.judgement = lambda node, _: None if node == 1 else ValidationResult.AGREE
-    cluster.work(0)
-    pump(cluster, AppendEntries)
-    told = waiting(cluster, 1)
-    assert (told.phase, told.awaited, told.needed) == (Phase.JUDGEMENT, (1,), 1)
+def test_follower_awaits_itself_during_validation() -> None:
+    cluster = cluster_led_by(0)
+    cluster.validate = lambda node, _: None if node == 1 else ValidationResult.AGREE
+    cluster.add_work(0)
+    deliver_only(cluster, AppendEntries)
+    status = get_waiting_status(cluster, 1)
+    assert (status.phase, status.awaited, status.needed) == (Phase.JUDGEMENT, (1,), 1)
 
 
-def test_a_candidate_names_whose_vote_is_missing() -> None:
+def test_candidate_reports_missing_votes() -> None:
     cluster = Cluster(3)
-    while not wires(cluster, RequestVote):
+    while not find_messages(cluster, RequestVote):
         cluster.tick(20)
     candidate = cluster.wires[0].sender
     others = tuple(node for node in cluster.ids if node != candidate)
-    told = waiting(cluster, candidate)
-    assert (told.phase, told.awaited, told.needed) == (Phase.ELECTION_VOTES, others, 1)
+    status = get_waiting_status(cluster, candidate)
+    assert (status.phase, status.awaited, status.needed) == (Phase.ELECTION_VOTES, others, 1)
 
 
-def test_a_lost_election_says_that_the_next_one_comes() -> None:
+def test_lost_election_reports_automatic_retry() -> None:
     cluster = Cluster(3)
     while not cluster.wires:
         cluster.tick(20)
     candidate = cluster.wires[0].sender
     state = cluster.members[candidate].state
-    for other in cluster.ids:
-        if other != candidate:
-            tell(
+    for voter in cluster.ids:
+        if voter != candidate:
+            inject_message(
                 cluster,
                 candidate,
-                other,
+                voter,
                 RequestVoteReply(state.setup.epoch, state.term, True, False),
             )
-    assert "the next one starts automatically" in waiting(cluster, candidate).unblocks
+    assert "the next one starts automatically" in get_waiting_status(cluster, candidate).unblocks
 
 
-def test_without_a_leader_the_others_are_awaited() -> None:
+def test_node_without_leader_awaits_peers() -> None:
     cluster = Cluster(3)
-    told = waiting(cluster, 2)
-    assert (told.phase, told.awaited, told.needed) == (Phase.LEADER, (0, 1), 1)
+    status = get_waiting_status(cluster, 2)
+    assert (status.phase, status.awaited, status.needed) == (Phase.LEADER, (0, 1), 1)
 
 
-def test_without_a_majority_the_missing_connections_are_named() -> None:
-    cluster = led_by(0, members=5)
+def test_minority_reports_missing_connections() -> None:
+    cluster = cluster_led_by(0, members=5)
     cluster.partition({0, 1}, {2, 3, 4})
-    told = waiting(cluster, 0)
-    assert (told.phase, told.awaited, told.needed) == (Phase.CONNECTIONS, (2, 3, 4), 1)
+    status = get_waiting_status(cluster, 0)
+    assert (status.phase, status.awaited, status.needed) == (Phase.CONNECTIONS, (2, 3, 4), 1)
 
 
-def test_two_leaders_of_one_term_wait_for_people() -> None:
-    cluster = led_by(0)
+def test_two_leaders_in_one_term_require_operator() -> None:
+    cluster = cluster_led_by(0)
     state = cluster.members[cluster.ids[2]].state
-    tell(
+    inject_message(
         cluster,
         2,
         1,
         AppendEntries(state.setup.epoch, state.term, Height(1), View(1), (), Height(1), 1),
     )
-    told = waiting(cluster, 2)
-    assert (told.phase, told.awaited, told.needed) == (Phase.PEOPLE, (), 0)
-    assert "both claim to be the leader of term 1" in told.unblocks
+    status = get_waiting_status(cluster, 2)
+    assert (status.phase, status.awaited, status.needed) == (Phase.PEOPLE, (), 0)
+    assert "both claim to be the leader of term 1" in status.unblocks
 
 
-def test_since_is_when_the_work_came_and_an_election_does_not_move_it() -> None:
-    cluster = led_by(0)
-    cluster.settle(600)
-    asked_ms = cluster.now_ms
+def test_waiting_since_is_not_reset_by_election() -> None:
+    cluster = cluster_led_by(0)
+    cluster.run_for(600)
+    submitted_ms = cluster.now_ms
     cluster.partition({0}, {1}, {2})
-    cluster.work(1)
-    cluster.settle(3_000)
-    assert waiting(cluster, 1).since_ms <= asked_ms
+    cluster.add_work(1)
+    cluster.run_for(3_000)
+    assert get_waiting_status(cluster, 1).since_ms <= submitted_ms

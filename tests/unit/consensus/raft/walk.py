@@ -13,13 +13,13 @@ from random import Random
 from tallystick.consensus.engine_api import HandOver, Timing, ValidationResult
 from tallystick.consensus.raft.state import Tuning
 from tests.unit.consensus.raft.cluster import Cluster
-from tests.unit.consensus.raft.owner import hold
+from tests.unit.consensus.raft.owner import require
 
 STEPS = 1_200
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class WalkResult:
     digest: str
     height: int
     terms: int
@@ -31,88 +31,90 @@ class Outcome:
     reads: int
 
 
-def walk(seed: int, steps: int = STEPS, closes: tuple[int, ...] = ()) -> Outcome:
+def walk(seed: int, steps: int = STEPS, closes: tuple[int, ...] = ()) -> WalkResult:
     """Run one random walk. See `Cluster` for `closes`.
 
     Raises:
         Broken: An invariant is violated, or the cluster makes no progress after the faults stop.
     """
-    draw = Random(f"raft/{seed}")
-    members = draw.choice((1, 2, 3, 3, 3, 4, 5, 5))
-    timing = Timing(draw.choice((60, 200, 400)), 1_600, draw.choice((50, 2_000)))
+    rng = Random(f"raft/{seed}")
+    members = rng.choice((1, 2, 3, 3, 3, 4, 5, 5))
+    timing = Timing(rng.choice((60, 200, 400)), 1_600, rng.choice((50, 2_000)))
     cluster = Cluster(
         members,
         seed=seed,
-        pipeline=draw.choice((1, 2, 4)),
-        tuning=Tuning(draw.choice((1, 1, 2, 8))),
+        pipeline=rng.choice((1, 2, 4)),
+        tuning=Tuning(rng.choice((1, 1, 2, 8))),
         timing=timing,
         closes=closes,
     )
-    slow = draw.choice((0.0, 0.1, 0.5))
-    cluster.judgement = lambda node, judge: None if draw.random() < slow else ValidationResult.AGREE
+    slow_validation_rate = rng.choice((0.0, 0.1, 0.5))
+    cluster.validate = lambda node, judge: (
+        None if rng.random() < slow_validation_rate else ValidationResult.AGREE
+    )
     rates = {
         "deliver": 40,
         "sync": 25,
-        "time": draw.choice((3, 10, 20)),
+        "time": rng.choice((3, 10, 20)),
         "judge": 8,
         "work": 8,
-        "lose": draw.choice((0, 0, 2, 6)),
-        "twice": draw.choice((0, 2, 6)),
-        "crash": draw.choice((0, 1, 3)),
+        "lose": rng.choice((0, 0, 2, 6)),
+        "twice": rng.choice((0, 2, 6)),
+        "crash": rng.choice((0, 1, 3)),
         "restart": 3,
-        "cut": draw.choice((0, 0, 1)),
+        "cut": rng.choice((0, 0, 1)),
         "heal": 1,
         "fetch": 3,
-        "run": draw.choice((2, 6)),
-        "expire": draw.choice((0, 1, 2)),
-        "isolate": draw.choice((0, 0, 1)),
-        "read": draw.choice((0, 2)),
-        "transfer": draw.choice((0, 0, 1)),
+        "run": rng.choice((2, 6)),
+        "expire": rng.choice((0, 1, 2)),
+        "isolate": rng.choice((0, 0, 1)),
+        "read": rng.choice((0, 2)),
+        "transfer": rng.choice((0, 0, 1)),
     }
     actions, weights = list(rates), list(rates.values())
     for _ in range(steps):
-        act(cluster, draw, draw.choices(actions, weights)[0])
-    return calm(cluster)
+        apply_action(cluster, rng, rng.choices(actions, weights)[0])
+    return check_recovery(cluster)
 
 
-def act(cluster: Cluster, draw: Random, action: str) -> None:
-    node = draw.choice(cluster.ids)
-    member, wires = cluster.members[node], cluster.wires
+def apply_action(cluster: Cluster, rng: Random, action: str) -> None:
+    node = rng.choice(cluster.ids)
+    member, in_flight = cluster.members[node], cluster.wires
     match action:
-        case "deliver" if wires:
+        case "deliver" if in_flight:
             # Usually deliver the oldest message. Each connection is ordered, but messages from
             # different nodes are not.
-            cluster.deliver(wires[0] if draw.random() < 0.6 else draw.choice(wires))
-        case "twice" if wires:
-            cluster.deliver(draw.choice(wires), keep=True)
-        case "lose" if wires:
-            wires.remove(draw.choice(wires))
+            cluster.deliver(in_flight[0] if rng.random() < 0.6 else rng.choice(in_flight))
+        case "twice" if in_flight:
+            cluster.deliver(rng.choice(in_flight), keep=True)
+        case "lose" if in_flight:
+            in_flight.remove(rng.choice(in_flight))
         case "sync" if member.up:
-            cluster.sync(node, draw.choice((1, 1, 9)))
+            cluster.sync(node, rng.choice((1, 1, 9)))
         case "judge" if member.up:
-            cluster.judge_now(node)
+            cluster.complete_validations(node)
         case "work" if member.up:
-            cluster.work(node, draw.choice((1, 12)))
+            cluster.add_work(node, rng.choice((1, 12)))
         case "crash" if member.up:
-            cluster.crash(node, draw.randint(0, len(member.steps)))
+            cluster.crash(node, rng.randint(0, len(member.steps)))
         case "restart" if not member.up:
             cluster.restart(node)
         case "cut":
-            if draw.random() < 0.5 and len(cluster.ids) > 1:
-                cluster.cut_link(node, (node + 1) % len(cluster.ids), both=draw.random() < 0.5)
+            if rng.random() < 0.5 and len(cluster.ids) > 1:
+                cluster.cut_link(node, (node + 1) % len(cluster.ids), both=rng.random() < 0.5)
             else:
-                cluster.partition(*_sides(cluster, draw))
+                cluster.partition(*_random_partition(cluster, rng))
         case "heal":
             cluster.partition()
         case "fetch" if member.up and len(cluster.ids) > 1:
-            cluster.catch_up(node, draw.choice([peer for peer in cluster.ids if peer != node]))
+            cluster.catch_up(node, rng.choice([peer for peer in cluster.ids if peer != node]))
         case "run":
-            for _ in range(draw.randint(5, 60)):
-                act(cluster, draw, draw.choice(("deliver", "deliver", "sync", "judge")))
+            for _ in range(rng.randint(5, 60)):
+                apply_action(cluster, rng, rng.choice(("deliver", "deliver", "sync", "judge")))
         case "expire" if member.up:
             # All nodes lose the leader at the same time, and this node times out first.
             for other in cluster.members.values():
-                other.state.clock.forget_leader()
+                other.state.clock.clear_leader_contact()
             member.state.clock.deadline_ms = cluster.now_ms
             cluster.tick()
         case "read" if member.up:
@@ -125,45 +127,45 @@ def act(cluster: Cluster, draw: Random, action: str) -> None:
                 cluster.partition({leader}, set(cluster.ids) - {leader})
         case "time":
             # Advance by a small step or to the earliest deadline of any node.
-            wakes = [m.engine.deadline_ms for m in cluster.members.values() if m.up]
-            ahead_ms = max(0, min(wakes, default=0) - cluster.now_ms)
-            cluster.tick(draw.choice((1, 5, 20, ahead_ms, ahead_ms)))
+            deadlines = [peer.engine.deadline_ms for peer in cluster.members.values() if peer.up]
+            ahead_ms = max(0, min(deadlines, default=0) - cluster.now_ms)
+            cluster.tick(rng.choice((1, 5, 20, ahead_ms, ahead_ms)))
         case _:
             pass
 
 
-def _sides(cluster: Cluster, draw: Random) -> tuple[Collection[int], Collection[int]]:
-    one = {node for node in cluster.ids if draw.random() < 0.5}
-    return one, set(cluster.ids) - one
+def _random_partition(cluster: Cluster, rng: Random) -> tuple[Collection[int], Collection[int]]:
+    side = {node for node in cluster.ids if rng.random() < 0.5}
+    return side, set(cluster.ids) - side
 
 
-def calm(cluster: Cluster) -> Outcome:
+def check_recovery(cluster: Cluster) -> WalkResult:
     """Stop all faults and check that all nodes reach the same height, at least three blocks higher,
     within a time limit.
     """
-    cluster.judgement = lambda node, judge: ValidationResult.AGREE
+    cluster.validate = lambda node, judge: ValidationResult.AGREE
     cluster.partition()
     crashes = sum(not member.up for member in cluster.members.values())
     for node in cluster.ids:
         if not cluster.members[node].up:
             cluster.restart(node)
-        cluster.judge_now(node)
-    goal = max(cluster.heights()) + 3
+        cluster.complete_validations(node)
+    target_height = max(cluster.heights()) + 3
     until_ms = cluster.now_ms + 30_000
-    while min(cluster.heights()) < goal:
-        hold(cluster.now_ms < until_ms, f"no progress in calm: {report(cluster)}")
+    while min(cluster.heights()) < target_height:
+        require(cluster.now_ms < until_ms, f"no progress in calm: {describe_cluster(cluster)}")
         leader = cluster.leader
         if leader is not None and not cluster.members[leader].pool:
-            cluster.work(leader)
-        cluster.settle(20)
+            cluster.add_work(leader)
+        cluster.run_for(20)
         for node in cluster.ids:
-            cluster.judge_now(node)
-    links = {cluster.members[node].final[goal - 1].link for node in cluster.ids}
-    hold(len(links) == 1, "members ended on different blocks")
-    notes = [note.name for member in cluster.members.values() for note in member.notes]
+            cluster.complete_validations(node)
+    links = {cluster.members[node].final[target_height - 1].link for node in cluster.ids}
+    require(len(links) == 1, "members ended on different blocks")
+    notes = [note.name for member in cluster.members.values() for note in member.traces]
     alarms = [alarm for member in cluster.members.values() for alarm in member.alarms]
-    hold(not alarms, f"an alarm without a fault that deserves it: {alarms}")
-    return Outcome(
+    require(not alarms, f"an alarm without a fault that deserves it: {alarms}")
+    return WalkResult(
         cluster.trace.hexdigest(),
         min(cluster.heights()),
         max(member.state.term for member in cluster.members.values()),
@@ -175,7 +177,7 @@ def calm(cluster: Cluster) -> Outcome:
     )
 
 
-def report(cluster: Cluster) -> str:
+def describe_cluster(cluster: Cluster) -> str:
     return "; ".join(
         f"{node}: {member.engine.status()} log={member.state.log.last_height}"
         f" commit={member.state.commit} behind={member.behind is not None} {member.alarms}"

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from tallystick.network.ethereum.addresses import Holder
-from tallystick.network.ethereum.errors import TOO_MUCH, RpcError
+from tallystick.network.ethereum.errors import LIMIT_EXCEEDED, RpcError
 from tallystick.network.ethereum.ledger_port import Block, EthereumPayment, LogQuery
 from tallystick.network.wire.reason_codes import RejectReason
 
 
 @dataclass
-class Shelf:
+class FakeReads:
     """An in-memory `Reads` implementation with at most one payment per block."""
 
     payments: dict[int, EthereumPayment] = field(default_factory=dict)
@@ -26,11 +26,11 @@ class Shelf:
     ) -> EthereumPayment:
         """Append a block that contains one payment."""
         self.height += 1
-        made = EthereumPayment(
+        payment = EthereumPayment(
             digest=self.height.to_bytes(32, "little"),
             height=self.height,
             index=0,
-            link=link_at(self.height),
+            link=fake_block_hash(self.height),
             time_ms=self.height * 1000,
             payer=payer,
             payee=payee,
@@ -38,47 +38,53 @@ class Shelf:
             amount_minor=amount_minor,
             settled=True,
         )
-        self.payments[self.height] = made
-        return made
+        self.payments[self.height] = payment
+        return payment
 
     def holder_at(self, address: bytes) -> Holder | None:
-        found = [each for each in self.holders if address in (each.address, each.account)]
-        return found[0] if found else None
+        matches = [holder for holder in self.holders if address in (holder.address, holder.account)]
+        return matches[0] if matches else None
 
     def spent_by(self, address: bytes) -> Sequence[Holder]:
         return self.keys.get(address, [])
 
-    def block(self, which: int | bytes) -> Block | None:
-        height = which if isinstance(which, int) else int.from_bytes(which)
+    def block(self, height_or_hash: int | bytes) -> Block | None:
+        height = (
+            height_or_hash if isinstance(height_or_hash, int) else int.from_bytes(height_or_hash)
+        )
         if not 0 <= height <= self.height:
             return None
-        return Block(height, link_at(height), link_at(max(0, height - 1)), height * 1000)
+        return Block(
+            height, fake_block_hash(height), fake_block_hash(max(0, height - 1)), height * 1000
+        )
 
     def payments_in(self, height: int) -> Sequence[EthereumPayment]:
         return [self.payments[height]] if height in self.payments else []
 
     def payment(self, digest: bytes) -> EthereumPayment | None:
-        return next((each for each in self.payments.values() if each.digest == digest), None)
+        return next(
+            (candidate for candidate in self.payments.values() if candidate.digest == digest), None
+        )
 
-    def transfers(self, wanted: LogQuery) -> Sequence[EthereumPayment]:
-        found = [
-            each
-            for each in self.payments.values()
-            if wanted.first <= each.height <= wanted.last
-            and (wanted.assets is None or each.asset in wanted.assets)
-            and (wanted.payers is None or each.payer in wanted.payers)
-            and (wanted.payees is None or each.payee in wanted.payees)
+    def transfers(self, query: LogQuery) -> Sequence[EthereumPayment]:
+        matches = [
+            payment
+            for payment in self.payments.values()
+            if query.first <= payment.height <= query.last
+            and (query.assets is None or payment.asset in query.assets)
+            and (query.payers is None or payment.payer in query.payers)
+            and (query.payees is None or payment.payee in query.payees)
         ]
-        if len(found) > self.logs_max:
-            raise RpcError(TOO_MUCH, "too many")
-        return found
+        if len(matches) > self.logs_max:
+            raise RpcError(LIMIT_EXCEEDED, "too many")
+        return matches
 
     def reach(self, first: int, last: int) -> int:
         return last
 
     def balance_minor(self, holder: Holder, asset: str, height: int) -> int:
-        received = [each for each in self.payments.values() if each.height <= height]
-        return sum(each.amount_minor for each in received if each.payee == holder.address)
+        received = [payment for payment in self.payments.values() if payment.height <= height]
+        return sum(payment.amount_minor for payment in received if payment.payee == holder.address)
 
     def supply_minor(self, asset: str, height: int) -> int:
         return 0
@@ -89,5 +95,5 @@ class Shelf:
         return None
 
 
-def link_at(height: int) -> bytes:
+def fake_block_hash(height: int) -> bytes:
     return height.to_bytes(32)

@@ -8,38 +8,45 @@ from eth_utils import function_signature_to_4byte_selector, to_checksum_address
 
 from tallystick.network.ethereum import erc20, hex_encoding
 from tallystick.network.ethereum.errors import RpcError
-from tests.books.ledgers import town_genesis
+from tests.books.ledgers import make_test_genesis
 
 ALICE, BOB = bytes(range(20)), b"\xbb" * 20
 
 
-def test_an_asset_has_one_address_for_ever() -> None:
-    assert erc20.contract_of(bytes(32), "USD").hex() == "070b6860be62629054a80d8e9067ae609e7d3572"
-    assets = erc20.Assets(town_genesis())
+def test_asset_contract_address_is_stable() -> None:
+    assert (
+        erc20.derive_contract_address(bytes(32), "USD").hex()
+        == "070b6860be62629054a80d8e9067ae609e7d3572"
+    )
+    assets = erc20.AssetRegistry(make_test_genesis())
     assert list(assets.codes.values()) == ["CHF", "EUR", "JPY", "USD"]
-    assert assets.codes[assets.contract("JPY")] == "JPY"
+    assert assets.codes[assets.contract_address("JPY")] == "JPY"
 
 
-def test_addresses_have_the_capitals_of_eip_55() -> None:
+def test_addresses_use_eip_55_checksum() -> None:
     for number in range(50):
-        account = hex_encoding.data(
-            number.to_bytes(20) if number < 3 else erc20.contract_of(bytes(32), f"A{number}")
+        account = hex_encoding.encode_data(
+            number.to_bytes(20)
+            if number < 3
+            else erc20.derive_contract_address(bytes(32), f"A{number}")
         )
-        assert hex_encoding.address(bytes.fromhex(account[2:])) == to_checksum_address(account)
+        assert hex_encoding.format_address(bytes.fromhex(account[2:])) == to_checksum_address(
+            account
+        )
 
 
-def test_every_function_is_called_by_the_selector_that_solidity_gives_it() -> None:
+def test_function_selectors_match_solidity() -> None:
     for function in erc20.Function:
         types = ",".join(kind for _, kind in function.arguments)
         selector = function_signature_to_4byte_selector(f"{function.value[0]}({types})")
-        call = erc20.call_from(selector + encode(["address"] * 2 + ["uint256"], [ALICE, BOB, 7]))
+        call = erc20.decode_call(selector + encode(["address"] * 2 + ["uint256"], [ALICE, BOB, 7]))
         assert call.function is function
 
 
-def test_a_transfer_is_packed_and_read_as_eth_abi_does() -> None:
-    packed = erc20.transfer_call(BOB, 2**64 - 1)
+def test_transfer_encoding_matches_eth_abi() -> None:
+    packed = erc20.encode_transfer_call(BOB, 2**64 - 1)
     assert packed[4:] == encode(["address", "uint256"], [BOB, 2**64 - 1])
-    call = erc20.call_from(packed)
+    call = erc20.decode_call(packed)
     assert (call.function, call.addresses, call.value) == (
         erc20.Function.TRANSFER,
         (BOB,),
@@ -48,9 +55,9 @@ def test_a_transfer_is_packed_and_read_as_eth_abi_does() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "USD", "x" * 32, "x" * 33, "Grüße"])
-def test_texts_and_reasons_can_be_read(text: str) -> None:
-    assert erc20.text(text) == encode(["string"], [text])
-    error = erc20.reverted(text)
+def test_strings_and_revert_reasons_match_eth_abi(text: str) -> None:
+    assert erc20.encode_string(text) == encode(["string"], [text])
+    error = erc20.revert_error(text)
     assert error.data is not None
     assert error.data[:10] == "0x08c379a0"
     assert decode(["string"], bytes.fromhex(error.data[10:])) == (text,)
@@ -61,11 +68,11 @@ def test_texts_and_reasons_can_be_read(text: str) -> None:
     [
         b"",
         b"\x01\x02\x03\x04",
-        erc20.transfer_call(BOB, 1)[:-1],
-        erc20.transfer_call(b"\x01" + BOB, 1),
+        erc20.encode_transfer_call(BOB, 1)[:-1],
+        erc20.encode_transfer_call(b"\x01" + BOB, 1),
     ],
     ids=["empty", "unknown", "cut short", "an address of 21 bytes"],
 )
-def test_what_is_no_call_is_refused_with_a_sentence(content: bytes) -> None:
+def test_invalid_calldata_gives_clear_error(content: bytes) -> None:
     with pytest.raises(RpcError, match=r"function|requires|longer than"):
-        erc20.call_from(content)
+        erc20.decode_call(content)

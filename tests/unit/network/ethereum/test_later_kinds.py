@@ -7,64 +7,66 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.ethereum.erc20 import Assets
+from tallystick.network.ethereum.erc20 import AssetRegistry
 from tallystick.network.ethereum.errors import RpcError
-from tallystick.network.ethereum.json_objects import log_document
+from tallystick.network.ethereum.json_objects import log_to_json
 from tallystick.network.ethereum.ledger_port import EthereumPayment
 from tallystick.wallet.errors import Untrusted
-from tallystick.wallet.verification.response_checks import outcome_of
+from tallystick.wallet.verification.response_checks import outcome_from_receipt
 from tallystick.wallet.web3.verified_reads import ProvenReads
-from vectors.examples import Network
+from vectors.examples import ExampleNetwork
 from vectors.receipts import ReceiptBuilder
-from vectors.receipts_v2 import of_later_kind, receipt2
+from vectors.receipts_v2 import make_receipt_v2, make_unknown_kind_receipt
 
-MAKE = ReceiptBuilder(Network())
-ASSETS = Assets(MAKE.network.genesis)
-TRANSFER = MAKE.transfer()
-KNOWN = receipt2(MAKE, TRANSFER)
+BUILDER = ReceiptBuilder(ExampleNetwork())
+ASSETS = AssetRegistry(BUILDER.network.genesis)
+TRANSFER = BUILDER.transfer()
+KNOWN = make_receipt_v2(BUILDER, TRANSFER)
 LATER_PLACE = 0, 7
 KNOWN_PLACE = KNOWN.outcome.height, KNOWN.outcome.index
 
 
-def log_at(place: tuple[int, int]) -> Any:
+def build_log(place: tuple[int, int]) -> Any:
     payment = EthereumPayment(
         KNOWN.outcome.digest, *place, bytes(32), 0, TRANSFER.account, TRANSFER.creditor,
         TRANSFER.asset, TRANSFER.amount_minor, settled=True,
     )  # fmt: skip
-    return log_document(payment, ASSETS)
+    return log_to_json(payment, ASSETS)
 
 
-def reads(response: object) -> ProvenReads:
+def make_proven_reads(response: object) -> ProvenReads:
     """Return a `ProvenReads` whose fake books service returns `response` and has receipts for both
     positions.
     """
-    exponents = {each.code: each.exponent for each in MAKE.network.genesis.assets}
-    receipts = {LATER_PLACE: of_later_kind(MAKE), KNOWN_PLACE: KNOWN}
+    exponents = {asset.code: asset.exponent for asset in BUILDER.network.genesis.assets}
+    receipts = {LATER_PLACE: make_unknown_kind_receipt(BUILDER), KNOWN_PLACE: KNOWN}
 
-    async def ask(*_: object, **__: object) -> object:
+    async def fake_ask(*_: object, **__: object) -> object:
         return response
 
-    async def payments(places: list[tuple[int, int]]) -> object:
-        return {place: outcome_of(receipts[place], exponents) for place in places}
+    async def fake_payments(places: list[tuple[int, int]]) -> object:
+        return {place: outcome_from_receipt(receipts[place], exponents) for place in places}
 
-    async def check(*_: object) -> None: ...
+    async def skip_check(*_: object) -> None: ...
 
-    found = ProvenReads(None, SimpleNamespace(ask=ask), SimpleNamespace(check=check), ASSETS)
-    found._proofs = SimpleNamespace(payments=payments)
-    return found
+    proven = ProvenReads(
+        None, SimpleNamespace(ask=fake_ask), SimpleNamespace(check=skip_check), ASSETS
+    )
+    proven._proofs = SimpleNamespace(payments=fake_payments)
+    return proven
 
 
-async def test_its_events_are_omitted_whatever_their_shape() -> None:
-    later = [log_at(LATER_PLACE), log_at(LATER_PLACE) | {"topics": []}]
-    (log,) = await reads([*later, log_at(KNOWN_PLACE)]).logs([{}])
+async def test_events_of_unknown_kind_are_omitted() -> None:
+    later = [build_log(LATER_PLACE), build_log(LATER_PLACE) | {"topics": []}]
+    (log,) = await make_proven_reads([*later, build_log(KNOWN_PLACE)]).logs([{}])
     assert int(log["blockNumber"], 16) == KNOWN.outcome.height
 
 
-async def test_a_malformed_event_of_a_known_kind_is_still_refused() -> None:
+async def test_malformed_event_of_known_kind_is_rejected() -> None:
     with pytest.raises(Untrusted):
-        await reads([log_at(KNOWN_PLACE) | {"topics": []}]).logs([{}])
+        await make_proven_reads([build_log(KNOWN_PLACE) | {"topics": []}]).logs([{}])
 
 
-async def test_a_query_for_its_receipt_names_the_cause() -> None:
+async def test_receipt_of_unknown_kind_reports_newer_release() -> None:
     with pytest.raises(RpcError, match="newer release"):
-        await reads(log_at(LATER_PLACE)).receipt(["0x" + "00" * 32])
+        await make_proven_reads(build_log(LATER_PLACE)).receipt(["0x" + "00" * 32])

@@ -10,68 +10,68 @@ of its clock.
 """
 
 
-def agent(tag: str, bic: str) -> str:
+def agent_xml(tag: str, bic: str) -> str:
     return f"<{tag}><FinInstnId><BICFI>{bic}</BICFI></FinInstnId></{tag}>"
 
 
-def party(tag: str, name: str, town: str = "Bonn", country: str = "DE") -> str:
+def party_xml(tag: str, name: str, town: str = "Bonn", country: str = "DE") -> str:
     return f"<{tag}><Nm>{name}</Nm><PstlAdr><TwnNm>{town}</TwnNm><Ctry>{country}</Ctry></PstlAdr></{tag}>"
 
 
-def account(tag: str, iban: str = IBAN) -> str:
+def account_xml(tag: str, iban: str = IBAN) -> str:
     return f"<{tag}><Id><IBAN>{iban}</IBAN></Id></{tag}>"
 
 
-BETWEEN = agent("InstgAgt", "BANKDEFF") + agent("InstdAgt", "BANKFRPPXXX")
+INTERBANK_AGENTS = agent_xml("InstgAgt", "BANKDEFF") + agent_xml("InstdAgt", "BANKFRPPXXX")
 TRANSFER_HEADER = (
     "<GrpHdr><MsgId>M-1</MsgId><CreDtTm>2026-12-24T09:00:00Z</CreDtTm><NbOfTxs>1</NbOfTxs>"
     "<SttlmInf><SttlmMtd>INDA</SttlmMtd></SttlmInf></GrpHdr>"
 )
 STATUS_HEADER = "<GrpHdr><MsgId>M-1</MsgId><CreDtTm>2026-12-24T09:00:00Z</CreDtTm></GrpHdr>"
-PAID = (
+PAYMENT_FIELDS = (
     f"<PmtId><InstrId>I-1</InstrId><EndToEndId>E-1</EndToEndId><UETR>{UETR}</UETR></PmtId>"
     f'<IntrBkSttlmAmt Ccy="EUR">1250.75</IntrBkSttlmAmt><IntrBkSttlmDt>{DAY}</IntrBkSttlmDt>'
 )
-ABOUT = (
+ORIGINAL_FIELDS = (
     "<OrgnlGrpInf><OrgnlMsgId>M-0</OrgnlMsgId><OrgnlMsgNmId>pacs.008.001.08</OrgnlMsgNmId></OrgnlGrpInf>"
     f"<OrgnlEndToEndId>E-1</OrgnlEndToEndId><OrgnlUETR>{UETR}</OrgnlUETR>"
 )
 CUSTOMERS = (
-    party("Dbtr", "Müller &amp; Söhne") + account("DbtrAcct") + agent("DbtrAgt", "BANKDEFF") + agent("CdtrAgt", "BANKFRPP")
-    + party("Cdtr", "Boulangerie Petit", "Paris", "FR") + account("CdtrAcct", "FR1420041010050500013M02606")
+    party_xml("Dbtr", "Müller &amp; Söhne") + account_xml("DbtrAcct") + agent_xml("DbtrAgt", "BANKDEFF") + agent_xml("CdtrAgt", "BANKFRPP")
+    + party_xml("Cdtr", "Boulangerie Petit", "Paris", "FR") + account_xml("CdtrAcct", "FR1420041010050500013M02606")
 )  # fmt: skip
 ORDER = (
     "<CdtTrfTxInf><PmtId><EndToEndId>E-1</EndToEndId></PmtId>"
     '<Amt><InstdAmt Ccy="EUR">20.50</InstdAmt></Amt>'
-    + party("Cdtr", "Anna Blau")
-    + account("CdtrAcct")
+    + party_xml("Cdtr", "Anna Blau")
+    + account_xml("CdtrAcct")
     + "</CdtTrfTxInf>"
 )
 
 BODIES = {
-    "pacs.008.001.08": f"<FIToFICstmrCdtTrf>{TRANSFER_HEADER}<CdtTrfTxInf>{PAID}<ChrgBr>SHAR</ChrgBr>{BETWEEN}{CUSTOMERS}"
+    "pacs.008.001.08": f"<FIToFICstmrCdtTrf>{TRANSFER_HEADER}<CdtTrfTxInf>{PAYMENT_FIELDS}<ChrgBr>SHAR</ChrgBr>{INTERBANK_AGENTS}{CUSTOMERS}"
     "<RmtInf><Ustrd>Invoice 2026-117</Ustrd></RmtInf></CdtTrfTxInf></FIToFICstmrCdtTrf>",
-    "pacs.009.001.08": f"<FICdtTrf>{TRANSFER_HEADER}<CdtTrfTxInf>{PAID}{BETWEEN}{agent('Dbtr', 'BANKDEFF')}{agent('Cdtr', 'BANKFRPP')}"
+    "pacs.009.001.08": f"<FICdtTrf>{TRANSFER_HEADER}<CdtTrfTxInf>{PAYMENT_FIELDS}{INTERBANK_AGENTS}{agent_xml('Dbtr', 'BANKDEFF')}{agent_xml('Cdtr', 'BANKFRPP')}"
     f"<UndrlygCstmrCdtTrf>{CUSTOMERS}</UndrlygCstmrCdtTrf></CdtTrfTxInf></FICdtTrf>",
-    "pacs.004.001.09": f"<PmtRtr>{TRANSFER_HEADER}<TxInf><RtrId>R-1</RtrId>{ABOUT}"
+    "pacs.004.001.09": f"<PmtRtr>{TRANSFER_HEADER}<TxInf><RtrId>R-1</RtrId>{ORIGINAL_FIELDS}"
     f'<RtrdIntrBkSttlmAmt Ccy="EUR">1250.75</RtrdIntrBkSttlmAmt><IntrBkSttlmDt>{DAY}</IntrBkSttlmDt>'
-    f"{BETWEEN}<RtrRsnInf><Rsn><Cd>AC04</Cd></Rsn></RtrRsnInf></TxInf></PmtRtr>",
-    "pacs.002.001.10": f"<FIToFIPmtStsRpt>{STATUS_HEADER}<TxInfAndSts>{ABOUT}<TxSts>RJCT</TxSts>"
-    f"<StsRsnInf><Rsn><Cd>AM04</Cd></Rsn></StsRsnInf>{BETWEEN}</TxInfAndSts></FIToFIPmtStsRpt>",
-    "camt.056.001.08": f"<FIToFIPmtCxlReq><Assgnmt><Id>M-1</Id><Assgnr>{agent('Agt', 'BANKDEFF')}</Assgnr>"
-    f"<Assgne>{agent('Agt', 'BANKFRPP')}</Assgne><CreDtTm>2026-12-24T09:00:00Z</CreDtTm></Assgnmt>"
-    f"<Undrlyg><TxInf>{ABOUT}<CxlRsnInf><Rsn><Cd>DUPL</Cd></Rsn></CxlRsnInf></TxInf></Undrlyg></FIToFIPmtCxlReq>",
-    "pacs.028.001.03": f"<FIToFIPmtStsReq>{STATUS_HEADER}<TxInf>{ABOUT}{BETWEEN}</TxInf></FIToFIPmtStsReq>",
-    "camt.060.001.05": f"<AcctRptgReq>{STATUS_HEADER}<RptgReq><ReqdMsgNmId>camt.053.001.08</ReqdMsgNmId>{account('Acct')}"
-    f"<AcctOwnr>{agent('Agt', 'BANKDEFF')}</AcctOwnr><RptgPrd><FrToDt><FrDt>2026-12-23</FrDt></FrToDt><Tp>ALLL</Tp></RptgPrd>"
+    f"{INTERBANK_AGENTS}<RtrRsnInf><Rsn><Cd>AC04</Cd></Rsn></RtrRsnInf></TxInf></PmtRtr>",
+    "pacs.002.001.10": f"<FIToFIPmtStsRpt>{STATUS_HEADER}<TxInfAndSts>{ORIGINAL_FIELDS}<TxSts>RJCT</TxSts>"
+    f"<StsRsnInf><Rsn><Cd>AM04</Cd></Rsn></StsRsnInf>{INTERBANK_AGENTS}</TxInfAndSts></FIToFIPmtStsRpt>",
+    "camt.056.001.08": f"<FIToFIPmtCxlReq><Assgnmt><Id>M-1</Id><Assgnr>{agent_xml('Agt', 'BANKDEFF')}</Assgnr>"
+    f"<Assgne>{agent_xml('Agt', 'BANKFRPP')}</Assgne><CreDtTm>2026-12-24T09:00:00Z</CreDtTm></Assgnmt>"
+    f"<Undrlyg><TxInf>{ORIGINAL_FIELDS}<CxlRsnInf><Rsn><Cd>DUPL</Cd></Rsn></CxlRsnInf></TxInf></Undrlyg></FIToFIPmtCxlReq>",
+    "pacs.028.001.03": f"<FIToFIPmtStsReq>{STATUS_HEADER}<TxInf>{ORIGINAL_FIELDS}{INTERBANK_AGENTS}</TxInf></FIToFIPmtStsReq>",
+    "camt.060.001.05": f"<AcctRptgReq>{STATUS_HEADER}<RptgReq><ReqdMsgNmId>camt.053.001.08</ReqdMsgNmId>{account_xml('Acct')}"
+    f"<AcctOwnr>{agent_xml('Agt', 'BANKDEFF')}</AcctOwnr><RptgPrd><FrToDt><FrDt>2026-12-23</FrDt></FrToDt><Tp>ALLL</Tp></RptgPrd>"
     "</RptgReq></AcctRptgReq>",
     "pain.001.001.09": "<CstmrCdtTrfInitn><GrpHdr><MsgId>M-1</MsgId><CreDtTm>2026-12-24T09:00:00Z</CreDtTm><NbOfTxs>2</NbOfTxs>"
     f"<CtrlSum>41</CtrlSum><InitgPty><Nm>Müller</Nm></InitgPty></GrpHdr><PmtInf><PmtInfId>B-1</PmtInfId><PmtMtd>TRF</PmtMtd>"
-    f"<ReqdExctnDt><Dt>{DAY}</Dt></ReqdExctnDt>{party('Dbtr', 'Müller')}{account('DbtrAcct')}{agent('DbtrAgt', 'BANKDEFF')}"
+    f"<ReqdExctnDt><Dt>{DAY}</Dt></ReqdExctnDt>{party_xml('Dbtr', 'Müller')}{account_xml('DbtrAcct')}{agent_xml('DbtrAgt', 'BANKDEFF')}"
     f"{ORDER}{ORDER}</PmtInf></CstmrCdtTrfInitn>",
-    "camt.029.001.09": f"<RsltnOfInvstgtn><Assgnmt><Id>M-1</Id><Assgnr>{agent('Agt', 'BANKFRPP')}</Assgnr>"
-    f"<Assgne>{agent('Agt', 'BANKDEFF')}</Assgne><CreDtTm>2026-12-24T09:00:00Z</CreDtTm></Assgnmt><Sts><Conf>RJCR</Conf></Sts>"
-    f"<CxlDtls><TxInfAndSts>{ABOUT}<CxlStsRsnInf><Rsn><Cd>CUST</Cd></Rsn></CxlStsRsnInf></TxInfAndSts></CxlDtls></RsltnOfInvstgtn>",
+    "camt.029.001.09": f"<RsltnOfInvstgtn><Assgnmt><Id>M-1</Id><Assgnr>{agent_xml('Agt', 'BANKFRPP')}</Assgnr>"
+    f"<Assgne>{agent_xml('Agt', 'BANKDEFF')}</Assgne><CreDtTm>2026-12-24T09:00:00Z</CreDtTm></Assgnmt><Sts><Conf>RJCR</Conf></Sts>"
+    f"<CxlDtls><TxInfAndSts>{ORIGINAL_FIELDS}<CxlStsRsnInf><Rsn><Cd>CUST</Cd></Rsn></CxlStsRsnInf></TxInfAndSts></CxlDtls></RsltnOfInvstgtn>",
     "camt.018.001.05": "<GetBizDayInf><MsgHdr><MsgId>M-1</MsgId></MsgHdr><BizDayInfQryDef><Crit><NewCrit><SchCrit>"
     "<SysCcy>EUR</SysCcy></SchCrit></NewCrit></Crit></BizDayInfQryDef></GetBizDayInf>",
 }  # fmt: skip
@@ -85,27 +85,27 @@ from their schemas.
 """
 
 HEADER = (
-    f'<AppHdr xmlns="{NAMESPACE}head.001.001.02"><Fr>{agent("FIId", "BANKDEFF")}</Fr><To>{agent("FIId", "BANKFRPP")}</To>'
+    f'<AppHdr xmlns="{NAMESPACE}head.001.001.02"><Fr>{agent_xml("FIId", "BANKDEFF")}</Fr><To>{agent_xml("FIId", "BANKFRPP")}</To>'
     "<BizMsgIdr>M-1</BizMsgIdr><MsgDefIdr>NAME</MsgDefIdr><CreDt>2026-12-24T09:00:00Z</CreDt></AppHdr>"
 )
 
 
-def document(name: str = "pacs.008.001.08") -> str:
+def sample_document(name: str = "pacs.008.001.08") -> str:
     """Return a sample message without a header."""
     return f'<Document xmlns="{NAMESPACE}{name}">{BODIES[name]}</Document>'
 
 
-def with_header(name: str = "pacs.008.001.08") -> str:
+def sample_with_header(name: str = "pacs.008.001.08") -> str:
     """Return a sample message with its header, in an envelope."""
-    return f"<Envelope>{HEADER.replace('NAME', name)}{document(name)}</Envelope>"
+    return f"<Envelope>{HEADER.replace('NAME', name)}{sample_document(name)}</Envelope>"
 
 
-def one(text: str | bytes) -> Message:
+def parse_single_message(text: str | bytes) -> Message:
     """Parse a file that contains exactly one message and return that message."""
     [message] = read([text.encode() if isinstance(text, str) else text])
     return message
 
 
-def told(text: str | bytes) -> list[str]:
+def validation_errors(text: str | bytes) -> list[str]:
     """Return the validation errors of the file's only message."""
-    return [str(fault) for fault in one(text).faults]
+    return [str(error) for error in parse_single_message(text).faults]

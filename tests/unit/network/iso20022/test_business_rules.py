@@ -9,26 +9,41 @@ import pytest
 from tallystick.network.iso20022 import bounds, identifier_codes
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Initiation
-from tests.unit.network.iso20022.samples import BODIES, IBAN, UETR, document, one, told, with_header
+from tests.unit.network.iso20022.samples import (
+    BODIES,
+    IBAN,
+    UETR,
+    parse_single_message,
+    sample_document,
+    sample_with_header,
+    validation_errors,
+)
 
 PAYMENT = "FIToFICstmrCdtTrf/CdtTrfTxInf[1]"
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_one_message_of_each_kind_is_taken_with_and_without_its_header(name: str) -> None:
-    for text in (document(name), with_header(name)):
-        assert told(text) == []
-    assert one(with_header(name)).content == one(document(name)).content
+def test_sample_is_valid_with_and_without_header(name: str) -> None:
+    for text in (sample_document(name), sample_with_header(name)):
+        assert validation_errors(text) == []
+    assert (
+        parse_single_message(sample_with_header(name)).content
+        == parse_single_message(sample_document(name)).content
+    )
 
 
-def test_a_payment_is_given_as_settlement_needs_it() -> None:
-    paid = one(with_header()).content
-    assert isinstance(paid, CustomerTransfer)
-    assert (paid.ids.uetr, paid.amount.currency, paid.amount.minor) == (UETR, "EUR", 125_075)
-    assert (paid.instructing.bic, paid.debtor.name) == ("BANKDEFF", "Müller & Söhne")
-    assert paid.debtor_account is not None
-    assert paid.debtor_account.iban == IBAN
-    cover = one(document("pacs.009.001.08")).content
+def test_payment_fields_are_parsed() -> None:
+    payment = parse_single_message(sample_with_header()).content
+    assert isinstance(payment, CustomerTransfer)
+    assert (payment.ids.uetr, payment.amount.currency, payment.amount.minor) == (
+        UETR,
+        "EUR",
+        125_075,
+    )
+    assert (payment.instructing.bic, payment.debtor.name) == ("BANKDEFF", "Müller & Söhne")
+    assert payment.debtor_account is not None
+    assert payment.debtor_account.iban == IBAN
+    cover = parse_single_message(sample_document("pacs.009.001.08")).content
     assert isinstance(cover, BankTransfer)
     assert cover.covers is not None
     assert cover.covers.creditor.town == "Paris"
@@ -71,13 +86,11 @@ def test_a_payment_is_given_as_settlement_needs_it() -> None:
         ("<ChrgBr>SHAR</ChrgBr>", "<ChrgBr>SHAR</ChrgBr><Thing/>", "Thing (line 1): is not allowed here"),
     ],
 )  # fmt: skip
-def test_each_fault_names_the_element_the_value_and_the_rule(
-    old: str, new: str, sentence: str
-) -> None:
-    text = document().replace(old, new)
-    assert text != document()
-    assert any(sentence in each for each in told(text)), told(text)
-    assert one(text).content is None
+def test_errors_name_element_value_and_rule(old: str, new: str, sentence: str) -> None:
+    text = sample_document().replace(old, new)
+    assert text != sample_document()
+    assert any(sentence in error for error in validation_errors(text)), validation_errors(text)
+    assert parse_single_message(text).content is None
 
 
 @pytest.mark.parametrize(
@@ -88,32 +101,38 @@ def test_each_fault_names_the_element_the_value_and_the_rule(
         ("<FIId><FinInstnId><BICFI>BANKFRPP", "<FIId><FinInstnId><BICFI>BANKITMM", "whose InstdAgt is BANKFRPPXXX"),
     ],
 )  # fmt: skip
-def test_header_and_document_agree(old: str, new: str, sentence: str) -> None:
-    assert sentence in told(with_header().replace(old, new))[0]
+def test_header_must_match_document(old: str, new: str, sentence: str) -> None:
+    assert sentence in validation_errors(sample_with_header().replace(old, new))[0]
 
 
-def test_an_advice_is_not_paid_and_a_cover_payment_names_what_it_covers() -> None:
-    text = with_header("pacs.009.001.08")
+def test_advice_is_rejected_and_cover_needs_underlying_payment() -> None:
+    text = sample_with_header("pacs.009.001.08")
     advice = text.replace("</MsgDefIdr>", "</MsgDefIdr><BizSvc>swift.cbprplus.adv.03</BizSvc>")
-    assert "indicates an advice, which moves no funds" in told(advice)[0]
+    assert "indicates an advice, which moves no funds" in validation_errors(advice)[0]
     cover = text.replace("</MsgDefIdr>", "</MsgDefIdr><BizSvc>swift.cbprplus.cov.03</BizSvc>")
-    assert told(cover) == []
-    bare = re.sub("<UndrlygCstmrCdtTrf>.*</UndrlygCstmrCdtTrf>", "", cover)
-    assert "the document has no UndrlygCstmrCdtTrf" in told(bare)[0]
+    assert validation_errors(cover) == []
+    without_underlying = re.sub("<UndrlygCstmrCdtTrf>.*</UndrlygCstmrCdtTrf>", "", cover)
+    assert "the document has no UndrlygCstmrCdtTrf" in validation_errors(without_underlying)[0]
 
 
-def test_a_batch_of_orders_has_the_count_and_the_sum_that_it_says() -> None:
-    text = document("pain.001.001.09")
-    found = one(text).content
-    assert isinstance(found, Initiation)
-    assert [order.amount.minor for order in found.batches[0].orders] == [2_050, 2_050]
-    assert "does not match the sum" in told(text.replace("<CtrlSum>41<", "<CtrlSum>41.01<"))[0]
-    assert "which is 2" in told(text.replace("<NbOfTxs>2<", "<NbOfTxs>3<"))[0]
-    assert "only credit transfers are supported" in told(text.replace(">TRF<", ">CHK<"))[0]
+def test_order_batch_count_and_sum_are_checked() -> None:
+    text = sample_document("pain.001.001.09")
+    initiation = parse_single_message(text).content
+    assert isinstance(initiation, Initiation)
+    assert [order.amount.minor for order in initiation.batches[0].orders] == [2_050, 2_050]
+    assert (
+        "does not match the sum"
+        in validation_errors(text.replace("<CtrlSum>41<", "<CtrlSum>41.01<"))[0]
+    )
+    assert "which is 2" in validation_errors(text.replace("<NbOfTxs>2<", "<NbOfTxs>3<"))[0]
+    assert (
+        "only credit transfers are supported"
+        in validation_errors(text.replace(">TRF<", ">CHK<"))[0]
+    )
 
 
-def test_so_many_faults_are_listed_and_the_others_counted() -> None:
-    [message] = read([document().replace("<ChrgBr>", "<X/>" * 30 + "<ChrgBr>").encode()])
+def test_errors_beyond_limit_are_only_counted() -> None:
+    [message] = read([sample_document().replace("<ChrgBr>", "<X/>" * 30 + "<ChrgBr>").encode()])
     assert len(message.faults) == bounds.FAULTS_MAX
     assert message.faults_more == 10
 
@@ -131,7 +150,7 @@ def test_so_many_faults_are_listed_and_the_others_counted() -> None:
         ("41111111111111110000000000", False),
     ],
 )
-def test_card_numbers_are_found_and_others_are_left_alone(text: str, holds: bool) -> None:
+def test_card_numbers_are_detected_without_false_positives(text: str, holds: bool) -> None:
     assert identifier_codes.holds_card_number(text) is holds
 
 
@@ -143,27 +162,29 @@ def test_card_numbers_are_found_and_others_are_left_alone(text: str, holds: bool
         "ES9121000418450200051332", "IT60X0542811101000000123456", "BE68539007547034", "AT611904300234573201", "LU280019400644750000",
     ],
 )  # fmt: skip
-def test_the_examples_of_the_iban_registry_are_ibans(iban: str) -> None:
-    assert identifier_codes.iban_fault(iban) is None
-    assert identifier_codes.iban_fault(iban[:-1] + ("1" if iban[-1] != "1" else "2")) is not None
+def test_iban_registry_examples_are_valid(iban: str) -> None:
+    assert identifier_codes.find_iban_error(iban) is None
+    assert (
+        identifier_codes.find_iban_error(iban[:-1] + ("1" if iban[-1] != "1" else "2")) is not None
+    )
 
 
 @pytest.mark.control(
     "PCI 3.4.1", "error messages show only the last four digits of a rejected card number"
 )
-def test_a_card_number_is_shown_in_no_fault_whatever_the_rule() -> None:
+def test_errors_never_show_full_card_number() -> None:
     number = "4111 1111 1111 1111"
     extra = f"<SplmtryData><Envlp><Note xmlns='urn:x'>{number}</Note></Envlp></SplmtryData></FIToFICstmrCdtTrf>"
     for text in (
-        document().replace("Invoice 2026-117", f"{number} {'long ' * 40}"),
-        document().replace("SHAR", number),
-        document().replace("</FIToFICstmrCdtTrf>", extra),
+        sample_document().replace("Invoice 2026-117", f"{number} {'long ' * 40}"),
+        sample_document().replace("SHAR", number),
+        sample_document().replace("</FIToFICstmrCdtTrf>", extra),
     ):
-        [fault] = told(text)
-        assert "…1111" in fault
-        assert "4111" not in fault
+        [error] = validation_errors(text)
+        assert "…1111" in error
+        assert "4111" not in error
 
 
-def test_an_lei_has_its_check_digits() -> None:
-    assert identifier_codes.lei_fault("529900T8BM49AURSDO55") is None
-    assert identifier_codes.lei_fault("529900T8BM49AURSDO56") is not None
+def test_lei_check_digits_are_validated() -> None:
+    assert identifier_codes.find_lei_error("529900T8BM49AURSDO55") is None
+    assert identifier_codes.find_lei_error("529900T8BM49AURSDO56") is not None

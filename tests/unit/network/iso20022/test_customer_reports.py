@@ -11,11 +11,17 @@ from xsdata.formats.dataclass.parsers import XmlParser
 from xsdata.formats.dataclass.serializers import XmlSerializer
 
 from tallystick.network.iso20022 import camt_writer, status_writer
-from tallystick.network.iso20022.entry_details import details_of
-from tallystick.network.iso20022.status_writer import Status, Writer
+from tallystick.network.iso20022.entry_details import extract_details
+from tallystick.network.iso20022.status_writer import RespondingBank, Status
 from tallystick.network.iso20022.values import Account
-from tests.unit.network.iso20022.samples import IBAN, document, one
-from tests.unit.network.iso20022.test_status_writer import BY, BY_NUMBER, NOW, judged, texts
+from tests.unit.network.iso20022.samples import IBAN, parse_single_message, sample_document
+from tests.unit.network.iso20022.test_status_writer import (
+    NOW,
+    ROUTING_NUMBER_WRITER,
+    WRITER,
+    find_texts,
+    judged,
+)
 
 __all__ = ["judged"]
 
@@ -28,62 +34,76 @@ CREDIT_NOTE = (
 )
 
 
-def parsed(name: str, content: bytes):
+def parse_pain_002(name: str, content: bytes):
     """Parse `content` with schema-generated classes and check that they serialize the same
     elements.
     """
     module = name.replace(".", "_")
-    kind = import_module(f"pyiso20022.pain.{module}.{module}").Document
-    found = XmlParser().from_bytes(content, kind)
-    again = XmlSerializer().render(found).encode()
-    ours, theirs = ([it.tag for it in etree.fromstring(each).iter()] for each in (content, again))
-    assert ours == theirs
-    return found.cstmr_pmt_sts_rpt
+    document_class = import_module(f"pyiso20022.pain.{module}.{module}").Document
+    parsed_document = XmlParser().from_bytes(content, document_class)
+    serialized = XmlSerializer().render(parsed_document).encode()
+    original_tags, serialized_tags = (
+        [element.tag for element in etree.fromstring(xml).iter()] for xml in (content, serialized)
+    )
+    assert original_tags == serialized_tags
+    return parsed_document.cstmr_pmt_sts_rpt
 
 
-@pytest.mark.parametrize("by", [BY, BY_NUMBER, Writer("B4NKDEFF", None, None, None)])
+@pytest.mark.parametrize(
+    "by", [WRITER, ROUTING_NUMBER_WRITER, RespondingBank("B4NKDEFF", None, None, None)]
+)
 @pytest.mark.parametrize(("name", "report"), VERSIONS)
-def test_an_order_gets_the_pain_002_of_its_version(name: str, report: str, by: Writer) -> None:
+def test_order_gets_matching_pain_002_version(name: str, report: str, by: RespondingBank) -> None:
     status = Status("RJCT", "AM04", LONG.strip())
-    content = status_writer.order_status(by, one(document(name)), 2, status, NOW, "A-1")
-    found = parsed(report, content)
-    assert found.orgnl_grp_inf_and_sts.orgnl_msg_id == "M-1"
-    [batch] = found.orgnl_pmt_inf_and_sts
+    content = status_writer.build_order_status_report(
+        by, parse_single_message(sample_document(name)), 2, status, NOW, "A-1"
+    )
+    status_report = parse_pain_002(report, content)
+    assert status_report.orgnl_grp_inf_and_sts.orgnl_msg_id == "M-1"
+    [batch] = status_report.orgnl_pmt_inf_and_sts
     [order] = batch.tx_inf_and_sts
     assert (batch.orgnl_pmt_inf_id, order.sts_id, order.orgnl_end_to_end_id) == ("B-1", "2", "E-1")
-    assert status_writer.status_in(content) == status
+    assert status_writer.parse_status(content) == status
 
 
 @pytest.mark.parametrize(("name", "report"), VERSIONS)
-def test_an_invalid_file_is_rejected_as_a_group(name: str, report: str) -> None:
-    message = one(document(name).replace("20.50", "20.505"))
-    content = status_writer.orders_rejected(BY, message, "FF01", str(message.faults[0]), NOW, "A-1")
-    group = parsed(report, content).orgnl_grp_inf_and_sts
+def test_invalid_file_is_rejected_as_group(name: str, report: str) -> None:
+    message = parse_single_message(sample_document(name).replace("20.50", "20.505"))
+    content = status_writer.build_initiation_rejection(
+        WRITER, message, "FF01", str(message.faults[0]), NOW, "A-1"
+    )
+    group = parse_pain_002(report, content).orgnl_grp_inf_and_sts
     assert (group.orgnl_msg_id, group.sts_rsn_inf[0].rsn.cd) == ("M-1", "FF01")
     assert b"<GrpSts>RJCT</GrpSts>" in content
 
 
 @pytest.mark.parametrize("text", [LONG.strip(), LONG * 2])
-def test_a_long_reason_is_split_between_words(judged, text: str) -> None:
-    content = status_writer.payment_status(
-        BY, one(document()), None, "PDNG", None, text, NOW, "A-1"
+def test_long_reason_is_split_at_word_boundaries(judged, text: str) -> None:
+    content = status_writer.build_payment_status_report(
+        WRITER, parse_single_message(sample_document()), None, "PDNG", None, text, NOW, "A-1"
     )
-    lines = texts(judged(content)["pacs.002.001.10"], "AddtlInf")
+    lines = find_texts(judged(content)["pacs.002.001.10"], "AddtlInf")
     words = [word for line in lines for word in line.removesuffix("...").split()]
     assert len(lines) == 2
     assert words == text.split()[: len(words)]
 
 
 @pytest.mark.parametrize("name", ["pacs.008.001.08", "pain.001.001.03"])
-def test_an_entry_keeps_structured_remittance_and_has_a_plain_booking_date(judged, name) -> None:
-    text = document(name).replace("<RmtInf><Ustrd>Invoice 2026-117</Ustrd></RmtInf>", "")
-    message = one(text.replace("</CdtTrfTxInf>", f"<RmtInf>{CREDIT_NOTE}</RmtInf></CdtTrfTxInf>"))
+def test_entry_keeps_structured_remittance_and_plain_booking_date(judged, name) -> None:
+    text = sample_document(name).replace("<RmtInf><Ustrd>Invoice 2026-117</Ustrd></RmtInf>", "")
+    message = parse_single_message(
+        text.replace("</CdtTrfTxInf>", f"<RmtInf>{CREDIT_NOTE}</RmtInf></CdtTrfTxInf>")
+    )
     entry = camt_writer.Entry(
-        "7-1", 2050, datetime(2026, 12, 24, 9, tzinfo=UTC), details_of(message)
+        "7-1", 2050, datetime(2026, 12, 24, 9, tzinfo=UTC), extract_details(message)
     )
     account, money = Account(IBAN, None, "EUR"), camt_writer.Money("EUR", 2)
-    report = camt_writer.Report(camt_writer.SINGLE, "M-1", "R-1", NOW, account, money, [entry])
-    content = camt_writer.report_file(BY.agent, report)
-    assert texts(judged(content)[camt_writer.SINGLE], "TxDtTm") == ["2026-12-24T09:00:00+00:00"]
+    report = camt_writer.Report(
+        camt_writer.NOTIFICATION, "M-1", "R-1", NOW, account, money, [entry]
+    )
+    content = camt_writer.build_report_file(WRITER.agent, report)
+    assert find_texts(judged(content)[camt_writer.NOTIFICATION], "TxDtTm") == [
+        "2026-12-24T09:00:00+00:00"
+    ]
     assert f"<RmtInf>{CREDIT_NOTE}</RmtInf>".encode() in content
     assert b"<BookgDt><Dt>2026-12-24</Dt></BookgDt>" in content

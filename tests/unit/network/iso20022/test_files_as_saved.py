@@ -7,54 +7,59 @@ import pytest
 from tallystick.network.iso20022 import bounds, xml_parser
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.messages import NAMESPACE, Message, read
-from tests.unit.network.iso20022.samples import document, one, told, with_header
+from tests.unit.network.iso20022.samples import (
+    parse_single_message,
+    sample_document,
+    sample_with_header,
+    validation_errors,
+)
 
-CLEAN = one(document())
+CLEAN = parse_single_message(sample_document())
 
 
-def declared(encoding: str, text: str = "") -> str:
-    return f'<?xml version="1.0" encoding="{encoding}"?>\n{text or document()}'
+def with_declaration(encoding: str, text: str = "") -> str:
+    return f'<?xml version="1.0" encoding="{encoding}"?>\n{text or sample_document()}'
 
 
-def refusal(content: str | bytes) -> str:
+def get_read_error(content: str | bytes) -> str:
     """Return the error message with which the whole file is refused."""
-    with pytest.raises(Unreadable) as caught:
+    with pytest.raises(Unreadable) as exc_info:
         read([content.encode() if isinstance(content, str) else content])
-    return caught.value.sentence
+    return exc_info.value.sentence
 
 
-def in_small_pieces(content: bytes) -> tuple[Message, ...]:
-    return read(content[at : at + 7] for at in range(0, len(content), 7))
+def read_in_small_chunks(content: bytes) -> tuple[Message, ...]:
+    return read(content[offset : offset + 7] for offset in range(0, len(content), 7))
 
 
 @pytest.mark.parametrize(
     "content",
     [
-        document().encode("utf-8-sig"),
-        document().encode("utf-16"),
-        declared("UTF-8").encode("utf-16"),  # Notepad keeps the declaration
-        declared("UTF-16").encode("utf-16-be"),
-        declared("UTF-16").encode(),  # re-encoded without updating the declaration
-        declared("ISO-8859-1").encode("latin-1"),
-        declared("windows-1252").encode("cp1252"),
-        declared("ISO-8859-1").encode("utf-8-sig"),
-        ("\n  " + declared("UTF-8")).encode(),
-        declared("UTF-8").replace("\n", "\r\n").encode(),
-        document().replace("><", ">\r\n\t<").encode(),
-        document().encode() + b"\r\n\x1a",
-        document().encode().ljust(8_000, b"\0"),
-        document().replace("><", "><!-- a note --><?tool x?><").encode(),
-        document().replace("1250.75", "12<!-- x -->50.75").encode(),
-        document().replace("<", "<pay:").replace("<pay:/", "</pay:").replace(" xmlns=", " xmlns:pay=").encode(),
-        document().replace("1250.75", "<![CDATA[1250.75]]>").encode(),
-        document().replace("Müller", "M&#252;ller").encode(),
-        document().replace("<Document", '<Document xmlns:i="http://www.w3.org/2001/XMLSchema-instance" i:schemaLocation="a b"').encode(),
-        f"<s:Envelope xmlns:s='soap'><s:Body><Document><x/>{document()}</Document></s:Body></s:Envelope>".encode(),
+        sample_document().encode("utf-8-sig"),
+        sample_document().encode("utf-16"),
+        with_declaration("UTF-8").encode("utf-16"),  # Notepad keeps the declaration
+        with_declaration("UTF-16").encode("utf-16-be"),
+        with_declaration("UTF-16").encode(),  # re-encoded without updating the declaration
+        with_declaration("ISO-8859-1").encode("latin-1"),
+        with_declaration("windows-1252").encode("cp1252"),
+        with_declaration("ISO-8859-1").encode("utf-8-sig"),
+        ("\n  " + with_declaration("UTF-8")).encode(),
+        with_declaration("UTF-8").replace("\n", "\r\n").encode(),
+        sample_document().replace("><", ">\r\n\t<").encode(),
+        sample_document().encode() + b"\r\n\x1a",
+        sample_document().encode().ljust(8_000, b"\0"),
+        sample_document().replace("><", "><!-- a note --><?tool x?><").encode(),
+        sample_document().replace("1250.75", "12<!-- x -->50.75").encode(),
+        sample_document().replace("<", "<pay:").replace("<pay:/", "</pay:").replace(" xmlns=", " xmlns:pay=").encode(),
+        sample_document().replace("1250.75", "<![CDATA[1250.75]]>").encode(),
+        sample_document().replace("Müller", "M&#252;ller").encode(),
+        sample_document().replace("<Document", '<Document xmlns:i="http://www.w3.org/2001/XMLSchema-instance" i:schemaLocation="a b"').encode(),
+        f"<s:Envelope xmlns:s='soap'><s:Body><Document><x/>{sample_document()}</Document></s:Body></s:Envelope>".encode(),
     ],
 )  # fmt: skip
-def test_a_message_is_the_same_however_it_was_saved(content: bytes) -> None:
-    for found in (read([content]), in_small_pieces(content)):
-        [message] = found
+def test_message_parses_identically_in_any_saved_form(content: bytes) -> None:
+    for messages in (read([content]), read_in_small_chunks(content)):
+        [message] = messages
         assert message.faults == ()
         assert message.content == CLEAN.content
         assert message.canonical == CLEAN.canonical
@@ -63,22 +68,27 @@ def test_a_message_is_the_same_however_it_was_saved(content: bytes) -> None:
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
-        (document().encode("latin-1"), "Line 1 contains the byte 0xFC, which is invalid in UTF-8"),
         (
-            declared("UTF-8").encode("cp1252"),
+            sample_document().encode("latin-1"),
+            "Line 1 contains the byte 0xFC, which is invalid in UTF-8",
+        ),
+        (
+            with_declaration("UTF-8").encode("cp1252"),
             "Line 2 contains the byte 0xFC, which is invalid in UTF-8",
         ),
-        (declared("ISO-8859-1").encode(), "declares ISO-8859-1 but is encoded in UTF-8"),
+        (with_declaration("ISO-8859-1").encode(), "declares ISO-8859-1 but is encoded in UTF-8"),
         (
-            declared("ISO-8859-1", document().replace("Petit", "€")).encode("cp1252"),
+            with_declaration("ISO-8859-1", sample_document().replace("Petit", "€")).encode(
+                "cp1252"
+            ),
             "probably saved as windows-1252",
         ),
         (
-            declared("x-mac-roman").encode("latin-1"),
+            with_declaration("x-mac-roman").encode("latin-1"),
             "declares the unsupported encoding x-mac-roman",
         ),
-        (document().encode("utf-32"), "UTF-32"),
-        (declared("cp037").encode("cp037"), "EBCDIC"),
+        (sample_document().encode("utf-32"), "UTF-32"),
+        (with_declaration("cp037").encode("cp037"), "EBCDIC"),
         (b"PK\x03\x04...", "ZIP"),
         (b"\x1f\x8b\x08...", "gzip"),
         (b"{1:F01BANKDEFFAXXX0000000000}", "SWIFT MT"),
@@ -86,77 +96,85 @@ def test_a_message_is_the_same_however_it_was_saved(content: bytes) -> None:
         (b"\xef\xbb\xbf \n", "contains no ISO 20022 message"),
         ("MsgId;Amount\n1;2", "not XML"),
         ("<html><body>Sign in</body></html>", "contains no ISO 20022 message"),
-        (f"<Message><![CDATA[{document()}]]></Message>", "contains a message as escaped text"),
         (
-            f"<Message>{document().replace('<', '&lt;')}</Message>",
+            f"<Message><![CDATA[{sample_document()}]]></Message>",
             "contains a message as escaped text",
         ),
-        (document().replace("&amp;", "&"), "write & as &amp;"),
-        (document().replace("ü", "&uuml;"), "use the character itself"),
-        (document().replace("<Document", "<p:Document"), "without its xmlns declarations"),
+        (
+            f"<Message>{sample_document().replace('<', '&lt;')}</Message>",
+            "contains a message as escaped text",
+        ),
+        (sample_document().replace("&amp;", "&"), "write & as &amp;"),
+        (sample_document().replace("ü", "&uuml;"), "use the character itself"),
+        (sample_document().replace("<Document", "<p:Document"), "without its xmlns declarations"),
         ("<Document", "is truncated"),
-        (document().replace("<Document", "<Document a=1"), "XML is not well-formed"),
-        (document().replace("Petit", "\x01"), "Control characters are not allowed"),
-        ("\0" + document(), "not XML"),
-        (document() + "end of file", "non-XML content after the end of a document"),
+        (sample_document().replace("<Document", "<Document a=1"), "XML is not well-formed"),
+        (sample_document().replace("Petit", "\x01"), "Control characters are not allowed"),
+        ("\0" + sample_document(), "not XML"),
+        (sample_document() + "end of file", "non-XML content after the end of a document"),
     ],
 )
-def test_a_file_that_cannot_be_read_is_told_why(content: str | bytes, cause: str) -> None:
-    assert cause in refusal(content)
+def test_unreadable_file_gives_specific_error(content: str | bytes, cause: str) -> None:
+    assert cause in get_read_error(content)
 
 
-def test_a_file_that_was_cut_short_is_refused_whole_wherever_it_ends() -> None:
-    whole = (with_header() + "\n" + with_header()).encode()
-    first = len(with_header().encode())
-    for end in range(1, len(whole), 11):
-        if end in (first, first + 1):
+def test_file_truncated_at_any_offset_is_rejected() -> None:
+    content = (sample_with_header() + "\n" + sample_with_header()).encode()
+    first_length = len(sample_with_header().encode())
+    for end in range(1, len(content), 11):
+        if end in (first_length, first_length + 1):
             continue  # indistinguishable from a file with one message
         with pytest.raises(Unreadable):
-            read([whole[:end]])
-    assert len(read([whole])) == 2
+            read([content[:end]])
+    assert len(read([content])) == 2
 
 
 @pytest.mark.parametrize(
     "between",
     ["", "\n", "\r\n\r\n", "\ufeff", '\n<?xml version="1.0" encoding="UTF-8"?>\n', "<!-- next -->"],
 )
-def test_several_messages_of_a_file_are_all_judged(between: str) -> None:
-    bad = with_header("pacs.002.001.10").replace("RJCT", "REJECTED")
-    content = between.join([with_header(), bad, document("camt.060.001.05")]).encode()
-    for found in (read([content]), in_small_pieces(content)):
-        assert [each.name for each in found] == [
+def test_every_message_in_file_is_validated(between: str) -> None:
+    invalid_message = sample_with_header("pacs.002.001.10").replace("RJCT", "REJECTED")
+    content = between.join(
+        [sample_with_header(), invalid_message, sample_document("camt.060.001.05")]
+    ).encode()
+    for messages in (read([content]), read_in_small_chunks(content)):
+        assert [message.name for message in messages] == [
             "pacs.008.001.08",
             "pacs.002.001.10",
             "camt.060.001.05",
         ]
-        assert [not each.faults for each in found] == [True, False, True]
-    [first, second] = read([f"<All>{document()}{document()}</All>".encode()])
+        assert [not message.faults for message in messages] == [True, False, True]
+    [first, second] = read([f"<All>{sample_document()}{sample_document()}</All>".encode()])
     assert first.content_hash == second.content_hash
 
 
 @pytest.mark.parametrize("size", range(60, 1_400, 97))
-def test_messages_are_found_wherever_a_piece_of_the_file_ends(
+def test_messages_are_found_across_any_chunk_boundary(
     monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    monkeypatch.setattr(xml_parser, "PIECE_BYTES", size)
-    for between in ("", "\ufeff", '\n<?xml version="1.0" encoding="UTF-8"?>\n'):
-        content = between.join(3 * [document()]).encode()
-        found = read(content[at : at + size] for at in range(0, len(content), size))
-        assert [each.canonical for each in found] == 3 * [CLEAN.canonical]
+    monkeypatch.setattr(xml_parser, "CHUNK_BYTES", size)
+    for separator in ("", "\ufeff", '\n<?xml version="1.0" encoding="UTF-8"?>\n'):
+        content = separator.join(3 * [sample_document()]).encode()
+        messages = read(content[offset : offset + size] for offset in range(0, len(content), size))
+        assert [message.canonical for message in messages] == 3 * [CLEAN.canonical]
 
 
-def test_an_archive_in_several_encodings_is_refused_before_a_name_changes() -> None:
-    latin = declared("ISO-8859-1").encode("latin-1")
+def test_archive_with_mixed_encodings_is_rejected() -> None:
+    latin = with_declaration("ISO-8859-1").encode("latin-1")
     assert len(read([latin + b"\n" + latin])) == 2
-    for content in (latin + declared("UTF-8").encode(), latin + document().encode()):
-        assert "a document in UTF-8, but the file started in a different encoding" in refusal(
-            content
+    for content in (latin + with_declaration("UTF-8").encode(), latin + sample_document().encode()):
+        assert (
+            "a document in UTF-8, but the file started in a different encoding"
+            in get_read_error(content)
         )
-    assert len(read([(declared("UTF-8") + declared("UTF-8")).encode("utf-16")])) == 2
+    assert (
+        len(read([(with_declaration("UTF-8") + with_declaration("UTF-8")).encode("utf-16")])) == 2
+    )
 
 
-def test_lines_are_counted_from_the_beginning_of_the_file() -> None:
-    content = f"\n\n{document()}\n\n" + document().replace("SHAR", "\nNONE")
+def test_line_numbers_count_from_start_of_file() -> None:
+    content = f"\n\n{sample_document()}\n\n" + sample_document().replace("SHAR", "\nNONE")
     [_, second] = read([content.encode()])
     assert second.line == 5
     assert "ChrgBr (line 5)" in str(second.faults[0])
@@ -165,39 +183,39 @@ def test_lines_are_counted_from_the_beginning_of_the_file() -> None:
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
-        ('<!DOCTYPE a [<!ENTITY b "c">]>' + document(), "DOCTYPE"),
-        ('<!DOCTYPE a SYSTEM "file:///etc/hostname">' + document(), "DOCTYPE"),
+        ('<!DOCTYPE a [<!ENTITY b "c">]>' + sample_document(), "DOCTYPE"),
+        ('<!DOCTYPE a SYSTEM "file:///etc/hostname">' + sample_document(), "DOCTYPE"),
         ('<a xmlns:i="http://www.w3.org/2001/XInclude"><i:include href="b.xml"/></a>', "XInclude"),
         ("<a>" * (bounds.DEPTH_MAX + 1), "more than 48 elements deep"),
     ],
 )
-def test_nothing_is_expanded_opened_or_nested_without_end(content: str, cause: str) -> None:
-    assert cause in refusal(content)
+def test_doctype_xinclude_and_deep_nesting_are_rejected(content: str, cause: str) -> None:
+    assert cause in get_read_error(content)
 
 
-def test_a_file_may_have_its_greatest_size_and_no_byte_more(
+def test_file_size_limit_is_exact(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    content = document().encode()
+    content = sample_document().encode()
     monkeypatch.setattr(bounds, "FILE_BYTES_MAX", len(content))
-    assert in_small_pieces(content)[0].faults == ()
-    assert "is larger than" in refusal(content + b" ")
+    assert read_in_small_chunks(content)[0].faults == ()
+    assert "is larger than" in get_read_error(content + b" ")
 
 
-def test_a_file_may_hold_so_many_messages_and_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_messages_per_file_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "MESSAGES_MAX", 2)
-    assert len(read([2 * document().encode()])) == 2
-    assert "more than 2 messages" in refusal(f"<a>{3 * document()}</a>")
-    assert "more than 2 documents" in refusal("<a/><b/><c/>")
+    assert len(read([2 * sample_document().encode()])) == 2
+    assert "more than 2 messages" in get_read_error(f"<a>{3 * sample_document()}</a>")
+    assert "more than 2 documents" in get_read_error("<a/><b/><c/>")
 
 
-def test_what_looks_like_a_message_is_never_passed_over() -> None:
-    [first, second] = read([f"<a>{document()}<Document><b/></Document></a>".encode()])
+def test_malformed_message_is_reported_not_skipped() -> None:
+    [first, second] = read([f"<a>{sample_document()}<Document><b/></Document></a>".encode()])
     assert first.faults == ()
     assert "has no namespace" in str(second.faults[0])
-    header, _, _ = with_header().removeprefix("<Envelope>").partition("<Document")
-    [lonely] = read([header.encode()])
-    assert "is not followed by a Document" in str(lonely.faults[0])
+    header, _, _ = sample_with_header().removeprefix("<Envelope>").partition("<Document")
+    [header_only] = read([header.encode()])
+    assert "is not followed by a Document" in str(header_only.faults[0])
 
 
 @pytest.mark.parametrize(
@@ -208,17 +226,17 @@ def test_what_looks_like_a_message_is_never_passed_over() -> None:
         ("pacs.003.001.08", "not a supported message"),
     ],
 )
-def test_other_messages_and_versions_are_named(name: str, said: str) -> None:
-    [fault] = told(
+def test_unsupported_message_or_version_is_named_in_error(name: str, said: str) -> None:
+    [error] = validation_errors(
         f'<Document xmlns="{NAMESPACE}{name}"><Any><Thing a="1">text</Thing></Any></Document>'
     )
-    assert name in fault
-    assert said in fault
+    assert name in error
+    assert said in error
 
 
-def test_a_document_within_supplementary_data_is_part_of_its_message() -> None:
-    extra = f"<SplmtryData><Envlp>{document('pacs.002.001.10')}</Envlp></SplmtryData></FIToFICstmrCdtTrf>"
-    [message] = read([document().replace("</FIToFICstmrCdtTrf>", extra).encode()])
+def test_document_in_supplementary_data_is_not_separate_message() -> None:
+    extra = f"<SplmtryData><Envlp>{sample_document('pacs.002.001.10')}</Envlp></SplmtryData></FIToFICstmrCdtTrf>"
+    [message] = read([sample_document().replace("</FIToFICstmrCdtTrf>", extra).encode()])
     assert message.faults == ()
     assert message.content == CLEAN.content
     assert message.canonical != CLEAN.canonical

@@ -13,12 +13,12 @@ import pytest
 from lxml import etree
 
 from tallystick.network.iso20022.errors import Unreadable
-from tallystick.network.iso20022.field_formats import Format
+from tallystick.network.iso20022.field_formats import FieldFormat
 from tallystick.network.iso20022.message_definitions import DOCUMENTS, HEADERS
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.structure_notation import UNBOUNDED, Group
 from tallystick.network.iso20022.xsd_validation import Schemas
-from tests.unit.network.iso20022.samples import BODIES, WITHOUT_SCHEMA, with_header
+from tests.unit.network.iso20022.samples import BODIES, WITHOUT_SCHEMA, sample_with_header
 
 XS = "{http://www.w3.org/2001/XMLSchema}"
 
@@ -35,7 +35,7 @@ PROBES = [
 
 
 @pytest.fixture(scope="module")
-def published(shared_vectors: Path) -> Path:
+def published_dir(shared_vectors: Path) -> Path:
     folder = shared_vectors / "iso20022"
     if not folder.is_dir():
         pytest.skip(f"no published schemas at {folder}")
@@ -47,11 +47,15 @@ class Schema:
 
     def __init__(self, path: Path) -> None:
         root = etree.parse(path).getroot()
-        self.types = {each.get("name"): each for each in root if each.tag != f"{XS}element"}
-        self.roots = {each.get("name"): each.get("type") for each in root.iter(f"{XS}element")}
+        self.types = {
+            element.get("name"): element for element in root if element.tag != f"{XS}element"
+        }
+        self.roots = {
+            element.get("name"): element.get("type") for element in root.iter(f"{XS}element")
+        }
 
     @cache  # noqa: B019  # a handful of schemas, for one test
-    def allowed(self, name: str) -> list[bool]:
+    def probe_results(self, name: str) -> list[bool]:
         """Return whether the simple type `name` accepts each probe value."""
         text = etree.tostring(self.types[name]).decode()
         namespace = f'xmlns:xs="{XS[1:-1]}"'
@@ -60,147 +64,161 @@ class Schema:
                 f'<xs:schema {namespace}><xs:element name="x" type="{name}"/>{text}</xs:schema>'
             )
         )
-        found = []
-        for probe in [*PROBES, *longer(self.types[name])]:
+        results = []
+        for probe in [*PROBES, *build_extra_probes(self.types[name])]:
             element = etree.Element("x")
             element.text = probe
-            found.append(schema.validate(element))
-        return found
+            results.append(schema.validate(element))
+        return results
 
 
-def longer(simple_type: Any) -> list[str]:
+def build_extra_probes(simple_type: Any) -> list[str]:
     """Return strings at and just above the type's maximum length, plus its enumerated codes."""
-    lengths = [int(each.get("value")) for each in simple_type.iter(f"{XS}maxLength")]
-    codes = [each.get("value") for each in simple_type.iter(f"{XS}enumeration")]
-    return [*("x" * (length + more) for length in lengths for more in (0, 1)), *codes]
+    lengths = [int(facet.get("value")) for facet in simple_type.iter(f"{XS}maxLength")]
+    codes = [facet.get("value") for facet in simple_type.iter(f"{XS}enumeration")]
+    return [*("x" * (length + excess) for length in lengths for excess in (0, 1)), *codes]
 
 
-def compare(
-    schema: Schema, type_name: str, ours: Group | Format, path: str, seen: set[tuple[str, int]]
+def assert_matches_schema(
+    schema: Schema,
+    type_name: str,
+    definition: Group | FieldFormat,
+    path: str,
+    seen: set[tuple[str, int]],
 ) -> None:
     """Recursively compare a published type with this project's definition of it."""
-    if (type_name, id(ours)) in seen:
+    if (type_name, id(definition)) in seen:
         return
-    seen.add((type_name, id(ours)))
-    theirs = schema.types[type_name]
-    simple = theirs.find(f"{XS}simpleContent/{XS}extension")
-    if simple is not None:
-        assert isinstance(ours, Format)
-        assert ours.is_amount, path
-        type_name, theirs = simple.get("base"), schema.types[simple.get("base")]
-    if theirs.tag == f"{XS}simpleType":
-        assert isinstance(ours, Format), path
-        probes = [*PROBES, *longer(theirs)]
-        said = [ours.misfit(probe) is None for probe in probes]
-        different = [
+    seen.add((type_name, id(definition)))
+    schema_type = schema.types[type_name]
+    extension = schema_type.find(f"{XS}simpleContent/{XS}extension")
+    if extension is not None:
+        assert isinstance(definition, FieldFormat)
+        assert definition.is_amount, path
+        type_name, schema_type = extension.get("base"), schema.types[extension.get("base")]
+    if schema_type.tag == f"{XS}simpleType":
+        assert isinstance(definition, FieldFormat), path
+        probes = [*PROBES, *build_extra_probes(schema_type)]
+        our_results = [definition.misfit(probe) is None for probe in probes]
+        mismatches = [
             probe
-            for probe, a, b in zip(probes, said, schema.allowed(type_name), strict=True)
-            if a != b
+            for probe, our_result, schema_result in zip(
+                probes, our_results, schema.probe_results(type_name), strict=True
+            )
+            if our_result != schema_result
         ]
-        assert different == [], f"{path}: {type_name}"
+        assert mismatches == [], f"{path}: {type_name}"
         return
-    assert isinstance(ours, Group), path
-    [content] = theirs
+    assert isinstance(definition, Group), path
+    [content] = schema_type
     if content.find(f"{XS}any") is not None:
-        assert ours.free, path
+        assert definition.free, path
         return
-    assert ours.choice is (content.tag == f"{XS}choice"), path
+    assert definition.choice is (content.tag == f"{XS}choice"), path
     parts = [
         (
-            each.get("name"),
-            int(each.get("minOccurs", "1")),
-            UNBOUNDED if each.get("maxOccurs") == "unbounded" else int(each.get("maxOccurs", "1")),
+            element.get("name"),
+            int(element.get("minOccurs", "1")),
+            UNBOUNDED
+            if element.get("maxOccurs") == "unbounded"
+            else int(element.get("maxOccurs", "1")),
         )
-        for each in content
+        for element in content
     ]
-    assert [(each.tag, each.least, each.most) for each in ours.parts.values()] == parts, (
+    assert [(part.tag, part.least, part.most) for part in definition.parts.values()] == parts, (
         f"{path}: {type_name}"
     )
-    for each in content:
-        name = each.get("name")
-        compare(schema, each.get("type"), ours.parts[name].content, f"{path}/{name}", seen)
+    for element in content:
+        name = element.get("name")
+        assert_matches_schema(
+            schema, element.get("type"), definition.parts[name].content, f"{path}/{name}", seen
+        )
 
 
 @pytest.mark.parametrize("name", WITHOUT_SCHEMA)
-def test_other_versions_have_the_elements_of_their_generated_bindings(name: str) -> None:
+def test_other_versions_match_generated_bindings(name: str) -> None:
     module = name.replace(".", "_")
     pending = [
         (import_module(f"pyiso20022.{name[:4]}.{module}.{module}").Document, DOCUMENTS[name])
     ]
     seen = set()
     while pending:
-        theirs, ours = pending.pop()
-        if isinstance(ours, Format) or ours.free or (theirs, id(ours)) in seen:
+        binding, definition = pending.pop()
+        if (
+            isinstance(definition, FieldFormat)
+            or definition.free
+            or (binding, id(definition)) in seen
+        ):
             continue
-        seen.add((theirs, id(ours)))
-        assert [each.metadata["name"] for each in fields(theirs)] == list(ours.parts), ours.name
-        hints = get_type_hints(theirs)
-        for each, part in zip(fields(theirs), ours.parts.values(), strict=True):
-            kind = hints[each.name]
-            assert (get_origin(kind) is list) == (part.most > 1), (ours.name, part.tag)
-            inner = (it for it in get_args(kind) if it is not type(None))
-            pending.append((next(inner, kind), part.content))
+        seen.add((binding, id(definition)))
+        assert [binding_field.metadata["name"] for binding_field in fields(binding)] == list(
+            definition.parts
+        ), definition.name
+        hints = get_type_hints(binding)
+        for binding_field, part in zip(fields(binding), definition.parts.values(), strict=True):
+            hint = hints[binding_field.name]
+            assert (get_origin(hint) is list) == (part.most > 1), (definition.name, part.tag)
+            inner_types = (arg for arg in get_args(hint) if arg is not type(None))
+            pending.append((next(inner_types, hint), part.content))
     assert len(seen) > 30
 
 
 @pytest.mark.parametrize("name", sorted({*DOCUMENTS, *HEADERS} - {*WITHOUT_SCHEMA}))
-def test_every_element_stands_where_the_published_schema_has_it_and_takes_the_same_texts(
-    published: Path, name: str
-) -> None:
-    path = published / "xsd" / f"{name}.xsd"
+def test_definitions_match_published_schema(published_dir: Path, name: str) -> None:
+    path = published_dir / "xsd" / f"{name}.xsd"
     if name == "camt.018.001.05" and not path.exists():
         pytest.skip(f"no published schema at {path}")
     schema = Schema(path)
     root = "AppHdr" if name in HEADERS else "Document"
     seen: set[tuple[str, int]] = set()
-    compare(schema, schema.roots[root], (DOCUMENTS | HEADERS)[name], name, seen)
+    assert_matches_schema(schema, schema.roots[root], (DOCUMENTS | HEADERS)[name], name, seen)
     assert len(seen) > (20 if name == "camt.018.001.05" else 30)
 
 
-def test_each_published_sample_gets_its_published_verdict(published: Path) -> None:
-    verdicts = json.loads((published / "verdicts.json").read_text("utf-8"))
-    judged = 0
+def test_published_samples_get_expected_verdicts(published_dir: Path) -> None:
+    verdicts = json.loads((published_dir / "verdicts.json").read_text("utf-8"))
+    checked_count = 0
     for path, verdict in verdicts.items():
         kinds = {part["namespace"].rpartition(":")[2] for part in verdict["parts"]}
         if not kinds & DOCUMENTS.keys():
             continue
-        [message] = read([(published / path).read_bytes()])
-        structural = [str(fault) for fault in message.faults if fault.structural]
-        assert (structural == []) is verdict["xsd_valid"], (path, structural)
-        broken = verdict["upstream_intent"].startswith("breaks usage rule")
+        [message] = read([(published_dir / path).read_bytes()])
+        structural_errors = [str(fault) for fault in message.faults if fault.structural]
+        assert (structural_errors == []) is verdict["xsd_valid"], (path, structural_errors)
+        breaks_rule = verdict["upstream_intent"].startswith("breaks usage rule")
         # this sample does not name the rule that it breaks
-        if broken and not path.endswith("R8_existing.xml"):
+        if breaks_rule and not path.endswith("R8_existing.xml"):
             assert message.faults, path
-        judged += 1
-    assert judged == 65
+        checked_count += 1
+    assert checked_count == 65
 
 
 @pytest.fixture(scope="module")
-def schemas(published: Path) -> Schemas:
+def schemas(published_dir: Path) -> Schemas:
     return Schemas(
-        (each.name, each.read_bytes()) for each in sorted((published / "xsd").glob("*.xsd"))
+        (path.name, path.read_bytes()) for path in sorted((published_dir / "xsd").glob("*.xsd"))
     )
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_the_schemas_take_our_own_samples(schemas: Schemas, name: str) -> None:
+def test_own_samples_pass_published_schemas(schemas: Schemas, name: str) -> None:
     """There are no published samples for pacs.028, camt.056 and camt.060."""
-    [message] = read([with_header(name).encode()], schemas)
+    [message] = read([sample_with_header(name).encode()], schemas)
     assert message.faults == ()
 
 
-def test_a_schema_of_an_operator_judges_what_our_checks_let_through(published: Path) -> None:
-    text = (published / "xsd" / "pacs.008.001.08.xsd").read_text("utf-8")
+def test_stricter_operator_schema_is_enforced(published_dir: Path) -> None:
+    text = (published_dir / "xsd" / "pacs.008.001.08.xsd").read_text("utf-8")
     stricter = text.replace('<xs:enumeration value="SHAR"/>', "")
     assert stricter != text
-    [message] = read([with_header().encode()], Schemas([("own.xsd", stricter.encode())]))
+    [message] = read([sample_with_header().encode()], Schemas([("own.xsd", stricter.encode())]))
     [fault] = message.faults
     assert fault.element == "ChrgBr"
     assert "violates the schema" in str(fault)
 
 
-def test_two_schemas_for_one_message_are_refused(published: Path) -> None:
-    content = (published / "xsd" / "pacs.008.001.08.xsd").read_bytes()
+def test_duplicate_or_invalid_schema_is_rejected(published_dir: Path) -> None:
+    content = (published_dir / "xsd" / "pacs.008.001.08.xsd").read_bytes()
     with pytest.raises(Unreadable, match=r"b\.xsd and another schema both define"):
         Schemas([("a.xsd", content), ("b.xsd", content)])
     with pytest.raises(Unreadable, match="is not an XML schema"):

@@ -11,24 +11,24 @@ from lxml import etree
 
 from tallystick.network.iso20022 import status_writer, values
 from tallystick.network.iso20022.messages import NAMESPACE, Message, read
-from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.iso20022.status_writer import RespondingBank
 from tests.unit.network.iso20022.samples import (
     BODIES,
     HEADER,
     ORDER,
     UETR,
     WITHOUT_SCHEMA,
-    document,
-    one,
-    with_header,
+    parse_single_message,
+    sample_document,
+    sample_with_header,
 )
 
 NOW = datetime(2026, 12, 24, 10, 30, tzinfo=UTC)
-BY = Writer("BANKFRPP", None, None, "Banque & Fils")
-BY_NUMBER = Writer(None, "USABA", "021000021", None)
-HOSTILE = "<b>]]>&amp; \x00\x0b\ud800 Ünïcödé 💶 " + "x" * 500
+WRITER = RespondingBank("BANKFRPP", None, None, "Banque & Fils")
+ROUTING_NUMBER_WRITER = RespondingBank(None, "USABA", "021000021", None)
+HOSTILE_TEXT = "<b>]]>&amp; \x00\x0b\ud800 Ünïcödé 💶 " + "x" * 500
 
-PAYING = ["pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09", "pain.001.001.09"]
+PAYMENT_MESSAGES = ["pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09", "pain.001.001.09"]
 
 
 @pytest.fixture(scope="module")
@@ -39,88 +39,105 @@ def judged(shared_vectors: Path):
     folder = shared_vectors / "iso20022" / "xsd"
     if not folder.is_dir():
         pytest.skip(f"no published schemas at {folder}")
-    known: dict[str, etree.XMLSchema] = {}
+    schemas: dict[str, etree.XMLSchema] = {}
 
-    def judge(content: bytes) -> dict[str, etree._Element]:
+    def validate(content: bytes) -> dict[str, etree._Element]:
         root = etree.fromstring(content)
         parts = {}
         for part in [root] if root.tag.endswith("}Document") else list(root):
             name = etree.QName(part).namespace.removeprefix(NAMESPACE)
-            if name not in known:
-                known[name] = etree.XMLSchema(etree.parse(folder / f"{name}.xsd"))
-            alone = etree.fromstring(etree.tostring(part))
-            assert known[name].validate(alone), known[name].error_log
-            parts[name] = alone
+            if name not in schemas:
+                schemas[name] = etree.XMLSchema(etree.parse(folder / f"{name}.xsd"))
+            standalone = etree.fromstring(etree.tostring(part))
+            assert schemas[name].validate(standalone), schemas[name].error_log
+            parts[name] = standalone
         return parts
 
-    return judge
+    return validate
 
 
-def texts(part: etree._Element, tag: str) -> list[str]:
-    return [found.text for found in part.iter("{*}" + tag)]
+def find_texts(part: etree._Element, tag: str) -> list[str]:
+    return [element.text for element in part.iter("{*}" + tag)]
 
 
-def about(name: str, spelled: str) -> Message:
-    if spelled == "bare":
-        return one(document(name))
-    text = with_header(name)
-    return one(text.replace("head.001.001.02", spelled))
+def make_message(name: str, header_version: str) -> Message:
+    if header_version == "bare":
+        return parse_single_message(sample_document(name))
+    text = sample_with_header(name)
+    return parse_single_message(text.replace("head.001.001.02", header_version))
 
 
 @pytest.mark.parametrize("spelled", ["bare", "head.001.001.02", "head.001.001.03"])
-@pytest.mark.parametrize("by", [BY, BY_NUMBER])
-@pytest.mark.parametrize("name", [*PAYING, "pacs.028.001.03"])
-def test_each_payment_gets_a_status_that_our_own_reader_understands(
-    judged, name: str, by: Writer, spelled: str
+@pytest.mark.parametrize("by", [WRITER, ROUTING_NUMBER_WRITER])
+@pytest.mark.parametrize("name", [*PAYMENT_MESSAGES, "pacs.028.001.03"])
+def test_payment_status_is_schema_valid_and_round_trips(
+    judged, name: str, by: RespondingBank, spelled: str
 ) -> None:
-    message = about(name, spelled)
-    for status, reason, text in [("ACSC", None, None), ("RJCT", "AM04", "Too little money."), ("PDNG", "R04", HOSTILE)]:  # fmt: skip
-        content = status_writer.payment_status(by, message, 1, status, reason, text, NOW, "A-1")
+    message = make_message(name, spelled)
+    for status, reason, text in [("ACSC", None, None), ("RJCT", "AM04", "Too little money."), ("PDNG", "R04", HOSTILE_TEXT)]:  # fmt: skip
+        content = status_writer.build_payment_status_report(
+            by, message, 1, status, reason, text, NOW, "A-1"
+        )
         parts = judged(content)
         assert parts.keys() == {"pacs.002.001.10"} | ({spelled} - {"bare"})
-        answer = one(content)
-        assert answer.faults == ()
-        assert isinstance(answer.content, values.StatusReport)
-        [payment] = answer.content.payments
+        report = parse_single_message(content)
+        assert report.faults == ()
+        assert isinstance(report.content, values.StatusReport)
+        [payment] = report.content.payments
         assert payment.status == status
         assert payment.original.ids.end_to_end == "E-1"
         assert payment.original.ids.uetr == (None if name.startswith("pain") else UETR)
-        assert [each.code for each in payment.reasons if each.code] == ([reason] if reason else [])
+        assert [status_reason.code for status_reason in payment.reasons if status_reason.code] == (
+            [reason] if reason else []
+        )
         if spelled != "bare":
-            assert answer.header is not None
+            assert report.header is not None
             assert message.header is not None
-            assert answer.header.sender == message.header.receiver
-            assert answer.header.receiver == message.header.sender
+            assert report.header.sender == message.header.receiver
+            assert report.header.receiver == message.header.sender
 
 
-def test_a_status_names_the_message_and_the_moment_of_settlement(judged) -> None:
-    content = status_writer.payment_status(
-        BY, one(document()), None, "ACSC", None, None, NOW, "A-1", settled=NOW, entry="71-3"
+def test_status_includes_original_message_and_settlement_time(judged) -> None:
+    content = status_writer.build_payment_status_report(
+        WRITER,
+        parse_single_message(sample_document()),
+        None,
+        "ACSC",
+        None,
+        None,
+        NOW,
+        "A-1",
+        settled=NOW,
+        entry="71-3",
     )
     status = judged(content)["pacs.002.001.10"]
-    assert texts(status, "OrgnlMsgId") == ["M-1"]
-    assert texts(status, "OrgnlMsgNmId") == ["pacs.008.001.08"]
-    assert texts(status, "DtTm") == ["2026-12-24T10:30:00+00:00"]
-    assert texts(status, "ClrSysRef") == ["71-3"]
+    assert find_texts(status, "OrgnlMsgId") == ["M-1"]
+    assert find_texts(status, "OrgnlMsgNmId") == ["pacs.008.001.08"]
+    assert find_texts(status, "DtTm") == ["2026-12-24T10:30:00+00:00"]
+    assert find_texts(status, "ClrSysRef") == ["71-3"]
 
 
-def test_orders_with_the_same_ids_are_told_apart_by_their_place(judged) -> None:
-    message = one(document("pain.001.001.09"))
-    told = [
-        texts(
+def test_orders_with_same_ids_are_distinguished_by_position(judged) -> None:
+    message = parse_single_message(sample_document("pain.001.001.09"))
+    additional_info = [
+        find_texts(
             judged(
-                status_writer.payment_status(BY, message, order, "ACSC", None, None, NOW, "A-1")
+                status_writer.build_payment_status_report(
+                    WRITER, message, order, "ACSC", None, None, NOW, "A-1"
+                )
             )["pacs.002.001.10"],
             "AddtlInf",
         )
         for order in (1, 2)
     ]
-    assert told == [
+    assert additional_info == [
         ["Payment 1 of the message, in batch B-1"],
         ["Payment 2 of the message, in batch B-1"],
     ]
     with pytest.raises(IndexError, match="payment 3 does not exist"):
-        status_writer.payment_status(BY, message, 3, "ACSC", None, None, NOW, "A-1")
+        status_writer.build_payment_status_report(
+            WRITER, message, 3, "ACSC", None, None, NOW, "A-1"
+        )
 
 
 @pytest.mark.parametrize("spelled", ["bare", "head.001.001.02", "head.001.001.03"])
@@ -128,81 +145,115 @@ def test_orders_with_the_same_ids_are_told_apart_by_their_place(judged) -> None:
     ("status", "reason", "payment"),
     [("CNCL", None, "ACCR"), ("PDCR", None, "PDCR"), ("RJCR", "NOOR", "RJCR")],
 )
-def test_a_recall_is_resolved_under_its_case(
+def test_recall_resolution_refers_to_its_case(
     judged, spelled: str, status: str, reason: str | None, payment: str
 ) -> None:
-    text = document("camt.056.001.08") if spelled == "bare" else with_header("camt.056.001.08")
+    text = (
+        sample_document("camt.056.001.08")
+        if spelled == "bare"
+        else sample_with_header("camt.056.001.08")
+    )
     bank = "<Cretr><Agt><FinInstnId><BICFI>BANKDEFF</BICFI></FinInstnId></Agt></Cretr>"
     text = text.replace("<TxInf>", f"<TxInf><Case><Id>C-7</Id>{bank}</Case>")
-    message = one(text.replace("head.001.001.02", spelled))
-    content = status_writer.recall_resolution(BY, message, 1, status, reason, HOSTILE, NOW, "A-1")
+    message = parse_single_message(text.replace("head.001.001.02", spelled))
+    content = status_writer.build_recall_resolution(
+        WRITER, message, 1, status, reason, HOSTILE_TEXT, NOW, "A-1"
+    )
     resolution = judged(content)["camt.029.001.09"]
-    assert texts(resolution, "Conf") == [status]
-    assert texts(resolution, "TxCxlSts") == [payment]
-    assert texts(resolution, "OrgnlUETR") == [UETR]
-    assert texts(resolution, "Cd") == ([reason] if reason else [])
-    assert texts(resolution.find(".//{*}RslvdCase"), "Id") == ["C-7"]
-    assert texts(resolution.find(".//{*}Assgne"), "BICFI") == ["BANKDEFF"]
+    assert find_texts(resolution, "Conf") == [status]
+    assert find_texts(resolution, "TxCxlSts") == [payment]
+    assert find_texts(resolution, "OrgnlUETR") == [UETR]
+    assert find_texts(resolution, "Cd") == ([reason] if reason else [])
+    assert find_texts(resolution.find(".//{*}RslvdCase"), "Id") == ["C-7"]
+    assert find_texts(resolution.find(".//{*}Assgne"), "BICFI") == ["BANKDEFF"]
 
 
-def test_a_case_may_be_named_once_for_all_payments() -> None:
+def test_message_level_case_applies_to_recalled_payments() -> None:
     bank = "<Cretr><Agt><FinInstnId><BICFI>BANKDEFF</BICFI></FinInstnId></Agt></Cretr>"
     case = f"<Case><Id>C-8</Id>{bank}</Case><Undrlyg>"
-    recall = one(document("camt.056.001.08").replace("<Undrlyg>", case)).content
+    recall = parse_single_message(
+        sample_document("camt.056.001.08").replace("<Undrlyg>", case)
+    ).content
     assert isinstance(recall, values.Recall)
-    assert [each.case.case_id for each in recall.payments if each.case] == ["C-8"]
+    assert [payment.case.case_id for payment in recall.payments if payment.case] == ["C-8"]
 
 
-def test_what_cannot_be_read_is_answered_with_the_place_and_the_sentence(judged) -> None:
-    bare = status_writer.rejection_file(BY, "payments.xml", "NARR", HOSTILE, None, NOW, "A-1")
-    rejection = judged(bare)["admi.002.001.01"]
-    assert texts(rejection, "Ref") == ["payments.xml"]
-    assert len(texts(rejection, "RsnDesc")[0]) == 350
-    assert texts(rejection, "AddtlData")[0].startswith("<b>]]>&amp; \ufffd\ufffd\ufffd Ünïcödé 💶")
+def test_rejection_includes_error_location_and_description(judged) -> None:
+    bare_rejection = status_writer.build_rejection_file(
+        WRITER, "payments.xml", "NARR", HOSTILE_TEXT, None, NOW, "A-1"
+    )
+    rejection = judged(bare_rejection)["admi.002.001.01"]
+    assert find_texts(rejection, "Ref") == ["payments.xml"]
+    assert len(find_texts(rejection, "RsnDesc")[0]) == 350
+    assert find_texts(rejection, "AddtlData")[0].startswith(
+        "<b>]]>&amp; \ufffd\ufffd\ufffd Ünïcödé 💶"
+    )
 
-    wrong = one(with_header().replace("BANKDEFF</BICFI></FinInstnId></InstgAgt>", "X</BICFI></FinInstnId></InstgAgt>"))  # fmt: skip
-    [fault] = wrong.faults
-    assert wrong.reference == "M-1"
-    content = status_writer.rejection_file(BY, wrong.reference, "FF01", str(fault), fault.element, NOW, "A-2", wrong.header)  # fmt: skip
+    invalid_message = parse_single_message(sample_with_header().replace("BANKDEFF</BICFI></FinInstnId></InstgAgt>", "X</BICFI></FinInstnId></InstgAgt>"))  # fmt: skip
+    [fault] = invalid_message.faults
+    assert invalid_message.reference == "M-1"
+    content = status_writer.build_rejection_file(WRITER, invalid_message.reference, "FF01", str(fault), fault.element, NOW, "A-2", invalid_message.header)  # fmt: skip
     parts = judged(content)
-    assert texts(parts["admi.002.001.01"], "ErrLctn") == [fault.element]
-    assert texts(parts["head.001.001.02"], "BICFI") == ["BANKFRPP", "BANKDEFF"]
+    assert find_texts(parts["admi.002.001.01"], "ErrLctn") == [fault.element]
+    assert find_texts(parts["head.001.001.02"], "BICFI") == ["BANKFRPP", "BANKDEFF"]
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_the_payees_hub_gets_the_payers_document_as_it_is(judged, name: str) -> None:
-    for message in (one(document(name)), one(with_header(name))):
-        content = status_writer.forwarded_file(BY, message.canonical, message.header, NOW, "P-1")
+def test_forwarded_file_preserves_original_document(judged, name: str) -> None:
+    for message in (
+        parse_single_message(sample_document(name)),
+        parse_single_message(sample_with_header(name)),
+    ):
+        content = status_writer.build_forwarded_file(
+            WRITER, message.canonical, message.header, NOW, "P-1"
+        )
         if name not in (*WITHOUT_SCHEMA, "camt.018.001.05"):
             judged(content)
-        [again] = read([content])
-        assert again.faults == ()
-        assert again.content_hash == message.content_hash
+        [reparsed] = read([content])
+        assert reparsed.faults == ()
+        assert reparsed.content_hash == message.content_hash
         if message.header is not None:
-            assert again.header == replace(
+            assert reparsed.header == replace(
                 message.header, message_id="P-1", created="2026-12-24T10:30:00Z"
             )
 
 
-def test_answers_to_special_kinds_of_payments_use_the_general_service() -> None:
+def test_status_for_stp_payment_uses_general_service() -> None:
     header = HEADER.replace("NAME", "pacs.008.001.08").replace(
         "</MsgDefIdr>", "</MsgDefIdr><BizSvc>swift.cbprplus.stp.03</BizSvc>"
     )
-    message = one(f"<Envelope>{header}{document()}</Envelope>")
-    answer = one(status_writer.payment_status(BY, message, None, "ACSC", None, None, NOW, "A-1"))
-    assert answer.header is not None
-    assert answer.header.service == "swift.cbprplus.03"
+    message = parse_single_message(f"<Envelope>{header}{sample_document()}</Envelope>")
+    report = parse_single_message(
+        status_writer.build_payment_status_report(
+            WRITER, message, None, "ACSC", None, None, NOW, "A-1"
+        )
+    )
+    assert report.header is not None
+    assert report.header.service == "swift.cbprplus.03"
 
 
-def test_an_order_that_was_cut_out_keeps_its_number(judged) -> None:
-    text = document("pain.001.001.09").replace(ORDER, "", 1)
-    alone = one(text.replace(">2</Nb", ">1</Nb").replace("<CtrlSum>41</CtrlSum>", ""))
-    content = status_writer.payment_status(BY, alone, 7, "ACSC", None, None, NOW, "A-1")
-    [told] = texts(judged(content)["pacs.002.001.10"], "AddtlInf")
-    assert told == "Payment 7 of the message, in batch B-1"
+def test_split_out_order_keeps_its_number(judged) -> None:
+    text = sample_document("pain.001.001.09").replace(ORDER, "", 1)
+    single_order = parse_single_message(
+        text.replace(">2</Nb", ">1</Nb").replace("<CtrlSum>41</CtrlSum>", "")
+    )
+    content = status_writer.build_payment_status_report(
+        WRITER, single_order, 7, "ACSC", None, None, NOW, "A-1"
+    )
+    [additional_info] = find_texts(judged(content)["pacs.002.001.10"], "AddtlInf")
+    assert additional_info == "Payment 7 of the message, in batch B-1"
 
 
-def test_an_answer_needs_an_id_that_fits() -> None:
-    for number in ("", "x" * 36):
+def test_status_message_id_must_be_1_to_35_characters() -> None:
+    for message_id in ("", "x" * 36):
         with pytest.raises(Exception, match="message id must be 1 to 35 characters"):
-            status_writer.payment_status(BY, one(document()), None, "ACSC", None, None, NOW, number)
+            status_writer.build_payment_status_report(
+                WRITER,
+                parse_single_message(sample_document()),
+                None,
+                "ACSC",
+                None,
+                None,
+                NOW,
+                message_id,
+            )

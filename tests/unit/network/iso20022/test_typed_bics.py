@@ -4,16 +4,16 @@ import pytest
 
 from tallystick.network.iso20022.identifier_codes import normalize_bic, parse_typed_bic
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.personal_data.payee_entry import parse_payee_query, payee_of
+from tallystick.services.personal_data.payee_entry import build_payee, parse_payee_query
 
 
 @pytest.mark.parametrize(
     "text", ["deutdeff", " DEUT DE FF XXX", "DEUT-DE-FF", "SWIFT code: DEUTDEFFXXX", "DEUT\xa0DEFF"]
 )
-def test_typed_bic_names_the_head_office(text: str) -> None:
-    payee = payee_of("A bank", AccountId(bytes(20)), bic=text)
+def test_typed_bic_normalizes_to_head_office(text: str) -> None:
+    payee = build_payee("A bank", AccountId(bytes(20)), bic=text)
     assert normalize_bic(text) == payee.bic == "DEUTDEFF"
-    assert payee.own_marks[0] in parse_payee_query(text).marks
+    assert payee.unique_marks[0] in parse_payee_query(text).marks
 
 
 def test_branch_code_is_kept() -> None:

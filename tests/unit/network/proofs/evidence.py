@@ -19,18 +19,18 @@ from tallystick.network.proofs.receipts import (
     Status,
 )
 from tallystick.network.proofs.state_map import EMPTY_ROOT
-from tallystick.network.wire.blocks import Header, Result, genesis_link, link_of
+from tallystick.network.wire.blocks import Header, Result, compute_link, genesis_link
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, PaymentId, View
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction, Transfer
-from tallystick.network.wire.transactions.codec import body_id, encode, kind_of
+from tallystick.network.wire.transactions.codec import body_id, encode, kind_number
 from tallystick.network.wire.vote_signing import Phase, vote_message
 from tests.unit.network.wire.examples import (
     genesis,
     opening,
-    sign_spend,
+    sign_digest,
     spend_key,
     transfer,
     vote_key,
@@ -42,32 +42,32 @@ CHAIN = chain_of(HASH)
 DIGESTER = Digester(Domain(CHAIN, HASH))
 TIME_MS = 1_700_000_000_000
 
-ALLOWED = Finding(1, 1, 0, 12_550, 100_000_000, 99_987_450)
-FORBIDDEN = Finding(4, 1, 3, 600_000_000, 500_000_000, 0)
+ALLOWED_FINDING = Finding(1, 1, 0, 12_550, 100_000_000, 99_987_450)
+FORBIDDEN_FINDING = Finding(4, 1, 3, 600_000_000, 500_000_000, 0)
 
 
-def signed(transaction: Transaction, *signers: int) -> Transaction:
+def sign_transaction(transaction: Transaction, *signers: int) -> Transaction:
     """Return the transaction bound to the test chain and signed with the spend keys numbered
     `signers`.
     """
     draft = replace(transaction, chain=CHAIN)
     digest = DIGESTER.digest(draft)
     witnesses = sorted(
-        (sign_spend(spend_key(number), digest) for number in signers or (2,)),
+        (sign_digest(spend_key(number), digest) for number in signers or (2,)),
         key=lambda witness: witness.key,
     )
     return replace(draft, witnesses=tuple(witnesses))
 
 
-def payment(number: int) -> Transfer:
+def make_payment(number: int) -> Transfer:
     draft = replace(transfer(), chain=CHAIN, id=PaymentId(number.to_bytes(32, "big")))
-    made = signed(draft)
-    assert isinstance(made, Transfer)
-    return made
+    transaction = sign_transaction(draft)
+    assert isinstance(transaction, Transfer)
+    return transaction
 
 
 @dataclass
-class Said:
+class ExecutionResult:
     """The execution result of one transaction."""
 
     status: Status = Status.SETTLED
@@ -76,9 +76,11 @@ class Said:
     opened: bytes = b""
 
 
-SETTLED = Said(findings=(ALLOWED,))
-REJECTED = Said(Status.REJECTED, RejectReason.ROLLING_TOTAL, (ALLOWED, FORBIDDEN))
-EXPIRED = Said(Status.EXPIRED, RejectReason.SETTLE_BY_PASSED)
+SETTLED = ExecutionResult(findings=(ALLOWED_FINDING,))
+REJECTED = ExecutionResult(
+    Status.REJECTED, RejectReason.ROLLING_TOTAL, (ALLOWED_FINDING, FORBIDDEN_FINDING)
+)
+EXPIRED = ExecutionResult(Status.EXPIRED, RejectReason.SETTLE_BY_PASSED)
 
 
 @dataclass
@@ -90,7 +92,7 @@ class Block:
 
     @property
     def link(self) -> Link:
-        return link_of(self.header, self.result)
+        return compute_link(self.header, self.result)
 
 
 @dataclass
@@ -105,16 +107,16 @@ class Chain:
 
     def add(
         self,
-        work: Sequence[tuple[Transaction, Said]],
+        executions: Sequence[tuple[Transaction, ExecutionResult]],
         state_root: bytes = EMPTY_ROOT,
         outcomes: list[Outcome] | None = None,
     ) -> Block:
         height = len(self.blocks) + 1
-        raws = [encode(transaction) for transaction, _ in work]
+        raw_transactions = [encode(transaction) for transaction, _ in executions]
         if outcomes is None:
             outcomes = [
-                outcome_of(transaction, said, height, index)
-                for index, (transaction, said) in enumerate(work)
+                make_outcome(transaction, execution, height, index)
+                for index, (transaction, execution) in enumerate(executions)
             ]
         receipts = Tree([leaf_hash(OUTCOME.encode(outcome)) for outcome in outcomes])
         header = Header(
@@ -127,26 +129,30 @@ class Chain:
             self.history.root(),
             TIME_MS + height,
             0,
-            Tree([body_id(raw) for raw in raws]).root,
+            Tree([body_id(raw) for raw in raw_transactions]).root,
         )
-        block = Block(header, Result(state_root, receipts.root), raws, outcomes)
+        block = Block(header, Result(state_root, receipts.root), raw_transactions, outcomes)
         self.blocks.append(block)
         self.history.append(leaf_hash(block.link))
         self.tip = block.link
         return block
 
-    def proof(self, height: int, certified: int | None = None) -> BlockProof:
+    def build_proof(self, height: int, certified_height: int | None = None) -> BlockProof:
         """Return the proof for the block at `height`, certified directly or through the later block
-        `certified`.
+        `certified_height`.
         """
         block = self.blocks[height - 1]
-        if certified is None:
-            return BlockProof(block.header, block.result, certificate(block))
-        later = self.blocks[certified - 1]
-        anchor = Anchor(later.header, later.result, self.history.path(height, certified))
-        return BlockProof(block.header, block.result, certificate(later), anchor)
+        if certified_height is None:
+            return BlockProof(block.header, block.result, make_certificate(block))
+        certified_block = self.blocks[certified_height - 1]
+        anchor = Anchor(
+            certified_block.header,
+            certified_block.result,
+            self.history.path(height, certified_height),
+        )
+        return BlockProof(block.header, block.result, make_certificate(certified_block), anchor)
 
-    def receipt(self, height: int, index: int, certified: int | None = None) -> Receipt:
+    def receipt(self, height: int, index: int, certified_height: int | None = None) -> Receipt:
         block = self.blocks[height - 1]
         leaves = [leaf_hash(OUTCOME.encode(outcome)) for outcome in block.outcomes]
         return Receipt(
@@ -155,11 +161,13 @@ class Chain:
             block.outcomes[index],
             Tree([body_id(raw) for raw in block.raws]).path(index),
             Tree(leaves).path(index),
-            self.proof(height, certified),
+            self.build_proof(height, certified_height),
         )
 
 
-def outcome_of(transaction: Transaction, said: Said, height: int, index: int) -> Outcome:
+def make_outcome(
+    transaction: Transaction, execution: ExecutionResult, height: int, index: int
+) -> Outcome:
     return Outcome(
         1,
         0,
@@ -168,18 +176,18 @@ def outcome_of(transaction: Transaction, said: Said, height: int, index: int) ->
         0,
         body_id(encode(transaction)),
         DIGESTER.digest(transaction),
-        kind_of(transaction),
+        kind_number(transaction),
         transaction.account,
         transaction.id,
-        said.status,
+        execution.status,
         True,
-        said.reason.number if said.reason else 0,
-        said.findings,
-        said.opened,
+        execution.reason.number if execution.reason else 0,
+        execution.findings,
+        execution.opened,
     )
 
 
-def certificate(
+def make_certificate(
     block: Block,
     signers: Sequence[int] = (0, 1, 3),
     view: int = 2,
@@ -190,32 +198,32 @@ def certificate(
     key n + 1.
     """
     header = block.header
-    names = Epoch(epoch), View(view), Height(header.height)
+    position = Epoch(epoch), View(view), Height(header.height)
     parent = Link(header.parent_link)
-    message = vote_message(CHAIN, 0, *names, phase, block.link, parent)
+    message = vote_message(CHAIN, 0, *position, phase, block.link, parent)
     votes = tuple(
         CertVote(NodeId(signer), vote_key(signer + 1).sign(message)) for signer in signers
     )
-    return Certificate(phase, *names, block.link, parent, votes)
+    return Certificate(phase, *position, block.link, parent, votes)
 
 
-def network() -> Genesis:
+def get_genesis() -> Genesis:
     return GENESIS
 
 
-def small_chain() -> Chain:
+def make_small_chain() -> Chain:
     """Return a chain of three blocks, with five assorted transactions, one transaction and none."""
     chain = Chain()
-    opened = Said(opened=b"\x77" * 20)
+    account_opened = ExecutionResult(opened=b"\x77" * 20)
     chain.add(
         [
-            (payment(1), SETTLED),
-            (payment(2), REJECTED),
-            (signed(opening(), 2, 3), opened),
-            (payment(4), EXPIRED),
-            (payment(5), SETTLED),
+            (make_payment(1), SETTLED),
+            (make_payment(2), REJECTED),
+            (sign_transaction(opening(), 2, 3), account_opened),
+            (make_payment(4), EXPIRED),
+            (make_payment(5), SETTLED),
         ]
     )
-    chain.add([(payment(6), SETTLED)])
+    chain.add([(make_payment(6), SETTLED)])
     chain.add([])
     return chain

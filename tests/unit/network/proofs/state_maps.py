@@ -5,9 +5,9 @@ fallback.
 import pytest
 
 from tallystick.network.proofs import state_map
-from tests.unit.network.wire.twins import in_python
+from tests.unit.network.wire.twins import load_pure_python
 
 BOTH = [
     pytest.param(state_map, id="compiled" if state_map.COMPILED else "not-compiled"),
-    pytest.param(in_python(state_map, "tallystick.network.proofs._state_map"), id="python"),
+    pytest.param(load_pure_python(state_map, "tallystick.network.proofs._state_map"), id="python"),
 ]

@@ -13,13 +13,13 @@ from tallystick.network.proofs.receipts import BlockProof, EpochStep
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire import bounds
-from tallystick.network.wire.blocks import NO_CHANGE, Header, Result, link_of
+from tallystick.network.wire.blocks import NO_CHANGE, Header, Result, compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import Epoch, Height, Link, NodeId, View
 from tallystick.network.wire.membership import (
     EpochMembers,
     MemberEntry,
-    count_fault,
+    find_member_count_error,
     members_digest,
 )
 from tallystick.network.wire.vote_signing import Phase, vote_message
@@ -29,58 +29,73 @@ from tests.unit.network.wire.examples import vote_key
 EMPTY = Tree([]).root
 
 
-def member(number: int) -> MemberEntry:
+def make_member(number: int) -> MemberEntry:
     """Return validator `number`, which has vote key `number + 1` as in the example genesis."""
     key = vote_key(number + 1).public_key().public_bytes_raw()
     return MemberEntry(NodeId(number), f"m{number}", GENESIS.participants[0].id, key, bytes(32))
 
 
-def members(epoch: int, *numbers: int) -> EpochMembers:
-    return EpochMembers(epoch, tuple(map(member, numbers)))
+def make_members(epoch: int, *numbers: int) -> EpochMembers:
+    return EpochMembers(epoch, tuple(map(make_member, numbers)))
 
 
-def header(epoch: int, height: int) -> Header:
+def make_header(epoch: int, height: int) -> Header:
     parent = height.to_bytes(32, "big")
     return Header(1, CHAIN, 0, epoch, height, parent, bytes(32), TIME_MS + height, 0, EMPTY)
 
 
-def signed(head: Header, result: Result, *signers: int, epoch: int | None = None) -> Certificate:
-    link, parent = link_of(head, result), Link(head.parent_link)
-    names = Epoch(head.epoch if epoch is None else epoch), View(0), Height(head.height)
-    message = vote_message(CHAIN, 0, *names, Phase.COMMIT, link, parent)
-    votes = tuple(CertVote(NodeId(each), vote_key(each + 1).sign(message)) for each in signers)
-    return Certificate(Phase.COMMIT, *names, link, parent, votes)
+def make_certificate(
+    head: Header, result: Result, *signers: int, epoch: int | None = None
+) -> Certificate:
+    link, parent = compute_link(head, result), Link(head.parent_link)
+    position = Epoch(head.epoch if epoch is None else epoch), View(0), Height(head.height)
+    message = vote_message(CHAIN, 0, *position, Phase.COMMIT, link, parent)
+    votes = tuple(
+        CertVote(NodeId(signer), vote_key(signer + 1).sign(message)) for signer in signers
+    )
+    return Certificate(Phase.COMMIT, *position, link, parent, votes)
 
 
-def step(epoch: int, height: int, opens: EpochMembers, *signers: int) -> EpochStep:
-    head, result = header(epoch, height), Result(bytes(32), EMPTY, members_digest(opens))
-    return EpochStep(head, result, signed(head, result, *signers), opens)
+def make_epoch_step(epoch: int, height: int, opens: EpochMembers, *signers: int) -> EpochStep:
+    block_header, result = (
+        make_header(epoch, height),
+        Result(bytes(32), EMPTY, members_digest(opens)),
+    )
+    return EpochStep(block_header, result, make_certificate(block_header, result, *signers), opens)
 
 
-FIRST = step(0, 5, members(1, 0, 1, 2, 9), 0, 1, 3)
+FIRST = make_epoch_step(0, 5, make_members(1, 0, 1, 2, 9), 0, 1, 3)
 """The first epoch change: validator 3 is replaced by its spare, 9."""
-SECOND = step(1, 8, members(2, 0, 1, 9, 4), 0, 2, 9)
-PLAIN = Result(bytes(32), EMPTY)
+SECOND = make_epoch_step(1, 8, make_members(2, 0, 1, 9, 4), 0, 2, 9)
+PLAIN_RESULT = Result(bytes(32), EMPTY)
 
 
-def proof(epoch: int, height: int, signers: tuple[int, ...], *steps: EpochStep) -> BlockProof:
-    head = header(epoch, height)
-    return BlockProof(head, PLAIN, signed(head, PLAIN, *signers), None, steps)
+def make_block_proof(
+    epoch: int, height: int, signers: tuple[int, ...], *steps: EpochStep
+) -> BlockProof:
+    block_header = make_header(epoch, height)
+    return BlockProof(
+        block_header,
+        PLAIN_RESULT,
+        make_certificate(block_header, PLAIN_RESULT, *signers),
+        None,
+        steps,
+    )
 
 
-THIRD_EPOCH = proof(2, 9, (0, 4, 9), FIRST, SECOND)
+THIRD_EPOCH_PROOF = make_block_proof(2, 9, (0, 4, 9), FIRST, SECOND)
 
 
-def failed(block: BlockProof) -> str:
+def get_verification_error(block: BlockProof) -> str:
     verdict = Verifier(GENESIS).block(block)
     assert not verdict.ok
     assert verdict.failed is not None
     return verdict.failed.sentence
 
 
-def test_two_changes_lead_from_genesis_to_the_members_that_signed() -> None:
+def test_block_verifies_through_two_epoch_changes() -> None:
     verifier = Verifier(GENESIS)
-    verdict = verifier.block(THIRD_EPOCH)
+    verdict = verifier.block(THIRD_EPOCH_PROOF)
     assert verdict.ok, verdict.failed
     assert verdict.checks[1].sentence == "2 changes lead from genesis to the members of epoch 2"
     # One verifier can check blocks from any epoch, in any order.
@@ -89,18 +104,29 @@ def test_two_changes_lead_from_genesis_to_the_members_that_signed() -> None:
         (2, 11, (0, 1, 9), (FIRST, SECOND)),
         (1, 6, (0, 1, 9), (FIRST,)),
     ):
-        assert verifier.block(proof(epoch, height, signers, *steps)).ok
-    assert verifier.block(THIRD_EPOCH).ok
+        assert verifier.block(make_block_proof(epoch, height, signers, *steps)).ok
+    assert verifier.block(THIRD_EPOCH_PROOF).ok
 
 
-def test_the_votes_of_another_epoch_never_count() -> None:
-    assert failed(proof(2, 9, (0, 2, 9), FIRST, SECOND)) == "signer 2 is not a member"
-    assert failed(proof(1, 6, (0, 1, 3), FIRST)) == "signer 3 is not a member"
-    spare_in_its_old_epoch = step(0, 5, members(1, 0, 1, 2, 9), 0, 1, 9)
-    assert failed(proof(1, 6, (0, 1, 9), spare_in_its_old_epoch)) == "signer 9 is not a member"
-    head = header(1, 6)
-    old = signed(head, PLAIN, 0, 1, 2, epoch=0)
-    assert failed(BlockProof(head, PLAIN, old, None, (FIRST,))).endswith("another epoch")
+def test_votes_from_other_epoch_are_rejected() -> None:
+    assert (
+        get_verification_error(make_block_proof(2, 9, (0, 2, 9), FIRST, SECOND))
+        == "signer 2 is not a member"
+    )
+    assert (
+        get_verification_error(make_block_proof(1, 6, (0, 1, 3), FIRST))
+        == "signer 3 is not a member"
+    )
+    step_signed_by_spare = make_epoch_step(0, 5, make_members(1, 0, 1, 2, 9), 0, 1, 9)
+    assert (
+        get_verification_error(make_block_proof(1, 6, (0, 1, 9), step_signed_by_spare))
+        == "signer 9 is not a member"
+    )
+    block_header = make_header(1, 6)
+    old_certificate = make_certificate(block_header, PLAIN_RESULT, 0, 1, 2, epoch=0)
+    assert get_verification_error(
+        BlockProof(block_header, PLAIN_RESULT, old_certificate, None, (FIRST,))
+    ).endswith("another epoch")
 
 
 @pytest.mark.parametrize(
@@ -112,12 +138,12 @@ def test_the_votes_of_another_epoch_never_count() -> None:
         (lambda a, b: (a, a), "the members of epoch 0 are unknown"),
         (lambda a, b: (a, b, b), "the members of epoch 1 are unknown"),
         (
-            lambda a, b: (a, step(1, 5, b.members, 0, 2, 9)),
+            lambda a, b: (a, make_epoch_step(1, 5, b.members, 0, 2, 9)),
             "the last block of epoch 1 is not after the end of the previous epoch",
         ),
-        (lambda a, b: (a, step(1, 8, b.members, 0, 2)), "fewer votes than a quorum"),
+        (lambda a, b: (a, make_epoch_step(1, 8, b.members, 0, 2)), "fewer votes than a quorum"),
         (
-            lambda a, b: (a, replace(b, members=members(2, 0, 1, 9, 5))),
+            lambda a, b: (a, replace(b, members=make_members(2, 0, 1, 9, 5))),
             "the block that closes epoch 1 names other members",
         ),
         (
@@ -125,7 +151,7 @@ def test_the_votes_of_another_epoch_never_count() -> None:
             "the block that closes epoch 1 names other members",
         ),
         (
-            lambda a, b: (a, step(1, 8, members(3, 0, 1, 9, 4), 0, 2, 9)),
+            lambda a, b: (a, make_epoch_step(1, 8, make_members(3, 0, 1, 9, 4), 0, 2, 9)),
             "the block that closes epoch 1 names other members",
         ),
         (
@@ -134,34 +160,39 @@ def test_the_votes_of_another_epoch_never_count() -> None:
         ),
     ],
 )
-def test_a_spoiled_chain_leads_nowhere(
+def test_tampered_epoch_chain_is_rejected(
     spoil: Callable[[EpochStep, EpochStep], tuple[EpochStep, ...]], why: str
 ) -> None:
     verifier = Verifier(GENESIS)
-    spoiled = replace(THIRD_EPOCH, epochs=spoil(FIRST, SECOND))
-    assert failed(spoiled) == why
+    tampered = replace(THIRD_EPOCH_PROOF, epochs=spoil(FIRST, SECOND))
+    assert get_verification_error(tampered) == why
     # A failed verification is not cached as a success.
-    assert not verifier.block(spoiled).ok
-    assert not verifier.block(replace(THIRD_EPOCH, epochs=())).ok
-    assert verifier.block(proof(0, 3, (0, 1, 3))).ok
+    assert not verifier.block(tampered).ok
+    assert not verifier.block(replace(THIRD_EPOCH_PROOF, epochs=())).ok
+    assert verifier.block(make_block_proof(0, 3, (0, 1, 3))).ok
 
 
-def test_a_block_below_its_epochs_beginning_is_not_of_it() -> None:
-    assert failed(proof(1, 5, (0, 1, 9), FIRST)) == "the block is older than its epoch"
+def test_block_older_than_its_epoch_is_rejected() -> None:
+    assert (
+        get_verification_error(make_block_proof(1, 5, (0, 1, 9), FIRST))
+        == "the block is older than its epoch"
+    )
 
 
-def test_a_receipt_walks_through_a_bounded_number_of_changes() -> None:
-    most = (FIRST,) * bounds.EPOCHS_PROVEN_MAX
-    assert "unknown" in failed(replace(THIRD_EPOCH, epochs=most))
-    over = failed(replace(THIRD_EPOCH, epochs=(*most, FIRST)))
-    assert "length <= 64" in over
+def test_epoch_changes_per_proof_are_limited() -> None:
+    max_steps = (FIRST,) * bounds.EPOCHS_PROVEN_MAX
+    assert "unknown" in get_verification_error(replace(THIRD_EPOCH_PROOF, epochs=max_steps))
+    error = get_verification_error(replace(THIRD_EPOCH_PROOF, epochs=(*max_steps, FIRST)))
+    assert "length <= 64" in error
 
 
-def test_a_set_with_two_entries_of_one_id_or_key_is_refused() -> None:
+def test_duplicate_validator_id_or_key_is_rejected() -> None:
     with pytest.raises(Refused, match="share an id"):
-        MemberSet.of(EpochMembers(1, (member(1), member(1))), "pbft")
+        MemberSet.of(EpochMembers(1, (make_member(1), make_member(1))), "pbft")
     with pytest.raises(Refused, match="share a vote key"):
-        MemberSet.of(EpochMembers(1, (member(1), replace(member(1), id=NodeId(2)))), "pbft")
+        MemberSet.of(
+            EpochMembers(1, (make_member(1), replace(make_member(1), id=NodeId(2)))), "pbft"
+        )
 
 
 @pytest.mark.parametrize(
@@ -169,5 +200,5 @@ def test_a_set_with_two_entries_of_one_id_or_key_is_refused() -> None:
     [("pbft", n, n == 1 or 4 <= n <= 64) for n in (0, 1, 2, 3, 4, 5, 64, 65)]
     + [("raft", n, 1 <= n <= 64) for n in (0, 1, 2, 64, 65)],
 )
-def test_how_many_members_an_epoch_may_have(engine: str, count: int, good: bool) -> None:
-    assert (count_fault(engine, count) is None) is good
+def test_validator_count_limits_depend_on_engine(engine: str, count: int, good: bool) -> None:
+    assert (find_member_count_error(engine, count) is None) is good

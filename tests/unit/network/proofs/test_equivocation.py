@@ -13,7 +13,7 @@ from tallystick.network.proofs.equivocation_file import (
     EvidenceFile,
     evidence_from_bytes,
     evidence_to_bytes,
-    name_of,
+    get_signer_name,
     verify_evidence_file,
 )
 from tallystick.network.proofs.validator_set import MemberSet
@@ -30,7 +30,7 @@ COMMITS = EVIDENCE.decode(bytes.fromhex(VECTORS["block"]["evidence"]["commits"])
 CHANGES = EVIDENCE.decode(bytes.fromhex(VECTORS["block"]["evidence"]["view_changes"]))
 
 
-def convicts(evidence: Evidence, members: MemberSet = MEMBERS, chain: int = CHAIN) -> bool:
+def is_valid_evidence(evidence: Evidence, members: MemberSet = MEMBERS, chain: int = CHAIN) -> bool:
     try:
         verify_evidence(evidence, members, chain, 0, verify_vote)
     except Refused:
@@ -39,21 +39,21 @@ def convicts(evidence: Evidence, members: MemberSet = MEMBERS, chain: int = CHAI
 
 
 @pytest.mark.parametrize("evidence", [COMMITS, CHANGES], ids=["commits", "view changes"])
-def test_the_published_evidence_convicts(evidence: Evidence) -> None:
-    assert convicts(evidence)
+def test_published_evidence_verifies(evidence: Evidence) -> None:
+    assert is_valid_evidence(evidence)
     assert "validator 0 signed two different" in evidence.sentence
 
 
 @pytest.mark.parametrize("evidence", [COMMITS, CHANGES], ids=["commits", "view changes"])
-def test_no_changed_byte_convicts(evidence: Evidence) -> None:
+def test_evidence_with_any_changed_byte_fails(evidence: Evidence) -> None:
     encoded = EVIDENCE.encode(evidence)
-    for at in range(len(encoded)):
-        changed = encoded[:at] + bytes([encoded[at] ^ 1]) + encoded[at + 1 :]
+    for offset in range(len(encoded)):
+        tampered = encoded[:offset] + bytes([encoded[offset] ^ 1]) + encoded[offset + 1 :]
         try:
-            found = EVIDENCE.decode(changed)
+            decoded = EVIDENCE.decode(tampered)
         except Refused:
             continue
-        assert not convicts(found), at
+        assert not is_valid_evidence(decoded), offset
 
 
 @pytest.mark.parametrize(
@@ -69,28 +69,28 @@ def test_no_changed_byte_convicts(evidence: Evidence) -> None:
     ],
     ids=str,
 )
-def test_what_was_not_signed_convicts_nobody(change: dict[str, object]) -> None:
-    assert not convicts(replace(COMMITS, **change))
+def test_evidence_with_changed_field_fails(change: dict[str, object]) -> None:
+    assert not is_valid_evidence(replace(COMMITS, **change))
 
 
-def test_another_network_and_a_network_of_crash_faults_convict_nobody() -> None:
-    assert not convicts(COMMITS, chain=CHAIN + 1)
-    assert not convicts(COMMITS, MemberSet(Epoch(0), MEMBERS.vote_keys, "raft"))
+def test_evidence_fails_on_other_chain_or_raft_network() -> None:
+    assert not is_valid_evidence(COMMITS, chain=CHAIN + 1)
+    assert not is_valid_evidence(COMMITS, MemberSet(Epoch(0), MEMBERS.vote_keys, "raft"))
 
 
-def test_a_file_has_one_text() -> None:
+def test_evidence_file_round_trips() -> None:
     text = VECTORS["block"]["evidence"]["commits_file"].encode()
     assert evidence_from_bytes(text) == EvidenceFile(COMMITS)
     assert evidence_to_bytes(EvidenceFile(COMMITS)) == text
 
 
-def test_the_published_file_of_a_later_epoch_names_the_spare_that_lied_there() -> None:
+def test_published_later_epoch_evidence_names_spare_validator() -> None:
     text = VECTORS["block"]["evidence_epoch_1_file"].encode()
     file = evidence_from_bytes(text)
     assert evidence_to_bytes(file) == text
     assert verify_evidence_file(file, GENESIS).ok
     assert (file.evidence.epoch, file.evidence.signer, len(file.epochs)) == (1, 101, 1)
-    assert name_of(file, GENESIS) == "node-1"
+    assert get_signer_name(file, GENESIS) == "node-1"
 
 
 @pytest.mark.parametrize(
@@ -104,6 +104,6 @@ def test_the_published_file_of_a_later_epoch_names_the_spare_that_lied_there() -
         lambda text: text + b" " * bounds.RECEIPT_BYTES_MAX,
     ],
 )
-def test_what_is_no_evidence_file_is_refused(spoil: object) -> None:
+def test_malformed_evidence_file_is_rejected(spoil: object) -> None:
     with pytest.raises(Refused):
         evidence_from_bytes(spoil(VECTORS["block"]["evidence"]["commits_file"].encode()))  # type: ignore[operator]

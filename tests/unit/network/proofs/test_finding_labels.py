@@ -3,7 +3,7 @@
 from tallystick.network.proofs.aml_findings import DAY_S, Finding2, label_findings
 
 
-def test_labels_add_the_period_and_count_repeats() -> None:
+def test_labels_include_period_and_repeat_count() -> None:
     rules = (
         (4, DAY_S),
         (151, 3_600),

@@ -18,30 +18,37 @@ from tallystick.network.proofs.json_format import (
 from tallystick.network.proofs.non_inclusion import verify_absence
 from tallystick.network.proofs.receipts import Receipt, Status
 from tallystick.network.proofs.state_records import ProvenRecord
-from tallystick.network.proofs.statement_file import postings_to, statement_of, totals_of
+from tallystick.network.proofs.statement_file import (
+    build_statement,
+    compute_account_postings,
+    compute_asset_totals,
+)
 from tallystick.network.proofs.statement_verifier import check_statement
-from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier, verify_receipt
+from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier, verify_receipt
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import KINDS, Appoint, Attest, Redeem, Seize, Subject
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tests.books.ledgers import ALDER, BIRCH, CENTRAL, Holder
-from tests.books.settlement import ORDER, SettlementTown
-from vectors.examples import Network, example_transactions
-from vectors.instructions import Cast, genuine_receipts
-from vectors.non_inclusion import example_entries, shown_of
+from tests.books.ledgers import ALDER, BIRCH, CENTRAL, AccountHolder
+from tests.books.settlement import ORDER, SettlementScenario
+from vectors.examples import ExampleNetwork, example_transactions
+from vectors.instructions import ExampleTransactions, build_valid_receipts
+from vectors.non_inclusion import example_entries, make_closed_window_state
 from vectors.receipts import ReceiptBuilder
 
-NETWORK = Network()
-CAST = Cast(NETWORK)
-RECEIPTS = genuine_receipts(ReceiptBuilder(NETWORK))
+NETWORK = ExampleNetwork()
+CAST = ExampleTransactions(NETWORK)
+RECEIPTS = build_valid_receipts(ReceiptBuilder(NETWORK))
 BANK_A, BANK_B = NETWORK.account(2), NETWORK.account(3)
 
 
-def test_the_published_vectors_have_every_kind() -> None:
-    assert {type(each) for each in (*example_transactions(NETWORK), *CAST.kinds())} == set(KINDS)
+def test_published_vectors_cover_every_transaction_kind() -> None:
+    assert {
+        type(transaction)
+        for transaction in (*example_transactions(NETWORK), *CAST.list_one_per_kind())
+    } == set(KINDS)
 
 
 @pytest.mark.parametrize(
@@ -65,7 +72,7 @@ def test_the_published_vectors_have_every_kind() -> None:
         ("a queued payment", {"payee": CAST.seller}, "settled"),
     ],
 )
-def test_expected_values_must_match_one_leg_that_was_paid(
+def test_expected_values_must_match_one_paid_leg(
     name: str, expected: dict[str, Any], fails: str | None
 ) -> None:
     verdict = verify_receipt(RECEIPTS[name], NETWORK.genesis, **expected)
@@ -73,7 +80,7 @@ def test_expected_values_must_match_one_leg_that_was_paid(
     assert fails or str(verdict.amount) == expected["amount"]
 
 
-def test_a_verdict_lists_all_legs_and_is_false_while_they_are_pending() -> None:
+def test_verdict_lists_all_legs_and_is_falsy_while_pending() -> None:
     split = verify_receipt(RECEIPTS["a split"], NETWORK.genesis)
     assert (split.payment, [leg.amount_minor for leg in split.legs]) == (None, [9_000, 1_000])
     side = verify_receipt(RECEIPTS["a committed side"], NETWORK.genesis)
@@ -81,81 +88,107 @@ def test_a_verdict_lists_all_legs_and_is_false_while_they_are_pending() -> None:
     assert (side.ok, bool(side), side.exit_code) == (True, False, 3)
 
 
-def test_files_have_numbers_for_new_kinds_and_reasons_and_refuse_their_names() -> None:
+def test_receipt_files_use_numbers_for_new_kinds_and_reasons() -> None:
     document = receipt_to_document(RECEIPTS["a split over a limit"])
     assert (document["transaction"]["kind"], document["outcome"]["reason"]) == (18, 202)
-    for named in (
+    for overrides in (
         {"transaction": transaction_to_document(CAST.split)},
         {"outcome": document["outcome"] | {"reason": "LIMIT_EXCEEDED"}},
     ):
         with pytest.raises(Refused, match="unknown"):
-            receipt_from_document(document | named)
+            receipt_from_document(document | overrides)
 
 
-def test_non_inclusion_is_proven_for_every_new_kind_and_only_for_its_own_bytes() -> None:
-    closed = shown_of(NETWORK, example_entries(NETWORK))
-    proofs = [absence_from_bytes(absence_to_bytes(closed.absence(it))) for it in CAST.kinds()]
-    assert all(verify_absence(each, NETWORK.genesis).ok for each in proofs)
+def test_non_inclusion_proof_is_bound_to_its_transaction() -> None:
+    closed_state = make_closed_window_state(NETWORK, example_entries(NETWORK))
+    proofs = [
+        absence_from_bytes(absence_to_bytes(closed_state.prove_absence(transaction)))
+        for transaction in CAST.list_one_per_kind()
+    ]
+    assert all(verify_absence(proof, NETWORK.genesis).ok for proof in proofs)
     swapped = msgspec.structs.replace(proofs[0], transaction=proofs[1].transaction)
     assert verify_absence(swapped, NETWORK.genesis).checks[-1].name == "identity"
 
 
-class Day:
+class OffsettingLedger:
     """A ledger on which credits of 50.00 offset debits of every new kind."""
 
     def __init__(self) -> None:
-        self.made = made = SettlementTown()
-        town, alice, shop = made.town, made.alice, made.shop
+        self.scenario = scenario = SettlementScenario()
+        ledger, alice, shop = scenario.town, scenario.alice, scenario.shop
         for level in range(2, 7):
-            town.raise_level(level)
-        self.reader = LedgerReader(town.ledger)
-        central, alder, birch = map(town.root, (CENTRAL, ALDER, BIRCH))
+            ledger.raise_level(level)
+        self.reader = LedgerReader(ledger.ledger)
+        central, alder, birch = map(ledger.get_root_holder, (CENTRAL, ALDER, BIRCH))
         self.holders = {"alice": alice, "shop": shop, "central": central, "alder": alder}
-        self.opening = {name: self.record(each) for name, each in self.holders.items()}
-        self.first = len(town.blocks)
-        town.seal(*(town.issues(alice, 50_00) for _ in range(4)), town.issues(central, 50_00))
-        town.seal(town.issues(shop, 50_00, "EUR"), town.issues(alice, 5_00, "EUR"))
-        town.seal(made.instruction(alice, (alice, shop, "USD", 50_00), (alice, shop, "EUR", 5_00)))
-        held = made.authorizes(80_00)
-        town.seal(held, made.resolves(shop, held, ResolveAction.CAPTURE, 50_00))
-        until = {"settle_by_ms": town.now_ms + 60_000}
+        self.opening = {name: self.record(holder) for name, holder in self.holders.items()}
+        self.first = len(ledger.blocks)
+        ledger.seal(
+            *(ledger.make_issue(alice, 50_00) for _ in range(4)), ledger.make_issue(central, 50_00)
+        )
+        ledger.seal(ledger.make_issue(shop, 50_00, "EUR"), ledger.make_issue(alice, 5_00, "EUR"))
+        ledger.seal(
+            scenario.make_instruction(
+                alice, (alice, shop, "USD", 50_00), (alice, shop, "EUR", 5_00)
+            )
+        )
+        authorization = scenario.make_authorization(80_00)
+        ledger.seal(
+            authorization, scenario.make_resolve(shop, authorization, ResolveAction.CAPTURE, 50_00)
+        )
+        deadline = {"settle_by_ms": ledger.now_ms + 60_000}
         legs = (alice, shop, "USD", 50_00), (shop, alice, "EUR", 50_00)
-        town.seal(*(made.instruction(it, *legs, request=ORDER, **until) for it in (alice, shop)))
-        town.seal(made.signed(Redeem, central, asset="USD", amount_minor=50_00))
-        queue = until | {"options": int(InstructionOption.MAY_QUEUE)}
+        ledger.seal(
+            *(
+                scenario.make_instruction(party, *legs, request=ORDER, **deadline)
+                for party in (alice, shop)
+            )
+        )
+        ledger.seal(scenario.make_transaction(Redeem, central, asset="USD", amount_minor=50_00))
+        queue_options = deadline | {"options": int(InstructionOption.MAY_QUEUE)}
         pairs = (alder, birch), (birch, alder)
-        town.seal(*(made.instruction(one, (one, two, "USD", 50_00), **queue) for one, two in pairs))
-        self._seize()
+        ledger.seal(
+            *(
+                scenario.make_instruction(payer, (payer, payee, "USD", 50_00), **queue_options)
+                for payer, payee in pairs
+            )
+        )
+        self._seize_funds()
 
-    def _seize(self) -> None:
-        made, alder = self.made, self.holders["alder"]
+    def _seize_funds(self) -> None:
+        scenario, alder = self.scenario, self.holders["alder"]
         amount = {"asset": "USD", "amount_minor": 50_00}
-        made.town.seal(
-            made.restricts(alder, made.alice, RestrictionFlag.BLOCK_AMOUNT, **amount),
-            made.restricts(alder, made.blocked, RestrictionFlag.NO_DEBITS),
-            made.signed(Appoint, alder, deciders=(made.attester.account,), two_above=(), replaces=ZERO),
+        scenario.town.seal(
+            scenario.make_restriction(alder, scenario.alice, RestrictionFlag.BLOCK_AMOUNT, **amount),
+            scenario.make_restriction(alder, scenario.blocked, RestrictionFlag.NO_DEBITS),
+            scenario.make_transaction(Appoint, alder, deciders=(scenario.attester.account,), two_above=(), replaces=ZERO),
         )  # fmt: skip
-        parties = {"holder": made.alice.account, "creditor": made.blocked.account}
-        grounds = {"by_authority": False, "reference": ZERO, "cosigner": made.attester.account}
-        seize = made.signed(Seize, alder, **parties, **amount, **grounds)
-        endorsed = {"subject": int(Subject.ENDORSEMENT), "value": 1, "basis": ZERO}
-        made.seal("endorsed", made.signed(Attest, made.attester, id=made.digest(seize), **endorsed))
-        made.seal("seized", seize)
+        parties = {"holder": scenario.alice.account, "creditor": scenario.blocked.account}
+        grounds = {"by_authority": False, "reference": ZERO, "cosigner": scenario.attester.account}
+        seize = scenario.make_transaction(Seize, alder, **parties, **amount, **grounds)
+        endorsement = {"subject": int(Subject.ENDORSEMENT), "value": 1, "basis": ZERO}
+        scenario.seal(
+            "endorsed",
+            scenario.make_transaction(
+                Attest, scenario.attester, id=scenario.digest(seize), **endorsement
+            ),
+        )
+        scenario.seal("seized", seize)
 
-    def record(self, holder: Holder) -> ProvenRecord:
-        return self.reader.proven(ACCOUNT_KEY + holder.account)
+    def record(self, holder: AccountHolder) -> ProvenRecord:
+        return self.reader.prove_record(ACCOUNT_KEY_PREFIX + holder.account)
 
-    def receipts(self, holder: Holder) -> Iterator[Receipt]:
-        for block in self.made.town.blocks[self.first :]:
+    def iter_receipts(self, holder: AccountHolder) -> Iterator[Receipt]:
+        for block in self.scenario.town.blocks[self.first :]:
             for index in range(len(block.outcomes)):
                 receipt = self.reader.receipt(block.header.height, index)
-                if postings_to(holder.account, receipt.transaction, receipt.outcome):
+                if compute_account_postings(holder.account, receipt.transaction, receipt.outcome):
                     yield receipt
 
 
 @cache
-def day() -> Day:
-    return Day()
+def get_offsetting_ledger() -> OffsettingLedger:
+    return OffsettingLedger()
 
 
 @pytest.mark.parametrize(
@@ -167,17 +200,23 @@ def day() -> Day:
         ("alder", 3, (50_00, 50_00)),
     ],
 )
-def test_a_statement_verifies_and_no_one_or_two_entries_can_be_omitted(
+def test_statement_verifies_and_detects_omitted_entries(
     name: str, count: int, usd: tuple[int, int]
 ) -> None:
-    holder, verifier = day().holders[name], Verifier(day().made.town.genesis)
-    records, receipts = [day().opening[name], day().record(holder)], list(day().receipts(holder))
-    whole = statement_of(holder.account, records, receipts)
-    assert check_statement(verifier, whole).failed is None
-    totals = totals_of(whole)[-1]
+    holder, verifier = (
+        get_offsetting_ledger().holders[name],
+        Verifier(get_offsetting_ledger().scenario.town.genesis),
+    )
+    records, receipts = (
+        [get_offsetting_ledger().opening[name], get_offsetting_ledger().record(holder)],
+        list(get_offsetting_ledger().iter_receipts(holder)),
+    )
+    statement = build_statement(holder.account, records, receipts)
+    assert check_statement(verifier, statement).failed is None
+    totals = compute_asset_totals(statement)[-1]
     assert (len(receipts), totals.in_minor, totals.out_minor) == (count, *usd)
     assert receipts[-1].outcome.status == Status.SETTLED
     for omitted in (*combinations(receipts, 1), *combinations(receipts, 2)):
-        rest = [each for each in receipts if each not in omitted]
-        verdict = check_statement(verifier, statement_of(holder.account, records, rest))
+        remaining = [receipt for receipt in receipts if receipt not in omitted]
+        verdict = check_statement(verifier, build_statement(holder.account, records, remaining))
         assert verdict.checks[-1].name in ("balances", "hours", "waits")

@@ -12,13 +12,13 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.network.proofs.json_format import (
-    OPENINGS_MAX,
-    block_from_document,
+    OPENING_BRACKETS_MAX,
+    block_proof_from_document,
     receipt_from_bytes,
     receipt_from_document,
     receipt_to_bytes,
     receipt_to_document,
-    state_from_document,
+    state_proof_from_document,
     to_document,
     transaction_from_document,
     transaction_to_document,
@@ -30,21 +30,31 @@ from tallystick.network.wire.bounds import RECEIPT_BYTES_MAX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import encode
-from tests.unit.network.proofs.evidence import GENESIS, payment, signed, small_chain
+from tests.unit.network.proofs.evidence import (
+    GENESIS,
+    make_payment,
+    make_small_chain,
+    sign_transaction,
+)
 from tests.unit.network.wire.examples import EVERY_KIND, opening
 
-CHAIN = small_chain()
+CHAIN = make_small_chain()
 PLAIN = CHAIN.receipt(1, 1)
-ANCHORED = CHAIN.receipt(2, 0, certified=3)
+ANCHORED = CHAIN.receipt(2, 0, certified_height=3)
 
 
-def every_receipt() -> list[Receipt]:
-    own = [CHAIN.receipt(1, index) for index in range(5)]
-    return [*own, CHAIN.receipt(2, 0), ANCHORED, CHAIN.receipt(1, 2, certified=3)]
+def all_receipts() -> list[Receipt]:
+    first_block_receipts = [CHAIN.receipt(1, index) for index in range(5)]
+    return [
+        *first_block_receipts,
+        CHAIN.receipt(2, 0),
+        ANCHORED,
+        CHAIN.receipt(1, 2, certified_height=3),
+    ]
 
 
-def test_every_receipt_comes_back_from_its_file_and_its_document() -> None:
-    for receipt in every_receipt():
+def test_receipts_round_trip_through_file_and_document() -> None:
+    for receipt in all_receipts():
         data = receipt_to_bytes(receipt)
         assert len(data) < RECEIPT_BYTES_MAX
         assert receipt_from_bytes(data) == receipt
@@ -53,7 +63,7 @@ def test_every_receipt_comes_back_from_its_file_and_its_document() -> None:
         assert verify_receipt(receipt_from_bytes(data), GENESIS).ok
 
 
-def test_people_read_names_not_numbers() -> None:
+def test_document_uses_names_instead_of_numbers() -> None:
     document = receipt_to_document(PLAIN)
     assert list(document)[:3] == ["format", "version", "transaction"]
     assert document["format"] == "tallystick/receipt"
@@ -79,46 +89,46 @@ def test_people_read_names_not_numbers() -> None:
     assert receipt_to_document(ANCHORED)["block"]["anchor"]["header"]["height"] == 3
 
 
-def test_numbers_beyond_what_a_double_holds_are_written_as_text() -> None:
-    large = signed(replace(payment(1), amount_minor=2**63 - 1))
-    document = transaction_to_document(large)
+def test_large_amounts_are_encoded_as_strings() -> None:
+    transaction = sign_transaction(replace(make_payment(1), amount_minor=2**63 - 1))
+    document = transaction_to_document(transaction)
     assert document["amount_minor"] == "9223372036854775807"
-    assert transaction_from_document(document) == large
+    assert transaction_from_document(document) == transaction
 
 
 @pytest.mark.parametrize("draft", EVERY_KIND)
-def test_every_kind_of_transaction_comes_back_from_its_document(draft: Any) -> None:
-    transaction = signed(draft, 2, 3)
+def test_every_transaction_type_round_trips(draft: Any) -> None:
+    transaction = sign_transaction(draft, 2, 3)
     document = json.loads(json.dumps(transaction_to_document(transaction)))
     assert transaction_from_document(document) == transaction
 
 
-def test_block_and_state_proofs_have_documents_of_their_own() -> None:
-    for block in (CHAIN.proof(1), CHAIN.proof(1, 3)):
-        assert block_from_document(json.loads(json.dumps(to_document(block)))) == block
+def test_block_and_state_proofs_round_trip() -> None:
+    for block in (CHAIN.build_proof(1), CHAIN.build_proof(1, 3)):
+        assert block_proof_from_document(json.loads(json.dumps(to_document(block)))) == block
     state = StateMap()
     state.load((number.to_bytes(32, "big"), bytes(32)) for number in range(50))
     proof = state.prove((7).to_bytes(32, "big"))
-    assert state_from_document(json.loads(json.dumps(to_document(proof)))) == proof
-    for false in ({**to_document(proof), "bucket": "AA" * 64}, {"bucket": ""}, None):
+    assert state_proof_from_document(json.loads(json.dumps(to_document(proof)))) == proof
+    for malformed in ({**to_document(proof), "bucket": "AA" * 64}, {"bucket": ""}, None):
         with pytest.raises(Refused):
-            state_from_document(false)
+            state_proof_from_document(malformed)
 
 
 # Canonical form.
 
 
-def refused(data: bytes) -> RejectReason:
-    with pytest.raises(Refused) as refusal:
+def get_refusal_reason(data: bytes) -> RejectReason:
+    with pytest.raises(Refused) as caught:
         receipt_from_bytes(data)
-    return refusal.value.reason
+    return caught.value.reason
 
 
-def test_another_text_of_the_same_value_is_refused() -> None:
+def test_non_canonical_json_is_refused() -> None:
     data = receipt_to_bytes(PLAIN)
     document = json.loads(data)
     assert data == json.dumps(document, indent=2).encode() + b"\n"
-    for other in (
+    for variant in (
         json.dumps(document).encode(),
         json.dumps(document, indent=4).encode() + b"\n",
         json.dumps(document, indent=2, sort_keys=True).encode() + b"\n",
@@ -128,8 +138,8 @@ def test_another_text_of_the_same_value_is_refused() -> None:
         data.replace(b'"version": 1,', b'"version": 1, "version": 1,', 1),
         data.replace(b'"account"', b'"\\u0061ccount"', 1),
     ):
-        assert other != data
-        assert refused(other) in {RejectReason.NON_CANONICAL, RejectReason.MALFORMED}
+        assert variant != data
+        assert get_refusal_reason(variant) in {RejectReason.NON_CANONICAL, RejectReason.MALFORMED}
 
 
 Change = Callable[[dict[str, Any]], object]
@@ -187,7 +197,7 @@ Change = Callable[[dict[str, Any]], object]
         lambda document: document["block"]["certificate"].update(phase=2),
     ],
 )
-def test_unknown_missing_or_odd_fields_are_refused(change: Change) -> None:
+def test_unknown_missing_or_invalid_fields_are_refused(change: Change) -> None:
     document = json.loads(receipt_to_bytes(PLAIN))
     change(document)
     with pytest.raises(Refused):
@@ -198,33 +208,33 @@ def test_unknown_missing_or_odd_fields_are_refused(change: Change) -> None:
     "data",
     [b"", b"null", b"[]", b"{}", b"1", b'"', b"\xff", b"[" * 100_000, b'{"a":' * 5_000, b"NaN"],
 )
-def test_what_is_no_document_is_refused_and_does_not_crash(data: bytes) -> None:
-    assert refused(data) is RejectReason.MALFORMED
+def test_non_document_input_is_refused_as_malformed(data: bytes) -> None:
+    assert get_refusal_reason(data) is RejectReason.MALFORMED
 
 
-def test_nesting_is_refused_whatever_the_recursion_limit() -> None:
-    before = sys.getrecursionlimit()
+def test_deep_nesting_is_refused_at_any_recursion_limit() -> None:
+    old_limit = sys.getrecursionlimit()
     sys.setrecursionlimit(1_000_000)
     try:
         for bracket in (b"[", b'{"a":'):
-            many = RECEIPT_BYTES_MAX // len(bracket)
-            for depth in (OPENINGS_MAX, OPENINGS_MAX + 1, many):
-                assert refused(bracket * depth) is RejectReason.MALFORMED
+            max_depth = RECEIPT_BYTES_MAX // len(bracket)
+            for depth in (OPENING_BRACKETS_MAX, OPENING_BRACKETS_MAX + 1, max_depth):
+                assert get_refusal_reason(bracket * depth) is RejectReason.MALFORMED
     finally:
-        sys.setrecursionlimit(before)
+        sys.setrecursionlimit(old_limit)
 
 
-def test_the_fullest_receipt_opens_fewer_brackets_than_the_bound_and_fits_its_file() -> None:
+def test_largest_receipt_fits_bracket_and_size_limits() -> None:
     """The largest receipt has 64 findings, 64 votes, ten signatures from ten keys, and three paths
     of 64 hashes.
     """
-    opened = signed(opening(), *range(1, 11))
-    keys = tuple(witness.key for witness in opened.witnesses)
-    raw = encode(replace(opened, keys=keys))
+    transaction = sign_transaction(opening(), *range(1, 11))
+    keys = tuple(witness.key for witness in transaction.witnesses)
+    raw = encode(replace(transaction, keys=keys))
     block, vote = ANCHORED.block, ANCHORED.block.certificate.votes[0]
     path = (b"\xff" * 32,) * 64
     assert block.anchor is not None
-    fullest = Receipt(
+    largest = Receipt(
         1,
         raw,
         replace(PLAIN.outcome, findings=PLAIN.outcome.findings[:1] * 64, opened=bytes(20)),
@@ -236,20 +246,20 @@ def test_the_fullest_receipt_opens_fewer_brackets_than_the_bound_and_fits_its_fi
             anchor=replace(block.anchor, path=path),
         ),
     )
-    data = receipt_to_bytes(fullest)
-    assert receipt_from_bytes(data) == fullest
-    assert data.count(b"[") + data.count(b"{") < OPENINGS_MAX * 2 // 3
+    data = receipt_to_bytes(largest)
+    assert receipt_from_bytes(data) == largest
+    assert data.count(b"[") + data.count(b"{") < OPENING_BRACKETS_MAX * 2 // 3
     assert len(data) < RECEIPT_BYTES_MAX // 2
 
 
-def test_a_file_at_its_bound_is_read_and_one_byte_over_it_is_not() -> None:
+def test_file_over_size_limit_is_refused_as_oversized() -> None:
     data = receipt_to_bytes(PLAIN)
     padded = data + b" " * (RECEIPT_BYTES_MAX - len(data))
-    assert refused(padded) is RejectReason.NON_CANONICAL
-    assert refused(padded + b" ") is RejectReason.OVERSIZED
+    assert get_refusal_reason(padded) is RejectReason.NON_CANONICAL
+    assert get_refusal_reason(padded + b" ") is RejectReason.OVERSIZED
 
 
-def test_numbers_without_a_name_and_bytes_without_a_meaning_have_no_document() -> None:
+def test_unknown_codes_and_bad_bytes_cannot_be_encoded() -> None:
     for receipt in (
         replace(PLAIN, outcome=replace(PLAIN.outcome, status=9)),
         replace(PLAIN, outcome=replace(PLAIN.outcome, reason=9_999)),
@@ -263,48 +273,50 @@ def test_numbers_without_a_name_and_bytes_without_a_meaning_have_no_document() -
 
 
 @pytest.mark.parametrize("receipt", [PLAIN, ANCHORED], ids=["own certificate", "anchored"])
-def test_a_change_of_any_one_byte_of_the_file_never_verifies(receipt: Receipt) -> None:
+def test_changing_any_file_byte_fails_verification(receipt: Receipt) -> None:
     data = receipt_to_bytes(receipt)
-    verifier, random, parsed = Verifier(GENESIS), Random(1), 0
-    for at in range(len(data)):
-        for changed in {data[at] ^ 1, data[at] ^ 0x20, random.randrange(256)} - {data[at]}:
-            false = data[:at] + bytes([changed]) + data[at + 1 :]
+    verifier, rng, parsed_count = Verifier(GENESIS), Random(1), 0
+    for offset in range(len(data)):
+        for new_byte in {data[offset] ^ 1, data[offset] ^ 0x20, rng.randrange(256)} - {
+            data[offset]
+        }:
+            tampered = data[:offset] + bytes([new_byte]) + data[offset + 1 :]
             try:
-                read = receipt_from_bytes(false)
+                decoded = receipt_from_bytes(tampered)
             except Refused:
                 continue
-            parsed += 1
-            assert read != receipt
-            verdict = verifier.receipt(read)
-            assert not verdict.ok, (at, data[at - 20 : at + 20], changed)
+            parsed_count += 1
+            assert decoded != receipt
+            verdict = verifier.receipt(decoded)
+            assert not verdict.ok, (offset, data[offset - 20 : offset + 20], new_byte)
     assert (
-        parsed > len(data) // 4
+        parsed_count > len(data) // 4
     )  # most changed hex digits still parse, so the verifier must catch them
 
 
-def test_a_file_cut_or_grown_by_one_byte_anywhere_never_verifies() -> None:
+def test_inserting_or_deleting_any_byte_fails_verification() -> None:
     data = receipt_to_bytes(PLAIN)
     verifier = Verifier(GENESIS)
-    for at in range(len(data)):
-        for false in (data[:at] + data[at + 1 :], data[:at] + b"0" + data[at:]):
+    for offset in range(len(data)):
+        for tampered in (data[:offset] + data[offset + 1 :], data[:offset] + b"0" + data[offset:]):
             try:
-                read = receipt_from_bytes(false)
+                decoded = receipt_from_bytes(tampered)
             except Refused:
                 continue
-            assert not verifier.receipt(read).ok, at
-        refused(data[:at] + b" " + data[at:])
-        refused(data[:at])
+            assert not verifier.receipt(decoded).ok, offset
+        get_refusal_reason(data[:offset] + b" " + data[offset:])
+        get_refusal_reason(data[:offset])
 
 
-def test_a_change_of_any_one_bit_of_the_encoding_never_verifies() -> None:
+def test_flipping_any_encoded_bit_fails_verification() -> None:
     verifier = Verifier(GENESIS)
     for receipt in (PLAIN, ANCHORED):
         data = RECEIPT.encode(receipt)
-        for at in range(8 * len(data)):
-            false = bytearray(data)
-            false[at // 8] ^= 1 << (at % 8)
+        for bit in range(8 * len(data)):
+            tampered = bytearray(data)
+            tampered[bit // 8] ^= 1 << (bit % 8)
             try:
-                read = RECEIPT.decode(bytes(false))
+                decoded = RECEIPT.decode(bytes(tampered))
             except Refused:
                 continue
-            assert not verifier.receipt(read).ok, at
+            assert not verifier.receipt(decoded).ok, bit

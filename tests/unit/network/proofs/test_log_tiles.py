@@ -10,10 +10,10 @@ from tallystick.network.proofs.log_tiles import (
     ENTRY_BYTES,
     Tile,
     TileLog,
-    index_path,
-    prove_growth,
-    prove_link,
-    tiles_of,
+    fetch_verified_block_hash,
+    format_index_path,
+    iter_tiles,
+    verify_log_growth,
 )
 from tallystick.network.proofs.merkle import Log, leaf_hash, verify_consistency
 from tallystick.network.proofs.signed_notes import LogHead
@@ -26,95 +26,100 @@ FULL = Log(map(leaf_hash, LINKS))
 SIZES = st.one_of(st.integers(1, 1_100), st.integers(65_000, SIZE_MAX))
 
 
-def files_of(size: int) -> dict[str, bytes]:
-    return {tile.path: tile.content(FULL, LINKS) for tile in tiles_of(size)}
+def build_tile_files(size: int) -> dict[str, bytes]:
+    return {tile.path: tile.build_content(FULL, LINKS) for tile in iter_tiles(size)}
 
 
-def head_of(size: int) -> LogHead:
+def make_log_head(size: int) -> LogHead:
     return LogHead("log", size, FULL.root(size))
 
 
-def test_the_specifications_example_of_70_000_leaves() -> None:
-    tiles = list(tiles_of(70_000))
-    by_level = {level: [t for t in tiles if t.level == level] for level in (0, 1, 2, None)}
+def test_tiles_match_spec_example_of_70_000_leaves() -> None:
+    tiles = list(iter_tiles(70_000))
+    by_level = {level: [tile for tile in tiles if tile.level == level] for level in (0, 1, 2, None)}
     assert [len(by_level[level]) for level in (0, 1, 2, None)] == [274, 2, 1, 274]
     assert by_level[0][-1] == Tile(0, 273, 112)
     assert by_level[1] == [Tile(1, 0, 256), Tile(1, 1, 17)]
     assert by_level[2] == [Tile(2, 0, 1)]
     assert by_level[0][-1].path == "tile/0/273.p/112"
-    assert [tile.path for tile in tiles_of(256)] == [
+    assert [tile.path for tile in iter_tiles(256)] == [
         "tile/0/000",
         "tile/entries/000",
         "tile/1/000.p/1",
     ]
-    assert list(tiles_of(0)) == []
+    assert list(iter_tiles(0)) == []
 
 
-def test_paths_are_the_specifications() -> None:
-    assert index_path(1_234_067) == "x001/x234/067"
-    assert [index_path(each) for each in (0, 999, 1_000)] == ["000", "999", "x001/000"]
+def test_index_paths_match_spec() -> None:
+    assert format_index_path(1_234_067) == "x001/x234/067"
+    assert [format_index_path(index) for index in (0, 999, 1_000)] == ["000", "999", "x001/000"]
 
 
-def test_an_entry_hashes_to_its_leaf() -> None:
-    bundle = Tile(None, 1, 256).content(FULL, LINKS)
-    hashes = Tile(0, 1, 256).content(FULL, LINKS)
+def test_entry_hashes_to_its_leaf() -> None:
+    bundle = Tile(None, 1, 256).build_content(FULL, LINKS)
+    hashes = Tile(0, 1, 256).build_content(FULL, LINKS)
     assert (len(bundle), len(hashes)) == (256 * ENTRY_BYTES, 8_192)
-    for place in (0, 255):
-        entry = bundle[place * ENTRY_BYTES :][:ENTRY_BYTES]
+    for index in (0, 255):
+        entry = bundle[index * ENTRY_BYTES :][:ENTRY_BYTES]
         assert entry[:2] == b"\x00\x20"
-        assert leaf_hash(entry[2:]) == hashes[32 * place : 32 * place + 32]
+        assert leaf_hash(entry[2:]) == hashes[32 * index : 32 * index + 32]
 
 
 @settings(max_examples=30, deadline=None)
 @given(SIZES, st.data())
-def test_roots_paths_and_growth_come_from_files_alone(size: int, data: st.DataObject) -> None:
-    files = files_of(size)
+def test_roots_and_proofs_are_computed_from_tile_files(size: int, data: st.DataObject) -> None:
+    files = build_tile_files(size)
     log = TileLog(files.__getitem__, size)
     height = data.draw(st.integers(0, size - 1))
-    older = data.draw(st.integers(1, size))
+    older_size = data.draw(st.integers(1, size))
     assert log.root() == FULL.root(size)
     assert log.path(height, size) == FULL.path(height, size)
-    proof = log.consistency(older, size)
-    assert proof == FULL.consistency(older, size)
-    assert verify_consistency(older, size, FULL.root(older), FULL.root(size), proof)
-    assert prove_link(files.__getitem__, head_of(size), height) == LINKS[height]
-    prove_growth(files.__getitem__, head_of(older), head_of(size))
+    proof = log.consistency_proof(older_size, size)
+    assert proof == FULL.consistency_proof(older_size, size)
+    assert verify_consistency(older_size, size, FULL.root(older_size), FULL.root(size), proof)
+    assert (
+        fetch_verified_block_hash(files.__getitem__, make_log_head(size), height) == LINKS[height]
+    )
+    verify_log_growth(files.__getitem__, make_log_head(older_size), make_log_head(size))
 
 
 @settings(max_examples=40, deadline=None)
 @given(st.integers(1, 700), st.integers(0, 700))
-def test_what_is_new_is_all_that_is_added(size: int, before: int) -> None:
+def test_incremental_export_contains_all_new_tiles(size: int, before: int) -> None:
     """An earlier export plus the files of the next export contain every tile needed for the new
     size.
     """
     before = min(before, size)
-    had = {tile for tile in tiles_of(before) if tile.full}
-    assert set(tiles_of(size)) <= had | set(tiles_of(size, before))
-    for tile in had & set(tiles_of(size)):
-        assert tile.content(FULL, LINKS) == tile.content(Log(map(leaf_hash, LINKS[:before])), LINKS)
+    exported_tiles = {tile for tile in iter_tiles(before) if tile.full}
+    assert set(iter_tiles(size)) <= exported_tiles | set(iter_tiles(size, before))
+    for tile in exported_tiles & set(iter_tiles(size)):
+        assert tile.build_content(FULL, LINKS) == tile.build_content(
+            Log(map(leaf_hash, LINKS[:before])), LINKS
+        )
 
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(2, 600), st.data())
-def test_whatever_byte_is_changed_no_other_link_is_ever_proven(
-    size: int, data: st.DataObject
-) -> None:
-    files = files_of(size)
+def test_tampered_tile_never_proves_wrong_block_hash(size: int, data: st.DataObject) -> None:
+    files = build_tile_files(size)
     height = data.draw(st.integers(0, size - 1))
-    asked: set[str] = set()
+    fetched_paths: set[str] = set()
 
     def fetch(path: str) -> bytes:
-        asked.add(path)
+        fetched_paths.add(path)
         return files[path]
 
-    prove_link(fetch, head_of(size), height)
-    path = data.draw(st.sampled_from(sorted(asked)))
-    at = data.draw(st.integers(0, len(files[path]) - 1))
+    fetch_verified_block_hash(fetch, make_log_head(size), height)
+    path = data.draw(st.sampled_from(sorted(fetched_paths)))
+    offset = data.draw(st.integers(0, len(files[path]) - 1))
     content = bytearray(files[path])
-    content[at] ^= data.draw(st.integers(1, 255))
+    content[offset] ^= data.draw(st.integers(1, 255))
     files[path] = bytes(content)
     try:
-        assert prove_link(files.__getitem__, head_of(size), height) == LINKS[height]
+        assert (
+            fetch_verified_block_hash(files.__getitem__, make_log_head(size), height)
+            == LINKS[height]
+        )
     except Refused:
         return
 
@@ -122,29 +127,29 @@ def test_whatever_byte_is_changed_no_other_link_is_ever_proven(
 @pytest.mark.parametrize(
     "change", [lambda data: data[:-1], lambda data: data + b"\0", lambda data: b""]
 )
-def test_a_cut_or_lengthened_file_is_refused(change: object) -> None:
-    files = files_of(300)
+def test_tile_file_of_wrong_length_is_refused(change: object) -> None:
+    files = build_tile_files(300)
     for path in ("tile/0/000", "tile/0/001.p/44", "tile/entries/001.p/44"):
-        spoilt = files | {path: change(files[path])}  # type: ignore[operator]
+        corrupted = files | {path: change(files[path])}  # type: ignore[operator]
         height = 1 if path == "tile/0/000" else 299
-        fetch = spoilt.__getitem__
+        fetch = corrupted.__getitem__
         with pytest.raises(Refused, match="wrong length"):
-            prove_link(fetch, head_of(300), height)
+            fetch_verified_block_hash(fetch, make_log_head(300), height)
 
 
 @settings(max_examples=30, deadline=None)
 @given(st.integers(1, 600), st.integers(1, 600), st.data())
-def test_an_older_checkpoint_is_audited_after_its_partial_tiles_have_gone(
+def test_older_checkpoint_verifies_after_partial_tiles_are_deleted(
     size: int, more: int, data: st.DataObject
 ) -> None:
     """An export deletes partial tiles once the full ones exist. A client with the older checkpoint
     then reads the full tiles.
     """
-    older = files_of(size)
-    files = files_of(size + more)
-    full = {path for path in files if ".p/" not in path}
-    kept = {path for path in older if path.partition(".p/")[0] not in full}
-    files |= {path: older[path] for path in kept}
+    older_files = build_tile_files(size)
+    files = build_tile_files(size + more)
+    full_paths = {path for path in files if ".p/" not in path}
+    retained_paths = {path for path in older_files if path.partition(".p/")[0] not in full_paths}
+    files |= {path: older_files[path] for path in retained_paths}
 
     def fetch(path: str) -> bytes:
         if path not in files:
@@ -152,26 +157,28 @@ def test_an_older_checkpoint_is_audited_after_its_partial_tiles_have_gone(
         return files[path]
 
     height = data.draw(st.integers(0, size - 1))
-    assert prove_link(fetch, head_of(size), height) == LINKS[height]
-    prove_growth(fetch, head_of(size), head_of(size + more))
-    gone = sorted(path for path in older if ".p/" in path and path not in kept)
-    if gone:
-        files.pop(gone[-1].partition(".p/")[0])
+    assert fetch_verified_block_hash(fetch, make_log_head(size), height) == LINKS[height]
+    verify_log_growth(fetch, make_log_head(size), make_log_head(size + more))
+    deleted_paths = sorted(
+        path for path in older_files if ".p/" in path and path not in retained_paths
+    )
+    if deleted_paths:
+        files.pop(deleted_paths[-1].partition(".p/")[0])
         with pytest.raises(Refused, match=r"\.p/[0-9]+: not found"):
-            prove_link(fetch, head_of(size), size - 1)
+            fetch_verified_block_hash(fetch, make_log_head(size), size - 1)
 
 
-def test_a_rewritten_history_is_not_a_longer_one() -> None:
+def test_rewritten_history_fails_consistency_proof() -> None:
     links = [*LINKS[:100], b"\xff" * 32, *LINKS[101:300]]
     forged = Log(map(leaf_hash, links))
-    files = {tile.path: tile.content(forged, links) for tile in tiles_of(300)}
-    newer = LogHead("log", 300, forged.root())
-    prove_growth(files.__getitem__, LogHead("log", 100, FULL.root(100)), newer)
+    files = {tile.path: tile.build_content(forged, links) for tile in iter_tiles(300)}
+    newer_head = LogHead("log", 300, forged.root())
+    verify_log_growth(files.__getitem__, LogHead("log", 100, FULL.root(100)), newer_head)
     with pytest.raises(Refused, match="does not extend"):
-        prove_growth(files.__getitem__, head_of(101), newer)
+        verify_log_growth(files.__getitem__, make_log_head(101), newer_head)
     with pytest.raises(Refused, match="different logs"):
-        prove_growth(files.__getitem__, LogHead("other", 100, FULL.root(100)), newer)
+        verify_log_growth(files.__getitem__, LogHead("other", 100, FULL.root(100)), newer_head)
     with pytest.raises(Refused, match="older checkpoint is empty or larger"):
-        prove_growth(files.__getitem__, head_of(301), newer)
+        verify_log_growth(files.__getitem__, make_log_head(301), newer_head)
     with pytest.raises(Refused, match="ends at height 299"):
-        prove_link(files.__getitem__, newer, 300)
+        fetch_verified_block_hash(files.__getitem__, newer_head, 300)

@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.payment_details import id_of, parse_account, parse_id
+from tallystick.network.proofs.payment_details import parse_account, parse_id, to_payment_id
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
 from tallystick.network.proofs.verifier import verify_receipt
@@ -19,40 +19,40 @@ from tests.unit.network.proofs.evidence import (
     REJECTED,
     SETTLED,
     Chain,
-    Said,
+    ExecutionResult,
+    make_payment,
     opening,
-    payment,
-    signed,
+    sign_transaction,
 )
 
 
-def receipt_of_one(said=SETTLED, transaction=None) -> Receipt:
+def make_receipt(said=SETTLED, transaction=None) -> Receipt:
     chain = Chain()
-    chain.add([(transaction or payment(7), said)])
+    chain.add([(transaction or make_payment(7), said)])
     return chain.receipt(1, 0)
 
 
 @pytest.fixture(scope="module")
 def receipt() -> Receipt:
-    return receipt_of_one()
+    return make_receipt()
 
 
-def paid(receipt: Receipt) -> Transfer:
+def decode_transfer(receipt: Receipt) -> Transfer:
     transaction = decode(receipt.transaction)
     assert isinstance(transaction, Transfer)
     return transaction
 
 
-def test_a_verdict_says_who_paid_how_much_to_whom_and_under_which_id(receipt: Receipt) -> None:
-    verdict, transfer = verify_receipt(receipt, GENESIS), paid(receipt)
+def test_verdict_reports_payment_details(receipt: Receipt) -> None:
+    verdict, transfer = verify_receipt(receipt, GENESIS), decode_transfer(receipt)
     assert (verdict.payer, verdict.payee) == (transfer.account, transfer.creditor)
     assert (verdict.amount, verdict.asset) == (Decimal("125.50"), "USD")
     assert (verdict.amount_minor, verdict.id) == (12_550, transfer.id)
     assert f"125.50 USD from {transfer.account.hex()}" in str(verdict)
 
 
-def test_what_is_expected_may_be_said_in_every_form(receipt: Receipt) -> None:
-    transfer = paid(receipt)
+def test_expected_values_accept_every_input_form(receipt: Receipt) -> None:
+    transfer = decode_transfer(receipt)
     for account, reference, amount in (
         (transfer.creditor, transfer.id, "125.50"),
         (transfer.creditor.hex(), transfer.id.hex(), "125.5"),
@@ -72,9 +72,7 @@ def test_what_is_expected_may_be_said_in_every_form(receipt: Receipt) -> None:
     [{"payee": "00" * 20}, {"payer": bytes(20)}, {"amount": "125.51"}, {"asset": "EUR"}, {"reference": "INV-7"},
      {"reference": bytes(32)}],
 )  # fmt: skip
-def test_somebody_elses_receipt_is_not_ok_and_the_check_names_why(
-    receipt: Receipt, expected: dict
-) -> None:
+def test_mismatched_expectation_fails_named_check(receipt: Receipt, expected: dict) -> None:
     verdict = verify_receipt(receipt, GENESIS, **expected)
     assert (verdict.ok, verdict.exit_code) == (False, EXIT_NOT_VERIFIED)
     assert verdict.failed.name == next(iter(expected))
@@ -88,7 +86,7 @@ def test_somebody_elses_receipt_is_not_ok_and_the_check_names_why(
      ({"payee": b"x" * 33}, "public key"), ({"reference": 7}, "int 7"), ({"asset": b"USD"}, "bytes"),
      ({"amount": True}, "bool")],
 )  # fmt: skip
-def test_an_expectation_that_cannot_be_read_is_never_met(
+def test_unparsable_expectation_fails_verification(
     receipt: Receipt, expected: dict, said: str
 ) -> None:
     verdict = verify_receipt(receipt, GENESIS, **expected)
@@ -96,39 +94,43 @@ def test_an_expectation_that_cannot_be_read_is_never_met(
     assert said in verdict.failed.sentence
 
 
-def test_a_rejected_payment_is_genuine_and_pays_nobody() -> None:
-    rejected = receipt_of_one(REJECTED)
+def test_rejected_payment_verifies_but_fails_expectations() -> None:
+    rejected = make_receipt(REJECTED)
     assert verify_receipt(rejected, GENESIS).ok
-    verdict = verify_receipt(rejected, GENESIS, payee=paid(rejected).creditor)
+    verdict = verify_receipt(rejected, GENESIS, payee=decode_transfer(rejected).creditor)
     assert verdict.failed.name == "settled"
 
 
-def test_a_transaction_that_moves_no_money_is_no_payment() -> None:
-    opened = receipt_of_one(Said(opened=bytes(range(20))), signed(opening()))
-    verdict = verify_receipt(opened, GENESIS)
+def test_non_payment_transaction_has_no_payment_details() -> None:
+    open_receipt = make_receipt(
+        ExecutionResult(opened=bytes(range(20))), sign_transaction(opening())
+    )
+    verdict = verify_receipt(open_receipt, GENESIS)
     assert verdict.ok, verdict.failed
     assert (verdict.payment, verdict.payer, verdict.amount) == (None, None, None)
-    assert "is not a payment" in verify_receipt(opened, GENESIS, amount="1.00").failed.sentence
+    assert (
+        "is not a payment" in verify_receipt(open_receipt, GENESIS, amount="1.00").failed.sentence
+    )
 
 
-def test_a_forged_receipt_fails_before_anything_is_compared(receipt: Receipt) -> None:
+def test_forged_receipt_fails_before_expectations(receipt: Receipt) -> None:
     forged = replace(receipt, outcome=replace(receipt.outcome, index=1))
     assert (
-        verify_receipt(forged, GENESIS, payee=paid(receipt).creditor).failed.name
+        verify_receipt(forged, GENESIS, payee=decode_transfer(receipt).creditor).failed.name
         == verify_receipt(forged, GENESIS).failed.name
     )
 
 
-def test_receipts_print_as_hex_and_short(receipt: Receipt) -> None:
-    said = repr(receipt)
-    assert receipt.outcome.id.hex() in said
-    assert "SETTLED" in said
+def test_receipt_repr_uses_hex(receipt: Receipt) -> None:
+    text = repr(receipt)
+    assert receipt.outcome.id.hex() in text
+    assert "SETTLED" in text
     for value in (receipt, receipt.outcome, receipt.block, verify_receipt(receipt, GENESIS)):
         assert "b'" not in repr(value)
         assert "\\x" not in repr(value)
 
 
-def test_ids_and_accounts_are_read_in_either_case_and_only_from_ascii() -> None:
+def test_id_parsing_is_case_insensitive_and_ascii_only() -> None:
     uetr = "97ed4827-7b6f-4491-a06f-b548d5a7512d"
     assert parse_id(uetr.upper()) == parse_id(uetr)
     assert parse_id("0X" + "AB" * 32) == b"\xab" * 32
@@ -137,4 +139,4 @@ def test_ids_and_accounts_are_read_in_either_case_and_only_from_ascii() -> None:
         with pytest.raises(Refused):
             parse_account(text)
     with pytest.raises(Refused, match="your own reference as a string"):
-        id_of(b"INV-7")
+        to_payment_id(b"INV-7")

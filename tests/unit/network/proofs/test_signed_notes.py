@@ -14,16 +14,16 @@ from tallystick.network.proofs.signed_notes import (
     COSIGNATURE_V1,
     ED25519,
     LogHead,
-    Note,
     NoteKey,
-    NoteLine,
-    cosignature_line,
+    SignatureLine,
+    SignedNote,
+    build_cosignature_line,
+    build_ed25519_line,
     cosignature_message,
-    cosigned_at_s,
-    ed25519_line,
+    find_cosignature_time_s,
     parse_note,
     parse_vkey,
-    verify_lines,
+    verify_note_signatures,
 )
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
@@ -37,16 +37,18 @@ WITNESS_KEY = NoteKey("w.example/1", WITNESS.public_key().public_bytes_raw(), CO
 TIME_S = 1_679_315_147
 
 
-def note() -> Note:
-    own = ed25519_line(LOG_KEY, LOG.sign(HEAD.text().encode()))
-    seen = cosignature_line(WITNESS_KEY, TIME_S, WITNESS.sign(cosignature_message(HEAD, TIME_S)))
-    return Note(HEAD, (own, seen))
+def make_note() -> SignedNote:
+    log_line = build_ed25519_line(LOG_KEY, LOG.sign(HEAD.text().encode()))
+    witness_line = build_cosignature_line(
+        WITNESS_KEY, TIME_S, WITNESS.sign(cosignature_message(HEAD, TIME_S))
+    )
+    return SignedNote(HEAD, (log_line, witness_line))
 
 
-TEXT = note().text().encode()
+TEXT = make_note().text().encode()
 
 
-def test_the_example_of_gos_note_package_has_our_key_id_and_signature() -> None:
+def test_go_note_example_key_id_and_signature_verify() -> None:
     """The example is from the documentation of `Open` in golang.org/x/mod/sumdb/note."""
     key = parse_vkey("PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW")
     text = (
@@ -58,61 +60,65 @@ def test_the_example_of_gos_note_package_has_our_key_id_and_signature() -> None:
     )
     assert (key.type, key.id) == (ED25519, raw[:4])
     assert verify_vote(key.key, text, raw[4:])
-    assert key.vkey() == "PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW"
+    assert key.to_vkey() == "PeterNeumann+c74f20a3+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW"
 
 
-def test_a_note_comes_back_from_its_text_and_names_its_signers() -> None:
-    read = parse_note(TEXT)
-    assert read == note()
-    assert verify_lines(read, [LOG_KEY, WITNESS_KEY]) == [LOG_KEY, WITNESS_KEY]
-    assert cosigned_at_s(read, WITNESS_KEY) == TIME_S
-    assert cosigned_at_s(read, LOG_KEY) is None
+def test_note_round_trips_and_lists_signers() -> None:
+    parsed = parse_note(TEXT)
+    assert parsed == make_note()
+    assert verify_note_signatures(parsed, [LOG_KEY, WITNESS_KEY]) == [LOG_KEY, WITNESS_KEY]
+    assert find_cosignature_time_s(parsed, WITNESS_KEY) == TIME_S
+    assert find_cosignature_time_s(parsed, LOG_KEY) is None
 
 
-def test_a_cosignature_is_over_its_own_first_lines() -> None:
+def test_cosignature_covers_timestamp_header() -> None:
     assert cosignature_message(HEAD, TIME_S).startswith(b"cosignature/v1\ntime 1679315147\n")
     assert cosignature_message(HEAD, TIME_S).endswith(HEAD.text().encode())
-    later = cosignature_line(WITNESS_KEY, TIME_S + 1, note().lines[1].signature[8:])
+    retimed_line = build_cosignature_line(
+        WITNESS_KEY, TIME_S + 1, make_note().lines[1].signature[8:]
+    )
     with pytest.raises(Refused, match=r"signature of .* is invalid"):
-        verify_lines(Note(HEAD, (later,)), [WITNESS_KEY])
-    as_plain = NoteKey(WITNESS_KEY.name, WITNESS_KEY.key, ED25519)
-    assert as_plain.id != WITNESS_KEY.id
-    assert verify_lines(note(), [as_plain]) == []
+        verify_note_signatures(SignedNote(HEAD, (retimed_line,)), [WITNESS_KEY])
+    plain_key = NoteKey(WITNESS_KEY.name, WITNESS_KEY.key, ED25519)
+    assert plain_key.id != WITNESS_KEY.id
+    assert verify_note_signatures(make_note(), [plain_key]) == []
 
 
-def test_a_time_beyond_63_bits_and_a_line_of_another_length_are_refused() -> None:
+def test_oversized_time_and_wrong_length_line_are_refused() -> None:
     time_s = SIZE_MAX + 1
-    far = cosignature_line(WITNESS_KEY, time_s, WITNESS.sign(cosignature_message(HEAD, time_s)))
-    short = NoteLine(WITNESS_KEY.name, WITNESS_KEY.id, bytes(71))
-    for line in (far, short):
+    far_future_line = build_cosignature_line(
+        WITNESS_KEY, time_s, WITNESS.sign(cosignature_message(HEAD, time_s))
+    )
+    short_line = SignatureLine(WITNESS_KEY.name, WITNESS_KEY.id, bytes(71))
+    for line in (far_future_line, short_line):
         with pytest.raises(Refused, match=r"signature of .* is invalid"):
-            verify_lines(Note(HEAD, (line,)), [WITNESS_KEY])
+            verify_note_signatures(SignedNote(HEAD, (line,)), [WITNESS_KEY])
 
 
-def test_strangers_lines_are_passed_over_even_with_a_known_name_or_id() -> None:
-    named = NoteLine(LOG_KEY.name, b"\0\0\0\0", bytes(64))
-    numbered = NoteLine("somebody.else", LOG_KEY.id, bytes(64))
-    mixed = Note(HEAD, (named, numbered, *note().lines))
-    assert verify_lines(mixed, [LOG_KEY]) == [LOG_KEY]
+def test_unknown_signers_are_ignored() -> None:
+    same_name_line = SignatureLine(LOG_KEY.name, b"\0\0\0\0", bytes(64))
+    same_id_line = SignatureLine("somebody.else", LOG_KEY.id, bytes(64))
+    mixed_note = SignedNote(HEAD, (same_name_line, same_id_line, *make_note().lines))
+    assert verify_note_signatures(mixed_note, [LOG_KEY]) == [LOG_KEY]
 
 
 @given(st.integers(0, len(TEXT) - 1), st.integers(1, 255))
-def test_a_note_with_any_byte_changed_is_not_that_note(position: int, change: int) -> None:
-    other = TEXT[:position] + bytes([TEXT[position] ^ change]) + TEXT[position + 1 :]
+def test_changing_any_byte_invalidates_note(position: int, change: int) -> None:
+    tampered = TEXT[:position] + bytes([TEXT[position] ^ change]) + TEXT[position + 1 :]
     try:
-        signed = verify_lines(parse_note(other), [LOG_KEY, WITNESS_KEY])
+        signers = verify_note_signatures(parse_note(tampered), [LOG_KEY, WITNESS_KEY])
     except Refused:
         return
-    assert len(signed) < 2  # a changed name or key id turns the line into an unknown signer's
+    assert len(signers) < 2  # a changed name or key id turns the line into an unknown signer's
 
 
 @pytest.mark.parametrize("cut", range(0, len(TEXT), 3))
-def test_a_cut_note_is_refused_or_lacks_a_signer(cut: int) -> None:
+def test_truncated_note_is_refused_or_lacks_signer(cut: int) -> None:
     try:
-        signed = verify_lines(parse_note(TEXT[:cut]), [LOG_KEY, WITNESS_KEY])
+        signers = verify_note_signatures(parse_note(TEXT[:cut]), [LOG_KEY, WITNESS_KEY])
     except Refused:
         return
-    assert signed == [LOG_KEY]
+    assert signers == [LOG_KEY]
 
 
 @pytest.mark.parametrize(
@@ -136,12 +142,12 @@ def test_a_cut_note_is_refused_or_lacks_a_signer(cut: int) -> None:
         HEAD.text() + "\n— a AAAAAAA=",
     ],
 )
-def test_what_is_not_a_checkpoint_is_refused(text: str) -> None:
+def test_malformed_checkpoint_is_refused(text: str) -> None:
     with pytest.raises(Refused):
         parse_note(text.encode())
 
 
-def test_as_many_lines_as_the_bound_and_one_more() -> None:
+def test_signature_line_count_is_limited() -> None:
     line = "— a AAAAAAA=\n"
     assert (
         len(parse_note((HEAD.text() + "\n" + line * bounds.NOTE_LINES_MAX).encode()).lines) == 256
@@ -155,6 +161,6 @@ def test_as_many_lines_as_the_bound_and_one_more() -> None:
 @pytest.mark.parametrize(
     "vkey", ["", "a", "a+b", "a+00000000+AQ==", "a b+c74f20a3+ARpc", "PeterNeumann+c74f20a4+ARpc2QcUPDhMQegwxbzhKqiBfsVkmqq/LDE4izWy10TW"]
 )  # fmt: skip
-def test_what_is_not_a_verifier_key_is_refused(vkey: str) -> None:
+def test_malformed_verifier_key_is_refused(vkey: str) -> None:
     with pytest.raises(Refused):
         parse_vkey(vkey)

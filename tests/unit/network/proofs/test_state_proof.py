@@ -10,7 +10,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.state_map import StateMap, verify_state
+from tallystick.network.proofs.state_map import StateMap, verify_state_proof
 from tallystick.network.proofs.state_proof import (
     BUCKET_KEYS_MAX,
     EMPTY_ROOT,
@@ -18,158 +18,164 @@ from tallystick.network.proofs.state_proof import (
     StateProof,
     Step,
     bucket_hash,
+    get_nibble,
     inner_hash,
-    nibble_of,
 )
 from tallystick.network.wire.errors import Refused
 
-RANDOM = Random(7)
-PAIRS = {RANDOM.randbytes(32): RANDOM.randbytes(32) for _ in range(700)}
-NAME, LEAF = next(iter(PAIRS.items()))
-ABSENT = NAME[:31] + bytes([NAME[31] ^ 1])
+RNG = Random(7)
+PAIRS = {RNG.randbytes(32): RNG.randbytes(32) for _ in range(700)}
+KEY, LEAF = next(iter(PAIRS.items()))
+ABSENT = KEY[:31] + bytes([KEY[31] ^ 1])
 
 
-def state_of(pairs: dict[bytes, bytes]) -> StateMap:
+def load_state(pairs: dict[bytes, bytes]) -> StateMap:
     state = StateMap()
     state.load(sorted(pairs.items()))
     return state
 
 
-STATE = state_of(PAIRS)
+STATE = load_state(PAIRS)
 
 
-def root_led_to(key_hash: bytes, proof: StateProof) -> bytes:
+def compute_unchecked_root(key_hash: bytes, proof: StateProof) -> bytes:
     """Compute the root for a proof without validating its structure, as an attacker would."""
     hash_ = bucket_hash(proof.bucket)
     for depth in range(len(proof.steps) - 1, -1, -1):
-        step, at = proof.steps[depth], 32 * nibble_of(key_hash, depth)
-        children = step.siblings[:at] + hash_ + step.siblings[at:]
+        step, offset = proof.steps[depth], 32 * get_nibble(key_hash, depth)
+        children = step.siblings[:offset] + hash_ + step.siblings[offset:]
         hash_ = inner_hash(step.count.to_bytes(8, "big") + children)
     return hash_
 
 
-def entries(*keys: bytes) -> bytes:
+def pack_entries(*keys: bytes) -> bytes:
     return b"".join(key + bytes(32) for key in keys)
 
 
-def test_every_key_is_proven_and_every_neighbour_of_it_is_absent() -> None:
-    for name, leaf in PAIRS.items():
-        proof = STATE.prove(name)
-        assert root_led_to(name, proof) == STATE.root
-        assert verify_state(STATE.root, name, leaf, proof)
-        assert not verify_state(STATE.root, name, None, proof)
-        assert not verify_state(STATE.root, name, bytes(32), proof)
-        near = name[:31] + bytes([name[31] ^ 1])
-        assert verify_state(STATE.root, near, None, STATE.prove(near))
-        assert not verify_state(STATE.root, near, leaf, STATE.prove(near))
+def test_present_and_absent_keys_are_proven() -> None:
+    for key, leaf in PAIRS.items():
+        proof = STATE.prove(key)
+        assert compute_unchecked_root(key, proof) == STATE.root
+        assert verify_state_proof(STATE.root, key, leaf, proof)
+        assert not verify_state_proof(STATE.root, key, None, proof)
+        assert not verify_state_proof(STATE.root, key, bytes(32), proof)
+        absent_key = key[:31] + bytes([key[31] ^ 1])
+        assert verify_state_proof(STATE.root, absent_key, None, STATE.prove(absent_key))
+        assert not verify_state_proof(STATE.root, absent_key, leaf, STATE.prove(absent_key))
 
 
-def test_in_the_empty_map_everything_is_absent() -> None:
-    proof = StateMap().prove(NAME)
+def test_empty_map_proves_any_key_absent() -> None:
+    proof = StateMap().prove(KEY)
     assert proof == StateProof(b"", ())
-    assert verify_state(EMPTY_ROOT, NAME, None, proof)
-    assert not verify_state(EMPTY_ROOT, NAME, LEAF, proof)
-    assert not verify_state(STATE.root, NAME, None, proof)
+    assert verify_state_proof(EMPTY_ROOT, KEY, None, proof)
+    assert not verify_state_proof(EMPTY_ROOT, KEY, LEAF, proof)
+    assert not verify_state_proof(STATE.root, KEY, None, proof)
 
 
-def test_a_proof_is_for_its_own_root_and_its_own_path() -> None:
-    proof = STATE.prove(NAME)
-    other = state_of({**PAIRS, NAME: bytes(32)})
-    assert not verify_state(other.root, NAME, LEAF, proof)
-    far = bytes([NAME[0] ^ 0x10]) + NAME[1:]
-    assert not verify_state(STATE.root, far, None, proof)
-    assert not verify_state(STATE.root, NAME, None, STATE.prove(far))
+def test_proof_is_bound_to_its_root_and_path() -> None:
+    proof = STATE.prove(KEY)
+    other_state = load_state({**PAIRS, KEY: bytes(32)})
+    assert not verify_state_proof(other_state.root, KEY, LEAF, proof)
+    distant_key = bytes([KEY[0] ^ 0x10]) + KEY[1:]
+    assert not verify_state_proof(STATE.root, distant_key, None, proof)
+    assert not verify_state_proof(STATE.root, KEY, None, STATE.prove(distant_key))
 
 
-def test_absence_is_not_shown_by_hiding_the_entry_or_pointing_at_an_ancestor() -> None:
-    proof = STATE.prove(NAME)
-    at = proof.bucket.index(NAME)
-    hidden = replace(proof, bucket=proof.bucket[:at] + proof.bucket[at + 64 :])
-    assert not verify_state(STATE.root, NAME, None, hidden)
-    shorter = replace(proof, steps=proof.steps[:-1])
-    assert not verify_state(STATE.root, NAME, None, shorter)
-    assert not verify_state(STATE.root, NAME, None, StateProof(b"", proof.steps))
+def test_absence_cannot_be_forged_by_hiding_or_truncating() -> None:
+    proof = STATE.prove(KEY)
+    offset = proof.bucket.index(KEY)
+    hiding_proof = replace(proof, bucket=proof.bucket[:offset] + proof.bucket[offset + 64 :])
+    assert not verify_state_proof(STATE.root, KEY, None, hiding_proof)
+    truncated_proof = replace(proof, steps=proof.steps[:-1])
+    assert not verify_state_proof(STATE.root, KEY, None, truncated_proof)
+    assert not verify_state_proof(STATE.root, KEY, None, StateProof(b"", proof.steps))
 
 
-def refused_for_its_shape(key_hash: bytes, leaf: bytes | None, proof: StateProof) -> bool:
-    return not verify_state(root_led_to(key_hash, proof), key_hash, leaf, proof)
+def is_rejected_as_malformed(key_hash: bytes, leaf: bytes | None, proof: StateProof) -> bool:
+    return not verify_state_proof(compute_unchecked_root(key_hash, proof), key_hash, leaf, proof)
 
 
-def test_a_bucket_out_of_order_or_with_a_key_twice_is_refused() -> None:
+def test_unsorted_or_duplicate_bucket_keys_are_rejected() -> None:
     low, high = b"\x01" * 32, b"\x02" * 32
-    assert not refused_for_its_shape(low, bytes(32), StateProof(entries(low, high), ()))
-    assert refused_for_its_shape(low, bytes(32), StateProof(entries(high, low), ()))
-    assert refused_for_its_shape(low, bytes(32), StateProof(entries(low, low, high), ()))
+    assert not is_rejected_as_malformed(low, bytes(32), StateProof(pack_entries(low, high), ()))
+    assert is_rejected_as_malformed(low, bytes(32), StateProof(pack_entries(high, low), ()))
+    assert is_rejected_as_malformed(low, bytes(32), StateProof(pack_entries(low, low, high), ()))
 
 
-def test_a_bucket_of_thirty_two_is_taken_and_of_thirty_three_refused() -> None:
+def test_bucket_is_limited_to_32_keys() -> None:
     keys = [bytes([number]) * 32 for number in range(BUCKET_KEYS_MAX + 1)]
-    full = StateProof(entries(*keys[:BUCKET_KEYS_MAX]), ())
-    assert not refused_for_its_shape(keys[0], bytes(32), full)
-    assert refused_for_its_shape(keys[0], bytes(32), StateProof(entries(*keys), ()))
+    full_proof = StateProof(pack_entries(*keys[:BUCKET_KEYS_MAX]), ())
+    assert not is_rejected_as_malformed(keys[0], bytes(32), full_proof)
+    assert is_rejected_as_malformed(keys[0], bytes(32), StateProof(pack_entries(*keys), ()))
 
 
-def test_a_bucket_that_is_no_whole_number_of_entries_is_refused() -> None:
-    assert refused_for_its_shape(NAME, None, StateProof(bytes(63), ()))
-    assert refused_for_its_shape(NAME, None, StateProof(bytes(65), ()))
+def test_bucket_with_partial_entry_is_rejected() -> None:
+    assert is_rejected_as_malformed(KEY, None, StateProof(bytes(63), ()))
+    assert is_rejected_as_malformed(KEY, None, StateProof(bytes(65), ()))
 
 
-def step(count: int) -> Step:
+def make_step(count: int) -> Step:
     return Step(count, EMPTY_ROOT * 15)
 
 
-def test_sixteen_children_stand_only_above_thirty_two_keys() -> None:
-    low = StateProof(entries(b"\x01" * 32), (step(BUCKET_KEYS_MAX),))
-    assert refused_for_its_shape(b"\x01" * 32, bytes(32), low)
-    enough = StateProof(entries(b"\x01" * 32), (step(BUCKET_KEYS_MAX + 1),))
-    assert not refused_for_its_shape(b"\x01" * 32, bytes(32), enough)
+def test_inner_node_requires_more_than_32_keys() -> None:
+    too_few_proof = StateProof(pack_entries(b"\x01" * 32), (make_step(BUCKET_KEYS_MAX),))
+    assert is_rejected_as_malformed(b"\x01" * 32, bytes(32), too_few_proof)
+    valid_proof = StateProof(pack_entries(b"\x01" * 32), (make_step(BUCKET_KEYS_MAX + 1),))
+    assert not is_rejected_as_malformed(b"\x01" * 32, bytes(32), valid_proof)
 
 
-def test_an_inner_node_counts_at_least_what_its_child_counts() -> None:
-    bucket = entries(b"\x01" * 32)
-    assert not refused_for_its_shape(
-        b"\x01" * 32, bytes(32), StateProof(bucket, (step(50), step(50)))
+def test_inner_node_count_is_at_least_child_count() -> None:
+    bucket = pack_entries(b"\x01" * 32)
+    assert not is_rejected_as_malformed(
+        b"\x01" * 32, bytes(32), StateProof(bucket, (make_step(50), make_step(50)))
     )
-    assert refused_for_its_shape(b"\x01" * 32, bytes(32), StateProof(bucket, (step(50), step(51))))
+    assert is_rejected_as_malformed(
+        b"\x01" * 32, bytes(32), StateProof(bucket, (make_step(50), make_step(51)))
+    )
 
 
-def test_a_false_count_is_found_by_the_root() -> None:
-    proof = STATE.prove(NAME)
-    first = replace(proof.steps[0], count=proof.steps[0].count + 1)
-    assert not verify_state(STATE.root, NAME, LEAF, replace(proof, steps=(first, *proof.steps[1:])))
+def test_wrong_count_changes_root() -> None:
+    proof = STATE.prove(KEY)
+    tampered_step = replace(proof.steps[0], count=proof.steps[0].count + 1)
+    assert not verify_state_proof(
+        STATE.root, KEY, LEAF, replace(proof, steps=(tampered_step, *proof.steps[1:]))
+    )
 
 
 @pytest.mark.parametrize("depth", [1, 2, 3, 64])
-def test_every_key_of_a_bucket_shares_the_path(depth: int) -> None:
-    mine = b"\x11" * 32
-    spoiled = bytearray(mine)
-    spoiled[(depth - 1) // 2] ^= 0x01 if depth % 2 == 0 else 0x10
-    steps = tuple(step(40) for _ in range(depth))
-    assert not refused_for_its_shape(mine, bytes(32), StateProof(entries(mine), steps))
-    stranger = StateProof(entries(*sorted([mine, bytes(spoiled)])), steps)
-    assert refused_for_its_shape(mine, bytes(32), stranger)
+def test_bucket_keys_must_share_path_prefix(depth: int) -> None:
+    key = b"\x11" * 32
+    off_path_key = bytearray(key)
+    off_path_key[(depth - 1) // 2] ^= 0x01 if depth % 2 == 0 else 0x10
+    steps = tuple(make_step(40) for _ in range(depth))
+    assert not is_rejected_as_malformed(key, bytes(32), StateProof(pack_entries(key), steps))
+    invalid_proof = StateProof(pack_entries(*sorted([key, bytes(off_path_key)])), steps)
+    assert is_rejected_as_malformed(key, bytes(32), invalid_proof)
 
 
-def test_no_path_is_longer_than_a_key() -> None:
-    steps = tuple(step(40) for _ in range(65))
-    assert not verify_state(bytes(32), NAME, None, StateProof(b"", steps))
+def test_path_longer_than_key_is_rejected() -> None:
+    steps = tuple(make_step(40) for _ in range(65))
+    assert not verify_state_proof(bytes(32), KEY, None, StateProof(b"", steps))
 
 
-def test_keys_and_siblings_of_another_length_are_refused_and_do_not_crash() -> None:
-    proof = STATE.prove(NAME)
-    for odd in (b"", NAME[:31], NAME + b"\0"):
-        assert not verify_state(STATE.root, odd, None, proof)
+def test_keys_and_siblings_of_wrong_length_are_rejected() -> None:
+    proof = STATE.prove(KEY)
+    for bad_key in (b"", KEY[:31], KEY + b"\0"):
+        assert not verify_state_proof(STATE.root, bad_key, None, proof)
     for siblings in (b"", bytes(479), bytes(481)):
-        broken = replace(proof, steps=(Step(700, siblings), *proof.steps[1:]))
-        assert not verify_state(STATE.root, NAME, LEAF, broken)
+        malformed = replace(proof, steps=(Step(700, siblings), *proof.steps[1:]))
+        assert not verify_state_proof(STATE.root, KEY, LEAF, malformed)
 
 
-def test_the_encoding_takes_the_longest_proof_and_nothing_longer() -> None:
-    longest = StateProof(bytes(64 * BUCKET_KEYS_MAX), tuple(step(2**63 - 1) for _ in range(64)))
+def test_encoding_rejects_proofs_above_size_limits() -> None:
+    longest = StateProof(
+        bytes(64 * BUCKET_KEYS_MAX), tuple(make_step(2**63 - 1) for _ in range(64))
+    )
     assert STATE_PROOF.decode(STATE_PROOF.encode(longest)) == longest
     for proof in (
         replace(longest, bucket=bytes(64 * BUCKET_KEYS_MAX + 1)),
-        replace(longest, steps=(*longest.steps, step(40))),
+        replace(longest, steps=(*longest.steps, make_step(40))),
         replace(longest, steps=(Step(40, bytes(479)),)),
         replace(longest, steps=(Step(2**63, bytes(480)),)),
     ):

@@ -6,11 +6,11 @@ from tallystick.network.proofs.payment_details import id_from_reference, id_from
 from tallystick.network.proofs.uetr_ids import (
     ATTEMPTS_MAX,
     UetrId,
-    attempt_id,
-    attempt_ids,
+    derive_attempt_id,
+    derive_payment_id,
     ids_for_uetr,
+    list_attempt_ids,
     parse_uetr_id,
-    payment_id,
 )
 from tallystick.network.wire.errors import InvariantError
 
@@ -18,19 +18,19 @@ UETR = "eb6305c9-1f7f-49de-aed0-16487c27b42d"
 UETR_BYTES = bytes.fromhex(UETR.replace("-", ""))
 
 
-def test_first_attempt_keeps_the_released_id() -> None:
-    assert payment_id("pacs.008.001.08", UETR) == id_from_uetr(UETR)
-    assert payment_id("pain.001.001.09", UETR) == id_from_uetr(UETR)
-    assert payment_id("pacs.009.001.08", UETR) == b"pacs.009" + bytes(8) + UETR_BYTES
-    assert payment_id("pacs.004.001.10", UETR) == b"pacs.004" + bytes(8) + UETR_BYTES
+def test_first_attempt_keeps_released_id() -> None:
+    assert derive_payment_id("pacs.008.001.08", UETR) == id_from_uetr(UETR)
+    assert derive_payment_id("pain.001.001.09", UETR) == id_from_uetr(UETR)
+    assert derive_payment_id("pacs.009.001.08", UETR) == b"pacs.009" + bytes(8) + UETR_BYTES
+    assert derive_payment_id("pacs.004.001.10", UETR) == b"pacs.004" + bytes(8) + UETR_BYTES
 
 
 def test_later_attempt_encodes_its_number() -> None:
-    assert payment_id("pacs.008", UETR, 2) == bytes(15) + b"\x01" + UETR_BYTES
-    assert payment_id("pacs.004", UETR, 3) == b"pacs.004" + bytes(7) + b"\x02" + UETR_BYTES
+    assert derive_payment_id("pacs.008", UETR, 2) == bytes(15) + b"\x01" + UETR_BYTES
+    assert derive_payment_id("pacs.004", UETR, 3) == b"pacs.004" + bytes(7) + b"\x02" + UETR_BYTES
 
 
-def test_every_id_of_a_uetr_is_distinct_and_parses() -> None:
+def test_uetr_ids_are_distinct_and_parse() -> None:
     ids = ids_for_uetr(UETR)
     assert len(set(ids)) == 3 * ATTEMPTS_MAX
     assert [parse_uetr_id(id_) for id_ in ids] == [
@@ -38,17 +38,17 @@ def test_every_id_of_a_uetr_is_distinct_and_parses() -> None:
         for name in ("pacs.008", "pacs.009", "pacs.004")
         for attempt in range(1, ATTEMPTS_MAX + 1)
     ]
-    assert attempt_ids(ids[3]) == ids[:ATTEMPTS_MAX]
+    assert list_attempt_ids(ids[3]) == ids[:ATTEMPTS_MAX]
 
 
 def test_other_ids_have_one_attempt() -> None:
     beyond_limit = bytes(15) + bytes([ATTEMPTS_MAX]) + UETR_BYTES
     for id_ in (id_from_reference("INV-1"), bytes(32), beyond_limit):
         assert parse_uetr_id(id_) is None
-        assert attempt_ids(id_) == [id_]
+        assert list_attempt_ids(id_) == [id_]
 
 
 @pytest.mark.parametrize("attempt", [0, ATTEMPTS_MAX + 1])
-def test_attempt_number_is_bounded(attempt: int) -> None:
+def test_attempt_number_is_limited(attempt: int) -> None:
     with pytest.raises(InvariantError):
-        attempt_id(id_from_uetr(UETR), attempt)
+        derive_attempt_id(id_from_uetr(UETR), attempt)

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.quorum_certificates import faults_of, quorum_of
+from tallystick.network.proofs.quorum_certificates import max_byzantine_faults, pbft_quorum_size
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.bounds import MEMBERS_MAX
 from tallystick.network.wire.errors import Refused
@@ -11,7 +11,7 @@ from tallystick.network.wire.ids import Epoch
 from tests.unit.network.wire.examples import genesis
 
 
-def test_the_genesis_members_vote_in_epoch_zero() -> None:
+def test_genesis_validators_form_epoch_zero() -> None:
     members = MemberSet.from_genesis(genesis())
     assert (members.epoch, members.ids, members.quorum, members.faults) == (0, (0, 1, 2, 3), 3, 1)
     assert len(members) == 4
@@ -20,19 +20,19 @@ def test_the_genesis_members_vote_in_epoch_zero() -> None:
     assert members.vote_keys[members.ids[2]] == genesis().members[2].vote_key
 
 
-def test_two_quorums_always_share_an_honest_member_and_the_honest_alone_are_one() -> None:
+def test_quorums_intersect_and_honest_validators_form_quorum() -> None:
     for count in range(1, MEMBERS_MAX + 1):
-        quorum, faults = quorum_of(count), faults_of(count)
+        quorum, faults = pbft_quorum_size(count), max_byzantine_faults(count)
         assert 2 * quorum - count > faults
         assert count - faults >= quorum
         assert quorum == -(-2 * count // 3)
 
 
-def test_nobody_votes_twice_by_another_name_or_key() -> None:
+def test_duplicate_or_empty_validator_set_is_refused() -> None:
     document = genesis()
     first, second = document.members[:2]
-    for false in (replace(second, id=first.id), replace(second, vote_key=first.vote_key)):
+    for duplicate in (replace(second, id=first.id), replace(second, vote_key=first.vote_key)):
         with pytest.raises(Refused, match="two members share"):
-            MemberSet.from_genesis(replace(document, members=(first, false)))
+            MemberSet.from_genesis(replace(document, members=(first, duplicate)))
     with pytest.raises(Refused, match="validator set is empty"):
         MemberSet(Epoch(0), {})

@@ -22,18 +22,18 @@ from tallystick.network.wire.transactions import Transaction, Transfer
 from tallystick.network.wire.vote_signing import Phase
 from tests.unit.network.proofs import evidence
 from tests.unit.network.proofs.evidence import (
-    ALLOWED,
-    FORBIDDEN,
+    ALLOWED_FINDING,
+    FORBIDDEN_FINDING,
     GENESIS,
     SETTLED,
     TIME_MS,
     Chain,
-    Said,
-    certificate,
-    outcome_of,
-    payment,
-    signed,
-    small_chain,
+    ExecutionResult,
+    make_certificate,
+    make_outcome,
+    make_payment,
+    make_small_chain,
+    sign_transaction,
 )
 from tests.unit.network.wire.examples import opening
 
@@ -43,54 +43,75 @@ STEPS = [
 ]  # fmt: skip
 
 
-def failure(receipt: Receipt) -> tuple[str, str]:
+def get_failed_check(receipt: Receipt) -> tuple[str, str]:
     """Return (name, message) of the failing check, and assert that all earlier checks pass."""
-    verdict = verify_receipt(receipt, GENESIS)
-    assert not verdict.ok
-    assert verdict.exit_code == EXIT_NOT_VERIFIED
-    claimed = (verdict.assurance, verdict.status, verdict.reason, verdict.height, verdict.time_ms)
-    assert claimed == (None,) * 5
-    assert [check.ok for check in verdict.checks[:-1]] == [True] * (len(verdict.checks) - 1)
-    assert verdict.failed is verdict.checks[-1]
-    return verdict.checks[-1].name, verdict.checks[-1].sentence
+    verification = verify_receipt(receipt, GENESIS)
+    assert not verification.ok
+    assert verification.exit_code == EXIT_NOT_VERIFIED
+    claims = (
+        verification.assurance,
+        verification.status,
+        verification.reason,
+        verification.height,
+        verification.time_ms,
+    )
+    assert claims == (None,) * 5
+    assert [check.ok for check in verification.checks[:-1]] == [True] * (
+        len(verification.checks) - 1
+    )
+    assert verification.failed is verification.checks[-1]
+    return verification.checks[-1].name, verification.checks[-1].sentence
 
 
-def test_a_settled_receipt_verifies_and_names_every_step() -> None:
-    verdict = verify_receipt(small_chain().receipt(1, 0), GENESIS)
-    assert verdict.ok, verdict.failed
-    assert verdict.exit_code == EXIT_VERIFIED
-    assert [check.name for check in verdict.checks] == STEPS
-    assert all(check.ok and check.sentence for check in verdict.checks)
-    assert verdict.assurance == "BFT"
-    assert (verdict.status, verdict.reason, verdict.consumed) == (Status.SETTLED, None, True)
-    assert (verdict.height, verdict.time_ms) == (1, TIME_MS + 1)
-    assert verdict.failed is None
+def test_settled_receipt_passes_all_named_checks() -> None:
+    verification = verify_receipt(make_small_chain().receipt(1, 0), GENESIS)
+    assert verification.ok, verification.failed
+    assert verification.exit_code == EXIT_VERIFIED
+    assert [check.name for check in verification.checks] == STEPS
+    assert all(check.ok and check.sentence for check in verification.checks)
+    assert verification.assurance == "BFT"
+    assert (verification.status, verification.reason, verification.consumed) == (
+        Status.SETTLED,
+        None,
+        True,
+    )
+    assert (verification.height, verification.time_ms) == (1, TIME_MS + 1)
+    assert verification.failed is None
 
 
-def test_a_rejected_receipt_is_verified_too_and_gives_its_reason() -> None:
-    verdict = verify_receipt(small_chain().receipt(1, 1), GENESIS)
-    assert verdict.exit_code == EXIT_VERIFIED
-    assert (verdict.status, verdict.reason) == (Status.REJECTED, RejectReason.ROLLING_TOTAL)
-    assert verdict.consumed
+def test_rejected_receipt_verifies_with_reason() -> None:
+    verification = verify_receipt(make_small_chain().receipt(1, 1), GENESIS)
+    assert verification.exit_code == EXIT_VERIFIED
+    assert (verification.status, verification.reason) == (
+        Status.REJECTED,
+        RejectReason.ROLLING_TOTAL,
+    )
+    assert verification.consumed
 
 
-def test_every_receipt_of_every_block_verifies_by_itself_and_through_any_later_block() -> None:
-    chain = small_chain()
+def test_receipts_verify_directly_and_via_later_blocks() -> None:
+    chain = make_small_chain()
     for height, block in enumerate(chain.blocks, start=1):
         for index in range(len(block.raws)):
-            for certified in (None, *range(height + 1, len(chain.blocks) + 1)):
-                verdict = verify_receipt(chain.receipt(height, index, certified), GENESIS)
-                assert verdict.ok, verdict.failed
+            for certified_height in (None, *range(height + 1, len(chain.blocks) + 1)):
+                verification = verify_receipt(
+                    chain.receipt(height, index, certified_height), GENESIS
+                )
+                assert verification.ok, verification.failed
 
 
-def test_the_verifier_checks_a_shared_block_once_and_an_equal_one_afresh() -> None:
-    chain = small_chain()
+def test_verifier_caches_block_checks_by_identity() -> None:
+    chain = make_small_chain()
     verifier = Verifier(GENESIS)
     first, second = chain.receipt(1, 0), chain.receipt(1, 1)
     shared = replace(second, block=first.block)
-    kept = verifier.receipt(first).checks[1:4]
-    assert all(a is b for a, b in zip(kept, verifier.receipt(shared).checks[1:4], strict=True))
-    assert not any(a is b for a, b in zip(kept, verifier.receipt(second).checks[1:4], strict=True))
+    cached_checks = verifier.receipt(first).checks[1:4]
+    assert all(
+        a is b for a, b in zip(cached_checks, verifier.receipt(shared).checks[1:4], strict=True)
+    )
+    assert not any(
+        a is b for a, b in zip(cached_checks, verifier.receipt(second).checks[1:4], strict=True)
+    )
     forged = replace(first.block, header=replace(first.block.header, time_ms=1))
     assert not verifier.receipt(replace(first, block=forged)).ok
     assert verifier.receipt(first).ok
@@ -119,25 +140,25 @@ HeaderChange = Callable[[Header], Header]
         (lambda header: replace(header, height=2**63), "form"),
     ],
 )
-def test_a_changed_header_is_found(change: HeaderChange, step: str) -> None:
-    receipt = small_chain().receipt(1, 0)
+def test_tampered_header_is_detected(change: HeaderChange, step: str) -> None:
+    receipt = make_small_chain().receipt(1, 0)
     block = replace(receipt.block, header=change(receipt.block.header))
-    assert failure(replace(receipt, block=block))[0] == step
+    assert get_failed_check(replace(receipt, block=block))[0] == step
 
 
 @pytest.mark.parametrize("name", ["state_root", "receipts_root", "next_epoch"])
-def test_a_changed_result_is_found(name: str) -> None:
-    receipt = small_chain().receipt(1, 0)
+def test_tampered_result_is_detected(name: str) -> None:
+    receipt = make_small_chain().receipt(1, 0)
     result = replace(receipt.block.result, **{name: b"\x01" * 32})
-    changed = replace(receipt, block=replace(receipt.block, result=result))
-    assert failure(changed)[0] == "link"
+    tampered = replace(receipt, block=replace(receipt.block, result=result))
+    assert get_failed_check(tampered)[0] == "link"
 
 
-def with_certificate(signers: tuple[int, ...], phase: Phase, epoch: int) -> Receipt:
-    chain = small_chain()
+def receipt_with_certificate(signers: tuple[int, ...], phase: Phase, epoch: int) -> Receipt:
+    chain = make_small_chain()
     receipt = chain.receipt(1, 0)
-    signed_by = certificate(chain.blocks[0], signers, phase=phase, epoch=epoch)
-    return replace(receipt, block=replace(receipt.block, certificate=signed_by))
+    quorum_certificate = make_certificate(chain.blocks[0], signers, phase=phase, epoch=epoch)
+    return replace(receipt, block=replace(receipt.block, certificate=quorum_certificate))
 
 
 @pytest.mark.parametrize(
@@ -151,179 +172,208 @@ def with_certificate(signers: tuple[int, ...], phase: Phase, epoch: int) -> Rece
         ((0, 1, 2), Phase.COMMIT, 1, "another epoch"),
     ],
 )
-def test_a_certificate_that_is_not_a_quorums_commit_is_refused(
+def test_invalid_commit_certificate_is_rejected(
     signers: tuple[int, ...], phase: Phase, epoch: int, sentence: str
 ) -> None:
-    step, said = failure(with_certificate(signers, phase, epoch))
+    step, message = get_failed_check(receipt_with_certificate(signers, phase, epoch))
     assert step == "certificate"
-    assert sentence in said
+    assert sentence in message
 
 
-def test_a_quorum_of_exactly_three_of_four_and_all_four_both_verify() -> None:
+def test_three_or_four_of_four_signers_verify() -> None:
     for signers in ((1, 2, 3), (0, 1, 2, 3)):
-        assert verify_receipt(with_certificate(signers, Phase.COMMIT, 0), GENESIS).ok
+        assert verify_receipt(receipt_with_certificate(signers, Phase.COMMIT, 0), GENESIS).ok
 
 
 @pytest.mark.parametrize("name", ["view", "height", "link", "parent_link"])
-def test_votes_are_good_for_their_own_place_only(name: str) -> None:
-    receipt = small_chain().receipt(1, 0)
-    old = receipt.block.certificate
-    value = getattr(old, name)
-    moved = replace(old, **{name: value + 1 if isinstance(value, int) else b"\x05" * 32})
-    changed = replace(receipt, block=replace(receipt.block, certificate=moved))
-    assert failure(changed)[0] in {"link", "certificate"}
+def test_certificate_with_altered_position_is_rejected(name: str) -> None:
+    receipt = make_small_chain().receipt(1, 0)
+    original = receipt.block.certificate
+    value = getattr(original, name)
+    altered = replace(original, **{name: value + 1 if isinstance(value, int) else b"\x05" * 32})
+    tampered = replace(receipt, block=replace(receipt.block, certificate=altered))
+    assert get_failed_check(tampered)[0] in {"link", "certificate"}
 
 
-def test_one_forged_signature_spoils_a_certificate() -> None:
-    receipt = small_chain().receipt(1, 0)
-    old = receipt.block.certificate
-    forged = replace(old.votes[1], signature=old.votes[0].signature)
-    votes = (old.votes[0], forged, old.votes[2])
-    changed = replace(receipt.block, certificate=replace(old, votes=votes))
-    assert "not genuine" in failure(replace(receipt, block=changed))[1]
+def test_forged_signature_invalidates_certificate() -> None:
+    receipt = make_small_chain().receipt(1, 0)
+    original = receipt.block.certificate
+    forged = replace(original.votes[1], signature=original.votes[0].signature)
+    votes = (original.votes[0], forged, original.votes[2])
+    tampered_block = replace(receipt.block, certificate=replace(original, votes=votes))
+    assert "not genuine" in get_failed_check(replace(receipt, block=tampered_block))[1]
 
 
-def test_a_later_block_anchors_only_what_its_history_holds() -> None:
-    chain = small_chain()
-    receipt = chain.receipt(1, 0, certified=3)
+def test_invalid_anchor_is_rejected() -> None:
+    chain = make_small_chain()
+    receipt = chain.receipt(1, 0, certified_height=3)
     anchor = receipt.block.anchor
     assert anchor is not None
 
-    elsewhere = replace(anchor, path=chain.history.path(2, 3))
-    block = replace(receipt.block, anchor=elsewhere)
-    assert failure(replace(receipt, block=block))[0] == "link"
+    wrong_path_anchor = replace(anchor, path=chain.history.path(2, 3))
+    block = replace(receipt.block, anchor=wrong_path_anchor)
+    assert get_failed_check(replace(receipt, block=block))[0] == "link"
 
     forged = replace(anchor, header=replace(anchor.header, history_root=bytes(32)))
     block = replace(receipt.block, anchor=forged)
-    assert failure(replace(receipt, block=block))[0] == "link"
+    assert get_failed_check(replace(receipt, block=block))[0] == "link"
 
     # A block cannot be certified through itself or through an earlier block.
-    for certified in (1, 2):
-        later = replace(
-            chain.proof(1, 2).anchor or anchor, header=chain.blocks[certified - 1].header
+    for certified_height in (1, 2):
+        invalid_anchor = replace(
+            chain.build_proof(1, 2).anchor or anchor,
+            header=chain.blocks[certified_height - 1].header,
         )
-        own = replace(
-            chain.proof(2), anchor=later, certificate=certificate(chain.blocks[certified - 1])
+        block_proof = replace(
+            chain.build_proof(2),
+            anchor=invalid_anchor,
+            certificate=make_certificate(chain.blocks[certified_height - 1]),
         )
-        assert failure(replace(chain.receipt(2, 0), block=own))[0] == "link"
+        assert get_failed_check(replace(chain.receipt(2, 0), block=block_proof))[0] == "link"
 
 
-def test_a_certificate_over_the_anchor_does_not_serve_without_it() -> None:
-    receipt = small_chain().receipt(1, 0, certified=3)
-    assert failure(replace(receipt, block=replace(receipt.block, anchor=None)))[0] == "link"
+def test_anchor_certificate_requires_anchor() -> None:
+    receipt = make_small_chain().receipt(1, 0, certified_height=3)
+    assert (
+        get_failed_check(replace(receipt, block=replace(receipt.block, anchor=None)))[0] == "link"
+    )
 
 
-def test_a_receipt_is_for_its_own_network_only() -> None:
-    other = replace(GENESIS, name="another")
-    verdict = verify_receipt(small_chain().receipt(1, 0), other)
-    assert verdict.checks[-1].message == "the block belongs to another network"
+def test_receipt_from_other_network_is_rejected() -> None:
+    other_genesis = replace(GENESIS, name="another")
+    verification = verify_receipt(make_small_chain().receipt(1, 0), other_genesis)
+    assert verification.checks[-1].message == "the block belongs to another network"
 
 
 # The transaction and its outcome. In these tests the quorum signs any outcome, even an invalid one.
 
 
-def alone(transaction: Transaction, said: Said = SETTLED, **changes: object) -> Receipt:
+def build_receipt(
+    transaction: Transaction, said: ExecutionResult = SETTLED, **changes: object
+) -> Receipt:
     """Return the receipt for `transaction` in a block that contains one other transaction."""
-    outcome = replace(outcome_of(transaction, said, 1, 0), **changes)
-    second = payment(99)
+    outcome = replace(make_outcome(transaction, said, 1, 0), **changes)
+    second = make_payment(99)
     chain = Chain()
-    outcomes = [outcome, outcome_of(second, SETTLED, 1, 1)]
+    outcomes = [outcome, make_outcome(second, SETTLED, 1, 1)]
     chain.add([(transaction, said), (second, SETTLED)], outcomes=outcomes)
     return chain.receipt(1, 0)
 
 
-def test_swapped_parts_of_two_genuine_receipts_do_not_verify() -> None:
-    chain = small_chain()
-    mine, other = chain.receipt(1, 0), chain.receipt(1, 4)
-    assert failure(replace(mine, transaction=other.transaction))[0] == "identity"
-    assert failure(replace(mine, outcome=other.outcome))[0] == "identity"
-    assert failure(replace(mine, transaction_path=other.transaction_path))[0] == "ordered"
-    assert failure(replace(mine, outcome_path=other.outcome_path))[0] == "executed"
-    assert failure(replace(mine, block=chain.proof(2)))[0] == "ordered"
+def test_parts_swapped_between_receipts_fail_verification() -> None:
+    chain = make_small_chain()
+    receipt, other = chain.receipt(1, 0), chain.receipt(1, 4)
+    assert get_failed_check(replace(receipt, transaction=other.transaction))[0] == "identity"
+    assert get_failed_check(replace(receipt, outcome=other.outcome))[0] == "identity"
+    assert (
+        get_failed_check(replace(receipt, transaction_path=other.transaction_path))[0] == "ordered"
+    )
+    assert get_failed_check(replace(receipt, outcome_path=other.outcome_path))[0] == "executed"
+    assert get_failed_check(replace(receipt, block=chain.build_proof(2)))[0] == "ordered"
 
 
 @pytest.mark.parametrize("grown", [True, False])
-def test_a_path_that_is_longer_or_shorter_does_not_verify(grown: bool) -> None:
-    receipt = small_chain().receipt(1, 0)
+def test_wrong_length_merkle_path_is_rejected(grown: bool) -> None:
+    receipt = make_small_chain().receipt(1, 0)
     path = receipt.outcome_path
-    changed = (*path, bytes(32)) if grown else path[:-1]
-    assert failure(replace(receipt, outcome_path=changed))[0] == "executed"
+    wrong_path = (*path, bytes(32)) if grown else path[:-1]
+    assert get_failed_check(replace(receipt, outcome_path=wrong_path))[0] == "executed"
 
 
-def test_bytes_that_are_no_transaction_are_refused() -> None:
-    receipt = small_chain().receipt(1, 0)
+def test_malformed_transaction_bytes_are_rejected() -> None:
+    receipt = make_small_chain().receipt(1, 0)
     for raw in (b"", b"\xc1", receipt.transaction + b"\0", receipt.transaction[:-1]):
-        assert failure(replace(receipt, transaction=raw))[0] == "transaction"
-    assert failure(replace(receipt, transaction=bytes(8_193)))[0] == "form"
+        assert get_failed_check(replace(receipt, transaction=raw))[0] == "transaction"
+    assert get_failed_check(replace(receipt, transaction=bytes(8_193)))[0] == "form"
 
 
-def test_a_quorum_cannot_make_a_forged_signature_genuine() -> None:
-    good = payment(1)
-    witness = good.witnesses[0]
-    order = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
-    high = (order - int.from_bytes(witness.signature[32:], "big")).to_bytes(32, "big")
-    for witnesses, sentence in [
+def test_invalid_signatures_fail_despite_valid_certificate() -> None:
+    valid = make_payment(1)
+    witness = valid.witnesses[0]
+    curve_order = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
+    high_s = (curve_order - int.from_bytes(witness.signature[32:], "big")).to_bytes(32, "big")
+    for witnesses, expected in [
         ((), "carries no signature"),
         ((witness, witness), "not sorted by key, each key once"),
         ((replace(witness, suite=1),), "suite is not known"),
-        ((replace(witness, signature=witness.signature[:32] + high),), "high-s"),
-        ((replace(witness, signature=payment(2).witnesses[0].signature),), "is not genuine"),
+        ((replace(witness, signature=witness.signature[:32] + high_s),), "high-s"),
+        ((replace(witness, signature=make_payment(2).witnesses[0].signature),), "is not genuine"),
     ]:
-        step, said = failure(alone(replace(good, witnesses=witnesses)))
+        step, message = get_failed_check(build_receipt(replace(valid, witnesses=witnesses)))
         assert step == "signatures"
-        assert sentence in said
-    two = signed(opening(), 2, 3)
-    swapped = replace(two, witnesses=two.witnesses[::-1])
-    assert "sorted" in failure(alone(swapped, Said(opened=b"\x01" * 20)))[1]
+        assert expected in message
+    multisig = sign_transaction(opening(), 2, 3)
+    swapped = replace(multisig, witnesses=multisig.witnesses[::-1])
+    assert (
+        "sorted"
+        in get_failed_check(build_receipt(swapped, ExecutionResult(opened=b"\x01" * 20)))[1]
+    )
 
 
-def at_deadline(valid_until_ms: int) -> Transfer:
-    made = signed(replace(payment(1), valid_until_ms=valid_until_ms))
-    assert isinstance(made, Transfer)
-    return made
+def build_transfer_with_deadline(valid_until_ms: int) -> Transfer:
+    transaction = sign_transaction(replace(make_payment(1), valid_until_ms=valid_until_ms))
+    assert isinstance(transaction, Transfer)
+    return transaction
 
 
-def test_both_ends_of_the_deadline_are_inclusive() -> None:
-    time_ms, longest = TIME_MS + 1, GENESIS.parameters.max_validity_ms
-    assert verify_receipt(alone(at_deadline(time_ms)), GENESIS).ok
-    assert verify_receipt(alone(at_deadline(time_ms + longest)), GENESIS).ok
-    assert "after its deadline" in failure(alone(at_deadline(time_ms - 1)))[1]
-    assert "too far ahead" in failure(alone(at_deadline(time_ms + longest + 1)))[1]
+def test_deadline_range_is_inclusive() -> None:
+    time_ms, validity_ms = TIME_MS + 1, GENESIS.parameters.max_validity_ms
+    assert verify_receipt(build_receipt(build_transfer_with_deadline(time_ms)), GENESIS).ok
+    assert verify_receipt(
+        build_receipt(build_transfer_with_deadline(time_ms + validity_ms)), GENESIS
+    ).ok
+    assert (
+        "after its deadline"
+        in get_failed_check(build_receipt(build_transfer_with_deadline(time_ms - 1)))[1]
+    )
+    assert (
+        "too far ahead"
+        in get_failed_check(build_receipt(build_transfer_with_deadline(time_ms + validity_ms + 1)))[
+            1
+        ]
+    )
 
 
-def test_a_payment_settled_after_settle_by_is_refused_and_at_it_is_not() -> None:
+def test_settle_by_is_inclusive_and_enforced() -> None:
     time_ms = TIME_MS + 1
-    on_time = signed(replace(payment(1), settle_by_ms=time_ms))
-    late = signed(replace(payment(1), settle_by_ms=time_ms - 1))
-    assert verify_receipt(alone(on_time), GENESIS).ok
-    assert "settle_by_ms" in failure(alone(late))[1]
-    assert verify_receipt(alone(late, evidence.EXPIRED), GENESIS).ok
+    on_time = sign_transaction(replace(make_payment(1), settle_by_ms=time_ms))
+    late = sign_transaction(replace(make_payment(1), settle_by_ms=time_ms - 1))
+    assert verify_receipt(build_receipt(on_time), GENESIS).ok
+    assert "settle_by_ms" in get_failed_check(build_receipt(late))[1]
+    assert verify_receipt(build_receipt(late, evidence.EXPIRED), GENESIS).ok
 
 
-def test_a_transaction_for_another_chain_or_lane_or_with_a_bad_field_is_refused() -> None:
-    foreign = replace(payment(1), chain=7)
-    assert "another network" in failure(alone(foreign))[1]
-    assert "another lane" in failure(alone(signed(replace(payment(1), lane=1))))[1]
+def test_wrong_chain_lane_or_field_is_rejected() -> None:
+    foreign = replace(make_payment(1), chain=7)
+    assert "another network" in get_failed_check(build_receipt(foreign))[1]
+    assert (
+        "another lane"
+        in get_failed_check(build_receipt(sign_transaction(replace(make_payment(1), lane=1))))[1]
+    )
     draft = opening()
-    unsorted = signed(replace(draft, keys=draft.keys[::-1]))
-    assert "sorted" in failure(alone(unsorted, Said(opened=bytes(20))))[1]
+    unsorted = sign_transaction(replace(draft, keys=draft.keys[::-1]))
+    assert (
+        "sorted" in get_failed_check(build_receipt(unsorted, ExecutionResult(opened=bytes(20))))[1]
+    )
 
 
 @pytest.mark.parametrize("reason", [RejectReason.WRONG_KEYS, RejectReason.UNKNOWN_ACCOUNT])
-def test_a_rejection_of_bytes_that_the_account_did_not_sign_says_nothing_of_its_digest(
+def test_unauthorized_rejection_does_not_consume_digest(
     reason: RejectReason,
 ) -> None:
     """An attacker can sign the payer's message with their own key and get that copy rejected
     first.
     """
-    stranger = signed(replace(payment(1), witnesses=()), 5)
-    verdict = verify_receipt(alone(stranger, Said(Status.REJECTED, reason)), GENESIS)
-    assert verdict.ok
-    assert verdict.consumed is False
-    assert "about these bytes only" in verdict.checks[-1].sentence
+    foreign_signed = sign_transaction(replace(make_payment(1), witnesses=()), 5)
+    verification = verify_receipt(
+        build_receipt(foreign_signed, ExecutionResult(Status.REJECTED, reason)), GENESIS
+    )
+    assert verification.ok
+    assert verification.consumed is False
+    assert "about these bytes only" in verification.checks[-1].sentence
 
 
-REJECT = Said(Status.REJECTED, RejectReason.INSUFFICIENT_FUNDS)
+REJECT = ExecutionResult(Status.REJECTED, RejectReason.INSUFFICIENT_FUNDS)
 
 
 @pytest.mark.parametrize(
@@ -338,7 +388,7 @@ REJECT = Said(Status.REJECTED, RejectReason.INSUFFICIENT_FUNDS)
         (SETTLED, {"id": bytes(32)}, "another id"),
         (SETTLED, {"final": False}, "finality do not agree"),
         (SETTLED, {"reason": 105}, "settled outcome has a reason"),
-        (SETTLED, {"findings": (ALLOWED, FORBIDDEN)}, "finding that forbids"),
+        (SETTLED, {"findings": (ALLOWED_FINDING, FORBIDDEN_FINDING)}, "finding that forbids"),
         (SETTLED, {"opened": bytes(20)}, "cannot open"),
         (REJECT, {"reason": 0}, "not one for the ledger"),
         (REJECT, {"reason": 8}, "not one for the ledger"),
@@ -346,31 +396,33 @@ REJECT = Said(Status.REJECTED, RejectReason.INSUFFICIENT_FUNDS)
         (REJECT, {"status": 6}, "unknown status"),
     ],
 )
-def test_an_outcome_that_contradicts_itself_or_its_transaction_is_refused(
-    said: Said, changes: dict[str, object], sentence: str
+def test_inconsistent_outcome_is_rejected(
+    said: ExecutionResult, changes: dict[str, object], sentence: str
 ) -> None:
-    step, found = failure(alone(payment(1), said, **changes))
+    step, message = get_failed_check(build_receipt(make_payment(1), said, **changes))
     assert step == "outcome"
-    assert sentence in found
+    assert sentence in message
 
 
-HOLDS = replace(FORBIDDEN, outcome=2)
+HOLDS = replace(FORBIDDEN_FINDING, outcome=2)
 QUEUED = {"status": 4, "final": False, "reason": RejectReason.INSUFFICIENT_FUNDS.number}
 HELD = {"status": 5, "final": False, "reason": RejectReason.ROLLING_TOTAL.number}
 
 
 @pytest.mark.parametrize(
     ("said", "findings", "status"),
-    [(QUEUED, (ALLOWED,), Status.QUEUED), (HELD, (ALLOWED, HOLDS), Status.HELD)],
+    [(QUEUED, (ALLOWED_FINDING,), Status.QUEUED), (HELD, (ALLOWED_FINDING, HOLDS), Status.HELD)],
 )
-def test_an_interim_outcome_verifies_as_of_its_height_with_an_exit_code_of_its_own(
+def test_interim_outcome_verifies_with_interim_exit_code(
     said: dict[str, object], findings: tuple[Finding, ...], status: Status
 ) -> None:
-    verdict = verify_receipt(alone(payment(1), SETTLED, **said, findings=findings), GENESIS)
-    assert verdict.ok, verdict.failed
-    assert verdict.exit_code == EXIT_INTERIM
-    assert (verdict.height, verdict.status, verdict.consumed) == (1, status, True)
-    assert "interim, true as of height 1" in verdict.checks[-1].sentence
+    verification = verify_receipt(
+        build_receipt(make_payment(1), SETTLED, **said, findings=findings), GENESIS
+    )
+    assert verification.ok, verification.failed
+    assert verification.exit_code == EXIT_INTERIM
+    assert (verification.height, verification.status, verification.consumed) == (1, status, True)
+    assert "interim, true as of height 1" in verification.checks[-1].sentence
 
 
 @pytest.mark.parametrize(
@@ -382,42 +434,50 @@ def test_an_interim_outcome_verifies_as_of_its_height_with_an_exit_code_of_its_o
         (QUEUED, {"reason": 101}, "no payment waits for this reason"),
         (HELD, {"reason": 105}, "no payment waits for this reason"),
         (QUEUED, {"findings": (HOLDS,)}, "findings do not say"),
-        (HELD, {"findings": (ALLOWED,)}, "findings do not say"),
-        (HELD, {"findings": (HOLDS, FORBIDDEN)}, "findings do not say"),
+        (HELD, {"findings": (ALLOWED_FINDING,)}, "findings do not say"),
+        (HELD, {"findings": (HOLDS, FORBIDDEN_FINDING)}, "findings do not say"),
         (QUEUED, {"opened": bytes(20)}, "cannot open"),
     ],
 )
-def test_a_payment_that_waits_says_for_what_and_agrees_with_its_rules(
+def test_inconsistent_interim_outcome_is_rejected(
     said: dict[str, object], changes: dict[str, object], sentence: str
 ) -> None:
-    step, found = failure(alone(payment(1), SETTLED, **said | changes))
+    step, message = get_failed_check(build_receipt(make_payment(1), SETTLED, **said | changes))
     assert step == "outcome"
-    assert sentence in found
+    assert sentence in message
 
 
-def test_only_a_payment_waits_and_not_beyond_its_settle_by() -> None:
-    assert "only a payment" in failure(alone(signed(opening(), 2), SETTLED, **QUEUED))[1]
-    on_time, late = (signed(replace(payment(1), settle_by_ms=TIME_MS + at)) for at in (1, 0))
-    assert verify_receipt(alone(on_time, SETTLED, **QUEUED), GENESIS).ok
-    assert "waits after settle_by_ms" in failure(alone(late, SETTLED, **QUEUED))[1]
+def test_only_payments_within_settle_by_can_be_pending() -> None:
+    assert (
+        "only a payment"
+        in get_failed_check(build_receipt(sign_transaction(opening(), 2), SETTLED, **QUEUED))[1]
+    )
+    on_time, late = (
+        sign_transaction(replace(make_payment(1), settle_by_ms=TIME_MS + offset_ms))
+        for offset_ms in (1, 0)
+    )
+    assert verify_receipt(build_receipt(on_time, SETTLED, **QUEUED), GENESIS).ok
+    assert "waits after settle_by_ms" in get_failed_check(build_receipt(late, SETTLED, **QUEUED))[1]
 
 
-def test_an_opening_names_the_account_it_opened_and_a_rejected_one_names_none() -> None:
-    draft = signed(opening(), 2)
-    assert verify_receipt(alone(draft, Said(opened=b"\x01" * 20)), GENESIS).ok
-    assert failure(alone(draft, Said(opened=b"")))[0] == "outcome"
-    assert failure(alone(draft, Said(opened=b"\x01" * 19)))[0] == "outcome"
-    rejected = Said(Status.REJECTED, RejectReason.NOT_PERMITTED, opened=b"\x01" * 20)
-    assert failure(alone(draft, rejected))[0] == "outcome"
+def test_only_settled_open_account_has_opened_id() -> None:
+    draft = sign_transaction(opening(), 2)
+    assert verify_receipt(build_receipt(draft, ExecutionResult(opened=b"\x01" * 20)), GENESIS).ok
+    assert get_failed_check(build_receipt(draft, ExecutionResult(opened=b"")))[0] == "outcome"
+    assert (
+        get_failed_check(build_receipt(draft, ExecutionResult(opened=b"\x01" * 19)))[0] == "outcome"
+    )
+    rejected = ExecutionResult(Status.REJECTED, RejectReason.NOT_PERMITTED, opened=b"\x01" * 20)
+    assert get_failed_check(build_receipt(draft, rejected))[0] == "outcome"
 
 
-def test_the_outcomes_index_is_its_place_in_both_trees() -> None:
-    receipt = alone(payment(1), index=1)
-    assert failure(receipt)[0] == "ordered"
+def test_outcome_index_must_match_tree_position() -> None:
+    receipt = build_receipt(make_payment(1), index=1)
+    assert get_failed_check(receipt)[0] == "ordered"
 
 
-def test_an_unknown_receipt_version_is_refused() -> None:
-    assert "version 2" in failure(replace(small_chain().receipt(1, 0), version=2))[1]
+def test_unknown_receipt_version_is_rejected() -> None:
+    assert "version 2" in get_failed_check(replace(make_small_chain().receipt(1, 0), version=2))[1]
 
 
 # Accounts.
@@ -425,7 +485,7 @@ def test_an_unknown_receipt_version_is_refused() -> None:
 SEED, OWNER = b"\x09" * 16, b"\x11" * 20
 
 
-def ledger_of(accounts: int) -> tuple[StateMap, dict[bytes, bytes]]:
+def build_account_state(accounts: int) -> tuple[StateMap, dict[bytes, bytes]]:
     blind = blind_of(SEED, 1)
     owners = {sha256(bytes([n % 256, n // 256])).digest()[:20]: b"record" for n in range(accounts)}
     owners[OWNER] = b"my record"
@@ -438,31 +498,35 @@ def ledger_of(accounts: int) -> tuple[StateMap, dict[bytes, bytes]]:
     return state, leaves
 
 
-def block_with(root: bytes) -> Chain:
+def chain_with_state_root(root: bytes) -> Chain:
     chain = Chain()
-    chain.add([(payment(1), SETTLED)], state_root=root)
+    chain.add([(make_payment(1), SETTLED)], state_root=root)
     return chain
 
 
 @pytest.mark.parametrize("accounts", [0, 10, 1_000])
-def test_an_account_is_proven_to_hold_its_record_or_not_to_exist(accounts: int) -> None:
-    state, _ = ledger_of(accounts)
-    block = block_with(state.root).proof(1)
+def test_account_inclusion_and_absence_proofs(accounts: int) -> None:
+    state, _ = build_account_state(accounts)
+    block = chain_with_state_root(state.root).build_proof(1)
     blind = blind_of(SEED, 1)
-    held = state.prove(sha256(b"account/" + OWNER).digest())
-    nobody = b"\x12" * 20
-    absent = state.prove(sha256(b"account/" + nobody).digest())
+    inclusion_proof = state.prove(sha256(b"account/" + OWNER).digest())
+    unknown_account = b"\x12" * 20
+    absence_proof = state.prove(sha256(b"account/" + unknown_account).digest())
 
-    verdict = verify_account(OWNER, b"my record", blind, held, block, GENESIS)
-    assert verdict.ok, verdict.failed
-    assert (verdict.height, verdict.status, verdict.assurance) == (1, None, "BFT")
-    assert verdict.consumed is None
-    assert verify_account(nobody, None, bytes(32), absent, block, GENESIS).ok
+    verification = verify_account(OWNER, b"my record", blind, inclusion_proof, block, GENESIS)
+    assert verification.ok, verification.failed
+    assert (verification.height, verification.status, verification.assurance) == (1, None, "BFT")
+    assert verification.consumed is None
+    assert verify_account(unknown_account, None, bytes(32), absence_proof, block, GENESIS).ok
 
-    assert not verify_account(OWNER, b"my records", blind, held, block, GENESIS).ok
-    assert not verify_account(OWNER, b"my record", bytes(32), held, block, GENESIS).ok
-    assert not verify_account(OWNER, None, bytes(32), held, block, GENESIS).ok
-    assert not verify_account(nobody, b"my record", blind, held, block, GENESIS).ok
-    assert not verify_account(nobody, b"my record", blind, absent, block, GENESIS).ok
+    assert not verify_account(OWNER, b"my records", blind, inclusion_proof, block, GENESIS).ok
+    assert not verify_account(OWNER, b"my record", bytes(32), inclusion_proof, block, GENESIS).ok
+    assert not verify_account(OWNER, None, bytes(32), inclusion_proof, block, GENESIS).ok
+    assert not verify_account(
+        unknown_account, b"my record", blind, inclusion_proof, block, GENESIS
+    ).ok
+    assert not verify_account(
+        unknown_account, b"my record", blind, absence_proof, block, GENESIS
+    ).ok
     forged = replace(block, result=Result(bytes(32), block.result.receipts_root))
-    assert not verify_account(OWNER, b"my record", blind, held, forged, GENESIS).ok
+    assert not verify_account(OWNER, b"my record", blind, inclusion_proof, forged, GENESIS).ok

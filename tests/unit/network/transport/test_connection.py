@@ -7,11 +7,11 @@ import structlog
 from aiohttp import web
 
 from tallystick.network.peer_rate_limits import PeerBudget
-from tallystick.network.transport.connection import Link
+from tallystick.network.transport.connection import PeerConnection
 from tallystick.network.wire.ids import NodeId
 
 
-class Deaf:
+class NullSink:
     """A sink that ignores all events."""
 
     def on_peer_up(self, peer: NodeId) -> None: ...
@@ -21,10 +21,10 @@ class Deaf:
     def on_frame(self, peer: NodeId, frame: bytes) -> None: ...
 
 
-async def test_a_ping_that_nobody_waits_for_any_more_ends_the_link_without_an_alarm() -> None:
+async def test_ping_from_closed_peer_ends_link_without_logging() -> None:
     """A node that was paused reads messages that its peer sent before closing the connection."""
 
-    async def ping_and_go(request: web.Request) -> web.WebSocketResponse:
+    async def ping_and_close(request: web.Request) -> web.WebSocketResponse:
         socket = web.WebSocketResponse()
         await socket.prepare(request)
         await socket.ping()
@@ -33,7 +33,7 @@ async def test_a_ping_that_nobody_waits_for_any_more_ends_the_link_without_an_al
         return socket
 
     app = web.Application()
-    app.router.add_get("/", ping_and_go)
+    app.router.add_get("/", ping_and_close)
     runner = web.AppRunner(app)
     await runner.setup()
     site = web.TCPSite(runner, "127.0.0.1", 0)
@@ -43,7 +43,7 @@ async def test_a_ping_that_nobody_waits_for_any_more_ends_the_link_without_an_al
         async with aiohttp.ClientSession() as session, session.ws_connect(url) as socket:
             while socket.get_extra_info("peername") is not None:
                 await asyncio.sleep(0.01)
-            link = Link(socket, NodeId(1), Deaf(), PeerBudget(0), lambda: 0)
-            why = await link.live()
+            link = PeerConnection(socket, NodeId(1), NullSink(), PeerBudget(0), lambda: 0)
+            reason = await link.run()
     await runner.cleanup()
-    assert (logs, why[:11]) == ([], "cannot read")
+    assert (logs, reason[:11]) == ([], "cannot read")

@@ -70,7 +70,7 @@ def vote_key(number: int) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(bytes([number]) * 32)
 
 
-def sign_spend(key: PrivateKey, digest: bytes) -> Witness:
+def sign_digest(key: PrivateKey, digest: bytes) -> Witness:
     signature = key.sign_recoverable(digest, hasher=None)[:64]
     return Witness(SUITE_SECP256K1_EIP712, key.public_key.format(), signature)
 
@@ -130,8 +130,8 @@ def change_members() -> ChangeMembers:
         bytes(32),
         (NodeId(1), NodeId(3)),
         (
-            MemberEntry(NodeId(7), "bank-g", ParticipantId(5), _public(7), b"\x66" * 32),
-            MemberEntry(NodeId(8), "bank-h", ParticipantId(6), _public(8), b"\x67" * 32),
+            MemberEntry(NodeId(7), "bank-g", ParticipantId(5), _public_vote_key(7), b"\x66" * 32),
+            MemberEntry(NodeId(8), "bank-h", ParticipantId(6), _public_vote_key(8), b"\x67" * 32),
         ),
         (SpareEntry(NodeId(107), ParticipantId(5)),),
         (checkpoint_key(7), checkpoint_key(8)),
@@ -148,7 +148,7 @@ def activate_spare() -> ActivateSpare:
         bytes(32),
         NodeId(2),
         NodeId(102),
-        _public(9),
+        _public_vote_key(9),
         b"\x66" * 32,
         (checkpoint_key(102),),
     )
@@ -208,7 +208,7 @@ _COMMON = (
 )
 
 
-def waiting_payment() -> Payment:
+def holdable_payment() -> Payment:
     creditor = AccountId(b"\x44" * 20)
     return Payment(*_COMMON, creditor, "USD", 12_550, Priority.HIGH, b"\xc0" * 32)
 
@@ -222,9 +222,9 @@ def attest() -> Attest:
 
 
 def appoint() -> Appoint:
-    deciders = (AccountId(b"\x12" * 20), AccountId(b"\x13" * 20))
-    above = (TwoAbove("EUR", 0), TwoAbove("USD", 100_000_000))
-    return Appoint(*_COMMON, deciders, above, b"\x55" * 32)
+    reviewers = (AccountId(b"\x12" * 20), AccountId(b"\x13" * 20))
+    thresholds = (TwoAbove("EUR", 0), TwoAbove("USD", 100_000_000))
+    return Appoint(*_COMMON, reviewers, thresholds, b"\x55" * 32)
 
 
 _HOLDER, _PAYEE = AccountId(b"\x12" * 20), AccountId(b"\x44" * 20)
@@ -232,9 +232,17 @@ _HOLDER, _PAYEE = AccountId(b"\x12" * 20), AccountId(b"\x44" * 20)
 
 def change_policy() -> ChangePolicy:
     rows = (LimitRow(1, 4, True, 15_000, 3, visible=True), LimitRow(6, 0, False, 7_000, 2, 1, 250))
-    sets = (LimitSet("GBP", 1, NO_ACCOUNT, rows, bytes(32)), LimitSet("USD", 2, NO_ACCOUNT, (), b"\x55" * 32))  # fmt: skip
-    older = change()
-    return ChangePolicy(*_COMMON, False, older.limits, older.tiers, older.assets, older.roles, sets)
+    limit_sets = (LimitSet("GBP", 1, NO_ACCOUNT, rows, bytes(32)), LimitSet("USD", 2, NO_ACCOUNT, (), b"\x55" * 32))  # fmt: skip
+    base_change = change()
+    return ChangePolicy(
+        *_COMMON,
+        False,
+        base_change.limits,
+        base_change.tiers,
+        base_change.assets,
+        base_change.roles,
+        limit_sets,
+    )
 
 
 def link_customer() -> LinkCustomer:
@@ -293,7 +301,7 @@ def checkpoint_key(member: int) -> CheckpointKey:
     return CheckpointKey(NodeId(member), secret.public_key, secret.prove_possession())
 
 
-def _public(number: int) -> bytes:
+def _public_vote_key(number: int) -> bytes:
     return vote_key(number).public_key().public_bytes_raw()
 
 
@@ -306,7 +314,7 @@ EVERY_KIND: tuple[Transaction, ...] = (
     replace_keys(),
     raise_level(),
     change(),
-    waiting_payment(),
+    holdable_payment(),
     decide(),
     attest(),
     appoint(),

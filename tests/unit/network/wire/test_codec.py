@@ -17,23 +17,23 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import GENESIS, genesis_from_json
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import KINDS, Transaction, Witness
-from tallystick.network.wire.transactions.codec import body_id, decode, encode, kind_of
+from tallystick.network.wire.transactions.codec import body_id, decode, encode, kind_number
 from tests.unit.network.wire.examples import EVERY_KIND, issue, opening, transfer
 from tests.unit.network.wire.strategies import TRANSACTIONS
 
 
-def refusal(raw: bytes) -> RejectReason:
-    with pytest.raises(Refused) as caught:
+def get_refusal_reason(raw: bytes) -> RejectReason:
+    with pytest.raises(Refused) as exc_info:
         decode(raw)
-    return caught.value.reason
+    return exc_info.value.reason
 
 
 @given(TRANSACTIONS)
-def test_what_is_encoded_comes_back(transaction: Transaction) -> None:
+def test_transaction_round_trips(transaction: Transaction) -> None:
     raw = encode(transaction)
     assert len(raw) <= bounds.TRANSACTION_BYTES_MAX
     assert decode(raw) == transaction
-    assert msgspec.msgpack.decode(raw)[0] == kind_of(transaction)
+    assert msgspec.msgpack.decode(raw)[0] == kind_number(transaction)
 
 
 @given(st.binary(max_size=400))
@@ -43,68 +43,77 @@ def test_garbage_is_refused_and_never_crashes(raw: bytes) -> None:
 
 
 @given(st.sampled_from(EVERY_KIND), st.data())
-def test_a_flipped_bit_is_refused_or_is_another_transaction(
+def test_flipped_bit_never_decodes_to_same_transaction(
     transaction: Transaction, data: st.DataObject
 ) -> None:
     """Each value has exactly one encoding, so changed bytes can never decode to the same value."""
     raw = encode(transaction)
     bit = data.draw(st.integers(0, 8 * len(raw) - 1))
-    spoiled = bytearray(raw)
-    spoiled[bit // 8] ^= 1 << bit % 8
+    corrupted = bytearray(raw)
+    corrupted[bit // 8] ^= 1 << bit % 8
     try:
-        decoded = decode(bytes(spoiled))
+        decoded = decode(bytes(corrupted))
     except Refused:
         return
     assert decoded != transaction
-    assert encode(decoded) == bytes(spoiled)
+    assert encode(decoded) == bytes(corrupted)
 
 
 @pytest.mark.parametrize("transaction", EVERY_KIND, ids=lambda each: type(each).__name__)
-def test_every_truncation_and_every_extension_is_refused(transaction: Transaction) -> None:
+def test_truncated_or_extended_bytes_are_refused(transaction: Transaction) -> None:
     raw = encode(transaction)
     for size in range(len(raw)):
-        assert refusal(raw[:size]) is RejectReason.MALFORMED
+        assert get_refusal_reason(raw[:size]) is RejectReason.MALFORMED
     for extra in (b"\x00", b"\xc0", raw):
-        assert refusal(raw + extra) is RejectReason.MALFORMED
+        assert get_refusal_reason(raw + extra) is RejectReason.MALFORMED
 
 
-def test_integers_texts_bytes_and_arrays_in_wider_forms_are_refused() -> None:
+def test_non_minimal_encodings_are_refused() -> None:
     raw = encode(transfer(amount_minor=5))
-    at = raw.index(b"\xa3USD") + 4
-    wider = (
+    offset = raw.index(b"\xa3USD") + 4
+    wide_forms = (
         b"\xcc\x05",
         b"\xcd\x00\x05",
         b"\xce" + bytes(3) + b"\x05",
         b"\xcf" + bytes(7) + b"\x05",
     )
-    assert raw[at : at + 1] == b"\x05"
-    for form in (*wider, b"\xd0\x05", b"\xd3" + bytes(7) + b"\x05"):
-        assert refusal(raw[:at] + form + raw[at + 1 :]) is RejectReason.NON_CANONICAL
-    assert refusal(raw.replace(b"\xa3USD", b"\xd9\x03USD")) is RejectReason.NON_CANONICAL
-    assert refusal(raw.replace(b"\xa3USD", b"\xda\x00\x03USD")) is RejectReason.NON_CANONICAL
+    assert raw[offset : offset + 1] == b"\x05"
+    for form in (*wide_forms, b"\xd0\x05", b"\xd3" + bytes(7) + b"\x05"):
+        assert (
+            get_refusal_reason(raw[:offset] + form + raw[offset + 1 :])
+            is RejectReason.NON_CANONICAL
+        )
+    assert get_refusal_reason(raw.replace(b"\xa3USD", b"\xd9\x03USD")) is RejectReason.NON_CANONICAL
+    assert (
+        get_refusal_reason(raw.replace(b"\xa3USD", b"\xda\x00\x03USD"))
+        is RejectReason.NON_CANONICAL
+    )
     account = b"\xc4\x14" + b"\x11" * 20
-    assert refusal(raw.replace(account, b"\xc5\x00" + account[1:])) is RejectReason.NON_CANONICAL
+    assert (
+        get_refusal_reason(raw.replace(account, b"\xc5\x00" + account[1:]))
+        is RejectReason.NON_CANONICAL
+    )
     assert raw[0] == 0x9C
-    assert refusal(b"\xdc\x00\x0c" + raw[1:]) is RejectReason.NON_CANONICAL
+    assert get_refusal_reason(b"\xdc\x00\x0c" + raw[1:]) is RejectReason.NON_CANONICAL
 
 
-def test_trailing_fields_that_have_defaults_are_not_left_out() -> None:
+def test_missing_or_extra_trailing_fields_are_refused() -> None:
     fields = msgspec.msgpack.decode(encode(transfer()))
-    assert refusal(msgspec.msgpack.encode(fields[:-1])) is RejectReason.NON_CANONICAL
-    assert refusal(msgspec.msgpack.encode(fields[:-2])) is RejectReason.NON_CANONICAL
-    assert refusal(msgspec.msgpack.encode(fields[:-3])) is RejectReason.MALFORMED
-    assert refusal(msgspec.msgpack.encode([*fields, 0])) is RejectReason.MALFORMED
+    assert get_refusal_reason(msgspec.msgpack.encode(fields[:-1])) is RejectReason.NON_CANONICAL
+    assert get_refusal_reason(msgspec.msgpack.encode(fields[:-2])) is RejectReason.NON_CANONICAL
+    assert get_refusal_reason(msgspec.msgpack.encode(fields[:-3])) is RejectReason.MALFORMED
+    assert get_refusal_reason(msgspec.msgpack.encode([*fields, 0])) is RejectReason.MALFORMED
 
 
 @pytest.mark.parametrize("wrong", [None, True, 5.0, "5", b"5", [5], {"a": 5}, -1])
-def test_a_value_of_another_type_is_refused(wrong: object) -> None:
+def test_wrong_value_type_is_refused(wrong: object) -> None:
     fields = msgspec.msgpack.decode(encode(transfer()))
     fields[9] = wrong
-    reason = refusal(msgspec.msgpack.encode(fields))
+    reason = get_refusal_reason(msgspec.msgpack.encode(fields))
     assert reason in {RejectReason.MALFORMED, RejectReason.NON_CANONICAL}
 
 
-OVER = {
+BOUNDARY_CASES = {
     "chain": (replace(transfer(), chain=2**52 - 1), replace(transfer(), chain=2**52)),
     "chain zero": (replace(transfer(), chain=1), replace(transfer(), chain=0)),
     "lane": (replace(transfer(), lane=2**16 - 1), replace(transfer(), lane=2**16)),
@@ -167,73 +176,73 @@ OVER = {
 }
 
 
-@pytest.mark.parametrize("name", OVER)
-def test_every_bound_holds_at_it_and_over_it(name: str) -> None:
-    at, over = OVER[name]
-    assert decode(encode(at)) == at
-    assert refusal(encode(over)) is RejectReason.MALFORMED
+@pytest.mark.parametrize("name", BOUNDARY_CASES)
+def test_field_limits_are_inclusive(name: str) -> None:
+    at_limit, over_limit = BOUNDARY_CASES[name]
+    assert decode(encode(at_limit)) == at_limit
+    assert get_refusal_reason(encode(over_limit)) is RejectReason.MALFORMED
 
 
 @pytest.mark.parametrize(
     "code", ["usd", "USd", "1US", "U-D", "USD\n", "USD ", "ÜSD", "US\u0660", "U\x00D"]
 )
-def test_an_asset_code_is_capitals_and_digits_to_its_very_end(code: str) -> None:
-    assert refusal(encode(replace(transfer(), asset=code))) is RejectReason.MALFORMED
+def test_invalid_asset_code_is_refused(code: str) -> None:
+    assert get_refusal_reason(encode(replace(transfer(), asset=code))) is RejectReason.MALFORMED
 
 
-def test_text_that_is_not_utf8_is_refused() -> None:
+def test_invalid_utf8_is_refused() -> None:
     raw = encode(transfer())
-    assert refusal(raw.replace(b"\xa3USD", b"\xa3U\xff\xfe")) is RejectReason.MALFORMED
+    assert get_refusal_reason(raw.replace(b"\xa3USD", b"\xa3U\xff\xfe")) is RejectReason.MALFORMED
 
 
-def test_an_unknown_kind_is_refused() -> None:
+def test_unknown_kind_is_refused() -> None:
     raw = encode(transfer())
     for kind in (0, 4, 127):
-        assert refusal(raw[:1] + bytes([kind]) + raw[2:]) is RejectReason.MALFORMED
+        assert get_refusal_reason(raw[:1] + bytes([kind]) + raw[2:]) is RejectReason.MALFORMED
 
 
-def test_bytes_over_the_bound_are_not_even_parsed() -> None:
-    assert refusal(bytes(bounds.TRANSACTION_BYTES_MAX)) is RejectReason.MALFORMED
-    assert refusal(bytes(bounds.TRANSACTION_BYTES_MAX + 1)) is RejectReason.OVERSIZED
+def test_oversized_input_is_refused_before_parsing() -> None:
+    assert get_refusal_reason(bytes(bounds.TRANSACTION_BYTES_MAX)) is RejectReason.MALFORMED
+    assert get_refusal_reason(bytes(bounds.TRANSACTION_BYTES_MAX + 1)) is RejectReason.OVERSIZED
 
 
-def test_an_array_that_claims_four_billion_elements_is_refused_at_once() -> None:
+def test_huge_declared_array_length_is_refused() -> None:
     raw = encode(transfer())
     assert raw.endswith(b"\x90")
-    assert refusal(raw[:-1] + b"\xdd\xff\xff\xff\xff") is RejectReason.MALFORMED
+    assert get_refusal_reason(raw[:-1] + b"\xdd\xff\xff\xff\xff") is RejectReason.MALFORMED
 
 
-def test_deep_nesting_is_refused_by_type_whatever_the_recursion_limit() -> None:
+def test_deep_nesting_is_refused_at_any_recursion_limit() -> None:
     """msgspec recurses up to Python's recursion limit. py_ecc raises that limit to 100,000, which
     is enough to overflow the stack.
     """
-    before = sys.getrecursionlimit()
+    original_limit = sys.getrecursionlimit()
     sys.setrecursionlimit(1_000_000)
     try:
-        assert refusal(b"\x91" * bounds.TRANSACTION_BYTES_MAX) is RejectReason.MALFORMED
+        assert get_refusal_reason(b"\x91" * bounds.TRANSACTION_BYTES_MAX) is RejectReason.MALFORMED
         with pytest.raises(Refused):
             GENESIS.decode(b"\x91" * bounds.GENESIS_BYTES_MAX)
         with pytest.raises(Refused):
             genesis_from_json(b"[" * bounds.GENESIS_FILE_BYTES_MAX)
     finally:
-        sys.setrecursionlimit(before)
+        sys.setrecursionlimit(original_limit)
 
 
-class Turtle(msgspec.Struct, array_like=True):
+class RecursiveStruct(msgspec.Struct, array_like=True):
     """A recursive struct."""
 
-    below: "Turtle | None" = None
+    child: "RecursiveStruct | None" = None
 
 
 @pytest.mark.parametrize(
-    "open_type", [object, msgspec.Raw, tuple[object, ...], dict[str, object], Turtle]
+    "open_type", [object, msgspec.Raw, tuple[object, ...], dict[str, object], RecursiveStruct]
 )
-def test_a_codec_of_a_type_without_a_depth_is_not_made(open_type: type[object]) -> None:
+def test_codec_rejects_types_of_unbounded_depth(open_type: type[object]) -> None:
     with pytest.raises(TypeError):
         Codec(open_type, bytes_max=100)
 
 
-def test_the_largest_transaction_stays_far_below_its_bound() -> None:
+def test_largest_transaction_is_well_below_size_limit() -> None:
     """The size limit leaves headroom for new transaction types. If a type approaches the limit, the
     limit is too low.
     """
@@ -242,13 +251,13 @@ def test_the_largest_transaction_stays_far_below_its_bound() -> None:
     assert len(encode(largest)) < bounds.TRANSACTION_BYTES_MAX // 3
 
 
-def test_a_body_id_covers_the_signatures_and_is_a_leaf_hash() -> None:
+def test_body_id_is_leaf_hash_including_signatures() -> None:
     raw = encode(transfer())
     signed = encode(replace(transfer(), witnesses=(Witness(0, bytes(33), bytes(64)),)))
     assert body_id(raw) == sha256(b"\x00" + raw).digest()
     assert body_id(raw) != body_id(signed)
 
 
-def test_kinds_have_their_numbers_for_ever() -> None:
-    assert [kind_of(each) for each in EVERY_KIND] == [*range(1, 13), *range(14, 25)]
-    assert {type(each) for each in EVERY_KIND} == set(KINDS)
+def test_kind_numbers_are_stable() -> None:
+    assert [kind_number(example) for example in EVERY_KIND] == [*range(1, 13), *range(14, 25)]
+    assert {type(example) for example in EVERY_KIND} == set(KINDS)

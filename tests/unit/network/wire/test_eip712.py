@@ -12,25 +12,25 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from tallystick.network.wire.eip712 import Digester, Domain, encode_type, keccak, typed_data
+from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data, encode_type, keccak
 from tallystick.network.wire.eip712_types import TYPES
 from tallystick.network.wire.keys import verify_spend
 from tallystick.network.wire.transactions import KINDS, Transaction
 from tests.unit.network.wire.examples import CHAIN, EVERY_KIND, transfer
-from tests.unit.network.wire.strategies import CHAINS, TRANSACTIONS, exactly
+from tests.unit.network.wire.strategies import CHAINS, TRANSACTIONS, bytes_of_size
 
 DOMAIN = Domain(CHAIN, b"\x77" * 32)
 DIGESTER = Digester(DOMAIN)
 
 
 def generic_digest(domain: Domain, transaction: Transaction) -> bytes:
-    signable = encode_typed_data(full_message=typed_data(domain, transaction))
+    signable = encode_typed_data(full_message=build_typed_data(domain, transaction))
     return bytes(eth_keccak(b"\x19" + signable.version + signable.header + signable.body))
 
 
 @settings(max_examples=300, deadline=None)
-@given(TRANSACTIONS, CHAINS, exactly(32))
-def test_the_compiled_digest_equals_eth_accounts(
+@given(TRANSACTIONS, CHAINS, bytes_of_size(32))
+def test_compiled_digest_matches_eth_account(
     transaction: Transaction, chain: int, genesis_hash: bytes
 ) -> None:
     domain = Domain(chain, genesis_hash)
@@ -38,19 +38,19 @@ def test_the_compiled_digest_equals_eth_accounts(
 
 
 @pytest.mark.parametrize("transaction", EVERY_KIND, ids=lambda each: type(each).__name__)
-def test_a_wallet_that_knows_only_typed_data_signs_what_a_node_verifies(
+def test_typed_data_wallet_signature_verifies(
     transaction: Transaction,
 ) -> None:
     account = Account.from_key(b"\x09" * 32)
-    signed = account.sign_typed_data(full_message=typed_data(DOMAIN, transaction))
+    signed = account.sign_typed_data(full_message=build_typed_data(DOMAIN, transaction))
     key = account._key_obj.public_key.to_compressed_bytes()
     assert verify_spend(key, DIGESTER.digest(transaction), bytes(signed.signature[:64]))
 
 
-UNSIGNED = {"chain", "attestations", "witnesses"}
+UNSIGNED_FIELDS = {"chain", "attestations", "witnesses"}
 
 
-def other_values(value: Any) -> Any:
+def alter_value(value: Any) -> Any:
     if isinstance(value, bool):
         return not value
     if isinstance(value, int):
@@ -63,18 +63,18 @@ def other_values(value: Any) -> Any:
 
 
 @pytest.mark.parametrize("transaction", EVERY_KIND, ids=lambda each: type(each).__name__)
-def test_every_signed_field_changes_the_digest(transaction: Transaction) -> None:
+def test_every_signed_field_changes_digest(transaction: Transaction) -> None:
     digests = {DIGESTER.digest(transaction)}
-    names = [name for name in transaction.__struct_fields__ if name not in UNSIGNED]
+    names = [name for name in transaction.__struct_fields__ if name not in UNSIGNED_FIELDS]
     for name in names:
-        changed = replace(transaction, **{name: other_values(getattr(transaction, name))})
+        changed = replace(transaction, **{name: alter_value(getattr(transaction, name))})
         digests.add(DIGESTER.digest(changed))
     assert len(digests) == 1 + len(names)
-    same = replace(transaction, chain=transaction.chain + 1)
-    assert DIGESTER.digest(same) == DIGESTER.digest(transaction)
+    other_chain = replace(transaction, chain=transaction.chain + 1)
+    assert DIGESTER.digest(other_chain) == DIGESTER.digest(transaction)
 
 
-def test_another_chain_or_another_genesis_is_another_digest() -> None:
+def test_digest_depends_on_chain_and_genesis() -> None:
     digests = {
         Digester(Domain(chain, salt)).digest(transfer())
         for chain in (1, 2)
@@ -83,12 +83,14 @@ def test_another_chain_or_another_genesis_is_another_digest() -> None:
     assert len(digests) == 4
 
 
-def test_every_kind_has_its_signed_form_and_its_type_string() -> None:
+def test_signed_types_match_wire_fields() -> None:
     assert set(TYPES) == set(KINDS)
     for kind in KINDS:
-        signed = [name for _, name in TYPES[kind]]
-        wire = [name for name in kind.__struct_fields__ if name not in UNSIGNED]
-        assert [name.replace("_", "") for name in wire] == [name.lower() for name in signed]
+        signed_fields = [name for _, name in TYPES[kind]]
+        wire_fields = [name for name in kind.__struct_fields__ if name not in UNSIGNED_FIELDS]
+        assert [name.replace("_", "") for name in wire_fields] == [
+            name.lower() for name in signed_fields
+        ]
     transfer_type, *_ = (kind for kind in KINDS if kind.__name__ == "Transfer")
     assert encode_type("Transfer", {"Transfer": TYPES[transfer_type]}) == (
         "Transfer(uint16 lane,address account,bytes32 id,uint64 validUntilMs,bytes32 payloadRoot,"
@@ -98,14 +100,14 @@ def test_every_kind_has_its_signed_form_and_its_type_string() -> None:
 
 @given(st.lists(st.text(max_size=12), min_size=300, max_size=300, unique=True))
 @settings(max_examples=3, deadline=None)
-def test_more_asset_codes_than_are_remembered_change_no_digest(codes: list[str]) -> None:
+def test_asset_cache_eviction_does_not_change_digests(codes: list[str]) -> None:
     """A malicious client can use any number of asset codes. An evicted hash is simply
     recomputed.
     """
     digester = Digester(DOMAIN)
     first = [digester.digest(replace(transfer(), asset=code)) for code in codes]
-    again = [digester.digest(replace(transfer(), asset=code)) for code in codes]
-    assert first == again
+    second = [digester.digest(replace(transfer(), asset=code)) for code in codes]
+    assert first == second
     assert len(set(first)) == len(codes)
 
 

@@ -20,8 +20,8 @@ sys.exit(f"loaded {loaded}" if loaded or sys.getrecursionlimit() != before else 
 """
 
 
-def test_the_wire_loads_nothing_heavy_and_leaves_the_recursion_limit_alone() -> None:
-    done = subprocess.run(
+def test_wire_import_is_light_and_keeps_recursion_limit() -> None:
+    result = subprocess.run(
         [sys.executable, "-c", PROGRAM], cwd=ROOT, capture_output=True, text=True, check=False
     )
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr

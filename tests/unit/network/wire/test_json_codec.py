@@ -23,7 +23,7 @@ class Tree(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
 @pytest.mark.parametrize(
     "tree", [Tree(()), Tree((Leaf(b""), Leaf(b"\x01\xff"))), Tree((), Leaf(b"\x00"))]
 )
-def test_every_value_comes_back(tree: Tree) -> None:
+def test_struct_round_trips(tree: Tree) -> None:
     assert from_json(to_json(tree), Tree, 1_000) == tree
 
 
@@ -39,6 +39,6 @@ def test_every_value_comes_back(tree: Tree) -> None:
         b'{"leaves":null,"best":null}',
     ],
 )
-def test_what_does_not_fit_is_refused(text: bytes) -> None:
+def test_invalid_json_is_refused(text: bytes) -> None:
     with pytest.raises(Refused):
         from_json(text, Tree, 1_000)

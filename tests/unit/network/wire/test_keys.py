@@ -10,141 +10,145 @@ from hypothesis import strategies as st
 from tallystick.network.wire import bounds, keys
 from tallystick.network.wire.keys import (
     SECP256K1_ORDER,
-    check_spend_key,
-    check_vote_key,
     is_low_s,
+    is_valid_spend_key,
+    is_valid_vote_key,
     verify_spend,
     verify_vote,
 )
-from tests.unit.network.wire.examples import sign_spend, spend_key, vote_key
+from tests.unit.network.wire.examples import sign_digest, spend_key, vote_key
 
 DIGEST = bytes(range(32))
-WITNESS = sign_spend(spend_key(7), DIGEST)
+WITNESS = sign_digest(spend_key(7), DIGEST)
 R, S = WITNESS.signature[:32], WITNESS.signature[32:]
 
 
-def number(value: int) -> bytes:
+def to_scalar_bytes(value: int) -> bytes:
     return value.to_bytes(32, "big")
 
 
-def test_a_genuine_signature_is_genuine() -> None:
+def test_valid_signature_verifies() -> None:
     assert is_low_s(WITNESS.signature)
     assert verify_spend(WITNESS.key, DIGEST, WITNESS.signature)
 
 
-def test_the_high_s_twin_of_a_genuine_signature_is_refused() -> None:
-    twin = R + number(SECP256K1_ORDER - int.from_bytes(S, "big"))
-    assert not is_low_s(twin)
-    assert not verify_spend(WITNESS.key, DIGEST, twin)
+def test_high_s_signature_is_refused() -> None:
+    high_s_signature = R + to_scalar_bytes(SECP256K1_ORDER - int.from_bytes(S, "big"))
+    assert not is_low_s(high_s_signature)
+    assert not verify_spend(WITNESS.key, DIGEST, high_s_signature)
 
 
-def test_s_of_half_the_order_is_low_and_the_next_is_high() -> None:
+def test_low_s_boundary_is_half_curve_order() -> None:
     half = SECP256K1_ORDER // 2
-    assert is_low_s(R + number(half))
-    assert not is_low_s(R + number(half + 1))
-    assert not is_low_s(R + number(half)[:-1])
+    assert is_low_s(R + to_scalar_bytes(half))
+    assert not is_low_s(R + to_scalar_bytes(half + 1))
+    assert not is_low_s(R + to_scalar_bytes(half)[:-1])
 
 
 @pytest.mark.parametrize("bad", [0, SECP256K1_ORDER, SECP256K1_ORDER + 1, 2**256 - 1])
 def test_r_or_s_out_of_range_is_refused(bad: int) -> None:
-    assert not verify_spend(WITNESS.key, DIGEST, number(bad) + S)
-    assert not verify_spend(WITNESS.key, DIGEST, R + number(bad))
-    assert not verify_spend(WITNESS.key, DIGEST, number(bad) + number(bad))
+    assert not verify_spend(WITNESS.key, DIGEST, to_scalar_bytes(bad) + S)
+    assert not verify_spend(WITNESS.key, DIGEST, R + to_scalar_bytes(bad))
+    assert not verify_spend(WITNESS.key, DIGEST, to_scalar_bytes(bad) + to_scalar_bytes(bad))
 
 
-def test_r_that_differs_by_the_order_is_refused_though_it_is_equal_modulo_n() -> None:
+def test_r_above_curve_order_is_not_reduced() -> None:
     """r + n fits in 256 bits only for a very small r. The library must not silently reduce it."""
-    assert not verify_spend(WITNESS.key, DIGEST, number(SECP256K1_ORDER + 1) + S)
+    assert not verify_spend(WITNESS.key, DIGEST, to_scalar_bytes(SECP256K1_ORDER + 1) + S)
 
 
 @pytest.mark.parametrize("size", [0, 1, 32, 63, 65, 71, 128])
-def test_only_64_bytes_are_a_signature(size: int) -> None:
+def test_signature_must_be_64_bytes(size: int) -> None:
     padded = (WITNESS.signature + bytes(64))[:size]
     assert not verify_spend(WITNESS.key, DIGEST, padded)
 
 
 @pytest.mark.parametrize("size", [0, 31, 33])
-def test_only_32_bytes_are_a_digest(size: int) -> None:
+def test_digest_must_be_32_bytes(size: int) -> None:
     assert not verify_spend(WITNESS.key, (DIGEST + b"\x00")[:size], WITNESS.signature)
 
 
-def test_other_spellings_of_the_same_key_are_refused() -> None:
+def test_non_compressed_key_encodings_are_refused() -> None:
     public = PrivateKey(b"\x07" * 32).public_key
     uncompressed = public.format(compressed=False)
     hybrid = bytes([6 + uncompressed[-1] % 2]) + uncompressed[1:]
     for key in (uncompressed, hybrid, public.format()[1:], public.format() + b"\x00", b""):
-        assert not check_spend_key(key)
+        assert not is_valid_spend_key(key)
         assert not verify_spend(key, DIGEST, WITNESS.signature)
 
 
 @pytest.mark.parametrize(
     "key",
     [
-        b"\x02" + number(5),  # x³ + 7 is not a square
-        b"\x02" + number(2**256 - 2**32 - 977),  # x = p
+        b"\x02" + to_scalar_bytes(5),  # x³ + 7 is not a square
+        b"\x02" + to_scalar_bytes(2**256 - 2**32 - 977),  # x = p
         b"\x02" + b"\xff" * 32,
         b"\x04" + WITNESS.key[1:],
         b"\x00" + WITNESS.key[1:],
         bytes(33),
     ],
 )
-def test_what_is_not_a_point_is_not_a_key(key: bytes) -> None:
-    assert not check_spend_key(key)
+def test_off_curve_spend_key_is_refused(key: bytes) -> None:
+    assert not is_valid_spend_key(key)
     assert not verify_spend(key, DIGEST, WITNESS.signature)
 
 
-def test_the_mirrored_point_is_another_key() -> None:
+def test_negated_point_is_different_key() -> None:
     mirrored = bytes([5 - WITNESS.key[0]]) + WITNESS.key[1:]
-    assert check_spend_key(mirrored)
+    assert is_valid_spend_key(mirrored)
     assert not verify_spend(mirrored, DIGEST, WITNESS.signature)
 
 
-def test_parsed_keys_are_remembered_up_to_their_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_parsed_key_cache_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "PARSED_KEYS_MAX", 4)
-    monkeypatch.setattr(keys, "_points", {})
-    witnesses = [sign_spend(spend_key(number), DIGEST) for number in range(1, 8)]
-    for at, witness in enumerate(witnesses, start=1):
+    monkeypatch.setattr(keys, "_parsed_keys", {})
+    witnesses = [sign_digest(spend_key(number), DIGEST) for number in range(1, 8)]
+    for count, witness in enumerate(witnesses, start=1):
         assert verify_spend(witness.key, DIGEST, witness.signature)
-        assert len(keys._points) == min(at, 4)
-    assert list(keys._points) == [each.key for each in witnesses[-4:]], "the oldest are forgotten"
+        assert len(keys._parsed_keys) == min(count, 4)
+    assert list(keys._parsed_keys) == [recent.key for recent in witnesses[-4:]], (
+        "the oldest are forgotten"
+    )
     assert verify_spend(witnesses[0].key, DIGEST, witnesses[0].signature)
 
 
 @given(st.binary(max_size=40), st.binary(max_size=40), st.binary(max_size=70))
-def test_no_bytes_raise(key: bytes, digest: bytes, signature: bytes) -> None:
+def test_arbitrary_bytes_fail_verification_without_raising(
+    key: bytes, digest: bytes, signature: bytes
+) -> None:
     assert not verify_spend(key, digest, signature)
     assert not verify_vote(key, digest, signature)
 
 
 @given(st.integers(0, 64 * 8 - 1))
-def test_a_flipped_bit_spoils_a_spend_and_a_vote(bit: int) -> None:
-    flip = (1 << bit).to_bytes(64, "little")
-    spoiled = bytes(a ^ b for a, b in zip(WITNESS.signature, flip, strict=True))
-    assert not verify_spend(WITNESS.key, DIGEST, spoiled)
+def test_flipped_bit_invalidates_spend_and_vote_signatures(bit: int) -> None:
+    mask = (1 << bit).to_bytes(64, "little")
+    corrupted = bytes(a ^ b for a, b in zip(WITNESS.signature, mask, strict=True))
+    assert not verify_spend(WITNESS.key, DIGEST, corrupted)
     key = vote_key(3)
     signature = key.sign(DIGEST)
     public = key.public_key().public_bytes_raw()
     assert verify_vote(public, DIGEST, signature)
-    spoiled = bytes(a ^ b for a, b in zip(signature, flip, strict=True))
-    assert not verify_vote(public, DIGEST, spoiled)
+    corrupted = bytes(a ^ b for a, b in zip(signature, mask, strict=True))
+    assert not verify_vote(public, DIGEST, corrupted)
 
 
 ED25519_ORDER = 2**252 + 27742317777372353535851937790883648493
 
 
-def test_a_vote_with_s_grown_by_the_order_is_refused() -> None:
+def test_vote_signature_with_unreduced_s_is_refused() -> None:
     key = vote_key(3)
     signature = key.sign(DIGEST)
-    grown = int.from_bytes(signature[32:], "little") + ED25519_ORDER
-    malleated = signature[:32] + grown.to_bytes(32, "little")
+    unreduced_s = int.from_bytes(signature[32:], "little") + ED25519_ORDER
+    malleated = signature[:32] + unreduced_s.to_bytes(32, "little")
     assert not verify_vote(key.public_key().public_bytes_raw(), DIGEST, malleated)
 
 
-def test_one_small_order_key_would_verify_every_message_so_it_is_no_key() -> None:
+def test_identity_vote_key_is_refused() -> None:
     identity = b"\x01" + bytes(31)
-    for_everything = identity + bytes(32)  # R = identity, s = 0
-    assert not check_vote_key(identity)
-    assert not verify_vote(identity, b"any message", for_everything)
+    universal_signature = identity + bytes(32)  # R = identity, s = 0
+    assert not is_valid_vote_key(identity)
+    assert not verify_vote(identity, b"any message", universal_signature)
 
 
 SMALL_ORDER_Y = (
@@ -161,9 +165,9 @@ curve instead.
 
 @pytest.mark.parametrize("y", SMALL_ORDER_Y)
 @pytest.mark.parametrize("sign", [0, 0x80])
-def test_every_key_of_small_order_is_refused_with_either_sign(y: str, sign: int) -> None:
+def test_small_order_keys_are_refused_with_either_sign(y: str, sign: int) -> None:
     key = bytes.fromhex(y)
-    assert not check_vote_key(key[:31] + bytes([key[31] | sign]))
+    assert not is_valid_vote_key(key[:31] + bytes([key[31] | sign]))
 
 
 PLAIN_KEY = "7767a3242dc9b58bbc68488c1265cc6cc5f26c6f3c88a5d55e901b0734dca572"
@@ -188,13 +192,14 @@ They were derived from the curve equations:
 
 
 @pytest.mark.parametrize(("key", "signature", "genuine"), BORDER_CASES)
-def test_where_libraries_differ_the_rule_decides(key: str, signature: str, genuine: bool) -> None:
+def test_ed25519_edge_cases_follow_protocol_rule(key: str, signature: str, genuine: bool) -> None:
     assert verify_vote(bytes.fromhex(key), b"hello", bytes.fromhex(signature)) is genuine
 
 
-def test_honest_keys_are_keys() -> None:
+def test_generated_vote_keys_are_valid() -> None:
     assert all(
-        check_vote_key(vote_key(number).public_key().public_bytes_raw()) for number in range(1, 100)
+        is_valid_vote_key(vote_key(number).public_key().public_bytes_raw())
+        for number in range(1, 100)
     )
 
 
@@ -210,13 +215,13 @@ def test_honest_keys_are_keys() -> None:
         b"",
     ],
 )
-def test_what_is_no_canonical_point_is_no_vote_key(key: bytes) -> None:
-    assert not check_vote_key(key)
+def test_non_canonical_vote_key_is_refused(key: bytes) -> None:
+    assert not is_valid_vote_key(key)
     assert not verify_vote(key, DIGEST, bytes(64))
 
 
 @pytest.mark.parametrize("size", [0, 63, 65])
-def test_only_64_bytes_are_a_vote_signature(size: int) -> None:
+def test_vote_signature_must_be_64_bytes(size: int) -> None:
     key = vote_key(3)
     signature = (key.sign(DIGEST) + b"\x00")[:size]
     assert not verify_vote(key.public_key().public_bytes_raw(), DIGEST, signature)

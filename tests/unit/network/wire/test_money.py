@@ -11,7 +11,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 
 
 @given(st.integers(1, bounds.AMOUNT_MINOR_MAX), st.integers(0, bounds.ASSET_EXPONENT_MAX))
-def test_what_is_formatted_is_parsed_back(minor: int, exponent: int) -> None:
+def test_format_and_parse_round_trip(minor: int, exponent: int) -> None:
     assert parse_amount(format_amount(minor, exponent), exponent) == minor
 
 
@@ -29,7 +29,7 @@ def test_what_is_formatted_is_parsed_back(minor: int, exponent: int) -> None:
         ("9223372036854.775807", 6, bounds.AMOUNT_MINOR_MAX),
     ],
 )
-def test_amounts_that_are_taken(text: str, exponent: int, minor: int) -> None:
+def test_valid_amounts_are_parsed(text: str, exponent: int, minor: int) -> None:
     assert parse_amount(text, exponent) == minor
 
 
@@ -68,14 +68,14 @@ def test_amounts_that_are_taken(text: str, exponent: int, minor: int) -> None:
         ("9" * bounds.AMOUNT_TEXT_LENGTH_MAX, 0),
     ],
 )
-def test_amounts_that_are_refused(text: str, exponent: int) -> None:
+def test_invalid_amounts_are_refused(text: str, exponent: int) -> None:
     with pytest.raises(Refused) as caught:
         parse_amount(text, exponent)
     assert caught.value.reason is RejectReason.BAD_FIELD
 
 
 @given(st.text(max_size=40), st.integers(0, bounds.ASSET_EXPONENT_MAX))
-def test_any_text_is_an_amount_or_is_refused(text: str, exponent: int) -> None:
+def test_arbitrary_text_parses_in_range_or_is_refused(text: str, exponent: int) -> None:
     try:
         minor = parse_amount(text, exponent)
     except Refused:
@@ -83,13 +83,13 @@ def test_any_text_is_an_amount_or_is_refused(text: str, exponent: int) -> None:
     assert 1 <= minor <= bounds.AMOUNT_MINOR_MAX
 
 
-def test_zero_is_taken_only_where_it_is_asked_for() -> None:
+def test_minimum_amount_is_configurable() -> None:
     assert parse_amount("0", 2, minimum_minor=0) == 0
     with pytest.raises(Refused, match=r"below the minimum of 0\.05"):
         parse_amount("0.04", 2, minimum_minor=5)
 
 
-def test_amounts_are_shown_with_all_their_decimals() -> None:
+def test_format_amount_keeps_all_decimals() -> None:
     assert format_amount(0, 2) == "0.00"
     assert format_amount(5, 2) == "0.05"
     assert format_amount(-5, 2) == "-0.05"

@@ -13,84 +13,84 @@ from tallystick.network.wire.text_checks import (
     WHITE_SPACE,
     ascii_lower,
     has_recent_unicode,
-    is_code,
-    is_name,
     is_printable,
-    trimmed,
+    is_valid_code,
+    is_valid_name,
+    strip_whitespace,
 )
 
-EVERY = [chr(point) for point in range(sys.maxunicode + 1)]
-BROWSER = Path(__file__).parents[4] / "js/src/printable.js"
+ALL_CHARS = [chr(point) for point in range(sys.maxunicode + 1)]
+JS_TABLE_PATH = Path(__file__).parents[4] / "js/src/printable.js"
 
-NEWEST = "\U0001fae9"
+UNICODE_16_CHAR = "\U0001fae9"
 """The emoji "face with bags under eyes" from Unicode 16.0. It is printable in Python 3.14 but not
 in 3.11 to 3.13.
 """
 
 
-def test_whatever_the_running_python_prints_shows_here_too():
+def test_table_includes_python_printable_characters():
     """This keeps existing ledgers valid. Python versions after 3.14 add characters that the frozen
     table will never include.
     """
-    missing = [each for each in EVERY if each.isprintable() and not is_printable(each)]
+    missing = [char for char in ALL_CHARS if char.isprintable() and not is_printable(char)]
     if sys.version_info < (3, 15):
         assert missing == []
     else:
-        assert all(each > "\xff" for each in missing)
+        assert all(char > "\xff" for char in missing)
 
 
-def test_what_shows_here_and_not_in_the_running_python_is_younger_than_it():
+def test_extra_printable_characters_are_unassigned_in_python():
     """Such characters must be unassigned (Cn) in the running Python, and never control, format or
     separator characters.
     """
     import unicodedata
 
-    more = [each for each in EVERY if is_printable(each) and not each.isprintable()]
-    assert {unicodedata.category(each) for each in more} <= {"Cn"}
+    extra = [char for char in ALL_CHARS if is_printable(char) and not char.isprintable()]
+    assert {unicodedata.category(char) for char in extra} <= {"Cn"}
 
 
-def test_the_table_has_the_size_of_unicode_16():
-    assert sum(map(is_printable, EVERY)) == 154_810
+def test_table_size_matches_unicode_16():
+    assert sum(map(is_printable, ALL_CHARS)) == 154_810
 
 
-def test_the_browser_has_the_same_table():
-    (ranges,) = re.findall(r"`\n(.*?)`", BROWSER.read_text(), re.DOTALL)
+def test_javascript_table_matches():
+    (ranges,) = re.findall(r"`\n(.*?)`", JS_TABLE_PATH.read_text(), re.DOTALL)
     assert ranges.split() == PRINTABLE.split()
 
 
-def test_a_new_character_is_good_in_a_name_under_every_python():
-    assert is_name("Bank " + NEWEST)
+def test_unicode_16_character_is_valid_in_name():
+    assert is_valid_name("Bank " + UNICODE_16_CHAR)
 
 
 @pytest.mark.parametrize(
     "name",
     [" Bank", "Bank ", "Ba\u00a0nk", "Ba\u202enk", "Ba\nnk", "Bank\u200b", "\ud800", "\U0010ffff"],
 )
-def test_what_does_not_show_is_no_name(name):
-    assert not is_name(name)
+def test_invisible_characters_make_name_invalid(name):
+    assert not is_valid_name(name)
 
 
-def test_white_space_is_what_python_calls_so():
-    assert {each for each in EVERY if each.isspace()} == WHITE_SPACE
+def test_whitespace_set_matches_python():
+    assert {char for char in ALL_CHARS if char.isspace()} == WHITE_SPACE
 
 
-def test_codes_are_capitals_and_digits_of_ascii():
-    assert is_code("USD")
-    assert is_code("X2")
-    assert not any(map(is_code, ("", "usd", "ÜSD", "US D", "\u0661", "Ａ")))
+def test_codes_are_ascii_uppercase_and_digits():
+    assert is_valid_code("USD")
+    assert is_valid_code("X2")
+    assert not any(map(is_valid_code, ("", "usd", "ÜSD", "US D", "\u0661", "Ａ")))
 
 
-def test_only_ascii_capitals_become_small():
+def test_ascii_lower_changes_only_ascii():
     assert ascii_lower("SETTLED, ÄÖ \u0130") == "settled, ÄÖ \u0130"
 
 
-def test_white_space_goes_from_the_ends_alone():
-    assert trimmed("\u3000\t rent  march \n") == "rent  march"
+def test_trimming_removes_only_outer_whitespace():
+    assert strip_whitespace("\u3000\t rent  march \n") == "rent  march"
 
 
-def test_young_letters_are_those_that_python_3_11_does_not_print():
-    young = [each for each in EVERY if has_recent_unicode(each)]
-    assert len(young) == 154_810 - 144_516
-    assert all(map(is_printable, young))
+def test_recent_unicode_is_unprintable_in_python_3_11():
+    recent = [char for char in ALL_CHARS if has_recent_unicode(char)]
+    assert len(recent) == 154_810 - 144_516
+    assert all(map(is_printable, recent))
     if sys.version_info < (3, 12):
-        assert not any(each.isprintable() for each in young)
+        assert not any(char.isprintable() for char in recent)

@@ -10,7 +10,7 @@ import pytest
 from tallystick.network.proofs import state_map
 from tallystick.network.wire import hashing
 from tallystick.node.storage import paged_table, row_crypto
-from tests.unit.network.wire.twins import in_python
+from tests.unit.network.wire.twins import load_pure_python
 
 EXTENSIONS = {
     "_hashing": hashing,
@@ -21,9 +21,9 @@ EXTENSIONS = {
 
 
 @pytest.mark.parametrize(("extension", "module"), EXTENSIONS.items(), ids=list(EXTENSIONS))
-def test_what_can_be_compiled_here_is_compiled(extension: str, module: ModuleType) -> None:
+def test_extension_is_compiled_when_compiler_exists(extension: str, module: ModuleType) -> None:
     header = Path(sysconfig.get_path("include")) / "Python.h"
     if shutil.which("cc") is None or not header.exists():
         pytest.skip("there is no C compiler, or no headers of Python")
     assert module.COMPILED, "./scripts/setup compiles it anew once pyproject.toml has changed"
-    assert not in_python(module, f"{module.__package__}.{extension}").COMPILED
+    assert not load_pure_python(module, f"{module.__package__}.{extension}").COMPILED

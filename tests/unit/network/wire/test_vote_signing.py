@@ -27,17 +27,17 @@ MESSAGES: dict[str, tuple[Callable[..., bytes], tuple[tuple[object, ...], ...]]]
         (CHAINS, LANES, EPOCHS, VIEWS, HEIGHTS, tuple(Phase), LINKS, LINKS),
     ),
     "proposal": (
-        vote_signing.proposal_message,
+        vote_signing.build_proposal_message,
         (CHAINS, LANES, EPOCHS, VIEWS, HEIGHTS, LINKS, LINKS),
     ),
     "view-change": (
-        vote_signing.view_change_message,
+        vote_signing.build_view_change_message,
         (CHAINS, LANES, EPOCHS, VIEWS, (0, 1, 2), VIEWS, HEIGHTS, LINKS),
     ),
-    "new-view": (vote_signing.new_view_message, (CHAINS, LANES, EPOCHS, VIEWS, LINKS)),
-    "held": (vote_signing.held_message, (CHAINS, LANES, LINKS)),
+    "new-view": (vote_signing.build_new_view_message, (CHAINS, LANES, EPOCHS, VIEWS, LINKS)),
+    "held": (vote_signing.build_batch_ack_message, (CHAINS, LANES, LINKS)),
     "disagree": (
-        vote_signing.disagree_message,
+        vote_signing.build_disagree_message,
         (CHAINS, LANES, EPOCHS, VIEWS, HEIGHTS, LINKS, LINKS),
     ),
 }
@@ -51,56 +51,58 @@ LENGTHS = {
 }
 
 
-def every_message() -> Iterator[bytes]:
-    for make, values in MESSAGES.values():
-        for chosen in itertools.product(*values):
-            yield make(*chosen)
+def iter_all_messages() -> Iterator[bytes]:
+    for build_message, values in MESSAGES.values():
+        for args in itertools.product(*values):
+            yield build_message(*args)
 
 
-def test_every_difference_of_purpose_or_place_is_another_message() -> None:
-    messages = list(every_message())
+def test_messages_differ_by_purpose_and_position() -> None:
+    messages = list(iter_all_messages())
     assert len(messages) == 256 + 128 + 192 * 2 + 32 + 8 + 128
     assert len(set(messages)) == len(messages)
 
 
-def test_no_message_is_the_beginning_of_another() -> None:
+def test_no_message_is_prefix_of_another() -> None:
     """Each message is a zero-terminated tag followed by fixed-length fields, so truncating or
     extending it cannot produce another message.
     """
-    tags = {message[: message.index(b"\x00") + 1] for message in every_message()}
+    tags = {message[: message.index(b"\x00") + 1] for message in iter_all_messages()}
     assert len(tags) == len(MESSAGES)
-    for one, other in itertools.permutations(tags, 2):
-        assert not one.startswith(other)
+    for tag, other_tag in itertools.permutations(tags, 2):
+        assert not tag.startswith(other_tag)
 
 
 @pytest.mark.parametrize("name", MESSAGES)
-def test_every_message_has_its_published_length(name: str) -> None:
-    make, values = MESSAGES[name]
-    assert {len(make(*chosen)) for chosen in itertools.product(*values)} == {LENGTHS[name]}
+def test_messages_have_published_lengths(name: str) -> None:
+    build_message, values = MESSAGES[name]
+    assert {len(build_message(*args)) for args in itertools.product(*values)} == {LENGTHS[name]}
 
 
-def test_a_signature_is_good_for_its_own_message_and_for_no_other() -> None:
+def test_signature_verifies_only_its_own_message() -> None:
     """Use real signatures to compare each message with every variant that differs in one field."""
     key = vote_key(1)
     public = key.public_key().public_bytes_raw()
-    places = []
-    for make, values in MESSAGES.values():
-        first = [choices[0] for choices in values]
-        places.append(make(*first))
+    messages = []
+    for build_message, values in MESSAGES.values():
+        base_args = [choices[0] for choices in values]
+        messages.append(build_message(*base_args))
         for position, choices in enumerate(values):
-            for other in choices[1:]:
-                places.append(make(*first[:position], other, *first[position + 1 :]))
-    assert len(places) == 45
-    signatures = [key.sign(message) for message in places]
-    for (at, message), (of, signature) in itertools.product(
-        enumerate(places), enumerate(signatures)
+            for variant in choices[1:]:
+                messages.append(
+                    build_message(*base_args[:position], variant, *base_args[position + 1 :])
+                )
+    assert len(messages) == 45
+    signatures = [key.sign(message) for message in messages]
+    for (message_index, message), (signature_index, signature) in itertools.product(
+        enumerate(messages), enumerate(signatures)
     ):
-        assert verify_vote(public, message, signature) is (at == of)
+        assert verify_vote(public, message, signature) is (message_index == signature_index)
 
 
 @pytest.mark.parametrize("size", [0, 31, 33])
-def test_a_hash_of_another_length_is_never_signed(size: int) -> None:
-    for make, values in MESSAGES.values():
-        first = [choices[0] for choices in values]
+def test_hash_of_wrong_length_is_never_signed(size: int) -> None:
+    for build_message, values in MESSAGES.values():
+        base_args = [choices[0] for choices in values]
         with pytest.raises(InvariantError):
-            make(*first[:-1], bytes(size))
+            build_message(*base_args[:-1], bytes(size))

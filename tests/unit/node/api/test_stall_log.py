@@ -8,9 +8,10 @@ from tallystick.node.api.schemas import AwaitedMember, WhyStalledResponse
 from tallystick.node.api.stall_log import StallLog
 
 
-def waiting(ms: int, *members: int) -> WhyStalledResponse:
+def make_report(ms: int, *members: int) -> WhyStalledResponse:
     awaited = [
-        AwaitedMember(id=each, name=f"bank-{each}", up=False, down_since_ms=1) for each in members
+        AwaitedMember(id=member_id, name=f"bank-{member_id}", up=False, down_since_ms=1)
+        for member_id in members
     ]
     return WhyStalledResponse.model_construct(
         stalled=ms >= 1_000,
@@ -22,20 +23,20 @@ def waiting(ms: int, *members: int) -> WhyStalledResponse:
     )
 
 
-def test_each_thing_that_a_node_waits_for_is_told_once() -> None:
-    seen = [
-        waiting(0),
-        waiting(2_000, 3),  # a leader change in progress
-        waiting(6_000, 3),
-        waiting(11_000, 3),
-        waiting(16_000, 2, 3),
-        waiting(0),
-        waiting(0),
+def test_each_stall_is_logged_once() -> None:
+    reports = [
+        make_report(0),
+        make_report(2_000, 3),  # a leader change in progress
+        make_report(6_000, 3),
+        make_report(11_000, 3),
+        make_report(16_000, 2, 3),
+        make_report(0),
+        make_report(0),
     ]
-    log = StallLog(iter(seen).__next__)
+    log = StallLog(iter(reports).__next__)
     with structlog.testing.capture_logs() as lines:
-        for _ in seen:
-            log.look()
+        for _ in reports:
+            log.log_changes()
     assert [(line["event"], line.get("awaited")) for line in lines] == [
         ("stalled", ["bank-3"]),
         ("stalled", ["bank-2", "bank-3"]),

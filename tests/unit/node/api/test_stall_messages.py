@@ -2,15 +2,15 @@
 
 import pytest
 
-from tallystick.consensus.stall_status import Phase, Waiting
+from tallystick.consensus.stall_status import Phase, WaitStatus
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.api.stall_messages import describe_wait
 
 NAMES = {number: f"bank-{letter}" for number, letter in enumerate("abcd")}
 
 
-def said(phase: Phase, needed: int, *awaited: int) -> str:
-    waiting = Waiting(phase, tuple(map(NodeId, awaited)), needed, 0, 8, "people: read the log")
+def describe(phase: Phase, needed: int, *awaited: int) -> str:
+    waiting = WaitStatus(phase, tuple(map(NodeId, awaited)), needed, 0, 8, "people: read the log")
     return describe_wait(waiting, NAMES)
 
 
@@ -37,23 +37,23 @@ def said(phase: Phase, needed: int, *awaited: int) -> str:
         (Phase.PEOPLE, 0, (), "people: read the log"),
     ],
 )  # fmt: skip
-def test_what_is_missing_is_plain_english(
+def test_wait_description_matches_phase(
     phase: Phase, needed: int, awaited: tuple[int, ...], sentence: str
 ) -> None:
-    assert said(phase, needed, *awaited) == sentence
+    assert describe(phase, needed, *awaited) == sentence
 
 
 @pytest.mark.parametrize("phase", Phase)
 @pytest.mark.parametrize("needed", [1, 2])
-def test_every_phase_names_who_is_awaited_or_says_what_people_do(phase: Phase, needed: int) -> None:
-    words = said(phase, needed, 1, 2, 3)
-    assert "{" not in words
+def test_every_phase_names_awaited_validators(phase: Phase, needed: int) -> None:
+    description = describe(phase, needed, 1, 2, 3)
+    assert "{" not in description
     if phase not in (Phase.CLOCK, Phase.PEOPLE):
         count = "one" if needed == 1 else "two"
-        assert f"{count} of bank-b, bank-c, bank-d" in words
+        assert f"{count} of bank-b, bank-c, bank-d" in description
 
 
-def test_many_are_counted_in_digits() -> None:
+def test_large_counts_use_digits() -> None:
     names = {number: f"m{number}" for number in range(20)}
-    waiting = Waiting(Phase.COMMITS, tuple(map(NodeId, range(20))), 13, 0, 8, "")
+    waiting = WaitStatus(Phase.COMMITS, tuple(map(NodeId, range(20))), 13, 0, 8, "")
     assert describe_wait(waiting, names).startswith("commit votes from 13 of m0, m1")

@@ -5,7 +5,7 @@ from typing import Any
 from tallystick.network.proofs.control_records import (
     CONTROLS_RECORD,
     controls_key,
-    set_digest,
+    limit_set_digest,
 )
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.digest import ZERO
@@ -21,46 +21,50 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tests.unit.node.core.waiting import BANK, KEY, SHORT, Waiting
+from tests.unit.node.core.waiting import BANK, KEY, SHORT, ReviewNetwork
 
 SHOP = 2
 """The bank whose root account is the payee and the capturer."""
 
 
-class Controlled(Waiting):
-    """A `Waiting` network upgraded to protocol level 5."""
+class ControlsNetwork(ReviewNetwork):
+    """A `ReviewNetwork` network upgraded to protocol level 5."""
 
     def __init__(self) -> None:
         super().__init__(parameters=SHORT)
         for level in (4, 5):
-            self.done(self.raises(level=level, valid_for_ms=self.valid_for_ms))
+            self.submit_and_wait(self.build_upgrade(level=level, valid_for_ms=self.valid_for_ms))
 
     @property
     def reader(self) -> LedgerReader:
-        return LedgerReader(self.core(0).ledger)
+        return LedgerReader(self.get_replica(0).ledger)
 
-    def signed(self, bank: int, kind: type[Transaction], key: int, **fields: Any) -> bytes:
-        common = self._common(bank) | {"valid_until_ms": self.now_ms + self.valid_for_ms}
+    def build_signed(self, bank: int, kind: type[Transaction], key: int, **fields: Any) -> bytes:
+        common = self._common_fields(bank) | {"valid_until_ms": self.now_ms + self.valid_for_ms}
         return self.sign(kind(**(common | fields)), key)  # type: ignore[arg-type]  # untyped fields
 
     def instruction(self, amount_minor: int = 100, **fields: Any) -> bytes:
         """Return an instruction in which the customer pays the shop, valid for a day."""
         legs = (Leg(self.customer, self.root(SHOP), "USD", amount_minor),)
-        own = {"account": self.customer, "legs": legs, "settle_by_ms": self.now_ms + 86_400_000}
-        return self.signed(BANK, Instruction, KEY, **(own | fields))
+        defaults = {
+            "account": self.customer,
+            "legs": legs,
+            "settle_by_ms": self.now_ms + 86_400_000,
+        }
+        return self.build_signed(BANK, Instruction, KEY, **(defaults | fields))
 
     def authorization(self, **fields: Any) -> bytes:
         return self.instruction(capturer=self.root(SHOP), **fields)
 
     def capture(self, id_: bytes, digest: bytes, amount_minor: int) -> bytes:
-        return self.signed(
+        return self.build_signed(
             SHOP, Resolve, SHOP, payer=self.customer, payment_id=id_, payment=digest,
             action=int(ResolveAction.CAPTURE), asset="USD", amount_minor=amount_minor,
         )  # fmt: skip
 
     def outcome(self, raw: bytes) -> Outcome:
-        answer = self.done(raw)
-        return self.outcomes(answer.height)[answer.index]
+        answer = self.submit_and_wait(raw)
+        return self.outcomes_at(answer.height)[answer.index]
 
     def set_policy(self, sets: tuple[LimitSet, ...] = (), roles: tuple[NewRole, ...] = ()) -> None:
         fields = {"limits": (), "tiers": (), "assets": (), "roles": roles, "limit_sets": sets}
@@ -69,10 +73,10 @@ class Controlled(Waiting):
     def set_rows(self, *rows: LimitRow) -> None:
         """Replace the customer's own rows in USD."""
         value = self.reader.record(controls_key(self.customer, bytes(16)))
-        before = dict(CONTROLS_RECORD.decode(value).limits).get("USD") if value else None
-        self.set_policy((LimitSet("USD", 0, self.customer, rows, set_digest(before)),))
+        current_set = dict(CONTROLS_RECORD.decode(value).limits).get("USD") if value else None
+        self.set_policy((LimitSet("USD", 0, self.customer, rows, limit_set_digest(current_set)),))
 
     def restrict(self, flags: int) -> None:
         fields = {"whole_customer": False, "by_authority": False, "reference": ZERO, "lift": 0}
-        made = self.ordered(BANK, Restrict, BANK, holder=self.customer, add=int(flags), **fields)
-        assert made.reason == 0
+        outcome = self.ordered(BANK, Restrict, BANK, holder=self.customer, add=int(flags), **fields)
+        assert outcome.reason == 0

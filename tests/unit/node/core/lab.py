@@ -2,8 +2,8 @@
 manual clock.
 
 A test can inspect outgoing messages (`sent`), cut connections (`cut`), delay a node's disk writes
-(`Box.held`), crash and restart nodes, and sign messages as any validator. Tests inject each fault
-explicitly. Random faults are covered by the simulator in `tests/sim`.
+(`FakeNode.held`), crash and restart nodes, and sign messages as any validator. Tests inject each
+fault explicitly. Random faults are covered by the simulator in `tests/sim`.
 """
 
 from collections import deque
@@ -50,9 +50,9 @@ from tallystick.node.core.messages import (
 )
 from tallystick.node.core.replica import Replica
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
-from tests.sim.crypto import Bodies, Purse, Signer, VoteKeys
-from tests.sim.plan import EPOCH_MS, Plan, plan_of
-from tests.sim.workload import genesis_of
+from tests.sim.crypto import CachingBodyChecker, Signer, TransactionSigner, VoteKeys
+from tests.sim.plan import EPOCH_MS, Plan, build_plan
+from tests.sim.workload import build_genesis
 
 STEADY = Parameters(idle_block_ms=60_000, view_timeout_ms=600, max_validity_ms=600_000)
 """Parameters with a long idle interval, so that no empty blocks appear during a test."""
@@ -61,17 +61,17 @@ MakeReplica = Callable[..., Replica]
 
 
 @dataclass(slots=True)
-class Box:
+class FakeNode:
     """One test node: its replica, its disk and its output."""
 
     node: NodeId
     store: MemoryStore
     guard: MemoryGuard
     replica: Replica | None = None
-    life: int = 0
+    incarnation: int = 0
     held: list[tuple[DiskBatch, tuple[Outgoing, ...]]] | None = None
     """Delayed disk batches, or None if writes complete immediately."""
-    checks_held: list[CheckBodies] | None = None
+    delayed_checks: list[CheckBodies] | None = None
     """Delayed signature checks, or None if checks complete immediately."""
     deadline_ms: int | None = None
     halted: str | None = None
@@ -83,11 +83,11 @@ class Box:
             raise AssertionError(f"node {self.node} is down")
         return self.replica
 
-    def notes(self, name: str) -> list[TraceEvent]:
+    def find_traces(self, name: str) -> list[TraceEvent]:
         return [event for event in self.trace if event.name == name]
 
 
-class Lab:
+class ReplicaNetwork:
     """A test network of validators 0 to n-1 and three banks. The root account of bank b uses key
     b.
     """
@@ -96,204 +96,206 @@ class Lab:
         self,
         members: int = 4,
         parameters: Parameters = STEADY,
-        make: MakeReplica = Replica,
+        make_replica: MakeReplica = Replica,
         running: tuple[int, ...] | None = None,
         change: Callable[[Genesis], Genesis] = lambda genesis: genesis,
     ) -> None:
         plan = plan_for(members, parameters)
         self.keys = VoteKeys(members, real=False)
-        self.genesis: Genesis = change(genesis_of(plan, self.keys))
-        self.purse = Purse(self.genesis)
-        self.bodies = Bodies(BodyChecker(self.genesis))
-        self.make = make
+        self.genesis: Genesis = change(build_genesis(plan, self.keys))
+        self.purse = TransactionSigner(self.genesis)
+        self.bodies = CachingBodyChecker(BodyChecker(self.genesis))
+        self.make_replica = make_replica
         self.now_ms = EPOCH_MS
-        self.queue: deque[tuple[Box, int, Event]] = deque()
+        self.queue: deque[tuple[FakeNode, int, Event]] = deque()
         self.cut: set[tuple[int, int]] = set()
         self.sent: list[tuple[NodeId, NodeId | None, bytes]] = []
         self.readable: set[int] = set()
-        self.told: dict[int, tuple[Answer, ...]] = {}
+        self.replies: dict[int, tuple[Answer, ...]] = {}
         self._count = 0
-        self.boxes = {NodeId(node): Box(NodeId(node), MemoryStore(), MemoryGuard()) for node in range(members)}  # fmt: skip
+        self.nodes = {NodeId(node): FakeNode(NodeId(node), MemoryStore(), MemoryGuard()) for node in range(members)}  # fmt: skip
         for node in range(members) if running is None else running:
             self.start(node)
-        self.settle()
+        self.run_until_idle()
 
     # -- starting and stopping --
 
-    def box(self, node: int) -> Box:
-        return self.boxes[NodeId(node)]
+    def get_node(self, node: int) -> FakeNode:
+        return self.nodes[NodeId(node)]
 
-    def core(self, node: int) -> Replica:
-        return self.box(node).core
+    def get_replica(self, node: int) -> Replica:
+        return self.get_node(node).core
 
     def start(self, node: int) -> None:
-        box = self.box(node)
-        box.life += 1
-        signer = Signer(box.node, self.keys)
-        box.replica = self.make(self.genesis, box.store, signer, box.guard, self.now_ms, self.keys.verify)  # fmt: skip
-        self.post(box, Tick())
-        for other in self.boxes.values():
-            if other is not box and other.replica is not None:
-                self.post(box, PeerUp(other.node))
-                self.post(other, PeerUp(box.node))
+        test_node = self.get_node(node)
+        test_node.incarnation += 1
+        signer = Signer(test_node.node, self.keys)
+        test_node.replica = self.make_replica(self.genesis, test_node.store, signer, test_node.guard, self.now_ms, self.keys.verify)  # fmt: skip
+        self.post(test_node, Tick())
+        for other in self.nodes.values():
+            if other is not test_node and other.replica is not None:
+                self.post(test_node, PeerUp(other.node))
+                self.post(other, PeerUp(test_node.node))
 
     def crash(self, node: int) -> None:
         """Crash the node, discarding all state that is not durable."""
-        box = self.box(node)
-        box.replica, box.life = None, box.life + 1
-        box.held = None if box.held is None else []
-        box.checks_held = None if box.checks_held is None else []
-        box.store = MemoryStore(box.store.snapshot())
-        for other in self.boxes.values():
+        test_node = self.get_node(node)
+        test_node.replica, test_node.incarnation = None, test_node.incarnation + 1
+        test_node.held = None if test_node.held is None else []
+        test_node.delayed_checks = None if test_node.delayed_checks is None else []
+        test_node.store = MemoryStore(test_node.store.snapshot())
+        for other in self.nodes.values():
             if other.replica is not None:
-                self.post(other, PeerDown(box.node))
+                self.post(other, PeerDown(test_node.node))
 
     # -- events --
 
-    def post(self, box: Box, event: Event) -> None:
-        self.queue.append((box, box.life, event))
+    def post(self, test_node: FakeNode, event: Event) -> None:
+        self.queue.append((test_node, test_node.incarnation, event))
 
-    def settle(self, steps: int = 20_000) -> None:
+    def run_until_idle(self, steps: int = 20_000) -> None:
         """Process events until the queue is empty."""
         while self.queue:
             steps -= 1
             if not steps:
                 raise AssertionError("the network does not come to rest")
-            box, life, event = self.queue.popleft()
-            if box.replica is not None and box.life == life:
-                self._carry_out(box, box.core.handle(event, self.now_ms))
+            test_node, incarnation, event = self.queue.popleft()
+            if test_node.replica is not None and test_node.incarnation == incarnation:
+                self._apply_effects(test_node, test_node.core.handle(event, self.now_ms))
 
-    def hear(self, node: int, event: Event) -> None:
+    def deliver_event(self, node: int, event: Event) -> None:
         """Deliver one event to `node` and process all resulting events."""
-        self.post(self.box(node), event)
-        self.settle()
+        self.post(self.get_node(node), event)
+        self.run_until_idle()
 
-    def pass_time(self, for_ms: int) -> None:
+    def advance_time(self, for_ms: int) -> None:
         """Advance the clock by `for_ms`, sending a tick at each node's deadlines."""
         end_ms = self.now_ms + for_ms
         while True:
-            wanted = [box.deadline_ms for box in self.boxes.values() if box.replica is not None and box.deadline_ms is not None]  # fmt: skip
-            at_ms = max(self.now_ms + 1, min(wanted, default=end_ms))
+            deadlines = [test_node.deadline_ms for test_node in self.nodes.values() if test_node.replica is not None and test_node.deadline_ms is not None]  # fmt: skip
+            at_ms = max(self.now_ms + 1, min(deadlines, default=end_ms))
             if at_ms > end_ms:
                 self.now_ms = end_ms
                 return
             self.now_ms = at_ms
-            for box in self.boxes.values():
-                wanted_ms = at_ms + 1 if box.deadline_ms is None else box.deadline_ms
-                if box.replica is not None and wanted_ms <= at_ms:
-                    self.post(box, Tick())
-            self.settle()
+            for test_node in self.nodes.values():
+                due_ms = at_ms + 1 if test_node.deadline_ms is None else test_node.deadline_ms
+                if test_node.replica is not None and due_ms <= at_ms:
+                    self.post(test_node, Tick())
+            self.run_until_idle()
 
-    def _carry_out(self, box: Box, effects: Effects) -> None:
-        box.trace.extend(effects.trace)
-        box.deadline_ms = effects.deadline_ms
+    def _apply_effects(self, test_node: FakeNode, effects: Effects) -> None:
+        test_node.trace.extend(effects.trace)
+        test_node.deadline_ms = effects.deadline_ms
         for outgoing in effects.immediate:
-            self._release(box, outgoing)
+            self._dispatch(test_node, outgoing)
         if effects.persist is None:
-            for late in effects.after_persist:
-                self._release(box, late)
-        elif box.held is not None:
-            box.held.append((effects.persist, effects.after_persist))
+            for deferred in effects.after_persist:
+                self._dispatch(test_node, deferred)
+        elif test_node.held is not None:
+            test_node.held.append((effects.persist, effects.after_persist))
         else:
-            self._write(box, effects.persist, effects.after_persist)
+            self._write_batch(test_node, effects.persist, effects.after_persist)
 
-    def _write(self, box: Box, batch: DiskBatch, after: tuple[Outgoing, ...]) -> None:
-        box.store.write([batch.pairs])
+    def _write_batch(
+        self, test_node: FakeNode, batch: DiskBatch, after_persist: tuple[Outgoing, ...]
+    ) -> None:
+        test_node.store.write([batch.pairs])
         if batch.guard is not None:
-            box.guard.write(batch.guard)
-        if not box.held:
-            box.store.release(box.store.mark)
-        for outgoing in after:
-            self._release(box, outgoing)
-        self.post(box, Persisted(batch.token))
+            test_node.guard.write(batch.guard)
+        if not test_node.held:
+            test_node.store.release(test_node.store.mark)
+        for outgoing in after_persist:
+            self._dispatch(test_node, outgoing)
+        self.post(test_node, Persisted(batch.token))
 
-    def disk_goes_on(self, node: int) -> None:
+    def resume_disk(self, node: int) -> None:
         """Complete the node's delayed disk writes in order."""
-        box = self.box(node)
-        held, box.held = box.held or [], None
-        for batch, after in held:
-            self._write(box, batch, after)
-        self.settle()
+        test_node = self.get_node(node)
+        delayed, test_node.held = test_node.held or [], None
+        for batch, after_persist in delayed:
+            self._write_batch(test_node, batch, after_persist)
+        self.run_until_idle()
 
-    def checks_go_on(self, node: int, newest_first: bool = False) -> None:
+    def resume_checks(self, node: int, newest_first: bool = False) -> None:
         """Complete the node's delayed signature checks."""
-        box = self.box(node)
-        held, box.checks_held = box.checks_held or [], None
-        for check in held[::-1] if newest_first else held:
-            self._check(box, check)
-        self.settle()
+        test_node = self.get_node(node)
+        delayed, test_node.delayed_checks = test_node.delayed_checks or [], None
+        for check in delayed[::-1] if newest_first else delayed:
+            self._check_bodies(test_node, check)
+        self.run_until_idle()
 
-    def _check(self, box: Box, check: CheckBodies) -> None:
+    def _check_bodies(self, test_node: FakeNode, check: CheckBodies) -> None:
         assert check.ids == body_ids(check.bodies), "the check believes these names"
         verdicts = tuple([self.bodies.check(raw) for raw in check.bodies])
-        self.post(box, BodiesChecked(check.token, verdicts))
+        self.post(test_node, BodiesChecked(check.token, verdicts))
 
-    def _release(self, box: Box, outgoing: Outgoing) -> None:
+    def _dispatch(self, test_node: FakeNode, outgoing: Outgoing) -> None:
         match outgoing:
             case SendAfterSync(to, frame) | SendNow(to, frame):
-                self.sent.append((box.node, to, frame))
-                for other in self.boxes.values():
-                    aimed = other is not box and to in (None, other.node)
-                    if aimed and other.replica is not None and (box.node, other.node) not in self.cut:  # fmt: skip
-                        self.post(other, PeerFrame(box.node, frame))
+                self.sent.append((test_node.node, to, frame))
+                for other in self.nodes.values():
+                    is_recipient = other is not test_node and to in (None, other.node)
+                    if is_recipient and other.replica is not None and (test_node.node, other.node) not in self.cut:  # fmt: skip
+                        self.post(other, PeerFrame(test_node.node, frame))
             case CheckBodies():
-                if box.checks_held is not None:
-                    box.checks_held.append(outgoing)
+                if test_node.delayed_checks is not None:
+                    test_node.delayed_checks.append(outgoing)
                 else:
-                    self._check(box, outgoing)
+                    self._check_bodies(test_node, outgoing)
             case Reply(token, answers):
-                self.told[token] = answers
+                self.replies[token] = answers
             case Readable(token):
                 self.readable.add(token)
-            case Halt(sentence):
-                box.halted = sentence
+            case Halt(message):
+                test_node.halted = message
 
     # -- test inputs --
 
-    def submit(self, node: int, *raws: bytes, wait: Wait = Wait.FINAL, participant: int | None = None) -> int:  # fmt: skip
+    def submit(self, node: int, *transactions: bytes, wait: Wait = Wait.FINAL, participant: int | None = None) -> int:  # fmt: skip
         """Submit transactions to `node` and return the submission's token."""
         self._count += 1
         bank = None if participant is None else ParticipantId(participant)
-        self.hear(node, Submit(self._count, raws, wait, bank))
+        self.deliver_event(node, Submit(self._count, transactions, wait, bank))
         return self._count
 
-    def answer(self, node: int, raw: bytes, wait: Wait = Wait.FINAL) -> Answer:
+    def submit_one(self, node: int, raw: bytes, wait: Wait = Wait.FINAL) -> Answer:
         """Submit one transaction and return its response, which must be available immediately."""
-        return self.told[self.submit(node, raw, wait=wait)][0]
+        return self.replies[self.submit(node, raw, wait=wait)][0]
 
-    def say(self, sender: int, to: int, message: Message) -> None:
+    def deliver_consensus(self, sender: int, to: int, message: Message) -> None:
         """Deliver a consensus message as if it arrived on the connection from `sender`."""
-        self.frame(sender, to, Channel.CONSENSUS, MESSAGE.encode(message))
+        self.deliver_frame(sender, to, Channel.CONSENSUS, MESSAGE.encode(message))
 
-    def say_bodies(self, sender: int, to: int, message: BodyMessage) -> None:
-        self.frame(sender, to, Channel.BODIES, BODY_MESSAGE.encode(message))
+    def deliver_bodies(self, sender: int, to: int, message: BodyMessage) -> None:
+        self.deliver_frame(sender, to, Channel.BODIES, BODY_MESSAGE.encode(message))
 
-    def say_catch_up(self, sender: int, to: int, message: CatchUpMessage, asked: bool = True) -> None:  # fmt: skip
+    def deliver_catch_up(self, sender: int, to: int, message: CatchUpMessage, asked: bool = True) -> None:  # fmt: skip
         """Deliver a catch-up message. Blocks arrive as a response if `asked` is True, and
         unsolicited otherwise.
         """
         if asked and isinstance(message, Blocks):
-            self.core(to).catch_up.owing.add(NodeId(sender))
-        self.frame(sender, to, Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(message))
+            self.get_replica(to).catch_up.awaited_peers.add(NodeId(sender))
+        self.deliver_frame(sender, to, Channel.CATCH_UP, CATCH_UP_MESSAGE.encode(message))
 
-    def frame(self, sender: int, to: int, channel: Channel, payload: bytes) -> None:
-        self.hear(to, PeerFrame(NodeId(sender), pack(channel, payload)))
+    def deliver_frame(self, sender: int, to: int, channel: Channel, payload: bytes) -> None:
+        self.deliver_event(to, PeerFrame(NodeId(sender), pack(channel, payload)))
 
-    def said_bodies(self, sender: int) -> list[BodyMessage]:
-        return [BODY_MESSAGE.decode(frame[1:]) for who, _, frame in self.sent if who == sender and frame[0] == Channel.BODIES]  # fmt: skip
+    def sent_body_messages(self, sender: int) -> list[BodyMessage]:
+        return [BODY_MESSAGE.decode(frame[1:]) for source, _, frame in self.sent if source == sender and frame[0] == Channel.BODIES]  # fmt: skip
 
-    def said_catch_up(self, sender: int) -> list[CatchUpMessage]:
-        return [CATCH_UP_MESSAGE.decode(frame[1:]) for who, _, frame in self.sent if who == sender and frame[0] == Channel.CATCH_UP]  # fmt: skip
+    def sent_catch_up_messages(self, sender: int) -> list[CatchUpMessage]:
+        return [CATCH_UP_MESSAGE.decode(frame[1:]) for source, _, frame in self.sent if source == sender and frame[0] == Channel.CATCH_UP]  # fmt: skip
 
-    def said(self, sender: int) -> list[Message]:
-        return [MESSAGE.decode(frame[1:]) for who, _, frame in self.sent if who == sender and frame[0] == Channel.CONSENSUS]  # fmt: skip
+    def sent_consensus_messages(self, sender: int) -> list[Message]:
+        return [MESSAGE.decode(frame[1:]) for source, _, frame in self.sent if source == sender and frame[0] == Channel.CONSENSUS]  # fmt: skip
 
     # -- transactions --
 
     def root(self, bank: int) -> AccountId:
         return account_id(self.purse.chain, ParticipantId(bank), 0)
 
-    def _common(self, bank: int) -> dict[str, object]:
+    def _common_fields(self, bank: int) -> dict[str, object]:
         self._count += 1
         return {
             "chain": self.purse.chain,
@@ -305,15 +307,23 @@ class Lab:
         }
 
     def transfer(self, payer: int = 0, creditor: int = 1, amount_minor: int = 10, **changes: object) -> Transfer:  # fmt: skip
-        mine = {"creditor": self.root(creditor), "asset": "USD", "amount_minor": amount_minor}
-        return Transfer(**(self._common(payer) | mine | changes))  # type: ignore[arg-type]
+        payment_fields = {
+            "creditor": self.root(creditor),
+            "asset": "USD",
+            "amount_minor": amount_minor,
+        }
+        return Transfer(**(self._common_fields(payer) | payment_fields | changes))  # type: ignore[arg-type]
 
     def pay(self, payer: int = 0, creditor: int = 1, amount_minor: int = 10, **changes: object) -> bytes:  # fmt: skip
         return self.sign(self.transfer(payer, creditor, amount_minor, **changes), payer)
 
     def issue(self, creditor: int = 0, amount_minor: int = 40_000) -> bytes:
-        mine = {"creditor": self.root(creditor), "asset": "USD", "amount_minor": amount_minor}
-        return self.sign(Issue(**(self._common(0) | mine)), 0)  # type: ignore[arg-type]
+        payment_fields = {
+            "creditor": self.root(creditor),
+            "asset": "USD",
+            "amount_minor": amount_minor,
+        }
+        return self.sign(Issue(**(self._common_fields(0) | payment_fields)), 0)  # type: ignore[arg-type]
 
     def sign(self, draft: Transaction, *keys: int) -> bytes:
         return self.purse.sign(draft, *keys)
@@ -321,16 +331,20 @@ class Lab:
     # -- inspection --
 
     def heights(self) -> list[int]:
-        return [box.core.ledger.height for box in self.boxes.values() if box.replica is not None]
+        return [
+            test_node.core.ledger.height
+            for test_node in self.nodes.values()
+            if test_node.replica is not None
+        ]
 
     def balance(self, node: int, bank: int) -> int:
-        account = self.core(node).ledger.account(self.root(bank))
+        account = self.get_replica(node).ledger.account(self.root(bank))
         return 0 if account is None else account.balance("USD")
 
 
 def plan_for(members: int, parameters: Parameters) -> Plan:
     """Return a simulator plan in which only the network size and parameters are relevant."""
-    return replace(plan_of(1), members=members, parameters=parameters)
+    return replace(build_plan(1), members=members, parameters=parameters)
 
 
-__all__ = ["STEADY", "Box", "Lab"]
+__all__ = ["STEADY", "FakeNode", "ReplicaNetwork"]

@@ -8,88 +8,96 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.consensus.raft import Raft
-from tallystick.consensus.raft.state import KEPT_BELOW_FINAL, RECORD
+from tallystick.consensus.raft.state import FINAL_BLOCKS_RETAINED, RECORD
 from tallystick.node.core.ledger import schema
-from tests.sim.workload import genesis_of
+from tests.sim.workload import build_genesis
 from tests.unit.node.core import lab as bench
-from tests.unit.node.core.lab import Lab
+from tests.unit.node.core.lab import ReplicaNetwork
 
-BLOCKS = 3 * KEPT_BELOW_FINAL
+BLOCKS = 3 * FINAL_BLOCKS_RETAINED
 
 
 @pytest.fixture
-def lab() -> Lab:
-    with patch.object(bench, "genesis_of", lambda *of: replace(genesis_of(*of), engine="raft")):
-        lab = Lab()
-    lab.pass_time(3_000)
+def lab() -> ReplicaNetwork:
+    with patch.object(
+        bench, "build_genesis", lambda *args: replace(build_genesis(*args), engine="raft")
+    ):
+        lab = ReplicaNetwork()
+    lab.advance_time(3_000)
     return lab
 
 
-def settle(lab: Lab, node: int, blocks: int) -> None:
-    until = lab.core(node).ledger.height + blocks
-    while lab.core(node).ledger.height < until:
+def settle_blocks(lab: ReplicaNetwork, node: int, blocks: int) -> None:
+    target_height = lab.get_replica(node).ledger.height + blocks
+    while lab.get_replica(node).ledger.height < target_height:
         lab.submit(node, lab.issue(amount_minor=1))
-        lab.pass_time(20)
+        lab.advance_time(20)
 
 
-def test_the_log_stays_bounded_while_the_ledger_grows(lab: Lab) -> None:
-    settle(lab, 0, BLOCKS)
+def test_log_stays_bounded_as_ledger_grows(lab: ReplicaNetwork) -> None:
+    settle_blocks(lab, 0, BLOCKS)
     for node in range(4):
-        box, engine = lab.box(node), lab.core(node)._engine
+        box, engine = lab.get_node(node), lab.get_replica(node)._engine
         assert isinstance(engine, Raft)
-        log, final = engine._state.log, engine._state.final_height
-        in_flight = log.last_height - final
-        assert len(log.entries) <= KEPT_BELOW_FINAL + in_flight
+        log, final_height = engine._state.log, engine._state.final_height
+        in_flight = log.last_height - final_height
+        assert len(log.entries) <= FINAL_BLOCKS_RETAINED + in_flight
         rows = RECORD.decode(box.store.get(schema.ENGINE) or b"").rows
         assert len(rows) == in_flight <= 2
         pending = list(box.store.scan(schema.PENDING))
         assert len(pending) <= in_flight
 
 
-def test_who_missed_more_than_the_log_is_brought_up_from_the_certified_ledger(lab: Lab) -> None:
+def test_node_behind_log_catches_up_from_ledger(lab: ReplicaNetwork) -> None:
     """The node catches up twice in a row. It re-executes every block instead of trusting a peer's
     state.
     """
     for _ in range(2):
-        missed_from = lab.core(3).ledger.height
+        missed_from = lab.get_replica(3).ledger.height
         lab.crash(3)
-        settle(lab, 0, BLOCKS)
-        engine = lab.core(0)._engine
+        settle_blocks(lab, 0, BLOCKS)
+        engine = lab.get_replica(0)._engine
         assert isinstance(engine, Raft)
         assert engine._state.log.base_height > missed_from + 1
         lab.start(3)
-        lab.pass_time(3_000)
-        assert lab.core(3).ledger.height == lab.core(0).ledger.height
-        assert lab.core(3).ledger.state.root == lab.core(0).ledger.state.root
+        lab.advance_time(3_000)
+        assert lab.get_replica(3).ledger.height == lab.get_replica(0).ledger.height
+        assert lab.get_replica(3).ledger.state.root == lab.get_replica(0).ledger.state.root
     lab.crash(0)
-    lab.pass_time(3_000)
-    settle(lab, 1, 2)
-    assert lab.core(3).ledger.height == lab.core(1).ledger.height, "a majority needs it, and has it"
+    lab.advance_time(3_000)
+    settle_blocks(lab, 1, 2)
+    assert lab.get_replica(3).ledger.height == lab.get_replica(1).ledger.height, (
+        "a majority needs it, and has it"
+    )
 
 
-def test_a_block_whose_finality_was_not_durable_is_still_in_the_log(lab: Lab) -> None:
+def test_block_stays_in_log_until_finality_is_durable(lab: ReplicaNetwork) -> None:
     """Otherwise two validators' logs would start after a block that their ledgers lack and that the
     third never received (fabric PR 3584).
     """
-    leader = next(node for node in range(4) if lab.core(node).leads)
+    leader = next(node for node in range(4) if lab.get_replica(node).leads)
     first, second, absent = (node for node in range(4) if node != leader)
-    away = {pair for node in range(4) for pair in ((absent, node), (node, absent))}
-    lab.cut = away | {(first, second), (second, first)}
+    cut_links = {pair for node in range(4) for pair in ((absent, node), (node, absent))}
+    lab.cut = cut_links | {(first, second), (second, first)}
     lab.submit(leader, lab.issue())
-    final = lab.core(leader).ledger
-    assert lab.heights().count(final.height) == 1, "only the leader has heard all signatures"
+    leader_ledger = lab.get_replica(leader).ledger
+    assert lab.heights().count(leader_ledger.height) == 1, (
+        "only the leader has heard all signatures"
+    )
     for node in (first, second):
-        lab.box(node).held = []
-    lab.cut = away
-    lab.pass_time(100)
-    assert lab.heights().count(final.height) == 3
+        lab.get_node(node).held = []
+    lab.cut = cut_links
+    lab.advance_time(100)
+    assert lab.heights().count(leader_ledger.height) == 3
     for node in (leader, first, second):
         lab.crash(node)
-        lab.box(node).held = None
+        lab.get_node(node).held = None
     lab.cut = set()
     for node in (first, second):
         lab.start(node)
-    lab.pass_time(5_000)
-    assert lab.core(absent).ledger.height > final.height
-    known = lab.core(absent).ledger.store.get(schema.at_height(schema.LINK, final.height))
-    assert known == final.link
+    lab.advance_time(5_000)
+    assert lab.get_replica(absent).ledger.height > leader_ledger.height
+    stored_hash = lab.get_replica(absent).ledger.store.get(
+        schema.height_key(schema.LINK, leader_ledger.height)
+    )
+    assert stored_hash == leader_ledger.link

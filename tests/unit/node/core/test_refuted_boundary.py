@@ -9,67 +9,75 @@ from tallystick.consensus.pbft.messages import ViewChange, Vote, certificate_dig
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.effects import DiskBatch, Outgoing
 from tests.unit.node.core.lab import STEADY
-from tests.unit.node.core.test_epoch_change import SPARE, Epochs, settled
+from tests.unit.node.core.test_epoch_change import SPARE, EpochNetwork, settle_transaction
 
 Held = list[tuple[DiskBatch, tuple[Outgoing, ...]]]
 
 
-def promises(lab: Epochs) -> dict[tuple[object, ...], bytes]:
+def collect_signed_statements(lab: EpochNetwork) -> dict[tuple[object, ...], bytes]:
     """Return what each validator signed at each position, and fail if any key signed conflicting
     statements.
     """
-    found: dict[tuple[object, ...], bytes] = {}
-    for node in lab.boxes:
-        for said in lab.said(node):
-            if isinstance(said, Vote):
-                place: tuple[object, ...] = (node, said.epoch, said.phase, said.view, said.height)
-                assert found.setdefault(place, said.link) == said.link, place
-            elif isinstance(said, ViewChange):
-                place = (node, said.epoch, "leaves", said.view)
-                shown = certificate_digest(said.certificate)
-                assert found.setdefault(place, shown) == shown, place
-    return found
+    statements: dict[tuple[object, ...], bytes] = {}
+    for node in lab.nodes:
+        for message in lab.sent_consensus_messages(node):
+            if isinstance(message, Vote):
+                position: tuple[object, ...] = (
+                    node,
+                    message.epoch,
+                    message.phase,
+                    message.view,
+                    message.height,
+                )
+                assert statements.setdefault(position, message.link) == message.link, position
+            elif isinstance(message, ViewChange):
+                position = (node, message.epoch, "leaves", message.view)
+                digest = certificate_digest(message.certificate)
+                assert statements.setdefault(position, digest) == digest, position
+    return statements
 
 
-def through(lab: Epochs, node: int) -> Held:
+def start_change_with_held_disk(lab: EpochNetwork, node: int) -> Held:
     """Start a validator set change while delaying the disk writes of `node`."""
-    lab.box(node).held = []
-    lab.submit(0, *[lab.pay() for _ in range(3)], lab.activation(), lab.pay())
-    lab.pass_time(400)
-    held = lab.box(node).held
-    assert held is not None
-    return held
+    lab.get_node(node).held = []
+    lab.submit(0, *[lab.pay() for _ in range(3)], lab.build_spare_activation(), lab.pay())
+    lab.advance_time(400)
+    held_writes = lab.get_node(node).held
+    assert held_writes is not None
+    return held_writes
 
 
 @pytest.mark.parametrize("pipeline", [1, 4])
 @pytest.mark.parametrize("node", [0, 2, SPARE])
-def test_a_crash_between_any_two_writes_at_the_boundary(node: int, pipeline: int) -> None:
+def test_crash_between_any_two_writes_at_epoch_boundary(node: int, pipeline: int) -> None:
     parameters = replace(STEADY, pipeline=pipeline, block_transactions_max=2)
-    at, more = 0, True
-    while more:
+    crash_index, has_more_writes = 0, True
+    while has_more_writes:
         for torn in (False, True):
-            lab = Epochs(parameters)
-            settled(lab, 0, lab.issue())
-            held = through(lab, node)
-            more = at < len(held)
-            for batch, after in held[:at]:
-                lab.box(node).held = None
-                lab._write(lab.box(node), batch, after)
-            if torn and more:
+            lab = EpochNetwork(parameters)
+            settle_transaction(lab, 0, lab.issue())
+            held_writes = start_change_with_held_disk(lab, node)
+            has_more_writes = crash_index < len(held_writes)
+            for batch, outgoing in held_writes[:crash_index]:
+                lab.get_node(node).held = None
+                lab._write_batch(lab.get_node(node), batch, outgoing)
+            if torn and has_more_writes:
                 # written to the database but not to the double-sign guard
-                lab.box(node).store.write([held[at][0].pairs])
+                lab.get_node(node).store.write([held_writes[crash_index][0].pairs])
             lab.crash(node)
-            lab.box(node).held = None
-            lab.pass_time(300)
+            lab.get_node(node).held = None
+            lab.advance_time(300)
             lab.start(node)
-            lab.settle()
-            lab.pass_time(4_000)
-            settled(lab, 2, lab.pay())
-            lab.pass_time(1_500)
-            assert set(lab.epochs().values()) == {1}
-            assert all(box.halted is None for box in lab.boxes.values())
-            signers = {place[0] for place in promises(lab) if place[1] == 1}
-            assert signers <= {NodeId(each) for each in (0, 2, 3, SPARE)}
-            assert lab.level()
-        at += 1
-    assert at > 1
+            lab.run_until_idle()
+            lab.advance_time(4_000)
+            settle_transaction(lab, 2, lab.pay())
+            lab.advance_time(1_500)
+            assert set(lab.epochs_by_node().values()) == {1}
+            assert all(box.halted is None for box in lab.nodes.values())
+            signers = {
+                position[0] for position in collect_signed_statements(lab) if position[1] == 1
+            }
+            assert signers <= {NodeId(member) for member in (0, 2, 3, SPARE)}
+            assert lab.is_in_sync()
+        crash_index += 1
+    assert crash_index > 1

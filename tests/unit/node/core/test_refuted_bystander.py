@@ -3,37 +3,39 @@ startup.
 """
 
 from tallystick.node.core.effects import Effects
-from tests.unit.node.core.lab import STEADY, Box
-from tests.unit.node.core.test_epoch_change import SPARE, Epochs, settled
+from tests.unit.node.core.lab import STEADY, FakeNode
+from tests.unit.node.core.test_epoch_change import SPARE, EpochNetwork, settle_transaction
 
 
-def test_what_a_spare_waits_for_begins_anew_with_each_block_that_it_follows() -> None:
-    lab = Epochs()
-    lab.pass_time(5_000)
-    settled(lab, 0, lab.issue())
-    lab.pass_time(500)
-    assert lab.core(SPARE).ledger.height == lab.core(0).ledger.height
-    waiting = lab.core(SPARE).status().waiting
-    assert waiting.height == lab.core(0).ledger.height + 1
+def test_spare_waiting_time_resets_with_each_block() -> None:
+    lab = EpochNetwork()
+    lab.advance_time(5_000)
+    settle_transaction(lab, 0, lab.issue())
+    lab.advance_time(500)
+    assert lab.get_replica(SPARE).ledger.height == lab.get_replica(0).ledger.height
+    waiting = lab.get_replica(SPARE).status().waiting
+    assert waiting.height == lab.get_replica(0).ledger.height + 1
     assert waiting.since_ms > lab.now_ms - 1_000 + STEADY.idle_block_ms
 
 
-class LeftAlone(Epochs):
-    """A test network in which the spare stops receiving responses once it reaches height `goal`."""
+class SpareCutOffNetwork(EpochNetwork):
+    """A test network in which the spare stops receiving responses once it reaches height
+    `cut_height`.
+    """
 
-    goal = -1
+    cut_height = -1
 
-    def _carry_out(self, box: Box, effects: Effects) -> None:
-        if box.node == SPARE and box.core.ledger.height == self.goal:
-            self.cut.update((node, SPARE) for node in self.boxes)
-        super()._carry_out(box, effects)
+    def _apply_effects(self, box: FakeNode, effects: Effects) -> None:
+        if box.node == SPARE and box.core.ledger.height == self.cut_height:
+            self.cut.update((node, SPARE) for node in self.nodes)
+        super()._apply_effects(box, effects)
 
 
-def test_who_only_follows_asks_on_once_a_block_is_on_its_disk() -> None:
-    lab = LeftAlone()
-    lab.pass_time(2_000)
-    settled(lab, 0, lab.issue())
-    lab.goal = lab.core(0).ledger.height
+def test_non_voter_requests_more_blocks_after_write() -> None:
+    lab = SpareCutOffNetwork()
+    lab.advance_time(2_000)
+    settle_transaction(lab, 0, lab.issue())
+    lab.cut_height = lab.get_replica(0).ledger.height
     while not lab.cut:
-        lab.pass_time(1)
-    assert lab.core(SPARE).catch_up.wants
+        lab.advance_time(1)
+    assert lab.get_replica(SPARE).catch_up.needs_request

@@ -3,17 +3,17 @@
 from msgspec.structs import replace
 
 from tallystick.consensus.pbft.messages import MESSAGE, Vote
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.effects import Outgoing
 from tallystick.node.core.events import Submit, Wait
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_data import BLOCK_DATA, BlockData, block_of
-from tests.unit.node.core.lab import Box, Lab
+from tallystick.node.core.ledger.block_data import BLOCK_DATA, BlockData, encode_block
+from tests.unit.node.core.lab import FakeNode, ReplicaNetwork
 
 
-class Watched(Lab):
+class VoteWatchingNetwork(ReplicaNetwork):
     """A test network that records, at each vote of validator 1, whether `raw` is on its disk.
     Validator 0 never forwards `raw` to it.
     """
@@ -24,52 +24,52 @@ class Watched(Lab):
         self.on_disk: list[bool] = []
         super().__init__()
 
-    def _release(self, box: Box, outgoing: Outgoing) -> None:
+    def _dispatch(self, box: FakeNode, outgoing: Outgoing) -> None:
         frame = getattr(outgoing, "frame", b"")
-        consensus, bodies = (
-            frame[:1] == bytes([each]) for each in (Channel.CONSENSUS, Channel.BODIES)
+        is_consensus, is_bodies = (
+            frame[:1] == bytes([channel]) for channel in (Channel.CONSENSUS, Channel.BODIES)
         )
-        if box.node == 1 and consensus and isinstance(MESSAGE.decode(frame[1:]), Vote):
+        if box.node == 1 and is_consensus and isinstance(MESSAGE.decode(frame[1:]), Vote):
             self.on_disk.append(any(self.raw in row for row in box.store.snapshot().values()))
-        self.cut = {(0, 1)} if self.raw and box.node == 0 and bodies else set()
-        super()._release(box, outgoing)
+        self.cut = {(0, 1)} if self.raw and box.node == 0 and is_bodies else set()
+        super()._dispatch(box, outgoing)
 
 
-def test_a_vote_waits_for_the_row_of_a_payment_that_came_a_moment_ago() -> None:
+def test_vote_waits_for_unwritten_payment_row() -> None:
     """The same payment is submitted to the leader and to validator 1, whose batch is still
     unwritten when the block arrives.
     """
-    lab = Watched()
-    lab.answer(0, lab.issue())
-    lab.raw, other = lab.pay(), lab.pay()
-    box = lab.box(1)
-    box.checks_held = []
-    for token, raw in ((901, lab.raw), (902, other)):
+    lab = VoteWatchingNetwork()
+    lab.submit_one(0, lab.issue())
+    lab.raw, other_payment = lab.pay(), lab.pay()
+    box = lab.get_node(1)
+    box.delayed_checks = []
+    for token, raw in ((901, lab.raw), (902, other_payment)):
         lab.post(box, Submit(token, (raw,), Wait.FINAL, None))
-    lab.settle()
-    first, box.checks_held = box.checks_held[0], None
-    lab._check(box, first)
-    lab.settle()
-    assert body_id(lab.raw) in lab.core(1).pool
+    lab.run_until_idle()
+    first_check, box.delayed_checks = box.delayed_checks[0], None
+    lab._check_bodies(box, first_check)
+    lab.run_until_idle()
+    assert body_id(lab.raw) in lab.get_replica(1).pool
     lab.on_disk.clear()
     lab.submit(0, lab.raw)
     assert lab.on_disk == [True, True]
 
 
-def test_the_row_of_a_block_above_the_final_ones_is_never_swept() -> None:
+def test_pending_block_above_final_height_is_not_swept() -> None:
     """Uncommitted blocks may not all fit in memory. The cleanup after each final block must keep
     their rows, or a prepared block could be lost on all nodes after a restart.
     """
-    lab = Lab()
-    lab.answer(0, lab.issue())
-    core = lab.core(1)
-    record = present(core.ledger.block(core.ledger.height), "the issue's block")
+    lab = ReplicaNetwork()
+    lab.submit_one(0, lab.issue())
+    core = lab.get_replica(1)
+    record = require_present(core.ledger.block(core.ledger.height), "the issue's block")
     prepared = BlockData(replace(record.header, height=1_000), record.result, b"")
-    dead = BlockData(replace(record.header, height=1), record.result, b"")
-    rows = {schema.PENDING + block_of(data).link: BLOCK_DATA.encode(data) for data in (prepared, dead)}  # fmt: skip
+    stale = BlockData(replace(record.header, height=1), record.result, b"")
+    rows = {schema.PENDING + encode_block(data).link: BLOCK_DATA.encode(data) for data in (prepared, stale)}  # fmt: skip
     lab.crash(1)
-    lab.box(1).store.write([rows])
+    lab.get_node(1).store.write([rows])
     lab.start(1)
-    lab.answer(0, lab.pay())
-    assert lab.box(1).store.get(schema.PENDING + block_of(prepared).link) is not None
-    assert lab.box(1).store.get(schema.PENDING + block_of(dead).link) is None
+    lab.submit_one(0, lab.pay())
+    assert lab.get_node(1).store.get(schema.PENDING + encode_block(prepared).link) is not None
+    assert lab.get_node(1).store.get(schema.PENDING + encode_block(stale).link) is None

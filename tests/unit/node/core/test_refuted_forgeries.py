@@ -6,42 +6,42 @@ from msgspec.structs import replace
 
 from tallystick.consensus.pbft.messages import Decided, Disagree
 from tallystick.network.proofs.quorum_certificates import Certificate
-from tallystick.network.wire.errors import present
+from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.ids import Epoch, Height, Link, View
-from tests.unit.node.core.lab import Lab
+from tests.unit.node.core.lab import ReplicaNetwork
 
 
-def blamed(lab: Lab, node: int) -> list[tuple[object, object]]:
-    return [(note.facts["peer"], note.facts["reason"]) for note in lab.box(node).notes("peer-garbage")]  # fmt: skip
+def list_blamed_peers(lab: ReplicaNetwork, node: int) -> list[tuple[object, object]]:
+    return [(note.facts["peer"], note.facts["reason"]) for note in lab.get_node(node).find_traces("peer-garbage")]  # fmt: skip
 
 
-def certificate_of(lab: Lab) -> Certificate:
-    return present(lab.core(0).ledger.blocks.certificate, "a block is final")
+def latest_certificate(lab: ReplicaNetwork) -> Certificate:
+    return require_present(lab.get_replica(0).ledger.blocks.certificate, "a block is final")
 
 
-def test_a_certificate_that_is_no_quorums_is_held_against_its_sender() -> None:
-    lab = Lab()
-    lab.answer(0, lab.issue())
-    genuine = certificate_of(lab)
-    lab.say(2, 1, Decided(replace(genuine, height=Height(genuine.height + 1))))
-    assert blamed(lab, 1) == [(2, "forged-certificate")]
+def test_forged_certificate_blames_sender() -> None:
+    lab = ReplicaNetwork()
+    lab.submit_one(0, lab.issue())
+    genuine = latest_certificate(lab)
+    lab.deliver_consensus(2, 1, Decided(replace(genuine, height=Height(genuine.height + 1))))
+    assert list_blamed_peers(lab, 1) == [(2, "forged-certificate")]
 
 
-def test_a_genuine_certificate_and_one_of_another_epoch_are_nobodys_fault() -> None:
-    lab = Lab()
+def test_genuine_or_other_epoch_certificate_blames_nobody() -> None:
+    lab = ReplicaNetwork()
     lab.cut = {(node, 3) for node in range(3)}
-    lab.answer(0, lab.issue())
+    lab.submit_one(0, lab.issue())
     lab.cut = set()
-    genuine = certificate_of(lab)
-    lab.say(2, 3, Decided(genuine))
-    lab.say(2, 3, Decided(replace(genuine, epoch=Epoch(1), height=Height(9))))
-    lab.pass_time(500)
-    assert lab.core(3).ledger.height == genuine.height
-    assert blamed(lab, 3) == []
+    genuine = latest_certificate(lab)
+    lab.deliver_consensus(2, 3, Decided(genuine))
+    lab.deliver_consensus(2, 3, Decided(replace(genuine, epoch=Epoch(1), height=Height(9))))
+    lab.advance_time(500)
+    assert lab.get_replica(3).ledger.height == genuine.height
+    assert list_blamed_peers(lab, 3) == []
 
 
-def test_a_disagreement_that_its_sender_did_not_sign_is_held_against_it() -> None:
-    lab = Lab()
+def test_unsigned_disagreement_blames_sender() -> None:
+    lab = ReplicaNetwork()
     link = Link(bytes(32))
-    lab.say(2, 1, Disagree(Epoch(0), View(0), Height(1), link, link, bytes(64)))
-    assert blamed(lab, 1) == [(2, "forged-disagreement")]
+    lab.deliver_consensus(2, 1, Disagree(Epoch(0), View(0), Height(1), link, link, bytes(64)))
+    assert list_blamed_peers(lab, 1) == [(2, "forged-disagreement")]

@@ -7,35 +7,35 @@ import pytest
 from tallystick.network.wire.ids import Link, NodeId
 from tallystick.node.core.effects import Effects
 from tallystick.node.core.events import Event, PeerUp, Tick
-from tests.unit.node.core.lab import Lab
+from tests.unit.node.core.lab import ReplicaNetwork
 
 OBSERVER = NodeId(77)
 
 
-def counted(lab: Lab, node: int, monkeypatch: pytest.MonkeyPatch) -> list[Event]:
+def record_events(lab: ReplicaNetwork, node: int, monkeypatch: pytest.MonkeyPatch) -> list[Event]:
     """Return a list that collects every event that `node` handles from now on."""
-    heard: list[Event] = []
-    handle: Callable[[Event, int], Effects] = lab.core(node).handle
+    events: list[Event] = []
+    handle: Callable[[Event, int], Effects] = lab.get_replica(node).handle
 
-    def listen(event: Event, now_ms: int) -> Effects:
-        heard.append(event)
+    def handle_and_record(event: Event, now_ms: int) -> Effects:
+        events.append(event)
         return handle(event, now_ms)
 
-    monkeypatch.setattr(lab.core(node), "handle", listen)
-    return heard
+    monkeypatch.setattr(lab.get_replica(node), "handle", handle_and_record)
+    return events
 
 
-def test_with_only_an_observer_connected_nobody_is_asked_without_rest(
+def test_node_with_only_observer_peer_does_not_busy_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Blocks cannot be requested from an observer, so a missing block must not wake the node."""
-    lab = Lab()
-    lab.answer(0, lab.issue())
+    lab = ReplicaNetwork()
+    lab.submit_one(0, lab.issue())
     for node in (0, 2, 3):
         lab.crash(node)
-    lab.settle()
-    lab.core(1).judging.wanted_blocks[Link(b"\x01" * 32)] = lab.now_ms
-    heard = counted(lab, 1, monkeypatch)
-    lab.hear(1, PeerUp(OBSERVER))
-    lab.pass_time(1_000)
-    assert sum(isinstance(event, Tick) for event in heard) < 50
+    lab.run_until_idle()
+    lab.get_replica(1).proposal_validator.missing_blocks[Link(b"\x01" * 32)] = lab.now_ms
+    events = record_events(lab, 1, monkeypatch)
+    lab.deliver_event(1, PeerUp(OBSERVER))
+    lab.advance_time(1_000)
+    assert sum(isinstance(event, Tick) for event in events) < 50

@@ -5,41 +5,41 @@ from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.effects import Outgoing
-from tests.unit.node.core.lab import Box, Lab
+from tests.unit.node.core.lab import FakeNode, ReplicaNetwork
 
 
-class Lossy(Lab):
-    """A test network that drops all COMMIT votes while `losing` is True."""
+class CommitDroppingNetwork(ReplicaNetwork):
+    """A test network that drops all COMMIT votes while `drops_commits` is True."""
 
-    losing = False
+    drops_commits = False
 
-    def _release(self, box: Box, outgoing: Outgoing) -> None:
+    def _dispatch(self, box: FakeNode, outgoing: Outgoing) -> None:
         frame = getattr(outgoing, "frame", b"")
-        if self.losing and frame[:1] == bytes([Channel.CONSENSUS]):
-            said = MESSAGE.decode(frame[1:])
-            if isinstance(said, Vote) and said.phase == Phase.COMMIT:
+        if self.drops_commits and frame[:1] == bytes([Channel.CONSENSUS]):
+            message = MESSAGE.decode(frame[1:])
+            if isinstance(message, Vote) and message.phase == Phase.COMMIT:
                 return
-        super()._release(box, outgoing)
+        super()._dispatch(box, outgoing)
 
 
-def test_a_leader_that_lacks_its_tips_bodies_waits_for_them_and_then_leads() -> None:
+def test_new_leader_proposes_after_fetching_tip_bodies() -> None:
     """A leader cannot build on a tip that it has not executed. It must propose once the tip's
     transactions arrive, or payments would wait for the view timeout.
     """
-    lab = Lossy()
-    lab.answer(0, lab.issue())
-    lab.losing, lab.cut = True, {(0, 1), (2, 1), (3, 1)}
+    lab = CommitDroppingNetwork()
+    lab.submit_one(0, lab.issue())
+    lab.drops_commits, lab.cut = True, {(0, 1), (2, 1), (3, 1)}
     first = lab.submit(2, lab.pay())
-    lab.losing, lab.cut = False, set()
+    lab.drops_commits, lab.cut = False, set()
     lab.crash(0)
-    lab.settle()
+    lab.run_until_idle()
     second = lab.submit(1, lab.pay())
-    lab.box(1).checks_held = []
-    lab.pass_time(300)
-    assert [lab.core(node).status().view for node in (1, 2, 3)] == [1, 1, 1]
-    assert not {first, second} & set(lab.told)
-    lab.checks_go_on(1)
-    lab.pass_time(100)
-    assert {first, second} <= set(lab.told)
-    assert lab.core(1).status().view == 1
-    assert lab.core(1).status().leader == NodeId(1)
+    lab.get_node(1).delayed_checks = []
+    lab.advance_time(300)
+    assert [lab.get_replica(node).status().view for node in (1, 2, 3)] == [1, 1, 1]
+    assert not {first, second} & set(lab.replies)
+    lab.resume_checks(1)
+    lab.advance_time(100)
+    assert {first, second} <= set(lab.replies)
+    assert lab.get_replica(1).status().view == 1
+    assert lab.get_replica(1).status().leader == NodeId(1)

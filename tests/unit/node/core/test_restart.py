@@ -24,242 +24,242 @@ from tallystick.node.core.events import Wait
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.messages import Forward, Held
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
-from tests.unit.node.core.lab import Lab
+from tests.unit.node.core.lab import ReplicaNetwork
 
 ENGINES = pytest.mark.parametrize("engine", ["pbft", "raft"])
 
 
-def alone() -> Lab:
+def make_lone_validator() -> ReplicaNetwork:
     """Return a network of four validators in which only validator 1 runs, so nothing is ever
     ordered.
     """
-    return Lab(running=(1,))
+    return ReplicaNetwork(running=(1,))
 
 
-def rows(lab: Lab, node: int, prefix: bytes) -> list[tuple[bytes, bytes]]:
-    return list(lab.box(node).store.scan(prefix))
+def scan_rows(lab: ReplicaNetwork, node: int, prefix: bytes) -> list[tuple[bytes, bytes]]:
+    return list(lab.get_node(node).store.scan(prefix))
 
 
 # -- batches --
 
 
-def test_nothing_is_said_to_be_received_before_it_is_durable() -> None:
-    lab = alone()
-    lab.box(1).held = []
+def test_received_is_reported_only_after_durable_write() -> None:
+    lab = make_lone_validator()
+    lab.get_node(1).held = []
     token = lab.submit(1, lab.pay(), wait=Wait.RECEIVED)
-    assert token not in lab.told
-    lab.disk_goes_on(1)
-    assert lab.told[token][0].state == "received"
+    assert token not in lab.replies
+    lab.resume_disk(1)
+    assert lab.replies[token][0].state == "received"
 
 
-def test_what_was_received_is_waited_for_again_after_a_crash() -> None:
-    lab = alone()
+def test_received_transactions_survive_crash() -> None:
+    lab = make_lone_validator()
     raws = [lab.pay() for _ in range(3)]
     for raw in raws:
         lab.submit(1, raw, wait=Wait.RECEIVED)
     lab.crash(1)
     lab.start(1)
-    lab.settle()
-    assert all(body_id(raw) in lab.core(1).pool for raw in raws)
+    lab.run_until_idle()
+    assert all(body_id(raw) in lab.get_replica(1).pool for raw in raws)
     for node in (0, 2, 3):
         lab.start(node)
-    lab.settle()
-    lab.pass_time(3_000)
-    assert len(lab.core(1).pool) == 0
-    assert all(lab.answer(2, raw).state == "final" for raw in raws)
-    assert rows(lab, 1, schema.BATCH) == []
+    lab.run_until_idle()
+    lab.advance_time(3_000)
+    assert len(lab.get_replica(1).pool) == 0
+    assert all(lab.submit_one(2, raw).state == "final" for raw in raws)
+    assert scan_rows(lab, 1, schema.BATCH) == []
 
 
-def test_what_never_reached_the_disk_is_gone_and_nobody_was_told() -> None:
-    lab = alone()
-    lab.box(1).held = []
+def test_unwritten_transaction_is_lost_and_unacknowledged() -> None:
+    lab = make_lone_validator()
+    lab.get_node(1).held = []
     raw = lab.pay()
     token = lab.submit(1, raw, wait=Wait.RECEIVED)
     lab.crash(1)
-    lab.box(1).held = None
+    lab.get_node(1).held = None
     lab.start(1)
-    lab.settle()
-    assert token not in lab.told
-    assert body_id(raw) not in lab.core(1).pool
+    lab.run_until_idle()
+    assert token not in lab.replies
+    assert body_id(raw) not in lab.get_replica(1).pool
 
 
-def test_a_holder_signs_only_when_the_batch_is_on_its_disk() -> None:
-    lab = alone()
-    lab.box(1).held = []
+def test_holder_signs_only_after_batch_is_durable() -> None:
+    lab = make_lone_validator()
+    lab.get_node(1).held = []
     raw = lab.pay()
-    lab.say_bodies(2, 1, Forward((raw,)))
-    assert [said for said in lab.said_bodies(1) if isinstance(said, Held)] == []
-    lab.disk_goes_on(1)
-    assert len([said for said in lab.said_bodies(1) if isinstance(said, Held)]) == 1
+    lab.deliver_bodies(2, 1, Forward((raw,)))
+    assert [message for message in lab.sent_body_messages(1) if isinstance(message, Held)] == []
+    lab.resume_disk(1)
+    assert len([message for message in lab.sent_body_messages(1) if isinstance(message, Held)]) == 1
     lab.crash(1)
     lab.start(1)
-    lab.settle()
-    assert body_id(raw) in lab.core(1).pool
+    lab.run_until_idle()
+    assert body_id(raw) in lab.get_replica(1).pool
 
 
-def test_a_body_of_our_own_client_is_written_before_a_peer_is_told_that_we_hold_it() -> None:
+def test_own_client_body_is_written_before_held_reply() -> None:
     """A client retries on another node, so a peer forwards a transaction that is still in this
     node's unwritten batch.
     """
-    lab = alone()
-    lab.box(1).checks_held = []
+    lab = make_lone_validator()
+    lab.get_node(1).delayed_checks = []
     first, second = lab.pay(), lab.pay()
     lab.submit(1, first, wait=Wait.RECEIVED)
     lab.submit(1, second, wait=Wait.RECEIVED)
-    box = lab.box(1)
-    assert box.checks_held is not None
-    check = box.checks_held.pop(0)
-    lab._check(box, check)
-    lab.settle()
-    lab.say_bodies(2, 1, Forward((first,)))
-    assert [said for said in lab.said_bodies(1) if isinstance(said, Held)] != []
+    box = lab.get_node(1)
+    assert box.delayed_checks is not None
+    check = box.delayed_checks.pop(0)
+    lab._check_bodies(box, check)
+    lab.run_until_idle()
+    lab.deliver_bodies(2, 1, Forward((first,)))
+    assert [message for message in lab.sent_body_messages(1) if isinstance(message, Held)] != []
     lab.crash(1)
-    lab.box(1).checks_held = None
+    lab.get_node(1).delayed_checks = None
     lab.start(1)
-    lab.settle()
-    assert body_id(first) in lab.core(1).pool
+    lab.run_until_idle()
+    assert body_id(first) in lab.get_replica(1).pool
 
 
-def test_a_batch_that_is_sent_on_while_it_is_read_back_keeps_its_row() -> None:
-    lab = alone()
+def test_batch_forwarded_during_reload_keeps_its_row() -> None:
+    lab = make_lone_validator()
     raw = lab.pay()
-    lab.say_bodies(2, 1, Forward((raw,)))
+    lab.deliver_bodies(2, 1, Forward((raw,)))
     lab.crash(1)
-    lab.box(1).checks_held = []
+    lab.get_node(1).delayed_checks = []
     lab.start(1)
-    lab.settle()
-    lab.say_bodies(2, 1, Forward((raw,)))
-    lab.checks_go_on(1, newest_first=True)
-    assert len(rows(lab, 1, schema.BATCH)) == 1
+    lab.run_until_idle()
+    lab.deliver_bodies(2, 1, Forward((raw,)))
+    lab.resume_checks(1, newest_first=True)
+    assert len(scan_rows(lab, 1, schema.BATCH)) == 1
     lab.crash(1)
     lab.start(1)
-    lab.settle()
-    assert body_id(raw) in lab.core(1).pool
+    lab.run_until_idle()
+    assert body_id(raw) in lab.get_replica(1).pool
 
 
-def test_a_batch_that_is_read_back_after_its_client_came_again_keeps_a_row() -> None:
+def test_batch_resubmitted_during_reload_keeps_row() -> None:
     """The client resubmits a transaction that the node has already stored.
 
     The new copy is verified first and is still in an unwritten batch when the old row is found to
     be redundant. Deleting the old row at that point would lose the transaction in a power failure.
     """
-    lab = alone()
-    raw, other = lab.pay(), lab.pay()
+    lab = make_lone_validator()
+    raw, other_payment = lab.pay(), lab.pay()
     lab.submit(1, raw, wait=Wait.RECEIVED)
     lab.crash(1)
-    box = lab.box(1)
-    box.checks_held = []
+    box = lab.get_node(1)
+    box.delayed_checks = []
     lab.start(1)
     lab.submit(1, raw)
-    lab.submit(1, other)
-    (from_disk, again, _), box.checks_held = box.checks_held or [], None
-    lab._check(box, again)
-    lab._check(box, from_disk)
-    lab.settle()
+    lab.submit(1, other_payment)
+    (from_disk, resubmission, _), box.delayed_checks = box.delayed_checks or [], None
+    lab._check_bodies(box, resubmission)
+    lab._check_bodies(box, from_disk)
+    lab.run_until_idle()
     lab.crash(1)
     lab.start(1)
-    lab.settle()
-    assert body_id(raw) in lab.core(1).pool
+    lab.run_until_idle()
+    assert body_id(raw) in lab.get_replica(1).pool
 
 
-def test_what_expired_while_the_node_was_down_leaves_the_pool_with_the_next_block() -> None:
-    lab = alone()
+def test_transaction_expired_during_downtime_leaves_pool() -> None:
+    lab = make_lone_validator()
     raw = lab.pay(valid_until_ms=lab.now_ms + 1_000)
     lab.submit(1, raw, wait=Wait.RECEIVED)
     lab.crash(1)
     lab.now_ms += 5_000
     for node in range(4):
         lab.start(node)
-    lab.settle()
+    lab.run_until_idle()
     token = lab.submit(0, lab.pay())
-    lab.pass_time(2_000)
-    assert lab.told[token][0].state == "final"
-    assert body_id(raw) not in lab.core(1).pool
-    assert rows(lab, 1, schema.BATCH) == []
-    view = lab.core(1).status().view
-    lab.pass_time(5_000)
-    assert lab.core(1).status().view == view, "nothing is owed any more"
+    lab.advance_time(2_000)
+    assert lab.replies[token][0].state == "final"
+    assert body_id(raw) not in lab.get_replica(1).pool
+    assert scan_rows(lab, 1, schema.BATCH) == []
+    view = lab.get_replica(1).status().view
+    lab.advance_time(5_000)
+    assert lab.get_replica(1).status().view == view, "nothing is owed any more"
 
 
 # -- the ledger --
 
 
-def test_a_restarted_node_has_the_same_ledger_and_goes_on() -> None:
-    lab = Lab()
-    lab.answer(0, lab.issue())
+def test_restarted_node_has_same_ledger_and_continues() -> None:
+    lab = ReplicaNetwork()
+    lab.submit_one(0, lab.issue())
     raw = lab.pay()
-    first = lab.answer(2, raw)
+    first = lab.submit_one(2, raw)
     lab.crash(3)
     lab.start(3)
-    lab.settle()
+    lab.run_until_idle()
     assert lab.heights() == [3] * 4
-    assert lab.core(3).ledger.state.root == lab.core(0).ledger.state.root
-    again = lab.answer(3, raw)
-    assert (again.height, again.index) == (first.height, first.index), "the first receipt"
-    assert lab.answer(3, lab.pay()).state == "final"
+    assert lab.get_replica(3).ledger.state.root == lab.get_replica(0).ledger.state.root
+    repeated = lab.submit_one(3, raw)
+    assert (repeated.height, repeated.index) == (first.height, first.index), "the first receipt"
+    assert lab.submit_one(3, lab.pay()).state == "final"
 
 
-def test_a_block_that_was_not_durable_when_the_power_went_comes_back_by_catching_up() -> None:
-    lab = Lab()
-    lab.answer(0, lab.issue())
-    lab.box(3).held = []
-    lab.answer(0, lab.pay())
+def test_block_lost_in_crash_is_recovered_by_catch_up() -> None:
+    lab = ReplicaNetwork()
+    lab.submit_one(0, lab.issue())
+    lab.get_node(3).held = []
+    lab.submit_one(0, lab.pay())
     lab.crash(3)
-    lab.box(3).held = None
+    lab.get_node(3).held = None
     lab.start(3)
-    lab.settle()
-    lab.pass_time(2_000)
+    lab.run_until_idle()
+    lab.advance_time(2_000)
     assert lab.heights() == [3] * 4
 
 
 # -- the double-sign guard --
 
 
-def test_a_guard_ahead_of_its_database_refuses_to_start() -> None:
+def test_node_refuses_to_start_if_guard_is_ahead() -> None:
     """The database was rolled back or replaced, so the node no longer knows what its key signed."""
-    lab = Lab()
-    before = lab.box(3).store.snapshot()
-    lab.answer(0, lab.issue())
+    lab = ReplicaNetwork()
+    old_rows = lab.get_node(3).store.snapshot()
+    lab.submit_one(0, lab.issue())
     lab.crash(3)
-    lab.box(3).store = MemoryStore(before)
+    lab.get_node(3).store = MemoryStore(old_rows)
     with pytest.raises(OperationalError, match="ahead of the database"):
         lab.start(3)
-    lab.box(3).store = MemoryStore()
+    lab.get_node(3).store = MemoryStore()
     with pytest.raises(OperationalError, match="ahead of the database"):
         lab.start(3)
 
 
 @ENGINES
-def test_a_database_that_lost_the_engines_record_refuses_to_start(engine: EngineName) -> None:
+def test_node_refuses_to_start_without_engine_record(engine: EngineName) -> None:
     """The node knows what it signed but not what it saw prepared or appended. Its view change
     message would omit those blocks.
     """
-    lab = settling(engine)
+    lab = make_settled_network(engine)
     lab.crash(3)
-    rows = lab.box(3).store.snapshot()
+    rows = lab.get_node(3).store.snapshot()
     del rows[schema.ENGINE]
-    lab.box(3).store = MemoryStore(rows)
+    lab.get_node(3).store = MemoryStore(rows)
     with pytest.raises(OperationalError, match=r"COMMIT votes depend.* spare id"):
         lab.start(3)
 
 
-def test_another_nodes_database_under_our_guard_refuses_to_start() -> None:
+def test_node_refuses_to_start_with_other_nodes_database() -> None:
     """The data directory is copied from a node that has signed more than this one. Its record lacks
     what only this node's key signed.
     """
-    lab = settling("pbft")
-    leader = next(node for node in range(4) if lab.core(node).leads)
-    other = (leader + 1) % 4
+    lab = make_settled_network("pbft")
+    leader = next(node for node in range(4) if lab.get_replica(node).leads)
+    other_node = (leader + 1) % 4
     lab.crash(leader)
-    rows = lab.box(other).store.snapshot()
+    rows = lab.get_node(other_node).store.snapshot()
     record = GUARD_RECORD.decode(rows[schema.GUARD])
     rows[schema.GUARD] = GUARD_RECORD.encode(replace(record, sequence=record.sequence + 1_000))
-    lab.box(leader).store = MemoryStore(rows)
+    lab.get_node(leader).store = MemoryStore(rows)
     with pytest.raises(OperationalError, match=r"belongs to another node.* spare id"):
         lab.start(leader)
 
 
-def signed(engine: EngineName, payload: bytes) -> bool:
+def is_signed_statement(engine: EngineName, payload: bytes) -> bool:
     """Return True if the consensus message is a binding statement by its sender."""
     if engine == "pbft":
         return isinstance(MESSAGE.decode(payload), Proposal | Vote | ViewChange | NewView)
@@ -268,74 +268,78 @@ def signed(engine: EngineName, payload: bytes) -> bool:
     )
 
 
-def settling(engine: EngineName) -> Lab:
-    lab = Lab(change=lambda genesis: replace(genesis, engine=engine))
-    lab.pass_time(3_000)  # wait for a leader
-    assert settled(lab, lab.issue())
+def make_settled_network(engine: EngineName) -> ReplicaNetwork:
+    lab = ReplicaNetwork(change=lambda genesis: replace(genesis, engine=engine))
+    lab.advance_time(3_000)  # wait for a leader
+    assert submit_and_check_final(lab, lab.issue())
     return lab
 
 
-def settled(lab: Lab, raw: bytes) -> bool:
+def submit_and_check_final(lab: ReplicaNetwork, raw: bytes) -> bool:
     token = lab.submit(0, raw, wait=Wait.FINAL)
-    lab.pass_time(3_000)
-    return lab.told[token][0].state == "final"
+    lab.advance_time(3_000)
+    return lab.replies[token][0].state == "final"
 
 
 @ENGINES
-def test_a_machine_that_was_set_back_halts_before_it_signs(engine: EngineName) -> None:
+def test_rolled_back_node_halts_before_signing(engine: EngineName) -> None:
     """P17: the double-sign guard and the database were rolled back together, so only the peers know
     what the key signed.
     """
-    lab = settling(engine)
-    store, guard = lab.box(3).store.snapshot(), lab.box(3).guard.read()
-    assert settled(lab, lab.pay())
+    lab = make_settled_network(engine)
+    store, guard = lab.get_node(3).store.snapshot(), lab.get_node(3).guard.read()
+    assert submit_and_check_final(lab, lab.pay())
     lab.crash(3)
-    lab.box(3).store, lab.box(3).guard = MemoryStore(store), MemoryGuard(guard)
+    lab.get_node(3).store, lab.get_node(3).guard = MemoryStore(store), MemoryGuard(guard)
     lab.sent.clear()
     lab.start(3)
-    lab.settle()
-    assert "set back to an older copy" in (lab.box(3).halted or "")
-    said = [frame for sender, _, frame in lab.sent if sender == 3 and frame[0] == Channel.CONSENSUS]
-    assert said
-    assert not [frame for frame in said if signed(engine, frame[1:])]
-    assert settled(lab, lab.pay())
+    lab.run_until_idle()
+    assert "set back to an older copy" in (lab.get_node(3).halted or "")
+    frames = [
+        frame for sender, _, frame in lab.sent if sender == 3 and frame[0] == Channel.CONSENSUS
+    ]
+    assert frames
+    assert not [frame for frame in frames if is_signed_statement(engine, frame[1:])]
+    assert submit_and_check_final(lab, lab.pay())
 
 
 @ENGINES
-def test_a_wiped_machine_does_not_vote_under_its_old_id(engine: EngineName) -> None:
+def test_wiped_node_does_not_vote_under_old_id(engine: EngineName) -> None:
     """R12: a wiped node would consider itself a new validator. Its bank must rejoin with its spare
     id.
     """
-    lab = settling(engine)
+    lab = make_settled_network(engine)
     lab.crash(3)
-    lab.box(3).store, lab.box(3).guard = MemoryStore(), MemoryGuard()
+    lab.get_node(3).store, lab.get_node(3).guard = MemoryStore(), MemoryGuard()
     lab.start(3)
-    lab.settle()
-    assert "spare id" in (lab.box(3).halted or "")
-    assert settled(lab, lab.pay())
+    lab.run_until_idle()
+    assert "spare id" in (lab.get_node(3).halted or "")
+    assert submit_and_check_final(lab, lab.pay())
 
 
-def test_a_guard_behind_its_database_catches_up_before_anything_leaves() -> None:
+def test_stale_guard_is_updated_before_sending() -> None:
     """The node crashed between the two writes."""
-    lab = Lab()
-    stale = lab.box(3).guard.read()
-    lab.answer(0, lab.issue())
+    lab = ReplicaNetwork()
+    stale_guard = lab.get_node(3).guard.read()
+    lab.submit_one(0, lab.issue())
     lab.crash(3)
-    lab.box(3).guard = MemoryGuard(stale)
-    in_database = lab.box(3).store.get(schema.GUARD)
-    assert in_database != stale
+    lab.get_node(3).guard = MemoryGuard(stale_guard)
+    database_guard = lab.get_node(3).store.get(schema.GUARD)
+    assert database_guard != stale_guard
     lab.sent.clear()
-    lab.box(3).held = []
+    lab.get_node(3).held = []
     lab.start(3)
-    lab.settle()
-    assert [frame for who, _, frame in lab.sent if who == 3 and is_statement(frame)] == []
-    first = (lab.box(3).held or [])[:1]
-    assert [batch.guard is not None for batch, _ in first] == [True]
-    lab.disk_goes_on(3)
-    now = lab.box(3).guard.read()
-    assert now is not None
-    assert in_database is not None
-    assert GUARD_RECORD.decode(now).sequence >= GUARD_RECORD.decode(in_database).sequence
+    lab.run_until_idle()
+    assert [frame for sender, _, frame in lab.sent if sender == 3 and is_statement(frame)] == []
+    first_writes = (lab.get_node(3).held or [])[:1]
+    assert [batch.guard is not None for batch, _ in first_writes] == [True]
+    lab.resume_disk(3)
+    current_guard = lab.get_node(3).guard.read()
+    assert current_guard is not None
+    assert database_guard is not None
+    assert (
+        GUARD_RECORD.decode(current_guard).sequence >= GUARD_RECORD.decode(database_guard).sequence
+    )
 
 
 def is_statement(frame: bytes) -> bool:
@@ -345,38 +349,42 @@ def is_statement(frame: bytes) -> bool:
     return isinstance(MESSAGE.decode(frame[1:]), Proposal | Vote | ViewChange | NewView)
 
 
-def test_no_vote_leaves_before_its_batch_and_its_guard_are_durable() -> None:
-    lab = Lab()
-    lab.answer(0, lab.issue())
-    lab.box(1).held = []
+def test_vote_is_sent_only_after_batch_and_guard_are_durable() -> None:
+    lab = ReplicaNetwork()
+    lab.submit_one(0, lab.issue())
+    lab.get_node(1).held = []
     lab.sent.clear()
     token = lab.submit(0, lab.pay())
-    assert [said for said in lab.said(1) if isinstance(said, Vote)] == []
-    assert lab.told[token][0].state == "final", "three others are a quorum"
-    lab.disk_goes_on(1)
-    assert [said.phase for said in lab.said(1) if isinstance(said, Vote)][:1] == [1]
+    assert [
+        message for message in lab.sent_consensus_messages(1) if isinstance(message, Vote)
+    ] == []
+    assert lab.replies[token][0].state == "final", "three others are a quorum"
+    lab.resume_disk(1)
+    assert [
+        message.phase for message in lab.sent_consensus_messages(1) if isinstance(message, Vote)
+    ][:1] == [1]
 
 
-def test_a_member_does_not_count_its_own_vote_before_it_is_durable() -> None:
+def test_own_vote_counts_only_after_it_is_durable() -> None:
     """Validator 2 has two other PREPARE votes. Its own vote would complete a certificate, but is
     not durable yet.
     """
-    lab = Lab()
-    lab.answer(0, lab.issue())
-    box = lab.box(2)
+    lab = ReplicaNetwork()
+    lab.submit_one(0, lab.issue())
+    box = lab.get_node(2)
     box.held = []
     box.trace.clear()
     lab.cut = {(3, 2)}
     lab.submit(0, lab.pay())
-    assert len(box.notes("prepare")) == 1
-    assert box.notes("commit") == []
-    lab.disk_goes_on(2)
-    assert len(box.notes("commit")) == 1
+    assert len(box.find_traces("prepare")) == 1
+    assert box.find_traces("commit") == []
+    lab.resume_disk(2)
+    assert len(box.find_traces("commit")) == 1
 
 
-def test_the_ids_of_rows_are_the_digests_of_their_batches() -> None:
-    lab = alone()
+def test_batch_row_key_is_batch_digest() -> None:
+    lab = make_lone_validator()
     raw = lab.pay()
     lab.submit(1, raw, wait=Wait.RECEIVED)
-    ((key, _),) = rows(lab, 1, schema.BATCH)
+    ((key, _),) = scan_rows(lab, 1, schema.BATCH)
     assert key == schema.BATCH + batch_digest([BodyId(body_id(raw))])

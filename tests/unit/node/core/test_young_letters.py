@@ -6,31 +6,36 @@ from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ChangeMembers
-from tallystick.network.wire.transactions.field_checks import field_fault, recent_unicode_name_fault
-from tests.unit.node.core.lab import Lab
+from tallystick.network.wire.transactions.field_checks import (
+    find_field_error,
+    find_recent_unicode_error,
+)
+from tests.unit.node.core.lab import ReplicaNetwork
 
 SHAKING_FACE = "\U0001fae8"
 """A Unicode 15.0 character, which is printable in Python 3.12 but not in 3.11."""
 
 
-def naming(lab: Lab, name: str) -> ChangeMembers:
+def build_change_with_name(lab: ReplicaNetwork, name: str) -> ChangeMembers:
     entry = MemberEntry(NodeId(9), name, ParticipantId(1), bytes([7]) * 32, bytes([8]) * 32)
-    return ChangeMembers(**(lab._common(1) | {"leaving": (), "joining": (entry,), "spares": ()}))
+    return ChangeMembers(
+        **(lab._common_fields(1) | {"leaving": (), "joining": (entry,), "spares": ()})
+    )
 
 
-def test_a_client_is_refused_a_name_that_would_halt_members_of_the_earlier_release():
-    lab = Lab()
-    answer = lab.answer(0, lab.sign(naming(lab, "Bank " + SHAKING_FACE), 1))
-    assert (answer.state, answer.reason) == ("refused", RejectReason.BAD_FIELD)
-    assert "newer than Unicode 14.0" in answer.detail
+def test_name_with_recent_unicode_is_refused():
+    lab = ReplicaNetwork()
+    response = lab.submit_one(0, lab.sign(build_change_with_name(lab, "Bank " + SHAKING_FACE), 1))
+    assert (response.state, response.reason) == ("refused", RejectReason.BAD_FIELD)
+    assert "newer than Unicode 14.0" in response.detail
 
 
-def test_a_block_with_such_a_name_is_valid():
-    change = naming(Lab(), "Bank " + SHAKING_FACE)
-    assert recent_unicode_name_fault(change) is not None
-    assert field_fault(change) is None
+def test_name_with_recent_unicode_is_valid_in_block():
+    change = build_change_with_name(ReplicaNetwork(), "Bank " + SHAKING_FACE)
+    assert find_recent_unicode_error(change) is not None
+    assert find_field_error(change) is None
 
 
-def test_letters_that_everybody_knows_are_taken():
-    lab = Lab()
-    assert lab.answer(0, lab.sign(naming(lab, "Bänk 银行"), 1)).state == "final"
+def test_name_with_established_unicode_is_accepted():
+    lab = ReplicaNetwork()
+    assert lab.submit_one(0, lab.sign(build_change_with_name(lab, "Bänk 银行"), 1)).state == "final"

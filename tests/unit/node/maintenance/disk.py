@@ -7,7 +7,7 @@ import plyvel
 from tallystick.node.storage.leveldb import LevelStore
 
 
-def on_disk(folder: Path, rows: dict[bytes, bytes], block_bytes: int = 4_096) -> Path:
+def write_database(folder: Path, rows: dict[bytes, bytes], block_bytes: int = 4_096) -> Path:
     """Create a data directory with `rows` stored entirely in table files, none in the log, using
     LevelDB blocks of `block_bytes`.
     """
@@ -22,7 +22,7 @@ def on_disk(folder: Path, rows: dict[bytes, bytes], block_bytes: int = 4_096) ->
     return folder
 
 
-def rows_in(folder: Path) -> dict[bytes, bytes]:
+def read_rows(folder: Path) -> dict[bytes, bytes]:
     store = LevelStore(folder, create=False)
     try:
         return dict(store.scan(b""))
@@ -30,17 +30,17 @@ def rows_in(folder: Path) -> dict[bytes, bytes]:
         store.close()
 
 
-def flip(path: Path, at: int, by: int = 1) -> None:
+def flip_bits(path: Path, offset: int, by: int = 1) -> None:
     data = bytearray(path.read_bytes())
-    data[at] ^= by
+    data[offset] ^= by
     path.write_bytes(data)
 
 
-def flip_value(folder: Path, value: bytes) -> None:
+def corrupt_value(folder: Path, value: bytes) -> None:
     """Flip one bit in the table file that contains `value`."""
     for path in sorted((folder / "ledger").glob("*.ldb")):
-        at = path.read_bytes().find(value)
-        if at >= 0:
-            flip(path, at + len(value) // 2)
+        offset = path.read_bytes().find(value)
+        if offset >= 0:
+            flip_bits(path, offset + len(value) // 2)
             return
     raise AssertionError("no table holds these bytes")

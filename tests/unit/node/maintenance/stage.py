@@ -7,9 +7,9 @@ from tallystick.node.core.sync.block_server import serve
 from tallystick.node.maintenance.verify.findings import Depth, Report
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import Lab
+from tests.unit.node.core.lab import ReplicaNetwork
 
-DERIVED = (
+DERIVED_TABLES = (
     schema.ACCOUNT,
     schema.RECORD,
     schema.TAKEN,
@@ -20,43 +20,43 @@ DERIVED = (
 )
 
 
-def grown(parameters: Parameters | None = None) -> Lab:
+def build_populated_cluster(parameters: Parameters | None = None) -> ReplicaNetwork:
     """Return a four-validator network with settled payments, one rejected payment, and one that
     reuses an id and is therefore consumed by its body id only.
     """
-    lab = Lab() if parameters is None else Lab(parameters=parameters)
-    lab.answer(0, lab.issue())
+    cluster = ReplicaNetwork() if parameters is None else ReplicaNetwork(parameters=parameters)
+    cluster.submit_one(0, cluster.issue())
     for _ in range(2):
-        lab.answer(0, lab.pay())
-    first = lab.transfer(0, 2)
-    lab.answer(1, lab.sign(first, 0))
-    fields = {name: getattr(first, name) for name in first.__struct_fields__}
-    again = type(first)(**(fields | {"amount_minor": 11}))
-    assert lab.answer(1, lab.pay(2, 1, 500_000)).state == "final"
-    assert lab.answer(1, lab.sign(again, 0)).state == "final"
-    return lab
+        cluster.submit_one(0, cluster.pay())
+    transfer = cluster.transfer(0, 2)
+    cluster.submit_one(1, cluster.sign(transfer, 0))
+    fields = {name: getattr(transfer, name) for name in transfer.__struct_fields__}
+    conflicting_transfer = type(transfer)(**(fields | {"amount_minor": 11}))
+    assert cluster.submit_one(1, cluster.pay(2, 1, 500_000)).state == "final"
+    assert cluster.submit_one(1, cluster.sign(conflicting_transfer, 0)).state == "final"
+    return cluster
 
 
-def stored(lab: Lab, node: int = 0) -> dict[bytes, bytes]:
-    return lab.box(node).store.snapshot()
+def read_stored_rows(cluster: ReplicaNetwork, node: int = 0) -> dict[bytes, bytes]:
+    return cluster.get_node(node).store.snapshot()
 
 
-def looked(lab: Lab, rows: dict[bytes, bytes], level: Depth) -> Report:
-    return verify(MemoryStore(rows), lab.genesis, level, check_vote=lab.keys.verify)
+def verify_rows(cluster: ReplicaNetwork, rows: dict[bytes, bytes], depth: Depth) -> Report:
+    return verify(MemoryStore(rows), cluster.genesis, depth, check_vote=cluster.keys.verify)
 
 
-class Peer:
+class FakePeer:
     """A fake validator that serves blocks. Set `spoil` to tamper with its responses."""
 
-    def __init__(self, lab: Lab, node: int = 1) -> None:
-        self.ledger = lab.core(node).ledger
-        self.asked: list[int] = []
+    def __init__(self, cluster: ReplicaNetwork, node: int = 1) -> None:
+        self.ledger = cluster.get_replica(node).ledger
+        self.requested_heights: list[int] = []
 
     async def ask(self, height: int) -> Blocks | None:
-        self.asked.append(height)
-        answer = serve(self.ledger, height)
-        return answer if isinstance(answer, Blocks) else None
+        self.requested_heights.append(height)
+        response = serve(self.ledger, height)
+        return response if isinstance(response, Blocks) else None
 
 
-def with_byte(value: bytes, at: int, by: int = 1) -> bytes:
-    return value[:at] + bytes([value[at] ^ by]) + value[at + 1 :]
+def flip_byte(value: bytes, offset: int, by: int = 1) -> bytes:
+    return value[:offset] + bytes([value[offset] ^ by]) + value[offset + 1 :]

@@ -8,36 +8,41 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import id_reserved_ms
+from tallystick.contracts import id_reservation_ms
 from tallystick.network.proofs.receipts import Outcome, Receipt, Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.block_record import BLOCK_RECORD, ended_in
+from tallystick.node.core.ledger.block_record import BLOCK_RECORD, get_ended_payments
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.mempool.prechecks import known_outcome
+from tallystick.node.core.mempool.prechecks import find_existing_outcome
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.block_completion import fill
+from tallystick.node.maintenance.prune.block_completion import fill_missing_transactions
 from tallystick.node.maintenance.prune.pruner import prune
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.maintenance.repair.rebuild import LedgerRebuilder
 from tallystick.node.maintenance.verify.findings import Depth
-from tallystick.node.maintenance.verify.row_checks import row_fault
+from tallystick.node.maintenance.verify.row_checks import find_row_error
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.controlled import Controlled
-from tests.unit.node.core.waiting import SHORT, Waiting
-from tests.unit.node.maintenance.backup.test_backup import made, taken
-from tests.unit.node.maintenance.join.joiners import Members, equals_executed, joined, table
-from tests.unit.node.maintenance.stage import Peer, looked, stored
+from tests.unit.node.core.controlled import ControlsNetwork
+from tests.unit.node.core.waiting import SHORT, ReviewNetwork
+from tests.unit.node.maintenance.backup.test_backup import verify_backup, write_backup
+from tests.unit.node.maintenance.join.joiners import (
+    FakeSnapshotSources,
+    assert_matches_executed_ledger,
+    run_join,
+    select_table,
+)
+from tests.unit.node.maintenance.stage import FakePeer, read_stored_rows, verify_rows
 
 
-class Story(NamedTuple):
+class InstructionScenario(NamedTuple):
     """Two authorizations that outlived their ids' reservation. One was then captured in part."""
 
-    lab: Controlled
+    lab: ControlsNetwork
     open: Outcome
     captured: Outcome
     captured_raw: bytes
@@ -45,104 +50,125 @@ class Story(NamedTuple):
 
 
 @pytest.fixture(scope="module")
-def story() -> Story:
-    lab = Controlled()
-    lab.waits()  # held at level 5, so its window entry is not flagged
-    raw = lab.authorization()
-    open_, captured = lab.outcome(lab.authorization()), lab.outcome(raw)
-    lab.pass_time(100_000)
-    lab.now_ms = back_ms = lab.now_ms + 2 * id_reserved_ms(SHORT)
-    while lab.core(0).ledger.time_ms < back_ms:
-        lab.pass_time(100)
-    lab.pass_time(SHORT.max_validity_ms + 5_000)
-    end = lab.outcome(lab.capture(captured.id, captured.digest, 60))
-    assert end.reason == 0
-    lab.pass_time(2_000)
-    return Story(lab, open_, captured, raw, end.height)
+def scenario() -> InstructionScenario:
+    cluster = ControlsNetwork()
+    cluster.waits()  # held at level 5, so its window entry is not flagged
+    raw = cluster.authorization()
+    open_outcome, captured_outcome = cluster.outcome(cluster.authorization()), cluster.outcome(raw)
+    cluster.advance_time(100_000)
+    cluster.now_ms = resume_ms = cluster.now_ms + 2 * id_reservation_ms(SHORT)
+    while cluster.get_replica(0).ledger.time_ms < resume_ms:
+        cluster.advance_time(100)
+    cluster.advance_time(SHORT.max_validity_ms + 5_000)
+    capture_outcome = cluster.outcome(
+        cluster.capture(captured_outcome.id, captured_outcome.digest, 60)
+    )
+    assert capture_outcome.reason == 0
+    cluster.advance_time(2_000)
+    return InstructionScenario(cluster, open_outcome, captured_outcome, raw, capture_outcome.height)
 
 
-def latest(ledger: Ledger, began: Outcome) -> Receipt:
+def read_latest_receipt(ledger: Ledger, initial_outcome: Outcome) -> Receipt:
     reader = LedgerReader(ledger)
-    place = reader.locate(began.account, began.id)
-    assert place is not None
-    receipt = reader.receipt(place.height, place.index)
-    assert body_id(receipt.transaction) == began.body_id
+    location = reader.locate(initial_outcome.account, initial_outcome.id)
+    assert location is not None
+    receipt = reader.receipt(location.height, location.index)
+    assert body_id(receipt.transaction) == initial_outcome.body_id
     return receipt
 
 
-def test_pruning_passes_a_pending_instruction_and_can_be_undone(
-    story: Story, tmp_path: Path
+def test_pruning_passes_pending_instruction_and_is_reversible(
+    scenario: InstructionScenario, tmp_path: Path
 ) -> None:
-    lab, store, archive = story.lab, MemoryStore(stored(story.lab)), Archive(tmp_path)
-    assert prune(store, lab.genesis, archive).first > story.captured.height
-    assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
-    ledger = Ledger(lab.genesis, store)
-    end = latest(ledger, story.captured).outcome
-    assert (end.status, end.moved_minor) == (Status.SETTLED, (60,))
-    body = lab.bodies.check(story.captured_raw)
+    cluster, store, archive = (
+        scenario.lab,
+        MemoryStore(read_stored_rows(scenario.lab)),
+        Archive(tmp_path),
+    )
+    assert prune(store, cluster.genesis, archive).first > scenario.captured.height
+    assert verify_rows(cluster, store.snapshot(), Depth.MERKLE).findings == ()
+    ledger = Ledger(cluster.genesis, store)
+    final_outcome = read_latest_receipt(ledger, scenario.captured).outcome
+    assert (final_outcome.status, final_outcome.moved_minor) == (Status.SETTLED, (60,))
+    body = cluster.bodies.check(scenario.captured_raw)
     assert isinstance(body, CheckedBody)
-    answer = known_outcome(ledger, body)
-    assert (answer.height, answer.index) == (end.height, end.index)
+    known = find_existing_outcome(ledger, body)
+    assert (known.height, known.index) == (final_outcome.height, final_outcome.index)
     reader = LedgerReader(ledger)
-    assert reader.locate(story.open.account, story.open.id) is None
-    assert reader.pending(story.open.account, story.open.id).digest == story.open.digest
+    assert reader.locate(scenario.open.account, scenario.open.id) is None
+    assert reader.pending(scenario.open.account, scenario.open.id).digest == scenario.open.digest
 
-    restore_blocks(store, lab.genesis, archive, check_vote=lab.keys.verify)
-    assert looked(lab, store.snapshot(), Depth.EXECUTE).findings == ()
-    assert latest(Ledger(lab.genesis, store), story.open).outcome == story.open
-
-
-def test_a_joined_node_has_the_receipt_of_a_pending_instruction(story: Story) -> None:
-    store, _ = joined(story.lab, Members(story.lab))
-    equals_executed(story.lab, store)
-    ledger = Ledger(story.lab.genesis, store)
-    assert latest(ledger, story.open).outcome == story.open
-    with pytest.raises(Refused) as refused:
-        latest(ledger, story.captured)
-    assert refused.value.reason is RejectReason.BELOW_SNAPSHOT
-
-    source = story.lab.core(1).ledger
-    assert fill(store, lambda height: [source.block(height)]) == []
-    assert ended_in(ledger.block(story.end_height)) == (story.captured_raw,)
+    restore_blocks(store, cluster.genesis, archive, check_vote=cluster.keys.verify)
+    assert verify_rows(cluster, store.snapshot(), Depth.EXECUTE).findings == ()
+    assert (
+        read_latest_receipt(Ledger(cluster.genesis, store), scenario.open).outcome == scenario.open
+    )
 
 
-def test_a_repair_and_a_backup_keep_what_is_pending(story: Story, tmp_path: Path) -> None:
-    lab, rows, target = story.lab, stored(story.lab), MemoryStore()
+def test_joined_node_has_receipt_of_pending_instruction(scenario: InstructionScenario) -> None:
+    store, _ = run_join(scenario.lab, FakeSnapshotSources(scenario.lab))
+    assert_matches_executed_ledger(scenario.lab, store)
+    ledger = Ledger(scenario.lab.genesis, store)
+    assert read_latest_receipt(ledger, scenario.open).outcome == scenario.open
+    with pytest.raises(Refused) as raised:
+        read_latest_receipt(ledger, scenario.captured)
+    assert raised.value.reason is RejectReason.BELOW_SNAPSHOT
+
+    source = scenario.lab.get_replica(1).ledger
+    assert fill_missing_transactions(store, lambda height: [source.block(height)]) == []
+    assert get_ended_payments(ledger.block(scenario.end_height)) == (scenario.captured_raw,)
+
+
+def test_repair_and_backup_keep_pending_instructions(
+    scenario: InstructionScenario, tmp_path: Path
+) -> None:
+    cluster, rows, target = scenario.lab, read_stored_rows(scenario.lab), MemoryStore()
     source = MemoryStore({key: row for key, row in rows.items() if key[:1] == schema.LINK})
-    work = LedgerRebuilder(lab.genesis, source, target, Peer(lab).ask, lab.keys.verify)
-    asyncio.run(work.run(lab.core(0).ledger.height))
-    assert table(target.snapshot(), schema.RECORD) == table(rows, schema.RECORD)
-    assert ended_in(Ledger(lab.genesis, target).block(story.end_height)) == (story.captured_raw,)
-    taken(lab, made(lab, tmp_path / "backup", rows))
+    rebuilder = LedgerRebuilder(
+        cluster.genesis, source, target, FakePeer(cluster).ask, cluster.keys.verify
+    )
+    asyncio.run(rebuilder.run(cluster.get_replica(0).ledger.height))
+    assert select_table(target.snapshot(), schema.RECORD) == select_table(rows, schema.RECORD)
+    assert get_ended_payments(Ledger(cluster.genesis, target).block(scenario.end_height)) == (
+        scenario.captured_raw,
+    )
+    verify_backup(cluster, write_backup(cluster, tmp_path / "backup", rows))
 
 
-def test_verification_finds_a_changed_copy_of_an_ended_instruction(story: Story) -> None:
-    rows, key = stored(story.lab), schema.at_height(schema.BLOCK, story.end_height)
+def test_verify_reports_changed_copy_of_ended_instruction(scenario: InstructionScenario) -> None:
+    rows, key = read_stored_rows(scenario.lab), schema.height_key(schema.BLOCK, scenario.end_height)
     rows[key] = msgspec.msgpack.encode(replace(BLOCK_RECORD.decode(rows[key]), ended=(b"other",)))
-    assert [each.key for each in looked(story.lab, rows, Depth.MERKLE).findings] == [key]
+    assert [finding.key for finding in verify_rows(scenario.lab, rows, Depth.MERKLE).findings] == [
+        key
+    ]
 
 
-def test_below_level_4_a_block_keeps_the_format_that_older_releases_read() -> None:
-    lab = Waiting()
-    record = lab.core(0).ledger.block(lab.decides(lab.waits().digest).height)
+def test_block_below_level_4_keeps_old_format() -> None:
+    cluster = ReviewNetwork()
+    record = cluster.get_replica(0).ledger.block(
+        cluster.decide_payment(cluster.waits().digest).height
+    )
     assert len(record.outcomes) == 2
-    assert ended_in(record) == ()
+    assert get_ended_payments(record) == ()
 
 
-def test_a_client_gets_the_final_outcome_of_an_instruction_that_ends_in_its_own_block() -> None:
-    lab = Controlled()
-    raw = lab.authorization()
-    body = lab.bodies.check(raw)
-    capture = lab.bodies.check(lab.capture(body.transaction.id, body.digest, 100))
-    token = lab.submit(0, raw, capture.raw)
-    assert lab.answered(token) is not None
-    first, second = lab.told[token]
-    outcomes = lab.outcomes(first.height)
+def test_instruction_ending_in_own_block_returns_final_outcome() -> None:
+    cluster = ControlsNetwork()
+    raw = cluster.authorization()
+    body = cluster.bodies.check(raw)
+    capture = cluster.bodies.check(cluster.capture(body.transaction.id, body.digest, 100))
+    token = cluster.submit(0, raw, capture.raw)
+    assert cluster.measure_finality_ms(token) is not None
+    first, second = cluster.replies[token]
+    outcomes = cluster.outcomes_at(first.height)
     assert (first.height, len(outcomes)) == (second.height, 3)
     assert outcomes[first.index].status == Status.SETTLED
-    assert latest(lab.core(1).ledger, outcomes[0]).outcome == outcomes[first.index]
+    assert (
+        read_latest_receipt(cluster.get_replica(1).ledger, outcomes[0]).outcome
+        == outcomes[first.index]
+    )
 
 
 @pytest.mark.parametrize("name", [b"pending/x", b"queue/x", b"netting/USD", b"calendar/USD"])
-def test_the_first_depth_of_verification_decodes_the_records_of_later_levels(name: bytes) -> None:
-    assert row_fault(schema.RECORD + name, b"damaged", "pbft") is not None
+def test_first_verification_depth_decodes_later_level_records(name: bytes) -> None:
+    assert find_row_error(schema.RECORD + name, b"damaged", "pbft") is not None

@@ -15,49 +15,58 @@ from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.raising import Levels
-from tests.unit.node.maintenance.disk import on_disk, rows_in
-from tests.unit.node.maintenance.join.joiners import Members, equals_executed, joined
-from tests.unit.node.maintenance.stage import Peer
+from tests.unit.node.core.raising import UpgradeCluster
+from tests.unit.node.maintenance.disk import read_rows, write_database
+from tests.unit.node.maintenance.join.joiners import (
+    FakeSnapshotSources,
+    assert_matches_executed_ledger,
+    run_join,
+)
+from tests.unit.node.maintenance.stage import FakePeer
 
 
 @pytest.fixture(scope="module")
-def lab() -> Levels:
-    lab = Levels()
-    assert lab.answered(lab.submit(0, lab.pay())) is not None
-    assert lab.answered(lab.submit(0, lab.raises())) is not None
+def cluster() -> UpgradeCluster:
+    cluster = UpgradeCluster()
+    assert cluster.measure_finality_ms(cluster.submit(0, cluster.pay())) is not None
+    assert cluster.measure_finality_ms(cluster.submit(0, cluster.build_upgrade())) is not None
     for node in range(4):
-        assert lab.answered(lab.submit(node, lab.pay())) is not None
-    lab.pass_time(500)
-    return lab
+        assert cluster.measure_finality_ms(cluster.submit(node, cluster.pay())) is not None
+    cluster.advance_time(500)
+    return cluster
 
 
-def rows_of(lab: Levels, node: int = 0) -> dict[bytes, bytes]:
-    return lab.box(node).store.snapshot()
+def read_node_rows(cluster: UpgradeCluster, node: int = 0) -> dict[bytes, bytes]:
+    return cluster.get_node(node).store.snapshot()
 
 
 @pytest.mark.parametrize("level", list(Depth))
-def test_it_is_sound_and_executes_to_the_same_bytes_again(lab: Levels, level: Depth) -> None:
-    report = verify(MemoryStore(rows_of(lab)), lab.genesis, level, check_vote=lab.keys.verify)
+def test_upgraded_ledger_verifies_at_every_depth(cluster: UpgradeCluster, level: Depth) -> None:
+    report = verify(
+        MemoryStore(read_node_rows(cluster)), cluster.genesis, level, check_vote=cluster.keys.verify
+    )
     assert report.findings == ()
 
 
-def test_whoever_joins_from_a_snapshot_is_at_the_same_level(lab: Levels) -> None:
-    store, _ = joined(lab, Members(lab))
-    equals_executed(lab, store)
-    assert Ledger(lab.genesis, store).state.record(LEVEL_KEY) is not None
+def test_node_joined_from_snapshot_has_same_level(cluster: UpgradeCluster) -> None:
+    store, _ = run_join(cluster, FakeSnapshotSources(cluster))
+    assert_matches_executed_ledger(cluster, store)
+    assert Ledger(cluster.genesis, store).state.record(LEVEL_KEY) is not None
 
 
-def test_a_repair_executes_the_raise_again(lab: Levels, tmp_path: Path) -> None:
-    rows = rows_of(lab, 3)
-    damaged = {**rows, schema.RECORD + LEVEL_KEY: LEVEL.encode(LevelRecord(1, 2)) + b"x"}
-    folder = on_disk(tmp_path, damaged)
-    node = RepairTarget(folder, lab.genesis, True, lab.box(3).guard.read())
-    asyncio.run(repair(node, Peer(lab, 1).ask, check_vote=lab.keys.verify))
-    assert rows_in(folder)[schema.RECORD + LEVEL_KEY] == rows[schema.RECORD + LEVEL_KEY]
+def test_repair_reexecutes_level_raise(cluster: UpgradeCluster, tmp_path: Path) -> None:
+    rows = read_node_rows(cluster, 3)
+    damaged_rows = {**rows, schema.RECORD + LEVEL_KEY: LEVEL.encode(LevelRecord(1, 2)) + b"x"}
+    directory = write_database(tmp_path, damaged_rows)
+    target = RepairTarget(directory, cluster.genesis, True, cluster.get_node(3).guard.read())
+    asyncio.run(repair(target, FakePeer(cluster, 1).ask, check_vote=cluster.keys.verify))
+    assert read_rows(directory)[schema.RECORD + LEVEL_KEY] == rows[schema.RECORD + LEVEL_KEY]
 
 
-def test_a_ledger_above_the_levels_that_we_know_is_refused_in_words(lab: Levels) -> None:
-    later = LEVEL.encode(LevelRecord(1, NEWEST + 1))
+def test_ledger_at_unknown_level_is_refused(cluster: UpgradeCluster) -> None:
+    future_record = LEVEL.encode(LevelRecord(1, NEWEST + 1))
     with pytest.raises(OperationalError, match="install a newer release"):
-        Ledger(lab.genesis, MemoryStore({**rows_of(lab), schema.RECORD + LEVEL_KEY: later}))
+        Ledger(
+            cluster.genesis,
+            MemoryStore({**read_node_rows(cluster), schema.RECORD + LEVEL_KEY: future_record}),
+        )

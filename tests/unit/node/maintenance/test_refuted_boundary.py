@@ -9,41 +9,47 @@ from tallystick.consensus.pbft.messages import ViewChange
 from tallystick.node.core.ledger import schema
 from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.test_epoch_change import Epochs, settled
-from tests.unit.node.maintenance.disk import on_disk, rows_in
-from tests.unit.node.maintenance.stage import Peer
+from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
+from tests.unit.node.maintenance.disk import read_rows, write_database
+from tests.unit.node.maintenance.stage import FakePeer
 
 
-def test_a_member_repaired_across_the_boundary_begins_the_new_epoch_with_nothing_said(
+def test_repair_across_epoch_boundary_drops_old_consensus_records(
     tmp_path: Path,
 ) -> None:
-    lab = Epochs(running=(0, 1, 2, 3, 7))
-    settled(lab, 0, lab.issue())
-    lab.crash(0)  # crash the leader, so that the others leave view 0
-    settled(lab, 2, lab.pay())
-    lab.start(0)
-    lab.settle()
-    settled(lab, 2, lab.pay())
-    lab.crash(3)
-    rows, guard = lab.box(3).store.snapshot(), lab.box(3).guard.read()
-    assert lab.core(2).status().view > 0
-    closing = settled(lab, 0, lab.activation())
-    settled(lab, 0, lab.pay())
-    lab.pass_time(500)
+    cluster = EpochNetwork(running=(0, 1, 2, 3, 7))
+    settle_transaction(cluster, 0, cluster.issue())
+    cluster.crash(0)  # crash the leader, so that the others leave view 0
+    settle_transaction(cluster, 2, cluster.pay())
+    cluster.start(0)
+    cluster.run_until_idle()
+    settle_transaction(cluster, 2, cluster.pay())
+    cluster.crash(3)
+    rows, guard = cluster.get_node(3).store.snapshot(), cluster.get_node(3).guard.read()
+    assert cluster.get_replica(2).status().view > 0
+    closing_height = settle_transaction(cluster, 0, cluster.build_spare_activation())
+    settle_transaction(cluster, 0, cluster.pay())
+    cluster.advance_time(500)
 
-    last = int.from_bytes(rows[schema.FINAL][:8], "big")
-    lost = schema.at_height(schema.BLOCK, last)
-    folder = on_disk(tmp_path, {key: rows[key] for key in rows if key != lost})
-    node = RepairTarget(folder, lab.genesis, True, guard)
-    done = asyncio.run(repair(node, Peer(lab).ask, check_vote=lab.keys.verify))
-    assert done.height == closing
+    last_height = int.from_bytes(rows[schema.FINAL][:8], "big")
+    lost_key = schema.height_key(schema.BLOCK, last_height)
+    directory = write_database(tmp_path, {key: rows[key] for key in rows if key != lost_key})
+    target = RepairTarget(directory, cluster.genesis, True, guard)
+    result = asyncio.run(repair(target, FakePeer(cluster).ask, check_vote=cluster.keys.verify))
+    assert result.height == closing_height
 
-    lab.box(3).store = MemoryStore(rows_in(folder))
-    lab.sent.clear()
-    lab.start(3)
-    lab.settle()
-    assert lab.core(3).status().epoch == 1
-    lab.crash(2)  # a quorum now requires the repaired validator
-    assert settled(lab, 0, lab.pay())
-    shown = [each.certificate for each in lab.said(3) if isinstance(each, ViewChange)]
-    assert all(each is None or each.epoch == 1 for each in shown), shown
+    cluster.get_node(3).store = MemoryStore(read_rows(directory))
+    cluster.sent.clear()
+    cluster.start(3)
+    cluster.run_until_idle()
+    assert cluster.get_replica(3).status().epoch == 1
+    cluster.crash(2)  # a quorum now requires the repaired validator
+    assert settle_transaction(cluster, 0, cluster.pay())
+    certificates = [
+        message.certificate
+        for message in cluster.sent_consensus_messages(3)
+        if isinstance(message, ViewChange)
+    ]
+    assert all(certificate is None or certificate.epoch == 1 for certificate in certificates), (
+        certificates
+    )

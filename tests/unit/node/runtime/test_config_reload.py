@@ -11,39 +11,39 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.runtime.config_reload import ConfigReloader
 
 
-async def test_what_has_changed_is_told() -> None:
-    story: list[str] = []
+async def test_reload_logs_applied_changes() -> None:
+    calls: list[str] = []
 
     def prepare() -> Callable[[], dict[str, object]]:
-        story.append("read")
+        calls.append("read")
 
-        def take_over() -> dict[str, object]:
-            story.append("taken over")
+        def apply_changes() -> dict[str, object]:
+            calls.append("taken over")
             return {"taken_over": ["peer 4 (bank-e) is new"]}
 
-        return take_over
+        return apply_changes
 
-    rereading = ConfigReloader(prepare)
+    reloader = ConfigReloader(prepare)
     with capture_logs() as logs:
-        await rereading.reread()
-    assert story == ["read", "taken over"]
+        await reloader.reload()
+    assert calls == ["read", "taken over"]
     assert logs[0]["taken_over"] == ["peer 4 (bank-e) is new"]
-    assert rereading.is_usable
+    assert reloader.is_usable
 
 
 @pytest.mark.parametrize("error", [OperationalError("node.toml: is not TOML"), KeyError("ours")])
-async def test_a_broken_file_changes_nothing_and_is_told(error: Exception) -> None:
-    broken = [error]
+async def test_failed_reload_is_logged_and_marks_config_unusable(error: Exception) -> None:
+    pending_errors = [error]
 
     def prepare() -> Callable[[], dict[str, object]]:
-        if broken:
-            raise broken.pop()
+        if pending_errors:
+            raise pending_errors.pop()
         return dict
 
-    rereading = ConfigReloader(prepare)
+    reloader = ConfigReloader(prepare)
     with capture_logs() as logs:
-        await rereading.reread()
-    assert [each["event"] for each in logs] == ["configuration not taken over"]
-    assert not rereading.is_usable
-    await rereading.reread()
-    assert rereading.is_usable
+        await reloader.reload()
+    assert [entry["event"] for entry in logs] == ["configuration not taken over"]
+    assert not reloader.is_usable
+    await reloader.reload()
+    assert reloader.is_usable

@@ -9,22 +9,22 @@ from pathlib import Path
 import pytest
 
 from tallystick.node.runtime.crash_report import (
-    RESERVE,
     RESERVE_BYTES,
+    RESERVE_FILE,
     reserve_space,
     write_diagnosis,
-    write_in_time,
+    write_with_timeout,
 )
 from tallystick.node.runtime.disk_health import (
     RECENT_SECONDS,
+    SAMPLED_WRITES,
     SLOW_SECONDS,
     STUCK_SECONDS,
-    WRITES,
     DiskHealth,
 )
 
 
-class Steady:
+class FakeClock:
     def __init__(self) -> None:
         self.now_s = 1_000.0
 
@@ -32,63 +32,65 @@ class Steady:
         return self.now_s
 
 
-def written(health: DiskHealth, steady: Steady, seconds: float, times: int = WRITES) -> None:
+def simulate_writes(
+    health: DiskHealth, clock: FakeClock, seconds: float, times: int = SAMPLED_WRITES
+) -> None:
     for _ in range(times):
-        health.begin()
-        steady.now_s += seconds
-        health.end()
+        health.begin_write()
+        clock.now_s += seconds
+        health.end_write()
 
 
-def test_a_disk_is_slow_when_half_of_its_last_writes_were(tmp_path: Path) -> None:
-    steady = Steady()
-    health = DiskHealth(tmp_path, steady)
-    assert health.troubles() == ()
-    written(health, steady, 0.01)
-    written(health, steady, SLOW_SECONDS, WRITES // 2 - 1)
-    assert health.troubles() == ()
-    written(health, steady, SLOW_SECONDS, 2)
-    assert health.troubles() == ("this node's disk is slow: a write takes 1.0 s",)
-    assert health.write_seconds() == SLOW_SECONDS
-    steady.now_s += RECENT_SECONDS
-    assert health.troubles() == ()
+def test_disk_is_slow_when_half_of_recent_writes_are(tmp_path: Path) -> None:
+    clock = FakeClock()
+    health = DiskHealth(tmp_path, clock)
+    assert health.list_problems() == ()
+    simulate_writes(health, clock, 0.01)
+    simulate_writes(health, clock, SLOW_SECONDS, SAMPLED_WRITES // 2 - 1)
+    assert health.list_problems() == ()
+    simulate_writes(health, clock, SLOW_SECONDS, 2)
+    assert health.list_problems() == ("this node's disk is slow: a write takes 1.0 s",)
+    assert health.write_latency_s() == SLOW_SECONDS
+    clock.now_s += RECENT_SECONDS
+    assert health.list_problems() == ()
 
 
-def test_one_write_that_does_not_end_is_told_while_it_lasts(tmp_path: Path) -> None:
-    steady = Steady()
-    health = DiskHealth(tmp_path, steady)
-    health.begin()
-    steady.now_s += STUCK_SECONDS - 0.1
-    assert health.troubles() == ()
-    steady.now_s += 0.1
-    assert health.troubles() == ("this node's disk is slow: a write has taken 3.0 s so far",)
-    health.end()
-    assert health.troubles() == ()
+def test_stuck_write_is_reported_until_it_ends(tmp_path: Path) -> None:
+    clock = FakeClock()
+    health = DiskHealth(tmp_path, clock)
+    health.begin_write()
+    clock.now_s += STUCK_SECONDS - 0.1
+    assert health.list_problems() == ()
+    clock.now_s += 0.1
+    assert health.list_problems() == ("this node's disk is slow: a write has taken 3.0 s so far",)
+    health.end_write()
+    assert health.list_problems() == ()
 
 
-def test_a_folder_that_is_gone_is_told_and_told_again_when_it_is_back(tmp_path: Path) -> None:
+def test_missing_folder_is_reported_until_it_returns(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     health = DiskHealth(folder)
-    health.look()
-    (trouble,) = health.troubles()
-    assert trouble == f"the data folder {folder} cannot be read: No such file or directory"
+    health.check()
+    (problem,) = health.list_problems()
+    assert problem == f"the data folder {folder} cannot be read: No such file or directory"
     folder.mkdir()
-    health.look()
-    assert health.troubles() == ()
+    health.check()
+    assert health.list_problems() == ()
     assert health.free_bytes > 0
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")
-def test_a_folder_without_rights_is_told(tmp_path: Path) -> None:
+def test_unwritable_folder_is_reported(tmp_path: Path) -> None:
     tmp_path.chmod(0o500)
     health = DiskHealth(tmp_path)
-    health.look()
+    health.check()
     tmp_path.chmod(0o700)
-    assert "is not writable" in health.troubles()[0]
+    assert "is not writable" in health.list_problems()[0]
 
 
 # -- halt diagnosis on a full disk --
 
-STORY = """
+DIAGNOSIS_SCRIPT = """
 import json, resource, signal, sys
 from pathlib import Path
 from tallystick.node.core.effects import TraceEvent
@@ -102,17 +104,17 @@ except OSError as error:
 """
 
 
-def halted(folder: Path, bytes_max: int) -> str:
+def write_diagnosis_with_limit(folder: Path, bytes_max: int) -> str:
     """Write a halt diagnosis in a subprocess whose file size limit is `bytes_max`."""
-    command = [sys.executable, "-c", STORY, str(folder), str(bytes_max)]
+    command = [sys.executable, "-c", DIAGNOSIS_SCRIPT, str(folder), str(bytes_max)]
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
 
-def test_on_a_full_disk_the_diagnosis_is_shorter_and_whole(tmp_path: Path) -> None:
+def test_diagnosis_on_full_disk_is_shortened_but_valid(tmp_path: Path) -> None:
     reserve_space(tmp_path)
     reserve_space(tmp_path)
-    assert (tmp_path / RESERVE).stat().st_blocks * 512 >= RESERVE_BYTES
-    path = Path(halted(tmp_path, RESERVE_BYTES))
+    assert (tmp_path / RESERVE_FILE).stat().st_blocks * 512 >= RESERVE_BYTES
+    path = Path(write_diagnosis_with_limit(tmp_path, RESERVE_BYTES))
     bundle = json.loads(path.read_text())
     assert bundle["sentence"] == "the disk is full"
     assert bundle["error"]["sentence"] == "no room"
@@ -121,24 +123,24 @@ def test_on_a_full_disk_the_diagnosis_is_shorter_and_whole(tmp_path: Path) -> No
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_a_diagnosis_that_cannot_be_written_leaves_no_empty_file(tmp_path: Path) -> None:
-    assert halted(tmp_path, 100) == "OSError"
+def test_unwritable_diagnosis_leaves_no_empty_file(tmp_path: Path) -> None:
+    assert write_diagnosis_with_limit(tmp_path, 100) == "OSError"
     assert list(tmp_path.iterdir()) == []
 
 
-def test_with_room_the_diagnosis_is_whole_and_the_reserve_stays(tmp_path: Path) -> None:
+def test_diagnosis_keeps_reserve_when_disk_has_space(tmp_path: Path) -> None:
     reserve_space(tmp_path)
     path = write_diagnosis(tmp_path, 7, "a step failed", None, {"height": 3}, ())
-    assert sorted(tmp_path.iterdir()) == [path, tmp_path / RESERVE]
+    assert sorted(tmp_path.iterdir()) == [path, tmp_path / RESERVE_FILE]
 
 
-def test_a_disk_that_hangs_does_not_keep_a_halted_node_from_ending(tmp_path: Path) -> None:
+def test_diagnosis_write_times_out_on_hung_disk(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "halt-7.json")  # opening a FIFO blocks until there is a reader
     with pytest.raises(OSError, match="the disk is not responding"):
-        write_in_time(lambda: write_diagnosis(tmp_path, 7, "halted", None, None, ()), 0.01)
+        write_with_timeout(lambda: write_diagnosis(tmp_path, 7, "halted", None, None, ()), 0.01)
 
 
-def test_an_error_in_writing_is_told_as_it_is(tmp_path: Path) -> None:
+def test_diagnosis_write_error_is_propagated(tmp_path: Path) -> None:
     (tmp_path / "diagnosis").touch()
     with pytest.raises(FileExistsError):
-        write_in_time(lambda: write_diagnosis(tmp_path / "diagnosis", 7, "", None, None, ()))
+        write_with_timeout(lambda: write_diagnosis(tmp_path / "diagnosis", 7, "", None, None, ()))

@@ -15,88 +15,95 @@ from tallystick.node.runtime import leadership
 from tallystick.node.runtime.leadership import Leadership
 
 
-class Core:
+class FakeCore:
     """A fake core that records events. It leads until a transfer is requested, if a successor
     exists.
     """
 
     def __init__(self) -> None:
-        self.heard: list[Event] = []
+        self.events: list[Event] = []
         self.leads = True
-        self.somebody_takes_over = True
-        self.why_not: str | None = None
-        self.leadership = Leadership(self.step, lambda: self.leads, count(1), lambda: self.why_not)
+        self.has_successor = True
+        self.unavailable_reason: str | None = None
+        self.leadership = Leadership(
+            self.step, lambda: self.leads, count(1), lambda: self.unavailable_reason
+        )
 
     def step(self, event: Event) -> None:
-        self.heard.append(event)
-        if isinstance(event, HandOver) and self.somebody_takes_over:
+        self.events.append(event)
+        if isinstance(event, HandOver) and self.has_successor:
             asyncio.get_running_loop().call_soon(setattr, self, "leads", False)
 
 
-async def reason_of(call: object) -> RejectReason:
-    with pytest.raises(Refused) as refused:
+async def get_refusal_reason(call: object) -> RejectReason:
+    with pytest.raises(Refused) as caught:
         await call  # type: ignore[misc]
-    return refused.value.reason
+    return caught.value.reason
 
 
-async def test_a_reader_is_answered_when_the_core_says_so() -> None:
-    core = Core()
-    reader = asyncio.create_task(core.leadership.read_at_quorum())
+async def test_quorum_read_completes_when_core_confirms() -> None:
+    core = FakeCore()
+    reader = asyncio.create_task(core.leadership.confirm_quorum_read())
     await asyncio.sleep(0)
-    assert core.heard == [ReadAtQuorum(1)]
-    core.leadership.readable(2)  # the token of another reader that has disconnected
+    assert core.events == [ReadAtQuorum(1)]
+    core.leadership.on_readable(2)  # the token of another reader that has disconnected
     assert not reader.done()
-    core.leadership.readable(1)
+    core.leadership.on_readable(1)
     await reader
-    assert core.heard == [ReadAtQuorum(1)], "nobody is gone"
+    assert core.events == [ReadAtQuorum(1)], "nobody is gone"
 
 
-async def test_a_reader_whose_time_is_over_reads_nothing_and_is_forgotten() -> None:
-    core = Core()
-    assert await reason_of(core.leadership.read_at_quorum(0.01)) is RejectReason.NOT_CONFIRMED
-    assert core.heard == [ReadAtQuorum(1), ClientGone(1)]
-    core.leadership.readable(1)
+async def test_timed_out_read_is_refused_and_dropped() -> None:
+    core = FakeCore()
+    assert (
+        await get_refusal_reason(core.leadership.confirm_quorum_read(0.01))
+        is RejectReason.NOT_CONFIRMED
+    )
+    assert core.events == [ReadAtQuorum(1), ClientGone(1)]
+    core.leadership.on_readable(1)
 
 
-async def test_a_reader_who_hangs_up_is_forgotten() -> None:
-    core = Core()
-    reader = asyncio.create_task(core.leadership.read_at_quorum())
+async def test_cancelled_read_is_dropped() -> None:
+    core = FakeCore()
+    reader = asyncio.create_task(core.leadership.confirm_quorum_read())
     await asyncio.sleep(0)
     reader.cancel()
     await asyncio.wait((reader,))
-    assert core.heard == [ReadAtQuorum(1), ClientGone(1)]
+    assert core.events == [ReadAtQuorum(1), ClientGone(1)]
 
 
-async def test_readers_are_bounded_and_told_when_the_node_stops(
+async def test_reads_are_limited_and_refused_on_halt(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(leadership, "READS_MAX", 2)
-    core = Core()
-    readers = [asyncio.create_task(core.leadership.read_at_quorum()) for _ in range(2)]
+    core = FakeCore()
+    readers = [asyncio.create_task(core.leadership.confirm_quorum_read()) for _ in range(2)]
     await asyncio.sleep(0)
-    assert await reason_of(core.leadership.read_at_quorum()) is RejectReason.OVERLOADED
-    core.leadership.abandon("the disk is full")
-    assert [await reason_of(reader) for reader in readers] == [RejectReason.NOT_READY] * 2
-    core.why_not = "halted"
-    assert await reason_of(core.leadership.read_at_quorum()) is RejectReason.NOT_READY
+    assert (
+        await get_refusal_reason(core.leadership.confirm_quorum_read()) is RejectReason.OVERLOADED
+    )
+    core.leadership.fail_all("the disk is full")
+    assert [await get_refusal_reason(reader) for reader in readers] == [RejectReason.NOT_READY] * 2
+    core.unavailable_reason = "halted"
+    assert await get_refusal_reason(core.leadership.confirm_quorum_read()) is RejectReason.NOT_READY
 
 
-async def test_a_hand_over_is_waited_for_and_says_when_nobody_took_over() -> None:
-    core = Core()
+async def test_hand_over_reports_whether_successor_took_over() -> None:
+    core = FakeCore()
     assert await core.leadership.hand_over(NodeId(2))
-    assert core.heard == [HandOver(NodeId(2))]
-    assert await reason_of(core.leadership.hand_over(None)) is RejectReason.NOT_LEADER
-    alone = Core()
-    alone.somebody_takes_over = False
-    assert not await alone.leadership.hand_over(None, 0.02)
+    assert core.events == [HandOver(NodeId(2))]
+    assert await get_refusal_reason(core.leadership.hand_over(None)) is RejectReason.NOT_LEADER
+    lone_core = FakeCore()
+    lone_core.has_successor = False
+    assert not await lone_core.leadership.hand_over(None, 0.02)
 
 
-async def test_a_stop_hands_over_where_there_is_something_to_hand_over() -> None:
-    core = Core()
+async def test_resign_hands_over_only_from_running_leader() -> None:
+    core = FakeCore()
     await core.leadership.resign()
-    assert core.heard == [HandOver(None)]
+    assert core.events == [HandOver(None)]
     await core.leadership.resign()
-    halted = Core()
-    halted.why_not = "halted"
-    await halted.leadership.resign()
-    assert (len(core.heard), halted.heard) == (1, [])
+    halted_core = FakeCore()
+    halted_core.unavailable_reason = "halted"
+    await halted_core.leadership.resign()
+    assert (len(core.events), halted_core.events) == (1, [])

@@ -19,34 +19,38 @@ from tallystick.node.runtime.signature_workers import (
 )
 
 
-class ProcessId:
+class PidReportingChecker:
     """A fake checker that reports the process in which it runs."""
 
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]:
-        return [BadBody(each, RejectReason.MALFORMED, str(os.getpid())) for each in ids]
+        return [BadBody(body_id, RejectReason.MALFORMED, str(os.getpid())) for body_id in ids]
 
 
-async def checked_in(verifiers: OffloadingVerifiers, count: int) -> int:
+async def get_checker_pid(verifiers: OffloadingVerifiers, count: int) -> int:
     verdicts = await verifiers.check([b"x"] * count, [BodyId(b"x")] * count)
     assert len(verdicts) == count
-    (pid,) = {each.detail for each in verdicts if isinstance(each, BadBody)}
+    (pid,) = {verdict.detail for verdict in verdicts if isinstance(verdict, BadBody)}
     return int(pid)
 
 
-async def test_large_jobs_go_to_workers_while_they_run_and_are_checked_inline_otherwise() -> None:
-    verifiers = OffloadingVerifiers(ProcessId(), process_verifiers(ProcessId, 1))
+async def test_large_jobs_use_workers_and_fall_back_inline() -> None:
+    verifiers = OffloadingVerifiers(
+        PidReportingChecker(), process_verifiers(PidReportingChecker, 1)
+    )
     try:
-        assert await checked_in(verifiers, HANDOFF_MIN) == os.getpid()  # the worker is starting
+        assert (
+            await get_checker_pid(verifiers, HANDOFF_MIN) == os.getpid()
+        )  # the worker is starting
         async with asyncio.timeout(60):
             while not verifiers.has_workers:
                 await asyncio.sleep(0.02)
-        worker = await checked_in(verifiers, HANDOFF_MIN)
-        assert worker != os.getpid()
-        assert await checked_in(verifiers, HANDOFF_MIN - 1) == os.getpid()
-        os.kill(worker, signal.SIGINT)  # Ctrl-C reaches the whole process group
-        assert await checked_in(verifiers, HANDOFF_MIN) == worker
-        os.kill(worker, signal.SIGKILL)
-        assert await checked_in(verifiers, HANDOFF_MIN) == os.getpid()
+        worker_pid = await get_checker_pid(verifiers, HANDOFF_MIN)
+        assert worker_pid != os.getpid()
+        assert await get_checker_pid(verifiers, HANDOFF_MIN - 1) == os.getpid()
+        os.kill(worker_pid, signal.SIGINT)  # Ctrl-C reaches the whole process group
+        assert await get_checker_pid(verifiers, HANDOFF_MIN) == worker_pid
+        os.kill(worker_pid, signal.SIGKILL)
+        assert await get_checker_pid(verifiers, HANDOFF_MIN) == os.getpid()
         assert not verifiers.has_workers
         assert verifiers.counters.checked_total == 5 * HANDOFF_MIN - 1
     finally:
@@ -54,7 +58,7 @@ async def test_large_jobs_go_to_workers_while_they_run_and_are_checked_inline_ot
 
 
 @pytest.mark.slow
-def test_workers_exit_when_the_node_is_killed() -> None:
+def test_workers_exit_when_node_is_killed() -> None:
     program = (
         "import asyncio, os\n"
         "from tallystick.node.runtime.signature_workers import process_verifiers\n"
@@ -63,7 +67,7 @@ def test_workers_exit_when_the_node_is_killed() -> None:
         "os.kill(os.getpid(), 9)\n"
     )
     # The worker inherits the pipes, so they close only when it has exited too.
-    done = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, timeout=60, check=False
     )
-    assert done.returncode == -signal.SIGKILL, done.stderr
+    assert result.returncode == -signal.SIGKILL, result.stderr

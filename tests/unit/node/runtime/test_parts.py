@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from prometheus_client import CollectorRegistry, ProcessCollector
 from structlog.testing import capture_logs
 
-from tallystick.common.background_tasks import in_background
-from tallystick.network.transport.tls import make_identity, spki_hash
+from tallystick.common.background_tasks import start_background_task
+from tallystick.network.transport.tls import create_identity, spki_hash
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.keys import verify_vote
@@ -30,17 +30,17 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.events import BadBody, BodyVerdict
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner, write_checkpoint_key
 from tallystick.node.runtime.signature_workers import (
-    SLICE,
+    SLICE_SIZE,
     WORKERS_MAX,
     InlineVerifiers,
     PoolVerifiers,
     Verifiers,
+    create_thread_verifiers,
     process_verifiers,
-    thread_verifiers,
 )
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.vote_signer import FileVoteSigner, write_vote_key
-from tallystick.server.process.log_redaction import BYTES_SHOWN_MAX, ITEMS_MAX, REDACTED, plain
+from tallystick.server.process.log_redaction import BYTES_SHOWN_MAX, ITEMS_MAX, REDACTED, sanitize
 from tallystick.server.process.log_setup import configure_logging
 from tallystick.server.process.supervisor import (
     EXIT_DIED,
@@ -55,7 +55,7 @@ from tallystick.server.process.supervisor import (
 
 
 @pytest.mark.parametrize("password", [None, b"correct horse"])
-def test_a_vote_key_signs_what_its_public_half_verifies(
+def test_vote_key_signature_verifies_with_public_key(
     tmp_path: Path, password: bytes | None
 ) -> None:
     path = tmp_path / "vote.key"
@@ -63,12 +63,12 @@ def test_a_vote_key_signs_what_its_public_half_verifies(
     signer = FileVoteSigner(NodeId(3), path, password)
     assert (signer.node, signer.public_key) == (3, public_key)
     assert verify_vote(public_key, b"message", signer.sign(b"message"))
-    openssl = load_pem_private_key(path.read_bytes(), password)
-    assert signer.sign(b"message") == openssl.sign(b"message")
+    openssl_key = load_pem_private_key(path.read_bytes(), password)
+    assert signer.sign(b"message") == openssl_key.sign(b"message")
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_sealed_signer_never_signs_again(tmp_path: Path) -> None:
+def test_sealed_signer_refuses_to_sign(tmp_path: Path) -> None:
     write_vote_key(tmp_path / "vote.key")
     signer = FileVoteSigner(NodeId(1), tmp_path / "vote.key")
     signer.seal()
@@ -78,9 +78,7 @@ def test_a_sealed_signer_never_signs_again(tmp_path: Path) -> None:
 
 @pytest.mark.control("PCI 3.6.1.3", "a node does not start if other users can read its key file")
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o601])
-def test_a_key_file_that_others_may_touch_is_refused_with_the_command_that_helps(
-    tmp_path: Path, mode: int
-) -> None:
+def test_key_file_with_loose_permissions_is_refused(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "vote.key"
     write_vote_key(path)
     path.chmod(mode)
@@ -88,7 +86,7 @@ def test_a_key_file_that_others_may_touch_is_refused_with_the_command_that_helps
         FileVoteSigner(NodeId(1), path)
 
 
-def test_a_key_file_that_is_none_says_what_is_wrong(tmp_path: Path) -> None:
+def test_invalid_key_file_gives_clear_error(tmp_path: Path) -> None:
     encrypted = tmp_path / "encrypted"
     write_vote_key(encrypted, b"right")
     with pytest.raises(OperationalError, match="Check the password"):
@@ -107,9 +105,7 @@ def test_a_key_file_that_is_none_says_what_is_wrong(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("spoil", [lambda data: b"\xef\xbb\xbf" + data, lambda data: data.replace(b"\n", b"\r\n"), bytes.strip])  # fmt: skip
-def test_keys_that_an_editor_has_saved_again_are_the_same_keys(
-    tmp_path: Path, spoil: Callable[[bytes], bytes]
-) -> None:
+def test_key_files_tolerate_editor_changes(tmp_path: Path, spoil: Callable[[bytes], bytes]) -> None:
     path = tmp_path / "key"
     for write, load in (
         (write_vote_key, lambda path: FileVoteSigner(NodeId(1), path)),
@@ -119,14 +115,14 @@ def test_keys_that_an_editor_has_saved_again_are_the_same_keys(
         path.write_bytes(spoil(path.read_bytes()))
         assert load(path).public_key == public_key
         path.unlink()
-    pinned = make_identity("bank-a", path, tmp_path / "crt")
+    pinned = create_identity("bank-a", path, tmp_path / "crt")
     assert spki_hash(spoil((tmp_path / "crt").read_bytes())) == pinned
 
 
 # -- verifiers --
 
 
-class Length:
+class LengthChecker:
     """A fake checker that rejects every transaction and reports its length as the detail."""
 
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]:
@@ -136,25 +132,25 @@ class Length:
         ]
 
 
-def _bodies(count: int) -> tuple[list[bytes], list[BodyId]]:
+def _make_bodies(count: int) -> tuple[list[bytes], list[BodyId]]:
     return [b"x"] * count, [BodyId(b"x")] * count
 
 
-def _made(kind: str) -> Verifiers:
+def _make_verifiers(kind: str) -> Verifiers:
     match kind:
         case "inline":
-            return InlineVerifiers(Length())
+            return InlineVerifiers(LengthChecker())
         case "threads":
-            return thread_verifiers(Length(), 2)
+            return create_thread_verifiers(LengthChecker(), 2)
         case _:
-            return process_verifiers(Length, 1)
+            return process_verifiers(LengthChecker, 1)
 
 
 @pytest.mark.parametrize("kind", ["inline", "threads", "processes"])
-async def test_verdicts_come_in_the_order_of_the_bodies_and_are_counted(kind: str) -> None:
-    verifiers = _made(kind)
-    bodies = [bytes(number % 200) for number in range(2 * SLICE + 3)]
-    ids = [BodyId(b"%d" % at) for at in range(len(bodies))]
+async def test_verdicts_keep_input_order_and_are_counted(kind: str) -> None:
+    verifiers = _make_verifiers(kind)
+    bodies = [bytes(number % 200) for number in range(2 * SLICE_SIZE + 3)]
+    ids = [BodyId(b"%d" % index) for index in range(len(bodies))]
     verdicts = await verifiers.check(bodies, ids)
     assert [verdict.body_id for verdict in verdicts] == ids
     assert [verdict.detail for verdict in verdicts] == [str(len(raw)) for raw in bodies]  # type: ignore[union-attr]
@@ -164,38 +160,44 @@ async def test_verdicts_come_in_the_order_of_the_bodies_and_are_counted(kind: st
     await verifiers.close()
 
 
-async def test_between_two_slices_others_have_their_turn() -> None:
+async def test_inline_verifier_yields_between_slices() -> None:
     turns: list[str] = []
 
-    class Noting:
+    class RecordingChecker:
         def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]:
             turns.extend(["body"] * len(raws))
             return [BadBody(body_id, RejectReason.MALFORMED) for body_id in ids]
 
-    checking = asyncio.create_task(InlineVerifiers(Noting()).check(*_bodies(2 * SLICE)))
+    checking = asyncio.create_task(
+        InlineVerifiers(RecordingChecker()).check(*_make_bodies(2 * SLICE_SIZE))
+    )
     await asyncio.sleep(0)
     asyncio.get_running_loop().call_soon(turns.append, "vote")
     await checking
-    assert turns.index("vote") == SLICE
+    assert turns.index("vote") == SLICE_SIZE
 
 
-async def test_a_verifier_process_that_dies_is_an_operational_error() -> None:
-    verifiers = process_verifiers(_Suicidal, 1)
+async def test_dead_verifier_process_raises_operational_error() -> None:
+    verifiers = process_verifiers(_CrashingChecker, 1)
     with pytest.raises(OperationalError, match="verifier process died"):
-        await verifiers.check(*_bodies(1))
+        await verifiers.check(*_make_bodies(1))
     await verifiers.close()
 
 
-class _Suicidal:
+class _CrashingChecker:
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]:
         os.kill(os.getpid(), signal.SIGKILL)
         raise AssertionError("unreachable")
 
 
 @pytest.mark.parametrize(
-    "make", [lambda n: thread_verifiers(Length(), n), lambda n: process_verifiers(Length, n)]
+    "make",
+    [
+        lambda n: create_thread_verifiers(LengthChecker(), n),
+        lambda n: process_verifiers(LengthChecker, n),
+    ],
 )
-def test_workers_are_bounded(make: Callable[[int], PoolVerifiers]) -> None:
+def test_worker_count_is_limited(make: Callable[[int], PoolVerifiers]) -> None:
     for number in (0, WORKERS_MAX + 1):
         with pytest.raises(ValueError, match="verifier workers"):
             make(number)
@@ -205,8 +207,8 @@ def test_workers_are_bounded(make: Callable[[int], PoolVerifiers]) -> None:
 
 
 @pytest.mark.control("PCI 8.3.2", "secrets are redacted from logs")
-def test_secrets_are_blotted_out_by_name_and_by_form() -> None:
-    shown = plain(
+def test_secrets_are_redacted_by_name_and_pattern() -> None:
+    redacted = sanitize(
         {
             "password": "x",
             "vote_key": b"k",
@@ -219,7 +221,7 @@ def test_secrets_are_blotted_out_by_name_and_by_form() -> None:
             "tls_key_hash": b"\x01",
         }
     )
-    assert shown == {
+    assert redacted == {
         "password": REDACTED,
         "vote_key": REDACTED,
         "Authorization": REDACTED,
@@ -232,19 +234,19 @@ def test_secrets_are_blotted_out_by_name_and_by_form() -> None:
     }
 
 
-def test_what_is_shown_is_bounded() -> None:
-    assert plain(bytes(BYTES_SHOWN_MAX)) == "00" * BYTES_SHOWN_MAX
-    assert str(plain(bytes(BYTES_SHOWN_MAX + 1))).endswith(f"({BYTES_SHOWN_MAX + 1} bytes)")
-    many = plain(list(range(ITEMS_MAX + 5)))
-    assert isinstance(many, list)
-    assert len(many) == ITEMS_MAX
-    deep: list[object] = []
-    deep.append(deep)
-    assert "…" in json.dumps(plain(deep), ensure_ascii=False)
-    assert plain(object()) == "<object>"
+def test_logged_values_are_truncated() -> None:
+    assert sanitize(bytes(BYTES_SHOWN_MAX)) == "00" * BYTES_SHOWN_MAX
+    assert str(sanitize(bytes(BYTES_SHOWN_MAX + 1))).endswith(f"({BYTES_SHOWN_MAX + 1} bytes)")
+    truncated = sanitize(list(range(ITEMS_MAX + 5)))
+    assert isinstance(truncated, list)
+    assert len(truncated) == ITEMS_MAX
+    cyclic: list[object] = []
+    cyclic.append(cyclic)
+    assert "…" in json.dumps(sanitize(cyclic), ensure_ascii=False)
+    assert sanitize(object()) == "<object>"
 
 
-def test_a_log_line_is_json_with_its_node_and_without_its_secrets() -> None:
+def test_log_line_is_json_with_node_and_redacted_secrets() -> None:
     stream = io.StringIO()
     try:
         configure_logging("bank-a", "info", stream)
@@ -266,139 +268,144 @@ def test_a_log_line_is_json_with_its_node_and_without_its_secrets() -> None:
     assert second["event"] == "broken pipe"
 
 
-def test_a_watched_number_is_read_when_somebody_looks() -> None:
+def test_watched_metric_is_read_at_scrape_time() -> None:
     telemetry = Telemetry()
     height = 3
     telemetry.watch("height_seen", "Height.", lambda: height)
     telemetry.watch("garbage", "By peer.", lambda: {"1": 2.0}, label="peer", kind="counter")
     height = 4
-    text = telemetry.exposition().decode()
+    text = telemetry.render_metrics().decode()
     assert "tallystick_height_seen 4.0" in text
     assert 'tallystick_garbage_total{peer="1"} 2.0' in text
     assert "process_cpu_seconds_total" in text
 
 
-def test_a_start_is_told_where_a_service_sees_nothing_of_the_machine(
+def test_start_time_metric_works_without_proc_stat(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """systemd's ProcSubset=pid hides /proc/stat. The NodeRestarts alert depends on this metric."""
 
-    def open_as_there(file: object, *more: Any, **named: Any) -> Any:
+    def open_without_proc_stat(file: object, *args: Any, **kwargs: Any) -> Any:
         if str(file) == "/proc/stat":
             raise FileNotFoundError(file)
-        return opened(file, *more, **named)
+        return original_open(file, *args, **kwargs)
 
-    opened = builtins.open
-    usual = CollectorRegistry()
-    ProcessCollector(registry=usual)
-    monkeypatch.setattr("builtins.open", open_as_there)
-    hidden = Telemetry().registry
-    began, seen = (each.get_sample_value("process_start_time_seconds") for each in (usual, hidden))
-    assert seen == pytest.approx(began, abs=1.5)
+    original_open = builtins.open
+    default_registry = CollectorRegistry()
+    ProcessCollector(registry=default_registry)
+    monkeypatch.setattr("builtins.open", open_without_proc_stat)
+    restricted_registry = Telemetry().registry
+    expected, actual = (
+        registry.get_sample_value("process_start_time_seconds")
+        for registry in (default_registry, restricted_registry)
+    )
+    assert actual == pytest.approx(expected, abs=1.5)
 
 
 # -- the supervisor --
 
 
-def _part(name: str, story: list[str], fails: str = "") -> Component:
-    def act(verb: str) -> Callable[[], Awaitable[None]]:
+def _make_component(name: str, calls: list[str], failing_action: str = "") -> Component:
+    def make_action(verb: str) -> Callable[[], Awaitable[None]]:
         async def run() -> None:
-            story.append(f"{verb} {name}")
-            if fails == verb:
+            calls.append(f"{verb} {name}")
+            if failing_action == verb:
                 raise OperationalError(f"{name} cannot {verb}")
 
         return run
 
-    return Component(name, act("start"), act("stop"))
+    return Component(name, make_action("start"), make_action("stop"))
 
 
-async def _never() -> str:
+async def _wait_forever() -> str:
     await asyncio.Event().wait()
     return ""
 
 
-async def test_parts_start_in_order_and_stop_in_reverse_on_sigterm() -> None:
-    story: list[str] = []
-    supervisor = Supervisor([_part("disk", story), _part("links", story)], _never)
+async def test_components_start_in_order_and_stop_in_reverse() -> None:
+    calls: list[str] = []
+    supervisor = Supervisor(
+        [_make_component("disk", calls), _make_component("links", calls)], _wait_forever
+    )
     code = await supervisor.run(ready=lambda: os.kill(os.getpid(), signal.SIGTERM))
     assert code == EXIT_OK
-    assert story == ["start disk", "start links", "stop links", "stop disk"]
+    assert calls == ["start disk", "start links", "stop links", "stop disk"]
 
 
-async def test_a_node_that_answers_hears_sigterm_while_it_still_asks_for_large_pages(
+async def test_sigterm_is_handled_during_large_page_setup(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    def signalled() -> int:
+    def send_sigterm() -> int:
         assert signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL, "it would be killed"
         os.kill(os.getpid(), signal.SIGTERM)
         return 0
 
-    monkeypatch.setattr("tallystick.server.process.supervisor.use_large_pages", signalled)
-    story: list[str] = []
-    assert await Supervisor([_part("api", story)], _never).run() == EXIT_OK
-    assert story == ["start api", "stop api"]
+    monkeypatch.setattr("tallystick.server.process.supervisor.use_large_pages", send_sigterm)
+    calls: list[str] = []
+    assert await Supervisor([_make_component("api", calls)], _wait_forever).run() == EXIT_OK
+    assert calls == ["start api", "stop api"]
 
 
-async def test_a_halt_stops_the_parts_and_leaves_with_its_own_code() -> None:
-    story: list[str] = []
+async def test_halt_stops_components_with_halt_exit_code() -> None:
+    calls: list[str] = []
 
-    async def halted() -> str:
+    async def report_halt() -> str:
         return "internal invariant violated"
 
-    assert await Supervisor([_part("disk", story)], halted).run() == EXIT_HALTED
-    assert story == ["start disk", "stop disk"]
+    assert await Supervisor([_make_component("disk", calls)], report_halt).run() == EXIT_HALTED
+    assert calls == ["start disk", "stop disk"]
 
 
-async def test_a_background_task_that_dies_ends_the_node_in_order() -> None:
-    story: list[str] = []
+async def test_failed_background_task_stops_node_cleanly() -> None:
+    calls: list[str] = []
 
     async def work() -> None:
         raise KeyError("nobody thought of this")
 
     async def start() -> None:
-        in_background(work(), "looking")
+        start_background_task(work(), "looking")
 
     async def stop() -> None:
-        story.append("stop looking")
+        calls.append("stop looking")
 
-    parts = [_part("disk", story), Component("looking", start, stop)]
+    components = [_make_component("disk", calls), Component("looking", start, stop)]
     with capture_logs() as logs:
-        assert await Supervisor(parts, _never).run() == EXIT_DIED
-    assert story == ["start disk", "stop looking", "stop disk"]
-    (told,) = (each for each in logs if each["event"] == "a part has died")
-    assert (told["task"], repr(told["exc_info"])) == (
+        assert await Supervisor(components, _wait_forever).run() == EXIT_DIED
+    assert calls == ["start disk", "stop looking", "stop disk"]
+    (log_entry,) = (entry for entry in logs if entry["event"] == "a part has died")
+    assert (log_entry["task"], repr(log_entry["exc_info"])) == (
         "looking",
         "KeyError('nobody thought of this')",
     )
 
 
-async def test_a_background_task_may_end_and_may_be_cancelled() -> None:
+async def test_background_task_may_finish_or_be_cancelled() -> None:
     errors: list[dict[str, object]] = []
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: errors.append(context))
 
     async def work(seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    endless = in_background(work(1_000), "endless")
-    await in_background(work(0), "short")
-    endless.cancel()
-    await asyncio.wait([endless])
+    endless_task = start_background_task(work(1_000), "endless")
+    await start_background_task(work(0), "short")
+    endless_task.cancel()
+    await asyncio.wait([endless_task])
     assert errors == []
 
 
-async def test_a_hang_up_has_the_configuration_read_again_and_ends_nothing() -> None:
-    story: list[str] = []
+async def test_sighup_reloads_configuration_without_stopping() -> None:
+    calls: list[str] = []
 
-    def reread() -> None:
-        story.append("read again")
+    def reload_config() -> None:
+        calls.append("read again")
         os.kill(os.getpid(), signal.SIGTERM)
 
-    supervisor = Supervisor([_part("disk", story)], _never, reread)
+    supervisor = Supervisor([_make_component("disk", calls)], _wait_forever, reload_config)
     assert await supervisor.run(lambda: os.kill(os.getpid(), signal.SIGHUP)) == EXIT_OK
-    assert story == ["start disk", "read again", "stop disk"]
+    assert calls == ["start disk", "read again", "stop disk"]
 
 
-def test_a_node_whose_terminal_is_closed_ends_in_order() -> None:
+def test_closed_terminal_stops_node_cleanly() -> None:
     """A SIGHUP from a closed terminal is not a reload request. The node would otherwise keep
     running unnoticed.
     """
@@ -413,23 +420,23 @@ async def stop(): os.write(int(sys.argv[1]), b"stopped")
 def ready(): os.write(int(sys.argv[1]), b"ready ")
 sys.exit(asyncio.run(Supervisor([Component("disk", start, stop)], wait).run(ready)))
 """
-    read, write = os.pipe()
+    read_fd, write_fd = os.pipe()
     pid, terminal = pty.fork()
     if pid == 0:
-        os.set_inheritable(write, True)
-        os.execv(sys.executable, [sys.executable, "-c", script, str(write)])
-    os.close(write)
+        os.set_inheritable(write_fd, True)
+        os.execv(sys.executable, [sys.executable, "-c", script, str(write_fd)])
+    os.close(write_fd)
     try:
-        assert os.read(read, 100) == b"ready "
+        assert os.read(read_fd, 100) == b"ready "
         os.close(terminal)
-        assert os.read(read, 100) == b"stopped"
+        assert os.read(read_fd, 100) == b"stopped"
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == EXIT_OK
     finally:
-        os.close(read)
+        os.close(read_fd)
 
 
 @pytest.mark.parametrize(("halts", "code"), [(True, EXIT_HALTED), (False, EXIT_DIED)])
-def test_a_part_that_holds_up_the_loop_does_not_hold_up_the_end(halts: bool, code: int) -> None:
+def test_blocked_event_loop_does_not_prevent_exit(halts: bool, code: int) -> None:
     script = f"""
 import asyncio, os, signal, sys, threading
 from tallystick.server.process.supervisor import Component, Supervisor, run_process
@@ -446,29 +453,36 @@ sys.exit(run_process(build, lambda: os.kill(os.getpid(), signal.SIGTERM), 0.01))
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == code
 
 
-def test_a_node_that_could_not_be_built_leaves_nobody_who_ends_the_process():
+def test_failed_build_leaves_no_watchdog_thread():
     async def build():
         raise OperationalError("no")
 
     with pytest.raises(OperationalError):
         run_process(build, lambda: None, 0.0)
-    watchers = [each for each in threading.enumerate() if each.name == "end"]
-    for each in watchers:
-        each.join(10)
-    assert not any(each.is_alive() for each in watchers)
+    watchers = [thread for thread in threading.enumerate() if thread.name == "end"]
+    for thread in watchers:
+        thread.join(10)
+    assert not any(thread.is_alive() for thread in watchers)
 
 
-async def test_a_part_that_cannot_start_stops_those_before_it_and_is_named() -> None:
-    story: list[str] = []
-    parts = [_part("disk", story), _part("links", story, fails="start"), _part("api", story)]
+async def test_failed_start_stops_earlier_components() -> None:
+    calls: list[str] = []
+    components = [
+        _make_component("disk", calls),
+        _make_component("links", calls, failing_action="start"),
+        _make_component("api", calls),
+    ]
     with pytest.raises(OperationalError, match="links cannot start"):
-        await Supervisor(parts, _never).run()
-    assert story == ["start disk", "start links", "stop disk"]
+        await Supervisor(components, _wait_forever).run()
+    assert calls == ["start disk", "start links", "stop disk"]
 
 
-async def test_a_part_that_cannot_stop_does_not_keep_the_others_running() -> None:
-    story: list[str] = []
-    supervisor = Supervisor([_part("disk", story), _part("links", story, fails="stop")], _never)
-    supervisor.ask_to_stop()
+async def test_failed_stop_still_stops_other_components() -> None:
+    calls: list[str] = []
+    supervisor = Supervisor(
+        [_make_component("disk", calls), _make_component("links", calls, failing_action="stop")],
+        _wait_forever,
+    )
+    supervisor.request_stop()
     assert await supervisor.run() == EXIT_OK
-    assert story == ["start disk", "start links", "stop links", "stop disk"]
+    assert calls == ["start disk", "start links", "stop links", "stop disk"]

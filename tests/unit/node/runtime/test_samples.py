@@ -10,18 +10,18 @@ from tallystick.network.wire.ids import BodyId, TxDigest
 from tallystick.node.core.events import BodyVerdict, CheckedBody
 from tallystick.node.runtime.signature_workers import (
     SAMPLE_EVERY,
-    SAMPLED,
-    SLICE,
+    SAMPLE_SIZE,
+    SLICE_SIZE,
     InlineVerifiers,
-    thread_verifiers,
+    create_thread_verifiers,
 )
-from tests.unit.network.wire.examples import sign_spend, spend_key, transfer
+from tests.unit.network.wire.examples import sign_digest, spend_key, transfer
 
 DIGEST = TxDigest(b"\x07" * 32)
-SIGNED = msgspec.structs.replace(transfer(), witnesses=(sign_spend(spend_key(1), DIGEST),))
+SIGNED = msgspec.structs.replace(transfer(), witnesses=(sign_digest(spend_key(1), DIGEST),))
 
 
-class Trusting:
+class AcceptingChecker:
     """A fake checker that accepts every transaction."""
 
     def check_all(self, raws: list[bytes], ids: Sequence[BodyId], /) -> list[BodyVerdict]:
@@ -32,25 +32,28 @@ class Trusting:
         ]
 
 
-def bodies(count: int) -> tuple[list[bytes], list[BodyId]]:
+def make_bodies(count: int) -> tuple[list[bytes], list[BodyId]]:
     return [b"x"] * count, [BodyId(b"x")] * count
 
 
-async def test_a_few_signatures_are_timed_now_and_then_however_small_the_requests() -> None:
-    for verifiers in (InlineVerifiers(Trusting()), thread_verifiers(Trusting(), 1)):
-        await verifiers.check(*bodies(SAMPLE_EVERY - SLICE))
+async def test_signature_checks_are_sampled_periodically() -> None:
+    for verifiers in (
+        InlineVerifiers(AcceptingChecker()),
+        create_thread_verifiers(AcceptingChecker(), 1),
+    ):
+        await verifiers.check(*make_bodies(SAMPLE_EVERY - SLICE_SIZE))
         assert verifiers.counters.sampled_total == 0
-        for _ in range(SLICE // SAMPLED):
-            await verifiers.check(*bodies(SAMPLED))
-        assert verifiers.counters.sampled_total == SAMPLED
-        await verifiers.check(*bodies(SAMPLE_EVERY))
-        assert verifiers.counters.sampled_total == 2 * SAMPLED
+        for _ in range(SLICE_SIZE // SAMPLE_SIZE):
+            await verifiers.check(*make_bodies(SAMPLE_SIZE))
+        assert verifiers.counters.sampled_total == SAMPLE_SIZE
+        await verifiers.check(*make_bodies(SAMPLE_EVERY))
+        assert verifiers.counters.sampled_total == 2 * SAMPLE_SIZE
         assert 0 < verifiers.counters.sampled_cpu_seconds < 0.1
         await verifiers.close()
 
 
-async def test_a_small_request_is_sampled_with_what_it_has() -> None:
-    verifiers = InlineVerifiers(Trusting())
+async def test_small_request_yields_smaller_sample() -> None:
+    verifiers = InlineVerifiers(AcceptingChecker())
     for _ in range(SAMPLE_EVERY):
-        await verifiers.check(*bodies(1))
+        await verifiers.check(*make_bodies(1))
     assert verifiers.counters.sampled_total == 1

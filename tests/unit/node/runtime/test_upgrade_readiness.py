@@ -15,51 +15,53 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.vote_signing import ready_message
 from tallystick.node.runtime.upgrade_readiness import FILE, ReadinessSigner, ReadinessStatement
 from tests.sim.crypto import Signer
-from tests.unit.node.core.raising import Levels
+from tests.unit.node.core.raising import UpgradeCluster
 
 
-class Truly(Signer):
+class RealSigner(Signer):
     """A signer that produces real signatures, which the contracts can verify."""
 
     def sign(self, message: bytes) -> bytes:
-        return self.keys.sign_for_the_ledger(self.node, message)
+        return self.keys.sign_with_real_key(self.node, message)
 
 
-def readiness(lab: Levels, folder: Path, node: int = 1) -> ReadinessSigner:
-    return ReadinessSigner(Truly(lab.box(node).node, lab.keys), lab.core(node).ledger, folder)
+def make_readiness_signer(lab: UpgradeCluster, folder: Path, node: int = 1) -> ReadinessSigner:
+    return ReadinessSigner(
+        RealSigner(lab.get_node(node).node, lab.keys), lab.get_replica(node).ledger, folder
+    )
 
 
-def test_the_word_is_what_a_raise_carries(tmp_path: Path) -> None:
-    lab = Levels()
-    ledger = lab.core(1).ledger
-    word = readiness(lab, tmp_path).ready_for(2)
-    said = ready_message(ledger.chain, 0, 2, level_digest(LEVELS[2]), word.until_ms)
-    assert (word.member, word.until_ms) == (1, ledger.time_ms + READY_MS_MAX)
-    assert verify_vote(lab.keys.public[1], said, word.signature)
+def test_readiness_signature_verifies_for_upgrade(tmp_path: Path) -> None:
+    lab = UpgradeCluster()
+    ledger = lab.get_replica(1).ledger
+    statement = make_readiness_signer(lab, tmp_path).sign_readiness(2)
+    message = ready_message(ledger.chain, 0, 2, level_digest(LEVELS[2]), statement.until_ms)
+    assert (statement.member, statement.until_ms) == (1, ledger.time_ms + READY_MS_MAX)
+    assert verify_vote(lab.keys.public[1], message, statement.signature)
 
 
-def test_only_the_next_level_and_only_one_that_this_release_knows(
+def test_readiness_is_only_for_next_supported_level(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    lab = Levels()
-    assert lab.answered(lab.submit(0, lab.raises())) is not None
-    lab.pass_time(1_000)
-    for later in [level for level in LEVELS if level > 2]:
-        monkeypatch.delitem(LEVELS, later)
-    for level, sentence in ((2, "the next level is 3"), (3, "install a newer release")):
-        with pytest.raises(Refused, match=sentence) as refused:
-            readiness(lab, tmp_path).ready_for(level)
-        assert refused.value.reason is RejectReason.WRONG_LEVEL
+    lab = UpgradeCluster()
+    assert lab.measure_finality_ms(lab.submit(0, lab.build_upgrade())) is not None
+    lab.advance_time(1_000)
+    for later_level in [level for level in LEVELS if level > 2]:
+        monkeypatch.delitem(LEVELS, later_level)
+    for level, message in ((2, "the next level is 3"), (3, "install a newer release")):
+        with pytest.raises(Refused, match=message) as caught:
+            make_readiness_signer(lab, tmp_path).sign_readiness(level)
+        assert caught.value.reason is RejectReason.WRONG_LEVEL
 
 
-def test_another_release_does_not_contradict_the_word_that_still_counts(tmp_path: Path) -> None:
-    lab = Levels()
-    ledger = lab.core(1).ledger
-    other = ReadinessStatement(2, "77" * 32, ledger.time_ms + 30_000)
-    (tmp_path / FILE).write_bytes(msgspec.json.encode(other))
+def test_conflicting_readiness_is_refused_until_expiry(tmp_path: Path) -> None:
+    lab = UpgradeCluster()
+    ledger = lab.get_replica(1).ledger
+    earlier_statement = ReadinessStatement(2, "77" * 32, ledger.time_ms + 30_000)
+    (tmp_path / FILE).write_bytes(msgspec.json.encode(earlier_statement))
     with pytest.raises(Refused, match="Try again in 1 minutes"):
-        readiness(lab, tmp_path).ready_for(2)
-    lab.pass_time(32_000)
-    assert readiness(lab, tmp_path).ready_for(2).member == 1
+        make_readiness_signer(lab, tmp_path).sign_readiness(2)
+    lab.advance_time(32_000)
+    assert make_readiness_signer(lab, tmp_path).sign_readiness(2).member == 1
     # repeating the same statement is allowed
-    assert readiness(lab, tmp_path).ready_for(2).member == 1
+    assert make_readiness_signer(lab, tmp_path).sign_readiness(2).member == 1

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tallystick.node.storage.encrypted_store import SealedStore
+from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.key_encryption_key import KeyInMemory
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.store_factory import open_store
@@ -12,16 +12,16 @@ NEW = KeyInMemory(bytes(range(1, 33)), "the new key")
 OTHER = KeyInMemory(bytes(range(2, 34)), "another key")
 
 
-def opened(folder: Path, *keys: KeyInMemory) -> SealedStore:
+def opened(folder: Path, *keys: KeyInMemory) -> EncryptedStore:
     store = open_store(folder, keys or (OLD,))
-    assert isinstance(store, SealedStore)
+    assert isinstance(store, EncryptedStore)
     return store
 
 
-def raw_rows(folder: Path) -> dict[bytes, bytes]:
+def read_raw_rows(folder: Path) -> dict[bytes, bytes]:
     """Return the rows as stored on disk, without decrypting them."""
-    below = LevelStore(folder)
+    raw_store = LevelStore(folder)
     try:
-        return dict(below.scan(b""))
+        return dict(raw_store.scan(b""))
     finally:
-        below.close()
+        raw_store.close()

@@ -14,7 +14,7 @@ from tallystick.node.storage.write_overlay import Pairs
 from tests.unit.node.storage.sealed_folder import NEW, OLD, opened
 
 
-class Interrupted(dict[bytes, bytes | None]):
+class InterruptingBatch(dict[bytes, bytes | None]):
     """A batch that simulates Ctrl-C after half of its rows have been read."""
 
     def items(self) -> Iterator[tuple[bytes, bytes | None]]:  # type: ignore[override]
@@ -24,23 +24,23 @@ class Interrupted(dict[bytes, bytes | None]):
             yield pair
 
 
-def interrupt_next(patch: pytest.MonkeyPatch) -> None:
+def interrupt_next_write(patch: pytest.MonkeyPatch) -> None:
     """Interrupt the next write while its LevelDB batch is being filled."""
-    honest: Callable[[page_files.RowFiles, Pairs], Pairs] = page_files.RowFiles.put
+    original_put: Callable[[page_files.PageFiles, Pairs], Pairs] = (
+        page_files.PageFiles.write_large_pages
+    )
 
-    def put(files: page_files.RowFiles, pairs: Pairs) -> Pairs:
-        patch.setattr(page_files.RowFiles, "put", honest)
-        return Interrupted(honest(files, pairs))
+    def put(files: page_files.PageFiles, pairs: Pairs) -> Pairs:
+        patch.setattr(page_files.PageFiles, "write_large_pages", original_put)
+        return InterruptingBatch(original_put(files, pairs))
 
-    patch.setattr(page_files.RowFiles, "put", put)
+    patch.setattr(page_files.PageFiles, "write_large_pages", put)
 
 
-def test_a_write_that_is_interrupted_writes_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupted_write_writes_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = LevelStore(tmp_path)
     store.write([{b"a": b"old", b"b": b"old"}])
-    interrupt_next(monkeypatch)
+    interrupt_next_write(monkeypatch)
     with pytest.raises(KeyboardInterrupt):
         store.write([{b"a": None, b"b": None, b"c": b"new", b"d": b"new"}])
     with pytest.raises(TypeError):
@@ -51,33 +51,35 @@ def test_a_write_that_is_interrupted_writes_nothing(
     store.close()
 
 
-def accounts(first: int, row: bytes) -> dict[bytes, bytes | None]:
+def make_account_rows(first: int, row: bytes) -> dict[bytes, bytes | None]:
     return {schema.ACCOUNT + bytes([number]) + bytes(19): row for number in range(first, first + 4)}
 
 
-def written(store: encrypted_store.SealedStore, writes: Sequence[Pairs]) -> None:
+def write_all(store: encrypted_store.EncryptedStore, writes: Sequence[Pairs]) -> None:
     for pairs in writes:
         store.write([pairs])
 
 
-def test_a_sealed_store_goes_on_after_an_interrupted_write(
+def test_encrypted_store_continues_after_interrupted_write(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The accounts in memory must match those on disk, and their journal must have no gap."""
     store = opened(tmp_path)
-    written(store, [accounts(0, b"old")])
-    interrupt_next(monkeypatch)
+    write_all(store, [make_account_rows(0, b"old")])
+    interrupt_next_write(monkeypatch)
     with pytest.raises(KeyboardInterrupt):
-        store.write([accounts(2, b"never")])
-    assert dict(store.scan(schema.ACCOUNT)) == accounts(0, b"old")
-    written(store, [accounts(3, b"new")])
+        store.write([make_account_rows(2, b"never")])
+    assert dict(store.scan(schema.ACCOUNT)) == make_account_rows(0, b"old")
+    write_all(store, [make_account_rows(3, b"new")])
     store.close()
     store = opened(tmp_path)
-    assert dict(store.scan(schema.ACCOUNT)) == accounts(0, b"old") | accounts(3, b"new")
+    assert dict(store.scan(schema.ACCOUNT)) == make_account_rows(0, b"old") | make_account_rows(
+        3, b"new"
+    )
     store.close()
 
 
-def test_rows_whose_new_seal_was_interrupted_are_sealed_again_before_their_key_goes(
+def test_interrupted_reencryption_is_redone_before_key_removal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rows: dict[bytes, bytes | None] = {b"t%03d" % number: b"%d" % number for number in range(90)}
@@ -85,10 +87,10 @@ def test_rows_whose_new_seal_was_interrupted_are_sealed_again_before_their_key_g
     store.write([rows])
     store.rekey(NEW)
     monkeypatch.setattr(encrypted_store, "REWRITTEN_ROWS_MAX", 20)
-    interrupt_next(monkeypatch)
+    interrupt_next_write(monkeypatch)
     with pytest.raises(KeyboardInterrupt):
         store.write([{b"u": b"1"}])
-    while store.ring.rewriting:
+    while store.keyring.is_rewriting:
         store.write([{b"v": b"1"}])
     store.close()
     store = opened(tmp_path, OLD, NEW)

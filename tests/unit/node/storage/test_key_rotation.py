@@ -16,17 +16,17 @@ import pytest
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage import encrypted_store, keyring, row_encryption
-from tallystick.node.storage.keyring import head_of
+from tallystick.node.storage.keyring import read_keyring_header
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.write_overlay import Pairs
-from tests.unit.node.storage.sealed_folder import NEW, OLD, OTHER, opened, raw_rows
+from tests.unit.node.storage.sealed_folder import NEW, OLD, OTHER, opened, read_raw_rows
 
 ROWS = 1_500
 ROOT = Path(__file__).resolve().parents[4]
 
 
 @pytest.fixture
-def filled(tmp_path: Path) -> tuple[Path, dict[bytes, bytes]]:
+def filled_store(tmp_path: Path) -> tuple[Path, dict[bytes, bytes]]:
     """Return a closed store with 1,500 rows encrypted under two data keys."""
     rows = {b"t" + os.urandom(52): os.urandom(44) for _ in range(ROWS)}
     folder = tmp_path / "data"
@@ -40,23 +40,25 @@ def filled(tmp_path: Path) -> tuple[Path, dict[bytes, bytes]]:
 @pytest.mark.control(
     "PCI 3.7.4", "a node rotates its key while running, after which the old key decrypts nothing"
 )
-def test_after_rekeying_the_old_key_opens_nothing_and_rows_follow_with_the_nodes_own_writes(
-    filled: tuple[Path, dict[bytes, bytes]],
+def test_rekey_disables_old_key_and_reencrypts_during_writes(
+    filled_store: tuple[Path, dict[bytes, bytes]],
 ) -> None:
-    folder, rows = filled
+    folder, rows = filled_store
     store = opened(folder)
     store.rekey(NEW)
-    assert head_of(folder).key == NEW.id
+    assert read_keyring_header(folder).key == NEW.id
     writes = 0
-    while store.ring.rewriting:
+    while store.keyring.is_rewriting:
         store.write([{b"m/final": b"%d" % writes}])
         assert dict(islice(store.scan(b"t"), 3)).items() <= rows.items()
         writes += 1
     assert writes == -(-ROWS // encrypted_store.REWRITTEN_ROWS_MAX)
     assert dict(store.scan(b"t")) == rows
-    assert len(store.ring.data_keys) == 1
+    assert len(store.keyring.data_keys) == 1
     store.close()
-    assert {row_encryption.key_number(row) for row in raw_rows(folder).values()} == {3}
+    assert {
+        row_encryption.parse_data_key_number(row) for row in read_raw_rows(folder).values()
+    } == {3}
     with pytest.raises(OperationalError, match=r"wrong key: .* encrypted with the key with the id"):
         opened(folder, OLD)
     store = opened(folder, NEW)
@@ -69,44 +71,44 @@ class PowerCut(Exception):
 
 
 @pytest.mark.parametrize("step", range(1, 30))
-def test_a_crash_at_any_step_of_rekeying_loses_nothing_and_the_next_life_goes_on(
-    filled: tuple[Path, dict[bytes, bytes]], monkeypatch: pytest.MonkeyPatch, step: int
+def test_crash_at_any_rekey_step_loses_nothing(
+    filled_store: tuple[Path, dict[bytes, bytes]], monkeypatch: pytest.MonkeyPatch, step: int
 ) -> None:
     """A step is a write of a temporary keyring file, a rename or a database write."""
-    folder, rows = filled
-    left = [step]
-    ours = threading.get_ident()  # count only this thread's writes
+    folder, rows = filled_store
+    steps_left = [step]
+    thread_id = threading.get_ident()  # count only this thread's writes
 
-    def cut_before(call: Callable[..., object]) -> Callable[..., object]:
-        def counted(*facts: object, **named: object) -> object:
-            if threading.get_ident() != ours:
-                return call(*facts, **named)
-            left[0] -= 1
-            if left[0] == 0:
+    def with_power_cut(call: Callable[..., object]) -> Callable[..., object]:
+        def count_and_call(*args: object, **kwargs: object) -> object:
+            if threading.get_ident() != thread_id:
+                return call(*args, **kwargs)
+            steps_left[0] -= 1
+            if steps_left[0] == 0:
                 raise PowerCut
-            return call(*facts, **named)
+            return call(*args, **kwargs)
 
-        return counted
+        return count_and_call
 
     store = opened(folder)
     finished = False
     with monkeypatch.context() as patch:
-        patch.setattr(Path, "rename", cut_before(Path.rename))
-        patch.setattr("os.fsync", cut_before(os.fsync))
-        patch.setattr(LevelStore, "write", cut_before(LevelStore.write))
+        patch.setattr(Path, "rename", with_power_cut(Path.rename))
+        patch.setattr("os.fsync", with_power_cut(os.fsync))
+        patch.setattr(LevelStore, "write", with_power_cut(LevelStore.write))
         try:
             store.rekey(NEW)
-            for _ in store.rewrite_all(256):
+            for _ in store.reencrypt_all(256):
                 pass
             finished = True
         except PowerCut:
             pass
-    store._below.close()
+    store._backing.close()
 
     store = opened(folder, OLD, NEW)
     assert dict(store.scan(b"t")) == rows
     store.rekey(NEW)
-    for _ in store.rewrite_all():
+    for _ in store.reencrypt_all():
         pass
     assert dict(store.scan(b"t")) == rows
     store.close()
@@ -115,51 +117,51 @@ def test_a_crash_at_any_step_of_rekeying_loses_nothing_and_the_next_life_goes_on
     assert step < 29 or finished, "the steps of a rekeying are more than this test takes"
 
 
-def test_a_rekeying_that_arrives_during_a_write_passes_over_no_row(
-    filled: tuple[Path, dict[bytes, bytes]], monkeypatch: pytest.MonkeyPatch
+def test_rekey_during_rewrite_skips_no_row(
+    filled_store: tuple[Path, dict[bytes, bytes]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder, rows = filled
+    folder, rows = filled_store
     store = opened(folder)
     store.rekey(NEW)
-    real, writes = LevelStore.write, [0]
+    original_write, writes = LevelStore.write, [0]
 
-    def write(below: LevelStore, batches: Sequence[Pairs]) -> None:
+    def write(level_store: LevelStore, batches: Sequence[Pairs]) -> None:
         writes[0] += 1
         if writes[0] in (2, 5):  # as another thread could, between encryption and the write
             store.rekey(OTHER)
-        real(below, batches)
+        original_write(level_store, batches)
 
     monkeypatch.setattr(LevelStore, "write", write)
-    for _ in store.rewrite_all(256):
+    for _ in store.reencrypt_all(256):
         pass
     assert dict(store.scan(b"t")) == rows
-    in_use = {row_encryption.key_number(row) for _, row in store._below.scan(b"t")}
-    assert in_use <= set(store.ring.data_keys)
-    assert min(in_use) >= store.ring.retire_below
+    in_use = {row_encryption.parse_data_key_number(row) for _, row in store._backing.scan(b"t")}
+    assert in_use <= set(store.keyring.data_keys)
+    assert min(in_use) >= store.keyring.retire_below
     store.close()
 
 
-def test_a_rekeying_during_a_write_loses_no_row(tmp_path: Path) -> None:
+def test_rekey_during_write_loses_no_row(tmp_path: Path) -> None:
     """The rotation arrives after a write has started its re-encryption pass. Rows encrypted now use
     a retiring key, and the next pass must not skip them.
     """
     store = opened(tmp_path / "data")
     store.write([{b"a%d" % number: b"old" for number in range(10)}])
     store.rekey(NEW)
-    below = store._below
-    honest = below.after
+    level_store = store._backing
+    original_after = level_store.scan_after
 
-    def after(key: bytes) -> Iterator[tuple[bytes, bytes]]:
-        below.after = honest  # type: ignore[method-assign]
+    def rekey_then_scan(key: bytes) -> Iterator[tuple[bytes, bytes]]:
+        level_store.scan_after = original_after  # type: ignore[method-assign]
         store.rekey(OTHER)
-        return honest(key)
+        return original_after(key)
 
-    below.after = after  # type: ignore[method-assign]
+    level_store.scan_after = rekey_then_scan  # type: ignore[method-assign]
     store.write([{b"a0": b"new"}])
-    assert store.ring.rewriting
+    assert store.keyring.is_rewriting
     store.close()
     store = opened(tmp_path / "data", OTHER)
-    for _ in store.rewrite_all():
+    for _ in store.reencrypt_all():
         pass
     store.close()
     store = opened(tmp_path / "data", OTHER)
@@ -170,76 +172,76 @@ def test_a_rekeying_during_a_write_loses_no_row(tmp_path: Path) -> None:
     store.close()
 
 
-def test_rows_that_the_node_writes_or_deletes_during_the_walk_stay_as_it_left_them(
-    filled: tuple[Path, dict[bytes, bytes]],
+def test_writes_and_deletes_during_reencryption_are_kept(
+    filled_store: tuple[Path, dict[bytes, bytes]],
 ) -> None:
-    folder, rows = filled
+    folder, rows = filled_store
     store = opened(folder)
     store.rekey(NEW)
-    names = sorted(rows, key=store._names.opaque)
-    for at in range(0, ROWS, 100):
-        changed: dict[bytes, bytes | None] = {names[at]: b"changed", names[at + 1]: None}
-        store.write([changed])
-        rows[names[at]] = b"changed"
-        del rows[names[at + 1]]
-    for _ in store.rewrite_all():
+    keys = sorted(rows, key=store._key_hasher.to_stored_key)
+    for index in range(0, ROWS, 100):
+        changes: dict[bytes, bytes | None] = {keys[index]: b"changed", keys[index + 1]: None}
+        store.write([changes])
+        rows[keys[index]] = b"changed"
+        del rows[keys[index + 1]]
+    for _ in store.reencrypt_all():
         pass
     assert dict(store.scan(b"t")) == rows
     store.close()
 
 
-def test_a_store_that_was_opened_too_often_seals_its_rows_anew_by_itself(
-    filled: tuple[Path, dict[bytes, bytes]], monkeypatch: pytest.MonkeyPatch
+def test_too_many_data_keys_trigger_reencryption(
+    filled_store: tuple[Path, dict[bytes, bytes]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    folder, rows = filled
+    folder, rows = filled_store
     monkeypatch.setattr(keyring, "DATA_KEYS_BEFORE_REWRITING", 2)
     store = opened(folder)
     store.write([{b"m/final": b"1"}])
-    assert store.ring.rewriting
+    assert store.keyring.is_rewriting
     for _ in range(8):
         store.write([{b"m/final": b"1"}])
-    assert len(store.ring.data_keys) == 1
+    assert len(store.keyring.data_keys) == 1
     assert dict(store.scan(b"t")) == rows
     store.close()
 
 
-def test_a_scan_that_began_before_the_keys_changed_ends_well(
-    filled: tuple[Path, dict[bytes, bytes]],
+def test_scan_started_before_rekey_completes(
+    filled_store: tuple[Path, dict[bytes, bytes]],
 ) -> None:
-    folder, rows = filled
+    folder, rows = filled_store
     store = opened(folder)
     scan = store.scan(b"t")
-    begun = dict(islice(scan, 10))
+    first_rows = dict(islice(scan, 10))
     store.rekey(NEW)
-    for _ in store.rewrite_all():
+    for _ in store.reencrypt_all():
         pass
-    assert begun | dict(scan) == rows
+    assert first_rows | dict(scan) == rows
     store.close()
 
 
 @pytest.mark.control(
     "PCI 3.7.5", "a stolen key cannot decrypt data written after the key was replaced"
 )
-def test_the_copy_of_an_old_folder_with_its_old_key_does_not_open_what_came_after(
-    filled: tuple[Path, dict[bytes, bytes]], tmp_path: Path
+def test_stolen_old_keyring_cannot_decrypt_new_rows(
+    filled_store: tuple[Path, dict[bytes, bytes]], tmp_path: Path
 ) -> None:
-    folder, _ = filled
+    folder, _ = filled_store
     shutil.copytree(folder, tmp_path / "stolen before")
     store = opened(folder)
     store.rekey(NEW)
-    for _ in store.rewrite_all():
+    for _ in store.reencrypt_all():
         pass
     store.write([{b"a" + bytes(20): b"written after"}])
     store.close()
     # An attacker with the old key and all old data keys copies the old keyring next to the new
     # rows.
-    for name in keyring.FILES:
+    for name in keyring.KEYRING_FILES:
         shutil.copy(tmp_path / "stolen before" / name, folder / name)
-    thief = opened(folder, OLD)
-    for hidden, row in thief._below.scan(b""):
+    stolen_store = opened(folder, OLD)
+    for hashed_key, row in stolen_store._backing.scan(b""):
         with pytest.raises(OperationalError, match="cannot be decrypted"):
-            thief._opener.opened(hidden, row)
-    thief.close()
+            stolen_store._decryptor.decrypt_row(hashed_key, row)
+    stolen_store.close()
 
 
 WRITES_AND_REKEYS = """
@@ -266,11 +268,11 @@ while True:
 """
 
 
-def test_a_process_killed_while_it_changes_keys_over_and_over_has_every_row_it_acknowledged(
+def test_kill_during_rekeying_loses_no_acknowledged_row(
     tmp_path: Path,
 ) -> None:
     acknowledged = 0
-    for life in range(4):
+    for attempt in range(4):
         command = [
             sys.executable,
             "-c",
@@ -280,7 +282,7 @@ def test_a_process_killed_while_it_changes_keys_over_and_over_has_every_row_it_a
         ]
         with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True) as child:
             assert child.stdout is not None
-            for _ in range(10 + 17 * life):
+            for _ in range(10 + 17 * attempt):
                 acknowledged = int(child.stdout.readline())
             child.send_signal(signal.SIGKILL)
             for line in child.stdout:  # include acknowledgements printed just before the kill
@@ -296,6 +298,6 @@ def test_a_process_killed_while_it_changes_keys_over_and_over_has_every_row_it_a
             **{b"a" + name: name * 9 for name in names},
             **{b"b" + name: name for name in names},
         }
-        assert len(store.ring.data_keys) < keyring.DATA_KEYS_BEFORE_REWRITING
+        assert len(store.keyring.data_keys) < keyring.DATA_KEYS_BEFORE_REWRITING
         store.close()
         acknowledged = newest

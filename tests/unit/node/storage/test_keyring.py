@@ -13,28 +13,39 @@ import pytest
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.node.storage import key_sources, keyring
 from tallystick.node.storage.key_encryption_key import KeyInMemory
-from tallystick.node.storage.key_sources import file_system_of, make_key_file, open_key, open_keys
-from tallystick.node.storage.keyring import FILES, Keyring, KeyringDamaged, head_of, is_sealed
+from tallystick.node.storage.key_sources import (
+    create_key_file,
+    find_file_system_type,
+    open_key,
+    open_keys,
+)
+from tallystick.node.storage.keyring import (
+    KEYRING_FILES,
+    Keyring,
+    KeyringDamaged,
+    has_keyring,
+    read_keyring_header,
+)
 from tests.unit.node.storage.sealed_folder import NEW, OLD
 
 # -- keys --
 
 
-def test_a_made_key_file_is_its_owners_alone_and_never_overwritten(tmp_path: Path) -> None:
+def test_key_file_is_private_and_never_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "storage.key"
-    make_key_file(path)
+    create_key_file(path)
     assert path.stat().st_mode & 0o777 == 0o600
     assert len(bytes.fromhex(path.read_text())) == 32
     with pytest.raises(OperationalError, match="never overwritten"):
-        make_key_file(path)
+        create_key_file(path)
     with pytest.raises(OperationalError, match="cannot create the key file"):
-        make_key_file(tmp_path / "nowhere" / "storage.key")
+        create_key_file(tmp_path / "nowhere" / "storage.key")
 
 
-def test_a_key_is_the_same_from_a_file_and_from_the_environment(
+def test_file_and_environment_give_same_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    make_key_file(tmp_path / "key")
+    create_key_file(tmp_path / "key")
     monkeypatch.setenv("NODE_KEY", (tmp_path / "key").read_text().upper())
     from_file, from_environment = open_keys(("file:key", "env:NODE_KEY"), tmp_path)
     assert from_file.id == from_environment.id
@@ -55,7 +66,7 @@ def test_a_key_is_the_same_from_a_file_and_from_the_environment(
         ("0011", "expected file:PATH, env:NAME or pkcs11:"),
     ],
 )
-def test_a_key_that_cannot_be_used_says_why_and_is_never_quoted(
+def test_invalid_key_source_error_does_not_leak_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str, sentence: str
 ) -> None:
     monkeypatch.delenv("ABSENT", raising=False)
@@ -67,37 +78,37 @@ def test_a_key_that_cannot_be_used_says_why_and_is_never_quoted(
     ):
         (tmp_path / name).write_text(text)
         (tmp_path / name).chmod(mode)
-    with pytest.raises(OperationalError, match=sentence) as refused:
+    with pytest.raises(OperationalError, match=sentence) as exc_info:
         open_key(source, tmp_path)
-    assert "5ec2e7" not in str(refused.value)
-    assert "horse" not in str(refused.value)
+    assert "5ec2e7" not in str(exc_info.value)
+    assert "horse" not in str(exc_info.value)
 
 
-def test_a_key_file_on_a_file_system_without_modes_is_not_to_be_changed_by_chmod(
+def test_vfat_key_file_error_suggests_umask_not_chmod(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The mounts are the example from proc(5) and a USB stick as a desktop mounts it, where chmod
     succeeds but has no effect.
     """
     device = tmp_path.stat().st_dev
-    stick = f"{os.major(device)}:{os.minor(device)}"
+    device_id = f"{os.major(device)}:{os.minor(device)}"
     mounts = (
         "36 35 98:0 /mnt1 /mnt2 rw,noatime master:1 - ext3 /dev/root rw,errors=continue\n"
-        f"40 35 {stick} / /media/stick rw,nosuid - vfat /dev/sdb1 rw,uid=1000,umask=0022\n"
+        f"40 35 {device_id} / /media/stick rw,nosuid - vfat /dev/sdb1 rw,uid=1000,umask=0022\n"
     )
-    assert file_system_of(os.makedev(98, 0), mounts) == "ext3"
-    assert file_system_of(os.makedev(98, 1), mounts) == ""
+    assert find_file_system_type(os.makedev(98, 0), mounts) == "ext3"
+    assert find_file_system_type(os.makedev(98, 1), mounts) == ""
     (tmp_path / "key").write_text("5e" * 32)
     (tmp_path / "key").chmod(0o755)
-    monkeypatch.setattr(key_sources, "_mounts", lambda: mounts)
+    monkeypatch.setattr(key_sources, "_read_mountinfo", lambda: mounts)
     with pytest.raises(
         OperationalError, match=r"\(vfat\) does not support file permissions.*umask=077"
-    ) as refused:
+    ) as exc_info:
         open_key("file:key", tmp_path)
-    assert "chmod" not in str(refused.value)
+    assert "chmod" not in str(exc_info.value)
 
 
-def test_a_key_of_another_size_is_our_own_mistake() -> None:
+def test_wrong_key_size_violates_invariant() -> None:
     with pytest.raises(InvariantError):
         KeyInMemory(bytes(16), "short")
 
@@ -105,79 +116,81 @@ def test_a_key_of_another_size_is_our_own_mistake() -> None:
 # -- the keyring --
 
 
-def ring_with(folder: Path, keys: int) -> Keyring:
+def create_keyring(folder: Path, key_count: int) -> Keyring:
     ring = Keyring.create(folder, OLD)
-    for _ in range(keys):
+    for _ in range(key_count):
         ring.add_data_key()
     return ring
 
 
-def test_a_ring_remembers_its_keys_and_numbers_never_come_again(tmp_path: Path) -> None:
-    ring = ring_with(tmp_path, 3)
-    again = Keyring.open(tmp_path, [NEW, OLD])
-    assert (again.data_keys, again.name_key) == (ring.data_keys, ring.name_key)
-    assert again.key_encryption is OLD
-    assert len(set(again.data_keys.values()) | {again.name_key}) == 4
-    again.rewrap(OLD)
-    again.forget_below(4)
-    assert again.data_keys == {}
+def test_keyring_persists_keys_and_never_reuses_numbers(tmp_path: Path) -> None:
+    ring = create_keyring(tmp_path, 3)
+    reopened = Keyring.open(tmp_path, [NEW, OLD])
+    assert (reopened.data_keys, reopened.name_key) == (ring.data_keys, ring.name_key)
+    assert reopened.key_encryption is OLD
+    assert len(set(reopened.data_keys.values()) | {reopened.name_key}) == 4
+    reopened.rewrap(OLD)
+    reopened.delete_keys_below(4)
+    assert reopened.data_keys == {}
     assert Keyring.open(tmp_path, [OLD]).add_data_key()[0] == 4
 
 
-def test_a_ring_is_never_made_over_another(tmp_path: Path) -> None:
-    ring_with(tmp_path, 0)
-    (tmp_path / FILES[0]).unlink()
+def test_existing_keyring_is_never_overwritten(tmp_path: Path) -> None:
+    create_keyring(tmp_path, 0)
+    (tmp_path / KEYRING_FILES[0]).unlink()
     with pytest.raises(OperationalError, match="has a keyring"):
         Keyring.create(tmp_path, OLD)
 
 
-def test_a_key_is_not_forgotten_before_it_retires(tmp_path: Path) -> None:
+def test_key_cannot_be_forgotten_before_retirement(tmp_path: Path) -> None:
     with pytest.raises(InvariantError, match="not retired"):
-        ring_with(tmp_path, 1).forget_below(2)
+        create_keyring(tmp_path, 1).delete_keys_below(2)
 
 
-def test_one_file_of_two_is_enough_and_the_other_is_mended(tmp_path: Path) -> None:
-    wanted = ring_with(tmp_path, 2).data_keys
-    for lost, kept in (FILES, FILES[::-1]):
-        whole = (tmp_path / kept).read_bytes()
-        for damage in (b"", whole[:-1], whole[: len(whole) // 2], b"{}", b"\xff" * 100):
-            (tmp_path / lost).write_bytes(damage)
-            assert Keyring.open(tmp_path, [OLD]).data_keys == wanted
-            assert (tmp_path / lost).read_bytes() == (tmp_path / kept).read_bytes()
-        (tmp_path / lost).unlink()
-        assert Keyring.open(tmp_path, [OLD]).data_keys == wanted
+def test_damaged_keyring_file_is_repaired_from_copy(tmp_path: Path) -> None:
+    expected = create_keyring(tmp_path, 2).data_keys
+    for damaged_name, intact_name in (KEYRING_FILES, KEYRING_FILES[::-1]):
+        original = (tmp_path / intact_name).read_bytes()
+        for damage in (b"", original[:-1], original[: len(original) // 2], b"{}", b"\xff" * 100):
+            (tmp_path / damaged_name).write_bytes(damage)
+            assert Keyring.open(tmp_path, [OLD]).data_keys == expected
+            assert (tmp_path / damaged_name).read_bytes() == (tmp_path / intact_name).read_bytes()
+        (tmp_path / damaged_name).unlink()
+        assert Keyring.open(tmp_path, [OLD]).data_keys == expected
 
 
 @pytest.mark.control("PCI 3.7.7", "a modified keyring is rejected")
-def test_both_files_with_any_one_byte_changed_are_refused_or_say_the_same(tmp_path: Path) -> None:
-    wanted = ring_with(tmp_path, 1).data_keys
-    whole = (tmp_path / FILES[0]).read_bytes()
-    refused = 0
-    for at in range(len(whole)):
-        for name in FILES:
-            (tmp_path / name).write_bytes(whole[:at] + bytes([whole[at] ^ 0x01]) + whole[at + 1 :])
+def test_changed_byte_in_both_files_never_alters_keys(tmp_path: Path) -> None:
+    expected = create_keyring(tmp_path, 1).data_keys
+    original = (tmp_path / KEYRING_FILES[0]).read_bytes()
+    refusals = 0
+    for offset in range(len(original)):
+        for name in KEYRING_FILES:
+            (tmp_path / name).write_bytes(
+                original[:offset] + bytes([original[offset] ^ 0x01]) + original[offset + 1 :]
+            )
         try:
-            assert Keyring.open(tmp_path, [OLD]).data_keys == wanted
+            assert Keyring.open(tmp_path, [OLD]).data_keys == expected
         except OperationalError:
-            refused += 1
+            refusals += 1
     # Only a change to the unused low bits of the last base64 digit can go undetected.
-    assert refused >= len(whole) - 2
+    assert refusals >= len(original) - 2
 
 
-def test_a_wrong_key_names_both_keys_and_a_damaged_ring_does_not_blame_the_key(
+def test_wrong_key_and_damaged_keyring_errors_differ(
     tmp_path: Path,
 ) -> None:
-    ring_with(tmp_path, 1)
-    with pytest.raises(OperationalError) as wrong:
+    create_keyring(tmp_path, 1)
+    with pytest.raises(OperationalError) as exc_info:
         Keyring.open(tmp_path, [NEW])
-    assert OLD.id in str(wrong.value)
-    assert f"the new key has the id {NEW.id}" in str(wrong.value)
-    for name in FILES:
+    assert OLD.id in str(exc_info.value)
+    assert f"the new key has the id {NEW.id}" in str(exc_info.value)
+    for name in KEYRING_FILES:
         text = (tmp_path / name).read_bytes()
         (tmp_path / name).write_bytes(text.replace(b'"sealed":"', b'"sealed":"AAAA'))
     with pytest.raises(KeyringDamaged, match="damaged: the key id matches"):
         Keyring.open(tmp_path, [OLD])
-    for name in FILES:
+    for name in KEYRING_FILES:
         (tmp_path / name).write_bytes(b"")
     with pytest.raises(
         KeyringDamaged, match=r"Restore keyring or keyring.copy .* Without a backup"
@@ -186,61 +199,59 @@ def test_a_wrong_key_names_both_keys_and_a_damaged_ring_does_not_blame_the_key(
 
 
 @pytest.mark.control("PCI 3.6.1.2", "data keys are stored encrypted")
-def test_every_writing_has_a_ring_key_of_its_own_and_the_head_says_no_more_than_it_should(
+def test_each_write_uses_new_wrapping_key_and_hides_secrets(
     tmp_path: Path,
 ) -> None:
-    ring = ring_with(tmp_path, 1)
-    first = (tmp_path / FILES[0]).read_bytes()
-    ring.forget_below(0)  # rewrites the unchanged keyring
-    second = (tmp_path / FILES[0]).read_bytes()
+    ring = create_keyring(tmp_path, 1)
+    first = (tmp_path / KEYRING_FILES[0]).read_bytes()
+    ring.delete_keys_below(0)  # rewrites the unchanged keyring
+    second = (tmp_path / KEYRING_FILES[0]).read_bytes()
     assert first.split(b'"wrapped":')[1] != second.split(b'"wrapped":')[1]
-    head = head_of(tmp_path)
+    head = read_keyring_header(tmp_path)
     assert (head.key, head.rewriting, head.sequence) == (OLD.id, False, 3)
     for secret in (ring.name_key, *ring.data_keys.values()):
         for text in (secret, secret.hex().encode()):
             assert text not in first + second
 
 
-def test_a_full_ring_takes_no_more_and_says_what_to_do(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_full_keyring_error_suggests_rekey(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keyring, "DATA_KEYS_MAX", 2)
-    ring = ring_with(tmp_path, 2)
+    ring = create_keyring(tmp_path, 2)
     with pytest.raises(OperationalError, match=r"is full .*tallystick node rekey --wait"):
         ring.add_data_key()
 
 
-def test_a_ring_at_its_bound_fits_into_its_file(tmp_path: Path) -> None:
-    ring = ring_with(tmp_path, 1)
+def test_largest_keyring_fits_file_size_limit(tmp_path: Path) -> None:
+    ring = create_keyring(tmp_path, 1)
     entry = ring._ring.data_keys[0]
     full = msgspec.structs.replace(
         ring._ring, data_keys=(entry,) * keyring.DATA_KEYS_MAX, next_number=2**32
     )
     ring._write(full, OLD)
-    assert (tmp_path / FILES[0]).stat().st_size <= keyring.RING_BYTES_MAX
+    assert (tmp_path / KEYRING_FILES[0]).stat().st_size <= keyring.RING_BYTES_MAX
     assert len(Keyring.open(tmp_path, [OLD])._ring.data_keys) == keyring.DATA_KEYS_MAX
 
 
-def test_a_folder_whose_keyring_cannot_be_written_or_read_says_so(
+def test_keyring_io_failures_give_clear_errors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ring = ring_with(tmp_path, 0)
-    (tmp_path / (FILES[1] + ".new")).mkdir()
+    ring = create_keyring(tmp_path, 0)
+    (tmp_path / (KEYRING_FILES[1] + ".new")).mkdir()
     with pytest.raises(OperationalError, match="cannot write the keyring"):
         ring.add_data_key()
-    for name in FILES:
+    for name in KEYRING_FILES:
         (tmp_path / name).unlink()
         (tmp_path / name).mkdir()
     with pytest.raises(OperationalError, match="cannot read the keyring"):
-        head_of(tmp_path)
-    assert is_sealed(tmp_path)
+        read_keyring_header(tmp_path)
+    assert has_keyring(tmp_path)
 
 
 # -- PKCS#11 tokens --
 
 MODULE = Path("/usr/lib/softhsm/libsofthsm2.so")
 
-IN_A_TOKEN = """
+PKCS11_SCRIPT = """
 import sys
 from pathlib import Path
 import pkcs11
@@ -303,7 +314,7 @@ print("good")
 
 
 @pytest.mark.control("PCI 3.6.1.2", "the key-encryption key can be stored in a PKCS#11 token")
-def test_a_key_in_a_token_opens_what_the_same_key_in_a_file_does(tmp_path: Path) -> None:
+def test_pkcs11_key_is_interchangeable_with_file_key(tmp_path: Path) -> None:
     pytest.importorskip("pkcs11", reason="python-pkcs11 is not installed")
     if not MODULE.exists():
         pytest.skip("SoftHSM is not installed: apt-get install softhsm2")
@@ -311,9 +322,9 @@ def test_a_key_in_a_token_opens_what_the_same_key_in_a_file_does(tmp_path: Path)
     (tmp_path / "softhsm.conf").write_text(f"directories.tokendir = {tmp_path}/tokens\n")
     (tmp_path / "pin").write_text("1234\n")
     environment = {**os.environ, "SOFTHSM2_CONF": str(tmp_path / "softhsm.conf")}
-    make = "softhsm2-util --init-token --free --label bank --pin 1234 --so-pin 5678"
-    subprocess.run(make.split(), env=environment, check=True, capture_output=True)
+    init_command = "softhsm2-util --init-token --free --label bank --pin 1234 --so-pin 5678"
+    subprocess.run(init_command.split(), env=environment, check=True, capture_output=True)
     # Use a subprocess, because the module stays loaded and logged in until its process exits.
-    command = [sys.executable, "-c", IN_A_TOKEN, str(MODULE), str(tmp_path)]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    assert done.stdout == "good\n", done.stderr
+    command = [sys.executable, "-c", PKCS11_SCRIPT, str(MODULE), str(tmp_path)]
+    process = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert process.stdout == "good\n", process.stderr

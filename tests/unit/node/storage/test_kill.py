@@ -14,7 +14,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.leveldb import LevelStore
 
-WRITES_FOR_EVER = """
+WRITER_SCRIPT = """
 import asyncio, sys
 from pathlib import Path
 from tallystick.node.core.effects import DiskBatch
@@ -51,14 +51,14 @@ asyncio.run(main(Path(sys.argv[1])))
 KILLS = 5
 
 
-def test_nothing_acknowledged_is_lost_however_often_the_process_is_killed(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_repeated_kills(tmp_path: Path) -> None:
     GuardFile.create(tmp_path / "guard")
     acknowledged = 0
-    for life in range(KILLS):
-        command = [sys.executable, "-c", WRITES_FOR_EVER, str(tmp_path), str(acknowledged + 1)]
+    for attempt in range(KILLS):
+        command = [sys.executable, "-c", WRITER_SCRIPT, str(tmp_path), str(acknowledged + 1)]
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as child:
             assert child.stdout is not None
-            for _ in range(20 + 37 * life):
+            for _ in range(20 + 37 * attempt):
                 acknowledged = int(child.stdout.readline())
             child.send_signal(signal.SIGKILL)
             for line in child.stdout:  # include acknowledgements printed just before the kill
@@ -68,10 +68,10 @@ def test_nothing_acknowledged_is_lost_however_often_the_process_is_killed(tmp_pa
         store = LevelStore(tmp_path / "data")
         newest = int.from_bytes(store.get(b"newest") or b"", "big")
         assert newest >= acknowledged
-        firsts = [key[2:] for key, _ in store.scan(b"a/")]
-        seconds = [key[2:] for key, _ in store.scan(b"b/")]
-        assert firsts == seconds, "a batch was torn"
-        assert firsts == [number.to_bytes(8, "big") for number in range(1, newest + 1)]
+        a_keys = [key[2:] for key, _ in store.scan(b"a/")]
+        b_keys = [key[2:] for key, _ in store.scan(b"b/")]
+        assert a_keys == b_keys, "a batch was torn"
+        assert a_keys == [number.to_bytes(8, "big") for number in range(1, newest + 1)]
         assert store.verify() == 2 * newest + 1
         store.close()
 
@@ -82,21 +82,21 @@ def test_nothing_acknowledged_is_lost_however_often_the_process_is_killed(tmp_pa
         acknowledged = newest
 
 
-def test_a_second_process_on_the_folder_is_told_who_has_it(tmp_path: Path) -> None:
+def test_second_process_error_names_lock_holder(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data")
     program = (
         "import sys; from pathlib import Path; from tallystick.node.storage.leveldb import LevelStore\n"
         "LevelStore(Path(sys.argv[1]))"
     )
     command = [sys.executable, "-c", program, str(tmp_path / "data")]
-    second = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert second.returncode == 1
-    assert f"in use by process {os.getpid()}" in second.stderr
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert process.returncode == 1
+    assert f"in use by process {os.getpid()}" in process.stderr
     store.close()
     assert subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
-def test_a_store_after_its_close_does_not_write(tmp_path: Path) -> None:
+def test_closed_store_refuses_writes(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data")
     store.close()
     with pytest.raises((OperationalError, RuntimeError)):

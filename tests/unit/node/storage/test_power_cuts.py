@@ -7,53 +7,53 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.network.transport.tls import make_identity
+from tallystick.network.transport.tls import create_identity
 from tallystick.node.maintenance.data_folder import DataFolder, write_file
 from tallystick.node.runtime.checkpoint_key import write_checkpoint_key
 from tallystick.node.runtime.crash_report import write_diagnosis
 from tallystick.node.runtime.vote_signer import write_vote_key
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.storage.key_encryption_key import KeyInMemory
-from tallystick.node.storage.key_sources import make_key_file
-from tallystick.node.storage.keyring import FILES, Keyring
+from tallystick.node.storage.key_sources import create_key_file
+from tallystick.node.storage.keyring import KEYRING_FILES, Keyring
 from tallystick.wallet.cli.payment_file.journal import Journal
 from tallystick.wallet.keys.keystore import write_private
-from tests.unit.node.storage.power import Names
+from tests.unit.node.storage.power import DirectoryModel
 
 KEY = KeyInMemory(bytes(range(32)), "test")
 
 
-def word_of_upkeep(folder: Path) -> None:
-    with DataFolder(folder) as held:
-        held.write("ready", "old-1")
+def write_ready_marker(folder: Path) -> None:
+    with DataFolder(folder) as data_folder:
+        data_folder.write("ready", "old-1")
 
 
-KEPT: dict[str, Callable[[Path], object]] = {
+DURABLE_WRITERS: dict[str, Callable[[Path], object]] = {
     "guard": lambda folder: GuardFile.create(folder / "guard"),
-    FILES[0]: lambda folder: Keyring.create(folder, KEY),
-    FILES[1]: lambda folder: Keyring.create(folder, KEY),
-    "storage.key": lambda folder: make_key_file(folder / "storage.key"),
+    KEYRING_FILES[0]: lambda folder: Keyring.create(folder, KEY),
+    KEYRING_FILES[1]: lambda folder: Keyring.create(folder, KEY),
+    "storage.key": lambda folder: create_key_file(folder / "storage.key"),
     "vote.key": lambda folder: write_vote_key(folder / "vote.key"),
     "checkpoint.key": lambda folder: write_checkpoint_key(folder / "checkpoint.key"),
-    "tls.key": lambda folder: make_identity("node", folder / "tls.key", folder / "tls.crt"),
+    "tls.key": lambda folder: create_identity("node", folder / "tls.key", folder / "tls.crt"),
     "halt-7.json": lambda folder: write_diagnosis(folder, 7, "halted", None, None, ()),
     "segment": lambda folder: write_file(folder / "segment", b"blocks that are pruned next"),
-    "ready": word_of_upkeep,
+    "ready": write_ready_marker,
     "keystore.json": lambda folder: write_private(folder / "keystore.json", b"{}"),
     "payments.journal": lambda folder: Journal(folder / "payments.journal").note(()),
 }
 """Maps each file name to the function that writes it durably."""
 
 
-@pytest.mark.parametrize("name", KEPT)
-def test_a_file_that_was_written_durably_outlives_a_power_cut(
+@pytest.mark.parametrize("name", DURABLE_WRITERS)
+def test_durably_written_file_survives_power_failure(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = tmp_path / "folder"
     folder.mkdir()
-    names = Names(folder, monkeypatch)
-    KEPT[name](folder)
-    written = (folder / name).read_bytes()
-    names.power_fails()
+    names = DirectoryModel(folder, monkeypatch)
+    DURABLE_WRITERS[name](folder)
+    content = (folder / name).read_bytes()
+    names.simulate_power_failure()
     assert (folder / name).exists(), "its name was not on the disk"
-    assert (folder / name).read_bytes() == written
+    assert (folder / name).read_bytes() == content

@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tallystick.node.storage import row_crypto
-from tests.unit.network.wire.twins import in_python
+from tests.unit.network.wire.twins import load_pure_python
 
 compiled = pytest.mark.skipif(
     not row_crypto.COMPILED, reason="there was no C compiler when this was installed"
 )
 
-PURE = in_python(row_crypto, "tallystick.node.storage._rows")
+PURE = load_pure_python(row_crypto, "tallystick.node.storage._rows")
 
 KEY, SALT = bytes(range(32)), bytes(range(8))
 NAMES = st.binary(min_size=1, max_size=row_crypto.NAME_BYTES_MAX)
@@ -22,17 +22,17 @@ HEIGHTS = st.builds(bytes.__add__, st.sampled_from([b"B", b"L", b"t"]), st.binar
 
 @compiled
 @given(st.lists(st.one_of(NAMES, HEIGHTS), max_size=20), st.binary(min_size=1, max_size=64))
-def test_opaque_names(names: list[bytes], key: bytes) -> None:
+def test_opaque_names_match_python(names: list[bytes], key: bytes) -> None:
     assert row_crypto.opaque_names(names, key, b"BL") == PURE.opaque_names(names, key, b"BL")
     assert row_crypto.opaque_names(iter(names), key, b"") == PURE.opaque_names(names, key, b"")
 
 
 @compiled
-def test_a_name_of_every_length_in_every_place() -> None:
+def test_opaque_names_match_for_all_lengths_and_offsets() -> None:
     names = [b"t" * size for size in range(1, row_crypto.NAME_BYTES_MAX + 1)]
     for start in range(5):
-        wanted = PURE.opaque_names(names[start:], KEY, b"B")
-        assert row_crypto.opaque_names(names[start:], KEY, b"B") == wanted
+        expected = PURE.opaque_names(names[start:], KEY, b"B")
+        assert row_crypto.opaque_names(names[start:], KEY, b"B") == expected
 
 
 @compiled
@@ -48,38 +48,38 @@ def test_a_name_of_every_length_in_every_place() -> None:
     st.integers(0, 2**32 - 1),
     st.integers(0, 2**32 - 20),
 )
-def test_sealed_rows_byte_by_byte(
+def test_sealed_rows_match_python(
     pairs: list[tuple[bytes, bytes, bytes | None]], number: int, counter: int
 ) -> None:
     """If rows share an obfuscated key, the last one wins."""
-    hidden, names, values = ([pair[part] for pair in pairs] for part in range(3))
-    facts = (hidden, names, values, KEY, number, counter, SALT)
-    batch = row_crypto.sealed_rows(*facts)  # type: ignore[arg-type]  # mypy sees one type for all three lists
-    assert list(batch.items()) == list(PURE.sealed_rows(*facts).items())
+    opaque_keys, names, values = ([pair[part] for pair in pairs] for part in range(3))
+    args = (opaque_keys, names, values, KEY, number, counter, SALT)
+    batch = row_crypto.sealed_rows(*args)  # type: ignore[arg-type]  # mypy sees one type for all three lists
+    assert list(batch.items()) == list(PURE.sealed_rows(*args).items())
 
 
 @compiled
-def test_a_large_row() -> None:
-    facts = ([b"B"], [b"B"], [bytes(range(256)) * 2_000], KEY, 1, 2, SALT)
-    assert row_crypto.sealed_rows(*facts) == PURE.sealed_rows(*facts)
+def test_large_sealed_row_matches_python() -> None:
+    args = ([b"B"], [b"B"], [bytes(range(256)) * 2_000], KEY, 1, 2, SALT)
+    assert row_crypto.sealed_rows(*args) == PURE.sealed_rows(*args)
 
 
 @compiled
 @given(st.sets(NAMES), st.sets(NAMES), st.integers(0, 12))
-def test_bits_of_a_filter(marked: set[bytes], asked: set[bytes], power: int) -> None:
+def test_filter_bits_match_python(marked: set[bytes], asked: set[bytes], power: int) -> None:
     """Include small filters, in which keys collide."""
-    bits, twin = bytearray(1 << power), bytearray(1 << power)
+    bits, python_bits = bytearray(1 << power), bytearray(1 << power)
     row_crypto.mark(marked, bits)
-    PURE.mark(marked, twin)
-    assert bits == twin
+    PURE.mark(marked, python_bits)
+    assert bits == python_bits
     assert row_crypto.unmarked(asked, bits) == PURE.unmarked(asked, bits)
     assert not row_crypto.unmarked(marked, bits)
 
 
 @pytest.mark.parametrize("module", [pytest.param(row_crypto, marks=compiled), PURE])
-def test_what_neither_of_them_takes(module: object) -> None:
-    each = vars(module)
-    opaque_names, sealed_rows = each["opaque_names"], each["sealed_rows"]
+def test_both_implementations_reject_invalid_input(module: object) -> None:
+    functions = vars(module)
+    opaque_names, sealed_rows = functions["opaque_names"], functions["sealed_rows"]
     for name in (b"", bytes(row_crypto.NAME_BYTES_MAX + 1)):
         with pytest.raises(ValueError, match="a name is 1 to 128 bytes"):
             opaque_names([b"t", name], KEY, b"B")
@@ -87,10 +87,10 @@ def test_what_neither_of_them_takes(module: object) -> None:
         opaque_names([b"t"], bytes(65), b"B")
     with pytest.raises(ValueError):
         sealed_rows([b"t"], [b"t", b"u"], [b"", b""], KEY, 1, 1, SALT)
-    last = 2**32 - 1
-    assert len(sealed_rows([b"t"], [b"t"], [b""], KEY, last, last, SALT)) == 1
+    counter_max = 2**32 - 1
+    assert len(sealed_rows([b"t"], [b"t"], [b""], KEY, counter_max, counter_max, SALT)) == 1
     with pytest.raises(OverflowError):  # the counter never wraps around
-        sealed_rows([b"t", b"u"], [b"t", b"u"], [b"", b""], KEY, 1, last, SALT)
+        sealed_rows([b"t", b"u"], [b"t", b"u"], [b"", b""], KEY, 1, counter_max, SALT)
     with pytest.raises(OverflowError):
         sealed_rows([b"t"], [b"t"], [b""], KEY, 2**32, 1, SALT)
 
@@ -115,6 +115,6 @@ def test_what_neither_of_them_takes(module: object) -> None:
         lambda: row_crypto.mark(7, bytearray(4)),  # type: ignore[arg-type]
     ],
 )
-def test_wrong_types_and_sizes_are_errors_and_no_crash(call: object) -> None:
+def test_invalid_arguments_raise_instead_of_crashing(call: object) -> None:
     with pytest.raises((TypeError, ValueError)):
         call()  # type: ignore[operator]

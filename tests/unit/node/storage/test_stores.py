@@ -10,51 +10,51 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tallystick.network.wire.errors import InvariantError, OperationalError
-from tallystick.node.storage.encrypted_store import SealedStore
+from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.key_encryption_key import KeyInMemory
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.node.storage.resident_table import INTERNAL_TABLES
 from tallystick.node.storage.store_factory import open_store
-from tests.unit.node.maintenance.disk import flip
+from tests.unit.node.maintenance.disk import flip_bits
 
-Store = LevelStore | MemoryStore | SealedStore
+Store = LevelStore | MemoryStore | EncryptedStore
 
 KEY = KeyInMemory(bytes(range(32)), "test")
 
 
-def sealed(folder: Path) -> Store:
+def open_sealed_store(folder: Path) -> Store:
     return open_store(folder, [KEY])
 
 
 @pytest.fixture(params=["leveldb", "memory", "sealed"])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Store]:
-    made: Store
+    instance: Store
     match request.param:
         case "leveldb":
-            made = LevelStore(tmp_path / "data")
+            instance = LevelStore(tmp_path / "data")
         case "sealed":
-            made = sealed(tmp_path / "data")
+            instance = open_sealed_store(tmp_path / "data")
         case _:
-            made = MemoryStore()
-    yield made
-    made.close()
+            instance = MemoryStore()
+    yield instance
+    instance.close()
 
 
-def test_a_staged_pair_is_readable_before_it_is_durable(store: Store) -> None:
+def test_staged_pair_is_readable_before_durable(store: Store) -> None:
     store.stage({b"a": b"1"})
     assert store.get(b"a") == b"1"
     assert list(store.scan(b"")) == [(b"a", b"1")]
 
 
-def test_a_staged_deletion_hides_the_durable_pair(store: Store) -> None:
+def test_staged_deletion_hides_durable_pair(store: Store) -> None:
     store.write([{b"a": b"1", b"b": b"2"}])
     store.stage({b"a": None})
     assert store.get(b"a") is None
     assert list(store.scan(b"")) == [(b"b", b"2")]
 
 
-def test_releasing_an_older_batch_keeps_the_newer_value_of_the_same_key(store: Store) -> None:
+def test_releasing_older_batch_keeps_newer_value(store: Store) -> None:
     store.stage({b"a": b"old"})
     first = store.mark
     store.stage({b"a": b"new"})
@@ -67,7 +67,7 @@ def test_releasing_an_older_batch_keeps_the_newer_value_of_the_same_key(store: S
     assert store.get(b"a") == b"new"
 
 
-def test_delete_put_delete_of_one_key_never_shows_a_middle_value(store: Store) -> None:
+def test_delete_put_delete_never_exposes_middle_value(store: Store) -> None:
     store.write([{b"a": b"0"}])
     batches: list[dict[bytes, bytes | None]] = [{b"a": None}, {b"a": b"1"}, {b"a": None}]
     marks = []
@@ -80,13 +80,13 @@ def test_delete_put_delete_of_one_key_never_shows_a_middle_value(store: Store) -
         assert store.get(b"a") is None
 
 
-def test_several_batches_in_one_write_keep_their_order(store: Store) -> None:
+def test_batches_in_one_write_apply_in_order(store: Store) -> None:
     store.write([{b"a": b"1", b"b": b"1"}, {b"a": b"2", b"b": None}])
     assert store.get(b"a") == b"2"
     assert store.get(b"b") is None
 
 
-def test_a_scan_is_of_its_moment_and_of_its_prefix(store: Store) -> None:
+def test_scan_is_snapshot_limited_to_prefix(store: Store) -> None:
     store.write([{b"p/1": b"durable", b"q/1": b"other", b"p": b"short"}])
     store.stage({b"p/0": b"staged", b"p/1": b"newer"})
     scan = store.scan(b"p/")
@@ -94,7 +94,7 @@ def test_a_scan_is_of_its_moment_and_of_its_prefix(store: Store) -> None:
     assert sorted(scan) == [(b"p/0", b"staged"), (b"p/1", b"newer")]
 
 
-def test_tables_named_by_height_come_in_order_whatever_is_staged_among_them(store: Store) -> None:
+def test_height_table_scan_is_ordered_with_staged_rows(store: Store) -> None:
     heights = {b"H" + height.to_bytes(8, "big"): b"%d" % height for height in range(0, 600, 3)}
     store.write([dict(reversed(heights.items()))])
     store.stage({b"H" + bytes(7) + b"\1": b"1", b"H" + bytes(7) + b"\3": None})
@@ -103,16 +103,16 @@ def test_tables_named_by_height_come_in_order_whatever_is_staged_among_them(stor
     assert list(store.scan(b"H")) == sorted(expected.items())
 
 
-def test_releasing_what_was_never_staged_is_our_own_mistake(store: Store) -> None:
+def test_releasing_unstaged_mark_violates_invariant(store: Store) -> None:
     with pytest.raises(InvariantError, match="never staged"):
         store.release(store.mark + 1)
 
 
-def test_memory_forgets_what_was_not_written_when_it_crashes() -> None:
+def test_memory_store_loses_unsynced_writes_on_crash() -> None:
     store = MemoryStore()
     store.write([{b"a": b"1"}])
     store.stage({b"a": b"2", b"b": b"2"})
-    store.lose_unsynced()
+    store.discard_unsynced()
     assert (store.get(b"a"), store.get(b"b")) == (b"1", None)
     assert MemoryStore(store.snapshot()).get(b"a") == b"1"
 
@@ -127,36 +127,40 @@ _BATCHES = st.lists(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture]
 )
 @given(batches=_BATCHES, durable=st.integers(0, 6), prefix=st.binary(max_size=1))
-def test_any_split_into_durable_and_staged_reads_like_a_plain_dictionary(
+def test_durable_and_staged_mix_reads_like_dict(
     tmp_path_factory: pytest.TempPathFactory,
     batches: list[dict[bytes, bytes | None]],
     durable: int,
     prefix: bytes,
 ) -> None:
-    plain: dict[bytes, bytes] = {}
+    model: dict[bytes, bytes] = {}
     folder = tmp_path_factory.mktemp("property")
-    stores: list[Store] = [MemoryStore(), LevelStore(folder / "data"), sealed(folder / "sealed")]
-    for number, batch in enumerate(batches):
+    stores: list[Store] = [
+        MemoryStore(),
+        LevelStore(folder / "data"),
+        open_sealed_store(folder / "sealed"),
+    ]
+    for index, batch in enumerate(batches):
         for key, value in batch.items():
             if value is None:
-                plain.pop(key, None)
+                model.pop(key, None)
             else:
-                plain[key] = value
+                model[key] = value
         for store in stores:
             store.stage(batch)
-            if number < durable:
+            if index < durable:
                 store.write([batch])
                 store.release(store.mark)
     for store in stores:
-        expected = sorted(pair for pair in plain.items() if pair[0].startswith(prefix))
-        found = list(store.scan(prefix))
+        expected = sorted(pair for pair in model.items() if pair[0].startswith(prefix))
+        scanned = list(store.scan(prefix))
         # An encrypted store returns each row once, in no meaningful order.
-        assert (sorted(found) if isinstance(store, SealedStore) else found) == expected
-        assert all(store.get(key) == plain.get(key) for batch in batches for key in batch)
+        assert (sorted(scanned) if isinstance(store, EncryptedStore) else scanned) == expected
+        assert all(store.get(key) == model.get(key) for batch in batches for key in batch)
         store.close()
 
 
-def test_a_second_opening_of_the_folder_is_refused_with_the_holder_named(tmp_path: Path) -> None:
+def test_second_open_error_names_lock_holder(tmp_path: Path) -> None:
     first = LevelStore(tmp_path / "data")
     with pytest.raises(OperationalError, match=r"in use by process [0-9]+"):
         LevelStore(tmp_path / "data")
@@ -164,7 +168,7 @@ def test_a_second_opening_of_the_folder_is_refused_with_the_holder_named(tmp_pat
     LevelStore(tmp_path / "data").close()
 
 
-def test_a_flipped_byte_in_a_table_surfaces_at_the_read_and_in_the_audit(tmp_path: Path) -> None:
+def test_corrupt_table_fails_get_scan_and_verify(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data", write_buffer_bytes=64 * 1024)
     for number in range(20):
         store.write([{b"k%05d" % (100 * number + i): bytes([i]) * 500 for i in range(100)}])
@@ -174,36 +178,36 @@ def test_a_flipped_byte_in_a_table_surfaces_at_the_read_and_in_the_audit(tmp_pat
         damaged[len(damaged) // 3] ^= 0x40
         table.write_bytes(damaged)
 
-    again = LevelStore(tmp_path / "data", write_buffer_bytes=64 * 1024)
+    reopened = LevelStore(tmp_path / "data", write_buffer_bytes=64 * 1024)
     with pytest.raises(OperationalError, match="damaged after key"):
-        again.verify()
+        reopened.verify()
     with pytest.raises(OperationalError, match="damaged after key"):
-        list(again.scan(b"k"))
+        list(reopened.scan(b"k"))
     with pytest.raises(OperationalError, match="cannot read key"):
-        [again.get(b"k%05d" % number) for number in range(2_000)]
-    again.close()
+        [reopened.get(b"k%05d" % number) for number in range(2_000)]
+    reopened.close()
 
 
-def test_a_database_that_cannot_be_opened_says_which(tmp_path: Path) -> None:
+def test_unopenable_database_gives_clear_error(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "ledger").write_bytes(b"a file where a folder belongs")
     with pytest.raises(OperationalError, match="cannot open the database"):
         LevelStore(tmp_path / "data")
 
 
-def test_a_flipped_bit_in_the_log_is_not_a_torn_tail(tmp_path: Path) -> None:
+def test_flipped_log_bit_is_reported_as_damage(tmp_path: Path) -> None:
     """Only an unacknowledged write at the end of the log may be missing."""
     store = LevelStore(tmp_path)
     for number in range(50):
         store.write([{b"%d" % number: bytes(400)}])
     store.close()
     [log] = (tmp_path / "ledger").glob("*.log")
-    flip(log, log.stat().st_size // 2)
+    flip_bits(log, log.stat().st_size // 2)
     with pytest.raises(OperationalError, match="files are damaged"):
         LevelStore(tmp_path)
 
 
-def test_a_database_without_its_current_file_is_not_begun_anew(tmp_path: Path) -> None:
+def test_database_without_current_file_is_not_recreated(tmp_path: Path) -> None:
     """LevelDB would create an empty database and delete the tables, so one lost rename would
     destroy the ledger.
     """
@@ -211,24 +215,24 @@ def test_a_database_without_its_current_file_is_not_begun_anew(tmp_path: Path) -
     for number in range(3):
         store.write([{b"%d %d" % (number, i): bytes(500) for i in range(100)}])
     store.close()
-    files = tmp_path / "ledger"
-    current = (files / "CURRENT").read_bytes()
-    (files / "CURRENT").unlink()
+    ledger_dir = tmp_path / "ledger"
+    current = (ledger_dir / "CURRENT").read_bytes()
+    (ledger_dir / "CURRENT").unlink()
     with pytest.raises(OperationalError, match="files are damaged"):
         LevelStore(tmp_path)
-    (files / "CURRENT").write_bytes(current)
-    again = LevelStore(tmp_path)
-    assert again.verify() == 300
-    again.close()
+    (ledger_dir / "CURRENT").write_bytes(current)
+    reopened = LevelStore(tmp_path)
+    assert reopened.verify() == 300
+    reopened.close()
 
 
-def test_a_database_whose_making_was_cut_short_is_made_then(tmp_path: Path) -> None:
+def test_interrupted_database_creation_is_completed(tmp_path: Path) -> None:
     (tmp_path / "ledger").mkdir()
     (tmp_path / "ledger" / "MANIFEST-000001").write_bytes(b"cut")
     LevelStore(tmp_path).close()
 
 
-def test_an_audit_counts_every_pair(tmp_path: Path) -> None:
+def test_verify_counts_every_pair(tmp_path: Path) -> None:
     store = LevelStore(tmp_path / "data")
     store.write([{b"%d" % number: b"" for number in range(1_000)}])
     assert store.verify() == 1_000

@@ -27,7 +27,7 @@ NOBODY = 65534
 
 
 @pytest.fixture
-def place() -> Iterator[Path]:
+def shared_folder() -> Iterator[Path]:
     """Yield a world-readable temporary directory. Pytest's own directories are private to one
     user.
     """
@@ -37,14 +37,14 @@ def place() -> Iterator[Path]:
 
 
 @contextmanager
-def read_only(folder: Path, files: int = 0o444, folders: int = 0o555) -> Iterator[None]:
+def read_only(folder: Path, file_mode: int = 0o444, folder_mode: int = 0o555) -> Iterator[None]:
     """Run the block with read-only access to `folder`. Root ignores permissions, so it switches to
     the user `nobody`.
     """
     paths = [folder, *folder.rglob("*")]
-    before = {path: stat.S_IMODE(path.stat().st_mode) for path in paths}
+    original_modes = {path: stat.S_IMODE(path.stat().st_mode) for path in paths}
     for path in reversed(paths):
-        path.chmod(folders if path.is_dir() else files)
+        path.chmod(folder_mode if path.is_dir() else file_mode)
     user = os.geteuid()
     if user == 0:
         os.seteuid(NOBODY)
@@ -52,26 +52,26 @@ def read_only(folder: Path, files: int = 0o444, folders: int = 0o555) -> Iterato
         yield
     finally:
         os.seteuid(user)
-        for path, mode in before.items():
+        for path, mode in original_modes.items():
             path.chmod(mode)
 
 
-def contents(folder: Path) -> dict[Path, bytes]:
+def read_files(folder: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
-def test_a_ledger_is_read_without_any_right_to_write_its_folder(
-    place: Path, monkeypatch: pytest.MonkeyPatch
+def test_read_only_ledger_is_readable_via_copy(
+    shared_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(resident_table, "PAGE_COST_BYTES_MIN", 1)  # make every write flush pages
     monkeypatch.setattr(page_files, "ROW_BYTES_MIN", 40)
     rows = ROWS | {schema.ACCOUNT + bytes([n]) + bytes(19): b"%d" % n for n in range(9)}
-    for folder, keys in ((place / "sealed", [OLD]), (place / "plain", [])):
+    for folder, keys in ((shared_folder / "sealed", [OLD]), (shared_folder / "plain", [])):
         store = open_store(folder, keys)
         store.write([rows])
         store.write([rows])
         store.close()
-        before = contents(folder)
+        before = read_files(folder)
         with read_only(folder):
             with pytest.raises(OperationalError, match=r"cannot write to .*: Permission denied"):
                 open_store(folder, keys)
@@ -80,43 +80,49 @@ def test_a_ledger_is_read_without_any_right_to_write_its_folder(
                 assert dict(store.scan(b"")) == rows
                 store.close()
             assert not copy.exists()
-        assert contents(folder) == before
+        assert read_files(folder) == before
 
 
-def test_a_page_of_the_accounts_is_not_written_through_the_copy(place: Path) -> None:
+def test_copy_cannot_modify_original_page_files(shared_folder: Path) -> None:
     """Page files are stored alongside the LevelDB tables, and are the only files that are ever
     rewritten.
     """
-    store = LevelStore(place)
+    store = LevelStore(shared_folder)
     for row in (b"1", b"2", b"3"):
         store.write([{PAGE + b"a": row * ROW_BYTES_MIN}])
     store.close()
-    before = contents(place)
-    with readable_copy(place) as copy:
+    before = read_files(shared_folder)
+    with readable_copy(shared_folder) as copy:
         store = LevelStore(copy)
         with pytest.raises(OperationalError, match="cannot write"):
             store.write([{PAGE + b"a": b"4" * ROW_BYTES_MIN}])
         store.close()
-    assert contents(place) == before
+    assert read_files(shared_folder) == before
 
 
-def test_the_folder_of_a_running_node_is_not_read(place: Path) -> None:
-    store = LevelStore(place / "data")
-    with pytest.raises(FolderInUse), readable_copy(place / "data"):
+def test_folder_of_running_node_cannot_be_copied(shared_folder: Path) -> None:
+    store = LevelStore(shared_folder / "data")
+    with pytest.raises(FolderInUse), readable_copy(shared_folder / "data"):
         pass
     store.close()
-    with readable_copy(place / "data"), readable_copy(place / "data"), pytest.raises(FolderInUse):
-        LevelStore(place / "data")
-    FolderLock(place / "data").release()
+    with (
+        readable_copy(shared_folder / "data"),
+        readable_copy(shared_folder / "data"),
+        pytest.raises(FolderInUse),
+    ):
+        LevelStore(shared_folder / "data")
+    FolderLock(shared_folder / "data").release()
 
 
-def test_a_folder_that_may_not_be_read_is_a_sentence(place: Path) -> None:
-    store = opened(place / "data")
+def test_unreadable_folder_gives_clear_error(shared_folder: Path) -> None:
+    store = opened(shared_folder / "data")
     store.write([ROWS])
     store.close()
-    with read_only(place / "data", files=0, folders=0):
+    with read_only(shared_folder / "data", file_mode=0, folder_mode=0):
         with pytest.raises(OperationalError, match=r"cannot read .*data.*: Permission denied"):
-            open_store(place / "data", [OLD])
-        refused = pytest.raises(OperationalError, match=r"cannot read .*data.*: Permission denied")
-        with refused, readable_copy(place / "data"):
+            open_store(shared_folder / "data", [OLD])
+        expect_error = pytest.raises(
+            OperationalError, match=r"cannot read .*data.*: Permission denied"
+        )
+        with expect_error, readable_copy(shared_folder / "data"):
             pass

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.server.process.huge_pages import allocated
+from tallystick.server.process.huge_pages import parse_anonymous_mappings
 
 MAPS = """\
 55d0c0a00000-55d0c0a21000 r--p 00000000 fe:00 131 /usr/bin/python3.11
@@ -18,10 +18,10 @@ MAPS = """\
 7f1a20000000-7f1a20100000 rw-s 00000000 00:01 12 /dev/zero (deleted)
 7ffd3f000000-7ffd3f021000 rw-p 00000000 00:00 0 [stack]
 """
-ALLOWED = Path("/sys/kernel/mm/transparent_hugepage/enabled")
-LINUX = tuple(int(part) for part in platform.release().split(".")[:2])
+HUGE_PAGE_SETTING = Path("/sys/kernel/mm/transparent_hugepage/enabled")
+KERNEL_VERSION = tuple(int(part) for part in platform.release().split(".")[:2])
 
-MOVES = """
+HUGE_PAGE_SCRIPT = """
 from pathlib import Path
 from random import Random
 from tallystick.server.process.huge_pages import use_large_pages
@@ -37,18 +37,22 @@ print(got, large())
 """
 
 
-def test_only_what_is_allocated_counts() -> None:
-    assert list(allocated(MAPS)) == [
+def test_only_heap_and_anonymous_mappings_are_listed() -> None:
+    assert list(parse_anonymous_mappings(MAPS)) == [
         (0x55D0C1B00000, 0x55D0C1F00000),
         (0x7F1A00000000, 0x7F1A00400000),
     ]
 
 
 @pytest.mark.skipif(
-    LINUX < (6, 1) or not ALLOWED.exists() or "[never]" in ALLOWED.read_text("utf-8"),
+    KERNEL_VERSION < (6, 1)
+    or not HUGE_PAGE_SETTING.exists()
+    or "[never]" in HUGE_PAGE_SETTING.read_text("utf-8"),
     reason="this system gives no large pages when it is asked",
 )
-def test_memory_moves_and_keeps_its_contents() -> None:
-    done = subprocess.run([sys.executable, "-c", MOVES], capture_output=True, text=True, check=True)
-    got, large_kb = map(int, done.stdout.split())
-    assert large_kb >= got * 2048 > 0
+def test_moving_to_huge_pages_keeps_memory_contents() -> None:
+    result = subprocess.run(
+        [sys.executable, "-c", HUGE_PAGE_SCRIPT], capture_output=True, text=True, check=True
+    )
+    page_count, large_kb = map(int, result.stdout.split())
+    assert large_kb >= page_count * 2048 > 0

@@ -9,46 +9,46 @@ import threading
 
 import pytest
 
-from tallystick.server.process.log_writer import WAITING_BYTES_MAX, LogOutput
+from tallystick.server.process.log_writer import QUEUE_BYTES_MAX, LogOutput
 
 
-class Disk:
+class FakeDisk:
     """A fake disk that accepts `room` bytes and then reports that it is full."""
 
-    def __init__(self, room: int) -> None:
-        self.room = room
+    def __init__(self, free_bytes: int) -> None:
+        self.free_bytes = free_bytes
         self.text = b""
 
     def write(self, data: bytes) -> int:
-        if not self.room:
+        if not self.free_bytes:
             raise OSError(errno.ENOSPC, "No space left on device")
-        taken = data[: self.room]
-        self.room -= len(taken)
-        self.text += taken
-        return len(taken)
+        written = data[: self.free_bytes]
+        self.free_bytes -= len(written)
+        self.text += written
+        return len(written)
 
 
-def test_lines_are_written_whole_and_in_their_order() -> None:
-    disk = Disk(10**6)
+def test_lines_are_written_complete_and_in_order() -> None:
+    disk = FakeDisk(10**6)
     output = LogOutput(disk.write)
     for number in range(1_000):
         output.write(f"line {number}\n")
-    assert output.finish(60)
+    assert output.drain(60)
     assert disk.text.decode().splitlines() == [f"line {number}" for number in range(1_000)]
     assert output.dropped == 0
 
 
-def test_a_full_disk_loses_lines_and_the_log_says_how_many_once_there_is_room() -> None:
-    disk = Disk(len("first\nsec"))
+def test_full_disk_drops_lines_and_reports_count() -> None:
+    disk = FakeDisk(len("first\nsec"))
     output = LogOutput(disk.write, now=lambda: "2026-01-05T12:00:00Z")
     for line in ("first\n", "second\n", "third\n"):
         output.write(line)
-        assert output.finish(60)
+        assert output.drain(60)
     assert (disk.text, output.dropped) == (b"first\nsec", 2)
-    disk.room = 10**6
+    disk.free_bytes = 10**6
     output.write("fourth\n")
     output.write("fifth\n")
-    assert output.finish(60)
+    assert output.drain(60)
     assert disk.text.decode().splitlines() == [
         "first",
         "sec",
@@ -58,45 +58,45 @@ def test_a_full_disk_loses_lines_and_the_log_says_how_many_once_there_is_room() 
     ]
 
 
-def test_a_reader_that_has_gone_is_no_error() -> None:
-    read, write = os.pipe()
-    os.close(read)
-    output = LogOutput(lambda data: os.write(write, data))
+def test_closed_pipe_drops_lines_without_error() -> None:
+    read_fd, write_fd = os.pipe()
+    os.close(read_fd)
+    output = LogOutput(lambda data: os.write(write_fd, data))
     output.write("nobody hears this\n")
-    assert output.finish(60)
+    assert output.drain(60)
     assert output.dropped == 1
-    os.close(write)
+    os.close(write_fd)
 
 
-def test_a_reader_that_sleeps_holds_nobody_up_and_what_waits_for_it_is_bounded() -> None:
+def test_blocked_reader_does_not_block_and_buffer_is_limited() -> None:
     awake = threading.Event()
-    heard: list[bytes] = []
+    chunks: list[bytes] = []
 
     def write(data: bytes) -> int:
         awake.wait()
-        heard.append(data)
+        chunks.append(data)
         return len(data)
 
     output = LogOutput(write)
     line = "x" * 1023 + "\n"
-    lines = 2 * WAITING_BYTES_MAX // len(line)
-    for _ in range(lines):
+    line_count = 2 * QUEUE_BYTES_MAX // len(line)
+    for _ in range(line_count):
         output.write(line)
-    assert not output.finish(0)
-    lost = output.dropped
+    assert not output.drain(0)
+    dropped = output.dropped
     # Lines that the writer thread has already dequeued, from one line to a whole chunk, do not
     # count toward the limit.
-    assert lines // 2 - 64 <= lost <= lines // 2
+    assert line_count // 2 - 64 <= dropped <= line_count // 2
     awake.set()
-    assert output.finish(60)
-    assert b"".join(heard).count(line.encode()) == lines - lost
-    assert output.dropped == lost
+    assert output.drain(60)
+    assert b"".join(chunks).count(line.encode()) == line_count - dropped
+    assert output.dropped == dropped
 
 
 @pytest.mark.parametrize("reads", [True, False], ids=["the reader sleeps", "the reader has gone"])
-def test_the_exit_code_is_the_nodes_own_whatever_becomes_of_its_output(reads: bool) -> None:
+def test_exit_code_is_kept_when_output_is_blocked_or_closed(reads: bool) -> None:
     """By default, Python would exit with code 120 or block forever."""
-    story = (
+    script = (
         "import os, sys\n"
         "from tallystick.server.process.log_writer import LogOutput, detach_output\n"
         "log = LogOutput()\n"
@@ -106,22 +106,22 @@ def test_the_exit_code_is_the_nodes_own_whatever_becomes_of_its_output(reads: bo
         "detach_output()\n"
         "sys.exit(70)\n"
     )
-    read, write = os.pipe()
-    buffered = {**os.environ, "PYTHONUNBUFFERED": ""}
-    command = [sys.executable, "-c", story]
-    process = subprocess.Popen(command, stdout=write, stderr=write, env=buffered)
-    os.close(write)
+    read_fd, write_fd = os.pipe()
+    env = {**os.environ, "PYTHONUNBUFFERED": ""}
+    command = [sys.executable, "-c", script]
+    process = subprocess.Popen(command, stdout=write_fd, stderr=write_fd, env=env)
+    os.close(write_fd)
     if not reads:
-        os.close(read)
+        os.close(read_fd)
     try:
         assert process.wait(60) == 70
     finally:
         process.kill()
         if reads:
-            os.close(read)
+            os.close(read_fd)
 
 
-def test_a_process_whose_first_line_comes_while_the_interpreter_ends_does_end() -> None:
+def test_first_line_during_interpreter_shutdown_does_not_hang() -> None:
     program = """
 from tallystick.server.process.log_writer import LogOutput
 
@@ -135,13 +135,13 @@ class Late:
 
 late = Late()
 """
-    run = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, timeout=60, check=True
     )
-    assert run.stdout == b"ended\n"
+    assert result.stdout == b"ended\n"
 
 
-def test_errors_that_nobody_caught_are_lines_of_json_too() -> None:
+def test_uncaught_errors_are_logged_as_json() -> None:
     script = """
 import threading
 from tallystick.server.process.log_setup import configure_logging
@@ -152,11 +152,11 @@ thread.start()
 thread.join()
 raise ValueError("in the end")
 """
-    run = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, text=True, check=False
     )
-    first, second = (json.loads(line) for line in run.stderr.splitlines())
+    first, second = (json.loads(line) for line in result.stderr.splitlines())
     assert (first["event"], first["thread"], first["node"]) == ("not caught", "worker", "bank-a")
     assert "ValueError: in a thread" in first["exception"]
     assert "ValueError: in the end" in second["exception"]
-    assert run.returncode == 1
+    assert result.returncode == 1

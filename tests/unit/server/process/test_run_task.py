@@ -13,12 +13,12 @@ from tallystick.server.process.supervisor import Component, Supervisor
 
 @pytest.fixture(autouse=True)
 def _restore_sighup() -> Iterator[None]:
-    before = signal.getsignal(signal.SIGHUP)
+    previous_handler = signal.getsignal(signal.SIGHUP)
     yield
-    signal.signal(signal.SIGHUP, before)
+    signal.signal(signal.SIGHUP, previous_handler)
 
 
-def supervised(events: list[str]) -> Supervisor:
+def make_supervisor(events: list[str]) -> Supervisor:
     async def start() -> None:
         events.append("start")
 
@@ -28,7 +28,7 @@ def supervised(events: list[str]) -> Supervisor:
     return Supervisor([Component("database", start, stop)])
 
 
-async def test_a_task_finishes_within_its_grace_period_despite_a_second_signal(
+async def test_task_finishes_in_grace_period_despite_second_signal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     events: list[str] = []
@@ -42,11 +42,11 @@ async def test_a_task_finishes_within_its_grace_period_despite_a_second_signal(
         await asyncio.sleep(0.01)
         events.append("finished")
 
-    await supervised(events).run_task(work, grace_s=60)
+    await make_supervisor(events).run_task(work, grace_s=60)
     assert events == ["start", "finished", "stop"]
 
 
-async def test_a_cancelled_task_cleans_up_before_the_components_stop() -> None:
+async def test_cancelled_task_cleans_up_before_components_stop() -> None:
     events: list[str] = []
 
     async def work(_: asyncio.Event) -> None:
@@ -57,16 +57,16 @@ async def test_a_cancelled_task_cleans_up_before_the_components_stop() -> None:
             await asyncio.sleep(0.01)
             events.append("saved")
 
-    await supervised(events).run_task(work)
+    await make_supervisor(events).run_task(work)
     assert events == ["start", "saved", "stop"]
 
 
-async def test_an_error_of_the_task_is_raised_after_the_components_stop() -> None:
+async def test_task_error_is_raised_after_components_stop() -> None:
     events: list[str] = []
 
     async def work(_: asyncio.Event) -> None:
         raise OperationalError("the disk is full")
 
     with pytest.raises(OperationalError, match="disk is full"):
-        await supervised(events).run_task(work, grace_s=60)
+        await make_supervisor(events).run_task(work, grace_s=60)
     assert events == ["start", "stop"]

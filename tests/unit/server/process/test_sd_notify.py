@@ -8,7 +8,7 @@ import pytest
 from tallystick.server.process.sd_notify import notify_service_manager
 
 
-def test_a_manager_that_listens_hears_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notification_reaches_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
@@ -16,7 +16,7 @@ def test_a_manager_that_listens_hears_it(tmp_path: Path, monkeypatch: pytest.Mon
         assert manager.recv(100) == b"READY=1\nSTATUS=on"
 
 
-def test_a_socket_without_a_file_is_known_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_abstract_socket_is_supported(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind("")  # the kernel assigns an abstract socket name
         monkeypatch.setenv("NOTIFY_SOCKET", "@" + manager.getsockname()[1:].decode())
@@ -25,6 +25,6 @@ def test_a_socket_without_a_file_is_known_too(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("address", ["", "nonsense", "/there/is/none"])
-def test_without_a_manager_nothing_happens(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_socket_is_ignored(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", address)
     notify_service_manager("READY=1")

@@ -14,7 +14,7 @@ from tallystick.server import bounds
 from tallystick.server.ratelimit.quotas import Quotas, RequestRules, WindowStore
 
 
-class Seconds:
+class FakeClock:
     def __init__(self) -> None:
         self.now = 1_000.0
 
@@ -22,8 +22,8 @@ class Seconds:
         return self.now
 
 
-def test_the_window_moves_with_time_and_does_not_jump() -> None:
-    clock = Seconds()
+def test_window_slides_with_time() -> None:
+    clock = FakeClock()
     limiter, item = MovingWindowRateLimiter(WindowStore(clock)), RateLimitItemPerSecond(3)
     clock.now = 1_000.9
     assert [limiter.hit(item, "a") for _ in range(4)] == [True, True, True, False]
@@ -33,23 +33,23 @@ def test_the_window_moves_with_time_and_does_not_jump() -> None:
     assert limiter.hit(item, "a")
 
 
-def test_a_request_that_does_not_fit_takes_nothing() -> None:
-    quotas = Quotas(10, 100, 1_000, Seconds())
-    quotas.take_transactions("a", None, 60)
+def test_refused_request_consumes_no_quota() -> None:
+    quotas = Quotas(10, 100, 1_000, FakeClock())
+    quotas.consume_transactions("a", None, 60)
     with pytest.raises(Refused, match="QUOTA_SPENT"):
-        quotas.take_transactions("a", None, 41)
-    quotas.take_transactions("a", None, 40)
-    quotas.take_transactions("b", None, 100)
+        quotas.consume_transactions("a", None, 41)
+    quotas.consume_transactions("a", None, 40)
+    quotas.consume_transactions("b", None, 100)
 
 
-def test_more_than_the_whole_quota_in_one_request_never_fits() -> None:
-    quotas = Quotas(10, 100, 1_000, Seconds())
+def test_request_larger_than_quota_is_refused() -> None:
+    quotas = Quotas(10, 100, 1_000, FakeClock())
     with pytest.raises(Refused, match="100 transactions per second"):
-        quotas.take_transactions("a", None, 101)
+        quotas.consume_transactions("a", None, 101)
 
 
-def test_the_statistics_of_the_library_agree() -> None:
-    clock = Seconds()
+def test_window_stats_report_remaining_quota() -> None:
+    clock = FakeClock()
     limiter, item = MovingWindowRateLimiter(WindowStore(clock)), RateLimitItemPerSecond(5)
     limiter.hit(item, "a", cost=2)
     clock.now += 0.5
@@ -59,86 +59,89 @@ def test_the_statistics_of_the_library_agree() -> None:
     assert limiter.get_window_stats(item, "a").remaining == 4
 
 
-def test_tracked_principals_are_bounded_and_the_longest_idle_is_forgotten() -> None:
-    store = WindowStore(Seconds(), keys_max=2)
+def test_store_evicts_least_recently_used_principal() -> None:
+    store = WindowStore(FakeClock(), keys_max=2)
     for key in ("a", "b", "a", "c"):
         store.acquire_entry(key, 10, 1)
     assert [store.get_moving_window(key, 10, 1)[1] for key in ("a", "b", "c")] == [2, 0, 1]
     assert store.reset() == 2
 
 
-def test_the_crowd_that_waits_is_bounded_in_all_and_for_each() -> None:
-    quotas = Quotas(10, 10, 1_000, Seconds())
-    share = bounds.WAITING_PER_PRINCIPAL_MAX
-    with ExitStack() as all_:
-        first = all_.enter_context(ExitStack())
-        first.enter_context(quotas.waiting.of("a", 1))
-        for _ in range(share - 1):
-            all_.enter_context(quotas.waiting.of("a", 1))
+def test_waiting_requests_are_limited_overall_and_per_principal() -> None:
+    quotas = Quotas(10, 10, 1_000, FakeClock())
+    per_principal_max = bounds.WAITING_PER_PRINCIPAL_MAX
+    with ExitStack() as stack:
+        first_stack = stack.enter_context(ExitStack())
+        first_stack.enter_context(quotas.waiting.reserve("a", 1))
+        for _ in range(per_principal_max - 1):
+            stack.enter_context(quotas.waiting.reserve("a", 1))
         with pytest.raises(Refused, match="OVERLOADED"):
-            all_.enter_context(quotas.waiting.of("a", 1))
-        for number in range(bounds.WAITING_MAX - share):
-            all_.enter_context(quotas.waiting.of(f"p{number}", 1))
+            stack.enter_context(quotas.waiting.reserve("a", 1))
+        for number in range(bounds.WAITING_MAX - per_principal_max):
+            stack.enter_context(quotas.waiting.reserve(f"p{number}", 1))
         with pytest.raises(Refused, match="OVERLOADED"):
-            all_.enter_context(quotas.waiting.of("z", 1))
-        first.close()
-        all_.enter_context(quotas.waiting.of("z", 1))
+            stack.enter_context(quotas.waiting.reserve("z", 1))
+        first_stack.close()
+        stack.enter_context(quotas.waiting.reserve("z", 1))
 
 
-def test_principals_of_one_participant_share_its_quota_and_nobody_elses() -> None:
-    quotas = Quotas(10, 100, 150, Seconds())
-    one, other = ParticipantId(1), ParticipantId(2)
-    quotas.take_transactions("a", one, 100)
+def test_principals_share_their_participant_quota() -> None:
+    quotas = Quotas(10, 100, 150, FakeClock())
+    first_bank, second_bank = ParticipantId(1), ParticipantId(2)
+    quotas.consume_transactions("a", first_bank, 100)
     with pytest.raises(Refused, match=r"QUOTA_SPENT.*participant"):
-        quotas.take_transactions("b", one, 51)
-    quotas.take_transactions("c", one, 50)
-    quotas.take_transactions("d", other, 100)
-    quotas.take_transactions("e", None, 100)
+        quotas.consume_transactions("b", first_bank, 51)
+    quotas.consume_transactions("c", first_bank, 50)
+    quotas.consume_transactions("d", second_bank, 100)
+    quotas.consume_transactions("e", None, 100)
 
 
-def test_what_the_participants_quota_refuses_takes_nothing_of_the_principals() -> None:
-    clock = Seconds()
+def test_participant_refusal_consumes_no_principal_quota() -> None:
+    clock = FakeClock()
     quotas, bank = Quotas(10, 100, 150, clock), ParticipantId(1)
-    quotas.take_transactions("a", bank, 100)
+    quotas.consume_transactions("a", bank, 100)
     clock.now += 0.9
     with pytest.raises(Refused, match="participant"):
-        quotas.take_transactions("b", bank, 51)
+        quotas.consume_transactions("b", bank, 51)
     clock.now += 0.2  # the usage of `a` has expired; a charge for the refusal of `b` would not have
-    quotas.take_transactions("b", bank, 100)
+    quotas.consume_transactions("b", bank, 100)
 
 
-def test_looks_have_a_bound_of_their_own_however_large_the_quota_is() -> None:
-    clock = Seconds()
+def test_lookups_have_separate_limit() -> None:
+    clock = FakeClock()
     quotas = Quotas(10, 1_000_000, 1_000_000, clock)
-    quotas.take_transactions("a", None, 1_000_000)
-    assert quotas.take_lookups("a", bounds.LOOKUPS_PER_S_MAX - 1) == bounds.LOOKUPS_PER_S_MAX - 1
-    assert [quotas.take_lookups("a", 5) for _ in range(2)] == [1, 0]
-    assert quotas.take_lookups("b", 5) == 5
+    quotas.consume_transactions("a", None, 1_000_000)
+    assert quotas.consume_lookups("a", bounds.LOOKUPS_PER_S_MAX - 1) == bounds.LOOKUPS_PER_S_MAX - 1
+    assert [quotas.consume_lookups("a", 5) for _ in range(2)] == [1, 0]
+    assert quotas.consume_lookups("b", 5) == 5
     clock.now += 1.1
-    assert quotas.take_lookups("a", 5) == 5
+    assert quotas.consume_lookups("a", 5) == 5
 
 
-def test_of_a_request_that_never_fits_as_much_is_taken_as_is_left() -> None:
-    quotas, bank = Quotas(10, 100, 150, Seconds()), ParticipantId(1)
-    assert (quotas.request_max(None), quotas.request_max(bank)) == (100, 100)
-    quotas.take_transactions("a", bank, 90)
-    assert quotas.take_some("a", bank, 100) == 10
-    assert quotas.take_some("b", bank, 100) == 50
+def test_take_some_grants_remaining_quota() -> None:
+    quotas, bank = Quotas(10, 100, 150, FakeClock()), ParticipantId(1)
+    assert (
+        quotas.transactions_per_request_max(None),
+        quotas.transactions_per_request_max(bank),
+    ) == (100, 100)
+    quotas.consume_transactions("a", bank, 90)
+    assert quotas.consume_up_to("a", bank, 100) == 10
+    assert quotas.consume_up_to("b", bank, 100) == 50
     with pytest.raises(Refused, match="QUOTA_SPENT"):
-        quotas.take_some("c", bank, 100)
+        quotas.consume_up_to("c", bank, 100)
 
 
-def test_a_bank_and_a_route_have_limits_of_their_own() -> None:
-    quotas = Quotas(10, 1, 1, Seconds(), rules=RequestRules(5, {"statement": 2}))
+def test_banks_and_routes_have_separate_limits() -> None:
+    quotas = Quotas(10, 1, 1, FakeClock(), rules=RequestRules(5, {"statement": 2}))
     bank = ParticipantId(2)
     for principal in ("till-1", "till-2", "till-3"):
-        quotas.take_request(principal, bank, "history")
-    quotas.take_request("till-1", bank, "statement")
-    quotas.take_request("till-2", bank, "statement")
+        quotas.consume_request(principal, bank, "history")
+    quotas.consume_request("till-1", bank, "statement")
+    quotas.consume_request("till-2", bank, "statement")
     with pytest.raises(Refused, match="The bank's quota is 5 requests per second"):
-        quotas.take_request("till-3", bank, "history")
+        quotas.consume_request("till-3", bank, "history")
     for _ in range(2):
-        quotas.take_request("regulator", None, "statement")
+        quotas.consume_request("regulator", None, "statement")
     with pytest.raises(Refused, match="The quota of statement is 2 requests per second"):
-        quotas.take_request("regulator", None, "statement")
-    quotas.take_request("other bank", ParticipantId(3), "statement")
+        quotas.consume_request("regulator", None, "statement")
+    quotas.consume_request("other bank", ParticipantId(3), "statement")

@@ -15,16 +15,16 @@ from tallystick.server.ratelimit import redis_quotas
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_address import redis_address
 from tallystick.server.ratelimit.redis_quotas import (
+    EXHAUSTED_BACKOFF_S,
     LEASE_S,
-    SHUT_S,
-    Counter,
     QuotaLeases,
     RedisCounter,
+    SharedCounter,
 )
-from tallystick.server.ratelimit.settings import limits_of, parse_route_limits
+from tallystick.server.ratelimit.settings import build_limits, parse_route_limits
 
 
-class Seconds:
+class FakeClock:
     def __init__(self) -> None:
         self.now = 1_000.0
 
@@ -32,17 +32,17 @@ class Seconds:
         return self.now
 
 
-class Together(Counter):
+class FakeSharedCounter(SharedCounter):
     """An in-memory replacement for the Redis counter, with windows that never expire."""
 
     def __init__(self) -> None:
         self.counts: dict[str, int] = {}
-        self.asked = 0
-        self.away = False
+        self.request_count = 0
+        self.is_down = False
 
     def take(self, key: str, limit: int, window_s: int, amount: int) -> bool | None:
-        self.asked += 1
-        if self.away:
+        self.request_count += 1
+        if self.is_down:
             return None
         if self.counts.get(key, 0) + amount > limit:
             return False
@@ -50,40 +50,40 @@ class Together(Counter):
         return True
 
 
-def admitted(gateways: list[Quotas], attempts: int, principal: str = "alder") -> int:
+def count_admitted(gateways: list[Quotas], attempts: int, principal: str = "alder") -> int:
     """Send `attempts` requests to the gateways in round-robin order and return how many are
     admitted.
     """
     count = 0
     for quotas, _ in zip(cycle(gateways), range(attempts), strict=False):
         try:
-            quotas.take_request(principal)
+            quotas.consume_request(principal)
             count += 1
         except Refused:
             pass
     return count
 
 
-def gateways(counter: Counter, clock: Seconds, count: int = 3) -> list[Quotas]:
+def make_gateways(counter: SharedCounter, clock: FakeClock, count: int = 3) -> list[Quotas]:
     return [Quotas(200, 1, 1, clock, leases=QuotaLeases(counter, clock)) for _ in range(count)]
 
 
-def test_three_gateways_admit_one_quota_and_ask_for_a_slice_at_a_time() -> None:
-    counter, clock = Together(), Seconds()
-    three = gateways(counter, clock)
-    assert admitted(three, 2_000) == 200
-    assert counter.asked < 100
-    assert admitted(three, 100, "birch") == 100
+def test_gateways_share_one_quota_through_leases() -> None:
+    counter, clock = FakeSharedCounter(), FakeClock()
+    gateway_quotas = make_gateways(counter, clock)
+    assert count_admitted(gateway_quotas, 2_000) == 200
+    assert counter.request_count < 100
+    assert count_admitted(gateway_quotas, 100, "birch") == 100
 
 
-def test_while_nobody_counts_for_all_each_gateway_counts_by_itself() -> None:
-    counter, clock = Together(), Seconds()
-    counter.away = True
-    assert admitted(gateways(counter, clock), 2_000) == 600
+def test_gateways_count_locally_while_counter_is_down() -> None:
+    counter, clock = FakeSharedCounter(), FakeClock()
+    counter.is_down = True
+    assert count_admitted(make_gateways(counter, clock), 2_000) == 600
 
 
-def test_a_slice_that_nobody_spends_is_void_and_a_spent_quota_is_asked_for_again() -> None:
-    counter, clock = Together(), Seconds()
+def test_unused_lease_expires_and_spent_quota_is_retried() -> None:
+    counter, clock = FakeSharedCounter(), FakeClock()
     leases = QuotaLeases(counter, clock)
     assert all(
         leases.take("a", 100, 1, 1) for _ in range(4)
@@ -94,42 +94,42 @@ def test_a_slice_that_nobody_spends_is_void_and_a_spent_quota_is_asked_for_again
     counter.counts["a"] = 100
     assert leases.take("a", 100, 1, 1)  # the last unit of its lease
     assert not leases.take("a", 100, 1, 1)
-    counter.counts["a"], asked = 0, counter.asked
+    counter.counts["a"], request_count = 0, counter.request_count
     assert not leases.take("a", 100, 1, 1)
-    assert counter.asked == asked
-    clock.now += SHUT_S
+    assert counter.request_count == request_count
+    clock.now += EXHAUSTED_BACKOFF_S
     assert leases.take("a", 100, 1, 1)
 
 
-def test_gateways_that_are_remembered_are_bounded() -> None:
-    counter, clock = Together(), Seconds()
+def test_tracked_leases_are_limited() -> None:
+    counter, clock = FakeSharedCounter(), FakeClock()
     leases = QuotaLeases(counter, clock, keys_max=2)
     for key in "aabcaa":
         leases.take(key, 100, 1, 1)
     assert counter.counts["a"] == 3 + 3  # its lease was evicted with it
 
 
-class Refusing(socketserver.StreamRequestHandler):
+class OutOfMemoryRedis(socketserver.StreamRequestHandler):
     """A fake Redis that is out of memory. It answers PING and refuses all writes."""
 
     def handle(self) -> None:
-        while head := self.rfile.readline():
-            words = []
-            for _ in range(int(head[1:])):
+        while header := self.rfile.readline():
+            args = []
+            for _ in range(int(header[1:])):
                 length = int(self.rfile.readline()[1:])
-                words.append(self.rfile.read(length + 2)[:-2].upper())
-            kind = words[0]
-            if kind.startswith(b"EVAL"):
+                args.append(self.rfile.read(length + 2)[:-2].upper())
+            command = args[0]
+            if command.startswith(b"EVAL"):
                 self.server.tried.release()  # type: ignore[attr-defined]
-            known = {b"PING": b"+PONG", b"CLIENT": b"+OK", b"SELECT": b"+OK"}
-            self.wfile.write(known.get(kind, b"-OOM command not allowed") + b"\r\n")
+            replies = {b"PING": b"+PONG", b"CLIENT": b"+OK", b"SELECT": b"+OK"}
+            self.wfile.write(replies.get(command, b"-OOM command not allowed") + b"\r\n")
 
 
-def test_a_redis_that_answers_and_refuses_writes_counts_for_nobody(
+def test_redis_that_refuses_writes_is_unavailable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(redis_quotas, "AGAIN_S", 0.0)
-    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Refusing) as server:
+    monkeypatch.setattr(redis_quotas, "RETRY_S", 0.0)
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), OutOfMemoryRedis) as server:
         server.daemon_threads = True
         server.tried = Semaphore(0)  # type: ignore[attr-defined]
         Thread(target=server.serve_forever, daemon=True).start()
@@ -139,7 +139,7 @@ def test_a_redis_that_answers_and_refuses_writes_counts_for_nobody(
             assert server.tried.acquire(timeout=60)  # type: ignore[attr-defined]
             assert not counter.is_available
             assert counter.take("alder", 100, 1, 1) is None
-        counter._away.clear()  # stop its thread from retrying a port that a later test may use
+        counter._disconnected.clear()  # stop its thread from retrying a port that a later test may use
         server.shutdown()
 
 
@@ -153,32 +153,32 @@ def test_a_redis_that_answers_and_refuses_writes_counts_for_nobody(
         ("redis://redis/0?ca_file=ca.pem", "rediss://"),
     ],
 )
-def test_a_wrong_address_is_named_without_its_password(url: str, sentence: str) -> None:
+def test_invalid_redis_url_gives_clear_error(url: str, sentence: str) -> None:
     with pytest.raises(OperationalError, match=sentence):
         redis_address(url, Path())
 
 
-def test_an_address_names_its_secrets_by_files_beside_the_configuration(tmp_path: Path) -> None:
+def test_redis_url_reads_password_file_and_hides_secret(tmp_path: Path) -> None:
     (tmp_path / "word").write_text("pass word\n")
     address = redis_address("rediss://books@cache:6380/2?password_file=word", tmp_path)
     assert (address.host, address.port, address.database, address.tls) == ("cache", 6380, 2, True)
-    options = address.client().connection_pool.connection_kwargs
+    options = address.create_client().connection_pool.connection_kwargs
     assert (options["username"], options["password"]) == ("books", "pass word")
     with pytest.raises(OperationalError, match="No such file"):
-        redis_address("redis://cache?password_file=none", tmp_path).client()
+        redis_address("redis://cache?password_file=none", tmp_path).create_client()
     assert "secret" not in repr(redis_address("redis://:secret@cache", tmp_path))
 
 
-def test_limits_of_routes_are_read_as_people_write_them() -> None:
+def test_route_limits_are_parsed_and_validated() -> None:
     assert parse_route_limits(" statement = 5,history=100, ") == {"statement": 5, "history": 100}
     assert parse_route_limits("") == {}
-    for wrong in ("statement", "statement=0", "=5", "statement=five"):
+    for invalid in ("statement", "statement=0", "=5", "statement=five"):
         with pytest.raises(OperationalError, match="such as statement=5"):
-            parse_route_limits(wrong)
+            parse_route_limits(invalid)
 
 
 @dataclass(frozen=True)
-class Written:
+class LimitSettings:
     """The rate limit settings as they appear in a configuration file."""
 
     route_requests_per_s: str
@@ -186,11 +186,11 @@ class Written:
     limits_store: str = ""
 
 
-def test_a_mistyped_route_is_named_and_not_left_without_a_limit(tmp_path: Path) -> None:
-    known = {"statement", "history"}
-    limits = limits_of(Written("statement=5"), tmp_path, 1, known)
+def test_unknown_route_in_limits_is_refused(tmp_path: Path) -> None:
+    routes = {"statement", "history"}
+    limits = build_limits(LimitSettings("statement=5"), tmp_path, 1, routes)
     assert limits.rules.route_per_s == {"statement": 5}
     with pytest.raises(
         OperationalError, match="unknown route 'statment'; the routes are history, statement"
     ):
-        limits_of(Written("history=9, statment=5"), tmp_path, 1, known)
+        build_limits(LimitSettings("history=9, statment=5"), tmp_path, 1, routes)

@@ -7,7 +7,7 @@ import pytest
 
 from tallystick.services.books.database import Database, open_database
 from tallystick.services.personal_data.vault import Vault
-from tests.books.keys import new_vault
+from tests.books.keys import create_vault
 from tests.books.postgres import server, url
 
 __all__ = ["database", "server", "url"]
@@ -16,14 +16,14 @@ __all__ = ["database", "server", "url"]
 @pytest.fixture
 async def database(url: str) -> AsyncIterator[Database]:
     """An open, empty database, parametrized over both engines."""
-    opened = open_database(url)
-    yield opened
-    await opened.close()
+    instance = open_database(url)
+    yield instance
+    await instance.close()
 
 
 @pytest.fixture
 def vault(tmp_path: Path) -> Iterator[Vault]:
     """A vault for data subjects' keys."""
-    made = new_vault(tmp_path)
-    yield made
-    made.close()
+    instance = create_vault(tmp_path)
+    yield instance
+    instance.close()

@@ -15,12 +15,12 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books import key_reconciliation
 from tallystick.services.books.backup import restoration
 from tallystick.services.books.backup.creation import create_backup
-from tallystick.services.books.backup.postgres_store import client_settings
-from tallystick.services.books.backup.restoration import Source
-from tallystick.services.books.backup.stores import store_at
+from tallystick.services.books.backup.postgres_store import build_client_settings
+from tallystick.services.books.backup.restoration import RestoreSource
+from tallystick.services.books.backup.stores import open_backup_store
 from tallystick.services.books.cases.filing import file_alerts
 from tallystick.services.books.database import open_database
-from tallystick.services.books.erasure import erase, subject_data
+from tallystick.services.books.erasure import erase_subject, load_subject_data
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store import (
     notes,
@@ -28,26 +28,26 @@ from tallystick.services.books.store import (
     screening_hits,
     screening_lists,
 )
-from tallystick.services.books.sync.alerts import BooksAlertKind, open_alerts_of_kind
+from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.personal_data.identifiers import account_mark, name_mark
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
 from tallystick.services.personal_data.vault import open_vault
-from tests.books.customers import BANK, two_customers
+from tests.books.customers import BANK_VIEWER, build_books_with_two_customers
 from tests.unit.services.fraud.screening.screening_bank import blocked_payments
 
 only_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
 only_postgresql = pytest.mark.parametrize("url", ["postgresql"], indirect=True)
 
 
-class Site:
+class Installation:
     """An installation with default settings. Its services run only inside `running`."""
 
     def __init__(self, url: str, folder: Path) -> None:
-        self.url, self.folder, self.is_file = url, folder, url.startswith("sqlite")
+        self.url, self.folder, self.is_sqlite = url, folder, url.startswith("sqlite")
         self.genesis = None
 
-    def vault(self):
+    def open_key_vault(self):
         settings = SimpleNamespace(database=self.url, people_keys="")
         return closing(open_vault(settings, self.folder / "books.toml"))
 
@@ -55,61 +55,69 @@ class Site:
     async def running(self):
         database = open_database(self.url)
         try:
-            with self.vault() as vault:
+            with self.open_key_vault() as vault:
                 if self.genesis is None:
                     vault.begin()
-                    books, self.erika, self.max = await two_customers(database, vault)
+                    books, self.erika, self.max = await build_books_with_two_customers(
+                        database, vault
+                    )
                     self.genesis = books.genesis
                 books = Books(database, self.genesis, vault=vault)
-                await key_reconciliation.prepare(books)
+                await key_reconciliation.prepare_databases(books)
                 await key_reconciliation.check_at_startup(books)
                 yield books
         finally:
             await database.close()
 
     def back_up(self):
-        with self.vault() as vault:
-            places = self.folder / "backups", self.folder / "key-backups"
-            return create_backup(store_at(self.url), vault.keys, *places)
+        with self.open_key_vault() as vault:
+            folders = self.folder / "backups", self.folder / "key-backups"
+            return create_backup(open_backup_store(self.url), vault.keys, *folders)
 
     async def restore(self, backup, **options):
-        with self.vault() as vault:
-            source = Source(backup.folder, **options)
+        with self.open_key_vault() as vault:
+            source = RestoreSource(backup.folder, **options)
             return await restoration.restore(self.url, vault, self.genesis, KINDS, source)
 
     async def erase_erika(self):
         async with self.running() as books:
-            known = await subject_data(books, KINDS, *books.keys.meant("Erika Mustermann"))
-            await erase(books, KINDS, known.subject, wait_s=0)
-            return known.subject.ids
+            data = await load_subject_data(
+                books, KINDS, *books.keys.search_persons("Erika Mustermann")
+            )
+            await erase_subject(books, KINDS, data.subject, wait_s=0)
+            return data.subject.ids
 
-    def sql(self, *statements: str) -> None:
-        with self.vault() as vault:
-            vault.keys.write(lambda keys: [keys.execute(text(each)) for each in statements])
+    def run_key_sql(self, *statements: str) -> None:
+        with self.open_key_vault() as vault:
+            vault.keys.write(
+                lambda keys: [keys.execute(text(statement)) for statement in statements]
+            )
 
     def lose_keys(self) -> None:
-        if self.is_file:
+        if self.is_sqlite:
             (self.folder / "people-keys.sqlite").unlink()
         else:
-            self.sql(*(f"DROP TABLE IF EXISTS {table.name}" for table in ALL_TABLES))
+            self.run_key_sql(*(f"DROP TABLE IF EXISTS {table.name}" for table in ALL_TABLES))
 
     def lose_store(self, server) -> None:
-        if self.is_file:
+        if self.is_sqlite:
             (self.folder / "books.sqlite").write_bytes(b"not a database" * 100)
         else:
-            server.sql("DROP TABLE people_keys_of, people_erased", f"books_{server.databases}")
+            server.sql("DROP TABLE people_keys_of, people_erased", f"books_{server.database_count}")
 
     async def state(self):
         """Start the books. Return the references that the search finds, and the open alerts."""
         async with self.running() as books:
             texts = ("Mustermann, Miete", "Rückzahlung an Erika", "Gebühr Max")
-            found = [
-                t
-                for t in texts
-                if await books.database.read(payment_references.named, books.keys, t)
+            matches = [
+                reference
+                for reference in texts
+                if await books.database.read(
+                    payment_references.find_payments_by_reference, books.keys, reference
+                )
             ]
-            return found, sorted(
-                await books.database.read(open_alerts_of_kind, BooksAlertKind.PEOPLE_KEYS)
+            return matches, sorted(
+                await books.database.read(list_open_alerts_of_kind, BooksAlertKind.PEOPLE_KEYS)
             )
 
 
@@ -119,32 +127,40 @@ ONLY_MAX = ["Gebühr Max"], []
 
 @pytest.fixture
 async def site(url, tmp_path):
-    made = Site(url, tmp_path)
-    async with made.running():
-        made.backup = await asyncio.to_thread(made.back_up)
-    return made
+    installation = Installation(url, tmp_path)
+    async with installation.running():
+        installation.backup = await asyncio.to_thread(installation.back_up)
+    return installation
 
 
-async def test_a_restore_rolls_the_store_back_but_keeps_later_erasures_and_holds(site):
+async def test_restore_keeps_later_erasures_and_holds(site):
     await site.erase_erika()
     async with site.running() as books:
-        books.keys.hold(*books.keys.meant("Max Muster"), "a later case", 9)
-        await books.database.keep(notes.write, books.keys, BANK, site.max.account, None, "later", 9)
-        await books.database.keep(lambda store: store.execute(text("CREATE TABLE later (a int)")))
-    done = await site.restore(site.backup)
-    assert (done.repaired.records, done.knew_erasures) == (4, True)
+        books.keys.hold(*books.keys.search_persons("Max Muster"), "a later case", 9)
+        await books.database.write_durably(
+            notes.add_note, books.keys, BANK_VIEWER, site.max.account, None, "later", 9
+        )
+        await books.database.write_durably(
+            lambda store: store.execute(text("CREATE TABLE later (a int)"))
+        )
+    result = await site.restore(site.backup)
+    assert (result.repaired.records, result.had_erasure_log) == (4, True)
     assert await site.state() == ONLY_MAX
     async with site.running() as books:
-        assert books.keys.meant("Erika Mustermann") == []
-        known = await subject_data(books, KINDS, *books.keys.meant("Max Muster"))
-        assert known.hold == ("a later case", 9)
-        assert [each.says["note"] for each in known.records["notes"]] == ["Max rief an"]
-        await books.database.keep(notes.write, books.keys, BANK, site.max.account, None, "new", 9)
-        await books.database.keep(lambda store: store.execute(text("CREATE TABLE later (a int)")))
+        assert books.keys.search_persons("Erika Mustermann") == []
+        data = await load_subject_data(books, KINDS, *books.keys.search_persons("Max Muster"))
+        assert data.hold == ("a later case", 9)
+        assert [record.says["note"] for record in data.records["notes"]] == ["Max rief an"]
+        await books.database.write_durably(
+            notes.add_note, books.keys, BANK_VIEWER, site.max.account, None, "new", 9
+        )
+        await books.database.write_durably(
+            lambda store: store.execute(text("CREATE TABLE later (a int)"))
+        )
 
 
 @pytest.mark.parametrize("lost", ["keys", "keys, store kept", "store", "both", "key backup"])
-async def test_erasures_are_repeated_whatever_was_lost(site, server, lost):
+async def test_erasures_are_reapplied_after_any_loss(site, server, lost):
     ids = await site.erase_erika()
     if lost in ("keys", "keys, store kept", "both"):
         site.lose_keys()
@@ -152,18 +168,20 @@ async def test_erasures_are_repeated_whatever_was_lost(site, server, lost):
         site.lose_store(server)
     if lost == "key backup":
         site.backup.keys_file.unlink()
-    certified = ids if lost == "both" else ()
-    done = await site.restore(site.backup, erased=certified, keys_only=lost == "keys, store kept")
-    assert done.knew_erasures == (lost != "both")
+    erased_ids = ids if lost == "both" else ()
+    result = await site.restore(
+        site.backup, erased=erased_ids, keys_only=lost == "keys, store kept"
+    )
+    assert result.had_erasure_log == (lost != "both")
     assert await site.state() == ONLY_MAX
-    with site.vault() as vault:
-        assert vault.living(ids) == set()
+    with site.open_key_vault() as vault:
+        assert vault.filter_not_erased(ids) == set()
 
 
-async def test_a_store_put_back_by_hand_is_searchable_raises_an_alert_and_is_repaired(site):
+async def test_manually_restored_store_raises_alert_and_is_repaired(site):
     await site.erase_erika()
-    store = store_at(site.url)
-    with store.offline():
+    store = open_backup_store(site.url)
+    with store.require_offline():
         store.replace(next(site.backup.folder.glob("books.*")))
     assert await site.state() == (["Rückzahlung an Erika", "Gebühr Max"], ["erasures"])
     async with site.running() as books:
@@ -172,23 +190,25 @@ async def test_a_store_put_back_by_hand_is_searchable_raises_an_alert_and_is_rep
 
 
 @only_sqlite
-async def test_keys_put_back_by_hand_raise_alerts_and_records_are_discarded_only_on_request(site):
+async def test_manually_restored_keys_raise_alerts_until_discard(site):
     await site.erase_erika()
     async with site.running() as books:
-        await books.database.keep(notes.write, books.keys, BANK, bytes(20), None, "newcomer", 9)
+        await books.database.write_durably(
+            notes.add_note, books.keys, BANK_VIEWER, bytes(20), None, "newcomer", 9
+        )
     shutil.copy(site.backup.keys_file, site.folder / "people-keys.sqlite")
     assert await site.state() == (["Gebühr Max"], ["erasures", "missing keys"])
     async with site.running() as books:
         (remaining,) = (await key_reconciliation.repair(books, KINDS, wait_s=0)).remaining
         assert "lacks 1 of the keys" in remaining
-        assert books.keys.meant("Erika Mustermann") == []
-        done = await key_reconciliation.repair(books, KINDS, discard_unreadable=True, wait_s=0)
-        assert done.records == 1
+        assert books.keys.search_persons("Erika Mustermann") == []
+        result = await key_reconciliation.repair(books, KINDS, discard_unreadable=True, wait_s=0)
+        assert result.records == 1
     assert await site.state() == ONLY_MAX
 
 
 @only_sqlite
-async def test_a_new_store_with_old_keys_raises_an_alert_and_can_still_be_restored(site):
+async def test_new_store_with_old_keys_alerts_and_is_restorable(site):
     for path in site.folder.glob("books.sqlite*"):
         path.unlink()
     assert await site.state() == ([], ["new store"])
@@ -197,38 +217,44 @@ async def test_a_new_store_with_old_keys_raises_an_alert_and_can_still_be_restor
 
 
 @only_sqlite
-async def test_keys_created_on_a_new_machine_do_not_count_as_an_erasure_log(site):
+async def test_fresh_keys_do_not_count_as_erasure_log(site):
     await site.erase_erika()
     for path in site.folder.glob("*.sqlite*"):
         path.unlink()
     assert await site.state() == ([], []), "the service started before the restore"
-    moved = site.backup.keys_file.rename(site.folder / "moved-keys")
+    moved_keys = site.backup.keys_file.rename(site.folder / "moved-keys")
     with pytest.raises(OperationalError, match="--keys"):
         await site.restore(site.backup)
-    assert not (await site.restore(site.backup, keys_file=moved)).knew_erasures
+    assert not (await site.restore(site.backup, keys_file=moved_keys)).had_erasure_log
 
 
 @only_sqlite
 @pytest.mark.parametrize("newer_keys", ["merged into old keys", "current"])
-async def test_repeating_an_erasure_spares_a_customer_who_has_returned(site, newer_keys):
+async def test_reapplied_erasure_spares_returning_customer(site, newer_keys):
     ids = await site.erase_erika()
     async with site.running() as books:
-        returned = books.keys.person(account_mark(site.erika.account), name_mark("Erika Neu"))
-        books.keys.hold(returned, "a new case", 9)
-        await books.database.keep(notes.write, books.keys, BANK, site.erika.account, None, "new", 9)
-    newer = site.back_up()
+        returning_customer = books.keys.person(
+            account_mark(site.erika.account), name_mark("Erika Neu")
+        )
+        books.keys.hold(returning_customer, "a new case", 9)
+        await books.database.write_durably(
+            notes.add_note, books.keys, BANK_VIEWER, site.erika.account, None, "new", 9
+        )
+    newer_backup = site.back_up()
     if newer_keys != "current":
         shutil.copy(site.backup.keys_file, site.folder / "people-keys.sqlite")
-    done = await site.restore(newer, keys_only=True, erased=ids)
-    assert not done.repaired.remaining
+    result = await site.restore(newer_backup, keys_only=True, erased=ids)
+    assert not result.repaired.remaining
     async with site.running() as books:
-        assert books.keys.meant("Erika Mustermann") == []
-        known = await subject_data(books, KINDS, *books.keys.meant(site.erika.account.hex()))
-        assert known.hold == ("a new case", 9)
-        assert [each.says["note"] for each in known.records["notes"]] == ["new"]
+        assert books.keys.search_persons("Erika Mustermann") == []
+        data = await load_subject_data(
+            books, KINDS, *books.keys.search_persons(site.erika.account.hex())
+        )
+        assert data.hold == ("a new case", 9)
+        assert [record.says["note"] for record in data.records["notes"]] == ["new"]
 
 
-async def test_a_restore_is_refused_while_a_service_has_the_store_open(site, monkeypatch):
+async def test_restore_is_refused_while_store_is_open(site, monkeypatch):
     for engine in ("sqlite", "postgres"):
         monkeypatch.setattr(f"tallystick.services.books.backup.{engine}_store.IDLE_WAIT_S", 0)
     async with site.running():
@@ -238,7 +264,7 @@ async def test_a_restore_is_refused_while_a_service_has_the_store_open(site, mon
 
 
 @pytest.mark.parametrize("file", ["store", "keys"])
-async def test_a_damaged_backup_changes_nothing(site, file):
+async def test_damaged_backup_changes_nothing(site, file):
     path = site.backup.keys_file if file == "keys" else next(site.backup.folder.glob("books.*"))
     path.write_bytes(path.read_bytes()[:-1])
     with pytest.raises(OperationalError, match="checksum"):
@@ -246,7 +272,7 @@ async def test_a_damaged_backup_changes_nothing(site, file):
     assert await site.state() == EVERYTHING
 
 
-async def test_the_backup_of_the_store_holds_no_key_and_all_files_are_private(site):
+async def test_store_backup_has_no_keys_and_files_are_private(site):
     (store,) = site.backup.folder.glob("books.*")
     assert b"people_marks" not in store.read_bytes()
     assert b"people_links" in store.read_bytes()
@@ -255,49 +281,47 @@ async def test_the_backup_of_the_store_holds_no_key_and_all_files_are_private(si
 
 
 @only_sqlite
-async def test_the_write_ahead_log_of_the_previous_store_is_never_applied(site):
+async def test_stale_wal_is_not_applied_to_restored_store(site):
     store = site.folder / "books.sqlite"
-    with closing(sqlite3.connect(store, isolation_level=None)) as crashed:
-        crashed.execute('DELETE FROM "references"')
-        left = {path: path.read_bytes() for path in site.folder.glob("books.sqlite-*")}
+    with closing(sqlite3.connect(store, isolation_level=None)) as connection:
+        connection.execute('DELETE FROM "references"')
+        wal_files = {path: path.read_bytes() for path in site.folder.glob("books.sqlite-*")}
     store.unlink()
-    for path, content in left.items():
+    for path, content in wal_files.items():
         path.write_bytes(content)
-    assert len(left) == 2
+    assert len(wal_files) == 2
     await site.restore(site.backup)
     assert await site.state() == EVERYTHING
 
 
 @only_sqlite
 @pytest.mark.parametrize("renamed", ["books.sqlite", "books.sqlite.draft"])
-async def test_after_a_crash_midway_no_service_starts_until_the_restore_is_repeated(
-    site, monkeypatch, renamed
-):
+async def test_interrupted_restore_blocks_startup_until_repeated(site, monkeypatch, renamed):
     await site.erase_erika()
     rename = Path.rename
 
-    def crash(path, target):
+    def failing_rename(path, target):
         if path.name == renamed:
             raise OSError("the power failed")
         return rename(path, target)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Path, "rename", crash)
+        patch.setattr(Path, "rename", failing_rename)
         with pytest.raises(OSError, match="power"):
             await site.restore(site.backup)
     with pytest.raises(OperationalError, match="was interrupted"):
         open_database(site.url)
-    done = await site.restore(site.backup)
-    assert list(site.folder.glob("*.replaced-*")) == [done.previous_store]
+    result = await site.restore(site.backup)
+    assert list(site.folder.glob("*.replaced-*")) == [result.previous_store]
     assert await site.state() == ONLY_MAX
 
 
 @only_postgresql
-async def test_a_pg_restore_that_fails_midway_commits_nothing(site):
+async def test_failed_pg_restore_commits_nothing(site):
     (dump,) = site.backup.folder.glob("books.*")
     dump.write_bytes(dump.read_bytes()[:-200])
     with pytest.raises(OperationalError, match="not restored"):
-        store_at(site.url).replace(dump)
+        open_backup_store(site.url).replace(dump)
     assert await site.state() == EVERYTHING
 
 
@@ -305,52 +329,59 @@ async def test_a_pg_restore_that_fails_midway_commits_nothing(site):
     "url",
     ["postgresql://u:p%40ss@a:1,b:2/d?keepalives=1", "postgresql://u@a:1,b:2/d?password=p%40ss"],
 )
-def test_the_password_stays_off_the_command_line(url):
-    address, environment = client_settings(url)
+def test_password_is_not_passed_on_command_line(url):
+    address, environment = build_client_settings(url)
     assert address == "postgresql://u@a:1,b:2/d?target_session_attrs=read-write"
     assert environment["PGPASSWORD"] == "p@ss"
 
 
-async def test_a_restore_keeps_newer_sanctions_lists_and_later_confirmations(site):
+async def test_restore_keeps_newer_lists_and_confirmations(site):
     def publish(store, name, now_ms):
         version = screening_lists.ListVersion(
-            BANK.bank, name, 0, bytes([now_ms]), 1, 1, "", now_ms, now_ms
+            BANK_VIEWER.bank, name, 0, bytes([now_ms]), 1, 1, "", now_ms, now_ms
         )
         screening_lists.put_list(store, version, b"content %d" % now_ms)
 
-    def earlier(store, vault):
+    def write_before_backup(store, vault):
         publish(store, "un", 1)
         party = screening_hits.ScreenedParty("Oskel Varnik", "payee")
-        ids = [screening_hits.add_hit(store, vault, BANK.bank, party, (), at).id for at in range(3)]
-        for each in ids[:2]:
-            screening_hits.clear_hit(store, BANK.bank, each.hex(), 4)
+        ids = [
+            screening_hits.add_hit(store, vault, BANK_VIEWER.bank, party, (), time_ms).id
+            for time_ms in range(3)
+        ]
+        for hit_id in ids[:2]:
+            screening_hits.clear_hit(store, BANK_VIEWER.bank, hit_id.hex(), 4)
         return ids
 
-    def later(store):
+    def write_after_backup(store):
         publish(store, "un", 5)
         publish(store, "eu", 6)
-        for each in ids[1:]:
-            screening_hits.confirm_hit(store, BANK.bank, each.hex(), 7)
+        for hit_id in ids[1:]:
+            screening_hits.confirm_hit(store, BANK_VIEWER.bank, hit_id.hex(), 7)
 
-    def screened(store, vault):
+    def read_screening_state(store, vault):
         lists = screening_lists.list_versions(store)
-        states = [each.state for each in screening_hits.hits(store, vault, BANK.bank, ids)]
-        return {each.name: screening_lists.content_of(store, each) for each in lists}, states
+        states = [
+            hit.state for hit in screening_hits.load_hits(store, vault, BANK_VIEWER.bank, ids)
+        ]
+        return {
+            version.name: screening_lists.load_list_content(store, version) for version in lists
+        }, states
 
     async with site.running() as books:
-        ids = await books.database.keep(earlier, books.keys)
+        ids = await books.database.write_durably(write_before_backup, books.keys)
         backup = await asyncio.to_thread(site.back_up)
-        await books.database.keep(later)
+        await books.database.write_durably(write_after_backup)
     for _ in range(2):  # a restore can be repeated
         assert (await site.restore(backup)).screening == (2, 1, True, 0)
     async with site.running() as books:
-        assert await books.database.read(screened, books.keys) == (
+        assert await books.database.read(read_screening_state, books.keys) == (
             {"eu": b"content 6", "un": b"content 5"},
             ["cleared", "confirmed", "open"],
         )
-        await books.database.keep(publish, "un", 8)
+        await books.database.write_durably(publish, "un", 8)
         newest = await asyncio.to_thread(site.back_up)
-        await books.database.keep(publish, "un", 2)
+        await books.database.write_durably(publish, "un", 2)
     assert (await site.restore(newest)).screening == (0, 0, True, 0)
 
 
@@ -359,35 +390,39 @@ async def test_a_restore_keeps_newer_sanctions_lists_and_later_confirmations(sit
     [("sqlite", False), ("postgresql", False), ("sqlite", True)],
     indirect=["url"],
 )
-async def test_a_restore_reopens_later_hits_and_trusts_no_list(site, server, is_lost):
+async def test_restore_reopens_later_hits_and_requires_list_import(site, server, is_lost):
     account = site.max.account
-    version = screening_lists.ListVersion(BANK.bank, "un", 0, b"digest", 1, 1, "", 1, 1)
+    version = screening_lists.ListVersion(BANK_VIEWER.bank, "un", 0, b"digest", 1, 1, "", 1, 1)
     party = screening_hits.ScreenedParty("Oskel Varnik", "customer", account=account)
     match = screening_hits.ListMatch("un", "7", b"entry", "VARNIK, Oskel", 100, (), ())
     payment = screening_hits.BlockedPayment(bytes(32), account, bytes(32), "USD", 500, 2)
 
-    def later(store, vault):
-        record_findings(store, vault, [Finding(BANK.bank, party, (match,), account, payment)], 2)
-        (hit,) = screening_hits.uncleared_hits(store, vault, BANK.bank)
-        screening_hits.confirm_hit(store, BANK.bank, hit.id.hex(), 3)
+    def write_after_backup(store, vault):
+        record_findings(
+            store, vault, [Finding(BANK_VIEWER.bank, party, (match,), account, payment)], 2
+        )
+        (hit,) = screening_hits.list_uncleared_hits(store, vault, BANK_VIEWER.bank)
+        screening_hits.confirm_hit(store, BANK_VIEWER.bank, hit.id.hex(), 3)
 
-    def screened(store, vault):
-        hits = screening_hits.uncleared_hits(store, vault, BANK.bank, [account])
-        return [(it.state, blocked_payments(store, it.id)) for it in hits]
+    def read_hits(store, vault):
+        hits = screening_hits.list_uncleared_hits(store, vault, BANK_VIEWER.bank, [account])
+        return [(hit.state, blocked_payments(store, hit.id)) for hit in hits]
 
     async with site.running() as books:
-        await books.database.keep(screening_lists.put_list, version, b"content")
+        await books.database.write_durably(screening_lists.put_list, version, b"content")
         backup = await asyncio.to_thread(site.back_up)
-        await books.database.keep(later, books.keys)
+        await books.database.write_durably(write_after_backup, books.keys)
         assert await file_alerts(books, 2) == 1
     if is_lost:
         site.lose_store(server)
     for _ in range(2):
         assert (await site.restore(backup)).screening.reopened == (not is_lost)
     async with site.running() as books:
-        kept = await books.database.read(screened, books.keys)
-        assert kept == ([] if is_lost else [("open", [payment])])
-        assert await file_alerts(books, 4) == len(kept)
+        hits = await books.database.read(read_hits, books.keys)
+        assert hits == ([] if is_lost else [("open", [payment])])
+        assert await file_alerts(books, 4) == len(hits)
         (restored,) = await books.database.read(screening_lists.list_versions)
         assert restored.needs_import
-        assert not (await books.database.keep(screening_lists.put_list, version, b"")).needs_import
+        assert not (
+            await books.database.write_durably(screening_lists.put_list, version, b"")
+        ).needs_import

@@ -5,25 +5,29 @@ from datetime import date
 import pytest
 from sqlalchemy import text
 
-from tallystick.cli.personal_data.report import document_of, lines_of
+from tallystick.cli.personal_data.report import format_subject_data, subject_data_to_json
 from tallystick.cli.record_kinds import KINDS
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books import key_reconciliation
 from tallystick.services.books.case_views import CaseOutcome
 from tallystick.services.books.cases.actions import CaseAction, CaseChange, change_case, open_case
 from tallystick.services.books.cases.filing import file_alerts
-from tallystick.services.books.erasure import confidential_obstacles, erase, subject_data
-from tallystick.services.books.person_separation import separate
+from tallystick.services.books.erasure import (
+    erase_subject,
+    find_confidential_obstacles,
+    load_subject_data,
+)
+from tallystick.services.books.person_separation import separate_person
 from tallystick.services.books.queries.access_log import verify_log
-from tallystick.services.books.queries.cases import case_file
+from tallystick.services.books.queries.cases import load_case_file
 from tallystick.services.books.store.alerts import raise_alerts
 from tallystick.services.personal_data.identifiers import account_mark
-from tests.books.investigated import ANNA, LISTED_NAME, mule_town
+from tests.books.investigated import ANNA, LISTED_NAME, build_mule_scenario
 from tests.books.keys import share_one_key
-from tests.books.ledgers import ALDER, filled_books
-from tests.unit.services.books.test_backup import Site
+from tests.books.ledgers import ALDER, load_books
+from tests.unit.services.books.test_backup import Installation
 
-STORY = mule_town()
+STORY = build_mule_scenario()
 NOW, TODAY = STORY.town.now_ms, date(2026, 6, 1)
 CLOSE = CaseChange(CaseAction.DECIDE, "Mule account.", outcome=CaseOutcome.REPORTED)
 MULE = account_mark(STORY.mule.account)
@@ -31,100 +35,102 @@ MULE = account_mark(STORY.mule.account)
 
 @pytest.fixture
 async def books(database, vault):
-    return await filled_books(database, STORY.town, vault)
+    return await load_books(database, STORY.town, vault)
 
 
-async def investigate(books):
+async def open_investigation(books):
     """Open case 1 with a rule's alert and a confirmed hit on the payee."""
-    await books.database.keep(raise_alerts, [STORY.fan_in()])
-    await books.database.keep(STORY.raise_hit, books.keys, STORY.mule.account)
+    await books.database.write_durably(raise_alerts, [STORY.make_fan_in_alert()])
+    await books.database.write_durably(STORY.store_sanctions_hit, books.keys, STORY.mule.account)
     await file_alerts(books, NOW)
-    hit = (await books.ask(case_file, ANNA, 1)).alerts[0].id
+    hit = (await books.ask(load_case_file, ANNA, 1)).alerts[0].id
     await change_case(books, ANNA, 1, CaseChange(CaseAction.CONFIRM_HIT, "Same.", alert=hit), NOW)
 
 
-async def subject(books, text):
-    return (await subject_data(books, KINDS, *books.keys.meant(text))).subject
+async def find_subject(books, text):
+    return (await load_subject_data(books, KINDS, *books.keys.search_persons(text))).subject
 
 
-async def test_a_data_subject_report_is_the_same_with_and_without_a_case(books, vault):
-    async def report():
-        known = await subject_data(books, KINDS, vault.person(MULE))
-        return document_of(known, 5, TODAY), lines_of(known, 5, TODAY)
+async def test_subject_report_does_not_reveal_case(books, vault):
+    async def build_report():
+        data = await load_subject_data(books, KINDS, vault.person(MULE))
+        return subject_data_to_json(data, 5, TODAY), format_subject_data(data, 5, TODAY)
 
-    before = await report()
-    await investigate(books)
-    vault.hold(*vault.meant(LISTED_NAME), "court order", NOW)
-    assert await report() == before
+    before = await build_report()
+    await open_investigation(books)
+    vault.hold(*vault.search_persons(LISTED_NAME), "court order", NOW)
+    assert await build_report() == before
 
 
-async def test_erasure_waits_for_the_decision_and_the_retention_period(books, vault):
-    await investigate(books)
-    mule = await subject(books, STORY.mule.account.hex())
+async def test_erasure_waits_for_decision_and_retention_period(books, vault):
+    await open_investigation(books)
+    mule = await find_subject(books, STORY.mule.account.hex())
 
-    async def obstacles(today):
-        return await books.database.read(confidential_obstacles, vault, KINDS, mule, 5, today)
+    async def list_obstacles(today):
+        return await books.database.read(find_confidential_obstacles, vault, KINDS, mule, 5, today)
 
-    assert "is open" in (await obstacles(date(2099, 1, 1)))[0]
+    assert "is open" in (await list_obstacles(date(2099, 1, 1)))[0]
     with pytest.raises(OperationalError, match="nothing was erased"):
-        await erase(books, KINDS, mule, wait_s=0)
+        await erase_subject(books, KINDS, mule, wait_s=0)
     await change_case(books, ANNA, 1, CLOSE, 1_800_000_000_000)
-    assert "until 2032-01-15" in (await obstacles(date(2032, 1, 14)))[0]
-    assert await obstacles(date(2032, 1, 15)) == []
+    assert "until 2032-01-15" in (await list_obstacles(date(2032, 1, 14)))[0]
+    assert await list_obstacles(date(2032, 1, 15)) == []
 
-    vault.hold(*vault.meant(LISTED_NAME), "court order", NOW)
+    vault.hold(*vault.search_persons(LISTED_NAME), "court order", NOW)
     with pytest.raises(OperationalError, match="legal hold"):
-        await erase(books, KINDS, mule, wait_s=0)
-    vault.hold(*vault.meant(LISTED_NAME), "", NOW)
-    _, certified = await erase(books, KINDS, mule, wait_s=0)
+        await erase_subject(books, KINDS, mule, wait_s=0)
+    vault.hold(*vault.search_persons(LISTED_NAME), "", NOW)
+    _, certified = await erase_subject(books, KINDS, mule, wait_s=0)
     assert "cases" not in certified
     with pytest.raises(Refused, match="no case 1"):
-        await books.ask(case_file, ANNA, 1)
+        await books.ask(load_case_file, ANNA, 1)
     assert (await books.database.read(verify_log, vault, ALDER)).error is None
     assert await open_case(books, ANNA, STORY.other.account, "Numbers are not reused.", NOW) == 2
 
 
-async def test_erasing_a_counterparty_or_an_officer_keeps_the_case(books, vault):
-    await investigate(books)
+async def test_erasing_counterparty_or_officer_keeps_case(books, vault):
+    await open_investigation(books)
     await change_case(books, ANNA, 1, CLOSE, NOW)
     for table in ("compliance_alerts", "compliance_case_events", "access_log"):
         dump = text(f"SELECT * FROM {table}")
         stored = repr(await books.database.read(lambda store, sql=dump: store.execute(sql).all()))
-        assert not any(each in stored for each in (LISTED_NAME, "anna", CLOSE.text))
-    for each in (LISTED_NAME, "user:anna.keller"):
-        await erase(books, KINDS, await subject(books, each), wait_s=0)
-    case = await books.ask(case_file, ANNA, 1)
-    assert [each.source for each in case.alerts] == ["rule"]
+        assert not any(secret in stored for secret in (LISTED_NAME, "anna", CLOSE.text))
+    for name in (LISTED_NAME, "user:anna.keller"):
+        await erase_subject(books, KINDS, await find_subject(books, name), wait_s=0)
+    case = await books.ask(load_case_file, ANNA, 1)
+    assert [alert.source for alert in case.alerts] == ["rule"]
     assert (case.history[-1].author, case.history[-1].text) == ("(erased)", CLOSE.text)
     assert (await books.database.read(verify_log, vault, ALDER)).error is None
-    assert (await key_reconciliation.compare(books)).messages() == {}
+    assert (await key_reconciliation.find_differences(books)).alert_messages() == {}
 
 
 @pytest.mark.slow
-async def test_a_case_follows_its_account_when_two_people_are_separated(books, vault):
+async def test_case_follows_account_when_subjects_are_separated(books, vault):
     share_one_key(vault, account_mark(STORY.other.account), MULE)
     await open_case(books, ANNA, STORY.mule.account, "A victim called.", NOW)
-    await separate(books, KINDS, vault.person(MULE), [MULE])
-    await erase(books, KINDS, await subject(books, STORY.other.account.hex()), wait_s=0)
-    assert (await books.ask(case_file, ANNA, 1)).history[0].text == "A victim called."
+    await separate_person(books, KINDS, vault.person(MULE), [MULE])
+    await erase_subject(
+        books, KINDS, await find_subject(books, STORY.other.account.hex()), wait_s=0
+    )
+    assert (await books.ask(load_case_file, ANNA, 1)).history[0].text == "A victim called."
 
 
 @pytest.mark.slow
-async def test_a_restore_brings_back_cases_and_an_earlier_head_shows_what_was_lost(url, tmp_path):
-    site = Site(url, tmp_path)
+async def test_restore_recovers_cases_and_log_head_reveals_loss(url, tmp_path):
+    site = Installation(url, tmp_path)
     async with site.running() as books:
         await open_case(books, ANNA, site.erika.account, "A victim called.", NOW)
-        before = await books.ask(case_file, ANNA, 1)
+        before = await books.ask(load_case_file, ANNA, 1)
     backup = site.back_up()
     async with site.running() as books:
         await change_case(books, ANNA, 1, CLOSE, NOW)
         head = (await books.database.read(verify_log, books.keys, ALDER)).head
     await site.restore(backup)
     async with site.running() as books:
-        assert await books.ask(case_file, ANNA, 1) == before
+        assert await books.ask(load_case_file, ANNA, 1) == before
         assert (await books.database.read(verify_log, books.keys, ALDER)).error is None
         assert (await books.database.read(verify_log, books.keys, ALDER, head)).error is not None
-        await books.database.keep(
-            raise_alerts, [STORY.fan_in(account=site.erika.account, position=None)]
+        await books.database.write_durably(
+            raise_alerts, [STORY.make_fan_in_alert(account=site.erika.account, position=None)]
         )
         assert await file_alerts(books, NOW) == 1

@@ -7,25 +7,27 @@ from hashlib import sha256
 import pytest
 
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.services.books.cases.export_verification import receipt_file, verify_export
-from tests.books.settlement import settlement_town
-from tests.books.stage import BooksStage
+from tallystick.services.books.cases.export_verification import receipt_path, verify_export
+from tests.books.settlement import shared_settlement_scenario
+from tests.books.stage import BooksHarness
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksStage]:
-    with BooksStage(tmp_path_factory.mktemp("books"), settlement_town().town) as stage:
-        yield stage
+def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksHarness]:
+    with BooksHarness(
+        tmp_path_factory.mktemp("books"), shared_settlement_scenario().town
+    ) as harness:
+        yield harness
 
 
-def verifies(stage: BooksStage, name: str, **changes: object) -> bool:
+def export_verifies(stage: BooksHarness, name: str, **changes: object) -> bool:
     """Return whether a case with the named payment, changed as given, passes verification."""
-    place, genesis = str(settlement_town().places[name]), stage.town.genesis
-    payment = stage.get(f"/v1/payments/{place}", stage.supervisor).document | changes
-    receipt = stage.get(f"/v1/receipts/{place}", stage.supervisor).body
+    position, genesis = str(shared_settlement_scenario().places[name]), stage.town.genesis
+    payment = stage.get(f"/v1/payments/{position}", stage.supervisor).document | changes
+    receipt = stage.get(f"/v1/receipts/{position}", stage.supervisor).body
     files = {
         "case.json": json.dumps({"alerts": [], "payments": [payment]}).encode(),
-        receipt_file(place): receipt,
+        receipt_path(position): receipt,
     }
     hashes = {file: sha256(content).hexdigest() for file, content in files.items()}
     manifest = {"format": 1, "network": genesis_hash(genesis).hex(), "case": 1, "files": hashes}
@@ -36,18 +38,18 @@ def verifies(stage: BooksStage, name: str, **changes: object) -> bool:
     "name", ["split", "authorized", "captured", "voided", "matched", "second_side", "hit"]
 )
 def test_honest_payment_verifies(stage, name):
-    assert verifies(stage, name)
+    assert export_verifies(stage, name)
 
 
 def test_partial_capture_does_not_verify_with_authorized_amount(stage):
-    assert not verifies(stage, "captured", amount_minor="12000")
+    assert not export_verifies(stage, "captured", amount_minor="12000")
 
 
 def test_deal_leg_does_not_verify_with_amount_of_other_side(stage):
-    ledger = settlement_town()
+    ledger = shared_settlement_scenario()
     other_leg = {
         "payer": {"account": ledger.carol.account.hex()},
         "payee": {"account": ledger.alice.account.hex()},
         "asset": "EUR",
     }
-    assert not verifies(stage, "matched", **other_leg, amount_minor="5500")
+    assert not export_verifies(stage, "matched", **other_leg, amount_minor="5500")

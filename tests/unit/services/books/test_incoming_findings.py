@@ -15,50 +15,55 @@ from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.node.core.sync import block_ranges
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.services.books.api.control_schemas import IncomingFindings
-from tallystick.services.books.queries.incoming_findings import incoming_findings
+from tallystick.services.books.queries.incoming_findings import list_incoming_findings
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.shard import record_shard
 from tallystick.services.books.sync.incoming_collector import RETRY_MS, IncomingCollector
 from tallystick.services.books.sync.node_client import NoAnswer
 from tallystick.services.books.visibility import Viewer
-from tests.books.ledgers import ALDER, BIRCH, CEDAR, filled_books
-from tests.books.settlement import SettlementTown
-from tests.books.visitor import PagesStage, Visitor
-from tests.ledger_actions import row
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, load_books
+from tests.books.settlement import SettlementScenario
+from tests.books.visitor import PageClient, PagesHarness
+from tests.ledger_actions import limit_row
 
 SUPERVISOR = Viewer("supervisor", everything=True)
 AT_BIRCH, AT_CEDAR = 23, 1
 
 
 @cache
-def reported() -> SettlementTown:
+def ledger_with_reports() -> SettlementScenario:
     """Return a network in which Alice has paid the shop 23 times, and Carol once, above 10 USD."""
-    made = SettlementTown()
-    town, alice = made.town, made.alice
+    scenario = SettlementScenario()
+    town, alice = scenario.town, scenario.alice
     for level in range(2, 5):
         town.raise_level(level)
-    rows = row("received_amount", 10_00, action=REPORT), row("received_amount", 900_00)
+    rows = limit_row("received_amount", 10_00, action=REPORT), limit_row("received_amount", 900_00)
     limits = LimitSet("USD", 2, NO_ACCOUNT, rows, ZERO)
-    town.seal(town.issues(alice, 4_000_00), *(made.policy(each, limits) for each in (BIRCH, CEDAR)))
-    threshold = LimitSet("USD", 2, NO_ACCOUNT, (row("sent_amount", 76_99, action=REPORT),), ZERO)
-    town.seal(made.policy(ALDER, threshold))
     town.seal(
-        town.pays(alice, made.carol, 33_00),
-        *(town.pays(alice, made.shop, 11_00 + at) for at in range(21)),
+        town.make_issue(alice, 4_000_00),
+        *(scenario.make_policy_change(bank, limits) for bank in (BIRCH, CEDAR)),
     )
-    town.seal(town.pays(alice, made.shop, 1_00))
-    made.seal("!refused", town.pays(alice, made.shop, 901_00))
-    made.seal("last", town.pays(alice, made.shop, 77_00))
-    return made
+    threshold = LimitSet(
+        "USD", 2, NO_ACCOUNT, (limit_row("sent_amount", 76_99, action=REPORT),), ZERO
+    )
+    town.seal(scenario.make_policy_change(ALDER, threshold))
+    town.seal(
+        town.make_transfer(alice, scenario.carol, 33_00),
+        *(town.make_transfer(alice, scenario.shop, 11_00 + index) for index in range(21)),
+    )
+    town.seal(town.make_transfer(alice, scenario.shop, 1_00))
+    scenario.seal("!refused", town.make_transfer(alice, scenario.shop, 901_00))
+    scenario.seal("last", town.make_transfer(alice, scenario.shop, 77_00))
+    return scenario
 
 
-class Nodes:
+class FakeLogNodes:
     """Serves the log from the test ledger. Each node behaves as its name says."""
 
     def __init__(self, *names: str) -> None:
-        self.names, self._reader = names, LedgerReader(reported().town.ledger)
+        self.names, self._reader = names, LedgerReader(ledger_with_reports().town.ledger)
 
-    async def incoming_head(self):
+    async def fetch_incoming_head(self):
         return INCOMING_HEAD.decode(self._reader.record(INCOMING_HEAD_KEY)), self._reader.height
 
     async def incoming_batches(self, name, height, after):
@@ -69,18 +74,18 @@ class Nodes:
             "honest": batches,
             "pruned": batches[:1],
             "omits": batches[:1] + batches[2:] if len(batches) > 2 else batches[1:],
-            "alters": [each[:-1] + b"\x01" for each in batches],
+            "alters": [batch[:-1] + b"\x01" for batch in batches],
         }[name]
 
 
-async def listed(books, viewer=SUPERVISOR):
-    return await books.ask(incoming_findings, viewer, ControlQuery())
+async def list_findings(books, viewer=SUPERVISOR):
+    return await books.ask(list_incoming_findings, viewer, ControlQuery())
 
 
-def test_a_node_serves_the_log_in_bounded_parts(monkeypatch):
-    reader = LedgerReader(reported().town.ledger)
+def test_node_serves_log_in_bounded_parts(monkeypatch):
+    reader = LedgerReader(ledger_with_reports().town.ledger)
     assert len(msgspec.msgpack.decode(reader.incoming_batches(reader.height, 0))) == 3
-    monkeypatch.setattr(block_ranges, "RUN_BLOCKS", 2)
+    monkeypatch.setattr(block_ranges, "RANGE_BLOCKS_MAX", 2)
     assert len(msgspec.msgpack.decode(reader.incoming_batches(reader.height, 0))) == 2
     for height in (0, 1, reader.height + 1, 2**63 - 1):
         with pytest.raises(Refused, match="no findings"):
@@ -88,77 +93,86 @@ def test_a_node_serves_the_log_in_bounded_parts(monkeypatch):
 
 
 @pytest.mark.control("AML reports", "no report on an incoming payment can be withheld unnoticed")
-async def test_what_nodes_withhold_or_alter_is_reported_and_fetched_later(database):
-    books, now_ms = await filled_books(database, reported().town), 0
-    nodes = Nodes("alters", "omits", "pruned")
+async def test_withheld_or_altered_batches_are_flagged_and_refetched(database):
+    books, now_ms = await load_books(database, ledger_with_reports().town), 0
+    nodes = FakeLogNodes("alters", "omits", "pruned")
     collector = IncomingCollector(database, nodes, lambda: now_ms)
     for has_gap in (False, True):
-        await collector.round()
-        page, now_ms = await listed(books), now_ms + RETRY_MS
+        await collector.collect_once()
+        page, now_ms = await list_findings(books), now_ms + RETRY_MS
         assert (len(page.lines), page.complete_through, page.has_gap) == (1, 0, has_gap)
     nodes.names += ("honest",)
-    for each in (collector, IncomingCollector(database, nodes)):
-        await each.round()
-        page = await listed(books)
+    for instance in (collector, IncomingCollector(database, nodes)):
+        await instance.collect_once()
+        page = await list_findings(books)
         assert (len(page.lines), page.has_gap) == (AT_BIRCH + AT_CEDAR, False)
         assert page.complete_through == page.as_of.height
 
 
-async def test_a_shard_stores_the_findings_of_its_current_banks(database):
-    books = await filled_books(database, reported().town)
+async def test_shard_stores_findings_of_current_banks(database):
+    books = await load_books(database, ledger_with_reports().town)
     for banks, count in (({CEDAR}, AT_CEDAR), ({BIRCH, CEDAR}, 24), ({BIRCH}, AT_BIRCH)):
         await database.write(record_shard, 1, frozenset(banks))
-        await IncomingCollector(database, Nodes("honest")).round()
-        assert len((await listed(books)).lines) == count
+        await IncomingCollector(database, FakeLogNodes("honest")).collect_once()
+        assert len((await list_findings(books)).lines) == count
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory) -> Iterator[PagesStage]:
-    with PagesStage(tmp_path_factory.mktemp("incoming"), reported().town) as running:
-        running.run(IncomingCollector(running.database, Nodes("honest")).round())
-        yield running
+def stage(tmp_path_factory) -> Iterator[PagesHarness]:
+    with PagesHarness(tmp_path_factory.mktemp("incoming"), ledger_with_reports().town) as harness:
+        harness.run(IncomingCollector(harness.database, FakeLogNodes("honest")).collect_once())
+        yield harness
 
 
-def test_the_payees_bank_pages_through_every_finding(stage):
-    made, found, cursor = reported(), [], ""
+def test_payee_bank_paginates_all_findings(stage):
+    scenario, findings, cursor = ledger_with_reports(), [], ""
     while cursor is not None:
         path = f"/v1/incoming-findings?limit=10{cursor and f'&before={cursor}'}"
-        page = IncomingFindings(**stage.get(path, stage.bank(made.shop)).document)
-        found, cursor = found + page.findings, page.next
-    assert [int(each.amount_minor) for each in found] == [77_00, 901_00, *range(11_20, 10_99, -1)]
-    assert [(each.finding.decision, each.place) for each in found[:2]] == [
-        ("REPORT", str(made.places["last"])),
+        page = IncomingFindings(**stage.get(path, stage.bank(scenario.shop)).document)
+        findings, cursor = findings + page.findings, page.next
+    assert [int(finding.amount_minor) for finding in findings] == [
+        77_00,
+        901_00,
+        *range(11_20, 10_99, -1),
+    ]
+    assert [(finding.finding.decision, finding.place) for finding in findings[:2]] == [
+        ("REPORT", str(scenario.places["last"])),
         ("REJECT", None),
     ]
     at_cedar = stage.get(f"/v1/incoming-findings?bank={CEDAR}", stage.supervisor).document
-    assert [each["account"] for each in at_cedar["findings"]] == [made.carol.account.hex()]
+    assert [finding["account"] for finding in at_cedar["findings"]] == [
+        scenario.carol.account.hex()
+    ]
 
 
 @pytest.mark.control("AML tipping off", "the payer's side never sees a payee's findings")
-def test_only_the_payees_bank_and_the_supervisor_see_findings(stage):
-    made, shop = reported(), reported().shop.account.hex()
+def test_only_payee_bank_and_supervisor_see_findings(stage):
+    scenario, shop = ledger_with_reports(), ledger_with_reports().shop.account.hex()
     text = "amount received in one payment is 77.00 USD"
     pages = "/compliance", "/compliance/incoming", f"/accounts/{shop}/controls"
     pages += (f"/compliance/incoming?account={shop}",)
-    for token in (stage.bank(made.shop), stage.supervisor):
-        visitor = Visitor(stage).signed_in(token)
+    for token in (stage.bank(scenario.shop), stage.supervisor):
+        visitor = PageClient(stage).sign_in(token)
         assert [path for path in pages if text not in visitor.open(path).text] == []
-    outsiders = stage.token("read:own compliance", ALDER), stage.customer(made.alice, made.shop)
+    outsiders = (
+        stage.token("read:own compliance", ALDER),
+        stage.customer(scenario.alice, scenario.shop),
+    )
     for token in outsiders:
-        visitor = Visitor(stage).signed_in(token)
-        for path in (*pages, f"/payments/{made.places['last']}"):
+        visitor = PageClient(stage).sign_in(token)
+        for path in (*pages, f"/payments/{scenario.places['last']}"):
             assert "amount received" not in visitor.open(path).text
         for query in ("", f"?bank={BIRCH}", f"?account={shop}"):
             reply = stage.get(f"/v1/incoming-findings{query}", token)
             assert reply.status == 403 or reply.document["findings"] == []
 
 
-def test_a_threshold_report_is_listed_for_the_payers_bank_and_the_supervisor(stage):
-    made, text = reported(), "amount sent in one payment is 77.00 USD"
-    tokens = stage.bank(made.alice), stage.supervisor, stage.bank(made.shop)
+def test_threshold_report_is_shown_to_payer_bank_and_supervisor(stage):
+    scenario, text = ledger_with_reports(), "amount sent in one payment is 77.00 USD"
+    tokens = stage.bank(scenario.alice), stage.supervisor, stage.bank(scenario.shop)
     pages = [
-        Visitor(stage).signed_in(each).open("/compliance/reports").text
-        for each in (*tokens, stage.customer(made.alice))
+        PageClient(stage).sign_in(token).open("/compliance/reports").text
+        for token in (*tokens, stage.customer(scenario.alice))
     ]
-    assert [text in each for each in pages] == [True, True, False, False]
+    assert [text in page for page in pages] == [True, True, False, False]
     assert "33.00" not in pages[0]

@@ -11,83 +11,96 @@ from tallystick.network.proofs.statement_file import (
     AssetTotals,
     ProvenStatement,
     StatementEntry,
-    totals_of,
+    compute_asset_totals,
 )
 from tallystick.network.proofs.statement_verifier import check_statement
-from tallystick.network.proofs.verifier import ACCOUNT_KEY, Verifier
+from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier
 from tallystick.network.wire.genesis import account_id
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.services.books.account_proofs import store_proof
 from tallystick.services.books.database import Database
-from tallystick.services.books.queries import statement
-from tallystick.services.books.queries.statement_periods import StatementPeriod, period_turnovers
-from tallystick.services.books.statement_proofs import prove
+from tallystick.services.books.queries import fetch_statement_totals
+from tallystick.services.books.queries.statement_periods import (
+    StatementPeriod,
+    fetch_period_turnovers,
+)
+from tallystick.services.books.statement_proofs import build_proven_statement
 from tallystick.services.books.visibility import Viewer
-from tests.books.ledgers import ALDER, BIRCH, Town, filled_books
-from tests.books.waiting import waiting_town
+from tests.books.ledgers import ALDER, BIRCH, FakeLedger, load_books
+from tests.books.waiting import build_held_payment_scenario
 
 
-def without(whole: ProvenStatement, left_out: set[StatementEntry]) -> ProvenStatement:
+def omit_entries(
+    proven_statement: ProvenStatement, omitted: set[StatementEntry]
+) -> ProvenStatement:
     """Return a copy of the statement without these entries."""
-    kept = [
-        replace(block, entries=tuple(each for each in block.entries if each not in left_out))
-        for block in whole.blocks
+    blocks = [
+        replace(block, entries=tuple(entry for entry in block.entries if entry not in omitted))
+        for block in proven_statement.blocks
     ]
-    return replace(whole, blocks=tuple(block for block in kept if block.entries))
+    return replace(proven_statement, blocks=tuple(block for block in blocks if block.entries))
 
 
-async def test_what_waited_stands_in_a_statement_and_cannot_be_left_out(database: Database) -> None:
+async def test_statement_proof_must_include_held_payments(database: Database) -> None:
     records: list[ProvenRecord] = []
 
-    def look(town: Town) -> None:
-        reader = LedgerReader(town.ledger)
+    def collect_records(ledger: FakeLedger) -> None:
+        reader = LedgerReader(ledger.ledger)
         records.extend(
-            reader.proven(ACCOUNT_KEY + account_id(town.ledger.chain, bank, 1))
+            reader.prove_record(ACCOUNT_KEY_PREFIX + account_id(ledger.ledger.chain, bank, 1))
             for bank in (ALDER, BIRCH)
         )
 
-    stage = waiting_town(look)
-    books = await filled_books(database, stage.town)
+    scenario = build_held_payment_scenario(collect_records)
+    books = await load_books(database, scenario.town)
     for record in records:
         await database.write(store_proof, record)
     heights = [record.block.header.height for record in records[::2]]
-    verifier = Verifier(stage.town.genesis)
-    for holder, entries in ((stage.alice, 5 + 4 + 2), (stage.bob, 1 + 2)):
+    verifier = Verifier(scenario.town.genesis)
+    for holder, entry_count in ((scenario.alice, 5 + 4 + 2), (scenario.bob, 1 + 2)):
         bank = Viewer("a bank", participant=holder.bank)
-        whole = await prove(books, bank, holder.account, heights[0] + 1, heights[-1])
-        verdict = check_statement(verifier, whole)
+        proven_statement = await build_proven_statement(
+            books, bank, holder.account, heights[0] + 1, heights[-1]
+        )
+        verdict = check_statement(verifier, proven_statement)
         assert verdict.ok, verdict
-        shown = [each for block in whole.blocks for each in block.entries]
-        assert len(shown) == entries
-        said = await books.ask(statement, bank, holder.account, heights[0] + 1, heights[-1])
+        listed_entries = [entry for block in proven_statement.blocks for entry in block.entries]
+        assert len(listed_entries) == entry_count
+        totals = await books.ask(
+            fetch_statement_totals, bank, holder.account, heights[0] + 1, heights[-1]
+        )
         period = StatementPeriod(heights[0] + 1, heights[-1])
-        turnovers = await books.ask(period_turnovers, holder.account, period, said)
-        for ours, proven in zip(said, totals_of(whole), strict=True):
-            settled = turnovers[proven.asset]
-            assert proven == AssetTotals(
-                ours.asset.code,
-                ours.opening_minor,
-                settled.received_minor,
-                settled.paid_minor,
-                ours.closing_minor,
-                settled.newly_reserved_minor,
+        turnovers = await books.ask(fetch_period_turnovers, holder.account, period, totals)
+        for books_totals, proven_totals in zip(
+            totals, compute_asset_totals(proven_statement), strict=True
+        ):
+            turnover = turnovers[proven_totals.asset]
+            assert proven_totals == AssetTotals(
+                books_totals.asset.code,
+                books_totals.opening_minor,
+                turnover.received_minor,
+                turnover.paid_minor,
+                books_totals.closing_minor,
+                turnover.newly_reserved_minor,
             )
-        draw = Random(3)
-        some = [{each for each in shown if draw.random() < 0.3} for _ in range(12)]
-        for left_out in [*map(set, combinations(shown, 1)), *filter(None, some)]:
-            assert not check_statement(verifier, without(whole, left_out)).ok
+        rng = Random(3)
+        random_subsets = [
+            {entry for entry in listed_entries if rng.random() < 0.3} for _ in range(12)
+        ]
+        for omitted in [*map(set, combinations(listed_entries, 1)), *filter(None, random_subsets)]:
+            assert not check_statement(verifier, omit_entries(proven_statement, omitted)).ok
 
-    whole = await prove(books, Viewer("a", participant=ALDER), stage.alice.account, heights[0] + 1, heights[-1])  # fmt: skip
-    denied = {
-        each
-        for block in whole.blocks
-        for each in block.entries
-        if OUTCOME.decode(each.outcome).digest == stage.began["denied"].digest
+    proven_statement = await build_proven_statement(books, Viewer("a", participant=ALDER), scenario.alice.account, heights[0] + 1, heights[-1])  # fmt: skip
+    denied_entries = {
+        entry
+        for block in proven_statement.blocks
+        for entry in block.entries
+        if OUTCOME.decode(entry.outcome).digest == scenario.began["denied"].digest
     }
-    assert {OUTCOME.decode(each.outcome).status for each in denied} == {
+    assert {OUTCOME.decode(entry.outcome).status for entry in denied_entries} == {
         Status.HELD,
         Status.REJECTED,
     }
-    failed = check_statement(verifier, without(whole, denied)).failed
+    failed = check_statement(verifier, omit_entries(proven_statement, denied_entries)).failed
     assert failed is not None
     assert failed.name == "waits", "its money went and came back, so no balance tells"

@@ -7,7 +7,7 @@ import pytest
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.network_check import WrongNetwork
-from tallystick.services.books.reader import retry
+from tallystick.services.books.reader import retry_until_success
 
 
 async def test_temporary_errors_are_reported_and_retried() -> None:
@@ -19,17 +19,17 @@ async def test_temporary_errors_are_reported_and_retried() -> None:
             raise errors.pop(0)
         return 7
 
-    assert await retry(attempt, reasons.append, 0) == 7
+    assert await retry_until_success(attempt, reasons.append, 0) == 7
     assert reasons == ["locked", "no blocks yet"]
 
 
-async def test_a_shutdown_interrupts_the_delay() -> None:
-    ending = asyncio.Event()
+async def test_shutdown_interrupts_retry_delay() -> None:
+    stop = asyncio.Event()
 
     async def attempt() -> int:
         raise OperationalError("locked")
 
-    assert await retry(attempt, lambda _: ending.set(), 3_600, ending) is None
+    assert await retry_until_success(attempt, lambda _: stop.set(), 3_600, stop) is None
 
 
 @pytest.mark.parametrize("error", [WrongNetwork("another network"), KeyError("a bug")])
@@ -38,4 +38,4 @@ async def test_permanent_errors_are_not_retried(error: Exception) -> None:
         raise error
 
     with pytest.raises(type(error)):
-        await retry(attempt, pytest.fail, 0)
+        await retry_until_success(attempt, pytest.fail, 0)

@@ -15,45 +15,47 @@ from tallystick.services.books.certified_block import VerifiedRange
 from tallystick.services.books.database import Database, open_database
 from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import (
-    generation_state,
     initialize_books,
+    read_generation_state,
 )
 from tallystick.services.books.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.rebuild import rebuild, rebuild_if_outdated
+from tallystick.services.books.rebuild import rebuild_if_outdated, rebuild_tables
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.books.tables import FORMAT, GENERATIONS
-from tests.books.ledgers import Town, random_town
+from tests.books.ledgers import FakeLedger, build_random_ledger
 from tests.books.postgres import Server
-from tests.books.runs import runs_of
+from tests.books.runs import iter_encoded_ranges
 
 
-def checked(town: Town) -> list[VerifiedRange]:
-    checker = BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
-    return [checker.take(data) for data in runs_of(town)]
+def verify_ranges(ledger: FakeLedger) -> list[VerifiedRange]:
+    checker = BlockRangeVerifier(ledger.genesis, 0, ledger.blocks[0].header.parent_link)
+    return [checker.verify_next_range(data) for data in iter_encoded_ranges(ledger)]
 
 
-def follow(connection: Connection, writer: BlockWriter, runs: Sequence[VerifiedRange]) -> None:
+def index_ranges(
+    connection: Connection, writer: BlockWriter, ranges: Sequence[VerifiedRange]
+) -> None:
     """Store and index new blocks as the follower does."""
-    store_ranges(connection, runs)
-    writer.write(connection, [block for run in runs for block in run.blocks])
+    store_ranges(connection, ranges)
+    writer.write(connection, [block for block_range in ranges for block in block_range.blocks])
 
 
-def all_rows(look: ReadSnapshot) -> dict[str, list[tuple[object, ...]]]:
+def read_all_rows(snapshot: ReadSnapshot) -> dict[str, list[tuple[object, ...]]]:
     """Return all rows of the current table generation."""
     return {
-        name.removesuffix(f"_{look.tables.generation}"): sorted(
-            (tuple(row) for row in look.connection.execute(select(table))), key=repr
+        name.removesuffix(f"_{snapshot.tables.generation}"): sorted(
+            (tuple(row) for row in snapshot.connection.execute(select(table))), key=repr
         )
-        for name, table in look.tables.metadata.tables.items()
+        for name, table in snapshot.tables.metadata.tables.items()
     }
 
 
-def generations(connection: Connection) -> list[tuple[int, str]]:
+def read_generations(connection: Connection) -> list[tuple[int, str]]:
     columns = select(GENERATIONS.c.number, GENERATIONS.c.state)
     return [tuple(row) for row in connection.execute(columns)]
 
 
-def silent(height: int, goal: int) -> None:
+def ignore_progress(height: int, goal: int) -> None:
     """Ignore progress reports."""
 
 
@@ -61,121 +63,125 @@ class Killed(Exception):
     """Raised to simulate SIGKILL."""
 
 
-async def test_new_tables_hold_the_same_and_the_old_ones_are_gone(database: Database) -> None:
-    town = random_town(1, blocks=130, payments=4, customers=4)
-    await database.write(initialize_books, town.genesis)
-    await database.write(follow, BlockWriter(), checked(town))
-    books = Books(database, town.genesis)
-    before = await books.ask(all_rows)
-    await rebuild(database, town.genesis, silent, left_s=0)
-    assert await books.ask(all_rows) == before
-    assert await database.read(generations) == [(2, "current")]
+async def test_rebuild_keeps_rows_and_drops_old_tables(database: Database) -> None:
+    ledger = build_random_ledger(1, blocks=130, payments=4, customer_count=4)
+    await database.write(initialize_books, ledger.genesis)
+    await database.write(index_ranges, BlockWriter(), verify_ranges(ledger))
+    books = Books(database, ledger.genesis)
+    rows_before = await books.ask(read_all_rows)
+    await rebuild_tables(database, ledger.genesis, ignore_progress, grace_s=0)
+    assert await books.ask(read_all_rows) == rows_before
+    assert await database.read(read_generations) == [(2, "current")]
     names = await database.read(lambda connection: inspect(connection).get_table_names())
     assert [name for name in names if name.endswith("_1")] == []
 
 
-async def test_new_tables_are_made_although_the_replica_lags(
+async def test_rebuild_succeeds_with_lagging_replica(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rebuilding, "PAYMENTS", 100)
-    town = random_town(1, blocks=130, payments=4, customers=4)
-    urls = server.new_database(), server.new_database()
+    monkeypatch.setattr(rebuilding, "PAYMENTS_PER_BATCH", 100)
+    ledger = build_random_ledger(1, blocks=130, payments=4, customer_count=4)
+    urls = server.create_database(), server.create_database()
     for url in urls:  # the second database is not updated after this
         database = open_database(url)
-        await database.write(initialize_books, town.genesis)
-        await database.write(follow, BlockWriter(), checked(town))
+        await database.write(initialize_books, ledger.genesis)
+        await database.write(index_ranges, BlockWriter(), verify_ranges(ledger))
         await database.close()
     primary, replica = urls
     database = open_database(primary, replica)
-    await rebuild(database, town.genesis, silent, left_s=0)
-    assert await database.write(generations) == [(2, "current")]
+    await rebuild_tables(database, ledger.genesis, ignore_progress, grace_s=0)
+    assert await database.write(read_generations) == [(2, "current")]
     await database.close()
 
 
-async def test_a_follower_goes_on_writing_all_the_while(
+async def test_follower_keeps_writing_during_rebuild(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rebuilding, "PAYMENTS", 10)
-    town = random_town(2, blocks=200, payments=4, customers=4)
-    runs, writer, reached = checked(town), BlockWriter(), []
-    await database.write(initialize_books, town.genesis)
-    await database.write(follow, writer, runs[:1])
+    monkeypatch.setattr(rebuilding, "PAYMENTS_PER_BATCH", 10)
+    ledger = build_random_ledger(2, blocks=200, payments=4, customer_count=4)
+    ranges, writer, progress = verify_ranges(ledger), BlockWriter(), []
+    await database.write(initialize_books, ledger.genesis)
+    await database.write(index_ranges, writer, ranges[:1])
 
-    async def follower() -> None:
-        for run in runs[1:]:
-            await database.write(follow, writer, [run])
+    async def run_follower() -> None:
+        for block_range in ranges[1:]:
+            await database.write(index_ranges, writer, [block_range])
 
-    following = asyncio.create_task(follower())
-    await rebuild(database, town.genesis, lambda *heights: reached.append(heights), left_s=0)
-    await following
-    assert reached
-    books = Books(database, town.genesis)
-    after = await books.ask(all_rows)
-    assert len(after["blocks"]) == len(town.blocks) + 1
-    await rebuild(database, town.genesis, silent, left_s=0)
-    assert await books.ask(all_rows) == after
+    follower_task = asyncio.create_task(run_follower())
+    await rebuild_tables(
+        database, ledger.genesis, lambda *heights: progress.append(heights), grace_s=0
+    )
+    await follower_task
+    assert progress
+    books = Books(database, ledger.genesis)
+    rows_after = await books.ask(read_all_rows)
+    assert len(rows_after["blocks"]) == len(ledger.blocks) + 1
+    await rebuild_tables(database, ledger.genesis, ignore_progress, grace_s=0)
+    assert await books.ask(read_all_rows) == rows_after
 
 
-async def test_killed_at_any_moment_the_next_one_goes_on_and_leaves_nothing_behind(
+async def test_killed_rebuild_resumes_and_cleans_up(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rebuilding, "PAYMENTS", 100)
-    town = random_town(3, blocks=200, payments=4, customers=4)
-    await database.write(initialize_books, town.genesis)
-    await database.write(follow, BlockWriter(), checked(town))
-    books = Books(database, town.genesis)
-    before, begun = await books.ask(all_rows), []
+    monkeypatch.setattr(rebuilding, "PAYMENTS_PER_BATCH", 100)
+    ledger = build_random_ledger(3, blocks=200, payments=4, customer_count=4)
+    await database.write(initialize_books, ledger.genesis)
+    await database.write(index_ranges, BlockWriter(), verify_ranges(ledger))
+    books = Books(database, ledger.genesis)
+    rows_before, killed_heights = await books.ask(read_all_rows), []
 
     def kill(height: int, goal: int) -> None:
-        begun.append(height)
+        killed_heights.append(height)
         raise Killed
 
     for _ in range(2):
         with pytest.raises(Killed):
-            await rebuild(database, town.genesis, kill, left_s=0)
-        assert await books.ask(all_rows) == before
-    assert begun[1] > begun[0] > 0, "the second one began anew"
-    await rebuild(database, town.genesis, silent, left_s=0)
-    assert await books.ask(all_rows) == before
-    assert await database.read(generations) == [(2, "current")]
+            await rebuild_tables(database, ledger.genesis, kill, grace_s=0)
+        assert await books.ask(read_all_rows) == rows_before
+    assert killed_heights[1] > killed_heights[0] > 0, "the second one began anew"
+    await rebuild_tables(database, ledger.genesis, ignore_progress, grace_s=0)
+    assert await books.ask(read_all_rows) == rows_before
+    assert await database.read(read_generations) == [(2, "current")]
 
 
-async def test_tables_of_an_older_release_are_made_anew_and_those_of_a_newer_one_are_left_alone(
+async def test_older_tables_are_rebuilt_and_newer_ones_refused(
     database: Database,
 ) -> None:
-    town = random_town(4, blocks=5, payments=4, customers=4)
-    runs, writer = checked(town), BlockWriter()
-    await database.write(initialize_books, town.genesis)
-    await database.write(follow, writer, runs)
+    ledger = build_random_ledger(4, blocks=5, payments=4, customer_count=4)
+    ranges, writer = verify_ranges(ledger), BlockWriter()
+    await database.write(initialize_books, ledger.genesis)
+    await database.write(index_ranges, writer, ranges)
 
-    async def made_by(format_: int) -> None:
+    async def set_format(format_: int) -> None:
         await database.write(lambda connection: connection.execute(update(GENERATIONS).values(format=format_)) and None)  # fmt: skip
 
-    await made_by(FORMAT - 1)
-    await database.write(initialize_books, town.genesis)
-    town.seal()
-    newest = [town.blocks[-1]]
+    await set_format(FORMAT - 1)
+    await database.write(initialize_books, ledger.genesis)
+    ledger.seal()
+    new_blocks = [ledger.blocks[-1]]
     with pytest.raises(OperationalError, match="an older release"):
-        await database.write(writer.write, newest)
-    await rebuild_if_outdated(database, town.genesis, silent, left_s=0)
-    await database.write(writer.write, newest)
-    found = await database.write(generation_state)
-    assert found is not None
-    assert (found.number, found.format, found.height) == (2, FORMAT, len(town.blocks))
+        await database.write(writer.write, new_blocks)
+    await rebuild_if_outdated(database, ledger.genesis, ignore_progress, grace_s=0)
+    await database.write(writer.write, new_blocks)
+    state = await database.write(read_generation_state)
+    assert state is not None
+    assert (state.number, state.format, state.height) == (2, FORMAT, len(ledger.blocks))
 
-    await made_by(FORMAT + 1)
-    town.seal()
+    await set_format(FORMAT + 1)
+    ledger.seal()
     for attempt in (
-        database.write(initialize_books, town.genesis),
-        database.write(writer.write, [town.blocks[-1]]),
+        database.write(initialize_books, ledger.genesis),
+        database.write(writer.write, [ledger.blocks[-1]]),
     ):
         with pytest.raises(OperationalError, match="a newer release"):
             await attempt
 
 
-async def test_a_short_rebuild_reports_the_height_that_it_reached(database: Database) -> None:
-    town, reached = random_town(2, blocks=5, payments=2, customers=4), []
-    await database.write(initialize_books, town.genesis)
-    await database.write(follow, BlockWriter(), checked(town))
-    await rebuild(database, town.genesis, lambda *heights: reached.append(heights), left_s=0)
-    assert reached == [(len(town.blocks), len(town.blocks))]
+async def test_short_rebuild_reports_final_height(database: Database) -> None:
+    ledger, progress = build_random_ledger(2, blocks=5, payments=2, customer_count=4), []
+    await database.write(initialize_books, ledger.genesis)
+    await database.write(index_ranges, BlockWriter(), verify_ranges(ledger))
+    await rebuild_tables(
+        database, ledger.genesis, lambda *heights: progress.append(heights), grace_s=0
+    )
+    assert progress == [(len(ledger.blocks), len(ledger.blocks))]

@@ -7,31 +7,33 @@ from sqlalchemy import Connection
 
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.block_store.block_ranges import blocks_from, store_ranges
-from tallystick.services.books.block_store.receipts import ReceiptBuilder, receipt_at
+from tallystick.services.books.block_store.block_ranges import load_blocks_from, store_ranges
+from tallystick.services.books.block_store.receipts import ReceiptBuilder, build_receipt_at
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import SqliteDatabase
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tests.books.ledgers import ALDER, Town, random_town
-from tests.books.runs import runs_of
+from tests.books.ledgers import ALDER, FakeLedger, build_random_ledger
+from tests.books.runs import iter_encoded_ranges
 
 
-async def kept(path: Path, town: Town) -> SqliteDatabase:
+async def store_ledger(path: Path, ledger: FakeLedger) -> SqliteDatabase:
     database = SqliteDatabase(path)
-    await database.write(initialize_books, town.genesis)
-    checker = BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
-    await database.write(store_ranges, [checker.take(data) for data in runs_of(town)])
+    await database.write(initialize_books, ledger.genesis)
+    checker = BlockRangeVerifier(ledger.genesis, 0, ledger.blocks[0].header.parent_link)
+    await database.write(
+        store_ranges, [checker.verify_next_range(data) for data in iter_encoded_ranges(ledger)]
+    )
     return database
 
 
-async def test_every_receipt_of_every_block_verifies(tmp_path: Path) -> None:
-    town = random_town(5, blocks=70, payments=3, customers=3)
-    database = await kept(tmp_path / "books.sqlite", town)
+async def test_every_stored_receipt_verifies(tmp_path: Path) -> None:
+    ledger = build_random_ledger(5, blocks=70, payments=3, customer_count=3)
+    database = await store_ledger(tmp_path / "books.sqlite", ledger)
 
-    def check(connection: Connection) -> int:
-        receipts, verifier, count = ReceiptBuilder(connection), Verifier(town.genesis), 0
-        for block in town.blocks:
+    def verify_all_receipts(connection: Connection) -> int:
+        receipts, verifier, count = ReceiptBuilder(connection), Verifier(ledger.genesis), 0
+        for block in ledger.blocks:
             for index, raw in enumerate(block.bodies):
                 receipt = receipts.at(Place(block.header.height, index))
                 assert receipt.transaction == raw
@@ -40,45 +42,51 @@ async def test_every_receipt_of_every_block_verifies(tmp_path: Path) -> None:
                 count += 1
         return count
 
-    assert await database.read(check) > 100
+    assert await database.read(verify_all_receipts) > 100
     await database.close()
 
 
-async def test_blocks_come_back_as_they_were_from_any_height_on(tmp_path: Path) -> None:
-    town = random_town(5, blocks=66, payments=2, customers=3)
-    database = await kept(tmp_path / "books.sqlite", town)
-    found = []
-    while blocks := await database.read(blocks_from, len(found) + 1):
-        found += blocks
-    assert found == town.blocks
-    assert await database.read(blocks_from, 30) == tuple(town.blocks[29:64])
+async def test_blocks_round_trip_from_any_height(tmp_path: Path) -> None:
+    ledger = build_random_ledger(5, blocks=66, payments=2, customer_count=3)
+    database = await store_ledger(tmp_path / "books.sqlite", ledger)
+    read_blocks = []
+    while blocks := await database.read(load_blocks_from, len(read_blocks) + 1):
+        read_blocks += blocks
+    assert read_blocks == ledger.blocks
+    assert await database.read(load_blocks_from, 30) == tuple(ledger.blocks[29:64])
     with pytest.raises(Refused, match="no transaction at index 9"):
-        await database.read(receipt_at, Place(5, 9))
+        await database.read(build_receipt_at, Place(5, 9))
     with pytest.raises(Refused, match="does not have block 999"):
-        await database.read(receipt_at, Place(999, 0))
+        await database.read(build_receipt_at, Place(999, 0))
     await database.close()
 
 
-async def test_blocks_that_were_certified_together_have_receipts_as_well(tmp_path: Path) -> None:
+async def test_jointly_certified_blocks_have_valid_receipts(tmp_path: Path) -> None:
     """After a node catches up, one certificate covers the records of several blocks."""
-    town = Town()
-    payee = town.open(ALDER)
-    ledger, link = town.ledger, town.ledger.link
+    fake_ledger = FakeLedger()
+    payee = fake_ledger.open(ALDER)
+    ledger, link = fake_ledger.ledger, fake_ledger.ledger.link
     for amount_minor in (1, 2, 3):
-        town.now_ms += 500
-        bodies = [town._checked(town.issues(payee, amount_minor))]
-        parent, link = link, ledger.execute(link, town.now_ms, ledger.members.ids[0], bodies).link
-    ledger.apply_up_to(town._certificate(link, parent, 4))
+        fake_ledger.now_ms += 500
+        bodies = [fake_ledger._check_transaction(fake_ledger.make_issue(payee, amount_minor))]
+        parent, link = (
+            link,
+            ledger.execute(link, fake_ledger.now_ms, ledger.members.ids[0], bodies).link,
+        )
+    ledger.apply_up_to(fake_ledger._make_certificate(link, parent, 4))
     ledger.store.write([ledger.rows.drain()])  # type: ignore[attr-defined]
     assert {
         block.certificate.height for height in (2, 3, 4) if (block := ledger.block(height))
     } == {4}
 
     database = SqliteDatabase(tmp_path / "books.sqlite")
-    await database.write(initialize_books, town.genesis)
-    checker = BlockRangeVerifier(town.genesis, 1, town.blocks[0].link)
-    await database.write(store_ranges, [checker.take(data) for data in runs_of(town, 2)])
+    await database.write(initialize_books, fake_ledger.genesis)
+    checker = BlockRangeVerifier(fake_ledger.genesis, 1, fake_ledger.blocks[0].link)
+    await database.write(
+        store_ranges,
+        [checker.verify_next_range(data) for data in iter_encoded_ranges(fake_ledger, 2)],
+    )
     for height in (2, 3, 4):
-        receipt = await database.read(receipt_at, Place(height, 0))
-        assert Verifier(town.genesis).receipt(receipt).ok
+        receipt = await database.read(build_receipt_at, Place(height, 0))
+        assert Verifier(fake_ledger.genesis).receipt(receipt).ok
     await database.close()

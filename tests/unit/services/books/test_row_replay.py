@@ -3,14 +3,14 @@
 import pytest
 
 from tallystick.cli.rules.books_history import BooksHistory
-from tallystick.cli.rules.limit_simulation import replay
+from tallystick.cli.rules.limit_simulation import replay_limits
 from tallystick.cli.rules.row_replay import replay_rows
 from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.core.change_file import read_entries
-from tests.books.ledgers import ALDER, BIRCH, ROLLING_MINOR, filled_books
-from tests.books.settlement import settlement_town
-from tests.unit.services.books.test_rules_replay import TownHistory, limits
+from tests.books.ledgers import ALDER, BIRCH, ROLLING_MINOR, load_books
+from tests.books.settlement import shared_settlement_scenario
+from tests.unit.services.books.test_rules_replay import InMemoryHistory, make_limits
 
 RULE = """asset = "USD"
 measure = "amount sent"
@@ -20,38 +20,51 @@ action = "reject"
 """
 
 
-def test_basic_limits_are_replayed_on_the_total_of_a_split_and_on_authorizations() -> None:
-    trial = replay(TownHistory(settlement_town().town), limits(99_00, ROLLING_MINOR), 1)
-    assert [each.amount_minor for each in trial.differences] == [100_00, 120_00]
+def test_basic_limits_replay_on_splits_and_authorizations() -> None:
+    result = replay_limits(
+        InMemoryHistory(shared_settlement_scenario().town), make_limits(99_00, ROLLING_MINOR), 1
+    )
+    assert [difference.amount_minor for difference in result.differences] == [100_00, 120_00]
 
 
-async def test_rules_are_replayed_on_top_of_those_in_force(database, vault) -> None:
-    made = settlement_town()
-    books = await filled_books(database, made.town, vault)
+async def test_rules_replay_on_top_of_active_rules(database, vault) -> None:
+    scenario = shared_settlement_scenario()
+    books = await load_books(database, scenario.town, vault)
 
-    async def replayed(table: str, bank: int | None, first: int = 1, of: str = "tier = 2"):
+    async def replay_rule(table: str, bank: int | None, first: int = 1, of: str = "tier = 2"):
         entries = read_entries(f"[[{table}]]\n{of}\n{RULE}".encode())
         name = None if bank is None else str(bank)
         return await books.ask(
-            lambda look: replay_rows(look, BooksHistory(look), entries, name, first)
+            lambda snapshot: replay_rows(snapshot, BooksHistory(snapshot), entries, name, first)
         )
 
-    def rejected(found) -> list[str]:
-        listed = found.document["differences"]
-        return [each["amount"] for each in listed if each["after"] == "REJECT"]
+    def rejected_amounts(found) -> list[str]:
+        differences = found.document["differences"]
+        return [
+            difference["amount"] for difference in differences if difference["after"] == "REJECT"
+        ]
 
-    own = await replayed("bank_rule", ALDER)
-    assert rejected(own) == ["100.00 USD", "120.00 USD", "800.00 USD", "800.00 USD"]
-    assert own.over_time.number(Verdict.REFUSED) == 2, "today's rules stop the other two as well"
-    assert any("kept: hold" in line for line in own.lines)
-    assert rejected(await replayed("rule", None)) == rejected(own)
-    assert rejected(await replayed("bank_rule", BIRCH)) == []
-    later = await replayed("bank_rule", ALDER, made.places["authorized"].height)
-    assert rejected(later) == rejected(own)[1:]
+    alder_result = await replay_rule("bank_rule", ALDER)
+    assert rejected_amounts(alder_result) == [
+        "100.00 USD",
+        "120.00 USD",
+        "800.00 USD",
+        "800.00 USD",
+    ]
+    assert alder_result.timeline.count_payments(Verdict.REFUSED) == 2, (
+        "today's rules stop the other two as well"
+    )
+    assert any("kept: hold" in line for line in alder_result.lines)
+    assert rejected_amounts(await replay_rule("rule", None)) == rejected_amounts(alder_result)
+    assert rejected_amounts(await replay_rule("bank_rule", BIRCH)) == []
+    later_result = await replay_rule("bank_rule", ALDER, scenario.places["authorized"].height)
+    assert rejected_amounts(later_result) == rejected_amounts(alder_result)[1:]
 
-    alice = f'account = "{made.alice.account.hex()}"'
-    assert rejected(await replayed("bank_rule", ALDER, of=alice)) == rejected(own)
+    alice_selector = f'account = "{scenario.alice.account.hex()}"'
+    assert rejected_amounts(
+        await replay_rule("bank_rule", ALDER, of=alice_selector)
+    ) == rejected_amounts(alder_result)
     with pytest.raises(OperationalError, match="is not an account of"):
-        await replayed("bank_rule", BIRCH, of=alice)
+        await replay_rule("bank_rule", BIRCH, of=alice_selector)
     with pytest.raises(OperationalError, match="needs --bank"):
-        await replayed("bank_rule", None)
+        await replay_rule("bank_rule", None)

@@ -12,12 +12,12 @@ from sqlalchemy import Connection, select
 from sqlalchemy import text as text_
 
 from tallystick.cli.rules.books_history import BooksHistory
-from tallystick.cli.rules.chart import draw
+from tallystick.cli.rules.chart import draw_chart
 from tallystick.cli.rules.history_sources import LedgerHistory, ReplayHistory
-from tallystick.cli.rules.limit_simulation import LimitsReplayResult, replay
-from tallystick.cli.rules.report import document_of, lines_of
+from tallystick.cli.rules.limit_simulation import LimitsReplayResult, replay_limits
+from tallystick.cli.rules.report import format_replay_result, replay_result_to_json
 from tallystick.contracts.aml.what_if import Verdict
-from tallystick.network.proofs.governance_records import Limit, in_force
+from tallystick.network.proofs.governance_records import Limit, limits_in_force
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
@@ -31,113 +31,141 @@ from tests.books.ledgers import (
     BIRCH,
     CAP_MINOR,
     ROLLING_MINOR,
-    Town,
-    filled_books,
-    town_genesis,
+    FakeLedger,
+    load_books,
+    make_test_genesis,
 )
 
 MINUTES = 60_000
 
 
-def limits(cap: int, rolling: int) -> tuple[NewLimit, ...]:
+def make_limits(cap: int, rolling: int) -> tuple[NewLimit, ...]:
     return tuple(
-        NewLimit(rule, "USD", 2, minor, 0, ZERO) for rule, minor in ((1, cap), (4, rolling))
+        NewLimit(rule, "USD", 2, limit_minor, 0, ZERO)
+        for rule, limit_minor in ((1, cap), (4, rolling))
     )
 
 
-class TownHistory(ReplayHistory):
+class InMemoryHistory(ReplayHistory):
     """An in-memory replay history of a test ledger."""
 
     first = 1
 
-    def __init__(self, town: Town) -> None:
-        self.town, self.genesis, self.height = town, town.genesis, len(town.blocks)
+    def __init__(self, fake_ledger: FakeLedger) -> None:
+        self.town, self.genesis, self.height = (
+            fake_ledger,
+            fake_ledger.genesis,
+            len(fake_ledger.blocks),
+        )
 
     def limits(self) -> tuple[Limit, ...]:
-        return in_force(self.town.limits(), self.height + 1)
+        return limits_in_force(self.town.limits(), self.height + 1)
 
     def blocks(self, height: int) -> Iterator[Block]:
         yield from self.town.blocks[height - 1 :]
 
     def tier(self, account: bytes) -> int:
-        found = self.town.ledger.account(account)
-        assert found is not None
-        return found.tier
+        record = self.town.ledger.account(account)
+        assert record is not None
+        return record.tier
 
 
-def busy_town(seed: int, cap: int = CAP_MINOR, rolling: int = ROLLING_MINOR) -> Town:
+def make_busy_ledger(seed: int, cap: int = CAP_MINOR, rolling: int = ROLLING_MINOR) -> FakeLedger:
     """Return a ledger on which two well-funded customers pay each other for two days, often near
     the limits.
     """
-    other = {1: cap, 4: rolling}
+    limit_overrides = {1: cap, 4: rolling}
     rules = tuple(
-        replace(rule, limit_minor=other[rule.rule])
+        replace(rule, limit_minor=limit_overrides[rule.rule])
         if (rule.asset, rule.tier) == ("USD", 2)
         else rule
-        for rule in town_genesis().rules
+        for rule in make_test_genesis().rules
     )
-    draw_, town = Random(seed), Town(replace(town_genesis(), rules=rules))
-    people = [town.open(ALDER), town.open(BIRCH)]
-    town.seal(*(town.issues(each, 10**12) for each in people))
+    rng, ledger = Random(seed), FakeLedger(replace(make_test_genesis(), rules=rules))
+    customers = [ledger.open(ALDER), ledger.open(BIRCH)]
+    ledger.seal(*(ledger.make_issue(customer, 10**12) for customer in customers))
     for _ in range(40):
-        town.now_ms += draw_.randrange(150) * MINUTES
-        pairs = [draw_.sample(people, 2) for _ in range(draw_.randrange(4))]
-        town.seal(
-            *(town.pays(one, two, draw_.randrange(1, CAP_MINOR * 3 // 2)) for one, two in pairs)
+        ledger.now_ms += rng.randrange(150) * MINUTES
+        pairs = [rng.sample(customers, 2) for _ in range(rng.randrange(4))]
+        ledger.seal(
+            *(
+                ledger.make_transfer(payer, payee, rng.randrange(1, CAP_MINOR * 3 // 2))
+                for payer, payee in pairs
+            )
         )
-    return town
+    return ledger
 
 
-def reasons(town: Town) -> list[int]:
-    from tallystick.services.books.projection.decoded_transactions import TRANSFER, pairs_of
+def list_transfer_reasons(ledger: FakeLedger) -> list[int]:
+    from tallystick.services.books.projection.decoded_transactions import (
+        TRANSFER,
+        decode_with_outcomes,
+    )
 
-    pairs = [pair for block in town.blocks for pair in pairs_of(block)]
-    return [ended.reason for _, ended in pairs if ended.kind == TRANSFER]
+    pairs = [pair for block in ledger.blocks for pair in decode_with_outcomes(block)]
+    return [outcome.reason for _, outcome in pairs if outcome.kind == TRANSFER]
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_replay_says_what_a_ledger_with_these_limits_does(seed: int) -> None:
-    draw_ = Random(seed)
-    cap, rolling = draw_.randrange(CAP_MINOR * 2), draw_.randrange(ROLLING_MINOR * 2)
-    was, would = reasons(busy_town(seed)), reasons(busy_town(seed, cap, rolling))
-    trial = replay(TownHistory(busy_town(seed)), limits(cap, rolling), 1)
-    refused = [new for old, new in zip(was, would, strict=True) if not old and new]
-    passes = [old for old, new in zip(was, would, strict=True) if old and not new]
-    assert trial.number(Verdict.REFUSED) == len(refused)
-    assert trial.number(Verdict.PASSES) == len(passes)
-    said = [each.reason.number for each in trial.differences if each.reason is not None]
-    assert said == refused
-
-
-def test_payments_before_the_first_block_count_into_the_sums_alone() -> None:
-    town = Town()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.issues(alice, 10**9))
-    town.seal(town.pays(alice, bob, 60_00))
-    town.seal(town.pays(alice, bob, 50_00))
-    trial = replay(TownHistory(town), limits(CAP_MINOR, 100_00), len(town.blocks))
-    assert [(each.height, each.amount_minor, each.reason) for each in trial.differences] == [
-        (len(town.blocks), 50_00, RejectReason.ROLLING_TOTAL)
+def test_replay_matches_ledger_with_same_limits(seed: int) -> None:
+    rng = Random(seed)
+    cap, rolling = rng.randrange(CAP_MINOR * 2), rng.randrange(ROLLING_MINOR * 2)
+    old_reasons, new_reasons = (
+        list_transfer_reasons(make_busy_ledger(seed)),
+        list_transfer_reasons(make_busy_ledger(seed, cap, rolling)),
+    )
+    result = replay_limits(InMemoryHistory(make_busy_ledger(seed)), make_limits(cap, rolling), 1)
+    newly_refused = [
+        new for old, new in zip(old_reasons, new_reasons, strict=True) if not old and new
     ]
-    assert trial.totals["USD", 2].payments == 1
+    newly_passing = [
+        old for old, new in zip(old_reasons, new_reasons, strict=True) if old and not new
+    ]
+    assert result.count_payments(Verdict.REFUSED) == len(newly_refused)
+    assert result.count_payments(Verdict.PASSES) == len(newly_passing)
+    replayed_reasons = [
+        difference.reason.number
+        for difference in result.differences
+        if difference.reason is not None
+    ]
+    assert replayed_reasons == newly_refused
 
 
-def test_other_assets_and_tiers_stay_as_they_were() -> None:
-    town = busy_town(1)
-    elsewhere = (NewLimit(1, "USD", 3, 0, 0, ZERO), NewLimit(1, "EUR", 2, 0, 0, ZERO))
-    trial = replay(TownHistory(town), elsewhere, 1)
-    assert trial.differences == []
-    assert [each.payments for each in trial.totals.values()] == [0, 0]
+def test_payments_before_first_block_count_only_in_totals() -> None:
+    ledger = FakeLedger()
+    alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
+    ledger.seal(ledger.make_issue(alice, 10**9))
+    ledger.seal(ledger.make_transfer(alice, bob, 60_00))
+    ledger.seal(ledger.make_transfer(alice, bob, 50_00))
+    result = replay_limits(
+        InMemoryHistory(ledger), make_limits(CAP_MINOR, 100_00), len(ledger.blocks)
+    )
+    assert [
+        (difference.height, difference.amount_minor, difference.reason)
+        for difference in result.differences
+    ] == [(len(ledger.blocks), 50_00, RejectReason.ROLLING_TOTAL)]
+    assert result.totals["USD", 2].payments == 1
 
 
-async def test_the_books_name_payments_by_their_references(
+def test_other_assets_and_tiers_are_unaffected() -> None:
+    ledger = make_busy_ledger(1)
+    other_limits = (NewLimit(1, "USD", 3, 0, 0, ZERO), NewLimit(1, "EUR", 2, 0, 0, ZERO))
+    result = replay_limits(InMemoryHistory(ledger), other_limits, 1)
+    assert result.differences == []
+    assert [totals.payments for totals in result.totals.values()] == [0, 0]
+
+
+async def test_replay_shows_payment_references(
     database: Database, tmp_path: Path, vault: Vault
 ) -> None:
-    town = Town()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.issues(alice, 10**9))
-    town.seal(town.pays(alice, bob, 60_00, payment_id=b"r" * 32), town.pays(alice, bob, 7_000_00))
-    books = await filled_books(database, town, vault)
+    ledger = FakeLedger()
+    alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
+    ledger.seal(ledger.make_issue(alice, 10**9))
+    ledger.seal(
+        ledger.make_transfer(alice, bob, 60_00, payment_id=b"r" * 32),
+        ledger.make_transfer(alice, bob, 7_000_00),
+    )
+    books = await load_books(database, ledger, vault)
     await database.write(
         payment_references.store_references,
         books.keys,
@@ -145,43 +173,51 @@ async def test_the_books_name_payments_by_their_references(
         1,
     )
 
-    def tried(look: object) -> tuple[LimitsReplayResult, list[str]]:
-        history = BooksHistory(look)  # type: ignore[arg-type]
-        wish = limits(50_00, ROLLING_MINOR)
-        trial = replay(history, wish, 1)
-        names = history.references([(each.account, each.id) for each in trial.differences])
-        return trial, lines_of(document_of(trial, wish, town.genesis, names), 20)
+    def run_replay(snapshot: object) -> tuple[LimitsReplayResult, list[str]]:
+        history = BooksHistory(snapshot)  # type: ignore[arg-type]
+        new_limits = make_limits(50_00, ROLLING_MINOR)
+        result = replay_limits(history, new_limits, 1)
+        references = history.references(
+            [(difference.account, difference.id) for difference in result.differences]
+        )
+        return result, format_replay_result(
+            replay_result_to_json(result, new_limits, ledger.genesis, references), 20
+        )
 
-    trial, lines = await books.ask(tried)
+    result, lines = await books.ask(run_replay)
     text = "\n".join(lines)
     assert "Rent, January" in text
     assert "refused: CAP_PER_PAYMENT" in text
     assert "tier 2: at most 50.00 USD in one payment" in text
-    assert (trial.number(Verdict.REFUSED), trial.number(Verdict.PASSES)) == (1, 0)
+    assert (result.count_payments(Verdict.REFUSED), result.count_payments(Verdict.PASSES)) == (1, 0)
 
-    def age(connection: Connection) -> None:
+    def downgrade_tables(connection: Connection) -> None:
         """Downgrade the tables to an earlier release's format."""
         connection.execute(GENERATIONS.update().values(format=2))
         (number,) = connection.execute(select(GENERATIONS.c.number)).one()
         connection.execute(text_(f"DROP INDEX changes_rules_{number}"))
         connection.execute(text_(f"ALTER TABLE changes_{number} DROP COLUMN only_tiers"))
 
-    await database.write(age)
-    assert (await books.ask_any_format(tried))[1] == lines
+    await database.write(downgrade_tables)
+    assert (await books.run_query_any_format(run_replay))[1] == lines
 
 
-def test_a_ledger_that_stands_still_says_the_same_as_the_books() -> None:
-    town = busy_town(3)
-    wish = limits(CAP_MINOR // 2, ROLLING_MINOR)
-    one = replay(LedgerHistory(town.ledger), wish, 5)
-    assert one.differences == replay(TownHistory(town), wish, 5).differences
-    assert one.differences
+def test_ledger_history_replay_matches_in_memory_history() -> None:
+    fake_ledger = make_busy_ledger(3)
+    new_limits = make_limits(CAP_MINOR // 2, ROLLING_MINOR)
+    result = replay_limits(LedgerHistory(fake_ledger.ledger), new_limits, 5)
+    assert (
+        result.differences == replay_limits(InMemoryHistory(fake_ledger), new_limits, 5).differences
+    )
+    assert result.differences
 
 
-def test_the_chart_is_a_picture(tmp_path: Path) -> None:
+def test_chart_is_png_with_expected_colors(tmp_path: Path) -> None:
     pillow = pytest.importorskip("PIL.Image", reason="a chart needs the extra `charts`")
-    trial = replay(TownHistory(busy_town(3)), limits(CAP_MINOR // 2, ROLLING_MINOR * 2), 1)
-    draw(trial, tmp_path / "chart.png")
+    result = replay_limits(
+        InMemoryHistory(make_busy_ledger(3)), make_limits(CAP_MINOR // 2, ROLLING_MINOR * 2), 1
+    )
+    draw_chart(result, tmp_path / "chart.png")
     with pillow.open(tmp_path / "chart.png") as image:
         colours = {colour for _, colour in image.getcolors(100_000)}
         assert image.format == "PNG"

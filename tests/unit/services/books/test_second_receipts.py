@@ -12,61 +12,71 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database
-from tallystick.services.books.queries import payment
-from tallystick.services.books.receipt_redaction import receipt_for
+from tallystick.services.books.queries import get_payment
+from tallystick.services.books.receipt_redaction import fetch_visible_receipt
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.books.visibility import Viewer
-from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, Town, filled_books, town_genesis
-from tests.books.runs import runs_of
+from tests.books.ledgers import (
+    ALDER,
+    BIRCH,
+    CAP_MINOR,
+    CENTRAL,
+    FakeLedger,
+    load_books,
+    make_test_genesis,
+)
+from tests.books.runs import iter_encoded_ranges
 
 BANKS = {"payer's": Viewer("a", participant=ALDER), "payee's": Viewer("b", participant=BIRCH)}
 
 
-def raised() -> tuple[Town, Place]:
+def make_level_2_ledger() -> tuple[FakeLedger, Place]:
     """Return a level 2 ledger and the position of a payment that nearly reached a limit."""
-    town = Town(replace(town_genesis(), governor=CENTRAL))
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.issues(alice, 30_000_00))
-    town.raise_level()
-    (paid, _) = town.seal(town.pays(alice, bob, CAP_MINOR), town.pays(alice, bob, CAP_MINOR + 1))
-    return town, Place(paid.height, paid.index)
+    ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
+    ledger.seal(ledger.make_issue(alice, 30_000_00))
+    ledger.raise_level()
+    (outcome, _) = ledger.seal(
+        ledger.make_transfer(alice, bob, CAP_MINOR), ledger.make_transfer(alice, bob, CAP_MINOR + 1)
+    )
+    return ledger, Place(outcome.height, outcome.index)
 
 
-async def test_the_payers_bank_sees_what_the_rules_saw_and_the_payees_bank_does_not(
+async def test_only_payers_bank_sees_findings(
     database: Database,
 ) -> None:
-    town, place = raised()
-    books = await filled_books(database, town)
-    payer, payee = [await books.ask(payment, viewer, place) for viewer in BANKS.values()]
-    assert [(each.rule, each.observed_minor) for each in payer.findings] == [(1, CAP_MINOR), (4, CAP_MINOR)]  # fmt: skip
+    ledger, position = make_level_2_ledger()
+    books = await load_books(database, ledger)
+    payer, payee = [await books.ask(get_payment, viewer, position) for viewer in BANKS.values()]
+    assert [(finding.rule, finding.observed_minor) for finding in payer.findings] == [(1, CAP_MINOR), (4, CAP_MINOR)]  # fmt: skip
     assert payee.findings == ()
     assert payee.status is Status.SETTLED
 
 
-async def test_both_banks_get_a_receipt_that_verifies_and_only_one_has_findings(
+async def test_both_banks_get_valid_receipts_one_with_findings(
     database: Database,
 ) -> None:
-    town, place = raised()
-    books = await filled_books(database, town)
-    shown = {}
+    ledger, position = make_level_2_ledger()
+    books = await load_books(database, ledger)
+    has_findings = {}
     for name, viewer in BANKS.items():
-        found = await books.ask(payment, viewer, place)
-        receipt = await books.ask(receipt_for, viewer, found)
+        entry = await books.ask(get_payment, viewer, position)
+        receipt = await books.ask(fetch_visible_receipt, viewer, entry)
         assert isinstance(receipt, Receipt2)
-        assert Verifier(town.genesis).receipt(receipt).ok
-        shown[name] = receipt.findings is not None
-    assert shown == {"payer's": True, "payee's": False}
+        assert Verifier(ledger.genesis).receipt(receipt).ok
+        has_findings[name] = receipt.findings is not None
+    assert has_findings == {"payer's": True, "payee's": False}
 
 
-def test_findings_that_the_outcomes_do_not_commit_to_are_refused() -> None:
-    town, place = raised()
-    (data,) = runs_of(town)
-    run = BLOCK_RUN.decode(data)
-    block = run.blocks[place.height - 1]
+def test_findings_not_matching_commitments_are_refused() -> None:
+    ledger, position = make_level_2_ledger()
+    (data,) = iter_encoded_ranges(ledger)
+    block_range = BLOCK_RUN.decode(data)
+    block = block_range.blocks[position.height - 1]
     first, second = block.findings
     for findings in ((second, first), (first, b""), (first,), (first, second[:-1] + b"\x00")):
-        blocks = (*run.blocks[: place.height - 1], replace(block, findings=findings))
-        false = msgspec.msgpack.encode(replace(run, blocks=blocks))
-        checker = BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
+        blocks = (*block_range.blocks[: position.height - 1], replace(block, findings=findings))
+        tampered = msgspec.msgpack.encode(replace(block_range, blocks=blocks))
+        checker = BlockRangeVerifier(ledger.genesis, 0, ledger.blocks[0].header.parent_link)
         with pytest.raises(Refused, match="do not match the commitments in its outcomes"):
-            checker.take(false)
+            checker.verify_next_range(tampered)

@@ -5,126 +5,144 @@ from typing import Any
 import pytest
 from sqlalchemy import Connection
 
-from tallystick.network.proofs.statement_file import totals_of
+from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books import account_proofs, statement_proofs
 from tallystick.services.books.account_proofs import (
-    PROOF_EVERY_MS,
-    accounts_due_for_proof,
+    PROOF_INTERVAL_MS,
     enable_proofs,
+    find_accounts_due_for_proof,
     store_proof,
 )
 from tallystick.services.books.database import Database
-from tallystick.services.books.queries import statement
+from tallystick.services.books.queries import fetch_statement_totals
 from tallystick.services.books.read_snapshot import Books
-from tallystick.services.books.statement_proofs import prove
+from tallystick.services.books.statement_proofs import build_proven_statement
 from tallystick.services.books.visibility import Viewer
-from tests.books.ledgers import ALDER, BIRCH, filled_books
-from tests.unit.network.proofs.test_statement_verifier import Kept, kept
+from tests.books.ledgers import ALDER, BIRCH, load_books
+from tests.unit.network.proofs.test_statement_verifier import StatementFixture, get_fixture
 
 BANK = Viewer("Alder Bank", participant=ALDER)
 
 
-async def full_books(database: Database) -> Books:
+async def make_books_with_proofs(database: Database) -> Books:
     """Return a populated books database with a proof of Alice's account for each noon."""
-    books = await filled_books(database, kept().town)
-    for record in kept().records:
+    books = await load_books(database, get_fixture().town)
+    for record in get_fixture().records:
         await database.write(store_proof, record)
     return books
 
 
-async def refused(asked: Any) -> tuple[RejectReason, str]:
+async def get_refusal(asked: Any) -> tuple[RejectReason, str]:
     with pytest.raises(Refused) as caught:
         await asked
     return caught.value.reason, caught.value.detail
 
 
-async def test_a_statement_of_any_blocks_proves_itself_and_says_what_the_books_say(
+async def test_proven_statement_verifies_and_matches_books(
     database: Database,
 ) -> None:
-    books, account, town = await full_books(database), kept().account, kept().town
-    heights = [record.block.header.height for record in kept().records]
+    books, account, ledger = (
+        await make_books_with_proofs(database),
+        get_fixture().account,
+        get_fixture().town,
+    )
+    heights = [record.block.header.height for record in get_fixture().records]
     for first, last in ((heights[1] + 1, heights[1] + 2), (heights[0] + 1, heights[-1])):
-        made = await prove(books, BANK, account, first, last)
-        verdict = verify_statement(made, town.genesis)
+        proof = await build_proven_statement(books, BANK, account, first, last)
+        verdict = verify_statement(proof, ledger.genesis)
         assert verdict.ok, verdict
-        begin, end = (made.records[at].block.header.height for at in (0, -1))
+        begin, end = (proof.records[index].block.header.height for index in (0, -1))
         assert begin < first <= last <= end
-        said = await books.ask(statement, BANK, account, begin + 1, end)
-        ours = {each.asset.code: (each.opening_minor, each.in_minor, each.out_minor, each.closing_minor) for each in said}  # fmt: skip
-        theirs = {each.asset: (each.opening_minor, each.in_minor, each.out_minor, each.closing_minor) for each in totals_of(made)}  # fmt: skip
-        assert ours == theirs
+        totals = await books.ask(fetch_statement_totals, BANK, account, begin + 1, end)
+        books_totals = {row.asset.code: (row.opening_minor, row.in_minor, row.out_minor, row.closing_minor) for row in totals}  # fmt: skip
+        proven_totals = {row.asset: (row.opening_minor, row.in_minor, row.out_minor, row.closing_minor) for row in compute_asset_totals(proof)}  # fmt: skip
+        assert books_totals == proven_totals
 
 
 @pytest.mark.slow
 async def test_statement_over_markers_verifies_and_counts_only_payments(database: Database) -> None:
-    ledger = Kept()
+    ledger = StatementFixture()
     town, alice, first = ledger.town, ledger.alice, len(ledger.town.blocks) + 1
     notes = b"missed-date:2026-01-05".ljust(32, b"\0"), b"n" * 32
-    markers = [town.pays(alice, alice, 7_00, "EUR", payload_root=note) for note in notes]
-    town.seal(*markers, town.pays(ledger.bob, alice, 3_00, "EUR"))
-    books = await filled_books(database, town)
+    markers = [town.make_transfer(alice, alice, 7_00, "EUR", payload_root=note) for note in notes]
+    town.seal(*markers, town.make_transfer(ledger.bob, alice, 3_00, "EUR"))
+    books = await load_books(database, town)
     for record in (ledger.records[-1], ledger.record()):
         await database.write(store_proof, record)
-    proven = await prove(books, BANK, ledger.account, first, first)
+    proven = await build_proven_statement(books, BANK, ledger.account, first, first)
     assert verify_statement(proven, town.genesis).ok
-    turnover = {totals.asset: (totals.in_minor, totals.out_minor) for totals in totals_of(proven)}
+    turnover = {
+        totals.asset: (totals.in_minor, totals.out_minor) for totals in compute_asset_totals(proven)
+    }
     assert turnover == {"EUR": (3_00, 0), "USD": (0, 0)}
 
 
-async def test_who_may_not_have_one_and_when_there_is_none(
+async def test_unauthorized_or_unavailable_statement_is_refused(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    books, account = await full_books(database), kept().account
-    last = len(kept().town.blocks)
+    books, account = await make_books_with_proofs(database), get_fixture().account
+    last_height = len(get_fixture().town.blocks)
     customer = Viewer("alice", accounts=frozenset({account}))
     stranger = Viewer("b", participant=BIRCH)
-    assert (await refused(prove(books, customer, account, 5, 6)))[0] is RejectReason.FORBIDDEN
-    assert (await refused(prove(books, stranger, account, 5, 6)))[0] is RejectReason.FOREIGN_ACCOUNT
-    assert (await refused(prove(books, BANK, account, 6, 5)))[0] is RejectReason.BAD_REQUEST
-    too_late = await refused(prove(books, BANK, account, 5, last + 1))
+    assert (await get_refusal(build_proven_statement(books, customer, account, 5, 6)))[
+        0
+    ] is RejectReason.FORBIDDEN
+    assert (await get_refusal(build_proven_statement(books, stranger, account, 5, 6)))[
+        0
+    ] is RejectReason.FOREIGN_ACCOUNT
+    assert (await get_refusal(build_proven_statement(books, BANK, account, 6, 5)))[
+        0
+    ] is RejectReason.BAD_REQUEST
+    too_late = await get_refusal(build_proven_statement(books, BANK, account, 5, last_height + 1))
     assert (too_late[0], "from block 1 to" in too_late[1]) == (RejectReason.NOT_FOUND, True)
     monkeypatch.setattr(statement_proofs, "PAYMENTS_MAX", 3)
-    assert (await refused(prove(books, BANK, account, 5, last)))[0] is RejectReason.OVERSIZED
-    bob = kept().bob.account
-    none = await refused(prove(books, stranger, bob, 5, 6))
-    assert (none[0], "No proofs are stored for this account yet" in none[1]) == (
+    assert (await get_refusal(build_proven_statement(books, BANK, account, 5, last_height)))[
+        0
+    ] is RejectReason.OVERSIZED
+    bob = get_fixture().bob.account
+    no_proofs = await get_refusal(build_proven_statement(books, stranger, bob, 5, 6))
+    assert (no_proofs[0], "No proofs are stored for this account yet" in no_proofs[1]) == (
         RejectReason.NOT_FOUND,
         True,
     )
 
 
-async def test_a_gap_of_more_than_a_day_is_named(database: Database) -> None:
-    books, account = await full_books(database), kept().account
+async def test_proof_gap_over_24_hours_is_reported(database: Database) -> None:
+    books, account = await make_books_with_proofs(database), get_fixture().account
 
-    def forget(connection: Connection) -> None:
-        heights = [record.block.header.height for record in kept().records[1:4]]
+    def delete_proofs(connection: Connection) -> None:
+        heights = [record.block.header.height for record in get_fixture().records[1:4]]
         table = account_proofs.ACCOUNT_PROOFS
         connection.execute(table.delete().where(table.c.height.in_(heights)))
 
-    await database.write(forget)
-    reason, sentence = await refused(prove(books, BANK, account, 2, len(kept().town.blocks)))
-    assert (reason, "within 24 hours after block 1" in sentence) == (RejectReason.NOT_FOUND, True)
+    await database.write(delete_proofs)
+    reason, message = await get_refusal(
+        build_proven_statement(books, BANK, account, 2, len(get_fixture().town.blocks))
+    )
+    assert (reason, "within 24 hours after block 1" in message) == (RejectReason.NOT_FOUND, True)
 
 
-async def test_proofs_are_due_for_those_who_want_them(
+async def test_proofs_are_due_only_for_enabled_accounts(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await filled_books(database, kept().town)
-    record = kept().records[-1]
-    account, taken_ms = kept().account, record.block.header.time_ms
-    assert await database.read(accounts_due_for_proof, taken_ms) == []
-    await database.write(enable_proofs, account, taken_ms)
-    await database.write(enable_proofs, account, taken_ms)
-    assert await database.read(accounts_due_for_proof, taken_ms) == [account]
+    await load_books(database, get_fixture().town)
+    record = get_fixture().records[-1]
+    account, proof_ms = get_fixture().account, record.block.header.time_ms
+    assert await database.read(find_accounts_due_for_proof, proof_ms) == []
+    await database.write(enable_proofs, account, proof_ms)
+    await database.write(enable_proofs, account, proof_ms)
+    assert await database.read(find_accounts_due_for_proof, proof_ms) == [account]
     await database.write(store_proof, record)
     await database.write(store_proof, record)
-    assert await database.read(accounts_due_for_proof, taken_ms + PROOF_EVERY_MS - 1) == []
-    assert await database.read(accounts_due_for_proof, taken_ms + PROOF_EVERY_MS) == [account]
+    assert await database.read(find_accounts_due_for_proof, proof_ms + PROOF_INTERVAL_MS - 1) == []
+    assert await database.read(find_accounts_due_for_proof, proof_ms + PROOF_INTERVAL_MS) == [
+        account
+    ]
     monkeypatch.setattr(account_proofs, "PROOF_ACCOUNTS_MAX", 2)
-    await database.write(enable_proofs, b"\x01" * 20, taken_ms)
-    reason, _ = await refused(database.write(enable_proofs, b"\x02" * 20, taken_ms))
+    await database.write(enable_proofs, b"\x01" * 20, proof_ms)
+    reason, _ = await get_refusal(database.write(enable_proofs, b"\x02" * 20, proof_ms))
     assert reason is RejectReason.QUOTA_SPENT
-    assert await database.read(accounts_due_for_proof, taken_ms) == [b"\x01" * 20]
+    assert await database.read(find_accounts_due_for_proof, proof_ms) == [b"\x01" * 20]

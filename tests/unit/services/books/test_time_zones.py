@@ -9,34 +9,34 @@ from datetime import UTC, datetime
 
 import pytest
 
-from tallystick.services.books.time_zones import zone_of
+from tallystick.services.books.time_zones import load_time_zone
 
 
 @pytest.fixture
-def bare(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def no_tzdata(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Simulate a minimal container without the tzdata package."""
-    for name in {"tzdata", *(each for each in sys.modules if each.startswith("tzdata."))}:
+    for name in {"tzdata", *(module for module in sys.modules if module.startswith("tzdata."))}:
         monkeypatch.setitem(sys.modules, name, None)
-    before = zoneinfo.TZPATH
+    original_path = zoneinfo.TZPATH
     zoneinfo.reset_tzpath(())
     zoneinfo.ZoneInfo.clear_cache()
     yield
-    zoneinfo.reset_tzpath(before)
+    zoneinfo.reset_tzpath(original_path)
 
 
-def test_utc_needs_no_files(bare: None) -> None:
-    moment = datetime(2026, 7, 1, 12, tzinfo=zone_of("UTC"))
+def test_utc_works_without_tzdata(no_tzdata: None) -> None:
+    moment = datetime(2026, 7, 1, 12, tzinfo=load_time_zone("UTC"))
     assert moment == datetime(2026, 7, 1, 12, tzinfo=UTC)
-    assert (moment.tzname(), zone_of("UTC").key) == ("UTC", "UTC")
+    assert (moment.tzname(), load_time_zone("UTC").key) == ("UTC", "UTC")
 
 
-def test_another_zone_says_what_is_missing(bare: None) -> None:
+def test_other_zone_error_suggests_tzdata(no_tzdata: None) -> None:
     with pytest.raises(ValueError, match="install the tzdata package"):
-        zone_of("Europe/Zurich")
+        load_time_zone("Europe/Zurich")
 
 
-def test_a_mistyped_zone_is_named() -> None:
-    assert zone_of("Europe/Zurich").key == "Europe/Zurich"
-    for wrong in ("Europe/Zuerich", "../etc/passwd", ""):
+def test_unknown_zone_gives_clear_error() -> None:
+    assert load_time_zone("Europe/Zurich").key == "Europe/Zurich"
+    for invalid in ("Europe/Zuerich", "../etc/passwd", ""):
         with pytest.raises(ValueError, match="not a known time zone"):
-            zone_of(wrong)
+            load_time_zone(invalid)

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.db.engines import postgres_engine, sqlite_engine
+from tallystick.services.db.engines import create_postgres_engine, create_sqlite_engine
 
 
-def test_each_sqlite_connection_gets_the_pragmas_and_the_timeout(tmp_path: Path) -> None:
-    engine = sqlite_engine(tmp_path / "a?b.sqlite", "BEGIN", ("synchronous=EXTRA",), 1.5)
+def test_each_sqlite_connection_gets_pragmas_and_timeout(tmp_path: Path) -> None:
+    engine = create_sqlite_engine(tmp_path / "a?b.sqlite", "BEGIN", ("synchronous=EXTRA",), 1.5)
     with engine.connect() as first, engine.connect() as second:
         for connection in (first, second):
             assert connection.exec_driver_sql("PRAGMA synchronous").scalar() == 3
@@ -20,8 +20,8 @@ def test_each_sqlite_connection_gets_the_pragmas_and_the_timeout(tmp_path: Path)
     assert (tmp_path / "a?b.sqlite").exists()
 
 
-def test_begin_immediate_takes_the_write_lock_before_any_statement(tmp_path: Path) -> None:
-    engine = sqlite_engine(tmp_path / "db", "BEGIN IMMEDIATE", (), 1)
+def test_begin_immediate_takes_write_lock_at_once(tmp_path: Path) -> None:
+    engine = create_sqlite_engine(tmp_path / "db", "BEGIN IMMEDIATE", (), 1)
     with (
         engine.begin(),
         closing(sqlite3.connect(tmp_path / "db", timeout=0)) as other,
@@ -31,6 +31,6 @@ def test_begin_immediate_takes_the_write_lock_before_any_statement(tmp_path: Pat
     engine.dispose()
 
 
-def test_an_unsupported_postgres_option_is_reported_before_connecting() -> None:
+def test_unsupported_postgres_option_fails_before_connecting() -> None:
     with pytest.raises(OperationalError, match="requiressl"):
-        postgres_engine("postgresql://localhost/books?requiressl=1", "read-write", {}, 1, 1)
+        create_postgres_engine("postgresql://localhost/books?requiressl=1", "read-write", {}, 1, 1)

@@ -4,51 +4,59 @@ from functools import cache
 
 from msgspec.structs import replace
 
-from tallystick.services.fraud.model_builder import DatasetSize, synthetic_examples
+from tallystick.services.fraud.model_builder import DatasetSize, generate_synthetic_examples
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
-from tallystick.services.fraud.models.training import TrainingResult, train
+from tallystick.services.fraud.models.training import TrainingResult, train_model
 from tallystick.services.fraud.training_examples import Example
 
 SMALL = DatasetSize(days=10, people=150, towns=2)
 
 
 @cache
-def examples(seed: int = 0) -> tuple[Example, ...]:
-    return tuple(synthetic_examples(SMALL, seed, feature_version=1))  # basic towns are quicker
+def training_examples(seed: int = 0) -> tuple[Example, ...]:
+    return tuple(
+        generate_synthetic_examples(SMALL, seed, feature_version=1)
+    )  # basic towns are quicker
 
 
 @cache
-def trained() -> TrainingResult:
-    return train(examples())
+def training_result() -> TrainingResult:
+    return train_model(training_examples())
 
 
 @cache
-def model() -> TrainedTrees:
-    return TrainedTrees(trained().text, trained().scale, b"m" * 32, trained().spread)
+def small_model() -> TrainedTrees:
+    return TrainedTrees(
+        training_result().text, training_result().scale, b"m" * 32, training_result().spread
+    )
 
 
 @cache
-def full() -> TrainedTrees:
+def full_model() -> TrainedTrees:
     """Return the model of `fraud train --features 1`, for quality tests. Training takes several
     seconds.
     """
-    found = train(synthetic_examples(DatasetSize(), 0, 1), 1)
-    return TrainedTrees(found.text, found.scale, b"f" * 32, found.spread)
+    result = train_model(generate_synthetic_examples(DatasetSize(), 0, 1), 1)
+    return TrainedTrees(result.text, result.scale, b"f" * 32, result.spread)
 
 
 @cache
-def strict() -> TrainedTrees:
+def strict_model() -> TrainedTrees:
     """Return a predictable model that scores high only from the third payment in a day just below
     the limit.
     """
-    usual = [
-        replace(each, pattern="")
-        for each in examples()[-1_200:]
-        if each.features.just_below_day < 3
+    normal = [
+        replace(example, pattern="")
+        for example in training_examples()[-1_200:]
+        if example.features.just_below_day < 3
     ]
-    odd = [
-        replace(each, pattern="parts", features=replace(each.features, just_below_day=3 + at % 5))
-        for at, each in enumerate(usual)
+    fraudulent = [
+        replace(
+            example,
+            pattern="parts",
+            features=replace(example.features, just_below_day=3 + index % 5),
+        )
+        for index, example in enumerate(normal)
     ]
-    found = train([*usual, *odd])
-    return TrainedTrees(found.text, found.scale, b"s" * 32, found.spread)
+    result = train_model([*normal, *fraudulent])
+    return TrainedTrees(result.text, result.scale, b"s" * 32, result.spread)

@@ -4,8 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tallystick.services.fraud.account_profile import (
-    counterparties_since,
-    new_counterparties_since,
+    count_active_counterparties,
+    count_new_counterparties,
     record_counterparty,
 )
 
@@ -14,14 +14,14 @@ from tallystick.services.fraud.account_profile import (
     st.lists(st.tuples(st.integers(0, 3), st.sampled_from([b"a", b"b", b"c", b"d"])), max_size=12),
     st.integers(-2, 20),
 )
-def test_those_met_and_those_met_anew_are_counted_as_one_by_one(meetings, since_ms):
-    known, now_ms = {}, 0
-    for later_ms, account in meetings:
-        now_ms += later_ms
-        record_counterparty(known, account, now_ms)
-    assert counterparties_since(known, since_ms) == sum(
-        last > since_ms for _, last in known.values()
+def test_counterparty_counts_match_naive_model(meetings, since_ms):
+    counterparties, now_ms = {}, 0
+    for delay_ms, account in meetings:
+        now_ms += delay_ms
+        record_counterparty(counterparties, account, now_ms)
+    assert count_active_counterparties(counterparties, since_ms) == sum(
+        last > since_ms for _, last in counterparties.values()
     )
-    assert new_counterparties_since(known, since_ms, 0) == sum(
-        first > since_ms for first, _ in known.values()
+    assert count_new_counterparties(counterparties, since_ms, 0) == sum(
+        first > since_ms for first, _ in counterparties.values()
     )

@@ -16,53 +16,56 @@ from tallystick.wallet.keys.signers import LocalSigner
 @pytest.fixture
 def office(tmp_path: Path) -> Path:
     """A fraud.toml with two approvers, and their keys."""
-    people = []
+    approver_lines = []
     for number, name in enumerate(("anna", "ben"), 1):
         signer = LocalSigner(bytes([number]) * 32)
         (tmp_path / f"{name}.json").write_text(json.dumps(signer.to_keystore("secret", fast=True)))
-        people.append(f'{name} = "{signer.key.hex()}"')
+        approver_lines.append(f'{name} = "{signer.key.hex()}"')
     (tmp_path / "password").write_text("secret\n")
-    (tmp_path / "fraud.toml").write_text("[people]\n" + "\n".join(people) + "\n")
+    (tmp_path / "fraud.toml").write_text("[people]\n" + "\n".join(approver_lines) + "\n")
     return tmp_path
 
 
-def run(office: Path, command: str, *words: str, by: str = "") -> Result:
-    who = (
+def run_fraud(folder: Path, command: str, *args: str, by: str = "") -> Result:
+    signer_args = (
         "--as",
         by,
         "-k",
-        str(office / f"{by}.json"),
+        str(folder / f"{by}.json"),
         "--password-file",
-        str(office / "password"),
+        str(folder / "password"),
     )
-    said = [command, *words, "--config", str(office / "fraud.toml"), *(who if by else ())]
-    return CliRunner().invoke(fraud_app, said)
+    argv = [command, *args, "--config", str(folder / "fraud.toml"), *(signer_args if by else ())]
+    return CliRunner().invoke(fraud_app, argv)
 
 
 SMALL = ("--days", "10", "--people", "150")
 
 
-def test_a_model_is_made_read_approved_by_somebody_else_and_taken_back(office: Path) -> None:
-    made = run(office, "train", *SMALL, "--towns", "2", "--json", by="anna")
-    assert made.exit_code == 0, made.output
-    name = json.loads(made.stdout)["model"]
-    about = json.loads((office / "models" / name / "about.json").read_text())
-    assert about["features"] == 1  # as in the release that had no other version
-    card = (office / "models" / name / "card.md").read_text()
-    assert "rules alone" in card
-    assert "model-labelled" in card
-    assert "| supervisor | written blind | front shop |" in card
-    assert "awaiting approval; trained by anna" in run(office, "models").stdout
+def test_model_train_approve_evaluate_rollback_lifecycle(office: Path) -> None:
+    training = run_fraud(office, "train", *SMALL, "--towns", "2", "--json", by="anna")
+    assert training.exit_code == 0, training.output
+    name = json.loads(training.stdout)["model"]
+    metadata = json.loads((office / "models" / name / "about.json").read_text())
+    assert metadata["features"] == 1  # as in the release that had no other version
+    model_card = (office / "models" / name / "card.md").read_text()
+    assert "rules alone" in model_card
+    assert "model-labelled" in model_card
+    assert "| supervisor | written blind | front shop |" in model_card
+    assert "awaiting approval; trained by anna" in run_fraud(office, "models").stdout
 
-    own = run(office, "approve", name[:8], by="anna")
-    assert own.exit_code == 1
-    assert "a different person must approve it" in own.stderr
-    assert f"{name}: active; trained by anna" in run(office, "approve", name[:8], by="ben").stdout
-    judged = run(office, "evaluate", name[:8], *SMALL, "--json")
-    assert {line["ranked_by"] for line in json.loads(judged.stdout)} == {
+    self_approval = run_fraud(office, "approve", name[:8], by="anna")
+    assert self_approval.exit_code == 1
+    assert "a different person must approve it" in self_approval.stderr
+    assert (
+        f"{name}: active; trained by anna"
+        in run_fraud(office, "approve", name[:8], by="ben").stdout
+    )
+    evaluation = run_fraud(office, "evaluate", name[:8], *SMALL, "--json")
+    assert {line["ranked_by"] for line in json.loads(evaluation.stdout)} == {
         "the model", "rules alone", "the amount",
     }  # fmt: skip
-    assert "No model is approved" in run(office, "rollback", by="anna").stdout
+    assert "No model is approved" in run_fraud(office, "rollback", by="anna").stdout
 
 
 @pytest.mark.parametrize(
@@ -72,36 +75,36 @@ def test_a_model_is_made_read_approved_by_somebody_else_and_taken_back(office: P
         ("back", "rollback", (), "ben", "nothing to roll back"),
     ],
 )
-def test_the_old_name_of_a_command_works_without_a_warning_and_is_not_listed(
+def test_old_command_name_is_silent_hidden_alias(
     office: Path, old: str, new: str, words: tuple[str, ...], by: str, error: str
 ) -> None:
-    before, now = (run(office, name, *words, by=by) for name in (old, new))
-    assert (before.exit_code, before.output) == (now.exit_code, now.output)
-    assert error in now.stderr
+    old_result, new_result = (run_fraud(office, name, *words, by=by) for name in (old, new))
+    assert (old_result.exit_code, old_result.output) == (new_result.exit_code, new_result.output)
+    assert error in new_result.stderr
     listing = CliRunner().invoke(fraud_app, ["--help"]).stdout
-    listed = re.findall(r"(?m)^(?:│ |  )(\w+) ", listing)
-    assert new in listed
-    assert old not in listed
+    commands = re.findall(r"(?m)^(?:│ |  )(\w+) ", listing)
+    assert new in commands
+    assert old not in commands
 
 
-def test_a_model_that_does_not_exist_and_a_wrong_password_get_a_sentence(office: Path) -> None:
-    assert "matches 0 models" in run(office, "approve", "abc", by="ben").stderr
+def test_unknown_model_and_wrong_password_give_clear_errors(office: Path) -> None:
+    assert "matches 0 models" in run_fraud(office, "approve", "abc", by="ben").stderr
     (office / "password").write_text("wrong")
-    assert "password" in run(office, "rollback", by="ben").stderr
+    assert "password" in run_fraud(office, "rollback", by="ben").stderr
 
 
-def test_who_may_not_sign_a_model_is_told_before_the_training(office: Path) -> None:
+def test_unauthorized_signer_is_refused_before_training(office: Path) -> None:
     (office / "anne.json").write_text((office / "anna.json").read_text())
     (office / "ben.json").write_text((office / "anna.json").read_text())
-    assert "listed in fraud.toml: anna, ben" in run(office, "train", *SMALL, by="anne").stderr
-    assert "not the key of 'ben'" in run(office, "train", *SMALL, by="ben").stderr
+    assert "listed in fraud.toml: anna, ben" in run_fraud(office, "train", *SMALL, by="anne").stderr
+    assert "not the key of 'ben'" in run_fraud(office, "train", *SMALL, by="ben").stderr
     assert not (office / "models").exists()
 
 
-def test_a_score_and_a_key_may_be_written_as_elsewhere(office: Path) -> None:
+def test_config_accepts_percent_sign_and_prefixed_hex(office: Path) -> None:
     (office / "fraud.toml").write_text(f"notice_from = '80 %'\n[people]\na = '0x02{'AB' * 32}'")
-    found = load_config(office / "fraud.toml")
-    assert (found.notice_from, found.keys) == (80, {"a": b"\x02" + b"\xab" * 32})
+    config = load_config(office / "fraud.toml")
+    assert (config.notice_from, config.keys) == (80, {"a": b"\x02" + b"\xab" * 32})
 
 
 @pytest.mark.parametrize(
@@ -120,23 +123,23 @@ def test_a_score_and_a_key_may_be_written_as_elsewhere(office: Path) -> None:
         ("people = 3", "people"),
     ],
 )
-def test_a_fault_of_the_configuration_is_named(office: Path, text: str, fault: str) -> None:
+def test_invalid_config_gives_clear_error(office: Path, text: str, fault: str) -> None:
     (office / "fraud.toml").write_text(text)
-    found = run(office, "models")
-    assert found.exit_code == 1
-    assert fault in found.stderr
+    result = run_fraud(office, "models")
+    assert result.exit_code == 1
+    assert fault in result.stderr
 
 
 @pytest.mark.parametrize("words", [("run",), ("replay",), ("evaluate", "abc")])
-def test_a_missing_openmp_runtime_is_reported_with_its_package(
+def test_missing_openmp_error_names_package(
     office: Path, monkeypatch: pytest.MonkeyPatch, words: tuple[str, ...]
 ) -> None:
     failure = "libgomp.so.1: cannot open shared object file: No such file or directory"
     (office / "lightgbm.py").write_text(f"raise OSError({failure!r})")
     monkeypatch.syspath_prepend(office)
     monkeypatch.delitem(sys.modules, "lightgbm", raising=False)
-    result = run(office, *words)
+    result = run_fraud(office, *words)
     assert result.exit_code == 1
     assert failure in result.stderr
     assert "apt-get install libgomp1" in result.stderr
-    assert run(office, "models").exit_code == 0
+    assert run_fraud(office, "models").exit_code == 0

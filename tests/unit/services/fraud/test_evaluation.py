@@ -8,20 +8,20 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.services.fraud.evaluation import (
-    alerts_among,
-    by_amount,
-    by_rules,
+    compute_ranking_metrics,
     evaluate_ranking,
-    ranking_metrics,
+    rank_by_amount,
+    rank_by_rules,
+    select_alerts,
 )
 from tallystick.services.fraud.evaluation_views import (
     BANKS,
     VIEWS,
-    examples_seen,
-    own_bank,
-    supervisor,
+    bank_view,
+    iter_visible_examples,
+    supervisor_view,
 )
-from tallystick.services.fraud.model_builder import TREES_DAYS_MIN, trees_of
+from tallystick.services.fraud.model_builder import TREES_DAYS_MIN, train_online_ranker
 from tallystick.services.fraud.model_card import format_results
 from tallystick.services.fraud.scenario_evaluation import (
     AMOUNT,
@@ -34,120 +34,137 @@ from tallystick.services.fraud.scenario_evaluation import (
 )
 from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, generate_payments
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
-from tallystick.services.fraud.synthetic.isolated_cases import EvaluationTown, merged
+from tallystick.services.fraud.synthetic.isolated_cases import EvaluationPopulation, merge_payments
 from tallystick.services.fraud.synthetic.population import DAY_MS
-from tallystick.services.fraud.training_examples import examples_of
-from tests.unit.services.fraud.made import examples
+from tallystick.services.fraud.training_examples import build_examples
+from tests.unit.services.fraud.made import training_examples
 
 PATTERNS = {name: pattern for group in GROUPS.values() for name, pattern in group.items()}
 
 
 @pytest.fixture(scope="module")
-def stage() -> EvaluationTown:
-    return EvaluationTown("a test", 8, 40)
+def evaluation_town() -> EvaluationPopulation:
+    return EvaluationPopulation("a test", 8, 40)
 
 
-def test_training_is_shown_no_pattern_of_the_other_groups() -> None:
+def test_training_data_has_only_training_patterns() -> None:
     assert len(PATTERNS) == sum(map(len, GROUPS.values()))
-    assert {each.pattern for each in examples()} == {"", *TRAINING_PATTERNS}
+    assert {example.pattern for example in training_examples()} == {"", *TRAINING_PATTERNS}
 
 
-def test_a_judged_town_has_no_fraud_of_its_own_and_no_account_of_training(
-    stage: EvaluationTown,
+def test_evaluation_town_has_no_fraud_or_training_accounts(
+    evaluation_town: EvaluationPopulation,
 ) -> None:
-    assert not any(each.is_fraud for each in stage.life)
-    assert not {each.payment.payer for each in stage.life} & {each.payer for each in examples()}
-    assert stage.judged_from_ms == BEGIN_MS + 8 * DAY_MS < stage.life[-1].payment.time_ms
+    assert not any(labelled.is_fraud for labelled in evaluation_town.legitimate_payments)
+    assert not {labelled.payment.payer for labelled in evaluation_town.legitimate_payments} & {
+        example.payer for example in training_examples()
+    }
+    assert (
+        evaluation_town.evaluation_start_ms
+        == BEGIN_MS + 8 * DAY_MS
+        < evaluation_town.legitimate_payments[-1].payment.time_ms
+    )
 
 
 @pytest.mark.parametrize("name", PATTERNS)
-def test_a_case_played_alone_has_the_features_that_it_has_in_the_whole_town(
-    stage: EvaluationTown, name: str
+def test_isolated_case_has_same_features_as_in_full_replay(
+    evaluation_town: EvaluationPopulation, name: str
 ) -> None:
-    case = stage.case(name, PATTERNS[name], 0)
-    assert case == stage.case(name, PATTERNS[name], 0) != stage.case(name, PATTERNS[name], 1)
+    case = evaluation_town.case(name, PATTERNS[name], 0)
+    assert (
+        case
+        == evaluation_town.case(name, PATTERNS[name], 0)
+        != evaluation_town.case(name, PATTERNS[name], 1)
+    )
     for view in VIEWS.values():
-        alone, whole = (
-            list(examples_seen(ledger, view, lambda each: each.is_fraud))
-            for ledger in (stage.around(case), merged(stage.life, case))
+        isolated, in_context = (
+            list(iter_visible_examples(ledger, view, lambda labelled: labelled.is_fraud))
+            for ledger in (
+                evaluation_town.merge_with_history(case),
+                merge_payments(evaluation_town.legitimate_payments, case),
+            )
         )
-        assert alone == whole
-        assert len(alone) == len(case)
+        assert isolated == in_context
+        assert len(isolated) == len(case)
 
 
-def test_the_supervisor_sees_all_and_a_bank_ranks_what_its_customers_pay_by_what_it_sees() -> None:
-    days = generate_payments(1, 4, 60)
-    everything = [each.features for each in examples_of(days)]
-    assert [each.features for each in examples_seen(days, supervisor, lambda _: True)] == everything
-    ranked = list(examples_seen(days, own_bank, lambda _: True))
-    assert len(ranked) == len(everything)
-    assert [each.features for each in ranked] != everything
+def test_bank_view_uses_only_its_own_payments() -> None:
+    payments = generate_payments(1, 4, 60)
+    all_features = [example.features for example in build_examples(payments)]
+    assert [
+        example.features
+        for example in iter_visible_examples(payments, supervisor_view, lambda _: True)
+    ] == all_features
+    ranked = list(iter_visible_examples(payments, bank_view, lambda _: True))
+    assert len(ranked) == len(all_features)
+    assert [example.features for example in ranked] != all_features
     for bank in range(BANKS):
-        seen = examples_of(
-            days, lambda one, bank=bank: bank in map(own_bank, (one.payer, one.payee))
+        visible = build_examples(
+            payments, lambda one, bank=bank: bank in map(bank_view, (one.payer, one.payee))
         )
-        assert [each.features for each in seen if own_bank(each.payer) == bank] == [
-            each.features for each in ranked if own_bank(each.payer) == bank
+        assert [example.features for example in visible if bank_view(example.payer) == bank] == [
+            example.features for example in ranked if bank_view(example.payer) == bank
         ]
 
 
-def test_each_bank_looks_at_half_a_percent_of_its_own_payments() -> None:
-    marks = [(at, 0, 0) for at in range(1_000)]
-    assert alerts_among(marks, [0] * 1_000) == [999, 998, 997, 996, 995]
-    assert alerts_among(marks, [0] * 600 + [1] * 390 + [2] * 10) == [599, 598, 597, 989, 988, 999]
+def test_each_bank_alerts_on_top_half_percent() -> None:
+    scores = [(index, 0, 0) for index in range(1_000)]
+    assert select_alerts(scores, [0] * 1_000) == [999, 998, 997, 996, 995]
+    assert select_alerts(scores, [0] * 600 + [1] * 390 + [2] * 10) == [599, 598, 597, 989, 988, 999]
 
 
-def test_precision_is_of_the_alerts_and_recall_of_the_fraud() -> None:
-    one = examples()[0]
-    some = [
+def test_precision_and_recall_are_computed_from_alerts() -> None:
+    template = training_examples()[0]
+    samples = [
         replace(
-            one,
-            features=replace(one.features, amount_of_limit=at),
-            pattern="x" * (at in (0, 1, 597, 599)),
+            template,
+            features=replace(template.features, amount_of_limit=index),
+            pattern="x" * (index in (0, 1, 597, 599)),
         )
-        for at in range(600)
+        for index in range(600)
     ]
-    found = evaluate_ranking(some, by_amount)
-    assert (found.alerts, found.found, found.precision, found.recall) == (3, 2, 67, 50)
+    metrics = evaluate_ranking(samples, rank_by_amount)
+    assert (metrics.alerts, metrics.found, metrics.precision, metrics.recall) == (3, 2, 67, 50)
 
 
-def test_every_ranking_and_view_is_tried_on_the_same_payments_and_cases() -> None:
+def test_all_rankings_and_views_use_same_payments() -> None:
     rankings = {
-        RULES: by_rules,
-        AMOUNT: by_amount,
-        "least": lambda rows: [-each for each in by_amount(rows)],
+        RULES: rank_by_rules,
+        AMOUNT: rank_by_amount,
+        "least": lambda rows: [-item for item in rank_by_amount(rows)],
     }
-    lines = evaluate_rankings(["a test"], 8, 40, lambda _: rankings)
-    assert [(each.view, each.patterns, each.ranked_by) for each in lines] == list(
+    results = evaluate_rankings(["a test"], 8, 40, lambda _: rankings)
+    assert [(item.view, item.patterns, item.ranked_by) for item in results] == list(
         product(VIEWS, GROUPS, rankings)
     )
     for group, patterns in GROUPS.items():
-        own = [each for each in lines if each.patterns == group]
-        assert len({(each.figures.payments, each.figures.fraud) for each in own}) == 1
-        for line in own:
-            assert [(each.pattern, each.cases) for each in line.caught] == [
+        group_results = [item for item in results if item.patterns == group]
+        assert len({(item.figures.payments, item.figures.fraud) for item in group_results}) == 1
+        for result in group_results:
+            assert [(item.pattern, item.cases) for item in result.caught] == [
                 (name, 2) for name in patterns
             ]
-            noticed = sum(each.noticed for each in line.caught)
-            assert bool(line.figures.found) <= noticed <= line.figures.found
-    below = {each.ranked_by: each.caught[2] for each in lines[:3]}
-    assert below[AMOUNT] == PatternDetections("parts below the limit", 2, 2)
-    assert below["least"].noticed == 0
+            detected = sum(item.noticed for item in result.caught)
+            assert bool(result.figures.found) <= detected <= result.figures.found
+    below_limit = {item.ranked_by: item.caught[2] for item in results[:3]}
+    assert below_limit[AMOUNT] == PatternDetections("parts below the limit", 2, 2)
+    assert below_limit["least"].noticed == 0
 
 
-def test_the_smallest_town_that_half_space_trees_are_judged_in_has_taught_them_what_is_odd() -> (
-    None
-):
-    stage = EvaluationTown("a test", 20, TREES_DAYS_MIN // 20)
+def test_half_space_trees_detect_fraud_at_minimum_size() -> None:
+    town = EvaluationPopulation("a test", 20, TREES_DAYS_MIN // 20)
     name = "parts below the limit"
-    ledger = stage.around(stage.case(name, TRAINING_PATTERNS[name], 0))
-    seen = list(examples_seen(ledger, supervisor, lambda _: True))
-    scores = trees_of(stage)([each.features for each in seen])
-    assert max(score for score, each in zip(scores, seen, strict=True) if each.is_fraud) >= 5_000
+    ledger = town.merge_with_history(town.case(name, TRAINING_PATTERNS[name], 0))
+    visible = list(iter_visible_examples(ledger, supervisor_view, lambda _: True))
+    scores = train_online_ranker(town)([example.features for example in visible])
+    assert (
+        max(score for score, example in zip(scores, visible, strict=True) if example.is_fraud)
+        >= 5_000
+    )
     assert sorted(scores)[len(scores) // 2] < 2_500
 
 
-def lines_of(*results: tuple[int, int]) -> list[EvaluationResult]:
+def build_results(*results: tuple[int, int]) -> list[EvaluationResult]:
     """Return results for the model, the rules and the amount baseline from (payments found, cases
     detected) pairs.
     """
@@ -155,16 +172,16 @@ def lines_of(*results: tuple[int, int]) -> list[EvaluationResult]:
         EvaluationResult(
             "supervisor",
             "held back",
-            by,
-            ranking_metrics(8_000, 80, 40, found),
-            (PatternDetections("sleeper", 9, noticed),),
+            ranking,
+            compute_ranking_metrics(8_000, 80, 40, found_count),
+            (PatternDetections("sleeper", 9, detected),),
         )
-        for by, (found, noticed) in zip((MODEL, RULES, AMOUNT), results, strict=True)
+        for ranking, (found_count, detected) in zip((MODEL, RULES, AMOUNT), results, strict=True)
     ]
 
 
-def test_where_the_rules_or_the_amount_win_it_is_said_in_words() -> None:
-    text = format_results(lines_of((10, 4), (20, 4), (8, 7)))
+def test_report_states_when_baseline_beats_model() -> None:
+    text = format_results(build_results((10, 4), (20, 4), (8, 7)))
     assert (
         "| supervisor | held back | 1.00 % | 100 / 50 % | 25 / 13 % | 50 / 25 % | 20 / 10 % |"
         in text
@@ -174,4 +191,6 @@ def test_where_the_rules_or_the_amount_win_it_is_said_in_words() -> None:
         "- Supervisor, patterns held back: 20 fraudulent payments detected by rules alone, 10 by the model.",
         "- Supervisor, sleeper: of 9 cases, 4 detected by the model, 7 by the amount.",
     ]
-    assert "No other ranking detects more" in format_results(lines_of((10, 4), (10, 4), (8, 3)))
+    assert "No other ranking detects more" in format_results(
+        build_results((10, 4), (10, 4), (8, 3))
+    )

@@ -11,77 +11,105 @@ from tallystick.network.wire.transactions import Ruling
 from tallystick.services.books.store.fraud_tables import SUPERVISOR, VERDICTS
 from tallystick.services.fraud import ledger_examples
 from tallystick.services.fraud.ledger_examples import (
-    JUDGED,
-    examples_in,
+    CONFIRMED_FRAUD_PATTERN,
     interleave_examples,
+    load_ledger_examples,
     read_alert_labels,
 )
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
-from tallystick.services.fraud.models.training import train
+from tallystick.services.fraud.models.training import train_model
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR
-from tests.unit.services.fraud.bank import HIGH, bank_in, position
-from tests.unit.services.fraud.made import examples, model
+from tests.unit.services.fraud.bank import HIGH_SCORE, fraud_harness, outcome_position
+from tests.unit.services.fraud.made import small_model, training_examples
 
 
 @pytest.fixture
 async def bank(database):
-    async with bank_in(database, ScoreRule(HIGH)) as found:
-        await found.catch_up()
-        found.town.now_ms += 86_400_000
-        yield found
+    async with fraud_harness(database, ScoreRule(HIGH_SCORE)) as instance:
+        await instance.catch_up()
+        instance.town.now_ms += 86_400_000
+        yield instance
 
 
-async def say(bank, *words):
+async def record_dispositions(bank, *dispositions):
     rows = [
-        {"position": at, "house": house, "is_fraud": is_fraud, "author": "somebody", "said_ms": 1}
-        for at, house, is_fraud in words
+        {
+            "position": payment_position,
+            "house": institution,
+            "is_fraud": is_fraud,
+            "author": "somebody",
+            "said_ms": 1,
+        }
+        for payment_position, institution, is_fraud in dispositions
     ]
-    await bank.books.database.keep(lambda db: db.execute(insert(VERDICTS), rows) and None)
+    await bank.books.database.write_durably(lambda db: db.execute(insert(VERDICTS), rows) and None)
 
 
-async def test_a_word_counts_before_a_decision_and_the_supervisors_before_the_banks(bank):
-    town, officer = bank.town, bank.town.root(ALDER)
-    town.seal(*(town.pays(bank.alice, bank.bob, CAP_MINOR) for _ in range(2)))
+async def test_label_precedence_is_supervisor_bank_then_decision(bank):
+    town, officer = bank.town, bank.town.get_root_holder(ALDER)
+    town.seal(*(town.make_transfer(bank.alice, bank.bob, CAP_MINOR) for _ in range(2)))
     await bank.catch_up()
-    denied, let_go, corrected, disputed, still = await bank.pay(*[CAP_MINOR] * 5)
+    denied, released, corrected, disputed, undecided = await bank.pay(*[CAP_MINOR] * 5)
     town.seal(
-        town.decides(officer, denied.digest, Ruling.DENY),
-        town.decides(officer, let_go.digest, Ruling.LET_GO),
-        town.decides(officer, corrected.digest, Ruling.DENY),
+        town.make_decision(officer, denied.digest, Ruling.DENY),
+        town.make_decision(officer, released.digest, Ruling.LET_GO),
+        town.make_decision(officer, corrected.digest, Ruling.DENY),
     )
     await bank.catch_up()
-    at = position(disputed)
-    await say(bank, (position(corrected), ALDER, False), (at, SUPERVISOR, True), (at, ALDER, False))
-    found = await bank.books.ask(read_alert_labels)
-    assert found.is_fraud == {
-        position(denied): True, position(let_go): False, position(corrected): False, at: True,
+    disputed_position = outcome_position(disputed)
+    await record_dispositions(
+        bank,
+        (outcome_position(corrected), ALDER, False),
+        (disputed_position, SUPERVISOR, True),
+        (disputed_position, ALDER, False),
+    )
+    labels = await bank.books.ask(read_alert_labels)
+    assert labels.is_fraud == {
+        outcome_position(denied): True, outcome_position(released): False, outcome_position(corrected): False, disputed_position: True,
     }  # fmt: skip
-    assert position(still) in found.unknown
-    today = [each for each in await examples_in(bank.books) if each.time_ms > town.now_ms - 60_000]
-    assert [(each.is_judged, each.pattern) for each in today] == [
-        (True, JUDGED), (True, ""), (True, ""), (True, JUDGED),
+    assert outcome_position(undecided) in labels.unknown
+    today = [
+        example
+        for example in await load_ledger_examples(bank.books)
+        if example.time_ms > town.now_ms - 60_000
+    ]
+    assert [(example.is_judged, example.pattern) for example in today] == [
+        (True, CONFIRMED_FRAUD_PATTERN), (True, ""), (True, ""), (True, CONFIRMED_FRAUD_PATTERN),
     ]  # fmt: skip
 
 
-async def test_no_bank_has_more_say_than_all_others_together(bank, monkeypatch):
+async def test_bank_labels_are_capped_at_sum_of_others(bank, monkeypatch):
     monkeypatch.setattr(ledger_examples, "BANK_QUOTA_MIN", 2)
-    await say(bank, *((at, ALDER, False) for at in range(50)), *((at, BIRCH, True) for at in range(50, 53)))  # fmt: skip
-    found = await bank.books.ask(read_alert_labels)
-    assert sorted(found.is_fraud) == [47, 48, 49, 50, 51, 52]
-    assert found.unknown >= set(range(47))
+    await record_dispositions(bank, *((index, ALDER, False) for index in range(50)), *((index, BIRCH, True) for index in range(50, 53)))  # fmt: skip
+    labels = await bank.books.ask(read_alert_labels)
+    assert sorted(labels.is_fraud) == [47, 48, 49, 50, 51, 52]
+    assert labels.unknown >= set(range(47))
 
 
-def test_training_learns_what_people_have_called_fraud():
+def test_training_learns_from_fraud_labels():
     """A normal kind of payment that the model considers harmless is labelled as fraud 100 times."""
-    kind = replace(examples()[-1].features, comes_back=1, refused_day=7)
-    judged = [replace(examples()[0], features=kind, pattern=JUDGED, is_judged=True)] * 100
-    again = train(interleave_examples(examples(), judged))
-    assert model().score(kind) < HIGH <= TrainedTrees(again.text, again.scale, b"").score(kind)
+    features = replace(training_examples()[-1].features, comes_back=1, refused_day=7)
+    labelled = [
+        replace(
+            training_examples()[0],
+            features=features,
+            pattern=CONFIRMED_FRAUD_PATTERN,
+            is_judged=True,
+        )
+    ] * 100
+    retrained = train_model(interleave_examples(training_examples(), labelled))
+    assert (
+        small_model().score(features)
+        < HIGH_SCORE
+        <= TrainedTrees(retrained.text, retrained.scale, b"").score(features)
+    )
 
 
-def test_the_ledgers_payments_are_spread_over_the_practice_days_in_their_own_order():
-    ledger = [replace(examples()[0], time_ms=at, payer=bytes([at])) for at in range(100)]
-    both = interleave_examples(examples(), ledger)
-    places = [at for at, each in enumerate(both) if len(each.payer) == 1]
-    assert [both[at].payer for at in places] == [each.payer for each in ledger]
-    assert 24 <= sum(at > len(both) * 3 // 4 for at in places) <= 26
+def test_ledger_examples_are_interleaved_evenly_in_order():
+    ledger = [
+        replace(training_examples()[0], time_ms=index, payer=bytes([index])) for index in range(100)
+    ]
+    merged = interleave_examples(training_examples(), ledger)
+    positions = [index for index, example in enumerate(merged) if len(example.payer) == 1]
+    assert [merged[index].payer for index in positions] == [example.payer for example in ledger]
+    assert 24 <= sum(index > len(merged) * 3 // 4 for index in positions) <= 26

@@ -13,8 +13,8 @@ from tallystick.services.books.database import open_database
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.fraud.monitoring import workspace
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.books.ledgers import ALDER, BIRCH, Town, filled_books
-from tests.unit.services.fraud.test_monitoring_rules import rule_file
+from tests.books.ledgers import ALDER, BIRCH, FakeLedger, load_books
+from tests.unit.services.fraud.test_monitoring_rules import build_rule_file
 
 HISTORY = """\
 id,time,payer,payee,payer_bank,payee_bank,amount,currency,label
@@ -28,7 +28,7 @@ BACKTEST = ("--history", "history.csv", "--own-bank", "Alder")
 
 
 @pytest.fixture(autouse=True)
-def office(tmp_path, monkeypatch):
+def config_dir(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     lines = ["[[monitoring]]", "bank = 2", "[monitoring.officers]"]
     for number, name in enumerate(("anna", "ben"), 1):
@@ -40,41 +40,53 @@ def office(tmp_path, monkeypatch):
     Path("history.csv").write_text(HISTORY)
 
 
-def run(*words, by=""):
+def run_rules(*args, by=""):
     officer = ("--as", by, "-k", f"{by}.json", "--password-file", "password") if by else ()
-    return CliRunner().invoke(fraud_app, ["rules", *words, *officer], catch_exceptions=False)
+    return CliRunner().invoke(fraud_app, ["rules", *args, *officer], catch_exceptions=False)
 
 
-def document(*words, by=""):
-    result = run(*words, "--json", by=by)
+def run_rules_json(*args, by=""):
+    result = run_rules(*args, "--json", by=by)
     assert result.exit_code == 0, result.output
     return json.loads(result.stdout)
 
 
 def propose(condition):
-    Path("draft.toml").write_text(rule_file(condition))
-    return document("propose", "draft.toml", by="anna")["proposed"]["version"]
+    Path("draft.toml").write_text(build_rule_file(condition))
+    return run_rules_json("propose", "draft.toml", by="anna")["proposed"]["version"]
 
 
-def test_the_starter_file_is_private_valid_scaled_and_never_replaced():
+def test_starter_file_is_private_valid_and_never_replaced():
     Path("fraud.toml").unlink()
-    init = ("init", "draft.toml", "--bank", "2", "--asset", "jpy", "--legal-threshold", "2,000,000")
-    document(*init)
+    init_args = (
+        "init",
+        "draft.toml",
+        "--bank",
+        "2",
+        "--asset",
+        "jpy",
+        "--legal-threshold",
+        "2,000,000",
+    )
+    run_rules_json(*init_args)
     assert Path("draft.toml").stat().st_mode & 0o077 == 0
     assert '"amount < 2,000,000 JPY"' in Path("draft.toml").read_text()
-    assert len(document("check", "draft.toml")["rules"]) == 5
-    assert "File exists" in run(*init).stderr
+    assert len(run_rules_json("check", "draft.toml")["rules"]) == 5
+    assert "File exists" in run_rules(*init_args).stderr
     assert (
-        "No payment was in the scope of fan-in" in run("backtest", "draft.toml", *BACKTEST).stdout
+        "No payment was in the scope of fan-in"
+        in run_rules("backtest", "draft.toml", *BACKTEST).stdout
     )
 
 
-def test_a_proposal_is_compared_with_the_active_rules_then_activated_and_rolled_back():
+def test_rules_propose_backtest_activate_rollback_lifecycle():
     first = propose("amount > 200")
-    assert "a different person must approve it" in run("activate", first[:8], by="anna").stderr
-    assert document("activate", first[:8], by="ben")["active"]["version"] == first
+    assert (
+        "a different person must approve it" in run_rules("activate", first[:8], by="anna").stderr
+    )
+    assert run_rules_json("activate", first[:8], by="ben")["active"]["version"] == first
     second = propose("amount > 100")
-    report = document("backtest", second[:8], *BACKTEST, "--output", "flagged.csv")
+    report = run_rules_json("backtest", second[:8], *BACKTEST, "--output", "flagged.csv")
     assert (report["payments"], report["changes"]) == (4, {"test": "changed"})
     assert report["draft"] == {"flagged": 3, "fraud": 2, "precision": 2 / 3, "recall": 1, "held": 0}
     assert (report["active"]["recall"], report["added"]["fraud"], report["removed"]["flagged"]) == (0.5, 1, 0)  # fmt: skip
@@ -82,12 +94,12 @@ def test_a_proposal_is_compared_with_the_active_rules_then_activated_and_rolled_
     assert [(row["payment"], row["payee"], row["active_rules"]) for row in rows] == [
         ("p2", "'=bob", ""), ("p3", "bob", "test"), ("p4", "bob", "test"),
     ]  # fmt: skip
-    text = run("backtest", "draft.toml", *BACKTEST, "--since", "2027-03-02").stdout
+    text = run_rules("backtest", "draft.toml", *BACKTEST, "--since", "2027-03-02").stdout
     assert "3 payments from 2027-03-02" in text
     assert "1 (1 fraud) newly flagged, 0 (0 fraud) no longer flagged" in text
-    document("activate", second[:8], by="ben")
-    assert document("rollback", by="anna")["active"]["version"] == first
-    assert f"{first[:12]}: active; written by anna" in run("status").stdout
+    run_rules_json("activate", second[:8], by="ben")
+    assert run_rules_json("rollback", by="anna")["active"]["version"] == first
+    assert f"{first[:12]}: active; written by anna" in run_rules("status").stdout
 
 
 @pytest.mark.parametrize(
@@ -101,39 +113,45 @@ def test_a_proposal_is_compared_with_the_active_rules_then_activated_and_rolled_
         (("status", "--bank", "7"), "no [[monitoring]] table for bank 7"),
     ],
 )
-def test_an_error_says_what_to_do(words, error):
-    Path("draft.toml").write_text(rule_file("amount > 1"))
-    result = run(*words)
+def test_invalid_arguments_give_actionable_error(words, error):
+    Path("draft.toml").write_text(build_rule_file("amount > 1"))
+    result = run_rules(*words)
     assert result.exit_code == 1
     assert error in result.stderr
 
 
-def test_two_officers_cannot_share_a_key():
+def test_officers_cannot_share_key():
     key = LocalSigner(bytes([1]) * 32).key.hex()
     Path("fraud.toml").write_text(
         f'[[monitoring]]\nbank = 2\nofficers = {{a = "{key}", b = "{key}"}}'
     )
-    assert "each with a different key" in run("status").stderr
+    assert "each with a different key" in run_rules("status").stderr
 
 
-def test_a_draft_is_checked_against_the_network_and_tested_on_its_ledger(monkeypatch):
-    town, url = Town(), f"sqlite:///{Path.cwd()}/books.sqlite"
+def test_backtest_validates_draft_and_uses_ledger(monkeypatch):
+    town, url = FakeLedger(), f"sqlite:///{Path.cwd()}/books.sqlite"
     alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.issues(alice, 1_000_00), town.pays(alice, bob, 300_00), town.pays(alice, bob, 1))
+    town.seal(
+        town.make_issue(alice, 1_000_00),
+        town.make_transfer(alice, bob, 300_00),
+        town.make_transfer(alice, bob, 1),
+    )
 
-    async def fill():
-        books = await filled_books(open_database(url), town)
+    async def fill_books():
+        books = await load_books(open_database(url), town)
         await books.database.close()
 
-    asyncio.run(fill())
-    monkeypatch.setattr(workspace, "open_ledger", lambda _: Books(open_database(url), town.genesis))
+    asyncio.run(fill_books())
+    monkeypatch.setattr(
+        workspace, "open_books_database", lambda _: Books(open_database(url), town.genesis)
+    )
     Path("customers.csv").write_text(f"account,kind\n{alice.account.hex()},person\n")
     Path("fraud.toml").write_text('books = "books.toml"\ncustomers = "customers.csv"')
-    draft = rule_file("amount > 100", fields='asset = "USD"\ncustomer = "person"')
+    draft = build_rule_file("amount > 100", fields='asset = "USD"\ncustomer = "person"')
     for text, expected in (
         (draft, "Amount: 300.00 USD (rule: more than 100.00 USD)"),
         (draft.replace("USD", "UDS"), "the network has no asset UDS"),
         (draft.replace("bank = 2", "bank = 9"), "its banks are 1 (Central Bank), 2 (Alder Bank)"),
     ):
         Path("draft.toml").write_text(text)
-        assert expected in run("backtest", "draft.toml").output
+        assert expected in run_rules("backtest", "draft.toml").output

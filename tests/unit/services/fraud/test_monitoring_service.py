@@ -15,13 +15,13 @@ from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.monitoring.backtest import Backtest, replay_ledger
 from tallystick.services.fraud.monitoring.monitor import start_monitor
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
-from tallystick.services.fraud.score_recorder import ResultBuffer, recorded_until
+from tallystick.services.fraud.score_recorder import ResultBuffer, read_recorded_position
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.books.ledgers import ALDER, BIRCH, Town, filled_books, town_genesis
-from tests.unit.services.fraud.bank import position
-from tests.unit.services.fraud.test_monitoring_rules import parsed, rule_file
+from tests.books.ledgers import ALDER, BIRCH, FakeLedger, load_books, make_test_genesis
+from tests.unit.services.fraud.bank import outcome_position
+from tests.unit.services.fraud.test_monitoring_rules import build_rule_file, parse_text
 
 KEYS = {name: LocalSigner(name.encode().ljust(32, b".")) for name in ("anna", "ben", "cora", "dan")}
 STAFF = {ALDER: ("anna", "ben"), BIRCH: ("cora", "dan")}
@@ -37,12 +37,12 @@ def config(tmp_path):
     return FraudConfig(tmp_path / "models", listen="127.0.0.1:0", state=tmp_path / "state", rules=tmp_path / "rules", monitoring=banks)  # fmt: skip
 
 
-def store_of(config, bank=ALDER):
+def open_rule_store(config, bank=ALDER):
     return RuleStore(config.rules, config.monitoring[list(STAFF).index(bank)], {})
 
 
-def activate(config, text, bank=ALDER):
-    store, (author, approver) = store_of(config, bank), STAFF[bank]
+def activate_rules(config, text, bank=ALDER):
+    store, (author, approver) = open_rule_store(config, bank), STAFF[bank]
     version = store.propose(text.encode(), "draft", author, KEYS[author])
     store.activate(version, approver, KEYS[approver])
     return version
@@ -51,107 +51,126 @@ def activate(config, text, bank=ALDER):
 @pytest.fixture
 async def ledger(database, config):
     """The books after Alice has paid Bob 10, 200 and 300 USD, and the alerts that are due."""
-    town = Town()
+    town = FakeLedger()
     alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.issues(alice, 1_000_00))
-    _, medium, large = town.seal(*(town.pays(alice, bob, each) for each in (10_00, 200_00, 300_00)))
-    activate(config, rule_file("amount > 100", bank=ALDER))
-    activate(config, rule_file("received_24h > 500", fields=INCOMING, bank=BIRCH), BIRCH)
-    return await filled_books(database, town), [
-        (position(medium), ALDER, alice.account),
-        (position(large), ALDER, alice.account),
-        (position(large), BIRCH, bob.account),
+    town.seal(town.make_issue(alice, 1_000_00))
+    _, medium, large = town.seal(
+        *(town.make_transfer(alice, bob, amount_minor) for amount_minor in (10_00, 200_00, 300_00))
+    )
+    activate_rules(config, build_rule_file("amount > 100", bank=ALDER))
+    activate_rules(
+        config, build_rule_file("received_24h > 500", fields=INCOMING, bank=BIRCH), BIRCH
+    )
+    return await load_books(database, town), [
+        (outcome_position(medium), ALDER, alice.account),
+        (outcome_position(large), ALDER, alice.account),
+        (outcome_position(large), BIRCH, bob.account),
     ]
 
 
-async def alerts_in(books):
+async def read_alerts(books):
     query = select(ALERTS.c.position, ALERTS.c.bank, ALERTS.c.account).order_by(ALERTS.c.number)
-    return await books.database.read(lambda db: [tuple(row) for row in db.execute(query)])
+    return await books.database.read(
+        lambda connection: [tuple(row) for row in connection.execute(query)]
+    )
 
 
-async def test_alerts_are_stored_once_across_a_crash_a_restart_and_rescoring(ledger, config):
+async def test_alerts_are_stored_once_despite_crash_and_rescoring(ledger, config):
     books, expected = ledger
 
-    async def run(*, crashes=False):
-        record = ResultBuffer(await books.database.read(recorded_until), 7_500)
+    async def run_stream(*, crashes=False):
+        buffer = ResultBuffer(await books.database.read(read_recorded_position), 7_500)
         monitor = start_monitor(config, books.genesis)
-        stream = ScoringStream(books, PaymentScorer(), record, monitor=monitor)
-        assert await stream.read_on()
+        stream = ScoringStream(books, PaymentScorer(), buffer, monitor=monitor)
+        assert await stream.process_next_batch()
         if not crashes:
-            await stream.write()
-        return await alerts_in(books)
+            await stream.write_results()
+        return await read_alerts(books)
 
-    assert await run(crashes=True) == []
-    assert await run() == await run() == expected
-    await books.database.write(lambda db: db.execute(delete(STRETCHES)) and None)
-    activate(config, rule_file("amount > 150", bank=ALDER))
-    assert await run() == expected
+    assert await run_stream(crashes=True) == []
+    assert await run_stream() == await run_stream() == expected
+    await books.database.write(lambda connection: connection.execute(delete(STRETCHES)) and None)
+    activate_rules(config, build_rule_file("amount > 150", bank=ALDER))
+    assert await run_stream() == expected
 
 
-async def test_the_service_raises_the_alerts_again_that_a_restore_has_lost(ledger, config, monkeypatch):  # fmt: skip
+async def test_service_recreates_alerts_lost_in_restore(ledger, config, monkeypatch):  # fmt: skip
     books, expected = ledger
-    monkeypatch.setattr(service, "tune_collector", lambda _: None)
+    monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
     monkeypatch.setattr("tallystick.services.fraud.stream_scorer.HEALTH_REPORT_INTERVAL_S", 0)
-    running = asyncio.create_task(service.serve_fraud(config, books, None, lambda _: None))
+    task = asyncio.create_task(service.serve_fraud(config, books, None, lambda _: None))
     for _ in range(2):
-        while not (found := await alerts_in(books)):
-            assert not running.done(), running.exception()
+        while not (alerts := await read_alerts(books)):
+            assert not task.done(), task.exception()
             await asyncio.sleep(0.01)
-        assert found == expected
-        await books.database.write(lambda db: [db.execute(delete(t)) for t in (ALERTS, STRETCHES)])
-    running.cancel()
+        assert alerts == expected
+        await books.database.write(
+            lambda connection: [connection.execute(delete(table)) for table in (ALERTS, STRETCHES)]
+        )
+    task.cancel()
     with pytest.raises(asyncio.CancelledError):
-        await running
+        await task
 
 
-async def test_a_backtest_on_the_ledger_uses_only_the_banks_own_labels(ledger):
+async def test_ledger_backtest_uses_only_own_bank_labels(ledger):
     books, ((medium, *_), (large, *_), _) = ledger
-    for said in (DispositionRecord(medium, ALDER, False), DispositionRecord(large, ALDER, True)):
-        await books.database.write(store_disposition, said, "anna", 0)
-    ours = Backtest(parsed(rule_file("amount > 100", bank=ALDER)))
-    theirs = Backtest(parsed(rule_file("amount > 100", fields=INCOMING, bank=BIRCH)))
-    for each in (ours, theirs):
-        await replay_ledger(each, books, FeatureSettings())
-    assert (ours.flagged.payments, ours.flagged.precision, ours.recall(ours.flagged)) == (2, 0.5, 1)
-    assert (theirs.flagged.payments, theirs.flagged.precision) == (2, None)
-    assert await alerts_in(books) == []
+    for disposition in (
+        DispositionRecord(medium, ALDER, False),
+        DispositionRecord(large, ALDER, True),
+    ):
+        await books.database.write(store_disposition, disposition, "anna", 0)
+    payer_backtest = Backtest(parse_text(build_rule_file("amount > 100", bank=ALDER)))
+    payee_backtest = Backtest(
+        parse_text(build_rule_file("amount > 100", fields=INCOMING, bank=BIRCH))
+    )
+    for backtest in (payer_backtest, payee_backtest):
+        await replay_ledger(backtest, books, FeatureSettings())
+    assert (
+        payer_backtest.flagged.payments,
+        payer_backtest.flagged.precision,
+        payer_backtest.recall(payer_backtest.flagged),
+    ) == (2, 0.5, 1)
+    assert (payee_backtest.flagged.payments, payee_backtest.flagged.precision) == (2, None)
+    assert await read_alerts(books) == []
 
 
-def test_only_a_second_officer_of_the_same_bank_activates_the_current_proposal(config):
-    store, text = store_of(config), rule_file("amount > 1", bank=ALDER).encode()
+def test_activation_needs_second_officer_and_current_proposal(config):
+    store, text = open_rule_store(config), build_rule_file("amount > 1", bank=ALDER).encode()
     abandoned = store.propose(text, "draft", "anna", KEYS["anna"])
-    copied = store.propose(text, "draft", "ben", KEYS["ben"])
+    current = store.propose(text, "draft", "ben", KEYS["ben"])
     for version, name, error in (
-        (copied, "ben", "a different person must approve it"),
-        (copied, "cora", "not the key of 'cora'"),
+        (current, "ben", "a different person must approve it"),
+        (current, "cora", "not the key of 'cora'"),
         (abandoned, "ben", "not the current proposal"),
     ):
         with pytest.raises(OperationalError, match=error):
             store.activate(version, name, KEYS[name])
-    assert start_monitor(config, town_genesis()).active == {}
+    assert start_monitor(config, make_test_genesis()).active == {}
     with pytest.raises(OperationalError, match=f"has rules for bank {ALDER}"):
-        store_of(config, BIRCH).propose(text, "draft", "cora", KEYS["cora"])
+        open_rule_store(config, BIRCH).propose(text, "draft", "cora", KEYS["cora"])
 
 
-def test_one_officer_can_roll_back_but_cannot_switch_monitoring_off(config):
-    first, second = (activate(config, rule_file(f"amount > {n}", bank=ALDER)) for n in (1, 2))
-    monitor = start_monitor(config, town_genesis())
+def test_officer_can_roll_back_but_not_disable_monitoring(config):
+    first, second = (
+        activate_rules(config, build_rule_file(f"amount > {n}", bank=ALDER)) for n in (1, 2)
+    )
+    monitor = start_monitor(config, make_test_genesis())
     assert monitor.active[ALDER].version == second
-    store_of(config).roll_back("anna", KEYS["anna"])
+    open_rule_store(config).roll_back("anna", KEYS["anna"])
     monitor.reload()
     assert monitor.active[ALDER].version == first
     with pytest.raises(OperationalError, match="no earlier rule set"):
-        store_of(config).roll_back("anna", KEYS["anna"])
+        open_rule_store(config).roll_back("anna", KEYS["anna"])
 
 
-def test_a_modified_file_keeps_the_previous_rules_and_prevents_a_start(config):
-    first = activate(config, rule_file("amount > 1", bank=ALDER))
-    monitor = start_monitor(config, town_genesis())
-    second = activate(config, rule_file("amount > 2", bank=ALDER))
-    store_of(config).path(second).write_text(rule_file("amount > 999", bank=ALDER))
-    theirs = activate(config, rule_file("amount > 3", bank=BIRCH), BIRCH)
+def test_modified_rule_file_keeps_old_rules_and_blocks_start(config):
+    first = activate_rules(config, build_rule_file("amount > 1", bank=ALDER))
+    monitor = start_monitor(config, make_test_genesis())
+    second = activate_rules(config, build_rule_file("amount > 2", bank=ALDER))
+    open_rule_store(config).path(second).write_text(build_rule_file("amount > 999", bank=ALDER))
+    birch_version = activate_rules(config, build_rule_file("amount > 3", bank=BIRCH), BIRCH)
     monitor.reload()
-    assert {bank: each.version for bank, each in monitor.active.items()} == {ALDER: first, BIRCH: theirs}  # fmt: skip
+    assert {bank: rule_set.version for bank, rule_set in monitor.active.items()} == {ALDER: first, BIRCH: birch_version}  # fmt: skip
     assert list(monitor.errors) == [ALDER]
     with pytest.raises(OperationalError, match="was modified after it was proposed"):
-        start_monitor(config, town_genesis())
+        start_monitor(config, make_test_genesis())

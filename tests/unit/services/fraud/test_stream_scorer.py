@@ -12,134 +12,158 @@ from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import NewAsset
-from tallystick.services.books.queries.fraud_alerts import last_health_report
+from tallystick.services.books.queries.fraud_alerts import read_last_health_report
 from tallystick.services.books.store.fraud_tables import NOTICES, STRETCHES
 from tallystick.services.fraud import score_recorder, service, stream_scorer
 from tallystick.services.fraud.config import FraudConfig
-from tallystick.services.fraud.model_approval import FILE, DecisionLogReader, decide
+from tallystick.services.fraud.model_approval import LOG_FILE, DecisionLogReader, record_decision
 from tallystick.services.fraud.models.half_space_trees import DIGEST
-from tallystick.services.fraud.models.model_store import TREES, save_model
+from tallystick.services.fraud.models.model_store import TREES_FILE, save_model
 from tallystick.services.fraud.profile_snapshot import load_state, save_state
-from tallystick.services.fraud.replay import replay
-from tallystick.services.fraud.score_recorder import HOURLY_MAX, recorded_until, stretches
+from tallystick.services.fraud.replay import replay_scores
+from tallystick.services.fraud.score_recorder import (
+    HOURLY_MAX,
+    read_recorded_position,
+    read_scored_ranges,
+)
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import CAP_MINOR, CENTRAL
-from tests.unit.services.fraud.bank import HIGH, bank_in, position
-from tests.unit.services.fraud.made import strict, trained
+from tests.unit.services.fraud.bank import HIGH_SCORE, fraud_harness, outcome_position
+from tests.unit.services.fraud.made import strict_model, training_result
 
 
 @pytest.fixture
 async def bank(database):
-    async with bank_in(database, ScoreRule(HIGH)) as found:
-        yield found
+    async with fraud_harness(database, ScoreRule(HIGH_SCORE)) as instance:
+        yield instance
 
 
-def burst(bank, times=4):
-    return bank.town.seal(*(bank.town.pays(bank.alice, bank.bob, CAP_MINOR) for _ in range(times)))
+def send_burst(bank, times=4):
+    return bank.town.seal(
+        *(bank.town.make_transfer(bank.alice, bank.bob, CAP_MINOR) for _ in range(times))
+    )
 
 
-def loads(digest):
-    return None if digest == DIGEST else strict()
+def load_test_model(digest):
+    return None if digest == DIGEST else strict_model()
 
 
-async def test_a_transfer_is_scored_afterwards_and_stands_on_the_list_with_its_reasons(bank):
-    last = burst(bank)[-1]
+async def test_transfer_is_scored_after_settlement_with_reasons(bank):
+    last_outcome = send_burst(bank)[-1]
     await bank.catch_up()
-    _, is_high, reasons = (await bank.notices())[position(last)]
+    _, is_high, reasons = (await bank.read_alerts())[outcome_position(last_outcome)]
     assert is_high
     assert "4 payments at or just below the per-payment limit within 24 hours" in reasons
-    now, _ = await bank.books.database.read(last_health_report)
-    assert (now.height, now.model, now.is_approved) == (last.height, strict().digest.hex(), True)
+    health, _ = await bank.books.database.read(read_last_health_report)
+    assert (health.height, health.model, health.is_approved) == (
+        last_outcome.height,
+        strict_model().digest.hex(),
+        True,
+    )
 
 
-async def test_one_payer_does_not_fill_the_list(bank):
-    first = position(burst(bank, 3 * HOURLY_MAX)[0])
+async def test_alerts_are_limited_per_payer(bank):
+    first_position = outcome_position(send_burst(bank, 3 * HOURLY_MAX)[0])
     await bank.catch_up()
-    assert len([each for each in await bank.notices() if each >= first]) == HOURLY_MAX
+    assert (
+        len(
+            [
+                alert_position
+                for alert_position in await bank.read_alerts()
+                if alert_position >= first_position
+            ]
+        )
+        == HOURLY_MAX
+    )
 
 
-async def test_a_replay_finds_the_same_through_crashes_and_changes_of_the_model(bank, monkeypatch):
+async def test_replay_matches_across_crashes_and_model_changes(bank, monkeypatch):
     monkeypatch.setattr(stream_scorer, "PAYMENTS_MAX", 3)
     monkeypatch.setattr(score_recorder, "SCORED_RANGE_MAX", 5)
     await bank.catch_up()
-    lost = burst(bank)[-1]
+    unrecorded = send_burst(bank)[-1]
     await bank.catch_up(records=False)
     await bank.start()  # restart before the result was written
     await bank.catch_up()
-    assert position(lost) in await bank.notices()
-    for counts in (None, strict()):
-        bank.stream.watch.use(counts, None)
-        burst(bank, 2)
+    assert outcome_position(unrecorded) in await bank.read_alerts()
+    for model in (None, strict_model()):
+        bank.stream.scorer.set_models(model, None)
+        send_burst(bank, 2)
         await bank.catch_up()
-    found = await replay(bank.books, loads)
-    assert (found.payments, found.models, found.differ) == (14 + 4 + 2, 2, ())
+    report = await replay_scores(bank.books, load_test_model)
+    assert (report.payments, report.models, report.differ) == (14 + 4 + 2, 2, ())
 
 
-async def test_a_replay_leaves_out_a_payment_in_an_asset_that_was_founded_only_later(bank):
-    bank.town.seal(bank.town.pays(bank.alice, bank.bob, 5, "GBP"))
-    burst(bank, 1)
+async def test_replay_skips_payment_in_later_created_asset(bank):
+    bank.town.seal(bank.town.make_transfer(bank.alice, bank.bob, 5, "GBP"))
+    send_burst(bank, 1)
     await bank.catch_up()
     bank.town.seal(bank.town.changes(assets=(NewAsset("GBP", CENTRAL, 10**9),)))
     await bank.catch_up()
-    assert (await replay(bank.books, loads)).differ == ()
+    assert (await replay_scores(bank.books, load_test_model)).differ == ()
 
 
-async def test_a_replay_names_where_it_differs(bank, monkeypatch):
+async def test_replay_reports_differing_range(bank, monkeypatch):
     monkeypatch.setattr(stream_scorer, "PAYMENTS_MAX", 5)
     monkeypatch.setattr(score_recorder, "SCORED_RANGE_MAX", 5)
     await bank.catch_up()
-    second = (await bank.books.database.read(stretches))[1]
-    changed = update(STRETCHES).where(STRETCHES.c.after == second.after).values(digest=b"other")
-    await bank.books.database.write(lambda connection: connection.execute(changed) and None)
-    assert [each.after for each in (await replay(bank.books, loads)).differ] == [second.after]
+    second_range = (await bank.books.database.read(read_scored_ranges))[1]
+    tamper = (
+        update(STRETCHES).where(STRETCHES.c.after == second_range.after).values(digest=b"other")
+    )
+    await bank.books.database.write(lambda connection: connection.execute(tamper) and None)
+    assert [
+        scored_range.after
+        for scored_range in (await replay_scores(bank.books, load_test_model)).differ
+    ] == [second_range.after]
 
 
-async def test_after_a_restart_the_past_is_not_scored_by_the_new_model(bank):
-    burst(bank)
+async def test_restart_does_not_rescore_history(bank):
+    send_burst(bank)
     await bank.start(PaymentScorer())
     await bank.catch_up()
     await bank.start()
     await bank.catch_up()
-    assert (await bank.notices(), bank.stream.progress.payments) == ({}, 0)
+    assert (await bank.read_alerts(), bank.stream.progress.payments) == ({}, 0)
 
 
-async def test_nothing_is_lost_while_the_database_takes_nothing(bank, monkeypatch):
-    last, database = burst(bank)[-1], bank.books.database
-    await bank.books_learn()
-    write, faults = database.write, ["the disk is full"] * 2
+async def test_results_survive_database_write_failures(bank, monkeypatch):
+    last_outcome, database = send_burst(bank)[-1], bank.books.database
+    await bank.index_new_blocks()
+    write, errors = database.write, ["the disk is full"] * 2
 
-    async def failing(*arguments):
-        if faults:
-            raise OperationalError(faults.pop())
+    async def failing_write(*arguments):
+        if errors:
+            raise OperationalError(errors.pop())
         assert bank.stream.progress.missing == ["the disk is full"]
         await write(*arguments)
         raise asyncio.CancelledError
 
     monkeypatch.setattr(stream_scorer, "RETRY_DELAY_S", 0)
-    monkeypatch.setattr(database, "write", failing)
+    monkeypatch.setattr(database, "write", failing_write)
     with pytest.raises(asyncio.CancelledError):
-        await bank.stream.follow()
-    assert position(last) in await bank.notices()
+        await bank.stream.run()
+    assert outcome_position(last_outcome) in await bank.read_alerts()
 
 
-async def test_a_saved_watch_goes_on_and_one_that_does_not_fit_is_made_anew(bank, tmp_path):
+async def test_saved_state_resumes_and_invalid_state_is_discarded(bank, tmp_path):
     await bank.catch_up()
-    file, network = tmp_path / "fraud.state", genesis_hash(bank.town.genesis)
-    until = await bank.books.database.read(recorded_until)
-    save_state(file, network, bank.stream.watch)
-    assert load_state(file, network, until).dump() == bank.stream.watch.dump()
+    path, network = tmp_path / "fraud.state", genesis_hash(bank.town.genesis)
+    until = await bank.books.database.read(read_recorded_position)
+    save_state(path, network, bank.stream.scorer)
+    assert load_state(path, network, until).dump() == bank.stream.scorer.dump()
     empty = PaymentScorer().dump()
     assert (
-        load_state(file, network, until - 1).dump() == empty
+        load_state(path, network, until - 1).dump() == empty
     )  # the books database was restored from a backup
-    assert load_state(file, bytes(32), until).dump() == empty
+    assert load_state(path, bytes(32), until).dump() == empty
     assert load_state(tmp_path, network, until).dump() == empty
-    file.write_bytes(file.read_bytes()[:-1])
-    assert load_state(file, network, until).dump() == empty
+    path.write_bytes(path.read_bytes()[:-1])
+    assert load_state(path, network, until).dump() == empty
 
 
-class Office:
+class ModelApprovers:
     """Two approvers and a model directory."""
 
     def __init__(self, folder):
@@ -147,99 +171,99 @@ class Office:
         people = {name: signer.key.hex() for name, signer in self.keys.items()}
         self.config = FraudConfig(folder / "models", listen="127.0.0.1:0", state=folder / "state", people=people)  # fmt: skip
 
-    def made(self, card):
-        name = save_model(self.config.models, trained(), "practice", b"[]", card)
-        self.decides("made", name, "anna")
+    def made(self, model_card):
+        name = save_model(self.config.models, training_result(), "practice", b"[]", model_card)
+        self.record_decision("made", name, "anna")
         return name
 
-    def decides(self, what, name, by):
-        decide(self.config.models, self.config.keys, what, name, by, self.keys[by])
+    def record_decision(self, what, name, by):
+        record_decision(self.config.models, self.config.keys, what, name, by, self.keys[by])
 
 
-async def test_only_an_approved_model_counts_and_only_as_it_was_approved(bank, tmp_path):
-    office, watch = Office(tmp_path), bank.stream.watch
-    approvals = DecisionLogReader(office.config.models, office.config.keys)
+async def test_only_approved_unmodified_model_is_active(bank, tmp_path):
+    approvers, scorer = ModelApprovers(tmp_path), bank.stream.scorer
+    approvals = DecisionLogReader(approvers.config.models, approvers.config.keys)
 
-    def counts():
-        service.use_approved(office.config, approvals, bank.stream)
-        return watch.digest.hex(), watch.shadow and watch.shadow.digest.hex()
+    def reload_models():
+        service.apply_approved_models(approvers.config, approvals, bank.stream)
+        return scorer.digest.hex(), scorer.shadow and scorer.shadow.digest.hex()
 
-    first = office.made("the first")
-    assert counts() == (DIGEST.hex(), first)
-    office.decides("approved", first, "ben")
-    assert counts() == (first, None)
-    second = office.made("the second")
-    (office.config.models / second / TREES).write_text("changed")
-    assert counts() == (first, None)
+    first = approvers.made("the first")
+    assert reload_models() == (DIGEST.hex(), first)
+    approvers.record_decision("approved", first, "ben")
+    assert reload_models() == (first, None)
+    second = approvers.made("the second")
+    (approvers.config.models / second / TREES_FILE).write_text("changed")
+    assert reload_models() == (first, None)
     assert "the model has been modified" in bank.stream.progress.models_fault
-    file = office.config.models / FILE
-    whole = file.read_text()
-    forged = json.loads(whole.splitlines()[1]) | {"model": second}
-    for text, fault in (
-        (whole + json.dumps(forged), "no valid signature"),
+    log_path = approvers.config.models / LOG_FILE
+    original = log_path.read_text()
+    forged = json.loads(original.splitlines()[1]) | {"model": second}
+    for text, message in (
+        (original + json.dumps(forged), "no valid signature"),
         ("", "modified or removed"),
     ):
-        file.write_text(text)
-        with pytest.raises(OperationalError, match=fault):
-            counts()
-        assert watch.digest.hex() == first
-    file.write_text(whole)
-    office.decides("back", "", "anna")
-    assert counts()[0] == DIGEST.hex()
+        log_path.write_text(text)
+        with pytest.raises(OperationalError, match=message):
+            reload_models()
+        assert scorer.digest.hex() == first
+    log_path.write_text(original)
+    approvers.record_decision("back", "", "anna")
+    assert reload_models()[0] == DIGEST.hex()
 
 
-async def test_a_model_that_was_taken_back_counts_no_more_even_if_the_one_before_is_lost(bank, tmp_path):  # fmt: skip
-    office = Office(tmp_path)
-    approvals = DecisionLogReader(office.config.models, office.config.keys)
-    first, second = office.made("the first"), office.made("the second")
-    for each in (first, second):
-        office.decides("approved", each, "ben")
-    service.use_approved(office.config, approvals, bank.stream)
-    (office.config.models / first / TREES).unlink()
-    office.decides("back", "", "anna")
+async def test_rolled_back_model_stops_even_if_previous_is_lost(bank, tmp_path):  # fmt: skip
+    approvers = ModelApprovers(tmp_path)
+    approvals = DecisionLogReader(approvers.config.models, approvers.config.keys)
+    first, second = approvers.made("the first"), approvers.made("the second")
+    for name in (first, second):
+        approvers.record_decision("approved", name, "ben")
+    service.apply_approved_models(approvers.config, approvals, bank.stream)
+    (approvers.config.models / first / TREES_FILE).unlink()
+    approvers.record_decision("back", "", "anna")
     with pytest.raises(OperationalError, match=first):
-        service.use_approved(office.config, approvals, bank.stream)
-    assert bank.stream.watch.digest == DIGEST
+        service.apply_approved_models(approvers.config, approvals, bank.stream)
+    assert bank.stream.scorer.digest == DIGEST
 
 
-async def test_what_the_database_has_lost_under_a_running_service_is_scored_again(bank, tmp_path, monkeypatch):  # fmt: skip
-    async def noticed():
-        while position(last) not in await bank.notices():
-            assert not living.done()
+async def test_lost_results_are_rescored_by_running_service(bank, tmp_path, monkeypatch):  # fmt: skip
+    async def wait_for_alert():
+        while outcome_position(last_outcome) not in await bank.read_alerts():
+            assert not task.done()
             await asyncio.sleep(0.01)
 
-    def lose(connection):
+    def delete_results(connection):
         for table in (NOTICES, STRETCHES):
             connection.execute(delete(table))
 
-    monkeypatch.setattr(service, "tune_collector", lambda _: None)
-    monkeypatch.setattr(service, "load_state", lambda *_: PaymentScorer(strict()))
-    monkeypatch.setattr(service, "use_approved", lambda *_: None)
+    monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
+    monkeypatch.setattr(service, "load_state", lambda *_: PaymentScorer(strict_model()))
+    monkeypatch.setattr(service, "apply_approved_models", lambda *_: None)
     monkeypatch.setattr(stream_scorer, "HEALTH_REPORT_INTERVAL_S", 0)
-    last = burst(bank)[-1]
-    await bank.books_learn()
-    config = Office(tmp_path).config
-    living = asyncio.create_task(service.serve_fraud(config, bank.books, None, lambda _: None))
-    await noticed()
-    await bank.books.database.write(lose)
-    await noticed()
-    living.cancel()
+    last_outcome = send_burst(bank)[-1]
+    await bank.index_new_blocks()
+    config = ModelApprovers(tmp_path).config
+    task = asyncio.create_task(service.serve_fraud(config, bank.books, None, lambda _: None))
+    await wait_for_alert()
+    await bank.books.database.write(delete_results)
+    await wait_for_alert()
+    task.cancel()
     with pytest.raises(asyncio.CancelledError):
-        await living
-    assert (await replay(bank.books, loads)).differ == ()
+        await task
+    assert (await replay_scores(bank.books, load_test_model)).differ == ()
 
 
-async def test_a_service_that_is_told_to_stop_records_and_saves_what_it_knows(bank, tmp_path, monkeypatch):  # fmt: skip
-    monkeypatch.setattr(service, "tune_collector", lambda _: None)
-    config = Office(tmp_path).config
-    living = asyncio.create_task(service.serve_fraud(config, bank.books, None, lambda _: None))
-    while await bank.books.database.read(last_health_report) is None:
-        assert not living.done()
+async def test_service_saves_state_on_shutdown(bank, tmp_path, monkeypatch):  # fmt: skip
+    monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
+    config = ModelApprovers(tmp_path).config
+    task = asyncio.create_task(service.serve_fraud(config, bank.books, None, lambda _: None))
+    while await bank.books.database.read(read_last_health_report) is None:
+        assert not task.done()
         await asyncio.sleep(0.01)
-    living.cancel()
+    task.cancel()
     with pytest.raises(asyncio.CancelledError):
-        await living
-    until = await bank.books.database.read(recorded_until)
+        await task
+    until = await bank.books.database.read(read_recorded_position)
     assert (
         load_state(config.state, genesis_hash(bank.town.genesis), until).memory.position
         == until

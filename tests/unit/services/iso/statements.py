@@ -6,20 +6,20 @@ from typing import Any
 
 from lxml import etree
 
-from tallystick.network.iso20022.camt_writer import CLOSED_DAY
-from tallystick.network.iso20022.status_writer import Writer
-from tallystick.services.books.time_zones import zone_of
+from tallystick.network.iso20022.camt_writer import STATEMENT
+from tallystick.network.iso20022.status_writer import RespondingBank
+from tallystick.services.books.time_zones import load_time_zone
 from tallystick.services.iso.account_reports import Reporter, ReportFile
-from tests.books.ledgers import Holder
-from tests.unit.services.books.queries.conftest import Filled
+from tests.books.ledgers import AccountHolder
+from tests.unit.services.books.queries.conftest import PopulatedBooks
 
-ZONE = zone_of("Europe/Zurich")
-BY = Writer("BANKDEFF", None, None, None)
+ZONE = load_time_zone("Europe/Zurich")
+WRITER = RespondingBank("BANKDEFF", None, None, None)
 NOW = datetime(2026, 12, 24, 12, tzinfo=UTC)
 
 
 @dataclass(frozen=True)
-class Page:
+class StatementPage:
     """The parsed content of one statement message."""
 
     kind: str
@@ -33,41 +33,49 @@ class Page:
     """The amounts of the pending entries. `moved` has those of the booked ones."""
 
 
-def minor(element: Any) -> int:
+def signed_amount_minor(element: Any) -> int:
     amount = int(element.find("{*}Amt").text.replace(".", ""))
     return -amount if element.find("{*}CdtDbtInd").text == "DBIT" else amount
 
 
-def _amounts(report: Any, status: str) -> list[int]:
-    return [minor(it) for it in report.findall("{*}Ntry") if it.findtext("{*}Sts/{*}Cd") == status]
+def _amounts_with_status(report: Any, status: str) -> list[int]:
+    return [
+        signed_amount_minor(entry)
+        for entry in report.findall("{*}Ntry")
+        if entry.findtext("{*}Sts/{*}Cd") == status
+    ]
 
 
-def page_of(file: ReportFile) -> Page:
+def parse_page(file: ReportFile) -> StatementPage:
     root = etree.fromstring(file.content)
     report = root[0][1]
     balances = {}
-    for each in report.findall("{*}Bal"):
-        tags = each.findall("{*}Tp//{*}Cd")
-        balances[" ".join(tag.text for tag in tags)] = minor(each)
-    return Page(
+    for balance in report.findall("{*}Bal"):
+        tags = balance.findall("{*}Tp//{*}Cd")
+        balances[" ".join(tag.text for tag in tags)] = signed_amount_minor(balance)
+    return StatementPage(
         etree.QName(root).namespace[-15:],
         report.find("{*}Acct/{*}Ccy").text,
         int(report.findtext(".//{*}PgNb", "1")),
         report.findtext(".//{*}LastPgInd", "true") == "true",
         balances,
-        _amounts(report, "BOOK"),
+        _amounts_with_status(report, "BOOK"),
         root,
-        _amounts(report, "PDNG"),
+        _amounts_with_status(report, "PDNG"),
     )
 
 
-def pages(
-    filled: Filled, account: Holder, day: date | None, name: str = CLOSED_DAY, **more: Any
-) -> list[Page]:
+def fetch_pages(
+    filled: PopulatedBooks,
+    account: AccountHolder,
+    day: date | None,
+    name: str = STATEMENT,
+    **options: Any,
+) -> list[StatementPage]:
     """Generate and parse the reports for one day."""
 
-    async def ask() -> list[ReportFile]:
-        reporter = Reporter(filled.books, account.bank, BY, ZONE, **more)
+    async def generate_files() -> list[ReportFile]:
+        reporter = Reporter(filled.books, account.bank, WRITER, ZONE, **options)
         return [file async for file in reporter.day(name, account.account, day, NOW)]
 
-    return [page_of(file) for file in filled.run(ask())]
+    return [parse_page(file) for file in filled.run(generate_files())]

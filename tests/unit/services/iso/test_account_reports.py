@@ -10,159 +10,191 @@ from typing import Any
 import pytest
 from lxml import etree
 
-from tallystick.network.iso20022.camt_writer import CLOSED_DAY, SINGLE, WITHIN_DAY
+from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT, NOTIFICATION, STATEMENT
 from tallystick.network.iso20022.values import Account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.iso.report_entries import NoReportData
-from tests.books.ledgers import ALDER, BIRCH, Holder, Town
-from tests.books.lively import closed_days, day_of, lively, open_day
-from tests.unit.network.iso20022.samples import IBAN, UETR, document, one
-from tests.unit.services.books.queries.conftest import Filled
-from tests.unit.services.iso.statements import ZONE, pages
+from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger
+from tests.books.lively import (
+    build_statement_scenario,
+    get_open_day,
+    list_closed_days,
+    to_local_date,
+)
+from tests.unit.network.iso20022.samples import IBAN, UETR, parse_single_message, sample_document
+from tests.unit.services.books.queries.conftest import PopulatedBooks
+from tests.unit.services.iso.statements import ZONE, fetch_pages
 
 
-def town() -> Town:
-    return lively().town
+def town() -> FakeLedger:
+    return build_statement_scenario().town
 
 
 def today() -> date:
-    return open_day(ZONE)
+    return get_open_day(ZONE)
 
 
 def days() -> list[date]:
-    return closed_days(ZONE)
+    return list_closed_days(ZONE)
 
 
 @pytest.mark.parametrize("entries_max", [2, 1_000])
-def test_each_days_statement_leads_from_its_opening_to_its_closing_balance(
-    filled: Filled, entries_max: int
+def test_daily_statements_reconcile_opening_and_closing(
+    filled: PopulatedBooks, entries_max: int
 ) -> None:
-    seen_pages = 0
-    for holder in lively().people[1 : 2 if entries_max < 1_000 else 4]:
-        held: dict[str, int] = defaultdict(int)
+    page_count = 0
+    for holder in build_statement_scenario().people[1 : 2 if entries_max < 1_000 else 4]:
+        balances: dict[str, int] = defaultdict(int)
         for day in days():
-            now: dict[str, int] = defaultdict(int)
-            for page in pages(filled, holder, day, entries_max=entries_max):
-                seen_pages += 1
+            reported: dict[str, int] = defaultdict(int)
+            for page in fetch_pages(filled, holder, day, entries_max=entries_max):
+                page_count += 1
                 opening = page.balances["OPBD" if page.number == 1 else "OPBD INTM"]
                 closing = page.balances["CLBD" if page.is_last else "CLBD INTM"]
-                assert opening == held[page.currency]
+                assert opening == balances[page.currency]
                 assert opening + sum(page.moved) == closing
-                held[page.currency] = closing
-                now[page.currency] += sum(page.moved)
+                balances[page.currency] = closing
+                reported[page.currency] += sum(page.moved)
             booked: dict[str, int] = defaultdict(int)
-            for time_ms, account, asset, moved in lively().booked:
-                if account == holder.account and day_of(time_ms, ZONE) == day:
+            for time_ms, account, asset, moved in build_statement_scenario().bookings:
+                if account == holder.account and to_local_date(time_ms, ZONE) == day:
                     booked[asset] += moved
-            assert {k: v for k, v in now.items() if v} == {k: v for k, v in booked.items() if v}
-    assert seen_pages > 30
+            assert {k: v for k, v in reported.items() if v} == {
+                k: v for k, v in booked.items() if v
+            }
+    assert page_count > 30
 
 
-def test_what_waits_is_not_booked_and_cannot_be_spent(filled: Filled) -> None:
+def test_reserved_funds_are_booked_but_not_available(filled: PopulatedBooks) -> None:
     """Reserved funds are still part of the booked balance, because they have not been paid yet."""
-    differ = 0
-    for holder in lively().people[:2]:
+    differing_count = 0
+    for holder in build_statement_scenario().people[:2]:
         for day in days():
-            for page in pages(filled, holder, day):
-                differ += page.balances["CLAV"] != page.balances["CLBD"]
+            for page in fetch_pages(filled, holder, day):
+                differing_count += page.balances["CLAV"] != page.balances["CLBD"]
                 assert page.balances["CLAV"] <= page.balances["CLBD"]
-    assert differ
-    newest = town().balance(lively().alice)
-    found = pages(filled, lively().alice, today(), WITHIN_DAY)
-    assert [each.balances["ITAV"] for each in found if each.currency == "USD"] == [newest]
+    assert differing_count
+    current_balance = town().balance(build_statement_scenario().alice)
+    report_pages = fetch_pages(filled, build_statement_scenario().alice, today(), INTRADAY_REPORT)
+    assert [page.balances["ITAV"] for page in report_pages if page.currency == "USD"] == [
+        current_balance
+    ]
 
 
-def test_the_day_that_is_not_over_has_a_report_and_no_statement(filled: Filled) -> None:
-    with pytest.raises(Refused) as refused:
-        pages(filled, lively().alice, today())
-    assert "not ended yet in the books service. Request a camt.052" in refused.value.detail
-    for page in pages(filled, lively().alice, today(), WITHIN_DAY):
+def test_open_day_has_report_but_no_statement(filled: PopulatedBooks) -> None:
+    with pytest.raises(Refused) as caught:
+        fetch_pages(filled, build_statement_scenario().alice, today())
+    assert "not ended yet in the books service. Request a camt.052" in caught.value.detail
+    for page in fetch_pages(filled, build_statement_scenario().alice, today(), INTRADAY_REPORT):
         assert page.balances["OPBD"] + sum(page.moved) == page.balances["ITBD"]
-    with pytest.raises(Refused) as refused:
-        pages(filled, lively().alice, today() + timedelta(days=1), WITHIN_DAY)
-    assert "has not started yet" in refused.value.detail
+    with pytest.raises(Refused) as caught:
+        fetch_pages(
+            filled, build_statement_scenario().alice, today() + timedelta(days=1), INTRADAY_REPORT
+        )
+    assert "has not started yet" in caught.value.detail
 
 
-def test_accounts_of_other_banks_are_not_told_of(filled: Filled) -> None:
-    alice = lively().alice
-    with pytest.raises(Refused) as refused:
-        pages(filled, Holder(alice.account, BIRCH, alice.key), days()[0])
-    assert refused.value.reason is RejectReason.FOREIGN_ACCOUNT
+def test_other_banks_accounts_are_refused(filled: PopulatedBooks) -> None:
+    alice = build_statement_scenario().alice
+    with pytest.raises(Refused) as caught:
+        fetch_pages(filled, AccountHolder(alice.account, BIRCH, alice.key), days()[0])
+    assert caught.value.reason is RejectReason.FOREIGN_ACCOUNT
 
 
-class Store(NoReportData):
+class FakeMessageStore(NoReportData):
     """A fake store with a message for every payment and an IBAN for every account."""
 
     def __init__(self, *names: str) -> None:
         self._names = names
-        self.asked = 0
+        self.lookup_count = 0
 
     def messages(self, connection: Any, payments: Any) -> Any:
-        self.asked += 1
-        found = sorted(payments)
-        names = [self._names[at % len(self._names)] for at in range(len(found))]
-        return {each: (one(document(name)), 2) for each, name in zip(found, names, strict=True)}
+        self.lookup_count += 1
+        sorted_payments = sorted(payments)
+        names = [self._names[index % len(self._names)] for index in range(len(sorted_payments))]
+        return {
+            payment: (parse_single_message(sample_document(name)), 2)
+            for payment, name in zip(sorted_payments, names, strict=True)
+        }
 
     def accounts(self, connection: Any, accounts: Any) -> Any:
         return {account: Account(IBAN, None, None) for account in accounts}
 
 
-@pytest.mark.parametrize("name", [WITHIN_DAY, CLOSED_DAY, SINGLE])
-def test_reports_fit_the_published_schemas(filled: Filled, shared_vectors: Path, name: str) -> None:
+@pytest.mark.parametrize("name", [INTRADAY_REPORT, STATEMENT, NOTIFICATION])
+def test_reports_match_published_schemas(
+    filled: PopulatedBooks, shared_vectors: Path, name: str
+) -> None:
     folder = shared_vectors / "iso20022" / "xsd"
     if not folder.is_dir():
         pytest.skip(f"no published schemas at {folder}")
     schema = etree.XMLSchema(etree.parse(folder / f"{name}.xsd"))
-    paying = ["pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09", "pain.001.001.09"]
-    entries = 0
-    for known in (NoReportData(), Store(*paying)):
+    payment_types = ["pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09", "pain.001.001.09"]
+    entry_count = 0
+    for report_data in (NoReportData(), FakeMessageStore(*payment_types)):
         for day in days()[:5]:
-            for page in pages(filled, lively().alice, day, name, known=known, entries_max=4):
+            for page in fetch_pages(
+                filled,
+                build_statement_scenario().alice,
+                day,
+                name,
+                known=report_data,
+                entries_max=4,
+            ):
                 assert schema.validate(page.root), schema.error_log
-                entries += len(page.moved)
-    assert entries > 20
+                entry_count += len(page.moved)
+    assert entry_count > 20
 
 
-def test_an_entry_says_what_the_payments_message_says(filled: Filled) -> None:
-    store = Store("pacs.008.001.08")
-    found = [
+def test_entry_includes_payment_message_details(filled: PopulatedBooks) -> None:
+    store = FakeMessageStore("pacs.008.001.08")
+    entries = [
         entry
         for day in days()
-        for page in pages(filled, lively().alice, day, known=store)
+        for page in fetch_pages(filled, build_statement_scenario().alice, day, known=store)
         for entry in page.root.iter("{*}Ntry")
     ]
-    paid = [each for each in found if each.find(".//{*}UETR") is not None]
-    assert len(paid) > 5
-    for entry in paid:
+    payment_entries = [
+        candidate for candidate in entries if candidate.find(".//{*}UETR") is not None
+    ]
+    assert len(payment_entries) > 5
+    for entry in payment_entries:
         assert entry.findtext(".//{*}UETR") == UETR
         assert entry.findtext(".//{*}EndToEndId") == "E-1"
         assert entry.findtext(".//{*}RltdPties/{*}Dbtr/{*}Pty/{*}Nm") == "Müller & Söhne"
         assert entry.findtext(".//{*}RltdPties/{*}Cdtr/{*}Pty/{*}Nm") == "Boulangerie Petit"
         assert entry.findtext(".//{*}Ustrd") == "Invoice 2026-117"
-    assert store.asked <= 3 * len(days()), "the store is asked once for a page"
+    assert store.lookup_count <= 3 * len(days()), "the store is asked once for a page"
 
 
-def test_without_a_message_the_ledger_says_who_paid_whom(filled: Filled) -> None:
-    alice, others = lively().alice, {each.account.hex() for each in lively().people}
-    told = set()
+def test_entry_without_message_uses_ledger_accounts(filled: PopulatedBooks) -> None:
+    alice, accounts = (
+        build_statement_scenario().alice,
+        {holder.account.hex() for holder in build_statement_scenario().people},
+    )
+    counterparties = set()
     for day in days():
-        for page in pages(filled, alice, day):
+        for page in fetch_pages(filled, alice, day):
             assert page.root.findtext(".//{*}Acct/{*}Prxy/{*}Id") == alice.account.hex()
             assert page.root.findtext(".//{*}Acct/{*}Id/{*}Othr/{*}Id") == f"{ALDER}-1"
             for entry in page.root.iter("{*}Ntry"):
-                way = entry.findtext("{*}CdtDbtInd")
-                own, other = ("DbtrAcct", "CdtrAcct") if way == "DBIT" else ("CdtrAcct", "DbtrAcct")
-                assert entry.findtext(f".//{{*}}{own}/{{*}}Prxy/{{*}}Id") == alice.account.hex()
-                told.add(entry.findtext(f".//{{*}}{other}/{{*}}Prxy/{{*}}Id"))
-    assert told - {None} == others - {alice.account.hex()}
-    assert None in told, "new money comes from nobody's account"
+                direction = entry.findtext("{*}CdtDbtInd")
+                own_tag, other_tag = (
+                    ("DbtrAcct", "CdtrAcct") if direction == "DBIT" else ("CdtrAcct", "DbtrAcct")
+                )
+                assert entry.findtext(f".//{{*}}{own_tag}/{{*}}Prxy/{{*}}Id") == alice.account.hex()
+                counterparties.add(entry.findtext(f".//{{*}}{other_tag}/{{*}}Prxy/{{*}}Id"))
+    assert counterparties - {None} == accounts - {alice.account.hex()}
+    assert None in counterparties, "new money comes from nobody's account"
 
 
-def test_the_same_report_again_has_the_same_ids(filled: Filled) -> None:
-    def ids() -> list[str]:
-        found = pages(filled, lively().alice, days()[1], entries_max=2)
-        return [each.root.findtext(".//{*}MsgId") for each in found]
+def test_repeated_report_has_same_ids(filled: PopulatedBooks) -> None:
+    def message_ids() -> list[str]:
+        report_pages = fetch_pages(
+            filled, build_statement_scenario().alice, days()[1], entries_max=2
+        )
+        return [page.root.findtext(".//{*}MsgId") for page in report_pages]
 
-    assert ids() == ids()
-    assert len(set(ids())) == len(ids())
+    assert message_ids() == message_ids()
+    assert len(set(message_ids())) == len(message_ids())

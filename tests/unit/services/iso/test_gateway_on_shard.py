@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.iso20022.camt_writer import CLOSED_DAY
+from tallystick.network.iso20022.camt_writer import STATEMENT
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.cursor import Place
@@ -15,27 +15,27 @@ from tallystick.services.books.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tallystick.services.iso.interbank.message_proofs import prove
 from tallystick.services.iso.notifications import Notifier
-from tallystick.services.iso.payment_lookup import settled, use_of_id
+from tallystick.services.iso.payment_lookup import find_id_use, find_settled_payments
 from tallystick.services.iso.report_requests import KINDS
-from tests.books.ledgers import ALDER, BIRCH, CEDAR, Town, filled_books
-from tests.books.shards import mixed_town, network_of
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, FakeLedger, load_books
+from tests.books.shards import make_sharded_network_file, shared_mixed_scenario
 from tests.unit.services.iso.interbank.conftest import town
-from tests.unit.services.iso.interbank.hubs import handed, hubs
-from tests.unit.services.iso.statements import BY, NOW, ZONE
+from tests.unit.services.iso.interbank.hubs import make_outbound_payment, open_gateways
+from tests.unit.services.iso.statements import NOW, WRITER, ZONE
 
 __all__ = ["town"]
 
 
-class _Outbox:
+class _FakeOutbox:
     def __init__(self) -> None:
         self.files: list[ReportFile] = []
-        self._place = Place(0, 0)
+        self._position = Place(0, 0)
 
     async def position(self) -> Place:
-        return self._place
+        return self._position
 
-    async def put(self, files: Any, until: Place) -> None:
-        self.files, self._place = [*self.files, *files], until
+    async def publish(self, files: Any, until: Place) -> None:
+        self.files, self._position = [*self.files, *files], until
 
 
 @pytest.fixture(params=[ALDER, pytest.param(BIRCH, marks=pytest.mark.slow)])
@@ -44,74 +44,106 @@ def bank(request: pytest.FixtureRequest) -> int:
 
 
 @pytest.fixture
-async def pair(bank: int, tmp_path: Path) -> AsyncIterator[list[Books]]:
+async def full_and_shard(bank: int, tmp_path: Path) -> AsyncIterator[list[Books]]:
     """Yield full books and the bank's shard."""
     databases = [open_database(f"sqlite:///{tmp_path / name}") for name in ("full", "shard")]
     yield [
-        await filled_books(database, mixed_town().town, banks=banks)
+        await load_books(database, shared_mixed_scenario().town, banks=banks)
         for database, banks in zip(databases, ((), (bank,)), strict=True)
     ]
     for database in databases:
         await database.close()
 
 
-def _outcomes() -> Iterator[Any]:
-    blocks = mixed_town().town.blocks
+def _iter_outcomes() -> Iterator[Any]:
+    blocks = shared_mixed_scenario().town.blocks
     return (OUTCOME.decode(leaf) for block in blocks for leaf in block.outcomes)
 
 
-def _accounts(bank: int) -> list[bytes]:
-    made = mixed_town()
-    named = {name for each in _outcomes() for name in (each.account, each.opened) if name}
-    found = {name: made.town.ledger.account(name) for name in named}
-    return sorted(name for name, each in found.items() if each and each.participant == bank)
+def _list_accounts(bank: int) -> list[bytes]:
+    scenario = shared_mixed_scenario()
+    account_ids = {
+        account_id
+        for outcome in _iter_outcomes()
+        for account_id in (outcome.account, outcome.opened)
+        if account_id
+    }
+    records = {account_id: scenario.town.ledger.account(account_id) for account_id in account_ids}
+    return sorted(
+        account_id
+        for account_id, record in records.items()
+        if record and record.participant == bank
+    )
 
 
-async def test_reports_and_notifications_are_identical(bank: int, pair: list[Books]) -> None:
-    async def written(books: Books) -> tuple[list[ReportFile], list[ReportFile]]:
-        reporter, outbox = Reporter(books, bank, BY, ZONE), _Outbox()
+async def test_reports_and_notifications_are_identical(
+    bank: int, full_and_shard: list[Books]
+) -> None:
+    async def generate_files(books: Books) -> tuple[list[ReportFile], list[ReportFile]]:
+        reporter, outbox = Reporter(books, bank, WRITER, ZONE), _FakeOutbox()
         await Notifier(reporter, outbox).run(once=True)
-        wanted = [(kind, account) for kind in KINDS.values() for account in _accounts(bank)]
-        return outbox.files, [f for each in wanted async for f in reporter.day(*each, None, NOW)]
+        requests = [(kind, account) for kind in KINDS.values() for account in _list_accounts(bank)]
+        return outbox.files, [
+            file for request in requests async for file in reporter.day(*request, None, NOW)
+        ]
 
-    full, shard = [await written(books) for books in pair]
+    full, shard = [await generate_files(books) for books in full_and_shard]
     assert shard == full
     assert all(any(b"<Ntry>" in file.content for file in files) for files in full)
 
-    pair[1].network = network_of(mixed_town())
+    full_and_shard[1].network = make_sharded_network_file(shared_mixed_scenario())
     with pytest.raises(Refused, match=r"https://north\.invalid"):
         await anext(
-            Reporter(pair[1], CEDAR, BY, ZONE).day(CLOSED_DAY, _accounts(CEDAR)[0], None, NOW)
+            Reporter(full_and_shard[1], CEDAR, WRITER, ZONE).day(
+                STATEMENT, _list_accounts(CEDAR)[0], None, NOW
+            )
         )
 
 
-async def test_duplicate_checks_and_returns_find_the_same_payments(
-    bank: int, pair: list[Books]
+async def test_duplicate_checks_and_returns_find_same_payments(
+    bank: int, full_and_shard: list[Books]
 ) -> None:
-    own = _accounts(bank)
+    own_accounts = _list_accounts(bank)
 
-    def found(look: ReadSnapshot) -> tuple[list[Any], list[Any]]:
-        uses = [use_of_id(look, it.account, it.id) for it in _outcomes() if it.account in own]
-        paid = settled(look, [each.id for each in _outcomes()][::3])
-        return uses, [each for each in paid if bank in (each.payer_bank, each.payee_bank)]
+    def find_payments(snapshot: ReadSnapshot) -> tuple[list[Any], list[Any]]:
+        uses = [
+            find_id_use(snapshot, outcome.account, outcome.id)
+            for outcome in _iter_outcomes()
+            if outcome.account in own_accounts
+        ]
+        payments = find_settled_payments(
+            snapshot, [outcome.id for outcome in _iter_outcomes()][::3]
+        )
+        return uses, [
+            payment for payment in payments if bank in (payment.payer_bank, payment.payee_bank)
+        ]
 
-    full, shard = [await books.ask(found) for books in pair]
+    full, shard = [await books.ask(find_payments) for books in full_and_shard]
     assert shard == full
     assert len({use.status for use in full[0] if use}) >= 3
-    assert any(each.payer_bank != bank for each in full[1])
+    assert any(payment.payer_bank != bank for payment in full[1])
 
 
-async def test_gateways_on_different_shards_deliver_and_prove_a_message(
-    town: Town, tmp_path: Path
+async def test_gateways_on_different_shards_deliver_and_prove_message(
+    town: FakeLedger, tmp_path: Path
 ) -> None:
-    payer, payee, third, id_ = town.root(ALDER), town.root(BIRCH), town.root(CEDAR), b"\1" * 32
-    async with hubs(tmp_path, town, ALDER, BIRCH, sharded=True) as both:
-        (root,) = await both[0].passing.hand_over(BIRCH, [handed(town, payer, payee)])
-        unrelated = town.pays(payer, third, 1_00, "EUR")
-        town.seal(unrelated, town.pays(payer, payee, 1250_75, "EUR", id_, payload_root=root))
-        for hub in both:
-            await hub.follow()
-        assert [len(hub.received()) for hub in both] == [0, 1]
-        sent, received = [await hub.books.ask(prove, hub.vault, [id_]) for hub in both]
+    payer, payee, third, id_ = (
+        town.get_root_holder(ALDER),
+        town.get_root_holder(BIRCH),
+        town.get_root_holder(CEDAR),
+        b"\1" * 32,
+    )
+    async with open_gateways(tmp_path, town, ALDER, BIRCH, sharded=True) as gateways:
+        (root,) = await gateways[0].sender.hand_over(
+            BIRCH, [make_outbound_payment(town, payer, payee)]
+        )
+        unrelated = town.make_transfer(payer, third, 1_00, "EUR")
+        town.seal(
+            unrelated, town.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root)
+        )
+        for hub in gateways:
+            await hub.index_and_deliver()
+        assert [len(hub.received_files()) for hub in gateways] == [0, 1]
+        sent, received = [await hub.books.ask(prove, hub.vault, [id_]) for hub in gateways]
         assert sent == received
-        assert await both[1].books.ask(lambda look: look.shard) == {BIRCH}
+        assert await gateways[1].books.ask(lambda snapshot: snapshot.shard) == {BIRCH}

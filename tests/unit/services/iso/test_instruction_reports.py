@@ -4,49 +4,66 @@ from pathlib import Path
 
 from lxml import etree
 
-from tallystick.network.iso20022.camt_writer import SINGLE, WITHIN_DAY
+from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT, NOTIFICATION
 from tallystick.services.books.cursor import Place
 from tallystick.services.iso.account_reports import Reporter, ReportFile
 from tallystick.services.iso.notifications import Notifier
 from tallystick.services.iso.outbox import FolderOutbox
-from tallystick.services.iso.payment_lookup import settled
-from tests.books.ledgers import ALDER, CENTRAL, Holder, Town
-from tests.books.settlement import settlement_town
-from tests.unit.network.iso20022.test_status_writer import judged, texts
-from tests.unit.services.books.queries.conftest import Filled
-from tests.unit.services.iso.statements import BY, ZONE, Page, minor, page_of, pages
+from tallystick.services.iso.payment_lookup import find_settled_payments
+from tests.books.ledgers import ALDER, CENTRAL, AccountHolder, FakeLedger
+from tests.books.settlement import shared_settlement_scenario
+from tests.unit.network.iso20022.test_status_writer import find_texts, judged
+from tests.unit.services.books.queries.conftest import PopulatedBooks
+from tests.unit.services.iso.statements import (
+    WRITER,
+    ZONE,
+    StatementPage,
+    fetch_pages,
+    parse_page,
+    signed_amount_minor,
+)
 
 __all__ = ["judged"]
 
 
-def town() -> Town:
-    return settlement_town().town
+def town() -> FakeLedger:
+    return shared_settlement_scenario().town
 
 
-def dollars(filled: Filled, holder: Holder, name: str = WITHIN_DAY, **more: int) -> list[Page]:
-    return [it for it in pages(filled, holder, None, name, **more) if it.currency == "USD"]
+def usd_pages(
+    filled: PopulatedBooks, holder: AccountHolder, name: str = INTRADAY_REPORT, **options: int
+) -> list[StatementPage]:
+    return [
+        page
+        for page in fetch_pages(filled, holder, None, name, **options)
+        if page.currency == "USD"
+    ]
 
 
-def notes(page: Page) -> list[tuple[str, int]]:
+def entry_notes(page: StatementPage) -> list[tuple[str, int]]:
     entries = page.root.findall(".//{*}Ntry")
-    return [(note, minor(it)) for it in entries if (note := it.findtext("{*}AddtlNtryInf"))]
+    return [
+        (note, signed_amount_minor(entry))
+        for entry in entries
+        if (note := entry.findtext("{*}AddtlNtryInf"))
+    ]
 
 
-def test_every_accounts_entries_add_up_to_its_ledger_balance(filled, judged):
-    made = settlement_town()
-    for holder in (*made.people, town().root(CENTRAL)):
-        for page in pages(filled, holder, None, WITHIN_DAY):
+def test_entries_add_up_to_ledger_balance(filled, judged):
+    scenario = shared_settlement_scenario()
+    for holder in (*scenario.people, town().get_root_holder(CENTRAL)):
+        for page in fetch_pages(filled, holder, None, INTRADAY_REPORT):
             judged(etree.tostring(page.root))
             assert page.balances["OPBD"] + sum(page.moved) == page.balances["ITBD"]
             assert page.balances["ITAV"] == town().balance(holder, page.currency)
-            references = texts(page.root, "NtryRef")
+            references = find_texts(page.root, "NtryRef")
             assert len(set(references)) == len(references)
 
 
-def test_an_authorization_is_pending_until_the_captured_amount_is_booked(filled):
-    made = settlement_town()
-    (payer,), (payee,) = dollars(filled, made.alice), dollars(filled, made.shop)
-    assert notes(payer) == [
+def test_authorization_is_pending_until_captured(filled):
+    scenario = shared_settlement_scenario()
+    (payer,), (payee,) = usd_pages(filled, scenario.alice), usd_pages(filled, scenario.shop)
+    assert entry_notes(payer) == [
         ("Capture of an authorization", -95_00),
         ("Seizure", -100_00),
         ("Authorization awaiting capture", -33_00),
@@ -54,48 +71,55 @@ def test_an_authorization_is_pending_until_the_captured_amount_is_booked(filled)
     # The split that is held for review reserves 800.00, and is shown to neither side.
     assert payer.balances["ITBD"] - payer.balances["ITAV"] == 33_00 + 800_00
     assert (payee.moved, payee.pending) == ([10_00, 1, 95_00], [33_00])
-    assert dollars(filled, made.alice, SINGLE)[0].pending == []
+    assert usd_pages(filled, scenario.alice, NOTIFICATION)[0].pending == []
 
 
-def test_a_deal_is_booked_in_both_currencies_and_an_open_side_is_pending(filled):
-    euro, dollar = pages(filled, settlement_town().carol, None, WITHIN_DAY)
+def test_deal_is_booked_in_both_currencies_and_open_side_pending(filled):
+    euro, dollar = fetch_pages(filled, shared_settlement_scenario().carol, None, INTRADAY_REPORT)
     assert (euro.moved[-1], euro.pending) == (-50_00, [-50_00])
     assert (dollar.moved[-2:], dollar.pending) == ([55_00, 100_00], [])
 
 
-def test_a_redemption_is_a_debit(filled):
-    assert notes(*dollars(filled, town().root(CENTRAL))) == [("Redemption", -500_00)]
+def test_redemption_is_debit(filled):
+    assert entry_notes(*usd_pages(filled, town().get_root_holder(CENTRAL))) == [
+        ("Redemption", -500_00)
+    ]
 
 
 def test_pending_entries_continue_on_further_pages(filled):
-    alice = settlement_town().alice
-    (whole,), paged = dollars(filled, alice), dollars(filled, alice, entries_max=1)
-    assert [it for page in paged for it in page.moved] == whole.moved
-    assert [it for page in paged for it in page.pending] == whole.pending
-    assert paged[-1].balances["ITBD"] == whole.balances["ITBD"]
+    alice = shared_settlement_scenario().alice
+    (single_page,), paged = usd_pages(filled, alice), usd_pages(filled, alice, entries_max=1)
+    assert [amount for page in paged for amount in page.moved] == single_page.moved
+    assert [amount for page in paged for amount in page.pending] == single_page.pending
+    assert paged[-1].balances["ITBD"] == single_page.balances["ITBD"]
 
 
-def test_each_leg_of_a_split_has_its_own_notification(filled, tmp_path: Path):
-    alice = settlement_town().alice
-    reporter = Reporter(filled.books, ALDER, BY, ZONE)
+def test_each_split_leg_has_own_notification(filled, tmp_path: Path):
+    alice = shared_settlement_scenario().alice
+    reporter = Reporter(filled.books, ALDER, WRITER, ZONE)
     notifier = Notifier(
         reporter, FolderOutbox(tmp_path / "out"), frozenset({alice.account}), Place(0, 0)
     )
     filled.run(notifier.run(once=True))
-    files = [page_of(ReportFile("", it.read_bytes())) for it in (tmp_path / "out").glob("*.xml")]
+    files = [
+        parse_page(ReportFile("", path.read_bytes())) for path in (tmp_path / "out").glob("*.xml")
+    ]
     notified = [minor for page in files if page.currency == "USD" for minor in page.moved]
-    assert sorted(notified) == sorted(dollars(filled, alice)[0].moved)
+    assert sorted(notified) == sorted(usd_pages(filled, alice)[0].moved)
     assert {-90_00, -10_00} < set(notified)
 
 
-def test_a_seizure_is_not_mistaken_for_the_holders_payment_with_the_same_id(filled):
-    made = settlement_town()
-    (page,) = dollars(filled, made.alice)
-    assert str(made.places["seized"]) in texts(page.root, "NtryRef")
+def test_seizure_is_not_confused_with_payment_of_same_id(filled):
+    scenario = shared_settlement_scenario()
+    (page,) = usd_pages(filled, scenario.alice)
+    assert str(scenario.places["seized"]) in find_texts(page.root, "NtryRef")
 
-    def id_at(look):
-        payments = look.tables.payments
-        rows = payments.select().where(payments.c.position == made.places["seized"].position)
-        return look.connection.execute(rows).first().id
+    def read_seizure_id(snapshot):
+        payments = snapshot.tables.payments
+        rows = payments.select().where(payments.c.position == scenario.places["seized"].position)
+        return snapshot.connection.execute(rows).first().id
 
-    assert filled.ask(settled, [filled.ask(id_at)], made.alice.account) == []
+    assert (
+        filled.ask(find_settled_payments, [filled.ask(read_seizure_id)], scenario.alice.account)
+        == []
+    )

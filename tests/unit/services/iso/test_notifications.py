@@ -13,182 +13,186 @@ from pathlib import Path
 import pytest
 from lxml import etree
 
-from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.time_zones import UTC
 from tallystick.services.iso.account_reports import Reporter, ReportFile
-from tallystick.services.iso.interbank.atomic_folder import STAGED, AtomicFolder
+from tallystick.services.iso.interbank.atomic_folder import STAGING_DIR, AtomicFolder
 from tallystick.services.iso.notifications import Notifier
-from tallystick.services.iso.outbox import POSITION, FolderOutbox
-from tests.books.ledgers import ALDER, Town
-from tests.books.lively import lively
-from tests.unit.services.books.queries.conftest import Filled
+from tallystick.services.iso.outbox import POSITION_FILE, FolderOutbox
+from tests.books.ledgers import ALDER, FakeLedger
+from tests.books.lively import build_statement_scenario
+from tests.unit.services.books.queries.conftest import PopulatedBooks
 
-BEGINNING = Place(0, 0)
-
-
-def town() -> Town:
-    return lively().town
+START_POSITION = Place(0, 0)
 
 
-class Died(Exception):
+def town() -> FakeLedger:
+    return build_statement_scenario().town
+
+
+class SimulatedCrash(Exception):
     """Raised to simulate SIGKILL."""
 
 
-class Reader:
+class FolderConsumer:
     """A consumer that removes files as soon as they appear."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self.taken: Counter[str] = Counter()
+        self.consumed: Counter[str] = Counter()
 
-    def look(self) -> None:
+    def consume(self) -> None:
         for file in self._folder.glob("*.xml"):
             assert file.read_text().endswith("whole")
-            self.taken[file.name] += 1
+            self.consumed[file.name] += 1
             file.unlink()
 
 
-def batches() -> list[tuple[list[ReportFile], Place]]:
+def make_batches() -> list[tuple[list[ReportFile], Place]]:
     """Return three batches: one with several notifications, one with none, and one with a single
     one.
     """
 
-    def file(height: int, index: int) -> ReportFile:
+    def make_file(height: int, index: int) -> ReportFile:
         return ReportFile(f"054-{height}-{index}-abcdef", b"whole")
 
     return [
-        ([file(9, 1), file(9, 2), file(10, 0)], Place(10, 7)),
+        ([make_file(9, 1), make_file(9, 2), make_file(10, 0)], Place(10, 7)),
         ([], Place(12, 0)),
-        ([file(13, 0)], Place(13, 0)),
+        ([make_file(13, 0)], Place(13, 0)),
     ]
 
 
-async def put_all(outbox: FolderOutbox) -> None:
+async def write_batches(outbox: FolderOutbox) -> None:
     """Write the batches to the outbox as a notifier would."""
-    place = await outbox.position() or BEGINNING
-    for files, until in batches():
-        if until > place:
-            await outbox.put(files, until)
+    position = await outbox.position() or START_POSITION
+    for files, until in make_batches():
+        if until > position:
+            await outbox.publish(files, until)
 
 
-class DyingFolder(AtomicFolder):
+class CrashingFolder(AtomicFolder):
     """A directory that crashes before a chosen step, and runs the reader before every step."""
 
-    def __init__(self, path: Path, death: int, reader: Reader) -> None:
+    def __init__(self, path: Path, death: int, reader: FolderConsumer) -> None:
         super().__init__(path)
-        self._left = death
+        self._steps_left = death
         self._reader = reader
 
-    def step(self) -> None:
-        self._reader.look()
-        self._left -= 1
-        if self._left < 0:
-            raise Died
+    def count_step(self) -> None:
+        self._reader.consume()
+        self._steps_left -= 1
+        if self._steps_left < 0:
+            raise SimulatedCrash
 
     def stage(self, files: Mapping[str, bytes]) -> None:
         for name, content in files.items():
-            self.step()
+            self.count_step()
             super().stage({name: content})
-        self.step()
+        self.count_step()
 
     def publish(self, names: Sequence[str]) -> None:
         for name in names:
-            self.step()
+            self.count_step()
             super().publish([name])
-        self.step()
+        self.count_step()
 
 
-def test_a_death_at_any_step_loses_nothing_and_repeats_nothing(tmp_path: Path) -> None:
-    deaths = 0
-    expected = {file.name for files, _ in batches() for file in files}
-    for first in range(14):
-        folder, second = tmp_path / str(first), 5 * first % 7
-        reader = Reader(folder)
-        for death in (first, second):
-            dying = partial(DyingFolder, death=death, reader=reader)
+def test_crash_at_any_step_notifies_exactly_once(tmp_path: Path) -> None:
+    crashes = 0
+    expected = {file.name for files, _ in make_batches() for file in files}
+    for first_crash in range(14):
+        folder, second_crash = tmp_path / str(first_crash), 5 * first_crash % 7
+        reader = FolderConsumer(folder)
+        for crash_step in (first_crash, second_crash):
+            folder_factory = partial(CrashingFolder, death=crash_step, reader=reader)
             try:
-                asyncio.run(put_all(FolderOutbox(folder, dying)))
-            except Died:
-                deaths += 1
-        asyncio.run(put_all(FolderOutbox(folder)))
-        reader.look()
-        assert reader.taken == dict.fromkeys(expected, 1), (first, second)
-        assert list((folder / STAGED).iterdir()) == []
-    assert deaths > 14
+                asyncio.run(write_batches(FolderOutbox(folder, folder_factory)))
+            except SimulatedCrash:
+                crashes += 1
+        asyncio.run(write_batches(FolderOutbox(folder)))
+        reader.consume()
+        assert reader.consumed == dict.fromkeys(expected, 1), (first_crash, second_crash)
+        assert list((folder / STAGING_DIR).iterdir()) == []
+    assert crashes > 14
 
 
-@pytest.mark.parametrize("removed", [".", STAGED])
-def test_removing_the_folder_during_a_stop_loses_no_notification(
-    tmp_path: Path, removed: str
-) -> None:
-    expected = {file.name for files, _ in batches() for file in files}
-    for death in range(14):
-        folder = tmp_path / str(death) / "booked"
-        reader = Reader(folder)
-        asyncio.run(FolderOutbox(folder).put((), Place(8, 0)))
-        with suppress(Died):
-            dying = partial(DyingFolder, death=death, reader=reader)
-            asyncio.run(put_all(FolderOutbox(folder, dying)))
-        reader.look()
+@pytest.mark.parametrize("removed", [".", STAGING_DIR])
+def test_removing_folder_while_stopped_loses_no_notification(tmp_path: Path, removed: str) -> None:
+    expected = {file.name for files, _ in make_batches() for file in files}
+    for crash_step in range(14):
+        folder = tmp_path / str(crash_step) / "booked"
+        reader = FolderConsumer(folder)
+        asyncio.run(FolderOutbox(folder).publish((), Place(8, 0)))
+        with suppress(SimulatedCrash):
+            folder_factory = partial(CrashingFolder, death=crash_step, reader=reader)
+            asyncio.run(write_batches(FolderOutbox(folder, folder_factory)))
+        reader.consume()
         shutil.rmtree(folder / removed)
         assert asyncio.run(FolderOutbox(folder).position()) is not None
-        asyncio.run(put_all(FolderOutbox(folder)))
-        reader.look()
-        assert set(reader.taken) == expected, death
-    assert reader.taken == dict.fromkeys(expected, 1), "no duplicates after a clean stop"
+        asyncio.run(write_batches(FolderOutbox(folder)))
+        reader.consume()
+        assert set(reader.consumed) == expected, crash_step
+    assert reader.consumed == dict.fromkeys(expected, 1), "no duplicates after a clean stop"
 
 
-def test_a_position_from_an_earlier_release_is_copied_at_the_start(tmp_path: Path) -> None:
+def test_legacy_position_file_is_migrated_at_startup(tmp_path: Path) -> None:
     folder = tmp_path / "booked"
-    (folder / STAGED).mkdir(parents=True)
-    (folder / POSITION).write_text("10-7\n")
+    (folder / STAGING_DIR).mkdir(parents=True)
+    (folder / POSITION_FILE).write_text("10-7\n")
     assert asyncio.run(FolderOutbox(folder).position()) == Place(10, 7)
     shutil.rmtree(folder)
     assert asyncio.run(FolderOutbox(folder).position()) == Place(10, 7)
 
 
-def test_what_was_staged_and_never_noted_is_deleted_at_the_start(tmp_path: Path) -> None:
+def test_uncommitted_staged_file_is_deleted_at_startup(tmp_path: Path) -> None:
     """The file may name a person who has since been erased."""
     AtomicFolder(tmp_path).stage({"054-13-0-5a10c9.xml": b"Erika Mustermann"})
     asyncio.run(FolderOutbox(tmp_path).position())
     assert list(tmp_path.rglob("*.xml")) == []
 
 
-def test_a_folder_that_cannot_be_written_is_a_sentence(tmp_path: Path) -> None:
+def test_unusable_folder_gives_clear_error(tmp_path: Path) -> None:
     (tmp_path / "out").write_text("a file")
     with pytest.raises(OperationalError, match=r"out.*: (Not a directory|File exists)"):
         asyncio.run(FolderOutbox(tmp_path / "out").position())
-    (tmp_path / POSITION).write_text("the last one")
+    (tmp_path / POSITION_FILE).write_text("the last one")
     with pytest.raises(OperationalError, match="does not contain a position such as 48210-17"):
         asyncio.run(FolderOutbox(tmp_path).position())
 
 
-def notifier(filled: Filled, folder: Path, begin: Place | None = BEGINNING) -> Notifier:
-    reporter = Reporter(filled.books, ALDER, Writer("BANKDEFF", None, None, None), UTC)
+def make_notifier(
+    populated: PopulatedBooks, folder: Path, begin: Place | None = START_POSITION
+) -> Notifier:
+    reporter = Reporter(populated.books, ALDER, RespondingBank("BANKDEFF", None, None, None), UTC)
     return Notifier(reporter, FolderOutbox(folder), begin=begin)
 
 
-def test_each_entry_of_the_banks_accounts_has_its_notification(
-    filled: Filled, tmp_path: Path, shared_vectors: Path
+def test_each_bank_entry_gets_one_notification(
+    filled: PopulatedBooks, tmp_path: Path, shared_vectors: Path
 ) -> None:
-    filled.run(notifier(filled, tmp_path).run(once=True))
+    filled.run(make_notifier(filled, tmp_path).run(once=True))
     files = sorted(tmp_path.glob("*.xml"))
-    found: Counter[tuple[str, str, int]] = Counter()
+    notified: Counter[tuple[str, str, int]] = Counter()
     for file in files:
         root = etree.fromstring(file.read_bytes())
         [entry] = root.iter("{*}Ntry")
         minor = int(entry.findtext("{*}Amt").replace(".", ""))
-        way = -1 if entry.findtext("{*}CdtDbtInd") == "DBIT" else 1
+        sign = -1 if entry.findtext("{*}CdtDbtInd") == "DBIT" else 1
         owner, asset = root.findtext(".//{*}Acct/{*}Prxy/{*}Id"), root.findtext(".//{*}Acct/{*}Ccy")
-        found[owner, asset, way * minor] += 1
-    own = {each.account for each in lively().people if each.bank == ALDER}
-    booked = [each for each in lively().booked if each[1] in own]
-    assert found == Counter((account.hex(), asset, minor) for _, account, asset, minor in booked)
+        notified[owner, asset, sign * minor] += 1
+    bank_accounts = {
+        holder.account for holder in build_statement_scenario().people if holder.bank == ALDER
+    }
+    booked = [
+        booking for booking in build_statement_scenario().bookings if booking[1] in bank_accounts
+    ]
+    assert notified == Counter((account.hex(), asset, minor) for _, account, asset, minor in booked)
     assert len(files) > 30
 
-    filled.run(notifier(filled, tmp_path).run(once=True))
+    filled.run(make_notifier(filled, tmp_path).run(once=True))
     assert sorted(tmp_path.glob("*.xml")) == files, "a restart tells nothing again"
 
     folder = shared_vectors / "iso20022" / "xsd"
@@ -199,16 +203,16 @@ def test_each_entry_of_the_banks_accounts_has_its_notification(
         assert schema.validate(etree.parse(file)), schema.error_log
 
 
-def test_a_new_folder_begins_with_what_happens_from_now_on(filled: Filled, tmp_path: Path) -> None:
-    filled.run(notifier(filled, tmp_path, begin=None).run(once=True))
+def test_new_folder_starts_at_current_position(filled: PopulatedBooks, tmp_path: Path) -> None:
+    filled.run(make_notifier(filled, tmp_path, begin=None).run(once=True))
     assert list(tmp_path.glob("*.xml")) == []
-    assert (tmp_path / POSITION).read_text().startswith(f"{len(town().blocks)}-")
+    assert (tmp_path / POSITION_FILE).read_text().startswith(f"{len(town().blocks)}-")
 
 
-def test_only_the_accounts_that_are_wanted_are_told_of(filled: Filled, tmp_path: Path) -> None:
-    alice = lively().alice.account
-    wanted = notifier(filled, tmp_path)
-    wanted.accounts = frozenset({alice})
-    filled.run(wanted.run(once=True))
-    count = sum(account == alice for _, account, *_ in lively().booked)
+def test_only_selected_accounts_are_notified(filled: PopulatedBooks, tmp_path: Path) -> None:
+    alice = build_statement_scenario().alice.account
+    filtered = make_notifier(filled, tmp_path)
+    filtered.accounts = frozenset({alice})
+    filled.run(filtered.run(once=True))
+    count = sum(account == alice for _, account, *_ in build_statement_scenario().bookings)
     assert len(list(tmp_path.glob("*.xml"))) == count

@@ -12,11 +12,11 @@ from typer.testing import CliRunner
 from tallystick.cli import report_account
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.database import open_database
-from tallystick.services.books.time_zones import zone_of
-from tests.books.ledgers import ALDER, filled_books
-from tests.books.lively import closed_days, lively, open_day
+from tallystick.services.books.time_zones import load_time_zone
+from tests.books.ledgers import ALDER, load_books
+from tests.books.lively import build_statement_scenario, get_open_day, list_closed_days
 
-ZONE = zone_of("Europe/Zurich")
+ZONE = load_time_zone("Europe/Zurich")
 
 app = typer.Typer()
 app.command()(report_account)
@@ -26,42 +26,51 @@ app.command()(report_account)
 def config(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The books.toml of a populated books database."""
     folder = tmp_path_factory.mktemp("books")
-    (folder / "genesis.json").write_bytes(genesis_to_json(lively().town.genesis))
+    (folder / "genesis.json").write_bytes(genesis_to_json(build_statement_scenario().town.genesis))
     node = {"name": "node-0", "url": "https://127.0.0.1:1", "tls_key_hash": "00" * 32}
     network = {"name": "town", "genesis": "genesis.json", "endpoints": [node]}
     (folder / "network.json").write_text(json.dumps(network))
     files = ("token", "tls_key", "tls_certificate", "jwks")
     lines = ['network = "network.json"', 'time_zone = "Europe/Zurich"']
-    lines += [f'{each} = "none"' for each in files]
+    lines += [f'{setting} = "none"' for setting in files]
     (folder / "books.toml").write_text("\n".join(lines))
 
-    async def fill() -> None:
+    async def populate() -> None:
         database = open_database(f"sqlite:///{folder / 'books.sqlite'}")
-        await filled_books(database, lively().town)
+        await load_books(database, build_statement_scenario().town)
         await database.close()
 
-    asyncio.run(fill())
+    asyncio.run(populate())
     return folder / "books.toml"
 
 
-def said(config: Path, *words: str) -> tuple[int, str]:
-    result = CliRunner().invoke(app, ["--config", str(config), *words])
+def run_report(config: Path, *args: str) -> tuple[int, str]:
+    result = CliRunner().invoke(app, ["--config", str(config), *args])
     return result.exit_code, result.output
 
 
-def test_a_statement_is_a_file_for_each_currency(config: Path, tmp_path: Path) -> None:
-    day, folder = str(closed_days(ZONE)[2]), tmp_path / "statements"
-    account = lively().alice.account.hex()
-    for named in (account, f"{ALDER}-1"):
-        words = ("--account", named, "--day", day, "--folder", str(folder), "--bic", "BANKDEFF")
-        code, printed = said(config, *words, "--json")
+def test_statement_writes_one_file_per_currency(config: Path, tmp_path: Path) -> None:
+    day, folder = str(list_closed_days(ZONE)[2]), tmp_path / "statements"
+    account = build_statement_scenario().alice.account.hex()
+    for account_arg in (account, f"{ALDER}-1"):
+        args = (
+            "--account",
+            account_arg,
+            "--day",
+            day,
+            "--folder",
+            str(folder),
+            "--bic",
+            "BANKDEFF",
+        )
+        code, output = run_report(config, *args, "--json")
         assert code == 0
-        files = [Path(each) for each in json.loads(printed)["files"]]
+        files = [Path(path) for path in json.loads(output)["files"]]
         assert sorted(files) == sorted(folder.iterdir())
-        found = [etree.parse(file).getroot() for file in files]
-        assert [each.findtext(".//{*}Acct/{*}Ccy") for each in found] == ["EUR", "JPY", "USD"]
-        assert {each.findtext(".//{*}Svcr//{*}BICFI") for each in found} == {"BANKDEFF"}
-        assert {each.findtext(".//{*}Acct/{*}Prxy/{*}Id") for each in found} == {account}
+        roots = [etree.parse(file).getroot() for file in files]
+        assert [root.findtext(".//{*}Acct/{*}Ccy") for root in roots] == ["EUR", "JPY", "USD"]
+        assert {root.findtext(".//{*}Svcr//{*}BICFI") for root in roots} == {"BANKDEFF"}
+        assert {root.findtext(".//{*}Acct/{*}Prxy/{*}Id") for root in roots} == {account}
 
 
 @pytest.mark.parametrize(
@@ -73,7 +82,7 @@ def test_a_statement_is_a_file_for_each_currency(config: Path, tmp_path: Path) -
         (("--account", "12"), 1, "'12' is not an account (40 hex digits)"),
         (("--account", "ab" * 20), 1, f"Account {'ab' * 20} was not found"),
         (
-            ("--day", str(open_day(ZONE))),
+            ("--day", str(get_open_day(ZONE))),
             1,
             "not ended yet in the books service. Request a camt.052",
         ),
@@ -84,10 +93,12 @@ def test_a_statement_is_a_file_for_each_currency(config: Path, tmp_path: Path) -
         ),
     ],
 )
-def test_what_was_typed_wrong_is_named(
+def test_invalid_option_gives_clear_error(
     config: Path, tmp_path: Path, words: tuple[str, ...], code: int, sentence: str
 ) -> None:
-    usual = ("--account", f"{ALDER}-1", "--day", str(closed_days(ZONE)[2]))
-    ended, printed = said(config, *usual, "--folder", str(tmp_path), *words)
-    assert (ended, sentence in " ".join(printed.replace("│", " ").split())) == (code, True), printed
+    base_args = ("--account", f"{ALDER}-1", "--day", str(list_closed_days(ZONE)[2]))
+    exit_code, output = run_report(config, *base_args, "--folder", str(tmp_path), *words)
+    assert (exit_code, sentence in " ".join(output.replace("│", " ").split())) == (code, True), (
+        output
+    )
     assert list(tmp_path.iterdir()) == []

@@ -4,41 +4,55 @@ from types import SimpleNamespace
 
 from tallystick.services.books import person_separation
 from tallystick.services.books.database import open_database
-from tallystick.services.books.erasure import erase
+from tallystick.services.books.erasure import erase_subject
 from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.personal_data.identifiers import iban_mark
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.keys import share_one_key
-from tests.unit.network.iso20022.samples import IBAN, document
-from tests.unit.services.iso.gateway.stage import hub, payment, uetrs
-from tests.unit.services.iso.gateway.test_erasing import HERS, NAME, WHY, backup, opened
+from tests.unit.network.iso20022.samples import IBAN, sample_document
+from tests.unit.services.iso.gateway.stage import make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.gateway.test_erasing import (
+    NAME,
+    REASON_WITH_NAME,
+    SUBJECT_PAYMENT,
+    decrypt_records,
+    read_encrypted_records,
+)
 
-HIS = "DE02120300000000202051"
+OTHER_IBAN = "DE02120300000000202051"
 
 
-async def test_her_payment_and_its_recall_leave_with_her_and_his_payment_stays(tmp_path):
+async def test_separation_assigns_messages_by_account(tmp_path):
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-    async with hub(tmp_path, database) as bank:
+    async with running_gateway(tmp_path, database) as bank:
         vault, books = bank.vault, SimpleNamespace(keys=bank.vault, database=database)
-        share_one_key(vault, iban_mark(HIS), iban_mark(IBAN))
-        await bank.take(payment(*uetrs(1)).replace(IBAN, HIS))
-        await bank.take(HERS)
-        await bank.take(document("camt.056.001.08").replace("</Rsn>", WHY))
-        await bank.work()
+        share_one_key(vault, iban_mark(OTHER_IBAN), iban_mark(IBAN))
+        await bank.take(payment_xml(*make_uetrs(1)).replace(IBAN, OTHER_IBAN))
+        await bank.take(SUBJECT_PAYMENT)
+        await bank.take(sample_document("camt.056.001.08").replace("</Rsn>", REASON_WITH_NAME))
+        await bank.process_due()
 
-        await person_separation.separate(
-            books, [GATEWAY_RECORDS], *vault.meant(IBAN), {iban_mark(IBAN)}
+        await person_separation.separate_person(
+            books, [GATEWAY_RECORDS], *vault.search_persons(IBAN), {iban_mark(IBAN)}
         )
-        he, she = (DataSubject(*vault.same(*vault.meant(each))) for each in (HIS, IBAN))
-        his, hers = [await database.read(_names, vault, each) for each in (he, she)]
-        assert (his, hers) == (["pacs.008.001.08"], ["pacs.008.001.08", "camt.056.001.08"])
+        other_subject, subject = (
+            DataSubject(*vault.same(*vault.search_persons(iban))) for iban in (OTHER_IBAN, IBAN)
+        )
+        other_messages, subject_messages = [
+            await database.read(_message_types, vault, person)
+            for person in (other_subject, subject)
+        ]
+        assert (other_messages, subject_messages) == (
+            ["pacs.008.001.08"],
+            ["pacs.008.001.08", "camt.056.001.08"],
+        )
 
-        await erase(books, [GATEWAY_RECORDS], he, wait_s=0)
-        assert None not in vault.open_many(backup(bank))
-        assert NAME.encode() in opened(bank, backup(bank))
-        assert HIS.encode() not in opened(bank, backup(bank))
+        await erase_subject(books, [GATEWAY_RECORDS], other_subject, wait_s=0)
+        assert None not in vault.decrypt_many(read_encrypted_records(bank))
+        assert NAME.encode() in decrypt_records(bank, read_encrypted_records(bank))
+        assert OTHER_IBAN.encode() not in decrypt_records(bank, read_encrypted_records(bank))
     await database.close()
 
 
-def _names(connection, vault, subject):
-    return [each.says["message"] for each in GATEWAY_RECORDS.about(connection, vault, subject)]
+def _message_types(connection, vault, subject):
+    return [record.says["message"] for record in GATEWAY_RECORDS.about(connection, vault, subject)]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.services.personal_data.key_database import open_keys
+from tallystick.services.personal_data.key_database import open_key_database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.postgres import server, url
 
@@ -13,21 +13,23 @@ __all__ = ["server", "url"]
 
 
 @pytest.fixture
-def another(url: str, tmp_path: Path) -> Iterator[Callable[[], Vault]]:
+def open_another_vault(url: str, tmp_path: Path) -> Iterator[Callable[[], Vault]]:
     """A function that opens the same key database again, as another process would."""
-    opened: list[Vault] = []
+    vaults: list[Vault] = []
 
-    def vault() -> Vault:
-        opened.append(Vault(open_keys(url.replace("books.sqlite", "keys.sqlite"), tmp_path)))
-        return opened[-1]
+    def open_instance() -> Vault:
+        vaults.append(
+            Vault(open_key_database(url.replace("books.sqlite", "keys.sqlite"), tmp_path))
+        )
+        return vaults[-1]
 
-    yield vault
-    for each in opened:
-        each.close()
+    yield open_instance
+    for instance in vaults:
+        instance.close()
 
 
 @pytest.fixture
-def vault(another: Callable[[], Vault]) -> Vault:
-    made = another()
-    made.begin()
-    return made
+def vault(open_another_vault: Callable[[], Vault]) -> Vault:
+    instance = open_another_vault()
+    instance.begin()
+    return instance

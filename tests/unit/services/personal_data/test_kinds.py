@@ -7,12 +7,12 @@ from tallystick import services
 from tallystick.cli import record_kinds as kinds
 
 
-def test_every_kind_of_record_is_joined():
+def test_every_record_kind_is_registered():
     root = Path(services.__file__).parent
-    made = [
+    declared = [
         name
         for path in root.rglob("*.py")
         for name in re.findall(r"\bKind\(\s*\"([^\"]+)\"", path.read_text())
     ]
-    assert len(made) >= 5
-    assert sorted(made) == sorted(kind.name for kind in kinds.KINDS)
+    assert len(declared) >= 5
+    assert sorted(declared) == sorted(kind.name for kind in kinds.KINDS)

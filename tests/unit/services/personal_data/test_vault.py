@@ -19,17 +19,22 @@ from tallystick.services.personal_data.identifiers import (
     name_mark,
     number_mark,
 )
-from tallystick.services.personal_data.key_database import open_keys
-from tallystick.services.personal_data.key_location import keys_url
+from tallystick.services.personal_data.key_database import open_key_database
+from tallystick.services.personal_data.key_location import key_database_url
 from tallystick.services.personal_data.person_keys import PEOPLE
-from tallystick.services.personal_data.tables import bind, link, linked, unlink
+from tallystick.services.personal_data.tables import (
+    find_linked_records,
+    link_records,
+    pair_with_key_database,
+    unlink_records,
+)
 from tallystick.services.personal_data.vault import KEY_CACHE_S, Erased, Vault
-from tests.books.keys import new_vault
+from tests.books.keys import create_vault
 
-ERIKA = name_mark("Erika Mustermann")
+ERIKA_NAME = name_mark("Erika Mustermann")
 
 
-def erase(vault, *people):
+def delete_keys(vault, *people):
     vault.keys.write(
         lambda connection: connection.execute(delete(PEOPLE).where(PEOPLE.c.id.in_(people)))
     )
@@ -37,52 +42,56 @@ def erase(vault, *people):
 
 @pytest.mark.control("PCI 3.5.1", "personal data is encrypted in the bank's store")
 @pytest.mark.control("GDPR 32(1)(a)", "personal data is encrypted in the bank's store")
-def test_what_is_sealed_opens_in_another_process_for_its_purpose_alone(vault, another):
-    erika, max_ = vault.persons([["iban:DE1"], ["iban:DE2"]])
-    sealed = vault.seal([erika, max_], b"Miete", "reference")
-    assert b"Miete" not in sealed
-    assert sealed != vault.seal([erika, max_], b"Miete", "reference")
-    assert another().open([max_, erika], sealed, "reference") == b"Miete"
+def test_ciphertext_opens_elsewhere_only_for_its_purpose(vault, open_another_vault):
+    erika, max_ = vault.get_or_create_persons([["iban:DE1"], ["iban:DE2"]])
+    ciphertext = vault.seal([erika, max_], b"Miete", "reference")
+    assert b"Miete" not in ciphertext
+    assert ciphertext != vault.seal([erika, max_], b"Miete", "reference")
+    assert open_another_vault().open([max_, erika], ciphertext, "reference") == b"Miete"
     for people, purpose in (([erika, max_], "note"), ([erika], "reference")):
         with pytest.raises(OperationalError, match="corrupt or was copied"):
-            vault.open(people, sealed, purpose)
+            vault.open(people, ciphertext, purpose)
 
 
 @pytest.mark.control(
     "GDPR 17", "a data subject's records cannot be decrypted after their key is destroyed"
 )
-def test_whoever_is_erased_takes_along_what_concerned_others_too(vault, another):
-    erika, max_ = vault.persons([["iban:DE1"], ["iban:DE2"]])
-    both, his = vault.seal_many([([erika, max_], b"rent", "m"), ([max_], b"his own", "m")])
-    erase(another(), erika)
-    vault.forget()
-    opened = vault.open_many([([erika, max_], both, "m"), ([max_], his, "m")])
-    assert opened == [None, b"his own"]
+def test_erasure_makes_shared_records_unreadable(vault, open_another_vault):
+    erika, max_ = vault.get_or_create_persons([["iban:DE1"], ["iban:DE2"]])
+    shared, max_only = vault.encrypt_many(
+        [([erika, max_], b"rent", "m"), ([max_], b"his own", "m")]
+    )
+    delete_keys(open_another_vault(), erika)
+    vault.clear_cache()
+    plaintexts = vault.decrypt_many([([erika, max_], shared, "m"), ([max_], max_only, "m")])
+    assert plaintexts == [None, b"his own"]
     with pytest.raises(Erased):
         vault.seal([erika], b"too late", "m")
 
 
-def test_a_key_is_remembered_for_five_seconds_and_no_longer(vault):
+def test_key_cache_expires_after_five_seconds(vault):
     now_s = [0.0]
-    other = Vault(vault.keys, lambda: now_s[0])
-    person = other.person("iban:DE1")
-    sealed = other.seal([person], b"data", "m")
-    erase(vault, person)
+    clocked_vault = Vault(vault.keys, lambda: now_s[0])
+    person = clocked_vault.person("iban:DE1")
+    ciphertext = clocked_vault.seal([person], b"data", "m")
+    delete_keys(vault, person)
     now_s[0] = KEY_CACHE_S - 0.1
-    assert other.open([person], sealed, "m") == b"data"
+    assert clocked_vault.open([person], ciphertext, "m") == b"data"
     now_s[0] = KEY_CACHE_S
-    assert other.open([person], sealed, "m") is None
+    assert clocked_vault.open([person], ciphertext, "m") is None
 
 
-def test_nothing_is_sealed_for_nobody(vault):
+def test_encryption_requires_data_subject(vault):
     with pytest.raises(InvariantError):
         vault.seal([], b"data", "m")
 
 
-def test_somebody_is_found_by_each_of_his_marks_however_it_is_typed(vault, another):
-    erika = vault.person(iban_mark("de89 3704 0044 0532 0130 00"), ERIKA)
+def test_person_is_found_by_any_normalized_mark(vault, open_another_vault):
+    erika = vault.person(iban_mark("de89 3704 0044 0532 0130 00"), ERIKA_NAME)
     assert (
-        another().person("iban:DE89370400440532013000", number_mark("COBADEFF", "53-20130"))
+        open_another_vault().person(
+            "iban:DE89370400440532013000", number_mark("COBADEFF", "53-20130")
+        )
         == erika
     )
     assert vault.known(number_mark("cobadeffxxx", "5320130")) == erika
@@ -90,66 +99,70 @@ def test_somebody_is_found_by_each_of_his_marks_however_it_is_typed(vault, anoth
     assert vault.known(account_mark(bytes(20))) is None
 
 
-def test_two_who_share_a_name_stay_two(vault):
-    first, second = vault.persons([["iban:DE1", ERIKA], ["iban:DE2", ERIKA]])
+def test_people_sharing_name_stay_separate(vault):
+    first, second = vault.get_or_create_persons(
+        [["iban:DE1", ERIKA_NAME], ["iban:DE2", ERIKA_NAME]]
+    )
     assert first != second
-    assert vault.found(ERIKA) == sorted([first, second])
-    assert vault.known(ERIKA) is None
-    alone = vault.person(ERIKA)
-    assert alone not in {first, second}
-    assert vault.person(ERIKA) == alone
-    assert vault.person("iban:DE1", ERIKA) == first
+    assert vault.found(ERIKA_NAME) == sorted([first, second])
+    assert vault.known(ERIKA_NAME) is None
+    name_only = vault.person(ERIKA_NAME)
+    assert name_only not in {first, second}
+    assert vault.person(ERIKA_NAME) == name_only
+    assert vault.person("iban:DE1", ERIKA_NAME) == first
 
 
-def test_two_who_turn_out_to_be_one_are_joined_and_old_records_still_open(vault, another):
-    by_iban, by_account = vault.persons([["iban:DE1"], ["account:aa"]])
-    sealed = vault.seal([by_iban], b"one", "m"), vault.seal([by_account], b"two", "m")
-    one = another().person("iban:DE1", "account:aa")
-    assert one in {by_iban, by_account}
-    assert {vault.known("iban:DE1"), vault.known("account:aa")} == {one}
-    assert vault.same(one) == (tuple(sorted([by_iban, by_account])), ("account:aa", "iban:DE1"))
-    assert vault.open([by_iban], sealed[0], "m") == b"one"
-    assert vault.open([by_account], sealed[1], "m") == b"two"
+def test_merged_people_keep_old_records_readable(vault, open_another_vault):
+    by_iban, by_account = vault.get_or_create_persons([["iban:DE1"], ["account:aa"]])
+    ciphertexts = vault.seal([by_iban], b"one", "m"), vault.seal([by_account], b"two", "m")
+    merged = open_another_vault().person("iban:DE1", "account:aa")
+    assert merged in {by_iban, by_account}
+    assert {vault.known("iban:DE1"), vault.known("account:aa")} == {merged}
+    assert vault.same(merged) == (tuple(sorted([by_iban, by_account])), ("account:aa", "iban:DE1"))
+    assert vault.open([by_iban], ciphertexts[0], "m") == b"one"
+    assert vault.open([by_account], ciphertexts[1], "m") == b"two"
 
 
-def test_many_at_once_are_the_same_as_one_by_one(vault):
+def test_bulk_person_lookup_matches_single(vault):
     marks = [[f"iban:{number % 700}", f"name:{number % 7}"] for number in range(1_500)]
-    people = vault.persons(marks)
+    people = vault.get_or_create_persons(marks)
     assert len(set(people)) == 700
-    assert people == vault.persons(marks)
-    assert people[:3] == [vault.person(*each) for each in marks[:3]]
+    assert people == vault.get_or_create_persons(marks)
+    assert people[:3] == [vault.person(*person_marks) for person_marks in marks[:3]]
 
 
-def test_several_who_meet_somebody_new_at_once_agree_who_he_is(vault, another):
-    vaults = [vault, another(), another()]
+def test_concurrent_creation_yields_one_person(vault, open_another_vault):
+    vaults = [vault, open_another_vault(), open_another_vault()]
     with ThreadPoolExecutor(6) as threads:
-        found = list(
-            threads.map(lambda at: vaults[at % 3].person("iban:NEW", "account:new"), range(24))
+        person_ids = list(
+            threads.map(
+                lambda index: vaults[index % 3].person("iban:NEW", "account:new"), range(24)
+            )
         )
-    assert len(set(found)) == 1
+    assert len(set(person_ids)) == 1
 
 
-async def test_work_on_the_store_asks_the_vault_in_its_midst(vault, server):
+async def test_vault_is_usable_inside_store_transaction(vault, server):
     """The books service does this. On PostgreSQL such functions run on the server's event loop,
     which must not block.
     """
-    store = open_database(server.new_database())
-    beats = []
+    store = open_database(server.create_database())
+    ticks = []
 
-    async def beat():
+    async def tick():
         while True:
-            beats.append(1)
+            ticks.append(1)
             await asyncio.sleep(0)
 
-    beating = asyncio.create_task(beat())
+    ticker = asyncio.create_task(tick())
 
-    def work(connection):
+    def round_trip(connection):
         person = vault.person("iban:DE1")
         return vault.open([person], vault.seal([person], b"data", "m"), "m")
 
-    assert await store.write(work) == b"data"
-    beating.cancel()
-    assert beats
+    assert await store.write(round_trip) == b"data"
+    ticker.cancel()
+    assert ticks
     await store.close()
 
 
@@ -158,75 +171,75 @@ async def test_work_on_the_store_asks_the_vault_in_its_midst(vault, server):
     "GDPR 4(5)",
     "the search index stores tokens that become meaningless when its secrets are rotated",
 )
-def test_equal_texts_have_equal_tokens_until_the_secrets_are_renewed(vault, another):
-    [first] = vault.tokens("Invoice 77", "reference")
-    assert another().tokens("Invoice 77", "reference") == (first,)
+def test_search_tokens_are_stable_until_secrets_rotate(vault, open_another_vault):
+    [first] = vault.search_tokens("Invoice 77", "reference")
+    assert open_another_vault().search_tokens("Invoice 77", "reference") == (first,)
     assert first not in {
-        *vault.tokens("Invoice 77", "note"),
-        *vault.tokens("Invoice 78", "reference"),
+        *vault.search_tokens("Invoice 77", "note"),
+        *vault.search_tokens("Invoice 78", "reference"),
     }
-    vault.renew_secrets()
-    newest, oldest = another().tokens("Invoice 77", "reference")
+    vault.add_search_secret()
+    newest, oldest = open_another_vault().search_tokens("Invoice 77", "reference")
     assert oldest == first != newest
-    vault.drop_secrets()
-    assert vault.tokens("Invoice 77", "reference") == (newest,)
+    vault.drop_old_search_secrets()
+    assert vault.search_tokens("Invoice 77", "reference") == (newest,)
 
 
-def test_a_store_never_gets_new_keys_in_the_place_of_lost_ones(another):
-    vault = another()
+def test_vault_begin_is_idempotent_and_bound_to_store(open_another_vault):
+    vault = open_another_vault()
     with pytest.raises(OperationalError, match="tallystick books run"):
         vault.person("iban:DE1")
-    name = vault.begin()
-    assert another().begin() == another().begin(name) == name
+    store_id = vault.begin()
+    assert open_another_vault().begin() == open_another_vault().begin(store_id) == store_id
     with pytest.raises(OperationalError, match="belongs to another store"):
         vault.begin(bytes(16))
 
 
-def test_lost_keys_are_named_and_not_made_again(another):
+def test_lost_keys_are_reported_not_recreated(open_another_vault):
     with pytest.raises(OperationalError, match="restore its key database"):
-        another().begin(bytes(16))
+        open_another_vault().begin(bytes(16))
     with pytest.raises(OperationalError, match="no key database"):
-        another().tokens("Invoice 77", "reference")
+        open_another_vault().search_tokens("Invoice 77", "reference")
 
 
-async def test_a_record_is_found_by_each_person_whom_it_is_about(vault, server):
-    store = open_database(server.new_database())
+async def test_record_is_linked_to_each_data_subject(vault, server):
+    store = open_database(server.create_database())
     await store.write(migrate)
-    erika, max_ = vault.persons([["iban:DE1"], ["iban:DE2"]])
+    erika, max_ = vault.get_or_create_persons([["iban:DE1"], ["iban:DE2"]])
     links = [(erika, b"1"), (max_, b"1"), (max_, b"2"), (max_, b"2")]
-    await store.write(link, "messages", links)
-    await store.write(link, "others", [(erika, b"9")])
-    assert await store.read(linked, "messages", [erika]) == [b"1"]
-    assert sorted(await store.read(linked, "messages", [erika, max_])) == [b"1", b"2"]
-    await store.write(unlink, "messages", [b"1"])
-    assert await store.read(linked, "messages", [erika]) == []
-    assert await store.read(linked, "others", [erika]) == [b"9"]
+    await store.write(link_records, "messages", links)
+    await store.write(link_records, "others", [(erika, b"9")])
+    assert await store.read(find_linked_records, "messages", [erika]) == [b"1"]
+    assert sorted(await store.read(find_linked_records, "messages", [erika, max_])) == [b"1", b"2"]
+    await store.write(unlink_records, "messages", [b"1"])
+    assert await store.read(find_linked_records, "messages", [erika]) == []
+    assert await store.read(find_linked_records, "others", [erika]) == [b"9"]
     await store.close()
 
 
-async def test_a_store_opens_with_its_own_keys_alone(vault, another, server, tmp_path):
-    store = open_database(server.new_database())
+async def test_store_binds_only_to_its_own_keys(vault, open_another_vault, server, tmp_path):
+    store = open_database(server.create_database())
     await store.write(migrate)
-    await store.write(bind, vault)
-    await store.write(bind, another())
-    lost = Vault(open_keys("sqlite:///lost.sqlite", tmp_path))
+    await store.write(pair_with_key_database, vault)
+    await store.write(pair_with_key_database, open_another_vault())
+    empty_vault = Vault(open_key_database("sqlite:///lost.sqlite", tmp_path))
     with pytest.raises(OperationalError, match="restore its key database"):
-        await store.write(bind, lost)
-    assert not lost.keys.exists()
+        await store.write(pair_with_key_database, empty_vault)
+    assert not empty_vault.keys.exists()
     await store.close()
 
 
-def test_whoever_is_erased_is_known_by_none_of_his_marks_any_more(vault, another):
-    erika, max_ = vault.persons([["iban:DE1", ERIKA], ["iban:DE2", ERIKA]])
-    sealed = vault.seal([erika], b"data", "m"), vault.seal([max_], b"data", "m")
+def test_erased_person_is_not_found_by_any_mark(vault, open_another_vault):
+    erika, max_ = vault.get_or_create_persons([["iban:DE1", ERIKA_NAME], ["iban:DE2", ERIKA_NAME]])
+    ciphertexts = vault.seal([erika], b"data", "m"), vault.seal([max_], b"data", "m")
     vault.hold(erika, "a court", 1)
-    assert another().held(erika) == ("a court", 1)
+    assert open_another_vault().held(erika) == ("a court", 1)
     assert vault.erase(vault.person("iban:DE1", "account:aa")) == 2
-    other = another()
-    assert other.open([erika], sealed[0], "m") is None
-    assert other.open([max_], sealed[1], "m") == b"data"
-    assert other.meant("Erika Mustermann") == [max_]
-    assert other.known("account:aa") is None
+    other_vault = open_another_vault()
+    assert other_vault.open([erika], ciphertexts[0], "m") is None
+    assert other_vault.open([max_], ciphertexts[1], "m") == b"data"
+    assert other_vault.search_persons("Erika Mustermann") == [max_]
+    assert other_vault.known("account:aa") is None
     assert vault.person("iban:DE1") != erika
 
 
@@ -244,11 +257,11 @@ def test_whoever_is_erased_is_known_by_none_of_his_marks_any_more(vault, another
         ("", False),
     ],
 )
-def test_people_are_named_as_people_type(tmp_path, typed, found):
-    vault = new_vault(tmp_path)
+def test_person_is_found_by_typed_identifier(tmp_path, typed, found):
+    vault = create_vault(tmp_path)
     marks = iban_mark("DE89370400440532013000"), account_mark(b"\xab" * 20)
-    erika = vault.person(*marks, number_mark("COBADEFFXXX", "5320130"), ERIKA)
-    assert vault.meant(typed) == ([erika] if found else [])
+    erika = vault.person(*marks, number_mark("COBADEFFXXX", "5320130"), ERIKA_NAME)
+    assert vault.search_persons(typed) == ([erika] if found else [])
     vault.close()
 
 
@@ -261,35 +274,37 @@ def test_people_are_named_as_people_type(tmp_path, typed, found):
         ("postgresql://books@db1/books", "sqlite:///k.sqlite", "sqlite:///k.sqlite"),
     ],
 )
-def test_books_of_earlier_releases_find_a_place_for_keys_where_they_may_write(database, said, url):
-    assert keys_url(SimpleNamespace(database=database, people_keys=said)) == url
+def test_keys_url_defaults_to_writable_location(database, said, url):
+    assert key_database_url(SimpleNamespace(database=database, people_keys=said)) == url
 
 
-async def test_keys_may_lie_in_the_database_of_the_books_themselves(server):
-    url = server.new_database()
-    store, vault = open_database(url), Vault(open_keys(url, Path()))
+async def test_keys_can_share_books_database(server):
+    url = server.create_database()
+    store, vault = open_database(url), Vault(open_key_database(url, Path()))
     await store.write(migrate, vault)
-    await store.write(bind, vault)
+    await store.write(pair_with_key_database, vault)
     person = vault.person("iban:DE1")
     assert vault.erase(person) == 1
-    await store.write(bind, vault)
+    await store.write(pair_with_key_database, vault)
     vault.close()
     await store.close()
 
 
-def test_nobody_passes_for_erased_because_another_thread_has_made_room(vault, monkeypatch):
+def test_cache_eviction_is_not_mistaken_for_erasure(vault, monkeypatch):
     """One of two keys is cached, and is evicted while the other is being read."""
-    first, second, *others = vault.persons([[name_mark(f"Person {n}")] for n in range(5)])
-    sealed = vault.seal([first, second], b"text", "message")
-    vault.forget()
+    first, second, *others = vault.get_or_create_persons(
+        [[name_mark(f"Person {n}")] for n in range(5)]
+    )
+    ciphertext = vault.seal([first, second], b"text", "message")
+    vault.clear_cache()
     vault.seal([first], b"", "message")
     monkeypatch.setattr("tallystick.services.personal_data.vault.KEY_CACHE_MAX", 3)
     read = vault.keys.read
 
-    def meanwhile(work):
+    def evict_then_read(operation):
         monkeypatch.setattr(vault.keys, "read", read)
         vault.seal(others, b"", "message")
-        return read(work)
+        return read(operation)
 
-    monkeypatch.setattr(vault.keys, "read", meanwhile)
-    assert vault.open([first, second], sealed, "message") == b"text"
+    monkeypatch.setattr(vault.keys, "read", evict_then_read)
+    assert vault.open([first, second], ciphertext, "message") == b"text"

@@ -12,35 +12,35 @@ from tallystick.services.books.network_check import WrongNetwork
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.event_reader import EventFilter
-from tests.books.ledgers import everyday, filled_books, town_genesis
+from tests.books.ledgers import build_everyday_scenario, load_books, make_test_genesis
 
-EVERYTHING = EventFilter(None, for_bank=True)
+ALL_EVENTS = EventFilter(None, for_bank=True)
 
 
-async def test_a_file_that_is_not_there_is_waited_for_and_not_made(tmp_path: Path) -> None:
+async def test_missing_database_file_is_not_created(tmp_path: Path) -> None:
     file = tmp_path / "books.sqlite"
     database = open_database(f"sqlite:///{file}")
     with pytest.raises(OperationalError, match="has not been initialized"):
-        await BooksSource(database, town_genesis(), EVERYTHING).after(Place(0, 0), 10)
+        await BooksSource(database, make_test_genesis(), ALL_EVENTS).after(Place(0, 0), 10)
     assert not file.exists()
     await database.close()
 
 
-async def test_it_goes_on_once_the_books_have_begun(database: Database) -> None:
-    town = everyday().town
-    source = BooksSource(database, town.genesis, EVERYTHING)
+async def test_source_works_once_books_are_initialized(database: Database) -> None:
+    ledger = build_everyday_scenario().town
+    source = BooksSource(database, ledger.genesis, ALL_EVENTS)
     await database.write(lambda connection: None)
     with pytest.raises(OperationalError, match="has not been initialized"):
         await source.after(Place(0, 0), 10)
-    await filled_books(database, town)
+    await load_books(database, ledger)
     assert (await source.after(Place(0, 0), 1_000)).events
 
 
-async def test_books_of_another_network_are_not_published(database: Database) -> None:
-    other = everyday().town.genesis
-    await database.write(initialize_books, other)
+async def test_books_of_another_network_are_refused(database: Database) -> None:
+    genesis = build_everyday_scenario().town.genesis
+    await database.write(initialize_books, genesis)
 
     with pytest.raises(WrongNetwork, match="belongs to another network"):
-        await BooksSource(database, replace(other, name="another"), EVERYTHING).after(
+        await BooksSource(database, replace(genesis, name="another"), ALL_EVENTS).after(
             Place(0, 0), 10
         )

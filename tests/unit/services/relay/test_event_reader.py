@@ -8,52 +8,57 @@ import pytest
 from tallystick.services.books.api.serializers import event_document
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries import PaymentQuery as Question
-from tallystick.services.books.queries import entries
-from tallystick.services.books.visibility import RULED, Viewer
+from tallystick.services.books.queries import list_entries
+from tallystick.services.books.visibility import AML_REJECTION_REASONS, Viewer
 from tallystick.services.relay.cloud_events import Event
-from tallystick.services.relay.event_reader import EventFilter, events_after
-from tests.books.ledgers import ALDER, BIRCH, Town, random_town
-from tests.unit.services.books.queries.conftest import Ask
+from tallystick.services.relay.event_reader import EventFilter, read_events_after
+from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_random_ledger
+from tests.unit.services.books.queries.conftest import RunQuery
 
-EVERYTHING = EventFilter(participant=None, for_bank=True)
+ALL_EVENTS = EventFilter(participant=None, for_bank=True)
 SUPERVISOR = Viewer("supervisor", everything=True)
-HIDDEN = {reason.code for reason in RULED}
+HIDDEN_REASONS = {reason.code for reason in AML_REJECTION_REASONS}
 
 
 @cache
-def town() -> Town:
-    return random_town(11, blocks=12, payments=30, customers=8)
+def town() -> FakeLedger:
+    return build_random_ledger(11, blocks=12, payments=30, customer_count=8)
 
 
-def published(ask: Ask, wanted: EventFilter, payments_max: int = 50) -> list[Event]:
-    found: list[Event] = []
-    place = Place(0, 0)
+def read_all_events(
+    run_query: RunQuery, event_filter: EventFilter, payments_max: int = 50
+) -> list[Event]:
+    events: list[Event] = []
+    position = Place(0, 0)
     while True:
-        read = ask(events_after, wanted, place, payments_max)
-        found += read.events
-        place = read.until
-        if read.is_level:
-            return found
+        batch = run_query(read_events_after, event_filter, position, payments_max)
+        events += batch.events
+        position = batch.until
+        if batch.is_caught_up:
+            return events
 
 
-def told(ask: Ask, viewer: Viewer) -> list[dict[str, object]]:
+def read_api_lines(run_query: RunQuery, viewer: Viewer) -> list[dict[str, object]]:
     """Return all lines as the event stream serializes them, without the fields that relay events
     omit.
     """
-    found, question = [], Question(after=Place(0, 0), newest_first=False, limit=200)
-    while question is not None:
-        page = ask(entries, viewer, question)
+    documents, query = [], Question(after=Place(0, 0), newest_first=False, limit=200)
+    while query is not None:
+        page = run_query(list_entries, viewer, query)
         for line in page.lines:
             document = event_document(line)
             del document["advice"], document["reference"]
-            found.append(document)
-        question = question.next(page)
-    return found
+            documents.append(document)
+        query = query.next(page)
+    return documents
 
 
-def test_events_say_what_the_books_interface_says_with_the_same_names(ask: Ask) -> None:
-    events = [msgspec.to_builtins(each.entry) for each in published(ask, EVERYTHING)]
-    lines = told(ask, SUPERVISOR)
+def test_events_match_books_api_lines(ask: RunQuery) -> None:
+    events = [
+        msgspec.to_builtins(published_event.entry)
+        for published_event in read_all_events(ask, ALL_EVENTS)
+    ]
+    lines = read_api_lines(ask, SUPERVISOR)
     assert len(lines) > 300
     for event, line in zip(events, lines, strict=True):
         if int(line["moved_minor"]) > 0:  # the payee's side never sees AML findings
@@ -62,35 +67,35 @@ def test_events_say_what_the_books_interface_says_with_the_same_names(ask: Ask) 
 
 
 @pytest.mark.parametrize("payments_max", [1, 7, 1_000])
-def test_no_event_is_lost_or_told_twice_wherever_one_reading_ends(
-    ask: Ask, payments_max: int
-) -> None:
-    assert published(ask, EVERYTHING, payments_max) == published(ask, EVERYTHING, 50)
+def test_events_are_independent_of_batch_size(ask: RunQuery, payments_max: int) -> None:
+    assert read_all_events(ask, ALL_EVENTS, payments_max) == read_all_events(ask, ALL_EVENTS, 50)
 
 
-def test_every_event_has_an_id_of_its_own(ask: Ask) -> None:
-    ids = [each.id for each in published(ask, EVERYTHING)]
+def test_event_ids_are_unique(ask: RunQuery) -> None:
+    ids = [event.id for event in read_all_events(ask, ALL_EVENTS)]
     assert len(set(ids)) == len(ids)
 
 
-def test_one_banks_topic_has_the_events_of_its_own_accounts(ask: Ask) -> None:
-    everything = published(ask, EVERYTHING)
-    apart = [published(ask, EventFilter(bank, for_bank=True), 7) for bank in (ALDER, BIRCH)]
-    for bank, events in zip((ALDER, BIRCH), apart, strict=True):
-        own = told(ask, Viewer("bank", participant=bank))
-        assert [each.entry.place for each in events] == [line["place"] for line in own]
-        assert [each for each in everything if each in events] == events
+def test_bank_topic_has_only_own_events(ask: RunQuery) -> None:
+    all_events = read_all_events(ask, ALL_EVENTS)
+    per_bank = [
+        read_all_events(ask, EventFilter(bank, for_bank=True), 7) for bank in (ALDER, BIRCH)
+    ]
+    for bank, events in zip((ALDER, BIRCH), per_bank, strict=True):
+        bank_lines = read_api_lines(ask, Viewer("bank", participant=bank))
+        assert [event.entry.place for event in events] == [line["place"] for line in bank_lines]
+        assert [event for event in all_events if event in events] == events
 
 
-def test_a_topic_for_customers_tells_nobody_that_a_rule_stopped_a_payment(ask: Ask) -> None:
-    reasons = {each.entry.reason for each in published(ask, EVERYTHING)}
-    assert reasons & HIDDEN
-    for event in published(ask, EventFilter(participant=None, for_bank=False)):
-        assert event.entry.reason not in HIDDEN
+def test_customer_topic_hides_rule_reasons(ask: RunQuery) -> None:
+    reasons = {bank_event.entry.reason for bank_event in read_all_events(ask, ALL_EVENTS)}
+    assert reasons & HIDDEN_REASONS
+    for event in read_all_events(ask, EventFilter(participant=None, for_bank=False)):
+        assert event.entry.reason not in HIDDEN_REASONS
         assert event.entry.findings == ()
 
 
-def test_books_that_were_set_back_show_how_far_they_come(ask: Ask) -> None:
-    height = ask(lambda look: look.as_of.height)
-    read = ask(events_after, EVERYTHING, Place(height + 5, 0), 10)
-    assert (read.events, read.until.height, read.as_of.height) == ((), height, height)
+def test_cursor_past_indexed_height_reports_current_height(ask: RunQuery) -> None:
+    height = ask(lambda snapshot: snapshot.as_of.height)
+    batch = ask(read_events_after, ALL_EVENTS, Place(height + 5, 0), 10)
+    assert (batch.events, batch.until.height, batch.as_of.height) == ((), height, height)

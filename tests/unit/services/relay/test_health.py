@@ -10,27 +10,27 @@ from tallystick.services.relay.publisher import RelayStatus
 from tallystick.testing import free_base_port
 
 
-async def test_a_relay_that_waits_is_not_ready_says_why_and_shows_its_lag_grow() -> None:
+async def test_waiting_relay_reports_not_ready_and_lag() -> None:
     progress = RelayStatus(
         waits="Kafka cannot be reached", published=Place(7, 3), published_ms=7_000
     )
     heights = iter((9, 12, 12))
 
-    async def newest() -> AsOf:
+    async def fetch_latest() -> AsOf:
         height = next(heights, None)
         if height is None:
             raise OperationalError("the database cannot be reached")
         return AsOf(height, 1_000 * height)
 
-    door = RelayHttpServer(progress, f"127.0.0.1:{free_base_port(1)}", newest)
-    await door.start()
+    server = RelayHttpServer(progress, f"127.0.0.1:{free_base_port(1)}", fetch_latest)
+    await server.start()
     try:
-        async with aiohttp.ClientSession(door.address) as client:
-            answer = await client.get("/readyz")
-            assert answer.status == 503
-            said = await answer.json()
-            assert said["missing"] == ["Kafka cannot be reached"]
-            assert (said["published"], said["lag_blocks"], said["lag_ms"]) == ("7-3", 2, 2_000)
+        async with aiohttp.ClientSession(server.address) as client:
+            response = await client.get("/readyz")
+            assert response.status == 503
+            body = await response.json()
+            assert body["missing"] == ["Kafka cannot be reached"]
+            assert (body["published"], body["lag_blocks"], body["lag_ms"]) == ("7-3", 2, 2_000)
             lines = (await (await client.get("/metrics")).text()).splitlines()
             assert "tallystick_relay_publishes 0.0" in lines
             assert "tallystick_relay_lag_blocks 5.0" in lines
@@ -38,4 +38,4 @@ async def test_a_relay_that_waits_is_not_ready_says_why_and_shows_its_lag_grow()
             assert (await client.get("/readyz")).status == 200
             assert (await client.get("/readyz")).status == 200  # only the books database is down
     finally:
-        await door.stop()
+        await server.stop()

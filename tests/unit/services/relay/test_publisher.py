@@ -20,7 +20,7 @@ from tallystick.services.relay.errors import KafkaUnavailable, RelayMisconfigure
 from tallystick.services.relay.event_reader import EventBatch
 from tallystick.services.relay.publisher import Relay
 
-OWNER = RelayIdentity("entries", "ab" * 32, None, "customers", "first")
+IDENTITY = RelayIdentity("entries", "ab" * 32, None, "customers", "first")
 BLOCKS = 40
 
 
@@ -29,7 +29,7 @@ class Killed(Exception):
 
 
 @dataclass
-class Shelf:
+class FakeKafka:
     """Fake Kafka state: the committed events and the latest position, which are updated
     atomically.
     """
@@ -40,92 +40,98 @@ class Shelf:
 
     @property
     def ids(self) -> list[str]:
-        return [dict(each.headers)["ce_id"].decode() for each in self.messages]
+        return [dict(message.headers)["ce_id"].decode() for message in self.messages]
 
 
 @dataclass
-class ShelfTopic:
-    """A fake `publisher.Topic`. `fate` is called before and after each commit, and may raise."""
+class FakeTopic:
+    """A fake `publisher.Topic`. `inject_fault` is called before and after each commit, and may
+    raise.
+    """
 
-    shelf: Shelf
-    fate: Callable[[], None] = lambda: None
+    kafka: FakeKafka
+    inject_fault: Callable[[], None] = lambda: None
     session: int = 0
 
     async def open(self) -> TopicState:
-        self.fate()
-        self.shelf.session += 1
-        self.session = self.shelf.session
-        return TopicState(self.shelf.position, not self.shelf.messages)
+        self.inject_fault()
+        self.kafka.session += 1
+        self.session = self.kafka.session
+        return TopicState(self.kafka.position, not self.kafka.messages)
 
     async def publish(self, messages: Sequence[Message], position: Position) -> None:
-        self.fate()
-        if self.session != self.shelf.session:
+        self.inject_fault()
+        if self.session != self.kafka.session:
             raise RelayReplaced("another relay publishes now")
-        self.shelf.messages += messages
-        self.shelf.position = position
-        self.fate()
+        self.kafka.messages += messages
+        self.kafka.position = position
+        self.inject_fault()
 
     async def close(self) -> None:
         pass
 
 
 @cache
-def ledger() -> tuple[Event, ...]:
+def ledger_events() -> tuple[Event, ...]:
     """Return the events of forty blocks, with up to nine per block."""
-    draw = Random(3)
+    rng = Random(3)
     return tuple(
-        Event(_entry(f"{height}-{index}", height), leg)
+        Event(_make_entry(f"{height}-{index}", height), leg)
         for height in range(1, BLOCKS + 1)
-        for index in range(draw.randrange(5))
+        for index in range(rng.randrange(5))
         for leg in (0, 1)
     )
 
 
-def _entry(place: str, height: int) -> Entry:
-    return Entry("aa" * 20, None, "USD", 2, "1", "1", "1", place, height, "settled", None, "00")
+def _make_entry(position: str, height: int) -> Entry:
+    return Entry("aa" * 20, None, "USD", 2, "1", "1", "1", position, height, "settled", None, "00")
 
 
 @dataclass
-class Ledger:
+class FakeSource:
     """A fake `publisher.Source` that has indexed blocks up to `height`."""
 
     height: int = BLOCKS
-    away: int = 0
+    failing_reads: int = 0
     """The number of reads that fail before one succeeds."""
 
     async def after(self, place: Place, payments_max: int) -> EventBatch:
-        if self.away:
-            self.away -= 1
+        if self.failing_reads:
+            self.failing_reads -= 1
             raise OperationalError("the database cannot be reached")
-        newest = AsOf(self.height, self.height)
-        behind = [
-            each for each in ledger() if place < _place(each) <= Place(self.height, INDEX_MAX)
+        as_of = AsOf(self.height, self.height)
+        pending = [
+            event
+            for event in ledger_events()
+            if place < _event_position(event) <= Place(self.height, INDEX_MAX)
         ]
-        if len(behind) <= 2 * payments_max:
-            return EventBatch(behind, Place(self.height, INDEX_MAX), self.height, newest)
-        some = behind[: 2 * payments_max]
-        return EventBatch(some, _place(some[-1]), _place(some[-1]).height, newest)
+        if len(pending) <= 2 * payments_max:
+            return EventBatch(pending, Place(self.height, INDEX_MAX), self.height, as_of)
+        batch = pending[: 2 * payments_max]
+        return EventBatch(
+            batch, _event_position(batch[-1]), _event_position(batch[-1]).height, as_of
+        )
 
 
-def _place(event: Event) -> Place:
+def _event_position(event: Event) -> Place:
     height, _, index = event.entry.place.partition("-")
     return Place(int(height), int(index))
 
 
-def relay(shelf: Shelf, **settings: Any) -> Relay:
-    given = {"source": Ledger(), "topic": ShelfTopic(shelf), "owner": OWNER} | settings
-    return Relay(name="/books", look_s=0, again_s=0, payments_max=3, **given)
+def make_relay(kafka: FakeKafka, **settings: Any) -> Relay:
+    options = {"source": FakeSource(), "topic": FakeTopic(kafka), "owner": IDENTITY} | settings
+    return Relay(name="/books", poll_interval_s=0, retry_delay_s=0, payments_max=3, **options)
 
 
-IDS = [event.id for event in ledger()]
+EVENT_IDS = [event.id for event in ledger_events()]
 
 
 @pytest.mark.parametrize("seed", range(30))
-async def test_whatever_fails_and_whoever_dies_each_event_is_committed_once(seed: int) -> None:
-    draw, shelf = Random(seed), Shelf()
+async def test_each_event_is_committed_once_despite_failures(seed: int) -> None:
+    rng, kafka = Random(seed), FakeKafka()
 
-    def fate() -> None:
-        match draw.randrange(12):
+    def inject_fault() -> None:
+        match rng.randrange(12):
             case 0:
                 raise KafkaUnavailable("Kafka does not answer")
             case 1:
@@ -133,61 +139,66 @@ async def test_whatever_fails_and_whoever_dies_each_event_is_committed_once(seed
 
     for _ in range(1_000):
         try:
-            await relay(shelf, topic=ShelfTopic(shelf, fate)).run(once=True)
+            await make_relay(kafka, topic=FakeTopic(kafka, inject_fault)).run(once=True)
             break
         except Killed:
             continue
-    assert shelf.ids == IDS
-    assert shelf.position is not None
-    assert (shelf.position.place, shelf.position.events) == (Place(BLOCKS, INDEX_MAX), len(IDS))
+    assert kafka.ids == EVENT_IDS
+    assert kafka.position is not None
+    assert (kafka.position.place, kafka.position.events) == (
+        Place(BLOCKS, INDEX_MAX),
+        len(EVENT_IDS),
+    )
 
 
-async def test_a_second_relay_ends_the_first() -> None:
-    shelf = Shelf()
-    first = relay(shelf, source=Ledger(height=5))
-    running = asyncio.create_task(first.run())
+async def test_second_relay_replaces_first() -> None:
+    kafka = FakeKafka()
+    first = make_relay(kafka, source=FakeSource(height=5))
+    task = asyncio.create_task(first.run())
     while first.progress.waits:
         await asyncio.sleep(0)
-    await relay(shelf, owner=replace(OWNER, relay="second")).run(once=True)
+    await make_relay(kafka, owner=replace(IDENTITY, relay="second")).run(once=True)
     first.source.height = BLOCKS  # type: ignore[attr-defined]
     with pytest.raises(RelayReplaced):
-        await running
-    assert shelf.ids == IDS
+        await task
+    assert kafka.ids == EVENT_IDS
 
 
-async def test_books_that_were_set_back_are_waited_for_and_their_blocks_not_told_again() -> None:
-    shelf, books = Shelf(), Ledger()
-    await relay(shelf, source=books).run(once=True)
+async def test_relay_waits_for_rolled_back_books_without_duplicates() -> None:
+    kafka, books = FakeKafka(), FakeSource()
+    await make_relay(kafka, source=books).run(once=True)
     books.height = 7
-    late = relay(shelf, source=books)
-    running = asyncio.create_task(late.run(once=True))
-    while "rolled back" not in late.progress.waits:
+    second_relay = make_relay(kafka, source=books)
+    task = asyncio.create_task(second_relay.run(once=True))
+    while "rolled back" not in second_relay.progress.waits:
         await asyncio.sleep(0)
     books.height = BLOCKS
-    await running
-    assert shelf.ids == IDS
+    await task
+    assert kafka.ids == EVENT_IDS
 
 
-async def test_a_database_that_is_away_is_waited_for() -> None:
-    shelf = Shelf()
-    await relay(shelf, source=Ledger(away=5)).run(once=True)
-    assert shelf.ids == IDS
+async def test_relay_retries_unavailable_database() -> None:
+    kafka = FakeKafka()
+    await make_relay(kafka, source=FakeSource(failing_reads=5)).run(once=True)
+    assert kafka.ids == EVENT_IDS
 
 
-async def test_a_new_topic_begins_where_a_person_says_and_an_old_one_where_it_stands() -> None:
-    shelf = Shelf()
-    await relay(shelf, begin=30).run(once=True)
-    assert shelf.ids == [each for each in IDS if int(each.partition("-")[0]) >= 30]
-    await relay(shelf, begin=0).run(once=True)
-    assert len(shelf.ids) == len(set(shelf.ids))
+async def test_begin_height_applies_only_to_new_topic() -> None:
+    kafka = FakeKafka()
+    await make_relay(kafka, begin=30).run(once=True)
+    assert kafka.ids == [
+        event_id for event_id in EVENT_IDS if int(event_id.partition("-")[0]) >= 30
+    ]
+    await make_relay(kafka, begin=0).run(once=True)
+    assert len(kafka.ids) == len(set(kafka.ids))
 
 
-async def test_it_ends_in_order_when_it_is_asked_to() -> None:
-    running = relay(Shelf())
-    task = asyncio.create_task(running.run())
-    while running.progress.waits:
+async def test_relay_stops_cleanly_on_request() -> None:
+    service = make_relay(FakeKafka())
+    task = asyncio.create_task(service.run())
+    while service.progress.waits:
         await asyncio.sleep(0)
-    running.ending.set()
+    service.ending.set()
     await task
 
 
@@ -199,23 +210,25 @@ async def test_it_ends_in_order_when_it_is_asked_to() -> None:
         ({"readers": "bank"}, "readers = 'bank'"),
     ],
 )
-async def test_a_topic_of_others_is_left_alone(changed: dict[str, Any], said: str) -> None:
-    shelf = Shelf()
-    await relay(shelf).run(once=True)
+async def test_topic_of_another_relay_identity_is_refused(
+    changed: dict[str, Any], said: str
+) -> None:
+    kafka = FakeKafka()
+    await make_relay(kafka).run(once=True)
     with pytest.raises(RelayMisconfigured, match=said):
-        await relay(shelf, owner=replace(OWNER, **changed)).run(once=True)
-    assert shelf.ids == IDS
+        await make_relay(kafka, owner=replace(IDENTITY, **changed)).run(once=True)
+    assert kafka.ids == EVENT_IDS
 
 
-async def test_events_or_a_position_that_were_removed_are_no_silent_beginning() -> None:
-    shelf = Shelf()
-    await relay(shelf).run(once=True)
-    events, shelf.messages = shelf.messages, []
+async def test_deleted_events_or_position_are_reported() -> None:
+    kafka = FakeKafka()
+    await make_relay(kafka).run(once=True)
+    events, kafka.messages = kafka.messages, []
     with pytest.raises(RelayMisconfigured, match=r"must have been deleted\. To republish"):
-        await relay(shelf).run(once=True)
-    shelf.messages, shelf.position = events, None
+        await make_relay(kafka).run(once=True)
+    kafka.messages, kafka.position = events, None
     with pytest.raises(RelayMisconfigured, match="has no position for them"):
-        await relay(shelf).run(once=True)
-    await relay(shelf, begin=BLOCKS).run(once=True)
-    assert set(shelf.ids) == set(IDS)
-    await relay(shelf).run(once=True)
+        await make_relay(kafka).run(once=True)
+    await make_relay(kafka, begin=BLOCKS).run(once=True)
+    assert set(kafka.ids) == set(EVENT_IDS)
+    await make_relay(kafka).run(once=True)

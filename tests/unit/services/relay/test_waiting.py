@@ -2,13 +2,13 @@
 settlement to the payee's.
 """
 
-from tallystick.services.books.api.events import events_after as streamed
+from tallystick.services.books.api.events import read_events_after as streamed
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.database import Database
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.relay.event_reader import EventFilter, events_after
-from tests.books.ledgers import ALDER, BIRCH, filled_books
-from tests.books.waiting import waiting_town
+from tallystick.services.relay.event_reader import EventFilter, read_events_after
+from tests.books.ledgers import ALDER, BIRCH, load_books
+from tests.books.waiting import build_held_payment_scenario
 
 HELD = "held", "A_PERSON_DECIDES"
 STEPS = {
@@ -21,26 +21,33 @@ STEPS = {
 PAID = {"released": [("settled", None)]}
 
 
-async def test_each_side_hears_the_same_steps_wherever_it_listens(database: Database) -> None:
-    stage = waiting_town()
-    books = await filled_books(database, stage.town)
-    names = {outcome.id.hex(): name for name, outcome in stage.began.items()}
+async def test_relay_and_stream_report_same_hold_steps(database: Database) -> None:
+    scenario = build_held_payment_scenario()
+    books = await load_books(database, scenario.town)
+    names = {outcome.id.hex(): name for name, outcome in scenario.began.items()}
 
-    def steps(told: list[tuple[str, str, str | None]]) -> dict[str, list[tuple[str, str | None]]]:
-        found: dict[str, list[tuple[str, str | None]]] = {}
-        for id_, status, reason in told:
+    def group_steps(
+        updates: list[tuple[str, str, str | None]],
+    ) -> dict[str, list[tuple[str, str | None]]]:
+        by_name: dict[str, list[tuple[str, str | None]]] = {}
+        for id_, status, reason in updates:
             if id_ in names:
-                found.setdefault(names[id_], []).append((status, reason))
-        return found
+                by_name.setdefault(names[id_], []).append((status, reason))
+        return by_name
 
-    for holder, bank, expected in ((stage.alice, ALDER, STEPS), (stage.bob, BIRCH, PAID)):
+    for holder, bank, expected in ((scenario.alice, ALDER, STEPS), (scenario.bob, BIRCH, PAID)):
         for for_bank in (True, False):
-            read = await books.ask(events_after, EventFilter(bank, for_bank), Place(0, 0), 100)
-            entries = [each.entry for each in read.events]
-            assert steps([(each.id, each.status, each.reason) for each in entries]) == expected
-            own = frozenset() if for_bank else frozenset({holder.account})
-            viewer = Viewer("listener", participant=bank, accounts=own)
+            batch = await books.ask(
+                read_events_after, EventFilter(bank, for_bank), Place(0, 0), 100
+            )
+            entries = [event.entry for event in batch.events]
+            assert (
+                group_steps([(entry.id, entry.status, entry.reason) for entry in entries])
+                == expected
+            )
+            accounts = frozenset() if for_bank else frozenset({holder.account})
+            viewer = Viewer("listener", participant=bank, accounts=accounts)
             page = await books.ask(streamed, viewer, holder.account, Place(0, 0), 100)
-            told = [(each.id.hex(), each.status.name.lower(), each.reason and each.reason.code) for each in page.lines]  # fmt: skip
-            assert steps(told) == expected
-            assert for_bank or not any(each.findings for each in (*entries, *page.lines))
+            streamed_steps = [(line.id.hex(), line.status.name.lower(), line.reason and line.reason.code) for line in page.lines]  # fmt: skip
+            assert group_steps(streamed_steps) == expected
+            assert for_bank or not any(item.findings for item in (*entries, *page.lines))

@@ -8,8 +8,8 @@ import sqlalchemy as sa
 from alembic import context, op
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.personal_data.identifiers import account_mark, folded
-from tallystick.services.personal_data.tables import bind
+from tallystick.services.personal_data.identifiers import account_mark, fold_text
+from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 revision = "4"
@@ -95,7 +95,7 @@ def _seal_all(
                 "not open"
             )
         if not after:
-            bind(connection, vault)
+            pair_with_key_database(connection, vault)
         after = [rows[-1][name] for name in key]
         sealed(vault, rows)
         connection.execute(sa.insert(into), rows)
@@ -105,12 +105,12 @@ def _seal_all(
 
 
 def _holders(vault: Vault, accounts: Sequence[bytes]) -> list[PersonId]:
-    return vault.persons([[account_mark(account)] for account in accounts])
+    return vault.get_or_create_persons([[account_mark(account)] for account in accounts])
 
 
 def _references(vault: Vault, rows: Rows) -> None:
     people = _holders(vault, [row["account"] for row in rows])
-    sealed = vault.seal_many(
+    sealed = vault.encrypt_many(
         (
             [person],
             row["text"].encode(),
@@ -119,14 +119,14 @@ def _references(vault: Vault, rows: Rows) -> None:
         for person, row in zip(people, rows, strict=True)
     )
     for person, row, closed in zip(people, rows, sealed, strict=True):
-        token = vault.tokens(folded(row.pop("text")), "reference")[0]
+        token = vault.search_tokens(fold_text(row.pop("text")), "reference")[0]
         row.pop("folded")
         row |= {"people": person, "sealed": closed, "token": token}
 
 
 def _notes(vault: Vault, rows: Rows) -> None:
     people = _holders(vault, [row["account"] for row in rows])
-    sealed = vault.seal_many(
+    sealed = vault.encrypt_many(
         (
             [person],
             json.dumps([row.pop("text"), row.pop("author")]).encode(),
@@ -147,5 +147,5 @@ def _webhooks(vault: Vault, rows: Rows) -> None:
         row |= {
             "people": b"".join(people),
             "sealed": vault.seal(people, json.dumps([viewer, *secrets]).encode(), "webhook"),
-            "maker": vault.tokens(viewer, "webhook")[0],
+            "maker": vault.search_tokens(viewer, "webhook")[0],
         }

@@ -7,67 +7,73 @@ import pytest
 
 from tallystick.contracts.state import Account
 from tallystick.node.core.ledger import accounts as room
-from tallystick.node.core.ledger.accounts import AccountRow, Accounts
+from tallystick.node.core.ledger.accounts import AccountCache, AccountRow
 
 ACCOUNT = b"\x07\x00\x01" + b"a" * 17
 
 
-def row_of(account: Account) -> bytes:
+def encode_row(account: Account) -> bytes:
     return msgspec.msgpack.encode(AccountRow(5, account.seed, account.encode()))
 
 
-def test_part_of_an_account_names_none() -> None:
-    stored = row_of(Account(1, 1, 0, 1, (bytes(33),), seed=bytes(16)))
-    accounts = Accounts({b"a" + ACCOUNT: stored, b"a": stored}.get)
-    assert accounts.row(ACCOUNT) is not None
-    for asked in (b"", ACCOUNT[:1], ACCOUNT[:19], ACCOUNT + b"a"):
-        assert accounts.row(asked) is None
+def test_partial_account_id_finds_nothing() -> None:
+    stored = encode_row(Account(1, 1, 0, 1, (bytes(33),), seed=bytes(16)))
+    accounts = AccountCache({b"a" + ACCOUNT: stored, b"a": stored}.get)
+    assert accounts.get_row(ACCOUNT) is not None
+    for invalid_id in (b"", ACCOUNT[:1], ACCOUNT[:19], ACCOUNT + b"a"):
+        assert accounts.get_row(invalid_id) is None
 
 
-def opened(number: int, balance_minor: int) -> Account:
+def build_account(number: int, balance_minor: int) -> Account:
     return Account(1, number, 0, 1, (bytes(33),), (("USD", balance_minor),), seed=bytes(16))
 
 
-def test_what_is_forgotten_comes_back_from_its_row(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(room, "LATELY_MAX", 16)
-    many = {number.to_bytes(20, "big"): opened(number, number) for number in range(17)}
-    accounts = Accounts({b"a" + name: row_of(each) for name, each in many.items()}.get)
-    accounts.update(many)
-    first = bytes(20)
-    assert first not in accounts._changed
+def test_evicted_account_is_reloaded_from_storage(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(room, "RECENT_ACCOUNTS_MAX", 16)
+    by_id = {number.to_bytes(20, "big"): build_account(number, number) for number in range(17)}
+    accounts = AccountCache(
+        {b"a" + account_id: encode_row(account) for account_id, account in by_id.items()}.get
+    )
+    accounts.update(by_id)
+    first_id = bytes(20)
+    assert first_id not in accounts._changed
     assert len(accounts._changed) <= 16
-    assert accounts.get(first) == many[first]
+    assert accounts.get(first_id) == by_id[first_id]
 
 
-def test_busy_accounts_stay_while_others_pass(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(room, "LATELY_MAX", 16)
-    monkeypatch.setattr(room, "BUSY_MAX", 4)
-    accounts = Accounts(lambda _: None)
-    names = [number.to_bytes(20, "big") for number in range(100)]
+def test_frequently_changed_accounts_stay_cached(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(room, "RECENT_ACCOUNTS_MAX", 16)
+    monkeypatch.setattr(room, "HOT_ACCOUNTS_MAX", 4)
+    accounts = AccountCache(lambda _: None)
+    account_ids = [number.to_bytes(20, "big") for number in range(100)]
     for balance_minor in (1, 2):
-        accounts.update({names[0]: opened(0, balance_minor)})
-    for number, name in enumerate(names[1:], 1):
-        accounts.update({name: opened(number, 0)})
-    assert accounts.get(names[0]) == opened(0, 2)
-    assert accounts.get(names[1]) is None  # evicted, and this test has no stored rows
+        accounts.update({account_ids[0]: build_account(0, balance_minor)})
+    for number, account_id in enumerate(account_ids[1:], 1):
+        accounts.update({account_id: build_account(number, 0)})
+    assert accounts.get(account_ids[0]) == build_account(0, 2)
+    assert accounts.get(account_ids[1]) is None  # evicted, and this test has no stored rows
 
 
-def test_no_older_version_comes_back_when_a_newer_one_is_forgotten(
+def test_eviction_never_exposes_stale_account(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(room, "LATELY_MAX", 2)
-    monkeypatch.setattr(room, "BUSY_MAX", 2)
+    monkeypatch.setattr(room, "RECENT_ACCOUNTS_MAX", 2)
+    monkeypatch.setattr(room, "HOT_ACCOUNTS_MAX", 2)
     rows: dict[bytes, bytes] = {}
-    random, now = Random(1), dict[bytes, Account]()
-    accounts = Accounts(rows.get, lambda keys: {key: rows[key] for key in keys & rows.keys()})
-    names = [number.to_bytes(20, "big") for number in range(8)]
+    rng, expected = Random(1), dict[bytes, Account]()
+    accounts = AccountCache(rows.get, lambda keys: {key: rows[key] for key in keys & rows.keys()})
+    account_ids = [number.to_bytes(20, "big") for number in range(8)]
     for balance_minor in range(2_000):
-        for name in random.sample(names, 3):
-            assert accounts.get(name) == now.get(name)
-        accounts.fetch(set(random.sample(names, 4)))
-        for name in random.sample(names, 2):
-            assert accounts.get(name) == now.get(name)
-        changed = {name: opened(1, balance_minor) for name in random.sample(names, 2)}
-        now.update(changed)
-        rows.update({b"a" + name: row_of(each) for name, each in changed.items()})
+        for account_id in rng.sample(account_ids, 3):
+            assert accounts.get(account_id) == expected.get(account_id)
+        accounts.prefetch(set(rng.sample(account_ids, 4)))
+        for account_id in rng.sample(account_ids, 2):
+            assert accounts.get(account_id) == expected.get(account_id)
+        changed = {
+            account_id: build_account(1, balance_minor) for account_id in rng.sample(account_ids, 2)
+        }
+        expected.update(changed)
+        rows.update(
+            {b"a" + account_id: encode_row(account) for account_id, account in changed.items()}
+        )
         accounts.update(changed)

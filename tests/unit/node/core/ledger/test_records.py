@@ -13,50 +13,54 @@ PREFIXES = b"controls/", b"customer/", b"pending/", b"deal/", b"due/"
 
 
 @pytest.mark.parametrize("count", [0, 3, 400])
-def test_only_existing_records_are_read_and_few_stay_in_memory(
+def test_absent_records_cost_no_read_and_cache_is_bounded(
     count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "RECENT_BYTES_MAX", 16 * module.ENTRY_BYTES)
-    values = {prefix + b"%d" % at: b"v%d" % at for prefix in PREFIXES for at in range(count)}
+    values = {
+        prefix + b"%d" % index: b"v%d" % index for prefix in PREFIXES for index in range(count)
+    }
     reads, state_map = [], StateMap()
     state_map.load((sha256(key).digest(), bytes(32)) for key in values)
 
-    def row(key: bytes) -> bytes:
+    def read_row(key: bytes) -> bytes:
         reads.append(key)
         return values[key.removeprefix(schema.RECORD)]
 
-    records = Records(row, state_map)
+    records = Records(read_row, state_map)
     records.update(values)
     for prefix in (*PREFIXES, b"limits/", b"bank-limits/"):
-        assert all(records.get(prefix + b"x%d" % at) is None for at in range(100))
+        assert all(records.get(prefix + b"x%d" % index) is None for index in range(100))
     assert reads == []
     assert {key: records.get(key) for key in values} == values
     assert len(values) - len(reads) <= 16
 
-    gone = dict.fromkeys(values)
-    state_map.commit(state_map.layer(None, {sha256(key).digest(): None for key in gone}))
-    records.update(gone)
+    deletions = dict.fromkeys(values)
+    state_map.commit(
+        state_map.create_layer(None, {sha256(key).digest(): None for key in deletions})
+    )
+    records.update(deletions)
     assert not any(map(records.get, values))
 
 
-def test_a_repeated_lookup_costs_one_read_and_sees_every_change() -> None:
+def test_repeated_lookup_reads_once_and_sees_updates() -> None:
     key, stored, reads, state_map = b"due/1", {}, [], StateMap()
 
-    def row(name: bytes) -> bytes:
+    def read_row(name: bytes) -> bytes:
         reads.append(name)
         return stored[name]
 
-    records = Records(row, state_map)
+    records = Records(read_row, state_map)
     assert records.get(key) is None
     for value in (b"first", b"second", None, b"third"):
         stored[schema.RECORD + key] = value
         leaf = None if value is None else sha256(value).digest()
-        state_map.commit(state_map.layer(None, {sha256(key).digest(): leaf}))
+        state_map.commit(state_map.create_layer(None, {sha256(key).digest(): leaf}))
         records.update({key: value})
         assert [records.get(key), records.get(key)] == [value, value]
     assert len(reads) == 3
 
-    for number in range(module.READ_MAX):
+    for number in range(module.LOOKUPS_CACHED_MAX):
         records.get(b"absent/%d" % number)
     assert records.get(key) == b"third"
     assert len(reads) == 4

@@ -3,10 +3,10 @@
 import pytest
 
 from tallystick.node.core.ledger import accounts
-from tests.unit.node.core.lab import Lab
+from tests.unit.node.core.lab import ReplicaNetwork
 
 
-def test_an_account_forgotten_within_a_step_is_read_as_that_step_left_it(
+def test_account_evicted_mid_step_reloads_latest_value(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Several blocks become final in one step and touch more accounts than the cache holds.
@@ -14,16 +14,16 @@ def test_an_account_forgotten_within_a_step_is_read_as_that_step_left_it(
     An account that one block changed may be evicted before a later block reads it, while the store
     still has its old balance.
     """
-    monkeypatch.setattr(accounts, "BUSY_MAX", 1)
-    monkeypatch.setattr(accounts, "LATELY_MAX", 1)
-    lab = Lab()
-    lab.crash(3)
-    lab.answer(0, lab.issue())
+    monkeypatch.setattr(accounts, "HOT_ACCOUNTS_MAX", 1)
+    monkeypatch.setattr(accounts, "RECENT_ACCOUNTS_MAX", 1)
+    network = ReplicaNetwork()
+    network.crash(3)
+    network.submit_one(0, network.issue())
     for _ in range(4):
-        lab.answer(0, lab.pay())
-    lab.start(3)
-    lab.settle()
-    lab.pass_time(3_000)
-    assert lab.box(3).halted is None
-    assert len(set(lab.heights())) == 1
-    assert lab.balance(3, 0) == lab.balance(0, 0)
+        network.submit_one(0, network.pay())
+    network.start(3)
+    network.run_until_idle()
+    network.advance_time(3_000)
+    assert network.get_node(3).halted is None
+    assert len(set(network.heights())) == 1
+    assert network.balance(3, 0) == network.balance(0, 0)

@@ -13,139 +13,139 @@ from tallystick.node.core.mempool.client_waiters import Submissions
 A, B = BodyId(b"\x01" * 32), BodyId(b"\x02" * 32)
 
 
-def waiting(wait: Wait, *ids: BodyId) -> Submissions:
+def build_submissions(wait: Wait, *ids: BodyId) -> Submissions:
     submissions = Submissions()
-    submissions.begin(1, wait, ids)
+    submissions.open_submission(1, wait, ids)
     for index, body_id in enumerate(ids):
-        submissions.wait_for(body_id, 1, index)
+        submissions.subscribe(body_id, 1, index)
     return submissions
 
 
-def states(replies: list[Reply]) -> list[list[str]]:
+def reply_states(replies: list[Reply]) -> list[list[str]]:
     return [[answer.state for answer in reply.answers] for reply in replies]
 
 
 @pytest.mark.parametrize(
     ("wait", "enough"), [(Wait.RECEIVED, 0), (Wait.ACCEPTED, 1), (Wait.FINAL, 2)]
 )
-def test_a_client_hears_when_its_transaction_is_where_it_wants_it(wait: Wait, enough: int) -> None:
-    submissions = waiting(wait, A)
-    for number, state in enumerate(("received", "accepted", "final")):
-        submissions.tell(Answer(state, A))
-        told = states(submissions.drain())
-        assert told == ([[state]] if number == enough else [])
+def test_reply_is_sent_when_requested_state_is_reached(wait: Wait, enough: int) -> None:
+    submissions = build_submissions(wait, A)
+    for step, state in enumerate(("received", "accepted", "final")):
+        submissions.notify_waiters(Answer(state, A))
+        sent_states = reply_states(submissions.drain())
+        assert sent_states == ([[state]] if step == enough else [])
 
 
-def test_more_than_was_asked_for_is_enough() -> None:
-    submissions = waiting(Wait.RECEIVED, A)
-    submissions.tell(Answer("final", A))
-    assert states(submissions.drain()) == [["final"]]
+def test_later_state_satisfies_earlier_wait() -> None:
+    submissions = build_submissions(Wait.RECEIVED, A)
+    submissions.notify_waiters(Answer("final", A))
+    assert reply_states(submissions.drain()) == [["final"]]
 
 
-def test_a_submission_of_several_is_answered_once_when_all_are_there() -> None:
-    submissions = waiting(Wait.ACCEPTED, A, B)
-    submissions.tell(Answer("accepted", A))
+def test_batch_is_answered_once_when_all_complete() -> None:
+    submissions = build_submissions(Wait.ACCEPTED, A, B)
+    submissions.notify_waiters(Answer("accepted", A))
     assert submissions.drain() == []
-    submissions.tell(Answer("refused", B, RejectReason.PAST_DEADLINE))
-    assert states(submissions.drain()) == [["accepted", "refused"]]
-    submissions.tell(Answer("final", A))
-    assert submissions.drain() == []
-
-
-def test_an_answer_never_goes_back() -> None:
-    submissions = waiting(Wait.FINAL, A, B)
-    submissions.tell(Answer("accepted", A))
-    submissions.tell(Answer("received", A))
-    submissions.gone(1)
-    assert states(submissions.drain()) == [["accepted", "pending"]]
-
-
-def test_a_client_that_waits_no_longer_hears_how_far_it_came() -> None:
-    submissions = waiting(Wait.FINAL, A)
-    submissions.gone(1)
-    assert states(submissions.drain()) == [["pending"]]
-    submissions.gone(1)
-    submissions.tell(Answer("final", A))
+    submissions.notify_waiters(Answer("refused", B, RejectReason.PAST_DEADLINE))
+    assert reply_states(submissions.drain()) == [["accepted", "refused"]]
+    submissions.notify_waiters(Answer("final", A))
     assert submissions.drain() == []
 
 
-def test_nobody_is_forgotten_who_waits_for_the_same_transaction() -> None:
+def test_answer_state_never_regresses() -> None:
+    submissions = build_submissions(Wait.FINAL, A, B)
+    submissions.notify_waiters(Answer("accepted", A))
+    submissions.notify_waiters(Answer("received", A))
+    submissions.reply_with_current_status(1)
+    assert reply_states(submissions.drain()) == [["accepted", "pending"]]
+
+
+def test_departed_client_gets_current_state_once() -> None:
+    submissions = build_submissions(Wait.FINAL, A)
+    submissions.reply_with_current_status(1)
+    assert reply_states(submissions.drain()) == [["pending"]]
+    submissions.reply_with_current_status(1)
+    submissions.notify_waiters(Answer("final", A))
+    assert submissions.drain() == []
+
+
+def test_all_waiters_for_same_transaction_get_reply() -> None:
     submissions = Submissions()
     for token in (1, 2, 3):
-        submissions.begin(token, Wait.FINAL, (A,))
-        submissions.wait_for(A, token, 0)
-    submissions.tell(Answer("final", A, height=4, index=2))
+        submissions.open_submission(token, Wait.FINAL, (A,))
+        submissions.subscribe(A, token, 0)
+    submissions.notify_waiters(Answer("final", A, height=4, index=2))
     replies = submissions.drain()
     assert [reply.token for reply in replies] == [1, 2, 3]
     assert {(reply.answers[0].height, reply.answers[0].index) for reply in replies} == {(4, 2)}
 
 
-def test_one_transaction_twice_in_a_submission_gets_two_answers() -> None:
-    submissions = waiting(Wait.FINAL, A, A)
-    submissions.tell(Answer("final", A))
-    assert states(submissions.drain()) == [["final", "final"]]
+def test_duplicate_in_submission_gets_two_answers() -> None:
+    submissions = build_submissions(Wait.FINAL, A, A)
+    submissions.notify_waiters(Answer("final", A))
+    assert reply_states(submissions.drain()) == [["final", "final"]]
 
 
-def test_an_empty_submission_is_answered_at_once() -> None:
-    assert states(waiting(Wait.FINAL).drain()) == [[]]
+def test_empty_submission_is_answered_immediately() -> None:
+    assert reply_states(build_submissions(Wait.FINAL).drain()) == [[]]
 
 
 def test_waiters_of_closed_submissions_are_swept() -> None:
-    submissions = waiting(Wait.RECEIVED, A)
-    submissions.tell(Answer("received", A))
-    assert submissions.awaited(A)
+    submissions = build_submissions(Wait.RECEIVED, A)
+    submissions.notify_waiters(Answer("received", A))
+    assert submissions.is_awaited(A)
     submissions.sweep()
-    assert not submissions.awaited(A)
+    assert not submissions.is_awaited(A)
 
 
-def test_a_stranger_token_is_of_no_consequence() -> None:
+def test_unknown_token_is_ignored() -> None:
     submissions = Submissions()
-    submissions.wait_for(A, 9, 0)
-    submissions.answer(9, 0, Answer("final", A))
-    submissions.gone(9)
+    submissions.subscribe(A, 9, 0)
+    submissions.update_status(9, 0, Answer("final", A))
+    submissions.reply_with_current_status(9)
     assert submissions.drain() == []
-    assert not submissions.awaited(A)
+    assert not submissions.is_awaited(A)
 
 
-def test_it_is_known_whether_anybody_waits_for_acceptance() -> None:
+def test_accept_waiters_are_counted() -> None:
     """Acknowledgement signatures are verified only while a client is waiting for acceptance."""
-    submissions = waiting(Wait.ACCEPTED, A)
-    submissions.begin(2, Wait.FINAL, (B,))
+    submissions = build_submissions(Wait.ACCEPTED, A)
+    submissions.open_submission(2, Wait.FINAL, (B,))
     assert submissions.accept_waiters == 1
-    submissions.tell(Answer("accepted", A))
+    submissions.notify_waiters(Answer("accepted", A))
     assert submissions.accept_waiters == 0
-    submissions.begin(3, Wait.ACCEPTED, (A,))
-    submissions.gone(3)
-    submissions.begin(4, Wait.ACCEPTED, ())
+    submissions.open_submission(3, Wait.ACCEPTED, (A,))
+    submissions.reply_with_current_status(3)
+    submissions.open_submission(4, Wait.ACCEPTED, ())
     assert submissions.accept_waiters == 0
 
 
-def test_who_gives_up_before_the_receipt_hears_what_is_on_the_disk() -> None:
-    submissions = waiting(Wait.FINAL, A, B)
-    submissions.received([A])
+def test_departed_client_learns_which_were_received() -> None:
+    submissions = build_submissions(Wait.FINAL, A, B)
+    submissions.mark_received([A])
     assert submissions.drain() == []
     submissions.sweep()
-    submissions.gone(1)
-    assert states(submissions.drain()) == [["received", "pending"]]
+    submissions.reply_with_current_status(1)
+    assert reply_states(submissions.drain()) == [["received", "pending"]]
 
 
-def test_a_block_answers_each_client_at_the_place_of_its_transaction() -> None:
-    submissions = waiting(Wait.RECEIVED, A)
-    submissions.begin(2, Wait.FINAL, (B, A))
+def test_final_block_answers_with_transaction_positions() -> None:
+    submissions = build_submissions(Wait.RECEIVED, A)
+    submissions.open_submission(2, Wait.FINAL, (B, A))
     for index, body_id in enumerate((B, A)):
-        submissions.wait_for(body_id, 2, index)
-    submissions.received([A, B])
-    assert states(submissions.drain()) == [["received"]]
-    submissions.final(7, [(0, BodyId(bytes(32))), (3, A), (5, B)])
+        submissions.subscribe(body_id, 2, index)
+    submissions.mark_received([A, B])
+    assert reply_states(submissions.drain()) == [["received"]]
+    submissions.mark_final(7, [(0, BodyId(bytes(32))), (3, A), (5, B)])
     (reply,) = submissions.drain()
-    assert [(each.height, each.index) for each in reply.answers] == [(7, 5), (7, 3)]
+    assert [(answer.height, answer.index) for answer in reply.answers] == [(7, 5), (7, 3)]
 
 
-def test_who_was_not_let_wait_does_not_hear_that_a_payment_is_here() -> None:
+def test_unverified_submitter_does_not_learn_of_receipt() -> None:
     """Another bank's client submits the same bytes and gives up before they are verified."""
-    submissions = waiting(Wait.FINAL, A)
-    submissions.begin(2, Wait.FINAL, (A,))
-    submissions.received([A])
-    submissions.gone(2)
-    submissions.gone(1)
-    assert states(submissions.drain()) == [["pending"], ["received"]]
+    submissions = build_submissions(Wait.FINAL, A)
+    submissions.open_submission(2, Wait.FINAL, (A,))
+    submissions.mark_received([A])
+    submissions.reply_with_current_status(2)
+    submissions.reply_with_current_status(1)
+    assert reply_states(submissions.drain()) == [["pending"], ["received"]]

@@ -13,331 +13,345 @@ from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.pool import (
     BANK_NOT_LOOKED_UP,
     BANK_WAITING_MAX,
-    GONE_REMEMBERED,
+    FREE_CAPACITY_MIN,
     OWN_WAITING_MAX,
-    PEER_WAITING_MAX,
-    ROOM_MIN,
+    PEER_PENDING_MAX,
+    RECENTLY_REMOVED_MAX,
     UNKNOWN_BANK,
     Mempool,
     PendingTransaction,
 )
-from tests.unit.node.core.lab import Lab
+from tests.unit.node.core.lab import ReplicaNetwork
 
 ME, PEER = NodeId(0), NodeId(1)
-LAB = Lab(members=1)
-WORK = work_of(LAB.transfer()) + 10
+LAB = ReplicaNetwork(members=1)
+PAYMENT_COST = work_of(LAB.transfer()) + 10
 """The execution cost of a payment with one signature."""
 
 
-def body(raw: bytes = b"", **changes: object) -> CheckedBody:
+def build_body(raw: bytes = b"", **changes: object) -> CheckedBody:
     verdict = LAB.bodies.check(raw or LAB.sign(LAB.transfer(**changes), 0))  # type: ignore[arg-type]
     if not isinstance(verdict, CheckedBody):
         raise TypeError(verdict)
     return verdict
 
 
-def waiting(bank: int = 0, entry: NodeId = ME, **changes: object) -> PendingTransaction:
-    return PendingTransaction(body(b"", **changes), bank, entry, b"")
+def build_pending(bank: int = 0, entry: NodeId = ME, **changes: object) -> PendingTransaction:
+    return PendingTransaction(build_body(b"", **changes), bank, entry, b"")
 
 
-def filled(*banks: int) -> Mempool:
+def build_pool(*banks: int) -> Mempool:
     pool = Mempool(ME)
     for bank in banks:
-        assert pool.add(waiting(bank))
+        assert pool.add(build_pending(bank))
     return pool
 
 
-def banks_of(pool: Mempool, taken: list[CheckedBody]) -> list[int]:
-    return [present(pool, each).bank for each in taken]
+def list_banks(pool: Mempool, bodies: list[CheckedBody]) -> list[int]:
+    return [get_pending(pool, transaction).bank for transaction in bodies]
 
 
-def present(pool: Mempool, each: CheckedBody) -> PendingTransaction:
-    found = pool.get(each.body_id)
-    if found is None:
-        raise KeyError(each.body_id)
-    return found
+def get_pending(pool: Mempool, checked_body: CheckedBody) -> PendingTransaction:
+    pending = pool.get(checked_body.body_id)
+    if pending is None:
+        raise KeyError(checked_body.body_id)
+    return pending
 
 
-def test_what_waits_is_counted_once() -> None:
+def test_duplicate_transaction_is_counted_once() -> None:
     pool = Mempool(ME)
-    one = waiting()
-    assert pool.add(one)
-    assert not pool.add(one)
-    assert (len(pool), pool.ready, pool.owed, pool.arrived) == (1, 1, 1, 1)
+    pending = build_pending()
+    assert pool.add(pending)
+    assert not pool.add(pending)
+    assert (len(pool), pool.proposable_count, pool.orderable_count, pool.arrived) == (1, 1, 1, 1)
 
 
-def test_a_block_takes_in_order_of_arrival_and_what_it_took_is_not_ready_any_more() -> None:
-    pool = filled(0, 0, 0)
-    first = pool.take(2, 10_000)
+def test_take_respects_limit_and_reduces_ready_count() -> None:
+    pool = build_pool(0, 0, 0)
+    first = pool.select_for_block(2, 10_000)
     assert len(first) == 2
-    assert (len(pool), pool.ready) == (3, 1)
-    assert len(pool.take(2, 10_000)) == 1
-    assert pool.take(2, 10_000) == []
+    assert (len(pool), pool.proposable_count) == (3, 1)
+    assert len(pool.select_for_block(2, 10_000)) == 1
+    assert pool.select_for_block(2, 10_000) == []
 
 
-def test_a_banks_flood_does_not_starve_another_bank() -> None:
-    pool = filled(*([0] * 50), 1, 2, 1)
-    taken = banks_of(pool, pool.take(8, 10_000))
-    assert taken.count(1) == 2
-    assert taken.count(2) == 1
-    assert taken.count(0) == 5
+def test_flooding_bank_does_not_starve_others() -> None:
+    pool = build_pool(*([0] * 50), 1, 2, 1)
+    served_banks = list_banks(pool, pool.select_for_block(8, 10_000))
+    assert served_banks.count(1) == 2
+    assert served_banks.count(2) == 1
+    assert served_banks.count(0) == 5
 
 
 @given(st.lists(st.integers(0, 4), min_size=1, max_size=60), st.integers(1, 30))
-def test_every_bank_gets_its_share_of_every_block(banks: list[int], size: int) -> None:
+def test_every_bank_gets_fair_share_of_block(banks: list[int], size: int) -> None:
     """A bank with pending transactions gets at least an equal share of the block, give or take one
     for rounding.
     """
     pool = Mempool(ME)
-    for number, bank in enumerate(banks):
-        pool.add(PendingTransaction(PREPARED[number], bank, ME, b""))
-    taken = banks_of(pool, pool.take(size, 10_000))
-    assert len(taken) == min(size, len(banks))
+    for index, bank in enumerate(banks):
+        pool.add(PendingTransaction(PREBUILT_BODIES[index], bank, ME, b""))
+    served_banks = list_banks(pool, pool.select_for_block(size, 10_000))
+    assert len(served_banks) == min(size, len(banks))
     share = size // len(set(banks))
     for bank in set(banks):
-        assert taken.count(bank) >= min(share, banks.count(bank))
+        assert served_banks.count(bank) >= min(share, banks.count(bank))
 
 
-PREPARED = [body() for _ in range(60)]
+PREBUILT_BODIES = [build_body() for _ in range(60)]
 
 
-def test_a_block_stays_within_its_work_and_takes_one_however_large() -> None:
-    pool = filled(0, 0, 0)
-    assert len(pool.take(10, 2 * WORK)) == 2
-    assert len(filled(0, 0).take(10, 2 * WORK - 1)) == 1
-    assert len(filled(0, 0).take(10, 1)) == 1
+def test_block_respects_cost_limit_but_takes_at_least_one() -> None:
+    pool = build_pool(0, 0, 0)
+    assert len(pool.select_for_block(10, 2 * PAYMENT_COST)) == 2
+    assert len(build_pool(0, 0).select_for_block(10, 2 * PAYMENT_COST - 1)) == 1
+    assert len(build_pool(0, 0).select_for_block(10, 1)) == 1
 
 
-def test_one_digest_in_two_bodies_stands_once_in_a_block() -> None:
+def test_block_takes_one_body_per_digest() -> None:
     draft = LAB.transfer()
     pool = Mempool(ME)
-    own, stolen = body(LAB.sign(draft, 0)), body(LAB.sign(draft, 99))
-    pool.add(PendingTransaction(own, 0, ME, b""))
-    pool.add(PendingTransaction(stolen, UNKNOWN_BANK, PEER, b""))
-    assert len(pool.take(10, 10_000)) == 1
-    taken = {own.key: own.digest}
-    assert pool.rivals(taken) == {own.digest: [own.body_id, stolen.body_id]}
-    assert pool.rivals({own.key: b"another digest", b"another id": own.digest}) == {}
-    pool.remove([own.body_id])
-    assert pool.rivals(taken) == {own.digest: [stolen.body_id]}
-    assert pool.waits(own.key)
-    assert len(pool.take(10, 10_000)) == 1
-    pool.remove([stolen.body_id])
-    assert pool.rivals(taken) == {}
-    assert not pool.waits(own.key)
+    genuine, forged = build_body(LAB.sign(draft, 0)), build_body(LAB.sign(draft, 99))
+    pool.add(PendingTransaction(genuine, 0, ME, b""))
+    pool.add(PendingTransaction(forged, UNKNOWN_BANK, PEER, b""))
+    assert len(pool.select_for_block(10, 10_000)) == 1
+    used_ids = {genuine.key: genuine.digest}
+    assert pool.find_duplicates(used_ids) == {genuine.digest: [genuine.body_id, forged.body_id]}
+    assert (
+        pool.find_duplicates({genuine.key: b"another digest", b"another id": genuine.digest}) == {}
+    )
+    pool.remove([genuine.body_id])
+    assert pool.find_duplicates(used_ids) == {genuine.digest: [forged.body_id]}
+    assert pool.waits(genuine.key)
+    assert len(pool.select_for_block(10, 10_000)) == 1
+    pool.remove([forged.body_id])
+    assert pool.find_duplicates(used_ids) == {}
+    assert not pool.waits(genuine.key)
 
 
-def test_a_dropped_proposal_puts_everything_back_in_order_of_arrival() -> None:
-    pool = filled(0, 1, 0)
+def test_put_back_restores_arrival_order() -> None:
+    pool = build_pool(0, 1, 0)
     before = pool.oldest(10, 10)
-    pool.take(2, 10_000)
-    pool.put_back()
-    assert pool.ready == 3
+    pool.select_for_block(2, 10_000)
+    pool.requeue_proposed()
+    assert pool.proposable_count == 3
     assert pool.oldest(10, 10) == before
-    assert len(pool.take(3, 10_000)) == 3
+    assert len(pool.select_for_block(3, 10_000)) == 3
 
 
-def test_what_another_leader_proposed_is_not_proposed_again() -> None:
-    pool = filled(0, 0)
-    first = pool.take(1, 10_000)
-    pool.put_back()
-    pool.claim([each.body_id for each in first])
-    pool.claim([body_id(b"unknown")])
-    assert pool.ready == 1
-    assert first[0] not in pool.take(5, 10_000)
+def test_claimed_transactions_are_not_proposed_again() -> None:
+    pool = build_pool(0, 0)
+    first = pool.select_for_block(1, 10_000)
+    pool.requeue_proposed()
+    pool.mark_proposed([transaction.body_id for transaction in first])
+    pool.mark_proposed([body_id(b"unknown")])
+    assert pool.proposable_count == 1
+    assert first[0] not in pool.select_for_block(5, 10_000)
 
 
-@pytest.mark.parametrize(("entry", "bound"), [(ME, OWN_WAITING_MAX), (PEER, PEER_WAITING_MAX)])
-def test_each_entry_has_a_bound_and_removing_makes_room(entry: NodeId, bound: int) -> None:
+@pytest.mark.parametrize(("entry", "bound"), [(ME, OWN_WAITING_MAX), (PEER, PEER_PENDING_MAX)])
+def test_capacity_is_tracked_per_entry_node(entry: NodeId, bound: int) -> None:
     pool = Mempool(ME)
-    assert pool.room_of(entry) == bound
-    one = waiting(entry=entry)
-    pool.add(one)
-    assert pool.room_of(entry) == bound - 1
-    pool._by_entry[entry] = bound
-    assert pool.room_of(entry) == 0
-    pool._by_entry[entry] = bound + 5
-    assert pool.room_of(entry) == 0, "a restart may find more than a client may hand in"
-    pool._by_entry[entry] = bound
-    pool.remove([one.body.body_id])
-    assert pool.room_of(entry) == 1
-    assert pool.room_of(NodeId(2)) == PEER_WAITING_MAX
+    assert pool.remaining_capacity(entry) == bound
+    pending = build_pending(entry=entry)
+    pool.add(pending)
+    assert pool.remaining_capacity(entry) == bound - 1
+    pool._count_by_entry_node[entry] = bound
+    assert pool.remaining_capacity(entry) == 0
+    pool._count_by_entry_node[entry] = bound + 5
+    assert pool.remaining_capacity(entry) == 0, "a restart may find more than a client may hand in"
+    pool._count_by_entry_node[entry] = bound
+    pool.remove([pending.body.body_id])
+    assert pool.remaining_capacity(entry) == 1
+    assert pool.remaining_capacity(NodeId(2)) == PEER_PENDING_MAX
 
 
-def test_a_bank_has_a_bound_of_its_own_below_the_nodes() -> None:
+def test_bank_limit_is_below_node_limit() -> None:
     pool = Mempool(ME)
-    one = waiting(7)
-    pool.add(one)
-    pool.add(waiting(7, PEER))
-    assert pool.room_of_bank(7) == BANK_WAITING_MAX - 1, "a peer's clients do not count"
+    pending = build_pending(7)
+    pool.add(pending)
+    pool.add(build_pending(7, PEER))
+    assert pool.remaining_bank_capacity(7) == BANK_WAITING_MAX - 1, "a peer's clients do not count"
     assert BANK_WAITING_MAX < OWN_WAITING_MAX
-    pool.remove([one.body.body_id])
-    assert pool.room_of_bank(7) == BANK_WAITING_MAX
+    pool.remove([pending.body.body_id])
+    assert pool.remaining_bank_capacity(7) == BANK_WAITING_MAX
 
 
-def test_a_node_above_its_bound_says_overloaded_and_one_at_it_takes_one_more() -> None:
-    lab = Lab(members=4, running=(0,))
-    pool = lab.core(0).pool
-    pool._by_entry[NodeId(0)] = OWN_WAITING_MAX - 1
-    token = lab.submit(0, lab.pay(), lab.pay(1, 2))
-    box = lab.box(0)
-    assert box.core.intake.batches.submissions._open[token].answers[1] is not None
-    assert lab.told == {}
-    both = box.core.intake.batches.submissions._open[token].answers
-    assert [None if each is None or each.reason is None else each.reason.code for each in both] == [None, "OVERLOADED"]  # fmt: skip
+def test_submission_above_pool_limit_is_overloaded() -> None:
+    network = ReplicaNetwork(members=4, running=(0,))
+    pool = network.get_replica(0).pool
+    pool._count_by_entry_node[NodeId(0)] = OWN_WAITING_MAX - 1
+    token = network.submit(0, network.pay(), network.pay(1, 2))
+    node = network.get_node(0)
+    assert node.core.intake.batches.submissions._open[token].answers[1] is not None
+    assert network.replies == {}
+    answers = node.core.intake.batches.submissions._open[token].answers
+    assert [None if answer is None or answer.reason is None else answer.reason.code for answer in answers] == [None, "OVERLOADED"]  # fmt: skip
 
 
 # -- expiry --
 
 
-def test_at_its_deadline_a_transaction_waits_and_a_millisecond_later_it_is_gone() -> None:
+def test_transaction_expires_one_ms_after_deadline() -> None:
     pool = Mempool(ME)
-    one = waiting(valid_until_ms=10_500)
-    pool.add(one)
-    assert pool.expired(10_500) == []
-    assert pool.expired(10_501) == [one.body.body_id]
-    assert pool.expired(10_502) == []
+    pending = build_pending(valid_until_ms=10_500)
+    pool.add(pending)
+    assert pool.find_expired(10_500) == []
+    assert pool.find_expired(10_501) == [pending.body.body_id]
+    assert pool.find_expired(10_502) == []
 
 
-def leaves(pool: Mempool, at_ms: int) -> int:
+def remove_expired(pool: Mempool, at_ms: int) -> int:
     """Remove the transactions that have expired by `at_ms` and return their count."""
-    return len(pool.remove(pool.expired(at_ms)))
+    return len(pool.remove(pool.find_expired(at_ms)))
 
 
-def test_deadlines_in_one_second_end_one_by_one() -> None:
+def test_deadlines_within_one_second_expire_individually() -> None:
     pool = Mempool(ME)
     for until_ms in (10_100, 10_200, 10_900, 11_000):
-        pool.add(waiting(valid_until_ms=until_ms))
-    assert [leaves(pool, at_ms) for at_ms in (10_150, 10_950, 11_000, 99_000)] == [1, 2, 0, 1]
+        pool.add(build_pending(valid_until_ms=until_ms))
+    assert [remove_expired(pool, at_ms) for at_ms in (10_150, 10_950, 11_000, 99_000)] == [
+        1,
+        2,
+        0,
+        1,
+    ]
 
 
-def test_the_first_look_finds_all_that_is_overdue() -> None:
+def test_first_sweep_finds_all_overdue_transactions() -> None:
     """After a restart, the mempool has not been swept yet, and its transactions may be long past
     their deadlines.
     """
     pool = Mempool(ME)
     for until_ms in (1_000, 5_000_000, 9_999_999):
-        pool.add(waiting(valid_until_ms=until_ms))
-    assert leaves(pool, 9_999_999) == 2
-    assert leaves(pool, 10_000_000) == 1
+        pool.add(build_pending(valid_until_ms=until_ms))
+    assert remove_expired(pool, 9_999_999) == 2
+    assert remove_expired(pool, 10_000_000) == 1
 
 
-def test_a_long_silence_is_swept_at_once() -> None:
+def test_sweep_handles_large_time_jump() -> None:
     pool = Mempool(ME)
-    pool.expired(1_000)
-    pool.add(waiting(valid_until_ms=2_000))
-    pool.add(waiting(valid_until_ms=10**12))
-    assert leaves(pool, 10**11) == 1
+    pool.find_expired(1_000)
+    pool.add(build_pending(valid_until_ms=2_000))
+    pool.add(build_pending(valid_until_ms=10**12))
+    assert remove_expired(pool, 10**11) == 1
 
 
-def test_what_is_too_early_is_neither_ready_nor_owed_until_it_is_ripe() -> None:
+def test_early_transaction_is_not_ready_until_eligible() -> None:
     pool = Mempool(ME)
-    one = waiting(valid_until_ms=50_000)
-    pool.add(one, ripe_ms=0)
-    assert (len(pool), pool.ready, pool.owed) == (1, 0, 0)
-    pool.put_back()
-    assert pool.take(5, 10_000) == []
-    pool.ripen(49_999)
-    assert pool.owed == 0
-    pool.ripen(50_000)
-    assert (pool.ready, pool.owed) == (1, 1)
-    assert pool.take(5, 10_000) == [one.body]
+    pending = build_pending(valid_until_ms=50_000)
+    pool.add(pending, latest_deadline_ms=0)
+    assert (len(pool), pool.proposable_count, pool.orderable_count) == (1, 0, 0)
+    pool.requeue_proposed()
+    assert pool.select_for_block(5, 10_000) == []
+    pool.promote_eligible(49_999)
+    assert pool.orderable_count == 0
+    pool.promote_eligible(50_000)
+    assert (pool.proposable_count, pool.orderable_count) == (1, 1)
+    assert pool.select_for_block(5, 10_000) == [pending.body]
 
 
-def test_what_is_early_may_leave_in_every_way() -> None:
+def test_early_transaction_can_be_claimed_or_expire() -> None:
     pool = Mempool(ME)
-    one, two = waiting(valid_until_ms=50_000), waiting(valid_until_ms=60_000)
-    for each in (one, two):
-        pool.add(each, ripe_ms=0)
-    pool.claim([one.body.body_id])
-    assert pool.owed == 1, "another leader's clock is ahead: it is in a proposal now"
-    pool.remove([one.body.body_id])
-    assert pool.expired(60_001) == [two.body.body_id]
-    pool.remove([two.body.body_id])
-    assert (len(pool), pool.owed, pool.ready) == (0, 0, 0)
+    first, second = build_pending(valid_until_ms=50_000), build_pending(valid_until_ms=60_000)
+    for transaction in (first, second):
+        pool.add(transaction, latest_deadline_ms=0)
+    pool.mark_proposed([first.body.body_id])
+    assert pool.orderable_count == 1, "another leader's clock is ahead: it is in a proposal now"
+    pool.remove([first.body.body_id])
+    assert pool.find_expired(60_001) == [second.body.body_id]
+    pool.remove([second.body.body_id])
+    assert (len(pool), pool.orderable_count, pool.proposable_count) == (0, 0, 0)
 
 
-def test_what_has_just_left_is_still_known() -> None:
-    pool = filled(0)
-    (one,) = pool.take(1, 10_000)
-    pool.remove([one.body_id])
-    assert one.body_id not in pool
-    assert pool.known([one.body_id, body_id(b"other")]) == {one.body_id}
+def test_recently_removed_transaction_is_still_known() -> None:
+    pool = build_pool(0)
+    (removed,) = pool.select_for_block(1, 10_000)
+    pool.remove([removed.body_id])
+    assert removed.body_id not in pool
+    assert pool.filter_known([removed.body_id, body_id(b"other")]) == {removed.body_id}
 
 
-def test_what_left_long_ago_is_forgotten_and_the_latest_half_of_the_bound_never() -> None:
+def test_removed_id_history_is_bounded() -> None:
     pool = Mempool(ME)
-    ids = [BodyId(number.to_bytes(32, "big")) for number in range(2 * GONE_REMEMBERED)]
-    known = []
-    for at in range(0, len(ids), 2_048):
-        pool.remove(ids[at : at + 2_048])
-        known.append(len(pool.known(ids)))
-        assert pool.known(ids[at : at + 2_048]) == set(ids[at : at + 2_048])
-    assert max(known) <= GONE_REMEMBERED
-    assert min(known[GONE_REMEMBERED // 2_048 :]) >= GONE_REMEMBERED // 2
+    ids = [BodyId(number.to_bytes(32, "big")) for number in range(2 * RECENTLY_REMOVED_MAX)]
+    known_counts = []
+    for offset in range(0, len(ids), 2_048):
+        pool.remove(ids[offset : offset + 2_048])
+        known_counts.append(len(pool.filter_known(ids)))
+        assert pool.filter_known(ids[offset : offset + 2_048]) == set(ids[offset : offset + 2_048])
+    assert max(known_counts) <= RECENTLY_REMOVED_MAX
+    assert min(known_counts[RECENTLY_REMOVED_MAX // 2_048 :]) >= RECENTLY_REMOVED_MAX // 2
 
 
-def test_whose_a_payment_is_is_asked_when_a_block_is_made_and_once() -> None:
-    asked: list[CheckedBody] = []
+def test_bank_lookup_is_lazy_and_happens_once() -> None:
+    lookups: list[CheckedBody] = []
 
-    def bank_of(body: CheckedBody) -> int:
-        asked.append(body)
+    def look_up_bank(body: CheckedBody) -> int:
+        lookups.append(body)
         return 5
 
-    pool = Mempool(ME, bank_of)
-    mine, other = waiting(BANK_NOT_LOOKED_UP), waiting(BANK_NOT_LOOKED_UP, PEER)
-    for each in (mine, other):
-        pool.add(each)
-    assert asked == [mine.body], "its bank's room is counted"
-    assert pool.room_of_bank(5) == BANK_WAITING_MAX - 1
-    assert pool.heads() == {5: (mine.body.body_id, 1)}
-    assert banks_of(pool, pool.take(5, 10_000)) == [5, 5]
-    assert asked == [mine.body, other.body]
+    pool = Mempool(ME, look_up_bank)
+    local, forwarded = build_pending(BANK_NOT_LOOKED_UP), build_pending(BANK_NOT_LOOKED_UP, PEER)
+    for transaction in (local, forwarded):
+        pool.add(transaction)
+    assert lookups == [local.body], "its bank's room is counted"
+    assert pool.remaining_bank_capacity(5) == BANK_WAITING_MAX - 1
+    assert pool.oldest_by_bank() == {5: (local.body.body_id, 1)}
+    assert list_banks(pool, pool.select_for_block(5, 10_000)) == [5, 5]
+    assert lookups == [local.body, forwarded.body]
 
 
-def test_many_at_once_are_as_many_one_by_one() -> None:
-    pool, twice = Mempool(ME), waiting()
-    news = [twice, waiting(1, valid_until_ms=50_000), waiting(1, valid_until_ms=50_001), twice]
-    assert list(pool.add(*news, ripe_ms=50_000)) == [each.body.body_id for each in news[:3]]
-    assert [each.number for each in news[:3]] == [1, 2, 3]
-    assert (len(pool), pool.arrived, pool.ready, pool.owed) == (3, 3, 1, 1)
-    assert pool.room_of(ME) == OWN_WAITING_MAX - 3
-    assert not pool.add(*news)
+def test_bulk_add_matches_individual_adds() -> None:
+    pool, duplicate = Mempool(ME), build_pending()
+    batch = [
+        duplicate,
+        build_pending(1, valid_until_ms=50_000),
+        build_pending(1, valid_until_ms=50_001),
+        duplicate,
+    ]
+    assert list(pool.add(*batch, latest_deadline_ms=50_000)) == [
+        transaction.body.body_id for transaction in batch[:3]
+    ]
+    assert [transaction.number for transaction in batch[:3]] == [1, 2, 3]
+    assert (len(pool), pool.arrived, pool.proposable_count, pool.orderable_count) == (3, 3, 1, 1)
+    assert pool.remaining_capacity(ME) == OWN_WAITING_MAX - 3
+    assert not pool.add(*batch)
 
 
-def test_what_may_not_be_ordered_yet_is_sent_on_last_and_counts_from_when_it_may() -> None:
+def test_early_transaction_is_forwarded_last() -> None:
     pool = Mempool(ME)
-    early, due = body(LAB.pay(payer=0)), [body(LAB.pay(payer=0)) for _ in range(3)]
-    pool.add(PendingTransaction(early, 0, ME, b""), ripe_ms=0)
-    for each in due:
-        pool.add(PendingTransaction(each, 0, ME, b""))
-    assert pool.oldest(9, 2) == ([each.raw for each in due[:2]], 3)
-    assert pool.oldest(3, 9) == ([*(each.raw for each in due[:2]), early.raw], 3)
-    assert pool.oldest(9, 4) == ([*(each.raw for each in due), early.raw], 9)
-    pool.ripen(early.transaction.valid_until_ms)
-    assert pool.oldest(9, 4) == ([*(each.raw for each in due), early.raw], 5)
+    early, due = build_body(LAB.pay(payer=0)), [build_body(LAB.pay(payer=0)) for _ in range(3)]
+    pool.add(PendingTransaction(early, 0, ME, b""), latest_deadline_ms=0)
+    for transaction in due:
+        pool.add(PendingTransaction(transaction, 0, ME, b""))
+    assert pool.oldest(9, 2) == ([transaction.raw for transaction in due[:2]], 3)
+    assert pool.oldest(3, 9) == ([*(transaction.raw for transaction in due[:2]), early.raw], 3)
+    assert pool.oldest(9, 4) == ([*(transaction.raw for transaction in due), early.raw], 9)
+    pool.promote_eligible(early.transaction.valid_until_ms)
+    assert pool.oldest(9, 4) == ([*(transaction.raw for transaction in due), early.raw], 5)
 
 
-def test_a_node_with_room_for_a_few_more_is_full_for_large_requests() -> None:
-    replica = Lab(members=4, running=(0,)).core(0)
-    replica.pool._by_entry[replica.me] = OWN_WAITING_MAX - ROOM_MIN
-    assert replica.has_room
-    replica.pool._by_entry[replica.me] += 1
-    assert not replica.has_room
+def test_has_room_requires_minimum_capacity() -> None:
+    replica = ReplicaNetwork(members=4, running=(0,)).get_replica(0)
+    replica.pool._count_by_entry_node[replica.me] = OWN_WAITING_MAX - FREE_CAPACITY_MIN
+    assert replica.has_capacity
+    replica.pool._count_by_entry_node[replica.me] += 1
+    assert not replica.has_capacity
 
 
-def test_transactions_left_out_of_a_block_return_in_their_order() -> None:
-    pool = filled(0, 0, 0, 0)
-    taken = pool.take(3, 10_000)
-    pool.end_block(taken[:1], taken[1:])
-    assert pool.ready == 3
-    assert pool.take(10, 10_000) == taken[1:]
+def test_excluded_transactions_return_in_order() -> None:
+    pool = build_pool(0, 0, 0, 0)
+    taken = pool.select_for_block(3, 10_000)
+    pool.requeue_left_out(taken[:1], taken[1:])
+    assert pool.proposable_count == 3
+    assert pool.select_for_block(10, 10_000) == taken[1:]
 
 
-def test_banks_take_turns_while_one_transaction_uses_a_whole_budget() -> None:
-    pool, served = filled(0, 0, 0, 0, 1, 1, 2), []
+def test_banks_take_turns_with_single_transaction_blocks() -> None:
+    pool, served = build_pool(0, 0, 0, 0, 1, 1, 2), []
     for _ in range(5):
-        taken = pool.take(10, 10_000)
-        served += banks_of(pool, taken[:1])
-        pool.end_block(taken[:1], taken[1:])
+        taken = pool.select_for_block(10, 10_000)
+        served += list_banks(pool, taken[:1])
+        pool.requeue_left_out(taken[:1], taken[1:])
     assert served == [0, 1, 2, 0, 1]

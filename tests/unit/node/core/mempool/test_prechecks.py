@@ -7,64 +7,69 @@ from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.transactions import OpenAccount, ReplaceKeys, Transaction
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool, PendingTransaction
-from tests.sim.crypto import spend_public
-from tests.unit.node.core.lab import Lab
-from tests.unit.node.core.mempool.test_pool import ME, waiting
+from tests.sim.crypto import derive_spend_public_key
+from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.mempool.test_pool import ME, build_pending
 
 OLD, NEW, BANK = 1, 41, 1
 
 
-def waits(lab: Lab, draft: Transaction, key: int, bank: int) -> PendingTransaction:
+def add_pending(
+    network: ReplicaNetwork, draft: Transaction, key: int, bank: int
+) -> PendingTransaction:
     """Queue a transaction under `bank` on validator 3 only, which is not the leader."""
-    body = lab.bodies.check(lab.sign(draft, key))
+    body = network.bodies.check(network.sign(draft, key))
     assert isinstance(body, CheckedBody)
-    found = PendingTransaction(body, bank, NodeId(2), b"")
-    assert lab.core(3).pool.add(found)
-    return found
+    pending = PendingTransaction(body, bank, NodeId(2), b"")
+    assert network.get_replica(3).pool.add(pending)
+    return pending
 
 
-def test_replaced_keys_change_whose_the_waiting_payments_are() -> None:
-    lab = Lab()
-    old = waits(lab, lab.transfer(BANK), OLD, BANK)
-    new = waits(lab, lab.transfer(BANK), NEW, UNKNOWN_BANK)
-    other = waits(lab, lab.transfer(2), 2, 2)
-    common = lab.transfer(BANK)
+def test_key_replacement_reassigns_pending_payments() -> None:
+    network = ReplicaNetwork()
+    old_key_payment = add_pending(network, network.transfer(BANK), OLD, BANK)
+    new_key_payment = add_pending(network, network.transfer(BANK), NEW, UNKNOWN_BANK)
+    unrelated = add_pending(network, network.transfer(2), 2, 2)
+    template = network.transfer(BANK)
     rotation = ReplaceKeys(
-        common.chain, common.lane, common.account, common.id, common.valid_until_ms,
-        common.payload_root, common.account, (spend_public(NEW),), 1,
+        template.chain, template.lane, template.account, template.id, template.valid_until_ms,
+        template.payload_root, template.account, (derive_spend_public_key(NEW),), 1,
     )  # fmt: skip
-    assert lab.answer(0, lab.sign(rotation, OLD)).state == "final"
-    assert (old.bank, new.bank, other.bank) == (UNKNOWN_BANK, BANK, 2)
-    assert lab.core(3).pool.heads().keys() == {UNKNOWN_BANK, BANK, 2}
+    assert network.submit_one(0, network.sign(rotation, OLD)).state == "final"
+    assert (old_key_payment.bank, new_key_payment.bank, unrelated.bank) == (UNKNOWN_BANK, BANK, 2)
+    assert network.get_replica(3).pool.oldest_by_bank().keys() == {UNKNOWN_BANK, BANK, 2}
 
 
-def test_an_accounts_first_payment_is_its_banks_once_the_account_is_open() -> None:
-    lab = Lab()
-    account = account_id(lab.purse.chain, ParticipantId(BANK), 1)
-    early = waits(lab, lab.transfer(BANK, account=account), NEW, UNKNOWN_BANK)
-    common = lab.transfer(BANK)
+def test_opening_account_assigns_pending_payment_to_bank() -> None:
+    network = ReplicaNetwork()
+    account = account_id(network.purse.chain, ParticipantId(BANK), 1)
+    early = add_pending(network, network.transfer(BANK, account=account), NEW, UNKNOWN_BANK)
+    template = network.transfer(BANK)
     opening = OpenAccount(
-        common.chain, common.lane, common.account, common.id, common.valid_until_ms,
-        common.payload_root, (spend_public(NEW),), 1, 0, bytes(16),
+        template.chain, template.lane, template.account, template.id, template.valid_until_ms,
+        template.payload_root, (derive_spend_public_key(NEW),), 1, 0, bytes(16),
     )  # fmt: skip
-    assert lab.answer(0, lab.sign(opening, OLD)).state == "final"
+    assert network.submit_one(0, network.sign(opening, OLD)).state == "final"
     assert early.bank == BANK
 
 
-def test_what_is_filed_anew_keeps_its_place_in_line_and_its_room() -> None:
+def test_reassigned_transaction_keeps_order_and_moves_quota() -> None:
     pool = Mempool(ME)
-    first, second, third = (waiting(bank) for bank in (1, 2, 1))
-    for each in (first, second, third):
-        pool.add(each)
-    room = pool.room_of_bank(1), pool.room_of_bank(2)
-    pool.file(first, 2)
-    pool.file(first, 2)
-    assert pool.heads() == {1: (third.body.body_id, 3), 2: (first.body.body_id, 1)}
-    assert (pool.room_of_bank(1), pool.room_of_bank(2)) == (room[0] + 1, room[1] - 1)
-    pool.claim([second.body.body_id])
-    pool.file(second, 1)
-    assert pool.heads()[1] == (third.body.body_id, 3), "it is in a proposal"
-    pool.put_back()
-    assert pool.heads()[1] == (second.body.body_id, 2)
-    pool.remove([each.body.body_id for each in (first, second, third)])
-    assert (pool.ready, pool.heads()) == (0, {})
+    first, second, third = (build_pending(bank) for bank in (1, 2, 1))
+    for pending in (first, second, third):
+        pool.add(pending)
+    capacity = pool.remaining_bank_capacity(1), pool.remaining_bank_capacity(2)
+    pool.reassign_bank(first, 2)
+    pool.reassign_bank(first, 2)
+    assert pool.oldest_by_bank() == {1: (third.body.body_id, 3), 2: (first.body.body_id, 1)}
+    assert (pool.remaining_bank_capacity(1), pool.remaining_bank_capacity(2)) == (
+        capacity[0] + 1,
+        capacity[1] - 1,
+    )
+    pool.mark_proposed([second.body.body_id])
+    pool.reassign_bank(second, 1)
+    assert pool.oldest_by_bank()[1] == (third.body.body_id, 3), "it is in a proposal"
+    pool.requeue_proposed()
+    assert pool.oldest_by_bank()[1] == (second.body.body_id, 2)
+    pool.remove([pending.body.body_id for pending in (first, second, third)])
+    assert (pool.proposable_count, pool.oldest_by_bank()) == (0, {})

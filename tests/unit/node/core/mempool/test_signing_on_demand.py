@@ -8,104 +8,110 @@ from tallystick.network.wire.vote_signing import Phase
 from tallystick.node.core.events import Wait
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.messages import Forward, Held
-from tests.unit.node.core.lab import Lab
+from tests.unit.node.core.lab import ReplicaNetwork
 
 
-def batches(lab: Lab, node: int) -> int:
-    return len(list(lab.box(node).store.scan(schema.BATCH)))
+def count_batch_rows(network: ReplicaNetwork, node: int) -> int:
+    return len(list(network.get_node(node).store.scan(schema.BATCH)))
 
 
-def signed(lab: Lab, node: int) -> int:
-    return sum(isinstance(said, Held) for said in lab.said_bodies(node))
+def count_acknowledgements(network: ReplicaNetwork, node: int) -> int:
+    return sum(isinstance(message, Held) for message in network.sent_body_messages(node))
 
 
-def prepared(lab: Lab, node: int) -> int:
-    votes = [said for said in lab.said(node) if isinstance(said, Vote)]
+def count_prepares(network: ReplicaNetwork, node: int) -> int:
+    votes = [
+        message for message in network.sent_consensus_messages(node) if isinstance(message, Vote)
+    ]
     return sum(vote.phase == Phase.PREPARE for vote in votes)
 
 
-def test_nobody_signs_for_a_payment_whose_client_waits_for_its_receipt() -> None:
-    lab = Lab()
-    assert lab.answer(1, lab.pay()).state == "final"
-    assert [signed(lab, node) for node in range(4)] == [0] * 4
+def test_wait_for_final_needs_no_acknowledgements() -> None:
+    network = ReplicaNetwork()
+    assert network.submit_one(1, network.pay()).state == "final"
+    assert [count_acknowledgements(network, node) for node in range(4)] == [0] * 4
 
 
-def test_members_sign_for_a_payment_whose_client_waits_for_acceptance() -> None:
-    lab = Lab()
-    assert lab.answer(1, lab.pay(), Wait.ACCEPTED).state == "accepted"
-    assert [signed(lab, node) for node in (0, 2, 3)] == [1] * 3
+def test_wait_for_accepted_collects_acknowledgements() -> None:
+    network = ReplicaNetwork()
+    assert network.submit_one(1, network.pay(), Wait.ACCEPTED).state == "accepted"
+    assert [count_acknowledgements(network, node) for node in (0, 2, 3)] == [1] * 3
 
 
-def test_a_client_that_asks_for_acceptance_later_has_its_payment_handed_on_again() -> None:
+def test_later_wait_for_accepted_forwards_payment_again() -> None:
     """With two of four validators running, nothing is ordered, but two acknowledgements are enough
     for acceptance.
     """
-    lab = Lab(running=(1, 2))
-    raw = lab.pay()
-    lab.submit(1, raw, wait=Wait.FINAL)
-    assert signed(lab, 2) == 0
-    token = lab.submit(1, raw, wait=Wait.ACCEPTED)
-    lab.pass_time(10)
-    assert lab.told[token][0].state == "accepted"
-    asked = [said.sign for said in lab.said_bodies(1) if isinstance(said, Forward)]
-    assert asked == [False, True]
-    assert batches(lab, 1) == 1, "the row of the first batch has served its time"
+    network = ReplicaNetwork(running=(1, 2))
+    raw = network.pay()
+    network.submit(1, raw, wait=Wait.FINAL)
+    assert count_acknowledgements(network, 2) == 0
+    token = network.submit(1, raw, wait=Wait.ACCEPTED)
+    network.advance_time(10)
+    assert network.replies[token][0].state == "accepted"
+    sign_flags = [
+        message.sign for message in network.sent_body_messages(1) if isinstance(message, Forward)
+    ]
+    assert sign_flags == [False, True]
+    assert count_batch_rows(network, 1) == 1, "the row of the first batch has served its time"
 
 
-def test_a_batch_that_nobody_asked_to_sign_for_needs_no_write_of_its_own() -> None:
-    lab = Lab(running=(1,))
-    raw = lab.pay()
-    lab.say_bodies(2, 1, Forward((raw,), sign=False))
-    assert body_id(raw) in lab.core(1).pool
-    assert batches(lab, 1) == 0
-    lab.crash(1)
-    lab.start(1)
-    lab.settle()
-    assert body_id(raw) not in lab.core(1).pool, "nothing had been said about it"
+def test_unsigned_batch_is_not_persisted_alone() -> None:
+    network = ReplicaNetwork(running=(1,))
+    raw = network.pay()
+    network.deliver_bodies(2, 1, Forward((raw,), sign=False))
+    assert body_id(raw) in network.get_replica(1).pool
+    assert count_batch_rows(network, 1) == 0
+    network.crash(1)
+    network.start(1)
+    network.run_until_idle()
+    assert body_id(raw) not in network.get_replica(1).pool, "nothing had been said about it"
 
 
-def test_a_signature_for_other_payments_takes_the_row_along() -> None:
-    lab = Lab(running=(1,))
-    first, second = lab.pay(), lab.pay()
-    lab.say_bodies(2, 1, Forward((first,), sign=False))
-    lab.say_bodies(3, 1, Forward((second,)))
-    assert batches(lab, 1) == 2
-    lab.crash(1)
-    lab.start(1)
-    lab.settle()
-    assert body_id(first) in lab.core(1).pool
+def test_acknowledgement_also_persists_unsigned_batches() -> None:
+    network = ReplicaNetwork(running=(1,))
+    first, second = network.pay(), network.pay()
+    network.deliver_bodies(2, 1, Forward((first,), sign=False))
+    network.deliver_bodies(3, 1, Forward((second,)))
+    assert count_batch_rows(network, 1) == 2
+    network.crash(1)
+    network.start(1)
+    network.run_until_idle()
+    assert body_id(first) in network.get_replica(1).pool
 
 
-def test_who_is_asked_to_sign_for_what_it_holds_in_memory_writes_it_first() -> None:
-    lab = Lab(running=(1,))
-    raw = lab.pay()
-    lab.say_bodies(2, 1, Forward((raw,), sign=False))
-    lab.box(1).held = []
-    lab.say_bodies(2, 1, Forward((raw,)))
-    assert signed(lab, 1) == 0, "its row is not on the disk yet"
-    lab.disk_goes_on(1)
-    assert signed(lab, 1) == 1
-    assert batches(lab, 1) == 1
+def test_batch_is_persisted_before_acknowledgement() -> None:
+    network = ReplicaNetwork(running=(1,))
+    raw = network.pay()
+    network.deliver_bodies(2, 1, Forward((raw,), sign=False))
+    network.get_node(1).held = []
+    network.deliver_bodies(2, 1, Forward((raw,)))
+    assert count_acknowledgements(network, 1) == 0, "its row is not on the disk yet"
+    network.resume_disk(1)
+    assert count_acknowledgements(network, 1) == 1
+    assert count_batch_rows(network, 1) == 1
 
 
-def test_a_vote_takes_along_the_bodies_that_it_is_for() -> None:
+def test_vote_is_persisted_with_its_transactions() -> None:
     """Pending transactions are stored in the same write as the vote, so a node that sent PREPARE
     still has the block's transactions after a crash.
     """
-    lab = Lab()
-    voter = next(node for node in range(4) if not lab.core(node).leads and node != 1)
-    before, lab.box(voter).held = prepared(lab, voter), []
-    lab.submit(1, lab.pay(), wait=Wait.FINAL)
-    assert prepared(lab, voter) == before
-    batch = next(batch for batch, _ in lab.box(voter).held or [] if batch.guard is not None)
+    network = ReplicaNetwork()
+    voter = next(node for node in range(4) if not network.get_replica(node).leads and node != 1)
+    prepares_before, network.get_node(voter).held = count_prepares(network, voter), []
+    network.submit(1, network.pay(), wait=Wait.FINAL)
+    assert count_prepares(network, voter) == prepares_before
+    batch = next(
+        batch for batch, _ in network.get_node(voter).held or [] if batch.guard is not None
+    )
     assert any(key.startswith(schema.PENDING) for key in batch.pairs)
     assert any(key.startswith(schema.BATCH) and row for key, row in batch.pairs.items())
 
 
-def test_nobody_signs_that_it_holds_nothing() -> None:
+def test_empty_batch_is_not_acknowledged() -> None:
     """An empty frame must not cost the receiver a signature and a disk write."""
-    lab = Lab()
-    before = len(lab.sent)
-    lab.say_bodies(2, 1, Forward(()))
-    assert lab.box(1).notes("peer-garbage")
-    assert len(lab.sent) == before
+    network = ReplicaNetwork()
+    sent_before = len(network.sent)
+    network.deliver_bodies(2, 1, Forward(()))
+    assert network.get_node(1).find_traces("peer-garbage")
+    assert len(network.sent) == sent_before

@@ -15,14 +15,17 @@ from tallystick.contracts.execution_cost import work_of
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.events import CheckedBody, Wait
 from tallystick.node.core.mempool.pool import Mempool, PendingTransaction
-from tallystick.node.core.proposals.censorship_detection import UNFAIR_BLOCKS_MAX, Fairness
-from tests.unit.node.core.lab import STEADY, Lab
+from tallystick.node.core.proposals.censorship_detection import (
+    UNFAIR_BLOCKS_MAX,
+    CensorshipDetector,
+)
+from tests.unit.node.core.lab import STEADY, ReplicaNetwork
 
 BUSY = changed(STEADY, view_timeout_ms=600, idle_block_ms=200, block_transactions_max=20)
 
 
 @dataclass
-class Censor:
+class CensoringMempool:
     """A mempool wrapper that censors one bank's transactions, or all transactions if `bank` is
     None.
     """
@@ -30,168 +33,175 @@ class Censor:
     pool: Mempool
     bank: int | None
 
-    def take(self, count: int, work: int) -> list[CheckedBody]:
-        for bank, queue in self.pool._queues().items():
+    def select_for_block(self, count: int, work: int) -> list[CheckedBody]:
+        for bank, queue in self.pool._build_bank_queues().items():
             # claim them, or the leader would propose blocks in a busy loop
             if self.bank in (None, bank):
-                self.pool.claim([each.body.body_id for each in queue])
-        return self.pool.take(count, work)
+                self.pool.mark_proposed([pending.body.body_id for pending in queue])
+        return self.pool.select_for_block(count, work)
 
-    def end_block(self, included, left_out) -> None:
-        self.pool.end_block(included, left_out)
-
-
-def censoring(lab: Lab, leader: int, bank: int | None) -> None:
-    core = lab.core(leader)
-    core.proposing = replace(core.proposing, pool=Censor(core.pool, bank))  # type: ignore[arg-type]
+    def requeue_left_out(self, included, left_out) -> None:
+        self.pool.requeue_left_out(included, left_out)
 
 
-def rounds(lab: Lab, count: int, payers: Sequence[int], at: int = 1) -> None:
+def make_leader_censor(cluster: ReplicaNetwork, leader: int, bank: int | None) -> None:
+    core = cluster.get_replica(leader)
+    core.block_builder = replace(core.block_builder, pool=CensoringMempool(core.pool, bank))  # type: ignore[arg-type]
+
+
+def run_payment_rounds(
+    cluster: ReplicaNetwork, count: int, payers: Sequence[int], at: int = 1
+) -> None:
     for _ in range(count):
         for payer in payers:
-            lab.submit(at, lab.pay(payer=payer, creditor=(payer + 1) % 3), wait=Wait.RECEIVED)
-        lab.pass_time(100)
+            cluster.submit(
+                at, cluster.pay(payer=payer, creditor=(payer + 1) % 3), wait=Wait.RECEIVED
+            )
+        cluster.advance_time(100)
 
 
-def test_a_leader_that_never_serves_one_bank_is_left_and_the_next_one_serves_it() -> None:
-    lab = Lab(parameters=BUSY)
-    lab.submit(1, lab.issue(0), lab.issue(1), lab.issue(2))
-    censoring(lab, 0, bank_of(lab, 1))
-    censored = lab.submit(2, lab.pay(payer=1, creditor=2))
-    rounds(lab, 60, payers=(0,))
-    assert any(note.facts["bank"] == bank_of(lab, 1) for note in lab.box(2).notes("unfair"))
-    assert lab.core(2).status().view == 1
-    assert lab.told[censored][0].state == "final"
+def test_leader_censoring_one_bank_is_replaced() -> None:
+    cluster = ReplicaNetwork(parameters=BUSY)
+    cluster.submit(1, cluster.issue(0), cluster.issue(1), cluster.issue(2))
+    make_leader_censor(cluster, 0, payer_bank(cluster, 1))
+    censored = cluster.submit(2, cluster.pay(payer=1, creditor=2))
+    run_payment_rounds(cluster, 60, payers=(0,))
+    assert any(
+        note.facts["bank"] == payer_bank(cluster, 1)
+        for note in cluster.get_node(2).find_traces("unfair")
+    )
+    assert cluster.get_replica(2).status().view == 1
+    assert cluster.replies[censored][0].state == "final"
 
 
-def bank_of(lab: Lab, payer: int) -> int:
-    account = lab.core(3).ledger.account(lab.root(payer))
+def payer_bank(cluster: ReplicaNetwork, payer: int) -> int:
+    account = cluster.get_replica(3).ledger.account(cluster.root(payer))
     assert account is not None
     return account.participant
 
 
-def test_empty_blocks_while_something_waits_are_no_way_out() -> None:
-    lab = Lab(parameters=BUSY)
-    lab.submit(1, lab.issue(0), lab.issue(1), lab.issue(2))
-    censoring(lab, 0, None)
-    censored = lab.submit(2, lab.pay(payer=1, creditor=2))
-    lab.pass_time(12_000)
-    assert lab.core(2).status().view >= 1
-    assert lab.told[censored][0].state == "final"
+def test_leader_proposing_only_empty_blocks_is_replaced() -> None:
+    cluster = ReplicaNetwork(parameters=BUSY)
+    cluster.submit(1, cluster.issue(0), cluster.issue(1), cluster.issue(2))
+    make_leader_censor(cluster, 0, None)
+    censored = cluster.submit(2, cluster.pay(payer=1, creditor=2))
+    cluster.advance_time(12_000)
+    assert cluster.get_replica(2).status().view >= 1
+    assert cluster.replies[censored][0].state == "final"
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_no_honest_leader_is_left_however_uneven_the_load(seed: int) -> None:
+def test_honest_leader_survives_uneven_load(seed: int) -> None:
     """The run uses small blocks, one bank with heavy traffic, others with light traffic, and
     delayed and reordered messages.
     """
-    draw = Random(seed)
-    lab = Lab(parameters=changed(BUSY, block_transactions_max=draw.choice((2, 3, 8))))
-    lab.submit(1, lab.issue(0), lab.issue(1), lab.issue(2))
+    rng = Random(seed)
+    cluster = ReplicaNetwork(parameters=changed(BUSY, block_transactions_max=rng.choice((2, 3, 8))))
+    cluster.submit(1, cluster.issue(0), cluster.issue(1), cluster.issue(2))
     for _ in range(80):
-        flood = [lab.pay(payer=0, creditor=1, amount_minor=1) for _ in range(draw.randrange(12))]
+        flood = [cluster.pay(payer=0, creditor=1, amount_minor=1) for _ in range(rng.randrange(12))]
         if flood:
-            lab.submit(draw.randrange(4), *flood, wait=Wait.RECEIVED)
+            cluster.submit(rng.randrange(4), *flood, wait=Wait.RECEIVED)
         for payer in (1, 2):
-            if draw.random() < 0.4:
-                lab.submit(draw.randrange(4), lab.pay(payer=payer, creditor=0, amount_minor=1), wait=Wait.RECEIVED)  # fmt: skip
-        lab.cut = {(draw.randrange(4), draw.randrange(1, 4))} if draw.random() < 0.3 else set()
-        lab.pass_time(draw.randrange(150))
-    lab.cut = set()
-    lab.pass_time(4_000)
-    assert [box.notes("unfair") for box in lab.boxes.values()] == [[]] * 4
+            if rng.random() < 0.4:
+                cluster.submit(rng.randrange(4), cluster.pay(payer=payer, creditor=0, amount_minor=1), wait=Wait.RECEIVED)  # fmt: skip
+        cluster.cut = {(rng.randrange(4), rng.randrange(1, 4))} if rng.random() < 0.3 else set()
+        cluster.advance_time(rng.randrange(150))
+    cluster.cut = set()
+    cluster.advance_time(4_000)
+    assert [box.find_traces("unfair") for box in cluster.nodes.values()] == [[]] * 4
 
 
-def test_what_the_leader_cannot_have_heard_yet_is_not_held_against_it() -> None:
+def test_transaction_counts_only_after_leader_could_receive_it() -> None:
     pool = Mempool(NodeId(0))
-    fair = Fairness(pool, 10, 1_000)
-    (body,) = bodies(1)
+    fairness = CensorshipDetector(pool, 10, 1_000)
+    (body,) = make_checked_bodies(1)
     pool.add(PendingTransaction(body, 1, NodeId(0), b""))
-    fair.sent_on(1)
-    assert fair.served_by(()) is None
-    fair.sent_on(0)  # older transactions left no space to forward this one
-    assert fair.served_by(()) is None
-    fair.sent_on(1)
-    assert fair.served_by(()) is None
-    fair.sent_on(1)
-    assert fair.served_by(()) == {}
+    fairness.record_resend(1)
+    assert fairness.latest_arrivals_by_bank(()) is None
+    fairness.record_resend(0)  # older transactions left no space to forward this one
+    assert fairness.latest_arrivals_by_bank(()) is None
+    fairness.record_resend(1)
+    assert fairness.latest_arrivals_by_bank(()) is None
+    fairness.record_resend(1)
+    assert fairness.latest_arrivals_by_bank(()) == {}
 
 
-def overdue(
+def make_overdue_pool(
     banks: int, each: int = 1, transactions_max: int = 10, work_max: int = 1_000
-) -> tuple[Mempool, Fairness]:
+) -> tuple[Mempool, CensorshipDetector]:
     pool = Mempool(NodeId(0))
-    fair = Fairness(pool, transactions_max, work_max)
-    for number, body in enumerate(bodies(banks * each)):
+    fairness = CensorshipDetector(pool, transactions_max, work_max)
+    for number, body in enumerate(make_checked_bodies(banks * each)):
         pool.add(PendingTransaction(body, number % banks, NodeId(0), b""))
     for _ in range(2):
-        fair.sent_on(pool.arrived)
-    return pool, fair
+        fairness.record_resend(pool.arrived)
+    return pool, fairness
 
 
-def test_so_many_blocks_without_the_bank_and_no_fewer() -> None:
-    _, fair = overdue(1)
-    said = [fair.count({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX + 1)]
-    assert said == [None] * UNFAIR_BLOCKS_MAX + [0]
+def test_censorship_is_reported_only_beyond_block_limit() -> None:
+    _, fairness = make_overdue_pool(1)
+    results = [fairness.count_unfair_block({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX + 1)]
+    assert results == [None] * UNFAIR_BLOCKS_MAX + [0]
 
 
-def test_a_bank_that_is_served_with_what_came_before_waits_on_and_with_what_came_later_is_passed_over() -> None:  # fmt: skip
-    pool, fair = overdue(1)
+def test_serving_only_newer_transactions_counts_as_censorship() -> None:  # fmt: skip
+    pool, fairness = make_overdue_pool(1)
     for _ in range(5 * UNFAIR_BLOCKS_MAX):
-        assert fair.count({0: pool.arrived}) is None
-    said = [fair.count({0: pool.arrived + 1}) for _ in range(UNFAIR_BLOCKS_MAX)]
-    assert said[-1] == 0
+        assert fairness.count_unfair_block({0: pool.arrived}) is None
+    results = [fairness.count_unfair_block({0: pool.arrived + 1}) for _ in range(UNFAIR_BLOCKS_MAX)]
+    assert results[-1] == 0
 
 
-def test_a_deadline_that_passes_does_not_pay_what_is_owed() -> None:
-    pool, fair = overdue(1, each=2)
+def test_expired_transaction_does_not_reset_count() -> None:
+    pool, fairness = make_overdue_pool(1, each=2)
     for _ in range(UNFAIR_BLOCKS_MAX):
-        fair.count({7: 99})
+        fairness.count_unfair_block({7: 99})
     pool.remove([next(iter(pool._all))])
-    assert fair.count({7: 99}) == 0
+    assert fairness.count_unfair_block({7: 99}) == 0
 
 
-def test_service_pays_what_is_owed_and_the_next_in_line_begins_anew() -> None:
-    pool, fair = overdue(1, each=2)
-    assert {fair.count({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX)} == {None}
+def test_serving_bank_resets_count() -> None:
+    pool, fairness = make_overdue_pool(1, each=2)
+    assert {fairness.count_unfair_block({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX)} == {None}
     pool.remove([next(iter(pool._all))])
-    said = [fair.count({0: 1})]
-    said += [fair.count({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX)]
-    assert said == [None] * UNFAIR_BLOCKS_MAX + [0]
+    results = [fairness.count_unfair_block({0: 1})]
+    results += [fairness.count_unfair_block({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX)]
+    assert results == [None] * UNFAIR_BLOCKS_MAX + [0]
 
 
-def test_another_view_begins_with_a_clean_sheet() -> None:
-    pool, fair = overdue(1)
-    assert {fair.count({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX)} == {None}
-    fair.view_entered()
-    assert fair.served_by(()) is None
+def test_new_view_resets_count() -> None:
+    pool, fairness = make_overdue_pool(1)
+    assert {fairness.count_unfair_block({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX)} == {None}
+    fairness.on_view_entered()
+    assert fairness.latest_arrivals_by_bank(()) is None
     for _ in range(2):
-        fair.sent_on(pool.arrived)
-    said = [fair.count({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX + 1)]
-    assert said == [None] * UNFAIR_BLOCKS_MAX + [0]
+        fairness.record_resend(pool.arrived)
+    results = [fairness.count_unfair_block({7: 99}) for _ in range(UNFAIR_BLOCKS_MAX + 1)]
+    assert results == [None] * UNFAIR_BLOCKS_MAX + [0]
 
 
-def test_more_banks_than_a_block_has_room_for_are_not_counted() -> None:
-    _, fair = overdue(3, transactions_max=2)
-    assert {fair.count({7: 99}) for _ in range(40)} == {None}
-    _, fair = overdue(3, work_max=5 * work_of(bodies(1)[0].transaction))
-    assert {fair.count({7: 99}) for _ in range(40)} == {None}
+def test_censorship_is_not_counted_if_banks_exceed_block_capacity() -> None:
+    _, fairness = make_overdue_pool(3, transactions_max=2)
+    assert {fairness.count_unfair_block({7: 99}) for _ in range(40)} == {None}
+    _, fairness = make_overdue_pool(3, work_max=5 * work_of(make_checked_bodies(1)[0].transaction))
+    assert {fairness.count_unfair_block({7: 99}) for _ in range(40)} == {None}
 
 
-_LAB: list[Lab] = []
+_CLUSTER_CACHE: list[ReplicaNetwork] = []
 
 
-def bodies(count: int) -> list[CheckedBody]:
+def make_checked_bodies(count: int) -> list[CheckedBody]:
     """Return `count` valid, verified payments."""
-    if not _LAB:
-        _LAB.append(Lab(running=()))
-    lab = _LAB[0]
-    found = [lab.bodies.check(lab.pay()) for _ in range(count)]
-    assert all(isinstance(body, CheckedBody) for body in found)
-    return found  # type: ignore[return-value]
+    if not _CLUSTER_CACHE:
+        _CLUSTER_CACHE.append(ReplicaNetwork(running=()))
+    cluster = _CLUSTER_CACHE[0]
+    checked = [cluster.bodies.check(cluster.pay()) for _ in range(count)]
+    assert all(isinstance(body, CheckedBody) for body in checked)
+    return checked  # type: ignore[return-value]
 
 
-_MANY: list[CheckedBody] = []
+_BODY_CACHE: list[CheckedBody] = []
 
 
 @settings(max_examples=150, deadline=None)
@@ -200,23 +210,25 @@ _MANY: list[CheckedBody] = []
     st.integers(1, 12),
     st.integers(1, 60),
 )
-def test_an_honest_block_holds_the_oldest_something_of_every_bank_and_each_banks_oldest_first(
+def test_honest_block_takes_oldest_transactions_of_every_bank(
     banks: list[int], room: int, work_max: int
 ) -> None:
-    if not _MANY:
-        _MANY.extend(bodies(40))
+    if not _BODY_CACHE:
+        _BODY_CACHE.extend(make_checked_bodies(40))
     pool = Mempool(NodeId(0))
-    waiting = list(zip(banks, _MANY, strict=False))
-    for bank, body in waiting:
+    pending = list(zip(banks, _BODY_CACHE, strict=False))
+    for bank, body in pending:
         pool.add(PendingTransaction(body, bank, NodeId(0), b""))
-    taken = pool.take(room, work_max)
+    taken = pool.select_for_block(room, work_max)
     ids = {body.body_id for body in taken}
-    assert waiting[0][1].body_id in ids
-    cost = work_of(_MANY[0].transaction)
-    present = sorted(set(banks))
-    if room >= len(present) and work_max >= cost * len(present):
-        assert {bank for bank, body in waiting if body.body_id in ids} == set(present)
-    for bank in present:
-        mine = [body.body_id for each, body in waiting if each == bank]
-        count = sum(body_id in ids for body_id in mine)
-        assert {body_id for body_id in mine if body_id in ids} == set(mine[:count])
+    assert pending[0][1].body_id in ids
+    cost = work_of(_BODY_CACHE[0].transaction)
+    distinct_banks = sorted(set(banks))
+    if room >= len(distinct_banks) and work_max >= cost * len(distinct_banks):
+        assert {bank for bank, body in pending if body.body_id in ids} == set(distinct_banks)
+    for bank in distinct_banks:
+        bank_body_ids = [body.body_id for body_bank, body in pending if body_bank == bank]
+        count = sum(body_id in ids for body_id in bank_body_ids)
+        assert {body_id for body_id in bank_body_ids if body_id in ids} == set(
+            bank_body_ids[:count]
+        )

@@ -13,20 +13,23 @@ from tallystick.node.core.replica import Replica
 KEYS = [bls.SecretKey(bytes([0x21 + node]) * 32) for node in range(10)]
 
 
-def entry(node: int) -> CheckpointKey:
+def checkpoint_key_entry(node: int) -> CheckpointKey:
     """Return a validator's checkpoint key with its proof of possession, for genesis or a later
     change.
     """
     return CheckpointKey(NodeId(node), KEYS[node].public_key, KEYS[node].prove_possession())
 
 
-def keyed(genesis: Genesis) -> Genesis:
+def with_checkpoint_keys(genesis: Genesis) -> Genesis:
     """Return `genesis` with a checkpoint key for each validator."""
-    return replace(genesis, checkpoint_keys=tuple(entry(each.id) for each in genesis.members))
+    return replace(
+        genesis,
+        checkpoint_keys=tuple(checkpoint_key_entry(member.id) for member in genesis.members),
+    )
 
 
-def make(*parts: object) -> Replica:
+def make_signing_replica(*args: object) -> Replica:
     """Return a replica that signs checkpoints."""
-    replica = Replica(*parts)  # type: ignore[arg-type]
+    replica = Replica(*args)  # type: ignore[arg-type]
     replica.checkpoints.signer = KEYS[replica.me]
     return replica

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRun, GivenRun
+from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse, BlockRun
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger.ledger import Ledger
@@ -18,53 +18,53 @@ from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import prune
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import STEADY, Lab
-from tests.unit.node.maintenance.stage import grown, stored
+from tests.unit.node.core.lab import STEADY, ReplicaNetwork
+from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows
 
 
 @pytest.fixture(scope="module")
-def lab() -> Lab:
+def cluster() -> ReplicaNetwork:
     """Return a network with payments followed by enough idle time that the first blocks can be
     pruned.
     """
-    lab = grown(replace(STEADY, max_validity_ms=70_000))
-    lab.pass_time(560_000)
-    return lab
+    cluster = build_populated_cluster(replace(STEADY, max_validity_ms=70_000))
+    cluster.advance_time(560_000)
+    return cluster
 
 
-def run_at(ledger: Ledger, first: int) -> BlockRun:
-    given = msgspec.msgpack.decode(run_from(ledger, first), type=GivenRun)
-    assert given.height == ledger.height
-    return BLOCK_RUN.decode(bytes(given.run))
+def fetch_block_range(ledger: Ledger, first: int) -> BlockRun:
+    response = msgspec.msgpack.decode(run_from(ledger, first), type=BlockRangeResponse)
+    assert response.height == ledger.height
+    return BLOCK_RUN.decode(bytes(response.run))
 
 
-def test_a_run_ends_with_a_certificate_of_its_own_at_its_bound_in_blocks_or_bytes(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch
+def test_block_range_ends_with_certificate_at_size_limit(
+    cluster: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ledger = lab.core(0).ledger
-    monkeypatch.setattr(block_ranges, "RUN_BLOCKS", 5)
-    run = run_at(ledger, 2)
+    ledger = cluster.get_replica(0).ledger
+    monkeypatch.setattr(block_ranges, "RANGE_BLOCKS_MAX", 5)
+    run = fetch_block_range(ledger, 2)
     assert [block.header.height for block in run.blocks] == [2, 3, 4, 5, 6]
     assert run.certificate.height == run.blocks[-1].header.height
-    monkeypatch.setattr(block_ranges, "RUN_BYTES", 1)
-    assert len(run_at(ledger, 2).blocks) == 1
+    monkeypatch.setattr(block_ranges, "RANGE_BYTES_MAX", 1)
+    assert len(fetch_block_range(ledger, 2).blocks) == 1
 
 
-def test_above_the_last_block_there_is_nothing_yet(lab: Lab) -> None:
-    ledger = lab.core(0).ledger
-    given = msgspec.msgpack.decode(run_from(ledger, ledger.height + 1), type=GivenRun)
-    assert (given.height, bytes(given.run)) == (ledger.height, msgspec.msgpack.encode(None))
+def test_range_above_last_block_is_empty(cluster: ReplicaNetwork) -> None:
+    ledger = cluster.get_replica(0).ledger
+    response = msgspec.msgpack.decode(run_from(ledger, ledger.height + 1), type=BlockRangeResponse)
+    assert (response.height, bytes(response.run)) == (ledger.height, msgspec.msgpack.encode(None))
 
 
-def test_blocks_that_were_pruned_are_refused_until_their_archive_is_put_back(
-    lab: Lab, tmp_path: Path
-) -> None:
-    store, archive = MemoryStore(stored(lab)), Archive(tmp_path)
-    first = prune(store, lab.genesis, archive).first
-    with pytest.raises(Refused) as refused:
-        run_from(Ledger(lab.genesis, store), first - 1)
-    assert refused.value.reason is RejectReason.BELOW_SNAPSHOT
-    assert refused.value.facts == {"whole_from": first}
-    assert run_at(Ledger(lab.genesis, store), first).blocks[0].header.height == first
-    restore_blocks(store, lab.genesis, archive, check_vote=lab.keys.verify)
-    assert run_at(Ledger(lab.genesis, store), 1) == run_at(lab.core(0).ledger, 1)
+def test_pruned_blocks_are_refused_until_restored(cluster: ReplicaNetwork, tmp_path: Path) -> None:
+    store, archive = MemoryStore(read_stored_rows(cluster)), Archive(tmp_path)
+    first = prune(store, cluster.genesis, archive).first
+    with pytest.raises(Refused) as raised:
+        run_from(Ledger(cluster.genesis, store), first - 1)
+    assert raised.value.reason is RejectReason.BELOW_SNAPSHOT
+    assert raised.value.facts == {"whole_from": first}
+    assert fetch_block_range(Ledger(cluster.genesis, store), first).blocks[0].header.height == first
+    restore_blocks(store, cluster.genesis, archive, check_vote=cluster.keys.verify)
+    assert fetch_block_range(Ledger(cluster.genesis, store), 1) == fetch_block_range(
+        cluster.get_replica(0).ledger, 1
+    )

@@ -4,40 +4,42 @@ trees are evicted from the cache.
 
 import pytest
 
-from tallystick.network.proofs.receipts import BUNDLE, receipt_of
+from tallystick.network.proofs.receipts import BUNDLE, build_receipt
 from tallystick.network.wire.errors import InvariantError
-from tests.unit.node.core.lab import Lab
+from tests.unit.node.core.lab import ReplicaNetwork
 
 PAYMENTS = 21
 
 
 @pytest.fixture
-def lab() -> Lab:
+def cluster() -> ReplicaNetwork:
     """Return a network with a block of many payments, followed by one more block."""
-    lab = Lab()
-    lab.answer(0, lab.issue(amount_minor=20_000))
-    lab.submit(0, *[lab.pay(amount_minor=1) for _ in range(PAYMENTS)])
-    lab.settle()
-    lab.answer(0, lab.pay(amount_minor=1))
-    return lab
+    cluster = ReplicaNetwork()
+    cluster.submit_one(0, cluster.issue(amount_minor=20_000))
+    cluster.submit(0, *[cluster.pay(amount_minor=1) for _ in range(PAYMENTS)])
+    cluster.run_until_idle()
+    cluster.submit_one(0, cluster.pay(amount_minor=1))
+    return cluster
 
 
-def test_a_bundle_holds_what_single_receipts_say(lab: Lab) -> None:
-    reader, height = lab.core(0).reader, lab.core(0).ledger.height - 1
-    bodies = lab.core(0).ledger.block(height).bodies  # type: ignore[union-attr]
+def test_bundle_matches_individual_receipts(cluster: ReplicaNetwork) -> None:
+    reader, height = cluster.get_replica(0).reader, cluster.get_replica(0).ledger.height - 1
+    bodies = cluster.get_replica(0).ledger.block(height).bodies  # type: ignore[union-attr]
     assert len(bodies) == PAYMENTS
     for _ in ("with the trees of its making", "rebuilt from the stored block"):
-        for asked in (range(PAYMENTS), (0, 7, 8, PAYMENTS - 1), (3,)):
-            bundle = BUNDLE.decode(reader.bundle(height, asked))
-            told = [
-                receipt_of(bodies[index], bundle.block, item)
-                for index, item in zip(asked, bundle.items, strict=True)
+        for indexes in (range(PAYMENTS), (0, 7, 8, PAYMENTS - 1), (3,)):
+            bundle = BUNDLE.decode(reader.build_bundle(height, indexes))
+            receipts = [
+                build_receipt(bodies[index], bundle.block, item)
+                for index, item in zip(indexes, bundle.items, strict=True)
             ]
-            assert told == [reader.receipt(height, index) for index in asked]
-        reader._newest.clear()
+            assert receipts == [reader.receipt(height, index) for index in indexes]
+        reader._recent_blocks.clear()
         reader._proven.clear()
 
 
-def test_a_bundle_of_a_transaction_that_the_block_has_not_is_our_own_fault(lab: Lab) -> None:
+def test_bundle_with_invalid_index_raises_invariant_error(cluster: ReplicaNetwork) -> None:
     with pytest.raises(InvariantError):
-        lab.core(0).reader.bundle(lab.core(0).ledger.height - 1, (PAYMENTS,))
+        cluster.get_replica(0).reader.build_bundle(
+            cluster.get_replica(0).ledger.height - 1, (PAYMENTS,)
+        )

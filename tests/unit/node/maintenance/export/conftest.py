@@ -10,41 +10,41 @@ from tallystick.node.maintenance.export import working_ledger
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.unit.node.maintenance.export.histories import (
     FORMAT_1_EXPORT,
-    Source,
-    Story,
-    certified,
-    export,
+    MemoryBlockSource,
+    ThreeDayHistory,
+    certify_blocks,
+    run_export,
 )
 
 
 @pytest.fixture(scope="session")
-def story() -> Story:
-    return Story()
+def history() -> ThreeDayHistory:
+    return ThreeDayHistory()
 
 
 @pytest.fixture(scope="session")
-def records(story: Story) -> list[BlockRecord]:
-    return certified(story.play)
+def records(history: ThreeDayHistory) -> list[BlockRecord]:
+    return certify_blocks(history.builder)
 
 
 @pytest.fixture(scope="session")
-def original(records: list[BlockRecord], tmp_path_factory: pytest.TempPathFactory) -> Path:
+def original_export(records: list[BlockRecord], tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the story's export, in a folder whose name needs quoting in SQL and in globs."""
     folder = tmp_path_factory.mktemp("audit") / "the bank's [2024] export"
-    export(folder, Source(records))
+    run_export(folder, MemoryBlockSource(records))
     return folder
 
 
 @pytest.fixture
-def folder(original: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def folder(original_export: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return a copy of the export. Temporary ledgers are kept in memory, which is faster."""
-    monkeypatch.setattr(working_ledger, "scratch_in", lambda *_: MemoryStore())
-    return shutil.copytree(original, tmp_path / "export")
+    monkeypatch.setattr(working_ledger, "create_scratch_store", lambda *_: MemoryStore())
+    return shutil.copytree(original_export, tmp_path / "export")
 
 
 @pytest.fixture(scope="session")
 def mixed_export(records: list[BlockRecord], tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the story's export, whose first day a release wrote in format 1."""
     folder = shutil.copytree(FORMAT_1_EXPORT, tmp_path_factory.mktemp("mixed") / "export")
-    export(folder, Source(records))
+    run_export(folder, MemoryBlockSource(records))
     return folder

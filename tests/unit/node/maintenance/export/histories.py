@@ -26,47 +26,59 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.ledger_actions import row
-from tests.vectors.levels.play import ALDER, BIRCH, GOVERNOR, START_MS, Play, genesis, vote_key
-from tests.vectors.levels.queues import FOR_CUSTOMER, UNFUNDED, Queueing
+from tests.ledger_actions import limit_row
+from tests.vectors.levels.play import (
+    ALDER,
+    BIRCH,
+    GOVERNOR,
+    START_MS,
+    HistoryBuilder,
+    genesis,
+    vote_key,
+)
+from tests.vectors.levels.queues import FOR_CUSTOMER, UNFUNDED, QueueScenario
 from tests.vectors.levels.scenario import Scenario
 
 FIRST, SECOND, THIRD, FOURTH = (date(2024, 10, day) for day in (4, 5, 6, 7))
 FORMAT_1_EXPORT = Path(__file__).with_name("format_1")
-"""The first day of `Story`, as the last release with format 1 exported it. Never regenerate it."""
+"""The first day of `ThreeDayHistory`, as the last release with format 1 exported it. Never
+regenerate it.
+"""
 
 
-def upgrade(play: Play, *levels: int) -> None:
+def upgrade_to(play: HistoryBuilder, *levels: int) -> None:
     for level in levels:
-        until_ms, meaning = play.time_ms + 60_000, level_digest(LEVELS[level])
-        message = ready_message(play.ledger.chain, 0, level, meaning, until_ms)
+        until_ms, digest = play.time_ms + 60_000, level_digest(LEVELS[level])
+        message = ready_message(play.ledger.chain, 0, level, digest, until_ms)
         ready = tuple(
-            Ready(NodeId(at), until_ms, vote_key(0x10 + at).sign(message)) for at in range(4)
+            Ready(NodeId(node), until_ms, vote_key(0x10 + node).sign(message)) for node in range(4)
         )
-        fields = {"level": level, "meaning": meaning, "ready": ready}
-        assert play.block(play.say(RaiseLevel, play.root(GOVERNOR), (1,), **fields)) == [0]
+        fields = {"level": level, "meaning": digest, "ready": ready}
+        assert play.block(
+            play.sign_transaction(RaiseLevel, play.root(GOVERNOR), (1,), **fields)
+        ) == [0]
 
 
-class Story(Queueing):
+class ThreeDayHistory(QueueScenario):
     """Three closed days through all protocol levels. `test_questions` has their totals."""
 
     def __init__(self) -> None:
-        play = Play(1)
+        play = HistoryBuilder(1)
         alder, birch = play.root(ALDER), play.root(BIRCH)
-        play.block(play.issues(birch, 1_000))
-        play.block(play.pays(birch, alder, 100, 3), play.pays(birch, alder, 6_000_000, 3))
-        upgrade(play, 2, 3)
+        play.block(play.issue(birch, 1_000))
+        play.block(play.transfer(birch, alder, 100, 3), play.transfer(birch, alder, 6_000_000, 3))
+        upgrade_to(play, 2, 3)
         Scenario.__init__(self, play)
-        self.expect(self.rules({(1, "EUR"): 5_000, (2, "EUR"): 7_000}))
+        self.expect(self.change_rules({(1, "EUR"): 5_000, (2, "EUR"): 7_000}))
         self.at(0, 23, 50)
         held = self.payment(self.savings, self.bob, 6_000, valid_until_ms=self.now_ms + 1_800_000)
         self.expect((held, "A_PERSON_DECIDES"))
         self.at(1, 0, 5)
         self.expect(self.decide(self.reviewer, held, int(Ruling.LET_GO)))
-        self.expect(self.rules({(1, "EUR"): 10**8}))
-        upgrade(play, 4, 5, 6)
-        self._netting()
-        self._controls()
+        self.expect(self.change_rules({(1, "EUR"): 10**8}))
+        upgrade_to(play, 4, 5, 6)
+        self._run_netting_day()
+        self._run_controls_day()
         self.at(3, 0, 1)
         play.block()
         play.block()
@@ -74,12 +86,12 @@ class Story(Queueing):
     def at(self, day: int, hour: int, minute: int = 0) -> None:
         self.skip_to(START_MS + ((day * 24 + hour) * 60 + minute) * 60_000)
 
-    def _netting(self) -> None:
+    def _run_netting_day(self) -> None:
         alice, bob = self.alice, self.bob
         self.assign_roles()
         self.expect(
-            self.assign_in_bank(self.alder, "settlement-account", alice),
-            self.assign_in_bank(self.birch, "settlement-account", bob),
+            self.assign_bank_role(self.alder, "settlement-account", alice),
+            self.assign_bank_role(self.birch, "settlement-account", bob),
             self.calendar(self.central, self.day(1), self.day(2)),
         )
         self.at(1, 9)
@@ -90,14 +102,14 @@ class Story(Queueing):
         self.expect((self.queue(bob, alice, 45_000), UNFUNDED))
         self.at(1, 15)
         self.expect(self.transfer(bob, alice, 14_000))
-        assert self.play.block(self.play.activates(ALDER, (2, 9), 1, 101)) == [0]
+        assert self.builder.block(self.builder.activate_spare(ALDER, (2, 9), 1, 101)) == [0]
 
-    def _controls(self) -> None:
+    def _run_controls_day(self) -> None:
         alice, bob, carol = self.alice, self.bob, self.carol
         self.at(2, 7, 30)
         self.expect(
-            self.limits(self.compliance, row("sent_amount", 800, action=REPORT)),
-            self.limits(self.birch, row("balance", 500, action=REPORT), holder=carol),
+            self.set_limits(self.compliance, limit_row("sent_amount", 800, action=REPORT)),
+            self.set_limits(self.birch, limit_row("balance", 500, action=REPORT), holder=carol),
             self.link(self.alder, 7, self.savings, self.blocked),
         )
         self.at(2, 8)
@@ -118,39 +130,40 @@ class Story(Queueing):
             (self.authorize(alice, bob, 70), "AWAITING_CAPTURE"),
         )
         self.at(2, 18)
-        self.play.block()  # the last block of the business day
+        self.builder.block()  # the last block of the business day
         self.at(2, 19)
         self.expect(self.transfer(bob, alice, 50))
 
 
 @cache
-def _vote_keys() -> dict[bytes, Any]:
+def _vote_keys_by_public_key() -> dict[bytes, Any]:
     return {key.public_key().public_bytes_raw(): key for key in map(vote_key, range(256))}
 
 
-def certified(play: Play) -> list[BlockRecord]:
+def certify_blocks(play: HistoryBuilder) -> list[BlockRecord]:
     """Return a play's blocks as a node stores them. Every other one has only the next block's
     certificate, where that is possible.
     """
     ledger, checker, records = Ledger(genesis(), MemoryStore()), BodyChecker(genesis()), []
-    for time_ms, raws, _ in play.history.blocks:
-        bodies, parent = [checker.check(bytes.fromhex(raw)) for raw in raws], ledger.link
+    for time_ms, transactions, _ in play.history.blocks:
+        bodies, parent = [checker.check(bytes.fromhex(raw)) for raw in transactions], ledger.link
         layer = ledger.execute(parent, time_ms, ledger.members.ids[0], bodies)
         position = ledger.members.epoch, 0, layer.header.height
         message = vote_message(ledger.chain, 0, *position, Phase.COMMIT, layer.link, parent)
         votes = tuple(
-            CertVote(each.id, _vote_keys()[each.vote_key].sign(message)) for each in ledger.voters
+            CertVote(voter.id, _vote_keys_by_public_key()[voter.vote_key].sign(message))
+            for voter in ledger.voters
         )
         ledger.apply(layer.link, Certificate(Phase.COMMIT, *position, layer.link, parent, votes))
         records.append(layer.record)
-    for at in range(0, len(records) - 1, 2):
-        if records[at].header.epoch == records[at + 1].header.epoch:
-            records[at] = replace(records[at], certificate=records[at + 1].certificate)
+    for index in range(0, len(records) - 1, 2):
+        if records[index].header.epoch == records[index + 1].header.epoch:
+            records[index] = replace(records[index], certificate=records[index + 1].certificate)
     return records
 
 
 @dataclass
-class Source:
+class MemoryBlockSource:
     """A block source in memory. It raises `KeyboardInterrupt` before the block at `crash_at`."""
 
     records: list[BlockRecord]
@@ -169,13 +182,13 @@ class Source:
             yield "memory", record
 
 
-def export(folder: Path, source: Source, through: date = THIRD) -> Exporter:
+def run_export(folder: Path, source: MemoryBlockSource, through: date = THIRD) -> Exporter:
     exporter = Exporter(folder, genesis(), source, through)
     exporter.run()
     return exporter
 
 
-def forge(folder: Path, day: date, table: str, edit: Callable[[list[dict]], object]) -> None:
+def forge_table(folder: Path, day: date, table: str, edit: Callable[[list[dict]], object]) -> None:
     """Edit a table's rows, and update its manifest as a careful forger would."""
     path = folder / f"day={day}" / f"{table}.parquet"
     original = pq.ParquetFile(path).read()

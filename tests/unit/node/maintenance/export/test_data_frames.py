@@ -15,7 +15,7 @@ EXAMPLES = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), re.DOTALL)
 @pytest.mark.slow
 @pytest.mark.parametrize("fixture", ["folder", "mixed_export"])
 @pytest.mark.parametrize("library", ["pandas", "polars"])
-def test_example_gives_the_latest_balances_and_utc_times(
+def test_example_gives_latest_balances_and_utc_times(
     library: str, fixture: str, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     export, variables = request.getfixturevalue(fixture), {}

@@ -13,179 +13,186 @@ from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.maintenance.export import parquet_files
 from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.maintenance.export.mismatch import Mismatch
-from tallystick.node.maintenance.export.tables import DAY_MS, day_of
-from tallystick.node.maintenance.export.verifier import Verifier
+from tallystick.node.maintenance.export.tables import DAY_MS, utc_date
+from tallystick.node.maintenance.export.verifier import ExportVerifier
 from tallystick.node.maintenance.replay.problems import ProblemFound
 from tallystick.node.storage.folder_lock import FolderLock
 from tests.unit.node.maintenance.export.histories import (
     FIRST,
     SECOND,
     THIRD,
-    Source,
-    certified,
-    export,
-    upgrade,
+    MemoryBlockSource,
+    certify_blocks,
+    run_export,
+    upgrade_to,
 )
-from tests.unit.node.maintenance.stage import with_byte
-from tests.vectors.levels.play import Play, genesis
-from tests.vectors.levels.playing import PLAYS
+from tests.unit.node.maintenance.stage import flip_byte
+from tests.vectors.levels.play import HistoryBuilder, genesis
+from tests.vectors.levels.playing import SCENARIOS
 
 
-def contents(folder: Path) -> dict[Path, bytes]:
-    return {each.relative_to(folder): each.read_bytes() for each in folder.glob("day=*/*")}
+def read_export_files(folder: Path) -> dict[Path, bytes]:
+    return {path.relative_to(folder): path.read_bytes() for path in folder.glob("day=*/*")}
 
 
-def written(exporter: Exporter) -> list[object]:
-    return [each.day for each in exporter.written]
+def written_days(exporter: Exporter) -> list[object]:
+    return [manifest.day for manifest in exporter.written]
 
 
-def first_of(records: list[BlockRecord], day: object) -> int:
-    return next(each.header.height for each in records if day_of(each.header.time_ms) == day)
+def first_height_of_day(records: list[BlockRecord], day: object) -> int:
+    return next(
+        record.header.height for record in records if utc_date(record.header.time_ms) == day
+    )
 
 
 @pytest.mark.parametrize("day", [SECOND, THIRD])
-def test_a_crash_costs_only_the_unfinished_day(
+def test_resume_after_crash_redoes_only_unfinished_day(
     folder: Path, records: list[BlockRecord], tmp_path: Path, day: object
 ) -> None:
-    first, new = first_of(records, day), tmp_path / "new"
+    first_height, new_folder = first_height_of_day(records, day), tmp_path / "new"
     with pytest.raises(KeyboardInterrupt):
-        export(new, Source(records, crash_at=first + 4))
-    (new / ".work/scratch/day").mkdir(parents=True)  # as after SIGKILL
-    kept = {each: each.stat().st_mtime_ns for each in new.glob("day=*/*")}
-    source = Source(records)
-    assert (written(export(new, source))[0], source.starts) == (day, [first])
-    assert kept.items() <= {each: each.stat().st_mtime_ns for each in new.glob("day=*/*")}.items()
-    assert contents(new) == contents(folder)
+        run_export(new_folder, MemoryBlockSource(records, crash_at=first_height + 4))
+    (new_folder / ".work/scratch/day").mkdir(parents=True)  # as after SIGKILL
+    mtimes = {path: path.stat().st_mtime_ns for path in new_folder.glob("day=*/*")}
+    source = MemoryBlockSource(records)
+    assert (written_days(run_export(new_folder, source))[0], source.starts) == (day, [first_height])
+    assert (
+        mtimes.items()
+        <= {path: path.stat().st_mtime_ns for path in new_folder.glob("day=*/*")}.items()
+    )
+    assert read_export_files(new_folder) == read_export_files(folder)
 
 
-def test_a_complete_export_reads_no_blocks(folder: Path) -> None:
-    source = Source([])
-    assert (written(export(folder, source)), source.starts) == ([], [])
+def test_complete_export_reads_no_blocks(folder: Path) -> None:
+    source = MemoryBlockSource([])
+    assert (written_days(run_export(folder, source)), source.starts) == ([], [])
 
 
-def test_a_deleted_day_is_written_again(folder: Path, records: list[BlockRecord]) -> None:
-    before = contents(folder)
+def test_deleted_day_is_rewritten(folder: Path, records: list[BlockRecord]) -> None:
+    before = read_export_files(folder)
     shutil.rmtree(folder / f"day={SECOND}")
-    assert written(export(folder, Source(records))) == [SECOND]
-    assert contents(folder) == before
+    assert written_days(run_export(folder, MemoryBlockSource(records))) == [SECOND]
+    assert read_export_files(folder) == before
 
 
 @pytest.mark.parametrize("kept_bytes", [None, 0, 100])
-def test_a_partly_restored_day_is_not_reported_as_exported(
-    folder: Path, kept_bytes: int | None
-) -> None:
+def test_missing_or_truncated_file_fails_export(folder: Path, kept_bytes: int | None) -> None:
     file = folder / f"day={SECOND}/entries.parquet"
     content = file.read_bytes()
     file.unlink()
     if kept_bytes is not None:
         file.write_bytes(content[:kept_bytes])
     with pytest.raises(Mismatch, match=f"day={SECOND}/entries.parquet is missing or truncated"):
-        export(folder, Source([]))
+        run_export(folder, MemoryBlockSource([]))
 
 
-def test_an_export_continues_in_a_copy_of_only_its_days(
+def test_export_resumes_from_day_folders_alone(
     folder: Path, records: list[BlockRecord], tmp_path: Path
 ) -> None:
     copy = tmp_path / "copy"
     shutil.copytree(folder / f"day={FIRST}", copy / f"day={FIRST}")
-    assert written(export(copy, Source(records))) == [SECOND, THIRD]
-    assert contents(copy) == contents(folder)
+    assert written_days(run_export(copy, MemoryBlockSource(records))) == [SECOND, THIRD]
+    assert read_export_files(copy) == read_export_files(folder)
 
 
-def test_a_damaged_saved_state_is_ignored(
+def test_corrupt_saved_state_is_ignored(
     folder: Path, records: list[BlockRecord], tmp_path: Path
 ) -> None:
-    new, source = tmp_path / "new", Source(records)
-    export(new, source, SECOND)
-    (path,) = new.glob(".work/state-*/rows-000000.seg")
-    path.write_bytes(with_byte(path.read_bytes(), 100))
-    assert (written(export(new, source)), source.starts) == ([THIRD], [1, 1])
-    assert contents(new) == contents(folder)
+    new_folder, source = tmp_path / "new", MemoryBlockSource(records)
+    run_export(new_folder, source, SECOND)
+    (path,) = new_folder.glob(".work/state-*/rows-000000.seg")
+    path.write_bytes(flip_byte(path.read_bytes(), 100))
+    assert (written_days(run_export(new_folder, source)), source.starts) == ([THIRD], [1, 1])
+    assert read_export_files(new_folder) == read_export_files(folder)
 
 
-def test_a_source_that_ends_early_closes_only_earlier_days(
+def test_short_source_exports_only_complete_days(
     records: list[BlockRecord], tmp_path: Path
 ) -> None:
     with pytest.raises(ProblemFound, match=f"ends early.*no certified block after {THIRD}"):
-        export(tmp_path, Source(records[:-2]))
-    assert sorted(each.name for each in tmp_path.glob("day=*")) == [f"day={FIRST}", f"day={SECOND}"]
+        run_export(tmp_path, MemoryBlockSource(records[:-2]))
+    assert sorted(path.name for path in tmp_path.glob("day=*")) == [f"day={FIRST}", f"day={SECOND}"]
     with pytest.raises(ProblemFound, match=r"ends early, at block 3: block \d+ is needed"):
-        export(tmp_path, Source(records[:3]))
+        run_export(tmp_path, MemoryBlockSource(records[:3]))
 
 
 @pytest.mark.parametrize("part", ["bodies", "outcomes", "certificate", "header"])
-def test_a_source_that_lies_is_refused(
+def test_forged_source_block_is_refused(
     records: list[BlockRecord], tmp_path: Path, part: str
 ) -> None:
-    true = records[1]
-    lies = {
-        "bodies": true.bodies[:1],
-        "outcomes": true.outcomes[::-1],
-        "certificate": replace(true.certificate, votes=true.certificate.votes[:2]),
-        "header": replace(true.header, time_ms=true.header.time_ms + DAY_MS),
+    genuine = records[1]
+    forged_parts = {
+        "bodies": genuine.bodies[:1],
+        "outcomes": genuine.outcomes[::-1],
+        "certificate": replace(genuine.certificate, votes=genuine.certificate.votes[:2]),
+        "header": replace(genuine.header, time_ms=genuine.header.time_ms + DAY_MS),
     }
-    forged = [records[0], replace(true, **{part: lies[part]}), *records[2:]]
+    forged = [records[0], replace(genuine, **{part: forged_parts[part]}), *records[2:]]
     with pytest.raises(ProblemFound, match=r"^block 2 .*\(in memory\)"):
-        export(tmp_path, Source(forged))
-    assert not contents(tmp_path)
+        run_export(tmp_path, MemoryBlockSource(forged))
+    assert not read_export_files(tmp_path)
 
 
-def test_a_folder_that_is_not_ours_is_refused(folder: Path, tmp_path: Path) -> None:
+def test_foreign_or_locked_folder_is_refused(folder: Path, tmp_path: Path) -> None:
     with pytest.raises(OperationalError, match="is not empty and is not an export"):
-        export(tmp_path, Source([]))
+        run_export(tmp_path, MemoryBlockSource([]))
     with pytest.raises(OperationalError, match="belongs to a different network"):
-        Exporter(folder, replace(genesis(), name="other"), Source([]), THIRD).run()
+        Exporter(folder, replace(genesis(), name="other"), MemoryBlockSource([]), THIRD).run()
     lock = FolderLock(folder / ".work")
     with pytest.raises(OperationalError, match="another export"):
-        export(folder, Source([]))
+        run_export(folder, MemoryBlockSource([]))
     lock.release()
 
 
-def test_rows_leave_memory_in_row_groups(
+def test_rows_are_flushed_in_row_groups(
     records: list[BlockRecord], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(parquet_files, "BATCH_ROWS", 2)
     monkeypatch.setattr(parquet_files, "ROW_GROUP_BYTES", 1_000)
-    export(tmp_path, Source(records), FIRST)
+    run_export(tmp_path, MemoryBlockSource(records), FIRST)
     assert pq.read_metadata(tmp_path / f"day={FIRST}/blocks.parquet").num_row_groups > 2
-    Verifier(tmp_path, genesis()).run()
+    ExportVerifier(tmp_path, genesis()).run()
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", sorted(PLAYS))
-def test_entries_balances_and_supply_agree_in_every_golden_scene(
-    level: int, tmp_path: Path
-) -> None:
-    play = Play(1)
-    upgrade(play, *range(2, level + 1))
-    for scene in PLAYS[level]:
+@pytest.mark.parametrize("level", sorted(SCENARIOS))
+def test_balances_reconcile_in_every_golden_scenario(level: int, tmp_path: Path) -> None:
+    play = HistoryBuilder(1)
+    upgrade_to(play, *range(2, level + 1))
+    for scene in SCENARIOS[level]:
         scene(play)
-    last, accounts = day_of(play.time_ms), dict(play.ledger.accounts)
-    play.wait(DAY_MS)
+    last_day, accounts = utc_date(play.time_ms), dict(play.ledger.accounts)
+    play.advance_time(DAY_MS)
     play.block()
-    export(tmp_path, Source(certified(play)), last)
-    Verifier(tmp_path, genesis(), last).run()
+    run_export(tmp_path, MemoryBlockSource(certify_blocks(play)), last_day)
+    ExportVerifier(tmp_path, genesis(), last_day).run()
     with connect(tmp_path) as database:
 
-        def rows(sql: str) -> set[tuple]:
-            return {each for each in database.execute(sql).fetchall() if any(each[2:])}
+        def query_nonzero_rows(sql: str) -> set[tuple]:
+            return {row for row in database.execute(sql).fetchall() if any(row[2:])}
 
-        database.execute("CREATE TABLE final AS FROM balances WHERE day = ?", [last])
-        assert rows("SELECT account, asset, available_minor FROM final") == {
-            (name.hex(), *held)
-            for name, each in accounts.items()
-            for held in each.balances
-            if held[1]
+        database.execute("CREATE TABLE final AS FROM balances WHERE day = ?", [last_day])
+        assert query_nonzero_rows("SELECT account, asset, available_minor FROM final") == {
+            (account_id.hex(), *balance)
+            for account_id, account in accounts.items()
+            for balance in account.balances
+            if balance[1]
         }
-        assert rows("SELECT account, asset, available_minor, reserved_minor FROM final") == rows(
+        assert query_nonzero_rows(
+            "SELECT account, asset, available_minor, reserved_minor FROM final"
+        ) == query_nonzero_rows(
             "SELECT account, asset, sum(in_minor - out_minor), sum(reserved_change_minor) "
             "FROM entries GROUP BY ALL"
         )
-        assert rows("SELECT account, asset, available_minor + reserved_minor FROM final") == rows(
+        assert query_nonzero_rows(
+            "SELECT account, asset, available_minor + reserved_minor FROM final"
+        ) == query_nonzero_rows(
             "SELECT account, asset, sum(minor) FROM (SELECT payee AS account, asset, moved_minor "
             "AS minor FROM payments UNION ALL SELECT payer, asset, -moved_minor FROM payments) "
             "WHERE account IS NOT NULL GROUP BY ALL"
         )
-        assert rows("SELECT day, asset, supply_minor FROM assets") == rows(
+        assert query_nonzero_rows(
+            "SELECT day, asset, supply_minor FROM assets"
+        ) == query_nonzero_rows(
             "SELECT day, asset, sum(available_minor + reserved_minor) FROM balances GROUP BY ALL"
         )

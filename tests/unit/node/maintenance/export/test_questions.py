@@ -1,4 +1,6 @@
-"""Runs the SQL in the regulator's guide. The answers are worked out from `histories.Story`."""
+"""Runs the SQL in the regulator's guide. The answers are worked out from
+`histories.ThreeDayHistory`.
+"""
 
 import re
 from contextlib import chdir
@@ -11,29 +13,29 @@ import pytest
 from tallystick.cli.audit.query import connect
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.node.maintenance.export.tables import TABLES
-from tallystick.node.maintenance.export.verifier import Verifier
+from tallystick.node.maintenance.export.verifier import ExportVerifier
 from tallystick.services.fraud.history.reader import HistoryOptions, read_history
 from tests.unit.node.maintenance.export.histories import (
     FIRST,
     FOURTH,
     SECOND,
     THIRD,
-    Source,
-    Story,
-    certified,
-    export,
-    upgrade,
+    MemoryBlockSource,
+    ThreeDayHistory,
+    certify_blocks,
+    run_export,
+    upgrade_to,
 )
-from tests.vectors.levels.play import HOUR_MS, START_MS, Play, genesis
-from tests.vectors.levels.queues import TIMED, Queueing
+from tests.vectors.levels.play import HOUR_MS, START_MS, HistoryBuilder, genesis
+from tests.vectors.levels.queues import TIMED, QueueScenario
 
 DOCS = Path(__file__).parents[5] / "docs"
 QUERIES = re.findall(r"```sql\n(.*?)```", (DOCS / "guides/audit-export.md").read_text(), re.DOTALL)
 A, B = "Alder", "Birch"
 
 
-def hour(day: date, number: int) -> datetime:
-    return datetime.fromisoformat(f"{day}T{number:02}:00")
+def at_hour(day: date, hour_of_day: int) -> datetime:
+    return datetime.fromisoformat(f"{day}T{hour_of_day:02}:00")
 
 
 # The payment at 19:00 on the third day is after the close, so its business date is the fourth.
@@ -71,14 +73,14 @@ ANSWERS = {
         (FOURTH, "EUR", B, 9_110, 50, 0, 0, 0),
     ],
     6: [
-        (FIRST, "EUR", B, hour(FIRST, 1), 100),
-        (SECOND, "EUR", A, hour(SECOND, 10), round(100 * 1 / 51, 1)),
-        (SECOND, "EUR", A, hour(SECOND, 11), 100),
-        (SECOND, "EUR", B, hour(SECOND, 11), round(100 * 45 / 59, 1)),
-        (SECOND, "EUR", B, hour(SECOND, 16), 100),
-        (THIRD, "EUR", A, hour(THIRD, 10), 100),
-        (THIRD, "JPY", B, hour(THIRD, 10), 100),
-        (FOURTH, "EUR", B, hour(THIRD, 20), 100),
+        (FIRST, "EUR", B, at_hour(FIRST, 1), 100),
+        (SECOND, "EUR", A, at_hour(SECOND, 10), round(100 * 1 / 51, 1)),
+        (SECOND, "EUR", A, at_hour(SECOND, 11), 100),
+        (SECOND, "EUR", B, at_hour(SECOND, 11), round(100 * 45 / 59, 1)),
+        (SECOND, "EUR", B, at_hour(SECOND, 16), 100),
+        (THIRD, "EUR", A, at_hour(THIRD, 10), 100),
+        (THIRD, "JPY", B, at_hour(THIRD, 10), 100),
+        (FOURTH, "EUR", B, at_hour(THIRD, 20), 100),
     ],
     7: [
         ("EUR", round(10_000 * (57_810**2 + 59_150**2) / 116_960**2), 50.6, 100),
@@ -103,44 +105,50 @@ ANSWERS = {
 
 
 @pytest.mark.parametrize("number", range(1, 11))
-def test_the_guide_answers_question(number: int, original: Path, story: Story) -> None:
+def test_guide_query_returns_expected_rows(
+    number: int, original_export: Path, history: ThreeDayHistory
+) -> None:
     restricted = [
-        (story.savings.hex(), A, "09" * 32, True, "EUR", 10_000 - 6_000 + 20, 0, 0),
-        (story.blocked.hex(), A, "09" * 32, True, None, None, None, 0),
+        (history.savings.hex(), A, "09" * 32, True, "EUR", 10_000 - 6_000 + 20, 0, 0),
+        (history.blocked.hex(), A, "09" * 32, True, None, None, None, 0),
     ]
     assert len(QUERIES) == 10
-    with connect(original) as database:
-        found = database.execute(QUERIES[number - 1]).fetchall()
-    assert found == (ANSWERS | {10: sorted(restricted)})[number]
+    with connect(original_export) as database:
+        rows = database.execute(QUERIES[number - 1]).fetchall()
+    assert rows == (ANSWERS | {10: sorted(restricted)})[number]
 
 
 @pytest.fixture(scope="module")
 def deadlines(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return an export with deadlines, a marker, blocked amounts, and a third day without use."""
-    play = Play(1)
-    upgrade(play, 2, 3, 4, 5, 6)
-    scene = Queueing(play)
-    alice, bob, now_ms = scene.alice, scene.bob, scene.now_ms
-    later = {"earliest_ms": now_ms + 30 * HOUR_MS, "settle_by_ms": now_ms + 31 * HOUR_MS}
-    scene.expect(
-        scene.queue(alice, bob, 1, settle_by_ms=now_ms + HOUR_MS),
-        scene.transfer(alice, bob, 20, settle_by_ms=now_ms + HOUR_MS),
-        scene.queue(alice, bob, 300, priority=2, settle_by_ms=now_ms + 24 * HOUR_MS),
-        (scene.queue(alice, bob, 4_000, **later), TIMED),
-        scene.transfer(alice, scene.alder, 500),
-        scene.transfer(alice, scene.savings, 70, settle_by_ms=now_ms + HOUR_MS),
-        (scene.transfer(alice, alice, 600, payload_root=b"n" * 32), "SAME_ACCOUNT"),
+    play = HistoryBuilder(1)
+    upgrade_to(play, 2, 3, 4, 5, 6)
+    scenario = QueueScenario(play)
+    alice, bob, now_ms = scenario.alice, scenario.bob, scenario.now_ms
+    future_times = {"earliest_ms": now_ms + 30 * HOUR_MS, "settle_by_ms": now_ms + 31 * HOUR_MS}
+    scenario.expect(
+        scenario.queue(alice, bob, 1, settle_by_ms=now_ms + HOUR_MS),
+        scenario.transfer(alice, bob, 20, settle_by_ms=now_ms + HOUR_MS),
+        scenario.queue(alice, bob, 300, priority=2, settle_by_ms=now_ms + 24 * HOUR_MS),
+        (scenario.queue(alice, bob, 4_000, **future_times), TIMED),
+        scenario.transfer(alice, scenario.alder, 500),
+        scenario.transfer(alice, scenario.savings, 70, settle_by_ms=now_ms + HOUR_MS),
+        (scenario.transfer(alice, alice, 600, payload_root=b"n" * 32), "SAME_ACCOUNT"),
     )
-    block = RestrictionFlag.BLOCK_AMOUNT
-    scene.expect(
-        scene.restrict(scene.authority, scene.savings, block, order=1, amount_minor=700),
-        scene.restrict(scene.authority, scene.savings, block, order=2, amount_minor=8, asset="JPY"),
+    block_flag = RestrictionFlag.BLOCK_AMOUNT
+    scenario.expect(
+        scenario.restrict(
+            scenario.authority, scenario.savings, block_flag, order=1, amount_minor=700
+        ),
+        scenario.restrict(
+            scenario.authority, scenario.savings, block_flag, order=2, amount_minor=8, asset="JPY"
+        ),
     )
     for hours in (30, 50, 74):
-        scene.skip_to(now_ms + hours * HOUR_MS)
+        scenario.skip_to(now_ms + hours * HOUR_MS)
         play.block()
     folder = tmp_path_factory.mktemp("deadlines")
-    export(folder, Source(certified(play)))
+    run_export(folder, MemoryBlockSource(certify_blocks(play)))
     return folder
 
 
@@ -156,9 +164,9 @@ def test_only_intraday_deadlines_are_time_specific(deadlines: Path) -> None:
 
 @pytest.mark.slow
 def test_level_7_export_has_both_blocked_assets_after_a_seed_is_replaced(tmp_path: Path) -> None:
-    play = Play(1)
-    upgrade(play, 2, 3, 4, 5, 6, 7)
-    scene, block = Queueing(play), RestrictionFlag.BLOCK_AMOUNT
+    play = HistoryBuilder(1)
+    upgrade_to(play, 2, 3, 4, 5, 6, 7)
+    scene, block = QueueScenario(play), RestrictionFlag.BLOCK_AMOUNT
     savings = scene.savings
     scene.expect(
         scene.restrict(scene.authority, savings, block, order=1, amount_minor=700),
@@ -172,8 +180,8 @@ def test_level_7_export_has_both_blocked_assets_after_a_seed_is_replaced(tmp_pat
     )
     scene.skip_to(scene.now_ms + 25 * HOUR_MS)
     play.block()
-    export(tmp_path, Source(certified(play)), SECOND)
-    verifier = Verifier(tmp_path, genesis(), SECOND)
+    run_export(tmp_path, MemoryBlockSource(certify_blocks(play)), SECOND)
+    verifier = ExportVerifier(tmp_path, genesis(), SECOND)
     verifier.run()
     assert [manifest.day for manifest in verifier.verified] == [FIRST, SECOND]
     with connect(tmp_path) as database:
@@ -187,7 +195,7 @@ def test_markers_do_not_count_as_payments(deadlines: Path) -> None:
         assert [row[3] for row in database.execute(QUERIES[8]).fetchall()] == [1]
 
 
-def test_fraud_history_has_attempts_and_releases_but_no_bookkeeping(deadlines: Path) -> None:
+def test_fraud_history_has_only_attempts_and_releases(deadlines: Path) -> None:
     days = [read_history(deadlines / f"day={day}/payments.parquet") for day in (FIRST, SECOND)]
     rows = [(row.payment.amount_minor, row.payment.went.name) for day in days for row in day]
     assert rows == [
@@ -196,11 +204,13 @@ def test_fraud_history_has_attempts_and_releases_but_no_bookkeeping(deadlines: P
     ]
 
 
-def test_fraud_history_reads_exported_times_as_utc(original: Path, mixed_export: Path) -> None:
+def test_fraud_history_reads_exported_times_as_utc(
+    original_export: Path, mixed_export: Path
+) -> None:
     name, options = f"day={FIRST}/payments.parquet", HistoryOptions(time_zone="Asia/Tokyo")
-    expected = list(read_history(original / name))
+    expected = list(read_history(original_export / name))
     assert expected[-1].payment.time_ms == START_MS + (23 * 60 + 50) * 60_000
-    assert list(read_history(original / name, options)) == expected
+    assert list(read_history(original_export / name, options)) == expected
     assert list(read_history(mixed_export / name, options)) == expected
 
 
@@ -213,7 +223,7 @@ def test_orders_show_each_blocked_amount_once(deadlines: Path) -> None:
     ]
 
 
-def test_concentration_counts_only_the_five_largest_banks() -> None:
+def test_concentration_counts_only_five_largest_banks() -> None:
     with duckdb.connect() as database:
         database.execute(
             "CREATE VIEW payments AS SELECT 'EUR' AS asset, 'settled' AS status, value::TEXT AS "
@@ -223,10 +233,12 @@ def test_concentration_counts_only_the_five_largest_banks() -> None:
         assert database.execute(QUERIES[6]).fetchall() == [("EUR", 2_402, 40, 91)]
 
 
-def test_duckdb_reads_the_files_without_tallystick(original: Path, story: Story) -> None:
-    with chdir(original), duckdb.connect() as database:
-        plain = "SELECT day, sum(reserved_minor) FROM 'day=*/balances.parquet' GROUP BY day ORDER BY day"
-        assert database.execute(plain).fetchall() == [(FIRST, 6_000), (SECOND, 0), (THIRD, 70)]
+def test_duckdb_reads_export_without_tallystick(
+    original_export: Path, history: ThreeDayHistory
+) -> None:
+    with chdir(original_export), duckdb.connect() as database:
+        sql = "SELECT day, sum(reserved_minor) FROM 'day=*/balances.parquet' GROUP BY day ORDER BY day"
+        assert database.execute(sql).fetchall() == [(FIRST, 6_000), (SECOND, 0), (THIRD, 70)]
         database.execute(Path("views.sql").read_text())
         limits = database.execute(
             "SELECT day, bank, account, tier, measure, threshold, action FROM limits "
@@ -235,11 +247,11 @@ def test_duckdb_reads_the_files_without_tallystick(original: Path, story: Story)
         assert limits.fetchall() == [
             (FIRST, None, None, 2, "reviewable_amount", 7_000, "reject"),
             (THIRD, None, None, 2, "sent_amount", 800, "report"),
-            (THIRD, B, story.carol.hex(), None, "balance", 500, "report"),
+            (THIRD, B, history.carol.hex(), None, "balance", 500, "report"),
         ]
 
 
-def test_the_reference_has_every_column_with_its_type() -> None:
+def test_reference_documents_every_column_and_type() -> None:
     shared, *parts = (DOCS / "reference/audit-tables.md").read_text().split("\n### ")
     sections = {part.partition("\n")[0]: part for part in parts}
     for table in TABLES:

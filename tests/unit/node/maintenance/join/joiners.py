@@ -17,11 +17,11 @@ from tallystick.node.core.messages import (
 from tallystick.node.core.proposals.validation import ProposalValidator
 from tallystick.node.core.sync.block_server import CatchUpServer
 from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher
-from tallystick.node.maintenance.peer_client import answers
+from tallystick.node.maintenance.peer_client import is_response_to
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import Lab
+from tests.unit.node.core.lab import ReplicaNetwork
 
-SAME = (
+IDENTICAL_TABLES = (
     schema.ACCOUNT,
     schema.RECORD,
     schema.TAKEN,
@@ -32,82 +32,90 @@ SAME = (
 )
 """Tables that must be byte-identical in a joined ledger and a fully executed one."""
 
-Spoil = Callable[[CatchUpMessage, CatchUpMessage], CatchUpMessage | None]
+ResponseTamperer = Callable[[CatchUpMessage, CatchUpMessage], CatchUpMessage | None]
 """Maps (request, honest response) to a malicious validator's response."""
 
 
-def honest(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage | None:
-    return answer
+def keep_response(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage | None:
+    return response
 
 
-class Members:
+class FakeSnapshotSources:
     """A `fetching.SnapshotSources` that serves test ledgers with the real server code. Its clock
     advances only while the caller waits.
     """
 
-    def __init__(self, lab: Lab, nodes: tuple[int, ...] = (0, 1, 2), **spoil: Spoil) -> None:
+    def __init__(
+        self, lab: ReplicaNetwork, nodes: tuple[int, ...] = (0, 1, 2), **tamperers: ResponseTamperer
+    ) -> None:
         self.lab = lab
-        self.served = {NodeId(node): CatchUpServer() for node in nodes}
-        self.spoil = {NodeId(int(name[1:])): lie for name, lie in spoil.items()}
+        self.servers = {NodeId(node): CatchUpServer() for node in nodes}
+        self.tamperers = {NodeId(int(name[1:])): tamperer for name, tamperer in tamperers.items()}
         self.now_ms = lab.now_ms
-        self.asked: list[tuple[NodeId, CatchUpMessage]] = []
+        self.requests: list[tuple[NodeId, CatchUpMessage]] = []
         self.waited = 0
 
-    async def members(self) -> list[NodeId]:
-        return sorted(self.served)
+    async def list_validators(self) -> list[NodeId]:
+        return sorted(self.servers)
 
-    async def ask(self, peer: NodeId, question: CatchUpMessage) -> CatchUpMessage | None:
-        self.asked.append((peer, question))
+    async def ask(self, peer: NodeId, request: CatchUpMessage) -> CatchUpMessage | None:
+        self.requests.append((peer, request))
         self.now_ms += 150  # longer than any rate limit delay in these tests
-        if peer not in self.served:
+        if peer not in self.servers:
             return None
-        ledger, step = self.lab.core(peer).ledger, Step()
-        judging = ProposalValidator(ledger, Mempool(peer))
-        self.served[peer].answer(question, NodeId(1000), ledger, judging, self.now_ms, step)
-        (said,) = step.now
-        answer = CATCH_UP_MESSAGE.decode(said.frame[1:])  # type: ignore[union-attr]
-        spoilt = self.spoil.get(peer, honest)(question, answer)
-        return spoilt if spoilt is not None and answers(question, spoilt) else None
+        ledger, step = self.lab.get_replica(peer).ledger, Step()
+        validator = ProposalValidator(ledger, Mempool(peer))
+        self.servers[peer].handle_request(
+            request, NodeId(1000), ledger, validator, self.now_ms, step
+        )
+        (outgoing,) = step.now
+        response = CATCH_UP_MESSAGE.decode(outgoing.frame[1:])  # type: ignore[union-attr]
+        tampered = self.tamperers.get(peer, keep_response)(request, response)
+        return tampered if tampered is not None and is_response_to(request, tampered) else None
 
     async def sleep(self, seconds: float) -> None:
         self.waited += 1
         self.now_ms += int(seconds * 1_000)
 
 
-def joining(lab: Lab, store: MemoryStore, members: Members) -> SnapshotFetcher:
-    return SnapshotFetcher(lab.genesis, store, members, verify=lab.keys.verify, sleep=members.sleep)
+def build_fetcher(
+    lab: ReplicaNetwork, store: MemoryStore, sources: FakeSnapshotSources
+) -> SnapshotFetcher:
+    return SnapshotFetcher(lab.genesis, store, sources, verify=lab.keys.verify, sleep=sources.sleep)
 
 
-def joined(lab: Lab, members: Members, turn: int = 0) -> tuple[MemoryStore, SnapshotFetcher]:
+def run_join(
+    lab: ReplicaNetwork, sources: FakeSnapshotSources, turn: int = 0
+) -> tuple[MemoryStore, SnapshotFetcher]:
     store = MemoryStore()
-    attempt = joining(lab, store, members)
-    attempt._turn = turn
-    assert asyncio.run(attempt.run()) == lab.core(0).ledger.height
-    return store, attempt
+    fetcher = build_fetcher(lab, store, sources)
+    fetcher._turn = turn
+    assert asyncio.run(fetcher.run()) == lab.get_replica(0).ledger.height
+    return store, fetcher
 
 
-def table(rows: dict[bytes, bytes], letter: bytes) -> dict[bytes, bytes]:
-    return {key: value for key, value in rows.items() if key.startswith(letter)}
+def select_table(rows: dict[bytes, bytes], prefix: bytes) -> dict[bytes, bytes]:
+    return {key: value for key, value in rows.items() if key.startswith(prefix)}
 
 
-def equals_executed(lab: Lab, store: MemoryStore) -> None:
-    rows, executed = store.snapshot(), lab.box(0).store.snapshot()
-    for letter in SAME:
-        assert table(rows, letter) == table(executed, letter), letter
+def assert_matches_executed_ledger(lab: ReplicaNetwork, store: MemoryStore) -> None:
+    rows, executed = store.snapshot(), lab.get_node(0).store.snapshot()
+    for prefix in IDENTICAL_TABLES:
+        assert select_table(rows, prefix) == select_table(executed, prefix), prefix
     assert rows[schema.FINAL] == executed[schema.FINAL]
     assert schema.JOINING not in rows
-    assert Ledger(lab.genesis, store).state.root == lab.core(0).ledger.state.root
+    assert Ledger(lab.genesis, store).state.root == lab.get_replica(0).ledger.state.root
 
 
-class Dying(MemoryStore):
+class FailingStore(MemoryStore):
     """A store that simulates a power failure at the n-th write."""
 
     def __init__(self, rows: dict[bytes, bytes], writes: int) -> None:
         super().__init__(rows)
-        self._left = writes
+        self._writes_left = writes
 
     def write(self, batches: object) -> None:
-        if not self._left:
+        if not self._writes_left:
             raise KeyboardInterrupt
-        self._left -= 1
+        self._writes_left -= 1
         super().write(batches)  # type: ignore[arg-type]

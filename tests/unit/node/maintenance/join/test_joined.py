@@ -17,141 +17,160 @@ from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.ledger_diff import StoredLedger, compare
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import Lab
-from tests.unit.node.core.test_epoch_change import SPARE, Epochs, settled
-from tests.unit.node.maintenance.backup.test_backup import made, taken
-from tests.unit.node.maintenance.disk import on_disk, rows_in
-from tests.unit.node.maintenance.join.joiners import SAME, Members, equals_executed, joined, table
-from tests.unit.node.maintenance.repair.test_refuted_raft import raft_lab
-from tests.unit.node.maintenance.stage import Peer, grown, looked, stored, with_byte
+from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.test_epoch_change import SPARE, EpochNetwork, settle_transaction
+from tests.unit.node.maintenance.backup.test_backup import verify_backup, write_backup
+from tests.unit.node.maintenance.disk import read_rows, write_database
+from tests.unit.node.maintenance.join.joiners import (
+    IDENTICAL_TABLES,
+    FakeSnapshotSources,
+    assert_matches_executed_ledger,
+    run_join,
+    select_table,
+)
+from tests.unit.node.maintenance.repair.test_refuted_raft import make_raft_network
+from tests.unit.node.maintenance.stage import (
+    FakePeer,
+    build_populated_cluster,
+    flip_byte,
+    read_stored_rows,
+    verify_rows,
+)
 
 
 @pytest.fixture(scope="module")
-def lab() -> Lab:
-    return grown()
+def lab() -> ReplicaNetwork:
+    return build_populated_cluster()
 
 
 @pytest.fixture(scope="module")
-def rows(lab: Lab) -> dict[bytes, bytes]:
-    return joined(lab, Members(lab))[0].snapshot()
+def rows(lab: ReplicaNetwork) -> dict[bytes, bytes]:
+    return run_join(lab, FakeSnapshotSources(lab))[0].snapshot()
 
 
-def test_its_backup_proves_the_root_and_says_where_transactions_begin(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_joined_backup_verifies_only_with_whole_from_row(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    taken(lab, made(lab, tmp_path / "backup", rows))
-    without = {key: value for key, value in rows.items() if key != schema.WHOLE_FROM}
+    verify_backup(lab, write_backup(lab, tmp_path / "backup", rows))
+    incomplete_rows = {key: value for key, value in rows.items() if key != schema.COMPLETE_FROM}
     with pytest.raises(OperationalError, match="some of its transactions are missing"):
-        taken(lab, made(lab, tmp_path / "without", without))
+        verify_backup(lab, write_backup(lab, tmp_path / "without", incomplete_rows))
 
 
-def test_transactions_that_are_lost_are_not_taken_for_a_snapshot(
-    lab: Lab, rows: dict[bytes, bytes]
+def test_lost_transactions_are_not_mistaken_for_snapshot(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
     """A row records the height from which blocks are complete. Below it, only transactions that
     used no id must be present.
     """
-    bare = {**stored(lab), **{key: rows[key] for key in table(rows, schema.BLOCK)}}
-    found = looked(lab, bare, Depth.MERKLE).findings
-    assert {each.what for each in found} == {"some of its transactions are missing"}
-    for key, value in table(rows, schema.BLOCK).items():
+    stripped_rows = {
+        **read_stored_rows(lab),
+        **{key: rows[key] for key in select_table(rows, schema.BLOCK)},
+    }
+    findings = verify_rows(lab, stripped_rows, Depth.MERKLE).findings
+    assert {finding.what for finding in findings} == {"some of its transactions are missing"}
+    for key, value in select_table(rows, schema.BLOCK).items():
         record = BLOCK_RECORD.decode(value)
         if any(record.bodies):
             blank = replace(record, bodies=(b"",) * len(record.bodies))
-            found = looked(lab, {**rows, key: _encode(blank)}, Depth.MERKLE).findings
-            assert [each.what for each in found] == ["a transaction that used no id is missing"]
+            findings = verify_rows(lab, {**rows, key: _encode(blank)}, Depth.MERKLE).findings
+            assert [finding.what for finding in findings] == [
+                "a transaction that used no id is missing"
+            ]
             break
     else:
         pytest.fail("nothing was consumed by its body alone")
 
 
-@pytest.mark.parametrize("name", [*SAME, schema.BLOCK], ids=lambda name: name.decode())
-def test_a_changed_row_of_any_table_is_found(
-    lab: Lab, rows: dict[bytes, bytes], name: bytes
+@pytest.mark.parametrize("name", [*IDENTICAL_TABLES, schema.BLOCK], ids=lambda name: name.decode())
+def test_changed_row_in_any_table_is_detected(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], name: bytes
 ) -> None:
-    for key, value in table(rows, name).items():
-        last = len(value) - 1 - (8 if name == schema.REJECTED else 0)
-        report = looked(lab, {**rows, key: with_byte(value, last)}, Depth.MERKLE)
+    for key, value in select_table(rows, name).items():
+        offset = len(value) - 1 - (8 if name == schema.REJECTED else 0)
+        report = verify_rows(lab, {**rows, key: flip_byte(value, offset)}, Depth.MERKLE)
         assert report.findings, key.hex()
 
 
-def test_a_damaged_one_is_made_again_from_whole_blocks_of_peers(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_corrupt_joined_ledger_is_repaired_from_peers(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    key = max(table(rows, schema.BLOCK))
-    folder = on_disk(tmp_path, {**rows, key: with_byte(rows[key], 40)})
+    key = max(select_table(rows, schema.BLOCK))
+    folder = write_database(tmp_path, {**rows, key: flip_byte(rows[key], 40)})
     node = RepairTarget(folder, lab.genesis, member=False)
     with pytest.raises(OperationalError, match=r"BELOW_SNAPSHOT.*--from-snapshot"):
         asyncio.run(repair(node, None, check_vote=lab.keys.verify))
-    done = asyncio.run(repair(node, Peer(lab).ask, check_vote=lab.keys.verify))
-    assert done.fetched == tuple(range(1, done.height + 1))
-    again = rows_in(folder)
-    assert schema.WHOLE_FROM not in again
-    assert looked(lab, again, Depth.EXECUTE).findings == ()
+    result = asyncio.run(repair(node, FakePeer(lab).ask, check_vote=lab.keys.verify))
+    assert result.fetched == tuple(range(1, result.height + 1))
+    repaired_rows = read_rows(folder)
+    assert schema.COMPLETE_FROM not in repaired_rows
+    assert verify_rows(lab, repaired_rows, Depth.EXECUTE).findings == ()
 
 
-def test_compared_with_an_executed_one_it_is_the_same(lab: Lab, rows: dict[bytes, bytes]) -> None:
-    ours, theirs = StoredLedger("joined", MemoryStore(rows)), StoredLedger("whole", MemoryStore(stored(lab)))  # fmt: skip
-    assert compare(ours, theirs, lab.genesis).kind == "same"
-    key = max(table(rows, schema.ACCOUNT))
-    other = StoredLedger("joined", MemoryStore({**rows, key: with_byte(rows[key], 30)}))
-    assert compare(other, theirs, lab.genesis).kind == "rows"
+def test_joined_ledger_compares_equal_to_executed(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes]
+) -> None:
+    joined_ledger, executed_ledger = StoredLedger("joined", MemoryStore(rows)), StoredLedger("whole", MemoryStore(read_stored_rows(lab)))  # fmt: skip
+    assert compare(joined_ledger, executed_ledger, lab.genesis).kind == "same"
+    key = max(select_table(rows, schema.ACCOUNT))
+    corrupt_ledger = StoredLedger("joined", MemoryStore({**rows, key: flip_byte(rows[key], 30)}))
+    assert compare(corrupt_ledger, executed_ledger, lab.genesis).kind == "rows"
 
 
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
-def test_a_bank_with_an_empty_disk_joins_under_its_spare_id_and_votes(engine: str) -> None:
+def test_spare_joins_with_empty_disk_and_votes(engine: str) -> None:
     """The bank joins twice: in the genesis epoch, and again after the validator set has changed."""
-    lab = Epochs(running=(0, 1, 2, 3)) if engine == "pbft" else raft_lab()
-    lab.crash(SPARE)
-    settled(lab, 0, lab.issue())
+    network = EpochNetwork(running=(0, 1, 2, 3)) if engine == "pbft" else make_raft_network()
+    network.crash(SPARE)
+    settle_transaction(network, 0, network.issue())
     for node in (0, 2, 3):
-        settled(lab, node, lab.pay())
-    store, _ = joined(lab, Members(lab))
-    lab.box(SPARE).store = MemoryStore(store.snapshot())
-    lab.start(SPARE)
-    lab.settle()
-    settled(lab, 2, lab.activation())
-    lab.pass_time(3_000)
-    assert lab.core(SPARE).votes
-    assert lab.core(SPARE).ledger.blocks.whole_from > 1
-    lab.crash(1)
-    lab.crash(3)  # all three remaining validators are needed for a quorum
+        settle_transaction(network, node, network.pay())
+    store, _ = run_join(network, FakeSnapshotSources(network))
+    network.get_node(SPARE).store = MemoryStore(store.snapshot())
+    network.start(SPARE)
+    network.run_until_idle()
+    settle_transaction(network, 2, network.build_spare_activation())
+    network.advance_time(3_000)
+    assert network.get_replica(SPARE).is_voter
+    assert network.get_replica(SPARE).ledger.blocks.complete_from_height > 1
+    network.crash(1)
+    network.crash(3)  # all three remaining validators are needed for a quorum
     for node in (0, 2, SPARE):
-        settled(lab, node, lab.pay())
-    lab.pass_time(3_000)
-    assert lab.level()
-    assert all(box.halted is None for box in lab.boxes.values())
+        settle_transaction(network, node, network.pay())
+    network.advance_time(3_000)
+    assert network.is_in_sync()
+    assert all(box.halted is None for box in network.nodes.values())
 
-    store, attempt = joined(lab, Members(lab, (0, 2, SPARE)))
-    assert attempt.dropped == {}
-    equals_executed(lab, store)
-    report = looked(lab, store.snapshot(), Depth.MERKLE)
+    store, fetcher = run_join(network, FakeSnapshotSources(network, (0, 2, SPARE)))
+    assert fetcher.dropped == {}
+    assert_matches_executed_ledger(network, store)
+    report = verify_rows(network, store.snapshot(), Depth.MERKLE)
     assert report.findings == ()
-    assert table(store.snapshot(), schema.EPOCH) != {}
+    assert select_table(store.snapshot(), schema.EPOCH) != {}
 
 
-def test_a_false_set_of_members_is_refused_and_its_giver_named() -> None:
-    lab = Epochs(running=(0, 1, 2, 3))
-    settled(lab, 0, lab.issue())
-    lab.start(SPARE)
-    settled(lab, 2, lab.activation())
-    lab.pass_time(500)
-    settled(lab, 0, lab.pay())
+def test_forged_validator_set_drops_source() -> None:
+    network = EpochNetwork(running=(0, 1, 2, 3))
+    settle_transaction(network, 0, network.issue())
+    network.start(SPARE)
+    settle_transaction(network, 2, network.build_spare_activation())
+    network.advance_time(500)
+    settle_transaction(network, 0, network.pay())
 
-    def others(_: object, answer: object) -> object:
-        opens = getattr(answer, "opens", None)
-        if opens is None:
-            return answer
-        return replace(answer, opens=replace(opens, members=opens.members[:-1]))  # type: ignore[type-var]
+    def drop_last_validator(_: object, response: object) -> object:
+        membership = getattr(response, "opens", None)
+        if membership is None:
+            return response
+        return replace(response, opens=replace(membership, members=membership.members[:-1]))  # type: ignore[type-var]
 
-    members = Members(lab, (0, 2, 3))
+    sources = FakeSnapshotSources(network, (0, 2, 3))
     for peer in (2, 3):
-        members.spoil[NodeId(peer)] = others  # type: ignore[assignment]
-    store, attempt = joined(lab, members)
-    equals_executed(lab, store)
-    assert set(attempt.dropped) <= {NodeId(2), NodeId(3)}
-    assert attempt.dropped
+        sources.tamperers[NodeId(peer)] = drop_last_validator  # type: ignore[assignment]
+    store, fetcher = run_join(network, sources)
+    assert_matches_executed_ledger(network, store)
+    assert set(fetcher.dropped) <= {NodeId(2), NodeId(3)}
+    assert fetcher.dropped
     assert all(
-        "the validator set does not match the digest in the block" in why
-        for why in attempt.dropped.values()
+        "the validator set does not match the digest in the block" in reason
+        for reason in fetcher.dropped.values()
     )

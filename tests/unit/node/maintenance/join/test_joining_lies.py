@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from tallystick.network.wire.errors import OperationalError, Refused, present
+from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.ids import Height, NodeId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger import schema
@@ -23,72 +23,82 @@ from tallystick.node.core.messages import (
     StateRequest,
 )
 from tallystick.node.core.sync.snapshot_server import STATE_TABLES
-from tallystick.node.maintenance.atomic_swap import unfinished
+from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.maintenance.join.procedure import join
-from tallystick.node.maintenance.join.snapshot_download import PAUSE_MS_MIN, WAITED_MS_MAX
+from tallystick.node.maintenance.join.snapshot_download import PAUSE_MS_MIN, RETRY_WAIT_MS_MAX
 from tallystick.node.maintenance.join.snapshot_import import SnapshotBuilder
-from tallystick.node.maintenance.peer_client import answers
+from tallystick.node.maintenance.peer_client import is_response_to
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import Lab
-from tests.unit.node.maintenance.disk import rows_in
-from tests.unit.node.maintenance.join.joiners import Members, Spoil, equals_executed, joined, table
-from tests.unit.node.maintenance.stage import grown
+from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.maintenance.disk import read_rows
+from tests.unit.node.maintenance.join.joiners import (
+    FakeSnapshotSources,
+    ResponseTamperer,
+    assert_matches_executed_ledger,
+    run_join,
+    select_table,
+)
+from tests.unit.node.maintenance.stage import build_populated_cluster
 
 
 @pytest.fixture(scope="module")
-def lab() -> Lab:
-    return grown()
+def lab() -> ReplicaNetwork:
+    return build_populated_cluster()
 
 
 # -- malicious sources --
 
 
-def _outlines(change: Callable[[Outlines], Outlines]) -> Spoil:
-    return lambda _, answer: (
-        change(answer) if isinstance(answer, Outlines) and answer.blocks else answer
+def _tamper_outlines(change: Callable[[Outlines], Outlines]) -> ResponseTamperer:
+    return lambda _, response: (
+        change(response) if isinstance(response, Outlines) and response.blocks else response
     )
 
 
-def _state(change: Callable[[StateChunk], StateChunk]) -> Spoil:
-    return lambda _, answer: (
-        change(answer) if isinstance(answer, StateChunk) and answer.rows else answer
+def _tamper_state(change: Callable[[StateChunk], StateChunk]) -> ResponseTamperer:
+    return lambda _, response: (
+        change(response) if isinstance(response, StateChunk) and response.rows else response
     )
 
 
-def _last_outcome_left_out(answer: Outlines) -> Outlines:
-    at = next(i for i, block in enumerate(answer.blocks) if block.outcomes)
-    blocks = list(answer.blocks)
-    blocks[at] = replace(blocks[at], outcomes=blocks[at].outcomes[:-1])
-    return replace(answer, blocks=tuple(blocks))
+def _drop_last_outcome(response: Outlines) -> Outlines:
+    position = next(i for i, block in enumerate(response.blocks) if block.outcomes)
+    blocks = list(response.blocks)
+    blocks[position] = replace(blocks[position], outcomes=blocks[position].outcomes[:-1])
+    return replace(response, blocks=tuple(blocks))
 
 
-def _alone_left_out(answer: Outlines) -> Outlines:
-    return replace(answer, blocks=tuple(replace(block, alone=()) for block in answer.blocks))
+def _drop_standalone_bodies(response: Outlines) -> Outlines:
+    return replace(response, blocks=tuple(replace(block, alone=()) for block in response.blocks))
 
 
-def _one_vote(answer: Outlines) -> Outlines:
-    certificate = present(answer.certificate, "a run without a certificate")
-    return replace(answer, certificate=replace(certificate, votes=certificate.votes[:1]))
+def _keep_one_vote(response: Outlines) -> Outlines:
+    certificate = require_present(response.certificate, "a run without a certificate")
+    return replace(response, certificate=replace(certificate, votes=certificate.votes[:1]))
 
 
-LIES: dict[str, Spoil] = {
-    "an outcome is left out": _outlines(_last_outcome_left_out),
-    "what took no id is left out": _outlines(_alone_left_out),
-    "blocks are swapped": _outlines(lambda answer: replace(answer, blocks=answer.blocks[::-1])),
-    "the last block is left out": _outlines(
+TAMPERERS: dict[str, ResponseTamperer] = {
+    "an outcome is left out": _tamper_outlines(_drop_last_outcome),
+    "what took no id is left out": _tamper_outlines(_drop_standalone_bodies),
+    "blocks are swapped": _tamper_outlines(
+        lambda answer: replace(answer, blocks=answer.blocks[::-1])
+    ),
+    "the last block is left out": _tamper_outlines(
         lambda answer: replace(answer, blocks=answer.blocks[:-1])
     ),
-    "no certificate": _outlines(lambda answer: replace(answer, certificate=None)),
-    "one vote only": _outlines(_one_vote),
-    "a row is left out": _state(lambda chunk: replace(chunk, rows=chunk.rows[1:])),
-    "a row is given twice": _state(lambda chunk: replace(chunk, rows=(*chunk.rows, chunk.rows[0]))),
-    "a row of another table": _state(
+    "no certificate": _tamper_outlines(lambda answer: replace(answer, certificate=None)),
+    "one vote only": _tamper_outlines(_keep_one_vote),
+    "a row is left out": _tamper_state(lambda chunk: replace(chunk, rows=chunk.rows[1:])),
+    "a row is given twice": _tamper_state(
+        lambda chunk: replace(chunk, rows=(*chunk.rows, chunk.rows[0]))
+    ),
+    "a row of another table": _tamper_state(
         lambda chunk: replace(chunk, rows=((schema.FINAL, bytes(40)), *chunk.rows))
     ),
-    "a row of exactly-once": _state(
+    "a row of exactly-once": _tamper_state(
         lambda chunk: replace(chunk, rows=((b"t" + bytes(52), bytes(44)), *chunk.rows))
     ),
-    "two rows are swapped": _state(
+    "two rows are swapped": _tamper_state(
         lambda chunk: replace(
             chunk,
             rows=(
@@ -110,157 +120,170 @@ LIES: dict[str, Spoil] = {
 }
 
 
-@pytest.mark.parametrize("lie", LIES)
-def test_a_lying_member_is_named_and_another_one_is_asked(lab: Lab, lie: str) -> None:
-    named: dict[NodeId, str] = {}
+@pytest.mark.parametrize("lie", TAMPERERS)
+def test_malicious_source_is_dropped_and_join_succeeds(lab: ReplicaNetwork, lie: str) -> None:
+    dropped: dict[NodeId, str] = {}
     for turn in range(3):  # vary which validator is tried first
-        store, attempt = joined(lab, Members(lab, m0=LIES[lie]), turn)
-        equals_executed(lab, store)
-        named |= attempt.dropped
-    assert set(named) == {NodeId(0)}
-    assert named[NodeId(0)].split(":")[0] in RejectReason.__members__
+        store, fetcher = run_join(lab, FakeSnapshotSources(lab, m0=TAMPERERS[lie]), turn)
+        assert_matches_executed_ledger(lab, store)
+        dropped |= fetcher.dropped
+    assert set(dropped) == {NodeId(0)}
+    assert dropped[NodeId(0)].split(":")[0] in RejectReason.__members__
 
 
-@pytest.mark.parametrize("lie", LIES)
-def test_with_liars_alone_nothing_is_put_in_place(lab: Lab, lie: str, tmp_path: Path) -> None:
-    members = Members(lab, (0,), m0=LIES[lie])
+@pytest.mark.parametrize("lie", TAMPERERS)
+def test_join_installs_nothing_from_only_malicious_sources(
+    lab: ReplicaNetwork, lie: str, tmp_path: Path
+) -> None:
+    sources = FakeSnapshotSources(lab, (0,), m0=TAMPERERS[lie])
     with pytest.raises(
         OperationalError, match="no validator can currently supply the rest of the snapshot"
     ):
-        asyncio.run(join(tmp_path, lab.genesis, members, check_vote=lab.keys.verify))
+        asyncio.run(join(tmp_path, lab.genesis, sources, check_vote=lab.keys.verify))
     assert not (tmp_path / "ledger").exists()
-    assert "`--join`" in (unfinished(tmp_path) or "")
-    done = asyncio.run(join(tmp_path, lab.genesis, Members(lab), check_vote=lab.keys.verify))
-    assert done is not None
-    assert done.state_root == lab.core(0).ledger.state.root
-    assert unfinished(tmp_path) is None
-    assert table(rows_in(tmp_path), schema.TAKEN) == table(
-        lab.box(0).store.snapshot(), schema.TAKEN
+    assert "`--join`" in (find_unfinished_operation(tmp_path) or "")
+    result = asyncio.run(
+        join(tmp_path, lab.genesis, FakeSnapshotSources(lab), check_vote=lab.keys.verify)
     )
-    again = asyncio.run(join(tmp_path, lab.genesis, Members(lab), check_vote=lab.keys.verify))
-    assert again is None
+    assert result is not None
+    assert result.state_root == lab.get_replica(0).ledger.state.root
+    assert find_unfinished_operation(tmp_path) is None
+    assert select_table(read_rows(tmp_path), schema.TAKEN) == select_table(
+        lab.get_node(0).store.snapshot(), schema.TAKEN
+    )
+    repeated = asyncio.run(
+        join(tmp_path, lab.genesis, FakeSnapshotSources(lab), check_vote=lab.keys.verify)
+    )
+    assert repeated is None
 
 
-SILENCES: dict[str, Spoil] = {
+UNRESPONSIVE_MODES: dict[str, ResponseTamperer] = {
     "it says nothing": lambda *_: None,
     "it always has time in a moment": lambda *_: RetryLater(0),
     "it gives no state": lambda asked, answer: None if isinstance(asked, StateRequest) else answer,
 }
 
 
-@pytest.mark.parametrize("silence", SILENCES)
-def test_a_silent_member_keeps_nobody_out(lab: Lab, silence: str) -> None:
+@pytest.mark.parametrize("silence", UNRESPONSIVE_MODES)
+def test_silent_validator_does_not_block_join(lab: ReplicaNetwork, silence: str) -> None:
     """A connected but unresponsive validator costs one request timeout, regardless of which
     validator is tried first.
     """
     for turn in range(3):
-        members = Members(lab, m0=SILENCES[silence])
-        store, attempt = joined(lab, members, turn)
-        equals_executed(lab, store)
-        assert attempt.dropped == {}
-        questions = [asked for peer, asked in members.asked if peer == 0]
-        assert len(questions) <= WAITED_MS_MAX // PAUSE_MS_MIN + 3
+        sources = FakeSnapshotSources(lab, m0=UNRESPONSIVE_MODES[silence])
+        store, fetcher = run_join(lab, sources, turn)
+        assert_matches_executed_ledger(lab, store)
+        assert fetcher.dropped == {}
+        requests = [request for peer, request in sources.requests if peer == 0]
+        assert len(requests) <= RETRY_WAIT_MS_MAX // PAUSE_MS_MIN + 3
 
 
-def test_a_silent_member_is_no_word_that_there_are_no_blocks(lab: Lab) -> None:
+def test_silence_is_not_treated_as_empty_ledger(lab: ReplicaNetwork) -> None:
     """If the other validators are unreachable, one validator's silence must not make the node start
     from genesis.
     """
     with pytest.raises(OperationalError, match="no validator can currently supply"):
-        joined(lab, Members(lab, (0,), m0=SILENCES["it says nothing"]))
+        run_join(lab, FakeSnapshotSources(lab, (0,), m0=UNRESPONSIVE_MODES["it says nothing"]))
 
 
-def changed(data: bytes) -> list[bytes]:
+def corrupt_variants(data: bytes) -> list[bytes]:
     """Return variants of `data`: each byte changed, each truncation, and the two halves swapped."""
     middle = len(data) // 2
     return [
-        *(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(len(data))),
-        *(data[:at] for at in range(len(data))),
+        *(
+            data[:offset] + bytes([data[offset] ^ 1]) + data[offset + 1 :]
+            for offset in range(len(data))
+        ),
+        *(data[:offset] for offset in range(len(data))),
         data[middle:] + data[:middle],
     ]
 
 
-def is_refused(encoded: bytes, take: Callable[[CatchUpMessage], object]) -> bool:
+def is_refused(encoded: bytes, apply: Callable[[CatchUpMessage], object]) -> bool:
     try:
         message = CATCH_UP_MESSAGE.decode(encoded)
-        take(message)
-    except Refused as refused:
-        return bool(refused.detail)
+        apply(message)
+    except Refused as error:
+        return bool(error.detail)
     return False
 
 
-def test_every_byte_of_a_run_of_outlines_counts(lab: Lab) -> None:
-    ledger = lab.core(0).ledger
-    members = Members(lab, (0,))
-    answer = asyncio.run(members.ask(NodeId(0), OutlinesRequest(1, 2**62)))
-    assert isinstance(answer, Outlines)
-    encoded = CATCH_UP_MESSAGE.encode(answer)
-    claim = CATCH_UP_MESSAGE.encode(replace(answer, final_height=Height(0)))
-    tried = 0
-    for wrong in changed(encoded):
+def test_any_corruption_of_outlines_is_refused(lab: ReplicaNetwork) -> None:
+    ledger = lab.get_replica(0).ledger
+    sources = FakeSnapshotSources(lab, (0,))
+    response = asyncio.run(sources.ask(NodeId(0), OutlinesRequest(1, 2**62)))
+    assert isinstance(response, Outlines)
+    encoded = CATCH_UP_MESSAGE.encode(response)
+    without_height = CATCH_UP_MESSAGE.encode(replace(response, final_height=Height(0)))
+    attempts = 0
+    for variant in corrupt_variants(encoded):
 
-        def take(message: CatchUpMessage) -> None:
-            if not answers(OutlinesRequest(1, 2**62), message) or not isinstance(message, Outlines):
+        def apply_outlines(message: CatchUpMessage) -> None:
+            if not is_response_to(OutlinesRequest(1, 2**62), message) or not isinstance(
+                message, Outlines
+            ):
                 raise Refused(RejectReason.MALFORMED, "not an answer to that question")
-            if CATCH_UP_MESSAGE.encode(replace(message, final_height=Height(0))) == claim:
+            if CATCH_UP_MESSAGE.encode(replace(message, final_height=Height(0))) == without_height:
                 raise Refused(
                     RejectReason.BAD_FIELD,
                     "only the sender's claim of its height, which nothing rests on",
                 )
-            made = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
-            if not made.take_outlines(message):
+            builder = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
+            if not builder.import_outlines(message):
                 raise Refused(RejectReason.NOT_FOUND, "no blocks")
 
-        assert is_refused(wrong, take)
-        tried += 1
-    assert tried > 2 * ledger.height
+        assert is_refused(variant, apply_outlines)
+        attempts += 1
+    assert attempts > 2 * ledger.height
 
 
-def test_every_byte_of_the_state_counts(lab: Lab) -> None:
-    whole, _ = joined(lab, Members(lab))
+def test_any_corruption_of_state_chunk_is_refused(lab: ReplicaNetwork) -> None:
+    joined_store, _ = run_join(lab, FakeSnapshotSources(lab))
     blocks = {
         key: value
-        for key, value in whole.snapshot().items()
+        for key, value in joined_store.snapshot().items()
         if key[:1] not in (*STATE_TABLES, b"m")
     }
-    members = Members(lab, (0,))
-    height = lab.core(0).ledger.height
-    first = asyncio.run(members.ask(NodeId(0), StateRequest(0, 0)))
-    members.now_ms += 1_000
-    chunk = asyncio.run(members.ask(NodeId(0), StateRequest(height, 1)))
-    assert isinstance(first, StateChunk)
+    sources = FakeSnapshotSources(lab, (0,))
+    height = lab.get_replica(0).ledger.height
+    first_chunk = asyncio.run(sources.ask(NodeId(0), StateRequest(0, 0)))
+    sources.now_ms += 1_000
+    chunk = asyncio.run(sources.ask(NodeId(0), StateRequest(height, 1)))
+    assert isinstance(first_chunk, StateChunk)
     assert isinstance(chunk, StateChunk)
     assert chunk.last
-    begun = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
-    answer = asyncio.run(Members(lab, (0,)).ask(NodeId(0), OutlinesRequest(1, 2**62)))
-    assert isinstance(answer, Outlines)
-    begun.take_outlines(answer)
-    assert first.certificate is not None
-    begun.begin_state(first.certificate, 0)
-    rows = begun._target.snapshot()  # type: ignore[attr-defined]
+    initial_builder = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
+    response = asyncio.run(FakeSnapshotSources(lab, (0,)).ask(NodeId(0), OutlinesRequest(1, 2**62)))
+    assert isinstance(response, Outlines)
+    initial_builder.import_outlines(response)
+    assert first_chunk.certificate is not None
+    initial_builder.begin_state_download(first_chunk.certificate, 0)
+    rows = initial_builder._target.snapshot()  # type: ignore[attr-defined]
     assert blocks.items() <= rows.items()
 
-    def take(message: CatchUpMessage) -> None:
-        if not answers(StateRequest(height, 1), message) or not isinstance(message, StateChunk):
+    def apply_chunk(message: CatchUpMessage) -> None:
+        if not is_response_to(StateRequest(height, 1), message) or not isinstance(
+            message, StateChunk
+        ):
             raise Refused(RejectReason.MALFORMED, "not an answer to that question")
-        made = SnapshotBuilder(lab.genesis, MemoryStore(rows), lab.keys.verify)
-        if message.certificate is not None or not made.take_rows(message):
+        builder = SnapshotBuilder(lab.genesis, MemoryStore(rows), lab.keys.verify)
+        if message.certificate is not None or not builder.import_state_chunk(message):
             raise Refused(RejectReason.MALFORMED, "another chunk would have to follow")
-        made.finish()
+        builder.finish()
 
-    take(chunk)
-    wrongs = changed(CATCH_UP_MESSAGE.encode(chunk))
-    for wrong in wrongs:
-        assert is_refused(wrong, take)
+    apply_chunk(chunk)
+    variants = corrupt_variants(CATCH_UP_MESSAGE.encode(chunk))
+    for variant in variants:
+        assert is_refused(variant, apply_chunk)
 
 
-def test_every_byte_of_the_certificate_counts(lab: Lab) -> None:
-    answer = asyncio.run(Members(lab, (0,)).ask(NodeId(0), OutlinesRequest(1, 2**62)))
-    first = asyncio.run(Members(lab, (0,)).ask(NodeId(0), StateRequest(0, 0)))
-    assert isinstance(answer, Outlines)
+def test_any_corruption_of_certificate_is_refused(lab: ReplicaNetwork) -> None:
+    outlines = asyncio.run(FakeSnapshotSources(lab, (0,)).ask(NodeId(0), OutlinesRequest(1, 2**62)))
+    first_chunk = asyncio.run(FakeSnapshotSources(lab, (0,)).ask(NodeId(0), StateRequest(0, 0)))
+    assert isinstance(outlines, Outlines)
 
-    def take(message: CatchUpMessage) -> None:
-        if not answers(StateRequest(0, 0), message) or not isinstance(message, StateChunk):
+    def apply_certificate(message: CatchUpMessage) -> None:
+        if not is_response_to(StateRequest(0, 0), message) or not isinstance(message, StateChunk):
             raise Refused(RejectReason.MALFORMED, "not an answer to that question")
         if (
             message.certificate is None
@@ -269,12 +292,12 @@ def test_every_byte_of_the_certificate_counts(lab: Lab) -> None:
             or message.height != message.certificate.height
         ):
             raise Refused(RejectReason.MALFORMED, "not a state's beginning")
-        made = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
-        made.take_outlines(answer)
-        made.check(message.certificate)
-        made.begin_state(message.certificate, 0)
+        builder = SnapshotBuilder(lab.genesis, MemoryStore(), lab.keys.verify)
+        builder.import_outlines(outlines)
+        builder.check(message.certificate)
+        builder.begin_state_download(message.certificate, 0)
 
-    assert first is not None
-    take(first)
-    for wrong in changed(CATCH_UP_MESSAGE.encode(first)):
-        assert is_refused(wrong, take)
+    assert first_chunk is not None
+    apply_certificate(first_chunk)
+    for variant in corrupt_variants(CATCH_UP_MESSAGE.encode(first_chunk)):
+        assert is_refused(variant, apply_certificate)

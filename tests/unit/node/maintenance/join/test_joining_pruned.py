@@ -10,10 +10,10 @@ from msgspec.structs import replace
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
-from tallystick.node.core.events import Forget
+from tallystick.node.core.events import PruneRows
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.pruning_boundary import Horizon, first_of
+from tallystick.node.core.ledger.pruning_boundary import PruningBoundary, first_stored_height
 from tallystick.node.core.messages import (
     BelowSnapshot,
     CatchUpMessage,
@@ -21,197 +21,235 @@ from tallystick.node.core.messages import (
     OutlinesRequest,
 )
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.online_pruner import archiving
+from tallystick.node.maintenance.prune.online_pruner import make_archiver
 from tallystick.node.maintenance.verify.checked_reads import Damaged
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryGuard, MemoryStore
-from tests.unit.node.core.lab import Box, Lab
-from tests.unit.node.core.test_epoch_change import Epochs, settled
+from tests.unit.node.core.lab import FakeNode, ReplicaNetwork
+from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
 from tests.unit.node.maintenance.join.joiners import (
-    SAME,
-    Dying,
-    Members,
-    Spoil,
-    equals_executed,
-    joined,
-    joining,
-    table,
+    IDENTICAL_TABLES,
+    FailingStore,
+    FakeSnapshotSources,
+    ResponseTamperer,
+    assert_matches_executed_ledger,
+    build_fetcher,
+    run_join,
+    select_table,
 )
 from tests.unit.node.maintenance.prune.test_pruner import SHORT
-from tests.unit.node.maintenance.stage import grown, looked, stored
+from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows, verify_rows
 
 
-def forget(lab: Lab, node: int, folder: Path) -> None:
+def prune_node(network: ReplicaNetwork, node: int, folder: Path) -> None:
     """Prune all eligible blocks on `node`."""
-    box = lab.box(node)
-    next_gone = archiving(box.store, lab.genesis, lambda: Archive(folder / str(node)), 0)
-    while (gone := next_gone()) is not None:
-        for pairs in gone.steps:
-            lab.hear(node, Forget(pairs, gone.read_at))
+    box = network.get_node(node)
+    next_deletions = make_archiver(
+        box.store, network.genesis, lambda: Archive(folder / str(node)), 0
+    )
+    while (deletions := next_deletions()) is not None:
+        for pairs in deletions.steps:
+            network.deliver_event(node, PruneRows(pairs, deletions.read_at_height))
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory: pytest.TempPathFactory) -> Lab:
-    lab = grown(SHORT)
-    lab.pass_time(430_000)
-    assert lab.answer(0, lab.pay(valid_until_ms=lab.now_ms + 5_000)).state == "final"
-    for node in range(4):
-        forget(lab, node, tmp_path_factory.mktemp("archives"))
-    assert lab.core(0).ledger.first > 7
-    return lab
-
-
-def test_a_joined_ledger_is_a_members_without_transactions(lab: Lab) -> None:
-    store, _ = joined(lab, Members(lab))
-    rows, members = store.snapshot(), stored(lab)
-    for letter in SAME:
-        assert table(rows, letter) == table(members, letter), letter
-    for key in (schema.HORIZON, schema.WINDOWS_FROM, schema.FINAL):
-        assert rows[key] == members[key]
-    assert looked(lab, rows, Depth.MERKLE).findings == ()
+def lab(tmp_path_factory: pytest.TempPathFactory) -> ReplicaNetwork:
+    network = build_populated_cluster(SHORT)
+    network.advance_time(430_000)
     assert (
-        Ledger(lab.genesis, store).blocks.history.root() == lab.core(0).ledger.blocks.history.root()
+        network.submit_one(0, network.pay(valid_until_ms=network.now_ms + 5_000)).state == "final"
+    )
+    for node in range(4):
+        prune_node(network, node, tmp_path_factory.mktemp("archives"))
+    assert network.get_replica(0).ledger.first > 7
+    return network
+
+
+def test_joined_ledger_matches_validator_except_transactions(lab: ReplicaNetwork) -> None:
+    store, _ = run_join(lab, FakeSnapshotSources(lab))
+    rows, validator_rows = store.snapshot(), read_stored_rows(lab)
+    for prefix in IDENTICAL_TABLES:
+        assert select_table(rows, prefix) == select_table(validator_rows, prefix), prefix
+    for key in (schema.HORIZON, schema.WINDOWS_FROM, schema.FINAL):
+        assert rows[key] == validator_rows[key]
+    assert verify_rows(lab, rows, Depth.MERKLE).findings == ()
+    assert (
+        Ledger(lab.genesis, store).blocks.history.root()
+        == lab.get_replica(0).ledger.blocks.history.root()
     )
 
 
-def test_a_false_horizon_is_named_and_another_members_is_taken(lab: Lab) -> None:
-    honest = lab.core(0).ledger.blocks.horizon
+def test_forged_pruning_boundary_drops_source(lab: ReplicaNetwork) -> None:
+    honest = lab.get_replica(0).ledger.blocks.horizon
     assert honest is not None
-    lies = (
+    forgeries = (
         replace(honest, peaks=bytes(len(honest.peaks))),
         replace(honest, peaks=honest.peaks[32:]),
         replace(honest, result=replace(honest.result, state_root=bytes(32))),
         replace(honest, header=replace(honest.header, time_ms=0)),
         replace(honest, header=replace(honest.header, epoch=1)),
     )
-    for lie in lies:
+    for forged in forgeries:
 
-        def lying(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-            return replace(answer, horizon=lie) if isinstance(answer, HorizonResponse) else answer  # noqa: B023
+        def send_forged_boundary(
+            request: CatchUpMessage, response: CatchUpMessage
+        ) -> CatchUpMessage:
+            return (
+                replace(response, horizon=forged)  # noqa: B023
+                if isinstance(response, HorizonResponse)
+                else response
+            )
 
-        members = Members(lab, (0, 1, 2), _1=lying)
-        store, attempt = joined(lab, members)
+        sources = FakeSnapshotSources(lab, (0, 1, 2), _1=send_forged_boundary)
+        store, attempt = run_join(lab, sources)
         assert set(attempt.dropped) == {1}
-        assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
+        assert verify_rows(lab, store.snapshot(), Depth.MERKLE).findings == ()
 
 
-def test_one_liar_cannot_make_a_ledger_begin_so_late_that_it_knows_too_few_ids(lab: Lab) -> None:
+def test_single_source_cannot_force_late_pruning_boundary(lab: ReplicaNetwork) -> None:
     """The malicious validator's pruning boundary is a real block, but no honest validator has
     pruned that far.
     """
-    ledger = lab.core(0).ledger
-    last = ledger.block(ledger.height - 1)
-    assert last is not None
-    late = Horizon(last.header, last.result, ledger.blocks.history.peaks(ledger.height))
+    ledger = lab.get_replica(0).ledger
+    last_block = ledger.block(ledger.height - 1)
+    assert last_block is not None
+    late_boundary = PruningBoundary(
+        last_block.header, last_block.result, ledger.blocks.history.peaks(ledger.height)
+    )
 
-    def lying(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-        return replace(answer, horizon=late) if isinstance(answer, HorizonResponse) else answer
+    def send_late_boundary(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:
+        return (
+            replace(response, horizon=late_boundary)
+            if isinstance(response, HorizonResponse)
+            else response
+        )
 
-    store, _ = joined(lab, Members(lab, (0, 1, 2), _1=lying))
-    assert first_of(store) == ledger.first < late.first
+    store, _ = run_join(lab, FakeSnapshotSources(lab, (0, 1, 2), _1=send_late_boundary))
+    assert first_stored_height(store) == ledger.first < late_boundary.first
     with pytest.raises(OperationalError, match=r"validator 1: the snapshot starts .* too late"):
-        joined(lab, Members(lab, (1,), _1=lying))
+        run_join(lab, FakeSnapshotSources(lab, (1,), _1=send_late_boundary))
 
 
 # -- a network that has grown --
 
 
 @pytest.fixture(scope="module")
-def seven() -> Lab:
+def grown_network() -> ReplicaNetwork:
     """Return a network that has grown from four validators (f = 1) to seven (f = 2)."""
-    lab = Epochs(parameters=SHORT)
+    network = EpochNetwork(parameters=SHORT)
     joining = (4, 5, 6)
     for node in joining:
-        lab.boxes[NodeId(node)] = Box(NodeId(node), MemoryStore(), MemoryGuard())
-        lab.start(node)
-    lab.settle()
-    settled(lab, 0, lab.issue())
-    settled(lab, 0, lab.change(joining=joining))
-    lab.pass_time(3_000)
+        network.nodes[NodeId(node)] = FakeNode(NodeId(node), MemoryStore(), MemoryGuard())
+        network.start(node)
+    network.run_until_idle()
+    settle_transaction(network, 0, network.issue())
+    settle_transaction(network, 0, network.change(joining=joining))
+    network.advance_time(3_000)
     for _ in range(4):
-        settled(lab, 0, lab.pay())
-    assert lab.core(0).ledger.members.faults == 2
-    return lab
+        settle_transaction(network, 0, network.pay())
+    assert network.get_replica(0).ledger.members.faults == 2
+    return network
 
 
-def too_late(lab: Lab) -> Spoil:
+def make_late_boundary_tamper(network: ReplicaNetwork) -> ResponseTamperer:
     """Return a malicious source that claims to have pruned all but the last block. Its boundary is
     a real block that every validator confirms.
     """
-    ledger = lab.core(0).ledger
-    last = ledger.block(ledger.height - 1)
-    assert last is not None
-    late = Horizon(last.header, last.result, ledger.blocks.history.peaks(ledger.height))
-    steps = tuple(ledger.step_to(epoch + 1) for epoch in range(late.epoch))
+    ledger = network.get_replica(0).ledger
+    last_block = ledger.block(ledger.height - 1)
+    assert last_block is not None
+    late_boundary = PruningBoundary(
+        last_block.header, last_block.result, ledger.blocks.history.peaks(ledger.height)
+    )
+    steps = tuple(ledger.get_epoch_step(epoch + 1) for epoch in range(late_boundary.epoch))
 
-    def lying(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-        if isinstance(answer, HorizonResponse):
-            return HorizonResponse(late, steps)
-        below = isinstance(question, OutlinesRequest) and question.height == 1
-        return BelowSnapshot(1, late.first) if below else answer
+    def tamper(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:
+        if isinstance(response, HorizonResponse):
+            return HorizonResponse(late_boundary, steps)
+        wants_first_block = isinstance(request, OutlinesRequest) and request.height == 1
+        return BelowSnapshot(1, late_boundary.first) if wants_first_block else response
 
-    return lying
+    return tamper
 
 
 @pytest.mark.parametrize("turn", range(7))
 @pytest.mark.parametrize("here", [range(7), (0, 1, 2, 5, 6), (0, 5, 6)])
-def test_as_many_liars_as_a_grown_network_bears_keep_nobody_out(
-    seven: Lab, here: tuple[int, ...], turn: int
+def test_join_tolerates_f_malicious_sources_after_growth(
+    grown_network: ReplicaNetwork, here: tuple[int, ...], turn: int
 ) -> None:
     """With fewer validators reachable, the malicious boundary is accepted at first, then discarded
     when the last block shows that it is too recent.
     """
-    lie = too_late(seven)
-    store, _ = joined(seven, Members(seven, tuple(here), _5=lie, _6=lie), turn)
-    assert first_of(store) == 1
-    equals_executed(seven, store)
+    tamper = make_late_boundary_tamper(grown_network)
+    store, _ = run_join(
+        grown_network, FakeSnapshotSources(grown_network, tuple(here), _5=tamper, _6=tamper), turn
+    )
+    assert first_stored_height(store) == 1
+    assert_matches_executed_ledger(grown_network, store)
 
 
-def test_a_horizon_that_was_too_late_is_forgotten_whatever_moment_the_power_fails_at(
-    seven: Lab, monkeypatch: pytest.MonkeyPatch
+def test_late_boundary_is_discarded_despite_power_failure(
+    grown_network: ReplicaNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallystick.node.maintenance.join.snapshot_import.ROWS_DELETED_AT_ONCE", 3)
-    lie = too_late(seven)
-    deaths = 0
+    monkeypatch.setattr("tallystick.node.maintenance.join.snapshot_import.DELETE_BATCH_ROWS", 3)
+    tamper = make_late_boundary_tamper(grown_network)
+    crashes = 0
     for writes in range(2, 60):
-        store = Dying({}, writes)
+        store = FailingStore({}, writes)
         try:
-            asyncio.run(joining(seven, store, Members(seven, (0, 5, 6), _5=lie, _6=lie)).run())
+            asyncio.run(
+                build_fetcher(
+                    grown_network,
+                    store,
+                    FakeSnapshotSources(grown_network, (0, 5, 6), _5=tamper, _6=tamper),
+                ).run()
+            )
         except KeyboardInterrupt:
-            deaths += 1
-        again = MemoryStore(store.snapshot())
-        asyncio.run(joining(seven, again, Members(seven, (0, 5, 6), _5=lie, _6=lie)).run())
-        equals_executed(seven, again)
-        if deaths < writes - 1:
+            crashes += 1
+        recovered = MemoryStore(store.snapshot())
+        asyncio.run(
+            build_fetcher(
+                grown_network,
+                recovered,
+                FakeSnapshotSources(grown_network, (0, 5, 6), _5=tamper, _6=tamper),
+            ).run()
+        )
+        assert_matches_executed_ledger(grown_network, recovered)
+        if crashes < writes - 1:
             break
-    assert deaths > 10
+    assert crashes > 10
 
 
-def test_who_only_says_that_old_blocks_are_gone_keeps_nobody_from_genesis() -> None:
-    lab = grown(SHORT)
+def test_false_pruning_claim_does_not_block_join_from_genesis() -> None:
+    network = build_populated_cluster(SHORT)
 
-    def lying(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-        below = isinstance(question, OutlinesRequest) and question.height == 1
-        return BelowSnapshot(1, 3) if below else answer
+    def claim_pruned(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:
+        wants_first_block = isinstance(request, OutlinesRequest) and request.height == 1
+        return BelowSnapshot(1, 3) if wants_first_block else response
 
     for turn in range(3):
-        store, _ = joined(lab, Members(lab, m0=lying), turn)
-        assert first_of(store) == 1
+        store, _ = run_join(network, FakeSnapshotSources(network, m0=claim_pruned), turn)
+        assert first_stored_height(store) == 1
 
 
-def test_who_is_overtaken_by_pruning_begins_anew(
+def test_join_overtaken_by_pruning_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallystick.node.core.sync.block_outlines.RUN_BLOCKS_MAX", 2)
-    lab = grown(SHORT)
-    lab.pass_time(430_000)
+    monkeypatch.setattr("tallystick.node.core.sync.block_outlines.RANGE_BLOCKS_MAX", 2)
+    network = build_populated_cluster(SHORT)
+    network.advance_time(430_000)
 
-    def pruning(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-        if isinstance(question, OutlinesRequest) and question.height == 3:
+    def prune_during_join(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:
+        if isinstance(request, OutlinesRequest) and request.height == 3:
             for node in range(4):
-                forget(lab, node, tmp_path)
-        return answer
+                prune_node(network, node, tmp_path)
+        return response
 
     with pytest.raises(Damaged, match="no longer have blocks below"):
-        joined(lab, Members(lab, (0, 1, 2), _0=pruning, _1=pruning, _2=pruning))
-    joined(lab, Members(lab))
+        run_join(
+            network,
+            FakeSnapshotSources(
+                network, (0, 1, 2), _0=prune_during_join, _1=prune_during_join, _2=prune_during_join
+            ),
+        )
+    run_join(network, FakeSnapshotSources(network))

@@ -7,97 +7,99 @@ from pathlib import Path
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.node.core.ledger.pruning_boundary import first_of
+from tallystick.node.core.ledger.pruning_boundary import first_stored_height
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.archive_check import ArchiveReport, check_archive
 from tallystick.node.maintenance.prune.pruner import prune
-from tallystick.node.maintenance.prune.unarchive import contents_of
+from tallystick.node.maintenance.prune.unarchive import parse_archive_rows
 from tallystick.node.storage.key_encryption_key import KeyInMemory
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import Lab
-from tests.unit.node.core.test_epoch_change import Epochs, settled
-from tests.unit.node.maintenance.join.joiners import Members, joined
+from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.core.test_epoch_change import EpochNetwork, settle_transaction
+from tests.unit.node.maintenance.join.joiners import FakeSnapshotSources, run_join
 from tests.unit.node.maintenance.prune.test_pruner import SHORT
-from tests.unit.node.maintenance.stage import grown, stored
+from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows
 
 pytestmark = pytest.mark.usefixtures("small_archive_files")
 
 
 @pytest.fixture(scope="module")
-def lab() -> Lab:
-    lab = grown(SHORT)
-    lab.pass_time(560_000)
-    return lab
+def lab() -> ReplicaNetwork:
+    network = build_populated_cluster(SHORT)
+    network.advance_time(560_000)
+    return network
 
 
-def seen(lab: Lab, archive: Archive, ledger: MemoryStore | None) -> ArchiveReport:
-    return check_archive(archive, lab.genesis, ledger, check_vote=lab.keys.verify)
+def run_archive_check(
+    network: ReplicaNetwork, archive: Archive, ledger: MemoryStore | None
+) -> ArchiveReport:
+    return check_archive(archive, network.genesis, ledger, check_vote=network.keys.verify)
 
 
 @pytest.mark.parametrize("alone", [False, True])
 @pytest.mark.parametrize("keys", [(), (KeyInMemory(b"\x07" * 32, "a test"),)])
-def test_a_sound_archive_would_come_back_whole(
-    lab: Lab, tmp_path: Path, alone: bool, keys: tuple[KeyInMemory, ...]
+def test_intact_archive_passes_check(
+    lab: ReplicaNetwork, tmp_path: Path, alone: bool, keys: tuple[KeyInMemory, ...]
 ) -> None:
-    archive, store = Archive(tmp_path, keys), MemoryStore(stored(lab))
+    archive, store = Archive(tmp_path, keys), MemoryStore(read_stored_rows(lab))
     prune(store, lab.genesis, archive)
-    before = store.snapshot()
-    report = seen(lab, archive, None if alone else store)
-    assert (report.first, report.faults, report.files) == (1, (), len(archive.files()))
-    assert alone or report.last == first_of(store) - 1
-    assert store.snapshot() == before
+    rows_before = store.snapshot()
+    report = run_archive_check(lab, archive, None if alone else store)
+    assert (report.first, report.faults, report.files) == (1, (), len(archive.list_files()))
+    assert alone or report.last == first_stored_height(store) - 1
+    assert store.snapshot() == rows_before
 
 
 @pytest.mark.parametrize("alone", [False, True])
-def test_every_damaged_file_and_every_gap_is_named(lab: Lab, tmp_path: Path, alone: bool) -> None:
-    archive, store = Archive(tmp_path), MemoryStore(stored(lab))
+def test_damaged_files_and_gaps_are_reported(
+    lab: ReplicaNetwork, tmp_path: Path, alone: bool
+) -> None:
+    archive, store = Archive(tmp_path), MemoryStore(read_stored_rows(lab))
     prune(store, lab.genesis, archive)
-    files = archive.files()
+    files = archive.list_files()
     assert len(files) >= 5
-    for at in (1, 4):
-        files[at].path.write_bytes(files[at].path.read_bytes()[:-1])
+    for index in (1, 4):
+        files[index].path.write_bytes(files[index].path.read_bytes()[:-1])
     files[3].path.unlink()
-    report = seen(lab, archive, None if alone else store)
-    named = [fault for fault in report.faults if "blocks-" in fault]
-    assert len(named) == 2
-    assert all(any(str(files[at].path) in fault for fault in named) for at in (1, 4))
-    gaps = [fault for fault in report.faults if "not in any readable file" in fault]
+    report = run_archive_check(lab, archive, None if alone else store)
+    file_errors = [error for error in report.faults if "blocks-" in error]
+    assert len(file_errors) == 2
+    assert all(any(str(files[index].path) in error for error in file_errors) for index in (1, 4))
+    gaps = [error for error in report.faults if "not in any readable file" in error]
     assert len(gaps) == 2 - (len(files) == 5)
     assert report.first == files[0].first
 
 
-def test_a_ledger_that_does_not_meet_its_archive_is_told_so(lab: Lab, tmp_path: Path) -> None:
-    archive, store = Archive(tmp_path), MemoryStore(stored(lab))
+def test_gap_between_ledger_and_archive_is_reported(lab: ReplicaNetwork, tmp_path: Path) -> None:
+    archive, store = Archive(tmp_path), MemoryStore(read_stored_rows(lab))
     prune(store, lab.genesis, archive)
-    top = archive.files()[0]
-    top.path.unlink()
-    report = seen(lab, archive, store)
+    newest_file = archive.list_files()[0]
+    newest_file.path.unlink()
+    report = run_archive_check(lab, archive, store)
     [gap] = report.faults
-    assert str(top.last) in gap
+    assert str(newest_file.last) in gap
     assert "not in any readable file" in gap
     assert report.first == 0
 
 
-def test_an_archive_of_later_epochs_needs_its_ledger(tmp_path: Path) -> None:
-    lab = Epochs(parameters=SHORT)
-    settled(lab, 0, lab.issue())
-    settled(lab, 2, lab.activation())
-    lab.pass_time(560_000)
-    archive, store = Archive(tmp_path), MemoryStore(stored(lab))
-    prune(store, lab.genesis, archive)
+def test_archive_of_later_epochs_requires_ledger(tmp_path: Path) -> None:
+    network = EpochNetwork(parameters=SHORT)
+    settle_transaction(network, 0, network.issue())
+    settle_transaction(network, 2, network.build_spare_activation())
+    network.advance_time(560_000)
+    archive, store = Archive(tmp_path), MemoryStore(read_stored_rows(network))
+    prune(store, network.genesis, archive)
     with pytest.raises(OperationalError, match="add --config"):
-        seen(lab, archive, None)
-    report = seen(lab, archive, store)
+        run_archive_check(network, archive, None)
+    report = run_archive_check(network, archive, store)
     assert (report.first, report.faults) == (1, ())
 
 
-def test_blocks_may_share_a_certificate_that_is_several_files_higher(
-    lab: Lab, tmp_path: Path
-) -> None:
-    archive, (store, _) = Archive(tmp_path), joined(lab, Members(lab))
+def test_certificate_in_later_archive_file_is_accepted(lab: ReplicaNetwork, tmp_path: Path) -> None:
+    archive, (store, _) = Archive(tmp_path), run_join(lab, FakeSnapshotSources(lab))
     prune(store, lab.genesis, archive)
-    *_, third, _, lowest = archive.files()
-    assert contents_of(lowest, archive.rows(lowest))[1][-1].certificate.height >= third.first
-    report = seen(lab, archive, store)
+    *_, third, _, lowest = archive.list_files()
+    assert parse_archive_rows(lowest, archive.rows(lowest))[1][-1].certificate.height >= third.first
+    report = run_archive_check(lab, archive, store)
     assert (report.first, report.faults) == (1, ())
-    assert seen(lab, archive, None).faults == ()
+    assert run_archive_check(lab, archive, None).faults == ()

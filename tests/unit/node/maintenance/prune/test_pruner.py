@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import reserved_since_ms
+from tallystick.contracts import id_reuse_cutoff_ms
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import PaymentId
@@ -18,38 +18,49 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.ledger.pruning_boundary import HORIZON, first_of, horizon_of
+from tallystick.node.core.ledger.pruning_boundary import HORIZON, first_stored_height, load_boundary
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES
 from tallystick.node.maintenance.prune import pruner, unarchive
 from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.maintenance.prune.pruner import Pruned, prune
+from tallystick.node.maintenance.prune.pruner import PruneResult, prune
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.ledger_diff import StoredLedger, compare
 from tallystick.node.storage.key_encryption_key import KeyInMemory
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import STEADY, Lab
-from tests.unit.node.maintenance.backup.test_backup import made, put, taken
-from tests.unit.node.maintenance.join.joiners import Dying, Members, joined, table
-from tests.unit.node.maintenance.stage import grown, looked, stored
+from tests.unit.node.core.lab import STEADY, ReplicaNetwork
+from tests.unit.node.maintenance.backup.test_backup import (
+    overwrite_bytes,
+    verify_backup,
+    write_backup,
+)
+from tests.unit.node.maintenance.join.joiners import (
+    FailingStore,
+    FakeSnapshotSources,
+    run_join,
+    select_table,
+)
+from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows, verify_rows
 
 SHORT = replace(STEADY, max_validity_ms=70_000)
 KEY = KeyInMemory(b"\x07" * 32, "a test")
-SEALED_OR_NOT = pytest.mark.parametrize("keys", [(), (KEY,)], ids=["clear", "sealed"])
+WITH_AND_WITHOUT_KEY = pytest.mark.parametrize("keys", [(), (KEY,)], ids=["clear", "sealed"])
 
 
 @pytest.fixture(scope="module")
-def lab() -> Lab:
+def lab() -> ReplicaNetwork:
     """Return a network with old payments whose ids are reusable, and one recent payment whose id is
     not.
     """
-    lab = grown(SHORT)
-    lab.pass_time(430_000)
-    assert lab.answer(0, lab.pay(valid_until_ms=lab.now_ms + 5_000)).state == "final"
-    lab.pass_time(130_000)
-    return lab
+    network = build_populated_cluster(SHORT)
+    network.advance_time(430_000)
+    assert (
+        network.submit_one(0, network.pay(valid_until_ms=network.now_ms + 5_000)).state == "final"
+    )
+    network.advance_time(130_000)
+    return network
 
 
 @pytest.fixture(autouse=True)
@@ -59,196 +70,218 @@ def small_files(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(unarchive, "SEGMENT_BYTES", 500)
 
 
-def back(lab: Lab, store: MemoryStore, archive: Archive) -> Pruned:
-    return restore_blocks(store, lab.genesis, archive, check_vote=lab.keys.verify)
+def restore_archive(network: ReplicaNetwork, store: MemoryStore, archive: Archive) -> PruneResult:
+    return restore_blocks(store, network.genesis, archive, check_vote=network.keys.verify)
 
 
-def pruned(lab: Lab, archive: Path, keys: Keys = ()) -> MemoryStore:
-    store = MemoryStore(stored(lab))
-    done = prune(store, lab.genesis, Archive(archive, keys))
-    assert done.files == len(list(archive.iterdir())) > 2
-    assert done.first == done.blocks + 1 > 7
+def make_pruned_store(network: ReplicaNetwork, archive: Path, keys: Keys = ()) -> MemoryStore:
+    store = MemoryStore(read_stored_rows(network))
+    result = prune(store, network.genesis, Archive(archive, keys))
+    assert result.files == len(list(archive.iterdir())) > 2
+    assert result.first == result.blocks + 1 > 7
     return store
 
 
-def place_of_the_last(lab: Lab) -> tuple[int, int]:
+def last_payment_position(network: ReplicaNetwork) -> tuple[int, int]:
     """Return the position of the only payment whose id is still reserved."""
-    return max(schema.place_in(row, 32)[:2] for row in table(stored(lab), schema.TAKEN).values())
+    return max(
+        schema.unpack_position(row, 32)[:2]
+        for row in select_table(read_stored_rows(network), schema.TAKEN).values()
+    )
 
 
-def test_what_is_left_is_a_ledger_and_small(lab: Lab, tmp_path: Path) -> None:
-    store = pruned(lab, tmp_path)
-    after = store.snapshot()
-    report = looked(lab, after, Depth.MERKLE)
+def test_pruned_ledger_is_valid_and_small(lab: ReplicaNetwork, tmp_path: Path) -> None:
+    store = make_pruned_store(lab, tmp_path)
+    rows_after = store.snapshot()
+    report = verify_rows(lab, rows_after, Depth.MERKLE)
     assert report.findings == ()
-    assert report.blocks == report.height - first_of(store) + 1
-    assert {len(table(after, letter)) for letter in (schema.TAKEN, schema.CONSUMED)} == {1}
-    assert not table(after, schema.REJECTED)
+    assert report.blocks == report.height - first_stored_height(store) + 1
+    assert {
+        len(select_table(rows_after, prefix)) for prefix in (schema.TAKEN, schema.CONSUMED)
+    } == {1}
+    assert not select_table(rows_after, schema.REJECTED)
     ledger = Ledger(lab.genesis, store)
-    assert ledger.state.root == lab.core(0).ledger.state.root
-    assert ledger.blocks.history.root() == lab.core(0).ledger.blocks.history.root()
+    assert ledger.state.root == lab.get_replica(0).ledger.state.root
+    assert ledger.blocks.history.root() == lab.get_replica(0).ledger.blocks.history.root()
 
 
-def test_what_is_here_is_proven_and_the_rest_is_said_to_be_elsewhere(
-    lab: Lab, tmp_path: Path
-) -> None:
-    store = pruned(lab, tmp_path)
-    reader, whole = LedgerReader(Ledger(lab.genesis, store)), lab.core(0).reader
-    last, paid = lab.core(0).ledger.height, place_of_the_last(lab)
-    assert reader.receipt(*paid) == whole.receipt(*paid)
-    assert reader.consistency(last - 1, last) == whole.consistency(last - 1, last)
-    old, lost = decode(whole.receipt(2, 0).transaction), PaymentId(b"\xee" * 32)
-    assert reader.locate(old.account, old.id) is None
-    for ask in (
+def test_pruned_reads_report_below_snapshot(lab: ReplicaNetwork, tmp_path: Path) -> None:
+    store = make_pruned_store(lab, tmp_path)
+    reader, full_reader = LedgerReader(Ledger(lab.genesis, store)), lab.get_replica(0).reader
+    last_height, position = lab.get_replica(0).ledger.height, last_payment_position(lab)
+    assert reader.receipt(*position) == full_reader.receipt(*position)
+    assert reader.prove_consistency(last_height - 1, last_height) == full_reader.prove_consistency(
+        last_height - 1, last_height
+    )
+    old_payment, unknown_id = decode(full_reader.receipt(2, 0).transaction), PaymentId(b"\xee" * 32)
+    assert reader.locate(old_payment.account, old_payment.id) is None
+    for read in (
         lambda: reader.receipt(2, 0),
         lambda: reader.block(2),
-        lambda: reader.links(2, 1),
-        lambda: reader.consistency(1, last),
-        lambda: reader.check_known(None),
-        lambda: reader.check_known(old.valid_until_ms),
-        lambda: reader.absence(old.account, lost, bytes(32), old.valid_until_ms),
+        lambda: reader.read_block_hashes(2, 1),
+        lambda: reader.prove_consistency(1, last_height),
+        lambda: reader.require_history(None),
+        lambda: reader.require_history(old_payment.valid_until_ms),
+        lambda: reader.prepare_absence_proof(
+            old_payment.account, unknown_id, bytes(32), old_payment.valid_until_ms
+        ),
     ):
-        with pytest.raises(Refused) as refused:
-            ask()
-        assert refused.value.reason is RejectReason.BELOW_SNAPSHOT
-    reader.check_known(lab.now_ms)
+        with pytest.raises(Refused) as exc_info:
+            read()
+        assert exc_info.value.reason is RejectReason.BELOW_SNAPSHOT
+    reader.require_history(lab.now_ms)
 
 
-def test_what_was_settled_is_never_absent_while_its_id_is_taken(lab: Lab, tmp_path: Path) -> None:
-    store = MemoryStore(stored(lab))
+def test_reserved_id_gets_no_non_inclusion_proof(lab: ReplicaNetwork, tmp_path: Path) -> None:
+    store = MemoryStore(read_stored_rows(lab))
     assert prune(store, lab.genesis, Archive(tmp_path)).blocks > 7
     ledger = Ledger(lab.genesis, store)
     reader = LedgerReader(ledger)
-    paid = decode(lab.core(0).reader.receipt(*place_of_the_last(lab)).transaction)
-    digest = Verifier(lab.genesis).digest(paid)
-    with pytest.raises(Refused) as refused:
-        reader.absence(paid.account, paid.id, digest, paid.valid_until_ms)()
-    assert refused.value.reason is RejectReason.ALREADY_ORDERED
-    assert ledger.state.ids.taken_by(paid.account + paid.id) == digest
+    payment = decode(lab.get_replica(0).reader.receipt(*last_payment_position(lab)).transaction)
+    digest = Verifier(lab.genesis).digest(payment)
+    with pytest.raises(Refused) as exc_info:
+        reader.prepare_absence_proof(payment.account, payment.id, digest, payment.valid_until_ms)()
+    assert exc_info.value.reason is RejectReason.ALREADY_ORDERED
+    assert ledger.state.ids.find_digest(payment.account + payment.id) == digest
 
 
-def test_what_anybody_may_still_rest_on_stays(lab: Lab, tmp_path: Path) -> None:
-    ledger = lab.core(0).ledger
-    since_ms = reserved_since_ms(ledger.time_ms, SHORT)
-    times = [lab.core(0).reader.block(height) for height in range(1, ledger.height + 1)]
-    old = [view.header.height for view in times if view and view.header.time_ms < since_ms]
+def test_pruning_keeps_blocks_that_are_still_needed(lab: ReplicaNetwork, tmp_path: Path) -> None:
+    ledger = lab.get_replica(0).ledger
+    since_ms = id_reuse_cutoff_ms(ledger.time_ms, SHORT)
+    blocks = [lab.get_replica(0).reader.block(height) for height in range(1, ledger.height + 1)]
+    old_heights = [view.header.height for view in blocks if view and view.header.time_ms < since_ms]
 
-    def first_after(rows: dict[bytes, bytes], name: str, keep_ms: int = 0) -> int:
+    def first_height_after_prune(rows: dict[bytes, bytes], name: str, keep_ms: int = 0) -> int:
         return prune(
             MemoryStore(rows), lab.genesis, Archive(tmp_path / name), keep_ms=keep_ms
         ).first
 
-    assert first_after(stored(lab), "old") == max(old) + 1 < ledger.height
-    kept = lab.core(0).reader.block(9)
-    assert kept is not None
-    assert first_after(stored(lab), "kept", keep_ms=ledger.time_ms - kept.header.time_ms) == 9
+    assert (
+        first_height_after_prune(read_stored_rows(lab), "old")
+        == max(old_heights) + 1
+        < ledger.height
+    )
+    kept_block = lab.get_replica(0).reader.block(9)
+    assert kept_block is not None
+    assert (
+        first_height_after_prune(
+            read_stored_rows(lab), "kept", keep_ms=ledger.time_ms - kept_block.header.time_ms
+        )
+        == 9
+    )
     checkpoint = {schema.CHECKPOINT_NEWEST: (2).to_bytes(8, "big")}
-    assert first_after({**stored(lab), **checkpoint}, "checkpoint") == 3
-    young = stored(grown(SHORT))
-    untouched = MemoryStore(young)
-    assert prune(untouched, lab.genesis, Archive(tmp_path / "young")) == Pruned(1, 0, 0)
-    assert untouched.snapshot() == young
+    assert first_height_after_prune({**read_stored_rows(lab), **checkpoint}, "checkpoint") == 3
+    recent_rows = read_stored_rows(build_populated_cluster(SHORT))
+    untouched = MemoryStore(recent_rows)
+    assert prune(untouched, lab.genesis, Archive(tmp_path / "young")) == PruneResult(1, 0, 0)
+    assert untouched.snapshot() == recent_rows
 
 
-@SEALED_OR_NOT
-def test_they_come_back_byte_for_byte(lab: Lab, tmp_path: Path, keys: Keys) -> None:
-    store, archive = pruned(lab, tmp_path, keys), Archive(tmp_path, keys)
-    known = bytes(lab.root(1)) in b"".join([path.read_bytes() for path in tmp_path.iterdir()])
-    assert known == (not keys)
-    before = store.snapshot()
+@WITH_AND_WITHOUT_KEY
+def test_restore_reproduces_original_rows(lab: ReplicaNetwork, tmp_path: Path, keys: Keys) -> None:
+    store, archive = make_pruned_store(lab, tmp_path, keys), Archive(tmp_path, keys)
+    has_plaintext = bytes(lab.root(1)) in b"".join(
+        [path.read_bytes() for path in tmp_path.iterdir()]
+    )
+    assert has_plaintext == (not keys)
+    rows_before = store.snapshot()
     assert prune(store, lab.genesis, archive).files == 0
-    assert store.snapshot() == before
-    assert back(lab, store, archive).first == 1
-    assert store.snapshot() == stored(lab)
-    assert back(lab, store, archive).files == 0
-    assert looked(lab, store.snapshot(), Depth.EXECUTE).findings == ()
+    assert store.snapshot() == rows_before
+    assert restore_archive(lab, store, archive).first == 1
+    assert store.snapshot() == read_stored_rows(lab)
+    assert restore_archive(lab, store, archive).files == 0
+    assert verify_rows(lab, store.snapshot(), Depth.EXECUTE).findings == ()
 
 
-@SEALED_OR_NOT
-def test_a_power_cut_at_any_write_loses_nothing(lab: Lab, tmp_path: Path, keys: Keys) -> None:
-    whole = stored(lab)
+@WITH_AND_WITHOUT_KEY
+def test_power_failure_at_any_write_loses_nothing(
+    lab: ReplicaNetwork, tmp_path: Path, keys: Keys
+) -> None:
+    full_rows = read_stored_rows(lab)
     writes = 0
     while True:
         archive = Archive(tmp_path / str(writes), keys)
-        dying = Dying(whole, writes)
+        crashing_store = FailingStore(full_rows, writes)
         try:
-            prune(dying, lab.genesis, archive)
+            prune(crashing_store, lab.genesis, archive)
             break
         except KeyboardInterrupt:
-            assert looked(lab, dying.snapshot(), Depth.MERKLE).findings == ()
-            store = MemoryStore(dying.snapshot())
+            assert verify_rows(lab, crashing_store.snapshot(), Depth.MERKLE).findings == ()
+            store = MemoryStore(crashing_store.snapshot())
             prune(store, lab.genesis, archive)
-            dying = Dying(store.snapshot(), writes)
+            crashing_store = FailingStore(store.snapshot(), writes)
             try:
-                back(lab, dying, archive)
+                restore_archive(lab, crashing_store, archive)
             except KeyboardInterrupt:
-                assert looked(lab, dying.snapshot(), Depth.MERKLE).findings == ()
-            again = MemoryStore(dying.snapshot())
-            back(lab, again, archive)
-            assert again.snapshot() == whole
+                assert verify_rows(lab, crashing_store.snapshot(), Depth.MERKLE).findings == ()
+            recovered = MemoryStore(crashing_store.snapshot())
+            restore_archive(lab, recovered, archive)
+            assert recovered.snapshot() == full_rows
         writes += 1
     assert writes > 6
 
 
-@SEALED_OR_NOT
-def test_every_byte_of_an_archive_counts(lab: Lab, tmp_path: Path, keys: Keys) -> None:
-    rows = pruned(lab, tmp_path, keys).snapshot()
+@WITH_AND_WITHOUT_KEY
+def test_any_archive_corruption_is_detected(
+    lab: ReplicaNetwork, tmp_path: Path, keys: Keys
+) -> None:
+    rows = make_pruned_store(lab, tmp_path, keys).snapshot()
     path = max(tmp_path.iterdir())
-    good = path.read_bytes()
+    original = path.read_bytes()
 
-    def refused() -> None:
+    def assert_restore_refused() -> None:
         store = MemoryStore(rows)
-        done = back(lab, store, Archive(tmp_path, keys))
-        assert str(path) in done.lacking[0]
+        result = restore_archive(lab, store, Archive(tmp_path, keys))
+        assert str(path) in result.lacking[0]
         assert store.snapshot() == rows
 
-    for at in range(len(good)):
-        put(path, at, bytes([good[at] ^ 1]))
-        refused()
-        put(path, at, good[at : at + 1])
-    for cut in (*range(0, len(good), 97), len(good) - 1):
-        path.write_bytes(good[:cut])
-        refused()
-    path.write_bytes(good + b"\0")
-    refused()
-    first = min(tmp_path.iterdir())
-    swapped = first.read_bytes()
-    first.write_bytes(good)
+    for offset in range(len(original)):
+        overwrite_bytes(path, offset, bytes([original[offset] ^ 1]))
+        assert_restore_refused()
+        overwrite_bytes(path, offset, original[offset : offset + 1])
+    for length in (*range(0, len(original), 97), len(original) - 1):
+        path.write_bytes(original[:length])
+        assert_restore_refused()
+    path.write_bytes(original + b"\0")
+    assert_restore_refused()
+    first_path = min(tmp_path.iterdir())
+    swapped = first_path.read_bytes()
+    first_path.write_bytes(original)
     path.write_bytes(swapped)
-    for sentence in back(lab, MemoryStore(rows), Archive(tmp_path, keys)).lacking[:2]:
-        assert re.search("do not match the range in its name|renamed", sentence)
+    for message in restore_archive(lab, MemoryStore(rows), Archive(tmp_path, keys)).lacking[:2]:
+        assert re.search("do not match the range in its name|renamed", message)
 
 
-def test_a_damaged_block_is_not_archived(lab: Lab, tmp_path: Path) -> None:
-    store = MemoryStore(stored(lab))
-    record = lab.core(0).ledger.block(2)
+def test_damaged_block_is_not_archived(lab: ReplicaNetwork, tmp_path: Path) -> None:
+    store = MemoryStore(read_stored_rows(lab))
+    record = lab.get_replica(0).ledger.block(2)
     assert record is not None
     damaged = replace(record, bodies=(record.bodies[0][:-1], *record.bodies[1:]))
-    store.write([{schema.at_height(schema.BLOCK, 2): msgspec.msgpack.encode(damaged)}])
+    store.write([{schema.height_key(schema.BLOCK, 2): msgspec.msgpack.encode(damaged)}])
     with pytest.raises(OperationalError, match="block 2 are damaged"):
         prune(store, lab.genesis, Archive(tmp_path))
 
 
 @pytest.mark.parametrize("what", ["another key", "rot"])
-def test_a_file_that_cannot_be_opened_does_not_stop_pruning_for_ever(
-    lab: Lab, tmp_path: Path, what: str
+def test_unreadable_archive_file_does_not_block_pruning(
+    lab: ReplicaNetwork, tmp_path: Path, what: str
 ) -> None:
     """Power fails after the archive file is written but before the first deletion. The key then
     changes, or the file is corrupted, before the next start.
     """
-    pruned(lab, tmp_path, (KEY,))
+    make_pruned_store(lab, tmp_path, (KEY,))
     if what == "rot":
-        put(min(tmp_path.iterdir()), 90, b"\xff\xff")
+        overwrite_bytes(min(tmp_path.iterdir()), 90, b"\xff\xff")
     keys = (KEY,) if what == "rot" else (KeyInMemory(b"\x08" * 32, "the new one"),)
-    store = MemoryStore(stored(lab))
+    store = MemoryStore(read_stored_rows(lab))
     assert prune(store, lab.genesis, Archive(tmp_path, keys)).files > 2
-    assert back(lab, store, Archive(tmp_path, (KEY, *keys))).first == 1
-    assert store.snapshot() == stored(lab)
+    assert restore_archive(lab, store, Archive(tmp_path, (KEY, *keys))).first == 1
+    assert store.snapshot() == read_stored_rows(lab)
 
 
-def test_a_full_disk_keeps_nothing_of_a_file_that_did_not_fit(lab: Lab, tmp_path: Path) -> None:
+def test_full_disk_leaves_no_partial_file(lab: ReplicaNetwork, tmp_path: Path) -> None:
     """A running node retries every minute, with more blocks and therefore a different file name."""
-    store, before = MemoryStore(stored(lab)), stored(lab)
+    store, rows_before = MemoryStore(read_stored_rows(lab)), read_stored_rows(lab)
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (1_000, hard))
     try:
@@ -257,120 +290,122 @@ def test_a_full_disk_keeps_nothing_of_a_file_that_did_not_fit(lab: Lab, tmp_path
     finally:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
     assert list(tmp_path.iterdir()) == []
-    assert store.snapshot() == before
+    assert store.snapshot() == rows_before
 
 
-def test_a_ledger_that_came_anew_from_others_leaves_the_archive_as_it_is(
-    lab: Lab, tmp_path: Path
-) -> None:
+def test_rebuilt_ledger_does_not_overwrite_archive(lab: ReplicaNetwork, tmp_path: Path) -> None:
     """Peers may have supplied a different certificate for the same block, such as its child's."""
-    pruned(lab, tmp_path)
-    before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
-    second, third = lab.core(0).ledger.block(2), lab.core(0).ledger.block(3)
+    make_pruned_store(lab, tmp_path)
+    files_before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
+    second, third = lab.get_replica(0).ledger.block(2), lab.get_replica(0).ledger.block(3)
     assert second is not None
     assert third is not None
     row = msgspec.msgpack.encode(replace(second, certificate=third.certificate))
-    anew = {**stored(lab), schema.at_height(schema.BLOCK, 2): row}
-    store, archive = MemoryStore(anew), Archive(tmp_path)
+    rebuilt = {**read_stored_rows(lab), schema.height_key(schema.BLOCK, 2): row}
+    store, archive = MemoryStore(rebuilt), Archive(tmp_path)
     prune(store, lab.genesis, archive)
-    after = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
-    assert after.items() > before.items()
-    assert [name[-6:] for name in after.keys() - before.keys()] == ["-2.seg"]
-    prune(MemoryStore(anew), lab.genesis, archive)  # repeat, as after a power failure
-    assert len(list(tmp_path.iterdir())) == len(after)
-    assert back(lab, store, archive).first == 1
-    assert looked(lab, store.snapshot(), Depth.EXECUTE).findings == ()
+    files_after = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
+    assert files_after.items() > files_before.items()
+    assert [name[-6:] for name in files_after.keys() - files_before.keys()] == ["-2.seg"]
+    prune(MemoryStore(rebuilt), lab.genesis, archive)  # repeat, as after a power failure
+    assert len(list(tmp_path.iterdir())) == len(files_after)
+    assert restore_archive(lab, store, archive).first == 1
+    assert verify_rows(lab, store.snapshot(), Depth.EXECUTE).findings == ()
 
 
-def test_an_archive_comes_back_under_a_ledger_that_others_gave(lab: Lab, tmp_path: Path) -> None:
+def test_archive_restores_under_rebuilt_ledger(lab: ReplicaNetwork, tmp_path: Path) -> None:
     """The last archived block has its child's certificate, but the child has a different
     certificate in the re-downloaded ledger.
     """
-    first = prune(MemoryStore(stored(lab)), lab.genesis, Archive(tmp_path / "once")).first
+    first_height = prune(
+        MemoryStore(read_stored_rows(lab)), lab.genesis, Archive(tmp_path / "once")
+    ).first
 
-    def bearing_its_childs(height: int) -> dict[bytes, bytes]:
-        block, child = lab.core(0).ledger.block(height), lab.core(0).ledger.block(height + 1)
+    def row_with_child_certificate(height: int) -> dict[bytes, bytes]:
+        block, child = (
+            lab.get_replica(0).ledger.block(height),
+            lab.get_replica(0).ledger.block(height + 1),
+        )
         assert block is not None
         assert child is not None
         row = msgspec.msgpack.encode(replace(block, certificate=child.certificate))
-        return {schema.at_height(schema.BLOCK, height): row}
+        return {schema.height_key(schema.BLOCK, height): row}
 
     archive = Archive(tmp_path / "archive")
-    store = MemoryStore({**stored(lab), **bearing_its_childs(first - 1)})
-    assert prune(store, lab.genesis, archive).first == first
-    anew = MemoryStore({**store.snapshot(), **bearing_its_childs(first)})
-    assert back(lab, anew, archive).first == 1
-    assert looked(lab, anew.snapshot(), Depth.EXECUTE).findings == ()
+    store = MemoryStore({**read_stored_rows(lab), **row_with_child_certificate(first_height - 1)})
+    assert prune(store, lab.genesis, archive).first == first_height
+    rebuilt = MemoryStore({**store.snapshot(), **row_with_child_certificate(first_height)})
+    assert restore_archive(lab, rebuilt, archive).first == 1
+    assert verify_rows(lab, rebuilt.snapshot(), Depth.EXECUTE).findings == ()
 
 
-def test_a_file_that_a_longer_one_has_overtaken_keeps_nothing_out(
-    lab: Lab, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_overlapping_archive_files_restore_fully(
+    lab: ReplicaNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The archive has two small files. A rebuilt ledger then archives the same blocks in a single
     file.
     """
     monkeypatch.setattr(pruner, "SEGMENT_BYTES", SEGMENT_BYTES)
-    archive, small = Archive(tmp_path), MemoryStore(stored(lab))
+    archive, first_store = Archive(tmp_path), MemoryStore(read_stored_rows(lab))
     for newest in (1, 2):
-        small.write([{schema.CHECKPOINT_NEWEST: newest.to_bytes(8, "big")}])
-        assert prune(small, lab.genesis, archive).first == newest + 1
-    anew = MemoryStore(stored(lab))
-    prune(anew, lab.genesis, archive)
-    assert [(file.first, file.last > 2) for file in archive.files()] == [(2, False), (1, True), (1, False)]  # fmt: skip
-    assert back(lab, anew, archive).first == 1
-    assert anew.snapshot() == stored(lab)
+        first_store.write([{schema.CHECKPOINT_NEWEST: newest.to_bytes(8, "big")}])
+        assert prune(first_store, lab.genesis, archive).first == newest + 1
+    rebuilt = MemoryStore(read_stored_rows(lab))
+    prune(rebuilt, lab.genesis, archive)
+    assert [(file.first, file.last > 2) for file in archive.list_files()] == [(2, False), (1, True), (1, False)]  # fmt: skip
+    assert restore_archive(lab, rebuilt, archive).first == 1
+    assert rebuilt.snapshot() == read_stored_rows(lab)
 
 
-def test_blocks_whose_transactions_were_never_here_come_back_as_they_were(
-    lab: Lab, tmp_path: Path
-) -> None:
+def test_blocks_without_transactions_restore_unchanged(lab: ReplicaNetwork, tmp_path: Path) -> None:
     """These block outlines are needed to verify the full blocks below them."""
-    store, _ = joined(lab, Members(lab))
-    before = store.snapshot()
-    done = prune(store, lab.genesis, Archive(tmp_path))
-    assert (done.first > 7, done.files) == (True, len(list(tmp_path.iterdir())))
-    assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
-    again = back(lab, store, Archive(tmp_path))
-    assert again.first == 1
-    assert "stored without transactions" in again.lacking[0]
-    for letter in (schema.BLOCK, schema.LINK, schema.TAKEN, schema.REJECTED):
-        assert table(store.snapshot(), letter) == table(before, letter)
+    store, _ = run_join(lab, FakeSnapshotSources(lab))
+    rows_before = store.snapshot()
+    result = prune(store, lab.genesis, Archive(tmp_path))
+    assert (result.first > 7, result.files) == (True, len(list(tmp_path.iterdir())))
+    assert verify_rows(lab, store.snapshot(), Depth.MERKLE).findings == ()
+    restored = restore_archive(lab, store, Archive(tmp_path))
+    assert restored.first == 1
+    assert "stored without transactions" in restored.lacking[0]
+    for prefix in (schema.BLOCK, schema.LINK, schema.TAKEN, schema.REJECTED):
+        assert select_table(store.snapshot(), prefix) == select_table(rows_before, prefix)
 
 
-def test_an_id_that_was_taken_again_stays_taken_when_its_first_block_goes(tmp_path: Path) -> None:
-    lab = grown(SHORT)
-    first = lab.transfer(valid_until_ms=lab.now_ms + 5_000)
-    assert lab.answer(0, lab.sign(first, 0)).state == "final"
-    lab.pass_time(430_000)
-    again = replace(first, valid_until_ms=lab.now_ms + 5_000)
-    place = lab.answer(0, lab.sign(again, 0))
-    whole = stored(lab)
-    store, archive = MemoryStore(whole), Archive(tmp_path)
-    prune(store, lab.genesis, archive)
-    located = LedgerReader(Ledger(lab.genesis, store)).locate(first.account, first.id)
+def test_reused_id_stays_reserved_after_pruning(tmp_path: Path) -> None:
+    network = build_populated_cluster(SHORT)
+    original = network.transfer(valid_until_ms=network.now_ms + 5_000)
+    assert network.submit_one(0, network.sign(original, 0)).state == "final"
+    network.advance_time(430_000)
+    reused = replace(original, valid_until_ms=network.now_ms + 5_000)
+    position = network.submit_one(0, network.sign(reused, 0))
+    full_rows = read_stored_rows(network)
+    store, archive = MemoryStore(full_rows), Archive(tmp_path)
+    prune(store, network.genesis, archive)
+    located = LedgerReader(Ledger(network.genesis, store)).locate(original.account, original.id)
     assert located is not None
-    assert (located.height, located.index) == (place.height, place.index)
-    assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
-    back(lab, store, archive)
-    assert store.snapshot() == whole
+    assert (located.height, located.index) == (position.height, position.index)
+    assert verify_rows(network, store.snapshot(), Depth.MERKLE).findings == ()
+    restore_archive(network, store, archive)
+    assert store.snapshot() == full_rows
 
 
-def test_its_backup_proves_the_root_like_any_other(lab: Lab, tmp_path: Path) -> None:
-    rows = pruned(lab, tmp_path / "archive").snapshot()
-    taken(lab, made(lab, tmp_path / "backup", rows))
+def test_backup_of_pruned_ledger_verifies(lab: ReplicaNetwork, tmp_path: Path) -> None:
+    rows = make_pruned_store(lab, tmp_path / "archive").snapshot()
+    verify_backup(lab, write_backup(lab, tmp_path / "backup", rows))
 
 
-def test_compared_with_a_whole_one_it_is_the_same_from_its_horizon_on(
-    lab: Lab, tmp_path: Path
-) -> None:
-    store = pruned(lab, tmp_path)
-    whole, small = (StoredLedger("a", MemoryStore(stored(lab))), StoredLedger("b", store))
-    assert compare(whole, small, lab.genesis).kind == "same"
-    assert compare(small, small, lab.genesis).kind == "same"
-    horizon = horizon_of(store)
+def test_pruned_ledger_compares_equal_to_full_ledger(lab: ReplicaNetwork, tmp_path: Path) -> None:
+    store = make_pruned_store(lab, tmp_path)
+    full_ledger, pruned_ledger = (
+        StoredLedger("a", MemoryStore(read_stored_rows(lab))),
+        StoredLedger("b", store),
+    )
+    assert compare(full_ledger, pruned_ledger, lab.genesis).kind == "same"
+    assert compare(pruned_ledger, pruned_ledger, lab.genesis).kind == "same"
+    horizon = load_boundary(store)
     assert horizon is not None
-    moved = HORIZON.encode(replace(horizon, header=replace(horizon.header, proposer=3)))
-    strange = StoredLedger("d", MemoryStore({**store.snapshot(), schema.HORIZON: moved}))
-    assert compare(whole, strange, lab.genesis).sentence.startswith(
+    forged_boundary = HORIZON.encode(replace(horizon, header=replace(horizon.header, proposer=3)))
+    diverged = StoredLedger("d", MemoryStore({**store.snapshot(), schema.HORIZON: forged_boundary}))
+    assert compare(full_ledger, diverged, lab.genesis).sentence.startswith(
         "the ledgers diverge at or below block"
     )

@@ -15,81 +15,81 @@ from tallystick.node.maintenance.repair.procedure import RepairTarget, repair
 from tallystick.node.storage.memory_store import MemoryStore
 from tests.sim.crypto import VoteKeys
 from tests.sim.plan import Plan
-from tests.sim.workload import genesis_of
+from tests.sim.workload import build_genesis
 from tests.unit.node.core import test_epoch_change as bench
-from tests.unit.node.core.test_epoch_change import SPARE, Epochs, settled
-from tests.unit.node.maintenance.disk import on_disk, rows_in
-from tests.unit.node.maintenance.stage import Peer
+from tests.unit.node.core.test_epoch_change import SPARE, EpochNetwork, settle_transaction
+from tests.unit.node.maintenance.disk import read_rows, write_database
+from tests.unit.node.maintenance.stage import FakePeer
 
 
-def raft_lab() -> Epochs:
-    def raft(plan: Plan, keys: VoteKeys) -> Genesis:
-        return replace(genesis_of(plan, keys), engine="raft")
+def make_raft_network() -> EpochNetwork:
+    def raft_genesis(plan: Plan, keys: VoteKeys) -> Genesis:
+        return replace(build_genesis(plan, keys), engine="raft")
 
-    with patch.object(bench, "genesis_of", raft):
-        lab = Epochs(running=(0, 1, 2, 3, SPARE))
-    lab.pass_time(3_000)
-    return lab
+    with patch.object(bench, "build_genesis", raft_genesis):
+        network = EpochNetwork(running=(0, 1, 2, 3, SPARE))
+    network.advance_time(3_000)
+    return network
 
 
 @pytest.mark.parametrize("change", [False, True])
 @pytest.mark.parametrize("lost_from_top", [0, 1, 2])
 @pytest.mark.parametrize("node", [0, 2, 3])
-def test_a_repaired_member_takes_its_place_again(
+def test_repaired_raft_validator_rejoins(
     tmp_path: Path, node: int, lost_from_top: int, change: bool
 ) -> None:
-    lab = raft_lab()
-    settled(lab, 2, lab.issue())
+    network = make_raft_network()
+    settle_transaction(network, 2, network.issue())
     for _ in range(3):
-        settled(lab, 2, lab.pay())
-    others = [each for each in (0, 2, 3) if each != node]
-    lab.crash(node)
-    rows, guard = lab.box(node).store.snapshot(), lab.box(node).guard.read()
-    lab.pass_time(3_000)
+        settle_transaction(network, 2, network.pay())
+    others = [peer_id for peer_id in (0, 2, 3) if peer_id != node]
+    network.crash(node)
+    rows, guard = network.get_node(node).store.snapshot(), network.get_node(node).guard.read()
+    network.advance_time(3_000)
     if change:
-        settled(lab, others[0], lab.activation())
-        lab.pass_time(3_000)
-    settled(lab, others[0], lab.pay())
-    lost = int.from_bytes(rows[schema.FINAL][:8], "big") - lost_from_top
-    gone = schema.at_height(schema.BLOCK, lost)
-    folder = on_disk(tmp_path, {key: rows[key] for key in rows if key != gone})
-    work = RepairTarget(folder, lab.genesis, True, guard)
-    peer = Peer(lab, others[0])
-    done = asyncio.run(repair(work, peer.ask, check_vote=lab.keys.verify))
-    assert lost in done.fetched
+        settle_transaction(network, others[0], network.build_spare_activation())
+        network.advance_time(3_000)
+    settle_transaction(network, others[0], network.pay())
+    lost_height = int.from_bytes(rows[schema.FINAL][:8], "big") - lost_from_top
+    lost_key = schema.height_key(schema.BLOCK, lost_height)
+    folder = write_database(tmp_path, {key: rows[key] for key in rows if key != lost_key})
+    target = RepairTarget(folder, network.genesis, True, guard)
+    peer = FakePeer(network, others[0])
+    result = asyncio.run(repair(target, peer.ask, check_vote=network.keys.verify))
+    assert lost_height in result.fetched
 
-    lab.box(node).store = MemoryStore(rows_in(folder))
-    lab.start(node)
-    lab.settle()
-    lab.pass_time(3_000)
-    lab.crash(others[0])
-    lab.pass_time(3_000)
-    assert settled(lab, others[1], lab.pay())
-    lab.crash(1)
-    lab.pass_time(3_000)
+    network.get_node(node).store = MemoryStore(read_rows(folder))
+    network.start(node)
+    network.run_until_idle()
+    network.advance_time(3_000)
+    network.crash(others[0])
+    network.advance_time(3_000)
+    assert settle_transaction(network, others[1], network.pay())
+    network.crash(1)
+    network.advance_time(3_000)
     if change:  # a majority is three of 0, 2, 3 and the spare
-        assert settled(lab, others[1], lab.pay())
-        assert lab.core(node).status().epoch == 1
-    assert all(box.halted is None for box in lab.boxes.values())
+        assert settle_transaction(network, others[1], network.pay())
+        assert network.get_replica(node).status().epoch == 1
+    assert all(box.halted is None for box in network.nodes.values())
 
 
-def test_a_repaired_ledger_ends_no_lower_than_the_members_own_record_calls_final(
+def test_repair_reaches_height_in_engine_record(
     tmp_path: Path,
 ) -> None:
     """All rows of the last blocks are lost, together with the record of the final height."""
-    lab = raft_lab()
-    settled(lab, 2, lab.issue())
+    network = make_raft_network()
+    settle_transaction(network, 2, network.issue())
     for _ in range(3):
-        settled(lab, 2, lab.pay())
-    lab.pass_time(3_000)
-    lab.crash(0)
-    rows, guard = lab.box(0).store.snapshot(), lab.box(0).guard.read()
-    final = int.from_bytes(rows[schema.FINAL][:8], "big")
-    lost = [schema.FINAL]
-    for height in (final - 1, final):
-        lost += [schema.at_height(table, height) for table in (schema.BLOCK, schema.LINK)]
-    folder = on_disk(tmp_path, {key: rows[key] for key in rows if key not in lost})
-    work = RepairTarget(folder, lab.genesis, True, guard)
-    done = asyncio.run(repair(work, Peer(lab, 2).ask, check_vote=lab.keys.verify))
-    assert done.height >= final
-    assert rows_in(folder)[schema.ENGINE] == rows[schema.ENGINE]
+        settle_transaction(network, 2, network.pay())
+    network.advance_time(3_000)
+    network.crash(0)
+    rows, guard = network.get_node(0).store.snapshot(), network.get_node(0).guard.read()
+    final_height = int.from_bytes(rows[schema.FINAL][:8], "big")
+    lost_keys = [schema.FINAL]
+    for height in (final_height - 1, final_height):
+        lost_keys += [schema.height_key(table, height) for table in (schema.BLOCK, schema.LINK)]
+    folder = write_database(tmp_path, {key: rows[key] for key in rows if key not in lost_keys})
+    target = RepairTarget(folder, network.genesis, True, guard)
+    result = asyncio.run(repair(target, FakePeer(network, 2).ask, check_vote=network.keys.verify))
+    assert result.height >= final_height
+    assert read_rows(folder)[schema.ENGINE] == rows[schema.ENGINE]

@@ -20,268 +20,278 @@ from tallystick.node.core.ledger.ledger import Ledger, _encode
 from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.core.messages import Blocks
 from tallystick.node.maintenance import data_folder as folder_module
-from tallystick.node.maintenance.atomic_swap import StagingFolder, unfinished
+from tallystick.node.maintenance.atomic_swap import StagingFolder, find_unfinished_operation
 from tallystick.node.maintenance.data_folder import DataFolder
-from tallystick.node.maintenance.repair.procedure import Repaired, RepairTarget, repair
+from tallystick.node.maintenance.repair.procedure import RepairResult, RepairTarget, repair
 from tallystick.node.maintenance.repair.rebuild import AskPeers, LedgerRebuilder
 from tallystick.node.maintenance.repair.safety_state import VoteRecordLost, recover_commitments
 from tallystick.node.storage.leveldb import LevelStore
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import Lab
-from tests.unit.node.maintenance.disk import flip, flip_value, on_disk, rows_in
-from tests.unit.node.maintenance.stage import DERIVED, Peer, grown, stored, with_byte
+from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.maintenance.disk import corrupt_value, flip_bits, read_rows, write_database
+from tests.unit.node.maintenance.stage import (
+    DERIVED_TABLES,
+    FakePeer,
+    build_populated_cluster,
+    flip_byte,
+    read_stored_rows,
+)
 
 
 @pytest.fixture(scope="module")
-def lab() -> Lab:
-    return grown()
+def lab() -> ReplicaNetwork:
+    return build_populated_cluster()
 
 
 @pytest.fixture
-def rows(lab: Lab) -> dict[bytes, bytes]:
-    return stored(lab)
+def rows(lab: ReplicaNetwork) -> dict[bytes, bytes]:
+    return read_stored_rows(lab)
 
 
-def mended(
-    lab: Lab,
+def run_repair(
+    network: ReplicaNetwork,
     folder: Path,
-    ask: AskPeers | None,
+    fetch_blocks: AskPeers | None,
     rebuild: bool = False,
     give_up_held: bool = False,
-) -> Repaired:
-    node = RepairTarget(folder, lab.genesis, True, lab.box(0).guard.read())
+) -> RepairResult:
+    target = RepairTarget(folder, network.genesis, True, network.get_node(0).guard.read())
     return asyncio.run(
         repair(
-            node,
-            ask,
+            target,
+            fetch_blocks,
             rebuild=rebuild,
             give_up_held=give_up_held,
-            check_vote=lab.keys.verify,
+            check_vote=network.keys.verify,
         )
     )
 
 
 def block_key(height: int) -> bytes:
-    return schema.at_height(schema.BLOCK, height)
+    return schema.height_key(schema.BLOCK, height)
 
 
-def same_ledger(lab: Lab, folder: Path, rows: dict[bytes, bytes]) -> None:
+def assert_same_ledger(network: ReplicaNetwork, folder: Path, rows: dict[bytes, bytes]) -> None:
     """Assert that the ledger matches `rows`, ignoring certificates, because a block from a peer may
     carry a later block's certificate.
     """
-    assert unfinished(folder) is None
-    assert {key: uncertified(key, value) for key, value in rows_in(folder).items()} == {
-        key: uncertified(key, value) for key, value in rows.items()
+    assert find_unfinished_operation(folder) is None
+    assert {key: strip_certificate(key, value) for key, value in read_rows(folder).items()} == {
+        key: strip_certificate(key, value) for key, value in rows.items()
     }
 
 
-def uncertified(key: bytes, value: bytes) -> object:
+def strip_certificate(key: bytes, value: bytes) -> object:
     if key[:1] != schema.BLOCK:
         return value
     record = BLOCK_RECORD.decode(value)
     return record.header, record.result, record.bodies, record.outcomes
 
 
-def test_a_sound_ledger_is_left_alone(lab: Lab, rows: dict[bytes, bytes], tmp_path: Path) -> None:
-    folder = on_disk(tmp_path, rows)
-    done = mended(lab, folder, None)
-    assert (done.rebuilt, done.findings, done.kept) == (False, (), None)
-    same_ledger(lab, folder, rows)
+def test_intact_ledger_is_not_rebuilt(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
+) -> None:
+    folder = write_database(tmp_path, rows)
+    result = run_repair(lab, folder, None)
+    assert (result.rebuilt, result.findings, result.kept) == (False, (), None)
+    assert_same_ledger(lab, folder, rows)
 
 
-@pytest.mark.parametrize("table", DERIVED, ids=lambda table: table.decode())
-def test_a_flipped_bit_in_any_table_of_the_ledger_is_mended(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path, table: bytes
+@pytest.mark.parametrize("table", DERIVED_TABLES, ids=lambda table: table.decode())
+def test_flipped_bit_in_any_table_is_repaired(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, table: bytes
 ) -> None:
     """LevelDB's checksum detects the flip. The affected LevelDB block is lost, but it contains none
     of this node's consensus records.
     """
-    beside = {key for key in rows if key[:1] == b"m" or key[:1] > table}
-    ours = {key: rows[key] for key in rows if key not in beside}
-    folder = on_disk(tmp_path, ours, block_bytes=1_024)
+    log_keys = {key for key in rows if key[:1] == b"m" or key[:1] > table}
+    table_rows = {key: rows[key] for key in rows if key not in log_keys}
+    folder = write_database(tmp_path, table_rows, block_bytes=1_024)
     ledger = LevelStore(folder)
     # these rows stay in the log, unaffected by the flip
-    ledger.write([{key: rows[key] for key in beside}])
+    ledger.write([{key: rows[key] for key in log_keys}])
     ledger.close()
-    flip_value(folder, rows[max(key for key in rows if key.startswith(table))])
-    peer = Peer(lab)
-    done = mended(lab, folder, peer.ask)
-    assert done.rebuilt
-    assert done.findings
-    assert done.state_root == lab.core(0).ledger.state.root
-    assert done.kept is not None
-    assert done.kept.is_dir()
-    same_ledger(lab, folder, rows)
+    corrupt_value(folder, rows[max(key for key in rows if key.startswith(table))])
+    peer = FakePeer(lab)
+    result = run_repair(lab, folder, peer.ask)
+    assert result.rebuilt
+    assert result.findings
+    assert result.state_root == lab.get_replica(0).ledger.state.root
+    assert result.kept is not None
+    assert result.kept.is_dir()
+    assert_same_ledger(lab, folder, rows)
 
 
-@pytest.mark.parametrize("table", [*DERIVED, schema.FINAL], ids=lambda table: table.decode())
-def test_a_row_with_another_value_is_mended_without_a_peer_unless_it_is_a_block(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path, table: bytes
+@pytest.mark.parametrize("table", [*DERIVED_TABLES, schema.FINAL], ids=lambda table: table.decode())
+def test_wrong_row_needs_peer_only_for_blocks(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, table: bytes
 ) -> None:
     key = max(key for key in rows if key.startswith(table))
-    folder = on_disk(tmp_path, {**rows, key: with_byte(rows[key], len(rows[key]) // 2)})
-    peer = Peer(lab)
-    done = mended(lab, folder, peer.ask)
-    assert done.rebuilt
-    assert bool(peer.asked) == (table == schema.BLOCK)
-    same_ledger(lab, folder, rows)
+    folder = write_database(tmp_path, {**rows, key: flip_byte(rows[key], len(rows[key]) // 2)})
+    peer = FakePeer(lab)
+    result = run_repair(lab, folder, peer.ask)
+    assert result.rebuilt
+    assert bool(peer.requested_heights) == (table == schema.BLOCK)
+    assert_same_ledger(lab, folder, rows)
 
 
-def test_a_damaged_last_height_does_not_shorten_the_ledger(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_damaged_final_height_does_not_shorten_ledger(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     for height in (3, 2**60):
-        folder = on_disk(
+        folder = write_database(
             tmp_path / str(height), {**rows, schema.FINAL: height.to_bytes(8, "big") + bytes(32)}
         )
-        assert mended(lab, folder, None).height == 7
-        same_ledger(lab, folder, rows)
+        assert run_repair(lab, folder, None).height == 7
+        assert_same_ledger(lab, folder, rows)
 
 
-def test_a_missing_block_that_no_peer_has_stops_the_repair_and_it_goes_on_later(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_repair_stops_at_missing_block_and_resumes(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    folder = on_disk(tmp_path, {key: rows[key] for key in rows if key != block_key(4)})
+    folder = write_database(tmp_path, {key: rows[key] for key in rows if key != block_key(4)})
     with pytest.raises(
         OperationalError,
         match="block 4, or a later block needed for its certificate, is damaged or missing",
     ):
-        mended(lab, folder, None)
-    assert block_key(5) in rows_in(folder)
-    assert "run `tallystick ledger repair` again" in str(unfinished(folder))
-    peer = Peer(lab)
-    done = mended(lab, folder, peer.ask)
-    assert peer.asked == [4]  # the first attempt already rebuilt blocks 1 to 3
-    assert done.fetched == (4, 5, 6, 7)
-    same_ledger(lab, folder, rows)
+        run_repair(lab, folder, None)
+    assert block_key(5) in read_rows(folder)
+    assert "run `tallystick ledger repair` again" in str(find_unfinished_operation(folder))
+    peer = FakePeer(lab)
+    result = run_repair(lab, folder, peer.ask)
+    assert peer.requested_heights == [4]  # the first attempt already rebuilt blocks 1 to 3
+    assert result.fetched == (4, 5, 6, 7)
+    assert_same_ledger(lab, folder, rows)
 
 
-def test_what_peers_say_counts_only_with_a_certificate(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_peer_blocks_require_valid_certificate(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    folder = on_disk(tmp_path, {key: rows[key] for key in rows if key != block_key(4)})
-    peer = Peer(lab)
-    answers = 0
+    folder = write_database(tmp_path, {key: rows[key] for key in rows if key != block_key(4)})
+    peer = FakePeer(lab)
+    response_count = 0
 
-    async def liars_first(height: int) -> Blocks | None:
-        nonlocal answers
-        answers += 1
+    async def fetch_forged_first(height: int) -> Blocks | None:
+        nonlocal response_count
+        response_count += 1
         honest = await peer.ask(height)
         assert honest is not None
         assert honest.certificate is not None
         block = honest.blocks[0]
-        other = replace(block, result=replace(block.result, state_root=bytes(32)))
-        few = replace(honest.certificate, votes=honest.certificate.votes[:2])
-        lies: list[Blocks | None] = [
+        forged_block = replace(block, result=replace(block.result, state_root=bytes(32)))
+        below_quorum = replace(honest.certificate, votes=honest.certificate.votes[:2])
+        forgeries: list[Blocks | None] = [
             None,
-            replace(honest, blocks=(other,)),
-            replace(honest, certificate=few),
+            replace(honest, blocks=(forged_block,)),
+            replace(honest, certificate=below_quorum),
             replace(honest, certificate=None),
             replace(honest, blocks=()),
         ]
-        return lies[answers - 1] if answers <= len(lies) else honest
+        return forgeries[response_count - 1] if response_count <= len(forgeries) else honest
 
-    mended(lab, folder, liars_first)
-    assert answers == 6
-    same_ledger(lab, folder, rows)
+    run_repair(lab, folder, fetch_forged_first)
+    assert response_count == 6
+    assert_same_ledger(lab, folder, rows)
 
 
-def test_a_ledger_that_executes_differently_here_is_not_repaired(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_execution_mismatch_aborts_repair(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from tallystick.contracts import outcomes, state_machine
 
-    contracts = state_machine._EXECUTED_BY[1]
+    contracts = state_machine._CONTRACTS_BY_LEVEL[1]
     kind = next(kind for kind in contracts if kind.__name__ == "Transfer")
     monkeypatch.setitem(contracts, kind, lambda *_: outcomes.NOT_PERMITTED)
-    folder = on_disk(tmp_path, rows)
+    folder = write_database(tmp_path, rows)
     with pytest.raises(InvariantError, match="differs from the one that a quorum certified"):
-        mended(lab, folder, None, rebuild=True)
-    assert rows_in(folder) == rows
+        run_repair(lab, folder, None, rebuild=True)
+    assert read_rows(folder) == rows
 
 
 # -- the node's own consensus records --
 
 
-def pending_above(lab: Lab, rows: dict[bytes, bytes]) -> tuple[bytes, bytes]:
+def make_pending_block_row(
+    network: ReplicaNetwork, rows: dict[bytes, bytes]
+) -> tuple[bytes, bytes]:
     """Return the row of a block above the final height, as stored before a vote."""
-    ledger = lab.core(0).ledger
-    layer = ledger.execute(ledger.link, ledger.time_ms + 5, lab.box(0).node, [])
-    return schema.PENDING + layer.link, BLOCK_DATA.encode(layer.data())
+    ledger = network.get_replica(0).ledger
+    layer = ledger.execute(ledger.link, ledger.time_ms + 5, network.get_node(0).node, [])
+    return schema.PENDING + layer.link, BLOCK_DATA.encode(layer.to_block_data())
 
 
-def test_promises_come_along_as_they_are(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_repair_preserves_consensus_records(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    key, block = pending_above(lab, rows)
+    key, block = make_pending_block_row(lab, rows)
     raw = lab.pay()
     batch = schema.BATCH + batch_digest([body_id(raw)])
-    full = {**rows, key: block, batch: _encode([raw])}
-    folder = on_disk(tmp_path, full)
-    mended(lab, folder, None, rebuild=True)
-    same_ledger(lab, folder, full)
+    all_rows = {**rows, key: block, batch: _encode([raw])}
+    folder = write_database(tmp_path, all_rows)
+    run_repair(lab, folder, None, rebuild=True)
+    assert_same_ledger(lab, folder, all_rows)
 
 
 @pytest.mark.parametrize("key", [schema.GUARD, schema.ENGINE])
-def test_a_member_whose_promises_are_damaged_is_refused_with_the_way_out(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path, key: bytes
+def test_damaged_vote_record_is_refused_with_remedy(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, key: bytes
 ) -> None:
     damaged = {**rows, key: rows[key][:-1], block_key(3): b"\xc0"}
-    folder = on_disk(tmp_path, damaged)
+    folder = write_database(tmp_path, damaged)
     with pytest.raises(VoteRecordLost, match="spare id"):
-        mended(lab, folder, Peer(lab).ask)
-    assert rows_in(folder) == damaged
-    assert unfinished(folder) is None
+        run_repair(lab, folder, FakePeer(lab).ask)
+    assert read_rows(folder) == damaged
+    assert find_unfinished_operation(folder) is None
 
 
-def test_a_damaged_block_above_the_final_height_is_a_damaged_promise(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_damaged_pending_block_counts_as_lost_vote_record(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    key, block = pending_above(lab, rows)
-    folder = on_disk(tmp_path, {**rows, key: with_byte(block, 40)})
+    key, block = make_pending_block_row(lab, rows)
+    folder = write_database(tmp_path, {**rows, key: flip_byte(block, 40)})
     with pytest.raises(VoteRecordLost, match="saved in order to vote on it, is damaged"):
-        mended(lab, folder, None, rebuild=True)
+        run_repair(lab, folder, None, rebuild=True)
 
 
-def test_a_guard_ahead_of_the_database_is_refused(lab: Lab, rows: dict[bytes, bytes]) -> None:
+def test_guard_ahead_of_database_is_refused(lab: ReplicaNetwork, rows: dict[bytes, bytes]) -> None:
     record = GUARD_RECORD.decode(rows[schema.GUARD])
-    ahead = GUARD_RECORD.encode(replace(record, sequence=record.sequence + 1))
+    ahead_record = GUARD_RECORD.encode(replace(record, sequence=record.sequence + 1))
     with pytest.raises(VoteRecordLost, match="guard is ahead of the database"):
-        recover_commitments(MemoryStore(rows), "pbft", 7, ahead)
-    gone = {key: rows[key] for key in rows if key != schema.GUARD}
+        recover_commitments(MemoryStore(rows), "pbft", 7, ahead_record)
+    without_guard = {key: rows[key] for key in rows if key != schema.GUARD}
     with pytest.raises(VoteRecordLost, match="guard is ahead"):
-        recover_commitments(MemoryStore(gone), "pbft", 7, rows[schema.GUARD])
+        recover_commitments(MemoryStore(without_guard), "pbft", 7, rows[schema.GUARD])
     assert recover_commitments(MemoryStore(rows), "pbft", 7, rows[schema.GUARD]).rows[schema.GUARD]
 
 
-def test_another_networks_genesis_file_is_named_before_anything_is_mended(
-    lab: Lab, rows: dict[bytes, bytes]
+def test_wrong_genesis_is_detected_before_repair(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes]
 ) -> None:
-    other = replace(lab.genesis, name="another")
+    other_genesis = replace(lab.genesis, name="another")
     with pytest.raises(OperationalError, match="belongs to a different network"):
-        check_network(MemoryStore(rows), other)
+        check_network(MemoryStore(rows), other_genesis)
     with pytest.raises(OperationalError, match="belongs to a different network"):
-        Ledger(other, MemoryStore(rows))
+        Ledger(other_genesis, MemoryStore(rows))
     check_network(MemoryStore(rows), lab.genesis)
-    newest = schema.at_height(schema.BLOCK, int.from_bytes(rows[schema.FINAL][:8], "big"))
+    newest_key = schema.height_key(schema.BLOCK, int.from_bytes(rows[schema.FINAL][:8], "big"))
     # a damaged block is not reported as a mismatch
-    check_network(MemoryStore({**rows, newest: rows[newest][:9]}), other)
+    check_network(MemoryStore({**rows, newest_key: rows[newest_key][:9]}), other_genesis)
 
 
-def test_payments_held_for_others_are_given_up_only_when_asked(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_held_batches_are_dropped_only_on_request(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     batch = schema.BATCH + bytes(32)
-    folder = on_disk(tmp_path, {**rows, batch: _encode([b"spoilt"])})
+    folder = write_database(tmp_path, {**rows, batch: _encode([b"spoilt"])})
     with pytest.raises(OperationalError, match="--give-up-held"):
-        mended(lab, folder, None)
-    done = mended(lab, folder, None, give_up_held=True)
-    assert len(done.lost_batches) == 1
-    same_ledger(lab, folder, rows)
+        run_repair(lab, folder, None)
+    result = run_repair(lab, folder, None, give_up_held=True)
+    assert len(result.lost_batches) == 1
+    assert_same_ledger(lab, folder, rows)
 
 
-def test_a_flipped_bit_in_the_log_is_no_torn_tail(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_flipped_bit_in_log_is_reported_as_damage(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     """LevelDB would open the log and drop everything after the corruption, which the store
     prevents.
@@ -294,18 +304,18 @@ def test_a_flipped_bit_in_the_log_is_no_torn_tail(
         store.write([{key: rows[key]}])
     store.close()
     [log] = (tmp_path / "ledger").glob("*.log")
-    flip(log, log.stat().st_size // 2)
+    flip_bits(log, log.stat().st_size // 2)
     with pytest.raises(OperationalError, match="files are damaged"):
         LevelStore(tmp_path)
     with pytest.raises(VoteRecordLost, match="cannot open the database"):
-        mended(lab, tmp_path, Peer(lab).ask)
+        run_repair(lab, tmp_path, FakePeer(lab).ask)
     observer = RepairTarget(tmp_path, lab.genesis, member=False)
-    done = asyncio.run(repair(observer, Peer(lab).ask, check_vote=lab.keys.verify))
-    assert (done.rebuilt, done.height) == (True, 0)  # it resyncs from genesis
+    result = asyncio.run(repair(observer, FakePeer(lab).ask, check_vote=lab.keys.verify))
+    assert (result.rebuilt, result.height) == (True, 0)  # it resyncs from genesis
 
 
-def test_a_log_that_ends_early_is_what_a_crash_leaves(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_truncated_log_is_treated_as_crash(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
     store = LevelStore(tmp_path)
     store.write([dict(rows)])
@@ -313,7 +323,7 @@ def test_a_log_that_ends_early_is_what_a_crash_leaves(
     store.close()
     [log] = (tmp_path / "ledger").glob("*.log")
     os.truncate(log, log.stat().st_size - 20)
-    assert rows_in(tmp_path) == rows
+    assert read_rows(tmp_path) == rows
 
 
 # -- crashes --
@@ -337,34 +347,34 @@ class FailingStore(MemoryStore):
         super().write(batches)  # type: ignore[arg-type]
 
 
-def test_a_rebuilding_that_loses_power_at_any_write_goes_on_where_it_was(
-    lab: Lab, rows: dict[bytes, bytes], monkeypatch: pytest.MonkeyPatch
+def test_rebuild_resumes_after_power_failure_at_any_write(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallystick.network.wire.bounds.CATCH_UP_BLOCKS_MAX", 1)
     source = MemoryStore(rows)
     for writes in range(9):
         target = FailingStore({}, writes)
-        run = LedgerRebuilder(lab.genesis, source, target, None, lab.keys.verify).run(7)
+        rebuild = LedgerRebuilder(lab.genesis, source, target, None, lab.keys.verify).run(7)
         if writes < 8:
             with pytest.raises(PowerLost):
-                asyncio.run(run)
+                asyncio.run(rebuild)
         else:
-            asyncio.run(run)
-        survived = MemoryStore(target.snapshot())
-        again = LedgerRebuilder(lab.genesis, source, survived, None, lab.keys.verify)
-        ledger = asyncio.run(again.run(7))
-        assert ledger.link == lab.core(0).ledger.link
+            asyncio.run(rebuild)
+        durable_store = MemoryStore(target.snapshot())
+        rebuilder = LedgerRebuilder(lab.genesis, source, durable_store, None, lab.keys.verify)
+        ledger = asyncio.run(rebuilder.run(7))
+        assert ledger.link == lab.get_replica(0).ledger.link
         derived = {key: rows[key] for key in rows if key not in (schema.ENGINE, schema.GUARD)}
-        assert survived.snapshot() == derived
+        assert durable_store.snapshot() == derived
 
 
-def test_an_exchange_that_loses_power_at_any_step_is_finished_by_the_next_call(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_ledger_swap_completes_after_power_failure(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real_rename = Path.rename
     steps = 0
     for stop_at in range(1, 6):
-        folder = on_disk(tmp_path / str(stop_at), {**rows, block_key(4): b"\xc0"})
+        folder = write_database(tmp_path / str(stop_at), {**rows, block_key(4): b"\xc0"})
         steps = 0
 
         def rename(self: Path, target: Path, stop_at: int = stop_at) -> Path:
@@ -383,28 +393,28 @@ def test_an_exchange_that_loses_power_at_any_step_is_finished_by_the_next_call(
         monkeypatch.setattr(Path, "rename", rename)
         monkeypatch.setattr(folder_module, "sync_folder", sync)
         with pytest.raises(PowerLost):
-            mended(lab, folder, Peer(lab).ask)
+            run_repair(lab, folder, FakePeer(lab).ask)
         monkeypatch.setattr(Path, "rename", real_rename)
-        assert unfinished(folder) is not None, stop_at
-        done = mended(lab, folder, None)
-        assert done.rebuilt
-        same_ledger(lab, folder, rows)
+        assert find_unfinished_operation(folder) is not None, stop_at
+        result = run_repair(lab, folder, None)
+        assert result.rebuilt
+        assert_same_ledger(lab, folder, rows)
 
 
-def test_a_node_does_not_start_in_the_middle_of_a_repair(tmp_path: Path) -> None:
+def test_unfinished_repair_is_detected(tmp_path: Path) -> None:
     with DataFolder(tmp_path) as folder:
-        half = StagingFolder(folder, "repair")
-        half.open().close()
-        assert "a repair of the ledger" in str(unfinished(tmp_path))
-        half.drop()
-    assert unfinished(tmp_path) is None
+        staging = StagingFolder(folder, "repair")
+        staging.open().close()
+        assert "a repair of the ledger" in str(find_unfinished_operation(tmp_path))
+        staging.delete()
+    assert find_unfinished_operation(tmp_path) is None
 
 
-def test_a_folder_that_a_node_uses_is_not_touched(
-    lab: Lab, rows: dict[bytes, bytes], tmp_path: Path
+def test_repair_refuses_folder_in_use(
+    lab: ReplicaNetwork, rows: dict[bytes, bytes], tmp_path: Path
 ) -> None:
-    folder = on_disk(tmp_path, rows)
+    folder = write_database(tmp_path, rows)
     store = LevelStore(folder)
     with pytest.raises(OperationalError, match="is in use by process"):
-        mended(lab, folder, None, rebuild=True)
+        run_repair(lab, folder, None, rebuild=True)
     store.close()

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger import schema
-from tallystick.node.core.ledger.pruning_boundary import first_of, whole_from
+from tallystick.node.core.ledger.pruning_boundary import first_complete_height, first_stored_height
 from tallystick.node.core.messages import (
     BelowSnapshot,
     Blocks,
@@ -22,376 +22,460 @@ from tallystick.node.core.messages import (
     CatchUpMessage,
     OutlinesRequest,
 )
-from tallystick.node.maintenance.atomic_swap import unfinished
+from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.maintenance.join.procedure import join
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks
-from tallystick.node.maintenance.prune.block_completion import fill, fill_from_members
-from tallystick.node.maintenance.prune.pruner import Pruned, prune
+from tallystick.node.maintenance.prune.block_completion import (
+    fill_from_validators,
+    fill_missing_transactions,
+)
+from tallystick.node.maintenance.prune.pruner import PruneResult, prune
 from tallystick.node.maintenance.prune.unarchive import restore_blocks
-from tallystick.node.maintenance.repair.procedure import Repaired, RepairTarget, repair
+from tallystick.node.maintenance.repair.procedure import RepairResult, RepairTarget, repair
 from tallystick.node.maintenance.repair.safety_state import VoteRecordLost
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.storage.memory_store import MemoryStore
-from tests.unit.node.core.lab import Lab
-from tests.unit.node.maintenance.disk import flip, on_disk, rows_in
-from tests.unit.node.maintenance.join.joiners import Dying, Members, joined
-from tests.unit.node.maintenance.join.test_joining_pruned import forget
+from tests.unit.node.core.lab import ReplicaNetwork
+from tests.unit.node.maintenance.disk import flip_bits, read_rows, write_database
+from tests.unit.node.maintenance.join.joiners import FailingStore, FakeSnapshotSources, run_join
+from tests.unit.node.maintenance.join.test_joining_pruned import prune_node
 from tests.unit.node.maintenance.prune.test_pruner import SHORT
-from tests.unit.node.maintenance.stage import grown, looked, stored
+from tests.unit.node.maintenance.stage import build_populated_cluster, read_stored_rows, verify_rows
 
 pytestmark = pytest.mark.usefixtures("small_archive_files")
 
 
 @pytest.fixture(scope="module")
-def lab() -> Lab:
+def cluster() -> ReplicaNetwork:
     """Return a network in which all but the latest payments' ids are reusable."""
-    lab = grown(SHORT)
-    lab.pass_time(430_000)
+    cluster = build_populated_cluster(SHORT)
+    cluster.advance_time(430_000)
     for _ in range(3):
-        assert lab.answer(0, lab.pay(valid_until_ms=lab.now_ms + 5_000)).state == "final"
-    return lab
+        assert (
+            cluster.submit_one(0, cluster.pay(valid_until_ms=cluster.now_ms + 5_000)).state
+            == "final"
+        )
+    return cluster
 
 
-def pruned(lab: Lab, archive: Archive) -> dict[bytes, bytes]:
+def build_pruned_rows(cluster: ReplicaNetwork, archive: Archive) -> dict[bytes, bytes]:
     """Return validator 0's rows after pruning all eligible blocks."""
-    store = MemoryStore(stored(lab))
-    assert prune(store, lab.genesis, archive).files > 2
+    store = MemoryStore(read_stored_rows(cluster))
+    assert prune(store, cluster.genesis, archive).files > 2
     return store.snapshot()
 
 
-def mended(
-    lab: Lab, folder: Path, archive: Archive | None, sources: Members, snapshot: bool = False
-) -> Repaired:
-    node = RepairTarget(folder, lab.genesis, True, lab.box(0).guard.read(), archive=archive)
-    work = repair(node, None, check_vote=lab.keys.verify, sources=sources, snapshot=snapshot)
-    return asyncio.run(work)
+def run_repair(
+    cluster: ReplicaNetwork,
+    directory: Path,
+    archive: Archive | None,
+    sources: FakeSnapshotSources,
+    snapshot: bool = False,
+) -> RepairResult:
+    target = RepairTarget(
+        directory, cluster.genesis, True, cluster.get_node(0).guard.read(), archive=archive
+    )
+    operation = repair(
+        target, None, check_vote=cluster.keys.verify, sources=sources, snapshot=snapshot
+    )
+    return asyncio.run(operation)
 
 
-def back(lab: Lab, rows: dict[bytes, bytes], archive: Archive) -> tuple[MemoryStore, Pruned]:
+def restore_archived_blocks(
+    cluster: ReplicaNetwork, rows: dict[bytes, bytes], archive: Archive
+) -> tuple[MemoryStore, PruneResult]:
     store = MemoryStore(rows)
-    return store, restore_blocks(store, lab.genesis, archive, check_vote=lab.keys.verify)
+    return store, restore_blocks(store, cluster.genesis, archive, check_vote=cluster.keys.verify)
 
 
-def is_all_there(lab: Lab, rows: dict[bytes, bytes], archive: Archive) -> None:
+def assert_history_complete(
+    cluster: ReplicaNetwork, rows: dict[bytes, bytes], archive: Archive
+) -> None:
     """Assert that the ledger and its archive together can be re-executed from genesis."""
-    store, done = back(lab, rows, archive)
-    assert (done.first, done.lacking) == (1, ())
-    assert schema.WHOLE_FROM not in store.snapshot()
-    assert looked(lab, store.snapshot(), Depth.EXECUTE).findings == ()
+    store, result = restore_archived_blocks(cluster, rows, archive)
+    assert (result.first, result.lacking) == (1, ())
+    assert schema.COMPLETE_FROM not in store.snapshot()
+    assert verify_rows(cluster, store.snapshot(), Depth.EXECUTE).findings == ()
 
 
-def without(rows: dict[bytes, bytes], *heights: int) -> dict[bytes, bytes]:
-    lost = [schema.at_height(schema.BLOCK, height) for height in heights]
-    assert all(key in rows for key in lost)
-    return {key: value for key, value in rows.items() if key not in lost}
+def drop_blocks(rows: dict[bytes, bytes], *heights: int) -> dict[bytes, bytes]:
+    dropped_keys = [schema.height_key(schema.BLOCK, height) for height in heights]
+    assert all(key in rows for key in dropped_keys)
+    return {key: value for key, value in rows.items() if key not in dropped_keys}
 
 
-def silent_about(*kinds: type) -> Callable[[CatchUpMessage, CatchUpMessage], CatchUpMessage | None]:
-    return lambda question, answer: None if isinstance(question, kinds) else answer
+def make_silent_responder(
+    *request_types: type,
+) -> Callable[[CatchUpMessage, CatchUpMessage], CatchUpMessage | None]:
+    return lambda request, response: None if isinstance(request, request_types) else response
 
 
 @pytest.mark.parametrize("lost", ["first", "second", "last", "two", "horizon", "account"])
-def test_a_repaired_member_that_prunes_still_joins_on_to_its_archive(
-    lab: Lab, tmp_path: Path, lost: str
+def test_repaired_pruning_validator_stays_contiguous_with_archive(
+    cluster: ReplicaNetwork, tmp_path: Path, lost: str
 ) -> None:
     archive = Archive(tmp_path / "archive")
-    rows = pruned(lab, archive)
-    first, last = first_of(MemoryStore(rows)), lab.core(0).ledger.height
-    account = max(key for key in rows if key[:1] == schema.ACCOUNT)
-    damaged = {
-        "first": lambda: without(rows, first),
-        "second": lambda: without(rows, first + 1),
-        "last": lambda: without(rows, last),
-        "two": lambda: without(rows, first, last - 1),
+    rows = build_pruned_rows(cluster, archive)
+    first_height, last_height = (
+        first_stored_height(MemoryStore(rows)),
+        cluster.get_replica(0).ledger.height,
+    )
+    account_key = max(key for key in rows if key[:1] == schema.ACCOUNT)
+    damaged_rows = {
+        "first": lambda: drop_blocks(rows, first_height),
+        "second": lambda: drop_blocks(rows, first_height + 1),
+        "last": lambda: drop_blocks(rows, last_height),
+        "two": lambda: drop_blocks(rows, first_height, last_height - 1),
         "horizon": lambda: {**rows, schema.HORIZON: b"rot"},
-        "account": lambda: {key: rows[key] for key in rows if key != account},
+        "account": lambda: {key: rows[key] for key in rows if key != account_key},
     }[lost]()
-    folder = on_disk(tmp_path / "data", damaged)
-    done = mended(lab, folder, archive, Members(lab))
-    assert (done.rebuilt, done.without, done.only_kept) == (True, (), ())
-    assert done.height == last
-    again = rows_in(folder)
+    directory = write_database(tmp_path / "data", damaged_rows)
+    result = run_repair(cluster, directory, archive, FakeSnapshotSources(cluster))
+    assert (result.rebuilt, result.without, result.unarchived_heights) == (True, (), ())
+    assert result.height == last_height
+    repaired_rows = read_rows(directory)
     if lost != "horizon":
-        assert first_of(MemoryStore(again)) == first
-    assert schema.WHOLE_FROM not in again
-    assert looked(lab, again, Depth.MERKLE).findings == ()
-    is_all_there(lab, again, archive)
-    store = MemoryStore(again)
-    prune(store, lab.genesis, archive)
-    is_all_there(lab, store.snapshot(), archive)
+        assert first_stored_height(MemoryStore(repaired_rows)) == first_height
+    assert schema.COMPLETE_FROM not in repaired_rows
+    assert verify_rows(cluster, repaired_rows, Depth.MERKLE).findings == ()
+    assert_history_complete(cluster, repaired_rows, archive)
+    store = MemoryStore(repaired_rows)
+    prune(store, cluster.genesis, archive)
+    assert_history_complete(cluster, store.snapshot(), archive)
 
 
-def test_a_block_that_nobody_has_whole_is_an_outline_and_the_others_stay(
-    lab: Lab, tmp_path: Path
-) -> None:
+def test_only_unavailable_block_becomes_outline(cluster: ReplicaNetwork, tmp_path: Path) -> None:
     archive = Archive(tmp_path / "archive")
-    rows = pruned(lab, archive)
-    last = lab.core(0).ledger.height
-    folder = on_disk(tmp_path / "data", without(rows, last - 1))
-    quiet = silent_about(BlocksRequest)
-    done = mended(lab, folder, archive, Members(lab, _0=quiet, _1=quiet, _2=quiet))
-    assert done.without == (last - 1,)
-    again = rows_in(folder)
-    assert whole_from(MemoryStore(again)) == last
-    store, put = back(lab, again, archive)
-    assert put.first == 1
-    assert [sentence.split(" is ")[0] for sentence in put.lacking] == [f"block {last - 1}"]
-    assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
+    rows = build_pruned_rows(cluster, archive)
+    last_height = cluster.get_replica(0).ledger.height
+    directory = write_database(tmp_path / "data", drop_blocks(rows, last_height - 1))
+    silent_responder = make_silent_responder(BlocksRequest)
+    result = run_repair(
+        cluster,
+        directory,
+        archive,
+        FakeSnapshotSources(cluster, _0=silent_responder, _1=silent_responder, _2=silent_responder),
+    )
+    assert result.without == (last_height - 1,)
+    repaired_rows = read_rows(directory)
+    assert first_complete_height(MemoryStore(repaired_rows)) == last_height
+    store, restored = restore_archived_blocks(cluster, repaired_rows, archive)
+    assert restored.first == 1
+    assert [message.split(" is ")[0] for message in restored.lacking] == [
+        f"block {last_height - 1}"
+    ]
+    assert verify_rows(cluster, store.snapshot(), Depth.MERKLE).findings == ()
 
 
-def test_with_nobody_to_ask_the_archive_is_executed(lab: Lab, tmp_path: Path) -> None:
+def test_repair_without_peers_executes_archive(cluster: ReplicaNetwork, tmp_path: Path) -> None:
     archive = Archive(tmp_path / "archive")
-    rows = pruned(lab, archive)
-    account = max(key for key in rows if key[:1] == schema.ACCOUNT)
-    damaged = {key: rows[key] for key in rows if key != account}
+    rows = build_pruned_rows(cluster, archive)
+    account_key = max(key for key in rows if key[:1] == schema.ACCOUNT)
+    damaged_rows = {key: rows[key] for key in rows if key != account_key}
 
-    class Nobody(Members):
-        async def members(self) -> list[NodeId]:
+    class NoMembers(FakeSnapshotSources):
+        async def list_validators(self) -> list[NodeId]:
             return []
 
     with pytest.raises(OperationalError, match="no validator can currently supply the rest"):
-        mended(lab, on_disk(tmp_path / "without", damaged), None, Nobody(lab))
-    folder = on_disk(tmp_path / "data", damaged)
-    assert mended(lab, folder, archive, Nobody(lab)).rebuilt
-    assert looked(lab, rows_in(folder), Depth.EXECUTE).findings == ()
+        run_repair(
+            cluster, write_database(tmp_path / "without", damaged_rows), None, NoMembers(cluster)
+        )
+    directory = write_database(tmp_path / "data", damaged_rows)
+    assert run_repair(cluster, directory, archive, NoMembers(cluster)).rebuilt
+    assert verify_rows(cluster, read_rows(directory), Depth.EXECUTE).findings == ()
 
 
-def test_a_node_that_keeps_everything_keeps_it_when_members_have_let_go(tmp_path: Path) -> None:
-    lab = grown(SHORT)
-    lab.pass_time(430_000)
-    whole = stored(lab)
+def test_unpruned_node_keeps_history_after_peers_prune(tmp_path: Path) -> None:
+    cluster = build_populated_cluster(SHORT)
+    cluster.advance_time(430_000)
+    full_rows = read_stored_rows(cluster)
     for node in range(1, 4):
-        forget(lab, node, tmp_path)
-    first = lab.core(1).ledger.first
-    assert first > 5
-    account = max(key for key in whole if key[:1] == schema.ACCOUNT)
-    folder = on_disk(tmp_path / "data", {key: whole[key] for key in whole if key != account})
-    done = mended(lab, folder, None, Members(lab, (1, 2, 3)), snapshot=True)
-    assert (done.without, done.only_kept) == ((), ())
-    assert looked(lab, rows_in(folder), Depth.EXECUTE).findings == ()
+        prune_node(cluster, node, tmp_path)
+    first_height = cluster.get_replica(1).ledger.first
+    assert first_height > 5
+    account_key = max(key for key in full_rows if key[:1] == schema.ACCOUNT)
+    directory = write_database(
+        tmp_path / "data", {key: full_rows[key] for key in full_rows if key != account_key}
+    )
+    result = run_repair(
+        cluster, directory, None, FakeSnapshotSources(cluster, (1, 2, 3)), snapshot=True
+    )
+    assert (result.without, result.unarchived_heights) == ((), ())
+    assert verify_rows(cluster, read_rows(directory), Depth.EXECUTE).findings == ()
 
-    hole = on_disk(tmp_path / "hole", without(whole, 4))
-    done = mended(lab, hole, None, Members(lab, (1, 2, 3)), snapshot=True)
-    assert done.without == ()
-    assert done.only_kept == tuple(height for height in range(1, first) if height != 4)
-    assert first_of(MemoryStore(rows_in(hole))) == first
+    gap_directory = write_database(tmp_path / "hole", drop_blocks(full_rows, 4))
+    result = run_repair(
+        cluster, gap_directory, None, FakeSnapshotSources(cluster, (1, 2, 3)), snapshot=True
+    )
+    assert result.without == ()
+    assert result.unarchived_heights == tuple(
+        height for height in range(1, first_height) if height != 4
+    )
+    assert first_stored_height(MemoryStore(read_rows(gap_directory))) == first_height
 
 
-def test_who_joins_anew_joins_on_to_its_archive_of_before(lab: Lab, tmp_path: Path) -> None:
+def test_rejoined_node_stays_contiguous_with_old_archive(
+    cluster: ReplicaNetwork, tmp_path: Path
+) -> None:
     archive = Archive(tmp_path / "archive")
-    pruned(lab, archive)
-    for name, kept in (("with", archive), ("without", None)):
-        folder = tmp_path / name
-        folder.mkdir()
-        work = join(folder, lab.genesis, Members(lab), check_vote=lab.keys.verify, archive=kept)
-        assert asyncio.run(work) is not None
-    is_all_there(lab, rows_in(tmp_path / "with"), archive)
+    build_pruned_rows(cluster, archive)
+    for name, join_archive in (("with", archive), ("without", None)):
+        directory = tmp_path / name
+        directory.mkdir()
+        operation = join(
+            directory,
+            cluster.genesis,
+            FakeSnapshotSources(cluster),
+            check_vote=cluster.keys.verify,
+            archive=join_archive,
+        )
+        assert asyncio.run(operation) is not None
+    assert_history_complete(cluster, read_rows(tmp_path / "with"), archive)
 
     # The other ledger has only outlines. Its archived blocks are restored, and pruning it keeps the
     # chain to older blocks intact.
-    store, done = back(lab, rows_in(tmp_path / "without"), archive)
-    assert done.first == 1
-    last = lab.core(0).ledger.height
-    [sentence] = done.lacking
-    assert re.match(rf"blocks \d+ to {last} are stored without transactions", sentence)
-    assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
+    store, result = restore_archived_blocks(cluster, read_rows(tmp_path / "without"), archive)
+    assert result.first == 1
+    last_height = cluster.get_replica(0).ledger.height
+    [message] = result.lacking
+    assert re.match(rf"blocks \d+ to {last_height} are stored without transactions", message)
+    assert verify_rows(cluster, store.snapshot(), Depth.MERKLE).findings == ()
 
 
-def test_what_was_put_back_is_never_dropped_without_being_written(lab: Lab, tmp_path: Path) -> None:
+def test_restored_blocks_are_archived_before_being_pruned(
+    cluster: ReplicaNetwork, tmp_path: Path
+) -> None:
     """The ledger starts with outlines, has its old blocks restored, and is then pruned into an
     empty archive.
     """
-    archive, new = Archive(tmp_path / "archive"), Archive(tmp_path / "new")
-    pruned(lab, archive)
-    store, _ = back(lab, joined(lab, Members(lab))[0].snapshot(), archive)
-    before = store.snapshot()
-    assert prune(store, lab.genesis, new).files > 2
-    again, done = back(lab, store.snapshot(), new)
-    assert done.first == 1
-    assert again.snapshot() == before
+    archive, new_archive = Archive(tmp_path / "archive"), Archive(tmp_path / "new")
+    build_pruned_rows(cluster, archive)
+    store, _ = restore_archived_blocks(
+        cluster, run_join(cluster, FakeSnapshotSources(cluster))[0].snapshot(), archive
+    )
+    rows_before = store.snapshot()
+    assert prune(store, cluster.genesis, new_archive).files > 2
+    restored_store, result = restore_archived_blocks(cluster, store.snapshot(), new_archive)
+    assert result.first == 1
+    assert restored_store.snapshot() == rows_before
 
 
-def test_every_gap_and_every_file_that_cannot_be_read_is_named(lab: Lab, tmp_path: Path) -> None:
+def test_restore_reports_every_gap_and_unreadable_file(
+    cluster: ReplicaNetwork, tmp_path: Path
+) -> None:
     archive = Archive(tmp_path / "archive")
-    rows = pruned(lab, archive)
-    files = archive.files()
+    rows = build_pruned_rows(cluster, archive)
+    files = archive.list_files()
     assert len(files) >= 4
-    missing, rotten, below = files[1], files[2], files[3]
-    missing.path.unlink()
-    rotten.path.write_bytes(rotten.path.read_bytes()[:-9])
-    store, done = back(lab, rows, archive)
-    assert done.first == files[0].first == missing.last + 1
-    assert looked(lab, store.snapshot(), Depth.MERKLE).findings == ()
-    damaged, gap = done.lacking
-    assert str(rotten.path) in damaged
-    assert f"blocks {below.last + 1} to {missing.last} are not in any readable file" in gap
+    missing_file, corrupt_file, older_file = files[1], files[2], files[3]
+    missing_file.path.unlink()
+    corrupt_file.path.write_bytes(corrupt_file.path.read_bytes()[:-9])
+    store, result = restore_archived_blocks(cluster, rows, archive)
+    assert result.first == files[0].first == missing_file.last + 1
+    assert verify_rows(cluster, store.snapshot(), Depth.MERKLE).findings == ()
+    damage_message, gap_message = result.lacking
+    assert str(corrupt_file.path) in damage_message
+    assert (
+        f"blocks {older_file.last + 1} to {missing_file.last} are not in any readable file"
+        in gap_message
+    )
 
 
 # -- failures during the operation --
 
 
-def test_a_flipped_bit_anywhere_in_the_database_costs_no_block(lab: Lab, tmp_path: Path) -> None:
+def test_flipped_database_bit_loses_no_block(cluster: ReplicaNetwork, tmp_path: Path) -> None:
     """The corruption may destroy a validator's consensus records, which is reported. Its old blocks
     then remain in the unmodified directory.
     """
     archive = Archive(tmp_path / "archive")
-    rows = pruned(lab, archive)
-    whole = on_disk(tmp_path / "whole", rows, block_bytes=512)
-    [table] = (whole / "ledger").glob("*.ldb")
-    size = table.stat().st_size
-    repaired = 0
-    for part in range(24):
-        folder = tmp_path / f"flipped-{part}"
-        shutil.copytree(whole, folder)
-        flip(folder / "ledger" / table.name, size * part // 24 + 11)
+    rows = build_pruned_rows(cluster, archive)
+    intact_directory = write_database(tmp_path / "whole", rows, block_bytes=512)
+    [table_file] = (intact_directory / "ledger").glob("*.ldb")
+    size = table_file.stat().st_size
+    rebuilt_count = 0
+    for step in range(24):
+        directory = tmp_path / f"flipped-{step}"
+        shutil.copytree(intact_directory, directory)
+        flip_bits(directory / "ledger" / table_file.name, size * step // 24 + 11)
         try:
-            done = mended(lab, folder, archive, Members(lab))
+            result = run_repair(cluster, directory, archive, FakeSnapshotSources(cluster))
         except VoteRecordLost:
-            assert unfinished(folder) is None
+            assert find_unfinished_operation(directory) is None
             continue
-        repaired += done.rebuilt
-        assert (done.without, done.only_kept) == ((), ())
-        is_all_there(lab, rows_in(folder), archive)
-    assert repaired > 12
+        rebuilt_count += result.rebuilt
+        assert (result.without, result.unarchived_heights) == ((), ())
+        assert_history_complete(cluster, read_rows(directory), archive)
+    assert rebuilt_count > 12
 
 
 @pytest.mark.parametrize("liar", range(3))
-def test_one_liar_costs_no_whole_block(lab: Lab, tmp_path: Path, liar: int) -> None:
+def test_one_malicious_validator_loses_no_full_block(
+    cluster: ReplicaNetwork, tmp_path: Path, liar: int
+) -> None:
     """The malicious validator claims to have pruned everything and serves wrong transactions for
     certified blocks.
     """
     archive = Archive(tmp_path / "archive")
-    rows = pruned(lab, archive)
-    last = lab.core(0).ledger.height
-    stranger = lab.pay()
+    rows = build_pruned_rows(cluster, archive)
+    last_height = cluster.get_replica(0).ledger.height
+    unrelated_payment = cluster.pay()
 
-    def lying(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage:
-        if isinstance(question, OutlinesRequest) and question.height < last:
-            return BelowSnapshot(question.height, last)
-        if isinstance(answer, Blocks):
+    def respond_maliciously(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:
+        if isinstance(request, OutlinesRequest) and request.height < last_height:
+            return BelowSnapshot(request.height, last_height)
+        if isinstance(response, Blocks):
             blocks = [
-                replace(each, bodies=(stranger,) * len(each.bodies)) for each in answer.blocks
+                replace(block, bodies=(unrelated_payment,) * len(block.bodies))
+                for block in response.blocks
             ]
-            return replace(answer, blocks=tuple(blocks))
-        return answer
+            return replace(response, blocks=tuple(blocks))
+        return response
 
-    folder = on_disk(tmp_path / "data", without(rows, last - 1, last))
-    done = mended(lab, folder, archive, Members(lab, **{f"_{liar}": lying}))
-    assert done.without == ()
-    is_all_there(lab, rows_in(folder), archive)
+    directory = write_database(tmp_path / "data", drop_blocks(rows, last_height - 1, last_height))
+    result = run_repair(
+        cluster,
+        directory,
+        archive,
+        FakeSnapshotSources(cluster, **{f"_{liar}": respond_maliciously}),
+    )
+    assert result.without == ()
+    assert_history_complete(cluster, read_rows(directory), archive)
 
 
-def test_power_that_fails_at_any_write_of_a_filling_costs_nothing(lab: Lab, tmp_path: Path) -> None:
+def test_fill_survives_power_failure_at_any_write(cluster: ReplicaNetwork, tmp_path: Path) -> None:
     archive = Archive(tmp_path / "archive")
-    pruned(lab, archive)
-    begun = joined(lab, Members(lab))[0].snapshot()
+    build_pruned_rows(cluster, archive)
+    joined_rows = run_join(cluster, FakeSnapshotSources(cluster))[0].snapshot()
 
-    async def filled(store: MemoryStore) -> None:
-        fill(store, ArchivedBlocks(archive).find)
-        await fill_from_members(store, Members(lab))
+    async def fill_store(store: MemoryStore) -> None:
+        fill_missing_transactions(store, ArchivedBlocks(archive).find_records)
+        await fill_from_validators(store, FakeSnapshotSources(cluster))
 
-    for writes in range(40):
-        dying = Dying(begun, writes)
+    for write_count in range(40):
+        failing_store = FailingStore(joined_rows, write_count)
         try:
-            asyncio.run(filled(dying))
+            asyncio.run(fill_store(failing_store))
             break
         except KeyboardInterrupt:
-            assert looked(lab, dying.snapshot(), Depth.MERKLE).findings == ()
-        again = MemoryStore(dying.snapshot())
-        asyncio.run(filled(again))
-        assert looked(lab, again.snapshot(), Depth.EXECUTE).findings == ()
-    assert writes > 2
+            assert verify_rows(cluster, failing_store.snapshot(), Depth.MERKLE).findings == ()
+        restarted_store = MemoryStore(failing_store.snapshot())
+        asyncio.run(fill_store(restarted_store))
+        assert verify_rows(cluster, restarted_store.snapshot(), Depth.EXECUTE).findings == ()
+    assert write_count > 2
 
 
-def test_who_joins_begins_above_its_archive_although_others_begin_later(tmp_path: Path) -> None:
+def test_join_starts_after_archive_despite_pruned_peers(tmp_path: Path) -> None:
     """The node's archive ends early. Two validators have pruned beyond it, and one still has every
     block.
     """
-    lab = grown(SHORT)
-    lab.pass_time(430_000)
+    cluster = build_populated_cluster(SHORT)
+    cluster.advance_time(430_000)
     archive = Archive(tmp_path / "archive")
-    early = MemoryStore({**stored(lab), schema.CHECKPOINT_NEWEST: (2).to_bytes(8, "big")})
-    assert prune(early, lab.genesis, archive).first == 3
+    early_store = MemoryStore(
+        {**read_stored_rows(cluster), schema.CHECKPOINT_NEWEST: (2).to_bytes(8, "big")}
+    )
+    assert prune(early_store, cluster.genesis, archive).first == 3
     for node in (1, 2):
-        forget(lab, node, tmp_path)
-    assert lab.core(1).ledger.first > 5
+        prune_node(cluster, node, tmp_path)
+    assert cluster.get_replica(1).ledger.first > 5
     (tmp_path / "data").mkdir()
-    members = Members(lab, (0, 1, 2))
-    work = join(
-        tmp_path / "data", lab.genesis, members, check_vote=lab.keys.verify, archive=archive
+    members = FakeSnapshotSources(cluster, (0, 1, 2))
+    operation = join(
+        tmp_path / "data", cluster.genesis, members, check_vote=cluster.keys.verify, archive=archive
     )
-    assert asyncio.run(work) is not None
-    rows = rows_in(tmp_path / "data")
-    assert first_of(MemoryStore(rows)) == 3
-    is_all_there(lab, rows, archive)
+    assert asyncio.run(operation) is not None
+    rows = read_rows(tmp_path / "data")
+    assert first_stored_height(MemoryStore(rows)) == 3
+    assert_history_complete(cluster, rows, archive)
 
 
-def test_an_archive_that_nobody_joins_on_to_any_more_keeps_nobody_out(tmp_path: Path) -> None:
-    lab = grown(SHORT)
-    lab.pass_time(430_000)
+def test_join_succeeds_despite_gap_after_archive(tmp_path: Path) -> None:
+    cluster = build_populated_cluster(SHORT)
+    cluster.advance_time(430_000)
     archive = Archive(tmp_path / "archive")
-    early = MemoryStore({**stored(lab), schema.CHECKPOINT_NEWEST: (2).to_bytes(8, "big")})
-    prune(early, lab.genesis, archive)
-    for node in range(3):
-        forget(lab, node, tmp_path)
-    (tmp_path / "data").mkdir()
-    members = Members(lab)
-    work = join(
-        tmp_path / "data", lab.genesis, members, check_vote=lab.keys.verify, archive=archive
+    early_store = MemoryStore(
+        {**read_stored_rows(cluster), schema.CHECKPOINT_NEWEST: (2).to_bytes(8, "big")}
     )
-    assert asyncio.run(work) is not None
-    _, done = back(lab, rows_in(tmp_path / "data"), archive)
+    prune(early_store, cluster.genesis, archive)
+    for node in range(3):
+        prune_node(cluster, node, tmp_path)
+    (tmp_path / "data").mkdir()
+    members = FakeSnapshotSources(cluster)
+    operation = join(
+        tmp_path / "data", cluster.genesis, members, check_vote=cluster.keys.verify, archive=archive
+    )
+    assert asyncio.run(operation) is not None
+    _, result = restore_archived_blocks(cluster, read_rows(tmp_path / "data"), archive)
     assert [
-        f"blocks 3 to {lab.core(0).ledger.first - 1} are not in any readable file" in each
-        for each in done.lacking
+        f"blocks 3 to {cluster.get_replica(0).ledger.first - 1} are not in any readable file"
+        in message
+        for message in result.lacking
     ] == [True]
 
 
-def test_members_that_are_silent_for_a_while_are_asked_again(lab: Lab) -> None:
+def test_fill_retries_temporarily_silent_validators(cluster: ReplicaNetwork) -> None:
     """The same applies to a validator that has reached its serving limit."""
-    store = joined(lab, Members(lab))[0]
-    asked: list[int] = []
+    store = run_join(cluster, FakeSnapshotSources(cluster))[0]
+    requests: list[int] = []
 
-    def at_times(question: CatchUpMessage, answer: CatchUpMessage) -> CatchUpMessage | None:
-        asked.append(1)
-        return None if len(asked) % 6 else answer
+    def respond_intermittently(
+        request: CatchUpMessage, response: CatchUpMessage
+    ) -> CatchUpMessage | None:
+        requests.append(1)
+        return None if len(requests) % 6 else response
 
-    members = Members(lab, _0=at_times, _1=at_times, _2=at_times)
-    assert asyncio.run(fill_from_members(store, members))
-    assert schema.WHOLE_FROM not in store.snapshot()
-    assert looked(lab, store.snapshot(), Depth.EXECUTE).findings == ()
+    members = FakeSnapshotSources(
+        cluster, _0=respond_intermittently, _1=respond_intermittently, _2=respond_intermittently
+    )
+    assert asyncio.run(fill_from_validators(store, members))
+    assert schema.COMPLETE_FROM not in store.snapshot()
+    assert verify_rows(cluster, store.snapshot(), Depth.EXECUTE).findings == ()
 
 
 @pytest.mark.parametrize("hole", [None, 4])
-def test_whole_blocks_that_the_new_ledger_cannot_hold_are_archived(
+def test_repair_archives_blocks_that_new_ledger_cannot_hold(
     tmp_path: Path, hole: int | None
 ) -> None:
     """The node was offline until the validators had pruned the blocks that follow its last
     block.
     """
-    lab = grown(SHORT)
-    rows, guard = stored(lab), lab.box(0).guard.read()  # as if the node had stopped here
-    last = int.from_bytes(rows[schema.FINAL][:8], "big")
+    cluster = build_populated_cluster(SHORT)
+    rows, guard = (
+        read_stored_rows(cluster),
+        cluster.get_node(0).guard.read(),
+    )  # as if the node had stopped here
+    last_height = int.from_bytes(rows[schema.FINAL][:8], "big")
     for _ in range(3):
-        lab.answer(1, lab.pay())
-    lab.pass_time(430_000)
-    others = (1, 2, 3)
-    for node in others:
-        forget(lab, node, tmp_path / "others")
-    assert lab.core(1).ledger.first > last + 2
+        cluster.submit_one(1, cluster.pay())
+    cluster.advance_time(430_000)
+    peer_indexes = (1, 2, 3)
+    for node in peer_indexes:
+        prune_node(cluster, node, tmp_path / "others")
+    assert cluster.get_replica(1).ledger.first > last_height + 2
     archive = Archive(tmp_path / "archive")
-    folder = on_disk(tmp_path / "data", rows if hole is None else without(rows, hole))
-    node = RepairTarget(folder, lab.genesis, True, guard, archive=archive)
-    members = Members(lab, others)
-    done = asyncio.run(
-        repair(node, None, check_vote=lab.keys.verify, sources=members, snapshot=True)
+    directory = write_database(tmp_path / "data", rows if hole is None else drop_blocks(rows, hole))
+    node = RepairTarget(directory, cluster.genesis, True, guard, archive=archive)
+    members = FakeSnapshotSources(cluster, peer_indexes)
+    result = asyncio.run(
+        repair(node, None, check_vote=cluster.keys.verify, sources=members, snapshot=True)
     )
-    assert done.height == lab.core(1).ledger.height
-    assert first_of(MemoryStore(rows_in(folder))) == lab.core(1).ledger.first
-    assert done.only_kept == (() if hole is None else (hole + 1,))
-    found = {height for height in range(1, last + 2) if [*ArchivedBlocks(archive).find(height)]}
-    assert found == set(range(1, last + 1)) - ({hole, hole + 1} if hole else set())
+    assert result.height == cluster.get_replica(1).ledger.height
+    assert (
+        first_stored_height(MemoryStore(read_rows(directory)))
+        == cluster.get_replica(1).ledger.first
+    )
+    assert result.unarchived_heights == (() if hole is None else (hole + 1,))
+    archived_heights = {
+        height
+        for height in range(1, last_height + 2)
+        if [*ArchivedBlocks(archive).find_records(height)]
+    }
+    assert archived_heights == set(range(1, last_height + 1)) - (
+        {hole, hole + 1} if hole else set()
+    )
     # Adding another validator's archive files completes the chain.
     for path in (tmp_path / "others" / "1").iterdir():
         shutil.copy(path, archive.folder)
-    is_all_there(lab, rows_in(folder), archive)
+    assert_history_complete(cluster, read_rows(directory), archive)

@@ -16,124 +16,127 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.api import block_waiters, bounds, event_streams
 from tallystick.services.books.database import SqliteDatabase
-from tests.books.ledgers import ALDER, BIRCH, Holder, Town
-from tests.books.listener import Listener
-from tests.books.stage import BooksStage
+from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger
+from tests.books.listener import EventStreamClient
+from tests.books.stage import BooksHarness
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Street:
+class StreamFixture:
     """A test ledger on which Alice (Alder) and Bob (Birch) pay each other while the server runs."""
 
     def __init__(self, folder: Path, url: str = "", **parts: Any) -> None:
-        self.town = Town()
+        self.town = FakeLedger()
         self.alice, self.bob = self.town.open(ALDER), self.town.open(BIRCH)
-        self.town.seal(self.town.issues(self.alice, 1_000_00))
-        self.stage = BooksStage(folder, self.town, url, **parts)
+        self.town.seal(self.town.make_issue(self.alice, 1_000_00))
+        self.harness = BooksHarness(folder, self.town, url, **parts)
 
-    def pay(self, *amounts: int, payer: Holder | None = None) -> int:
+    def pay(self, *amounts: int, payer: AccountHolder | None = None) -> int:
         """Pay from Alice to Bob, or the reverse, in one block. Index the block and return its
         height.
         """
         payer = payer or self.alice
         payee = self.bob if payer is self.alice else self.alice
-        self.town.seal(*(self.town.pays(payer, payee, amount) for amount in amounts))
-        self.stage.take()
+        self.town.seal(*(self.town.make_transfer(payer, payee, amount) for amount in amounts))
+        self.harness.index_new_blocks()
         return self.town.ledger.height
 
-    def listen(
-        self, holder: Holder | None, token: str, query: str = "", last: str = ""
-    ) -> Listener:
+    def open_stream(
+        self, holder: AccountHolder | None, token: str, query: str = "", last: str = ""
+    ) -> EventStreamClient:
         path = "/v1/stream" if holder is None else f"/v1/accounts/{holder.account.hex()}/stream"
-        return Listener(self.stage.edge, path + query, token, last)
+        return EventStreamClient(self.harness.edge, path + query, token, last)
 
 
 @pytest.fixture
-def street(tmp_path: Path) -> Iterator[Street]:
-    made = Street(tmp_path)
-    with made.stage:
-        yield made
+def streams(tmp_path: Path) -> Iterator[StreamFixture]:
+    fixture = StreamFixture(tmp_path)
+    with fixture.harness:
+        yield fixture
 
 
-def amounts(listener: Listener, count: int) -> list[str]:
-    found = []
+def read_amounts(listener: EventStreamClient, count: int) -> list[str]:
+    values = []
     for _ in range(count):
-        event = listener.tell()
+        event = listener.read_data_event()
         assert event is not None
-        found.append(event.document["moved_minor"])
-    return found
+        values.append(event.document["moved_minor"])
+    return values
 
 
-def test_bob_hears_of_each_payment_with_his_balance_after_it(street: Street) -> None:
-    with street.listen(street.bob, street.stage.customer(street.bob)) as listener:
+def test_stream_delivers_payments_with_running_balance(streams: StreamFixture) -> None:
+    with streams.open_stream(streams.bob, streams.harness.customer(streams.bob)) as listener:
         first = listener.next()
         assert first is not None
-        assert (first.id, first.kind) == (f"{street.town.ledger.height}-1048575", "position")
-        height = street.pay(5_00, 7_00)
-        event, second = listener.tell(), listener.tell()
+        assert (first.id, first.kind) == (f"{streams.town.ledger.height}-1048575", "position")
+        height = streams.pay(5_00, 7_00)
+        event, second = listener.read_data_event(), listener.read_data_event()
         assert event is not None
         assert second is not None
         assert (event.id, event.document["place"]) == (f"{height}-0", f"{height}-0")
         assert event.document["other"]["bank"] == "Alder Bank"
-        assert [each.document["balance_minor"] for each in (event, second)] == ["500", "1200"]
-        path = f"/v1/accounts/{street.bob.account.hex()}/history?limit=1"
-        (line,) = street.stage.get(path, street.stage.customer(street.bob)).document["lines"]
+        assert [item.document["balance_minor"] for item in (event, second)] == ["500", "1200"]
+        path = f"/v1/accounts/{streams.bob.account.hex()}/history?limit=1"
+        (line,) = streams.harness.get(path, streams.harness.customer(streams.bob)).document["lines"]
         assert line == second.document
 
 
-def test_a_stream_begins_at_any_place_and_goes_on_with_what_is_new(street: Street) -> None:
-    height = street.pay(1, 2, 3)
-    token = street.stage.bank(street.bob)
-    with street.listen(street.bob, token, f"?from={height}-0") as listener:
-        assert amounts(listener, 2) == ["2", "3"]
-        street.pay(4)
-        assert amounts(listener, 1) == ["4"]
-    with street.listen(street.bob, token, "?from=0") as listener:
+def test_stream_starts_at_any_position_and_continues_live(streams: StreamFixture) -> None:
+    height = streams.pay(1, 2, 3)
+    token = streams.harness.bank(streams.bob)
+    with streams.open_stream(streams.bob, token, f"?from={height}-0") as listener:
+        assert read_amounts(listener, 2) == ["2", "3"]
+        streams.pay(4)
+        assert read_amounts(listener, 1) == ["4"]
+    with streams.open_stream(streams.bob, token, "?from=0") as listener:
         assert listener.next() is not None
-        begin = listener.last_event_id
-        assert amounts(listener, 4) == ["1", "2", "3", "4"]
-    with street.listen(street.bob, token, last=begin) as listener:
-        assert amounts(listener, 4) == ["1", "2", "3", "4"]
+        start_id = listener.last_event_id
+        assert read_amounts(listener, 4) == ["1", "2", "3", "4"]
+    with streams.open_stream(streams.bob, token, last=start_id) as listener:
+        assert read_amounts(listener, 4) == ["1", "2", "3", "4"]
 
 
-def test_whoever_comes_back_goes_on_where_he_was(street: Street) -> None:
-    token = street.stage.bank(street.bob)
-    with street.listen(street.bob, token) as listener:
-        street.pay(1)
-        assert amounts(listener, 1) == ["1"]
-        last = listener.last_event_id
-    street.pay(2)
-    with street.listen(street.bob, token, "?from=0", last) as listener:
-        assert amounts(listener, 1) == ["2"]
+def test_stream_resumes_from_last_event_id(streams: StreamFixture) -> None:
+    token = streams.harness.bank(streams.bob)
+    with streams.open_stream(streams.bob, token) as listener:
+        streams.pay(1)
+        assert read_amounts(listener, 1) == ["1"]
+        last_event_id = listener.last_event_id
+    streams.pay(2)
+    with streams.open_stream(streams.bob, token, "?from=0", last_event_id) as listener:
+        assert read_amounts(listener, 1) == ["2"]
 
 
-def test_a_quiet_stream_says_where_it_stands_even_past_what_concerns_others(tmp_path: Path) -> None:
-    street = Street(tmp_path, quiet_s=0.05)
-    with street.stage, street.listen(street.bob, street.stage.customer(street.bob)) as listener:
-        height = street.town.ledger.height
-        stranger = street.town.open(ALDER)
-        street.stage.take()
-        street.town.seal(street.town.pays(street.alice, stranger, 1))
-        street.stage.take()
-        seen = set()
-        while (event := listener.next()) is not None and f"{height + 2}-1048575" not in seen:
-            assert (event.kind, event.data) == ("position", [""])
-            seen.add(event.id)
-        assert f"{height}-1048575" in seen
-
-
-def test_a_bank_hears_of_all_its_accounts_and_a_supervisor_of_both_sides(street: Street) -> None:
+def test_idle_stream_reports_advancing_position(tmp_path: Path) -> None:
+    fixture = StreamFixture(tmp_path, quiet_s=0.05)
     with (
-        street.listen(None, street.stage.bank(street.alice)) as bank,
-        street.listen(None, street.stage.supervisor) as supervisor,
+        fixture.harness,
+        fixture.open_stream(fixture.bob, fixture.harness.customer(fixture.bob)) as listener,
     ):
-        street.pay(10)
-        street.pay(3, payer=street.bob)
-        assert amounts(bank, 2) == ["-10", "3"]
-        events = [supervisor.tell() for _ in range(4)]
-        assert [each and each.document["moved_minor"] for each in events] == [
+        height = fixture.town.ledger.height
+        stranger = fixture.town.open(ALDER)
+        fixture.harness.index_new_blocks()
+        fixture.town.seal(fixture.town.make_transfer(fixture.alice, stranger, 1))
+        fixture.harness.index_new_blocks()
+        event_ids = set()
+        while (event := listener.next()) is not None and f"{height + 2}-1048575" not in event_ids:
+            assert (event.kind, event.data) == ("position", [""])
+            event_ids.add(event.id)
+        assert f"{height}-1048575" in event_ids
+
+
+def test_bank_sees_own_accounts_and_supervisor_both_sides(streams: StreamFixture) -> None:
+    with (
+        streams.open_stream(None, streams.harness.bank(streams.alice)) as bank,
+        streams.open_stream(None, streams.harness.supervisor) as supervisor,
+    ):
+        streams.pay(10)
+        streams.pay(3, payer=streams.bob)
+        assert read_amounts(bank, 2) == ["-10", "3"]
+        events = [supervisor.read_data_event() for _ in range(4)]
+        assert [event and event.document["moved_minor"] for event in events] == [
             "-10",
             "10",
             "-3",
@@ -141,40 +144,42 @@ def test_a_bank_hears_of_all_its_accounts_and_a_supervisor_of_both_sides(street:
         ]
         # Only the second side carries the id, so a client that disconnects between them receives
         # both again.
-        assert [each and each.id is not None for each in events] == [False, True, False, True]
+        assert [event and event.id is not None for event in events] == [False, True, False, True]
 
 
-def test_each_event_brings_its_receipt_on_request_and_it_verifies(street: Street) -> None:
-    token = street.stage.bank(street.bob)
-    verifier = Verifier(street.town.genesis)
-    with street.listen(street.bob, token, "?receipts=true") as listener:
-        street.pay(1, 2)
+def test_events_include_verifiable_receipts_on_request(streams: StreamFixture) -> None:
+    token = streams.harness.bank(streams.bob)
+    verifier = Verifier(streams.town.genesis)
+    with streams.open_stream(streams.bob, token, "?receipts=true") as listener:
+        streams.pay(1, 2)
         for _ in range(2):
-            event = listener.tell()
+            event = listener.read_data_event()
             assert event is not None
             receipt = receipt_from_document(event.document["receipt"])
             assert verifier.receipt(receipt).ok
             assert receipt.outcome.id.hex() == event.document["id"]
-    with street.listen(street.bob, street.stage.customer(street.bob), "?receipts=true") as listener:
-        street.pay(3)
-        event = listener.tell()
+    with streams.open_stream(
+        streams.bob, streams.harness.customer(streams.bob), "?receipts=true"
+    ) as listener:
+        streams.pay(3)
+        event = listener.read_data_event()
         assert event is not None
         assert "receipt" not in event.document  # at level 1 it embeds the payer's totals
 
 
-def test_it_is_the_same_in_both_databases(tmp_path: Path, url: str) -> None:
-    street = Street(tmp_path, url)
+def test_streams_work_on_both_databases(tmp_path: Path, url: str) -> None:
+    fixture = StreamFixture(tmp_path, url)
     with (
-        street.stage,
-        street.listen(street.bob, street.stage.bank(street.bob), "?from=0") as listener,
-        street.listen(None, street.stage.supervisor) as supervisor,
+        fixture.harness,
+        fixture.open_stream(fixture.bob, fixture.harness.bank(fixture.bob), "?from=0") as listener,
+        fixture.open_stream(None, fixture.harness.supervisor) as supervisor,
     ):
-        street.pay(1, 2)
-        assert amounts(listener, 2) == ["1", "2"]
-        assert amounts(supervisor, 4) == ["-1", "1", "-2", "2"]
+        fixture.pay(1, 2)
+        assert read_amounts(listener, 2) == ["1", "2"]
+        assert read_amounts(supervisor, 4) == ["-1", "1", "-2", "2"]
 
 
-class Database(SqliteDatabase):
+class FlakyDatabase(SqliteDatabase):
     """A database that can be made unavailable."""
 
     away = False
@@ -187,94 +192,103 @@ class Database(SqliteDatabase):
         return await super().read(work, *args, **kwargs)
 
 
-def test_a_stream_outlives_its_database_and_misses_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stream_survives_database_outage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(block_waiters, "DATABASE_RETRY_S", 0.01)
     monkeypatch.setattr(event_streams, "DATABASE_RETRY_S", 0.01)
-    street = Street(tmp_path)
-    database = Database(tmp_path / "books.sqlite")
-    street.stage.books.database = database
-    with street.stage, street.listen(street.bob, street.stage.bank(street.bob)) as listener:
+    fixture = StreamFixture(tmp_path)
+    database = FlakyDatabase(tmp_path / "books.sqlite")
+    fixture.harness.books.database = database
+    with (
+        fixture.harness,
+        fixture.open_stream(fixture.bob, fixture.harness.bank(fixture.bob)) as listener,
+    ):
         assert listener.next() is not None
         database.away = True
-        street.pay(1)
-        reply = street.stage.get("/v1/payments", street.stage.supervisor)
+        fixture.pay(1)
+        reply = fixture.harness.get("/v1/payments", fixture.harness.supervisor)
         assert (reply.status, reply.document["code"]) == (503, "UNAVAILABLE")
-        assert street.stage.get("/readyz", None).document["missing"]
+        assert fixture.harness.get("/readyz", None).document["missing"]
         database.away = False
-        assert amounts(listener, 1) == ["1"]
+        assert read_amounts(listener, 1) == ["1"]
     asyncio.run(database.close())
 
 
-def test_a_foreign_account_is_refused_before_the_stream_begins(street: Street) -> None:
-    with street.listen(street.alice, street.stage.bank(street.bob)) as listener:
+def test_foreign_account_is_refused_before_stream_starts(streams: StreamFixture) -> None:
+    with streams.open_stream(streams.alice, streams.harness.bank(streams.bob)) as listener:
         assert listener.answer.status == 403
         assert b"FOREIGN_ACCOUNT" in listener.answer.read()
 
 
-def test_whoever_was_told_more_elsewhere_waits_here_and_hears_the_rest(street: Street) -> None:
+def test_client_ahead_of_server_waits_for_new_events(streams: StreamFixture) -> None:
     """The client reconnects to a server that lags its previous one. An EventSource would not
     reconnect after a 503.
     """
-    ahead = f"{street.town.ledger.height + 1}-1048575"
-    with street.listen(street.bob, street.stage.bank(street.bob), "", ahead) as listener:
+    future_id = f"{streams.town.ledger.height + 1}-1048575"
+    with streams.open_stream(
+        streams.bob, streams.harness.bank(streams.bob), "", future_id
+    ) as listener:
         assert listener.answer.status == 200
-        assert listener.next().id == ahead
-        street.pay(1)  # in a block that the client has already seen
-        street.pay(2)
-        assert amounts(listener, 1) == ["2"]
+        assert listener.next().id == future_id
+        streams.pay(1)  # in a block that the client has already seen
+        streams.pay(2)
+        assert read_amounts(listener, 1) == ["2"]
 
 
-def test_books_that_do_not_know_the_account_yet_say_so_in_the_stream(street: Street) -> None:
-    with street.listen(street.alice, street.stage.bank(street.bob), "?from=48210-17") as listener:
-        event = listener.tell()
+def test_foreign_account_at_future_position_ends_stream(streams: StreamFixture) -> None:
+    with streams.open_stream(
+        streams.alice, streams.harness.bank(streams.bob), "?from=48210-17"
+    ) as listener:
+        event = listener.read_data_event()
         assert (listener.answer.status, event.kind) == (200, "end")
         assert event.document["code"] == "FOREIGN_ACCOUNT"
 
 
-def test_a_token_that_ends_ends_its_stream_and_says_so(tmp_path: Path) -> None:
-    street = Street(tmp_path, quiet_s=0.05)
-    with street.stage, street.listen(street.bob, street.stage.customer(street.bob)) as listener:
-        street.pay(1)
-        assert amounts(listener, 1) == ["1"]
-        street.stage.clock.ms += 3_600_000
-        event = listener.tell()
+def test_expired_token_ends_stream_with_reason(tmp_path: Path) -> None:
+    fixture = StreamFixture(tmp_path, quiet_s=0.05)
+    with (
+        fixture.harness,
+        fixture.open_stream(fixture.bob, fixture.harness.customer(fixture.bob)) as listener,
+    ):
+        fixture.pay(1)
+        assert read_amounts(listener, 1) == ["1"]
+        fixture.harness.clock.ms += 3_600_000
+        event = listener.read_data_event()
         assert event is not None
         assert (event.kind, event.document["code"]) == ("end", "UNAUTHENTICATED")
         assert event.document["detail"] == "The token has expired."
         assert listener.next() is None
 
 
-def test_a_server_that_stops_ends_its_streams_first(tmp_path: Path) -> None:
-    street = Street(tmp_path)
-    with street.stage:
-        listener = street.listen(street.bob, street.stage.customer(street.bob))
+def test_server_shutdown_ends_streams_with_reason(tmp_path: Path) -> None:
+    fixture = StreamFixture(tmp_path)
+    with fixture.harness:
+        listener = fixture.open_stream(fixture.bob, fixture.harness.customer(fixture.bob))
         assert listener.next() is not None
-    event = listener.tell()
+    event = listener.read_data_event()
     assert event is not None
     assert (event.kind, event.document["code"]) == ("end", "NOT_READY")
     assert listener.next() is None
 
 
-def test_streams_are_bounded_for_each_principal(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_streams_are_limited_per_principal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bounds, "STREAMS_PER_PRINCIPAL_MAX", 1)
-    street = Street(tmp_path)
-    with street.stage, street.listen(street.bob, street.stage.bank(street.bob)) as first:
+    fixture = StreamFixture(tmp_path)
+    with (
+        fixture.harness,
+        fixture.open_stream(fixture.bob, fixture.harness.bank(fixture.bob)) as first,
+    ):
         assert first.next() is not None
-        with street.listen(street.bob, street.stage.bank(street.bob)) as second:
-            event = second.tell()
+        with fixture.open_stream(fixture.bob, fixture.harness.bank(fixture.bob)) as second:
+            event = second.read_data_event()
             assert (second.answer.status, event.kind) == (200, "end")
             assert "Close one" in event.document["detail"]
             assert second.next() is None
         # a request that does not accept events gets an HTTP status
-        path = f"/v1/accounts/{street.bob.account.hex()}/stream"
-        assert street.stage.get(path, street.stage.bank(street.bob)).status == 429
+        path = f"/v1/accounts/{fixture.bob.account.hex()}/stream"
+        assert fixture.harness.get(path, fixture.harness.bank(fixture.bob)).status == 429
 
 
-class Line(asyncio.Protocol):
+class BackpressureProtocol(asyncio.Protocol):
     """A protocol that records when its transport's write buffer is full."""
 
     is_full = False
@@ -283,26 +297,26 @@ class Line(asyncio.Protocol):
         self.is_full = True
 
 
-async def test_whoever_does_not_read_costs_little_memory_here_and_in_the_kernel() -> None:
+async def test_slow_reader_buffers_little_memory() -> None:
     """By default Linux would buffer 4 MB per client, so a thousand clients would exhaust the
     server's memory.
     """
-    with socket.create_server(("127.0.0.1", 0)) as nobody_reads:
-        transport, line = await asyncio.get_running_loop().create_connection(
-            Line, *nobody_reads.getsockname()
+    with socket.create_server(("127.0.0.1", 0)) as idle_server:
+        transport, protocol = await asyncio.get_running_loop().create_connection(
+            BackpressureProtocol, *idle_server.getsockname()
         )
-        event_streams.bound_unsent(transport)
-        taken = 0
-        while not line.is_full:
+        event_streams.limit_unsent_bytes(transport)
+        buffered_bytes = 0
+        while not protocol.is_full:
             transport.write(bytes(16 * 1024))
-            taken += 16 * 1024
+            buffered_bytes += 16 * 1024
             await asyncio.sleep(0)
         transport.abort()
-    assert taken < 1_000_000
+    assert buffered_bytes < 1_000_000
 
 
-def test_a_long_history_comes_page_by_page_and_whole(street: Street) -> None:
+def test_long_history_is_streamed_completely(streams: StreamFixture) -> None:
     for _ in range(5):
-        street.pay(*range(1, 101))
-    with street.listen(street.bob, street.stage.bank(street.bob), "?from=0") as listener:
-        assert amounts(listener, 500) == [str(amount) for amount in range(1, 101)] * 5
+        streams.pay(*range(1, 101))
+    with streams.open_stream(streams.bob, streams.harness.bank(streams.bob), "?from=0") as listener:
+        assert read_amounts(listener, 500) == [str(amount) for amount in range(1, 101)] * 5

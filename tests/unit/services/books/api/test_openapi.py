@@ -5,32 +5,34 @@ them.
 import re
 from typing import Any
 
-from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES, KIND_OF
-from tallystick.server.http.openapi import openapi_document
+from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES, KIND_BY_NUMBER
+from tallystick.server.http.openapi import build_openapi_document
 from tallystick.services.books.api.app import HANDLERS
 from tallystick.services.books.api.routes import ABOUT, ROUTES
 
-DOCUMENT = openapi_document(ROUTES, "1", ABOUT)
+DOCUMENT = build_openapi_document(ROUTES, "1", ABOUT)
 
 
-def operation(name: str) -> dict[str, Any]:
+def get_operation(name: str) -> dict[str, Any]:
     route = next(route for route in ROUTES if route.name == name)
-    found: dict[str, Any] = DOCUMENT["paths"][route.path][route.method.lower()]
-    return found
+    spec: dict[str, Any] = DOCUMENT["paths"][route.path][route.method.lower()]
+    return spec
 
 
-def test_every_route_has_a_handler_and_a_description() -> None:
+def test_every_route_has_handler_and_description() -> None:
     assert {route.name for route in ROUTES} == set(HANDLERS)
-    described = {(m.upper(), p) for p, item in DOCUMENT["paths"].items() for m in item}
+    described = {
+        (method.upper(), path) for path, item in DOCUMENT["paths"].items() for method in item
+    }
     assert described == {(route.method, route.path) for route in ROUTES}
 
 
-def test_patterns_allow_what_the_examples_of_this_page_say() -> None:
+def test_parameter_patterns_accept_documented_examples() -> None:
     patterns = {
-        each["name"]: "|".join(
-            option["pattern"] for option in each["schema"].get("anyOf", [each["schema"]])
+        parameter["name"]: "|".join(
+            option["pattern"] for option in parameter["schema"].get("anyOf", [parameter["schema"]])
         )
-        for each in operation("history")["parameters"]
+        for parameter in get_operation("history")["parameters"]
     }
     for name, example in {
         "before": "48210-17",
@@ -51,7 +53,7 @@ def test_amounts_are_strings() -> None:
     }
 
 
-def test_a_payment_has_every_kind_that_the_ledger_knows() -> None:
+def test_payment_schema_lists_every_transaction_type() -> None:
     kinds = DOCUMENT["components"]["schemas"]["Payment"]["properties"]["kind"]["enum"]
     assert kinds == [*(name.lower() for name in ALL_KIND_NAMES.values()), "unknown"]
-    assert ALL_KIND_NAMES.keys() == KIND_OF.keys()
+    assert ALL_KIND_NAMES.keys() == KIND_BY_NUMBER.keys()

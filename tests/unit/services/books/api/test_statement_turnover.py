@@ -8,14 +8,14 @@ from decimal import Decimal
 import pytest
 
 from tallystick.wallet.client import Wallet
-from tests.books.settlement import settlement_town
-from tests.books.stage import BooksStage
-from tests.unit.wallet.test_history import network_of
+from tests.books.settlement import shared_settlement_scenario
+from tests.books.stage import BooksHarness
+from tests.unit.wallet.test_history import build_network_file
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksStage]:
-    with BooksStage(tmp_path_factory.mktemp("books"), settlement_town().town) as stage:
+def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksHarness]:
+    with BooksHarness(tmp_path_factory.mktemp("books"), shared_settlement_scenario().town) as stage:
         yield stage
 
 
@@ -28,13 +28,13 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksStage]:
     ],
 )
 async def test_reservations_are_not_turnover(stage, first, last, paid, reserved):
-    ledger = settlement_town()
+    ledger = shared_settlement_scenario()
     alice, token = ledger.alice.account, stage.customer(ledger.alice)
     heights = ledger.places[first].height, ledger.places[last].height
     expected = [Decimal(0), Decimal(paid), Decimal(reserved)]
 
     filters = {"first_height": heights[0], "last_height": heights[1], "asset": "USD"}
-    async with Wallet(network_of(stage), None, alice, token) as wallet:
+    async with Wallet(build_network_file(stage), None, alice, token) as wallet:
         (totals,) = (await wallet.books.statement(alice, filters)).totals
     assert [totals.came_in, totals.went_out, totals.reserved_change] == expected
     assert totals.opening - totals.went_out - totals.reserved_change == totals.closing

@@ -10,15 +10,15 @@ import pytest
 import trustme
 from aiohttp import web
 
-from tallystick.services.books.cursor import parse_place
+from tallystick.services.books.cursor import parse_position
 from tallystick.services.books.webhooks import delivery, subscriptions
-from tests.books.ledgers import everyday
-from tests.books.stage import BooksStage
+from tests.books.ledgers import build_everyday_scenario
+from tests.books.stage import BooksHarness
 
-GIVEN_UP = "tallystick_books_webhook_events_given_up"
+GIVEN_UP_METRIC = "tallystick_books_webhook_events_given_up"
 
 
-class Shop:
+class FakeWebhookReceiver:
     """A webhook receiver on loopback HTTPS that records its requests."""
 
     def __init__(self, authority):
@@ -32,7 +32,7 @@ class Shop:
         self.told.put(await request.json())
         return web.Response()
 
-    async def begin(self):
+    async def start_server(self):
         app = web.Application()
         app.router.add_post("/paid", self.handle)
         self.runner = web.AppRunner(app)
@@ -42,7 +42,7 @@ class Shop:
 
     def __enter__(self):
         self.thread.start()
-        self.port = asyncio.run_coroutine_threadsafe(self.begin(), self.loop).result()
+        self.port = asyncio.run_coroutine_threadsafe(self.start_server(), self.loop).result()
         return self
 
     def __exit__(self, *_):
@@ -52,154 +52,181 @@ class Shop:
 
 
 @pytest.fixture
-def shop(monkeypatch):
+def webhook_receiver(monkeypatch):
     authority = trustme.CA()
     trust = ssl.create_default_context()
     authority.configure_trust(trust)
-    monkeypatch.setattr(delivery, "TRUST", trust)
-    with Shop(authority) as shop:
-        yield shop
+    monkeypatch.setattr(delivery, "DEFAULT_TLS_VERIFICATION", trust)
+    with FakeWebhookReceiver(authority) as receiver:
+        yield receiver
 
 
 @pytest.fixture
 def day():
-    return everyday()
+    return build_everyday_scenario()
 
 
 @pytest.fixture
-def stage(tmp_path, day, shop):
-    with BooksStage(tmp_path, day.town, webhooks=(f"127.0.0.1:{shop.port}",)) as stage:
+def stage(tmp_path, day, webhook_receiver):
+    with BooksHarness(
+        tmp_path, day.town, webhooks=(f"127.0.0.1:{webhook_receiver.port}",)
+    ) as stage:
         yield stage
 
 
-def call(stage, method, path, token, document=None):
+def call_api(harness, method, path, token, document=None):
     body = None if document is None else json.dumps(document).encode()
-    return stage.edge.call(method, path, body=body, token=token)
+    return harness.edge.call(method, path, body=body, token=token)
 
 
-def test_a_bank_finds_its_payment_by_what_it_calls_it(stage, day):
-    bank, other = stage.bank(day.alice), stage.bank(day.bob)
+def test_reference_is_searchable_only_by_owning_bank(stage, day):
+    bank_token, other_token = stage.bank(day.alice), stage.bank(day.bob)
     history = f"/v1/accounts/{day.alice.account.hex()}/history"
     line = next(
-        each
-        for each in stage.get(history, bank).document["lines"]
-        if each["moved_minor"].startswith("-")
+        entry
+        for entry in stage.get(history, bank_token).document["lines"]
+        if entry["moved_minor"].startswith("-")
     )
-    named = {"account": line["account"], "id": line["id"], "reference": "Invoice 77 / Müller"}
-    assert call(stage, "PUT", "/v1/references", other, {"references": [named]}).status == 403
-    reply = call(stage, "PUT", "/v1/references", bank, {"references": [named]})
+    reference = {"account": line["account"], "id": line["id"], "reference": "Invoice 77 / Müller"}
+    assert (
+        call_api(stage, "PUT", "/v1/references", other_token, {"references": [reference]}).status
+        == 403
+    )
+    reply = call_api(stage, "PUT", "/v1/references", bank_token, {"references": [reference]})
     assert reply.document == {"noted": 1}
-    (payment,) = stage.get("/v1/payments?id=invoice%2077%20/%20m%C3%BCller", bank).document[
+    (payment,) = stage.get("/v1/payments?id=invoice%2077%20/%20m%C3%BCller", bank_token).document[
         "payments"
     ]
     assert (payment["id"], payment["reference"]) == (line["id"], "Invoice 77 / Müller")
-    seen = stage.get(f"/v1/payments/{line['place']}", other).document
-    assert seen["reference"] is None
+    other_view = stage.get(f"/v1/payments/{line['place']}", other_token).document
+    assert other_view["reference"] is None
 
 
 @pytest.mark.control("PCI 3.2.1", "references and notes that contain a card number are rejected")
-def test_no_card_number_is_kept(stage, day):
-    bank, account = stage.bank(day.alice), day.alice.account
+def test_card_numbers_in_notes_and_references_are_refused(stage, day):
+    bank_token, account = stage.bank(day.alice), day.alice.account
     path = f"/v1/payments/{account.hex()}/{'ab' * 32}/notes"
     text = "He paid with 4111 1111 1111 1111"
-    named = {"account": account.hex(), "id": "ab" * 32, "reference": text}
-    for refused in (
-        call(stage, "POST", path, bank, {"text": text}),
-        call(stage, "PUT", "/v1/references", bank, {"references": [named]}),
+    reference = {"account": account.hex(), "id": "ab" * 32, "reference": text}
+    for reply in (
+        call_api(stage, "POST", path, bank_token, {"text": text}),
+        call_api(stage, "PUT", "/v1/references", bank_token, {"references": [reference]}),
     ):
-        assert (refused.status, "(…1111)" in refused.document["detail"]) == (400, True)
-        assert "4111" not in refused.document["detail"]
-    assert stage.get(path, bank).document == {"notes": []}
+        assert (reply.status, "(…1111)" in reply.document["detail"]) == (400, True)
+        assert "4111" not in reply.document["detail"]
+    assert stage.get(path, bank_token).document == {"notes": []}
 
 
-def test_notes_stay_in_their_house(stage, day):
-    bank, other = stage.bank(day.alice), stage.bank(day.bob)
+def test_notes_are_visible_only_to_author_bank(stage, day):
+    bank_token, other_token = stage.bank(day.alice), stage.bank(day.bob)
     path = f"/v1/payments/{day.alice.account.hex()}/{'ab' * 32}/notes"
-    written = call(stage, "POST", path, bank, {"text": "<b>called the customer</b>"})
-    assert written.document["text"] == "<b>called the customer</b>"
-    assert [each["text"] for each in stage.get(path, bank).document["notes"]] == [
+    reply = call_api(stage, "POST", path, bank_token, {"text": "<b>called the customer</b>"})
+    assert reply.document["text"] == "<b>called the customer</b>"
+    assert [note["text"] for note in stage.get(path, bank_token).document["notes"]] == [
         "<b>called the customer</b>"
     ]
-    assert stage.get(path, other).document == {"notes": []}
+    assert stage.get(path, other_token).document == {"notes": []}
     assert stage.get(path, stage.supervisor).document == {"notes": []}
     assert stage.get(path, stage.customer(day.alice)).status == 403
 
 
-def test_a_shop_is_told_of_its_payment(stage, day, shop):
-    url = f"https://127.0.0.1:{shop.port}/paid"
+def test_webhook_receives_own_payments_until_removed(stage, day, webhook_receiver):
+    url = f"https://127.0.0.1:{webhook_receiver.port}/paid"
     token = stage.bank(day.bob)
-    made = call(
+    created = call_api(
         stage, "POST", "/v1/webhooks", token, {"url": url, "account": day.bob.account.hex()}
     )
-    assert made.document["secret"].startswith("whsec_")
-    number = made.document["number"]
-    assert call(stage, "POST", f"/v1/webhooks/{number}/test", token).document["arrived"]
-    assert shop.told.get(timeout=120)["type"] == "test"
+    assert created.document["secret"].startswith("whsec_")
+    webhook_number = created.document["number"]
+    assert call_api(stage, "POST", f"/v1/webhooks/{webhook_number}/test", token).document["arrived"]
+    assert webhook_receiver.told.get(timeout=120)["type"] == "test"
     day.town.seal(
-        day.town.pays(day.alice, day.carol, 3_00), day.town.pays(day.alice, day.bob, 4_00)
+        day.town.make_transfer(day.alice, day.carol, 3_00),
+        day.town.make_transfer(day.alice, day.bob, 4_00),
     )
-    stage.take()
-    told = shop.told.get(timeout=120)
-    assert told["type"] == "payment"
-    assert (told["data"]["moved_minor"], told["data"]["account"]) == ("400", day.bob.account.hex())
-    assert told["data"]["findings"] == []
-    listed = stage.get("/v1/webhooks", token).document["webhooks"]
-    assert [each["url"] for each in listed] == [url]
-    assert "secret" not in listed[0]
+    stage.index_new_blocks()
+    event = webhook_receiver.told.get(timeout=120)
+    assert event["type"] == "payment"
+    assert (event["data"]["moved_minor"], event["data"]["account"]) == (
+        "400",
+        day.bob.account.hex(),
+    )
+    assert event["data"]["findings"] == []
+    webhooks = stage.get("/v1/webhooks", token).document["webhooks"]
+    assert [webhook["url"] for webhook in webhooks] == [url]
+    assert "secret" not in webhooks[0]
     assert stage.get("/v1/webhooks", stage.bank(day.alice)).document == {"webhooks": []}
-    assert call(stage, "DELETE", f"/v1/webhooks/{number}", token).document == {"removed": True}
+    assert call_api(stage, "DELETE", f"/v1/webhooks/{webhook_number}", token).document == {
+        "removed": True
+    }
     assert stage.get("/v1/webhooks", token).document == {"webhooks": []}
 
 
-def test_webhook_stores_its_kinds_of_events(stage, day, shop):
-    token, request = stage.bank(day.bob), {"url": f"https://127.0.0.1:{shop.port}/paid"}
+def test_webhook_stores_selected_event_kinds(stage, day, webhook_receiver):
+    token, request = stage.bank(day.bob), {"url": f"https://127.0.0.1:{webhook_receiver.port}/paid"}
     for extra in ({}, {"events": ["payment", "deal"]}):
-        assert call(stage, "POST", "/v1/webhooks", token, request | extra).status == 200
+        assert call_api(stage, "POST", "/v1/webhooks", token, request | extra).status == 200
     for events in ([], ["holds"]):
         assert (
-            call(stage, "POST", "/v1/webhooks", token, request | {"events": events}).status == 400
+            call_api(stage, "POST", "/v1/webhooks", token, request | {"events": events}).status
+            == 400
         )
-    listed = stage.get("/v1/webhooks", token).document["webhooks"]
-    assert [webhook["events"] for webhook in listed] == [["payment"], ["deal", "payment"]]
+    webhooks = stage.get("/v1/webhooks", token).document["webhooks"]
+    assert [webhook["events"] for webhook in webhooks] == [["payment"], ["deal", "payment"]]
 
 
-def test_undelivered_events_are_listed_page_by_page(stage, day, shop):
+def test_undelivered_events_are_paginated(stage, day, webhook_receiver):
     token = stage.bank(day.bob)
-    url = f"https://127.0.0.1:{shop.port}/paid"
-    number = call(stage, "POST", "/v1/webhooks", token, {"url": url}).document["number"]
-    lost = [
-        subscriptions.Delivery(at // 2, at % 2, len(subscriptions.RETRY_DELAYS_S), None, "down")
-        for at in range(1, 203)
+    url = f"https://127.0.0.1:{webhook_receiver.port}/paid"
+    webhook_number = call_api(stage, "POST", "/v1/webhooks", token, {"url": url}).document["number"]
+    failed = [
+        subscriptions.Delivery(
+            index // 2, index % 2, len(subscriptions.RETRY_DELAYS_S), None, "down"
+        )
+        for index in range(1, 203)
     ]
-    stage.run(stage.database.write(subscriptions.record_results, number, None, [], lost, 1))
-    path = f"/v1/webhooks/{number}/undelivered"
-    first = stage.get(path, token).document
-    second = stage.get(f"{path}?after={first['next']}", token).document
-    assert (len(first["events"]), first["next"], second["next"]) == (200, "0-100-0", None)
-    assert [each["id"] for each in second["events"]] == ["0-100-1", "0-101-0"]
-    assert stage.get(f"{path}?after=7-0", token).status == 400
-    call(stage, "DELETE", f"/v1/webhooks/{number}", token)
-
-
-def test_what_was_given_up_is_counted_and_comes_when_the_bank_asks_for_it(stage, day, shop):
-    token = stage.bank(day.bob)
-    url = f"https://127.0.0.1:{shop.port}/paid"
-    number = call(stage, "POST", "/v1/webhooks", token, {"url": url}).document["number"]
-    payment = stage.get("/v1/payments?limit=1", token).document["payments"][0]
-    place = parse_place(payment["place"]).position
-    lost = subscriptions.Delivery(
-        place, 0, len(subscriptions.RETRY_DELAYS_S), None, "it was down for days"
+    stage.run(
+        stage.database.write(subscriptions.record_results, webhook_number, None, [], failed, 1)
     )
-    stage.run(stage.database.write(subscriptions.record_results, number, None, [], [lost], 1))
+    path = f"/v1/webhooks/{webhook_number}/undelivered"
+    first_page = stage.get(path, token).document
+    second_page = stage.get(f"{path}?after={first_page['next']}", token).document
+    assert (len(first_page["events"]), first_page["next"], second_page["next"]) == (
+        200,
+        "0-100-0",
+        None,
+    )
+    assert [event["id"] for event in second_page["events"]] == ["0-100-1", "0-101-0"]
+    assert stage.get(f"{path}?after=7-0", token).status == 400
+    call_api(stage, "DELETE", f"/v1/webhooks/{webhook_number}", token)
 
-    def counted():
+
+def test_abandoned_event_is_counted_and_can_be_redelivered(stage, day, webhook_receiver):
+    token = stage.bank(day.bob)
+    url = f"https://127.0.0.1:{webhook_receiver.port}/paid"
+    webhook_number = call_api(stage, "POST", "/v1/webhooks", token, {"url": url}).document["number"]
+    payment = stage.get("/v1/payments?limit=1", token).document["payments"][0]
+    position = parse_position(payment["place"]).position
+    failed = subscriptions.Delivery(
+        position, 0, len(subscriptions.RETRY_DELAYS_S), None, "it was down for days"
+    )
+    stage.run(
+        stage.database.write(subscriptions.record_results, webhook_number, None, [], [failed], 1)
+    )
+
+    def read_given_up_metric():
         lines = stage.get("/metrics", stage.supervisor).body.decode().splitlines()
-        return [line.split()[1] for line in lines if line.startswith(GIVEN_UP)]
+        return [line.split()[1] for line in lines if line.startswith(GIVEN_UP_METRIC)]
 
-    assert counted() == ["1.0"]
-    assert call(stage, "POST", f"/v1/webhooks/{number}/undelivered", token).document["events"] == 1
-    assert shop.told.get(timeout=120)["data"]["place"] == payment["place"]
-    assert counted() == ["0.0"]
+    assert read_given_up_metric() == ["1.0"]
+    assert (
+        call_api(stage, "POST", f"/v1/webhooks/{webhook_number}/undelivered", token).document[
+            "events"
+        ]
+        == 1
+    )
+    assert webhook_receiver.told.get(timeout=120)["data"]["place"] == payment["place"]
+    assert read_given_up_metric() == ["0.0"]
 
 
 @pytest.mark.parametrize(
@@ -213,5 +240,5 @@ def test_what_was_given_up_is_counted_and_comes_when_the_bank_asks_for_it(stage,
         ([], "BAD_REQUEST"),
     ],
 )
-def test_a_webhook_that_may_not_be_is_refused_with_its_reason(stage, day, document, code):
-    assert call(stage, "POST", "/v1/webhooks", stage.bank(day.bob), document).code == code
+def test_invalid_webhook_is_refused_with_code(stage, day, document, code):
+    assert call_api(stage, "POST", "/v1/webhooks", stage.bank(day.bob), document).code == code

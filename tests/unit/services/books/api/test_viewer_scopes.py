@@ -4,7 +4,7 @@ import pytest
 
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.server.auth.tokens import Principal, Scope
-from tallystick.services.books.api.viewer_scopes import viewer_of
+from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.visibility import Viewer
 
 APP = AccountId(b"\xab" * 20)
@@ -21,6 +21,6 @@ APP = AccountId(b"\xab" * 20)
         (set(), Viewer("t")),
     ],
 )  # fmt: skip
-def test_scopes_become_sight_and_the_narrowest_counts(scopes: set[Scope], seen: Viewer) -> None:
+def test_narrowest_scope_determines_viewer(scopes: set[Scope], seen: Viewer) -> None:
     principal = Principal("t", frozenset(scopes), ParticipantId(2), frozenset({APP}))
-    assert viewer_of(principal) == seen
+    assert build_viewer(principal) == seen

@@ -15,18 +15,18 @@ from tallystick.services.books.projection.block_writer import BlockWriter
 from tallystick.services.books.projection.table_generations import initialize_books
 from tallystick.services.books.queries import (
     PaymentQuery,
-    balances,
-    entries,
+    fetch_statement_totals,
     history,
+    list_entries,
     payments,
-    statement,
+    read_balances,
 )
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.books.store import payment_references
 from tallystick.services.books.store.migration_runner import migrate
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.personal_data.vault import Vault
-from tests.books.ledgers import ALDER, BIRCH, CEDAR, Holder, Town, random_town
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, AccountHolder, FakeLedger, build_random_ledger
 
 VIEWERS = (
     Viewer("supervisor", everything=True),
@@ -35,7 +35,7 @@ VIEWERS = (
 )
 
 
-def wanted_at(height: int) -> Iterator[PaymentQuery]:
+def generate_queries(height: int) -> Iterator[PaymentQuery]:
     """Yield queries in both sort orders, for closed and open ranges, with filters that match many,
     few or no rows.
     """
@@ -51,124 +51,142 @@ def wanted_at(height: int) -> Iterator[PaymentQuery]:
     yield PaymentQuery(other=CEDAR, limit=5)
 
 
-async def answer(books: Books, work: Callable[..., Any], *args: Any) -> Any:
+async def query_or_reason(books: Books, query: Callable[..., Any], *args: Any) -> Any:
     try:
-        return await books.ask(work, *args)
-    except Refused as refused:
-        return refused.reason
+        return await books.ask(query, *args)
+    except Refused as error:
+        return error.reason
 
 
-async def questions(books: Books, accounts: list[bytes], height: int) -> list[Any]:
+async def run_all_queries(books: Books, accounts: list[bytes], height: int) -> list[Any]:
     """Run every query at one height and return the results."""
-    found = []
+    results = []
     for viewer in (*VIEWERS, Viewer("app", accounts=frozenset(accounts[:2]))):
-        for wanted in wanted_at(height):
-            found.append(await answer(books, payments, viewer, wanted))
-            found.append(await answer(books, history, viewer, accounts[0], wanted))
-        found.append(await answer(books, entries, viewer, PaymentQuery(limit=7)))
+        for query in generate_queries(height):
+            results.append(await query_or_reason(books, payments, viewer, query))
+            results.append(await query_or_reason(books, history, viewer, accounts[0], query))
+        results.append(await query_or_reason(books, list_entries, viewer, PaymentQuery(limit=7)))
         for account in accounts:
-            found.append(await answer(books, balances, viewer, account))
-            found.append(await answer(books, balances, viewer, account, 9))
-            found.append(await answer(books, statement, viewer, account, 5, 12))
-            found.append(await answer(books, statement, viewer, account, 5, height, "USD"))
-    return found
+            results.append(await query_or_reason(books, read_balances, viewer, account))
+            results.append(await query_or_reason(books, read_balances, viewer, account, 9))
+            results.append(
+                await query_or_reason(books, fetch_statement_totals, viewer, account, 5, 12)
+            )
+            results.append(
+                await query_or_reason(
+                    books, fetch_statement_totals, viewer, account, 5, height, "USD"
+                )
+            )
+    return results
 
 
-async def written_step_by_step(database: Database, town: Town, steps: int) -> Any:
+async def index_in_steps(database: Database, town: FakeLedger, steps: int) -> Any:
     """Index the ledger in steps, and yield the height after each step."""
     await database.write(migrate)
     await database.write(initialize_books, town.genesis)
-    writer, draw, at = BlockWriter(), Random(steps), 0
-    while at < len(town.blocks):
-        some = town.blocks[at : at + draw.randint(1, 2 * len(town.blocks) // steps)]
-        await database.write(writer.write, some)
-        at += len(some)
-        yield at
+    writer, rng, height = BlockWriter(), Random(steps), 0
+    while height < len(town.blocks):
+        blocks = town.blocks[height : height + rng.randint(1, 2 * len(town.blocks) // steps)]
+        await database.write(writer.write, blocks)
+        height += len(blocks)
+        yield height
 
 
-async def test_what_is_remembered_is_what_would_be_found_now(database: Database) -> None:
-    town = random_town(1, blocks=24, payments=8, customers=6)
+async def test_cached_results_match_uncached_at_every_height(database: Database) -> None:
+    town = build_random_ledger(1, blocks=24, payments=8, customer_count=6)
     accounts = list(town.changed[-1])[:1]
     accounts += [account_id(town.ledger.chain, bank, 1) for bank in (ALDER, BIRCH, CEDAR)]
-    memory = QueryCache()
-    plain, kept = Books(database, town.genesis), Books(database, town.genesis, memory)
-    async for height in written_step_by_step(database, town, 5):
+    cache = QueryCache()
+    uncached, cached = Books(database, town.genesis), Books(database, town.genesis, cache)
+    async for height in index_in_steps(database, town, 5):
         if height > 12:
             for _ in range(2):
-                assert await questions(kept, accounts, height) == await questions(
-                    plain, accounts, height
+                assert await run_all_queries(cached, accounts, height) == await run_all_queries(
+                    uncached, accounts, height
                 )
 
 
-async def test_an_account_that_is_opened_after_somebody_named_it_and_a_new_reference_show_at_once(
+async def test_cache_reflects_late_account_opening_and_new_reference(
     database: Database,
     vault: Vault,
 ) -> None:
-    town = Town()
+    town = FakeLedger()
     alice = town.open(ALDER)
-    future = Holder(account_id(town.ledger.chain, BIRCH, 1), BIRCH, 200)
-    town.seal(town.issues(alice, 100_00))
-    town.seal(town.pays(alice, future, 1_00), town.pays(future, alice, 2_00))
-    known = len(town.blocks)
-    assert town.open(BIRCH).account == future.account
+    future_holder = AccountHolder(account_id(town.ledger.chain, BIRCH, 1), BIRCH, 200)
+    town.seal(town.make_issue(alice, 100_00))
+    town.seal(
+        town.make_transfer(alice, future_holder, 1_00),
+        town.make_transfer(future_holder, alice, 2_00),
+    )
+    known_height = len(town.blocks)
+    assert town.open(BIRCH).account == future_holder.account
     await database.write(migrate)
     await database.write(initialize_books, town.genesis)
     writer = BlockWriter()
-    plain = Books(database, town.genesis, vault=vault)
-    kept = Books(database, town.genesis, QueryCache(), vault)
+    uncached = Books(database, town.genesis, vault=vault)
+    cached = Books(database, town.genesis, QueryCache(), vault)
 
-    async def same() -> list[Any]:
-        closed = (
-            PaymentQuery(before=Place(known, 9)),
-            PaymentQuery(to_ms=town.blocks[known - 1].header.time_ms),
+    async def query_and_compare() -> list[Any]:
+        closed_queries = (
+            PaymentQuery(before=Place(known_height, 9)),
+            PaymentQuery(to_ms=town.blocks[known_height - 1].header.time_ms),
         )
-        asked = [
-            (payments, viewer, each) for viewer in VIEWERS for each in (PaymentQuery(), *closed)
+        queries = [
+            (payments, viewer, query)
+            for viewer in VIEWERS
+            for query in (PaymentQuery(), *closed_queries)
         ]
-        asked.append((history, VIEWERS[1], alice.account, PaymentQuery()))
-        found = [await answer(kept, *question) for question in asked]
-        assert found == [await answer(plain, *question) for question in asked]
-        return found
+        queries.append((history, VIEWERS[1], alice.account, PaymentQuery()))
+        results = [await query_or_reason(cached, *args) for args in queries]
+        assert results == [await query_or_reason(uncached, *args) for args in queries]
+        return results
 
-    await database.write(writer.write, town.blocks[:known])
-    before = await same()
-    await database.write(writer.write, town.blocks[known:])
-    after = await same()
+    await database.write(writer.write, town.blocks[:known_height])
+    before = await query_and_compare()
+    await database.write(writer.write, town.blocks[known_height:])
+    after = await query_and_compare()
     # Birch sees its customer's earlier payments
     assert len(after[6].lines) > len(before[6].lines) + 1
     line = after[-1].lines[0]
-    await database.keep(
+    await database.write_durably(
         payment_references.store_references, vault, [((alice.account, line.id), "INV-7")], 0
     )
-    assert (await same())[-1].lines[0].reference == "INV-7"
+    assert (await query_and_compare())[-1].lines[0].reference == "INV-7"
 
 
-async def test_an_asset_that_an_account_had_later_joins_the_sums_of_earlier_periods(
+async def test_later_asset_appears_in_cached_earlier_periods(
     database: Database,
 ) -> None:
-    town = Town()
+    town = FakeLedger()
     alice = town.open(ALDER)
-    town.seal(town.issues(alice, 100_00))
-    early = len(town.blocks)
-    town.seal(town.issues(alice, 1_00))
-    known = len(town.blocks)
-    town.seal(town.issues(alice, 5_00, "EUR"))
+    town.seal(town.make_issue(alice, 100_00))
+    early_height = len(town.blocks)
+    town.seal(town.make_issue(alice, 1_00))
+    known_height = len(town.blocks)
+    town.seal(town.make_issue(alice, 5_00, "EUR"))
     await database.write(initialize_books, town.genesis)
     writer = BlockWriter()
-    kept = Books(database, town.genesis, QueryCache())
-    for blocks, codes in ((town.blocks[:known], ["USD"]), (town.blocks[known:], ["EUR", "USD"])):
+    cached = Books(database, town.genesis, QueryCache())
+    for blocks, codes in (
+        (town.blocks[:known_height], ["USD"]),
+        (town.blocks[known_height:], ["EUR", "USD"]),
+    ):
         await database.write(writer.write, blocks)
-        held = await kept.ask(balances, VIEWERS[0], alice.account, early)
-        totals = await kept.ask(statement, VIEWERS[0], alice.account, 1, early)
-        assert [each.asset.code for each in held] == [each.asset.code for each in totals] == codes
+        balance_rows = await cached.ask(read_balances, VIEWERS[0], alice.account, early_height)
+        totals = await cached.ask(
+            fetch_statement_totals, VIEWERS[0], alice.account, 1, early_height
+        )
+        assert (
+            [row.asset.code for row in balance_rows] == [row.asset.code for row in totals] == codes
+        )
 
 
-def test_what_is_remembered_is_bounded_and_the_oldest_goes_first() -> None:
-    memory = QueryCache(bytes_max=100)
-    for question in (b"1", b"2", b"3"):
-        memory.keep(question, bytes(39))
-        memory.recall(b"1", bytes)
-    assert memory.recall(b"1", bytes)
-    assert memory.recall(b"2", bytes) is None
-    memory.keep(b"4", bytes(200))
-    assert memory.recall(b"4", bytes) is None
+def test_cache_is_bounded_and_evicts_least_recently_used() -> None:
+    cache = QueryCache(bytes_max=100)
+    for key in (b"1", b"2", b"3"):
+        cache.store(key, bytes(39))
+        cache.lookup(b"1", bytes)
+    assert cache.lookup(b"1", bytes)
+    assert cache.lookup(b"2", bytes) is None
+    cache.store(b"4", bytes(200))
+    assert cache.lookup(b"4", bytes) is None

@@ -10,97 +10,101 @@ from sqlalchemy import Connection, text
 
 from tallystick.services.books.database import Database, open_database
 from tallystick.services.books.projection.table_generations import initialize_books
-from tallystick.services.books.rebuild import rebuild
-from tests.books.ledgers import Everyday, everyday, filled_books
+from tallystick.services.books.rebuild import rebuild_tables
+from tests.books.ledgers import EverydayScenario, build_everyday_scenario, load_books
 from tests.books.postgres import Server
 
 PAGE = Path(__file__).resolve().parents[5] / "docs/reference/sql-views.md"
 
 
-def rows(connection: Connection, statement: str) -> list[tuple[object, ...]]:
+def fetch_rows(connection: Connection, statement: str) -> list[tuple[object, ...]]:
     return [tuple(row) for row in connection.execute(text(statement))]
 
 
 @pytest.fixture(scope="module")
-def town() -> Everyday:
-    return everyday()
+def town() -> EverydayScenario:
+    return build_everyday_scenario()
 
 
-async def test_the_reference_lists_every_column_and_its_query_runs(
-    database: Database, town: Everyday
+async def test_reference_lists_all_columns_and_example_runs(
+    database: Database, town: EverydayScenario
 ) -> None:
-    def columns(connection: Connection, view: str) -> list[str]:
+    def list_columns(connection: Connection, view: str) -> list[str]:
         return list(connection.execute(text(f"SELECT * FROM {view} LIMIT 0")).keys())
 
-    await filled_books(database, town.town)
+    await load_books(database, town.town)
     page = PAGE.read_text("utf-8")
     sections = re.findall(r"^### `(v1_\w+)`\n([^#]*)", page, re.MULTILINE)
     assert len(sections) == 6
     for view, section in sections:
         assert re.findall(r"^\| `(\w+)`", section, re.MULTILINE) == await database.read(
-            columns, view
+            list_columns, view
         )
     (query,) = re.findall(r"^SELECT [^;]*", page, re.MULTILINE)
-    assert await database.read(rows, query.replace("01-06", "01-07").replace("01-05", "01-06"))
+    assert await database.read(
+        fetch_rows, query.replace("01-06", "01-07").replace("01-05", "01-06")
+    )
 
 
-async def test_balances_are_those_of_the_ledger(database: Database, town: Everyday) -> None:
-    await filled_books(database, town.town)
-    found = await database.read(rows, "SELECT account, asset, balance_minor FROM v1_balances")
-    assert found
-    for account, code, balance_minor in found:
-        held = town.town.ledger.account(bytes.fromhex(str(account)))
-        assert held is not None
-        assert held.balance(str(code)) == balance_minor
+async def test_balances_view_matches_ledger(database: Database, town: EverydayScenario) -> None:
+    await load_books(database, town.town)
+    balance_rows = await database.read(
+        fetch_rows, "SELECT account, asset, balance_minor FROM v1_balances"
+    )
+    assert balance_rows
+    for account, code, balance_minor in balance_rows:
+        ledger_account = town.town.ledger.account(bytes.fromhex(str(account)))
+        assert ledger_account is not None
+        assert ledger_account.balance(str(code)) == balance_minor
 
 
-async def test_a_payment_is_one_row_that_people_can_read(
-    database: Database, town: Everyday
+async def test_payments_view_has_one_readable_row_per_payment(
+    database: Database, town: EverydayScenario
 ) -> None:
-    await filled_books(database, town.town)
+    await load_books(database, town.town)
     height, index = town.places["SETTLED"]
-    found = await database.read(
-        rows,
+    payment_rows = await database.read(
+        fetch_rows,
         "SELECT time, kind, payer, payer_bank, payee, payee_bank, asset, amount_minor, exponent, status, reason"
         f" FROM v1_payments WHERE height = {height} AND index_in_block = {index}",
     )
     bob, alice = (f"{holder.account.hex()}" for holder in (town.bob, town.alice))
-    assert found == [
+    assert payment_rows == [
         ("2026-01-06T08:00:07.000Z", "Transfer", bob, "Birch & Sons <Bank>", alice, "Alder Bank", "USD", 100_00, 2, "SETTLED", None)
     ]  # fmt: skip
-    refused = "SELECT DISTINCT reason FROM v1_payments WHERE status <> 'SETTLED'"
-    codes = {str(code) for (code,) in await database.read(rows, refused)}
+    reasons_query = "SELECT DISTINCT reason FROM v1_payments WHERE status <> 'SETTLED'"
+    codes = {str(code) for (code,) in await database.read(fetch_rows, reasons_query)}
     assert codes == town.places.keys() - {"SETTLED"}
 
 
-async def test_entries_add_up_to_the_balance(database: Database, town: Everyday) -> None:
-    await filled_books(database, town.town)
+async def test_entries_sum_to_balance(database: Database, town: EverydayScenario) -> None:
+    await load_books(database, town.town)
     account = town.alice.account.hex()
-    moved, last = (
+    total_minor, balance_minor = (
         await database.read(
-            rows,
+            fetch_rows,
             "SELECT sum(moved_minor), (SELECT balance_minor FROM v1_balances WHERE account = e.account AND asset = 'USD')"
             f" FROM v1_entries e WHERE account = '{account}' AND asset = 'USD' GROUP BY account",
         )
     )[0]
-    assert moved == last == town.town.balance(town.alice)
+    assert total_minor == balance_minor == town.town.balance(town.alice)
 
 
-async def test_an_analyst_reads_the_views_and_nothing_else_also_after_a_rebuild(
-    server: Server, town: Everyday
+async def test_analyst_can_read_only_views_even_after_rebuild(
+    server: Server, town: EverydayScenario
 ) -> None:
-    url = server.new_database()
+    url = server.create_database()
     database = open_database(url)
-    await filled_books(database, town.town)
+    await load_books(database, town.town)
     server.sql("CREATE ROLE analyst LOGIN")
     await database.write(initialize_books, town.town.genesis)  # simulate a restart
     analyst = open_database(url.replace("postgres@", "analyst@"))
-    count = await analyst.read(rows, "SELECT count(*) FROM v1_payments")
+    count = await analyst.read(fetch_rows, "SELECT count(*) FROM v1_payments")
     assert count != [(0,)]
-    await rebuild(database, town.town.genesis, lambda height, goal: None, left_s=0)
-    assert await analyst.read(rows, "SELECT count(*) FROM v1_payments") == count
+    await rebuild_tables(database, town.town.genesis, lambda height, goal: None, grace_s=0)
+    assert await analyst.read(fetch_rows, "SELECT count(*) FROM v1_payments") == count
     for table in ("payments_2", "records", "webhooks"):
         with pytest.raises(Exception, match="lacks the required privileges"):
-            await analyst.read(rows, f"SELECT count(*) FROM {table}")
+            await analyst.read(fetch_rows, f"SELECT count(*) FROM {table}")
     await analyst.close()
     await database.close()

@@ -8,12 +8,12 @@ from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.visibility import Viewer
-from tests.books.ledgers import ALDER, filled_books
-from tests.unit.services.books.queries.test_plans import STORY, whole_reads
+from tests.books.ledgers import ALDER, load_books
+from tests.unit.services.books.queries.test_plans import SCENARIO, find_full_scans
 
-BLOCK = STORY.town.blocks[-3]
-ALICE = STORY.alice.account
-QUESTIONS = {
+BLOCK = SCENARIO.town.blocks[-3]
+ALICE = SCENARIO.alice.account
+QUERIES = {
     "block by link": ("block", BLOCK.link),
     "block by height": ("block", 7),
     "payments of a block": ("payments_in", 7),
@@ -29,16 +29,16 @@ QUESTIONS = {
 
 
 @pytest.mark.parametrize("viewer", ["everybody's", "a bank's", "a customer's"])
-async def test_no_large_table_is_read_from_end_to_end(database: Database, viewer: str) -> None:
-    books = await filled_books(database, STORY.town)
-    who = {
+async def test_queries_never_scan_large_tables(database: Database, viewer: str) -> None:
+    books = await load_books(database, SCENARIO.town)
+    selected_viewer = {
         "everybody's": Viewer("supervisor", everything=True),
         "a bank's": Viewer("a bank", participant=ALDER),
         "a customer's": Viewer("a customer", accounts=frozenset({ALICE})),
     }[viewer]
 
-    def asked(look: ReadSnapshot, name: str, *arguments: object) -> None:
-        getattr(LedgerReads(look, who, DigestCache()), name)(*arguments)
+    def run_read(snapshot: ReadSnapshot, name: str, *arguments: object) -> None:
+        getattr(LedgerReads(snapshot, selected_viewer, DigestCache()), name)(*arguments)
 
-    for name, question in QUESTIONS.items():
-        assert await books.ask(whole_reads, asked, question) == [], name
+    for name, query in QUERIES.items():
+        assert await books.ask(find_full_scans, run_read, query) == [], name

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from tallystick.network.ethereum.erc20 import Assets
+from tallystick.network.ethereum.erc20 import AssetRegistry
 from tallystick.network.ethereum.json_objects import ZERO_ADDRESS
 from tallystick.network.ethereum.ledger_port import LogQuery
-from tallystick.network.ethereum.methods import Methods
+from tallystick.network.ethereum.methods import MethodDispatcher
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.services.books.database import Database
 from tallystick.services.books.ethereum import ledger_reads
@@ -20,116 +20,126 @@ from tallystick.services.books.visibility import Viewer
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.verification.response_checks import Checker
 from tallystick.wallet.web3.verified_reads import ProvenReads
-from tests.books.ledgers import BIRCH, filled_books
-from tests.books.settlement import settlement_town
-from tests.unit.network.proofs.test_instruction_proofs import day
-from tests.unit.services.books.ethereum.test_ledger_reads import EVERYTHING, ask
+from tests.books.ledgers import BIRCH, load_books
+from tests.books.settlement import shared_settlement_scenario
+from tests.unit.network.proofs.test_instruction_proofs import get_offsetting_ledger
+from tests.unit.services.books.ethereum.test_ledger_reads import EVERYTHING, read_ledger
 
-WHOLE = {"fromBlock": "0x0", "toBlock": "latest"}
+FULL_RANGE = {"fromBlock": "0x0", "toBlock": "latest"}
 
 
 @pytest.fixture
 async def books(database: Database) -> Books:
-    return await filled_books(database, settlement_town().town)
+    return await load_books(database, shared_settlement_scenario().town)
 
 
-def hash_of(name: str) -> str:
-    made = settlement_town()
-    place = made.places[name]
+def transaction_hash(name: str) -> str:
+    scenario = shared_settlement_scenario()
+    position = scenario.places[name]
     return (
-        "0x" + OUTCOME.decode(made.town.blocks[place.height - 1].outcomes[place.index]).digest.hex()
+        "0x"
+        + OUTCOME.decode(
+            scenario.town.blocks[position.height - 1].outcomes[position.index]
+        ).digest.hex()
     )
 
 
-class Service:
+class RpcHarness:
     """The books service's JSON-RPC methods for one viewer, and a provider that verifies them."""
 
     def __init__(self, books: Books, viewer: Viewer) -> None:
-        genesis = settlement_town().town.genesis
+        genesis = shared_settlement_scenario().town.genesis
         self._books, self._viewer = books, viewer
-        self._methods = Methods(Assets(genesis), "test", bytes)
+        self._methods = MethodDispatcher(AssetRegistry(genesis), "test", bytes)
         self.forged: dict[str, Any] = {}
         wallet, owners = (
             SimpleNamespace(checker=Checker(genesis)),
-            SimpleNamespace(check=self._owns),
+            SimpleNamespace(check=self._check_owner),
         )
-        self.proven = ProvenReads(wallet, self, owners, Assets(genesis))
+        self.proven = ProvenReads(wallet, self, owners, AssetRegistry(genesis))
 
     async def ask(self, method: str, params: Any, **_: Any) -> Any:
         return self.forged.get(method) or await self._books.ask(
-            lambda look: self._methods.answer(
-                LedgerReads(look, self._viewer, DigestCache()), method, params
+            lambda snapshot: self._methods.dispatch(
+                LedgerReads(snapshot, self._viewer, DigestCache()), method, params
             )
         )
 
-    async def _owns(self, account: bytes, address: bytes) -> None:
-        if (await ask(self._books, EVERYTHING, "holder_at", address)).account != account:
+    async def _check_owner(self, account: bytes, address: bytes) -> None:
+        if (await read_ledger(self._books, EVERYTHING, "holder_at", address)).account != account:
             raise Untrusted("another account's address")
 
-    async def amounts(self, name: str) -> list[int] | None:
-        receipt = await self.ask("eth_getTransactionReceipt", [hash_of(name)])
+    async def fetch_log_amounts(self, name: str) -> list[int] | None:
+        receipt = await self.ask("eth_getTransactionReceipt", [transaction_hash(name)])
         return receipt and [int(log["data"], 16) for log in receipt["logs"]]
 
 
-async def test_events_add_up_to_balances_and_supply(books: Books, monkeypatch: Any) -> None:
-    made = settlement_town()
-    height = len(made.town.blocks)
-    legs = await ask(books, EVERYTHING, "transfers", LogQuery(0, height))
-    places = [(leg.height, leg.log_index) for leg in legs]
-    assert places == sorted(set(places))
+async def test_events_sum_to_balances_and_supply(books: Books, monkeypatch: Any) -> None:
+    scenario = shared_settlement_scenario()
+    height = len(scenario.town.blocks)
+    legs = await read_ledger(books, EVERYTHING, "transfers", LogQuery(0, height))
+    positions = [(leg.height, leg.log_index) for leg in legs]
+    assert positions == sorted(set(positions))
     net = Counter[tuple[bytes, str]]()
     for leg in legs:
         net[ZERO_ADDRESS if leg.issued else leg.payer, leg.asset] -= leg.amount_minor
         net[leg.payee, leg.asset] += leg.amount_minor
-    reserved = {(made.alice, "USD"): 33_00 + 800_00, (made.carol, "EUR"): 50_00}
+    reserved = {(scenario.alice, "USD"): 33_00 + 800_00, (scenario.carol, "EUR"): 50_00}
     for asset, supply in (("USD", 15_500_00), ("EUR", 16_000_00)):
-        assert await ask(books, EVERYTHING, "supply_minor", asset, height) == supply
+        assert await read_ledger(books, EVERYTHING, "supply_minor", asset, height) == supply
         assert net[ZERO_ADDRESS, asset] == -supply
-        for each in made.people:
-            holder = await ask(books, EVERYTHING, "holder_at", each.account)
-            balance = await ask(books, EVERYTHING, "balance_minor", holder, asset, height)
-            assert net[holder.address, asset] == balance + reserved.get((each, asset), 0)
+        for person in scenario.people:
+            holder = await read_ledger(books, EVERYTHING, "holder_at", person.account)
+            balance = await read_ledger(books, EVERYTHING, "balance_minor", holder, asset, height)
+            assert net[holder.address, asset] == balance + reserved.get((person, asset), 0)
     for side in ("payer", "payee"):
         for address in {getattr(leg, side) for leg in legs}:
             query = LogQuery(0, height, **{f"{side}s": frozenset({address})})
-            own = [it for it in legs if getattr(it, side) == address and not (it.issued and side == "payer")]  # fmt: skip
-            assert await ask(books, EVERYTHING, "transfers", query) == own
+            expected = [candidate for candidate in legs if getattr(candidate, side) == address and not (candidate.issued and side == "payer")]  # fmt: skip
+            assert await read_ledger(books, EVERYTHING, "transfers", query) == expected
     monkeypatch.setattr(ledger_reads, "LOGS_MAX", 3)
-    wide = made.places["wide"].height
-    assert len(await ask(books, EVERYTHING, "transfers", LogQuery(wide, wide))) == 16
+    wide_height = scenario.places["wide"].height
+    assert (
+        len(await read_ledger(books, EVERYTHING, "transfers", LogQuery(wide_height, wide_height)))
+        == 16
+    )
 
 
-async def test_a_customer_sees_only_their_legs_and_a_neutral_reason(books: Books) -> None:
-    made = settlement_town()
+async def test_customer_sees_only_own_legs_and_neutral_reason(books: Books) -> None:
+    scenario = shared_settlement_scenario()
     alice, shop = (
-        Service(books, Viewer("a customer", accounts=frozenset({each.account})))
-        for each in (made.alice, made.shop)
+        RpcHarness(books, Viewer("a customer", accounts=frozenset({holder.account})))
+        for holder in (scenario.alice, scenario.shop)
     )
     names = "split", "captured", "open", "held", "declined", "first_side", "unendorsed", "seized"
-    assert [await alice.amounts(name) for name in names] == [
+    assert [await alice.fetch_log_amounts(name) for name in names] == [
         [90_00, 10_00, 5_00], [95_00], None, None, [], [55_00], None, [100_00],
     ]  # fmt: skip
-    assert [await shop.amounts(name) for name in names] == [[10_00, 5_00], [95_00], *[None] * 6]
+    assert [await shop.fetch_log_amounts(name) for name in names] == [
+        [10_00, 5_00],
+        [95_00],
+        *[None] * 6,
+    ]
     reasons = {
-        (await alice.ask("eth_getTransactionReceipt", [hash_of(name)]))["revertReason"]
+        (await alice.ask("eth_getTransactionReceipt", [transaction_hash(name)]))["revertReason"]
         for name in ("declined", "hit", "bounced")
     }
-    assert [b"(DECLINED)" in bytes.fromhex(each[2:]) for each in reasons] == [True]
+    assert [b"(DECLINED)" in bytes.fromhex(reason[2:]) for reason in reasons] == [True]
 
 
-async def test_the_provider_verifies_every_result_and_refuses_false_legs(books: Books) -> None:
+async def test_provider_verifies_results_and_refuses_forged_legs(books: Books) -> None:
     for viewer in (Viewer("a bank", participant=BIRCH), EVERYTHING):
-        service = Service(books, viewer)
-        logs = await service.ask("eth_getLogs", [WHOLE])
-        assert await service.proven.logs([WHOLE]) == logs
+        service = RpcHarness(books, viewer)
+        logs = await service.ask("eth_getLogs", [FULL_RANGE])
+        assert await service.proven.logs([FULL_RANGE]) == logs
     for name in ("split", "unfunded", "captured", "matched", "redeemed", "seized", "declined"):
-        block = [hex(settlement_town().places[name].height), True]
-        told = await service.ask("eth_getBlockReceipts", block[:1])
-        assert await service.proven.block_receipts(block[:1]) == told != []
-        told = await service.ask("eth_getBlockByNumber", block)
-        assert await service.proven.block("eth_getBlockByNumber", block) == told
-    first, second, _ = (log for log in logs if log["transactionHash"] == hash_of("split"))
-    (side,) = (log for log in logs if log["transactionHash"] == hash_of("first_side"))
+        block = [hex(shared_settlement_scenario().places[name].height), True]
+        result = await service.ask("eth_getBlockReceipts", block[:1])
+        assert await service.proven.get_block_receipts(block[:1]) == result != []
+        result = await service.ask("eth_getBlockByNumber", block)
+        assert await service.proven.block("eth_getBlockByNumber", block) == result
+    first, second, _ = (log for log in logs if log["transactionHash"] == transaction_hash("split"))
+    (side,) = (log for log in logs if log["transactionHash"] == transaction_hash("first_side"))
     for forged in (
         [second, second],
         [second | {"logIndex": first["logIndex"]}],
@@ -138,13 +148,18 @@ async def test_the_provider_verifies_every_result_and_refuses_false_legs(books: 
     ):
         service.forged["eth_getLogs"] = forged
         with pytest.raises(Untrusted):
-            await service.proven.logs([WHOLE])
+            await service.proven.logs([FULL_RANGE])
 
 
-async def test_netted_payments_have_one_event_each_for_the_gross_amount(database: Database) -> None:
-    town = day().made.town
-    books = await filled_books(database, town)
-    height = next(day().receipts(day().holders["alder"])).outcome.height
-    payments = await ask(books, EVERYTHING, "payments_in", height)
-    assert [(each.index, each.amount_minor) for each in payments] == [(2, 50_00), (3, 50_00)]
-    assert await ask(books, EVERYTHING, "transfers", LogQuery(height, height)) == payments
+async def test_netted_payments_each_have_one_gross_event(database: Database) -> None:
+    town = get_offsetting_ledger().scenario.town
+    books = await load_books(database, town)
+    height = next(
+        get_offsetting_ledger().iter_receipts(get_offsetting_ledger().holders["alder"])
+    ).outcome.height
+    payments = await read_ledger(books, EVERYTHING, "payments_in", height)
+    assert [(payment.index, payment.amount_minor) for payment in payments] == [
+        (2, 50_00),
+        (3, 50_00),
+    ]
+    assert await read_ledger(books, EVERYTHING, "transfers", LogQuery(height, height)) == payments

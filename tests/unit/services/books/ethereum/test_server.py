@@ -16,97 +16,111 @@ from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.ethereum.server import make_app
 from tallystick.services.books.visibility import Viewer
-from tests.books.ledgers import ALDER, CENTRAL, Everyday, Town, everyday
-from tests.books.stage import BooksStage
-from tests.security.edge import Edge, Reply
+from tests.books.ledgers import (
+    ALDER,
+    CENTRAL,
+    EverydayScenario,
+    FakeLedger,
+    build_everyday_scenario,
+)
+from tests.books.stage import BooksHarness
+from tests.security.edge import RawHttpsClient, Reply
 
 SUPERVISOR = Viewer("supervisor", everything=True)
 
 
 @pytest.fixture(scope="module")
-def day() -> Everyday:
-    return everyday()
+def day() -> EverydayScenario:
+    return build_everyday_scenario()
 
 
 @pytest.fixture(scope="module")
-def stage(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[BooksStage]:
-    with BooksStage(tmp_path_factory.mktemp("door"), day.town) as running:
-        yield running
+def harness(
+    day: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[BooksHarness]:
+    with BooksHarness(tmp_path_factory.mktemp("door"), day.town) as books:
+        yield books
 
 
 @pytest.fixture(scope="module")
-def door(stage: BooksStage) -> Iterator[Edge]:
+def door(harness: BooksHarness) -> Iterator[RawHttpsClient]:
     """A web3 server that shares the process and the database of the stage's API server."""
 
     async def start() -> tuple[ApiServer, int]:
         app = make_app(
-            stage.front, RpcHandler(stage.books, stage.parts.watch, "1"), stage.parts.registry
+            harness.middleware_parts,
+            RpcHandler(harness.books, harness.parts.watch, "1"),
+            harness.parts.registry,
         )
-        server = ApiServer(app, stage.context)
+        server = ApiServer(app, harness.context)
         return server, await server.start("127.0.0.1", 0)
 
-    server, port = stage.run(start())
-    yield Edge("127.0.0.1", port, stage.certificate)
-    stage.run(server.stop())
+    server, port = harness.run(start())
+    yield RawHttpsClient("127.0.0.1", port, harness.certificate)
+    harness.run(server.stop())
 
 
-def ask(door: Edge, path: str, method: str = "eth_blockNumber", *params: object) -> Reply:
+def call_rpc(
+    server: RawHttpsClient, path: str, method: str = "eth_blockNumber", *params: object
+) -> Reply:
     request = {"jsonrpc": "2.0", "id": "mine", "method": method, "params": params}
-    return door.call("POST", path, json.dumps(request).encode())
+    return server.call("POST", path, json.dumps(request).encode())
 
 
-def error_of(reply: Reply) -> Any:
-    return reply.document["error"]
+def rpc_error(response: Reply) -> Any:
+    return response.document["error"]
 
 
-def test_supervisors_read_the_metrics_and_nobody_else(stage: BooksStage, door: Edge) -> None:
-    reply = door.call("GET", "/metrics", token=stage.supervisor)
-    assert (reply.status, b"# HELP tallystick" in reply.body) == (200, True)
+def test_metrics_require_supervisor_token(harness: BooksHarness, door: RawHttpsClient) -> None:
+    response = door.call("GET", "/metrics", token=harness.supervisor)
+    assert (response.status, b"# HELP tallystick" in response.body) == (200, True)
     assert door.call("GET", "/metrics").status == 401
 
 
-def test_a_token_in_the_path_and_one_in_the_header_are_the_same(
-    stage: BooksStage, day: Everyday, door: Edge
+def test_token_is_accepted_in_path_or_header(
+    harness: BooksHarness, day: EverydayScenario, door: RawHttpsClient
 ) -> None:
-    newest = hex(day.town.blocks[-1].header.height)
+    latest_height = hex(day.town.blocks[-1].header.height)
     body = b'{"jsonrpc": "2.0", "id": 1, "method": "eth_blockNumber"}'
-    for reply in (
-        ask(door, "/" + stage.supervisor),
-        door.call("POST", "/", body, stage.supervisor),
+    for response in (
+        call_rpc(door, "/" + harness.supervisor),
+        door.call("POST", "/", body, harness.supervisor),
     ):
-        assert (reply.status, reply.document["result"]) == (200, newest)
+        assert (response.status, response.document["result"]) == (200, latest_height)
 
 
-def test_nobody_asks_without_a_good_token(stage: BooksStage, door: Edge) -> None:
-    expired = stage.token("read:all", exp=stage.clock.ms // 1000 - 60)
-    writer = stage.token("submit", 2)
-    spoiled = stage.supervisor[:-4] + "AAAA"
+def test_request_without_valid_token_is_refused(
+    harness: BooksHarness, door: RawHttpsClient
+) -> None:
+    expired = harness.token("read:all", exp=harness.clock.ms // 1000 - 60)
+    submit_token = harness.token("submit", 2)
+    tampered = harness.supervisor[:-4] + "AAAA"
     for path, status in (
         ("/", 401),
         (f"/{expired}", 401),
-        (f"/{spoiled}", 401),
-        (f"/{writer}", 403),
+        (f"/{tampered}", 401),
+        (f"/{submit_token}", 403),
     ):
-        reply = ask(door, path)
-        assert (reply.status, reply.code is not None) == (status, True)
-        assert path == "/" or path[1:].encode() not in reply.body
-    assert ask(door, "/no-token").status == 404
+        response = call_rpc(door, path)
+        assert (response.status, response.code is not None) == (status, True)
+        assert path == "/" or path[1:].encode() not in response.body
+    assert call_rpc(door, "/no-token").status == 404
 
 
-def test_the_log_has_no_token_whatever_happens(
-    stage: BooksStage, door: Edge, monkeypatch: pytest.MonkeyPatch
+def test_token_is_never_logged(
+    harness: BooksHarness, door: RawHttpsClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def broken(*_: object) -> bytes:
+    async def raise_error(*_: object) -> bytes:
         raise RuntimeError("a fault of ours")
 
     with capture_logs() as lines:
-        monkeypatch.setattr(RpcHandler, "answer", broken)
-        assert ask(door, "/" + stage.supervisor).status == 500
+        monkeypatch.setattr(RpcHandler, "handle_message", raise_error)
+        assert call_rpc(door, "/" + harness.supervisor).status == 500
         monkeypatch.undo()
-        ask(door, "/" + stage.supervisor + "x")
-        door.call("GET", "/" + stage.supervisor)
+        call_rpc(door, "/" + harness.supervisor + "x")
+        door.call("GET", "/" + harness.supervisor)
     assert lines
-    assert stage.supervisor not in str(lines)
+    assert harness.supervisor not in str(lines)
 
 
 @pytest.mark.parametrize(
@@ -128,73 +142,77 @@ def test_the_log_has_no_token_whatever_happens(
         (b"[" + b",".join([b"{}"] * 101) + b"]", -32005),
     ],
 )
-def test_what_cannot_be_answered_gets_its_standard_error(
-    stage: BooksStage, door: Edge, body: bytes, code: int
+def test_invalid_request_gets_standard_rpc_error(
+    harness: BooksHarness, door: RawHttpsClient, body: bytes, code: int
 ) -> None:
-    reply = door.call("POST", "/" + stage.supervisor, body)
-    assert reply.status == 200
-    assert error_of(reply)["code"] == code
-    assert error_of(reply)["message"]
+    response = door.call("POST", "/" + harness.supervisor, body)
+    assert response.status == 200
+    assert rpc_error(response)["code"] == code
+    assert rpc_error(response)["message"]
 
 
-def test_a_batch_answers_its_good_requests(stage: BooksStage, door: Edge) -> None:
+def test_batch_serves_valid_requests_despite_invalid_one(
+    harness: BooksHarness, door: RawHttpsClient
+) -> None:
     body = b'[{"id": 1, "method": "eth_chainId"}, 7, {"id": 2, "method": "eth_blockNumber"}]'
-    first, bad, last = door.call("POST", "/" + stage.supervisor, body).document
-    assert (first["id"], bad["error"]["code"], last["id"]) == (1, -32600, 2)
+    first, invalid, last = door.call("POST", "/" + harness.supervisor, body).document
+    assert (first["id"], invalid["error"]["code"], last["id"]) == (1, -32600, 2)
     assert "result" in first
     assert "result" in last
 
 
-def test_a_request_may_be_as_large_as_its_bound(stage: BooksStage, door: Edge) -> None:
+def test_request_body_size_is_limited(harness: BooksHarness, door: RawHttpsClient) -> None:
     body = b'{"id": 1, "method": "eth_chainId"}'
     largest = body + b" " * (bounds.BODY_BYTES_MAX - len(body))
-    assert "result" in door.call("POST", "/" + stage.supervisor, largest).document
-    assert door.call("POST", "/" + stage.supervisor, largest + b" ").status == 413
+    assert "result" in door.call("POST", "/" + harness.supervisor, largest).document
+    assert door.call("POST", "/" + harness.supervisor, largest + b" ").status == 413
 
 
-def test_a_browser_that_opens_the_address_reads_what_it_is_for(
-    stage: BooksStage, door: Edge
+def test_plain_get_explains_websocket_is_required(
+    harness: BooksHarness, door: RawHttpsClient
 ) -> None:
-    reply = door.call("GET", "/" + stage.supervisor)
-    assert (reply.status, "WebSocket" in reply.document["detail"]) == (400, True)
+    response = door.call("GET", "/" + harness.supervisor)
+    assert (response.status, "WebSocket" in response.document["detail"]) == (400, True)
 
 
-def test_a_customer_reads_his_own_balance_alone(
-    stage: BooksStage, day: Everyday, door: Edge
+def test_customer_reads_only_own_balance(
+    harness: BooksHarness, day: EverydayScenario, door: RawHttpsClient
 ) -> None:
-    from tallystick.network.ethereum.erc20 import Assets, Function, padded
+    from tallystick.network.ethereum.erc20 import AssetRegistry, Function, pad_address
 
-    dollars = "0x" + Assets(day.town.genesis).contract("USD").hex()
-    path = "/" + stage.customer(day.alice)
-    for holder, sees in ((day.alice, True), (day.bob, False)):
-        data = "0x" + (Function.BALANCE_OF.selector + padded(holder.account)).hex()
-        reply = ask(door, path, "eth_call", {"to": dollars, "data": data}, "latest")
-        if sees:
-            assert int(reply.document["result"], 16) == day.town.balance(holder)
+    usd_contract = "0x" + AssetRegistry(day.town.genesis).contract_address("USD").hex()
+    path = "/" + harness.customer(day.alice)
+    for holder, is_visible in ((day.alice, True), (day.bob, False)):
+        data = "0x" + (Function.BALANCE_OF.selector + pad_address(holder.account)).hex()
+        response = call_rpc(door, path, "eth_call", {"to": usd_contract, "data": data}, "latest")
+        if is_visible:
+            assert int(response.document["result"], 16) == day.town.balance(holder)
         else:
-            assert "does not belong" in error_of(reply)["message"]
+            assert "does not belong" in rpc_error(response)["message"]
 
 
-def test_an_asset_that_was_added_after_the_founding_has_a_contract(tmp_path: Path) -> None:
-    town = Town()
-    alice = town.open(ALDER)
-    town.raise_level()
-    with BooksStage(tmp_path, town) as stage:
-        answering = RpcHandler(stage.books, stage.parts.watch, "1")
-        contract = "0x" + answering.assets.contract("BHD").hex()
+def test_asset_added_after_genesis_has_contract(tmp_path: Path) -> None:
+    ledger = FakeLedger()
+    alice = ledger.open(ALDER)
+    ledger.raise_level()
+    with BooksHarness(tmp_path, ledger) as books:
+        handler = RpcHandler(books.books, books.parts.watch, "1")
+        contract = "0x" + handler.assets.contract_address("BHD").hex()
 
-        def asked(method: str, *params: object) -> Any:
+        def call_handler(method: str, *params: object) -> Any:
             body = json.dumps({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
-            return json.loads(stage.run(answering.answer(SUPERVISOR, body.encode())))["result"]
+            return json.loads(books.run(handler.handle_message(SUPERVISOR, body.encode())))[
+                "result"
+            ]
 
-        decimals = {"to": contract, "data": "0x" + Function.DECIMALS.selector.hex()}
-        assert asked("eth_call", decimals, "latest") == "0x"
+        decimals_call = {"to": contract, "data": "0x" + Function.DECIMALS.selector.hex()}
+        assert call_handler("eth_call", decimals_call, "latest") == "0x"
         limits = tuple(NewLimit(rule, "BHD", 2, 50_000, 0, ZERO) for rule in (1, 4))
-        town.seal(town.changes(assets=(NewAsset("BHD", CENTRAL, 10**9),), limits=limits))
-        town.seal(town.issues(alice, 7_500, "BHD"))
-        stage.take()
-        assert int(asked("eth_call", decimals, "latest"), 16) == 3
-        assert asked("eth_getCode", contract, "latest") == "0xfe"
-        (log,) = asked("eth_getLogs", {"fromBlock": "earliest", "address": contract})
+        ledger.seal(ledger.changes(assets=(NewAsset("BHD", CENTRAL, 10**9),), limits=limits))
+        ledger.seal(ledger.make_issue(alice, 7_500, "BHD"))
+        books.index_new_blocks()
+        assert int(call_handler("eth_call", decimals_call, "latest"), 16) == 3
+        assert call_handler("eth_getCode", contract, "latest") == "0xfe"
+        (log,) = call_handler("eth_getLogs", {"fromBlock": "earliest", "address": contract})
         assert int(log["data"], 16) == 7_500
-        assert "BHD" in asked("tallystick_assets")
+        assert "BHD" in call_handler("tallystick_assets")

@@ -6,14 +6,14 @@ from sqlalchemy import select
 from tallystick.services.books.cursor import last_position_in
 from tallystick.services.books.database import Database
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tests.books.ledgers import filled_books, random_town
+from tests.books.ledgers import build_random_ledger, load_books
 
 
-def balances_at(look: ReadSnapshot, height: int) -> dict[tuple[bytes, str], int]:
+def query_balances(snapshot: ReadSnapshot, height: int) -> dict[tuple[bytes, str], int]:
     """Return the balance of every account and asset as of `height`."""
-    tables = look.tables
+    tables = snapshot.tables
     entries, accounts, assets = tables.entries, tables.accounts, tables.assets
-    rows = look.connection.execute(
+    rows = snapshot.connection.execute(
         select(accounts.c.account, assets.c.code, entries.c.balance_minor)
         .join_from(entries, accounts, entries.c.account == accounts.c.number)
         .join(assets, entries.c.asset == assets.c.number)
@@ -24,17 +24,15 @@ def balances_at(look: ReadSnapshot, height: int) -> dict[tuple[bytes, str], int]
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_rows_give_the_balances_of_the_contracts_at_every_height(
-    database: Database, seed: int
-) -> None:
-    town = random_town(seed, blocks=12, payments=12, customers=6)
-    books = await filled_books(database, town)
-    held: dict[tuple[bytes, str], int] = {}
-    for height, changed in enumerate(town.changed, start=1):
+async def test_indexed_balances_match_ledger_at_every_height(database: Database, seed: int) -> None:
+    ledger = build_random_ledger(seed, blocks=12, payments=12, customer_count=6)
+    books = await load_books(database, ledger)
+    expected: dict[tuple[bytes, str], int] = {}
+    for height, changed in enumerate(ledger.changed, start=1):
         for account, content in changed.items():
-            held |= {(account, code): amount for code, amount in content.balances}
-        found = await books.ask(balances_at, height)
-        assert {key: amount for key, amount in found.items() if amount} == {
-            key: amount for key, amount in held.items() if amount
+            expected |= {(account, code): amount for code, amount in content.balances}
+        indexed = await books.ask(query_balances, height)
+        assert {key: amount for key, amount in indexed.items() if amount} == {
+            key: amount for key, amount in expected.items() if amount
         }
-    assert held
+    assert expected

@@ -5,16 +5,16 @@ from sqlalchemy import Connection, select
 
 from tallystick.services.books.database import Database
 from tallystick.services.books.projection.bulk_insert import ROWS_PER_STATEMENT, insert_rows
-from tallystick.services.books.tables import tables_of
+from tallystick.services.books.tables import define_generation_tables
 
-TABLES = tables_of(7)
+TABLES = define_generation_tables(7)
 
 
-def rows_of(first: int, count: int) -> list[tuple[int, int, bytes]]:
+def make_rows(first: int, count: int) -> list[tuple[int, int, bytes]]:
     return [(number, 0, b"change %d" % number) for number in range(first, first + count)]
 
 
-def written(connection: Connection) -> list[tuple[int, int, bytes]]:
+def read_rows(connection: Connection) -> list[tuple[int, int, bytes]]:
     return [tuple(row) for row in connection.execute(select(TABLES.changes).order_by("position"))]
 
 
@@ -29,16 +29,16 @@ def written(connection: Connection) -> list[tuple[int, int, bytes]]:
         3 * ROWS_PER_STATEMENT + 2,
     ],
 )
-async def test_any_number_of_rows_comes_out_as_it_went_in(database: Database, count: int) -> None:
+async def test_any_number_of_rows_round_trips(database: Database, count: int) -> None:
     await database.write(TABLES.metadata.create_all)
-    await database.write(insert_rows, TABLES.changes, rows_of(1, count))
-    assert await database.read(written) == rows_of(1, count)
+    await database.write(insert_rows, TABLES.changes, make_rows(1, count))
+    assert await database.read(read_rows) == make_rows(1, count)
 
 
-async def test_a_row_that_is_there_already_takes_all_the_others_back(database: Database) -> None:
+async def test_duplicate_row_rolls_back_whole_insert(database: Database) -> None:
     await database.write(TABLES.metadata.create_all)
-    await database.write(insert_rows, TABLES.changes, rows_of(1, 5))
-    doubled = rows_of(6, 2 * ROWS_PER_STATEMENT) + rows_of(5, 1)
+    await database.write(insert_rows, TABLES.changes, make_rows(1, 5))
+    with_duplicate = make_rows(6, 2 * ROWS_PER_STATEMENT) + make_rows(5, 1)
     with pytest.raises(Exception, match=r"(?i)unique"):
-        await database.write(insert_rows, TABLES.changes, doubled)
-    assert await database.read(written) == rows_of(1, 5)
+        await database.write(insert_rows, TABLES.changes, with_duplicate)
+    assert await database.read(read_rows) == make_rows(1, 5)

@@ -8,18 +8,18 @@ from sqlalchemy import select
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.proofs.verification_result import EXIT_INTERIM, EXIT_VERIFIED
 from tallystick.network.proofs.verifier import Verifier
-from tallystick.services.books.block_store.receipts import receipt_at
+from tallystick.services.books.block_store.receipts import build_receipt_at
 from tallystick.services.books.cursor import Place, last_position_in
 from tallystick.services.books.database import Database
 from tallystick.services.books.read_snapshot import ReadSnapshot
-from tests.books.ledgers import filled_books
-from tests.books.waiting import waiting_town
+from tests.books.ledgers import load_books
+from tests.books.waiting import build_held_payment_scenario
 
 
-def balances_at(look: ReadSnapshot, height: int) -> dict[bytes, int]:
+def query_balances(snapshot: ReadSnapshot, height: int) -> dict[bytes, int]:
     """Return each account's USD balance after the block at `height`."""
-    entries, accounts = look.tables.entries, look.tables.accounts
-    rows = look.connection.execute(
+    entries, accounts = snapshot.tables.entries, snapshot.tables.accounts
+    rows = snapshot.connection.execute(
         select(accounts.c.account, entries.c.balance_minor)
         .join_from(entries, accounts, entries.c.account == accounts.c.number)
         .where(entries.c.position <= last_position_in(height))
@@ -28,36 +28,38 @@ def balances_at(look: ReadSnapshot, height: int) -> dict[bytes, int]:
     return dict(tuple(row) for row in rows)
 
 
-async def test_every_balance_is_the_contracts_while_payments_wait_and_end(
+async def test_balances_match_ledger_while_payments_are_held(
     database: Database,
 ) -> None:
-    town = waiting_town().town
-    books = await filled_books(database, town)
-    held: dict[bytes, int] = {}
-    for height, changed in enumerate(town.changed, start=1):
-        held |= {account: content.balance("USD") for account, content in changed.items()}
-        found = await books.ask(balances_at, height)
-        assert found == {account: minor for account, minor in held.items() if account in found}
-    assert len(found) == 2
+    ledger = build_held_payment_scenario().town
+    books = await load_books(database, ledger)
+    expected: dict[bytes, int] = {}
+    for height, changed in enumerate(ledger.changed, start=1):
+        expected |= {account: content.balance("USD") for account, content in changed.items()}
+        indexed = await books.ask(query_balances, height)
+        assert indexed == {
+            account: minor for account, minor in expected.items() if account in indexed
+        }
+    assert len(indexed) == 2
 
 
-async def test_who_waits_and_where_the_others_ended_stands_in_one_table(
+async def test_holds_table_records_open_and_ended_holds(
     database: Database,
 ) -> None:
-    stage = waiting_town()
-    books = await filled_books(database, stage.town)
+    scenario = build_held_payment_scenario()
+    books = await load_books(database, scenario.town)
 
-    def waits(look: ReadSnapshot) -> dict[bytes, int | None]:
-        table = look.tables.waits.c
+    def query_holds(snapshot: ReadSnapshot) -> dict[bytes, int | None]:
+        columns = snapshot.tables.waits.c
         return dict(
-            tuple(row) for row in look.connection.execute(select(table.digest, table.ended))
+            tuple(row) for row in snapshot.connection.execute(select(columns.digest, columns.ended))
         )
 
-    places = {
-        stage.began[name].digest: Place(outcome.height, outcome.index).position
-        for name, outcome in stage.ended.items()
+    end_positions = {
+        scenario.began[name].digest: Place(outcome.height, outcome.index).position
+        for name, outcome in scenario.ended.items()
     }
-    assert await books.ask(waits) == places | {stage.began["waits"].digest: None}
+    assert await books.ask(query_holds) == end_positions | {scenario.began["waits"].digest: None}
 
 
 @pytest.mark.parametrize(
@@ -69,20 +71,21 @@ async def test_who_waits_and_where_the_others_ended_stands_in_one_table(
         ("lapsed", Status.EXPIRED, Cause.LAPSED),
     ],
 )
-async def test_both_the_beginning_and_the_end_have_a_receipt_that_verifies(
+async def test_interim_and_final_receipts_verify(
     database: Database, name: str, status: Status, cause: Cause
 ) -> None:
-    stage = waiting_town()
-    books = await filled_books(database, stage.town)
-    began, ended = [
+    scenario = build_held_payment_scenario()
+    books = await load_books(database, scenario.town)
+    interim, final = [
         await books.ask(
-            lambda look, at: receipt_at(look.connection, at), Place(at.height, at.index)
+            lambda snapshot, position: build_receipt_at(snapshot.connection, position),
+            Place(position.height, position.index),
         )
-        for at in (stage.began[name], stage.ended[name])
+        for position in (scenario.began[name], scenario.ended[name])
     ]
-    assert (began.outcome.status, began.outcome.final) == (Status.HELD, False)
-    assert (ended.outcome.status, ended.outcome.final, ended.outcome.cause) == (status, True, cause)
-    assert began.transaction == ended.transaction
-    verifier = Verifier(stage.town.genesis)
-    assert verifier.receipt(ended).exit_code == EXIT_VERIFIED
-    assert verifier.receipt(began).exit_code == EXIT_INTERIM
+    assert (interim.outcome.status, interim.outcome.final) == (Status.HELD, False)
+    assert (final.outcome.status, final.outcome.final, final.outcome.cause) == (status, True, cause)
+    assert interim.transaction == final.transaction
+    verifier = Verifier(scenario.town.genesis)
+    assert verifier.receipt(final).exit_code == EXIT_VERIFIED
+    assert verifier.receipt(interim).exit_code == EXIT_INTERIM

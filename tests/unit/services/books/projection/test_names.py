@@ -9,147 +9,166 @@ from sqlalchemy import Connection, select
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import account_id
 from tallystick.services.books.database import Database
-from tallystick.services.books.projection.address_index import address_of
+from tallystick.services.books.projection.address_index import derive_address
 from tallystick.services.books.projection.block_writer import BlockWriter, ConcurrentWriter
 from tallystick.services.books.projection.table_generations import (
-    generation_state,
     initialize_books,
+    read_generation_state,
 )
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.tables import CHUNK_ENTRIES
-from tests.books.ledgers import ALDER, BIRCH, CENTRAL, Town, everyday, filled_books
-from tests.sim.crypto import spend_public
+from tests.books.ledgers import (
+    ALDER,
+    BIRCH,
+    CENTRAL,
+    FakeLedger,
+    build_everyday_scenario,
+    load_books,
+)
+from tests.sim.crypto import derive_spend_public_key
 
 
-def account_row(look: ReadSnapshot, account: bytes) -> dict[str, object]:
-    table = look.tables.accounts
-    row = look.connection.execute(select(table).where(table.c.account == account)).one()
+def query_account_row(snapshot: ReadSnapshot, account: bytes) -> dict[str, object]:
+    table = snapshot.tables.accounts
+    row = snapshot.connection.execute(select(table).where(table.c.account == account)).one()
     return dict(row._mapping)
 
 
-def spenders_of(look: ReadSnapshot, account: bytes) -> set[bytes]:
+def query_spenders(snapshot: ReadSnapshot, account: bytes) -> set[bytes]:
     """Return the addresses that can spend from the account with a single signature."""
-    keys, accounts = look.tables.keys, look.tables.accounts
-    found = select(keys.c.address).join_from(keys, accounts, keys.c.account == accounts.c.number)
-    return set(look.connection.scalars(found.where(accounts.c.account == account)))
+    keys, accounts = snapshot.tables.keys, snapshot.tables.accounts
+    query = select(keys.c.address).join_from(keys, accounts, keys.c.account == accounts.c.number)
+    return set(snapshot.connection.scalars(query.where(accounts.c.account == account)))
 
 
-async def test_an_account_that_was_named_too_early_is_known_once_it_is_opened(
+async def test_account_named_before_opening_is_filled_in_later(
     database: Database,
 ) -> None:
-    future = everyday().alice.account  # account ids are deterministic
-    town = Town()
-    root = town.root(ALDER)
-    town.seal(town.issues(root, 10_00), town.pays(root, future, 1_00))
-    books = await filled_books(database, town)
-    assert (await books.ask(account_row, future))["participant"] is None
-    known = len(town.blocks)
-    alice = town.open(ALDER)
-    town.seal(town.pays(root, alice, 1_00))
-    await database.write(BlockWriter().write, town.blocks[known:])
-    row = await books.ask(account_row, future)
-    assert alice.account == future
+    future_account = build_everyday_scenario().alice.account  # account ids are deterministic
+    ledger = FakeLedger()
+    root = ledger.get_root_holder(ALDER)
+    ledger.seal(ledger.make_issue(root, 10_00), ledger.make_transfer(root, future_account, 1_00))
+    books = await load_books(database, ledger)
+    assert (await books.ask(query_account_row, future_account))["participant"] is None
+    indexed_count = len(ledger.blocks)
+    alice = ledger.open(ALDER)
+    ledger.seal(ledger.make_transfer(root, alice, 1_00))
+    await database.write(BlockWriter().write, ledger.blocks[indexed_count:])
+    row = await books.ask(query_account_row, future_account)
+    assert alice.account == future_account
     assert (row["participant"], row["serial"], row["tier"]) == (ALDER, 1, 2)
-    assert row["opened"] == (known + 1) << 20
+    assert row["opened"] == (indexed_count + 1) << 20
 
 
-async def test_an_account_is_found_by_the_address_of_its_key(database: Database) -> None:
-    town = Town()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.opens(ALDER, alice.key))  # a second account with her key
-    town.seal(town.replaces_keys(bob, alice.key))
-    books = await filled_books(database, town)
-    hers, his = (address_of(spend_public(each.key)) for each in (alice, bob))
-    assert (await books.ask(account_row, alice.account))["address"] == hers
-    assert (await books.ask(account_row, bob.account))["address"] == his
-    again = account_id(town.ledger.chain, ALDER, 2)
-    assert (await books.ask(account_row, again))["address"] == again
-    for account in (alice.account, bob.account, again):
-        assert await books.ask(spenders_of, account) == {hers}
+async def test_account_is_found_by_key_address(database: Database) -> None:
+    ledger = FakeLedger()
+    alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
+    ledger.seal(ledger.make_open_account(ALDER, alice.key))  # a second account with her key
+    ledger.seal(ledger.make_key_replacement(bob, alice.key))
+    books = await load_books(database, ledger)
+    alice_address, bob_address = (
+        derive_address(derive_spend_public_key(holder.key)) for holder in (alice, bob)
+    )
+    assert (await books.ask(query_account_row, alice.account))["address"] == alice_address
+    assert (await books.ask(query_account_row, bob.account))["address"] == bob_address
+    second_account = account_id(ledger.ledger.chain, ALDER, 2)
+    assert (await books.ask(query_account_row, second_account))["address"] == second_account
+    for account in (alice.account, bob.account, second_account):
+        assert await books.ask(query_spenders, account) == {alice_address}
 
 
-def test_an_address_is_the_one_that_wallets_show() -> None:
-    one = bytes.fromhex("0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798")
-    assert address_of(one).hex() == "7e5f4552091a69125d5dfcb7b8c2659029395bdf"
+def test_address_matches_ethereum_derivation() -> None:
+    public_key = bytes.fromhex("0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798")
+    assert derive_address(public_key).hex() == "7e5f4552091a69125d5dfcb7b8c2659029395bdf"
 
 
-async def test_invented_codes_share_one_entry_each_account(database: Database) -> None:
-    town = Town()
-    alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(*(town.pays(alice, bob, 1, code) for code in ("XYZ", "XYX", "XYZ")))
+async def test_unknown_asset_codes_share_one_entry_asset(database: Database) -> None:
+    ledger = FakeLedger()
+    alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
+    ledger.seal(*(ledger.make_transfer(alice, bob, 1, code) for code in ("XYZ", "XYX", "XYZ")))
 
-    def found(look: ReadSnapshot) -> tuple[list[int], list[str]]:
-        entries, payments, assets = look.tables.entries, look.tables.payments, look.tables.assets
-        named = select(assets.c.code).join_from(
+    def query_assets(snapshot: ReadSnapshot) -> tuple[list[int], list[str]]:
+        entries, payments, assets = (
+            snapshot.tables.entries,
+            snapshot.tables.payments,
+            snapshot.tables.assets,
+        )
+        codes_query = select(assets.c.code).join_from(
             payments, assets, payments.c.asset == assets.c.number
         )
         return (
-            list(look.connection.scalars(select(entries.c.asset))),
-            list(look.connection.scalars(named.order_by(payments.c.position))),
+            list(snapshot.connection.scalars(select(entries.c.asset))),
+            list(snapshot.connection.scalars(codes_query.order_by(payments.c.position))),
         )
 
-    books = await filled_books(database, town)
-    assert await books.ask(found) == ([0, 0, 0], ["XYZ", "XYX", "XYZ"])
+    books = await load_books(database, ledger)
+    assert await books.ask(query_assets) == ([0, 0, 0], ["XYZ", "XYX", "XYZ"])
 
 
-async def test_each_stretch_of_entries_has_its_lowest_balance(database: Database) -> None:
-    town = Town()
-    root, alice = town.root(CENTRAL), town.open(ALDER)
+async def test_each_entry_chunk_records_lowest_balance(database: Database) -> None:
+    ledger = FakeLedger()
+    root, alice = ledger.get_root_holder(CENTRAL), ledger.open(ALDER)
     for amount in (5_00, 3_00):
-        town.seal(
-            town.issues(root, 10_000_00), *(town.pays(root, alice, amount) for _ in range(600))
+        ledger.seal(
+            ledger.make_issue(root, 10_000_00),
+            *(ledger.make_transfer(root, alice, amount) for _ in range(600)),
         )
-    books = await filled_books(database, town)
+    books = await load_books(database, ledger)
 
-    def compared(look: ReadSnapshot) -> int:
-        entries, stretches = look.tables.entries, look.tables.stretches
+    def check_chunks(snapshot: ReadSnapshot) -> int:
+        entries, chunks = snapshot.tables.entries, snapshot.tables.stretches
         balances = select(entries.c.balance_minor, entries.c.position).order_by(entries.c.position)
-        for row in look.connection.execute(select(stretches)):
-            its = balances.where(entries.c.account == row.account, entries.c.asset == row.asset)
-            lines = [tuple(each) for each in look.connection.execute(its.limit(CHUNK_ENTRIES))]
+        for row in snapshot.connection.execute(select(chunks)):
+            account_balances = balances.where(
+                entries.c.account == row.account, entries.c.asset == row.asset
+            )
+            lines = [
+                tuple(entry)
+                for entry in snapshot.connection.execute(account_balances.limit(CHUNK_ENTRIES))
+            ]
             assert lines[-1][1] == row.position
             assert min(lines) == (row.lowest_minor, row.lowest_at)
-        return len(look.connection.execute(select(stretches)).all())
+        return len(snapshot.connection.execute(select(chunks)).all())
 
-    assert await books.ask(compared) == 2
+    assert await books.ask(check_chunks) == 2
 
 
-async def test_two_writers_never_write_one_block_twice(database: Database) -> None:
-    town = everyday().town
-    await database.write(initialize_books, town.genesis)
+async def test_concurrent_writers_never_write_block_twice(database: Database) -> None:
+    ledger = build_everyday_scenario().town
+    await database.write(initialize_books, ledger.genesis)
     first, second = BlockWriter(), BlockWriter()
-    await database.write(first.write, town.blocks[:3])
-    with pytest.raises(ConcurrentWriter) as stopped:
-        await database.write(second.write, town.blocks[:3])
-    assert stopped.value.height == 3
-    await database.write(second.write, town.blocks[3:6])
+    await database.write(first.write, ledger.blocks[:3])
+    with pytest.raises(ConcurrentWriter) as exc_info:
+        await database.write(second.write, ledger.blocks[:3])
+    assert exc_info.value.height == 3
+    await database.write(second.write, ledger.blocks[3:6])
     with pytest.raises(ConcurrentWriter):
-        await database.write(first.write, town.blocks[3:])
-    await database.write(first.write, town.blocks[6:])
+        await database.write(first.write, ledger.blocks[3:])
+    await database.write(first.write, ledger.blocks[6:])
 
 
-async def test_a_writer_whose_transaction_was_lost_writes_the_same_blocks_again(
+async def test_writer_rewrites_blocks_after_lost_transaction(
     database: Database,
 ) -> None:
-    town = everyday().town
-    await database.write(initialize_books, town.genesis)
+    ledger = build_everyday_scenario().town
+    await database.write(initialize_books, ledger.genesis)
     writer = BlockWriter()
 
-    def lost(connection: Connection) -> None:
-        writer.write(connection, town.blocks[4:8])
+    def write_then_fail(connection: Connection) -> None:
+        writer.write(connection, ledger.blocks[4:8])
         raise ConnectionResetError
 
-    await database.write(writer.write, town.blocks[:4])
+    await database.write(writer.write, ledger.blocks[:4])
     with pytest.raises((ConnectionResetError, OperationalError)):
-        await database.write(lost)
-    await database.write(writer.write, town.blocks[4:])
-    found = await database.write(generation_state)
-    assert found is not None
-    assert found.height == len(town.blocks)
+        await database.write(write_then_fail)
+    await database.write(writer.write, ledger.blocks[4:])
+    state = await database.write(read_generation_state)
+    assert state is not None
+    assert state.height == len(ledger.blocks)
 
 
-async def test_books_of_another_network_are_refused(database: Database) -> None:
-    genesis = Town().genesis
+async def test_database_of_another_network_is_refused(database: Database) -> None:
+    genesis = FakeLedger().genesis
     await database.write(initialize_books, genesis)
     await database.write(initialize_books, genesis)
     with pytest.raises(OperationalError, match="another network"):

@@ -10,34 +10,34 @@ import pytest
 from tallystick.services.books.database import open_database
 from tallystick.services.books.read_snapshot import Books
 from tallystick.services.personal_data.vault import Vault
-from tests.books.keys import new_vault
-from tests.books.ledgers import Town, filled_books
+from tests.books.keys import create_vault
+from tests.books.ledgers import FakeLedger, load_books
 
-Ask = Callable[..., Any]
+RunQuery = Callable[..., Any]
 """`ask(history, viewer, …)` returns the result of `Books.ask`."""
 
 
-class Filled:
+class PopulatedBooks:
     """A books database populated from one test ledger."""
 
-    def __init__(self, town: Town, url: str, vault: Vault) -> None:
+    def __init__(self, ledger: FakeLedger, url: str, vault: Vault) -> None:
         self._runner = asyncio.Runner()
-        self._database = self._runner.run(self._opened(url))
-        self.books: Books = self._runner.run(filled_books(self._database, town, vault))
+        self._database = self._runner.run(self._open_database(url))
+        self.books: Books = self._runner.run(load_books(self._database, ledger, vault))
 
-    async def _opened(self, url: str) -> Any:
+    async def _open_database(self, url: str) -> Any:
         return open_database(url)
 
-    def ask(self, work: Callable[..., Any], *args: Any) -> Any:
-        return self._runner.run(self.books.ask(work, *args))
+    def ask(self, query: Callable[..., Any], *args: Any) -> Any:
+        return self._runner.run(self.books.ask(query, *args))
 
     def run(self, asking: Coroutine[Any, Any, Any]) -> Any:
         """Run a coroutine that queries `books`, and return its result."""
         return self._runner.run(asking)
 
-    def write(self, work: Callable[[Any], None]) -> None:
+    def write(self, operation: Callable[[Any], None]) -> None:
         """Run `work(connection)` in a transaction and commit it."""
-        self._runner.run(self._database.write(work))
+        self._runner.run(self._database.write(operation))
 
     def close(self) -> None:
         self._runner.run(self._database.close())
@@ -50,18 +50,18 @@ class Filled:
 )
 def filled(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Filled]:
+) -> Iterator[PopulatedBooks]:
     """A books database populated from the test module's `town()`."""
     folder: Path = tmp_path_factory.mktemp("books")
     url = f"sqlite:///{folder / 'books.sqlite'}"
     if request.param == "postgresql":
-        url = request.getfixturevalue("server").new_database()
-    books = Filled(request.module.town(), url, new_vault(folder))
+        url = request.getfixturevalue("server").create_database()
+    books = PopulatedBooks(request.module.town(), url, create_vault(folder))
     yield books
     books.close()
 
 
 @pytest.fixture(scope="module")
-def ask(filled: Filled) -> Ask:
+def ask(filled: PopulatedBooks) -> RunQuery:
     """A function that queries the populated database."""
     return filled.ask

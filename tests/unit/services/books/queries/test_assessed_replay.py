@@ -12,93 +12,127 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import Assessment, LimitSet
-from tallystick.services.books.api.controls import _change_from, _difference
+from tallystick.services.books.api.controls import _decode_change, _serialize_difference
 from tallystick.services.books.queries.limit_replay import replay_change
 from tallystick.services.books.visibility import Viewer
 from tallystick.wallet.core.replay_report import result_lines
-from tests.books.ledgers import ALDER, CAP_MINOR, CENTRAL, filled_books
-from tests.books.settlement import SettlementTown
-from tests.ledger_actions import row
+from tests.books.ledgers import ALDER, CAP_MINOR, CENTRAL, load_books
+from tests.books.settlement import SettlementScenario
+from tests.ledger_actions import limit_row
 
 
-def assessed_town() -> SettlementTown:
-    made = SettlementTown()
-    town = made.town
+def make_assessed_scenario() -> SettlementScenario:
+    scenario = SettlementScenario()
+    ledger = scenario.town
     for level in range(2, 5):
-        town.raise_level(level)
+        ledger.raise_level(level)
 
-    def pays(name: str, *results: tuple[object, Assessment], late: bool = False) -> None:
-        raw = town.pays(made.alice, made.shop, 1_00)
-        about = {"id": made.digest(raw), "subject": int(Subject.ASSESSMENT), "basis": ZERO}
-        said = [made.signed(Attest, who, value=each.value, **about) for who, each in results]
-        names, raws = ["said"] * len(said) + [name], [*said, raw]
-        made.seal(" ".join(names[:: -1 if late else 1]), *raws[:: -1 if late else 1])
+    def pay_with_assessments(
+        name: str, *results: tuple[object, Assessment], late: bool = False
+    ) -> None:
+        raw = ledger.make_transfer(scenario.alice, scenario.shop, 1_00)
+        fields = {"id": scenario.digest(raw), "subject": int(Subject.ASSESSMENT), "basis": ZERO}
+        attestations = [
+            scenario.make_transaction(Attest, attester, value=assessment.value, **fields)
+            for attester, assessment in results
+        ]
+        names, transactions = ["said"] * len(attestations) + [name], [*attestations, raw]
+        scenario.seal(" ".join(names[:: -1 if late else 1]), *transactions[:: -1 if late else 1])
 
-    attester = NewRole("attester", made.attester.account, 0, ZERO)
-    town.seal(town.issues(made.alice, 100_00), made.policy(ALDER, roles=(attester,)))
-    pays("unasked")
-    pays("below", (made.attester, Assessment(6_999, False, False)))
-    pays("high", (made.attester, Assessment(7_000, False, True)))
-    pays("hit", (made.attester, Assessment(None, True)))
-    pays("late", (made.attester, Assessment(9_999, True, True)), late=True)
-    town.seal(made.policy(CENTRAL, roles=(NewRole("score", made.authority.account, 0, ZERO),)))
-    pays("disputed", (made.attester, Assessment(10, False)), (made.authority, Assessment(8_000)))
-    required = (row("fraud_score", 9_999, action=REPORT, if_missing=REPORT),)
-    town.seal(made.policy(ALDER, LimitSet("USD", 0, made.alice.account, required, ZERO)))
-    pays("unanswered")
-    return made
+    attester = NewRole("attester", scenario.attester.account, 0, ZERO)
+    ledger.seal(
+        ledger.make_issue(scenario.alice, 100_00),
+        scenario.make_policy_change(ALDER, roles=(attester,)),
+    )
+    pay_with_assessments("unasked")
+    pay_with_assessments("below", (scenario.attester, Assessment(6_999, False, False)))
+    pay_with_assessments("high", (scenario.attester, Assessment(7_000, False, True)))
+    pay_with_assessments("hit", (scenario.attester, Assessment(None, True)))
+    pay_with_assessments("late", (scenario.attester, Assessment(9_999, True, True)), late=True)
+    ledger.seal(
+        scenario.make_policy_change(
+            CENTRAL, roles=(NewRole("score", scenario.authority.account, 0, ZERO),)
+        )
+    )
+    pay_with_assessments(
+        "disputed",
+        (scenario.attester, Assessment(10, False)),
+        (scenario.authority, Assessment(8_000)),
+    )
+    required = (limit_row("fraud_score", 9_999, action=REPORT, if_missing=REPORT),)
+    ledger.seal(
+        scenario.make_policy_change(
+            ALDER, LimitSet("USD", 0, scenario.alice.account, required, ZERO)
+        )
+    )
+    pay_with_assessments("unanswered")
+    return scenario
 
 
-async def test_attested_rows_are_replayed_as_far_as_results_were_recorded(database):
-    made = assessed_town()
-    books, names = await filled_books(database, made.town), {v: k for k, v in made.places.items()}
+async def test_attested_rows_replay_only_recorded_results(database):
+    scenario = make_assessed_scenario()
+    books, names = (
+        await load_books(database, scenario.town),
+        {position: name for name, position in scenario.places.items()},
+    )
 
-    async def replayed(owner, proposed):
-        raw = made.policy(owner, LimitSet("USD", 2, NO_ACCOUNT, (proposed,), ZERO))
-        found = await books.ask(replay_change, Viewer("", participant=ALDER), decode_canonical(raw))
+    async def replay_row(owner, proposed):
+        raw = scenario.make_policy_change(owner, LimitSet("USD", 2, NO_ACCOUNT, (proposed,), ZERO))
+        replay = await books.ask(
+            replay_change, Viewer("", participant=ALDER), decode_canonical(raw)
+        )
         results = {
-            names[each.payment.place]: (each.before.action, each.after.action)
-            for each in found.differences
+            names[difference.payment.place]: (difference.before.action, difference.after.action)
+            for difference in replay.differences
         }
-        return results, dict(found.not_replayed)
+        return results, dict(replay.not_replayed)
 
-    score = row("fraud_score", 7_000, action=HOLD, if_missing=REJECT)
+    score = limit_row("fraud_score", 7_000, action=HOLD, if_missing=REJECT)
     held = {"high": (ALLOW, HOLD), "unanswered": (REPORT, REJECT)}
-    assert await replayed(ALDER, score) == (held, {"fraud_score": 3})
-    assert (await replayed(CENTRAL, score))[0] == held | {"disputed": (ALLOW, HOLD)}
-    results, omitted = await replayed(ALDER, row("screening", 0, if_missing=REJECT))
+    assert await replay_row(ALDER, score) == (held, {"fraud_score": 3})
+    assert (await replay_row(CENTRAL, score))[0] == held | {"disputed": (ALLOW, HOLD)}
+    results, omitted = await replay_row(ALDER, limit_row("screening", 0, if_missing=REJECT))
     assert (results, omitted["screening"]) == ({"hit": (ALLOW, REJECT)}, 3)
-    results, omitted = await replayed(ALDER, row("monitoring", 0, action=HOLD))
+    results, omitted = await replay_row(ALDER, limit_row("monitoring", 0, action=HOLD))
     assert (results, omitted["monitoring"]) == ({"high": (ALLOW, HOLD)}, 5)
 
 
 async def test_basic_limits_and_tier_changes_are_replayed(database):
-    made = SettlementTown()
-    town, alice = made.town, made.alice
+    scenario = SettlementScenario()
+    ledger, alice = scenario.town, scenario.alice
     for level in range(2, 5):
-        town.raise_level(level)
-    town.seal(town.issues(alice, 90_000_00))
+        ledger.raise_level(level)
+    ledger.seal(ledger.make_issue(alice, 90_000_00))
     amounts = 100_00, 900_00, CAP_MINOR + 1, 50_00
-    made.seal("small large !over last", *(town.pays(alice, made.shop, each) for each in amounts))
-    books, names = await filled_books(database, town), {v: k for k, v in made.places.items()}
+    scenario.seal(
+        "small large !over last",
+        *(ledger.make_transfer(alice, scenario.shop, amount) for amount in amounts),
+    )
+    books, names = (
+        await load_books(database, ledger),
+        {position: name for name, position in scenario.places.items()},
+    )
 
-    async def replayed(**lists):
-        change = _change_from(town.changes(**lists).hex())
-        found = await books.ask(replay_change, Viewer("", everything=True), change)
+    async def replay_lists(**lists):
+        change = _decode_change(ledger.changes(**lists).hex())
+        replay = await books.ask(replay_change, Viewer("", everything=True), change)
         return {
-            names[each.payment.place]: (each.after.action, _difference(each)["finding"]["rule"])
-            for each in found.differences
+            names[difference.payment.place]: (
+                difference.after.action,
+                _serialize_difference(difference)["finding"]["rule"],
+            )
+            for difference in replay.differences
         }
 
-    def limit(rule: int, minor: int) -> dict[str, tuple[NewLimit]]:
+    def make_limit(rule: int, minor: int) -> dict[str, tuple[NewLimit]]:
         return {"limits": (NewLimit(rule, "USD", 2, minor, 0, ZERO),)}
 
-    assert await replayed(**limit(1, 899_99)) == {"large": (REJECT, "R01")}
-    assert await replayed(**limit(4, 1_000_00)) == {"last": (REJECT, "R04")}
-    assert await replayed(tiers=(NewTier(alice.account, 3, ZERO),)) == {"over": (ALLOW, "R01")}
+    assert await replay_lists(**make_limit(1, 899_99)) == {"large": (REJECT, "R01")}
+    assert await replay_lists(**make_limit(4, 1_000_00)) == {"last": (REJECT, "R04")}
+    assert await replay_lists(tiers=(NewTier(alice.account, 3, ZERO),)) == {"over": (ALLOW, "R01")}
 
 
-def test_the_report_says_what_was_not_replayed():
+def test_report_lists_rules_not_replayed():
     omitted = [{"measure": "fraud_score", "payments": 3}]
     replay = {"payments": 7, "totals": [], "differences": [], "not_replayed": omitted}
     assert list(result_lines(replay)) == [

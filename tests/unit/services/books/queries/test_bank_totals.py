@@ -5,58 +5,69 @@ from functools import cache
 
 import pytest
 
-from tallystick.contracts.aml import active_rules, headroom
-from tallystick.contracts.aml.active_limits import record_of
+from tallystick.contracts.aml import active_rules, compute_headroom
+from tallystick.contracts.aml.active_limits import encode_genesis_rules
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.queries import (
-    accounts_of,
-    flows,
-    near_limits,
-    rejection_counts,
-    throughput,
-    usage,
+    count_rejections,
+    find_accounts_near_limit,
+    get_limit_usage,
+    list_accounts,
+    list_bank_flows,
+    list_throughput,
 )
 from tallystick.services.books.visibility import Viewer
-from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, START_MS, Town, random_town
-from tests.unit.services.books.queries.conftest import Ask
+from tests.books.ledgers import (
+    ALDER,
+    BIRCH,
+    CAP_MINOR,
+    CENTRAL,
+    START_MS,
+    FakeLedger,
+    build_random_ledger,
+)
+from tests.unit.services.books.queries.conftest import RunQuery
 
 SUPERVISOR = Viewer("supervisor", everything=True)
 HOUR_MS = 3_600_000
 
 
 @cache
-def town() -> Town:
+def town() -> FakeLedger:
     """Return two days of payments, after which one customer nears their limit and another pays with
     a deadline.
     """
-    lived = random_town(21, blocks=30, payments=25, customers=9, pause_ms=2 * HOUR_MS)
-    alice, bob = lived.open(ALDER), lived.open(BIRCH)
-    lived.seal(lived.issues(alice, 30_000_00), lived.issues(bob, 30_000_00))
+    ledger = build_random_ledger(21, blocks=30, payments=25, customer_count=9, pause_ms=2 * HOUR_MS)
+    alice, bob = ledger.open(ALDER), ledger.open(BIRCH)
+    ledger.seal(ledger.make_issue(alice, 30_000_00), ledger.make_issue(bob, 30_000_00))
     for _ in range(3):
-        lived.seal(lived.pays(alice, bob, CAP_MINOR))
-    lived.seal(lived.pays(alice, bob, CAP_MINOR - 1_00))
-    lived.seal(lived.pays(bob, alice, 7_00, settle_by_ms=lived.now_ms + HOUR_MS))
-    lived.seal(lived.pays(bob, alice, 8_00, settle_by_ms=lived.now_ms))
-    return lived
+        ledger.seal(ledger.make_transfer(alice, bob, CAP_MINOR))
+    ledger.seal(ledger.make_transfer(alice, bob, CAP_MINOR - 1_00))
+    ledger.seal(ledger.make_transfer(bob, alice, 7_00, settle_by_ms=ledger.now_ms + HOUR_MS))
+    ledger.seal(ledger.make_transfer(bob, alice, 8_00, settle_by_ms=ledger.now_ms))
+    return ledger
 
 
-def transfers() -> list[tuple[int, Transfer, int | None, int | None, int]]:
+def list_transfers() -> list[tuple[int, Transfer, int | None, int | None, int]]:
     """Return (time, payment, payer's bank, payee's bank, reason) for each transfer, in ledger
     order.
     """
-    found = []
+    result = []
     for block in town().blocks:
         for raw, leaf in zip(block.bodies, block.outcomes, strict=True):
-            paid = decode(raw)
-            if isinstance(paid, Transfer):
-                sides = (town().ledger.account(each) for each in (paid.account, paid.creditor))
-                banks = [None if each is None else each.participant for each in sides]
-                found.append((block.header.time_ms, paid, *banks, OUTCOME.decode(leaf).reason))
-    return found  # type: ignore[return-value]
+            transfer = decode(raw)
+            if isinstance(transfer, Transfer):
+                sides = (
+                    town().ledger.account(account_id)
+                    for account_id in (transfer.account, transfer.creditor)
+                )
+                banks = [None if account is None else account.participant for account in sides]
+                result.append((block.header.time_ms, transfer, *banks, OUTCOME.decode(leaf).reason))
+    return result  # type: ignore[return-value]
 
 
 def quarter_after(share: float) -> int:
@@ -65,103 +76,127 @@ def quarter_after(share: float) -> int:
 
 
 @pytest.mark.parametrize("shares", [(0.0, 1.1), (0.3, 0.7), (0.5, 0.5)])
-def test_each_banks_flows_and_its_use_of_liquidity(ask: Ask, shares: tuple[float, float]) -> None:
+def test_bank_flows_and_liquidity_match_model(ask: RunQuery, shares: tuple[float, float]) -> None:
     begin, end = map(quarter_after, shares)
     sums: defaultdict[tuple[str, int], list[int]] = defaultdict(lambda: [0, 0, 0, 0])
-    for time_ms, paid, payer, payee, reason in transfers():
+    for time_ms, transfer, payer, payee, reason in list_transfers():
         if not begin <= time_ms < end or reason or payer is None or payee is None:
             continue
-        ours, theirs = sums[paid.asset, payer], sums[paid.asset, payee]
-        ours[0], ours[2] = ours[0] + paid.amount_minor, ours[2] + 1
-        theirs[1] += paid.amount_minor
-        ours[3] = max(ours[3], ours[0] - ours[1])
-    said = ask(flows, SUPERVISOR, begin, end)
-    found = {
-        (each.asset.code, each.participant): [each.out_minor, each.in_minor, each.payments, each.liquidity_max_minor]
-        for each in said
-        if each.out_minor or each.in_minor
+        payer_sums, payee_sums = sums[transfer.asset, payer], sums[transfer.asset, payee]
+        payer_sums[0], payer_sums[2] = payer_sums[0] + transfer.amount_minor, payer_sums[2] + 1
+        payee_sums[1] += transfer.amount_minor
+        payer_sums[3] = max(payer_sums[3], payer_sums[0] - payer_sums[1])
+    bank_flows = ask(list_bank_flows, SUPERVISOR, begin, end)
+    actual = {
+        (flow.asset.code, flow.participant): [flow.out_minor, flow.in_minor, flow.payments, flow.liquidity_max_minor]
+        for flow in bank_flows
+        if flow.out_minor or flow.in_minor
     }  # fmt: skip
-    assert found == sums
-    assert sum(each.net_minor for each in said) == 0
+    assert actual == sums
+    assert sum(flow.net_minor for flow in bank_flows) == 0
 
 
-def test_obligations_with_a_time_are_met_or_missed(ask: Ask) -> None:
-    birch = next(each for each in ask(flows, SUPERVISOR, quarter_after(0.99), town().now_ms + 1) if (each.participant, each.asset.code) == (BIRCH, "USD"))  # fmt: skip
+def test_timed_obligations_count_as_met_or_missed(ask: RunQuery) -> None:
+    birch = next(flow for flow in ask(list_bank_flows, SUPERVISOR, quarter_after(0.99), town().now_ms + 1) if (flow.participant, flow.asset.code) == (BIRCH, "USD"))  # fmt: skip
     assert (birch.timed, birch.timed_minor, birch.missed) == (1, 7_00, 1)
 
 
-def test_throughput_adds_up_to_what_settled(ask: Ask) -> None:
-    quarters = ask(throughput, SUPERVISOR, "EUR", START_MS, town().now_ms + 1)
-    its = [paid.amount_minor for _, paid, _, _, reason in transfers() if not reason and paid.asset == "EUR"]  # fmt: skip
-    assert sum(each.settled_minor for each in quarters) == sum(its)
-    assert sum(each.payments for each in quarters) == len(its)
-    assert [each.time_ms for each in quarters] == sorted({each.time_ms for each in quarters})
-    alone = ask(throughput, Viewer("b", participant=BIRCH), "EUR", START_MS, town().now_ms + 1)
-    assert 0 < sum(each.payments for each in alone) < len(its)
+def test_throughput_equals_settled_total(ask: RunQuery) -> None:
+    quarters = ask(list_throughput, SUPERVISOR, "EUR", START_MS, town().now_ms + 1)
+    amounts = [transfer.amount_minor for _, transfer, _, _, reason in list_transfers() if not reason and transfer.asset == "EUR"]  # fmt: skip
+    assert sum(quarter.settled_minor for quarter in quarters) == sum(amounts)
+    assert sum(quarter.payments for quarter in quarters) == len(amounts)
+    assert [quarter.time_ms for quarter in quarters] == sorted(
+        {quarter.time_ms for quarter in quarters}
+    )
+    birch_quarters = ask(
+        list_throughput, Viewer("b", participant=BIRCH), "EUR", START_MS, town().now_ms + 1
+    )
+    assert 0 < sum(quarter.payments for quarter in birch_quarters) < len(amounts)
 
 
-def test_rejections_stand_beside_those_of_a_usual_day(ask: Ask) -> None:
+def test_rejection_counts_include_usual_day_baseline(ask: RunQuery) -> None:
     begin = quarter_after(0.5)
-    now, before = defaultdict(int), defaultdict(int)
-    part = -(-(town().now_ms + 1) // 900_000) * 900_000 - begin
+    expected, expected_usual = defaultdict(int), defaultdict(int)
+    window_ms = -(-(town().now_ms + 1) // 900_000) * 900_000 - begin
     for block in town().blocks:
         for leaf in block.outcomes:
             reason, time_ms = OUTCOME.decode(leaf).reason, block.header.time_ms
             if reason and time_ms >= begin:
-                now[reason] += 1
-            elif reason and (time_ms - begin) % 86_400_000 < part:
-                before[reason] += 1
-    found, usual = defaultdict(int), defaultdict(float)
-    for each in ask(rejection_counts, SUPERVISOR, begin, town().now_ms + 1):
-        found[each.reason.number] += each.payments
-        usual[each.reason.number] += each.usual * 7
-    assert {key: value for key, value in found.items() if value} == now
-    assert {key: round(value) for key, value in usual.items() if value} == before
+                expected[reason] += 1
+            elif reason and (time_ms - begin) % 86_400_000 < window_ms:
+                expected_usual[reason] += 1
+    actual, usual = defaultdict(int), defaultdict(float)
+    for count in ask(count_rejections, SUPERVISOR, begin, town().now_ms + 1):
+        actual[count.reason.number] += count.payments
+        usual[count.reason.number] += count.usual * 7
+    assert {key: value for key, value in actual.items() if value} == expected
+    assert {key: round(value) for key, value in usual.items() if value} == expected_usual
 
 
-def test_banks_are_compared_over_a_week_at_most(ask: Ask) -> None:
-    with pytest.raises(Refused, match="7 days") as refused:
-        ask(flows, SUPERVISOR, START_MS, START_MS + 7 * 86_400_000 + 1)
-    assert refused.value.reason is RejectReason.BAD_REQUEST
+def test_flows_period_is_limited_to_one_week(ask: RunQuery) -> None:
+    with pytest.raises(Refused, match="7 days") as exc_info:
+        ask(list_bank_flows, SUPERVISOR, START_MS, START_MS + 7 * 86_400_000 + 1)
+    assert exc_info.value.reason is RejectReason.BAD_REQUEST
 
 
-def test_an_accounts_limits_are_as_full_as_the_contracts_say(ask: Ask) -> None:
-    rules = active_rules(record_of(town().genesis.rules), 1)
-    for known in ask(accounts_of, SUPERVISOR, None, None, 200):
-        account = town().ledger.account(known.account)
+def test_limit_usage_matches_ledger(ask: RunQuery) -> None:
+    rules = active_rules(encode_genesis_rules(town().genesis.rules), 1)
+    for listed in ask(list_accounts, SUPERVISOR, None, None, 200):
+        account = town().ledger.account(listed.account)
         assert account is not None
-        for each in ask(usage, SUPERVISOR, known.account):
-            code = each.asset.code
-            left = headroom(rules, account.tier, account.window(code), code, town().now_ms)
-            said = each.used_minor, each.limit_minor, each.cap_minor, each.headroom_minor
-            assert said == (left.sent_minor, left.limit_minor, left.cap_minor, left.headroom_minor)
+        for asset_usage in ask(get_limit_usage, SUPERVISOR, listed.account):
+            code = asset_usage.asset.code
+            expected = compute_headroom(
+                rules, account.tier, account.window(code), code, town().now_ms
+            )
+            actual = (
+                asset_usage.used_minor,
+                asset_usage.limit_minor,
+                asset_usage.cap_minor,
+                asset_usage.headroom_minor,
+            )
+            assert actual == (
+                expected.sent_minor,
+                expected.limit_minor,
+                expected.cap_minor,
+                expected.headroom_minor,
+            )
 
 
-def test_who_is_near_a_limit_is_found_among_millions_by_what_the_rules_said(ask: Ask) -> None:
-    (near,) = [each for each in ask(near_limits, SUPERVISOR) if each.asset.code == "USD"]
+def test_near_limit_accounts_are_visible_to_own_bank(ask: RunQuery) -> None:
+    (near,) = [
+        asset_usage
+        for asset_usage in ask(find_accounts_near_limit, SUPERVISOR)
+        if asset_usage.asset.code == "USD"
+    ]
     assert near.party.participant == ALDER
     assert near.used_minor == 4 * CAP_MINOR - 1_00
-    assert near in ask(near_limits, Viewer("a", participant=ALDER))
-    assert near not in ask(near_limits, Viewer("b", participant=BIRCH))
+    assert near in ask(find_accounts_near_limit, Viewer("a", participant=ALDER))
+    assert near not in ask(find_accounts_near_limit, Viewer("b", participant=BIRCH))
     customer = Viewer("alice", accounts=frozenset({near.party.account}))
-    assert ask(near_limits, customer) == ask(usage, customer, near.party.account) == ()
-
-
-def test_accounts_come_bank_by_bank_in_the_order_in_which_they_were_opened(ask: Ask) -> None:
-    whole = ask(accounts_of, SUPERVISOR, None, None, 200)
-    assert [(each.participant, each.serial) for each in whole] == sorted(
-        (each.participant, each.serial) for each in whole
+    assert (
+        ask(find_accounts_near_limit, customer)
+        == ask(get_limit_usage, customer, near.party.account)
+        == ()
     )
-    assert len(whole) == 4 + 9 + 2
+
+
+def test_accounts_are_paged_by_bank_and_serial(ask: RunQuery) -> None:
+    all_accounts = ask(list_accounts, SUPERVISOR, None, None, 200)
+    assert [(account.participant, account.serial) for account in all_accounts] == sorted(
+        (account.participant, account.serial) for account in all_accounts
+    )
+    assert len(all_accounts) == 4 + 9 + 2
     for limit in (1, 3, 14, 15):
-        after, found = None, []
-        while page := ask(accounts_of, SUPERVISOR, None, after, limit):
+        after, paged = None, []
+        while page := ask(list_accounts, SUPERVISOR, None, after, limit):
             assert len(page) <= limit
-            found += page
+            paged += page
             after = page[-1].account
-        assert tuple(found) == whole
-    own = ask(accounts_of, Viewer("a", participant=ALDER))
-    assert {each.participant for each in own} == {ALDER}
-    assert own == ask(accounts_of, SUPERVISOR, ALDER)
-    assert ask(accounts_of, Viewer("a", participant=ALDER), CENTRAL) == ()
-    assert ask(accounts_of, SUPERVISOR, None, b"\x01" * 20) == ()
+        assert tuple(paged) == all_accounts
+    alder_accounts = ask(list_accounts, Viewer("a", participant=ALDER))
+    assert {account.participant for account in alder_accounts} == {ALDER}
+    assert alder_accounts == ask(list_accounts, SUPERVISOR, ALDER)
+    assert ask(list_accounts, Viewer("a", participant=ALDER), CENTRAL) == ()
+    assert ask(list_accounts, SUPERVISOR, None, b"\x01" * 20) == ()

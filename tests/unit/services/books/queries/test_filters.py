@@ -22,7 +22,7 @@ from tallystick.services.books.view_models import AsOf, Page
         {"other": 0},
     ],
 )
-def test_what_lies_within_the_bounds_is_taken(given: dict[str, Any]) -> None:
+def test_values_within_limits_are_accepted(given: dict[str, Any]) -> None:
     assert PaymentQuery(**given).newest_first
 
 
@@ -36,14 +36,14 @@ def test_what_lies_within_the_bounds_is_taken(given: dict[str, Any]) -> None:
         {"other": b"\x01" * 19},
     ],
 )
-def test_what_lies_beyond_is_refused_with_a_sentence(given: dict[str, Any]) -> None:
-    with pytest.raises(Refused) as refused:
+def test_values_beyond_limits_are_refused_with_message(given: dict[str, Any]) -> None:
+    with pytest.raises(Refused) as exc_info:
         PaymentQuery(**given)
-    assert refused.value.reason is RejectReason.BAD_REQUEST
-    assert refused.value.detail.endswith(".")
+    assert exc_info.value.reason is RejectReason.BAD_REQUEST
+    assert exc_info.value.detail.endswith(".")
 
 
-def test_the_next_question_goes_on_in_the_same_direction() -> None:
+def test_next_query_keeps_direction() -> None:
     page: Page[Any] = Page((), AsOf(9, 0), Place(5, 1))
     assert PaymentQuery().next(page) == PaymentQuery(before=Place(5, 1))
     assert PaymentQuery(newest_first=False).next(page) == PaymentQuery(

@@ -9,76 +9,78 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database import Database
 from tallystick.services.books.queries import (
     PaymentQuery,
-    entries,
+    fetch_statement_totals,
     history,
+    list_entries,
     payer_activity,
-    statement,
 )
-from tallystick.services.books.queries.account_lookup import usage
-from tallystick.services.books.queries.holds import decided, waiting
+from tallystick.services.books.queries.account_lookup import get_limit_usage
+from tallystick.services.books.queries.holds import list_ended_holds, waiting
 from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.point_in_time import as_of
-from tallystick.services.books.queries.turnover import turnover
+from tallystick.services.books.queries.point_in_time import snapshot_as_of
+from tallystick.services.books.queries.turnover import compute_turnover
 from tallystick.services.books.read_snapshot import ReadSnapshot
 from tallystick.services.books.view_models import Case
 from tallystick.services.books.visibility import Viewer
-from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, filled_books
-from tests.books.lively import lively
-from tests.books.waiting import waiting_town
+from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, load_books
+from tests.books.lively import build_statement_scenario
+from tests.books.waiting import build_held_payment_scenario
 
 OFFICER = Viewer("officer", participant=ALDER)
 
 
-async def test_the_list_of_work_has_what_waits_and_the_day_what_was_decided(
+async def test_open_and_decided_holds_are_listed(
     database: Database,
 ) -> None:
-    stage = waiting_town()
-    books = await filled_books(database, stage.town)
+    scenario = build_held_payment_scenario()
+    books = await load_books(database, scenario.town)
     (case,) = (await books.ask(waiting, OFFICER)).cases
-    assert case.digest == stage.began["waits"].digest
+    assert case.digest == scenario.began["waits"].digest
     assert (case.payment.status, case.ended, case.decisions) == (Status.HELD, None, ())
-    assert [each.rule for each in case.payment.findings] == [1, 2, 4]
-    done = await books.ask(decided, OFFICER, 1, len(stage.town.blocks))
+    assert [finding.rule for finding in case.payment.findings] == [1, 2, 4]
+    decided_page = await books.ask(list_ended_holds, OFFICER, 1, len(scenario.town.blocks))
     assert [
-        (each.ended.status if each.ended else None, [ruled.officer.account for ruled in each.decisions])
-        for each in done.cases
+        (ended_case.ended.status if ended_case.ended else None, [decision.officer.account for decision in ended_case.decisions])
+        for ended_case in decided_page.cases
     ] == [
-        (Status.SETTLED, [stage.officer.account]),
-        (Status.REJECTED, [stage.officer.account]),
-        (Status.REJECTED, [stage.alice.account]),
+        (Status.SETTLED, [scenario.officer.account]),
+        (Status.REJECTED, [scenario.officer.account]),
+        (Status.REJECTED, [scenario.alice.account]),
         (Status.EXPIRED, []),
     ]  # fmt: skip
 
 
-async def test_a_past_day_shows_what_waited_then(database: Database) -> None:
-    stage = waiting_town()
-    books = await filled_books(database, stage.town)
-    height = stage.began["released"].height
-    then_ms = stage.town.blocks[height].header.time_ms
+async def test_past_snapshot_shows_holds_open_then(database: Database) -> None:
+    scenario = build_held_payment_scenario()
+    books = await load_books(database, scenario.town)
+    height = scenario.began["released"].height
+    past_ms = scenario.town.blocks[height].header.time_ms
 
-    def waited(look: ReadSnapshot) -> tuple[Case, ...]:
-        return waiting(as_of(look, then_ms), OFFICER).cases
+    def query_past_holds(snapshot: ReadSnapshot) -> tuple[Case, ...]:
+        return waiting(snapshot_as_of(snapshot, past_ms), OFFICER).cases
 
-    found = await books.ask(waited)
-    assert [each.digest for each in found] == [each.digest for each in stage.began.values()]
-    assert all(each.ended is None and each.decisions == () for each in found)
+    cases = await books.ask(query_past_holds)
+    assert [case.digest for case in cases] == [
+        outcome.digest for outcome in scenario.began.values()
+    ]
+    assert all(case.ended is None and case.decisions == () for case in cases)
 
 
-async def test_every_list_says_the_same_of_money_that_waits(database: Database) -> None:
+async def test_history_and_entries_agree_on_held_funds(database: Database) -> None:
     """The payer is debited when the hold starts. When it ends, the money is returned or nothing
     more is debited.
     """
-    stage = waiting_town()
-    books = await filled_books(database, stage.town)
-    alice, all_of_it = stage.alice.account, PaymentQuery(limit=200)
-    own = (await books.ask(history, OFFICER, alice, all_of_it)).lines
-    everybody = (await books.ask(entries, OFFICER, all_of_it)).lines
-    assert tuple(each for each in everybody if each.account == alice) == own
-    for reason in {each.reason for each in own} - {None}:
-        found = await books.ask(history, OFFICER, alice, replace(all_of_it, reason=reason))
-        assert found.lines == tuple(each for each in own if each.reason is reason)
+    scenario = build_held_payment_scenario()
+    books = await load_books(database, scenario.town)
+    alice, query = scenario.alice.account, PaymentQuery(limit=200)
+    alice_lines = (await books.ask(history, OFFICER, alice, query)).lines
+    all_lines = (await books.ask(list_entries, OFFICER, query)).lines
+    assert tuple(entry for entry in all_lines if entry.account == alice) == alice_lines
+    for reason in {entry.reason for entry in alice_lines} - {None}:
+        page = await books.ask(history, OFFICER, alice, replace(query, reason=reason))
+        assert page.lines == tuple(entry for entry in alice_lines if entry.reason is reason)
     balance = 0
-    for line in reversed(own):
+    for line in reversed(alice_lines):
         balance += line.moved_minor
         assert line.balance_minor == balance
 
@@ -92,31 +94,33 @@ async def test_every_list_says_the_same_of_money_that_waits(database: Database) 
         ("payee", 0, False, False),
     ],
 )
-async def test_who_may_know_of_a_case(
+async def test_hold_visibility_depends_on_viewer(
     database: Database, side: str, cases: int, findings: bool, usual: bool
 ) -> None:
-    stage = waiting_town()
-    books = await filled_books(database, stage.town)
+    scenario = build_held_payment_scenario()
+    books = await load_books(database, scenario.town)
     viewer = {
         "supervisor": Viewer("a", everything=True),
-        "payer": Viewer("b", participant=ALDER, accounts=frozenset({stage.alice.account})),
+        "payer": Viewer("b", participant=ALDER, accounts=frozenset({scenario.alice.account})),
         "payee's bank": Viewer("c", participant=BIRCH),
-        "payee": Viewer("d", participant=BIRCH, accounts=frozenset({stage.bob.account})),
+        "payee": Viewer("d", participant=BIRCH, accounts=frozenset({scenario.bob.account})),
     }[side]
-    found = (await books.ask(waiting, viewer)).cases
-    assert len(found) == cases
-    for case in found:
+    visible = (await books.ask(waiting, viewer)).cases
+    assert len(visible) == cases
+    for case in visible:
         assert bool(case.payment.findings) == findings
         assert (case.usual is not None) == usual
         assert case.payment.reason is RejectReason.A_PERSON_DECIDES  # the same for every rule
 
 
-async def test_what_a_payer_usually_does_is_told_beside_the_case(database: Database) -> None:
-    stage = waiting_town()
-    town = stage.town
-    town.seal(*(town.pays(stage.alice, stage.bob, minor) for minor in (1_00, 2_00, 9_00)))
-    town.seal(town.may_wait(stage.alice, stage.bob, CAP_MINOR + 9))
-    books = await filled_books(database, town)
+async def test_hold_includes_payers_usual_activity(database: Database) -> None:
+    scenario = build_held_payment_scenario()
+    ledger = scenario.town
+    ledger.seal(
+        *(ledger.make_transfer(scenario.alice, scenario.bob, minor) for minor in (1_00, 2_00, 9_00))
+    )
+    ledger.seal(ledger.make_holdable_payment(scenario.alice, scenario.bob, CAP_MINOR + 9))
+    books = await load_books(database, ledger)
     *_, case = (await books.ask(waiting, OFFICER)).cases
     usual = case.usual
     assert usual is not None
@@ -125,71 +129,79 @@ async def test_what_a_payer_usually_does_is_told_beside_the_case(database: Datab
     assert usual.largest_minor == CAP_MINOR + 1
 
 
-async def test_what_waits_or_was_let_go_uses_up_no_limit(database: Database) -> None:
-    stage = waiting_town()
-    stage.town.seal(stage.town.pays(stage.alice, stage.bob, 3_00))
-    books = await filled_books(database, stage.town)
-    (dollars,) = await books.ask(usage, OFFICER, stage.alice.account)
-    account = stage.town.ledger.account(stage.alice.account)
+async def test_held_and_released_payments_use_no_limit(database: Database) -> None:
+    scenario = build_held_payment_scenario()
+    scenario.town.seal(scenario.town.make_transfer(scenario.alice, scenario.bob, 3_00))
+    books = await load_books(database, scenario.town)
+    (usd_usage,) = await books.ask(get_limit_usage, OFFICER, scenario.alice.account)
+    account = scenario.town.ledger.account(scenario.alice.account)
     assert account is not None
     window = account.window("USD")
     assert window is not None
-    assert dollars.used_minor == window.current_minor == 3_00
+    assert usd_usage.used_minor == window.current_minor == 3_00
 
 
-async def test_histories_and_streams_tell_each_step_to_whom_it_concerns(database: Database) -> None:
-    stage = waiting_town()
-    books = await filled_books(database, stage.town)
-    payment_id = stage.began["released"].id
-    wanted = PaymentQuery(newest_first=False, id=payment_id)
-    told = {
+async def test_hold_entries_are_visible_per_party(database: Database) -> None:
+    scenario = build_held_payment_scenario()
+    books = await load_books(database, scenario.town)
+    payment_id = scenario.began["released"].id
+    query = PaymentQuery(newest_first=False, id=payment_id)
+    lines_by_holder = {
         holder: [
             (line.status, line.moved_minor)
-            for line in (await books.ask(entries, viewer, wanted)).lines
+            for line in (await books.ask(list_entries, viewer, query)).lines
         ]
         for holder, viewer in {
-            "payer": Viewer("a", participant=ALDER, accounts=frozenset({stage.alice.account})),
-            "payee": Viewer("b", participant=BIRCH, accounts=frozenset({stage.bob.account})),
+            "payer": Viewer("a", participant=ALDER, accounts=frozenset({scenario.alice.account})),
+            "payee": Viewer("b", participant=BIRCH, accounts=frozenset({scenario.bob.account})),
         }.items()
     }
     minor = CAP_MINOR + 1
-    assert told == {
+    assert lines_by_holder == {
         "payer": [(Status.HELD, -minor), (Status.SETTLED, 0)],
         "payee": [(Status.SETTLED, minor)],
     }
 
 
 @pytest.mark.parametrize(("sent", "is_partial"), [(1, False), (2, True)])
-async def test_later_payments_beyond_the_limit_are_marked_as_partial(
+async def test_activity_beyond_limit_is_marked_partial(
     database: Database, monkeypatch: pytest.MonkeyPatch, sent: int, is_partial: bool
 ) -> None:
     monkeypatch.setattr(payer_activity, "SETTLED_MAX", 2)
-    stage = waiting_town()  # its released payment is the first one that counts
-    stage.town.seal(*(stage.town.pays(stage.alice, stage.bob, 1_00) for _ in range(sent)))
-    books = await filled_books(database, stage.town)
+    scenario = build_held_payment_scenario()  # its released payment is the first one that counts
+    scenario.town.seal(
+        *(scenario.town.make_transfer(scenario.alice, scenario.bob, 1_00) for _ in range(sent))
+    )
+    books = await load_books(database, scenario.town)
     (case,) = (await books.ask(waiting, OFFICER)).cases
-    assert [(each.payments, each.is_partial) for each in case.since_held or ()] == [(2, is_partial)]
+    assert [(activity.payments, activity.is_partial) for activity in case.since_held or ()] == [
+        (2, is_partial)
+    ]
 
 
-async def test_turnover_of_any_period_is_what_settled_in_it(database: Database) -> None:
-    story = lively()
-    books, blocks = await filled_books(database, story.town), story.town.blocks
-    alice = story.alice.account
-    own = [(ms, minor) for ms, who, code, minor in story.booked if (who, code) == (alice, "USD")]
+async def test_turnover_equals_settled_amounts_in_period(database: Database) -> None:
+    scenario = build_statement_scenario()
+    books, blocks = await load_books(database, scenario.town), scenario.town.blocks
+    alice = scenario.alice.account
+    bookings = [
+        (ms, minor)
+        for ms, account, code, minor in scenario.bookings
+        if (account, code) == (alice, "USD")
+    ]
 
-    def check(look: ReadSnapshot) -> int:
-        number, changes = require_readable_account(look, OFFICER, alice), 0
+    def check_turnover(snapshot: ReadSnapshot) -> int:
+        account_number, changes = require_readable_account(snapshot, OFFICER, alice), 0
         for first in range(1, len(blocks), 2):
             last = min(first + first % 7, len(blocks))
-            (totals,) = statement(look, OFFICER, alice, first, last, "USD")
-            found = turnover(look, number, totals, first, last)
-            begin, end = (blocks[at - 1].header.time_ms for at in (first, last))
-            moved = [minor for ms, minor in own if begin <= ms <= end]
-            assert found.received_minor == sum(each for each in moved if each > 0)
-            assert found.paid_minor == -sum(each for each in moved if each < 0)
-            net = sum(moved) - found.newly_reserved_minor
+            (totals,) = fetch_statement_totals(snapshot, OFFICER, alice, first, last, "USD")
+            actual = compute_turnover(snapshot, account_number, totals, first, last)
+            begin, end = (blocks[height - 1].header.time_ms for height in (first, last))
+            moved = [minor for ms, minor in bookings if begin <= ms <= end]
+            assert actual.received_minor == sum(amount for amount in moved if amount > 0)
+            assert actual.paid_minor == -sum(amount for amount in moved if amount < 0)
+            net = sum(moved) - actual.newly_reserved_minor
             assert totals.opening_minor + net == totals.closing_minor
-            changes += found.newly_reserved_minor != 0
+            changes += actual.newly_reserved_minor != 0
         return changes
 
-    assert await books.ask(check) > 1
+    assert await books.ask(check_turnover) > 1

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 
 from tallystick.services.books.database import Database
-from tallystick.services.books.queries import alarms, members
+from tallystick.services.books.queries import list_open_alerts, list_validator_statuses
 from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
 from tallystick.services.books.sync.node_monitor import NodeMonitor
 from tallystick.services.books.view_models import AsOf, MemberState
@@ -11,45 +11,50 @@ from tallystick.services.books.visibility import Viewer
 from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.reads.node_reader import NodeStatus
 from tallystick.wallet.transport.responses import StatusAnswer
-from tests.books.ledgers import filled_books, random_town
-from tests.unit.network.proofs.test_statement_verifier import kept
+from tests.books.ledgers import build_random_ledger, load_books
+from tests.unit.network.proofs.test_statement_verifier import get_fixture
 
-BANK = Viewer("a bank", participant=2)
+BANK_VIEWER = Viewer("a bank", participant=2)
 
 
-async def test_members_come_with_the_newest_block_that_each_signed(database: Database) -> None:
+async def test_validators_include_newest_signed_block(database: Database) -> None:
     """Lists the latest epoch's validators. Two of the six have never signed, because four votes
     form a quorum.
     """
-    town = kept().town
-    books = await filled_books(database, town)
-    found = await books.ask(members, BANK)
-    assert [each.id for each in found] == [0, 1, 2, 3, 5, 7]
-    assert {each.bank for each in found} == {"Central Bank", "Alder Bank", "Birch & Sons <Bank>", "Cedar Bank"}  # fmt: skip
-    last = town.blocks[-1].header
-    signed = [each.last_vote for each in found]
-    assert await books.ask(members, Viewer("a", accounts=frozenset({kept().account}))) == ()
-    assert signed == [AsOf(last.height, last.time_ms)] * 4 + [None] * 2
+    town = get_fixture().town
+    books = await load_books(database, town)
+    validators = await books.ask(list_validator_statuses, BANK_VIEWER)
+    assert [validator.id for validator in validators] == [0, 1, 2, 3, 5, 7]
+    assert {validator.bank for validator in validators} == {"Central Bank", "Alder Bank", "Birch & Sons <Bank>", "Cedar Bank"}  # fmt: skip
+    last_header = town.blocks[-1].header
+    last_votes = [validator.last_vote for validator in validators]
+    assert (
+        await books.ask(
+            list_validator_statuses, Viewer("a", accounts=frozenset({get_fixture().account}))
+        )
+        == ()
+    )
+    assert last_votes == [AsOf(last_header.height, last_header.time_ms)] * 4 + [None] * 2
 
 
-async def test_alarms_are_open_until_they_end_and_for_the_supervisor_alone(
+async def test_alerts_stay_open_until_resolved_for_supervisor_only(
     database: Database,
 ) -> None:
-    books = await filled_books(database, random_town(1, blocks=1))
-    for about, now_ms in (("aa", 20), ("bb", 10)):
+    books = await load_books(database, build_random_ledger(1, blocks=1))
+    for subject, now_ms in (("aa", 20), ("bb", 10)):
         await database.write(
-            raise_alert, BooksAlertKind.BALANCE, about, 7, f"{about} differs", now_ms
+            raise_alert, BooksAlertKind.BALANCE, subject, 7, f"{subject} differs", now_ms
         )
     supervisor = Viewer("s", everything=True)
-    assert [each.about for each in await books.ask(alarms, supervisor)] == ["bb", "aa"]
-    assert await books.ask(alarms, BANK) == ()
+    assert [alert.about for alert in await books.ask(list_open_alerts, supervisor)] == ["bb", "aa"]
+    assert await books.ask(list_open_alerts, BANK_VIEWER) == ()
     await database.write(resolve_alert, BooksAlertKind.BALANCE, "bb", 30)
-    (left,) = await books.ask(alarms, supervisor)
-    assert (left.height, left.sentence) == (7, "aa differs")
+    (remaining,) = await books.ask(list_open_alerts, supervisor)
+    assert (remaining.height, remaining.sentence) == (7, "aa differs")
 
 
 @dataclass
-class Told:
+class FakeNodes:
     """Fake nodes that report the given heights. None means no response."""
 
     heights: dict[str, int | None]
@@ -60,40 +65,44 @@ class Told:
         return [
             NodeStatus(name, "", None, Unreachable(f"{name} is away"), None)
             if height is None
-            else NodeStatus(name, "", self._answer(name, height), None, 0)
+            else NodeStatus(name, "", self._build_answer(name, height), None, 0)
             for name, height in self.heights.items()
         ]
 
-    def _answer(self, name: str, height: int) -> StatusAnswer:
+    def _build_answer(self, name: str, height: int) -> StatusAnswer:
         halted = self.halted if name == "node-2" else None
         number, time_ms = self.numbers[name] or 0, 1_000 * height
         return StatusAnswer("town", "", number, "member", "pbft", 0, 0, 0, height, "", "", time_ms, 0, 0, (), halted, True)  # fmt: skip
 
 
-async def test_each_member_says_itself_how_it_is(database: Database) -> None:
-    books = await filled_books(database, random_town(1, blocks=1))
-    unasked = await books.ask(members, BANK)
-    assert {each.state for each in unasked} == {MemberState.UNKNOWN}
+async def test_validator_state_comes_from_its_own_status(database: Database) -> None:
+    books = await load_books(database, build_random_ledger(1, blocks=1))
+    before_poll = await books.ask(list_validator_statuses, BANK_VIEWER)
+    assert {validator.state for validator in before_poll} == {MemberState.UNKNOWN}
     # inferred from their votes
-    assert [each.is_up for each in unasked] == [True, True, True, False]
+    assert [validator.is_up for validator in before_poll] == [True, True, True, False]
 
-    level = {f"node-{each}": 100 - each for each in range(4)}
-    await NodeMonitor(database, Told(dict(level)), lambda: 1_000).round()
-    found = await books.ask(members, BANK)
-    assert {(each.state, each.is_up) for each in found} == {(MemberState.LEVEL, True)}
-    assert [each.behind for each in found] == [0, 1, 2, 3]
+    heights = {f"node-{index}": 100 - index for index in range(4)}
+    await NodeMonitor(database, FakeNodes(dict(heights)), lambda: 1_000).poll_once()
+    validators = await books.ask(list_validator_statuses, BANK_VIEWER)
+    assert {(validator.state, validator.is_up) for validator in validators} == {
+        (MemberState.LEVEL, True)
+    }
+    assert [validator.behind for validator in validators] == [0, 1, 2, 3]
 
-    told = Told({**level, "node-1": None, "node-3": 90}, halted="a rule of its own was broken")
-    await NodeMonitor(database, told, lambda: 6_000).round()
-    first, silent, halted, behind = await books.ask(members, BANK)
-    assert (first.is_up, first.answered_ms) == (True, 6_000)
+    nodes = FakeNodes(
+        {**heights, "node-1": None, "node-3": 90}, halted="a rule of its own was broken"
+    )
+    await NodeMonitor(database, nodes, lambda: 6_000).poll_once()
+    healthy, silent, halted, behind = await books.ask(list_validator_statuses, BANK_VIEWER)
+    assert (healthy.is_up, healthy.answered_ms) == (True, 6_000)
     assert (silent.state, silent.height, silent.answered_ms) == (MemberState.SILENT, 99, 1_000)
     assert silent.sentence == "node-1 is away"
     assert (halted.state, halted.sentence) == (MemberState.HALTED, "a rule of its own was broken")
     assert (behind.state, behind.behind, behind.is_up) == (MemberState.BEHIND, 10, False)
 
-    await NodeMonitor(database, Told({"node-1": 120}), lambda: 9_000).round()
-    found = await books.ask(members, BANK)
+    await NodeMonitor(database, FakeNodes({"node-1": 120}), lambda: 9_000).poll_once()
+    validators = await books.ask(list_validator_statuses, BANK_VIEWER)
     # no longer in network.json
-    assert [each.state for each in found].count(MemberState.UNKNOWN) == 3
-    assert (found[1].state, found[1].sentence) == (MemberState.LEVEL, "")
+    assert [validator.state for validator in validators].count(MemberState.UNKNOWN) == 3
+    assert (validators[1].state, validators[1].sentence) == (MemberState.LEVEL, "")

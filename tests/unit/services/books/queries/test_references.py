@@ -9,38 +9,46 @@ from tallystick.network.proofs.payment_details import id_from_reference, id_from
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.queries import PaymentQuery, entries, history, payment, payments
+from tallystick.services.books.queries import (
+    PaymentQuery,
+    get_payment,
+    history,
+    list_entries,
+    payments,
+)
 from tallystick.services.books.store import payment_references
 from tallystick.services.books.visibility import Viewer
-from tests.books.ledgers import ALDER, BIRCH, Holder, Town
-from tests.unit.services.books.queries.conftest import Ask, Filled
+from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger
+from tests.unit.services.books.queries.conftest import PopulatedBooks, RunQuery
 
 UETR = "7f1c6a04-58c5-4f1d-9d2f-0c8f4a5b6e7d"
 
 
 @cache
-def lived() -> tuple[Town, Holder, Holder]:
-    town = Town()
+def build_scenario() -> tuple[FakeLedger, AccountHolder, AccountHolder]:
+    town = FakeLedger()
     alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.issues(alice, 1_000_00))
+    town.seal(town.make_issue(alice, 1_000_00))
     town.seal(
-        town.pays(alice, bob, 1_00, payment_id=id_from_reference("INV-2025-118")),
-        town.pays(alice, bob, 2_00, payment_id=id_from_uetr(UETR)),
-        town.pays(alice, bob, 3_00, payment_id=b"\x33" * 32),
-        town.pays(alice, bob, 4_00, payment_id=b"\x44" * 32),
-        town.pays(alice, bob, 4_50, payment_id=b"\x66" * 32),
+        town.make_transfer(alice, bob, 1_00, payment_id=id_from_reference("INV-2025-118")),
+        town.make_transfer(alice, bob, 2_00, payment_id=id_from_uetr(UETR)),
+        town.make_transfer(alice, bob, 3_00, payment_id=b"\x33" * 32),
+        town.make_transfer(alice, bob, 4_00, payment_id=b"\x44" * 32),
+        town.make_transfer(alice, bob, 4_50, payment_id=b"\x66" * 32),
     )
-    thief = Holder(alice.account, alice.bank, bob.key)
+    thief = AccountHolder(alice.account, alice.bank, bob.key)
     town.seal(
-        town.pays(alice, bob, 5_00, payment_id=b"\x66" * 32),  # the id is already used
-        town.pays(thief, bob, 6_00, payment_id=b"\x55" * 32),  # not signed with Alice's keys
-        town.pays(bob, alice, 1_00, payment_id=b"\x66" * 32),  # same id, different account
+        town.make_transfer(alice, bob, 5_00, payment_id=b"\x66" * 32),  # the id is already used
+        town.make_transfer(
+            thief, bob, 6_00, payment_id=b"\x55" * 32
+        ),  # not signed with Alice's keys
+        town.make_transfer(bob, alice, 1_00, payment_id=b"\x66" * 32),  # same id, different account
     )
     return town, alice, bob
 
 
-def town() -> Town:
-    return lived()[0]
+def town() -> FakeLedger:
+    return build_scenario()[0]
 
 
 @pytest.mark.parametrize(
@@ -53,50 +61,53 @@ def town() -> Town:
         ("0x" + "44" * 32, 3),
     ],
 )
-def test_the_text_that_the_payer_gave_finds_the_payment(ask: Ask, typed: str, index: int) -> None:
-    _, alice, bob = lived()
+def test_payment_is_found_by_payer_reference(ask: RunQuery, typed: str, index: int) -> None:
+    _, alice, bob = build_scenario()
     for viewer, holder in ((Viewer("a", participant=ALDER), alice), (Viewer("b", participant=BIRCH), bob)):  # fmt: skip
         for page in (
             ask(payments, viewer, PaymentQuery(id=typed)),
             ask(history, viewer, holder.account, PaymentQuery(id=typed)),
-            ask(entries, viewer, PaymentQuery(id=typed)),
+            ask(list_entries, viewer, PaymentQuery(id=typed)),
         ):
             assert [line.place for line in page.lines] == [Place(4, index)]
 
 
-def test_an_account_and_an_id_name_the_payment_that_took_it(ask: Ask) -> None:
-    _, alice, bob = lived()
-    bank = Viewer("a", participant=ALDER)
-    assert ask(payment, bank, (alice.account, b"\x66" * 32)).place == Place(4, 4)
-    assert ask(payment, bank, (bob.account, b"\x66" * 32)).place == Place(5, 2)
-    attempt = ask(payment, bank, (alice.account, b"\x55" * 32))
+def test_account_and_id_find_payment_that_used_id(ask: RunQuery) -> None:
+    _, alice, bob = build_scenario()
+    viewer = Viewer("a", participant=ALDER)
+    assert ask(get_payment, viewer, (alice.account, b"\x66" * 32)).place == Place(4, 4)
+    assert ask(get_payment, viewer, (bob.account, b"\x66" * 32)).place == Place(5, 2)
+    attempt = ask(get_payment, viewer, (alice.account, b"\x55" * 32))
     assert attempt.reason is RejectReason.WRONG_KEYS
-    found = ask(payments, bank, PaymentQuery(id="66" * 32)).lines
-    assert [each.place for each in found] == [Place(5, 2), Place(5, 0), Place(4, 4)]
+    lines = ask(payments, viewer, PaymentQuery(id="66" * 32)).lines
+    assert [line.place for line in lines] == [Place(5, 2), Place(5, 0), Place(4, 4)]
 
 
-def test_what_looks_like_an_id_and_is_none_says_so(ask: Ask) -> None:
-    with pytest.raises(Refused) as refused:
+def test_malformed_id_is_refused_with_its_length(ask: RunQuery) -> None:
+    with pytest.raises(Refused) as raised:
         ask(payments, Viewer("", everything=True), PaymentQuery(id="33" * 31))
-    assert refused.value.reason is RejectReason.BAD_FIELD
-    assert "62" in refused.value.detail
+    assert raised.value.reason is RejectReason.BAD_FIELD
+    assert "62" in raised.value.detail
     assert not ask(payments, Viewer("", everything=True), PaymentQuery(id="rent for May")).lines
 
 
-def test_the_banks_own_reference_is_for_the_payers_side_alone(filled: Filled) -> None:
-    _, alice, bob = lived()
+def test_bank_reference_is_visible_only_to_payer_side(filled: PopulatedBooks) -> None:
+    _, alice, bob = build_scenario()
 
-    def noted(connection: Connection) -> None:
+    def store_reference(connection: Connection) -> None:
         payment_references.store_references(
             connection, filled.books.keys, [((alice.account, b"\x33" * 32), "Rent for May")], 1
         )
 
-    filled.write(noted)
-    knows = [Viewer("a", participant=ALDER), Viewer("a", accounts=frozenset({alice.account}))]
-    others = [Viewer("s", everything=True), Viewer("b", participant=BIRCH), Viewer("b", accounts=frozenset({bob.account}))]  # fmt: skip
-    for viewer in knows + others:
-        shown = "Rent for May" if viewer in knows else None
-        assert filled.ask(payment, viewer, Place(4, 2)).reference == shown
-        found = filled.ask(payments, viewer, PaymentQuery(id="rent  for MAY")).lines
-        assert [each.place for each in found] == ([Place(4, 2)] if viewer in knows else [])
-        assert {each.reference for each in filled.ask(entries, viewer, PaymentQuery()).lines} == {None, shown}  # fmt: skip
+    filled.write(store_reference)
+    payer_viewers = [
+        Viewer("a", participant=ALDER),
+        Viewer("a", accounts=frozenset({alice.account})),
+    ]
+    other_viewers = [Viewer("s", everything=True), Viewer("b", participant=BIRCH), Viewer("b", accounts=frozenset({bob.account}))]  # fmt: skip
+    for viewer in payer_viewers + other_viewers:
+        expected_reference = "Rent for May" if viewer in payer_viewers else None
+        assert filled.ask(get_payment, viewer, Place(4, 2)).reference == expected_reference
+        lines = filled.ask(payments, viewer, PaymentQuery(id="rent  for MAY")).lines
+        assert [line.place for line in lines] == ([Place(4, 2)] if viewer in payer_viewers else [])
+        assert {line.reference for line in filled.ask(list_entries, viewer, PaymentQuery()).lines} == {None, expected_reference}  # fmt: skip

@@ -3,16 +3,16 @@
 import pytest
 
 from tallystick.contracts.aml.rule_outcome import MISSING_VERSION
-from tallystick.contracts.aml.rules.per_payment import R01, PaymentCap, payment_cap
-from tallystick.contracts.aml.rules.rolling_total import R04, RollingTotal, rolling_total
+from tallystick.contracts.aml.rules.per_payment import R01, PaymentCap, check_payment_cap
+from tallystick.contracts.aml.rules.rolling_total import R04, RollingTotal, check_rolling_total
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.queries import rejection_advice
 from tallystick.services.books.queries.rejection_advice import (
     Advice,
-    advice_for,
     describe_finding,
-    money,
+    format_money,
+    get_rejection_advice,
     most_severe_finding,
 )
 from tallystick.services.books.view_models import Asset
@@ -21,51 +21,53 @@ USD, YEN = Asset("USD", 2), Asset("JPY", 0)
 
 
 @pytest.mark.parametrize("reason", [each for each in RejectReason if each.on_ledger])
-def test_every_reason_of_the_ledger_has_words_of_its_own(reason: RejectReason) -> None:
-    advice = advice_for(reason, Status.REJECTED)
+def test_every_ledger_reason_has_specific_advice(reason: RejectReason) -> None:
+    advice = get_rejection_advice(reason, Status.REJECTED)
     assert not advice.do.startswith("Correct the problem")  # the fallback for unknown reasons
     assert advice.do.endswith(".")
     assert not advice.title.endswith(".")
     assert reason.code not in advice.title + advice.do
 
 
-def test_no_word_tells_how_to_get_around_a_limit() -> None:
-    said = " ".join(
-        advice_for(reason, Status.REJECTED).do.lower()
+def test_advice_never_suggests_evading_limit() -> None:
+    advice_text = " ".join(
+        get_rejection_advice(reason, Status.REJECTED).do.lower()
         for reason in (RejectReason.CAP_PER_PAYMENT, RejectReason.ROLLING_TOTAL)
     )
-    assert not any(word in said for word in ("split", "parts", "smaller", "another account"))
+    assert not any(word in advice_text for word in ("split", "parts", "smaller", "another account"))
 
 
-def test_who_may_not_know_the_reason_hears_whom_to_ask() -> None:
-    assert advice_for(None, Status.REJECTED) == Advice(
+def test_hidden_reason_advises_contacting_bank() -> None:
+    assert get_rejection_advice(None, Status.REJECTED) == Advice(
         "The payment did not settle", "No money was moved. Contact your bank for details."
     )
 
 
-def test_what_waits_is_not_called_refused() -> None:
-    waits = advice_for(RejectReason.INSUFFICIENT_FUNDS, Status.QUEUED)
-    assert waits.title == "Waiting for funds"
-    assert advice_for(RejectReason.ROLLING_TOTAL, Status.HELD).title == "Waiting for review"
-
-
-def test_what_the_rules_found_is_a_sentence_with_its_numbers() -> None:
-    total = rolling_total(RollingTotal(1, 10_000_00), 500_00, 9_800_00)
+def test_waiting_payment_is_not_called_refused() -> None:
+    queued_advice = get_rejection_advice(RejectReason.INSUFFICIENT_FUNDS, Status.QUEUED)
+    assert queued_advice.title == "Waiting for funds"
     assert (
-        describe_finding(total, USD, 500_00)
+        get_rejection_advice(RejectReason.ROLLING_TOTAL, Status.HELD).title == "Waiting for review"
+    )
+
+
+def test_finding_description_includes_amounts() -> None:
+    total_finding = check_rolling_total(RollingTotal(1, 10_000_00), 500_00, 9_800_00)
+    assert (
+        describe_finding(total_finding, USD, 500_00)
         == "9,800.00 of 10,000.00 USD used in 24 hours; this payment needs 500.00."
     )
-    cap = payment_cap(PaymentCap(1, 5_000), 7_000)
+    cap_finding = check_payment_cap(PaymentCap(1, 5_000), 7_000)
     assert (
-        describe_finding(cap, YEN, 7_000)
+        describe_finding(cap_finding, YEN, 7_000)
         == "The per-payment limit is 5,000 JPY; this payment is 7,000."
     )
-    assert most_severe_finding((total, cap)) is cap
-    missing = describe_finding(payment_cap(None, 7_000), YEN, 7_000)
-    assert missing.startswith("No JPY limit is set")
+    assert most_severe_finding((total_finding, cap_finding)) is cap_finding
+    missing_description = describe_finding(check_payment_cap(None, 7_000), YEN, 7_000)
+    assert missing_description.startswith("No JPY limit is set")
 
 
-def test_the_rules_numbers_are_those_of_the_contracts() -> None:
+def test_rule_numbers_match_contracts() -> None:
     assert (
         rejection_advice.PER_PAYMENT_RULE,
         rejection_advice.ROLLING_TOTAL_RULE,
@@ -77,8 +79,8 @@ def test_the_rules_numbers_are_those_of_the_contracts() -> None:
     )
 
 
-def test_amounts_are_written_with_all_their_decimals() -> None:
-    assert [money(minor, 2) for minor in (0, 5, -1_250_75, 2**63 - 1)] == [
+def test_amounts_are_formatted_with_all_decimals() -> None:
+    assert [format_money(minor, 2) for minor in (0, 5, -1_250_75, 2**63 - 1)] == [
         "0.00",
         "0.05",
         "−1,250.75",

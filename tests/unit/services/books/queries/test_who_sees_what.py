@@ -15,47 +15,59 @@ from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.queries import (
     PaymentQuery,
-    accounts_of,
-    alarms,
-    balances,
-    curve,
-    entries,
-    flows,
+    count_rejections,
+    fetch_balance_curve,
+    fetch_statement_totals,
+    find_accounts_near_limit,
+    get_limit_usage,
+    get_payment,
     history,
-    near_limits,
-    payment,
+    list_accounts,
+    list_bank_flows,
+    list_entries,
+    list_open_alerts,
+    list_throughput,
     payments,
-    rejection_counts,
-    statement,
-    throughput,
-    usage,
+    read_balances,
 )
 from tallystick.services.books.visibility import (
-    RULED,
+    AML_REJECTION_REASONS,
     VISIBLE_DETAILS,
     PaymentDetail,
     Viewer,
     ViewerSide,
 )
-from tests.books.keys import new_vault
-from tests.books.ledgers import ALDER, BIRCH, CEDAR, START_MS, Everyday, Holder, Town, everyday
-from tests.unit.services.books.queries.conftest import Ask, Filled
+from tests.books.keys import create_vault
+from tests.books.ledgers import (
+    ALDER,
+    BIRCH,
+    CEDAR,
+    START_MS,
+    AccountHolder,
+    EverydayScenario,
+    FakeLedger,
+    build_everyday_scenario,
+)
+from tests.unit.services.books.queries.conftest import PopulatedBooks, RunQuery
 
 
 @cache
-def play() -> Everyday:
-    return everyday()
+def build_scenario() -> EverydayScenario:
+    return build_everyday_scenario()
 
 
-def town() -> Town:
-    return play().town
+def town() -> FakeLedger:
+    return build_scenario().town
 
 
-def viewers() -> dict[str, Viewer]:
+def build_viewers() -> dict[str, Viewer]:
     """Return every kind of viewer. Alice (Alder Bank) pays Bob (Birch & Sons); Carol and Cedar Bank
     are not involved.
     """
-    alice, bob, carol = (each.account for each in (play().alice, play().bob, play().carol))
+    alice, bob, carol = (
+        holder.account
+        for holder in (build_scenario().alice, build_scenario().bob, build_scenario().carol)
+    )
     return {
         "supervisor": Viewer("s", everything=True),
         "payer's bank": Viewer("a", participant=ALDER),
@@ -71,177 +83,190 @@ def viewers() -> dict[str, Viewer]:
     }
 
 
-KINDS = tuple(viewers())
+VIEWER_KINDS = tuple(build_viewers())
 
 
-def test_the_table_says_what_the_issue_and_the_law_ask_for() -> None:
-    unsettled = {
-        side for side, shown in VISIBLE_DETAILS.items() if PaymentDetail.UNSETTLED in shown
+def test_visibility_table_matches_requirements() -> None:
+    unsettled_sides = {
+        side for side, details in VISIBLE_DETAILS.items() if PaymentDetail.UNSETTLED in details
     }
-    why = {
+    reason_sides = {
         side
-        for side, shown in VISIBLE_DETAILS.items()
-        if shown & {PaymentDetail.RULED, PaymentDetail.FINDINGS}
+        for side, details in VISIBLE_DETAILS.items()
+        if details & {PaymentDetail.RULED, PaymentDetail.FINDINGS}
     }
-    assert unsettled == {ViewerSide.SUPERVISOR, ViewerSide.PAYER_BANK, ViewerSide.PAYER}
-    assert why == {ViewerSide.SUPERVISOR, ViewerSide.PAYER_BANK}
-    receipts = {side for side, shown in VISIBLE_DETAILS.items() if PaymentDetail.RECEIPT in shown}
-    assert receipts == {ViewerSide.SUPERVISOR, ViewerSide.PAYER_BANK, ViewerSide.PAYEE_BANK}
+    assert unsettled_sides == {ViewerSide.SUPERVISOR, ViewerSide.PAYER_BANK, ViewerSide.PAYER}
+    assert reason_sides == {ViewerSide.SUPERVISOR, ViewerSide.PAYER_BANK}
+    receipt_sides = {
+        side for side, details in VISIBLE_DETAILS.items() if PaymentDetail.RECEIPT in details
+    }
+    assert receipt_sides == {ViewerSide.SUPERVISOR, ViewerSide.PAYER_BANK, ViewerSide.PAYEE_BANK}
     assert not VISIBLE_DETAILS[ViewerSide.NOBODY]
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_questions_about_an_account_are_for_those_whose_it_is(ask: Ask, kind: str) -> None:
-    viewer, account = viewers()[kind], play().alice.account
+@pytest.mark.parametrize("kind", VIEWER_KINDS)
+def test_account_queries_are_limited_to_owners_and_supervisor(ask: RunQuery, kind: str) -> None:
+    viewer, account = build_viewers()[kind], build_scenario().alice.account
     end_ms = town().now_ms + 1
-    questions: list[tuple[Callable[..., Any], tuple[Any, ...]]] = [
-        (balances, ()),
+    query_cases: list[tuple[Callable[..., Any], tuple[Any, ...]]] = [
+        (read_balances, ()),
         (history, (PaymentQuery(),)),
-        (statement, (1, 5)),
-        (curve, ("USD", START_MS, end_ms)),
-        (usage, ()),
+        (fetch_statement_totals, (1, 5)),
+        (fetch_balance_curve, ("USD", START_MS, end_ms)),
+        (get_limit_usage, ()),
     ]
-    may = kind in {"supervisor", "payer's bank", "payer", "a bank's token for one account"}
-    for question, more in questions:
-        if may:
+    is_allowed = kind in {"supervisor", "payer's bank", "payer", "a bank's token for one account"}
+    for query_function, args in query_cases:
+        if is_allowed:
             # Customers cannot see AML usage, even for their own account.
-            said = bool(ask(question, viewer, account, *more))
-            assert said == (question is not usage or not viewer.is_customer)
+            has_result = bool(ask(query_function, viewer, account, *args))
+            assert has_result == (query_function is not get_limit_usage or not viewer.is_customer)
             continue
-        for asked in (account, b"\x77" * 20):  # whether or not the account exists
-            with pytest.raises(Refused) as refused:
-                ask(question, viewer, asked, *more)
-            assert refused.value.reason is RejectReason.FOREIGN_ACCOUNT
+        for queried_account in (account, b"\x77" * 20):  # whether or not the account exists
+            with pytest.raises(Refused) as raised:
+                ask(query_function, viewer, queried_account, *args)
+            assert raised.value.reason is RejectReason.FOREIGN_ACCOUNT
 
 
 @pytest.mark.control(
     "GDPR 25(2)", "each viewer sees only the fields that the visibility table allows"
 )
-@pytest.mark.parametrize("kind", KINDS)
-def test_every_payment_shows_each_viewer_what_the_table_says(ask: Ask, kind: str) -> None:
-    viewer = viewers()[kind]
-    listed = {each.place: each for each in ask(payments, viewer, PaymentQuery(limit=200)).lines}
-    seen = set()
+@pytest.mark.parametrize("kind", VIEWER_KINDS)
+def test_each_viewer_sees_payment_details_per_visibility_table(ask: RunQuery, kind: str) -> None:
+    viewer = build_viewers()[kind]
+    listed = {line.place: line for line in ask(payments, viewer, PaymentQuery(limit=200)).lines}
+    visible_places = set()
     for block in town().blocks:
         for leaf in block.outcomes:
             outcome = OUTCOME.decode(leaf)
             place = Place(outcome.height, outcome.index)
-            whole = ask(payment, viewers()["supervisor"], place)
-            payee = whole.payee
+            full_view = ask(get_payment, build_viewers()["supervisor"], place)
+            payee = full_view.payee
             side = viewer.side(
-                whole.payer.account,
-                whole.payer.participant,
+                full_view.payer.account,
+                full_view.payer.participant,
                 payee and payee.account,
                 payee and payee.participant,
             )
-            shown = VISIBLE_DETAILS[side]
+            details = VISIBLE_DETAILS[side]
             if (
                 PaymentDetail.SETTLED
                 if outcome.status == Status.SETTLED
                 else PaymentDetail.UNSETTLED
-            ) not in shown:
-                with pytest.raises(Refused) as refused:
-                    ask(payment, viewer, place)
-                assert refused.value.reason is RejectReason.NOT_FOUND
+            ) not in details:
+                with pytest.raises(Refused) as raised:
+                    ask(get_payment, viewer, place)
+                assert raised.value.reason is RejectReason.NOT_FOUND
                 continue
-            found = ask(payment, viewer, place)
-            seen.add(place)
+            viewer_view = ask(get_payment, viewer, place)
+            visible_places.add(place)
             reason = BY_NUMBER.get(outcome.reason)
-            assert found.reason == (
-                None if reason in RULED and PaymentDetail.RULED not in shown else reason
+            assert viewer_view.reason == (
+                None
+                if reason in AML_REJECTION_REASONS and PaymentDetail.RULED not in details
+                else reason
             )
-            assert found.findings == (whole.findings if PaymentDetail.FINDINGS in shown else ())
-            assert listed.get(place, found) == found
+            assert viewer_view.findings == (
+                full_view.findings if PaymentDetail.FINDINGS in details else ()
+            )
+            assert listed.get(place, viewer_view) == viewer_view
     # An account's token lists only transactions with an amount. The account's opening is listed
     # under the bank.
     assert {place for place in listed if listed[place].asset} == {
-        place for place in seen if ask(payment, viewer, place).asset
+        place for place in visible_places if ask(get_payment, viewer, place).asset
     }
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_a_search_by_reason_finds_no_more_than_the_answers_say(ask: Ask, kind: str) -> None:
-    viewer = viewers()[kind]
-    for question in (payments, entries):
-        everything = ask(question, viewer, PaymentQuery(limit=200)).lines
+@pytest.mark.parametrize("kind", VIEWER_KINDS)
+def test_search_by_reason_reveals_only_visible_reasons(ask: RunQuery, kind: str) -> None:
+    viewer = build_viewers()[kind]
+    for query_function in (payments, list_entries):
+        all_lines = ask(query_function, viewer, PaymentQuery(limit=200)).lines
         for reason in RejectReason:
             if reason.on_ledger:
-                found = ask(question, viewer, PaymentQuery(limit=200, reason=reason))
-                assert found.lines == tuple(each for each in everything if each.reason is reason)
-                assert found.searched_to is None
+                page = ask(query_function, viewer, PaymentQuery(limit=200, reason=reason))
+                assert page.lines == tuple(line for line in all_lines if line.reason is reason)
+                assert page.searched_to is None
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_by_id_a_stranger_hears_the_same_of_a_used_and_of_an_unused_one(
-    ask: Ask, kind: str
-) -> None:
-    viewer, alice = viewers()[kind], play().alice.account
-    whole = ask(payment, viewers()["supervisor"], Place(*play().places["ROLLING_TOTAL"]))
-    said = []
-    for id_ in (whole.id, bytes(32)):
+@pytest.mark.parametrize("kind", VIEWER_KINDS)
+def test_used_and_unused_ids_look_identical_to_outsider(ask: RunQuery, kind: str) -> None:
+    viewer, alice = build_viewers()[kind], build_scenario().alice.account
+    full_view = ask(
+        get_payment, build_viewers()["supervisor"], Place(*build_scenario().places["ROLLING_TOTAL"])
+    )
+    results = []
+    for payment_id in (full_view.id, bytes(32)):
         try:
-            said.append(ask(payment, viewer, (alice, id_)).place)
-        except Refused as refused:
-            said.append(refused.reason)
+            results.append(ask(get_payment, viewer, (alice, payment_id)).place)
+        except Refused as error:
+            results.append(error.reason)
     if viewer.owns(alice, ALDER):
-        assert said == [whole.place, RejectReason.NOT_FOUND]
+        assert results == [full_view.place, RejectReason.NOT_FOUND]
     else:
-        assert said == [RejectReason.FOREIGN_ACCOUNT] * 2
+        assert results == [RejectReason.FOREIGN_ACCOUNT] * 2
 
 
-@pytest.mark.parametrize("kind", KINDS)
-def test_sums_over_banks_are_for_supervisors_and_for_each_bank_its_own(ask: Ask, kind: str) -> None:
-    viewer, period = viewers()[kind], (START_MS, town().now_ms + 1)
+@pytest.mark.parametrize("kind", VIEWER_KINDS)
+def test_bank_totals_are_limited_to_supervisor_and_own_bank(ask: RunQuery, kind: str) -> None:
+    viewer, period = build_viewers()[kind], (START_MS, town().now_ms + 1)
     bank = {"payer's bank": ALDER, "payee's bank": BIRCH, "a stranger's bank": CEDAR}.get(kind)
-    named = {flow.participant for flow in ask(flows, viewer, *period)}
-    assert named >= {ALDER, BIRCH} if kind == "supervisor" else named <= {bank}
-    assert bool(ask(throughput, viewer, "USD", *period)) == (kind in {"supervisor", "payer's bank", "payee's bank"})  # fmt: skip
-    why = {each.reason for each in ask(rejection_counts, viewer, *period)}
-    assert (RejectReason.ROLLING_TOTAL in why) == (kind in {"supervisor", "payer's bank"})
-    assert ask(alarms, viewer) == ()
-    owners = {each.account for each in ask(accounts_of, viewer)}
-    assert all(viewer.owns(each, bank) for each in owners)
-    assert {each.party.account for each in ask(near_limits, viewer)} <= owners
+    listed_banks = {flow.participant for flow in ask(list_bank_flows, viewer, *period)}
+    assert listed_banks >= {ALDER, BIRCH} if kind == "supervisor" else listed_banks <= {bank}
+    assert bool(ask(list_throughput, viewer, "USD", *period)) == (kind in {"supervisor", "payer's bank", "payee's bank"})  # fmt: skip
+    reasons = {item.reason for item in ask(count_rejections, viewer, *period)}
+    assert (RejectReason.ROLLING_TOTAL in reasons) == (kind in {"supervisor", "payer's bank"})
+    assert ask(list_open_alerts, viewer) == ()
+    owned_accounts = {item.account for item in ask(list_accounts, viewer)}
+    assert all(viewer.owns(account_id, bank) for account_id in owned_accounts)
+    assert {item.party.account for item in ask(find_accounts_near_limit, viewer)} <= owned_accounts
 
 
 @pytest.mark.control(
     "AML tipping off", "the payee and the payee's bank cannot see a rejected payment"
 )
-def test_a_payee_and_his_bank_hear_nothing_that_a_refused_payment_could_change(
+def test_rejected_payments_change_nothing_visible_to_payee_side(
     tmp_path: Any,
 ) -> None:
     """Two ledgers that differ only in rejected payments give the payee's side identical results."""
-    said = []
-    for refused in (False, True):
-        lived = Town()
-        alice, bob = lived.open(ALDER), lived.open(BIRCH)
-        lived.seal(lived.issues(alice, 30_000_00))
+    results = []
+    for has_rejections in (False, True):
+        scenario = FakeLedger()
+        alice, bob = scenario.open(ALDER), scenario.open(BIRCH)
+        scenario.seal(scenario.make_issue(alice, 30_000_00))
         for number in range(4):
-            good = lived.pays(alice, bob, 1_00, payment_id=bytes([number]) * 32)
-            bad = [lived.pays(alice, bob, 6_000_00), lived.pays(alice, bob, 1_00, "XYZ")]
-            lived.seal(good, *(bad if refused else ()))
-        folder = tmp_path / str(refused)
-        folder.mkdir()
-        filled = Filled(lived, f"sqlite:///{folder / 'books.sqlite'}", new_vault(folder))
-        said.append([_hears(filled.ask, viewer, bob) for viewer in _of(bob)])
+            valid_payment = scenario.make_transfer(
+                alice, bob, 1_00, payment_id=bytes([number]) * 32
+            )
+            invalid_payments = [
+                scenario.make_transfer(alice, bob, 6_000_00),
+                scenario.make_transfer(alice, bob, 1_00, "XYZ"),
+            ]
+            scenario.seal(valid_payment, *(invalid_payments if has_rejections else ()))
+        directory = tmp_path / str(has_rejections)
+        directory.mkdir()
+        filled = PopulatedBooks(
+            scenario, f"sqlite:///{directory / 'books.sqlite'}", create_vault(directory)
+        )
+        results.append([_collect_results(filled.ask, viewer, bob) for viewer in _make_viewers(bob)])
         filled.close()
-    assert said[0] == said[1]
+    assert results[0] == results[1]
 
 
-def _of(holder: Holder) -> tuple[Viewer, Viewer]:
+def _make_viewers(holder: AccountHolder) -> tuple[Viewer, Viewer]:
     return Viewer("", participant=holder.bank), Viewer("", accounts=frozenset({holder.account}))
 
 
-def _hears(ask: Ask, viewer: Viewer, bob: Holder) -> list[Any]:
-    period, wanted = (START_MS, START_MS + 86_400_000), PaymentQuery()
+def _collect_results(ask: RunQuery, viewer: Viewer, bob: AccountHolder) -> list[Any]:
+    period, query = (START_MS, START_MS + 86_400_000), PaymentQuery()
     return [
-        ask(history, viewer, bob.account, wanted),
-        ask(balances, viewer, bob.account),
-        ask(payments, viewer, wanted),
-        ask(payments, viewer, replace(wanted, status=Status.REJECTED)),
-        ask(payments, viewer, replace(wanted, other=int(ALDER))),
-        ask(entries, viewer, wanted),
-        ask(flows, viewer, *period),
-        ask(rejection_counts, viewer, *period),
-        ask(throughput, viewer, "USD", *period),
+        ask(history, viewer, bob.account, query),
+        ask(read_balances, viewer, bob.account),
+        ask(payments, viewer, query),
+        ask(payments, viewer, replace(query, status=Status.REJECTED)),
+        ask(payments, viewer, replace(query, other=int(ALDER))),
+        ask(list_entries, viewer, query),
+        ask(list_bank_flows, viewer, *period),
+        ask(count_rejections, viewer, *period),
+        ask(list_throughput, viewer, "USD", *period),
     ]

@@ -1,7 +1,7 @@
 """A shard answers its banks as full books do, and refuses everyone else by naming their instance.
 
 The requests are derived from the route tables, so a new route or page is compared without a change
-here. One that needs a new kind of parameter fails until `_values` has it.
+here. One that needs a new kind of parameter fails until `_list_path_values` has it.
 """
 
 import json
@@ -14,15 +14,15 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tallystick.network.ethereum.erc20 import Assets
-from tallystick.network.proofs.receipts import INTERIM, OUTCOME
+from tallystick.network.ethereum.erc20 import AssetRegistry
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions.codec import decode_canonical, encode
 from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.server.http.route import Route
-from tallystick.services.books.api.events import events_after
+from tallystick.services.books.api.events import read_events_after
 from tallystick.services.books.api.routes import ROUTES
-from tallystick.services.books.api.shard_routing import SAME_ON_EVERY_SHARD
+from tallystick.services.books.api.shard_routing import SHARD_INDEPENDENT_PATHS
 from tallystick.services.books.api.webhook_events import LedgerEvents
 from tallystick.services.books.cursor import Place
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
@@ -30,96 +30,132 @@ from tallystick.services.books.network_check import WrongShard
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.routes import _AUTHENTICATED_PAGES
 from tallystick.services.books.webhooks.subscriptions import Webhook
-from tallystick.services.fraud.payment_source import payers, payments_after
+from tallystick.services.fraud.payment_source import fetch_payers, fetch_payments_after
 from tallystick.services.relay import event_reader
 from tests.books import settlement
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
-from tests.books.shards import GROUPS, mixed_town, network_of
-from tests.books.visitor import PagesStage, Visitor
+from tests.books.shards import SHARD_BANKS, make_sharded_network_file, shared_mixed_scenario
+from tests.books.visitor import PageClient, PagesHarness
 
-Stages = dict[str, PagesStage]
-STAFF: Final = "read:own submit compliance"
-SHARD_OF: Final = {bank: name for name, banks in GROUPS.items() for bank in banks}
-GUARDED: Final = [r for r in ROUTES if r.scopes is not None and r.path not in SAME_ON_EVERY_SHARD]
-BANKS: Final = [ALDER, *(pytest.param(b, marks=pytest.mark.slow) for b in SHARD_OF if b != ALDER)]
+Harnesses = dict[str, PagesHarness]
+STAFF_SCOPES: Final = "read:own submit compliance"
+SHARD_BY_BANK: Final = {bank: name for name, banks in SHARD_BANKS.items() for bank in banks}
+GUARDED_ROUTES: Final = [
+    r for r in ROUTES if r.scopes is not None and r.path not in SHARD_INDEPENDENT_PATHS
+]
+BANKS: Final = [
+    ALDER,
+    *(pytest.param(b, marks=pytest.mark.slow) for b in SHARD_BY_BANK if b != ALDER),
+]
 
 
 @pytest.fixture(scope="module")
-def stages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stages]:
-    made = mixed_town()
+def harnesses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Harnesses]:
+    scenario = shared_mixed_scenario()
     with ExitStack() as stack:
-        found = {}
-        for name, banks in {"full": (), **GROUPS}.items():
-            stage = PagesStage(
-                tmp_path_factory.mktemp(name), made.town, banks=tuple(map(str, banks))
+        harness_by_name = {}
+        for name, banks in {"full": (), **SHARD_BANKS}.items():
+            harness = PagesHarness(
+                tmp_path_factory.mktemp(name), scenario.town, banks=tuple(map(str, banks))
             )
-            stage.books.network = network_of(made)
-            found[name] = stack.enter_context(stage)
-        yield found
+            harness.books.network = make_sharded_network_file(scenario)
+            harness_by_name[name] = stack.enter_context(harness)
+        yield harness_by_name
 
 
-def _outcomes() -> list[Any]:
-    return [OUTCOME.decode(leaf) for block in mixed_town().town.blocks for leaf in block.outcomes]
-
-
-def _holders() -> list[Any]:
-    made = mixed_town()
+def _list_outcomes() -> list[Any]:
     return [
-        made.alice,
-        made.shop,
-        made.carol,
-        made.people[-3],
-        made.alder,
-        made.birch,
-        made.central,
+        OUTCOME.decode(leaf)
+        for block in shared_mixed_scenario().town.blocks
+        for leaf in block.outcomes
     ]
 
 
-def _values(path: str) -> list[dict[str, str]]:
+def _list_holders() -> list[Any]:
+    scenario = shared_mixed_scenario()
+    return [
+        scenario.alice,
+        scenario.shop,
+        scenario.carol,
+        scenario.people[-3],
+        scenario.alder,
+        scenario.birch,
+        scenario.central,
+    ]
+
+
+def _list_path_values(path: str) -> list[dict[str, str]]:
     """Return the values to try for the parameters of a path."""
-    made, outcomes = mixed_town(), _outcomes()
+    scenario, outcomes = shared_mixed_scenario(), _list_outcomes()
     if "{id}" in path:
-        return [{"account": each.account.hex(), "id": each.id.hex()} for each in outcomes[::4]]
-    named = [made.places[name] for name in ("split", "captured", "matched", "seized", "ab_netted")]
-    places = [f"{each.height}-{each.index}" for each in outcomes[1::5]]
-    known = {
-        "account": [each.account.hex() for each in _holders()],
-        "place": [*map(str, named), *([] if "{account}" in path else places)],
-        "digest": [each.digest.hex() for each in outcomes if each.status in INTERIM][::2],
+        return [
+            {"account": outcome.account.hex(), "id": outcome.id.hex()} for outcome in outcomes[::4]
+        ]
+    named_places = [
+        scenario.places[name] for name in ("split", "captured", "matched", "seized", "ab_netted")
+    ]
+    places = [f"{outcome.height}-{outcome.index}" for outcome in outcomes[1::5]]
+    values_by_parameter = {
+        "account": [holder.account.hex() for holder in _list_holders()],
+        "place": [*map(str, named_places), *([] if "{account}" in path else places)],
+        "digest": [
+            outcome.digest.hex() for outcome in outcomes if outcome.status in INTERIM_STATUSES
+        ][::2],
         "commitment": [settlement.REQUEST.hex()],
         "number": ["1"],
         "table": ["alerts"],
         "payee": ["0" * 32],
     }
     names = re.findall(r"{(\w+)}", path)
-    return [dict(zip(names, each, strict=True)) for each in product(*(known[n] for n in names))]
+    return [
+        dict(zip(names, combination, strict=True))
+        for combination in product(*(values_by_parameter[parameter] for parameter in names))
+    ]
 
 
-def _queries(route: Route) -> list[dict[str, str]]:
-    names, accounts = dict(route.query), [each.account.hex() for each in _holders()]
+def _list_queries(route: Route) -> list[dict[str, str]]:
+    names, accounts = dict(route.query), [holder.account.hex() for holder in _list_holders()]
     base = {"asset": "USD"} if route.path in ("/v1/queue", "/v1/liquidity") else {}
     if route.path.startswith("/v1/case-exports"):
         base["format"] = "csv"  # a workbook contains the second in which it was written
-    tried = {
+    candidates = {
         "other": [str(BIRCH), *accounts] if route.path == "/v1/payments" else accounts[1:2],
         "account": accounts[:3],
         "status": ["rejected"],
         "since": ["2026-01-01"],
     }
     base |= {"limit": "100"} if "limit" in names else {}
-    return [base, *(base | {n: v} for n, values in tried.items() if n in names for v in values)]
+    return [
+        base,
+        *(
+            base | {name: value}
+            for name, values in candidates.items()
+            if name in names
+            for value in values
+        ),
+    ]
 
 
-def _body(route: Route, bank: int) -> bytes | None:
-    made = mixed_town()
-    own = next(each for each in _outcomes() if each.account == made.town.root(bank).account)
-    holder = next(each for each in _holders() if each.bank == bank)
-    rows = LimitSet("USD", 2, settlement.NO_ACCOUNT, (settlement.HIDDEN,), bytes(32))
-    change = encode(decode_canonical(made.policy(ALDER, rows)))
+def _build_body(route: Route, bank: int) -> bytes | None:
+    scenario = shared_mixed_scenario()
+    own_outcome = next(
+        candidate
+        for candidate in _list_outcomes()
+        if candidate.account == scenario.town.get_root_holder(bank).account
+    )
+    holder = next(candidate for candidate in _list_holders() if candidate.bank == bank)
+    limit_set = LimitSet("USD", 2, settlement.NO_ACCOUNT, (settlement.HIDDEN_ROW,), bytes(32))
+    change = encode(decode_canonical(scenario.make_policy_change(ALDER, limit_set)))
     bodies = {
         "/v1/limits/replay": {"change": change.hex()},
         "/v1/references": {
-            "references": [{"account": own.account.hex(), "id": own.id.hex(), "reference": "R-1"}]
+            "references": [
+                {
+                    "account": own_outcome.account.hex(),
+                    "id": own_outcome.id.hex(),
+                    "reference": "R-1",
+                }
+            ]
         },
         "/v1/cases": {"account": holder.account.hex(), "reason": "Review"},
         "/v1/cases/{number}/history": {"action": "note", "text": "Checked"},
@@ -132,9 +168,11 @@ def _body(route: Route, bank: int) -> bytes | None:
     )
 
 
-def _answer(stage: PagesStage, token: str, route: Route, url: str, body: bytes | None) -> Any:
+def _fetch_response(
+    harness: PagesHarness, token: str, route: Route, url: str, body: bytes | None
+) -> Any:
     headers = {"Content-Type": "application/json"}
-    reply = stage.edge.call(route.method, url, body, token=token, headers=headers)
+    reply = harness.edge.call(route.method, url, body, token=token, headers=headers)
     text = re.sub(rb'"request_id": "[^"]*"', b"", reply.body)
     return reply.status, re.sub(rb'"netted_minor": ?("\d+"|null)', b"", text)
 
@@ -150,20 +188,27 @@ _PER_INSTANCE: Final = ("/v1/access-log", "/v1/clients", "/v1/cases/{number}/exp
         *(pytest.param(*each, marks=pytest.mark.slow) for each in ((BIRCH, 3), (CENTRAL, 7))),
     ],
 )
-def test_every_route_answers_a_bank_as_full_books_do(
-    stages: Stages, bank: int, stride: int
+def test_every_route_answers_bank_like_full_books(
+    harnesses: Harnesses, bank: int, stride: int
 ) -> None:
-    pair = stages["full"], stages[SHARD_OF[bank]]
-    tokens, succeeded = [stage.token(STAFF, bank) for stage in pair], set()
-    for route in (each for each in ROUTES if not each.lasts and each.name != "metrics"):
-        body = _body(route, bank)
-        for values, query in [*product(_values(route.path), _queries(route))][::stride]:
+    harness_pair = harnesses["full"], harnesses[SHARD_BY_BANK[bank]]
+    tokens, succeeded = [harness.token(STAFF_SCOPES, bank) for harness in harness_pair], set()
+    for route in (
+        candidate
+        for candidate in ROUTES
+        if not candidate.is_streaming and candidate.name != "metrics"
+    ):
+        body = _build_body(route, bank)
+        for values, query in [*product(_list_path_values(route.path), _list_queries(route))][
+            ::stride
+        ]:
             url = f"{route.path.format(**values)}?{urlencode(query)}"
             full, shard = (
-                _answer(s, t, route, url, body) for s, t in zip(pair, tokens, strict=True)
+                _fetch_response(instance, token, route, url, body)
+                for instance, token in zip(harness_pair, tokens, strict=True)
             )
-            part = slice(1 if route.path.startswith(_PER_INSTANCE) else 2)
-            assert shard[part] == full[part], url
+            compared_part = slice(1 if route.path.startswith(_PER_INSTANCE) else 2)
+            assert shard[compared_part] == full[compared_part], url
             assert full[0] < 500, url
             succeeded |= {route.name} if full[0] < 300 else set()
     assert len(succeeded) >= 25
@@ -172,141 +217,196 @@ def test_every_route_answers_a_bank_as_full_books_do(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("bank", [ALDER, BIRCH])
-def test_every_page_shows_a_bank_what_full_books_do(stages: Stages, bank: int) -> None:
-    pair = stages["full"], stages[SHARD_OF[bank]]
-    visitors = [Visitor(stage).signed_in(stage.token(STAFF, bank)) for stage in pair]
-    paths = [p.format(**v) for p, _ in _AUTHENTICATED_PAGES for v in _values(p)[:7]]
-    for path in (*paths, "/search?q=Cedar", f"/payments?other={mixed_town().carol.account.hex()}"):
+def test_every_page_matches_full_books_for_bank(harnesses: Harnesses, bank: int) -> None:
+    harness_pair = harnesses["full"], harnesses[SHARD_BY_BANK[bank]]
+    visitors = [
+        PageClient(harness).sign_in(harness.token(STAFF_SCOPES, bank)) for harness in harness_pair
+    ]
+    paths = [
+        template.format(**values)
+        for template, _ in _AUTHENTICATED_PAGES
+        for values in _list_path_values(template)[:7]
+    ]
+    for path in (
+        *paths,
+        "/search?q=Cedar",
+        f"/payments?other={shared_mixed_scenario().carol.account.hex()}",
+    ):
         if path.endswith(("/file", "/export")) or path.startswith(("/case-exports", "/access-log")):
             continue  # workbooks and archives have timestamps; the API's exports are compared
-        full, shard = (each.open(path) for each in visitors)
+        full, shard = (visitor.open(path) for visitor in visitors)
         assert (shard.status, full.status < 500) == (full.status, True), path
         if "Needs full books" not in shard.text:
             assert shard.text == full.text, path
 
 
 @pytest.mark.slow
-def test_a_customer_gets_the_same_answers(stages: Stages) -> None:
-    shop, pair = mixed_town().shop, (stages["full"], stages["east"])
-    tokens = [stage.customer(shop) for stage in pair]
-    for route in (each for each in GUARDED if each.method == "GET" and not each.lasts):
+def test_customer_gets_same_responses_from_shard(harnesses: Harnesses) -> None:
+    shop, harness_pair = shared_mixed_scenario().shop, (harnesses["full"], harnesses["east"])
+    tokens = [harness.customer(shop) for harness in harness_pair]
+    for route in (
+        candidate
+        for candidate in GUARDED_ROUTES
+        if candidate.method == "GET" and not candidate.is_streaming
+    ):
         values = [
-            v
-            for v in _values(route.path)
-            if v.get("account", shop.account.hex()) == shop.account.hex()
+            candidate_values
+            for candidate_values in _list_path_values(route.path)
+            if candidate_values.get("account", shop.account.hex()) == shop.account.hex()
         ]
-        for each, query in product(values[:5], _queries(route)[:4]):
-            url = f"{route.path.format(**each)}?{urlencode(query)}"
+        for path_values, query in product(values[:5], _list_queries(route)[:4]):
+            url = f"{route.path.format(**path_values)}?{urlencode(query)}"
             full, shard = (
-                _answer(s, t, route, url, None) for s, t in zip(pair, tokens, strict=True)
+                _fetch_response(instance, token, route, url, None)
+                for instance, token in zip(harness_pair, tokens, strict=True)
             )
             assert shard == full, url
 
 
-def test_every_route_refuses_another_shards_bank_and_names_its_instance(stages: Stages) -> None:
-    stage, shop = stages["west"], mixed_town().shop
-    token = stage.token(STAFF, BIRCH)
-    for route in GUARDED:
-        url = route.path.format(**_values(route.path)[0])
-        reply = stage.edge.call(route.method, url, _body(route, BIRCH), token=token)
-        if route.scopes and any(scope.value in STAFF.split() for scope in route.scopes):
+def test_every_route_refuses_foreign_bank_and_names_its_shard(harnesses: Harnesses) -> None:
+    harness, shop = harnesses["west"], shared_mixed_scenario().shop
+    token = harness.token(STAFF_SCOPES, BIRCH)
+    for route in GUARDED_ROUTES:
+        url = route.path.format(**_list_path_values(route.path)[0])
+        reply = harness.edge.call(route.method, url, _build_body(route, BIRCH), token=token)
+        if route.scopes and any(scope.value in STAFF_SCOPES.split() for scope in route.scopes):
             assert (reply.status, reply.code) == (421, "WRONG_SHARD"), url
             assert (reply.document["bank"], reply.document["books"]) == (BIRCH, "east")
-    for token in (stage.customer(shop), stage.supervisor):
-        reply = stage.get(f"/v1/receipts/{shop.account.hex()}/{'7' * 64}", token)
+    for token in (harness.customer(shop), harness.supervisor):
+        reply = harness.get(f"/v1/receipts/{shop.account.hex()}/{'7' * 64}", token)
         assert (reply.status, reply.document["url"]) == (421, "https://east.invalid")
-    visitor = Visitor(stage).signed_in(stage.token(STAFF, BIRCH))
+    visitor = PageClient(harness).sign_in(harness.token(STAFF_SCOPES, BIRCH))
     for path, _ in _AUTHENTICATED_PAGES:
-        page = visitor.open(path.format(**_values(path)[0]))
+        page = visitor.open(path.format(**_list_path_values(path)[0]))
         assert (page.status, "https://east.invalid" in page.text) == (421, True), path
 
 
 @pytest.mark.slow
-def test_a_supervisor_gets_the_full_answer_or_a_refusal(stages: Stages) -> None:
-    pair, answered = (stages["full"], stages["west"]), set()
-    for route in (each for each in GUARDED if each.method == "GET" and not each.lasts):
-        queries = _queries(route)[:3]
+def test_supervisor_gets_full_response_or_refusal(harnesses: Harnesses) -> None:
+    harness_pair, answered = (harnesses["full"], harnesses["west"]), set()
+    for route in (
+        candidate
+        for candidate in GUARDED_ROUTES
+        if candidate.method == "GET" and not candidate.is_streaming
+    ):
+        queries = _list_queries(route)[:3]
         queries += [queries[0] | {"bank": str(ALDER)}] if "bank" in dict(route.query) else []
-        for values, query in product(_values(route.path)[:5], queries):
+        for values, query in product(_list_path_values(route.path)[:5], queries):
             url = f"{route.path.format(**values)}?{urlencode(query)}"
-            shard = _answer(pair[1], pair[1].supervisor, route, url, None)
+            shard = _fetch_response(harness_pair[1], harness_pair[1].supervisor, route, url, None)
             if shard[0] != 421:
-                assert shard == _answer(pair[0], pair[0].supervisor, route, url, None), url
+                assert shard == _fetch_response(
+                    harness_pair[0], harness_pair[0].supervisor, route, url, None
+                ), url
                 answered.add(route.name)
     assert {"history", "statement", "receipt_at", "accounts"} <= answered
-    assert pair[1].get("/v1/payments", pair[1].supervisor).document["books"] == "full"
+    assert (
+        harness_pair[1].get("/v1/payments", harness_pair[1].supervisor).document["books"] == "full"
+    )
 
 
-@pytest.mark.parametrize("bank", SHARD_OF)
-def test_streams_webhooks_the_relay_and_fraud_read_the_same(stages: Stages, bank: int) -> None:
-    def read(look: Any) -> Any:
+@pytest.mark.parametrize("bank", SHARD_BY_BANK)
+def test_event_consumers_read_same_data_from_shard(harnesses: Harnesses, bank: int) -> None:
+    def read_consumer_data(snapshot: Any) -> Any:
         viewer, start = Viewer("staff", participant=bank), Place(0, 0)
-        relayed = event_reader.events_after(look, event_reader.EventFilter(bank, True), start, 999)
-        seen = payments_after(look, 0, 999).payments
-        scored = [each for each in seen if bank in (each.bank, each.payee_bank)]
-        return events_after(look, viewer, None, start, 200).lines, relayed.events, scored
+        relayed = event_reader.read_events_after(
+            snapshot, event_reader.EventFilter(bank, True), start, 999
+        )
+        payments = fetch_payments_after(snapshot, 0, 999).payments
+        scored = [payment for payment in payments if bank in (payment.bank, payment.payee_bank)]
+        return read_events_after(snapshot, viewer, None, start, 200).lines, relayed.events, scored
 
-    full, shard = (s.run(s.books.ask(read)) for s in (stages["full"], stages[SHARD_OF[bank]]))
+    full, shard = (
+        harness.run(harness.books.ask(read_consumer_data))
+        for harness in (harnesses["full"], harnesses[SHARD_BY_BANK[bank]])
+    )
     assert shard == full
     assert all(full[:2])
 
 
 @pytest.mark.parametrize("bank", BANKS)
-def test_a_webhook_gets_the_same_events_and_retries(stages: Stages, bank: int) -> None:
-    async def delivered(stage: PagesStage, viewer: Viewer) -> Any:
-        source, webhook = LedgerEvents(stage.books), Webhook(1, "", (), viewer, None, 0)
+def test_webhook_gets_same_events_and_retries(harnesses: Harnesses, bank: int) -> None:
+    async def read_deliveries(harness: PagesHarness, viewer: Viewer) -> Any:
+        source, webhook = LedgerEvents(harness.books), Webhook(1, "", (), viewer, None, 0)
         events, position = await source.after(webhook, 200)
-        again = [await source.at(webhook, each.position, each.side) for each in events[::9]]
-        return events, again, position
+        retried = [await source.at(webhook, event.position, event.side) for event in events[::9]]
+        return events, retried, position
 
-    viewer, pair = Viewer("staff", participant=bank), (stages["full"], stages[SHARD_OF[bank]])
-    full, shard = (stage.run(delivered(stage, viewer)) for stage in pair)
+    viewer, harness_pair = (
+        Viewer("staff", participant=bank),
+        (harnesses["full"], harnesses[SHARD_BY_BANK[bank]]),
+    )
+    full, shard = (harness.run(read_deliveries(harness, viewer)) for harness in harness_pair)
     assert shard == full
     assert all(full[1])
-    other = Viewer("staff", participant=CEDAR if bank in (ALDER, BIRCH) else ALDER)
-    with pytest.raises(Refused, match=SHARD_OF[other.bank]):  # so its position does not advance
-        pair[1].run(delivered(pair[1], other))
+    foreign_viewer = Viewer("staff", participant=CEDAR if bank in (ALDER, BIRCH) else ALDER)
+    with pytest.raises(
+        Refused, match=SHARD_BY_BANK[foreign_viewer.bank]
+    ):  # so its position does not advance
+        harness_pair[1].run(read_deliveries(harness_pair[1], foreign_viewer))
 
 
-def test_the_relay_and_the_fraud_service_do_not_serve_another_shards_bank(stages: Stages) -> None:
-    stage, made = stages["west"], mixed_town()
+def test_relay_and_fraud_service_do_not_serve_foreign_bank(harnesses: Harnesses) -> None:
+    harness, scenario = harnesses["west"], shared_mixed_scenario()
     for bank in (None, BIRCH):
-        wanted = event_reader.EventFilter(bank, True)
+        event_filter = event_reader.EventFilter(bank, True)
         with pytest.raises(WrongShard, match="only Alder Bank"):
-            stage.run(stage.books.ask(event_reader.events_after, wanted, Place(0, 0), 9))
-    known = stage.run(stage.books.ask(payers, {made.alice.account, made.shop.account}))
-    assert [known[each.account].is_foreign for each in (made.alice, made.shop)] == [False, True]
+            harness.run(
+                harness.books.ask(event_reader.read_events_after, event_filter, Place(0, 0), 9)
+            )
+    payer_by_account = harness.run(
+        harness.books.ask(fetch_payers, {scenario.alice.account, scenario.shop.account})
+    )
+    assert [
+        payer_by_account[holder.account].is_foreign for holder in (scenario.alice, scenario.shop)
+    ] == [False, True]
 
 
 @pytest.mark.parametrize("bank", BANKS)
-def test_web3_answers_the_same(stages: Stages, bank: int) -> None:
-    made = mixed_town()
-    contract = next(at for at, code in Assets(made.town.genesis).codes.items() if code == "USD")
-    topics = ["0x" + each.account.hex().zfill(64) for each in _holders()]
-    filters = [[], *([None, each] for each in topics), *([None, None, each] for each in topics)]
-    places = [[each.height, each.index] for each in _outcomes()]
+def test_web3_responses_match_full_books(harnesses: Harnesses, bank: int) -> None:
+    scenario = shared_mixed_scenario()
+    contract = next(
+        address
+        for address, code in AssetRegistry(scenario.town.genesis).codes.items()
+        if code == "USD"
+    )
+    topics = ["0x" + holder.account.hex().zfill(64) for holder in _list_holders()]
+    filters = [[], *([None, topic] for topic in topics), *([None, None, topic] for topic in topics)]
+    places = [[outcome.height, outcome.index] for outcome in _list_outcomes()]
     calls = [
         ("eth_call", [{"to": "0x" + contract.hex(), "data": "0x18160ddd"}, "latest"]),
-        *(("eth_getLogs", [{"fromBlock": "0x0", "topics": each}]) for each in filters),
-        *(("eth_getTransactionReceipt", ["0x" + e.digest.hex()]) for e in _outcomes()[::7]),
-        *(("tallystick_payee", ["0x" + each.account.hex()]) for each in _holders()),
+        *(("eth_getLogs", [{"fromBlock": "0x0", "topics": topic}]) for topic in filters),
+        *(
+            ("eth_getTransactionReceipt", ["0x" + outcome.digest.hex()])
+            for outcome in _list_outcomes()[::7]
+        ),
+        *(("tallystick_payee", ["0x" + holder.account.hex()]) for holder in _list_holders()),
     ]
-    body = json.dumps([{"jsonrpc": "2.0", "id": 1, "method": m, "params": p} for m, p in calls])
+    body = json.dumps(
+        [
+            {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+            for method, params in calls
+        ]
+    )
 
-    def answers(stage: PagesStage, viewer: Viewer) -> Any:
-        handler = RpcHandler(stage.books, stage.parts.watch, "0")
-        return json.loads(stage.run(handler.answer(viewer, body.encode())))
+    def call_rpc(harness: PagesHarness, viewer: Viewer) -> Any:
+        handler = RpcHandler(harness.books, harness.parts.watch, "0")
+        return json.loads(harness.run(handler.handle_message(viewer, body.encode())))
 
-    def proofs(stage: PagesStage, viewer: Viewer) -> Any:
-        handler = RpcHandler(stage.books, stage.parts.watch, "0")
-        return stage.run(handler.ask(viewer, lambda reads: reads.proofs(places, [1, 30])))
+    def fetch_proofs(harness: PagesHarness, viewer: Viewer) -> Any:
+        handler = RpcHandler(harness.books, harness.parts.watch, "0")
+        return harness.run(handler.ask(viewer, lambda reads: reads.proofs(places, [1, 30])))
 
-    viewer, pair = Viewer("staff", participant=bank), (stages["full"], stages[SHARD_OF[bank]])
-    assert proofs(pair[1], viewer) == proofs(pair[0], viewer)
-    full = answers(pair[0], viewer)
-    assert answers(pair[1], viewer) == full
-    assert all("result" in each for each in full)
-    other = Viewer("staff", participant=CEDAR if bank in (ALDER, BIRCH) else ALDER)
+    viewer, harness_pair = (
+        Viewer("staff", participant=bank),
+        (harnesses["full"], harnesses[SHARD_BY_BANK[bank]]),
+    )
+    assert fetch_proofs(harness_pair[1], viewer) == fetch_proofs(harness_pair[0], viewer)
+    full = call_rpc(harness_pair[0], viewer)
+    assert call_rpc(harness_pair[1], viewer) == full
+    assert all("result" in response for response in full)
+    foreign_viewer = Viewer("staff", participant=CEDAR if bank in (ALDER, BIRCH) else ALDER)
     assert (
-        f"https://{SHARD_OF[other.bank]}.invalid" in answers(pair[1], other)[0]["error"]["message"]
+        f"https://{SHARD_BY_BANK[foreign_viewer.bank]}.invalid"
+        in call_rpc(harness_pair[1], foreign_viewer)[0]["error"]["message"]
     )

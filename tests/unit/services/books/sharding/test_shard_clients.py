@@ -22,93 +22,103 @@ from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.errors import Archived, BadFile, NotAccepted, Unreachable
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word, _ValidatorLookup
 from tallystick.wallet.transport.network_file import NetworkFile
-from tests.books.ledgers import ALDER, BIRCH, Town
-from tests.books.stage import BooksStage
-from tests.security.stage import Issuer
+from tests.books.ledgers import ALDER, BIRCH, FakeLedger
+from tests.books.stage import BooksHarness
+from tests.security.stage import FakeTokenIssuer
 
-NOWHERE = {"name": "node", "url": "https://127.0.0.1:1", "tls_key_hash": "0" * 64}
-TOWN = Town()
+UNREACHABLE_ENDPOINT = {"name": "node", "url": "https://127.0.0.1:1", "tls_key_hash": "0" * 64}
+TOWN = FakeLedger()
 ALICE, BOB = TOWN.open(ALDER), TOWN.open(BIRCH)
-TOWN.seal(TOWN.issues(BOB, 9_00))
-(PAID,) = TOWN.seal(TOWN.pays(BOB, ALICE, 2_00))
+TOWN.seal(TOWN.make_issue(BOB, 9_00))
+(PAYMENT_OUTCOME,) = TOWN.seal(TOWN.make_transfer(BOB, ALICE, 2_00))
 
 
-def _file(folder: Path, **lists: Any) -> Path:
-    (folder / "genesis.json").write_bytes(genesis_to_json(TOWN.genesis))
-    document = {"name": "town", "genesis": "genesis.json", "endpoints": [NOWHERE], **lists}
-    (folder / "network.json").write_text(json.dumps(document))
-    return folder
+def _write_network_file(directory: Path, **lists: Any) -> Path:
+    (directory / "genesis.json").write_bytes(genesis_to_json(TOWN.genesis))
+    document = {
+        "name": "town",
+        "genesis": "genesis.json",
+        "endpoints": [UNREACHABLE_ENDPOINT],
+        **lists,
+    }
+    (directory / "network.json").write_text(json.dumps(document))
+    return directory
 
 
-def _entry(stage: BooksStage) -> dict[str, Any]:
-    key = x509.load_pem_x509_certificate(stage.certificate.encode()).public_key()
+def _make_endpoint_entry(harness: BooksHarness) -> dict[str, Any]:
+    key = x509.load_pem_x509_certificate(harness.certificate.encode()).public_key()
     pin = sha256(key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)).hexdigest()
     return {
-        "name": stage.banks[0],
-        "url": f"https://127.0.0.1:{stage.edge.port}",
+        "name": harness.banks[0],
+        "url": f"https://127.0.0.1:{harness.edge.port}",
         "tls_key_hash": pin,
     }
 
 
 @pytest.fixture(scope="module")
-def stages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[BooksStage]]:
-    issuer = Issuer()
+def harnesses(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[BooksHarness]]:
+    issuer = FakeTokenIssuer()
     with pytest.MonkeyPatch.context() as patcher:  # both trust one identity provider
-        patcher.setattr("tests.books.stage.Issuer", lambda: issuer)
+        patcher.setattr("tests.books.stage.FakeTokenIssuer", lambda: issuer)
         west, east = (
-            BooksStage(tmp_path_factory.mktemp("s"), TOWN, banks=(str(b),)) for b in (ALDER, BIRCH)
+            BooksHarness(tmp_path_factory.mktemp("s"), TOWN, banks=(str(bank),))
+            for bank in (ALDER, BIRCH)
         )
     with ExitStack() as stack:
-        yield [stack.enter_context(each) for each in (west, east)]
+        yield [stack.enter_context(harness) for harness in (west, east)]
 
 
 @pytest.mark.parametrize("kind", ["bank", "customer", "supervisor"])
-async def test_a_wallet_finds_its_shard(
-    stages: list[BooksStage], tmp_path: Path, kind: str
+async def test_wallet_finds_its_shard(
+    harnesses: list[BooksHarness], tmp_path: Path, kind: str
 ) -> None:
-    shards = [_entry(each) | {"banks": each.banks} for each in stages]
-    token = stages[0].supervisor if kind == "supervisor" else getattr(stages[0], kind)(BOB)
-    async with Wallet(_file(tmp_path, book_shards=shards), token=token) as wallet:
+    shards = [_make_endpoint_entry(harness) | {"banks": harness.banks} for harness in harnesses]
+    token = harnesses[0].supervisor if kind == "supervisor" else getattr(harnesses[0], kind)(BOB)
+    async with Wallet(_write_network_file(tmp_path, book_shards=shards), token=token) as wallet:
         assert await wallet.books.save(BOB.account, {}, tmp_path / "statement.csv") > 0
     async with Wallet(tmp_path, token=token) as wallet:
         assert len(await wallet.books.history(BOB.account, 9, True, {})) == 2
         assert await wallet.books.outcome(BOB.account, bytes(32), 0) is None
 
 
-async def test_a_shard_listed_as_full_books_never_reports_an_id_as_unused(
-    stages: list[BooksStage], tmp_path: Path
+async def test_shard_listed_as_full_books_never_reports_id_unused(
+    harnesses: list[BooksHarness], tmp_path: Path
 ) -> None:
     async with Wallet(
-        _file(tmp_path, books=[_entry(stages[0])]), token=stages[0].bank(BOB)
+        _write_network_file(tmp_path, books=[_make_endpoint_entry(harnesses[0])]),
+        token=harnesses[0].bank(BOB),
     ) as wallet:
         with pytest.raises(NotAccepted, match="only the data of Alder Bank"):
-            await wallet.books.outcome(BOB.account, PAID.id, 0)
+            await wallet.books.outcome(BOB.account, PAYMENT_OUTCOME.id, 0)
 
 
 @pytest.mark.parametrize("kind", ["bank", "customer"])
 @pytest.mark.parametrize("is_listed", [True, False])
-async def test_a_retry_after_the_nodes_forgot_the_id_never_finds_it_unused(
-    stages: list[BooksStage], tmp_path: Path, kind: str, is_listed: bool
+async def test_retry_after_nodes_prune_id_never_reports_it_unused(
+    harnesses: list[BooksHarness], tmp_path: Path, kind: str, is_listed: bool
 ) -> None:
     """The nodes have pruned the payment, or do not let a customer's token ask for it."""
 
     async def ask_nodes(lookup: Any) -> None:
         lookup.pruned = kind == "bank"
 
-    shards = [_entry(each) | {"banks": each.banks} for each in stages[: 1 + is_listed]]
-    token = getattr(stages[0], kind)(BOB)
+    shards = [
+        _make_endpoint_entry(harness) | {"banks": harness.banks}
+        for harness in harnesses[: 1 + is_listed]
+    ]
+    token = getattr(harnesses[0], kind)(BOB)
     with (
         patch.multiple(_ValidatorLookup, ask=ask_nodes, deny=kind == "customer"),
-        patch.object(UsedIds, "_recent_height", AsyncMock(return_value=TOWN.ledger.height)),
+        patch.object(UsedIds, "_fetch_recent_height", AsyncMock(return_value=TOWN.ledger.height)),
     ):
-        async with Wallet(_file(tmp_path, book_shards=shards), token=token) as wallet:
+        async with Wallet(_write_network_file(tmp_path, book_shards=shards), token=token) as wallet:
             lookup = partial(wallet.used_ids.outcome_ever, BOB.account, timeout_s=0)
             if not is_listed:
                 with pytest.raises(Unreachable, match="only the data of Alder Bank"):
-                    await lookup(PAID.id)
+                    await lookup(PAYMENT_OUTCOME.id)
                 return
             with suppress(Archived):  # a customer's token may learn only that the id was used
-                assert isinstance(await lookup(PAID.id), Settled)
+                assert isinstance(await lookup(PAYMENT_OUTCOME.id), Settled)
             assert await lookup(bytes(32)) == NoOutcome(Word.BOOKS)
 
 
@@ -117,27 +127,29 @@ async def test_a_retry_after_the_nodes_forgot_the_id_never_finds_it_unused(
     [
         ([1, "alder bank", str(BIRCH), 4], [], Verdict.OK, "all 4 banks"),
         ([1, 2, BIRCH], [], Verdict.MEND, "no shard covers Cedar Bank"),
-        ([1, 2, BIRCH], [NOWHERE], Verdict.LOOK, "no shard covers Cedar Bank"),
+        ([1, 2, BIRCH], [UNREACHABLE_ENDPOINT], Verdict.LOOK, "no shard covers Cedar Bank"),
         (["Elm"], [], Verdict.MEND, "there is no bank 'Elm'"),
     ],
 )
-def test_doctor_notices_a_bank_without_a_shard(
+def test_doctor_reports_bank_without_shard(
     tmp_path: Path, banks: Any, books: Any, verdict: Verdict, says: str
 ) -> None:
     finding = diagnose_shards(
-        _file(tmp_path, books=books, book_shards=[NOWHERE | {"banks": banks}])
+        _write_network_file(
+            tmp_path, books=books, book_shards=[UNREACHABLE_ENDPOINT | {"banks": banks}]
+        )
     )
     assert (finding.verdict, says in finding.says) == (verdict, True)
 
 
-def test_a_shard_needs_a_list_of_banks(tmp_path: Path) -> None:
+def test_shard_entry_requires_bank_list(tmp_path: Path) -> None:
     with pytest.raises(BadFile, match=r"book_shards: .*banks"):
-        NetworkFile.load(_file(tmp_path, book_shards=[NOWHERE]))
+        NetworkFile.load(_write_network_file(tmp_path, book_shards=[UNREACHABLE_ENDPOINT]))
 
 
-def test_the_setting_takes_names_and_numbers(tmp_path: Path) -> None:
-    paths = "".join(
-        f'{n} = "x"\n' for n in ("network", "token", "tls_key", "tls_certificate", "jwks")
+def test_banks_setting_accepts_names_and_numbers(tmp_path: Path) -> None:
+    path_settings = "".join(
+        f'{key} = "x"\n' for key in ("network", "token", "tls_key", "tls_certificate", "jwks")
     )
-    (tmp_path / "books.toml").write_text(paths + 'banks = [2, "Cedar Bank"]')
+    (tmp_path / "books.toml").write_text(path_settings + 'banks = [2, "Cedar Bank"]')
     assert load_config(tmp_path / "books.toml").banks == ("2", "Cedar Bank")

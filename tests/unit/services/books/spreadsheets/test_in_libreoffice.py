@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from tallystick.services.books.store import payment_references
-from tests.books.ledgers import Everyday, everyday
-from tests.books.visitor import PagesStage, Visitor
-from tests.books.workbooks import GERMAN, Cell, opened
+from tests.books.ledgers import EverydayScenario, build_everyday_scenario
+from tests.books.visitor import PageClient, PagesHarness
+from tests.books.workbooks import GERMAN_CSV_FILTER, Cell, read_with_libreoffice
 
 pytestmark = pytest.mark.campaign
 
@@ -22,59 +22,65 @@ REFERENCE = "Müller, Miete; =1+1"
 
 @pytest.fixture(scope="module")
 def soffice() -> str:
-    found = shutil.which("soffice")
-    if found is None:
+    executable = shutil.which("soffice")
+    if executable is None:
         pytest.skip("no LibreOffice is installed (on Debian: apt-get install libreoffice-calc)")
-    return found
+    return executable
 
 
 @pytest.fixture(scope="module")
-def day() -> Everyday:
-    return everyday()
+def scenario() -> EverydayScenario:
+    return build_everyday_scenario()
 
 
 @pytest.fixture(scope="module")
-def treasurer(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Visitor]:
-    with PagesStage(tmp_path_factory.mktemp("books"), day.town) as stage:
-        visitor = Visitor(stage).signed_in(stage.bank(day.alice))
-        place = "{}-{}".format(*day.places["CAP_PER_PAYMENT"])
-        paid = stage.get(f"/v1/payments/{place}", stage.bank(day.alice)).document
-        named = [((day.alice.account, bytes.fromhex(paid["id"])), REFERENCE)]
-        stage.run(stage.database.keep(payment_references.store_references, stage.vault, named, 1))
+def treasurer(
+    scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[PageClient]:
+    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.town) as harness:
+        visitor = PageClient(harness).sign_in(harness.bank(scenario.alice))
+        place = "{}-{}".format(*scenario.places["CAP_PER_PAYMENT"])
+        payment = harness.get(f"/v1/payments/{place}", harness.bank(scenario.alice)).document
+        references = [((scenario.alice.account, bytes.fromhex(payment["id"])), REFERENCE)]
+        harness.run(
+            harness.database.write_durably(
+                payment_references.store_references, harness.vault, references, 1
+            )
+        )
         yield visitor
 
 
 @pytest.mark.parametrize("form", ["xlsx", "csv"])
-def test_a_statement_opens_with_german_settings(
-    treasurer: Visitor, day: Everyday, soffice: str, tmp_path: Path, form: str
+def test_statement_opens_with_german_settings(
+    treasurer: PageClient, scenario: EverydayScenario, soffice: str, tmp_path: Path, form: str
 ) -> None:
-    path = f"/accounts/{day.alice.account.hex()}/statement/file?period=2026-01&format={form}"
+    path = f"/accounts/{scenario.alice.account.hex()}/statement/file?period=2026-01&format={form}"
     file = tmp_path / f"statement.{form}"
     file.write_bytes(treasurer.download(path, Accept_Language="de-DE,de;q=0.9"))
-    head, *rows = opened(soffice, file, GERMAN if form == "csv" else "")
-    names = [cell.value for cell in head]
-    at = {name: names.index(name) for name in names if name}
-    reference, amount, time, account = (
-        at[each]
-        for each in (
+    header, *rows = read_with_libreoffice(soffice, file, GERMAN_CSV_FILTER if form == "csv" else "")
+    names = [cell.value for cell in header]
+    column_by_name = {name: names.index(name) for name in names if name}
+    reference_column, amount_column, time_column, account_column = (
+        column_by_name[column_name]
+        for column_name in (
             ("Reference", "Payment amount", "Time", "Account")
             if form == "xlsx"
             else ("reference", "payment_amount", "time", "account")
         )
     )
-    (rejected,) = [row for row in rows if "Müller" in row[reference].value]
-    assert rejected[reference].value.replace("'", "") == REFERENCE
-    assert rejected[amount] == Cell("float", "5000.01")
-    assert (rejected[time].kind, rejected[time].value[:10]) == ("date", "2026-01-06")
-    assert rejected[account] == Cell("string", day.alice.account.hex())
+    (rejected,) = [row for row in rows if "Müller" in row[reference_column].value]
+    assert rejected[reference_column].value.replace("'", "") == REFERENCE
+    assert rejected[amount_column] == Cell("float", "5000.01")
+    assert (rejected[time_column].kind, rejected[time_column].value[:10]) == ("date", "2026-01-06")
+    assert rejected[account_column] == Cell("string", scenario.alice.account.hex())
     assert not [cell for row in rows for cell in row if cell.formula]
-    kinds = {row[at["Balance" if form == "xlsx" else "balance"]].kind for row in rows}
+    kinds = {row[column_by_name["Balance" if form == "xlsx" else "balance"]].kind for row in rows}
     assert kinds == {"float"}
 
 
-def test_the_plain_table_for_programs_stays_what_it_was(treasurer: Visitor, day: Everyday) -> None:
-    stage = treasurer.stage
-    path = f"/v1/accounts/{day.alice.account.hex()}/statement?format=csv"
-    text = stage.get(path, stage.bank(day.alice), {"Accept-Language": "de"}).body.decode()
-    first, *_ = csv.DictReader(io.StringIO(text, newline=""))
-    assert (first["entry"], first["balance"]) == ("opening balance", "0.00")
+def test_api_csv_ignores_reader_language(treasurer: PageClient, scenario: EverydayScenario) -> None:
+    harness = treasurer.stage
+    path = f"/v1/accounts/{scenario.alice.account.hex()}/statement?format=csv"
+    text = harness.get(path, harness.bank(scenario.alice), {"Accept-Language": "de"}).body.decode()
+    first_row, *_ = csv.DictReader(io.StringIO(text, newline=""))
+    assert (first_row["entry"], first_row["balance"]) == ("opening balance", "0.00")

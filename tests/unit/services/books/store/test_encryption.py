@@ -15,13 +15,13 @@ from tallystick.services.books.webhooks import subscriptions
 
 ALICE, BOB = b"a" * 20, b"b" * 20
 BANK, APP = Viewer("token:bank-a", participant=2), Viewer("token:app", accounts=frozenset({ALICE}))
-MANY = 6_000
+REFERENCE_COUNT = 6_000
 
 
-def old_books(connection):
+def create_legacy_books(connection):
     """Create tables and rows as release 96f61fa wrote them."""
 
-    def write(table, **row):
+    def insert_row(table, **row):
         names = ", ".join(f'"{name}"' for name in row)
         values = ", ".join(f":{name}" for name in row)
         connection.execute(text(f'INSERT INTO "{table}" ({names}) VALUES ({values})'), row)
@@ -37,98 +37,119 @@ def old_books(connection):
             "t": f"Miete {number}",
             "f": f"miete {number}",
         }
-        for number in range(MANY)
+        for number in range(REFERENCE_COUNT)
     ]
     columns = '"references" (account, id, text, folded, noted_ms)'
     connection.execute(text(f"INSERT INTO {columns} VALUES (:a, :i, :t, :f, 7)"), rows)
-    for at, said in ((None, "rief an: Erika"), (bytes(32), "asked twice")):
-        write("notes", owner=2, account=BOB, id=at, text=said, author="token:clerk", written_ms=8)
-    common = {"account": None, "state": "active", "position": 9, "made_ms": 1, "held_ms": 0}
+    for payment_id, note_text in ((None, "rief an: Erika"), (bytes(32), "asked twice")):
+        insert_row(
+            "notes",
+            owner=2,
+            account=BOB,
+            id=payment_id,
+            text=note_text,
+            author="token:clerk",
+            written_ms=8,
+        )
+    common_fields = {"account": None, "state": "active", "position": 9, "made_ms": 1, "held_ms": 0}
     viewer = subscriptions.serialize_viewer(BANK)
-    write(
+    insert_row(
         "webhooks",
         url="https://a/",
         secret="whsec_1",
         secret_before="whsec_0",
         viewer=viewer,
-        **common,
+        **common_fields,
     )
-    write(
+    insert_row(
         "webhooks",
         url="https://b/",
         secret="whsec_2",
         viewer=subscriptions.serialize_viewer(APP),
-        **common,
+        **common_fields,
     )
 
 
-async def test_what_earlier_releases_kept_is_there_and_found_as_before(database, vault):
-    await database.write(old_books)
-    assert await database.read(payment_references.are_plain)
-    first = {(ALICE, bytes(32)): "Miete 0"}
-    assert await database.read(payment_references.plain_of, list(first)) == first
+async def test_legacy_data_is_readable_after_encryption(database, vault):
+    await database.write(create_legacy_books)
+    assert await database.read(payment_references.has_plaintext_references)
+    first_reference = {(ALICE, bytes(32)): "Miete 0"}
+    assert (
+        await database.read(payment_references.load_plaintext_references, list(first_reference))
+        == first_reference
+    )
 
     await database.write(migrate, vault)
-    assert not await database.read(payment_references.are_plain)
-    names = [(ALICE, number.to_bytes(32, "big")) for number in range(MANY)]
-    found = await database.read(payment_references.of, vault, names)
-    assert list(found.values()) == [f"Miete {number}" for number in range(MANY)]
-    assert await database.read(payment_references.named, vault, "MIETE 4711") == [names[4711]]
-    [note] = await database.read(notes.notes_for, vault, BANK, BOB, None)
+    assert not await database.read(payment_references.has_plaintext_references)
+    payment_keys = [(ALICE, number.to_bytes(32, "big")) for number in range(REFERENCE_COUNT)]
+    references = await database.read(payment_references.load_references, vault, payment_keys)
+    assert list(references.values()) == [f"Miete {number}" for number in range(REFERENCE_COUNT)]
+    assert await database.read(
+        payment_references.find_payments_by_reference, vault, "MIETE 4711"
+    ) == [payment_keys[4711]]
+    [note] = await database.read(notes.list_notes, vault, BANK, BOB, None)
     assert note == notes.Note("rief an: Erika", "token:clerk", 8)
-    [hook] = await database.read(subscriptions.of, vault, BANK)
-    assert (hook.url, hook.secrets, hook.position) == ("https://a/", ("whsec_1", "whsec_0"), 9)
+    [webhook] = await database.read(subscriptions.list_webhooks, vault, BANK)
+    assert (webhook.url, webhook.secrets, webhook.position) == (
+        "https://a/",
+        ("whsec_1", "whsec_0"),
+        9,
+    )
     assert [
-        each.viewer for each in await database.write(subscriptions.lease_webhooks, vault, 1, 2)
+        leased.viewer for leased in await database.write(subscriptions.lease_webhooks, vault, 1, 2)
     ] == [
         BANK,
         APP,
     ]
-    added = await database.write(subscriptions.add, vault, APP, "https://c/", None, 0, 1)
+    added = await database.write(subscriptions.create_webhook, vault, APP, "https://c/", None, 0, 1)
     assert added.number == 3
-    await database.write(notes.write, vault, BANK, BOB, None, "one more", 9)
+    await database.write(notes.add_note, vault, BANK, BOB, None, "one more", 9)
 
 
-async def test_no_plain_text_stays_in_a_file_not_even_a_deleted_one(tmp_path, vault):
+async def test_no_plaintext_remains_even_from_deleted_rows(tmp_path, vault):
     database = open_database(f"sqlite:///{tmp_path}/books.sqlite")
-    await database.write(old_books)
-    deleted = text("DELETE FROM \"references\" WHERE text LIKE 'Miete 1%'")
-    await database.write(lambda connection: connection.execute(deleted) and None)
-    plain = [b"Miete", b"miete", b"Erika", b"token:clerk", b"whsec_", b"token:bank-a"]
-    assert held(tmp_path, plain) == plain
+    await database.write(create_legacy_books)
+    delete_statement = text("DELETE FROM \"references\" WHERE text LIKE 'Miete 1%'")
+    await database.write(lambda connection: connection.execute(delete_statement) and None)
+    plaintexts = [b"Miete", b"miete", b"Erika", b"token:clerk", b"whsec_", b"token:bank-a"]
+    assert find_in_files(tmp_path, plaintexts) == plaintexts
     await database.write(migrate, vault)
-    await database.sweep()
-    assert held(tmp_path, plain) == []
+    await database.purge_deleted_data()
+    assert find_in_files(tmp_path, plaintexts) == []
     await database.close()
-    assert held(tmp_path, plain) == []
+    assert find_in_files(tmp_path, plaintexts) == []
 
 
-def held(folder, texts):
+def find_in_files(directory, texts):
     """Return those of `texts` that occur in any file of the directory."""
-    content = b"".join(path.read_bytes() for path in folder.iterdir() if path.is_file())
-    return [each for each in texts if each in content]
+    content = b"".join(path.read_bytes() for path in directory.iterdir() if path.is_file())
+    return [needle for needle in texts if needle in content]
 
 
-async def test_a_file_is_written_anew_once(tmp_path):
+async def test_database_file_is_rewritten_only_once(tmp_path):
     """Rewriting a large file takes minutes."""
     database = open_database(f"sqlite:///{tmp_path}/books.sqlite")
     await database.write(migrate)
-    await database.sweep()
+    await database.purge_deleted_data()
 
     def leave_free_pages(connection):
         connection.execute(text("CREATE TABLE gone AS SELECT randomblob(100000)"))
         connection.execute(text("DROP TABLE gone"))
         return connection.execute(text("PRAGMA freelist_count")).scalar()
 
-    free = await database.write(leave_free_pages)
-    await database.sweep()
-    count = text("PRAGMA freelist_count")
-    assert await database.read(lambda connection: connection.execute(count).scalar()) == free > 20
+    free_pages = await database.write(leave_free_pages)
+    await database.purge_deleted_data()
+    count_statement = text("PRAGMA freelist_count")
+    assert (
+        await database.read(lambda connection: connection.execute(count_statement).scalar())
+        == free_pages
+        > 20
+    )
     await database.close()
 
 
-async def test_plain_texts_are_never_sealed_without_keys(database):
-    await database.write(old_books)
+async def test_migration_without_keys_leaves_plaintext_untouched(database):
+    await database.write(create_legacy_books)
     with pytest.raises(OperationalError, match="key database is not open"):
         await database.write(migrate)
-    assert await database.read(payment_references.are_plain)
+    assert await database.read(payment_references.has_plaintext_references)

@@ -15,7 +15,7 @@ from sqlalchemy import insert, inspect, select, text
 import tallystick.services
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.store import migrations, notes
-from tallystick.services.books.store.migration_runner import VERSIONS, migrate
+from tallystick.services.books.store.migration_runner import VERSION_TABLE, migrate
 from tallystick.services.books.store.tables import NOTES, STORE_METADATA
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.iso.interbank.tables import PASSED
@@ -28,7 +28,7 @@ KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS)
 NOTE = {"account": bytes(20), "people": b"p", "sealed": b"asked twice", "written_ms": 1}
 
 
-async def test_the_migrations_make_the_tables_that_the_code_describes(database):
+async def test_migrations_match_table_definitions(database):
     """Covers every package that uses the store. Each defines its tables in a module with "tables"
     in its name.
     """
@@ -37,13 +37,13 @@ async def test_the_migrations_make_the_tables_that_the_code_describes(database):
         parts = path.relative_to(root).with_suffix("").parts
         import_module(".".join(("tallystick.services", *parts)))
 
-    def differences(connection):
-        context = MigrationContext.configure(connection, opts={"version_table": VERSIONS})
+    def diff_schema(connection):
+        context = MigrationContext.configure(connection, opts={"version_table": VERSION_TABLE})
         return compare_metadata(context, STORE_METADATA)
 
     await database.write(migrate)
     assert all(table.metadata is STORE_METADATA for table in KINDS)
-    assert await database.read(differences) == []
+    assert await database.read(diff_schema) == []
 
 
 async def test_released_store_is_upgraded_with_its_messages(database):
@@ -65,7 +65,7 @@ async def test_released_store_is_upgraded_with_its_messages(database):
     assert rows == [(b"message", None, None)]
 
 
-async def test_a_second_run_changes_nothing(database):
+async def test_migration_is_idempotent(database):
     await database.write(migrate)
     await database.write(lambda connection: connection.execute(insert(NOTES), NOTE) and None)
     await database.write(migrate)
@@ -73,28 +73,30 @@ async def test_a_second_run_changes_nothing(database):
     assert rows == [(b"asked twice",)]
 
 
-async def test_one_that_is_cut_short_leaves_nothing_behind(database):
-    def interrupted(connection):
+async def test_interrupted_migration_rolls_back(database):
+    def migrate_then_fail(connection):
         migrate(connection)
         raise KeyError("the power went")
 
     with pytest.raises(KeyError):
-        await database.write(interrupted)
+        await database.write(migrate_then_fail)
     assert await database.read(lambda connection: inspect(connection).get_table_names()) == []
     await database.write(migrate)
 
 
-async def test_tables_of_a_newer_release_are_left_alone_and_named(database):
+async def test_schema_from_newer_release_is_refused(database):
     await database.write(migrate)
-    newer = text(f"INSERT INTO {VERSIONS} VALUES ('99')")
-    await database.write(lambda connection: connection.execute(newer) and None)
+    insert_version = text(f"INSERT INTO {VERSION_TABLE} VALUES ('99')")
+    await database.write(lambda connection: connection.execute(insert_version) and None)
     with pytest.raises(OperationalError, match="newer release"):
         await database.write(migrate)
 
 
-async def test_a_bank_with_a_large_number_has_notes_of_its_own(database, vault):
+async def test_notes_support_largest_participant_id(database, vault):
     """Participant ids go up to 2³², but PostgreSQL's `integer` ends at 2³¹."""
     await database.write(migrate)
     bank = Viewer("token:bank", participant=2**32 - 1)
-    written = await database.keep(notes.write, vault, bank, bytes(20), None, "called him", 1)
-    assert await database.read(notes.notes_for, vault, bank, bytes(20), None) == [written]
+    note = await database.write_durably(
+        notes.add_note, vault, bank, bytes(20), None, "called him", 1
+    )
+    assert await database.read(notes.list_notes, vault, bank, bytes(20), None) == [note]

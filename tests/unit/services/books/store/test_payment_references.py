@@ -20,16 +20,20 @@ async def database(tmp_path):
     await database.close()
 
 
-async def test_a_reference_is_found_however_it_is_typed(database, vault):
+async def test_search_ignores_case_spacing_and_normalization(database, vault):
     await database.write(
         payment_references.store_references, vault, [((ACCOUNT, ID), "Invoice 77 / Müller")], 1
     )
-    for typed in ("invoice 77 / müller", "  INVOICE  77 / MU\u0308LLER ", "Invoice 77 / Müller"):
-        assert await database.read(payment_references.named, vault, typed) == [(ACCOUNT, ID)], typed
-    assert await database.read(payment_references.named, vault, "invoice 7") == []
+    for query in ("invoice 77 / müller", "  INVOICE  77 / MU\u0308LLER ", "Invoice 77 / Müller"):
+        assert await database.read(payment_references.find_payments_by_reference, vault, query) == [
+            (ACCOUNT, ID)
+        ], query
+    assert (
+        await database.read(payment_references.find_payments_by_reference, vault, "invoice 7") == []
+    )
 
 
-WRITTEN = {
+SEARCH_TEXT_BY_REFERENCE = {
     "Miete März": "miete ma\u0308rz",
     "請求書\u3000七十七": "請求書 七十七",
     "صورت\u200cحساب": "صورتحساب",
@@ -39,27 +43,27 @@ WRITTEN = {
 }
 
 
-@pytest.mark.parametrize("text", WRITTEN)
-async def test_every_script_is_kept_as_it_is_written_and_found_as_it_is_typed(
-    database, vault, text
-):
+@pytest.mark.parametrize("text", SEARCH_TEXT_BY_REFERENCE)
+async def test_unicode_reference_is_stored_verbatim_and_searchable(database, vault, text):
     await database.write(payment_references.store_references, vault, [((ACCOUNT, ID), text)], 1)
-    assert await database.read(payment_references.of, vault, [(ACCOUNT, ID)]) == {
+    assert await database.read(payment_references.load_references, vault, [(ACCOUNT, ID)]) == {
         (ACCOUNT, ID): text
     }
-    assert await database.read(payment_references.named, vault, WRITTEN[text]) == [(ACCOUNT, ID)]
+    assert await database.read(
+        payment_references.find_payments_by_reference, vault, SEARCH_TEXT_BY_REFERENCE[text]
+    ) == [(ACCOUNT, ID)]
 
 
-async def test_a_reference_does_not_turn_the_text_beside_it(database, vault):
+async def test_bidi_override_characters_are_stripped(database, vault):
     await database.write(
         payment_references.store_references, vault, [((ACCOUNT, ID), "\u202eInvoice 77\u202c")], 1
     )
-    assert await database.read(payment_references.of, vault, [(ACCOUNT, ID)]) == {
+    assert await database.read(payment_references.load_references, vault, [(ACCOUNT, ID)]) == {
         (ACCOUNT, ID): "Invoice 77"
     }
 
 
-async def test_a_later_one_takes_the_place_of_the_first(database, vault):
+async def test_later_reference_replaces_earlier(database, vault):
     await database.write(
         payment_references.store_references,
         vault,
@@ -67,30 +71,33 @@ async def test_a_later_one_takes_the_place_of_the_first(database, vault):
         1,
     )
     await database.write(payment_references.store_references, vault, [((ACCOUNT, ID), "second")], 2)
-    found = await database.read(
-        payment_references.of, vault, [(ACCOUNT, ID), (OTHER, ID), (OTHER, bytes(32))]
+    references = await database.read(
+        payment_references.load_references, vault, [(ACCOUNT, ID), (OTHER, ID), (OTHER, bytes(32))]
     )
-    assert found == {(ACCOUNT, ID): "second", (OTHER, ID): "theirs"}
+    assert references == {(ACCOUNT, ID): "second", (OTHER, ID): "theirs"}
 
 
-async def test_several_who_name_one_payment_at_once_all_succeed(server, vault):
+async def test_concurrent_writes_for_same_payment_succeed(server, vault):
     """SQLite serializes the writers, but on PostgreSQL they run concurrently."""
-    database = open_database(server.new_database())
+    database = open_database(server.create_database())
     await database.write(migrate)
-    named = [((ACCOUNT, bytes([each]) * 32), "invoice 77") for each in range(20)]
+    references = [((ACCOUNT, bytes([index]) * 32), "invoice 77") for index in range(20)]
     for _ in range(5):
         await asyncio.gather(
             *(
-                database.keep(payment_references.store_references, vault, each, 1)
-                for each in (named, named[::-1], named)
+                database.write_durably(payment_references.store_references, vault, batch, 1)
+                for batch in (references, references[::-1], references)
             )
         )
-    assert len(await database.read(payment_references.named, vault, "invoice 77")) == 20
+    assert (
+        len(await database.read(payment_references.find_payments_by_reference, vault, "invoice 77"))
+        == 20
+    )
     await database.close()
 
 
 @pytest.mark.parametrize("text", ["", "  ", "\u200f", "x" * 141, "two\nlines", "a\0b"])
-async def test_what_is_no_reference_is_refused(database, vault, text):
+async def test_invalid_reference_is_refused(database, vault, text):
     with pytest.raises(Refused, match="1 to 140"):
         await database.write(payment_references.store_references, vault, [((ACCOUNT, ID), text)], 1)
     await database.write(
@@ -98,12 +105,14 @@ async def test_what_is_no_reference_is_refused(database, vault, text):
     )
 
 
-async def test_as_many_as_fit_into_one_call_are_kept(database, vault):
-    many = [
+async def test_largest_batch_is_stored(database, vault):
+    batch = [
         ((ACCOUNT, number.to_bytes(32, "big")), f"no. {number}")
-        for number in range(payment_references.TOGETHER_MAX)
+        for number in range(payment_references.BATCH_MAX)
     ]
-    await database.write(payment_references.store_references, vault, many, 1)
-    await database.write(payment_references.store_references, vault, many, 2)
-    found = await database.read(payment_references.of, vault, [name for name, _ in many])
-    assert found == dict(many)
+    await database.write(payment_references.store_references, vault, batch, 1)
+    await database.write(payment_references.store_references, vault, batch, 2)
+    references = await database.read(
+        payment_references.load_references, vault, [payment_key for payment_key, _ in batch]
+    )
+    assert references == dict(batch)

@@ -13,99 +13,109 @@ from tallystick.services.books.sync.block_verifier import (
     DivergentHistory,
     WrongNetwork,
 )
-from tests.books.ledgers import ALDER, Town, random_town, town_genesis
-from tests.books.runs import given, runs_of
+from tests.books.ledgers import ALDER, FakeLedger, build_random_ledger, make_test_genesis
+from tests.books.runs import build_range_response, iter_encoded_ranges
 
 
 @cache
-def town() -> Town:
-    return random_town(3, blocks=5, payments=4, customers=3)
+def shared_ledger() -> FakeLedger:
+    return build_random_ledger(3, blocks=5, payments=4, customer_count=3)
 
 
-def checker(town: Town) -> BlockRangeVerifier:
+def build_verifier(town: FakeLedger) -> BlockRangeVerifier:
     return BlockRangeVerifier(town.genesis, 0, town.blocks[0].header.parent_link)
 
 
-def changed(data: bytes, **changes: object) -> bytes:
+def modify_range(data: bytes, **changes: object) -> bytes:
     return BLOCK_RUN.encode(replace(BLOCK_RUN.decode(data), **changes))
 
 
-def test_a_run_that_the_members_signed_is_taken_as_it_is() -> None:
-    taken = checker(town()).take(next(runs_of(town())))
-    assert list(taken.blocks) == town().blocks
+def test_certified_range_is_accepted_unchanged() -> None:
+    verified = build_verifier(shared_ledger()).verify_next_range(
+        next(iter_encoded_ranges(shared_ledger()))
+    )
+    assert list(verified.blocks) == shared_ledger().blocks
 
 
-def test_runs_follow_on_each_other() -> None:
-    alone = Town()
-    alone.open(ALDER)
-    follower = checker(alone)
+def test_consecutive_ranges_are_accepted() -> None:
+    network = FakeLedger()
+    network.open(ALDER)
+    verifier = build_verifier(network)
     for _ in range(3):
-        alone.seal()
-        for data in runs_of(alone, follower.height + 1):
-            follower.take(data)
-        assert (follower.height, follower.link) == (alone.ledger.height, alone.ledger.link)
+        network.seal()
+        for data in iter_encoded_ranges(network, verifier.height + 1):
+            verifier.verify_next_range(data)
+        assert (verifier.height, verifier.link) == (network.ledger.height, network.ledger.link)
 
 
-def test_any_changed_byte_of_a_run_is_refused() -> None:
-    data, draw = next(runs_of(town())), Random(11)
-    places = {*range(40), *range(len(data) - 400, len(data)), *draw.sample(range(len(data)), 300)}
-    for place in places:
-        spoiled = bytearray(data)
-        spoiled[place] ^= 1 << draw.randrange(8)
+def test_range_with_flipped_bit_is_refused() -> None:
+    data, rng = next(iter_encoded_ranges(shared_ledger())), Random(11)
+    offsets = {*range(40), *range(len(data) - 400, len(data)), *rng.sample(range(len(data)), 300)}
+    for offset in offsets:
+        corrupted = bytearray(data)
+        corrupted[offset] ^= 1 << rng.randrange(8)
         with pytest.raises(Refused):
-            checker(town()).take(bytes(spoiled))
+            build_verifier(shared_ledger()).verify_next_range(bytes(corrupted))
 
 
-def test_after_a_refusal_the_true_run_is_still_taken() -> None:
-    follower, data = checker(town()), next(runs_of(town()))
+def test_valid_range_is_accepted_after_refusal() -> None:
+    verifier, data = build_verifier(shared_ledger()), next(iter_encoded_ranges(shared_ledger()))
     with pytest.raises(Refused):
-        follower.take(data[:-1])
-    follower.take(data)
-    assert follower.height == town().ledger.height
+        verifier.verify_next_range(data[:-1])
+    verifier.verify_next_range(data)
+    assert verifier.height == shared_ledger().ledger.height
 
 
-def test_a_certificate_of_too_few_members_proves_nothing() -> None:
-    data = next(runs_of(town()))
+def test_certificate_below_quorum_is_refused() -> None:
+    data = next(iter_encoded_ranges(shared_ledger()))
     certificate = BLOCK_RUN.decode(data).certificate
-    few = replace(certificate, votes=certificate.votes[:-1])
+    short_certificate = replace(certificate, votes=certificate.votes[:-1])
     with pytest.raises(Refused, match="quorum"):
-        checker(town()).take(changed(data, certificate=few))
+        build_verifier(shared_ledger()).verify_next_range(
+            modify_range(data, certificate=short_certificate)
+        )
 
 
-def test_a_payment_that_was_made_larger_is_found() -> None:
-    data = next(runs_of(town()))
+def test_replaced_transaction_is_detected() -> None:
+    data = next(iter_encoded_ranges(shared_ledger()))
     run = BLOCK_RUN.decode(data)
-    at = next(place for place, block in enumerate(run.blocks) if len(block.bodies) > 1)
-    block = run.blocks[at]
+    block_index = next(index for index, block in enumerate(run.blocks) if len(block.bodies) > 1)
+    block = run.blocks[block_index]
     bodies = (block.bodies[1], *block.bodies[1:])
-    blocks = (*run.blocks[:at], replace(block, bodies=bodies), *run.blocks[at + 1 :])
-    with pytest.raises(Refused, match=f"transactions of block {at + 1}"):
-        checker(town()).take(changed(data, blocks=blocks))
+    blocks = (
+        *run.blocks[:block_index],
+        replace(block, bodies=bodies),
+        *run.blocks[block_index + 1 :],
+    )
+    with pytest.raises(Refused, match=f"transactions of block {block_index + 1}"):
+        build_verifier(shared_ledger()).verify_next_range(modify_range(data, blocks=blocks))
 
 
-def test_a_gap_is_refused() -> None:
+def test_height_gap_is_refused() -> None:
     with pytest.raises(Refused, match="expected block 1, got"):
-        checker(town()).take(bytes(given(town(), 2).run))
+        build_verifier(shared_ledger()).verify_next_range(
+            bytes(build_range_response(shared_ledger(), 2).run)
+        )
 
 
-def test_blocks_of_another_network_are_named_as_such() -> None:
-    other = Town(replace(town_genesis(), name="another town"))
+def test_blocks_of_other_network_raise_wrong_network() -> None:
+    other = FakeLedger(replace(make_test_genesis(), name="another town"))
     other.seal()
     with pytest.raises(WrongNetwork, match="another network"):
-        checker(town()).take(next(runs_of(other)))
+        build_verifier(shared_ledger()).verify_next_range(next(iter_encoded_ranges(other)))
 
 
-def test_two_certified_blocks_at_one_height_are_told_from_a_lie() -> None:
-    ours, theirs = Town(), Town()
-    ours.seal(ours.opens(ALDER, 500))
-    theirs.seal()
-    theirs.seal()
-    follower = checker(ours)
-    follower.take(next(runs_of(ours)))
+def test_certified_fork_is_distinguished_from_forgery() -> None:
+    main_chain, fork = FakeLedger(), FakeLedger()
+    main_chain.seal(main_chain.make_open_account(ALDER, 500))
+    fork.seal()
+    fork.seal()
+    verifier = build_verifier(main_chain)
+    verifier.verify_next_range(next(iter_encoded_ranges(main_chain)))
     with pytest.raises(DivergentHistory):
-        follower.take(bytes(given(theirs, 2).run))
-    proof = bytes(given(theirs, 1).run)
-    assert follower.contradicts(proof)
+        verifier.verify_next_range(bytes(build_range_response(fork, 2).run))
+    proof = bytes(build_range_response(fork, 1).run)
+    assert verifier.is_conflicting_range(proof)
     certificate = replace(BLOCK_RUN.decode(proof).certificate, view=7)
-    assert not follower.contradicts(changed(proof, certificate=certificate))
-    assert not follower.contradicts(next(runs_of(ours)))
+    assert not verifier.is_conflicting_range(modify_range(proof, certificate=certificate))
+    assert not verifier.is_conflicting_range(next(iter_encoded_ranges(main_chain)))

@@ -7,83 +7,86 @@ from dataclasses import dataclass, field
 from sqlalchemy import Connection, select, update
 
 from tallystick.services.books.database import Database
-from tallystick.services.books.sync.alerts import BooksAlertKind, open_alerts_of_kind
+from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.node_client import ProvenBalances
-from tallystick.services.books.sync.reconciliation import ACCOUNTS_AT_ONCE, BalanceReconciler
-from tallystick.services.books.tables import ALARMS, tables_of
-from tests.books.ledgers import ALDER, BIRCH, Town, everyday, filled_books
+from tallystick.services.books.sync.reconciliation import ACCOUNTS_PER_ROUND, BalanceReconciler
+from tallystick.services.books.tables import ALARMS, define_generation_tables
+from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_everyday_scenario, load_books
 
 
 @dataclass
-class CertifiedState:
+class FakeCertifiedState:
     """A fake source of proven account state, backed by the test ledger."""
 
-    town: Town
+    town: FakeLedger
     asked: list[bytes] = field(default_factory=list)
 
     async def account(self, account: bytes) -> ProvenBalances:
         self.asked.append(account)
-        found = self.town.ledger.account(account)
-        assert found is not None
-        return ProvenBalances(self.town.ledger.height, dict(found.balances))
+        record = self.town.ledger.account(account)
+        assert record is not None
+        return ProvenBalances(self.town.ledger.height, dict(record.balances))
 
 
-def add(connection: Connection, account: bytes, amount_minor: int) -> None:
+def corrupt_balance(connection: Connection, account: bytes, amount_minor: int) -> None:
     """Corrupt an account's latest balance directly in the database."""
-    tables = tables_of(1)
+    tables = define_generation_tables(1)
     entries = tables.entries.c
-    number = connection.scalar(
+    account_number = connection.scalar(
         select(tables.accounts.c.number).where(tables.accounts.c.account == account)
     )
-    last = connection.execute(
+    last_entry = connection.execute(
         select(entries.position, entries.asset)
-        .where(entries.account == number)
+        .where(entries.account == account_number)
         .order_by(entries.position.desc())
     ).first()
-    assert last is not None
+    assert last_entry is not None
     connection.execute(
         update(tables.entries)
-        .where(entries.account == number, entries.position == last.position)
+        .where(entries.account == account_number, entries.position == last_entry.position)
         .values(balance_minor=entries.balance_minor + amount_minor)
     )
 
 
-async def test_a_false_balance_is_an_alarm_until_it_fits_again(database: Database) -> None:
-    day = everyday()
-    state = CertifiedState(day.town)
-    comparing = BalanceReconciler(await filled_books(database, day.town), state, lambda: 5)
-    await comparing.round()
+async def test_balance_mismatch_raises_alert_until_fixed(database: Database) -> None:
+    day = build_everyday_scenario()
+    state = FakeCertifiedState(day.town)
+    reconciler = BalanceReconciler(await load_books(database, day.town), state, lambda: 5)
+    await reconciler.reconcile_once()
     assert {day.alice.account, day.bob.account} <= set(state.asked)
-    assert await database.read(open_alerts_of_kind, BooksAlertKind.BALANCE) == {}
+    assert await database.read(list_open_alerts_of_kind, BooksAlertKind.BALANCE) == {}
 
-    await database.write(add, day.bob.account, 1)
+    await database.write(corrupt_balance, day.bob.account, 1)
     for _ in range(3):
-        await comparing.round()
-    (about, sentence), *others = (
-        await database.read(open_alerts_of_kind, BooksAlertKind.BALANCE)
+        await reconciler.reconcile_once()
+    (subject, message), *others = (
+        await database.read(list_open_alerts_of_kind, BooksAlertKind.BALANCE)
     ).items()
-    assert (about, others) == (day.bob.account.hex(), [])
-    assert f"account {about} has" in sentence
+    assert (subject, others) == (day.bob.account.hex(), [])
+    assert f"account {subject} has" in message
 
-    await database.write(add, day.bob.account, -1)
-    await comparing.round()
-    assert await database.read(open_alerts_of_kind, BooksAlertKind.BALANCE) == {}
+    await database.write(corrupt_balance, day.bob.account, -1)
+    await reconciler.reconcile_once()
+    assert await database.read(list_open_alerts_of_kind, BooksAlertKind.BALANCE) == {}
     rows = await database.read(lambda connection: connection.execute(select(ALARMS)).all())
     assert [row.ended_ms for row in rows] == [5]
 
 
-async def test_every_account_has_its_turn_and_who_was_just_paid_is_first(
+async def test_all_accounts_are_checked_recently_paid_first(
     database: Database,
 ) -> None:
-    town = Town()
-    people = [town.open(ALDER) for _ in range(30)]
-    town.seal(town.issues(people[17], 100))
-    state = CertifiedState(town)
-    comparing = BalanceReconciler(await filled_books(database, town), state)
-    await comparing.round()
-    assert people[17].account in state.asked
-    assert len(state.asked) <= ACCOUNTS_AT_ONCE
+    town = FakeLedger()
+    holders = [town.open(ALDER) for _ in range(30)]
+    town.seal(town.make_issue(holders[17], 100))
+    state = FakeCertifiedState(town)
+    reconciler = BalanceReconciler(await load_books(database, town), state)
+    await reconciler.reconcile_once()
+    assert holders[17].account in state.asked
+    assert len(state.asked) <= ACCOUNTS_PER_ROUND
     for _ in range(5):
-        await comparing.round()
-    wanted = {each.account for each in (*people, town.root(ALDER), town.root(BIRCH))}
-    assert wanted <= set(state.asked)
+        await reconciler.reconcile_once()
+    expected = {
+        holder.account
+        for holder in (*holders, town.get_root_holder(ALDER), town.get_root_holder(BIRCH))
+    }
+    assert expected <= set(state.asked)

@@ -3,14 +3,17 @@
 import pytest
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.web.amount_input import normalize_typed_amount, possible_amounts
+from tallystick.services.books.web.amount_input import (
+    normalize_typed_amount,
+    parse_possible_amounts,
+)
 
 
 @pytest.mark.parametrize(
     "text",
     ["1250.75", "1,250.75", "1.250,75", "1 250,75", "1'250.75", "1’250.75", "1\u00a0250,75 €", "EUR 1.250,75", "1250,75 eur", "1250.750", "01250.75"],
 )  # fmt: skip
-def test_an_amount_is_the_same_however_it_is_written(text: str) -> None:
+def test_all_number_formats_give_same_amount(text: str) -> None:
     assert normalize_typed_amount(text, "EUR", 2) == "1250.75"
 
 
@@ -34,10 +37,10 @@ def test_an_amount_is_the_same_however_it_is_written(text: str) -> None:
         ("0", "USD", 2, ()),
     ],
 )
-def test_a_search_knows_each_amount_that_a_text_may_mean(
+def test_possible_amounts_lists_every_reading(
     text: str, asset: str, decimals: int, minor: tuple[int, ...]
 ) -> None:
-    assert possible_amounts(text, asset, decimals) == minor
+    assert parse_possible_amounts(text, asset, decimals) == minor
 
 
 @pytest.mark.parametrize(
@@ -50,6 +53,6 @@ def test_a_search_knows_each_amount_that_a_text_may_mean(
         ("12,345,6", "is not a valid EUR amount"),
     ],
 )
-def test_what_is_to_be_paid_is_one_amount_or_a_sentence(text: str, sentence: str) -> None:
+def test_ambiguous_or_invalid_amount_gives_clear_error(text: str, sentence: str) -> None:
     with pytest.raises(Refused, match=sentence):
         normalize_typed_amount(text, "EUR", 2)

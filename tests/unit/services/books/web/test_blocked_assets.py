@@ -22,16 +22,16 @@ from tallystick.services.books import queries
 from tallystick.services.books.cases.filing import file_alerts
 from tallystick.services.books.queries.holds import waiting
 from tallystick.services.books.queries.past_assessments import PastAssessments
-from tallystick.services.books.queries.restrictions import restrictions_in_force
+from tallystick.services.books.queries.restrictions import list_active_restrictions
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.store.screening_hits import BlockedPayment, ListMatch, ScreenedParty
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.web.account_controls import USAGE
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
-from tests.books.ledgers import ALDER, CENTRAL, filled_books
-from tests.books.settlement import SCREENED
-from tests.books.visitor import PagesStage
-from tests.unit.services.books.web.test_control_pages import Bank, controls_of
+from tests.books.ledgers import ALDER, CENTRAL, load_books
+from tests.books.settlement import SCREENING_ROW
+from tests.books.visitor import PagesHarness
+from tests.unit.services.books.web.test_control_pages import FakeBank, controls_path
 
 pytestmark = pytest.mark.slow
 
@@ -39,25 +39,26 @@ BLOCK = RestrictionFlag.BLOCK_AMOUNT
 ALDER_STAFF = Viewer("bank", participant=ALDER)
 
 
-def new_bank() -> Bank:
+def new_bank() -> FakeBank:
     """Return Alder Bank at level 6, with a screening rule in both assets."""
-    bank = Bank()
+    bank = FakeBank()
     bank.town.raise_level(6)
     bank.made.seal(
-        "rule", bank.made.policy(ALDER, LimitSet("EUR", 2, NO_ACCOUNT, (SCREENED,), ZERO))
+        "rule",
+        bank.made.make_policy_change(ALDER, LimitSet("EUR", 2, NO_ACCOUNT, (SCREENING_ROW,), ZERO)),
     )
     return bank
 
 
 def open_customer(bank):
     customer = bank.customer()
-    bank.town.seal(bank.town.issues(customer, 500_00, "EUR"))
+    bank.town.seal(bank.town.make_issue(customer, 500_00, "EUR"))
     return customer
 
 
 def assess(bank, raw, *, is_hit):
     scenario, value = bank.made, Assessment(None, is_hit).value
-    return scenario.signed(
+    return scenario.make_transaction(
         Attest,
         scenario.attester,
         id=scenario.digest(raw),
@@ -69,26 +70,31 @@ def assess(bank, raw, *, is_hit):
 
 def decline_with_hit(bank, payer, amounts):
     """Have a payment of `amounts`, by asset, declined because of a hit. Return its digest."""
-    raw = bank.made.instruction(payer, *((payer, bank.made.carol, *leg) for leg in amounts.items()))
+    raw = bank.made.make_instruction(
+        payer, *((payer, bank.made.carol, *leg) for leg in amounts.items())
+    )
     bank.made.seal("assessed !hit", assess(bank, raw, is_hit=True), raw)
     return bank.made.digest(raw)
 
 
-def ledger_restrictions(town, holder):
-    stored = town.ledger.state.record(
-        controls_key(holder.account, town.ledger.account(holder.account).seed)
+def ledger_restrictions(ledger, holder):
+    stored = ledger.ledger.state.record(
+        controls_key(holder.account, ledger.ledger.account(holder.account).seed)
     )
     entries = CONTROLS_RECORD.decode(stored).restrictions if stored else ()
-    return sorted((r.reference, r.flags, r.asset, r.amount_minor) for r in entries)
+    return sorted(
+        (restriction.reference, restriction.flags, restriction.asset, restriction.amount_minor)
+        for restriction in entries
+    )
 
 
 @pytest.mark.parametrize("shard", [(), (ALDER,)], ids=["full", "shard"])
-async def test_restrictions_match_the_ledger_before_and_after_the_upgrade(database, shard):
+async def test_restrictions_match_ledger_across_upgrade(database, shard):
     bank, rng = new_bank(), Random(7)
-    scenario, town, holders = bank.made, bank.town, []
+    scenario, ledger, holders = bank.made, bank.town, []
     for level in (6, 7):
         if level == 7:
-            town.raise_level(7)
+            ledger.raise_level(7)
         holders += [open_customer(bank) for _ in range(3)]
         decline_with_hit(bank, holders[-1], {"USD": 7_00, "EUR": 9_00})
         changes = []
@@ -101,90 +107,103 @@ async def test_restrictions_match_the_ledger_before_and_after_the_upgrade(databa
             if add & BLOCK:
                 fields |= {"asset": rng.choice(("USD", "EUR")), "amount_minor": rng.randint(1, 99)}
             changes.append(
-                scenario.restricts(bank.root, rng.choice(holders[:2] + holders[3:4]), add, **fields)
+                scenario.make_restriction(
+                    bank.root, rng.choice(holders[:2] + holders[3:4]), add, **fields
+                )
             )
-        town.seal(*changes)
-    books = await filled_books(database, town, banks=shard)
+        ledger.seal(*changes)
+    books = await load_books(database, ledger, banks=shard)
     for holder in holders:
         page = await books.ask(
-            restrictions_in_force, ALDER_STAFF, ControlQuery(account=holder.account)
+            list_active_restrictions, ALDER_STAFF, ControlQuery(account=holder.account)
         )
         listed = [
-            (r.reference, r.flags, r.asset.code if r.asset else "", r.amount_minor)
-            for r in page.lines
+            (
+                restriction.reference,
+                restriction.flags,
+                restriction.asset.code if restriction.asset else "",
+                restriction.amount_minor,
+            )
+            for restriction in page.lines
         ]
-        assert sorted(listed) == ledger_restrictions(town, holder)
-    blocked = [[entry[2] for entry in ledger_restrictions(town, holders[at])] for at in (2, 5)]
+        assert sorted(listed) == ledger_restrictions(ledger, holder)
+    blocked = [
+        [entry[2] for entry in ledger_restrictions(ledger, holders[index])] for index in (2, 5)
+    ]
     assert blocked == [["", "EUR"], ["EUR", "USD"]]
 
 
-async def test_banks_clear_result_stops_counting_for_the_network_at_the_upgrade(database):
+async def test_bank_clear_result_stops_counting_after_upgrade(database):
     bank = new_bank()
-    scenario, town = bank.made, bank.town
+    scenario, ledger = bank.made, bank.town
     payer = open_customer(bank)
     scenario.seal(
         "role",
-        scenario.policy(CENTRAL, roles=(NewRole("screening", scenario.shop.account, 0, ZERO),)),
+        scenario.make_policy_change(
+            CENTRAL, roles=(NewRole("screening", scenario.shop.account, 0, ZERO),)
+        ),
     )
     for name in ("before", "after"):
-        raw = town.pays(payer, scenario.carol, 1)
+        raw = ledger.make_transfer(payer, scenario.carol, 1)
         scenario.seal(f"assessed {name}", assess(bank, raw, is_hit=False), raw)
         if name == "before":
-            town.raise_level(7)
+            ledger.raise_level(7)
 
-    def screening_results(snapshot):
+    def read_screening_results(snapshot):
         payments, blocks = snapshot.tables.payments, snapshot.tables.blocks
         rows = [
             snapshot.connection.execute(
                 payments.select()
                 .add_columns(blocks.c.time_ms)
-                .where(payments.c.position == place.position, blocks.c.height == place.height)
-                .join(blocks, blocks.c.height == place.height)
+                .where(payments.c.position == position.position, blocks.c.height == position.height)
+                .join(blocks, blocks.c.height == position.height)
             ).one()
-            for place in (scenario.places["before"], scenario.places["after"])
+            for position in (scenario.places["before"], scenario.places["after"])
         ]
         past = PastAssessments(snapshot, rows)
         return [[result.screening_hit for result in past.of(row, ALDER)] for row in rows]
 
-    books = await filled_books(database, town)
-    assert await books.ask(screening_results) == [[False, False], [False, None]]
+    books = await load_books(database, ledger)
+    assert await books.ask(read_screening_results) == [[False, False], [False, None]]
 
 
-async def test_recalled_hold_leaves_the_banks_list_of_held_payments(database):
+async def test_recalled_hold_leaves_held_payments_list(database):
     bank = new_bank()
-    scenario, town = bank.made, bank.town
+    scenario, ledger = bank.made, bank.town
     payer = open_customer(bank)
-    raw = town.may_wait(payer, scenario.shop, 5_00)
-    scenario.seal("review hold", scenario.restricts(bank.root, payer, RestrictionFlag.REVIEW), raw)
-    town.raise_level(7)
-    named = {
+    raw = ledger.make_holdable_payment(payer, scenario.shop, 5_00)
+    scenario.seal(
+        "review hold", scenario.make_restriction(bank.root, payer, RestrictionFlag.REVIEW), raw
+    )
+    ledger.raise_level(7)
+    reference_fields = {
         "payer": payer.account,
         "payment_id": decode_canonical(raw).id,
         "payment": scenario.digest(raw),
     }
     scenario.seal(
         "order recall !denied",
-        scenario.restricts(
+        scenario.make_restriction(
             scenario.authority,
             payer,
             RestrictionFlag.NO_DEBITS,
             by_authority=True,
             reference=b"o" * 32,
         ),
-        scenario.signed(
+        scenario.make_transaction(
             Resolve,
             scenario.authority,
-            **named,
+            **reference_fields,
             action=int(ResolveAction.DENY),
             asset="USD",
             amount_minor=5_00,
         ),
     )
-    books = await filled_books(database, town, banks=(ALDER,))
+    books = await load_books(database, ledger, banks=(ALDER,))
     cases = (await books.ask(waiting, ALDER_STAFF)).cases
     assert payer.account not in [case.payment.payer.account for case in cases]
-    denied = await books.ask(queries.payment, ALDER_STAFF, scenario.places["denied"])
-    balances = await books.ask(queries.balances, ALDER_STAFF, payer.account)
+    denied = await books.ask(queries.get_payment, ALDER_STAFF, scenario.places["denied"])
+    balances = await books.ask(queries.read_balances, ALDER_STAFF, payer.account)
     assert (denied.reason.code, [line.balance_minor for line in balances]) == (
         "DENIED",
         [500_00] * 2,
@@ -195,7 +214,7 @@ async def test_recalled_hold_leaves_the_banks_list_of_held_payments(database):
 def bank(tmp_path_factory):
     bank = new_bank()
     bank.town.raise_level(7)
-    bank.stage = PagesStage(tmp_path_factory.mktemp("assets"), bank.town, pays=bank)
+    bank.stage = PagesHarness(tmp_path_factory.mktemp("assets"), bank.town, submitter=bank)
     bank.stage.app[USAGE] = bank.usage
     with bank.stage:
         yield bank
@@ -205,13 +224,13 @@ def open_case(bank, payer, name):
     """Record a hit on a payment in two assets. Return its case's path, its alert and its digest."""
     stage, now_ms = bank.stage, bank.town.now_ms
     digest = decline_with_hit(bank, payer, {"USD": 7_00, "EUR": 9_00})
-    stage.take()
+    stage.index_new_blocks()
     match, blocked = (
         ListMatch("eu", "NK-1", b"1", name, 100, (), ()),
         BlockedPayment(digest, payer.account, ZERO, "USD", 7_00, now_ms),
     )
     finding = Finding(ALDER, ScreenedParty(name, "payee"), (match,), payer.account, blocked)
-    stage.run(stage.database.keep(record_findings, stage.vault, [finding], now_ms))
+    stage.run(stage.database.write_durably(record_findings, stage.vault, [finding], now_ms))
     stage.run(file_alerts(stage.books, now_ms))
     token = stage.token("read:own compliance", ALDER)
     (case,) = json.decode(stage.get(f"/v1/cases?account={payer.account.hex()}", token).body)[
@@ -221,7 +240,7 @@ def open_case(bank, payer, name):
     return path, json.decode(stage.get(f"/v1{path}", token).body)["alerts"][0]["id"], digest
 
 
-def test_each_asset_of_a_confirmed_hit_has_its_own_seizure(bank):
+def test_confirmed_hit_has_one_seizure_per_asset(bank):
     officer, payer, blocked = bank.officer(), open_customer(bank), bank.made.blocked
     case, alert, digest = open_case(bank, payer, "Oskel Varnik")
     officer.send(case, action="confirm_hit", alert=alert, text="Same birth date.")
@@ -231,35 +250,36 @@ def test_each_asset_of_a_confirmed_hit_has_its_own_seizure(bank):
     )
     plan = {"reference": digest.hex(), "action": "plan", **accounts}
     bank.made.seal(
-        "stopped", bank.made.restricts(bank.root, bank.made.second, RestrictionFlag.NO_DEBITS)
+        "stopped",
+        bank.made.make_restriction(bank.root, bank.made.second, RestrictionFlag.NO_DEBITS),
     )
-    bank.stage.take()
-    linked = officer.send(path, **plan, asset="USD", creditor=bank.made.second.account.hex())
-    assert (linked.status, "linked to a customer" in linked.text) == (400, True)
+    bank.stage.index_new_blocks()
+    response = officer.send(path, **plan, asset="USD", creditor=bank.made.second.account.hex())
+    assert (response.status, "linked to a customer" in response.text) == (400, True)
     for asset in ("USD", "EUR"):
         assert officer.send(path, **plan, asset=asset, creditor=blocked.account.hex()).status == 303
-    for asset, minor in (("USD", 7_00), ("EUR", 9_00)):
-        before = bank.town.balance(blocked, asset)
+    for asset, amount_minor in (("USD", 7_00), ("EUR", 9_00)):
+        balance_before = bank.town.balance(blocked, asset)
         for signer in (bank.reviewer, bank.root):
             page = officer.send(path, reference=digest.hex(), action="sign", asset=asset)
             assert bank.sign(officer, page, signer).status == 303
-        assert bank.town.balance(blocked, asset) == before + minor
+        assert bank.town.balance(blocked, asset) == balance_before + amount_minor
     assert "block no amount" in officer.open(path).text
 
 
-def test_release_waits_for_a_later_hit_that_shares_one_asset(bank):
+def test_release_waits_for_later_hit_in_shared_asset(bank):
     officer, payer = bank.officer(), open_customer(bank)
-    case, first, digest = open_case(bank, payer, "Ilvane Korrusk")
-    _, second, _ = bank.hit(payer, "Dorian Velkasz", 8_00)
+    case, first_alert, digest = open_case(bank, payer, "Ilvane Korrusk")
+    _, second_alert, _ = bank.hit(payer, "Dorian Velkasz", 8_00)
     release = {
         "action": "release",
         "reference": digest.hex(),
         "asset": "EUR",
         "signer": bank.root.account.hex(),
     }
-    officer.send(case, action="clear_hit", alert=first, text="A namesake.")
+    officer.send(case, action="clear_hit", alert=first_alert, text="A namesake.")
     assert officer.send(f"{case}/blocked", **release).status == 400
-    officer.send(case, action="clear_hit", alert=second, text="A namesake.")
+    officer.send(case, action="clear_hit", alert=second_alert, text="A namesake.")
     page = officer.send(f"{case}/blocked", **release)
     assert "Release 8.00 USD and 9.00 EUR" in page.text
     assert bank.sign(officer, page, bank.root).status == 303
@@ -270,13 +290,13 @@ def test_lift_button_names_and_frees_every_asset(bank):
     officer, holder = bank.officer(), open_customer(bank)
     bank.town.seal(
         *(
-            bank.made.restricts(bank.root, holder, BLOCK, asset=asset, amount_minor=3_00)
+            bank.made.make_restriction(bank.root, holder, BLOCK, asset=asset, amount_minor=3_00)
             for asset in ("USD", "EUR")
         )
     )
-    bank.stage.take()
-    lift = re.search(r'name="lift" value="([^"]+)"', officer.open(controls_of(holder)).html)[1]
-    page = officer.send(controls_of(holder), lift=lift, signer=bank.root.account.hex())
+    bank.stage.index_new_blocks()
+    lift = re.search(r'name="lift" value="([^"]+)"', officer.open(controls_path(holder)).html)[1]
+    page = officer.send(controls_path(holder), lift=lift, signer=bank.root.account.hex())
     assert "Frees 3.00 EUR and 3.00 USD" in page.text
     assert bank.sign(officer, page, bank.root).status == 303
-    assert "This account is not restricted" in officer.open(controls_of(holder)).text
+    assert "This account is not restricted" in officer.open(controls_path(holder)).text

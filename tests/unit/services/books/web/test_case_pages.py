@@ -16,19 +16,27 @@ from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.api import case_schemas, case_sheets
 from tallystick.services.books.cases.export_verification import read_export, verify_export
 from tallystick.services.books.store.alerts import raise_alerts
-from tests.books.investigated import LISTED_NAME, THRESHOLD, mule_town
+from tests.books.investigated import LISTED_NAME, THRESHOLD, build_mule_scenario
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.visitor import PagesStage, Visitor
+from tests.books.visitor import PageClient, PagesHarness
 
-STORY = mule_town()
+SCENARIO = build_mule_scenario()
 MARKUP = "=1+1 <script>alert(1)</script>"
 
 
 @pytest.fixture(scope="module")
 def stage(tmp_path_factory):
-    with PagesStage(tmp_path_factory.mktemp("cases"), STORY.town) as running:
-        running.run(running.database.keep(raise_alerts, [STORY.fan_in(0), STORY.fan_in()]))
-        running.run(running.database.keep(STORY.raise_hit, running.vault, STORY.mule.account))
+    with PagesHarness(tmp_path_factory.mktemp("cases"), SCENARIO.town) as running:
+        running.run(
+            running.database.write_durably(
+                raise_alerts, [SCENARIO.make_fan_in_alert(0), SCENARIO.make_fan_in_alert()]
+            )
+        )
+        running.run(
+            running.database.write_durably(
+                SCENARIO.store_sanctions_hit, running.vault, SCENARIO.mule.account
+            )
+        )
         yield running
 
 
@@ -40,40 +48,40 @@ def token(stage):
 @pytest.fixture(scope="module")
 def officer(stage, token):
     """An officer who has confirmed the hit in case 1 and closed it, as a user would."""
-    visitor = Visitor(stage).signed_in(token)
+    visitor = PageClient(stage).sign_in(token)
     assert "1 open case" in visitor.open("/cases").text
     page = visitor.open("/cases/1")
     assert THRESHOLD in page.text
     assert LISTED_NAME in page.text
     assert "Received 8,600.00 USD" in page.text
-    close = {"action": "decide", "outcome": "reported", "text": MARKUP}
-    refused = visitor.send("/cases/1", **close)
-    assert (refused.status, "every sanctions hit" in refused.text) == (400, True)
-    assert MARKUP in refused.text  # the reason need not be typed again
-    hit = re.search(r'name="alert" value="(\w+)"', page.html)[1]
+    close_form = {"action": "decide", "outcome": "reported", "text": MARKUP}
+    response = visitor.send("/cases/1", **close_form)
+    assert (response.status, "every sanctions hit" in response.text) == (400, True)
+    assert MARKUP in response.text  # the reason need not be typed again
+    alert_id = re.search(r'name="alert" value="(\w+)"', page.html)[1]
     for form in (
         {"action": "assign", "me": "yes"},
         {"action": "set_deadline", "deadline": "1.6.2026", "text": "Waiting for Birch Bank."},
-        {"action": "confirm_hit", "alert": hit, "text": "Same date of birth."},
-        close,
+        {"action": "confirm_hit", "alert": alert_id, "text": "Same date of birth."},
+        close_form,
     ):
         assert visitor.send("/cases/1", **form).status == 303
     return visitor
 
 
-def log(stage, token, query=""):
+def read_access_log(stage, token, query=""):
     return stage.get(f"/v1/access-log?limit=200{query}", token).document["entries"]
 
 
-def test_the_page_and_the_api_show_the_history(stage, token, officer):
+def test_page_and_api_show_case_history(stage, token, officer):
     page = officer.open("/cases/1")
     assert "Deadline changed : 1 Jun 2026" in page.text
     assert MARKUP in page.text
     assert MARKUP not in page.html
     case = case_schemas.CaseFile.model_validate_json(stage.get("/v1/cases/1", token).body)
     assert (case.owner, case.outcome, case.history[-1].text) == ("anna.keller", "reported", MARKUP)
-    listed = stage.get("/v1/cases?outcome=reported", token).body
-    assert case_schemas.PageOfCaseSummaries.model_validate_json(listed).total == 1
+    body = stage.get("/v1/cases?outcome=reported", token).body
+    assert case_schemas.PageOfCaseSummaries.model_validate_json(body).total == 1
     assert "1: Account" in officer.open("/cases?state=closed").text
 
 
@@ -93,97 +101,115 @@ def test_bad_input_is_refused(officer, path, status):
     assert officer.open(path).status == status
 
 
-def test_a_form_from_another_site_changes_nothing(officer):
+def test_cross_site_form_is_rejected(officer):
     assert officer.post("/cases/1", {"action": "reopen", "text": "forged"}).status == 403
 
 
-def test_nobody_else_sees_a_trace_of_the_case(stage, officer):
-    account, place = STORY.mule.account.hex(), f"{STORY.received[0].height}-0"
-    others = stage.customer(STORY.mule), stage.bank(STORY.mule), stage.supervisor
-    for token in (*others, stage.token("read:own compliance", BIRCH)):
-        visitor = Visitor(stage).signed_in(token)
-        for path in ("/", "/compliance", f"/accounts/{account}", f"/payments/{place}", "/cases/1"):
-            shown = visitor.open(path).text
-            assert not any(each in shown for each in (THRESHOLD, LISTED_NAME, "Fan-in", "Reported"))
+def test_case_is_invisible_to_other_users(stage, officer):
+    account, position = SCENARIO.mule.account.hex(), f"{SCENARIO.received[0].height}-0"
+    other_tokens = stage.customer(SCENARIO.mule), stage.bank(SCENARIO.mule), stage.supervisor
+    for token in (*other_tokens, stage.token("read:own compliance", BIRCH)):
+        visitor = PageClient(stage).sign_in(token)
+        for path in (
+            "/",
+            "/compliance",
+            f"/accounts/{account}",
+            f"/payments/{position}",
+            "/cases/1",
+        ):
+            text = visitor.open(path).text
+            assert not any(
+                secret in text for secret in (THRESHOLD, LISTED_NAME, "Fan-in", "Reported")
+            )
     assert (
         "Holds, restrictions and cases by bank"
-        in Visitor(stage).signed_in(stage.supervisor).open("/").text
+        in PageClient(stage).sign_in(stage.supervisor).open("/").text
     )
 
 
-def test_the_access_log_records_sign_ins_views_and_decisions(stage, token, officer):
+def test_access_log_records_sign_ins_views_and_decisions(stage, token, officer):
     for path in ("/cases/1", "/cases/1", "/search?q=Velkasz", "/queue"):
         officer.open(path, HX_Request="true")
     stage.get("/v1/payees", token)
-    entries = [(each["action"], each["subject"]) for each in log(stage, token, "&user=anna.keller")]
+    entries = [
+        (entry["action"], entry["subject"])
+        for entry in read_access_log(stage, token, "&user=anna.keller")
+    ]
     assert entries[-1] == ("sign_in", "access token")
     assert entries.count(("view", "/cases/1")) == 1
     assert {("view", "/search"), ("view", "/queue"), ("view", "/v1/payees")} <= set(entries)
     assert ("decision", "case 1 event 9: decided") in entries
     assert "entries are consistent" in officer.open("/access-log?verify=yes").text
-    at_birch = log(stage, stage.token("read:own compliance", BIRCH))
-    assert "anna.keller" not in {each["user"] for each in at_birch}
+    birch_entries = read_access_log(stage, stage.token("read:own compliance", BIRCH))
+    assert "anna.keller" not in {entry["user"] for entry in birch_entries}
 
 
-def test_a_case_is_withheld_if_its_view_cannot_be_logged(stage, token, officer, monkeypatch):
+def test_case_is_withheld_if_view_cannot_be_logged(stage, token, officer, monkeypatch):
     async def fail(*_):
         raise OperationalError("the primary is down")
 
     monkeypatch.setattr(stage.database, "keep", fail)
-    other = Visitor(stage).signed_in(stage.token("read:own compliance", ALDER, sub="bo.lind"))
-    statuses = [other.open(path).status for path in ("/cases/1", "/cases/1/export", "/payments")]
+    visitor = PageClient(stage).sign_in(stage.token("read:own compliance", ALDER, sub="bo.lind"))
+    statuses = [visitor.open(path).status for path in ("/cases/1", "/cases/1/export", "/payments")]
     assert statuses == [503, 503, 200]
 
 
 def test_alerts_and_decisions_export_as_spreadsheets(officer, monkeypatch):
     monkeypatch.setattr(case_sheets, "PAGE_ROWS", 1)
 
-    def rows(name):
+    def download_rows(name):
         content = officer.download(f"/case-exports/{name}?format=csv&decimal=point")
         return list(csv.DictReader(io.StringIO(content.decode("utf-8-sig"))))
 
-    assert [(row["amount"], row["hit"]) for row in rows("alerts")] == [
+    assert [(row["amount"], row["hit"]) for row in download_rows("alerts")] == [
         ("100.00", ""),
         ("800.00", ""),
         ("5100.00", "confirmed"),
     ]
-    assert [row["reason"] for row in rows("decisions")] == ["Same date of birth.", "'" + MARKUP]
+    assert [row["reason"] for row in download_rows("decisions")] == [
+        "Same date of birth.",
+        "'" + MARKUP,
+    ]
     assert officer.download("/case-exports/decisions").startswith(b"PK")
 
 
-def test_an_export_verifies_offline_unless_it_was_changed(stage, token, officer, tmp_path):
+def test_export_verifies_offline_unless_modified(stage, token, officer, tmp_path):
     archive, genesis = tmp_path / "case.zip", tmp_path / "genesis.json"
     archive.write_bytes(officer.download("/cases/1/export"))
-    genesis.write_bytes(genesis_to_json(STORY.town.genesis))
-    digest = log(stage, token, "&action=export")[0]["digest"]
-    with zipfile.ZipFile(archive) as opened:
-        opened.extractall(tmp_path)
+    genesis.write_bytes(genesis_to_json(SCENARIO.town.genesis))
+    digest = read_access_log(stage, token, "&action=export")[0]["digest"]
+    with zipfile.ZipFile(archive) as zip_file:
+        zip_file.extractall(tmp_path)
     (tmp_path / "case-1" / ".DS_Store").write_bytes(b"")
     for export in (archive, tmp_path / "case-1"):
-        run = CliRunner().invoke(
+        result = CliRunner().invoke(
             cases_app, ["verify", str(export), "-g", str(genesis), "--digest", digest]
         )
-        assert (run.exit_code, "11 payments match" in run.output) == (0, True), run.output
+        assert (result.exit_code, "11 payments match" in result.output) == (0, True), result.output
     assert (
         CliRunner().invoke(cases_app, ["verify", str(genesis), "-g", str(genesis)]).exit_code == 1
     )
 
     files = read_export(archive)
 
-    def failure(changed, digest="", *, rehash=True):
+    def get_failure(changed, digest="", *, rehash=True):
         manifest = json.loads(files["manifest.json"])
         if rehash:
             manifest["files"] |= {name: sha256(data).hexdigest() for name, data in changed.items()}
         forged = files | changed | {"manifest.json": json.dumps(manifest).encode()}
-        result = verify_export(forged, STORY.town.genesis, digest)
+        result = verify_export(forged, SCENARIO.town.genesis, digest)
         return None if result.ok else result.checks[-1].sentence
 
-    one, two = sorted(name for name in files if name.startswith("receipts/"))[:2]
-    note = {"case.json": files["case.json"].replace(b"Same date", b"Some date")}
-    assert "case.json was changed" in failure(note, rehash=False)
-    assert failure(note) is None
-    assert "the digest is" in failure(note, digest)
-    assert "extra.txt was added" in failure({"extra.txt": b""}, rehash=False)
-    assert "amount_minor" in failure({"case.json": files["case.json"].replace(b'"80000"', b'"8"')})
-    assert "differs" in failure({one: files[two]})
-    assert "cannot be read" in failure({one: b"{}"})
+    first_receipt, second_receipt = sorted(name for name in files if name.startswith("receipts/"))[
+        :2
+    ]
+    edited_note = {"case.json": files["case.json"].replace(b"Same date", b"Some date")}
+    assert "case.json was changed" in get_failure(edited_note, rehash=False)
+    assert get_failure(edited_note) is None
+    assert "the digest is" in get_failure(edited_note, digest)
+    assert "extra.txt was added" in get_failure({"extra.txt": b""}, rehash=False)
+    assert "amount_minor" in get_failure(
+        {"case.json": files["case.json"].replace(b'"80000"', b'"8"')}
+    )
+    assert "differs" in get_failure({first_receipt: files[second_receipt]})
+    assert "cannot be read" in get_failure({first_receipt: b"{}"})

@@ -15,35 +15,35 @@ from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books import queries
 from tallystick.services.books.api import schemas
 from tallystick.services.books.cursor import Place
-from tallystick.services.books.erasure import erase
+from tallystick.services.books.erasure import erase_subject
 from tallystick.services.books.queries import index_scan
 from tallystick.services.books.visibility import Viewer
-from tallystick.services.fraud.payment_source import payments_after
+from tallystick.services.fraud.payment_source import fetch_payments_after
 from tallystick.services.iso.interbank.personal_records import PASSED_RECORDS
 from tallystick.services.iso.interbank.tables import PASSED
 from tallystick.services.iso.message_index import MessageIndexer, has_stale_tokens
 from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.iso.tables import MESSAGES
 from tallystick.services.personal_data.record_kinds import DataSubject
-from tallystick.services.relay.event_reader import EventFilter, events_after
+from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.wallet.cli import history as history_command
-from tallystick.wallet.history.entries import Entry, entry_of
+from tallystick.wallet.history.entries import Entry, line_to_entry
 from tallystick.wallet.history.line_decoder import decode_line
 from tests.books.gateway_day import (
     BANK_TRANSFER,
     FIRST_ATTEMPT,
-    MARKERS,
+    MARKER_COUNT,
     QUEUED,
     RECEIVED,
     REJECTED,
     SECOND_ATTEMPT,
     SETTLED,
     build_gateway_ledger,
-    gateway_stage,
+    serve_gateway_books,
 )
 from tests.books.ledgers import ALDER, START_MS
-from tests.books.queues import QueueTown
-from tests.books.visitor import PagesStage, Visitor
+from tests.books.queues import QueueScenario
+from tests.books.visitor import PageClient, PagesHarness
 from tests.unit.network.iso20022.samples import IBAN
 
 PAYMENTS = {
@@ -56,86 +56,88 @@ PAYMENTS = {
 
 
 @pytest.fixture(scope="module")
-def ledger() -> QueueTown:
+def ledger() -> QueueScenario:
     return build_gateway_ledger()
 
 
 @pytest.fixture(
     scope="module", params=["sqlite", pytest.param("postgresql", marks=pytest.mark.slow)]
 )
-def stage(request, ledger, tmp_path_factory) -> Iterator[PagesStage]:
+def harness(request, ledger, tmp_path_factory) -> Iterator[PagesHarness]:
     is_sqlite = request.param == "sqlite"
-    url = "" if is_sqlite else request.getfixturevalue("server").new_database()
-    with gateway_stage(tmp_path_factory.mktemp("gateway"), ledger, url) as running:
+    url = "" if is_sqlite else request.getfixturevalue("server").create_database()
+    with serve_gateway_books(tmp_path_factory.mktemp("gateway"), ledger, url) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def treasurer(stage, ledger) -> Visitor:
-    return Visitor(stage).signed_in(stage.bank(ledger.alder))
+def treasurer(harness, ledger) -> PageClient:
+    return PageClient(harness).sign_in(harness.bank(ledger.alder))
 
 
-def search_page(visitor: Visitor, query: str):
+def search_page(visitor: PageClient, query: str):
     page = visitor.open(f"/search?q={quote(query)}")
     return visitor.open(page.headers["location"]) if page.status == 303 else page
 
 
-def search_api(stage: PagesStage, token: str, query: str) -> list[schemas.FoundPayment]:
-    body = stage.get(f"/v1/payments?order=oldest&id={quote(query)}", token).body
+def search_api(harness: PagesHarness, token: str, query: str) -> list[schemas.FoundPayment]:
+    body = harness.get(f"/v1/payments?order=oldest&id={quote(query)}", token).body
     return schemas.PageOfPayments.model_validate_json(body).payments
 
 
-def history_entries(stage: PagesStage, ledger: QueueTown) -> list[Entry]:
+def fetch_history_entries(harness: PagesHarness, ledger: QueueScenario) -> list[Entry]:
     path = f"/v1/accounts/{ledger.alder.account.hex()}/history?limit=200"
-    lines = json.loads(stage.get(path, stage.bank(ledger.alder)).body)["lines"]
-    return [entry_of(decode_line(line)) for line in lines]
+    lines = json.loads(harness.get(path, harness.bank(ledger.alder)).body)["lines"]
+    return [line_to_entry(decode_line(line)) for line in lines]
 
 
 @pytest.mark.parametrize(("payment", "amount"), PAYMENTS.values(), ids=PAYMENTS)
-def test_payment_is_found_by_uetr_and_end_to_end_id(stage, ledger, treasurer, payment, amount):
+def test_payment_is_found_by_uetr_and_end_to_end_id(harness, ledger, treasurer, payment, amount):
     for query in (payment.uetr, payment.uetr.upper(), payment.end_to_end_id.lower()):
         page = search_page(treasurer, query).text
         assert f"Amount {amount} USD" in page
         assert f"End-to-end ID {payment.end_to_end_id}" in page
         assert f"UETR {payment.uetr}" in page
-        match = search_api(stage, stage.bank(ledger.alder), query)[0]
+        match = search_api(harness, harness.bank(ledger.alder), query)[0]
         assert (match.uetr, match.message.amount_minor) == (payment.uetr, str(payment.amount_minor))
 
 
-def test_payment_is_found_by_remittance_text_which_stays_text(stage, ledger, treasurer):
+def test_payment_is_found_by_remittance_text_which_stays_text(harness, ledger, treasurer):
     for payment in (REJECTED, RECEIVED):
         reference = f"Invoice <{payment.end_to_end_id}>"
         page = search_page(treasurer, reference)
         assert f"Remittance information {reference}" in page.text
         assert reference not in page.html
-        assert len(search_api(stage, stage.bank(ledger.alder), reference)) == 1
+        assert len(search_api(harness, harness.bank(ledger.alder), reference)) == 1
 
 
-def test_search_finds_every_attempt_and_links_the_later_one(stage, ledger, treasurer):
+def test_search_finds_every_attempt_and_links_the_later_one(harness, ledger, treasurer):
     for query in (FIRST_ATTEMPT.uetr, FIRST_ATTEMPT.end_to_end_id):
-        first, second = search_api(stage, stage.bank(ledger.alder), query)
+        first, second = search_api(harness, harness.bank(ledger.alder), query)
         assert (first.gateway_reason, second.status) == ("TM01", "settled")
     assert "Resent and settled" in treasurer.open(f"/payments/{first.place}").text
     assert "Attempt 2" in treasurer.open(f"/payments/{second.place}").text
-    (exact,) = search_api(stage, stage.bank(ledger.alder), SECOND_ATTEMPT.id.hex())
+    (exact,) = search_api(harness, harness.bank(ledger.alder), SECOND_ATTEMPT.id.hex())
     assert exact.place == second.place
 
 
-def test_only_the_gateways_bank_reads_messages(stage, ledger):
-    others = stage.supervisor, stage.bank(ledger.birch), stage.customer(ledger.alder)
-    for token in others:
-        assert search_api(stage, token, SETTLED.end_to_end_id) == []
-        assert search_api(stage, token, SETTLED.uetr)[0].message is None
-        assert "Boulangerie" not in search_page(Visitor(stage).signed_in(token), SETTLED.uetr).html
+def test_only_gateway_bank_reads_messages(harness, ledger):
+    other_tokens = harness.supervisor, harness.bank(ledger.birch), harness.customer(ledger.alder)
+    for token in other_tokens:
+        assert search_api(harness, token, SETTLED.end_to_end_id) == []
+        assert search_api(harness, token, SETTLED.uetr)[0].message is None
+        assert (
+            "Boulangerie" not in search_page(PageClient(harness).sign_in(token), SETTLED.uetr).html
+        )
     for payment in (QUEUED, REJECTED):
-        assert search_api(stage, stage.bank(ledger.birch), payment.uetr) == []
-    page = search_page(Visitor(stage).signed_in(stage.supervisor), REJECTED.uetr).text
+        assert search_api(harness, harness.bank(ledger.birch), payment.uetr) == []
+    page = search_page(PageClient(harness).sign_in(harness.supervisor), REJECTED.uetr).text
     assert "Rejected by the gateway: unknown creditor bank (RC04)" in page
     assert "Amount Not available" in page
 
 
-def test_api_omits_the_names_in_a_message(stage, ledger):
-    body = stage.get(f"/v1/payments?id={SETTLED.uetr}", stage.bank(ledger.alder)).body
+def test_api_omits_the_names_in_a_message(harness, ledger):
+    body = harness.get(f"/v1/payments?id={SETTLED.uetr}", harness.bank(ledger.alder)).body
     assert b"SALE-1" in body
     assert b"Boulangerie" not in body
     assert IBAN.encode() not in body
@@ -147,77 +149,92 @@ def test_queue_pages_name_the_payment(ledger, treasurer):
     assert "Creditor Boulangerie Petit" in treasurer.open(f"/queue/{digest}").text
 
 
-@pytest.mark.parametrize("steps", [index_scan.STEPS, (16,)], ids=["one scan", "many scans"])
+@pytest.mark.parametrize(
+    "steps", [index_scan.SCAN_STEP_ROWS, (16,)], ids=["one scan", "many scans"]
+)
 def test_markers_do_not_hide_rejections_on_the_home_page(treasurer, monkeypatch, steps):
-    monkeypatch.setattr(index_scan, "STEPS", steps)
-    box = treasurer.open("/").text.partition("Rejected payments")[2].partition("All rejected")[0]
+    monkeypatch.setattr(index_scan, "SCAN_STEP_ROWS", steps)
+    rejections_text = (
+        treasurer.open("/").text.partition("Rejected payments")[2].partition("All rejected")[0]
+    )
     for amount in ("654,321.00 USD", "777.77 USD", "88.88 USD", "5.00 USD"):
-        assert amount in box
-    assert "DS02" not in box
+        assert amount in rejections_text
+    assert "DS02" not in rejections_text
     assert "CHF" not in treasurer.open("/").text
 
 
-def test_pages_and_spreadsheets_never_show_a_markers_amount(stage, ledger, treasurer):
-    account = f"/accounts/{ledger.alder.account.hex()}"
-    supervisor = Visitor(stage).signed_in(stage.supervisor)
+def test_pages_and_spreadsheets_never_show_marker_amount(harness, ledger, treasurer):
+    account_path = f"/accounts/{ledger.alder.account.hex()}"
+    supervisor = PageClient(harness).sign_in(harness.supervisor)
     for visitor in (treasurer, supervisor):
-        for path in (account, f"{account}/history", "/payments", "/payments?state=rejected"):
+        for path in (
+            account_path,
+            f"{account_path}/history",
+            "/payments",
+            "/payments?state=rejected",
+        ):
             page = visitor.open(path).text
             assert "654,321.00" in page
             assert "0.01" not in page
-    marker = treasurer.open(f"/payments/{ledger.places['file_marker']}").text
-    assert "Not a payment" in marker
-    assert "0.01" not in marker
+    marker_text = treasurer.open(f"/payments/{ledger.places['file_marker']}").text
+    assert "Not a payment" in marker_text
+    assert "0.01" not in marker_text
     payments = treasurer.download("/payments/file?format=csv&decimal=point").decode()
-    statement = stage.get(f"/v1{account}/statement?format=csv", stage.bank(ledger.alder)).body
+    statement = harness.get(
+        f"/v1{account_path}/statement?format=csv", harness.bank(ledger.alder)
+    ).body
     assert "777.77" in payments
     assert "0.01" not in payments + statement.decode()
     assert b"SALE-1" in statement
 
 
-def test_asset_filter_uses_the_rejected_messages_currency(treasurer):
+def test_asset_filter_uses_rejected_message_currency(treasurer):
     assert "777.77" in treasurer.open("/payments?state=rejected&asset=USD").text
     assert "No payments match" in treasurer.open("/payments?state=rejected&asset=CHF").text
 
 
-def test_counts_and_fraud_inputs_omit_markers(stage, ledger):
+def test_counts_and_fraud_inputs_omit_markers(harness, ledger):
     supervisor, end_ms = Viewer("supervisor", everything=True), START_MS + 3_600_000
-    counts = stage.run(stage.books.ask(queries.rejection_counts, supervisor, START_MS, end_ms))
+    counts = harness.run(harness.books.ask(queries.count_rejections, supervisor, START_MS, end_ms))
     assert {count.reason.code: count.payments for count in counts} == {
         "INSUFFICIENT_FUNDS": 1,
         "SAME_ACCOUNT": 1,
     }
     heights = 1, len(ledger.town.blocks)
-    totals = stage.run(
-        stage.books.ask(queries.statement, supervisor, ledger.alder.account, *heights)
+    totals = harness.run(
+        harness.books.ask(
+            queries.fetch_statement_totals, supervisor, ledger.alder.account, *heights
+        )
     )
     assert {total.asset.code: total.payments for total in totals} == {"CHF": 0, "USD": 8}
-    batch = stage.run(stage.books.ask(payments_after, -1, 1_000))
+    batch = harness.run(harness.books.ask(fetch_payments_after, -1, 1_000))
     assert min(payment.amount_minor for payment in batch.payments) == RECEIVED.amount_minor
 
 
-def test_every_interface_flags_the_same_markers(stage, ledger):
+def test_every_interface_flags_the_same_markers(harness, ledger):
     expected = {
         f"{block.header.height}-{index}"
         for block in ledger.town.blocks
         for index, body in enumerate(block.bodies)
         if is_marker(decode_canonical(body))
     }
-    assert len(expected) == MARKERS
-    assert {entry.place for entry in history_entries(stage, ledger) if entry.is_marker} == expected
-    events = stage.run(
-        stage.books.ask(events_after, EventFilter(ALDER, for_bank=True), Place(0, 0), 1_000)
+    assert len(expected) == MARKER_COUNT
+    assert {
+        entry.place for entry in fetch_history_entries(harness, ledger) if entry.is_marker
+    } == expected
+    events = harness.run(
+        harness.books.ask(read_events_after, EventFilter(ALDER, for_bank=True), Place(0, 0), 1_000)
     ).events
     assert {event.entry.place for event in events if event.entry.is_marker is True} == expected
     for view in ("v1_payments", "v1_entries"):
         query = text(f"SELECT height, index_in_block FROM {view} WHERE is_marker")
-        rows = stage.run(stage.database.read(lambda db, query=query: db.execute(query).all()))
+        rows = harness.run(harness.database.read(lambda db, query=query: db.execute(query).all()))
         assert {f"{height}-{index}" for height, index in rows} == expected
 
 
-async def test_account_history_skips_markers_and_shows_uetrs(stage, ledger, capsys, monkeypatch):
+async def test_account_history_skips_markers_and_shows_uetrs(harness, ledger, capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "200")
-    entries = history_entries(stage, ledger)
+    entries = fetch_history_entries(harness, ledger)
 
     async def read_page(limit: int, before: str | None = None) -> list[Entry]:
         places = [entry.place for entry in entries]
@@ -226,7 +243,7 @@ async def test_account_history_skips_markers_and_shows_uetrs(stage, ledger, caps
     newest = await history_command._read_without_markers(read_page, 3, keeps_rejections=False)
     assert [entry.id for entry in newest] == [QUEUED.id, SECOND_ATTEMPT.id, RECEIVED.id]
     by_id = await history_command._read_without_markers(read_page, 20, keeps_rejections=True)
-    history_command._show(by_id)
+    history_command._print_history(by_id)
     table = capsys.readouterr().out
     assert f"UETR {BANK_TRANSFER.uetr[:8]}…" in table
     assert "rejected by the gateway RC04" in table
@@ -235,34 +252,40 @@ async def test_account_history_skips_markers_and_shows_uetrs(stage, ledger, caps
 
 @pytest.mark.slow
 def test_messages_of_an_earlier_release_are_indexed(ledger, tmp_path, url):
-    with gateway_stage(tmp_path, ledger, url) as stage:
-        token = stage.bank(ledger.alder)
+    with serve_gateway_books(tmp_path, ledger, url) as harness:
+        token = harness.bank(ledger.alder)
         for table in (MESSAGES, PASSED):
-            clear = update(table).values(end_to_end_token=None, reference_token=None)
-            stage.run(stage.database.write(lambda db, clear=clear: db.execute(clear).rowcount))
-        assert search_api(stage, token, REJECTED.end_to_end_id) == []
-        stage.run(MessageIndexer(stage.database, stage.vault).index_missing())
+            clear_tokens = update(table).values(end_to_end_token=None, reference_token=None)
+            harness.run(
+                harness.database.write(
+                    lambda db, clear_tokens=clear_tokens: db.execute(clear_tokens).rowcount
+                )
+            )
+        assert search_api(harness, token, REJECTED.end_to_end_id) == []
+        harness.run(MessageIndexer(harness.database, harness.vault).index_missing())
         for payment in (REJECTED, RECEIVED):
-            assert search_api(stage, token, payment.end_to_end_id)[0].uetr == payment.uetr
+            assert search_api(harness, token, payment.end_to_end_id)[0].uetr == payment.uetr
 
 
 @pytest.mark.slow
 def test_erasure_removes_the_message_and_keeps_others_searchable(ledger, tmp_path, url):
-    with gateway_stage(tmp_path, ledger, url) as stage:
-        token, vault = stage.bank(ledger.alder), stage.vault
-        books = SimpleNamespace(keys=vault, database=stage.database)
+    with serve_gateway_books(tmp_path, ledger, url) as harness:
+        token, vault = harness.bank(ledger.alder), harness.vault
+        books = SimpleNamespace(keys=vault, database=harness.database)
         kinds = [PASSED_RECORDS, GATEWAY_RECORDS]
-        stranger = DataSubject(*vault.same(vault.person("name:a stranger")))
-        stage.run(erase(books, kinds, stranger, wait_s=0))  # replaces the token secret
+        unrelated_subject = DataSubject(*vault.same(vault.person("name:a stranger")))
+        harness.run(
+            erase_subject(books, kinds, unrelated_subject, wait_s=0)
+        )  # replaces the token secret
         for payment in (REJECTED, RECEIVED):
-            assert search_api(stage, token, payment.end_to_end_id)
-        assert not stage.run(stage.database.read(has_stale_tokens, vault))
+            assert search_api(harness, token, payment.end_to_end_id)
+        assert not harness.run(harness.database.read(has_stale_tokens, vault))
 
-        (debtor,) = vault.meant(IBAN)
-        stage.run(erase(books, kinds, DataSubject(*vault.same(debtor)), wait_s=0))
+        (debtor,) = vault.search_persons(IBAN)
+        harness.run(erase_subject(books, kinds, DataSubject(*vault.same(debtor)), wait_s=0))
         for payment in (REJECTED, RECEIVED):
-            assert search_api(stage, token, payment.end_to_end_id) == []
-            assert search_api(stage, token, payment.uetr)[0].message is None
-        page = search_page(Visitor(stage).signed_in(token), REJECTED.uetr).text
+            assert search_api(harness, token, payment.end_to_end_id) == []
+            assert search_api(harness, token, payment.uetr)[0].message is None
+        page = search_page(PageClient(harness).sign_in(token), REJECTED.uetr).text
         assert "Amount Not available" in page
         assert "Müller" not in page

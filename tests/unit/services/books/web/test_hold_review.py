@@ -19,115 +19,116 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import OutcomeUnknown
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.visitor import PagesStage, Visitor
-from tests.books.waiting import WaitingTown, waiting_town
-from tests.sim.crypto import spend_key
+from tests.books.visitor import PageClient, PagesHarness
+from tests.books.waiting import HeldPaymentScenario, build_held_payment_scenario
+from tests.sim.crypto import derive_spend_key
 
 
 @dataclass
-class Nodes:
+class FakeNodes:
     """Fake nodes that receive a decision but lose the response."""
 
-    heard: list[Signed] = field(default_factory=list)
+    received: list[Signed] = field(default_factory=list)
 
     async def reviewers(self, bank: int, token: str) -> list[bytes]:
         return []
 
     async def send(self, signed: Signed, token: str) -> Any:
-        self.heard.append(signed)
+        self.received.append(signed)
         raise OutcomeUnknown("No final answer: waited 30 s", signed.reference)
 
 
 @pytest.fixture(scope="module")
-def town() -> WaitingTown:
-    return waiting_town()
+def town() -> HeldPaymentScenario:
+    return build_held_payment_scenario()
 
 
 @pytest.fixture(scope="module")
-def nodes() -> Nodes:
-    return Nodes()
+def nodes() -> FakeNodes:
+    return FakeNodes()
 
 
 @pytest.fixture(scope="module")
-def stage(
-    town: WaitingTown, nodes: Nodes, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[PagesStage]:
-    folder: Path = tmp_path_factory.mktemp("deciding")
-    with PagesStage(folder, town.town, pays=nodes) as running:
+def harness(
+    town: HeldPaymentScenario, nodes: FakeNodes, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[PagesHarness]:
+    directory: Path = tmp_path_factory.mktemp("deciding")
+    with PagesHarness(directory, town.town, submitter=nodes) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def officer(stage: PagesStage) -> Visitor:
-    return Visitor(stage).signed_in(stage.token("read:own submit", ALDER))
+def officer(harness: PagesHarness) -> PageClient:
+    return PageClient(harness).sign_in(harness.token("read:own submit", ALDER))
 
 
-def test_the_list_of_work_leads_to_the_case(officer: Visitor, town: WaitingTown) -> None:
+def test_review_list_links_to_case(officer: PageClient, town: HeldPaymentScenario) -> None:
     digest = town.began["waits"].digest.hex()
     page = officer.open("/compliance")
     assert f'href="/waiting/{digest}"' in page.html
     assert "1 payment held for review" in page.text
-    case = officer.open(f"/waiting/{digest}")
-    assert "The per-payment limit is 5,000.00 USD" in case.text
-    assert 'value="let-go">Release<' in case.html
+    case_page = officer.open(f"/waiting/{digest}")
+    assert "The per-payment limit is 5,000.00 USD" in case_page.text
+    assert 'value="let-go">Release<' in case_page.html
 
 
-def test_a_payment_that_was_let_go_is_not_said_to_wait_any_more(
-    officer: Visitor, town: WaitingTown
+def test_released_payment_is_not_shown_as_held(
+    officer: PageClient, town: HeldPaymentScenario
 ) -> None:
     """A user who reads that nothing has been paid yet would pay again."""
-    over, waits = (town.began[name] for name in ("released", "waits"))
-    page = officer.open(f"/search?q={over.id.hex()}")
+    released, held = (town.began[name] for name in ("released", "waits"))
+    page = officer.open(f"/search?q={released.id.hex()}")
     assert ("Settled" in page.text, "Previously held" in page.text) == (True, True)
     assert "Held for review" not in page.text
-    first, last = sorted(
+    hold_link, release_link = sorted(
         page.links("/payments/"), key=lambda link: int(link.split("/")[2].split("-")[0])
     )
-    began = officer.open(first)
-    assert "has not been paid yet" not in began.text
-    assert last in began.links("/payments/")
-    account = officer.open(f"/accounts/{town.alice.account.hex()}").text
-    assert "Paid from reserved funds" in account
-    waiting = officer.open(f"/payments/{waits.height}-{waits.index}")
-    assert f"/waiting/{waits.digest.hex()}" in waiting.links("/waiting/")
+    hold_page = officer.open(hold_link)
+    assert "has not been paid yet" not in hold_page.text
+    assert release_link in hold_page.links("/payments/")
+    account_text = officer.open(f"/accounts/{town.alice.account.hex()}").text
+    assert "Paid from reserved funds" in account_text
+    held_page = officer.open(f"/payments/{held.height}-{held.index}")
+    assert f"/waiting/{held.digest.hex()}" in held_page.links("/waiting/")
 
 
-def test_an_officer_signs_what_he_sees_and_is_not_told_more_than_is_known(
-    officer: Visitor, nodes: Nodes, town: WaitingTown
+def test_officer_signs_shown_decision_and_sees_unconfirmed_status(
+    officer: PageClient, nodes: FakeNodes, town: HeldPaymentScenario
 ) -> None:
     digest, root = town.began["waits"].digest, town.officer.account
     page = officer.send(f"/waiting/{digest.hex()}", account=root.hex(), verdict="let-go")
     assert page.status == 200, page.text
-    typed = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))
-    assert typed["message"]["payment"] == f"0x{digest.hex()}"
-    message = encode_typed_data(full_message=typed)
-    signature = Account.from_key(spend_key(ALDER).secret).sign_message(message).signature
-    hidden = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.html))
-    said = officer.send(
-        f"/waiting/{digest.hex()}/send", **hidden | {"signature": "0x" + bytes(signature).hex()}
+    typed_data = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))
+    assert typed_data["message"]["payment"] == f"0x{digest.hex()}"
+    message = encode_typed_data(full_message=typed_data)
+    signature = Account.from_key(derive_spend_key(ALDER).secret).sign_message(message).signature
+    hidden_fields = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.html))
+    response = officer.send(
+        f"/waiting/{digest.hex()}/send",
+        **hidden_fields | {"signature": "0x" + bytes(signature).hex()},
     )
-    assert said.status == 202
-    assert "not confirmed yet" in said.text
-    heard = decode(nodes.heard[-1].raw)
-    assert isinstance(heard, Decide)
-    assert (heard.payment, heard.verdict, heard.account) == (digest, Ruling.LET_GO, root)
+    assert response.status == 202
+    assert "not confirmed yet" in response.text
+    decision = decode(nodes.received[-1].raw)
+    assert isinstance(decision, Decide)
+    assert (decision.payment, decision.verdict, decision.account) == (digest, Ruling.LET_GO, root)
 
 
-def test_another_bank_finds_no_case_and_a_customer_no_figures(
-    stage: PagesStage, town: WaitingTown
+def test_other_bank_and_unknown_digest_get_404(
+    harness: PagesHarness, town: HeldPaymentScenario
 ) -> None:
     digest = town.began["waits"].digest.hex()
-    stranger = Visitor(stage).signed_in(stage.token("read:own submit", BIRCH))
-    assert stranger.open(f"/waiting/{digest}").status == 404
-    assert stranger.open("/waiting/nonsense").status == 404
+    other_bank_visitor = PageClient(harness).sign_in(harness.token("read:own submit", BIRCH))
+    assert other_bank_visitor.open(f"/waiting/{digest}").status == 404
+    assert other_bank_visitor.open("/waiting/nonsense").status == 404
 
 
-def test_a_customer_reads_why_it_waits_and_what_may_still_leave(
-    stage: PagesStage, town: WaitingTown
+def test_customer_sees_hold_and_remaining_limits(
+    harness: PagesHarness, town: HeldPaymentScenario
 ) -> None:
-    began = town.began["waits"]
-    alice = Visitor(stage).signed_in(stage.customer(town.alice))
-    page = alice.open(f"/payments/{began.height}-{began.index}")
+    held = town.began["waits"]
+    alice = PageClient(harness).sign_in(harness.customer(town.alice))
+    page = alice.open(f"/payments/{held.height}-{held.index}")
     assert "is held for review" in page.text
     assert "5,000.00 USD for the next payment" in page.text
     assert "0.00 of the 24-hour limit of 20,000.00 is used" in page.text

@@ -12,15 +12,15 @@ from tallystick.services.books.api import schemas
 from tallystick.services.books.web import compliance, payment_form
 from tallystick.wallet.errors import Unreachable
 from tests.books.ledgers import ALDER, CAP_MINOR
-from tests.books.visitor import PagesStage, Visitor
-from tests.books.waiting import waiting_town
+from tests.books.visitor import PageClient, PagesHarness
+from tests.books.waiting import build_held_payment_scenario
 
-DESK = bytes([7]) * 20
+REVIEWER_ACCOUNT = bytes([7]) * 20
 
 
 @dataclass
-class Nodes:
-    appointed: list[bytes] | None = field(default_factory=lambda: [DESK])
+class FakeNodes:
+    appointed: list[bytes] | None = field(default_factory=lambda: [REVIEWER_ACCOUNT])
 
     async def reviewers(self, bank, token):
         if self.appointed is None:
@@ -29,123 +29,139 @@ class Nodes:
 
 
 @pytest.fixture
-def story():
-    return waiting_town()
+def scenario():
+    return build_held_payment_scenario()
 
 
 @pytest.fixture
 def nodes():
-    return Nodes()
+    return FakeNodes()
 
 
 @pytest.fixture
-def stage(tmp_path, story, nodes):
-    with PagesStage(tmp_path, story.town, pays=nodes) as running:
+def harness(tmp_path, scenario, nodes):
+    with PagesHarness(tmp_path, scenario.town, submitter=nodes) as running:
         yield running
 
 
 @pytest.fixture
-def officer(stage):
-    return Visitor(stage).signed_in(stage.token("read:own submit", ALDER))
+def officer(harness):
+    return PageClient(harness).sign_in(harness.token("read:own submit", ALDER))
 
 
 @pytest.fixture
-def case(story):
-    return f"/waiting/{story.began['waits'].digest.hex()}"
+def case_path(scenario):
+    return f"/waiting/{scenario.began['waits'].digest.hex()}"
 
 
-def hold(stage, story, count):
-    town = story.town
-    held = town.seal(*(town.may_wait(story.alice, story.bob, CAP_MINOR + 9) for _ in range(count)))
-    stage.take()
-    return [each.digest.hex() for each in held]
+def seal_held_payments(harness, scenario, count):
+    town = scenario.town
+    held = town.seal(
+        *(
+            town.make_holdable_payment(scenario.alice, scenario.bob, CAP_MINOR + 9)
+            for _ in range(count)
+        )
+    )
+    harness.index_new_blocks()
+    return [outcome.digest.hex() for outcome in held]
 
 
 @pytest.mark.parametrize(("query", "total"), [("", 5), ("&since=2020-01-01", 4)])
-def test_the_api_pages_through_every_case(stage, story, query, total):
-    hold(stage, story, 4)
-    token, found, after = stage.bank(story.alice), [], ""
+def test_api_pages_through_every_case(harness, scenario, query, total):
+    seal_held_payments(harness, scenario, 4)
+    token, digests, after = harness.bank(scenario.alice), [], ""
     while True:
-        page = stage.get(f"/v1/waiting?limit=2{query}{after}", token).document
+        page = harness.get(f"/v1/waiting?limit=2{query}{after}", token).document
         schemas.Cases.model_validate(page)
         assert (page["total"], bool(page["cases"])) == (total, True)
-        found += [each["digest"] for each in page["cases"]]
+        digests += [entry["digest"] for entry in page["cases"]]
         if page["next"] is None:
             break
         after = f"&after={page['next']}"
-    whole = stage.get(f"/v1/waiting?limit=200{query}", token).document["cases"]
-    assert (found, len(found)) == ([each["digest"] for each in whole], total)
-    for bad in ("limit=0", "limit=201", "after=next"):
-        assert stage.get(f"/v1/waiting?{bad}", token).status == 400
+    all_cases = harness.get(f"/v1/waiting?limit=200{query}", token).document["cases"]
+    assert (digests, len(digests)) == ([entry["digest"] for entry in all_cases], total)
+    for invalid_query in ("limit=0", "limit=201", "after=next"):
+        assert harness.get(f"/v1/waiting?{invalid_query}", token).status == 400
 
 
-def test_the_page_counts_all_holds_and_links_to_the_rest(stage, story, officer, monkeypatch):
-    monkeypatch.setattr(compliance, "CASES", 3)
-    *_, last = hold(stage, story, 3)
-    first = officer.open("/compliance")
-    assert "4 payments held for review" in first.text
-    for name, digest in (("held_after", last), ("ended_after", story.began["lapsed"].digest.hex())):
-        assert digest not in first.html
-        (link,) = first.links(f"/compliance?{name}=")
-        second = officer.open(link.partition("#")[0])
-        assert digest in second.html
-        assert "4 payments held for review" in second.text
-        assert "Unknown filter" not in second.text
+def test_page_counts_all_holds_and_links_to_rest(harness, scenario, officer, monkeypatch):
+    monkeypatch.setattr(compliance, "CASES_PAGE_SIZE", 3)
+    *_, last_digest = seal_held_payments(harness, scenario, 3)
+    first_page = officer.open("/compliance")
+    assert "4 payments held for review" in first_page.text
+    for name, digest in (
+        ("held_after", last_digest),
+        ("ended_after", scenario.began["lapsed"].digest.hex()),
+    ):
+        assert digest not in first_page.html
+        (link,) = first_page.links(f"/compliance?{name}=")
+        second_page = officer.open(link.partition("#")[0])
+        assert digest in second_page.html
+        assert "4 payments held for review" in second_page.text
+        assert "Unknown filter" not in second_page.text
 
 
-def test_a_reviewer_sees_what_the_payer_sent_since_the_hold(stage, story, officer, case):
-    town, alice = story.town, story.alice
-    town.seal(*(town.pays(alice, story.bob, 1_090_00) for _ in range(3)))
-    town.seal(town.pays(alice, story.officer, 5_00), town.pays(alice, story.bob, CAP_MINOR + 1))
-    (later,) = hold(stage, story, 1)
-    for path in (case, "/compliance"):
+def test_reviewer_sees_payments_sent_since_hold(harness, scenario, officer, case_path):
+    town, alice = scenario.town, scenario.alice
+    town.seal(*(town.make_transfer(alice, scenario.bob, 1_090_00) for _ in range(3)))
+    town.seal(
+        town.make_transfer(alice, scenario.officer, 5_00),
+        town.make_transfer(alice, scenario.bob, CAP_MINOR + 1),
+    )
+    (later_digest,) = seal_held_payments(harness, scenario, 1)
+    for path in (case_path, "/compliance"):
         text = officer.open(path).text
         assert "5 payments settled, 8,275.01 USD in total" in text  # includes the released hold
         assert "4 to this payee (8,270.01 USD)" in text
         assert "1 more payment held (5,000.09 USD)" in text
-    assert "Sent since the hold Nothing" in officer.open(f"/waiting/{later}").text
-    own = stage.get("/v1/waiting", stage.customer(alice)).document["cases"]
-    assert [each["since_held"] for each in own] == [None, None]
+    assert "Sent since the hold Nothing" in officer.open(f"/waiting/{later_digest}").text
+    customer_cases = harness.get("/v1/waiting", harness.customer(alice)).document["cases"]
+    assert [entry["since_held"] for entry in customer_cases] == [None, None]
 
 
-def test_a_case_waits_for_the_decision_and_refreshes_itself(
-    stage, story, officer, case, monkeypatch
+def test_case_page_waits_for_decision_and_refreshes(
+    harness, scenario, officer, case_path, monkeypatch
 ):
-    assert f'hx-get="{case}"' in officer.open(case).html
-    town = story.town
-    decision, _ = town.seal(town.decides(story.officer, story.began["waits"].digest, Ruling.LET_GO))
+    assert f'hx-get="{case_path}"' in officer.open(case_path).html
+    town = scenario.town
+    decision, _ = town.seal(
+        town.make_decision(scenario.officer, scenario.began["waits"].digest, Ruling.LET_GO)
+    )
     with monkeypatch.context() as patch:
         patch.setattr("tallystick.services.books.api.block_waiters.WAIT_S", 0)
-        assert officer.open(f"{case}?min_height={decision.height}").status == 503
-    stage.take()
-    assert "was released" in officer.open(case, HX_Request="true").text
-    assert 'name="verdict"' not in officer.open(f"{case}?min_height={decision.height}").html
-    assert "was released" in officer.open(f"{case}/send").text, "after a new sign-in"
+        assert officer.open(f"{case_path}?min_height={decision.height}").status == 503
+    harness.index_new_blocks()
+    assert "was released" in officer.open(case_path, HX_Request="true").text
+    assert 'name="verdict"' not in officer.open(f"{case_path}?min_height={decision.height}").html
+    assert "was released" in officer.open(f"{case_path}/send").text, "after a new sign-in"
 
 
-def test_the_form_offers_the_appointed_reviewers_or_a_text_field(story, officer, nodes, case):
-    offered = re.findall(r'<option value="(\w+)"', officer.open(case).html)
-    assert offered == [story.officer.account.hex(), DESK.hex()]
+def test_form_offers_appointed_reviewers_or_text_field(scenario, officer, nodes, case_path):
+    offered = re.findall(r'<option value="(\w+)"', officer.open(case_path).html)
+    assert offered == [scenario.officer.account.hex(), REVIEWER_ACCOUNT.hex()]
     nodes.appointed = None
-    assert '<input id="account"' in officer.open(case).html
+    assert '<input id="account"' in officer.open(case_path).html
 
 
 @pytest.mark.parametrize("scope", ["read:all", "read:all submit", "read:own"])
-def test_only_visitors_who_can_decide_get_the_form(stage, story, case, scope):
-    visitor = Visitor(stage).signed_in(stage.token(scope, ALDER))
-    page = visitor.open(case)
+def test_only_visitors_who_can_decide_get_form(harness, scenario, case_path, scope):
+    visitor = PageClient(harness).sign_in(harness.token(scope, ALDER))
+    page = visitor.open(case_path)
     assert (page.status, 'name="verdict"' in page.html) == (200, False)
-    assert visitor.send(case, account=story.officer.account.hex(), verdict="deny").status == 403
+    assert (
+        visitor.send(case_path, account=scenario.officer.account.hex(), verdict="deny").status
+        == 403
+    )
 
 
-def test_the_payer_is_typed_if_the_list_would_be_incomplete(officer, monkeypatch):
+def test_payer_field_is_text_input_when_list_is_incomplete(officer, monkeypatch):
     assert '<select id="payer"' in officer.open("/pay").html
-    monkeypatch.setattr(payment_form, "OFFERED_MAX", 1)
+    monkeypatch.setattr(payment_form, "PAYER_OPTIONS_MAX", 1)
     assert '<input id="payer"' in officer.open("/pay").html
 
 
-def test_turnover_counts_only_settled_payments(story, officer):
-    path = f"/accounts/{story.alice.account.hex()}"
+def test_turnover_counts_only_settled_payments(scenario, officer):
+    path = f"/accounts/{scenario.alice.account.hex()}"
     page = officer.open(path)
     assert "100,008.00 5,000.01 +95,007.99" in page.text
     assert "90,007.94 plus 5,000.05 reserved" in re.sub("up to .* per payment ", "", page.text)
@@ -156,6 +172,6 @@ def test_turnover_counts_only_settled_payments(story, officer):
 
 
 @pytest.mark.parametrize("accept", ["text/html", "*/*"])
-def test_a_request_link_with_an_encoded_hash_is_redirected(stage, accept):
-    page = Visitor(stage).open("/pay%23TALLYSTICK:ABC%0D%0A234", Accept=accept)
+def test_request_link_with_encoded_hash_is_redirected(harness, accept):
+    page = PageClient(harness).open("/pay%23TALLYSTICK:ABC%0D%0A234", Accept=accept)
     assert (page.status, page.headers["location"]) == (303, "/pay#TALLYSTICK:ABC%0D%0A234")

@@ -5,15 +5,19 @@ from collections.abc import Iterator
 import pytest
 
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL
-from tests.books.settlement import settlement_town
-from tests.books.visitor import PagesStage, Visitor
+from tests.books.settlement import shared_settlement_scenario
+from tests.books.visitor import PageClient, PagesHarness
 
 
 @pytest.fixture(scope="module")
-def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[int, Visitor]]:
-    with PagesStage(tmp_path_factory.mktemp("legs"), settlement_town().town) as stage:
-        names = ALDER, BIRCH, CEDAR, CENTRAL
-        yield {bank: Visitor(stage).signed_in(stage.token("read:own", bank)) for bank in names}
+def bank_visitors(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[int, PageClient]]:
+    with PagesHarness(
+        tmp_path_factory.mktemp("legs"), shared_settlement_scenario().town
+    ) as harness:
+        bank_ids = ALDER, BIRCH, CEDAR, CENTRAL
+        yield {
+            bank: PageClient(harness).sign_in(harness.token("read:own", bank)) for bank in bank_ids
+        }
 
 
 @pytest.mark.parametrize(
@@ -30,40 +34,46 @@ def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[int, Visito
         (ALDER, "held", ["800.00 USD in 2 legs is held for review"]),
     ],
 )
-def test_a_payment_page_describes_the_whole_instruction(
-    banks: dict[int, Visitor], bank: int, name: str, expected: list[str]
+def test_payment_page_describes_whole_instruction(
+    bank_visitors: dict[int, PageClient], bank: int, name: str, expected: list[str]
 ) -> None:
-    text = banks[bank].open(f"/payments/{settlement_town().places[name]}").text
-    assert [each for each in expected if each not in text] == []
+    text = bank_visitors[bank].open(f"/payments/{shared_settlement_scenario().places[name]}").text
+    assert [phrase for phrase in expected if phrase not in text] == []
 
 
-def test_a_partial_capture_is_not_shown_as_income(banks: dict[int, Visitor]) -> None:
-    page = banks[ALDER].open(f"/accounts/{settlement_town().alice.account.hex()}/history")
+def test_partial_capture_is_not_shown_as_income(bank_visitors: dict[int, PageClient]) -> None:
+    page = bank_visitors[ALDER].open(
+        f"/accounts/{shared_settlement_scenario().alice.account.hex()}/history"
+    )
     assert "Captured USD Paid from reserved funds 95.00 USD +25.00 returned" in page.text
 
 
-def test_balances_show_reserved_funds_and_a_redemption_is_not_an_issuance(
-    banks: dict[int, Visitor],
+def test_pages_show_reserved_funds_and_label_redemptions(
+    bank_visitors: dict[int, PageClient],
 ) -> None:
-    assert "plus 50.00 reserved" in banks[CEDAR].open("/accounts").text
-    assert "Redemption USD \N{MINUS SIGN}500.00" in banks[CENTRAL].open("/").text
+    assert "plus 50.00 reserved" in bank_visitors[CEDAR].open("/accounts").text
+    assert "Redemption USD \N{MINUS SIGN}500.00" in bank_visitors[CENTRAL].open("/").text
 
 
-def test_a_deal_shows_its_parties_how_the_terms_differ(banks: dict[int, Visitor]) -> None:
-    listed = banks[ALDER].open("/pending")
-    assert "awaits your commitment" not in listed.text
-    assert "No deal awaits your commitment" in banks[CEDAR].open("/pending").text
-    deal, *_, authorization = listed.links("/pending/")
-    assert "Leg 2: amount 55.00 USD 54.99 USD" in banks[CEDAR].open(deal).text
-    assert banks[BIRCH].open(deal).status == 404
-    assert "33.00 USD is authorized" in banks[BIRCH].open(authorization).text
-    assert banks[CEDAR].open(authorization).status == 404
-    assert banks[ALDER].open("/pending/xyz").status == 404
+def test_deal_page_shows_differing_terms_only_to_parties(
+    bank_visitors: dict[int, PageClient],
+) -> None:
+    pending_page = bank_visitors[ALDER].open("/pending")
+    assert "awaits your commitment" not in pending_page.text
+    assert "No deal awaits your commitment" in bank_visitors[CEDAR].open("/pending").text
+    deal_link, *_, authorization_link = pending_page.links("/pending/")
+    assert "Leg 2: amount 55.00 USD 54.99 USD" in bank_visitors[CEDAR].open(deal_link).text
+    assert bank_visitors[BIRCH].open(deal_link).status == 404
+    assert "33.00 USD is authorized" in bank_visitors[BIRCH].open(authorization_link).text
+    assert bank_visitors[CEDAR].open(authorization_link).status == 404
+    assert bank_visitors[ALDER].open("/pending/xyz").status == 404
 
 
-def test_a_review_shows_the_total_and_stays_confidential(banks: dict[int, Visitor]) -> None:
-    (case,) = banks[ALDER].open("/compliance").links("/waiting/")
-    text = banks[ALDER].open(case).text
+def test_review_page_shows_total_and_stays_confidential(
+    bank_visitors: dict[int, PageClient],
+) -> None:
+    (case_link,) = bank_visitors[ALDER].open("/compliance").links("/waiting/")
+    text = bank_visitors[ALDER].open(case_link).text
     assert "800.00 USD is held for review" in text
     assert "700.00 USD" in text
-    assert banks[BIRCH].open(case.replace("waiting", "pending")).status == 404
+    assert bank_visitors[BIRCH].open(case_link.replace("waiting", "pending")).status == 404

@@ -6,30 +6,32 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.books.ledgers import Everyday, everyday
-from tests.books.visitor import PagesStage, Visitor
+from tests.books.ledgers import EverydayScenario, build_everyday_scenario
+from tests.books.visitor import PageClient, PagesHarness
 
 
 @pytest.fixture(scope="module")
-def day() -> Everyday:
-    return everyday()
+def scenario() -> EverydayScenario:
+    return build_everyday_scenario()
 
 
 @pytest.fixture(scope="module")
-def stage(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PagesStage]:
-    with PagesStage(tmp_path_factory.mktemp("books"), day.town) as running:
+def harness(
+    scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[PagesHarness]:
+    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.town) as running:
         yield running
 
 
-def test_whoever_is_not_signed_in_comes_back_to_the_page_that_he_wanted(stage: PagesStage) -> None:
-    visitor = Visitor(stage)
-    sent = visitor.open("/payments?state=rejected")
-    assert (sent.status, sent.headers["location"]) == (
+def test_sign_in_returns_to_requested_page(harness: PagesHarness) -> None:
+    visitor = PageClient(harness)
+    redirect = visitor.open("/payments?state=rejected")
+    assert (redirect.status, redirect.headers["location"]) == (
         303,
         "/sign-in?next=%2Fpayments%3Fstate%3Drejected",
     )
-    answer = visitor.send("/sign-in", token=stage.supervisor, next="/payments?state=rejected")
-    assert answer.headers["location"] == "/payments?state=rejected"
+    response = visitor.send("/sign-in", token=harness.supervisor, next="/payments?state=rejected")
+    assert response.headers["location"] == "/payments?state=rejected"
     assert visitor.open("/payments?state=rejected").status == 200
     assert visitor.open("/sign-in").headers["location"] == "/"
 
@@ -37,32 +39,34 @@ def test_whoever_is_not_signed_in_comes_back_to_the_page_that_he_wanted(stage: P
 @pytest.mark.parametrize(
     "next_", ["https://evil.example", "//evil.example", "/\\evil.example", "/sign-out", "/a\nb"]
 )
-def test_signing_in_leads_to_no_other_site(stage: PagesStage, next_: str) -> None:
-    answer = Visitor(stage).send("/sign-in", token=stage.supervisor, next=next_)
-    assert answer.headers["location"] == "/"
+def test_sign_in_never_redirects_to_other_site(harness: PagesHarness, next_: str) -> None:
+    response = PageClient(harness).send("/sign-in", token=harness.supervisor, next=next_)
+    assert response.headers["location"] == "/"
 
 
-def test_a_session_is_a_cookie_for_this_host_alone(stage: PagesStage) -> None:
-    answer = Visitor(stage).send("/sign-in", token=stage.supervisor)
-    name, *rules = (part.strip() for part in answer.headers["set-cookie"].split(";"))
+def test_session_cookie_is_host_only(harness: PagesHarness) -> None:
+    response = PageClient(harness).send("/sign-in", token=harness.supervisor)
+    name, *attributes = (part.strip() for part in response.headers["set-cookie"].split(";"))
     assert name.startswith("__Host-books=")
-    assert {"HttpOnly", "Secure", "SameSite=Strict", "Path=/", "Max-Age=3600"} == set(rules)
-    assert stage.supervisor not in answer.headers["set-cookie"]
+    assert {"HttpOnly", "Secure", "SameSite=Strict", "Path=/", "Max-Age=3600"} == set(attributes)
+    assert harness.supervisor not in response.headers["set-cookie"]
 
 
 @pytest.mark.parametrize("form", ["{}", "Bearer {}", "  {}\r\n", "\ufeff{}"])
-def test_tokens_are_taken_as_people_paste_them(stage: PagesStage, form: str) -> None:
-    broken = form.format(stage.supervisor[:70] + "\n" + stage.supervisor[70:])
-    assert Visitor(stage).send("/sign-in", token=broken).status == 303
+def test_pasted_token_variants_are_accepted(harness: PagesHarness, form: str) -> None:
+    pasted = form.format(harness.supervisor[:70] + "\n" + harness.supervisor[70:])
+    assert PageClient(harness).send("/sign-in", token=pasted).status == 303
 
 
-def test_a_token_comes_as_a_file_too(stage: PagesStage) -> None:
-    visitor = Visitor(stage)
-    mark = visitor.open("/sign-in").html.partition('name="mark" value="')[2].partition('"')[0]
-    for content in (stage.supervisor.encode() + b"\r\n", stage.supervisor.encode("utf-16")):
-        parts = {"mark": mark.encode(), "token": b"", "next": b"/payments", "file": content}
-        answer = visitor.upload("/sign-in", parts)
-        assert (answer.status, answer.headers.get("location")) == (303, "/payments"), answer.text
+def test_token_can_be_uploaded_as_file(harness: PagesHarness) -> None:
+    visitor = PageClient(harness)
+    csrf_token = visitor.open("/sign-in").html.partition('name="mark" value="')[2].partition('"')[0]
+    for content in (harness.supervisor.encode() + b"\r\n", harness.supervisor.encode("utf-16")):
+        parts = {"mark": csrf_token.encode(), "token": b"", "next": b"/payments", "file": content}
+        response = visitor.upload("/sign-in", parts)
+        assert (response.status, response.headers.get("location")) == (303, "/payments"), (
+            response.text
+        )
 
 
 @pytest.mark.parametrize(
@@ -76,54 +80,54 @@ def test_a_token_comes_as_a_file_too(stage: PagesStage) -> None:
         ("x" * 9_000, "The token is longer than 8000 bytes."),
     ],
 )
-def test_what_is_no_token_is_told_so(stage: PagesStage, token: str, sentence: str) -> None:
-    page = Visitor(stage).send("/sign-in", token=token)
+def test_invalid_token_shows_explanation(harness: PagesHarness, token: str, sentence: str) -> None:
+    page = PageClient(harness).send("/sign-in", token=token)
     assert (page.status, sentence in page.text) == (400, True)
 
 
 @pytest.mark.control("PCI 6.2.4", "forms are protected against cross-site request forgery")
-def test_a_form_of_another_site_changes_nothing(stage: PagesStage) -> None:
-    visitor = Visitor(stage).signed_in(stage.supervisor)
+def test_cross_site_form_changes_nothing(harness: PagesHarness) -> None:
+    visitor = PageClient(harness).sign_in(harness.supervisor)
     visitor.post("/sign-out", {"mark": "0" * 64})
     assert visitor.open("/payments").status == 200
-    stranger = Visitor(stage)
-    stranger.open("/sign-in")
-    refused = stranger.post("/sign-in", {"token": stage.supervisor, "mark": "0" * 64})
-    assert (refused.status, "did not come from this site" in refused.text) == (400, True)
+    anonymous = PageClient(harness)
+    anonymous.open("/sign-in")
+    response = anonymous.post("/sign-in", {"token": harness.supervisor, "mark": "0" * 64})
+    assert (response.status, "did not come from this site" in response.text) == (400, True)
 
 
-def test_signing_out_forgets_the_session(stage: PagesStage) -> None:
-    visitor = Visitor(stage).signed_in(stage.supervisor)
+def test_sign_out_ends_session(harness: PagesHarness) -> None:
+    visitor = PageClient(harness).sign_in(harness.supervisor)
     assert visitor.send("/sign-out").headers["location"] == "/sign-in"
     assert visitor.open("/").status == 303
 
 
 @pytest.mark.control("PCI 8.2.8", "a session expires with the token that opened it")
-def test_a_session_ends_with_its_token_and_a_part_that_renews_itself_moves_the_whole_page(
-    stage: PagesStage,
+def test_session_expires_with_token_and_redirects_whole_page(
+    harness: PagesHarness,
 ) -> None:
-    visitor, now_ms = Visitor(stage).signed_in(stage.supervisor), stage.clock.ms
+    visitor, now_ms = PageClient(harness).sign_in(harness.supervisor), harness.clock.ms
     try:
-        stage.clock.ms += 3_600_000
-        part = visitor.open("/compliance", HX_Request="true")
-        assert (part.status, part.html) == (401, "")
-        assert part.headers["hx-redirect"] == "/sign-in?next=%2Fcompliance"
+        harness.clock.ms += 3_600_000
+        fragment = visitor.open("/compliance", HX_Request="true")
+        assert (fragment.status, fragment.html) == (401, "")
+        assert fragment.headers["hx-redirect"] == "/sign-in?next=%2Fcompliance"
         assert visitor.open("/compliance").status == 303
     finally:
-        stage.clock.ms = now_ms
+        harness.clock.ms = now_ms
 
 
-def test_a_link_in_a_mail_opens_although_browsers_hold_the_cookie_back(stage: PagesStage) -> None:
-    page = Visitor(stage).open("/payments?asset=USD", Sec_Fetch_Site="cross-site")
+def test_cross_site_link_opens_through_meta_refresh(harness: PagesHarness) -> None:
+    page = PageClient(harness).open("/payments?asset=USD", Sec_Fetch_Site="cross-site")
     assert page.status == 200
     assert '<meta http-equiv="refresh" content="0;url=/payments?asset=USD">' in page.html
 
 
-def test_a_session_ends_when_the_key_that_vouched_for_it_is_removed(
-    day: Everyday, tmp_path_factory: pytest.TempPathFactory
+def test_session_ends_when_signing_key_is_removed(
+    scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    with PagesStage(tmp_path_factory.mktemp("books"), day.town) as stage:
-        visitor = Visitor(stage).signed_in(stage.supervisor)
-        assert stage.credentials.tokens is not None
-        stage.credentials.tokens.replace_keys({})
+    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.town) as harness:
+        visitor = PageClient(harness).sign_in(harness.supervisor)
+        assert harness.credentials.tokens is not None
+        harness.credentials.tokens.replace_keys({})
         assert visitor.open("/").status == 303

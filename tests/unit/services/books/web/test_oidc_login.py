@@ -12,87 +12,92 @@ import pytest
 from aiohttp import web
 
 from tallystick.server.auth import oidc_discovery
-from tests.books.ledgers import Everyday, everyday
-from tests.books.visitor import PagesStage, Seen, Visitor
-from tests.issuing import FakeIssuer, issuing_beside
+from tests.books.ledgers import EverydayScenario, build_everyday_scenario
+from tests.books.visitor import PageClient, PageResponse, PagesHarness
+from tests.issuing import FakeIssuer, run_fake_issuer_in_thread
 
-PEOPLE = ("[issuer.people]", 'client = "books"', 'secret = "books.secret"', 'amr = ["otp"]')
+PEOPLE_SETTINGS = (
+    "[issuer.people]",
+    'client = "books"',
+    'secret = "books.secret"',
+    'amr = ["otp"]',
+)
 
 
 @pytest.fixture(scope="module")
-def day() -> Everyday:
-    return everyday()
+def scenario() -> EverydayScenario:
+    return build_everyday_scenario()
 
 
 @pytest.fixture(scope="module")
 def issuer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FakeIssuer]:
-    with issuing_beside(tmp_path_factory.mktemp("issuer")) as running:
+    with run_fake_issuer_in_thread(tmp_path_factory.mktemp("issuer")) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def stage(
-    day: Everyday, issuer: FakeIssuer, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[PagesStage]:
-    folder = tmp_path_factory.mktemp("books")
-    (folder / "books.secret").write_text("s3cret\n")
-    entry = issuer.entry(*PEOPLE, name="Bank & Söhne", participant=day.alice.bank)
-    (folder / "issuers.toml").write_text(entry)
-    with PagesStage(folder, day.town, issuers=folder / "issuers.toml") as running:
+def harness(
+    scenario: EverydayScenario, issuer: FakeIssuer, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[PagesHarness]:
+    directory = tmp_path_factory.mktemp("books")
+    (directory / "books.secret").write_text("s3cret\n")
+    entry = issuer.entry(*PEOPLE_SETTINGS, name="Bank & Söhne", participant=scenario.alice.bank)
+    (directory / "issuers.toml").write_text(entry)
+    with PagesHarness(directory, scenario.town, issuers=directory / "issuers.toml") as running:
         yield running
 
 
-def begun(visitor: Visitor, next_: str = "/") -> dict[str, str]:
+def begin_sign_in(visitor: PageClient, next_: str = "/") -> dict[str, str]:
     """Follow the link on the sign-in page and return the parameters of the authorization
     request.
     """
     (link,) = visitor.open(f"/sign-in?{urlencode({'next': next_})}").links("/sign-in/with/")
-    sent = visitor.open(link)
-    assert sent.status == 303, sent.text
-    return dict(parse_qsl(urlsplit(sent.headers["location"]).query))
+    redirect = visitor.open(link)
+    assert redirect.status == 303, redirect.text
+    return dict(parse_qsl(urlsplit(redirect.headers["location"]).query))
 
 
-def come_back(
-    visitor: Visitor, issuer: FakeIssuer, asked: dict[str, str], **claims: object
-) -> Seen:
+def complete_sign_in(
+    visitor: PageClient, issuer: FakeIssuer, asked: dict[str, str], **claims: object
+) -> PageResponse:
     """Return from a successful sign-in at the identity provider, with these claims in both
     tokens.
     """
 
-    def tokens() -> web.Response:
-        who = {"exp": visitor.stage.clock.ms // 1000 + 600, "preferred_username": "alex"}
-        id_token = {"aud": "books", "nonce": asked["nonce"], "amr": ["pwd", "otp"]}
-        access = {"aud": visitor.stage.chain, "scope": "submit read:own"}
+    def respond_with_tokens() -> web.Response:
+        common_claims = {"exp": visitor.stage.clock.ms // 1000 + 600, "preferred_username": "alex"}
+        id_claims = {"aud": "books", "nonce": asked["nonce"], "amr": ["pwd", "otp"]}
+        access_claims = {"aud": visitor.stage.chain, "scope": "submit read:own"}
         return web.json_response(
             {
-                "access_token": issuer.token(**who | access),
-                "id_token": issuer.token(**who | id_token | claims),
+                "access_token": issuer.token(**common_claims | access_claims),
+                "id_token": issuer.token(**common_claims | id_claims | claims),
                 "expires_in": 600,
             }
         )
 
-    issuer.answer["/token"] = tokens
+    issuer.answer["/token"] = respond_with_tokens
     return visitor.open(f"/sign-in/back?{urlencode({'code': 'c0de', 'state': asked['state']})}")
 
 
-def test_somebody_arrives_at_the_page_that_he_wanted_as_his_bank_and_goes_out_at_both(
-    stage: PagesStage, issuer: FakeIssuer, day: Everyday
+def test_sign_in_reaches_requested_page_and_sign_out_ends_both(
+    harness: PagesHarness, issuer: FakeIssuer, scenario: EverydayScenario
 ) -> None:
-    visitor = Visitor(stage)
-    asked = begun(visitor, "/payments?state=rejected")
-    page = come_back(visitor, issuer, asked)
+    visitor = PageClient(harness)
+    auth_params = begin_sign_in(visitor, "/payments?state=rejected")
+    page = complete_sign_in(visitor, issuer, auth_params)
     assert 'content="0;url=/payments?state=rejected"' in page.html
     form = issuer.forms[-1]
     challenge = urlsafe_b64encode(sha256(form["code_verifier"].encode()).digest()).decode()
-    assert challenge.rstrip("=") == asked["code_challenge"]
-    assert form["redirect_uri"] == asked["redirect_uri"]
-    listed = visitor.open("/payments")
-    assert "alex" in listed.text
-    assert "/pay" in listed.links("/pay"), "nodes take his payments under the same token"
-    assert visitor.open(f"/accounts/{day.alice.account.hex()}").status == 200
-    out = visitor.send("/sign-out")
-    assert f"{issuer.url}/sign-out?client_id=books" in out.html
-    assert "id_token_hint" in out.html
+    assert challenge.rstrip("=") == auth_params["code_challenge"]
+    assert form["redirect_uri"] == auth_params["redirect_uri"]
+    payments_page = visitor.open("/payments")
+    assert "alex" in payments_page.text
+    assert "/pay" in payments_page.links("/pay"), "nodes take his payments under the same token"
+    assert visitor.open(f"/accounts/{scenario.alice.account.hex()}").status == 200
+    sign_out_page = visitor.send("/sign-out")
+    assert f"{issuer.url}/sign-out?client_id=books" in sign_out_page.html
+    assert "id_token_hint" in sign_out_page.html
     assert visitor.open("/payments").status == 303
 
 
@@ -108,118 +113,123 @@ def test_somebody_arrives_at_the_page_that_he_wanted_as_his_bank_and_goes_out_at
         ({"exp": 1}, "wrong issuer or audience, or has expired"),
     ],
 )
-def test_an_answer_that_proves_too_little_lets_nobody_in(
-    stage: PagesStage, issuer: FakeIssuer, claims: dict[str, object], why: str
+def test_insufficient_id_token_is_refused(
+    harness: PagesHarness, issuer: FakeIssuer, claims: dict[str, object], why: str
 ) -> None:
-    visitor = Visitor(stage)
-    page = come_back(visitor, issuer, begun(visitor), **claims)
+    visitor = PageClient(harness)
+    page = complete_sign_in(visitor, issuer, begin_sign_in(visitor), **claims)
     assert page.status == 400
     assert why in page.text
     assert visitor.open("/").status == 303
 
 
-def test_an_answer_to_another_browser_is_none(stage: PagesStage, issuer: FakeIssuer) -> None:
-    asked = begun(Visitor(stage))
-    assert "started in another browser" in come_back(Visitor(stage), issuer, asked).text
-    ours = Visitor(stage)
-    begun(ours)
-    assert "started in another browser" in come_back(ours, issuer, asked).text
+def test_callback_for_other_browser_is_refused(harness: PagesHarness, issuer: FakeIssuer) -> None:
+    auth_params = begin_sign_in(PageClient(harness))
+    assert (
+        "started in another browser"
+        in complete_sign_in(PageClient(harness), issuer, auth_params).text
+    )
+    other_visitor = PageClient(harness)
+    begin_sign_in(other_visitor)
+    assert "started in another browser" in complete_sign_in(other_visitor, issuer, auth_params).text
 
 
-def test_a_sign_in_that_was_begun_long_ago_begins_anew(
-    stage: PagesStage, issuer: FakeIssuer
-) -> None:
-    visitor = Visitor(stage)
-    asked = begun(visitor)
-    stage.clock.ms += 15 * 60_000
+def test_stale_sign_in_attempt_expires(harness: PagesHarness, issuer: FakeIssuer) -> None:
+    visitor = PageClient(harness)
+    auth_params = begin_sign_in(visitor)
+    harness.clock.ms += 15 * 60_000
     try:
-        assert "has expired" in come_back(visitor, issuer, asked).text
+        assert "has expired" in complete_sign_in(visitor, issuer, auth_params).text
     finally:
-        stage.clock.ms -= 15 * 60_000
+        harness.clock.ms -= 15 * 60_000
 
 
-def test_who_refuses_at_his_issuer_is_told_so_and_its_words_stay_text(
-    stage: PagesStage, issuer: FakeIssuer
-) -> None:
-    visitor = Visitor(stage)
-    asked = begun(visitor)
-    said = {"error": "<b>access_denied</b>", "state": asked["state"]}
-    page = visitor.open(f"/sign-in/back?{urlencode(said)}")
+def test_issuer_error_is_shown_html_escaped(harness: PagesHarness, issuer: FakeIssuer) -> None:
+    visitor = PageClient(harness)
+    auth_params = begin_sign_in(visitor)
+    callback_params = {"error": "<b>access_denied</b>", "state": auth_params["state"]}
+    page = visitor.open(f"/sign-in/back?{urlencode(callback_params)}")
     assert "Bank & Söhne did not sign you in (<b>access_denied</b>)" in page.text
     assert "<b>access_denied" not in page.html
 
 
 @pytest.mark.parametrize("next_", ["https://evil.example", "//evil.example", "/\\evil.example"])
-def test_nobody_is_led_to_another_site(stage: PagesStage, issuer: FakeIssuer, next_: str) -> None:
-    visitor = Visitor(stage)
-    assert 'content="0;url=/"' in come_back(visitor, issuer, begun(visitor, next_)).html
-
-
-def test_a_silent_issuer_is_a_sentence_and_the_token_s_form_stays(
-    stage: PagesStage, issuer: FakeIssuer
+def test_sign_in_never_redirects_to_other_site(
+    harness: PagesHarness, issuer: FakeIssuer, next_: str
 ) -> None:
-    visitor = Visitor(stage)
-    asked = begun(visitor)
-    come_back(visitor, issuer, asked)
+    visitor = PageClient(harness)
+    assert (
+        'content="0;url=/"' in complete_sign_in(visitor, issuer, begin_sign_in(visitor, next_)).html
+    )
+
+
+def test_failing_issuer_shows_error_and_keeps_token_form(
+    harness: PagesHarness, issuer: FakeIssuer
+) -> None:
+    visitor = PageClient(harness)
+    auth_params = begin_sign_in(visitor)
+    complete_sign_in(visitor, issuer, auth_params)
     issuer.answer["/token"] = lambda: web.Response(status=500)
-    visitor = Visitor(stage)
-    asked = begun(visitor)
-    page = visitor.open(f"/sign-in/back?{urlencode({'code': 'c', 'state': asked['state']})}")
+    visitor = PageClient(harness)
+    auth_params = begin_sign_in(visitor)
+    page = visitor.open(f"/sign-in/back?{urlencode({'code': 'c', 'state': auth_params['state']})}")
     assert "is not responding correctly" in page.text
     assert "Paste your token" in page.text
 
 
-def test_nobody_is_led_to_an_issuer_that_has_not_answered_in_full(
-    day: Everyday, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_no_redirect_to_issuer_with_keys_pending(
+    scenario: EverydayScenario, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A busy server may have the discovery document seconds before the key request succeeds or
     times out.
     """
-    monkeypatch.setattr(oidc_discovery, "WAIT_S", 0.2)
+    monkeypatch.setattr(oidc_discovery, "REFRESH_WAIT_S", 0.2)
     (tmp_path / "books.secret").write_text("s3cret")
-    with issuing_beside(tmp_path) as issuer:
-        entry = issuer.entry(*PEOPLE, participant=day.alice.bank)
+    with run_fake_issuer_in_thread(tmp_path) as issuer:
+        entry = issuer.entry(*PEOPLE_SETTINGS, participant=scenario.alice.bank)
         (tmp_path / "issuers.toml").write_text(entry)
-        asked, answers = threading.Event(), threading.Event()
+        keys_requested, may_respond = threading.Event(), threading.Event()
 
-        async def late() -> web.Response:
-            asked.set()
-            await asyncio.to_thread(answers.wait)
+        async def respond_late() -> web.Response:
+            keys_requested.set()
+            await asyncio.to_thread(may_respond.wait)
             return web.Response(status=503)
 
-        issuer.answer["/keys"] = late
+        issuer.answer["/keys"] = respond_late
         try:
-            with PagesStage(tmp_path, day.town, issuers=tmp_path / "issuers.toml") as stage:
-                asked.wait()
-                assert "is not responding" in Visitor(stage).open("/sign-in/with/bank-b").text
+            with PagesHarness(
+                tmp_path, scenario.town, issuers=tmp_path / "issuers.toml"
+            ) as harness:
+                keys_requested.wait()
+                assert "is not responding" in PageClient(harness).open("/sign-in/with/bank-b").text
         finally:
-            answers.set()
+            may_respond.set()
 
 
-def test_nobody_is_led_to_an_issuer_that_is_silent_and_a_crowd_asks_it_once(
-    day: Everyday, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_failing_issuer_gets_no_redirects_and_one_key_request(
+    scenario: EverydayScenario, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for pause in ("AGAIN_S", "UNREACHABLE_RETRY_S"):  # longer than all requests can take
-        monkeypatch.setattr(oidc_discovery, pause, 3_600.0)
+    for setting in ("AGAIN_S", "UNREACHABLE_RETRY_S"):  # longer than all requests can take
+        monkeypatch.setattr(oidc_discovery, setting, 3_600.0)
     (tmp_path / "books.secret").write_text("s3cret")
-    with issuing_beside(tmp_path) as issuer:
-        entry = issuer.entry(*PEOPLE, participant=day.alice.bank)
+    with run_fake_issuer_in_thread(tmp_path) as issuer:
+        entry = issuer.entry(*PEOPLE_SETTINGS, participant=scenario.alice.bank)
         (tmp_path / "issuers.toml").write_text(entry)
         issuer.answer["/keys"] = lambda: web.Response(status=503)
-        with PagesStage(tmp_path, day.town, issuers=tmp_path / "issuers.toml") as stage:
-            pages = [Visitor(stage).open("/sign-in/with/bank-b") for _ in range(5)]
+        with PagesHarness(tmp_path, scenario.town, issuers=tmp_path / "issuers.toml") as harness:
+            pages = [PageClient(harness).open("/sign-in/with/bank-b") for _ in range(5)]
         assert {page.status for page in pages} == {400}
         assert "bank-b is not responding correctly" in pages[-1].text
         assert issuer.asked.count("/keys") == 1
 
 
-def test_an_issuer_that_nobody_named_is_not_there(stage: PagesStage) -> None:
-    assert "Unknown identity provider" in Visitor(stage).open("/sign-in/with/evil").text
+def test_unknown_issuer_is_refused(harness: PagesHarness) -> None:
+    assert "Unknown identity provider" in PageClient(harness).open("/sign-in/with/evil").text
 
 
-def test_the_way_s_cookie_is_no_session(stage: PagesStage) -> None:
-    visitor = Visitor(stage)
-    begun(visitor)
+def test_sign_in_state_cookie_is_not_session(harness: PagesHarness) -> None:
+    visitor = PageClient(harness)
+    begin_sign_in(visitor)
     visitor.cookies["__Host-books"] = visitor.cookies["__Host-books-way"]
     assert visitor.open("/payments").status == 303
 
@@ -227,21 +237,24 @@ def test_the_way_s_cookie_is_no_session(stage: PagesStage) -> None:
 @pytest.mark.parametrize(
     "change", [lambda entry: "", lambda entry: entry.replace('"read:own"', '"read:all"')]
 )
-def test_a_session_ends_when_its_issuer_is_gone_or_may_give_something_else(
-    day: Everyday, tmp_path: Path, change: Callable[[str], str]
+def test_session_ends_when_issuer_is_removed_or_scopes_change(
+    scenario: EverydayScenario, tmp_path: Path, change: Callable[[str], str]
 ) -> None:
     """This holds even if the key file or another identity provider has a key with the same id."""
     (tmp_path / "books.secret").write_text("s3cret")
     (tmp_path / "other").mkdir()
-    with issuing_beside(tmp_path) as issuer, issuing_beside(tmp_path / "other") as other:
-        entry = issuer.entry(*PEOPLE, participant=day.alice.bank)
-        beside = other.entry(name="other", participant=day.alice.bank)
-        (tmp_path / "issuers.toml").write_text(entry + beside)
-        with PagesStage(tmp_path, day.town, issuers=tmp_path / "issuers.toml") as stage:
-            stage.credentials.tokens.replace_keys({"first": None})
-            visitor = Visitor(stage)
-            come_back(visitor, issuer, begun(visitor))
+    with (
+        run_fake_issuer_in_thread(tmp_path) as issuer,
+        run_fake_issuer_in_thread(tmp_path / "other") as other_issuer,
+    ):
+        entry = issuer.entry(*PEOPLE_SETTINGS, participant=scenario.alice.bank)
+        other_entry = other_issuer.entry(name="other", participant=scenario.alice.bank)
+        (tmp_path / "issuers.toml").write_text(entry + other_entry)
+        with PagesHarness(tmp_path, scenario.town, issuers=tmp_path / "issuers.toml") as harness:
+            harness.credentials.tokens.replace_keys({"first": None})
+            visitor = PageClient(harness)
+            complete_sign_in(visitor, issuer, begin_sign_in(visitor))
             assert visitor.open("/payments").status == 200
-            (tmp_path / "issuers.toml").write_text(change(entry) + beside)
-            stage.run(stage.credentials.look())
+            (tmp_path / "issuers.toml").write_text(change(entry) + other_entry)
+            harness.run(harness.credentials.reload_changed_files())
             assert visitor.open("/payments").status == 303

@@ -10,62 +10,70 @@ import pytest
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.node_status import NodeState, store_node_states
-from tests.books.ledgers import ALDER, BIRCH, Everyday, Town, everyday
-from tests.books.visitor import PagesStage, Seen, Visitor
+from tests.books.ledgers import ALDER, BIRCH, EverydayScenario, FakeLedger, build_everyday_scenario
+from tests.books.visitor import PageClient, PageResponse, PagesHarness
 
 
 @pytest.fixture(scope="module")
-def day() -> Everyday:
-    return everyday()
+def scenario() -> EverydayScenario:
+    return build_everyday_scenario()
 
 
 @pytest.fixture(scope="module")
-def stage(day: Everyday, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PagesStage]:
-    with PagesStage(tmp_path_factory.mktemp("books"), day.town) as running:
+def harness(
+    scenario: EverydayScenario, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[PagesHarness]:
+    with PagesHarness(tmp_path_factory.mktemp("books"), scenario.town) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def alder(stage: PagesStage, day: Everyday) -> Visitor:
+def alder(harness: PagesHarness, scenario: EverydayScenario) -> PageClient:
     """A user of the bank whose customer triggers every kind of rejection."""
-    return Visitor(stage).signed_in(stage.bank(day.alice))
+    return PageClient(harness).sign_in(harness.bank(scenario.alice))
 
 
 @pytest.fixture(scope="module")
-def birch(stage: PagesStage, day: Everyday) -> Visitor:
+def birch(harness: PagesHarness, scenario: EverydayScenario) -> PageClient:
     """A user of the payee's bank."""
-    return Visitor(stage).signed_in(stage.bank(day.bob))
+    return PageClient(harness).sign_in(harness.bank(scenario.bob))
 
 
 @pytest.fixture(scope="module")
-def supervisor(stage: PagesStage) -> Visitor:
-    return Visitor(stage).signed_in(stage.supervisor)
+def supervisor(harness: PagesHarness) -> PageClient:
+    return PageClient(harness).sign_in(harness.supervisor)
 
 
-def place_of(day: Everyday, what: str) -> str:
-    height, index = day.places[what]
+def format_place(scenario: EverydayScenario, outcome_name: str) -> str:
+    height, index = scenario.places[outcome_name]
     return f"{height}-{index}"
 
 
-def test_who_paid_me_and_why_was_this_one_rejected(alder: Visitor, day: Everyday) -> None:
-    account = alder.open(f"/accounts/{day.alice.account.hex()}")
-    assert "from Birch & Sons <Bank>" not in account.html, "a bank's name is text"
-    assert "Birch & Sons <Bank>" in account.text
-    assert "+30,000.00" in account.text or "Received" in account.text
-    assert "24-hour limit exceeded Wait until earlier payments" in account.text
+def test_account_page_shows_payer_and_links_rejection_reason(
+    alder: PageClient, scenario: EverydayScenario
+) -> None:
+    account_page = alder.open(f"/accounts/{scenario.alice.account.hex()}")
+    assert "from Birch & Sons <Bank>" not in account_page.html, "a bank's name is text"
+    assert "Birch & Sons <Bank>" in account_page.text
+    assert "+30,000.00" in account_page.text or "Received" in account_page.text
+    assert "24-hour limit exceeded Wait until earlier payments" in account_page.text
     (link, *_) = [
-        link for link in account.links("/payments/") if place_of(day, "ROLLING_TOTAL") in link
+        link
+        for link in account_page.links("/payments/")
+        if format_place(scenario, "ROLLING_TOTAL") in link
     ]
     page = alder.open(link)
     assert page.text.index("Next step:") < page.text.index("Technical details")
     assert "15,025.01 of 20,000.00 USD used in 24 hours; this payment needs 5,000.00." in page.text
 
 
-def test_every_outcome_has_a_page_that_says_what_to_do(alder: Visitor, day: Everyday) -> None:
-    for reason in day.places:
+def test_every_rejection_page_shows_next_step(
+    alder: PageClient, scenario: EverydayScenario
+) -> None:
+    for reason in scenario.places:
         if reason in {"SETTLED", "UNKNOWN_ACCOUNT", "SUPPLY_CAP"}:
             continue  # these belong to other banks
-        page = alder.open(f"/payments/{place_of(day, reason)}")
+        page = alder.open(f"/payments/{format_place(scenario, reason)}")
         # a failed incoming payment is hidden from the payee's bank
         if reason == "INSUFFICIENT_FUNDS":
             assert page.status == 404
@@ -73,17 +81,17 @@ def test_every_outcome_has_a_page_that_says_what_to_do(alder: Visitor, day: Ever
             assert (page.status, "Next step:" in page.text) == (200, True), reason
 
 
-def test_the_payees_side_never_reads_why_a_payment_was_rejected(
-    stage: PagesStage, birch: Visitor, day: Everyday
+def test_payee_side_never_sees_rejection_reason(
+    harness: PagesHarness, birch: PageClient, scenario: EverydayScenario
 ) -> None:
-    app = Visitor(stage).signed_in(stage.customer(day.bob))
-    for visitor in (birch, app):
-        assert visitor.open(f"/payments/{place_of(day, 'ROLLING_TOTAL')}").status == 404
+    customer = PageClient(harness).sign_in(harness.customer(scenario.bob))
+    for visitor in (birch, customer):
+        assert visitor.open(f"/payments/{format_place(scenario, 'ROLLING_TOTAL')}").status == 404
         assert "24-hour limit" not in visitor.open("/payments").text
-    settled = f"/payments/{place_of(day, 'SETTLED')}"
-    assert "Download receipt" in birch.open(settled).text
-    assert "Download receipt" not in app.open(settled).text
-    assert app.open(f"{settled}/receipt").status == 403
+    settled_path = f"/payments/{format_place(scenario, 'SETTLED')}"
+    assert "Download receipt" in birch.open(settled_path).text
+    assert "Download receipt" not in customer.open(settled_path).text
+    assert customer.open(f"{settled_path}/receipt").status == 403
 
 
 PATHS = (
@@ -105,74 +113,84 @@ PATHS = (
 
 @pytest.mark.control("PCI 6.2.4", "every page forbids scripts from other origins")
 @pytest.mark.parametrize("path", PATHS)
-def test_every_address_opens_for_every_viewer(
-    stage: PagesStage, alder: Visitor, supervisor: Visitor, day: Everyday, path: str
+def test_every_page_opens_for_every_viewer(
+    harness: PagesHarness,
+    alder: PageClient,
+    supervisor: PageClient,
+    scenario: EverydayScenario,
+    path: str,
 ) -> None:
-    app = Visitor(stage).signed_in(stage.customer(day.alice))
-    for visitor in (alder, supervisor, app):
+    customer = PageClient(harness).sign_in(harness.customer(scenario.alice))
+    for visitor in (alder, supervisor, customer):
         page = visitor.open(path)
         assert page.status in {200, 303}, page.text
         assert page.headers["content-security-policy"].startswith("default-src 'none'")
         assert page.headers["cache-control"] == "no-store"
 
 
-def test_a_token_without_a_bank_shows_nothing_and_says_so(stage: PagesStage) -> None:
-    visitor = Visitor(stage).signed_in(stage.token("submit", 2))
+def test_token_without_read_access_shows_explanation(harness: PagesHarness) -> None:
+    visitor = PageClient(harness).sign_in(harness.token("submit", 2))
     assert "You do not have access to any accounts" in visitor.open("/").text
 
 
-def test_statements_of_neighbouring_days_close_and_open_alike(
-    alder: Visitor, day: Everyday
+def test_statement_opens_with_previous_day_closing_balance(
+    alder: PageClient, scenario: EverydayScenario
 ) -> None:
-    base = f"/accounts/{day.alice.account.hex()}/statement?period="
-    first, second = alder.open(f"{base}2026-01-05"), alder.open(f"{base}2026-01-06")
+    base_url = f"/accounts/{scenario.alice.account.hex()}/statement?period="
+    first, second = alder.open(f"{base_url}2026-01-05"), alder.open(f"{base_url}2026-01-06")
     assert "USD 0.00 +30,010.00 \N{MINUS SIGN}25.01 29,984.99" in first.text
     assert "USD 29,984.99 " in second.text
-    assert "Statement for January 2026" in alder.open(f"{base}2026-01").text
-    assert alder.open(f"{base}soon").status == 400
+    assert "Statement for January 2026" in alder.open(f"{base_url}2026-01").text
+    assert alder.open(f"{base_url}soon").status == 400
 
 
-def test_one_box_finds_a_payment_by_whatever_is_known_of_it(alder: Visitor, day: Everyday) -> None:
-    place = place_of(day, "CAP_PER_PAYMENT")
-    found = alder.open(f"/payments/{place}")
-    id_ = found.text.rpartition("ID ")[2].split()[0]
+def test_search_finds_payment_by_place_id_or_amount(
+    alder: PageClient, scenario: EverydayScenario
+) -> None:
+    place = format_place(scenario, "CAP_PER_PAYMENT")
+    page = alder.open(f"/payments/{place}")
+    payment_id = page.text.rpartition("ID ")[2].split()[0]
 
-    def leads_to(text: str) -> str:
+    def search_redirect(text: str) -> str:
         return alder.open(f"/search?q={text}").headers.get("location", "")
 
-    assert leads_to(place) == f"/payments/{place}"
-    assert leads_to(id_) == f"/payments/{place}"
-    for written in (
+    assert search_redirect(place) == f"/payments/{place}"
+    assert search_redirect(payment_id) == f"/payments/{place}"
+    for amount_text in (
         "5%2C000.01+USD",
         "5.000%2C01+USD",
         "5%E2%80%99000.01+%24",
         "usd+5000%2C01",
         "5.000%2C01",
     ):
-        assert leads_to(written) == f"/payments/{place}", written
-    assert leads_to(day.alice.account.hex()) == f"/accounts/{day.alice.account.hex()}"
-    assert leads_to("") == "/payments"
+        assert search_redirect(amount_text) == f"/payments/{place}", amount_text
+    assert (
+        search_redirect(scenario.alice.account.hex()) == f"/accounts/{scenario.alice.account.hex()}"
+    )
+    assert search_redirect("") == "/payments"
     assert "No results for “<b>”" in alder.open("/search?q=<b>".replace("<", "%3C")).text
 
 
-def test_what_cannot_be_read_is_named_and_the_rest_is_shown(alder: Visitor) -> None:
+def test_invalid_filters_are_reported_and_page_still_renders(alder: PageClient) -> None:
     page = alder.open("/payments?asset=XXX&state=lost&from=soon&before=here&bank=99")
     assert page.status == 200
-    for sentence in (
+    for message in (
         "Unknown asset 'XXX'",
         "Unknown status 'lost'",
         "'soon' is not a valid date",
         "Unknown bank '99'",
     ):
-        assert sentence in page.text
+        assert message in page.text
     assert "Invalid position" in page.text
     misspelled = alder.open("/payments?status=rejected")
     assert "Unknown filter 'status'" in misspelled.text
 
 
-def test_foreign_and_unknown_things_have_pages_of_their_own(alder: Visitor, day: Everyday) -> None:
-    foreign = alder.open(f"/accounts/{day.bob.account.hex()}")
-    assert (foreign.status, "Access denied" in foreign.text) == (403, True)
+def test_foreign_and_unknown_resources_have_error_pages(
+    alder: PageClient, scenario: EverydayScenario
+) -> None:
+    foreign_page = alder.open(f"/accounts/{scenario.bob.account.hex()}")
+    assert (foreign_page.status, "Access denied" in foreign_page.text) == (403, True)
     for path in ("/payments/1-999", "/nowhere", "/accounts/"):
         page = alder.open(path)
         assert (page.status, "Page or payment not found" in page.text) == (404, True), path
@@ -181,35 +199,40 @@ def test_foreign_and_unknown_things_have_pages_of_their_own(alder: Visitor, day:
     assert alder.open("/v1/nowhere").headers["content-type"].startswith("application/problem+json")
 
 
-def news(page: Seen) -> str:
+def extract_seen_header(page: PageResponse) -> str:
     return (
         page.html.partition("Books-Seen&#34;:&#34;")[2] or page.html.partition('"Books-Seen":"')[2]
     )
 
 
-def test_a_page_that_renews_itself_gets_only_what_has_changed(alder: Visitor) -> None:
-    shown = news(alder.open("/")).partition('"')[0]
-    assert len(shown) == 16
-    again = alder.open("/", HX_Request="true", Books_Seen=shown)
-    assert (again.html.startswith("<p class="), "hx-swap-oob" in again.html) == (True, False)
-    behind = alder.open("/", HX_Request="true", Books_Seen="0123456789abcdef")
-    assert 'id="live" class="stack" hx-swap-oob="innerHTML"' in behind.html
-    busy = alder.open("/", HX_Request="true", Books_Seen="busy")
-    assert "hx-swap-oob" not in busy.html
-    assert news(busy).startswith('"'), "what it shows is unknown, so the next question brings all"
+def test_refreshing_page_gets_only_changes(alder: PageClient) -> None:
+    content_hash = extract_seen_header(alder.open("/")).partition('"')[0]
+    assert len(content_hash) == 16
+    unchanged_page = alder.open("/", HX_Request="true", Books_Seen=content_hash)
+    assert (unchanged_page.html.startswith("<p class="), "hx-swap-oob" in unchanged_page.html) == (
+        True,
+        False,
+    )
+    stale_page = alder.open("/", HX_Request="true", Books_Seen="0123456789abcdef")
+    assert 'id="live" class="stack" hx-swap-oob="innerHTML"' in stale_page.html
+    busy_page = alder.open("/", HX_Request="true", Books_Seen="busy")
+    assert "hx-swap-oob" not in busy_page.html
+    assert extract_seen_header(busy_page).startswith('"'), (
+        "what it shows is unknown, so the next question brings all"
+    )
 
 
-def test_books_that_lag_say_by_how_much(alder: Visitor, stage: PagesStage) -> None:
-    now_ms = stage.clock.ms
+def test_lagging_books_show_delay(alder: PageClient, harness: PagesHarness) -> None:
+    now_ms = harness.clock.ms
     try:
         assert re.search(r"certified block \d+ , 0\.0 s ago", alder.open("/payments").text)
-        stage.clock.ms += 200_000
+        harness.clock.ms += 200_000
         assert "Data is delayed by 3 min 20 s" in alder.open("/payments").text
     finally:
-        stage.clock.ms = now_ms
+        harness.clock.ms = now_ms
 
 
-class Away:
+class UnavailableDatabase:
     """A database that is unavailable."""
 
     async def read(self, *_: Any) -> Any:
@@ -220,37 +243,35 @@ class Away:
     async def close(self) -> None: ...
 
 
-def test_while_the_database_is_away_a_page_says_so_and_that_nothing_is_lost(
-    alder: Visitor, stage: PagesStage
-) -> None:
-    real, stage.books.database = stage.books.database, Away()
+def test_unavailable_database_shows_retry_page(alder: PageClient, harness: PagesHarness) -> None:
+    real_database, harness.books.database = harness.books.database, UnavailableDatabase()
     try:
         page = alder.open("/payments")
         assert (page.status, "Service temporarily unavailable" in page.text) == (503, True)
         assert 'href="/payments">Try again' in page.html
     finally:
-        stage.books.database = real
+        harness.books.database = real_database
 
 
-def test_a_statement_is_saved_as_a_file_with_all_its_lines(alder: Visitor, day: Everyday) -> None:
-    path = f"/accounts/{day.alice.account.hex()}/statement"
+def test_statement_download_has_all_lines(alder: PageClient, scenario: EverydayScenario) -> None:
+    path = f"/accounts/{scenario.alice.account.hex()}/statement"
     page = alder.open(f"{path}?period=2026-01-05")
     _, link = page.links(f"{path}/file")
-    file = alder.open(link)
-    assert file.headers["content-type"].startswith("text/csv")
-    assert file.html.count("\r\n") == 13
+    download = alder.open(link)
+    assert download.headers["content-type"].startswith("text/csv")
+    assert download.html.count("\r\n") == 13
 
 
-def test_books_without_a_block_are_not_there_yet(tmp_path: Path) -> None:
-    with PagesStage(tmp_path, Town()) as stage:
-        page = Visitor(stage).signed_in(stage.supervisor).open("/")
+def test_supervisor_home_opens_on_empty_books(tmp_path: Path) -> None:
+    with PagesHarness(tmp_path, FakeLedger()) as harness:
+        page = PageClient(harness).sign_in(harness.supervisor).open("/")
         assert (page.status, "Supervision" in page.text) == (200, True)
 
 
-def test_a_customer_learns_that_his_payment_did_not_settle_and_not_what_a_rule_saw(
-    stage: PagesStage, day: Everyday
+def test_customer_sees_rejection_without_rule_details(
+    harness: PagesHarness, scenario: EverydayScenario
 ) -> None:
-    page = Visitor(stage).signed_in(stage.customer(day.alice)).open("/")
+    page = PageClient(harness).sign_in(harness.customer(scenario.alice)).open("/")
     assert (
         "The payment did not settle No money was moved. Contact your bank for details." in page.text
     )
@@ -258,41 +279,43 @@ def test_a_customer_learns_that_his_payment_did_not_settle_and_not_what_a_rule_s
     assert "24-hour limit" not in page.text
 
 
-def test_the_supervisor_reads_first_whether_all_members_are_up_and_who_is_not(
-    supervisor: Visitor, stage: PagesStage, day: Everyday
+def test_supervisor_home_lists_unhealthy_validators_first(
+    supervisor: PageClient, harness: PagesHarness, scenario: EverydayScenario
 ) -> None:
-    now_ms, height = day.town.now_ms, day.town.ledger.height
+    now_ms, height = scenario.town.now_ms, scenario.town.ledger.height
 
-    def state(node: int, **said: Any) -> NodeState:
-        known = {"height": height, "block_time_ms": now_ms, "answered_ms": now_ms}
-        return NodeState(f"node-{node}", node, **{"answers": True} | known | said)
+    def make_node_state(node: int, **overrides: Any) -> NodeState:
+        defaults = {"height": height, "block_time_ms": now_ms, "answered_ms": now_ms}
+        return NodeState(f"node-{node}", node, **{"answers": True} | defaults | overrides)
 
     assert "No open alerts" in supervisor.open("/").text
-    stage.run(stage.database.write(store_node_states, [state(node) for node in range(4)]))
+    harness.run(
+        harness.database.write(store_node_states, [make_node_state(node) for node in range(4)])
+    )
     assert "4 of 4 validators are online; no open alerts" in supervisor.open("/").text
     states = [
-        state(0),
-        state(1, height=height - 3, block_time_ms=now_ms - 60_000),
-        state(2, answers=False, sentence="The connection was refused."),
-        state(3, sentence="It halted: its disk is full."),
+        make_node_state(0),
+        make_node_state(1, height=height - 3, block_time_ms=now_ms - 60_000),
+        make_node_state(2, answers=False, sentence="The connection was refused."),
+        make_node_state(3, sentence="It halted: its disk is full."),
     ]
-    stage.run(stage.database.write(store_node_states, states))
+    harness.run(harness.database.write(store_node_states, states))
     text = supervisor.open("/").text
     assert "1 of 4 validators is online" in text
-    members = text[text.index("Validator Status") :]
-    for words in ("Behind by 3 blocks", "Unreachable since 09:00:07.", "Halted It halted"):
-        assert 0 < members.index(words) < members.index("Online block 14"), words
+    validators_text = text[text.index("Validator Status") :]
+    for phrase in ("Behind by 3 blocks", "Unreachable since 09:00:07.", "Halted It halted"):
+        assert 0 < validators_text.index(phrase) < validators_text.index("Online block 14"), phrase
 
 
-def test_who_has_just_paid_waits_for_his_page_until_these_books_have_it(tmp_path: Path) -> None:
-    town = Town()
+def test_payment_page_waits_for_min_height(tmp_path: Path) -> None:
+    town = FakeLedger()
     alice, bob = town.open(ALDER), town.open(BIRCH)
-    town.seal(town.issues(alice, 100_00))
-    with PagesStage(tmp_path, town) as stage, ThreadPoolExecutor() as threads:
-        treasurer = Visitor(stage).signed_in(stage.bank(alice))
-        town.seal(town.pays(alice, bob, 12_50))
+    town.seal(town.make_issue(alice, 100_00))
+    with PagesHarness(tmp_path, town) as harness, ThreadPoolExecutor() as executor:
+        treasurer = PageClient(harness).sign_in(harness.bank(alice))
+        town.seal(town.make_transfer(alice, bob, 12_50))
         height = town.blocks[-1].header.height
-        page = threads.submit(treasurer.open, f"/payments/{height}-0?min_height={height}")
+        page_future = executor.submit(treasurer.open, f"/payments/{height}-0?min_height={height}")
         assert treasurer.open(f"/payments/{height}-0").status == 404
-        stage.take()
-        assert "12.50 USD" in page.result().text
+        harness.index_new_blocks()
+        assert "12.50 USD" in page_future.result().text

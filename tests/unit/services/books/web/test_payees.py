@@ -8,151 +8,166 @@ import pytest
 from sqlalchemy import insert
 
 from tallystick.services.iso.tables import GATEWAY
-from tests.books.ledgers import everyday
-from tests.books.visitor import PagesStage, Visitor
+from tests.books.ledgers import build_everyday_scenario
+from tests.books.visitor import PageClient, PagesHarness
 
 IBAN = "DE89 3704 0044 0532 0130 00"
-NAME = "Bob <b>& Söhne</b>"
+PAYEE_NAME = "Bob <b>& Söhne</b>"
 
 
 @pytest.fixture(scope="module")
-def day():
-    return everyday()
+def scenario():
+    return build_everyday_scenario()
 
 
 @pytest.fixture
-def stage(tmp_path, day):
-    with PagesStage(tmp_path, day.town) as stage:
-        yield stage
+def harness(tmp_path, scenario):
+    with PagesHarness(tmp_path, scenario.town) as running:
+        yield running
 
 
 @pytest.fixture
-def clerk(stage, day):
-    return Visitor(stage).signed_in(stage.token("submit read:own", day.alice.bank))
+def clerk(harness, scenario):
+    return PageClient(harness).sign_in(harness.token("submit read:own", scenario.alice.bank))
 
 
-def bob(day, **more):
-    return {"name": NAME, "account": day.bob.account.hex(), "iban": IBAN} | more
+def make_bob_form(scenario, **overrides):
+    return {"name": PAYEE_NAME, "account": scenario.bob.account.hex(), "iban": IBAN} | overrides
 
 
-def place(day):
+def format_settled_place(day):
     return "{}-{}".format(*day.places["SETTLED"])
 
 
-def test_a_clerk_adds_looks_up_and_removes_a_payee(clerk, day):
+def test_clerk_adds_finds_and_removes_payee(clerk, scenario):
     assert "The directory is empty." in clerk.open("/payees").text
-    assert "1 added." in clerk.send("/payees", **bob(day)).text
+    assert "1 added." in clerk.send("/payees", **make_bob_form(scenario)).text
     page = clerk.open("/payees")
     assert "Bob &lt;b&gt;&amp; Söhne&lt;/b&gt;" in page.html
     assert "DE89370400440532013000" in page.text
-    assert NAME in clerk.send("/payees/find", text="de89370400440532013000").text
+    assert PAYEE_NAME in clerk.send("/payees/find", text="de89370400440532013000").text
     assert (
         "check digits are wrong" in clerk.send("/payees/find", text="DE89370400440532013001").text
     )
-    id_ = page.html.partition('name="id" value="')[2][:32]
-    assert "Payee removed." in clerk.send("/payees/remove", id=id_).text
+    payee_id = page.html.partition('name="id" value="')[2][:32]
+    assert "Payee removed." in clerk.send("/payees/remove", id=payee_id).text
     assert "The directory is empty." in clerk.open("/payees").text
     assert "Ended" in clerk.open("/payees?ended=yes").text
 
 
-def test_what_is_wrong_is_said_and_what_was_typed_stays(clerk, day):
-    page = clerk.send("/payees", **bob(day, iban="DE89 3704 0044 0532 0130 01"))
+def test_invalid_payee_shows_error_and_keeps_input(clerk, scenario):
+    page = clerk.send("/payees", **make_bob_form(scenario, iban="DE89 3704 0044 0532 0130 01"))
     assert (page.status, "Nothing was changed. IBAN: DE89370400440532013001 is not an IBAN" in page.text) == (400, True)  # fmt: skip
-    assert day.bob.account.hex() in page.html
-    assert "account was not found" in clerk.send("/payees", **bob(day, account="ab" * 20)).text
+    assert scenario.bob.account.hex() in page.html
+    assert (
+        "account was not found"
+        in clerk.send("/payees", **make_bob_form(scenario, account="ab" * 20)).text
+    )
 
 
-def test_a_file_is_taken_whole_or_not_at_all(clerk, day):
-    mark = clerk.open("/payees").html.partition('name="mark" value="')[2].partition('"')[0]
-    rows = f"Name;IBAN;Ledger account\nBob;{IBAN};{day.bob.account.hex()}\n"
+def test_payee_file_import_is_all_or_nothing(clerk, scenario):
+    csrf_token = clerk.open("/payees").html.partition('name="mark" value="')[2].partition('"')[0]
+    rows = f"Name;IBAN;Ledger account\nBob;{IBAN};{scenario.bob.account.hex()}\n"
 
     def upload(text):
-        return clerk.upload("/payees/file", {"mark": mark.encode(), "file": text.encode("cp1252")})
+        return clerk.upload(
+            "/payees/file", {"mark": csrf_token.encode(), "file": text.encode("cp1252")}
+        )
 
-    wrong = upload(f"{rows}Eve;;{'ab' * 20}\n")
-    assert "line 3, column 3 (account): the account was not found on the ledger" in wrong.text
+    error_page = upload(f"{rows}Eve;;{'ab' * 20}\n")
+    assert "line 3, column 3 (account): the account was not found on the ledger" in error_page.text
     assert "The directory is empty." in clerk.open("/payees").text
     assert "1 added." in upload(rows).text
     assert "0 added; 1 already in the directory." in upload(rows).text
 
 
-def test_a_file_in_another_code_page_needs_its_encoding(clerk, day):
-    mark = clerk.open("/payees").html.partition('name="mark" value="')[2].partition('"')[0]
-    content = f"name,account\nDvořák,{day.bob.account.hex()}\n".encode("cp1250")
-    form = {"mark": mark.encode(), "file": content}
+def test_file_in_other_code_page_needs_explicit_encoding(clerk, scenario):
+    csrf_token = clerk.open("/payees").html.partition('name="mark" value="')[2].partition('"')[0]
+    content = f"name,account\nDvořák,{scenario.bob.account.hex()}\n".encode("cp1250")
+    form = {"mark": csrf_token.encode(), "file": content}
     assert "'Dvořák' in windows-1250" in clerk.upload("/payees/file", form).text
     assert "The directory is empty." in clerk.open("/payees").text
     assert "1 added." in clerk.upload("/payees/file", form | {"encoding": b"windows-1250"}).text
     assert "Dvořák" in clerk.open("/payees").text
 
 
-def test_who_may_not_pay_reads_the_directory_and_others_have_none(stage, day, clerk):
-    clerk.send("/payees", **bob(day))
-    reader = Visitor(stage).signed_in(stage.bank(day.alice))
+def test_directory_is_read_only_for_readers_and_hidden_from_others(harness, scenario, clerk):
+    clerk.send("/payees", **make_bob_form(scenario))
+    reader = PageClient(harness).sign_in(harness.bank(scenario.alice))
     page = reader.open("/payees")
-    assert NAME in page.text
+    assert PAYEE_NAME in page.text
     assert "Add a payee" not in page.text
-    assert reader.send("/payees", **bob(day)).status == 403
-    for token in (stage.supervisor, stage.customer(day.alice)):
-        other = Visitor(stage).signed_in(token)
-        assert other.open("/payees").status == 403
-        assert 'href="/payees"' not in other.open("/").html
+    assert reader.send("/payees", **make_bob_form(scenario)).status == 403
+    for token in (harness.supervisor, harness.customer(scenario.alice)):
+        visitor = PageClient(harness).sign_in(token)
+        assert visitor.open("/payees").status == 403
+        assert 'href="/payees"' not in visitor.open("/").html
 
 
-def test_names_stand_beside_payments_for_the_bank_whose_directory_it_is(stage, day, clerk):
+def test_payee_names_appear_only_for_directory_owner(harness, scenario, clerk):
     """Names also appear on payments made before the payee was added."""
-    seen = ("/payments", f"/payments/{place(day)}", f"/accounts/{day.alice.account.hex()}/history")
-    assert all(NAME not in clerk.open(path).text for path in seen)
-    clerk.send("/payees", **bob(day))
-    assert all(NAME in clerk.open(path).text for path in seen)
-    file = f"/accounts/{day.alice.account.hex()}/statement/file?format=csv&period=2026"
-    for path in ("/payments/file?format=csv", file):
+    paths = (
+        "/payments",
+        f"/payments/{format_settled_place(scenario)}",
+        f"/accounts/{scenario.alice.account.hex()}/history",
+    )
+    assert all(PAYEE_NAME not in clerk.open(path).text for path in paths)
+    clerk.send("/payees", **make_bob_form(scenario))
+    assert all(PAYEE_NAME in clerk.open(path).text for path in paths)
+    statement_path = (
+        f"/accounts/{scenario.alice.account.hex()}/statement/file?format=csv&period=2026"
+    )
+    for path in ("/payments/file?format=csv", statement_path):
         assert "Söhne" in clerk.download(path).decode("utf-8-sig")
-    for token in (stage.bank(day.bob), stage.supervisor, stage.customer(day.alice), stage.customer(day.bob)):  # fmt: skip
-        other = Visitor(stage).signed_in(token)
-        for path in (*seen, "/search?q=bob", "/payments/file?format=csv"):
-            assert "Söhne" not in other.open(path).text
+    for token in (harness.bank(scenario.bob), harness.supervisor, harness.customer(scenario.alice), harness.customer(scenario.bob)):  # fmt: skip
+        visitor = PageClient(harness).sign_in(token)
+        for path in (*paths, "/search?q=bob", "/payments/file?format=csv"):
+            assert "Söhne" not in visitor.open(path).text
 
 
-def test_programs_and_streams_get_no_names(stage, day, clerk):
+def test_api_responses_omit_payee_names(harness, scenario, clerk):
     """Data that has left the books service cannot be erased there."""
-    clerk.send("/payees", **bob(day))
-    own = stage.bank(day.alice)
-    for path in ("/v1/payments", f"/v1/payments/{place(day)}", f"/v1/accounts/{day.alice.account.hex()}/history"):  # fmt: skip
-        reply = stage.get(path, own)
+    clerk.send("/payees", **make_bob_form(scenario))
+    token = harness.bank(scenario.alice)
+    for path in ("/v1/payments", f"/v1/payments/{format_settled_place(scenario)}", f"/v1/accounts/{scenario.alice.account.hex()}/history"):  # fmt: skip
+        reply = harness.get(path, token)
         assert (reply.status, b"hne" in reply.body) == (200, False)
 
 
-def test_payments_are_found_by_the_payees_name_and_his_iban(clerk, day):
-    clerk.send("/payees", **bob(day))
+def test_payments_are_found_by_payee_name_and_iban(clerk, scenario):
+    clerk.send("/payees", **make_bob_form(scenario))
     for text in ("bob <b>%26 söhne</b>", "DE89 3704 0044 0532 0130 00"):
-        assert f"To or from {NAME}" in clerk.open(f"/search?q={text}".replace(" ", "+").replace("ö", "%C3%B6").replace("<", "%3C").replace(">", "%3E")).text  # fmt: skip
+        assert f"To or from {PAYEE_NAME}" in clerk.open(f"/search?q={text}".replace(" ", "+").replace("ö", "%C3%B6").replace("<", "%3C").replace(">", "%3E")).text  # fmt: skip
 
 
-def test_whoever_pays_by_name_sees_the_account_before_he_signs(tmp_path, day):
-    class Nobody:
+def test_paying_by_name_shows_account_before_signing(tmp_path, scenario):
+    class UnusedNodes:
         """A placeholder, because this test sends no payment."""
 
-    with PagesStage(tmp_path, day.town, pays=Nobody()) as stage:
-        clerk = Visitor(stage).signed_in(stage.token("submit read:own", day.alice.bank))
-        clerk.send("/payees", **bob(day))
-        wish = {"payer": day.alice.account.hex(), "amount": "12.50", "asset": "USD"}
-        for text in ("BOB <b>& söhne</b>", IBAN, day.bob.account.hex()):
-            page = clerk.send("/pay", payee=text, **wish)
-            assert f"To {NAME} Birch & Sons <Bank> {day.bob.account.hex()}" in page.text
-        page = clerk.send("/pay", payee="Bobby", **wish)
+    with PagesHarness(tmp_path, scenario.town, submitter=UnusedNodes()) as harness:
+        clerk = PageClient(harness).sign_in(harness.token("submit read:own", scenario.alice.bank))
+        clerk.send("/payees", **make_bob_form(scenario))
+        payment_fields = {"payer": scenario.alice.account.hex(), "amount": "12.50", "asset": "USD"}
+        for text in ("BOB <b>& söhne</b>", IBAN, scenario.bob.account.hex()):
+            page = clerk.send("/pay", payee=text, **payment_fields)
+            assert f"To {PAYEE_NAME} Birch & Sons <Bank> {scenario.bob.account.hex()}" in page.text
+        page = clerk.send("/pay", payee="Bobby", **payment_fields)
         assert (page.status, "'Bobby' is neither an account" in page.text) == (400, True)
         assert 'value="Bobby"' in page.html, "he corrects what he has typed"
 
 
-def test_a_directory_that_a_gateway_uses_requires_the_scope_gateway(stage, clerk, day):
-    row = {"number": 1, "bank": day.alice.bank, "account": b"", "holder": b"", "renewed_ms": 0}
-    stage.run(stage.database.keep(lambda store: store.execute(insert(GATEWAY), row)))
-    staff = Visitor(stage).signed_in(stage.token("submit read:own gateway", day.alice.bank))
-    assert "1 added." in staff.send("/payees", **bob(day)).text
-    (id_,) = re.findall(r'name="id" value="(\w+)"', staff.open("/payees").html)
+def test_directory_used_by_gateway_requires_gateway_scope(harness, clerk, scenario):
+    row = {"number": 1, "bank": scenario.alice.bank, "account": b"", "holder": b"", "renewed_ms": 0}
+    harness.run(
+        harness.database.write_durably(lambda connection: connection.execute(insert(GATEWAY), row))
+    )
+    staff = PageClient(harness).sign_in(
+        harness.token("submit read:own gateway", scenario.alice.bank)
+    )
+    assert "1 added." in staff.send("/payees", **make_bob_form(scenario)).text
+    (payee_id,) = re.findall(r'name="id" value="(\w+)"', staff.open("/payees").html)
     assert "Add a payee" not in clerk.open("/payees").text
-    redirected = bob(day, account=day.carol.account.hex(), replace="yes")
-    assert clerk.send("/payees", **redirected).status == 403
-    assert clerk.send("/payees/remove", id=id_).status == 403
-    assert staff.send("/payees/remove", id=id_).status == 200
+    redirect_form = make_bob_form(scenario, account=scenario.carol.account.hex(), replace="yes")
+    assert clerk.send("/payees", **redirect_form).status == 403
+    assert clerk.send("/payees/remove", id=payee_id).status == 403
+    assert staff.send("/payees/remove", id=payee_id).status == 200

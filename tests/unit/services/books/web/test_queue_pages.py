@@ -16,16 +16,16 @@ from tallystick.services.books.api import queue_schemas, schemas
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import OutcomeUnknown
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.queues import MILLION, QueueTown, new_queue_town
-from tests.books.visitor import PagesStage, Visitor
-from tests.sim.crypto import spend_key
+from tests.books.queues import MILLION, QueueScenario, build_queue_scenario
+from tests.books.visitor import PageClient, PagesHarness
+from tests.sim.crypto import derive_spend_key
 
 
 @dataclass
-class Nodes:
+class LossyNodes:
     """Fake nodes that order a transaction on the real ledger, but lose the response."""
 
-    made: QueueTown
+    made: QueueScenario
     statuses: list[int] = field(default_factory=list)
 
     async def reviewers(self, bank: int, token: str) -> list[bytes]:
@@ -37,22 +37,22 @@ class Nodes:
 
 
 @pytest.fixture(scope="module")
-def nodes() -> Nodes:
-    return Nodes(new_queue_town())
+def nodes() -> LossyNodes:
+    return LossyNodes(build_queue_scenario())
 
 
 @pytest.fixture(scope="module")
-def stage(nodes: Nodes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PagesStage]:
-    with PagesStage(tmp_path_factory.mktemp("queues"), nodes.made.town, "UTC", nodes) as running:
-        yield running
+def pages(nodes: LossyNodes, tmp_path_factory: pytest.TempPathFactory) -> Iterator[PagesHarness]:
+    with PagesHarness(tmp_path_factory.mktemp("queues"), nodes.made.town, "UTC", nodes) as harness:
+        yield harness
 
 
 @pytest.fixture(scope="module")
-def treasurer(stage: PagesStage) -> Visitor:
-    return Visitor(stage).signed_in(stage.token("read:own submit", ALDER))
+def treasurer(pages: PagesHarness) -> PageClient:
+    return PageClient(pages).sign_in(pages.token("read:own submit", ALDER))
 
 
-def test_the_treasurer_sees_the_day_the_position_and_the_funds_needed(treasurer):
+def test_queue_page_shows_day_position_and_funds_needed(treasurer):
     (link,) = treasurer.open("/").links(f"/queue?bank={ALDER}&asset=")
     text = treasurer.open(link).text
     assert "5 payments queued, 118,000,000.00 USD" in text
@@ -63,58 +63,60 @@ def test_the_treasurer_sees_the_day_the_position_and_the_funds_needed(treasurer)
     assert "Unknown asset" in treasurer.open("/queue?asset=XYZ").text
 
 
-def test_the_supervisor_sees_gridlock_and_another_bank_sees_nothing(stage, nodes):
-    supervisor = Visitor(stage).signed_in(stage.supervisor)
+def test_queue_is_visible_to_supervisor_but_not_other_banks(pages, nodes):
+    supervisor = PageClient(pages).sign_in(pages.supervisor)
     page = supervisor.open("/")
     assert "Netting cannot settle 6 payments of 255,000,000.00 USD" in page.text
     assert "Manage" not in supervisor.open(page.links("/queue")[0]).text
-    payee = Visitor(stage).signed_in(stage.token("read:own submit", BIRCH))
+    payee = PageClient(pages).sign_in(pages.token("read:own submit", BIRCH))
     assert payee.open(f"/queue?bank={ALDER}").status == 403
     for name in ("first", "wrong"):
         path = f"/queue/{nodes.made.digest(nodes.made.payments[name]).hex()}"
         assert (payee.open(path).status, payee.send(path, action="cancel").status) == (404, 404)
 
 
-def test_the_api_matches_its_schemas(stage, nodes):
-    def get(model, path, token=stage.bank(nodes.made.alder)):  # noqa: B008  # a constant
-        return model.model_validate_json(stage.get(path, token).body)
+def test_queue_api_matches_schemas(pages, nodes):
+    def get(model, path, token=pages.bank(nodes.made.alder)):  # noqa: B008  # a constant
+        return model.model_validate_json(pages.get(path, token).body)
 
     queue = get(queue_schemas.PaymentQueue, "/v1/queue?asset=usd")
-    assert [each.priority for each in queue.payments] == ["urgent", "high", *["normal"] * 3]
+    assert [payment.priority for payment in queue.payments] == ["urgent", "high", *["normal"] * 3]
     (today,) = get(queue_schemas.Liquidity, "/v1/liquidity?asset=USD").accounts
     assert today.queue.release_all.netted_minor == str(60 * MILLION)
     (monday,) = get(queue_schemas.Liquidity, "/v1/liquidity?asset=USD&date=2026-01-05").accounts
     assert (monday.balance_minor, monday.queue) == (str(4 * MILLION), None)
-    (gridlock,) = get(queue_schemas.Gridlocks, "/v1/gridlock", stage.supervisor).assets
+    (gridlock,) = get(queue_schemas.Gridlocks, "/v1/gridlock", pages.supervisor).assets
     assert gridlock.short_minor == str(78 * MILLION)
     calendar = get(queue_schemas.BusinessCalendar, "/v1/calendar?asset=USD")
     assert (calendar.date, calendar.phase, len(calendar.days)) == ("2026-01-07", "open", 2)
-    for wrong in ("asset=USD", f"asset=USD&bank={ALDER}&date=2027-01-01", "bank=2&date=monday"):
-        assert stage.get(f"/v1/liquidity?{wrong}", stage.supervisor).status == 400
+    for bad_query in ("asset=USD", f"asset=USD&bank={ALDER}&date=2027-01-01", "bank=2&date=monday"):
+        assert pages.get(f"/v1/liquidity?{bad_query}", pages.supervisor).status == 400
 
 
-def test_statements_follow_business_dates(stage, nodes, treasurer):
-    made = nodes.made
-    path = f"/accounts/{made.alder.account.hex()}/statement?period=2026-01-05"
-    found = schemas.Statement.model_validate_json(stage.get(f"/v1{path}", stage.supervisor).body)
-    assert {each.asset: each.last_height for each in found.totals} == {
-        "EUR": made.places["evening"].height,
-        "USD": made.places["closed_out"].height,
+def test_statements_follow_business_dates(pages, nodes, treasurer):
+    scenario = nodes.made
+    path = f"/accounts/{scenario.alder.account.hex()}/statement?period=2026-01-05"
+    statement = schemas.Statement.model_validate_json(
+        pages.get(f"/v1{path}", pages.supervisor).body
+    )
+    assert {totals.asset: totals.last_height for totals in statement.totals} == {
+        "EUR": scenario.places["evening"].height,
+        "USD": scenario.places["closed_out"].height,
     }
-    places = {each.place for each in found.lines}
-    assert [str(made.places[name]) in places for name in ("evening", "evening_eur")] == [
+    positions = {line.place for line in statement.lines}
+    assert [str(scenario.places[name]) in positions for name in ("evening", "evening_eur")] == [
         False,
         True,
     ]
-    rows = stage.get(f"/v1{path}&format=csv&asset=USD", stage.supervisor).body.decode().splitlines()
+    rows = pages.get(f"/v1{path}&format=csv&asset=USD", pages.supervisor).body.decode().splitlines()
     assert ",USD,,4000000.00," in rows[-1]
     assert "to 5 Jan 2026, 19:00:00" in treasurer.open(path).text
 
 
-def test_each_action_is_signed_in_the_browser_and_accepted_by_the_ledger(stage, nodes, treasurer):
-    made = nodes.made
-    path = f"/queue/{made.digest(made.payments['first']).hex()}"
-    for action, number in (
+def test_queue_actions_are_signed_in_browser_and_settle(pages, nodes, treasurer):
+    scenario = nodes.made
+    path = f"/queue/{scenario.digest(scenario.payments['first']).hex()}"
+    for action, queue_position in (
         ("front", 3),
         ("urgent", 2),
         ("high", 3),
@@ -122,15 +124,20 @@ def test_each_action_is_signed_in_the_browser_and_accepted_by_the_ledger(stage, 
         ("end", 5),
         ("cancel", 0),
     ):
-        page = treasurer.send(path, account=made.alder.account.hex(), action=action)
-        typed = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))
-        key = Account.from_key(spend_key(ALDER).secret)
-        signature = key.sign_message(encode_typed_data(full_message=typed)).signature
+        page = treasurer.send(path, account=scenario.alder.account.hex(), action=action)
+        typed_data = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))
+        key = Account.from_key(derive_spend_key(ALDER).secret)
+        signature = key.sign_message(encode_typed_data(full_message=typed_data)).signature
         hidden = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.html))
         assert f'action="{path}/send"' in page.html
-        sent = treasurer.post(f"{path}/send", hidden | {"signature": f"0x{bytes(signature).hex()}"})
-        assert (sent.status, nodes.statuses.pop()) == (202, Status.SETTLED)
-        stage.take()
-        assert not number or f"is number {number} in the queue" in treasurer.open(path).text
+        response = treasurer.post(
+            f"{path}/send", hidden | {"signature": f"0x{bytes(signature).hex()}"}
+        )
+        assert (response.status, nodes.statuses.pop()) == (202, Status.SETTLED)
+        pages.index_new_blocks()
+        assert (
+            not queue_position
+            or f"is number {queue_position} in the queue" in treasurer.open(path).text
+        )
     outcome = treasurer.open(treasurer.open(path).headers["location"])
     assert "REVOKED" in outcome.text

@@ -18,92 +18,103 @@ from tallystick.services.books.web.sessions import (
     COOKIE_CHARACTERS_MAX,
     Identity,
     Sessions,
-    set_session,
+    set_session_cookie,
 )
 
 IDENTITY = Identity("bank-a", Viewer("token:bank-a", participant=2), ends_ms=1_000, key="k1")
-HERE, ELSEWHERE = Sessions(b"a secret of all servers"), Sessions(b"another secret, of others")
+SESSIONS, OTHER_SESSIONS = (
+    Sessions(b"a secret of all servers"),
+    Sessions(b"another secret, of others"),
+)
 
 
-def test_any_server_with_the_same_secret_opens_a_session_until_its_token_ends() -> None:
-    sealed = HERE.sealed(IDENTITY)
-    assert Sessions(b"a secret of all servers").opened(sealed, 999) == IDENTITY
-    assert HERE.opened(sealed, 1_000) is None
-    assert ELSEWHERE.opened(sealed, 999) is None
-    assert HERE.sealed(IDENTITY) != sealed
+def test_session_decrypts_with_same_secret_until_expiry() -> None:
+    cookie = SESSIONS.encrypt_session(IDENTITY)
+    assert Sessions(b"a secret of all servers").decrypt_session(cookie, 999) == IDENTITY
+    assert SESSIONS.decrypt_session(cookie, 1_000) is None
+    assert OTHER_SESSIONS.decrypt_session(cookie, 999) is None
+    assert SESSIONS.encrypt_session(IDENTITY) != cookie
 
 
-def test_nobody_can_change_a_session() -> None:
-    sealed = HERE.sealed(IDENTITY)
-    for at in range(0, len(sealed) - 2, 7):
-        letter = "A" if sealed[at] != "A" else "B"
-        assert HERE.opened(sealed[:at] + letter + sealed[at + 1 :], 0) is None
-    for text in ("", "x", "é", sealed[:20], "A" * 5_000):
-        assert HERE.opened(text, 0) is None
+def test_tampered_session_is_rejected() -> None:
+    cookie = SESSIONS.encrypt_session(IDENTITY)
+    for offset in range(0, len(cookie) - 2, 7):
+        letter = "A" if cookie[offset] != "A" else "B"
+        assert SESSIONS.decrypt_session(cookie[:offset] + letter + cookie[offset + 1 :], 0) is None
+    for text in ("", "x", "é", cookie[:20], "A" * 5_000):
+        assert SESSIONS.decrypt_session(text, 0) is None
 
 
-def test_a_session_that_a_browser_would_drop_is_refused_with_the_reason() -> None:
-    def of(count: int) -> Identity:
+def test_oversized_session_is_refused_with_reason() -> None:
+    def identity_with_accounts(count: int) -> Identity:
         accounts = frozenset(
             sha256(bytes([number % 256, number // 256])).digest()[:20] for number in range(count)
         )
         return Identity("app", Viewer("app", accounts=accounts), 1_000)
 
-    assert HERE.opened(HERE.sealed(of(100)), 0) == of(100)
+    assert SESSIONS.decrypt_session(
+        SESSIONS.encrypt_session(identity_with_accounts(100)), 0
+    ) == identity_with_accounts(100)
     with pytest.raises(Refused, match="too many accounts for a browser session"):
-        HERE.sealed(of(300))
+        SESSIONS.encrypt_session(identity_with_accounts(300))
 
 
-def long_token(groups: int) -> str:
+def make_long_token(groups: int) -> str:
     """Return a token as a directory service issues it for a user in many groups, each identified by
     a UUID.
     """
-    named = [str(UUID(bytes=sha256(bytes([each])).digest()[:16])) for each in range(groups)]
-    parts = (b'{"alg":"RS256"}', json.dumps({"groups": named}).encode(), sha256(b"").digest() * 8)
+    group_ids = [str(UUID(bytes=sha256(bytes([index])).digest()[:16])) for index in range(groups)]
+    parts = (
+        b'{"alg":"RS256"}',
+        json.dumps({"groups": group_ids}).encode(),
+        sha256(b"").digest() * 8,
+    )
     return ".".join(urlsafe_b64encode(part).decode().rstrip("=") for part in parts)
 
 
-def test_somebody_in_many_groups_keeps_the_token_that_he_pays_by() -> None:
-    token = long_token(140)
+def test_session_keeps_long_token() -> None:
+    token = make_long_token(140)
     assert 7_500 < len(token) < TOKEN_BYTES_MAX
-    known = replace(IDENTITY, token=token)
-    sealed = HERE.sealed(known)
-    assert len(sealed) <= ALL_CHARACTERS_MAX
-    assert HERE.opened(sealed, 0) == known
+    identity = replace(IDENTITY, token=token)
+    cookie = SESSIONS.encrypt_session(identity)
+    assert len(cookie) <= ALL_CHARACTERS_MAX
+    assert SESSIONS.decrypt_session(cookie, 0) == identity
 
 
-def test_a_long_session_lies_in_two_cookies_of_which_a_later_short_one_needs_the_first() -> None:
+def test_long_session_uses_two_cookies_until_replaced() -> None:
     response = web.Response()
-    known = replace(IDENTITY, token=long_token(140))
-    set_session(response, HERE.sealed(known), 60)
+    identity = replace(IDENTITY, token=make_long_token(140))
+    set_session_cookie(response, SESSIONS.encrypt_session(identity), 60)
     cookies = {name: morsel.value for name, morsel in response.cookies.items()}
     assert len(cookies) == 2
     assert max(map(len, cookies.values())) <= COOKIE_CHARACTERS_MAX
-    sent = make_mocked_request(
+    request = make_mocked_request(
         "GET",
         "/",
         headers={"Cookie": "; ".join(f"{name}={value}" for name, value in cookies.items())},
     )
-    assert HERE.of(sent, 0) == known
-    set_session(response, HERE.sealed(IDENTITY), 60)
+    assert SESSIONS.of(request, 0) == identity
+    set_session_cookie(response, SESSIONS.encrypt_session(IDENTITY), 60)
     cookies |= {"__Host-books": response.cookies["__Host-books"].value}
-    sent = make_mocked_request(
+    request = make_mocked_request(
         "GET",
         "/",
         headers={"Cookie": "; ".join(f"{name}={value}" for name, value in cookies.items())},
     )
-    assert HERE.of(sent, 0) == IDENTITY
+    assert SESSIONS.of(request, 0) == IDENTITY
 
 
-def test_a_token_that_no_browser_would_keep_is_left_out_and_the_session_says_so() -> None:
-    opened = HERE.opened(HERE.sealed(replace(IDENTITY, token=long_token(250))), 0)
-    assert opened == replace(IDENTITY, too_long=True)
+def test_oversized_token_is_dropped_and_flagged() -> None:
+    identity = SESSIONS.decrypt_session(
+        SESSIONS.encrypt_session(replace(IDENTITY, token=make_long_token(250))), 0
+    )
+    assert identity == replace(IDENTITY, too_long=True)
 
 
-def test_a_forms_mark_fits_one_browser_alone() -> None:
-    mark = HERE.csrf_token("this browser")
-    assert HERE.is_ours("this browser", mark)
-    assert not HERE.is_ours("another one", mark)
-    assert not HERE.is_ours("", HERE.csrf_token(""))
-    assert not ELSEWHERE.is_ours("this browser", mark)
-    assert not HERE.is_ours("this browser", "é")
+def test_csrf_token_is_bound_to_browser() -> None:
+    token = SESSIONS.csrf_token("this browser")
+    assert SESSIONS.is_csrf_token_valid("this browser", token)
+    assert not SESSIONS.is_csrf_token_valid("another one", token)
+    assert not SESSIONS.is_csrf_token_valid("", SESSIONS.csrf_token(""))
+    assert not OTHER_SESSIONS.is_csrf_token_valid("this browser", token)
+    assert not SESSIONS.is_csrf_token_valid("this browser", "é")

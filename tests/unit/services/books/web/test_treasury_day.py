@@ -14,58 +14,65 @@ from tallystick.network.wire.transactions import Priority
 from tallystick.services.books import queries
 from tallystick.services.books.visibility import Viewer
 from tests.books.ledgers import ALDER
-from tests.books.queues import HOUR_MS, MILLION, QueueTown, at, business_day, queue_town
-from tests.books.visitor import PagesStage, Seen, Visitor
-from tests.sim.crypto import spend_key
-from tests.unit.services.books.web.test_queue_pages import Nodes
+from tests.books.queues import (
+    HOUR_MS,
+    MILLION,
+    QueueScenario,
+    january_time_ms,
+    make_business_day,
+    shared_queue_scenario,
+)
+from tests.books.visitor import PageClient, PageResponse, PagesHarness
+from tests.sim.crypto import derive_spend_key
+from tests.unit.services.books.web.test_queue_pages import LossyNodes
 
 
-def build_ledger() -> QueueTown:
+def build_ledger() -> QueueScenario:
     """Return a level 7 ledger on Monday morning, on which Alder has 10 million USD."""
-    ledger = QueueTown()
+    ledger = QueueScenario()
     ledger.town.raise_level(7)
-    ledger.seal("calendar", ledger.sets(*map(business_day, (5, 7))))
-    ledger.town.seal(ledger.town.issues(ledger.alder, 10 * MILLION))
+    ledger.seal("calendar", ledger.make_set_calendar(*map(make_business_day, (5, 7))))
+    ledger.town.seal(ledger.town.make_issue(ledger.alder, 10 * MILLION))
     return ledger
 
 
 class Treasurer:
     """Alder's treasurer, who pays Birch from the payment form."""
 
-    def __init__(self, stage: PagesStage, nodes: Nodes) -> None:
-        self.stage, self.nodes, self.ledger = stage, nodes, nodes.made
+    def __init__(self, pages: PagesHarness, nodes: LossyNodes) -> None:
+        self.pages, self.nodes, self.ledger = pages, nodes, nodes.made
         self.indexed_height = len(self.ledger.town.blocks)
 
-    def visit(self) -> Visitor:
+    def sign_in(self) -> PageClient:
         """Index the new blocks, move the service's clock to the newest, and sign in."""
         if self.indexed_height < len(self.ledger.town.blocks):
-            self.stage.take()
+            self.pages.index_new_blocks()
             self.indexed_height = len(self.ledger.town.blocks)
-        self.stage.clock.ms = self.ledger.town.now_ms
-        return Visitor(self.stage).signed_in(self.stage.token("read:own submit", ALDER))
+        self.pages.clock.ms = self.ledger.town.now_ms
+        return PageClient(self.pages).sign_in(self.pages.token("read:own submit", ALDER))
 
-    def review(self, amount: str, **fields: str) -> Seen:
+    def review(self, amount: str, **fields: str) -> PageResponse:
         accounts = {
             "payer": self.ledger.alder.account.hex(),
             "payee": self.ledger.birch.account.hex(),
         }
-        self.visitor = self.visit()
+        self.visitor = self.sign_in()
         return self.visitor.send("/pay", **accounts | {"amount": amount, "asset": "USD"} | fields)
 
-    def sign(self, page: Seen) -> Status:
-        typed = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))
-        key = Account.from_key(spend_key(ALDER).secret)
-        signature = key.sign_message(encode_typed_data(full_message=typed)).signature
+    def sign(self, page: PageResponse) -> Status:
+        typed_data = json.decode(unescape(re.findall(r'data-typed="([^"]+)"', page.html)[0]))
+        key = Account.from_key(derive_spend_key(ALDER).secret)
+        signature = key.sign_message(encode_typed_data(full_message=typed_data)).signature
         hidden = dict(re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', page.html))
         self.visitor.post("/pay/send", hidden | {"signature": f"0x{bytes(signature).hex()}"})
         return Status(self.nodes.statuses.pop())
 
-    def last_outcome(self) -> Seen:
-        return self.visit().open(f"/payments/{len(self.ledger.town.blocks)}-0")
+    def open_last_payment(self) -> PageResponse:
+        return self.sign_in().open(f"/payments/{len(self.ledger.town.blocks)}-0")
 
-    def accept_offer(self, rejection: Seen) -> Seen:
+    def accept_queue_offer(self, rejection: PageResponse) -> PageResponse:
         (link,) = rejection.links("/pay?")
-        form = self.visit().open(link).html
+        form = self.sign_in().open(link).html
         assert '<option value="normal" selected>' in form
         amount, occasion = (
             re.findall(rf'name="{name}"[^>]* value="([^"]*)"', form)[0]
@@ -76,35 +83,35 @@ class Treasurer:
 
 @pytest.fixture
 def treasurer(tmp_path) -> Iterator[Treasurer]:
-    nodes = Nodes(build_ledger())
-    with PagesStage(tmp_path, nodes.made.town, "UTC", nodes) as stage:
-        yield Treasurer(stage, nodes)
+    nodes = LossyNodes(build_ledger())
+    with PagesHarness(tmp_path, nodes.made.town, "UTC", nodes) as pages:
+        yield Treasurer(pages, nodes)
 
 
-def test_form_queues_with_a_priority_and_offers_to_queue_behind_it(treasurer):
+def test_form_queues_payment_and_offers_to_queue_behind_it(treasurer):
     page = treasurer.review("75000000", priority="urgent")
     assert "Pay 75,000,000.00 USD" in page.text
     assert "it is queued with urgent priority" in page.text
     assert treasurer.sign(page) is Status.QUEUED
-    assert [entry.priority for entry in treasurer.ledger.queue(ALDER)] == [Priority.URGENT]
+    assert [entry.priority for entry in treasurer.ledger.get_queue(ALDER)] == [Priority.URGENT]
 
     assert treasurer.sign(treasurer.review("1250.75")) is Status.REJECTED
-    rejection = treasurer.last_outcome()
+    rejection = treasurer.open_last_payment()
     assert "A more urgent payment is queued" in rejection.text
-    assert treasurer.sign(treasurer.accept_offer(rejection)) is Status.QUEUED
-    assert treasurer.ledger.queue(ALDER)[1].amount_minor == 1250_75
-    repeated = treasurer.accept_offer(rejection)
+    assert treasurer.sign(treasurer.accept_queue_offer(rejection)) is Status.QUEUED
+    assert treasurer.ledger.get_queue(ALDER)[1].amount_minor == 1250_75
+    repeated = treasurer.accept_queue_offer(rejection)
     assert repeated.headers["location"].endswith("&before=yes")
 
 
 @pytest.mark.parametrize("hour", [17.5, 20], ids=["after the cut-off", "after the close"])
-def test_payment_outside_business_hours_is_queued_for_the_next_opening(treasurer, hour):
+def test_payment_outside_business_hours_queues_until_opening(treasurer, hour):
     treasurer.ledger.wait(5, hour)
     treasurer.ledger.town.seal()
     assert treasurer.sign(treasurer.review("10")) is Status.REJECTED
-    rejection = treasurer.last_outcome()
+    rejection = treasurer.open_last_payment()
     assert "The business day is closed for interbank payments" in rejection.text
-    page = treasurer.accept_offer(rejection)
+    page = treasurer.accept_queue_offer(rejection)
     assert "does not settle before 7 Jan 2026, 07:00:00" in page.text
     assert treasurer.sign(page) is Status.QUEUED
     treasurer.ledger.wait(7, 7.1)
@@ -112,7 +119,7 @@ def test_payment_outside_business_hours_is_queued_for_the_next_opening(treasurer
     assert treasurer.ledger.town.balance(treasurer.ledger.birch) == 10_00
 
 
-def test_form_refuses_a_customer_account_and_an_unknown_priority(treasurer):
+def test_form_refuses_customer_account_and_unknown_priority(treasurer):
     customer = treasurer.ledger.town.open(ALDER).account.hex()
     page = treasurer.review("10", payer=customer, priority="high")
     assert (page.status, "can queue payments. Choose one of them" in page.text) == (400, True)
@@ -120,34 +127,38 @@ def test_form_refuses_a_customer_account_and_an_unknown_priority(treasurer):
     assert (page.status, "asap" in page.text) == (400, True)
 
 
-def test_only_an_intraday_deadline_makes_a_time_specific_obligation(treasurer):
-    ledger, town = treasurer.ledger, treasurer.ledger.town
+def test_only_intraday_deadline_counts_as_timed_obligation(treasurer):
+    ledger, chain = treasurer.ledger, treasurer.ledger.town
     alder, birch = ledger.alder, ledger.birch
-    default_expiry_ms = town.now_ms + 24 * HOUR_MS
-    town.seal(
-        ledger.pays("no deadline", alder, birch, 1, settle_by_ms=default_expiry_ms),
-        ledger.pays("met", alder, birch, 2, settle_by_ms=at(5, 12)),
-        ledger.pays("missed", alder, birch, 90, settle_by_ms=at(5, 12)),
-        ledger.pays("funded late", alder, birch, 20, settle_by_ms=default_expiry_ms),
-        ledger.pays("closed out", alder, birch, 80, settle_by_ms=default_expiry_ms),
+    default_expiry_ms = chain.now_ms + 24 * HOUR_MS
+    chain.seal(
+        ledger.make_queued_payment("no deadline", alder, birch, 1, settle_by_ms=default_expiry_ms),
+        ledger.make_queued_payment("met", alder, birch, 2, settle_by_ms=january_time_ms(5, 12)),
+        ledger.make_queued_payment("missed", alder, birch, 90, settle_by_ms=january_time_ms(5, 12)),
+        ledger.make_queued_payment("funded late", alder, birch, 20, settle_by_ms=default_expiry_ms),
+        ledger.make_queued_payment("closed out", alder, birch, 80, settle_by_ms=default_expiry_ms),
     )
     ledger.wait(5, 15)
-    town.seal(town.issues(alder, 20 * MILLION))
+    chain.seal(chain.make_issue(alder, 20 * MILLION))
     ledger.wait(5, 19)
-    town.seal()
-    stage, supervisor = treasurer.stage, Viewer("supervisor", everything=True)
-    stage.take()
-    flows = stage.run(stage.books.ask(queries.flows, supervisor, at(5, 0), at(6, 0)))
+    chain.seal()
+    pages, supervisor = treasurer.stage, Viewer("supervisor", everything=True)
+    pages.index_new_blocks()
+    flows = pages.run(
+        pages.books.ask(
+            queries.list_bank_flows, supervisor, january_time_ms(5, 0), january_time_ms(6, 0)
+        )
+    )
     (flow,) = (flow for flow in flows if flow.participant == ALDER)
     assert (flow.payments, flow.refused) == (3, 2)
     assert (flow.timed, flow.timed_minor, flow.missed) == (1, 2 * MILLION, 1)
 
 
 @pytest.mark.slow
-def test_home_page_has_the_totals_of_the_business_date(tmp_path):
-    ledger = queue_town()
-    with PagesStage(tmp_path, ledger.town, "UTC") as stage:
-        visitor = Visitor(stage).signed_in(stage.bank(ledger.alder))
+def test_home_page_shows_business_date_totals(tmp_path):
+    ledger = shared_queue_scenario()
+    with PagesHarness(tmp_path, ledger.town, "UTC") as pages:
+        visitor = PageClient(pages).sign_in(pages.bank(ledger.alder))
         # Monday evening's 2 million belong to Wednesday's business date.
         assert "Received +10,000,000.00 Sent −9,000,000.00" in visitor.open("/queue").text
         today = visitor.open("/").text

@@ -3,7 +3,11 @@
 import pytest
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.webhooks.allowlist import Target, addresses_of, target_of
+from tallystick.services.books.webhooks.allowlist import (
+    Target,
+    resolve_allowed_addresses,
+    validate_webhook_url,
+)
 
 ALLOWED = ("hooks.bank.example", "shop.example:8443", "127.0.0.1:9000", "internal.example")
 
@@ -18,8 +22,8 @@ ALLOWED = ("hooks.bank.example", "shop.example:8443", "127.0.0.1:9000", "interna
         ("https://127.0.0.1:9000/", Target("127.0.0.1", 9000)),
     ],
 )
-def test_a_named_host_is_taken(url, target):
-    assert target_of(url, ALLOWED) == target
+def test_allowlisted_url_is_accepted(url, target):
+    assert validate_webhook_url(url, ALLOWED) == target
 
 
 @pytest.mark.parametrize(
@@ -39,24 +43,26 @@ def test_a_named_host_is_taken(url, target):
         ("", "https"),
     ],
 )
-def test_any_other_is_refused_with_its_reason(url, why):
+def test_other_url_is_refused_with_reason(url, why):
     with pytest.raises(Refused, match=why):
-        target_of(url, ALLOWED)
+        validate_webhook_url(url, ALLOWED)
 
 
 @pytest.mark.parametrize(
     "address", ["127.0.0.1", "10.0.0.7", "169.254.169.254", "::1", "fe80::1", "::ffff:10.0.0.7"]
 )
-async def test_a_name_that_leads_into_the_own_network_is_refused(address):
+async def test_host_resolving_to_private_address_is_refused(address):
     async def resolve(host, port):
         return ["93.184.215.14", address]
 
     target = Target("hooks.bank.example", 443)
     with pytest.raises(Refused, match="not a public address"):
-        await addresses_of(target, ("hooks.bank.example",), resolve)
-    named = ("hooks.bank.example", address.removeprefix("::ffff:"))
-    assert address in await addresses_of(target, named, resolve)
+        await resolve_allowed_addresses(target, ("hooks.bank.example",), resolve)
+    allowlist = ("hooks.bank.example", address.removeprefix("::ffff:"))
+    assert address in await resolve_allowed_addresses(target, allowlist, resolve)
 
 
-async def test_a_number_that_is_named_needs_no_resolver():
-    assert await addresses_of(Target("127.0.0.1", 9000), ALLOWED, None) == ["127.0.0.1"]
+async def test_allowlisted_ip_address_needs_no_resolver():
+    assert await resolve_allowed_addresses(Target("127.0.0.1", 9000), ALLOWED, None) == [
+        "127.0.0.1"
+    ]

@@ -10,28 +10,28 @@ from tallystick.services.books.cursor import INDEX_MAX, Place
 from tallystick.services.books.database import Database
 from tallystick.services.books.visibility import Viewer
 from tallystick.services.books.webhooks.subscriptions import Webhook
-from tests.books.ledgers import filled_books, random_town
+from tests.books.ledgers import build_random_ledger, load_books
 
 
-async def test_an_event_says_when_it_happened_as_the_standard_has_it(database: Database) -> None:
+async def test_event_has_iso_time_and_legacy_timestamp(database: Database) -> None:
     """The event also keeps its earlier timestamp in seconds."""
-    town = random_town(4, blocks=6, payments=3, customers=3)
-    events = LedgerEvents(await filled_books(database, town))
+    ledger = build_random_ledger(4, blocks=6, payments=3, customer_count=3)
+    events = LedgerEvents(await load_books(database, ledger))
     webhook = Webhook(
         1, "https://bank.example/", (), Viewer("supervisor", everything=True), None, 0
     )
-    found, _ = await events.after(webhook, 1)
-    said = json.loads(found[0].body)
-    when = datetime.fromisoformat(said["time"])
-    assert said["time"].endswith("Z")
-    assert when.timestamp() * 1000 == pytest.approx(int(said["data"]["time_ms"]))
-    assert said["timestamp"] == int(when.timestamp())
+    batch, _ = await events.after(webhook, 1)
+    payload = json.loads(batch[0].body)
+    event_time = datetime.fromisoformat(payload["time"])
+    assert payload["time"].endswith("Z")
+    assert event_time.timestamp() * 1000 == pytest.approx(int(payload["data"]["time_ms"]))
+    assert payload["timestamp"] == int(event_time.timestamp())
 
 
-async def test_a_replica_that_is_behind_takes_no_webhook_back(database: Database) -> None:
-    town = random_town(4, blocks=6, payments=3, customers=3)
-    events = LedgerEvents(await filled_books(database, town))
-    everybody = Viewer("supervisor", everything=True)
-    ahead = Place(town.ledger.height + 5, INDEX_MAX).position
-    webhook = Webhook(1, "https://bank.example/", (), everybody, None, position=ahead)
-    assert await events.after(webhook, 32) == ([], ahead)
+async def test_lagging_replica_does_not_rewind_cursor(database: Database) -> None:
+    ledger = build_random_ledger(4, blocks=6, payments=3, customer_count=3)
+    events = LedgerEvents(await load_books(database, ledger))
+    supervisor = Viewer("supervisor", everything=True)
+    future_position = Place(ledger.ledger.height + 5, INDEX_MAX).position
+    webhook = Webhook(1, "https://bank.example/", (), supervisor, None, position=future_position)
+    assert await events.after(webhook, 32) == ([], future_position)

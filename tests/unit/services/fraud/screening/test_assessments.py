@@ -34,34 +34,36 @@ from tallystick.services.fraud.attestations import SCORE_VALIDITY_MS, ScoreAttes
 from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, RuleMonitor
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.wallet.keys.signers import LocalSigner
-from tests.books.ledgers import ALDER, BIRCH, CENTRAL, Town, town_genesis
-from tests.sim.crypto import spend_key
-from tests.unit.services.fraud.made import strict
+from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger, make_test_genesis
+from tests.sim.crypto import derive_spend_key
+from tests.unit.services.fraud.made import strict_model
 from tests.unit.services.fraud.screening.screening_bank import (
     VARNIK,
     blocked_payments,
     screening_bank,
 )
-from tests.unit.services.fraud.test_monitoring_rules import parsed, rule_file
+from tests.unit.services.fraud.test_monitoring_rules import build_rule_file, parse_text
 
 HOLD, REJECT = 2, 3
 
 
-def signed(town: Town, kind, sender, **fields) -> bytes:
-    return town.purse.sign(kind(**town._common(sender), **fields), sender.key)
+def sign_transaction(town: FakeLedger, kind, sender, **fields) -> bytes:
+    return town.purse.sign(kind(**town._next_common_fields(sender), **fields), sender.key)
 
 
 @pytest.fixture
-async def it(tmp_path, monkeypatch):
+async def env(tmp_path, monkeypatch):
     """Alder Bank, whose attester is the service. Its customer has 100.00 USD."""
-    monkeypatch.setattr(score_requests, "ANSWER_S", 60)
-    town = Town(replace(town_genesis(), governor=CENTRAL))
-    payer, attester, listed, other = (town.open(each) for each in (ALDER, ALDER, BIRCH, BIRCH))
-    town.seal(town.issues(payer, 100_00))
+    monkeypatch.setattr(score_requests, "TIME_BUDGET_S", 60)
+    ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
+    payer, attester, listed, other = (
+        ledger.open(bank_id) for bank_id in (ALDER, ALDER, BIRCH, BIRCH)
+    )
+    ledger.seal(ledger.make_issue(payer, 100_00))
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-    async with screening_bank(database, town, tmp_path) as bank:
+    async with screening_bank(database, ledger, tmp_path) as bank:
         for level in (2, 3, 4):
-            town.raise_level(level)
+            ledger.raise_level(level)
         rows = (
             LimitRow(SCREENING.number, 0, False, 0, REJECT),
             LimitRow(MONITORING.number, 0, False, 0, HOLD),
@@ -70,36 +72,36 @@ async def it(tmp_path, monkeypatch):
             "roles": (NewRole(ATTESTER, attester.account, 0, ZERO),),
             "limit_sets": (LimitSet("USD", 2, NO_ACCOUNT, rows, ZERO),),
         }
-        change = signed(
-            town,
+        change = sign_transaction(
+            ledger,
             ChangePolicy,
-            town.root(ALDER),
+            ledger.get_root_holder(ALDER),
             for_bank=True,
             limits=(),
             tiers=(),
             assets=(),
             **policy,
         )
-        assert town.seal(change)[0].status == Status.SETTLED
+        assert ledger.seal(change)[0].status == Status.SETTLED
         await bank.name(listed, "Oskel Varnik")
-        await bank.publish(VARNIK)
-        scorer, monitor = PaymentScorer(strict()), RuleMonitor()
-        scorer.memory.require(FEATURE_VERSION)
-        signing = ScoreAttester(
-            town.genesis, attester.account, LocalSigner(spend_key(attester.key).secret)
+        await bank.publish_list(VARNIK)
+        scorer, monitor = PaymentScorer(strict_model()), RuleMonitor()
+        scorer.memory.require_version(FEATURE_VERSION)
+        score_attester = ScoreAttester(
+            ledger.genesis, attester.account, LocalSigner(derive_spend_key(attester.key).secret)
         )
         handler = score_requests.ScoreRequestHandler(
-            bank.books, scorer, signing, monitor, bank.screener
+            bank.books, scorer, score_attester, monitor, bank.screener
         )
 
         async def submit(raw: bytes):
-            (attestation,) = await handler.scores([raw], town.now_ms, assess=True)
-            assert await handler.scores([raw], town.now_ms, assess=True) == [attestation]
-            assert [each.status for each in town.seal(attestation)] == [Status.SETTLED]
-            return Assessment.of(TRANSACTION.decode(attestation).value), town.seal(raw)[0]
+            (attestation,) = await handler.scores([raw], ledger.now_ms, assess=True)
+            assert await handler.scores([raw], ledger.now_ms, assess=True) == [attestation]
+            assert [result.status for result in ledger.seal(attestation)] == [Status.SETTLED]
+            return Assessment.of(TRANSACTION.decode(attestation).value), ledger.seal(raw)[0]
 
         yield SimpleNamespace(
-            town=town,
+            town=ledger,
             bank=bank,
             payer=payer,
             listed=listed,
@@ -111,142 +113,175 @@ async def it(tmp_path, monkeypatch):
     await database.close()
 
 
-async def test_a_hit_blocks_the_amount_until_it_is_cleared_and_released(it):
-    town, database = it.town, it.bank.database
-    assessment, outcome = await it.submit(town.pays(it.payer, it.listed, 60_00))
+async def test_hit_blocks_amount_until_cleared_and_released(env):
+    ledger, database = env.town, env.bank.database
+    assessment, outcome = await env.submit(ledger.make_transfer(env.payer, env.listed, 60_00))
     assert (assessment[1:], outcome.reason) == ((True, None), RejectReason.DECLINED.number)
     assert assessment.score is not None
-    assessment, outcome = await it.submit(town.pays(it.payer, it.other, 50_00))
+    assessment, outcome = await env.submit(ledger.make_transfer(env.payer, env.other, 50_00))
     assert (assessment.screening_hit, outcome.reason) == (False, RejectReason.DECLINED.number)
-    hit = (await it.bank.alerts())[0][1].hit
-    await database.keep(confirm_hit, ALDER, hit, 2)
-    await it.bank.clear_latest()
+    hit = (await env.bank.read_alerts())[0][1].hit
+    await database.write_durably(confirm_hit, ALDER, hit, 2)
+    await env.bank.clear_latest_hit()
     (blocked,) = await database.read(blocked_payments, bytes.fromhex(hit))
     lift = {"reference": blocked.digest, "add": 0, "lift": int(RestrictionFlag.BLOCK_AMOUNT)}
-    release = signed(
-        town,
+    release = sign_transaction(
+        ledger,
         Restrict,
-        town.root(ALDER),
+        ledger.get_root_holder(ALDER),
         holder=blocked.payer,
         whole_customer=False,
         by_authority=False,
         **lift,
     )
-    assert town.seal(release)[0].status == Status.SETTLED
-    _, outcome = await it.submit(town.pays(it.payer, it.listed, 60_00))
+    assert ledger.seal(release)[0].status == Status.SETTLED
+    _, outcome = await env.submit(ledger.make_transfer(env.payer, env.listed, 60_00))
     assert outcome.status == Status.SETTLED
 
 
-async def test_a_bank_can_release_a_hit_on_its_root_account(it):
-    town, root = it.town, it.town.root(ALDER)
+async def test_bank_can_release_hit_on_its_root_account(env):
+    ledger, root = env.town, env.town.get_root_holder(ALDER)
     rows = (LimitRow(SCREENING.number, 0, False, 0, REJECT),)
     unchanged = dict.fromkeys(("limits", "tiers", "assets", "roles"), ())
     limit_sets = (LimitSet("USD", 3, NO_ACCOUNT, rows, ZERO),)
-    town.seal(
-        town.issues(root, 10_00),
-        signed(town, ChangePolicy, root, for_bank=True, limit_sets=limit_sets, **unchanged),
+    ledger.seal(
+        ledger.make_issue(root, 10_00),
+        sign_transaction(
+            ledger, ChangePolicy, root, for_bank=True, limit_sets=limit_sets, **unchanged
+        ),
     )
-    assert (await it.submit(town.pays(root, it.listed, 10_00)))[1].status == Status.REJECTED
-    assert (await it.submit(town.pays(root, it.other, town.balance(root))))[
+    assert (await env.submit(ledger.make_transfer(root, env.listed, 10_00)))[
         1
     ].status == Status.REJECTED
-    hit = (await it.bank.alerts())[0][1].hit
-    (blocked,) = await it.bank.database.read(blocked_payments, bytes.fromhex(hit))
+    assert (await env.submit(ledger.make_transfer(root, env.other, ledger.balance(root))))[
+        1
+    ].status == Status.REJECTED
+    hit = (await env.bank.read_alerts())[0][1].hit
+    (blocked,) = await env.bank.database.read(blocked_payments, bytes.fromhex(hit))
     target = {
         "holder": root.account,
         "whole_customer": False,
         "by_authority": False,
         "reference": blocked.digest,
     }
-    freeze = signed(town, Restrict, root, add=int(RestrictionFlag.NO_DEBITS), lift=0, **target)
-    release = signed(town, Restrict, root, add=0, lift=int(RestrictionFlag.BLOCK_AMOUNT), **target)
-    assert [each.status for each in town.seal(freeze, release)] == [Status.REJECTED, Status.SETTLED]
-    assert (await it.submit(town.pays(root, it.other, town.balance(root))))[
+    freeze = sign_transaction(
+        ledger, Restrict, root, add=int(RestrictionFlag.NO_DEBITS), lift=0, **target
+    )
+    release = sign_transaction(
+        ledger, Restrict, root, add=0, lift=int(RestrictionFlag.BLOCK_AMOUNT), **target
+    )
+    assert [result.status for result in ledger.seal(freeze, release)] == [
+        Status.REJECTED,
+        Status.SETTLED,
+    ]
+    assert (await env.submit(ledger.make_transfer(root, env.other, ledger.balance(root))))[
         1
     ].status == Status.SETTLED
 
 
-async def test_a_repeated_request_does_not_get_the_result_of_an_earlier_list(it):
-    await it.bank.name(it.other, "Marta Quill")
-    raw = it.town.pays(it.payer, it.other, 1_00)
-    (unordered,) = await it.handler.scores([raw], it.town.now_ms, assess=True)
+async def test_repeated_request_is_screened_against_current_list(env):
+    await env.bank.name(env.other, "Marta Quill")
+    raw = env.town.make_transfer(env.payer, env.other, 1_00)
+    (unordered,) = await env.handler.scores([raw], env.town.now_ms, assess=True)
     first = Assessment.of(TRANSACTION.decode(unordered).value)
     assert first.screening_hit is False
-    await it.bank.publish(VARNIK, replace(VARNIK, id="8", name="QUILL, Marta"))
-    second, outcome = await it.submit(raw)
+    await env.bank.publish_list(VARNIK, replace(VARNIK, id="8", name="QUILL, Marta"))
+    second, outcome = await env.submit(raw)
     assert (second, outcome.status) == (first._replace(screening_hit=True), Status.REJECTED)
 
 
-async def test_a_payer_cannot_wait_for_a_hit_to_expire(it):
-    town = it.town
-    raws = [town.pays(it.payer, each, 1_00) for each in (it.listed, it.other)]
-    attestations = await it.handler.scores(raws, town.now_ms, assess=True)
-    town.seal(*attestations)
-    town.now_ms += 2 * SCORE_VALIDITY_MS
-    assert [each.status for each in town.seal(*raws)] == [Status.REJECTED, Status.SETTLED]
+async def test_payer_cannot_wait_for_hit_to_expire(env):
+    ledger = env.town
+    transactions = [
+        ledger.make_transfer(env.payer, payee, 1_00) for payee in (env.listed, env.other)
+    ]
+    attestations = await env.handler.scores(transactions, ledger.now_ms, assess=True)
+    ledger.seal(*attestations)
+    ledger.now_ms += 2 * SCORE_VALIDITY_MS
+    assert [result.status for result in ledger.seal(*transactions)] == [
+        Status.REJECTED,
+        Status.SETTLED,
+    ]
     # A state proof shows how long an attestation exists, so that must not depend on the result.
-    deadlines = [TRANSACTION.decode(each).valid_until_ms for each in (*attestations, *raws)]
+    deadlines = [TRANSACTION.decode(raw).valid_until_ms for raw in (*attestations, *transactions)]
     assert deadlines[:2] == deadlines[2:]
 
 
 @pytest.mark.parametrize("is_required", [True, False])
-async def test_a_clean_assessment_cannot_be_saved_for_later_if_it_is_required(it, is_required):
+async def test_required_assessment_cannot_be_saved_for_later(env, is_required):
     """The payer replaces their key, so that the assessed payment does not use up its id."""
-    town, new_key = it.town, 999
+    ledger, new_key = env.town, 999
     row = LimitRow(SCREENING.number, 0, False, 0, REJECT, if_missing=REJECT)
-    sets = (LimitSet("USD", 0, it.payer.account, (row,), ZERO),)
+    sets = (LimitSet("USD", 0, env.payer.account, (row,), ZERO),)
     fields = {"limits": (), "tiers": (), "assets": (), "roles": (), "limit_sets": sets}
-    change = signed(town, ChangePolicy, town.root(ALDER), for_bank=True, **fields)
-    assert town.seal(change)[0].status == Status.SETTLED
-    raws = [town.pays(it.payer, each, 1_00) for each in (it.other, it.listed)]
+    change = sign_transaction(
+        ledger, ChangePolicy, ledger.get_root_holder(ALDER), for_bank=True, **fields
+    )
+    assert ledger.seal(change)[0].status == Status.SETTLED
+    transactions = [
+        ledger.make_transfer(env.payer, payee, 1_00) for payee in (env.other, env.listed)
+    ]
     required = (0, 1, 7) if is_required else ()
-    attestations = await it.handler.scores(raws, town.now_ms, True, required)
-    assert len({TRANSACTION.decode(each).valid_until_ms for each in attestations}) == 1
-    town.seal(*attestations)
-    rekeyed, first = town.seal(town.replaces_keys(it.payer, new_key), raws[0])
+    attestations = await env.handler.scores(transactions, ledger.now_ms, True, required)
+    assert len({TRANSACTION.decode(raw).valid_until_ms for raw in attestations}) == 1
+    ledger.seal(*attestations)
+    rekeyed, first = ledger.seal(ledger.make_key_replacement(env.payer, new_key), transactions[0])
     assert (rekeyed.status, first.reason) == (Status.SETTLED, RejectReason.WRONG_KEYS.number)
-    town.now_ms += 2 * SCORE_VALIDITY_MS
-    await it.bank.name(it.other, "Oskel Varnik")
-    again = town.purse.sign(replace(TRANSACTION.decode(raws[0]), witnesses=()), new_key)
-    (later,) = await it.handler.scores([again], town.now_ms, True, required)
-    assert Assessment.of(TRANSACTION.decode(later).value).screening_hit
-    assert town.seal(later)[0].reason == RejectReason.ID_TAKEN.number
-    assert town.seal(again)[0].status == (Status.REJECTED if is_required else Status.SETTLED)
+    ledger.now_ms += 2 * SCORE_VALIDITY_MS
+    await env.bank.name(env.other, "Oskel Varnik")
+    resigned = ledger.purse.sign(
+        replace(TRANSACTION.decode(transactions[0]), witnesses=()), new_key
+    )
+    (later_attestation,) = await env.handler.scores([resigned], ledger.now_ms, True, required)
+    assert Assessment.of(TRANSACTION.decode(later_attestation).value).screening_hit
+    assert ledger.seal(later_attestation)[0].reason == RejectReason.ID_TAKEN.number
+    assert ledger.seal(resigned)[0].status == (Status.REJECTED if is_required else Status.SETTLED)
 
 
-async def test_an_unordered_assessment_is_not_reused_much_later(it):
-    raw = it.town.pays(it.payer, it.other, 1_00)
-    first = await it.handler.scores([raw], it.town.now_ms, assess=True)
-    assert await it.handler.scores([raw], it.town.now_ms + SCORE_VALIDITY_MS, assess=True) != first
+async def test_unordered_assessment_is_not_reused_after_expiry(env):
+    raw = env.town.make_transfer(env.payer, env.other, 1_00)
+    first = await env.handler.scores([raw], env.town.now_ms, assess=True)
+    assert (
+        await env.handler.scores([raw], env.town.now_ms + SCORE_VALIDITY_MS, assess=True) != first
+    )
 
 
-async def test_the_basis_identifies_the_model_and_lists_but_cannot_be_guessed(it):
-    raws = [it.town.pays(it.payer, it.listed, 1_00) for _ in range(2)]
-    attestations = await it.handler.scores(raws, it.town.now_ms, assess=True)
-    one, other = (TRANSACTION.decode(each).basis for each in attestations)
-    sources = sha256(strict().digest + it.bank.screener.lists[ALDER].digest).digest()
-    assert one[:16] == other[:16] == sources[:16]
-    assert len({one[16:], other[16:], sources[16:]}) == 3
+async def test_basis_identifies_sources_but_is_unpredictable(env):
+    transactions = [env.town.make_transfer(env.payer, env.listed, 1_00) for _ in range(2)]
+    attestations = await env.handler.scores(transactions, env.town.now_ms, assess=True)
+    first_basis, second_basis = (
+        TRANSACTION.decode(attestation).basis for attestation in attestations
+    )
+    sources = sha256(strict_model().digest + env.bank.screener.lists[ALDER].digest).digest()
+    assert first_basis[:16] == second_basis[:16] == sources[:16]
+    assert len({first_basis[16:], second_basis[16:], sources[16:]}) == 3
 
 
-async def test_a_monitoring_rule_holds_a_payment(it):
-    rules = parsed(rule_file("amount > 10", fields='asset = "USD"\naction = "hold"', bank=ALDER))
-    it.monitor.active = {ALDER: rules}
-    small, settled = await it.submit(it.town.may_wait(it.payer, it.other, 5_00))
-    large, held = await it.submit(it.town.may_wait(it.payer, it.other, 20_00))
+async def test_monitoring_rule_holds_payment(env):
+    rules = parse_text(
+        build_rule_file("amount > 10", fields='asset = "USD"\naction = "hold"', bank=ALDER)
+    )
+    env.monitor.active = {ALDER: rules}
+    small, settled = await env.submit(env.town.make_holdable_payment(env.payer, env.other, 5_00))
+    large, held = await env.submit(env.town.make_holdable_payment(env.payer, env.other, 20_00))
     assert (small.monitoring_hold, settled.status) == (False, Status.SETTLED)
     assert (large.monitoring_hold, held.status) == (True, Status.HELD)
 
 
-async def test_every_leg_of_an_instruction_is_screened(it):
-    legs = tuple(Leg(it.payer.account, each.account, "USD", 1_00) for each in (it.other, it.listed))
-    raw = signed(it.town, Instruction, it.payer, legs=legs)
-    (attestation,) = await it.handler.scores([raw], it.town.now_ms, assess=True)
+async def test_every_instruction_leg_is_screened(env):
+    legs = tuple(
+        Leg(env.payer.account, payee.account, "USD", 1_00) for payee in (env.other, env.listed)
+    )
+    raw = sign_transaction(env.town, Instruction, env.payer, legs=legs)
+    (attestation,) = await env.handler.scores([raw], env.town.now_ms, assess=True)
     assert Assessment.of(TRANSACTION.decode(attestation).value).screening_hit
 
 
-async def test_a_node_below_level_4_gets_only_scores(it):
-    raws = it.town.pays(it.payer, it.listed, 1_00), it.town.may_wait(it.payer, it.listed, 1_00)
-    (attestation,) = await it.handler.scores(raws, it.town.now_ms)
+async def test_node_below_level_4_gets_only_scores(env):
+    transactions = (
+        env.town.make_transfer(env.payer, env.listed, 1_00),
+        env.town.make_holdable_payment(env.payer, env.listed, 1_00),
+    )
+    (attestation,) = await env.handler.scores(transactions, env.town.now_ms)
     assert TRANSACTION.decode(attestation).subject == Subject.SCORE
-    assert await it.bank.alerts() == []
+    assert await env.bank.read_alerts() == []

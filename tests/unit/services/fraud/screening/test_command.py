@@ -11,7 +11,7 @@ from tallystick.cli import fraud_app, fraud_screening
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.database import open_database
 from tallystick.services.books.queries.blocked_amounts import BlockedAmount
-from tests.books.ledgers import ALDER, Town
+from tests.books.ledgers import ALDER, FakeLedger
 from tests.unit.services.fraud.screening.screening_bank import screening_bank
 
 HEADER = "id,schema,name,aliases,last_seen\n"
@@ -22,52 +22,52 @@ LIST = HEADER + "NK-V,Person,Oskel Varnik,,2026-03-01\n" + "".join(ROWS)
 @pytest.fixture
 def screening(tmp_path, monkeypatch):
     """Return a function that runs a command, and returns its exit code and output."""
-    town = Town()
-    town.open(ALDER)
-    (tmp_path / "genesis.json").write_bytes(genesis_to_json(town.genesis))
+    ledger = FakeLedger()
+    ledger.open(ALDER)
+    (tmp_path / "genesis.json").write_bytes(genesis_to_json(ledger.genesis))
     node = {"name": "node-0", "url": "https://127.0.0.1:1", "tls_key_hash": "00" * 32}
     network = {"name": "town", "genesis": "genesis.json", "endpoints": [node]}
     (tmp_path / "network.json").write_text(json.dumps(network))
     unused = "".join(
-        f'{each} = "none"\n' for each in ("token", "tls_key", "tls_certificate", "jwks")
+        f'{setting} = "none"\n' for setting in ("token", "tls_key", "tls_certificate", "jwks")
     )
     (tmp_path / "books.toml").write_text(f'network = "network.json"\n{unused}')
     (tmp_path / "fraud.toml").write_text('books = "books.toml"')
     monkeypatch.chdir(tmp_path)
 
-    async def fill() -> None:
+    async def populate() -> None:
         database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-        async with screening_bank(database, town, tmp_path):
+        async with screening_bank(database, ledger, tmp_path):
             await database.close()
 
-    def run(*words: str, file: str = "", bank: object = ALDER) -> tuple[int, str]:
+    def run_command(*args: str, file: str = "", bank: object = ALDER) -> tuple[int, str]:
         (tmp_path / "eu.csv").write_text(file)
         options = () if bank is None else ("--bank", str(bank))
         result = CliRunner().invoke(
-            fraud_app, ["screening", *words, *options], catch_exceptions=False
+            fraud_app, ["screening", *args, *options], catch_exceptions=False
         )
         return result.exit_code, result.output
 
-    asyncio.run(fill())
-    return run
+    asyncio.run(populate())
+    return run_command
 
 
-def test_only_a_complete_and_current_list_replaces_the_one_in_force(screening):
-    importing = ("import", "opensanctions", "eu.csv", "--name", "EU")
+def test_only_complete_and_current_list_is_imported(screening):
+    import_args = ("import", "opensanctions", "eu.csv", "--name", "EU")
     assert "no sanctions list" in screening("check", "Oskel Varnik")[1]
-    assert "is not a bank of this network" in screening(*importing, file=LIST, bank="other")[1]
-    assert "version 1: 31 entries" in screening(*importing, file=LIST)[1]
-    assert "has not changed" in screening(*importing, file=LIST)[1]
+    assert "is not a bank of this network" in screening(*import_args, file=LIST, bank="other")[1]
+    assert "version 1: 31 entries" in screening(*import_args, file=LIST)[1]
+    assert "has not changed" in screening(*import_args, file=LIST)[1]
     for file, message in (
         (HEADER + "".join(ROWS) + "||||", "eu.csv, line 32: expected 5 columns, found 1"),
         (HEADER + ROWS[0], "has 1 entries, but the one in force has 31"),
         (HEADER + "".join(ROWS).replace("2026", "2025"), "dated 2025-03-01"),
     ):
-        code, output = screening(*importing, file=file)
+        code, output = screening(*import_args, file=file)
         assert (code, message in output, "Nothing was imported" in output) == (1, True, True)
     code, output = screening("check", "Varnick,", "Oskel")
     assert (code, 'spelling: "varnick" / "varnik"' in output) == (3, True)
-    assert "version 2" in screening(*importing, "--force", file=HEADER + ROWS[0])[1]
+    assert "version 2" in screening(*import_args, "--force", file=HEADER + ROWS[0])[1]
     assert screening("check", "Oskel Varnik") == (0, "No match.\n")
     code, output = screening("status", "--history", "--json")
     status = json.loads(output)
@@ -78,23 +78,21 @@ def test_only_a_complete_and_current_list_replaces_the_one_in_force(screening):
     assert "No list is in force" in screening("status")[1]
 
 
-def test_evaluate_lists_the_missed_matches(screening):
-    pairs = [f"Oskel {each},OSKEL {each},true\n" for each in ("Aa", "Bb", "Cc", "Dd")]
+def test_evaluate_lists_missed_matches(screening):
+    pairs = [f"Oskel {surname},OSKEL {surname},true\n" for surname in ("Aa", "Bb", "Cc", "Dd")]
     file = "".join(["name1,name2,is_match\n", *pairs, "Ted Quill,Edward Quill,true\n"])
     code, output = screening("evaluate", "eu.csv", file=file, bank=None)
     assert (code, "precision 1.000, recall 0.800" in output, "line 6" in output) == (0, True, True)
 
 
 @pytest.mark.parametrize(("hits", "has_case"), [({"ab"}, True), (set(), False)])
-def test_an_amount_whose_hit_was_lost_is_listed_with_both_commands(
-    screening, monkeypatch, hits, has_case
-):
+def test_blocked_amount_without_hit_lists_both_commands(screening, monkeypatch, hits, has_case):
     asset = SimpleNamespace(code="USD", exponent=2)
     restriction = SimpleNamespace(
         accounts=(bytes(20),), asset=asset, amount_minor=500, reference=bytes(32)
     )
     blocked = BlockedAmount(restriction, frozenset(hits), "review")
-    monkeypatch.setattr(fraud_screening, "_run", lambda *_: [blocked])
+    monkeypatch.setattr(fraud_screening, "_run_for_bank", lambda *_: [blocked])
     _, output = screening("payments")
     assert ("in its case" in output) == has_case
     assert ("controls lift" in output and "controls seize" in output) != has_case

@@ -32,26 +32,26 @@ SIMPLE = (
 )
 
 
-def ofac_folder(folder: Path, encoding: str = "utf-8", **changes: str) -> Path:
+def write_ofac_files(folder: Path, encoding: str = "utf-8", **changes: str) -> Path:
     for name, text in OFAC.items():
         (folder / name).write_bytes(changes.get(name[:-4], text).encode(encoding))
     return folder
 
 
-def written(folder: Path, text: str) -> Path:
+def write_list_file(folder: Path, text: str) -> Path:
     (folder / "list").write_text(text, "utf-8")
     return folder / "list"
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
-def test_ofac_files_are_joined_and_remarks_continue_in_the_comments(tmp_path, encoding):
-    found = READERS["ofac-sdn"](ofac_folder(tmp_path, encoding) / "SDN.CSV")
-    person, bank = found.entries
+def test_ofac_files_are_joined_with_continued_remarks(tmp_path, encoding):
+    sanctions_list = READERS["ofac-sdn"](write_ofac_files(tmp_path, encoding) / "SDN.CSV")
+    person, bank = sanctions_list.entries
     assert (person.kind, person.aliases) == ("person", ("VÄRNICK, Oscar",))
     assert (person.weak_aliases, person.birth_dates) == (("OLD HERON",), ("02 Mar 1961",))
     assert person.programs == ("ONE", "TWO")
     assert (bank.identifiers, bank.addresses) == (("BRINXXAA",), ("Port Alder, Nowhere",))
-    assert found.warnings == ("sdn_comments.csv, line 2: entry 8 is not on the list",)
+    assert sanctions_list.warnings == ("sdn_comments.csv, line 2: entry 8 is not on the list",)
 
 
 @pytest.mark.parametrize(
@@ -72,30 +72,34 @@ def test_ofac_files_are_joined_and_remarks_continue_in_the_comments(tmp_path, en
 )
 def test_damaged_ofac_files_are_refused(tmp_path, changes, message):
     with pytest.raises(DamagedList, match=message):
-        READERS["ofac-sdn"](ofac_folder(tmp_path, **changes))
+        READERS["ofac-sdn"](write_ofac_files(tmp_path, **changes))
 
 
-def test_ofac_entries_are_refused_without_their_aliases(tmp_path):
-    (ofac_folder(tmp_path) / "ALT.CSV").unlink()
+def test_ofac_list_without_alias_file_is_refused(tmp_path):
+    (write_ofac_files(tmp_path) / "ALT.CSV").unlink()
     with pytest.raises(DamagedList, match=r"alt\.csv: the file is missing"):
         READERS["ofac-sdn"](tmp_path)
 
 
-def test_un_names_are_joined_from_their_parts(tmp_path):
-    found = READERS["un"](written(tmp_path, UN))
-    (entry,) = found.entries
-    assert (entry.id, entry.name, found.published) == ("XXi.1", "OSKEL VARNIK", "2026-02-27")
+def test_un_names_are_joined_from_parts(tmp_path):
+    sanctions_list = READERS["un"](write_list_file(tmp_path, UN))
+    (entry,) = sanctions_list.entries
+    assert (entry.id, entry.name, sanctions_list.published) == (
+        "XXi.1",
+        "OSKEL VARNIK",
+        "2026-02-27",
+    )
     assert (entry.aliases, entry.weak_aliases) == (("Оскел Варник",), ("Heron",))
 
 
 def test_opensanctions_fields_hold_quoted_lists(tmp_path):
-    found = READERS["opensanctions"](written(tmp_path, SIMPLE))
-    bank, person = found.entries
+    sanctions_list = READERS["opensanctions"](write_list_file(tmp_path, SIMPLE))
+    bank, person = sanctions_list.entries
     assert (bank.name, bank.aliases) == ("Brineholm Bank", ("BHB Trust", "Brine; Holm"))
     assert (bank.identifiers, person.identifiers) == (("BRINXXAA",), ())
-    assert found.published == "2026-03-01"
+    assert sanctions_list.published == "2026-03-01"
     edited = SIMPLE.replace("last_seen", "Last Seen") + "  \n,,,,,,\n"
-    assert READERS["opensanctions"](written(tmp_path, edited)) == found
+    assert READERS["opensanctions"](write_list_file(tmp_path, edited)) == sanctions_list
 
 
 @pytest.mark.parametrize(
@@ -118,27 +122,29 @@ def test_opensanctions_fields_hold_quoted_lists(tmp_path):
     ],
 )
 def test_other_damaged_lists_are_refused(tmp_path, list_format, text, message):
-    with pytest.raises(DamagedList, match=message) as refused:
-        READERS[list_format](written(tmp_path, text))
-    assert "varnik" not in str(refused.value).lower()
+    with pytest.raises(DamagedList, match=message) as exc_info:
+        READERS[list_format](write_list_file(tmp_path, text))
+    assert "varnik" not in str(exc_info.value).lower()
 
 
-def test_a_file_over_the_size_limit_is_refused(tmp_path, monkeypatch):
-    path = written(tmp_path, SIMPLE)
+def test_oversized_file_is_refused(tmp_path, monkeypatch):
+    path = write_list_file(tmp_path, SIMPLE)
     monkeypatch.setattr(list_files, "FILE_BYTES_MAX", len(SIMPLE))
     assert len(READERS["opensanctions"](path).entries) == 2
     with pytest.raises(DamagedList, match="larger than"):
-        READERS["opensanctions"](written(tmp_path, SIMPLE + "\n"))
+        READERS["opensanctions"](write_list_file(tmp_path, SIMPLE + "\n"))
 
 
-def test_the_published_lists_import_completely(shared_vectors, tmp_path):
+def test_published_lists_import_completely(shared_vectors, tmp_path):
     folder = shared_vectors / "sanctions"
-    sdn, other = (READERS[each](folder / "ofac") for each in ("ofac-sdn", "ofac-consolidated"))
-    assert (len(sdn.entries), len(other.entries)) == (7_379, 442)
-    assert 9_600 < sum(len(each.aliases) for each in sdn.entries) <= 9_682  # some are repeated
-    kinds = [each.kind for each in READERS["un"](folder / "un" / "UN_consolidated.xml").entries]
+    sdn, consolidated = (
+        READERS[list_format](folder / "ofac") for list_format in ("ofac-sdn", "ofac-consolidated")
+    )
+    assert (len(sdn.entries), len(consolidated.entries)) == (7_379, 442)
+    assert 9_600 < sum(len(entry.aliases) for entry in sdn.entries) <= 9_682  # some are repeated
+    kinds = [entry.kind for entry in READERS["un"](folder / "un" / "UN_consolidated.xml").entries]
     assert (kinds.count("person"), kinds.count("organization")) == (730, 273)
-    assert encode_entries(other.entries) == encode_entries(other.entries[::-1])
+    assert encode_entries(consolidated.entries) == encode_entries(consolidated.entries[::-1])
     shutil.copyfile(folder / "ofac" / "sdn.csv", tmp_path / "sdn.csv")
     shutil.copyfile(folder / "malformed" / "alt.csv", tmp_path / "alt.csv")
     with pytest.raises(DamagedList, match=r"alt\.csv, line 9683: expected 5 columns"):

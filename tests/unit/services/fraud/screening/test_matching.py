@@ -7,8 +7,13 @@ from rapidfuzz.distance import Indel
 
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.screening.entries import ListEntry
-from tallystick.services.fraud.screening.evaluation import Pair, evaluate, folds_of, read_pairs
-from tallystick.services.fraud.screening.name_index import CANDIDATES, NameIndex
+from tallystick.services.fraud.screening.evaluation import (
+    Pair,
+    assign_folds,
+    evaluate_matcher,
+    read_pairs,
+)
+from tallystick.services.fraud.screening.name_index import CANDIDATE_BATCH_SIZE, NameIndex
 from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD
 from tallystick.services.fraud.screening.string_search import StringSearch
 
@@ -51,10 +56,10 @@ INDEX = NameIndex({"test": ENTRIES})
     ids=lambda value: ascii(value[:20]),
 )
 def test_variants_match_and_other_names_do_not(name, expected):
-    assert "".join(each.entry.id for each in INDEX.search(name, DEFAULT_THRESHOLD)) == expected
+    assert "".join(match.entry.id for match in INDEX.search(name, DEFAULT_THRESHOLD)) == expected
 
 
-def test_the_reasons_account_for_the_score():
+def test_match_reasons_add_up_to_score():
     (match,) = INDEX.search("Oskel Varnok", DEFAULT_THRESHOLD)
     assert match.score == 83
     assert match.reasons == (
@@ -63,36 +68,36 @@ def test_the_reasons_account_for_the_score():
     )
 
 
-def test_a_bic_matches_at_any_branch():
-    assert [each.entry.id for each in INDEX.lookup("BRINXXAA123")] == ["2"]
-    assert INDEX.lookup("BRINXXAB") == []
+def test_bic_matches_any_branch():
+    assert [match.entry.id for match in INDEX.lookup_identifier("BRINXXAA123")] == ["2"]
+    assert INDEX.lookup_identifier("BRINXXAB") == []
 
 
-def test_a_name_that_many_entries_share_matches_all_of_them():
-    entries = [ListEntry(str(n), "person", "Oskel Varnik") for n in range(3 * CANDIDATES)]
+def test_shared_name_matches_all_entries():
+    entries = [ListEntry(str(n), "person", "Oskel Varnik") for n in range(3 * CANDIDATE_BATCH_SIZE)]
     assert len(NameIndex({"": entries}).search("Oskel Varnik", 80)) == len(entries)
 
 
-def test_the_letter_filter_loses_no_similar_string():
+def test_letter_filter_misses_no_similar_string():
     rng = random.Random(1)
     strings = ["".join(rng.choices("abcd!é語", k=rng.randint(1, 9))) for _ in range(300)]
     search = StringSearch(strings)
     for query in strings[:30]:
-        scores = [Indel.normalized_similarity(query, each) for each in strings]
-        expected = [at for at, score in enumerate(scores) if score >= 0.75]
-        assert search.similar(query, 0.75)[0].tolist() == expected
+        scores = [Indel.normalized_similarity(query, candidate) for candidate in strings]
+        expected = [index for index, score in enumerate(scores) if score >= 0.75]
+        assert search.find_similar(query, 0.75)[0].tolist() == expected
 
 
-def test_pairs_that_are_connected_by_a_name_share_a_fold():
+def test_pairs_connected_by_name_share_fold():
     names = [("a", "b"), ("c", "d"), ("B", "c"), ("e", "f")]
-    assert folds_of([Pair(*each, True) for each in names]) == [0, 0, 0, 1]
+    assert assign_folds([Pair(*name_pair, True) for name_pair in names]) == [0, 0, 0, 1]
 
 
-def test_the_matcher_meets_its_targets_on_the_labelled_pairs(shared_vectors):
+def test_matcher_meets_accuracy_targets(shared_vectors):
     assert FraudConfig().screening_threshold == DEFAULT_THRESHOLD
     pairs = read_pairs(shared_vectors / "sanctions" / "names" / "pairs.csv")
-    found = evaluate(pairs, DEFAULT_THRESHOLD)
+    evaluation = evaluate_matcher(pairs, DEFAULT_THRESHOLD)
     assert len(pairs) == 489
-    assert min(found.cross_validated.f1, found.at_threshold.f1) >= 0.80
-    assert found.high_recall.recall >= 0.95
-    assert found.high_recall.precision > 0.60
+    assert min(evaluation.cross_validated.f1, evaluation.at_threshold.f1) >= 0.80
+    assert evaluation.high_recall.recall >= 0.95
+    assert evaluation.high_recall.precision > 0.60

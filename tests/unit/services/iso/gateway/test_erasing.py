@@ -9,60 +9,66 @@ from types import SimpleNamespace
 import pytest
 
 from tallystick.services.books.database import open_database
-from tallystick.services.books.erasure import erase
+from tallystick.services.books.erasure import erase_subject
 from tallystick.services.iso import store
 from tallystick.services.iso.personal_records import GATEWAY_RECORDS
 from tallystick.services.iso.responses import Reply
-from tallystick.services.iso.stored_messages import ANSWER, PURPOSE, people_of
+from tallystick.services.iso.stored_messages import ANSWER_PURPOSE, PURPOSE, split_subject_ids
 from tallystick.services.personal_data.record_kinds import DataSubject
-from tests.unit.network.iso20022.samples import IBAN, UETR, account, document, party
-from tests.unit.services.iso.gateway.stage import hub, payment, uetrs
+from tests.unit.network.iso20022.samples import IBAN, UETR, account_xml, party_xml, sample_document
+from tests.unit.services.iso.gateway.stage import make_uetrs, payment_xml, running_gateway
 
 NAME = "Erika Mustermann"
-HERS = document().replace("Müller &amp; Söhne", NAME)
-REPEATED = (
-    f"<OrgnlTxRef><Dbtr><Pty><Nm>{NAME}</Nm></Pty></Dbtr>{account('DbtrAcct')}</OrgnlTxRef></TxInf>"
-)
-WHY = f"</Rsn><AddtlInf>{NAME} asks for it</AddtlInf>"
+SUBJECT_PAYMENT = sample_document().replace("Müller &amp; Söhne", NAME)
+ORIGINAL_REFERENCE = f"<OrgnlTxRef><Dbtr><Pty><Nm>{NAME}</Nm></Pty></Dbtr>{account_xml('DbtrAcct')}</OrgnlTxRef></TxInf>"
+REASON_WITH_NAME = f"</Rsn><AddtlInf>{NAME} asks for it</AddtlInf>"
 FILES = {
-    "her payment": [HERS],
-    "her orders": [document("pain.001.001.09").replace("Müller", NAME)],
-    "a return that names her": [HERS, document("pacs.004.001.09").replace("</Rsn>", WHY)],
-    "a recall that names her": [HERS, document("camt.056.001.08").replace("</Rsn>", WHY)],
-    "a question about a payment that is not here": [
-        document("pacs.028.001.03").replace("</TxInf>", REPEATED)
+    "her payment": [SUBJECT_PAYMENT],
+    "her orders": [sample_document("pain.001.001.09").replace("Müller", NAME)],
+    "a return that names her": [
+        SUBJECT_PAYMENT,
+        sample_document("pacs.004.001.09").replace("</Rsn>", REASON_WITH_NAME),
     ],
-    "a report": [HERS, document("camt.060.001.05")],
+    "a recall that names her": [
+        SUBJECT_PAYMENT,
+        sample_document("camt.056.001.08").replace("</Rsn>", REASON_WITH_NAME),
+    ],
+    "a question about a payment that is not here": [
+        sample_document("pacs.028.001.03").replace("</TxInf>", ORIGINAL_REFERENCE)
+    ],
+    "a report": [SUBJECT_PAYMENT, sample_document("camt.060.001.05")],
 }
 
 
 @pytest.fixture
-async def bank(tmp_path):
+async def gateway(tmp_path):
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-    async with hub(tmp_path, database) as made:
-        yield made
+    async with running_gateway(tmp_path, database) as harness:
+        yield harness
     await database.close()
 
 
-def backup(bank):
+def read_encrypted_records(gateway):
     """Return all encrypted records in the store."""
-    with closing(sqlite3.connect(bank.folder / "books.sqlite")) as rows:
-        messages = rows.execute("SELECT people, sealed, ? FROM iso_messages", [PURPOSE])
-        answers = rows.execute(
+    with closing(sqlite3.connect(gateway.folder / "books.sqlite")) as connection:
+        messages = connection.execute("SELECT people, sealed, ? FROM iso_messages", [PURPOSE])
+        responses = connection.execute(
             "SELECT people, a.sealed, ? FROM iso_answers a JOIN iso_messages ON number = message",
-            [ANSWER],
+            [ANSWER_PURPOSE],
         )
-        return [(people_of(people), *rest) for people, *rest in [*messages, *answers]]
+        return [(split_subject_ids(people), *rest) for people, *rest in [*messages, *responses]]
 
 
-def opened(bank, sealed) -> bytes:
-    return b"".join(filter(None, bank.vault.open_many(sealed)))
+def decrypt_records(gateway, records) -> bytes:
+    return b"".join(filter(None, gateway.vault.decrypt_many(records)))
 
 
-async def forget(bank, typed: str) -> None:
-    (person,) = bank.vault.meant(typed)
-    books = SimpleNamespace(keys=bank.vault, database=bank.database)
-    await erase(books, [GATEWAY_RECORDS], DataSubject(*bank.vault.same(person)), wait_s=0)
+async def forget(gateway, identifier: str) -> None:
+    (person,) = gateway.vault.search_persons(identifier)
+    books = SimpleNamespace(keys=gateway.vault, database=gateway.database)
+    await erase_subject(
+        books, [GATEWAY_RECORDS], DataSubject(*gateway.vault.same(person)), wait_s=0
+    )
 
 
 @pytest.mark.control(
@@ -70,42 +76,50 @@ async def forget(bank, typed: str) -> None:
     "after erasure, no ISO 20022 message, response or report that names the data subject can be decrypted",
 )
 @pytest.mark.parametrize("files", FILES.values(), ids=FILES)
-async def test_nothing_opens_that_names_her(bank, files):
-    await bank.take(payment(*uetrs(1)).replace(IBAN, "DE02120300000000202051"))
-    for each in files:
-        assert (await bank.take(each)).new
-    for row in await bank.database.read(store.due, bank.now_ms, 500):
+async def test_erased_subject_cannot_be_decrypted_from_backup(gateway, files):
+    await gateway.take(payment_xml(*make_uetrs(1)).replace(IBAN, "DE02120300000000202051"))
+    for text in files:
+        assert (await gateway.take(text)).new
+    for row in await gateway.database.read(store.read_due_messages, gateway.now_ms, 500):
         if row.name.startswith("camt.060"):
-            await bank.answers.end([Reply(row, "RPRT", "report", f"<Nm>{NAME}</Nm>".encode())])
-    await bank.work()
-    for file in bank.out.glob("*.xml"):
+            await gateway.answers.end([Reply(row, "RPRT", "report", f"<Nm>{NAME}</Nm>".encode())])
+    await gateway.process_due()
+    for file in gateway.out.glob("*.xml"):
         file.unlink()  # collected by the bank's system
-    old = backup(bank)
-    assert NAME.encode() in opened(bank, old)
+    old_records = read_encrypted_records(gateway)
+    assert NAME.encode() in decrypt_records(gateway, old_records)
 
-    await forget(bank, NAME)
-    assert NAME.encode() not in opened(bank, old)
-    assert "Müller".encode() in opened(bank, old), "another customer's payment stays"
-    assert None not in bank.vault.open_many(backup(bank)), "her rows are deleted"
-    assert bank.vault.meant(NAME) == bank.vault.meant(IBAN) == []
-
-
-async def test_somebody_for_whom_a_payment_is_made_is_found_apart_from_his_namesake(bank):
-    for_her = document().replace(UETR, *uetrs(1)).replace(IBAN, "DE02120300000000202051")
-    await bank.take(HERS, for_her.replace("<Dbtr>", party("UltmtDbtr", NAME) + "<Dbtr>"))
-    assert len(bank.vault.meant(NAME)) == 2
-    await forget(bank, f"name:{NAME}")
-    assert bank.vault.meant(NAME) == bank.vault.meant(IBAN) != []
-    assert b"UltmtDbtr" not in opened(bank, backup(bank))
+    await forget(gateway, NAME)
+    assert NAME.encode() not in decrypt_records(gateway, old_records)
+    assert "Müller".encode() in decrypt_records(gateway, old_records), (
+        "another customer's payment stays"
+    )
+    assert None not in gateway.vault.decrypt_many(read_encrypted_records(gateway)), (
+        "her rows are deleted"
+    )
+    assert gateway.vault.search_persons(NAME) == gateway.vault.search_persons(IBAN) == []
 
 
-async def test_an_account_at_a_bank_without_a_bic_tells_namesakes_apart(bank):
+async def test_ultimate_debtor_is_separate_from_namesake(gateway):
+    on_behalf = (
+        sample_document().replace(UETR, *make_uetrs(1)).replace(IBAN, "DE02120300000000202051")
+    )
+    await gateway.take(
+        SUBJECT_PAYMENT, on_behalf.replace("<Dbtr>", party_xml("UltmtDbtr", NAME) + "<Dbtr>")
+    )
+    assert len(gateway.vault.search_persons(NAME)) == 2
+    await forget(gateway, f"name:{NAME}")
+    assert gateway.vault.search_persons(NAME) == gateway.vault.search_persons(IBAN) != []
+    assert b"UltmtDbtr" not in decrypt_records(gateway, read_encrypted_records(gateway))
+
+
+async def test_non_iban_accounts_distinguish_namesakes(gateway):
     member = (
         "<ClrSysMmbId><ClrSysId><Cd>USABA</Cd></ClrSysId><MmbId>011000015</MmbId></ClrSysMmbId>"
     )
-    text = HERS.replace("<DbtrAgt><FinInstnId><BICFI>BANKDEFF</BICFI>", f"<DbtrAgt><FinInstnId>{member}")  # fmt: skip
-    for number, uetr in enumerate(uetrs(2)):
-        own = f"<Othr><Id>471{number}</Id></Othr>"
-        await bank.take(text.replace(UETR, uetr).replace(f"<IBAN>{IBAN}</IBAN>", own))
-    assert len(bank.vault.meant(NAME)) == 2
-    assert len(bank.vault.meant("4711")) == 1
+    text = SUBJECT_PAYMENT.replace("<DbtrAgt><FinInstnId><BICFI>BANKDEFF</BICFI>", f"<DbtrAgt><FinInstnId>{member}")  # fmt: skip
+    for number, uetr in enumerate(make_uetrs(2)):
+        account_xml = f"<Othr><Id>471{number}</Id></Othr>"
+        await gateway.take(text.replace(UETR, uetr).replace(f"<IBAN>{IBAN}</IBAN>", account_xml))
+    assert len(gateway.vault.search_persons(NAME)) == 2
+    assert len(gateway.vault.search_persons("4711")) == 1

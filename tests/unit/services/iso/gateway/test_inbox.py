@@ -11,170 +11,178 @@ import pytest
 from tallystick.services.books.database import open_database
 from tallystick.services.iso import inbox, open_files
 from tallystick.services.iso.inbox import Inbox
-from tallystick.services.iso.open_files import Writer, writer_of
-from tests.unit.services.iso.gateway.stage import hub, payment, uetrs
+from tallystick.services.iso.open_files import WriterState, detect_writer
+from tests.unit.services.iso.gateway.stage import make_uetrs, payment_xml, running_gateway
 
-FIRST, SECOND = uetrs(2)
+FIRST, SECOND = make_uetrs(2)
 BOTH_PAID = {FIRST: "ACSC", SECOND: "ACSC"}
 linux_only = pytest.mark.skipif(sys.platform != "linux", reason="file leases exist only on Linux")
 
 
 @pytest.fixture
-async def bank(tmp_path):
+async def gateway(tmp_path):
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-    async with hub(tmp_path, database) as made:
-        made.file = tmp_path / "in" / "day.xml"
-        restart_inbox(made)
-        yield made
+    async with running_gateway(tmp_path, database) as harness:
+        harness.file = tmp_path / "in" / "day.xml"
+        restart_inbox(harness)
+        yield harness
     await database.close()
 
 
 @pytest.fixture
-def undetectable(monkeypatch):
+def undetectable_writer(monkeypatch):
     """As on a network file system, or when another user owns the files."""
-    monkeypatch.setattr(inbox, "writer_of", lambda _: Writer.UNKNOWN)
+    monkeypatch.setattr(inbox, "detect_writer", lambda _: WriterState.UNKNOWN)
 
 
-def restart_inbox(bank):
-    bank.inbox = Inbox(
-        bank.file.parent, bank.intake, bank.answers, lambda: None, lambda: bank.now_ms / 1000
+def restart_inbox(gateway):
+    gateway.inbox = Inbox(
+        gateway.file.parent,
+        gateway.intake,
+        gateway.answers,
+        lambda: None,
+        lambda: gateway.now_ms / 1000,
     )
 
 
-async def after(bank, seconds=0):
+async def process_after(bank, seconds=0):
     await bank.look()
     bank.now_ms += int(seconds * 1000)
     await bank.look()
-    await bank.work()
+    await bank.process_due()
 
 
-def left(bank):
-    return list(bank.file.parent.iterdir())
+def remaining_files(gateway):
+    return list(gateway.file.parent.iterdir())
 
 
-def rejections(bank):
-    return [text for each in bank.out.glob("*.xml") if "admi.002" in (text := each.read_text())]
+def read_rejections(gateway):
+    return [text for path in gateway.out.glob("*.xml") if "admi.002" in (text := path.read_text())]
 
 
 @linux_only
-@pytest.mark.parametrize("cut", [0, 200, len(payment(FIRST))])
-async def test_an_open_upload_is_not_read_wherever_it_pauses(bank, cut):
-    text = payment(FIRST) + payment(SECOND)
-    with bank.file.open("w") as upload:
+@pytest.mark.parametrize("cut", [0, 200, len(payment_xml(FIRST))])
+async def test_open_upload_is_not_read_until_closed(gateway, cut):
+    text = payment_xml(FIRST) + payment_xml(SECOND)
+    with gateway.file.open("w") as upload:
         print(text[:cut], end="", file=upload, flush=True)
-        await after(bank, inbox.WRITER_WAIT_S - 1)
-        assert not list(bank.out.glob("*.xml"))
+        await process_after(gateway, inbox.WRITER_WAIT_S - 1)
+        assert not list(gateway.out.glob("*.xml"))
         upload.write(text[cut:])
-    await after(bank)
-    assert (bank.statuses(), left(bank)) == (BOTH_PAID, [])
+    await process_after(gateway)
+    assert (gateway.read_statuses(), remaining_files(gateway)) == (BOTH_PAID, [])
 
 
 @linux_only
-async def test_a_file_that_stays_open_is_paid_but_not_deleted(bank):
-    with bank.file.open("w") as upload:
-        print(payment(FIRST), file=upload, flush=True)
-        await after(bank, inbox.WRITER_WAIT_S)
-        assert bank.statuses() == {FIRST: "ACSC"}
-        await after(bank, 2 * inbox.RETAIN_S)
-        upload.write(payment(SECOND))
-    await after(bank)
-    assert (bank.statuses(), left(bank)) == (BOTH_PAID, [])
+async def test_file_left_open_is_paid_but_not_deleted(gateway):
+    with gateway.file.open("w") as upload:
+        print(payment_xml(FIRST), file=upload, flush=True)
+        await process_after(gateway, inbox.WRITER_WAIT_S)
+        assert gateway.read_statuses() == {FIRST: "ACSC"}
+        await process_after(gateway, 2 * inbox.RETAIN_S)
+        upload.write(payment_xml(SECOND))
+    await process_after(gateway)
+    assert (gateway.read_statuses(), remaining_files(gateway)) == (BOTH_PAID, [])
 
 
-async def test_data_from_an_undetected_writer_is_paid_even_after_a_restart(bank, undetectable):
-    with bank.file.open("w") as upload:
-        print(payment(FIRST), file=upload, flush=True)
-        await after(bank, inbox.RETAIN_S - 1)
-        assert not bank.file.exists()
-        upload.write(payment(SECOND))
-    restart_inbox(bank)
-    await after(bank)
-    assert bank.statuses() == BOTH_PAID
-    assert len(bank.payments.paid) == 2
-    shutil.rmtree(bank.out)
-    restart_inbox(bank)
-    await after(bank, inbox.RETAIN_S)
-    assert (bank.statuses(), left(bank)) == ({}, [])
+async def test_undetected_writer_data_is_paid_after_restart(gateway, undetectable_writer):
+    with gateway.file.open("w") as upload:
+        print(payment_xml(FIRST), file=upload, flush=True)
+        await process_after(gateway, inbox.RETAIN_S - 1)
+        assert not gateway.file.exists()
+        upload.write(payment_xml(SECOND))
+    restart_inbox(gateway)
+    await process_after(gateway)
+    assert gateway.read_statuses() == BOTH_PAID
+    assert len(gateway.payments.paid) == 2
+    shutil.rmtree(gateway.out)
+    restart_inbox(gateway)
+    await process_after(gateway, inbox.RETAIN_S)
+    assert (gateway.read_statuses(), remaining_files(gateway)) == ({}, [])
 
 
-async def test_truncated_xml_is_rejected_only_after_a_wait(bank, undetectable):
-    with bank.file.open("w") as upload:
-        print(payment(FIRST), file=upload, flush=True)
-        await after(bank)
-        upload.write(payment(SECOND)[:200])
-    await after(bank, inbox.TRUNCATED_WAIT_S - 1)
-    assert rejections(bank) == []
-    await after(bank, 1)
-    (answer,) = rejections(bank)
-    assert "<Ref>day.xml</Ref>" in answer
-    assert "Responses to its earlier content remain valid" in answer
+async def test_truncated_xml_is_rejected_only_after_wait(gateway, undetectable_writer):
+    with gateway.file.open("w") as upload:
+        print(payment_xml(FIRST), file=upload, flush=True)
+        await process_after(gateway)
+        upload.write(payment_xml(SECOND)[:200])
+    await process_after(gateway, inbox.TRUNCATED_WAIT_S - 1)
+    assert read_rejections(gateway) == []
+    await process_after(gateway, 1)
+    (rejection,) = read_rejections(gateway)
+    assert "<Ref>day.xml</Ref>" in rejection
+    assert "Responses to its earlier content remain valid" in rejection
 
 
-async def test_a_file_that_replaces_the_one_just_read_is_not_deleted(bank, monkeypatch):
-    bank.file.write_text(payment(FIRST))
-    (newer := bank.file.with_name(".next")).write_text(payment(SECOND))
-    repeat = bank.answers.repeat
+async def test_replacement_file_is_not_deleted_unread(gateway, monkeypatch):
+    gateway.file.write_text(payment_xml(FIRST))
+    (newer := gateway.file.with_name(".next")).write_text(payment_xml(SECOND))
+    repeat = gateway.answers.republish
 
     async def replace_then_repeat(numbers):
         if newer.exists():
-            newer.rename(bank.file)
+            newer.rename(gateway.file)
         await repeat(numbers)
 
-    monkeypatch.setattr(bank.answers, "repeat", replace_then_repeat)
-    await after(bank)
-    assert bank.statuses() == BOTH_PAID
+    monkeypatch.setattr(gateway.answers, "repeat", replace_then_repeat)
+    await process_after(gateway)
+    assert gateway.read_statuses() == BOTH_PAID
 
 
-async def test_a_file_that_grows_during_the_read_is_judged_as_a_whole(bank, monkeypatch):
-    bank.file.write_text(payment(FIRST))
+async def test_file_growing_during_read_is_validated_whole(gateway, monkeypatch):
+    gateway.file.write_text(payment_xml(FIRST))
 
-    def growing(file):
+    def read_then_append(file):
         yield file.read_bytes()
-        file.write_text(payment(FIRST) + payment(SECOND, "many"))
+        file.write_text(payment_xml(FIRST) + payment_xml(SECOND, "many"))
 
     with monkeypatch.context() as patch:
-        patch.setattr(inbox, "_pieces", growing)
-        await bank.look()
-    await after(bank)
-    assert (bank.payments.paid, len(rejections(bank))) == ([], 1)
+        patch.setattr(inbox, "_read_chunks", read_then_append)
+        await gateway.look()
+    await process_after(gateway)
+    assert (gateway.payments.paid, len(read_rejections(gateway))) == ([], 1)
 
 
 @linux_only
-@pytest.mark.parametrize("text", [payment(FIRST), "no XML"], ids=["payment", "malformed"])
-async def test_a_file_that_cannot_be_removed_is_answered_once(bank, monkeypatch, text):
-    bank.file.write_text(text)
+@pytest.mark.parametrize("text", [payment_xml(FIRST), "no XML"], ids=["payment", "malformed"])
+async def test_unremovable_file_is_answered_once(gateway, monkeypatch, text):
+    gateway.file.write_text(text)
     rename = Path.rename
 
-    def read_only(path, target):
-        if path == bank.file:
+    def failing_rename(path, target):
+        if path == gateway.file:
             raise PermissionError(errno.EACCES, "Permission denied")
         return rename(path, target)
 
     with monkeypatch.context() as patch:
-        patch.setattr(Path, "rename", read_only)
-        await after(bank)
-        (answer,) = bank.out.glob("*.xml")
-        answer.unlink()
-        await after(bank)
-        assert "Permission denied" in bank.inbox.trouble
-    await after(bank)
-    assert (list(bank.out.glob("*.xml")), left(bank), bank.inbox.trouble) == ([], [], "")
+        patch.setattr(Path, "rename", failing_rename)
+        await process_after(gateway)
+        (response,) = gateway.out.glob("*.xml")
+        response.unlink()
+        await process_after(gateway)
+        assert "Permission denied" in gateway.inbox.problem
+    await process_after(gateway)
+    assert (list(gateway.out.glob("*.xml")), remaining_files(gateway), gateway.inbox.problem) == (
+        [],
+        [],
+        "",
+    )
 
 
 @pytest.mark.parametrize("removed", ["out/.staged", "out", "in"])
-async def test_a_removed_folder_is_created_again(bank, removed):
-    shutil.rmtree(bank.folder / removed)
-    await bank.look()
-    bank.file.with_name("x" * 255).write_text(payment(FIRST))
-    await after(bank)
-    assert (bank.statuses(), bank.inbox.trouble) == ({FIRST: "ACSC"}, "")
+async def test_removed_folder_is_recreated(gateway, removed):
+    shutil.rmtree(gateway.folder / removed)
+    await gateway.look()
+    gateway.file.with_name("x" * 255).write_text(payment_xml(FIRST))
+    await process_after(gateway)
+    assert (gateway.read_statuses(), gateway.inbox.problem) == ({FIRST: "ACSC"}, "")
 
 
 @linux_only
-def test_leases_are_not_trusted_on_a_network_file_system(tmp_path, monkeypatch):
+def test_leases_are_not_trusted_on_network_file_system(tmp_path, monkeypatch):
     (file := tmp_path / "day.xml").touch()
-    assert writer_of(file) is Writer.NONE
+    assert detect_writer(file) is WriterState.NONE
     device = f"{os.major(file.stat().st_dev)}:{os.minor(file.stat().st_dev)}"
     (tmp_path / "mounts").write_text(f"36 35 {device} / /mnt rw shared:1 - nfs4 host:/in rw\n")
-    monkeypatch.setattr(open_files, "MOUNTS", tmp_path / "mounts")
-    assert writer_of(file) is Writer.UNKNOWN
+    monkeypatch.setattr(open_files, "MOUNTINFO_PATH", tmp_path / "mounts")
+    assert detect_writer(file) is WriterState.UNKNOWN

@@ -13,35 +13,35 @@ from tallystick.services.iso.config import IsoConfig, load_config
 PAGE = (Path(__file__).parents[5] / "docs/guides/iso20022-gateway.md").read_text()
 
 
-def block(kind: str) -> str:
+def find_code_block(kind: str) -> str:
     return re.search(rf"```{kind}\n(.*?)```", PAGE, re.DOTALL)[1]
 
 
-def test_the_example_is_a_configuration(tmp_path):
-    (tmp_path / "iso.toml").write_text(block("toml"))
-    found = load_config(tmp_path / "iso.toml")
-    assert (found.bic, found.hand_over) == ("BANKDEFF", True)
-    assert found.folder == tmp_path / "messages"
+def test_example_config_loads(tmp_path):
+    (tmp_path / "iso.toml").write_text(find_code_block("toml"))
+    config = load_config(tmp_path / "iso.toml")
+    assert (config.bic, config.hand_over) == ("BANKDEFF", True)
+    assert config.folder == tmp_path / "messages"
 
 
-def test_every_setting_stands_in_the_table():
+def test_settings_table_matches_config_fields():
     table = PAGE.partition("## Settings")[2].partition("## Monitoring")[0]
-    named = {name for row in re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE) for name in re.findall(r"`(\w+)`", row)}  # fmt: skip
-    told = set(re.findall(r"`(\w+)`", table))
-    known = {field.name for field in fields(IsoConfig)}
-    assert named <= known
-    assert known <= told
+    listed = {name for row in re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE) for name in re.findall(r"`(\w+)`", row)}  # fmt: skip
+    mentioned = set(re.findall(r"`(\w+)`", table))
+    config_fields = {field.name for field in fields(IsoConfig)}
+    assert listed <= config_fields
+    assert config_fields <= mentioned
 
 
-def test_every_command_of_the_page_exists_with_its_options():
+def test_documented_commands_and_options_exist():
     if not command.app.registered_groups:
-        command.mount(command.app)
-        command._mount_node()
+        command.register_commands(command.app)
+        command._register_node_commands()
     root = get_command(command.app)
     for line in re.findall(r"tallystick [a-z][^`\n]*", PAGE):
-        found, words = root, shlex.split(line)[1:]
-        while words and words[0] in getattr(found, "commands", {}):
-            found = found.commands[words.pop(0)]
-        options = {name for each in found.params for name in each.opts}
-        assert not hasattr(found, "commands"), line
-        assert {word for word in words if word.startswith("--")} <= options, line
+        subcommand, args = root, shlex.split(line)[1:]
+        while args and args[0] in getattr(subcommand, "commands", {}):
+            subcommand = subcommand.commands[args.pop(0)]
+        options = {name for param in subcommand.params for name in param.opts}
+        assert not hasattr(subcommand, "commands"), line
+        assert {arg for arg in args if arg.startswith("--")} <= options, line

@@ -9,63 +9,67 @@ from tallystick.services.books.database import open_database
 from tallystick.services.iso import store, store_ownership
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.store_ownership import LEASE_MS
-from tests.unit.services.iso.gateway.stage import hub, payment, uetrs
+from tests.unit.services.iso.gateway.stage import make_uetrs, payment_xml, running_gateway
 
 A, B, A_SECOND = Identity(1, b"a" * 20), Identity(2, b"b" * 20), Identity(1, b"s" * 20)
 NOW_MS = 1_798_000_000_000
 
 
 @pytest.fixture
-async def bank(tmp_path):
+async def gateway(tmp_path):
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-    async with hub(tmp_path, database) as made:
-        yield made
+    async with running_gateway(tmp_path, database) as harness:
+        yield harness
     await database.close()
 
 
-async def start(bank, identity: Identity, holder: bytes = b"here", after_ms: int = 0) -> None:
-    others = {each.account for each in (A, B) if each.bank != identity.bank}
-    await bank.database.keep(store_ownership.acquire, identity, others, holder, NOW_MS + after_ms)
+async def acquire_store(
+    bank, identity: Identity, holder: bytes = b"here", after_ms: int = 0
+) -> None:
+    other_accounts = {candidate.account for candidate in (A, B) if candidate.bank != identity.bank}
+    await bank.database.write_durably(
+        store_ownership.acquire, identity, other_accounts, holder, NOW_MS + after_ms
+    )
 
 
-async def signed_by_an_earlier_release(bank, identity: Identity, uetr: str) -> None:
-    await bank.take(payment(uetr))
-    row = (await bank.database.read(store.due, bank.now_ms, 10))[-1]
+async def store_legacy_payment(gateway, identity: Identity, uetr: str) -> None:
+    await gateway.take(payment_xml(uetr))
+    row = (await gateway.database.read(store.read_due_messages, gateway.now_ms, 10))[-1]
     transfer = Transfer(1, 0, identity.account, row.key, 1, bytes(32), bytes(20), "EUR", 1)
-    await bank.database.keep(store.sign, {row.number: encode(transfer)})
+    await gateway.database.write_durably(store.store_signed, {row.number: encode(transfer)})
 
 
-async def test_after_a_crash_only_the_same_gateway_starts_before_the_lease_expires(bank):
-    await start(bank, A)
-    await start(bank, A)
+async def test_only_same_gateway_can_start_before_lease_expires(gateway):
+    await acquire_store(gateway, A)
+    await acquire_store(gateway, A)
     with pytest.raises(OperationalError, match="another gateway is using"):
-        await start(bank, A, b"there", LEASE_MS - 1)
-    await start(bank, A, b"there", LEASE_MS)
-    assert not await bank.database.write(store_ownership.renew, b"here", NOW_MS)
+        await acquire_store(gateway, A, b"there", LEASE_MS - 1)
+    await acquire_store(gateway, A, b"there", LEASE_MS)
+    assert not await gateway.database.write(store_ownership.renew, b"here", NOW_MS)
 
 
-async def test_the_account_changes_only_while_no_message_is_open(bank):
-    await start(bank, A)
-    await bank.take(payment(*uetrs(1)))
+async def test_account_can_change_only_without_open_messages(gateway):
+    await acquire_store(gateway, A)
+    await gateway.take(payment_xml(*make_uetrs(1)))
     with pytest.raises(OperationalError, match="unfinished messages"):
-        await start(bank, A_SECOND)
-    await bank.work()
-    await start(bank, A_SECOND)
-    assert await bank.database.read(store_ownership.owner) == A_SECOND
+        await acquire_store(gateway, A_SECOND)
+    await gateway.process_due()
+    await acquire_store(gateway, A_SECOND)
+    assert await gateway.database.read(store_ownership.owner) == A_SECOND
 
 
-async def test_a_store_of_an_earlier_release_goes_to_the_bank_that_signed_its_payments(bank):
-    await signed_by_an_earlier_release(bank, A, *uetrs(1))
+async def test_legacy_store_belongs_to_signing_bank(gateway):
+    await store_legacy_payment(gateway, A, *make_uetrs(1))
     with pytest.raises(OperationalError, match="another bank's gateway"):
-        await start(bank, B)
-    await start(bank, A)
+        await acquire_store(gateway, B)
+    await acquire_store(gateway, A)
 
 
-async def test_a_store_that_two_banks_shared_is_refused_while_messages_are_open(bank):
-    for identity, uetr in zip((A, B), uetrs(2), strict=True):
-        await signed_by_an_earlier_release(bank, identity, uetr)
+async def test_shared_legacy_store_is_refused_with_open_messages(gateway):
+    for identity, uetr in zip((A, B), make_uetrs(2), strict=True):
+        await store_legacy_payment(gateway, identity, uetr)
     for identity in (A, B):
         with pytest.raises(OperationalError, match="unfinished messages"):
-            await start(bank, identity)
-    await bank.work()
-    await start(bank, B)
+            await acquire_store(gateway, identity)
+    await gateway.process_due()
+    await acquire_store(gateway, B)

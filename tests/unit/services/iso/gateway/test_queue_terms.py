@@ -7,55 +7,55 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.network.iso20022.business_day_writer import DayError
-from tallystick.network.iso20022.messages import read_in_parts
-from tallystick.network.iso20022.status_writer import Writer
+from tallystick.network.iso20022.messages import iter_messages
+from tallystick.network.iso20022.status_writer import RespondingBank
 from tallystick.network.proofs.business_calendar import NO_CALENDAR
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.queues import BusinessDay
-from tallystick.services.iso.business_days import day_report
-from tallystick.services.iso.execution_dates import instant_ms
-from tallystick.services.iso.pacs008_builder import pacs008_for_order
-from tallystick.services.iso.payment_status import rejected
+from tallystick.services.iso.business_days import build_day_report
+from tallystick.services.iso.execution_dates import to_unix_ms
+from tallystick.services.iso.pacs008_builder import build_pacs008
+from tallystick.services.iso.payment_status import ledger_rejection_status
 from tallystick.services.iso.queue_terms import (
     DATE_CLOSED,
     NOT_DUE,
     QueueTerms,
+    compute_queue_terms,
     is_date_withdrawn,
-    queue_terms,
 )
-from tests.unit.network.iso20022.samples import DAY, agent, document
+from tests.unit.network.iso20022.samples import DAY, agent_xml, sample_document
 
 ZURICH = ZoneInfo("Europe/Zurich")
 HOUR_MS = 3_600_000
 
 
-def at(day: int, hour: int) -> datetime:
+def local_time(day: int, hour: int) -> datetime:
     return datetime(2027, 1, day, hour, tzinfo=ZURICH)
 
 
-def ms(day: int, hour: int) -> int:
-    return int(at(day, hour).timestamp()) * 1_000
+def time_ms(day: int, hour: int) -> int:
+    return int(local_time(day, hour).timestamp()) * 1_000
 
 
 CALENDAR = replace(
     NO_CALENDAR,
     days=(
-        BusinessDay(20270128, ms(28, 7), ms(28, 16), ms(28, 17), ms(28, 18)),
-        BusinessDay(20270129, ms(28, 20), ms(29, 16), ms(29, 17), ms(29, 18)),
+        BusinessDay(20270128, time_ms(28, 7), time_ms(28, 16), time_ms(28, 17), time_ms(28, 18)),
+        BusinessDay(20270129, time_ms(28, 20), time_ms(29, 16), time_ms(29, 17), time_ms(29, 18)),
     ),
 )
 """The 29th opens on the evening before."""
 
 
-def message(day: int, more: str = "", name: str = "pacs.008.001.08"):
-    text = document(name).replace(f"{DAY}</IntrBkSttlmDt>", f"{DAY}</IntrBkSttlmDt>{more}")
-    found = next(read_in_parts([text.replace(DAY, f"2027-01-{day}").encode()]))
-    assert found.faults == ()
-    return found
+def build_message(day: int, more: str = "", name: str = "pacs.008.001.08"):
+    text = sample_document(name).replace(f"{DAY}</IntrBkSttlmDt>", f"{DAY}</IntrBkSttlmDt>{more}")
+    parsed = next(iter_messages([text.replace(DAY, f"2027-01-{day}").encode()]))
+    assert parsed.faults == ()
+    return parsed
 
 
-def times(start: str = "", end: str = "") -> str:
+def time_request_xml(start: str = "", end: str = "") -> str:
     inner = (start and f"<FrTm>{start}</FrTm>") + (end and f"<RjctTm>{end}</RjctTm>")
     return f"<SttlmTmReq>{inner}</SttlmTmReq>"
 
@@ -63,36 +63,36 @@ def times(start: str = "", end: str = "") -> str:
 @pytest.mark.parametrize(
     ("day", "more", "hour", "expected"),
     [
-        (28, "", 10, (0, ms(28, 11))),
-        (27, times("15:00:00"), 10, "TM01"),
-        (28, times("21:00:00"), 10, "TM01"),
-        (28, times("15:00:00"), 10, (ms(28, 15), ms(28, 16))),
-        (28, times("11:00:00Z", "24:00:00"), 10, (ms(28, 12), ms(29, 0))),
-        (28, "", 6, (ms(28, 7), ms(28, 8))),
+        (28, "", 10, (0, time_ms(28, 11))),
+        (27, time_request_xml("15:00:00"), 10, "TM01"),
+        (28, time_request_xml("21:00:00"), 10, "TM01"),
+        (28, time_request_xml("15:00:00"), 10, (time_ms(28, 15), time_ms(28, 16))),
+        (28, time_request_xml("11:00:00Z", "24:00:00"), 10, (time_ms(28, 12), time_ms(29, 0))),
+        (28, "", 6, (time_ms(28, 7), time_ms(28, 8))),
         (28, "", 19, "TM01"),
         (28, "", 21, "TM01"),
-        (29, "", 19, (ms(28, 20), ms(28, 21))),
-        (29, "", 21, (0, ms(28, 22))),
-        (29, "", 10, (ms(28, 20), ms(28, 21))),
+        (29, "", 19, (time_ms(28, 20), time_ms(28, 21))),
+        (29, "", 21, (0, time_ms(28, 22))),
+        (29, "", 10, (time_ms(28, 20), time_ms(28, 21))),
         (29, "", 6, NOT_DUE),
-        (28, "<SttlmTmReq><TillTm>14:00:00</TillTm></SttlmTmReq>", 10, (0, ms(28, 14))),
-        (30, times("08:00:00"), 21, NOT_DUE),
-        (28, times(end="10:00:00"), 10, "AB03"),
-        (28, times("12:00:00", "12:00:00"), 10, "DT01"),
-        (28, times(end="06:30:00"), 6, "DT01"),
+        (28, "<SttlmTmReq><TillTm>14:00:00</TillTm></SttlmTmReq>", 10, (0, time_ms(28, 14))),
+        (30, time_request_xml("08:00:00"), 21, NOT_DUE),
+        (28, time_request_xml(end="10:00:00"), 10, "AB03"),
+        (28, time_request_xml("12:00:00", "12:00:00"), 10, "DT01"),
+        (28, time_request_xml(end="06:30:00"), 6, "DT01"),
         # These times are in the evening on which the business day opens.
-        (29, times("21:00:00", "23:00:00"), 19, (ms(28, 21), ms(28, 23))),
-        (29, times("21:00:00Z", "09:00:00Z"), 19, (ms(28, 22), ms(29, 10))),
-        (29, times("21:00:00"), 22, (0, ms(28, 23))),
-        (29, times(end="23:00:00"), 21, (0, ms(28, 23))),
+        (29, time_request_xml("21:00:00", "23:00:00"), 19, (time_ms(28, 21), time_ms(28, 23))),
+        (29, time_request_xml("21:00:00Z", "09:00:00Z"), 19, (time_ms(28, 22), time_ms(29, 10))),
+        (29, time_request_xml("21:00:00"), 22, (0, time_ms(28, 23))),
+        (29, time_request_xml(end="23:00:00"), 21, (0, time_ms(28, 23))),
         # These deadlines are after the close.
-        (29, times(end="21:00:00"), 22, (0, ms(29, 21))),
-        (29, times("09:00:00", "23:00:00"), 21, (ms(29, 9), ms(29, 23))),
-        (29, times(end="24:00:00"), 21, (0, ms(30, 0))),
+        (29, time_request_xml(end="21:00:00"), 22, (0, time_ms(29, 21))),
+        (29, time_request_xml("09:00:00", "23:00:00"), 21, (time_ms(29, 9), time_ms(29, 23))),
+        (29, time_request_xml(end="24:00:00"), 21, (0, time_ms(30, 0))),
     ],
 )
-def test_earliest_and_latest_time(day, more, hour, expected):
-    terms = queue_terms(message(day, more), at(28, hour), CALENDAR, HOUR_MS)
+def test_queue_terms_follow_requested_date_and_times(day, more, hour, expected):
+    terms = compute_queue_terms(build_message(day, more), local_time(28, hour), CALENDAR, HOUR_MS)
     if isinstance(terms, QueueTerms):
         assert (terms.earliest_ms, terms.settle_by_ms) == expected
     else:
@@ -108,34 +108,40 @@ def test_earliest_and_latest_time(day, more, hour, expected):
         ("America/New_York", "15:00:00Z", "01:00:00Z", (10, 20)),
     ],
 )
-def test_utc_times_fall_in_a_business_day_that_spans_midnight_in_utc(zone, start, end, hours):
+def test_utc_times_map_into_day_spanning_utc_midnight(zone, start, end, hours):
     midnight = datetime(2027, 1, 28, tzinfo=ZoneInfo(zone))
 
     def local_ms(hour: float) -> int:
         return int(midnight.timestamp() * 1_000 + hour * HOUR_MS)
 
     calendar = replace(NO_CALENDAR, days=(BusinessDay(20270128, local_ms(6), *[local_ms(21)] * 3),))
-    terms = queue_terms(message(28, times(start, end)), midnight, calendar, HOUR_MS)
+    terms = compute_queue_terms(
+        build_message(28, time_request_xml(start, end)), midnight, calendar, HOUR_MS
+    )
     assert (terms.earliest_ms, terms.settle_by_ms) == tuple(map(local_ms, hours))
 
 
 @pytest.mark.parametrize(("day", "hours"), [(date(2027, 3, 28), 23), (date(2027, 10, 31), 25)])
-def test_a_day_with_a_daylight_saving_change_ends_at_midnight(day, hours):
-    start_ms, end_ms = (instant_ms(day, clock, ZURICH) for clock in ("00:00:00", "24:00:00"))
+def test_daylight_saving_day_ends_at_midnight(day, hours):
+    start_ms, end_ms = (to_unix_ms(day, clock, ZURICH) for clock in ("00:00:00", "24:00:00"))
     assert end_ms - start_ms == hours * HOUR_MS
 
 
-@pytest.mark.parametrize(("more", "hour"), [("", 7), (times("15:00:00"), 15)])
-def test_the_ledger_enforces_an_earliest_time_that_the_gateways_clock_has_just_passed(more, hour):
-    now = at(28, hour) + timedelta(seconds=2)
-    assert queue_terms(message(28, more), now, CALENDAR, HOUR_MS).earliest_ms == ms(28, hour)
+@pytest.mark.parametrize(("more", "hour"), [("", 7), (time_request_xml("15:00:00"), 15)])
+def test_just_passed_earliest_time_is_still_sent_to_ledger(more, hour):
+    now = local_time(28, hour) + timedelta(seconds=2)
+    assert compute_queue_terms(
+        build_message(28, more), now, CALENDAR, HOUR_MS
+    ).earliest_ms == time_ms(28, hour)
 
 
-def test_an_order_for_later_today_can_state_its_time_in_another_zone():
-    asked = "<DtTm>2027-01-29T00:00:00+09:00</DtTm>"
-    text = document("pain.001.001.09").replace(f"<Dt>{DAY}</Dt>", asked)
-    terms = queue_terms(next(read_in_parts([text.encode()])), at(28, 10), CALENDAR, HOUR_MS)
-    assert terms.earliest_ms == ms(28, 16)
+def test_order_time_can_use_another_time_zone():
+    requested_time = "<DtTm>2027-01-29T00:00:00+09:00</DtTm>"
+    text = sample_document("pain.001.001.09").replace(f"<Dt>{DAY}</Dt>", requested_time)
+    terms = compute_queue_terms(
+        next(iter_messages([text.encode()])), local_time(28, 10), CALENDAR, HOUR_MS
+    )
+    assert terms.earliest_ms == time_ms(28, 16)
 
 
 @pytest.mark.parametrize(
@@ -149,59 +155,71 @@ def test_an_order_for_later_today_can_state_its_time_in_another_zone():
         ("pain.001.001.03", "NORM", Priority.NORMAL, True),
     ],
 )
-def test_priority_and_cutoff(name, code, priority, is_for_customer):
-    found = message(28, f"<SttlmPrty>{code}</SttlmPrty>", name)
-    terms = queue_terms(found, at(28, 10), NO_CALENDAR, HOUR_MS)
+def test_message_type_and_code_set_priority_and_cutoff(name, code, priority, is_for_customer):
+    parsed = build_message(28, f"<SttlmPrty>{code}</SttlmPrty>", name)
+    terms = compute_queue_terms(parsed, local_time(28, 10), NO_CALENDAR, HOUR_MS)
     assert (terms.priority, terms.is_for_customer) == (priority, is_for_customer)
 
 
-def test_an_order_for_the_next_business_day_is_forwarded_with_that_date():
-    text = document("pain.001.001.09").replace("<Cdtr>", agent("CdtrAgt", "BANKFRPP") + "<Cdtr>")
-    order = next(read_in_parts([text.replace(DAY, "2027-01-29").encode()]))
-    made = pacs008_for_order(order, Writer("BANKDEFF", None, None, None), bytes(32), at(28, 21))
-    assert made.content.settlement_date == date(2027, 1, 29)
+def test_next_day_order_is_forwarded_with_its_date():
+    text = sample_document("pain.001.001.09").replace(
+        "<Cdtr>", agent_xml("CdtrAgt", "BANKFRPP") + "<Cdtr>"
+    )
+    order = next(iter_messages([text.replace(DAY, "2027-01-29").encode()]))
+    forwarded = build_pacs008(
+        order, RespondingBank("BANKDEFF", None, None, None), bytes(32), local_time(28, 21)
+    )
+    assert forwarded.content.settlement_date == date(2027, 1, 29)
 
 
 @pytest.mark.parametrize(
     ("hour", "day", "status"),
     [(6, 28, "CLSD"), (7, 28, "ACTV"), (16, 28, "CLSG"), (18, 29, "CLSD"), (20, 29, "ACTV")],
 )
-def test_the_current_business_day(hour, day, status):
-    report = day_report("EUR", CALENDAR, None, ms(28, hour), ZURICH)
+def test_day_report_shows_current_day_and_status(hour, day, status):
+    report = build_day_report("EUR", CALENDAR, None, time_ms(28, hour), ZURICH)
     assert (report.day.day, report.status) == (day, status)
-    assert report.events[-1] == ("CLOSE", at(day, 18))
+    assert report.events[-1] == ("CLOSE", local_time(day, 18))
 
 
-def test_a_date_outside_the_calendar_is_an_error_and_no_calendar_is_always_open():
-    assert isinstance(day_report("EUR", CALENDAR, date(2027, 1, 30), ms(28, 9), ZURICH), DayError)
-    report = day_report("EUR", NO_CALENDAR, None, ms(28, 23), ZURICH)
+def test_day_report_for_unknown_date_or_no_calendar():
+    assert isinstance(
+        build_day_report("EUR", CALENDAR, date(2027, 1, 30), time_ms(28, 9), ZURICH), DayError
+    )
+    report = build_day_report("EUR", NO_CALENDAR, None, time_ms(28, 23), ZURICH)
     assert (report.day.day, report.status, report.events) == (28, "ACTV", ())
 
 
-def test_a_full_queue_has_its_own_reason():
-    assert rejected(RejectReason.QUEUE_FULL).reason == "QUEUE_FULL"
+def test_full_queue_has_own_reason_code():
+    assert ledger_rejection_status(RejectReason.QUEUE_FULL).reason == "QUEUE_FULL"
 
 
 def order(requested: str):
-    text = document("pain.001.001.09").replace(f"<Dt>{DAY}</Dt>", requested)
-    return next(read_in_parts([text.encode()]))
+    text = sample_document("pain.001.001.09").replace(f"<Dt>{DAY}</Dt>", requested)
+    return next(iter_messages([text.encode()]))
 
 
 def test_past_date_is_paid_without_a_calendar_or_if_the_bank_allows_it():
     for calendar, is_allowed in ((NO_CALENDAR, False), (CALENDAR, True)):
-        terms = queue_terms(message(27), at(28, 10), calendar, HOUR_MS, is_allowed)
+        terms = compute_queue_terms(
+            build_message(27), local_time(28, 10), calendar, HOUR_MS, is_allowed
+        )
         assert (terms.earliest_ms, terms.next_opening_ms) == (0, None)
 
 
 def test_payment_must_be_ordered_before_the_next_business_day_opens():
-    assert queue_terms(message(28), at(28, 15), CALENDAR, HOUR_MS).next_opening_ms == ms(28, 20)
+    assert compute_queue_terms(
+        build_message(28), local_time(28, 15), CALENDAR, HOUR_MS
+    ).next_opening_ms == time_ms(28, 20)
 
 
 def test_todays_date_waits_while_yesterdays_business_day_is_open():
-    late_day = BusinessDay(20270128, ms(28, 7), *[ms(29, 2)] * 3)
-    days = late_day, BusinessDay(20270129, ms(29, 3), *[ms(29, 18)] * 3)
-    terms = queue_terms(message(29), at(29, 1), replace(CALENDAR, days=days), HOUR_MS)
-    assert terms.earliest_ms == ms(29, 3)
+    late_day = BusinessDay(20270128, time_ms(28, 7), *[time_ms(29, 2)] * 3)
+    days = late_day, BusinessDay(20270129, time_ms(29, 3), *[time_ms(29, 18)] * 3)
+    terms = compute_queue_terms(
+        build_message(29), local_time(29, 1), replace(CALENDAR, days=days), HOUR_MS
+    )
+    assert terms.earliest_ms == time_ms(29, 3)
 
 
 @pytest.mark.parametrize(
@@ -214,37 +232,39 @@ def test_todays_date_waits_while_yesterdays_business_day_is_open():
     ],
 )
 def test_order_for_a_closed_business_day_is_rejected(requested, is_closed):
-    terms = queue_terms(order(requested), at(28, 21), CALENDAR, HOUR_MS)
+    terms = compute_queue_terms(order(requested), local_time(28, 21), CALENDAR, HOUR_MS)
     assert terms is DATE_CLOSED if is_closed else isinstance(terms, QueueTerms)
 
 
 @pytest.mark.parametrize(
     ("days", "now_ms", "is_withdrawn"),
     [
-        (CALENDAR.days, ms(28, 10), False),
+        (CALENDAR.days, time_ms(28, 10), False),
         (
-            (CALENDAR.days[0], BusinessDay(20270129, ms(29, 7), *[ms(29, 18)] * 3)),
-            ms(28, 10),
+            (CALENDAR.days[0], BusinessDay(20270129, time_ms(29, 7), *[time_ms(29, 18)] * 3)),
+            time_ms(28, 10),
             False,
         ),
         (
-            (CALENDAR.days[0], BusinessDay(20270130, ms(29, 20), *[ms(30, 18)] * 3)),
-            ms(28, 10),
+            (CALENDAR.days[0], BusinessDay(20270130, time_ms(29, 20), *[time_ms(30, 18)] * 3)),
+            time_ms(28, 10),
             True,
         ),
         (
-            (CALENDAR.days[0], BusinessDay(20270130, ms(28, 20), *[ms(30, 18)] * 3)),
-            ms(28, 10),
+            (CALENDAR.days[0], BusinessDay(20270130, time_ms(28, 20), *[time_ms(30, 18)] * 3)),
+            time_ms(28, 10),
             True,
         ),
-        ((BusinessDay(20270130, ms(29, 20), *[ms(30, 18)] * 3),), ms(31, 10), False),
-        (CALENDAR.days[:1], ms(28, 10), False),
+        ((BusinessDay(20270130, time_ms(29, 20), *[time_ms(30, 18)] * 3),), time_ms(31, 10), False),
+        (CALENDAR.days[:1], time_ms(28, 10), False),
     ],
 )
 def test_date_is_withdrawn_only_if_the_calendar_skips_it(days, now_ms, is_withdrawn):
     calendar = replace(CALENDAR, days=days)
-    assert is_date_withdrawn(message(29), ms(28, 20), calendar, now_ms) is is_withdrawn
+    assert is_date_withdrawn(build_message(29), time_ms(28, 20), calendar, now_ms) is is_withdrawn
 
 
 def test_denied_payment_is_reported_like_any_confidential_control():
-    assert rejected(RejectReason.DENIED) == rejected(RejectReason.DECLINED)
+    assert ledger_rejection_status(RejectReason.DENIED) == ledger_rejection_status(
+        RejectReason.DECLINED
+    )

@@ -13,162 +13,165 @@ from tallystick.services.books.database import open_database
 from tallystick.services.iso import inbox, store, worker
 from tallystick.services.iso.interbank import atomic_folder
 from tallystick.services.iso.interbank.atomic_folder import AtomicFolder
-from tallystick.services.iso.payment_status import refused
-from tallystick.services.iso.stored_messages import unsealed
-from tests.unit.services.iso.gateway.stage import SETTLED, hub, payment, uetrs
+from tallystick.services.iso.payment_status import gateway_rejection_status
+from tallystick.services.iso.stored_messages import decrypt_messages
+from tests.unit.services.iso.gateway.stage import SETTLED, make_uetrs, payment_xml, running_gateway
 
 
 @pytest.fixture
 async def bank(tmp_path, monkeypatch):
     monkeypatch.setattr(worker, "ERROR_PAUSE_S", 0)
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
-    async with hub(tmp_path, database) as made:
-        yield made
+    async with running_gateway(tmp_path, database) as gateway:
+        yield gateway
     await database.close()
 
 
 @contextmanager
-def full(*steps: str):
+def simulate_full_disk(*steps: str):
     """Make these store and directory operations fail as on a full disk."""
 
-    def no_room(*_):
+    def raise_no_space(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    def not_kept(*_):
+    def raise_store_error(*_):
         raise OperationalError("the disk is full")
 
     with pytest.MonkeyPatch.context() as patch:
         for step in steps:
-            of_store = hasattr(store, step)
+            is_store_step = hasattr(store, step)
             patch.setattr(
-                store if of_store else AtomicFolder, step, not_kept if of_store else no_room
+                store if is_store_step else AtomicFolder,
+                step,
+                raise_store_error if is_store_step else raise_no_space,
             )
         yield
 
 
-def hand_in(bank, name, ids):
-    (bank.folder / "in" / name).write_text("<All>" + "".join(map(payment, ids)) + "</All>")
+def write_input_file(bank, name, ids):
+    (bank.folder / "in" / name).write_text("<All>" + "".join(map(payment_xml, ids)) + "</All>")
 
 
-async def due(bank):
-    return await bank.database.read(store.due, bank.now_ms, 500)
+async def read_due_rows(bank):
+    return await bank.database.read(store.read_due_messages, bank.now_ms, 500)
 
 
 @pytest.mark.parametrize(
     "steps", ["add", "release", "release drop", "stage", "end", "publish", "published"]
 )
-async def test_a_disk_that_is_full_for_a_while_loses_no_payment_and_no_answer(bank, steps):
-    hand_in(bank, "day.xml", uetrs(3))
-    with full(*steps.split()):
+async def test_temporary_full_disk_loses_no_payment_or_response(bank, steps):
+    write_input_file(bank, "day.xml", make_uetrs(3))
+    with simulate_full_disk(*steps.split()):
         await bank.look()
-        await bank.working._work(await due(bank))
+        await bank.worker._process_batch(await read_due_rows(bank))
         assert (
-            "disk is full" in (why := bank.inbox.trouble + bank.working.trouble) or "space" in why
+            "disk is full" in (problem := bank.inbox.problem + bank.worker.blocking_error)
+            or "space" in problem
         )
     await bank.look()
-    await bank.work()
-    await bank.working.inform()
-    assert bank.statuses() == dict.fromkeys(uetrs(3), "ACSC")
+    await bank.process_due()
+    await bank.worker.report_overdue()
+    assert bank.read_statuses() == dict.fromkeys(make_uetrs(3), "ACSC")
     assert len(list(bank.out.glob("*.xml"))) == len(bank.payments.paid) == 3
-    assert await bank.database.read(store.staged) == []
+    assert await bank.database.read(store.read_staged_responses) == []
     assert not list((bank.folder / "in").iterdir())
 
 
 @pytest.fixture
-async def each_kind(tmp_path, database):
-    async with hub(tmp_path, database) as made:
-        yield made
+async def gateway_per_database(tmp_path, database):
+    async with running_gateway(tmp_path, database) as gateway:
+        yield gateway
 
 
-async def test_payments_that_the_work_does_not_come_to_are_answered_as_open_once(each_kind):
-    bank = each_kind
-    await bank.take(*map(payment, uetrs(3)))
-    await bank.working.inform()
-    assert bank.statuses() == {}
-    bank.now_ms += 60_000
-    await bank.working.inform()
-    assert bank.statuses() == dict.fromkeys(uetrs(3), "PDNG")
-    for file in bank.out.glob("*.xml"):
+async def test_unprocessed_payments_are_reported_pending_once(gateway_per_database):
+    gateway = gateway_per_database
+    await gateway.take(*map(payment_xml, make_uetrs(3)))
+    await gateway.worker.report_overdue()
+    assert gateway.read_statuses() == {}
+    gateway.now_ms += 60_000
+    await gateway.worker.report_overdue()
+    assert gateway.read_statuses() == dict.fromkeys(make_uetrs(3), "PDNG")
+    for file in gateway.out.glob("*.xml"):
         file.unlink()
-    await bank.working.inform()
-    await bank.start()
-    assert bank.statuses() == {}
-    await bank.work()
-    assert bank.statuses() == dict.fromkeys(uetrs(3), "ACSC")
+    await gateway.worker.report_overdue()
+    await gateway.start()
+    assert gateway.read_statuses() == {}
+    await gateway.process_due()
+    assert gateway.read_statuses() == dict.fromkeys(make_uetrs(3), "ACSC")
 
 
-async def test_a_refusal_that_comes_too_late_never_reaches_the_folder(bank):
+async def test_late_rejection_is_never_published(bank):
     """The payment's final response is already staged."""
-    await bank.take(payment(*uetrs(1)))
-    (row,) = await due(bank)
-    (message,) = unsealed(bank.vault, [(row.people, row.sealed)])
-    await bank.database.keep(store.sign, {row.number: b"signed"})
-    taken_back = [(row, message, refused("DS02", "Taken back."))]
-    with full("publish"), pytest.raises(OSError, match="space"):
-        await bank.answers.say([(row, message, SETTLED)])
-    assert not await bank.answers.say(taken_back)
+    await bank.take(payment_xml(*make_uetrs(1)))
+    (row,) = await read_due_rows(bank)
+    (message,) = decrypt_messages(bank.vault, [(row.people, row.sealed)])
+    await bank.database.write_durably(store.store_signed, {row.number: b"signed"})
+    rejection = [(row, message, gateway_rejection_status("DS02", "Taken back."))]
+    with simulate_full_disk("publish"), pytest.raises(OSError, match="space"):
+        await bank.answers.send_final_statuses([(row, message, SETTLED)])
+    assert not await bank.answers.send_final_statuses(rejection)
     await bank.answers.catch_up()
-    assert bank.statuses() == dict.fromkeys(uetrs(1), "ACSC")
+    assert bank.read_statuses() == dict.fromkeys(make_uetrs(1), "ACSC")
     assert not list((bank.out / ".staged").iterdir())
 
 
-async def test_what_has_ended_is_not_opened_again_by_work_that_comes_late(each_kind):
-    bank = each_kind
-    await bank.take(payment(*uetrs(1)))
-    (row,) = await due(bank)
-    await bank.database.keep(store.sign, {row.number: b"newer"})
-    await bank.database.keep(store.unsign, row.number, b"older", bank.now_ms)
-    assert [each.signed for each in await due(bank)] == [b"newer"]
-    await bank.work()
-    await bank.database.keep(store.unsign, row.number, b"newer", bank.now_ms)
-    await bank.database.keep(store.postpone, [row.number], bank.now_ms)
-    assert await bank.database.read(store.waiting) == (0, None)
+async def test_late_work_does_not_reopen_finished_payment(gateway_per_database):
+    gateway = gateway_per_database
+    await gateway.take(payment_xml(*make_uetrs(1)))
+    (row,) = await read_due_rows(gateway)
+    await gateway.database.write_durably(store.store_signed, {row.number: b"newer"})
+    await gateway.database.write_durably(store.discard_signed, row.number, b"older", gateway.now_ms)
+    assert [due_row.signed for due_row in await read_due_rows(gateway)] == [b"newer"]
+    await gateway.process_due()
+    await gateway.database.write_durably(store.discard_signed, row.number, b"newer", gateway.now_ms)
+    await gateway.database.write_durably(store.reschedule, [row.number], gateway.now_ms)
+    assert await gateway.database.read(store.read_backlog) == (0, None)
 
 
-async def test_a_message_whose_keys_are_lost_is_taken_anew_and_not_called_another_one(bank):
+async def test_message_with_lost_keys_is_accepted_again(bank):
     """The key database was restored from a backup that is older than the store."""
-    await bank.take(payment(*uetrs(1)))
-    await bank.work()
-    bank.vault.erase(*bank.vault.meant("Boulangerie Petit"))
-    await bank.take(payment(*uetrs(1)))
-    await bank.work()
+    await bank.take(payment_xml(*make_uetrs(1)))
+    await bank.process_due()
+    bank.vault.erase(*bank.vault.search_persons("Boulangerie Petit"))
+    await bank.take(payment_xml(*make_uetrs(1)))
+    await bank.process_due()
     assert [b"ACSC" in file.read_bytes() for file in bank.out.glob("*.xml")] == [True]
 
 
 @pytest.mark.parametrize("error", [PermissionError(errno.EACCES, "Permission denied"), KeyError()])
-async def test_a_file_that_cannot_be_taken_holds_up_no_other(bank, monkeypatch, error):
-    first, second = uetrs(2)
-    hand_in(bank, "1.xml", [first])
-    hand_in(bank, "2.xml", [second])
-    pieces = inbox._pieces
+async def test_unreadable_file_does_not_block_others(bank, monkeypatch, error):
+    first, second = make_uetrs(2)
+    write_input_file(bank, "1.xml", [first])
+    write_input_file(bank, "2.xml", [second])
+    original_reader = inbox._read_chunks
 
-    def failing(file):
+    def read_or_fail(file):
         if file.name == "1.xml":
             raise error
-        yield from pieces(file)
+        yield from original_reader(file)
 
-    monkeypatch.setattr(inbox, "_pieces", failing)
+    monkeypatch.setattr(inbox, "_read_chunks", read_or_fail)
     await bank.look()
-    await bank.work()
-    assert bank.statuses() == {second: "ACSC"}
-    assert "cannot process a file in" in bank.inbox.trouble
+    await bank.process_due()
+    assert bank.read_statuses() == {second: "ACSC"}
+    assert "cannot process a file in" in bank.inbox.problem
     (bank.folder / "in" / "1.xml").unlink()
     await bank.look()
-    assert bank.inbox.trouble == ""
+    assert bank.inbox.problem == ""
 
 
-async def test_a_bad_file_whose_name_is_no_utf_8_is_answered_and_the_log_has_no_name(bank, capfd):
+async def test_non_utf8_file_name_is_answered_and_not_logged(bank, capfd):
     (bank.folder / "in" / os.fsdecode(b"Mustermann-\xdcberweisung.xml")).write_text("no XML")
     await bank.look()
-    (answer,) = bank.out.glob("*.xml")
-    assert "<Ref>Mustermann-\ufffdberweisung.xml</Ref>" in answer.read_text()
+    (response_file,) = bank.out.glob("*.xml")
+    assert "<Ref>Mustermann-\ufffdberweisung.xml</Ref>" in response_file.read_text()
     assert "Mustermann" not in "".join(capfd.readouterr())
 
 
-def test_many_answers_need_few_open_files(tmp_path, monkeypatch):
-    monkeypatch.setattr(atomic_folder, "OPEN_MAX", 3)
+def test_many_responses_use_few_open_files(tmp_path, monkeypatch):
+    monkeypatch.setattr(atomic_folder, "OPEN_FILES_MAX", 3)
     handles = set()
     monkeypatch.setattr(os, "fsync", handles.add)
-    AtomicFolder(tmp_path).put({f"{number}.xml": b"x" for number in range(20)})
+    AtomicFolder(tmp_path).write_and_publish({f"{number}.xml": b"x" for number in range(20)})
     assert len(list(tmp_path.glob("*.xml"))) == 20
     assert len(handles) < 10

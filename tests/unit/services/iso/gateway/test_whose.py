@@ -2,14 +2,19 @@
 
 import pytest
 
-from tallystick.network.iso20022.status_writer import Writer
-from tallystick.services.iso.payment_processor import _is_instructed_by
-from tests.unit.network.iso20022.samples import document, one
+from tallystick.network.iso20022.status_writer import RespondingBank
+from tallystick.services.iso.payment_processor import _is_instructing_agent
+from tests.unit.network.iso20022.samples import parse_single_message, sample_document
 
 
 @pytest.mark.parametrize(("bic", "ours"), [("BANKDEFF", True), ("BANKDEFFXXX", True), ("BANKFRPP", False)])  # fmt: skip
-def test_a_payment_of_another_bank_is_not_paid_here(bic: str, ours: bool) -> None:
+def test_only_payments_instructed_by_own_bank_are_ours(bic: str, ours: bool) -> None:
     for name in ("pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09"):
-        assert _is_instructed_by(one(document(name)), Writer(bic, None, None, None)) is ours
-    orders = one(document("pain.001.001.09"))
-    assert _is_instructed_by(orders, Writer(bic, None, None, None))
+        assert (
+            _is_instructing_agent(
+                parse_single_message(sample_document(name)), RespondingBank(bic, None, None, None)
+            )
+            is ours
+        )
+    orders = parse_single_message(sample_document("pain.001.001.09"))
+    assert _is_instructing_agent(orders, RespondingBank(bic, None, None, None))

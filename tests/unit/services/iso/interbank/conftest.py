@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.books.ledgers import ALDER, Town
+from tests.books.ledgers import ALDER, FakeLedger
 
 
 @pytest.fixture
-def town() -> Town:
-    town = Town()
-    town.seal(town.issues(town.root(ALDER), 1_000_000_00, "EUR"))
-    return town
+def town() -> FakeLedger:
+    ledger = FakeLedger()
+    ledger.seal(ledger.make_issue(ledger.get_root_holder(ALDER), 1_000_000_00, "EUR"))
+    return ledger

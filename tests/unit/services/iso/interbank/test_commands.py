@@ -9,7 +9,7 @@ from typer.testing import CliRunner
 
 from tallystick.__main__ import app
 from tallystick.cli import make_card, prove_message, trust_card
-from tests.unit.cli.whole_command import have_whole_command
+from tests.unit.cli.whole_command import mount_all_commands
 
 
 @pytest.mark.parametrize(
@@ -20,31 +20,33 @@ from tests.unit.cli.whole_command import have_whole_command
         (prove_message, ["00" * 32, "--out", "x.json"]),
     ],
 )
-def test_a_file_that_is_not_there_is_named(tmp_path: Path, command, words) -> None:
+def test_missing_config_file_error_names_it(tmp_path: Path, command, words) -> None:
 
-    alone = typer.Typer()
-    alone.command()(command)
+    single_command_app = typer.Typer()
+    single_command_app.command()(command)
     file = tmp_path / "iso.toml"
-    said = CliRunner().invoke(alone, [*words, "--config", str(file)])
-    assert (said.exit_code, said.output) == (
+    result = CliRunner().invoke(single_command_app, [*words, "--config", str(file)])
+    assert (result.exit_code, result.output) == (
         1,
         f"error: {file}: cannot be read: No such file or directory\n",
     )
 
 
 @pytest.mark.parametrize("name", ["trust", "know"])
-def test_trust_also_runs_under_its_old_name_without_a_warning(tmp_path: Path, name: str) -> None:
-    have_whole_command()
+def test_trust_runs_under_old_name_without_warning(tmp_path: Path, name: str) -> None:
+    mount_all_commands()
     file = tmp_path / "iso.toml"
-    said = CliRunner().invoke(app, ["iso", name, "bank-a.json", "--config", str(file)])
-    assert (said.exit_code, said.output) == (
+    result = CliRunner().invoke(app, ["iso", name, "bank-a.json", "--config", str(file)])
+    assert (result.exit_code, result.output) == (
         1,
         f"error: {file}: cannot be read: No such file or directory\n",
     )
 
 
-def test_help_lists_only_the_new_name_of_trust() -> None:
-    have_whole_command()
-    listed = re.findall(r"(?m)^(?:│ |  )(\w+) ", CliRunner().invoke(app, ["iso", "--help"]).stdout)
-    assert "trust" in listed
-    assert "know" not in listed
+def test_help_lists_only_new_name_of_trust() -> None:
+    mount_all_commands()
+    commands = re.findall(
+        r"(?m)^(?:│ |  )(\w+) ", CliRunner().invoke(app, ["iso", "--help"]).stdout
+    )
+    assert "trust" in commands
+    assert "know" not in commands

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tallystick.services.iso.interbank import handovers
-from tallystick.services.iso.interbank.handovers import Handovers
+from tallystick.services.iso.interbank.handovers import TimeLimitedSender
 from tallystick.services.iso.interbank.sender import (
     DeliveryFailure,
     OutboundNotice,
@@ -15,7 +15,7 @@ from tallystick.services.iso.interbank.sender import (
 SLOW, QUICK = 2, 3
 
 
-class Banks:
+class FakeSender:
     """A fake for `InterbankSender`. The bank `SLOW` responds only after `responds` is set."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ def _no_waiting(monkeypatch):
     monkeypatch.setattr(handovers, "WAIT_PER_MESSAGE_S", 0)
 
 
-def payment(id_: bytes, payee: bytes = b"payee") -> list[OutboundPayment]:
+def make_payments(id_: bytes, payee: bytes = b"payee") -> list[OutboundPayment]:
     return [OutboundPayment(id_, b"payer", payee, "EUR", 1, 0, None)]
 
 
@@ -45,31 +45,31 @@ def is_postponed(results) -> bool:
     return isinstance(result, DeliveryFailure) and not result.is_final
 
 
-async def test_a_slow_call_continues_and_its_result_is_used_later():
-    banks = Banks()
-    calls = Handovers(banks, wait_s=0)
-    assert is_postponed(await calls.hand_over(SLOW, payment(b"1")))
-    assert is_postponed(await calls.hand_over(SLOW, payment(b"2")))
-    assert await calls.hand_over(QUICK, payment(b"3")) == [b"root"]
-    banks.responds.set()
-    await asyncio.wait(calls._payments.running)
-    assert await calls.hand_over(SLOW, payment(b"1")) == [b"root"]
-    assert banks.called == [SLOW, QUICK]
+async def test_slow_call_continues_and_result_is_reused():
+    sender = FakeSender()
+    background = TimeLimitedSender(sender, wait_s=0)
+    assert is_postponed(await background.hand_over(SLOW, make_payments(b"1")))
+    assert is_postponed(await background.hand_over(SLOW, make_payments(b"2")))
+    assert await background.hand_over(QUICK, make_payments(b"3")) == [b"root"]
+    sender.responds.set()
+    await asyncio.wait(background._payments.running)
+    assert await background.hand_over(SLOW, make_payments(b"1")) == [b"root"]
+    assert sender.called == [SLOW, QUICK]
 
 
-async def test_a_result_is_not_used_for_another_payee():
-    banks = Banks()
-    calls = Handovers(banks, wait_s=0)
-    await calls.hand_over(SLOW, payment(b"1"))
-    banks.responds.set()
-    await asyncio.wait(calls._payments.running)
-    await calls.hand_over(SLOW, payment(b"1", payee=b"another"))
-    assert banks.called == [SLOW, SLOW]
+async def test_result_is_not_reused_for_other_payee():
+    sender = FakeSender()
+    background = TimeLimitedSender(sender, wait_s=0)
+    await background.hand_over(SLOW, make_payments(b"1"))
+    sender.responds.set()
+    await asyncio.wait(background._payments.running)
+    await background.hand_over(SLOW, make_payments(b"1", payee=b"another"))
+    assert sender.called == [SLOW, SLOW]
 
 
-async def test_a_recall_does_not_wait_either_and_closing_ends_the_call():
-    calls = Handovers(Banks(), wait_s=0)
-    assert is_postponed(await calls.tell(SLOW, [OutboundNotice(b"1", b"about", None)]))
-    (running,) = calls._notices.running
-    await calls.close()
-    assert running.cancelled()
+async def test_slow_recall_is_postponed_and_cancelled_on_close():
+    background = TimeLimitedSender(FakeSender(), wait_s=0)
+    assert is_postponed(await background.tell(SLOW, [OutboundNotice(b"1", b"about", None)]))
+    (task,) = background._notices.running
+    await background.close()
+    assert task.cancelled()

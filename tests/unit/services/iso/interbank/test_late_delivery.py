@@ -4,20 +4,22 @@ from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.interbank import inbound_delivery
 from tests.books.ledgers import ALDER, BIRCH
-from tests.unit.services.iso.interbank.hubs import handed, hubs
+from tests.unit.services.iso.interbank.hubs import make_outbound_payment, open_gateways
 
 HOUR_MS = 3_600_000
 
 
-async def test_a_queued_payment_outlasts_its_announced_deadline(town, tmp_path):
+async def test_queued_payment_is_delivered_after_announced_deadline(town, tmp_path):
     for level in range(2, 7):
         town.raise_level(level)
-    payer, payee = town.root(ALDER), town.root(BIRCH)
-    town.seal(town.pays(payer, town.root(BIRCH), town.balance(payer, "EUR"), "EUR"))
-    async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)])
+    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
+    town.seal(
+        town.make_transfer(payer, town.get_root_holder(BIRCH), town.balance(payer, "EUR"), "EUR")
+    )
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
         queued = Instruction(
-            **town._common(payer, b"\1" * 32),
+            **town._next_common_fields(payer, b"\1" * 32),
             legs=(Leg(payer.account, payee.account, "EUR", 1250_75),),
             settle_by_ms=town.now_ms + 24 * HOUR_MS,
             request=root,
@@ -26,26 +28,30 @@ async def test_a_queued_payment_outlasts_its_announced_deadline(town, tmp_path):
         town.seal(town.purse.sign(queued, payer.key))
         town.now_ms += 5 * HOUR_MS
         town.seal()
-        await birch.follow()
-        assert birch.received() == []
-        town.seal(town.issues(payer, 1250_75, "EUR"))
+        await birch.index_and_deliver()
+        assert birch.received_files() == []
+        town.seal(town.make_issue(payer, 1250_75, "EUR"))
         town.now_ms += 2_000
         town.seal()
-        await birch.follow()
-        assert len(birch.received()) == 1
+        await birch.index_and_deliver()
+        assert len(birch.received_files()) == 1
 
 
-async def test_a_backlog_is_not_deleted_while_it_is_delivered(town, tmp_path, monkeypatch):
+async def test_backlog_is_not_deleted_during_delivery(town, tmp_path, monkeypatch):
     monkeypatch.setattr(inbound_delivery, "DELIVERY_BATCH_MAX", 1)
-    payer, payee, ids = town.root(ALDER), town.root(BIRCH), (b"\1" * 32, b"\2" * 32)
-    async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        roots = await alder.passing.hand_over(
-            BIRCH, [handed(town, payer, payee, it[0]) for it in ids]
+    payer, payee, ids = (
+        town.get_root_holder(ALDER),
+        town.get_root_holder(BIRCH),
+        (b"\1" * 32, b"\2" * 32),
+    )
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+        roots = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(town, payer, payee, payment_id[0]) for payment_id in ids]
         )
         for id_, root in zip(ids, roots, strict=True):
-            town.seal(town.pays(payer, payee, 1250_75, "EUR", id_, payload_root=root))
+            town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root))
         town.now_ms += 5 * HOUR_MS
         town.seal()
-        await birch.follow()
-        await birch.follow()
-        assert len(birch.received()) == 2
+        await birch.index_and_deliver()
+        await birch.index_and_deliver()
+        assert len(birch.received_files()) == 2

@@ -8,67 +8,84 @@ from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.services.iso.interbank.message_proofs import prove
 from tallystick.services.iso.interbank.sender import DeliveryFailure
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
-from tests.unit.network.iso20022.samples import one
-from tests.unit.services.iso.interbank.hubs import handed, hubs, message
+from tests.unit.network.iso20022.samples import parse_single_message
+from tests.unit.services.iso.interbank.hubs import (
+    make_outbound_payment,
+    open_gateways,
+    sample_message,
+)
 
 
 @pytest.mark.control("AML R20", "the payee's bank receives the payer's message with the payment")
-async def test_a_message_arrives_once_its_payment_has_settled_and_not_before(town, tmp_path):
-    payer, payee = town.root(ALDER), town.root(BIRCH)
-    async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)])
+async def test_message_is_delivered_only_after_settlement(town, tmp_path):
+    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
         assert isinstance(root, bytes)
-        assert await birch.follow() == 0
-        town.seal(town.pays(payer, payee, 1250_75, "EUR", bytes([1]) * 32, payload_root=root))
-        assert await birch.follow() == 1
-        (file,) = birch.received()
-        assert one(file).canonical == message().canonical
-        assert await birch.follow() == 0
+        assert await birch.index_and_deliver() == 0
+        town.seal(
+            town.make_transfer(payer, payee, 1250_75, "EUR", bytes([1]) * 32, payload_root=root)
+        )
+        assert await birch.index_and_deliver() == 1
+        (file,) = birch.received_files()
+        assert parse_single_message(file).canonical == sample_message().canonical
+        assert await birch.index_and_deliver() == 0
         assert birch.disputed == []
 
 
-async def test_a_store_in_postgresql_does_the_same(town, tmp_path, server):
-    payer, payee, id_ = town.root(ALDER), town.root(BIRCH), b"\1" * 32
-    stores = [server.new_database() for _ in range(2)]
-    async with hubs(tmp_path, town, ALDER, BIRCH, stores=stores) as (alder, birch):
-        payment = handed(town, payer, payee)
-        (root,) = await alder.passing.hand_over(BIRCH, [payment])
-        assert await alder.passing.hand_over(BIRCH, [payment]) == [root]
-        town.seal(town.pays(payer, payee, 1250_75, "EUR", id_, payload_root=root))
-        assert [await birch.follow() for _ in range(2)] == [1, 0]
+async def test_delivery_works_with_postgresql_store(town, tmp_path, server):
+    payer, payee, id_ = town.get_root_holder(ALDER), town.get_root_holder(BIRCH), b"\1" * 32
+    stores = [server.create_database() for _ in range(2)]
+    async with open_gateways(tmp_path, town, ALDER, BIRCH, stores=stores) as (alder, birch):
+        payment = make_outbound_payment(town, payer, payee)
+        (root,) = await alder.sender.hand_over(BIRCH, [payment])
+        assert await alder.sender.hand_over(BIRCH, [payment]) == [root]
+        town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", id_, payload_root=root))
+        assert [await birch.index_and_deliver() for _ in range(2)] == [1, 0]
         town.now_ms += 3 * 3_600_000
-        (other,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee, 2)])
+        (second_root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(town, payer, payee, 2)]
+        )
         town.now_ms += 3 * 3_600_000
         town.seal()
-        await birch.follow()
-        assert (await birch.books.ask(prove, birch.vault, [id_])).document == message().canonical
-        assert await alder.passing.hand_over(BIRCH, [handed(town, payer, payee, 2)]) != [other]
+        await birch.index_and_deliver()
+        assert (
+            await birch.books.ask(prove, birch.vault, [id_])
+        ).document == sample_message().canonical
+        assert await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(town, payer, payee, 2)]
+        ) != [second_root]
 
 
-async def test_the_same_message_again_gets_the_same_root_and_another_one_is_refused(town, tmp_path):
-    payer, payee = town.root(ALDER), town.root(BIRCH)
-    async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, _):
-        first = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)])
+async def test_repeated_message_gets_same_root_and_changed_is_refused(town, tmp_path):
+    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, _):
+        first_roots = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(town, payer, payee)]
+        )
         alder.start()  # restart before the root was recorded
-        later = handed(town, payer, payee, until_ms=town.now_ms + 900_000)
-        assert await alder.passing.hand_over(BIRCH, [later]) == first
-        other = handed(town, payer, payee, message=message(Blau="Rot", Petit="Grand"))
-        (refused,) = await alder.passing.hand_over(BIRCH, [other])
-        assert refused == DeliveryFailure(
+        repeated = make_outbound_payment(town, payer, payee, until_ms=town.now_ms + 900_000)
+        assert await alder.sender.hand_over(BIRCH, [repeated]) == first_roots
+        changed = make_outbound_payment(
+            town, payer, payee, message=sample_message(Blau="Rot", Petit="Grand")
+        )
+        (failure,) = await alder.sender.hand_over(BIRCH, [changed])
+        assert failure == DeliveryFailure(
             "AM05", "a different message was already accepted for this payment"
         )
-        assert await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)]) == first
+        assert (
+            await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
+            == first_roots
+        )
 
 
-async def test_many_payments_go_in_few_requests_and_each_gets_its_own_answer(
-    town, tmp_path, monkeypatch
-):
-    payer, payee = town.root(ALDER), town.root(BIRCH)
-    async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, _):
+async def test_batched_payments_get_individual_results(town, tmp_path, monkeypatch):
+    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, _):
         monkeypatch.setattr("tallystick.services.iso.interbank.bounds.PAYMENTS_MAX", 3)
-        many = [handed(town, payer, payee, number) for number in range(1, 8)]
-        many[4] = handed(town, payer, payee, 5, amount_minor=1250_74)
-        roots = await alder.passing.hand_over(BIRCH, many)
+        payments = [make_outbound_payment(town, payer, payee, number) for number in range(1, 8)]
+        payments[4] = make_outbound_payment(town, payer, payee, 5, amount_minor=1250_74)
+        roots = await alder.sender.hand_over(BIRCH, payments)
         assert roots[4] == DeliveryFailure(
             "AM09", "the message is for 1250.75 EUR, but the payment is for 1250.74 EUR"
         )
@@ -87,93 +104,114 @@ async def test_many_payments_go_in_few_requests_and_each_gets_its_own_answer(
         ("<PstlAdr><TwnNm>Bonn</TwnNm><Ctry>DE</Ctry></PstlAdr>", "RR02"),
     ],
 )
-async def test_whoever_leaves_out_who_pays_or_is_paid_hears_it_before_he_pays(
-    town, tmp_path, lacking, code
-):
-    payer, payee = town.root(ALDER), town.root(BIRCH)
-    async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, _):
+async def test_message_missing_party_details_is_refused(town, tmp_path, lacking, code):
+    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, _):
         # Within the EEA no address is required, so the payee's bank is in Switzerland.
-        short = message(**{lacking: "<Cdtr>" if "<Cdtr>" in lacking else ""}, BANKFRPP="BANKCHZZ")
-        (refused,) = await alder.passing.hand_over(
-            BIRCH, [handed(town, payer, payee, message=short)]
+        incomplete = sample_message(
+            **{lacking: "<Cdtr>" if "<Cdtr>" in lacking else ""}, BANKFRPP="BANKCHZZ"
         )
-        assert refused.code == code
-        assert "is missing" in refused.sentence
+        (failure,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(town, payer, payee, message=incomplete)]
+        )
+        assert failure.code == code
+        assert "is missing" in failure.sentence
 
 
-async def test_a_payment_between_other_accounts_than_the_message_says_is_refused_before_it_is_made(
-    town, tmp_path
-):
-    payer, payee, other = town.root(ALDER), town.open(BIRCH), town.open(BIRCH)
-    async with hubs(tmp_path, town, ALDER, BIRCH, CEDAR) as (alder, birch, _):
+async def test_payment_with_mismatched_accounts_is_refused(town, tmp_path):
+    payer, payee, other_payee = town.get_root_holder(ALDER), town.open(BIRCH), town.open(BIRCH)
+    async with open_gateways(tmp_path, town, ALDER, BIRCH, CEDAR) as (alder, birch, _):
         birch.directory = {"FR1420041010050500013M02606": payee.account}
 
-        async def code(**changes):
-            (end,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee, **changes)])
-            return end.code if isinstance(end, DeliveryFailure) else "taken"
+        async def send_for_code(**changes):
+            (result,) = await alder.sender.hand_over(
+                BIRCH, [make_outbound_payment(town, payer, payee, **changes)]
+            )
+            return result.code if isinstance(result, DeliveryFailure) else "taken"
 
-        assert await code() == "taken"
-        assert await code(payment=b"2" * 32, payee=other.account) == "AC03"
-        assert await code(payment=b"3" * 32, payee=town.root(CEDAR).account) == "AC03"
-        assert await code(payment=b"4" * 32, payer=town.root(CEDAR).account) == "AC02"
-        assert await code(payment=b"5" * 32, payee=b"\x99" * 20) == ""
+        assert await send_for_code() == "taken"
+        assert await send_for_code(payment=b"2" * 32, payee=other_payee.account) == "AC03"
+        assert (
+            await send_for_code(payment=b"3" * 32, payee=town.get_root_holder(CEDAR).account)
+            == "AC03"
+        )
+        assert (
+            await send_for_code(payment=b"4" * 32, payer=town.get_root_holder(CEDAR).account)
+            == "AC02"
+        )
+        assert await send_for_code(payment=b"5" * 32, payee=b"\x99" * 20) == ""
         birch.directory = {}
-        assert await code(payment=b"6" * 32) == "AC03"
-        assert await code(payment=b"7" * 32, payee=town.root(BIRCH).account) == "taken"
+        assert await send_for_code(payment=b"6" * 32) == "AC03"
+        assert (
+            await send_for_code(payment=b"7" * 32, payee=town.get_root_holder(BIRCH).account)
+            == "taken"
+        )
 
 
-async def test_each_payment_of_one_envelope_is_held_to_its_own_payee(town, tmp_path):
+async def test_each_payment_in_envelope_is_checked_against_payee(town, tmp_path):
     payer, root, petit, blau = (
-        town.root(ALDER),
-        town.root(BIRCH),
+        town.get_root_holder(ALDER),
+        town.get_root_holder(BIRCH),
         town.open(BIRCH),
         town.open(BIRCH),
     )
     ibans = "FR1420041010050500013M02606", "DE02120300000000202051", "DE89370400440532013000"
-    paid = [(iban, payee) for iban in ibans for payee in (petit, blau, root)]
-    async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+    pairs = [(iban, payee) for iban in ibans for payee in (petit, blau, root)]
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
         birch.directory = {ibans[0]: petit.account, ibans[1]: blau.account}
         payments = [
-            handed(town, payer, payee, number, message=message(**{ibans[0]: iban}))
-            for number, (iban, payee) in enumerate(paid, 1)
+            make_outbound_payment(
+                town, payer, payee, number, message=sample_message(**{ibans[0]: iban})
+            )
+            for number, (iban, payee) in enumerate(pairs, 1)
         ]
-        ends = await alder.passing.hand_over(BIRCH, payments)
-    taken = [
-        each for each, end in zip(paid, ends, strict=True) if not isinstance(end, DeliveryFailure)
+        results = await alder.sender.hand_over(BIRCH, payments)
+    accepted = [
+        pair
+        for pair, result in zip(pairs, results, strict=True)
+        if not isinstance(result, DeliveryFailure)
     ]
-    assert taken == list(zip(ibans, (petit, blau, root), strict=True))
+    assert accepted == list(zip(ibans, (petit, blau, root), strict=True))
 
 
-async def test_a_payment_that_is_not_what_its_message_says_is_reported_and_the_right_one_still_counts(
-    town, tmp_path
-):
-    payer, payee = town.root(ALDER), town.root(BIRCH)
-    town.seal(town.issues(town.root(CEDAR), 5_000_00, "EUR"))
-    async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)])
-        town.seal(town.pays(town.root(CEDAR), payee, 1250_75, "EUR", b"\1" * 32, payload_root=root))
-        assert (await birch.follow(), await birch.follow()) == (0, 0)
+async def test_mismatched_payment_is_disputed_and_correct_one_counts(town, tmp_path):
+    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
+    town.seal(town.make_issue(town.get_root_holder(CEDAR), 5_000_00, "EUR"))
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
+        town.seal(
+            town.make_transfer(
+                town.get_root_holder(CEDAR), payee, 1250_75, "EUR", b"\1" * 32, payload_root=root
+            )
+        )
+        assert (await birch.index_and_deliver(), await birch.index_and_deliver()) == (0, 0)
         (disputed,) = birch.disputed
-        assert disputed.payer == town.root(CEDAR).account
-        town.seal(town.pays(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=root))
-        assert await birch.follow() == 1
-        assert len(birch.received()) == 1
+        assert disputed.payer == town.get_root_holder(CEDAR).account
+        town.seal(town.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=root))
+        assert await birch.index_and_deliver() == 1
+        assert len(birch.received_files()) == 1
 
 
-async def test_a_message_whose_payment_never_came_is_forgotten_after_its_deadline(town, tmp_path):
-    payer, payee = town.root(ALDER), town.root(BIRCH)
-    async with hubs(tmp_path, town, ALDER, BIRCH) as (alder, birch):
-        (root,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)])
+async def test_unpaid_message_is_deleted_after_deadline(town, tmp_path):
+    payer, payee = town.get_root_holder(ALDER), town.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, town, ALDER, BIRCH) as (alder, birch):
+        (root,) = await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)])
         town.now_ms += 3_600_000
         town.seal()
-        await birch.follow()
-        assert await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)]) == [root]
+        await birch.index_and_deliver()
+        assert await alder.sender.hand_over(BIRCH, [make_outbound_payment(town, payer, payee)]) == [
+            root
+        ]
         town.now_ms += 2 * 3_600_000
         town.seal()
-        await birch.follow()
-        (new,) = await alder.passing.hand_over(BIRCH, [handed(town, payer, payee)])
-        assert new != root
-        town.seal(town.pays(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=new))
-        await alder.follow()
+        await birch.index_and_deliver()
+        (new_root,) = await alder.sender.hand_over(
+            BIRCH, [make_outbound_payment(town, payer, payee)]
+        )
+        assert new_root != root
+        town.seal(
+            town.make_transfer(payer, payee, 1250_75, "EUR", b"\1" * 32, payload_root=new_root)
+        )
+        await alder.index_and_deliver()
         proof = await alder.books.ask(prove, alder.vault, [b"\1" * 32])
-        assert message_root(proof.salt, message().content_hash) == new
+        assert message_root(proof.salt, sample_message().content_hash) == new_root

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tallystick.services.iso.interbank.travel_rule import missing_in
-from tests.unit.network.iso20022.samples import document, one
+from tallystick.services.iso.interbank.travel_rule import find_missing_fields
+from tests.unit.network.iso20022.samples import parse_single_message, sample_document
 
 ADDRESS = "<PstlAdr><TwnNm>Bonn</TwnNm><Ctry>DE</Ctry></PstlAdr>"
 BIRTH = (
@@ -23,9 +23,9 @@ BIRTH = (
         ("BANKCHZZ", "BANKCHZZ", BIRTH, []),
     ],
 )
-def test_only_a_payment_that_leaves_the_eea_needs_address_or_birth(
+def test_address_or_birth_is_required_only_outside_eea(
     instructed: str, creditor_agent: str, payer: str, missing: list[str]
 ) -> None:
-    text = document().replace(ADDRESS, payer).replace(">BANKFRPP<", f">{creditor_agent}<")
-    payment = one(text.replace("BANKFRPPXXX", instructed)).content
-    assert [each.code for each in missing_in(payment)] == missing
+    text = sample_document().replace(ADDRESS, payer).replace(">BANKFRPP<", f">{creditor_agent}<")
+    payment = parse_single_message(text.replace("BANKFRPPXXX", instructed)).content
+    assert [error.code for error in find_missing_fields(payment)] == missing
